@@ -3,23 +3,24 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::rust::leading_identifier;
-use crate::tree::Tree;
+use crate::tree::SourceTree;
 
 /// Maps each pair of importing and imported module to the source location of the first such import.
 type Imports<'a> = BTreeMap<(&'a str, String), String>;
 
 /// Reports the import cycles of the crate `name`. Imports by the module `hub` are ignored, and the
 /// modules in the directories `groups` count as top-level modules.
-pub fn check(tree: &Tree, name: &str, hub: Option<&str>, groups: &[&str]) -> Vec<String> {
-    let files: Vec<_> = tree.product().filter(|file| file.in_crate().0 == name).collect();
+pub fn check(tree: &SourceTree, name: &str, hub: Option<&str>, groups: &[&str]) -> Vec<String> {
+    let files: Vec<_> =
+        tree.production_files().filter(|file| file.crate_and_path().0 == name).collect();
     if files.is_empty() {
         return vec![format!("{name}: must have no cycles, but is no crate")];
     }
-    let library = files.iter().find(|file| file.in_crate().1 == "src/lib.rs");
+    let library = files.iter().find(|file| file.crate_and_path().1 == "src/lib.rs");
     let origins = library.map(|&file| origins(&file.text)).unwrap_or_default();
     let mut imports = Imports::new();
     for file in files {
-        let path = &file.in_crate().1["src/".len()..];
+        let path = &file.crate_and_path().1["src/".len()..];
         let in_group = groups.iter().find_map(|it| path.strip_prefix(it)?.strip_prefix('/'));
         let module = leading_identifier(in_group.unwrap_or(path));
         let depth = path.trim_end_matches("/mod.rs").split('/').count();
@@ -91,10 +92,10 @@ fn reaches(imports: &Imports<'_>, start: &str, goal: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tree::places;
+    use crate::tree::finding_locations;
 
-    fn with_last(text: &str) -> Tree {
-        Tree::of(&[
+    fn with_last(text: &str) -> SourceTree {
+        SourceTree::from_files(&[
             ("crates/x/src/top.rs", "use crate::a::A;"),
             ("crates/x/src/a.rs", "use crate::a::B;\nuse crate::b::B;"),
             ("crates/x/src/b/mod.rs", "use super::c::C;"),
@@ -106,7 +107,7 @@ mod tests {
     fn each_form_of_an_import_closes_a_cycle() {
         for text in ["crate::a::f();", "use crate::{\nd::{e, f},\na};", "use super::super::a;"] {
             assert_eq!(
-                places(&check(&with_last(text), "x", Some("x"), &[])),
+                finding_locations(&check(&with_last(text), "x", Some("x"), &[])),
                 ["a.rs:2", "b/mod.rs:1", "c/part.rs:1"].map(|it| format!("crates/x/src/{it}"))
             );
         }
@@ -119,20 +120,20 @@ mod tests {
             ("crates/x/src/a.rs", "use crate::b::B;"),
             ("crates/x/src/b.rs", "use crate::Other;"),
         ];
-        assert_eq!(check(&Tree::of(&files), "x", Some("x"), &[]).len(), 2);
+        assert_eq!(check(&SourceTree::from_files(&files), "x", Some("x"), &[]).len(), 2);
     }
 
     #[test]
     fn the_module_with_the_state_of_the_crate_may_import_its_users() {
         let files =
             [("crates/x/src/x.rs", "use crate::a;"), ("crates/x/src/a.rs", "use crate::x;")];
-        assert!(check(&Tree::of(&files), "x", Some("x"), &[]).is_empty());
+        assert!(check(&SourceTree::from_files(&files), "x", Some("x"), &[]).is_empty());
     }
 
     #[test]
     fn the_modules_of_a_group_have_their_own_places_in_the_order() {
         let with_low = |text| {
-            Tree::of(&[
+            SourceTree::from_files(&[
                 ("crates/x/src/g/high.rs", "use crate::a::A;"),
                 ("crates/x/src/a.rs", "use crate::g::low::state::B;"),
                 ("crates/x/src/g/low/mod.rs", text),
@@ -146,9 +147,12 @@ mod tests {
     }
 
     #[test]
-    fn comments_tests_and_inner_modules_close_none() {
+    fn comments_tests_and_inner_modules_do_not_form_cycles() {
         let text = "// crate::a\n#[cfg(test)]\nuse crate::a;\nuse super::a;\nuse crate::{d::{a}};";
         assert!(check(&with_last(text), "x", Some("x"), &[]).is_empty());
-        assert_eq!(places(&check(&with_last(text), "renamed", Some("x"), &[])), ["renamed"]);
+        assert_eq!(
+            finding_locations(&check(&with_last(text), "renamed", Some("x"), &[])),
+            ["renamed"]
+        );
     }
 }

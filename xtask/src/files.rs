@@ -1,16 +1,16 @@
 //! Checks that each Rust file starts with a module comment and uses no forbidden names.
 
-use crate::rules::{self, Wall};
-use crate::tree::{File, Tree};
+use crate::rules::{self, NameRestriction};
+use crate::tree::{File, SourceTree};
 
-pub fn headings(tree: &Tree) -> Vec<String> {
-    let bare = tree.rust().filter(|file| !file.text.starts_with("//!"));
+pub fn check_headings(tree: &SourceTree) -> Vec<String> {
+    let bare = tree.rust_files().filter(|file| !file.text.starts_with("//!"));
     bare.map(|file| format!("{}: begin with //! and the purpose of the file", file.path)).collect()
 }
 
-pub fn unfinished(tree: &Tree, markers: &[&str]) -> Vec<String> {
+pub fn check_unfinished_markers(tree: &SourceTree, markers: &[&str]) -> Vec<String> {
     let mut findings = Vec::new();
-    for file in tree.rust().filter(|file| file.path != rules::PATH) {
+    for file in tree.rust_files().filter(|file| file.path != rules::PATH) {
         for marker in markers.iter().filter(|marker| file.text.contains(**marker)) {
             findings.push(format!("{}: finish what `{marker}` marks", file.path));
         }
@@ -18,16 +18,18 @@ pub fn unfinished(tree: &Tree, markers: &[&str]) -> Vec<String> {
     findings
 }
 
-pub fn walls(tree: &Tree, walls: &[Wall]) -> Vec<String> {
+pub fn forbidden_names(tree: &SourceTree, walls: &[NameRestriction]) -> Vec<String> {
     let mut findings = Vec::new();
-    for Wall { around, except, names, why } in walls {
+    for NameRestriction { around, except, names, why } in walls {
         for folder in around.iter().chain(*except) {
-            if !tree.rust().any(|file| file.path.starts_with(folder)) {
+            if !tree.rust_files().any(|file| file.path.starts_with(folder)) {
                 findings.push(format!("{folder}: a wall names this path, which has no files"));
             }
         }
         let is_in = |file: &File, paths: &[&str]| paths.iter().any(|it| file.path.starts_with(it));
-        for file in tree.product().filter(|file| is_in(file, around) && !is_in(file, except)) {
+        for file in
+            tree.production_files().filter(|file| is_in(file, around) && !is_in(file, except))
+        {
             for line in file.lines_without_tests() {
                 let code = with_whole_paths(&line.code);
                 if let Some(name) = names.split(' ').find(|name| code.contains(name)) {
@@ -48,28 +50,31 @@ fn with_whole_paths(code: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tree::places;
+    use crate::tree::finding_locations;
 
     #[test]
     fn a_file_needs_a_heading_and_must_be_finished() {
-        let tree = Tree::of(&[
+        let tree = SourceTree::from_files(&[
             ("crates/a/src/good.rs", "//! A.\nuse a;"),
             ("crates/a/src/bad.rs", "use a;\nuse b;\n// LATER"),
         ]);
-        for findings in [headings(&tree), unfinished(&tree, &["LATER"])] {
-            assert_eq!(places(&findings), ["crates/a/src/bad.rs"]);
+        for findings in [check_headings(&tree), check_unfinished_markers(&tree, &["LATER"])] {
+            assert_eq!(finding_locations(&findings), ["crates/a/src/bad.rs"]);
         }
     }
 
     #[test]
-    fn a_wall_holds_for_code_in_its_folder_which_must_exist() {
+    fn a_name_restriction_applies_to_its_folder_which_must_exist() {
         let text = "// std::fs\nuse std::fs;\nuse std::{fmt, fs};\nuse std::fmt;";
         let paths = ["crates/a/src/a.rs", "crates/a/src/os.rs", "crates/b/src/b.rs"];
         let around = &["crates/a/", "crates/moved/"];
         let except = &["crates/a/src/os"];
-        let wall = Wall { around, except, names: "std::net std::fs", why: "" };
+        let wall = NameRestriction { around, except, names: "std::net std::fs", why: "" };
         assert_eq!(
-            places(&walls(&Tree::of(&paths.map(|path| (path, text))), &[wall])),
+            finding_locations(&forbidden_names(
+                &SourceTree::from_files(&paths.map(|path| (path, text))),
+                &[wall]
+            )),
             ["crates/moved/", "crates/a/src/a.rs:2", "crates/a/src/a.rs:3"]
         );
     }

@@ -2,7 +2,7 @@
 //! step of `.ci/run` that runs it.
 
 use crate::rust::identifiers;
-use crate::tree::Tree;
+use crate::tree::SourceTree;
 
 struct Ignored<'a> {
     place: String,
@@ -13,7 +13,7 @@ struct Ignored<'a> {
 }
 
 /// Reports ignored tests whose reason does not start with any of `reasons`.
-pub fn check(tree: &Tree, reasons: &[&str]) -> Vec<String> {
+pub fn check(tree: &SourceTree, reasons: &[&str]) -> Vec<String> {
     let mut tests = all(tree);
     tests.retain(|test| !reasons.iter().any(|reason| test.reason.starts_with(reason)));
     let finding = |Ignored { place, name, .. }| {
@@ -23,13 +23,13 @@ pub fn check(tree: &Tree, reasons: &[&str]) -> Vec<String> {
 }
 
 /// Returns the names of the ignored tests whose reason starts with `reason`.
-pub fn names<'a>(tree: &'a Tree, reason: &str) -> Vec<&'a str> {
+pub fn names<'a>(tree: &'a SourceTree, reason: &str) -> Vec<&'a str> {
     all(tree).iter().filter(|test| test.reason.starts_with(reason)).map(|test| test.name).collect()
 }
 
-fn all(tree: &Tree) -> Vec<Ignored<'_>> {
+fn all(tree: &SourceTree) -> Vec<Ignored<'_>> {
     let mut tests = Vec::new();
-    for file in tree.rust().filter(|file| file.text.contains("ignore")) {
+    for file in tree.rust_files().filter(|file| file.text.contains("ignore")) {
         for (index, line) in file.lines().iter().enumerate() {
             let code = line.code.trim();
             let rest = &file.lines()[index..];
@@ -45,7 +45,7 @@ fn all(tree: &Tree) -> Vec<Ignored<'_>> {
             } else {
                 continue;
             };
-            let name = rest.iter().find_map(|line| line.declared("fn")).unwrap_or_default();
+            let name = rest.iter().find_map(|line| line.declared_name("fn")).unwrap_or_default();
             tests.push(Ignored { place: format!("{}:{}", file.path, line.number), name, reason });
         }
     }
@@ -56,8 +56,11 @@ fn all(tree: &Tree) -> Vec<Ignored<'_>> {
 mod tests {
     use super::*;
 
-    fn with(attribute: &str) -> Tree {
-        Tree::of(&[("crates/a/tests/a.rs", &format!("{attribute}\n#[test]\nfn slow() {{}}"))])
+    fn with(attribute: &str) -> SourceTree {
+        SourceTree::from_files(&[(
+            "crates/a/tests/a.rs",
+            &format!("{attribute}\n#[test]\nfn slow() {{}}"),
+        )])
     }
 
     #[test]

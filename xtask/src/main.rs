@@ -24,12 +24,12 @@ mod tree;
 
 use std::process::ExitCode;
 
-use tree::Tree;
+use tree::SourceTree;
 
 const USAGE: &str = "usage: cargo xtask [layout | pages | ignored | list-ignored REASON]";
 
 fn main() -> ExitCode {
-    let tree = match Tree::of_repository() {
+    let tree = match SourceTree::read_repository() {
         Ok(tree) => tree,
         Err(error) => {
             eprintln!("cannot read the repository: {error}");
@@ -55,13 +55,13 @@ fn main() -> ExitCode {
     ExitCode::FAILURE
 }
 
-fn layout(tree: &Tree) -> Vec<String> {
+fn layout(tree: &SourceTree) -> Vec<String> {
     [
-        files::headings(tree),
-        files::unfinished(tree, rules::UNFINISHED),
-        files::walls(tree, rules::WALLS),
-        crates::dependencies(tree, rules::DEPENDENCIES, rules::CONFINED_LIBRARIES),
-        crates::aliases(tree),
+        files::check_headings(tree),
+        files::check_unfinished_markers(tree, rules::UNFINISHED),
+        files::forbidden_names(tree, rules::WALLS),
+        crates::check_dependencies(tree, rules::DEPENDENCIES, rules::CONFINED_LIBRARIES),
+        crates::check_aliases(tree),
         rules::WITHOUT_CYCLES
             .iter()
             .flat_map(|&(name, hub)| cycles::check(tree, name, hub, rules::GROUPS_OF_MODULES))
@@ -70,6 +70,6 @@ fn layout(tree: &Tree) -> Vec<String> {
     .concat()
 }
 
-fn ignored(tree: &Tree) -> Vec<String> {
+fn ignored(tree: &SourceTree) -> Vec<String> {
     ignored::check(tree, rules::REASONS_TO_IGNORE)
 }

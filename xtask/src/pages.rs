@@ -2,13 +2,13 @@
 //! the README's example is tested.
 
 use crate::rust::Line;
-use crate::tree::{File, Tree};
+use crate::tree::{File, SourceTree};
 
 /// The introductory guides, in which references to source files are checked.
 const GUIDES: [&str; 3] = ["ARCHITECTURE.md", "CONTRIBUTING.md", "docs/tour.md"];
 const LIBRARY: &str = "crates/engine/src/lib.rs";
 
-pub fn check(tree: &Tree) -> Vec<String> {
+pub fn check(tree: &SourceTree) -> Vec<String> {
     let mut findings = Vec::new();
     if !has_tested_example(tree) {
         findings.push(format!("README.md: the example must be the first one of {LIBRARY}"));
@@ -35,7 +35,7 @@ pub fn check(tree: &Tree) -> Vec<String> {
 
 /// Returns whether the README's Rust example matches the library's first doctest, which
 /// `cargo test` runs.
-fn has_tested_example(tree: &Tree) -> bool {
+fn has_tested_example(tree: &SourceTree) -> bool {
     let comments = tree.text(LIBRARY).lines().filter_map(|line| line.strip_prefix("//!"));
     let lines = comments.map(|line| line.strip_prefix(' ').unwrap_or(line));
     let library = lines.filter(|line| !line.starts_with("# ")).collect::<Vec<_>>().join("\n");
@@ -75,34 +75,38 @@ fn quoted<'a>(page: &'a File, signs: &'a str) -> impl Iterator<Item = &'a str> {
 
 /// Returns whether `name` occurs in the source as a function, field or string. Unit suffixes are
 /// ignored, because metrics are declared without them.
-fn is_in_source(tree: &Tree, name: &str) -> bool {
+fn is_in_source(tree: &SourceTree, name: &str) -> bool {
     let units = ["_total", "_seconds", "_bytes"];
     let stem = units.iter().find_map(|unit| name.strip_suffix(unit)).unwrap_or(name);
     let has_name = |line: &Line| {
-        line.declared("fn") == Some(name)
+        line.declared_name("fn") == Some(name)
             || line.strings.iter().any(|text| text.contains(stem))
             || line.code.trim().strip_prefix(name).is_some_and(|rest| rest.starts_with(':'))
     };
-    tree.rust().filter(|file| file.text.contains(stem)).flat_map(File::lines).any(has_name)
+    tree.rust_files().filter(|file| file.text.contains(stem)).flat_map(File::lines).any(has_name)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tree::places;
+    use crate::tree::finding_locations;
 
     const README: &str = "```sh\nls\n```\n```rust\nrun();\n```";
 
     fn findings(readme: &str, tour: &str) -> Vec<String> {
         let library = "//! ```text\n//! a\n//! ```\n//! ```\n//! # hidden();\n//! run();\n//! ```\n\
             fn a_b_c_d() { metric(\"e_f_g\") } // h_i_j_k";
-        check(&Tree::of(&[("README.md", readme), ("docs/tour.md", tour), (LIBRARY, library)]))
+        check(&SourceTree::from_files(&[
+            ("README.md", readme),
+            ("docs/tour.md", tour),
+            (LIBRARY, library),
+        ]))
     }
 
     #[test]
     fn the_example_must_exist_and_be_that_of_the_library() {
         for readme in ["", "```rust\nwalk();\n```"] {
-            assert_eq!(places(&findings(readme, "")), ["README.md"]);
+            assert_eq!(finding_locations(&findings(readme, "")), ["README.md"]);
         }
     }
 
@@ -112,7 +116,7 @@ mod tests {
             `engine/` `a_b_c_d` `e_f_g_total`";
         assert_eq!(findings(README, good), [""; 0]);
         for bad in ["[a](README.md)", "[a](../../README.md)", "`ib.rs`", "`gone/`", "`h_i_j_k`"] {
-            assert_eq!(places(&findings(README, bad)), ["docs/tour.md"], "{bad}");
+            assert_eq!(finding_locations(&findings(README, bad)), ["docs/tour.md"], "{bad}");
         }
     }
 }

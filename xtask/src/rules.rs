@@ -68,7 +68,7 @@ pub const WITHOUT_CYCLES: &[(&str, Option<&str>)] = &[
 pub const GROUPS_OF_MODULES: &[&str] = &["psync"];
 
 /// A rule that forbids non-test code under certain paths from using certain names.
-pub struct Wall {
+pub struct NameRestriction {
     pub around: &'static [&'static str],
     pub except: &'static [&'static str],
     /// The forbidden code fragments, separated by spaces.
@@ -76,40 +76,40 @@ pub struct Wall {
     pub why: &'static str,
 }
 
-pub const WALLS: &[Wall] = &[
-    Wall {
+pub const WALLS: &[NameRestriction] = &[
+    NameRestriction {
         around: &["crates/engine/"],
         except: &["crates/engine/src/disk/os"],
         names: "std::fs SystemTime::now Instant::now",
         why: "only disk/os uses the operating system",
     },
-    Wall {
+    NameRestriction {
         around: &["crates/cluster/raft/src/"],
         except: &["crates/cluster/raft/src/seeds/"],
         names: "std::env std::fs std::io std::net std::process std::thread SystemTime Instant",
         why: "Raft is a pure function",
     },
-    Wall {
+    NameRestriction {
         around: &["crates/cluster/topology/"],
         except: &[],
         names: "std::env std::fs std::io std::process std::thread net::Tcp net::Udp \
                 SystemTime Instant UNIX_EPOCH",
         why: "the topology is pure data",
     },
-    Wall {
+    NameRestriction {
         around: &["crates/redis/resp/"],
         except: &[],
         names: "std::env std::fs std::net std::os std::process std::thread std::time tokio:: \
                 socket2:: rustix:: libc::",
         why: "the codec knows only bytes",
     },
-    Wall {
+    NameRestriction {
         around: &["crates/redis/commands/"],
         except: &[],
         names: "std::fs std::net std::os",
         why: "a command of a data type uses no files and no sockets",
     },
-    Wall {
+    NameRestriction {
         around: &["crates/redis/commands/", "crates/server/server/src/command/"],
         except: &[],
         names: "Found::Missing Found::Small Found::Large is_root is_large( CollectionId .queue() \

@@ -113,23 +113,23 @@ fn mark_tests(lines: &mut [Line]) {
     }
 }
 
-pub fn is_of_identifier(character: char) -> bool {
+pub fn is_identifier_char(character: char) -> bool {
     character.is_alphanumeric() || character == '_'
 }
 
 /// Splits code into identifiers and keywords, or prose into words.
 pub fn identifiers(text: &str) -> impl Iterator<Item = &str> {
-    text.split(|it| !is_of_identifier(it)).filter(|word| !word.is_empty())
+    text.split(|it| !is_identifier_char(it)).filter(|word| !word.is_empty())
 }
 
 /// Returns the identifier at the start of `text`, which may be empty.
 pub fn leading_identifier(text: &str) -> &str {
-    text.split(|it| !is_of_identifier(it)).next().unwrap_or_default()
+    text.split(|it| !is_identifier_char(it)).next().unwrap_or_default()
 }
 
 impl Line {
     /// Returns the name that follows a keyword such as `fn` on this line.
-    pub fn declared(&self, keyword: &str) -> Option<&str> {
+    pub fn declared_name(&self, keyword: &str) -> Option<&str> {
         let mut words = self.code.split(' ').skip_while(|word| *word != keyword);
         words.nth(1).map(leading_identifier)
     }

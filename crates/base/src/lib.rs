@@ -8,7 +8,7 @@
 //!
 //! For example, a worker that executes a command reads the [`clock`] to record its latency, starts
 //! a [`heap::HeapMeter`] to enforce the memory limit, and calls the command's handler inside
-//! [`containment::contain`].
+//! [`containment::contain_panic`].
 
 #![allow(missing_docs, reason = "only crates of this workspace use it")]
 

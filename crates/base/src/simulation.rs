@@ -27,7 +27,7 @@ macro_rules! planted_bugs {
         pub fn $name() -> bool {
             #[cfg(feature = "simulation")]
             {
-                aryavarth::planted::is_planted(aryavarth::planted::Planted::$bug)
+                aryavarth::planted::is_planted(aryavarth::planted::PlantedBug::$bug)
             }
             #[cfg(not(feature = "simulation"))]
             {

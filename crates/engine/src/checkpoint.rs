@@ -67,11 +67,11 @@ pub use self::load::Checkpoint;
 use crate::ids::{KeyspaceNumber, SegmentId, SegmentSlot};
 use crate::index::{Entry, TableNumber};
 use crate::log::end::LogEnd;
-use crate::log::segment::{HEADER_LENGTH as HEADER, Usage};
+use crate::log::segment::{HEADER_LENGTH as HEADER, SegmentUsage};
 use crate::options::Options;
 use crate::record::checksum;
 use crate::replicated::tables::Replicas;
-use crate::store::contents::Contents;
+use crate::store::contents::StoreContents;
 use crate::store::maintenance_lock::MaintenanceLock;
 use crate::store::signals::Signals;
 use crate::store::syncer::Syncer;
@@ -93,7 +93,7 @@ const INDEX_RATIO: u64 = 2;
 /// Decides when a checkpoint is due, and writes it.
 pub struct Checkpointer {
     options: Options,
-    contents: Arc<Contents>,
+    contents: Arc<StoreContents>,
     replicas: Arc<Replicas>,
     log_end: Arc<LogEnd>,
     syncer: Arc<Syncer>,
@@ -110,7 +110,7 @@ pub struct Checkpointer {
 impl Checkpointer {
     pub fn new(
         options: Options,
-        contents: Arc<Contents>,
+        contents: Arc<StoreContents>,
         replicas: Arc<Replicas>,
         log_end: Arc<LogEnd>,
         syncer: Arc<Syncer>,
@@ -135,7 +135,7 @@ impl Checkpointer {
     pub fn is_due(&self) -> bool {
         let index = self.contents.keyspaces.len() * size_of::<Entry>() as u64;
         let interval = self.options.checkpoint_interval.max(INDEX_RATIO * index);
-        self.uncovered() >= interval
+        self.uncovered_bytes() >= interval
     }
 
     /// Estimates the size of the next checkpoint in bytes, with a safety margin.
@@ -145,13 +145,13 @@ impl Checkpointer {
 
     /// Returns whether a checkpoint should be written on close, which is the case if the next
     /// startup would replay at least a quarter of `checkpoint_interval`.
-    pub fn is_worthwhile(&self) -> bool {
-        self.uncovered() * 4 >= self.options.checkpoint_interval
+    pub fn is_due_on_close(&self) -> bool {
+        self.uncovered_bytes() * 4 >= self.options.checkpoint_interval
     }
 
     /// Returns the number of log bytes that no checkpoint covers, including those that were
     /// replayed at startup.
-    fn uncovered(&self) -> u64 {
+    fn uncovered_bytes(&self) -> u64 {
         let since = self.log_end.written().saturating_sub(self.begun_at.load(Ordering::Relaxed));
         since + self.replayed.load(Ordering::Relaxed)
     }
@@ -159,7 +159,7 @@ impl Checkpointer {
 
 /// How much of a segment is read when the store is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Replay {
+pub enum ReplayExtent {
     /// Only the part that the checkpoint does not cover is read.
     Rest = 0,
     /// The whole segment is read, because a replicated log needs entries or states in it, or
@@ -169,24 +169,24 @@ pub enum Replay {
 
 /// The metadata that a checkpoint stores for each segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SegmentRecord {
+pub struct CheckpointedSegment {
     pub id: SegmentId,
     /// The slot number by which the checkpoint's index entries refer to this segment.
     pub slot: SegmentSlot,
     /// All records below this offset are reflected in the checkpoint's index entries.
     pub covered: u64,
-    pub replay: Replay,
+    pub replay: ReplayExtent,
     /// The length of the file that is known to be synced.
     pub synced: u64,
-    pub usage: Usage,
+    pub usage: SegmentUsage,
 }
 
-impl SegmentRecord {
+impl CheckpointedSegment {
     /// Returns the offset at which recovery starts reading the segment.
     pub fn replay_start(&self) -> u64 {
         match self.replay {
-            Replay::Rest => self.covered,
-            Replay::Whole => HEADER,
+            ReplayExtent::Rest => self.covered,
+            ReplayExtent::Whole => HEADER,
         }
     }
 }

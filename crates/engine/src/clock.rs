@@ -46,7 +46,7 @@ use crate::options::Timekeeper;
 pub const LEAD: Duration = Duration::from_secs(2);
 /// Deviations below this many milliseconds are treated as zero, because even correct clocks differ
 /// slightly between nodes, and a client must read back exactly the deadline that it set.
-const NOTICEABLE: u64 = 1_000;
+const MIN_DEVIATION_MILLIS: u64 = 1_000;
 /// The manifest is updated immediately if the clock deviation changes by this many milliseconds.
 const WORTH_RECORDING: u64 = 100;
 
@@ -93,7 +93,7 @@ const UNKNOWN: i64 = i64::MIN;
 
 /// A reading of the expiry clock.
 #[derive(Clone, Copy, Debug)]
-pub struct Moment {
+pub struct ClockReading {
     /// The current time, against which deadlines are compared.
     pub now: UnixMillis,
     /// The time from which a newly set TTL is measured. It is later than `now` while the clock is
@@ -109,7 +109,7 @@ impl ExpiryClock {
         timekeeper: Timekeeper,
     ) -> ExpiryClock {
         let wall = disk.wall_clock();
-        let mut start = plus(wall, record.deviation);
+        let mut start = add_millis(wall, record.deviation);
         if start.0 + (LEAD.as_millis() as u64) < record.time.0 {
             // The wall clock has been set back since the manifest was written, so the downtime is
             // unknown.
@@ -137,24 +137,24 @@ impl ExpiryClock {
 
     /// Returns the current time on the expiry clock.
     pub fn now(&self) -> UnixMillis {
-        self.moment().now
+        self.reading().now
     }
 
     /// Returns the current time, together with the time from which new TTLs are measured.
-    pub(crate) fn moment(&self) -> Moment {
+    pub(crate) fn reading(&self) -> ClockReading {
         if !self.is_set.load(Ordering::Acquire) {
-            return Moment { now: UnixMillis(0), beginning: self.running() };
+            return ClockReading { now: UnixMillis(0), beginning: self.free_running_time() };
         }
-        let running = self.running();
+        let running = self.free_running_time();
         let shown = running.0.min(self.limit());
         let now = UnixMillis(self.latest.fetch_max(shown, Ordering::Relaxed).max(shown));
-        Moment { now, beginning: now.max(running) }
+        ClockReading { now, beginning: now.max(running) }
     }
 
     /// Returns the time on the expiry clock, ignoring its ceiling and the effect of
     /// [`raise`](ExpiryClock::raise). Until the cluster has agreed on the time, this is the local
     /// machine's estimate.
-    pub fn running(&self) -> UnixMillis {
+    pub fn free_running_time(&self) -> UnixMillis {
         let monotonic = self.disk.monotonic().as_millis() as i64;
         UnixMillis(monotonic.saturating_add(self.offset.load(Ordering::Acquire)).max(0) as u64)
     }
@@ -172,34 +172,34 @@ impl ExpiryClock {
     // --- Conversion to and from wall-clock time ---
 
     /// Returns how many milliseconds the expiry clock is ahead of this machine's wall clock.
-    pub fn deviation(&self) -> i64 {
-        self.running().0 as i64 - self.disk.wall_clock().0 as i64
+    pub fn wall_clock_deviation(&self) -> i64 {
+        self.free_running_time().0 as i64 - self.disk.wall_clock().0 as i64
     }
 
     /// Returns the offset in milliseconds that converts wall-clock time to expiry-clock time. It is
     /// zero unless a wall clock has been wrong.
-    pub fn time_of_day_deviation(&self) -> i64 {
+    pub fn wall_time_offset(&self) -> i64 {
         self.shown_deviation.load(Ordering::Relaxed)
     }
 
     /// Converts a wall-clock timestamp to an expiry-clock timestamp.
-    pub fn at_time_of_day(&self, time_of_day: UnixMillis) -> UnixMillis {
-        plus(time_of_day, self.time_of_day_deviation())
+    pub fn to_expiry_time(&self, time_of_day: UnixMillis) -> UnixMillis {
+        add_millis(time_of_day, self.wall_time_offset())
     }
 
     /// Converts an expiry-clock timestamp to a wall-clock timestamp.
-    pub fn time_of_day(&self, time: UnixMillis) -> UnixMillis {
-        plus(time, -self.time_of_day_deviation())
+    pub fn to_wall_time(&self, time: UnixMillis) -> UnixMillis {
+        add_millis(time, -self.wall_time_offset())
     }
 
     /// Updates the deviation if the wall clock has been adjusted. This is called periodically.
     pub(crate) fn update_deviation(&self) {
         let agreed = self.agreed_deviation.load(Ordering::Relaxed);
-        let now = if agreed == UNKNOWN { self.deviation() } else { agreed };
+        let now = if agreed == UNKNOWN { self.wall_clock_deviation() } else { agreed };
         let shown = self.shown_deviation.load(Ordering::Relaxed);
-        if now.unsigned_abs() < NOTICEABLE {
+        if now.unsigned_abs() < MIN_DEVIATION_MILLIS {
             self.shown_deviation.store(0, Ordering::Relaxed);
-        } else if now.abs_diff(shown) >= NOTICEABLE {
+        } else if now.abs_diff(shown) >= MIN_DEVIATION_MILLIS {
             self.shown_deviation.store(now, Ordering::Relaxed);
         }
     }
@@ -221,7 +221,7 @@ impl ExpiryClock {
         }
         // Keys that this node reported as expired before it stopped must stay expired, unless its
         // clock was wrong.
-        let running = self.running().0;
+        let running = self.free_running_time().0;
         let recorded = self.recorded.load(Ordering::Relaxed);
         let is_plausible = recorded <= running + LEAD.as_millis() as u64;
         self.latest.store(if is_plausible { recorded } else { running }, Ordering::Relaxed);
@@ -263,14 +263,14 @@ impl ExpiryClock {
     // --- Persistence in the manifest ---
 
     /// Remembers that `record` is now stored in the manifest.
-    pub(crate) fn note_recorded(&self, record: ClockRecord) {
+    pub(crate) fn mark_recorded(&self, record: ClockRecord) {
         self.recorded.store(record.time.0, Ordering::Relaxed);
         self.recorded_deviation.store(record.deviation, Ordering::Relaxed);
     }
 
     /// Returns whether a key that was reported as expired would be live again if the clock
     /// restarted from the time in the manifest.
-    pub(crate) fn is_ahead_of_record(&self) -> bool {
+    pub(crate) fn is_ahead_of_manifest(&self) -> bool {
         self.shown.load(Ordering::Relaxed) > self.recorded.load(Ordering::Relaxed)
     }
 
@@ -278,32 +278,32 @@ impl ExpiryClock {
     /// restart, an unrecorded adjustment would be mistaken for downtime.
     pub(crate) fn has_new_deviation(&self) -> bool {
         let recorded = self.recorded_deviation.load(Ordering::Relaxed);
-        self.is_set() && self.deviation().abs_diff(recorded) >= WORTH_RECORDING
+        self.is_set() && self.wall_clock_deviation().abs_diff(recorded) >= WORTH_RECORDING
     }
 
     /// Returns the current time and its deviation from the wall clock, or the values from the
     /// manifest if the clock is not set.
-    pub(crate) fn record(&self) -> ClockRecord {
+    pub(crate) fn current_state(&self) -> ClockRecord {
         if !self.is_set() {
             return ClockRecord {
                 time: UnixMillis(self.recorded.load(Ordering::Relaxed)),
                 deviation: self.recorded_deviation.load(Ordering::Relaxed),
             };
         }
-        ClockRecord { time: self.now(), deviation: self.deviation() }
+        ClockRecord { time: self.now(), deviation: self.wall_clock_deviation() }
     }
 
     /// Returns the clock state to write to the manifest, whose time may be up to `LEAD` in the
     /// future.
-    pub(crate) fn to_record(&self) -> ClockRecord {
-        let record = self.record();
+    pub(crate) fn state_for_manifest(&self) -> ClockRecord {
+        let record = self.current_state();
         let pledged = UnixMillis(self.pledged.load(Ordering::Relaxed));
         ClockRecord { time: record.time.max(pledged), ..record }
     }
 
     /// Advances the time to be recorded in the manifest if the clock has nearly caught up with it.
     /// Returns whether the manifest must be saved.
-    pub(crate) fn pledge(&self) -> bool {
+    pub(crate) fn extend_lead(&self) -> bool {
         if !self.is_set() {
             return false;
         }
@@ -311,7 +311,7 @@ impl ExpiryClock {
         let lead = LEAD.as_millis() as u64;
         // The clock may be paused after an unclean shutdown. Use the free-running time, so that the
         // recorded time is not pushed even further ahead.
-        let running = self.running().0.min(self.limit());
+        let running = self.free_running_time().0.min(self.limit());
         let short = self.pledged.load(Ordering::Relaxed) < now.max(running + lead / 2);
         if short {
             self.pledged.store(now.max(running + lead), Ordering::Relaxed);
@@ -321,14 +321,14 @@ impl ExpiryClock {
 
     /// Stops recording a future time in the manifest, because a clean shutdown can record the exact
     /// time. Returns whether a future time had been set.
-    pub(crate) fn withdraw_pledge(&self) -> bool {
+    pub(crate) fn cancel_lead(&self) -> bool {
         self.pledged.swap(0, Ordering::Relaxed) > 0
     }
 }
 
 /// Adds a signed number of milliseconds to a timestamp, saturating at the limits of the storable
 /// range.
-fn plus(moment: UnixMillis, milliseconds: i64) -> UnixMillis {
+fn add_millis(moment: UnixMillis, milliseconds: i64) -> UnixMillis {
     const FARTHEST: u64 = i64::MAX as u64;
     match moment.0.checked_add_signed(milliseconds) {
         Some(sum) if milliseconds > 0 => UnixMillis(sum.min(FARTHEST.max(moment.0))),
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn it_stands_still_at_its_ceiling_and_never_goes_back() {
+    fn the_clock_stops_at_its_ceiling_and_never_goes_backward() {
         let disk = SimDisk::new();
         let wall = disk.wall_clock();
         let clock = open(&disk, record(0));
@@ -361,7 +361,7 @@ mod tests {
         assert_eq!(clock.now().0, wall.0 - 5);
         clock.set_ceiling(Some(UnixMillis(wall.0 - 9)));
         assert_eq!(clock.now().0, wall.0 - 5);
-        assert_eq!(clock.moment().beginning, wall);
+        assert_eq!(clock.reading().beginning, wall);
         clock.set_ceiling(None);
         assert!(clock.now() >= wall);
         clock.raise(UnixMillis(wall.0 + 1_000_000));
@@ -369,13 +369,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_recorded_is_ahead_of_now_and_not_of_what_was_recorded_before() {
+    fn the_recorded_lead_does_not_accumulate_across_restarts() {
         let disk = SimDisk::new();
         let wall = disk.wall_clock().0;
         let recorded = |latest| {
             let clock = open(&disk, record(latest));
-            clock.pledge();
-            clock.to_record().time.0
+            clock.extend_lead();
+            clock.state_for_manifest().time.0
         };
         let lead = LEAD.as_millis() as u64;
         assert_eq!(recorded(0), wall + lead);
@@ -398,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_wrong_for_a_moment_freezes_nothing() {
+    fn a_briefly_wrong_wall_clock_does_not_freeze_expiry() {
         let disk = SimDisk::new();
         let start = disk.wall_clock().0;
         let mut last = record(start);
@@ -412,14 +412,14 @@ mod tests {
             disk.advance(Duration::from_secs(1));
             assert_eq!(clock.now().0, before + 1000, "it goes on");
             let deadline = UnixMillis(disk.wall_clock().0 + 5000);
-            assert_eq!(clock.at_time_of_day(deadline).0, clock.now().0 + 5000);
-            assert_eq!(clock.time_of_day(clock.at_time_of_day(deadline)), deadline);
-            last = clock.to_record();
+            assert_eq!(clock.to_expiry_time(deadline).0, clock.now().0 + 5000);
+            assert_eq!(clock.to_wall_time(clock.to_expiry_time(deadline)), deadline);
+            last = clock.state_for_manifest();
         }
     }
 
     #[test]
-    fn the_time_between_two_processes_is_that_of_the_wall_clock() {
+    fn downtime_is_measured_with_the_wall_clock() {
         let disk = SimDisk::new();
         let start = disk.wall_clock().0;
         let ahead = ClockRecord { time: UnixMillis(start + DAY), deviation: DAY as i64 };
@@ -434,7 +434,7 @@ mod tests {
         disk.set_wall_clock(UnixMillis(start + DAY));
         let clock = ExpiryClock::new(Arc::new(disk.clone()), record(start), Timekeeper::Cluster);
         assert_eq!(clock.now().0, 0);
-        assert_eq!(clock.to_record(), record(start));
+        assert_eq!(clock.state_for_manifest(), record(start));
         clock.set(-(DAY as i64));
         assert_eq!(clock.now().0, start);
         disk.advance(Duration::from_secs(1));

@@ -44,8 +44,8 @@ pub mod backpressure;
 mod choose;
 mod compressor;
 mod deferred;
-mod fate;
-mod gather;
+mod defragment;
+mod disposition;
 mod parts;
 mod rewrite;
 mod sample;
@@ -56,34 +56,34 @@ mod survivors;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use self::choose::{IDLE_TRIGGER, Survey};
-pub use self::gather::Gathering;
-pub use self::survivors::Survivors;
+use self::choose::{IDLE_TRIGGER, SegmentSurvey};
+pub use self::defragment::Defragmenter;
+pub use self::survivors::CompactionWriter;
 use crate::checkpoint::Checkpointer;
-use crate::error::{Error, Result, unless_full};
+use crate::error::{Error, Result, ignore_disk_full};
 use crate::keyspaces::blind;
 use crate::log::end::LogEnd;
-use crate::log::reserve::Fullness;
+use crate::log::reserve::DiskFullness;
 use crate::log::{Segment, Segments};
 use crate::options::{Maintenance, Options};
 use crate::replicated::tables::Replicas;
-use crate::store::contents::Contents;
+use crate::store::contents::StoreContents;
 use crate::store::maintenance_lock::MaintenanceLock;
 use crate::store::signals::Signals;
 use crate::store::syncer::Syncer;
 use crate::throttle::Throttle;
 
 /// Minimum number of stale bytes for which an idle store seals an open segment early.
-const WORTHWHILE: u64 = 1 << 20;
+const MIN_STALE_BYTES_TO_SEAL: u64 = 1 << 20;
 /// `Maintenance::OnClose` skips compaction if there are no more than this many stale bytes.
-const NEGLIGIBLE: u64 = 4 << 20;
+const NEGLIGIBLE_STALE_BYTES: u64 = 4 << 20;
 /// How readily defragmentation and compression yield to other threads, from 0 to 1. They yield less
 /// than ordinary compaction, because read performance depends on their results.
 const REARRANGE_YIELDING: f64 = 0.25;
 
 /// The goal of a compaction run, which determines how aggressively it reclaims space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Effort {
+pub enum CompactionGoal {
     /// Reduce stale data to the percentage that the options allow.
     Busy,
     /// Reduce stale data below the configured percentage, because the store is idle.
@@ -122,12 +122,12 @@ pub struct Progress {
     pub total: u64,
 }
 
-/// Chooses segments and rewrites them. Its output state, [`Survivors`], is protected by the
+/// Chooses segments and rewrites them. Its output state, [`CompactionWriter`], is protected by the
 /// maintenance lock.
 pub struct Compactor {
     pub options: Options,
     pub segments: Arc<Segments>,
-    pub contents: Arc<Contents>,
+    pub contents: Arc<StoreContents>,
     pub replicas: Arc<Replicas>,
     pub log_end: Arc<LogEnd>,
     pub syncer: Arc<Syncer>,
@@ -151,18 +151,22 @@ impl Compactor {
     /// # Errors
     /// Returns [`Error::DiskFull`] if space runs out, in which case nothing is lost. Any other
     /// error fences the store against further writes.
-    pub fn run_background(&self, effort: Effort) -> Result<Compacted> {
-        if effort == Effort::Idle {
-            self.end_stale_segments(&mut self.maintenance.lock(), |segment| {
+    pub fn run_background(&self, effort: CompactionGoal) -> Result<Compacted> {
+        if effort == CompactionGoal::Idle {
+            self.seal_stale_segments(&mut self.maintenance.lock(), |segment| {
                 let stale = segment.usage().stale;
-                stale >= WORTHWHILE && stale * 100 >= segment.records_length() * IDLE_TRIGGER
+                stale >= MIN_STALE_BYTES_TO_SEAL
+                    && stale * 100 >= segment.records_length() * IDLE_TRIGGER
             })?;
         }
         let mut survivors = self.maintenance.lock();
         let mut done = Compacted::default();
-        if let Some(victim) =
-            Survey::of(&self.segments).choose(self, survivors.output(), effort, None)
-        {
+        if let Some(victim) = SegmentSurvey::of(&self.segments).choose_victim(
+            self,
+            survivors.output_segment_id(),
+            effort,
+            None,
+        ) {
             survivors.compact(self, &victim, effort, &mut done)?;
         }
         Ok(done)
@@ -170,20 +174,20 @@ impl Compactor {
 
     /// Seals the open segments that match `is_stale`. An idle store would never fill them, so their
     /// stale data could otherwise never be reclaimed.
-    fn end_stale_segments(
+    fn seal_stale_segments(
         &self,
-        survivors: &mut Survivors,
+        survivors: &mut CompactionWriter,
         is_stale: impl Fn(&Segment) -> bool,
     ) -> Result<()> {
         if survivors.output.as_ref().is_some_and(|output| is_stale(&output.segment)) {
             survivors.seal(&self.segments)?;
         }
         let mut appender = self.log_end.lock();
-        if appender.active().is_some_and(|active| is_stale(active)) {
+        if appender.active_segment().is_some_and(|active| is_stale(active)) {
             appender.retire_active_if_used();
         }
         drop(appender);
-        self.syncer.seal_filled()
+        self.syncer.seal_full_segments()
     }
 
     /// Runs compaction for `Maintenance::OnClose` if the log is more than about 2.5 times the size
@@ -196,7 +200,7 @@ impl Compactor {
         if written == 0 || !self.has_much_stale() {
             return Ok(());
         }
-        self.end_stale_segments(&mut self.maintenance.lock(), |segment| {
+        self.seal_stale_segments(&mut self.maintenance.lock(), |segment| {
             segment.usage().stale * 2 > segment.records_length()
         })?;
         let mut survivors = self.maintenance.lock();
@@ -204,15 +208,18 @@ impl Compactor {
         let mut done = Compacted::default();
         let mut copied = 0;
         while self.has_much_stale() && copied <= written {
-            let Some(victim) =
-                Survey::of(&self.segments).choose(self, survivors.output(), Effort::Idle, newest)
-            else {
+            let Some(victim) = SegmentSurvey::of(&self.segments).choose_victim(
+                self,
+                survivors.output_segment_id(),
+                CompactionGoal::Idle,
+                newest,
+            ) else {
                 break;
             };
             let usage = victim.segment.usage();
             copied += victim.segment.records_length().saturating_sub(usage.stale).max(1);
             let before = done.segments;
-            survivors.compact(self, &victim, Effort::Idle, &mut done)?;
+            survivors.compact(self, &victim, CompactionGoal::Idle, &mut done)?;
             if done.segments == before {
                 // The segment is corrupt, or the store is being closed.
                 break;
@@ -222,24 +229,24 @@ impl Compactor {
     }
 
     fn has_much_stale(&self) -> bool {
-        let survey = Survey::of(&self.segments);
-        let stale: u64 = survey.all.iter().map(|segment| survey.garbage(segment)).sum();
+        let survey = SegmentSurvey::of(&self.segments);
+        let stale: u64 = survey.all.iter().map(|segment| survey.reclaimable_bytes(segment)).sum();
         let live = survey.records_length().saturating_sub(stale);
-        stale > (live + live / 2).max(NEGLIGIBLE)
+        stale > (live + live / 2).max(NEGLIGIBLE_STALE_BYTES)
     }
 
     /// Compacts the whole log within the configured I/O budget, and reports its progress.
     pub fn run_full(&self, progress: &mut dyn FnMut(Progress)) -> Result<Compacted> {
         self.log_end.lock().retire_active_if_used();
-        self.syncer.seal_filled()?;
+        self.syncer.seal_full_segments()?;
         let first = self.compact_all(progress)?;
         // A second pass can drop the tombstones that were only needed for the segments just
         // removed.
         self.maintenance.lock().seal(&self.segments)?;
         let second = self.compact_all(progress)?;
         self.free_removed_files();
-        let third = self.shrink_all(progress)?;
-        let fourth = Gathering::run_full(self, progress)?;
+        let third = self.compress_all_segments(progress)?;
+        let fourth = Defragmenter::run_full(self, progress)?;
         // If this fails for lack of space, the disk reserve is restored later.
         let _ = self.segments.restore_reserve(0);
         let passes = [first, second, third, fourth];
@@ -260,12 +267,15 @@ impl Compactor {
         let mut too_large = Vec::new();
         let mut full = None;
         while !self.signals.is_stopping() {
-            let survey = Survey::of(&self.segments).without(&too_large);
-            let Some(victim) = survey.choose(self, None, Effort::Full, newest) else { break };
+            let survey = SegmentSurvey::of(&self.segments).without(&too_large);
+            let Some(victim) = survey.choose_victim(self, None, CompactionGoal::Full, newest)
+            else {
+                break;
+            };
             let length = victim.segment.records_length();
             state.total = state.done + length;
             progress(state);
-            match survivors.compact(self, &victim, Effort::Full, &mut done) {
+            match survivors.compact(self, &victim, CompactionGoal::Full, &mut done) {
                 Err(error @ Error::DiskFull { .. }) => {
                     too_large.push(victim.segment.id);
                     full = Some(error);
@@ -274,7 +284,7 @@ impl Compactor {
             }
             state.done += length;
             drop((survey, victim));
-            if self.lacks_space() && !self.await_removed_files() {
+            if self.is_low_on_disk_space() && !self.await_removed_files() {
                 // A reader is keeping the removed files alive, so further copies would only fill
                 // the disk.
                 break;
@@ -286,21 +296,25 @@ impl Compactor {
     /// Marks records that have been copied elsewhere as stale, so that compaction can reclaim them.
     /// The caller must hold the maintenance lock.
     fn count_originals_as_stale(&self) {
-        self.segments.all().iter().for_each(|segment| segment.count_originals_as_stale());
+        self.segments.all().iter().for_each(|segment| segment.count_copied_as_stale());
     }
 
     /// Writes a checkpoint if one becomes due during a long compaction. Postponing it would let the
     /// startup time grow with the log. A full disk is not an error, because the compaction may yet
     /// free enough space.
-    fn checkpoint_if_due(&self, survivors: &mut Survivors, effort: Effort) -> Result<()> {
+    fn checkpoint_if_due(
+        &self,
+        survivors: &mut CompactionWriter,
+        effort: CompactionGoal,
+    ) -> Result<()> {
         if self.options.maintenance != Maintenance::Background {
             return Ok(());
         }
         if self.checkpointer.is_due() {
-            unless_full(match effort {
+            ignore_disk_full(match effort {
                 // Defragmentation and compression trigger many checkpoints, which would dominate
                 // their running time at the usual slow rate.
-                Effort::Gather | Effort::Shrink => {
+                CompactionGoal::Gather | CompactionGoal::Shrink => {
                     self.checkpointer.write_throttled(survivors, self.throttle(effort))
                 }
                 _ => self.checkpointer.write_during_maintenance(survivors),
@@ -312,28 +326,30 @@ impl Compactor {
 
     /// Creates the throttle for a compaction run. Compaction yields to all other threads when it
     /// has little to do, and yields less as stale data accumulates.
-    fn throttle(&self, effort: Effort) -> Throttle<'_> {
-        let survey = Survey::of(&self.segments);
+    fn throttle(&self, effort: CompactionGoal) -> Throttle<'_> {
+        let survey = SegmentSurvey::of(&self.segments);
         let total = survey.records_length();
         let stale: u64 = survey.all.iter().map(|segment| segment.usage().stale).sum();
-        let is_urgent = stale * 2 > total && total > 4 * self.segments.usual_size();
-        let is_urgent = is_urgent || matches!(effort, Effort::ForWrites | Effort::ForRemoves);
+        let is_urgent = stale * 2 > total && total > 4 * self.segments.typical_segment_size();
+        let is_urgent =
+            is_urgent || matches!(effort, CompactionGoal::ForWrites | CompactionGoal::ForRemoves);
         let budget = if is_urgent { u64::MAX } else { self.options.compaction_budget };
         let yielding = match effort {
-            Effort::Busy => 1.0 - urgency(stale, total, self.options.compaction_trigger),
-            Effort::Gather | Effort::Shrink => REARRANGE_YIELDING,
+            CompactionGoal::Busy => 1.0 - urgency(stale, total, self.options.compaction_trigger),
+            CompactionGoal::Gather | CompactionGoal::Shrink => REARRANGE_YIELDING,
             _ => 0.0,
         };
         Throttle::new(&self.segments, &self.signals, self.options.maintenance, budget)
-            .yielding(yielding)
+            .with_cpu_yielding(yielding)
     }
 
     /// Returns whether the disk is so full that compaction should reclaim whatever it can.
-    pub fn lacks_space(&self) -> bool {
+    pub fn is_low_on_disk_space(&self) -> bool {
         // With replication, start one level earlier, because leaders already reject writes at
-        // `Fullness::Tight`.
+        // `DiskFullness::Tight`.
         let is_early = self.saves_space() && self.replicas.in_use();
-        self.segments.reserve.look() >= if is_early { Fullness::Nearly } else { Fullness::Tight }
+        self.segments.reserve.refresh_fullness()
+            >= if is_early { DiskFullness::Nearly } else { DiskFullness::Tight }
     }
 
     fn saves_space(&self) -> bool {

@@ -72,7 +72,7 @@ pub enum Error {
     #[error(
         "{path} has files that do not belong to a store: {}; choose another directory for the store, \
          or move these files",
-        listed(.files)
+        abbreviated_list(.files)
     )]
     ForeignFiles {
         /// The folder that contains the unrecognized files.
@@ -100,7 +100,7 @@ pub enum Error {
     /// this one.
     #[error(
         "the copy needs {}, {path} has {} free; nothing was left there",
-        readable(*.needed), readable(*.free)
+        human_size(*.needed), human_size(*.free)
     )]
     CopyTooLarge {
         /// The target directory of the copy.
@@ -132,7 +132,7 @@ pub enum Error {
     },
     /// A precondition of the batch does not hold, so nothing was written. Use the current entry to
     /// decide whether to retry.
-    #[error("the condition on key \"{}\" does not hold: nothing was written", shown(.key))]
+    #[error("the condition on key \"{}\" does not hold: nothing was written", printable_key(.key))]
     Mismatch {
         /// The key whose precondition failed.
         key: Vec<u8>,
@@ -181,7 +181,7 @@ pub enum Error {
     DefaultKeyspace,
     /// The key or value of an entry cannot be decoded with the types of the
     /// [`TypedKeyspace`](crate::TypedKeyspace). Use the types that it was written with.
-    #[error("the entry of key \"{}\" was not written with the types of the keyspace", shown(.key))]
+    #[error("the entry of key \"{}\" was not written with the types of the keyspace", printable_key(.key))]
     WrongType {
         /// The raw key of the entry that could not be decoded.
         key: Vec<u8>,
@@ -320,7 +320,7 @@ fn holder(pid: Option<u32>) -> String {
 }
 
 /// Formats the first few names of a list, followed by a count of the rest.
-fn listed(names: &[String]) -> String {
+fn abbreviated_list(names: &[String]) -> String {
     const MOST: usize = 5;
     let first = names[..names.len().min(MOST)].join(", ");
     match names.len().saturating_sub(MOST) {
@@ -330,7 +330,7 @@ fn listed(names: &[String]) -> String {
 }
 
 /// Formats a key for an error message, truncating it and escaping unprintable bytes.
-fn shown(key: &[u8]) -> String {
+fn printable_key(key: &[u8]) -> String {
     const LONGEST: usize = 64;
     let start = key[..key.len().min(LONGEST)].escape_ascii();
     if key.len() > LONGEST { format!("{start}…") } else { start.to_string() }
@@ -347,7 +347,7 @@ fn store_argument(file: &Path) -> String {
 }
 
 /// Formats a size, for example `24.00 MiB`.
-fn readable(bytes: u64) -> String {
+fn human_size(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
     let mut size = bytes as f64 / 1024.0;
     let mut unit = 0;
@@ -418,7 +418,7 @@ impl Error {
 
     /// Returns whether access to a file was denied, because of missing permissions or a read-only
     /// file system.
-    pub fn is_access_refused(&self) -> bool {
+    pub fn is_access_denied(&self) -> bool {
         matches!(self, Error::Io { source, .. } if matches!(
             source.kind(),
             io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem
@@ -426,7 +426,7 @@ impl Error {
     }
 
     /// Returns whether the error was caused by a missing file.
-    pub(crate) fn is_gone(&self) -> bool {
+    pub(crate) fn is_not_found(&self) -> bool {
         matches!(self, Error::Io { source, .. } if source.0.kind() == io::ErrorKind::NotFound)
     }
 
@@ -459,7 +459,7 @@ impl From<Error> for io::Error {
 }
 
 /// Ignores a disk-full error, for optional work such as speeding up the next startup.
-pub(crate) fn unless_full(outcome: Result<()>) -> Result<()> {
+pub(crate) fn ignore_disk_full(outcome: Result<()>) -> Result<()> {
     match outcome {
         Err(Error::DiskFull { .. }) => Ok(()),
         outcome => outcome,
@@ -467,7 +467,7 @@ pub(crate) fn unless_full(outcome: Result<()>) -> Result<()> {
 }
 
 /// Ignores errors caused by corrupt or unreadable data, for optional work.
-pub(crate) fn unless_unreadable(outcome: Result<()>) -> Result<()> {
+pub(crate) fn ignore_unreadable(outcome: Result<()>) -> Result<()> {
     match outcome {
         Err(error) if error.is_corruption() || error.is_unreadable() => Ok(()),
         outcome => outcome,

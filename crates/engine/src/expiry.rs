@@ -22,47 +22,47 @@ use crate::keyspaces::{KeyspaceState, blind};
 use crate::log::Segments;
 use crate::log::commit::Change;
 use crate::reclaim::{Guard, pin};
-use crate::store::contents::Contents;
-use crate::store::meter::Reporter;
+use crate::store::contents::StoreContents;
+use crate::store::meter::MeterReporter;
 
 #[cfg(feature = "server")]
-pub use soon::Removal;
-pub use soon::{ExpiringKey, ExpiringSoon};
+pub use soon::ExpiryRemoval;
+pub use soon::{ExpiringKey, ExpirySchedule};
 #[cfg(feature = "server")]
 pub use watcher::DeadlineWatcher;
-use watcher::{Period, Watching};
+use watcher::{DeadlineNotifier, SweepPeriod};
 
 /// Number of index parts swept per round, where a part is one hash table or a run of ordered keys.
 /// The default keyspace takes 64 rounds, and any other hashed keyspace takes one.
-const PARTS_A_ROUND: usize = 64;
+const PARTS_PER_ROUND: usize = 64;
 /// Number of keys of an ordered keyspace that are swept as one part.
 const KEYS_IN_PART: usize = 1024;
 /// Minimum number of keys visited per round in the first pass, so that a small store is swept
 /// completely right after startup.
-const KEYS_A_FIRST_ROUND: usize = 1 << 13;
+const FIRST_PASS_KEYS_PER_ROUND: usize = 1 << 13;
 /// Maximum number of expired keys removed in one step, which bounds how long writers may have to
 /// wait.
-const REMOVED_AT_ONCE: usize = 1 << 12;
+const MAX_REMOVALS_PER_STEP: usize = 1 << 12;
 
 /// Removes expired keys from the indexes.
 pub struct Expirer {
-    contents: Arc<Contents>,
+    contents: Arc<StoreContents>,
     /// The keys whose deadlines are near.
-    pub soon: ExpiringSoon,
-    pub watching: Watching,
+    pub soon: ExpirySchedule,
+    pub watching: DeadlineNotifier,
     /// Number of expired keys removed since the store was opened.
     pub removed: AtomicU64,
 }
 
 /// The position of the incremental scan for expired keys.
 #[derive(Debug)]
-pub struct Sweep {
+pub struct ExpirySweep {
     keyspace: KeyspaceNumber,
     /// The next table to sweep in a hashed keyspace, or the rank of the next key in an ordered one.
     next: u64,
     pass: Pass,
     /// The watcher period in which the current pass began.
-    began_in: Period,
+    began_in: SweepPeriod,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,34 +71,36 @@ enum Pass {
     Later,
 }
 
-impl Default for Sweep {
-    fn default() -> Sweep {
-        Sweep {
+impl Default for ExpirySweep {
+    fn default() -> ExpirySweep {
+        ExpirySweep {
             keyspace: KeyspaceNumber::DEFAULT,
             next: 0,
             pass: Pass::First,
-            began_in: Period::default(),
+            began_in: SweepPeriod::default(),
         }
     }
 }
 
-impl Sweep {
+impl ExpirySweep {
     /// Runs one round of the sweep, stopping early if the pass is complete.
     pub fn step(&mut self, expirer: &Expirer) {
-        if expirer.soon.is_paused() || !anything_expires(&expirer.contents.segments) {
+        if expirer.soon.is_paused() || !has_expiring_records(&expirer.contents.segments) {
             return;
         }
         let keyspaces = expirer.contents.keyspaces.all();
         let mut parts = 0;
         let mut keys = 0;
-        while parts < PARTS_A_ROUND || (self.pass == Pass::First && keys < KEYS_A_FIRST_ROUND) {
+        while parts < PARTS_PER_ROUND
+            || (self.pass == Pass::First && keys < FIRST_PASS_KEYS_PER_ROUND)
+        {
             parts += 1;
             // The keyspace may have been dropped since the last round.
             let next = keyspaces.partition_point(|keyspace| keyspace.number < self.keyspace);
             let Some(keyspace) = keyspaces.get(next) else {
                 expirer.watching.end_pass(self.began_in);
                 let began_in = expirer.watching.period();
-                *self = Sweep { pass: Pass::Later, began_in, ..Sweep::default() };
+                *self = ExpirySweep { pass: Pass::Later, began_in, ..ExpirySweep::default() };
                 return;
             };
             if keyspace.number != self.keyspace {
@@ -115,11 +117,11 @@ impl Sweep {
 }
 
 impl Expirer {
-    pub fn new(contents: Arc<Contents>, buffer_size: u64) -> Expirer {
+    pub fn new(contents: Arc<StoreContents>, buffer_size: u64) -> Expirer {
         Expirer {
             contents,
-            soon: ExpiringSoon::within(buffer_size),
-            watching: Watching::default(),
+            soon: ExpirySchedule::within(buffer_size),
+            watching: DeadlineNotifier::default(),
             removed: AtomicU64::new(0),
         }
     }
@@ -129,7 +131,7 @@ impl Expirer {
     #[inline]
     pub fn note(&self, key: &[u8], change: &Change, deadline: UnixMillis) {
         self.watching.found(key, deadline);
-        if !self.soon.is_near(deadline) {
+        if !self.soon.is_within_horizon(deadline) {
             return;
         }
         let keyspace = change.keyspace;
@@ -154,7 +156,7 @@ impl Expirer {
         if self.soon.is_paused() {
             return;
         }
-        let due = self.soon.take_due(self.contents.segments.clock.now(), REMOVED_AT_ONCE);
+        let due = self.soon.take_due(self.contents.segments.clock.now(), MAX_REMOVALS_PER_STEP);
         let guard = pin();
         for key in due {
             let (ExpiringKey::Hashed { keyspace, .. } | ExpiringKey::Ordered { keyspace, .. }) =
@@ -180,7 +182,7 @@ impl Expirer {
     pub fn sweep_all(&self) -> u64 {
         // Ignore corruption here, because it is reported when the affected key is read.
         let _ = blind::verify_all(&self.contents.segments, &self.contents.keyspaces);
-        if !anything_expires(&self.contents.segments) {
+        if !has_expiring_records(&self.contents.segments) {
             return 0;
         }
         let began_in = self.watching.period();
@@ -246,7 +248,7 @@ impl Expirer {
         });
         let Ok((length, Some(expires_at), expired)) = read else { return Visited::Lasting };
         let Some(key) = expired else { return Visited::Expires(expires_at) };
-        if !Reporter(&self.contents).remove_expired(
+        if !MeterReporter(&self.contents).remove_expired(
             keyspace,
             (self.contents.hash(&key), &key),
             location,
@@ -301,8 +303,8 @@ enum Visited {
 
 /// Saves the expiry clock in the manifest, so that expired keys stay expired even if the process is
 /// killed and the wall clock is set back.
-pub fn record_clock(segments: &Segments) {
-    if anything_expires(segments) && segments.clock.pledge() {
+pub fn persist_clock(segments: &Segments) {
+    if has_expiring_records(segments) && segments.clock.extend_lead() {
         // If the disk is full, the next round retries. Any other failure fences the store, which
         // the next write reports.
         let _ = segments.save_manifest();
@@ -310,7 +312,7 @@ pub fn record_clock(segments: &Segments) {
 }
 
 /// Returns whether any live record may have an expiry time.
-pub fn anything_expires(segments: &Segments) -> bool {
+pub fn has_expiring_records(segments: &Segments) -> bool {
     segments.all().iter().any(|segment| segment.usage().expiring > 0)
 }
 

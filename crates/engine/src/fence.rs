@@ -13,7 +13,7 @@ use crate::error::{Error, Result};
 
 /// A one-way switch that, once raised, makes the store reject all writes.
 #[derive(Debug, Default)]
-pub struct Fence {
+pub struct WriteFence {
     /// The error that writes return once the fence is raised.
     refusal: OnceLock<Error>,
     /// Whether the operating system may have dropped pages that a later sync would report as
@@ -21,7 +21,7 @@ pub struct Fence {
     has_lost_pages: AtomicBool,
 }
 
-impl Fence {
+impl WriteFence {
     /// Checks that the store still accepts writes.
     ///
     /// # Errors
@@ -41,7 +41,7 @@ impl Fence {
     }
 
     /// Rejects all further writes and syncs because a sync has failed.
-    pub fn raise_after_sync(&self, cause: &Error) {
+    pub fn raise_after_failed_sync(&self, cause: &Error) {
         self.raise(cause);
         self.has_lost_pages.store(true, Ordering::Release);
     }

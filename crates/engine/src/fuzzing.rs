@@ -18,8 +18,8 @@ use std::sync::{Arc, OnceLock};
 use crate::disk::sim::{CrashPlan, Random, SimDisk};
 use crate::ids::SegmentId;
 use crate::manifest::Manifest;
-use crate::names::{Layout, Names};
-use crate::record::{self, Salt};
+use crate::names::{Layout, StorePaths};
+use crate::record::{self, ChecksumSalt};
 use crate::{Create, Durability, Error, Expected, KvStore, Options, WriteBatch};
 
 const DIRECTORY: &str = "/store";
@@ -28,7 +28,7 @@ const CHECKPOINT_TRAILER: usize = 16;
 
 /// Decodes bytes as a record. Returns whether they are valid.
 pub fn record(bytes: &[u8]) -> bool {
-    record::decode(bytes, Salt::new(1, SegmentId(1)), 64).is_ok()
+    record::decode(bytes, ChecksumSalt::new(1, SegmentId(1)), 64).is_ok()
 }
 
 /// Decodes bytes as a manifest. Returns whether they are valid.
@@ -67,7 +67,7 @@ pub fn corrupt_store(bytes: &[u8]) {
         let offset = u64::from(u16::from_le_bytes([change[1], change[2]])) % length;
         disk.overwrite(path, offset, &change[3..]);
     }
-    look_at_all(&disk);
+    exercise_store(&disk);
 }
 
 /// Appends `bytes` after the valid records of the open segment, then opens and reads the store.
@@ -78,7 +78,7 @@ pub fn segment_tail(bytes: &[u8]) {
     contents.truncate(tail(&contents));
     contents.extend_from_slice(bytes);
     disk.put_file(&path, &contents);
-    look_at_all(&disk);
+    exercise_store(&disk);
 }
 
 /// Mutates the manifest, recomputes its checksum, and opens the store.
@@ -91,7 +91,7 @@ pub fn manifest_file(bytes: &[u8]) {
     let checksum = crc32c::crc32c(&contents[..body]);
     contents[body..].copy_from_slice(&checksum.to_le_bytes());
     disk.put_file(&path, &contents);
-    look_at_all(&disk);
+    exercise_store(&disk);
 }
 
 /// Mutates the checkpoint, recomputes its checksums, and opens the store.
@@ -149,8 +149,8 @@ fn correct_checksums(contents: &mut [u8]) {
 
 // --- the sample store ---
 
-fn names() -> Names {
-    Names::new(Path::new(DIRECTORY), Layout::Segments)
+fn names() -> StorePaths {
+    StorePaths::new(Path::new(DIRECTORY), Layout::Segments)
 }
 
 fn options(disk: &SimDisk) -> Options {
@@ -204,7 +204,7 @@ fn tail(contents: &[u8]) -> usize {
 }
 
 /// Opens, salvages, verifies and lists the store.
-fn look_at_all(disk: &SimDisk) {
+fn exercise_store(disk: &SimDisk) {
     let image = || disk.crashed_image(CrashPlan::KeepAll);
     if let Ok(store) = KvStore::open_with(DIRECTORY, options(&image())) {
         check_values(&store);
@@ -283,7 +283,7 @@ pub fn operations(bytes: &[u8]) {
 ///
 /// # Panics
 /// Panics if the target does, with the seed in the message.
-pub fn feed(times: u64, most: usize, target: impl Fn(&[u8])) {
+pub fn run_with_random_inputs(times: u64, most: usize, target: impl Fn(&[u8])) {
     let factor = if std::env::var_os("ARYAVARTH_EXHAUSTIVE").is_some() { 50 } else { 1 };
     for seed in 1..=times * factor {
         let mut random = Random::new(seed);

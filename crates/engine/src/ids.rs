@@ -234,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_location_gives_back_what_it_was_made_of() {
+    fn a_location_round_trips_its_slot_and_offset() {
         for slot in [0, 1, 300, u16::MAX] {
             for offset in [64, 72, 4096, MAX_SEGMENT_SIZE - ALIGNMENT] {
                 let location = Location::new(SegmentSlot(slot), offset);

@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn other_bytes_are_no_value() {
+    fn invalid_encodings_are_rejected() {
         assert_eq!(u32::from_key(&[1, 2, 3]), None);
         assert_eq!(u16::from_key(&[1, 2, 3]), None);
         assert_eq!(String::from_key(b"a"), None);

@@ -28,14 +28,14 @@ use std::sync::Arc;
 use crate::disk::{Access, Disk, DiskFile};
 use crate::error::{Error, Result};
 use crate::ids::SegmentId;
-use crate::manifest::{Manifest, Origin};
-use crate::names::{self, Names};
-use crate::recovery::{first_bytes, is_ours, is_segment};
-use command::{Malformed, parse};
-use lines::{Ending, Lines};
+use crate::manifest::{Manifest, StoreOrigin};
+use crate::names::{self, StorePaths};
+use crate::recovery::{belongs_to_store, first_bytes, is_segment};
+use command::{MalformedLine, parse};
+use lines::{LineEnding, LineReader};
 
 pub use command::{Command, parse_line};
-pub(crate) use convert::{convert, put_aside};
+pub(crate) use convert::{archive_originals, convert};
 
 /// Bytes read to decide whether a file is a KVS1 log.
 const HEAD: usize = 4 << 10;
@@ -48,7 +48,7 @@ pub(crate) struct Kvs1Log {
 }
 
 /// A non-blank line of a KVS1 log.
-pub(crate) struct Line<'a> {
+pub(crate) struct Kvs1Line<'a> {
     /// The byte offset of the line in its file.
     pub(crate) offset: u64,
     /// The line without the newline.
@@ -76,9 +76,9 @@ enum End {
 /// # Errors
 /// Returns [`Error::UnfinishedCopy`] if the files are left over from an interrupted copy, and
 /// [`Error::Io`] if a file cannot be read.
-pub(crate) fn logs(
+pub(crate) fn find_logs(
     disk: &dyn Disk,
-    names: &Names,
+    names: &StorePaths,
     files: &[String],
     manifest: Option<&Manifest>,
 ) -> Result<Vec<Kvs1Log>> {
@@ -94,11 +94,11 @@ pub(crate) fn logs(
         let path = names.folder().join(name);
         let is_one = match manifest.map(|manifest| (manifest, manifest.origin)) {
             None => !is_segment(disk, &path)?,
-            Some((manifest, Origin::Kvs1Converting)) => {
-                !is_ours(disk, &path, SegmentId(number), manifest)?
+            Some((manifest, StoreOrigin::Kvs1Converting)) => {
+                !belongs_to_store(disk, &path, SegmentId(number), manifest)?
             }
-            Some((_, Origin::Kvs1Converted)) => is_kvs1(disk, &path)?,
-            Some((_, Origin::Native)) => false,
+            Some((_, StoreOrigin::Kvs1Converted)) => is_kvs1(disk, &path)?,
+            Some((_, StoreOrigin::Native)) => false,
         };
         if is_one {
             logs.push(Kvs1Log { number, path, end: End::Whole });
@@ -118,7 +118,11 @@ pub(crate) fn logs(
 
 /// Fails if the only logs in the directory are segments that were allocated but never written.
 /// Older releases copied files directly into `logs`, and left such files behind when interrupted.
-fn refuse_unwritten_segments(disk: &dyn Disk, names: &Names, entries: &[String]) -> Result<()> {
+fn refuse_unwritten_segments(
+    disk: &dyn Disk,
+    names: &StorePaths,
+    entries: &[String],
+) -> Result<()> {
     let mut found = false;
     for name in entries {
         let Some(number) = names.number(name) else { continue };
@@ -137,29 +141,29 @@ fn refuse_unwritten_segments(disk: &dyn Disk, names: &Names, entries: &[String])
 /// list otherwise.
 ///
 /// # Errors
-/// Fails in the same cases as [`logs`], or if the directory or the manifest cannot be read.
-pub(crate) fn unconverted(disk: &dyn Disk, names: &Names) -> Result<Vec<Kvs1Log>> {
+/// Fails in the same cases as [`find_logs`], or if the directory or the manifest cannot be read.
+pub(crate) fn unconverted_logs(disk: &dyn Disk, names: &StorePaths) -> Result<Vec<Kvs1Log>> {
     let manifest = Manifest::load(disk, names)?;
     let files = list(disk, names)?;
-    let logs = logs(disk, names, &files, manifest.as_ref())?;
+    let logs = find_logs(disk, names, &files, manifest.as_ref())?;
     let is_later = match manifest.map(|manifest| manifest.origin) {
         // If there are segments, the store is already in the current format and has lost its
         // manifest.
         None => !logs.is_empty() && has_segments(disk, names, &files)?,
-        Some(origin) => origin != Origin::Kvs1Converting,
+        Some(origin) => origin != StoreOrigin::Kvs1Converting,
     };
     Ok(if is_later { Vec::new() } else { logs })
 }
 
 /// Returns the names of the store's files, or an empty list if their directory does not exist.
-fn list(disk: &dyn Disk, names: &Names) -> Result<Vec<String>> {
+fn list(disk: &dyn Disk, names: &StorePaths) -> Result<Vec<String>> {
     match disk.list(names.folder()) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         listed => listed.map_err(|error| Error::io("list", names.folder(), error)),
     }
 }
 
-fn has_segments(disk: &dyn Disk, names: &Names, files: &[String]) -> Result<bool> {
+fn has_segments(disk: &dyn Disk, names: &StorePaths, files: &[String]) -> Result<bool> {
     for name in files.iter().filter(|name| names.number(name).is_some()) {
         if is_segment(disk, &names.folder().join(name))? {
             return Ok(true);
@@ -198,13 +202,13 @@ impl Kvs1Log {
     /// # Errors
     /// Returns [`Error::Kvs1`] for a malformed line, [`Error::Io`] if the file cannot be read, or
     /// the first error from `visit`.
-    pub(crate) fn commands(
+    pub(crate) fn for_each_command(
         &self,
         disk: &dyn Disk,
         mut visit: impl FnMut(Command) -> Result<()>,
     ) -> Result<()> {
         let mut outcome = Ok(());
-        self.lines(disk, |line| {
+        self.for_each_line(disk, |line| {
             outcome = line.command.and_then(&mut visit);
             if outcome.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
@@ -217,12 +221,12 @@ impl Kvs1Log {
     /// # Errors
     /// Returns [`Error::Kvs1`] for a line longer than any valid record, and [`Error::Io`] if the
     /// file cannot be read.
-    pub(crate) fn lines(
+    pub(crate) fn for_each_line(
         &self,
         disk: &dyn Disk,
-        mut visit: impl FnMut(Line<'_>) -> ControlFlow<()>,
+        mut visit: impl FnMut(Kvs1Line<'_>) -> ControlFlow<()>,
     ) -> Result<()> {
-        let mut lines = Lines::open(disk, &self.path)?;
+        let mut lines = LineReader::open(disk, &self.path)?;
         let mut is_first = true;
         while let Some((range, ending)) = lines.next()? {
             let bytes = &lines.buffer[range.clone()];
@@ -231,16 +235,16 @@ impl Kvs1Log {
             }
             let may_be_cut = !is_first || bytes.trim_ascii_start().starts_with(b"{");
             is_first = false;
-            let torn = ending == Ending::EndOfFile && self.end == End::MayBeTorn && may_be_cut;
+            let torn = ending == LineEnding::EndOfFile && self.end == End::MayBeTorn && may_be_cut;
             let command = match parse(bytes) {
                 Ok(command) => Ok(command),
-                Err(Malformed::NotJson(_)) if torn => break,
-                Err(Malformed::NotJson(detail) | Malformed::NotACommand(detail)) => {
-                    Err(lines.malformed(detail))
+                Err(MalformedLine::NotJson(_)) if torn => break,
+                Err(MalformedLine::NotJson(detail) | MalformedLine::NotACommand(detail)) => {
+                    Err(lines.malformed_line_error(detail))
                 }
             };
             let offset = lines.buffer_start() + range.start as u64;
-            if visit(Line { offset, bytes, command }).is_break() {
+            if visit(Kvs1Line { offset, bytes, command }).is_break() {
                 break;
             }
         }
@@ -260,7 +264,7 @@ mod tests {
 
     struct Store {
         disk: OsDisk,
-        names: Names,
+        names: StorePaths,
         _directory: tempfile::TempDir,
     }
 
@@ -269,7 +273,7 @@ mod tests {
             let directory = tempfile::tempdir().unwrap();
             let store = Store {
                 disk: OsDisk::new(),
-                names: Names::new(directory.path(), Layout::Logs),
+                names: StorePaths::new(directory.path(), Layout::Logs),
                 _directory: directory,
             };
             store.disk.create_directory(store.names.folder()).unwrap();
@@ -290,7 +294,7 @@ mod tests {
 
         /// Returns the numbers of the detected logs, optionally given a manifest with this origin
         /// and next segment ID.
-        fn numbers(&self, manifest: Option<(Origin, u64)>) -> Vec<u64> {
+        fn numbers(&self, manifest: Option<(StoreOrigin, u64)>) -> Vec<u64> {
             let manifest = manifest.map(|(origin, next)| Manifest {
                 has_compression: false,
                 store: 1,
@@ -302,14 +306,15 @@ mod tests {
                 segments: Vec::new(),
                 keyspaces: Catalog::default(),
             });
-            let logs = logs(&self.disk, &self.names, &self.files(), manifest.as_ref()).unwrap();
+            let logs =
+                find_logs(&self.disk, &self.names, &self.files(), manifest.as_ref()).unwrap();
             logs.iter().map(|log| log.number).collect()
         }
 
         fn replay(&self) -> Result<Vec<Command>> {
             let mut commands = Vec::new();
-            for log in logs(&self.disk, &self.names, &self.files(), None)? {
-                log.commands(&self.disk, |command| {
+            for log in find_logs(&self.disk, &self.names, &self.files(), None)? {
+                log.for_each_command(&self.disk, |command| {
                     commands.push(command);
                     Ok(())
                 })?;
@@ -347,19 +352,19 @@ mod tests {
             ("6.log.tmp", b"{}"),
         ]);
         assert_eq!(store.numbers(None), [1, 2, 3, 10]);
-        assert_eq!(store.numbers(Some((Origin::Kvs1Converting, 11))), [1, 2, 3, 10]);
+        assert_eq!(store.numbers(Some((StoreOrigin::Kvs1Converting, 11))), [1, 2, 3, 10]);
         // The empty file is a segment whose creation was interrupted.
-        assert_eq!(store.numbers(Some((Origin::Kvs1Converting, 3))), [1, 2, 10]);
-        assert!(store.numbers(Some((Origin::Native, 11))).is_empty());
+        assert_eq!(store.numbers(Some((StoreOrigin::Kvs1Converting, 3))), [1, 2, 10]);
+        assert!(store.numbers(Some((StoreOrigin::Native, 11))).is_empty());
         assert_eq!(store.replay().unwrap(), [set("a", "1"), set("a", "2"), remove("a")]);
     }
 
     #[test]
     fn a_directory_without_logs_has_none() {
         let directory = tempfile::tempdir().unwrap();
-        let names = Names::new(&directory.path().join("absent"), Layout::Logs);
+        let names = StorePaths::new(&directory.path().join("absent"), Layout::Logs);
         let disk = OsDisk::new();
-        assert!(logs(&disk, &names, &list(&disk, &names).unwrap(), None).unwrap().is_empty());
+        assert!(find_logs(&disk, &names, &list(&disk, &names).unwrap(), None).unwrap().is_empty());
     }
 
     #[test]
@@ -427,9 +432,9 @@ mod tests {
     fn the_first_error_of_the_visitor_stops_the_replay() {
         let store =
             Store::new(&[("1.log", b"{\"rm\":{\"key\":\"a\"}}\n{\"rm\":{\"key\":\"b\"}}\n")]);
-        let log = &logs(&store.disk, &store.names, &store.files(), None).unwrap()[0];
+        let log = &find_logs(&store.disk, &store.names, &store.files(), None).unwrap()[0];
         let mut visited = 0;
-        let result = log.commands(&store.disk, |_| {
+        let result = log.for_each_command(&store.disk, |_| {
             visited += 1;
             Err(Error::Closed)
         });

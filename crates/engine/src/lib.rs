@@ -118,34 +118,34 @@ pub use store::{Entry, Keyspace, KvStore};
 #[cfg(feature = "server")]
 mod for_servers {
     pub use crate::clock::ExpiryClock;
-    pub use crate::expiry::{DeadlineWatcher, Removal};
+    pub use crate::expiry::{DeadlineWatcher, ExpiryRemoval};
     pub use crate::ids::{EntryId, EntryIndex, Position, SegmentId, ShardId, Term};
-    pub use crate::log::commit::gathering_time;
-    pub use crate::log::misses::{Misses, Waiting, with_longest_record};
-    pub use crate::log::reserve::{Claim, Fullness, Room};
+    pub use crate::log::commit::group_commit_delay;
+    pub use crate::log::misses::{CacheMisses, DiskWait, with_max_record_length};
+    pub use crate::log::reserve::{DiskFullness, Room, SpaceClaim};
     pub use crate::log::sections::SectionOf;
     pub use crate::log::segment::ValuePart;
     pub use crate::names::{SEGMENTS, UNFINISHED_COPY, is_store_folder};
     pub use crate::options::Timekeeper;
     pub use crate::recovery::RecoveryReport;
     pub use crate::replicated::{
-        LoggedEntry, LoggedPayload, NewEntry, Payload, Pledge, ReplicatedLog, ReplicatedState,
-        ResetWrites, check_effects,
+        LoggedEntry, LoggedPayload, NewEntry, Payload, PriorReplicaState, ReplicatedLog,
+        ReplicatedState, ResetWrites, check_effects,
     };
     pub use crate::store::bookmark::Bookmark;
-    pub use crate::store::corrupt_keys::{Diagnosis, HiddenKey, KeyClues};
+    pub use crate::store::corrupt_keys::{CandidateKeyFilter, CorruptionDiagnosis, UnreadableKey};
     pub use crate::store::flipped_bit::FlippedBit;
-    pub use crate::store::for_servers::{MARKS, Space};
-    pub use crate::store::inspect::{BatchPlace, LogOperation, LogRecord, read_log};
-    pub use crate::store::log_walk::{CurrentRecord, LogPosition, Visited, WalkStep};
-    pub use crate::store::meter::{Meter, Weighed, Weight};
-    pub use crate::store::ordered::{End as RangeEnd, Indexed, OrderedView, RecordsReader};
-    pub use crate::store::quarantine::Quarantined;
-    pub use crate::store::scan::{ScanPosition, Scanned};
-    pub use crate::store::scrub::{CorruptContent, CorruptPlace, Repaired, Scrub};
+    pub use crate::store::for_servers::{DiskSpaceStats, MARKS};
+    pub use crate::store::inspect::{LogOperation, LogRecord, PositionInBatch, read_log};
+    pub use crate::store::log_walk::{CurrentRecord, LogPosition, WalkFilter, WalkStep};
+    pub use crate::store::meter::{MeteredRecord, RecordMeter, RecordWeight};
+    pub use crate::store::ordered::{End as RangeEnd, IndexedRecord, OrderedView, RecordsReader};
+    pub use crate::store::quarantine::QuarantineOutcome;
+    pub use crate::store::scan::{ScanOutcome, ScanPosition};
+    pub use crate::store::scrub::{CorruptContent, RepairOutcome, Scrub, ScrubFinding};
     pub use crate::store::shard_scan::{ScanStatus, ShardScan};
     pub use crate::store::snapshot::scan::SnapshotScan;
-    pub use crate::store::two_step::Appended;
+    pub use crate::store::two_step::AppendedBatch;
     pub use crate::store::watcher::Watcher;
 }
 

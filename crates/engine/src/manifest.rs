@@ -36,11 +36,11 @@
 use std::path::Path;
 
 use crate::clock::ClockRecord;
-use crate::disk::{Disk, Failed, read_file, try_to_replace};
+use crate::disk::{Disk, UpdateFailure, read_file, try_replace_file};
 use crate::error::{Error, Result};
 use crate::ids::{SegmentId, Sequence, UnixMillis};
 use crate::keyspaces::catalog::Catalog;
-use crate::names::{COMPRESSED_MANIFEST_VERSION, MANIFEST_MAGIC, MANIFEST_VERSION, Names};
+use crate::names::{COMPRESSED_MANIFEST_VERSION, MANIFEST_MAGIC, MANIFEST_VERSION, StorePaths};
 
 const HEADER_LENGTH: usize = 64;
 const ENTRY_LENGTH: usize = 32;
@@ -49,7 +49,7 @@ const HAS_COMPRESSION: u16 = 1;
 
 /// Whether a segment holds new writes or the output of compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Role {
+pub enum SegmentRole {
     /// Records in the order in which they were written.
     Log = 1,
     /// Records that compaction copied from other segments.
@@ -57,7 +57,7 @@ pub enum Role {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum State {
+pub enum SegmentState {
     /// More records may be appended.
     Open = 0,
     /// The segment is immutable, and `synced` is its length.
@@ -66,7 +66,7 @@ pub enum State {
 
 /// Whether the store is native or is being converted from the legacy KVS1 format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Origin {
+pub enum StoreOrigin {
     /// The store is in the current format, with no conversion in progress.
     Native = 0,
     /// A KVS1 store is being converted. The data is incomplete.
@@ -84,8 +84,8 @@ pub struct SegmentEntry {
     /// A lower bound on the sequence number of any record that overwrites or removes a value in
     /// this segment. Older tombstones therefore shadow nothing in it.
     pub born: Sequence,
-    pub role: Role,
-    pub state: State,
+    pub role: SegmentRole,
+    pub state: SegmentState,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,7 +99,7 @@ pub struct Manifest {
     pub next_segment: SegmentId,
     /// A lower bound on the sequence number of the next write.
     pub next_sequence: Sequence,
-    pub origin: Origin,
+    pub origin: StoreOrigin,
     /// The state from which the expiry clock resumes after a restart, so that expired keys stay
     /// expired.
     pub clock: ClockRecord,
@@ -174,19 +174,19 @@ impl Manifest {
         };
         let deviation = (field(48) as i64) >> 8;
         let origin = match bytes[48] {
-            0 => Origin::Native,
-            1 => Origin::Kvs1Converting,
-            2 => Origin::Kvs1Converted,
+            0 => StoreOrigin::Native,
+            1 => StoreOrigin::Kvs1Converting,
+            2 => StoreOrigin::Kvs1Converted,
             _ => return corrupt(48, "the manifest's origin is not known"),
         };
         let mut segments = Vec::with_capacity(count);
         for at in (HEADER_LENGTH..segments_end).step_by(ENTRY_LENGTH) {
             let role = match bytes[at + 24] {
-                1 => Role::Log,
-                2 => Role::Survivors,
+                1 => SegmentRole::Log,
+                2 => SegmentRole::Survivors,
                 _ => return corrupt(at + 24, "a segment's role is not known"),
             };
-            let state = if bytes[at + 25] == 0 { State::Open } else { State::Sealed };
+            let state = if bytes[at + 25] == 0 { SegmentState::Open } else { SegmentState::Sealed };
             let id = SegmentId(field(at));
             let born = Sequence(field(at + 16));
             segments.push(SegmentEntry { id, synced: field(at + 8), born, role, state });
@@ -213,12 +213,15 @@ impl Manifest {
     /// # Errors
     /// Returns [`Error::Io`] if the file cannot be read, or any error from
     /// [`decode`](Manifest::decode).
-    pub fn load(disk: &dyn Disk, names: &Names) -> Result<Option<Manifest>> {
+    pub fn load(disk: &dyn Disk, names: &StorePaths) -> Result<Option<Manifest>> {
         Ok(Manifest::load_with_version(disk, names)?.map(|(manifest, _)| manifest))
     }
 
     /// Reads the manifest like [`load`](Manifest::load), and also returns its format version.
-    pub fn load_with_version(disk: &dyn Disk, names: &Names) -> Result<Option<(Manifest, u16)>> {
+    pub fn load_with_version(
+        disk: &dyn Disk,
+        names: &StorePaths,
+    ) -> Result<Option<(Manifest, u16)>> {
         let path = names.manifest();
         let Some(bytes) = read_file(disk, &path)? else { return Ok(None) };
         Ok(Some((Manifest::decode(&bytes, &path)?, u16::from_le_bytes([bytes[8], bytes[9]]))))
@@ -229,8 +232,8 @@ impl Manifest {
     /// # Errors
     /// Returns [`Error::Io`] on failure, in which case either the old or the new manifest may be on
     /// disk.
-    pub fn save(&self, disk: &dyn Disk, names: &Names) -> Result<()> {
-        self.try_to_save(disk, names).map_err(Failed::error)
+    pub fn save(&self, disk: &dyn Disk, names: &StorePaths) -> Result<()> {
+        self.try_to_save(disk, names).map_err(UpdateFailure::error)
     }
 
     /// Saves the manifest like [`save`](Manifest::save), but also reports whether a failure may
@@ -238,9 +241,9 @@ impl Manifest {
     pub(crate) fn try_to_save(
         &self,
         disk: &dyn Disk,
-        names: &Names,
-    ) -> std::result::Result<(), Failed> {
-        try_to_replace(disk, &names.manifest(), &self.encode())
+        names: &StorePaths,
+    ) -> std::result::Result<(), UpdateFailure> {
+        try_replace_file(disk, &names.manifest(), &self.encode())
     }
 }
 
@@ -249,7 +252,7 @@ mod tests {
     use super::*;
     use crate::ids::KeyspaceNumber;
     use crate::keyspaces::catalog::KeyspaceKind;
-    use crate::keyspaces::removed_ranges::Span;
+    use crate::keyspaces::removed_ranges::KeySpan;
 
     fn sample() -> Manifest {
         let entry = |id, role, state| SegmentEntry {
@@ -265,12 +268,12 @@ mod tests {
             hash_seed: 12,
             next_segment: SegmentId(4),
             next_sequence: Sequence(1000),
-            origin: Origin::Kvs1Converted,
+            origin: StoreOrigin::Kvs1Converted,
             clock: ClockRecord { time: UnixMillis(5), deviation: -7 },
             segments: vec![
-                entry(1, Role::Log, State::Sealed),
-                entry(2, Role::Survivors, State::Open),
-                entry(3, Role::Log, State::Open),
+                entry(1, SegmentRole::Log, SegmentState::Sealed),
+                entry(2, SegmentRole::Survivors, SegmentState::Open),
+                entry(3, SegmentRole::Log, SegmentState::Open),
             ],
             keyspaces: Catalog::default(),
         }
@@ -278,13 +281,13 @@ mod tests {
 
     /// Checks that the example in `docs/format.md` matches the actual encoding.
     #[test]
-    fn the_drawing_is_the_bytes() {
+    fn the_documented_example_matches_the_encoding() {
         let segment = SegmentEntry {
             id: SegmentId(1),
             synced: 64,
             born: Sequence(1),
-            role: Role::Log,
-            state: State::Open,
+            role: SegmentRole::Log,
+            state: SegmentState::Open,
         };
         let manifest = Manifest {
             has_compression: false,
@@ -292,7 +295,7 @@ mod tests {
             hash_seed: 2,
             next_segment: SegmentId(2),
             next_sequence: Sequence(7),
-            origin: Origin::Native,
+            origin: StoreOrigin::Native,
             clock: ClockRecord { time: UnixMillis(1_700_000_000_000), deviation: 0 },
             segments: vec![segment],
             keyspaces: Catalog::default(),
@@ -305,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_encoded_is_decoded() {
+    fn a_manifest_round_trips() {
         let compressed = Manifest { has_compression: true, ..sample() };
         for manifest in [sample(), with_keyspace(), with_removed_range(), compressed] {
             assert_eq!(manifest.encode()[8..12], [10, 0, manifest.has_compression.into(), 0]);
@@ -323,13 +326,13 @@ mod tests {
 
     fn with_removed_range() -> Manifest {
         let mut manifest = with_keyspace();
-        let span = Span { start: b"a".to_vec(), end: Some(b"b".to_vec()) };
+        let span = KeySpan { start: b"a".to_vec(), end: Some(b"b".to_vec()) };
         manifest.keyspaces.remove_range(KeyspaceNumber(1), &span, Sequence(8));
         manifest
     }
 
     #[test]
-    fn every_flipped_bit_and_every_cut_is_noticed() {
+    fn every_bit_flip_and_truncation_is_detected() {
         for good in [sample(), with_keyspace(), with_removed_range()].map(|it| it.encode()) {
             for bit in 0..good.len() * 8 {
                 let mut bad = good.clone();

@@ -87,24 +87,24 @@ impl Layout {
 
 /// Paths of the files of one store.
 #[derive(Clone, Debug)]
-pub struct Names {
+pub struct StorePaths {
     layout: Layout,
     folder: PathBuf,
     originals: PathBuf,
 }
 
-impl Names {
+impl StorePaths {
     /// Creates the paths for a store in `directory`. Use `recovery::find` to detect the layout of
     /// an existing store.
-    pub fn new(directory: &Path, layout: Layout) -> Names {
+    pub fn new(directory: &Path, layout: Layout) -> StorePaths {
         let originals = directory.join(KVS1_ORIGINALS);
-        Names { layout, folder: directory.join(layout.folder()), originals }
+        StorePaths { layout, folder: directory.join(layout.folder()), originals }
     }
 
     /// Creates the paths that a copy into `directory` uses until it is complete.
-    pub fn of_unfinished_copy(directory: &Path) -> Names {
+    pub fn for_unfinished_copy(directory: &Path) -> StorePaths {
         let folder = directory.join(UNFINISHED_COPY);
-        Names { folder, ..Names::new(directory, Layout::Segments) }
+        StorePaths { folder, ..StorePaths::new(directory, Layout::Segments) }
     }
 
     pub fn directory(&self) -> &Path {
@@ -125,7 +125,7 @@ impl Names {
     }
 
     /// Parses the segment ID from the file name of a section index.
-    pub fn indexed_segment(&self, name: &str) -> Option<SegmentId> {
+    pub fn parse_section_index_name(&self, name: &str) -> Option<SegmentId> {
         let id = SegmentId(name.strip_suffix(SECTION_INDEX_SUFFIX)?.parse().ok()?);
         self.section_index(id).ends_with(name).then_some(id)
     }
@@ -138,7 +138,7 @@ impl Names {
         self.folder.join(CHECKPOINT)
     }
 
-    pub fn reserve(&self) -> PathBuf {
+    pub fn reserve_path(&self) -> PathBuf {
         self.folder.join(RESERVE)
     }
 
@@ -147,7 +147,7 @@ impl Names {
     }
 
     /// Returns the directory for the original files of a converted KVS1 store.
-    pub fn kvs1_originals(&self) -> &Path {
+    pub fn kvs1_archive_directory(&self) -> &Path {
         &self.originals
     }
 
@@ -169,7 +169,7 @@ impl Names {
     /// Returns whether a new store may be created in a folder that contains this file but no
     /// manifest. That is allowed for leftovers of an interrupted creation, and for files that
     /// belong to no program.
-    pub fn is_expected(&self, name: &str) -> bool {
+    pub fn is_allowed_in_new_store(&self, name: &str) -> bool {
         // `lost+found` exists in every new ext4 file system.
         matches!(name, LOCK | RESERVE | CHECKPOINT | "lost+found")
             || name.starts_with('.')
@@ -178,14 +178,14 @@ impl Names {
 }
 
 /// Returns the temporary path under which `path` is written before it is renamed.
-pub fn temporary(path: &Path) -> PathBuf {
+pub fn temporary_path_for(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(TEMPORARY_SUFFIX);
     PathBuf::from(name)
 }
 
 /// Returns whether a complete or partial copy of a store may contain a file with this name.
-pub fn is_of_copy(name: &str) -> bool {
+pub fn may_belong_to_copy(name: &str) -> bool {
     matches!(name, MANIFEST | CHECKPOINT)
         || Layout::Segments.number(name).is_some()
         || Layout::Segments.is_temporary(name)
@@ -208,15 +208,15 @@ mod tests {
             (Layout::Segments, "segments/0000000012.seg", "0000000012.log"),
             (Layout::Logs, "logs/0000000012.log", "0000000012.seg"),
         ] {
-            let names = Names::new(directory, layout);
+            let names = StorePaths::new(directory, layout);
             let path = names.segment(SegmentId(12));
             assert_eq!(path, directory.join(segment));
             let name = path.file_name().unwrap().to_str().unwrap();
             assert_eq!((names.number(name), names.number(other)), (Some(12), None));
             let of_temporary = |name: &str| names.is_temporary(&format!("{name}.tmp"));
             assert!(of_temporary(name) && of_temporary("manifest") && !of_temporary(other));
-            assert!(!is_of_copy("notes.seg"));
-            assert_eq!(is_of_copy(name), layout == Layout::Segments);
+            assert!(!may_belong_to_copy("notes.seg"));
+            assert_eq!(may_belong_to_copy(name), layout == Layout::Segments);
             assert!(is_store_folder(names.folder()) && !is_store_folder(&path));
         }
     }

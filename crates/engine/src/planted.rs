@@ -2,13 +2,13 @@
 //!
 //! Code that can host a bug calls [`is_planted`] to see whether it is enabled. This module is
 //! compiled only with the `simulation` feature. No bug is enabled on a thread until it calls
-//! [`plant`].
+//! [`inject_bug`].
 
 use std::cell::Cell;
 
 /// A bug that a simulation can deliberately enable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Planted {
+pub enum PlantedBug {
     /// An appended write is reported as durable before it was synced.
     AckBeforeSync,
     /// A follower that did not respond is counted towards the commit quorum.
@@ -62,47 +62,47 @@ pub enum Planted {
     EvictionNotLogged,
 }
 
-impl Planted {
+impl PlantedBug {
     /// Every bug that can be injected.
-    pub const ALL: [Planted; 25] = [
-        Planted::AckBeforeSync,
-        Planted::CommitMiscounted,
-        Planted::AppliedBeforeCommitted,
-        Planted::TruncationForgotten,
-        Planted::LeaseOnStoppingClock,
-        Planted::ReadBeforeReady,
-        Planted::StaleOverlay,
-        Planted::LaterKeysNotWatched,
-        Planted::SnapshotWithoutTail,
-        Planted::PurgeTooEarly,
-        Planted::CheckpointPanics,
-        Planted::ClockNotCompared,
-        Planted::FollowerDoesNotWait,
-        Planted::SplitKeysNotCopied,
-        Planted::CopiesNotCounted,
-        Planted::BacklogNotReported,
-        Planted::SplitNotBarred,
-        Planted::SplitNotNoticed,
-        Planted::StreamEntryLost,
-        Planted::StreamEntryRepeated,
-        Planted::PendingEntryLost,
-        Planted::AcknowledgmentLost,
-        Planted::ElementsNotRemoved,
-        Planted::BlockedPopNotWritten,
-        Planted::EvictionNotLogged,
+    pub const ALL: [PlantedBug; 25] = [
+        PlantedBug::AckBeforeSync,
+        PlantedBug::CommitMiscounted,
+        PlantedBug::AppliedBeforeCommitted,
+        PlantedBug::TruncationForgotten,
+        PlantedBug::LeaseOnStoppingClock,
+        PlantedBug::ReadBeforeReady,
+        PlantedBug::StaleOverlay,
+        PlantedBug::LaterKeysNotWatched,
+        PlantedBug::SnapshotWithoutTail,
+        PlantedBug::PurgeTooEarly,
+        PlantedBug::CheckpointPanics,
+        PlantedBug::ClockNotCompared,
+        PlantedBug::FollowerDoesNotWait,
+        PlantedBug::SplitKeysNotCopied,
+        PlantedBug::CopiesNotCounted,
+        PlantedBug::BacklogNotReported,
+        PlantedBug::SplitNotBarred,
+        PlantedBug::SplitNotNoticed,
+        PlantedBug::StreamEntryLost,
+        PlantedBug::StreamEntryRepeated,
+        PlantedBug::PendingEntryLost,
+        PlantedBug::AcknowledgmentLost,
+        PlantedBug::ElementsNotRemoved,
+        PlantedBug::BlockedPopNotWritten,
+        PlantedBug::EvictionNotLogged,
     ];
 }
 
 thread_local! {
-    static BUG: Cell<Option<Planted>> = const { Cell::new(None) };
+    static BUG: Cell<Option<PlantedBug>> = const { Cell::new(None) };
 }
 
 /// Injects a bug on this thread, replacing the previous one.
-pub fn plant(bug: Option<Planted>) {
+pub fn inject_bug(bug: Option<PlantedBug>) {
     BUG.set(bug);
 }
 
 /// Returns whether `bug` is enabled on the current thread.
-pub fn is_planted(bug: Planted) -> bool {
+pub fn is_planted(bug: PlantedBug) -> bool {
     BUG.get() == Some(bug)
 }

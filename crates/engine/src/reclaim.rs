@@ -111,16 +111,16 @@ mod epoch {
     pub fn wait_for_readers() -> bool {
         /// The number of polls before the loop starts sleeping, and the total number of polls. Each
         /// sleep lasts one millisecond.
-        const LOOKS: (u32, u32) = (64, 500);
+        const POLLS: (u32, u32) = (64, 500);
         let gone = Arc::new(AtomicBool::new(false));
         let noted = Arc::clone(&gone);
         defer(&pin(), move || noted.store(true, Ordering::Release));
-        for look in 0..LOOKS.1 {
+        for look in 0..POLLS.1 {
             collect();
             if gone.load(Ordering::Acquire) {
                 return true;
             }
-            if look >= LOOKS.0 {
+            if look >= POLLS.0 {
                 std::thread::sleep(std::time::Duration::from_millis(1));
             }
         }
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_holds_what_was_put_in_last() {
+    fn load_returns_the_latest_value() {
         let place = Published::empty();
         assert!(place.load(&pin()).is_none());
         place.replace(Some(1), &pin());
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replaced_value_outlives_the_guards_of_its_time() {
+    fn a_replaced_value_outlives_existing_guards() {
         let drops = Arc::new(AtomicUsize::new(0));
         let place = Published::new(Probe::new(&drops));
         let guard = pin();
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deferred_action_waits_for_the_guards_of_its_time() {
+    fn a_deferred_action_waits_for_existing_guards() {
         let ran = Arc::new(AtomicBool::new(false));
         let reader = pin();
         thread::scope(|scope| {

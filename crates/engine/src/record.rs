@@ -36,8 +36,8 @@ pub(crate) mod correction;
 mod plain;
 mod stored;
 
-pub use self::plain::PlainSet;
-pub use self::stored::{MAX_COMPRESSED_VALUE, Stored};
+pub use self::plain::PlainSetRecord;
+pub use self::stored::{MAX_COMPRESSED_VALUE, StoredRecord};
 use crate::ids::{KeyspaceNumber, SegmentId, Sequence, ShardId, UnixMillis, ValueTag, align};
 use crate::limits::{MAX_KEY_LENGTH, MAX_VALUE_LENGTH};
 
@@ -54,7 +54,7 @@ const TAG_BITS: u8 = ValueTag::MAX << TAG_SHIFT;
 
 /// The type of a log record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum RecordKind {
     /// Sets the value of the key.
     Set = 1,
     /// A tombstone, which removes the key.
@@ -66,20 +66,20 @@ pub enum Kind {
     /// The record's key is internal.
     State = 4,
     /// Changes the key's expiry time without rewriting its value, which remains in the older record
-    /// identified by a [`ValuePlace`].
+    /// identified by a [`ValuePointer`].
     Deadline = 5,
     /// Stores the compression dictionary for its segment. The record's key is internal.
     Dictionary = 6,
 }
 
-impl Kind {
+impl RecordKind {
     /// Returns whether the key has a value after a record of this kind is applied.
-    pub fn gives_value(self) -> bool {
-        matches!(self, Kind::Set | Kind::Deadline)
+    pub fn has_value(self) -> bool {
+        matches!(self, RecordKind::Set | RecordKind::Deadline)
     }
 }
 
-/// A pointer from a [`Deadline`](Kind::Deadline) record to the older record that holds the key's
+/// A pointer from a [`Deadline`](RecordKind::Deadline) record to the older record that holds the key's
 /// value.
 ///
 /// ```text
@@ -89,7 +89,7 @@ impl Kind {
 ///  +-------------+------------+------------+-------------+
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ValuePlace {
+pub struct ValuePointer {
     pub segment: SegmentId,
     /// Byte offset of the record within the segment file.
     pub offset: u64,
@@ -98,7 +98,7 @@ pub struct ValuePlace {
     pub sequence: Sequence,
 }
 
-impl ValuePlace {
+impl ValuePointer {
     pub const LENGTH: usize = 32;
 
     pub fn encode(&self) -> [u8; Self::LENGTH] {
@@ -112,14 +112,15 @@ impl ValuePlace {
 
     /// Extracts the value pointer from a deadline record. Returns `None` if `record` holds its own
     /// value.
-    pub fn of(record: &Record<'_>) -> Option<ValuePlace> {
-        let is_elsewhere = record.kind == Kind::Deadline && record.value.len() == Self::LENGTH;
-        is_elsewhere.then(|| ValuePlace::decode(record.value))
+    pub fn of(record: &Record<'_>) -> Option<ValuePointer> {
+        let is_elsewhere =
+            record.kind == RecordKind::Deadline && record.value.len() == Self::LENGTH;
+        is_elsewhere.then(|| ValuePointer::decode(record.value))
     }
 
-    /// Decodes the value of a [`Deadline`](Kind::Deadline) record.
-    pub fn decode(value: &[u8]) -> ValuePlace {
-        ValuePlace {
+    /// Decodes the value of a [`Deadline`](RecordKind::Deadline) record.
+    pub fn decode(value: &[u8]) -> ValuePointer {
+        ValuePointer {
             segment: SegmentId(u64_at(value, 0)),
             offset: u64_at(value, 8),
             length: u64_at(value, 16),
@@ -134,7 +135,7 @@ impl ValuePlace {
 
 /// Whether the next record belongs to the same batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Batch {
+pub enum BatchPosition {
     Continues,
     /// This record is the last one of its batch.
     Ends,
@@ -142,8 +143,8 @@ pub enum Batch {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Record<'a> {
-    pub kind: Kind,
-    pub batch: Batch,
+    pub kind: RecordKind,
+    pub batch: BatchPosition,
     pub shard: ShardId,
     pub keyspace: KeyspaceNumber,
     pub sequence: Sequence,
@@ -157,7 +158,7 @@ pub struct Record<'a> {
 
 /// The reason why a record could not be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Malformed {
+pub enum RecordDecodeError {
     /// The header is all zeros: nothing was written here.
     Empty,
     /// The data ends partway through the record.
@@ -171,15 +172,15 @@ pub enum Malformed {
     Compressed,
 }
 
-impl Malformed {
+impl RecordDecodeError {
     /// Returns a user-facing description of the error.
     pub fn describe(self) -> String {
         match self {
-            Malformed::Empty => "nothing is written where a record should be".to_owned(),
-            Malformed::Short => "the record reaches past the end of the data".to_owned(),
-            Malformed::Field(field) => format!("the record's {field} is not valid"),
-            Malformed::Checksum => "the record's checksum does not match".to_owned(),
-            Malformed::Compressed => {
+            RecordDecodeError::Empty => "nothing is written where a record should be".to_owned(),
+            RecordDecodeError::Short => "the record reaches past the end of the data".to_owned(),
+            RecordDecodeError::Field(field) => format!("the record's {field} is not valid"),
+            RecordDecodeError::Checksum => "the record's checksum does not match".to_owned(),
+            RecordDecodeError::Compressed => {
                 "the value cannot be decompressed with the segment's dictionary".to_owned()
             }
         }
@@ -188,11 +189,14 @@ impl Malformed {
 
 /// The seed for a segment's checksums, which makes records valid only in that segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Salt(u32);
+pub struct ChecksumSalt(u32);
 
-impl Salt {
-    pub fn new(store: u64, segment: SegmentId) -> Salt {
-        Salt(crc32c::crc32c_append(crc32c::crc32c(&store.to_le_bytes()), &segment.0.to_le_bytes()))
+impl ChecksumSalt {
+    pub fn new(store: u64, segment: SegmentId) -> ChecksumSalt {
+        ChecksumSalt(crc32c::crc32c_append(
+            crc32c::crc32c(&store.to_le_bytes()),
+            &segment.0.to_le_bytes(),
+        ))
     }
 
     #[inline]
@@ -212,16 +216,22 @@ pub fn encoded_length(key: usize, value: usize, expires_at: Option<UnixMillis>) 
 
 /// Encodes `record` and appends it to `out`. The encoding is valid only at `offset` in the segment
 /// with the given `salt`. `synced_to` is the offset up to which that segment is known to be synced.
-pub fn encode(out: &mut Vec<u8>, record: &Record<'_>, salt: Salt, offset: u64, synced_to: u64) {
-    encode_as(out, (record, None), salt, offset, synced_to);
+pub fn encode(
+    out: &mut Vec<u8>,
+    record: &Record<'_>,
+    salt: ChecksumSalt,
+    offset: u64,
+    synced_to: u64,
+) {
+    encode_with_compression(out, (record, None), salt, offset, synced_to);
 }
 
 /// Encodes a record like [`encode`], but stores the `compressed` form of the value if one is given.
 #[inline(always)]
-pub fn encode_as(
+pub fn encode_with_compression(
     out: &mut Vec<u8>,
     (record, compressed): (&Record<'_>, Option<&[u8]>),
-    salt: Salt,
+    salt: ChecksumSalt,
     offset: u64,
     synced_to: u64,
 ) {
@@ -234,7 +244,7 @@ pub fn encode_as(
     out.reserve(length);
     let unsynced = u32::try_from((offset - synced_to) / 8).unwrap_or(u32::MAX);
     let mut flags = record.tag.number() << TAG_SHIFT;
-    if record.batch == Batch::Continues {
+    if record.batch == BatchPosition::Continues {
         flags |= FLAG_MORE;
     }
     if record.expires_at.is_some() {
@@ -244,7 +254,7 @@ pub fn encode_as(
         flags |= FLAG_EMPTY_KEY;
     }
     if compressed.is_some() {
-        assert!(record.kind == Kind::Set && record.value.len() <= MAX_COMPRESSED_VALUE);
+        assert!(record.kind == RecordKind::Set && record.value.len() <= MAX_COMPRESSED_VALUE);
         assert!(value.len() < record.value.len());
         flags |= FLAG_COMPRESSED;
         lengths = lengths << 16 | value.len() as u32;
@@ -283,7 +293,7 @@ pub struct Header {
     key_length: usize,
     shard: ShardId,
     keyspace: KeyspaceNumber,
-    kind: Kind,
+    kind: RecordKind,
     flags: u8,
 }
 
@@ -307,54 +317,54 @@ impl Header {
     ///
     /// # Errors
     /// Fails if the header is truncated, zeroed or has an invalid field. Never returns
-    /// [`Malformed::Checksum`], because verifying the checksum requires the whole record.
+    /// [`RecordDecodeError::Checksum`], because verifying the checksum requires the whole record.
     #[inline]
-    pub fn decode(bytes: &[u8]) -> Result<Header, Malformed> {
-        let bytes = bytes.get(..HEADER_LENGTH).ok_or(Malformed::Short)?;
+    pub fn decode(bytes: &[u8]) -> Result<Header, RecordDecodeError> {
+        let bytes = bytes.get(..HEADER_LENGTH).ok_or(RecordDecodeError::Short)?;
         let kind = match bytes[24] {
-            1 => Kind::Set,
-            2 => Kind::Remove,
-            3 => Kind::Entry,
-            4 => Kind::State,
-            5 => Kind::Deadline,
-            6 => Kind::Dictionary,
-            0 if bytes.iter().all(|b| *b == 0) => return Err(Malformed::Empty),
-            _ => return Err(Malformed::Field("kind")),
+            1 => RecordKind::Set,
+            2 => RecordKind::Remove,
+            3 => RecordKind::Entry,
+            4 => RecordKind::State,
+            5 => RecordKind::Deadline,
+            6 => RecordKind::Dictionary,
+            0 if bytes.iter().all(|b| *b == 0) => return Err(RecordDecodeError::Empty),
+            _ => return Err(RecordDecodeError::Field("kind")),
         };
         let flags = bytes[25];
         let allowed = match kind {
-            Kind::Set => TAG_BITS | FLAG_COMPRESSED | FLAG_EMPTY_KEY,
-            Kind::Deadline => TAG_BITS | FLAG_EMPTY_KEY,
-            Kind::Remove => FLAG_EMPTY_KEY,
+            RecordKind::Set => TAG_BITS | FLAG_COMPRESSED | FLAG_EMPTY_KEY,
+            RecordKind::Deadline => TAG_BITS | FLAG_EMPTY_KEY,
+            RecordKind::Remove => FLAG_EMPTY_KEY,
             _ => 0,
         };
         if flags & !(FLAG_MORE | FLAG_EXPIRES | allowed) != 0 {
-            return Err(Malformed::Field("flags"));
+            return Err(RecordDecodeError::Field("flags"));
         }
         let keyspace = KeyspaceNumber(u16_at(bytes, 26));
-        if matches!(kind, Kind::Entry | Kind::State | Kind::Dictionary)
+        if matches!(kind, RecordKind::Entry | RecordKind::State | RecordKind::Dictionary)
             && keyspace != KeyspaceNumber::DEFAULT
         {
-            return Err(Malformed::Field("keyspace"));
+            return Err(RecordDecodeError::Field("keyspace"));
         }
         let mut value_length = u32_at(bytes, 16);
         let mut stored_length = u32_at(bytes, 16);
         let is_valid = match kind {
-            Kind::Remove => value_length == 0,
-            Kind::Deadline => value_length as usize == ValuePlace::LENGTH,
-            Kind::Set if flags & FLAG_COMPRESSED != 0 => {
+            RecordKind::Remove => value_length == 0,
+            RecordKind::Deadline => value_length as usize == ValuePointer::LENGTH,
+            RecordKind::Set if flags & FLAG_COMPRESSED != 0 => {
                 (value_length, stored_length) = (value_length >> 16, stored_length & 0xffff);
                 stored_length < value_length
             }
             _ => value_length as usize <= MAX_VALUE_LENGTH,
         };
         if !is_valid {
-            return Err(Malformed::Field("value length"));
+            return Err(RecordDecodeError::Field("value length"));
         }
         let key_length = match (flags & FLAG_EMPTY_KEY, u16_at(bytes, 20)) {
             (0, stored) => usize::from(stored) + 1,
             (_, 0) => 0,
-            _ => return Err(Malformed::Field("key length")),
+            _ => return Err(RecordDecodeError::Field("key length")),
         };
         Ok(Header {
             checksum: u32_at(bytes, 0),
@@ -375,7 +385,7 @@ impl Header {
         align((self.key_start() + self.key_length + self.stored_length as usize) as u64)
     }
 
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> RecordKind {
         self.kind
     }
 
@@ -398,7 +408,7 @@ impl Header {
         ValueTag::new(self.flags >> TAG_SHIFT)
     }
 
-    pub fn expires(&self) -> bool {
+    pub fn has_expiry(&self) -> bool {
         self.flags & FLAG_EXPIRES != 0
     }
 
@@ -409,7 +419,7 @@ impl Header {
 
     /// Returns the offset up to which the segment was known to be synced when this record was
     /// written at `offset`.
-    pub fn synced_to(&self, offset: u64) -> u64 {
+    pub fn synced_offset(&self, offset: u64) -> u64 {
         offset.saturating_sub(u64::from(self.unsynced) * 8)
     }
 
@@ -430,12 +440,16 @@ impl Header {
     }
 
     /// Interprets `bytes` as this header's complete record, without verifying the checksum.
-    pub fn view<'a>(&self, bytes: &'a [u8]) -> Stored<'a> {
+    pub fn view<'a>(&self, bytes: &'a [u8]) -> StoredRecord<'a> {
         let (sequence, expires_at) = self.sequence_and_expiry(bytes);
         let value_start = self.key_range().end;
-        Stored(Record {
+        StoredRecord(Record {
             kind: self.kind,
-            batch: if self.flags & FLAG_MORE != 0 { Batch::Continues } else { Batch::Ends },
+            batch: if self.flags & FLAG_MORE != 0 {
+                BatchPosition::Continues
+            } else {
+                BatchPosition::Ends
+            },
             shard: self.shard,
             keyspace: self.keyspace,
             sequence,
@@ -448,7 +462,7 @@ impl Header {
 
     /// Interprets a partial record like [`view`](Header::view). `bytes` may end partway through the
     /// value, which must be uncompressed.
-    pub fn view_start<'a>(&self, bytes: &'a [u8]) -> Record<'a> {
+    pub fn view_partial<'a>(&self, bytes: &'a [u8]) -> Record<'a> {
         let stored_length = (bytes.len() - self.key_range().end) as u32;
         Header { stored_length, ..*self }.view(bytes).without_decompression()
     }
@@ -456,11 +470,11 @@ impl Header {
     /// Tries to repair a corrupt record by substituting the given key and stored value. Returns the
     /// repaired bytes only if the checksum then matches, which confirms that they are the original
     /// contents.
-    pub fn restored(
+    pub fn try_repair(
         &self,
         mut bytes: Vec<u8>,
         (key, value): (&[u8], &[u8]),
-        salt: Salt,
+        salt: ChecksumSalt,
         offset: u64,
     ) -> Option<Vec<u8>> {
         if (self.key_length, self.stored_length as usize) != (key.len(), value.len()) {
@@ -479,18 +493,18 @@ impl Header {
     /// Verifies the checksum and returns the record at the start of `bytes`.
     ///
     /// # Errors
-    /// Returns [`Malformed::Short`] if the record is truncated, or [`Malformed::Checksum`] if the
+    /// Returns [`RecordDecodeError::Short`] if the record is truncated, or [`RecordDecodeError::Checksum`] if the
     /// checksum does not match.
     #[inline]
     pub fn check<'a>(
         &self,
         bytes: &'a [u8],
-        salt: Salt,
+        salt: ChecksumSalt,
         offset: u64,
-    ) -> Result<Stored<'a>, Malformed> {
-        let bytes = bytes.get(..self.record_length() as usize).ok_or(Malformed::Short)?;
+    ) -> Result<StoredRecord<'a>, RecordDecodeError> {
+        let bytes = bytes.get(..self.record_length() as usize).ok_or(RecordDecodeError::Short)?;
         if salt.checksum(offset, &bytes[4..]) != self.checksum {
-            return Err(Malformed::Checksum);
+            return Err(RecordDecodeError::Checksum);
         }
         Ok(self.view(bytes))
     }
@@ -502,7 +516,11 @@ impl Header {
 /// # Errors
 /// Fails if the bytes are not a valid record.
 #[cfg(any(test, feature = "simulation"))]
-pub fn decode(bytes: &[u8], salt: Salt, offset: u64) -> Result<(Header, Record<'_>), Malformed> {
+pub fn decode(
+    bytes: &[u8],
+    salt: ChecksumSalt,
+    offset: u64,
+) -> Result<(Header, Record<'_>), RecordDecodeError> {
     let header = Header::decode(bytes)?;
     let record = header.check(bytes, salt, offset)?.without_decompression();
     Ok((header, record))
@@ -514,12 +532,12 @@ mod tests {
 
     use super::*;
 
-    const SALT: Salt = Salt(0x1234_5678);
+    const SALT: ChecksumSalt = ChecksumSalt(0x1234_5678);
 
     fn sample() -> Record<'static> {
         Record {
-            kind: Kind::Set,
-            batch: Batch::Ends,
+            kind: RecordKind::Set,
+            batch: BatchPosition::Ends,
             shard: ShardId(0),
             keyspace: KeyspaceNumber::DEFAULT,
             sequence: Sequence(7),
@@ -536,9 +554,9 @@ mod tests {
 
     /// Checks that the example in `docs/format.md` matches the actual encoding.
     #[test]
-    fn the_drawing_is_the_bytes() {
+    fn the_documented_example_matches_the_encoding() {
         let mut out = Vec::new();
-        encode(&mut out, &sample(), Salt::new(1, SegmentId(1)), 64, 64);
+        encode(&mut out, &sample(), ChecksumSalt::new(1, SegmentId(1)), 64, 64);
         let text = hex(&out);
         assert!(
             include_str!("../../../docs/format.md").contains(&text),
@@ -564,53 +582,62 @@ mod tests {
     }
 
     #[test]
-    fn a_record_elsewhere_is_no_record() {
+    fn a_record_at_the_wrong_position_is_rejected() {
         let mut out = Vec::new();
-        encode(&mut out, &sample(), Salt::new(1, SegmentId(1)), 64, 64);
-        assert!(decode(&out, Salt::new(1, SegmentId(1)), 64).is_ok());
-        assert_eq!(decode(&out, Salt::new(1, SegmentId(1)), 72).unwrap_err(), Malformed::Checksum);
-        assert_eq!(decode(&out, Salt::new(1, SegmentId(2)), 64).unwrap_err(), Malformed::Checksum);
-        assert_eq!(decode(&out, Salt::new(2, SegmentId(1)), 64).unwrap_err(), Malformed::Checksum);
+        encode(&mut out, &sample(), ChecksumSalt::new(1, SegmentId(1)), 64, 64);
+        assert!(decode(&out, ChecksumSalt::new(1, SegmentId(1)), 64).is_ok());
+        assert_eq!(
+            decode(&out, ChecksumSalt::new(1, SegmentId(1)), 72).unwrap_err(),
+            RecordDecodeError::Checksum
+        );
+        assert_eq!(
+            decode(&out, ChecksumSalt::new(1, SegmentId(2)), 64).unwrap_err(),
+            RecordDecodeError::Checksum
+        );
+        assert_eq!(
+            decode(&out, ChecksumSalt::new(2, SegmentId(1)), 64).unwrap_err(),
+            RecordDecodeError::Checksum
+        );
     }
 
     #[test]
-    fn a_deadline_names_the_place_of_its_value() {
-        let place = ValuePlace {
+    fn a_deadline_record_points_to_its_value() {
+        let place = ValuePointer {
             segment: SegmentId(3),
             offset: 64,
             length: 12 << 20,
             sequence: Sequence(5),
         };
         let value = place.encode();
-        let record = Record { kind: Kind::Deadline, value: &value, ..sample() };
+        let record = Record { kind: RecordKind::Deadline, value: &value, ..sample() };
         let mut out = Vec::new();
         encode(&mut out, &record, SALT, 64, 64);
         let (_, read) = decode(&out, SALT, 64).unwrap();
-        assert_eq!(ValuePlace::of(&read), Some(place));
-        assert_eq!(ValuePlace::of(&sample()), None);
+        assert_eq!(ValuePointer::of(&read), Some(place));
+        assert_eq!(ValuePointer::of(&sample()), None);
         out.clear();
         encode(&mut out, &Record { value: b"short", ..record }, SALT, 64, 64);
-        assert_eq!(decode(&out, SALT, 64).unwrap_err(), Malformed::Field("value length"));
+        assert_eq!(decode(&out, SALT, 64).unwrap_err(), RecordDecodeError::Field("value length"));
     }
 
     #[test]
     fn a_tombstone_has_no_tag() {
         let tag = ValueTag::new(4);
-        let record = Record { kind: Kind::Remove, value: b"", tag, ..sample() };
+        let record = Record { kind: RecordKind::Remove, value: b"", tag, ..sample() };
         let mut out = Vec::new();
         encode(&mut out, &record, SALT, 64, 64);
-        assert_eq!(decode(&out, SALT, 64).unwrap_err(), Malformed::Field("flags"));
+        assert_eq!(decode(&out, SALT, 64).unwrap_err(), RecordDecodeError::Field("flags"));
     }
 
     #[test]
     fn zeros_are_empty() {
-        assert_eq!(decode(&[0; 64], SALT, 64).unwrap_err(), Malformed::Empty);
-        assert_eq!(decode(&[0; 5], SALT, 64).unwrap_err(), Malformed::Short);
+        assert_eq!(decode(&[0; 64], SALT, 64).unwrap_err(), RecordDecodeError::Empty);
+        assert_eq!(decode(&[0; 5], SALT, 64).unwrap_err(), RecordDecodeError::Short);
     }
 
     proptest! {
         #[test]
-        fn what_is_encoded_is_decoded(
+        fn records_round_trip(
             key in prop::collection::vec(any::<u8>(), 0..300),
             value in prop::collection::vec(any::<u8>(), 0..3000),
             sequence in any::<u64>(), expiry in any::<Option<u64>>(),
@@ -618,8 +645,8 @@ mod tests {
             keyspace in any::<u16>(), tag in 0..=ValueTag::MAX,
         ) {
             let record = Record {
-                kind: if remove { Kind::Remove } else { Kind::Set },
-                batch: if more { Batch::Continues } else { Batch::Ends },
+                kind: if remove { RecordKind::Remove } else { RecordKind::Set },
+                batch: if more { BatchPosition::Continues } else { BatchPosition::Ends },
                 shard: ShardId(3),
                 keyspace: KeyspaceNumber(keyspace),
                 sequence: Sequence(sequence),
@@ -636,11 +663,11 @@ mod tests {
             prop_assert_eq!(header.record_length() as usize, bytes.len());
             let length = encoded_length(read.key.len(), read.value.len(), read.expires_at);
             prop_assert_eq!(length as usize, bytes.len());
-            prop_assert_eq!(header.synced_to(800), 800 - unsynced * 8);
+            prop_assert_eq!(header.synced_offset(800), 800 - unsynced * 8);
         }
 
         #[test]
-        fn no_bytes_make_it_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_arbitrary_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let _ = decode(&bytes, SALT, 64);
         }
     }

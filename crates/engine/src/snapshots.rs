@@ -32,14 +32,14 @@ pub struct Limits {
 
 impl Limits {
     #[cfg(test)]
-    pub fn with_memory(most_memory: u64) -> Limits {
+    pub fn with_memory_limit(most_memory: u64) -> Limits {
         let zero = || AtomicU64::new(0);
         Limits { newest: zero(), ended: zero(), memory: zero(), most_memory }
     }
 
     /// Returns whether the snapshot with this number has been invalidated.
     #[inline]
-    pub fn has_ended(&self, number: u64) -> bool {
+    pub fn is_invalidated(&self, number: u64) -> bool {
         number <= self.ended.load(Ordering::SeqCst)
     }
 
@@ -49,18 +49,18 @@ impl Limits {
 
     /// Accounts for memory that an index retains for snapshots. Invalidates all snapshots if the
     /// total exceeds the limit.
-    pub fn take_memory(&self, bytes: u64) {
+    pub fn charge_memory(&self, bytes: u64) {
         if self.memory.fetch_add(bytes, Ordering::Relaxed) + bytes > self.most_memory {
             self.end(self.newest.load(Ordering::SeqCst));
         }
     }
 
     /// Returns whether any index is retaining old entries for snapshots.
-    pub fn use_memory(&self) -> bool {
+    pub fn is_using_memory(&self) -> bool {
         self.memory.load(Ordering::Relaxed) > 0
     }
 
-    pub fn return_memory(&self, bytes: u64) {
+    pub fn release_memory(&self, bytes: u64) {
         self.memory.fetch_sub(bytes, Ordering::Relaxed);
     }
 }
@@ -78,12 +78,12 @@ pub struct Snapshots {
 struct State {
     /// The start time of each active snapshot, by snapshot number.
     begun: BTreeMap<u64, Duration>,
-    kept: Vec<Kept>,
+    kept: Vec<RetainedSegment>,
 }
 
 /// A segment that has been removed from the manifest but that snapshots may still read.
 #[derive(Debug)]
-struct Kept {
+struct RetainedSegment {
     segment: Arc<Segment>,
     /// The number of the newest snapshot at the time the segment was removed.
     newest: u64,
@@ -123,14 +123,14 @@ impl Snapshots {
     }
 
     /// Invalidates all snapshots. Called when the disk is full or the store is closing.
-    pub fn end_all(&self) {
+    pub fn invalidate_all(&self) {
         self.limits.end(self.limits.newest.load(Ordering::SeqCst));
     }
 
     /// Returns whether any snapshot is still active.
-    pub fn exist(&self) -> bool {
+    pub fn any_active(&self) -> bool {
         let newest = self.state().begun.last_key_value().map(|(number, _)| *number);
-        newest.is_some_and(|newest| !self.limits.has_ended(newest))
+        newest.is_some_and(|newest| !self.limits.is_invalidated(newest))
     }
 
     /// Retains a segment that was just removed from the manifest if a snapshot may need it. Returns
@@ -138,12 +138,12 @@ impl Snapshots {
     pub fn keep(&self, segment: &Arc<Segment>) -> bool {
         let mut state = self.state();
         let Some((&newest, _)) = state.begun.last_key_value() else { return false };
-        if self.limits.has_ended(newest) {
+        if self.limits.is_invalidated(newest) {
             return false;
         }
         let bytes = segment.file().length();
         let segment = Arc::clone(segment);
-        state.kept.push(Kept { segment, newest, bytes });
+        state.kept.push(RetainedSegment { segment, newest, bytes });
         true
     }
 
@@ -152,7 +152,7 @@ impl Snapshots {
     pub fn take_unneeded(&self, now: Duration) -> Vec<Arc<Segment>> {
         let mut state = self.state();
         let State { begun, kept } = &mut *state;
-        begun.retain(|number, _| !self.limits.has_ended(*number));
+        begun.retain(|number, _| !self.limits.is_invalidated(*number));
         let mut bytes: u64 = kept.iter().map(|kept| kept.bytes).sum();
         let mut unneeded = Vec::new();
         loop {

@@ -9,12 +9,12 @@ use crate::options::Maintenance;
 use crate::store::signals::Signals;
 
 /// Number of bytes of background work between checks of the clock.
-const CHECKED_EACH: u64 = 256 << 10;
+const CHECK_INTERVAL_BYTES: u64 = 256 << 10;
 /// The minimum number of bytes that writers may append per byte of background work. It applies to
 /// work that frees little or no space, such as a checkpoint.
 const LEAST_CREDIT_RATE: f64 = 1.0 / 16.0;
 /// How often a throttled thread wakes up to check whether it should resume early.
-const NAP: Duration = Duration::from_millis(20);
+const SLEEP_SLICE: Duration = Duration::from_millis(20);
 
 /// Limits background work to a fixed number of bytes per second, and slows it further while other
 /// threads need the CPU. Neither limit applies while compaction is
@@ -60,12 +60,12 @@ impl<'a> Throttle<'a> {
 
     /// Enables the delays of [`CpuThrottle`], scaled by `yielding`. With a factor of 1.0, the work
     /// yields fully to other threads.
-    pub fn yielding(self, yielding: f64) -> Throttle<'a> {
+    pub fn with_cpu_yielding(self, yielding: f64) -> Throttle<'a> {
         Throttle { yielding, ..self }
     }
 
     /// Lets writers append `rate` bytes for each byte of work.
-    pub fn crediting(self, rate: f64) -> Throttle<'a> {
+    pub fn with_credit_rate(self, rate: f64) -> Throttle<'a> {
         Throttle { credit_rate: rate.max(LEAST_CREDIT_RATE), ..self }
     }
 
@@ -76,14 +76,14 @@ impl<'a> Throttle<'a> {
     }
 
     /// Counts `bytes` of finished work.
-    pub fn spend(&mut self, bytes: u64) {
+    pub fn record_work(&mut self, bytes: u64) {
         self.spent += bytes;
         self.unchecked += bytes;
     }
 
     /// Returns whether enough work has been done that [`pause`](Throttle::pause) should be called.
-    pub fn is_due(&self) -> bool {
-        self.unchecked >= CHECKED_EACH
+    pub fn should_pause(&self) -> bool {
+        self.unchecked >= CHECK_INTERVAL_BYTES
     }
 
     /// Sleeps until both the throughput limit and the CPU limit allow more work.
@@ -92,7 +92,7 @@ impl<'a> Throttle<'a> {
         if self.maintenance == Maintenance::Background {
             // Refresh the persisted expiry clock, which stays valid for only a second or two, while
             // background work can take longer.
-            expiry::record_clock(self.segments);
+            expiry::persist_clock(self.segments);
         }
         if self.segments.credit.is_urgent() {
             // Reset the accounting, so that later pauses do not compensate for urgent work.
@@ -119,7 +119,7 @@ impl<'a> Throttle<'a> {
             && !self.signals.is_stopping()
             && !self.segments.credit.is_urgent()
         {
-            let nap = left.min(NAP);
+            let nap = left.min(SLEEP_SLICE);
             std::thread::sleep(nap);
             left -= nap;
         }

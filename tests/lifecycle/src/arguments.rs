@@ -12,20 +12,20 @@
 //! | `@library:NAME:N` | a library whose function returns N |
 //! | `@script` | a script that runs its arguments as a command |
 
-use crate::client::{Client, Words, words};
+use crate::client::{Client, CommandArgs, split_args};
 use crate::failure::{Result, fault};
 
 /// Expands a script line into commands. `model` is the port of the server used to create `DUMP`
 /// payloads.
-pub fn expand(line: &str, model: u16) -> Result<Vec<Words>> {
+pub fn expand(line: &str, model: u16) -> Result<Vec<CommandArgs>> {
     let command = |text: &str| {
         let expanded = text.split_whitespace().map(|word| expand_word(word, model));
-        Ok(expanded.collect::<Result<Vec<Words>>>()?.concat())
+        Ok(expanded.collect::<Result<Vec<CommandArgs>>>()?.concat())
     };
     line.split(" ; ").map(command).collect()
 }
 
-fn expand_word(word: &str, model: u16) -> Result<Words> {
+fn expand_word(word: &str, model: u16) -> Result<CommandArgs> {
     let Some(rest) = word.strip_prefix('@') else { return Ok(vec![word.into()]) };
     let parts: Vec<&str> = rest.split(':').collect();
     let number = |at: usize| parts.get(at).and_then(|it| it.parse::<usize>().ok()).unwrap_or(0);
@@ -71,6 +71,6 @@ fn dump(command: &str, count: &str, model: u16) -> Result<Vec<u8>> {
         _ => format!("@members:0:{count}"),
     };
     let mut commands = expand(&format!("{command} scratch {elements}"), model)?;
-    commands.extend([words("DUMP scratch"), words("DEL scratch")]);
-    Ok(Client::connect(model)?.require(&commands)?[1].bytes().unwrap_or_default().to_vec())
+    commands.extend([split_args("DUMP scratch"), split_args("DEL scratch")]);
+    Ok(Client::connect(model)?.pipeline_ok(&commands)?[1].bytes().unwrap_or_default().to_vec())
 }

@@ -10,7 +10,7 @@ use aryavarth_testkit::TIMEOUT;
 
 use crate::failure::{Failure, Result, fault};
 
-pub type Words = Vec<Vec<u8>>;
+pub type CommandArgs = Vec<Vec<u8>>;
 
 /// Error codes that indicate a temporary condition.
 const TRANSIENT: [&str; 6] =
@@ -21,12 +21,12 @@ pub struct Client(Connection<TcpStream>);
 /// Splits a pipeline after its first blocking command if the rest could exceed the lowest
 /// `client-query-buffer-limit`. As in Redis, requests queued after a blocked command count towards
 /// that limit.
-fn split_after_blocking(commands: &[Words]) -> Option<(&[Words], &[Words])> {
-    const MAX_BEHIND: usize = 768 << 10;
-    let blocks = |words: &Words| matches!(words[0][..], [b'B', b'L' | b'R' | b'Z', ..]);
+fn split_after_blocking(commands: &[CommandArgs]) -> Option<(&[CommandArgs], &[CommandArgs])> {
+    const MAX_QUEUED_BYTES: usize = 768 << 10;
+    let blocks = |words: &CommandArgs| matches!(words[0][..], [b'B', b'L' | b'R' | b'Z', ..]);
     let (first, rest) = commands.split_at(commands.iter().position(blocks)? + 1);
     let bytes: usize = rest.iter().flatten().map(|word| word.len() + "$0000\r\n\r\n".len()).sum();
-    (bytes > MAX_BEHIND).then_some((first, rest))
+    (bytes > MAX_QUEUED_BYTES).then_some((first, rest))
 }
 
 impl Client {
@@ -39,7 +39,7 @@ impl Client {
 
     /// Pipelines `commands` and returns their replies. A transient error fails the call, while
     /// other errors are returned as replies.
-    pub fn pipeline(&mut self, commands: &[Words]) -> Result<Vec<Value>> {
+    pub fn pipeline(&mut self, commands: &[CommandArgs]) -> Result<Vec<Value>> {
         if let Some((first, rest)) = split_after_blocking(commands) {
             return Ok([self.pipeline(first)?, self.pipeline(rest)?].concat());
         }
@@ -61,14 +61,14 @@ impl Client {
         })?;
         for reply in replies.iter().flat_map(|reply| reply.elements().iter().chain([reply])) {
             if matches!(reply, Value::Error(error) if TRANSIENT.contains(&error.code())) {
-                return Err(Failure::Disturbed(text(reply)));
+                return Err(Failure::Disturbed(format_reply(reply)));
             }
         }
         Ok(replies)
     }
 
     /// Sends one command and returns its reply, even if that is a transient error.
-    pub fn exchange(&mut self, command: &Words) -> Result<Value> {
+    pub fn exchange(&mut self, command: &CommandArgs) -> Result<Value> {
         let mut bytes = Vec::new();
         command.iter().collect::<Command>().pack_into(&mut bytes);
         self.0.get_ref().write_all(&bytes)?;
@@ -77,12 +77,12 @@ impl Client {
 
     /// Sends commands one at a time, waiting for each reply, because Valkey 9.1 has been seen to
     /// stall in deep pipelines of writes.
-    pub fn one_by_one(&mut self, commands: &[Words]) -> Result<Vec<Value>> {
+    pub fn send_sequentially(&mut self, commands: &[CommandArgs]) -> Result<Vec<Value>> {
         commands.chunks(1).map(|command| Ok(self.pipeline(command)?.remove(0))).collect()
     }
 
     /// Pipelines `commands` and treats any error reply as a test failure.
-    pub fn require(&mut self, commands: &[Words]) -> Result<Vec<Value>> {
+    pub fn pipeline_ok(&mut self, commands: &[CommandArgs]) -> Result<Vec<Value>> {
         let replies = self.pipeline(commands)?;
         for (command, reply) in commands.iter().zip(&replies) {
             if let Value::Error(error) = reply {
@@ -95,12 +95,12 @@ impl Client {
 
     /// Sends a command that must succeed.
     pub fn call(&mut self, line: &str) -> Result<Value> {
-        Ok(self.require(&[words(line)])?.remove(0))
+        Ok(self.pipeline_ok(&[split_args(line)])?.remove(0))
     }
 
     /// Sends a command that may fail.
-    pub fn attempt(&mut self, line: &str) -> Result<Value> {
-        Ok(self.pipeline(&[words(line)])?.remove(0))
+    pub fn try_call(&mut self, line: &str) -> Result<Value> {
+        Ok(self.pipeline(&[split_args(line)])?.remove(0))
     }
 
     /// Returns the value of a field in `INFO`, or an empty string if the field is missing.
@@ -124,23 +124,25 @@ pub fn info_sections(port: u16, sections: &str) -> Result<Info> {
     Ok(Info::from_reply(&call(port, &format!("INFO {sections}"))?).unwrap_or_default())
 }
 
-pub fn words(line: &str) -> Words {
+pub fn split_args(line: &str) -> CommandArgs {
     line.split_whitespace().map(Vec::from).collect()
 }
 
 /// Splits `line` into arguments, substituting `key` for each `?`.
-pub fn words_with(line: &str, key: &[u8]) -> Words {
+pub fn args_with_key(line: &str, key: &[u8]) -> CommandArgs {
     line.split(' ').map(|word| if word == "?" { key.to_vec() } else { word.into() }).collect()
 }
 
 /// Formats a reply as a single line that is suitable for comparing replies.
-pub fn text(reply: &Value) -> String {
+pub fn format_reply(reply: &Value) -> String {
     match reply {
         Value::Bulk(bytes) => printable(bytes),
         Value::Simple(text) => text.clone(),
         Value::Integer(number) => number.to_string(),
         Value::Error(error) => error.to_string(),
-        Value::Array(all) => format!("[{}]", all.iter().map(text).collect::<Vec<_>>().join(" ")),
+        Value::Array(all) => {
+            format!("[{}]", all.iter().map(format_reply).collect::<Vec<_>>().join(" "))
+        }
         other => format!("{other:?}"),
     }
 }

@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime};
 
 use aryavarth_resp::Value;
 
-use crate::client::{Client, Words, text, words, words_with};
-use crate::failure::{Failure, Result, fault, linger, retry};
+use crate::client::{Client, CommandArgs, args_with_key, format_reply, split_args};
+use crate::failure::{Failure, Result, fault, retry, sleep_millis};
 use crate::site::Endpoint;
 use crate::{filters, indexes};
 
@@ -16,27 +16,27 @@ use crate::{filters, indexes};
 pub const CLOCK_LEAD: Duration = Duration::from_secs(2);
 
 /// If a deadline is less than this many milliseconds away, the comparison waits for it to pass.
-const SOON: i64 = 3000;
+const IMMINENT_EXPIRY_MILLIS: i64 = 3000;
 const DATABASES: std::ops::Range<u8> = 0..16;
 
 /// A database number and a key in that database.
-pub type Name = (u8, Vec<u8>);
+pub type DatabaseKey = (u8, Vec<u8>);
 
 #[derive(Clone, Default)]
 pub struct Contents {
-    pub keys: BTreeMap<Name, Entry>,
+    pub keys: BTreeMap<DatabaseKey, KeyContents>,
     pub libraries: Vec<String>,
 }
 
 #[derive(Clone)]
-pub struct Entry {
+pub struct KeyContents {
     pub kind: String,
     elements: Vec<String>,
     /// The expiry deadlines of the key (under `None`) and of its hash fields, in Unix milliseconds.
     pub deadlines: BTreeMap<Option<Vec<u8>>, i64>,
 }
 
-impl Entry {
+impl KeyContents {
     /// Returns whether this is a stream that has had entries removed and still tracks messages from
     /// idempotent producers.
     pub fn may_track_removed_entries(&self) -> bool {
@@ -62,8 +62,8 @@ impl Contents {
         retry("readable data", || {
             let contents = Contents::read_once(endpoint, expected)?;
             let wait = contents.deadlines().min().map_or(i64::MAX, |first| first - now());
-            if wait < SOON {
-                linger(wait.max(0) as u64);
+            if wait < IMMINENT_EXPIRY_MILLIS {
+                sleep_millis(wait.max(0) as u64);
                 return Err(Failure::Disturbed("a key or a field outlives its deadline".into()));
             }
             Ok(contents)
@@ -71,14 +71,15 @@ impl Contents {
     }
 
     fn read_once(endpoint: &Endpoint, expected: &Contents) -> Result<Contents> {
-        let mut names: BTreeSet<Name> = expected.keys.keys().cloned().collect();
+        let mut names: BTreeSet<DatabaseKey> = expected.keys.keys().cloned().collect();
         let mut client = endpoint.connect()?;
-        let list = |database| [words(&format!("SELECT {database}")), words("KEYS *")];
-        let commands = endpoint.renamed(DATABASES.flat_map(list).collect());
-        let replies = client.require(&commands)?;
+        let list = |database| [split_args(&format!("SELECT {database}")), split_args("KEYS *")];
+        let commands = endpoint.apply_command_renames(DATABASES.flat_map(list).collect());
+        let replies = client.pipeline_ok(&commands)?;
         for (database, replies) in DATABASES.zip(replies.chunks(2)) {
             let keys = replies[1].elements().iter().filter_map(Value::bytes);
-            let keys = keys.filter(|key| !filters::is_own(key) && !indexes::is_own(key));
+            let keys = keys
+                .filter(|key| !filters::is_site_only_key(key) && !indexes::is_site_only_key(key));
             names.extend(keys.map(|key| (database, key.to_vec())));
         }
         let mut contents = Contents::default();
@@ -90,8 +91,9 @@ impl Contents {
             contents.keys.extend(entries.map(|(key, entry)| ((database, key), entry)));
         }
         let libraries = client.call("FUNCTION LIST WITHCODE")?;
-        let describe =
-            |it: &Value| text(it.field("library_name")) + " " + &text(it.field("library_code"));
+        let describe = |it: &Value| {
+            format_reply(it.field("library_name")) + " " + &format_reply(it.field("library_code"))
+        };
         contents.libraries = libraries.elements().iter().map(describe).collect();
         contents.libraries.retain(|library| !indexes::is_definition(library));
         contents.libraries.sort();
@@ -119,7 +121,7 @@ impl Contents {
 
     /// Returns one line for each difference between the model's contents, `self`, and `found`.
     fn differences(&self, found: &Contents, tolerance: &Tolerance) -> Vec<String> {
-        let names: BTreeSet<&Name> = self.keys.keys().chain(found.keys.keys()).collect();
+        let names: BTreeSet<&DatabaseKey> = self.keys.keys().chain(found.keys.keys()).collect();
         let mut lines = Vec::new();
         for name in names {
             let difference = match (self.keys.get(name), found.keys.get(name)) {
@@ -141,8 +143,8 @@ impl Contents {
     }
 }
 
-impl Entry {
-    fn difference(&self, found: &Entry, tolerance: &Tolerance) -> Option<String> {
+impl KeyContents {
+    fn difference(&self, found: &KeyContents, tolerance: &Tolerance) -> Option<String> {
         if self.kind != found.kind {
             return Some(format!("wanted a {}, found a {}", self.kind, found.kind));
         }
@@ -178,15 +180,15 @@ pub fn now() -> i64 {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis() as i64
 }
 
-fn read_keys(client: &mut Client, keys: &[&[u8]]) -> Result<Vec<(Vec<u8>, Entry)>> {
+fn read_keys(client: &mut Client, keys: &[&[u8]]) -> Result<Vec<(Vec<u8>, KeyContents)>> {
     // Read the deadline first, so that a key that expires between the commands causes a retry.
     let headers =
-        keys.iter().flat_map(|key| ["PEXPIRETIME ?", "TYPE ?"].map(|it| words_with(it, key)));
-    let headers = client.require(&headers.collect::<Vec<Words>>())?;
+        keys.iter().flat_map(|key| ["PEXPIRETIME ?", "TYPE ?"].map(|it| args_with_key(it, key)));
+    let headers = client.pipeline_ok(&headers.collect::<Vec<CommandArgs>>())?;
     let mut entries = Vec::new();
     let mut reads = Vec::new();
     for (key, header) in keys.iter().zip(headers.chunks(2)) {
-        let kind = text(&header[1]);
+        let kind = format_reply(&header[1]);
         let read = match kind.as_str() {
             "none" => continue,
             // Compare HyperLogLogs by count, because servers encode them differently. Passing the
@@ -201,9 +203,9 @@ fn read_keys(client: &mut Client, keys: &[&[u8]]) -> Result<Vec<(Vec<u8>, Entry)
             "ReJSON-RL" => "JSON.GET ?",
             _ => "DUMP ?",
         };
-        reads.push(words_with(read, key));
+        reads.push(args_with_key(read, key));
         let deadlines = deadline(&header[0]).map(|at| (None, at)).into_iter().collect();
-        entries.push((key.to_vec(), Entry { kind, elements: Vec::new(), deadlines }));
+        entries.push((key.to_vec(), KeyContents { kind, elements: Vec::new(), deadlines }));
     }
     for ((key, entry), value) in entries.iter_mut().zip(client.pipeline(&reads)?) {
         entry.elements = elements(&entry.kind, &value);
@@ -217,8 +219,8 @@ fn read_keys(client: &mut Client, keys: &[&[u8]]) -> Result<Vec<(Vec<u8>, Entry)
         // Skip the length of keys with short-lived fields, because Redis counts expired fields
         // until it removes them.
         if !key.windows(4).any(|it| it == b"soon") {
-            let count = client.require(&[words_with(count, key)])?;
-            entry.elements.push(format!("length {}", text(&count[0])));
+            let count = client.pipeline_ok(&[args_with_key(count, key)])?;
+            entry.elements.push(format!("length {}", format_reply(&count[0])));
         }
         if entry.kind == "hash" {
             read_field_deadlines(client, key, &value, entry)?;
@@ -231,11 +233,11 @@ fn read_field_deadlines(
     client: &mut Client,
     key: &[u8],
     hash: &Value,
-    entry: &mut Entry,
+    entry: &mut KeyContents,
 ) -> Result {
-    let fields: Words =
+    let fields: CommandArgs =
         hash.elements().iter().step_by(2).filter_map(|it| Some(it.bytes()?.to_vec())).collect();
-    let mut command = words_with(&format!("HPEXPIRETIME ? FIELDS {}", fields.len()), key);
+    let mut command = args_with_key(&format!("HPEXPIRETIME ? FIELDS {}", fields.len()), key);
     command.extend(fields.iter().cloned());
     // Redis 7.0 lacks `HPEXPIRETIME`. Its error reply has no elements, so no deadlines are
     // recorded.
@@ -260,29 +262,31 @@ fn elements(kind: &str, value: &Value) -> Vec<String> {
         lines
     };
     match kind {
-        "list" => all.iter().map(text).collect(),
-        "set" => sorted(all.iter().map(text).collect()),
-        "hash" => sorted(all.chunks(2).map(|it| text(&it[0]) + "=" + &text(&it[1])).collect()),
+        "list" => all.iter().map(format_reply).collect(),
+        "set" => sorted(all.iter().map(format_reply).collect()),
+        "hash" => sorted(
+            all.chunks(2).map(|it| format_reply(&it[0]) + "=" + &format_reply(&it[1])).collect(),
+        ),
         // Normalize scores, because Redis versions print the same score with different numbers of
         // digits.
         "zset" => {
-            let score = |it: &Value| text(it).parse::<f64>().unwrap_or(f64::NAN) + 0.0;
-            all.chunks(2).map(|it| format!("{}={}", text(&it[0]), score(&it[1]))).collect()
+            let score = |it: &Value| format_reply(it).parse::<f64>().unwrap_or(f64::NAN) + 0.0;
+            all.chunks(2).map(|it| format!("{}={}", format_reply(&it[0]), score(&it[1]))).collect()
         }
         "stream" => stream_elements(value),
-        "string" => vec![text(value)],
+        "string" => vec![format_reply(value)],
         // Sort object members, because Redis reorders them when one is removed.
         "ReJSON-RL" => match value.bytes().map(serde_json::from_slice::<serde_json::Value>) {
             Some(Ok(mut document)) => {
                 document.sort_all_objects();
                 vec![document.to_string()]
             }
-            _ => vec![text(value)],
+            _ => vec![format_reply(value)],
         },
         // Compare other types by their `DUMP` payload, without the trailing version and checksum.
         _ => match value.bytes().and_then(<[u8]>::split_last_chunk::<10>) {
-            Some((payload, _)) => vec![text(&Value::Bulk(payload.to_vec()))],
-            None => vec![text(value)],
+            Some((payload, _)) => vec![format_reply(&Value::Bulk(payload.to_vec()))],
+            None => vec![format_reply(value)],
         },
     }
 }
@@ -291,9 +295,10 @@ fn elements(kind: &str, value: &Value) -> Vec<String> {
 /// replicas: timestamps, `entries-read`, and consumers that have read nothing. The consumer `idle`
 /// is included, because it is only ever created by `XGROUP CREATECONSUMER`.
 fn stream_elements(stream: &Value) -> Vec<String> {
-    let mut lines: Vec<String> = stream.field("entries").elements().iter().map(text).collect();
+    let mut lines: Vec<String> =
+        stream.field("entries").elements().iter().map(format_reply).collect();
     for name in ["length", "last-generated-id", "max-deleted-entry-id", "entries-added"] {
-        lines.push(format!("{name} {}", text(stream.field(name))));
+        lines.push(format!("{name} {}", format_reply(stream.field(name))));
     }
     // Fall back to the defaults, because only Redis reports these fields for a stream without
     // producers.
@@ -302,21 +307,23 @@ fn stream_elements(stream: &Value) -> Vec<String> {
         lines.push(format!("{name} {number}"));
     }
     for group in stream.field("groups").elements() {
-        let name = text(group.field("name"));
-        let last = text(group.field("last-delivered-id"));
+        let name = format_reply(group.field("name"));
+        let last = format_reply(group.field("last-delivered-id"));
         lines.push(format!("group {name} at {last}"));
         for pending in group.field("pending").elements() {
             if let [id, consumer, _, count] = pending.elements() {
                 lines.push(format!(
                     "pending {} {} {} times",
-                    text(id),
-                    text(consumer),
-                    text(count)
+                    format_reply(id),
+                    format_reply(consumer),
+                    format_reply(count)
                 ));
             }
         }
         let consumers = group.field("consumers").elements().iter();
-        lines.extend(consumers.map(|it| text(it.field("name"))).filter(|name| name == "idle"));
+        lines.extend(
+            consumers.map(|it| format_reply(it.field("name"))).filter(|name| name == "idle"),
+        );
     }
     lines
 }

@@ -25,7 +25,7 @@ pub struct Coverage {
 }
 
 /// The constraints that the command line places on each generated script.
-pub struct Demands {
+pub struct ScriptConstraints {
     pub events: Vec<&'static Event>,
     /// The required settings, each in the form `setting=choice`.
     pub settings: Vec<String>,
@@ -67,7 +67,7 @@ impl Coverage {
     }
 
     /// Returns the number of possible pairs that are not covered yet.
-    pub fn missing(&self) -> usize {
+    pub fn missing_pair_count(&self) -> usize {
         self.missing.len()
     }
 
@@ -90,7 +90,7 @@ impl Coverage {
 
     /// Formats a report that lists, for each event and setting, the covered, missing and impossible
     /// pairs that start with it.
-    pub fn details(&self) -> String {
+    pub fn detailed_report(&self) -> String {
         let covered = &self.possible - &self.missing;
         let sets =
             [("covered", &covered), ("missing", &self.missing), ("impossible", &self.impossible)];
@@ -111,7 +111,12 @@ impl Coverage {
     /// Generates a script from whichever of `candidates` random outlines covers the most missing
     /// pairs. With a single candidate, the script depends only on `seed` and `demands`. Returns
     /// `None` if the constraints contradict each other.
-    pub fn draw(&self, seed: u64, demands: &Demands, candidates: usize) -> Option<Script> {
+    pub fn generate_script(
+        &self,
+        seed: u64,
+        demands: &ScriptConstraints,
+        candidates: usize,
+    ) -> Option<Script> {
         let mut random = Rng::with_seed(seed);
         let outlines =
             (0..candidates).filter_map(|_| self.outline(&mut random, demands, candidates));
@@ -135,7 +140,7 @@ impl Coverage {
     fn outline(
         &self,
         random: &mut Rng,
-        demands: &Demands,
+        demands: &ScriptConstraints,
         candidates: usize,
     ) -> Option<(Configuration, Vec<&'static Event>)> {
         // When steering, start from a missing pair so that it is sure to be covered. Otherwise the
@@ -205,12 +210,13 @@ mod tests {
 
     #[test]
     fn steered_scripts_cover_all_possible_pairs() {
-        let demands = Demands { events: EVENTS.iter().collect(), settings: Vec::new(), length: 12 };
+        let demands =
+            ScriptConstraints { events: EVENTS.iter().collect(), settings: Vec::new(), length: 12 };
         let mut coverage = Coverage::new();
         assert!(coverage.impossible.contains(&("topology=single".into(), "failover".into())));
         let mut events = 0;
         for seed in 0..100 {
-            let script = coverage.draw(seed, &demands, 12).unwrap();
+            let script = coverage.generate_script(seed, &demands, 12).unwrap();
             assert!(script.is_possible());
             coverage.add(&script);
             events += script.steps.len() - 1;

@@ -2,7 +2,7 @@
 //!
 //! Each event receives a batch of commands and sends them wherever they exercise it best, such as
 //! just before a restart, or to the Redis that the site is replicating from. Afterwards,
-//! `World::check` compares the site with the model.
+//! `TestEnvironment::check` compares the site with the model.
 
 mod backups;
 mod cluster;
@@ -18,9 +18,9 @@ mod volumes;
 
 use crate::failure::Result;
 use crate::settings::Configuration;
-use crate::world::World;
+use crate::world::TestEnvironment;
 
-type Action = fn(&mut World<'_>, &[String]) -> Result;
+type Action = fn(&mut TestEnvironment<'_>, &[String]) -> Result;
 
 pub struct Event {
     pub name: &'static str,
@@ -28,7 +28,7 @@ pub struct Event {
     /// `topology!=single`.
     pub needs: &'static [&'static str],
     pub action: Action,
-    pub own_keys: OwnKeys,
+    pub own_keys: SiteOnlyKeys,
     /// Whether the fixed seeds of CI draw the event without `--event`. Adding an event to their choice
     /// would change all of their scripts, including those that have found faults.
     pub is_in_fixed_seeds: bool,
@@ -37,7 +37,7 @@ pub struct Event {
 /// How an event affects the [filters](crate::filters) and [documents](crate::indexes) that exist
 /// only on the site under test and not in the model.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum OwnKeys {
+pub enum SiteOnlyKeys {
     Kept,
     /// Only the documents are kept, because the memory limit leaves no room for the filters.
     OnlyDocuments,
@@ -48,7 +48,7 @@ pub enum OwnKeys {
 }
 
 const fn event(name: &'static str, needs: &'static [&'static str], action: Action) -> Event {
-    Event { name, needs, action, own_keys: OwnKeys::Kept, is_in_fixed_seeds: true }
+    Event { name, needs, action, own_keys: SiteOnlyKeys::Kept, is_in_fixed_seeds: true }
 }
 
 const SINGLE: &[&str] = &["topology=single"];
@@ -75,57 +75,63 @@ pub static EVENTS: &[Event] = &[
     event("pause-indexing", &[], containment::pause_indexing),
     event("remove-index-files", FILED, index_files::remove),
     event("corrupt-index-files", FILED, index_files::corrupt),
-    event("put-back-index-files", FILED, index_files::put_back),
+    event("put-back-index-files", FILED, index_files::restore_stale_files),
     event("fill-index-disk", FILED, index_files::fill_disk),
     // This event requires backups to be off, because they would still contain the lost writes.
     event(
         "lose-log-below-index",
         &["search-buffer=tiny", "topology=single", "backup-to=no"],
-        index_files::outlast_log,
+        index_files::index_ahead_of_log,
     ),
     event(
         "snapshot-below-index",
         &["search-buffer=tiny", "topology=replicated"],
-        index_files::outlast_snapshot,
+        index_files::index_older_than_snapshot,
     ),
     event("change-settings", &[], operation::change_settings),
     event("change-users", &[], operation::change_users),
     event("read-changes", &["changes-keep=yes", "topology!=sharded"], operation::read_changes),
-    event("start-on-rdb", &[], volumes::start_on_rdb).with(OwnKeys::Lost),
-    event("start-on-aof", &[], volumes::start_on_aof).with(OwnKeys::Lost),
-    event("lend-volume", SINGLE, volumes::lend_volume).with(OwnKeys::Lost),
-    event("save", SINGLE, volumes::save).with(OwnKeys::Lost),
-    event("put-back-rdb", SINGLE, volumes::put_back_rdb),
-    event("follow", &[], following::follow).with(OwnKeys::Lost),
-    event("follow-replica", &[], following::follow_replica).with(OwnKeys::Lost),
-    event("follow-dying-source", &[], following::follow_dying_source),
-    event("follow-itself", &[], following::follow_itself),
-    event("restart-while-following", &[], following::restart_while_following).with(OwnKeys::Lost),
-    event("kill-while-loading", &[], interruption::kill_while_loading).with(OwnKeys::Lost),
-    event("be-followed", UNSHARDED, following::be_followed).with(OwnKeys::Lost),
-    event("be-followed-by-chain", UNSHARDED, following::be_followed_by_chain).with(OwnKeys::Lost),
-    event("be-resumed", &["changes-keep=yes", "topology!=sharded"], following::be_resumed)
-        .with(OwnKeys::Lost),
-    event("migrate", &[], migration::from_redis).with(OwnKeys::Lost),
-    event("migrate-from-us", UNSHARDED, migration::from_us),
-    event("migrate-from-sentinel", &[], migration::from_sentinel).with(OwnKeys::Lost),
-    event("migrate-from-cluster", &[], migration::from_cluster).with(OwnKeys::Lost),
-    event("import-from-redis", &[], migration::import).with(OwnKeys::Lost),
+    event("start-on-rdb", &[], volumes::start_on_rdb).with(SiteOnlyKeys::Lost),
+    event("start-on-aof", &[], volumes::start_on_aof).with(SiteOnlyKeys::Lost),
+    event("lend-volume", SINGLE, volumes::run_redis_on_our_files).with(SiteOnlyKeys::Lost),
+    event("save", SINGLE, volumes::save).with(SiteOnlyKeys::Lost),
+    event("put-back-rdb", SINGLE, volumes::restore_earlier_rdb),
+    event("follow", &[], following::replicate_from_redis).with(SiteOnlyKeys::Lost),
+    event("follow-replica", &[], following::replicate_from_replica).with(SiteOnlyKeys::Lost),
+    event("follow-dying-source", &[], following::replicate_from_dying_source),
+    event("follow-itself", &[], following::replicate_from_self),
+    event("restart-while-following", &[], following::restart_while_following)
+        .with(SiteOnlyKeys::Lost),
+    event("kill-while-loading", &[], interruption::kill_while_loading).with(SiteOnlyKeys::Lost),
+    event("be-followed", UNSHARDED, following::replicate_to_redis).with(SiteOnlyKeys::Lost),
+    event("be-followed-by-chain", UNSHARDED, following::replicate_through_chain)
+        .with(SiteOnlyKeys::Lost),
+    event(
+        "be-resumed",
+        &["changes-keep=yes", "topology!=sharded"],
+        following::resume_redis_replica,
+    )
+    .with(SiteOnlyKeys::Lost),
+    event("migrate", &[], migration::from_redis).with(SiteOnlyKeys::Lost),
+    event("migrate-from-us", UNSHARDED, migration::from_aryavarth),
+    event("migrate-from-sentinel", &[], migration::from_sentinel).with(SiteOnlyKeys::Lost),
+    event("migrate-from-cluster", &[], migration::from_cluster).with(SiteOnlyKeys::Lost),
+    event("import-from-redis", &[], migration::import).with(SiteOnlyKeys::Lost),
     event("export-jsonl", &[], backups::export_jsonl),
-    event("export-rdb", &[], backups::export_rdb).with(OwnKeys::Lost),
-    event("backup-directory", SINGLE, backups::of_directory),
+    event("export-rdb", &[], backups::export_rdb).with(SiteOnlyKeys::Lost),
+    event("backup-directory", SINGLE, backups::back_up_directory),
     event("bgsave-to", SINGLE, backups::bgsave_to),
-    event("backup-hard-links", SINGLE, backups::by_hard_links),
-    event("backup-server", &[], backups::of_server),
+    event("backup-hard-links", SINGLE, backups::back_up_with_hard_links),
+    event("backup-server", &[], backups::back_up_server),
     event("roll-back", &[], backups::roll_back),
     event("roll-back-to-time", &["backup-to=yes"], backups::roll_back_to_time),
     event("restore-continuous", &["backup-to=yes"], backups::restore_continuous),
     event("lose-disk", &["backup-to=yes"], backups::lose_disk),
     event("compress", &["memory-budget=tiny"], memory::compress),
     event("churn", &["maxmemory!=none"], memory::churn),
-    event("fit-limit", &["maxmemory!=none"], memory::fit_limit).with(OwnKeys::OnlyDocuments),
-    event("exceed-limit", &["maxmemory!=none"], memory::exceed_limit).with(OwnKeys::Evictable),
-    event("fail-save", UNSHARDED, volumes::fail_save).with(OwnKeys::Lost).not_in_fixed_seeds(),
+    event("fit-limit", &["maxmemory!=none"], memory::fit_limit).with(SiteOnlyKeys::OnlyDocuments),
+    event("exceed-limit", &["maxmemory!=none"], memory::exceed_limit).with(SiteOnlyKeys::Evictable),
+    event("fail-save", UNSHARDED, volumes::fail_save).with(SiteOnlyKeys::Lost).not_in_fixed_seeds(),
     event("restore-invalid", &[], backups::restore_invalid).not_in_fixed_seeds(),
     // Transactions above the limit follow the rules of Redis 8.8.
     event(
@@ -137,7 +143,7 @@ pub static EVENTS: &[Event] = &[
 ];
 
 impl Event {
-    const fn with(self, own_keys: OwnKeys) -> Event {
+    const fn with(self, own_keys: SiteOnlyKeys) -> Event {
         Event { own_keys, ..self }
     }
 
@@ -146,7 +152,7 @@ impl Event {
     }
 
     pub fn is_possible_with(&self, configuration: &Configuration) -> bool {
-        self.needs.iter().all(|condition| configuration.has(condition))
+        self.needs.iter().all(|condition| configuration.satisfies(condition))
     }
 }
 

@@ -20,12 +20,12 @@ pub enum Failure {
 
 impl Failure {
     /// Converts this failure into a transient one, so that `retry` tries again.
-    pub fn transient(self) -> Failure {
+    pub fn into_transient(self) -> Failure {
         Failure::Disturbed(self.to_string())
     }
 
     /// Prefixes the message with the activity that failed.
-    pub fn during(self, activity: &str) -> Failure {
+    pub fn with_context(self, activity: &str) -> Failure {
         match self {
             Failure::Fault(text) => Failure::Fault(format!("{activity}: {text}")),
             Failure::Disturbed(text) => Failure::Disturbed(format!("{activity}: {text}")),
@@ -79,6 +79,6 @@ pub fn eventually(goal: &str, mut condition: impl FnMut() -> Result<bool>) -> Re
 
 /// Sleeps to give a bug time to show itself. On a busy machine the bug may be missed, but the test
 /// never fails spuriously.
-pub fn linger(milliseconds: u64) {
+pub fn sleep_millis(milliseconds: u64) {
     thread::sleep(Duration::from_millis(milliseconds));
 }

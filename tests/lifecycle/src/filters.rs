@@ -8,8 +8,8 @@
 //! A Redis without the module can neither store nor load these filters. They are therefore removed
 //! before any event that involves a Redis, and recreated afterwards.
 
-use crate::client::{Client, Words, text, words};
-use crate::events::OwnKeys;
+use crate::client::{Client, CommandArgs, format_reply, split_args};
+use crate::events::SiteOnlyKeys;
 use crate::failure::{Result, fault, retry};
 use crate::script::Step;
 use crate::site::Endpoint;
@@ -20,7 +20,7 @@ const FILTERS: [(&str, usize); 2] = [("{a}small-filter", 30), ("{b}large-filter"
 const ITEMS_OF_STEP: usize = 40;
 
 /// Returns whether `key` is one of the Bloom filters that are deliberately absent from the model.
-pub fn is_own(key: &[u8]) -> bool {
+pub fn is_site_only_key(key: &[u8]) -> bool {
     FILTERS.iter().any(|(name, _)| name.as_bytes() == key)
 }
 
@@ -36,18 +36,18 @@ pub struct Filters {
 impl Filters {
     /// Adds items to the filters before a step, or removes the filters if they cannot survive it.
     pub fn prepare(&mut self, site: &Endpoint, step: &Step) -> Result {
-        if step.own_keys() != OwnKeys::Kept {
+        if step.site_only_keys() != SiteOnlyKeys::Kept {
             if std::mem::take(self).items > 0 {
-                site.connect()?.require(&each("UNLINK ?"))?;
+                site.connect()?.pipeline_ok(&each("UNLINK ?"))?;
             }
             return Ok(());
         }
         let items = numbers(self.items..self.items + ITEMS_OF_STEP);
         let insertions = FILTERS.map(|(key, capacity)| {
-            words(&format!("BF.INSERT {key} CAPACITY {capacity} ITEMS {items}"))
+            split_args(&format!("BF.INSERT {key} CAPACITY {capacity} ITEMS {items}"))
         });
         let mut client = site.connect()?;
-        client.require(&insertions)?;
+        client.pipeline_ok(&insertions)?;
         *self = Filters { items: self.items + ITEMS_OF_STEP, replies: describe(&mut client)? };
         Ok(())
     }
@@ -57,9 +57,10 @@ impl Filters {
             return Ok(());
         }
         let searches = each(&format!("BF.MEXISTS ? {}", numbers(0..self.items)));
-        let found = retry("the filters", || site.connect()?.require(&searches))?;
+        let found = retry("the filters", || site.connect()?.pipeline_ok(&searches))?;
         for ((key, _), found) in FILTERS.iter().zip(found) {
-            let missing = self.items - found.elements().iter().filter(|it| text(it) == "1").count();
+            let missing =
+                self.items - found.elements().iter().filter(|it| format_reply(it) == "1").count();
             if missing > 0 {
                 return fault(format!("{key} lacks {missing} of {} items", self.items));
             }
@@ -74,12 +75,12 @@ impl Filters {
 
 fn describe(client: &mut Client) -> Result<Vec<String>> {
     let commands = ["BF.CARD ?", "BF.INFO ?", "DUMP ?"].map(each).concat();
-    Ok(client.require(&commands)?.iter().map(text).collect())
+    Ok(client.pipeline_ok(&commands)?.iter().map(format_reply).collect())
 }
 
 /// Builds one command per filter from `line`, substituting the filter's key for `?`.
-fn each(line: &str) -> Vec<Words> {
-    FILTERS.iter().map(|(key, _)| words(&line.replace('?', key))).collect()
+fn each(line: &str) -> Vec<CommandArgs> {
+    FILTERS.iter().map(|(key, _)| split_args(&line.replace('?', key))).collect()
 }
 
 fn numbers(range: std::ops::Range<usize>) -> String {

@@ -32,7 +32,7 @@ fn rows() -> impl Iterator<Item = Row> {
 }
 
 /// Returns whether the pattern table has a row for a command such as `set` or `xgroup|create`.
-pub fn has_row(command: &str) -> bool {
+pub fn has_command_pattern(command: &str) -> bool {
     rows().any(|row| {
         let mut words = row.pattern.split(' ');
         if row.family == "!" {
@@ -59,10 +59,15 @@ pub struct Generator<'a> {
 impl<'a> Generator<'a> {
     pub fn new(random: &'a mut Rng, configuration: &Configuration) -> Generator<'a> {
         let holds = |it| {
-            if modules::is_named_by(it) { modules::is_loaded(it) } else { configuration.has(it) }
+            if modules::is_module_condition(it) {
+                modules::is_loaded(it)
+            } else {
+                configuration.satisfies(it)
+            }
         };
         let rows: Vec<Row> = rows().filter(|row| row.condition.is_none_or(holds)).collect();
-        let of_modules = rows.iter().filter(|row| row.condition.is_some_and(modules::is_named_by));
+        let of_modules =
+            rows.iter().filter(|row| row.condition.is_some_and(modules::is_module_condition));
         // List a module's family once per row to weight it heavily, because a run with modules
         // mainly tests their types.
         let mut families: Vec<_> =
@@ -104,7 +109,7 @@ impl<'a> Generator<'a> {
     }
 
     /// Generates a few commands on a single data type, none of which sets a short TTL.
-    pub fn few_commands(&mut self) -> Vec<String> {
+    pub fn short_pipeline(&mut self) -> Vec<String> {
         let family = self.pick(&TYPES);
         let mut lines = Vec::new();
         self.burst(family, 6, &mut lines);
@@ -233,11 +238,11 @@ impl<'a> Generator<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::has_row;
+    use super::has_command_pattern;
 
     #[test]
     fn commands_without_a_row_are_noticed() {
-        assert!(["setnx", "xgroup|create", "pfdebug"].into_iter().all(has_row));
-        assert!(!["no.such", "xgroup|rename", "key"].into_iter().any(has_row));
+        assert!(["setnx", "xgroup|create", "pfdebug"].into_iter().all(has_command_pattern));
+        assert!(!["no.such", "xgroup|rename", "key"].into_iter().any(has_command_pattern));
     }
 }

@@ -13,11 +13,11 @@ use std::collections::BTreeMap;
 
 use aryavarth_resp::Value;
 
-use crate::client::{Client, Words, text, words, words_with};
-use crate::events::OwnKeys;
+use crate::client::{Client, CommandArgs, args_with_key, format_reply, split_args};
+use crate::events::SiteOnlyKeys;
 use crate::failure::{Failure, Result, fault, retry};
 use crate::script::Step;
-use crate::world::World;
+use crate::world::TestEnvironment;
 
 const DEFINITIONS: [&str; 3] = [
     "FT._CREATEIFNX hashes SCHEMA m1 TAG m2 TEXT count NUMERIC a NUMERIC \
@@ -53,7 +53,7 @@ const OWN_DOCUMENTS: [&str; 4] = ["{a}own-json0", "{a}own-json1", "{b}own-json",
 const CENTER: &str = "ab";
 
 /// Returns whether `key` is one of the JSON documents that are deliberately absent from the model.
-pub fn is_own(key: &[u8]) -> bool {
+pub fn is_site_only_key(key: &[u8]) -> bool {
     OWN_DOCUMENTS.iter().any(|name| name.as_bytes() == key)
 }
 
@@ -88,7 +88,7 @@ struct Hash {
 impl Indexes {
     /// Applies the next index change and updates the site-only documents, or removes them if they
     /// cannot survive the step.
-    pub fn prepare(&mut self, world: &World<'_>, step: &Step) -> Result {
+    pub fn prepare(&mut self, world: &TestEnvironment<'_>, step: &Step) -> Result {
         let change = CHANGES[self.changes % CHANGES.len()].0;
         define(world, &change.split(" ; ").collect::<Vec<_>>())?;
         self.changes += 1;
@@ -96,29 +96,29 @@ impl Indexes {
         let mut commands = Vec::new();
         for (at, key) in OWN_DOCUMENTS.into_iter().enumerate() {
             let id = (self.steps + at) % OWN_DOCUMENTS.len();
-            if id == 0 || step.own_keys() == OwnKeys::Lost {
-                let removal = words(&format!("UNLINK {key}"));
+            if id == 0 || step.site_only_keys() == SiteOnlyKeys::Lost {
+                let removal = split_args(&format!("UNLINK {key}"));
                 commands.extend(self.own_documents.remove(key).map(|_| removal));
             } else {
                 self.own_documents.insert(key.to_owned(), id as f64);
                 // Depending on its size, the document stays a single record, is split by the
                 // following update, or is split immediately.
                 let document = crate::arguments::document([0, 100, 600][id % 3]);
-                commands.push(words(&format!("JSON.SET {key} $ {document}")));
-                commands.push(words(&format!("JSON.SET {key} $.id {id}")));
+                commands.push(split_args(&format!("JSON.SET {key} $ {document}")));
+                commands.push(split_args(&format!("JSON.SET {key} $.id {id}")));
             }
         }
-        world.site.endpoint().connect()?.require(&commands).map(drop)
+        world.site.endpoint().connect()?.pipeline_ok(&commands).map(drop)
     }
 
-    /// Compares search results with a scan of the model. Call this after `World::check`, which
+    /// Compares search results with a scan of the model. Call this after `TestEnvironment::check`, which
     /// waits for imminent deadlines to pass.
-    pub fn check(&mut self, world: &World<'_>, step: &Step) -> Result {
+    pub fn check(&mut self, world: &TestEnvironment<'_>, step: &Step) -> Result {
         if step.lines.iter().any(|line| line.contains("FLUSH")) {
             define(world, &["FT._DROPINDEXIFX changing"])?;
             self.changes = 0;
         }
-        if step.own_keys() == OwnKeys::Evictable
+        if step.site_only_keys() == SiteOnlyKeys::Evictable
             && world.configuration.choice("maxmemory").starts_with("allkeys")
         {
             self.forget_evicted(world)?;
@@ -126,33 +126,36 @@ impl Indexes {
         let (hashes, mut documents) = read(&mut Client::connect(world.model.port)?)?;
         self.check_changing(world, &hashes)?;
         documents.extend(self.own_documents.clone());
-        let (searches, wanted): (Vec<Words>, Vec<_>) =
+        let (searches, wanted): (Vec<CommandArgs>, Vec<_>) =
             searches(&hashes, &documents).into_iter().unzip();
-        let found = retry("the searches", || world.site.endpoint().connect()?.require(&searches))?;
+        let found =
+            retry("the searches", || world.site.endpoint().connect()?.pipeline_ok(&searches))?;
         compare(&searches, &wanted, &found)?;
         // Query every node, because each has its own index, and retry because a follower may lag.
-        for at in
-            (0..world.site.nodes.len()).filter(|_| world.configuration.has("topology=replicated"))
+        for at in (0..world.site.nodes.len())
+            .filter(|_| world.configuration.satisfies("topology=replicated"))
         {
             retry("the searches on each node", || {
-                let found = world.site.connect_to_node(at)?.require(&searches)?;
-                compare(&searches, &wanted, &found).map_err(Failure::transient)
+                let found = world.site.connect_to_node(at)?.pipeline_ok(&searches)?;
+                compare(&searches, &wanted, &found).map_err(Failure::into_transient)
             })?;
         }
         Ok(())
     }
 
-    fn forget_evicted(&mut self, world: &World<'_>) -> Result {
-        let each = OWN_DOCUMENTS.map(|key| words(&format!("EXISTS {key}")));
-        let found = world.site.endpoint().connect()?.require(&each)?;
-        for (key, _) in OWN_DOCUMENTS.iter().zip(found).filter(|(_, count)| text(count) == "0") {
+    fn forget_evicted(&mut self, world: &TestEnvironment<'_>) -> Result {
+        let each = OWN_DOCUMENTS.map(|key| split_args(&format!("EXISTS {key}")));
+        let found = world.site.endpoint().connect()?.pipeline_ok(&each)?;
+        for (key, _) in
+            OWN_DOCUMENTS.iter().zip(found).filter(|(_, count)| format_reply(count) == "0")
+        {
             self.own_documents.remove(*key);
         }
         Ok(())
     }
 
     /// Checks that the most recently applied entry of [`CHANGES`] has survived the step.
-    fn check_changing(&self, world: &World<'_>, hashes: &[Hash]) -> Result {
+    fn check_changing(&self, world: &TestEnvironment<'_>, hashes: &[Hash]) -> Result {
         let (change, names, count) = CHANGES[(self.changes + CHANGES.len() - 1) % CHANGES.len()];
         let counted = hashes.iter().filter(|it| it.count.is_some()).count().to_string();
         for name in ["changing", "other"] {
@@ -163,7 +166,7 @@ impl Indexes {
                 Count::Indexed => &counted,
             };
             let found = retry("the changing index", || {
-                let reply = world.site.endpoint().connect()?.attempt(&line)?;
+                let reply = world.site.endpoint().connect()?.try_call(&line)?;
                 Ok(row(&reply))
             })?;
             if found != wanted && (wanted == counted || !found.contains(wanted)) {
@@ -174,7 +177,7 @@ impl Indexes {
     }
 }
 
-fn compare(searches: &[Words], wanted: &[Vec<String>], found: &[Value]) -> Result {
+fn compare(searches: &[CommandArgs], wanted: &[Vec<String>], found: &[Value]) -> Result {
     for ((search, mut wanted), found) in searches.iter().zip(wanted.to_vec()).zip(found) {
         let mut found: Vec<String> = found.elements().iter().skip(1).map(row).collect();
         // Keys with equal distances have no order, so only the distances are compared.
@@ -194,7 +197,7 @@ fn compare(searches: &[Words], wanted: &[Vec<String>], found: &[Value]) -> Resul
 
 /// Ensures that the permanent indexes exist, applies `changes`, and copies the resulting
 /// definitions to the model.
-fn define(world: &World<'_>, changes: &[&str]) -> Result {
+fn define(world: &TestEnvironment<'_>, changes: &[&str]) -> Result {
     let dump = retry("the definitions", || {
         let mut client = world.site.endpoint().connect()?;
         DEFINITIONS.iter().chain(changes).try_for_each(|line| client.call(line).map(drop))?;
@@ -203,10 +206,11 @@ fn define(world: &World<'_>, changes: &[&str]) -> Result {
     let mut model = Client::connect(world.model.port)?;
     let old = model.call("FUNCTION LIST LIBRARYNAME aryavarth_index_*")?;
     let names = old.elements().iter().filter_map(|library| library.elements().get(1)?.bytes());
-    let mut commands: Vec<Words> = names.map(|it| words_with("FUNCTION DELETE ?", it)).collect();
+    let mut commands: Vec<CommandArgs> =
+        names.map(|it| args_with_key("FUNCTION DELETE ?", it)).collect();
     let libraries = dump.elements().iter().filter_map(library_of);
-    commands.extend(libraries.map(|code| words_with("FUNCTION LOAD ?", code.as_bytes())));
-    model.require(&commands).map(drop)
+    commands.extend(libraries.map(|code| args_with_key("FUNCTION LOAD ?", code.as_bytes())));
+    model.pipeline_ok(&commands).map(drop)
 }
 
 /// Returns the source of the function library that encodes one definition from `FT._DUMP`. The
@@ -228,14 +232,14 @@ fn library_of(definition: &Value) -> Option<String> {
 
 /// Formats one element of a search reply: either a key, or the last value in a list of fields.
 fn row(reply: &Value) -> String {
-    text(reply.elements().last().unwrap_or(reply))
+    format_reply(reply.elements().last().unwrap_or(reply))
 }
 
 /// Returns the search commands to run, each with its expected keys or distances.
-fn searches(hashes: &[Hash], documents: &Documents) -> Vec<(Words, Vec<String>)> {
+fn searches(hashes: &[Hash], documents: &Documents) -> Vec<(CommandArgs, Vec<String>)> {
     let search = |index: &str, query: &str, options: &str| {
         let line = format!("FT.SEARCH {index} ? {options} LIMIT 0 10000 DIALECT 2 TIMEOUT 0");
-        words_with(&line, query.as_bytes())
+        args_with_key(&line, query.as_bytes())
     };
     let of_hashes = |query, matches: &dyn Fn(&Hash) -> bool| {
         let keys = hashes.iter().filter(|it| matches(it)).map(|it| it.key.clone());
@@ -274,8 +278,8 @@ fn has(list: &[u8], word: &[u8]) -> bool {
 /// Reads the hashes and JSON documents in database 0 of the model.
 fn read(model: &mut Client) -> Result<(Vec<Hash>, Documents)> {
     let keys = model.call("KEYS *")?;
-    let each = |line: &str| -> Vec<Words> {
-        keys.elements().iter().filter_map(|key| Some(words_with(line, key.bytes()?))).collect()
+    let each = |line: &str| -> Vec<CommandArgs> {
+        keys.elements().iter().filter_map(|key| Some(args_with_key(line, key.bytes()?))).collect()
     };
     let number = |value: &Value| value.text()?.parse::<f64>().ok();
     let bytes = |value: &Value| value.bytes().unwrap_or_default().to_vec();
@@ -285,11 +289,11 @@ fn read(model: &mut Client) -> Result<(Vec<Hash>, Documents)> {
     let fields = model.pipeline(&each(&format!("HMGET ? {FIELDS}")))?;
     let ids = model.pipeline(&each("JSON.GET ? .id"))?;
     for ((key, fields), id) in keys.elements().iter().zip(fields).zip(ids) {
-        documents.extend(number(&id).map(|id| (text(key), id)));
+        documents.extend(number(&id).map(|id| (format_reply(key), id)));
         let [tags, words, count, expiring, vector] = fields.elements() else { continue };
         let square = |(one, other): (&u8, u8)| i64::from(one.abs_diff(other)).pow(2);
         hashes.push(Hash {
-            key: text(key),
+            key: format_reply(key),
             tags: bytes(tags),
             text: bytes(words),
             count: number(count),

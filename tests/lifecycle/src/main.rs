@@ -46,10 +46,10 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 
-use crate::coverage::{Coverage, Demands};
+use crate::coverage::{Coverage, ScriptConstraints};
 use crate::events::{EVENTS, Event};
 use crate::procedure::Procedure;
-use crate::run::{Report, Scenario};
+use crate::run::{FailureReport, Scenario};
 use crate::script::Script;
 use crate::settings::Configuration;
 use crate::world::Programs;
@@ -204,7 +204,7 @@ impl Test {
         })?;
         let Progress { coverage, passed, failed, repeated, .. } = &*self.progress();
         if self.options.list_pairs {
-            print!("{}", coverage.details());
+            print!("{}", coverage.detailed_report());
         }
         if !self.options.procedures {
             print!("{}", coverage.summary());
@@ -243,7 +243,7 @@ impl Test {
             let Some(seed) = self.progress().seeds.next() else { break };
             self.run_procedure(
                 &format!("seed {seed}"),
-                procedure::draw(seed, self.options.length),
+                procedure::generate_procedure(seed, self.options.length),
             )?;
         }
         Ok(())
@@ -256,7 +256,7 @@ impl Test {
     }
 
     /// Returns the events and settings from which the script of `seed` is drawn.
-    fn demands(&self, seed: u64) -> Demands {
+    fn demands(&self, seed: u64) -> ScriptConstraints {
         let options = &self.options;
         let mut events = options.event.clone();
         if events.is_empty() {
@@ -264,7 +264,7 @@ impl Test {
             events.extend(EVENTS.iter().filter(|event| draws_all || event.is_in_fixed_seeds));
         }
         events.retain(|event| options.without.iter().all(|it| it.name != event.name));
-        Demands { events, settings: options.setting.clone(), length: options.length }
+        ScriptConstraints { events, settings: options.setting.clone(), length: options.length }
     }
 
     fn run_seeds(&self, begun: Instant) -> Result<(), String> {
@@ -277,7 +277,11 @@ impl Test {
             }
             let Some(seed) = progress.seeds.next() else { return Ok(()) };
             let demands = self.demands(seed);
-            let script = progress.planned.draw(seed, &demands, if steers { CANDIDATES } else { 1 });
+            let script = progress.planned.generate_script(
+                seed,
+                &demands,
+                if steers { CANDIDATES } else { 1 },
+            );
             let script = script.ok_or("these events are impossible with these settings")?;
             progress.planned.add(&script);
             drop(progress);
@@ -289,10 +293,10 @@ impl Test {
     fn run_script(&self, name: &str, script: &Script) {
         if self.passes(name, script) {
             let mut progress = self.progress();
-            let was_missing = progress.coverage.missing();
+            let was_missing = progress.coverage.missing_pair_count();
             progress.coverage.add(script);
             if self.options.all_pairs && was_missing > 0 {
-                println!("  {} pairs are missing", progress.coverage.missing());
+                println!("  {} pairs are missing", progress.coverage.missing_pair_count());
             }
         }
     }
@@ -317,7 +321,7 @@ impl Test {
         }
     }
 
-    fn report_failure(&self, name: &str, script: &impl Scenario, report: Report) {
+    fn report_failure(&self, name: &str, script: &impl Scenario, report: FailureReport) {
         println!("{name}: step {} failed\n{}", report.steps, report.failure);
         let time = Duration::from_secs(self.options.shrink_seconds);
         let (short, report) = script.shrink(&self.programs, report, time);

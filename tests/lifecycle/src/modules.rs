@@ -11,7 +11,7 @@ fn files() -> Vec<PathBuf> {
     env::var_os("REDIS_MODULES").iter().flat_map(env::split_paths).collect()
 }
 
-pub fn is_named_by(condition: &str) -> bool {
+pub fn is_module_condition(condition: &str) -> bool {
     condition.ends_with(".so")
 }
 
@@ -26,10 +26,10 @@ pub fn redis_settings() -> String {
     files().into_iter().map(lines).collect()
 }
 
-pub fn our_setting() -> Option<String> {
-    are_any().then(|| "replicas-have-modules yes".to_owned())
+pub fn aryavarth_module_setting() -> Option<String> {
+    any_configured().then(|| "replicas-have-modules yes".to_owned())
 }
 
-pub fn are_any() -> bool {
+pub fn any_configured() -> bool {
     !files().is_empty()
 }

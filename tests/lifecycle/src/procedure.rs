@@ -20,26 +20,31 @@ mod verdict;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-pub use self::draw::draw;
+pub use self::draw::generate_procedure;
 pub use self::script::Procedure;
-use self::trial::Trial;
+use self::trial::DifferentialRun;
 use crate::failure::Result;
-use crate::run::{Report, Scenario, remove_parts, run_once};
+use crate::run::{FailureReport, Scenario, run_once, shrink_by_removal};
 use crate::world::Programs;
 
 impl Scenario for Procedure {
     fn play(&self, programs: &Programs, root: &Path, steps: &mut usize) -> Result<String> {
-        let mut trial = Trial::new(programs, &self.configuration, root)?;
+        let mut trial = DifferentialRun::new(programs, &self.configuration, root)?;
         for step in &self.steps {
             *steps += 1;
-            trial.take(step).map_err(|failure| failure.during(&step.text))?;
+            trial.run_step(step).map_err(|failure| failure.with_context(&step.text))?;
         }
         trial.finish()
     }
 
     /// Shrinks a failing procedure by removing steps and write commands, as long as its last step
     /// still fails in the same way.
-    fn shrink(&self, programs: &Programs, report: Report, time: Duration) -> (Procedure, Report) {
+    fn shrink(
+        &self,
+        programs: &Programs,
+        report: FailureReport,
+        time: Duration,
+    ) -> (Procedure, FailureReport) {
         let kind = kind_of(&report);
         let end = Instant::now() + time;
         let mut short = self.clone();
@@ -48,7 +53,7 @@ impl Scenario for Procedure {
         let mut fails = |steps: &[script::Step]| {
             let candidate = Procedure { steps: steps.to_vec(), ..self.clone() };
             let report = (Instant::now() < end).then(|| run_once(programs, &candidate).err());
-            let is_same = |it: &Report| it.steps == steps.len() && kind_of(it) == kind;
+            let is_same = |it: &FailureReport| it.steps == steps.len() && kind_of(it) == kind;
             report.flatten().filter(is_same).map(|report| smallest_report = report).is_some()
         };
         let plain: Vec<_> = short.steps.iter().map(script::Step::without_commands).collect();
@@ -57,7 +62,8 @@ impl Scenario for Procedure {
         }
         if let Some(last) = short.steps.pop() {
             let with_last = |steps: &[script::Step]| [steps, std::slice::from_ref(&last)].concat();
-            short.steps = with_last(&remove_parts(short.steps, |steps| fails(&with_last(steps))));
+            short.steps =
+                with_last(&shrink_by_removal(short.steps, |steps| fails(&with_last(steps))));
         }
         (short, smallest_report)
     }
@@ -65,7 +71,7 @@ impl Scenario for Procedure {
 
 /// Returns the first line of the failure without write numbers or ports, so that failures can be
 /// compared.
-fn kind_of(report: &Report) -> String {
+fn kind_of(report: &FailureReport) -> String {
     let text = report.failure.to_string();
     text.lines().next().unwrap_or_default().replace(|it: char| !it.is_alphabetic(), "")
 }

@@ -120,7 +120,7 @@ impl Server {
     /// Fails if the server has refused to start.
     pub fn check_start(&self) -> Result {
         match self.process.as_ref().and_then(Process::status) {
-            Some(status) => fault(format!("a server has ended, {status}\n{}", self.log.end())),
+            Some(status) => fault(format!("a server has ended, {status}\n{}", self.log.tail())),
             None => Ok(()),
         }
     }
@@ -128,7 +128,7 @@ impl Server {
     /// Shuts the server down with `SIGTERM`, and fails unless it exits successfully.
     pub fn stop(&mut self) -> Result {
         self.signal("-TERM");
-        self.await_end()
+        self.await_exit()
     }
 
     /// Requests a graceful shutdown, which must fail with this exit code.
@@ -136,15 +136,15 @@ impl Server {
         match self.process.take().and_then(|mut process| process.terminate()) {
             Some(status) if status.code() == Some(code) => Ok(()),
             status => {
-                fault(format!("wanted exit code {code}, found {status:?}\n{}", self.log.end()))
+                fault(format!("wanted exit code {code}, found {status:?}\n{}", self.log.tail()))
             }
         }
     }
 
     /// Waits for a graceful shutdown to finish, and fails unless the server exits successfully.
-    pub fn await_end(&mut self) -> Result {
+    pub fn await_exit(&mut self) -> Result {
         let Some(mut process) = self.process.take() else { return Ok(()) };
-        succeeded("shutdown", process.await_end(), &self.log.end())
+        succeeded("shutdown", process.await_exit(), &self.log.tail())
     }
 
     pub fn kill(&mut self) {
@@ -178,7 +178,7 @@ fn drop_pages(dir: &Path) {
 pub fn run(program: &Path, arguments: &[&str]) -> Result<String> {
     let output = tempfile::NamedTempFile::new()?;
     let log = Log(output.path().to_owned());
-    let status = Process::spawn(Command::new(program).args(arguments), &log)?.await_end();
+    let status = Process::spawn(Command::new(program).args(arguments), &log)?.await_exit();
     let printed = log.text();
     succeeded(&format!("`{}`", arguments.join(" ")), status, printed.trim_end())?;
     Ok(printed)

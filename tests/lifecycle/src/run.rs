@@ -7,20 +7,20 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
-use crate::client::{call, text};
+use crate::client::{call, format_reply};
 use crate::failure::{Failure, Result, fault};
 use crate::filters::Filters;
-use crate::generator::has_row;
+use crate::generator::has_command_pattern;
 use crate::indexes::Indexes;
 use crate::script::Script;
 use crate::settings::SETTINGS;
-use crate::world::{Programs, World};
+use crate::world::{Programs, TestEnvironment};
 
 /// Maximum number of attempts at a script. If all of them fail transiently, the script counts as
 /// failed.
 const ATTEMPTS: usize = 5;
 
-pub struct Report {
+pub struct FailureReport {
     /// The number of steps that were started, including the one that failed.
     pub steps: usize,
     pub failure: Failure,
@@ -36,7 +36,12 @@ pub trait Scenario: Display + Sized {
 
     /// Searches, for at most `time`, for a shorter scenario that reproduces the failure in
     /// `report`.
-    fn shrink(&self, programs: &Programs, report: Report, time: Duration) -> (Self, Report);
+    fn shrink(
+        &self,
+        programs: &Programs,
+        report: FailureReport,
+        time: Duration,
+    ) -> (Self, FailureReport);
 }
 
 /// Runs a scenario, repeating it after transient failures. The log directory of each such failed
@@ -45,10 +50,10 @@ pub fn run(
     programs: &Programs,
     script: &impl Scenario,
     repeated: &mut Vec<PathBuf>,
-) -> std::result::Result<String, Report> {
+) -> std::result::Result<String, FailureReport> {
     for _ in 1..ATTEMPTS {
         match run_once(programs, script) {
-            Err(Report { failure: Failure::Disturbed(reason), files, .. }) => {
+            Err(FailureReport { failure: Failure::Disturbed(reason), files, .. }) => {
                 let logs = keep_logs(files);
                 println!(
                     "  repeating a disturbed run, whose logs are in {}: {reason}",
@@ -84,7 +89,7 @@ fn remove_data(directory: &Path) {
 pub fn run_once(
     programs: &Programs,
     script: &impl Scenario,
-) -> std::result::Result<String, Report> {
+) -> std::result::Result<String, FailureReport> {
     let files = TempDir::with_prefix("lifecycle-").expect("a temporary directory");
     let mut steps = 0;
     // The test kit panics if a server has failed, at the latest when `play` drops it. That panic
@@ -97,12 +102,12 @@ pub fn run_once(
                 Failure::Fault(panic.downcast::<String>().map_or("a panic".into(), |text| *text))
             }
         };
-    Err(Report { steps, failure, files })
+    Err(FailureReport { steps, failure, files })
 }
 
 impl Scenario for Script {
     fn play(&self, programs: &Programs, root: &Path, steps: &mut usize) -> Result<String> {
-        let mut world = World::start(programs, &self.configuration, root)?;
+        let mut world = TestEnvironment::start(programs, &self.configuration, root)?;
         let mut filters = Filters::default();
         let mut indexes = Indexes::default();
         for step in &self.steps {
@@ -115,14 +120,19 @@ impl Scenario for Script {
                 indexes.check(&world, step)?;
                 filters.check(&world.site.endpoint())
             };
-            play_step().map_err(|failure| failure.during(step.event.name))?;
+            play_step().map_err(|failure| failure.with_context(step.event.name))?;
         }
         Ok(self.configuration.to_string())
     }
 
     /// Shrinks the script by removing steps, settings and commands, as long as the same event still
     /// fails.
-    fn shrink(&self, programs: &Programs, report: Report, time: Duration) -> (Script, Report) {
+    fn shrink(
+        &self,
+        programs: &Programs,
+        report: FailureReport,
+        time: Duration,
+    ) -> (Script, FailureReport) {
         let mut script = self.clone();
         script.steps.truncate(report.steps);
         let last = |script: &Script, steps: usize| {
@@ -135,7 +145,7 @@ impl Scenario for Script {
             if Instant::now() > end || !candidate.is_possible() {
                 return false;
             }
-            let is_same = |it: &Report| {
+            let is_same = |it: &FailureReport| {
                 matches!(it.failure, Failure::Fault(_)) && last(candidate, it.steps) == event
             };
             run_once(programs, candidate)
@@ -151,10 +161,10 @@ impl Scenario for Script {
 /// Checks that `commands.txt` has a row for every write command that the server supports.
 pub fn check_command_table(programs: &Programs) -> Result {
     let files = TempDir::with_prefix("lifecycle-")?;
-    let world = World::start(programs, &Default::default(), files.path())?;
+    let world = TestEnvironment::start(programs, &Default::default(), files.path())?;
     let writes = call(world.site.port(), "ACL CAT write")?;
     let missing: Vec<String> =
-        writes.elements().iter().map(text).filter(|it| !has_row(it)).collect();
+        writes.elements().iter().map(format_reply).filter(|it| !has_command_pattern(it)).collect();
     if !missing.is_empty() {
         return fault(format!("commands.txt needs a row for: {}", missing.join(" ")));
     }
@@ -164,7 +174,7 @@ pub fn check_command_table(programs: &Programs) -> Result {
 fn reduce(mut script: Script, mut fails: impl FnMut(&Script) -> bool) -> Script {
     // Remove steps first, because each one removed speeds up all later attempts.
     if let Some(last) = script.steps.pop() {
-        let earlier = remove_parts(script.steps.clone(), |steps| {
+        let earlier = shrink_by_removal(script.steps.clone(), |steps| {
             fails(&Script {
                 steps: [steps, std::slice::from_ref(&last)].concat(),
                 ..script.clone()
@@ -179,7 +189,7 @@ fn reduce(mut script: Script, mut fails: impl FnMut(&Script) -> bool) -> Script 
         }
     }
     for at in 0..script.steps.len() {
-        script.steps[at].lines = remove_parts(script.steps[at].lines.clone(), |lines| {
+        script.steps[at].lines = shrink_by_removal(script.steps[at].lines.clone(), |lines| {
             let mut candidate = script.clone();
             candidate.steps[at].lines = lines.to_vec();
             fails(&candidate)
@@ -190,7 +200,10 @@ fn reduce(mut script: Script, mut fails: impl FnMut(&Script) -> bool) -> Script 
 
 /// Shrinks `items` by trying to remove all of them, then each half, each quarter and so on. A
 /// removal is kept if `fails` still returns true.
-pub fn remove_parts<T: Clone>(mut items: Vec<T>, mut fails: impl FnMut(&[T]) -> bool) -> Vec<T> {
+pub fn shrink_by_removal<T: Clone>(
+    mut items: Vec<T>,
+    mut fails: impl FnMut(&[T]) -> bool,
+) -> Vec<T> {
     let mut size = items.len();
     while size > 0 {
         let mut at = 0;

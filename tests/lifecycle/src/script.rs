@@ -12,7 +12,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::events::{self, Event, OwnKeys};
+use crate::events::{self, Event, SiteOnlyKeys};
 use crate::settings::Configuration;
 
 #[derive(Clone, Default)]
@@ -28,9 +28,9 @@ pub struct Step {
 }
 
 impl Step {
-    pub fn own_keys(&self) -> OwnKeys {
+    pub fn site_only_keys(&self) -> SiteOnlyKeys {
         let may_remove_all = |line: &String| line.contains("FLUSH") || line.contains("SWAPDB");
-        if self.lines.iter().any(may_remove_all) { OwnKeys::Lost } else { self.event.own_keys }
+        if self.lines.iter().any(may_remove_all) { SiteOnlyKeys::Lost } else { self.event.own_keys }
     }
 }
 
@@ -89,7 +89,7 @@ pub fn parse_blocks(text: &str) -> Result<(Configuration, Vec<Block<'_>>), Strin
 
 /// Splits `lines` into two pipelines with the same combined effect. The second starts by repeating
 /// the first's last `SELECT`.
-pub fn halves(lines: &[String]) -> (&[String], Vec<String>) {
+pub fn split_pipeline(lines: &[String]) -> (&[String], Vec<String>) {
     let (first, second) = lines.split_at(lines.len() / 2);
     let selection = first.iter().rfind(|line| line.starts_with("SELECT"));
     (first, selection.into_iter().chain(second).cloned().collect())

@@ -115,7 +115,7 @@ impl Configuration {
     }
 
     /// Returns whether a condition of the form `setting=choice` or `setting!=choice` holds.
-    pub fn has(&self, condition: &str) -> bool {
+    pub fn satisfies(&self, condition: &str) -> bool {
         let (row, choice) = find(&condition.replace("!=", "=")).expect("a choice of the table");
         (self.0[row] == choice) != condition.contains("!=")
     }
@@ -129,12 +129,12 @@ impl Configuration {
     pub fn lines(&self) -> Vec<String> {
         let rows = SETTINGS.iter().zip(&self.0);
         let mut lines: Vec<String> = rows.map(|(row, &at)| row.choices[at].1.into()).collect();
-        lines.extend(crate::modules::our_setting());
-        if self.has("topology=sharded") {
+        lines.extend(crate::modules::aryavarth_module_setting());
+        if self.satisfies("topology=sharded") {
             // A sharded cluster rejects the `save` setting.
             lines.retain(|line| !line.starts_with("save "));
         }
-        if self.has("commands=renamed") {
+        if self.satisfies("commands=renamed") {
             lines.extend(RENAMED_COMMANDS.map(|it| format!("rename-command {it} {RENAMED}{it}")));
         }
         lines
@@ -162,7 +162,7 @@ pub fn is_possible(conditions: &[&str]) -> bool {
         (0..row.choices.len()).any(|choice| {
             let mut configuration = Configuration::default();
             configuration.0[at] = choice;
-            conditions.iter().filter(is_about_row).all(|it| configuration.has(it))
+            conditions.iter().filter(is_about_row).all(|it| configuration.satisfies(it))
         })
     })
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 
-use crate::client::{Client, Words, call, info, text};
+use crate::client::{Client, CommandArgs, call, format_reply, info};
 use crate::failure::{Failure, Result, eventually, fault, retry};
 use crate::process::{self, Server, address, free_port};
 use crate::settings::{Configuration, RENAMED, RENAMED_COMMANDS};
@@ -20,7 +20,7 @@ pub struct Endpoint {
 
 impl Endpoint {
     /// Returns the endpoint of a single server, such as the model or another Redis.
-    pub fn of(server: &Server) -> Endpoint {
+    pub fn for_server(server: &Server) -> Endpoint {
         Endpoint { is_redis: true, port: server.port, has_renamed_commands: false }
     }
 
@@ -29,7 +29,7 @@ impl Endpoint {
     }
 
     /// Rewrites `commands` to use this endpoint's names for any renamed commands.
-    pub fn renamed(&self, mut commands: Vec<Words>) -> Vec<Words> {
+    pub fn apply_command_renames(&self, mut commands: Vec<CommandArgs>) -> Vec<CommandArgs> {
         for command in commands.iter_mut().filter(|_| self.has_renamed_commands) {
             // Generated `EVAL` calls have exactly one key, followed by the command to run.
             let at = if command[0] == b"EVAL" { 4 } else { 0 };
@@ -41,17 +41,17 @@ impl Endpoint {
     }
 }
 
-pub struct Site {
+pub struct SiteUnderTest {
     pub nodes: Vec<Server>,
     /// The URL in `backup-to`, if the configuration has one.
     pub backups: String,
     configuration: Configuration,
     command_line: PathBuf,
-    /// The values applied with [`Site::set`], which are verified after later events.
+    /// The values applied with [`SiteUnderTest::set`], which are verified after later events.
     settings: BTreeMap<&'static str, String>,
 }
 
-impl Site {
+impl SiteUnderTest {
     /// Prepares a site without starting any node. The first node uses `dir`, which may already
     /// contain a store. `users` is written to each node's ACL file.
     pub fn new(
@@ -59,11 +59,11 @@ impl Site {
         configuration: &Configuration,
         dir: &Path,
         users: &[u8],
-    ) -> Result<Site> {
+    ) -> Result<SiteUnderTest> {
         let backups = dir.with_extension("backups");
         std::fs::create_dir_all(&backups)?;
         let backups = format!("file://{}", backups.display());
-        let count = if configuration.has("topology=single") { 1 } else { 3 };
+        let count = if configuration.satisfies("topology=single") { 1 } else { 3 };
         let peers: Vec<String> = (0..count).map(|_| address(free_port())).collect();
         let mut nodes = Vec::new();
         for (at, peer) in peers.iter().enumerate() {
@@ -73,10 +73,10 @@ impl Site {
             lines.push("admin-address \"\"".into());
             lines.push(format!("aclfile {}", dir.with_extension("acl").display()));
             std::fs::write(dir.with_extension("acl"), users)?;
-            if configuration.has("backup-to=yes") {
+            if configuration.satisfies("backup-to=yes") {
                 lines.push(format!("backup-to {backups}"));
             }
-            if configuration.has("topology=replicated") {
+            if configuration.satisfies("topology=replicated") {
                 lines.push(format!("sentinel-port {}", free_port()));
             }
             if count > 1 {
@@ -86,11 +86,11 @@ impl Site {
                 lines.push(format!("peer-address {peer}\njoin {}", peers.join(",")));
             }
             let mut node = Server::new(programs.join("aryavarth-server"), &dir, &lines.join("\n"))?;
-            node.starts_cold = configuration.has("memory-budget=tiny");
+            node.starts_cold = configuration.satisfies("memory-budget=tiny");
             nodes.push(node);
         }
         let command_line = programs.join("aryavarth");
-        Ok(Site {
+        Ok(SiteUnderTest {
             nodes,
             backups,
             configuration: configuration.clone(),
@@ -103,7 +103,7 @@ impl Site {
         Endpoint {
             is_redis: false,
             port: self.nodes[0].port,
-            has_renamed_commands: self.configuration.has("commands=renamed"),
+            has_renamed_commands: self.configuration.satisfies("commands=renamed"),
         }
     }
 
@@ -120,31 +120,33 @@ impl Site {
     }
 
     /// Starts the site for the first time, bootstrapping a cluster if it has several nodes.
-    pub fn found(&mut self) -> Result {
+    pub fn bootstrap(&mut self) -> Result {
         self.nodes.iter_mut().try_for_each(Server::spawn)?;
         if self.nodes.len() > 1 {
             let address = self.address();
             let mut arguments = vec!["--addr", &address, "cluster", "init"];
-            if self.configuration.has("topology=sharded") && self.configuration.has("shards=fixed")
+            if self.configuration.satisfies("topology=sharded")
+                && self.configuration.satisfies("shards=fixed")
             {
                 arguments.extend(["--shards", "3"]);
             }
             retry("a new cluster", || {
                 self.nodes.iter().try_for_each(Server::check_start)?;
-                process::run(&self.command_line, &arguments).map_err(Failure::transient)
+                process::run(&self.command_line, &arguments).map_err(Failure::into_transient)
             })?;
         }
         self.await_start()?;
-        if !self.configuration.has("topology=sharded") {
+        if !self.configuration.satisfies("topology=sharded") {
             return Ok(());
         }
         // Wait for leadership to spread, because the first node initially leads all shards. On a
         // single host, a growing cluster starts with two shards.
-        let wanted = if self.configuration.has("shards=fixed") { self.nodes.len() } else { 2 };
+        let wanted =
+            if self.configuration.satisfies("shards=fixed") { self.nodes.len() } else { 2 };
         eventually("a leader for each shard", || {
             let slots = call(self.port(), "CLUSTER SLOTS")?;
             let leaders = slots.elements().iter().filter_map(|range| range.elements().get(2));
-            Ok(leaders.map(text).collect::<BTreeSet<_>>().len() == wanted)
+            Ok(leaders.map(format_reply).collect::<BTreeSet<_>>().len() == wanted)
         })
     }
 
@@ -166,7 +168,7 @@ impl Site {
         retry("a healthy cluster", || {
             let arguments = ["--json", "--addr", &self.address(), "cluster", "status"];
             let status = process::run(&self.command_line, &arguments);
-            let status = status.map_err(Failure::transient)?;
+            let status = status.map_err(Failure::into_transient)?;
             let is_healthy = status.contains("\"moves\":0")
                 && status.matches("\"sight\":\"reachable\"").count() == self.nodes.len();
             is_healthy.then_some(()).ok_or(Failure::Disturbed(status))
@@ -200,9 +202,9 @@ impl Site {
     /// Applies a command that changes users or settings to the whole site. A replicated server
     /// receives it on one node only and must propagate it.
     pub fn configure(&self, line: &str) -> Result {
-        match self.configuration.has("topology=replicated") {
+        match self.configuration.satisfies("topology=replicated") {
             true => call(self.port(), line).map(drop),
-            false => self.call_each(line),
+            false => self.call_on_every_node(line),
         }
     }
 
@@ -218,7 +220,7 @@ impl Site {
         for (name, wanted) in &self.settings {
             for at in 0..self.nodes.len() {
                 let get = || self.connect_to_node(at)?.call(&format!("CONFIG GET {name}"));
-                let found = text(retry("a setting", get)?.field(name));
+                let found = format_reply(retry("a setting", get)?.field(name));
                 if found != *wanted {
                     return fault(format!("{name}: wanted {wanted}, found {found}"));
                 }
@@ -228,7 +230,7 @@ impl Site {
     }
 
     /// Sends a node-local command, such as `CONFIG REWRITE`, to every node.
-    pub fn call_each(&self, line: &str) -> Result {
+    pub fn call_on_every_node(&self, line: &str) -> Result {
         (0..self.nodes.len()).try_for_each(|at| self.connect_to_node(at)?.call(line).map(drop))
     }
 
@@ -236,7 +238,7 @@ impl Site {
     /// the leader.
     pub fn connect_to_node(&self, at: usize) -> Result<Client> {
         let mut client = Client::connect(self.nodes[at].port)?;
-        if self.configuration.has("topology=replicated") {
+        if self.configuration.satisfies("topology=replicated") {
             client.call("READONLY")?;
         }
         Ok(client)
@@ -250,8 +252,8 @@ impl Site {
 
     pub fn await_writable(&self) -> Result {
         eventually("a server that accepts writes", || {
-            let probes =
-                ["{a}", "{b}", "{c}"].map(|tag| crate::client::words(&format!("UNLINK {tag}")));
+            let probes = ["{a}", "{b}", "{c}"]
+                .map(|tag| crate::client::split_args(&format!("UNLINK {tag}")));
             let replies = Client::connect(self.port())?.pipeline(&probes)?;
             Ok(replies.iter().all(|reply| *reply == aryavarth_resp::Value::Integer(0)))
         })

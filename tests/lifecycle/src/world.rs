@@ -12,13 +12,13 @@ use std::time::Instant;
 use aryavarth_resp::Value;
 
 use crate::arguments::expand;
-use crate::client::{Client, Words, call, info, text, words, words_with};
+use crate::client::{Client, CommandArgs, args_with_key, call, format_reply, info, split_args};
 use crate::contents::{CLOCK_LEAD, Contents, Tolerance};
 use crate::failure::{Result, eventually, fault, retry};
 use crate::modules;
 use crate::process::{self, Server};
 use crate::settings::Configuration;
-use crate::site::{Endpoint, Site};
+use crate::site::{Endpoint, SiteUnderTest};
 
 const PEER_SETTINGS: &str =
     "save \"\"\nrepl-diskless-sync-delay 0\nrepl-backlog-size 16mb\nhz 100\n";
@@ -35,9 +35,9 @@ pub struct Programs {
     pub models: Vec<(&'static str, PathBuf)>,
 }
 
-pub struct World<'a> {
+pub struct TestEnvironment<'a> {
     pub configuration: Configuration,
-    pub site: Site,
+    pub site: SiteUnderTest,
     pub model: Server,
     programs: &'a Programs,
     root: &'a Path,
@@ -47,22 +47,26 @@ pub struct World<'a> {
     tolerance: Tolerance,
 }
 
-impl<'a> World<'a> {
+impl<'a> TestEnvironment<'a> {
     pub fn start(
         programs: &'a Programs,
         configuration: &Configuration,
         root: &'a Path,
-    ) -> Result<World<'a>> {
+    ) -> Result<TestEnvironment<'a>> {
         let users = root.join("model.acl");
         fs::write(&users, FIRST_USERS)?;
         let settings =
             format!("{PEER_SETTINGS}{}aclfile {}", modules::redis_settings(), users.display());
-        let mut model =
-            Server::new(redis(programs, configuration), &root.join("model"), &settings)?;
+        let mut model = Server::new(
+            redis_server_path(programs, configuration),
+            &root.join("model"),
+            &settings,
+        )?;
         model.start()?;
-        let mut site = Site::new(&programs.ours, configuration, &root.join("site"), FIRST_USERS)?;
-        site.found()?;
-        Ok(World {
+        let mut site =
+            SiteUnderTest::new(&programs.ours, configuration, &root.join("site"), FIRST_USERS)?;
+        site.bootstrap()?;
+        Ok(TestEnvironment {
             configuration: configuration.clone(),
             site,
             model,
@@ -83,24 +87,24 @@ impl<'a> World<'a> {
     }
 
     /// Returns a new, unused path in the run's directory.
-    pub fn path(&self, name: &str) -> String {
+    pub fn new_temp_path(&self, name: &str) -> String {
         self.root.join(format!("{}-{name}", self.next_number())).display().to_string()
     }
 
     /// Runs the `aryavarth` command-line tool, which must succeed, and returns its output.
-    pub fn command_line(&self, arguments: &[&str]) -> Result<String> {
+    pub fn run_cli(&self, arguments: &[&str]) -> Result<String> {
         process::run(&self.programs.ours.join("aryavarth"), arguments).map_err(|failure| {
             // An unplanned election can make the command fail, which only counts as a transient
             // failure.
-            let may_elect = self.configuration.has("topology!=single");
+            let may_elect = self.configuration.satisfies("topology!=single");
             let is_passing = may_elect && failure.to_string().contains("try again");
-            if is_passing { failure.transient() } else { failure }
+            if is_passing { failure.into_transient() } else { failure }
         })
     }
 
     /// Prepares another Redis in `dir` without starting it.
-    pub fn peer_in(&self, dir: &str, settings: &str) -> Result<Server> {
-        let program = redis(self.programs, &self.configuration);
+    pub fn prepare_peer(&self, dir: &str, settings: &str) -> Result<Server> {
+        let program = redis_server_path(self.programs, &self.configuration);
         Server::new(
             program,
             dir.as_ref(),
@@ -108,20 +112,20 @@ impl<'a> World<'a> {
         )
     }
 
-    pub fn empty_peer(&self, settings: &str) -> Result<Server> {
-        let mut peer = self.peer_in(&self.path("peer"), settings)?;
+    pub fn start_empty_peer(&self, settings: &str) -> Result<Server> {
+        let mut peer = self.prepare_peer(&self.new_temp_path("peer"), settings)?;
         peer.start()?;
         Ok(peer)
     }
 
     /// Starts another Redis with a copy of the model's data.
-    pub fn peer(&self) -> Result<Server> {
+    pub fn start_redis_peer(&self) -> Result<Server> {
         call(self.model.port, "SAVE")?;
         self.peer_with_file(&self.model.dir.join("dump.rdb"))
     }
 
     pub fn peer_with_file(&self, rdb: &Path) -> Result<Server> {
-        let mut peer = self.peer_in(&self.path("peer"), "")?;
+        let mut peer = self.prepare_peer(&self.new_temp_path("peer"), "")?;
         if let Err(error) = fs::copy(rdb, peer.dir.join("dump.rdb")) {
             return fault(format!("{}: {error}", rdb.display()));
         }
@@ -131,30 +135,31 @@ impl<'a> World<'a> {
 
     /// Starts a Redis replica of the server at `port` and waits until it has loaded the snapshot.
     pub fn replica_of(&self, port: u16) -> Result<Server> {
-        let replica = self.empty_peer(&format!("replicaof 127.0.0.1 {port}"))?;
+        let replica = self.start_empty_peer(&format!("replicaof 127.0.0.1 {port}"))?;
         await_link(replica.port)?;
         Ok(replica)
     }
 
     /// Starts a new site in `dir` with the same ACL users as the model.
-    pub fn site_in(&self, dir: &str, configuration: &Configuration) -> Result<Site> {
+    pub fn start_site_in(&self, dir: &str, configuration: &Configuration) -> Result<SiteUnderTest> {
         let users = fs::read(self.root.join("model.acl"))?;
-        let mut site = Site::new(&self.programs.ours, configuration, dir.as_ref(), &users)?;
-        site.found()?;
+        let mut site =
+            SiteUnderTest::new(&self.programs.ours, configuration, dir.as_ref(), &users)?;
+        site.bootstrap()?;
         Ok(site)
     }
 
     /// Returns the run's configuration with the topology changed to a standalone server.
-    pub fn single(&self) -> Configuration {
+    pub fn standalone_configuration(&self) -> Configuration {
         let mut configuration = self.configuration.clone();
         configuration.set("topology=single").expect("a choice of the table");
         configuration
     }
 
     /// Replaces the site under test with a new one whose first node starts in `dir`.
-    pub fn move_to(&mut self, dir: &str) -> Result {
+    pub fn replace_site(&mut self, dir: &str) -> Result {
         self.site.kill();
-        self.site = self.site_in(dir, &self.configuration)?;
+        self.site = self.start_site_in(dir, &self.configuration)?;
         Ok(())
     }
 
@@ -174,20 +179,21 @@ impl<'a> World<'a> {
         let markers = ["{a}marker", "{b}marker", "{c}marker"];
         self.write_to(source, &markers.map(|key| format!("SET {key} {number}")))?;
         eventually("a replica to catch up", || {
-            let replies =
-                replica.connect()?.require(&markers.map(|key| words(&format!("GET {key}"))))?;
-            Ok(replies.iter().all(|reply| text(reply) == number))
+            let replies = replica
+                .connect()?
+                .pipeline_ok(&markers.map(|key| split_args(&format!("GET {key}"))))?;
+            Ok(replies.iter().all(|reply| format_reply(reply) == number))
         })
     }
 
-    pub fn wanted(&self) -> Result<Contents> {
-        Contents::read(&Endpoint::of(&self.model), &Contents::default())
+    pub fn expected_contents(&self) -> Result<Contents> {
+        Contents::read(&Endpoint::for_server(&self.model), &Contents::default())
     }
 
     /// Checks that `endpoint` contains the same data as the model.
     pub fn compare(&mut self, name: &str, endpoint: &Endpoint) -> Result {
-        let wanted = self.wanted()?;
-        let found = Contents::read(endpoint, &wanted).map_err(|it| it.during(name))?;
+        let wanted = self.expected_contents()?;
+        let found = Contents::read(endpoint, &wanted).map_err(|it| it.with_context(name))?;
         self.require_same(name, &wanted, &found)
     }
 
@@ -201,23 +207,23 @@ impl<'a> World<'a> {
     /// model, so that later events must preserve them to the millisecond.
     pub fn check(&mut self) -> Result {
         aryavarth_testkit::check_processes();
-        let wanted = self.wanted()?;
+        let wanted = self.expected_contents()?;
         let found = Contents::read(&self.site.endpoint(), &wanted)?;
         self.require_same("our data", &wanted, &found)?;
         let mut commands = Vec::new();
         for ((database, key), entry) in &found.keys {
             for (field, deadline) in &entry.deadlines {
-                commands.push(words(&format!("SELECT {database}")));
+                commands.push(split_args(&format!("SELECT {database}")));
                 commands.push(match field {
-                    None => words_with(&format!("PEXPIREAT ? {deadline}"), key),
+                    None => args_with_key(&format!("PEXPIREAT ? {deadline}"), key),
                     Some(field) => {
-                        let head = words_with(&format!("HPEXPIREAT ? {deadline} FIELDS 1"), key);
+                        let head = args_with_key(&format!("HPEXPIREAT ? {deadline} FIELDS 1"), key);
                         [head, vec![field.clone()]].concat()
                     }
                 });
             }
         }
-        Client::connect(self.model.port)?.require(&commands)?;
+        Client::connect(self.model.port)?.pipeline_ok(&commands)?;
         self.tolerance.exact = found.deadlines().collect();
         self.site.check_settings()?;
         self.check_users()
@@ -237,23 +243,23 @@ impl<'a> World<'a> {
 
 /// Sends commands to `target` and to the Redis on port `model`. Returns the commands in the form
 /// that was sent to Redis.
-pub fn write_to_both(target: &Endpoint, model: u16, lines: &[String]) -> Result<Vec<Words>> {
+pub fn write_to_both(target: &Endpoint, model: u16, lines: &[String]) -> Result<Vec<CommandArgs>> {
     let expanded = lines.iter().map(|line| expand(line, model));
     let mut commands = expanded.collect::<Result<Vec<_>>>()?.concat();
     let replies = send(target, &commands)?;
     for (command, reply) in commands.iter_mut().zip(&replies) {
         if command[0] == b"SPOP" && !reply.elements().is_empty() {
             let members = reply.elements().iter().filter_map(|it| Some(it.bytes()?.to_vec()));
-            *command = words_with("SREM ?", &command[1]).into_iter().chain(members).collect();
+            *command = args_with_key("SREM ?", &command[1]).into_iter().chain(members).collect();
         }
     }
-    let wanted = Client::connect(model)?.one_by_one(&commands)?;
+    let wanted = Client::connect(model)?.send_sequentially(&commands)?;
     for ((command, reply), wanted) in commands.iter().zip(replies).zip(wanted) {
         if matches!(reply, Value::Error(_)) != matches!(wanted, Value::Error(_)) {
             let shown = Value::Array(command.iter().take(3).cloned().map(Value::Bulk).collect());
-            let shown = text(&shown);
-            let wanted = text(&wanted);
-            let reply = text(&reply);
+            let shown = format_reply(&shown);
+            let wanted = format_reply(&wanted);
+            let reply = format_reply(&reply);
             return fault(format!("{shown}: wanted {wanted:.200}, found {reply:.200}"));
         }
     }
@@ -261,7 +267,7 @@ pub fn write_to_both(target: &Endpoint, model: u16, lines: &[String]) -> Result<
 }
 
 /// Returns the path of the `redis-server` binary for the configured model.
-pub fn redis(programs: &Programs, configuration: &Configuration) -> PathBuf {
+pub fn redis_server_path(programs: &Programs, configuration: &Configuration) -> PathBuf {
     let model = programs.models.iter().find(|model| model.0 == configuration.choice("model"));
     model.expect("a directory for each model").1.join("redis-server")
 }
@@ -272,21 +278,22 @@ pub fn await_link(port: u16) -> Result {
 }
 
 /// Sends commands in one pipeline to the site under test, or one at a time to a Redis.
-fn send(target: &Endpoint, commands: &[Words]) -> Result<Vec<Value>> {
+fn send(target: &Endpoint, commands: &[CommandArgs]) -> Result<Vec<Value>> {
     if target.is_redis {
-        return target.connect()?.one_by_one(commands);
+        return target.connect()?.send_sequentially(commands);
     }
-    target.connect()?.pipeline(&target.renamed(commands.to_vec()))
+    target.connect()?.pipeline(&target.apply_command_renames(commands.to_vec()))
 }
 
 /// Returns a description of each user's passwords and permissions.
 fn users(client: &mut Client) -> Result<Vec<String>> {
-    let mut names: Vec<String> = client.call("ACL USERS")?.elements().iter().map(text).collect();
+    let mut names: Vec<String> =
+        client.call("ACL USERS")?.elements().iter().map(format_reply).collect();
     names.sort();
     let describe = |name: &String| {
         let user = client.call(&format!("ACL GETUSER {name}"))?;
-        let parts = ["passwords", "keys", "channels"].map(|part| text(user.field(part)));
-        let may = |command| Ok(client.attempt(&format!("ACL DRYRUN {name} {command}"))?.is_ok());
+        let parts = ["passwords", "keys", "channels"].map(|part| format_reply(user.field(part)));
+        let may = |command| Ok(client.try_call(&format!("ACL DRYRUN {name} {command}"))?.is_ok());
         let allowed = ["GET a:1", "SET a:1 x", "LPOP a:1"]
             .map(may)
             .into_iter()

@@ -14,7 +14,7 @@ use std::ops::Range;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use aryavarth::planted::Planted;
+use aryavarth::planted::PlantedBug;
 use aryavarth_sim::simulation::{Events, Outcome, run, run_large};
 use clap::Parser;
 use parking_lot::Mutex;
@@ -36,7 +36,7 @@ struct Arguments {
     print: bool,
     /// Inject a known bug, to check that the simulation detects it.
     #[arg(long, value_parser = bug)]
-    bug: Option<Planted>,
+    bug: Option<PlantedBug>,
     /// Instead of injecting random faults, grow to this many nodes in three zones, lose a zone, and
     /// shrink to six nodes.
     #[arg(long, value_parser = clap::value_parser!(u8).range(9..=250), conflicts_with = "bug")]
@@ -54,10 +54,11 @@ fn range(text: &str) -> Result<Range<u64>, String> {
     parsed.ok_or_else(|| "not a range, such as 0..1000".into())
 }
 
-fn bug(text: &str) -> Result<Planted, String> {
-    let found = Planted::ALL.into_iter().find(|bug| format!("{bug:?}").eq_ignore_ascii_case(text));
+fn bug(text: &str) -> Result<PlantedBug, String> {
+    let found =
+        PlantedBug::ALL.into_iter().find(|bug| format!("{bug:?}").eq_ignore_ascii_case(text));
     found.ok_or_else(|| {
-        let names: Vec<String> = Planted::ALL.iter().map(|bug| format!("{bug:?}")).collect();
+        let names: Vec<String> = PlantedBug::ALL.iter().map(|bug| format!("{bug:?}")).collect();
         format!("not one of {}", names.join(", "))
     })
 }

@@ -6,7 +6,7 @@ mod golden;
 use std::io::Write;
 use std::process::Command;
 
-use aryavarth::planted::Planted;
+use aryavarth::planted::PlantedBug;
 use aryavarth_sim::simulation::{Events, FIRST_COLD_SEED, FIRST_REPLICATED_SEED, Outcome, run};
 
 /// `.ci/run` already runs all seeds below this number without a planted bug.
@@ -64,38 +64,42 @@ fn nodes_with_little_memory_are_linearizable() {
 }
 
 /// Returns the number of seeds within which the simulation must detect `bug`.
-fn bound(bug: Planted) -> u64 {
+fn bound(bug: PlantedBug) -> u64 {
     match bug {
-        Planted::AckBeforeSync | Planted::AppliedBeforeCommitted | Planted::EvictionNotLogged => 3,
-        Planted::CheckpointPanics | Planted::CommitMiscounted | Planted::PurgeTooEarly => 10,
-        Planted::FollowerDoesNotWait
-        | Planted::LaterKeysNotWatched
-        | Planted::ReadBeforeReady
-        | Planted::SnapshotWithoutTail
-        | Planted::SplitKeysNotCopied
-        | Planted::SplitNotNoticed => 20,
+        PlantedBug::AckBeforeSync
+        | PlantedBug::AppliedBeforeCommitted
+        | PlantedBug::EvictionNotLogged => 3,
+        PlantedBug::CheckpointPanics | PlantedBug::CommitMiscounted | PlantedBug::PurgeTooEarly => {
+            10
+        }
+        PlantedBug::FollowerDoesNotWait
+        | PlantedBug::LaterKeysNotWatched
+        | PlantedBug::ReadBeforeReady
+        | PlantedBug::SnapshotWithoutTail
+        | PlantedBug::SplitKeysNotCopied
+        | PlantedBug::SplitNotNoticed => 20,
         // Clients use collections only in every fifth seed.
-        Planted::AcknowledgmentLost
-        | Planted::BlockedPopNotWritten
-        | Planted::ElementsNotRemoved
-        | Planted::PendingEntryLost
-        | Planted::StreamEntryLost
-        | Planted::StreamEntryRepeated => 50,
-        Planted::ClockNotCompared | Planted::SplitNotBarred | Planted::StaleOverlay => 100,
+        PlantedBug::AcknowledgmentLost
+        | PlantedBug::BlockedPopNotWritten
+        | PlantedBug::ElementsNotRemoved
+        | PlantedBug::PendingEntryLost
+        | PlantedBug::StreamEntryLost
+        | PlantedBug::StreamEntryRepeated => 50,
+        PlantedBug::ClockNotCompared | PlantedBug::SplitNotBarred | PlantedBug::StaleOverlay => 100,
         // Only every eighth seed includes a long node outage.
-        Planted::CopiesNotCounted => 200,
+        PlantedBug::CopiesNotCounted => 200,
         // Followers are slow only in every fourth seed.
-        Planted::BacklogNotReported => 64,
-        Planted::TruncationForgotten => 450,
+        PlantedBug::BacklogNotReported => 64,
+        PlantedBug::TruncationForgotten => 450,
         // Random seeds rarely trigger this bug, so `golden/leases.rs` scripts the scenario instead.
-        Planted::LeaseOnStoppingClock => 0,
+        PlantedBug::LeaseOnStoppingClock => 0,
     }
 }
 
 /// Returns a seed that detects `bug`, along with the violation. The seed that detected it
 /// previously, `last`, is tried first. Any change to the messages between nodes alters what each
 /// seed does, so the other seeds are tried next and the new one is printed.
-fn find(bug: Planted, last: u64) -> (u64, String) {
+fn find(bug: PlantedBug, last: u64) -> (u64, String) {
     let mut seeds = [last].into_iter().chain((0..bound(bug)).filter(|seed| *seed != last));
     let found =
         seeds.find_map(|seed| Some((seed, run(seed, Some(bug), Events::Hashed).violation?)));
@@ -117,134 +121,134 @@ fn find(bug: Planted, last: u64) -> (u64, String) {
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn acknowledging_before_the_sync_is_found() {
-    find(Planted::AckBeforeSync, 0);
+    find(PlantedBug::AckBeforeSync, 0);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn counting_a_commit_wrongly_is_found() {
-    find(Planted::CommitMiscounted, 0);
+    find(PlantedBug::CommitMiscounted, 0);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn applying_before_the_commit_is_found() {
-    find(Planted::AppliedBeforeCommitted, 0);
+    find(PlantedBug::AppliedBeforeCommitted, 0);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn forgetting_truncations_at_a_restart_is_found() {
-    find(Planted::TruncationForgotten, 2);
+    find(PlantedBug::TruncationForgotten, 2);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn reading_before_the_leader_is_ready_is_found() {
-    find(Planted::ReadBeforeReady, 8);
+    find(PlantedBug::ReadBeforeReady, 8);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn a_stale_overlay_after_a_change_of_leaders_is_found() {
-    find(Planted::StaleOverlay, 7);
+    find(PlantedBug::StaleOverlay, 7);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn a_snapshot_without_its_tail_is_found() {
-    find(Planted::SnapshotWithoutTail, 7);
+    find(PlantedBug::SnapshotWithoutTail, 7);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn a_purge_that_comes_too_early_is_found() {
-    find(Planted::PurgeTooEarly, 2);
+    find(PlantedBug::PurgeTooEarly, 2);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
-fn a_node_that_goes_by_its_own_clock_is_found() {
-    find(Planted::ClockNotCompared, 9);
+fn a_node_that_trusts_only_its_own_clock_is_found() {
+    find(PlantedBug::ClockNotCompared, 9);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
-fn a_follower_that_answers_what_is_too_old_is_found() {
-    find(Planted::FollowerDoesNotWait, 3);
+fn a_stale_follower_read_is_found() {
+    find(PlantedBug::FollowerDoesNotWait, 3);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn a_snapshot_without_what_was_written_before_a_split_is_found() {
-    find(Planted::SplitKeysNotCopied, 5);
+    find(PlantedBug::SplitKeysNotCopied, 5);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
-fn a_leader_that_goes_on_while_its_shard_is_split_is_found() {
-    find(Planted::SplitNotBarred, 8);
+fn a_leader_that_keeps_serving_during_a_split_is_found() {
+    find(PlantedBug::SplitNotBarred, 8);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn a_leader_that_does_not_know_of_a_split_is_found() {
-    find(Planted::SplitNotNoticed, 5);
+    find(PlantedBug::SplitNotNoticed, 5);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn a_lost_entry_of_a_stream_is_found() {
-    find(Planted::StreamEntryLost, 4);
+    find(PlantedBug::StreamEntryLost, 4);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn an_entry_that_a_group_reads_twice_is_found() {
-    find(Planted::StreamEntryRepeated, 4);
+    find(PlantedBug::StreamEntryRepeated, 4);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn a_lost_pending_entry_is_found() {
-    find(Planted::PendingEntryLost, 4);
+    find(PlantedBug::PendingEntryLost, 4);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn an_entry_that_is_acknowledged_twice_is_found() {
-    find(Planted::AcknowledgmentLost, 4);
+    find(PlantedBug::AcknowledgmentLost, 4);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn elements_of_deleted_collections_that_remain_are_found() {
-    find(Planted::ElementsNotRemoved, 4);
+    find(PlantedBug::ElementsNotRemoved, 4);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn an_item_that_stays_after_a_blocked_client_popped_it_is_found() {
-    find(Planted::BlockedPopNotWritten, 4);
+    find(PlantedBug::BlockedPopNotWritten, 4);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn an_evicted_key_that_returns_is_found() {
-    find(Planted::EvictionNotLogged, 0);
+    find(PlantedBug::EvictionNotLogged, 0);
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn a_status_that_is_ok_despite_a_long_backlog_is_found() {
-    let (_, violation) = find(Planted::BacklogNotReported, FIRST_REPLICATED_SEED + 3);
+    let (_, violation) = find(PlantedBug::BacklogNotReported, FIRST_REPLICATED_SEED + 3);
     assert!(violation.contains("the status was ok"), "{violation}");
 }
 
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn dropping_a_copy_while_another_is_missing_is_found() {
-    let (_, violation) = find(Planted::CopiesNotCounted, 34);
+    let (_, violation) = find(PlantedBug::CopiesNotCounted, 34);
     assert!(violation.contains("copy"), "{violation}");
 }
 
@@ -253,15 +257,15 @@ fn dropping_a_copy_while_another_is_missing_is_found() {
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
 fn a_transaction_that_misses_a_write_to_a_watched_key_is_found() {
-    let (_, violation) = find(Planted::LaterKeysNotWatched, 3);
+    let (_, violation) = find(PlantedBug::LaterKeysNotWatched, 3);
     assert!(violation.contains("not strictly serializable"), "{violation}");
 }
 
 /// A panic on the simulation's own thread is reported like any other failing seed.
 #[test]
 #[ignore = "planted bug; `.ci/run` runs it"]
-fn a_panic_is_reported_with_its_place_and_how_to_run_it_again() {
-    let seed = find(Planted::CheckpointPanics, 0).0.to_string();
+fn a_panic_is_reported_with_its_location_and_a_reproduction_command() {
+    let seed = find(PlantedBug::CheckpointPanics, 0).0.to_string();
     let arguments = ["--seed", &seed, "--bug", "CheckpointPanics", "--threads", "1"];
     let done = Command::new(env!("CARGO_BIN_EXE_aryavarth-sim")).args(arguments).output().unwrap();
     let text = String::from_utf8(done.stdout).unwrap();

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use socket2::Socket;
 
-use crate::reply::{Reply, parse, request};
+use crate::reply::{Reply, encode_request, parse};
 use crate::wait::TIMEOUT;
 
 /// A short connect timeout for nodes that may be frozen or partitioned.
@@ -22,12 +22,12 @@ pub struct Connection {
 impl Connection {
     /// Connects to `IP:PORT`. Replies must arrive within [`TIMEOUT`].
     pub fn open(address: &str) -> io::Result<Connection> {
-        Connection::probe(address)?.with_timeout(TIMEOUT)
+        Connection::open_with_short_timeout(address)?.with_timeout(TIMEOUT)
     }
 
     /// Connects with timeouts of only a few seconds, for callers that will retry or try another
     /// node.
-    pub fn probe(address: &str) -> io::Result<Connection> {
+    pub fn open_with_short_timeout(address: &str) -> io::Result<Connection> {
         let address = address.parse().map_err(io::Error::other)?;
         let stream = TcpStream::connect_timeout(&address, NODE_CONNECT_TIMEOUT)?;
         stream.set_nodelay(true)?;
@@ -35,7 +35,7 @@ impl Connection {
     }
 
     /// Connects to a Unix socket. Replies must arrive within [`TIMEOUT`].
-    pub fn at_socket(path: &Path) -> io::Result<Connection> {
+    pub fn open_unix(path: &Path) -> io::Result<Connection> {
         Connection { input: BufReader::new(UnixStream::connect(path)?.into()) }
             .with_timeout(TIMEOUT)
     }
@@ -48,22 +48,22 @@ impl Connection {
     }
 
     /// Sends a request and returns its reply, which may be an error reply.
-    pub fn ask(&mut self, words: &[&str]) -> io::Result<Reply> {
+    pub fn query(&mut self, words: &[&str]) -> io::Result<Reply> {
         self.send(words)?;
-        self.reply()
+        self.read_reply()
     }
 
     /// Sends a request that must succeed, and returns its reply.
     #[track_caller]
     pub fn call(&mut self, words: &[&[u8]]) -> Reply {
-        self.send_bytes(&request(words)).unwrap();
-        let reply = self.reply().unwrap();
+        self.send_bytes(&encode_request(words)).unwrap();
+        let reply = self.read_reply().unwrap();
         assert!(!reply.has_error(), "{}: {reply:?}", words[0].escape_ascii());
         reply
     }
 
     /// Returns the value of a field in `INFO`, or an empty string if the field is missing.
-    pub fn info(&mut self, field: &str) -> String {
+    pub fn info_field(&mut self, field: &str) -> String {
         let Reply::Bulk(info) = self.call(&[b"INFO"]) else { panic!("INFO is no string") };
         let info = String::from_utf8_lossy(&info);
         let value = info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
@@ -71,12 +71,14 @@ impl Connection {
     }
 
     pub fn send(&mut self, words: &[&str]) -> io::Result<()> {
-        self.send_bytes(&request(words))
+        self.send_bytes(&encode_request(words))
     }
 
     /// Sends several pipelined requests in a single write.
     pub fn send_all(&mut self, requests: &[Vec<&str>]) -> io::Result<()> {
-        self.send_bytes(&requests.iter().map(|words| request(words)).collect::<Vec<_>>().concat())
+        self.send_bytes(
+            &requests.iter().map(|words| encode_request(words)).collect::<Vec<_>>().concat(),
+        )
     }
 
     pub fn send_bytes(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -89,25 +91,25 @@ impl Connection {
         let mut writer = self.input.get_ref().try_clone().unwrap();
         std::thread::scope(|scope| {
             scope.spawn(move || writer.write_all(requests).unwrap());
-            (0..replies).map(|_| self.reply().unwrap()).collect()
+            (0..replies).map(|_| self.read_reply().unwrap()).collect()
         })
     }
 
     /// Reads the next reply or push message.
-    pub fn reply(&mut self) -> io::Result<Reply> {
+    pub fn read_reply(&mut self) -> io::Result<Reply> {
         parse(&mut self.input)
     }
 
     /// Reads the next reply, returning [`Reply::Silence`] on a timeout or [`Reply::Closed`] if the
     /// connection is closed.
-    pub fn reply_or_end(&mut self) -> Reply {
-        self.reply().unwrap_or_else(|error| end(&error))
+    pub fn read_reply_or_eof(&mut self) -> Reply {
+        self.read_reply().unwrap_or_else(|error| end(&error))
     }
 
     /// Reads raw bytes until none arrive for `pause` or the connection closes, and returns them
     /// with [`Reply::Silence`] or [`Reply::Closed`] respectively. The first byte may take twice as
     /// long as `pause`.
-    pub fn bytes_until(&mut self, pause: Duration) -> (Vec<u8>, Reply) {
+    pub fn read_until_idle(&mut self, pause: Duration) -> (Vec<u8>, Reply) {
         let usual = self.input.get_ref().read_timeout().unwrap();
         let mut bytes = Vec::new();
         let read =

@@ -12,7 +12,7 @@ const GOAL: Duration = Duration::from_millis(100);
 /// Asserts that another client's latency, `waited`, is below 100 ms. Debug builds only enforce the
 /// general test timeout.
 #[track_caller]
-pub fn assert_undisturbed(waited: Duration) {
+pub fn assert_low_latency(waited: Duration) {
     let limit = if cfg!(debug_assertions) { TIMEOUT } else { GOAL };
     // `.ci/run goals` recognizes a missed goal by the first words of this message.
     assert!(waited < limit, "another client waited {waited:?}; the limit is {limit:?}");

@@ -36,10 +36,10 @@ mod watch;
 
 pub use cluster::{TestCluster, Timeouts};
 pub use connection::Connection;
-pub use delay::assert_undisturbed;
+pub use delay::assert_low_latency;
 pub use ports::{free_port, is_port_free};
-pub use process::{Log, Process, program, send_signal};
-pub use reply::{Reply, request, take};
+pub use process::{Log, Process, binary_path, send_signal};
+pub use reply::{Reply, encode_request, take_reply};
 pub use server::TestServer;
 pub use wait::{TIMEOUT, eventually, eventually_some, poll};
 pub use watch::{

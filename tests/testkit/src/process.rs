@@ -11,12 +11,12 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 
 use crate::wait::{TIMEOUT, poll};
-use crate::watch::Watch;
+use crate::watch::ProcessMonitor;
 
 /// Returns the path of a workspace binary from the same build as the test, or from the directory in
 /// the `PROGRAMS` environment variable if that is set. Panics with build instructions if the binary
 /// is missing.
-pub fn program(name: &str) -> PathBuf {
+pub fn binary_path(name: &str) -> PathBuf {
     if let Some(directory) = std::env::var_os("PROGRAMS") {
         return PathBuf::from(directory).join(name);
     }
@@ -27,7 +27,7 @@ pub fn program(name: &str) -> PathBuf {
 
 /// Builds a command with no standard input and without the environment variables meant for the test
 /// or the user's own shell.
-pub(crate) fn isolated(program: &Path) -> Command {
+pub(crate) fn isolated_command(program: &Path) -> Command {
     let mut command = Command::new(program);
     for name in ["ADDR", "DIR", "FAULTS", "EXHAUSTIVE"] {
         command.env_remove(format!("ARYAVARTH_{name}"));
@@ -38,7 +38,7 @@ pub(crate) fn isolated(program: &Path) -> Command {
 
 /// Arranges for the child to be killed when the spawning thread exits, even if the test itself is
 /// killed.
-pub(crate) fn end_with_thread(command: &mut Command) {
+pub(crate) fn kill_on_thread_exit(command: &mut Command) {
     let arrange = || Ok(set_parent_process_death_signal(Some(Signal::KILL))?);
     // SAFETY: the closure that runs between fork and exec makes a single system call and does not
     // allocate.
@@ -69,7 +69,7 @@ impl Log {
     }
 
     /// Returns the last lines of the log, for use in failure messages.
-    pub fn end(&self) -> String {
+    pub fn tail(&self) -> String {
         last_lines(&self.text())
     }
 }
@@ -81,7 +81,7 @@ pub(crate) fn last_lines(text: &str) -> String {
 
 /// A child process that is killed on drop. The test fails if the process panics or exits
 /// unexpectedly.
-pub struct Process(Arc<Watch>);
+pub struct Process(Arc<ProcessMonitor>);
 
 impl Process {
     pub fn spawn(command: &mut Command, log: &Log) -> io::Result<Process> {
@@ -90,7 +90,7 @@ impl Process {
         reader.seek(SeekFrom::End(0))?;
         let child =
             command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).spawn()?;
-        Ok(Process(Watch::begin(child, reader)))
+        Ok(Process(ProcessMonitor::begin(child, reader)))
     }
 
     pub fn id(&self) -> u32 {
@@ -152,7 +152,7 @@ impl Process {
 
     /// Marks the exit as expected and waits for it. Returns `None` if the process is still running
     /// after [`TIMEOUT`].
-    pub fn await_end(&mut self) -> Option<ExitStatus> {
+    pub fn await_exit(&mut self) -> Option<ExitStatus> {
         self.allow_exit();
         poll(TIMEOUT, || self.status())
     }
@@ -161,7 +161,7 @@ impl Process {
     /// running after [`TIMEOUT`].
     pub fn terminate(&mut self) -> Option<ExitStatus> {
         self.signal("-TERM");
-        self.await_end()
+        self.await_exit()
     }
 }
 

@@ -29,7 +29,7 @@ pub enum Reply {
 
 impl Reply {
     /// Returns the unsigned number in an integer or bulk string reply, if there is one.
-    pub fn value(&self) -> Option<u64> {
+    pub fn as_u64(&self) -> Option<u64> {
         match self {
             Reply::Integer(number) => u64::try_from(*number).ok(),
             Reply::Bulk(bytes) => str::from_utf8(bytes).ok()?.parse().ok(),
@@ -47,7 +47,7 @@ impl Reply {
 }
 
 /// Encodes a command and its arguments as a RESP array of bulk strings.
-pub fn request(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
+pub fn encode_request(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
     let mut request = format!("*{}\r\n", words.len()).into_bytes();
     for word in words.iter().map(AsRef::as_ref) {
         request.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
@@ -59,7 +59,7 @@ pub fn request(words: &[impl AsRef<[u8]>]) -> Vec<u8> {
 
 /// Parses the first reply in `bytes` and removes it from the buffer. Returns `None` if it is
 /// incomplete, and panics if it is malformed.
-pub fn take(bytes: &mut Vec<u8>) -> Option<Reply> {
+pub fn take_reply(bytes: &mut Vec<u8>) -> Option<Reply> {
     let mut rest = &bytes[..];
     let reply = parse(&mut rest).ok()?;
     let used = bytes.len() - rest.len();
@@ -120,7 +120,7 @@ fn replies_are_taken_one_by_one_once_they_are_whole() {
     let mut taken = Vec::new();
     for byte in whole {
         bytes.push(*byte);
-        taken.extend(take(&mut bytes));
+        taken.extend(take_reply(&mut bytes));
     }
     let array = Reply::Array(vec![Reply::Integer(1), Reply::Bulk(b"ab".to_vec()), Reply::Null]);
     let map = Reply::Map(vec![Reply::Simple("a".into()), Reply::Null]);

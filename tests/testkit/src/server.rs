@@ -10,7 +10,7 @@ use tempfile::TempDir;
 
 use crate::connection::Connection;
 use crate::ports::free_port;
-use crate::process::{Log, Process, end_with_thread, isolated, program};
+use crate::process::{Log, Process, binary_path, isolated_command, kill_on_thread_exit};
 use crate::wait::TIMEOUT;
 
 /// A standalone test server, which is killed on drop. By default it listens only on a Unix socket.
@@ -74,15 +74,15 @@ impl TestServer {
 
     /// Starts `aryavarth serve` with extra arguments and waits until it listens.
     pub fn start_with(self, arguments: &[&str]) -> TestServer {
-        program("aryavarth-server");
-        self.spawn(isolated(&program("aryavarth")).arg("serve").args(arguments))
+        binary_path("aryavarth-server");
+        self.spawn(isolated_command(&binary_path("aryavarth")).arg("serve").args(arguments))
     }
 
     /// Starts `aryavarth-server` from a shell that has run `prelude`, such as `ulimit -v 1000`.
-    pub fn start_after(self, prelude: &str, arguments: &[&str]) -> TestServer {
-        let mut shell = isolated(Path::new("sh"));
+    pub fn start_with_shell_prelude(self, prelude: &str, arguments: &[&str]) -> TestServer {
+        let mut shell = isolated_command(Path::new("sh"));
         shell.args(["-c", &format!("{prelude}; exec \"$0\" \"$@\"")]);
-        self.spawn(shell.arg(program("aryavarth-server")).args(arguments))
+        self.spawn(shell.arg(binary_path("aryavarth-server")).args(arguments))
     }
 
     fn spawn(mut self, command: &mut Command) -> TestServer {
@@ -92,7 +92,7 @@ impl TestServer {
                 command.arg(option).arg(value);
             }
         }
-        end_with_thread(command);
+        kill_on_thread_exit(command);
         let mut process = Process::spawn(command, &self.log()).unwrap();
         process.await_ready(&self.log(), || self.is_listening());
         self.process = Some(process);
@@ -122,7 +122,7 @@ impl TestServer {
         Path::new(self.get("unixsocket"))
     }
 
-    pub fn store(&self) -> PathBuf {
+    pub fn store_path(&self) -> PathBuf {
         self.get("dir").into()
     }
 
@@ -140,11 +140,11 @@ impl TestServer {
     }
 
     pub fn client(&self) -> Connection {
-        Connection::at_socket(self.socket()).unwrap()
+        Connection::open_unix(self.socket()).unwrap()
     }
 
     /// Opens a raw connection, for tests that send and receive protocol bytes directly.
-    pub fn stream(&self) -> UnixStream {
+    pub fn connect_raw(&self) -> UnixStream {
         let stream = UnixStream::connect(self.socket()).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         stream
@@ -160,8 +160,8 @@ impl TestServer {
 
     /// Waits for the server to exit on its own, for example after `SHUTDOWN`, and returns its exit
     /// code.
-    pub fn await_end(&mut self) -> Option<i32> {
-        self.process.take().unwrap().await_end().expect("the server does not end").code()
+    pub fn await_exit(&mut self) -> Option<i32> {
+        self.process.take().unwrap().await_exit().expect("the server does not end").code()
     }
 
     /// Kills the server without a graceful shutdown.
@@ -184,7 +184,7 @@ impl TestServer {
 impl Drop for TestServer {
     fn drop(&mut self) {
         if self.process.is_some() && std::thread::panicking() {
-            eprintln!("--- the end of the server's log:\n{}", self.log().end());
+            eprintln!("--- the end of the server's log:\n{}", self.log().tail());
         }
     }
 }

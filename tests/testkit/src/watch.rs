@@ -23,12 +23,12 @@ const PANICKED: i32 = 15;
 const CRASHES: [Signal; 4] = [Signal::ABORT, Signal::BUS, Signal::ILL, Signal::SEGV];
 
 thread_local! {
-    static STARTED: RefCell<Vec<Weak<Watch>>> = const { RefCell::new(Vec::new()) };
+    static STARTED: RefCell<Vec<Weak<ProcessMonitor>>> = const { RefCell::new(Vec::new()) };
 }
 
-pub(crate) struct Watch(Mutex<Watched>);
+pub(crate) struct ProcessMonitor(Mutex<MonitoredProcess>);
 
-pub(crate) struct Watched {
+pub(crate) struct MonitoredProcess {
     pub child: Child,
     pub may_exit: bool,
     log: File,
@@ -36,11 +36,11 @@ pub(crate) struct Watched {
     output: Vec<u8>,
 }
 
-impl Watch {
+impl ProcessMonitor {
     /// Starts monitoring `child`. `log` must be positioned at the start of the child's output.
-    pub fn begin(child: Child, log: File) -> Arc<Watch> {
-        let watched = Watched { child, may_exit: false, log, output: Vec::new() };
-        let watch = Arc::new(Watch(Mutex::new(watched)));
+    pub fn begin(child: Child, log: File) -> Arc<ProcessMonitor> {
+        let watched = MonitoredProcess { child, may_exit: false, log, output: Vec::new() };
+        let watch = Arc::new(ProcessMonitor(Mutex::new(watched)));
         STARTED.with_borrow_mut(|started| {
             started.retain(|watch| watch.strong_count() > 0);
             started.push(Arc::downgrade(&watch));
@@ -48,12 +48,12 @@ impl Watch {
         watch
     }
 
-    pub fn lock(&self) -> MutexGuard<'_, Watched> {
+    pub fn lock(&self) -> MutexGuard<'_, MonitoredProcess> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Watched {
+impl MonitoredProcess {
     /// Returns the exit status of the process, or `None` if it is still running. Panics if the
     /// process has failed.
     pub fn check(&mut self) -> Option<ExitStatus> {
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "logged a panic")]
-    fn a_panic_fails_although_the_process_goes_on() {
+    fn a_logged_panic_fails_the_test_even_if_the_process_survives() {
         let _process = shell("echo thread panicked; kill -STOP $$");
         eventually("never", || false);
     }
@@ -170,7 +170,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "exit status: 15")]
     fn a_panic_is_no_expected_exit() {
-        assert_eq!(shell("exit 14").await_end().unwrap().code(), Some(14));
-        shell("exit 15").await_end();
+        assert_eq!(shell("exit 14").await_exit().unwrap().code(), Some(14));
+        shell("exit 15").await_exit();
     }
 }

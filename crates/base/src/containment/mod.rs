@@ -3,7 +3,7 @@
 //!
 //! A panic may leave shared state inconsistent, so exiting is normally the only safe response.
 //! However, a bug in a single command or query would then let one request take down the server.
-//! Work whose effects can be discarded therefore runs inside `contain`, which catches the panic.
+//! Work whose effects can be discarded therefore runs inside `contain_panic`, which catches the panic.
 //! For example, if a command panics halfway through, its writes are rolled back and only its client
 //! receives an error. When such work calls back into the store, panics are fatal again for the
 //! duration of the call.
@@ -15,7 +15,7 @@
 //!
 //! # Invariants
 //! - Contained work modifies only state that its caller discards or rolls back after an error.
-//! - Contained work reads records and modifies the write path only through [`uncontained`].
+//! - Contained work reads records and modifies the write path only through [`without_containment`].
 //! - A panic in the store's own code is never contained, regardless of the caller.
 
 #[cfg(feature = "simulation")]
@@ -27,7 +27,7 @@ use std::cell::Cell;
 use std::fmt::Display;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-pub use self::reports::{Report, count};
+pub use self::reports::{PanicReport, contained_panic_count};
 
 /// The error returned when contained work panics. The source location of the panic is in the server
 /// log.
@@ -36,7 +36,7 @@ pub use self::reports::{Report, count};
 pub struct Panicked;
 
 /// The source paths of the code whose state all clients share. Its simple getters need no
-/// [`uncontained`].
+/// [`without_containment`].
 const STORE: &[&str] = &[
     "crates/engine/",
     "crates/redis/write-path/",
@@ -76,12 +76,12 @@ fn enter(state: State) -> State {
 /// # Errors
 /// Fails if `work` panicked. The caller must then discard everything that `work` may have modified.
 #[inline(always)]
-pub fn contain<R>(subject: impl Display, work: impl FnOnce() -> R) -> Result<R, Panicked> {
+pub fn contain_panic<R>(subject: impl Display, work: impl FnOnce() -> R) -> Result<R, Panicked> {
     let outer = enter(State::Contained);
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let result = work();
         #[cfg(feature = "simulation")]
-        planted::fire(&subject);
+        planted::panic_if_planted(&subject);
         result
     }));
     match (outcome, enter(outer)) {
@@ -111,34 +111,34 @@ fn failure(subject: &dyn Display, panic: Option<Box<dyn Any + Send>>, state: Sta
 /// Runs a call from contained work back into the server. A panic during the call terminates the
 /// process.
 #[inline(always)]
-pub fn uncontained<R>(call: impl FnOnce() -> R) -> R {
+pub fn without_containment<R>(call: impl FnOnce() -> R) -> R {
     uncontained_read(|_| call())
 }
 
-/// Like [`uncontained`], but for a read that passes a record to a callback. The `Caller` argument
+/// Like [`without_containment`], but for a read that passes a record to a callback. The `CallerContainment` argument
 /// lets the callback run as contained work again.
 #[inline(always)]
-pub fn uncontained_read<R>(read: impl FnOnce(Caller) -> R) -> R {
-    // If the read panics, the state stays `Fatal`, which tells `contain` not to swallow the panic.
+pub fn uncontained_read<R>(read: impl FnOnce(CallerContainment) -> R) -> R {
+    // If the read panics, the state stays `Fatal`, which tells `contain_panic` not to swallow the panic.
     let outer = enter(State::Fatal);
     #[cfg(feature = "simulation")]
     if outer != State::Fatal {
-        planted::fire(&"uncontained");
+        planted::panic_if_planted(&"uncontained");
     }
-    let result = read(Caller(outer));
+    let result = read(CallerContainment(outer));
     enter(outer);
     result
 }
 
 /// The saved containment state of the code that called [`uncontained_read`].
 #[derive(Clone, Copy)]
-pub struct Caller(State);
+pub struct CallerContainment(State);
 
-impl Caller {
+impl CallerContainment {
     /// Runs `part` in the saved containment state. A contained panic in `part` unwinds through the
     /// enclosing read.
     #[inline(always)]
-    pub fn resume<R>(self, part: impl FnOnce() -> R) -> R {
+    pub fn run_in_caller_state<R>(self, part: impl FnOnce() -> R) -> R {
         enter(self.0);
         let result = part();
         enter(State::Fatal);
@@ -148,16 +148,20 @@ impl Caller {
 
 /// Records a panic at the source location `place`, on behalf of the panic hook. Returns whether to
 /// log it, or `None` if the panic is not contained and the process must exit.
-pub fn note_panic(place: &str) -> Option<Report> {
+pub fn record_panic(place: &str) -> Option<PanicReport> {
     match STATE.get() {
         State::Fatal => None,
         _ if STORE.iter().any(|directory| place.contains(directory)) => None,
         State::Contained => {
-            let report = reports::add(place);
-            enter(if report == Report::Skipped { State::FailedSilently } else { State::Failed });
+            let report = reports::count_panic_at(place);
+            enter(if report == PanicReport::Skipped {
+                State::FailedSilently
+            } else {
+                State::Failed
+            });
             Some(report)
         }
         // Report only the first panic, because a script can trigger it repeatedly in a loop.
-        State::Failed | State::FailedSilently => Some(Report::Skipped),
+        State::Failed | State::FailedSilently => Some(PanicReport::Skipped),
     }
 }

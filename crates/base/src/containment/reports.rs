@@ -13,7 +13,7 @@ static COUNTS: Mutex<BTreeMap<String, u64>> = Mutex::new(BTreeMap::new());
 
 /// Whether a contained panic should be logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Report {
+pub enum PanicReport {
     /// The panic is logged.
     Logged {
         /// The number of panics at this source location so far.
@@ -23,16 +23,16 @@ pub enum Report {
     Skipped,
 }
 
-pub(crate) fn add(place: &str) -> Report {
+pub(crate) fn count_panic_at(place: &str) -> PanicReport {
     let mut counts = COUNTS.lock().unwrap_or_else(PoisonError::into_inner);
     let times = *counts.entry(place.to_owned()).and_modify(|times| *times += 1).or_insert(1);
     match times <= ALWAYS_LOGGED || times.is_power_of_two() {
-        true => Report::Logged { times },
-        false => Report::Skipped,
+        true => PanicReport::Logged { times },
+        false => PanicReport::Skipped,
     }
 }
 
 /// Returns the number of contained panics since the process started.
-pub fn count() -> u64 {
+pub fn contained_panic_count() -> u64 {
     COUNTS.lock().unwrap_or_else(PoisonError::into_inner).values().sum()
 }

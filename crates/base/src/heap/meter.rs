@@ -39,7 +39,7 @@ impl HeapMeter {
     /// growth is negative. Freeing memory that was allocated earlier or by another thread therefore
     /// does not offset later allocations.
     #[inline(always)]
-    pub fn used(&mut self) -> usize {
+    pub fn used_bytes(&mut self) -> usize {
         let growth = self.growth();
         if growth < 0 {
             self.start = self.start.wrapping_add(growth);
@@ -60,35 +60,35 @@ pub fn measure<R>(work: impl FnOnce() -> R) -> (R, isize) {
 /// Runs `work` without charging its allocations to the meters that are already running. Use this
 /// for memory that belongs to another owner and counts against a different limit.
 #[inline]
-pub fn exempt<R>(work: impl FnOnce() -> R) -> R {
-    let _exemption = Exemption::begin();
+pub fn run_unmetered<R>(work: impl FnOnce() -> R) -> R {
+    let _exemption = UnmeteredGuard::begin();
     work()
 }
 
 /// Charges this thread for memory that it will free, but that was allocated by another thread or by
 /// exempt work.
 #[inline]
-pub fn adopt(bytes: usize) {
+pub fn charge_to_current_thread(bytes: usize) {
     add(bytes as isize);
 }
 
 /// A guard that exempts allocations from metering. When it is dropped, the heap growth since its
 /// creation is subtracted from all meters that were started earlier.
-pub struct Exemption {
+pub struct UnmeteredGuard {
     meter: HeapMeter,
     excepted: Cell<isize>,
 }
 
-impl Exemption {
+impl UnmeteredGuard {
     #[inline]
-    pub fn begin() -> Exemption {
-        Exemption { meter: HeapMeter::start(), excepted: Cell::new(0) }
+    pub fn begin() -> UnmeteredGuard {
+        UnmeteredGuard { meter: HeapMeter::start(), excepted: Cell::new(0) }
     }
 
     /// Runs `work` with the exemption suspended, so that its allocations are counted. Meters report
     /// exact values while `work` runs.
     #[inline]
-    pub fn except<R>(&self, work: impl FnOnce() -> R) -> R {
+    pub fn run_metered<R>(&self, work: impl FnOnce() -> R) -> R {
         self.forget();
         let result = work();
         self.excepted.set(self.meter.growth());
@@ -101,7 +101,7 @@ impl Exemption {
     }
 }
 
-impl Drop for Exemption {
+impl Drop for UnmeteredGuard {
     #[inline]
     fn drop(&mut self) {
         self.forget();

@@ -22,4 +22,6 @@ mod allocator;
 mod meter;
 
 pub use self::allocator::CountingAllocator;
-pub use self::meter::{Exemption, HeapMeter, adopt, exempt, measure};
+pub use self::meter::{
+    HeapMeter, UnmeteredGuard, charge_to_current_thread, measure, run_unmetered,
+};

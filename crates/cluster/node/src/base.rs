@@ -10,8 +10,8 @@ use crate::context::NodeContext;
 use crate::corruption::CorruptionReports;
 use crate::files::identity_file::IdentityFile;
 use crate::health::local::LocalHealth;
-use crate::knowledge::Knowledge;
-use crate::lifetime::Lifetime;
+use crate::knowledge::ClusterStateCache;
+use crate::lifetime::ShutdownState;
 use crate::meta_client::MetaClient;
 use crate::meta_group::MetaGroup;
 use crate::own_heartbeats::Heartbeats;
@@ -20,15 +20,15 @@ use crate::shared_clock::SharedClock;
 
 /// The foundational components of a cluster member. This bundle is only passed to constructors,
 /// each of which keeps just the components that it needs.
-pub(crate) struct Base {
+pub(crate) struct BaseComponents {
     pub context: NodeContext,
     pub identity: Identity,
     pub identity_file: Arc<Mutex<IdentityFile>>,
     pub node: Arc<Node>,
     /// The store as the Raft groups see it.
     pub data: EngineStore,
-    pub lifetime: Arc<Lifetime>,
-    pub knowledge: Arc<Knowledge>,
+    pub lifetime: Arc<ShutdownState>,
+    pub knowledge: Arc<ClusterStateCache>,
     pub peers: Arc<Peers>,
     pub meta: Arc<MetaGroup>,
     pub heartbeats: Arc<Heartbeats>,

@@ -7,22 +7,22 @@ use aryavarth::KvStore;
 use aryavarth_replication::{Group, Role, Timing};
 use aryavarth_topology::{META_GROUP, Mode, NodeId, Reachability, ShardId};
 
-use crate::host::Later;
+use crate::host::BoxedFuture;
 use crate::local_shards::LocalShards;
 use crate::member::Member;
 use crate::node::ClusterNode;
 use crate::timeouts::FAILURE_TIMEOUT;
-use crate::view::Views;
+use crate::view::ViewPublisher;
 
 /// The server's handle to its cluster node.
 #[derive(Debug)]
-pub struct Clustered {
+pub struct ClusterHandle {
     /// Set once the node has started.
     pub node: OnceLock<Arc<ClusterNode>>,
     /// The store of this node, which backups check for completeness.
     pub store: KvStore,
     pub shards: Arc<LocalShards>,
-    pub views: Arc<Views>,
+    pub views: Arc<ViewPublisher>,
     pub timing: Timing,
     /// The runtime for tasks that communicate with other nodes.
     pub runtime: tokio::runtime::Handle,
@@ -30,16 +30,16 @@ pub struct Clustered {
 
 /// Counts of the Raft groups on this node that it leads, that it follows, and that have no leader.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Standings {
+pub struct LeadershipCounts {
     pub led: u64,
     pub followed: u64,
     pub leaderless: u64,
 }
 
-impl Clustered {
+impl ClusterHandle {
     /// Returns the mode of the cluster, or the default mode if this node has not joined one yet.
     pub fn mode(&self) -> Mode {
-        self.views.newest().topology.as_ref().map(|it| it.mode()).unwrap_or_default()
+        self.views.latest_view().topology.as_ref().map(|it| it.mode()).unwrap_or_default()
     }
 
     /// Returns whether the node is still starting, in which case it is not yet known whether it
@@ -59,7 +59,7 @@ impl Clustered {
     }
 
     /// Returns whether `group` has a live leader, as far as this node knows.
-    pub fn is_led(&self, group: &Group) -> bool {
+    pub fn has_live_leader(&self, group: &Group) -> bool {
         let (leader, role) = {
             let leadership = group.leadership();
             let leadership = leadership.borrow();
@@ -68,42 +68,42 @@ impl Clustered {
         match role {
             Role::Stopped => false,
             Role::Leader => group.lease().is_some(),
-            _ => leader && self.views.newest().may_be_led(group.shard()),
+            _ => leader && self.views.latest_view().has_reachable_quorum(group.shard()),
         }
     }
 
     /// Returns whether this node is a voter of a shard whose leader it cannot reach, although other
     /// nodes might.
     pub fn is_cut_off_from_leader(&self, group: &Group) -> bool {
-        let view = self.views.newest();
+        let view = self.views.latest_view();
         let replicas = view.topology.as_ref().and_then(|it| it.replicas(group.shard()));
         // Exclude replicas that are being removed, because they also stop receiving heartbeats.
         let stays = replicas.is_some_and(|it| {
-            it.voters.contains(&group.node()) && it.outcome().contains(&group.node())
+            it.voters.contains(&group.node()) && it.target_voters().contains(&group.node())
         });
         // Check the other direction too, because a firewall may block only this node's outgoing
         // connections.
         let is_missed = |member: &Arc<Member>| {
             let leader = member.leader_of(group.shard());
-            leader.is_some_and(|leader| member.is_missed_by(leader))
+            leader.is_some_and(|leader| member.are_heartbeats_missed_by(leader))
         };
-        stays && (group.misses_leader() || self.member().is_some_and(is_missed))
+        stays && (group.is_leader_silent() || self.member().is_some_and(is_missed))
     }
 
     /// Returns whether this node's `CLUSTER SLOTS` reply still lists it as the leader of a shard
     /// that it has handed over.
     pub fn is_advertised_wrongly(&self) -> bool {
-        let view = self.views.newest();
+        let view = self.views.latest_view();
         let is_named =
             |shard: &ShardId| view.myself.is_some_and(|it| view.leaders.get(shard) == Some(&it));
         let mut shards = self.shards.slots().map().into_iter().flat_map(|map| map.shards());
-        shards.any(|shard| is_named(&shard) && self.shards.of(shard).lease().is_none())
+        shards.any(|shard| is_named(&shard) && self.shards.get(shard).lease().is_none())
     }
 
     /// Returns whether this node is lagging while some other node is fit to serve clients.
     pub fn is_behind_others(&self) -> bool {
         let Some(member) = self.member() else { return false };
-        let view = self.views.newest();
+        let view = self.views.latest_view();
         let is_behind = |node: NodeId| view.summary.behind.contains(&node.0);
         // Check the Raft groups first, because on a congested link their heartbeats may get through
         // when the cluster status does not.
@@ -119,18 +119,18 @@ impl Clustered {
         let mut reachable = view.nodes.iter().filter(|(_, it)| **it == Reachability::Reachable);
         // Ignore the cluster status right after startup. It may be stale, and the node checks its
         // own replicas during that time.
-        member.uptime() > self.timing.of(FAILURE_TIMEOUT)
+        member.uptime() > self.timing.scale(FAILURE_TIMEOUT)
             && is_behind(member.id())
             && reachable.any(|(node, _)| !is_behind(*node))
     }
 
-    /// Calls `stop` once the other nodes [can do without](Member::await_other_copies) this one. Later
+    /// Calls `stop` once the other nodes [can do without](Member::wait_until_safe_to_stop) this one. Later
     /// calls have no effect.
     pub fn stop_when_safe(&self, stop: impl FnOnce() + Send + 'static) {
         let Some(member) = self.member().cloned() else { return stop() };
         if member.request_stop() {
-            crate::tasks::begin(&self.runtime, async move {
-                member.await_other_copies().await;
+            crate::tasks::spawn_on(&self.runtime, async move {
+                member.wait_until_safe_to_stop().await;
                 stop();
             });
         }
@@ -138,11 +138,11 @@ impl Clustered {
 
     /// Counts this node's replicas by leadership state. A replicated server counts only its data
     /// shard.
-    pub fn standings(&self) -> Standings {
-        let mut standings = Standings::default();
+    pub fn leadership_counts(&self) -> LeadershipCounts {
+        let mut standings = LeadershipCounts::default();
         let mode = self.mode();
-        for (_, group) in self.shards.groups().filter(|(shard, _)| mode.shows(*shard)) {
-            let count = match (group.lease(), self.is_led(&group)) {
+        for (_, group) in self.shards.groups().filter(|(shard, _)| mode.is_group_visible(*shard)) {
+            let count = match (group.lease(), self.has_live_leader(&group)) {
                 (Some(_), _) => &mut standings.led,
                 (None, true) => &mut standings.followed,
                 (None, false) => &mut standings.leaderless,
@@ -154,7 +154,7 @@ impl Clustered {
 
     /// Waits until the local replica of `shard` has applied every write that its leader has
     /// acknowledged so far. Returns whether this succeeded.
-    pub fn catch_up(&self, shard: ShardId) -> Later<bool> {
+    pub fn catch_up(&self, shard: ShardId) -> BoxedFuture<bool> {
         let member = self.member().cloned();
         Box::pin(async move {
             match member {
@@ -166,20 +166,20 @@ impl Clustered {
 
     /// Returns a future that completes when corrupt records have been repaired or `limit` has
     /// passed. Returns `None` if there are no other nodes to repair from.
-    pub fn next_repair(&self, limit: Duration) -> Option<Later<()>> {
-        self.views.newest().topology.as_ref().filter(|it| it.nodes().len() > 1)?;
+    pub fn next_repair(&self, limit: Duration) -> Option<BoxedFuture<()>> {
+        self.views.latest_view().topology.as_ref().filter(|it| it.nodes().len() > 1)?;
         let member = Arc::clone(self.member()?);
         // Spawn a task so that the result can be awaited from any thread.
-        let task = crate::tasks::begin(&self.runtime, async move {
+        let task = crate::tasks::spawn_on(&self.runtime, async move {
             let _ = tokio::time::timeout(limit, member.await_repair()).await;
         });
         Some(Box::pin(async move { drop(task.await) }))
     }
 
     /// Reports a read error, so that the repair of a corrupt record starts immediately.
-    pub fn note_failed_read(&self, error: &aryavarth::Error) {
+    pub fn report_failed_read(&self, error: &aryavarth::Error) {
         if let Some(member) = self.member() {
-            member.note_failed_read(error);
+            member.report_failed_read(error);
         }
     }
 }

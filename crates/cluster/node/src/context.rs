@@ -7,7 +7,7 @@ use aryavarth::KvStore;
 use crate::host::Host;
 use crate::local_shards::LocalShards;
 use crate::options::ClusterOptions;
-use crate::view::Views;
+use crate::view::ViewPublisher;
 
 /// The resources shared by all components of a cluster node.
 #[derive(Clone)]
@@ -15,6 +15,6 @@ pub struct NodeContext {
     pub options: Arc<ClusterOptions>,
     pub store: KvStore,
     pub shards: Arc<LocalShards>,
-    pub views: Arc<Views>,
+    pub views: Arc<ViewPublisher>,
     pub host: Arc<dyn Host>,
 }

@@ -11,28 +11,28 @@ use tokio::sync::Notify;
 
 use crate::context::NodeContext;
 use crate::error::NodeError;
-use crate::files::identity_file::{IdentityFile, Phase, StoreContent, is_corrupt};
-use crate::knowledge::Knowledge;
-use crate::knowledge::redundancy::{alone, only_replica};
+use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreContent, is_corrupt};
+use crate::knowledge::ClusterStateCache;
+use crate::knowledge::redundancy::{only_replica_message, shard_with_only_replica_on};
 
 /// Maximum number of corrupt regions queued for quarantine. Any others are found again by the next
 /// scrub.
-const MAX_PLACES: usize = 256;
+const MAX_PENDING_QUARANTINES: usize = 256;
 
 /// Records reports of corruption, and marks the node in its identity file if it needs to be
 /// replaced.
 pub(crate) struct CorruptionReports {
     context: NodeContext,
-    knowledge: Arc<Knowledge>,
-    pub repairs: Arc<Repairs>,
+    knowledge: Arc<ClusterStateCache>,
+    pub repairs: Arc<RepairCoordinator>,
     identity_file: Arc<Mutex<IdentityFile>>,
 }
 
 impl CorruptionReports {
     pub(crate) fn new(
         context: &NodeContext,
-        knowledge: &Arc<Knowledge>,
-        repairs: &Arc<Repairs>,
+        knowledge: &Arc<ClusterStateCache>,
+        repairs: &Arc<RepairCoordinator>,
         identity_file: &Arc<Mutex<IdentityFile>>,
     ) -> CorruptionReports {
         CorruptionReports {
@@ -45,12 +45,12 @@ impl CorruptionReports {
 
     /// Reports a read error to trigger a repair. Corruption is eventually repaired even without a
     /// report.
-    pub(crate) fn note_failed_read(&self, error: &Error) {
+    pub(crate) fn report_failed_read(&self, error: &Error) {
         if error.is_corruption() {
             self.repairs.repair_now();
         } else if error.is_unreadable() && !self.waits_to_be_replaced() {
             // The I/O error may be transient, so run a scrub to find out.
-            self.repairs.look();
+            self.repairs.request_full_scrub();
         }
     }
 
@@ -62,7 +62,7 @@ impl CorruptionReports {
     /// Queues a corrupt region for quarantine. Returns whether it was newly added.
     pub(crate) fn quarantine_later(&self, corruption: &Error) -> bool {
         let mut places = self.repairs.to_quarantine.lock();
-        let is_new = places.len() < MAX_PLACES
+        let is_new = places.len() < MAX_PENDING_QUARANTINES
             && places.iter().all(|known| known.place() != corruption.place())
             && !self.context.store.is_quarantined(corruption).unwrap_or(true);
         if is_new {
@@ -73,9 +73,9 @@ impl CorruptionReports {
     }
 
     /// Requests that this node be replaced, because the corruption cannot be repaired in place.
-    pub(crate) fn ask_for_replacement(&self, corruption: &Error) {
+    pub(crate) fn request_replacement(&self, corruption: &Error) {
         let corruption = corruption.place();
-        match self.note_corrupt() {
+        match self.mark_corrupt() {
             Ok(Noted::Now) => {
                 tracing::error!(
                     corruption,
@@ -89,22 +89,24 @@ impl CorruptionReports {
         }
     }
 
-    fn note_corrupt(&self) -> Result<Noted, NodeError> {
+    fn mark_corrupt(&self) -> Result<Noted, NodeError> {
         if self.context.host.policy().on_damage == OnCorruption::Stop {
             return Err(NodeError::Refused("the setting `on-damage` forbids it".into()));
         }
         let topology = self.knowledge.topology().ok_or(NodeError::NoCluster)?;
-        if let Some(shard) = alone(&topology, self.knowledge.id()) {
-            return Err(NodeError::Refused(only_replica(self.knowledge.id(), shard)));
+        if let Some(shard) = shard_with_only_replica_on(&topology, self.knowledge.id()) {
+            return Err(NodeError::Refused(only_replica_message(self.knowledge.id(), shard)));
         }
         let mut identity_file = self.identity_file.lock();
-        let Phase::Member { cluster, node, shards, replicas } = identity_file.phase else {
+        let MembershipPhase::Member { cluster, node, shards, replicas } = identity_file.phase
+        else {
             return Ok(Noted::Before);
         };
         if replicas == StoreContent::Corrupt {
             return Ok(Noted::Before);
         }
-        let phase = Phase::Member { cluster, node, shards, replicas: StoreContent::Corrupt };
+        let phase =
+            MembershipPhase::Member { cluster, node, shards, replicas: StoreContent::Corrupt };
         let noted = IdentityFile { phase, ..*identity_file };
         noted.write(&self.context.options.data_dir)?;
         *identity_file = noted;
@@ -123,7 +125,7 @@ enum Noted {
 
 /// State and notifications shared by the tasks that repair corruption on this node.
 #[derive(Debug, Default)]
-pub(crate) struct Repairs {
+pub(crate) struct RepairCoordinator {
     pub(crate) noted: Notify,
     pub(crate) wanted: Notify,
     /// Notified when corrupt records have been rewritten.
@@ -162,7 +164,7 @@ impl RepairCounts {
     }
 }
 
-impl Repairs {
+impl RepairCoordinator {
     /// Starts repairing the corrupt records that the store has detected.
     pub(crate) fn repair_now(&self) {
         self.noted.notify_one();
@@ -176,7 +178,7 @@ impl Repairs {
     }
 
     /// Starts a full scrub immediately.
-    pub(crate) fn look(&self) {
+    pub(crate) fn request_full_scrub(&self) {
         self.repair_now();
         self.wanted.notify_one();
     }

@@ -19,10 +19,10 @@ pub struct DataDir {
 
 impl DataDir {
     pub fn new(directory: impl Into<PathBuf>) -> DataDir {
-        DataDir::on(Arc::new(OsDisk::new()), directory)
+        DataDir::on_disk(Arc::new(OsDisk::new()), directory)
     }
 
-    pub fn on(disk: Arc<dyn Disk>, directory: impl Into<PathBuf>) -> DataDir {
+    pub fn on_disk(disk: Arc<dyn Disk>, directory: impl Into<PathBuf>) -> DataDir {
         DataDir { disk, directory: directory.into() }
     }
 
@@ -65,7 +65,7 @@ impl DataDir {
     }
 
     /// Returns a random nonzero number.
-    pub(crate) fn draw(&self) -> u64 {
+    pub(crate) fn random_nonzero(&self) -> u64 {
         self.disk.random().max(1)
     }
 }

@@ -89,7 +89,7 @@ pub enum NodeError {
     /// The leader of the meta group cannot be reached. Try again.
     #[error(
         "the cluster has no leader: less than a majority of the {} can be reached",
-        Mode::of_process().choose("meta group", "nodes")
+        Mode::for_current_process().choose("meta group", "nodes")
     )]
     NoLeader,
     /// The node has not joined a cluster yet.
@@ -109,7 +109,7 @@ pub enum NodeError {
 
 impl NodeError {
     /// Returns the error for a node that was started in a different mode from its cluster.
-    pub(crate) fn other_mode(of_cluster: Mode) -> NodeError {
+    pub(crate) fn mode_mismatch(of_cluster: Mode) -> NodeError {
         let why = match of_cluster {
             Mode::Sharded => {
                 "the cluster is sharded: start this node with --cluster, not --replicated"
@@ -122,7 +122,7 @@ impl NodeError {
     }
 
     /// Returns the error for a store that needs to be replaced when the settings do not allow that.
-    pub(crate) fn awaits_replacement(directory: &Path) -> NodeError {
+    pub(crate) fn replacement_required(directory: &Path) -> NodeError {
         NodeError::NotNow {
             directory: directory.to_owned(),
             detail: "the store is corrupt and waits to be replaced: start the node with `on-damage` set to \
@@ -142,7 +142,7 @@ impl NodeError {
 
     /// Returns whether the cluster or the state of the directory forbids this startup, so that the
     /// operator must start the node differently.
-    pub fn is_refusal(&self) -> bool {
+    pub fn is_startup_rejection(&self) -> bool {
         use aryavarth_replication::Error;
         use aryavarth_topology::Error::{ReleaseTooNew, ReleaseTooOld};
         matches!(

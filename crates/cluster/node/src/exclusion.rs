@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use aryavarth_replication::Node;
-use aryavarth_topology::{Change, ClusterId, NodeId, NodeSet, NodeState, Topology};
+use aryavarth_topology::{ClusterId, NodeId, NodeSet, NodeState, Topology, TopologyChange};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -30,7 +30,7 @@ pub(crate) const ADDRESSES_SETTING: &str = "lost-addresses";
 pub(crate) const ELSEWHERE_SETTING: &str = "recovered-elsewhere";
 
 #[derive(Serialize, Deserialize)]
-struct Written {
+struct ExclusionFile {
     cluster: u64,
     nodes: BTreeSet<u64>,
 }
@@ -38,7 +38,7 @@ struct Written {
 /// Reads the excluded nodes from the file, ignoring a file that belongs to another cluster.
 pub(crate) fn read(data_dir: &DataDir, cluster: ClusterId) -> Result<NodeSet, NodeError> {
     let Some(bytes) = data_dir.read(FILE)? else { return Ok(NodeSet::new()) };
-    let written: Written = serde_json::from_slice(&bytes).map_err(|error| {
+    let written: ExclusionFile = serde_json::from_slice(&bytes).map_err(|error| {
         let detail =
             format!("{error}: if the last `cluster recover` has finished, delete the file");
         NodeError::IdentityFile { path: data_dir.directory().join(FILE), detail }
@@ -60,7 +60,7 @@ pub(crate) fn add(
 }
 
 fn write(data_dir: &DataDir, cluster: ClusterId, nodes: BTreeSet<u64>) -> Result<(), NodeError> {
-    let written = Written { cluster: cluster.0, nodes };
+    let written = ExclusionFile { cluster: cluster.0, nodes };
     data_dir.replace(FILE, &serde_json::to_vec(&written).unwrap_or_default())?;
     Ok(())
 }
@@ -68,7 +68,11 @@ fn write(data_dir: &DataDir, cluster: ClusterId, nodes: BTreeSet<u64>) -> Result
 /// Persists that this node is excluded and returns the error that shuts it down. This is necessary
 /// because a service manager will restart the process, which must not serve clients if it is
 /// partitioned again.
-pub(crate) fn accept(data_dir: &DataDir, cluster: ClusterId, node: NodeId) -> NodeError {
+pub(crate) fn record_own_exclusion(
+    data_dir: &DataDir,
+    cluster: ClusterId,
+    node: NodeId,
+) -> NodeError {
     let noted = read(data_dir, cluster).and_then(|mut nodes| {
         nodes.insert(node);
         write(data_dir, cluster, ids(&nodes))
@@ -76,13 +80,13 @@ pub(crate) fn accept(data_dir: &DataDir, cluster: ClusterId, node: NodeId) -> No
     if let Err(error) = noted {
         tracing::error!(%error, "failed to write {FILE}: do not start this node again");
     }
-    NodeError::Refused(notice(node))
+    NodeError::Refused(exclusion_message(node))
 }
 
 /// Returns whether `node` must shut down, given its own `topology` and the set `theirs` that
 /// another node has excluded.
-pub(crate) fn ends(node: NodeId, topology: &Topology, theirs: &BTreeSet<u64>) -> bool {
-    let own = ids(&of(topology));
+pub(crate) fn must_shut_down(node: NodeId, topology: &Topology, theirs: &BTreeSet<u64>) -> bool {
+    let own = ids(&excluded_nodes(topology));
     if own.is_subset(theirs) || own.is_superset(theirs) {
         return theirs.contains(&node.0);
     }
@@ -96,47 +100,50 @@ pub(crate) fn ids(nodes: &NodeSet) -> BTreeSet<u64> {
 }
 
 /// Returns the nodes that `topology` excludes.
-pub(crate) fn of(topology: &Topology) -> NodeSet {
+pub(crate) fn excluded_nodes(topology: &Topology) -> NodeSet {
     let words = topology.settings().get(SETTING).into_iter().flat_map(|ids| ids.split(' '));
     words.filter_map(|id| id.parse().ok()).map(NodeId).collect()
 }
 
 /// Returns the former peer addresses of the nodes that `topology` excludes.
-pub(crate) fn addresses(topology: &Topology) -> BTreeSet<String> {
+pub(crate) fn excluded_addresses(topology: &Topology) -> BTreeSet<String> {
     let text = topology.settings().get(ADDRESSES_SETTING);
     text.into_iter().flat_map(|text| text.split_whitespace()).map(str::to_owned).collect()
 }
 
 /// Returns an id for a new node that does not collide with any excluded node.
-pub(crate) fn next_node(topology: &Topology) -> NodeId {
-    let free = of(topology).last().map_or(0, |last| last.0.saturating_add(1));
-    topology.next_node().max(NodeId(free))
+pub(crate) fn next_node_id(topology: &Topology) -> NodeId {
+    let free = excluded_nodes(topology).last().map_or(0, |last| last.0.saturating_add(1));
+    topology.next_node_id().max(NodeId(free))
 }
 
 /// Returns the topology changes that record this node's exclusions in the topology.
-pub(crate) fn changes(node: &Node, topology: &Topology) -> Vec<Change> {
-    let excluded = &node.roster().excluded() | &of(topology);
-    let set = |name: &str, value| Change::SetSetting { name: name.to_owned(), value: Some(value) };
+pub(crate) fn exclusion_changes(node: &Node, topology: &Topology) -> Vec<TopologyChange> {
+    let excluded = &node.roster().excluded() | &excluded_nodes(topology);
+    let set = |name: &str, value| TopologyChange::SetSetting {
+        name: name.to_owned(),
+        value: Some(value),
+    };
     let ids: Vec<String> = excluded.iter().map(NodeId::to_string).collect();
     // Start a new backup history, because the old backups may contain writes that the survivors
     // lack and must be preserved.
     let history = format!("{:016x}", digest((topology.cluster().0, &ids)));
     let mut changes = vec![set(SETTING, ids.join(" ")), set(BACKUP_HISTORY_SETTING, history)];
-    let mut addresses = addresses(topology);
+    let mut addresses = excluded_addresses(topology);
     addresses.extend(excluded.iter().filter_map(|id| Some(topology.node(*id)?.peer.to_string())));
     changes.push(set(ADDRESSES_SETTING, Vec::from_iter(addresses).join(" ")));
     for node in excluded.into_iter().filter(|node| topology.node(*node).is_some()) {
-        changes.push(Change::SetNodeState { node, state: NodeState::Gone });
-        changes.push(Change::note_leaving(node));
+        changes.push(TopologyChange::SetNodeState { node, state: NodeState::Gone });
+        changes.push(TopologyChange::request_removal(node));
     }
     changes
 }
 
 /// Returns the changes that remove all traces of recoveries from the topology of a fork, which must
 /// neither contact the lost nodes of the original cluster nor continue its backups.
-pub(crate) fn changes_of_fork() -> [Change; 4] {
+pub(crate) fn changes_of_fork() -> [TopologyChange; 4] {
     [SETTING, ADDRESSES_SETTING, ELSEWHERE_SETTING, BACKUP_HISTORY_SETTING]
-        .map(|name| Change::SetSetting { name: name.to_owned(), value: None })
+        .map(|name| TopologyChange::SetSetting { name: name.to_owned(), value: None })
 }
 
 pub(crate) fn digest(value: impl Hash) -> u64 {
@@ -146,7 +153,7 @@ pub(crate) fn digest(value: impl Hash) -> u64 {
 }
 
 /// Returns the message that explains why an excluded node must shut down.
-pub(crate) fn notice(node: NodeId) -> String {
+pub(crate) fn exclusion_message(node: NodeId) -> String {
     format!(
         "the cluster was recovered without node {node}: keep its directory, which may have writes that the \
          cluster lacks (`aryavarth export`), and let it join again with a new one"
@@ -154,10 +161,10 @@ pub(crate) fn notice(node: NodeId) -> String {
 }
 
 /// Returns the rejection that is sent for any request from an excluded node.
-pub(crate) fn answer(node: NodeId, request: &[u8]) -> Bytes {
+pub(crate) fn rejection_response(node: NodeId, request: &[u8]) -> Bytes {
     match decode(request) {
         Some(PeerRequest::Heartbeat(_)) => encode(&PeerResponse::Excluded),
-        Some(_) => encode(&PeerResponse::Refused(notice(node))),
-        None => retry_later(&notice(node)),
+        Some(_) => encode(&PeerResponse::Refused(exclusion_message(node))),
+        None => retry_later(&exclusion_message(node)),
     }
 }

@@ -4,18 +4,18 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_replication::{Messages, Watchdog};
-use aryavarth_topology::shared::Profile;
+use aryavarth_replication::{MessageStream, Watchdog};
+use aryavarth_topology::shared::ConfigProfile;
 use aryavarth_topology::{NodeId, ShardId, Topology};
 use bytes::Bytes;
 
 use crate::certificates::ExpiringCertificate;
 use crate::error::NodeError;
 use crate::messages::SearchState;
-use crate::options::Policy;
+use crate::options::ClusterPolicy;
 
 /// A boxed future.
-pub type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+pub type BoxedFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// The server that hosts a cluster node. Tests use an implementation without clients.
 pub trait Host: Send + Sync + 'static {
@@ -27,11 +27,11 @@ pub trait Host: Send + Sync + 'static {
     fn renew(&self, shard: ShardId);
 
     /// Executes client requests forwarded by node `from` and returns the replies.
-    fn answer(&self, from: NodeId, requests: Bytes) -> Later<Bytes>;
+    fn answer(&self, from: NodeId, requests: Bytes) -> BoxedFuture<Bytes>;
 
     /// Accepts a pipe from another node and returns the stream of messages to send back, or `None`
     /// to reject the pipe.
-    fn accept_pipe(&self, incoming: Messages) -> Option<Messages>;
+    fn accept_pipe(&self, incoming: MessageStream) -> Option<MessageStream>;
 
     /// Returns the state of this node's search indexes. This must not block.
     fn search_state(&self) -> SearchState;
@@ -43,7 +43,7 @@ pub trait Host: Send + Sync + 'static {
     fn expiring_certificates(&self) -> Vec<ExpiringCertificate>;
 
     /// Returns the current values of the settings that can change at runtime.
-    fn policy(&self) -> Policy;
+    fn policy(&self) -> ClusterPolicy;
 
     /// Returns whether unauthenticated clients are denied any permission.
     fn restricts_clients(&self) -> bool;
@@ -53,7 +53,7 @@ pub trait Host: Send + Sync + 'static {
     fn adopt(&self, topology: &Topology);
 
     /// Returns the settings and users currently in effect.
-    fn profile(&self) -> Profile;
+    fn profile(&self) -> ConfigProfile;
 
     /// Returns a digest of the settings and users for use in heartbeats, or `None` if the server
     /// has shut down.

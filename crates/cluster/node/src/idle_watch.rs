@@ -10,40 +10,41 @@ use tokio::time::Instant;
 const PAUSE_PER_GROUP: Duration = Duration::from_millis(20);
 
 /// Records when all groups were last scanned, and the inputs on which the result depended.
-pub(crate) struct Visit<T> {
+pub(crate) struct GroupScan<T> {
     inputs: T,
     at: Instant,
 }
 
-impl<T: PartialEq> Visit<T> {
-    pub fn now(inputs: T) -> Visit<T> {
-        Visit { inputs, at: Instant::now() }
+impl<T: PartialEq> GroupScan<T> {
+    pub fn now(inputs: T) -> GroupScan<T> {
+        GroupScan { inputs, at: Instant::now() }
     }
 
     /// Returns whether the previous scan is still valid for these inputs and this number of groups,
     /// so that a new one can be skipped.
-    pub fn covers(&self, inputs: &T, groups: usize) -> bool {
+    pub fn is_still_valid(&self, inputs: &T, groups: usize) -> bool {
         self.at.elapsed() < PAUSE_PER_GROUP * groups as u32 && self.inputs == *inputs
     }
 }
 
 /// Remembers a periodic task's last scan of the idle groups. `T` holds the task's other inputs.
-pub(crate) struct IdleWatch<T>(Option<Visit<(IdlePeriod, T)>>);
+pub(crate) struct IdleScanTracker<T>(Option<GroupScan<(IdlePeriod, T)>>);
 
-impl<T> Default for IdleWatch<T> {
-    fn default() -> IdleWatch<T> {
-        IdleWatch(None)
+impl<T> Default for IdleScanTracker<T> {
+    fn default() -> IdleScanTracker<T> {
+        IdleScanTracker(None)
     }
 }
 
-impl<T: PartialEq> IdleWatch<T> {
+impl<T: PartialEq> IdleScanTracker<T> {
     /// Returns whether the task must scan the groups now.
     pub fn is_due(&mut self, node: &Node, inputs: T) -> bool {
         let inputs = node.idle_period().map(|period| (period, inputs));
         let both = self.0.as_ref().zip(inputs.as_ref());
-        let is_due = !both.is_some_and(|(last, inputs)| last.covers(inputs, node.group_count()));
+        let is_due =
+            !both.is_some_and(|(last, inputs)| last.is_still_valid(inputs, node.group_count()));
         if is_due {
-            self.0 = inputs.map(Visit::now);
+            self.0 = inputs.map(GroupScan::now);
         }
         is_due
     }

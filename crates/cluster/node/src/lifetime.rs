@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 #[derive(Default)]
-pub(crate) struct Lifetime {
+pub(crate) struct ShutdownState {
     /// Becomes true when the node stops.
     pub stopping: watch::Sender<bool>,
     /// Whether an operator has requested a shutdown.
@@ -16,7 +16,7 @@ pub(crate) struct Lifetime {
     leaving: AtomicBool,
 }
 
-impl Lifetime {
+impl ShutdownState {
     /// Records a shutdown request. Returns false if one was already made.
     pub(crate) fn request_stop(&self) -> bool {
         !self.stop_requested.swap(true, Ordering::AcqRel)
@@ -35,7 +35,7 @@ impl Lifetime {
     }
 
     /// Sleeps for `span`, or until the node shuts down.
-    pub(crate) async fn rest(&self, span: Duration) {
+    pub(crate) async fn sleep_unless_stopping(&self, span: Duration) {
         let mut stopping = self.stopping.subscribe();
         let _ = tokio::time::timeout(span, stopping.wait_for(|stopping| *stopping)).await;
     }

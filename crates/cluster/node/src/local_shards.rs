@@ -18,11 +18,11 @@ use aryavarth_replication::{Group, Lease, RecordsLock, Role, Signal};
 use aryavarth_topology::{META_GROUP, NodeId, ShardCount, ShardId, ShardMap, Slot, Slots};
 use parking_lot::RwLock;
 
-use crate::messages::Difference;
+use crate::messages::ReplicaDivergence;
 
 /// Whether this node may serve a shard, and if not, which node can.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Authority {
+pub enum ServingAuthority {
     /// This node is the leader, and no other node can be while the lease is valid.
     Leads(Lease),
     /// Either no leader is known, or this node is the leader but must not serve requests at this
@@ -53,7 +53,7 @@ pub struct LocalShard {
 struct Fresh {
     /// The time as of which the replica is up to date, on the monotonic clock.
     as_of: Duration,
-    /// The value of [`Group::snapshots`] at `as_of`.
+    /// The value of [`Group::snapshot_count`] at `as_of`.
     snapshots: u64,
 }
 
@@ -68,38 +68,38 @@ impl LocalShard {
     pub fn set_group(&self, group: Option<Group>) {
         *self.fresh.write() = None;
         if let Some(group) = &group {
-            group.announce_leases_to(Arc::clone(&self.route_changes));
+            group.set_lease_signal(Arc::clone(&self.route_changes));
         }
         *self.group.write() = group;
-        self.route_changes.announce();
+        self.route_changes.notify_change();
     }
 
-    pub fn authority(&self) -> Authority {
+    pub fn authority(&self) -> ServingAuthority {
         let group = self.group.read();
-        let Some(group) = group.as_ref() else { return Authority::Absent };
+        let Some(group) = group.as_ref() else { return ServingAuthority::Absent };
         if let Some(lease) = self.lease_of(group) {
-            return Authority::Leads(lease);
+            return ServingAuthority::Leads(lease);
         }
         let leadership = group.leadership();
         let leadership = leadership.borrow();
         if leadership.role == Role::Stopped {
             // A stopped replica's knowledge of the leader is stale, so treat the replica as absent.
-            return Authority::Absent;
+            return ServingAuthority::Absent;
         }
         match &leadership.leader {
             Some(leader) if leadership.role != Role::Leader && leader.node != group.node() => {
-                Authority::Elsewhere(leader.node)
+                ServingAuthority::Elsewhere(leader.node)
             }
-            _ => Authority::Unsure,
+            _ => ServingAuthority::Unsure,
         }
     }
 
     /// Returns whether this node's leadership in `term` has definitely ended.
-    pub fn has_lost(&self, term: aryavarth::Term) -> bool {
+    pub fn has_lost_leadership(&self, term: aryavarth::Term) -> bool {
         match self.authority() {
-            Authority::Leads(lease) => lease.term != term,
-            Authority::Unsure => false,
-            Authority::Elsewhere(_) | Authority::Absent => true,
+            ServingAuthority::Leads(lease) => lease.term != term,
+            ServingAuthority::Unsure => false,
+            ServingAuthority::Elsewhere(_) | ServingAuthority::Absent => true,
         }
     }
 
@@ -112,7 +112,7 @@ impl LocalShard {
 
     #[inline]
     fn lease_of(&self, group: &Group) -> Option<Lease> {
-        if self.is_barred() || self.is_odd() {
+        if self.is_suspended() || self.is_divergent() {
             return None;
         }
         group.lease().filter(|lease| lease.term.0 == self.ready.load(Ordering::Acquire))
@@ -120,15 +120,15 @@ impl LocalShard {
 
     /// Returns whether this node is the last known leader of the shard but cannot serve it at this
     /// time.
-    pub fn is_hindered(&self) -> bool {
+    pub fn is_unavailable_leader(&self) -> bool {
         let group = self.group.read();
         group.as_ref().is_some_and(|group| self.lease_of(group).is_none() && group.is_last_leader())
     }
 
     /// Records that this node may serve the shard as its leader in `term`.
-    pub fn note_ready(&self, term: u64) {
+    pub fn mark_ready(&self, term: u64) {
         if self.ready.swap(term, Ordering::Release) != term {
-            self.route_changes.announce();
+            self.route_changes.notify_change();
         }
     }
 
@@ -141,19 +141,19 @@ impl LocalShard {
     }
 
     /// Stops this node from serving the shard until it has taken over again.
-    pub fn retire(&self) {
+    pub fn stop_serving(&self) {
         self.ready.store(0, Ordering::Release);
     }
 
     /// Returns the current term if this node is the leader but has not completed the takeover.
-    pub fn unready_term(&self) -> Option<u64> {
+    pub fn pending_takeover_term(&self) -> Option<u64> {
         let term = self.group()?.lease()?.term.0;
         (term != self.ready.load(Ordering::Acquire)).then_some(term)
     }
 
     /// Records that this replica contains every write that the leader had acknowledged at `as_of`.
     /// The record is valid as long as the replica's snapshot count stays at `snapshots`.
-    pub fn note_fresh(&self, as_of: Duration, snapshots: u64) {
+    pub fn mark_fresh(&self, as_of: Duration, snapshots: u64) {
         let mut fresh = self.fresh.write();
         if fresh.is_none_or(|fresh| (fresh.snapshots, fresh.as_of) < (snapshots, as_of)) {
             *fresh = Some(Fresh { as_of, snapshots });
@@ -161,31 +161,31 @@ impl LocalShard {
     }
 
     /// Returns an upper bound for the staleness of this replica's data, if known.
-    pub fn age(&self) -> Option<Duration> {
-        let fresh = (*self.fresh.read()).filter(|_| !self.is_odd())?;
+    pub fn staleness(&self) -> Option<Duration> {
+        let fresh = (*self.fresh.read()).filter(|_| !self.is_divergent())?;
         let group = self.group.read();
-        let snapshots = group.as_ref().map_or(Some(0), Group::snapshots);
+        let snapshots = group.as_ref().map_or(Some(0), Group::snapshot_count);
         (Some(fresh.snapshots) == snapshots).then(|| clock::monotonic().saturating_sub(fresh.as_of))
     }
 
     /// Returns whether this replica was found to differ from the majority, in which case it must
     /// not serve clients.
     #[inline]
-    pub(crate) fn is_odd(&self) -> bool {
+    pub(crate) fn is_divergent(&self) -> bool {
         self.odd.load(Ordering::Acquire)
     }
 
-    pub(crate) fn note_difference(&self, difference: Option<Difference>) {
-        let is_odd = difference == Some(Difference::Odd);
+    pub(crate) fn record_difference(&self, difference: Option<ReplicaDivergence>) {
+        let is_odd = difference == Some(ReplicaDivergence::Odd);
         if self.odd.swap(is_odd, Ordering::Release) != is_odd {
-            self.route_changes.announce();
+            self.route_changes.notify_change();
         }
     }
 
     /// Returns whether this replica is receiving a snapshot.
-    pub fn is_receiving(&self) -> bool {
+    pub fn is_receiving_snapshot(&self) -> bool {
         let group = self.group.read();
-        group.as_ref().is_some_and(|group| group.snapshots().is_none())
+        group.as_ref().is_some_and(|group| group.snapshot_count().is_none())
     }
 
     /// Locks the shard's records like [`Group::lock_records`]. Also returns `None` if this node has
@@ -196,34 +196,34 @@ impl LocalShard {
 
     /// Returns whether new writes to the shard must wait.
     #[inline]
-    pub fn is_closed(&self) -> bool {
+    pub fn are_writes_paused(&self) -> bool {
         self.closed.load(Ordering::Acquire) > 0
     }
 
-    /// Makes new writes wait until [`open`](LocalShard::open) is called.
-    pub fn close(&self) {
+    /// Makes new writes wait until [`resume_writes`](LocalShard::resume_writes) is called.
+    pub fn pause_writes(&self) {
         self.closed.fetch_add(1, Ordering::Release);
     }
 
-    pub fn open(&self) {
+    pub fn resume_writes(&self) {
         self.closed.fetch_sub(1, Ordering::Release);
-        self.route_changes.announce();
+        self.route_changes.notify_change();
     }
 
     /// Returns whether all replies and proposals for the shard are suspended.
     #[inline]
-    pub fn is_barred(&self) -> bool {
+    pub fn is_suspended(&self) -> bool {
         self.barred.load(Ordering::SeqCst)
     }
 
-    /// Suspends all replies and proposals until [`unbar`](LocalShard::unbar) is called.
-    pub fn bar(&self) {
+    /// Suspends all replies and proposals until [`unsuspend`](LocalShard::unsuspend) is called.
+    pub fn suspend(&self) {
         self.barred.store(true, Ordering::SeqCst);
     }
 
-    pub fn unbar(&self) {
+    pub fn unsuspend(&self) {
         self.barred.store(false, Ordering::SeqCst);
-        self.route_changes.announce();
+        self.route_changes.notify_change();
     }
 }
 
@@ -257,14 +257,14 @@ impl LocalShards {
     /// # Panics
     /// Panics if the shard number exceeds the maximum.
     #[inline]
-    pub fn of(&self, shard: ShardId) -> &LocalShard {
+    pub fn get(&self, shard: ShardId) -> &LocalShard {
         &self.shards[usize::from(shard.0)]
     }
 
     /// Returns the signal that is raised whenever a request waiting for a leader may have become
     /// routable.
     pub fn route_changes(&self) -> &Arc<Signal> {
-        &self.of(META_GROUP).route_changes
+        &self.get(META_GROUP).route_changes
     }
 
     /// Returns the mapping from slots to the shards that own them.
@@ -286,7 +286,7 @@ impl LocalShards {
     }
 
     /// Returns the slot ranges in which a command has been executed since the last call.
-    pub(crate) fn take_used(&self) -> impl Iterator<Item = ShardId> + '_ {
+    pub(crate) fn take_active_ranges(&self) -> impl Iterator<Item = ShardId> + '_ {
         let ranges = (0..=self.slots.most().map_or(0, |most| most.get())).map(ShardId);
         ranges.filter(|range| {
             let used = &self.used[usize::from(range.0)];
@@ -295,27 +295,27 @@ impl LocalShards {
     }
 
     /// Returns the number of commands executed in a slot range since the last call.
-    pub(crate) fn take_commands(&self, range: ShardId) -> u64 {
+    pub(crate) fn take_command_count(&self, range: ShardId) -> u64 {
         self.commands[usize::from(range.0)].swap(0, Ordering::Relaxed)
     }
 
     /// Returns the shards that this node currently leads, excluding the meta group.
-    pub fn led(&self) -> impl Iterator<Item = ShardId> + '_ {
+    pub fn led_shards(&self) -> impl Iterator<Item = ShardId> + '_ {
         let shards = self.slots.map().into_iter().flat_map(ShardMap::shards);
-        shards.filter(|shard| self.of(*shard).lease().is_some())
+        shards.filter(|shard| self.get(*shard).lease().is_some())
     }
 
-    /// Returns the numbers of the shards whose local replicas have [diverged](LocalShard::is_odd)
+    /// Returns the numbers of the shards whose local replicas have [diverged](LocalShard::is_divergent)
     /// from the majority.
-    pub(crate) fn odd(&self) -> impl Iterator<Item = u16> + '_ {
+    pub(crate) fn divergent_shards(&self) -> impl Iterator<Item = u16> + '_ {
         let most = self.slots.most().map_or(0, |most| most.get());
-        (META_GROUP.0..=most).filter(|number| self.of(ShardId(*number)).is_odd())
+        (META_GROUP.0..=most).filter(|number| self.get(ShardId(*number)).is_divergent())
     }
 
     /// Returns all groups that have a replica on this node, starting with the meta group.
     pub fn groups(&self) -> impl Iterator<Item = (ShardId, Group)> + '_ {
         let numbers = META_GROUP.0..=ShardCount::MAX.get();
-        numbers.map(ShardId).filter_map(|shard| Some((shard, self.of(shard).group()?)))
+        numbers.map(ShardId).filter_map(|shard| Some((shard, self.get(shard).group()?)))
     }
 }
 
@@ -324,21 +324,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_end_of_a_wait_for_a_shard_is_announced() {
+    fn every_change_that_unblocks_a_shard_is_signalled() {
         let shards = LocalShards::default();
-        let local = shards.of(ShardId(2));
-        local.close();
-        local.bar();
-        local.note_difference(Some(Difference::Odd));
+        let local = shards.get(ShardId(2));
+        local.pause_writes();
+        local.suspend();
+        local.record_difference(Some(ReplicaDivergence::Odd));
         let ends: [fn(&LocalShard); 5] = [
-            LocalShard::open,
-            LocalShard::unbar,
-            |it| it.note_ready(1),
-            |it| it.note_difference(None),
+            LocalShard::resume_writes,
+            LocalShard::unsuspend,
+            |it| it.mark_ready(1),
+            |it| it.record_difference(None),
             |it| it.set_group(None),
         ];
         for end in ends {
-            let seen = shards.route_changes().count();
+            let seen = shards.route_changes().change_count();
             end(local);
             assert!(shards.route_changes().has_changed(seen));
         }
@@ -347,12 +347,12 @@ mod tests {
     #[test]
     fn a_replica_that_is_rebuilt_is_not_fresh() {
         let local = LocalShard::default();
-        assert_eq!(local.age(), None);
-        local.note_fresh(clock::monotonic(), 0);
-        assert!(local.age().is_some());
-        local.note_fresh(clock::monotonic(), 1);
-        assert_eq!(local.age(), None, "it is of a group that had a snapshot");
+        assert_eq!(local.staleness(), None);
+        local.mark_fresh(clock::monotonic(), 0);
+        assert!(local.staleness().is_some());
+        local.mark_fresh(clock::monotonic(), 1);
+        assert_eq!(local.staleness(), None, "it is of a group that had a snapshot");
         local.set_group(None);
-        assert_eq!(local.age(), None);
+        assert_eq!(local.staleness(), None);
     }
 }

@@ -9,8 +9,8 @@ use aryavarth_topology::{META_GROUP, Topology};
 use tokio::time::Instant;
 
 use crate::error::NodeError;
-use crate::host::Later;
-use crate::knowledge::Knowledge;
+use crate::host::BoxedFuture;
+use crate::knowledge::ClusterStateCache;
 use crate::messages::{PeerRequest, PeerResponse, reason};
 use crate::meta_group::MetaGroup;
 use crate::own_heartbeats::Heartbeats;
@@ -27,11 +27,11 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Answers the requests that this node sends to itself.
 pub(crate) trait Responder: Send + Sync {
-    fn respond(self: Arc<Self>, question: PeerRequest) -> Later<PeerResponse>;
+    fn respond(self: Arc<Self>, question: PeerRequest) -> BoxedFuture<PeerResponse>;
 }
 
 pub(crate) struct MetaClient {
-    knowledge: Arc<Knowledge>,
+    knowledge: Arc<ClusterStateCache>,
     peers: Arc<Peers>,
     meta: Arc<MetaGroup>,
     heartbeats: Arc<Heartbeats>,
@@ -40,7 +40,7 @@ pub(crate) struct MetaClient {
 
 impl MetaClient {
     pub(crate) fn new(
-        knowledge: &Arc<Knowledge>,
+        knowledge: &Arc<ClusterStateCache>,
         peers: &Arc<Peers>,
         meta: &Arc<MetaGroup>,
         heartbeats: &Arc<Heartbeats>,
@@ -60,8 +60,8 @@ impl MetaClient {
     }
 
     /// Sends a request to the leader of the meta group, and follows leader changes.
-    pub(crate) async fn ask(&self, question: PeerRequest) -> PeerResponse {
-        let mut deadline = Instant::now() + self.knowledge.timing().of(LEADER_TIMEOUT);
+    pub(crate) async fn send_to_leader(&self, question: PeerRequest) -> PeerResponse {
+        let mut deadline = Instant::now() + self.knowledge.timing().scale(LEADER_TIMEOUT);
         let mut asked = BTreeSet::new();
         loop {
             let leader = self.knowledge.lock().leaders.get(&META_GROUP).copied();
@@ -72,7 +72,7 @@ impl MetaClient {
                 && asked.len() < MAX_LEADERS
                 && asked.insert(leader)
             {
-                deadline = Instant::now() + self.knowledge.timing().of(LEADER_TIMEOUT);
+                deadline = Instant::now() + self.knowledge.timing().scale(LEADER_TIMEOUT);
             }
             if !matches!(answer, PeerResponse::Later(_)) || Instant::now() >= deadline {
                 return answer;
@@ -84,21 +84,21 @@ impl MetaClient {
 
     /// Fetches the topology from the leader of the meta group, applies it locally and returns it.
     pub(crate) async fn fetch_topology(&self) -> Result<Arc<Topology>, NodeError> {
-        let news = match self.ask(PeerRequest::Overview).await {
+        let news = match self.send_to_leader(PeerRequest::Overview).await {
             PeerResponse::News(news) => news,
-            other => return Err(other.refusal()),
+            other => return Err(other.into_error()),
         };
-        self.meta.adopt(&news.topology.ok_or(NodeError::NoCluster)?)?;
+        self.meta.install_if_newer(&news.topology.ok_or(NodeError::NoCluster)?)?;
         self.knowledge.topology().ok_or(NodeError::NoCluster)
     }
 
     async fn ask_once(&self, question: &PeerRequest) -> PeerResponse {
-        if self.meta.is_led_here() {
-            return self.ask_self(question.clone()).await;
+        if self.meta.is_local_leader() {
+            return self.handle_locally(question.clone()).await;
         }
         match self.knowledge.leader_of(META_GROUP) {
             Some(leader) if leader != self.knowledge.id() => {
-                let answer = self.peers.ask(leader, question, MAJORITY_TIMEOUT).await;
+                let answer = self.peers.send_request(leader, question, MAJORITY_TIMEOUT).await;
                 answer.unwrap_or_else(|error| PeerResponse::Later(reason(&error)))
             }
             _ => PeerResponse::Later(reason(&NodeError::NoLeader)),
@@ -106,7 +106,7 @@ impl MetaClient {
     }
 
     /// Handles a request locally, whether or not this node leads the meta group.
-    pub(crate) async fn ask_self(&self, question: PeerRequest) -> PeerResponse {
+    pub(crate) async fn handle_locally(&self, question: PeerRequest) -> PeerResponse {
         match self.responder.get().and_then(Weak::upgrade) {
             Some(responder) => responder.respond(question).await,
             None => PeerResponse::Later("the node is stopping".to_owned()),

@@ -13,9 +13,11 @@
 use std::sync::Arc;
 
 use aryavarth::{KvStore, WriteBatch};
-use aryavarth_replication::{Basis, EntryIndex, Error, Group, Node, Roster};
+use aryavarth_replication::{EntryIndex, Error, Group, Node, PeerRegistry, ProposalBasis};
 use aryavarth_topology::reserved::{FUNCTIONS_SETTING, REPLACEMENT_SETTING, SHARED_SETTING};
-use aryavarth_topology::{Applied, Change, META_GROUP, Mode, NodeId, NodeSet, Quantity, Topology};
+use aryavarth_topology::{
+    ApplyOutcome, BalanceMetric, META_GROUP, Mode, NodeId, NodeSet, Topology, TopologyChange,
+};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -23,10 +25,10 @@ use crate::context::NodeContext;
 use crate::error::NodeError;
 use crate::files::saved_topology;
 use crate::files::version_file::VersionFile;
-use crate::knowledge::{Knowledge, Known, is_removed};
+use crate::knowledge::{ClusterStateCache, KnownState, is_removed};
 use crate::messages::PeerRequest;
 use crate::peers::Peers;
-use crate::tasks::{all, spawn};
+use crate::tasks::{join_tasks, spawn};
 use crate::timeouts::{FAILURE_TIMEOUT, MAJORITY_TIMEOUT};
 use crate::{exclusion, reserved};
 
@@ -35,7 +37,7 @@ use crate::{exclusion, reserved};
 pub(crate) struct MetaGroup {
     context: NodeContext,
     node: Arc<Node>,
-    knowledge: Arc<Knowledge>,
+    knowledge: Arc<ClusterStateCache>,
     peers: Arc<Peers>,
     pub version_file: VersionFile,
     /// Serializes topology changes. Held from reading the topology until the change has been
@@ -49,7 +51,7 @@ impl MetaGroup {
     pub(crate) fn new(
         context: &NodeContext,
         node: &Arc<Node>,
-        knowledge: &Arc<Knowledge>,
+        knowledge: &Arc<ClusterStateCache>,
         peers: &Arc<Peers>,
         version_file: VersionFile,
     ) -> MetaGroup {
@@ -67,14 +69,14 @@ impl MetaGroup {
     /// Reloads the topology from the store each time the meta group applies a log entry.
     pub(crate) async fn follow_topology(self: Arc<Self>, group: Group) {
         loop {
-            let applied = group.applied().map_or(0, |id| id.index.0 + 1);
+            let applied = group.last_applied().map_or(0, |id| id.index.0 + 1);
             match stored_topology(&self.context.store) {
-                Ok(Some(topology)) => self.note_topology(topology),
+                Ok(Some(topology)) => self.install_topology(topology),
                 Ok(None) => {}
                 Err(error) => tracing::error!(%error, "failed to read the topology"),
             }
             match group
-                .wait_applied(EntryIndex(applied), self.knowledge.timing().of(MAJORITY_TIMEOUT))
+                .wait_applied(EntryIndex(applied), self.knowledge.timing().scale(MAJORITY_TIMEOUT))
                 .await
             {
                 Ok(()) | Err(Error::Timeout) => {}
@@ -84,7 +86,7 @@ impl MetaGroup {
     }
 
     /// Installs `topology` as this node's current topology if it has a newer epoch.
-    pub(crate) fn note_topology(&self, topology: Topology) {
+    pub(crate) fn install_topology(&self, topology: Topology) {
         // A node that was considered lost when an upgrade was finalized never confirmed the new
         // version, so its release may be too old.
         let release = self.context.options.newest_version;
@@ -93,7 +95,7 @@ impl MetaGroup {
             let too_old = aryavarth_topology::Error::ReleaseTooOld { release, cluster: version };
             return self.context.host.shutdown(too_old.into());
         }
-        if let Err(error) = self.version_file.raise(version) {
+        if let Err(error) = self.version_file.raise_version(version) {
             tracing::warn!(%error, "failed to write the cluster version");
         }
         self.context.host.adopt(&topology);
@@ -110,8 +112,8 @@ impl MetaGroup {
             match &known.topology {
                 // Update only new or moved nodes, because the roster may hold an address that is
                 // newer than the topology's.
-                Some(old) => refill(self.node.roster(), &known, old, &topology),
-                None => fill(self.node.roster(), &topology),
+                Some(old) => update_roster(self.node.roster(), &known, old, &topology),
+                None => populate_roster(self.node.roster(), &topology),
             }
             known.noted.retain(|node, _| topology.node(*node).is_some());
             for node in topology.nodes() {
@@ -128,7 +130,7 @@ impl MetaGroup {
         // A node in replicated mode cannot serve a sharded cluster. The opposite mismatch is
         // allowed, because it is the first step of enabling sharding.
         if (self.context.options.mode, topology.mode()) == (Mode::Replicated, Mode::Sharded) {
-            self.context.host.shutdown(NodeError::other_mode(Mode::Sharded));
+            self.context.host.shutdown(NodeError::mode_mismatch(Mode::Sharded));
         }
         let id = self.knowledge.id();
         if !is_removed(&topology, id) {
@@ -149,18 +151,18 @@ impl MetaGroup {
 
     /// Commits a topology change and waits until it has been applied locally. Fails unless this
     /// node leads the meta group.
-    pub(crate) async fn log(&self, change: &Change) -> Result<(), NodeError> {
-        self.change(|_| Ok(change.clone())).await.map(drop)
+    pub(crate) async fn commit_change(&self, change: &TopologyChange) -> Result<(), NodeError> {
+        self.commit_change_with(|_| Ok(change.clone())).await.map(drop)
     }
 
     /// Calls `decide` with the latest topology and commits the change that it returns. Changes are
     /// serialized and tied to the term in which the topology was read, so no update can be lost.
-    pub(crate) async fn change(
+    pub(crate) async fn commit_change_with(
         &self,
-        decide: impl FnOnce(&Topology) -> Result<Change, NodeError>,
+        decide: impl FnOnce(&Topology) -> Result<TopologyChange, NodeError>,
     ) -> Result<Topology, NodeError> {
         let changing = Arc::clone(&self.changing).lock_owned().await;
-        let group = self.context.shards.of(META_GROUP).group().ok_or(NodeError::NoLeader)?;
+        let group = self.context.shards.get(META_GROUP).group().ok_or(NodeError::NoLeader)?;
         let lease = group.lease().ok_or(NodeError::NoLeader)?;
         // The stored topology is current, because a leader with a lease has applied every
         // acknowledged entry.
@@ -172,23 +174,23 @@ impl MetaGroup {
         };
         let mut topology = topology.ok_or(NodeError::NoCluster)?;
         let change = decide(&topology)?;
-        if topology.apply(&change)? == Applied::Changed || is_overwritten {
+        if topology.apply(&change)? == ApplyOutcome::Changed || is_overwritten {
             let mut batch = WriteBatch::new();
             batch.set(reserved::TOPOLOGY, topology.encode());
             // Propose in a separate task that holds the lock, so that the next change sees this one
             // even if the caller is cancelled.
             let proposed = spawn(async move {
-                let outcome = group.propose(Arc::new(batch), Basis::Term(lease.term)).await;
+                let outcome = group.propose(Arc::new(batch), ProposalBasis::Term(lease.term)).await;
                 drop(changing);
                 outcome
             });
             proposed.await.map_err(|_| NodeError::NoLeader)??;
             match &change {
                 // Do not log the value, which contains the source code of users' functions.
-                Change::SetSetting { name, .. } if name == FUNCTIONS_SETTING => {
+                TopologyChange::SetSetting { name, .. } if name == FUNCTIONS_SETTING => {
                     tracing::info!(epoch = topology.epoch().0, "functions changed");
                 }
-                Change::SetSetting { name, value } if name == REPLACEMENT_SETTING => {
+                TopologyChange::SetSetting { name, value } if name == REPLACEMENT_SETTING => {
                     let phase =
                         value.as_ref().and_then(|it| it.split(' ').next()).unwrap_or("ended");
                     tracing::info!(
@@ -198,11 +200,11 @@ impl MetaGroup {
                     );
                 }
                 // Do not log the value, which contains password hashes.
-                Change::SetSetting { name, .. } if name == SHARED_SETTING => {
+                TopologyChange::SetSetting { name, .. } if name == SHARED_SETTING => {
                     tracing::info!(epoch = topology.epoch().0, "cluster-wide settings changed");
                 }
-                Change::SetSetting { name, .. }
-                    if Quantity::ALL.iter().any(|it| it.setting() == name) =>
+                TopologyChange::SetSetting { name, .. }
+                    if BalanceMetric::ALL.iter().any(|it| it.setting_name() == name) =>
                 {
                     tracing::info!(epoch = topology.epoch().0, name, "shard weights changed");
                 }
@@ -215,7 +217,7 @@ impl MetaGroup {
                 _ => tracing::info!(epoch = topology.epoch().0, ?change, "topology changed"),
             }
         }
-        self.note_topology(topology.clone());
+        self.install_topology(topology.clone());
         Ok(topology)
     }
 
@@ -229,12 +231,13 @@ impl MetaGroup {
         {
             let peers = Arc::clone(&self.peers);
             let request = Arc::clone(&request);
-            let sent = spawn(async move { peers.ask(node, &request, FAILURE_TIMEOUT).await });
+            let sent =
+                spawn(async move { peers.send_request(node, &request, FAILURE_TIMEOUT).await });
             if self.knowledge.lock().is_reachable(node) {
                 awaited.push(sent);
             }
         }
-        all(awaited).await;
+        join_tasks(awaited).await;
     }
 
     /// Returns whether this node's topology is known to include every change committed before the
@@ -242,47 +245,47 @@ impl MetaGroup {
     pub fn confirm_topology(&self) -> bool {
         // The stored topology is current if this node holds the leader lease, because it has then
         // applied every acknowledged entry.
-        if self.is_led_here()
+        if self.is_local_leader()
             && let Ok(Some(topology)) = stored_topology(&self.context.store)
         {
-            self.note_topology(topology);
+            self.install_topology(topology);
             return true;
         }
         let has_leader_answered = self.knowledge.lock().summarized.is_some();
-        has_leader_answered || self.knowledge.is_alone()
+        has_leader_answered || self.knowledge.is_single_node()
     }
 
-    pub(crate) fn is_led_here(&self) -> bool {
-        self.context.shards.of(META_GROUP).lease().is_some()
+    pub(crate) fn is_local_leader(&self) -> bool {
+        self.context.shards.get(META_GROUP).lease().is_some()
     }
 
     /// Decodes a topology received from another node, and installs it if it is newer.
-    pub(crate) fn adopt(&self, encoded: &[u8]) -> Result<(), NodeError> {
-        self.note_topology(Topology::decode(encoded)?);
+    pub(crate) fn install_if_newer(&self, encoded: &[u8]) -> Result<(), NodeError> {
+        self.install_topology(Topology::decode(encoded)?);
         Ok(())
     }
 }
 
 /// Registers every node of `topology` in the roster, with its incarnation and peer address.
-pub(crate) fn fill(roster: &Roster, topology: &Topology) {
-    roster.exclude(exclusion::of(topology));
+pub(crate) fn populate_roster(roster: &PeerRegistry, topology: &Topology) {
+    roster.exclude(exclusion::excluded_nodes(topology));
     roster.set_voters(meta_voters(topology));
     for node in topology.nodes() {
-        roster.expect(node.id, node.incarnation);
+        roster.register_member(node.id, node.incarnation);
         roster.set_address(node.id, node.peer.to_string());
     }
 }
 
 /// Updates the roster for the nodes that are new or have moved.
-fn refill(roster: &Roster, known: &Known, old: &Topology, new: &Topology) {
-    roster.exclude(exclusion::of(new));
+fn update_roster(roster: &PeerRegistry, known: &KnownState, old: &Topology, new: &Topology) {
+    roster.exclude(exclusion::excluded_nodes(new));
     roster.set_voters(meta_voters(new));
     for node in new.nodes() {
-        roster.expect(node.id, node.incarnation);
+        roster.register_member(node.id, node.incarnation);
         // When one node takes the address of another, the topology swaps their addresses until it
         // has the new address of the second. That must not lock the second node out.
         let is_running_at_its_address = || {
-            let timeout = known.timing.of(FAILURE_TIMEOUT);
+            let timeout = known.timing.scale(FAILURE_TIMEOUT);
             let heartbeat = known.last_seen.recent_heartbeat(node.id, Instant::now(), timeout);
             heartbeat.is_some_and(|it| roster.address(node.id).as_ref() == Some(&it.peer))
         };

@@ -26,21 +26,21 @@ use parking_lot::Mutex;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::Start;
+use crate::StartupMode;
 use crate::context::NodeContext;
 use crate::error::NodeError;
-use crate::files::identity_file::{IdentityFile, Phase};
+use crate::files::identity_file::{IdentityFile, MembershipPhase};
 use crate::host::Host;
 use crate::local_shards::LocalShards;
 use crate::member::Member;
-use crate::membership::joining::{self, Asked, Contacts};
-use crate::membership::waiting::{EndOfWait, InitRequest, Waiter};
+use crate::membership::joining::{self, ContactListState, JoinContacts};
+use crate::membership::waiting::{InitRequest, MembershipWaitOutcome, MembershipWaiter};
 use crate::messages::{AdminRequest, WaitingNode};
 use crate::options::ClusterOptions;
-use crate::recovery::Recovery;
+use crate::recovery::RecoverySummary;
 use crate::status::ClusterStatus;
-use crate::tasks::begin;
-use crate::view::Views;
+use crate::tasks::spawn_on;
+use crate::view::ViewPublisher;
 
 /// Maximum number of runtime threads for replication and other communication between nodes.
 const MAX_THREADS: usize = 2;
@@ -52,17 +52,17 @@ pub struct ClusterNode {
     handle: Handle,
     member: OnceLock<Arc<Member>>,
     /// The peer addresses to which this node sends join requests.
-    contacts: Contacts,
+    contacts: JoinContacts,
     /// State for `CLUSTER INIT`. Only set if the node started without a cluster and with a `join`
     /// list of all nodes.
-    listed: OnceLock<Listed>,
+    listed: OnceLock<BootstrapCandidates>,
     /// Responds to probes at the peer address while the node has neither a cluster nor a contact
     /// address.
     idle_listener: Mutex<Option<ProbeListener>>,
 }
 
 /// The nodes in the `join` list, which can bootstrap a cluster together.
-struct Listed {
+struct BootstrapCandidates {
     nodes: Vec<String>,
     /// Sends `CLUSTER INIT` requests to the task that is waiting for a cluster.
     requests: mpsc::Sender<InitRequest>,
@@ -102,9 +102,9 @@ impl ClusterNode {
     pub fn start(
         runtime: Runtime,
         options: ClusterOptions,
-        (store, shards, views): (KvStore, Arc<LocalShards>, Arc<Views>),
+        (store, shards, views): (KvStore, Arc<LocalShards>, Arc<ViewPublisher>),
         host: Arc<dyn Host>,
-        start: Start,
+        start: StartupMode,
     ) -> Result<Arc<ClusterNode>, NodeError> {
         let context = NodeContext { options: Arc::new(options), store, shards, views, host };
         let handle = runtime.handle().clone();
@@ -117,7 +117,7 @@ impl ClusterNode {
     #[cfg(feature = "simulated-cluster")]
     pub async fn start_simulated(
         context: NodeContext,
-        start: Start,
+        start: StartupMode,
     ) -> Result<Arc<ClusterNode>, NodeError> {
         let node = ClusterNode::new(context, None, Handle::current());
         node.begin(start).await?;
@@ -130,18 +130,19 @@ impl ClusterNode {
             runtime: Mutex::new(runtime),
             handle,
             member: OnceLock::new(),
-            contacts: Contacts::default(),
+            contacts: JoinContacts::default(),
             idle_listener: Mutex::default(),
             listed: OnceLock::new(),
         })
     }
 
-    async fn begin(self: &Arc<Self>, start: Start) -> Result<(), NodeError> {
+    async fn begin(self: &Arc<Self>, start: StartupMode) -> Result<(), NodeError> {
         let data_dir = &self.context.options.data_dir;
         let not_now =
             |detail| NodeError::NotNow { directory: data_dir.directory().to_owned(), detail };
         let found = IdentityFile::read(data_dir)?;
-        let nobody = found.is_none_or(|identity_file| identity_file.phase == Phase::Joining);
+        let nobody =
+            found.is_none_or(|identity_file| identity_file.phase == MembershipPhase::Joining);
         if nobody && self.context.store.is_replicated() {
             return Err(not_now(
                 "it has replicas, but cluster.toml does not name their cluster. If the file was lost, restore it, \
@@ -150,36 +151,49 @@ impl ClusterNode {
             ));
         }
         match (found, start) {
-            (None, Start::Found { shards, factor }) => {
-                self.found(self.begin_founding(shards, factor)?, &[]).await
+            (None, StartupMode::Found { shards, factor }) => {
+                self.bootstrap(self.begin_bootstrap(shards, factor)?, &[]).await
             }
-            (Some(IdentityFile { phase: Phase::Founding { .. }, .. }), Start::Join { .. }) => {
-                Err(not_now("it has begun to found a cluster: start it without --join"))
-            }
-            (Some(identity_file @ IdentityFile { phase: Phase::Founding { .. }, .. }), start) => {
-                self.found(identity_file, start.contacts()).await
-            }
-            (Some(IdentityFile { phase: Phase::Joining, .. }), Start::Found { .. }) => {
-                Err(not_now("it has asked to join a cluster: start it with --join, or empty it"))
-            }
-            (None | Some(IdentityFile { phase: Phase::Joining, .. }), Start::Join { member }) => {
-                self.meet(member)
-            }
-            (None | Some(IdentityFile { phase: Phase::Joining, .. }), Start::Listed { nodes }) => {
-                self.wait_among(nodes);
+            (
+                Some(IdentityFile { phase: MembershipPhase::Founding { .. }, .. }),
+                StartupMode::Join { .. },
+            ) => Err(not_now("it has begun to found a cluster: start it without --join")),
+            (
+                Some(identity_file @ IdentityFile { phase: MembershipPhase::Founding { .. }, .. }),
+                start,
+            ) => self.bootstrap(identity_file, start.contacts()).await,
+            (
+                Some(IdentityFile { phase: MembershipPhase::Joining, .. }),
+                StartupMode::Found { .. },
+            ) => Err(not_now("it has asked to join a cluster: start it with --join, or empty it")),
+            (
+                None | Some(IdentityFile { phase: MembershipPhase::Joining, .. }),
+                StartupMode::Join { member },
+            ) => self.meet(member),
+            (
+                None | Some(IdentityFile { phase: MembershipPhase::Joining, .. }),
+                StartupMode::Listed { nodes },
+            ) => {
+                self.wait_with_join_list(nodes);
                 Ok(())
             }
-            (None | Some(IdentityFile { phase: Phase::Joining, .. }), Start::Resume) => {
+            (
+                None | Some(IdentityFile { phase: MembershipPhase::Joining, .. }),
+                StartupMode::Resume,
+            ) => {
                 tracing::info!("waiting for CLUSTER MEET or a restart with --join");
-                let listener = joining::listen_until_met(&self.context.options).await;
+                let listener = joining::listen_without_cluster(&self.context.options).await;
                 *self.idle_listener.lock() = listener;
                 Ok(())
             }
-            (Some(IdentityFile { phase: Phase::Replacing { .. }, .. }), _) => {
-                Err(NodeError::awaits_replacement(data_dir.directory()))
+            (Some(IdentityFile { phase: MembershipPhase::Replacing { .. }, .. }), _) => {
+                Err(NodeError::replacement_required(data_dir.directory()))
             }
-            (Some(identity_file @ IdentityFile { phase: Phase::Member { .. }, .. }), start) => {
-                if matches!(start, Start::Found { .. }) {
+            (
+                Some(identity_file @ IdentityFile { phase: MembershipPhase::Member { .. }, .. }),
+                start,
+            ) => {
+                if matches!(start, StartupMode::Found { .. }) {
                     tracing::warn!(
                         "--init ignored: the directory already belongs to a node. Replace the flag \
                          with the setting `join`, or this node will bootstrap a second cluster if \
@@ -195,33 +209,34 @@ impl ClusterNode {
 
     /// Writes the identity file for a new cluster. Once the file exists, an interrupted bootstrap
     /// resumes at the next startup.
-    fn begin_founding(
+    fn begin_bootstrap(
         &self,
         shards: Sharding,
         factor: ReplicationFactor,
     ) -> Result<IdentityFile, NodeError> {
         let data_dir = &self.context.options.data_dir;
-        let cluster = ClusterId(data_dir.draw());
+        let cluster = ClusterId(data_dir.random_nonzero());
         let identity_file =
-            IdentityFile::draw(data_dir, Phase::Founding { cluster, shards, factor });
+            IdentityFile::generate(data_dir, MembershipPhase::Founding { cluster, shards, factor });
         identity_file.write(data_dir)?;
         Ok(identity_file)
     }
 
-    async fn found(
+    async fn bootstrap(
         &self,
         identity_file: IdentityFile,
         contacts: &[String],
     ) -> Result<(), NodeError> {
         self.release_peer_address().await;
-        let (identity_file, member) = Member::found(self.context.clone(), identity_file).await?;
+        let (identity_file, member) =
+            Member::bootstrap(self.context.clone(), identity_file).await?;
         identity_file.write(&self.context.options.data_dir)?;
         self.become_member(member, contacts);
         Ok(())
     }
 
     fn become_member(&self, member: Arc<Member>, contacts: &[String]) {
-        member.begin(&contacts.into());
+        member.start_tasks(&contacts.into());
         // The member is set only once, either at startup or by the single task that joins the
         // cluster.
         let _ = self.member.set(member);
@@ -244,7 +259,7 @@ impl ClusterNode {
                           cluster keeps its keys (`aryavarth cluster init`); take an empty directory";
             return Err(NodeError::NotNow { directory, detail });
         }
-        if self.contacts.add(member) == Asked::First {
+        if self.contacts.add(member) == ContactListState::First {
             // Pass a closed channel, because bootstrap requests are only sent to a node that has a
             // list of all nodes.
             self.begin_waiting(mpsc::channel(1).1);
@@ -269,7 +284,7 @@ impl ClusterNode {
         self.context.store.keyspaces().iter().any(|keyspace| keyspace.len > 0)
     }
 
-    fn wait_among(self: &Arc<Self>, nodes: Vec<String>) {
+    fn wait_with_join_list(self: &Arc<Self>, nodes: Vec<String>) {
         let client = &self.context.options.client;
         match self.has_keys() {
             true => tracing::warn!(
@@ -286,37 +301,41 @@ impl ClusterNode {
         nodes.iter().for_each(|node| _ = self.contacts.add(node.clone()));
         let (requests, received) = mpsc::channel(1);
         // Setting the list cannot fail, because this runs only once, at startup.
-        let _ = self.listed.set(Listed { nodes, requests });
+        let _ = self.listed.set(BootstrapCandidates { nodes, requests });
         self.begin_waiting(received);
     }
 
     fn begin_waiting(self: &Arc<Self>, requests: mpsc::Receiver<InitRequest>) {
         let node = Arc::clone(self);
-        begin(&self.handle, async move {
-            if let Err(error) = node.join_or_found(requests).await {
+        spawn_on(&self.handle, async move {
+            if let Err(error) = node.join_or_bootstrap(requests).await {
                 tracing::error!(%error, "cannot join the cluster");
                 node.context.host.shutdown(error);
             }
         });
     }
 
-    async fn join_or_found(&self, requests: mpsc::Receiver<InitRequest>) -> Result<(), NodeError> {
+    async fn join_or_bootstrap(
+        &self,
+        requests: mpsc::Receiver<InitRequest>,
+    ) -> Result<(), NodeError> {
         self.release_peer_address().await;
         let options = &self.context.options;
         let data_dir = &options.data_dir;
         let has_keys = self.has_keys();
-        let identity_file = joining::once_there_is_room(|| match IdentityFile::read(data_dir)? {
-            Some(identity_file) => Ok(identity_file),
-            None => {
-                let identity_file = IdentityFile::draw(data_dir, Phase::Joining);
-                // A directory that contains keys gets no identity file yet, so that it remains
-                // standalone until it bootstraps a cluster.
-                if !has_keys {
-                    identity_file.write(data_dir)?;
+        let identity_file =
+            joining::retry_while_disk_full(|| match IdentityFile::read(data_dir)? {
+                Some(identity_file) => Ok(identity_file),
+                None => {
+                    let identity_file = IdentityFile::generate(data_dir, MembershipPhase::Joining);
+                    // A directory that contains keys gets no identity file yet, so that it remains
+                    // standalone until it bootstraps a cluster.
+                    if !has_keys {
+                        identity_file.write(data_dir)?;
+                    }
+                    Ok(identity_file)
                 }
-                Ok(identity_file)
-            }
-        });
+            });
         let incarnation = identity_file.await?.incarnation;
         let listed = self.listed.get().map_or(&[][..], |listed| &listed.nodes);
         let state = WaitingNode {
@@ -326,18 +345,18 @@ impl ClusterNode {
             has_keys,
             is_founding: false,
         };
-        match Waiter::new(options, &self.contacts, state).run(requests).await? {
-            EndOfWait::Admitted(welcome) => {
+        match MembershipWaiter::new(options, &self.contacts, state).run(requests).await? {
+            MembershipWaitOutcome::Admitted(welcome) => {
                 let write = || joining::write_files(data_dir, incarnation, &welcome);
-                let (identity_file, topology) = joining::once_there_is_room(write).await?;
+                let (identity_file, topology) = joining::retry_while_disk_full(write).await?;
                 let member =
                     Member::start(self.context.clone(), identity_file, Some(topology)).await?;
                 self.become_member(member, listed);
                 Ok(())
             }
-            EndOfWait::MayFound(InitRequest { shards, factor, outcome }) => {
+            MembershipWaitOutcome::MayFound(InitRequest { shards, factor, outcome }) => {
                 let founded =
-                    async { self.found(self.begin_founding(shards, factor)?, listed).await };
+                    async { self.bootstrap(self.begin_bootstrap(shards, factor)?, listed).await };
                 let founded = founded.await;
                 // The operator's client may have disconnected, so a send error is ignored.
                 let _ = outcome.send(founded.clone());
@@ -372,22 +391,26 @@ impl ClusterNode {
         Ok(listed.nodes.len())
     }
 
-    /// Bootstraps a single-node cluster, as [`Start::Found`] does. Blocks the calling thread.
+    /// Bootstraps a single-node cluster, as [`StartupMode::Found`] does. Blocks the calling thread.
     ///
     /// # Errors
     /// Returns [`NodeError::Refused`] if the node already belongs to a cluster or has been asked to
     /// join one.
-    pub fn init_alone(&self, shards: Sharding, factor: ReplicationFactor) -> Result<(), NodeError> {
+    pub fn init_single_node(
+        &self,
+        shards: Sharding,
+        factor: ReplicationFactor,
+    ) -> Result<(), NodeError> {
         let options = &self.context.options;
         // Adding this node as a contact prevents a second call, or `meet`, from starting another
         // bootstrap or join.
         if IdentityFile::read(&options.data_dir)?.is_some()
-            || self.contacts.add(options.peer.to_string()) != Asked::First
+            || self.contacts.add(options.peer.to_string()) != ContactListState::First
         {
             let why = "this node belongs to a cluster, or has asked to join one";
             return Err(NodeError::Refused(why.to_owned()));
         }
-        self.handle.block_on(self.found(self.begin_founding(shards, factor)?, &[]))
+        self.handle.block_on(self.bootstrap(self.begin_bootstrap(shards, factor)?, &[]))
     }
 
     /// Returns whether the node has no cluster yet and can bootstrap one with
@@ -410,7 +433,7 @@ impl ClusterNode {
     }
 
     /// Returns a handle to the node's Tokio runtime.
-    pub fn handle(&self) -> &Handle {
+    pub fn runtime_handle(&self) -> &Handle {
         &self.handle
     }
 
@@ -436,7 +459,7 @@ impl ClusterNode {
     /// Executes an operator's request. Blocks until the request is in the meta group's log or, for
     /// quick operations, until it has completed.
     pub fn request(&self, request: AdminRequest) -> Result<(), NodeError> {
-        self.handle().block_on(self.send_admin_request(request))
+        self.runtime_handle().block_on(self.send_admin_request(request))
     }
 
     /// Executes an operator's request. This is the asynchronous version of
@@ -451,13 +474,13 @@ impl ClusterNode {
     /// # Errors
     /// Returns [`NodeError::Refused`] if the node is still running at another address.
     pub fn set_address(&self, node: NodeId, peer: SocketAddr) -> Result<(), NodeError> {
-        self.handle().block_on(self.member_or_advice()?.set_address(node, peer))
+        self.runtime_handle().block_on(self.member_or_advice()?.set_address(node, peer))
     }
 
     /// Returns the cluster status as seen by the leader of the meta group, or by this node if there
     /// is no leader. Blocks the calling thread.
     pub fn status(&self) -> Result<ClusterStatus, NodeError> {
-        self.handle().block_on(self.collect_status())
+        self.runtime_handle().block_on(self.collect_status())
     }
 
     pub(crate) async fn collect_status(&self) -> Result<ClusterStatus, NodeError> {
@@ -466,8 +489,10 @@ impl ClusterNode {
 
     /// Collects the settings and users of every node that `status` lists as reachable. Blocks the
     /// calling thread.
-    pub fn profiles(&self, status: &ClusterStatus) -> Vec<ProfileGroup> {
-        let collect = |member: &Arc<Member>| self.handle().block_on(member.profiles(status));
+    pub fn collect_config_profiles(&self, status: &ClusterStatus) -> Vec<ProfileGroup> {
+        let collect = |member: &Arc<Member>| {
+            self.runtime_handle().block_on(member.collect_config_profiles(status))
+        };
         self.member().map(collect).unwrap_or_default()
     }
 
@@ -475,7 +500,7 @@ impl ClusterNode {
     /// calling thread.
     pub fn newest_topology(&self) -> Result<Arc<Topology>, NodeError> {
         let member = self.member_or_advice()?;
-        self.handle().block_on(member.fetch_topology())
+        self.runtime_handle().block_on(member.fetch_topology())
     }
 }
 
@@ -486,6 +511,6 @@ impl ClusterNode {
 /// Returns [`NodeError::Refused`], without changing anything, if every group has a quorum, if a
 /// survivor can reach a lost node, or if the code belongs to a different plan. Other errors explain
 /// how to proceed.
-pub async fn recover(node: &ClusterNode, code: Option<&str>) -> Result<Recovery, NodeError> {
+pub async fn recover(node: &ClusterNode, code: Option<&str>) -> Result<RecoverySummary, NodeError> {
     node.member_or_advice()?.recover(code).await
 }

@@ -41,12 +41,12 @@ pub struct ClusterOptions {
     pub newest_version: ClusterVersion,
     /// The simulated network, if any.
     #[cfg(feature = "simulated-cluster")]
-    pub simulated: Option<crate::simulation::Simulated>,
+    pub simulated: Option<crate::simulation::SimulatedEnvironment>,
 }
 
 /// Settings that may change while the node runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Policy {
+pub struct ClusterPolicy {
     /// How long a node may go without a heartbeat before it is removed. `None` disables automatic
     /// removal.
     pub lost_after: Option<Duration>,
@@ -74,7 +74,7 @@ impl ClusterOptions {
     ///
     /// # Errors
     /// Returns [`NodeError::Setting`] if a setting is missing or invalid.
-    pub fn of(
+    pub fn from_config(
         data_dir: DataDir,
         config: &Config,
         tls: Option<Tls>,
@@ -155,7 +155,7 @@ impl ClusterOptions {
     /// because all its clients depend on a single leader.
     pub(crate) fn raft_timing(&self) -> Timing {
         match self.mode {
-            Mode::Replicated => self.timing.with_prompt_elections(),
+            Mode::Replicated => self.timing.with_fast_elections(),
             Mode::Sharded => self.timing,
         }
     }
@@ -171,15 +171,15 @@ fn newest_version() -> Result<ClusterVersion, NodeError> {
     Ok(ClusterVersion::NEWEST)
 }
 
-impl Policy {
-    pub fn of(config: &Config) -> Policy {
-        Policy {
-            lost_after: config.node_lost_after.above_zero(),
+impl ClusterPolicy {
+    pub fn from_config(config: &Config) -> ClusterPolicy {
+        ClusterPolicy {
+            lost_after: config.node_lost_after.positive_duration(),
             log_keep: u64::from(config.raft_log_keep),
-            scrub_period: config.scrub_period.above_zero(),
+            scrub_period: config.scrub_period.positive_duration(),
             on_damage: config.on_damage,
-            finalize_after: config.finalize_after.above_zero(),
-            records_changes: config.changes_kept().is_some(),
+            finalize_after: config.finalize_after.positive_duration(),
+            records_changes: config.change_retention().is_some(),
             split_limits: SplitLimits {
                 bytes: Some(config.shard_split_size.0).filter(|limit| *limit > 0),
                 load: Some(u64::from(config.shard_split_load)).filter(|limit| *limit > 0),

@@ -2,22 +2,22 @@
 
 use std::sync::Arc;
 
-use aryavarth_replication::{Messages, Node, Timeout};
+use aryavarth_replication::{MessageStream, Node, Timeout};
 use aryavarth_topology::NodeId;
 use bytes::Bytes;
 
 use crate::error::NodeError;
-use crate::knowledge::Knowledge;
+use crate::knowledge::ClusterStateCache;
 use crate::messages::{PeerRequest, PeerResponse, decode, encode};
 
 /// A client for sending requests to other nodes, addressed by node id.
 pub(crate) struct Peers {
     node: Arc<Node>,
-    knowledge: Arc<Knowledge>,
+    knowledge: Arc<ClusterStateCache>,
 }
 
 impl Peers {
-    pub(crate) fn new(node: &Arc<Node>, knowledge: &Arc<Knowledge>) -> Peers {
+    pub(crate) fn new(node: &Arc<Node>, knowledge: &Arc<ClusterStateCache>) -> Peers {
         Peers { node: Arc::clone(node), knowledge: Arc::clone(knowledge) }
     }
 
@@ -26,13 +26,13 @@ impl Peers {
     }
 
     /// Sends a request to another node.
-    pub(crate) async fn ask(
+    pub(crate) async fn send_request(
         &self,
         node: NodeId,
         question: &PeerRequest,
         within: Timeout,
     ) -> Result<PeerResponse, NodeError> {
-        let body = self.pass_on(node, encode(question), within).await?;
+        let body = self.send_raw(node, encode(question), within).await?;
         decode(&body).ok_or_else(|| {
             NodeError::Refused("unknown answer: the other node may run another release".to_owned())
         })
@@ -40,20 +40,20 @@ impl Peers {
 
     /// Calls [`Host::measurements`](crate::Host::measurements) on another node and returns the
     /// result.
-    pub(crate) async fn measurements(
+    pub(crate) async fn fetch_measurements(
         &self,
         node: NodeId,
         since: u64,
         within: Timeout,
     ) -> Result<Option<String>, NodeError> {
-        match self.ask(node, &PeerRequest::Measurements(since), within).await? {
+        match self.send_request(node, &PeerRequest::Measurements(since), within).await? {
             PeerResponse::Measurements(encoded) => Ok(encoded),
-            other => Err(other.refusal()),
+            other => Err(other.into_error()),
         }
     }
 
     /// Sends bytes to a node, and waits for its answer.
-    pub(crate) async fn pass_on(
+    pub(crate) async fn send_raw(
         &self,
         node: NodeId,
         body: Bytes,
@@ -61,7 +61,7 @@ impl Peers {
     ) -> Result<Bytes, NodeError> {
         Ok(self
             .node
-            .forward(node, &self.address(node)?, body, self.knowledge.timing().of(within))
+            .forward(node, &self.address(node)?, body, self.knowledge.timing().scale(within))
             .await?)
     }
 
@@ -70,12 +70,12 @@ impl Peers {
     pub(crate) async fn open_pipe(
         &self,
         node: NodeId,
-        outgoing: Messages,
+        outgoing: MessageStream,
         within: Timeout,
-    ) -> Result<Messages, NodeError> {
+    ) -> Result<MessageStream, NodeError> {
         Ok(self
             .node
-            .open_pipe(node, &self.address(node)?, outgoing, self.knowledge.timing().of(within))
+            .open_pipe(node, &self.address(node)?, outgoing, self.knowledge.timing().scale(within))
             .await?)
     }
 

@@ -16,8 +16,8 @@
 use std::sync::Arc;
 
 use aryavarth::KvStore;
-use aryavarth_replication::{EngineStore, Owner, Sections, split};
-use aryavarth_topology::reserved::{CLOCK, changes_head, shard_of_changes};
+use aryavarth_replication::{EngineStore, ShardResolver, ShardSections, split};
+use aryavarth_topology::reserved::{CLOCK, change_stream_head_key, shard_of_changes};
 use aryavarth_topology::{
     CHANGES, META_GROUP, ShardCount, ShardId, Slot, Slots, Topology, slots_of,
 };
@@ -29,22 +29,22 @@ pub const BACKUP_HISTORY_SETTING: &str = "backup-history";
 
 /// Returns the Raft group that owns `key`. For client keys, this is determined by the hash slot.
 pub fn group_of(slots: &Slots, key: &[u8]) -> ShardId {
-    if is_reserved(key) { group_of_reserved(key) } else { slots.owner_of(Slot::of(key)) }
+    if is_reserved(key) { group_of_reserved(key) } else { slots.owner_of(Slot::for_key(key)) }
 }
 
 /// Returns the slot range that contains `key`. A reserved key is assigned to the first range of its
 /// group.
 pub(crate) fn range_of(ranges: ShardCount, key: &[u8]) -> ShardId {
-    if is_reserved(key) { group_of_reserved(key) } else { ranges.range_of(Slot::of(key)) }
+    if is_reserved(key) { group_of_reserved(key) } else { ranges.range_of(Slot::for_key(key)) }
 }
 
 /// Returns the Raft group that owns `key` according to `topology`. Used instead of [`group_of`]
 /// before the node has started.
-pub(crate) fn group_in(topology: &Topology, key: &[u8]) -> ShardId {
+pub(crate) fn group_in_topology(topology: &Topology, key: &[u8]) -> ShardId {
     if is_reserved(key) {
         group_of_reserved(key)
     } else {
-        topology.shards().shard_of(Slot::of(key))
+        topology.shards().shard_of(Slot::for_key(key))
     }
 }
 
@@ -57,20 +57,24 @@ fn group_of_reserved(key: &[u8]) -> ShardId {
 }
 
 /// Wraps [`group_of`] in the callback with which a node's store maps keys to Raft groups.
-pub fn owner(slots: Arc<Slots>) -> Owner {
+pub fn key_owner_callback(slots: Arc<Slots>) -> ShardResolver {
     Arc::new(move |key| group_of(&slots, key))
 }
 
 /// Wraps `store` for use by the Raft groups, with each key assigned to exactly one group.
-pub(crate) fn store_of_groups(store: KvStore, slots: &Arc<Slots>) -> EngineStore {
-    EngineStore::new(store, owner(Arc::clone(slots)))
+pub(crate) fn build_engine_store(store: KvStore, slots: &Arc<Slots>) -> EngineStore {
+    EngineStore::new(store, key_owner_callback(Arc::clone(slots)))
         .with_sections(section_of, sections(Arc::clone(slots)))
 }
 
 /// Returns the store section of a key: its hash slot, or a per-group section for reserved keys.
 /// Changing the result for existing keys requires a new version of the engine's section indexes.
 pub(crate) fn section_of(key: &[u8]) -> u16 {
-    if is_reserved(key) { reserved_section(group_of_reserved(key)) } else { Slot::of(key).number() }
+    if is_reserved(key) {
+        reserved_section(group_of_reserved(key))
+    } else {
+        Slot::for_key(key).number()
+    }
 }
 
 fn reserved_section(group: ShardId) -> u16 {
@@ -78,7 +82,7 @@ fn reserved_section(group: ShardId) -> u16 {
 }
 
 /// Returns a callback that lists the store sections that belong to a Raft group.
-pub(crate) fn sections(slots: Arc<Slots>) -> Sections {
+pub(crate) fn sections(slots: Arc<Slots>) -> ShardSections {
     Arc::new(move |shard, split_off| {
         let reserved = reserved_section(shard)..=reserved_section(shard);
         let all = slots_of(&slots, shard, split_off).into_iter().chain([reserved]);
@@ -90,12 +94,12 @@ pub(crate) fn sections(slots: Arc<Slots>) -> Sections {
 ///
 /// # Errors
 /// Fails if the store cannot be read.
-pub(crate) fn has_changes_head(store: &KvStore, shard: ShardId) -> aryavarth::Result<bool> {
+pub(crate) fn has_change_stream_head(store: &KvStore, shard: ShardId) -> aryavarth::Result<bool> {
     let Some(known) = store.estimated_keyspaces().into_iter().find(|it| it.name == CHANGES.name)
     else {
         return Ok(false);
     };
-    store.keyspace(CHANGES.name, known.kind)?.contains(changes_head(shard))
+    store.keyspace(CHANGES.name, known.kind)?.contains(change_stream_head_key(shard))
 }
 
 /// Returns whether `key` is local bookkeeping that each replica writes independently and can safely
@@ -120,9 +124,9 @@ mod tests {
             assert_eq!(group_of(&slots, &key), ShardId(12));
             assert!(is_reserved(&key));
         }
-        let head = changes_head(ShardId(12));
+        let head = change_stream_head_key(ShardId(12));
         assert_eq!(group_of(&slots, &[&head[..], b"position"].concat()), ShardId(12));
-        let shard = ShardCount::new(16).unwrap().range_of(Slot::of(b"user:1"));
+        let shard = ShardCount::new(16).unwrap().range_of(Slot::for_key(b"user:1"));
         assert_eq!(group_of(&slots, b"user:1"), shard);
         assert!(is_reserved(TOPOLOGY));
         assert!(!is_reserved(b"\0ary") && !is_reserved(b"") && !is_reserved(b"aryavarth"));

@@ -10,13 +10,13 @@ use parking_lot::RwLock;
 pub struct SentinelAddresses(RwLock<BTreeMap<NodeId, Address>>);
 
 impl SentinelAddresses {
-    pub fn of(&self, node: NodeId) -> Option<Address> {
+    pub fn address_of(&self, node: NodeId) -> Option<Address> {
         self.0.read().get(&node).cloned()
     }
 
     /// Records the Sentinel address from a node's heartbeat, or forgets it if the heartbeat
     /// contains none.
-    pub(crate) fn note(&self, node: NodeId, address: Option<&str>) {
+    pub(crate) fn record(&self, node: NodeId, address: Option<&str>) {
         match address.and_then(|address| address.parse().ok()) {
             Some(address) => self.0.write().insert(node, address),
             None => self.0.write().remove(&node),
@@ -27,12 +27,12 @@ impl SentinelAddresses {
     /// heartbeat response.
     pub(crate) fn report(&self, topology: Option<&Topology>) -> Vec<(u64, String)> {
         let nodes = topology.into_iter().flat_map(Topology::nodes);
-        nodes.filter_map(|node| Some((node.id.0, self.of(node.id)?.to_string()))).collect()
+        nodes.filter_map(|node| Some((node.id.0, self.address_of(node.id)?.to_string()))).collect()
     }
 
     /// Merges the Sentinel addresses reported by another node. Addresses missing from the report
     /// are kept, because that node may have only just started.
-    pub(crate) fn adopt(&self, report: &[(u64, String)]) {
-        report.iter().for_each(|(node, address)| self.note(NodeId(*node), Some(address)));
+    pub(crate) fn merge_report(&self, report: &[(u64, String)]) {
+        report.iter().for_each(|(node, address)| self.record(NodeId(*node), Some(address)));
     }
 }

@@ -65,24 +65,24 @@ pub struct ClockReading {
 
 impl ClockReading {
     /// Returns how many milliseconds the node's wall clock is ahead of the majority's, if known.
-    pub fn wall_error(&self) -> Option<i64> {
+    pub fn wall_clock_skew(&self) -> Option<i64> {
         self.majority_deviation.map(|majority| majority - self.deviation)
     }
 
-    pub fn is_wrong(&self) -> bool {
-        self.wall_error().is_some_and(is_wrong)
+    pub fn is_skewed(&self) -> bool {
+        self.wall_clock_skew().is_some_and(is_wrong)
     }
 }
 
 /// The last reading of another node's clocks.
 #[derive(Clone, Copy, Debug)]
-struct Seen {
+struct PeerReading {
     reading: ClockReading,
     at: Instant,
-    measured: Option<Measured>,
+    measured: Option<MeasuredOffset>,
 }
 
-impl Seen {
+impl PeerReading {
     /// Returns how many milliseconds the shared clock is ahead of the remote node's wall clock, if
     /// known. Nodes whose clock is not set yet are included, because this node may serve requests
     /// before the others know the time.
@@ -96,13 +96,13 @@ impl Seen {
 }
 
 /// Returns the milliseconds by which the shared clock is ahead of each known wall clock, including this host's.
-fn deviations<'a>(others: impl Iterator<Item = &'a Seen>, own: i64) -> Vec<i64> {
-    others.filter_map(Seen::deviation).chain([own]).collect()
+fn deviations<'a>(others: impl Iterator<Item = &'a PeerReading>, own: i64) -> Vec<i64> {
+    others.filter_map(PeerReading::deviation).chain([own]).collect()
 }
 
 /// The offset of another node's shared clock from this node's, as measured from one response.
 #[derive(Clone, Copy, Debug)]
-struct Measured {
+struct MeasuredOffset {
     /// Lower bound for how far the remote clock is ahead, in milliseconds. The true offset is at
     /// most `round_trip` greater.
     least_ahead: i64,
@@ -111,7 +111,7 @@ struct Measured {
     at: Instant,
 }
 
-impl Measured {
+impl MeasuredOffset {
     /// Returns how many milliseconds the remote clock is certainly ahead, or a negative value if it
     /// is certainly behind.
     fn ahead(&self) -> i64 {
@@ -121,7 +121,7 @@ impl Measured {
 
 /// Whether any shard is waiting for the shared clock to be set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Demand {
+pub enum ClockDemand {
     /// This node leads a shard and cannot serve it until the clock is set.
     Waiting,
     None,
@@ -132,7 +132,7 @@ pub enum Demand {
 #[derive(Debug)]
 pub struct SharedClock {
     store: KvStore,
-    others: Mutex<BTreeMap<NodeId, Seen>>,
+    others: Mutex<BTreeMap<NodeId, PeerReading>>,
     /// Milliseconds by which the clock is ahead of the wall clocks of the majority, if known.
     majority_deviation: Mutex<Option<i64>>,
     /// Whether the wall clock of this host was wrong at the last comparison.
@@ -145,9 +145,9 @@ pub struct SharedClock {
     started: Instant,
 }
 
-/// The result of [`SharedClock::compare`].
+/// The result of [`SharedClock::sync_with_peers`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Compared {
+pub enum ClockComparison {
     Steady,
     /// The clock was wrong and has been reset, so this node must take over its shards again.
     Reset,
@@ -171,7 +171,7 @@ impl SharedClock {
         self.store.clock()
     }
 
-    fn others(&self) -> MutexGuard<'_, BTreeMap<NodeId, Seen>> {
+    fn others(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerReading>> {
         self.others.lock()
     }
 
@@ -182,19 +182,19 @@ impl SharedClock {
 
     /// Returns whether the clock is still not set although the startup grace period has passed.
     pub fn is_overdue(&self) -> bool {
-        !self.is_set() && self.started.elapsed() >= self.timing.of(PRECISE_WITHIN)
+        !self.is_set() && self.started.elapsed() >= self.timing.scale(PRECISE_WITHIN)
     }
 
     /// Returns how many milliseconds the shared clock is ahead of the wall clock. It measures
     /// twice, because the result is too small if the thread is descheduled between reading the two
     /// clocks.
     fn deviation(&self) -> i64 {
-        self.clock().deviation().max(self.clock().deviation())
+        self.clock().wall_clock_deviation().max(self.clock().wall_clock_deviation())
     }
 
     /// Returns the current value of the shared clock, in milliseconds.
     fn running(&self) -> u64 {
-        self.clock().running().0
+        self.clock().free_running_time().0
     }
 
     pub fn reading(&self) -> ClockReading {
@@ -211,51 +211,52 @@ impl SharedClock {
     }
 
     /// Returns how many milliseconds this host's wall clock is ahead of the majority's, if known.
-    pub fn wall_error(&self) -> Option<i64> {
-        self.reading().wall_error()
+    pub fn wall_clock_skew(&self) -> Option<i64> {
+        self.reading().wall_clock_skew()
     }
 
     /// Records a reading from a heartbeat, for the comparison of wall clocks.
-    pub fn note_heartbeat(&self, node: NodeId, reading: ClockReading) {
+    pub fn record_heartbeat(&self, node: NodeId, reading: ClockReading) {
         let mut others = self.others();
         let measured = others.get(&node).and_then(|seen| seen.measured);
-        others.insert(node, Seen { reading, at: Instant::now(), measured });
+        others.insert(node, PeerReading { reading, at: Instant::now(), measured });
     }
 
     /// Records a reading from the response to a request that was sent at `asked`.
-    pub fn note_answer(&self, node: NodeId, reading: ClockReading, asked: Instant) {
+    pub fn record_response(&self, node: NodeId, reading: ClockReading, asked: Instant) {
         let mut others = self.others();
         let least_ahead = reading.time as i64 - self.running() as i64;
         // Take this timestamp after reading the clock, so that a scheduling delay can only widen
         // the range.
         let at = Instant::now();
-        let measured = Measured { least_ahead, round_trip: at - asked, is_set: reading.is_set, at };
-        others.insert(node, Seen { reading, at, measured: Some(measured) });
+        let measured =
+            MeasuredOffset { least_ahead, round_trip: at - asked, is_set: reading.is_set, at };
+        others.insert(node, PeerReading { reading, at, measured: Some(measured) });
     }
 
     /// Compares the clock with the other nodes of `members`, and corrects it.
-    pub fn compare(&self, members: &[NodeId], demand: Demand) -> Compared {
+    pub fn sync_with_peers(&self, members: &[NodeId], demand: ClockDemand) -> ClockComparison {
         let _comparing = self.comparing.lock();
         self.others().retain(|node, seen| {
-            members.contains(node) && seen.at.elapsed() < self.timing.of(STALE)
+            members.contains(node) && seen.at.elapsed() < self.timing.scale(STALE)
         });
         if planted::clock_is_not_compared() {
             if !self.is_set() {
                 self.clock().set(0);
             }
-            return Compared::Steady;
+            return ClockComparison::Steady;
         }
         let accepts_slow = self.is_set() || self.is_overdue();
-        let counts = |it: &Measured| {
-            it.at.elapsed() < self.timing.of(STALE) && (accepts_slow || it.round_trip <= PRECISE)
+        let counts = |it: &MeasuredOffset| {
+            it.at.elapsed() < self.timing.scale(STALE) && (accepts_slow || it.round_trip <= PRECISE)
         };
-        let measured: Vec<Measured> =
+        let measured: Vec<MeasuredOffset> =
             self.others().values().filter_map(|it| it.measured).filter(counts).collect();
         let compared = match self.is_set() {
             true => self.follow(&measured),
             false => {
                 self.start(&measured, members.len(), demand);
-                Compared::Steady
+                ClockComparison::Steady
             }
         };
         if self.is_set() {
@@ -265,15 +266,15 @@ impl SharedClock {
     }
 
     /// Sets the clock, if the time can be determined.
-    fn start(&self, measured: &[Measured], members: usize, demand: Demand) {
+    fn start(&self, measured: &[MeasuredOffset], members: usize, demand: ClockDemand) {
         let reported: Vec<i64> =
-            measured.iter().filter(|it| it.is_set).map(Measured::ahead).collect();
-        let guessed: Vec<i64> = measured.iter().map(Measured::ahead).chain([0]).collect();
+            measured.iter().filter(|it| it.is_set).map(MeasuredOffset::ahead).collect();
+        let guessed: Vec<i64> = measured.iter().map(MeasuredOffset::ahead).chain([0]).collect();
         let waited = {
             let mut waiting = self.waiting.lock();
             match demand {
-                Demand::None => *waiting = None,
-                Demand::Waiting => _ = waiting.get_or_insert_with(Instant::now),
+                ClockDemand::None => *waiting = None,
+                ClockDemand::Waiting => _ = waiting.get_or_insert_with(Instant::now),
             }
             waiting.map_or(Duration::ZERO, |since| since.elapsed())
         };
@@ -286,7 +287,7 @@ impl SharedClock {
                 .or_else(|| {
                     // Enough nodes are responding to elect a shard leader, but not enough to agree
                     // on the time.
-                    let has_timed_out = waited > self.timing.of(TIMEOUT);
+                    let has_timed_out = waited > self.timing.scale(TIMEOUT);
                     has_timed_out.then(|| guessed.iter().min().copied()).flatten()
                 }),
         };
@@ -315,22 +316,22 @@ impl SharedClock {
     }
 
     /// Corrects the clock if a majority of the nodes whose clocks are set agree on the time.
-    fn follow(&self, measured: &[Measured]) -> Compared {
+    fn follow(&self, measured: &[MeasuredOffset]) -> ClockComparison {
         let set = measured.iter().filter(|it| it.is_set);
-        let readings: Vec<i64> = set.map(Measured::ahead).chain([0]).collect();
+        let readings: Vec<i64> = set.map(MeasuredOffset::ahead).chain([0]).collect();
         let Some(correction) = majority_time(&readings, readings.len()) else {
-            return Compared::Steady;
+            return ClockComparison::Steady;
         };
         if correction.unsigned_abs() > CLOCK_TOLERANCE {
             tracing::error!(correction_ms = correction, "clock adjusted to match the other nodes");
             self.clock().unset();
             self.correct(correction);
-            return Compared::Reset;
+            return ClockComparison::Reset;
         }
         if correction.unsigned_abs() > DRIFT {
             self.correct(correction);
         }
-        Compared::Steady
+        ClockComparison::Steady
     }
 
     fn correct(&self, correction: i64) {
@@ -347,7 +348,7 @@ impl SharedClock {
     /// is off.
     fn compare_wall_clocks(&self, members: usize) {
         let own = self.deviation();
-        let seen: Vec<Seen> = self.others().values().copied().collect();
+        let seen: Vec<PeerReading> = self.others().values().copied().collect();
         let deviations = deviations(seen.iter(), own);
         // Only voters of the meta group have readings from all nodes, so the other nodes fall back
         // on the voters' results.
@@ -367,7 +368,7 @@ impl SharedClock {
         match (was_wrong, is_wrong(error)) {
             (false, true) => tracing::error!(
                 "clock wrong: {}; this node does not lead until the clock is right",
-                Offset(error)
+                ClockOffset(error)
             ),
             (true, false) => tracing::info!("clock agrees with the other nodes again"),
             _ => {}
@@ -380,9 +381,9 @@ fn is_wrong(error: i64) -> bool {
 }
 
 /// A clock offset in milliseconds that displays in human-readable form.
-pub struct Offset(pub i64);
+pub struct ClockOffset(pub i64);
 
-impl std::fmt::Display for Offset {
+impl std::fmt::Display for ClockOffset {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let side = if self.0 < 0 { "behind" } else { "ahead of" };
         write!(f, "{:.1} s {side} the other nodes", self.0.unsigned_abs() as f64 / 1000.0)
@@ -421,14 +422,19 @@ mod tests {
             let clock = overdue_clock();
             // Run once before the clock is set and once afterwards.
             for _ in 0..2 {
-                MEMBERS[1..].iter().for_each(|it| clock.note_heartbeat(*it, behind(&clock, late)));
-                clock.compare(&MEMBERS, Demand::Waiting);
+                MEMBERS[1..]
+                    .iter()
+                    .for_each(|it| clock.record_heartbeat(*it, behind(&clock, late)));
+                clock.sync_with_peers(&MEMBERS, ClockDemand::Waiting);
                 for node in &MEMBERS[1..] {
-                    clock.note_answer(*node, behind(&clock, late), ago(late));
+                    clock.record_response(*node, behind(&clock, late), ago(late));
                 }
-                assert_eq!(clock.compare(&MEMBERS, Demand::Waiting), Compared::Steady);
+                assert_eq!(
+                    clock.sync_with_peers(&MEMBERS, ClockDemand::Waiting),
+                    ClockComparison::Steady
+                );
                 let reading = clock.reading();
-                assert!(reading.is_set && reading.deviation == 0 && !reading.is_wrong(), "{late}");
+                assert!(reading.is_set && reading.deviation == 0 && !reading.is_skewed(), "{late}");
             }
         }
     }
@@ -438,8 +444,8 @@ mod tests {
         // The other node started while its wall clock was 9 s behind, and the third node is down.
         let clock = overdue_clock();
         let reading = ClockReading { deviation: -9_000, is_set: false, ..behind(&clock, 9_000) };
-        clock.note_answer(MEMBERS[1], reading, ago(0));
-        clock.compare(&MEMBERS, Demand::Waiting);
+        clock.record_response(MEMBERS[1], reading, ago(0));
+        clock.sync_with_peers(&MEMBERS, ClockDemand::Waiting);
         assert!(clock.is_set());
         assert_eq!(clock.reading().deviation, 0);
     }
@@ -450,41 +456,41 @@ mod tests {
         // yet.
         let clock = overdue_clock();
         let members = [1, 2, 3, 4, 5].map(NodeId);
-        clock.note_answer(members[1], clock.reading(), ago(0));
+        clock.record_response(members[1], clock.reading(), ago(0));
         let running = ClockReading { time: clock.running() + 800, ..behind(&clock, 0) };
-        clock.note_heartbeat(members[2], running);
-        clock.compare(&members, Demand::Waiting);
+        clock.record_heartbeat(members[2], running);
+        clock.sync_with_peers(&members, ClockDemand::Waiting);
         assert!(!clock.is_set());
 
-        clock.note_answer(members[2], running, ago(0));
-        clock.compare(&members, Demand::Waiting);
+        clock.record_response(members[2], running, ago(0));
+        clock.sync_with_peers(&members, ClockDemand::Waiting);
         assert_eq!(clock.reading().deviation, 800);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn times_of_day_are_right_as_soon_as_the_clock_is_set() {
+    async fn absolute_timestamps_are_correct_as_soon_as_the_clock_is_set() {
         // The other node started while its wall clock was 9 s behind, and too few nodes know the
         // shared time to form a majority.
         let clock = overdue_clock();
         let reading = ClockReading { deviation: -9_000, ..behind(&clock, 9_000) };
-        clock.note_answer(MEMBERS[1], reading, ago(0));
-        clock.compare(&[1, 2, 3, 4, 5].map(NodeId), Demand::Waiting);
-        assert_eq!(clock.clock().time_of_day_deviation(), -9_000);
+        clock.record_response(MEMBERS[1], reading, ago(0));
+        clock.sync_with_peers(&[1, 2, 3, 4, 5].map(NodeId), ClockDemand::Waiting);
+        assert_eq!(clock.clock().wall_time_offset(), -9_000);
 
         // This host's wall clock is an hour ahead, and no other node knows the shared time yet.
         let clock = overdue_clock();
         let reading = ClockReading { is_set: false, ..behind(&clock, 3_600_000) };
-        MEMBERS[1..].iter().for_each(|it| clock.note_answer(*it, reading, ago(0)));
-        clock.compare(&MEMBERS, Demand::Waiting);
-        assert_eq!(clock.clock().time_of_day_deviation(), 0);
-        assert_eq!(clock.wall_error(), Some(3_600_000));
+        MEMBERS[1..].iter().for_each(|it| clock.record_response(*it, reading, ago(0)));
+        clock.sync_with_peers(&MEMBERS, ClockDemand::Waiting);
+        assert_eq!(clock.clock().wall_time_offset(), 0);
+        assert_eq!(clock.wall_clock_skew(), Some(3_600_000));
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_response_corrects_what_it_proves() {
         let clock = overdue_clock();
-        clock.note_answer(MEMBERS[1], behind(&clock, 3_600_000), ago(600));
-        clock.compare(&MEMBERS, Demand::Waiting);
+        clock.record_response(MEMBERS[1], behind(&clock, 3_600_000), ago(600));
+        clock.sync_with_peers(&MEMBERS, ClockDemand::Waiting);
         assert!((-3_599_400..-3_590_000).contains(&clock.reading().deviation));
     }
 }

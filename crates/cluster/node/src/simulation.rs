@@ -10,7 +10,7 @@ use aryavarth_topology::NodeId;
 use crate::error::NodeError;
 
 /// Lets a simulation observe the log operations of a node's Raft groups.
-pub trait Watcher: fmt::Debug + Send + Sync {
+pub trait StoreObserver: fmt::Debug + Send + Sync {
     /// Wraps the store of a starting node, so that its operations can be observed.
     ///
     /// # Errors
@@ -20,12 +20,12 @@ pub trait Watcher: fmt::Debug + Send + Sync {
 
 /// The simulated network, and the observer of the node's store.
 #[derive(Clone, Debug)]
-pub struct Simulated {
+pub struct SimulatedEnvironment {
     pub network: SimNetwork,
-    pub watcher: Arc<dyn Watcher>,
+    pub watcher: Arc<dyn StoreObserver>,
 }
 
-impl Simulated {
+impl SimulatedEnvironment {
     /// Starts a node like [`Node::start`], but on the simulated network and with an observed store.
     pub(crate) async fn start(
         &self,

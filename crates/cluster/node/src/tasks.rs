@@ -7,7 +7,7 @@ use tokio::task::JoinHandle;
 
 use crate::error::NodeError;
 
-pub fn begin<T>(threads: &Handle, task: T) -> JoinHandle<T::Output>
+pub fn spawn_on<T>(threads: &Handle, task: T) -> JoinHandle<T::Output>
 where
     T: Future + Send + 'static,
     T::Output: Send + 'static,
@@ -25,23 +25,23 @@ where
     T: Future + Send + 'static,
     T::Output: Send + 'static,
 {
-    begin(&Handle::current(), task)
+    spawn_on(&Handle::current(), task)
 }
 
 /// Runs blocking work, such as disk access, on a separate thread.
 ///
 /// # Errors
 /// Returns [`NodeError::System`] if the work panics.
-pub(crate) async fn blocking<T: Send + 'static>(
+pub(crate) async fn run_blocking<T: Send + 'static>(
     operation: &'static str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, NodeError> {
-    let done = aryavarth_replication::blocking(work).await;
+    let done = aryavarth_replication::run_blocking(work).await;
     done.map_err(|error| NodeError::System { operation, detail: error.to_string() })
 }
 
 /// Waits for all `tasks` to finish, discarding their results.
-pub(crate) async fn all<T>(tasks: Vec<JoinHandle<T>>) {
+pub(crate) async fn join_tasks<T>(tasks: Vec<JoinHandle<T>>) {
     for task in tasks {
         // If the task panicked, the panic has already been logged.
         let _ = task.await;

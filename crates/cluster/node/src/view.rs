@@ -9,7 +9,7 @@ use aryavarth_topology::{Address, NodeId, Outage, Reachability, RedisView, Shard
 use parking_lot::{Condvar, Mutex, RwLock};
 
 use crate::sentinel_addresses::SentinelAddresses;
-use crate::status::Summary;
+use crate::status::HealthSummary;
 
 /// The cluster as this node sees it.
 #[derive(Clone, Debug, Default)]
@@ -25,13 +25,13 @@ pub struct ClusterView {
     /// Shards that are down.
     pub outages: BTreeMap<ShardId, Outage>,
     /// A summary of the overall state of the cluster.
-    pub summary: Summary,
+    pub summary: HealthSummary,
 }
 
 impl ClusterView {
     /// Returns the view that is presented to Redis Cluster clients, or `None` if the topology is
     /// not known yet.
-    pub fn for_clients(&self) -> Option<RedisView<'_>> {
+    pub fn redis_view(&self) -> Option<RedisView<'_>> {
         Some(RedisView {
             topology: self.topology.as_deref()?,
             myself: self.myself?,
@@ -44,7 +44,7 @@ impl ClusterView {
 
 impl ClusterView {
     /// Returns whether enough of a shard's voters appear to be reachable to elect a leader.
-    pub fn may_be_led(&self, shard: ShardId) -> bool {
+    pub fn has_reachable_quorum(&self, shard: ShardId) -> bool {
         let group = self.topology.as_deref().and_then(|topology| topology.replicas(shard));
         let Some(voters) = group.map(|group| &group.voters) else { return true };
         let is_there = |node: &&NodeId| {
@@ -63,7 +63,7 @@ impl ClusterView {
 }
 
 #[derive(Debug, Default)]
-pub struct Views {
+pub struct ViewPublisher {
     newest: RwLock<Arc<ClusterView>>,
     pub sentinels: SentinelAddresses,
     route_changes: Arc<Signal>,
@@ -72,16 +72,16 @@ pub struct Views {
     published: Condvar,
 }
 
-impl Views {
-    pub fn new(route_changes: &Arc<Signal>) -> Views {
-        Views { route_changes: Arc::clone(route_changes), ..Views::default() }
+impl ViewPublisher {
+    pub fn new(route_changes: &Arc<Signal>) -> ViewPublisher {
+        ViewPublisher { route_changes: Arc::clone(route_changes), ..ViewPublisher::default() }
     }
 
     pub(crate) fn announce_route_change(&self) {
-        self.route_changes.announce();
+        self.route_changes.notify_change();
     }
 
-    pub fn newest(&self) -> Arc<ClusterView> {
+    pub fn latest_view(&self) -> Arc<ClusterView> {
         Arc::clone(&self.newest.read())
     }
 
@@ -96,7 +96,7 @@ impl Views {
     /// first.
     pub fn await_view(&self, timeout: Duration, is_wanted: impl Fn(&ClusterView) -> bool) -> bool {
         let mut checking = self.checking.lock();
-        self.published.wait_while_for(&mut checking, |_| !is_wanted(&self.newest()), timeout);
-        is_wanted(&self.newest())
+        self.published.wait_while_for(&mut checking, |_| !is_wanted(&self.latest_view()), timeout);
+        is_wanted(&self.latest_view())
     }
 }

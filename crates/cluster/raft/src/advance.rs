@@ -13,7 +13,9 @@ use std::sync::Arc;
 use aryavarth::{EntryId, Term};
 
 use crate::leader::Leader;
-use crate::protocol::{Ballot, Body, Choice, Entry, Output, Payload, Request, Subject, Write};
+use crate::protocol::{
+    ElectionKind, Entry, Output, Payload, Request, RequestBody, RequestSummary, VoteChoice, Write,
+};
 use crate::raft::{Raft, Role};
 
 impl<D: Clone> Raft<D> {
@@ -26,7 +28,7 @@ impl<D: Clone> Raft<D> {
     pub(crate) fn advance_with(&mut self, mut offered: Vec<Entry<D>>) {
         loop {
             self.save_vote();
-            self.note_role();
+            self.handle_role_change();
             self.send_requests();
             if let Some((first, ready)) = self.library.take_new_entries() {
                 offered.retain(|entry| entry.id.index >= first.index);
@@ -36,7 +38,7 @@ impl<D: Clone> Raft<D> {
                 assert_eq!(offered[0].id, first, "raft-rs appends an entry that it was not given");
                 self.append(mem::take(&mut offered));
                 self.library.await_sync(ready, self.outputs.written);
-                self.library.adopt_members();
+                self.library.apply_committed_config();
             } else if let Some(up_to) = self.next_commit() {
                 self.commit(up_to);
             } else {
@@ -50,20 +52,20 @@ impl<D: Clone> Raft<D> {
         let new = self.library.vote();
         // raft-rs forgets a leader that has gone silent. Keep that leader in the stored vote, so
         // that the lease promised to it is still honored after a restart.
-        if new == old || (new.term == old.term && matches!(old.choice, Choice::Leader(_))) {
+        if new == old || (new.term == old.term && matches!(old.choice, VoteChoice::Leader(_))) {
             return;
         }
         let is_allowed = match new.choice {
-            Choice::Open => new.term > old.term,
-            Choice::Candidate(candidate) => old.allows(new.term, candidate),
-            Choice::Leader(_) => new.term >= old.term,
+            VoteChoice::Open => new.term > old.term,
+            VoteChoice::Candidate(candidate) => old.allows(new.term, candidate),
+            VoteChoice::Leader(_) => new.term >= old.term,
         };
         assert!(is_allowed, "{new:?} cannot follow {old:?}");
         match new.choice {
-            Choice::Candidate(node) if node == self.node() => self.timer.begin_term(self.now),
-            Choice::Candidate(_) => self.timer.postpone(self.now),
-            Choice::Leader(_) => self.timer.attempts = 0,
-            Choice::Open => {}
+            VoteChoice::Candidate(node) if node == self.node() => self.timer.begin_term(self.now),
+            VoteChoice::Candidate(_) => self.timer.postpone(self.now),
+            VoteChoice::Leader(_) => self.timer.attempts = 0,
+            VoteChoice::Open => {}
         }
         self.vote = new;
         self.write_vote();
@@ -74,11 +76,11 @@ impl<D: Clone> Raft<D> {
         self.outputs.vote = self.outputs.written;
     }
 
-    pub(crate) fn request(&self, term: Term, body: Body<D>) -> Request<D> {
+    pub(crate) fn request(&self, term: Term, body: RequestBody<D>) -> Request<D> {
         Request { from: self.node(), term, lease: self.timeouts.lease, body }
     }
 
-    fn note_role(&mut self) {
+    fn handle_role_change(&mut self) {
         let leads = self.library.role() == Role::Leader;
         if leads && self.leading.is_none() {
             self.leading = Some(Box::new(Leader::new(self.now)));
@@ -91,10 +93,10 @@ impl<D: Clone> Raft<D> {
     fn send_requests(&mut self) {
         for (to, term, body) in self.library.take_requests() {
             let subject = match body {
-                Body::Vote { ballot, .. } => Subject::Vote(ballot),
-                _ => Subject::TakeOver,
+                RequestBody::Vote { ballot, .. } => RequestSummary::Vote(ballot),
+                _ => RequestSummary::TakeOver,
             };
-            if subject == Subject::Vote(Ballot::PreVote) {
+            if subject == RequestSummary::Vote(ElectionKind::PreVote) {
                 self.open_pre_votes.insert(to, self.now);
             }
             self.outputs.send(to, subject, self.request(term, body), self.now);
@@ -106,14 +108,14 @@ impl<D: Clone> Raft<D> {
     pub(crate) fn append(&mut self, entries: Vec<Entry<D>>) {
         let log = self.library.log_mut();
         let first = entries[0].id;
-        if first.index < log.end() {
+        if first.index < log.next_index() {
             assert!(self.leading.is_none(), "a leader replaces its entry at {first}");
             log.truncate(first.index);
             self.outputs.write(Write::TruncateAfter(log.last()));
         }
         for Entry { id, payload } in &entries {
             assert!(
-                id.index == log.end() && id.term <= self.vote.term,
+                id.index == log.next_index() && id.term <= self.vote.term,
                 "entry {id} is out of order"
             );
             log.extend_to(*id);
@@ -130,7 +132,7 @@ impl<D: Clone> Raft<D> {
         // If the active configuration lagged two changes behind the log, this node could be elected
         // by former voters.
         if !planted!(ConfigurationsLag) {
-            self.library.learn_commit(self.log().proven_committed());
+            self.library.advance_commit(self.log().proven_committed());
         }
         let committed = self.library.committed().filter(|it| Some(*it) > self.log().committed())?;
         Some(self.log().next_config().map_or(committed, |config| config.min(committed)))
@@ -155,7 +157,7 @@ impl<D: Clone> Raft<D> {
             self.library.transfer(successor);
             self.send_requests();
         }
-        self.library.adopt_members();
+        self.library.apply_committed_config();
         self.update_followers();
     }
 }

@@ -82,7 +82,7 @@ impl ElectionTimer {
     }
 
     /// Records a promise to `leader` not to vote for any other node for one lease period.
-    pub fn promise(&mut self, leader: NodeId, members: &Membership, now: Time) {
+    pub fn grant_lease(&mut self, leader: NodeId, members: &Membership, now: Time) {
         let until = now + self.lease();
         (self.promise, self.attempts) = (Some((leader, until)), 0);
         self.bound_until = Time::default();
@@ -95,12 +95,12 @@ impl ElectionTimer {
 
     /// Assumes that this node has just granted a lease to an unknown leader, and returns the time
     /// at which that lease expires.
-    pub fn bind(&mut self, now: Time) -> Time {
+    pub fn assume_unknown_lease(&mut self, now: Time) -> Time {
         self.bound_until = now + self.lease();
         self.bound_until
     }
 
-    pub fn is_bound(&self, now: Time) -> bool {
+    pub fn is_bound_by_unknown_lease(&self, now: Time) -> bool {
         now < self.bound_until
     }
 
@@ -109,16 +109,16 @@ impl ElectionTimer {
     }
 
     /// Returns whether a previously known leader has been silent for three lease periods.
-    pub fn misses_leader(&self, now: Time) -> bool {
+    pub fn is_leader_silent(&self, now: Time) -> bool {
         self.promise.is_some_and(|(_, until)| now > until + 2 * self.lease())
     }
 
     /// Returns whether the lease promised to the leader was renewed at or after `time`.
-    pub fn has_promised_at(&self, time: Time) -> bool {
+    pub fn has_promised_since(&self, time: Time) -> bool {
         self.promise.is_some_and(|(_, until)| until >= time + self.lease())
     }
 
-    pub fn promised_to(&self, now: Time) -> Option<NodeId> {
+    pub fn lease_holder(&self, now: Time) -> Option<NodeId> {
         self.promise.filter(|(_, until)| now < *until).map(|(leader, _)| leader)
     }
 

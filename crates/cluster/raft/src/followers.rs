@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aryavarth::EntryId;
 
-use crate::protocol::{RequestNumber, Ticket, Time};
+use crate::protocol::{RequestNumber, RequestTicket, Time};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Follower {
@@ -46,7 +46,7 @@ impl Follower {
     }
 
     /// Records a response from the follower, which renews the lease that it grants to the leader.
-    pub fn note_contact(&mut self, ticket: Ticket, now: Time) {
+    pub fn record_contact(&mut self, ticket: RequestTicket, now: Time) {
         let promised_at = if planted!(LeaseFromAnswer) { now } else { ticket.sent };
         self.promised_at = self.promised_at.max(Some(promised_at));
         self.answered = self.answered.max(Some(ticket.number));
@@ -55,7 +55,7 @@ impl Follower {
 
     /// Records that the follower accepted an idle [renewal](crate::Renewal). Unlike a heartbeat
     /// response, this does not confirm pending reads.
-    pub fn note_renewal(&mut self, sent: Time, seen: Time, lease: Duration) {
+    pub fn record_renewal(&mut self, sent: Time, seen: Time, lease: Duration) {
         if sent >= self.added_at && Some(sent) > self.promised_at {
             (self.promised_at, self.seen_at) = (Some(sent), self.seen_at.max(Some(seen)));
             self.round_trip = seen.0.saturating_sub(sent.0).min(lease);
@@ -63,21 +63,21 @@ impl Follower {
     }
 
     /// Records that an append request has reached the follower.
-    pub fn note_arrival(&mut self, ticket: Ticket) {
+    pub fn record_append_delivered(&mut self, ticket: RequestTicket) {
         self.in_flight.retain(|number| *number > ticket.number);
         self.failures = None;
     }
 
     /// Records that an append request has failed. Later in-flight requests depend on it, so they
     /// are discarded too.
-    pub fn note_failure(&mut self, ticket: Ticket, now: Time) {
+    pub fn record_append_failure(&mut self, ticket: RequestTicket, now: Time) {
         self.in_flight.clear();
         self.failures = Some((self.failures.map_or(ticket.sent, |(first, _)| first), now));
     }
 
     /// Clears the streak of failed appends when it has another explanation, such as the follower
     /// having been unreachable.
-    pub fn forget_failures(&mut self) {
+    pub fn reset_failures(&mut self) {
         self.failures = None;
     }
 
@@ -103,7 +103,7 @@ impl Follower {
 
     /// Returns whether the follower stores an entry up to `committed` that it has not yet been told
     /// is committed.
-    pub fn lacks_commit(&self, committed: Option<EntryId>) -> bool {
+    pub fn needs_commit_update(&self, committed: Option<EntryId>) -> bool {
         self.commit_sent < committed.min(self.matched)
     }
 }

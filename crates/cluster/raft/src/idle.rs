@@ -4,7 +4,7 @@
 //!  Raft ── all entries applied and acknowledged ──▶ Idle ── any other input, or silence ──▶ Raft
 //! ```
 //!
-//! In an idle group, every heartbeat is identical and only updates a few timestamps. An [`Idle`]
+//! In an idle group, every heartbeat is identical and only updates a few timestamps. An [`IdleMember`]
 //! holds those timestamps, so that a node can track all of its idle groups in one small table. A
 //! heartbeat in this mode is called a *renewal*. It identifies the group's state only by the last
 //! log entry, whose term is the leader's term.
@@ -13,8 +13,8 @@
 //! follower that rejects a renewal does not extend the lease.
 //!
 //! # What the caller must guarantee
-//! - Before passing any input to the member, the caller must call [`Raft::absorb`] and drop the
-//!   [`Idle`].
+//! - Before passing any input to the member, the caller must call [`Raft::merge_idle_state`] and drop the
+//!   [`IdleMember`].
 
 use std::time::Duration;
 
@@ -22,29 +22,29 @@ use aryavarth::EntryId;
 use aryavarth_topology::NodeId;
 
 use crate::followers::Follower;
-use crate::protocol::{Choice, Time, Vote};
+use crate::protocol::{Time, Vote, VoteChoice};
 use crate::raft::{Raft, Role};
 
 /// A lightweight stand-in that handles heartbeats while a Raft member is idle.
 #[derive(Clone, Debug)]
-pub struct Idle {
+pub struct IdleMember {
     last: EntryId,
     last_tick: Time,
     /// How long another member may be silent before it is considered late. This is shorter than
     /// every Raft timeout.
     late_after: Duration,
-    part: Part,
+    part: IdleRole,
 }
 
 #[derive(Clone, Debug)]
-enum Part {
-    Leader { contacts: Box<[Contact]>, trusted_lease: Duration, promised_at: Option<Time> },
+enum IdleRole {
+    Leader { contacts: Box<[FollowerContact]>, trusted_lease: Duration, promised_at: Option<Time> },
     Follower { leader: NodeId, lease: Duration, promised_at: Time },
 }
 
 /// Timestamps of the most recent response that an idle leader received from a voter.
 #[derive(Clone, Copy, Debug)]
-pub struct Contact {
+pub struct FollowerContact {
     pub node: NodeId,
     /// The time at which the acknowledged request was sent.
     pub promised_at: Option<Time>,
@@ -54,7 +54,7 @@ pub struct Contact {
 
 /// Returns the latest time from which a majority, counting the leader itself, has granted the
 /// lease.
-fn promised_by_majority(contacts: &[Contact]) -> Option<Time> {
+fn promised_by_majority(contacts: &[FollowerContact]) -> Option<Time> {
     let all = || contacts.iter().filter_map(|it| it.promised_at).chain([Time::NEVER]);
     let others = if planted!(IdleLeaseOfMinority) { contacts.len().min(2) } else { contacts.len() };
     all().filter(|own| 2 * all().filter(|it| it >= own).count() > others + 1).max()
@@ -62,29 +62,29 @@ fn promised_by_majority(contacts: &[Contact]) -> Option<Time> {
 
 /// The heartbeat with which an idle leader renews its lease.
 #[derive(Clone, Copy, Debug)]
-pub struct Renewal {
+pub struct LeaseRenewal {
     pub leader: NodeId,
     pub lease: Duration,
     pub last: EntryId,
 }
 
-impl Idle {
-    pub fn last(&self) -> EntryId {
+impl IdleMember {
+    pub fn last_entry_id(&self) -> EntryId {
         self.last
     }
 
-    /// Returns the followers to which the leader sends a [`Renewal`] after every tick. The slice is
+    /// Returns the followers to which the leader sends a [`LeaseRenewal`] after every tick. The slice is
     /// empty on a follower.
-    pub fn contacts(&self) -> &[Contact] {
+    pub fn contacts(&self) -> &[FollowerContact] {
         match &self.part {
-            Part::Leader { contacts, .. } => contacts,
-            Part::Follower { .. } => &[],
+            IdleRole::Leader { contacts, .. } => contacts,
+            IdleRole::Follower { .. } => &[],
         }
     }
 
-    /// Returns the time at which the idle leader's lease expires, like [`Raft::lease`].
-    pub fn lease(&self) -> Option<Time> {
-        let Part::Leader { trusted_lease, .. } = self.part else { return None };
+    /// Returns the time at which the idle leader's lease expires, like [`Raft::lease_expiry`].
+    pub fn lease_expiry(&self) -> Option<Time> {
+        let IdleRole::Leader { trusted_lease, .. } = self.part else { return None };
         Some(self.promised_at()? + trusted_lease)
     }
 
@@ -92,8 +92,8 @@ impl Idle {
     /// by a majority if it is the leader.
     fn promised_at(&self) -> Option<Time> {
         match self.part {
-            Part::Follower { promised_at, .. } => Some(promised_at),
-            Part::Leader { promised_at, .. } => promised_at,
+            IdleRole::Follower { promised_at, .. } => Some(promised_at),
+            IdleRole::Leader { promised_at, .. } => promised_at,
         }
     }
 
@@ -109,8 +109,10 @@ impl Idle {
 
     /// Extends the lease that this follower grants. Returns false if the renewal does not match the
     /// follower's leader, lease duration or last entry.
-    pub fn renew(&mut self, renewal: Renewal, now: Time) -> bool {
-        let Part::Follower { leader, lease, promised_at } = &mut self.part else { return false };
+    pub fn renew(&mut self, renewal: LeaseRenewal, now: Time) -> bool {
+        let IdleRole::Follower { leader, lease, promised_at } = &mut self.part else {
+            return false;
+        };
         let agrees = (*leader, *lease, self.last) == (renewal.leader, renewal.lease, renewal.last);
         if agrees {
             *promised_at = now.max(*promised_at);
@@ -118,10 +120,16 @@ impl Idle {
         agrees
     }
 
-    /// Records that a follower accepted a renewal, like [`Raft::renewed`]. Returns false if the
+    /// Records that a follower accepted a renewal, like [`Raft::record_renewal_ack`]. Returns false if the
     /// member must wake up to handle it, as when an unreachable follower has come back.
-    pub fn renewed(&mut self, follower: NodeId, last: EntryId, sent: Time, now: Time) -> bool {
-        let Part::Leader { contacts, promised_at, .. } = &mut self.part else { return false };
+    pub fn record_renewal_ack(
+        &mut self,
+        follower: NodeId,
+        last: EntryId,
+        sent: Time,
+        now: Time,
+    ) -> bool {
+        let IdleRole::Leader { contacts, promised_at, .. } = &mut self.part else { return false };
         let Some(contact) = contacts.iter_mut().find(|it| it.node == follower) else {
             return false;
         };
@@ -142,7 +150,7 @@ impl<D: Clone> Raft<D> {
     /// Tries to make the leader idle instead of sending a [heartbeat](Raft::heartbeat). Returns
     /// `None` unless every follower is either unreachable, or fully up to date and has acknowledged
     /// the last heartbeat.
-    pub fn idle_leader(&self) -> Option<Idle> {
+    pub fn try_idle_as_leader(&self) -> Option<IdleMember> {
         let leader = self.leading.as_ref().filter(|it| it.hindered.is_none())?;
         let last = self.finished_log()?;
         let lease = self.timeouts.lease;
@@ -157,78 +165,81 @@ impl<D: Clone> Raft<D> {
                 && it.snapshot.is_none()
         };
         let is_idle = leader.followers.iter().all(needs_nothing)
-            && self.lease().is_some()
-            && self.members().goal().is_none()
+            && self.lease_expiry().is_some()
+            && self.members().incoming_voters().is_none()
             && self.members().is_voter(self.node())
-            && self.deliveries().next().is_none();
+            && self.replication_tasks().next().is_none();
         if !is_idle {
             return None;
         }
-        let contact = |(&node, it): (&NodeId, &Follower)| Contact {
+        let contact = |(&node, it): (&NodeId, &Follower)| FollowerContact {
             node,
             promised_at: it.promised_at,
             seen_at: it.seen_at,
         };
-        let contacts: Box<[Contact]> = leader.followers.iter().map(contact).collect();
+        let contacts: Box<[FollowerContact]> = leader.followers.iter().map(contact).collect();
         let promised_at = promised_by_majority(&contacts);
-        let part =
-            Part::Leader { contacts, trusted_lease: self.timeouts.trusted_lease(), promised_at };
-        let mut idle = Idle { last, last_tick: self.last_tick, late_after: lease / 2, part };
+        let part = IdleRole::Leader {
+            contacts,
+            trusted_lease: self.timeouts.trusted_lease(),
+            promised_at,
+        };
+        let mut idle = IdleMember { last, last_tick: self.last_tick, late_after: lease / 2, part };
         idle.tick(self.now).then_some(idle)
     }
 
     /// Accepts a renewal and makes this follower idle, provided that a full heartbeat would do
     /// nothing but extend the lease.
-    pub fn idle_follower(&self, renewal: Renewal) -> Option<Idle> {
-        let Renewal { leader, lease, last } = renewal;
+    pub fn try_idle_as_follower(&self, renewal: LeaseRenewal) -> Option<IdleMember> {
+        let LeaseRenewal { leader, lease, last } = renewal;
         let is_idle = self.finished_log() == Some(last)
             && self.role() == Role::Follower
-            && self.library.vote() == Vote { term: last.term, choice: Choice::Leader(leader) }
+            && self.library.vote() == Vote { term: last.term, choice: VoteChoice::Leader(leader) }
             && self.timer.leader_lease == lease;
-        let part = Part::Follower { leader, lease, promised_at: self.now };
+        let part = IdleRole::Follower { leader, lease, promised_at: self.now };
         let late_after = self.timer.lease() / 2;
-        is_idle.then_some(Idle { last, last_tick: self.last_tick, late_after, part })
+        is_idle.then_some(IdleMember { last, last_tick: self.last_tick, late_after, part })
     }
 
     /// Returns the last entry if it belongs to the current term and nothing remains to be written
     /// or applied.
     fn finished_log(&self) -> Option<EntryId> {
         let is_finished = self.applied == self.log().last()
-            && self.is_synced(self.written())
+            && self.is_synced(self.write_count())
             && !self.is_installing;
         self.applied.filter(|last| is_finished && last.term == self.term())
     }
 
     /// Merges the ticks and renewals recorded in `idle` back into the full Raft state. This is
     /// idempotent and produces no outputs.
-    pub fn absorb(&mut self, idle: &Idle) {
+    pub fn merge_idle_state(&mut self, idle: &IdleMember) {
         assert_eq!(self.finished_log(), Some(idle.last), "an idle member has got an input");
         self.set_time(idle.last_tick);
         self.last_tick = idle.last_tick;
-        if let Part::Follower { leader, promised_at, .. } = idle.part
-            && !self.timer.has_promised_at(promised_at)
+        if let IdleRole::Follower { leader, promised_at, .. } = idle.part
+            && !self.timer.has_promised_since(promised_at)
             && !planted!(RenewalForgotten)
         {
-            self.timer.promise(leader, self.library.log().members(), promised_at);
+            self.timer.grant_lease(leader, self.library.log().members(), promised_at);
         }
         let lease = self.timeouts.lease;
         for contact in idle.contacts() {
             if let Some((sent, seen)) = contact.promised_at.zip(contact.seen_at)
                 && let Some(follower) = self.follower_mut(contact.node)
             {
-                follower.note_renewal(sent, seen, lease);
+                follower.record_renewal(sent, seen, lease);
             }
         }
     }
 
     /// Records on the leader that `follower` accepted the renewal for entry `last`, which was sent
     /// at time `sent`.
-    pub fn renewed(&mut self, follower: NodeId, last: EntryId, sent: Time) {
+    pub fn record_renewal_ack(&mut self, follower: NodeId, last: EntryId, sent: Time) {
         let now = self.now;
         let lease = self.timeouts.lease;
         let is_current = last.term == self.term();
         if let Some(follower) = self.follower_mut(follower).filter(|_| is_current) {
-            follower.note_renewal(sent, now, lease);
+            follower.record_renewal(sent, now, lease);
         }
     }
 }

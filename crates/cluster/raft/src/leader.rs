@@ -24,10 +24,10 @@ use aryavarth_topology::NodeId;
 
 use crate::Error;
 use crate::followers::Follower;
-use crate::membership::Change;
-use crate::obstacles::{self, Hindered};
+use crate::membership::MembershipChange;
+use crate::obstacles::{self, OngoingObstacle};
 use crate::protocol::{
-    Ballot, Body, Entry, Output, Payload, Request, RequestNumber, Subject, Time,
+    ElectionKind, Entry, Output, Payload, Request, RequestBody, RequestNumber, RequestSummary, Time,
 };
 use crate::raft::Raft;
 
@@ -38,7 +38,7 @@ pub(crate) struct Leader {
     pub listening_since: Time,
     /// Replication state for every member except the leader itself.
     pub followers: BTreeMap<NodeId, Follower>,
-    pub hindered: Option<Hindered>,
+    pub hindered: Option<OngoingObstacle>,
     transfer: Option<Transfer>,
     /// The most recently started linearizable read.
     read: Option<ReadIndex>,
@@ -61,14 +61,14 @@ impl Leader {
 struct Transfer {
     to: NodeId,
     deadline: Time,
-    on_timeout: OnTimeout,
+    on_timeout: OnTransferTimeout,
     /// Whether the target has been asked to take over since the last heartbeat.
     is_asked: bool,
 }
 
 /// What the leader does if the target of a transfer does not take over in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OnTimeout {
+pub enum OnTransferTimeout {
     /// The old leader starts an election to regain leadership.
     Campaign,
     /// The old leader stops sending heartbeats so that another voter is elected.
@@ -94,22 +94,30 @@ impl<D: Clone> Raft<D> {
 
     /// Returns the last entry known to be durable on `member`, or `None` if this node is not the
     /// leader.
-    pub fn matched(&self, member: NodeId) -> Option<EntryId> {
+    pub fn last_matched_entry(&self, member: NodeId) -> Option<EntryId> {
         self.leading.as_ref()?;
-        if member == self.node() { self.library.durable() } else { self.follower(member)?.matched }
+        if member == self.node() {
+            self.library.last_durable()
+        } else {
+            self.follower(member)?.matched
+        }
     }
 
     /// Returns the highest value that a majority has reached, using `own` as the leader's value and
     /// `of` to get each follower's.
-    fn reached<T: Ord + Copy>(&self, own: T, of: impl Fn(&Follower) -> Option<T>) -> Option<T> {
+    fn quorum_value<T: Ord + Copy>(
+        &self,
+        own: T,
+        of: impl Fn(&Follower) -> Option<T>,
+    ) -> Option<T> {
         let followers = &self.leading.as_ref()?.followers;
         let value = |node| if node == self.node() { Some(own) } else { of(followers.get(&node)?) };
-        self.members().reached(value)
+        self.members().quorum_value(value)
     }
 
     /// Returns whether the leader and the followers that satisfy `counts` form a majority.
     pub(crate) fn is_majority(&self, counts: impl Fn(&Follower) -> bool) -> bool {
-        self.reached((), |follower| counts(follower).then_some(())).is_some()
+        self.quorum_value((), |follower| counts(follower).then_some(())).is_some()
     }
 
     /// Returns whether this node is the leader and has applied all entries from earlier terms.
@@ -121,18 +129,18 @@ impl<D: Clone> Raft<D> {
     /// Returns the time at which this leader's lease expires. Until then no other node can become
     /// leader, so this node may serve reads locally once it [is ready](Raft::is_ready). A sole
     /// voter's lease never expires.
-    pub fn lease(&self) -> Option<Time> {
+    pub fn lease_expiry(&self) -> Option<Time> {
         self.leading
             .as_ref()
             .filter(|it| it.transfer.is_none() || planted!(LeaseKeptInTransfer))?;
         let length = self.timeouts.trusted_lease() * if planted!(LeaseTooLong) { 3 } else { 1 };
-        Some(self.reached(Time::NEVER, |follower| follower.promised_at)? + length)
+        Some(self.quorum_value(Time::NEVER, |follower| follower.promised_at)? + length)
     }
 
     /// Returns whether this leader has not heard from a majority for the given number of lease
     /// periods.
-    fn is_alone_for(&self, leases: u32) -> bool {
-        let seen = self.reached(Time::NEVER, |follower| follower.seen_at);
+    fn has_lacked_quorum_for(&self, leases: u32) -> bool {
+        let seen = self.quorum_value(Time::NEVER, |follower| follower.seen_at);
         let since = seen.max(self.leading.as_ref().map(|leader| leader.listening_since));
         since.is_some_and(|since| self.now > since + self.timeouts.lease * leases)
     }
@@ -153,7 +161,7 @@ impl<D: Clone> Raft<D> {
     /// # Errors
     /// Returns [`Error::NotLeader`] or [`Error::QuorumLost`] if this node cannot accept proposals,
     /// and [`Error::Change`] if the change is invalid or not yet allowed.
-    pub fn change_members(&mut self, change: &Change) -> Result<EntryId, Error> {
+    pub fn change_members(&mut self, change: &MembershipChange) -> Result<EntryId, Error> {
         self.check_writable()?;
         // Until the leader has committed an entry in its own term, an uncommitted configuration on
         // another node could still take effect.
@@ -165,13 +173,13 @@ impl<D: Clone> Raft<D> {
         if self.applied < self.log().committed_config() {
             return Err(Error::Change("the previous change is not applied yet"));
         }
-        let members = self.members().changed(change)?;
+        let members = self.members().with_change(change)?;
         self.library.propose_members(&members)?;
         let id = self.append_own(Payload::Members(Arc::new(members)));
-        if let Change::AddLearner(learner, _) = change
+        if let MembershipChange::AddLearner(learner, _) = change
             && !self.members().is_voter(*learner)
         {
-            self.forget_follower(*learner);
+            self.reset_follower_progress(*learner);
         }
         Ok(id)
     }
@@ -188,11 +196,11 @@ impl<D: Clone> Raft<D> {
 
     fn check_writable(&self) -> Result<(), Error> {
         self.leading.as_ref().filter(|leader| leader.transfer.is_none()).ok_or(Error::NotLeader)?;
-        if self.is_alone_for(1) { Err(Error::QuorumLost) } else { Ok(()) }
+        if self.has_lacked_quorum_for(1) { Err(Error::QuorumLost) } else { Ok(()) }
     }
 
     fn append_own(&mut self, payload: Payload<D>) -> EntryId {
-        let id = EntryId { term: self.vote.term, index: self.log().end() };
+        let id = EntryId { term: self.vote.term, index: self.log().next_index() };
         self.advance_with(vec![Entry { id, payload }]);
         id
     }
@@ -201,11 +209,11 @@ impl<D: Clone> Raft<D> {
         // Allow more time until a majority has responded once, because each follower's first
         // response waits for a sync on a possibly slow disk.
         let leases = if self.is_majority(|follower| follower.seen_at.is_some()) { 2 } else { 8 };
-        if self.is_alone_for(leases) {
+        if self.has_lacked_quorum_for(leases) {
             // Step down after losing the quorum. Otherwise, followers that still receive this
             // node's heartbeats would refuse to elect another leader.
             self.resign();
-        } else if let Some(obstacle) = obstacles::lasting(self) {
+        } else if let Some(obstacle) = obstacles::persistent_obstacle(self) {
             self.outputs.push(Output::SteppedDown(obstacle));
             self.resign();
             // Give the other nodes time to campaign. This node has the longest log, so it would win
@@ -214,7 +222,7 @@ impl<D: Clone> Raft<D> {
         } else if self.now >= self.deadline() {
             self.abort_transfer();
         } else {
-            self.send_commit_updates(self.reportable());
+            self.send_commit_updates(self.reportable_commit());
         }
     }
 
@@ -230,35 +238,35 @@ impl<D: Clone> Raft<D> {
     fn send_heartbeats(&mut self, is_due: impl Fn(&Follower) -> bool) {
         let from = self.node();
         let term = self.vote.term;
-        let reportable = self.reportable();
+        let reportable = self.reportable_commit();
         let Some(leader) = &mut self.leading else { return };
         for (to, follower) in leader.followers.iter_mut().filter(|(_, it)| is_due(it)) {
             let committed = reportable.min(follower.matched);
             follower.commit_sent = committed;
-            let body = Body::Heartbeat { matched: follower.matched, committed };
+            let body = RequestBody::Heartbeat { matched: follower.matched, committed };
             let request = Request { from, term, lease: self.timeouts.lease, body };
-            self.outputs.send(*to, Subject::Heartbeat { committed }, request, self.now);
+            self.outputs.send(*to, RequestSummary::Heartbeat { committed }, request, self.now);
         }
     }
 
     /// Returns the highest commit position that the leader may announce to its followers.
-    pub(crate) fn reportable(&self) -> Option<EntryId> {
+    pub(crate) fn reportable_commit(&self) -> Option<EntryId> {
         if planted!(FollowerAppliesFirst) { self.last_committed() } else { self.applied }
     }
 
     /// Returns whether a [`tick`](Raft::tick) would send a new commit position to any follower.
     pub fn has_commit_update(&self) -> bool {
         let mut followers = self.leading.iter().flat_map(|leader| leader.followers.values());
-        followers.any(|follower| follower.lacks_commit(self.reportable()))
+        followers.any(|follower| follower.needs_commit_update(self.reportable_commit()))
     }
 
     fn send_commit_updates(&mut self, up_to: Option<EntryId>) {
-        self.send_heartbeats(|follower| follower.lacks_commit(up_to));
+        self.send_heartbeats(|follower| follower.needs_commit_update(up_to));
     }
 
     /// Resumes the reads and the leadership transfer that were waiting for a response, a sync or an
     /// applied entry.
-    pub(crate) fn continue_leading(&mut self) {
+    pub(crate) fn resume_leader_tasks(&mut self) {
         self.continue_reads();
         self.continue_transfer();
     }
@@ -295,7 +303,7 @@ impl<D: Clone> Raft<D> {
             self.heartbeat();
         }
         let awaited = self.log().id_at(read.index);
-        if awaited <= self.reportable() {
+        if awaited <= self.reportable_commit() {
             self.send_commit_updates(awaited);
         }
     }
@@ -306,7 +314,11 @@ impl<D: Clone> Raft<D> {
     /// # Errors
     /// Returns [`Error::NotLeader`] if this node is not the leader, and [`Error::Change`] if `to`
     /// is not another voter.
-    pub fn transfer(&mut self, to: NodeId, on_timeout: OnTimeout) -> Result<(), Error> {
+    pub fn transfer_leadership(
+        &mut self,
+        to: NodeId,
+        on_timeout: OnTransferTimeout,
+    ) -> Result<(), Error> {
         let is_other_voter = to != self.node() && self.members().is_voter(to);
         // Allow two round trips: one to commit the last entries, and one to ask the target to take
         // over.
@@ -341,8 +353,10 @@ impl<D: Clone> Raft<D> {
     fn abort_transfer(&mut self) {
         let transfer = self.leading.as_ref().and_then(|leader| leader.transfer);
         self.resign();
-        if transfer.is_some_and(|it| it.on_timeout == OnTimeout::Campaign) && self.may_campaign() {
-            self.begin_election(Ballot::Transfer);
+        if transfer.is_some_and(|it| it.on_timeout == OnTransferTimeout::Campaign)
+            && self.may_campaign()
+        {
+            self.begin_election(ElectionKind::Transfer);
         }
     }
 
@@ -351,7 +365,7 @@ impl<D: Clone> Raft<D> {
     pub fn best_successor(&self) -> Option<NodeId> {
         let is_alive = |it: &Follower| it.was_seen_within(self.timeouts.lease, self.now);
         let alive = self.members().voters().filter(|it| self.follower(*it).is_some_and(is_alive));
-        alive.max_by_key(|voter| self.matched(*voter))
+        alive.max_by_key(|voter| self.last_matched_entry(*voter))
     }
 
     /// Steps down if this node is the leader, and leaves the next election to the other voters.

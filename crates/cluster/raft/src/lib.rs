@@ -17,7 +17,7 @@
 //!
 //! A [`Raft`] tracks only the terms and configurations in its log. The entries themselves belong to
 //! the caller, which stores them when it receives a [`Write`] and reads them back to serve a
-//! [`Delivery`].
+//! [`ReplicationTask`].
 //!
 //! | file | content |
 //! |---|---|
@@ -41,8 +41,8 @@
 //! # What the caller must guarantee
 //! - Writes are performed in order, so that after a crash the disk contains a prefix of them.
 //! - The clock is monotonic, and the clock rates of any two nodes differ by at most 10%.
-//! - A response is always passed together with the [`Ticket`] of its request.
-//! - Every request made for a [`Delivery`] is completed with a response. If the request times out,
+//! - A response is always passed together with the [`RequestTicket`] of its request.
+//! - Every request made for a [`ReplicationTask`] is completed with a response. If the request times out,
 //!   the caller passes [`Response::Refused`].
 //!
 //! The network may lose, delay, reorder and duplicate requests and responses.
@@ -53,7 +53,7 @@
 macro_rules! planted {
     ($bug:ident) => {{
         #[cfg(test)]
-        let is_planted = crate::seeds::PLANTED.get() == Some(crate::seeds::Bug::$bug);
+        let is_planted = crate::seeds::PLANTED.get() == Some(crate::seeds::InjectedBug::$bug);
         #[cfg(not(test))]
         let is_planted = false;
         is_planted
@@ -80,17 +80,17 @@ mod seeds;
 mod tests;
 mod ties;
 
-pub use deliveries::Delivery;
+pub use deliveries::ReplicationTask;
 pub use election_timer::Timeouts;
-pub use idle::{Contact, Idle, Renewal};
-pub use leader::{OnTimeout, ReadIndex};
+pub use idle::{FollowerContact, IdleMember, LeaseRenewal};
+pub use leader::{OnTransferTimeout, ReadIndex};
 pub use log::Log;
-pub use membership::{Change, Membership};
+pub use membership::{Membership, MembershipChange};
 pub use protocol::{
-    Ballot, Body, Choice, Entry, Obstacle, Outgoing, Output, Payload, Reply, Request, Response,
-    Ticket, Time, Vote, Write, WriteCount,
+    ElectionKind, Entry, LeaderObstacle, OutgoingRequest, Output, Payload, Reply, Request,
+    RequestBody, RequestTicket, Response, Time, Vote, VoteChoice, Write, WriteCount,
 };
-pub use raft::{Raft, Role, Stored};
+pub use raft::{PersistedState, Raft, Role};
 
 /// The reason why a Raft operation was rejected. A rejected operation leaves the state unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -19,12 +19,12 @@ use aryavarth::{EntryId, EntryIndex};
 use crate::membership::Membership;
 
 /// Returns the index that follows `id`, or 0 if `id` is `None`.
-pub(crate) fn after(id: Option<EntryId>) -> EntryIndex {
+pub(crate) fn index_after(id: Option<EntryId>) -> EntryIndex {
     id.map_or(EntryIndex(0), |id| id.index.next())
 }
 
 /// Returns the index that precedes `index`, or `None` at the beginning of the log.
-pub(crate) fn before(index: EntryIndex) -> Option<EntryIndex> {
+pub(crate) fn index_before(index: EntryIndex) -> Option<EntryIndex> {
     index.0.checked_sub(1).map(EntryIndex)
 }
 
@@ -58,10 +58,10 @@ impl Log {
 
     /// Extends the log up to and including `last`. All added entries have the same term as `last`.
     pub fn extend_to(&mut self, last: EntryId) {
-        let follows = last.index >= self.end() && Some(last) > self.last;
+        let follows = last.index >= self.next_index() && Some(last) > self.last;
         assert!(follows, "entry {last} cannot follow {:?}", self.last);
         if self.last.is_none_or(|before| before.term != last.term) {
-            self.terms.push(EntryId { term: last.term, index: self.end() });
+            self.terms.push(EntryId { term: last.term, index: self.next_index() });
         }
         self.last = Some(last);
     }
@@ -78,7 +78,7 @@ impl Log {
         }
     }
 
-    pub fn purged(&self) -> Option<EntryId> {
+    pub fn last_purged(&self) -> Option<EntryId> {
         self.purged
     }
 
@@ -88,31 +88,31 @@ impl Log {
     }
 
     /// Returns the index that the next appended entry will get.
-    pub(crate) fn end(&self) -> EntryIndex {
-        after(self.last)
+    pub(crate) fn next_index(&self) -> EntryIndex {
+        index_after(self.last)
     }
 
     /// Returns the index of the oldest entry that has not been purged.
-    pub(crate) fn start(&self) -> EntryIndex {
-        after(self.purged)
+    pub(crate) fn first_index(&self) -> EntryIndex {
+        index_after(self.purged)
     }
 
     /// Returns the id of the entry at `index`, if that entry is in the log or is the last one
     /// purged.
     pub(crate) fn id_at(&self, index: EntryIndex) -> Option<EntryId> {
-        let is_known = index < self.end() && self.purged.is_none_or(|it| it.index <= index);
+        let is_known = index < self.next_index() && self.purged.is_none_or(|it| it.index <= index);
         let term = self.terms.iter().rfind(|first| first.index <= index).filter(|_| is_known)?.term;
         Some(EntryId { term, index })
     }
 
     /// Returns whether the log contains the leader's entry `id` or has already purged its index.
-    pub(crate) fn has(&self, id: EntryId) -> bool {
-        id.index < self.start() || self.id_at(id.index) == Some(id)
+    pub(crate) fn contains_or_purged(&self, id: EntryId) -> bool {
+        id.index < self.first_index() || self.id_at(id.index) == Some(id)
     }
 
     /// Returns the locally committed entry that conflicts with the leader's entry `theirs`, if
     /// there is one.
-    pub(crate) fn contradicted_by(&self, theirs: EntryId) -> Option<EntryId> {
+    pub(crate) fn conflicting_committed_entry(&self, theirs: EntryId) -> Option<EntryId> {
         self.committed.filter(|committed| theirs.index <= committed.index)?;
         match self.id_at(theirs.index) {
             Some(own) => (own != theirs).then_some(own),
@@ -157,8 +157,12 @@ impl Log {
 
     /// Removes all entries at or after `index`.
     pub(crate) fn truncate(&mut self, index: EntryIndex) {
-        assert!(index >= after(self.committed), "the committed entry {} is truncated", index.0);
-        self.last = before(index).and_then(|last| self.id_at(last));
+        assert!(
+            index >= index_after(self.committed),
+            "the committed entry {} is truncated",
+            index.0
+        );
+        self.last = index_before(index).and_then(|last| self.id_at(last));
         self.terms.retain(|first| first.index < index);
         self.configs.retain(|(id, _)| id.index < index);
     }
@@ -193,7 +197,7 @@ mod tests {
         log.purge(EntryId::new(3, 4));
         assert_eq!(terms(&log), [0, 0, 0, 0, 3, 5, 5, 5]);
         log.truncate(EntryIndex(5));
-        assert_eq!(log.last(), log.purged());
+        assert_eq!(log.last(), log.last_purged());
     }
 
     #[test]

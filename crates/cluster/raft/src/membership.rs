@@ -19,7 +19,7 @@ pub struct Membership {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum MembershipChange {
     /// Adds a learner with the given address. A node that is already a member keeps its address and
     /// voting status.
     AddLearner(NodeId, String),
@@ -55,7 +55,7 @@ impl Membership {
     ///
     /// # Errors
     /// Fails if `voters` is empty.
-    pub fn of_voters(voters: &[(NodeId, String)]) -> Result<Membership, Error> {
+    pub fn from_voters(voters: &[(NodeId, String)]) -> Result<Membership, Error> {
         let addresses: BTreeMap<NodeId, String> = voters.iter().cloned().collect();
         Membership::new(vec![addresses.keys().copied().collect()], addresses)
     }
@@ -83,7 +83,7 @@ impl Membership {
     }
 
     /// Returns the incoming voter set during joint consensus, and `None` otherwise.
-    pub fn goal(&self) -> Option<&BTreeSet<NodeId>> {
+    pub fn incoming_voters(&self) -> Option<&BTreeSet<NodeId>> {
         self.voters.get(1)
     }
 
@@ -91,20 +91,23 @@ impl Membership {
     ///
     /// # Errors
     /// Fails if the change is not allowed or the resulting configuration would be invalid.
-    pub fn changed(&self, change: &Change) -> Result<Membership, Error> {
+    pub fn with_change(&self, change: &MembershipChange) -> Result<Membership, Error> {
         let Membership { mut addresses, mut voters } = self.clone();
         match change {
-            _ if self.goal().is_some_and(|goal| *change != Change::Voters(goal.clone())) => {
+            _ if self
+                .incoming_voters()
+                .is_some_and(|goal| *change != MembershipChange::Voters(goal.clone())) =>
+            {
                 return Err(Error::Change("the running change of voters must be finished first"));
             }
-            Change::AddLearner(node, address) => {
+            MembershipChange::AddLearner(node, address) => {
                 addresses.entry(*node).or_insert_with(|| address.clone());
             }
-            Change::RemoveLearner(node) if self.is_voter(*node) => {
+            MembershipChange::RemoveLearner(node) if self.is_voter(*node) => {
                 return Err(Error::Change("the node is a voter"));
             }
-            Change::RemoveLearner(node) => _ = addresses.remove(node),
-            Change::Voters(goal) => {
+            MembershipChange::RemoveLearner(node) => _ = addresses.remove(node),
+            MembershipChange::Voters(goal) => {
                 voters = match voters.last() {
                     Some(last) if !voters.contains(goal) && !planted!(JointSkipped) => {
                         vec![last.clone(), goal.clone()]
@@ -119,7 +122,10 @@ impl Membership {
     }
 
     /// Returns the highest value that a majority of every voter set has reached.
-    pub(crate) fn reached<T: Ord + Copy>(&self, value: impl Fn(NodeId) -> Option<T>) -> Option<T> {
+    pub(crate) fn quorum_value<T: Ord + Copy>(
+        &self,
+        value: impl Fn(NodeId) -> Option<T>,
+    ) -> Option<T> {
         let of_set = |set: &BTreeSet<NodeId>| {
             let values = || set.iter().filter_map(|node| value(*node));
             let has_majority = |own: &T| 2 * values().filter(|it| it >= own).count() > set.len();
@@ -146,28 +152,28 @@ mod tests {
     fn each_set_needs_its_own_majority() {
         let number = |node: NodeId| (node.0 < 6).then_some(node.0);
         let all = [1, 2, 3, 4, 5, 6, 7];
-        assert_eq!(group(&[&[1, 2, 3]], &all).reached(number), Some(2));
-        assert_eq!(group(&[&[1, 2, 3, 4]], &all).reached(number), Some(2));
-        assert_eq!(group(&[&[3, 4, 5], &[1, 2, 5]], &all).reached(number), Some(2));
-        assert_eq!(group(&[&[1, 2, 3], &[5, 6, 7]], &all).reached(number), None);
-        assert_eq!(Membership::default().reached(number), None);
+        assert_eq!(group(&[&[1, 2, 3]], &all).quorum_value(number), Some(2));
+        assert_eq!(group(&[&[1, 2, 3, 4]], &all).quorum_value(number), Some(2));
+        assert_eq!(group(&[&[3, 4, 5], &[1, 2, 5]], &all).quorum_value(number), Some(2));
+        assert_eq!(group(&[&[1, 2, 3], &[5, 6, 7]], &all).quorum_value(number), None);
+        assert_eq!(Membership::default().quorum_value(number), None);
     }
 
     #[test]
     fn voters_change_in_two_steps_and_learners_stay() {
-        let change = Change::Voters(set(&[2, 3]));
-        let joint = group(&[&[1, 2]], &[1, 2, 3, 4]).changed(&change).unwrap();
+        let change = MembershipChange::Voters(set(&[2, 3]));
+        let joint = group(&[&[1, 2]], &[1, 2, 3, 4]).with_change(&change).unwrap();
         assert_eq!(joint, group(&[&[1, 2], &[2, 3]], &[1, 2, 3, 4]));
-        assert_eq!(joint.changed(&change).unwrap(), group(&[&[2, 3]], &[2, 3, 4]));
-        assert!(joint.changed(&Change::Voters(set(&[1, 2]))).is_err());
-        assert!(joint.changed(&Change::RemoveLearner(NodeId(4))).is_err());
+        assert_eq!(joint.with_change(&change).unwrap(), group(&[&[2, 3]], &[2, 3, 4]));
+        assert!(joint.with_change(&MembershipChange::Voters(set(&[1, 2]))).is_err());
+        assert!(joint.with_change(&MembershipChange::RemoveLearner(NodeId(4))).is_err());
     }
 
     #[test]
     fn invalid_changes_are_refused() {
         let members = group(&[&[1]], &[1, 2]);
-        assert!(members.changed(&Change::Voters(set(&[]))).is_err());
-        assert!(members.changed(&Change::Voters(set(&[1, 9]))).is_err());
-        assert!(members.changed(&Change::RemoveLearner(NodeId(1))).is_err());
+        assert!(members.with_change(&MembershipChange::Voters(set(&[]))).is_err());
+        assert!(members.with_change(&MembershipChange::Voters(set(&[1, 9]))).is_err());
+        assert!(members.with_change(&MembershipChange::RemoveLearner(NodeId(1))).is_err());
     }
 }

@@ -7,37 +7,37 @@
 use aryavarth::EntryId;
 
 use crate::followers::Follower;
-use crate::protocol::{Obstacle, Time};
+use crate::protocol::{LeaderObstacle, Time};
 use crate::raft::Raft;
 
 /// Tracks how long an obstacle has blocked the leader without the commit position advancing.
 #[derive(Clone, Copy)]
-pub(crate) struct Hindered {
-    obstacle: Obstacle,
+pub(crate) struct OngoingObstacle {
+    obstacle: LeaderObstacle,
     committed: Option<EntryId>,
     since: Time,
 }
 
 /// Returns the obstacle that has blocked the leader for too long, if any. Call this on every leader
 /// tick.
-pub(crate) fn lasting<D: Clone>(raft: &mut Raft<D>) -> Option<Obstacle> {
+pub(crate) fn persistent_obstacle<D: Clone>(raft: &mut Raft<D>) -> Option<LeaderObstacle> {
     let before = raft.leading.as_mut()?.hindered.take();
     let obstacle = current(raft)?;
     let (leases, committed) = match obstacle {
-        Obstacle::EntriesLost => (0, None),
+        LeaderObstacle::EntriesLost => (0, None),
         // Commit progress does not reset this timer, because entries can commit even without a
         // lease.
-        Obstacle::LateAnswers => (4, None),
-        Obstacle::AwaitsSnapshot | Obstacle::DiskStalled => (8, raft.last_committed()),
+        LeaderObstacle::LateAnswers => (4, None),
+        LeaderObstacle::AwaitsSnapshot | LeaderObstacle::DiskStalled => (8, raft.last_committed()),
     };
     let same = before.filter(|it| (it.obstacle, it.committed) == (obstacle, committed));
     let leader = raft.leading.as_mut()?;
     let since = same.map_or(raft.now, |it| it.since).max(leader.listening_since);
-    leader.hindered = Some(Hindered { obstacle, committed, since });
+    leader.hindered = Some(OngoingObstacle { obstacle, committed, since });
     (raft.now >= since + raft.timeouts.lease * leases).then_some(obstacle)
 }
 
-fn current<D: Clone>(raft: &Raft<D>) -> Option<Obstacle> {
+fn current<D: Clone>(raft: &Raft<D>) -> Option<LeaderObstacle> {
     let lease = raft.timeouts.lease;
     let committed = raft.last_committed();
     let is_alive = |it: &Follower| it.was_seen_within(lease, raft.now);
@@ -47,20 +47,20 @@ fn current<D: Clone>(raft: &Raft<D>) -> Option<Obstacle> {
         None
     } else if !raft.is_majority(|it| is_alive(it) && it.round_trip < raft.timeouts.trusted_lease())
     {
-        Some(Obstacle::LateAnswers).filter(|_| !planted!(SlowLeaderStays))
+        Some(LeaderObstacle::LateAnswers).filter(|_| !planted!(SlowLeaderStays))
     } else if committed == raft.log().last() {
         None
     } else if voters.any(|it| is_alive(it) && fails(it))
         && !raft.is_majority(|it| is_alive(it) && !fails(it) && it.snapshot.is_none())
     {
-        Some(Obstacle::EntriesLost).filter(|_| !planted!(StuckLeaderStays))
+        Some(LeaderObstacle::EntriesLost).filter(|_| !planted!(StuckLeaderStays))
     } else if !raft.is_ready() {
         // No client is waiting on a leader that is not ready yet, and another election would only
         // interrupt a snapshot transfer.
         None
-    } else if !raft.is_majority(|it| is_alive(it) && it.matched >= raft.log().purged()) {
-        Some(Obstacle::AwaitsSnapshot)
+    } else if !raft.is_majority(|it| is_alive(it) && it.matched >= raft.log().last_purged()) {
+        Some(LeaderObstacle::AwaitsSnapshot)
     } else {
-        raft.is_majority(|it| it.matched > committed).then_some(Obstacle::DiskStalled)
+        raft.is_majority(|it| it.matched > committed).then_some(LeaderObstacle::DiskStalled)
     }
 }

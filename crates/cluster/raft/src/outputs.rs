@@ -4,7 +4,8 @@ use aryavarth::Term;
 use aryavarth_topology::NodeId;
 
 use crate::protocol::{
-    Outgoing, Output, Request, RequestNumber, Subject, Ticket, Time, Write, WriteCount,
+    OutgoingRequest, Output, Request, RequestNumber, RequestSummary, RequestTicket, Time, Write,
+    WriteCount,
 };
 
 pub(crate) struct Outputs<D> {
@@ -53,17 +54,23 @@ impl<D> Outputs<D> {
         self.push(Output::Write(write));
     }
 
-    pub fn ticket(&mut self, to: NodeId, term: Term, subject: Subject, sent: Time) -> Ticket {
+    pub fn ticket(
+        &mut self,
+        to: NodeId,
+        term: Term,
+        subject: RequestSummary,
+        sent: Time,
+    ) -> RequestTicket {
         let number = self.next_request;
         self.next_request.0 += 1;
-        Ticket { to, term, sent, number, subject }
+        RequestTicket { to, term, sent, number, subject }
     }
 
-    pub fn send(&mut self, to: NodeId, subject: Subject, request: Request<D>, now: Time) {
+    pub fn send(&mut self, to: NodeId, subject: RequestSummary, request: Request<D>, now: Time) {
         let ticket = self.ticket(to, request.term, subject, now);
-        let output = Output::Send(Outgoing { ticket, request });
+        let output = Output::Send(OutgoingRequest { ticket, request });
         match subject {
-            Subject::Vote(_) if !planted!(CampaignBeforeSync) => self.held.push(output),
+            RequestSummary::Vote(_) if !planted!(CampaignBeforeSync) => self.held.push(output),
             _ => self.push(output),
         }
     }

@@ -39,11 +39,11 @@ pub(crate) struct RequestNumber(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Vote {
     pub term: Term,
-    pub choice: Choice,
+    pub choice: VoteChoice,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Choice {
+pub enum VoteChoice {
     /// The member has not voted.
     #[default]
     Open,
@@ -56,7 +56,8 @@ pub enum Choice {
 impl Vote {
     /// Returns whether a member that has cast this vote may vote for `candidate` in `term`.
     pub fn allows(self, term: Term, candidate: NodeId) -> bool {
-        let is_free = self.choice == Choice::Open || self.choice == Choice::Candidate(candidate);
+        let is_free =
+            self.choice == VoteChoice::Open || self.choice == VoteChoice::Candidate(candidate);
         term > self.term || (term == self.term && is_free)
     }
 }
@@ -85,14 +86,14 @@ pub struct Request<D> {
     /// The sender's lease duration, which can differ between nodes while an operator is changing
     /// the setting.
     pub lease: Duration,
-    pub body: Body<D>,
+    pub body: RequestBody<D>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Body<D> {
+pub enum RequestBody<D> {
     /// Requests a vote. `last` is the candidate's last entry. `committed` lets the receiver learn
     /// that a configuration was committed even though the leader that committed it has failed.
-    Vote { ballot: Ballot, last: Option<EntryId>, committed: Option<EntryId> },
+    Vote { ballot: ElectionKind, last: Option<EntryId>, committed: Option<EntryId> },
     /// Appends the consecutive entries that follow `previous`. The follower responds once they are
     /// durable.
     Append { previous: Option<EntryId>, entries: Vec<Entry<D>>, committed: Option<EntryId> },
@@ -104,7 +105,7 @@ pub enum Body<D> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ballot {
+pub enum ElectionKind {
     /// A trial vote that changes no state, so that a previously partitioned node cannot depose the
     /// leader.
     PreVote,
@@ -153,17 +154,17 @@ pub struct Reply {
 
 /// Identifies an outgoing request. The caller passes the ticket back together with the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ticket {
+pub struct RequestTicket {
     pub to: NodeId,
     pub term: Term,
     pub sent: Time,
     pub(crate) number: RequestNumber,
-    pub(crate) subject: Subject,
+    pub(crate) subject: RequestSummary,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Subject {
-    Vote(Ballot),
+pub(crate) enum RequestSummary {
+    Vote(ElectionKind),
     /// An append request. `matched` is the last entry that the follower had acknowledged when the
     /// request was sent.
     Append {
@@ -180,8 +181,8 @@ pub(crate) enum Subject {
 }
 
 #[derive(Clone, Debug)]
-pub struct Outgoing<D> {
-    pub ticket: Ticket,
+pub struct OutgoingRequest<D> {
+    pub ticket: RequestTicket,
     pub request: Request<D>,
 }
 
@@ -190,7 +191,7 @@ pub struct Outgoing<D> {
 pub enum Output<D> {
     Write(Write<D>),
     /// Send a request that carries no entries. It does not have to wait for earlier writes.
-    Send(Outgoing<D>),
+    Send(OutgoingRequest<D>),
     /// Warn the operator that a follower has lost an entry that it previously acknowledged.
     Lost {
         follower: NodeId,
@@ -198,12 +199,12 @@ pub enum Output<D> {
     },
     /// Warn the operator that this node has stepped down even though a majority responds to its
     /// heartbeats.
-    SteppedDown(Obstacle),
+    SteppedDown(LeaderObstacle),
 }
 
 /// A condition that prevents a leader from serving requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Obstacle {
+pub enum LeaderObstacle {
     #[error("followers answer heartbeats, but acknowledge no entries")]
     EntriesLost,
     #[error("followers answer too late for a lease: check the network, or raise `cluster-timeout`")]
@@ -224,8 +225,8 @@ pub enum Write<D> {
     TruncateAfter(Option<EntryId>),
     /// Removes all entries up to and including the given one, which has already been applied.
     Purge(EntryId),
-    /// Apply all entries up to this one, then call [`Raft::applied`](crate::Raft::applied).
+    /// Apply all entries up to this one, then call [`Raft::mark_applied`](crate::Raft::mark_applied).
     Commit(EntryId),
-    /// Make all earlier writes durable, then call [`Raft::synced`](crate::Raft::synced).
+    /// Make all earlier writes durable, then call [`Raft::mark_synced`](crate::Raft::mark_synced).
     Sync(WriteCount),
 }

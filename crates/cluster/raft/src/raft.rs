@@ -16,19 +16,19 @@ use aryavarth_topology::NodeId;
 use crate::Error;
 use crate::election_timer::{ElectionTimer, Timeouts};
 use crate::leader::Leader;
-use crate::library::{Library, MAX_NUMBER};
+use crate::library::{MAX_TERM_OR_INDEX, RaftRsAdapter};
 use crate::log::Log;
 use crate::membership::Membership;
 use crate::outputs::Outputs;
 use crate::protocol::{
-    Ballot, Choice, Entry, Output, Payload, Response, Subject, Ticket, Time, Vote, Write,
-    WriteCount,
+    ElectionKind, Entry, Output, Payload, RequestSummary, RequestTicket, Response, Time, Vote,
+    VoteChoice, Write, WriteCount,
 };
-use crate::requests::is_plausible;
+use crate::requests::is_valid_entry_id;
 
 /// The Raft state that a member recovers from disk at startup.
 #[derive(Clone, Debug)]
-pub struct Stored {
+pub struct PersistedState {
     pub vote: Vote,
     /// The leader's lease duration, which was persisted together with the vote.
     pub leader_lease: Duration,
@@ -47,7 +47,7 @@ pub enum Role {
 }
 
 pub struct Raft<D> {
-    pub(crate) library: Library,
+    pub(crate) library: RaftRsAdapter,
     pub(crate) timeouts: Timeouts,
     pub(crate) now: Time,
     pub(crate) last_tick: Time,
@@ -69,16 +69,22 @@ impl<D: Clone> Raft<D> {
     ///
     /// Even a former leader starts as a follower, because it may have lost entries that it had
     /// already sent and must not reuse their ids.
-    pub fn new(node: NodeId, timeouts: Timeouts, stored: Stored, now: Time, seed: u64) -> Raft<D> {
-        let Stored { mut vote, leader_lease, mut log, committed, applied } = stored;
+    pub fn new(
+        node: NodeId,
+        timeouts: Timeouts,
+        stored: PersistedState,
+        now: Time,
+        seed: u64,
+    ) -> Raft<D> {
+        let PersistedState { mut vote, leader_lease, mut log, committed, applied } = stored;
         if let Some(last) = log.last().filter(|last| last.term > vote.term) {
-            vote = Vote { term: last.term, choice: Choice::Open };
+            vote = Vote { term: last.term, choice: VoteChoice::Open };
         }
         if let Some(applied) = applied.and_then(|applied| log.id_at(applied.index)) {
             log.commit(applied);
         }
         let mut raft = Raft {
-            library: Library::new(node, vote, log),
+            library: RaftRsAdapter::new(node, vote, log),
             timer: ElectionTimer::new(node, timeouts.clone(), leader_lease, seed),
             timeouts,
             now,
@@ -90,20 +96,22 @@ impl<D: Clone> Raft<D> {
             is_installing: false,
             outputs: Outputs::new(),
         };
-        raft.library.learn_commit(committed);
+        raft.library.advance_commit(committed);
         raft.advance();
         // The time at which this node last granted a lease is not persisted, so assume that a full
         // lease period remains.
         match raft.leader() {
             Some(_) if planted!(PromiseForgotten) => raft.timer.postpone(now),
-            Some(leader) => raft.promise(leader),
-            None if raft.members().is_only_voter(node) => raft.begin_election(Ballot::PreVote),
+            Some(leader) => raft.grant_lease(leader),
+            None if raft.members().is_only_voter(node) => {
+                raft.begin_election(ElectionKind::PreVote)
+            }
             // Granting a lease requires a durable term, so a new replica cannot have granted one.
             None if vote == Vote::default() || planted!(PromiseEndsWithTerm) => {
                 raft.timer.postpone(now)
             }
             None => {
-                let until = raft.timer.bind(now);
+                let until = raft.timer.assume_unknown_lease(now);
                 raft.timer.postpone(if raft.has_resigned() { now } else { until });
             }
         }
@@ -127,8 +135,8 @@ impl<D: Clone> Raft<D> {
         }
         let payload = Payload::Members(Arc::new(members));
         self.append(vec![Entry { id: EntryId::new(0, 0), payload }]);
-        self.library = Library::new(self.node(), self.vote, self.log().clone());
-        self.begin_election(Ballot::PreVote);
+        self.library = RaftRsAdapter::new(self.node(), self.vote, self.log().clone());
+        self.begin_election(ElectionKind::PreVote);
         Ok(())
     }
 
@@ -138,7 +146,7 @@ impl<D: Clone> Raft<D> {
     }
 
     /// Drains the actions that the caller must perform as a result of previous calls.
-    pub fn outputs(&mut self) -> impl Iterator<Item = Output<D>> {
+    pub fn drain_outputs(&mut self) -> impl Iterator<Item = Output<D>> {
         self.outputs.take()
     }
 
@@ -171,42 +179,42 @@ impl<D: Clone> Raft<D> {
     pub fn campaign(&mut self) {
         // A candidate votes for itself, which could violate a lease granted before startup. The
         // most recent leader is exempt, because no older lease outlived its election.
-        let is_bound = self.timer.is_bound(self.now) && !self.has_resigned();
+        let is_bound = self.timer.is_bound_by_unknown_lease(self.now) && !self.has_resigned();
         let is_led =
-            self.leading.is_some() || self.timer.promised_to(self.now).is_some() || is_bound;
+            self.leading.is_some() || self.timer.lease_holder(self.now).is_some() || is_bound;
         // If this node's vote is still waiting for a slow disk, an election is already in progress.
         if is_led || !self.may_campaign() || !self.outputs.is_vote_durable() {
             self.timer.postpone(self.now);
         } else {
-            self.begin_election(Ballot::PreVote);
+            self.begin_election(ElectionKind::PreVote);
         }
     }
 
     pub(crate) fn may_campaign(&self) -> bool {
         !self.is_installing
             && self.members().is_voter(self.node())
-            && self.library.durable() == self.log().last()
+            && self.library.last_durable() == self.log().last()
     }
 
-    pub(crate) fn begin_election(&mut self, ballot: Ballot) {
+    pub(crate) fn begin_election(&mut self, ballot: ElectionKind) {
         self.timer.postpone(self.now);
         self.library.campaign(ballot);
         self.advance();
     }
 
     /// Processes the response to a request that this node sent.
-    pub fn answered(&mut self, ticket: Ticket, answer: Response) {
+    pub fn handle_response(&mut self, ticket: RequestTicket, answer: Response) {
         let answer = match answer {
-            Response::Outdated(term) if term.0 > MAX_NUMBER => Response::Refused,
+            Response::Outdated(term) if term.0 > MAX_TERM_OR_INDEX => Response::Refused,
             Response::VoteDenied { committed: Some(id) }
             | Response::Mismatch { retry_after: Some(id) }
-                if !is_plausible(id) =>
+                if !is_valid_entry_id(id) =>
             {
                 Response::Refused
             }
             _ => answer,
         };
-        if ticket.subject == Subject::Vote(Ballot::PreVote) {
+        if ticket.subject == RequestSummary::Vote(ElectionKind::PreVote) {
             self.open_pre_votes.remove(&ticket.to);
         }
         match (ticket.subject, answer) {
@@ -214,20 +222,20 @@ impl<D: Clone> Raft<D> {
             (_, Response::Outdated(term)) if term > self.vote.term => self.library.step_down(term),
             // Ignore a stale pre-vote response, which raft-rs would count towards the next
             // pre-vote.
-            (Subject::Vote(Ballot::PreVote), _) if ticket.term <= self.vote.term => {}
-            (Subject::Vote(_), _) => self.library.answered(ticket, answer),
-            _ => self.note_answer(ticket, answer),
+            (RequestSummary::Vote(ElectionKind::PreVote), _) if ticket.term <= self.vote.term => {}
+            (RequestSummary::Vote(_), _) => self.library.handle_response(ticket, answer),
+            _ => self.handle_follower_response(ticket, answer),
         }
         self.advance();
-        self.continue_leading();
+        self.resume_leader_tasks();
     }
 
     /// Reports that all writes before the given [`Write::Sync`] are durable.
-    pub fn synced(&mut self, count: WriteCount) {
+    pub fn mark_synced(&mut self, count: WriteCount) {
         let was_vote_durable = self.outputs.is_vote_durable();
         self.outputs.synced = self.outputs.synced.max(count);
-        self.library.synced(count);
-        let has_voted = matches!(self.vote.choice, Choice::Candidate(_));
+        self.library.mark_synced(count);
+        let has_voted = matches!(self.vote.choice, VoteChoice::Candidate(_));
         if has_voted && !was_vote_durable && self.outputs.is_vote_durable() {
             // Restart the timeout, because the election effectively begins only once the vote is
             // durable.
@@ -235,19 +243,19 @@ impl<D: Clone> Raft<D> {
             self.library.count_own_vote();
         }
         self.advance();
-        self.continue_leading();
+        self.resume_leader_tasks();
     }
 
     /// Reports that all entries up to `index` have been applied.
-    pub fn applied(&mut self, index: EntryIndex) {
+    pub fn mark_applied(&mut self, index: EntryIndex) {
         self.applied = self.applied.max(self.log().id_at(index));
-        self.continue_leading();
+        self.resume_leader_tasks();
     }
 
     /// Removes the applied entries up to `index`. Followers that need them are sent a snapshot.
     pub fn purge(&mut self, index: EntryIndex) {
         let up_to = self.applied.and_then(|applied| self.log().id_at(applied.index.min(index)));
-        if let Some(up_to) = up_to.filter(|up_to| Some(*up_to) > self.log().purged()) {
+        if let Some(up_to) = up_to.filter(|up_to| Some(*up_to) > self.log().last_purged()) {
             self.library.log_mut().purge(up_to);
             self.outputs.write(Write::Purge(up_to));
         }
@@ -268,19 +276,19 @@ impl<D: Clone> Raft<D> {
     /// Returns the leader of the current term, if known. A remote leader may have stepped down
     /// since it was last heard from.
     pub fn leader(&self) -> Option<NodeId> {
-        let Choice::Leader(leader) = self.vote.choice else { return None };
+        let VoteChoice::Leader(leader) = self.vote.choice else { return None };
         (leader != self.node() || self.leading.is_some()).then_some(leader)
     }
 
     /// Returns whether the [leader](Raft::leader) has been silent for three lease periods.
-    pub fn misses_leader(&self) -> bool {
-        self.timer.misses_leader(self.now)
+    pub fn is_leader_silent(&self) -> bool {
+        self.timer.is_leader_silent(self.now)
     }
 
     /// Returns whether this voter was the leader of the current term and has stepped down. Other
     /// nodes may still consider it the leader.
     pub fn has_resigned(&self) -> bool {
-        self.vote.choice == Choice::Leader(self.node()) && self.role() == Role::Follower
+        self.vote.choice == VoteChoice::Leader(self.node()) && self.role() == Role::Follower
     }
 
     pub fn log(&self) -> &Log {
@@ -306,7 +314,7 @@ impl<D: Clone> Raft<D> {
     }
 
     /// Returns the number of writes issued so far.
-    pub fn written(&self) -> WriteCount {
+    pub fn write_count(&self) -> WriteCount {
         self.outputs.written
     }
 

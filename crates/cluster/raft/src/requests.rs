@@ -10,15 +10,17 @@ use std::time::Duration;
 use aryavarth::{EntryId, Term};
 use aryavarth_topology::NodeId;
 
-use crate::library::{Library, MAX_NUMBER};
-use crate::log::{Log, after};
+use crate::library::{MAX_TERM_OR_INDEX, RaftRsAdapter};
+use crate::log::{Log, index_after};
 use crate::membership::Membership;
-use crate::protocol::{Ballot, Body, Choice, Entry, Reply, Request, Response, Vote};
+use crate::protocol::{
+    ElectionKind, Entry, Reply, Request, RequestBody, Response, Vote, VoteChoice,
+};
 use crate::raft::Raft;
 
 /// Returns whether the term and index of `id` are within the range that a real group can reach.
-pub(crate) fn is_plausible(id: EntryId) -> bool {
-    id.term.0.max(id.index.0) <= MAX_NUMBER
+pub(crate) fn is_valid_entry_id(id: EntryId) -> bool {
+    id.term.0.max(id.index.0) <= MAX_TERM_OR_INDEX
 }
 
 impl<D: Clone> Raft<D> {
@@ -26,8 +28,8 @@ impl<D: Clone> Raft<D> {
     pub fn receive(&mut self, request: Request<D>) -> Reply {
         let from = request.from;
         let term = request.term;
-        let is_append = matches!(request.body, Body::Append { .. });
-        let is_heartbeat = matches!(request.body, Body::Heartbeat { .. });
+        let is_append = matches!(request.body, RequestBody::Append { .. });
+        let is_heartbeat = matches!(request.body, RequestBody::Heartbeat { .. });
         let was_syncing = !self.is_synced(self.outputs.config_commit);
         let answer = match self.check(request) {
             Ok(body) => self.answer(from, term, body),
@@ -46,16 +48,16 @@ impl<D: Clone> Raft<D> {
         Reply { answer, after }
     }
 
-    fn answer(&mut self, from: NodeId, term: Term, body: Body<D>) -> Response {
+    fn answer(&mut self, from: NodeId, term: Term, body: RequestBody<D>) -> Response {
         let answer = self.library.receive(from, term, &body);
         if matches!(
             (&body, answer),
-            (Body::Vote { ballot: Ballot::PreVote, .. }, Response::Accepted)
+            (RequestBody::Vote { ballot: ElectionKind::PreVote, .. }, Response::Accepted)
         ) {
-            self.give_way();
+            self.yield_to_candidate();
         }
         match body {
-            Body::Append { entries, .. } => self.advance_with(entries),
+            RequestBody::Append { entries, .. } => self.advance_with(entries),
             _ => self.advance(),
         }
         answer
@@ -66,49 +68,49 @@ impl<D: Clone> Raft<D> {
     fn check(
         &mut self,
         Request { from, term, lease, body }: Request<D>,
-    ) -> Result<Body<D>, Response> {
+    ) -> Result<RequestBody<D>, Response> {
         self.check_sender(from, term)?;
         match body {
-            Body::Vote { ballot, last, committed } => {
-                let is_bound = ballot != Ballot::Transfer && self.is_bound_against(from);
-                let wins_tie = ballot == Ballot::PreVote && self.wins_tie(from, last);
-                if is_bound || wins_tie || !last.is_none_or(is_plausible) {
+            RequestBody::Vote { ballot, last, committed } => {
+                let is_bound = ballot != ElectionKind::Transfer && self.is_bound_against(from);
+                let wins_tie = ballot == ElectionKind::PreVote && self.wins_tie(from, last);
+                if is_bound || wins_tie || !last.is_none_or(is_valid_entry_id) {
                     return Err(Response::Refused);
                 }
-                Ok(Body::Vote { ballot, last, committed: self.committable(committed) })
+                Ok(RequestBody::Vote { ballot, last, committed: self.committable(committed) })
             }
-            Body::Append { previous, entries, committed } => {
+            RequestBody::Append { previous, entries, committed } => {
                 self.follow(from, term)?;
                 self.adopt_lease(from, lease);
                 self.check_append(previous, entries, committed)
             }
-            Body::Heartbeat { matched, committed } => {
+            RequestBody::Heartbeat { matched, committed } => {
                 self.follow(from, term)?;
                 self.adopt_lease(from, lease);
                 self.check_agreement(matched.into_iter())?;
-                if matched.is_some_and(|matched| !self.log().has(matched)) {
+                if matched.is_some_and(|matched| !self.log().contains_or_purged(matched)) {
                     return Err(Response::Mismatch { retry_after: None });
                 }
-                Ok(Body::Heartbeat { matched, committed: self.committable(committed) })
+                Ok(RequestBody::Heartbeat { matched, committed: self.committable(committed) })
             }
-            Body::TakeOver => {
-                let is_leader = self.vote == Vote { term, choice: Choice::Leader(from) };
+            RequestBody::TakeOver => {
+                let is_leader = self.vote == Vote { term, choice: VoteChoice::Leader(from) };
                 (is_leader && self.may_campaign()).then_some(body).ok_or(Response::Refused)
             }
         }
     }
 
     fn check_sender(&self, from: NodeId, term: Term) -> Result<(), Response> {
-        let is_valid = from != NodeId(0) && from != self.node() && term.0 <= MAX_NUMBER;
+        let is_valid = from != NodeId(0) && from != self.node() && term.0 <= MAX_TERM_OR_INDEX;
         is_valid.then_some(()).ok_or(Response::Refused)
     }
 
     /// Returns whether voting for `candidate` could violate a lease. Voting for the lease holder
     /// itself is safe, because it campaigns only after giving up its lease.
     fn is_bound_against(&self, candidate: NodeId) -> bool {
-        let promised_to = self.timer.promised_to(self.now).filter(|_| !planted!(PromiseBroken));
+        let promised_to = self.timer.lease_holder(self.now).filter(|_| !planted!(PromiseBroken));
         self.leading.is_some()
-            || self.timer.is_bound(self.now)
+            || self.timer.is_bound_by_unknown_lease(self.now)
             || promised_to.is_some_and(|leader| leader != candidate)
     }
 
@@ -120,7 +122,7 @@ impl<D: Clone> Raft<D> {
 
     /// Checks that none of the leader's entries conflicts with a locally committed entry.
     fn check_agreement(&self, mut theirs: impl Iterator<Item = EntryId>) -> Result<(), Response> {
-        let own = theirs.find_map(|id| self.log().contradicted_by(id));
+        let own = theirs.find_map(|id| self.log().conflicting_committed_entry(id));
         own.map_or(Ok(()), |own| Err(Response::Contradiction(own)))
     }
 
@@ -129,38 +131,39 @@ impl<D: Clone> Raft<D> {
         mut previous: Option<EntryId>,
         mut entries: Vec<Entry<D>>,
         committed: Option<EntryId>,
-    ) -> Result<Body<D>, Response> {
-        if self.is_installing || !previous.into_iter().chain(committed).all(is_plausible) {
+    ) -> Result<RequestBody<D>, Response> {
+        if self.is_installing || !previous.into_iter().chain(committed).all(is_valid_entry_id) {
             return Err(Response::Refused);
         }
         self.check_agreement(previous.into_iter().chain(entries.iter().map(|entry| entry.id)))?;
         // Strip the entries that are already committed, because raft-rs ignores an entire request
         // that starts with one.
         if !planted!(UnstoredEntriesAccepted) {
-            let known = entries.partition_point(|it| it.id.index < after(self.log().committed()));
+            let known =
+                entries.partition_point(|it| it.id.index < index_after(self.log().committed()));
             previous = entries.drain(..known).next_back().map(|entry| entry.id).or(previous);
         }
-        Ok(Body::Append { previous, entries, committed })
+        Ok(RequestBody::Append { previous, entries, committed })
     }
 
     /// Accepts `leader` as the leader of `term` and renews its lease.
     fn follow(&mut self, leader: NodeId, term: Term) -> Result<(), Response> {
         self.check_sender(leader, term)?;
         if term == self.vote.term
-            && matches!(self.vote.choice, Choice::Leader(known) if known != leader)
+            && matches!(self.vote.choice, VoteChoice::Leader(known) if known != leader)
         {
             // Two leaders in one term mean that a voter has forgotten its vote, so entries with the
             // same id may differ.
             return Err(self.last_committed().map_or(Response::Refused, Response::Contradiction));
         }
-        if self.library.vote() != (Vote { term, choice: Choice::Leader(leader) }) {
-            let body = Body::Heartbeat { matched: None, committed: None };
+        if self.library.vote() != (Vote { term, choice: VoteChoice::Leader(leader) }) {
+            let body = RequestBody::Heartbeat { matched: None, committed: None };
             match self.answer(leader, term, body) {
                 Response::Accepted => {}
                 refusal => return Err(refusal),
             }
         }
-        self.promise(leader);
+        self.grant_lease(leader);
         Ok(())
     }
 
@@ -170,12 +173,12 @@ impl<D: Clone> Raft<D> {
         if lease != self.timer.leader_lease && !planted!(PromiseTooShort) {
             self.timer.leader_lease = lease;
             self.write_vote();
-            self.promise(leader);
+            self.grant_lease(leader);
         }
     }
 
-    pub(crate) fn promise(&mut self, leader: NodeId) {
-        self.timer.promise(leader, self.library.log().members(), self.now);
+    pub(crate) fn grant_lease(&mut self, leader: NodeId) {
+        self.timer.grant_lease(leader, self.library.log().members(), self.now);
     }
 
     /// Accepts the sender of a snapshot up to `base` as the leader. Call this before writing any
@@ -192,17 +195,17 @@ impl<D: Clone> Raft<D> {
     ) -> Result<(), Response> {
         self.follow(leader, term)?;
         self.check_agreement([base].into_iter())?;
-        let is_possible = is_plausible(base)
+        let is_possible = is_valid_entry_id(base)
             && base.term <= term
-            && (self.log().has(base) || Some(base) > self.last_committed());
+            && (self.log().contains_or_purged(base) || Some(base) > self.last_committed());
         is_possible.then_some(()).ok_or(Response::Refused)
     }
 
     /// Starts installing a snapshot up to `base` once all of its records have arrived. Returns
     /// false if the log already contains `base`, in which case the caller keeps the log.
     ///
-    /// Otherwise, the caller must wait until all [writes](Raft::written) are synced, clear the log
-    /// on disk, and call [`installed`](Raft::installed).
+    /// Otherwise, the caller must wait until all [writes](Raft::write_count) are synced, clear the log
+    /// on disk, and call [`finish_install`](Raft::finish_install).
     ///
     /// # Errors
     /// Returns the same rejections as [`accept_snapshot`](Raft::accept_snapshot).
@@ -213,16 +216,16 @@ impl<D: Clone> Raft<D> {
         base: EntryId,
     ) -> Result<bool, Response> {
         self.accept_snapshot(leader, term, base)?;
-        self.is_installing = !self.log().has(base) || planted!(SnapshotDropsEntries);
-        self.library.learn_commit(self.committable(Some(base)));
+        self.is_installing = !self.log().contains_or_purged(base) || planted!(SnapshotDropsEntries);
+        self.library.advance_commit(self.committable(Some(base)));
         self.advance();
         Ok(self.is_installing)
     }
 
     /// Reports that a snapshot has replaced the log and is durable.
-    pub fn installed(&mut self, base: EntryId, members: Membership) {
+    pub fn finish_install(&mut self, base: EntryId, members: Membership) {
         (self.is_installing, self.applied) = (false, Some(base));
         let log = Log::new(Some(base), Some((base, Arc::new(members))));
-        self.library = Library::new(self.node(), self.vote, log);
+        self.library = RaftRsAdapter::new(self.node(), self.vote, log);
     }
 }

@@ -22,7 +22,7 @@ impl<D: Clone> Raft<D> {
 
     /// Delays this node's campaign after it has granted a pre-vote, to give the candidate time to
     /// start its term.
-    pub(crate) fn give_way(&mut self) {
+    pub(crate) fn yield_to_candidate(&mut self) {
         let until = self.now + self.timeouts.election.start / 4;
         self.timer.campaign_at = self.timer.campaign_at.max(until);
     }

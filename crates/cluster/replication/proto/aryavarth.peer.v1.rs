@@ -386,7 +386,7 @@ pub mod peer_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::network::codec::Checked::default();
+            let codec = crate::network::codec::ChecksumCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/aryavarth.peer.v1.Peer/Hello",
             );
@@ -411,7 +411,7 @@ pub mod peer_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::network::codec::Checked::default();
+            let codec = crate::network::codec::ChecksumCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/aryavarth.peer.v1.Peer/Link",
             );
@@ -433,7 +433,7 @@ pub mod peer_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::network::codec::Checked::default();
+            let codec = crate::network::codec::ChecksumCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/aryavarth.peer.v1.Peer/InstallSnapshot",
             );
@@ -455,7 +455,7 @@ pub mod peer_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::network::codec::Checked::default();
+            let codec = crate::network::codec::ChecksumCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/aryavarth.peer.v1.Peer/Forward",
             );
@@ -478,7 +478,7 @@ pub mod peer_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::network::codec::Checked::default();
+            let codec = crate::network::codec::ChecksumCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/aryavarth.peer.v1.Peer/Introduce",
             );
@@ -503,7 +503,7 @@ pub mod peer_client {
                         format!("Service was not ready: {}", e.into()),
                     )
                 })?;
-            let codec = crate::network::codec::Checked::default();
+            let codec = crate::network::codec::ChecksumCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/aryavarth.peer.v1.Peer/Pipe",
             );
@@ -675,7 +675,7 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = HelloSvc(inner);
-                        let codec = crate::network::codec::Checked::default();
+                        let codec = crate::network::codec::ChecksumCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -719,7 +719,7 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = LinkSvc(inner);
-                        let codec = crate::network::codec::Checked::default();
+                        let codec = crate::network::codec::ChecksumCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -766,7 +766,7 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = InstallSnapshotSvc(inner);
-                        let codec = crate::network::codec::Checked::default();
+                        let codec = crate::network::codec::ChecksumCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -809,7 +809,7 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ForwardSvc(inner);
-                        let codec = crate::network::codec::Checked::default();
+                        let codec = crate::network::codec::ChecksumCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -852,7 +852,7 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = IntroduceSvc(inner);
-                        let codec = crate::network::codec::Checked::default();
+                        let codec = crate::network::codec::ChecksumCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,
@@ -896,7 +896,7 @@ pub mod peer_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = PipeSvc(inner);
-                        let codec = crate::network::codec::Checked::default();
+                        let codec = crate::network::codec::ChecksumCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
                                 accept_compression_encodings,

@@ -1,14 +1,14 @@
 //! The error type for replication. Each variant tells the caller what to do next.
 
 use crate::entry_log::ShardId;
-use crate::security::identity::{NodeId, Refusal};
+use crate::security::identity::{NodeId, PeerRejection};
 use aryavarth_topology::group_name;
 
 pub type Result<T> = std::result::Result<T, Error>;
 
 /// The node that is believed to be the leader of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Leader {
+pub struct LeaderHint {
     pub node: NodeId,
     /// The leader's address, or `None` if this node does not know it.
     pub address: Option<String>,
@@ -24,7 +24,7 @@ pub enum Error {
     /// Nothing was proposed because this node is not the leader. Retry on the leader, or wait for
     /// an election.
     #[error("this node is not the leader")]
-    NotLeader { leader: Option<Leader> },
+    NotLeader { leader: Option<LeaderHint> },
     /// Nothing was proposed because this leader's lease has expired. Retry later or on another
     /// node.
     #[error("the leader has lost contact with a majority of its voters")]
@@ -63,7 +63,7 @@ pub enum Error {
     Change { cause: String },
     /// A peer does not accept this node as a member of its cluster.
     #[error("refused by the peer: {0}")]
-    Refused(#[from] Refusal),
+    Refused(#[from] PeerRejection),
     /// The peer could not be reached. Nothing was sent, so the request is safe to retry.
     #[error("{address} unreachable: {cause}")]
     Unreachable { address: String, cause: String },

@@ -65,26 +65,28 @@ use aryavarth_topology::effects;
 
 pub use self::log::entry_log;
 
-pub use engine::{Alarm, EngineStore, Owner, Sections};
+pub use engine::{CorruptionCallback, EngineStore, ShardResolver, ShardSections};
 pub use entry_log::{EntryId, EntryIndex, EntryLog, ShardId, Term};
-pub use error::{Error, Leader, Result};
+pub use error::{Error, LeaderHint, Result};
 pub use network::join_request::{JoinRequest, send_join_request};
 pub use network::listener::PeerHandler;
-pub use network::pipe::Messages;
+pub use network::pipe::MessageStream;
 pub use network::probe::ProbeListener;
 pub use network::traffic::Traffic;
 pub use node::{Node, NodeConfig};
 pub use raft::admission::SpaceReservation;
 pub use raft::apply_gate::RecordsLock;
-pub use raft::group::key_watch::{KeyWatch, Unwritten};
-pub use raft::group::{Basis, Group, ReadPolicy};
+pub use raft::group::key_watch::{KeyWatch, UnwrittenKeys};
+pub use raft::group::{Group, ProposalBasis, ReadPolicy};
 pub use raft::idle::IdlePeriod;
 pub use raft::lease::Lease;
-pub use raft::marks::Mark;
+pub use raft::marks::LogMark;
 pub use raft::status::{GroupStatus, Leadership, MemberRole, MemberStatus, Role};
 pub use raft::timing::{Timeout, Timing};
-pub use runtime::{Moment, blocking};
-pub use security::identity::{ClusterId, Identity, Incarnation, NodeId, Refusal, Roster};
+pub use runtime::{BootInstant, run_blocking};
+pub use security::identity::{
+    ClusterId, Identity, Incarnation, NodeId, PeerRegistry, PeerRejection,
+};
 pub use security::secret::{InvalidSecret, Secret};
 pub use security::tls::{Certificates, Tls};
 pub use signal::Signal;

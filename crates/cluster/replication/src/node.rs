@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_topology::status::Cause;
+use aryavarth_topology::status::UnreachableCause;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
@@ -20,24 +20,28 @@ use tonic::transport::Server;
 use crate::entry_log::ShardId;
 use crate::error::{Error, Result};
 use crate::log::syncer::Syncer;
-use crate::network::listener::{Listener, PeerHandler, ServedReplicas};
-use crate::network::peers::{CONNECTION_WINDOW, MAX_MESSAGE, Peers, STREAM_WINDOW, failure};
-use crate::network::pipe::Messages;
+use crate::network::listener::{PeerHandler, PeerService, ServedReplicas};
+use crate::network::peers::{
+    CONNECTION_WINDOW, MAX_MESSAGE_BYTES, Peers, STREAM_WINDOW, error_from_status,
+};
+use crate::network::pipe::MessageStream;
 use crate::network::probe::probe;
 use crate::network::traffic::Traffic;
 use crate::proto::peer_server::{Peer, PeerServer};
 use crate::raft::group::Group;
 use crate::raft::idle::IdlePeriod;
 use crate::raft::pledge;
-use crate::raft::renewals::Renewer;
+use crate::raft::renewals::LeaseRenewer;
 use crate::raft::replica::NodeContext;
 use crate::raft::status::Role;
 use crate::raft::stepping_down::StallCheck;
 use crate::raft::timing::Timing;
 use crate::runtime;
-use crate::security::acceptor::Incoming;
+use crate::security::acceptor::IncomingConnections;
 use crate::security::connection::Connector;
-use crate::security::identity::{Identity, IdentityHeaders, NodeId, PROTOCOL, Roster};
+use crate::security::identity::{
+    Identity, IdentityHeaders, NodeId, PROTOCOL_VERSION, PeerRegistry,
+};
 use crate::security::secret::Secret;
 use crate::security::tls::Tls;
 use crate::store::NodeStore;
@@ -45,7 +49,7 @@ use crate::watchdog::Watchdog;
 
 /// Maximum number of concurrent streams per connection. Each client that is blocked on a key via
 /// another node occupies one stream.
-const STREAMS: u32 = 1 << 16;
+const MAX_CONCURRENT_STREAMS: u32 = 1 << 16;
 /// How long to wait for open connections to close during shutdown.
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -61,7 +65,7 @@ pub struct NodeConfig {
     /// The TLS configuration, or `None` to use a randomly generated key.
     pub tls: Option<Tls>,
     /// The nodes that are known at startup.
-    pub roster: Roster,
+    pub roster: PeerRegistry,
     /// The watchdog to which the node's threads report their progress. The node gives up leadership
     /// while it detects a stall.
     pub watchdog: Arc<Watchdog>,
@@ -104,7 +108,7 @@ impl Node {
                 address: config.listen.to_string(),
                 cause: error.to_string(),
             };
-            let tls = Tls::or_drawn_key(config.tls.clone()).map_err(|error| unusable(&error))?;
+            let tls = Tls::or_random_key(config.tls.clone()).map_err(|error| unusable(&error))?;
             let from = config.listen.ip();
             let connector = Connector::new(from, tls.clone(), config.secret.clone(), config.timing);
             let peers = Peers::new(Arc::clone(&identity_headers), config.timing, from, connector);
@@ -114,7 +118,7 @@ impl Node {
             let syncer = syncer(&store, &config.watchdog).map_err(|error| unusable(&error))?;
             let context = NodeContext::new(&config, store, syncer, peers, peer_handler);
             let node = Node::new(identity_headers, context, address);
-            let incoming = Incoming::new(socket, tls, config.secret, config.timing);
+            let incoming = IncomingConnections::new(socket, tls, config.secret, config.timing);
             let server = serve(incoming, node.listener(), node.stop.subscribe());
             *node.server.lock() = Some(server);
             node.open_all()?;
@@ -163,7 +167,7 @@ impl Node {
         let served = ServedReplicas::default();
         let stop = watch::Sender::new(false);
         runtime::spawn(context.ticker.clone().run(
-            Renewer::new(&context, &served),
+            LeaseRenewer::new(&context, &served),
             StallCheck::new(&context, &served),
             stop.subscribe(),
         ));
@@ -179,8 +183,8 @@ impl Node {
         }
     }
 
-    fn listener(&self) -> Listener {
-        Listener {
+    fn listener(&self) -> PeerService {
+        PeerService {
             identity_headers: Arc::clone(&self.identity_headers),
             served: self.served.clone(),
             idle: self.context.idle.clone(),
@@ -211,7 +215,7 @@ impl Node {
         self.address
     }
 
-    pub fn roster(&self) -> &Roster {
+    pub fn roster(&self) -> &PeerRegistry {
         &self.identity_headers.roster
     }
 
@@ -242,7 +246,7 @@ impl Node {
     /// Returns a token for the current idle period, or `None` unless all groups are idle. As long
     /// as the token is unchanged, no group has changed state.
     pub fn idle_period(&self) -> Option<IdlePeriod> {
-        self.context.idle.period(self.group_count())
+        self.context.idle.idle_period(self.group_count())
     }
 
     /// Creates an empty replica of `shard`. It becomes a member of a group through
@@ -311,7 +315,7 @@ impl Node {
             let group = self.group(shard)?;
             self.served.remove(shard);
             group.replica().stop().await;
-            pledge::renew(group.replica().log.as_ref())?;
+            pledge::carry_forward_vote(group.replica().log.as_ref())?;
             group.replica().log.forget()?;
             // Unregister the group last, so that the removal can be retried if the disk is full.
             self.groups.lock().remove(&shard);
@@ -324,20 +328,20 @@ impl Node {
     /// # Errors
     /// Returns [`Error::Refused`] if the identity check fails, [`Error::Unreachable`] if no
     /// connection can be made, and [`Error::Unanswered`] if no response arrives.
-    pub fn hello<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<Identity>> {
-        self.padded_hello(address, 0)
+    pub fn fetch_identity<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<Identity>> {
+        self.fetch_identity_padded(address, 0)
     }
 
-    /// Sends a [`hello`](Node::hello) with `padding` extra bytes. It uses a dedicated connection,
+    /// Sends a [`fetch_identity`](Node::fetch_identity) with `padding` extra bytes. It uses a dedicated connection,
     /// so that a lost packet does not delay other requests.
-    pub fn padded_hello<'a>(
+    pub fn fetch_identity_padded<'a>(
         &'a self,
         address: &'a str,
         padding: usize,
     ) -> BoxFuture<'a, Result<Identity>> {
         Box::pin(async move {
-            let asked = self.context.peers.hello(address, padding);
-            let timeout = self.context.timing.handshake();
+            let asked = self.context.peers.fetch_identity(address, padding);
+            let timeout = self.context.timing.handshake_timeout();
             let reply = tokio::time::timeout(timeout, asked).await;
             reply.map_err(|_| timed_out(address))?
         })
@@ -351,7 +355,7 @@ impl Node {
     pub fn probe<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             let Some(connector) = self.context.peers.connector() else { return Ok(()) };
-            let timeout = self.context.timing.handshake();
+            let timeout = self.context.timing.handshake_timeout();
             let probed = tokio::time::timeout(timeout, probe(connector, address)).await;
             probed.map_err(|_| timed_out(address))?
         })
@@ -365,11 +369,11 @@ impl Node {
         node: NodeId,
         address: &'a str,
         within: Duration,
-    ) -> BoxFuture<'a, Option<Cause>> {
+    ) -> BoxFuture<'a, Option<UnreachableCause>> {
         Box::pin(async move {
             let diagnosed =
                 tokio::time::timeout(within, self.context.peers.diagnose(node, address));
-            diagnosed.await.unwrap_or(Some(Cause::NoAnswer))
+            diagnosed.await.unwrap_or(Some(UnreachableCause::NoAnswer))
         })
     }
 
@@ -393,9 +397,9 @@ impl Node {
                 peer.bulk.reconnect(self.context.timing);
                 timed_out(address)
             })?;
-            let reply = reply.map_err(|status| failure(address, &status));
+            let reply = reply.map_err(|status| error_from_status(address, &status));
             if let Err(Error::Refused(refusal)) = &reply {
-                signer.note_refusal(*refusal);
+                signer.record_refusal(*refusal);
             }
             Ok(reply??)
         })
@@ -411,15 +415,15 @@ impl Node {
         &'a self,
         node: NodeId,
         address: &'a str,
-        outgoing: Messages,
+        outgoing: MessageStream,
         within: Duration,
-    ) -> BoxFuture<'a, Result<Messages>> {
+    ) -> BoxFuture<'a, Result<MessageStream>> {
         Box::pin(async move {
             let peer = self.context.peers.get(node, address)?;
             let signer = self.context.peers.signer(node);
             let opened = tokio::time::timeout(within, peer.bulk.open_pipe(outgoing, &signer)).await;
             let opened = opened.map_err(|_| timed_out(address))?;
-            Ok(opened.map_err(|status| failure(address, &status))??)
+            Ok(opened.map_err(|status| error_from_status(address, &status))??)
         })
     }
 
@@ -473,7 +477,7 @@ fn identity_headers(config: &NodeConfig) -> Result<Arc<IdentityHeaders>> {
         identity: config.identity,
         address: Some(config.listen.to_string()),
         roster: config.roster.clone(),
-        protocol: PROTOCOL,
+        protocol: PROTOCOL_VERSION,
     }))
 }
 
@@ -483,17 +487,17 @@ fn syncer(store: &Arc<dyn NodeStore>, watchdog: &Arc<Watchdog>) -> std::io::Resu
 }
 
 pub(crate) fn serve(
-    incoming: Incoming,
+    incoming: IncomingConnections,
     listener: impl Peer,
     mut stopping: watch::Receiver<bool>,
 ) -> JoinHandle<()> {
     let mut server = Server::builder()
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_concurrent_streams(STREAMS);
+        .max_concurrent_streams(MAX_CONCURRENT_STREAMS);
     let service = PeerServer::new(listener)
-        .max_decoding_message_size(MAX_MESSAGE)
-        .max_encoding_message_size(MAX_MESSAGE);
+        .max_decoding_message_size(MAX_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_MESSAGE_BYTES);
     let router = server.add_service(service);
     let stopped = async move {
         // An error means that the node has been dropped, which should also stop the server.

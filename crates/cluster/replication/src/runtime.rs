@@ -1,7 +1,7 @@
 //! Tasks, timers, and a clock that keeps running while the machine is suspended.
 //!
 //! A leader's lease must expire even while its machine is suspended, because the other nodes may
-//! elect a new leader during that time. Tokio's clock stops during suspension, so [`Moment`] uses
+//! elect a new leader during that time. Tokio's clock stops during suspension, so [`BootInstant`] uses
 //! `CLOCK_BOOTTIME`, which does not. Timers still come from tokio, since a late timer is harmless.
 //!
 //! All tasks and blocking calls in this crate are started through this module, so that a simulation
@@ -20,51 +20,51 @@ use crate::simulation::Host;
 
 /// A point in time on a clock that keeps running while the machine is suspended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Moment(Duration);
+pub struct BootInstant(Duration);
 
-impl Moment {
-    pub fn now() -> Moment {
-        Moment(clock::monotonic())
+impl BootInstant {
+    pub fn now() -> BootInstant {
+        BootInstant(clock::monotonic())
     }
 
     /// Returns the time remaining until this instant, or zero if it has passed.
     pub fn remaining(self) -> Duration {
-        self.0.saturating_sub(Moment::now().0)
+        self.0.saturating_sub(BootInstant::now().0)
     }
 }
 
-impl From<Moment> for Time {
-    fn from(moment: Moment) -> Time {
+impl From<BootInstant> for Time {
+    fn from(moment: BootInstant) -> Time {
         Time(moment.0)
     }
 }
 
-impl From<Time> for Moment {
-    fn from(time: Time) -> Moment {
-        Moment(time.0)
+impl From<Time> for BootInstant {
+    fn from(time: Time) -> BootInstant {
+        BootInstant(time.0)
     }
 }
 
-impl Add<Duration> for Moment {
-    type Output = Moment;
+impl Add<Duration> for BootInstant {
+    type Output = BootInstant;
 
-    fn add(self, span: Duration) -> Moment {
-        Moment(self.0 + span)
+    fn add(self, span: Duration) -> BootInstant {
+        BootInstant(self.0 + span)
     }
 }
 
-impl Sub<Duration> for Moment {
-    type Output = Moment;
+impl Sub<Duration> for BootInstant {
+    type Output = BootInstant;
 
-    fn sub(self, span: Duration) -> Moment {
-        Moment(self.0.saturating_sub(span))
+    fn sub(self, span: Duration) -> BootInstant {
+        BootInstant(self.0.saturating_sub(span))
     }
 }
 
-impl Sub for Moment {
+impl Sub for BootInstant {
     type Output = Duration;
 
-    fn sub(self, earlier: Moment) -> Duration {
+    fn sub(self, earlier: BootInstant) -> Duration {
         self.0.saturating_sub(earlier.0)
     }
 }
@@ -85,18 +85,18 @@ where
 ///
 /// # Errors
 /// Fails if `work` panics.
-pub async fn blocking<T: Send + 'static>(
+pub async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, tokio::task::JoinError> {
     #[cfg(feature = "simulation")]
     if let Some(host) = Host::current() {
-        tokio::time::sleep(host.work_takes()).await;
+        tokio::time::sleep(host.next_work_duration()).await;
         return Ok(work());
     }
     tokio::task::spawn_blocking(work).await
 }
 
-pub(crate) fn sleep_until(moment: Moment) -> tokio::time::Sleep {
+pub(crate) fn sleep_until(moment: BootInstant) -> tokio::time::Sleep {
     tokio::time::sleep(timer_span(moment.remaining()))
 }
 
@@ -104,7 +104,7 @@ pub(crate) fn sleep_until(moment: Moment) -> tokio::time::Sleep {
 fn timer_span(span: Duration) -> Duration {
     #[cfg(feature = "simulation")]
     if let Some(host) = Host::current() {
-        return host.true_span(span);
+        return host.to_true_duration(span);
     }
     span
 }
@@ -123,9 +123,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_do_not_go_back_and_spans_do_not_underflow() {
-        let first = Moment::now();
-        let second = Moment::now();
+    fn instants_are_monotonic_and_subtraction_saturates() {
+        let first = BootInstant::now();
+        let second = BootInstant::now();
         assert!(second >= first);
         assert_eq!(first - (first + Duration::from_secs(1)), Duration::ZERO);
         assert_eq!(first.remaining(), Duration::ZERO);

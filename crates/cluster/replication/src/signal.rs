@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 
 /// Notifies waiting threads of changes. To avoid lost wake-ups, a waiter first reads the
-/// [count](Signal::count), then checks its condition, and then sleeps unless the count
+/// [count](Signal::change_count), then checks its condition, and then sleeps unless the count
 /// [has changed](Signal::has_changed).
 #[derive(Default)]
 pub struct Signal {
@@ -18,12 +18,12 @@ pub struct Signal {
 impl Signal {
     /// Sets the function that wakes all waiters, which must not block. Only the first call has an
     /// effect.
-    pub fn wake_with(&self, wake: impl Fn() + Send + Sync + 'static) {
+    pub fn set_waker(&self, wake: impl Fn() + Send + Sync + 'static) {
         let _ = self.wake.set(Box::new(wake));
     }
 
     /// Records a change and wakes any waiters.
-    pub fn announce(&self) {
+    pub fn notify_change(&self) {
         self.count.fetch_add(1, SeqCst);
         if self.is_awaited.swap(false, SeqCst)
             && let Some(wake) = self.wake.get()
@@ -33,7 +33,7 @@ impl Signal {
     }
 
     /// Returns the number of changes so far, wrapping on overflow.
-    pub fn count(&self) -> u32 {
+    pub fn change_count(&self) -> u32 {
         self.count.load(SeqCst)
     }
 
@@ -41,13 +41,13 @@ impl Signal {
     /// waiters.
     pub fn has_changed(&self, seen: u32) -> bool {
         self.is_awaited.store(true, SeqCst);
-        self.count() != seen
+        self.change_count() != seen
     }
 }
 
 impl fmt::Debug for Signal {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_tuple("Signal").field(&self.count()).finish()
+        formatter.debug_tuple("Signal").field(&self.change_count()).finish()
     }
 }
 
@@ -59,13 +59,13 @@ mod tests {
     fn only_an_awaited_change_wakes() {
         let signal = Signal::default();
         let (sender, wakes) = std::sync::mpsc::channel();
-        signal.wake_with(move || sender.send(()).unwrap());
-        signal.announce();
+        signal.set_waker(move || sender.send(()).unwrap());
+        signal.notify_change();
         assert_eq!(wakes.try_iter().count(), 0);
-        let seen = signal.count();
+        let seen = signal.change_count();
         assert!(!signal.has_changed(seen));
-        signal.announce();
-        signal.announce();
+        signal.notify_change();
+        signal.notify_change();
         assert_eq!(wakes.try_iter().count(), 1);
         assert!(signal.has_changed(seen));
     }

@@ -55,20 +55,20 @@ pub use aryavarth_topology::reserved::{
 };
 
 /// A callback that receives the set of shards that have been split off from a local shard.
-pub type Listener = Arc<dyn Fn(&BTreeSet<ShardId>) + Send + Sync>;
+pub type SplitListener = Arc<dyn Fn(&BTreeSet<ShardId>) + Send + Sync>;
 
 /// A predicate that returns whether a key belongs to a particular shard.
-pub type Keys = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
+pub type KeyPredicate = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
 
 /// A function that returns the keys that remain in a shard once the given shards are split off,
 /// ignoring any later splits known to this node.
-pub type Extent = Arc<dyn Fn(ShardId, &BTreeSet<ShardId>) -> Keys + Send + Sync>;
+pub type ShardExtent = Arc<dyn Fn(ShardId, &BTreeSet<ShardId>) -> KeyPredicate + Send + Sync>;
 
 /// Returns the shards that have been split off from `shard`.
 ///
 /// # Errors
 /// Fails if the store cannot be read.
-pub fn split_off(store: &KvStore, shard: ShardId) -> Result<BTreeSet<ShardId>> {
+pub fn child_shards(store: &KvStore, shard: ShardId) -> Result<BTreeSet<ShardId>> {
     Ok(decode(&store.get(split_key(shard))?.unwrap_or_default()))
 }
 
@@ -83,13 +83,13 @@ pub(crate) fn decode(record: &[u8]) -> BTreeSet<ShardId> {
 ///
 /// # Errors
 /// Fails if the store cannot be read or `voters` is not a valid configuration.
-pub fn effects(
+pub fn split_write_batch(
     store: &KvStore,
     shard: ShardId,
     into: ShardId,
     voters: &[(NodeId, String)],
 ) -> std::result::Result<WriteBatch, Error> {
-    let mut all = split_off(store, shard)?;
+    let mut all = child_shards(store, shard)?;
     // The new shard's range ends where the shards that were split off earlier begin.
     let behind: BTreeSet<ShardId> = all.range(into..).copied().filter(|s| *s != into).collect();
     all.insert(into);
@@ -99,7 +99,7 @@ pub fn effects(
         batch.set(split_key(into), encode(&behind));
     }
     let unusable = |error: &dyn fmt::Display| Error::Change { cause: error.to_string() };
-    let group = Membership::of_voters(voters).map_err(|error| unusable(&error))?;
+    let group = Membership::from_voters(voters).map_err(|error| unusable(&error))?;
     let config = membership::encode(&group).map_err(|error| unusable(&error))?;
     batch.set(born_key(into), config);
     Ok(batch)
@@ -123,14 +123,14 @@ pub(crate) fn make_replicas(
             continue;
         }
         let config = store.get(born_key(into));
-        if !store.had_replica(into) {
+        if !store.has_ever_had_replica(into) {
             if let Some(config) = config? {
                 store.split_replica(shard, into, &config)?;
             }
         } else if let Ok(Some(_)) = config {
             // This node's replica of the new shard has since moved to other nodes, so schedule its
             // keys for removal.
-            store.note_left_behind(into)?;
+            store.record_leftover_keys(into)?;
         }
     }
     Ok(())
@@ -163,10 +163,11 @@ mod tests {
     fn a_shard_that_is_split_again_bounds_both() {
         let store = open(&SimDisk::new());
         for (shard, into) in [(1, 43), (1, 22), (22, 33)] {
-            let batch = effects(&store, ShardId(shard), ShardId(into), &voters()).unwrap();
+            let batch =
+                split_write_batch(&store, ShardId(shard), ShardId(into), &voters()).unwrap();
             store.write(&batch).unwrap();
         }
-        let of = |shard| split_off(&store, ShardId(shard)).unwrap().into_iter().map(|s| s.0);
+        let of = |shard| child_shards(&store, ShardId(shard)).unwrap().into_iter().map(|s| s.0);
         assert_eq!(of(1).collect::<Vec<_>>(), [22, 43]);
         assert_eq!(of(22).collect::<Vec<_>>(), [33, 43]);
         assert_eq!(of(33).collect::<Vec<_>>(), [43]);
@@ -184,11 +185,11 @@ mod tests {
             let disk = SimDisk::new();
             let store = open(&disk);
             let log = store.create_replica(old).unwrap();
-            let batch = effects(&store, old, new, &voters()).unwrap();
+            let batch = split_write_batch(&store, old, new, &voters()).unwrap();
             log.append(&[NewEntry { id, payload: Payload::Effects(&batch) }]).unwrap();
             store.sync().unwrap();
             log.apply(id.index).unwrap();
-            assert_eq!(split_off(&store, old).unwrap(), BTreeSet::from([new]));
+            assert_eq!(child_shards(&store, old).unwrap(), BTreeSet::from([new]));
             make_replicas(&store, old, &[new].into()).unwrap();
             assert!(store.replicated_shards().contains(&new));
             if synced {
@@ -197,7 +198,7 @@ mod tests {
             let plan = aryavarth::disk::sim::CrashPlan::LoseUnsynced;
             let store = open(&disk.crashed_image(plan));
             let state = store.create_replica(old).unwrap().state().unwrap();
-            assert_eq!(store.had_replica(new), synced);
+            assert_eq!(store.has_ever_had_replica(new), synced);
             assert_eq!(state.applied, synced.then_some(id));
             store.create_replica(old).unwrap().apply(id.index).unwrap();
             make_replicas(&store, old, &[new].into()).unwrap();

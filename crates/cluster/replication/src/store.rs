@@ -9,12 +9,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use aryavarth::{Claim, Error, Fullness, Result, Room, WriteBatch};
+use aryavarth::{DiskFullness, Error, Result, Room, SpaceClaim, WriteBatch};
 
 use crate::entry_log::{EntryId, EntryLog, ShardId};
 
 /// An iterator over a shard's live records, grouped into write batches that recreate them.
-pub type Chunks = Box<dyn Iterator<Item = Result<WriteBatch>> + Send>;
+pub type SnapshotChunks = Box<dyn Iterator<Item = Result<WriteBatch>> + Send>;
 
 /// Reads and replaces the records of a shard. Calls may block on the disk.
 pub trait ShardData: Send + Sync + 'static {
@@ -23,7 +23,7 @@ pub trait ShardData: Send + Sync + 'static {
     ///
     /// # Errors
     /// Fails if the store cannot be read.
-    fn export(&self, shard: ShardId) -> Result<Chunks>;
+    fn export(&self, shard: ShardId) -> Result<SnapshotChunks>;
 
     /// Returns the shards that have been split off from `shard`, according to this node's records.
     ///
@@ -92,8 +92,8 @@ pub trait NodeStore: ShardData {
         false
     }
 
-    fn fullness(&self) -> Fullness {
-        Fullness::Ample
+    fn fullness(&self) -> DiskFullness {
+        DiskFullness::Ample
     }
 
     /// Returns the disk space that writes can use.
@@ -102,10 +102,10 @@ pub trait NodeStore: ShardData {
     }
 
     /// Asks compaction to make room for a write of `bytes`, without waiting for it.
-    fn request_room(&self, _claim: Claim, _bytes: u64) {}
+    fn request_room(&self, _claim: SpaceClaim, _bytes: u64) {}
 
     /// Blocks while compaction makes room for a write of `bytes`, and returns whether it fits.
-    fn await_room(&self, _claim: Claim, _bytes: u64) -> bool {
+    fn await_room(&self, _claim: SpaceClaim, _bytes: u64) -> bool {
         true
     }
 

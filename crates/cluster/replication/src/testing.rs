@@ -49,7 +49,7 @@ impl SimStore {
     }
 
     /// Returns the store as it would be recovered after a power failure at this point.
-    pub fn crashed(&self, shard: ShardId) -> SimStore {
+    pub fn after_crash(&self, shard: ShardId) -> SimStore {
         let image = self.disk.crashed_image(CrashPlan::LoseUnsynced);
         SimStore::on(image, shard)
     }
@@ -63,7 +63,7 @@ impl SimStore {
         self.disk.fill();
     }
 
-    pub fn syncs(&self) -> usize {
+    pub fn sync_count(&self) -> usize {
         self.disk.trace().iter().filter(|call| call.kind == CallKind::Sync).count()
     }
 
@@ -87,7 +87,7 @@ impl SimStore {
     }
 
     /// Corrupts all records that contain `bytes`.
-    pub fn rot(&self, bytes: &[u8]) {
+    pub fn corrupt_records_containing(&self, bytes: &[u8]) {
         for (path, _) in self.disk.files() {
             let contents = self.disk.contents(&path);
             let found = contents.windows(bytes.len()).enumerate();

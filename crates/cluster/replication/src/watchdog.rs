@@ -31,9 +31,9 @@ use aryavarth_base::progress::Progress;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::log::syncer::SLOWEST_DISK;
+use crate::log::syncer::MIN_DISK_THROUGHPUT;
 use crate::raft::timing::{Timeout, Timing};
-use crate::runtime::Moment;
+use crate::runtime::BootInstant;
 
 /// How long an activity on a cluster node may make no progress before it counts as stalled. The
 /// limit is short because another node can take over. It grows with `cluster-timeout` but never
@@ -146,7 +146,7 @@ struct Watched {
 #[derive(Default)]
 struct Sampling {
     watched: Vec<Watched>,
-    sampled_at: Option<Moment>,
+    sampled_at: Option<BootInstant>,
 }
 
 /// Decides whether a server is stalled. The [module](self) explains how.
@@ -171,7 +171,7 @@ impl fmt::Debug for Watchdog {
 impl Watchdog {
     /// Creates the watchdog of a node with these timeouts.
     pub fn for_node(timing: Timing) -> Watchdog {
-        Watchdog::with_limit(timing.of(NODE_LIMIT).max(Timing::default().of(NODE_LIMIT)))
+        Watchdog::with_limit(timing.scale(NODE_LIMIT).max(Timing::default().scale(NODE_LIMIT)))
     }
 
     /// Creates the watchdog of a standalone server.
@@ -216,17 +216,17 @@ impl Watchdog {
     /// Grants the current sync enough extra time to write `bytes` bytes, replacing any earlier
     /// allowance.
     pub fn allow_for_sync(&self, bytes: u64) {
-        let extra = Duration::from_secs(bytes / SLOWEST_DISK);
+        let extra = Duration::from_secs(bytes / MIN_DISK_THROUGHPUT);
         self.sync_allowance_millis.store(extra.as_millis() as u64, Ordering::Relaxed);
     }
 
     /// Samples all counters and updates the verdict. Several threads should call this a few times a
     /// second, so that the verdict does not depend on any one of them.
     pub fn check(&self) {
-        self.check_at(Moment::now());
+        self.check_at(BootInstant::now());
     }
 
-    fn check_at(&self, now: Moment) {
+    fn check_at(&self, now: BootInstant) {
         let Some(mut sampling) = self.sampling.try_lock() else { return };
         let before = sampling.sampled_at.replace(now).unwrap_or(now);
         let elapsed = (now - before).min(self.limit / MIN_SAMPLES);
@@ -311,12 +311,12 @@ mod tests {
     /// A watchdog with a limit of three seconds, and the time of its last check.
     struct Observer {
         watchdog: Watchdog,
-        now: Moment,
+        now: BootInstant,
     }
 
     impl Observer {
         fn new() -> Observer {
-            Observer { watchdog: Watchdog::for_node(Timing::default()), now: Moment::now() }
+            Observer { watchdog: Watchdog::for_node(Timing::default()), now: BootInstant::now() }
         }
 
         /// Runs periodic checks for `seconds` seconds and returns the activity that is stalled at
@@ -374,7 +374,7 @@ mod tests {
         let mut observer = Observer::new();
         let disk = observer.watchdog.track(Activity::Disk);
         let _sync = disk.begin();
-        observer.watchdog.allow_for_sync(10 * SLOWEST_DISK);
+        observer.watchdog.allow_for_sync(10 * MIN_DISK_THROUGHPUT);
         assert_eq!(observer.observe(12), None);
         assert_eq!(observer.observe(2), Some(Activity::Disk));
     }

@@ -41,7 +41,7 @@ mod tests {
     }
 
     #[test]
-    fn a_minority_does_not() {
+    fn a_minority_of_clocks_gives_no_time() {
         assert_eq!(majority_time(&[], 1), None);
         assert_eq!(majority_time(&[0], 2), None);
         assert_eq!(majority_time(&[0, DAY], 3), None);

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 /// different causes, the status shows the first one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Cause {
+pub enum UnreachableCause {
     /// The process belongs to no cluster, because its data directory is empty.
     NoCluster,
     /// The process belongs to a different cluster.
@@ -49,25 +49,25 @@ pub enum Cause {
     Unknown,
 }
 
-impl Cause {
+impl UnreachableCause {
     /// Returns whether the node is running, and a correction of settings or certificates brings it
     /// back. Such a node should be neither removed nor recovered from.
     pub fn is_misconfiguration(self) -> bool {
         matches!(
             self,
-            Cause::WrongSecret
-                | Cause::IncompatibleRelease
-                | Cause::TlsMismatch
-                | Cause::CertificateExpired
-                | Cause::CertificateRejected
-                | Cause::ObserverCertificateExpired
-                | Cause::ObserverCertificateRejected
+            UnreachableCause::WrongSecret
+                | UnreachableCause::IncompatibleRelease
+                | UnreachableCause::TlsMismatch
+                | UnreachableCause::CertificateExpired
+                | UnreachableCause::CertificateRejected
+                | UnreachableCause::ObserverCertificateExpired
+                | UnreachableCause::ObserverCertificateRejected
         )
     }
 }
 
 /// Writes the name that the cause has in JSON and in the labels of metrics.
-impl fmt::Display for Cause {
+impl fmt::Display for UnreachableCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.serialize(f)
     }
@@ -77,7 +77,7 @@ impl fmt::Display for Cause {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Diagnosis {
     pub node: u64,
-    pub cause: Cause,
+    pub cause: UnreachableCause,
     /// The node that made the connection attempt.
     pub observer: u64,
 }

@@ -24,11 +24,11 @@ const TAG_BITS: u8 = ValueTag::MAX << TAG_SHIFT;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed effects")]
-pub struct Malformed;
+pub struct MalformedEffects;
 
-impl From<TryGetError> for Malformed {
-    fn from(_: TryGetError) -> Malformed {
-        Malformed
+impl From<TryGetError> for MalformedEffects {
+    fn from(_: TryGetError) -> MalformedEffects {
+        MalformedEffects
     }
 }
 
@@ -78,8 +78,8 @@ fn length32(bytes: &[u8]) -> u32 {
 /// Decodes a batch of writes.
 ///
 /// # Errors
-/// Returns [`Malformed`] if the input is truncated or is not a valid encoding.
-pub fn decode(bytes: &[u8]) -> Result<WriteBatch, Malformed> {
+/// Returns [`MalformedEffects`] if the input is truncated or is not a valid encoding.
+pub fn decode(bytes: &[u8]) -> Result<WriteBatch, MalformedEffects> {
     let mut batch = WriteBatch::new();
     let mut rest = bytes;
     while !rest.is_empty() {
@@ -90,33 +90,33 @@ pub fn decode(bytes: &[u8]) -> Result<WriteBatch, Malformed> {
         if first & IN_KEYSPACE != 0 {
             keyspace = KeyspaceNumber(rest.try_get_u16_le()?);
             if keyspace == KeyspaceNumber::DEFAULT {
-                return Err(Malformed);
+                return Err(MalformedEffects);
             }
         }
         batch.in_keyspace(keyspace);
         let key_length = rest.try_get_u32_le()? as usize;
         if key_length > MAX_KEY_LENGTH {
-            return Err(Malformed);
+            return Err(MalformedEffects);
         }
         if kind == REMOVE {
             if tag != ValueTag::PLAIN {
-                return Err(Malformed);
+                return Err(MalformedEffects);
             }
-            let key = rest.split_off(..key_length).ok_or(Malformed)?;
+            let key = rest.split_off(..key_length).ok_or(MalformedEffects)?;
             batch.push(key, Effect::Remove);
             continue;
         }
         let value_length = rest.try_get_u32_le()? as usize;
         if value_length > MAX_VALUE_LENGTH {
-            return Err(Malformed);
+            return Err(MalformedEffects);
         }
         let expires_at = match kind {
             SET => None,
             SET_EXPIRING => Some(UnixMillis(rest.try_get_u64_le()?)),
-            _ => return Err(Malformed),
+            _ => return Err(MalformedEffects),
         };
-        let key = rest.split_off(..key_length).ok_or(Malformed)?;
-        let value = rest.split_off(..value_length).ok_or(Malformed)?;
+        let key = rest.split_off(..key_length).ok_or(MalformedEffects)?;
+        let value = rest.split_off(..value_length).ok_or(MalformedEffects)?;
         batch.push(key, Effect::Set { value, tag, expires_at });
     }
     Ok(batch)

@@ -104,25 +104,27 @@ pub use error::{Error, Result};
 pub use mode::{Mode, group_name};
 pub use network::network_of;
 pub use node::{Address, ClusterId, Incarnation, Node, NodeId, NodeName, NodeSet, NodeState, Zone};
-pub use placement::weights::Quantity;
+pub use placement::weights::BalanceMetric;
 pub use placement::{
-    LeaderChoice, check_drain, group_size, keeps_place, next_transfer, spread_leaders, wanted,
-    wanted_width,
+    LeaderChoice, balance_leaders, check_drain, desired_placement, desired_shard_width, group_size,
+    is_retained_as_voter, next_transfer,
 };
 pub use position::Position;
 pub use reconcile::{
-    Limits, Membership, Observed, Reachability, ShardObservation, Step, next_step,
+    Membership, ObservedCluster, Reachability, ReconcileLimits, ReconcileStep, ShardObservation,
+    next_step,
 };
-pub use redis_view::{Endpoint, Outage, RedisView, ShardEntry, SlotsEntry};
+pub use redis_view::{NodeEndpoint, Outage, RedisView, ShardEntry, SlotsEntry};
 pub use shard_map::{ShardMap, Sharding};
 pub use shard_slots::ShardSlots;
 pub use shards::{META_GROUP, Route, ShardCount, ShardId};
 pub use slot::{Slot, hash_tag};
 pub use slot_owners::{Slots, slots_of};
-pub use start::Start;
+pub use start::StartupMode;
 pub use topology::{
-    Applied, Change, Corruption, Epoch, MAX_NODES, MAX_SETTING_NAME, MAX_SETTING_VALUE,
-    MAX_SETTINGS, MAX_VOTERS, Move, NewNode, Replicas, ReplicationFactor, Topology,
+    ApplyOutcome, CorruptionState, Epoch, MAX_NODES, MAX_SETTING_NAME, MAX_SETTING_VALUE,
+    MAX_SETTINGS, MAX_VOTERS, NewNode, ReplicaMove, Replicas, ReplicationFactor, Topology,
+    TopologyChange,
 };
-pub use usage::{Measure, SplitLimits, Usage, UsageHistory, Usages};
+pub use usage::{Measurement, SplitLimits, Usage, UsageHistory, Usages};
 pub use version::ClusterVersion;

@@ -5,14 +5,14 @@
 //! and they omit the routine events of the meta group, such as its elections.
 //!
 //! Code that has a topology takes the mode from there. Log lines and error texts are often written far from any
-//! topology, so they use [`Mode::of_process`], which the server program sets together with its log.
+//! topology, so they use [`Mode::for_current_process`], which the server program sets together with its log.
 
 use std::sync::OnceLock;
 
 use serde::{Deserialize, Serialize};
 
 use crate::shards::{META_GROUP, ShardId};
-use crate::topology::Change;
+use crate::topology::TopologyChange;
 
 static MODE_OF_PROCESS: OnceLock<Mode> = OnceLock::new();
 
@@ -33,11 +33,11 @@ pub enum Mode {
 impl Mode {
     /// Returns the mode that determines the wording of this process's logs and errors. Defaults to
     /// `Sharded`.
-    pub fn of_process() -> Mode {
+    pub fn for_current_process() -> Mode {
         MODE_OF_PROCESS.get().copied().unwrap_or_default()
     }
 
-    /// Sets the result of [`of_process`](Mode::of_process). Only the first call has an effect.
+    /// Sets the result of [`for_current_process`](Mode::for_current_process). Only the first call has an effect.
     pub fn set_for_process(self) {
         MODE_OF_PROCESS.get_or_init(|| self);
     }
@@ -51,7 +51,7 @@ impl Mode {
     }
 
     /// Returns the name of a group in a message for operators.
-    pub fn name(self, shard: ShardId) -> String {
+    pub fn group_display_name(self, shard: ShardId) -> String {
         match (self, shard) {
             (Mode::Sharded, _) => format!("shard {shard}"),
             (Mode::Replicated, META_GROUP) => "the member list".to_owned(),
@@ -60,20 +60,20 @@ impl Mode {
     }
 
     /// Returns whether operators see the leader, the replicas and the routine events of a group.
-    pub fn shows(self, shard: ShardId) -> bool {
+    pub fn is_group_visible(self, shard: ShardId) -> bool {
         self == Mode::Sharded || shard != META_GROUP
     }
 
     /// Returns the topology change that switches a cluster to this mode.
-    pub fn change(self) -> Change {
+    pub fn to_topology_change(self) -> TopologyChange {
         let value = (self == Mode::Replicated).then(|| "yes".to_owned());
-        Change::SetSetting { name: REPLICATED_SETTING.to_owned(), value }
+        TopologyChange::SetSetting { name: REPLICATED_SETTING.to_owned(), value }
     }
 }
 
-/// Returns the [name](Mode::name) of a group in the log and the errors of this process.
+/// Returns the [name](Mode::group_display_name) of a group in the log and the errors of this process.
 pub fn group_name(shard: ShardId) -> String {
-    Mode::of_process().name(shard)
+    Mode::for_current_process().group_display_name(shard)
 }
 
 /// Logs a `tracing` event about a group, as in `log_group!(WARN, shard, %error, "replica not opened")`.
@@ -85,15 +85,15 @@ macro_rules! log_group {
     ($level:ident, $shard:expr, $($event:tt)+) => {{
         use ::tracing::{Level, event};
         let shard: $crate::ShardId = $shard;
-        let mode = $crate::Mode::of_process();
+        let mode = $crate::Mode::for_current_process();
         if mode == $crate::Mode::Sharded {
             event!(Level::$level, %shard, $($event)+)
-        } else if mode.shows(shard) {
+        } else if mode.is_group_visible(shard) {
             event!(Level::$level, $($event)+)
         } else if matches!(Level::$level, Level::INFO) {
-            event!(Level::DEBUG, about = mode.name(shard), $($event)+)
+            event!(Level::DEBUG, about = mode.group_display_name(shard), $($event)+)
         } else {
-            event!(Level::$level, about = mode.name(shard), $($event)+)
+            event!(Level::$level, about = mode.group_display_name(shard), $($event)+)
         }
     }};
 }

@@ -78,14 +78,14 @@ pub struct NodeName([u8; 20]);
 
 impl Node {
     /// Returns whether the node is in `zone`. Always returns `false` if `zone` is `None`.
-    pub(crate) fn is_in(&self, zone: Option<&Zone>) -> bool {
+    pub(crate) fn is_in_zone(&self, zone: Option<&Zone>) -> bool {
         zone.is_some() && self.zone.as_ref() == zone
     }
 }
 
 impl NodeState {
     /// Returns whether a node may transition from this state to `to`.
-    pub fn may_become(self, to: NodeState) -> bool {
+    pub fn can_transition_to(self, to: NodeState) -> bool {
         use NodeState::*;
         matches!(
             (self, to),
@@ -176,7 +176,7 @@ impl Zone {
 
 impl NodeName {
     /// Derives a node's name from the cluster and node ids. The name is unique within the cluster.
-    pub fn of(cluster: ClusterId, node: NodeId) -> NodeName {
+    pub fn from_ids(cluster: ClusterId, node: NodeId) -> NodeName {
         // `mix` is a bijection, so the first eight bytes alone guarantee uniqueness.
         let first = mix(node.0 ^ mix(cluster.0));
         let second = mix(first ^ cluster.0);
@@ -281,7 +281,7 @@ mod tests {
     /// Clients cache node names, so their derivation must never change.
     #[test]
     fn names_never_change() {
-        let name = |cluster, node| NodeName::of(ClusterId(cluster), NodeId(node)).to_string();
+        let name = |cluster, node| NodeName::from_ids(ClusterId(cluster), NodeId(node)).to_string();
         assert_eq!(name(1, 1), "e9fd6049d65af21e7095beebd76575e4e22af074");
         assert_eq!(name(1, 2), "bcd9dbb49673066bb815246f417cade230c9db8f");
     }
@@ -291,7 +291,7 @@ mod tests {
         let mut names = BTreeSet::new();
         for cluster in [0, 1, u64::MAX] {
             for node in 0..1000 {
-                assert!(names.insert(NodeName::of(ClusterId(cluster), NodeId(node))));
+                assert!(names.insert(NodeName::from_ids(ClusterId(cluster), NodeId(node))));
             }
         }
     }
@@ -300,10 +300,10 @@ mod tests {
     fn a_gone_node_may_only_become_active() {
         use NodeState::*;
         for state in [Joining, Active, Draining, Gone] {
-            assert_eq!(Gone.may_become(state), state == Active);
-            assert!(!state.may_become(Joining));
-            assert_eq!(state.may_become(Gone), state != Gone);
+            assert_eq!(Gone.can_transition_to(state), state == Active);
+            assert!(!state.can_transition_to(Joining));
+            assert_eq!(state.can_transition_to(Gone), state != Gone);
         }
-        assert!(Draining.may_become(Active) && Active.may_become(Draining));
+        assert!(Draining.can_transition_to(Active) && Active.can_transition_to(Draining));
     }
 }

@@ -23,7 +23,7 @@ impl Position {
         Some(Position { time: time.parse().ok()?, number: number.parse().ok()? })
     }
 
-    pub fn is_moment(self) -> bool {
+    pub fn is_timestamp_only(self) -> bool {
         self.number == 0
     }
 

@@ -48,11 +48,11 @@ pub enum Outage {
 pub struct SlotsEntry<'v> {
     pub slots: RangeInclusive<u16>,
     /// The leader for these slots or, if none is known, a likely successor.
-    pub master: Endpoint<'v>,
+    pub master: NodeEndpoint<'v>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Endpoint<'v> {
+pub struct NodeEndpoint<'v> {
     pub id: NodeId,
     pub name: NodeName,
     pub host: &'v str,
@@ -63,7 +63,7 @@ pub struct Endpoint<'v> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardEntry<'v> {
     pub slots: Vec<RangeInclusive<u16>>,
-    pub master: Endpoint<'v>,
+    pub master: NodeEndpoint<'v>,
     pub is_reachable: bool,
 }
 
@@ -142,7 +142,7 @@ impl<'v> RedisView<'v> {
 
     /// Formats one line of `CLUSTER NODES`, without a trailing newline.
     fn line(&self, entry: &ShardEntry<'_>) -> Option<String> {
-        let Endpoint { id, name, .. } = entry.master;
+        let NodeEndpoint { id, name, .. } = entry.master;
         let node = self.topology.node(id)?;
         let range = |slots: &RangeInclusive<u16>| match (slots.start(), slots.end()) {
             (start, end) if start == end => format!(" {start}"),
@@ -176,10 +176,10 @@ impl<'v> RedisView<'v> {
         leader.or_else(|| voters().find(|&id| self.is_reachable(id))).or_else(|| voters().next())
     }
 
-    fn endpoint(&self, id: NodeId) -> Option<Endpoint<'v>> {
+    fn endpoint(&self, id: NodeId) -> Option<NodeEndpoint<'v>> {
         let node = self.topology.node(id)?;
-        let name = NodeName::of(self.topology.cluster(), id);
-        Some(Endpoint { id, name, host: node.client.host(), port: node.client.port() })
+        let name = NodeName::from_ids(self.topology.cluster(), id);
+        Some(NodeEndpoint { id, name, host: node.client.host(), port: node.client.port() })
     }
 
     fn is_reachable(&self, id: NodeId) -> bool {

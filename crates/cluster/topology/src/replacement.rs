@@ -2,7 +2,7 @@
 //! the [replacement marker](crate::reserved::REPLACEMENT).
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Phase {
+pub enum ReplacementPhase {
     /// The staged databases are being emptied.
     Preparing,
     /// The new data is being loaded into the staged databases.
@@ -15,28 +15,33 @@ pub enum Phase {
     Discarding,
 }
 
-impl Phase {
-    pub const ALL: [Phase; 5] =
-        [Phase::Preparing, Phase::Staging, Phase::Removing, Phase::Moving, Phase::Discarding];
+impl ReplacementPhase {
+    pub const ALL: [ReplacementPhase; 5] = [
+        ReplacementPhase::Preparing,
+        ReplacementPhase::Staging,
+        ReplacementPhase::Removing,
+        ReplacementPhase::Moving,
+        ReplacementPhase::Discarding,
+    ];
 
-    pub fn of_mark(mark: &[u8]) -> Option<Phase> {
+    pub fn from_marker(mark: &[u8]) -> Option<ReplacementPhase> {
         let word = mark.split(|byte| *byte == b' ').next()?;
-        Phase::ALL.into_iter().find(|phase| phase.word().as_bytes() == word)
+        ReplacementPhase::ALL.into_iter().find(|phase| phase.as_str().as_bytes() == word)
     }
 
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
-            Phase::Preparing => "preparing",
-            Phase::Staging => "staging",
-            Phase::Removing => "removing",
-            Phase::Moving => "moving",
-            Phase::Discarding => "discarding",
+            ReplacementPhase::Preparing => "preparing",
+            ReplacementPhase::Staging => "staging",
+            ReplacementPhase::Removing => "removing",
+            ReplacementPhase::Moving => "moving",
+            ReplacementPhase::Discarding => "discarding",
         }
     }
 
     /// Returns whether the replacement has committed but not finished, so that the live databases
     /// hold neither the complete old data nor the complete new data.
     pub fn is_committed(self) -> bool {
-        matches!(self, Phase::Removing | Phase::Moving)
+        matches!(self, ReplacementPhase::Removing | ReplacementPhase::Moving)
     }
 }

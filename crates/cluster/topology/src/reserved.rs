@@ -79,7 +79,7 @@ pub fn keys_of(shard: ShardId) -> [Vec<u8>; 5] {
 
 /// Returns the key that records the end of a shard's change stream, which is also the prefix of the
 /// stream's records. Deleting this key tells consumers that changes are missing.
-pub fn changes_head(shard: ShardId) -> Vec<u8> {
+pub fn change_stream_head_key(shard: ShardId) -> Vec<u8> {
     [CHANGES, &shard.0.to_be_bytes()].concat()
 }
 

@@ -17,7 +17,7 @@ use crate::effects;
 const HEADER: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Malformed {
+pub enum MalformedPayload {
     #[error("the block is truncated")]
     Length,
     #[error("the checksum of the block does not match")]
@@ -41,24 +41,26 @@ fn encode<'o>(operations: impl Iterator<Item = Operation<'o>>) -> Vec<u8> {
 const VALUE_MAGIC: &[u8] = b"aryavarth\0";
 
 /// Wraps a stored value in a native `RESTORE` payload. The key's expiry is not included.
-pub fn seal_value(key: &[u8], value: &[u8], tag: ValueTag) -> Vec<u8> {
+pub fn encode_restore_payload(key: &[u8], value: &[u8], tag: ValueTag) -> Vec<u8> {
     let effect = Effect::Set { value, tag, expires_at: None };
     let operation = Operation { keyspace: KeyspaceNumber::DEFAULT, key, effect };
     [VALUE_MAGIC, &encode(std::iter::once(operation))].concat()
 }
 
 /// Extracts the tag and value from a payload. Returns `None` if the payload was not produced by
-/// [`seal_value`].
+/// [`encode_restore_payload`].
 ///
 /// # Errors
-/// Returns [`Malformed`] if the payload has the magic prefix but is truncated or corrupt.
-pub fn open_value(payload: &[u8]) -> Option<Result<(ValueTag, Vec<u8>), Malformed>> {
+/// Returns [`MalformedPayload`] if the payload has the magic prefix but is truncated or corrupt.
+pub fn decode_restore_payload(
+    payload: &[u8],
+) -> Option<Result<(ValueTag, Vec<u8>), MalformedPayload>> {
     let batch = decode(payload.strip_prefix(VALUE_MAGIC)?);
     Some(batch.and_then(|batch| {
         let first = batch.operations().next().map(|operation| operation.effect);
         match first {
             Some(Effect::Set { value, tag, .. }) if batch.len() == 1 => Ok((tag, value.to_vec())),
-            _ => Err(Malformed::Effects),
+            _ => Err(MalformedPayload::Effects),
         }
     }))
 }
@@ -71,16 +73,16 @@ fn length(header: [u8; HEADER]) -> u32 {
 /// Verifies and decodes a block, which must include its header.
 ///
 /// # Errors
-/// Returns [`Malformed`] if the length, checksum or contents are invalid.
-fn decode(block: &[u8]) -> Result<WriteBatch, Malformed> {
-    let (header, effects) = block.split_first_chunk::<HEADER>().ok_or(Malformed::Length)?;
+/// Returns [`MalformedPayload`] if the length, checksum or contents are invalid.
+fn decode(block: &[u8]) -> Result<WriteBatch, MalformedPayload> {
+    let (header, effects) = block.split_first_chunk::<HEADER>().ok_or(MalformedPayload::Length)?;
     if usize::try_from(length(*header)) != Ok(effects.len()) {
-        return Err(Malformed::Length);
+        return Err(MalformedPayload::Length);
     }
     if header[4..] != crc32c::crc32c(effects).to_le_bytes() {
-        return Err(Malformed::Checksum);
+        return Err(MalformedPayload::Checksum);
     }
-    effects::decode(effects).map_err(|effects::Malformed| Malformed::Effects)
+    effects::decode(effects).map_err(|effects::MalformedEffects| MalformedPayload::Effects)
 }
 
 #[cfg(test)]
@@ -90,11 +92,11 @@ mod tests {
     #[test]
     fn a_sealed_value_is_opened() {
         let tag = ValueTag::new(4);
-        let payload = seal_value(b"key", b"value", tag);
-        assert_eq!(open_value(&payload), Some(Ok((tag, b"value".to_vec()))));
-        assert_eq!(open_value(b"\0\x01a"), None);
-        let cut = open_value(&payload[..payload.len() - 1]);
-        assert_eq!(cut, Some(Err(Malformed::Length)));
+        let payload = encode_restore_payload(b"key", b"value", tag);
+        assert_eq!(decode_restore_payload(&payload), Some(Ok((tag, b"value".to_vec()))));
+        assert_eq!(decode_restore_payload(b"\0\x01a"), None);
+        let cut = decode_restore_payload(&payload[..payload.len() - 1]);
+        assert_eq!(cut, Some(Err(MalformedPayload::Length)));
     }
 
     #[test]

@@ -47,18 +47,18 @@ impl Sharding {
     pub const DEFAULT: Sharding = Sharding::Growing(ShardCount::MAX);
 
     /// Returns the maximum number of shards.
-    pub fn most(self) -> ShardCount {
+    pub fn max_shards(self) -> ShardCount {
         match self {
             Sharding::Fixed(count) | Sharding::Growing(count) => count,
         }
     }
 
     /// Returns the initial shard map for a new cluster.
-    pub fn first(self) -> ShardMap {
+    pub fn initial_map(self) -> ShardMap {
         let mut map = ShardMap { sharding: self, open: [0; WORDS] };
         match self {
-            Sharding::Fixed(count) => count.shards().for_each(|shard| _ = map.open(shard)),
-            Sharding::Growing(_) => _ = map.open(ShardId(1)),
+            Sharding::Fixed(count) => count.shards().for_each(|shard| _ = map.add_shard(shard)),
+            Sharding::Growing(_) => _ = map.add_shard(ShardId(1)),
         }
         map
     }
@@ -66,8 +66,8 @@ impl Sharding {
 
 impl ShardMap {
     /// Returns the maximum number of shards.
-    pub fn most(&self) -> ShardCount {
-        self.sharding.most()
+    pub fn max_shards(&self) -> ShardCount {
+        self.sharding.max_shards()
     }
 
     pub fn sharding(&self) -> Sharding {
@@ -79,17 +79,17 @@ impl ShardMap {
     ///
     /// # Panics
     /// Panics if the shard number is not between 1 and the maximum.
-    pub fn open(&mut self, shard: ShardId) -> bool {
-        assert!((1..=self.most().get()).contains(&shard.0), "there is no shard {shard}");
-        let (word, bit) = place(shard);
+    pub fn add_shard(&mut self, shard: ShardId) -> bool {
+        assert!((1..=self.max_shards().get()).contains(&shard.0), "there is no shard {shard}");
+        let (word, bit) = bit_position(shard);
         let was_closed = self.open[word] & bit == 0;
         self.open[word] |= bit;
         was_closed
     }
 
-    pub fn is_open(&self, shard: ShardId) -> bool {
-        let (word, bit) = place(shard);
-        (1..=self.most().get()).contains(&shard.0) && self.open[word] & bit != 0
+    pub fn has_shard(&self, shard: ShardId) -> bool {
+        let (word, bit) = bit_position(shard);
+        (1..=self.max_shards().get()).contains(&shard.0) && self.open[word] & bit != 0
     }
 
     pub fn count(&self) -> usize {
@@ -104,7 +104,7 @@ impl ShardMap {
 
     /// Returns the next existing shard after `shard`.
     fn after(&self, shard: ShardId) -> Option<ShardId> {
-        let (mut word, bit) = place(shard);
+        let (mut word, bit) = bit_position(shard);
         let mut bits = self.open[word] & !(bit | (bit - 1));
         while bits == 0 {
             word += 1;
@@ -119,7 +119,7 @@ impl ShardMap {
     }
 
     pub fn shard_of(&self, slot: Slot) -> ShardId {
-        let (mut word, bit) = place(self.most().range_of(slot));
+        let (mut word, bit) = bit_position(self.max_shards().range_of(slot));
         let mut bits = self.open[word] & (bit | (bit - 1));
         // The loop terminates because shard 1 always exists.
         while bits == 0 {
@@ -132,32 +132,35 @@ impl ShardMap {
     /// Returns the slots that a shard owns, or `None` for the meta group and for shards that do not
     /// exist.
     pub fn slots_of(&self, shard: ShardId) -> Option<RangeInclusive<u16>> {
-        let last = self.numbers_of(shard)?.next_back()?;
-        Some(*self.most().slots_of_range(shard)?.start()..=*self.most().slots_of_range(last)?.end())
+        let last = self.range_numbers(shard)?.next_back()?;
+        Some(
+            *self.max_shards().slots_of_range(shard)?.start()
+                ..=*self.max_shards().slots_of_range(last)?.end(),
+        )
     }
 
     /// Iterates over the numbers of the slot ranges that a shard owns, starting with the shard's
     /// own number.
-    pub fn numbers_of(
+    pub fn range_numbers(
         &self,
         shard: ShardId,
     ) -> Option<impl DoubleEndedIterator<Item = ShardId> + ExactSizeIterator + use<>> {
-        if !self.is_open(shard) {
+        if !self.has_shard(shard) {
             return None;
         }
-        let end = self.after(shard).map_or(self.most().get() + 1, |next| next.0);
+        let end = self.after(shard).map_or(self.max_shards().get() + 1, |next| next.0);
         Some((shard.0..end).map(ShardId))
     }
 
     /// Returns the number of slot ranges that a shard owns, or 0 for the meta group and for shards
     /// that do not exist.
-    pub fn width(&self, shard: ShardId) -> u16 {
-        self.numbers_of(shard).map_or(0, |numbers| numbers.len() as u16)
+    pub fn range_count(&self, shard: ShardId) -> u16 {
+        self.range_numbers(shard).map_or(0, |numbers| numbers.len() as u16)
     }
 
     /// Determines which shard executes a command that accesses `keys`.
     pub fn route<'k>(&self, keys: impl IntoIterator<Item = &'k [u8]>) -> Route {
-        let mut slots = keys.into_iter().map(Slot::of);
+        let mut slots = keys.into_iter().map(Slot::for_key);
         let Some(slot) = slots.next() else { return Route::NoKeys };
         match slots.all(|other| other == slot) {
             true => Route::Shard(self.shard_of(slot), slot),
@@ -168,19 +171,19 @@ impl ShardMap {
 
 impl From<Sharding> for ShardMap {
     fn from(sharding: Sharding) -> ShardMap {
-        sharding.first()
+        sharding.initial_map()
     }
 }
 
 impl From<ShardCount> for ShardMap {
     fn from(count: ShardCount) -> ShardMap {
-        Sharding::Fixed(count).first()
+        Sharding::Fixed(count).initial_map()
     }
 }
 
 impl fmt::Debug for ShardMap {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "of {}: ", self.most())?;
+        write!(f, "of {}: ", self.max_shards())?;
         f.debug_set().entries(self.shards().map(|shard| shard.0)).finish()
     }
 }
@@ -189,7 +192,7 @@ fn shard_at(word: usize, bit: u32) -> ShardId {
     ShardId((word as u32 * u64::BITS + bit + 1) as u16)
 }
 
-fn place(shard: ShardId) -> (usize, u64) {
+fn bit_position(shard: ShardId) -> (usize, u64) {
     let index = usize::from(shard.0.wrapping_sub(1)) % (WORDS * u64::BITS as usize);
     (index / u64::BITS as usize, 1 << (index % u64::BITS as usize))
 }
@@ -199,8 +202,8 @@ mod tests {
     use super::*;
 
     fn growing(most: u16, opened: &[u16]) -> ShardMap {
-        let mut map = Sharding::Growing(ShardCount::new(most).unwrap()).first();
-        opened.iter().for_each(|number| assert!(map.open(ShardId(*number))));
+        let mut map = Sharding::Growing(ShardCount::new(most).unwrap()).initial_map();
+        opened.iter().for_each(|number| assert!(map.add_shard(ShardId(*number))));
         map
     }
 
@@ -214,7 +217,7 @@ mod tests {
         for closed in [0, 2, 5, 7, 8, 9, 1024, u16::MAX] {
             assert_eq!(map.slots_of(ShardId(closed)), None, "{closed}");
         }
-        assert_eq!(map.numbers_of(ShardId(4)).unwrap().len(), 2);
+        assert_eq!(map.range_numbers(ShardId(4)).unwrap().len(), 2);
         assert_eq!(format!("{map:?}"), "of 8: {1, 4, 6}");
     }
 
@@ -248,7 +251,7 @@ mod tests {
     #[test]
     fn opening_an_open_shard_changes_nothing() {
         let mut map = growing(8, &[5]);
-        assert!(!map.open(ShardId(5)) && map.open(ShardId(2)));
+        assert!(!map.add_shard(ShardId(5)) && map.add_shard(ShardId(2)));
         assert_eq!(map.count(), 3);
     }
 
@@ -256,7 +259,7 @@ mod tests {
     fn keys_of_one_slot_have_one_route() {
         let map = growing(64, &[]);
         let route = |keys: &[&str]| map.route(keys.iter().map(|key| key.as_bytes()));
-        let slot = Slot::of(b"user");
+        let slot = Slot::for_key(b"user");
         assert_eq!(route(&[]), Route::NoKeys);
         assert_eq!(route(&["{user}.a", "{user}.b", "user"]), Route::Shard(ShardId(1), slot));
         // Keys in different slots are rejected even if one shard owns both slots.

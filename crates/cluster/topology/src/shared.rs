@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 /// [`SHARED_SETTING`](crate::reserved::SHARED_SETTING).
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Shared {
-    pub settings: BTreeMap<String, Entry<String>>,
+pub struct SharedConfig {
+    pub settings: BTreeMap<String, SharedEntry<String>>,
     /// Each user's rules in `ACL LIST` format with hashed passwords, or `None` if the user was
     /// deleted.
-    pub users: BTreeMap<String, Entry<Option<String>>>,
+    pub users: BTreeMap<String, SharedEntry<Option<String>>>,
     /// Allowlist of users that nodes may load from their local files without a cluster-wide entry,
     /// or `None` to allow all. When the list is set, deleted users need no tombstone entry.
     pub own_users: Option<BTreeSet<String>>,
@@ -23,7 +23,7 @@ pub struct Shared {
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Entry<T> {
+pub struct SharedEntry<T> {
     pub value: T,
     /// The topology epoch in which the value was set. Nodes reapply an entry whenever its epoch
     /// changes, even if the value is the same, which discards local overrides.
@@ -37,7 +37,7 @@ pub struct Entry<T> {
 /// The settings and users currently in effect on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Profile {
+pub struct ConfigProfile {
     /// The node's values for those settings that can be set cluster-wide.
     pub settings: BTreeMap<String, String>,
     /// A hash of each user's rules. It is derived from passwords, so it must only be shared between
@@ -49,7 +49,7 @@ pub struct Profile {
 #[derive(Clone, Debug)]
 pub struct ProfileGroup {
     pub nodes: Vec<u64>,
-    pub profile: Profile,
+    pub profile: ConfigProfile,
 }
 
 /// The section of `CLUSTER STATUS` that describes settings and users. It contains no secrets.
@@ -62,14 +62,14 @@ pub struct SharedStatus {
     pub users: Vec<String>,
     pub deleted_users: Vec<String>,
     /// Settings whose values differ between reachable nodes, or from the cluster-wide value.
-    pub differing_settings: BTreeMap<String, Vec<Variant>>,
+    pub differing_settings: BTreeMap<String, Vec<ConfigVariant>>,
     /// Users whose rules differ between reachable nodes, or from the cluster-wide rules.
-    pub differing_users: BTreeMap<String, Vec<Variant>>,
+    pub differing_users: BTreeMap<String, Vec<ConfigVariant>>,
 }
 
 /// One value of a setting or user that differs across the cluster, and the nodes that have it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Variant {
+pub struct ConfigVariant {
     /// The setting's value or, for a user, one of `cluster-wide rules`, `local rules` and `absent`.
     pub value: String,
     pub nodes: Vec<u64>,

@@ -27,7 +27,7 @@ impl Slot {
         (number < Slot::COUNT).then_some(Slot(number))
     }
 
-    pub fn of(key: &[u8]) -> Slot {
+    pub fn for_key(key: &[u8]) -> Slot {
         Slot(CRC.checksum(hash_tag(key)) % Slot::COUNT)
     }
 
@@ -62,7 +62,7 @@ mod tests {
     #[test]
     fn the_check_value_of_the_checksum() {
         assert_eq!(CRC.checksum(b"123456789"), 0x31C3);
-        assert_eq!(Slot::of(b"123456789"), Slot(12739));
+        assert_eq!(Slot::for_key(b"123456789"), Slot(12739));
     }
 
     /// The expected slots are what Redis returns for `CLUSTER KEYSLOT`.
@@ -82,7 +82,7 @@ mod tests {
             ("{", 4092),
             ("{}", 15257),
         ] {
-            assert_eq!(Slot::of(key.as_bytes()), Slot(slot), "{key:?}");
+            assert_eq!(Slot::for_key(key.as_bytes()), Slot(slot), "{key:?}");
         }
     }
 
@@ -116,7 +116,7 @@ mod tests {
             tag in "[^{}]{1,8}", before in "[^{}]{0,8}", after in "\\PC{0,8}",
         ) {
             let key = format!("{before}{{{tag}}}{after}");
-            prop_assert_eq!(Slot::of(key.as_bytes()), Slot::of(tag.as_bytes()));
+            prop_assert_eq!(Slot::for_key(key.as_bytes()), Slot::for_key(tag.as_bytes()));
         }
     }
 }

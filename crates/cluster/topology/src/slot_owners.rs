@@ -44,8 +44,8 @@ impl Slots {
     /// Sets the cluster's sharding scheme. Only the first call has an effect, because the scheme
     /// never changes.
     pub fn set_sharding(&self, sharding: Sharding) {
-        if self.most.set(sharding.most()).is_ok() {
-            let first = sharding.first();
+        if self.most.set(sharding.max_shards()).is_ok() {
+            let first = sharding.initial_map();
             *self.lock() = Some(first);
             first.shards().for_each(|shard| self.note_owner(&first, shard));
         }
@@ -58,7 +58,7 @@ impl Slots {
         let mut is_news = false;
         // Process the shards in reverse order, so that the owner of each slot is written only once.
         for shard in Vec::from_iter(shards).into_iter().rev() {
-            if (1..=map.most().get()).contains(&shard.0) && map.open(shard) {
+            if (1..=map.max_shards().get()).contains(&shard.0) && map.add_shard(shard) {
                 self.note_owner(map, shard);
                 // Increment the counter after updating the owners, so that a reader that saw the
                 // old count checks the owner again.
@@ -86,7 +86,7 @@ impl Slots {
 
     /// Whether a shard exists.
     pub fn is_open(&self, shard: ShardId) -> bool {
-        self.map().is_some_and(|map| map.is_open(shard))
+        self.map().is_some_and(|map| map.has_shard(shard))
     }
 
     /// Returns the shard that owns `slot`, or `None` if this node does not belong to a cluster yet.
@@ -118,8 +118,8 @@ pub fn slots_of(
     split_off: &BTreeSet<ShardId>,
 ) -> Option<RangeInclusive<u16>> {
     let now = slots.map().filter(|_| shard != META_GROUP)?;
-    let mut own = now.sharding().first();
-    [shard].iter().chain(split_off).for_each(|shard| _ = own.open(*shard));
+    let mut own = now.sharding().initial_map();
+    [shard].iter().chain(split_off).for_each(|shard| _ = own.add_shard(*shard));
     own.slots_of(shard)
 }
 

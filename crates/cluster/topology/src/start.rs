@@ -4,7 +4,7 @@ use crate::{ReplicationFactor, Sharding};
 
 /// How a node finds or creates its cluster at startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Start {
+pub enum StartupMode {
     /// Resume the membership recorded in the node's directory or, if there is none, wait for
     /// `CLUSTER MEET`.
     #[default]
@@ -30,13 +30,13 @@ pub enum Start {
     },
 }
 
-impl Start {
+impl StartupMode {
     /// Returns the peer addresses that the operator supplied for joining.
     pub fn contacts(&self) -> &[String] {
         match self {
-            Start::Resume | Start::Found { .. } => &[],
-            Start::Join { member } => std::slice::from_ref(member),
-            Start::Listed { nodes } => nodes,
+            StartupMode::Resume | StartupMode::Found { .. } => &[],
+            StartupMode::Join { member } => std::slice::from_ref(member),
+            StartupMode::Listed { nodes } => nodes,
         }
     }
 }

@@ -8,7 +8,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use crate::diagnosis::{Cause, Diagnosis};
+pub use crate::diagnosis::{Diagnosis, UnreachableCause};
 use crate::shared::SharedStatus;
 use crate::{ClusterVersion, Outage, ShardId};
 
@@ -16,7 +16,7 @@ use crate::{ClusterVersion, Outage, ShardId};
 /// node failure.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Condition {
+pub enum ClusterCondition {
     /// Every shard is available and fully replicated, and no replica is lagging. If any one node
     /// failed now, writes would resume within 5 seconds. Replica moves may be in progress.
     Ok,
@@ -27,12 +27,12 @@ pub enum Condition {
     Down,
 }
 
-impl fmt::Display for Condition {
+impl fmt::Display for ClusterCondition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Condition::Ok => "ok",
-            Condition::AtRisk => "at risk",
-            Condition::Down => "down",
+            ClusterCondition::Ok => "ok",
+            ClusterCondition::AtRisk => "at risk",
+            ClusterCondition::Down => "down",
         })
     }
 }
@@ -41,8 +41,8 @@ impl fmt::Display for Condition {
 /// second old.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Summary {
-    pub state: Condition,
+pub struct HealthSummary {
+    pub state: ClusterCondition,
     /// Number of shards with a replica move in progress.
     pub moves: usize,
     /// The cluster's current problems, most severe first.
@@ -58,7 +58,7 @@ pub struct Summary {
     pub unreachable: Vec<Diagnosis>,
 }
 
-impl fmt::Display for Summary {
+impl fmt::Display for HealthSummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.moves {
             0 => write!(f, "{}", self.state),
@@ -68,7 +68,7 @@ impl fmt::Display for Summary {
     }
 }
 
-impl Summary {
+impl HealthSummary {
     /// Returns the unavailable shards in the form needed for Redis Cluster replies.
     pub fn outages(&self) -> BTreeMap<ShardId, Outage> {
         let outage = |it: &ShardOutage| (ShardId(it.shard), Outage::from(it.reason));
@@ -118,13 +118,13 @@ pub struct ClusterStatus {
     /// The topology epoch, which increases with every change.
     pub epoch: u64,
     #[serde(flatten)]
-    pub summary: Summary,
+    pub summary: HealthSummary,
     #[serde(default)]
     pub mode: crate::Mode,
     pub cluster_version: ClusterVersion,
     /// The upgrade in progress, or `None` if no node runs a release with a newer cluster version.
     #[serde(default)]
-    pub upgrade: Option<Upgrade>,
+    pub upgrade: Option<UpgradeStatus>,
     pub replication_factor: u8,
     pub meta_leader: Option<u64>,
     /// The zone that is preferred for leaders.
@@ -153,7 +153,7 @@ impl ClusterStatus {
         let most = if active.is_multiple_of(2) { active.saturating_sub(1) } else { active };
         let is_made =
             |shard: &ShardStatus| shard.copies.live.len() >= shard.copies.wanted.min(most);
-        self.summary.state != Condition::Down
+        self.summary.state != ClusterCondition::Down
             && self.summary.moves == 0
             && self.shards.iter().all(is_made)
     }
@@ -162,7 +162,7 @@ impl ClusterStatus {
 /// The progress of a rolling upgrade that has not been finalized.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Upgrade {
+pub struct UpgradeStatus {
     /// The cluster version that finalizing the upgrade will enable.
     pub to: ClusterVersion,
     /// Nodes that run the new release.
@@ -177,17 +177,17 @@ pub struct Upgrade {
     pub due_in_seconds: Option<u64>,
 }
 
-impl Upgrade {
+impl UpgradeStatus {
     /// Returns what the operator must do before the upgrade can be finalized, or `None` if nothing
     /// blocks it.
-    pub fn obstacle(&self) -> Option<String> {
+    pub fn finalization_blocker(&self) -> Option<String> {
         let old = named(&self.not_upgraded).map(|nodes| format!("first upgrade {nodes}"));
         old.or(named(&self.unreachable)
             .map(|nodes| format!("first start or replace the unreachable {nodes}")))
     }
 }
 
-impl fmt::Display for Upgrade {
+impl fmt::Display for UpgradeStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "upgrade to cluster version {} not finalized: ", self.to)?;
         match named(&self.cannot_go_back) {
@@ -243,14 +243,14 @@ pub struct NodeStatus {
 
 /// The nodes that a group's current replica move is adding and removing.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Moving {
+pub struct MoveStatus {
     pub add: Vec<u64>,
     pub remove: Vec<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Missing {
+pub enum MissingReason {
     Unreachable,
     DiskFull,
     /// The node's store is corrupt.
@@ -269,43 +269,43 @@ pub enum Missing {
     Stopped,
 }
 
-impl Missing {
+impl MissingReason {
     /// Returns whether the replica is a voter that is still too far behind to stand in for another.
     pub fn is_catching_up(self) -> bool {
-        matches!(self, Missing::CatchingUp | Missing::Behind)
+        matches!(self, MissingReason::CatchingUp | MissingReason::Behind)
     }
 }
 
-impl fmt::Display for Missing {
+impl fmt::Display for MissingReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Missing::Unreachable => "unreachable",
-            Missing::DiskFull => "disk full",
-            Missing::Corrupt => "damaged",
-            Missing::Removed => "removed",
-            Missing::CatchingUp => "catching up",
-            Missing::Behind => "behind",
-            Missing::Silent => "silent",
-            Missing::Stopped => "stopped",
+            MissingReason::Unreachable => "unreachable",
+            MissingReason::DiskFull => "disk full",
+            MissingReason::Corrupt => "damaged",
+            MissingReason::Removed => "removed",
+            MissingReason::CatchingUp => "catching up",
+            MissingReason::Behind => "behind",
+            MissingReason::Silent => "silent",
+            MissingReason::Stopped => "stopped",
         })
     }
 }
 
 /// A replica that a shard should have but that is not currently healthy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MissingCopy {
+pub struct MissingReplica {
     pub node: u64,
-    pub reason: Missing,
+    pub reason: MissingReason,
     /// Seconds for which the replica has been missing or by which it lags, if known.
     pub seconds: Option<u64>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Copies {
+pub struct ReplicaSummary {
     pub wanted: usize,
     /// Nodes whose replicas are responsive, voting and caught up.
     pub live: Vec<u64>,
-    pub missing: Vec<MissingCopy>,
+    pub missing: Vec<MissingReplica>,
     /// Nodes whose failure would make the shard unavailable right now.
     pub stops_without: Vec<u64>,
 }
@@ -324,10 +324,10 @@ pub struct ShardStatus {
     pub commands_per_second: Option<u64>,
     pub leader: Option<u64>,
     pub term: Option<u64>,
-    pub copies: Copies,
+    pub copies: ReplicaSummary,
     pub voters: Vec<u64>,
     pub learners: Vec<u64>,
-    pub moving: Moving,
+    pub moving: MoveStatus,
     /// The node that an operator has pinned as leader, if any.
     pub pinned: Option<u64>,
     /// Index of the last entry in the leader's log.

@@ -21,7 +21,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
-use crate::topology::Change;
+use crate::topology::TopologyChange;
 
 /// The topology setting that stores the cluster version. If it is absent, the version is 1.
 pub(crate) const VERSION_SETTING: &str = "cluster-version";
@@ -43,7 +43,7 @@ impl ClusterVersion {
     /// # Errors
     /// Returns [`Error::ReleaseTooOld`] if the release is older than the cluster, or
     /// [`Error::ReleaseTooNew`] if it is more than one version ahead.
-    pub fn check_runs_in(self, cluster: ClusterVersion) -> Result<()> {
+    pub fn check_compatible_with(self, cluster: ClusterVersion) -> Result<()> {
         match self {
             release if release < cluster => Err(Error::ReleaseTooOld { release, cluster }),
             release if release > cluster.next() => Err(Error::ReleaseTooNew { release, cluster }),
@@ -52,9 +52,9 @@ impl ClusterVersion {
     }
 
     /// Returns the topology change that sets the cluster to this version.
-    pub fn change(self) -> Change {
+    pub fn to_topology_change(self) -> TopologyChange {
         let value = (self > ClusterVersion::FIRST).then(|| self.to_string());
-        Change::SetSetting { name: VERSION_SETTING.to_owned(), value }
+        TopologyChange::SetSetting { name: VERSION_SETTING.to_owned(), value }
     }
 }
 
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn a_release_runs_in_clusters_of_its_own_version_and_of_the_one_before() {
-        let runs_in = |cluster| ClusterVersion(3).check_runs_in(ClusterVersion(cluster));
+        let runs_in = |cluster| ClusterVersion(3).check_compatible_with(ClusterVersion(cluster));
         assert!(matches!(runs_in(1), Err(Error::ReleaseTooNew { .. })));
         assert_eq!((runs_in(2), runs_in(3)), (Ok(()), Ok(())));
         assert!(matches!(runs_in(4), Err(Error::ReleaseTooOld { .. })));

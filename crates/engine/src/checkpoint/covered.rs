@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
-use super::{Checkpointer, Replay, SegmentRecord};
+use super::{CheckpointedSegment, Checkpointer, ReplayExtent};
 use crate::ids::{Location, Sequence};
-use crate::index::{Displaced, Entry, Index, TableNumber};
+use crate::index::{DisplacedEntry, Entry, Index, TableNumber};
 use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::catalog::Catalog;
-use crate::log::segment::{HEADER_LENGTH as HEADER, Usage};
+use crate::log::segment::{HEADER_LENGTH as HEADER, SegmentUsage};
 use crate::log::{Segment, Segments};
-use crate::manifest::Role;
+use crate::manifest::SegmentRole;
 use crate::reclaim::pin;
 
 /// The state of all segments and keyspaces when a checkpoint begins.
-pub(super) struct Covered<'a> {
+pub(super) struct CoveredSegments<'a> {
     segments: &'a Segments,
     /// Each keyspace, with the sequence number up to which it has been cleared. If a keyspace is
     /// cleared again while its tables are being copied, recovery ignores those tables. That is safe
@@ -23,11 +23,11 @@ pub(super) struct Covered<'a> {
     /// range that is removed later, because all valid records in that range follow the covered part
     /// of the log.
     pub(super) removals: u64,
-    before: Vec<(Arc<Segment>, SegmentRecord)>,
+    before: Vec<(Arc<Segment>, CheckpointedSegment)>,
 }
 
-impl Covered<'_> {
-    pub(super) fn now(checkpointer: &Checkpointer) -> Covered<'_> {
+impl CoveredSegments<'_> {
+    pub(super) fn capture(checkpointer: &Checkpointer) -> CoveredSegments<'_> {
         let Checkpointer { contents, replicas, log_end, .. } = checkpointer;
         let segments = &*contents.segments;
         // While this lock is held, no write is between its append and apply steps, so usage counts
@@ -35,54 +35,55 @@ impl Covered<'_> {
         let appender = log_end.lock();
         let keyspaces = contents.keyspaces.all().into_iter();
         let keyspaces = keyspaces.map(|keyspace| {
-            let removed = keyspace.removed();
+            let removed = keyspace.invalidated_up_to();
             (keyspace, removed)
         });
         let keyspaces = keyspaces.collect();
-        let removals = segments.keyspaces(Catalog::removals);
+        let removals = segments.keyspaces(Catalog::range_removal_count);
         let all = segments.all();
         // Ignore preallocated empty segments, because they contain no records that could follow a
         // pending entry.
-        let is_used =
-            |segment: &&Arc<Segment>| segment.role == Role::Log && segment.records_length() > 0;
+        let is_used = |segment: &&Arc<Segment>| {
+            segment.role == SegmentRole::Log && segment.records_length() > 0
+        };
         let newest = all.iter().filter(is_used).map(|log| log.id).max();
-        let gap = replicas.first_pending().filter(|pending| Some(*pending) != newest);
+        let gap = replicas.first_unapplied_segment().filter(|pending| Some(*pending) != newest);
         let before = all.into_iter().map(|segment| {
-            let whole = replicas.needs_whole(&segment);
-            let mut record = SegmentRecord {
+            let whole = replicas.needs_full_replay(&segment);
+            let mut record = CheckpointedSegment {
                 id: segment.id,
                 slot: segment.slot,
-                covered: segment.applied(),
-                replay: if whole { Replay::Whole } else { Replay::Rest },
+                covered: segment.applied_offset(),
+                replay: if whole { ReplayExtent::Whole } else { ReplayExtent::Rest },
                 synced: segment.synced(),
-                usage: segment.usage_with_originals(),
+                usage: segment.usage_with_copied_as_stale(),
             };
             match (segment.role, gap) {
                 // This segment will be replayed in full, which recomputes its usage.
-                (Role::Log, Some(gap)) if segment.id > gap => {
-                    (record.covered, record.usage) = (HEADER, Usage::default());
+                (SegmentRole::Log, Some(gap)) if segment.id > gap => {
+                    (record.covered, record.usage) = (HEADER, SegmentUsage::default());
                 }
                 // Survivor segments must be read in full, because they may shadow replayed records.
                 // Any of their keys that the checkpoint lacks were removed before the gap. This
                 // applies even to segments created before the gap: a tombstone may have been copied
                 // there while the entry was applied, and a restart may have made the entry pending
                 // again.
-                (Role::Survivors, Some(_)) => record.replay = Replay::Whole,
+                (SegmentRole::Survivors, Some(_)) => record.replay = ReplayExtent::Whole,
                 _ => {}
             }
             (segment, record)
         });
         let before = before.collect();
         drop(appender);
-        Covered { segments, keyspaces, removals, before }
+        CoveredSegments { segments, keyspaces, removals, before }
     }
 
     /// Returns the regular and the displaced entries of `table` that belong in the checkpoint.
-    pub(super) fn entries(
+    pub(super) fn table_entries(
         &self,
         index: &Index,
         table: TableNumber,
-    ) -> (Vec<Entry>, Vec<Displaced>) {
+    ) -> (Vec<Entry>, Vec<DisplacedEntry>) {
         let (mut entries, mut displaced) = index.entries_with_displaced(table);
         entries.truncate(entries.len() - displaced.len());
         displaced.retain(|displaced| self.covers(displaced.entry.location()));
@@ -99,22 +100,22 @@ impl Covered<'_> {
 
     /// Returns the checkpoint metadata of all current segments. Segments that existed when the
     /// checkpoint began are described as of that time.
-    pub(super) fn records(&self) -> Vec<SegmentRecord> {
+    pub(super) fn segment_metadata(&self) -> Vec<CheckpointedSegment> {
         let old = self.before.iter();
         let mut records: Vec<_> = old
-            .map(|(segment, record)| SegmentRecord { synced: segment.synced(), ..*record })
+            .map(|(segment, record)| CheckpointedSegment { synced: segment.synced(), ..*record })
             .collect();
         for segment in self.segments.all() {
             if self.before.iter().any(|(old, _)| old.id == segment.id) {
                 continue;
             }
-            records.push(SegmentRecord {
+            records.push(CheckpointedSegment {
                 id: segment.id,
                 slot: segment.slot,
                 covered: HEADER,
-                replay: Replay::Whole,
+                replay: ReplayExtent::Whole,
                 synced: segment.synced(),
-                usage: Usage::default(),
+                usage: SegmentUsage::default(),
             });
         }
         records

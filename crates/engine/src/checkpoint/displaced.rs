@@ -6,15 +6,15 @@
 //!  | keyspace u16 | length of the key u32 | entry u64 | key |  … for each, then: | crc u32 |
 //! ```
 
-use super::load::{Places, located};
+use super::load::{SlotRemapping, remap_entry};
 use crate::ids::KeyspaceNumber;
-use crate::index::Displaced;
+use crate::index::DisplacedEntry;
 use crate::record::{u32_at, u64_at};
 
 /// Length in bytes of the fixed-size fields that precede the key.
 const FIXED_LENGTH: usize = 14;
 
-pub(super) fn encode(out: &mut Vec<u8>, keyspace: KeyspaceNumber, displaced: &Displaced) {
+pub(super) fn encode(out: &mut Vec<u8>, keyspace: KeyspaceNumber, displaced: &DisplacedEntry) {
     out.extend_from_slice(&keyspace.0.to_le_bytes());
     out.extend_from_slice(&(displaced.by.len() as u32).to_le_bytes());
     out.extend_from_slice(&displaced.entry.to_bits().to_le_bytes());
@@ -26,15 +26,15 @@ pub(super) fn encode(out: &mut Vec<u8>, keyspace: KeyspaceNumber, displaced: &Di
 pub(super) fn decode(
     mut bytes: &[u8],
     keyspace: KeyspaceNumber,
-    places: &Places,
-) -> Option<Vec<Displaced>> {
+    places: &SlotRemapping,
+) -> Option<Vec<DisplacedEntry>> {
     let mut all = Vec::new();
     while !bytes.is_empty() {
         let (fixed, rest) = bytes.split_at_checked(FIXED_LENGTH)?;
         let (key, rest) = rest.split_at_checked(u32_at(fixed, 2) as usize)?;
         if fixed[..2] == keyspace.0.to_le_bytes() {
-            let entry = located(u64_at(fixed, 6), places)?;
-            all.extend(entry.map(|entry| Displaced { entry, by: key.into() }));
+            let entry = remap_entry(u64_at(fixed, 6), places)?;
+            all.extend(entry.map(|entry| DisplacedEntry { entry, by: key.into() }));
         }
         bytes = rest;
     }

@@ -13,14 +13,14 @@
 use std::ops::Range;
 use std::path::Path;
 
-use super::load::{Places, located};
-use super::reader::Reader;
-use super::writer::Writer;
+use super::load::{SlotRemapping, remap_entry};
+use super::reader::CheckpointReader;
+use super::writer::CheckpointWriter;
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Location};
 use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::key_index::KeyIndex;
-use crate::ordered::{HEAD_WORDS, Head, Snapshot, StoredLeaf, Tree, WITH_HEADS};
+use crate::ordered::{EntryHead, HEAD_WORDS, Snapshot, StoredLeaf, Tree, WITH_HEADS};
 use crate::reclaim::pin;
 use crate::record::{u32_at, u64_at};
 use crate::throttle::Throttle;
@@ -31,16 +31,16 @@ const BLOCK: usize = 64 << 10;
 const LEAF_HEADER: usize = 6;
 
 /// A point-in-time snapshot of the index of an ordered keyspace.
-pub struct OrderedCopy<'a> {
+pub struct OrderedIndexSnapshot<'a> {
     keyspace: KeyspaceNumber,
     snapshot: Snapshot<'a>,
 }
 
-impl OrderedCopy<'_> {
+impl OrderedIndexSnapshot<'_> {
     /// Takes a snapshot of the keyspace's index, or returns `None` if the keyspace is hashed.
-    pub fn of(keyspace: &KeyspaceState) -> Option<OrderedCopy<'_>> {
+    pub fn of(keyspace: &KeyspaceState) -> Option<OrderedIndexSnapshot<'_>> {
         let KeyIndex::Ordered(tree) = &keyspace.index else { return None };
-        Some(OrderedCopy { keyspace: keyspace.number, snapshot: tree.snapshot() })
+        Some(OrderedIndexSnapshot { keyspace: keyspace.number, snapshot: tree.snapshot() })
     }
 
     /// Encodes one block of leaves starting at `rank`, and advances `rank` past them.
@@ -58,7 +58,7 @@ impl OrderedCopy<'_> {
         block
     }
 
-    /// Returns the number of bytes that [`write`](OrderedCopy::write) will produce.
+    /// Returns the number of bytes that [`write`](OrderedIndexSnapshot::write) will produce.
     pub fn length(&self) -> u64 {
         let mut rank = 0;
         let mut length = 0;
@@ -71,7 +71,7 @@ impl OrderedCopy<'_> {
         }
     }
 
-    pub fn write(&self, out: &mut Writer, throttle: &mut Throttle<'_>) -> Result<()> {
+    pub fn write(&self, out: &mut CheckpointWriter, throttle: &mut Throttle<'_>) -> Result<()> {
         let mut rank = 0;
         for number in 0.. {
             let leaves = self.block(&mut rank);
@@ -83,8 +83,8 @@ impl OrderedCopy<'_> {
             if leaves.is_empty() {
                 break;
             }
-            throttle.spend(block.len() as u64);
-            if throttle.is_due() {
+            throttle.record_work(block.len() as u64);
+            if throttle.should_pause() {
                 throttle.pause();
             }
         }
@@ -116,7 +116,7 @@ fn decode(bytes: &[u8]) -> Option<(StoredLeaf, &[u8])> {
     let (entries, rest) = rest.split_at_checked(usize::from(header[5] & !WITH_HEADS) * 8)?;
     let length = if header[5] & WITH_HEADS == 0 { 0 } else { entries.len() * HEAD_WORDS };
     let (heads, rest) = rest.split_at_checked(length)?;
-    let head = |bytes| Head(std::array::from_fn(|word| u64_at(bytes, 8 * word)));
+    let head = |bytes| EntryHead(std::array::from_fn(|word| u64_at(bytes, 8 * word)));
     let heads = heads.chunks_exact(8 * HEAD_WORDS).map(head).collect();
     let entries: Vec<u64> = entries.chunks_exact(8).map(|entry| u64_at(entry, 0)).collect();
     let leaf =
@@ -124,7 +124,7 @@ fn decode(bytes: &[u8]) -> Option<(StoredLeaf, &[u8])> {
     leaf.is_valid().then_some((leaf, rest))
 }
 
-impl Reader<'_> {
+impl CheckpointReader<'_> {
     /// Verifies all blocks of a keyspace and advances `at` past the last one. Returns the byte
     /// range of the leaves in each block.
     pub fn blocks(
@@ -136,10 +136,10 @@ impl Reader<'_> {
         let mut blocks = Vec::new();
         for number in 0.. {
             let start = *at + 4;
-            let end = start + u64::from(u32_at(self.part(all, *at, start)?, 0));
-            let checksum = checksum(keyspace, number, self.part(all, *at, end)?);
-            if checksum != u32_at(self.part(all, end, end + 4)?, 0) {
-                return Err(self.corrupt(*at, "the checksum of a block does not match"));
+            let end = start + u64::from(u32_at(self.checked_slice(all, *at, start)?, 0));
+            let checksum = checksum(keyspace, number, self.checked_slice(all, *at, end)?);
+            if checksum != u32_at(self.checked_slice(all, end, end + 4)?, 0) {
+                return Err(self.corruption_error(*at, "the checksum of a block does not match"));
             }
             *at = end + 4;
             if start == end {
@@ -153,10 +153,10 @@ impl Reader<'_> {
 
 /// Calls `take` for each leaf in a block, after dropping the entries whose records are outside the
 /// segments in `places`.
-fn each_leaf(
+fn for_each_leaf(
     file: &[u8],
     block: &Range<u64>,
-    places: &Places,
+    places: &SlotRemapping,
     path: &Path,
     mut take: impl FnMut(StoredLeaf),
 ) -> Result<()> {
@@ -167,7 +167,7 @@ fn each_leaf(
         rest = after;
         let mut entries = Vec::with_capacity(leaf.entries.len());
         for bits in leaf.entries {
-            let entry = located(bits, places).ok_or_else(invalid)?;
+            let entry = remap_entry(bits, places).ok_or_else(invalid)?;
             if entry.is_none() && !leaf.heads.is_empty() {
                 leaf.heads.remove(entries.len());
             }
@@ -184,14 +184,14 @@ pub fn restore(
     tree: &Tree,
     file: &[u8],
     blocks: &[Range<u64>],
-    places: &Places,
+    places: &SlotRemapping,
     path: &Path,
 ) -> Result<()> {
     let mut loader = tree.load();
     let mut last = None;
     for block in blocks {
         let mut is_in_order = true;
-        each_leaf(file, block, places, path, |leaf| {
+        for_each_leaf(file, block, places, path, |leaf| {
             is_in_order &= last.as_ref().is_none_or(|last| *last < leaf.separator);
             last = Some(leaf.separator.clone());
             if !leaf.entries.is_empty() && is_in_order {
@@ -211,9 +211,9 @@ pub fn restore(
 pub fn add_locations(
     file: &[u8],
     block: &Range<u64>,
-    places: &Places,
+    places: &SlotRemapping,
     path: &Path,
     found: &mut Vec<Location>,
 ) -> Result<()> {
-    each_leaf(file, block, places, path, |leaf| found.extend(leaf.locations()))
+    for_each_leaf(file, block, places, path, |leaf| found.extend(leaf.locations()))
 }

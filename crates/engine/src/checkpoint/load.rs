@@ -3,16 +3,16 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::reader::Reader;
-use super::{HEADER_LENGTH, SegmentRecord, displaced, leaves};
+use super::reader::CheckpointReader;
+use super::{CheckpointedSegment, HEADER_LENGTH, displaced, leaves};
 use crate::disk::{Access, Disk, DiskFile};
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Location, SegmentId, SegmentSlot, Sequence};
-use crate::index::{Displaced, Entry, HashSeed, Index, KeyHash, TableNumber};
+use crate::index::{DisplacedEntry, Entry, HashSeed, Index, KeyHash, TableNumber};
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::keyspaces::key_index::KeyIndex;
 use crate::keyspaces::{KeyspaceState, Keyspaces};
-use crate::names::{CHECKPOINT_MAGIC, CHECKPOINT_VERSION, Names};
+use crate::names::{CHECKPOINT_MAGIC, CHECKPOINT_VERSION, StorePaths};
 use crate::reclaim::pin;
 use crate::record::{u32_at, u64_at};
 
@@ -44,7 +44,7 @@ pub struct Checkpoint {
     displaced: std::ops::Range<u64>,
     /// Number of key ranges that had been removed when the checkpoint began.
     pub removals: u64,
-    pub segments: Vec<SegmentRecord>,
+    pub segments: Vec<CheckpointedSegment>,
     /// A lower bound on the sequence number of the next write.
     pub next_sequence: Sequence,
 }
@@ -55,29 +55,30 @@ impl Checkpoint {
     /// # Errors
     /// Returns [`Error::Corrupt`], [`Error::NewerFormat`] or [`Error::Io`] if the checkpoint is
     /// unusable. The store can always be opened without it.
-    pub fn load(disk: &dyn Disk, names: &Names, store: u64) -> Result<Option<Checkpoint>> {
+    pub fn load(disk: &dyn Disk, names: &StorePaths, store: u64) -> Result<Option<Checkpoint>> {
         let path = names.checkpoint();
         let file = match disk.open(&path, Access::ReadOnly) {
             Ok(file) => file,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(Error::io("open", &path, error)),
         };
-        let reader = Reader { file: &*file, path: &path, length: file.length() };
-        let header = reader.bytes(0, HEADER_LENGTH)?;
+        let reader = CheckpointReader { file: &*file, path: &path, length: file.length() };
+        let header = reader.read_bytes(0, HEADER_LENGTH)?;
         if header[..8] != CHECKPOINT_MAGIC || u64_at(&header, 16) != store {
-            return Err(reader.corrupt(0, "this is not a checkpoint of this store"));
+            return Err(reader.corruption_error(0, "this is not a checkpoint of this store"));
         }
         let version = u32_at(&header, 8);
         if version > CHECKPOINT_VERSION {
             return Err(Error::NewerFormat { path, version });
         }
         if u32_at(&header, 12) as usize != TableNumber::COUNT {
-            return Err(reader.corrupt(12, "the count of tables is not valid"));
+            return Err(reader.corruption_error(12, "the count of tables is not valid"));
         }
-        let (segments_start, segments) = reader.segments(&header)?;
-        let StoredIndexes { indexes, displaced, removals } = reader.indexes(segments_start)?;
+        let (segments_start, segments) = reader.read_segment_list(&header)?;
+        let StoredIndexes { indexes, displaced, removals } =
+            reader.verify_indexes(segments_start)?;
         if file.has_faulted() {
-            return Err(reader.corrupt(0, "a part of the file could not be read"));
+            return Err(reader.corruption_error(0, "a part of the file could not be read"));
         }
         let next_sequence = Sequence(u64_at(&header, 24));
         Ok(Some(Checkpoint { file, indexes, displaced, removals, segments, next_sequence }))
@@ -100,7 +101,7 @@ impl Checkpoint {
         path: &Path,
     ) -> Result<Vec<Location>> {
         let slots = self.segments.iter().map(|segment| usize::from(segment.slot.0) + 1).max();
-        let mut current: Places = vec![None; slots.unwrap_or(0)];
+        let mut current: SlotRemapping = vec![None; slots.unwrap_or(0)];
         let mut covered = current.clone();
         for segment in &self.segments {
             let slot = usize::from(segment.slot.0);
@@ -121,7 +122,7 @@ impl Checkpoint {
             };
             let keyspace = keyspaces.get(stored.keyspace, &guard);
             let is_current = |keyspace: &&Arc<KeyspaceState>| {
-                keyspace.removed() == stored.removed && keyspace.kind == stored.kind
+                keyspace.invalidated_up_to() == stored.removed && keyspace.kind == stored.kind
             };
             match keyspace.filter(is_current).map(|keyspace| &keyspace.index) {
                 Some(KeyIndex::Ordered(tree)) => {
@@ -168,7 +169,7 @@ impl Checkpoint {
 fn displace(
     (keyspaces, seed): (&Keyspaces, HashSeed),
     index: &Index,
-    Displaced { entry, by }: &Displaced,
+    DisplacedEntry { entry, by }: &DisplacedEntry,
 ) -> Option<()> {
     let hash = KeyHash::of(seed, by);
     let is_valid = hash.tag() == entry.tag()
@@ -179,11 +180,11 @@ fn displace(
 
 /// Maps a segment's slot in the checkpoint to its current slot and the end offset of its usable
 /// records.
-pub(super) type Places = Vec<Option<(SegmentSlot, u64)>>;
+pub(super) type SlotRemapping = Vec<Option<(SegmentSlot, u64)>>;
 
 /// Decodes an index entry and translates its location to the segment's current slot. Returns `None`
 /// if the entry is invalid, and `Some(None)` if its record is outside the segments in `places`.
-pub(super) fn located(bits: u64, places: &Places) -> Option<Option<Entry>> {
+pub(super) fn remap_entry(bits: u64, places: &SlotRemapping) -> Option<Option<Entry>> {
     let entry = Entry::from_bits(bits)?;
     let location = entry.location();
     match places.get(usize::from(location.slot().0)).copied().flatten() {
@@ -199,14 +200,14 @@ pub(super) fn located(bits: u64, places: &Places) -> Option<Option<Entry>> {
 fn read_entries(
     file: &[u8],
     range: &std::ops::Range<u64>,
-    places: &Places,
+    places: &SlotRemapping,
     path: &Path,
     entries: &mut Vec<Entry>,
 ) -> Result<()> {
     entries.clear();
     for bits in file[range.start as usize..range.end as usize].chunks_exact(8) {
         let invalid = || Error::corrupt(path, range.start, "an entry is not valid");
-        entries.extend(located(u64_at(bits, 0), places).ok_or_else(invalid)?);
+        entries.extend(remap_entry(u64_at(bits, 0), places).ok_or_else(invalid)?);
     }
     Ok(())
 }

@@ -3,16 +3,16 @@
 
 use std::sync::atomic::Ordering;
 
-use super::covered::Covered;
-use super::leaves::OrderedCopy;
-use super::writer::Writer;
+use super::covered::CoveredSegments;
+use super::leaves::OrderedIndexSnapshot;
+use super::writer::CheckpointWriter;
 use super::{Checkpointer, HEADER_LENGTH, REMOVALS, displaced};
-use crate::compaction::Survivors;
+use crate::compaction::CompactionWriter;
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Sequence};
 use crate::index::{Index, TableNumber};
 use crate::keyspaces::key_index::KeyIndex;
-use crate::names::{CHECKPOINT_MAGIC, CHECKPOINT_VERSION, temporary};
+use crate::names::{CHECKPOINT_MAGIC, CHECKPOINT_VERSION, temporary_path_for};
 use crate::throttle::Throttle;
 
 /// The write rate of a background checkpoint is limited to the compaction budget divided by this
@@ -32,22 +32,26 @@ impl Checkpointer {
 
     /// Writes a checkpoint like [`write`](Checkpointer::write), but throttled so that commits do
     /// not have to wait for the disk.
-    pub fn write_slowly(&self) -> Result<()> {
+    pub fn write_in_background(&self) -> Result<()> {
         self.write_during_maintenance(&mut self.maintenance.lock())
     }
 
-    /// Writes a checkpoint like [`write_slowly`](Checkpointer::write_slowly), for a caller that
+    /// Writes a checkpoint like [`write_in_background`](Checkpointer::write_in_background), for a caller that
     /// already holds the maintenance lock. All records that the caller has copied must have been
     /// applied to the index.
-    pub fn write_during_maintenance(&self, survivors: &mut Survivors) -> Result<()> {
+    pub fn write_during_maintenance(&self, survivors: &mut CompactionWriter) -> Result<()> {
         let budget = self.options.compaction_budget / SHARE_OF_BUDGET;
-        self.write_throttled(survivors, self.throttle(budget.max(1)).yielding(1.0))
+        self.write_throttled(survivors, self.throttle(budget.max(1)).with_cpu_yielding(1.0))
     }
 
     /// Writes a checkpoint like
     /// [`write_during_maintenance`](Checkpointer::write_during_maintenance), at the rate that
     /// `throttle` allows.
-    pub fn write_throttled(&self, survivors: &mut Survivors, throttle: Throttle<'_>) -> Result<()> {
+    pub fn write_throttled(
+        &self,
+        survivors: &mut CompactionWriter,
+        throttle: Throttle<'_>,
+    ) -> Result<()> {
         self.contents.segments.fence.check()?;
         let appended = self.log_end.written();
         let outcome = self.write_whole(survivors, throttle);
@@ -59,7 +63,7 @@ impl Checkpointer {
                     .contents
                     .segments
                     .disk
-                    .remove(&temporary(&self.contents.segments.names.checkpoint()));
+                    .remove(&temporary_path_for(&self.contents.segments.names.checkpoint()));
                 // Delay the retry until the log has grown by another quarter of the checkpoint
                 // interval.
                 appended.saturating_sub(self.options.checkpoint_interval / 4 * 3)
@@ -70,30 +74,35 @@ impl Checkpointer {
         outcome
     }
 
-    fn write_whole(&self, survivors: &mut Survivors, mut throttle: Throttle<'_>) -> Result<()> {
+    fn write_whole(
+        &self,
+        survivors: &mut CompactionWriter,
+        mut throttle: Throttle<'_>,
+    ) -> Result<()> {
         let segments = &*self.contents.segments;
-        let mut covered = Covered::now(self);
-        while self.maintenance.abandoned.exist() {
+        let mut covered = CoveredSegments::capture(self);
+        while self.maintenance.abandoned.has_pending() {
             // Count abandoned records as stale first. Otherwise, their bytes would be unaccounted
             // for after a restart.
             self.maintenance.abandoned.count();
-            covered = Covered::now(self);
+            covered = CoveredSegments::capture(self);
         }
         let next_sequence = segments.next_sequence();
         let disk = &*segments.disk;
         let names = &segments.names;
-        let path = temporary(&names.checkpoint());
+        let path = temporary_path_for(&names.checkpoint());
         let _ = disk.remove(&path);
-        let copies: Vec<_> = covered.keyspaces.iter().map(|(it, _)| OrderedCopy::of(it)).collect();
-        let ordered: u64 = copies.iter().flatten().map(OrderedCopy::length).sum();
+        let copies: Vec<_> =
+            covered.keyspaces.iter().map(|(it, _)| OrderedIndexSnapshot::of(it)).collect();
+        let ordered: u64 = copies.iter().flatten().map(OrderedIndexSnapshot::length).sum();
         let tables: u64 =
-            covered.keyspaces.iter().map(|(it, _)| it.index.parts().count() as u64).sum();
+            covered.keyspaces.iter().map(|(it, _)| it.index.partitions().count() as u64).sum();
         let most = (self.contents.keyspaces.len() + (1 << 16)) * 16
             + (1 << 20) * 4
             + tables * 16
             + ordered
             + self.contents.keyspaces.backlog.max_bytes(segments);
-        let mut out = Writer::create(disk, &path, most)?;
+        let mut out = CheckpointWriter::create(disk, &path, most)?;
         let mut header = Vec::with_capacity(HEADER_LENGTH);
         header.extend_from_slice(&CHECKPOINT_MAGIC);
         header.extend_from_slice(&CHECKPOINT_VERSION.to_le_bytes());
@@ -132,10 +141,10 @@ impl Checkpointer {
         // The records must be durable before the checkpoint that refers to them.
         self.syncer.sync()?;
         survivors.sync(segments)?;
-        let records = covered.records();
+        let records = covered.segment_metadata();
         out.put_segments(&header, &records)?;
         let length = out.finish()?;
-        if segments.clock.is_ahead_of_record() {
+        if segments.clock.is_ahead_of_manifest() {
             // The checkpoint omits expired keys, so persist the clock to ensure that they still
             // count as expired after a crash.
             segments.save_manifest()?;
@@ -158,8 +167,8 @@ impl Checkpointer {
 
 /// Writes the tables of an index, and adds its displaced entries to `all_displaced`.
 fn put_tables(
-    (out, all_displaced): (&mut Writer, &mut Vec<u8>),
-    covered: &Covered<'_>,
+    (out, all_displaced): (&mut CheckpointWriter, &mut Vec<u8>),
+    covered: &CoveredSegments<'_>,
     keyspace: KeyspaceNumber,
     index: &Index,
     throttle: &mut Throttle<'_>,
@@ -171,11 +180,11 @@ fn put_tables(
             continue;
         }
         next_used = index.used_table_after(table);
-        let (entries, displaced) = covered.entries(index, table);
+        let (entries, displaced) = covered.table_entries(index, table);
         displaced.iter().for_each(|it| displaced::encode(all_displaced, keyspace, it));
         out.put_table(keyspace, table, &entries)?;
-        throttle.spend(size_of_val(&entries[..]) as u64);
-        if throttle.is_due() {
+        throttle.record_work(size_of_val(&entries[..]) as u64);
+        if throttle.should_pause() {
             throttle.pause();
         }
     }

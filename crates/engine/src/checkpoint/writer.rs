@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::{
-    DISPLACED, HAS_DEADLINES, IS_REFERENCED, KEYSPACE_LENGTH, SEGMENT_LENGTH, SegmentRecord,
+    CheckpointedSegment, DISPLACED, HAS_DEADLINES, IS_REFERENCED, KEYSPACE_LENGTH, SEGMENT_LENGTH,
     TRAILER_LENGTH, table_checksum,
 };
 use crate::disk::{Access, Disk, DiskFile};
@@ -16,20 +16,20 @@ use crate::index::{Entry, TableNumber};
 const CHUNK: usize = 1 << 20;
 
 /// A buffered, sequential writer for a checkpoint file.
-pub(super) struct Writer {
+pub(super) struct CheckpointWriter {
     file: Arc<dyn DiskFile>,
     path: std::path::PathBuf,
     buffer: Vec<u8>,
     offset: u64,
 }
 
-impl Writer {
-    pub(super) fn create(disk: &dyn Disk, path: &Path, capacity: u64) -> Result<Writer> {
+impl CheckpointWriter {
+    pub(super) fn create(disk: &dyn Disk, path: &Path, capacity: u64) -> Result<CheckpointWriter> {
         let file = disk
             .open(path, Access::CreateNew { capacity })
             .map_err(|e| Error::io("create", path, e))?;
         let buffer = Vec::with_capacity(CHUNK);
-        Ok(Writer { file, path: path.to_owned(), buffer, offset: 0 })
+        Ok(CheckpointWriter { file, path: path.to_owned(), buffer, offset: 0 })
     }
 
     pub(super) fn put(&mut self, bytes: &[u8]) -> Result<()> {
@@ -68,7 +68,11 @@ impl Writer {
         self.put(&crc32c::crc32c(entries).to_le_bytes())
     }
 
-    pub(super) fn put_segments(&mut self, header: &[u8], segments: &[SegmentRecord]) -> Result<()> {
+    pub(super) fn put_segments(
+        &mut self,
+        header: &[u8],
+        segments: &[CheckpointedSegment],
+    ) -> Result<()> {
         let start = self.offset + self.buffer.len() as u64;
         let mut block = Vec::with_capacity(segments.len() * SEGMENT_LENGTH + TRAILER_LENGTH);
         for segment in segments {

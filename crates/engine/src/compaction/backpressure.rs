@@ -16,23 +16,23 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::choose::{BUSY_SEGMENTS, Survey, may_rewrite};
-use super::{Compactor, Effort};
+use super::choose::{BUSY_SEGMENTS, SegmentSurvey, may_rewrite};
+use super::{CompactionGoal, Compactor};
 use crate::log::Segment;
-use crate::log::credit::{MAX_WAIT, Pressure};
-use crate::log::reserve::Claim;
+use crate::log::credit::{GarbagePressure, MAX_WAIT};
+use crate::log::reserve::SpaceClaim;
 use crate::options::Maintenance;
 
 /// Fraction of the reclaimed bytes that is granted to writers as credit. The remainder lets
 /// compaction catch up.
-const CREDITED: f64 = 0.75;
+const CREDITED_FRACTION: f64 = 0.75;
 /// Garbage is measured whenever the log has grown by the segment size divided by this value.
 const PART_OF_SEGMENT: u64 = 16;
 /// How often a waiting writer checks its credit.
 const RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// The amount of garbage in the log and its limit, in bytes.
-pub(super) struct Garbage {
+pub(super) struct GarbageLevel {
     /// Bytes that compaction is currently allowed to reclaim.
     freeable: u64,
     /// Bytes of records that have been copied elsewhere but are not yet counted as stale.
@@ -40,49 +40,49 @@ pub(super) struct Garbage {
     limit: u64,
 }
 
-impl Garbage {
-    pub(super) fn of(compactor: &Compactor) -> Garbage {
-        let survey = Survey::of(&compactor.segments);
+impl GarbageLevel {
+    pub(super) fn measure(compactor: &Compactor) -> GarbageLevel {
+        let survey = SegmentSurvey::of(&compactor.segments);
         let options = &compactor.options;
         let now = options.disk.monotonic();
         let mut freeable = 0;
         let mut originals = 0;
         let mut needed = 0;
         for segment in &survey.all {
-            let garbage = survey.garbage(segment);
-            let copied = segment.originals(&segment.usage());
+            let garbage = survey.reclaimable_bytes(segment);
+            let copied = segment.copied_bytes(&segment.usage());
             originals += copied;
             needed += segment.records_length().saturating_sub(garbage + copied);
-            if garbage > 0 && may_rewrite(compactor, segment, Effort::Busy, now) {
+            if garbage > 0 && may_rewrite(compactor, segment, CompactionGoal::Busy, now) {
                 freeable += garbage;
             }
         }
         // Allow the log to grow 25 % beyond the size at which compaction is triggered.
         let longest = needed * 125 / (100 - u64::from(options.compaction_trigger));
         let limit = (longest - needed).max(options.segment_size * BUSY_SEGMENTS / 8 * 9);
-        Garbage { freeable, originals, limit }
+        GarbageLevel { freeable, originals, limit }
     }
 
-    pub(super) fn pressure(&self) -> Pressure {
+    pub(super) fn pressure(&self) -> GarbagePressure {
         if self.freeable > self.limit {
-            Pressure::Behind
+            GarbagePressure::Behind
         } else if self.freeable > self.limit / 9 * 8 {
-            Pressure::Urgent
+            GarbagePressure::Urgent
         } else {
-            Pressure::Low
+            GarbagePressure::Low
         }
     }
 
-    pub(super) fn allows_gathering(&self) -> bool {
-        self.pressure() == Pressure::Low && self.freeable + self.originals < self.limit
+    pub(super) fn allows_defragmentation(&self) -> bool {
+        self.pressure() == GarbagePressure::Low && self.freeable + self.originals < self.limit
     }
 }
 
 /// Returns the write credit earned for each byte that a rewrite of `victim` reads or writes.
-pub(super) fn credit_rate(survey: &Survey, victim: &Segment) -> f64 {
-    let garbage = survey.garbage(victim);
+pub(super) fn credit_rate(survey: &SegmentSurvey, victim: &Segment) -> f64 {
+    let garbage = survey.reclaimable_bytes(victim);
     let length = victim.records_length();
-    CREDITED * garbage as f64 / (length + length.saturating_sub(garbage)).max(1) as f64
+    CREDITED_FRACTION * garbage as f64 / (length + length.saturating_sub(garbage)).max(1) as f64
 }
 
 impl Compactor {
@@ -93,9 +93,9 @@ impl Compactor {
             return;
         }
         let credit = &self.segments.credit;
-        self.measured_at.store(credit.appended(), Ordering::Relaxed);
+        self.measured_at.store(credit.appended_bytes(), Ordering::Relaxed);
         let was_urgent = credit.is_urgent();
-        credit.set_pressure(Garbage::of(self).pressure());
+        credit.set_pressure(GarbageLevel::measure(self).pressure());
         if credit.is_urgent() && !was_urgent {
             self.signals.wake_maintenance();
         }
@@ -103,7 +103,8 @@ impl Compactor {
 
     pub fn update_pressure_if_due(&self) {
         let step = self.options.segment_size / PART_OF_SEGMENT;
-        if self.segments.credit.appended() >= self.measured_at.load(Ordering::Relaxed) + step {
+        if self.segments.credit.appended_bytes() >= self.measured_at.load(Ordering::Relaxed) + step
+        {
             self.update_pressure();
         }
     }
@@ -111,8 +112,8 @@ impl Compactor {
     /// Blocks a writer while write credit is exhausted, unless it only removes keys. The caller
     /// must not hold the appender lock.
     #[inline]
-    pub fn await_credit(&self, claim: impl FnOnce() -> Claim) {
-        if self.segments.credit.is_exhausted() && claim() == Claim::Growth {
+    pub fn await_credit(&self, claim: impl FnOnce() -> SpaceClaim) {
+        if self.segments.credit.is_exhausted() && claim() == SpaceClaim::Growth {
             self.sleep_without_credit();
         }
     }

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Compactor, Effort};
+use super::{CompactionGoal, Compactor};
 use crate::compression::Dictionary;
 use crate::ids::{SegmentId, Sequence};
 use crate::log::reserve::TOLERATED_TOMBSTONES;
 use crate::log::{Segment, Segments};
-use crate::manifest::Role;
+use crate::manifest::SegmentRole;
 use crate::options::Options;
 
 /// Percentage of stale data that an idle store tolerates before it compacts.
@@ -26,13 +26,13 @@ const SMALL_SEGMENTS: usize = 8;
 /// is idle.
 pub(super) const BUSY_SEGMENTS: u64 = 4;
 
-pub(super) struct Victim {
+pub(super) struct VictimSegment {
     pub segment: Arc<Segment>,
-    pub output: Output,
+    pub output: OutputConstraint,
 }
 
 /// Restricts which output segment may receive the records copied from a victim.
-pub(super) enum Output {
+pub(super) enum OutputConstraint {
     Any,
     /// The output must be a new segment, because the purpose of the rewrite is to let tombstones in
     /// other segments be dropped.
@@ -43,7 +43,7 @@ pub(super) enum Output {
 
 /// A snapshot of the segment list, used to estimate how much space rewriting each segment would
 /// reclaim.
-pub(super) struct Survey {
+pub(super) struct SegmentSurvey {
     pub all: Vec<Arc<Segment>>,
     /// The two lowest `born` sequence numbers, which suffice to find the minimum with any one
     /// segment excluded.
@@ -52,8 +52,8 @@ pub(super) struct Survey {
     excluded: Vec<SegmentId>,
 }
 
-impl Survey {
-    pub fn of(segments: &Segments) -> Survey {
+impl SegmentSurvey {
+    pub fn of(segments: &Segments) -> SegmentSurvey {
         let all = segments.all();
         let mut births = [Sequence(u64::MAX); 2];
         for segment in &all {
@@ -63,17 +63,17 @@ impl Survey {
                 births[1] = segment.born;
             }
         }
-        Survey { all, births, excluded: Vec::new() }
+        SegmentSurvey { all, births, excluded: Vec::new() }
     }
 
     /// Excludes segments that must not be rewritten now.
-    pub fn without(self, excluded: &[SegmentId]) -> Survey {
-        Survey { excluded: excluded.to_vec(), ..self }
+    pub fn without(self, excluded: &[SegmentId]) -> SegmentSurvey {
+        SegmentSurvey { excluded: excluded.to_vec(), ..self }
     }
 
     /// Returns the lowest `born` sequence number of all segments. Tombstones below it no longer
     /// shadow any record.
-    pub fn oldest_birth(&self) -> Sequence {
+    pub fn oldest_creation_sequence(&self) -> Sequence {
         self.births[0]
     }
 
@@ -85,7 +85,7 @@ impl Survey {
     }
 
     /// Returns the number of bytes that rewriting `segment` would reclaim.
-    pub fn garbage(&self, segment: &Segment) -> u64 {
+    pub fn reclaimable_bytes(&self, segment: &Segment) -> u64 {
         let usage = segment.usage();
         let droppable =
             usage.tombstones > 0 && usage.newest_tombstone < self.tombstone_floor(segment);
@@ -100,8 +100,8 @@ impl Survey {
     }
 
     /// Returns the reclaimable fraction of `segment`, in thousandths.
-    pub fn garbage_share(&self, segment: &Segment) -> u64 {
-        self.garbage(segment) * 1000 / segment.records_length().max(1)
+    pub fn garbage_per_mille(&self, segment: &Segment) -> u64 {
+        self.reclaimable_bytes(segment) * 1000 / segment.records_length().max(1)
     }
 
     pub fn records_length(&self) -> u64 {
@@ -118,15 +118,17 @@ impl Survey {
     ///
     /// For a full compaction, or when disk space is low, only the first two rules apply, with lower
     /// thresholds.
-    pub fn choose(
+    pub fn choose_victim(
         &self,
         compactor: &Compactor,
         output: Option<SegmentId>,
-        effort: Effort,
+        effort: CompactionGoal,
         up_to: Option<SegmentId>,
-    ) -> Option<Victim> {
-        let anywhere =
-            |segment: &Arc<Segment>| Victim { segment: Arc::clone(segment), output: Output::Any };
+    ) -> Option<VictimSegment> {
+        let anywhere = |segment: &Arc<Segment>| VictimSegment {
+            segment: Arc::clone(segment),
+            output: OutputConstraint::Any,
+        };
         let now = compactor.options.disk.monotonic();
         let eligible = |segment: &&Arc<Segment>| {
             !self.excluded.contains(&segment.id)
@@ -135,45 +137,50 @@ impl Survey {
         };
         // Ignore segments that a replicated log still needs. Their garbage cannot be reclaimed, and
         // would trigger endless rewrites of other segments.
-        let released = || self.all.iter().filter(|segment| !segment.holds_entries());
-        let stale: u64 = released().map(|segment| self.garbage(segment)).sum();
+        let released = || self.all.iter().filter(|segment| !segment.has_retained_log_entries());
+        let stale: u64 = released().map(|segment| self.reclaimable_bytes(segment)).sum();
         let released: u64 = released().map(|segment| segment.records_length()).sum();
         let (trigger, least_share) = match effort {
-            Effort::Busy => (u64::from(compactor.options.compaction_trigger), 50),
-            Effort::Idle => (IDLE_TRIGGER.min(u64::from(compactor.options.compaction_trigger)), 50),
-            Effort::Full | Effort::Gather | Effort::Shrink => (0, 1),
-            Effort::ForWrites => (0, 10),
-            Effort::ForRemoves => (0, 0),
+            CompactionGoal::Busy => (u64::from(compactor.options.compaction_trigger), 50),
+            CompactionGoal::Idle => {
+                (IDLE_TRIGGER.min(u64::from(compactor.options.compaction_trigger)), 50)
+            }
+            CompactionGoal::Full | CompactionGoal::Gather | CompactionGoal::Shrink => (0, 1),
+            CompactionGoal::ForWrites => (0, 10),
+            CompactionGoal::ForRemoves => (0, 0),
         };
         let worthwhile = match effort {
-            Effort::Busy if !compactor.saves_space() => {
+            CompactionGoal::Busy if !compactor.saves_space() => {
                 compactor.options.segment_size * BUSY_SEGMENTS
             }
             _ => 0,
         };
-        let most = self.all.iter().filter(eligible).max_by_key(|s| self.garbage_share(s));
+        let most = self.all.iter().filter(eligible).max_by_key(|s| self.garbage_per_mille(s));
         if let Some(most) = most
             && stale * 100 > released * trigger
             && stale >= worthwhile
-            && self.garbage_share(most) >= least_share
+            && self.garbage_per_mille(most) >= least_share
         {
             return Some(anywhere(most));
         }
         let length = self.records_length();
         let allowed = match effort {
-            Effort::ForWrites | Effort::ForRemoves => length / TOLERATED_TOMBSTONES,
-            Effort::Full | Effort::Gather | Effort::Shrink => length / FULL_TOMBSTONES,
-            Effort::Busy | Effort::Idle => {
-                length * TOMBSTONE_TRIGGER / 100 + compactor.segments.usual_size() / 4
+            CompactionGoal::ForWrites | CompactionGoal::ForRemoves => length / TOLERATED_TOMBSTONES,
+            CompactionGoal::Full | CompactionGoal::Gather | CompactionGoal::Shrink => {
+                length / FULL_TOMBSTONES
+            }
+            CompactionGoal::Busy | CompactionGoal::Idle => {
+                length * TOMBSTONE_TRIGGER / 100 + compactor.segments.typical_segment_size() / 4
             }
         };
         let oldest = self.oldest_for_tombstones(output, allowed, eligible);
-        let oldest = oldest.map(|segment| Victim { segment, output: Output::Younger });
-        if !matches!(effort, Effort::Busy | Effort::Idle) {
+        let oldest =
+            oldest.map(|segment| VictimSegment { segment, output: OutputConstraint::Younger });
+        if !matches!(effort, CompactionGoal::Busy | CompactionGoal::Idle) {
             return oldest;
         }
         oldest.or_else(|| {
-            let small = small(&compactor.segments);
+            let small = small_segment_threshold(&compactor.segments);
             let is_small = |s: &&Arc<Segment>| s.records_length() < small && Some(s.id) != output;
             let small: Vec<_> = self.all.iter().filter(eligible).filter(is_small).collect();
             (small.len() > SMALL_SEGMENTS).then(|| anywhere(small[0]))
@@ -203,8 +210,8 @@ impl Survey {
 }
 
 /// Returns the size in bytes below which a segment is considered small.
-pub(super) fn small(segments: &Segments) -> u64 {
-    segments.usual_size() / 4
+pub(super) fn small_segment_threshold(segments: &Segments) -> u64 {
+    segments.typical_segment_size() / 4
 }
 
 /// Returns whether compaction is currently allowed to rewrite `segment`. `now` is a reading of the
@@ -212,19 +219,19 @@ pub(super) fn small(segments: &Segments) -> u64 {
 pub(super) fn may_rewrite(
     compactor: &Compactor,
     segment: &Segment,
-    effort: Effort,
+    effort: CompactionGoal,
     now: Duration,
 ) -> bool {
-    segment.is_at_rest()
+    segment.is_compactable()
         && !segment.is_compaction_paused(now)
-        && (effort == Effort::ForRemoves || !has_kept_changes(segment, &compactor.options))
-        && compactor.replicas.may_lose_states_of(segment)
+        && (effort == CompactionGoal::ForRemoves || !has_kept_changes(segment, &compactor.options))
+        && compactor.replicas.has_newer_states_than(segment)
 }
 
 /// Returns whether a sealed segment may contain records that are still within the
 /// [`Options::keep_changes`] retention period.
 fn has_kept_changes(segment: &Segment, Options { keep_changes, disk, .. }: &Options) -> bool {
-    if keep_changes.is_zero() || segment.role != Role::Log {
+    if keep_changes.is_zero() || segment.role != SegmentRole::Log {
         return false;
     }
     let now = disk.monotonic();

@@ -14,30 +14,30 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::Compactor;
-use super::sample::{self, Sample};
+use super::sample::{self, CompressionSample};
 use crate::compression::{Dictionary, Encoder};
 use crate::error::Result;
 use crate::log::Segment;
 use crate::record::Record;
-use crate::store::contents::Contents;
+use crate::store::contents::StoreContents;
 
 /// Minimum fraction of a segment's live bytes that compression must save to be used.
-const LEAST_SAVING: f64 = 0.2;
+const MIN_SAVING: f64 = 0.2;
 /// A relative change in compression ratio of more than this indicates that the data has changed.
-const CHANGE: f64 = 0.1;
+const SIGNIFICANT_CHANGE: f64 = 0.1;
 /// Number of samples after which a new dictionary is trained even if the data appears unchanged.
-const TRAINED_EACH: u32 = 16;
+const RETRAIN_INTERVAL: u32 = 16;
 
 #[derive(Default)]
 pub(super) struct Compressor {
     /// The dictionary to use for the next output segment.
     pub next: Option<Arc<Dictionary>>,
-    best: Option<Best>,
+    best: Option<BestDictionary>,
     encoder: Option<(Arc<Dictionary>, Encoder)>,
 }
 
 /// The best dictionary for recent data.
-struct Best {
+struct BestDictionary {
     dictionary: Arc<Dictionary>,
     /// The dictionary's compression ratio at the last training attempt.
     ratio: f64,
@@ -47,7 +47,7 @@ struct Best {
 
 /// How long a decision not to compress a segment remains in effect.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum DecisionScope {
     /// The decision applies to one rewrite, whose output is evaluated again later.
     ForNow,
     /// The decision applies until the store is closed, so a new dictionary is trained before giving
@@ -57,7 +57,7 @@ pub(super) enum Verdict {
 
 /// Whether to keep appending to the open output segment or to close it before a rewrite.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum OpenOutput {
+pub(super) enum OpenOutputAction {
     Continue,
     End,
 }
@@ -70,7 +70,7 @@ impl fmt::Debug for Compressor {
 
 impl Compressor {
     /// Chooses the dictionary for the records copied from `victim`. `suited` is the result of
-    /// [`suited_for`](Compressor::suited_for), if the caller already has it.
+    /// [`suitable_dictionary`](Compressor::suitable_dictionary), if the caller already has it.
     ///
     /// # Errors
     /// Returns [`Error::Io`](crate::Error::Io) if the victim cannot be read.
@@ -79,27 +79,36 @@ impl Compressor {
         compactor: &Compactor,
         (victim, suited): (&Segment, Option<Arc<Dictionary>>),
         output: Option<&Segment>,
-    ) -> Result<OpenOutput> {
+    ) -> Result<OpenOutputAction> {
         let own = victim.dictionary.get();
         let open = output.and_then(|it| it.dictionary.get());
-        let is_wanted = own.is_some() || compactor.compresses();
-        if suited.is_none() && is_wanted && compactor.lacks_space() {
+        let is_wanted = own.is_some() || compactor.should_compress();
+        if suited.is_none() && is_wanted && compactor.is_low_on_disk_space() {
             return Ok(self.prepare_without_growth(victim, output));
         }
         if compactor.never_compresses() {
             self.next = None;
-            return Ok(if open.is_some() { OpenOutput::End } else { OpenOutput::Continue });
+            return Ok(if open.is_some() {
+                OpenOutputAction::End
+            } else {
+                OpenOutputAction::Continue
+            });
         }
         // Keep compressed values compressed even if the log fits in memory, because compression may
         // be the only reason that it fits.
         self.next = match suited {
-            None if is_wanted => {
-                self.suited_for(compactor, victim, Verdict::ForNow)?.or_else(|| own.cloned())
-            }
+            None if is_wanted => self
+                .suitable_dictionary(compactor, victim, DecisionScope::ForNow)?
+                .or_else(|| own.cloned()),
             suited => suited,
         };
-        let is_small = victim.records_length() < super::choose::small(&compactor.segments);
-        Ok(if is_small && open.is_some() { OpenOutput::Continue } else { self.switch(output) })
+        let is_small =
+            victim.records_length() < super::choose::small_segment_threshold(&compactor.segments);
+        Ok(if is_small && open.is_some() {
+            OpenOutputAction::Continue
+        } else {
+            self.switch(output)
+        })
     }
 
     /// Variant of [`prepare`](Compressor::prepare) for a nearly full disk. It reuses the victim's
@@ -108,21 +117,23 @@ impl Compressor {
         &mut self,
         victim: &Segment,
         output: Option<&Segment>,
-    ) -> OpenOutput {
+    ) -> OpenOutputAction {
         self.next = victim.dictionary.get().cloned();
         // An empty output segment may have been assigned a dictionary that it has not written yet.
         let is_due = |it: &Segment| it.records_length() == 0 && it.dictionary.get().is_some();
         if self.next.is_none() && output.is_some_and(is_due) {
-            return OpenOutput::End;
+            return OpenOutputAction::End;
         }
         self.switch(output)
     }
 
-    fn switch(&self, output: Option<&Segment>) -> OpenOutput {
+    fn switch(&self, output: Option<&Segment>) -> OpenOutputAction {
         let open = output.and_then(|output| output.dictionary.get());
         match &self.next {
-            Some(next) if !open.is_some_and(|open| Arc::ptr_eq(open, next)) => OpenOutput::End,
-            _ => OpenOutput::Continue,
+            Some(next) if !open.is_some_and(|open| Arc::ptr_eq(open, next)) => {
+                OpenOutputAction::End
+            }
+            _ => OpenOutputAction::Continue,
         }
     }
 
@@ -131,52 +142,54 @@ impl Compressor {
     ///
     /// # Errors
     /// Returns [`Error::Io`](crate::Error::Io) if the segment cannot be read.
-    pub fn suited_for(
+    pub fn suitable_dictionary(
         &mut self,
         compactor: &Compactor,
         segment: &Segment,
-        verdict: Verdict,
+        verdict: DecisionScope,
     ) -> Result<Option<Arc<Dictionary>>> {
-        let sample = Sample::of(&compactor.contents, segment)?;
+        let sample = CompressionSample::of(&compactor.contents, segment)?;
         let share = sample.compressible_share();
-        if share < LEAST_SAVING {
+        if share < MIN_SAVING {
             return Ok(None);
         }
-        let enough = if verdict == Verdict::Final { 1.0 - LEAST_SAVING / share } else { 1.0 };
+        let enough = if verdict == DecisionScope::Final { 1.0 - MIN_SAVING / share } else { 1.0 };
         let segment_size = compactor.options.segment_size;
         let Some((dictionary, ratio)) = self.best_for(&sample, enough, segment_size) else {
             return Ok(None);
         };
         let saving = share * (1.0 - ratio);
         let pays = saving * sample.live_bytes(segment) > dictionary.stored_length() as f64;
-        Ok((saving >= LEAST_SAVING && pays).then_some(dictionary))
+        Ok((saving >= MIN_SAVING && pays).then_some(dictionary))
     }
 
     /// Returns the best dictionary for a sample, with its compression ratio. Trains a new one if
     /// the data has changed, or if the current dictionary's ratio is above `enough`.
     fn best_for(
         &mut self,
-        sample: &Sample,
+        sample: &CompressionSample,
         enough: f64,
         segment_size: u64,
     ) -> Option<(Arc<Dictionary>, f64)> {
         let mut known = None;
         if let Some(best) = &mut self.best {
-            let ratio = sample.ratio(&best.dictionary);
+            let ratio = sample.compression_ratio(&best.dictionary);
             best.samples += 1;
             known = Some((Arc::clone(&best.dictionary), ratio));
-            let is_same = (ratio - best.ratio).abs() <= best.ratio * CHANGE;
-            if is_same && ratio <= enough && best.samples < TRAINED_EACH {
+            let is_same = (ratio - best.ratio).abs() <= best.ratio * SIGNIFICANT_CHANGE;
+            if is_same && ratio <= enough && best.samples < RETRAIN_INTERVAL {
                 return known;
             }
         }
-        let trained = sample.train(segment_size).map(|it| (sample.ratio(&it), Arc::new(it)));
+        let trained =
+            sample.train(segment_size).map(|it| (sample.compression_ratio(&it), Arc::new(it)));
         // Require a clear improvement, because each new dictionary uses memory and seals an output
         // segment early.
-        let limit = known.as_ref().map_or(f64::MAX, |(_, ratio)| ratio * (1.0 - CHANGE));
+        let limit =
+            known.as_ref().map_or(f64::MAX, |(_, ratio)| ratio * (1.0 - SIGNIFICANT_CHANGE));
         let better = trained.filter(|(ratio, _)| *ratio < limit).map(|(ratio, it)| (it, ratio));
         let (dictionary, ratio) = better.or(known)?;
-        self.best = Some(Best { dictionary: Arc::clone(&dictionary), ratio, samples: 0 });
+        self.best = Some(BestDictionary { dictionary: Arc::clone(&dictionary), ratio, samples: 0 });
         Some((dictionary, ratio))
     }
 
@@ -184,7 +197,7 @@ impl Compressor {
     /// stored uncompressed.
     pub fn compress(
         &mut self,
-        contents: &Contents,
+        contents: &StoreContents,
         dictionary: Option<&Arc<Dictionary>>,
         record: &Record<'_>,
     ) -> Option<&[u8]> {

@@ -22,16 +22,16 @@
 use memmap2::MmapMut;
 
 use super::Compactor;
-use super::fate::Origin;
+use super::disposition::RecordOrigin;
 use crate::ids::SegmentId;
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::reclaim::pin;
-use crate::record::{Header, Kind, Record, Salt, encode, u32_at};
-use crate::store::contents::Contents;
+use crate::record::{ChecksumSalt, Header, Record, RecordKind, encode, u32_at};
+use crate::store::contents::StoreContents;
 
 /// Maximum combined key and value size, in bytes, of a record that is sorted. Larger records share
 /// few pages with their neighbors, so they are copied immediately.
-const LONGEST: usize = 4 << 10;
+const MAX_SORTED_RECORD: usize = 4 << 10;
 /// Limits the sort buffer to a quarter of the segment size.
 const PART_OF_SEGMENT: u64 = 4;
 
@@ -44,7 +44,7 @@ const KEY: usize = 11;
 /// Size in bytes of an item's start offset.
 const START: usize = 4;
 /// Upper bound on the size in bytes of an item plus its start offset.
-const LONGEST_ITEM: usize = 3 * LONGEST;
+const LONGEST_ITEM: usize = 3 * MAX_SORTED_RECORD;
 /// Placeholder section number for items that include the whole record.
 const WITH_RECORD: u16 = u16::MAX;
 /// Flag bits stored in an item's origin field.
@@ -52,7 +52,7 @@ const IS_OF_ENTRY: u8 = 1;
 const HAS_RECORD: u8 = 2;
 
 /// A buffer of records from one segment that are waiting to be sorted and copied.
-pub(super) struct Deferred {
+pub(super) struct DeferredRecords {
     /// An anonymous mapping, created when the first record is added. The heap is avoided because
     /// the allocator would retain a block of this size after the rewrite.
     memory: Option<MmapMut>,
@@ -66,12 +66,12 @@ pub(super) struct Deferred {
     encoded: Vec<u8>,
 }
 
-impl Deferred {
-    pub(super) fn new(compactor: &Compactor) -> Deferred {
+impl DeferredRecords {
+    pub(super) fn new(compactor: &Compactor) -> DeferredRecords {
         let options = &compactor.options;
         let limit = (options.segment_size / PART_OF_SEGMENT).min(options.buffer_size) as usize;
         let keeps_records = compactor.segments.memory.is_exceeded();
-        Deferred {
+        DeferredRecords {
             memory: None,
             limit,
             items_end: 0,
@@ -86,19 +86,21 @@ impl Deferred {
     /// would not benefit from sorting, or if the buffer cannot be allocated.
     pub(super) fn add(
         &mut self,
-        contents: &Contents,
+        contents: &StoreContents,
         record: &Record<'_>,
         offset: u64,
-        origin: Origin,
+        origin: RecordOrigin,
     ) -> bool {
-        if record.kind != Kind::Set || record.key.len() + record.value.len() > LONGEST {
+        if record.kind != RecordKind::Set
+            || record.key.len() + record.value.len() > MAX_SORTED_RECORD
+        {
             return false;
         }
         self.encoded.clear();
         let mut section = contents.segments.section_of.get().map(|of| of(record.key));
         let key = match contents.keyspaces.get(record.keyspace, &pin()).map(|it| it.kind) {
             Some(KeyspaceKind::Ordered) if self.keeps_records => {
-                encode(&mut self.encoded, record, Salt::new(0, SegmentId(0)), 0, 0);
+                encode(&mut self.encoded, record, ChecksumSalt::new(0, SegmentId(0)), 0, 0);
                 section = Some(WITH_RECORD);
                 record.key
             }
@@ -117,7 +119,7 @@ impl Deferred {
         starts[..START].copy_from_slice(&(self.items_end as u32).to_le_bytes());
         let item = &mut items[self.items_end..][..KEY + key.len() + self.encoded.len()];
         item[..ORIGIN].copy_from_slice(&(offset as u32).to_le_bytes());
-        item[ORIGIN] = if origin == Origin::Entry { IS_OF_ENTRY } else { 0 };
+        item[ORIGIN] = if origin == RecordOrigin::Entry { IS_OF_ENTRY } else { 0 };
         item[ORIGIN] |= if self.encoded.is_empty() { 0 } else { HAS_RECORD };
         item[KEY_LENGTH..SECTION].copy_from_slice(&(key.len() as u16).to_le_bytes());
         item[SECTION..KEYSPACE].copy_from_slice(&section.unwrap_or(0).to_be_bytes());
@@ -141,7 +143,7 @@ impl Deferred {
     /// origin, and the record itself if it was buffered whole.
     pub(super) fn take_sorted(
         &mut self,
-    ) -> impl Iterator<Item = (u64, Origin, Option<Record<'_>>)> {
+    ) -> impl Iterator<Item = (u64, RecordOrigin, Option<Record<'_>>)> {
         let count = std::mem::take(&mut self.count);
         self.items_end = 0;
         self.needs_second_read = false;
@@ -152,8 +154,11 @@ impl Deferred {
         let item = move |start: &[u8; START]| &items[u32::from_le_bytes(*start) as usize..];
         starts.sort_unstable_by_key(|start| sort_key(item(start)));
         starts.iter().map(item).map(|item| {
-            let origin =
-                if item[ORIGIN] & IS_OF_ENTRY == 0 { Origin::Write } else { Origin::Entry };
+            let origin = if item[ORIGIN] & IS_OF_ENTRY == 0 {
+                RecordOrigin::Write
+            } else {
+                RecordOrigin::Entry
+            };
             let record = (item[ORIGIN] & HAS_RECORD != 0).then(|| {
                 let bytes = &item[SECTION + sort_key(item).len()..];
                 Header::decode(bytes)

@@ -26,25 +26,25 @@
 use std::ops::Range;
 
 use super::Compactor;
-use super::choose::{Output, Survey, Victim};
-use super::compressor::OpenOutput;
-use super::fate::{Origins, can_discard};
-use super::survivors::{Decision, STEP_BYTES, Survivors};
+use super::choose::{OutputConstraint, SegmentSurvey, VictimSegment};
+use super::compressor::OpenOutputAction;
+use super::disposition::{OriginTracker, can_discard};
+use super::survivors::{CompactionWriter, CopyDecision, STEP_BYTES};
 use crate::error::{Error, Result};
 use crate::ids::Sequence;
 use crate::log::Segment;
-use crate::log::reserve::Claim;
-use crate::log::scan::{Scanner, Step};
+use crate::log::reserve::SpaceClaim;
+use crate::log::scan::{Scanner, ScannerStep};
 use crate::log::segment::HEADER_LENGTH;
 use crate::reclaim;
-use crate::record::{Batch, Kind};
+use crate::record::{BatchPosition, RecordKind};
 
 /// Approximate number of candidate split points in a segment.
-const PLACES: u64 = 4096;
+const SPLIT_POINTS: u64 = 4096;
 /// Minimum space to use for a part, in bytes.
-const LEAST: u64 = 4 << 10;
+const MIN_PART_BYTES: u64 = 4 << 10;
 
-impl Survivors {
+impl CompactionWriter {
     /// Rewrites a segment like `rewrite`, but within the available disk space and without sorting
     /// the records.
     ///
@@ -54,7 +54,7 @@ impl Survivors {
     pub(super) fn rewrite_in_parts(
         &mut self,
         compactor: &Compactor,
-        Victim { segment: victim, output }: &Victim,
+        VictimSegment { segment: victim, output }: &VictimSegment,
     ) -> Result<Option<u64>> {
         // If the segment cannot be truncated afterward, copying would only use up the disk reserve.
         if !compactor.segments.may_truncate(victim) || !reclaim::wait_for_slow_readers() {
@@ -62,17 +62,17 @@ impl Survivors {
         }
         let open = self.output.as_ref().map(|open| &*open.segment);
         let open = self.compressor.prepare_without_growth(victim, open);
-        if matches!(output, Output::Younger) || open == OpenOutput::End {
-            self.end_output(&compactor.segments)?;
+        if matches!(output, OutputConstraint::Younger) || open == OpenOutputAction::End {
+            self.close_output(&compactor.segments)?;
         }
-        self.claim = Claim::Compaction;
+        self.claim = SpaceClaim::Compaction;
         let rewritten = self.rewrite_parts(compactor, victim);
-        self.claim = Claim::Growth;
+        self.claim = SpaceClaim::Growth;
         rewritten
     }
 
     fn rewrite_parts(&mut self, compactor: &Compactor, victim: &Segment) -> Result<Option<u64>> {
-        let Some(mut places) = places_to_cut(compactor, victim)? else { return Ok(None) };
+        let Some(mut places) = split_offsets(compactor, victim)? else { return Ok(None) };
         let mut copied = 0;
         while let Some(last) = places.pop() {
             let end = victim.end();
@@ -92,10 +92,10 @@ impl Survivors {
         victim: &Segment,
         part: Range<u64>,
     ) -> Result<u64> {
-        let floor = Survey::of(&compactor.segments).oldest_birth();
-        let holds = victim.holds();
+        let floor = SegmentSurvey::of(&compactor.segments).oldest_creation_sequence();
+        let holds = victim.total_holds();
         let is_held = || {
-            let has_new_reference = victim.holds() != holds || !victim.is_at_rest();
+            let has_new_reference = victim.total_holds() != holds || !victim.is_compactable();
             has_new_reference || !compactor.segments.may_truncate(victim)
         };
         let full = || Err(Error::DiskFull { path: victim.path.clone() });
@@ -106,26 +106,27 @@ impl Survivors {
         let file = victim.file();
         let mut scanner =
             Scanner::new(victim, &*file, part.start.max(victim.data_start()), part.end);
-        let mut origins = Origins::default();
+        let mut origins = OriginTracker::default();
         let mut copied = 0;
         let copied_tail = self.copied_tail.filter(|(segment, _)| *segment == victim.id);
         let copied_from = copied_tail.map_or(u64::MAX, |(_, offset)| offset);
         loop {
             match scanner.step()? {
-                Step::Record { offset, record, .. } => {
+                ScannerStep::Record { offset, record, .. } => {
                     let from = victim.location(offset);
-                    let origin = origins.next(&record);
-                    if record.kind == Kind::Remove && offset >= copied_from {
+                    let origin = origins.origin_of_next(&record);
+                    if record.kind == RecordKind::Remove && offset >= copied_from {
                         continue;
                     }
-                    let decision = Decision::about(compactor, &record, origin, from, floor)?;
-                    copied += self.copy(compactor, &record, decision)?;
+                    let decision =
+                        CopyDecision::for_record(compactor, &record, origin, from, floor)?;
+                    copied += self.copy_if_needed(compactor, &record, decision)?;
                 }
-                Step::End => break,
-                Step::Bad(_) => {
+                ScannerStep::End => break,
+                ScannerStep::Bad(_) => {
                     // The earlier scan for split points has confirmed that this corrupt range can
                     // be discarded.
-                    let end = scanner.next_valid()?;
+                    let end = scanner.next_valid_offset()?;
                     scanner.seek(end);
                     origins.skip_corruption();
                 }
@@ -158,43 +159,43 @@ fn space_for_a_part(compactor: &Compactor) -> u64 {
     // part freed.
     let _ = compactor.segments.restore_reserve(0);
     // Leave a margin for file system overhead.
-    (compactor.segments.reserve.assured_for_compaction() / 4 * 3).max(LEAST)
+    (compactor.segments.reserve.bytes_guaranteed_for_compaction() / 4 * 3).max(MIN_PART_BYTES)
 }
 
 /// Returns well-spaced offsets at which the victim can be split, in ascending order. Returns `None`
 /// if it contains corrupt data that may still be needed.
-fn places_to_cut(compactor: &Compactor, victim: &Segment) -> Result<Option<Vec<u64>>> {
-    let floor: Sequence = Survey::of(&compactor.segments).oldest_birth();
+fn split_offsets(compactor: &Compactor, victim: &Segment) -> Result<Option<Vec<u64>>> {
+    let floor: Sequence = SegmentSurvey::of(&compactor.segments).oldest_creation_sequence();
     let file = victim.file();
     let mut scanner = Scanner::new(victim, &*file, victim.data_start(), victim.end());
     let mut places = vec![HEADER_LENGTH];
-    let distance = victim.end() / PLACES;
+    let distance = victim.end() / SPLIT_POINTS;
     // The kind of the first record in the current batch.
     let mut first = None;
     loop {
         match scanner.step()? {
-            Step::Record { offset, length, record } => {
+            ScannerStep::Record { offset, length, record } => {
                 let next = offset + length;
                 let is_apart = places.last().is_none_or(|last| next - last > distance);
                 let kind = *first.get_or_insert(record.kind);
-                let is_separable = matches!(kind, Kind::Set | Kind::Remove);
-                if record.batch == Batch::Ends {
+                let is_separable = matches!(kind, RecordKind::Set | RecordKind::Remove);
+                if record.batch == BatchPosition::Ends {
                     first = None;
                 }
                 if (first.is_none() || is_separable) && is_apart && next < victim.end() {
                     places.push(next);
                 }
             }
-            Step::End => return Ok(Some(places)),
-            Step::Bad(_) => {
-                let corruption = scanner.offset()..scanner.next_valid()?;
+            ScannerStep::End => return Ok(Some(places)),
+            ScannerStep::Bad(_) => {
+                let corruption = scanner.offset()..scanner.next_valid_offset()?;
                 if !can_discard(&compactor.contents, victim, corruption.clone(), floor) {
                     victim.pause_compaction(None);
                     return Ok(None);
                 }
                 scanner.seek(corruption.end);
                 // The corrupt data may have included the header of an entry.
-                first = Some(Kind::Entry);
+                first = Some(RecordKind::Entry);
             }
         }
     }
@@ -211,7 +212,7 @@ mod tests {
     use crate::store::KvStore;
 
     #[test]
-    fn a_segment_with_a_second_name_is_not_truncated() {
+    fn a_hard_linked_segment_is_not_truncated() {
         let disk = SimDisk::new();
         let options = Options::tiny().disk(Arc::new(disk.clone()));
         let store = KvStore::open_with("/store", options).unwrap();

@@ -5,52 +5,54 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::backpressure::credit_rate;
-use super::choose::{Output, Survey, Victim};
-use super::compressor::OpenOutput;
-use super::deferred::Deferred;
-use super::fate::{Fate, Origins, can_discard};
-use super::survivors::{Decision, STEP_BYTES, Survivors};
-use super::{Compacted, Compactor, Effort};
+use super::choose::{OutputConstraint, SegmentSurvey, VictimSegment};
+use super::compressor::OpenOutputAction;
+use super::deferred::DeferredRecords;
+use super::disposition::{Disposition, OriginTracker, can_discard};
+use super::survivors::{CompactionWriter, CopyDecision, STEP_BYTES};
+use super::{Compacted, CompactionGoal, Compactor};
 use crate::error::{Error, Result};
 use crate::ids::Sequence;
-use crate::keyspaces::blind::Rewriting;
+use crate::keyspaces::blind::RewriteGuard;
 use crate::log::Segment;
-use crate::log::scan::{Scanner, Step};
+use crate::log::scan::{Scanner, ScannerStep};
 use crate::reclaim::pin;
 use crate::record::Record;
-use crate::store::contents::Contents;
+use crate::store::contents::StoreContents;
 use crate::throttle::Throttle;
 
 /// How long compaction ignores a segment that the device could not read.
-pub(super) const UNREADABLE: Duration = Duration::from_secs(600);
+pub(super) const UNREADABLE_RETRY_DELAY: Duration = Duration::from_secs(600);
 
-impl Survivors {
+impl CompactionWriter {
     /// Rewrites one segment, unless it is corrupt or unreadable.
     pub(super) fn compact(
         &mut self,
         compactor: &Compactor,
-        victim: &Victim,
-        effort: Effort,
+        victim: &VictimSegment,
+        effort: CompactionGoal,
         done: &mut Compacted,
     ) -> Result<()> {
         let length = victim.segment.records_length();
-        let holds = victim.segment.holds();
+        let holds = victim.segment.total_holds();
         self.missed = false;
-        if !victim.segment.is_at_rest() {
+        if !victim.segment.is_compactable() {
             // A writer placed a hold on one of the segment's values after the segment was chosen.
             return Ok(());
         }
-        let Contents { segments, keyspaces, .. } = &*compactor.contents;
-        let Ok(rewriting) = Rewriting::begin(segments, keyspaces, &victim.segment) else {
+        let StoreContents { segments, keyspaces, .. } = &*compactor.contents;
+        let Ok(rewriting) = RewriteGuard::begin(segments, keyspaces, &victim.segment) else {
             // Leave the segment alone, because an unreadable record may be the newest one for its
             // key.
-            victim.segment.pause_compaction(Some(compactor.options.disk.monotonic() + UNREADABLE));
+            victim.segment.pause_compaction(Some(
+                compactor.options.disk.monotonic() + UNREADABLE_RETRY_DELAY,
+            ));
             return Ok(());
         };
         let mut rewritten = self.rewrite(compactor, victim, &rewriting, effort);
         if let Err(Error::DiskFull { .. }) = rewritten {
             self.discard();
-            let reached = rewriting.reach(victim.segment.end());
+            let reached = rewriting.advance_to(victim.segment.end());
             rewritten = reached.and_then(|()| self.rewrite_in_parts(compactor, victim));
         }
         if let Err(error) = &rewritten
@@ -58,17 +60,19 @@ impl Survivors {
         {
             // Skip the segment for a while, because constant retries would starve all other
             // segments. The pause is temporary because the device may recover.
-            victim.segment.pause_compaction(Some(compactor.options.disk.monotonic() + UNREADABLE));
+            victim.segment.pause_compaction(Some(
+                compactor.options.disk.monotonic() + UNREADABLE_RETRY_DELAY,
+            ));
             rewritten = Ok(None);
         }
         // Discard unwritten copies, because they are only valid at their intended offset in the
         // current output segment.
         self.discard();
         if matches!(rewritten, Err(Error::DiskFull { .. })) && self.is_output_unused() {
-            self.end_output(&compactor.segments)?;
+            self.close_output(&compactor.segments)?;
         }
         if let Some(copied) = rewritten? {
-            if victim.segment.holds() != holds || self.missed {
+            if victim.segment.total_holds() != holds || self.missed {
                 // Keep the segment, because a new reference to one of its values may have been
                 // missed. The next rewrite will have little to copy.
                 return self.make_durable(compactor);
@@ -90,25 +94,25 @@ impl Survivors {
     pub(super) fn rewrite(
         &mut self,
         compactor: &Compactor,
-        Victim { segment: victim, output }: &Victim,
-        rewriting: &Rewriting<'_>,
-        effort: Effort,
+        VictimSegment { segment: victim, output }: &VictimSegment,
+        rewriting: &RewriteGuard<'_>,
+        effort: CompactionGoal,
     ) -> Result<Option<u64>> {
         assert!(victim.is_sealed(), "only sealed segments are rewritten");
-        let survey = Survey::of(&compactor.segments);
+        let survey = SegmentSurvey::of(&compactor.segments);
         let floor = survey.tombstone_floor(victim);
-        let throttle = compactor.throttle(effort).crediting(credit_rate(&survey, victim));
+        let throttle = compactor.throttle(effort).with_credit_rate(credit_rate(&survey, victim));
         drop(survey);
         let suited = match output {
-            Output::Compressed(dictionary) => Some(Arc::clone(dictionary)),
+            OutputConstraint::Compressed(dictionary) => Some(Arc::clone(dictionary)),
             _ => None,
         };
         let open = self.output.as_ref().map(|open| &*open.segment);
         let open = self.compressor.prepare(compactor, (victim, suited), open)?;
-        if matches!(output, Output::Younger) || open == OpenOutput::End {
-            self.end_output(&compactor.segments)?;
+        if matches!(output, OutputConstraint::Younger) || open == OpenOutputAction::End {
+            self.close_output(&compactor.segments)?;
         }
-        let deferred = Deferred::new(compactor);
+        let deferred = DeferredRecords::new(compactor);
         Rewrite { survivors: self, compactor, victim, floor, effort, throttle, copied: 0 }
             .run(rewriting, deferred)
     }
@@ -119,7 +123,7 @@ impl Survivors {
             victim.is_being_rewritten_at(victim.end()),
             "no displaced entry refers to a removed segment"
         );
-        assert!(!victim.holds_entries(), "no replicated log reads a removed segment");
+        assert!(!victim.has_retained_log_entries(), "no replicated log reads a removed segment");
         self.make_durable(compactor)?;
         compactor.segments.retire(std::slice::from_ref(victim))
     }
@@ -127,23 +131,27 @@ impl Survivors {
 
 /// A rewrite in progress.
 struct Rewrite<'a> {
-    survivors: &'a mut Survivors,
+    survivors: &'a mut CompactionWriter,
     compactor: &'a Compactor,
     victim: &'a Segment,
     /// Tombstones below this sequence number shadow nothing and can be dropped.
     floor: Sequence,
-    effort: Effort,
+    effort: CompactionGoal,
     throttle: Throttle<'a>,
     /// Number of bytes copied so far.
     copied: u64,
 }
 
 impl Rewrite<'_> {
-    fn run(mut self, rewriting: &Rewriting<'_>, mut deferred: Deferred) -> Result<Option<u64>> {
+    fn run(
+        mut self,
+        rewriting: &RewriteGuard<'_>,
+        mut deferred: DeferredRecords,
+    ) -> Result<Option<u64>> {
         let Rewrite { compactor, victim, floor, .. } = self;
         let file = victim.file();
         let mut scanner = Scanner::new(victim, &*file, victim.data_start(), victim.end());
-        let mut origins = Origins::default();
+        let mut origins = OriginTracker::default();
         loop {
             if !victim.is_being_rewritten_at(scanner.offset()) {
                 // Copy the deferred records while this chunk is still cached. Later, each of them
@@ -151,24 +159,25 @@ impl Rewrite<'_> {
                 if deferred.needs_second_read() && self.copy_in_order(&mut deferred)?.is_break() {
                     return Ok(None);
                 }
-                rewriting.reach(scanner.offset())?;
+                rewriting.advance_to(scanner.offset())?;
             }
             match scanner.step()? {
-                Step::Record { offset, length, record } => {
+                ScannerStep::Record { offset, length, record } => {
                     let from = victim.location(offset);
-                    let origin = origins.next(&record);
-                    let decision = Decision::about(compactor, &record, origin, from, floor)?;
-                    let is_deferred = decision.fate == Fate::Keep
+                    let origin = origins.origin_of_next(&record);
+                    let decision =
+                        CopyDecision::for_record(compactor, &record, origin, from, floor)?;
+                    let is_deferred = decision.fate == Disposition::Keep
                         && deferred.add(&compactor.contents, &record, offset, origin);
                     if !is_deferred {
                         self.copy(&record, decision)?;
                     }
-                    self.throttle.spend(length);
+                    self.throttle.record_work(length);
                 }
-                Step::End => break,
-                Step::Bad(_) => {
-                    let part = scanner.offset()..scanner.next_valid()?;
-                    rewriting.reach(part.end)?;
+                ScannerStep::End => break,
+                ScannerStep::Bad(_) => {
+                    let part = scanner.offset()..scanner.next_valid_offset()?;
+                    rewriting.advance_to(part.end)?;
                     if !can_discard(&compactor.contents, victim, part.clone(), floor) {
                         victim.pause_compaction(None);
                         return Ok(None);
@@ -193,7 +202,7 @@ impl Rewrite<'_> {
 
     /// Reads, verifies and copies the deferred records in sorted order. Returns `Break` if the
     /// store is closing.
-    fn copy_in_order(&mut self, deferred: &mut Deferred) -> Result<ControlFlow<()>> {
+    fn copy_in_order(&mut self, deferred: &mut DeferredRecords) -> Result<ControlFlow<()>> {
         let Rewrite { compactor, victim, floor, .. } = *self;
         let mut content = Vec::new();
         for (offset, origin, record) in deferred.take_sorted() {
@@ -204,7 +213,7 @@ impl Rewrite<'_> {
             // Decide again, because the key may have changed since the scan. A new output segment
             // also takes its `born` sequence number from the decision, so it must be recent.
             let from = victim.location(offset);
-            self.copy(&record, Decision::about(compactor, &record, origin, from, floor)?)?;
+            self.copy(&record, CopyDecision::for_record(compactor, &record, origin, from, floor)?)?;
             if self.end_step_if_due()?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }
@@ -212,17 +221,17 @@ impl Rewrite<'_> {
         Ok(ControlFlow::Continue(()))
     }
 
-    fn copy(&mut self, record: &Record<'_>, decision: Decision) -> Result<()> {
-        let kept = self.survivors.copy(self.compactor, record, decision)?;
+    fn copy(&mut self, record: &Record<'_>, decision: CopyDecision) -> Result<()> {
+        let kept = self.survivors.copy_if_needed(self.compactor, record, decision)?;
         self.copied += kept;
-        self.throttle.spend(kept);
+        self.throttle.record_work(kept);
         Ok(())
     }
 
     /// Flushes the buffered copies and pauses once enough work has been done. Returns `Break` if
     /// the store is closing.
     fn end_step_if_due(&mut self) -> Result<ControlFlow<()>> {
-        if self.survivors.scratch.len() < STEP_BYTES && !self.throttle.is_due() {
+        if self.survivors.scratch.len() < STEP_BYTES && !self.throttle.should_pause() {
             return Ok(ControlFlow::Continue(()));
         }
         let Compactor { signals, .. } = self.compactor;

@@ -11,20 +11,20 @@ use crate::compression::{self, Dictionary, Encoder};
 use crate::error::Result;
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::log::Segment;
-use crate::log::scan::{Scanner, Step};
+use crate::log::scan::{Scanner, ScannerStep};
 use crate::reclaim::pin;
-use crate::record::{Kind, MAX_COMPRESSED_VALUE, Record, encoded_length};
-use crate::store::contents::Contents;
+use crate::record::{MAX_COMPRESSED_VALUE, Record, RecordKind, encoded_length};
+use crate::store::contents::StoreContents;
 
 /// Number of positions at which a segment is sampled.
-const PLACES: u64 = 6;
+const SAMPLE_POSITIONS: u64 = 6;
 /// Number of bytes read at each sample position. This is enough for the largest compressible value,
 /// wherever it begins.
 const WINDOW: u64 = 160 << 10;
 /// Sampling at a position stops once this many bytes of values have been collected.
-const TAKEN: usize = 80 << 10;
+const VALUE_BYTES_PER_POSITION: usize = 80 << 10;
 /// Values shorter than this many bytes are never compressed.
-const SHORTEST: usize = 64;
+const MIN_COMPRESSED_VALUE: usize = 64;
 /// A value is stored compressed only if that saves at least its length divided by this number.
 const LEAST_SAVING: usize = 8;
 /// A dictionary is limited to the segment size divided by this value.
@@ -39,10 +39,10 @@ const PIECE: usize = 4 << 10;
 
 /// Returns whether compaction should try to compress a record's value. Ordered keyspaces are
 /// excluded, because range scans read many records and would become several times slower.
-pub(super) fn is_compressible(contents: &Contents, record: &Record<'_>) -> bool {
+pub(super) fn is_compressible(contents: &StoreContents, record: &Record<'_>) -> bool {
     let kind = || contents.keyspaces.get(record.keyspace, &pin()).map(|keyspace| keyspace.kind);
-    record.kind == Kind::Set
-        && (SHORTEST..=MAX_COMPRESSED_VALUE).contains(&record.value.len())
+    record.kind == RecordKind::Set
+        && (MIN_COMPRESSED_VALUE..=MAX_COMPRESSED_VALUE).contains(&record.value.len())
         && kind() == Some(KeyspaceKind::Hashed)
 }
 
@@ -52,7 +52,7 @@ pub(super) fn compress<'e>(encoder: &'e mut Encoder, value: &[u8]) -> Option<&'e
 }
 
 #[derive(Default)]
-pub(super) struct Sample {
+pub(super) struct CompressionSample {
     /// The sampled values that are eligible for compression.
     values: Vec<Vec<u8>>,
     /// Uncompressed size in bytes of all live records that were read.
@@ -61,23 +61,23 @@ pub(super) struct Sample {
     read: u64,
 }
 
-impl Sample {
+impl CompressionSample {
     /// Samples the live values of `segment`, skipping corrupt records.
     ///
     /// # Errors
     /// Returns [`Error::Io`](crate::Error::Io) if the segment cannot be read.
-    pub fn of(contents: &Contents, segment: &Segment) -> Result<Sample> {
+    pub fn of(contents: &StoreContents, segment: &Segment) -> Result<CompressionSample> {
         let file = segment.file();
         let first = segment.data_start();
         let end = segment.end();
-        let distance = ((end - first) / PLACES).max(WINDOW).next_multiple_of(8);
-        let mut sample = Sample::default();
+        let distance = ((end - first) / SAMPLE_POSITIONS).max(WINDOW).next_multiple_of(8);
+        let mut sample = CompressionSample::default();
         for start in (first..end).step_by(distance as usize) {
             let mut scanner = Scanner::new(segment, &*file, start, end.min(start + WINDOW));
             let mut taken = 0;
-            while taken < TAKEN {
+            while taken < VALUE_BYTES_PER_POSITION {
                 match scanner.step()? {
-                    Step::Record { offset, record, .. } => {
+                    ScannerStep::Record { offset, record, .. } => {
                         let hash = contents.hash(record.key);
                         let guard = pin();
                         let keyspace = contents.keyspaces.get(record.keyspace, &guard);
@@ -88,14 +88,14 @@ impl Sample {
                             taken += sample.add(contents, &record);
                         }
                     }
-                    Step::Bad(_) => {
-                        let next = scanner.next_valid()?;
+                    ScannerStep::Bad(_) => {
+                        let next = scanner.next_valid_offset()?;
                         // The skipped bytes are most likely part of a value that is too large to
                         // compress, so count them as live.
                         sample.live += next - scanner.offset();
                         scanner.seek(next);
                     }
-                    Step::End => break,
+                    ScannerStep::End => break,
                 }
             }
             sample.read += scanner.offset() - start;
@@ -104,7 +104,7 @@ impl Sample {
     }
 
     /// Adds a live record to the sample. Returns the number of value bytes collected from it.
-    fn add(&mut self, contents: &Contents, record: &Record<'_>) -> usize {
+    fn add(&mut self, contents: &StoreContents, record: &Record<'_>) -> usize {
         self.live += encoded_length(record.key.len(), record.value.len(), record.expires_at);
         if !is_compressible(contents, record) {
             return 0;
@@ -127,7 +127,7 @@ impl Sample {
     /// several values share.
     pub fn train(&self, segment_size: u64) -> Option<Dictionary> {
         let values: Vec<_> = self.values.iter().step_by(2).map(Vec::as_slice).collect();
-        let text = secrets::scrambled(&values);
+        let text = secrets::scramble_rare_sequences(&values);
         let pieces = || {
             let mut rest = &text[..];
             let originals = values.iter().flat_map(|value| value.chunks(PIECE));
@@ -147,7 +147,7 @@ impl Sample {
 
     /// Returns the ratio of compressed to original size, from 0 to 1. It is measured on the values
     /// held out from training, because the dictionary contains fragments of the others.
-    pub fn ratio(&self, dictionary: &Dictionary) -> f64 {
+    pub fn compression_ratio(&self, dictionary: &Dictionary) -> f64 {
         let Some(mut encoder) = dictionary.encoder() else { return 1.0 };
         let mut plain = 0;
         let mut stored = 0;

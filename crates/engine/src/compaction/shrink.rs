@@ -7,9 +7,9 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::choose::{Output, Victim, may_rewrite};
-use super::compressor::Verdict;
-use super::{Compacted, Compactor, Effort, Progress, Survivors};
+use super::choose::{OutputConstraint, VictimSegment, may_rewrite};
+use super::compressor::DecisionScope;
+use super::{Compacted, CompactionGoal, CompactionWriter, Compactor, Progress};
 use crate::compression::IS_AVAILABLE;
 use crate::error::{Error, Result};
 use crate::log::Segment;
@@ -23,7 +23,7 @@ impl Compactor {
     }
 
     /// Returns whether compaction should currently compress uncompressed values.
-    pub(super) fn compresses(&self) -> bool {
+    pub(super) fn should_compress(&self) -> bool {
         let is_wanted = match self.options.compression {
             Compression::Never => false,
             Compression::Auto => self.segments.memory.is_exceeded(),
@@ -36,22 +36,25 @@ impl Compactor {
     ///
     /// # Errors
     /// Fails in the same cases as [`run_background`](Compactor::run_background).
-    pub fn shrink_one(&self) -> Result<Compacted> {
+    pub fn compress_next_segment(&self) -> Result<Compacted> {
         let mut done = Compacted::default();
-        if self.compresses() {
+        if self.should_compress() {
             let mut survivors = self.maintenance.lock();
             if let Some(segment) = self.segments.all().into_iter().find(|it| self.may_shrink(it)) {
-                self.shrink(&mut survivors, segment, Effort::Shrink, &mut done)?;
+                self.shrink(&mut survivors, segment, CompactionGoal::Shrink, &mut done)?;
             }
         }
         Ok(done)
     }
 
     /// Rewrites every segment that compresses well enough, as one pass of a full compaction.
-    pub(super) fn shrink_all(&self, progress: &mut dyn FnMut(Progress)) -> Result<Compacted> {
+    pub(super) fn compress_all_segments(
+        &self,
+        progress: &mut dyn FnMut(Progress),
+    ) -> Result<Compacted> {
         let mut done = Compacted::default();
         let mut state = Progress::default();
-        if !self.compresses() {
+        if !self.should_compress() {
             return Ok(done);
         }
         let mut survivors = self.maintenance.lock();
@@ -61,7 +64,7 @@ impl Compactor {
             };
             state.total = state.done + segment.records_length();
             progress(state);
-            match self.shrink(&mut survivors, segment, Effort::Full, &mut done) {
+            match self.shrink(&mut survivors, segment, CompactionGoal::Full, &mut done) {
                 Err(Error::DiskFull { .. }) => break,
                 shrunk => shrunk?,
             }
@@ -76,28 +79,29 @@ impl Compactor {
     fn may_shrink(&self, segment: &Segment) -> bool {
         segment.dictionary.get().is_none()
             && !segment.is_incompressible.load(Ordering::Relaxed)
-            && may_rewrite(self, segment, Effort::Idle, self.options.disk.monotonic())
+            && may_rewrite(self, segment, CompactionGoal::Idle, self.options.disk.monotonic())
             && !self.signals.is_stopping()
-            && !self.segments.snapshots.exist()
+            && !self.segments.snapshots.any_active()
     }
 
     fn shrink(
         &self,
-        survivors: &mut Survivors,
+        survivors: &mut CompactionWriter,
         segment: Arc<Segment>,
-        effort: Effort,
+        effort: CompactionGoal,
         done: &mut Compacted,
     ) -> Result<()> {
         if !self.has_space_to_copy(&segment) {
             return Ok(());
         }
         // Treat an unreadable segment as incompressible, so that it does not block the others.
-        let Ok(Some(dictionary)) = survivors.compressor.suited_for(self, &segment, Verdict::Final)
+        let Ok(Some(dictionary)) =
+            survivors.compressor.suitable_dictionary(self, &segment, DecisionScope::Final)
         else {
             segment.is_incompressible.store(true, Ordering::Relaxed);
             return Ok(());
         };
-        let victim = Victim { segment, output: Output::Compressed(dictionary) };
+        let victim = VictimSegment { segment, output: OutputConstraint::Compressed(dictionary) };
         survivors.compact(self, &victim, effort, done)
     }
 }

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use super::choose::Survey;
-use super::{Compacted, Compactor, Effort};
+use super::choose::SegmentSurvey;
+use super::{Compacted, CompactionGoal, Compactor};
 use crate::error::{Error, Result};
 use crate::keyspaces::blind;
 use crate::log::Segment;
-use crate::log::reserve::{Claim, Fullness, REQUEST_TIMEOUT};
+use crate::log::reserve::{DiskFullness, REQUEST_TIMEOUT, SpaceClaim};
 use crate::reclaim;
 use crate::replicated::LockedLogs;
 
@@ -26,7 +26,7 @@ const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The outcome of an attempt to free disk space by compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Pass {
+pub enum ReclaimOutcome {
     /// Enough disk space is now available.
     Enough,
     /// No segment is left to rewrite.
@@ -42,13 +42,15 @@ impl Compactor {
     ///
     /// # Errors
     /// Propagates errors from `write`.
-    pub fn with_space<T>(
+    pub fn retry_if_disk_full<T>(
         &self,
-        claim: impl FnOnce() -> Claim,
+        claim: impl FnOnce() -> SpaceClaim,
         mut write: impl FnMut() -> Result<T>,
     ) -> Result<T> {
         match write() {
-            Err(Error::DiskFull { .. }) if claim() > Claim::Growth => self.compact_and_write(write),
+            Err(Error::DiskFull { .. }) if claim() > SpaceClaim::Growth => {
+                self.compact_and_write(write)
+            }
             Err(Error::DiskFull { .. }) if self.saves_space() => self.compact_and_grow(write),
             written => written,
         }
@@ -61,9 +63,11 @@ impl Compactor {
     fn compact_and_grow<T>(&self, mut write: impl FnMut() -> Result<T>) -> Result<T> {
         let mut attempts = 1;
         loop {
-            let pass = self.make_space(Effort::ForWrites, || !self.lacks_space())?;
+            let pass =
+                self.make_space(CompactionGoal::ForWrites, || !self.is_low_on_disk_space())?;
             match write() {
-                Err(Error::DiskFull { .. }) if pass != Pass::Blocked && attempts < ATTEMPTS => {}
+                Err(Error::DiskFull { .. })
+                    if pass != ReclaimOutcome::Blocked && attempts < ATTEMPTS => {}
                 written => return written,
             }
             attempts += 1;
@@ -72,27 +76,28 @@ impl Compactor {
 
     /// Frees space if the disk is nearly full. In space-saving mode, it also makes room for the
     /// next checkpoint, because startup without one needs memory for every tombstone in the log.
-    pub fn keep_space(&self) {
+    pub fn maintain_free_space(&self) {
         // Applying a replicated entry creates garbage without extending a segment.
-        self.segments.reserve.divide(self.segments.shares(0));
-        let is_backlogged = || self.segments.reserve.fullness() == Fullness::Backlogged;
+        self.segments.reserve.set_shares(self.segments.shares(0));
+        let is_backlogged = || self.segments.reserve.fullness() == DiskFullness::Backlogged;
         if is_backlogged() {
             // Writers are waiting for space. If this fails, the next maintenance round retries.
-            let _ = self.make_space(Effort::ForRemoves, || !is_backlogged());
+            let _ = self.make_space(CompactionGoal::ForRemoves, || !is_backlogged());
         }
         let mut wanted = 0;
         if self.saves_space() {
-            self.segments.fit_to_volume();
+            self.segments.limit_size_for_volume();
             wanted = self.checkpointer.expected_length();
         } else {
             self.segments.lift_size_limit();
         }
         let free = || self.segments.disk.free_space(self.segments.names.folder());
-        let is_enough =
-            || !self.lacks_space() && (wanted == 0 || free().is_ok_and(|free| free >= wanted));
+        let is_enough = || {
+            !self.is_low_on_disk_space() && (wanted == 0 || free().is_ok_and(|free| free >= wanted))
+        };
         if !is_enough() {
             // If this fails, the next maintenance round retries.
-            let _ = self.make_space(Effort::ForWrites, is_enough);
+            let _ = self.make_space(CompactionGoal::ForWrites, is_enough);
         }
     }
 
@@ -103,12 +108,12 @@ impl Compactor {
 
     /// Blocks until the maintenance thread has made room for a write of `bytes`, until it has nothing
     /// left to free, or until the request expires.
-    pub fn await_room(&self, claim: Claim, bytes: u64) {
+    pub fn await_room(&self, claim: SpaceClaim, bytes: u64) {
         let reserve = &self.segments.reserve;
         let deadline = self.segments.disk.monotonic() + REQUEST_TIMEOUT;
         // The number of polls is limited as well, because the clock of a simulated disk may stand still.
         for _ in 0..REQUEST_TIMEOUT.as_millis() / ROOM_POLL_INTERVAL.as_millis() {
-            reserve.divide(self.segments.shares(0));
+            reserve.set_shares(self.segments.shares(0));
             // A running compaction holds space for its copies even if there is little garbage.
             let may_free = reserve.is_worth_compacting() || self.is_running();
             let is_needed = reserve.current_room().needs_compaction(claim, bytes);
@@ -116,7 +121,7 @@ impl Compactor {
             if !may_free || !is_needed || has_expired || self.signals.is_stopping() {
                 return;
             }
-            if reserve.fullness() != Fullness::Backlogged {
+            if reserve.fullness() != DiskFullness::Backlogged {
                 reserve.request(claim, bytes);
                 self.signals.wake_maintenance();
             }
@@ -131,23 +136,23 @@ impl Compactor {
         let mut attempts = 1;
         loop {
             let mut outcome = None;
-            let pass = self.make_space(Effort::ForRemoves, || {
+            let pass = self.make_space(CompactionGoal::ForRemoves, || {
                 outcome = Some(write()).filter(|it| !matches!(it, Err(Error::DiskFull { .. })));
                 outcome.is_some()
             })?;
             if let Some(outcome) = outcome {
                 return outcome;
             }
-            let releases = reserve.releases_for_compaction();
-            if pass != Pass::Blocked {
+            let releases = reserve.compaction_release_count();
+            if pass != ReclaimOutcome::Blocked {
                 // Another thread may have just rewritten the last stale segment, so wait for its
                 // space to be released.
                 self.await_removed_files();
             }
             let written = write();
             let has_lost_space = matches!(written, Err(Error::DiskFull { .. }))
-                && reserve.releases_for_compaction() != releases;
-            if !has_lost_space || pass == Pass::Blocked || attempts == ATTEMPTS {
+                && reserve.compaction_release_count() != releases;
+            if !has_lost_space || pass == ReclaimOutcome::Blocked || attempts == ATTEMPTS {
                 return written;
             }
             attempts += 1;
@@ -160,47 +165,54 @@ impl Compactor {
     /// # Errors
     /// Fails like [`run_background`](Compactor::run_background), except that a full disk is not an
     /// error.
-    pub fn make_space(&self, effort: Effort, mut is_enough: impl FnMut() -> bool) -> Result<Pass> {
+    pub fn make_space(
+        &self,
+        effort: CompactionGoal,
+        mut is_enough: impl FnMut() -> bool,
+    ) -> Result<ReclaimOutcome> {
         let mut is_done = || {
             // If the reserve cannot be restored for lack of space, a later call retries.
             let _ = self.segments.restore_reserve(0);
             is_enough()
         };
         if is_done() {
-            return Ok(Pass::Enough);
+            return Ok(ReclaimOutcome::Enough);
         }
-        if self.segments.snapshots.exist() {
+        if self.segments.snapshots.any_active() {
             // Writes take priority over snapshots, so end all snapshots to release the files that
             // they retain.
-            self.segments.snapshots.end_all();
+            self.segments.snapshots.invalidate_all();
             self.segments.delete_unneeded();
             let is_freed = self.await_removed_files();
             if is_done() {
-                return Ok(Pass::Enough);
+                return Ok(ReclaimOutcome::Enough);
             }
             if !is_freed {
-                return Ok(Pass::Blocked);
+                return Ok(ReclaimOutcome::Blocked);
             }
         }
         // Verify displaced records first, because most of them turn out to be stale.
         let _ = blind::verify_all(&self.segments, &self.contents.keyspaces);
-        let Some(mut survivors) = self.maintenance.lock_soon() else { return Ok(Pass::Blocked) };
+        let Some(mut survivors) = self.maintenance.lock_with_timeout() else {
+            return Ok(ReclaimOutcome::Blocked);
+        };
         self.count_originals_as_stale();
         if self.is_futile(effort) {
-            return Ok(Pass::Over);
+            return Ok(ReclaimOutcome::Over);
         }
-        self.end_stale_segments(&mut survivors, |segment: &Segment| {
+        self.seal_stale_segments(&mut survivors, |segment: &Segment| {
             let usage = segment.usage();
             let garbage = usage.stale + usage.tombstones;
             match effort {
                 _ if self.replicas.in_use() && garbage < MIN_GARBAGE_WITH_ENTRIES => false,
-                Effort::ForRemoves => garbage > 0,
+                CompactionGoal::ForRemoves => garbage > 0,
                 _ => garbage * STALE_PART > segment.records_length(),
             }
         })?;
         drop(survivors);
         if self.replicas.in_use() {
-            LockedLogs::new(&self.contents, self.log_end.lock(), &self.replicas).keep_states();
+            LockedLogs::new(&self.contents, self.log_end.lock(), &self.replicas)
+                .ensure_states_in_active_segment();
             // No log segment may be rewritten until the newest replication states are durable, and
             // nothing else syncs them while writes are being rejected or delayed.
             self.syncer.sync()?;
@@ -208,22 +220,22 @@ impl Compactor {
         // The second pass can drop tombstones that were needed for older segments.
         for _ in 0..2 {
             let pass = self.rewrite_until(effort, &mut is_done)?;
-            if pass != Pass::Over {
+            if pass != ReclaimOutcome::Over {
                 return Ok(pass);
             }
-            let Some(mut survivors) = self.maintenance.lock_soon() else {
-                return Ok(Pass::Blocked);
+            let Some(mut survivors) = self.maintenance.lock_with_timeout() else {
+                return Ok(ReclaimOutcome::Blocked);
             };
             survivors.seal(&self.segments)?;
         }
-        Ok(Pass::Over)
+        Ok(ReclaimOutcome::Over)
     }
 
     /// Returns whether so little garbage remains that compaction cannot make room for a rejected
     /// write. Without this check, every such write would rewrite much of the log.
-    fn is_futile(&self, effort: Effort) -> bool {
-        self.segments.reserve.divide(self.segments.shares(0));
-        effort == Effort::ForRemoves && !self.segments.reserve.is_worth_compacting()
+    fn is_futile(&self, effort: CompactionGoal) -> bool {
+        self.segments.reserve.set_shares(self.segments.shares(0));
+        effort == CompactionGoal::ForRemoves && !self.segments.reserve.is_worth_compacting()
     }
 
     /// Releases the disk space of deleted segments, which requires waiting first for readers of the
@@ -249,21 +261,27 @@ impl Compactor {
     /// Returns whether there is ample disk space for an optional rewrite of `segment`.
     pub(super) fn has_space_to_copy(&self, segment: &Segment) -> bool {
         let free = self.segments.disk.free_space(self.segments.names.folder());
-        !self.lacks_space() && free.is_ok_and(|free| free / 2 >= segment.end())
+        !self.is_low_on_disk_space() && free.is_ok_and(|free| free / 2 >= segment.end())
     }
 
-    fn rewrite_until(&self, effort: Effort, is_done: &mut impl FnMut() -> bool) -> Result<Pass> {
+    fn rewrite_until(
+        &self,
+        effort: CompactionGoal,
+        is_done: &mut impl FnMut() -> bool,
+    ) -> Result<ReclaimOutcome> {
         let newest = self.segments.all().last().map(|segment| segment.id);
         let mut too_large = Vec::new();
         while !self.signals.is_stopping() {
-            let Some(mut survivors) = self.maintenance.lock_soon() else {
-                return Ok(Pass::Blocked);
+            let Some(mut survivors) = self.maintenance.lock_with_timeout() else {
+                return Ok(ReclaimOutcome::Blocked);
             };
             if self.is_futile(effort) {
                 break;
             }
-            let survey = Survey::of(&self.segments).without(&too_large);
-            let Some(victim) = survey.choose(self, survivors.output(), effort, newest) else {
+            let survey = SegmentSurvey::of(&self.segments).without(&too_large);
+            let Some(victim) =
+                survey.choose_victim(self, survivors.output_segment_id(), effort, newest)
+            else {
                 break;
             };
             match survivors.compact(self, &victim, effort, &mut Compacted::default()) {
@@ -273,12 +291,12 @@ impl Compactor {
             drop((survey, victim, survivors));
             let is_freed = self.await_removed_files();
             if is_done() {
-                return Ok(Pass::Enough);
+                return Ok(ReclaimOutcome::Enough);
             }
             if !is_freed {
-                return Ok(Pass::Blocked);
+                return Ok(ReclaimOutcome::Blocked);
             }
         }
-        Ok(Pass::Over)
+        Ok(ReclaimOutcome::Over)
     }
 }

@@ -5,39 +5,41 @@ use std::sync::Arc;
 
 use super::Compactor;
 use super::compressor::Compressor;
-use super::fate::{Fate, Origin, fate};
-use crate::error::{Error, Result, unless_full};
+use super::disposition::{Disposition, RecordOrigin, decide_disposition};
+use crate::error::{Error, Result, ignore_disk_full};
 use crate::ids::{KeyspaceNumber, Location, SegmentId, Sequence, ValueTag};
 use crate::index::KeyHash;
 use crate::limits::MAX_SEGMENT_SIZE;
-use crate::log::append::Active;
-use crate::log::reserve::Claim;
+use crate::log::append::ActiveSegment;
+use crate::log::reserve::SpaceClaim;
 use crate::log::segment::HEADER_LENGTH;
 use crate::log::{Segment, Segments};
-use crate::manifest::Role;
+use crate::manifest::SegmentRole;
 use crate::reclaim::pin;
-use crate::record::{Batch, Header, Kind, Record, encode_as, encoded_length};
+use crate::record::{
+    BatchPosition, Header, Record, RecordKind, encode_with_compression, encoded_length,
+};
 use crate::replicated::LockedLogs;
-use crate::store::contents::Contents;
-use crate::store::deadline::NewerDeadline;
-use crate::store::meter::Reporter;
+use crate::store::contents::StoreContents;
+use crate::store::deadline::DeadlineRecordInfo;
+use crate::store::meter::MeterReporter;
 
 /// Number of bytes of copied records to buffer before flushing them.
 pub(super) const STEP_BYTES: usize = 256 << 10;
 /// Maximum number of index entries updated per acquisition of the index lock, which blocks writers.
-const SWAPS_AT_ONCE: usize = 64;
+const SWAPS_PER_LOCK: usize = 64;
 
 /// Writes the records that survive compaction. The output segment stays open between runs, so that
 /// many short runs do not produce many small segments.
 #[derive(Debug)]
-pub struct Survivors {
-    pub(super) output: Option<Active>,
+pub struct CompactionWriter {
+    pub(super) output: Option<ActiveSegment>,
     /// Which part of the reserved disk space the output may use.
-    pub(super) claim: Claim,
+    pub(super) claim: SpaceClaim,
     /// Full segments, to be sealed after the next sync.
     filled: Vec<Arc<Segment>>,
     pub(super) scratch: Vec<u8>,
-    moves: Vec<Move>,
+    moves: Vec<PendingRelocation>,
     /// Whether a key received a new record while its value was being copied with the previous
     /// record's deadline. The new record may still refer to the original value.
     pub(super) missed: bool,
@@ -48,11 +50,11 @@ pub struct Survivors {
     pub(super) compressor: Compressor,
 }
 
-impl Default for Survivors {
-    fn default() -> Survivors {
-        Survivors {
+impl Default for CompactionWriter {
+    fn default() -> CompactionWriter {
+        CompactionWriter {
             output: None,
-            claim: Claim::Growth,
+            claim: SpaceClaim::Growth,
             filled: Vec::new(),
             scratch: Vec::new(),
             moves: Vec::new(),
@@ -65,33 +67,40 @@ impl Default for Survivors {
 
 /// A freshly made decision on whether and how to copy a record.
 #[derive(Clone, Copy)]
-pub(super) struct Decision {
-    pub(super) fate: Fate,
+pub(super) struct CopyDecision {
+    pub(super) fate: Disposition,
     from: Location,
     /// The lowest sequence number that a record superseding this one after the decision can have.
     born: Sequence,
 }
 
-impl Decision {
+impl CopyDecision {
     /// Decides whether to keep the record at `from`. Tombstones with a sequence number below
     /// `floor` can be dropped.
-    pub(super) fn about(
+    pub(super) fn for_record(
         compactor: &Compactor,
         record: &Record<'_>,
-        origin: Origin,
+        origin: RecordOrigin,
         from: Location,
         floor: Sequence,
-    ) -> Result<Decision> {
+    ) -> Result<CopyDecision> {
         // Any record that supersedes this one from now on has at least this sequence number.
-        let born = compactor.segments.applied();
-        let fate = fate(&compactor.contents, &compactor.replicas, record, origin, from, floor)?;
-        Ok(Decision { fate, from, born })
+        let born = compactor.segments.applied_sequence();
+        let fate = decide_disposition(
+            &compactor.contents,
+            &compactor.replicas,
+            record,
+            origin,
+            from,
+            floor,
+        )?;
+        Ok(CopyDecision { fate, from, born })
     }
 }
 
 /// A record that was copied, but that the index does not refer to yet.
 #[derive(Debug)]
-struct Move {
+struct PendingRelocation {
     keyspace: KeyspaceNumber,
     hash: KeyHash,
     /// The location of the record that was copied.
@@ -100,48 +109,50 @@ struct Move {
     offset: u64,
     length: u64,
     sequence: Sequence,
-    kind: Kind,
+    kind: RecordKind,
     expires: bool,
     /// The length of the record at `old`, if that is a `Deadline` record whose deadline was merged
     /// into the copy.
     newer: Option<u64>,
 }
 
-impl Survivors {
+impl CompactionWriter {
     /// Returns the ID of the open output segment, if any.
-    pub(super) fn output(&self) -> Option<SegmentId> {
+    pub(super) fn output_segment_id(&self) -> Option<SegmentId> {
         self.output.as_ref().map(|output| output.segment.id)
     }
 
     /// Buffers a copy of the record if it must be kept. Returns the length of the copy in bytes, or
     /// 0 if the record is dropped.
-    pub(super) fn copy(
+    pub(super) fn copy_if_needed(
         &mut self,
         compactor: &Compactor,
         record: &Record<'_>,
-        Decision { fate, from, born }: Decision,
+        CopyDecision { fate, from, born }: CopyDecision,
     ) -> Result<u64> {
         let newer = match fate {
-            Fate::Drop => return Ok(0),
-            Fate::KeepUntil(newer) => {
+            Disposition::Drop => return Ok(0),
+            Disposition::KeepUntil(newer) => {
                 newer.sync(&compactor.contents, &compactor.syncer)?;
                 Some(newer)
             }
-            Fate::Keep | Fate::KeepAsTombstone => None,
+            Disposition::Keep | Disposition::KeepAsTombstone => None,
         };
         let record = match fate {
-            Fate::KeepUntil(NewerDeadline { shard, sequence, expires_at, tag, .. }) => {
-                Record { batch: Batch::Ends, shard, sequence, expires_at, tag, ..*record }
+            Disposition::KeepUntil(DeadlineRecordInfo {
+                shard, sequence, expires_at, tag, ..
+            }) => {
+                Record { batch: BatchPosition::Ends, shard, sequence, expires_at, tag, ..*record }
             }
-            Fate::KeepAsTombstone => Record {
-                kind: Kind::Remove,
-                batch: Batch::Ends,
+            Disposition::KeepAsTombstone => Record {
+                kind: RecordKind::Remove,
+                batch: BatchPosition::Ends,
                 expires_at: None,
                 tag: ValueTag::PLAIN,
                 value: &[],
                 ..*record
             },
-            _ => Record { batch: Batch::Ends, ..*record },
+            _ => Record { batch: BatchPosition::Ends, ..*record },
         };
         let (offset, length) = match self.encode(compactor, &record) {
             Some(placed) => placed,
@@ -154,10 +165,10 @@ impl Survivors {
         let hash = compactor.contents.hash(record.key);
         let kind = record.kind;
         let expires = record.expires_at.is_some();
-        if kind == Kind::Deadline {
-            output.segment.note_deadlines();
+        if kind == RecordKind::Deadline {
+            output.segment.mark_has_deadlines();
         }
-        self.moves.push(Move {
+        self.moves.push(PendingRelocation {
             keyspace: record.keyspace,
             hash,
             original: from,
@@ -175,7 +186,7 @@ impl Survivors {
     /// Encodes a record into the buffer and returns its offset and length, or `None` if there is no
     /// output segment with room for it.
     fn encode(&mut self, compactor: &Compactor, record: &Record<'_>) -> Option<(u64, u64)> {
-        let Active { segment, offset: written, .. } = self.output.as_ref()?;
+        let ActiveSegment { segment, offset: written, .. } = self.output.as_ref()?;
         let dictionary = segment.dictionary.get();
         let compressed = self.compressor.compress(&compactor.contents, dictionary, record);
         let value = compressed.unwrap_or(record.value);
@@ -192,7 +203,13 @@ impl Survivors {
             self.scratch.extend(dictionary.encode(segment.salt));
         }
         let synced = segment.synced().min(offset);
-        encode_as(&mut self.scratch, (record, compressed), segment.salt, offset, synced);
+        encode_with_compression(
+            &mut self.scratch,
+            (record, compressed),
+            segment.salt,
+            offset,
+            synced,
+        );
         Some((offset, length))
     }
 
@@ -204,19 +221,20 @@ impl Survivors {
         born: Sequence,
     ) -> Result<()> {
         self.flush(compactor)?;
-        self.end_output(&compactor.segments)?;
+        self.close_output(&compactor.segments)?;
         let mut length = encoded_length(record.key.len(), record.value.len(), record.expires_at);
         if let Some(dictionary) = &self.compressor.next {
             compactor.segments.allow_compression()?;
             length += dictionary.stored_length();
         }
-        let capacity = compactor.segments.usual_size().max(HEADER_LENGTH + length);
-        let segment = compactor.segments.create(Role::Survivors, capacity, born, self.claim)?;
+        let capacity = compactor.segments.typical_segment_size().max(HEADER_LENGTH + length);
+        let segment =
+            compactor.segments.create(SegmentRole::Survivors, capacity, born, self.claim)?;
         if let Some(dictionary) = &self.compressor.next {
             segment.dictionary.get_or_init(|| Arc::clone(dictionary));
         }
-        segment.set_applied(HEADER_LENGTH);
-        self.output = Some(Active::new(segment));
+        segment.set_applied_offset(HEADER_LENGTH);
+        self.output = Some(ActiveSegment::new(segment));
         Ok(())
     }
 
@@ -227,7 +245,7 @@ impl Survivors {
 
     /// Closes the output segment, or removes it if it is empty. A sealed empty segment would remain
     /// forever, because it contains no garbage to trigger its compaction.
-    pub(super) fn end_output(&mut self, segments: &Segments) -> Result<()> {
+    pub(super) fn close_output(&mut self, segments: &Segments) -> Result<()> {
         let is_unused = self.is_output_unused();
         let Some(output) = self.output.take() else { return Ok(()) };
         if is_unused {
@@ -258,21 +276,21 @@ impl Survivors {
             self.discard();
             return written;
         }
-        compactor.log_end.add_compacted(self.scratch.len() as u64);
+        compactor.log_end.add_compacted_bytes(self.scratch.len() as u64);
         let output = self.output.as_ref().expect("there is something to flush");
         for moves in self.moves.chunk_by(|one, next| one.keyspace == next.keyspace) {
-            for moves in moves.chunks(SWAPS_AT_ONCE) {
+            for moves in moves.chunks(SWAPS_PER_LOCK) {
                 self.missed |= !swap(&compactor.contents, output, moves, &self.scratch);
             }
         }
-        output.segment.set_applied(output.offset);
+        output.segment.set_applied_offset(output.offset);
         self.discard();
         Ok(())
     }
 
     fn write(&mut self, compactor: &Compactor) -> Result<()> {
         let output = self.output.as_mut().expect("there is something to write");
-        assert_eq!(output.segment.role, Role::Survivors, "copies never enter the log");
+        assert_eq!(output.segment.role, SegmentRole::Survivors, "copies never enter the log");
         output.extend(
             output.offset + self.scratch.len() as u64,
             &compactor.segments,
@@ -285,7 +303,7 @@ impl Survivors {
     pub(super) fn make_durable(&mut self, compactor: &Compactor) -> Result<()> {
         assert!(self.moves.is_empty(), "all copies are written before their originals are removed");
         // Proceed even if the disk is full, because removing the compacted segment will free space.
-        unless_full(store_commits(compactor))?;
+        ignore_disk_full(store_commits(compactor))?;
         compactor.syncer.sync()?;
         self.sync(&compactor.segments)?;
         let filled = std::mem::take(&mut self.filled);
@@ -305,7 +323,7 @@ impl Survivors {
                 continue;
             }
             segment.sync(&segments.fence)?;
-            segment.set_synced(end);
+            segment.set_synced_offset(end);
         }
         Ok(())
     }
@@ -313,9 +331,9 @@ impl Survivors {
     /// Closes, syncs and seals the output segments, for example before a backup or at shutdown.
     ///
     /// # Errors
-    /// Fails if [`sync`](Survivors::sync) fails or the manifest cannot be saved.
+    /// Fails if [`sync`](CompactionWriter::sync) fails or the manifest cannot be saved.
     pub fn seal(&mut self, segments: &Segments) -> Result<()> {
-        self.end_output(segments)?;
+        self.close_output(segments)?;
         self.sync(segments)?;
         let filled = std::mem::take(&mut self.filled);
         segments.seal(&filled)
@@ -339,7 +357,12 @@ fn store_commits(
 /// Points the index at the copies in `moves`, which all belong to one keyspace and are encoded in
 /// `written`. Returns whether this succeeded for every record that was merged with a newer
 /// deadline.
-fn swap(contents: &Contents, output: &Active, moves: &[Move], written: &[u8]) -> bool {
+fn swap(
+    contents: &StoreContents,
+    output: &ActiveSegment,
+    moves: &[PendingRelocation],
+    written: &[u8],
+) -> bool {
     // Look up the keys before locking the index, so that their slots are already in the CPU cache
     // while writers wait.
     let guard = pin();
@@ -349,29 +372,29 @@ fn swap(contents: &Contents, output: &Active, moves: &[Move], written: &[u8]) ->
         return true;
     };
     let start = output.offset - written.len() as u64;
-    let copy = |entry: &Move| &written[(entry.offset - start) as usize..];
-    let key = |entry: &Move| key_of(copy(entry));
-    let is_there = |m: &&Move| keyspace.index.contains(&guard, m.hash, key(m), m.old);
+    let copy = |entry: &PendingRelocation| &written[(entry.offset - start) as usize..];
+    let key = |entry: &PendingRelocation| key_of(copy(entry));
+    let is_there = |m: &&PendingRelocation| keyspace.index.contains(&guard, m.hash, key(m), m.old);
     std::hint::black_box(moves.iter().filter(is_there).count());
     let mut index = keyspace.index.lock();
     let mut all_merged = true;
     // Moving a record does not change its metered weight, but the initial count, if still running,
     // may have visited only one of the two locations.
-    let is_counting = contents.metering.is_counting();
+    let is_counting = contents.metering.is_initial_scan_running();
     for entry in moves {
         let new = output.segment.location(entry.offset);
         match entry.kind {
-            Kind::Set | Kind::Deadline
+            RecordKind::Set | RecordKind::Deadline
                 if index.relocate(entry.hash, key(entry), entry.old, new) =>
             {
                 if is_counting {
                     let moved = (&**keyspace, (Some(entry.old), Some(new)));
-                    Reporter(contents).report([moved].into_iter(), &guard);
+                    MeterReporter(contents).report([moved].into_iter(), &guard);
                 }
                 output.segment.add_expiring(u64::from(entry.expires));
                 let original = contents.segment(entry.original, &guard);
                 let offsets = (entry.original.offset(), entry.offset);
-                output.segment.inherit(original, offsets, copy(entry));
+                output.segment.inherit_cache_entry(original, offsets, copy(entry));
                 original.add_copied(entry.length);
                 if let Some(length) = entry.newer {
                     contents.segment(entry.old, &guard).add_stale(length);
@@ -379,12 +402,14 @@ fn swap(contents: &Contents, output: &Active, moves: &[Move], written: &[u8]) ->
             }
             // The key has been overwritten or removed since the decision, so the copy is already
             // stale.
-            Kind::Set | Kind::Deadline => {
+            RecordKind::Set | RecordKind::Deadline => {
                 output.segment.add_stale(entry.length);
                 all_merged &= entry.newer.is_none();
             }
-            Kind::Remove => output.segment.add_tombstone(entry.length, entry.sequence),
-            Kind::Entry | Kind::State | Kind::Dictionary => unreachable!("these are never kept"),
+            RecordKind::Remove => output.segment.add_tombstone(entry.length, entry.sequence),
+            RecordKind::Entry | RecordKind::State | RecordKind::Dictionary => {
+                unreachable!("these are never kept")
+            }
         }
     }
     all_merged

@@ -1,7 +1,7 @@
 //! Tests that compaction makes progress and handles corruption safely.
 
 mod backpressure;
-mod gather;
+mod defragment;
 mod order;
 
 use std::path::PathBuf;
@@ -14,19 +14,23 @@ use crate::ids::UnixMillis;
 use crate::options::Options;
 use crate::store::KvStore;
 use crate::store::batch::WriteBatch;
-use crate::store::core::Core;
+use crate::store::core::StoreCore;
 
 /// Copies the live records of one segment without removing it, as if the process were killed at
 /// that point.
-pub fn copy_one(core: &Core) {
+pub fn copy_segment_without_removing(core: &StoreCore) {
     let mut survivors = core.maintenance.lock();
-    if let Some(victim) =
-        Survey::of(&core.contents.segments).choose(&core.compactor, None, Effort::Full, None)
-    {
+    if let Some(victim) = SegmentSurvey::of(&core.contents.segments).choose_victim(
+        &core.compactor,
+        None,
+        CompactionGoal::Full,
+        None,
+    ) {
         let segments = &core.contents.segments;
         let keyspaces = &core.contents.keyspaces;
-        let rewriting = blind::Rewriting::begin(segments, keyspaces, &victim.segment).unwrap();
-        let copied = survivors.rewrite(&core.compactor, &victim, &rewriting, Effort::Full).unwrap();
+        let rewriting = blind::RewriteGuard::begin(segments, keyspaces, &victim.segment).unwrap();
+        let copied =
+            survivors.rewrite(&core.compactor, &victim, &rewriting, CompactionGoal::Full).unwrap();
         assert!(copied.is_some());
     }
 }
@@ -39,15 +43,16 @@ fn small_segments_are_merged_and_then_there_are_few() {
         store.set(format!("{number}"), "small").unwrap();
         store.backup(format!("/backup{number}")).unwrap();
     }
-    let rounds = (0..100)
-        .take_while(|_| store.core().compactor.run_background(Effort::Busy).unwrap().segments > 0);
+    let rounds = (0..100).take_while(|_| {
+        store.core().compactor.run_background(CompactionGoal::Busy).unwrap().segments > 0
+    });
     assert!((1..20).contains(&rounds.count()));
     assert_eq!(store.len(), 12);
 }
 
 /// The writer fills two segments for each one that compaction rewrites.
 #[test]
-fn a_compaction_ends_beside_a_faster_writer_and_the_next_one_catches_up() {
+fn compaction_terminates_despite_a_faster_writer_and_the_next_run_catches_up() {
     let store = open(&SimDisk::new()).unwrap();
     let fill_segments = |count: u8| (0..count).for_each(|it| store.set("key", [it; 3000]).unwrap());
     fill_segments(10);
@@ -58,7 +63,7 @@ fn a_compaction_ends_beside_a_faster_writer_and_the_next_one_catches_up() {
         assert!(rewritten <= 10 + 20, "compaction chases the writer");
         fill_segments(2);
     };
-    store.compact_with(outrun).unwrap();
+    store.compact_with_progress(outrun).unwrap();
     let behind = store.stats();
     assert!(behind.segments > 20 && behind.compaction_debt > 0, "{behind:?}");
     store.compact().unwrap();
@@ -67,7 +72,7 @@ fn a_compaction_ends_beside_a_faster_writer_and_the_next_one_catches_up() {
 }
 
 #[test]
-fn urgency_is_from_the_trigger_to_where_half_is_stale() {
+fn urgency_rises_from_the_trigger_until_half_the_log_is_stale() {
     let urgency = |stale, trigger| urgency(stale, 1000, trigger);
     assert_eq!(urgency(0, 25), 0.0);
     assert_eq!(urgency(250, 25), 0.0);
@@ -118,7 +123,7 @@ fn corrupt_places(store: &KvStore) -> usize {
 }
 
 #[test]
-fn corruption_in_a_value_that_is_no_longer_current_goes_with_it() {
+fn compaction_discards_a_corrupt_stale_value() {
     let disk = SimDisk::new();
     let store = written(&disk);
     (0..100).for_each(|number| store.set(key(number * 2), "second").unwrap());
@@ -151,12 +156,12 @@ fn corruption_in_a_value_that_is_current_stays_until_it_is_repaired() {
 
 /// An unreadable segment that contains the most garbage must not be chosen over and over.
 #[test]
-fn a_segment_that_cannot_be_read_keeps_no_other_from_being_rewritten() {
+fn an_unreadable_segment_does_not_block_compaction() {
     let disk = SimDisk::new();
     let store = written(&disk);
     (0..100).for_each(|number| store.set(key(number * 2), "second").unwrap());
     let (path, place) = flip(&disk, b"first <5>");
-    disk.break_media(&path, place, 1);
+    disk.make_unreadable(&path, place, 1);
     assert!(store.compact().unwrap().segments > 0);
     assert!(store.get(key(5)).unwrap_err().is_unreadable());
     assert_eq!(store.get(key(199)).unwrap().as_deref(), Some(&b"first <199>"[..]));
@@ -166,7 +171,7 @@ fn a_segment_that_cannot_be_read_keeps_no_other_from_being_rewritten() {
 /// 7, and the last occurrence of `bytes` is then corrupted while the older segment cannot be
 /// rewritten. Returns the number of corrupt ranges that remain after that segment has been
 /// rewritten.
-fn hides(hide: impl Fn(&SimDisk, &KvStore), bytes: &[u8]) -> usize {
+fn corrupt_shadowing_record(hide: impl Fn(&SimDisk, &KvStore), bytes: &[u8]) -> usize {
     let disk = SimDisk::new();
     let store = written(&disk);
     hide(&disk, &store);
@@ -196,7 +201,7 @@ fn hides(hide: impl Fn(&SimDisk, &KvStore), bytes: &[u8]) -> usize {
 #[test]
 fn a_corrupt_tombstone_stays_as_long_as_it_hides_something() {
     let remove = |_: &SimDisk, store: &KvStore| assert!(store.remove(key(7)).unwrap());
-    assert_eq!(hides(remove, key(7).as_bytes()), 0);
+    assert_eq!(corrupt_shadowing_record(remove, key(7).as_bytes()), 0);
 }
 
 #[test]
@@ -207,5 +212,5 @@ fn a_corrupt_record_that_may_have_expired_stays() {
         disk.advance(Duration::from_secs(2));
         assert_eq!(store.sweep_expired().unwrap(), 1);
     };
-    assert_eq!(hides(expire, b"short-lived"), 1);
+    assert_eq!(corrupt_shadowing_record(expire, b"short-lived"), 1);
 }

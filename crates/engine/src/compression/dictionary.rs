@@ -14,9 +14,11 @@ use super::codec::{Decoder, Encoder};
 use crate::error::Result;
 use crate::ids::{KeyspaceNumber, Sequence, ShardId, ValueTag};
 use crate::log::Segment;
-use crate::log::scan::{Scanner, Step};
+use crate::log::scan::{Scanner, ScannerStep};
 use crate::log::segment::HEADER_LENGTH;
-use crate::record::{self, Batch, Kind, Malformed, Record, Salt, encoded_length};
+use crate::record::{
+    self, BatchPosition, ChecksumSalt, Record, RecordDecodeError, RecordKind, encoded_length,
+};
 
 /// Page size in bytes, which is the unit in which a disk loses data.
 const PAGE: usize = 4 << 10;
@@ -68,8 +70,9 @@ impl Dictionary {
         let mut is_first_too_long = false;
         loop {
             match scanner.step()? {
-                Step::Record {
-                    record: Record { kind: Kind::Dictionary, key, value, .. }, ..
+                ScannerStep::Record {
+                    record: Record { kind: RecordKind::Dictionary, key, value, .. },
+                    ..
                 } => {
                     let is_equal =
                         |it: &&Arc<Dictionary>| it.key_length == key.len() && *it.bytes == *value;
@@ -83,15 +86,15 @@ impl Dictionary {
                     }
                     return Ok(());
                 }
-                Step::Record { offset: HEADER_LENGTH, .. } => return Ok(()),
-                Step::Record { .. } | Step::End => {
+                ScannerStep::Record { offset: HEADER_LENGTH, .. } => return Ok(()),
+                ScannerStep::Record { .. } | ScannerStep::End => {
                     let error = scanner.take_unreadable().filter(|_| !is_first_too_long);
                     return error.map_or(Ok(()), Err);
                 }
-                Step::Bad(why) => {
+                ScannerStep::Bad(why) => {
                     is_first_too_long |=
-                        why == Malformed::Short && scanner.offset() == HEADER_LENGTH;
-                    let next = scanner.next_valid()?;
+                        why == RecordDecodeError::Short && scanner.offset() == HEADER_LENGTH;
+                    let next = scanner.next_valid_offset()?;
                     scanner.seek(next);
                 }
             }
@@ -105,10 +108,10 @@ impl Dictionary {
 
     /// Encodes both copies of the dictionary, to be written at the start of the segment that uses
     /// `salt`.
-    pub fn encode(&self, salt: Salt) -> Vec<u8> {
+    pub fn encode(&self, salt: ChecksumSalt) -> Vec<u8> {
         let record = Record {
-            kind: Kind::Dictionary,
-            batch: Batch::Ends,
+            kind: RecordKind::Dictionary,
+            batch: BatchPosition::Ends,
             shard: ShardId(0),
             keyspace: KeyspaceNumber::DEFAULT,
             sequence: Sequence(0),

@@ -94,7 +94,7 @@ mod tests {
         }
 
         #[test]
-        fn no_bytes_make_it_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_input_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let _ = Decoder::new(&bytes).and_then(|decoder| decoder.decompress(&bytes, 100));
         }
     }

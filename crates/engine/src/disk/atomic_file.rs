@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::{Access, Disk};
 use crate::error::{Error, Result};
-use crate::names::temporary;
+use crate::names::temporary_path_for;
 
 /// Reads a whole file, or returns `None` if it does not exist.
 ///
@@ -23,7 +23,7 @@ pub fn read_file(disk: &dyn Disk, path: &Path) -> Result<Option<Vec<u8>>> {
 
 /// An error from updating a file, classified by the state that it left on disk.
 #[derive(Debug)]
-pub(crate) enum Failed {
+pub(crate) enum UpdateFailure {
     /// The update never started and nothing has changed, for example because the process had too
     /// many open files.
     Unchanged(Error),
@@ -31,19 +31,19 @@ pub(crate) enum Failed {
     InDoubt(Error),
 }
 
-impl Failed {
+impl UpdateFailure {
     /// Classifies the failure of a step that has no partial effects. A full disk leaves the state
     /// unchanged, whereas any other error may mean that the whole device is failing.
-    pub fn unless_full(error: Error) -> Failed {
+    pub fn in_doubt_unless_full(error: Error) -> UpdateFailure {
         match error {
-            Error::DiskFull { .. } => Failed::Unchanged(error),
-            error => Failed::InDoubt(error),
+            Error::DiskFull { .. } => UpdateFailure::Unchanged(error),
+            error => UpdateFailure::InDoubt(error),
         }
     }
 
     pub fn error(self) -> Error {
         match self {
-            Failed::Unchanged(error) | Failed::InDoubt(error) => error,
+            UpdateFailure::Unchanged(error) | UpdateFailure::InDoubt(error) => error,
         }
     }
 }
@@ -55,28 +55,30 @@ impl Failed {
 /// Returns [`Error::Io`] if a step fails, in which case either the old or the new contents may be
 /// on disk.
 pub fn replace_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<()> {
-    try_to_replace(disk, path, bytes).map_err(Failed::error)
+    try_replace_file(disk, path, bytes).map_err(UpdateFailure::error)
 }
 
 /// Replaces a file like [`replace_file`], but also reports whether a failure may have changed it.
-pub(crate) fn try_to_replace(
+pub(crate) fn try_replace_file(
     disk: &dyn Disk,
     path: &Path,
     bytes: &[u8],
-) -> std::result::Result<(), Failed> {
-    let temporary = temporary(path);
+) -> std::result::Result<(), UpdateFailure> {
+    let temporary = temporary_path_for(path);
     write_new(disk, &temporary, bytes)?;
     let renamed = disk.rename(&temporary, path);
-    renamed.map_err(|error| Failed::unless_full(Error::io("rename", &temporary, error)))?;
+    renamed.map_err(|error| {
+        UpdateFailure::in_doubt_unless_full(Error::io("rename", &temporary, error))
+    })?;
     let directory = path.parent().unwrap_or(Path::new(""));
     // The rename may have reached the disk even if this sync fails.
     let synced = disk.sync_directory(directory);
-    synced.map_err(|error| Failed::InDoubt(Error::io("sync", directory, error)))
+    synced.map_err(|error| UpdateFailure::InDoubt(Error::io("sync", directory, error)))
 }
 
 /// Writes a new temporary file, replacing an old one.
-fn write_new(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> std::result::Result<(), Failed> {
-    let unchanged = |what, error| Failed::Unchanged(Error::io(what, path, error));
+fn write_new(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> std::result::Result<(), UpdateFailure> {
+    let unchanged = |what, error| UpdateFailure::Unchanged(Error::io(what, path, error));
     match disk.remove(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             return Err(unchanged("remove", error));
@@ -90,5 +92,5 @@ fn write_new(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> std::result::Result<
     file.allocate(length).map_err(|error| unchanged("extend", error))?;
     file.write_at(0, bytes).map_err(|error| unchanged("write", error))?;
     // A device that cannot sync this file may lose other data too.
-    file.sync().map_err(|error| Failed::unless_full(Error::io("sync", path, error)))
+    file.sync().map_err(|error| UpdateFailure::in_doubt_unless_full(Error::io("sync", path, error)))
 }

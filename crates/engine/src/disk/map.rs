@@ -31,7 +31,7 @@ use memmap2::{Advice, MmapOptions, MmapRaw};
 
 mod fault;
 
-use fault::{Protection, Registration};
+use fault::{FaultRegistration, Protection};
 
 /// Maximum number of pages whose residency is checked. Later pages are expected to have been read
 /// ahead by the time they are needed.
@@ -46,7 +46,7 @@ const READ_AHEAD: usize = 128 << 10;
 pub(super) struct Mapping {
     // Field order matters for dropping: the range must be unregistered before it is unmapped and
     // can be reused.
-    registration: Registration,
+    registration: FaultRegistration,
     memory: MmapRaw,
     protection: Protection,
 }
@@ -73,7 +73,7 @@ impl Mapping {
         // SAFETY: the range is a whole new mapping, which only `memory` can unmap; `registration`
         // is dropped before it.
         let registration =
-            unsafe { Registration::new(memory.as_ptr() as usize, memory.len(), protection) }?;
+            unsafe { FaultRegistration::new(memory.as_ptr() as usize, memory.len(), protection) }?;
         Ok(Mapping { registration, memory, protection })
     }
 

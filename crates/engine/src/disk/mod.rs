@@ -29,7 +29,7 @@ mod os;
 #[cfg(any(test, feature = "simulation"))]
 pub mod sim;
 
-pub(crate) use atomic_file::{Failed, try_to_replace};
+pub(crate) use atomic_file::{UpdateFailure, try_replace_file};
 #[doc(hidden)]
 pub use atomic_file::{read_file, replace_file};
 pub use memory::MemoryDisk;

@@ -42,15 +42,15 @@ mod heap;
 
 pub use cpu_throttle::CpuThrottle;
 pub use direct::DirectFile;
-use directories::Directories;
-use file::{OsFile, Via};
+use directories::DirectoryCache;
+use file::{IoMethod, OsFile};
 pub use heap::return_free_memory;
 
 /// The disk and clocks of the operating system.
 #[derive(Debug, Default)]
 pub struct OsDisk {
-    directories: Directories,
-    via: Via,
+    directories: DirectoryCache,
+    via: IoMethod,
 }
 
 impl OsDisk {
@@ -62,7 +62,7 @@ impl OsDisk {
     /// Creates a disk that accesses all files with system calls, so that no `SIGBUS` handler is
     /// installed. Reads are several times slower.
     pub fn without_mappings() -> OsDisk {
-        OsDisk { via: Via::SystemCalls, ..OsDisk::default() }
+        OsDisk { via: IoMethod::SystemCalls, ..OsDisk::default() }
     }
 }
 
@@ -173,11 +173,12 @@ impl Disk for OsDisk {
     }
 
     fn lock(&self, path: &Path) -> Result<Box<dyn DiskLock>, LockError> {
-        let opened = own_file().read(true).write(true).create(true).truncate(false).open(path);
-        let mut file = opened.map_err(name_link).map_err(LockError::Io)?;
+        let opened =
+            store_file_options().read(true).write(true).create(true).truncate(false).open(path);
+        let mut file = opened.map_err(explain_symlink_error).map_err(LockError::Io)?;
         match file.try_lock() {
             Ok(()) => {}
-            Err(TryLockError::WouldBlock) => return Err(LockError::Held(writer(&mut file))),
+            Err(TryLockError::WouldBlock) => return Err(LockError::Held(writer_pid(&mut file))),
             Err(TryLockError::Error(error)) => return Err(LockError::Io(error)),
         }
         if !is_lock(&mut file) {
@@ -194,7 +195,8 @@ impl Disk for OsDisk {
 
     /// Takes a shared lock, which only requires read permission on the file.
     fn lock_shared(&self, path: &Path) -> Result<Box<dyn DiskLock>, LockError> {
-        let opened = match own_file().read(true).open(path).map_err(name_link) {
+        let opened = match store_file_options().read(true).open(path).map_err(explain_symlink_error)
+        {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 path.parent().map_or(Err(error), File::open)
             }
@@ -274,12 +276,12 @@ impl Drop for OsLock {
 
 /// Returns the options for opening store files: symbolic links are not followed, named pipes do not
 /// block, and new files are readable only by their owner.
-fn own_file() -> fs::OpenOptions {
-    own_file_with(0)
+fn store_file_options() -> fs::OpenOptions {
+    store_file_options_with(0)
 }
 
-/// Returns the options of [`own_file`] with additional `open(2)` flags.
-fn own_file_with(more: i32) -> fs::OpenOptions {
+/// Returns the options of [`store_file_options`] with additional `open(2)` flags.
+fn store_file_options_with(more: i32) -> fs::OpenOptions {
     let mut options = File::options();
     let flags = rustix::fs::OFlags::NOFOLLOW | rustix::fs::OFlags::NONBLOCK;
     options.custom_flags(flags.bits().cast_signed() | more).mode(0o600);
@@ -299,7 +301,7 @@ fn give_to_owner(path: &Path) {
 }
 
 /// Replaces `ELOOP`, which results from opening a symbolic link, with a more descriptive error.
-fn name_link(error: io::Error) -> io::Error {
+fn explain_symlink_error(error: io::Error) -> io::Error {
     match error.raw_os_error() {
         Some(code) if code == rustix::io::Errno::LOOP.raw_os_error() => {
             io::Error::other("it is a symbolic link, which the store does not follow")
@@ -317,7 +319,7 @@ fn is_lock(file: &mut File) -> bool {
 
 /// Returns the process ID of the lock holder if it is a writer. When readers hold the lock, the ID
 /// in the file is left over from an earlier writer.
-fn writer(file: &mut File) -> Option<u32> {
+fn writer_pid(file: &mut File) -> Option<u32> {
     if file.try_lock_shared().is_ok() {
         let _ = file.unlock();
         return None;

@@ -38,7 +38,7 @@ pub enum ExpiringKey {
 /// Whether expired keys are removed in the background.
 #[cfg(feature = "server")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Removal {
+pub enum ExpiryRemoval {
     /// Expired keys are removed within about 100 ms.
     Running,
     /// Expired keys stay in the index, and are still counted, until removal is resumed.
@@ -46,7 +46,7 @@ pub enum Removal {
 }
 
 #[derive(Debug, Default)]
-pub struct ExpiringSoon {
+pub struct ExpirySchedule {
     max_keys: usize,
     /// The latest deadline that is currently tracked. It stays 0 without background threads,
     /// because nothing would drain the queue.
@@ -61,16 +61,16 @@ struct Keys {
     count: usize,
 }
 
-impl ExpiringSoon {
+impl ExpirySchedule {
     /// Creates a queue that uses at most `bytes` of memory.
-    pub fn within(bytes: u64) -> ExpiringSoon {
+    pub fn within(bytes: u64) -> ExpirySchedule {
         let max_keys = (bytes / size_of::<ExpiringKey>() as u64).min(MAX_KEYS) as usize;
-        ExpiringSoon { max_keys, ..ExpiringSoon::default() }
+        ExpirySchedule { max_keys, ..ExpirySchedule::default() }
     }
 
     #[cfg(feature = "server")]
-    pub fn set_removal(&self, removal: Removal) {
-        self.is_paused.store(removal == Removal::Paused, Ordering::Relaxed);
+    pub fn set_removal(&self, removal: ExpiryRemoval) {
+        self.is_paused.store(removal == ExpiryRemoval::Paused, Ordering::Relaxed);
     }
 
     pub fn is_paused(&self) -> bool {
@@ -79,13 +79,13 @@ impl ExpiringSoon {
 
     /// Returns whether `deadline` is near enough to be tracked.
     #[inline]
-    pub fn is_near(&self, deadline: UnixMillis) -> bool {
+    pub fn is_within_horizon(&self, deadline: UnixMillis) -> bool {
         deadline.0 <= self.noted_until.load(Ordering::Relaxed)
     }
 
     /// Queues a key for removal if its deadline is near and the queue is not full.
     pub fn note(&self, deadline: UnixMillis, key: ExpiringKey) {
-        if !self.is_near(deadline) {
+        if !self.is_within_horizon(deadline) {
             return;
         }
         let mut keys = self.keys();
@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn keys_are_due_shortly_after_their_deadlines() {
-        let soon = ExpiringSoon::within(u64::MAX);
+        let soon = ExpirySchedule::within(u64::MAX);
         soon.note(at(1), key(0));
         assert_eq!(soon.take_due(at(10_000), 9), [], "nothing was taken before");
         soon.note(at(11_000), key(1));
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn the_table_stays_within_its_memory() {
-        let soon = ExpiringSoon::within(3 * size_of::<ExpiringKey>() as u64);
+        let soon = ExpirySchedule::within(3 * size_of::<ExpiringKey>() as u64);
         soon.take_due(NOW, 0);
         (0..5).for_each(|tag| soon.note(at(1), key(tag)));
         assert_eq!(soon.take_due(at(5000), 9).len(), 3);
@@ -164,7 +164,7 @@ mod tests {
 
     #[test]
     fn many_keys_are_taken_in_parts() {
-        let soon = ExpiringSoon::within(u64::MAX);
+        let soon = ExpirySchedule::within(u64::MAX);
         soon.take_due(NOW, 0);
         (0..5).for_each(|tag| soon.note(at(1), key(tag)));
         soon.note(at(1000), key(5));

@@ -19,7 +19,7 @@ pub trait DeadlineWatcher: Debug + Send + Sync {
 
 /// Forwards deadlines to the store's `DeadlineWatcher`, if one is installed.
 #[derive(Debug, Default)]
-pub struct Watching {
+pub struct DeadlineNotifier {
     is_on: AtomicBool,
     state: RwLock<State>,
 }
@@ -27,19 +27,19 @@ pub struct Watching {
 #[derive(Debug, Default)]
 struct State {
     watcher: Option<Arc<dyn DeadlineWatcher>>,
-    period: Period,
+    period: SweepPeriod,
 }
 
 /// Identifies the interval between two calls to [`DeadlineWatcher::swept`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Period(u64);
+pub struct SweepPeriod(u64);
 
-impl Watching {
+impl DeadlineNotifier {
     #[cfg(feature = "server")]
     pub fn set(&self, watcher: Arc<dyn DeadlineWatcher>) {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         self.is_on.store(true, Ordering::SeqCst);
-        *state = State { watcher: Some(watcher), period: Period(state.period.0 + 1) };
+        *state = State { watcher: Some(watcher), period: SweepPeriod(state.period.0 + 1) };
     }
 
     #[inline]
@@ -52,13 +52,13 @@ impl Watching {
         }
     }
 
-    pub fn period(&self) -> Period {
+    pub fn period(&self) -> SweepPeriod {
         self.state.read().unwrap_or_else(PoisonError::into_inner).period
     }
 
     /// Notifies the watcher that a sweep pass has finished, unless the pass began in an earlier
     /// period.
-    pub fn end_pass(&self, began_in: Period) {
+    pub fn end_pass(&self, began_in: SweepPeriod) {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         if state.period == began_in {
             state.period.0 += 1;

@@ -22,38 +22,38 @@
 use super::bucket::{Bucket, SLOTS, Vacancy};
 use super::entry::Entry;
 use super::hash::Tag;
-use super::lines::Lines;
-use super::marks::Marks;
+use super::lines::AlignedBuckets;
+use super::marks::SlotMarks;
 use crate::ids::Location;
 use crate::reclaim::{Guard, Published};
 
 /// A non-empty, fixed-size array of hash buckets. Only the writer may call methods that modify it.
-pub struct Array {
-    pub(super) lines: Lines,
+pub struct BucketArray {
+    pub(super) lines: AlignedBuckets,
     /// The per-entry marks, which are allocated when the first one is set.
-    pub(super) marks: Published<Marks>,
+    pub(super) marks: Published<SlotMarks>,
 }
 
 /// A slot that contains an entry.
-pub struct Place<'a> {
+pub struct OccupiedSlot<'a> {
     pub(super) bucket: Bucket<'a>,
     pub(super) slot: usize,
 }
 
-impl Array {
+impl BucketArray {
     /// Creates an empty array with the given number of buckets.
-    pub fn new(buckets: usize) -> Array {
+    pub fn new(buckets: usize) -> BucketArray {
         assert!(buckets > 0, "a search needs a bucket to start at");
-        Array { lines: Lines::new(buckets), marks: Published::empty() }
+        BucketArray { lines: AlignedBuckets::new(buckets), marks: Published::empty() }
     }
 
     #[inline]
-    pub fn buckets(&self) -> usize {
+    pub fn bucket_count(&self) -> usize {
         self.lines.len()
     }
 
     pub fn bytes(&self, guard: &Guard) -> usize {
-        size_of_val(self) + self.lines.bytes() + self.marks(guard).map_or(0, Marks::bytes)
+        size_of_val(self) + self.lines.bytes() + self.marks(guard).map_or(0, SlotMarks::bytes)
     }
 
     /// Calls `confirm` for the location of each entry with `tag`, and returns the first that it
@@ -68,8 +68,8 @@ impl Array {
         mut confirm: impl FnMut(Location) -> Result<bool, E>,
     ) -> Result<Option<Location>, E> {
         let mut failure = None;
-        for bucket in self.search(tag) {
-            let view = bucket.look();
+        for bucket in self.probe_sequence(tag) {
+            let view = bucket.load_slots();
             for entry in view.matches(tag) {
                 match confirm(entry.location()) {
                     Ok(true) => return Ok(Some(entry.location())),
@@ -77,7 +77,7 @@ impl Array {
                     Err(error) => failure = failure.or(Some(error)),
                 }
             }
-            if !view.was_full() {
+            if !view.has_ever_been_full() {
                 break;
             }
         }
@@ -86,21 +86,21 @@ impl Array {
 
     /// Loads the home bucket of `tag` into the CPU cache.
     #[inline]
-    pub fn touch(&self, tag: Tag) {
-        if let Some(bucket) = self.search(tag).next() {
+    pub fn prefetch_bucket(&self, tag: Tag) {
+        if let Some(bucket) = self.probe_sequence(tag).next() {
             std::hint::black_box(bucket.is_empty(0));
         }
     }
 
     /// Returns the slot that holds `entry`, matching both its tag and its location.
     #[inline]
-    pub fn locate(&self, entry: Entry) -> Option<Place<'_>> {
-        for bucket in self.search(entry.tag()) {
-            let view = bucket.look();
+    pub fn locate(&self, entry: Entry) -> Option<OccupiedSlot<'_>> {
+        for bucket in self.probe_sequence(entry.tag()) {
+            let view = bucket.load_slots();
             if let Some(slot) = view.position(entry) {
-                return Some(Place { bucket, slot });
+                return Some(OccupiedSlot { bucket, slot });
             }
-            if !view.was_full() {
+            if !view.has_ever_been_full() {
                 break;
             }
         }
@@ -111,8 +111,8 @@ impl Array {
     /// state of that slot.
     #[inline]
     pub fn insert(&self, entry: Entry) -> Vacancy {
-        for bucket in self.search(entry.tag()) {
-            if let Some((slot, vacancy)) = bucket.look().vacancy() {
+        for bucket in self.probe_sequence(entry.tag()) {
+            if let Some((slot, vacancy)) = bucket.load_slots().first_vacant_slot() {
                 bucket.put(slot, entry);
                 return vacancy;
             }
@@ -135,7 +135,7 @@ impl Array {
         let mut count = 0;
         for entry in entries {
             count += 1;
-            let home = entry.tag().home(all.len());
+            let home = entry.tag().home_bucket(all.len());
             if home * SLOTS > next {
                 (walked_from, next) = (home, home * SLOTS);
             }
@@ -156,15 +156,15 @@ impl Array {
     /// the array come first.
     pub fn entries(&self) -> impl Iterator<Item = Entry> {
         self.lines.as_slice().iter().flat_map(|slots| {
-            let view = Bucket::new(slots).look();
+            let view = Bucket::new(slots).load_slots();
             (0..SLOTS).filter_map(move |at| view.entry(at))
         })
     }
 
     #[inline]
-    pub(super) fn search(&self, tag: Tag) -> impl Iterator<Item = Bucket<'_>> {
+    pub(super) fn probe_sequence(&self, tag: Tag) -> impl Iterator<Item = Bucket<'_>> {
         let all = self.lines.as_slice();
-        let (before, from_home) = all.split_at(tag.home(all.len()));
+        let (before, from_home) = all.split_at(tag.home_bucket(all.len()));
         from_home.iter().chain(before).map(Bucket::new)
     }
 
@@ -174,14 +174,15 @@ impl Array {
         let buckets: Vec<Bucket<'_>> = self.lines.as_slice().iter().map(Bucket::new).collect();
         for entry in self.entries() {
             let place = self.locate(entry).expect("a search finds every entry");
-            let mut passed = self.search(entry.tag()).take_while(|b| !b.is_same(place.bucket));
-            assert!(passed.all(|bucket| bucket.look().was_full()));
+            let mut passed =
+                self.probe_sequence(entry.tag()).take_while(|b| !b.is_same(place.bucket));
+            assert!(passed.all(|bucket| bucket.load_slots().has_ever_been_full()));
         }
         buckets.iter().map(|bucket| bucket.check()).sum()
     }
 }
 
-impl Place<'_> {
+impl OccupiedSlot<'_> {
     /// Replaces the slot's entry with another that has the same tag.
     pub fn put(&self, entry: Entry) {
         self.bucket.put(self.slot, entry);

@@ -49,8 +49,8 @@ impl<'a> Bucket<'a> {
     /// Loads a copy of the slots. The copy is not atomic, but no slot is older than what the caller
     /// has already observed.
     #[inline]
-    pub fn look(self) -> View {
-        let view = View(std::array::from_fn(|at| self.0[at].load(Ordering::Relaxed)));
+    pub fn load_slots(self) -> BucketView {
+        let view = BucketView(std::array::from_fn(|at| self.0[at].load(Ordering::Relaxed)));
         // Everything that the writer did before it stored these slots is visible from here on.
         fence(Ordering::Acquire);
         view
@@ -89,10 +89,10 @@ impl<'a> Bucket<'a> {
     /// Checks the invariants. Returns the number of DELETED slots.
     #[cfg(test)]
     pub fn check(self) -> usize {
-        let view = self.look();
+        let view = self.load_slots();
         let count = |bits| view.0.iter().filter(|slot| **slot == bits).count();
         assert!(view.0.iter().all(|bits| *bits <= DELETED || Entry::from_bits(*bits).is_some()));
-        assert!(if view.was_full() { count(EMPTY) == 0 } else { count(DELETED) == 0 });
+        assert!(if view.has_ever_been_full() { count(EMPTY) == 0 } else { count(DELETED) == 0 });
         count(DELETED)
     }
 
@@ -103,13 +103,13 @@ impl<'a> Bucket<'a> {
     }
 }
 
-pub struct View([u64; SLOTS]);
+pub struct BucketView([u64; SLOTS]);
 
-impl View {
+impl BucketView {
     /// Iterates over the entries whose tag is `tag`.
     #[inline]
-    pub fn matches(&self, tag: Tag) -> Matches<'_> {
-        Matches { view: self, left: self.mask_of(tag) }
+    pub fn matches(&self, tag: Tag) -> TagMatches<'_> {
+        TagMatches { view: self, left: self.mask_of(tag) }
     }
 
     /// Iterates over the indexes of the slots whose tag is `tag`.
@@ -133,7 +133,7 @@ impl View {
     }
 
     #[inline]
-    pub fn vacancy(&self) -> Option<(usize, Vacancy)> {
+    pub fn first_vacant_slot(&self) -> Option<(usize, Vacancy)> {
         let at = first(self.mask(|bits| bits <= DELETED))?;
         let vacancy = if self.0[at] == EMPTY { Vacancy::Empty } else { Vacancy::Deleted };
         Some((at, vacancy))
@@ -141,7 +141,7 @@ impl View {
 
     /// Returns whether the bucket has ever been full, in which case a search must continue past it.
     #[inline]
-    pub fn was_full(&self) -> bool {
+    pub fn has_ever_been_full(&self) -> bool {
         self.0[LAST] != EMPTY
     }
 
@@ -163,12 +163,12 @@ fn first(mask: u32) -> Option<usize> {
     (mask != 0).then(|| mask.trailing_zeros() as usize)
 }
 
-pub struct Matches<'a> {
-    view: &'a View,
+pub struct TagMatches<'a> {
+    view: &'a BucketView,
     left: u32,
 }
 
-impl Iterator for Matches<'_> {
+impl Iterator for TagMatches<'_> {
     type Item = Entry;
 
     #[inline]
@@ -195,12 +195,12 @@ mod tests {
     fn vacancies_match_no_tag() {
         let slots = empty();
         let bucket = Bucket::new(&slots);
-        assert_eq!(bucket.look().matches(Tag::from_low_bits(0)).count(), 0);
+        assert_eq!(bucket.load_slots().matches(Tag::from_low_bits(0)).count(), 0);
         (0..SLOTS).for_each(|at| bucket.put(at, entry(1, 9)));
         bucket.clear(3);
-        assert_eq!(bucket.look().0[3], DELETED);
-        assert_eq!(bucket.look().matches(Tag::from_low_bits(0)).count(), 0);
-        assert_eq!(bucket.look().matches(Tag::from_low_bits(1)).count(), SLOTS - 1);
+        assert_eq!(bucket.load_slots().0[3], DELETED);
+        assert_eq!(bucket.load_slots().matches(Tag::from_low_bits(0)).count(), 0);
+        assert_eq!(bucket.load_slots().matches(Tag::from_low_bits(1)).count(), SLOTS - 1);
     }
 
     #[test]
@@ -210,11 +210,11 @@ mod tests {
         let largest = (1 << Location::BITS) - 1;
         let entries = [entry(5, 2), entry(4, 2), entry(5, 3), entry(0, 2), entry(5, largest)];
         entries.iter().enumerate().for_each(|(at, entry)| bucket.put(at, *entry));
-        let matched: Vec<Entry> = bucket.look().matches(Tag::from_low_bits(5)).collect();
+        let matched: Vec<Entry> = bucket.load_slots().matches(Tag::from_low_bits(5)).collect();
         assert_eq!(matched, [entries[0], entries[2], entries[4]]);
-        assert!(bucket.look().matches(Tag::from_low_bits(0)).eq([entries[3]]));
-        assert_eq!(bucket.look().position(entries[2]), Some(2));
-        assert_eq!(bucket.look().position(entry(5, 4)), None);
+        assert!(bucket.load_slots().matches(Tag::from_low_bits(0)).eq([entries[3]]));
+        assert_eq!(bucket.load_slots().position(entries[2]), Some(2));
+        assert_eq!(bucket.load_slots().position(entry(5, 4)), None);
     }
 
     #[test]
@@ -222,17 +222,17 @@ mod tests {
         let slots = empty();
         let bucket = Bucket::new(&slots);
         (0..LAST).for_each(|at| bucket.put(at, entry(1, 2 + at as u64)));
-        assert!(!bucket.look().was_full());
+        assert!(!bucket.load_slots().has_ever_been_full());
         assert_eq!(bucket.clear(0), Vacancy::Empty);
-        assert_eq!(bucket.look().vacancy(), Some((0, Vacancy::Empty)));
+        assert_eq!(bucket.load_slots().first_vacant_slot(), Some((0, Vacancy::Empty)));
         bucket.put(0, entry(1, 2));
         bucket.put(LAST, entry(1, 99));
         for at in (0..SLOTS).rev() {
             assert_eq!(bucket.clear(at), Vacancy::Deleted);
-            assert!(bucket.look().was_full());
-            assert_eq!(bucket.look().vacancy(), Some((at, Vacancy::Deleted)));
+            assert!(bucket.load_slots().has_ever_been_full());
+            assert_eq!(bucket.load_slots().first_vacant_slot(), Some((at, Vacancy::Deleted)));
         }
-        assert!((0..SLOTS).all(|at| bucket.look().entry(at).is_none()));
+        assert!((0..SLOTS).all(|at| bucket.load_slots().entry(at).is_none()));
         assert!(!(0..SLOTS).any(|at| bucket.is_empty(at)));
     }
 

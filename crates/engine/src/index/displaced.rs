@@ -20,7 +20,7 @@
 //! - An entry that moves between a table and the displaced list is added to one before it is
 //!   removed from the other, both under the writer lock.
 //! - [`Index::len`] and [`Index::entries`] omit displaced entries.
-//! - Nothing is displaced while a snapshot or a [`Pause`] exists. Restoring an entry changes no
+//! - Nothing is displaced while a snapshot or a [`DisplacementPause`] exists. Restoring an entry changes no
 //!   key, so it is not recorded in the snapshot history.
 
 use std::collections::BTreeMap;
@@ -33,13 +33,13 @@ use crate::reclaim::Guard;
 
 /// An index entry that a write replaced without checking that it belongs to the same key.
 #[derive(Clone, Debug)]
-pub struct Displaced {
+pub struct DisplacedEntry {
     pub entry: Entry,
     /// The key whose write displaced the entry.
     pub by: Box<[u8]>,
 }
 
-impl Displaced {
+impl DisplacedEntry {
     /// Estimates the memory in bytes needed to track an entry displaced by `key`.
     pub fn bytes(key: &[u8]) -> u64 {
         56 + key.len() as u64
@@ -76,7 +76,7 @@ impl DisplacedEntries {
     fn subtract(&self, key: &[u8]) {
         self.count.fetch_sub(1, Ordering::SeqCst);
         if let Some(lists) = self.lists.get() {
-            lists.bytes.fetch_sub(Displaced::bytes(key), Ordering::Relaxed);
+            lists.bytes.fetch_sub(DisplacedEntry::bytes(key), Ordering::Relaxed);
         }
     }
 
@@ -106,9 +106,9 @@ fn with_tag(list: &List, tag: Tag) -> impl Iterator<Item = (Entry, &[u8])> {
 
 /// A guard that prevents entries of an index from being displaced.
 #[must_use]
-pub struct Pause<'a>(&'a AtomicU64);
+pub struct DisplacementPause<'a>(&'a AtomicU64);
 
-impl Drop for Pause<'_> {
+impl Drop for DisplacementPause<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::SeqCst);
     }
@@ -127,7 +127,7 @@ impl Index {
         mut confirm: impl FnMut(Location) -> Result<bool, E>,
     ) -> Result<Option<Location>, E> {
         loop {
-            let restored = self.restored();
+            let restored = self.restored_count();
             let found = self.find(guard, hash, &mut confirm);
             if matches!(found, Ok(Some(_))) || self.was_complete_since(restored) {
                 return found;
@@ -138,7 +138,7 @@ impl Index {
             }
             // Retry if any entry was restored concurrently, because it may have moved to the table
             // between the two searches.
-            if self.restored() == restored {
+            if self.restored_count() == restored {
                 return found.and(displaced);
             }
         }
@@ -182,7 +182,7 @@ impl Index {
         key: &[u8],
         location: Location,
     ) -> bool {
-        let restored = self.restored();
+        let restored = self.restored_count();
         self.contains(guard, hash, location)
             || !self.was_complete_since(restored)
                 && self.find_key(guard, hash, key, |it| Ok::<_, ()>(it == location))
@@ -195,19 +195,20 @@ impl Index {
         let counts = self.counts();
         let has_displaced =
             |position| self.displaced.list(position).is_some_and(|list| !list.is_empty());
-        let is_used = |position: &usize| counts[*position].live() > 0 || has_displaced(*position);
+        let is_used =
+            |position: &usize| counts[*position].live_entry_count() > 0 || has_displaced(*position);
         let position = (self.position(table) + 1..counts.len()).find(is_used)?;
         TableNumber::new(position << self.shared_bits)
     }
 
     /// Atomically copies a table's [`entries`](Index::entries), followed by its displaced entries.
     /// The displaced entries are also returned separately, sorted by tag.
-    pub fn entries_with_displaced(&self, table: TableNumber) -> (Vec<Entry>, Vec<Displaced>) {
+    pub fn entries_with_displaced(&self, table: TableNumber) -> (Vec<Entry>, Vec<DisplacedEntry>) {
         let counts = self.counts();
         let mut entries = self.entries_under(&counts, table);
         let list = self.displaced.list(self.position(table));
         let displaced: Vec<_> = (list.iter().flat_map(|list| list.iter()))
-            .map(|(bits, by)| Displaced { entry: entry_of(*bits), by: by.clone() })
+            .map(|(bits, by)| DisplacedEntry { entry: entry_of(*bits), by: by.clone() })
             .collect();
         entries.extend(displaced.iter().map(|displaced| displaced.entry));
         (entries, displaced)
@@ -221,8 +222,8 @@ impl Index {
         guard: &Guard,
         table: TableNumber,
         tag: Tag,
-    ) -> (Vec<Location>, Vec<Displaced>) {
-        let restored = self.restored();
+    ) -> (Vec<Location>, Vec<DisplacedEntry>) {
+        let restored = self.restored_count();
         let locations = self.locations(guard, table, tag);
         if self.was_complete_since(restored) {
             return (locations, Vec::new());
@@ -232,7 +233,7 @@ impl Index {
         let list = self.displaced.list(self.position(table));
         let entries = list.iter().flat_map(|list| with_tag(list, tag));
         let displaced: Vec<_> =
-            entries.map(|(entry, by)| Displaced { entry, by: by.into() }).collect();
+            entries.map(|(entry, by)| DisplacedEntry { entry, by: by.into() }).collect();
         locations.extend(displaced.iter().map(|displaced| displaced.entry.location()));
         (locations, displaced)
     }
@@ -240,24 +241,24 @@ impl Index {
     /// Returns the number of keys, or `None` if it cannot be known without verifying displaced
     /// entries.
     pub fn exact_len(&self) -> Option<u64> {
-        let restored = self.restored();
+        let restored = self.restored_count();
         let len = self.len();
         self.was_complete_since(restored).then_some(len)
     }
 
     /// Returns the total number of displaced entries that have been restored.
     #[inline]
-    pub fn restored(&self) -> u64 {
+    pub fn restored_count(&self) -> u64 {
         self.displaced.restored.load(Ordering::SeqCst)
     }
 
-    /// Returns whether the tables have contained every key since [`restored`](Index::restored)
+    /// Returns whether the tables have contained every key since [`restored_count`](Index::restored_count)
     /// returned the given count.
     #[inline]
     fn was_complete_since(&self, restored: u64) -> bool {
         // The order of these loads matters, because restoring an entry increments the restore
         // counter before it decrements `count`.
-        self.displaced.count.load(Ordering::SeqCst) == 0 && self.restored() == restored
+        self.displaced.count.load(Ordering::SeqCst) == 0 && self.restored_count() == restored
     }
 }
 
@@ -265,8 +266,13 @@ impl Index {
 impl Index {
     /// Returns the location that a write of `key` may displace, which must be the only candidate
     /// that a lookup would read. The result is only a hint unless the caller holds the writer lock.
-    pub fn displaceable(&self, guard: &Guard, hash: KeyHash, key: &[u8]) -> Option<Location> {
-        if self.history.is_used() || self.displaced.pauses.load(Ordering::SeqCst) > 0 {
+    pub fn displaceable_location(
+        &self,
+        guard: &Guard,
+        hash: KeyHash,
+        key: &[u8],
+    ) -> Option<Location> {
+        if self.history.is_recording() || self.displaced.pauses.load(Ordering::SeqCst) > 0 {
             return None;
         }
         let mut first = None;
@@ -277,13 +283,13 @@ impl Index {
 
     /// Prevents displacement until the guard is dropped. A writer that is already active may still
     /// displace entries.
-    pub fn pause(&self) -> Pause<'_> {
+    pub fn pause_displacement(&self) -> DisplacementPause<'_> {
         self.displaced.pauses.fetch_add(1, Ordering::SeqCst);
-        Pause(&self.displaced.pauses)
+        DisplacementPause(&self.displaced.pauses)
     }
 
     /// Waits for the current writer, and then calls `show` for each displaced entry.
-    pub fn each_displaced(&self, mut show: impl FnMut(TableNumber, Entry)) {
+    pub fn for_each_displaced(&self, mut show: impl FnMut(TableNumber, Entry)) {
         drop(self.counts());
         if self.displaced.count.load(Ordering::SeqCst) == 0 {
             return;
@@ -295,21 +301,21 @@ impl Index {
     }
 
     /// Returns `entry` together with the key that displaced it, or `None` if it is not displaced.
-    pub fn displaced(&self, table: TableNumber, entry: Entry) -> Option<Displaced> {
+    pub fn displaced(&self, table: TableNumber, entry: Entry) -> Option<DisplacedEntry> {
         let by = self.displaced.list(self.position(table))?.get(&entry.to_bits())?.clone();
-        Some(Displaced { entry, by })
+        Some(DisplacedEntry { entry, by })
     }
 
     /// Discards a displaced entry whose record turned out to belong to the displacing key. Returns
     /// `false` if it was already gone.
-    pub fn forget_displaced(&self, table: TableNumber, displaced: &Displaced) -> bool {
+    pub fn forget_displaced(&self, table: TableNumber, displaced: &DisplacedEntry) -> bool {
         let Some(mut list) = self.displaced.list(self.position(table)) else { return false };
         list.remove(&displaced.entry.to_bits()).inspect(|by| self.displaced.subtract(by)).is_some()
     }
 }
 
 impl IndexWriter<'_> {
-    /// Saves the entry for a [`displaceable`](Index::displaceable) `location` that the caller is
+    /// Saves the entry for a [`displaceable_location`](Index::displaceable_location) `location` that the caller is
     /// about to replace, and adds its memory usage to `bytes`.
     pub fn displace(&self, hash: KeyHash, key: &[u8], location: Location, bytes: &Arc<AtomicU64>) {
         let index = self.index;
@@ -318,7 +324,7 @@ impl IndexWriter<'_> {
             let by_table = index.tables.iter().map(|_| Mutex::default()).collect();
             Lists { by_table, bytes: Arc::clone(bytes) }
         });
-        bytes.fetch_add(Displaced::bytes(key), Ordering::Relaxed);
+        bytes.fetch_add(DisplacedEntry::bytes(key), Ordering::Relaxed);
         displaced.count.fetch_add(1, Ordering::SeqCst);
         let mut list = displaced.list(index.position(hash.table())).expect("it was just created");
         let earlier = list.insert(Entry::new(hash.tag(), location).to_bits(), key.into());
@@ -336,7 +342,7 @@ impl IndexWriter<'_> {
 
     /// Moves a displaced entry back into its table, after its record turned out not to belong to
     /// the displacing key.
-    pub fn restore(&mut self, table: TableNumber, displaced: &Displaced) {
+    pub fn restore(&mut self, table: TableNumber, displaced: &DisplacedEntry) {
         // Recheck the displacing key, because the entry may since have been restored and then
         // displaced by its own key.
         self.restore_if(table, displaced.entry, |by| *by == *displaced.by);
@@ -358,7 +364,7 @@ impl IndexWriter<'_> {
 
     /// Returns whether any snapshot of the index exists.
     pub fn has_snapshots(&self) -> bool {
-        self.index.history.is_used()
+        self.index.history.is_recording()
     }
 
     /// Returns whether `location` holds the newest record of `key`. See [`Index::contains_key`].

@@ -70,7 +70,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_gives_back_what_it_was_made_of() {
+    fn an_entry_round_trips_its_tag_and_location() {
         for tag in [0, 1, 0xff_ffff].map(Tag::from_low_bits) {
             for location in [2, 3, LOCATION_MASK].map(Location::from_bits) {
                 let entry = Entry::new(tag, location);

@@ -50,7 +50,7 @@ impl KeyHash {
     }
 
     /// Returns the smallest hash that maps to `table`.
-    pub fn first_in(table: TableNumber) -> KeyHash {
+    pub fn first_in_table(table: TableNumber) -> KeyHash {
         KeyHash(u64::from(table.0) << (u64::BITS - TABLE_BITS))
     }
 
@@ -93,7 +93,7 @@ impl TableNumber {
 
     /// Returns this table number with its lowest `bits` bits cleared.
     #[inline]
-    pub fn first_of(self, bits: u32) -> TableNumber {
+    pub fn clear_low_bits(self, bits: u32) -> TableNumber {
         TableNumber(self.0 >> bits << bits)
     }
 }
@@ -119,7 +119,7 @@ impl Tag {
     /// Returns the bucket at which probing for this tag starts, in a table of `buckets` buckets.
     /// The mapping preserves the order of tags.
     #[inline]
-    pub fn home(self, buckets: usize) -> usize {
+    pub fn home_bucket(self, buckets: usize) -> usize {
         debug_assert!(buckets as u64 <= 1 << (u64::BITS - Self::BITS));
         ((self.bits() * buckets as u64) >> Self::BITS) as usize
     }
@@ -148,11 +148,12 @@ mod tests {
     #[test]
     fn homes_ascend_with_the_tag_and_reach_every_bucket() {
         for buckets in [1, 2, 3, 7, 400, 1 << 20] {
-            let homes: Vec<usize> =
-                (0..1 << 12).map(|high| Tag::from_low_bits(high << 12).home(buckets)).collect();
+            let homes: Vec<usize> = (0..1 << 12)
+                .map(|high| Tag::from_low_bits(high << 12).home_bucket(buckets))
+                .collect();
             assert!(homes.is_sorted());
             assert_eq!(homes[0], 0);
-            assert_eq!(Tag::from_low_bits(u64::MAX).home(buckets), buckets - 1);
+            assert_eq!(Tag::from_low_bits(u64::MAX).home_bucket(buckets), buckets - 1);
         }
     }
 

@@ -27,7 +27,7 @@ const CHANGE_BYTES: u64 = 96;
 
 /// The state of a key before a change that was made while a snapshot existed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct FormerEntry {
+pub struct HistoryEntry {
     /// The key's record before the change, or its new record if the key did not exist.
     pub record: Location,
     /// Whether the key existed before the change, in which case `record` holds its old value.
@@ -38,10 +38,10 @@ pub struct FormerEntry {
 
 /// The result of looking up a hash in the history of an index.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Former {
+pub enum HistoryLookup {
     /// The earliest change for this hash since the snapshot. If it belongs to a different key,
     /// search again from change number `next`.
-    Changed { entry: FormerEntry, next: u64 },
+    Changed { entry: HistoryEntry, next: u64 },
     /// The hash was unchanged until the index was cleared, at which point its tag mapped to these
     /// locations.
     Cleared(Vec<Location>),
@@ -51,7 +51,7 @@ pub enum Former {
 
 /// The changes made to an index since its oldest live snapshot.
 #[derive(Debug, Default)]
-pub struct History {
+pub struct IndexHistory {
     /// Whether any snapshot exists. It is only modified while `state` is locked.
     is_used: AtomicBool,
     state: Mutex<Changes>,
@@ -63,7 +63,7 @@ struct Changes {
     next: u64,
     /// The ID of each live snapshot, with the number of the first change made after it.
     snapshots: Vec<(u64, u64)>,
-    changes: BTreeMap<(KeyHash, u64), FormerEntry>,
+    changes: BTreeMap<(KeyHash, u64), HistoryEntry>,
     /// The keys of `changes`, ordered by change number.
     order: VecDeque<(u64, KeyHash)>,
     cleared: VecDeque<Cleared>,
@@ -88,28 +88,28 @@ impl Changes {
     /// to be recorded.
     fn is_over(&mut self) -> bool {
         let Changes { snapshots, limits, .. } = self;
-        let has_ended = |number| limits.as_ref().is_none_or(|limits| limits.has_ended(number));
+        let has_ended = |number| limits.as_ref().is_none_or(|limits| limits.is_invalidated(number));
         snapshots.retain(|(number, _)| !has_ended(*number));
         snapshots.is_empty()
     }
 
     fn take_memory(&self, bytes: u64) {
-        self.limits.iter().for_each(|limits| limits.take_memory(bytes));
+        self.limits.iter().for_each(|limits| limits.charge_memory(bytes));
     }
 
     fn return_memory(&self, bytes: u64) {
-        self.limits.iter().for_each(|limits| limits.return_memory(bytes));
+        self.limits.iter().for_each(|limits| limits.release_memory(bytes));
     }
 }
 
-impl History {
+impl IndexHistory {
     fn state(&self) -> MutexGuard<'_, Changes> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns whether writers must record their changes because a snapshot exists.
     #[inline]
-    pub fn is_used(&self) -> bool {
+    pub fn is_recording(&self) -> bool {
         self.is_used.load(Ordering::Relaxed)
     }
 
@@ -124,7 +124,7 @@ impl History {
         start
     }
 
-    /// Ends a snapshot, which allows [`free`](History::free) to free the changes kept only for it.
+    /// Ends a snapshot, which allows [`free_unneeded`](IndexHistory::free_unneeded) to free the changes kept only for it.
     pub fn end(&self, snapshot: u64) {
         let mut state = self.state();
         state.snapshots.retain(|(number, _)| *number != snapshot);
@@ -153,7 +153,7 @@ impl History {
         let Some(record) = old.or(new) else { return };
         let number = state.next;
         state.next += 1;
-        let former = FormerEntry { record, existed: old.is_some(), newest: new };
+        let former = HistoryEntry { record, existed: old.is_some(), newest: new };
         state.changes.insert((hash, number), former);
         state.order.push_back((number, hash));
         state.take_memory(CHANGE_BYTES);
@@ -162,7 +162,7 @@ impl History {
     /// Saves the entries of an index that is about to be cleared. The caller must hold the writer
     /// lock.
     #[cold]
-    pub fn note_cleared(&self, tables: Box<[Vec<Entry>]>) {
+    pub fn record_clear(&self, tables: Box<[Vec<Entry>]>) {
         let state = &mut *self.state();
         let bytes = |table: &Vec<Entry>| size_of_val(table) + size_of_val(&**table);
         let bytes = tables.iter().map(|table| bytes(table) as u64).sum();
@@ -179,23 +179,23 @@ impl History {
 
     /// Looks up the state of keys with `hash`, which maps to `table`, as it was before change
     /// number `start`.
-    pub fn since(&self, start: u64, hash: KeyHash, table: usize) -> Former {
+    pub fn lookup_since(&self, start: u64, hash: KeyHash, table: usize) -> HistoryLookup {
         let state = self.state();
         let cleared = state.cleared_since(start);
         let end = cleared.map_or(u64::MAX, |cleared| cleared.number);
         if let Some(((_, number), entry)) = state.changes.range((hash, start)..=(hash, end)).next()
         {
-            return Former::Changed { entry: *entry, next: number + 1 };
+            return HistoryLookup::Changed { entry: *entry, next: number + 1 };
         }
-        let Some(cleared) = cleared else { return Former::Unchanged };
+        let Some(cleared) = cleared else { return HistoryLookup::Unchanged };
         let entries = cleared.tables[table].iter().filter(|entry| entry.tag() == hash.tag());
-        Former::Cleared(entries.map(|entry| entry.location()).collect())
+        HistoryLookup::Cleared(entries.map(|entry| entry.location()).collect())
     }
 
     /// Returns the saved entries of a table if the index has been cleared since change number
     /// `start`, along with the hash and one record of each of its keys that has changed since then.
     /// `hashes` holds the lowest hashes of this table and the next.
-    pub fn table_since(
+    pub fn table_changes_since(
         &self,
         start: u64,
         table: usize,
@@ -213,7 +213,7 @@ impl History {
     }
 
     /// Frees up to `most` changes that no snapshot needs. Returns whether there may be more.
-    pub fn free(&self, most: usize) -> bool {
+    pub fn free_unneeded(&self, most: usize) -> bool {
         let state = &mut *self.state();
         if state.order.is_empty() && state.cleared.is_empty() {
             return false;
@@ -255,10 +255,10 @@ mod tests {
     fn keys_with_the_same_hash_have_their_own_changes() {
         let hash = KeyHash::from_parts(TableNumber::FIRST, Tag::from_low_bits(7));
         let index = Index::small();
-        let limits = Arc::new(Limits::with_memory(1000));
+        let limits = Arc::new(Limits::with_memory_limit(1000));
         index.writer().insert(hash, location(1));
         let start = index.writer().begin_snapshot(1, &limits);
-        assert_eq!(index.former(start, hash), Former::Unchanged);
+        assert_eq!(index.lookup_at_snapshot(start, hash), HistoryLookup::Unchanged);
         let change = |old, new| {
             let old = Some(location(old));
             let new = Some(location(new));
@@ -268,8 +268,8 @@ mod tests {
         index.writer().insert(hash, location(3));
         change(3, 4);
         change(2, 5);
-        let find = |start| match index.former(start, hash) {
-            Former::Changed { entry, next } => (entry.record, entry.existed, next),
+        let find = |start| match index.lookup_at_snapshot(start, hash) {
+            HistoryLookup::Changed { entry, next } => (entry.record, entry.existed, next),
             other => panic!("{other:?}"),
         };
         let (record, existed, next) = find(start);
@@ -279,10 +279,14 @@ mod tests {
         // Relocating a record does not count as a change for a snapshot.
         let later = index.writer().begin_snapshot(2, &limits);
         assert!(index.writer().replace(hash, location(5), location(6)));
-        assert_eq!(index.former(later, hash), Former::Unchanged);
+        assert_eq!(index.lookup_at_snapshot(later, hash), HistoryLookup::Unchanged);
         index.end_snapshot(1);
         index.end_snapshot(2);
         assert!(!index.free_history(100));
-        assert_eq!(index.former(start, hash), Former::Unchanged, "nothing is left");
+        assert_eq!(
+            index.lookup_at_snapshot(start, hash),
+            HistoryLookup::Unchanged,
+            "nothing is left"
+        );
     }
 }

@@ -22,18 +22,18 @@ const PADDING: usize = if cfg!(loom) { 0 } else { LINE / size_of::<u64>() - 1 };
 const _: () = assert!(PADDING < SLOTS, "the padding must not count as a bucket");
 
 /// Storage for an array of buckets, each aligned to a cache line.
-pub struct Lines {
+pub struct AlignedBuckets {
     slots: Box<[AtomicU64]>,
     start: usize,
 }
 
-impl Lines {
-    pub fn new(buckets: usize) -> Lines {
+impl AlignedBuckets {
+    pub fn new(buckets: usize) -> AlignedBuckets {
         let count = buckets * SLOTS + PADDING;
         let slots: Box<[AtomicU64]> = (0..count).map(|_| AtomicU64::new(EMPTY)).collect();
         let to_line = slots.as_ptr().align_offset(LINE);
         let start = if to_line <= PADDING { to_line } else { 0 };
-        Lines { slots, start }
+        AlignedBuckets { slots, start }
     }
 
     /// Returns the number of buckets.
@@ -59,7 +59,7 @@ mod tests {
     #[test]
     fn buckets_are_as_many_as_asked_for_and_start_at_a_line() {
         for buckets in 1..100 {
-            let lines = Lines::new(buckets);
+            let lines = AlignedBuckets::new(buckets);
             assert_eq!(lines.len(), buckets);
             assert_eq!(lines.as_slice().len(), buckets);
             assert!(cfg!(miri) || lines.as_slice().as_ptr().addr().is_multiple_of(LINE));

@@ -14,7 +14,7 @@
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use super::array::{Array, Place};
+use super::array::{BucketArray, OccupiedSlot};
 use super::bucket::{Bucket, SLOTS};
 use super::{Entry, Index, KeyHash, Tag};
 use crate::ids::Location;
@@ -28,11 +28,11 @@ pub const MAX_MARK: u8 = (1 << BITS) - 1;
 const _: () = assert!(SLOTS <= u8::BITS as usize, "a byte has a bit for each slot");
 
 /// The marks for all slots of a bucket array.
-pub struct Marks(Box<[[AtomicU8; BITS]]>);
+pub struct SlotMarks(Box<[[AtomicU8; BITS]]>);
 
-impl Marks {
-    pub fn new(buckets: usize) -> Marks {
-        Marks((0..buckets).map(|_| Default::default()).collect())
+impl SlotMarks {
+    pub fn new(buckets: usize) -> SlotMarks {
+        SlotMarks((0..buckets).map(|_| Default::default()).collect())
     }
 
     pub fn bytes(&self) -> usize {
@@ -59,7 +59,7 @@ impl Marks {
     }
 
     /// Maps every mark through the lookup table `new`.
-    pub fn translate(&self, new: &[u8; MAX_MARK as usize + 1]) {
+    pub fn remap(&self, new: &[u8; MAX_MARK as usize + 1]) {
         for bucket in 0..self.0.len() {
             if self.0[bucket].iter().any(|plane| plane.load(Ordering::Relaxed) != 0) || new[0] != 0
             {
@@ -71,22 +71,22 @@ impl Marks {
     }
 }
 
-impl Array {
-    pub fn marks<'g>(&'g self, guard: &'g Guard) -> Option<&'g Marks> {
+impl BucketArray {
+    pub fn marks<'g>(&'g self, guard: &'g Guard) -> Option<&'g SlotMarks> {
         self.marks.load(guard)
     }
 
     /// Returns the mark of the entry in the given slot.
-    pub fn mark(&self, guard: &Guard, place: &Place<'_>) -> u8 {
+    pub fn mark(&self, guard: &Guard, place: &OccupiedSlot<'_>) -> u8 {
         self.marks(guard).map_or(0, |marks| marks.get(self.number_of(place.bucket), place.slot))
     }
 
-    pub fn set_mark(&self, guard: &Guard, place: &Place<'_>, mark: u8) {
+    pub fn set_mark(&self, guard: &Guard, place: &OccupiedSlot<'_>, mark: u8) {
         if self.marks(guard).is_none() {
             if mark == 0 {
                 return;
             }
-            self.marks.replace(Some(Marks::new(self.buckets())), guard);
+            self.marks.replace(Some(SlotMarks::new(self.bucket_count())), guard);
         }
         if let Some(marks) = self.marks(guard) {
             marks.set(self.number_of(place.bucket), place.slot, mark);
@@ -97,27 +97,27 @@ impl Array {
     /// rarely more than one such entry.
     #[inline]
     pub fn change_marks(&self, guard: &Guard, tag: Tag, change: impl Fn(u8) -> u8) {
-        for bucket in self.search(tag) {
-            let view = bucket.look();
+        for bucket in self.probe_sequence(tag) {
+            let view = bucket.load_slots();
             for slot in view.slots_with(tag) {
-                let place = Place { bucket, slot };
+                let place = OccupiedSlot { bucket, slot };
                 let mark = self.mark(guard, &place);
                 let changed = change(mark);
                 if changed != mark {
                     self.set_mark(guard, &place, changed);
                 }
             }
-            if !view.was_full() {
+            if !view.has_ever_been_full() {
                 break;
             }
         }
     }
 
     /// Copies each entry's mark from the array `old`.
-    pub fn copy_marks(&self, old: &Array, guard: &Guard) {
+    pub fn copy_marks(&self, old: &BucketArray, guard: &Guard) {
         let Some(marks) = old.marks(guard) else { return };
         for (number, slots) in old.lines.as_slice().iter().enumerate() {
-            let view = Bucket::new(slots).look();
+            let view = Bucket::new(slots).load_slots();
             for slot in 0..SLOTS {
                 let mark = marks.get(number, slot);
                 if mark != 0
@@ -130,7 +130,7 @@ impl Array {
     }
 
     /// Resets all marks to 0 and frees their memory.
-    pub fn forget_marks(&self, guard: &Guard) {
+    pub fn reset_marks(&self, guard: &Guard) {
         self.marks.replace(None, guard);
     }
 
@@ -160,22 +160,19 @@ impl Index {
     }
 
     /// Maps every mark through the lookup table `new`, without taking a lock.
-    pub fn translate_marks(&self, new: &[u8; MAX_MARK as usize + 1]) {
+    pub fn remap_marks(&self, new: &[u8; MAX_MARK as usize + 1]) {
         for table in &self.tables {
             let guard = pin();
             let array = table.array(&guard);
-            array
-                .and_then(|array| array.marks(&guard))
-                .into_iter()
-                .for_each(|it| it.translate(new));
+            array.and_then(|array| array.marks(&guard)).into_iter().for_each(|it| it.remap(new));
         }
     }
 
     /// Sets all marks to 0, and frees their memory.
-    pub fn forget_marks(&self) {
+    pub fn reset_marks(&self) {
         for table in &self.tables {
             let guard = pin();
-            table.array(&guard).into_iter().for_each(|array| array.forget_marks(&guard));
+            table.array(&guard).into_iter().for_each(|array| array.reset_marks(&guard));
         }
     }
 }
@@ -186,13 +183,13 @@ mod tests {
 
     #[test]
     fn each_slot_has_a_mark_of_its_own() {
-        let marks = Marks::new(2);
+        let marks = SlotMarks::new(2);
         for slot in 0..SLOTS {
             marks.set(1, slot, slot as u8 * 4 + 3);
         }
         assert!((0..SLOTS).all(|slot| marks.get(1, slot) == slot as u8 * 4 + 3));
         assert!((0..SLOTS).all(|slot| marks.get(0, slot) == 0));
-        marks.translate(&std::array::from_fn(|mark| mark as u8 / 2));
+        marks.remap(&std::array::from_fn(|mark| mark as u8 / 2));
         assert!((0..SLOTS).all(|slot| marks.get(1, slot) == slot as u8 * 2 + 1));
     }
 }

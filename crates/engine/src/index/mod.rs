@@ -63,20 +63,20 @@ mod tests;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use self::array::Array;
+use self::array::BucketArray;
 use self::displaced::DisplacedEntries;
-pub use self::displaced::{Displaced, Pause};
+pub use self::displaced::{DisplacedEntry, DisplacementPause};
 pub use self::entry::Entry;
 use self::hash::SHARED_BITS;
 pub use self::hash::{HashSeed, KeyHash, TableNumber, Tag};
-pub use self::history::Former;
-use self::history::History;
+pub use self::history::HistoryLookup;
+use self::history::IndexHistory;
 pub use self::marks::MAX_MARK;
 use self::overlay::Overlay;
-pub use self::overlay::{EntryChange, Gate};
-use self::sizing::Sizing;
+pub use self::overlay::{EntryChange, VisibilityGate};
+use self::sizing::TableSizeSeries;
 use self::sync::{AtomicU64, Ordering};
-use self::table::{Counts, Table};
+use self::table::{Table, TableOccupancy};
 use crate::ids::Location;
 use crate::reclaim::{Guard, Published, collect, pin};
 use crate::snapshots::Limits;
@@ -95,9 +95,9 @@ pub struct Index {
     tables: Box<[Table]>,
     shared_bits: u32,
     overlay: Published<Overlay>,
-    writer: Mutex<Box<[Counts]>>,
+    writer: Mutex<Box<[TableOccupancy]>>,
     len: AtomicU64,
-    history: History,
+    history: IndexHistory,
     displaced: DisplacedEntries,
 }
 
@@ -132,9 +132,9 @@ impl Index {
             tables: (0..tables).map(|_| Table::new()).collect(),
             shared_bits,
             overlay: Published::empty(),
-            writer: Mutex::new(vec![Counts::default(); tables].into()),
+            writer: Mutex::new(vec![TableOccupancy::default(); tables].into()),
             len: AtomicU64::new(0),
-            history: History::default(),
+            history: IndexHistory::default(),
             displaced: DisplacedEntries::default(),
         }
     }
@@ -229,8 +229,8 @@ impl Index {
 
     /// Loads the bucket where the search for `hash` starts into the CPU cache.
     #[inline]
-    pub fn touch(&self, guard: &Guard, hash: KeyHash) {
-        self.table(hash.table()).touch(guard, hash.tag());
+    pub fn prefetch_bucket(&self, guard: &Guard, hash: KeyHash) {
+        self.table(hash.table()).prefetch_bucket(guard, hash.tag());
     }
 
     /// Returns whether the index maps the tag of `hash` to `location`.
@@ -257,7 +257,7 @@ impl Index {
         let counts = self.counts();
         let mut rest = usize::try_from(number).ok()?;
         for table in self.tables() {
-            let live = counts[self.position(table)].live();
+            let live = counts[self.position(table)].live_entry_count();
             if rest < live {
                 return self.table(table).entries(&pin()).nth(rest);
             }
@@ -283,7 +283,7 @@ impl Index {
     pub fn bytes(&self) -> u64 {
         let guard = pin();
         let arrays: usize = self.tables.iter().map(|table| table.bytes(&guard)).sum();
-        let directory = self.tables.len() * (size_of::<Table>() + size_of::<Counts>());
+        let directory = self.tables.len() * (size_of::<Table>() + size_of::<TableOccupancy>());
         (arrays + directory) as u64
     }
 
@@ -293,8 +293,8 @@ impl Index {
         self.entries_under(&self.counts(), table)
     }
 
-    fn entries_under(&self, counts: &[Counts], table: TableNumber) -> Vec<Entry> {
-        let live = counts[self.position(table)].live();
+    fn entries_under(&self, counts: &[TableOccupancy], table: TableNumber) -> Vec<Entry> {
+        let live = counts[self.position(table)].live_entry_count();
         let mut entries = Vec::with_capacity(live);
         entries.extend(self.table(table).entries(&pin()));
         assert_eq!(entries.len(), live, "the count of entries is wrong");
@@ -303,22 +303,23 @@ impl Index {
 
     /// Returns what a snapshot taken before change number `start` sees for keys with `hash`. Call
     /// this after searching the tables, whose result applies if the key is unchanged.
-    pub fn former(&self, start: u64, hash: KeyHash) -> Former {
-        self.history.since(start, hash, self.position(hash.table()))
+    pub fn lookup_at_snapshot(&self, start: u64, hash: KeyHash) -> HistoryLookup {
+        self.history.lookup_since(start, hash, self.position(hash.table()))
     }
 
     /// Returns a table's entries for a snapshot taken before change number `start`, blocking
     /// writers while it copies them. The entries of keys changed since then may be too new, so the
     /// hash and one record of each such key are returned as well.
-    pub fn former_entries(
+    pub fn entries_at_snapshot(
         &self,
         start: u64,
         table: TableNumber,
     ) -> (Vec<Entry>, Vec<(KeyHash, Location)>) {
         let _counts = self.counts();
-        let next = self.table_after(table).map(KeyHash::first_in);
-        let hashes = (KeyHash::first_in(table), next);
-        let (cleared, changes) = self.history.table_since(start, self.position(table), hashes);
+        let next = self.table_after(table).map(KeyHash::first_in_table);
+        let hashes = (KeyHash::first_in_table(table), next);
+        let (cleared, changes) =
+            self.history.table_changes_since(start, self.position(table), hashes);
         let entries = || self.table(table).entries(&pin()).collect();
         (cleared.unwrap_or_else(entries), changes)
     }
@@ -338,7 +339,7 @@ impl Index {
     /// Frees up to `most` history entries that no snapshot needs. Returns whether there may be
     /// more.
     pub fn free_history(&self, most: usize) -> bool {
-        self.history.free(most)
+        self.history.free_unneeded(most)
     }
 
     /// Builds a table for [`restore`](Self::restore). This is fastest if the input is in the order
@@ -351,7 +352,7 @@ impl Index {
         BuiltTable {
             table,
             count: entries.len(),
-            array: Table::array_of(self.sizing(table), entries),
+            array: Table::build_array(self.sizing(table), entries),
         }
     }
 
@@ -382,11 +383,11 @@ impl Index {
     }
 
     #[inline]
-    fn sizing(&self, table: TableNumber) -> Sizing {
-        Sizing::of(table.first_of(self.shared_bits))
+    fn sizing(&self, table: TableNumber) -> TableSizeSeries {
+        TableSizeSeries::of(table.clear_low_bits(self.shared_bits))
     }
 
-    fn counts(&self) -> MutexGuard<'_, Box<[Counts]>> {
+    fn counts(&self) -> MutexGuard<'_, Box<[TableOccupancy]>> {
         self.writer.lock().expect("no writer broke an invariant of the index")
     }
 
@@ -405,16 +406,16 @@ impl Index {
 pub struct BuiltTable {
     table: TableNumber,
     count: usize,
-    array: Option<Array>,
+    array: Option<BucketArray>,
 }
 
 /// The entries of an index before it was cleared.
-pub struct Cleared<'g> {
-    arrays: Vec<&'g Array>,
+pub struct ClearedEntries<'g> {
+    arrays: Vec<&'g BucketArray>,
     displaced: Vec<Entry>,
 }
 
-impl<'g> Cleared<'g> {
+impl<'g> ClearedEntries<'g> {
     pub fn into_entries(self) -> impl Iterator<Item = Entry> + 'g {
         self.arrays.into_iter().flat_map(|array| array.entries()).chain(self.displaced)
     }
@@ -424,11 +425,11 @@ impl<'g> Cleared<'g> {
 ///
 /// # Panics
 /// Panics if an `old` location is not in its index.
-pub fn change_together(indexes: &mut [(&mut IndexWriter<'_>, Vec<EntryChange>)]) {
+pub fn change_indexes_atomically(indexes: &mut [(&mut IndexWriter<'_>, Vec<EntryChange>)]) {
     if let [(index, changes)] = indexes {
-        return index.change_together(std::mem::take(changes));
+        return index.change_atomically(std::mem::take(changes));
     }
-    change_behind(&Gate::default(), indexes);
+    change_with_gate(&VisibilityGate::default(), indexes);
 }
 
 /// Applies changes like [`change_together`] and opens `gate`, so that they become visible
@@ -436,17 +437,20 @@ pub fn change_together(indexes: &mut [(&mut IndexWriter<'_>, Vec<EntryChange>)])
 ///
 /// # Panics
 /// Panics if an `old` location is not in its index.
-pub fn change_behind(gate: &Gate, indexes: &mut [(&mut IndexWriter<'_>, Vec<EntryChange>)]) {
+pub fn change_with_gate(
+    gate: &VisibilityGate,
+    indexes: &mut [(&mut IndexWriter<'_>, Vec<EntryChange>)],
+) {
     let guard = pin();
     let mut count = 0;
     for (writer, changes) in indexes.iter_mut() {
-        writer.note_all(changes);
+        writer.record_history(changes);
         count += changes.len();
         let overlay = Overlay::new(std::mem::take(changes), writer.index.counted());
         writer.index.publish(overlay.behind(gate), &guard);
     }
     gate.open();
-    indexes.iter_mut().for_each(|(writer, _)| writer.make_published(&guard));
+    indexes.iter_mut().for_each(|(writer, _)| writer.apply_overlay(&guard));
     drop(guard);
     if count >= MANY_CHANGES {
         collect();
@@ -456,28 +460,28 @@ pub fn change_behind(gate: &Gate, indexes: &mut [(&mut IndexWriter<'_>, Vec<Entr
 /// Exclusive write access to an [`Index`]. It does not block readers.
 pub struct IndexWriter<'a> {
     index: &'a Index,
-    counts: MutexGuard<'a, Box<[Counts]>>,
+    counts: MutexGuard<'a, Box<[TableOccupancy]>>,
     guard: Guard,
 }
 
 impl<'a> IndexWriter<'a> {
     /// Atomically removes all keys, and returns their entries.
-    pub fn clear<'g>(&mut self, guard: &'g Guard) -> Cleared<'g>
+    pub fn clear<'g>(&mut self, guard: &'g Guard) -> ClearedEntries<'g>
     where
         'a: 'g,
     {
         let index = self.index;
-        if index.history.is_used() {
+        if index.history.is_recording() {
             let entries = |table: &Table| table.entries(guard).collect();
-            index.history.note_cleared(index.tables.iter().map(entries).collect());
+            index.history.record_clear(index.tables.iter().map(entries).collect());
         }
-        index.publish(Overlay::of_nothing(), guard);
+        index.publish(Overlay::hiding_all(), guard);
         let tables = index.tables.iter().zip(self.counts.iter_mut());
         let arrays = tables.filter_map(|(table, counts)| table.clear(counts, guard)).collect();
         let displaced = index.displaced.clear();
         index.len.store(0, Ordering::Release);
         index.overlay.withdraw(guard);
-        Cleared { arrays, displaced }
+        ClearedEntries { arrays, displaced }
     }
 }
 
@@ -490,8 +494,8 @@ impl IndexWriter<'_> {
     /// Saves the previous entries for snapshots. This must be called before readers can see the
     /// changes.
     #[inline]
-    fn note_all(&self, changes: &[EntryChange]) {
-        if self.index.history.is_used() {
+    fn record_history(&self, changes: &[EntryChange]) {
+        if self.index.history.is_recording() {
             changes.iter().for_each(|change| self.index.history.note(*change));
         }
     }
@@ -508,7 +512,7 @@ impl IndexWriter<'_> {
     /// Panics if `location` is invalid, as do the other methods that modify the index.
     #[inline]
     pub fn insert(&mut self, hash: KeyHash, location: Location) {
-        self.note_all(&[EntryChange { hash, old: None, new: Some(location) }]);
+        self.record_history(&[EntryChange { hash, old: None, new: Some(location) }]);
         self.insert_uncounted(hash, location);
         self.index.add_to_len(1);
     }
@@ -525,8 +529,8 @@ impl IndexWriter<'_> {
     /// `hash` points there.
     #[inline]
     pub fn remove(&mut self, hash: KeyHash, location: Location) -> bool {
-        if self.index.history.is_used() && self.contains(hash, location) {
-            self.note_all(&[EntryChange { hash, old: Some(location), new: None }]);
+        if self.index.history.is_recording() && self.contains(hash, location) {
+            self.record_history(&[EntryChange { hash, old: Some(location), new: None }]);
         }
         self.remove_entry(hash.table(), Entry::new(hash.tag(), location))
     }
@@ -555,8 +559,8 @@ impl IndexWriter<'_> {
     /// Panics if the `old` location is not in the index.
     #[inline]
     pub fn change(&mut self, change: EntryChange) {
-        self.note_all(&[change]);
-        self.make(change);
+        self.record_history(&[change]);
+        self.apply_to_table(change);
         self.index.add_to_len(change.added());
     }
 
@@ -564,18 +568,18 @@ impl IndexWriter<'_> {
     ///
     /// # Panics
     /// Panics if an `old` location is not in the index.
-    pub fn change_together(&mut self, changes: Vec<EntryChange>) {
+    pub fn change_atomically(&mut self, changes: Vec<EntryChange>) {
         if changes.len() < 2 {
             return changes.into_iter().for_each(|change| self.change(change));
         }
         // The thread stays pinned throughout the update, so that no old location is reused before
         // the overlay is withdrawn.
-        self.note_all(&changes);
+        self.record_history(&changes);
         let index = self.index;
         let guard = pin();
         let is_large = changes.len() >= MANY_CHANGES;
         index.publish(Overlay::new(changes, index.counted()), &guard);
-        self.make_published(&guard);
+        self.apply_overlay(&guard);
         drop(guard);
         if is_large {
             collect();
@@ -583,16 +587,16 @@ impl IndexWriter<'_> {
     }
 
     /// Applies the changes in the published overlay to the tables, and then withdraws the overlay.
-    fn make_published(&mut self, guard: &Guard) {
+    fn apply_overlay(&mut self, guard: &Guard) {
         let index = self.index;
         let overlay = index.overlay.load(guard).expect("it was just published");
-        overlay.changes().iter().for_each(|change| self.make(*change));
+        overlay.changes().iter().for_each(|change| self.apply_to_table(*change));
         // A reader that sees the new key count also sees either the overlay or the updated tables.
         index.len.store(overlay.len(), Ordering::Release);
         index.overlay.withdraw(guard);
     }
 
-    fn make(&mut self, change: EntryChange) {
+    fn apply_to_table(&mut self, change: EntryChange) {
         let EntryChange { hash, old, new } = change;
         let is_made = match (old, new) {
             (Some(old), Some(new)) => self.replace(hash, old, new),

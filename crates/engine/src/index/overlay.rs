@@ -11,7 +11,7 @@
 //!              └ from here on it sees all changes
 //! ```
 //!
-//! If a batch changes several indexes, their overlays share a [`Gate`]. Readers ignore an overlay
+//! If a batch changes several indexes, their overlays share a [`VisibilityGate`]. Readers ignore an overlay
 //! until its gate opens, and no table is modified before then.
 //!
 //! # Invariants
@@ -27,9 +27,9 @@ use crate::ids::Location;
 
 /// A shared flag that makes the overlays of several indexes visible atomically.
 #[derive(Clone, Debug, Default)]
-pub struct Gate(Arc<AtomicU64>);
+pub struct VisibilityGate(Arc<AtomicU64>);
 
-impl Gate {
+impl VisibilityGate {
     pub fn open(&self) {
         self.0.store(1, Ordering::Release);
     }
@@ -67,24 +67,24 @@ pub struct Overlay {
     len: u64,
     /// The gate that controls visibility, or `None` if the overlay is visible as soon as it is
     /// published.
-    gate: Option<Gate>,
+    gate: Option<VisibilityGate>,
     /// Whether the overlay hides all table entries because the index is being cleared.
     hides_all: bool,
 }
 
 impl Overlay {
     /// Creates an overlay that hides every entry, for an index that is being cleared.
-    pub fn of_nothing() -> Overlay {
+    pub fn hiding_all() -> Overlay {
         Overlay { hides_all: true, ..Overlay::new(Vec::new(), 0) }
     }
 
     /// Hides the overlay from readers until `gate` is open.
-    pub fn behind(self, gate: &Gate) -> Overlay {
+    pub fn behind(self, gate: &VisibilityGate) -> Overlay {
         Overlay { gate: Some(gate.clone()), ..self }
     }
 
     pub fn is_visible(&self) -> bool {
-        self.gate.as_ref().is_none_or(Gate::is_open)
+        self.gate.as_ref().is_none_or(VisibilityGate::is_open)
     }
 
     pub fn hides_all(&self) -> bool {

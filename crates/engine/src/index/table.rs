@@ -17,30 +17,30 @@
 //! - No two slots hold the same entry, because a location identifies one record of one key.
 //! - A table that has never held an entry has no array. An emptied table keeps one or two buckets.
 
-use super::array::Array;
+use super::array::BucketArray;
 use super::bucket::Vacancy;
 use super::entry::Entry;
 use super::hash::Tag;
-use super::sizing::{Sizing, capacity, is_sparse};
+use super::sizing::{TableSizeSeries, capacity, is_sparse};
 use crate::ids::Location;
 use crate::reclaim::{Guard, Published};
 
 /// The part of a hash table that is shared with readers.
 pub struct Table {
-    array: Published<Array>,
+    array: Published<BucketArray>,
 }
 
 /// The occupancy counters of a table, which the writer owns. Only the writer can call methods that
 /// take them.
 #[derive(Clone, Default)]
-pub struct Counts {
+pub struct TableOccupancy {
     live: u32,
     deleted: u32,
 }
 
-impl Counts {
+impl TableOccupancy {
     /// Returns the number of entries in the table.
-    pub fn live(&self) -> usize {
+    pub fn live_entry_count(&self) -> usize {
         self.live as usize
     }
 
@@ -70,15 +70,15 @@ impl Table {
 
     /// Loads the bucket where the search for `tag` starts into the CPU cache.
     #[inline]
-    pub fn touch(&self, guard: &Guard, tag: Tag) {
+    pub fn prefetch_bucket(&self, guard: &Guard, tag: Tag) {
         if let Some(array) = self.array.load(guard) {
-            array.touch(tag);
+            array.prefetch_bucket(tag);
         }
     }
 
     /// Returns the current bucket array, which provides access to the marks.
     #[inline]
-    pub fn array<'g>(&'g self, guard: &'g Guard) -> Option<&'g Array> {
+    pub fn array<'g>(&'g self, guard: &'g Guard) -> Option<&'g BucketArray> {
         self.array.load(guard)
     }
 
@@ -91,16 +91,26 @@ impl Table {
     /// Iterates over all entries in approximate tag order. The result is only consistent if no
     /// writer is active.
     pub fn entries<'g>(&'g self, guard: &'g Guard) -> impl Iterator<Item = Entry> + use<'g> {
-        self.array.load(guard).into_iter().flat_map(Array::entries)
+        self.array.load(guard).into_iter().flat_map(BucketArray::entries)
     }
 
     /// Inserts `entry`, whose key must not already be in the table.
     #[inline]
-    pub fn insert(&self, counts: &mut Counts, sizing: Sizing, guard: &mut Guard, entry: Entry) {
+    pub fn insert(
+        &self,
+        counts: &mut TableOccupancy,
+        sizing: TableSizeSeries,
+        guard: &mut Guard,
+        entry: Entry,
+    ) {
         debug_assert!(!self.contains(guard, entry));
-        let used = counts.live() + counts.deleted();
-        if self.array.load(guard).is_none_or(|array| used >= capacity(array.buckets())) {
-            self.rebuild(counts, sizing.to_hold_and_grow(counts.live() + 1), guard);
+        let used = counts.live_entry_count() + counts.deleted();
+        if self.array.load(guard).is_none_or(|array| used >= capacity(array.bucket_count())) {
+            self.rebuild(
+                counts,
+                sizing.buckets_with_headroom(counts.live_entry_count() + 1),
+                guard,
+            );
         }
         let array = self.array.load(guard).expect("a table with room has an array");
         if array.insert(entry) == Vacancy::Deleted {
@@ -122,8 +132,8 @@ impl Table {
     /// Removes `entry`. Returns `false` if it is not in the table.
     pub fn remove(
         &self,
-        counts: &mut Counts,
-        sizing: Sizing,
+        counts: &mut TableOccupancy,
+        sizing: TableSizeSeries,
         guard: &mut Guard,
         entry: Entry,
     ) -> bool {
@@ -134,9 +144,9 @@ impl Table {
             counts.deleted += 1;
         }
         counts.live -= 1;
-        let buckets = array.buckets();
-        if is_sparse(buckets, counts.live()) {
-            let fewer = sizing.to_hold_and_grow(counts.live());
+        let buckets = array.bucket_count();
+        if is_sparse(buckets, counts.live_entry_count()) {
+            let fewer = sizing.buckets_with_headroom(counts.live_entry_count());
             if fewer < buckets {
                 self.rebuild(counts, fewer, guard);
             }
@@ -145,30 +155,40 @@ impl Table {
     }
 
     /// Builds the smallest array that holds `entries`, or returns `None` if there are none.
-    pub fn array_of(
-        sizing: Sizing,
+    pub fn build_array(
+        sizing: TableSizeSeries,
         entries: impl ExactSizeIterator<Item = Entry>,
-    ) -> Option<Array> {
+    ) -> Option<BucketArray> {
         let announced = entries.len();
         (announced > 0).then(|| {
-            let array = Array::new(sizing.to_hold(announced));
+            let array = BucketArray::new(sizing.buckets_for(announced));
             assert_eq!(array.fill(entries), announced, "the iterator knows its length");
             array
         })
     }
 
     /// Removes all entries. Returns the old array, which is no longer modified.
-    pub fn clear<'g>(&'g self, counts: &mut Counts, guard: &'g Guard) -> Option<&'g Array> {
+    pub fn clear<'g>(
+        &'g self,
+        counts: &mut TableOccupancy,
+        guard: &'g Guard,
+    ) -> Option<&'g BucketArray> {
         let array = self.array.load(guard);
-        *counts = Counts::default();
+        *counts = TableOccupancy::default();
         self.array.withdraw(guard);
         array
     }
 
     /// Publishes `array`, with `count` entries, in an empty table.
-    pub fn restore(&self, counts: &mut Counts, guard: &Guard, array: Array, count: usize) {
+    pub fn restore(
+        &self,
+        counts: &mut TableOccupancy,
+        guard: &Guard,
+        array: BucketArray,
+        count: usize,
+    ) {
         assert!(counts.live == 0, "only an empty table is restored");
-        assert!(count <= capacity(array.buckets()));
+        assert!(count <= capacity(array.bucket_count()));
         counts.live = u32::try_from(count).expect("a table has fewer keys than bytes");
         counts.deleted = 0;
         self.array.replace(Some(array), guard);
@@ -176,23 +196,23 @@ impl Table {
 
     /// Checks the invariants.
     #[cfg(test)]
-    pub fn check(&self, counts: &Counts, guard: &Guard) {
+    pub fn check(&self, counts: &TableOccupancy, guard: &Guard) {
         let mut entries: Vec<u64> = self.entries(guard).map(Entry::to_bits).collect();
         entries.sort_unstable();
         assert!(entries.is_sorted_by(|a, b| a < b), "an entry is there twice");
-        assert_eq!(entries.len(), counts.live());
+        assert_eq!(entries.len(), counts.live_entry_count());
         let Some(array) = self.array.load(guard) else { return };
         assert_eq!(array.check(), counts.deleted());
-        assert!(counts.live() + counts.deleted() <= capacity(array.buckets()));
+        assert!(counts.live_entry_count() + counts.deleted() <= capacity(array.bucket_count()));
     }
 
     /// Moves all entries to a new array of `buckets` buckets, which has no DELETED slots.
     #[cold]
-    fn rebuild(&self, counts: &mut Counts, buckets: usize, guard: &mut Guard) {
-        assert!(counts.live() < capacity(buckets), "there must be room for one more");
-        let next = Array::new(buckets);
+    fn rebuild(&self, counts: &mut TableOccupancy, buckets: usize, guard: &mut Guard) {
+        assert!(counts.live_entry_count() < capacity(buckets), "there must be room for one more");
+        let next = BucketArray::new(buckets);
         let moved = next.fill(self.entries(guard));
-        assert_eq!(moved, counts.live(), "the count of entries is wrong");
+        assert_eq!(moved, counts.live_entry_count(), "the count of entries is wrong");
         if let Some(old) = self.array.load(guard) {
             next.copy_marks(old, guard);
         }

@@ -1,9 +1,9 @@
 //! Tests the index through its public methods. The submodules compare it with a model, use it
 //! concurrently, and measure its memory usage.
 
+mod concurrency;
 mod memory;
 mod model;
-mod together;
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -32,7 +32,10 @@ fn check(index: &Index) {
     for number in TableNumber::all() {
         index.table(number).check(&counts[number.get()], &guard);
     }
-    assert_eq!(index.len(), counts.iter().map(|counts| counts.live() as u64).sum::<u64>());
+    assert_eq!(
+        index.len(),
+        counts.iter().map(|counts| counts.live_entry_count() as u64).sum::<u64>()
+    );
 }
 
 #[test]
@@ -281,7 +284,7 @@ fn changes_of_two_indexes_are_made_together() {
         (&mut first, change(Some(location(1)), None)),
         (&mut second, change(None, Some(location(1)))),
     ];
-    change_together(&mut Vec::from(changes));
+    change_indexes_atomically(&mut Vec::from(changes));
     drop((first, second));
     assert_eq!((any(&one, key), any(&two, key)), (None, Some(location(1))));
     assert_eq!((one.len(), two.len()), (0, 1));

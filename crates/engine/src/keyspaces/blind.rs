@@ -3,7 +3,7 @@
 //!
 //! The index holds only 36 bits of each key's hash, so an overwrite would normally read the old
 //! record to confirm that it belongs to the same key, which may mean waiting for the disk. A blind
-//! write skips that read and keeps the old entry as [displaced](crate::index::Displaced) until its
+//! write skips that read and keeps the old entry as [displaced](crate::index::DisplacedEntry) until its
 //! record is *verified*. Verification runs later and in log order, so that a few large reads cover
 //! many records.
 //!
@@ -33,8 +33,8 @@ use super::key_index::KeyIndex;
 use super::{KeyspaceState, Keyspaces};
 use crate::error::{Error, Result};
 use crate::ids::Location;
-use crate::index::{Displaced, Entry, Index, KeyHash, Pause, TableNumber};
-use crate::log::misses::Waiting;
+use crate::index::{DisplacedEntry, DisplacementPause, Entry, Index, KeyHash, TableNumber};
+use crate::log::misses::DiskWait;
 use crate::log::read_ahead::ReadAhead;
 use crate::log::{Segment, Segments};
 use crate::reclaim::{Guard, pin};
@@ -42,35 +42,36 @@ use crate::reclaim::{Guard, pin};
 /// Displaced entries may use up to the memory budget divided by this value.
 const SHARE_OF_BUDGET: u64 = 8;
 /// Bytes of memory that displaced entries may use, however small the memory budget is.
-const LEAST_MEMORY: u64 = 1 << 20;
+const MIN_BACKLOG_BYTES: u64 = 1 << 20;
 /// Maximum distance in bytes between two records that are verified with one disk request. On an
 /// IOPS-limited disk, a large request costs the same as a small one.
 const MAX_DISTANCE: u64 = 64 << 10;
 /// Compaction processes a segment in chunks of the memory budget divided by this value, so that
 /// each chunk stays in the page cache.
-const STRETCH_OF_BUDGET: u64 = 32;
+const CHUNK_BUDGET_DIVISOR: u64 = 32;
 /// Minimum size in bytes of a compaction chunk, regardless of the memory budget.
-const SHORTEST_STRETCH: u64 = 1 << 20;
+const MIN_CHUNK_BYTES: u64 = 1 << 20;
 /// Number of bytes read ahead beyond the current chunk, so that writes rarely wait when the next
 /// chunk begins.
-const AHEAD_OF_STRETCH: usize = 4 << 20;
+const CHUNK_READ_AHEAD: usize = 4 << 20;
 
 /// Tracks the memory used by the displaced entries of all indexes.
 #[derive(Debug, Default)]
-pub struct Backlog {
+pub struct DisplacedBacklog {
     pub bytes: Arc<AtomicU64>,
 }
 
-impl Backlog {
+impl DisplacedBacklog {
     /// Returns the memory limit for displaced entries in bytes. Writes in flight may exceed it.
     pub fn limit(segments: &Segments) -> u64 {
-        (segments.memory.bytes() / SHARE_OF_BUDGET).max(LEAST_MEMORY)
+        (segments.memory.bytes() / SHARE_OF_BUDGET).max(MIN_BACKLOG_BYTES)
     }
 
     /// Returns an upper bound in bytes on the memory that displaced entries can use under the
     /// current budget.
     pub fn max_bytes(&self, segments: &Segments) -> u64 {
-        let more = if segments.memory.is_exceeded() { Backlog::limit(segments) } else { 0 };
+        let more =
+            if segments.memory.is_exceeded() { DisplacedBacklog::limit(segments) } else { 0 };
         self.bytes.load(Ordering::Relaxed) + more
     }
 
@@ -80,25 +81,25 @@ impl Backlog {
 
     /// Returns whether verification should start. The threshold leaves room for writes that arrive
     /// while it runs.
-    pub fn is_large(&self, segments: &Segments) -> bool {
-        self.bytes.load(Ordering::Relaxed) >= Backlog::limit(segments) / 4 * 3
+    pub fn needs_verification(&self, segments: &Segments) -> bool {
+        self.bytes.load(Ordering::Relaxed) >= DisplacedBacklog::limit(segments) / 4 * 3
     }
 
     pub fn is_full(&self, segments: &Segments) -> bool {
-        self.bytes.load(Ordering::Relaxed) >= Backlog::limit(segments)
+        self.bytes.load(Ordering::Relaxed) >= DisplacedBacklog::limit(segments)
     }
 }
 
 /// Returns the segment and location of the record that a write of `key` may replace without reading
 /// it. The result is only a hint unless the caller holds the index lock.
-pub fn displaceable<'g>(
+pub fn find_displaceable_record<'g>(
     segments: &'g Segments,
     keyspace: &KeyspaceState,
     (hash, key): (KeyHash, &[u8]),
     guard: &'g Guard,
 ) -> Option<(&'g Segment, Location)> {
     let KeyIndex::Hashed(index) = &keyspace.index else { return None };
-    let location = index.displaceable(guard, hash, key)?;
+    let location = index.displaceable_location(guard, hash, key)?;
     let segment = segments.get(location, guard)?;
     let must_be_read = segment.has_deadlines() || segment.is_being_rewritten_at(location.offset());
     (!must_be_read).then_some((segment, location))
@@ -109,7 +110,7 @@ pub fn displaceable<'g>(
 pub fn omit_stale(
     segments: &Segments,
     locations: &mut Vec<Location>,
-    displaced: &[Displaced],
+    displaced: &[DisplacedEntry],
     guard: &Guard,
 ) -> Vec<Error> {
     let mut omitted = Vec::new();
@@ -127,7 +128,11 @@ pub fn omit_stale(
 
 /// Returns the length of a displaced record if it belongs to the displacing key, which makes it
 /// stale.
-fn stale_length(segments: &Segments, displaced: &Displaced, guard: &Guard) -> Result<Option<u64>> {
+fn stale_length(
+    segments: &Segments,
+    displaced: &DisplacedEntry,
+    guard: &Guard,
+) -> Result<Option<u64>> {
     let location = displaced.entry.location();
     let segment = segments.get(location, guard).expect("a displaced entry keeps its segment");
     Ok(segment.match_key(guard, location.offset(), &displaced.by)?.map(|found| found.length))
@@ -143,7 +148,7 @@ pub fn verify_all(segments: &Segments, keyspaces: &Keyspaces) -> Result<()> {
 
 /// Verifies all displaced entries if their memory usage is approaching its limit.
 pub fn verify_if_due(segments: &Segments, keyspaces: &Keyspaces) {
-    if keyspaces.backlog.is_large(segments) {
+    if keyspaces.backlog.needs_verification(segments) {
         // Ignore unreadable records here, because scrubbing reports them.
         let _ = verify_all(segments, keyspaces);
     }
@@ -172,9 +177,12 @@ fn verify_before(
 /// Pauses displacement and verifies a keyspace's displaced entries, so that its tables contain
 /// every key until the returned guard is dropped. Unreadable records are treated as stale during
 /// that time.
-pub fn complete<'k>(segments: &Segments, keyspace: &'k KeyspaceState) -> Option<Pause<'k>> {
+pub fn complete<'k>(
+    segments: &Segments,
+    keyspace: &'k KeyspaceState,
+) -> Option<DisplacementPause<'k>> {
     let KeyIndex::Hashed(index) = &keyspace.index else { return None };
-    let pause = index.pause();
+    let pause = index.pause_displacement();
     let _ = verify_keyspace(segments, keyspace);
     Some(pause)
 }
@@ -195,13 +203,13 @@ pub fn len(segments: &Segments, keyspace: &KeyspaceState) -> u64 {
 ///  │ copied │ copied │ in the page cache │ sets are still blind         │
 /// ```
 #[must_use]
-pub struct Rewriting<'a> {
+pub struct RewriteGuard<'a> {
     segments: &'a Segments,
     keyspaces: &'a Keyspaces,
     segment: &'a Segment,
 }
 
-impl<'a> Rewriting<'a> {
+impl<'a> RewriteGuard<'a> {
     /// Starts a rewrite by verifying the segment's first chunk. The caller must hold the
     /// maintenance lock.
     ///
@@ -211,10 +219,10 @@ impl<'a> Rewriting<'a> {
         segments: &'a Segments,
         keyspaces: &'a Keyspaces,
         segment: &'a Segment,
-    ) -> Result<Rewriting<'a>> {
+    ) -> Result<RewriteGuard<'a>> {
         assert!(!segment.is_being_rewritten_at(0), "a segment has one rewrite at a time");
-        let rewriting = Rewriting { segments, keyspaces, segment };
-        rewriting.reach(0)?;
+        let rewriting = RewriteGuard { segments, keyspaces, segment };
+        rewriting.advance_to(0)?;
         Ok(rewriting)
     }
 
@@ -223,24 +231,24 @@ impl<'a> Rewriting<'a> {
     ///
     /// # Errors
     /// Fails in the same cases as [`verify_all`], after which the rewrite must be abandoned.
-    pub fn reach(&self, offset: u64) -> Result<()> {
-        let Rewriting { segments, keyspaces, segment } = *self;
+    pub fn advance_to(&self, offset: u64) -> Result<()> {
+        let RewriteGuard { segments, keyspaces, segment } = *self;
         if segment.is_being_rewritten_at(offset) {
             return Ok(());
         }
-        let end = offset + (segments.memory.bytes() / STRETCH_OF_BUDGET).max(SHORTEST_STRETCH);
+        let end = offset + (segments.memory.bytes() / CHUNK_BUDGET_DIVISOR).max(MIN_CHUNK_BYTES);
         let is_last = end >= segment.end() || !segments.memory.is_exceeded();
         let end = if is_last { u64::MAX } else { end };
         segment.set_rewrite_end(end);
         verify_before(segments, keyspaces, segment, end)?;
         if !is_last {
-            segment.file().will_need(end, AHEAD_OF_STRETCH);
+            segment.file().will_need(end, CHUNK_READ_AHEAD);
         }
         Ok(())
     }
 }
 
-impl Drop for Rewriting<'_> {
+impl Drop for RewriteGuard<'_> {
     fn drop(&mut self) {
         self.segment.set_rewrite_end(0);
     }
@@ -254,7 +262,7 @@ fn verify<'k>(
     let mut all: Vec<(&Index, TableNumber, Entry)> = Vec::new();
     for keyspace in keyspaces {
         let KeyIndex::Hashed(index) = &keyspace.index else { continue };
-        index.each_displaced(|table, entry| {
+        index.for_each_displaced(|table, entry| {
             if is_wanted(entry.location()) {
                 all.push((index, table, entry));
             }
@@ -264,7 +272,7 @@ fn verify<'k>(
     let mut read_ahead = ReadAhead::with_distance(MAX_DISTANCE);
     let mut outcome = Ok(());
     for (number, (index, table, entry)) in all.iter().enumerate() {
-        read_ahead.reach(segments, &all, number, |(.., entry)| entry.location());
+        read_ahead.advance_to(segments, &all, number, |(.., entry)| entry.location());
         outcome = outcome.and(verify_entry(segments, index, *table, *entry));
     }
     outcome
@@ -279,7 +287,7 @@ fn verify_entry(
     let guard = pin();
     // Another thread may already have verified the entry, in which case its segment may be gone.
     let Some(displaced) = index.displaced(table, entry) else { return Ok(()) };
-    match Waiting::regardless(|| stale_length(segments, &displaced, &guard)) {
+    match DiskWait::always_allowed(|| stale_length(segments, &displaced, &guard)) {
         Ok(Some(length)) => {
             if index.forget_displaced(table, &displaced)
                 && let Some(segment) = segments.get(entry.location(), &guard)

@@ -22,7 +22,7 @@
 
 use std::collections::BTreeMap;
 
-use super::removed_ranges::{AllRemovedRanges, RemovedRanges, Span};
+use super::removed_ranges::{AllRemovedRanges, KeySpan, RemovedRanges};
 use super::types::KeyspaceTypes;
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Sequence};
@@ -37,7 +37,7 @@ const HAS_TYPES: u8 = 0x80;
 
 /// The first automatically assigned keyspace number. Lower numbers are left for a server's
 /// databases, which may be added to a store that already has keyspaces.
-const FIRST_CHOSEN: u16 = 1 << 14;
+const FIRST_AUTOMATIC_NUMBER: u16 = 1 << 14;
 
 /// The type of index that a keyspace uses. It is fixed when the keyspace is created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,19 +79,19 @@ pub struct Catalog {
 impl Catalog {
     /// Iterates over the keyspaces that have not been dropped. The default keyspace is included
     /// only if it has a catalog entry.
-    pub fn existing(&self) -> impl Iterator<Item = (KeyspaceNumber, &CatalogEntry)> {
+    pub fn live_keyspaces(&self) -> impl Iterator<Item = (KeyspaceNumber, &CatalogEntry)> {
         let existing = self.entries.iter().filter(|(_, entry)| entry.name.is_some());
         existing.map(|(number, entry)| (*number, entry))
     }
 
     /// Returns whether `number` is a keyspace number that records in the log may carry.
-    pub fn knows(&self, number: KeyspaceNumber) -> bool {
+    pub fn is_known_number(&self, number: KeyspaceNumber) -> bool {
         number == KeyspaceNumber::DEFAULT || self.entries.contains_key(&number)
     }
 
     /// Looks up a keyspace by name, and returns its number and kind.
     pub fn find(&self, name: &str) -> Option<(KeyspaceNumber, KeyspaceKind)> {
-        let known = self.existing().find(|(_, entry)| entry.name.as_deref() == Some(name));
+        let known = self.live_keyspaces().find(|(_, entry)| entry.name.as_deref() == Some(name));
         let is_default =
             name == DEFAULT_NAME && !self.entries.contains_key(&KeyspaceNumber::DEFAULT);
         let default = || is_default.then_some((KeyspaceNumber::DEFAULT, KeyspaceKind::Hashed));
@@ -147,8 +147,12 @@ impl Catalog {
     }
 
     /// Returns a keyspace number that is not in the catalog and satisfies `is_free`.
-    pub fn free_number(&self, is_free: impl Fn(KeyspaceNumber) -> bool) -> Option<KeyspaceNumber> {
-        let numbers = (FIRST_CHOSEN..=MAX_KEYSPACES as u16).chain(1..FIRST_CHOSEN);
+    pub fn unused_number(
+        &self,
+        is_free: impl Fn(KeyspaceNumber) -> bool,
+    ) -> Option<KeyspaceNumber> {
+        let numbers =
+            (FIRST_AUTOMATIC_NUMBER..=MAX_KEYSPACES as u16).chain(1..FIRST_AUTOMATIC_NUMBER);
         let mut numbers = numbers.map(KeyspaceNumber);
         numbers.find(|number| is_free(*number) && !self.entries.contains_key(number))
     }
@@ -160,7 +164,7 @@ impl Catalog {
     }
 
     /// Invalidates the records in a key range of an ordered keyspace, up to sequence number `last`.
-    pub fn remove_range(&mut self, number: KeyspaceNumber, span: &Span, last: Sequence) {
+    pub fn remove_range(&mut self, number: KeyspaceNumber, span: &KeySpan, last: Sequence) {
         self.removed_ranges.add(number, span, last);
     }
 
@@ -175,8 +179,8 @@ impl Catalog {
     }
 
     /// Returns the total number of range removals ever made, across all keyspaces.
-    pub fn removals(&self) -> u64 {
-        self.removed_ranges.removals()
+    pub fn range_removal_count(&self) -> u64 {
+        self.removed_ranges.removal_count()
     }
 
     /// Marks a keyspace as dropped. `last` is an upper bound on the sequence numbers of its
@@ -197,7 +201,7 @@ impl Catalog {
 
     /// Discards dropped keyspaces and removed ranges whose records can no longer be in any segment.
     /// `oldest` is the lowest `born` sequence number of all segments.
-    pub fn forget_removed(&mut self, oldest: Sequence) {
+    pub fn prune_removed(&mut self, oldest: Sequence) {
         // Allow one extra sequence number, because compaction may just have copied a record into a
         // segment created right after the last write.
         let may_have_records = |removed: Sequence| oldest <= removed.next();
@@ -230,7 +234,7 @@ impl Catalog {
                 types.encode(out);
             }
         }
-        if self.removals() > 0 {
+        if self.range_removal_count() > 0 {
             self.removed_ranges.encode(out);
         }
     }
@@ -285,12 +289,12 @@ mod tests {
     const HASHED: KeyspaceKind = KeyspaceKind::Hashed;
 
     fn create(catalog: &mut Catalog, name: &str, last: u64) -> KeyspaceNumber {
-        let number = catalog.free_number(|_| true);
+        let number = catalog.unused_number(|_| true);
         catalog.create(name, HASHED, number, Sequence(last)).unwrap()
     }
 
     #[test]
-    fn what_is_encoded_is_decoded_and_every_cut_within_a_list_is_noticed() {
+    fn a_catalog_round_trips_and_truncation_is_detected() {
         let mut catalog = Catalog::default();
         let one = create(&mut catalog, "one", 3);
         let number = Some(KeyspaceNumber(7));
@@ -303,7 +307,7 @@ mod tests {
         let mut keyspaces = Vec::new();
         catalog.encode(&mut keyspaces);
         assert_eq!(Catalog::decode(&keyspaces).as_ref(), Ok(&catalog));
-        let span = Span { start: b"a".to_vec(), end: None };
+        let span = KeySpan { start: b"a".to_vec(), end: None };
         catalog.remove_range(KeyspaceNumber(7), &span, Sequence(11));
         let mut bytes = Vec::new();
         catalog.encode(&mut bytes);
@@ -319,9 +323,9 @@ mod tests {
         let one = create(&mut catalog, "one", 0);
         catalog.mark_dropped(one, Sequence(9));
         assert_eq!(catalog.find("one"), None);
-        catalog.forget_removed(Sequence(10));
+        catalog.prune_removed(Sequence(10));
         assert_ne!(create(&mut catalog, "two", 9), one);
-        catalog.forget_removed(Sequence(11));
+        catalog.prune_removed(Sequence(11));
         assert_eq!(create(&mut catalog, "one", 11), one);
     }
 

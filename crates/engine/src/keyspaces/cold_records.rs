@@ -29,7 +29,7 @@ const RECORDS_AFTER_MISS: usize = 1024;
 
 /// Tracks recent page cache hits and misses in a keyspace, to decide when to read ahead.
 #[derive(Debug, Default)]
-pub struct ColdRecords {
+pub struct ColdRecordDetector {
     /// Number of records still to be read ahead because of the last miss. It is approximate,
     /// because threads may overwrite each other's updates.
     left: AtomicUsize,
@@ -40,9 +40,9 @@ pub struct ColdRecords {
     skipped: AtomicUsize,
 }
 
-impl ColdRecords {
+impl ColdRecordDetector {
     /// Returns whether the upcoming records in `next` should be read ahead.
-    pub fn expects<T>(&self, next: &[T], is_resident: impl FnMut(&T) -> bool) -> bool {
+    pub fn should_read_ahead<T>(&self, next: &[T], is_resident: impl FnMut(&T) -> bool) -> bool {
         let hits = self.hits.load(Ordering::Relaxed);
         let is_warm = hits >= MANY_HITS;
         if is_warm {
@@ -76,14 +76,14 @@ mod tests {
 
     #[test]
     fn a_miss_counts_for_the_next_records() {
-        let cold_records = ColdRecords::default();
+        let cold_records = ColdRecordDetector::default();
         let records = [(); 64];
-        assert!(!cold_records.expects(&records, |()| true));
-        assert!(cold_records.expects(&records, |()| false));
+        assert!(!cold_records.should_read_ahead(&records, |()| true));
+        assert!(cold_records.should_read_ahead(&records, |()| false));
         for _ in 0..RECORDS_AFTER_MISS / records.len() {
-            assert!(cold_records.expects(&records, |()| true));
+            assert!(cold_records.should_read_ahead(&records, |()| true));
         }
-        assert!(!cold_records.expects(&records, |()| true));
+        assert!(!cold_records.should_read_ahead(&records, |()| true));
     }
 
     #[test]
@@ -93,18 +93,18 @@ mod tests {
             lookups += 1;
             true
         };
-        assert!(!ColdRecords::default().expects(&[(); 10], &mut hit));
-        assert!(!ColdRecords::default().expects(&[(); 160], &mut hit));
+        assert!(!ColdRecordDetector::default().should_read_ahead(&[(); 10], &mut hit));
+        assert!(!ColdRecordDetector::default().should_read_ahead(&[(); 160], &mut hit));
         assert_eq!(lookups, 1 + 10);
     }
 
     #[test]
     fn fewer_records_are_looked_up_after_many_hits() {
-        let cold_records = ColdRecords::default();
+        let cold_records = ColdRecordDetector::default();
         let records = [(); 1024];
         let lookups = |is_hit: bool| {
             let mut lookups = 0;
-            cold_records.expects(&records, |()| {
+            cold_records.should_read_ahead(&records, |()| {
                 lookups += 1;
                 is_hit
             });
@@ -116,7 +116,7 @@ mod tests {
         assert_eq!(lookups(true), 4);
         let mut few_lookups = 0;
         for _ in 0..RECORDS_PER_RARE_LOOKUP {
-            cold_records.expects(&[(); 10], |()| {
+            cold_records.should_read_ahead(&[(); 10], |()| {
                 few_lookups += 1;
                 true
             });

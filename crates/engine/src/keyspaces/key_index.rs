@@ -2,7 +2,7 @@
 
 use crate::ids::Location;
 use crate::index::{Index, IndexWriter, KeyHash, TableNumber};
-use crate::ordered::{Batch, Records, Target, Tree, View};
+use crate::ordered::{Batch, KeySource, Target, Tree, TreeView};
 use crate::reclaim::{Guard, pin};
 
 /// Maps keys to their newest records. Methods take both a key and its hash, because the ordered
@@ -36,7 +36,7 @@ impl KeyIndex {
     ) -> Result<Option<Location>, E> {
         match self {
             KeyIndex::Hashed(index) => index.find_key(guard, hash, key, confirm),
-            KeyIndex::Ordered(tree) => find_in_order(&tree.view(guard), key, confirm),
+            KeyIndex::Ordered(tree) => find_in_ordered_index(&tree.view(guard), key, confirm),
         }
     }
 
@@ -51,9 +51,9 @@ impl KeyIndex {
 
     /// Prefetches a key's hash bucket into the CPU cache. This does nothing for an ordered index.
     #[inline]
-    pub fn touch(&self, guard: &Guard, hash: KeyHash) {
+    pub fn prefetch_bucket(&self, guard: &Guard, hash: KeyHash) {
         if let KeyIndex::Hashed(index) = self {
-            index.touch(guard, hash);
+            index.prefetch_bucket(guard, hash);
         }
     }
 
@@ -67,9 +67,9 @@ impl KeyIndex {
     }
 
     /// Returns the total number of displaced entries that have been restored.
-    pub fn restored(&self) -> u64 {
+    pub fn restored_count(&self) -> u64 {
         match self {
-            KeyIndex::Hashed(index) => index.restored(),
+            KeyIndex::Hashed(index) => index.restored_count(),
             KeyIndex::Ordered(_) => 0,
         }
     }
@@ -84,10 +84,10 @@ impl KeyIndex {
 
     /// Returns how many more keys new writes may add to the index.
     #[inline]
-    pub fn room(&self) -> u64 {
+    pub fn remaining_capacity(&self) -> u64 {
         match self {
             KeyIndex::Hashed(_) => u64::MAX,
-            KeyIndex::Ordered(tree) => tree.room(),
+            KeyIndex::Ordered(tree) => tree.remaining_capacity(),
         }
     }
 
@@ -118,7 +118,7 @@ impl KeyIndex {
     ///
     /// # Errors
     /// Fails if a record needed for a key comparison cannot be read.
-    pub fn insert<R: Records>(
+    pub fn insert<R: KeySource>(
         &self,
         hash: KeyHash,
         key: &[u8],
@@ -175,7 +175,7 @@ impl KeyIndex {
 
     /// Iterates over the partitions that can be passed to [`locations`](KeyIndex::locations). An
     /// ordered index has only one.
-    pub fn parts(&self) -> impl Iterator<Item = TableNumber> + use<> {
+    pub fn partitions(&self) -> impl Iterator<Item = TableNumber> + use<> {
         let parts = match self {
             KeyIndex::Hashed(index) => index.tables().len(),
             KeyIndex::Ordered(_) => 1,
@@ -208,8 +208,8 @@ impl KeyIndex {
 
 /// Finds a key in an ordered index. Candidates are tried linearly, because there is nearly always
 /// just one, and this way an unreadable record of another key does no harm.
-pub fn find_in_order<E>(
-    view: &View<'_>,
+pub fn find_in_ordered_index<E>(
+    view: &TreeView<'_>,
     key: &[u8],
     confirm: impl FnMut(Location) -> Result<bool, E>,
 ) -> Result<Option<Location>, E> {

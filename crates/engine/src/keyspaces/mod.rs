@@ -28,15 +28,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
-use self::blind::Backlog;
+use self::blind::DisplacedBacklog;
 use self::catalog::{Catalog, CatalogEntry, KeyspaceKind};
-use self::cold_records::ColdRecords;
+use self::cold_records::ColdRecordDetector;
 use self::key_index::{IndexLock, KeyIndex};
-use self::removed_ranges::{RemovedRanges, Span};
+use self::removed_ranges::{KeySpan, RemovedRanges};
 use crate::ids::{KeyspaceNumber, Location, Sequence};
 use crate::index::Index;
 use crate::log::Segments;
-use crate::ordered::{Records, Tree};
+use crate::ordered::{KeySource, Tree};
 use crate::reclaim::{Guard, Published, collect, pin};
 
 /// The in-memory state of a keyspace, which may since have been dropped.
@@ -46,7 +46,7 @@ pub struct KeyspaceState {
     pub kind: KeyspaceKind,
     pub index: KeyIndex,
     /// Decides when a scan in index order should read records ahead.
-    pub cold_records: ColdRecords,
+    pub cold_records: ColdRecordDetector,
     removed: AtomicU64,
     removed_ranges: RwLock<RemovedRanges>,
     /// The highest sequence number affected by any range removal, which lets newer records skip the
@@ -71,7 +71,7 @@ impl KeyspaceState {
             number,
             kind: entry.kind,
             index,
-            cold_records: ColdRecords::default(),
+            cold_records: ColdRecordDetector::default(),
             removed: AtomicU64::new(entry.removed.0),
             last_in_ranges: AtomicU64::new(removed_ranges.last().0),
             removed_ranges: RwLock::new(removed_ranges),
@@ -79,15 +79,15 @@ impl KeyspaceState {
     }
 
     /// Returns the sequence number up to which the keyspace's records have been invalidated.
-    pub fn removed(&self) -> Sequence {
+    pub fn invalidated_up_to(&self) -> Sequence {
         Sequence(self.removed.load(Ordering::Acquire))
     }
 
     /// Returns whether a record was invalidated by clearing the keyspace or by removing a range.
     pub fn is_removed(&self, key: &[u8], sequence: Sequence) -> bool {
-        sequence <= self.removed()
+        sequence <= self.invalidated_up_to()
             || sequence.0 <= self.last_in_ranges.load(Ordering::Acquire)
-                && self.with_removed_ranges(|ranges| ranges.has_removed(key, sequence))
+                && self.with_removed_ranges(|ranges| ranges.covers_record(key, sequence))
     }
 
     /// Calls `read` with the keyspace's removed key ranges.
@@ -109,17 +109,18 @@ impl KeyspaceState {
     /// # Errors
     /// Fails if a record needed for a key comparison cannot be read, in which case some keys may
     /// already have been removed.
-    pub fn remove_ranges_after<R: Records>(
+    pub fn remove_ranges_after<R: KeySource>(
         &self,
         removals: u64,
         records: &R,
     ) -> Result<Vec<Location>, R::Error> {
         let KeyIndex::Ordered(tree) = &self.index else { return Ok(Vec::new()) };
-        let spans: Vec<Span> = self.with_removed_ranges(|ranges| ranges.after(removals).collect());
+        let spans: Vec<KeySpan> =
+            self.with_removed_ranges(|ranges| ranges.after(removals).collect());
         let mut locations = Vec::new();
         for span in spans {
             let mut batch = tree.batch();
-            let ranks = batch.view().ranks(span.bounds(), records)?;
+            let ranks = batch.view().rank_range(span.bounds(), records)?;
             let removed = (ranks.end - ranks.start) as usize;
             locations.extend(batch.view().cursor(ranks.start).take(removed));
             batch.remove_range(span.bounds(), records)?;
@@ -139,7 +140,7 @@ impl KeyspaceState {
         let remove = || self.removed.store(last.0, Ordering::Release);
         match &self.index {
             KeyIndex::Hashed(index) => {
-                let _pause = index.pause();
+                let _pause = index.pause_displacement();
                 let mut writer = index.writer();
                 if writer.has_snapshots() {
                     // Snapshots receive a copy of the tables, which must contain every key, so
@@ -174,7 +175,7 @@ pub struct Keyspaces {
     /// Keyspaces dropped since startup. Their numbers are not reused while a handle that could
     /// write to them still exists.
     dropped: Mutex<BTreeMap<KeyspaceNumber, Weak<KeyspaceState>>>,
-    pub backlog: Backlog,
+    pub backlog: DisplacedBacklog,
 }
 
 impl Keyspaces {
@@ -184,7 +185,7 @@ impl Keyspaces {
             let removed_ranges = catalog.removed_ranges(number);
             (number, Arc::new(KeyspaceState::new(number, entry, removed_ranges)))
         };
-        let mut all: Others = catalog.existing().map(state).collect();
+        let mut all: Others = catalog.live_keyspaces().map(state).collect();
         let default = all.remove(&KeyspaceNumber::DEFAULT).unwrap_or_else(|| {
             let kind = KeyspaceKind::Hashed;
             let removed = Sequence(0);
@@ -193,7 +194,7 @@ impl Keyspaces {
             Arc::new(KeyspaceState::new(number, &entry, RemovedRanges::default()))
         });
         let dropped = Mutex::default();
-        let backlog = Backlog::default();
+        let backlog = DisplacedBacklog::default();
         Keyspaces { default, others: Published::new(all), dropped, backlog }
     }
 
@@ -278,7 +279,7 @@ impl Keyspaces {
         for keyspace in self.all() {
             let KeyIndex::Ordered(tree) = &keyspace.index else { continue };
             loop {
-                let has_more = tree.collect(FREED) | tree.gather(MOVED, tolerated);
+                let has_more = tree.collect(FREED) | tree.defragment(MOVED, tolerated);
                 if !has_more || steps == STEPS {
                     break;
                 }
@@ -291,7 +292,7 @@ impl Keyspaces {
 
     /// Returns an unused number for a new keyspace. If `wanted` is given, only that number is
     /// considered.
-    pub fn free_number(
+    pub fn unused_number(
         &self,
         catalog: &Catalog,
         wanted: Option<KeyspaceNumber>,
@@ -299,7 +300,7 @@ impl Keyspaces {
         let mut dropped = self.dropped.lock().unwrap_or_else(PoisonError::into_inner);
         dropped.retain(|_, keyspace| keyspace.strong_count() > 0);
         let is_wanted = |number| wanted.is_none_or(|wanted| wanted == number);
-        catalog.free_number(|number| is_wanted(number) && !dropped.contains_key(&number))
+        catalog.unused_number(|number| is_wanted(number) && !dropped.contains_key(&number))
     }
 
     /// Creates the in-memory state for a keyspace that has been added to the catalog.

@@ -31,14 +31,14 @@ const ENTRY_LENGTH: usize = 28;
 
 /// A half-open range of keys, from `start` up to but excluding `end`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Span {
+pub struct KeySpan {
     pub start: Vec<u8>,
     /// The exclusive upper bound, or `None` if the range is unbounded.
     pub end: Option<Vec<u8>>,
 }
 
-impl Span {
-    pub fn new((start, end): (Bound<&[u8]>, Bound<&[u8]>)) -> Span {
+impl KeySpan {
+    pub fn new((start, end): (Bound<&[u8]>, Bound<&[u8]>)) -> KeySpan {
         // Appending a zero byte yields the smallest key that is greater than the given one.
         let after = |key: &[u8]| [key, &[0]].concat();
         let start = match start {
@@ -51,7 +51,7 @@ impl Span {
             Bound::Excluded(key) => Some(key.to_vec()),
             Bound::Unbounded => None,
         };
-        Span { start, end }
+        KeySpan { start, end }
     }
 
     pub fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
@@ -91,8 +91,8 @@ pub struct RemovedRanges(BTreeMap<Vec<u8>, RemovedRange>);
 impl RemovedRanges {
     /// Adds a non-empty range. `last` and `number` must be at least as high as those of all
     /// existing ranges.
-    fn add(&mut self, span: &Span, last: Sequence, number: u64) {
-        let Span { start, end } = span;
+    fn add(&mut self, span: &KeySpan, last: Sequence, number: u64) {
+        let KeySpan { start, end } = span;
         let before = (Bound::Unbounded, Bound::Excluded(&**start));
         if let Some((_, range)) = self.0.range_mut::<[u8], _>(before).next_back()
             && ends_after(range.end.as_deref(), start)
@@ -121,7 +121,7 @@ impl RemovedRanges {
     }
 
     /// Returns whether the record with this key and sequence number is covered by a range removal.
-    pub fn has_removed(&self, key: &[u8], sequence: Sequence) -> bool {
+    pub fn covers_record(&self, key: &[u8], sequence: Sequence) -> bool {
         let up_to = (Bound::Unbounded, Bound::Included(key));
         let range = self.0.range::<[u8], _>(up_to).next_back();
         range.is_some_and(|(_, range)| {
@@ -135,9 +135,9 @@ impl RemovedRanges {
     }
 
     /// Iterates over the ranges that were removed after removal number `number`.
-    pub fn after(&self, number: u64) -> impl Iterator<Item = Span> {
+    pub fn after(&self, number: u64) -> impl Iterator<Item = KeySpan> {
         let ranges = self.0.iter().filter(move |(_, range)| range.number > number);
-        ranges.map(|(start, range)| Span { start: start.clone(), end: range.end.clone() })
+        ranges.map(|(start, range)| KeySpan { start: start.clone(), end: range.end.clone() })
     }
 
     /// Extends `span` to absorb its neighboring ranges, unless `is_used` reports a live key in or
@@ -146,14 +146,14 @@ impl RemovedRanges {
     ///
     /// # Errors
     /// Propagates errors from `is_used`.
-    pub fn widen<E>(
+    pub fn merge_with_neighbors<E>(
         &self,
-        mut span: Span,
-        mut is_used: impl FnMut(&Span) -> Result<bool, E>,
-    ) -> Result<Span, E> {
+        mut span: KeySpan,
+        mut is_used: impl FnMut(&KeySpan) -> Result<bool, E>,
+    ) -> Result<KeySpan, E> {
         let before = (Bound::Unbounded, Bound::Excluded(&*span.start));
         if let Some((start, _)) = self.0.range::<[u8], _>(before).next_back() {
-            let added = Span { start: start.clone(), end: Some(span.start.clone()) };
+            let added = KeySpan { start: start.clone(), end: Some(span.start.clone()) };
             if !is_used(&added)? {
                 span.start.clone_from(start);
             }
@@ -162,7 +162,7 @@ impl RemovedRanges {
             && let Some((_, range)) =
                 self.0.range::<[u8], _>((Bound::Included(&**end), Bound::Unbounded)).next()
         {
-            let added = Span { start: end.clone(), end: range.end.clone() };
+            let added = KeySpan { start: end.clone(), end: range.end.clone() };
             if !is_used(&added)? {
                 span.end.clone_from(&range.end);
             }
@@ -182,7 +182,7 @@ pub struct AllRemovedRanges {
 
 impl AllRemovedRanges {
     /// Returns the total number of range removals ever made.
-    pub fn removals(&self) -> u64 {
+    pub fn removal_count(&self) -> u64 {
         self.removals
     }
 
@@ -192,7 +192,7 @@ impl AllRemovedRanges {
 
     /// Records the removal of a non-empty range, invalidating its records up to sequence number
     /// `last`.
-    pub fn add(&mut self, keyspace: KeyspaceNumber, span: &Span, last: Sequence) {
+    pub fn add(&mut self, keyspace: KeyspaceNumber, span: &KeySpan, last: Sequence) {
         self.removals += 1;
         self.by_keyspace.entry(keyspace).or_default().add(span, last, self.removals);
     }
@@ -254,7 +254,8 @@ impl AllRemovedRanges {
             let (start, after) = after.split_at_checked(u32_at(fixed, 4) as usize).ok_or(SHORT)?;
             let (end, after) = after.split_at_checked(u32_at(fixed, 8) as usize).ok_or(SHORT)?;
             rest = after;
-            let span = Span { start: start.to_vec(), end: (!end.is_empty()).then(|| end.to_vec()) };
+            let span =
+                KeySpan { start: start.to_vec(), end: (!end.is_empty()).then(|| end.to_vec()) };
             let last = Sequence(u64_at(fixed, 12));
             let number = u64_at(fixed, 20);
             let keyspace = u16::try_from(u32_at(fixed, 0)).map(KeyspaceNumber);
@@ -277,14 +278,14 @@ mod tests {
 
     const ONE: KeyspaceNumber = KeyspaceNumber(1);
 
-    fn span(start: &str, end: &str) -> Span {
+    fn span(start: &str, end: &str) -> KeySpan {
         let end = (!end.is_empty()).then(|| end.as_bytes().to_vec());
-        Span { start: start.as_bytes().to_vec(), end }
+        KeySpan { start: start.as_bytes().to_vec(), end }
     }
 
     #[test]
     fn bounds_become_a_start_and_an_end() {
-        let of = |start, end| Span::new((start, end));
+        let of = |start, end| KeySpan::new((start, end));
         assert_eq!(of(Bound::Unbounded, Bound::Unbounded), span("", ""));
         assert_eq!(of(Bound::Included(b"a"), Bound::Excluded(b"b")), span("a", "b"));
         assert_eq!(of(Bound::Excluded(b"a"), Bound::Included(b"b")), span("a\0", "b\0"));
@@ -297,18 +298,23 @@ mod tests {
         let mut all = AllRemovedRanges::default();
         for day in 10..30 {
             let next = span(&format!("{day}/"), &format!("{day}0"));
-            let next = all.of(ONE).widen(next, |_| Ok::<_, ()>(false)).unwrap();
+            let next = all.of(ONE).merge_with_neighbors(next, |_| Ok::<_, ()>(false)).unwrap();
             all.add(ONE, &next, Sequence(day));
         }
         assert_eq!(all.of(ONE).after(0).collect::<Vec<_>>(), [span("10/", "290")]);
         // A live key between two ranges prevents them from being merged.
-        let next = all.of(ONE).widen(span("31/", "310"), |gap| Ok::<_, ()>(gap.contains(b"30")));
+        let next = all
+            .of(ONE)
+            .merge_with_neighbors(span("31/", "310"), |gap| Ok::<_, ()>(gap.contains(b"30")));
         assert_eq!(next, Ok(span("31/", "310")));
-        let next = all.of(ONE).widen(span("00/", "000"), |gap| Ok::<_, ()>(gap.contains(b"30")));
+        let next = all
+            .of(ONE)
+            .merge_with_neighbors(span("00/", "000"), |gap| Ok::<_, ()>(gap.contains(b"30")));
         assert_eq!(next, Ok(span("00/", "290")));
         // A key written into a range after its removal also prevents merging.
-        let next =
-            all.of(ONE).widen(span("31/", "310"), |added| Ok::<_, ()>(added.contains(b"12/")));
+        let next = all
+            .of(ONE)
+            .merge_with_neighbors(span("31/", "310"), |added| Ok::<_, ()>(added.contains(b"12/")));
         assert_eq!(next, Ok(span("31/", "310")));
     }
 
@@ -320,7 +326,7 @@ mod tests {
         all.retain(|last| last >= Sequence(7));
         assert_eq!(all.of(ONE).after(0).collect::<Vec<_>>(), [span("c", "d")]);
         all.clear(ONE);
-        assert_eq!((all.length(), all.removals()), (0, 2));
+        assert_eq!((all.length(), all.removal_count()), (0, 2));
     }
 
     proptest! {
@@ -355,13 +361,13 @@ mod tests {
                 let newest = containing.map(|(_, last)| *last).max();
                 for sequence in 0..=last + 1 {
                     let expected = newest.is_some_and(|newest| sequence <= newest);
-                    prop_assert_eq!(ranges.has_removed(key, Sequence(sequence)), expected);
+                    prop_assert_eq!(ranges.covers_record(key, Sequence(sequence)), expected);
                 }
             }
         }
 
         #[test]
-        fn no_bytes_make_it_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_input_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let _ = AllRemovedRanges::decode(&bytes);
         }
     }

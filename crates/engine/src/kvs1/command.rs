@@ -35,12 +35,12 @@ pub enum Command {
 /// ```
 pub fn parse_line(line: &[u8]) -> std::result::Result<Command, String> {
     parse(line).map_err(|malformed| match malformed {
-        Malformed::NotJson(detail) | Malformed::NotACommand(detail) => detail,
+        MalformedLine::NotJson(detail) | MalformedLine::NotACommand(detail) => detail,
     })
 }
 
 /// Why a line is not a command.
-pub(super) enum Malformed {
+pub(super) enum MalformedLine {
     /// The line is not valid JSON, for example because of a torn write.
     NotJson(String),
     /// The line is valid JSON but not a valid command.
@@ -48,9 +48,9 @@ pub(super) enum Malformed {
 }
 
 /// Parses a line without its newline.
-pub(super) fn parse(line: &[u8]) -> std::result::Result<Command, Malformed> {
-    let value = serde_json::from_slice(line).map_err(|e| Malformed::NotJson(not_json(&e)))?;
-    command(value).map_err(Malformed::NotACommand)
+pub(super) fn parse(line: &[u8]) -> std::result::Result<Command, MalformedLine> {
+    let value = serde_json::from_slice(line).map_err(|e| MalformedLine::NotJson(not_json(&e)))?;
+    command(value).map_err(MalformedLine::NotACommand)
 }
 
 /// Formats a JSON parse error without its "at line 1" suffix, which would be misleading.
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn errors_describe_the_problem() {
         let complaints = [
             (r#"{"cmd":"Set","key":"k","value":7}"#, "\"value\" is a number"),
             (r#"{"cmd":"Set","key":["k"],"value":""}"#, "\"key\" is an array"),

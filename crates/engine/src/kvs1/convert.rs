@@ -3,26 +3,26 @@
 use super::{Command, Kvs1Log, open};
 use crate::disk::Disk;
 use crate::error::{Error, Result};
-use crate::manifest::Origin;
-use crate::names::Names;
+use crate::manifest::StoreOrigin;
+use crate::names::StorePaths;
 use crate::store::batch::WriteBatch;
-use crate::store::core::Core;
+use crate::store::core::StoreCore;
 
 /// Replays the commands of a KVS1 store into an empty store, and then archives the original files.
 ///
 /// # Errors
 /// Returns [`Error::Kvs1`] for a malformed line, or [`Error::Io`]. The conversion is retried the
 /// next time the store is opened.
-pub(crate) fn convert(core: &Core, logs: &[Kvs1Log]) -> Result<()> {
+pub(crate) fn convert(core: &StoreCore, logs: &[Kvs1Log]) -> Result<()> {
     const BATCH: usize = 1000;
     let mut batch = WriteBatch::new();
     let write = |batch: &mut WriteBatch| {
-        core.writer.convert_batch(&batch.to_vec())?;
+        core.writer.write_conversion_batch(&batch.to_vec())?;
         batch.clear();
         Ok::<_, Error>(())
     };
     for log in logs {
-        log.commands(&*core.contents.segments.disk, |command| {
+        log.for_each_command(&*core.contents.segments.disk, |command| {
             match command {
                 Command::Set { key, value } => batch.set(key, value),
                 Command::Remove { key } => batch.remove(key),
@@ -37,11 +37,11 @@ pub(crate) fn convert(core: &Core, logs: &[Kvs1Log]) -> Result<()> {
     if !batch.is_empty() {
         write(&mut batch)?;
     }
-    core.syncer.seal_filled()?;
+    core.syncer.seal_full_segments()?;
     core.syncer.sync()?;
-    core.contents.segments.set_origin(Origin::Kvs1Converted)?;
-    put_aside(&*core.contents.segments.disk, &core.contents.segments.names, logs)?;
-    core.contents.segments.set_origin(Origin::Native)
+    core.contents.segments.set_origin(StoreOrigin::Kvs1Converted)?;
+    archive_originals(&*core.contents.segments.disk, &core.contents.segments.names, logs)?;
+    core.contents.segments.set_origin(StoreOrigin::Native)
 }
 
 /// Moves the KVS1 logs of a converted store into the directory for original files.
@@ -49,8 +49,12 @@ pub(crate) fn convert(core: &Core, logs: &[Kvs1Log]) -> Result<()> {
 /// # Errors
 /// Returns [`Error::Io`] if a file cannot be moved. Calling this again continues with the remaining
 /// files.
-pub(crate) fn put_aside(disk: &dyn Disk, names: &Names, logs: &[Kvs1Log]) -> Result<()> {
-    let aside = names.kvs1_originals();
+pub(crate) fn archive_originals(
+    disk: &dyn Disk,
+    names: &StorePaths,
+    logs: &[Kvs1Log],
+) -> Result<()> {
+    let aside = names.kvs1_archive_directory();
     disk.create_directory(aside).map_err(|e| Error::io("create", aside, e))?;
     for log in logs {
         let Some(name) = log.path.file_name() else { continue };

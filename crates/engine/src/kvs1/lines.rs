@@ -17,7 +17,7 @@ const MAX_LINE_LENGTH: usize = 6 * (MAX_KEY_LENGTH + MAX_VALUE_LENGTH) + 1024;
 
 /// How a line ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(super) enum LineEnding {
     Newline,
     EndOfFile,
 }
@@ -26,7 +26,7 @@ pub(super) enum Ending {
 ///
 /// Invariants: `start <= searched <= buffer.len()`; `buffer[start..searched]` has no newline;
 /// `buffer` ends at byte `read` of the file.
-pub(super) struct Lines {
+pub(super) struct LineReader {
     path: PathBuf,
     file: Arc<dyn DiskFile>,
     read: u64,
@@ -37,36 +37,36 @@ pub(super) struct Lines {
     number: u64,
 }
 
-impl Lines {
-    pub fn open(disk: &dyn Disk, path: &Path) -> Result<Lines> {
+impl LineReader {
+    pub fn open(disk: &dyn Disk, path: &Path) -> Result<LineReader> {
         let file = open(disk, path)?;
         let path = path.to_owned();
-        Ok(Lines { path, file, read: 0, buffer: Vec::new(), start: 0, searched: 0, number: 0 })
+        Ok(LineReader { path, file, read: 0, buffer: Vec::new(), start: 0, searched: 0, number: 0 })
     }
 
     /// Returns the next line's range in the buffer, excluding its newline, and how the line was
     /// terminated.
-    pub fn next(&mut self) -> Result<Option<(Range<usize>, Ending)>> {
+    pub fn next(&mut self) -> Result<Option<(Range<usize>, LineEnding)>> {
         let (end, ending) = loop {
             debug_assert!(self.start <= self.searched && self.buffer.len() as u64 <= self.read);
             let unsearched = &self.buffer[self.searched..];
             if let Some(length) = unsearched.iter().position(|byte| *byte == b'\n') {
-                break (self.searched + length, Ending::Newline);
+                break (self.searched + length, LineEnding::Newline);
             }
             self.searched = self.buffer.len();
             if self.searched - self.start > MAX_LINE_LENGTH {
                 self.number += 1;
-                return Err(self.malformed("longer than any record".to_owned()));
+                return Err(self.malformed_line_error("longer than any record".to_owned()));
             }
             if !self.read_chunk()? {
-                break (self.searched, Ending::EndOfFile);
+                break (self.searched, LineEnding::EndOfFile);
             }
         };
         let start = self.start;
-        if ending == Ending::EndOfFile && start == end {
+        if ending == LineEnding::EndOfFile && start == end {
             return Ok(None);
         }
-        self.start = end + usize::from(ending == Ending::Newline);
+        self.start = end + usize::from(ending == LineEnding::Newline);
         self.searched = self.start;
         self.number += 1;
         Ok(Some((start..end, ending)))
@@ -97,7 +97,7 @@ impl Lines {
     }
 
     /// Creates an error that refers to the most recently returned line.
-    pub fn malformed(&self, detail: String) -> Error {
+    pub fn malformed_line_error(&self, detail: String) -> Error {
         Error::Kvs1 { path: self.path.clone(), line: self.number, detail }
     }
 }

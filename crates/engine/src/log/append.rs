@@ -8,16 +8,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::disk::DiskFile;
 use crate::error::{Error, Result};
-use crate::fence::Fence;
+use crate::fence::WriteFence;
 use crate::ids::{ALIGNMENT, KeyspaceNumber, Sequence, ShardId, UnixMillis, ValueTag};
 use crate::limits::{MAX_BATCH_BYTES, MAX_SEGMENT_SIZE};
-use crate::log::commit::{Change, Gathered};
-use crate::log::in_flight::AllInFlight;
-use crate::log::reserve::Claim;
+use crate::log::commit::{Change, CommitGroup};
+use crate::log::in_flight::InFlightWrites;
+use crate::log::reserve::SpaceClaim;
 use crate::log::segment::{HEADER_LENGTH, Segment};
 use crate::log::segments::Segments;
-use crate::manifest::Role;
-use crate::record::{Batch, Kind, Record, encode, encoded_length};
+use crate::manifest::SegmentRole;
+use crate::record::{BatchPosition, Record, RecordKind, encode, encoded_length};
 
 /// Initial size of a segment's file in bytes.
 const FIRST_ALLOCATION: u64 = 64 << 10;
@@ -29,7 +29,7 @@ const MAX_AHEAD: u64 = 4 << 20;
 const RESERVED_AHEAD: u64 = 8 << 10;
 /// Minimum number of spare bytes after the last record in a file. The next startup truncates them,
 /// which makes the file length durable even if a failed sync lost it.
-const BEYOND: u64 = 8;
+const TAIL_PADDING: u64 = 8;
 /// A scratch buffer larger than this is freed after use.
 const SCRATCH_KEPT: usize = 1 << 20;
 
@@ -63,36 +63,41 @@ pub struct Operation<'a> {
 }
 
 /// A pending write that can be encoded as a log record.
-pub trait Draft {
+pub trait Appendable {
     /// Builds the record with the given sequence number and position in its batch.
-    fn record(&self, sequence: Sequence, batch: Batch) -> Record<'_>;
+    fn record(&self, sequence: Sequence, batch: BatchPosition) -> Record<'_>;
 
     /// Returns the length of the encoded record in bytes.
     fn encoded_length(&self) -> u64;
 
     /// Returns how much of the disk reserve this write may use when the disk is full.
-    fn claim(&self) -> Claim;
+    fn claim(&self) -> SpaceClaim;
 }
 
 impl<'a> Operation<'a> {
     /// Builds the log record for this operation in `shard`.
-    pub(crate) fn record_of(&self, shard: ShardId, sequence: Sequence, batch: Batch) -> Record<'a> {
+    pub(crate) fn to_log_record(
+        &self,
+        shard: ShardId,
+        sequence: Sequence,
+        batch: BatchPosition,
+    ) -> Record<'a> {
         let (kind, value, tag, expires_at) = match self.effect {
-            Effect::Set { value, tag, expires_at } => (Kind::Set, value, tag, expires_at),
-            Effect::Remove => (Kind::Remove, &[][..], ValueTag::PLAIN, None),
+            Effect::Set { value, tag, expires_at } => (RecordKind::Set, value, tag, expires_at),
+            Effect::Remove => (RecordKind::Remove, &[][..], ValueTag::PLAIN, None),
         };
         let Operation { keyspace, key, .. } = *self;
         Record { kind, batch, shard, keyspace, sequence, expires_at, tag, key, value }
     }
 }
 
-impl Draft for Operation<'_> {
-    fn record(&self, sequence: Sequence, batch: Batch) -> Record<'_> {
-        self.record_of(ShardId(0), sequence, batch)
+impl Appendable for Operation<'_> {
+    fn record(&self, sequence: Sequence, batch: BatchPosition) -> Record<'_> {
+        self.to_log_record(ShardId(0), sequence, batch)
     }
 
-    fn claim(&self) -> Claim {
-        if self.effect == Effect::Remove { Claim::Remove } else { Claim::Growth }
+    fn claim(&self) -> SpaceClaim {
+        if self.effect == Effect::Remove { SpaceClaim::Remove } else { SpaceClaim::Growth }
     }
 
     fn encoded_length(&self) -> u64 {
@@ -107,7 +112,7 @@ impl Draft for Operation<'_> {
 
 /// The offset, length and sequence number assigned to an appended record.
 #[derive(Clone, Copy, Debug)]
-pub struct Placed {
+pub struct RecordPlacement {
     /// The byte offset of the record in its segment.
     pub offset: u64,
     /// The length of the record in bytes.
@@ -117,7 +122,7 @@ pub struct Placed {
 
 /// The segment at the end of the log, to which records are appended.
 #[derive(Debug)]
-pub struct Active {
+pub struct ActiveSegment {
     pub segment: Arc<Segment>,
     /// The offset of the next record.
     pub offset: u64,
@@ -126,21 +131,21 @@ pub struct Active {
     /// The reserve claim under which the file was last extended. A write with a weaker claim must
     /// not use that preallocated space, because live data would otherwise gradually consume the
     /// disk reserve.
-    claim: Claim,
+    claim: SpaceClaim,
 }
 
-impl Active {
+impl ActiveSegment {
     /// Prepares to append at the current end of `segment`.
-    pub fn new(segment: Arc<Segment>) -> Active {
+    pub fn new(segment: Arc<Segment>) -> ActiveSegment {
         let file = segment.file();
         let offset = segment.end();
         let allocated = file.length();
-        Active { segment, file, offset, allocated, claim: Claim::Growth }
+        ActiveSegment { segment, file, offset, allocated, claim: SpaceClaim::Growth }
     }
 
     /// Returns the offset up to which records may be written. An oversized segment created for one
     /// large batch accepts no records after that batch.
-    pub fn room(&self, segments: &Segments) -> u64 {
+    pub fn write_limit(&self, segments: &Segments) -> u64 {
         match self.offset {
             HEADER_LENGTH => self.segment.capacity,
             _ => self.segment.capacity.min(MAX_SEGMENT_SIZE).min(segments.size_limit()),
@@ -152,7 +157,7 @@ impl Active {
     /// # Errors
     /// Returns [`Error::Io`] if the write fails. In that case, either no part of the records will
     /// appear later, or the store is fenced against further writes.
-    pub fn write(&mut self, records: &[u8], fence: &Fence) -> Result<()> {
+    pub fn write(&mut self, records: &[u8], fence: &WriteFence) -> Result<()> {
         debug_assert!(!self.segment.is_sealed(), "a sealed segment is never written");
         debug_assert_eq!(self.offset, self.segment.end(), "bytes below the end never change");
         debug_assert!((records.len() as u64).is_multiple_of(ALIGNMENT));
@@ -165,7 +170,7 @@ impl Active {
             return Err(error);
         }
         self.offset += records.len() as u64;
-        self.segment.set_end(self.offset);
+        self.segment.set_end_offset(self.offset);
         Ok(())
     }
 
@@ -174,9 +179,9 @@ impl Active {
     /// # Errors
     /// Returns [`Error::DiskFull`], with nothing changed, if there is not enough space, and
     /// [`Error::Io`] on other failures.
-    pub fn extend(&mut self, end: u64, segments: &Segments, claim: Claim) -> Result<()> {
+    pub fn extend(&mut self, end: u64, segments: &Segments, claim: SpaceClaim) -> Result<()> {
         let capacity = self.segment.capacity;
-        let end = (end + BEYOND).min(capacity);
+        let end = (end + TAIL_PADDING).min(capacity);
         if end <= self.allocated && claim >= self.claim {
             return Ok(());
         }
@@ -184,12 +189,13 @@ impl Active {
         let ahead = (2 * self.allocated).min(self.allocated + step);
         let ample = ahead.max(FIRST_ALLOCATION).max(end).min(capacity);
         let near = (end + RESERVED_AHEAD).min(capacity);
-        let attempts = [(ample, Claim::Growth), (end, Claim::Growth), (near, claim), (end, claim)];
+        let attempts =
+            [(ample, SpaceClaim::Growth), (end, SpaceClaim::Growth), (near, claim), (end, claim)];
         let attempts = match claim {
-            Claim::Growth => &attempts[..2],
+            SpaceClaim::Growth => &attempts[..2],
             // The disk is known to be full, so skip the ordinary allocation attempts, which can be
             // slow to fail.
-            _ if segments.reserve.is_short() => &attempts[2..],
+            _ if segments.reserve.is_partly_used() => &attempts[2..],
             _ => &attempts[..],
         };
         for &(length, claim) in attempts {
@@ -209,15 +215,15 @@ impl Active {
 }
 
 /// Holds the next segment if it has been created in advance. The mutex is held during its creation.
-pub type Prepared = Arc<Mutex<Option<Arc<Segment>>>>;
+pub type PreparedSegment = Arc<Mutex<Option<Arc<Segment>>>>;
 
 /// Appends records to the end of the log, and tracks the writes that are not yet committed.
 #[derive(Debug)]
 pub struct Appender {
     segments: Arc<Segments>,
-    active: Option<Active>,
+    active: Option<ActiveSegment>,
     /// The next segment, which is created in advance and still empty.
-    prepared: Prepared,
+    prepared: PreparedSegment,
     /// Full segments that are not yet synced or not yet sealed, oldest first.
     pub filled: Vec<Arc<Segment>>,
     segment_size: u64,
@@ -230,11 +236,11 @@ pub struct Appender {
     /// The index changes for the most recently appended batch.
     pub changes: Vec<Change>,
     /// Batches waiting for a sync.
-    pub gathered: Gathered,
+    pub gathered: CommitGroup,
     /// Whether a thread is currently leading a group commit and will check `gathered` again.
     pub has_leader: bool,
     /// The newest effect on each key that is appended but not yet applied.
-    pub in_flight: AllInFlight,
+    pub in_flight: InFlightWrites,
 }
 
 impl Appender {
@@ -247,40 +253,40 @@ impl Appender {
         Appender {
             next_sequence: segments.next_sequence(),
             segments,
-            active: active.map(Active::new),
-            prepared: Prepared::default(),
+            active: active.map(ActiveSegment::new),
+            prepared: PreparedSegment::default(),
             filled: Vec::new(),
             segment_size,
             scratch: Vec::new(),
             appended: 0,
             keyspace_changes: 0,
             changes: Vec::new(),
-            gathered: Gathered::default(),
+            gathered: CommitGroup::default(),
             has_leader: false,
-            in_flight: AllInFlight::default(),
+            in_flight: InFlightWrites::default(),
         }
     }
 
     /// Returns the segment that is being appended to, if any.
-    pub fn active(&self) -> Option<&Arc<Segment>> {
+    pub fn active_segment(&self) -> Option<&Arc<Segment>> {
         self.active.as_ref().map(|active| &active.segment)
     }
 
     /// Designates an existing empty segment as the successor of the active one.
-    pub fn put_prepared(&mut self, segment: Arc<Segment>) {
+    pub fn set_prepared_segment(&mut self, segment: Arc<Segment>) {
         *self.prepared.lock().unwrap_or_else(PoisonError::into_inner) = Some(segment);
     }
 
     /// Returns the slot for the next segment once the active one is half full, so that the caller
     /// can create it in advance.
-    pub fn wants_next(&self) -> Option<Prepared> {
+    pub fn next_segment_to_prepare(&self) -> Option<PreparedSegment> {
         let active = self.active.as_ref()?;
         let size = active.segment.capacity.min(self.segments.size_limit());
         (active.offset > size / 2).then(|| Arc::clone(&self.prepared))
     }
 
     /// Takes the segment that was created in advance, so that it can be removed at shutdown.
-    pub fn take_prepared(&mut self) -> Option<Arc<Segment>> {
+    pub fn take_prepared_segment(&mut self) -> Option<Arc<Segment>> {
         self.prepared.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 
@@ -290,11 +296,11 @@ impl Appender {
     /// # Errors
     /// [`Error::DiskFull`] and [`Error::TooLarge`] leave the log unchanged. Any other error that
     /// leaves the log in an unknown state fences the store against further writes.
-    pub fn append<D: Draft>(
+    pub fn append<D: Appendable>(
         &mut self,
         drafts: &[D],
-        claim: Claim,
-        mut placed: impl FnMut(usize, &Arc<Segment>, Placed),
+        claim: SpaceClaim,
+        mut placed: impl FnMut(usize, &Arc<Segment>, RecordPlacement),
     ) -> Result<Sequence> {
         self.segments.fence.check()?;
         self.make_room(drafts, claim)?;
@@ -307,18 +313,21 @@ impl Appender {
         self.scratch.clear();
         for (number, draft) in drafts.iter().enumerate() {
             let last = number + 1 == drafts.len();
-            let record = draft.record(sequence, if last { Batch::Ends } else { Batch::Continues });
+            let record = draft.record(
+                sequence,
+                if last { BatchPosition::Ends } else { BatchPosition::Continues },
+            );
             encode(&mut self.scratch, &record, segment.salt, offset, synced.min(offset));
             let length = start + self.scratch.len() as u64 - offset;
             debug_assert_eq!(length, draft.encoded_length(), "room was made for this length");
-            placed(number, segment, Placed { offset, length, sequence });
+            placed(number, segment, RecordPlacement { offset, length, sequence });
             sequence = sequence.next();
             offset += length;
         }
         debug_assert!(offset <= segment.capacity, "a batch lies in one segment");
         active.write(&self.scratch, &self.segments.fence)?;
         self.appended += offset - start;
-        self.segments.credit.set_appended(self.appended);
+        self.segments.credit.set_appended_bytes(self.appended);
         self.next_sequence = sequence;
         self.segments.set_next_sequence(sequence);
         if self.scratch.capacity() > SCRATCH_KEPT {
@@ -327,30 +336,32 @@ impl Appender {
         Ok(Sequence(sequence.0 - 1))
     }
 
-    fn make_room<D: Draft>(&mut self, drafts: &[D], claim: Claim) -> Result<()> {
-        let length = check_batch(drafts.iter().map(Draft::encoded_length))?;
-        let fits = |active: &Active| active.offset + length + BEYOND <= active.room(&self.segments);
+    fn make_room<D: Appendable>(&mut self, drafts: &[D], claim: SpaceClaim) -> Result<()> {
+        let length = check_batch(drafts.iter().map(Appendable::encoded_length))?;
+        let fits = |active: &ActiveSegment| {
+            active.offset + length + TAIL_PADDING <= active.write_limit(&self.segments)
+        };
         if !self.active.as_ref().is_some_and(fits) {
-            self.rotate(HEADER_LENGTH + length + BEYOND, claim)?;
+            self.rotate(HEADER_LENGTH + length + TAIL_PADDING, claim)?;
         }
         let active = self.active.as_mut().expect("rotation made one");
         active.extend(active.offset + length, &self.segments, claim)
     }
 
     /// Switches to a new segment with room for `needed` bytes.
-    fn rotate(&mut self, needed: u64, claim: Claim) -> Result<()> {
+    fn rotate(&mut self, needed: u64, claim: SpaceClaim) -> Result<()> {
         // An empty segment in the middle of the log would look as if its records were lost.
         self.retire_unused()?;
         let next = self.next_segment(needed, claim)?;
-        assert_eq!(next.role, Role::Log, "only compaction writes segments of survivors");
+        assert_eq!(next.role, SegmentRole::Log, "only compaction writes segments of survivors");
         self.retire_active();
-        self.active = Some(Active::new(next));
+        self.active = Some(ActiveSegment::new(next));
         Ok(())
     }
 
     /// Returns the segment that was created in advance, or creates one. `prepared` stays locked
     /// during creation, so that segment IDs follow log order.
-    fn next_segment(&mut self, needed: u64, claim: Claim) -> Result<Arc<Segment>> {
+    fn next_segment(&mut self, needed: u64, claim: SpaceClaim) -> Result<Arc<Segment>> {
         let mut prepared = self.prepared.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(unfit) = prepared.take_if(|segment| segment.capacity < needed)
             && let Err(error) = self.segments.retire(std::slice::from_ref(&unfit))
@@ -362,14 +373,14 @@ impl Appender {
             Some(segment) => Ok(segment),
             None => {
                 let capacity = self.segment_size.max(needed);
-                self.segments.create(Role::Log, capacity, self.next_sequence, claim)
+                self.segments.create(SegmentRole::Log, capacity, self.next_sequence, claim)
             }
         }
     }
 
     /// Removes the active segment if it is empty.
     fn retire_unused(&mut self) -> Result<()> {
-        let is_unused = |active: &mut Active| active.offset == HEADER_LENGTH;
+        let is_unused = |active: &mut ActiveSegment| active.offset == HEADER_LENGTH;
         let Some(unused) = self.active.take_if(is_unused) else { return Ok(()) };
         let retired = self.segments.retire(std::slice::from_ref(&unused.segment));
         if retired.is_err() {
@@ -394,8 +405,8 @@ impl Appender {
 }
 
 /// Returns the disk reserve claim of a batch, which is the weakest claim among its records.
-pub fn claim_of<D: Draft>(drafts: &[D]) -> Claim {
-    drafts.iter().map(Draft::claim).min().unwrap_or(Claim::Growth)
+pub fn batch_claim<D: Appendable>(drafts: &[D]) -> SpaceClaim {
+    drafts.iter().map(Appendable::claim).min().unwrap_or(SpaceClaim::Growth)
 }
 
 /// Checks that records of the given lengths fit in one batch, and returns their total length.

@@ -13,9 +13,9 @@ const SETS: usize = 2048;
 
 /// A set-associative cache of 128 KiB, which is allocated when it is first needed.
 #[derive(Debug, Default)]
-pub struct CheckedParts(OnceLock<Box<[[AtomicU64; WAYS]]>>);
+pub struct FingerprintCache(OnceLock<Box<[[AtomicU64; WAYS]]>>);
 
-impl CheckedParts {
+impl FingerprintCache {
     pub fn contains(&self, fingerprint: u64) -> bool {
         let set = self.0.get().map(|sets| &sets[fingerprint as usize % SETS]);
         set.is_some_and(|set| set.iter().any(|known| known.load(Relaxed) == fingerprint))

@@ -20,9 +20,9 @@ use crate::disk::Disk;
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Location, Sequence};
 use crate::index::KeyHash;
-use crate::ordered::{Content, Target, Way};
-use crate::record::Kind;
-use crate::store::deadline::HeldValues;
+use crate::ordered::{PathHint, RecordContent, Target};
+use crate::record::RecordKind;
+use crate::store::deadline::ReusedValues;
 
 /// The cause reported if a panic interrupted a commit.
 const PANICKED: &str = "the thread that committed it panicked";
@@ -35,13 +35,13 @@ pub struct Change {
     pub location: Location,
     pub length: u64,
     pub sequence: Sequence,
-    pub kind: Kind,
-    pub content: Content,
+    pub kind: RecordKind,
+    pub content: RecordContent,
     /// The previous record of the key and its length. Valid only while the thread that looked it up
     /// stays pinned.
     pub old: Option<(Location, u64)>,
     /// The search path to the key in an ordered index, saved for the update that follows.
-    pub way: Way,
+    pub way: PathHint,
     /// Whether reading the key's previous record was skipped because it is not in memory.
     pub is_blind: bool,
 }
@@ -53,25 +53,25 @@ impl Change {
 }
 
 /// A batch waiting for a sync.
-pub struct Pending {
+pub struct UnsyncedBatch {
     /// The changes to apply after the sync, each with its key.
     pub changes: Vec<(Box<[u8]>, Change)>,
     /// Holds on the values that the records refer to, which keep compaction from moving them until
     /// the batch is applied.
     #[expect(dead_code, reason = "held, not read")]
-    pub values: HeldValues,
+    pub values: ReusedValues,
     pub last: Sequence,
     /// How to notify the writer when the batch commits or fails.
     pub completion: Completion,
 }
 
-impl Pending {
+impl UnsyncedBatch {
     /// Creates an empty batch, which only waits for earlier batches to commit.
-    pub fn without_changes(completion: Completion) -> Pending {
+    pub fn without_changes(completion: Completion) -> UnsyncedBatch {
         let changes = Vec::new();
-        let values = HeldValues::default();
+        let values = ReusedValues::default();
         let last = Sequence(0);
-        Pending { changes, values, last, completion }
+        UnsyncedBatch { changes, values, last, completion }
     }
 }
 
@@ -85,20 +85,20 @@ pub enum Completion {
 
 /// The batches that the next sync makes durable.
 #[derive(Default)]
-pub struct Gathered {
+pub struct CommitGroup {
     /// The waiting batches, in log order.
-    pub pending: Vec<Pending>,
+    pub pending: Vec<UnsyncedBatch>,
     /// The threads waiting for these batches.
-    pub group: Arc<Group>,
+    pub group: Arc<CommitWaiters>,
 }
 
-impl std::fmt::Debug for Gathered {
+impl std::fmt::Debug for CommitGroup {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Gathered").field("pending", &self.pending.len()).finish_non_exhaustive()
     }
 }
 
-impl Drop for Gathered {
+impl Drop for CommitGroup {
     /// Fails any remaining batches. The committing thread normally takes all of them, so some
     /// remain only if a panic interrupted the commit.
     fn drop(&mut self) {
@@ -116,16 +116,16 @@ impl Drop for Gathered {
     }
 }
 
-impl Gathered {
+impl CommitGroup {
     /// Returns whether any batch has a blocked thread that could lead the commit.
-    pub fn has_thread(&self) -> bool {
+    pub fn has_waiting_thread(&self) -> bool {
         self.pending.iter().any(|pending| matches!(pending.completion, Completion::Thread))
     }
 }
 
 /// The threads waiting for one group commit, all of which are woken by a single system call.
 #[derive(Debug, Default)]
-pub struct Group {
+pub struct CommitWaiters {
     state: Mutex<GroupState>,
     changed: Condvar,
 }
@@ -140,22 +140,22 @@ enum GroupState {
 
 /// Why a waiting thread was woken.
 #[derive(Debug)]
-pub enum Wakeup {
+pub enum WakeupReason {
     /// The group is durable and applied, or it has failed.
     Done(Result<()>),
     /// This thread must lead the commit of its own group.
     Lead,
 }
 
-impl Group {
-    pub fn wait(&self) -> Wakeup {
+impl CommitWaiters {
+    pub fn wait(&self) -> WakeupReason {
         let mut state = self.state.lock().expect("no panic while held");
         loop {
             match &*state {
-                GroupState::Done(outcome) => return Wakeup::Done(outcome.clone()),
+                GroupState::Done(outcome) => return WakeupReason::Done(outcome.clone()),
                 GroupState::LeaderWanted => {
                     *state = GroupState::Waiting;
-                    return Wakeup::Lead;
+                    return WakeupReason::Lead;
                 }
                 GroupState::Waiting => {
                     state = self.changed.wait(state).expect("no panic while held");
@@ -165,7 +165,7 @@ impl Group {
     }
 
     /// Makes one of the waiting threads the leader.
-    pub fn want_leader(&self) {
+    pub fn request_leader(&self) {
         *self.state.lock().expect("no panic while held") = GroupState::LeaderWanted;
         self.changed.notify_one();
     }
@@ -178,7 +178,7 @@ impl Group {
 }
 
 /// Maximum time that a commit waits for more writes, which bounds the delay after a disk stall.
-const MAX_GATHERING: Duration = Duration::from_millis(5);
+const MAX_COMMIT_DELAY: Duration = Duration::from_millis(5);
 
 /// Returns how long a commit may wait to collect as many writes as the previous one, which took
 /// `last`.
@@ -186,27 +186,27 @@ const MAX_GATHERING: Duration = Duration::from_millis(5);
 /// Without this delay, clients that write again immediately after each reply would split into two
 /// groups that wait for each other's commits, because the first client to return would start a
 /// commit alone.
-pub fn gathering_time(last: Duration) -> Duration {
-    (last / 2).min(MAX_GATHERING)
+pub fn group_commit_delay(last: Duration) -> Duration {
+    (last / 2).min(MAX_COMMIT_DELAY)
 }
 
 /// Delays a commit until as many writers have arrived as in the previous group, for at most the
-/// [`gathering_time`].
+/// [`group_commit_delay`].
 #[derive(Debug, Default)]
-pub struct Gathering {
+pub struct CommitDelay {
     pending: AtomicUsize,
     last_group: AtomicUsize,
     last_sync_nanos: AtomicU64,
 }
 
-impl Gathering {
+impl CommitDelay {
     /// Records the number of pending batches.
-    pub fn arrived(&self, pending: usize) {
+    pub fn record_arrival(&self, pending: usize) {
         self.pending.store(pending, Ordering::Relaxed);
     }
 
     /// Records the number of batches in a commit and the duration of its sync.
-    pub fn committed(&self, group: usize, sync: Duration) {
+    pub fn record_commit(&self, group: usize, sync: Duration) {
         self.last_group.store(group, Ordering::Relaxed);
         self.last_sync_nanos.store(sync.as_nanos() as u64, Ordering::Relaxed);
     }
@@ -218,7 +218,7 @@ impl Gathering {
             return;
         }
         let last_sync = Duration::from_nanos(self.last_sync_nanos.load(Ordering::Relaxed));
-        let longest = gathering_time(last_sync);
+        let longest = group_commit_delay(last_sync);
         let begun = disk.monotonic();
         while self.pending.load(Ordering::Relaxed) < expected {
             if disk.monotonic().saturating_sub(begun) >= longest {
@@ -236,9 +236,9 @@ mod tests {
     #[test]
     fn a_commit_waits_for_half_the_time_of_the_last_one_and_not_for_long() {
         let micros = Duration::from_micros;
-        assert_eq!(gathering_time(Duration::ZERO), Duration::ZERO);
-        assert_eq!(gathering_time(micros(800)), micros(400));
-        assert_eq!(gathering_time(micros(9_000)), micros(4_500));
-        assert_eq!(gathering_time(Duration::from_secs(3)), micros(5_000));
+        assert_eq!(group_commit_delay(Duration::ZERO), Duration::ZERO);
+        assert_eq!(group_commit_delay(micros(800)), micros(400));
+        assert_eq!(group_commit_delay(micros(9_000)), micros(4_500));
+        assert_eq!(group_commit_delay(Duration::from_secs(3)), micros(5_000));
     }
 }

@@ -25,7 +25,7 @@ const NO_CEILING: u64 = u64::MAX;
 
 /// The backpressure level, which depends on how much garbage is waiting for compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Pressure {
+pub enum GarbagePressure {
     Low,
     /// Garbage is close to its limit, so background work runs without pauses.
     Urgent,
@@ -70,12 +70,12 @@ impl WriteCredit {
 
     /// Returns the number of bytes appended since the store was opened.
     #[inline]
-    pub fn appended(&self) -> u64 {
+    pub fn appended_bytes(&self) -> u64 {
         self.appended.load(Relaxed)
     }
 
     #[inline]
-    pub fn set_appended(&self, bytes: u64) {
+    pub fn set_appended_bytes(&self, bytes: u64) {
         self.appended.store(bytes, Relaxed);
     }
 
@@ -83,14 +83,14 @@ impl WriteCredit {
         self.is_urgent.load(Relaxed)
     }
 
-    pub fn set_pressure(&self, pressure: Pressure) {
+    pub fn set_pressure(&self, pressure: GarbagePressure) {
         let now = self.disk.monotonic();
         let mut times = self.times();
-        self.is_urgent.store(pressure >= Pressure::Urgent, Relaxed);
-        match (pressure == Pressure::Behind, times.behind_since) {
+        self.is_urgent.store(pressure >= GarbagePressure::Urgent, Relaxed);
+        match (pressure == GarbagePressure::Behind, times.behind_since) {
             (true, None) => {
                 times.behind_since = Some(now);
-                self.ceiling.store(self.appended() + self.span, Relaxed);
+                self.ceiling.store(self.appended_bytes() + self.span, Relaxed);
             }
             (false, Some(since)) => {
                 times.behind_since = None;
@@ -107,7 +107,7 @@ impl WriteCredit {
         let mut times = self.times();
         let was_stuck = now >= std::mem::replace(&mut times.stuck_at, now + MAX_WAIT);
         if times.behind_since.is_some() {
-            let appended = self.appended();
+            let appended = self.appended_bytes();
             let lowest = if was_stuck { appended.saturating_sub(self.span) } else { 0 };
             let ceiling = self.ceiling.load(Relaxed).max(lowest);
             self.ceiling.store((ceiling + bytes).min(appended + self.span), Relaxed);
@@ -118,7 +118,7 @@ impl WriteCredit {
     #[inline]
     pub fn is_exhausted(&self) -> bool {
         let ceiling = self.ceiling.load(Relaxed);
-        ceiling != NO_CEILING && self.appended() > ceiling && !self.is_stuck()
+        ceiling != NO_CEILING && self.appended_bytes() > ceiling && !self.is_stuck()
     }
 
     #[cold]
@@ -127,7 +127,7 @@ impl WriteCredit {
     }
 
     /// Returns the total time spent under backpressure since the store was opened.
-    pub fn time_behind(&self) -> Duration {
+    pub fn time_under_backpressure(&self) -> Duration {
         let now = self.disk.monotonic();
         let times = self.times();
         times.behind_before + now.saturating_sub(times.behind_since.unwrap_or(now))

@@ -43,18 +43,18 @@ impl LogEnd {
     }
 
     /// Adds `bytes` to the total written by compaction.
-    pub fn add_compacted(&self, bytes: u64) {
+    pub fn add_compacted_bytes(&self, bytes: u64) {
         self.compacted.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Returns the number of bytes appended since the store was opened. This locks the appender.
-    pub fn appended(&self) -> u64 {
+    pub fn appended_bytes(&self) -> u64 {
         self.lock().appended
     }
 
     /// Returns the number of bytes written by appends and compaction since the store was opened.
     /// This locks the appender.
     pub fn written(&self) -> u64 {
-        self.appended() + self.compacted.load(Ordering::Relaxed)
+        self.appended_bytes() + self.compacted.load(Ordering::Relaxed)
     }
 }

@@ -6,22 +6,22 @@ use crate::ids::{KeyspaceNumber, Location, Sequence};
 
 /// The newest write to a key that has been appended but not yet applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct InFlight {
+pub struct InFlightWrite {
     pub sequence: Sequence,
     /// The location of the new record, or `None` if the write removes the key.
     pub location: Option<Location>,
 }
 
-type Keys = HashMap<Box<[u8]>, InFlight>;
+type Keys = HashMap<Box<[u8]>, InFlightWrite>;
 
 /// The newest in-flight write for every key, across all keyspaces.
 #[derive(Clone, Debug, Default)]
-pub struct AllInFlight {
+pub struct InFlightWrites {
     default: Keys,
     others: HashMap<KeyspaceNumber, Keys>,
 }
 
-impl AllInFlight {
+impl InFlightWrites {
     pub fn is_empty(&self) -> bool {
         self.default.is_empty() && self.others.is_empty()
     }
@@ -31,7 +31,7 @@ impl AllInFlight {
         self.default.len() + self.others.values().map(HashMap::len).sum::<usize>()
     }
 
-    pub fn get(&self, keyspace: KeyspaceNumber, key: &[u8]) -> Option<InFlight> {
+    pub fn get(&self, keyspace: KeyspaceNumber, key: &[u8]) -> Option<InFlightWrite> {
         self.keys(keyspace)?.get(key).copied()
     }
 
@@ -53,21 +53,21 @@ impl AllInFlight {
     }
 
     /// Iterates over the in-flight writes of a keyspace in arbitrary order.
-    pub fn of(&self, keyspace: KeyspaceNumber) -> impl Iterator<Item = (&[u8], InFlight)> {
+    pub fn of(&self, keyspace: KeyspaceNumber) -> impl Iterator<Item = (&[u8], InFlightWrite)> {
         self.keys(keyspace).into_iter().flatten().map(|(key, effect)| (&**key, *effect))
     }
 
     /// Returns the keys of a keyspace whose in-flight writes differ between `self` and `other`.
-    pub fn differences<'a>(
+    pub fn differing_keys<'a>(
         &'a self,
-        other: &'a AllInFlight,
+        other: &'a InFlightWrites,
         keyspace: KeyspaceNumber,
     ) -> BTreeSet<&'a [u8]> {
         let keys = self.of(keyspace).chain(other.of(keyspace)).map(|(key, _)| key);
         keys.filter(|key| self.get(keyspace, key) != other.get(keyspace, key)).collect()
     }
 
-    pub fn insert(&mut self, keyspace: KeyspaceNumber, key: Box<[u8]>, effect: InFlight) {
+    pub fn insert(&mut self, keyspace: KeyspaceNumber, key: Box<[u8]>, effect: InFlightWrite) {
         let keys = match keyspace {
             KeyspaceNumber::DEFAULT => &mut self.default,
             _ => self.others.entry(keyspace).or_default(),
@@ -92,7 +92,11 @@ impl AllInFlight {
 
     /// Discards the in-flight writes whose keys satisfy `is_removed`. The keyspace must not be the
     /// default one.
-    pub fn remove_all(&mut self, keyspace: KeyspaceNumber, is_removed: impl Fn(&[u8]) -> bool) {
+    pub fn remove_matching(
+        &mut self,
+        keyspace: KeyspaceNumber,
+        is_removed: impl Fn(&[u8]) -> bool,
+    ) {
         if let Some(keys) = self.others.get_mut(&keyspace) {
             keys.retain(|key, _| !is_removed(key));
             if keys.is_empty() {
@@ -126,8 +130,8 @@ mod tests {
 
     #[test]
     fn the_table_shrinks_after_a_large_batch() {
-        let mut all = AllInFlight::default();
-        let effect = InFlight { sequence: Sequence(1), location: None };
+        let mut all = InFlightWrites::default();
+        let effect = InFlightWrite { sequence: Sequence(1), location: None };
         let keys = (0..100_000_u32).map(u32::to_be_bytes);
         keys.clone().for_each(|key| all.insert(KeyspaceNumber::DEFAULT, key.into(), effect));
         keys.skip(1).for_each(|key| all.remove(KeyspaceNumber::DEFAULT, &key, effect.sequence));

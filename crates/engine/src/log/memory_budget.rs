@@ -17,7 +17,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-use super::checked_parts::CheckedParts;
+use super::checked_parts::FingerprintCache;
 use super::record_cache::RecordCache;
 use crate::disk::return_free_memory;
 use crate::reclaim;
@@ -49,10 +49,10 @@ pub struct MemoryBudget {
     pub disk_reads: AtomicU64,
     /// Number of bytes that a direct read fetches before the length of its record is known.
     pub usual_length: AtomicU64,
-    pub(super) checked_starts: CheckedParts,
+    pub(super) checked_starts: FingerprintCache,
     /// Fingerprints of verified value pieces. They have their own cache, because the many pieces of
     /// a few values would otherwise evict all of `checked_starts`.
-    pub(super) checked_pieces: CheckedParts,
+    pub(super) checked_pieces: FingerprintCache,
 }
 
 /// The capacity and peak usage of the record cache, in bytes.
@@ -73,8 +73,8 @@ impl MemoryBudget {
             size: Mutex::default(),
             disk_reads: AtomicU64::new(0),
             usual_length: AtomicU64::new(0),
-            checked_starts: CheckedParts::default(),
-            checked_pieces: CheckedParts::default(),
+            checked_starts: FingerprintCache::default(),
+            checked_pieces: FingerprintCache::default(),
         }
     }
 
@@ -83,7 +83,7 @@ impl MemoryBudget {
     }
 
     /// Sets the budget in bytes. It takes effect at the next call to
-    /// [`compare`](MemoryBudget::compare).
+    /// [`update_for_log_size`](MemoryBudget::update_for_log_size).
     #[cfg(feature = "server")]
     pub fn set(&self, bytes: u64) {
         self.bytes.store(bytes, Ordering::Relaxed);
@@ -96,7 +96,7 @@ impl MemoryBudget {
     }
 
     /// Returns whether individual cache misses are read with direct I/O, bypassing the page cache.
-    pub fn reads_directly(&self) -> bool {
+    pub fn uses_direct_io(&self) -> bool {
         self.reads_directly.load(Ordering::Relaxed)
     }
 
@@ -107,7 +107,7 @@ impl MemoryBudget {
     }
 
     /// Compares the budget with the length of the log, and resizes the cache.
-    pub fn compare(&self, log_bytes: u64) {
+    pub fn update_for_log_size(&self, log_bytes: u64) {
         let mut size = self.size.lock().unwrap_or_else(PoisonError::into_inner);
         let CacheSize { capacity, peak } = &mut *size;
         *peak = self.cache.get().map_or(0, RecordCache::bytes).max(*peak);
@@ -126,7 +126,7 @@ impl MemoryBudget {
         // budget.
         let was_off = std::mem::replace(capacity, wanted) == 0;
         if was_off || wanted == 0 || *peak > wanted.max(WORTH_RETURNING) {
-            cache.replace(largest.max(1));
+            cache.reset_with_capacity(largest.max(1));
             if std::mem::take(peak) > WORTH_RETURNING {
                 reclaim::wait_for_readers();
                 return_free_memory();
@@ -146,7 +146,7 @@ fn cache_capacity(budget: u64, log_bytes: u64) -> u64 {
 mod tests {
     use super::*;
     use crate::ids::SegmentId;
-    use crate::log::record_cache::Place;
+    use crate::log::record_cache::RecordCacheKey;
 
     const MB: u64 = 1 << 20;
 
@@ -159,13 +159,14 @@ mod tests {
     #[test]
     fn only_a_large_loss_of_budget_empties_the_cache() {
         let budget = MemoryBudget::new(30 * MB);
-        budget.compare(1000 * MB);
+        budget.update_for_log_size(1000 * MB);
         let cache = budget.cache().unwrap();
-        (0..5000).for_each(|it| cache.insert(Place::new(SegmentId(it), 0), [0; 4000].into()));
+        (0..5000)
+            .for_each(|it| cache.insert(RecordCacheKey::new(SegmentId(it), 0), [0; 4000].into()));
         let full = cache.bytes();
         let after = |megabytes| {
             budget.set(megabytes * MB);
-            budget.compare(1000 * MB);
+            budget.update_for_log_size(1000 * MB);
             cache.bytes()
         };
         assert_eq!([after(25), after(23)], [full, 0]);
@@ -176,10 +177,10 @@ mod tests {
         let budget = MemoryBudget::new(0);
         for megabytes in [6, 100_000, 6] {
             budget.set(megabytes * MB);
-            budget.compare(1000 * MB);
+            budget.update_for_log_size(1000 * MB);
         }
         let cache = budget.cache().unwrap();
-        let place = Place::new(SegmentId(1), 0);
+        let place = RecordCacheKey::new(SegmentId(1), 0);
         cache.insert(place, [0; 15_000].into());
         assert!(cache.contains(place));
     }
@@ -188,8 +189,8 @@ mod tests {
     fn there_is_no_cache_while_the_log_fits() {
         let budget = MemoryBudget::new(96 * MB);
         let state = |log| {
-            budget.compare(log * MB);
-            (budget.cache().is_some(), budget.reads_directly())
+            budget.update_for_log_size(log * MB);
+            (budget.cache().is_some(), budget.uses_direct_io())
         };
         assert_eq!(
             [90, 120, 300, 90].map(state),

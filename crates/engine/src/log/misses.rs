@@ -18,7 +18,7 @@
 use std::cell::{Cell, RefCell};
 use std::sync::atomic::Ordering;
 
-use super::segment::{Admission, PAGE};
+use super::segment::{CacheAdmission, PAGE};
 use crate::disk::DirectRead;
 use crate::ids::{Location, SegmentId};
 use crate::log::{Segment, Segments, read_ahead};
@@ -26,51 +26,51 @@ use crate::reclaim::{Guard, pin};
 
 /// Maximum number of cache misses that a thread records. Any others are recorded when the read is
 /// retried.
-const MAX_NOTED: usize = 4096;
+const MAX_RECORDED_MISSES: usize = 4096;
 /// Maximum number of concurrent direct reads per request. Each needs a buffer and may open a file.
 const MAX_DIRECT_READS: usize = 32;
 /// Number of bytes read on each side of a record when a search is likely to need its neighbors.
 const NEIGHBOURHOOD: u64 = 8 << 10;
 
 thread_local! {
-    static WAITING: Cell<Waiting> = const { Cell::new(Waiting::Allowed) };
+    static WAITING: Cell<DiskWait> = const { Cell::new(DiskWait::Allowed) };
     static LONGEST_RECORD: Cell<usize> = const { Cell::new(usize::MAX) };
     static NOTED: RefCell<Vec<Miss>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Whether reads may wait for the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Waiting {
+pub enum DiskWait {
     /// Reads block for as long as the disk takes.
     Allowed,
     /// A read of a record that is not in memory fails with
-    /// [`Error::NotInMemory`](crate::Error::NotInMemory), and adds it to the [`Misses`] of its thread.
+    /// [`Error::NotInMemory`](crate::Error::NotInMemory), and adds it to the [`CacheMisses`] of its thread.
     Refused,
 }
 
-impl Waiting {
+impl DiskWait {
     /// Runs `read` with this mode applied to the current thread's reads. `read` must not write to a
     /// store.
     #[inline(always)]
     pub fn during<T>(self, read: impl FnOnce() -> T) -> T {
-        let _restored = (self == Waiting::Refused).then(|| Restored(WAITING.replace(self)));
+        let _restored = (self == DiskWait::Refused).then(|| Restored(WAITING.replace(self)));
         read()
     }
 
     /// Runs `read` with disk waits allowed, even if an outer scope has disallowed them.
-    pub(crate) fn regardless<T>(read: impl FnOnce() -> T) -> T {
-        let _restored = Restored(WAITING.replace(Waiting::Allowed));
+    pub(crate) fn always_allowed<T>(read: impl FnOnce() -> T) -> T {
+        let _restored = Restored(WAITING.replace(DiskWait::Allowed));
         read()
     }
 
     #[inline]
-    pub(crate) fn is_refused() -> bool {
-        WAITING.get() == Waiting::Refused
+    pub(crate) fn is_disk_wait_forbidden() -> bool {
+        WAITING.get() == DiskWait::Refused
     }
 }
 
 /// Restores the thread's previous waiting mode when dropped, including after a panic.
-struct Restored(Waiting);
+struct Restored(DiskWait);
 
 impl Drop for Restored {
     #[inline]
@@ -83,7 +83,7 @@ impl Drop for Restored {
 /// [`Error::LongRecord`](crate::Error::LongRecord). The first read of a record verifies all of its
 /// bytes, even if only its start is needed. `read` must not write to a store.
 #[inline(always)]
-pub fn with_longest_record<T>(bytes: usize, read: impl FnOnce() -> T) -> T {
+pub fn with_max_record_length<T>(bytes: usize, read: impl FnOnce() -> T) -> T {
     struct Restored(usize);
     impl Drop for Restored {
         #[inline]
@@ -101,7 +101,7 @@ pub(super) fn is_too_long(record_length: usize) -> bool {
 
 /// How much data a read needs around its record, which determines the cache that receives it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Need {
+pub enum FetchScope {
     /// Only the record is needed, so it goes into the record cache.
     Record,
     /// The record is part of a range scan, so it goes into the page cache.
@@ -116,11 +116,11 @@ struct Miss {
     /// the fetch.
     segment: SegmentId,
     location: Location,
-    need: Need,
+    need: FetchScope,
 }
 
 impl Miss {
-    fn new(segment: &Segment, offset: u64, need: Need) -> Miss {
+    fn new(segment: &Segment, offset: u64, need: FetchScope) -> Miss {
         Miss { segment: segment.id, location: segment.location(offset), need }
     }
 
@@ -136,7 +136,8 @@ impl Miss {
     /// Returns whether this miss is part of a range and starts on the same page as `next`, which
     /// must be in the same segment.
     fn shares_page_of_range(&self, next: &Miss) -> bool {
-        self.need == Need::Range && self.location.offset() / PAGE == next.location.offset() / PAGE
+        self.need == FetchScope::Range
+            && self.location.offset() / PAGE == next.location.offset() / PAGE
     }
 
     /// Reads the record through the page cache.
@@ -145,9 +146,9 @@ impl Miss {
         let offset = self.location.offset();
         let Some(segment) = self.segment(segments, &guard) else { return };
         match self.need {
-            Need::Record => segment.load(&guard, offset),
-            Need::Range => segment.page_in(&guard, offset),
-            Need::Neighbours => {
+            FetchScope::Record => segment.load(&guard, offset),
+            FetchScope::Range => segment.page_in(&guard, offset),
+            FetchScope::Neighbours => {
                 let start = offset.saturating_sub(NEIGHBOURHOOD);
                 segment.file().will_need(start, 2 * NEIGHBOURHOOD as usize);
                 segment.page_in(&guard, offset);
@@ -159,37 +160,37 @@ impl Miss {
 /// The records that non-blocking reads did not find in memory. Pass them to
 /// [`KvStore::fetch`](crate::KvStore::fetch) to load them.
 #[derive(Debug)]
-pub struct Misses(Vec<Miss>);
+pub struct CacheMisses(Vec<Miss>);
 
-impl Misses {
-    /// Returns whether this thread has recorded a miss since the last [`take`](Misses::take).
-    pub fn exist() -> bool {
+impl CacheMisses {
+    /// Returns whether this thread has recorded a miss since the last [`take`](CacheMisses::take).
+    pub fn any_recorded() -> bool {
         NOTED.with_borrow(|noted| !noted.is_empty())
     }
 
     /// Removes and returns the misses recorded by this thread.
-    pub fn take() -> Misses {
-        Misses(NOTED.take())
+    pub fn take() -> CacheMisses {
+        CacheMisses(NOTED.take())
     }
 
-    pub(crate) fn note(segment: &Segment, offset: u64, need: Need) {
+    pub(crate) fn record_miss(segment: &Segment, offset: u64, need: FetchScope) {
         let miss = Miss::new(segment, offset, need);
         NOTED.with_borrow_mut(|noted| {
-            if noted.len() < MAX_NOTED {
+            if noted.len() < MAX_RECORDED_MISSES {
                 noted.push(miss);
             }
         });
     }
 
     /// Creates a request to load a single record into the record cache.
-    pub(crate) fn of_record(segment: &Segment, offset: u64) -> Misses {
-        Misses(vec![Miss::new(segment, offset, Need::Record)])
+    pub(crate) fn for_record(segment: &Segment, offset: u64) -> CacheMisses {
+        CacheMisses(vec![Miss::new(segment, offset, FetchScope::Record)])
     }
 
     /// Returns whether only a single record is missing, in which case the fetch is too short to
     /// delay others.
     pub fn is_single_record(&self) -> bool {
-        matches!(self.0[..], [Miss { need: Need::Record, .. }])
+        matches!(self.0[..], [Miss { need: FetchScope::Record, .. }])
     }
 
     /// Returns whether there is nothing left to fetch.
@@ -203,20 +204,23 @@ impl Misses {
         self.0.sort_unstable_by_key(|miss| miss.location);
         self.0.dedup_by_key(|miss| miss.location);
         let mut apart = Vec::new();
-        if segments.memory.reads_directly() {
+        if segments.memory.uses_direct_io() {
             let all = std::mem::take(&mut self.0);
             for run in all.chunk_by(Miss::is_next_to) {
-                let is_apart = matches!(run, [Miss { need: Need::Record, .. }]);
+                let is_apart = matches!(run, [Miss { need: FetchScope::Record, .. }]);
                 if is_apart { &mut apart } else { &mut self.0 }.extend_from_slice(run);
             }
         }
         for part in apart.chunks(MAX_DIRECT_READS) {
-            let mut part = Misses(part.to_vec());
-            Misses::fetch_directly([&mut part], segments);
+            let mut part = CacheMisses(part.to_vec());
+            CacheMisses::fetch_directly([&mut part], segments);
             self.0.append(&mut part.0);
         }
         if self.0.len() > 1 {
-            read_ahead::announce(segments, self.0.iter().map(|miss| miss.location).collect());
+            read_ahead::start_read_ahead(
+                segments,
+                self.0.iter().map(|miss| miss.location).collect(),
+            );
         }
         for run in self.0.chunk_by(Miss::is_next_to) {
             segments.memory.disk_reads.fetch_add(1, Ordering::Relaxed);
@@ -231,15 +235,16 @@ impl Misses {
     /// the CPU time of reads through the page cache. Large records and failed reads remain in their
     /// miss lists.
     pub(crate) fn fetch_directly<'m>(
-        all: impl IntoIterator<Item = &'m mut Misses>,
+        all: impl IntoIterator<Item = &'m mut CacheMisses>,
         segments: &Segments,
     ) {
         let guard = pin();
         let mut all = all.into_iter().collect::<Vec<_>>();
         let misses = all.iter_mut().flat_map(|misses| &mut misses.0);
         let start = |miss: &'_ Miss| {
-            let segment = miss.segment(segments, &guard).filter(|_| miss.need == Need::Record)?;
-            Some((segment, segment.first_read(&guard, miss.location.offset())))
+            let segment =
+                miss.segment(segments, &guard).filter(|_| miss.need == FetchScope::Record)?;
+            Some((segment, segment.speculative_read(&guard, miss.location.offset())))
         };
         let mut wanted: Vec<_> = misses.filter_map(|miss| Some((start(miss)?, miss))).collect();
         let mut kept = Vec::with_capacity(wanted.len());
@@ -250,11 +255,11 @@ impl Misses {
             for (((segment, read), miss), bytes) in answers.zip(segments.disk.read_directly(&reads))
             {
                 match bytes.map(|bytes| segment.keep(read.offset, &bytes)) {
-                    Some(Admission::Cached) => kept.push(miss.location),
-                    Some(Admission::NeedsBytes(length)) => {
+                    Some(CacheAdmission::Cached) => kept.push(miss.location),
+                    Some(CacheAdmission::NeedsBytes(length)) => {
                         wanted.push(((segment, DirectRead { length, ..read }), miss));
                     }
-                    Some(Admission::Rejected) => miss.need = Need::Range,
+                    Some(CacheAdmission::Rejected) => miss.need = FetchScope::Range,
                     None => {}
                 }
             }

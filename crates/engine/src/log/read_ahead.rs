@@ -51,7 +51,7 @@ impl ReadAhead {
     /// Issues any read-ahead that is due before `records[next]` is read. `place` maps a record to
     /// its location.
     #[inline]
-    pub fn reach<T>(
+    pub fn advance_to<T>(
         &mut self,
         segments: &Segments,
         records: &[T],
@@ -98,7 +98,7 @@ impl<T: Copy + Into<Location>> ReadQueue<T> {
     #[inline]
     pub fn pop(&mut self, segments: &Segments) -> Option<T> {
         let record = *self.records.get(self.next)?;
-        self.read_ahead.reach(segments, &self.records, self.next, |record| (*record).into());
+        self.read_ahead.advance_to(segments, &self.records, self.next, |record| (*record).into());
         self.next += 1;
         Some(record)
     }
@@ -106,7 +106,7 @@ impl<T: Copy + Into<Location>> ReadQueue<T> {
 
 /// Starts reading the records at the given locations in the background, ignoring those whose
 /// segment has been removed.
-pub fn announce(segments: &Segments, places: Vec<Location>) {
+pub fn start_read_ahead(segments: &Segments, places: Vec<Location>) {
     announce_parts(segments, parts(places, MAX_DISTANCE));
 }
 
@@ -185,7 +185,7 @@ mod tests {
         let places: Vec<Location> = (1..10_000).map(|number| place(900, number * STEP)).collect();
         let mut ahead = ReadAhead::default();
         for next in 0..places.len() {
-            ahead.reach(&store.contents().segments, &places, next, |place| *place);
+            ahead.advance_to(&store.contents().segments, &places, next, |place| *place);
             let least = (next + (BATCH / STEP) as usize).min(places.len());
             assert!(ahead.announced >= least, "{} at {next}", ahead.announced);
             assert!(ahead.announced <= next + 3 * (BATCH / STEP) as usize);

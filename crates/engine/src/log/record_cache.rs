@@ -37,12 +37,12 @@ const SAME_REQUEST: u32 = 1024;
 
 /// Identifies a cached record by its segment ID and offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Place(u64);
+pub struct RecordCacheKey(u64);
 
-impl Place {
+impl RecordCacheKey {
     #[inline]
-    pub fn new(segment: SegmentId, offset: u64) -> Place {
-        Place(segment.0 * (MAX_SEGMENT_SIZE / ALIGNMENT) + offset / ALIGNMENT)
+    pub fn new(segment: SegmentId, offset: u64) -> RecordCacheKey {
+        RecordCacheKey(segment.0 * (MAX_SEGMENT_SIZE / ALIGNMENT) + offset / ALIGNMENT)
     }
 }
 
@@ -56,13 +56,13 @@ struct Entry {
 #[derive(Clone, Copy)]
 struct Bytes;
 
-impl Weighter<Place, Entry> for Bytes {
-    fn weight(&self, _: &Place, entry: &Entry) -> u64 {
+impl Weighter<RecordCacheKey, Entry> for Bytes {
+    fn weight(&self, _: &RecordCacheKey, entry: &Entry) -> u64 {
         entry.record.len() as u64 + OVERHEAD
     }
 }
 
-type Entries = Cache<Place, Entry, Bytes>;
+type Entries = Cache<RecordCacheKey, Entry, Bytes>;
 
 fn no_entries(capacity: u64) -> Entries {
     let options = OptionsBuilder::new()
@@ -108,7 +108,7 @@ impl RecordCache {
 
     /// Returns the bytes of a cached record, and counts the access for the eviction policy.
     #[inline]
-    pub fn get(&self, place: Place) -> Option<Arc<[u8]>> {
+    pub fn get(&self, place: RecordCacheKey) -> Option<Arc<[u8]>> {
         let guard = pin();
         let Entry { record, inserted } = self.entries(&guard).peek(&place)?;
         if self.insertions.load(Ordering::Relaxed).wrapping_sub(inserted) > self.same_request {
@@ -117,18 +117,18 @@ impl RecordCache {
         Some(record)
     }
 
-    pub fn contains(&self, place: Place) -> bool {
+    pub fn contains(&self, place: RecordCacheKey) -> bool {
         self.entries(&pin()).contains_key(&place)
     }
 
     /// Adds a record whose checksum has been verified.
-    pub fn insert(&self, place: Place, record: Arc<[u8]>) {
+    pub fn insert(&self, place: RecordCacheKey, record: Arc<[u8]>) {
         let inserted = self.insertions.fetch_add(1, Ordering::Relaxed);
         self.entries(&pin()).insert(place, Entry { record, inserted });
     }
 
     /// Removes a record from the cache. Returns whether it was present.
-    pub fn remove(&self, place: Place) -> bool {
+    pub fn remove(&self, place: RecordCacheKey) -> bool {
         self.entries(&pin()).remove(&place).is_some()
     }
 
@@ -139,7 +139,7 @@ impl RecordCache {
 
     /// Replaces the cache with an empty one. Entries are freed immediately, and the old tables once
     /// their readers have finished.
-    pub fn replace(&self, capacity: u64) {
+    pub fn reset_with_capacity(&self, capacity: u64) {
         let guard = pin();
         let old = self.entries(&guard);
         self.entries.replace(Some(no_entries(capacity)), &guard);
@@ -165,8 +165,8 @@ mod tests {
 
     const RECORD: usize = (USUAL_WEIGHT - OVERHEAD) as usize;
 
-    fn place(number: u64) -> Place {
-        Place::new(SegmentId(1 + number / 1000), number % 1000 * USUAL_WEIGHT)
+    fn place(number: u64) -> RecordCacheKey {
+        RecordCacheKey::new(SegmentId(1 + number / 1000), number % 1000 * USUAL_WEIGHT)
     }
 
     /// Simulates a server read, which is retried after a miss. Returns whether the first attempt
@@ -204,8 +204,8 @@ mod tests {
     }
 
     #[test]
-    fn places_of_neighbouring_segments_differ() {
-        let last = Place::new(SegmentId(1), MAX_SEGMENT_SIZE - ALIGNMENT);
-        assert_ne!(last, Place::new(SegmentId(2), 0));
+    fn cache_keys_of_adjacent_segments_differ() {
+        let last = RecordCacheKey::new(SegmentId(1), MAX_SEGMENT_SIZE - ALIGNMENT);
+        assert_ne!(last, RecordCacheKey::new(SegmentId(2), 0));
     }
 }

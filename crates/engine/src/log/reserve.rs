@@ -9,7 +9,7 @@
 //!                                     └────────────── the reserve ───────────────┘
 //! ```
 //!
-//! Each write carries a [`Claim`], which determines how far into the reserve it may reach. Whether
+//! Each write carries a [`SpaceClaim`], which determines how far into the reserve it may reach. Whether
 //! the write is accepted depends only on the *spare* space (the free space plus the reserve) and on
 //! the *garbage* that compaction can reclaim. No allowance is carried over between writes.
 //!
@@ -17,7 +17,7 @@
 //! - The file contains no data. After a crash, it may be missing, shorter or longer.
 //! - A write that grows the store is accepted only while the reserve is complete, and an update
 //!   leaves the share for removals untouched. Live data therefore never occupies that share, except
-//!   for a [`Claim::Remainder`] until the data that it replaces has been removed.
+//!   for a [`SpaceClaim::Remainder`] until the data that it replaces has been removed.
 //! - A removal leaves compaction its share, or half the sum of spare space and garbage if that is
 //!   less. Because a removal creates at least as much garbage as it writes, no number of removals
 //!   can lower this limit, and compaction never plans to use more than the limit.
@@ -39,7 +39,7 @@ use std::time::Duration;
 
 use crate::disk::{Access, Disk, DiskFile};
 use crate::error::{Error, Result};
-use crate::names::Names;
+use crate::names::StorePaths;
 
 /// Allocation unit of file systems, in bytes.
 const BLOCK: u64 = 4 << 10;
@@ -57,14 +57,14 @@ pub const TOLERATED_TOMBSTONES: u64 = 256;
 const MAX_MARGIN: u64 = 1 << 30;
 /// Maximum size of the reserve file in bytes.
 const CAPACITY: u64 = 1 << 30;
-/// Time after which a [request for room](Reserve::request) expires. Without this limit, garbage that
+/// Time after which a [request for room](DiskReserve::request) expires. Without this limit, garbage that
 /// compaction cannot free would hold up all writers indefinitely. It is shorter than the time after
 /// which a server considers a waiting thread stalled.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How full the disk of a store is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Fullness {
+pub enum DiskFullness {
     /// The store can grow by a tenth or more.
     Ample,
     /// The store can grow by less than a tenth.
@@ -84,7 +84,7 @@ pub enum Fullness {
 /// The purpose for which disk space is needed, which decides how much of the reserve may be used.
 /// Later variants may use more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Claim {
+pub enum SpaceClaim {
     /// A write that adds data. It may not use the reserve.
     Growth,
     /// A write that changes existing data and may add a little, such as a deadline.
@@ -103,7 +103,7 @@ pub enum Claim {
 
 /// The number of reserved bytes for each purpose, which scales with the size of the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Shares {
+pub struct ReserveShares {
     updates: u64,
     removes: u64,
     compaction: u64,
@@ -115,12 +115,12 @@ pub struct Shares {
     garbage: u64,
 }
 
-impl Shares {
+impl ReserveShares {
     /// Returns the shares for a log of `log` bytes, of which `garbage` can be freed, in `segments`
     /// segments of at most `segment_size` bytes.
-    pub fn of(log: u64, garbage: u64, segments: u64, segment_size: u64) -> Shares {
+    pub fn of(log: u64, garbage: u64, segments: u64, segment_size: u64) -> ReserveShares {
         let part = |share: u64| (log / share).max(MIN_SHARE);
-        Shares {
+        ReserveShares {
             updates: part(64).min(MAX_FOR_UPDATES),
             removes: part(64).min(MAX_FOR_REMOVES),
             // If this share is smaller than a segment, compaction rewrites segments incrementally.
@@ -144,20 +144,20 @@ impl Shares {
     }
 
     /// Returns how much of the `spare` space a write with this claim must leave.
-    fn left_by(&self, claim: Claim, spare: u64) -> u64 {
+    fn left_by(&self, claim: SpaceClaim, spare: u64) -> u64 {
         let compaction = self.kept_for_compaction(spare);
         match claim {
-            Claim::Growth => self.total(),
-            Claim::Update => self.manifest + self.compaction + self.removes,
-            Claim::Remainder => self.manifest + compaction.max(self.compaction / 2),
-            Claim::Remove => self.manifest + compaction,
-            Claim::Compaction => self.manifest,
-            Claim::Manifest => 0,
+            SpaceClaim::Growth => self.total(),
+            SpaceClaim::Update => self.manifest + self.compaction + self.removes,
+            SpaceClaim::Remainder => self.manifest + compaction.max(self.compaction / 2),
+            SpaceClaim::Remove => self.manifest + compaction,
+            SpaceClaim::Compaction => self.manifest,
+            SpaceClaim::Manifest => 0,
         }
     }
 
     /// Returns how much of the `spare` space a write with this claim may use.
-    fn room(&self, claim: Claim, spare: u64) -> u64 {
+    fn room(&self, claim: SpaceClaim, spare: u64) -> u64 {
         spare.saturating_sub(self.left_by(claim, spare))
     }
 
@@ -167,14 +167,14 @@ impl Shares {
     }
 
     /// Returns the fullness level of a disk on which the store can no longer grow.
-    fn shortage(&self, spare: u64) -> Fullness {
-        let room = self.room(Claim::Update, spare);
+    fn shortage(&self, spare: u64) -> DiskFullness {
+        let room = self.room(SpaceClaim::Update, spare);
         if room < self.updates / 2 && self.is_worth_compacting(spare) {
-            Fullness::Backlogged
+            DiskFullness::Backlogged
         } else if room == 0 {
-            Fullness::Exhausted
+            DiskFullness::Exhausted
         } else {
-            Fullness::Full
+            DiskFullness::Full
         }
     }
 }
@@ -182,30 +182,30 @@ impl Shares {
 /// A measurement of the disk space that writes can use, whether it is free or reserved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Room {
-    shares: Shares,
+    shares: ReserveShares,
     spare: u64,
 }
 
 impl Room {
     /// Returns the room of a store whose disk never becomes full.
     pub fn unlimited() -> Room {
-        Room { shares: Shares::default(), spare: u64::MAX }
+        Room { shares: ReserveShares::default(), spare: u64::MAX }
     }
 
     /// Returns how many bytes a write with this claim can use without waiting for compaction.
-    pub fn now(&self, claim: Claim) -> u64 {
+    pub fn now(&self, claim: SpaceClaim) -> u64 {
         self.shares.room(claim, self.spare)
     }
 
     /// Estimates how many bytes a write with this claim can use once all garbage has been freed.
     /// The estimate assumes a complete reserve, because compaction borrows from it while it runs.
-    pub fn after_compaction(&self, claim: Claim) -> u64 {
+    pub fn after_compaction(&self, claim: SpaceClaim) -> u64 {
         let spare = self.spare.saturating_add(self.shares.garbage).max(self.shares.total());
-        Shares { garbage: 0, ..self.shares }.room(claim, spare)
+        ReserveShares { garbage: 0, ..self.shares }.room(claim, spare)
     }
 
     /// Whether a write of `bytes` does not fit now, but is expected to fit after compaction.
-    pub(crate) fn needs_compaction(&self, claim: Claim, bytes: u64) -> bool {
+    pub(crate) fn needs_compaction(&self, claim: SpaceClaim, bytes: u64) -> bool {
         self.now(claim) < bytes && bytes <= self.after_compaction(claim)
     }
 }
@@ -213,7 +213,7 @@ impl Room {
 /// A write that is being held back until compaction has made room for it.
 #[derive(Clone, Copy, Debug)]
 struct RoomRequest {
-    claim: Claim,
+    claim: SpaceClaim,
     bytes: u64,
     /// When the request expires, by the monotonic clock.
     until: Duration,
@@ -228,7 +228,7 @@ struct LastCheck {
 
 /// Whether the reserve released space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Released {
+pub enum ReleaseOutcome {
     /// Part of the reserve was turned into free space.
     Some,
     /// The reserve has no space left for this claim.
@@ -238,7 +238,7 @@ pub enum Released {
 #[derive(Debug, Default)]
 struct State {
     file: Option<Arc<dyn DiskFile>>,
-    shares: Shares,
+    shares: ReserveShares,
     releases_for_compaction: u64,
 }
 
@@ -249,7 +249,7 @@ impl State {
 }
 
 #[derive(Debug)]
-pub struct Reserve {
+pub struct DiskReserve {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     folder: PathBuf,
@@ -264,11 +264,11 @@ pub struct Reserve {
     is_ample: AtomicBool,
 }
 
-impl Reserve {
-    pub fn new(disk: Arc<dyn Disk>, names: &Names) -> Reserve {
-        Reserve {
+impl DiskReserve {
+    pub fn new(disk: Arc<dyn Disk>, names: &StorePaths) -> DiskReserve {
+        DiskReserve {
             disk,
-            path: names.reserve(),
+            path: names.reserve_path(),
             folder: names.folder().to_owned(),
             state: Mutex::default(),
             last_check: Mutex::default(),
@@ -287,7 +287,7 @@ impl Reserve {
     }
 
     /// Updates the shares without resizing the reserve file.
-    pub fn divide(&self, shares: Shares) {
+    pub fn set_shares(&self, shares: ReserveShares) {
         self.state().shares = shares;
     }
 
@@ -297,7 +297,7 @@ impl Reserve {
     /// # Errors
     /// Returns [`Error::DiskFull`] if the reserve could not be fully restored, and [`Error::Io`] on
     /// other failures.
-    pub fn restore(&self, now: Shares, soon: Shares) -> Result<()> {
+    pub fn replenish(&self, now: ReserveShares, soon: ReserveShares) -> Result<()> {
         let mut state = self.state();
         state.shares = now;
         let restored = self.open(&mut state, Missing::Create).and_then(|()| {
@@ -306,7 +306,7 @@ impl Reserve {
         });
         self.is_short.store(state.held() < now.total(), Ordering::Release);
         drop(state);
-        self.look();
+        self.refresh_fullness();
         restored
     }
 
@@ -337,28 +337,28 @@ impl Reserve {
 
     /// Returns the current shares and the spare space, which is the free space plus the reserve, in
     /// bytes.
-    fn measure(&self) -> (Shares, u64) {
+    fn measure(&self) -> (ReserveShares, u64) {
         let mut state = self.state();
         let _ = self.open(&mut state, Missing::Leave);
         (state.shares, state.held() + self.free())
     }
 
     /// Returns how many bytes, free or reserved, a write with this claim may use now.
-    pub fn room(&self, claim: Claim) -> u64 {
+    pub fn available_bytes(&self, claim: SpaceClaim) -> u64 {
         let (shares, spare) = self.measure();
         shares.room(claim, spare)
     }
 
     /// Returns how many bytes a write with this claim could use if the disk had no free space.
-    pub fn reserved_room(&self, claim: Claim) -> u64 {
+    pub fn available_reserved_bytes(&self, claim: SpaceClaim) -> u64 {
         let (shares, spare) = self.measure();
         shares.room(claim, spare.min(shares.total()))
     }
 
     /// Returns how many bytes compaction is guaranteed, regardless of concurrent writes.
-    pub fn assured_for_compaction(&self) -> u64 {
+    pub fn bytes_guaranteed_for_compaction(&self) -> u64 {
         let (shares, spare) = self.measure();
-        shares.kept_for_compaction(spare).min(shares.room(Claim::Compaction, spare))
+        shares.kept_for_compaction(spare).min(shares.room(SpaceClaim::Compaction, spare))
     }
 
     /// Returns whether compaction would noticeably increase the space available for updates and
@@ -369,29 +369,29 @@ impl Reserve {
     }
 
     /// Shrinks the reserve file by about `bytes`, as far as `claim` allows.
-    pub fn release(&self, claim: Claim, bytes: u64) -> Released {
+    pub fn release(&self, claim: SpaceClaim, bytes: u64) -> ReleaseOutcome {
         let mut state = self.state();
         if self.open(&mut state, Missing::Leave).is_err() {
-            return Released::Nothing;
+            return ReleaseOutcome::Nothing;
         }
         let held = state.held();
         let left = state.shares.left_by(claim, held + self.free());
         let Some(file) = state.file.as_ref().filter(|_| held > left) else {
-            return Released::Nothing;
+            return ReleaseOutcome::Nothing;
         };
         self.is_short.store(true, Ordering::Release);
         let length = held.saturating_sub(bytes.next_multiple_of(BLOCK)).max(left);
         match file.truncate(length) {
             Ok(()) => {
-                state.releases_for_compaction += u64::from(claim == Claim::Compaction);
-                Released::Some
+                state.releases_for_compaction += u64::from(claim == SpaceClaim::Compaction);
+                ReleaseOutcome::Some
             }
-            Err(_) => Released::Nothing,
+            Err(_) => ReleaseOutcome::Nothing,
         }
     }
 
     /// Returns how many times reserved space has been released for compaction.
-    pub fn releases_for_compaction(&self) -> u64 {
+    pub fn compaction_release_count(&self) -> u64 {
         self.state().releases_for_compaction
     }
 
@@ -412,13 +412,13 @@ impl Reserve {
     }
 
     /// Returns whether at least half of the space reserved for removals is left.
-    pub fn takes_removes(&self) -> bool {
+    pub fn has_room_for_removals(&self) -> bool {
         let (shares, spare) = self.measure();
-        shares.room(Claim::Remove, spare) >= shares.removes / 2
+        shares.room(SpaceClaim::Remove, spare) >= shares.removes / 2
     }
 
     /// Queries the file system and returns how full the disk is.
-    pub fn look(&self) -> Fullness {
+    pub fn refresh_fullness(&self) -> DiskFullness {
         let state = self.state();
         let shares = state.shares;
         let held = state.held();
@@ -427,11 +427,11 @@ impl Reserve {
         let margin = shares.margin;
         let refused = self.refused.load(Ordering::Relaxed);
         let fullness = match () {
-            () if self.is_short() => shares.shortage(held + free),
-            () if free < refused => Fullness::Full,
-            () if free < margin => Fullness::Tight,
-            () if free < 3 * margin => Fullness::Nearly,
-            () => Fullness::Ample,
+            () if self.is_partly_used() => shares.shortage(held + free),
+            () if free < refused => DiskFullness::Full,
+            () if free < margin => DiskFullness::Tight,
+            () if free < 3 * margin => DiskFullness::Nearly,
+            () => DiskFullness::Ample,
         };
         let room = Room { shares, spare: held.saturating_add(free) };
         let mut last_check = self.last_check();
@@ -441,19 +441,19 @@ impl Reserve {
                 && shares.is_worth_compacting(room.spare)
                 && self.disk.monotonic() < request.until
         });
-        let is_ample = fullness == Fullness::Ample && last_check.unmet_request.is_none();
+        let is_ample = fullness == DiskFullness::Ample && last_check.unmet_request.is_none();
         self.is_ample.store(is_ample, Ordering::Release);
         fullness
     }
 
     /// Returns how full the disk is, querying the file system only if space was not ample at the
     /// last check.
-    pub fn fullness(&self) -> Fullness {
+    pub fn fullness(&self) -> DiskFullness {
         if self.is_ample.load(Ordering::Acquire) {
-            return Fullness::Ample;
+            return DiskFullness::Ample;
         }
-        let fullness = self.look();
-        if self.last_check().unmet_request.is_some() { Fullness::Backlogged } else { fullness }
+        let fullness = self.refresh_fullness();
+        if self.last_check().unmet_request.is_some() { DiskFullness::Backlogged } else { fullness }
     }
 
     /// Returns the room for writes. While space is ample, this reuses the last measurement, which is
@@ -465,37 +465,37 @@ impl Reserve {
 
     /// Measures the room for writes.
     pub fn current_room(&self) -> Room {
-        self.look();
+        self.refresh_fullness();
         self.last_check().room.expect("the disk has just been checked")
     }
 
-    /// Makes [`fullness`](Reserve::fullness) return [`Fullness::Backlogged`] until a write of `bytes`
+    /// Makes [`fullness`](DiskReserve::fullness) return [`DiskFullness::Backlogged`] until a write of `bytes`
     /// fits, so that compaction runs and other writers wait. This replaces any earlier request, and
     /// has no effect if compaction cannot make enough room.
-    pub fn request(&self, claim: Claim, bytes: u64) {
+    pub fn request(&self, claim: SpaceClaim, bytes: u64) {
         let until = self.disk.monotonic() + REQUEST_TIMEOUT;
         self.last_check().unmet_request = Some(RoomRequest { claim, bytes, until });
-        self.look();
+        self.refresh_fullness();
     }
 
     /// Returns the current size of the reserve file in bytes.
-    pub fn held(&self) -> u64 {
+    pub fn reserved_bytes(&self) -> u64 {
         self.state().held()
     }
 
     /// Returns whether part of the reserve has been used.
-    pub fn is_short(&self) -> bool {
+    pub fn is_partly_used(&self) -> bool {
         self.is_short.load(Ordering::Acquire)
     }
 
     /// Records the outcome of an attempt to grow the log by `bytes`.
-    pub fn note_growth(&self, bytes: u64, outcome: &Result<()>) {
+    pub fn record_growth(&self, bytes: u64, outcome: &Result<()>) {
         match outcome {
             Ok(()) => self.refused.store(0, Ordering::Relaxed),
             Err(Error::DiskFull { .. }) => self.refused.store(bytes, Ordering::Relaxed),
             Err(_) => {}
         }
-        self.look();
+        self.refresh_fullness();
     }
 }
 
@@ -514,16 +514,16 @@ mod tests {
     fn removes_of_any_size_never_lower_the_space_that_is_kept_for_compaction() {
         let mut random = fastrand::Rng::with_seed(1);
         for _ in 0..1000 {
-            let mut shares = Shares::of(random.u64(..4 << 30), 0, 10, 64 << 20);
+            let mut shares = ReserveShares::of(random.u64(..4 << 30), 0, 10, 64 << 20);
             // The reserve may never have been complete.
             let mut spare = random.u64(shares.manifest..=shares.total());
             let kept = shares.kept_for_compaction(spare);
             for _ in 0..50 {
-                let written = random.u64(..=shares.room(Claim::Remove, spare));
+                let written = random.u64(..=shares.room(SpaceClaim::Remove, spare));
                 spare -= written;
                 shares.garbage += written + random.u64(..=written);
                 assert!(shares.kept_for_compaction(spare) >= kept);
-                assert!(shares.room(Claim::Compaction, spare) >= kept);
+                assert!(shares.room(SpaceClaim::Compaction, spare) >= kept);
             }
         }
     }

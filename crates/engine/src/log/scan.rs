@@ -8,7 +8,7 @@ use crate::error::{Error, Result};
 use crate::ids::{ALIGNMENT, Sequence};
 use crate::limits::MAX_SEGMENT_SIZE;
 use crate::log::segment::Segment;
-use crate::record::{self, Batch, Header, Malformed, Record};
+use crate::record::{self, BatchPosition, Header, Record, RecordDecodeError};
 
 /// Number of bytes read from the file at a time.
 const WINDOW: usize = 256 << 10;
@@ -20,18 +20,18 @@ const SEARCH_EFFORT: u64 = 64;
 
 /// What the scanner found at its position.
 #[derive(Debug)]
-pub enum Step<'a> {
+pub enum ScannerStep<'a> {
     /// A record with a valid checksum. The scanner has advanced past it.
     Record { offset: u64, length: u64, record: Record<'a> },
     /// The scanner has reached the end of its range.
     End,
     /// The bytes are not a valid record. The scanner has not advanced.
-    Bad(Malformed),
+    Bad(RecordDecodeError),
 }
 
 /// The result of searching for a valid record after invalid data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Beyond {
+pub enum ResyncOutcome {
     /// A valid record was found. It proves that everything below `synced_to` had been synced when
     /// it was written.
     Record { offset: u64, synced_to: u64 },
@@ -115,14 +115,14 @@ impl<'a> Scanner<'a> {
     /// Restricts searches to sequence numbers above `last`, and no further above `newest` than the
     /// remaining space has room for records. Otherwise, a value full of integers could resemble
     /// many record headers.
-    pub fn expect_after(&mut self, last: Sequence, newest: Sequence) {
+    pub fn expect_sequences_after(&mut self, last: Sequence, newest: Sequence) {
         let most = (self.end - self.offset) / record::HEADER_LENGTH as u64;
         self.plausible = Some(last.next()..=Sequence(last.max(newest).0 + most + 1));
     }
 
     /// Restricts searches to sequence numbers of at least `first`, for when an unknown number of
     /// records has been lost.
-    pub fn expect_from(&mut self, first: Sequence) {
+    pub fn expect_sequences_from(&mut self, first: Sequence) {
         self.plausible = Some(first..=Sequence(u64::MAX));
     }
 
@@ -131,7 +131,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Returns the highest offset that the records read so far prove to have been synced.
-    pub fn proven(&self) -> u64 {
+    pub fn proven_synced_offset(&self) -> u64 {
         self.proven
     }
 
@@ -148,36 +148,36 @@ impl<'a> Scanner<'a> {
     ///
     /// # Errors
     /// Returns [`Error::Io`] if the file cannot be read.
-    pub fn step(&mut self) -> Result<Step<'_>> {
+    pub fn step(&mut self) -> Result<ScannerStep<'_>> {
         if self.offset >= self.end {
-            return Ok(Step::End);
+            return Ok(ScannerStep::End);
         }
         let offset = self.offset;
         let header = match self.header(offset)? {
             Ok(header) => header,
-            Err(why) => return Ok(Step::Bad(why)),
+            Err(why) => return Ok(ScannerStep::Bad(why)),
         };
         let length = header.record_length();
         if offset + length > self.end {
-            return Ok(Step::Bad(Malformed::Short));
+            return Ok(ScannerStep::Bad(RecordDecodeError::Short));
         }
         let salt = self.segment.salt;
         if let Err(why) = header.check(self.bytes(offset, length as usize)?, salt, offset) {
-            return Ok(Step::Bad(why));
+            return Ok(ScannerStep::Bad(why));
         }
         let stored =
             header.view(&self.window[(offset - self.window_start) as usize..][..length as usize]);
         let dictionary = || self.segment.dictionary.get().map(|it| &**it);
         let record = match self.decompresses {
             false => stored.without_decompression(),
-            true => match stored.plain(&header, dictionary, &mut self.value) {
+            true => match stored.decompress(&header, dictionary, &mut self.value) {
                 Ok(record) => record,
-                Err(why) => return Ok(Step::Bad(why)),
+                Err(why) => return Ok(ScannerStep::Bad(why)),
             },
         };
         self.offset += length;
-        self.proven = self.proven.max(header.synced_to(offset));
-        Ok(Step::Record { offset, length, record })
+        self.proven = self.proven.max(header.synced_offset(offset));
+        Ok(ScannerStep::Record { offset, length, record })
     }
 
     /// Searches past the invalid data at the current position for the first valid record that
@@ -186,18 +186,21 @@ impl<'a> Scanner<'a> {
     ///
     /// # Errors
     /// Returns [`Error::Io`] if the file cannot be read.
-    pub fn search_beyond(&mut self, wanted: impl Fn(u64, u64) -> bool) -> Result<Beyond> {
+    pub fn search_past_corruption(
+        &mut self,
+        wanted: impl Fn(u64, u64) -> bool,
+    ) -> Result<ResyncOutcome> {
         let start = self.offset;
         let mut at = self.offset;
         let mut effort = SEARCH_EFFORT * (self.end - start).max(WINDOW as u64);
-        let mut found = Beyond::Zeros;
+        let mut found = ResyncOutcome::Zeros;
         while at < self.end {
             if let Some(next) = self.skip_zeros(at)? {
                 at = next;
                 continue;
             }
             if at < self.end {
-                found = Beyond::Garbage;
+                found = ResyncOutcome::Garbage;
             }
             if at == start {
                 at += ALIGNMENT;
@@ -212,20 +215,20 @@ impl<'a> Scanner<'a> {
                 effort = effort.saturating_sub(size);
                 let salt = self.segment.salt;
                 if header.check(self.bytes(at, size as usize)?, salt, at).is_ok() {
-                    let synced_to = header.synced_to(at);
+                    let synced_to = header.synced_offset(at);
                     // If the dictionary is lost, treat all compressed records as part of a single
                     // corrupt range.
                     let is_lost = header.is_compressed()
                         && self.decompresses
                         && self.segment.dictionary.get().is_none();
                     if !is_lost && wanted(at, synced_to) {
-                        return Ok(Beyond::Record { offset: at, synced_to });
+                        return Ok(ResyncOutcome::Record { offset: at, synced_to });
                     }
                     length = size;
                 }
             }
             if effort == 0 {
-                return Ok(Beyond::Unclear);
+                return Ok(ResyncOutcome::Unclear);
             }
             at += length;
         }
@@ -237,10 +240,10 @@ impl<'a> Scanner<'a> {
     ///
     /// # Errors
     /// Returns [`Error::Io`] if the file cannot be read.
-    pub fn next_valid(&mut self) -> Result<u64> {
-        Ok(match self.search_beyond(|_, _| true)? {
-            Beyond::Record { offset, .. } => offset,
-            Beyond::Garbage | Beyond::Zeros | Beyond::Unclear => self.end,
+    pub fn next_valid_offset(&mut self) -> Result<u64> {
+        Ok(match self.search_past_corruption(|_, _| true)? {
+            ResyncOutcome::Record { offset, .. } => offset,
+            ResyncOutcome::Garbage | ResyncOutcome::Zeros | ResyncOutcome::Unclear => self.end,
         })
     }
 
@@ -259,11 +262,11 @@ impl<'a> Scanner<'a> {
         Ok((zeros > 0).then(|| (at + zeros).min(self.end)))
     }
 
-    fn header(&mut self, offset: u64) -> Result<std::result::Result<Header, Malformed>> {
+    fn header(&mut self, offset: u64) -> Result<std::result::Result<Header, RecordDecodeError>> {
         if offset >= MAX_SEGMENT_SIZE {
             // No record can start at this offset, even if a checksum matches, because a `Location`
             // could not address it.
-            return Ok(Err(Malformed::Field("place")));
+            return Ok(Err(RecordDecodeError::Field("place")));
         }
         let length = (self.end - offset).min(record::HEADER_LENGTH as u64) as usize;
         Ok(Header::decode(self.bytes(offset, length)?))
@@ -332,10 +335,10 @@ impl BatchTracker {
 
     /// Processes a record that ends at offset `end`. Returns whether it completes its batch.
     pub fn follow(&mut self, record: &Record<'_>, end: u64) -> bool {
-        if record.batch == Batch::Ends {
+        if record.batch == BatchPosition::Ends {
             self.start = end;
         }
-        record.batch == Batch::Ends
+        record.batch == BatchPosition::Ends
     }
 
     /// Returns the start offset of the current incomplete batch, or of the next batch.

@@ -23,8 +23,8 @@ use std::time::Duration;
 
 use crate::error::Result;
 use crate::ids::ALIGNMENT;
-use crate::log::reserve::Fullness;
-use crate::log::scan::{Scanner, Step};
+use crate::log::reserve::DiskFullness;
+use crate::log::scan::{Scanner, ScannerStep};
 use crate::log::segment::HEADER_LENGTH;
 use crate::log::{Segment, Segments};
 use crate::reclaim::pin;
@@ -107,10 +107,12 @@ impl Listing {
         scanner.skip_decompression();
         while self.end < until {
             let section = match scanner.step()? {
-                Step::End => break,
-                Step::Record { record, .. } => record.kind.gives_value().then(|| of(record.key)),
-                Step::Bad(_) => {
-                    let next = scanner.next_valid()?;
+                ScannerStep::End => break,
+                ScannerStep::Record { record, .. } => {
+                    record.kind.has_value().then(|| of(record.key))
+                }
+                ScannerStep::Bad(_) => {
+                    let next = scanner.next_valid_offset()?;
                     scanner.seek(next);
                     Some(UNREADABLE)
                 }
@@ -151,7 +153,7 @@ pub fn extend(segments: &Segments, segment: &Segment, bytes: u64) -> bool {
     }
     let is_stored = is_read
         && segments.fence.check().is_ok()
-        && matches!(segments.reserve.fullness(), Fullness::Ample | Fullness::Nearly)
+        && matches!(segments.reserve.fullness(), DiskFullness::Ample | DiskFullness::Nearly)
         && file::write(segments, segment, &mut listing.runs).is_ok();
     *state = match is_stored {
         true => State::Stored,
@@ -162,7 +164,7 @@ pub fn extend(segments: &Segments, segment: &Segment, bytes: u64) -> bool {
 
 /// Indexes a limited amount of the log, starting with the newest segments because they are still in
 /// memory.
-pub fn extend_all(segments: &Segments) {
+pub fn extend_all_indexes(segments: &Segments) {
     if segments.section_of.get().is_none() {
         return;
     }
@@ -176,7 +178,11 @@ pub fn extend_all(segments: &Segments) {
 
 /// Returns the sorted byte ranges of a segment in which records of the `wanted` sections may start.
 /// They include everything not yet indexed, and may extend past the end of the segment.
-pub fn parts(segments: &Segments, segment: &Segment, wanted: &[Range<u16>]) -> Vec<Range<u64>> {
+pub fn ranges_to_scan(
+    segments: &Segments,
+    segment: &Segment,
+    wanted: &[Range<u16>],
+) -> Vec<Range<u64>> {
     let select = |runs: &[Run]| {
         let runs = runs.iter().filter(|run| is_wanted(wanted, run.section(), run.section()));
         runs.map(|run| run.part()).collect::<Vec<_>>()

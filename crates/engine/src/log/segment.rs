@@ -22,34 +22,34 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-pub(super) use self::cached::{Admission, PAGE};
+pub(super) use self::cached::{CacheAdmission, PAGE};
 use self::corrupt::CorruptRecords;
 pub use self::header::{HEADER_LENGTH, check_header, encode_header};
-pub use self::mapped::{GROUP, MappedRecords};
+pub use self::mapped::{MappedRecords, PREFETCH_GROUP};
 pub use self::part::ValuePart;
-pub use self::read::Found;
+pub use self::read::MatchedRecord;
 use crate::compression::Dictionary;
 use crate::disk::DiskFile;
 use crate::error::{Error, Result};
-use crate::fence::Fence;
+use crate::fence::WriteFence;
 use crate::ids::{Location, SegmentId, SegmentSlot, Sequence};
 use crate::log::memory_budget::MemoryBudget;
 use crate::log::sections::SectionIndex;
-use crate::manifest::{Role, SegmentEntry, State};
+use crate::manifest::{SegmentEntry, SegmentRole, SegmentState};
 use crate::reclaim::{Published, pin};
-use crate::record::Salt;
+use crate::record::ChecksumSalt;
 
 #[derive(Debug)]
 pub struct Segment {
     pub id: SegmentId,
     /// The number by which the index refers to the segment.
     pub slot: SegmentSlot,
-    pub role: Role,
+    pub role: SegmentRole,
     /// Tombstones below this sequence number shadow nothing in this segment. See
     /// [`SegmentEntry::born`].
     pub born: Sequence,
     /// The seed for the checksums of this segment's records.
-    pub salt: Salt,
+    pub salt: ChecksumSalt,
     pub path: PathBuf,
     /// Maximum length of the file in bytes.
     pub capacity: u64,
@@ -99,7 +99,7 @@ pub struct Segment {
 
 /// Statistics on a segment's contents, which tell compaction how much of it is garbage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
+pub struct SegmentUsage {
     /// Bytes of records that were replaced or removed.
     pub stale: u64,
     /// Bytes of tombstones.
@@ -119,7 +119,7 @@ impl Segment {
     pub fn new(
         entry: &SegmentEntry,
         slot: SegmentSlot,
-        salt: Salt,
+        salt: ChecksumSalt,
         path: PathBuf,
         file: Arc<dyn DiskFile>,
         capacity: u64,
@@ -146,7 +146,7 @@ impl Segment {
             synced: AtomicU64::new(entry.synced),
             recorded: AtomicU64::new(entry.synced),
             applied: AtomicU64::new(HEADER_LENGTH),
-            sealed: AtomicBool::new(entry.state == State::Sealed),
+            sealed: AtomicBool::new(entry.state == SegmentState::Sealed),
             compaction_resumes_at: AtomicU64::new(0),
             stale: AtomicU64::new(0),
             copied: AtomicU64::new(0),
@@ -180,16 +180,16 @@ impl Segment {
     /// # Errors
     /// Returns [`Error::Io`] and fences the store if the sync fails, or [`Error::Fenced`] if an
     /// earlier sync has failed.
-    pub fn sync(&self, fence: &Fence) -> Result<()> {
+    pub fn sync(&self, fence: &WriteFence) -> Result<()> {
         let _alone = self.syncing.lock().unwrap_or_else(|poisoned| {
             let cause = "a thread panicked while it synced".to_owned();
-            fence.raise_after_sync(&Error::OutcomeUnknown { cause });
+            fence.raise_after_failed_sync(&Error::OutcomeUnknown { cause });
             poisoned.into_inner()
         });
         fence.check_syncs()?;
         self.file().sync().map_err(|error| {
             let error = Error::io("sync", &self.path, error);
-            fence.raise_after_sync(&error);
+            fence.raise_after_failed_sync(&error);
             error
         })
     }
@@ -200,7 +200,7 @@ impl Segment {
     }
 
     /// Sets the end of the last record.
-    pub fn set_end(&self, end: u64) {
+    pub fn set_end_offset(&self, end: u64) {
         self.end.store(end, Ordering::Release);
     }
 
@@ -210,17 +210,17 @@ impl Segment {
     }
 
     /// Records that everything below `offset` was synced.
-    pub fn set_synced(&self, offset: u64) {
+    pub fn set_synced_offset(&self, offset: u64) {
         self.synced.fetch_max(offset, Ordering::AcqRel);
     }
 
     /// Returns the offset below which all records have been applied to the index.
-    pub fn applied(&self) -> u64 {
+    pub fn applied_offset(&self) -> u64 {
         self.applied.load(Ordering::Acquire)
     }
 
     /// Records that the index reflects all records below `offset`.
-    pub fn set_applied(&self, offset: u64) {
+    pub fn set_applied_offset(&self, offset: u64) {
         // A sealed segment may have been truncated since the caller read its end offset.
         debug_assert!(offset <= self.end() || self.is_sealed(), "only records are applied");
         self.applied.fetch_max(offset, Ordering::AcqRel);
@@ -239,10 +239,10 @@ impl Segment {
 
     /// Returns whether compaction may rewrite the segment. It must be sealed and fully applied,
     /// contain no entry that a replicated log needs, and have no holds on its values.
-    pub fn is_at_rest(&self) -> bool {
+    pub fn is_compactable(&self) -> bool {
         self.is_sealed()
-            && self.applied() >= self.end()
-            && !self.holds_entries()
+            && self.applied_offset() >= self.end()
+            && !self.has_retained_log_entries()
             && self.held_values.load(Ordering::SeqCst) == 0
     }
 
@@ -262,18 +262,18 @@ impl Segment {
     }
 
     /// Retains the segment for one more entry that a replicated log may read again.
-    pub fn hold_entry(&self) {
+    pub fn retain_for_log_entry(&self) {
         self.entries.fetch_add(1, Ordering::AcqRel);
     }
 
-    /// Undoes `count` calls of [`hold_entry`](Segment::hold_entry).
-    pub fn release_entries(&self, count: u64) {
+    /// Undoes `count` calls of [`retain_for_log_entry`](Segment::retain_for_log_entry).
+    pub fn release_log_entries(&self, count: u64) {
         let before = self.entries.fetch_sub(count, Ordering::AcqRel);
         assert!(before >= count, "an entry is released once");
     }
 
     /// Returns whether a replicated log may still read an entry from this segment.
-    pub fn holds_entries(&self) -> bool {
+    pub fn has_retained_log_entries(&self) -> bool {
         self.entries.load(Ordering::Acquire) > 0
     }
 
@@ -293,7 +293,7 @@ impl Segment {
 
     /// Returns how many holds have been placed on values since the store was opened. While the
     /// count is unchanged, no new record refers to this segment.
-    pub fn holds(&self) -> u64 {
+    pub fn total_holds(&self) -> u64 {
         self.holds.load(Ordering::SeqCst)
     }
 
@@ -321,7 +321,7 @@ impl Segment {
     }
 
     /// Records that the segment may contain `Deadline` records.
-    pub fn note_deadlines(&self) {
+    pub fn mark_has_deadlines(&self) {
         self.has_deadlines.store(true, Ordering::Release);
     }
 
@@ -332,7 +332,7 @@ impl Segment {
 
     /// Marks the segment as one that `Deadline` records may refer to. Returns `true` if it was not
     /// marked before.
-    pub fn note_referenced(&self) -> bool {
+    pub fn mark_referenced(&self) -> bool {
         !self.is_referenced.swap(true, Ordering::AcqRel)
     }
 
@@ -375,8 +375,8 @@ impl Segment {
         self.compaction_resumes_at.store(0, Ordering::Relaxed);
     }
 
-    pub fn usage(&self) -> Usage {
-        Usage {
+    pub fn usage(&self) -> SegmentUsage {
+        SegmentUsage {
             stale: self.stale.load(Ordering::Relaxed),
             tombstones: self.tombstones.load(Ordering::Relaxed),
             newest_tombstone: Sequence(self.newest_tombstone.load(Ordering::Relaxed)),
@@ -387,9 +387,9 @@ impl Segment {
     }
 
     /// Adds the usage statistics loaded from a checkpoint. The caller must handle
-    /// [`Usage::is_referenced`] by calling
-    /// [`Segments::note_referenced`](crate::log::Segments::note_referenced).
-    pub fn add_usage(&self, usage: &Usage) {
+    /// [`SegmentUsage::is_referenced`] by calling
+    /// [`Segments::mark_referenced`](crate::log::Segments::mark_referenced).
+    pub fn add_usage(&self, usage: &SegmentUsage) {
         self.has_deadlines.fetch_or(usage.has_deadlines, Ordering::AcqRel);
         self.add_stale(usage.stale);
         self.add_tombstone(usage.tombstones, usage.newest_tombstone);
@@ -408,28 +408,28 @@ impl Segment {
 
     /// Returns the bytes that hold no live data: stale records, tombstones, and records that have
     /// been copied elsewhere.
-    pub fn outdated(&self) -> u64 {
-        let Usage { stale, tombstones, .. } = self.usage_with_originals();
+    pub fn outdated_bytes(&self) -> u64 {
+        let SegmentUsage { stale, tombstones, .. } = self.usage_with_copied_as_stale();
         stale + tombstones
     }
 
     /// Returns the [`usage`](Segment::usage), counting records that have been copied elsewhere as
     /// stale.
-    pub fn usage_with_originals(&self) -> Usage {
+    pub fn usage_with_copied_as_stale(&self) -> SegmentUsage {
         let usage = self.usage();
-        Usage { stale: usage.stale + self.originals(&usage), ..usage }
+        SegmentUsage { stale: usage.stale + self.copied_bytes(&usage), ..usage }
     }
 
     /// Marks records that have been copied elsewhere as stale. The caller must hold the maintenance
     /// lock.
-    pub fn count_originals_as_stale(&self) {
-        self.add_stale(self.originals(&self.usage()));
+    pub fn count_copied_as_stale(&self) {
+        self.add_stale(self.copied_bytes(&self.usage()));
         self.copied.store(0, Ordering::Relaxed);
     }
 
     /// Returns the bytes of records that have been copied elsewhere but are not counted as stale in
     /// `usage`.
-    pub fn originals(&self, usage: &Usage) -> u64 {
+    pub fn copied_bytes(&self, usage: &SegmentUsage) -> u64 {
         let others = self.records_length().saturating_sub(usage.stale + usage.tombstones);
         self.copied.load(Ordering::Relaxed).min(others)
     }
@@ -446,12 +446,12 @@ impl Segment {
     }
 
     /// Remembers the synced offset that the on-disk manifest now contains.
-    pub fn note_recorded(&self, synced: u64) {
+    pub fn set_manifest_synced(&self, synced: u64) {
         self.recorded.store(synced, Ordering::Relaxed);
     }
 
     /// Returns whether the on-disk manifest lists the whole segment as synced.
-    pub fn is_recorded(&self) -> bool {
+    pub fn is_synced_in_manifest(&self) -> bool {
         self.recorded.load(Ordering::Relaxed) >= self.end()
     }
 
@@ -474,7 +474,7 @@ impl Segment {
     /// Returns the segment's current state as a manifest entry.
     pub fn entry(&self) -> SegmentEntry {
         // Read the sealed flag before `synced`, so that a sealed entry always has its final length.
-        let state = if self.is_sealed() { State::Sealed } else { State::Open };
+        let state = if self.is_sealed() { SegmentState::Sealed } else { SegmentState::Open };
         SegmentEntry { id: self.id, synced: self.synced(), born: self.born, role: self.role, state }
     }
 }

@@ -16,25 +16,25 @@ use std::io::ErrorKind;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
-use self::registry::Registry;
-use self::slots::{FreeSlots, Table};
+use self::registry::SegmentRegistry;
+use self::slots::{FreeSlots, SegmentSlotTable};
 use crate::clock::ExpiryClock;
 use crate::disk::{Access, Disk};
 use crate::error::{Error, Result};
-use crate::fence::Fence;
+use crate::fence::WriteFence;
 use crate::ids::{Location, SegmentId, SegmentSlot, Sequence};
 use crate::index::HashSeed;
 use crate::limits::MAX_LIVE_SEGMENTS;
 use crate::log::credit::WriteCredit;
 use crate::log::memory_budget::MemoryBudget;
-use crate::log::reserve::Reserve;
+use crate::log::reserve::DiskReserve;
 use crate::log::sections::{self, SectionOf};
 use crate::log::segment::Segment;
-use crate::manifest::{Manifest, SegmentEntry, State};
-use crate::names::Names;
+use crate::manifest::{Manifest, SegmentEntry, SegmentState};
+use crate::names::StorePaths;
 use crate::options::{Options, StoreAccess};
 use crate::reclaim::{Guard, Published, defer, pin, wait_for_slow_readers};
-use crate::record::{Salt, ValuePlace};
+use crate::record::{ChecksumSalt, ValuePointer};
 use crate::snapshots::Snapshots;
 
 /// Disk space in bytes that a new segment needs immediately, for its header and directory entry.
@@ -42,13 +42,13 @@ const NEW_SEGMENT: u64 = 8 << 10;
 
 /// A guard that keeps a value from moving, by preventing compaction of its segment.
 #[derive(Debug)]
-pub struct HeldValue {
+pub struct ValueHoldGuard {
     pub segment: Arc<Segment>,
     /// The position of the record that contains the value.
-    pub place: ValuePlace,
+    pub place: ValuePointer,
 }
 
-impl Drop for HeldValue {
+impl Drop for ValueHoldGuard {
     fn drop(&mut self) {
         self.segment.release_value();
     }
@@ -57,15 +57,15 @@ impl Drop for HeldValue {
 #[derive(Debug)]
 pub struct Segments {
     pub disk: Arc<dyn Disk>,
-    pub names: Names,
+    pub names: StorePaths,
     /// Rejects all writes after a failure that leaves the disk in an unknown state.
-    pub fence: Fence,
+    pub fence: WriteFence,
     pub clock: ExpiryClock,
     /// The store's ID, which is used to detect files that belong to another store.
     pub store: u64,
     pub hash_seed: HashSeed,
     /// Disk space for operations that must work on a full disk.
-    pub reserve: Reserve,
+    pub reserve: DiskReserve,
     pub credit: WriteCredit,
     pub snapshots: Snapshots,
     pub memory: Arc<MemoryBudget>,
@@ -74,13 +74,13 @@ pub struct Segments {
     segment_size: u64,
     /// An additional cap on segment length, in bytes. See [`size_limit`](Segments::size_limit).
     size_limit: AtomicU64,
-    table: Arc<Table>,
+    table: Arc<SegmentSlotTable>,
     /// The segments that `Deadline` records may refer to, published for lock-free reads.
     referenced: Published<BTreeMap<SegmentId, SegmentSlot>>,
     /// The master copy of `referenced`, which writers modify and then publish.
     referenced_slots: Mutex<BTreeMap<SegmentId, SegmentSlot>>,
     free: Arc<Mutex<FreeSlots>>,
-    registry: Mutex<Registry>,
+    registry: Mutex<SegmentRegistry>,
     next_sequence: AtomicU64,
     applied: AtomicU64,
     retirements: AtomicU64,
@@ -88,16 +88,16 @@ pub struct Segments {
 
 impl Segments {
     /// Creates an empty set for the store that `manifest` describes. Segments are added with
-    /// [`adopt`](Segments::adopt).
-    pub fn new(options: &Options, names: &Names, manifest: &Manifest) -> Segments {
+    /// [`open_existing`](Segments::open_existing).
+    pub fn new(options: &Options, names: &StorePaths, manifest: &Manifest) -> Segments {
         let disk = Arc::clone(&options.disk);
-        let fence = Fence::default();
+        let fence = WriteFence::default();
         if options.access == StoreAccess::ReadOnly {
             fence.raise(&Error::ReadOnly { path: names.directory().to_owned() });
         }
         Segments {
             clock: ExpiryClock::new(Arc::clone(&disk), manifest.clock, options.timekeeper),
-            reserve: Reserve::new(Arc::clone(&disk), names),
+            reserve: DiskReserve::new(Arc::clone(&disk), names),
             credit: WriteCredit::new(Arc::clone(&disk), options.segment_size),
             snapshots: Snapshots::new(options),
             memory: Arc::new(MemoryBudget::new(options.memory_budget)),
@@ -109,7 +109,7 @@ impl Segments {
             fence,
             store: manifest.store,
             hash_seed: HashSeed(manifest.hash_seed),
-            table: Arc::new(Table::new()),
+            table: Arc::new(SegmentSlotTable::new()),
             referenced: Published::empty(),
             referenced_slots: Mutex::default(),
             free: Arc::new(Mutex::new(FreeSlots {
@@ -117,7 +117,7 @@ impl Segments {
                 returned: Vec::new(),
                 never_used: 0..MAX_LIVE_SEGMENTS as u32,
             })),
-            registry: Mutex::new(Registry {
+            registry: Mutex::new(SegmentRegistry {
                 by_id: BTreeMap::new(),
                 next_segment: manifest.next_segment,
                 origin: manifest.origin,
@@ -130,13 +130,13 @@ impl Segments {
         }
     }
 
-    fn registry(&self) -> MutexGuard<'_, Registry> {
+    fn registry(&self) -> MutexGuard<'_, SegmentRegistry> {
         self.registry.lock().expect("no panic while the registry is held")
     }
 
     /// Returns a counter that increases whenever segments are removed. While it is unchanged, all
     /// known locations remain valid, and a pinned thread may keep using them until it unpins.
-    pub fn retirements(&self) -> u64 {
+    pub fn retirement_count(&self) -> u64 {
         self.retirements.load(Ordering::Acquire)
     }
 
@@ -157,14 +157,18 @@ impl Segments {
 
     /// Returns the segment with the given ID if `Deadline` records may refer to it, without taking
     /// a lock.
-    pub fn referenced<'g>(&'g self, id: SegmentId, guard: &'g Guard) -> Option<&'g Arc<Segment>> {
+    pub fn get_if_referenced<'g>(
+        &'g self,
+        id: SegmentId,
+        guard: &'g Guard,
+    ) -> Option<&'g Arc<Segment>> {
         let slot = *self.referenced.load(guard)?.get(&id)?;
         self.table.get(slot, guard).filter(|segment| segment.id == id)
     }
 
     /// Records that `Deadline` records may refer to values in `segment`.
-    pub fn note_referenced(&self, segment: &Segment) {
-        if segment.note_referenced() {
+    pub fn mark_referenced(&self, segment: &Segment) {
+        if segment.mark_referenced() {
             self.change_referenced(|slots| _ = slots.insert(segment.id, segment.slot));
         }
     }
@@ -180,10 +184,10 @@ impl Segments {
 
     /// Prevents compaction from moving a value until the guard is dropped. The caller must hold the
     /// index writer lock and have found the value's record in the index.
-    pub fn hold_value(&self, segment: &Arc<Segment>, place: ValuePlace) -> HeldValue {
+    pub fn hold_value(&self, segment: &Arc<Segment>, place: ValuePointer) -> ValueHoldGuard {
         segment.hold_value();
-        self.note_referenced(segment);
-        HeldValue { segment: Arc::clone(segment), place }
+        self.mark_referenced(segment);
+        ValueHoldGuard { segment: Arc::clone(segment), place }
     }
 
     /// Returns all segments, sorted by ID.
@@ -193,8 +197,9 @@ impl Segments {
 
     /// Compares the size of the log with the memory budget, and resizes the record cache
     /// accordingly.
-    pub fn check_memory(&self) {
-        self.memory.compare(self.all().iter().map(|segment| segment.records_length()).sum());
+    pub fn check_memory_budget(&self) {
+        self.memory
+            .update_for_log_size(self.all().iter().map(|segment| segment.records_length()).sum());
     }
 
     /// Sets the sequence number of the next write.
@@ -213,12 +218,12 @@ impl Segments {
     }
 
     /// Returns the sequence number below which all writes have been applied to the index.
-    pub fn applied(&self) -> Sequence {
+    pub fn applied_sequence(&self) -> Sequence {
         Sequence(self.applied.load(Ordering::Acquire)).next()
     }
 
     /// Records that the index reflects all writes up to `sequence`.
-    pub fn set_applied(&self, sequence: Sequence) {
+    pub fn set_applied_sequence(&self, sequence: Sequence) {
         self.applied.fetch_max(sequence.0, Ordering::AcqRel);
     }
 
@@ -227,7 +232,7 @@ impl Segments {
     ///
     /// # Errors
     /// Returns [`Error::Corrupt`] if the file is missing, and [`Error::Io`] if it cannot be opened.
-    pub fn adopt(&self, entry: &SegmentEntry, options: &Options) -> Result<Arc<Segment>> {
+    pub fn open_existing(&self, entry: &SegmentEntry, options: &Options) -> Result<Arc<Segment>> {
         let path = self.names.segment(entry.id);
         let open = |access| {
             self.disk.open(&path, access).map_err(|error| match error.kind() {
@@ -239,12 +244,12 @@ impl Segments {
         };
         let mut file = open(Access::ReadOnly)?;
         let mut capacity = file.length();
-        if entry.state == State::Open && options.access == StoreAccess::ReadWrite {
+        if entry.state == SegmentState::Open && options.access == StoreAccess::ReadWrite {
             capacity = capacity.max(options.segment_size);
             file = open(Access::ReadWrite { capacity })?;
         }
         let slot = self.take_slot()?;
-        let salt = Salt::new(self.store, entry.id);
+        let salt = ChecksumSalt::new(self.store, entry.id);
         let segment = Arc::new(Segment::new(entry, slot, salt, path, file, capacity, &self.memory));
         self.table.put(slot, Some(Arc::clone(&segment)));
         let mut registry = self.registry();
@@ -293,7 +298,7 @@ impl Segments {
     /// after all earlier readers have finished.
     pub fn may_truncate(&self, segment: &Segment) -> bool {
         !segment.is_pinned()
-            && !self.snapshots.exist()
+            && !self.snapshots.any_active()
             && self.disk.links(&segment.path).ok() == Some(1)
     }
 

@@ -67,7 +67,7 @@ impl Branch {
         self.children.iter().map(|child| child.entries).sum()
     }
 
-    pub fn elements(&self) -> u64 {
+    pub fn element_count(&self) -> u64 {
         self.children.iter().map(|child| child.elements).sum()
     }
 

@@ -2,16 +2,16 @@
 
 use std::ops::Bound;
 
-use super::Records;
-use super::inner::{Child, Inner};
+use super::KeySource;
+use super::inner::{Child, InnerNode};
 use super::leaf::Leaf;
 use super::memory::Memory;
-use super::view::View;
+use super::view::TreeView;
 use crate::ids::Location;
 
 /// A position between two entries, specified relative to a key that need not exist in the tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cut<'k> {
+pub enum SeekPosition<'k> {
     /// The position before the first entry.
     Start,
     Before(&'k [u8]),
@@ -20,28 +20,28 @@ pub enum Cut<'k> {
     End,
 }
 
-impl<'k> Cut<'k> {
+impl<'k> SeekPosition<'k> {
     /// Converts the bounds of a key range to its start and end positions.
-    pub fn ends_of((from, to): (Bound<&'k [u8]>, Bound<&'k [u8]>)) -> [Cut<'k>; 2] {
+    pub fn from_bounds((from, to): (Bound<&'k [u8]>, Bound<&'k [u8]>)) -> [SeekPosition<'k>; 2] {
         let start = match from {
-            Bound::Unbounded => Cut::Start,
-            Bound::Included(key) => Cut::Before(key),
-            Bound::Excluded(key) => Cut::Behind(key),
+            Bound::Unbounded => SeekPosition::Start,
+            Bound::Included(key) => SeekPosition::Before(key),
+            Bound::Excluded(key) => SeekPosition::Behind(key),
         };
         let end = match to {
-            Bound::Unbounded => Cut::End,
-            Bound::Included(key) => Cut::Behind(key),
-            Bound::Excluded(key) => Cut::Before(key),
+            Bound::Unbounded => SeekPosition::End,
+            Bound::Included(key) => SeekPosition::Behind(key),
+            Bound::Excluded(key) => SeekPosition::Before(key),
         };
         [start, end]
     }
 }
 
-/// A cursor positioned between two entries of a [`View`], or at either end.
+/// A cursor positioned between two entries of a [`TreeView`], or at either end.
 pub struct Cursor<'a> {
     memory: Memory<'a>,
     /// The inner nodes from the root to the leaf, and the child taken in each.
-    path: Vec<(Inner<'a>, usize)>,
+    path: Vec<(InnerNode<'a>, usize)>,
     /// The current leaf, or `None` if the tree is empty.
     leaf: Option<Leaf<'a>>,
     /// The index within the leaf of the entry just after the cursor.
@@ -50,12 +50,12 @@ pub struct Cursor<'a> {
 
 impl<'a> Cursor<'a> {
     /// Creates a cursor positioned before the entry with the given `rank`.
-    pub(super) fn new(view: &View<'a>, mut rank: u32) -> Cursor<'a> {
+    pub(super) fn new(view: &TreeView<'a>, mut rank: u32) -> Cursor<'a> {
         let mut path = Vec::with_capacity(view.root.height.into());
         let mut node = view.root.top;
         for height in (1..=view.root.height).rev() {
             let Some(parent) = node else { break };
-            let inner = Inner::load(view.memory, parent, height);
+            let inner = InnerNode::load(view.memory, parent, height);
             let mut at = 0;
             for count in inner.counts().take(inner.len() - 1) {
                 let Some(rest) = rank.checked_sub(count) else { break };
@@ -69,20 +69,20 @@ impl<'a> Cursor<'a> {
     }
 
     /// Creates a cursor positioned at `cut`.
-    pub(super) fn at_cut<R: Records>(
-        view: &View<'a>,
-        cut: Cut<'_>,
+    pub(super) fn at_position<R: KeySource>(
+        view: &TreeView<'a>,
+        cut: SeekPosition<'_>,
         records: &R,
     ) -> Result<Cursor<'a>, R::Error> {
         let mut path = Vec::with_capacity(view.root.height.into());
         let mut node = view.root.top;
         for height in (1..=view.root.height).rev() {
             let Some(parent) = node else { break };
-            let inner = Inner::load(view.memory, parent, height);
+            let inner = InnerNode::load(view.memory, parent, height);
             let at = match cut {
-                Cut::Start => 0,
-                Cut::Before(key) | Cut::Behind(key) => inner.child_of(key),
-                Cut::End => inner.len() - 1,
+                SeekPosition::Start => 0,
+                SeekPosition::Before(key) | SeekPosition::Behind(key) => inner.child_index_for(key),
+                SeekPosition::End => inner.len() - 1,
             };
             node = Some(inner.child(at));
             path.push((inner, at));
@@ -94,7 +94,7 @@ impl<'a> Cursor<'a> {
 
     /// Returns the number of entries before the cursor.
     pub fn rank(&self) -> u64 {
-        let before = |(inner, at): &(Inner<'_>, usize)| inner.counts().take(*at).sum::<u32>();
+        let before = |(inner, at): &(InnerNode<'_>, usize)| inner.counts().take(*at).sum::<u32>();
         u64::from(self.path.iter().map(before).sum::<u32>()) + self.at as u64
     }
 
@@ -111,7 +111,7 @@ impl<'a> Cursor<'a> {
 
     /// Moves to the next leaf (`step` = 1) or the previous leaf (`step` = -1). Returns `false` if
     /// there is none.
-    pub(super) fn turn(&mut self, step: isize) -> bool {
+    pub(super) fn step_leaf(&mut self, step: isize) -> bool {
         let mut up = self.path.len();
         let mut child: Child = loop {
             let Some(parent) = up.checked_sub(1) else { return false };
@@ -124,7 +124,7 @@ impl<'a> Cursor<'a> {
         };
         let height = self.path.len() - up - 1;
         for ((inner, at), height) in self.path[up + 1..].iter_mut().zip((1..=height as u8).rev()) {
-            *inner = Inner::load(self.memory, child, height);
+            *inner = InnerNode::load(self.memory, child, height);
             *at = if step > 0 { 0 } else { inner.len() - 1 };
             child = inner.child(*at);
         }
@@ -148,7 +148,7 @@ impl<'a> Cursor<'a> {
     pub fn previous(&mut self) -> Option<Location> {
         let mut leaf = self.leaf?;
         if self.at == 0 {
-            if !self.turn(-1) {
+            if !self.step_leaf(-1) {
                 return None;
             }
             leaf = self.leaf?;
@@ -160,20 +160,24 @@ impl<'a> Cursor<'a> {
 
     #[cfg(feature = "server")]
     #[inline]
-    pub fn next_with_head(&mut self) -> Option<(Location, super::Head)> {
+    pub fn next_with_head(&mut self) -> Option<(Location, super::EntryHead)> {
         Some((self.next()?, self.leaf?.head(self.at - 1)))
     }
 
     #[cfg(feature = "server")]
     #[inline]
-    pub fn previous_with_head(&mut self) -> Option<(Location, super::Head)> {
+    pub fn previous_with_head(&mut self) -> Option<(Location, super::EntryHead)> {
         Some((self.previous()?, self.leaf?.head(self.at)))
     }
 
     /// Returns the number of entries in the current leaf between the cursor and `cut`. The result
     /// is negative if `cut` precedes the cursor.
     #[cfg(feature = "server")]
-    pub fn distance_to<R: Records>(&self, cut: Cut<'_>, records: &R) -> Result<isize, R::Error> {
+    pub fn distance_to<R: KeySource>(
+        &self,
+        cut: SeekPosition<'_>,
+        records: &R,
+    ) -> Result<isize, R::Error> {
         let before = self.leaf.map_or(Ok(0), |leaf| leaf.count_before(cut, records))?;
         Ok(before as isize - self.at as isize)
     }
@@ -187,7 +191,7 @@ impl Iterator for Cursor<'_> {
     fn next(&mut self) -> Option<Location> {
         let mut leaf = self.leaf?;
         if self.at == leaf.len() {
-            if !self.turn(1) {
+            if !self.step_leaf(1) {
                 return None;
             }
             leaf = self.leaf?;

@@ -1,65 +1,65 @@
 //! Lookups by element rank. One record can hold several elements of a collection, so element ranks
 //! differ from entry ranks.
 
-use super::cursor::Cut;
-use super::head::Head;
-use super::inner::Inner;
-use super::leaf::{Leaf, Place};
-use super::view::View;
-use super::{Location, Records};
+use super::cursor::SeekPosition;
+use super::head::EntryHead;
+use super::inner::InnerNode;
+use super::leaf::{Leaf, LeafPosition};
+use super::view::TreeView;
+use super::{KeySource, Location};
 
-/// The result of a lookup: the record's location and the entry's `Head`.
-type Found = (Location, Head);
+/// The result of a lookup: the record's location and the entry's `EntryHead`.
+type FoundEntry = (Location, EntryHead);
 
-impl View<'_> {
+impl TreeView<'_> {
     /// Returns the entry with the greatest key less than or equal to `key`, and whether it is an
     /// exact match.
     #[inline]
-    pub fn floor<R: Records>(
+    pub fn floor<R: KeySource>(
         &self,
         key: &[u8],
         records: &R,
-    ) -> Result<Option<(Found, bool)>, R::Error> {
+    ) -> Result<Option<(FoundEntry, bool)>, R::Error> {
         let Some(leaf) = self.leaf_of(key) else { return Ok(None) };
         let (at, is_equal) = match leaf.locate(key, records)? {
-            Place::Entry(at) => (at, true),
-            Place::Before | Place::Gap { at: 0, .. } => {
-                let before = self.seek(Cut::Before(key), records)?.previous_with_head();
+            LeafPosition::Entry(at) => (at, true),
+            LeafPosition::Before | LeafPosition::Gap { at: 0, .. } => {
+                let before = self.seek(SeekPosition::Before(key), records)?.previous_with_head();
                 return Ok(before.map(|found| (found, false)));
             }
-            Place::Gap { at, .. } => (at - 1, false),
-            Place::After => (leaf.len() - 1, false),
+            LeafPosition::Gap { at, .. } => (at - 1, false),
+            LeafPosition::After => (leaf.len() - 1, false),
         };
         Ok(Some(((leaf.location(at), leaf.head(at)), is_equal)))
     }
 
     /// Returns the total number of elements in the records whose keys are less than `key`.
-    pub fn elements_before<R: Records>(&self, key: &[u8], records: &R) -> Result<u64, R::Error> {
+    pub fn elements_before<R: KeySource>(&self, key: &[u8], records: &R) -> Result<u64, R::Error> {
         let Some(mut node) = self.root.top else { return Ok(0) };
         let mut before = 0;
         for height in (1..=self.root.height).rev() {
-            let inner = Inner::load(self.memory, node, height);
-            let at = inner.child_of(key);
+            let inner = InnerNode::load(self.memory, node, height);
+            let at = inner.child_index_for(key);
             before += inner.children().take(at).map(|child| child.elements).sum::<u64>();
             node = inner.child(at);
         }
         let leaf = Leaf::load(self.memory, node);
-        let entries = 0..leaf.count_before(Cut::Before(key), records)?;
-        Ok(before + entries.map(|at| leaf.head(at).elements()).sum::<u64>())
+        let entries = 0..leaf.count_before(SeekPosition::Before(key), records)?;
+        Ok(before + entries.map(|at| leaf.head(at).element_count()).sum::<u64>())
     }
 
     /// Returns the entry that contains the element with the given `rank`, and the element's index
     /// within that record.
-    pub fn nth_element(&self, mut rank: u64) -> Option<(Found, usize)> {
+    pub fn nth_element(&self, mut rank: u64) -> Option<(FoundEntry, usize)> {
         let mut contains =
             |elements: u64| rank.checked_sub(elements).map(|rest| rank = rest).is_none();
         let mut node = self.root.top?;
         for height in (1..=self.root.height).rev() {
-            let mut children = Inner::load(self.memory, node, height).children();
+            let mut children = InnerNode::load(self.memory, node, height).children();
             node = children.find(|child| contains(child.elements))?;
         }
         let leaf = Leaf::load(self.memory, node);
-        let at = (0..leaf.len()).find(|at| contains(leaf.head(*at).elements()))?;
+        let at = (0..leaf.len()).find(|at| contains(leaf.head(*at).element_count()))?;
         Some(((leaf.location(at), leaf.head(at)), rank as usize))
     }
 }

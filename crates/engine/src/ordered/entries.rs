@@ -15,13 +15,13 @@
 //!  prefix "user:001", tags "2…" "3…"
 //! ```
 
-use super::Records;
-use super::bytes::{self, common, word};
-use super::head::{Content, HEAD_WORDS, Head, Target};
-use super::header::{Header, Version, WITH_HEADS};
+use super::KeySource;
+use super::bytes::{self, common_prefix_len, key_word};
+use super::head::{EntryHead, HEAD_WORDS, RecordContent, Target};
+use super::header::{NodeHeader, Version, WITH_HEADS};
 use super::leaf::{
-    CAPACITY, CAPACITY_WITH_HEADS, LONGEST_PREFIX, Leaf, TAG_BYTES, entries_start, location_of,
-    tag, tag_of,
+    CAPACITY, CAPACITY_WITH_HEADS, Leaf, MAX_PREFIX_LEN, TAG_BYTES, entries_start, key_tag_at,
+    location_of, tag_of,
 };
 use super::sync::AtomicU64;
 use super::sync::Ordering::Relaxed;
@@ -32,24 +32,24 @@ use crate::ids::Location;
 pub const MANY_TIES: usize = 16;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Entries {
+pub struct LeafEntries {
     pub prefix: Vec<u8>,
     pub words: Vec<u64>,
-    /// One `Head` per entry, or empty if the leaf stores no heads.
-    pub heads: Vec<Head>,
+    /// One `EntryHead` per entry, or empty if the leaf stores no heads.
+    pub heads: Vec<EntryHead>,
 }
 
-impl Entries {
-    pub fn of(leaf: Leaf<'_>) -> Entries {
+impl LeafEntries {
+    pub fn of(leaf: Leaf<'_>) -> LeafEntries {
         let mut words = Vec::with_capacity(CAPACITY + 1);
         words.extend(leaf.entries());
-        Entries { prefix: leaf.prefix().collect(), words, heads: leaf.heads().collect() }
+        LeafEntries { prefix: leaf.prefix().collect(), words, heads: leaf.heads().collect() }
     }
 
     /// Creates a leaf with a single entry, using as much of `key` as possible for the prefix.
-    pub fn single(key: &[u8], target: Target) -> Entries {
-        let prefix = key[..key.len().min(LONGEST_PREFIX)].to_vec();
-        let mut single = Entries { prefix, ..Entries::default() };
+    pub fn single(key: &[u8], target: Target) -> LeafEntries {
+        let prefix = key[..key.len().min(MAX_PREFIX_LEN)].to_vec();
+        let mut single = LeafEntries { prefix, ..LeafEntries::default() };
         single.insert(0, key, target);
         single
     }
@@ -60,11 +60,11 @@ impl Entries {
 
     /// Inserts `key` at index `at`. The key must start with the leaf's prefix.
     pub fn insert(&mut self, at: usize, key: &[u8], Target { location, content }: Target) {
-        if content != Content::Plain || !self.heads.is_empty() {
-            self.heads.resize(self.len(), Head::UNKNOWN);
-            self.heads.insert(at, Head::new(key, content));
+        if content != RecordContent::Plain || !self.heads.is_empty() {
+            self.heads.resize(self.len(), EntryHead::UNKNOWN);
+            self.heads.insert(at, EntryHead::new(key, content));
         }
-        self.words.insert(at, tag(key, self.prefix.len()) | location.bits());
+        self.words.insert(at, key_tag_at(key, self.prefix.len()) | location.bits());
     }
 
     pub fn remove(&mut self, places: std::ops::Range<usize>) {
@@ -80,8 +80,8 @@ impl Entries {
     }
 
     /// Returns the total number of elements in the leaf's records.
-    pub fn elements(&self) -> u64 {
-        self.heads.iter().map(|head| head.elements()).sum::<u64>().max(self.len() as u64)
+    pub fn element_count(&self) -> u64 {
+        self.heads.iter().map(|head| head.element_count()).sum::<u64>().max(self.len() as u64)
     }
 
     /// Returns whether two entries can be distinguished only by reading their keys from the log.
@@ -92,17 +92,17 @@ impl Entries {
 
     /// Returns the key bytes that are held in memory: the prefix followed by the tag. Trailing
     /// zeros may be padding.
-    fn known(&self, at: usize) -> impl Iterator<Item = u8> {
+    fn known_key_bytes(&self, at: usize) -> impl Iterator<Item = u8> {
         let tag = self.words[at].to_be_bytes();
         self.prefix.iter().copied().chain(tag.into_iter().take(TAG_BYTES))
     }
 
     /// Shortens the prefix to `length` bytes.
-    pub fn shorten(&mut self, length: usize) {
+    pub fn shorten_prefix(&mut self, length: usize) {
         let Some(cut) = self.prefix.len().checked_sub(length).filter(|cut| *cut > 0) else {
             return;
         };
-        let removed = word(&self.prefix, length);
+        let removed = key_word(&self.prefix, length);
         for entry in &mut self.words {
             let tag = match cut < TAG_BYTES {
                 true => removed | tag_of(*entry) >> (8 * cut),
@@ -121,7 +121,7 @@ impl Entries {
 
     /// Returns whether so many entries share a tag that a lookup would have to read several
     /// records.
-    pub fn has_many_ties(&self) -> bool {
+    pub fn has_many_equal_tags(&self) -> bool {
         (MANY_TIES..=self.len()).any(|end| self.is_tie(end - MANY_TIES, end - 1))
     }
 
@@ -138,26 +138,26 @@ impl Entries {
     /// Extends the prefix to the longest common prefix of the keys, if that distinguishes more of
     /// them. Read errors are ignored, because keeping the old prefix only makes lookups read more
     /// records.
-    pub fn refine<R: Records>(&mut self, records: &R) {
-        let _ = self.try_refine(records);
+    pub fn extend_prefix<R: KeySource>(&mut self, records: &R) {
+        let _ = self.try_extend_prefix(records);
     }
 
-    fn try_refine<R: Records>(&mut self, records: &R) -> Result<(), R::Error> {
+    fn try_extend_prefix<R: KeySource>(&mut self, records: &R) -> Result<(), R::Error> {
         if !self.is_coarse() {
             return Ok(());
         }
         let first = location_of(self.words[0]);
         let last = location_of(self.words[self.len() - 1]);
         let mut prefix = records.with_key(first, <[u8]>::to_vec)?;
-        let shared = records.with_key(last, |last| common(&prefix, last))?;
-        prefix.truncate(shared.min(LONGEST_PREFIX));
+        let shared = records.with_key(last, |last| common_prefix_len(&prefix, last))?;
+        prefix.truncate(shared.min(MAX_PREFIX_LEN));
         if prefix.len() <= self.prefix.len() {
             return Ok(());
         }
         records.announce(self.words.iter().map(|entry| location_of(*entry)));
         let refined = self.words.iter().map(|entry| {
             let location = location_of(*entry);
-            Ok(records.with_key(location, |key| tag(key, prefix.len()))? | location.bits())
+            Ok(records.with_key(location, |key| key_tag_at(key, prefix.len()))? | location.bits())
         });
         self.words = refined.collect::<Result<_, _>>()?;
         self.prefix = prefix;
@@ -176,24 +176,28 @@ impl Entries {
     ///
     /// # Errors
     /// Fails if the full keys are needed and a record cannot be read.
-    pub fn separator<R: Records>(&self, at: usize, records: &R) -> Result<Vec<u8>, R::Error> {
+    pub fn separator<R: KeySource>(&self, at: usize, records: &R) -> Result<Vec<u8>, R::Error> {
         if let Some(length) = self.difference(at) {
             // The last byte taken is greater than the corresponding byte of the previous key, so it
             // cannot be zero padding.
-            return Ok(self.known(at).take(length).collect());
+            return Ok(self.known_key_bytes(at).take(length).collect());
         }
         if let Some(separator) = self.separator_of_heads(at) {
             return Ok(separator);
         }
         let before = records.with_key(location_of(self.words[at - 1]), <[u8]>::to_vec)?;
-        records.with_key(location_of(self.words[at]), |key| key[..=common(&before, key)].to_vec())
+        records.with_key(location_of(self.words[at]), |key| {
+            key[..=common_prefix_len(&before, key)].to_vec()
+        })
     }
 
     fn separator_of_heads(&self, at: usize) -> Option<Vec<u8>> {
         let before = *self.heads.get(at - 1)?;
         let head = self.heads[at];
         before.compare(head)?;
-        head.with_start(|key| key.get(..=before.with_start(|it| common(it, key))).map(Vec::from))
+        head.with_key_prefix(|key| {
+            key.get(..=before.with_key_prefix(|it| common_prefix_len(it, key))).map(Vec::from)
+        })
     }
 
     /// Chooses a split point near the middle of the leaf. Prefers one with a short separator key,
@@ -209,12 +213,12 @@ impl Entries {
         near.or_else(|| best(length / 4, length - length / 4)).unwrap_or(middle)
     }
 
-    /// Chooses a split point like [`middle`](Entries::middle), but avoids points whose separator
+    /// Chooses a split point like [`middle`](LeafEntries::middle), but avoids points whose separator
     /// depends on an unreadable record.
     ///
     /// # Errors
     /// Fails if every split point depends on an unreadable record.
-    pub fn readable_middle<R: Records>(&self, records: &R) -> Result<usize, R::Error> {
+    pub fn readable_split_point<R: KeySource>(&self, records: &R) -> Result<usize, R::Error> {
         let middle = self.middle();
         let Err(error) = self.separator(middle, records) else { return Ok(middle) };
         let others = 1..self.len();
@@ -224,35 +228,35 @@ impl Entries {
 
     /// Returns the range of entries around `at` that cannot be distinguished from it without
     /// reading the log.
-    pub fn group(&self, at: usize) -> std::ops::Range<usize> {
+    pub fn tied_range(&self, at: usize) -> std::ops::Range<usize> {
         let is_tie = |other: &usize| self.is_tie(at, *other);
         let before = (0..at).rev().take_while(is_tie).count();
         at - before..at + 1 + (at + 1..self.len()).take_while(is_tie).count()
     }
 
     /// Removes and returns the entries from index `at` to the end.
-    pub fn split_off(&mut self, at: usize) -> Entries {
+    pub fn split_off(&mut self, at: usize) -> LeafEntries {
         let heads = self.heads.split_off(at.min(self.heads.len()));
-        Entries { prefix: self.prefix.clone(), words: self.words.split_off(at), heads }
+        LeafEntries { prefix: self.prefix.clone(), words: self.words.split_off(at), heads }
     }
 
     /// Appends the entries of the next leaf, shortening the prefix to the part that both leaves
     /// share.
-    pub fn append(&mut self, mut next: Entries) {
-        let shared = common(&self.prefix, &next.prefix);
-        self.shorten(shared);
-        next.shorten(shared);
+    pub fn append(&mut self, mut next: LeafEntries) {
+        let shared = common_prefix_len(&self.prefix, &next.prefix);
+        self.shorten_prefix(shared);
+        next.shorten_prefix(shared);
         if !self.heads.is_empty() || !next.heads.is_empty() {
-            self.heads.resize(self.len(), Head::UNKNOWN);
-            next.heads.resize(next.len(), Head::UNKNOWN);
+            self.heads.resize(self.len(), EntryHead::UNKNOWN);
+            next.heads.resize(next.len(), EntryHead::UNKNOWN);
             self.heads.append(&mut next.heads);
         }
         self.words.append(&mut next.words);
     }
 
-    pub fn header(&self, version: Version) -> Header {
+    pub fn header(&self, version: Version) -> NodeHeader {
         let flag = if self.heads.is_empty() { 0 } else { WITH_HEADS };
-        Header { version, prefix: self.prefix.len() as u8, count: self.len() as u8 | flag }
+        NodeHeader { version, prefix: self.prefix.len() as u8, count: self.len() as u8 | flag }
     }
 
     pub fn store(&self, version: Version, block: &[AtomicU64]) {

@@ -20,10 +20,10 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::header::{Header, Version};
-use super::inner::{Child, Inner, inner_units};
-use super::leaf::leaf_units;
-use super::memory::{Arena, Block};
+use super::header::{NodeHeader, Version};
+use super::inner::{Child, InnerNode, inner_node_size_in_units};
+use super::leaf::leaf_size_in_units;
+use super::memory::{Arena, BlockAddress};
 use super::view::Root;
 use crate::reclaim::{collect, defer, pin};
 
@@ -35,7 +35,7 @@ const MANY_WAITING: usize = 64;
 /// shrinks.
 const FREED_AT_LEAST: usize = 4;
 /// The number of batches after which recently freed blocks are returned to their pages.
-const GATHER_INTERVAL: u64 = 4096;
+const RELEASE_INTERVAL: u64 = 4096;
 
 /// The extent of a retired allocation: a single block or a whole subtree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,38 +47,38 @@ pub enum Part {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub struct Retired {
-    block: Block,
+pub struct RetiredBlock {
+    block: BlockAddress,
     part: Part,
     /// The first version of the tree that no longer contains the block.
     version: Version,
 }
 
 /// A live snapshot and the retired nodes that are retained on its behalf.
-struct Held {
+struct LiveSnapshot {
     number: u64,
     root: Root,
-    kept: Vec<Retired>,
+    kept: Vec<RetiredBlock>,
 }
 
 /// Tracks the live snapshots of a tree and the nodes that they retain.
 #[derive(Default)]
 pub struct Snapshots {
-    all: Mutex<All>,
+    all: Mutex<SnapshotList>,
     /// `false` if there are no snapshots or released nodes, which lets a batch skip the mutex.
     is_used: AtomicBool,
 }
 
 #[derive(Default)]
-struct All {
-    held: Vec<Held>,
+struct SnapshotList {
+    held: Vec<LiveSnapshot>,
     last: u64,
     /// Nodes that dropped snapshots were retaining, which the writer has yet to reclaim.
-    released: Vec<Retired>,
+    released: Vec<RetiredBlock>,
 }
 
 impl Snapshots {
-    fn lock(&self) -> MutexGuard<'_, All> {
+    fn lock(&self) -> MutexGuard<'_, SnapshotList> {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -86,11 +86,11 @@ impl Snapshots {
     ///
     /// The caller must still hold the epoch guard under which it loaded `root`. The writer cannot
     /// free any of the nodes until that guard is dropped, and by then it sees the snapshot.
-    pub fn hold(&self, root: Root) -> u64 {
+    pub fn register(&self, root: Root) -> u64 {
         let mut all = self.lock();
         all.last += 1;
         let number = all.last;
-        all.held.push(Held { number, root, kept: Vec::new() });
+        all.held.push(LiveSnapshot { number, root, kept: Vec::new() });
         self.is_used.store(true, Ordering::Release);
         number
     }
@@ -108,12 +108,12 @@ impl Snapshots {
     }
 
     /// Returns whether any snapshot is live.
-    pub fn exist(&self) -> bool {
+    pub fn any_live(&self) -> bool {
         !self.lock().held.is_empty()
     }
 
     /// Removes and returns the nodes that dropped snapshots were retaining.
-    fn take_released(&self) -> Vec<Retired> {
+    fn take_released(&self) -> Vec<RetiredBlock> {
         if !self.is_used.load(Ordering::Acquire) {
             return Vec::new();
         }
@@ -124,7 +124,7 @@ impl Snapshots {
 
     /// Hands a retired block, created in version `born`, to a snapshot that contains it. Returns
     /// `false` if no snapshot does.
-    fn keep(&self, retired: Retired, born: Version) -> bool {
+    fn keep(&self, retired: RetiredBlock, born: Version) -> bool {
         let mut all = self.lock();
         let versions = born..retired.version;
         let holder = all.held.iter_mut().find(|held| versions.contains(&held.root.version));
@@ -133,8 +133,8 @@ impl Snapshots {
 }
 
 /// A queue of retired nodes, which are freed once no reader can access them.
-pub struct Garbage {
-    queue: VecDeque<Retired>,
+pub struct GarbageQueue {
+    queue: VecDeque<RetiredBlock>,
     /// Number of blocks and subtrees retired by the current batch.
     recent: usize,
     /// Number of blocks retired since the epoch was advanced.
@@ -146,11 +146,11 @@ pub struct Garbage {
     awaited: u64,
 }
 
-impl Garbage {
-    pub fn new() -> Garbage {
+impl GarbageQueue {
+    pub fn new() -> GarbageQueue {
         let snapshots = Arc::default();
         let passed = Arc::default();
-        Garbage {
+        GarbageQueue {
             queue: VecDeque::new(),
             recent: 0,
             since_advance: 0,
@@ -164,15 +164,15 @@ impl Garbage {
         Arc::clone(&self.snapshots)
     }
 
-    pub fn retire(&mut self, block: Block, units: u32, version: Version) {
+    pub fn retire(&mut self, block: BlockAddress, units: u32, version: Version) {
         self.recent += 1;
-        self.queue.push_back(Retired { block, part: Part::Block(units), version });
+        self.queue.push_back(RetiredBlock { block, part: Part::Block(units), version });
     }
 
     /// Queues the whole subtree rooted at `node` for reclamation.
     pub fn retire_tree(&mut self, node: Child, height: u8, version: Version) {
         self.recent += 1;
-        self.queue.push_back(Retired {
+        self.queue.push_back(RetiredBlock {
             block: node.block,
             part: Part::Tree(node, height),
             version,
@@ -181,10 +181,10 @@ impl Garbage {
 
     /// Cancels the retirements made for `version`, whose batch is being rolled back. Returns the
     /// affected subtrees and their heights.
-    pub fn revoke(&mut self, version: Version) -> Vec<(Child, u8)> {
+    pub fn cancel_retirements(&mut self, version: Version) -> Vec<(Child, u8)> {
         self.recent = 0;
         let kept = self.queue.partition_point(|retired| retired.version < version);
-        let tree = |retired: Retired| match retired.part {
+        let tree = |retired: RetiredBlock| match retired.part {
             Part::Tree(node, height) => Some((node, height)),
             Part::Block(_) => None,
         };
@@ -197,22 +197,22 @@ impl Garbage {
     }
 
     /// Returns whether any block retired in `version` or earlier is still awaiting reclamation.
-    pub fn has_until(&self, version: Version) -> bool {
+    pub fn has_pending_up_to(&self, version: Version) -> bool {
         self.queue.front().is_some_and(|retired| retired.version <= version)
     }
 
     /// Returns the total size, in allocation units, of the blocks awaiting reclamation.
     #[cfg(test)]
-    pub fn units(&self, arena: &Arena) -> u64 {
+    pub fn pending_units(&self, arena: &Arena) -> u64 {
         let snapshots = self.snapshots.lock();
         let kept = snapshots.held.iter().flat_map(|held| &held.kept);
         let all = self.queue.iter().chain(&snapshots.released).chain(kept).copied().collect();
-        let mut rest = Garbage { queue: all, ..Garbage::new() };
+        let mut rest = GarbageQueue { queue: all, ..GarbageQueue::new() };
         let mut units = 0;
-        while let Some(Retired { part, version, .. }) = rest.queue.pop_front() {
+        while let Some(RetiredBlock { part, version, .. }) = rest.queue.pop_front() {
             units += u64::from(match part {
                 Part::Block(units) => units,
-                Part::Tree(node, height) => rest.take_apart(arena, node, height, version),
+                Part::Tree(node, height) => rest.queue_children(arena, node, height, version),
             });
         }
         units
@@ -224,8 +224,8 @@ impl Garbage {
         let retired = std::mem::take(&mut self.recent);
         self.since_advance += retired;
         self.collect(arena, version, FREED_AT_LEAST + retired);
-        if version.0.is_multiple_of(GATHER_INTERVAL) {
-            arena.release_recent();
+        if version.0.is_multiple_of(RELEASE_INTERVAL) {
+            arena.flush_free_caches();
         }
     }
 
@@ -250,7 +250,9 @@ impl Garbage {
         let has_snapshots = self.snapshots.is_used.load(Ordering::Acquire);
         let mut freed = 0;
         while freed < budget {
-            let Some(Retired { block, part, version }) = self.queue.front().copied() else { break };
+            let Some(RetiredBlock { block, part, version }) = self.queue.front().copied() else {
+                break;
+            };
             if version.0 > passed {
                 break;
             }
@@ -258,35 +260,35 @@ impl Garbage {
             freed += 1;
             let units = match part {
                 Part::Block(units) => units,
-                Part::Tree(node, height) => self.take_apart(arena, node, height, version),
+                Part::Tree(node, height) => self.queue_children(arena, node, height, version),
             };
             if has_snapshots {
-                let born = Header::load(arena.memory().words(block)).version;
-                let retired = Retired { block, part: Part::Block(units), version };
+                let born = NodeHeader::load(arena.memory().words(block)).version;
+                let retired = RetiredBlock { block, part: Part::Block(units), version };
                 if self.snapshots.keep(retired, born) {
                     continue;
                 }
             }
             arena.free(block, units);
         }
-        arena.publish_removed();
+        arena.publish_chunk_removals();
         freed == budget
     }
 
     /// Queues a node's children and separators for reclamation. Returns the size of the node's own
     /// block in allocation units.
-    fn take_apart(&mut self, arena: &Arena, node: Child, height: u8, version: Version) -> u32 {
+    fn queue_children(&mut self, arena: &Arena, node: Child, height: u8, version: Version) -> u32 {
         let memory = arena.memory();
         let Some(below) = height.checked_sub(1) else {
-            return leaf_units(Header::load(memory.words(node.block)));
+            return leaf_size_in_units(NodeHeader::load(memory.words(node.block)));
         };
-        let inner = Inner::load(memory, node, height);
-        let separators = Part::Block(inner.separators().units());
-        self.queue.push_front(Retired { block: node.separators, part: separators, version });
+        let inner = InnerNode::load(memory, node, height);
+        let separators = Part::Block(inner.separators().size_in_units());
+        self.queue.push_front(RetiredBlock { block: node.separators, part: separators, version });
         for child in inner.children() {
             let part = Part::Tree(child, below);
-            self.queue.push_front(Retired { block: child.block, part, version });
+            self.queue.push_front(RetiredBlock { block: child.block, part, version });
         }
-        inner_units(inner.len(), height)
+        inner_node_size_in_units(inner.len(), height)
     }
 }

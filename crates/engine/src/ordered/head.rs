@@ -14,19 +14,19 @@
 use std::cmp::Ordering;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::bytes::word;
+use super::bytes::key_word;
 use super::sync::AtomicU64;
 use crate::ids::{Location, ValueTag};
 use crate::log::append::Effect;
-use crate::record::{Kind, Record};
+use crate::record::{Record, RecordKind};
 
 pub const HEAD_WORDS: usize = 3;
 const KEY_BYTES: usize = 22;
 
 /// The kind of data that a record contains, as indicated by its value tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Content {
-    /// An ordinary value, which counts as one element and does not need a `Head` in its leaf.
+pub enum RecordContent {
+    /// An ordinary value, which counts as one element and does not need a `EntryHead` in its leaf.
     Plain,
     Element,
     /// A block with the given number of elements. A malformed block with a count of zero is treated
@@ -34,28 +34,28 @@ pub enum Content {
     Block(u8),
 }
 
-impl Content {
+impl RecordContent {
     #[inline]
-    fn new(kind: Kind, tag: ValueTag, value: &[u8]) -> Content {
+    fn new(kind: RecordKind, tag: ValueTag, value: &[u8]) -> RecordContent {
         match (kind, tag, value) {
-            (Kind::Set, ValueTag::BLOCK, [count, ..]) => Content::Block(*count),
-            (Kind::Set, ValueTag::ELEMENT, _) => Content::Element,
-            _ => Content::Plain,
+            (RecordKind::Set, ValueTag::BLOCK, [count, ..]) => RecordContent::Block(*count),
+            (RecordKind::Set, ValueTag::ELEMENT, _) => RecordContent::Element,
+            _ => RecordContent::Plain,
         }
     }
 
     /// Classifies the value written by `effect`, which belongs to a record of the given `kind`.
     #[inline]
-    pub fn of_effect(kind: Kind, effect: Effect<'_>) -> Content {
+    pub fn from_effect(kind: RecordKind, effect: Effect<'_>) -> RecordContent {
         match effect {
-            Effect::Set { value, tag, .. } => Content::new(kind, tag, value),
-            Effect::Remove => Content::Plain,
+            Effect::Set { value, tag, .. } => RecordContent::new(kind, tag, value),
+            Effect::Remove => RecordContent::Plain,
         }
     }
 
     #[inline]
-    pub fn of(record: &Record<'_>) -> Content {
-        Content::new(record.kind, record.tag, record.value)
+    pub fn of(record: &Record<'_>) -> RecordContent {
+        RecordContent::new(record.kind, record.tag, record.value)
     }
 }
 
@@ -63,33 +63,37 @@ impl Content {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Target {
     pub location: Location,
-    pub content: Content,
+    pub content: RecordContent,
 }
 
 impl From<Location> for Target {
     fn from(location: Location) -> Target {
-        Target { location, content: Content::Plain }
+        Target { location, content: RecordContent::Plain }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Head(pub [u64; HEAD_WORDS]);
+pub struct EntryHead(pub [u64; HEAD_WORDS]);
 
-impl Head {
+impl EntryHead {
     /// The placeholder for an entry that was inserted before its leaf began storing heads. Such an
     /// entry never points to a block of elements.
-    pub const UNKNOWN: Head = Head([0; HEAD_WORDS]);
+    pub const UNKNOWN: EntryHead = EntryHead([0; HEAD_WORDS]);
 
     #[inline]
-    pub fn new(key: &[u8], content: Content) -> Head {
-        let count = if let Content::Block(count) = content { count.into() } else { 0 };
+    pub fn new(key: &[u8], content: RecordContent) -> EntryHead {
+        let count = if let RecordContent::Block(count) = content { count.into() } else { 0 };
         let length = key.len().min(KEY_BYTES + 1) as u64 + 1;
-        Head([word(key, 0), word(key, 8), word(key, 16) >> 16 << 16 | length << 8 | count])
+        EntryHead([
+            key_word(key, 0),
+            key_word(key, 8),
+            key_word(key, 16) >> 16 << 16 | length << 8 | count,
+        ])
     }
 
     #[inline]
-    pub fn load(words: &[AtomicU64; HEAD_WORDS]) -> Head {
-        Head(words.each_ref().map(|word| word.load(Relaxed)))
+    pub fn load(words: &[AtomicU64; HEAD_WORDS]) -> EntryHead {
+        EntryHead(words.each_ref().map(|word| word.load(Relaxed)))
     }
 
     #[inline]
@@ -105,7 +109,7 @@ impl Head {
 
     /// Returns the number of elements in the record.
     #[inline]
-    pub fn elements(self) -> u64 {
+    pub fn element_count(self) -> u64 {
         (self.0[2] & 0xff).max(1)
     }
 
@@ -121,22 +125,22 @@ impl Head {
 
     /// Calls `take` with the leading key bytes that are stored in this head.
     #[inline]
-    pub fn with_start<R>(self, take: impl FnOnce(&[u8]) -> R) -> R {
+    pub fn with_key_prefix<R>(self, take: impl FnOnce(&[u8]) -> R) -> R {
         let length = self.length().unwrap_or(0).min(KEY_BYTES);
         take(&self.0.map(u64::to_be_bytes).as_flattened()[..length])
     }
 
     /// Compares the stored leading bytes of two keys. Returns `None` if either head is `UNKNOWN`.
     #[inline]
-    pub fn compare_start(self, other: Head) -> Option<Ordering> {
-        let start = |Head([first, second, third])| (first, second, third >> 8);
+    pub fn compare_key_prefix(self, other: EntryHead) -> Option<Ordering> {
+        let start = |EntryHead([first, second, third])| (first, second, third >> 8);
         self.length().and(other.length()).map(|_| start(self).cmp(&start(other)))
     }
 
     /// Compares two keys by their heads. Returns `None` if the full keys must be read from the log
     /// to determine the order.
     #[inline]
-    pub fn compare(self, other: Head) -> Option<Ordering> {
-        self.compare_start(other).filter(|order| order.is_ne() || self.has_whole_key())
+    pub fn compare(self, other: EntryHead) -> Option<Ordering> {
+        self.compare_key_prefix(other).filter(|order| order.is_ne() || self.has_whole_key())
     }
 }

@@ -22,7 +22,7 @@ pub const WITH_HEADS: u8 = 0x80;
 
 /// The metadata stored in the first word of a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Header {
+pub struct NodeHeader {
     /// The version of the batch that created the block.
     pub version: Version,
     /// The length in bytes of a leaf's common key prefix.
@@ -31,16 +31,16 @@ pub struct Header {
     pub count: u8,
 }
 
-impl Header {
+impl NodeHeader {
     #[inline]
-    pub fn load(block: &[AtomicU64]) -> Header {
+    pub fn load(block: &[AtomicU64]) -> NodeHeader {
         let word = block[0].load(Relaxed);
-        Header { version: Version(word >> 16), prefix: (word >> 8) as u8, count: word as u8 }
+        NodeHeader { version: Version(word >> 16), prefix: (word >> 8) as u8, count: word as u8 }
     }
 
     #[inline]
     pub fn store(self, block: &[AtomicU64]) {
-        let Header { version, prefix, count } = self;
+        let NodeHeader { version, prefix, count } = self;
         debug_assert!(version.0 < 1 << 48);
         let word = version.0 << 16 | u64::from(prefix) << 8 | u64::from(count);
         block[0].store(word, Relaxed);

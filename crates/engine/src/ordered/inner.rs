@@ -10,8 +10,8 @@
 //! node's cache lines in parallel, so each level costs the latency of only one memory access.
 
 use super::branch::Branch;
-use super::header::{Header, Version};
-use super::memory::{Block, Memory, copy, prefetch, touch, units};
+use super::header::{NodeHeader, Version};
+use super::memory::{BlockAddress, Memory, copy, load_into_cpu_cache, prefetch, units_needed};
 use super::separators::Separators;
 use super::sync::AtomicU64;
 use super::sync::Ordering::Relaxed;
@@ -24,7 +24,7 @@ const CHILDREN: usize = 1;
 /// A parent's reference to a subtree, with the subtree's entry and element counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Child {
-    pub block: Block,
+    pub block: BlockAddress,
     /// Number of entries in the subtree.
     pub entries: u32,
     /// Total number of elements in the subtree's records; see [`head`](super::head).
@@ -32,18 +32,24 @@ pub struct Child {
     /// Number of direct children of the node, or 0 for a leaf.
     pub size: u32,
     /// The block that holds the node's separator keys. Unused for a leaf.
-    pub separators: Block,
+    pub separators: BlockAddress,
 }
 
 impl Child {
-    pub fn leaf(block: Block, entries: usize, elements: u64) -> Child {
-        Child { block, entries: entries as u32, elements, size: 0, separators: Block::from_bits(0) }
+    pub fn leaf(block: BlockAddress, entries: usize, elements: u64) -> Child {
+        Child {
+            block,
+            entries: entries as u32,
+            elements,
+            size: 0,
+            separators: BlockAddress::from_bits(0),
+        }
     }
 
     /// Decodes a child reference, which occupies one word for a leaf and three for an inner node.
     #[inline]
     pub fn load(words: &[AtomicU64]) -> Child {
-        let halves = |word: u64| (Block::from_bits(word as u32), (word >> 32) as u32);
+        let halves = |word: u64| (BlockAddress::from_bits(word as u32), (word >> 32) as u32);
         let (block, entries) = halves(words[0].load(Relaxed));
         let [_, second, third] = words else {
             return Child::leaf(block, entries as usize >> 16, u64::from(entries as u16));
@@ -54,7 +60,8 @@ impl Child {
 
     #[inline]
     pub fn store(self, words: &[AtomicU64]) {
-        let word = |block: Block, number: u32| u64::from(number) << 32 | u64::from(block.bits());
+        let word =
+            |block: BlockAddress, number: u32| u64::from(number) << 32 | u64::from(block.bits());
         let [first, second, third] = words else {
             return words[0]
                 .store(word(self.block, self.entries << 16 | self.elements as u32), Relaxed);
@@ -73,19 +80,19 @@ fn words_of_child(height: u8) -> usize {
 }
 
 #[derive(Clone, Copy)]
-pub struct Inner<'a> {
+pub struct InnerNode<'a> {
     memory: Memory<'a>,
     node: Child,
     width: usize,
     children: &'a [AtomicU64],
 }
 
-impl<'a> Inner<'a> {
+impl<'a> InnerNode<'a> {
     #[inline]
-    pub fn load(memory: Memory<'a>, node: Child, height: u8) -> Inner<'a> {
+    pub fn load(memory: Memory<'a>, node: Child, height: u8) -> InnerNode<'a> {
         let width = words_of_child(height);
         let children = &memory.words(node.block)[CHILDREN..][..node.size as usize * width];
-        Inner { memory, node, width, children }
+        InnerNode { memory, node, width, children }
     }
 
     #[inline]
@@ -117,8 +124,8 @@ impl<'a> Inner<'a> {
     #[inline]
     fn touch(&self) {
         if self.width == 1 {
-            touch(self.children);
-            touch(&self.memory.words(self.node.separators)[..self.len()]);
+            load_into_cpu_cache(self.children);
+            load_into_cpu_cache(&self.memory.words(self.node.separators)[..self.len()]);
         }
     }
 
@@ -134,9 +141,9 @@ impl<'a> Inner<'a> {
 
     /// Returns the index of the child whose key range covers `key`.
     #[inline]
-    pub fn child_of(&self, key: &[u8]) -> usize {
+    pub fn child_index_for(&self, key: &[u8]) -> usize {
         self.touch();
-        self.separators().child_of(key)
+        self.separators().child_index_for(key)
     }
 
     /// Overwrites a child reference in place. The node must not be visible to readers.
@@ -150,27 +157,27 @@ impl<'a> Inner<'a> {
         Separators::load(self.memory, self.node.separators, self.len() - 1)
     }
 
-    pub fn branch(&self) -> Branch {
+    pub fn to_branch(&self) -> Branch {
         Branch { children: self.children().collect(), separators: self.separators().keys() }
     }
 
     /// Copies the node to a new block. The copy shares its separators with the original.
     #[inline]
     pub fn copy_to(&self, version: Version, block: &[AtomicU64]) {
-        Header { version, prefix: 0, count: self.len() as u8 }.store(block);
+        NodeHeader { version, prefix: 0, count: self.len() as u8 }.store(block);
         copy(self.children, &block[CHILDREN..][..self.children.len()]);
     }
 }
 
 /// Copies `node` to a new block, replacing the child at index `at` with its two halves.
 pub fn store_split(
-    node: Inner<'_>,
+    node: InnerNode<'_>,
     at: usize,
     [left, right]: [Child; 2],
     version: Version,
     block: &[AtomicU64],
 ) {
-    Header { version, prefix: 0, count: node.len() as u8 + 1 }.store(block);
+    NodeHeader { version, prefix: 0, count: node.len() as u8 + 1 }.store(block);
     let (before, after) = node.children.split_at(at * node.width);
     let (start, rest) = block[CHILDREN..].split_at(before.len());
     let (new, end) = rest.split_at(2 * node.width);
@@ -182,15 +189,15 @@ pub fn store_split(
 
 /// Returns the size of an inner node in allocation units, excluding its separators.
 #[inline]
-pub fn inner_units(size: usize, height: u8) -> u32 {
-    units(CHILDREN + size * words_of_child(height))
+pub fn inner_node_size_in_units(size: usize, height: u8) -> u32 {
+    units_needed(CHILDREN + size * words_of_child(height))
 }
 
 /// Writes the header and children of a new inner node to `block`.
 pub fn store(branch: &Branch, height: u8, version: Version, block: &[AtomicU64]) {
     debug_assert!(branch.len() <= FANOUT);
     debug_assert_eq!(branch.separators.len() + 1, branch.len(), "separators lie between children");
-    Header { version, prefix: 0, count: branch.len() as u8 }.store(block);
+    NodeHeader { version, prefix: 0, count: branch.len() as u8 }.store(block);
     let words = block[CHILDREN..].chunks_exact(words_of_child(height));
     branch.children.iter().zip(words).for_each(|(child, to)| child.store(to));
 }

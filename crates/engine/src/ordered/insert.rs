@@ -1,12 +1,12 @@
 //! Inserts keys into the tree, splitting leaves that are full.
 
-use super::Records;
+use super::KeySource;
 use super::branch::Branch;
-use super::bytes::common;
-use super::entries::{Entries, MANY_TIES};
+use super::bytes::common_prefix_len;
+use super::entries::{LeafEntries, MANY_TIES};
 use super::head::Target;
 use super::inner::Child;
-use super::leaf::{Leaf, Place};
+use super::leaf::{Leaf, LeafPosition};
 use super::writer::Writer;
 use crate::ids::Location;
 
@@ -15,32 +15,32 @@ impl Writer {
     ///
     /// # Errors
     /// Fails if a record cannot be read, in which case the tree is unchanged.
-    pub fn insert<R: Records>(
+    pub fn insert<R: KeySource>(
         &mut self,
         key: &[u8],
         target: Target,
         records: &R,
     ) -> Result<Option<Location>, R::Error> {
         let Some(old) = self.descend(key) else {
-            self.root.top = Some(self.store_leaf(&Entries::single(key, target)));
+            self.root.top = Some(self.store_leaf(&LeafEntries::single(key, target)));
             return Ok(None);
         };
         let leaf = Leaf::load(self.arena.memory(), old);
         match leaf.locate(key, records)? {
-            Place::Entry(at) => {
+            LeafPosition::Entry(at) => {
                 let before = leaf.location(at);
                 let changed = self.splice(old, at, 1, Some((key, target)));
-                self.lift(changed);
+                self.replace_path_child(changed);
                 Ok(Some(before))
             }
-            Place::Gap { at, ties } if !leaf.is_full() && !is_crowded(ties) => {
+            LeafPosition::Gap { at, ties } if !leaf.is_full() && !is_crowded(ties) => {
                 let changed = self.splice(old, at, 0, Some((key, target)));
-                self.lift(changed);
+                self.replace_path_child(changed);
                 Ok(None)
             }
             place => {
                 let new = self.rebuild(old, place, (key, target), records)?;
-                self.spread(new);
+                self.propagate_split(new);
                 Ok(None)
             }
         }
@@ -51,26 +51,26 @@ impl Writer {
     pub fn replace_record(&mut self, key: &[u8], old: Location, new: Target) -> bool {
         let Some((child, at)) = self.descend_to_record(key, old) else { return false };
         let changed = self.splice(child, at, 1, Some((key, new)));
-        self.lift(changed);
+        self.replace_path_child(changed);
         true
     }
 
     /// Inserts a key that requires splitting its leaf or changing the leaf's prefix. Returns the
     /// leaves that replace `old`.
     #[cold]
-    fn rebuild<R: Records>(
+    fn rebuild<R: KeySource>(
         &mut self,
         old: Child,
-        place: Place,
+        place: LeafPosition,
         (key, target): (&[u8], Target),
         records: &R,
     ) -> Result<Branch, R::Error> {
-        let mut all = Entries::of(Leaf::load(self.arena.memory(), old));
+        let mut all = LeafEntries::of(Leaf::load(self.arena.memory(), old));
         let (at, ties) = match place {
-            Place::Gap { at, ties } => (at, ties),
-            Place::Entry(_) => unreachable!("an existing key needs no room"),
-            Place::Before | Place::After => {
-                return Ok(self.add_outside(old, all, place, (key, target)));
+            LeafPosition::Gap { at, ties } => (at, ties),
+            LeafPosition::Entry(_) => unreachable!("an existing key needs no room"),
+            LeafPosition::Before | LeafPosition::After => {
+                return Ok(self.insert_outside_prefix(old, all, place, (key, target)));
             }
         };
         all.insert(at, key, target);
@@ -80,25 +80,25 @@ impl Writer {
         {
             // Start a new leaf instead of splitting in the middle, so that sequential inserts
             // produce full leaves.
-            let new = self.store_leaf(&Entries::single(key, target));
+            let new = self.store_leaf(&LeafEntries::single(key, target));
             return Ok(pair(place_children(at == 0, new, old), &separator));
         }
         let mut cuts: Vec<usize> = Vec::new();
         if is_crowded(ties) {
-            let group = all.group(at);
+            let group = all.tied_range(at);
             cuts.extend([group.start, group.end].iter().filter(|cut| (1..all.len()).contains(cut)));
         }
         if cuts.is_empty() && all.len() > all.capacity() {
-            cuts.push(all.readable_middle(records)?);
+            cuts.push(all.readable_split_point(records)?);
         }
-        self.divide(old, all, &cuts, records)
+        self.split_leaf_at(old, all, &cuts, records)
     }
 
     /// Splits a leaf at the indexes in `cuts` and returns the resulting leaves.
-    fn divide<R: Records>(
+    fn split_leaf_at<R: KeySource>(
         &mut self,
         old: Child,
-        mut all: Entries,
+        mut all: LeafEntries,
         cuts: &[usize],
         records: &R,
     ) -> Result<Branch, R::Error> {
@@ -106,10 +106,10 @@ impl Writer {
         for cut in cuts.iter().rev() {
             let separator = all.separator(*cut, records)?;
             let mut part = all.split_off(*cut);
-            part.refine(records);
+            part.extend_prefix(records);
             parts.push((separator, part));
         }
-        all.refine(records);
+        all.extend_prefix(records);
         self.discard_leaf(old);
         let mut new = Branch::of(self.store_leaf(&all));
         for (separator, part) in parts.iter().rev() {
@@ -122,19 +122,19 @@ impl Writer {
     /// Inserts a key that does not start with its leaf's prefix, without reading the log. The key
     /// gets a new leaf if the old one is full, or if shortening the prefix would make many tags
     /// collide.
-    fn add_outside(
+    fn insert_outside_prefix(
         &mut self,
         old: Child,
-        all: Entries,
-        place: Place,
+        all: LeafEntries,
+        place: LeafPosition,
         (key, target): (&[u8], Target),
     ) -> Branch {
-        let is_first = place == Place::Before;
-        let shared = common(&all.prefix, key);
+        let is_first = place == LeafPosition::Before;
+        let shared = common_prefix_len(&all.prefix, key);
         let mut separator = all.prefix[..=shared].to_vec();
         let mut shorter = all;
-        shorter.shorten(shared);
-        if shorter.len() < shorter.capacity() && !shorter.has_many_ties() {
+        shorter.shorten_prefix(shared);
+        if shorter.len() < shorter.capacity() && !shorter.has_many_equal_tags() {
             let at = if is_first { 0 } else { shorter.len() };
             shorter.insert(at, key, target);
             self.discard_leaf(old);
@@ -145,7 +145,7 @@ impl Writer {
             // incrementing it yields a valid separator.
             separator[shared] += 1;
         }
-        let new = self.store_leaf(&Entries::single(key, target));
+        let new = self.store_leaf(&LeafEntries::single(key, target));
         pair(place_children(is_first, new, old), &separator)
     }
 }

@@ -19,13 +19,13 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
-use super::Records;
-use super::bytes::{compare_prefix, load, word, words};
-use super::cursor::Cut;
-use super::head::{Content, HEAD_WORDS, Head};
-use super::header::{Header, WITH_HEADS};
+use super::KeySource;
+use super::bytes::{compare_prefix, key_word, load, words};
+use super::cursor::SeekPosition;
+use super::head::{EntryHead, HEAD_WORDS, RecordContent};
+use super::header::{NodeHeader, WITH_HEADS};
 use super::inner::Child;
-use super::memory::{Memory, count_less, prefetch, touch, units};
+use super::memory::{Memory, count_less, load_into_cpu_cache, prefetch, units_needed};
 use super::sync::AtomicU64;
 use super::sync::Ordering::{Acquire, Relaxed, Release};
 use crate::ids::Location;
@@ -37,7 +37,7 @@ pub const CAPACITY: usize = if cfg!(loom) { 4 } else { 64 };
 pub const CAPACITY_WITH_HEADS: usize = CAPACITY / 2;
 /// Maximum length of a leaf's prefix in bytes. Keys with a longer common prefix can end up with
 /// equal tags.
-pub const LONGEST_PREFIX: usize = u8::MAX as usize;
+pub const MAX_PREFIX_LEN: usize = u8::MAX as usize;
 /// The typical length of a leaf's prefix in words, used to estimate how much to prefetch.
 const USUAL_PREFIX: usize = 2;
 /// Number of key bytes stored in an entry's tag.
@@ -45,8 +45,8 @@ pub const TAG_BYTES: usize = (u64::BITS - Location::BITS) as usize / 8;
 
 /// Returns the three bytes of `key` starting at offset `at`, in the upper bits of a word.
 #[inline]
-pub fn tag(key: &[u8], at: usize) -> u64 {
-    word(key, at) >> Location::BITS << Location::BITS
+pub fn key_tag_at(key: &[u8], at: usize) -> u64 {
+    key_word(key, at) >> Location::BITS << Location::BITS
 }
 
 /// Extracts the tag from an entry, leaving it in the upper bits of the word.
@@ -62,7 +62,7 @@ pub fn location_of(entry: u64) -> Location {
 
 /// The result of searching a leaf for a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum LeafPosition {
     /// The key was found at this index.
     Entry(usize),
     /// The key is absent and would be inserted at index `at`. `ties` is the number of entries that
@@ -79,7 +79,7 @@ pub struct Leaf<'a> {
     prefix_length: usize,
     prefix: &'a [AtomicU64],
     entries: &'a [AtomicU64],
-    /// One encoded `Head` per entry, or empty if the leaf stores no heads.
+    /// One encoded `EntryHead` per entry, or empty if the leaf stores no heads.
     heads: &'a [[AtomicU64; HEAD_WORDS]],
 }
 
@@ -88,8 +88,8 @@ impl<'a> Leaf<'a> {
     pub fn load(memory: Memory<'a>, leaf: Child) -> Leaf<'a> {
         let block = memory.words(leaf.block);
         let count = leaf.entries as usize;
-        touch(&block[..1 + count]);
-        let header = Header::load(block);
+        load_into_cpu_cache(&block[..1 + count]);
+        let header = NodeHeader::load(block);
         let prefix_length = header.prefix.into();
         let (prefix, entries) = block[1..].split_at(words(prefix_length));
         let (entries, rest) = entries.split_at(count);
@@ -147,12 +147,12 @@ impl<'a> Leaf<'a> {
     }
 
     #[inline]
-    pub fn head(&self, at: usize) -> Head {
-        self.heads.get(at).map_or(Head::UNKNOWN, Head::load)
+    pub fn head(&self, at: usize) -> EntryHead {
+        self.heads.get(at).map_or(EntryHead::UNKNOWN, EntryHead::load)
     }
 
-    pub fn heads(&self) -> impl Iterator<Item = Head> + use<'a> {
-        self.heads.iter().map(Head::load)
+    pub fn heads(&self) -> impl Iterator<Item = EntryHead> + use<'a> {
+        self.heads.iter().map(EntryHead::load)
     }
 
     #[inline]
@@ -165,10 +165,10 @@ impl<'a> Leaf<'a> {
     /// # Errors
     /// Fails if a record with the same tag cannot be read.
     #[inline]
-    pub fn locate<R: Records>(&self, key: &[u8], records: &R) -> Result<Place, R::Error> {
+    pub fn locate<R: KeySource>(&self, key: &[u8], records: &R) -> Result<LeafPosition, R::Error> {
         match compare_prefix(key, self.prefix, self.prefix_length) {
-            Ordering::Less => return Ok(Place::Before),
-            Ordering::Greater => return Ok(Place::After),
+            Ordering::Less => return Ok(LeafPosition::Before),
+            Ordering::Greater => return Ok(LeafPosition::After),
             Ordering::Equal => {}
         }
         let (first, ties) = self.ties_with(key);
@@ -176,51 +176,56 @@ impl<'a> Leaf<'a> {
         let mut to = first + ties;
         while from < to {
             let middle = from + (to - from) / 2;
-            let head = self.heads.get(middle).map(Head::load);
-            let known = head.and_then(|head| head.compare(Head::new(key, Content::Plain)));
+            let head = self.heads.get(middle).map(EntryHead::load);
+            let known =
+                head.and_then(|head| head.compare(EntryHead::new(key, RecordContent::Plain)));
             match known.map_or_else(|| records.compare(self.location(middle), key), Ok) {
                 Ok(Ordering::Less) => from = middle + 1,
                 Ok(Ordering::Greater) => to = middle,
-                Ok(Ordering::Equal) => return Ok(Place::Entry(middle)),
+                Ok(Ordering::Equal) => return Ok(LeafPosition::Entry(middle)),
                 Err(error) => {
                     return self.search_all(first..first + ties, key, records).ok_or(error);
                 }
             }
         }
-        Ok(Place::Gap { at: from, ties })
+        Ok(LeafPosition::Gap { at: from, ties })
     }
 
     /// Returns the number of entries in this leaf that precede `cut`, which may be outside the
     /// leaf.
     #[inline]
-    pub fn count_before<R: Records>(&self, cut: Cut<'_>, records: &R) -> Result<usize, R::Error> {
+    pub fn count_before<R: KeySource>(
+        &self,
+        cut: SeekPosition<'_>,
+        records: &R,
+    ) -> Result<usize, R::Error> {
         let (key, is_behind) = match cut {
-            Cut::Start => return Ok(0),
-            Cut::Before(key) => (key, false),
-            Cut::Behind(key) => (key, true),
-            Cut::End => return Ok(self.len()),
+            SeekPosition::Start => return Ok(0),
+            SeekPosition::Before(key) => (key, false),
+            SeekPosition::Behind(key) => (key, true),
+            SeekPosition::End => return Ok(self.len()),
         };
         Ok(match self.locate(key, records)? {
-            Place::Entry(at) => at + usize::from(is_behind),
-            Place::Gap { at, .. } => at,
-            Place::Before => 0,
-            Place::After => self.len(),
+            LeafPosition::Entry(at) => at + usize::from(is_behind),
+            LeafPosition::Gap { at, .. } => at,
+            LeafPosition::Before => 0,
+            LeafPosition::After => self.len(),
         })
     }
 
     /// Searches linearly for `key`, skipping unreadable records. This is the fallback when binary
     /// search hits a read error.
     #[cold]
-    fn search_all<R: Records>(
+    fn search_all<R: KeySource>(
         &self,
         mut places: Range<usize>,
         key: &[u8],
         records: &R,
-    ) -> Option<Place> {
+    ) -> Option<LeafPosition> {
         let is_it = |at: &usize| {
             records.compare(self.location(*at), key).is_ok_and(|ordering| ordering.is_eq())
         };
-        places.find(is_it).map(Place::Entry)
+        places.find(is_it).map(LeafPosition::Entry)
     }
 
     /// Returns the range of entries that may match `key`, judging only by the key bytes held in
@@ -237,7 +242,7 @@ impl<'a> Leaf<'a> {
     /// Returns the start index and length of the run of entries whose tags and heads match `key`.
     #[inline]
     fn ties_with(&self, key: &[u8]) -> (usize, usize) {
-        let tag = tag(key, self.prefix_length);
+        let tag = key_tag_at(key, self.prefix_length);
         if !self.has_heads() {
             return self.with_tag(tag);
         }
@@ -246,18 +251,19 @@ impl<'a> Leaf<'a> {
         let ties = tag
             .checked_add(1 << Location::BITS)
             .map_or(self.len() - first, |next| count_less(&self.entries[first..], next));
-        let wanted = Head::new(key, Content::Plain);
+        let wanted = EntryHead::new(key, RecordContent::Plain);
         let mut from = first;
         let mut to = first + ties;
         while from < to {
             let middle = from.midpoint(to);
-            match self.head(middle).compare_start(wanted) {
+            match self.head(middle).compare_key_prefix(wanted) {
                 Some(Ordering::Less) => from = middle + 1,
                 Some(_) => to = middle,
                 None => break,
             }
         }
-        let is_tie = |at: &usize| self.head(*at).compare_start(wanted) != Some(Ordering::Greater);
+        let is_tie =
+            |at: &usize| self.head(*at).compare_key_prefix(wanted) != Some(Ordering::Greater);
         (from, (from..first + ties).take_while(is_tie).count())
     }
 
@@ -272,8 +278,8 @@ impl<'a> Leaf<'a> {
     /// Returns whether the tags prove that `key` falls strictly between the leaf's first and last
     /// keys.
     #[inline]
-    pub fn surrounds(&self, key: &[u8]) -> bool {
-        let wanted = tag(key, self.prefix_length);
+    pub fn is_key_strictly_inside(&self, key: &[u8]) -> bool {
+        let wanted = key_tag_at(key, self.prefix_length);
         let [first, .., last] = self.entries else { return false };
         (tag_of(first.load(Relaxed)) < wanted && wanted < tag_of(last.load(Relaxed)))
             && compare_prefix(key, self.prefix, self.prefix_length).is_eq()
@@ -286,25 +292,25 @@ impl<'a> Leaf<'a> {
 
     /// Updates an entry's location in place. The change is visible in every version of the tree
     /// that shares this leaf.
-    pub fn move_to(&self, at: usize, location: Location) {
+    pub fn set_location(&self, at: usize, location: Location) {
         self.entries[at].store(tag_of(self.entry(at)) | location.bits(), Release);
     }
 }
 
 /// Returns the size, in allocation units, of a leaf with the given header.
 #[inline]
-pub fn leaf_units(header: Header) -> u32 {
+pub fn leaf_size_in_units(header: NodeHeader) -> u32 {
     let width = if has_heads(header) { 1 + HEAD_WORDS } else { 1 };
-    units(entries_start(header) + width * usize::from(header.count & !WITH_HEADS))
+    units_needed(entries_start(header) + width * usize::from(header.count & !WITH_HEADS))
 }
 
 #[inline]
-pub fn has_heads(header: Header) -> bool {
+pub fn has_heads(header: NodeHeader) -> bool {
     header.count & WITH_HEADS != 0
 }
 
 /// Returns the offset of the first entry within a leaf, in words.
 #[inline]
-pub fn entries_start(header: Header) -> usize {
+pub fn entries_start(header: NodeHeader) -> usize {
     1 + words(header.prefix.into())
 }

@@ -5,12 +5,12 @@
 //! reading any records.
 
 use super::branch::{Branch, Keys};
-use super::bytes::common;
-use super::entries::Entries;
-use super::head::Head;
+use super::bytes::common_prefix_len;
+use super::entries::LeafEntries;
+use super::head::EntryHead;
 use super::inner::{Child, FANOUT};
-use super::leaf::{CAPACITY, LONGEST_PREFIX, location_of, tag, tag_of};
-use super::view::View;
+use super::leaf::{CAPACITY, MAX_PREFIX_LEN, key_tag_at, location_of, tag_of};
+use super::view::TreeView;
 use super::{Batch, Cursor, Location, Tree};
 
 /// An owned copy of a leaf, in the form that checkpoints store.
@@ -24,8 +24,8 @@ pub struct StoredLeaf {
     /// The packed entries. Each holds the 24 key bits that follow the prefix, and a 40-bit record
     /// location.
     pub entries: Vec<u64>,
-    /// One `Head` per entry, or empty if the leaf stores no heads.
-    pub heads: Vec<Head>,
+    /// One `EntryHead` per entry, or empty if the leaf stores no heads.
+    pub heads: Vec<EntryHead>,
 }
 
 impl StoredLeaf {
@@ -43,7 +43,7 @@ impl StoredLeaf {
 /// An iterator over the leaves of one version of the tree, in key order.
 pub struct Leaves<'a>(Option<Cursor<'a>>);
 
-impl<'a> View<'a> {
+impl<'a> TreeView<'a> {
     pub fn leaves(&self) -> Leaves<'a> {
         self.leaves_from(0)
     }
@@ -62,8 +62,8 @@ impl Iterator for Leaves<'_> {
         let cursor = self.0.as_mut()?;
         let separator = cursor.separator();
         let leaf = cursor.leaf()?;
-        let Entries { prefix, words: entries, heads } = Entries::of(leaf);
-        if !cursor.turn(1) {
+        let LeafEntries { prefix, words: entries, heads } = LeafEntries::of(leaf);
+        if !cursor.step_leaf(1) {
             self.0 = None;
         }
         Some(StoredLeaf { separator, prefix, entries, heads })
@@ -79,7 +79,7 @@ struct Level {
 
 /// Bulk-loads an empty tree in key order. The keys become visible to readers when `finish` is
 /// called.
-pub struct Loader<'t> {
+pub struct BulkLoader<'t> {
     /// The batch being built, or `None` once loading has finished.
     batch: Option<Batch<'t>>,
     levels: Vec<Level>,
@@ -95,15 +95,15 @@ impl Tree {
     ///
     /// # Panics
     /// Panics if the tree is not empty.
-    pub fn load(&self) -> Loader<'_> {
+    pub fn load(&self) -> BulkLoader<'_> {
         let batch = self.batch();
         assert!(batch.view().is_empty(), "only an empty tree is loaded");
         let (levels, keys, locations, last) = Default::default();
-        Loader { batch: Some(batch), levels, keys, locations, last }
+        BulkLoader { batch: Some(batch), levels, keys, locations, last }
     }
 }
 
-impl Loader<'_> {
+impl BulkLoader<'_> {
     /// Appends a key, which must be greater than all keys added so far.
     pub fn push(&mut self, key: &[u8], location: Location) {
         if self.locations.len() == CAPACITY {
@@ -117,7 +117,7 @@ impl Loader<'_> {
     pub fn push_leaf(&mut self, leaf: StoredLeaf) {
         let StoredLeaf { separator, prefix, entries: words, heads } = leaf;
         let Some(batch) = &mut self.batch else { return };
-        let child = batch.writer.store_leaf(&Entries { prefix, words, heads });
+        let child = batch.writer.store_leaf(&LeafEntries { prefix, words, heads });
         self.push_child(0, &separator, child);
     }
 
@@ -147,10 +147,11 @@ impl Loader<'_> {
         let keys = std::mem::take(&mut self.keys);
         let locations = std::mem::take(&mut self.locations);
         let first = keys.get(0);
-        let separator = first[..first.len().min(common(&self.last, first) + 1)].to_vec();
-        let shared = common(first, keys.get(last)).min(LONGEST_PREFIX);
+        let separator = first[..first.len().min(common_prefix_len(&self.last, first) + 1)].to_vec();
+        let shared = common_prefix_len(first, keys.get(last)).min(MAX_PREFIX_LEN);
         let entries = keys.iter().zip(locations);
-        let entries = entries.map(|(key, location)| tag(key, shared) | location.bits()).collect();
+        let entries =
+            entries.map(|(key, location)| key_tag_at(key, shared) | location.bits()).collect();
         self.last = keys.get(last).to_vec();
         self.push_leaf(StoredLeaf {
             separator,
@@ -181,12 +182,12 @@ impl Loader<'_> {
     }
 }
 
-impl Drop for Loader<'_> {
+impl Drop for BulkLoader<'_> {
     fn drop(&mut self) {
         let Some(batch) = &mut self.batch else { return };
         for (height, level) in self.levels.iter().enumerate() {
             for child in &level.branch.children {
-                batch.writer.free_own(*child, height as u8);
+                batch.writer.free_unpublished(*child, height as u8);
             }
         }
     }

@@ -53,7 +53,7 @@ fn explore(keys: &'static [u8], write: fn(&Tree), read: fn(&Tree)) {
 }
 
 #[test]
-fn a_batch_is_seen_as_a_whole() {
+fn a_batch_becomes_visible_atomically() {
     explore(
         &[1, 2, 3],
         |tree| {

@@ -17,7 +17,7 @@
 use std::hint::select_unpredictable;
 use std::sync::Arc;
 
-use super::pages::{PAGE, Pages};
+use super::pages::{PAGE_UNITS, PageAllocator};
 use super::sync::{AtomicU64, Ordering::Relaxed};
 use crate::cpu_cache::prefetch_line;
 use crate::reclaim::{Guard, Published, pin};
@@ -30,26 +30,26 @@ const RECENT: usize = 128;
 /// Number of 64-bit words in a cache line.
 const LINE: usize = 8;
 /// Size of the largest chunk in allocation units (512 KiB).
-pub const CHUNK: u32 = 1 << 14;
+pub const MAX_CHUNK_UNITS: u32 = 1 << 14;
 /// Size of the first chunk in allocation units (32 KiB). Each subsequent chunk doubles in size, up
-/// to [`CHUNK`].
-const FIRST_CHUNK: u32 = if cfg!(loom) { PAGE / 4 } else { CHUNK >> DOUBLINGS };
+/// to [`MAX_CHUNK_UNITS`].
+const FIRST_CHUNK: u32 = if cfg!(loom) { PAGE_UNITS / 4 } else { MAX_CHUNK_UNITS >> DOUBLINGS };
 const DOUBLINGS: usize = 4;
 /// Maximum number of chunks per pool that are drained at a time. The limit exists because the free
 /// space in a draining chunk cannot be allocated.
-const MOST_DRAINED: usize = 256;
+const MAX_DRAINING_CHUNKS: usize = 256;
 
 /// Maximum number of chunks that 32-bit block addresses allow, which limits a tree to 128 GiB.
-pub const MAX_CHUNKS: usize = (u32::MAX / CHUNK) as usize;
+pub const MAX_CHUNKS: usize = (u32::MAX / MAX_CHUNK_UNITS) as usize;
 
 /// The address of a node in the arena: the index of its first allocation unit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Block(u32);
+pub struct BlockAddress(u32);
 
-impl Block {
+impl BlockAddress {
     #[inline]
-    pub fn from_bits(bits: u32) -> Block {
-        Block(bits)
+    pub fn from_bits(bits: u32) -> BlockAddress {
+        BlockAddress(bits)
     }
 
     #[inline]
@@ -81,19 +81,19 @@ impl<'a> Memory<'a> {
     /// Returns the words from the start of `block` to the end of its chunk, so the slice may extend
     /// past the block.
     #[inline]
-    pub fn words(self, block: Block) -> &'a [AtomicU64] {
-        &self.0[(block.0 / CHUNK) as usize][(block.0 % CHUNK) as usize * UNIT..]
+    pub fn words(self, block: BlockAddress) -> &'a [AtomicU64] {
+        &self.0[(block.0 / MAX_CHUNK_UNITS) as usize][(block.0 % MAX_CHUNK_UNITS) as usize * UNIT..]
     }
 }
 
 /// Loads `words` into the CPU cache, fetching all cache lines in parallel.
 #[inline]
-pub fn touch(words: &[AtomicU64]) {
+pub fn load_into_cpu_cache(words: &[AtomicU64]) {
     // The compiler does not optimize away atomic loads, even when their result is unused.
     words.iter().step_by(LINE).for_each(|word| _ = word.load(Relaxed));
 }
 
-/// Prefetches `words` into the CPU cache. Unlike [`touch`], this does not stall subsequent
+/// Prefetches `words` into the CPU cache. Unlike [`load_into_cpu_cache`], this does not stall subsequent
 /// instructions.
 #[inline]
 pub fn prefetch(words: &[AtomicU64]) {
@@ -131,14 +131,14 @@ pub fn copy(from: &[AtomicU64], to: &[AtomicU64]) {
 
 /// Returns the number of allocation units needed to hold `words` words.
 #[inline]
-pub fn units(words: usize) -> u32 {
+pub fn units_needed(words: usize) -> u32 {
     words.div_ceil(UNIT) as u32
 }
 
 /// The kind of node that a chunk holds. Every lookup visits inner nodes, so packing them into a few
 /// memory pages avoids TLB misses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Use {
+pub enum PoolKind {
     Inner,
     Leaves,
 }
@@ -146,7 +146,7 @@ pub enum Use {
 /// The allocator for tree nodes, used only by the writer.
 pub struct Arena {
     chunks: Vec<Chunk>,
-    owners: Vec<Owner>,
+    owners: Vec<ChunkInfo>,
     /// Number of chunks currently allocated.
     in_use: usize,
     /// Number of chunks that defragmentation is currently emptying.
@@ -159,8 +159,8 @@ pub struct Arena {
 
 /// The allocator's bookkeeping for one chunk.
 #[derive(Clone, Copy)]
-struct Owner {
-    pool: Use,
+struct ChunkInfo {
+    pool: PoolKind,
     /// Number of allocation units in use in the chunk.
     used: u32,
     /// Whether defragmentation is emptying the chunk, which excludes it from new allocations.
@@ -169,20 +169,20 @@ struct Owner {
 
 /// The allocator state for one kind of node, either leaves or inner nodes.
 struct Pool {
-    pages: Pages,
+    pages: PageAllocator,
     /// Number of chunks in the pool.
     chunks: usize,
     /// Recently freed blocks, indexed by size. They are reused first because they need no search
     /// and are likely still in the CPU cache.
-    recent: Vec<Vec<Block>>,
+    recent: Vec<Vec<BlockAddress>>,
     /// The index of an empty chunk that is kept for reuse instead of being released.
     spare: Option<usize>,
 }
 
 impl Pool {
     fn new() -> Pool {
-        let recent = vec![Vec::new(); PAGE as usize + 1];
-        Pool { pages: Pages::default(), chunks: 0, recent, spare: None }
+        let recent = vec![Vec::new(); PAGE_UNITS as usize + 1];
+        Pool { pages: PageAllocator::default(), chunks: 0, recent, spare: None }
     }
 }
 
@@ -218,7 +218,7 @@ impl Arena {
 
     /// Returns the numbers of used and free allocation units. Blocks cached for reuse count as
     /// used.
-    pub fn units(&self) -> (u64, u64) {
+    pub fn used_and_free_units(&self) -> (u64, u64) {
         let used: u64 = self.owners.iter().map(|owner| u64::from(owner.used)).sum();
         let all: u64 = (0..self.chunks.len()).map(|chunk| u64::from(self.size(chunk))).sum();
         (used, all - used)
@@ -239,32 +239,32 @@ impl Arena {
 
     /// Allocates a block of the given number of units. Its initial contents are unspecified.
     #[inline]
-    pub fn take(&mut self, pool: Use, units: u32) -> Block {
+    pub fn take(&mut self, pool: PoolKind, units: u32) -> BlockAddress {
         let recent = self.pools[pool as usize].recent.get_mut(units as usize);
-        recent.and_then(Vec::pop).unwrap_or_else(|| self.find(pool, units))
+        recent.and_then(Vec::pop).unwrap_or_else(|| self.allocate_uncached(pool, units))
     }
 
-    fn find(&mut self, pool: Use, units: u32) -> Block {
-        if units > PAGE {
-            let owner = Owner { pool, used: units, is_drained: false };
+    fn allocate_uncached(&mut self, pool: PoolKind, units: u32) -> BlockAddress {
+        if units > PAGE_UNITS {
+            let owner = ChunkInfo { pool, used: units, is_drained: false };
             let chunk = self.add_chunk(owner, units);
-            return Block(chunk as u32 * CHUNK);
+            return BlockAddress(chunk as u32 * MAX_CHUNK_UNITS);
         }
         loop {
             let Pool { pages, chunks, .. } = &mut self.pools[pool as usize];
             if let Some(first) = pages.take(units) {
-                self.owners[(first / CHUNK) as usize].used += units;
-                return Block(first);
+                self.owners[(first / MAX_CHUNK_UNITS) as usize].used += units;
+                return BlockAddress(first);
             }
             let size = FIRST_CHUNK << (*chunks).min(DOUBLINGS);
             *chunks += 1;
-            let chunk = self.add_chunk(Owner { pool, used: 0, is_drained: false }, size);
-            self.pools[pool as usize].pages.give(chunk as u32 * CHUNK, size);
+            let chunk = self.add_chunk(ChunkInfo { pool, used: 0, is_drained: false }, size);
+            self.pools[pool as usize].pages.mark_free(chunk as u32 * MAX_CHUNK_UNITS, size);
         }
     }
 
     /// Allocates a new block and copies `block` into it.
-    pub fn duplicate(&mut self, pool: Use, block: Block, units: u32) -> Block {
+    pub fn duplicate(&mut self, pool: PoolKind, block: BlockAddress, units: u32) -> BlockAddress {
         let new = self.take(pool, units);
         let length = units as usize * UNIT;
         let memory = self.memory();
@@ -274,25 +274,25 @@ impl Arena {
 
     /// Frees a block. The caller must ensure that no reader can still access it.
     #[inline]
-    pub fn free(&mut self, block: Block, units: u32) {
-        let Owner { pool, is_drained, .. } = self.owners[(block.0 / CHUNK) as usize];
+    pub fn free(&mut self, block: BlockAddress, units: u32) {
+        let ChunkInfo { pool, is_drained, .. } = self.owners[(block.0 / MAX_CHUNK_UNITS) as usize];
         match self.pools[pool as usize].recent.get_mut(units as usize) {
             Some(recent) if recent.len() < RECENT && !is_drained => recent.push(block),
-            _ => self.give(block, units),
+            _ => self.return_to_pages(block, units),
         }
     }
 
     /// Empties the per-size caches of freed blocks. Otherwise a few cached blocks could prevent
     /// many chunks from being released.
-    pub fn release_recent(&mut self) {
+    pub fn flush_free_caches(&mut self) {
         for pool in 0..self.pools.len() {
-            for units in 0..=PAGE {
+            for units in 0..=PAGE_UNITS {
                 while let Some(block) = self.pools[pool].recent[units as usize].pop() {
-                    self.give(block, units);
+                    self.return_to_pages(block, units);
                 }
             }
         }
-        self.publish_removed();
+        self.publish_chunk_removals();
     }
 
     /// Returns whether defragmentation is currently emptying any chunks.
@@ -302,8 +302,8 @@ impl Arena {
 
     /// Returns whether `block` is in a chunk that defragmentation is emptying.
     #[inline]
-    pub fn is_drained(&self, block: Block) -> bool {
-        self.owners[(block.0 / CHUNK) as usize].is_drained
+    pub fn is_in_draining_chunk(&self, block: BlockAddress) -> bool {
+        self.owners[(block.0 / MAX_CHUNK_UNITS) as usize].is_drained
     }
 
     /// Marks the most sparsely used chunks for draining, as many as the remaining chunks can
@@ -312,18 +312,18 @@ impl Arena {
     /// No new blocks are allocated from a draining chunk, and it is released once all of its blocks
     /// are free. The chunk that contains `kept` is never selected. Must not be called while a
     /// previous drain is in progress.
-    pub fn drain(&mut self, kept: Option<Block>) {
+    pub fn drain_sparse_chunks(&mut self, kept: Option<BlockAddress>) {
         debug_assert!(!self.is_draining());
         // Empty the caches of freed blocks first, because they may point into the chunks about to
         // be drained.
-        self.release_recent();
-        let kept = kept.map(|block| (block.0 / CHUNK) as usize);
-        for pool in [Use::Inner, Use::Leaves] {
+        self.flush_free_caches();
+        let kept = kept.map(|block| (block.0 / MAX_CHUNK_UNITS) as usize);
+        for pool in [PoolKind::Inner, PoolKind::Leaves] {
             self.drain_pool(pool, kept);
         }
     }
 
-    fn drain_pool(&mut self, pool: Use, kept: Option<usize>) {
+    fn drain_pool(&mut self, pool: PoolKind, kept: Option<usize>) {
         let mut room = 0;
         let mut sparse = Vec::new();
         for (chunk, owner) in self.owners.iter().enumerate() {
@@ -338,7 +338,7 @@ impl Arena {
         }
         sparse.sort_unstable();
         let mut moved = 0;
-        for (_, chunk) in sparse.into_iter().take(MOST_DRAINED) {
+        for (_, chunk) in sparse.into_iter().take(MAX_DRAINING_CHUNKS) {
             let size = self.size(chunk);
             let used = self.owners[chunk].used;
             room -= u64::from(size - used);
@@ -351,18 +351,18 @@ impl Arena {
             self.owners[chunk].is_drained = true;
             self.draining += 1;
             let pool = &mut self.pools[pool as usize];
-            pool.pages.withdraw(chunk as u32 * CHUNK, size);
+            pool.pages.mark_unavailable(chunk as u32 * MAX_CHUNK_UNITS, size);
             pool.spare = pool.spare.filter(|spare| *spare != chunk);
         }
     }
 
-    fn give(&mut self, block: Block, units: u32) {
-        let chunk = (block.0 / CHUNK) as usize;
+    fn return_to_pages(&mut self, block: BlockAddress, units: u32) {
+        let chunk = (block.0 / MAX_CHUNK_UNITS) as usize;
         self.owners[chunk].used -= units;
-        if units > PAGE {
+        if units > PAGE_UNITS {
             return self.remove_chunk(chunk);
         }
-        let Owner { pool, used, is_drained } = self.owners[chunk];
+        let ChunkInfo { pool, used, is_drained } = self.owners[chunk];
         let pool = &mut self.pools[pool as usize];
         if is_drained {
             if used == 0 {
@@ -372,14 +372,14 @@ impl Arena {
             }
             return;
         }
-        pool.pages.give(block.0, units);
+        pool.pages.mark_free(block.0, units);
         if used > 0 {
             return;
         }
         match pool.spare {
             Some(spare) if spare != chunk && self.owners[spare].used == 0 => {
                 let size = self.chunks[chunk].len() / UNIT;
-                pool.pages.withdraw(chunk as u32 * CHUNK, size as u32);
+                pool.pages.mark_unavailable(chunk as u32 * MAX_CHUNK_UNITS, size as u32);
                 pool.chunks -= 1;
                 self.remove_chunk(chunk);
             }
@@ -387,7 +387,7 @@ impl Arena {
         }
     }
 
-    fn add_chunk(&mut self, owner: Owner, units: u32) -> usize {
+    fn add_chunk(&mut self, owner: ChunkInfo, units: u32) -> usize {
         let words = units as usize * UNIT;
         let chunk: Chunk = (0..words).map(|_| AtomicU64::new(0)).collect();
         let unused = self.chunks.iter().position(|chunk| chunk.is_empty());
@@ -414,7 +414,7 @@ impl Arena {
     /// Publishes a directory without the removed chunks, whose memory is freed once the current
     /// readers finish. Removals are batched because publishing copies the directory.
     #[inline]
-    pub fn publish_removed(&mut self) {
+    pub fn publish_chunk_removals(&mut self) {
         if self.has_removed {
             self.publish();
         }

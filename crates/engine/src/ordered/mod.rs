@@ -25,12 +25,12 @@
 //! | [`inner`], [`separators`], [`branch`] | inner nodes, their separator keys, and editable copies |
 //! | [`view`], [`cursor`] | lookups and iteration in one version of the tree |
 //! | [`writer`], [`insert`], [`remove`] | builds the next version |
-//! | [`way`] | remembers a search path to speed up the write that follows |
+//! | [`path_hint`] | remembers a search path to speed up the write that follows |
 //! | [`garbage`] | reclaims old versions and tracks snapshots |
-//! | [`gather`] | defragments node memory so that it can be released |
-//! | [`together`] | commits batches to several indexes atomically |
+//! | [`defragment`] | defragments node memory so that it can be released |
+//! | [`atomic_commit`] | commits batches to several indexes atomically |
 //! | [`load`] | exports and bulk-loads leaves for checkpoints |
-//! | [`room`] | tracks the remaining capacity of a tree |
+//! | [`capacity`] | tracks the remaining capacity of a tree |
 //!
 //! # Concurrency
 //! Readers take no lock: they pin the epoch, load the root, and see that version of the tree.
@@ -42,14 +42,16 @@
 //! sees it. It holds the writer mutex, because a concurrent batch could otherwise copy the leaf and
 //! lose the update.
 
+mod atomic_commit;
 mod branch;
 mod bytes;
+mod capacity;
 mod cursor;
+mod defragment;
 #[cfg(feature = "server")]
 mod elements;
 mod entries;
 mod garbage;
-mod gather;
 mod head;
 mod header;
 mod inner;
@@ -58,13 +60,11 @@ mod leaf;
 mod load;
 mod memory;
 mod pages;
+mod path_hint;
 mod remove;
-mod room;
 mod separators;
 mod sync;
-mod together;
 mod view;
-mod way;
 mod writer;
 
 #[cfg(all(test, loom))]
@@ -76,27 +76,27 @@ use std::cmp;
 use std::ops::RangeBounds;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-pub use self::cursor::{Cursor, Cut};
+use self::atomic_commit::HeldRoot;
+use self::capacity::TreeCapacity;
+#[cfg(test)]
+pub use self::capacity::{Limits, with_limits};
+pub use self::cursor::{Cursor, SeekPosition};
 use self::garbage::Snapshots;
-pub use self::head::{Content, HEAD_WORDS, Head, Target};
+pub use self::head::{EntryHead, HEAD_WORDS, RecordContent, Target};
 pub use self::header::{Version, WITH_HEADS};
 pub use self::load::StoredLeaf;
-use self::memory::{Block, Directory, Memory, Use};
-use self::room::Room;
-#[cfg(test)]
-pub use self::room::{Limits, with_limits};
+use self::memory::{BlockAddress, Directory, Memory, PoolKind};
+pub use self::path_hint::PathHint;
 use self::sync::{AtomicU64, Ordering};
-use self::together::Held;
 use self::view::Root;
-pub use self::view::{PREFETCHED, Search, View};
-pub use self::way::Way;
+pub use self::view::{LOOKUP_BATCH_SIZE, LeafLookup, TreeView};
 use self::writer::Writer;
 pub use crate::ids::Location;
 use crate::reclaim::Published;
 pub use crate::reclaim::{Guard, pin};
 
 /// Gives the tree access to the full keys, which are stored only in the log.
-pub trait Records {
+pub trait KeySource {
     type Error;
 
     /// Calls `read` with the key of the record at `location`.
@@ -118,16 +118,16 @@ pub trait Records {
 }
 
 /// An ordered index of up to 2³² - 1 keys. Once it reaches 31/32 of that capacity, writes that add
-/// keys are rejected; see [`room`].
+/// keys are rejected; see [`capacity`].
 pub struct Tree {
     /// The block address of the published root plus one, or 0 if no root has been published yet.
     root: AtomicU64,
     /// The previous root, which readers keep seeing until an atomic commit across several trees
     /// completes.
-    held: Published<Held>,
+    held: Published<HeldRoot>,
     directory: Arc<Directory>,
     snapshots: Arc<Snapshots>,
-    room: Room,
+    room: TreeCapacity,
     writer: Mutex<Writer>,
 }
 
@@ -150,7 +150,7 @@ impl Tree {
         let snapshots = writer.garbage.snapshots();
         let root = AtomicU64::new(0);
         let held = Published::empty();
-        let room = Room::new();
+        let room = TreeCapacity::new();
         let writer = Mutex::new(writer);
         Tree { root, held, directory, snapshots, room, writer }
     }
@@ -158,18 +158,18 @@ impl Tree {
     /// Returns a view of the current version. The view is valid for the lifetime of `guard`, which
     /// should be held only briefly.
     #[inline]
-    pub fn view<'g>(&'g self, guard: &'g Guard) -> View<'g> {
+    pub fn view<'g>(&'g self, guard: &'g Guard) -> TreeView<'g> {
         // Load the root first. The chunk directory and `held` are published before the root, so the
         // loads below see values that are at least as recent.
         let root = self.root.load(Ordering::Acquire);
-        let held = self.held.load(guard).and_then(Held::root);
+        let held = self.held.load(guard).and_then(HeldRoot::root);
         let memory = Memory::load(&self.directory, guard);
         let root = match (held, root.checked_sub(1)) {
             (Some(before), _) => before,
-            (None, Some(block)) => Root::load(memory, Block::from_bits(block as u32)),
+            (None, Some(block)) => Root::load(memory, BlockAddress::from_bits(block as u32)),
             (None, None) => Root::EMPTY,
         };
-        View { memory, root }
+        TreeView { memory, root }
     }
 
     /// Takes a snapshot of the current version. The snapshot delays reclamation only for the nodes
@@ -180,20 +180,20 @@ impl Tree {
 
     /// Retains the current version like [`snapshot`](Tree::snapshot), but without borrowing the
     /// tree. The caller must pass the result to [`release`](Tree::release).
-    pub fn keep(&self) -> KeptVersion {
+    pub fn keep(&self) -> RetainedVersion {
         let guard = pin();
         let root = self.view(&guard).root;
-        KeptVersion { root, number: self.snapshots.hold(root) }
+        RetainedVersion { root, number: self.snapshots.register(root) }
     }
 
     /// Releases a retained version so that its nodes can be freed. No reader may still be using it.
-    pub fn release(&self, kept: &KeptVersion) {
+    pub fn release(&self, kept: &RetainedVersion) {
         self.snapshots.release(kept.number);
     }
 
     /// Returns a view of a previously retained version.
-    pub fn view_of<'g>(&'g self, kept: &KeptVersion, guard: &'g Guard) -> View<'g> {
-        View { memory: Memory::load(&self.directory, guard), root: kept.root }
+    pub fn view_retained<'g>(&'g self, kept: &RetainedVersion, guard: &'g Guard) -> TreeView<'g> {
+        TreeView { memory: Memory::load(&self.directory, guard), root: kept.root }
     }
 
     /// Starts a write batch, blocking until any other batch has finished.
@@ -212,20 +212,20 @@ impl Tree {
 
     /// Returns the number of keys that new writes may still add.
     #[inline]
-    pub fn room(&self) -> u64 {
-        self.room.for_writes()
+    pub fn remaining_capacity(&self) -> u64 {
+        self.room.available_for_writes()
     }
 
     /// Returns whether the tree has exhausted its capacity, including the reserve that ordinary
     /// writes may not use. A full tree can recover without any removals once obsolete nodes are
     /// freed.
     pub fn is_full(&self) -> bool {
-        self.room.is_used_up()
+        self.room.is_exhausted()
     }
 
     /// Returns whether the tree holds the maximum number of keys.
-    pub fn has_all_keys(&self) -> bool {
-        self.room.is_maximum(self.view(&pin()).len())
+    pub fn is_at_key_limit(&self) -> bool {
+        self.room.is_at_key_limit(self.view(&pin()).len())
     }
 
     /// Returns the heap usage in bytes, including nodes awaiting reclamation. Does not take the
@@ -241,7 +241,7 @@ impl Tree {
         let writer = &mut *self.writer();
         let version = writer.root.version;
         let may_have_more = writer.garbage.collect(&mut writer.arena, version, budget);
-        writer.arena.release_recent();
+        writer.arena.flush_free_caches();
         self.room.update(writer.view().len(), writer.arena.chunks_in_use());
         may_have_more
     }
@@ -262,14 +262,14 @@ impl Batch<'_> {
     /// Supplies a search path to try first for the next change. An incorrect hint costs time but
     /// does not affect correctness.
     #[inline]
-    pub fn suggest(&mut self, way: Way) {
+    pub fn set_path_hint(&mut self, way: PathHint) {
         self.writer.suggested = way;
     }
 
     /// Prefetches the leaf that `way` leads to into the CPU cache, in preparation for a later
     /// change.
     #[inline]
-    pub fn prefetch(&self, way: Way) {
+    pub fn prefetch(&self, way: PathHint) {
         self.writer.view().prefetch(way);
     }
 
@@ -278,7 +278,7 @@ impl Batch<'_> {
     /// # Errors
     /// Fails if a record needed for a key comparison cannot be read. As with the other mutating
     /// methods, a failure leaves the batch unchanged and usable.
-    pub fn insert<R: Records>(
+    pub fn insert<R: KeySource>(
         &mut self,
         key: &[u8],
         target: impl Into<Target>,
@@ -288,7 +288,7 @@ impl Batch<'_> {
     }
 
     /// Removes `key`. Returns the location of its record.
-    pub fn remove<R: Records>(
+    pub fn remove<R: KeySource>(
         &mut self,
         key: &[u8],
         records: &R,
@@ -307,11 +307,11 @@ impl Batch<'_> {
     pub fn overwrite(&mut self, key: &[u8], old: Location, new: Target) -> bool {
         let Some(leaf) = self.view().leaf_of(key) else { return false };
         let Some(at) = leaf.find(key, old) else { return false };
-        let needs_head = leaf.has_heads() || new.content != Content::Plain;
-        if needs_head && leaf.head(at) != Head::new(key, new.content) {
+        let needs_head = leaf.has_heads() || new.content != RecordContent::Plain;
+        if needs_head && leaf.head(at) != EntryHead::new(key, new.content) {
             return self.replace_record(key, old, new);
         }
-        leaf.move_to(at, new.location);
+        leaf.set_location(at, new.location);
         true
     }
 
@@ -322,12 +322,12 @@ impl Batch<'_> {
     }
 
     /// Removes all keys in `range` in O(log n) time, and returns how many were removed.
-    pub fn remove_range<'k, R: Records>(
+    pub fn remove_range<'k, R: KeySource>(
         &mut self,
         range: impl RangeBounds<&'k [u8]>,
         records: &R,
     ) -> Result<u64, R::Error> {
-        let ranks = self.writer.view().ranks(range, records)?;
+        let ranks = self.writer.view().rank_range(range, records)?;
         let removed = ranks.end - ranks.start;
         self.writer.remove_ranks(ranks);
         Ok(removed)
@@ -346,9 +346,9 @@ impl Batch<'_> {
         let memory = writer.arena.memory();
         let changed = Some(writer.root).filter(|root| root.top != writer.published.0.top);
         let relocate = |root: Root| {
-            let leaf = View { memory, root }.leaf_of(key);
+            let leaf = TreeView { memory, root }.leaf_of(key);
             let entry = leaf.and_then(|leaf| leaf.find(key, old).map(|at| (leaf, at)));
-            entry.map(|(leaf, at)| leaf.move_to(at, new)).is_some()
+            entry.map(|(leaf, at)| leaf.set_location(at, new)).is_some()
         };
         // Update the snapshots last. They may share the leaf with the current version, whose lookup
         // would then no longer find `old`.
@@ -365,7 +365,7 @@ impl Batch<'_> {
     }
 
     /// Returns a view of the tree that includes this batch's uncommitted changes.
-    pub fn view(&self) -> View<'_> {
+    pub fn view(&self) -> TreeView<'_> {
         self.writer.view()
     }
 
@@ -384,7 +384,7 @@ impl Batch<'_> {
         if root.top == published.top {
             return false;
         }
-        let block = writer.arena.take(Use::Inner, Root::UNITS);
+        let block = writer.arena.take(PoolKind::Inner, Root::UNITS);
         root.store(writer.arena.memory().words(block));
         self.tree.root.store(u64::from(block.bits()) + 1, Ordering::Release);
         writer.published = (root, Some(block));
@@ -409,11 +409,11 @@ impl Drop for Batch<'_> {
         if root == published {
             return;
         }
-        for (node, height) in writer.garbage.revoke(root.version) {
-            writer.free_own(node, height);
+        for (node, height) in writer.garbage.cancel_retirements(root.version) {
+            writer.free_unpublished(node, height);
         }
         if let Some(top) = root.top {
-            writer.free_own(top, root.height);
+            writer.free_unpublished(top, root.height);
         }
         writer.root = published;
     }
@@ -422,19 +422,19 @@ impl Drop for Batch<'_> {
 /// A point-in-time version of the tree, which remains readable until it is dropped.
 pub struct Snapshot<'t> {
     tree: &'t Tree,
-    kept: KeptVersion,
+    kept: RetainedVersion,
 }
 
 /// A handle that keeps a version of the tree readable until it is explicitly released.
 #[derive(Debug)]
-pub struct KeptVersion {
+pub struct RetainedVersion {
     root: Root,
     number: u64,
 }
 
 impl Snapshot<'_> {
-    pub fn view<'g>(&'g self, guard: &'g Guard) -> View<'g> {
-        self.tree.view_of(&self.kept, guard)
+    pub fn view<'g>(&'g self, guard: &'g Guard) -> TreeView<'g> {
+        self.tree.view_retained(&self.kept, guard)
     }
 }
 

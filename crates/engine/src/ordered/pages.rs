@@ -16,18 +16,18 @@
 //! addresses, and the remaining memory can be returned to the operating system.
 
 /// Number of allocation units in a page. A node larger than this gets a dedicated chunk.
-pub const PAGE: u32 = u128::BITS;
+pub const PAGE_UNITS: u32 = u128::BITS;
 
 /// Tracks which allocation units of an arena are free.
 #[derive(Default)]
-pub struct Pages {
+pub struct PageAllocator {
     free: Vec<u128>,
     /// An implicit binary tree that stores the longest free run in each subtree of pages. The
     /// children of node `i` are `2 * i` and `2 * i + 1`.
     longest: Vec<u8>,
 }
 
-impl Pages {
+impl PageAllocator {
     /// Allocates `units` contiguous units and returns the index of the first, or `None` if no page
     /// has a long enough free run.
     pub fn take(&mut self, units: u32) -> Option<u32> {
@@ -43,19 +43,19 @@ impl Pages {
         let page = at - width;
         let first = starts(self.free[page], units).trailing_zeros();
         self.set(page, self.free[page] & !(run(units) << first));
-        Some(page as u32 * PAGE + first)
+        Some(page as u32 * PAGE_UNITS + first)
     }
 
     /// Marks a range of units as free. The range may be newly added memory and may span several
     /// pages.
-    pub fn give(&mut self, first: u32, units: u32) {
+    pub fn mark_free(&mut self, first: u32, units: u32) {
         let end = first + units;
         let mut first = first;
-        self.reserve(end.div_ceil(PAGE) as usize);
+        self.reserve(end.div_ceil(PAGE_UNITS) as usize);
         while first < end {
-            let page = (first / PAGE) as usize;
-            let offset = first % PAGE;
-            let here = (PAGE - offset).min(end - first);
+            let page = (first / PAGE_UNITS) as usize;
+            let offset = first % PAGE_UNITS;
+            let here = (PAGE_UNITS - offset).min(end - first);
             debug_assert_eq!(self.free[page] & (run(here) << offset), 0, "freed twice");
             self.set(page, self.free[page] | run(here) << offset);
             first += here;
@@ -63,8 +63,8 @@ impl Pages {
     }
 
     /// Excludes a range of units from allocation because its memory is going to be released.
-    pub fn withdraw(&mut self, first: u32, units: u32) {
-        for page in first / PAGE..(first + units).div_ceil(PAGE) {
+    pub fn mark_unavailable(&mut self, first: u32, units: u32) {
+        for page in first / PAGE_UNITS..(first + units).div_ceil(PAGE_UNITS) {
             self.set(page as usize, 0);
         }
     }
@@ -103,7 +103,7 @@ impl Pages {
 
 /// Returns a mask with the lowest `units` bits set.
 fn run(units: u32) -> u128 {
-    u128::MAX >> (PAGE - units)
+    u128::MAX >> (PAGE_UNITS - units)
 }
 
 /// Returns a mask of the positions in `free` where a run of at least `units` set bits starts.
@@ -152,16 +152,17 @@ mod tests {
             let random = numbers.u128(..);
             let sparse = random & random.rotate_left(31);
             let free = [random, sparse, !sparse, !(sparse & random.rotate_left(77))][round % 4];
-            let longest = (1..=PAGE).rev().find(|units| starts(free, *units) != 0).unwrap_or(0);
+            let longest =
+                (1..=PAGE_UNITS).rev().find(|units| starts(free, *units) != 0).unwrap_or(0);
             assert_eq!(u32::from(longest_run(free)), longest, "{free:b}");
         }
         assert_eq!((longest_run(0), longest_run(u128::MAX)), (0, 128));
     }
 
     #[test]
-    fn units_are_never_given_to_two_and_all_come_back() {
-        let mut pages = Pages::default();
-        pages.give(0, 5 * PAGE + 70);
+    fn units_are_neither_allocated_twice_nor_leaked() {
+        let mut pages = PageAllocator::default();
+        pages.mark_free(0, 5 * PAGE_UNITS + 70);
         let mut taken = Vec::new();
         let mut random = fastrand::Rng::with_seed(7);
         for _ in 0..20_000 {
@@ -170,15 +171,15 @@ mod tests {
                 taken.extend(pages.take(units).map(|first| (first, units)));
             } else if !taken.is_empty() {
                 let (first, units) = taken.swap_remove(random.usize(..taken.len()));
-                pages.give(first, units);
+                pages.mark_free(first, units);
             }
             let used: u32 = taken.iter().map(|(_, units)| units).sum();
             let free: u32 = pages.free.iter().map(|page| page.count_ones()).sum();
-            assert_eq!(used + free, 5 * PAGE + 70);
+            assert_eq!(used + free, 5 * PAGE_UNITS + 70);
         }
-        taken.into_iter().for_each(|(first, units)| pages.give(first, units));
+        taken.into_iter().for_each(|(first, units)| pages.mark_free(first, units));
         assert_eq!(pages.free, [u128::MAX, u128::MAX, u128::MAX, u128::MAX, u128::MAX, run(70)]);
-        assert_eq!(pages.take(PAGE), Some(0));
-        assert_eq!(pages.take(PAGE + 1), None);
+        assert_eq!(pages.take(PAGE_UNITS), Some(0));
+        assert_eq!(pages.take(PAGE_UNITS + 1), None);
     }
 }

@@ -2,12 +2,12 @@
 
 use std::ops::Range;
 
-use super::Records;
+use super::KeySource;
 use super::branch::Branch;
-use super::entries::Entries;
-use super::inner::{Child, FANOUT, Inner};
-use super::leaf::{CAPACITY, Leaf, Place};
-use super::writer::{Step, Writer};
+use super::entries::LeafEntries;
+use super::inner::{Child, FANOUT, InnerNode};
+use super::leaf::{CAPACITY, Leaf, LeafPosition};
+use super::writer::{PathStep, Writer};
 use crate::ids::Location;
 
 /// A leaf with fewer than this many entries is merged with a neighbor, provided that the merged
@@ -38,14 +38,14 @@ impl Writer {
     ///
     /// # Errors
     /// Fails if a record cannot be read, in which case the tree is unchanged.
-    pub fn remove<R: Records>(
+    pub fn remove<R: KeySource>(
         &mut self,
         key: &[u8],
         records: &R,
     ) -> Result<Option<Location>, R::Error> {
         let Some(old) = self.descend(key) else { return Ok(None) };
         let leaf = Leaf::load(self.arena.memory(), old);
-        let Place::Entry(at) = leaf.locate(key, records)? else { return Ok(None) };
+        let LeafPosition::Entry(at) = leaf.locate(key, records)? else { return Ok(None) };
         let location = leaf.location(at);
         self.remove_at(old, at);
         Ok(Some(location))
@@ -64,7 +64,7 @@ impl Writer {
             self.shrink(leaf, at);
         } else {
             let changed = self.splice(leaf, at, 1, None);
-            self.lift(changed);
+            self.replace_path_child(changed);
         }
     }
 
@@ -78,10 +78,10 @@ impl Writer {
     /// enough to merge with. `size` is the node's number of entries or children.
     fn can_merge(&self, size: usize, height: u8) -> bool {
         let (few, most) = limits(height);
-        let Some(&Step { node, at }) = self.path.last().filter(|_| size < few) else {
+        let Some(&PathStep { node, at }) = self.path.last().filter(|_| size < few) else {
             return false;
         };
-        let parent = Inner::load(self.arena.memory(), node, height + 1);
+        let parent = InnerNode::load(self.arena.memory(), node, height + 1);
         let neighbors = at.saturating_sub(1)..parent.len().min(at + 2);
         let mut neighbors = neighbors.filter(|other| *other != at);
         neighbors.any(|other| size + node_size(parent.child(other), height) <= most)
@@ -94,7 +94,7 @@ impl Writer {
         entries.remove(at..at + 1);
         let mut changed = (entries.len() > 0).then(|| self.store_leaf(&entries));
         let mut height = 0;
-        while let Some(Step { node, at }) = self.path.pop() {
+        while let Some(PathStep { node, at }) = self.path.pop() {
             let mut all = self.take_branch(node, height + 1);
             match changed {
                 None => all.remove(at..at + 1),
@@ -110,7 +110,7 @@ impl Writer {
             }
         }
         match changed {
-            Some(child) => self.lift(child),
+            Some(child) => self.replace_path_child(child),
             None => self.root.top = None,
         }
         self.collapse();
@@ -193,11 +193,11 @@ impl Writer {
             return false;
         }
         let merged = if height == 0 {
-            let mut merged = Entries::of(Leaf::load(self.arena.memory(), left));
-            merged.append(Entries::of(Leaf::load(self.arena.memory(), right)));
+            let mut merged = LeafEntries::of(Leaf::load(self.arena.memory(), left));
+            merged.append(LeafEntries::of(Leaf::load(self.arena.memory(), right)));
             // Skip the merge if tag collisions would force lookups to read additional records, or
             // if the leaf would be too full.
-            if merged.has_many_ties() || merged.len() > merged.capacity() * 3 / 4 {
+            if merged.has_many_equal_tags() || merged.len() > merged.capacity() * 3 / 4 {
                 return false;
             }
             self.discard_leaf(left);
@@ -217,7 +217,7 @@ impl Writer {
         while let Some(top) = self.root.top
             && top.size == 1
         {
-            let child = Inner::load(self.arena.memory(), top, self.root.height).child(0);
+            let child = InnerNode::load(self.arena.memory(), top, self.root.height).child(0);
             self.discard_inner(top, self.root.height);
             self.root.top = Some(child);
             self.root.height -= 1;

@@ -23,9 +23,9 @@
 use std::cmp::Ordering;
 
 use super::branch::Keys;
-use super::bytes::{self, common, compare_prefix, load, word, words};
-use super::header::{Header, Version};
-use super::memory::{Block, Memory, copy, count_less, units};
+use super::bytes::{self, common_prefix_len, compare_prefix, key_word, load, words};
+use super::header::{NodeHeader, Version};
+use super::memory::{BlockAddress, Memory, copy, count_less, units_needed};
 use super::sync::{AtomicU64, Ordering::Relaxed};
 
 /// Number of key bytes stored inline in a separator's head word.
@@ -37,11 +37,11 @@ const LONG: u8 = 8;
 /// The word offset and byte length of a separator's tail, packed into one word. Zero if the
 /// separator has no tail.
 #[derive(Clone, Copy)]
-struct TailPlace(u64);
+struct TailSpan(u64);
 
-impl TailPlace {
-    fn new(word: usize, length: usize) -> TailPlace {
-        TailPlace((word as u64) << 32 | length as u64)
+impl TailSpan {
+    fn new(word: usize, length: usize) -> TailSpan {
+        TailSpan((word as u64) << 32 | length as u64)
     }
 
     fn word(self) -> usize {
@@ -67,7 +67,7 @@ pub struct Separators<'a> {
 #[inline]
 fn head(key: &[u8], at: usize) -> u64 {
     let length = key.len().saturating_sub(at).min(LONG.into());
-    word(key, at) & !0xff | length as u64
+    key_word(key, at) & !0xff | length as u64
 }
 
 /// Copies `from` to `to`, inserting the word `new` at index `at`.
@@ -80,7 +80,7 @@ fn copy_with(from: &[AtomicU64], at: usize, new: u64, to: &[AtomicU64]) {
 
 impl<'a> Separators<'a> {
     #[inline]
-    pub fn load(memory: Memory<'a>, block: Block, count: usize) -> Separators<'a> {
+    pub fn load(memory: Memory<'a>, block: BlockAddress, count: usize) -> Separators<'a> {
         let block = memory.words(block);
         let lengths = block[1].load(Relaxed);
         let prefix_length = (lengths >> 32) as usize;
@@ -91,9 +91,9 @@ impl<'a> Separators<'a> {
         Separators { prefix_length, prefix, heads, places, tails: &rest[..tails] }
     }
 
-    pub fn units(&self) -> u32 {
+    pub fn size_in_units(&self) -> u32 {
         let lists = [self.prefix, self.heads, self.places, self.tails];
-        units(2 + lists.iter().map(|words| words.len()).sum::<usize>())
+        units_needed(2 + lists.iter().map(|words| words.len()).sum::<usize>())
     }
 
     /// Returns whether `key` can be added as a separator without changing the common prefix.
@@ -107,21 +107,27 @@ impl<'a> Separators<'a> {
     }
 
     /// Returns the number of allocation units needed after adding `key` as a separator.
-    pub fn units_with(&self, key: &[u8]) -> u32 {
+    pub fn size_in_units_with_key(&self, key: &[u8]) -> u32 {
         let count = self.heads.len() + 1;
         let tail = words(self.tail_of(key).len());
         let tails = self.tails.len() + tail;
         let places = if tails > 0 { count } else { 0 };
-        units(2 + self.prefix.len() + count + places + tails)
+        units_needed(2 + self.prefix.len() + count + places + tails)
     }
 
     /// Copies the separators to a new block, inserting `key` at index `at`. The new tail is
     /// appended after the existing ones.
-    pub fn store_with(&self, at: usize, key: &[u8], version: Version, block: &[AtomicU64]) {
+    pub fn store_with_inserted_key(
+        &self,
+        at: usize,
+        key: &[u8],
+        version: Version,
+        block: &[AtomicU64],
+    ) {
         let count = self.heads.len() + 1;
         let tail = self.tail_of(key);
         let tails = self.tails.len() + words(tail.len());
-        Header { version, prefix: 0, count: count as u8 }.store(block);
+        NodeHeader { version, prefix: 0, count: count as u8 }.store(block);
         block[1].store((self.prefix_length as u64) << 32 | tails as u64, Relaxed);
         let (prefix, rest) = block[2..].split_at(self.prefix.len());
         let (heads, rest) = rest.split_at(count);
@@ -135,7 +141,7 @@ impl<'a> Separators<'a> {
             places.iter().for_each(|place| place.store(0, Relaxed));
         }
         let place = if tail.is_empty() { 0 } else { self.tails.len() };
-        copy_with(self.places, at, TailPlace::new(place, tail.len()).0, places);
+        copy_with(self.places, at, TailSpan::new(place, tail.len()).0, places);
         copy(self.tails, &rest[..self.tails.len()]);
         bytes::store(&rest[self.tails.len()..], tail);
     }
@@ -143,7 +149,7 @@ impl<'a> Separators<'a> {
     /// Returns the index of the child whose range covers `key`, which is the number of separators
     /// less than or equal to it.
     #[inline]
-    pub fn child_of(&self, key: &[u8]) -> usize {
+    pub fn child_index_for(&self, key: &[u8]) -> usize {
         match compare_prefix(key, self.prefix, self.prefix_length) {
             Ordering::Less => return 0,
             Ordering::Greater => return self.heads.len(),
@@ -157,7 +163,7 @@ impl<'a> Separators<'a> {
         self.past_equal_heads(first, wanted, key)
     }
 
-    /// The slow path of [`child_of`](Separators::child_of), which compares tails. `first` is the
+    /// The slow path of [`child_index_for`](Separators::child_index_for), which compares tails. `first` is the
     /// first separator whose head equals that of `key`.
     fn past_equal_heads(&self, first: usize, wanted: u64, key: &[u8]) -> usize {
         let rest = self.tail_of(key);
@@ -188,7 +194,7 @@ impl<'a> Separators<'a> {
     /// Returns the words that hold the tail of separator `at`, and the tail's length in bytes.
     #[inline]
     fn tail(&self, at: usize) -> (&'a [AtomicU64], usize) {
-        let place = TailPlace(self.places.get(at).map_or(0, |place| place.load(Relaxed)));
+        let place = TailSpan(self.places.get(at).map_or(0, |place| place.load(Relaxed)));
         (&self.tails[place.word()..], place.length())
     }
 
@@ -207,7 +213,7 @@ impl<'a> Separators<'a> {
 }
 
 /// Separator keys that have been encoded and are ready to be written to a block.
-pub struct Encoded<'k> {
+pub struct EncodedSeparators<'k> {
     prefix: &'k [u8],
     heads: Vec<u64>,
     /// The offset and length of each separator's tail. Empty if no separator has a tail.
@@ -215,10 +221,10 @@ pub struct Encoded<'k> {
     tails: Vec<u64>,
 }
 
-impl<'k> Encoded<'k> {
-    pub fn of(keys: &'k Keys) -> Encoded<'k> {
+impl<'k> EncodedSeparators<'k> {
+    pub fn of(keys: &'k Keys) -> EncodedSeparators<'k> {
         let prefix = match keys.len().checked_sub(1) {
-            Some(last) => &keys.get(0)[..common(keys.get(0), keys.get(last))],
+            Some(last) => &keys.get(0)[..common_prefix_len(keys.get(0), keys.get(last))],
             None => &[][..],
         };
         let start = prefix.len() + HEAD;
@@ -230,20 +236,22 @@ impl<'k> Encoded<'k> {
             for key in keys.iter() {
                 let length = key.len().saturating_sub(start);
                 let place = if length > 0 { tails.len() } else { 0 };
-                places.push(TailPlace::new(place, length).0);
-                tails.extend((0..words(length)).map(|at| word(key, start + 8 * at)));
+                places.push(TailSpan::new(place, length).0);
+                tails.extend((0..words(length)).map(|at| key_word(key, start + 8 * at)));
             }
         }
-        Encoded { prefix, heads, places, tails }
+        EncodedSeparators { prefix, heads, places, tails }
     }
 
-    pub fn units(&self) -> u32 {
+    pub fn size_in_units(&self) -> u32 {
         let lists = [&self.heads, &self.places, &self.tails];
-        units(2 + words(self.prefix.len()) + lists.iter().map(|words| words.len()).sum::<usize>())
+        units_needed(
+            2 + words(self.prefix.len()) + lists.iter().map(|words| words.len()).sum::<usize>(),
+        )
     }
 
     pub fn store(&self, version: Version, block: &[AtomicU64]) {
-        Header { version, prefix: 0, count: self.heads.len() as u8 }.store(block);
+        NodeHeader { version, prefix: 0, count: self.heads.len() as u8 }.store(block);
         block[1].store((self.prefix.len() as u64) << 32 | self.tails.len() as u64, Relaxed);
         let (prefix, rest) = block[2..].split_at(words(self.prefix.len()));
         bytes::store(prefix, self.prefix);

@@ -1,9 +1,9 @@
 //! Basic tests of the tree, with a fake log and key generators. The submodules compare the tree
 //! with a `BTreeMap`, and test snapshots, concurrency and memory usage.
 
+mod defragment;
 #[cfg(feature = "server")]
 mod elements;
-mod gather;
 mod memory;
 mod model;
 mod remove;
@@ -12,8 +12,8 @@ mod versions;
 
 use std::cell::Cell;
 
-use super::inner::{Child, Inner, inner_units};
-use super::leaf::{Leaf, leaf_units};
+use super::inner::{Child, InnerNode, inner_node_size_in_units};
+use super::leaf::{Leaf, leaf_size_in_units};
 use super::view::Root;
 use super::*;
 
@@ -39,7 +39,7 @@ impl Log {
 #[derive(Debug, PartialEq, Eq)]
 struct Unreadable;
 
-impl Records for Log {
+impl KeySource for Log {
     type Error = Unreadable;
 
     fn with_key<T>(&self, at: Location, read: impl Fn(&[u8]) -> T) -> Result<T, Unreadable> {
@@ -54,11 +54,11 @@ impl Records for Log {
 /// because concurrently running tests can delay their reclamation.
 fn live_bytes(tree: &Tree) -> u64 {
     let writer = tree.writer();
-    32 * (writer.arena.used() - writer.garbage.units(&writer.arena))
+    32 * (writer.arena.used() - writer.garbage.pending_units(&writer.arena))
 }
 
 /// A key generator, which returns the nth key of some distribution.
-type Keys = fn(u64) -> Vec<u8>;
+type KeyGenerator = fn(u64) -> Vec<u8>;
 
 fn scattered(number: u64) -> u64 {
     number.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15)
@@ -69,7 +69,7 @@ fn element(collection: u64, n: u64) -> Vec<u8> {
     [b"{ab}", &scattered(collection).to_be_bytes()[..], &[1], &scattered(n).to_le_bytes()].concat()
 }
 
-const KINDS: [(&str, Keys); 9] = [
+const KINDS: [(&str, KeyGenerator); 9] = [
     ("random", |n| scattered(n).to_be_bytes().to_vec()),
     ("in order", |n| n.to_be_bytes().to_vec()),
     ("decimal", |n| format!("user:{n:08}:name").into_bytes()),
@@ -99,7 +99,7 @@ const KINDS: [(&str, Keys); 9] = [
 /// Checks the invariants of a subtree whose keys must be within `bounds`, and adds its size in
 /// allocation units to `used`.
 fn check_tree(
-    view: View<'_>,
+    view: TreeView<'_>,
     log: &Log,
     child: Child,
     height: u8,
@@ -111,21 +111,26 @@ fn check_tree(
     let Some(below) = height.checked_sub(1) else {
         let leaf = Leaf::load(view.memory, child);
         assert_eq!(leaf.len() as u32, child.entries);
-        assert_eq!((0..leaf.len()).map(|at| leaf.head(at).elements()).sum::<u64>(), child.elements);
-        *used += u64::from(leaf_units(header::Header::load(view.memory.words(child.block))));
+        assert_eq!(
+            (0..leaf.len()).map(|at| leaf.head(at).element_count()).sum::<u64>(),
+            child.elements
+        );
+        *used +=
+            u64::from(leaf_size_in_units(header::NodeHeader::load(view.memory.words(child.block))));
         for at in 0..leaf.len() {
             let key = log.with_key(leaf.location(at), <[u8]>::to_vec).expect("it can be read");
             assert!(*from <= *key && (to.is_empty() || *key < *to), "{key:?} {from:?} {to:?}");
             assert!(key.iter().copied().take(leaf.prefix_length()).eq(leaf.prefix()));
-            assert_eq!(leaf::tag_of(leaf.entry(at)), leaf::tag(&key, leaf.prefix_length()));
+            assert_eq!(leaf::tag_of(leaf.entry(at)), leaf::key_tag_at(&key, leaf.prefix_length()));
         }
         return;
     };
-    let inner = Inner::load(view.memory, child, height);
+    let inner = InnerNode::load(view.memory, child, height);
     let separators = inner.separators().keys();
     let count = inner.len();
     assert_eq!(separators.len() + 1, count);
-    *used += u64::from(inner_units(count, height) + inner.separators().units());
+    *used +=
+        u64::from(inner_node_size_in_units(count, height) + inner.separators().size_in_units());
     assert_eq!(inner.children().map(|child| child.entries).sum::<u32>(), child.entries);
     assert_eq!(inner.children().map(|child| child.elements).sum::<u64>(), child.elements);
     for (at, child) in inner.children().enumerate() {
@@ -146,7 +151,7 @@ fn check(tree: &Tree, log: &Log) {
     }
     let writer = tree.writer();
     let root = writer.published.1.map_or(0, |_| u64::from(Root::UNITS));
-    assert_eq!(writer.arena.used(), used + root + writer.garbage.units(&writer.arena));
+    assert_eq!(writer.arena.used(), used + root + writer.garbage.pending_units(&writer.arena));
 }
 
 fn insert(tree: &Tree, log: &mut Log, key: &[u8]) -> Option<Location> {
@@ -158,7 +163,7 @@ fn insert(tree: &Tree, log: &mut Log, key: &[u8]) -> Option<Location> {
 }
 
 #[test]
-fn an_empty_tree_has_no_memory_and_answers_everything() {
+fn an_empty_tree_supports_all_operations_without_allocating() {
     let tree = Tree::default();
     let log = Log::default();
     let guard = pin();
@@ -166,7 +171,7 @@ fn an_empty_tree_has_no_memory_and_answers_everything() {
     assert_eq!((view.len(), view.is_empty(), tree.bytes()), (0, true, 0));
     assert_eq!((view.find(b"a", &log), view.rank(b"a", &log)), (Ok(None), Ok(0)));
     assert_eq!((view.nth(0), view.cursor(9).next(), view.cursor(9).previous()), (None, None, None));
-    assert_eq!(view.ranks(.., &log), Ok(0..0));
+    assert_eq!(view.rank_range(.., &log), Ok(0..0));
     assert_eq!(view.leaves().count(), 0);
     let mut batch = tree.batch();
     assert_eq!(batch.remove(b"a", &log), Ok(None));
@@ -176,7 +181,7 @@ fn an_empty_tree_has_no_memory_and_answers_everything() {
 }
 
 #[test]
-fn a_batch_is_seen_as_a_whole_or_not_at_all() {
+fn a_dropped_batch_is_rolled_back() {
     let tree = Tree::new();
     let mut log = Log::default();
     (0..1_000_u32).for_each(|n| _ = insert(&tree, &mut log, &n.to_be_bytes()));
@@ -225,8 +230,8 @@ fn keys_that_are_searched_together_reach_their_leaves() {
         keys.iter().for_each(|key| _ = insert(&tree, &mut log, key));
         let guard = pin();
         let view = tree.view(&guard);
-        for keys in keys.chunks(PREFETCHED) {
-            let found = view.search_together(keys.iter().map(|key| &**key));
+        for keys in keys.chunks(LOOKUP_BATCH_SIZE) {
+            let found = view.search_batch(keys.iter().map(|key| &**key));
             assert_eq!(found.len(), keys.len());
             for (key, search) in keys.iter().zip(found) {
                 let location = view.find(key, &log).unwrap().unwrap();
@@ -237,7 +242,7 @@ fn keys_that_are_searched_together_reach_their_leaves() {
 }
 
 #[test]
-fn an_outdated_or_wrong_way_changes_no_result() {
+fn a_stale_or_wrong_path_hint_does_not_affect_results() {
     for (kind, key) in KINDS {
         let tree = Tree::new();
         let mut log = Log::default();
@@ -248,14 +253,16 @@ fn an_outdated_or_wrong_way_changes_no_result() {
             model.insert(key.clone(), tree.view(&pin()).find(&key, &log).unwrap().unwrap());
         }
         let keys: Vec<Vec<u8>> = (0..count).map(key).collect();
-        let searches = |guard| tree.view(guard).search_together(keys.iter().map(|key| &**key));
+        let searches = |guard| tree.view(guard).search_batch(keys.iter().map(|key| &**key));
         let guard = pin();
-        let ways: Vec<Way> = searches(&guard).iter().map(|search| search.way).collect();
+        let ways: Vec<PathHint> = searches(&guard).iter().map(|search| search.way).collect();
         // The batch splits and merges nodes, which makes the path hints stale. Some keys are also
         // deliberately given another key's hint.
         let mut batch = tree.batch();
         for (number, key) in keys.iter().enumerate() {
-            batch.suggest(ways[if number % 5 == 0 { number * 7 % ways.len() } else { number }]);
+            batch.set_path_hint(
+                ways[if number % 5 == 0 { number * 7 % ways.len() } else { number }],
+            );
             let new = log.append(key);
             match model.insert(key.clone(), new) {
                 None => assert_eq!(batch.insert(key, new, &log).unwrap(), None, "{kind}"),

@@ -2,19 +2,19 @@
 
 use std::ops::{Bound, Range, RangeBounds};
 
-use super::Records;
-use super::cursor::{Cursor, Cut};
-use super::header::{Header, Version};
-use super::inner::{Child, Inner};
-use super::leaf::{Leaf, Place};
-use super::memory::{Block, Memory};
+use super::KeySource;
+use super::cursor::{Cursor, SeekPosition};
+use super::header::{NodeHeader, Version};
+use super::inner::{Child, InnerNode};
+use super::leaf::{Leaf, LeafPosition};
+use super::memory::{BlockAddress, Memory};
+use super::path_hint::PathHint;
 use super::sync::AtomicU64;
-use super::way::Way;
 use crate::ids::Location;
 
-/// Number of keys in a [batched lookup](View::search_together). It is large enough to saturate the
+/// Number of keys in a [batched lookup](TreeView::search_batch). It is large enough to saturate the
 /// CPU's parallel memory loads, and small enough for the visited nodes to fit in its cache.
-pub const PREFETCHED: usize = 32;
+pub const LOOKUP_BATCH_SIZE: usize = 32;
 
 /// The root descriptor of one version of the tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,28 +31,28 @@ impl Root {
     /// Size of a stored root descriptor in allocation units.
     pub const UNITS: u32 = 1;
 
-    pub fn load(memory: Memory<'_>, block: Block) -> Root {
+    pub fn load(memory: Memory<'_>, block: BlockAddress) -> Root {
         let words = memory.words(block);
-        let Header { version, prefix: height, count } = Header::load(words);
+        let NodeHeader { version, prefix: height, count } = NodeHeader::load(words);
         Root { version, top: (count > 0).then(|| Child::load(&words[1..4])), height }
     }
 
     pub fn store(self, block: &[AtomicU64]) {
         let Root { version, top, height } = self;
-        Header { version, prefix: height, count: top.is_some().into() }.store(block);
+        NodeHeader { version, prefix: height, count: top.is_some().into() }.store(block);
         top.iter().for_each(|top| top.store(&block[1..4]));
     }
 }
 
 /// The result of an in-memory lookup, before any candidates have been verified against the log.
-pub struct Search<'a> {
-    pub way: Way,
+pub struct LeafLookup<'a> {
+    pub way: PathHint,
     leaf: Leaf<'a>,
     /// The range of entries in the leaf that may match the key.
     candidates: Range<usize>,
 }
 
-impl Search<'_> {
+impl LeafLookup<'_> {
     /// Returns the location of the record most likely to hold the key, either directly or in a
     /// block of elements.
     #[cfg(feature = "server")]
@@ -60,7 +60,7 @@ impl Search<'_> {
         self.candidates.end.checked_sub(1).map(|at| self.leaf.location(at))
     }
 
-    /// Returns the locations of the records that may match the key, like [`View::candidates`].
+    /// Returns the locations of the records that may match the key, like [`TreeView::candidates`].
     #[inline]
     pub fn candidates(&self) -> impl Iterator<Item = Location> {
         self.candidates.clone().map(|at| self.leaf.location(at))
@@ -70,12 +70,12 @@ impl Search<'_> {
 /// A read-only view of one version of the tree. Its keys never change, although compaction may
 /// update their locations.
 #[derive(Clone, Copy)]
-pub struct View<'a> {
+pub struct TreeView<'a> {
     pub(super) memory: Memory<'a>,
     pub(super) root: Root,
 }
 
-impl<'a> View<'a> {
+impl<'a> TreeView<'a> {
     /// Returns the version number, which increases with each commit to the tree.
     pub fn version(&self) -> Version {
         self.root.version
@@ -95,33 +95,33 @@ impl<'a> View<'a> {
     pub(super) fn leaf_of(&self, key: &[u8]) -> Option<Leaf<'a>> {
         let mut node = self.root.top?;
         for height in (1..=self.root.height).rev() {
-            let inner = Inner::load(self.memory, node, height);
-            node = inner.child(inner.child_of(key));
+            let inner = InnerNode::load(self.memory, node, height);
+            node = inner.child(inner.child_index_for(key));
         }
         Some(Leaf::load(self.memory, node))
     }
 
-    /// Looks up as many as [`PREFETCHED`] keys, advancing all lookups one level at a time so that
+    /// Looks up as many as [`LOOKUP_BATCH_SIZE`] keys, advancing all lookups one level at a time so that
     /// their cache misses overlap. Returns an empty vector if the tree is empty.
-    pub fn search_together<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Vec<Search<'a>> {
+    pub fn search_batch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Vec<LeafLookup<'a>> {
         let Some(top) = self.root.top else { return Vec::new() };
-        let mut searches = Vec::with_capacity(PREFETCHED);
-        searches.extend(keys.map(|key| (key, top, Way::UNKNOWN)));
+        let mut searches = Vec::with_capacity(LOOKUP_BATCH_SIZE);
+        searches.extend(keys.map(|key| (key, top, PathHint::UNKNOWN)));
         for height in (1..=self.root.height).rev() {
             for (key, node, way) in &mut searches {
-                let inner = Inner::load(self.memory, *node, height);
-                let at = inner.separators().child_of(key);
-                way.take(height, at);
+                let inner = InnerNode::load(self.memory, *node, height);
+                let at = inner.separators().child_index_for(key);
+                way.set_child(height, at);
                 *node = inner.child(at);
                 match height - 1 {
                     0 => Leaf::prefetch(self.memory, *node),
-                    below => Inner::load(self.memory, *node, below).prefetch(),
+                    below => InnerNode::load(self.memory, *node, below).prefetch(),
                 }
             }
         }
-        let end = |(key, node, way): &(&[u8], Child, Way)| {
+        let end = |(key, node, way): &(&[u8], Child, PathHint)| {
             let leaf = Leaf::load(self.memory, *node);
-            Search { way: *way, leaf, candidates: leaf.candidates(key) }
+            LeafLookup { way: *way, leaf, candidates: leaf.candidates(key) }
         };
         searches.iter().map(end).collect()
     }
@@ -129,13 +129,13 @@ impl<'a> View<'a> {
     /// Prefetches the leaf that `way` leads to into the CPU cache. Does nothing if the path is
     /// invalid.
     #[inline]
-    pub(super) fn prefetch(&self, way: Way) {
+    pub(super) fn prefetch(&self, way: PathHint) {
         let Some(mut node) = self.root.top else { return };
         for height in (1..=self.root.height).rev() {
-            if way.child(height) >= node.size as usize {
+            if way.child_index_at(height) >= node.size as usize {
                 return;
             }
-            node = Inner::load(self.memory, node, height).child(way.child(height));
+            node = InnerNode::load(self.memory, node, height).child(way.child_index_at(height));
         }
         Leaf::prefetch(self.memory, node);
     }
@@ -145,10 +145,14 @@ impl<'a> View<'a> {
     /// # Errors
     /// Like all lookups by key, this fails if a candidate record cannot be read.
     #[inline]
-    pub fn find<R: Records>(&self, key: &[u8], records: &R) -> Result<Option<Location>, R::Error> {
+    pub fn find<R: KeySource>(
+        &self,
+        key: &[u8],
+        records: &R,
+    ) -> Result<Option<Location>, R::Error> {
         let Some(leaf) = self.leaf_of(key) else { return Ok(None) };
         Ok(match leaf.locate(key, records)? {
-            Place::Entry(at) => Some(leaf.location(at)),
+            LeafPosition::Entry(at) => Some(leaf.location(at)),
             _ => None,
         })
     }
@@ -168,22 +172,26 @@ impl<'a> View<'a> {
     }
 
     /// Returns the number of keys that are less than `key`.
-    pub fn rank<R: Records>(&self, key: &[u8], records: &R) -> Result<u64, R::Error> {
-        self.rank_at(Cut::Before(key), records)
+    pub fn rank<R: KeySource>(&self, key: &[u8], records: &R) -> Result<u64, R::Error> {
+        self.rank_at(SeekPosition::Before(key), records)
     }
 
     /// Returns the number of keys before the position `cut`.
-    pub fn rank_at<R: Records>(&self, cut: Cut<'_>, records: &R) -> Result<u64, R::Error> {
+    pub fn rank_at<R: KeySource>(
+        &self,
+        cut: SeekPosition<'_>,
+        records: &R,
+    ) -> Result<u64, R::Error> {
         let key = match cut {
-            Cut::Start => return Ok(0),
-            Cut::Before(key) | Cut::Behind(key) => key,
-            Cut::End => return Ok(self.len()),
+            SeekPosition::Start => return Ok(0),
+            SeekPosition::Before(key) | SeekPosition::Behind(key) => key,
+            SeekPosition::End => return Ok(self.len()),
         };
         let Some(mut node) = self.root.top else { return Ok(0) };
         let mut rank = 0;
         for height in (1..=self.root.height).rev() {
-            let inner = Inner::load(self.memory, node, height);
-            let at = inner.child_of(key);
+            let inner = InnerNode::load(self.memory, node, height);
+            let at = inner.child_index_for(key);
             rank += u64::from(inner.counts().take(at).sum::<u32>());
             node = inner.child(at);
         }
@@ -192,13 +200,13 @@ impl<'a> View<'a> {
     }
 
     /// Converts a key range to the corresponding half-open range of ranks.
-    pub fn ranks<'k, R: Records>(
+    pub fn rank_range<'k, R: KeySource>(
         &self,
         range: impl RangeBounds<&'k [u8]>,
         records: &R,
     ) -> Result<Range<u64>, R::Error> {
         let bounds = (range.start_bound().cloned(), range.end_bound().cloned());
-        let [from, to] = Cut::ends_of(bounds);
+        let [from, to] = SeekPosition::from_bounds(bounds);
         let from = self.rank_at(from, records)?;
         let to = self.rank_at(to, records)?;
         Ok(from..to.max(from))
@@ -206,17 +214,17 @@ impl<'a> View<'a> {
 
     /// Returns whether another version of the tree has the same entries in `range`. Leaves that
     /// both versions share are skipped.
-    pub fn equals_in<'k, R: Records>(
+    pub fn equals_in_range<'k, R: KeySource>(
         &self,
-        other: &View<'_>,
+        other: &TreeView<'_>,
         range: (Bound<&'k [u8]>, Bound<&'k [u8]>),
         records: &R,
     ) -> Result<bool, R::Error> {
         if self.root.top == other.root.top {
             return Ok(true);
         }
-        let mine = self.ranks(range, records)?;
-        let others = other.ranks(range, records)?;
+        let mine = self.rank_range(range, records)?;
+        let others = other.rank_range(range, records)?;
         let mut left = mine.end - mine.start;
         if left != others.end - others.start {
             return Ok(false);
@@ -240,7 +248,7 @@ impl<'a> View<'a> {
         let mut node = self.root.top.filter(|top| rank < u64::from(top.entries))?;
         let mut rank = rank as u32;
         for height in (1..=self.root.height).rev() {
-            let mut children = Inner::load(self.memory, node, height).children();
+            let mut children = InnerNode::load(self.memory, node, height).children();
             node = children.find(|child| {
                 let is_below = rank < child.entries;
                 rank -= if is_below { 0 } else { child.entries };
@@ -257,7 +265,11 @@ impl<'a> View<'a> {
     }
 
     /// Returns a cursor positioned at `cut`.
-    pub fn seek<R: Records>(&self, cut: Cut<'_>, records: &R) -> Result<Cursor<'a>, R::Error> {
-        Cursor::at_cut(self, cut, records)
+    pub fn seek<R: KeySource>(
+        &self,
+        cut: SeekPosition<'_>,
+        records: &R,
+    ) -> Result<Cursor<'a>, R::Error> {
+        Cursor::at_position(self, cut, records)
     }
 }

@@ -13,23 +13,23 @@
 use std::ops::Range;
 
 use super::branch::Branch;
-use super::entries::Entries;
-use super::garbage::Garbage;
-use super::gather::Gathering;
-use super::head::{Content, HEAD_WORDS, Head, Target};
-use super::header::{Header, Version, WITH_HEADS};
-use super::inner::{self, Child, FANOUT, Inner, inner_units};
-use super::leaf::{Leaf, entries_start, has_heads, leaf_units, tag};
-use super::memory::{Arena, Block, Use, copy};
-use super::separators::Encoded;
+use super::defragment::DefragmentationState;
+use super::entries::LeafEntries;
+use super::garbage::GarbageQueue;
+use super::head::{EntryHead, HEAD_WORDS, RecordContent, Target};
+use super::header::{NodeHeader, Version, WITH_HEADS};
+use super::inner::{self, Child, FANOUT, InnerNode, inner_node_size_in_units};
+use super::leaf::{Leaf, entries_start, has_heads, key_tag_at, leaf_size_in_units};
+use super::memory::{Arena, BlockAddress, PoolKind, copy};
+use super::path_hint::PathHint;
+use super::separators::EncodedSeparators;
 use super::sync::Ordering::Relaxed;
-use super::view::{Root, View};
-use super::way::Way;
+use super::view::{Root, TreeView};
 use crate::ids::Location;
 
 /// One step of a root-to-leaf path: an inner node and the index of the child that was followed.
 #[derive(Clone, Copy)]
-pub struct Step {
+pub struct PathStep {
     pub node: Child,
     pub at: usize,
 }
@@ -37,16 +37,16 @@ pub struct Step {
 /// The mutable state of a tree, protected by the writer mutex.
 pub struct Writer {
     pub arena: Arena,
-    pub garbage: Garbage,
-    pub gathering: Gathering,
+    pub garbage: GarbageQueue,
+    pub gathering: DefragmentationState,
     /// The root of the published version, and the block that stores it.
-    pub published: (Root, Option<Block>),
+    pub published: (Root, Option<BlockAddress>),
     /// The root of the version that the current batch is building.
     pub root: Root,
     /// The path from the root to the leaf being modified.
-    pub path: Vec<Step>,
+    pub path: Vec<PathStep>,
     /// A path hint that the next change tries before searching.
-    pub suggested: Way,
+    pub suggested: PathHint,
 }
 
 impl Writer {
@@ -54,26 +54,26 @@ impl Writer {
         let root = Root::EMPTY;
         Writer {
             arena: Arena::new(),
-            garbage: Garbage::new(),
-            gathering: Gathering::default(),
+            garbage: GarbageQueue::new(),
+            gathering: DefragmentationState::default(),
             published: (root, None),
             root,
             path: Vec::new(),
-            suggested: Way::UNKNOWN,
+            suggested: PathHint::UNKNOWN,
         }
     }
 
     /// Returns a view of the uncommitted version.
-    pub fn view(&self) -> View<'_> {
-        View { memory: self.arena.memory(), root: self.root }
+    pub fn view(&self) -> TreeView<'_> {
+        TreeView { memory: self.arena.memory(), root: self.root }
     }
 
     fn version(&self) -> Version {
         self.root.version
     }
 
-    fn header(&self, block: Block) -> Header {
-        Header::load(self.arena.memory().words(block))
+    fn header(&self, block: BlockAddress) -> NodeHeader {
+        NodeHeader::load(self.arena.memory().words(block))
     }
 
     /// Finds the leaf whose range covers `key` and records the path to it. Returns `None` if the
@@ -81,7 +81,8 @@ impl Writer {
     #[inline]
     pub fn descend(&mut self, key: &[u8]) -> Option<Child> {
         let suggested = self.follow_suggestion();
-        let is_right = |leaf: &Child| Leaf::load(self.arena.memory(), *leaf).surrounds(key);
+        let is_right =
+            |leaf: &Child| Leaf::load(self.arena.memory(), *leaf).is_key_strictly_inside(key);
         suggested.filter(is_right).or_else(|| self.search(key))
     }
 
@@ -103,13 +104,13 @@ impl Writer {
     /// leaf.
     #[inline]
     fn follow_suggestion(&mut self) -> Option<Child> {
-        let way = std::mem::replace(&mut self.suggested, Way::UNKNOWN);
+        let way = std::mem::replace(&mut self.suggested, PathHint::UNKNOWN);
         self.path.clear();
         let mut node = self.root.top?;
         for height in (1..=self.root.height).rev() {
-            let at = Some(way.child(height)).filter(|at| *at < node.size as usize)?;
-            self.path.push(Step { node, at });
-            node = Inner::load(self.arena.memory(), node, height).child(at);
+            let at = Some(way.child_index_at(height)).filter(|at| *at < node.size as usize)?;
+            self.path.push(PathStep { node, at });
+            node = InnerNode::load(self.arena.memory(), node, height).child(at);
         }
         Some(node)
     }
@@ -118,9 +119,9 @@ impl Writer {
         self.path.clear();
         let mut node = self.root.top?;
         for height in (1..=self.root.height).rev() {
-            let inner = Inner::load(self.arena.memory(), node, height);
-            let at = inner.child_of(key);
-            self.path.push(Step { node, at });
+            let inner = InnerNode::load(self.arena.memory(), node, height);
+            let at = inner.child_index_for(key);
+            self.path.push(PathStep { node, at });
             node = inner.child(at);
         }
         Some(node)
@@ -128,7 +129,7 @@ impl Writer {
 
     /// Discards a block that the new version no longer needs. It is freed immediately if this batch
     /// created it, and queued for reclamation otherwise.
-    pub fn discard(&mut self, block: Block, units: u32) {
+    pub fn discard(&mut self, block: BlockAddress, units: u32) {
         if self.header(block).version == self.version() {
             self.arena.free(block, units);
         } else {
@@ -138,22 +139,22 @@ impl Writer {
 
     // --- leaves ---
 
-    pub fn store_leaf(&mut self, entries: &Entries) -> Child {
+    pub fn store_leaf(&mut self, entries: &LeafEntries) -> Child {
         let version = self.version();
-        let block = self.arena.take(Use::Leaves, leaf_units(entries.header(version)));
+        let block = self.arena.take(PoolKind::Leaves, leaf_size_in_units(entries.header(version)));
         entries.store(version, self.arena.memory().words(block));
-        Child::leaf(block, entries.len(), entries.elements())
+        Child::leaf(block, entries.len(), entries.element_count())
     }
 
     /// Returns an editable copy of a leaf and discards the original.
-    pub fn take_leaf(&mut self, leaf: Child) -> Entries {
-        let entries = Entries::of(Leaf::load(self.arena.memory(), leaf));
+    pub fn take_leaf(&mut self, leaf: Child) -> LeafEntries {
+        let entries = LeafEntries::of(Leaf::load(self.arena.memory(), leaf));
         self.discard_leaf(leaf);
         entries
     }
 
     pub fn discard_leaf(&mut self, leaf: Child) {
-        self.discard(leaf.block, leaf_units(self.header(leaf.block)));
+        self.discard(leaf.block, leaf_size_in_units(self.header(leaf.block)));
     }
 
     /// Removes `removed` entries (0 or 1) at index `at` and inserts `new` there, if given. Returns
@@ -172,19 +173,22 @@ impl Writer {
         if has_heads(old) {
             return self.splice_with_heads(leaf, at..at + removed, new);
         }
-        if let Some((key, target)) = new.filter(|(_, target)| target.content != Content::Plain) {
+        if let Some((key, target)) =
+            new.filter(|(_, target)| target.content != RecordContent::Plain)
+        {
             let mut entries = self.take_leaf(leaf);
             entries.remove(at..at + removed);
             entries.insert(at, key, target);
             return self.store_leaf(&entries);
         }
-        let entry = new.map(|(key, target)| tag(key, old.prefix.into()) | target.location.bits());
+        let entry =
+            new.map(|(key, target)| key_tag_at(key, old.prefix.into()) | target.location.bits());
         let count = usize::from(old.count) - removed + usize::from(entry.is_some());
-        let new = Header { version, count: count as u8, ..old };
-        let old_units = leaf_units(old);
-        let new_units = leaf_units(new);
+        let new = NodeHeader { version, count: count as u8, ..old };
+        let old_units = leaf_size_in_units(old);
+        let new_units = leaf_size_in_units(new);
         let is_own = old.version == version && old_units == new_units;
-        let target = if is_own { block } else { self.arena.take(Use::Leaves, new_units) };
+        let target = if is_own { block } else { self.arena.take(PoolKind::Leaves, new_units) };
         let from = self.arena.memory().words(block);
         let to = self.arena.memory().words(target);
         let start = entries_start(old);
@@ -221,9 +225,12 @@ impl Writer {
         let old = self.header(leaf.block);
         let before = leaf.entries as usize;
         let count = before - removed.len() + usize::from(added.is_some());
-        let new = Header { version: self.version(), count: count as u8 | WITH_HEADS, ..old };
-        let block =
-            if new == old { leaf.block } else { self.arena.take(Use::Leaves, leaf_units(new)) };
+        let new = NodeHeader { version: self.version(), count: count as u8 | WITH_HEADS, ..old };
+        let block = if new == old {
+            leaf.block
+        } else {
+            self.arena.take(PoolKind::Leaves, leaf_size_in_units(new))
+        };
         let from = self.arena.memory().words(leaf.block);
         let to = self.arena.memory().words(block);
         let start = entries_start(old);
@@ -231,7 +238,8 @@ impl Writer {
         let behind = count + removed.end - before;
         let old_heads = from[start + before..][..before * HEAD_WORDS].as_chunks().0;
         let new_heads = to[start + count..][..count * HEAD_WORDS].as_chunks::<HEAD_WORDS>().0;
-        let lost = old_heads[removed.clone()].iter().map(|head| Head::load(head).elements());
+        let lost =
+            old_heads[removed.clone()].iter().map(|head| EntryHead::load(head).element_count());
         let mut elements = leaf.elements - lost.sum::<u64>();
         if new != old {
             new.store(to);
@@ -241,13 +249,13 @@ impl Writer {
             copy(old_heads[removed.end..].as_flattened(), new_heads[behind..].as_flattened());
         }
         if let Some((key, Target { location, content })) = added {
-            let head = Head::new(key, content);
-            to[start + at].store(tag(key, old.prefix.into()) | location.bits(), Relaxed);
+            let head = EntryHead::new(key, content);
+            to[start + at].store(key_tag_at(key, old.prefix.into()) | location.bits(), Relaxed);
             head.store(&new_heads[at]);
-            elements += head.elements();
+            elements += head.element_count();
         }
         if new != old {
-            self.discard(leaf.block, leaf_units(old));
+            self.discard(leaf.block, leaf_size_in_units(old));
         }
         Child::leaf(block, count, elements)
     }
@@ -258,16 +266,17 @@ impl Writer {
     /// children.
     pub fn store_branch(&mut self, branch: &Branch, height: u8) -> Child {
         let version = self.version();
-        let encoded = Encoded::of(&branch.separators);
-        let separators = self.arena.take(Use::Inner, encoded.units());
-        let block = self.arena.take(Use::Inner, inner_units(branch.len(), height));
+        let encoded = EncodedSeparators::of(&branch.separators);
+        let separators = self.arena.take(PoolKind::Inner, encoded.size_in_units());
+        let block =
+            self.arena.take(PoolKind::Inner, inner_node_size_in_units(branch.len(), height));
         let memory = self.arena.memory();
         encoded.store(version, memory.words(separators));
         inner::store(branch, height, version, memory.words(block));
         Child {
             block,
             entries: branch.entries(),
-            elements: branch.elements(),
+            elements: branch.element_count(),
             size: branch.len() as u32,
             separators,
         }
@@ -275,40 +284,40 @@ impl Writer {
 
     /// Returns an editable copy of an inner node and discards the original.
     pub fn take_branch(&mut self, node: Child, height: u8) -> Branch {
-        let branch = Inner::load(self.arena.memory(), node, height).branch();
+        let branch = InnerNode::load(self.arena.memory(), node, height).to_branch();
         self.discard_inner(node, height);
         branch
     }
 
     pub fn discard_inner(&mut self, node: Child, height: u8) {
-        let units = Inner::load(self.arena.memory(), node, height).separators().units();
+        let units = InnerNode::load(self.arena.memory(), node, height).separators().size_in_units();
         self.discard(node.separators, units);
-        self.discard(node.block, inner_units(node.size as usize, height));
+        self.discard(node.block, inner_node_size_in_units(node.size as usize, height));
     }
 
     /// Returns a writable version of an inner node: the node itself if this batch created it, or a
     /// copy otherwise.
     #[inline]
-    pub fn own_inner(&mut self, node: Child, height: u8) -> Child {
+    pub fn make_inner_writable(&mut self, node: Child, height: u8) -> Child {
         let version = self.version();
         if self.header(node.block).version == version {
             return node;
         }
-        let units = inner_units(node.size as usize, height);
-        let block = self.arena.take(Use::Inner, units);
+        let units = inner_node_size_in_units(node.size as usize, height);
+        let block = self.arena.take(PoolKind::Inner, units);
         let memory = self.arena.memory();
-        Inner::load(memory, node, height).copy_to(version, memory.words(block));
+        InnerNode::load(memory, node, height).copy_to(version, memory.words(block));
         self.garbage.retire(node.block, units, version);
         Child { block, ..node }
     }
 
     /// Replaces the child at the end of the search path and updates its ancestors up to the root.
     #[inline]
-    pub fn lift(&mut self, mut child: Child) {
-        while let Some(Step { node, at }) = self.path.pop() {
+    pub fn replace_path_child(&mut self, mut child: Child) {
+        while let Some(PathStep { node, at }) = self.path.pop() {
             let height = self.root.height - self.path.len() as u8;
-            let mut node = self.own_inner(node, height);
-            let inner = Inner::load(self.arena.memory(), node, height);
+            let mut node = self.make_inner_writable(node, height);
+            let inner = InnerNode::load(self.arena.memory(), node, height);
             let before = inner.child(at);
             inner.set_child(at, child);
             node.entries = node.entries - before.entries + child.entries;
@@ -320,16 +329,16 @@ impl Writer {
 
     /// Replaces the child at the end of the search path with the children of `new`, splitting
     /// ancestors as needed.
-    pub fn spread(&mut self, mut new: Branch) {
+    pub fn propagate_split(&mut self, mut new: Branch) {
         while new.len() > 1 {
             let height = self.root.height - self.path.len() as u8 + 1;
-            let Some(Step { node, at }) = self.path.pop() else {
+            let Some(PathStep { node, at }) = self.path.pop() else {
                 self.root.height = height;
                 new = self.store_split(&new, new.len() / 2, height);
                 continue;
             };
             if let Some(node) = self.split_child(node, at, &new, height) {
-                return self.lift(node);
+                return self.replace_path_child(node);
             }
             let mut all = self.take_branch(node, height);
             // When appending at the right edge, keep the left node full so that sequential inserts
@@ -338,7 +347,7 @@ impl Writer {
             all.replace(at, &new);
             new = self.store_split(&all, middle, height);
         }
-        self.lift(new.children[0]);
+        self.replace_path_child(new.children[0]);
     }
 
     /// Replaces child `at` with two children on a fast path. Returns `None` if the node would have
@@ -346,20 +355,20 @@ impl Writer {
     fn split_child(&mut self, node: Child, at: usize, new: &Branch, height: u8) -> Option<Child> {
         let [left, right] = <[Child; 2]>::try_from(&*new.children).ok()?;
         let size = node.size as usize;
-        let old = Inner::load(self.arena.memory(), node, height);
+        let old = InnerNode::load(self.arena.memory(), node, height);
         let separator = new.separators.get(0);
         if size >= FANOUT || !old.separators().can_add(separator) {
             return None;
         }
         let entries = node.entries - old.child(at).entries + left.entries + right.entries;
         let elements = node.elements - old.child(at).elements + left.elements + right.elements;
-        let units = old.separators().units_with(separator);
-        let separators = self.arena.take(Use::Inner, units);
-        let block = self.arena.take(Use::Inner, inner_units(size + 1, height));
+        let units = old.separators().size_in_units_with_key(separator);
+        let separators = self.arena.take(PoolKind::Inner, units);
+        let block = self.arena.take(PoolKind::Inner, inner_node_size_in_units(size + 1, height));
         let memory = self.arena.memory();
         let version = self.version();
-        let old = Inner::load(memory, node, height);
-        old.separators().store_with(at, separator, version, memory.words(separators));
+        let old = InnerNode::load(memory, node, height);
+        old.separators().store_with_inserted_key(at, separator, version, memory.words(separators));
         inner::store_split(old, at, [left, right], version, memory.words(block));
         self.discard_inner(node, height);
         Some(Child { block, entries, elements, size: node.size + 1, separators })
@@ -380,21 +389,21 @@ impl Writer {
     // --- whole trees ---
 
     /// Frees the nodes of a subtree that the current batch created, which no reader has seen.
-    pub fn free_own(&mut self, node: Child, height: u8) {
+    pub fn free_unpublished(&mut self, node: Child, height: u8) {
         let header = self.header(node.block);
         if header.version != self.version() {
             return;
         }
         let Some(below) = height.checked_sub(1) else {
-            return self.arena.free(node.block, leaf_units(header));
+            return self.arena.free(node.block, leaf_size_in_units(header));
         };
-        let inner = Inner::load(self.arena.memory(), node, height);
+        let inner = InnerNode::load(self.arena.memory(), node, height);
         let children: Vec<Child> = inner.children().collect();
-        let units = inner.separators().units();
-        children.into_iter().for_each(|child| self.free_own(child, below));
+        let units = inner.separators().size_in_units();
+        children.into_iter().for_each(|child| self.free_unpublished(child, below));
         if self.header(node.separators).version == self.version() {
             self.arena.free(node.separators, units);
         }
-        self.arena.free(node.block, inner_units(node.size as usize, height));
+        self.arena.free(node.block, inner_node_size_in_units(node.size as usize, height));
     }
 }

@@ -4,14 +4,18 @@
 //! one-bit error. Other corruption can, with a probability of n in 2³² for a record of n bits, so a
 //! successful correction does not prove that the original data was recovered.
 
-use super::{HEADER_LENGTH, Header, Salt};
+use super::{ChecksumSalt, HEADER_LENGTH, Header};
 
 /// The CRC-32C polynomial in bit-reversed form.
 const POLYNOMIAL: u32 = 0x82f6_3b78;
 
 /// Corrects a single-bit error in the record at the start of `bytes`. Returns its header and the
 /// offset of the corrected byte, or `None` if no single bit flip makes the record valid.
-pub fn correct(bytes: &mut [u8], salt: Salt, offset: u64) -> Option<(Header, usize)> {
+pub fn correct_single_bit(
+    bytes: &mut [u8],
+    salt: ChecksumSalt,
+    offset: u64,
+) -> Option<(Header, usize)> {
     // Try every header bit individually, because an error there may change the record's length.
     let in_header = 0..8 * HEADER_LENGTH.min(bytes.len());
     locate(bytes, salt, offset).into_iter().chain(in_header).find_map(|bit| {
@@ -26,7 +30,7 @@ pub fn correct(bytes: &mut [u8], salt: Salt, offset: u64) -> Option<(Header, usi
 
 /// Returns the index of the bit after the header that would account for the checksum mismatch, if
 /// any.
-fn locate(bytes: &[u8], salt: Salt, offset: u64) -> Option<usize> {
+fn locate(bytes: &[u8], salt: ChecksumSalt, offset: u64) -> Option<usize> {
     let header = Header::decode(bytes).ok()?;
     let record = bytes.get(..header.record_length() as usize)?;
     let difference = salt.checksum(offset, &record[4..]) ^ header.checksum;

@@ -1,6 +1,8 @@
 //! A fast path for verifying the most common kind of record: a short `Set` without an expiry time.
 
-use super::{FLAG_MORE, HEADER_LENGTH, Kind, Salt, TAG_BITS, TAG_SHIFT, u16_at, u32_at, u64_at};
+use super::{
+    ChecksumSalt, FLAG_MORE, HEADER_LENGTH, RecordKind, TAG_BITS, TAG_SHIFT, u16_at, u32_at, u64_at,
+};
 use crate::ids::{Sequence, ValueTag, align};
 
 /// Maximum record length in bytes for the fast path. Longer records take the general path, which
@@ -9,7 +11,7 @@ const LONGEST: u64 = 4096;
 
 /// A short `Set` record without an expiry time, whose checksum has been verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PlainSet<'a> {
+pub struct PlainSetRecord<'a> {
     /// The key, followed by the value.
     pub content: &'a [u8],
     pub key_length: usize,
@@ -17,21 +19,21 @@ pub struct PlainSet<'a> {
     pub sequence: Sequence,
 }
 
-impl<'a> PlainSet<'a> {
+impl<'a> PlainSetRecord<'a> {
     /// Decodes and verifies the record at the start of `bytes`, which were read from `offset` in a
     /// segment. Returns `None` if it is corrupt or does not qualify for the fast path.
     #[inline]
-    pub fn check(bytes: &'a [u8], salt: Salt, offset: u64) -> Option<PlainSet<'a>> {
+    pub fn check(bytes: &'a [u8], salt: ChecksumSalt, offset: u64) -> Option<PlainSetRecord<'a>> {
         let header: &[u8; HEADER_LENGTH] = bytes.first_chunk()?;
         let kind = header[24];
         let flags = header[25];
         let key_length = usize::from(u16_at(header, 20)) + 1;
         let end = (HEADER_LENGTH + key_length) as u64 + u64::from(u32_at(header, 16));
-        if kind != Kind::Set as u8 || flags & !(FLAG_MORE | TAG_BITS) != 0 || end > LONGEST {
+        if kind != RecordKind::Set as u8 || flags & !(FLAG_MORE | TAG_BITS) != 0 || end > LONGEST {
             return None;
         }
         let record = bytes.get(..align(end) as usize)?;
-        (salt.checksum(offset, &record[4..]) == u32_at(header, 0)).then(|| PlainSet {
+        (salt.checksum(offset, &record[4..]) == u32_at(header, 0)).then(|| PlainSetRecord {
             content: &record[HEADER_LENGTH..end as usize],
             key_length,
             tag: ValueTag::new(flags >> TAG_SHIFT),
@@ -44,12 +46,12 @@ impl<'a> PlainSet<'a> {
 mod tests {
     use super::*;
     use crate::ids::{KeyspaceNumber, ShardId, UnixMillis};
-    use crate::record::{Batch, Record, encode};
+    use crate::record::{BatchPosition, Record, encode};
 
-    const SALT: Salt = Salt(0x1234_5678);
+    const SALT: ChecksumSalt = ChecksumSalt(0x1234_5678);
     const SET: Record<'static> = Record {
-        kind: Kind::Set,
-        batch: Batch::Continues,
+        kind: RecordKind::Set,
+        batch: BatchPosition::Continues,
         shard: ShardId(3),
         keyspace: KeyspaceNumber(2),
         sequence: Sequence(7),
@@ -69,27 +71,27 @@ mod tests {
     fn only_short_sets_without_an_expiry_time_are_plain() {
         let tag = SET.tag;
         let sequence = SET.sequence;
-        let expected = PlainSet { content: b"usernamejohnny", key_length: 8, tag, sequence };
-        assert_eq!(PlainSet::check(&encoded(&SET), SALT, 64), Some(expected));
+        let expected = PlainSetRecord { content: b"usernamejohnny", key_length: 8, tag, sequence };
+        assert_eq!(PlainSetRecord::check(&encoded(&SET), SALT, 64), Some(expected));
         for other in [
             Record { expires_at: Some(UnixMillis(1)), ..SET },
             Record { key: b"", ..SET },
             Record { value: &[0; LONGEST as usize], ..SET },
-            Record { kind: Kind::Deadline, value: &[0; 32], ..SET },
+            Record { kind: RecordKind::Deadline, value: &[0; 32], ..SET },
         ] {
-            assert_eq!(PlainSet::check(&encoded(&other), SALT, 64), None);
+            assert_eq!(PlainSetRecord::check(&encoded(&other), SALT, 64), None);
         }
     }
 
     #[test]
-    fn a_changed_bit_another_place_and_a_missing_end_are_detected() {
+    fn bit_flips_wrong_offsets_and_truncation_are_detected() {
         let bytes = encoded(&SET);
         for bit in 0..8 * bytes.len() {
             let mut changed = bytes.clone();
             changed[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(PlainSet::check(&changed, SALT, 64), None, "bit {bit}");
+            assert_eq!(PlainSetRecord::check(&changed, SALT, 64), None, "bit {bit}");
         }
-        assert_eq!(PlainSet::check(&bytes, SALT, 72), None);
-        assert_eq!(PlainSet::check(&bytes[..bytes.len() - 1], SALT, 64), None);
+        assert_eq!(PlainSetRecord::check(&bytes, SALT, 72), None);
+        assert_eq!(PlainSetRecord::check(&bytes[..bytes.len() - 1], SALT, 64), None);
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::disk::{Disk, DiskLock, LockError};
 use crate::error::{Error, Result};
-use crate::names::{Layout, Names, SEGMENT_MAGIC};
+use crate::names::{Layout, SEGMENT_MAGIC, StorePaths};
 use crate::options::{Create, Options, StoreAccess, Writers};
 use crate::recovery::first_bytes;
 use crate::store::contents::retry_if_file_gone;
@@ -22,7 +22,7 @@ const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// # Errors
 /// Returns [`Error::TwoStores`] if the directory contains two stores, or [`Error::Io`] if it cannot
 /// be read.
-pub fn find(disk: &dyn Disk, directory: &Path) -> Result<Option<Names>> {
+pub fn find(disk: &dyn Disk, directory: &Path) -> Result<Option<StorePaths>> {
     let (names, content) = locate(disk, directory)?;
     Ok(content.is_store().then_some(names))
 }
@@ -34,17 +34,17 @@ pub fn find(disk: &dyn Disk, directory: &Path) -> Result<Option<Names>> {
 /// Returns [`Error::Locked`] if the store is in use, or [`Error::NoStore`] if it does not exist and
 /// may not be created. Returns [`Error::ForeignFiles`] or [`Error::TwoStores`] if the directory has
 /// unexpected contents, and [`Error::Io`] if disk access fails.
-pub fn lock(options: &Options, directory: &Path) -> Result<(Names, Box<dyn DiskLock>)> {
+pub fn lock(options: &Options, directory: &Path) -> Result<(StorePaths, Box<dyn DiskLock>)> {
     let disk = &*options.disk;
     let (names, content) = locate(disk, directory)?;
-    refuse_link(disk, names.folder())?;
+    reject_symlink(disk, names.folder())?;
     if !content.is_store() {
         refuse_unfinished_copy(disk, directory)?;
         if options.create == Create::Never || options.access == StoreAccess::ReadOnly {
             return Err(Error::NoStore { path: directory.to_owned() });
         }
         let folder = names.folder();
-        if let Content::ForeignFiles(files) = content {
+        if let FolderContents::ForeignFiles(files) = content {
             return Err(Error::ForeignFiles { path: folder.to_owned(), files });
         }
         disk.create_directory(folder).map_err(|e| Error::io("create", folder, e))?;
@@ -84,7 +84,7 @@ impl DiskLock for Unlocked {}
 ///
 /// # Errors
 /// Returns [`Error::Io`] if the path is a symbolic link or cannot be inspected.
-pub fn refuse_link(disk: &dyn Disk, directory: &Path) -> Result<()> {
+pub fn reject_symlink(disk: &dyn Disk, directory: &Path) -> Result<()> {
     let refuse = |error| Err(Error::io("use", directory, error));
     match disk.is_link(directory) {
         Ok(false) => Ok(()),
@@ -95,7 +95,7 @@ pub fn refuse_link(disk: &dyn Disk, directory: &Path) -> Result<()> {
 
 /// Rejects a directory that contains an in-progress or interrupted copy of a store.
 fn refuse_unfinished_copy(disk: &dyn Disk, directory: &Path) -> Result<()> {
-    let names = Names::of_unfinished_copy(directory);
+    let names = StorePaths::for_unfinished_copy(directory);
     if disk.list(names.folder()).is_err() {
         return Ok(());
     }
@@ -112,17 +112,17 @@ fn refuse_unfinished_copy(disk: &dyn Disk, directory: &Path) -> Result<()> {
 /// # Errors
 /// Returns [`Error::TwoStores`] if the directory contains two stores, or [`Error::Io`] if it cannot
 /// be read.
-fn locate(disk: &dyn Disk, directory: &Path) -> Result<(Names, Content)> {
-    let old = Names::new(directory, Layout::Logs);
-    let new = Names::new(directory, Layout::Segments);
+fn locate(disk: &dyn Disk, directory: &Path) -> Result<(StorePaths, FolderContents)> {
+    let old = StorePaths::new(directory, Layout::Logs);
+    let new = StorePaths::new(directory, Layout::Segments);
     // Retry if a file disappears, because another program may be rotating its logs concurrently.
-    let content = |names: &Names| retry_if_file_gone(|| Content::of(disk, names));
+    let content = |names: &StorePaths| retry_if_file_gone(|| FolderContents::of(disk, names));
     let in_new = content(&new)?;
     let in_old = content(&old)?;
     let is_old = match (in_old.is_store(), in_new.is_store()) {
         // Empty logs may belong to another program that has not written to them yet. Even if they
         // are KVS1 logs, they contain no keys, so they can be ignored.
-        (true, _) if in_old == Content::EmptyLogs => false,
+        (true, _) if in_old == FolderContents::EmptyLogs => false,
         (true, true) => return Err(Error::TwoStores { path: directory.to_owned() }),
         (false, false) => in_old.may_be_corrupt_store(&old),
         (is_old, _) => is_old,
@@ -132,7 +132,7 @@ fn locate(disk: &dyn Disk, directory: &Path) -> Result<(Names, Content)> {
 
 /// A classification of the files in a candidate store folder.
 #[derive(Debug, PartialEq, Eq)]
-enum Content {
+enum FolderContents {
     /// The folder contains a native or KVS1 store, which may be corrupt.
     Store,
     /// The folder contains only empty files named like segments or KVS1 logs. In the `logs` folder
@@ -145,45 +145,47 @@ enum Content {
     ForeignFiles(Vec<String>),
 }
 
-impl Content {
-    fn of(disk: &dyn Disk, names: &Names) -> Result<Content> {
+impl FolderContents {
+    fn of(disk: &dyn Disk, names: &StorePaths) -> Result<FolderContents> {
         let files = match disk.list(names.folder()) {
             Ok(files) => files,
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Content::Nothing),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                return Ok(FolderContents::Nothing);
+            }
             Err(error) => return Err(Error::io("list", names.folder(), error)),
         };
         if files.iter().any(|file| names.manifest().ends_with(file)) {
-            return Ok(Content::Store);
+            return Ok(FolderContents::Store);
         }
         let mut foreign = Vec::new();
         let mut has_empty_log = false;
         for file in files {
             if names.number(&file).is_none() {
-                foreign.extend((!names.is_expected(&file)).then_some(file));
+                foreign.extend((!names.is_allowed_in_new_store(&file)).then_some(file));
                 continue;
             }
             let start = first_bytes(disk, &names.folder().join(&file), LOG_START)?;
-            match Log::of(&start, names) {
-                Log::OfStore => return Ok(Content::Store),
-                Log::Empty => has_empty_log = true,
-                Log::Foreign => foreign.push(file),
+            match LogOwner::of(&start, names) {
+                LogOwner::OfStore => return Ok(FolderContents::Store),
+                LogOwner::Empty => has_empty_log = true,
+                LogOwner::Foreign => foreign.push(file),
             }
         }
         Ok(match (foreign.is_empty(), has_empty_log) {
-            (false, _) => Content::ForeignFiles(foreign),
-            (true, true) => Content::EmptyLogs,
-            (true, false) => Content::Nothing,
+            (false, _) => FolderContents::ForeignFiles(foreign),
+            (true, true) => FolderContents::EmptyLogs,
+            (true, false) => FolderContents::Nothing,
         })
     }
 
     fn is_store(&self) -> bool {
-        matches!(self, Content::Store | Content::EmptyLogs)
+        matches!(self, FolderContents::Store | FolderContents::EmptyLogs)
     }
 
     /// Returns whether any unrecognized file is named like a segment. It could be a segment with a
     /// corrupt header, so a new store must not be created alongside it.
-    fn may_be_corrupt_store(&self, names: &Names) -> bool {
-        let Content::ForeignFiles(files) = self else { return false };
+    fn may_be_corrupt_store(&self, names: &StorePaths) -> bool {
+        let FolderContents::ForeignFiles(files) = self else { return false };
         files.iter().any(|file| names.number(file).is_some())
     }
 }
@@ -192,15 +194,15 @@ impl Content {
 const LOG_START: usize = 4 << 10;
 
 /// The owner of a file that is named like a segment or a KVS1 log.
-enum Log {
+enum LogOwner {
     OfStore,
     Foreign,
     /// The file is empty, so the owner is unknown.
     Empty,
 }
 
-impl Log {
-    fn of(start: &[u8], names: &Names) -> Log {
+impl LogOwner {
+    fn of(start: &[u8], names: &StorePaths) -> LogOwner {
         let text = start.trim_ascii();
         // A preallocated segment that was never written to contains only zeros.
         let is_segment = start.starts_with(&SEGMENT_MAGIC) || start.iter().all(|byte| *byte == 0);
@@ -209,9 +211,9 @@ impl Log {
             && (text.windows(KVS1_KEY.len()).any(|bytes| bytes == KVS1_KEY)
                 || (text.starts_with(b"{") && !start.contains(&b'\n')));
         match text {
-            [] => Log::Empty,
-            _ if is_segment || is_kvs1 => Log::OfStore,
-            _ => Log::Foreign,
+            [] => LogOwner::Empty,
+            _ if is_segment || is_kvs1 => LogOwner::OfStore,
+            _ => LogOwner::Foreign,
         }
     }
 }
@@ -266,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn leftovers_and_files_of_no_program_do_not_prevent_opening() {
+    fn leftovers_and_harmless_files_do_not_prevent_opening() {
         let cases: [Files; 6] = [
             &[],
             &[("segments/.gitkeep", b"")],
@@ -300,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_log_is_no_store() {
+    fn an_empty_log_does_not_count_as_a_store() {
         let (disk, opened) = open(&[("logs/1.log", b"")]);
         opened.unwrap().close().unwrap();
         assert_eq!(disk.list(Path::new("/app/logs")).unwrap(), ["1.log"]);

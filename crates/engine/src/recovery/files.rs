@@ -8,16 +8,16 @@ use crate::error::{Error, Result};
 use crate::ids::SegmentId;
 use crate::kvs1;
 use crate::log::segment::HEADER_LENGTH;
-use crate::manifest::{Manifest, Origin, State};
-use crate::names::{Names, SEGMENT_MAGIC};
+use crate::manifest::{Manifest, SegmentState, StoreOrigin};
+use crate::names::{SEGMENT_MAGIC, StorePaths};
 use crate::record;
 
 /// Fails if the manifest is older than the segments. A segment receives records only after a
 /// manifest that lists it is durable, so a newer segment with records proves that the manifest is
 /// stale.
-pub(super) fn check_newest(
+pub(super) fn check_manifest_is_current(
     disk: &dyn Disk,
-    names: &Names,
+    names: &StorePaths,
     files: &[String],
     manifest: &Manifest,
 ) -> Result<()> {
@@ -49,7 +49,7 @@ fn has_records(disk: &dyn Disk, path: &Path) -> Result<bool> {
 /// KVS1 store. Returns the highest file number used by a foreign file, if any.
 pub(super) fn remove_leftovers(
     disk: &dyn Disk,
-    names: &Names,
+    names: &StorePaths,
     files: &[String],
     manifest: &Manifest,
     kvs1_logs: &[kvs1::Kvs1Log],
@@ -60,10 +60,11 @@ pub(super) fn remove_leftovers(
         _ => Ok(()),
     };
     let is_sealed =
-        |id| manifest.segments.iter().any(|it| it.id == id && it.state == State::Sealed);
+        |id| manifest.segments.iter().any(|it| it.id == id && it.state == SegmentState::Sealed);
     for file in files {
         let path = names.folder().join(file);
-        if names.is_temporary(file) || names.indexed_segment(file).is_some_and(|id| !is_sealed(id))
+        if names.is_temporary(file)
+            || names.parse_section_index_name(file).is_some_and(|id| !is_sealed(id))
         {
             remove(&path)?;
         }
@@ -73,14 +74,14 @@ pub(super) fn remove_leftovers(
         if known || kvs1 {
             continue;
         }
-        if is_ours(disk, &path, SegmentId(number), manifest)? {
+        if belongs_to_store(disk, &path, SegmentId(number), manifest)? {
             remove(&path)?;
         } else {
             stranger = stranger.max(Some(number));
         }
     }
-    if manifest.origin == Origin::Kvs1Converted && !kvs1_logs.is_empty() {
-        kvs1::put_aside(disk, names, kvs1_logs)?;
+    if manifest.origin == StoreOrigin::Kvs1Converted && !kvs1_logs.is_empty() {
+        kvs1::archive_originals(disk, names, kvs1_logs)?;
     }
     Ok(stranger)
 }
@@ -94,7 +95,7 @@ pub(crate) fn is_segment(disk: &dyn Disk, path: &Path) -> Result<bool> {
 /// Returns whether the file is a segment, including one whose creation was interrupted. An
 /// interrupted segment contains at most a partial header and has a number that the manifest has not
 /// allocated yet. Any other file must be left untouched.
-pub(crate) fn is_ours(
+pub(crate) fn belongs_to_store(
     disk: &dyn Disk,
     path: &Path,
     id: SegmentId,

@@ -35,14 +35,14 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-pub use directory::{find, lock, refuse_link};
-use files::{check_newest, remove_leftovers};
-pub(crate) use files::{first_bytes, is_ours, is_segment};
-use overflow::Overflow;
-use snapshot::OpenedBeside;
+pub use directory::{find, lock, reject_symlink};
+pub(crate) use files::{belongs_to_store, first_bytes, is_segment};
+use files::{check_manifest_is_current, remove_leftovers};
+use overflow::IndexOverflow;
+use snapshot::ConcurrentOpen;
 pub use snapshot::recover_snapshot;
 
-use crate::checkpoint::{Checkpoint, SegmentRecord};
+use crate::checkpoint::{Checkpoint, CheckpointedSegment};
 use crate::clock::ClockRecord;
 use crate::compaction::Progress;
 use crate::compression::{self, Dictionary};
@@ -52,18 +52,18 @@ use crate::keyspaces::Keyspaces;
 use crate::keyspaces::catalog::Catalog;
 use crate::kvs1;
 use crate::log::Segments;
-use crate::log::keys::LogKeys;
+use crate::log::keys::LogKeyReader;
 use crate::log::segment::{HEADER_LENGTH, Segment, check_header};
-use crate::manifest::{Manifest, Origin, Role, State};
-use crate::names::{MANIFEST_VERSION, Names};
+use crate::manifest::{Manifest, SegmentRole, SegmentState, StoreOrigin};
+use crate::names::{MANIFEST_VERSION, StorePaths};
 use crate::options::{Create, Options, StoreAccess, Writers};
 use crate::reclaim::pin;
-use crate::replicated::replay::Replayed;
+use crate::replicated::replay::ReplayedLogs;
 use crate::replicated::tables::Replicas;
 
 /// How recovery responds to corruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OnCorruption {
+pub enum CorruptionPolicy {
     /// Do not open the store.
     Refuse,
     /// Collect the errors, load what is intact, and change nothing on disk.
@@ -72,7 +72,7 @@ pub enum OnCorruption {
 
 /// Whether recovery may rely on the checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trust {
+pub enum CheckpointTrust {
     /// Use the checkpoint if it is valid.
     Checkpoint,
     /// Ignore the checkpoint, and read and verify every record.
@@ -81,7 +81,7 @@ pub enum Trust {
 
 /// The result of recovery.
 #[derive(Debug)]
-pub struct Recovered {
+pub struct RecoveredStore {
     pub segments: Arc<Segments>,
     pub keyspaces: Keyspaces,
     /// Records in the checkpoint whose keyspace was cleared or dropped later.
@@ -114,32 +114,32 @@ pub struct RecoveryReport {
 }
 
 /// Returns whether recovery may modify files, as opposed to only rebuilding in-memory state.
-fn repairs_files(options: &Options, on_corruption: OnCorruption) -> bool {
-    on_corruption == OnCorruption::Refuse && options.access == StoreAccess::ReadWrite
+fn repairs_files(options: &Options, on_corruption: CorruptionPolicy) -> bool {
+    on_corruption == CorruptionPolicy::Refuse && options.access == StoreAccess::ReadWrite
 }
 
 /// Recovers the store whose paths are given by `names`. The caller must hold the store's lock.
 ///
 /// # Errors
-/// Returns [`Error::Corrupt`] if corruption is found under [`OnCorruption::Refuse`],
+/// Returns [`Error::Corrupt`] if corruption is found under [`CorruptionPolicy::Refuse`],
 /// [`Error::NewerFormat`] if the format is too new, or [`Error::Io`] if disk access fails.
 pub fn recover(
     options: &Options,
-    names: &Names,
-    on_corruption: OnCorruption,
-    trust: Trust,
-) -> Result<Recovered> {
-    recover_with(options, names, on_corruption, trust, &mut |_| {})
+    names: &StorePaths,
+    on_corruption: CorruptionPolicy,
+    trust: CheckpointTrust,
+) -> Result<RecoveredStore> {
+    recover_with_progress(options, names, on_corruption, trust, &mut |_| {})
 }
 
 /// Recovers a store like [`recover`], calling `progress` after each segment.
-pub fn recover_with(
+pub fn recover_with_progress(
     options: &Options,
-    names: &Names,
-    on_corruption: OnCorruption,
-    trust: Trust,
+    names: &StorePaths,
+    on_corruption: CorruptionPolicy,
+    trust: CheckpointTrust,
     progress: &mut dyn FnMut(Progress),
-) -> Result<Recovered> {
+) -> Result<RecoveredStore> {
     let disk = &*options.disk;
     let repairs_files = repairs_files(options, on_corruption);
     if repairs_files {
@@ -149,8 +149,8 @@ pub fn recover_with(
     }
     let files = disk.list(names.folder()).map_err(|e| Error::io("list", names.folder(), e))?;
     let (found, version) = Manifest::load_with_version(disk, names)?.unzip();
-    let beside = OpenedBeside::begin(options, names, found.as_ref());
-    let kvs1_logs = kvs1::logs(disk, names, &files, found.as_ref())?;
+    let beside = ConcurrentOpen::begin(options, names, found.as_ref());
+    let kvs1_logs = kvs1::find_logs(disk, names, &files, found.as_ref())?;
     let mut manifest = match found {
         Some(manifest) => manifest,
         None => first_manifest(options, names, &files, &kvs1_logs, on_corruption)?,
@@ -158,12 +158,12 @@ pub fn recover_with(
     if manifest.has_compression {
         compression::require("a store with compressed values")?;
     }
-    if manifest.origin == Origin::Kvs1Converting {
+    if manifest.origin == StoreOrigin::Kvs1Converting {
         // The KVS1 conversion was interrupted, so restart it from scratch.
         manifest.segments.clear();
     }
-    let outdated = check_newest(disk, names, &files, &manifest);
-    if on_corruption == OnCorruption::Refuse {
+    let outdated = check_manifest_is_current(disk, names, &files, &manifest);
+    if on_corruption == CorruptionPolicy::Refuse {
         outdated.clone()?;
         if repairs_files
             && let Some(stranger) = remove_leftovers(disk, names, &files, &manifest, &kvs1_logs)?
@@ -171,10 +171,10 @@ pub fn recover_with(
             // Never give a new segment the number of a foreign file in the directory.
             manifest.next_segment = manifest.next_segment.max(SegmentId(stranger).next());
         }
-        if manifest.origin == Origin::Kvs1Converted {
+        if manifest.origin == StoreOrigin::Kvs1Converted {
             // Clear the marker, so that files with KVS1 names that appear later are not mistaken
             // for already converted logs.
-            manifest.origin = Origin::Native;
+            manifest.origin = StoreOrigin::Native;
         }
     }
     let segments = Arc::new(Segments::new(options, names, &manifest));
@@ -191,14 +191,14 @@ pub fn recover_with(
         newest: Sequence(manifest.next_sequence.0 - 1),
         checkpointed: None,
         last_in_log: None,
-        replicated: Replayed::default(),
+        replicated: ReplayedLogs::default(),
         tombstones: BTreeMap::new(),
-        overflow: Overflow::default(),
+        overflow: IndexOverflow::default(),
         displaced_bytes: 0,
     };
     recovery.corruption.extend(outdated.err());
     recovery.adopt(&manifest)?;
-    if trust == Trust::Checkpoint {
+    if trust == CheckpointTrust::Checkpoint {
         let checkpoint = match beside {
             Some(beside) => beside.finish(disk, names)?,
             // The checkpoint is only a cache, so errors while loading it are ignored.
@@ -206,12 +206,12 @@ pub fn recover_with(
         };
         recovery.restore(names, checkpoint);
     }
-    segments.check_memory();
+    segments.check_memory_budget();
     recovery.replay_all(progress)?;
     if options.writers == Writers::Allowed {
-        snapshot::check_unchanged(disk, names, &manifest)?;
+        snapshot::check_keyspaces_unchanged(disk, names, &manifest)?;
     }
-    let conversion = (manifest.origin == Origin::Kvs1Converting).then_some(kvs1_logs);
+    let conversion = (manifest.origin == StoreOrigin::Kvs1Converting).then_some(kvs1_logs);
     let recovered = recovery.finish(conversion)?;
     if repairs_files && version.is_some_and(|version| version < MANIFEST_VERSION) {
         segments.upgrade_manifest()?;
@@ -222,10 +222,10 @@ pub fn recover_with(
 /// Creates the manifest of a new store.
 fn first_manifest(
     options: &Options,
-    names: &Names,
+    names: &StorePaths,
     files: &[String],
     kvs1_logs: &[kvs1::Kvs1Log],
-    on_corruption: OnCorruption,
+    on_corruption: CorruptionPolicy,
 ) -> Result<Manifest> {
     for file in files.iter().filter(|file| names.number(file).is_some()) {
         // In the `logs` folder, a numbered file may be a KVS1 log instead of a segment.
@@ -247,7 +247,7 @@ fn first_manifest(
         hash_seed: options.hash_seed.map_or_else(|| options.disk.random(), |seed| seed.0),
         next_segment: SegmentId(newest + 1),
         next_sequence: Sequence(1),
-        origin: if converting { Origin::Kvs1Converting } else { Origin::Native },
+        origin: if converting { StoreOrigin::Kvs1Converting } else { StoreOrigin::Native },
         clock: ClockRecord { time: options.disk.wall_clock(), deviation: 0 },
         segments: Vec::new(),
         keyspaces: Catalog::default(),
@@ -261,14 +261,14 @@ fn first_manifest(
 /// The state of a recovery in progress.
 struct Recovery<'a> {
     options: &'a Options,
-    on_corruption: OnCorruption,
+    on_corruption: CorruptionPolicy,
     segments: Arc<Segments>,
     keyspaces: Keyspaces,
     /// Checkpointed records whose keyspace was later cleared or dropped; see
-    /// [`Recovered::abandoned`].
+    /// [`RecoveredStore::abandoned`].
     abandoned: Vec<Location>,
     /// The metadata that the checkpoint stores for each segment.
-    checkpoint: HashMap<SegmentId, SegmentRecord>,
+    checkpoint: HashMap<SegmentId, CheckpointedSegment>,
     /// Segments that are sealed according to the manifest.
     sealed: HashSet<SegmentId>,
     corruption: Vec<Error>,
@@ -278,20 +278,20 @@ struct Recovery<'a> {
     checkpointed: Option<Sequence>,
     /// The segment and sequence number of the last log record replayed.
     last_in_log: Option<(SegmentId, Sequence)>,
-    replicated: Replayed,
+    replicated: ReplayedLogs,
     /// The offsets of the tombstones currently in the index, by segment. Tombstones stay indexed
     /// during replay so that they shadow older records that are read later. Their keys are not
     /// stored here, because that could take several times as much memory as the index.
     tombstones: BTreeMap<SegmentId, Vec<u32>>,
-    overflow: Overflow,
+    overflow: IndexOverflow,
     /// Memory used by the index entries displaced since the last verification, in bytes.
     displaced_bytes: u64,
 }
 
 impl Recovery<'_> {
     /// Returns the error, or records it and continues if recovery is set to skip corruption.
-    fn note_corruption(&mut self, error: Error) -> Result<()> {
-        if self.on_corruption == OnCorruption::Refuse {
+    fn handle_corruption(&mut self, error: Error) -> Result<()> {
+        if self.on_corruption == CorruptionPolicy::Refuse {
             return Err(error);
         }
         self.corruption.push(error);
@@ -302,15 +302,15 @@ impl Recovery<'_> {
         let mut dictionaries = HashMap::new();
         for entry in &manifest.segments {
             let mut entry = *entry;
-            if entry.state == State::Sealed {
+            if entry.state == SegmentState::Sealed {
                 self.sealed.insert(entry.id);
             }
-            if self.on_corruption == OnCorruption::Skip {
+            if self.on_corruption == CorruptionPolicy::Skip {
                 // Treat the segment as sealed so that it is opened read-only, because this mode
                 // must not modify any file.
-                entry.state = State::Sealed;
+                entry.state = SegmentState::Sealed;
             }
-            let adopted = self.segments.adopt(&entry, self.options);
+            let adopted = self.segments.open_existing(&entry, self.options);
             let checked = adopted.and_then(|segment| {
                 let file = segment.file();
                 let length = file.length().min(HEADER_LENGTH) as usize;
@@ -319,23 +319,23 @@ impl Recovery<'_> {
                 check_header(&header, &segment.path, self.segments.store, &entry)
             });
             if let Err(error) = checked {
-                self.note_corruption(error)?;
+                self.handle_corruption(error)?;
             }
             if manifest.has_compression
-                && entry.role == Role::Survivors
+                && entry.role == SegmentRole::Survivors
                 && let Some(segment) = self.segments.by_id(entry.id)
                 && let Err(error) = Dictionary::load(&segment, &mut dictionaries)
             {
-                self.note_corruption(error)?;
+                self.handle_corruption(error)?;
             }
         }
         Ok(())
     }
 
     /// Fills the index from the checkpoint. An unreadable checkpoint is ignored.
-    fn restore(&mut self, names: &Names, checkpoint: Option<Checkpoint>) {
+    fn restore(&mut self, names: &StorePaths, checkpoint: Option<Checkpoint>) {
         let Some(checkpoint) = checkpoint else { return };
-        if checkpoint.removals > self.segments.keyspaces(Catalog::removals) {
+        if checkpoint.removals > self.segments.keyspaces(Catalog::range_removal_count) {
             // The checkpoint is newer than this manifest, so it cannot be used.
             return;
         }
@@ -354,7 +354,7 @@ impl Recovery<'_> {
                 // The restored index already points to these records, so they must be readable
                 // regardless of which segment is replayed first.
                 let synced = record.synced.min(known[&record.id].1);
-                segment.set_end(synced.max(HEADER_LENGTH).min(segment.file().length()));
+                segment.set_end_offset(synced.max(HEADER_LENGTH).min(segment.file().length()));
             }
             Ok([abandoned, self.remove_ranges(&checkpoint)?].concat())
         });
@@ -376,7 +376,7 @@ impl Recovery<'_> {
             (record.covered, record.synced) = (record.covered.min(end), record.synced.min(end));
             segment.add_usage(&record.usage);
             if record.usage.is_referenced {
-                self.segments.note_referenced(&segment);
+                self.segments.mark_referenced(&segment);
             }
             segment.set_replay_start(record.replay_start());
             self.checkpoint.insert(record.id, record);
@@ -387,7 +387,7 @@ impl Recovery<'_> {
     /// records that the checkpoint covers; replay accounts for the others.
     fn remove_ranges(&self, checkpoint: &Checkpoint) -> Result<Vec<Location>> {
         let guard = pin();
-        let records = LogKeys { segments: &self.segments, guard: &guard };
+        let records = LogKeyReader { segments: &self.segments, guard: &guard };
         let covered: HashMap<_, _> =
             checkpoint.segments.iter().map(|record| (record.id, record.covered)).collect();
         let is_covered = |location: &Location| {
@@ -417,8 +417,8 @@ impl Recovery<'_> {
         }
     }
 
-    fn finish(mut self, conversion: Option<Vec<kvs1::Kvs1Log>>) -> Result<Recovered> {
-        let rest = self.replicated.take_rest();
+    fn finish(mut self, conversion: Option<Vec<kvs1::Kvs1Log>>) -> Result<RecoveredStore> {
+        let rest = self.replicated.take_remaining_committed();
         self.replay_entries(&rest)?;
         // Verification may have to read the whole log, so if that exceeds memory, leave it to the
         // maintenance thread after the store has opened.
@@ -431,12 +431,12 @@ impl Recovery<'_> {
         self.remove_tombstones()?;
         self.segments.set_next_sequence(self.newest.next());
         let (replicas, missing) = std::mem::take(&mut self.replicated).finish();
-        self.segments.set_applied(replicas.reflected(self.newest));
+        self.segments.set_applied_sequence(replicas.applied_sequence(self.newest));
         if let Some(missing) = missing {
-            self.note_corruption(missing)?;
+            self.handle_corruption(missing)?;
         }
         for segment in self.segments.all() {
-            segment.set_applied(replicas.reflected_end(&segment));
+            segment.set_applied_offset(replicas.applied_end(&segment));
             let covered = self.checkpoint.get(&segment.id).map_or(HEADER_LENGTH, |it| it.covered);
             self.report.bytes_replayed += segment.end().saturating_sub(covered);
         }
@@ -448,13 +448,13 @@ impl Recovery<'_> {
                 continue;
             }
             match (segment.role, segment.records_length()) {
-                (Role::Log, _) if active.is_none() => active = Some(segment),
+                (SegmentRole::Log, _) if active.is_none() => active = Some(segment),
                 (_, 0) => unused.push(segment),
-                (Role::Survivors, _) => filled.push(segment),
-                (Role::Log, _) => filled.extend(active.replace(segment)),
+                (SegmentRole::Survivors, _) => filled.push(segment),
+                (SegmentRole::Log, _) => filled.extend(active.replace(segment)),
             }
         }
-        if self.on_corruption == OnCorruption::Refuse
+        if self.on_corruption == CorruptionPolicy::Refuse
             && let Some(last) = active.take_if(|segment| segment.records_length() > 0)
         {
             if self.ends_log(&last)? {
@@ -462,12 +462,12 @@ impl Recovery<'_> {
             } else {
                 // Seal this segment, so that the gap in sequence numbers before the next one is not
                 // mistaken for lost records.
-                last.set_synced(last.end());
+                last.set_synced_offset(last.end());
                 self.segments.seal(&[last])?;
             }
         }
         let mut prepared = None;
-        if !unused.is_empty() && self.on_corruption == OnCorruption::Refuse {
+        if !unused.is_empty() && self.on_corruption == CorruptionPolicy::Refuse {
             let is_next = |next: &Segment| active.as_ref().is_none_or(|it| it.id < next.id);
             match self.segments.retire(&unused) {
                 // Keep the empty segments instead of failing, because reads and removals must work
@@ -475,18 +475,18 @@ impl Recovery<'_> {
                 Err(error @ Error::DiskFull { .. }) => {
                     for segment in unused {
                         match segment.role {
-                            Role::Survivors => filled.push(segment),
-                            Role::Log if prepared.is_none() && is_next(&segment) => {
+                            SegmentRole::Survivors => filled.push(segment),
+                            SegmentRole::Log if prepared.is_none() && is_next(&segment) => {
                                 prepared = Some(segment);
                             }
-                            Role::Log => return Err(error),
+                            SegmentRole::Log => return Err(error),
                         }
                     }
                 }
                 retired => retired?,
             }
         }
-        Ok(Recovered {
+        Ok(RecoveredStore {
             segments: self.segments,
             prepared,
             keyspaces: self.keyspaces,

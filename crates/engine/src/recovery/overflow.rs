@@ -17,15 +17,15 @@ use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Location};
 use crate::index::KeyHash;
 use crate::keyspaces::key_index::KeyIndex;
-use crate::log::keys::LogKeys;
+use crate::log::keys::LogKeyReader;
 use crate::ordered::Target;
 use crate::reclaim::pin;
 
 /// The newest record of each key that did not fit in its index. Empty unless an index is full.
 #[derive(Default)]
-pub struct Overflow(HashMap<KeyspaceNumber, HashMap<Box<[u8]>, Target>>);
+pub struct IndexOverflow(HashMap<KeyspaceNumber, HashMap<Box<[u8]>, Target>>);
 
-impl Overflow {
+impl IndexOverflow {
     pub fn get(&self, keyspace: KeyspaceNumber, key: &[u8]) -> Option<Location> {
         self.0.get(&keyspace)?.get(key).map(|target| target.location)
     }
@@ -77,13 +77,13 @@ impl Recovery<'_> {
             for (key, target) in keys {
                 let guard = pin();
                 let Some(keyspace) = self.keyspaces.get(number, &guard) else { continue };
-                if matches!(&keyspace.index, KeyIndex::Ordered(tree) if tree.has_all_keys()) {
+                if matches!(&keyspace.index, KeyIndex::Ordered(tree) if tree.is_at_key_limit()) {
                     return Err(Error::KeyspaceFull { number });
                 }
                 let hash = KeyHash::of(self.segments.hash_seed, &key);
-                let records = LogKeys { segments: &self.segments, guard: &guard };
+                let records = LogKeyReader { segments: &self.segments, guard: &guard };
                 match keyspace.index.insert(hash, &key, target, &records) {
-                    Err(error) if error.is_corruption() => self.note_corruption(error)?,
+                    Err(error) if error.is_corruption() => self.handle_corruption(error)?,
                     inserted => inserted?,
                 }
             }
@@ -97,7 +97,7 @@ mod tests {
     use std::ops::Range;
     use std::sync::Arc;
 
-    use crate::compaction::Effort;
+    use crate::compaction::CompactionGoal;
     use crate::disk::sim::{CrashPlan, SimDisk};
     use crate::options::{Durability, Options};
     use crate::ordered::{Limits, with_limits};
@@ -129,7 +129,7 @@ mod tests {
                 numbers.for_each(|number| change(&mut batch, number.to_be_bytes()));
                 keys.write(&batch).unwrap();
                 store.core().log_end.lock().retire_active_if_used();
-                store.core().syncer.seal_filled().unwrap();
+                store.core().syncer.seal_full_segments().unwrap();
             };
             store.set("kept", vec![1; LONG]).unwrap();
             write(0..KEYS, |batch, key| _ = batch.set(key, "old"));
@@ -139,7 +139,10 @@ mod tests {
             write(KEYS..2 * KEYS, |batch, key| _ = batch.set(key, "new"));
             // Compact the segment that holds the tombstones. It is selected because most of it is
             // stale.
-            assert_eq!(store.core().compactor.run_background(Effort::Idle).unwrap().segments, 1);
+            assert_eq!(
+                store.core().compactor.run_background(CompactionGoal::Idle).unwrap().segments,
+                1
+            );
 
             let (_store, recovered) = open(&disk.crashed_image(CrashPlan::KillProcess));
             assert_eq!(recovered.len(), u64::from(KEYS));

@@ -6,23 +6,23 @@ mod record;
 
 use std::sync::Arc;
 
-use super::torn_tail::{Before, Side, Verdict, classify};
-use super::{OnCorruption, Recovery, repairs_files};
-use crate::checkpoint::Replay;
+use super::torn_tail::{PrecedingRecords, SyncStatus, TailVerdict, classify};
+use super::{CorruptionPolicy, Recovery, repairs_files};
+use crate::checkpoint::ReplayExtent;
 use crate::compaction::Progress;
 use crate::disk::DiskFile;
 use crate::error::{Error, Result};
 use crate::ids::Sequence;
-use crate::log::scan::{BatchTracker, Beyond, Scanner, Step};
+use crate::log::scan::{BatchTracker, ResyncOutcome, Scanner, ScannerStep};
 use crate::log::segment::{HEADER_LENGTH, Segment};
-use crate::manifest::{Role, State};
+use crate::manifest::{SegmentRole, SegmentState};
 use crate::options::Writers;
-use crate::record::{Kind, Malformed, Record};
-use crate::replicated::replay::Coverage;
+use crate::record::{Record, RecordDecodeError, RecordKind};
+use crate::replicated::replay::CheckpointCoverage;
 
 /// Returns whether the record modifies a user key, as opposed to holding metadata.
-fn is_of_key(record: &Record<'_>) -> bool {
-    matches!(record.kind, Kind::Set | Kind::Remove | Kind::Deadline)
+fn is_user_record(record: &Record<'_>) -> bool {
+    matches!(record.kind, RecordKind::Set | RecordKind::Remove | RecordKind::Deadline)
 }
 
 /// How the replay of a segment ended.
@@ -46,7 +46,7 @@ impl Recovery<'_> {
         let mut done = 0;
         for segment in segments {
             done += segment.file().length();
-            if segment.role == Role::Survivors {
+            if segment.role == SegmentRole::Survivors {
                 self.replay(&segment)?;
                 continue;
             }
@@ -57,11 +57,11 @@ impl Recovery<'_> {
                 torn = Some((Arc::clone(previous), previous.end()));
             }
             if let Some((first, offset)) = &torn {
-                self.empty(&segment, first, *offset)?;
+                self.discard_records(&segment, first, *offset)?;
             } else if let Ending::Torn { offset } = self.replay(&segment)? {
                 torn = Some((Arc::clone(&segment), offset));
             }
-            let was_open = !segment.is_sealed() && self.on_corruption == OnCorruption::Refuse;
+            let was_open = !segment.is_sealed() && self.on_corruption == CorruptionPolicy::Refuse;
             open = was_open.then_some(segment);
             progress(Progress { done, total });
         }
@@ -75,8 +75,8 @@ impl Recovery<'_> {
     fn continues(&self, previous: &Segment, next: &Segment) -> Result<bool> {
         let file = next.file();
         let mut scanner = Scanner::new(next, &*file, HEADER_LENGTH, file.length());
-        next.set_end(file.length());
-        let Step::Record { record, .. } = scanner.step()? else {
+        next.set_end_offset(file.length());
+        let ScannerStep::Record { record, .. } = scanner.step()? else {
             return Ok(self.options.writers == Writers::Excluded);
         };
         let first = record.sequence;
@@ -88,39 +88,39 @@ impl Recovery<'_> {
         let known = self.checkpoint.get(&segment.id);
         let covered = known.map_or(HEADER_LENGTH, |record| record.covered);
         let from = match known.map(|record| record.replay) {
-            Some(Replay::Whole) => HEADER_LENGTH,
+            Some(ReplayExtent::Whole) => HEADER_LENGTH,
             _ => covered,
         };
         let born_after = Sequence(segment.born.0.saturating_sub(1));
         let mut last = known.is_none().then_some(born_after);
         let floor = segment.synced().max(known.map_or(0, |record| record.synced));
         let file = segment.file();
-        let state = if segment.is_sealed() && self.on_corruption == OnCorruption::Refuse {
-            State::Sealed
+        let state = if segment.is_sealed() && self.on_corruption == CorruptionPolicy::Refuse {
+            SegmentState::Sealed
         } else {
-            State::Open
+            SegmentState::Open
         };
         let has_writer = self.options.writers == Writers::Allowed;
         let scan_end = match (state, segment.role) {
-            (State::Sealed, _) => floor,
+            (SegmentState::Sealed, _) => floor,
             // Stop at the synced offset, because a concurrent compaction may be appending copies of
             // records that are too new for this snapshot.
-            (State::Open, Role::Survivors) if has_writer => floor,
-            (State::Open, _) => file.length(),
+            (SegmentState::Open, SegmentRole::Survivors) if has_writer => floor,
+            (SegmentState::Open, _) => file.length(),
         };
         if file.length() < floor {
             let detail =
                 format!("the file has {} bytes of {floor} that were synced", file.length());
-            self.note_corruption(Error::corrupt(&segment.path, file.length(), detail))?;
+            self.handle_corruption(Error::corrupt(&segment.path, file.length(), detail))?;
         }
         if from >= scan_end {
-            segment.set_end(floor.max(HEADER_LENGTH).min(file.length().max(HEADER_LENGTH)));
-            segment.set_applied(segment.end());
+            segment.set_end_offset(floor.max(HEADER_LENGTH).min(file.length().max(HEADER_LENGTH)));
+            segment.set_applied_offset(segment.end());
             return Ok(Ending::Whole);
         }
-        segment.set_end(file.length());
+        segment.set_end_offset(file.length());
         let mut scanner = Scanner::new(segment, &*file, from, scan_end);
-        if self.on_corruption == OnCorruption::Skip {
+        if self.on_corruption == CorruptionPolicy::Skip {
             scanner.skip_unreadable();
         }
         scanner.skip_decompression();
@@ -131,13 +131,15 @@ impl Recovery<'_> {
         loop {
             let at = scanner.offset();
             let why = match scanner.step()? {
-                Step::Record { offset, length, record } => {
+                ScannerStep::Record { offset, length, record } => {
                     last = Some(record.sequence);
                     let whole = tracker.follow(&record, offset + length);
-                    if whole && batch.is_empty() && is_of_key(&record) {
+                    if whole && batch.is_empty() && is_user_record(&record) {
                         self.count_record(segment, &record);
-                        let coverage = Coverage::of(offset, covered);
-                        if coverage == Coverage::Unknown || segment.role == Role::Survivors {
+                        let coverage = CheckpointCoverage::of(offset, covered);
+                        if coverage == CheckpointCoverage::Unknown
+                            || segment.role == SegmentRole::Survivors
+                        {
                             self.replay_record(segment, (offset, length), &record, coverage)?;
                         }
                         continue;
@@ -149,66 +151,74 @@ impl Recovery<'_> {
                     }
                     continue;
                 }
-                Step::End if batch.is_empty() => break,
+                ScannerStep::End if batch.is_empty() => break,
                 // Compaction on a full disk truncated this sealed segment partway through a batch.
                 // The batch had already taken effect, so replay what remains of it.
-                Step::End if is_sealed && at >= floor => {
+                ScannerStep::End if is_sealed && at >= floor => {
                     self.replay_batch(segment, &batch, covered)?;
                     tracker = BatchTracker::new(at);
                     break;
                 }
-                Step::End => Malformed::Short,
-                Step::Bad(why) => why,
+                ScannerStep::End => RecordDecodeError::Short,
+                ScannerStep::Bad(why) => why,
             };
             let bad = scanner.offset();
             let cut = tracker.start();
-            let side = if bad < floor { Side::Synced } else { Side::Unknown };
-            let before = if bad == cut { Before::WholeBatch } else { Before::PartOfBatch };
-            if has_writer && state == State::Open && side == Side::Unknown {
+            let side = if bad < floor { SyncStatus::Synced } else { SyncStatus::Unknown };
+            let before = if bad == cut {
+                PrecedingRecords::WholeBatch
+            } else {
+                PrecedingRecords::PartOfBatch
+            };
+            if has_writer && state == SegmentState::Open && side == SyncStatus::Unknown {
                 // The concurrent writer has not finished the next record, so the snapshot ends
                 // here.
                 break;
             }
             let verdict = classify(state, side, before, || match segment.role {
-                Role::Log => {
+                SegmentRole::Log => {
                     // Replay skipped the part that the checkpoint covers, so look there for the
                     // last sequence number. Any corruption in that part is reported when its
                     // records are read.
                     let covered = || last_sequence(segment, covered).ok().flatten();
                     let last = last.or_else(covered).unwrap_or(born_after);
-                    scanner.expect_after(last, self.newest);
-                    scanner.search_beyond(|_, synced_to| synced_to > cut)
+                    scanner.expect_sequences_after(last, self.newest);
+                    scanner.search_past_corruption(|_, synced_to| synced_to > cut)
                 }
                 // Compaction's unsynced copies can safely be discarded, because the original
                 // records still exist.
-                Role::Survivors => Ok(match scanner.search_beyond(|_, _| false)? {
-                    Beyond::Zeros => Beyond::Zeros,
-                    _ => Beyond::Garbage,
-                }),
+                SegmentRole::Survivors => {
+                    Ok(match scanner.search_past_corruption(|_, _| false)? {
+                        ResyncOutcome::Zeros => ResyncOutcome::Zeros,
+                        _ => ResyncOutcome::Garbage,
+                    })
+                }
             })?;
             let unreadable = scanner.take_unreadable();
             // The scanner returns zeros for unreadable data, which must not be mistaken for the end
             // of the log.
-            let verdict = if unreadable.is_some() { Verdict::Corruption } else { verdict };
-            if verdict == Verdict::Corruption {
+            let verdict = if unreadable.is_some() { TailVerdict::Corruption } else { verdict };
+            if verdict == TailVerdict::Corruption {
                 let corruption = || Error::corrupt(&segment.path, bad, why.describe());
-                self.note_corruption(unreadable.unwrap_or_else(corruption))?;
+                self.handle_corruption(unreadable.unwrap_or_else(corruption))?;
             }
             match verdict {
-                Verdict::CleanEnd => break,
-                Verdict::TornTail => {
+                TailVerdict::CleanEnd => break,
+                TailVerdict::TornTail => {
                     self.report.bytes_cut += file.length() - cut;
                     ending = Ending::Torn { offset: cut };
                     break;
                 }
-                Verdict::Corruption => {
+                TailVerdict::Corruption => {
                     // Skip the corruption and resume at the next valid record. This position had
                     // been synced, so its batch was complete, and the batch's surviving records are
                     // applied.
                     self.replay_batch(segment, &batch, covered)?;
                     batch.clear();
                     tracker = BatchTracker::new(bad);
-                    let Beyond::Record { offset, .. } = scanner.search_beyond(|_, _| true)? else {
+                    let ResyncOutcome::Record { offset, .. } =
+                        scanner.search_past_corruption(|_, _| true)?
+                    else {
                         break;
                     };
                     scanner.seek(offset);
@@ -216,14 +226,14 @@ impl Recovery<'_> {
                 }
             }
         }
-        segment.set_synced(scanner.proven().min(tracker.start()));
+        segment.set_synced_offset(scanner.proven_synced_offset().min(tracker.start()));
         self.set_durable_end(segment, tracker.start())?;
         Ok(ending)
     }
 
     /// Truncates the segment to `end` and makes the remaining records durable.
     fn set_durable_end(&mut self, segment: &Segment, end: u64) -> Result<()> {
-        segment.set_end(end);
+        segment.set_end_offset(end);
         if !repairs_files(self.options, self.on_corruption) || segment.is_sealed() {
             return Ok(());
         }
@@ -237,34 +247,40 @@ impl Recovery<'_> {
         if changed {
             file.sync().map_err(|e| Error::io("sync", &segment.path, e))?;
         }
-        segment.set_synced(end);
+        segment.set_synced_offset(end);
         Ok(())
     }
 
     /// Empties a segment that follows a torn one, because keeping its records would leave a gap in
     /// the log.
-    fn empty(&mut self, segment: &Arc<Segment>, torn: &Segment, offset: u64) -> Result<()> {
+    fn discard_records(
+        &mut self,
+        segment: &Arc<Segment>,
+        torn: &Segment,
+        offset: u64,
+    ) -> Result<()> {
         if self.options.writers == Writers::Allowed {
             // With a concurrent writer, the gap only means that records were appended to the
             // earlier segment after we read it.
-            segment.set_end(HEADER_LENGTH);
+            segment.set_end_offset(HEADER_LENGTH);
             return Ok(());
         }
         let file = segment.file();
-        segment.set_end(file.length());
+        segment.set_end_offset(file.length());
         let mut scanner = Scanner::new(segment, &*file, HEADER_LENGTH - 8, file.length());
-        if self.on_corruption == OnCorruption::Skip {
+        if self.on_corruption == CorruptionPolicy::Skip {
             scanner.skip_unreadable();
         }
         // Segments are synced in order, so a synced record here proves that the apparently torn
         // segment had been synced too.
-        scanner.expect_from(segment.born);
+        scanner.expect_sequences_from(segment.born);
         let claims = |_, synced_to| synced_to > HEADER_LENGTH;
-        let found = scanner.search_beyond(claims)?;
-        let proven = segment.synced() > HEADER_LENGTH || matches!(found, Beyond::Record { .. });
-        if proven || found == Beyond::Unclear {
+        let found = scanner.search_past_corruption(claims)?;
+        let proven =
+            segment.synced() > HEADER_LENGTH || matches!(found, ResyncOutcome::Record { .. });
+        if proven || found == ResyncOutcome::Unclear {
             let detail = "records are missing that were synced, as later ones show";
-            self.note_corruption(Error::corrupt(&torn.path, offset, detail))?;
+            self.handle_corruption(Error::corrupt(&torn.path, offset, detail))?;
             self.replay(segment)?;
             return Ok(());
         }
@@ -285,14 +301,16 @@ pub(super) fn last_sequence(segment: &Segment, end: u64) -> Result<Option<Sequen
     let mut corruption = None;
     loop {
         match scanner.step()? {
-            Step::Record { record, .. } => (last, corruption) = (Some(record.sequence), None),
-            Step::Bad(why) => {
+            ScannerStep::Record { record, .. } => {
+                (last, corruption) = (Some(record.sequence), None)
+            }
+            ScannerStep::Bad(why) => {
                 let place = scanner.offset();
                 corruption = Some(Error::corrupt(&segment.path, place, why.describe()));
-                let behind = scanner.next_valid()?;
+                let behind = scanner.next_valid_offset()?;
                 scanner.seek(behind);
             }
-            Step::End => return corruption.map_or(Ok(last), Err),
+            ScannerStep::End => return corruption.map_or(Ok(last), Err),
         }
     }
 }

@@ -22,12 +22,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::{OnCorruption, Recovered, Trust, recover};
+use super::{CheckpointTrust, CorruptionPolicy, RecoveredStore, recover};
 use crate::checkpoint::Checkpoint;
 use crate::disk::Disk;
 use crate::error::{Error, Result};
 use crate::manifest::Manifest;
-use crate::names::Names;
+use crate::names::StorePaths;
 use crate::options::{Options, Writers};
 
 /// Maximum number of attempts to open a consistent snapshot.
@@ -40,11 +40,11 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// # Errors
 /// Returns the errors of [`recover`], or [`Error::Locked`] if the files changed during every
 /// attempt.
-pub fn recover_snapshot(options: &Options, names: &Names) -> Result<Recovered> {
-    let attempt = || recover(options, names, OnCorruption::Refuse, Trust::Checkpoint);
+pub fn recover_snapshot(options: &Options, names: &StorePaths) -> Result<RecoveredStore> {
+    let attempt = || recover(options, names, CorruptionPolicy::Refuse, CheckpointTrust::Checkpoint);
     for _ in 1..ATTEMPTS {
         match attempt() {
-            Err(error) if may_pass(&error) => std::thread::sleep(RETRY_INTERVAL),
+            Err(error) if may_be_transient(&error) => std::thread::sleep(RETRY_INTERVAL),
             recovered => return recovered,
         }
     }
@@ -53,8 +53,8 @@ pub fn recover_snapshot(options: &Options, names: &Names) -> Result<Recovered> {
 
 /// Returns whether the error could have been caused by a concurrent writer deleting or truncating a
 /// file.
-fn may_pass(error: &Error) -> bool {
-    matches!(error, Error::Locked { .. }) || error.is_corruption() || error.is_gone()
+fn may_be_transient(error: &Error) -> bool {
+    matches!(error, Error::Locked { .. }) || error.is_corruption() || error.is_not_found()
 }
 
 /// Checks that no keyspace has been created, cleared or dropped since `manifest` was read.
@@ -63,7 +63,11 @@ fn may_pass(error: &Error) -> bool {
 /// # Errors
 /// Returns [`Error::Locked`] if the keyspaces changed, or [`Error::Io`] if the manifest cannot be
 /// read.
-pub fn check_unchanged(disk: &dyn Disk, names: &Names, manifest: &Manifest) -> Result<()> {
+pub fn check_keyspaces_unchanged(
+    disk: &dyn Disk,
+    names: &StorePaths,
+    manifest: &Manifest,
+) -> Result<()> {
     let keyspaces = Manifest::load(disk, names)?.map(|now| now.keyspaces);
     if keyspaces.unwrap_or_default() == manifest.keyspaces {
         return Ok(());
@@ -73,27 +77,27 @@ pub fn check_unchanged(disk: &dyn Disk, names: &Names, manifest: &Manifest) -> R
 
 /// The manifest and checkpoint as read before opening the segments, kept to detect changes by a
 /// concurrent writer.
-pub struct OpenedBeside {
+pub struct ConcurrentOpen {
     manifest: Manifest,
     checkpoint: Option<Checkpoint>,
     directory: PathBuf,
 }
 
-impl OpenedBeside {
+impl ConcurrentOpen {
     /// Loads the checkpoint. Call this after loading `manifest` and before opening its segments.
     /// Returns `None` if concurrent writers are excluded.
     pub fn begin(
         options: &Options,
-        names: &Names,
+        names: &StorePaths,
         manifest: Option<&Manifest>,
-    ) -> Option<OpenedBeside> {
+    ) -> Option<ConcurrentOpen> {
         if options.writers == Writers::Excluded {
             return None;
         }
         let manifest = manifest?.clone();
         // The checkpoint is only a cache, so errors are ignored.
         let checkpoint = Checkpoint::load(&*options.disk, names, manifest.store).ok().flatten();
-        Some(OpenedBeside { manifest, checkpoint, directory: names.directory().to_owned() })
+        Some(ConcurrentOpen { manifest, checkpoint, directory: names.directory().to_owned() })
     }
 
     /// Checks that the manifest is unchanged and returns the checkpoint. Call this after opening
@@ -101,7 +105,7 @@ impl OpenedBeside {
     ///
     /// # Errors
     /// Returns [`Error::Locked`] if a concurrent writer changed the set of segments.
-    pub fn finish(self, disk: &dyn Disk, names: &Names) -> Result<Option<Checkpoint>> {
+    pub fn finish(self, disk: &dyn Disk, names: &StorePaths) -> Result<Option<Checkpoint>> {
         if Manifest::load(disk, names)?.as_ref() == Some(&self.manifest) {
             return Ok(self.checkpoint);
         }

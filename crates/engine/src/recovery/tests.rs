@@ -36,7 +36,7 @@ fn filled(keys: usize) -> (SimDisk, KvStore, u64) {
 /// Simulates a process killed just after rotating to a second segment, before the first was sealed.
 /// Returns the disk image, the first segment's path, the offset of its last record, and the number
 /// of keys.
-fn killed_behind_a_rotation() -> (SimDisk, PathBuf, u64, usize) {
+fn killed_after_a_rotation() -> (SimDisk, PathBuf, u64, usize) {
     let rotates = |keys: &usize| {
         let (_, store, _) = filled(*keys);
         store.set(key(*keys), "value").unwrap();
@@ -60,7 +60,7 @@ fn killed_behind_a_rotation() -> (SimDisk, PathBuf, u64, usize) {
 
 #[test]
 fn corruption_that_the_checkpoint_covers_does_not_make_the_next_segment_a_torn_one() {
-    let (disk, first, _, keys) = killed_behind_a_rotation();
+    let (disk, first, _, keys) = killed_after_a_rotation();
     disk.flip_bit(&first, HEADER_LENGTH + 40, 0);
     let store = open(&disk).unwrap();
     assert_eq!(store.len(), keys as u64, "the last one was acknowledged");
@@ -71,7 +71,7 @@ fn corruption_that_the_checkpoint_covers_does_not_make_the_next_segment_a_torn_o
 
 #[test]
 fn an_unknown_end_of_the_log_is_corruption() {
-    let (disk, first, last, keys) = killed_behind_a_rotation();
+    let (disk, first, last, keys) = killed_after_a_rotation();
     assert_eq!(open(&disk.crashed_image(CrashPlan::KillProcess)).unwrap().len(), keys as u64);
     disk.flip_bit(&first, last + 40, 0);
     assert!(matches!(open(&disk), Err(Error::Corrupt { offset, .. }) if offset == last));

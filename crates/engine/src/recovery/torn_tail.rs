@@ -15,12 +15,12 @@
 //! | open | no | only zeros, after a complete batch | clean end |
 //! | open | no | only zeros, after an incomplete batch | torn tail |
 
-use crate::log::scan::Beyond;
-use crate::manifest::State;
+use crate::log::scan::ResyncOutcome;
+use crate::manifest::SegmentState;
 
 /// Whether the position of an invalid record is known to have been synced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Side {
+pub enum SyncStatus {
     /// The position is below the segment's known synced offset.
     Synced,
     /// The position is at or above the known synced offset, so it may never have been synced.
@@ -29,7 +29,7 @@ pub enum Side {
 
 /// What immediately precedes the position of an invalid record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Before {
+pub enum PrecedingRecords {
     /// A complete batch, or the start of the segment.
     WholeBatch,
     /// The first records of a batch whose last record is missing.
@@ -38,7 +38,7 @@ pub enum Before {
 
 /// Recovery's conclusion about a position without a valid record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum TailVerdict {
     /// The log ends here.
     CleanEnd,
     /// The log ends with the last complete batch. Everything after it was never acknowledged as
@@ -54,18 +54,20 @@ pub enum Verdict {
 /// # Errors
 /// Returns any error from `beyond`.
 pub fn classify<E>(
-    state: State,
-    side: Side,
-    before: Before,
-    beyond: impl FnOnce() -> Result<Beyond, E>,
-) -> Result<Verdict, E> {
-    if state == State::Sealed || side == Side::Synced {
-        return Ok(Verdict::Corruption);
+    state: SegmentState,
+    side: SyncStatus,
+    before: PrecedingRecords,
+    beyond: impl FnOnce() -> Result<ResyncOutcome, E>,
+) -> Result<TailVerdict, E> {
+    if state == SegmentState::Sealed || side == SyncStatus::Synced {
+        return Ok(TailVerdict::Corruption);
     }
     Ok(match (beyond()?, before) {
-        (Beyond::Record { .. } | Beyond::Unclear, _) => Verdict::Corruption,
-        (Beyond::Zeros, Before::WholeBatch) => Verdict::CleanEnd,
-        (Beyond::Zeros, Before::PartOfBatch) | (Beyond::Garbage, _) => Verdict::TornTail,
+        (ResyncOutcome::Record { .. } | ResyncOutcome::Unclear, _) => TailVerdict::Corruption,
+        (ResyncOutcome::Zeros, PrecedingRecords::WholeBatch) => TailVerdict::CleanEnd,
+        (ResyncOutcome::Zeros, PrecedingRecords::PartOfBatch) | (ResyncOutcome::Garbage, _) => {
+            TailVerdict::TornTail
+        }
     })
 }
 
@@ -75,35 +77,49 @@ mod tests {
 
     #[test]
     fn every_row_of_the_table() {
-        let record = Beyond::Record { offset: 8, synced_to: 8 };
-        for state in [State::Open, State::Sealed] {
-            for side in [Side::Synced, Side::Unknown] {
-                for before in [Before::WholeBatch, Before::PartOfBatch] {
-                    for beyond in [record, Beyond::Garbage, Beyond::Zeros, Beyond::Unclear] {
+        let record = ResyncOutcome::Record { offset: 8, synced_to: 8 };
+        for state in [SegmentState::Open, SegmentState::Sealed] {
+            for side in [SyncStatus::Synced, SyncStatus::Unknown] {
+                for before in [PrecedingRecords::WholeBatch, PrecedingRecords::PartOfBatch] {
+                    for beyond in [
+                        record,
+                        ResyncOutcome::Garbage,
+                        ResyncOutcome::Zeros,
+                        ResyncOutcome::Unclear,
+                    ] {
                         let rows = [
-                            (state == State::Sealed, Verdict::Corruption),
-                            (state == State::Open && side == Side::Synced, Verdict::Corruption),
+                            (state == SegmentState::Sealed, TailVerdict::Corruption),
                             (
-                                (state, side) == (State::Open, Side::Unknown)
-                                    && matches!(beyond, Beyond::Record { .. } | Beyond::Unclear),
-                                Verdict::Corruption,
+                                state == SegmentState::Open && side == SyncStatus::Synced,
+                                TailVerdict::Corruption,
                             ),
                             (
-                                (state, side) == (State::Open, Side::Unknown)
-                                    && (beyond == Beyond::Garbage
+                                (state, side) == (SegmentState::Open, SyncStatus::Unknown)
+                                    && matches!(
+                                        beyond,
+                                        ResyncOutcome::Record { .. } | ResyncOutcome::Unclear
+                                    ),
+                                TailVerdict::Corruption,
+                            ),
+                            (
+                                (state, side) == (SegmentState::Open, SyncStatus::Unknown)
+                                    && (beyond == ResyncOutcome::Garbage
                                         || (beyond, before)
-                                            == (Beyond::Zeros, Before::PartOfBatch)),
-                                Verdict::TornTail,
+                                            == (
+                                                ResyncOutcome::Zeros,
+                                                PrecedingRecords::PartOfBatch,
+                                            )),
+                                TailVerdict::TornTail,
                             ),
                             (
                                 (state, side, before, beyond)
                                     == (
-                                        State::Open,
-                                        Side::Unknown,
-                                        Before::WholeBatch,
-                                        Beyond::Zeros,
+                                        SegmentState::Open,
+                                        SyncStatus::Unknown,
+                                        PrecedingRecords::WholeBatch,
+                                        ResyncOutcome::Zeros,
                                     ),
-                                Verdict::CleanEnd,
+                                TailVerdict::CleanEnd,
                             ),
                         ];
                         let hit: Vec<_> = rows.iter().filter(|row| row.0).collect();

@@ -17,32 +17,32 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::codec::{Carries, EntryHeader};
-use super::tables::{Place, Replicas};
-use super::{LockedLogs, ReplicatedLog, each_effect, read_ahead};
+use super::codec::{EntryHeader, PayloadKind};
+use super::tables::{EntryLocation, Replicas};
+use super::{LockedLogs, ReplicatedLog, for_each_effect, read_ahead};
 use crate::error::Result;
 use crate::ids::{EntryId, EntryIndex};
 use crate::log::Segment;
 use crate::log::commit::Change;
-use crate::log::misses::Misses;
-use crate::ordered::{Content, PREFETCHED, Way};
+use crate::log::misses::CacheMisses;
+use crate::ordered::{LOOKUP_BATCH_SIZE, PathHint, RecordContent};
 use crate::reclaim::{Guard, pin};
-use crate::record::Kind;
-use crate::store::contents::Contents;
+use crate::record::RecordKind;
+use crate::store::contents::StoreContents;
 use crate::store::previous;
 
 /// Number of entries to apply before yielding to waiting writers.
-const APPLIED_AT_ONCE: usize = 64;
+const APPLY_BATCH_SIZE: usize = 64;
 
 /// The effects of an entry that are about to be applied.
 #[derive(Default)]
-struct Gathered {
+struct PendingEffects {
     /// All keys, concatenated.
     keys: Vec<u8>,
     changes: Vec<(Range<usize>, Change)>,
 }
 
-impl Gathered {
+impl PendingEffects {
     fn push(&mut self, key: &[u8], change: Change) {
         let begin = self.keys.len();
         self.keys.extend_from_slice(key);
@@ -50,33 +50,35 @@ impl Gathered {
     }
 
     /// Applies all of the effects, or none of them if an error occurs.
-    fn apply(mut self, contents: &Contents, replicas: &Replicas, guard: &Guard) -> Result<()> {
+    fn apply(mut self, contents: &StoreContents, replicas: &Replicas, guard: &Guard) -> Result<()> {
         let mut wanted = Vec::new();
         let mut found = Vec::new();
-        for changes in self.changes.chunks_mut(PREFETCHED) {
+        for changes in self.changes.chunks_mut(LOOKUP_BATCH_SIZE) {
             wanted.clear();
             for (key, change) in &mut *changes {
                 let keyspace = contents.keyspace(change.keyspace, guard)?;
                 let key = (keyspace, change.hash, &self.keys[key.clone()]);
-                change.is_blind = change.kind == Kind::Set
-                    && previous::is_skipped(contents, replicas, guard, key);
+                change.is_blind = change.kind == RecordKind::Set
+                    && previous::should_skip_read(contents, replicas, guard, key);
                 if !change.is_blind {
                     wanted.push(key);
                 }
             }
             if contents.segments.memory.is_exceeded() {
                 // Submit all disk reads together, so that they run in parallel.
-                wanted.iter().for_each(|(keyspace, _, key)| contents.request(keyspace, key, guard));
-                Misses::take().fetch(&contents.segments);
+                wanted
+                    .iter()
+                    .for_each(|(keyspace, _, key)| contents.request_if_cold(keyspace, key, guard));
+                CacheMisses::take().fetch(&contents.segments);
             }
             contents.prefetch(wanted.iter().copied(), guard);
-            previous::find_together(contents, guard, &wanted, &mut found)?;
+            previous::find_batch(contents, guard, &wanted, &mut found)?;
             let looked_up = changes.iter_mut().filter(|(_, change)| !change.is_blind);
             for ((_, change), previous) in looked_up.zip(found.drain(..)) {
                 (change.old, change.way) = (previous.record, previous.way);
             }
         }
-        let Gathered { keys, changes } = self;
+        let PendingEffects { keys, changes } = self;
         contents.try_apply(changes.iter().map(|(key, change)| (&keys[key.clone()], *change)), guard)
     }
 }
@@ -88,7 +90,7 @@ impl ReplicatedLog {
     /// # Errors
     /// Returns [`Error::NoReplica`](crate::Error::NoReplica) if the replica has been removed. Also
     /// fails if an entry, or a record that may belong to one of its keys, cannot be read, in which
-    /// case [`hides_keys`](crate::KvStore::hides_keys) becomes true. All earlier entries remain
+    /// case [`hides_keys`](crate::KvStore::has_hidden_keys) becomes true. All earlier entries remain
     /// applied, and the call can be retried.
     pub fn apply(&self, up_to: EntryIndex) -> Result<()> {
         let core = self.store.core();
@@ -98,8 +100,8 @@ impl ReplicatedLog {
                 let mut tables = core.replicas.lock();
                 let log = tables.replica(self.shard)?;
                 let next = log.applied.map_or(EntryIndex(0), |applied| applied.index.next());
-                let due = log.places(next, up_to.next()).take(APPLIED_AT_ONCE);
-                let due: Vec<Place> = due.collect();
+                let due = log.places(next, up_to.next()).take(APPLY_BATCH_SIZE);
+                let due: Vec<EntryLocation> = due.collect();
                 // Advance the commit index before changing any keys, because compaction must
                 // persist it before discarding the records that these entries replace.
                 log.state.committed = log.state.committed.max(due.last().map(|place| place.id));
@@ -110,7 +112,7 @@ impl ReplicatedLog {
                 return Ok(());
             }
             // The entries in a long backlog may have been evicted from the page cache.
-            if places.len() == APPLIED_AT_ONCE && core.contents.segments.memory.is_exceeded() {
+            if places.len() == APPLY_BATCH_SIZE && core.contents.segments.memory.is_exceeded() {
                 read_ahead(&places);
             }
             let mut applied = 0;
@@ -127,7 +129,7 @@ impl ReplicatedLog {
                 applied += 1;
             }
             places.truncate(applied);
-            self.reflect_entries(&places, config)?;
+            self.mark_entries_applied(&places, config)?;
             outcome.inspect_err(|error| {
                 let hides = error.is_corruption() || error.is_unreadable();
                 core.contents.hides_keys.fetch_or(hides, Ordering::AcqRel);
@@ -136,33 +138,37 @@ impl ReplicatedLog {
     }
 
     /// Marks these entries as applied, and records the newest configuration among them.
-    fn reflect_entries(&self, places: &[Place], config: Option<(EntryId, Vec<u8>)>) -> Result<()> {
+    fn mark_entries_applied(
+        &self,
+        places: &[EntryLocation],
+        config: Option<(EntryId, Vec<u8>)>,
+    ) -> Result<()> {
         let Some(last) = places.last() else { return Ok(()) };
         let core = self.store.core();
         // Holding the appender lock ensures that a checkpoint sees the entries as applied in either
         // all segments or none.
         let mut logs = LockedLogs::new(&core.contents, core.log_end.lock(), &core.replicas);
-        logs.tables.reflect(self.shard, places);
+        logs.tables.mark_applied(self.shard, places);
         let log = logs.tables.replica(self.shard)?;
         log.applied = Some(last.id);
         log.state.config = config.or(log.state.config.take());
-        logs.note_reflected(places.iter().map(|place| &place.segment));
+        logs.update_applied_offsets(places.iter().map(|place| &place.segment));
         Ok(())
     }
 
     /// Applies all effects of an entry, or none if an error occurs. Returns the entry's
     /// configuration, if it carries one.
-    fn apply_entry(&self, place: &Place) -> Result<Option<Vec<u8>>> {
+    fn apply_entry(&self, place: &EntryLocation) -> Result<Option<Vec<u8>>> {
         let core = self.store.core();
         let guard = pin();
         let mut config = None;
         place.segment.record(&guard, place.offset, |_, record| {
             let header = EntryHeader::decode(record.key).ok();
-            let carries_config = header.is_some_and(|header| header.carries == Carries::Config);
+            let carries_config = header.is_some_and(|header| header.carries == PayloadKind::Config);
             config = carries_config.then(|| record.value.to_vec());
         })?;
-        let mut gathered = Gathered::default();
-        let shown = each_effect(place, |record, offset, length| {
+        let mut gathered = PendingEffects::default();
+        let shown = for_each_effect(place, |record, offset, length| {
             let change = Change {
                 keyspace: record.keyspace,
                 hash: core.contents.hash(record.key),
@@ -170,9 +176,9 @@ impl ReplicatedLog {
                 length,
                 sequence: record.sequence,
                 kind: record.kind,
-                content: Content::of(record),
+                content: RecordContent::of(record),
                 old: None,
-                way: Way::UNKNOWN,
+                way: PathHint::UNKNOWN,
                 is_blind: false,
             };
             if let Some(deadline) = record.expires_at {
@@ -189,12 +195,15 @@ impl ReplicatedLog {
 impl LockedLogs<'_> {
     /// Updates the applied offset of each given segment, and the applied sequence number of the
     /// whole log.
-    pub(super) fn note_reflected<'a>(&self, segments: impl Iterator<Item = &'a Arc<Segment>>) {
+    pub(super) fn update_applied_offsets<'a>(
+        &self,
+        segments: impl Iterator<Item = &'a Arc<Segment>>,
+    ) {
         let mut seen = BTreeSet::new();
         for segment in segments.filter(|segment| seen.insert(segment.id)) {
-            segment.set_applied(self.tables.reflected_end(segment.id, segment.end()));
+            segment.set_applied_offset(self.tables.applied_end(segment.id, segment.end()));
         }
         let last = self.contents.segments.last_sequence();
-        self.contents.segments.set_applied(self.tables.reflected(last));
+        self.contents.segments.set_applied_sequence(self.tables.applied_sequence(last));
     }
 }

@@ -26,7 +26,7 @@ const FLAG_PLEDGE: u8 = 2;
 const FLAG_CLEARED: u8 = 4;
 const FIXED: usize = 4 + 3 * 17 + 8;
 const ID_LENGTH: usize = 17;
-/// The key of a [`State`] record.
+/// The key of a [`ReplicaMetadata`] record.
 pub const STATE_KEY: &[u8] = b"state";
 /// Length in bytes of an encoded entry header, which is stored as the key of the entry's first
 /// record.
@@ -34,7 +34,7 @@ pub const ENTRY_HEADER_LENGTH: usize = 25;
 
 /// The kind of payload that a replicated log entry carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Carries {
+pub enum PayloadKind {
     Nothing = 0,
     Effects = 1,
     Config = 2,
@@ -46,7 +46,7 @@ pub struct EntryHeader {
     pub id: EntryId,
     /// The newest index known to be committed when the entry was appended.
     pub committed: Option<EntryIndex>,
-    pub carries: Carries,
+    pub carries: PayloadKind,
 }
 
 impl EntryHeader {
@@ -70,9 +70,9 @@ impl EntryHeader {
             return Err("the header of the entry has a wrong length");
         }
         let carries = match key[24] {
-            0 => Carries::Nothing,
-            1 => Carries::Effects,
-            2 => Carries::Config,
+            0 => PayloadKind::Nothing,
+            1 => PayloadKind::Effects,
+            2 => PayloadKind::Config,
             _ => return Err("the entry has an unknown kind of content"),
         };
         Ok(EntryHeader {
@@ -86,14 +86,14 @@ impl EntryHeader {
 /// An inclusive range of sequence numbers that was truncated from a shard's log. The shard's
 /// records in this range never take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Dead {
+pub struct TruncatedRange {
     pub first: Sequence,
     pub last: Sequence,
 }
 
 /// Whether this node has a replica of the shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Presence {
+pub enum ReplicaPresence {
     #[default]
     Here,
     /// The replica was removed, but the node may still store some of the shard's keys.
@@ -105,7 +105,7 @@ pub enum Presence {
 /// The Raft commitments made by earlier replicas of a shard on this node: their latest vote and
 /// last log entry. A new replica starts without their data, but must still honor these commitments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Pledge {
+pub struct PriorReplicaState {
     /// The latest vote in a format defined by the caller, or empty if there is none.
     pub vote: Vec<u8>,
     /// The newest log entry that any of the earlier replicas held.
@@ -116,8 +116,8 @@ pub struct Pledge {
 
 /// The persistent metadata of a replicated log: everything except its entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct State {
-    pub presence: Presence,
+pub struct ReplicaMetadata {
+    pub presence: ReplicaPresence,
     /// The Raft vote in a format defined by the caller, or empty if there is none.
     pub vote: Vec<u8>,
     /// The newest purged entry.
@@ -127,18 +127,22 @@ pub struct State {
     /// The newest applied configuration.
     pub config: Option<(EntryId, Vec<u8>)>,
     /// The sequence ranges of truncated records that may still be physically present in the log.
-    pub dead: Vec<Dead>,
+    pub dead: Vec<TruncatedRange>,
     /// The Raft commitments made by earlier replicas of this shard on this node.
-    pub pledge: Option<Pledge>,
+    pub pledge: Option<PriorReplicaState>,
 }
 
-impl State {
+impl ReplicaMetadata {
     /// Takes the commitments that a future replica must inherit when this one is removed. `last` is
     /// this replica's last entry, and `until` is the last sequence number in the physical log.
-    pub fn pledged(&mut self, last: Option<EntryId>, until: Sequence) -> Pledge {
+    pub fn take_state_for_successor(
+        &mut self,
+        last: Option<EntryId>,
+        until: Sequence,
+    ) -> PriorReplicaState {
         let earlier = self.pledge.take().unwrap_or_default();
         let vote = std::mem::take(&mut self.vote);
-        Pledge {
+        PriorReplicaState {
             vote: if vote.is_empty() { earlier.vote } else { vote },
             last: last.max(earlier.last),
             until,
@@ -147,12 +151,12 @@ impl State {
 
     /// Returns whether the shard's record with this sequence number was written by an earlier
     /// replica.
-    pub fn is_earlier(&self, sequence: Sequence) -> bool {
+    pub fn is_from_prior_replica(&self, sequence: Sequence) -> bool {
         self.pledge.as_ref().is_some_and(|pledge| sequence <= pledge.until)
     }
 
     /// Returns whether the shard's record with this sequence number was truncated.
-    pub fn is_dead(&self, sequence: Sequence) -> bool {
+    pub fn is_truncated(&self, sequence: Sequence) -> bool {
         self.dead.iter().any(|dead| (dead.first..=dead.last).contains(&sequence))
     }
 
@@ -162,9 +166,9 @@ impl State {
         let config = self.config.as_ref().map_or(&[][..], |(_, bytes)| bytes);
         assert!(config.len() <= MAX_CONFIG_LENGTH);
         let mut flags = match self.presence {
-            Presence::Here => 0,
-            Presence::Gone => FLAG_GONE,
-            Presence::Cleared => FLAG_GONE | FLAG_CLEARED,
+            ReplicaPresence::Here => 0,
+            ReplicaPresence::Gone => FLAG_GONE,
+            ReplicaPresence::Cleared => FLAG_GONE | FLAG_CLEARED,
         };
         if self.pledge.is_some() {
             flags |= FLAG_PLEDGE;
@@ -181,7 +185,7 @@ impl State {
             out.extend_from_slice(&dead.first.0.to_le_bytes());
             out.extend_from_slice(&dead.last.0.to_le_bytes());
         }
-        if let Some(Pledge { vote, last, until }) = &self.pledge {
+        if let Some(PriorReplicaState { vote, last, until }) = &self.pledge {
             assert!(vote.len() <= MAX_VOTE_LENGTH);
             out.push(vote.len() as u8);
             push_id(&mut out, *last);
@@ -195,7 +199,7 @@ impl State {
     ///
     /// # Errors
     /// Returns a description of the problem if the value is malformed.
-    pub fn decode(value: &[u8]) -> std::result::Result<State, &'static str> {
+    pub fn decode(value: &[u8]) -> std::result::Result<ReplicaMetadata, &'static str> {
         let fixed = value.get(..FIXED).ok_or("the state is too short")?;
         if fixed[0] != VERSION
             || fixed[1] & !(FLAG_GONE | FLAG_PLEDGE | FLAG_CLEARED) != 0
@@ -211,16 +215,16 @@ impl State {
         let (rest, pledge) = rest.ok_or(OTHER_LENGTH)?;
         let (vote, rest) = rest.split_at(vote);
         let (config, ranges) = rest.split_at(config);
-        let dead = ranges.chunks_exact(16).map(|range| Dead {
+        let dead = ranges.chunks_exact(16).map(|range| TruncatedRange {
             first: Sequence(u64_at(range, 0)),
             last: Sequence(u64_at(range, 8)),
         });
-        Ok(State {
+        Ok(ReplicaMetadata {
             presence: match fixed[1] & (FLAG_GONE | FLAG_CLEARED) {
-                0 => Presence::Here,
-                FLAG_GONE => Presence::Gone,
+                0 => ReplicaPresence::Here,
+                FLAG_GONE => ReplicaPresence::Gone,
                 FLAG_CLEARED => return Err("the state contradicts itself"),
-                _ => Presence::Cleared,
+                _ => ReplicaPresence::Cleared,
             },
             vote: vote.to_vec(),
             purged: id_at(fixed, 4)?,
@@ -230,21 +234,21 @@ impl State {
             pledge: match (fixed[1] & FLAG_PLEDGE, pledge) {
                 (0, []) => None,
                 (0, _) => return Err(OTHER_LENGTH),
-                (_, pledge) => Some(Pledge::decode(pledge)?),
+                (_, pledge) => Some(PriorReplicaState::decode(pledge)?),
             },
         })
     }
 }
 
-impl Pledge {
-    fn decode(bytes: &[u8]) -> std::result::Result<Pledge, &'static str> {
+impl PriorReplicaState {
+    fn decode(bytes: &[u8]) -> std::result::Result<PriorReplicaState, &'static str> {
         let (length, rest) = bytes.split_first().ok_or(OTHER_LENGTH)?;
         let (fixed, vote) = rest.split_at_checked(ID_LENGTH + 8).ok_or(OTHER_LENGTH)?;
         if vote.len() != usize::from(*length) {
             return Err(OTHER_LENGTH);
         }
         let until = Sequence(u64_at(fixed, ID_LENGTH));
-        Ok(Pledge { vote: vote.to_vec(), last: id_at(fixed, 0)?, until })
+        Ok(PriorReplicaState { vote: vote.to_vec(), last: id_at(fixed, 0)?, until })
     }
 }
 
@@ -296,41 +300,41 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_encoded_is_decoded(
+        fn states_and_headers_round_trip(
             vote in prop::collection::vec(any::<u8>(), 0..MAX_VOTE_LENGTH),
             purged in entry_id(), committed in entry_id(), config in entry_id(),
             bytes in prop::collection::vec(any::<u8>(), 0..100),
-            presence in prop::sample::select(vec![Presence::Here, Presence::Gone, Presence::Cleared]),
+            presence in prop::sample::select(vec![ReplicaPresence::Here, ReplicaPresence::Gone, ReplicaPresence::Cleared]),
             dead in prop::collection::vec((any::<u64>(), any::<u64>()), 0..5),
             pledge in prop::option::of(
                 (prop::collection::vec(any::<u8>(), 0..MAX_VOTE_LENGTH), entry_id(), any::<u64>())
-                    .prop_map(|(vote, last, until)| Pledge { vote, last, until: Sequence(until) }),
+                    .prop_map(|(vote, last, until)| PriorReplicaState { vote, last, until: Sequence(until) }),
             ),
         ) {
-            let state = State {
+            let state = ReplicaMetadata {
                 presence, vote, purged, committed,
                 config: config.map(|id| (id, bytes)),
-                dead: dead.iter().map(|(first, last)| Dead {
+                dead: dead.iter().map(|(first, last)| TruncatedRange {
                     first: Sequence(*first), last: Sequence(*last),
                 }).collect(),
                 pledge,
             };
-            prop_assert_eq!(State::decode(&state.encode()).unwrap(), state);
+            prop_assert_eq!(ReplicaMetadata::decode(&state.encode()).unwrap(), state);
             let header = EntryHeader {
                 id: purged.unwrap_or_default(),
                 committed: committed.map(|id| id.index),
-                carries: Carries::Config,
+                carries: PayloadKind::Config,
             };
             prop_assert_eq!(EntryHeader::decode(&header.encode()).unwrap(), header);
         }
 
         #[test]
-        fn no_bytes_make_it_panic(mut bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_arbitrary_bytes_never_panics(mut bytes in prop::collection::vec(any::<u8>(), 0..200)) {
             let _ = EntryHeader::decode(&bytes);
             if let Some(version) = bytes.first_mut() {
                 *version = VERSION;
             }
-            let _ = State::decode(&bytes);
+            let _ = ReplicaMetadata::decode(&bytes);
         }
     }
 }

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::codec::{self, Carries, Dead, EntryHeader, State};
-use super::tables::Place;
-use super::write::{LockedLogs, RecordDraft, Written, write};
+use super::codec::{self, EntryHeader, PayloadKind, ReplicaMetadata, TruncatedRange};
+use super::tables::EntryLocation;
+use super::write::{LockedLogs, RecordDraft, WrittenBatch, write};
 use super::{NewEntry, Payload, ReplicatedLog, ResetWrites};
 use crate::error::Result;
 use crate::ids::{EntryId, EntryIndex, Sequence, ShardId};
 use crate::limits::MAX_CONFIG_LENGTH;
-use crate::log::reserve::Claim;
+use crate::log::reserve::SpaceClaim;
 use crate::log::{Effect, Operation, Segments};
-use crate::store::deadline::HeldValues;
+use crate::store::deadline::ReusedValues;
 
 impl ReplicatedLog {
     /// Appends entries with consecutive indexes. They are readable immediately, and become durable
@@ -41,20 +41,20 @@ impl ReplicatedLog {
         // Look up the keys' current values before taking the lock, because this may read from disk.
         let held = |entry: &NewEntry<'_>| match entry.payload {
             Payload::Effects(batch) => core.writer.hold_values(batch.operations()),
-            Payload::NoOp | Payload::Config(_) => HeldValues::default(),
+            Payload::NoOp | Payload::Config(_) => ReusedValues::default(),
         };
-        let mut values: Vec<HeldValues> = entries.iter().map(held).collect();
+        let mut values: Vec<ReusedValues> = entries.iter().map(held).collect();
         let mut appended = 0;
-        core.compactor.with_space(
-            || Claim::Remove,
+        core.compactor.retry_if_disk_full(
+            || SpaceClaim::Remove,
             || {
-                LockedLogs::change(core, |logs| {
+                LockedLogs::with_locked(core, |logs| {
                     for entry in &entries[appended..] {
                         let values = &mut values[appended];
                         logs.append_entry(self.shard, entry, values, &core.writer.user_bytes)?;
                         appended += 1;
                     }
-                    logs.keep_states();
+                    logs.ensure_states_in_active_segment();
                     Ok(())
                 })
             },
@@ -96,12 +96,12 @@ impl ReplicatedLog {
         }
         core.writer.check_operations(&writes.effects.to_vec())?;
         let config = config.map(|(id, bytes)| (id, bytes.to_vec()));
-        let reset = |state: &mut State, _| {
+        let reset = |state: &mut ReplicaMetadata, _| {
             state.purged = Some(base);
             state.committed = Some(base);
             state.config = config;
         };
-        LockedLogs::change(core, |logs| logs.end_entries(self.shard, writes, reset))?;
+        LockedLogs::with_locked(core, |logs| logs.clear_entries(self.shard, writes, reset))?;
         if let Some(log) = core.replicas.lock().shards.get_mut(&self.shard) {
             log.applied = Some(base);
         }
@@ -114,7 +114,7 @@ impl LockedLogs<'_> {
         &mut self,
         shard: ShardId,
         entry: &NewEntry<'_>,
-        values: &mut HeldValues,
+        values: &mut ReusedValues,
         user_bytes: &AtomicU64,
     ) -> Result<()> {
         let log = self.tables.replica(shard)?;
@@ -123,19 +123,19 @@ impl LockedLogs<'_> {
         let is_next = entry.id.index == next || log.last().is_none();
         assert!(is_next, "entry {} is appended where {} is due", entry.id, next.0);
         let (carries, config) = match entry.payload {
-            Payload::NoOp => (Carries::Nothing, &[][..]),
-            Payload::Effects(_) => (Carries::Effects, &[][..]),
-            Payload::Config(bytes) => (Carries::Config, bytes),
+            Payload::NoOp => (PayloadKind::Nothing, &[][..]),
+            Payload::Effects(_) => (PayloadKind::Effects, &[][..]),
+            Payload::Config(bytes) => (PayloadKind::Config, bytes),
         };
         let committed = log.state.committed.map(|id| id.index);
         let key = EntryHeader { id: entry.id, committed, carries }.encode();
         let mut records = vec![RecordDraft::Header { shard, key, config }];
         if let Payload::Effects(batch) = entry.payload {
             let effect = |draft| RecordDraft::Effect { shard, draft };
-            records.extend(values.drafts(batch.operations()).map(effect));
+            records.extend(values.to_log_operations(batch.operations()).map(effect));
             user_bytes.fetch_add(batch.bytes(), Ordering::Relaxed);
         }
-        let Written { segment, first, offset, header, length } =
+        let WrittenBatch { segment, first, offset, header, length } =
             write(&mut self.appender, &records)?;
         if let Payload::Effects(batch) = entry.payload {
             let expires = |operation: &Operation<'_>| {
@@ -144,12 +144,14 @@ impl LockedLogs<'_> {
             segment.add_expiring(batch.operations().filter(expires).count() as u64);
         }
         let values = (!values.is_empty()).then(|| {
-            segment.note_deadlines();
+            segment.mark_has_deadlines();
             Arc::new(std::mem::take(values))
         });
         let id = entry.id;
-        self.tables
-            .push(shard, Place { id, first, segment, offset, length, header, carries, values });
+        self.tables.push(
+            shard,
+            EntryLocation { id, first, segment, offset, length, header, carries, values },
+        );
         Ok(())
     }
 
@@ -172,8 +174,8 @@ impl LockedLogs<'_> {
 
     /// Removes the entries at position `from` and later from the in-memory tables.
     fn drop_entries(&mut self, shard: ShardId, from: usize) {
-        let segments = self.tables.drop_from(shard, from);
-        self.note_reflected(segments.iter());
+        let segments = self.tables.drop_entries_from(shard, from);
+        self.update_applied_offsets(segments.iter());
     }
 
     pub(super) fn purge_entries(&mut self, shard: ShardId, up_to: EntryId) -> Result<()> {
@@ -184,19 +186,19 @@ impl LockedLogs<'_> {
         let next = log.applied.map_or(EntryIndex(0), |applied| applied.index.next());
         let unapplied = log.places(next, up_to.index.next()).next();
         assert!(unapplied.is_none(), "only what is applied is purged");
-        let state = State { purged: Some(up_to), ..log.state.clone() };
+        let state = ReplicaMetadata { purged: Some(up_to), ..log.state.clone() };
         self.write_state(shard, state)?;
-        self.tables.drop_until(shard, up_to.index);
+        self.tables.drop_entries_through(shard, up_to.index);
         Ok(())
     }
 
     /// Updates a shard's state and removes all of its entries. Unapplied entries are truncated and
     /// will never take effect.
-    pub(super) fn end_entries(
+    pub(super) fn clear_entries(
         &mut self,
         shard: ShardId,
         writes: &ResetWrites,
-        change: impl FnOnce(&mut State, Option<EntryId>),
+        change: impl FnOnce(&mut ReplicaMetadata, Option<EntryId>),
     ) -> Result<()> {
         let log = self.tables.replica(shard)?;
         let mut state = log.state.clone();
@@ -207,18 +209,18 @@ impl LockedLogs<'_> {
         let last_applied = log.entries.get(kept.wrapping_sub(1)).map(|place| place.id.index);
         change(&mut state, log.last());
         let mut states = vec![(shard, state)];
-        let left = |other: &ShardId| Some((*other, self.tables.left_behind(*other)?));
+        let left = |other: &ShardId| Some((*other, self.tables.leftover_state(*other)?));
         states.extend(writes.left_behind.iter().filter_map(left));
-        self.write_together(states, &writes.effects)?;
+        self.write_states_and_effects(states, &writes.effects)?;
         self.drop_entries(shard, kept);
         if let Some(index) = last_applied {
-            self.tables.drop_until(shard, index);
+            self.tables.drop_entries_through(shard, index);
         }
         Ok(())
     }
 }
 
 /// Returns the range of sequence numbers from `first` to the end of the log.
-fn dead_from(segments: &Segments, first: Sequence) -> Dead {
-    Dead { first, last: segments.last_sequence() }
+fn dead_from(segments: &Segments, first: Sequence) -> TruncatedRange {
+    TruncatedRange { first, last: segments.last_sequence() }
 }

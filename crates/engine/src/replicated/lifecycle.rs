@@ -1,33 +1,34 @@
 //! Creates, splits and removes the replicated log of a shard.
 
 use super::ResetWrites;
-use super::codec::{Presence, State};
-use super::tables::Tables;
+use super::codec::{ReplicaMetadata, ReplicaPresence};
+use super::tables::ReplicaTables;
 use super::write::{LockedLogs, RecordDraft, write};
 use crate::error::Result;
 use crate::ids::{EntryId, EntryIndex, ShardId, Term};
 
-impl Tables {
+impl ReplicaTables {
     /// Returns the state to store for a shard that may have leftover keys on this node, or `None`
     /// if the shard has a replica here.
-    pub(super) fn left_behind(&self, shard: ShardId) -> Option<State> {
+    pub(super) fn leftover_state(&self, shard: ShardId) -> Option<ReplicaMetadata> {
         let log = self.shards.get(&shard);
         let state = || log.map(|log| log.state.clone()).unwrap_or_default();
-        let has_none = !log.is_some_and(|log| log.is_here());
-        has_none.then(|| State { presence: Presence::Gone, ..state() })
+        let has_none = !log.is_some_and(|log| log.has_local_replica());
+        has_none.then(|| ReplicaMetadata { presence: ReplicaPresence::Gone, ..state() })
     }
 }
 
 impl LockedLogs<'_> {
     /// Creates a replica of `shard` if there is none.
-    pub(super) fn make_replica(&mut self, shard: ShardId) -> Result<()> {
-        if self.tables.shards.get(&shard).is_some_and(|log| log.is_here()) {
+    pub(super) fn ensure_replica(&mut self, shard: ShardId) -> Result<()> {
+        if self.tables.shards.get(&shard).is_some_and(|log| log.has_local_replica()) {
             return Ok(());
         }
         // Carry over the truncated ranges and the Raft commitments of earlier replicas.
         let gone = self.tables.shards.get(&shard).map(|log| log.state.clone()).unwrap_or_default();
-        let state = State { dead: gone.dead, pledge: gone.pledge, ..State::default() };
-        self.replicas.begin_use();
+        let state =
+            ReplicaMetadata { dead: gone.dead, pledge: gone.pledge, ..ReplicaMetadata::default() };
+        self.replicas.mark_in_use();
         self.write_state(shard, state)?;
         self.tables.shards.entry(shard).or_default().applied = None;
         Ok(())
@@ -43,55 +44,56 @@ impl LockedLogs<'_> {
         // Write both states atomically. If recovery found the new log with an older state of
         // `shard`, it would apply old entries on top of the new shard's later writes.
         let committed = log.state.committed.max(log.applied);
-        let old = State { committed, ..log.state.clone() };
+        let old = ReplicaMetadata { committed, ..log.state.clone() };
         if self.tables.shards.contains_key(&into) {
             return Ok(());
         }
         let base = EntryId { term: Term(0), index: EntryIndex(0) };
-        let new = State {
+        let new = ReplicaMetadata {
             purged: Some(base),
             committed: Some(base),
             config: Some((base, config.to_vec())),
-            ..State::default()
+            ..ReplicaMetadata::default()
         };
-        let record = |shard, state: &State| RecordDraft::State { shard, value: state.encode() };
+        let record =
+            |shard, state: &ReplicaMetadata| RecordDraft::State { shard, value: state.encode() };
         let written = write(&mut self.appender, &[record(shard, &old), record(into, &new)])?;
-        self.note_states(&written);
+        self.record_states_written(&written);
         self.tables.shards.entry(shard).or_default().state = old;
         let log = self.tables.shards.entry(into).or_default();
         log.state = new;
         log.applied = Some(base);
-        self.keep_states();
+        self.ensure_states_in_active_segment();
         Ok(())
     }
 
-    pub(super) fn forget_replica(&mut self, shard: ShardId) -> Result<()> {
+    pub(super) fn remove_replica(&mut self, shard: ShardId) -> Result<()> {
         let until = self.contents.segments.last_sequence();
-        self.end_entries(shard, &ResetWrites::default(), |state, last| {
+        self.clear_entries(shard, &ResetWrites::default(), |state, last| {
             // The commit index is kept, so that applied entries stay applied after recovery.
-            *state = State {
-                presence: Presence::Gone,
+            *state = ReplicaMetadata {
+                presence: ReplicaPresence::Gone,
                 dead: std::mem::take(&mut state.dead),
                 committed: state.committed,
-                pledge: Some(state.pledged(last, until)),
-                ..State::default()
+                pledge: Some(state.take_state_for_successor(last, until)),
+                ..ReplicaMetadata::default()
             };
         })
     }
 
-    pub(super) fn note_left_behind(&mut self, shard: ShardId) -> Result<()> {
-        match self.tables.left_behind(shard) {
+    pub(super) fn record_leftover_keys(&mut self, shard: ShardId) -> Result<()> {
+        match self.tables.leftover_state(shard) {
             Some(state) => self.write_state(shard, state),
             None => Ok(()),
         }
     }
 
-    pub(super) fn note_cleared(&mut self, shard: ShardId) -> Result<()> {
+    pub(super) fn record_keys_cleared(&mut self, shard: ShardId) -> Result<()> {
         let gone = self.tables.shards.get(&shard).map(|log| log.state.clone());
-        let Some(state) = gone.filter(|state| state.presence == Presence::Gone) else {
+        let Some(state) = gone.filter(|state| state.presence == ReplicaPresence::Gone) else {
             return Ok(());
         };
-        let state = State { presence: Presence::Cleared, ..state };
+        let state = ReplicaMetadata { presence: ReplicaPresence::Cleared, ..state };
         self.write_state(shard, state)
     }
 }

@@ -33,8 +33,8 @@ pub mod tables;
 
 mod apply;
 mod entries;
+mod entry_locations;
 mod lifecycle;
-mod places;
 pub mod replay;
 mod states;
 mod write;
@@ -45,14 +45,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::error::{Error, Result};
 use crate::ids::{EntryId, EntryIndex, ShardId};
 use crate::log::Effect;
-use crate::manifest::Role;
+use crate::manifest::SegmentRole;
 use crate::reclaim::pin;
-use crate::record::{Kind, ValuePlace};
+use crate::record::{RecordKind, ValuePointer};
 use crate::store::KvStore;
 use crate::store::batch::WriteBatch;
-pub use codec::Pledge;
-use codec::{Carries, EntryHeader, Presence};
-use tables::Place;
+pub use codec::PriorReplicaState;
+use codec::{EntryHeader, PayloadKind, ReplicaPresence};
+use tables::EntryLocation;
 pub use write::{LockedLogs, check_effects};
 
 /// The payload of an entry to be appended to a replicated log.
@@ -120,7 +120,7 @@ pub struct ReplicatedState {
     /// The newest applied configuration, and the id of its entry.
     pub config: Option<(EntryId, Vec<u8>)>,
     /// The Raft commitments made by earlier replicas of this shard on this node.
-    pub pledge: Option<Pledge>,
+    pub pledge: Option<PriorReplicaState>,
 }
 
 /// A handle to the replicated log of one shard.
@@ -141,7 +141,7 @@ impl KvStore {
     /// logs with [`append`](KvStore::append) and [`apply`](KvStore::apply), which assume that
     /// nothing else writes to the store.
     pub fn create_replica(&self, shard: ShardId) -> Result<ReplicatedLog> {
-        LockedLogs::change(self.core(), |logs| logs.make_replica(shard))?;
+        LockedLogs::with_locked(self.core(), |logs| logs.ensure_replica(shard))?;
         Ok(ReplicatedLog { store: self.clone(), shard })
     }
 
@@ -152,7 +152,7 @@ impl KvStore {
     }
 
     /// Returns whether this node has, or ever had, a replica of `shard`.
-    pub fn had_replica(&self, shard: ShardId) -> bool {
+    pub fn has_ever_had_replica(&self, shard: ShardId) -> bool {
         self.core().replicas.lock().shards.contains_key(&shard)
     }
 
@@ -163,9 +163,10 @@ impl KvStore {
 
     /// Returns the shards whose replicas were removed from this node but which may still have keys
     /// here.
-    pub fn left_behind(&self) -> Vec<ShardId> {
+    pub fn shards_with_leftover_keys(&self) -> Vec<ShardId> {
         let tables = self.core().replicas.lock();
-        let gone = tables.shards.iter().filter(|(_, log)| log.state.presence == Presence::Gone);
+        let gone =
+            tables.shards.iter().filter(|(_, log)| log.state.presence == ReplicaPresence::Gone);
         gone.map(|(shard, _)| *shard).collect()
     }
 
@@ -174,8 +175,8 @@ impl KvStore {
     ///
     /// # Errors
     /// Fails if the store is fenced or full.
-    pub fn note_left_behind(&self, shard: ShardId) -> Result<()> {
-        LockedLogs::change(self.core(), |logs| logs.note_left_behind(shard))
+    pub fn record_leftover_keys(&self, shard: ShardId) -> Result<()> {
+        LockedLogs::with_locked(self.core(), |logs| logs.record_leftover_keys(shard))
     }
 
     /// Records that all keys left over from a removed replica of `shard` have been deleted. Does
@@ -183,8 +184,8 @@ impl KvStore {
     ///
     /// # Errors
     /// Fails if the store is fenced or full.
-    pub fn note_cleared(&self, shard: ShardId) -> Result<()> {
-        LockedLogs::change(self.core(), |logs| logs.note_cleared(shard))
+    pub fn record_keys_cleared(&self, shard: ShardId) -> Result<()> {
+        LockedLogs::with_locked(self.core(), |logs| logs.record_keys_cleared(shard))
     }
 
     /// Creates the replicated log for `into`, a shard split off from `shard`. Call this after
@@ -197,35 +198,37 @@ impl KvStore {
     /// `shard` has applied so far is committed.
     pub fn split_replica(&self, shard: ShardId, into: ShardId, config: &[u8]) -> Result<()> {
         codec::check_length("configuration", config.len(), crate::limits::MAX_CONFIG_LENGTH)?;
-        LockedLogs::change(self.core(), |logs| logs.split_replica(shard, into, config))
+        LockedLogs::with_locked(self.core(), |logs| logs.split_replica(shard, into, config))
     }
 
     /// Returns, for each replicated log, the last retained entry that is more than `bytes` before
     /// the end of the physical log. Such entries prevent their segments from being compacted.
-    pub fn entries_behind(&self, bytes: u64) -> BTreeMap<ShardId, EntryIndex> {
+    pub fn last_entries_beyond_distance(&self, bytes: u64) -> BTreeMap<ShardId, EntryIndex> {
         let core = self.core();
         let mut logs = core.contents.segments.all();
-        logs.retain(|segment| segment.role == Role::Log);
+        logs.retain(|segment| segment.role == SegmentRole::Log);
         logs.sort_by_key(|segment| Reverse(segment.id));
         let mut length = 0;
         let behind = logs.iter().find(|segment| {
             length += segment.end();
             length > bytes
         });
-        behind.map(|segment| core.replicas.entries_before(segment.id)).unwrap_or_default()
+        behind
+            .map(|segment| core.replicas.last_entries_before_segment(segment.id))
+            .unwrap_or_default()
     }
 
     /// Returns the approximate memory used to track each replicated log's entries, in bytes.
-    pub fn memory_of_entries(&self) -> BTreeMap<ShardId, u64> {
+    pub fn entry_memory_by_shard(&self) -> BTreeMap<ShardId, u64> {
         let tables = self.core().replicas.lock();
-        let here = tables.shards.iter().filter(|(_, log)| log.is_here());
+        let here = tables.shards.iter().filter(|(_, log)| log.has_local_replica());
         here.map(|(shard, log)| (*shard, log.entries.memory() as u64)).collect()
     }
 
     /// Returns the shards that have a replica on this node.
     pub fn replicated_shards(&self) -> Vec<ShardId> {
         let tables = self.core().replicas.lock();
-        let here = tables.shards.iter().filter(|(_, log)| log.is_here());
+        let here = tables.shards.iter().filter(|(_, log)| log.has_local_replica());
         here.map(|(shard, _)| *shard).collect()
     }
 }
@@ -262,7 +265,7 @@ impl ReplicatedLog {
     /// [`append`](ReplicatedLog::append).
     pub fn save_vote(&self, vote: &[u8]) -> Result<()> {
         codec::check_length("vote", vote.len(), crate::limits::MAX_VOTE_LENGTH)?;
-        LockedLogs::change(self.store.core(), |logs| {
+        LockedLogs::with_locked(self.store.core(), |logs| {
             logs.change_state(self.shard, |state| state.vote = vote.to_vec())
         })
     }
@@ -273,7 +276,7 @@ impl ReplicatedLog {
     /// # Panics
     /// Panics if any of the removed entries has been applied.
     pub fn truncate_after(&self, last: Option<EntryIndex>) -> Result<()> {
-        LockedLogs::change(self.store.core(), |logs| logs.truncate_entries(self.shard, last))
+        LockedLogs::with_locked(self.store.core(), |logs| logs.truncate_entries(self.shard, last))
     }
 
     /// Discards the entries up to and including `up_to`, so that they can no longer be read. Their
@@ -282,7 +285,7 @@ impl ReplicatedLog {
     /// # Panics
     /// Panics if any of the entries has not been applied.
     pub fn purge(&self, up_to: EntryId) -> Result<()> {
-        LockedLogs::change(self.store.core(), |logs| logs.purge_entries(self.shard, up_to))
+        LockedLogs::with_locked(self.store.core(), |logs| logs.purge_entries(self.shard, up_to))
     }
 
     /// Returns the ID of the entry at `index`, or `None` if it does not exist or has been purged.
@@ -305,10 +308,10 @@ impl ReplicatedLog {
         let core = self.store.core();
         core.contents.check_open()?;
         let mut bytes = 0;
-        let places: Vec<Place> = {
+        let places: Vec<EntryLocation> = {
             let mut tables = core.replicas.lock();
             let log = tables.replica(self.shard)?;
-            let fits = |place: &Place| {
+            let fits = |place: &EntryLocation| {
                 bytes += place.read_length();
                 bytes <= max_bytes || bytes == place.read_length()
             };
@@ -342,22 +345,22 @@ impl ReplicatedLog {
     ///
     /// # Errors
     /// Returns [`Error::KeyspaceFull`] if an index lacks the capacity.
-    pub fn check_room(&self, effects: &WriteBatch) -> Result<()> {
-        self.store.contents().check_room(effects.operations())
+    pub fn check_index_capacity(&self, effects: &WriteBatch) -> Result<()> {
+        self.store.contents().check_index_capacity(effects.operations())
     }
 
     /// Removes this log, so that the node no longer has a replica of the shard. The shard's keys
     /// are not deleted.
-    pub fn forget(&self) -> Result<()> {
-        LockedLogs::change(self.store.core(), |logs| logs.forget_replica(self.shard))
+    pub fn remove_replica(&self) -> Result<()> {
+        LockedLogs::with_locked(self.store.core(), |logs| logs.remove_replica(self.shard))
     }
 }
 
 /// Issues read-ahead for the given entries, because reading through the memory mapping would
 /// otherwise fault in one page at a time.
-fn read_ahead(places: &[Place]) {
+fn read_ahead(places: &[EntryLocation]) {
     const MAX_GAP: u64 = 4 << 10;
-    let are_close = |place: &Place, next: &Place| {
+    let are_close = |place: &EntryLocation, next: &EntryLocation| {
         place.segment.id == next.segment.id && next.offset <= place.offset + place.length + MAX_GAP
     };
     for close in places.chunk_by(are_close) {
@@ -369,12 +372,12 @@ fn read_ahead(places: &[Place]) {
 }
 
 /// Reads and decodes the log entry stored at `place`.
-pub(crate) fn read_entry(place: &Place) -> Result<LoggedEntry> {
+pub(crate) fn read_entry(place: &EntryLocation) -> Result<LoggedEntry> {
     let guard = pin();
     let mut header = None;
     let mut config = Vec::new();
     place.segment.record(&guard, place.offset, |_, record| {
-        header = (record.kind == Kind::Entry).then(|| EntryHeader::decode(record.key));
+        header = (record.kind == RecordKind::Entry).then(|| EntryHeader::decode(record.key));
         config = record.value.to_vec();
     })?;
     let corrupt = |detail| Error::corrupt(&place.segment.path, place.offset, detail);
@@ -383,21 +386,21 @@ pub(crate) fn read_entry(place: &Place) -> Result<LoggedEntry> {
         return Err(corrupt("this is the header of another entry"));
     }
     let payload = match header.carries {
-        Carries::Nothing => LoggedPayload::NoOp,
-        Carries::Config => LoggedPayload::Config(config),
-        Carries::Effects => {
+        PayloadKind::Nothing => LoggedPayload::NoOp,
+        PayloadKind::Config => LoggedPayload::Config(config),
+        PayloadKind::Effects => {
             let mut batch = WriteBatch::new();
-            each_effect(place, |record, _, _| {
+            for_each_effect(place, |record, _, _| {
                 batch.in_keyspace(record.keyspace);
                 let tag = record.tag;
                 let expires_at = record.expires_at;
-                if let Some(value) = ValuePlace::of(record) {
+                if let Some(value) = ValuePointer::of(record) {
                     let value = &read_value(place, value)?;
                     batch.push(record.key, Effect::Set { value, tag, expires_at });
                     return Ok(());
                 }
                 let effect = match record.kind {
-                    Kind::Set => Effect::Set { value: record.value, tag, expires_at },
+                    RecordKind::Set => Effect::Set { value: record.value, tag, expires_at },
                     _ => Effect::Remove,
                 };
                 batch.push(record.key, effect);
@@ -410,7 +413,7 @@ pub(crate) fn read_entry(place: &Place) -> Result<LoggedEntry> {
 }
 
 /// Reads the older value that one of an entry's deadline records points to.
-fn read_value(entry: &Place, place: ValuePlace) -> Result<Vec<u8>> {
+fn read_value(entry: &EntryLocation, place: ValuePointer) -> Result<Vec<u8>> {
     let mut held = entry.values.iter().flat_map(|values| values.iter());
     let held = held.find(|held| held.place == place);
     let lost = || {
@@ -427,8 +430,8 @@ fn read_value(entry: &Place, place: ValuePlace) -> Result<Vec<u8>> {
 ///
 /// # Errors
 /// Fails if a record cannot be read or if `show` fails.
-pub fn each_effect(
-    place: &Place,
+pub fn for_each_effect(
+    place: &EntryLocation,
     mut show: impl FnMut(&crate::record::Record<'_>, u64, u64) -> Result<()>,
 ) -> Result<()> {
     let mut offset = place.offset + place.header;

@@ -28,47 +28,47 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::codec::{Carries, EntryHeader, Presence, State};
-use super::places::Places;
-use super::tables::{Place, Replicas, ShardLog, Tables};
+use super::codec::{EntryHeader, PayloadKind, ReplicaMetadata, ReplicaPresence};
+use super::entry_locations::EntryLocations;
+use super::tables::{EntryLocation, ReplicaTables, Replicas, ShardLog};
 use super::{LoggedPayload, read_entry};
 use crate::error::{Error, Result};
 use crate::ids::{EntryId, EntryIndex, SegmentId, ShardId};
 
 /// Whether the index loaded from the checkpoint already includes a record's effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Coverage {
+pub enum CheckpointCoverage {
     Reflected,
     /// The checkpoint may or may not include the record's effect.
     Unknown,
 }
 
-impl Coverage {
+impl CheckpointCoverage {
     /// Classifies the record at `offset`, given that the checkpoint covers its segment up to the
     /// offset `covered`.
-    pub fn of(offset: u64, covered: u64) -> Coverage {
-        if offset < covered { Coverage::Reflected } else { Coverage::Unknown }
+    pub fn of(offset: u64, covered: u64) -> CheckpointCoverage {
+        if offset < covered { CheckpointCoverage::Reflected } else { CheckpointCoverage::Unknown }
     }
 }
 
 /// The replicated logs reconstructed so far during replay.
 #[derive(Debug, Default)]
-pub struct Replayed {
+pub struct ReplayedLogs {
     logs: BTreeMap<ShardId, FoundLog>,
 }
 
 /// One shard's log as reconstructed so far during replay.
 #[derive(Debug, Default)]
 struct FoundLog {
-    state: State,
+    state: ReplicaMetadata,
     /// The segment that contains the shard's most recently read state record.
     state_from: Option<SegmentId>,
     /// The newest committed entry.
     committed: Option<EntryIndex>,
     /// The oldest entries, which are committed and already applied to the index.
-    reflected: Places,
+    reflected: EntryLocations,
     /// The subsequent entries in write order, which may still turn out to have been truncated.
-    entries: VecDeque<(Place, Coverage)>,
+    entries: VecDeque<(EntryLocation, CheckpointCoverage)>,
 }
 
 impl FoundLog {
@@ -76,13 +76,13 @@ impl FoundLog {
     /// yet to be applied to the index.
     fn take_out(
         &mut self,
-        gone: impl Fn(&Place) -> bool,
-        took_effect: impl Fn(&Place) -> bool,
-    ) -> Vec<Place> {
+        gone: impl Fn(&EntryLocation) -> bool,
+        took_effect: impl Fn(&EntryLocation) -> bool,
+    ) -> Vec<EntryLocation> {
         let mut due = Vec::new();
         self.entries.retain(|(place, coverage)| {
             let gone = gone(place);
-            if gone && *coverage == Coverage::Unknown {
+            if gone && *coverage == CheckpointCoverage::Unknown {
                 if took_effect(place) {
                     place.segment.add_stale(place.header);
                     due.push(place.clone());
@@ -104,12 +104,12 @@ impl FoundLog {
 
     /// Marks newly committed entries as applied, and returns those that the caller must apply to
     /// the index.
-    fn take_committed(&mut self) -> Vec<Place> {
+    fn take_committed(&mut self) -> Vec<EntryLocation> {
         let mut due = Vec::new();
         while self.entries.front().is_some_and(|(place, _)| Some(place.id.index) <= self.committed)
             && let Some((place, coverage)) = self.entries.pop_front()
         {
-            if coverage == Coverage::Unknown {
+            if coverage == CheckpointCoverage::Unknown {
                 due.push(place.clone());
             }
             self.reflected.push(place);
@@ -119,15 +119,19 @@ impl FoundLog {
 
     /// Advances the commit index using the checkpoint. An entry that the checkpoint covers and that
     /// was not truncated must have been applied, so it and all earlier entries are committed.
-    fn note_reflected(&mut self) {
-        let last = self.entries.iter().rev().find(|(_, coverage)| *coverage == Coverage::Reflected);
+    fn infer_commit_from_checkpoint(&mut self) {
+        let last = self
+            .entries
+            .iter()
+            .rev()
+            .find(|(_, coverage)| *coverage == CheckpointCoverage::Reflected);
         let last = last.map(|(place, _)| place.id).or(self.reflected.last_id());
         self.committed = self.committed.max(last.map(|id| id.index));
     }
 
     /// Takes the entries that follow the last gap caused by corruption. Earlier entries are useless
     /// without the missing ones.
-    fn take_consecutive(&mut self) -> Places {
+    fn take_consecutive(&mut self) -> EntryLocations {
         let mut all = std::mem::take(&mut self.reflected);
         self.entries.drain(..).for_each(|(place, _)| all.push(place));
         let index = |position: usize| all.get(position).map(|place| place.id.index);
@@ -139,21 +143,21 @@ impl FoundLog {
     }
 
     /// Returns the ID of the newest entry known to be committed.
-    fn last_committed(&self, entries: &Places) -> Option<EntryId> {
+    fn last_committed(&self, entries: &EntryLocations) -> Option<EntryId> {
         let mut ids = entries.range(0..entries.count()).map(|place| place.id);
         ids.rfind(|id| Some(id.index) <= self.committed).max(self.state.committed)
     }
 }
 
-impl Replayed {
+impl ReplayedLogs {
     /// Processes a replayed entry, and returns the entries that are now ready to be applied.
     pub fn entry(
         &mut self,
         shard: ShardId,
-        place: Place,
+        place: EntryLocation,
         header: &EntryHeader,
-        coverage: Coverage,
-    ) -> Vec<Place> {
+        coverage: CheckpointCoverage,
+    ) -> Vec<EntryLocation> {
         let log = self.logs.entry(shard).or_default();
         log.committed = log.committed.max(header.committed);
         let is_certain = log.state_from == Some(place.segment.id);
@@ -162,16 +166,21 @@ impl Replayed {
     }
 
     /// Processes a replayed state record, and returns the entries that are now ready to be applied.
-    pub fn state(&mut self, shard: ShardId, state: State, segment: SegmentId) -> Vec<Place> {
+    pub fn state(
+        &mut self,
+        shard: ShardId,
+        state: ReplicaMetadata,
+        segment: SegmentId,
+    ) -> Vec<EntryLocation> {
         #[cfg(feature = "simulation")]
         let state = without_truncations(state);
         let log = self.logs.entry(shard).or_default();
         let purged = state.purged.map(|id| id.index);
-        let is_dead = |place: &Place| state.is_dead(place.first);
-        let is_gone = |place: &Place| {
-            state.presence != Presence::Here
+        let is_dead = |place: &EntryLocation| state.is_truncated(place.first);
+        let is_gone = |place: &EntryLocation| {
+            state.presence != ReplicaPresence::Here
                 || Some(place.id.index) <= purged
-                || state.is_earlier(place.first)
+                || state.is_from_prior_replica(place.first)
                 || is_dead(place)
         };
         let mut due = log.take_out(is_gone, |place| !is_dead(place));
@@ -185,10 +194,10 @@ impl Replayed {
     }
 
     /// Returns the committed entries that remain to be applied once the whole log has been read.
-    pub fn take_rest(&mut self) -> Vec<Place> {
+    pub fn take_remaining_committed(&mut self) -> Vec<EntryLocation> {
         let logs = self.logs.values_mut();
         logs.flat_map(|log| {
-            log.note_reflected();
+            log.infer_commit_from_checkpoint();
             log.take_committed()
         })
         .collect()
@@ -196,7 +205,7 @@ impl Replayed {
 
     /// Returns the recovered logs, and an error if entries are missing.
     pub fn finish(self) -> (Replicas, Option<Error>) {
-        let mut tables = Tables::default();
+        let mut tables = ReplicaTables::default();
         tables.states_from = self.logs.values().filter_map(|log| log.state_from).min();
         let mut corruption = None;
         for (shard, mut found) in self.logs {
@@ -209,7 +218,7 @@ impl Replayed {
                 corruption = Some(Error::corrupt(&first.segment.path, first.offset, detail));
             }
             let committed = found.last_committed(&entries);
-            let state = State { committed, ..found.state };
+            let state = ReplicaMetadata { committed, ..found.state };
             let log = ShardLog { applied: committed.max(purged), state, ..ShardLog::default() };
             tables.shards.insert(shard, log);
             while let Some(place) = entries.get(0) {
@@ -229,10 +238,10 @@ impl Replayed {
 /// Drops the truncated ranges from `state` if the simulation has injected the `TruncationForgotten`
 /// bug.
 #[cfg(feature = "simulation")]
-fn without_truncations(mut state: State) -> State {
-    use crate::planted::{Planted, is_planted};
+fn without_truncations(mut state: ReplicaMetadata) -> ReplicaMetadata {
+    use crate::planted::{PlantedBug, is_planted};
 
-    if is_planted(Planted::TruncationForgotten) {
+    if is_planted(PlantedBug::TruncationForgotten) {
         state.dead.clear();
     }
     state
@@ -243,7 +252,7 @@ fn without_truncations(mut state: State) -> State {
 fn find_config(log: &mut ShardLog) -> Result<()> {
     let next = log.applied.map_or(EntryIndex(0), |applied| applied.index.next());
     let known = log.state.config.as_ref().map_or(EntryIndex(0), |(id, _)| id.index.next());
-    let newest = log.places(known, next).rfind(|place| place.carries == Carries::Config);
+    let newest = log.places(known, next).rfind(|place| place.carries == PayloadKind::Config);
     if let Some(place) = newest
         && let LoggedPayload::Config(bytes) = read_entry(&place)?.payload
     {

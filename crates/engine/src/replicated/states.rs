@@ -3,17 +3,17 @@
 
 use std::sync::Arc;
 
-use super::codec::{Dead, State};
-use super::write::{LockedLogs, RecordDraft, Written, write};
+use super::codec::{ReplicaMetadata, TruncatedRange};
+use super::write::{LockedLogs, RecordDraft, WrittenBatch, write};
 use crate::error::Result;
 use crate::ids::{Sequence, ShardId};
-use crate::log::append::{Placed, claim_of};
+use crate::log::append::{RecordPlacement, batch_claim};
 use crate::log::commit::Change;
 use crate::log::{Effect, Operation, Segment};
-use crate::manifest::Role;
-use crate::ordered::{Content, Way};
+use crate::manifest::SegmentRole;
+use crate::ordered::{PathHint, RecordContent};
 use crate::reclaim::pin;
-use crate::record::Kind;
+use crate::record::RecordKind;
 use crate::store::batch::WriteBatch;
 use crate::store::deadline::DeadlineDraft;
 
@@ -22,7 +22,7 @@ impl LockedLogs<'_> {
     pub(super) fn change_state(
         &mut self,
         shard: ShardId,
-        change: impl FnOnce(&mut State),
+        change: impl FnOnce(&mut ReplicaMetadata),
     ) -> Result<()> {
         let mut state = self.tables.replica(shard)?.state.clone();
         change(&mut state);
@@ -31,18 +31,18 @@ impl LockedLogs<'_> {
 
     /// Writes a shard's new state. If the active segment does not yet contain the states of all
     /// shards, writes those too.
-    pub(super) fn write_state(&mut self, shard: ShardId, state: State) -> Result<()> {
-        self.write_together(vec![(shard, state)], &WriteBatch::default())
+    pub(super) fn write_state(&mut self, shard: ShardId, state: ReplicaMetadata) -> Result<()> {
+        self.write_states_and_effects(vec![(shard, state)], &WriteBatch::default())
     }
 
     /// Atomically writes new shard states together with writes that belong to no entry. The writes
     /// are visible in the index when this returns.
-    pub(super) fn write_together(
+    pub(super) fn write_states_and_effects(
         &mut self,
-        states: Vec<(ShardId, State)>,
+        states: Vec<(ShardId, ReplicaMetadata)>,
         effects: &WriteBatch,
     ) -> Result<()> {
-        let record = |(shard, state): &(ShardId, State)| RecordDraft::State {
+        let record = |(shard, state): &(ShardId, ReplicaMetadata)| RecordDraft::State {
             shard: *shard,
             value: state.encode(),
         };
@@ -55,15 +55,16 @@ impl LockedLogs<'_> {
         records.extend(operations.clone().map(effect));
         let mut written = None;
         let mut changes = Vec::new();
-        self.appender.append(&records, claim_of(&records), |number, segment, placed| {
-            let Placed { offset, length, sequence } = placed;
+        self.appender.append(&records, batch_claim(&records), |number, segment, placed| {
+            let RecordPlacement { offset, length, sequence } = placed;
             if let Some(effect) = number.checked_sub(states.len()) {
                 let Operation { keyspace, key, effect } = effects.operation(effect);
-                let kind = if effect == Effect::Remove { Kind::Remove } else { Kind::Set };
+                let kind =
+                    if effect == Effect::Remove { RecordKind::Remove } else { RecordKind::Set };
                 let hash = self.contents.hash(key);
                 let location = segment.location(offset);
                 let old = None;
-                let way = Way::UNKNOWN;
+                let way = PathHint::UNKNOWN;
                 let change = Change {
                     keyspace,
                     hash,
@@ -71,14 +72,14 @@ impl LockedLogs<'_> {
                     length,
                     sequence,
                     kind,
-                    content: Content::of_effect(kind, effect),
+                    content: RecordContent::from_effect(kind, effect),
                     old,
                     way,
                     is_blind: false,
                 };
                 changes.push(change);
             } else {
-                let new = Written {
+                let new = WrittenBatch {
                     segment: Arc::clone(segment),
                     first: sequence,
                     offset,
@@ -92,18 +93,18 @@ impl LockedLogs<'_> {
         self.contents
             .apply(keys.zip(changes.iter().copied()), &pin())
             .inspect_err(|error| self.contents.segments.fence.raise(error))?;
-        self.note_states(&written.expect("there is a state"));
+        self.record_states_written(&written.expect("there is a state"));
         for (shard, state) in states {
             self.tables.shards.entry(shard).or_default().state = state;
         }
-        self.keep_states();
+        self.ensure_states_in_active_segment();
         Ok(())
     }
 
     /// Ensures that the active segment contains the state of every shard, which makes older state
     /// records obsolete.
-    pub fn keep_states(&mut self) {
-        let active = self.appender.active().map(|segment| segment.id);
+    pub fn ensure_states_in_active_segment(&mut self) {
+        let active = self.appender.active_segment().map(|segment| segment.id);
         if self.tables.states_from != active {
             // A failure, such as a full disk, can be ignored. The next write retries, and no
             // segment is removed until it succeeds.
@@ -124,19 +125,19 @@ impl LockedLogs<'_> {
             return Ok(());
         }
         let written = write(&mut self.appender, &records)?;
-        self.note_states(&written);
+        self.record_states_written(&written);
         self.tables.states_from = Some(written.segment.id);
         self.tables.has_unstored_commits = false;
         Ok(())
     }
 
-    pub(super) fn note_states(&mut self, written: &Written) {
+    pub(super) fn record_states_written(&mut self, written: &WrittenBatch) {
         // Count state records as stale immediately. Only the newest ones matter, so compaction
         // never needs to copy them.
         written.segment.add_stale(written.length);
         self.tables.newest_state =
             Some((Arc::clone(&written.segment), written.offset + written.length));
-        self.note_reflected(std::iter::once(&written.segment));
+        self.update_applied_offsets(std::iter::once(&written.segment));
     }
 
     /// Forgets truncated sequence ranges whose records can no longer exist in any segment.
@@ -144,11 +145,11 @@ impl LockedLogs<'_> {
         if self.tables.shards.values().all(|log| log.state.dead.is_empty()) {
             return;
         }
-        let of_log = |segment: &Arc<Segment>| segment.role == Role::Log;
+        let of_log = |segment: &Arc<Segment>| segment.role == SegmentRole::Log;
         let logs = self.contents.segments.all().into_iter().filter(of_log);
         let mut born: Vec<Sequence> = logs.map(|segment| segment.born).collect();
         born.sort();
-        let may_hold = |dead: &Dead, number: usize| {
+        let may_hold = |dead: &TruncatedRange, number: usize| {
             // Use the segment after next as the upper bound, because the next one may have been
             // created in advance, while this one was still being written.
             let end = born.get(number + 2);

@@ -20,16 +20,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use super::codec::{Presence, State};
-pub use super::places::Place;
-use super::places::Places;
+use super::codec::{ReplicaMetadata, ReplicaPresence};
+pub use super::entry_locations::EntryLocation;
+use super::entry_locations::EntryLocations;
 use crate::ids::{EntryId, EntryIndex, SegmentId, Sequence, ShardId};
 use crate::log::Segment;
-use crate::manifest::Role;
+use crate::manifest::SegmentRole;
 
 type PendingKey = (SegmentId, u64, Sequence);
 
-fn pending_key(place: &Place) -> PendingKey {
+fn pending_key(place: &EntryLocation) -> PendingKey {
     (place.segment.id, place.offset, place.first)
 }
 
@@ -37,16 +37,16 @@ fn pending_key(place: &Place) -> PendingKey {
 #[derive(Debug, Default)]
 pub struct ShardLog {
     /// The shard's current state, which may be ahead of its latest state record.
-    pub state: State,
+    pub state: ReplicaMetadata,
     /// The newest applied entry.
     pub applied: Option<EntryId>,
-    pub entries: Places,
+    pub entries: EntryLocations,
 }
 
 impl ShardLog {
     /// Returns whether this node currently has a replica of the shard.
-    pub fn is_here(&self) -> bool {
-        self.state.presence == Presence::Here
+    pub fn has_local_replica(&self) -> bool {
+        self.state.presence == ReplicaPresence::Here
     }
 
     /// Returns the ID of the last entry in the log, even if that entry has been purged.
@@ -55,7 +55,7 @@ impl ShardLog {
     }
 
     /// Returns the location of the entry at `index`, or `None` if it is not retained.
-    pub fn place(&self, index: EntryIndex) -> Option<Place> {
+    pub fn place(&self, index: EntryIndex) -> Option<EntryLocation> {
         let first = self.entries.first_id()?.index;
         self.entries.get(usize::try_from(index.0.checked_sub(first.0)?).ok()?)
     }
@@ -76,20 +76,20 @@ impl ShardLog {
         &self,
         from: EntryIndex,
         to: EntryIndex,
-    ) -> impl DoubleEndedIterator<Item = Place> {
+    ) -> impl DoubleEndedIterator<Item = EntryLocation> {
         self.entries.range(self.count_before(from)..self.count_before(to))
     }
 
     /// Returns the range of positions of this log's entries that are stored in the given segment.
     fn positions_in(&self, id: SegmentId) -> std::ops::Range<usize> {
-        self.entries.end_of_segments(|it| it.id < id)
-            ..self.entries.end_of_segments(|it| it.id <= id)
+        self.entries.partition_point_by_segment(|it| it.id < id)
+            ..self.entries.partition_point_by_segment(|it| it.id <= id)
     }
 }
 
 /// The replicated logs of all shards.
 #[derive(Debug, Default)]
-pub struct Tables {
+pub struct ReplicaTables {
     /// The log of each shard. Removed replicas stay in the map so that their truncated records are
     /// still recognized.
     pub shards: BTreeMap<ShardId, ShardLog>,
@@ -103,16 +103,16 @@ pub struct Tables {
     pub has_unstored_commits: bool,
 }
 
-impl Tables {
+impl ReplicaTables {
     /// Adds an entry to the end of a shard's log, and tracks it as pending unless it has already
     /// been applied.
-    pub fn push(&mut self, shard: ShardId, place: Place) {
-        place.segment.hold_entry();
+    pub fn push(&mut self, shard: ShardId, place: EntryLocation) {
+        place.segment.retain_for_log_entry();
         let log = self.shards.entry(shard).or_default();
         let last = log.entries.last();
         let follows = last.as_ref().is_none_or(|last| last.id.index.next() == place.id.index);
         assert!(follows, "entries are consecutive");
-        let is_pending_here = |it: &Place| {
+        let is_pending_here = |it: &EntryLocation| {
             it.segment.id == place.segment.id && Some(it.id.index) > log.applied.map(|id| id.index)
         };
         if is_pending_here(&place) && !last.as_ref().is_some_and(is_pending_here) {
@@ -122,35 +122,35 @@ impl Tables {
     }
 
     /// Records that these entries, the next in the shard's log, have been applied to the index.
-    pub fn reflect(&mut self, shard: ShardId, places: &[Place]) {
+    pub fn mark_applied(&mut self, shard: ShardId, places: &[EntryLocation]) {
         for place in places {
             self.pending.remove(&pending_key(place));
         }
-        let after = |last: &Place| self.shards.get(&shard)?.place(last.id.index.next());
+        let after = |last: &EntryLocation| self.shards.get(&shard)?.place(last.id.index.next());
         if let Some(next) = places.last().and_then(after) {
             self.pending.insert(pending_key(&next));
         }
     }
 
     /// Removes the entries up to and including `index`, and counts their header records as stale.
-    pub fn drop_until(&mut self, shard: ShardId, index: EntryIndex) {
+    pub fn drop_entries_through(&mut self, shard: ShardId, index: EntryIndex) {
         let log = self.shards.entry(shard).or_default();
         log.entries.remove_first(log.count_before(index.next()), |place, count| {
-            place.segment.release_entries(count);
+            place.segment.release_log_entries(count);
             place.segment.add_stale(place.header * count);
         });
     }
 
     /// Removes the unapplied entries at position `from` and later, and returns the segments that
     /// held them.
-    pub fn drop_from(&mut self, shard: ShardId, from: usize) -> Vec<Arc<Segment>> {
+    pub fn drop_entries_from(&mut self, shard: ShardId, from: usize) -> Vec<Arc<Segment>> {
         let log = self.shards.entry(shard).or_default();
         let mut segments = BTreeMap::new();
         while log.entries.count() > from
             && let Some(place) = log.entries.pop()
         {
             self.pending.remove(&pending_key(&place));
-            place.segment.release_entries(1);
+            place.segment.release_log_entries(1);
             place.segment.add_stale(place.length);
             segments.insert(place.segment.id, place.segment);
         }
@@ -158,20 +158,20 @@ impl Tables {
     }
 
     /// Returns the offset of the first unapplied entry in `segment`, or `end` if there is none.
-    pub fn reflected_end(&self, segment: SegmentId, end: u64) -> u64 {
+    pub fn applied_end(&self, segment: SegmentId, end: u64) -> u64 {
         let first = self.pending.range((segment, 0, Sequence(0))..).next();
         first.filter(|(of, ..)| *of == segment).map_or(end, |(_, offset, _)| *offset)
     }
 
     /// Returns the sequence number up to which all records have been applied to the index. `last`
     /// is the last sequence number in the log.
-    pub fn reflected(&self, last: Sequence) -> Sequence {
+    pub fn applied_sequence(&self, last: Sequence) -> Sequence {
         self.pending.first().map_or(last, |(.., first)| Sequence(first.0 - 1))
     }
 
     /// Returns whether the record of `shard` with this sequence number was truncated.
-    pub fn is_dead(&self, shard: ShardId, sequence: Sequence) -> bool {
-        self.shards.get(&shard).is_some_and(|log| log.state.is_dead(sequence))
+    pub fn is_truncated(&self, shard: ShardId, sequence: Sequence) -> bool {
+        self.shards.get(&shard).is_some_and(|log| log.state.is_truncated(sequence))
     }
 }
 
@@ -179,11 +179,11 @@ impl Tables {
 #[derive(Debug, Default)]
 pub struct Replicas {
     in_use: AtomicBool,
-    tables: Mutex<Tables>,
+    tables: Mutex<ReplicaTables>,
 }
 
 impl Replicas {
-    pub fn new(tables: Tables) -> Replicas {
+    pub fn new(tables: ReplicaTables) -> Replicas {
         let in_use = AtomicBool::new(!tables.shards.is_empty());
         Replicas { in_use, tables: Mutex::new(tables) }
     }
@@ -193,33 +193,33 @@ impl Replicas {
         self.in_use.load(Ordering::Acquire)
     }
 
-    pub fn lock(&self) -> MutexGuard<'_, Tables> {
+    pub fn lock(&self) -> MutexGuard<'_, ReplicaTables> {
         self.tables.lock().expect("no panic while the tables are held")
     }
 
     /// Records that the store has replicated logs.
-    pub fn begin_use(&self) {
+    pub fn mark_in_use(&self) {
         self.in_use.store(true, Ordering::Release);
     }
 
     /// Returns the offset up to which `segment` has been applied to the index. Assumes that all of
     /// its records outside replicated entries have been applied.
-    pub fn reflected_end(&self, segment: &Segment) -> u64 {
+    pub fn applied_end(&self, segment: &Segment) -> u64 {
         if !self.in_use() {
             return segment.end();
         }
         let tables = self.lock();
-        tables.reflected_end(segment.id, segment.end())
+        tables.applied_end(segment.id, segment.end())
     }
 
     /// Returns the sequence number up to which all records have been applied to the index. Records
     /// outside replicated entries must already be applied up to `last`.
-    pub fn reflected(&self, last: Sequence) -> Sequence {
-        if self.in_use() { self.lock().reflected(last) } else { last }
+    pub fn applied_sequence(&self, last: Sequence) -> Sequence {
+        if self.in_use() { self.lock().applied_sequence(last) } else { last }
     }
 
     /// Returns the segment that contains the oldest unapplied entry.
-    pub fn first_pending(&self) -> Option<SegmentId> {
+    pub fn first_unapplied_segment(&self) -> Option<SegmentId> {
         if !self.in_use() {
             return None;
         }
@@ -228,8 +228,8 @@ impl Replicas {
 
     /// Returns whether `segment` can be removed without losing the state of a replicated log, which
     /// requires that later segments durably store newer states for all shards.
-    pub fn may_lose_states_of(&self, segment: &Segment) -> bool {
-        if !self.in_use() || segment.role == Role::Survivors {
+    pub fn has_newer_states_than(&self, segment: &Segment) -> bool {
+        if !self.in_use() || segment.role == SegmentRole::Survivors {
             return true;
         }
         let tables = self.lock();
@@ -238,7 +238,7 @@ impl Replicas {
     }
 
     /// Returns the index of each shard's last retained entry in `segment`.
-    pub fn entries_in(&self, segment: SegmentId) -> Vec<(ShardId, EntryIndex)> {
+    pub fn last_entries_in_segment(&self, segment: SegmentId) -> Vec<(ShardId, EntryIndex)> {
         let tables = self.lock();
         let last = |log: &ShardLog| {
             let last = log.entries.range(log.positions_in(segment)).next_back()?;
@@ -248,17 +248,17 @@ impl Replicas {
     }
 
     /// Returns the index of each shard's last retained entry before `segment`.
-    pub fn entries_before(&self, segment: SegmentId) -> BTreeMap<ShardId, EntryIndex> {
+    pub fn last_entries_before_segment(&self, segment: SegmentId) -> BTreeMap<ShardId, EntryIndex> {
         let tables = self.lock();
         let last = |log: &ShardLog| {
-            let older = log.entries.end_of_segments(|it| it.id < segment);
+            let older = log.entries.partition_point_by_segment(|it| it.id < segment);
             Some(log.entries.get(older.checked_sub(1)?)?.id.index)
         };
         tables.shards.iter().filter_map(|(shard, log)| Some((*shard, last(log)?))).collect()
     }
 
     /// Returns the entries in `segment` that have not been applied to the index.
-    pub fn unapplied_in(&self, segment: SegmentId) -> Vec<Place> {
+    pub fn unapplied_in(&self, segment: SegmentId) -> Vec<EntryLocation> {
         let tables = self.lock();
         let unapplied = tables.shards.values().flat_map(|log| {
             let here = log.positions_in(segment);
@@ -269,16 +269,16 @@ impl Replicas {
 
     /// Returns whether recovery must read all of `segment` to rebuild the replicated logs, even if
     /// the checkpoint covers it.
-    pub fn needs_whole(&self, segment: &Segment) -> bool {
-        if !self.in_use() || segment.role != Role::Log {
+    pub fn needs_full_replay(&self, segment: &Segment) -> bool {
+        if !self.in_use() || segment.role != SegmentRole::Log {
             return false;
         }
         let from = self.lock().states_from;
-        segment.holds_entries() || from.is_none_or(|from| segment.id >= from)
+        segment.has_retained_log_entries() || from.is_none_or(|from| segment.id >= from)
     }
 
     /// Returns whether the record of `shard` with this sequence number was truncated.
-    pub fn is_dead(&self, shard: ShardId, sequence: Sequence) -> bool {
-        self.in_use() && self.lock().is_dead(shard, sequence)
+    pub fn is_truncated(&self, shard: ShardId, sequence: Sequence) -> bool {
+        self.in_use() && self.lock().is_truncated(shard, sequence)
     }
 }

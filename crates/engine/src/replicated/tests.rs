@@ -6,12 +6,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::{LoggedPayload, NewEntry, Payload, ReplicatedLog, check_effects};
-use crate::compaction::Effort;
+use crate::compaction::CompactionGoal;
 use crate::disk::sim::{CrashPlan, SimDisk};
 use crate::ids::{EntryId, EntryIndex, ShardId, Term, ValueTag};
 use crate::limits::MAX_SEGMENT_SIZE;
 use crate::log::{Effect, Segment};
-use crate::manifest::Role;
+use crate::manifest::SegmentRole;
 use crate::options::{Durability, Options};
 use crate::store::KvStore;
 use crate::store::batch::WriteBatch;
@@ -44,7 +44,7 @@ fn a_purge_is_on_the_disk_before_compaction_relies_on_it() {
     log.purge(id(38)).unwrap();
     let mut rewritten = 0;
     for _ in 0..20 {
-        rewritten += store.core().compactor.run_background(Effort::Full).unwrap().segments;
+        rewritten += store.core().compactor.run_background(CompactionGoal::Full).unwrap().segments;
         let image = disk.crashed_image(CrashPlan::LoseUnsynced);
         let log = open(&image).create_replica(ShardId(1)).unwrap();
         let first = log.state().unwrap().purged.unwrap().index.0 + 1;
@@ -53,7 +53,7 @@ fn a_purge_is_on_the_disk_before_compaction_relies_on_it() {
     }
     store.sync().unwrap();
     for _ in 0..20 {
-        rewritten += store.core().compactor.run_background(Effort::Full).unwrap().segments;
+        rewritten += store.core().compactor.run_background(CompactionGoal::Full).unwrap().segments;
     }
     assert!(rewritten > 0, "in the end there was something to compact");
 }
@@ -61,7 +61,7 @@ fn a_purge_is_on_the_disk_before_compaction_relies_on_it() {
 /// A value that compaction copies while its removal is logged but unapplied is still older than the
 /// tombstone, and must not be resurrected.
 #[test]
-fn a_tombstone_outlives_what_was_rewritten_before_it_took_effect() {
+fn a_tombstone_shadows_values_compacted_before_it_was_applied() {
     let disk = SimDisk::new();
     let store = open(&disk);
     let log = store.create_replica(ShardId(1)).unwrap();
@@ -87,7 +87,7 @@ fn a_tombstone_outlives_what_was_rewritten_before_it_took_effect() {
     }
     log.save_vote(b"2").unwrap();
     store.sync().unwrap();
-    let compact = || store.core().compactor.run_background(Effort::Full).unwrap().segments;
+    let compact = || store.core().compactor.run_background(CompactionGoal::Full).unwrap().segments;
     let rewritten: u64 = (0..20).map(|_| compact()).sum();
     assert!(rewritten > 2);
     log.apply(EntryIndex(1)).unwrap();
@@ -103,7 +103,7 @@ fn a_tombstone_outlives_what_was_rewritten_before_it_took_effect() {
 /// Regression test from the simulation: one shard waits for a quorum while another keeps applying
 /// entries.
 #[test]
-fn what_was_removed_stays_so_though_an_older_entry_of_another_shard_waits() {
+fn a_key_stays_removed_while_another_shard_has_an_older_pending_entry() {
     let disk = SimDisk::new();
     let store = open(&disk);
     let waits = store.create_replica(ShardId(2)).unwrap();
@@ -130,7 +130,7 @@ fn what_was_removed_stays_so_though_an_older_entry_of_another_shard_waits() {
     for _ in 0..3 {
         let image = disk.crashed_image(CrashPlan::LoseUnsynced);
         assert_eq!(open(&image).get("key").unwrap(), None);
-        store.core().compactor.run_background(Effort::Full).unwrap();
+        store.core().compactor.run_background(CompactionGoal::Full).unwrap();
         store.checkpoint().unwrap();
     }
 }
@@ -150,7 +150,7 @@ fn effects_beside_a_bad_sector_are_read_once() {
     }
     let segment = Path::new("/store/segments/0000000001.seg");
     let bad = disk.contents(segment).windows(6).rposition(|part| part == b"on a b").unwrap();
-    disk.break_media(segment, bad as u64, 1);
+    disk.make_unreadable(segment, bad as u64, 1);
     let read = |index| log.read(EntryIndex(index)..EntryIndex(index + 1), u64::MAX);
     assert!(read(1).is_err());
     let entries = read(0).unwrap();
@@ -163,7 +163,7 @@ fn effects_beside_a_bad_sector_are_read_once() {
 /// Applying an entry can hit corruption long before a scrub finds it. This must stop only the
 /// affected shard.
 #[test]
-fn corruption_that_an_entry_meets_stops_its_own_log_alone() {
+fn corruption_during_apply_stops_only_the_affected_log() {
     let disk = SimDisk::new();
     let store = open(&disk);
     let log = store.create_replica(ShardId(1)).unwrap();
@@ -184,7 +184,7 @@ fn corruption_that_an_entry_meets_stops_its_own_log_alone() {
         assert!(log.apply(EntryIndex(2)).unwrap_err().is_corruption());
         assert_eq!(log.state().unwrap().applied, Some(id(1)));
         assert_eq!(store.get("first").unwrap().as_deref(), Some(&b"1"[..]), "not half an entry");
-        assert!(store.hides_keys());
+        assert!(store.has_hidden_keys());
     }
     append(&other, 0, "fine");
     other.apply(EntryIndex(0)).unwrap();
@@ -199,15 +199,15 @@ fn corruption_that_an_entry_meets_stops_its_own_log_alone() {
 /// A compaction output segment that was created before the segment with an unapplied entry can
 /// still receive records that are newer than that entry.
 #[test]
-fn a_removed_key_does_not_come_back_from_behind_a_gap_if_older_survivors_hid_it() {
-    hide_behind_a_gap(Gap::Waits);
+fn a_key_removed_after_a_pending_entry_is_not_resurrected() {
+    remove_key_after_pending_entry(Gap::Waits);
 }
 
 /// A crash can make an applied entry pending again if its commit was not persisted. Removed keys
 /// must stay removed in that case too.
 #[test]
-fn nor_if_the_gap_is_there_again_after_a_kill() {
-    hide_behind_a_gap(Gap::OpensAgain);
+fn a_removed_key_is_not_resurrected_if_a_crash_makes_an_entry_pending_again() {
+    remove_key_after_pending_entry(Gap::OpensAgain);
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -216,10 +216,10 @@ enum Gap {
     OpensAgain,
 }
 
-fn hide_behind_a_gap(gap: Gap) {
+fn remove_key_after_pending_entry(gap: Gap) {
     let disk = SimDisk::new();
     let store = open(&disk);
-    let compact = || store.core().compactor.run_background(Effort::Full).unwrap().segments;
+    let compact = || store.core().compactor.run_background(CompactionGoal::Full).unwrap().segments;
     let waits = store.create_replica(ShardId(2)).unwrap();
     let goes_on = store.create_replica(ShardId(1)).unwrap();
     for number in 0..15 {
@@ -229,7 +229,7 @@ fn hide_behind_a_gap(gap: Gap) {
     waits.save_vote(b"1").unwrap();
     store.sync().unwrap();
     assert!(compact() > 0);
-    let is_begun = |segment: &Arc<Segment>| segment.role == Role::Survivors;
+    let is_begun = |segment: &Arc<Segment>| segment.role == SegmentRole::Survivors;
     assert!(store.contents().segments.all().iter().any(is_begun));
     (0..20).for_each(|number| store.set(format!("later{number}"), [b'x'; 300]).unwrap());
     waits.append(&[NewEntry { id: id(0), payload: Payload::NoOp }]).unwrap();
@@ -278,7 +278,7 @@ fn hide_behind_a_gap(gap: Gap) {
 /// active segment. Recovery does not replay those removals, but must not resurrect the keys from
 /// their copies.
 #[test]
-fn a_removed_key_does_not_come_back_from_survivors_behind_a_gap() {
+fn a_removed_key_is_not_resurrected_from_compaction_output() {
     let mut tried = 0;
     for current in 0..60 {
         let disk = SimDisk::new();
@@ -289,16 +289,17 @@ fn a_removed_key_does_not_come_back_from_survivors_behind_a_gap() {
             (0..100).for_each(|number| store.set(key(number), [b'x'; 30]).unwrap());
         }
         (0..current).for_each(|number| store.set(key(number), "again").unwrap());
-        store.core().save_states().unwrap();
+        store.core().save_replica_states().unwrap();
         store.sync().unwrap();
-        while store.core().compactor.run_background(Effort::Idle).unwrap().segments > 0 {}
+        while store.core().compactor.run_background(CompactionGoal::Idle).unwrap().segments > 0 {}
         let removed = current..current + 8;
         removed.clone().for_each(|number| assert!(store.remove(key(number)).unwrap()));
         let mut batch = WriteBatch::new();
         batch.set("pending", "committed at last");
         log.append(&[NewEntry { id: id(0), payload: Payload::Effects(&batch) }]).unwrap();
-        let gap = store.core().replicas.first_pending().unwrap();
-        let behind = |segment: &Arc<Segment>| segment.role == Role::Survivors && segment.id > gap;
+        let gap = store.core().replicas.first_unapplied_segment().unwrap();
+        let behind =
+            |segment: &Arc<Segment>| segment.role == SegmentRole::Survivors && segment.id > gap;
         tried += usize::from(store.contents().segments.all().iter().any(behind));
         (0..200).for_each(|number| store.set(format!("other {number}"), [b'x'; 50]).unwrap());
         store.checkpoint().unwrap();
@@ -337,10 +338,10 @@ fn what_belongs_to_no_entry_outlives_a_truncation_of_shard_0() {
     store.set("stale", "").unwrap();
     overruled.truncate_after(None).unwrap();
     (0..20).for_each(|_| store.set("stale", vec![b'x'; 300]).unwrap());
-    store.core().save_states().unwrap();
+    store.core().save_replica_states().unwrap();
     store.sync().unwrap();
     let rewritten: u64 = (0..20)
-        .map(|_| store.core().compactor.run_background(Effort::Full).unwrap().segments)
+        .map(|_| store.core().compactor.run_background(CompactionGoal::Full).unwrap().segments)
         .sum();
     assert!(rewritten > 0, "there was something to compact");
     let again = open(&disk.crashed_image(CrashPlan::LoseUnsynced));
@@ -355,7 +356,7 @@ fn what_belongs_to_no_entry_outlives_a_truncation_of_shard_0() {
 /// A backup must include the latest commit index, because a restored store has no leader to supply
 /// it.
 #[test]
-fn a_backup_has_what_was_applied_last() {
+fn a_backup_includes_the_last_applied_entry() {
     let disk = SimDisk::new();
     let store = open(&disk);
     let log = store.create_replica(ShardId(1)).unwrap();
@@ -372,7 +373,7 @@ fn a_backup_has_what_was_applied_last() {
 /// Rejecting an entry at append time would stall the log, so `check_effects` must predict exactly
 /// which entries are accepted.
 #[test]
-fn what_is_said_of_effects_is_what_a_log_says_of_an_entry() {
+fn check_effects_agrees_with_append() {
     let store = open(&SimDisk::new());
     let log = store.create_replica(ShardId(1)).unwrap();
     let large = vec![b'x'; MAX_SEGMENT_SIZE as usize];
@@ -419,11 +420,11 @@ fn a_long_log_takes_little_memory_also_after_a_restart() {
         assert!(entries.iter().map(|entry| entry.id.index.0).eq(1_500..18_000));
         let bytes = [0, 7_000, COUNT].map(|from| log.bytes_from(EntryIndex(from)).unwrap());
         assert_eq!(bytes, [16_500 * length, 11_000 * length, 0]);
-        assert!(store.memory_of_entries()[&ShardId(1)] < 13 * 16_500);
-        assert!(store.core().replicas.first_pending().is_some());
+        assert!(store.entry_memory_by_shard()[&ShardId(1)] < 13 * 16_500);
+        assert!(store.core().replicas.first_unapplied_segment().is_some());
         log.apply(EntryIndex(17_999)).unwrap();
-        assert_eq!(store.core().replicas.first_pending(), None);
+        assert_eq!(store.core().replicas.first_unapplied_segment(), None);
         log.purge(id(17_999)).unwrap();
-        assert_eq!(store.memory_of_entries()[&ShardId(1)], 0);
+        assert_eq!(store.entry_memory_by_shard()[&ShardId(1)], 0);
     }
 }

@@ -5,16 +5,16 @@
 use std::sync::{Arc, MutexGuard};
 
 use super::codec::{ENTRY_HEADER_LENGTH, STATE_KEY};
-use super::tables::{Replicas, Tables};
+use super::tables::{ReplicaTables, Replicas};
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Sequence, ShardId, ValueTag};
-use crate::log::append::{Draft, check_batch, claim_of};
-use crate::log::reserve::Claim;
+use crate::log::append::{Appendable, batch_claim, check_batch};
+use crate::log::reserve::SpaceClaim;
 use crate::log::{Appender, Segment};
-use crate::record::{Batch, Kind, Record, encoded_length};
+use crate::record::{BatchPosition, Record, RecordKind, encoded_length};
 use crate::store::batch::WriteBatch;
-use crate::store::contents::Contents;
-use crate::store::core::Core;
+use crate::store::contents::StoreContents;
+use crate::store::core::StoreCore;
 use crate::store::deadline::DeadlineDraft;
 
 /// A record to append to a replicated log.
@@ -24,13 +24,17 @@ pub(super) enum RecordDraft<'a> {
     State { shard: ShardId, value: Vec<u8> },
 }
 
-impl Draft for RecordDraft<'_> {
-    fn record(&self, sequence: Sequence, batch: Batch) -> Record<'_> {
+impl Appendable for RecordDraft<'_> {
+    fn record(&self, sequence: Sequence, batch: BatchPosition) -> Record<'_> {
         let (kind, shard, key, value) = match self {
-            RecordDraft::Header { shard, key, config } => (Kind::Entry, *shard, &key[..], *config),
-            RecordDraft::State { shard, value } => (Kind::State, *shard, STATE_KEY, &value[..]),
+            RecordDraft::Header { shard, key, config } => {
+                (RecordKind::Entry, *shard, &key[..], *config)
+            }
+            RecordDraft::State { shard, value } => {
+                (RecordKind::State, *shard, STATE_KEY, &value[..])
+            }
             RecordDraft::Effect { shard, draft } => {
-                return draft.record_of(*shard, sequence, batch);
+                return draft.to_log_record(*shard, sequence, batch);
             }
         };
         let keyspace = KeyspaceNumber::DEFAULT;
@@ -51,10 +55,10 @@ impl Draft for RecordDraft<'_> {
     /// Allows replicated records to use reserved disk space. The leader rejects writes that grow
     /// the store before it creates entries. A replica that rejected an entry would stall, and could
     /// then no longer apply removals to free space.
-    fn claim(&self) -> Claim {
+    fn claim(&self) -> SpaceClaim {
         match self {
-            RecordDraft::State { .. } => Claim::Compaction,
-            RecordDraft::Header { .. } | RecordDraft::Effect { .. } => Claim::Remove,
+            RecordDraft::State { .. } => SpaceClaim::Compaction,
+            RecordDraft::Header { .. } | RecordDraft::Effect { .. } => SpaceClaim::Remove,
         }
     }
 }
@@ -71,7 +75,7 @@ pub fn check_effects(batch: &WriteBatch) -> Result<()> {
 }
 
 /// The location of a newly appended batch in the log.
-pub(super) struct Written {
+pub(super) struct WrittenBatch {
     pub(super) segment: Arc<Segment>,
     pub(super) first: Sequence,
     pub(super) offset: u64,
@@ -79,12 +83,12 @@ pub(super) struct Written {
     pub(super) length: u64,
 }
 
-pub(super) fn write(appender: &mut Appender, records: &[RecordDraft<'_>]) -> Result<Written> {
-    let mut written: Option<Written> = None;
-    appender.append(records, claim_of(records), |_, segment, placed| match &mut written {
+pub(super) fn write(appender: &mut Appender, records: &[RecordDraft<'_>]) -> Result<WrittenBatch> {
+    let mut written: Option<WrittenBatch> = None;
+    appender.append(records, batch_claim(records), |_, segment, placed| match &mut written {
         Some(written) => written.length += placed.length,
         None => {
-            written = Some(Written {
+            written = Some(WrittenBatch {
                 segment: Arc::clone(segment),
                 first: placed.sequence,
                 offset: placed.offset,
@@ -96,10 +100,10 @@ pub(super) fn write(appender: &mut Appender, records: &[RecordDraft<'_>]) -> Res
     Ok(written.expect("a batch is not empty"))
 }
 
-impl Tables {
+impl ReplicaTables {
     /// Returns the log of `shard`, or an error if this node has no replica of it.
     pub(super) fn replica(&mut self, shard: ShardId) -> Result<&mut super::tables::ShardLog> {
-        let log = self.shards.get_mut(&shard).filter(|log| log.is_here());
+        let log = self.shards.get_mut(&shard).filter(|log| log.has_local_replica());
         log.ok_or(Error::NoReplica { shard })
     }
 }
@@ -107,10 +111,10 @@ impl Tables {
 /// A guard that locks both the log appender and the replica tables, so that they are updated
 /// atomically.
 pub struct LockedLogs<'a> {
-    pub(super) contents: &'a Contents,
+    pub(super) contents: &'a StoreContents,
     pub(super) replicas: &'a Replicas,
     // Fields are dropped in order, so the tables are unlocked before the appender.
-    pub(super) tables: MutexGuard<'a, Tables>,
+    pub(super) tables: MutexGuard<'a, ReplicaTables>,
     pub(super) appender: MutexGuard<'a, Appender>,
 }
 
@@ -118,7 +122,7 @@ impl<'a> LockedLogs<'a> {
     /// Locks the replica tables. Taking the appender's guard as an argument enforces the lock
     /// order.
     pub fn new(
-        contents: &'a Contents,
+        contents: &'a StoreContents,
         appender: MutexGuard<'a, Appender>,
         replicas: &'a Replicas,
     ) -> LockedLogs<'a> {
@@ -126,8 +130,8 @@ impl<'a> LockedLogs<'a> {
     }
 
     /// Runs `change` with the appender and the tables locked. Fails if the store is closed.
-    pub(super) fn change(
-        core: &'a Core,
+    pub(super) fn with_locked(
+        core: &'a StoreCore,
         change: impl FnOnce(&mut LockedLogs<'a>) -> Result<()>,
     ) -> Result<()> {
         let appender = core.log_end.lock();

@@ -13,18 +13,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use crate::ids::{ALIGNMENT, Location, SegmentId};
 use crate::reclaim::{Guard, pin};
-use crate::store::contents::Contents;
+use crate::store::contents::StoreContents;
 
 /// Records that have become stale but are not yet included in their segments' stale byte counts.
 /// Their offsets are stored in units of 8 bytes.
-pub struct AbandonedRecords {
-    contents: Arc<Contents>,
+pub struct UncountedStaleRecords {
+    contents: Arc<StoreContents>,
     places: Mutex<BTreeMap<SegmentId, Vec<u32>>>,
 }
 
-impl AbandonedRecords {
-    pub fn new(contents: Arc<Contents>) -> AbandonedRecords {
-        AbandonedRecords { contents, places: Mutex::default() }
+impl UncountedStaleRecords {
+    pub fn new(contents: Arc<StoreContents>) -> UncountedStaleRecords {
+        UncountedStaleRecords { contents, places: Mutex::default() }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<SegmentId, Vec<u32>>> {
@@ -50,7 +50,7 @@ impl AbandonedRecords {
     }
 
     /// Returns whether any stale records have yet to be counted.
-    pub fn exist(&self) -> bool {
+    pub fn has_pending(&self) -> bool {
         !self.lock().is_empty()
     }
 

@@ -13,23 +13,25 @@ use std::sync::Arc;
 
 use crate::error::{Error, Result};
 use crate::ids::Location;
-use crate::index::{EntryChange, Gate, IndexWriter, change_behind, change_together};
+use crate::index::{
+    EntryChange, IndexWriter, VisibilityGate, change_indexes_atomically, change_with_gate,
+};
 use crate::keyspaces::key_index::{IndexLock, KeyIndex};
 use crate::keyspaces::{KeyspaceState, blind};
 use crate::log::commit::Change;
-use crate::log::keys::LogKeys;
-use crate::ordered::{Batch, Way};
+use crate::log::keys::LogKeyReader;
+use crate::ordered::{Batch, PathHint};
 use crate::reclaim::Guard;
-use crate::record::Kind;
-use crate::store::contents::Contents;
-use crate::store::meter::{Replacement, Reporter};
-use crate::store::superseded::{shared_tags, superseded};
+use crate::record::RecordKind;
+use crate::store::contents::StoreContents;
+use crate::store::meter::{MeterReporter, Replacement};
+use crate::store::superseded::{find_colliding_tags, find_superseded_changes};
 
 /// How many changes ahead to prefetch leaves. In a large batch, the leaves loaded by the earlier
 /// lookup have already been evicted from the CPU cache.
-const AHEAD: usize = 4;
+const PREFETCH_DISTANCE: usize = 4;
 
-impl Contents {
+impl StoreContents {
     /// Applies changes to the index once their records are as durable as required.
     ///
     /// # Errors
@@ -46,7 +48,7 @@ impl Contents {
         })
     }
 
-    /// Applies changes like [`apply`](Contents::apply), but allows a failed call to be retried. The
+    /// Applies changes like [`apply`](StoreContents::apply), but allows a failed call to be retried. The
     /// changes become visible atomically, and only the last change to each key takes effect.
     ///
     /// # Errors
@@ -57,20 +59,20 @@ impl Contents {
         mut changes: impl Iterator<Item = (&'a [u8], Change)> + Clone,
         guard: &Guard,
     ) -> Result<()> {
-        let superseded = superseded(changes.clone());
+        let superseded = find_superseded_changes(changes.clone());
         if superseded.is_empty() {
             let Some((key, change)) = changes.next() else { return Ok(()) };
             return self.apply_one(key, &change, guard);
         }
         let mut indexes = self.lock_indexes(changes.clone().map(|(_, change)| change), guard);
         let mut all_replaced = Vec::with_capacity(superseded.len());
-        let shared = shared_tags(changes.clone().map(|(_, change)| change), &superseded);
-        let mut later = changes.clone().map(|(_, change)| change).skip(AHEAD);
+        let shared = find_colliding_tags(changes.clone().map(|(_, change)| change), &superseded);
+        let mut later = changes.clone().map(|(_, change)| change).skip(PREFETCH_DISTANCE);
         for ((key, mut change), is_superseded) in changes.clone().zip(superseded) {
             // If two keys in the batch share a hash tag, the existing entry could belong to either,
             // so its record must be read.
             change.is_blind &= shared.binary_search(&change.hash.tag()).is_err();
-            if let Some(later) = later.next().filter(|later| later.way != Way::UNKNOWN) {
+            if let Some(later) = later.next().filter(|later| later.way != PathHint::UNKNOWN) {
                 indexes.iter().for_each(|index| index.prefetch(&later));
             }
             all_replaced.push(match indexes.iter_mut().find(|it| it.is_of(&change)) {
@@ -86,14 +88,15 @@ impl Contents {
                 index.displace(change.hash, key, *old, &self.keyspaces.backlog.bytes);
             }
         }
-        if self.metering.is_on() {
+        if self.metering.is_enabled() {
             let replacements = changes.clone().zip(&all_replaced).filter_map(|((_, it), old)| {
                 let index = indexes.iter().find(|index| index.is_of(&it))?;
                 Some((index.keyspace, old.replacement(&it)))
             });
-            Reporter(self).report(replacements, guard);
+            MeterReporter(self).report(replacements, guard);
         }
-        self.watching.changing(changes.clone().map(|(key, change)| (change.keyspace, key)));
+        self.watching
+            .notify_keys_changing(changes.clone().map(|(key, change)| (change.keyspace, key)));
         let mut hashed = Vec::new();
         let mut ordered = Vec::new();
         for LockedIndex { index, changes, .. } in indexes {
@@ -114,9 +117,9 @@ impl Contents {
             return Ok(());
         };
         let report = |replaced: Replaced| {
-            self.watching.changing([(change.keyspace, key)].into_iter());
-            if self.metering.is_on() {
-                Reporter(self)
+            self.watching.notify_keys_changing([(change.keyspace, key)].into_iter());
+            if self.metering.is_enabled() {
+                MeterReporter(self)
                     .report([(&**keyspace, replaced.replacement(change))].into_iter(), guard);
             }
         };
@@ -189,13 +192,13 @@ impl Contents {
         if keyspace.is_removed(key, change.sequence) {
             return Ok(Replaced::Superseded);
         }
-        batch.suggest(change.way);
+        batch.set_path_hint(change.way);
         if replace_known(batch, key, change) {
             return Ok(Replaced::Record(change.old));
         }
-        let records = LogKeys { segments: &self.segments, guard };
+        let records = LogKeyReader { segments: &self.segments, guard };
         let old = match change.kind {
-            Kind::Remove => batch.remove(key, &records)?,
+            RecordKind::Remove => batch.remove(key, &records)?,
             _ if batch.is_full() && batch.view().find(key, &records)?.is_none() => {
                 return Err(Error::KeyspaceFull { number: keyspace.number });
             }
@@ -227,12 +230,12 @@ impl Contents {
             return Ok(Replaced::Superseded);
         }
         if change.is_blind
-            && !self.metering.is_on()
+            && !self.metering.is_enabled()
             && let Some((segment, old)) =
-                blind::displaceable(&self.segments, keyspace, (change.hash, key), guard)
+                blind::find_displaceable_record(&self.segments, keyspace, (change.hash, key), guard)
             // Only displace an applied record, because after a restart the index may already point
             // into the entries that are being reapplied.
-            && old.offset() < segment.applied()
+            && old.offset() < segment.applied_offset()
         {
             return Ok(Replaced::Unread(old));
         }
@@ -256,11 +259,11 @@ impl Contents {
         let segment = self.segment(change.location, guard);
         match replaced {
             Replaced::Itself => return,
-            Replaced::Superseded if change.kind.gives_value() => segment.add_stale(change.length),
+            Replaced::Superseded if change.kind.has_value() => segment.add_stale(change.length),
             Replaced::Record(Some(old)) => self.count_replaced(guard, change, old),
             Replaced::Superseded | Replaced::Record(None) | Replaced::Unread(_) => {}
         }
-        if change.kind == Kind::Remove {
+        if change.kind == RecordKind::Remove {
             segment.add_tombstone(change.length, change.sequence);
         }
     }
@@ -273,7 +276,7 @@ fn replace_known(batch: &mut Batch<'_>, key: &[u8], change: &Change) -> bool {
         // While the thread is pinned, a location that is still in the index must belong to the same
         // key.
         Some((old, _)) if old != change.location => match change.kind {
-            Kind::Remove => batch.remove_record(key, old),
+            RecordKind::Remove => batch.remove_record(key, old),
             _ => batch.replace_record(key, old, change.target()),
         },
         _ => false,
@@ -285,13 +288,13 @@ fn publish(hashed: &mut [(IndexWriter<'_>, Vec<EntryChange>)], ordered: Vec<Batc
     let changes = hashed.iter_mut().map(|(index, changes)| (index, std::mem::take(changes)));
     let mut changes: Vec<_> = changes.collect();
     match (&changes[..], &ordered[..]) {
-        (_, []) => change_together(&mut changes),
+        (_, []) => change_indexes_atomically(&mut changes),
         ([], [_]) => ordered.into_iter().for_each(Batch::commit),
         _ => {
-            let gate = Gate::default();
-            let batches = ordered.into_iter().map(|batch| batch.commit_behind(&gate));
+            let gate = VisibilityGate::default();
+            let batches = ordered.into_iter().map(|batch| batch.commit_gated(&gate));
             let _batches: Vec<_> = batches.collect();
-            change_behind(&gate, &mut changes);
+            change_with_gate(&gate, &mut changes);
         }
     }
 }
@@ -341,9 +344,11 @@ impl Replaced {
             Replaced::Unread(old) => Some(old),
         };
         let new = match change.kind {
-            Kind::Set | Kind::Deadline => Some(change.location),
-            Kind::Remove => None,
-            Kind::Entry | Kind::State | Kind::Dictionary => unreachable!("these are of no key"),
+            RecordKind::Set | RecordKind::Deadline => Some(change.location),
+            RecordKind::Remove => None,
+            RecordKind::Entry | RecordKind::State | RecordKind::Dictionary => {
+                unreachable!("these are of no key")
+            }
         };
         (old, new)
     }

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex};
 use std::thread::{JoinHandle, ThreadId};
 use std::time::Duration;
 
-use crate::compaction::{Effort, Gathering};
+use crate::compaction::{CompactionGoal, Defragmenter};
 use crate::disk::return_free_memory;
 use crate::error::Error;
 use crate::expiry;
@@ -26,9 +26,9 @@ use crate::keyspaces::blind;
 use crate::log::{Segment, sections};
 use crate::options::Durability;
 use crate::reclaim;
-use crate::store::contents::Contents;
-use crate::store::core::Core;
-use crate::store::group_commit::{Leader, PanicGuard};
+use crate::store::contents::StoreContents;
+use crate::store::core::StoreCore;
+use crate::store::group_commit::{CommitLeader, PanicGuard};
 
 /// How long the maintenance thread sleeps between rounds unless it is woken.
 const TICK: Duration = Duration::from_millis(250);
@@ -51,18 +51,18 @@ const COMMIT_TICK: Duration = Duration::from_millis(50);
 
 /// Handles to a store's commit and maintenance threads.
 #[derive(Debug, Default)]
-pub struct Threads {
+pub struct BackgroundThreads {
     handles: Mutex<Vec<JoinHandle<()>>>,
     ids: Vec<ThreadId>,
 }
 
-impl Threads {
+impl BackgroundThreads {
     /// Starts the commit and maintenance threads.
     ///
     /// # Errors
     /// Fails if the operating system cannot spawn a thread.
-    pub fn start(core: &Core) -> std::io::Result<Threads> {
-        let spawn = |name: &str, body: fn(&Core)| {
+    pub fn start(core: &StoreCore) -> std::io::Result<BackgroundThreads> {
+        let spawn = |name: &str, body: fn(&StoreCore)| {
             let core = core.clone();
             std::thread::Builder::new().name(name.to_owned()).spawn(move || {
                 let _guard = PanicGuard::new(&core.committer);
@@ -71,7 +71,7 @@ impl Threads {
         };
         let commit = spawn("aryavarth-commit", commit_loop)?;
         let ids = vec![commit.thread().id()];
-        let mut threads = Threads { handles: Mutex::new(vec![commit]), ids };
+        let mut threads = BackgroundThreads { handles: Mutex::new(vec![commit]), ids };
         match spawn("aryavarth-maint", maintenance_loop) {
             Ok(handle) => {
                 threads.ids.push(handle.thread().id());
@@ -87,12 +87,12 @@ impl Threads {
 
     /// Returns whether the caller is running on one of the background threads, as a completion
     /// callback does.
-    pub fn are_here(&self) -> bool {
+    pub fn includes_current_thread(&self) -> bool {
         self.ids.contains(&std::thread::current().id())
     }
 
     /// Signals both background threads to stop and waits for them to exit.
-    pub fn stop(&self, core: &Core) {
+    pub fn stop(&self, core: &StoreCore) {
         core.signals.stop();
         let handles = std::mem::take(&mut *self.handles.lock().expect("no panic while held"));
         for handle in handles {
@@ -107,7 +107,7 @@ impl Threads {
     }
 }
 
-fn commit_loop(core: &Core) {
+fn commit_loop(core: &StoreCore) {
     let tick = match core.options.durability {
         Durability::Interval(interval) => interval.min(COMMIT_TICK),
         _ => COMMIT_TICK,
@@ -115,27 +115,27 @@ fn commit_loop(core: &Core) {
     while !core.signals.is_stopping() {
         core.signals.wait_for_commit(tick);
         if core.signals.take_commit_request() {
-            core.committer.lead(Leader::Free);
+            core.committer.commit_as_leader(CommitLeader::Free);
         }
         core.syncer.sync_at_interval();
-        core.syncer.upkeep();
+        core.syncer.preallocate_and_seal();
         core.compactor.update_pressure_if_due();
         if core.contents.segments.fence.check().is_ok() {
             core.expirer.remove_due();
         }
         // Persist the clock from this thread too, because the maintenance thread may be blocked by
         // a long backup.
-        if core.contents.segments.clock.is_ahead_of_record() {
-            expiry::record_clock(&core.contents.segments);
+        if core.contents.segments.clock.is_ahead_of_manifest() {
+            expiry::persist_clock(&core.contents.segments);
         }
     }
     if core.signals.take_commit_request() {
-        core.committer.lead(Leader::Free);
+        core.committer.commit_as_leader(CommitLeader::Free);
     }
 }
 
-fn maintenance_loop(core: &Core) {
-    let mut work = Work::default();
+fn maintenance_loop(core: &StoreCore) {
+    let mut work = MaintenanceState::default();
     if !core.contents.segments.all().is_empty() {
         // Recreate the disk space reserve. A restored store has none, and after a power failure
         // another program may have taken its space.
@@ -149,7 +149,7 @@ fn maintenance_loop(core: &Core) {
             work.round(core);
         }
         core.contents.segments.delete_unneeded();
-        if core.contents.segments.snapshots.limits.use_memory() {
+        if core.contents.segments.snapshots.limits.is_using_memory() {
             core.contents.keyspaces.free_history();
         }
         core.contents.segments.release_retired();
@@ -159,14 +159,14 @@ fn maintenance_loop(core: &Core) {
 
 /// The state of the maintenance thread between rounds.
 #[derive(Default)]
-struct Work {
+struct MaintenanceState {
     appended: u64,
     /// The value of `appended` when the displaced entries were last verified.
     verified_at: Option<u64>,
     rounds: u32,
     idle_rounds: u32,
-    sweep: expiry::Sweep,
-    gathering: Gathering,
+    sweep: expiry::ExpirySweep,
+    gathering: Defragmenter,
     /// Whether long-running work remains, in which case the next round starts immediately.
     has_more: bool,
     /// Size of all indexes at the last check, in bytes.
@@ -177,7 +177,7 @@ struct Work {
 
 /// Fences the store if any of its files have been deleted while it is open, because further writes
 /// would be lost when the process exits.
-fn check_files(core: &Core) {
+fn check_files(core: &StoreCore) {
     let segments = core.contents.segments.all();
     let names = &core.contents.segments.names;
     let files = match core.options.disk.list(names.folder()) {
@@ -209,11 +209,11 @@ fn check_files(core: &Core) {
     }
 }
 
-impl Work {
+impl MaintenanceState {
     /// Runs one round of maintenance. Errors are not returned, and failed work is retried in the
     /// next round: a full disk may recover, corruption is reported when the data is read, and any
     /// other error fences the store.
-    fn round(&mut self, core: &Core) {
+    fn round(&mut self, core: &StoreCore) {
         self.rounds = self.rounds.wrapping_add(1);
         if self.rounds.is_multiple_of(FILE_CHECK_ROUNDS) {
             check_files(core);
@@ -221,21 +221,22 @@ impl Work {
         if self.rounds.is_multiple_of(MEMORY_CHECK_ROUNDS) {
             self.return_memory(core);
         }
-        core.contents.segments.check_memory();
+        core.contents.segments.check_memory_budget();
         let appended = core.log_end.lock().appended;
         let quiet = appended - self.appended < core.options.compaction_budget / 400;
         self.idle_rounds = if quiet { self.idle_rounds + 1 } else { 0 };
         self.appended = appended;
-        let effort = if self.idle_rounds >= 4 { Effort::Idle } else { Effort::Busy };
+        let effort =
+            if self.idle_rounds >= 4 { CompactionGoal::Idle } else { CompactionGoal::Busy };
         let tolerated = if quiet { TOLERATED_IDLE } else { TOLERATED_BUSY };
         core.contents.segments.clock.update_deviation();
-        expiry::record_clock(&core.contents.segments);
+        expiry::persist_clock(&core.contents.segments);
         self.verify_displaced(core, effort);
         self.sweep.step(&core.expirer);
         let end = core.options.disk.monotonic() + TICK;
         loop {
             // Free disk space first, because writing a checkpoint needs space too.
-            core.compactor.keep_space();
+            core.compactor.maintain_free_space();
             core.contents.keyspaces.free_unused(tolerated);
             let step = self.gathering.run_bounded(&core.compactor, effort);
             self.has_more = step.is_ok_and(|step| step.is_continue());
@@ -243,10 +244,10 @@ impl Work {
             // Consider a checkpoint after each compacted segment, because the log grows fastest
             // while compaction is busy.
             if core.checkpointer.is_due() {
-                let _ = core.checkpointer.write_slowly();
+                let _ = core.checkpointer.write_in_background();
             }
-            self.verify_displaced(core, Effort::Busy);
-            sections::extend_all(&core.contents.segments);
+            self.verify_displaced(core, CompactionGoal::Busy);
+            sections::extend_all_indexes(&core.contents.segments);
             let compacted = core.compactor.run_background(effort);
             let has_compacted = compacted.is_ok_and(|done| done.segments > 0);
             self.has_more |= has_compacted;
@@ -262,20 +263,20 @@ impl Work {
             }
         }
         // Compress only one segment per round, so that other tasks never wait for a full pass.
-        self.has_more |= core.compactor.shrink_one().is_ok_and(|done| done.segments > 0);
+        self.has_more |= core.compactor.compress_next_segment().is_ok_and(|done| done.segments > 0);
     }
 
     /// Verifies the index entries that were replaced without reading their records, if they use too
     /// much memory or may be hiding many stale bytes from compaction. An idle store always verifies
     /// them, which keeps key counts fast.
-    fn verify_displaced(&mut self, core: &Core, effort: Effort) {
-        let Contents { segments, keyspaces, .. } = &*core.contents;
+    fn verify_displaced(&mut self, core: &StoreCore, effort: CompactionGoal) {
+        let StoreContents { segments, keyspaces, .. } = &*core.contents;
         let appended = core.log_end.lock().appended;
         let is_due = || {
             let log: u64 = segments.all().iter().map(|segment| segment.records_length()).sum();
             appended - self.verified_at.unwrap_or(0) > log / UNVERIFIED_PART
-                || keyspaces.backlog.is_large(segments)
-                || effort == Effort::Idle && self.verified_at != Some(appended)
+                || keyspaces.backlog.needs_verification(segments)
+                || effort == CompactionGoal::Idle && self.verified_at != Some(appended)
         };
         if keyspaces.backlog.is_empty() {
             self.verified_at = Some(appended);
@@ -288,7 +289,7 @@ impl Work {
 
     /// Returns freed index memory to the operating system if the size of the indexes has changed
     /// significantly. The allocator might otherwise hold on to replaced tables and removed chunks.
-    fn return_memory(&mut self, core: &Core) {
+    fn return_memory(&mut self, core: &StoreCore) {
         // Use the size from the previous check, because readers may still be using memory that has
         // been replaced since then.
         let before =

@@ -24,12 +24,12 @@ use crate::compaction::Progress;
 use crate::disk::{Access, Disk, DiskLock, LockError};
 use crate::error::{Error, Result};
 use crate::log::Segment;
-use crate::manifest::{Manifest, SegmentEntry, State};
-use crate::names::{Names, SEGMENTS, UNFINISHED_COPY, is_of_copy, is_store_folder};
+use crate::manifest::{Manifest, SegmentEntry, SegmentState};
+use crate::names::{SEGMENTS, StorePaths, UNFINISHED_COPY, is_store_folder, may_belong_to_copy};
 use crate::options::{Create, Maintenance, Options, StoreAccess};
-use crate::recovery::{self, refuse_link};
+use crate::recovery::{self, reject_symlink};
 use crate::store::KvStore;
-use crate::store::core::Core;
+use crate::store::core::StoreCore;
 
 /// Number of bytes copied per read and write.
 const CHUNK: u64 = 1 << 20;
@@ -46,7 +46,7 @@ pub struct BackupReport {
     pub bytes: u64,
 }
 
-impl Core {
+impl StoreCore {
     /// Copies the store to `directory`.
     pub(super) fn backup(&self, directory: &Path) -> Result<BackupReport> {
         self.maintenance.check_may_lock()?;
@@ -63,9 +63,9 @@ impl Core {
         let mut survivors = self.maintenance.lock();
         survivors.seal(&self.contents.segments)?;
         // Persist the commit indexes, because a restored node has no leader to learn them from.
-        self.save_states()?;
+        self.save_replica_states()?;
         self.log_end.lock().retire_active_if_used();
-        self.syncer.seal_filled()?;
+        self.syncer.seal_full_segments()?;
         let mut manifest = {
             // Segments are sealed one at a time, so hold the appender lock to get a consistent view
             // of all of them.
@@ -73,10 +73,10 @@ impl Core {
             self.contents.segments.manifest()
         };
         // Leave out unsealed segments, which contain only writes made after the backup started.
-        manifest.segments.retain(|segment| segment.state == State::Sealed);
+        manifest.segments.retain(|segment| segment.state == SegmentState::Sealed);
         // No client has seen a key expire in the backup, so its recorded expiry clock does not need
         // to be set ahead.
-        manifest.clock = self.contents.segments.clock.record();
+        manifest.clock = self.contents.segments.clock.current_state();
         let total: u64 = manifest.segments.iter().map(|segment| segment.synced).sum();
         let mut report = BackupReport::default();
         for segment in &manifest.segments {
@@ -147,7 +147,7 @@ fn open_source(directory: &Path, options: &Options) -> Result<KvStore> {
 /// Copies a store that is not being written to. Unlike [`KvStore::backup`], this neither modifies
 /// the source nor shares files with it. All segments in the copy are sealed.
 fn copy_unchanging(
-    core: &Core,
+    core: &StoreCore,
     directory: &Path,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<BackupReport> {
@@ -157,7 +157,7 @@ fn copy_unchanging(
     let mut manifest = core.contents.segments.manifest();
     let entry = |segment: &Arc<Segment>| {
         let synced = segment.end();
-        let state = State::Sealed;
+        let state = SegmentState::Sealed;
         SegmentEntry { synced, state, ..segment.entry() }
     };
     manifest.segments = segments.iter().map(entry).collect();
@@ -177,7 +177,7 @@ fn copy_unchanging(
 
 /// Prevents root from backing up into a directory that belongs to a user other than the store's
 /// owner, because that user could then read all the data.
-fn refuse_other_owner(core: &Core, directory: &Path) -> Result<()> {
+fn refuse_other_owner(core: &StoreCore, directory: &Path) -> Result<()> {
     let disk = &*core.contents.segments.disk;
     match disk.other_owner(directory) {
         Some(user) if disk.other_owner(core.contents.segments.names.folder()) != Some(user) => {
@@ -214,7 +214,7 @@ struct StoreCopy<'a> {
     disk: &'a dyn Disk,
     directory: &'a Path,
     /// The temporary paths that the files use until the copy is complete.
-    names: Names,
+    names: StorePaths,
     /// The directories to remove if the copy fails, innermost first.
     directories: Vec<PathBuf>,
     /// Space that the copy needs on the destination disk, in bytes.
@@ -229,8 +229,8 @@ impl<'a> StoreCopy<'a> {
             let error = io::Error::new(ErrorKind::InvalidInput, "no directory is named");
             return Err(Error::io("use", directory, error));
         }
-        refuse_link(disk, directory)?;
-        let names = Names::of_unfinished_copy(directory);
+        reject_symlink(disk, directory)?;
+        let names = StorePaths::for_unfinished_copy(directory);
         let mut directories = vec![names.folder().to_owned()];
         match disk.list(directory) {
             Ok(files) if !files.iter().all(|file| is_replaceable(disk, directory, file)) => {
@@ -273,7 +273,7 @@ impl<'a> StoreCopy<'a> {
     fn clear(&self) -> Result<()> {
         let directory = self.names.folder();
         let files = self.disk.list(directory).map_err(|e| Error::io("list", directory, e))?;
-        if !files.iter().all(|file| is_of_copy(file)) {
+        if !files.iter().all(|file| may_belong_to_copy(file)) {
             return Err(Error::NotEmpty { path: directory.to_owned() });
         }
         for file in files {

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, UnixMillis, ValueTag};
-use crate::log::reserve::Claim;
+use crate::log::reserve::SpaceClaim;
 use crate::log::{Effect, Operation};
 use crate::store::conditional::Expected;
 use crate::store::requirement::{Requirement, Requirements};
@@ -27,29 +27,29 @@ pub struct WriteBatch {
     /// eventually written through.
     keyspace: Option<KeyspaceNumber>,
     /// The store that the batch's keyspaces belong to, if known.
-    store: Option<OpenStore>,
+    store: Option<OpenStoreId>,
     bytes: Vec<u8>,
-    operations: Vec<Stored>,
+    operations: Vec<StoredOperation>,
     requirements: Vec<Requirement>,
     /// The end offset of the last key and value that `replace` relocated. Bytes after this offset
     /// are in operation order.
     moved_end: usize,
     /// The caller's declaration of whether the batch grows or shrinks the store.
-    claim: Option<Claim>,
+    claim: Option<SpaceClaim>,
 }
 
 /// Identifies an open store in this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OpenStore(u64);
+pub struct OpenStoreId(u64);
 
-impl OpenStore {
+impl OpenStoreId {
     /// An ID that matches no store, assigned to a batch whose keyspaces belong to different stores.
-    const NONE: OpenStore = OpenStore(0);
+    const NONE: OpenStoreId = OpenStoreId(0);
 
     /// Returns a new ID that is unique within this process.
-    pub fn new() -> OpenStore {
+    pub fn new() -> OpenStoreId {
         static NEXT: AtomicU64 = AtomicU64::new(1);
-        OpenStore(NEXT.fetch_add(1, Ordering::Relaxed))
+        OpenStoreId(NEXT.fetch_add(1, Ordering::Relaxed))
     }
 }
 
@@ -58,7 +58,7 @@ impl OpenStore {
 #[derive(Clone, Copy, Debug)]
 pub struct BatchKeyspace {
     number: KeyspaceNumber,
-    store: Option<OpenStore>,
+    store: Option<OpenStoreId>,
 }
 
 impl From<KeyspaceNumber> for BatchKeyspace {
@@ -83,7 +83,7 @@ impl From<&KvStore> for BatchKeyspace {
 /// The internal form of an operation. Its key and value are stored contiguously in the batch's
 /// buffer.
 #[derive(Clone, Copy, Debug)]
-struct Stored {
+struct StoredOperation {
     keyspace: Option<KeyspaceNumber>,
     start: usize,
     key_length: usize,
@@ -125,7 +125,7 @@ impl WriteBatch {
         let BatchKeyspace { number, store } = keyspace.into();
         self.keyspace = Some(number);
         self.store = match (self.store, store) {
-            (Some(known), Some(store)) if known != store => Some(OpenStore::NONE),
+            (Some(known), Some(store)) if known != store => Some(OpenStoreId::NONE),
             (known, store) => known.or(store),
         };
         self
@@ -190,7 +190,7 @@ impl WriteBatch {
         let keyspace = self.keyspace;
         let key_length = key.len();
         let room = self.bytes.len() - start - key_length;
-        self.operations.push(Stored { keyspace, start, key_length, room, effect });
+        self.operations.push(StoredOperation { keyspace, start, key_length, room, effect });
         self
     }
 
@@ -289,12 +289,12 @@ impl WriteBatch {
     /// Iterates over the operations in order, assuming that the batch is written through the
     /// default keyspace.
     pub fn operations(&self) -> impl ExactSizeIterator<Item = Operation<'_>> + Clone {
-        self.operations_in(KeyspaceNumber::DEFAULT)
+        self.operations_with_default_keyspace(KeyspaceNumber::DEFAULT)
     }
 
     /// Iterates over the operations in order, assigning those without an explicit keyspace to
     /// `home`.
-    pub(crate) fn operations_in(
+    pub(crate) fn operations_with_default_keyspace(
         &self,
         home: KeyspaceNumber,
     ) -> impl ExactSizeIterator<Item = Operation<'_>> + Clone {
@@ -307,12 +307,12 @@ impl WriteBatch {
     }
 
     /// Returns whether the batch has neither operations nor preconditions.
-    pub(crate) fn does_nothing(&self) -> bool {
+    pub(crate) fn is_no_op(&self) -> bool {
         self.is_empty() && self.requirements.is_empty()
     }
 
     /// Fails if any of the batch's keyspaces belongs to a store other than `store`.
-    pub(crate) fn check_store(&self, store: OpenStore) -> Result<()> {
+    pub(crate) fn check_store(&self, store: OpenStoreId) -> Result<()> {
         if self.store.is_none_or(|known| known == store) { Ok(()) } else { Err(Error::OtherStore) }
     }
 
@@ -330,30 +330,30 @@ impl WriteBatch {
 /// Methods that control whether a batch may use the reserved space on a full disk.
 ///
 /// The store cannot tell whether a new value is a smaller version of the old one, or part of a
-/// structure that shrinks overall, so the caller declares this with a `Claim`. Only
+/// structure that shrinks overall, so the caller declares this with a `SpaceClaim`. Only
 /// `KvStore::write_unsynced` and `KvStore::append` honor the declaration.
 #[cfg_attr(not(feature = "server"), doc(hidden))]
 impl WriteBatch {
     /// Declares the claim on reserved disk space for the operations added next. The batch as a
     /// whole gets the weakest claim of its parts.
     #[inline]
-    pub fn declare(&mut self, claim: Claim) {
+    pub fn declare_space_claim(&mut self, claim: SpaceClaim) {
         let earlier = self.claim.filter(|_| !self.is_empty());
         self.set_claim(earlier.map_or(claim, |earlier| earlier.min(claim)));
     }
 
     /// Sets the whole batch's claim on reserved disk space, overriding earlier declarations.
     #[inline]
-    pub fn set_claim(&mut self, claim: Claim) {
-        self.claim = Some(claim.min(Claim::Remove));
+    pub fn set_claim(&mut self, claim: SpaceClaim) {
+        self.claim = Some(claim.min(SpaceClaim::Remove));
     }
 
     /// Returns the batch's claim on reserved disk space. A batch that only removes keys qualifies
     /// without a declaration.
-    pub fn claim(&self) -> Claim {
+    pub fn claim(&self) -> SpaceClaim {
         let only_removes =
             self.operations.iter().all(|it| matches!(it.effect, StoredEffect::Remove));
-        if only_removes { Claim::Remove } else { self.claim.unwrap_or(Claim::Growth) }
+        if only_removes { SpaceClaim::Remove } else { self.claim.unwrap_or(SpaceClaim::Growth) }
     }
 }
 

@@ -20,10 +20,10 @@ use super::KvStore;
 use super::watcher::Watcher;
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, SegmentId, Sequence};
-use crate::log::scan::{Scanner, Step};
+use crate::log::scan::{Scanner, ScannerStep};
 use crate::log::segment::Segment;
-use crate::manifest::Role;
-use crate::record::Kind;
+use crate::manifest::SegmentRole;
+use crate::record::RecordKind;
 use crate::replicated::LockedLogs;
 
 /// Number of bytes at the end of the log that are hashed to detect a diverged history.
@@ -56,10 +56,10 @@ impl KvStore {
     /// Returns a bookmark positioned after all changes applied so far.
     pub fn bookmark(&self) -> Bookmark {
         let segments = &self.contents().segments;
-        let first_unapplied = segments.applied();
+        let first_unapplied = segments.applied_sequence();
         let applied = |segment: &Arc<Segment>| match segment.role {
-            Role::Log => (segment.id, segment.applied()),
-            Role::Survivors => (segment.id, segment.end()),
+            SegmentRole::Log => (segment.id, segment.applied_offset()),
+            SegmentRole::Survivors => (segment.id, segment.end()),
         };
         let offsets = segments.all().iter().map(applied).collect();
         let store = self.id();
@@ -71,7 +71,12 @@ impl KvStore {
         // Keyspaces are cleared under the appender lock, and the watcher is notified both before
         // and after.
         let _appender = self.core().log_end.lock();
-        self.contents().keyspaces.all().iter().map(|it| (it.number, it.removed())).collect()
+        self.contents()
+            .keyspaces
+            .all()
+            .iter()
+            .map(|it| (it.number, it.invalidated_up_to()))
+            .collect()
     }
 }
 
@@ -90,7 +95,8 @@ impl Bookmark {
         }
         let mut tail = Tail { sequence: store.last_version().0, ..Tail::default() };
         core.syncer.sync()?;
-        let is_written = |it: &Arc<Segment>| it.role == Role::Log && it.synced() > it.data_start();
+        let is_written =
+            |it: &Arc<Segment>| it.role == SegmentRole::Log && it.synced() > it.data_start();
         if let Some(segment) = core.contents.segments.all().into_iter().rfind(is_written) {
             (tail.segment, tail.end) = (segment.id.0, segment.synced());
             tail.checksum = checksum_before(&segment, tail.end)?;
@@ -122,7 +128,7 @@ impl Bookmark {
 
     /// Returns the number of bytes that [`report_changes`](Bookmark::report_changes) would read, or
     /// `None` if compaction may have erased all evidence of some change.
-    pub fn distance(&self, store: &KvStore) -> Option<u64> {
+    pub fn bytes_to_catch_up(&self, store: &KvStore) -> Option<u64> {
         let segments = store.contents().segments.all();
         let keeps_tombstones = |it: &Arc<Segment>| {
             it.born <= self.first_unapplied && self.offsets.contains_key(&it.id)
@@ -142,10 +148,10 @@ impl Bookmark {
     pub fn report_changes(&self, store: &KvStore, watcher: &dyn Watcher) -> Result<()> {
         store.contents().check_open()?;
         let _no_compaction = store.core().maintenance.lock();
-        if !self.is_of(store)? {
+        if !self.belongs_to(store)? {
             return Err(Error::OtherStore);
         }
-        if self.distance(store).is_none() {
+        if self.bytes_to_catch_up(store).is_none() {
             let after = Sequence(self.first_unapplied.0.saturating_sub(1));
             return Err(Error::ChangesLost { after, resumes_after: store.last_change() });
         }
@@ -157,7 +163,7 @@ impl Bookmark {
         unread.try_for_each(|segment| self.report_segment(segment, watcher))
     }
 
-    fn is_of(&self, store: &KvStore) -> Result<bool> {
+    fn belongs_to(&self, store: &KvStore) -> Result<bool> {
         let Tail { sequence, segment, end, checksum } = self.tail;
         if self.store != store.id() || store.last_version().0 < sequence {
             return Ok(false);
@@ -180,14 +186,14 @@ impl Bookmark {
         scanner.skip_decompression();
         loop {
             match scanner.step()? {
-                Step::Record { record, .. } => {
-                    let is_of_key = record.kind.gives_value() || record.kind == Kind::Remove;
+                ScannerStep::Record { record, .. } => {
+                    let is_of_key = record.kind.has_value() || record.kind == RecordKind::Remove;
                     if is_of_key && record.sequence >= self.first_unapplied {
                         watcher.changing(&mut std::iter::once((record.keyspace, record.key)));
                     }
                 }
-                Step::End => return Ok(()),
-                Step::Bad(why) => {
+                ScannerStep::End => return Ok(()),
+                ScannerStep::Bad(why) => {
                     return Err(Error::corrupt(&segment.path, scanner.offset(), why.describe()));
                 }
             }

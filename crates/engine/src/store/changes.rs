@@ -10,12 +10,12 @@ use std::sync::Arc;
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, SegmentId, Sequence, UnixMillis, ValueTag};
 use crate::log::Segment;
-use crate::log::scan::{Scanner, Step};
+use crate::log::scan::{Scanner, ScannerStep};
 use crate::log::segment::HEADER_LENGTH;
-use crate::manifest::Role;
+use crate::manifest::SegmentRole;
 use crate::options::Durability;
 use crate::reclaim::pin;
-use crate::record::{Batch, Kind, Record};
+use crate::record::{BatchPosition, Record, RecordKind};
 use crate::store::contents::retry_if_file_gone;
 use crate::store::{Keyspace, KvStore};
 use crate::{WriteBatch, limits};
@@ -99,7 +99,7 @@ impl Changes {
             core.syncer.sync()?;
         }
         while self.ahead.is_empty() && self.last_read < newest {
-            let Some((segment, offset)) = self.find_place()? else {
+            let Some((segment, offset)) = self.find_read_position()? else {
                 return if self.is_in_open_segment() { Ok(()) } else { Err(self.skip_to(newest)) };
             };
             self.read_segment(&segment, offset, newest)?;
@@ -113,9 +113,9 @@ impl Changes {
     }
 
     /// Returns the next segment with unread records, and the offset at which to start reading.
-    fn find_place(&self) -> Result<Option<(Arc<Segment>, u64)>> {
+    fn find_read_position(&self) -> Result<Option<(Arc<Segment>, u64)>> {
         let mut log = self.store.contents().segments.all();
-        log.retain(|segment| segment.role == Role::Log && segment.records_length() > 0);
+        log.retain(|segment| segment.role == SegmentRole::Log && segment.records_length() > 0);
         if let Some((id, offset)) = self.place {
             let start = |segment: &Segment| if segment.id == id { offset } else { HEADER_LENGTH };
             log.retain(|segment| segment.id >= id && start(segment) < segment.end());
@@ -137,22 +137,22 @@ impl Changes {
         while bytes < READ_AHEAD && self.last_read < newest {
             let start = scanner.offset();
             match scanner.step()? {
-                Step::Record { record, .. } if record.sequence <= self.last_read => {}
-                Step::Record { record, .. }
+                ScannerStep::Record { record, .. } if record.sequence <= self.last_read => {}
+                ScannerStep::Record { record, .. }
                     if start == HEADER_LENGTH && record.sequence > self.last_read.next() =>
                 {
                     return Err(self.skip_to(Sequence(record.sequence.0 - 1).min(newest)));
                 }
-                Step::Record { record, .. } if record.sequence > newest => {
+                ScannerStep::Record { record, .. } if record.sequence > newest => {
                     self.last_read = newest;
                     break;
                 }
-                Step::Record { record, length, .. } => {
+                ScannerStep::Record { record, length, .. } => {
                     self.ahead.extend(change_of(&self.store, &record));
                     (self.last_read, bytes) = (record.sequence, bytes + length);
                 }
-                Step::End => break,
-                Step::Bad(why) => {
+                ScannerStep::End => break,
+                ScannerStep::Bad(why) => {
                     return Err(Error::corrupt(&segment.path, start, why.describe()));
                 }
             }
@@ -188,17 +188,19 @@ impl Iterator for Changes {
 
 fn change_of(store: &KvStore, record: &Record<'_>) -> Option<Change> {
     let clock = &store.contents().segments.clock;
-    let expires_at = record.expires_at.map(|deadline| clock.time_of_day(deadline));
+    let expires_at = record.expires_at.map(|deadline| clock.to_wall_time(deadline));
     let kind = match record.kind {
-        Kind::Set => ChangeKind::Set { value: record.value.to_vec(), tag: record.tag, expires_at },
-        Kind::Deadline => ChangeKind::Deadline(expires_at),
-        Kind::Remove => ChangeKind::Remove,
-        Kind::Entry | Kind::State | Kind::Dictionary => return None,
+        RecordKind::Set => {
+            ChangeKind::Set { value: record.value.to_vec(), tag: record.tag, expires_at }
+        }
+        RecordKind::Deadline => ChangeKind::Deadline(expires_at),
+        RecordKind::Remove => ChangeKind::Remove,
+        RecordKind::Entry | RecordKind::State | RecordKind::Dictionary => return None,
     };
     let sequence = record.sequence;
     let keyspace = record.keyspace;
     let key = record.key.to_vec();
-    Some(Change { sequence, keyspace, key, kind, ends_batch: record.batch == Batch::Ends })
+    Some(Change { sequence, keyspace, key, kind, ends_batch: record.batch == BatchPosition::Ends })
 }
 
 /// Clears a keyspace by writing a tombstone for each key, in as few batches as possible. Clearing

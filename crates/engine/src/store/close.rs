@@ -4,8 +4,8 @@
 use std::sync::TryLockError;
 
 use super::Open;
-use super::core::Core;
-use crate::error::{Error, Result, unless_full};
+use super::core::StoreCore;
+use crate::error::{Error, Result, ignore_disk_full};
 use crate::expiry;
 use crate::options::{Durability, Maintenance};
 
@@ -19,7 +19,9 @@ impl Open {
             Ok(closed) => closed,
             // Another thread is closing the store and waiting for this background thread, so
             // blocking here would deadlock.
-            Err(TryLockError::WouldBlock) if self.threads.are_here() => return Ok(()),
+            Err(TryLockError::WouldBlock) if self.threads.includes_current_thread() => {
+                return Ok(());
+            }
             Err(TryLockError::WouldBlock) => {
                 self.closed.lock().expect("no panic while it is closed")
             }
@@ -42,12 +44,12 @@ impl Open {
         self.threads.stop(&self.core);
         // Persist the commit indexes, so that recovery knows what is committed without asking a
         // leader.
-        let _ = self.core.save_states();
+        let _ = self.core.save_replica_states();
         let ended = self.core.shutdown();
         // Operations still in progress will find that their writes have been synced, but cannot
         // write anything more.
         self.core.contents.segments.close();
-        self.core.contents.segments.snapshots.end_all();
+        self.core.contents.segments.snapshots.invalidate_all();
         self.core.contents.segments.delete_unneeded();
         // Releasing the lock allows other processes to use the files.
         *self.lock.lock().expect("no panic while held") = None;
@@ -64,7 +66,7 @@ impl Drop for Open {
     }
 }
 
-impl Core {
+impl StoreCore {
     /// Syncs the log and finishes outstanding work. Nothing else may be using the store.
     fn shutdown(&self) -> Result<()> {
         if self.contents.segments.fence.check().is_err() {
@@ -76,20 +78,20 @@ impl Core {
         // Sync acknowledged writes first. The remaining work only speeds up the next startup, so it
         // may fail on a full disk.
         self.syncer.sync()?;
-        unless_full(self.prepare_next_opening())
+        ignore_disk_full(self.prepare_next_opening())
     }
 
     fn prepare_next_opening(&self) -> Result<()> {
-        if self.options.maintenance != Maintenance::Manual && self.checkpointer.is_worthwhile() {
-            unless_full(self.checkpointer.write())?;
+        if self.options.maintenance != Maintenance::Manual && self.checkpointer.is_due_on_close() {
+            ignore_disk_full(self.checkpointer.write())?;
         }
         let clock = &self.contents.segments.clock;
         let has_moved =
-            expiry::anything_expires(&self.contents.segments) && clock.has_new_deviation();
-        let clock_changed = clock.withdraw_pledge() || clock.is_ahead_of_record() || has_moved;
+            expiry::has_expiring_records(&self.contents.segments) && clock.has_new_deviation();
+        let clock_changed = clock.cancel_lead() || clock.is_ahead_of_manifest() || has_moved;
         self.maintenance.lock().seal(&self.contents.segments)?;
-        self.syncer.seal_filled()?;
-        let active = self.log_end.lock().active().cloned();
+        self.syncer.seal_full_segments()?;
+        let active = self.log_end.lock().active_segment().cloned();
         let mut manifest_is_current = !clock_changed;
         if let Some(active) = active {
             let file = active.file();
@@ -101,9 +103,9 @@ impl Core {
             }
             // The manifest must record the segment's synced length, or recovery could mistake
             // corruption in it for a torn tail.
-            manifest_is_current &= active.is_recorded();
+            manifest_is_current &= active.is_synced_in_manifest();
         }
-        let prepared = self.log_end.lock().take_prepared();
+        let prepared = self.log_end.lock().take_prepared_segment();
         match prepared {
             Some(prepared) => self.contents.segments.retire(&[prepared]),
             None if manifest_is_current => Ok(()),

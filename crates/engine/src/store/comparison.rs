@@ -14,7 +14,7 @@ use crate::error::Result;
 use crate::ids::{KeyspaceNumber, Sequence};
 use crate::record::Record;
 use crate::store::conditional::Expected;
-use crate::store::newest::{Current, Newest};
+use crate::store::newest::{CurrentValue, LatestState};
 use crate::store::write::BatchWriter;
 
 /// Maximum number of comparisons made outside the lock. If the value changes after each of them, it
@@ -23,7 +23,7 @@ const ATTEMPTS: u32 = 3;
 
 /// The cached result of comparing a key's value with the expected value outside the lock.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Comparison {
+pub struct CachedComparison {
     attempts: u32,
     /// The version that was compared, and whether its value matched.
     result: Option<(Sequence, bool)>,
@@ -31,22 +31,22 @@ pub struct Comparison {
 
 /// The result of evaluating a write's precondition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum ConditionResult {
     Met,
     Unmet,
     /// The value is too long to read under the lock, and this version has not been
-    /// [compared](Comparison::compare) yet.
+    /// [compared](CachedComparison::compare) yet.
     Unknown,
 }
 
-impl Newest<'_> {
+impl LatestState<'_> {
     /// Checks whether `current`, the key's newest value, satisfies `expected`.
     pub fn matches(
         &self,
-        current: Option<Current>,
+        current: Option<CurrentValue>,
         expected: Expected<'_>,
-        comparison: Comparison,
-    ) -> Result<Verdict> {
+        comparison: CachedComparison,
+    ) -> Result<ConditionResult> {
         let is_met = match (expected, current) {
             (Expected::Absent, current) => current.is_none(),
             (_, None) => false,
@@ -55,16 +55,16 @@ impl Newest<'_> {
             (Expected::Value(value), Some(current)) => match comparison.result {
                 Some((version, is_equal)) if version == current.sequence => is_equal,
                 _ if current.is_long && comparison.attempts < ATTEMPTS => {
-                    return Ok(Verdict::Unknown);
+                    return Ok(ConditionResult::Unknown);
                 }
                 _ => self.read(current, |record| record.value == value)? == Some(true),
             },
         };
-        Ok(if is_met { Verdict::Met } else { Verdict::Unmet })
+        Ok(if is_met { ConditionResult::Met } else { ConditionResult::Unmet })
     }
 }
 
-impl Comparison {
+impl CachedComparison {
     /// Compares the newest value of `key` with the expected value, without holding the appender
     /// lock during the comparison.
     pub fn compare(
@@ -93,9 +93,9 @@ mod tests {
     use crate::store::KvStore;
 
     /// Evaluates a value precondition under the appender lock, as a writer would.
-    fn verdict(store: &KvStore, expected: &[u8], comparison: Comparison) -> Verdict {
+    fn verdict(store: &KvStore, expected: &[u8], comparison: CachedComparison) -> ConditionResult {
         let appender = store.core().log_end.lock();
-        let newest = Newest::new(store.contents(), &appender);
+        let newest = LatestState::new(store.contents(), &appender);
         let current = newest.get(KeyspaceNumber::DEFAULT, b"key").unwrap();
         newest.matches(current, Expected::Value(expected), comparison).unwrap()
     }
@@ -105,19 +105,19 @@ mod tests {
         let options = Options::tiny().disk(Arc::new(SimDisk::new()));
         let store = KvStore::open_with("/store", options).unwrap();
         store.set("key", "short").unwrap();
-        assert_eq!(verdict(&store, b"short", Comparison::default()), Verdict::Met);
-        assert_eq!(verdict(&store, b"other", Comparison::default()), Verdict::Unmet);
+        assert_eq!(verdict(&store, b"short", CachedComparison::default()), ConditionResult::Met);
+        assert_eq!(verdict(&store, b"other", CachedComparison::default()), ConditionResult::Unmet);
 
         let long = [1; LONG_VALUE];
-        let mut comparison = Comparison::default();
+        let mut comparison = CachedComparison::default();
         let key = (KeyspaceNumber::DEFAULT, &b"key"[..]);
         for _ in 0..ATTEMPTS {
             store.set("key", long).unwrap();
-            assert_eq!(verdict(&store, &long, comparison), Verdict::Unknown);
+            assert_eq!(verdict(&store, &long, comparison), ConditionResult::Unknown);
             comparison.compare(&store.core().writer, key, Expected::Value(&long)).unwrap();
-            assert_eq!(verdict(&store, &long, comparison), Verdict::Met);
+            assert_eq!(verdict(&store, &long, comparison), ConditionResult::Met);
         }
         store.set("key", [2; LONG_VALUE]).unwrap();
-        assert_eq!(verdict(&store, &long, comparison), Verdict::Unmet);
+        assert_eq!(verdict(&store, &long, comparison), ConditionResult::Unmet);
     }
 }

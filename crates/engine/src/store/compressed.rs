@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn values_come_back_and_grow_by_one_byte_at_most() {
+    fn values_round_trip_and_grow_by_at_most_one_byte() {
         let text = b"the same words ".repeat(1000);
         let cases = [(vec![], 1), (b"short".to_vec(), 6), (text, 150), (vec![0; 1 << 20], 4200)];
         for (bytes, longest) in cases {
@@ -87,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn other_bytes_are_no_value() {
+    fn malformed_bytes_are_rejected() {
         let stored = Compressed(vec![7; 1000]).to_value();
         assert!((0..stored.len()).all(|length| read(&stored[..length]).is_none()));
         assert_eq!(read(b"text"), None);

@@ -10,8 +10,8 @@ use std::time::Duration;
 use crate::error::Result;
 use crate::ids::{Sequence, UnixMillis, ValueTag};
 use crate::log::{Effect, Operation};
-use crate::store::comparison::{Comparison, Verdict};
-use crate::store::newest::{Current, Decision};
+use crate::store::comparison::{CachedComparison, ConditionResult};
+use crate::store::newest::{CurrentValue, WriteDecision};
 use crate::store::turns::Contender;
 use crate::store::{Entry, Keyspace};
 
@@ -141,7 +141,7 @@ impl Keyspace {
         self.write_if(key.as_ref(), options.expected, &|current| Effect::Set {
             value,
             tag: options.tag,
-            expires_at: self.end_of(options.lifetime, current),
+            expires_at: self.expiry_time_for(options.lifetime, current),
         })
     }
 
@@ -166,29 +166,29 @@ impl Keyspace {
         &self,
         key: &'a [u8],
         expected: Option<Expected<'_>>,
-        effect: &dyn Fn(Option<Current>) -> Effect<'a>,
+        effect: &dyn Fn(Option<CurrentValue>) -> Effect<'a>,
     ) -> Result<SetOutcome> {
         let writer = &self.core().writer;
         let keyspace = self.number();
-        let mut comparison = Comparison::default();
+        let mut comparison = CachedComparison::default();
         loop {
-            let decided = writer.write_decided(|newest| {
+            let decided = writer.write_conditionally(|newest| {
                 let current = newest.get(keyspace, key)?;
                 if let Some(expected) = expected {
                     let verdict = newest.matches(current, expected, comparison)?;
-                    if verdict != Verdict::Met {
+                    if verdict != ConditionResult::Met {
                         let version = current.map(|current| current.sequence);
-                        return Ok(Decision::Decline((verdict, version)));
+                        return Ok(WriteDecision::Decline((verdict, version)));
                     }
                 }
-                Ok(Decision::Write([Operation { keyspace, key, effect: effect(current) }]))
+                Ok(WriteDecision::Write([Operation { keyspace, key, effect: effect(current) }]))
             })?;
             let (verdict, version) = match decided {
-                Decision::Write(version) => return Ok(SetOutcome::Written(version)),
-                Decision::Decline(declined) => declined,
+                WriteDecision::Write(version) => return Ok(SetOutcome::Written(version)),
+                WriteDecision::Decline(declined) => declined,
             };
             if let Some(expected) = expected
-                && verdict == Verdict::Unknown
+                && verdict == ConditionResult::Unknown
             {
                 comparison.compare(writer, (keyspace, key), expected)?;
                 continue;
@@ -241,32 +241,33 @@ impl Keyspace {
         let mut runs = 0;
         loop {
             runs += 1;
-            contender.end_run();
+            contender.end_attempt();
             if runs > UPDATES_WITHOUT_TURN {
-                contender.keep_turn()?;
+                contender.ensure_turn()?;
             }
             if runs >= UPDATES_WITHOUT_TURN {
-                contender.begin_run();
+                contender.begin_attempt();
             }
             let seen = writer.newest_entry(&self.state, key)?;
             let version = seen.as_ref().map(|entry| entry.version);
             let tag = seen.as_ref().map_or(ValueTag::PLAIN, |entry| entry.tag);
-            let new =
-                writer.turns.refusing_writes(|| change(seen.as_ref().map(|entry| &*entry.value)));
-            let decided = writer.write_decided_in(&mut contender.turn, |newest| {
+            let new = writer
+                .turns
+                .with_writes_rejected(|| change(seen.as_ref().map(|entry| &*entry.value)));
+            let decided = writer.write_conditionally_in_turn(&mut contender.turn, |newest| {
                 let current = newest.get(keyspace, key)?;
                 if current.map(|current| current.sequence) != version {
-                    return Ok(Decision::Decline(()));
+                    return Ok(WriteDecision::Decline(()));
                 }
-                let expires_at = self.end_of(Lifetime::Unchanged, current);
+                let expires_at = self.expiry_time_for(Lifetime::Unchanged, current);
                 let effect = match &new {
                     Some(value) => Some(Effect::Set { value: value.as_ref(), tag, expires_at }),
                     None => current.map(|_| Effect::Remove),
                 };
                 let operation = effect.map(|effect| Operation { keyspace, key, effect });
-                Ok(Decision::Write(operation.into_iter().collect::<Vec<_>>()))
+                Ok(WriteDecision::Write(operation.into_iter().collect::<Vec<_>>()))
             })?;
-            if matches!(decided, Decision::Write(_)) {
+            if matches!(decided, WriteDecision::Write(_)) {
                 return Ok(new);
             }
         }
@@ -313,7 +314,7 @@ impl Keyspace {
                 (record.value.to_vec(), record.tag, record.sequence)
             })?;
             let Some((value, tag, version)) = found else { return Ok(false) };
-            let expires_at = self.end_of(lifetime, None);
+            let expires_at = self.expiry_time_for(lifetime, None);
             let effect = Effect::Set { value: &value, tag, expires_at };
             if core.writer.write_if_current(Operation { keyspace, key, effect }, version)?.is_some()
             {
@@ -325,11 +326,15 @@ impl Keyspace {
 
     /// Returns the expiry time, on the store's expiry clock, of a value that is written now to
     /// replace `current`.
-    fn end_of(&self, lifetime: Lifetime, current: Option<Current>) -> Option<UnixMillis> {
+    fn expiry_time_for(
+        &self,
+        lifetime: Lifetime,
+        current: Option<CurrentValue>,
+    ) -> Option<UnixMillis> {
         match lifetime {
             Lifetime::Forever => None,
             Lifetime::Unchanged => current.and_then(|current| current.expires_at),
-            Lifetime::Until(moment) => Some(self.contents().segments.clock.at_time_of_day(moment)),
+            Lifetime::Until(moment) => Some(self.contents().segments.clock.to_expiry_time(moment)),
             Lifetime::After(time_to_live) => {
                 let now = self.contents().segments.clock.now();
                 let millis = u64::try_from(time_to_live.as_millis()).unwrap_or(u64::MAX);
@@ -350,7 +355,7 @@ mod tests {
     use crate::store::KvStore;
 
     #[test]
-    fn a_corrupt_expiry_frees_no_lock() {
+    fn a_corrupt_expiry_time_does_not_release_a_lock() {
         let disk = SimDisk::new();
         let options = Options::tiny().disk(Arc::new(disk.clone()));
         let store = KvStore::open_with("/store", options).unwrap();

@@ -10,42 +10,46 @@ use crate::ids::{KeyspaceNumber, Location, UnixMillis};
 use crate::index::KeyHash;
 use crate::keyspaces::key_index::KeyIndex;
 use crate::keyspaces::{KeyspaceState, Keyspaces, blind};
-use crate::log::misses::{Misses, Need, Waiting};
-use crate::log::segment::{Found, MappedRecords};
+use crate::log::misses::{CacheMisses, DiskWait, FetchScope};
+use crate::log::segment::{MappedRecords, MatchedRecord};
 use crate::log::{Appender, Segment, Segments, read_ahead};
 use crate::options::StoreAccess;
 use crate::reclaim::{Guard, pin};
 use crate::record::Record;
 use crate::store::Entry;
-use crate::store::meter::Metering;
-use crate::store::previous::Wanted;
+use crate::store::meter::MeterState;
+use crate::store::previous::LookupKey;
 use crate::store::reader::EntryRef;
-use crate::store::watcher::Watching;
+use crate::store::watcher::WatcherSlot;
 
 /// The segments and indexes of an open store. Writes update the indexes through
 /// [`apply`](super::apply).
 #[derive(Debug)]
 // Every read uses these fields, so align them to avoid false sharing with the writers' locks.
 #[repr(align(128))]
-pub struct Contents {
+pub struct StoreContents {
     pub segments: Arc<Segments>,
     pub keyspaces: Keyspaces,
     /// Whether a corrupt record was found whose key cannot be read.
     pub hides_keys: AtomicBool,
     /// The usage metering state. It is boxed to keep its lock, which writers take, off the cache
     /// lines that readers use.
-    pub metering: Box<Metering>,
-    pub watching: Box<Watching>,
+    pub metering: Box<MeterState>,
+    pub watching: Box<WatcherSlot>,
     access: StoreAccess,
     closed: AtomicBool,
 }
 
-impl Contents {
-    pub fn new(segments: Arc<Segments>, keyspaces: Keyspaces, access: StoreAccess) -> Contents {
+impl StoreContents {
+    pub fn new(
+        segments: Arc<Segments>,
+        keyspaces: Keyspaces,
+        access: StoreAccess,
+    ) -> StoreContents {
         let hides_keys = AtomicBool::new(false);
         let closed = AtomicBool::new(false);
         let (metering, watching) = Default::default();
-        Contents { segments, keyspaces, hides_keys, metering, watching, access, closed }
+        StoreContents { segments, keyspaces, hides_keys, metering, watching, access, closed }
     }
 
     /// Checks that the store is still open.
@@ -104,12 +108,12 @@ impl Contents {
         key: &[u8],
         take: impl FnMut(&Record<'_>) -> R,
     ) -> Result<Option<R>> {
-        self.read_at(keyspace, key, || self.segments.clock.now(), take)
+        self.read_at_time(keyspace, key, || self.segments.clock.now(), take)
     }
 
-    /// Reads a key like [`read`](Contents::read), but evaluates expiry at the time returned by
+    /// Reads a key like [`read`](StoreContents::read), but evaluates expiry at the time returned by
     /// `now`.
-    pub fn read_at<R>(
+    pub fn read_at_time<R>(
         &self,
         keyspace: &KeyspaceState,
         key: &[u8],
@@ -183,18 +187,18 @@ impl Contents {
 
     /// Registers a cache miss for each record that may belong to `key` and is not in memory, so
     /// that the records can be fetched together.
-    pub fn request(&self, keyspace: &KeyspaceState, key: &[u8], guard: &Guard) {
+    pub fn request_if_cold(&self, keyspace: &KeyspaceState, key: &[u8], guard: &Guard) {
         let request = |segment: &Segment, offset: u64| {
             let is_resident = segment.is_resident(guard, offset);
             if !is_resident {
-                Misses::note(segment, offset, Need::Record);
+                CacheMisses::record_miss(segment, offset, FetchScope::Record);
             }
             is_resident
         };
         let look = |location: Location| {
             if request(self.segment(location, guard), location.offset())
-                && let Some(place) = self.value_place(guard, location)
-                && let Some(owner) = self.segments.referenced(place.segment, guard)
+                && let Some(place) = self.value_pointer(guard, location)
+                && let Some(owner) = self.segments.get_if_referenced(place.segment, guard)
             {
                 request(owner, place.offset);
             }
@@ -205,9 +209,9 @@ impl Contents {
 
     /// Prefetches the hash bucket and the start of the first candidate record for each key into the
     /// CPU cache, overlapping the loads. Keys in ordered keyspaces are skipped.
-    pub fn prefetch<'k>(&self, keys: impl Iterator<Item = Wanted<'k>> + Clone, guard: &Guard) {
+    pub fn prefetch<'k>(&self, keys: impl Iterator<Item = LookupKey<'k>> + Clone, guard: &Guard) {
         let keys = keys.filter(|(keyspace, ..)| matches!(keyspace.index, KeyIndex::Hashed(_)));
-        keys.clone().for_each(|(keyspace, hash, _)| keyspace.index.touch(guard, hash));
+        keys.clone().for_each(|(keyspace, hash, _)| keyspace.index.prefetch_bucket(guard, hash));
         let mut records = MappedRecords::new(&self.segments, guard);
         for (keyspace, hash, key) in keys {
             let load = |location: Location| {
@@ -220,20 +224,20 @@ impl Contents {
 
     /// Starts read-ahead for the records at `places`, unless they are already in memory. A thread
     /// that must not block skips this, because its misses are fetched later.
-    pub fn announce(&self, keyspace: &KeyspaceState, places: &[Location], guard: &Guard) {
+    pub fn start_read_ahead(&self, keyspace: &KeyspaceState, places: &[Location], guard: &Guard) {
         let is_resident = |location: &Location| {
             self.segment(*location, guard).file().is_resident(location.offset(), 1)
         };
         if places.len() > 1
-            && !Waiting::is_refused()
-            && keyspace.cold_records.expects(places, is_resident)
+            && !DiskWait::is_disk_wait_forbidden()
+            && keyspace.cold_records.should_read_ahead(places, is_resident)
         {
-            read_ahead::announce(&self.segments, places.to_vec());
+            read_ahead::start_read_ahead(&self.segments, places.to_vec());
         }
     }
 
     /// Prepares records that are about to be read. A thread that may block starts read-ahead with
-    /// [`announce`](Contents::announce).
+    /// [`start_read_ahead`](StoreContents::start_read_ahead).
     ///
     /// # Errors
     /// Returns [`Error::NotInMemory`] if this thread must not block and some of the records are not
@@ -244,14 +248,14 @@ impl Contents {
         places: &[Location],
         guard: &Guard,
     ) -> Result<()> {
-        if !Waiting::is_refused() {
-            self.announce(keyspace, places, guard);
+        if !DiskWait::is_disk_wait_forbidden() {
+            self.start_read_ahead(keyspace, places, guard);
             return Ok(());
         }
         let mut places = places.to_vec();
         places.sort_unstable();
         let runs = places.chunk_by(Segment::are_adjacent);
-        let missed = runs.filter(|run| !self.segment(run[0], guard).request_run(guard, run));
+        let missed = runs.filter(|run| !self.segment(run[0], guard).check_run_resident(guard, run));
         if missed.count() == 0 { Ok(()) } else { Err(Error::NotInMemory) }
     }
 
@@ -273,18 +277,18 @@ impl Contents {
         location: Location,
         key: &[u8],
         guard: &Guard,
-    ) -> Result<Option<Found>> {
+    ) -> Result<Option<MatchedRecord>> {
         self.segment(location, guard).match_key(guard, location.offset(), key)
     }
 
     /// Copies a record into an owned `Entry` for the caller.
     pub fn entry(&self, record: &Record<'_>) -> Entry {
-        self.copy(EntryRef::of(record))
+        self.copy(EntryRef::from_record(record))
     }
 
     /// Copies a borrowed entry, converting its expiry time to wall-clock time.
     pub fn copy(&self, entry: EntryRef<'_>) -> Entry {
-        let time_of_day = |at| self.segments.clock.time_of_day(at);
+        let time_of_day = |at| self.segments.clock.to_wall_time(at);
         Entry {
             key: entry.key.to_vec(),
             value: entry.value.to_vec(),
@@ -297,7 +301,7 @@ impl Contents {
     /// Iterates over the locations of the live records in all keyspaces.
     pub fn all_locations(&self) -> impl Iterator<Item = Location> {
         self.keyspaces.all().into_iter().flat_map(|keyspace| {
-            keyspace.index.parts().flat_map(move |part| keyspace.index.locations(part))
+            keyspace.index.partitions().flat_map(move |part| keyspace.index.locations(part))
         })
     }
 
@@ -322,21 +326,21 @@ impl Contents {
 #[cold]
 fn load_if_cold(segments: &Segments, keyspace: &KeyspaceState, place: Location, guard: &Guard) {
     if matches!(keyspace.index, KeyIndex::Hashed(_))
-        && !Waiting::is_refused()
+        && !DiskWait::is_disk_wait_forbidden()
         && let Some(segment) = segments.get(place, guard)
         && !segment.is_resident(guard, place.offset())
     {
-        Misses::of_record(segment, place.offset()).fetch(segments);
+        CacheMisses::for_record(segment, place.offset()).fetch(segments);
     }
 }
 
 /// Retries `look` if it fails because a file is missing. Unmapped files are opened by name, and
 /// compaction may have just deleted one.
 pub fn retry_if_file_gone<T>(mut look: impl FnMut() -> Result<T>) -> Result<T> {
-    const LOOKS: usize = 4;
-    for _ in 1..LOOKS {
+    const ATTEMPTS: usize = 4;
+    for _ in 1..ATTEMPTS {
         let seen = look();
-        if !seen.as_ref().is_err_and(Error::is_gone) {
+        if !seen.as_ref().is_err_and(Error::is_not_found) {
             return seen;
         }
     }

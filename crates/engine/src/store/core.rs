@@ -34,19 +34,19 @@ use crate::log::{Segment, Segments};
 use crate::options::Options;
 use crate::replicated::LockedLogs;
 use crate::replicated::tables::Replicas;
-use crate::store::contents::Contents;
+use crate::store::contents::StoreContents;
 use crate::store::group_commit::Committer;
 use crate::store::maintenance_lock::MaintenanceLock;
 use crate::store::signals::Signals;
 use crate::store::syncer::Syncer;
-use crate::store::turns::Turns;
+use crate::store::turns::WriteAdmission;
 use crate::store::write::BatchWriter;
 
 /// Shared references to all components of an open store. Each background thread holds a clone.
 #[derive(Clone)]
-pub struct Core {
+pub struct StoreCore {
     pub options: Options,
-    pub contents: Arc<Contents>,
+    pub contents: Arc<StoreContents>,
     pub replicas: Arc<Replicas>,
     pub log_end: Arc<LogEnd>,
     pub syncer: Arc<Syncer>,
@@ -59,9 +59,9 @@ pub struct Core {
     pub signals: Arc<Signals>,
 }
 
-impl fmt::Debug for Core {
+impl fmt::Debug for StoreCore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Core { options, contents, .. } = self;
+        let StoreCore { options, contents, .. } = self;
         f.debug_struct("Core")
             .field("options", options)
             .field("contents", contents)
@@ -69,7 +69,7 @@ impl fmt::Debug for Core {
     }
 }
 
-impl Core {
+impl StoreCore {
     /// Creates a store from the result of recovery.
     pub fn new(
         options: Options,
@@ -77,11 +77,11 @@ impl Core {
         keyspaces: Keyspaces,
         active: Option<Arc<Segment>>,
         replicas: Replicas,
-    ) -> Core {
-        segments.reserve.divide(segments.shares(0));
+    ) -> StoreCore {
+        segments.reserve.set_shares(segments.shares(0));
         let replicas = Arc::new(replicas);
         let signals = Arc::new(Signals::default());
-        let contents = Arc::new(Contents::new(segments.clone(), keyspaces, options.access));
+        let contents = Arc::new(StoreContents::new(segments.clone(), keyspaces, options.access));
         let log_end = Arc::new(LogEnd::new(segments.clone(), active, options.segment_size));
         let syncer = Arc::new(Syncer::new(options.clone(), contents.clone(), log_end.clone()));
         let maintenance = Arc::new(MaintenanceLock::new(contents.clone()));
@@ -128,10 +128,10 @@ impl Core {
             syncer: syncer.clone(),
             committer: committer.clone(),
             compactor: compactor.clone(),
-            turns: Turns::default(),
+            turns: WriteAdmission::default(),
             user_bytes: AtomicU64::new(0),
         });
-        Core {
+        StoreCore {
             options,
             contents,
             replicas,
@@ -156,7 +156,7 @@ impl Core {
     }
 
     /// Writes the states of all replicated logs, if there are any.
-    pub fn save_states(&self) -> Result<()> {
+    pub fn save_replica_states(&self) -> Result<()> {
         if !self.replicas.in_use() {
             return Ok(());
         }

@@ -24,12 +24,12 @@ use crate::index::{HashSeed, KeyHash};
 use crate::keyspaces::key_index::KeyIndex;
 use crate::keyspaces::{KeyspaceState, blind};
 use crate::log::Segment;
-use crate::ordered::View;
+use crate::ordered::TreeView;
 use crate::reclaim::{Guard, pin};
-use crate::record::correction::correct;
-use crate::record::{HEADER_LENGTH, Header, Malformed};
+use crate::record::correction::correct_single_bit;
+use crate::record::{HEADER_LENGTH, Header, RecordDecodeError};
 use crate::store::KvStore;
-use crate::store::contents::Contents;
+use crate::store::contents::StoreContents;
 
 /// Maximum length in bytes of a key that is guessed from its damaged record.
 const MAX_GUESSED: usize = 256;
@@ -40,7 +40,7 @@ type KeyBounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 
 /// The result of examining a position in the log that was reported as corrupt.
 #[derive(Clone, Debug)]
-pub enum Diagnosis {
+pub enum CorruptionDiagnosis {
     /// The record is intact again, or its segment was removed.
     Gone,
     /// The corrupt record is stale, so no key is affected.
@@ -48,12 +48,12 @@ pub enum Diagnosis {
     /// The corrupt record belongs to this key, and writing the key replaces it.
     Key(KeyspaceNumber, Vec<u8>),
     /// The corrupt record is live, but its key has not been identified yet.
-    Hidden(HiddenKey),
+    Hidden(UnreadableKey),
 }
 
 /// An index entry whose key is unknown because its record is corrupt.
 #[derive(Clone, Debug)]
-pub struct HiddenKey {
+pub struct UnreadableKey {
     keyspace: Arc<KeyspaceState>,
     segment: Arc<Segment>,
     offset: u64,
@@ -77,7 +77,7 @@ struct Gap {
 /// A filter that another store can use to find candidates for the unknown keys of corrupt records.
 /// It may also match unrelated keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KeyClues {
+pub struct CandidateKeyFilter {
     /// The hash seed with which `tags` were computed.
     pub seed: u64,
     /// Partial hashes of the unknown keys, by keyspace number.
@@ -86,7 +86,7 @@ pub struct KeyClues {
     pub ranges: BTreeMap<u16, Vec<KeyBounds>>,
 }
 
-impl KeyClues {
+impl CandidateKeyFilter {
     /// Returns whether `key` could be one of the unknown keys.
     pub fn matches(&self, keyspace: KeyspaceNumber, key: &[u8]) -> bool {
         let tag = || KeyHash::of(HashSeed(self.seed), key).tag().bits();
@@ -96,15 +96,15 @@ impl KeyClues {
     }
 }
 
-pub(super) fn borrowed((from, to): &KeyBounds) -> (Bound<&[u8]>, Bound<&[u8]>) {
+pub(super) fn borrow_bounds((from, to): &KeyBounds) -> (Bound<&[u8]>, Bound<&[u8]>) {
     (from.as_ref().map(Vec::as_slice), to.as_ref().map(Vec::as_slice))
 }
 
 fn is_within(bounds: &KeyBounds, key: &[u8]) -> bool {
-    RangeBounds::<[u8]>::contains(&borrowed(bounds), key)
+    RangeBounds::<[u8]>::contains(&borrow_bounds(bounds), key)
 }
 
-impl HiddenKey {
+impl UnreadableKey {
     /// Returns the number of the keyspace that the unknown key belongs to.
     pub fn keyspace(&self) -> KeyspaceNumber {
         self.keyspace.number
@@ -125,16 +125,16 @@ impl HiddenKey {
     }
 
     /// Recovers the key using the checksum, if the record has exactly one flipped bit.
-    pub fn corrected(&self) -> Option<Vec<u8>> {
+    pub fn corrected_key(&self) -> Option<Vec<u8>> {
         let length = self.segment.end().saturating_sub(self.offset).min(MAX_CORRECTED);
         let mut bytes = self.segment.file().read_copy(self.offset, length as usize).ok()?;
-        let (header, _) = correct(&mut bytes, self.segment.salt, self.offset)?;
+        let (header, _) = correct_single_bit(&mut bytes, self.segment.salt, self.offset)?;
         Some(bytes[header.key_range()].to_vec())
     }
 
     /// Returns candidate keys: the stored key, its single-bit variants, and the keys that are
     /// possible if the header is corrupt.
-    pub fn guesses(&self) -> Vec<Vec<u8>> {
+    pub fn candidate_keys(&self) -> Vec<Vec<u8>> {
         let mut guesses = Vec::new();
         if let Some(key) = self.apparent() {
             for bit in (0..8 * key.len()).take_while(|_| key.len() <= MAX_GUESSED) {
@@ -157,10 +157,10 @@ impl HiddenKey {
         self.segment.location(self.offset)
     }
 
-    fn diagnosis(self) -> Diagnosis {
+    fn diagnosis(self) -> CorruptionDiagnosis {
         match self.segment.corrupt.key(self.offset) {
-            Some(key) => Diagnosis::Key(self.keyspace(), key),
-            None => Diagnosis::Hidden(self),
+            Some(key) => CorruptionDiagnosis::Key(self.keyspace(), key),
+            None => CorruptionDiagnosis::Hidden(self),
         }
     }
 }
@@ -169,11 +169,11 @@ impl HiddenKey {
 impl KvStore {
     /// Returns up to `most` corrupt positions that reads have encountered, and removes them from
     /// the pending list.
-    pub fn take_corrupt_places(&self, most: usize) -> Vec<Error> {
+    pub fn take_corruption_reports(&self, most: usize) -> Vec<Error> {
         let of_segment = |segment: Arc<Segment>| {
             std::iter::from_fn(move || {
-                let offset = segment.corrupt.take_noted()?;
-                Some(Error::corrupt(&segment.path, offset, Malformed::Checksum.describe()))
+                let offset = segment.corrupt.take_next_offset()?;
+                Some(Error::corrupt(&segment.path, offset, RecordDecodeError::Checksum.describe()))
             })
         };
         self.contents().segments.all().into_iter().flat_map(of_segment).take(most).collect()
@@ -184,20 +184,20 @@ impl KvStore {
     ///
     /// # Errors
     /// Returns [`Error::Closed`] if the store is closed.
-    pub fn examine(&self, places: &[Error]) -> Result<Vec<Diagnosis>> {
+    pub fn diagnose_corruption(&self, places: &[Error]) -> Result<Vec<CorruptionDiagnosis>> {
         let contents = self.contents();
         contents.check_open()?;
         let mut examination = Examination {
             contents,
             open: BTreeMap::new(),
-            diagnoses: vec![Diagnosis::Gone; places.len()],
+            diagnoses: vec![CorruptionDiagnosis::Gone; places.len()],
         };
         for (number, place) in places.iter().enumerate() {
-            if let Some((segment, offset)) = self.core().place_of(place)
+            if let Some((segment, offset)) = self.core().locate_corruption(place)
                 && offset < segment.end()
                 && !segment.is_intact(&pin(), offset)
             {
-                examination.diagnoses[number] = Diagnosis::Unused;
+                examination.diagnoses[number] = CorruptionDiagnosis::Unused;
                 examination.open.insert(segment.location(offset), (number, segment));
             }
         }
@@ -207,9 +207,12 @@ impl KvStore {
     }
 
     /// Builds a filter that another store can use to find candidates for these unknown keys.
-    pub fn clues<'h>(&self, hidden: impl IntoIterator<Item = &'h HiddenKey>) -> KeyClues {
+    pub fn key_clues<'h>(
+        &self,
+        hidden: impl IntoIterator<Item = &'h UnreadableKey>,
+    ) -> CandidateKeyFilter {
         let mut clues =
-            KeyClues { seed: self.contents().segments.hash_seed.0, ..Default::default() };
+            CandidateKeyFilter { seed: self.contents().segments.hash_seed.0, ..Default::default() };
         for key in hidden {
             match &key.clue {
                 Clue::Tag(tag) => _ = clues.tags.entry(key.keyspace().0).or_default().insert(*tag),
@@ -227,7 +230,11 @@ impl KvStore {
     /// Identifies the key of a corrupt record among `candidates`, or returns `None` if too few or
     /// too many match. Once identified, the record no longer blocks writes for as long as the store
     /// stays open.
-    pub fn identify(&self, hidden: &HiddenKey, candidates: &[&[u8]]) -> Option<Vec<u8>> {
+    pub fn identify_hidden_key(
+        &self,
+        hidden: &UnreadableKey,
+        candidates: &[&[u8]],
+    ) -> Option<Vec<u8>> {
         let contents = self.contents();
         let guard = pin();
         let index = &hidden.keyspace.index;
@@ -262,11 +269,11 @@ impl KvStore {
 
 /// A scan for the index entries that point to corrupt records.
 struct Examination<'c> {
-    contents: &'c Contents,
+    contents: &'c StoreContents,
     /// The corrupt locations for which no entry has been found yet, each with its index in
     /// `diagnoses`.
     open: BTreeMap<Location, (usize, Arc<Segment>)>,
-    diagnoses: Vec<Diagnosis>,
+    diagnoses: Vec<CorruptionDiagnosis>,
 }
 
 impl Examination<'_> {
@@ -303,7 +310,7 @@ impl Examination<'_> {
     fn meet(&mut self, keyspace: &Arc<KeyspaceState>, at: Location, clue: impl FnOnce() -> Clue) {
         let Some((number, segment)) = self.open.remove(&at) else { return };
         let keyspace = Arc::clone(keyspace);
-        let hidden = HiddenKey { keyspace, segment, offset: at.offset(), clue: clue() };
+        let hidden = UnreadableKey { keyspace, segment, offset: at.offset(), clue: clue() };
         self.diagnoses[number] = hidden.diagnosis();
     }
 
@@ -326,7 +333,7 @@ impl Examination<'_> {
                 self.contents.referenced_values_in(segment, &(0..u64::MAX))
             {
                 if let Some((number, _)) = self.open.get(&segment.location(offset)) {
-                    self.diagnoses[*number] = Diagnosis::Key(keyspace, key);
+                    self.diagnoses[*number] = CorruptionDiagnosis::Key(keyspace, key);
                 }
             }
         }
@@ -334,11 +341,12 @@ impl Examination<'_> {
 }
 
 impl Gap {
-    fn around(contents: &Contents, view: &View<'_>, rank: u64, guard: &Guard) -> Gap {
+    fn around(contents: &StoreContents, view: &TreeView<'_>, rank: u64, guard: &Guard) -> Gap {
         let intact = |rank: u64| {
             let at = view.nth(rank)?;
             let segment = contents.segment(at, guard);
-            let key = segment.stored_record(guard, at.offset(), |_, record| record.key.to_vec());
+            let key =
+                segment.read_record_uncached(guard, at.offset(), |_, record| record.key.to_vec());
             Some((rank, Bound::Excluded(key.ok()?)))
         };
         let before = (0..rank).rev().find_map(intact).map(|(rank, key)| (rank + 1, key));

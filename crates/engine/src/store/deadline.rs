@@ -30,22 +30,22 @@ use std::ops::Range;
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Location, Sequence, ShardId, UnixMillis, ValueTag};
 use crate::limits::LONG_VALUE;
-use crate::log::append::Draft;
+use crate::log::append::Appendable;
 use crate::log::commit::Change;
-use crate::log::reserve::Claim;
-use crate::log::segments::HeldValue;
+use crate::log::reserve::SpaceClaim;
+use crate::log::segments::ValueHoldGuard;
 use crate::log::{Effect, Operation, Segment};
-use crate::manifest::Role;
+use crate::manifest::SegmentRole;
 use crate::reclaim::{Guard, pin};
-use crate::record::{Batch, Kind, Record, ValuePlace, encoded_length};
-use crate::store::contents::Contents;
-use crate::store::previous::{self, Previous};
+use crate::record::{BatchPosition, Record, RecordKind, ValuePointer, encoded_length};
+use crate::store::contents::StoreContents;
+use crate::store::previous::{self, PreviousRecord};
 use crate::store::syncer::Syncer;
 use crate::store::write::BatchWriter;
 
 /// The metadata of a `Deadline` record that points to an older value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NewerDeadline {
+pub struct DeadlineRecordInfo {
     /// The location of the `Deadline` record.
     pub location: Location,
     /// Length of the record in bytes.
@@ -58,34 +58,34 @@ pub struct NewerDeadline {
 
 /// The existing values that a batch points to instead of rewriting, sorted by operation index.
 #[derive(Debug, Default)]
-pub struct HeldValues(Vec<(usize, HeldValue)>);
+pub struct ReusedValues(Vec<(usize, ValueHoldGuard)>);
 
-impl FromIterator<(usize, HeldValue)> for HeldValues {
-    fn from_iter<I: IntoIterator<Item = (usize, HeldValue)>>(values: I) -> HeldValues {
-        let values: Vec<(usize, HeldValue)> = values.into_iter().collect();
+impl FromIterator<(usize, ValueHoldGuard)> for ReusedValues {
+    fn from_iter<I: IntoIterator<Item = (usize, ValueHoldGuard)>>(values: I) -> ReusedValues {
+        let values: Vec<(usize, ValueHoldGuard)> = values.into_iter().collect();
         debug_assert!(values.is_sorted_by(|one, next| one.0 < next.0));
-        HeldValues(values)
+        ReusedValues(values)
     }
 }
 
-impl HeldValues {
+impl ReusedValues {
     /// Returns whether the batch reuses no existing values.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Returns the existing value that the operation at index `number` reuses, if any.
-    pub fn get(&self, number: usize) -> Option<&HeldValue> {
+    pub fn get(&self, number: usize) -> Option<&ValueHoldGuard> {
         let found = self.0.binary_search_by_key(&number, |(number, _)| *number);
         found.ok().map(|found| &self.0[found].1)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &HeldValue> {
+    pub fn iter(&self) -> impl Iterator<Item = &ValueHoldGuard> {
         self.0.iter().map(|(_, value)| value)
     }
 
     /// Converts the operations to their log form, substituting pointers for reused values.
-    pub fn drafts<'o>(
+    pub fn to_log_operations<'o>(
         &self,
         operations: impl Iterator<Item = Operation<'o>>,
     ) -> impl Iterator<Item = DeadlineDraft<'o>> {
@@ -97,28 +97,33 @@ impl HeldValues {
 /// value.
 pub struct DeadlineDraft<'a> {
     operation: Operation<'a>,
-    place: Option<[u8; ValuePlace::LENGTH]>,
+    place: Option<[u8; ValuePointer::LENGTH]>,
 }
 
 impl<'a> DeadlineDraft<'a> {
     /// Creates a draft of `operation`. If `value` is given, the record will point to that existing
     /// value instead of repeating it.
-    pub fn new(operation: Operation<'a>, value: Option<&HeldValue>) -> DeadlineDraft<'a> {
+    pub fn new(operation: Operation<'a>, value: Option<&ValueHoldGuard>) -> DeadlineDraft<'a> {
         DeadlineDraft { operation, place: value.map(|value| value.place.encode()) }
     }
 
-    pub fn record_of(&self, shard: ShardId, sequence: Sequence, batch: Batch) -> Record<'_> {
-        let record = self.operation.record_of(shard, sequence, batch);
+    pub fn to_log_record(
+        &self,
+        shard: ShardId,
+        sequence: Sequence,
+        batch: BatchPosition,
+    ) -> Record<'_> {
+        let record = self.operation.to_log_record(shard, sequence, batch);
         match &self.place {
-            Some(place) => Record { kind: Kind::Deadline, value: place, ..record },
+            Some(place) => Record { kind: RecordKind::Deadline, value: place, ..record },
             None => record,
         }
     }
 }
 
-impl Draft for DeadlineDraft<'_> {
-    fn record(&self, sequence: Sequence, batch: Batch) -> Record<'_> {
-        self.record_of(ShardId(0), sequence, batch)
+impl Appendable for DeadlineDraft<'_> {
+    fn record(&self, sequence: Sequence, batch: BatchPosition) -> Record<'_> {
+        self.to_log_record(ShardId(0), sequence, batch)
     }
 
     fn encoded_length(&self) -> u64 {
@@ -130,7 +135,7 @@ impl Draft for DeadlineDraft<'_> {
         }
     }
 
-    fn claim(&self) -> Claim {
+    fn claim(&self) -> SpaceClaim {
         self.operation.claim()
     }
 }
@@ -138,7 +143,7 @@ impl Draft for DeadlineDraft<'_> {
 impl BatchWriter {
     /// Finds the existing values that a replicated log entry can point to instead of rewriting, and
     /// prevents compaction from moving them.
-    pub fn hold_values<'o>(&self, operations: impl Iterator<Item = Operation<'o>>) -> HeldValues {
+    pub fn hold_values<'o>(&self, operations: impl Iterator<Item = Operation<'o>>) -> ReusedValues {
         let guard = pin();
         let held = |(number, operation): (usize, Operation<'o>)| {
             let is_long =
@@ -170,8 +175,8 @@ impl BatchWriter {
         &self,
         guard: &Guard,
         operation: &Operation<'_>,
-        Previous { hash, record: found, .. }: Previous,
-    ) -> Option<HeldValue> {
+        PreviousRecord { hash, record: found, .. }: PreviousRecord,
+    ) -> Option<ValueHoldGuard> {
         let Effect::Set { value, expires_at, .. } = operation.effect else { return None };
         if value.len() < LONG_VALUE {
             return None;
@@ -184,26 +189,26 @@ impl BatchWriter {
             // in full.
             return None;
         }
-        let (owner, place) = if known.kind == Kind::Deadline {
-            let place = self.contents.value_place(guard, location)?;
-            (self.contents.segments.referenced(place.segment, guard)?, place)
+        let (owner, place) = if known.kind == RecordKind::Deadline {
+            let place = self.contents.value_pointer(guard, location)?;
+            (self.contents.segments.get_if_referenced(place.segment, guard)?, place)
         } else {
             let offset = location.offset();
             let length = known.length;
             let place =
-                ValuePlace { segment: segment.id, offset, length, sequence: known.sequence };
+                ValuePointer { segment: segment.id, offset, length, sequence: known.sequence };
             (segment, place)
         };
         // Rewrite a value that is in an old segment. Each log entry holds the value until it is
         // purged, so repeated expiry changes could otherwise prevent that segment from ever being
         // compacted.
-        if self.replicas.in_use() && !owner.holds_entries() {
+        if self.replicas.in_use() && !owner.has_retained_log_entries() {
             return None;
         }
         // The value must become durable before the pointer to it. The log is synced in order, but
         // compaction output is synced only when its segment is complete.
         let is_synced_before =
-            owner.role == Role::Log || place.offset + place.length <= owner.synced();
+            owner.role == SegmentRole::Log || place.offset + place.length <= owner.synced();
         if !is_synced_before || !owner.has_value(guard, place.offset, value) {
             return None;
         }
@@ -216,7 +221,7 @@ impl BatchWriter {
     }
 }
 
-impl Contents {
+impl StoreContents {
     /// Calls `take` with the record and its value, following the pointer of a `Deadline` record.
     /// Returns `None` if the value has been removed because the key expired.
     ///
@@ -229,7 +234,7 @@ impl Contents {
         record: &Record<'_>,
         take: &mut impl FnMut(&Record<'_>) -> R,
     ) -> Result<Option<R>> {
-        match ValuePlace::of(record) {
+        match ValuePointer::of(record) {
             None => Ok(Some(take(record))),
             Some(place) => {
                 let mut taken = None;
@@ -243,7 +248,7 @@ impl Contents {
     fn with_value_at(
         &self,
         guard: &Guard,
-        place: ValuePlace,
+        place: ValuePointer,
         record: &Record<'_>,
         take: &mut dyn FnMut(&Record<'_>),
     ) -> Result<()> {
@@ -256,38 +261,39 @@ impl Contents {
             )
         };
         // Compaction may have removed the segment, or truncated the part that held the value.
-        let segment = self.segments.referenced(place.segment, guard);
+        let segment = self.segments.get_if_referenced(place.segment, guard);
         let segment = match segment.filter(|segment| place.offset < segment.end()) {
             Some(segment) => segment,
             None if record.expires_at.is_some() => return Ok(()),
             None => return Err(lost()),
         };
         let taken = segment.record(guard, place.offset, |_, old| {
-            let is_it = (old.kind, old.sequence) == (Kind::Set, place.sequence);
+            let is_it = (old.kind, old.sequence) == (RecordKind::Set, place.sequence);
             let is_it = is_it && old.key == record.key;
-            is_it.then(|| take(&Record { kind: Kind::Set, value: old.value, ..*record }))
+            is_it.then(|| take(&Record { kind: RecordKind::Set, value: old.value, ..*record }))
         })?;
         taken.ok_or_else(lost)
     }
 
     /// Returns the value pointer of the record at `location`, or `None` if the record holds its own
     /// value or cannot be read.
-    pub fn value_place(&self, guard: &Guard, location: Location) -> Option<ValuePlace> {
+    pub fn value_pointer(&self, guard: &Guard, location: Location) -> Option<ValuePointer> {
         let segment = self.segment(location, guard);
         let offset = location.offset();
-        if !segment.has_deadlines() || segment.header(guard, offset).ok()?.kind() != Kind::Deadline
+        if !segment.has_deadlines()
+            || segment.header(guard, offset).ok()?.kind() != RecordKind::Deadline
         {
             return None;
         }
-        segment.record(guard, offset, |_, record| ValuePlace::of(record)).ok()?
+        segment.record(guard, offset, |_, record| ValuePointer::of(record)).ok()?
     }
 
     /// Counts the value that the record at `location` points to as stale. The record must have left
     /// the index, and no other record may point to the value.
     pub fn count_value_stale(&self, guard: &Guard, location: Location) {
-        let place = self.value_place(guard, location);
+        let place = self.value_pointer(guard, location);
         if let Some(place) = place
-            && let Some(owner) = self.segments.referenced(place.segment, guard)
+            && let Some(owner) = self.segments.get_if_referenced(place.segment, guard)
         {
             owner.add_stale(place.length);
         }
@@ -297,16 +303,16 @@ impl Contents {
     /// counted, unless the new record still points to it.
     pub fn count_replaced(&self, guard: &Guard, change: &Change, (old, length): (Location, u64)) {
         let segment = self.segment(old, guard);
-        segment.forget(old.offset());
-        if change.kind != Kind::Deadline {
+        segment.evict_from_cache(old.offset());
+        if change.kind != RecordKind::Deadline {
             segment.add_stale(length);
             return self.count_value_stale(guard, old);
         }
-        let kept = self.value_place(guard, change.location);
+        let kept = self.value_pointer(guard, change.location);
         if !kept.is_some_and(|place| place.is_at(segment.id, old.offset())) {
             segment.add_stale(length);
         }
-        if self.value_place(guard, old) != kept {
+        if self.value_pointer(guard, old) != kept {
             self.count_value_stale(guard, old);
         }
     }
@@ -323,7 +329,7 @@ impl Contents {
         }
         let guard = pin();
         let referred = |location: Location| {
-            let place = self.value_place(&guard, location)?;
+            let place = self.value_pointer(&guard, location)?;
             if place.segment != segment.id || !part.contains(&place.offset) {
                 return None;
             }
@@ -342,11 +348,11 @@ impl Contents {
     ///
     /// # Errors
     /// Fails if the key's current record cannot be read.
-    pub fn newer_deadline(
+    pub fn find_deadline_record(
         &self,
         record: &Record<'_>,
         location: Location,
-    ) -> Result<Option<NewerDeadline>> {
+    ) -> Result<Option<DeadlineRecordInfo>> {
         let guard = pin();
         let segment = self.segment(location, &guard);
         if record.value.len() < LONG_VALUE || !segment.is_referenced() {
@@ -360,12 +366,12 @@ impl Contents {
         // The header is read without verifying the checksum, so check the length as well as the
         // kind. A single flipped bit must not cause a live value to be discarded.
         let header = owner.header(&guard, offset)?;
-        if header.kind() != Kind::Deadline && header.value_length() != ValuePlace::LENGTH {
+        if header.kind() != RecordKind::Deadline && header.value_length() != ValuePointer::LENGTH {
             return Ok(None);
         }
         owner.record(&guard, offset, |_, deadline| {
-            let refers = ValuePlace::of(deadline)?.is_at(segment.id, location.offset());
-            refers.then_some(NewerDeadline {
+            let refers = ValuePointer::of(deadline)?.is_at(segment.id, location.offset());
+            refers.then_some(DeadlineRecordInfo {
                 location: newer,
                 length,
                 shard: deadline.shard,
@@ -377,16 +383,16 @@ impl Contents {
     }
 }
 
-impl NewerDeadline {
+impl DeadlineRecordInfo {
     /// Makes this record durable before its value is merged with it. Otherwise a power failure
     /// could lose this record and earlier writes while preserving its effect in the merged copy.
-    pub fn sync(&self, contents: &Contents, syncer: &Syncer) -> Result<()> {
+    pub fn sync(&self, contents: &StoreContents, syncer: &Syncer) -> Result<()> {
         let guard = pin();
         let segment = contents.segment(self.location, &guard);
         let end = self.location.offset() + self.length;
         // A record in compaction output needs no sync, because compaction copies only synced
         // records.
-        if segment.role == Role::Survivors || segment.synced() >= end {
+        if segment.role == SegmentRole::Survivors || segment.synced() >= end {
             return Ok(());
         }
         drop(guard);
@@ -431,7 +437,7 @@ mod tests {
         let keyspace = core.contents.keyspaces.default_keyspace();
         let found = core.contents.find(&guard, keyspace, hash, key.as_bytes()).unwrap();
         let (location, _) = found.unwrap();
-        core.contents.value_place(&guard, location).is_some()
+        core.contents.value_pointer(&guard, location).is_some()
     }
 
     fn film() -> Vec<u8> {
@@ -455,7 +461,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hundred_deadlines_of_a_large_value_are_small() {
+    fn changing_the_expiry_time_does_not_rewrite_a_large_value() {
         let disk = SimDisk::new();
         let store = open(&disk);
         let value = vec![7_u8; 1 << 20];
@@ -477,11 +483,13 @@ mod tests {
     fn writers_do_not_wait_while_a_long_value_is_compared() {
         let store = store_with_film(&SimDisk::new());
         let segment = store.contents().segments.all().remove(0);
-        let holds = segment.holds();
+        let holds = segment.total_holds();
         let appender = store.core().log_end.lock();
         std::thread::scope(|scope| {
             let change = scope.spawn(|| store.expire_in("film", DAY));
-            aryavarth_testkit::eventually("the value is compared", || segment.holds() > holds);
+            aryavarth_testkit::eventually("the value is compared", || {
+                segment.total_holds() > holds
+            });
             drop(appender);
             assert!(change.join().unwrap().unwrap());
         });
@@ -527,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn what_expired_by_a_later_deadline_stays_expired() {
+    fn a_key_expired_by_a_deadline_record_stays_expired() {
         let disk = SimDisk::new();
         let store = store_with_film(&disk);
         store.expire_in("film", Duration::from_secs(1)).unwrap();

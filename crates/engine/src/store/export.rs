@@ -11,7 +11,7 @@ use crate::ids::{Location, UnixMillis};
 use crate::log::read_ahead::ReadQueue;
 use crate::reclaim::pin;
 use crate::record::Record;
-use crate::store::contents::Contents;
+use crate::store::contents::StoreContents;
 use crate::store::maintenance_lock::MaintenanceGuard;
 use crate::store::{Entry, Keyspace, Snapshot};
 
@@ -19,7 +19,7 @@ use crate::store::{Entry, Keyspace, Snapshot};
 /// [`Keyspace::export`]. Compaction is blocked until it is dropped.
 #[derive(Debug)]
 pub struct Export<'a> {
-    contents: &'a Contents,
+    contents: &'a StoreContents,
     /// The snapshot's timestamp, against which expiry is evaluated.
     now: UnixMillis,
     /// The locations of the remaining records, sorted by version.
@@ -32,7 +32,7 @@ pub struct Export<'a> {
 /// Sorts record locations by version, appending an error to `failed` for each unreadable header.
 /// The caller must hold the maintenance lock.
 fn places_by_version(
-    contents: &Contents,
+    contents: &StoreContents,
     places: Vec<Location>,
     failed: &mut Vec<Error>,
 ) -> Vec<Location> {

@@ -8,8 +8,8 @@ use crate::error::{Error, Result};
 use crate::ids::SegmentId;
 use crate::manifest::Manifest;
 use crate::options::{Create, Options};
-use crate::record::correction::correct;
-use crate::record::{Kind, Salt};
+use crate::record::correction::correct_single_bit;
+use crate::record::{ChecksumSalt, RecordKind};
 use crate::recovery;
 
 /// Maximum length in bytes of a record to correct. The probability of a wrong correction grows with
@@ -41,17 +41,17 @@ impl FlippedBit {
             recovery::lock(&options.clone().create(Create::Never), directory).ok()?;
         let disk = Arc::clone(&options.disk);
         let segment = SegmentId(names.number(path.file_name()?.to_str()?)?);
-        let salt = Salt::new(Manifest::load(&*disk, &names).ok()??.store, segment);
+        let salt = ChecksumSalt::new(Manifest::load(&*disk, &names).ok()??.store, segment);
         let file = disk.open(path, Access::ReadOnly).ok()?;
         let length = file.length().checked_sub(*offset)?.min(MAX_LENGTH);
         let mut bytes = file.read_copy(*offset, length as usize).ok()?;
-        let (header, position) = correct(&mut bytes, salt, *offset)?;
+        let (header, position) = correct_single_bit(&mut bytes, salt, *offset)?;
         // Never correct a dictionary. A multi-bit error can look like a single-bit one, no peer
         // could confirm the result, and many values depend on it.
-        if header.kind() == Kind::Dictionary {
+        if header.kind() == RecordKind::Dictionary {
             return None;
         }
-        let has_key = header.kind().gives_value() || header.kind() == Kind::Remove;
+        let has_key = header.kind().has_value() || header.kind() == RecordKind::Remove;
         Some(FlippedBit {
             disk,
             path: path.clone(),

@@ -10,23 +10,23 @@ use crate::clock::ExpiryClock;
 use crate::compaction::{Compacted, Progress};
 use crate::disk::{Disk, DiskLock};
 use crate::error::{Error, Result};
-use crate::expiry::{self, DeadlineWatcher, Removal};
+use crate::expiry::{self, DeadlineWatcher, ExpiryRemoval};
 use crate::ids::{KeyspaceNumber, Sequence, ShardId, UnixMillis};
 use crate::index::{Index, MAX_MARK};
 use crate::keyspaces::blind;
 use crate::keyspaces::key_index::KeyIndex;
-use crate::log::misses::Misses;
-use crate::log::reserve::{Claim, Fullness, Room};
+use crate::log::misses::CacheMisses;
+use crate::log::reserve::{DiskFullness, Room, SpaceClaim};
 use crate::log::sections::SectionOf;
 use crate::options::{Maintenance, Options};
 use crate::reclaim::pin;
 use crate::recovery::{self, RecoveryReport};
 use crate::store::batch::WriteBatch;
-use crate::store::quarantine::Quarantined;
+use crate::store::quarantine::QuarantineOutcome;
 use crate::store::reader::EntryRef;
-use crate::store::scrub::{self, CorruptPlace, Repaired, Scrub};
+use crate::store::scrub::{self, RepairOutcome, Scrub, ScrubFinding};
 use crate::store::shard_scan::{ScanStatus, ShardScan};
-use crate::store::two_step::Appended;
+use crate::store::two_step::AppendedBatch;
 use crate::store::{Keyspace, KvStore};
 
 /// The number of distinct values of a mark, the small in-memory hint that an index keeps for each
@@ -35,13 +35,13 @@ pub const MARKS: usize = MAX_MARK as usize + 1;
 
 /// A measurement of the disk space available to a store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Space {
+pub struct DiskSpaceStats {
     /// Free space in bytes.
     pub free: u64,
     /// Bytes reserved for removals and compaction, which are not included in `free`.
     pub reserved: u64,
     /// How full the disk is, which determines the kinds of writes that are accepted.
-    pub fullness: Fullness,
+    pub fullness: DiskFullness,
 }
 
 impl KvStore {
@@ -108,20 +108,20 @@ impl KvStore {
     }
 
     /// Returns whether any key in the store may have an expiry time.
-    pub fn may_expire(&self) -> bool {
-        expiry::anything_expires(&self.contents().segments)
+    pub fn may_have_expiring_keys(&self) -> bool {
+        expiry::has_expiring_records(&self.contents().segments)
     }
 
     /// Changes [`Options::memory_budget`] while the store is open.
     pub fn set_memory_budget(&self, bytes: u64) {
         self.contents().segments.memory.set(bytes);
-        self.contents().segments.check_memory();
+        self.contents().segments.check_memory_budget();
     }
 
     /// Returns whether the log is larger than the memory budget, in which case reads may have to go
     /// to disk.
     #[inline]
-    pub fn exceeds_memory(&self) -> bool {
+    pub fn exceeds_memory_budget(&self) -> bool {
         self.contents().segments.memory.is_exceeded()
     }
 
@@ -132,25 +132,25 @@ impl KvStore {
 
     /// Loads records that another thread did not find in memory. They remain cached for a while
     /// afterwards.
-    pub fn fetch(&self, misses: Misses) {
+    pub fn fetch(&self, misses: CacheMisses) {
         misses.fetch(&self.contents().segments);
     }
 
     /// Returns whether [`fetch_directly`](KvStore::fetch_directly) is the most efficient way to
     /// read individual records.
-    pub fn reads_directly(&self) -> bool {
-        self.contents().segments.memory.reads_directly()
+    pub fn uses_direct_io(&self) -> bool {
+        self.contents().segments.memory.uses_direct_io()
     }
 
     /// Reads the short records of several requests concurrently and removes them from `misses`. The
     /// remaining records must be read with [`fetch`](KvStore::fetch).
-    pub fn fetch_directly<'m>(&self, misses: impl IntoIterator<Item = &'m mut Misses>) {
-        Misses::fetch_directly(misses, &self.contents().segments);
+    pub fn fetch_directly<'m>(&self, misses: impl IntoIterator<Item = &'m mut CacheMisses>) {
+        CacheMisses::fetch_directly(misses, &self.contents().segments);
     }
 
     /// Pauses or resumes the background removal of expired keys. Expired keys are invisible to
     /// readers either way.
-    pub fn set_removal(&self, removal: Removal) {
+    pub fn set_expired_key_removal(&self, removal: ExpiryRemoval) {
         self.core().expirer.soon.set_removal(removal);
     }
 
@@ -163,18 +163,18 @@ impl KvStore {
     ///
     /// # Errors
     /// Returns the same errors as [`compact`](KvStore::compact).
-    pub fn compact_with(&self, mut progress: impl FnMut(Progress)) -> Result<Compacted> {
+    pub fn compact_with_progress(&self, mut progress: impl FnMut(Progress)) -> Result<Compacted> {
         self.core().compact(&mut progress)
     }
 
     /// Remaps the marks of all keys, replacing each mark `m` with `new[m]`.
-    pub fn translate_marks(&self, new: &[u8; MARKS]) {
-        self.each_hashed_index(|index| index.translate_marks(new));
+    pub fn remap_marks(&self, new: &[u8; MARKS]) {
+        self.each_hashed_index(|index| index.remap_marks(new));
     }
 
     /// Sets the marks of all keys to 0, and frees their memory.
-    pub fn forget_marks(&self) {
-        self.each_hashed_index(Index::forget_marks);
+    pub fn reset_marks(&self) {
+        self.each_hashed_index(Index::reset_marks);
     }
 
     fn each_hashed_index(&self, act: impl Fn(&Index)) {
@@ -200,9 +200,9 @@ impl KvStore {
     /// # Errors
     /// Fails like [`write`](Keyspace::write), except that it never returns
     /// [`OutcomeUnknown`](Error::OutcomeUnknown).
-    pub fn append(&self, batch: &WriteBatch) -> Result<Appended> {
+    pub fn append(&self, batch: &WriteBatch) -> Result<AppendedBatch> {
         batch.check_store(self.open.identity)?;
-        self.core().writer.append_only(batch)
+        self.core().writer.append_without_applying(batch)
     }
 
     /// Applies an appended batch to the index, as the second step of a two-step write. Batches must
@@ -214,7 +214,7 @@ impl KvStore {
     ///
     /// # Panics
     /// Panics if `appended` belongs to a different batch.
-    pub fn apply(&self, batch: &WriteBatch, appended: Appended) -> Result<Sequence> {
+    pub fn apply(&self, batch: &WriteBatch, appended: AppendedBatch) -> Result<Sequence> {
         self.core().writer.apply_appended(batch, appended)
     }
 
@@ -241,14 +241,18 @@ impl KvStore {
     /// # Errors
     /// Returns [`Error::Closed`] if the store is closed, or [`Error::Io`] if the disk cannot be
     /// queried.
-    pub fn space(&self) -> Result<Space> {
+    pub fn space(&self) -> Result<DiskSpaceStats> {
         let core = self.core();
         core.contents.check_open()?;
         let reserve = &core.contents.segments.reserve;
         let folder = core.contents.segments.names.folder();
         let free = core.contents.segments.disk.free_space(folder);
         let free = free.map_err(|error| Error::io("look at", folder, error))?;
-        Ok(Space { free, reserved: reserve.held(), fullness: reserve.look() })
+        Ok(DiskSpaceStats {
+            free,
+            reserved: reserve.reserved_bytes(),
+            fullness: reserve.refresh_fullness(),
+        })
     }
 
     /// Makes compaction reclaim space even when it would free only a few segments.
@@ -256,15 +260,15 @@ impl KvStore {
     /// This is intended for size-limited stores, in which removed records tend to be adjacent. When
     /// it is enabled, a small volume gets small segments, and a write that finds the disk full
     /// compacts the log before being rejected.
-    pub fn save_space(&self, yes: bool) {
+    pub fn set_space_saving(&self, yes: bool) {
         self.core().compactor.saves_space.store(yes, Ordering::Relaxed);
         if yes {
-            self.contents().segments.fit_to_volume();
+            self.contents().segments.limit_size_for_volume();
         }
     }
 
     /// Wakes compaction so that it immediately checks whether the disk is low on space.
-    pub fn hurry_compaction(&self) {
+    pub fn wake_compaction(&self) {
         self.core().signals.wake_maintenance();
     }
 
@@ -275,28 +279,28 @@ impl KvStore {
     }
 
     /// Returns how full the disk is. This is cheap enough to call before every write.
-    pub fn fullness(&self) -> Fullness {
+    pub fn fullness(&self) -> DiskFullness {
         let core = self.core();
         let segments = &core.contents.segments;
         if core.options.maintenance == Maintenance::Background {
             return match segments.reserve.fullness() {
                 // The reserve may only be lent to compaction, so updates should wait instead of failing.
-                Fullness::Exhausted if core.compactor.is_running() => Fullness::Backlogged,
+                DiskFullness::Exhausted if core.compactor.is_running() => DiskFullness::Backlogged,
                 fullness => fullness,
             };
         }
         // Without a maintenance thread, the reserve must be restored here, and waiting would not
         // free any space.
-        if segments.reserve.is_short() {
+        if segments.reserve.is_partly_used() {
             let _ = segments.restore_reserve(0);
         }
-        segments.reserve.fullness().min(Fullness::Exhausted)
+        segments.reserve.fullness().min(DiskFullness::Exhausted)
     }
 
     /// Returns how many reserved bytes a write with the given claim could use if the disk had no
     /// free space.
-    pub fn reserved_room(&self, claim: Claim) -> u64 {
-        self.contents().segments.reserve.reserved_room(claim)
+    pub fn available_reserved_bytes(&self, claim: SpaceClaim) -> u64 {
+        self.contents().segments.reserve.available_reserved_bytes(claim)
     }
 
     /// Returns the disk space that writes can use. This is cheap enough to call before each write.
@@ -305,18 +309,18 @@ impl KvStore {
     }
 
     /// Asks compaction to make room for a write of `bytes`, without waiting for it. The store is
-    /// [`Fullness::Backlogged`] until the write fits, for two seconds at most. This has no effect if
+    /// [`DiskFullness::Backlogged`] until the write fits, for two seconds at most. This has no effect if
     /// there is too little garbage, or no maintenance thread.
-    pub fn request_room(&self, claim: Claim, bytes: u64) {
+    pub fn request_room(&self, claim: SpaceClaim, bytes: u64) {
         if self.core().options.maintenance == Maintenance::Background {
             self.contents().segments.reserve.request(claim, bytes);
-            self.hurry_compaction();
+            self.wake_compaction();
         }
     }
 
     /// [Requests room](KvStore::request_room), blocks until the request has ended, and returns whether
     /// the write fits. The caller must not hold a reader, because compaction waits for readers.
-    pub fn await_room(&self, claim: Claim, bytes: u64) -> bool {
+    pub fn await_room(&self, claim: SpaceClaim, bytes: u64) -> bool {
         if self.core().options.maintenance == Maintenance::Background {
             self.core().compactor.await_room(claim, bytes);
         }
@@ -324,8 +328,9 @@ impl KvStore {
     }
 
     /// Returns whether there is enough disk space for removals and replicated log entries.
-    pub fn takes_removes(&self) -> bool {
-        self.fullness() < Fullness::Full || self.contents().segments.reserve.takes_removes()
+    pub fn has_space_for_removals(&self) -> bool {
+        self.fullness() < DiskFullness::Full
+            || self.contents().segments.reserve.has_room_for_removals()
     }
 
     /// Returns [`Stats::live_bytes`](crate::Stats::live_bytes) without computing the other
@@ -334,7 +339,7 @@ impl KvStore {
     pub fn live_bytes(&self) -> u64 {
         let segments = self.contents().segments.all();
         let (log, stale) = segments.iter().fold((0_u64, 0_u64), |(log, stale), segment| {
-            (log + segment.records_length(), stale + segment.outdated())
+            (log + segment.records_length(), stale + segment.outdated_bytes())
         });
         log.saturating_sub(stale)
     }
@@ -345,7 +350,7 @@ impl KvStore {
     /// Starts indexing the log by the section that `section_of` assigns to each key, and lets
     /// compaction group records by section. The same function must be supplied every time the store
     /// is opened.
-    pub fn index_sections(&self, section_of: SectionOf) {
+    pub fn enable_section_index(&self, section_of: SectionOf) {
         self.contents().segments.section_of.get_or_init(|| section_of);
     }
 
@@ -403,7 +408,7 @@ impl KvStore {
         &self,
         scrub: &mut Scrub,
         bytes: u64,
-        found: impl FnMut(CorruptPlace),
+        found: impl FnMut(ScrubFinding),
     ) -> Result<ScanStatus> {
         scrub.step(self.contents(), bytes, found)
     }
@@ -415,7 +420,12 @@ impl KvStore {
     ///
     /// # Errors
     /// Returns [`Error::Closed`] if the store is closed, or [`Error::Io`] if disk access fails.
-    pub fn repair_record(&self, corruption: &Error, key: &[u8], value: &[u8]) -> Result<Repaired> {
+    pub fn repair_record(
+        &self,
+        corruption: &Error,
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<RepairOutcome> {
         scrub::repair_record(self.contents(), corruption, key, value)
     }
 
@@ -424,7 +434,7 @@ impl KvStore {
     /// # Errors
     /// Fails like [`get`](Keyspace::get), or with [`Error::NoKeyspace`] if the keyspace does not
     /// exist.
-    pub fn read_in<R>(
+    pub fn read_in_keyspace<R>(
         &self,
         keyspace: KeyspaceNumber,
         key: &[u8],
@@ -432,18 +442,18 @@ impl KvStore {
     ) -> Result<Option<R>> {
         let guard = pin();
         let keyspace = self.contents().keyspace(keyspace, &guard)?;
-        self.contents().read(keyspace, key, |record| take(EntryRef::of(record)))
+        self.contents().read(keyspace, key, |record| take(EntryRef::from_record(record)))
     }
 
     /// Returns whether a corrupt record with an unidentifiable key has been found since the store
     /// was opened.
-    pub fn hides_keys(&self) -> bool {
+    pub fn has_hidden_keys(&self) -> bool {
         self.contents().hides_keys.load(Ordering::Acquire)
     }
 
     /// Records that a corrupt record with an unidentifiable key was found before the store was
     /// opened.
-    pub fn note_hidden_keys(&self) {
+    pub fn record_hidden_keys(&self) {
         self.contents().hides_keys.store(true, Ordering::Release);
     }
 
@@ -455,7 +465,7 @@ impl KvStore {
         let core = self.core();
         core.contents.check_open()?;
         Ok(core
-            .place_of(corruption)
+            .locate_corruption(corruption)
             .is_none_or(|(segment, offset)| offset < segment.replay_start()))
     }
 
@@ -465,13 +475,13 @@ impl KvStore {
     /// # Errors
     /// Returns [`Error::Closed`], [`Error::DiskFull`], [`Error::Fenced`] or [`Error::Io`] if the
     /// checkpoint cannot be written.
-    pub fn quarantine(&self, corruption: &Error) -> Result<Quarantined> {
+    pub fn quarantine(&self, corruption: &Error) -> Result<QuarantineOutcome> {
         let core = self.core();
         core.contents.check_open()?;
-        match core.place_of(corruption) {
+        match core.locate_corruption(corruption) {
             Some((segment, offset)) => core.quarantine(&segment, offset),
             // The segment has been removed, so recovery will never read it.
-            None => Ok(Quarantined::Yes),
+            None => Ok(QuarantineOutcome::Yes),
         }
     }
 }
@@ -490,7 +500,7 @@ impl Keyspace {
 
     /// Returns the number of keys in the keyspace, excluding `keys`, which must be distinct.
     /// Writers are blocked during the count.
-    pub fn len_without<'k>(&self, keys: impl IntoIterator<Item = &'k [u8]>) -> Result<u64> {
+    pub fn len_excluding<'k>(&self, keys: impl IntoIterator<Item = &'k [u8]>) -> Result<u64> {
         let core = self.core();
         let keyspace = &*self.state;
         core.contents.check_open()?;

@@ -10,30 +10,32 @@ use std::sync::{Arc, MutexGuard};
 
 use crate::error::Result;
 use crate::log::Appender;
-use crate::log::commit::{Completion, Gathered, Gathering, Group, Pending, Wakeup};
+use crate::log::commit::{
+    CommitDelay, CommitGroup, CommitWaiters, Completion, UnsyncedBatch, WakeupReason,
+};
 use crate::log::end::LogEnd;
 use crate::options::Maintenance;
 use crate::reclaim::pin;
 use crate::replicated::tables::Replicas;
-use crate::store::contents::Contents;
+use crate::store::contents::StoreContents;
 use crate::store::signals::Signals;
 use crate::store::syncer::{Syncer, sync_targets};
 
 /// Commits the batches that are queued in the appender awaiting a sync.
 pub struct Committer {
     maintenance: Maintenance,
-    contents: Arc<Contents>,
+    contents: Arc<StoreContents>,
     replicas: Arc<Replicas>,
     log_end: Arc<LogEnd>,
     syncer: Arc<Syncer>,
     signals: Arc<Signals>,
     /// Statistics about recent commits, used to decide how long to wait for more writers.
-    gathering: Gathering,
+    gathering: CommitDelay,
 }
 
 /// The kind of thread that leads a commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Leader {
+pub enum CommitLeader {
     /// A writer that is waiting for its own batch to commit.
     Waiting,
     /// A thread that is not waiting for a batch of its own.
@@ -45,7 +47,7 @@ enum Next {
     /// There is nothing to commit.
     Nobody,
     /// One of the writers waiting on this group takes over.
-    Waiting(Arc<Group>),
+    Waiting(Arc<CommitWaiters>),
     /// The background commit thread takes over.
     Committer,
     /// The current leader also commits the next group.
@@ -85,26 +87,29 @@ impl Drop for PanicGuard<'_> {
 impl Committer {
     pub fn new(
         maintenance: Maintenance,
-        contents: Arc<Contents>,
+        contents: Arc<StoreContents>,
         replicas: Arc<Replicas>,
         log_end: Arc<LogEnd>,
         syncer: Arc<Syncer>,
         signals: Arc<Signals>,
     ) -> Committer {
-        let gathering = Gathering::default();
+        let gathering = CommitDelay::default();
         Committer { maintenance, contents, replicas, log_end, syncer, signals, gathering }
     }
 
     /// Adds a batch that was just appended to the next group.
-    pub(super) fn add(&self, appender: &mut Appender, batch: Pending) {
+    pub(super) fn add(&self, appender: &mut Appender, batch: UnsyncedBatch) {
         let pending = &mut appender.gathered.pending;
         pending.push(batch);
-        self.gathering.arrived(pending.len());
+        self.gathering.record_arrival(pending.len());
     }
 
     /// Waits until the batches that were added so far are committed.
-    pub(super) fn await_earlier(&self, mut appender: MutexGuard<'_, Appender>) -> Result<()> {
-        appender.gathered.pending.push(Pending::without_changes(Completion::Thread));
+    pub(super) fn await_earlier_commits(
+        &self,
+        mut appender: MutexGuard<'_, Appender>,
+    ) -> Result<()> {
+        appender.gathered.pending.push(UnsyncedBatch::without_changes(Completion::Thread));
         self.await_commit(appender)
     }
 
@@ -118,7 +123,7 @@ impl Committer {
         if !appender.has_leader {
             return Ok(());
         }
-        self.await_earlier(appender)
+        self.await_earlier_commits(appender)
     }
 
     /// Waits until the batch that was just added is committed. Leads the commit if no other thread
@@ -128,12 +133,12 @@ impl Committer {
         let group = Arc::clone(&appender.gathered.group);
         drop(appender);
         if leads {
-            self.lead(Leader::Waiting);
+            self.commit_as_leader(CommitLeader::Waiting);
         }
         let outcome = loop {
             match group.wait() {
-                Wakeup::Done(outcome) => break outcome,
-                Wakeup::Lead => self.lead(Leader::Waiting),
+                WakeupReason::Done(outcome) => break outcome,
+                WakeupReason::Lead => self.commit_as_leader(CommitLeader::Waiting),
             }
         };
         self.syncer.after_write();
@@ -141,7 +146,7 @@ impl Committer {
     }
 
     /// Ensures that a thread commits the batch that was just added.
-    pub(super) fn find_leader(&self, mut appender: MutexGuard<'_, Appender>) {
+    pub(super) fn ensure_leader(&self, mut appender: MutexGuard<'_, Appender>) {
         if std::mem::replace(&mut appender.has_leader, true) {
             return;
         }
@@ -151,19 +156,19 @@ impl Committer {
             return self.signals.wake_committer();
         }
         drop(appender);
-        self.lead(Leader::Free);
+        self.commit_as_leader(CommitLeader::Free);
         self.syncer.after_write();
     }
 
     /// Commits pending batches as the leader. A waiting writer commits only the group that contains
     /// its own batch and then hands over. Other threads continue until nothing is pending.
-    pub fn lead(&self, leader: Leader) {
+    pub fn commit_as_leader(&self, leader: CommitLeader) {
         let _guard = PanicGuard::new(self);
         loop {
             let (mut gathered, outcome) = self.commit_group();
             let next = self.hand_over(&gathered.pending, &outcome, leader);
             if let Next::Waiting(group) = &next {
-                group.want_leader();
+                group.request_leader();
             }
             gathered.group.finish(outcome.clone());
             for pending in std::mem::take(&mut gathered.pending) {
@@ -179,28 +184,28 @@ impl Committer {
             if !matches!(next, Next::Continue) {
                 return;
             }
-            if leader == Leader::Free && self.maintenance == Maintenance::Background {
+            if leader == CommitLeader::Free && self.maintenance == Maintenance::Background {
                 // This loop can run for a long time, so do the commit thread's periodic upkeep here
                 // as well.
-                self.syncer.upkeep();
+                self.syncer.preallocate_and_seal();
             }
         }
     }
 
     /// Takes all pending batches, syncs them, and applies them to the index.
-    fn commit_group(&self) -> (Gathered, Result<()>) {
+    fn commit_group(&self) -> (CommitGroup, Result<()>) {
         let clock = &*self.contents.segments.disk;
         self.gathering.wait(clock);
         let syncing = self.syncer.lock();
         let mut appender = self.log_end.lock();
         let gathered = std::mem::take(&mut appender.gathered);
-        self.gathering.arrived(0);
+        self.gathering.record_arrival(0);
         let targets = sync_targets(&appender);
         drop(appender);
         let begun = clock.monotonic();
         let synced = self.syncer.sync_targets(&targets);
         let took = clock.monotonic().saturating_sub(begun);
-        self.gathering.committed(gathered.pending.len(), took);
+        self.gathering.record_commit(gathered.pending.len(), took);
         drop(syncing);
         let applied = synced.and_then(|()| {
             let guard = pin();
@@ -212,10 +217,15 @@ impl Committer {
         (gathered, applied)
     }
 
-    fn hand_over(&self, group: &[Pending], outcome: &Result<()>, leader: Leader) -> Next {
+    fn hand_over(
+        &self,
+        group: &[UnsyncedBatch],
+        outcome: &Result<()>,
+        leader: CommitLeader,
+    ) -> Next {
         let mut appender = self.log_end.lock();
         if outcome.is_ok() {
-            self.note_applied(group);
+            self.mark_applied(group);
         }
         for (key, change) in group.iter().flat_map(|pending| &pending.changes) {
             appender.in_flight.remove(change.keyspace, key, change.sequence);
@@ -225,11 +235,13 @@ impl Committer {
             return Next::Nobody;
         }
         match (leader, self.maintenance) {
-            (Leader::Free, Maintenance::Background) => Next::Continue,
-            _ if appender.gathered.has_thread() => {
+            (CommitLeader::Free, Maintenance::Background) => Next::Continue,
+            _ if appender.gathered.has_waiting_thread() => {
                 Next::Waiting(Arc::clone(&appender.gathered.group))
             }
-            (Leader::Waiting, Maintenance::Background) if self.contents.check_open().is_ok() => {
+            (CommitLeader::Waiting, Maintenance::Background)
+                if self.contents.check_open().is_ok() =>
+            {
                 self.signals.wake_committer();
                 Next::Committer
             }
@@ -242,13 +254,15 @@ impl Committer {
     ///
     /// The caller must hold the appender lock, so that the records stop being tracked as in flight
     /// at the same time, and so that a checkpoint sees the group in either all segments or none.
-    fn note_applied(&self, group: &[Pending]) {
+    fn mark_applied(&self, group: &[UnsyncedBatch]) {
         let guard = pin();
         for pending in group {
             let Some((_, change)) = pending.changes.last() else { continue };
             let end = change.location.offset() + change.length;
-            self.contents.segment(change.location, &guard).set_applied(end);
-            self.contents.segments.set_applied(self.replicas.reflected(pending.last));
+            self.contents.segment(change.location, &guard).set_applied_offset(end);
+            self.contents
+                .segments
+                .set_applied_sequence(self.replicas.applied_sequence(pending.last));
         }
     }
 }

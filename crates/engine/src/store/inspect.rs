@@ -12,16 +12,16 @@ use crate::ids::{
 };
 use crate::keyspaces::catalog::DEFAULT_NAME;
 use crate::kvs1::{self, Command, Kvs1Log};
-use crate::log::scan::{Beyond, Scanner, Step};
+use crate::log::scan::{ResyncOutcome, Scanner, ScannerStep};
 use crate::log::segment::HEADER_LENGTH;
 use crate::options::{Create, Options, StoreAccess};
-use crate::record::{Batch, Kind, Record, ValuePlace};
-use crate::recovery::{self, OnCorruption, Trust};
-use crate::replicated::codec::{Carries, EntryHeader, Presence, State};
+use crate::record::{BatchPosition, Record, RecordKind, ValuePointer};
+use crate::recovery::{self, CheckpointTrust, CorruptionPolicy};
+use crate::replicated::codec::{EntryHeader, PayloadKind, ReplicaMetadata, ReplicaPresence};
 
 /// The position of a record in its batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum BatchPlace {
+pub enum PositionInBatch {
     /// The record is the only one in its batch.
     Single,
     /// More records of the same batch follow.
@@ -90,33 +90,37 @@ pub enum LogOperation {
 impl LogOperation {
     fn of(record: &Record<'_>) -> LogOperation {
         let understood = match record.kind {
-            Kind::Set => {
+            RecordKind::Set => {
                 let key = record.key.to_vec();
                 let value = record.value.to_vec();
                 return LogOperation::Set { key, value };
             }
-            Kind::Remove => return LogOperation::Remove { key: record.key.to_vec() },
-            Kind::Dictionary => return LogOperation::Dictionary,
-            Kind::Deadline => ValuePlace::of(record)
+            RecordKind::Remove => return LogOperation::Remove { key: record.key.to_vec() },
+            RecordKind::Dictionary => return LogOperation::Dictionary,
+            RecordKind::Deadline => ValuePointer::of(record)
                 .ok_or("the place of its value is missing")
-                .map(|ValuePlace { segment, offset, .. }| LogOperation::Deadline {
+                .map(|ValuePointer { segment, offset, .. }| LogOperation::Deadline {
                     key: record.key.to_vec(),
                     value: Position { segment, offset },
                 }),
-            Kind::Entry => EntryHeader::decode(record.key).map(|header| LogOperation::Entry {
-                shard: record.shard,
-                id: header.id,
-                committed: header.committed,
-                config: (header.carries == Carries::Config).then(|| record.value.to_vec()),
-            }),
-            Kind::State => State::decode(record.value).map(|state| LogOperation::State {
-                shard: record.shard,
-                is_here: state.presence == Presence::Here,
-                vote: state.vote,
-                purged: state.purged,
-                committed: state.committed,
-                dead: state.dead.iter().map(|dead| (dead.first, dead.last)).collect(),
-            }),
+            RecordKind::Entry => {
+                EntryHeader::decode(record.key).map(|header| LogOperation::Entry {
+                    shard: record.shard,
+                    id: header.id,
+                    committed: header.committed,
+                    config: (header.carries == PayloadKind::Config).then(|| record.value.to_vec()),
+                })
+            }
+            RecordKind::State => {
+                ReplicaMetadata::decode(record.value).map(|state| LogOperation::State {
+                    shard: record.shard,
+                    is_here: state.presence == ReplicaPresence::Here,
+                    vote: state.vote,
+                    purged: state.purged,
+                    committed: state.committed,
+                    dead: state.dead.iter().map(|dead| (dead.first, dead.last)).collect(),
+                })
+            }
         };
         understood.unwrap_or_else(|detail| LogOperation::Unclear { detail })
     }
@@ -132,7 +136,7 @@ pub struct LogRecord {
     /// The record's sequence number.
     pub sequence: Sequence,
     /// The record's position within its batch.
-    pub batch: BatchPlace,
+    pub batch: PositionInBatch,
     /// When the key expires, if it does.
     pub expires_at: Option<UnixMillis>,
     /// The application-defined tag stored with the value.
@@ -163,11 +167,12 @@ pub fn read_log(
     let directory = directory.as_ref();
     let options = options.clone().create(Create::Never).access(StoreAccess::ReadOnly);
     let (names, _lock) = recovery::lock(&options, directory)?;
-    let kvs1_logs = kvs1::unconverted(&*options.disk, &names)?;
+    let kvs1_logs = kvs1::unconverted_logs(&*options.disk, &names)?;
     if !kvs1_logs.is_empty() {
         return read_kvs1(&*options.disk, &kvs1_logs, visit);
     }
-    let found = recovery::recover(&options, &names, OnCorruption::Skip, Trust::RecordsOnly)?;
+    let found =
+        recovery::recover(&options, &names, CorruptionPolicy::Skip, CheckpointTrust::RecordsOnly)?;
     let mut named = None;
     for segment in found.segments.all() {
         let file = segment.file();
@@ -176,13 +181,13 @@ pub fn read_log(
         let mut in_batch = false;
         loop {
             match scanner.step()? {
-                Step::Record { offset, length, record } => {
+                ScannerStep::Record { offset, length, record } => {
                     let batch = match (record.batch, in_batch) {
-                        (Batch::Continues, _) => BatchPlace::Continues,
-                        (Batch::Ends, true) => BatchPlace::Last,
-                        (Batch::Ends, false) => BatchPlace::Single,
+                        (BatchPosition::Continues, _) => PositionInBatch::Continues,
+                        (BatchPosition::Ends, true) => PositionInBatch::Last,
+                        (BatchPosition::Ends, false) => PositionInBatch::Single,
                     };
-                    in_batch = record.batch == Batch::Continues;
+                    in_batch = record.batch == BatchPosition::Continues;
                     let operation = LogOperation::of(&record);
                     let sequence = record.sequence;
                     let expires_at = record.expires_at;
@@ -215,9 +220,9 @@ pub fn read_log(
                         return Ok(());
                     }
                 }
-                Step::End => break,
-                Step::Bad(_) => match scanner.search_beyond(|_, _| true)? {
-                    Beyond::Record { offset, .. } => scanner.seek(offset),
+                ScannerStep::End => break,
+                ScannerStep::Bad(_) => match scanner.search_past_corruption(|_, _| true)? {
+                    ResyncOutcome::Record { offset, .. } => scanner.seek(offset),
                     _ => break,
                 },
             }
@@ -238,7 +243,7 @@ fn read_kvs1(
     let mut corruption = Ok(());
     let mut flow = ControlFlow::Continue(());
     for log in logs {
-        let read = log.lines(disk, |line| {
+        let read = log.for_each_line(disk, |line| {
             let operation = match line.command {
                 Ok(command) => LogOperation::from(command),
                 Err(error) => {
@@ -251,7 +256,7 @@ fn read_kvs1(
                 position: Position { segment: SegmentId(log.number()), offset: line.offset },
                 length: line.bytes.len() as u64,
                 sequence,
-                batch: BatchPlace::Single,
+                batch: PositionInBatch::Single,
                 expires_at: None,
                 tag: ValueTag::PLAIN,
                 keyspace: KeyspaceNumber::DEFAULT,

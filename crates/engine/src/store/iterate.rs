@@ -25,9 +25,9 @@ use crate::keyspaces::key_index::KeyIndex;
 use crate::log::read_ahead::ReadQueue;
 use crate::reclaim::pin;
 use crate::record::Record;
-use crate::store::contents::{Contents, retry_if_file_gone};
+use crate::store::contents::{StoreContents, retry_if_file_gone};
 use crate::store::ordered::Range;
-use crate::store::snapshot::FormerEntries;
+use crate::store::snapshot::HashedSnapshotIter;
 use crate::store::{Entry, Keyspace, KvStore};
 
 /// Approximate number of index entries that the iterator loads at a time, at 16 bytes each.
@@ -56,7 +56,7 @@ pub struct Iter(Source);
 enum Source {
     Hashed(Chunks),
     Ordered(Box<Range>),
-    Snapshot(Box<FormerEntries>),
+    Snapshot(Box<HashedSnapshotIter>),
 }
 
 /// Iterates over a hashed keyspace.
@@ -68,24 +68,24 @@ struct Chunks {
     chunk_size: usize,
     /// The next hash table to load, or `None` after the last one.
     next_table: Option<TableNumber>,
-    chunk: ReadQueue<Turn>,
+    chunk: ReadQueue<TagGroup>,
     /// Entries that were read but not yet returned.
     found: Vec<Result<Entry>>,
-    values: Values,
+    values: ValueMode,
 }
 
 /// Whether an iterator copies values or returns only keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Values {
+pub(super) enum ValueMode {
     Copied,
     Omitted,
 }
 
-impl Values {
-    pub fn entry(self, contents: &Contents, record: &Record<'_>) -> Entry {
+impl ValueMode {
+    pub fn entry(self, contents: &StoreContents, record: &Record<'_>) -> Entry {
         match self {
-            Values::Copied => contents.entry(record),
-            Values::Omitted => contents.entry(&Record { value: &[], ..*record }),
+            ValueMode::Copied => contents.entry(record),
+            ValueMode::Omitted => contents.entry(&Record { value: &[], ..*record }),
         }
     }
 }
@@ -97,14 +97,14 @@ pub struct Keys(Iter);
 
 /// The keys in one hash table that share a tag. There is almost always just one.
 #[derive(Clone, Copy, Debug)]
-struct Turn {
+struct TagGroup {
     table: TableNumber,
     /// The index entry of one key in the group, as of when the chunk was loaded.
     entry: index::Entry,
 }
 
-impl From<Turn> for Location {
-    fn from(turn: Turn) -> Location {
+impl From<TagGroup> for Location {
+    fn from(turn: TagGroup) -> Location {
         turn.entry.location()
     }
 }
@@ -138,7 +138,9 @@ impl Iter {
     /// Converts this into an iterator over the remaining keys, which does not copy their values.
     pub fn keys(self) -> Keys {
         Keys(Iter(match self.0 {
-            Source::Hashed(chunks) => Source::Hashed(Chunks { values: Values::Omitted, ..chunks }),
+            Source::Hashed(chunks) => {
+                Source::Hashed(Chunks { values: ValueMode::Omitted, ..chunks })
+            }
             Source::Ordered(range) => Source::Ordered(Box::new(range.without_values())),
             Source::Snapshot(entries) => Source::Snapshot(Box::new(entries.without_values())),
         }))
@@ -165,8 +167,8 @@ impl From<Range> for Iter {
     }
 }
 
-impl From<FormerEntries> for Iter {
-    fn from(entries: FormerEntries) -> Iter {
+impl From<HashedSnapshotIter> for Iter {
+    fn from(entries: HashedSnapshotIter) -> Iter {
         Iter(Source::Snapshot(Box::new(entries)))
     }
 }
@@ -186,7 +188,7 @@ impl Chunks {
             next_table: Some(TableNumber::FIRST),
             chunk: ReadQueue::new(Vec::new()),
             found: Vec::new(),
-            values: Values::Copied,
+            values: ValueMode::Copied,
         }
     }
 
@@ -213,14 +215,14 @@ impl Chunks {
             let (mut entries, _) = index.entries_with_displaced(table);
             entries.sort_unstable_by_key(|entry| entry.tag());
             entries.dedup_by_key(|entry| entry.tag());
-            turns.extend(entries.into_iter().map(|entry| Turn { table, entry }));
+            turns.extend(entries.into_iter().map(|entry| TagGroup { table, entry }));
             self.next_table = index.used_table_after(table);
         }
         self.chunk = ReadQueue::in_log_order(turns);
     }
 
     /// Reads the current entries of all keys with the given table and tag into `found`.
-    fn take_turn(&mut self, Turn { table, entry }: Turn) {
+    fn read_tag_group(&mut self, TagGroup { table, entry }: TagGroup) {
         let KeyIndex::Hashed(index) = &self.keyspace.state.index else { return };
         let contents = self.keyspace.contents();
         let Chunks { prefix, found, values, .. } = self;
@@ -230,7 +232,7 @@ impl Chunks {
             let (mut locations, displaced) =
                 index.locations_with_displaced(&guard, table, entry.tag());
             for error in blind::omit_stale(&contents.segments, &mut locations, &displaced, &guard) {
-                if error.is_gone() {
+                if error.is_not_found() {
                     return Err(error);
                 }
                 found.push(Err(error));
@@ -245,7 +247,7 @@ impl Chunks {
                 let copy = |record: &Record<'_>| values.entry(contents, record);
                 match contents.read_if(&guard, location, is_shown, copy) {
                     Ok(entry) => found.extend(entry.map(Ok)),
-                    Err(error) if error.is_gone() => return Err(error),
+                    Err(error) if error.is_not_found() => return Err(error),
                     Err(error) => found.push(Err(error)),
                 }
             }
@@ -271,7 +273,7 @@ impl Iterator for Chunks {
                 return Some(Err(error));
             }
             match self.chunk.pop(&self.keyspace.contents().segments) {
-                Some(turn) => self.take_turn(turn),
+                Some(turn) => self.read_tag_group(turn),
                 None => self.load_chunk(),
             }
         }
@@ -346,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_store_is_one_error() {
+    fn closing_the_store_ends_iteration_with_one_error() {
         let store = store_on(&SimDisk::new(), 10);
         let mut entries = store.iter();
         assert!(entries.next().unwrap().is_ok());

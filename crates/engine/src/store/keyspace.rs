@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use super::Open;
 use super::batch::WriteBatch;
-use super::core::Core;
+use super::core::StoreCore;
 use super::keyspace_change::KeyspaceChange;
-use super::newest::Decision;
+use super::newest::WriteDecision;
 #[cfg(doc)]
 use crate::error::Error;
 use crate::error::Result;
@@ -14,12 +14,12 @@ use crate::ids::{KeyspaceNumber, Sequence, ValueTag};
 use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::blind;
 use crate::keyspaces::catalog::KeyspaceKind;
-use crate::log::append::claim_of;
-use crate::log::reserve::Claim;
+use crate::log::append::batch_claim;
+use crate::log::reserve::SpaceClaim;
 use crate::log::{Effect, Operation};
 use crate::store::Entry;
 use crate::store::changes::remove_each_key;
-use crate::store::contents::{Contents, retry_if_file_gone};
+use crate::store::contents::{StoreContents, retry_if_file_gone};
 use crate::store::export::Export;
 use crate::store::iterate::{Iter, Keys};
 use crate::store::pinned::PinnedValue;
@@ -85,11 +85,11 @@ impl Keyspace {
         self.contents().segments.keyspaces(|catalog| catalog.name(self.number()))
     }
 
-    pub(crate) fn core(&self) -> &Core {
+    pub(crate) fn core(&self) -> &StoreCore {
         &self.open.core
     }
 
-    pub(crate) fn contents(&self) -> &Contents {
+    pub(crate) fn contents(&self) -> &StoreContents {
         &self.open.core.contents
     }
 }
@@ -168,7 +168,7 @@ impl Keyspace {
         let tag = ValueTag::PLAIN;
         let effect = Effect::Set { value, tag, expires_at: None };
         let operation = Operation { keyspace: self.number(), key: key.as_ref(), effect };
-        self.core().compactor.await_credit(|| Claim::Growth);
+        self.core().compactor.await_credit(|| SpaceClaim::Growth);
         self.core().writer.write(&[operation]).map(|_| ())
     }
 
@@ -179,13 +179,15 @@ impl Keyspace {
 
     fn remove_key(&self, key: &[u8]) -> Result<bool> {
         let keyspace = self.number();
-        let decided = self.core().writer.write_decided(|newest| {
+        let decided = self.core().writer.write_conditionally(|newest| {
             Ok(match newest.get(keyspace, key)? {
-                Some(_) => Decision::Write([Operation { keyspace, key, effect: Effect::Remove }]),
-                None => Decision::Decline(()),
+                Some(_) => {
+                    WriteDecision::Write([Operation { keyspace, key, effect: Effect::Remove }])
+                }
+                None => WriteDecision::Decline(()),
             })
         })?;
-        Ok(matches!(decided, Decision::Write(_)))
+        Ok(matches!(decided, WriteDecision::Write(_)))
     }
 
     /// Writes a batch atomically and returns the version of its last operation. Either the whole
@@ -204,12 +206,14 @@ impl Keyspace {
     /// [`Error::ReadOnly`] or [`Error::Closed`].
     pub fn write(&self, batch: &WriteBatch) -> Result<Sequence> {
         batch.check_store(self.open.identity)?;
-        if batch.does_nothing() {
+        if batch.is_no_op() {
             return Ok(self.contents().segments.last_sequence());
         }
         let operations = self.operations(batch);
-        self.core().compactor.await_credit(|| claim_of(&operations));
-        self.core().writer.write_if_met(batch.requirements(self.number()), &operations)
+        self.core().compactor.await_credit(|| batch_claim(&operations));
+        self.core()
+            .writer
+            .write_if_requirements_hold(batch.requirements(self.number()), &operations)
     }
 
     /// Returns the batch's operations, with expiry times converted from wall-clock time to the
@@ -217,12 +221,12 @@ impl Keyspace {
     pub(super) fn operations<'b>(&self, batch: &'b WriteBatch) -> Vec<Operation<'b>> {
         let translated = |operation: Operation<'b>| match operation.effect {
             Effect::Set { value, tag, expires_at: Some(at) } => {
-                let expires_at = Some(self.contents().segments.clock.at_time_of_day(at));
+                let expires_at = Some(self.contents().segments.clock.to_expiry_time(at));
                 Operation { effect: Effect::Set { value, tag, expires_at }, ..operation }
             }
             _ => operation,
         };
-        batch.operations_in(self.number()).map(translated).collect()
+        batch.operations_with_default_keyspace(self.number()).map(translated).collect()
     }
 
     /// Removes all keys from the keyspace. The change is durable when this returns. It takes
@@ -237,7 +241,7 @@ impl Keyspace {
             remove_each_key(self)?;
             return self.core().syncer.sync();
         }
-        KeyspaceChange::removing(self.core())?.clear(&self.state)
+        KeyspaceChange::begin_destructive(self.core())?.clear(&self.state)
     }
 
     /// Returns the number of keys. Expired keys are counted until the store removes them; see
@@ -268,7 +272,7 @@ impl Keyspace {
     /// returns `true`. Like any write, this call waits while a
     /// [transaction](crate::KvStore::transaction) has exclusive write access.
     pub fn submit(&self, batch: &WriteBatch, done: impl FnOnce(Result<Sequence>) + Send + 'static) {
-        if batch.does_nothing() {
+        if batch.is_no_op() {
             return done(Ok(self.contents().segments.last_sequence()));
         }
         if let Err(error) = batch.check_store(self.open.identity) {

@@ -14,21 +14,21 @@ use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Sequence};
 use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::catalog::{CatalogEntry, KeyspaceKind};
-use crate::keyspaces::removed_ranges::Span;
+use crate::keyspaces::removed_ranges::KeySpan;
 use crate::keyspaces::types::KeyspaceTypes;
-use crate::log::keys::LogKeys;
+use crate::log::keys::LogKeyReader;
 use crate::log::{Appender, Segments};
 use crate::ordered::Tree;
 use crate::reclaim::{collect, pin};
-use crate::store::abandoned::AbandonedRecords;
-use crate::store::contents::Contents;
-use crate::store::core::Core;
+use crate::store::abandoned::UncountedStaleRecords;
+use crate::store::contents::StoreContents;
+use crate::store::core::StoreCore;
 
 /// An in-progress change to the keyspace catalog. The log has been synced, and appends are blocked
 /// until this is dropped.
 pub struct KeyspaceChange<'a> {
-    contents: &'a Contents,
-    abandoned: &'a AbandonedRecords,
+    contents: &'a StoreContents,
+    abandoned: &'a UncountedStaleRecords,
     appender: MutexGuard<'a, Appender>,
 }
 
@@ -39,22 +39,22 @@ pub fn lacks_keyspace(segments: &Segments, name: &str) -> bool {
 
 impl KeyspaceChange<'_> {
     /// Begins a change that only adds keyspaces, or records their types.
-    pub fn adding(core: &Core) -> Result<KeyspaceChange<'_>> {
+    pub fn begin_additive(core: &StoreCore) -> Result<KeyspaceChange<'_>> {
         core.contents.check_writable()?;
-        let appender = core.syncer.sync_and_hold()?;
+        let appender = core.syncer.sync_and_lock_appender()?;
         let contents = &*core.contents;
         let abandoned = &core.maintenance.abandoned;
         Ok(KeyspaceChange { contents, abandoned, appender })
     }
 
     /// Begins a change that removes keys, or removes or renames keyspaces.
-    pub fn removing(core: &Core) -> Result<KeyspaceChange<'_>> {
+    pub fn begin_destructive(core: &StoreCore) -> Result<KeyspaceChange<'_>> {
         // Replicated stores cannot be changed this way: entries appended earlier could be applied
         // after the change, and other replicas would never see it.
         assert!(!core.replicas.in_use(), "a store with replicated logs is changed through them");
         core.contents.check_open()?;
-        core.writer.turns.admit()?;
-        let mut change = KeyspaceChange::adding(core)?;
+        core.writer.turns.wait_for_admission()?;
+        let mut change = KeyspaceChange::begin_additive(core)?;
         change.appender.keyspace_changes += 1;
         Ok(change)
     }
@@ -77,10 +77,10 @@ impl KeyspaceChange<'_> {
             return Ok(());
         }
         let last = self.contents.segments.last_sequence();
-        let created = self.contents.segments.change_keyspaces(|catalog| {
+        let created = self.contents.segments.update_catalog(|catalog| {
             let mut created = Vec::with_capacity(missing.len());
             for (number, name) in &missing {
-                let free = self.contents.keyspaces.free_number(catalog, *number);
+                let free = self.contents.keyspaces.unused_number(catalog, *number);
                 created.push(catalog.create(name, kind, free, last)?);
             }
             Ok(created)
@@ -93,7 +93,7 @@ impl KeyspaceChange<'_> {
 
     pub fn set_types(self, number: KeyspaceNumber, types: Option<KeyspaceTypes>) -> Result<()> {
         self.contents.keyspace(number, &pin())?;
-        self.contents.segments.change_keyspaces(|catalog| {
+        self.contents.segments.update_catalog(|catalog| {
             catalog.set_types(number, types);
             Ok(())
         })
@@ -103,7 +103,7 @@ impl KeyspaceChange<'_> {
         let number = keyspace.number;
         let last = self.contents.segments.last_sequence();
         self.contents.keyspace(number, &pin())?;
-        self.contents.segments.change_keyspaces(|catalog| {
+        self.contents.segments.update_catalog(|catalog| {
             catalog.clear(number, last);
             Ok(())
         })?;
@@ -124,7 +124,7 @@ impl KeyspaceChange<'_> {
         let keyspace = self.contents.keyspaces.get(number, &pin()).cloned();
         let keyspace = keyspace.ok_or(Error::NoKeyspace { number })?;
         let last = self.contents.segments.last_sequence();
-        self.contents.segments.change_keyspaces(|catalog| {
+        self.contents.segments.update_catalog(|catalog| {
             catalog.mark_dropped(number, last);
             Ok(())
         })?;
@@ -143,7 +143,7 @@ impl KeyspaceChange<'_> {
         if one == other {
             return Ok(true);
         }
-        self.contents.segments.change_keyspaces(|catalog| {
+        self.contents.segments.update_catalog(|catalog| {
             catalog.swap(one, other);
             Ok(true)
         })
@@ -168,28 +168,28 @@ impl KeyspaceChange<'_> {
         if !has_room {
             return Ok(None);
         }
-        let records = LogKeys { segments: &self.contents.segments, guard: &guard };
+        let records = LogKeyReader { segments: &self.contents.segments, guard: &guard };
         // Lock the tree and stage the removal before writing the manifest, so that nothing can fail
         // afterwards.
         let mut batch = tree.batch();
         let before = tree.view(&guard);
-        let span = ranges.widen(Span::new(range), |gap| {
-            let ranks = before.ranks(gap.bounds(), &records)?;
+        let span = ranges.merge_with_neighbors(KeySpan::new(range), |gap| {
+            let ranks = before.rank_range(gap.bounds(), &records)?;
             Ok::<_, Error>(
                 !ranks.is_empty() || self.appender.in_flight.any(number, |key| gap.contains(key)),
             )
         })?;
-        let ranks = before.ranks(span.bounds(), &records)?;
+        let ranks = before.rank_range(span.bounds(), &records)?;
         let removed = batch.remove_range(span.bounds(), &records)?;
-        let ranges = self.contents.segments.change_keyspaces(|catalog| {
+        let ranges = self.contents.segments.update_catalog(|catalog| {
             catalog.remove_range(number, &span, last);
             Ok(catalog.removed_ranges(number))
         })?;
         keyspace.set_removed_ranges(ranges);
         batch.commit();
         self.contents.metering.recount(number);
-        self.contents.watching.cleared(number);
-        self.appender.in_flight.remove_all(number, |key| span.contains(key));
+        self.contents.watching.notify_keyspace_cleared(number);
+        self.appender.in_flight.remove_matching(number, |key| span.contains(key));
         self.abandoned.add(before.cursor(ranks.start).take(removed as usize), &guard);
         drop((self, guard));
         collect();
@@ -202,10 +202,10 @@ impl KeyspaceChange<'_> {
         let guard = pin();
         // Notify the watcher twice: before clearing, so that no snapshot gets ahead of it, and
         // afterwards, because it may have read old keys in between.
-        self.contents.watching.cleared(keyspace.number);
+        self.contents.watching.notify_keyspace_cleared(keyspace.number);
         let removed = keyspace.clear(last, &self.contents.segments, &guard);
         self.contents.metering.clear(keyspace.number);
-        self.contents.watching.cleared(keyspace.number);
+        self.contents.watching.notify_keyspace_cleared(keyspace.number);
         self.abandoned.add(removed, &guard);
     }
 }

@@ -88,7 +88,7 @@ impl KvStore {
         core.contents.check_open()?;
         if wanted.iter().any(|(_, name)| lacks_keyspace(&core.contents.segments, name)) {
             let numbered = wanted.iter().map(|(number, name)| (Some(*number), name.as_str()));
-            KeyspaceChange::adding(core)?.create(&numbered.collect::<Vec<_>>(), kind)?;
+            KeyspaceChange::begin_additive(core)?.create(&numbered.collect::<Vec<_>>(), kind)?;
         }
         let open =
             |(number, name): &(KeyspaceNumber, String)| self.numbered_keyspace(*number, name, kind);
@@ -132,7 +132,7 @@ impl KvStore {
         {
             remove_each_key(&self.keyspace(name, kind)?)?;
         }
-        KeyspaceChange::removing(self.core())?.remove(name)
+        KeyspaceChange::begin_destructive(self.core())?.remove(name)
     }
 
     /// Swaps the names of two keyspaces, and returns whether both exist. The change is durable when
@@ -144,7 +144,7 @@ impl KvStore {
     /// # Errors
     /// Returns the same errors as [`keyspace`](KvStore::keyspace).
     pub fn swap_keyspaces(&self, one: &str, other: &str) -> Result<bool> {
-        KeyspaceChange::removing(self.core())?.swap(one, other)
+        KeyspaceChange::begin_destructive(self.core())?.swap(one, other)
     }
 
     fn open_keyspace(
@@ -159,7 +159,7 @@ impl KvStore {
             if let Some(known) = self.find_keyspace(name, kind)? {
                 return Ok(known);
             }
-            KeyspaceChange::adding(self.core())?.create(&[(number, name)], kind)?;
+            KeyspaceChange::begin_additive(self.core())?.create(&[(number, name)], kind)?;
         }
     }
 

@@ -47,7 +47,7 @@ pub struct CurrentRecord<'a> {
 
 /// Which records a walk visits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Visited {
+pub enum WalkFilter {
     /// Visit all live records.
     All,
     /// Visit only live records that have an expiry time.
@@ -73,7 +73,7 @@ impl LogPosition {
     pub fn walk(
         self,
         store: &KvStore,
-        visited: Visited,
+        visited: WalkFilter,
         most: usize,
         mut show: impl FnMut(CurrentRecord<'_>) -> ControlFlow<()>,
     ) -> Result<WalkStep> {
@@ -88,7 +88,7 @@ impl LogPosition {
             }
             position.offset = position.offset.max(HEADER_LENGTH);
             let next_segment = LogPosition { segment: segment.id.0 + 1, offset: 0 };
-            if visited == Visited::Expiring && segment.usage().expiring == 0 {
+            if visited == WalkFilter::Expiring && segment.usage().expiring == 0 {
                 position = next_segment;
                 continue;
             }
@@ -104,8 +104,8 @@ impl LogPosition {
                 let Ok(mut bytes) = file.read(offset, readable.min(FIRST_READ)) else { break };
                 let Ok(header) = Header::decode(&bytes) else { break };
                 position.offset += header.record_length();
-                let is_visited = visited == Visited::All || header.expires();
-                if !header.kind().gives_value() || !is_visited || position.offset > end {
+                let is_visited = visited == WalkFilter::All || header.has_expiry();
+                if !header.kind().has_value() || !is_visited || position.offset > end {
                     continue;
                 }
                 let Some(keyspace) = contents.keyspaces.get(header.keyspace(), &guard) else {

@@ -75,7 +75,7 @@ impl KvStore {
         self.core().maintenance.check_may_lock()?;
         #[cfg(feature = "simulation")]
         assert!(
-            !crate::planted::is_planted(crate::planted::Planted::CheckpointPanics),
+            !crate::planted::is_planted(crate::planted::PlantedBug::CheckpointPanics),
             "a panic was planted"
         );
         self.core().checkpointer.write()
@@ -83,7 +83,7 @@ impl KvStore {
 
     /// Returns the store's current statistics. This is cheap enough to call every second.
     pub fn stats(&self) -> Stats {
-        Stats::of(self.core())
+        Stats::collect(self.core())
     }
 
     /// Verifies the checksums of the manifest, the checkpoint and every record in the log. Writes
@@ -141,6 +141,6 @@ impl KvStore {
 
     /// Returns the sequence number of the newest write that is visible to readers.
     pub fn last_change(&self) -> Sequence {
-        Sequence(self.contents().segments.applied().0 - 1)
+        Sequence(self.contents().segments.applied_sequence().0 - 1)
     }
 }

@@ -4,31 +4,31 @@ use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::thread::ThreadId;
 
-use crate::compaction::Survivors;
+use crate::compaction::CompactionWriter;
 use crate::error::{Error, Result};
-use crate::store::abandoned::AbandonedRecords;
-use crate::store::contents::Contents;
+use crate::store::abandoned::UncountedStaleRecords;
+use crate::store::contents::StoreContents;
 
 /// The lock that a thread must hold to copy, remove or list whole segments.
 pub struct MaintenanceLock {
-    contents: Arc<Contents>,
-    survivors: Mutex<Survivors>,
+    contents: Arc<StoreContents>,
+    survivors: Mutex<CompactionWriter>,
     /// The thread that holds the lock. It is tracked to detect reentrant calls from user code that
     /// runs while the lock is held.
     holder: Mutex<Option<ThreadId>>,
     /// Records left behind by cleared keyspaces, which the next holder of the lock counts as stale.
-    pub abandoned: AbandonedRecords,
+    pub abandoned: UncountedStaleRecords,
 }
 
 /// A guard for the maintenance lock, which also gives access to compaction's output segments.
 #[derive(Debug)]
 pub struct MaintenanceGuard<'a> {
     holder: &'a Mutex<Option<ThreadId>>,
-    survivors: MutexGuard<'a, Survivors>,
+    survivors: MutexGuard<'a, CompactionWriter>,
 }
 
 impl Deref for MaintenanceGuard<'_> {
-    type Target = Survivors;
+    type Target = CompactionWriter;
 
     fn deref(&self) -> &Self::Target {
         &self.survivors
@@ -48,8 +48,8 @@ impl Drop for MaintenanceGuard<'_> {
 }
 
 impl MaintenanceLock {
-    pub fn new(contents: Arc<Contents>) -> MaintenanceLock {
-        let abandoned = AbandonedRecords::new(Arc::clone(&contents));
+    pub fn new(contents: Arc<StoreContents>) -> MaintenanceLock {
+        let abandoned = UncountedStaleRecords::new(Arc::clone(&contents));
         MaintenanceLock {
             contents,
             survivors: Mutex::default(),
@@ -69,7 +69,7 @@ impl MaintenanceLock {
 
     /// Takes the maintenance lock like [`lock`](MaintenanceLock::lock), but returns `None` instead
     /// of waiting if it is already held.
-    pub fn try_lock(&self) -> Option<MutexGuard<'_, Survivors>> {
+    pub fn try_lock(&self) -> Option<MutexGuard<'_, CompactionWriter>> {
         let tried = self.survivors.try_lock();
         let survivors = match tried {
             Ok(survivors) => survivors,
@@ -83,9 +83,9 @@ impl MaintenanceLock {
     /// Waits up to about ten seconds for the maintenance lock. The timeout avoids a deadlock with
     /// an export that is itself waiting for this writer. Returns `None` immediately if this thread
     /// already holds the lock.
-    pub fn lock_soon(&self) -> Option<MutexGuard<'_, Survivors>> {
-        const LOOKS: u32 = 10_000;
-        for _ in 0..LOOKS {
+    pub fn lock_with_timeout(&self) -> Option<MutexGuard<'_, CompactionWriter>> {
+        const ATTEMPTS: u32 = 10_000;
+        for _ in 0..ATTEMPTS {
             if let Some(survivors) = self.try_lock() {
                 return Some(survivors);
             }
@@ -112,8 +112,8 @@ impl MaintenanceLock {
 
     fn clear_poison<'a>(
         &self,
-        poisoned: PoisonError<MutexGuard<'a, Survivors>>,
-    ) -> MutexGuard<'a, Survivors> {
+        poisoned: PoisonError<MutexGuard<'a, CompactionWriter>>,
+    ) -> MutexGuard<'a, CompactionWriter> {
         // Recover from poisoning, because user code may have panicked during an export or in a
         // progress callback.
         self.survivors.clear_poison();

@@ -2,11 +2,11 @@
 
 use std::ops::ControlFlow;
 
-use crate::store::log_walk::{LogPosition, Visited, WalkStep};
+use crate::store::log_walk::{LogPosition, WalkFilter, WalkStep};
 use crate::{KvStore, UnixMillis, WriteBatch};
 
 /// Walks the whole log in steps of `most` records, and returns the visited keys with their marks.
-fn walk(store: &KvStore, visited: Visited, most: usize) -> Vec<(String, u8)> {
+fn walk(store: &KvStore, visited: WalkFilter, most: usize) -> Vec<(String, u8)> {
     let mut seen = Vec::new();
     let mut position = LogPosition::default();
     loop {
@@ -35,10 +35,10 @@ fn a_walk_visits_current_records_in_the_order_of_their_writes() {
     store.change_mark(b"c", |_| 31);
     let expected = [("b", 0), (&*long, 0), ("c", 31), ("a", 0), ("e", 0)];
     for most in [1, 2, 100] {
-        let seen = walk(&store, Visited::All, most);
+        let seen = walk(&store, WalkFilter::All, most);
         assert!(seen.iter().map(|(key, mark)| (&**key, *mark)).eq(expected), "{seen:?}");
     }
-    assert_eq!(walk(&store, Visited::Expiring, 9), [("e".to_owned(), 0)]);
+    assert_eq!(walk(&store, WalkFilter::Expiring, 9), [("e".to_owned(), 0)]);
 }
 
 #[test]
@@ -60,9 +60,9 @@ fn marks_stay_with_their_keys_while_the_index_grows_and_shrinks() {
     assert_eq!(store.mark(b"1"), 0, "a new key");
 
     let with_marks = store.stats().index_bytes;
-    store.translate_marks(&std::array::from_fn(|mark| mark as u8 / 2));
+    store.remap_marks(&std::array::from_fn(|mark| mark as u8 / 2));
     assert_eq!(store.mark(b"30"), mark_of(30) / 2);
-    store.forget_marks();
+    store.reset_marks();
     assert_eq!(store.mark(b"30"), 0);
     assert!(store.stats().index_bytes < with_marks);
 }

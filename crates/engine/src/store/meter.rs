@@ -1,4 +1,4 @@
-//! Reports every record that enters or leaves an index to a `Meter`, so that a server can maintain
+//! Reports every record that enters or leaves an index to a `RecordMeter`, so that a server can maintain
 //! its own running totals.
 //!
 //! A meter is attached to a store that already contains data, so an *initial scan* (the "first
@@ -29,25 +29,25 @@ use crate::keyspaces::catalog::KeyspaceKind;
 use crate::log::Segment;
 use crate::log::segment::HEADER_LENGTH;
 use crate::reclaim::Guard;
-use crate::record::{Header, Record, ValuePlace};
-use crate::store::contents::Contents;
+use crate::record::{Header, Record, ValuePointer};
+use crate::store::contents::StoreContents;
 
 /// Maintains running totals over the live records of a store.
-pub trait Meter: Debug + Send + Sync {
+pub trait RecordMeter: Debug + Send + Sync {
     /// Returns whether the records of `keyspace` should be reported to this meter.
     fn covers(&self, keyspace: KeyspaceNumber) -> bool;
 
-    /// Returns the maximum length of a value with this tag for which [`weigh`](Meter::weigh) needs
+    /// Returns the maximum length of a value with this tag for which [`weigh`](RecordMeter::weigh) needs
     /// the value's contents.
     fn longest_needed(&self, tag: ValueTag) -> usize;
 
     /// Computes a record's contribution to the totals. Must always return the same result for the
     /// same record.
-    fn weigh(&self, record: &Weighed<'_>) -> Weight;
+    fn weigh(&self, record: &MeteredRecord<'_>) -> RecordWeight;
 
     /// Updates the totals with the records that one batch replaced or removed, and the records that
     /// it added.
-    fn count(&self, removed: &[Weight], added: &[Weight]);
+    fn count(&self, removed: &[RecordWeight], added: &[RecordWeight]);
 
     /// Called when all records of `keyspace` have been removed.
     fn clear(&self, keyspace: KeyspaceNumber);
@@ -56,9 +56,9 @@ pub trait Meter: Debug + Send + Sync {
     fn reset(&self);
 }
 
-/// The details of a record from which a `Meter` computes its weight.
+/// The details of a record from which a `RecordMeter` computes its weight.
 #[derive(Clone, Copy, Debug)]
-pub struct Weighed<'a> {
+pub struct MeteredRecord<'a> {
     /// The number of the keyspace that the record belongs to.
     pub keyspace: KeyspaceNumber,
     /// Whether the record's keyspace is hashed or ordered.
@@ -74,13 +74,13 @@ pub struct Weighed<'a> {
     /// Length of the value in bytes.
     pub length: usize,
     /// The value's contents, or an empty slice if it is longer than the meter
-    /// [needs](Meter::longest_needed).
+    /// [needs](RecordMeter::longest_needed).
     pub value: &'a [u8],
 }
 
 /// A record's contribution to a meter's totals. The store does not interpret these fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Weight {
+pub struct RecordWeight {
     /// The keyspace of the record.
     pub keyspace: KeyspaceNumber,
     /// Whether the record's keyspace is hashed or ordered.
@@ -94,24 +94,24 @@ pub struct Weight {
 }
 
 /// A position in the log, as a segment and a byte offset.
-type Place = (SegmentId, u64);
+type MeterPosition = (SegmentId, u64);
 
-const START: Place = (SegmentId(0), 0);
-const END: Place = (SegmentId(u64::MAX), 0);
+const START: MeterPosition = (SegmentId(0), 0);
+const END: MeterPosition = (SegmentId(u64::MAX), 0);
 
 /// A store's optional meter and the progress of its initial scan.
 #[derive(Debug, Default)]
 #[repr(align(128))]
-pub struct Metering {
+pub struct MeterState {
     is_on: AtomicBool,
     count: Mutex<Option<Count>>,
 }
 
 #[derive(Debug)]
 struct Count {
-    meter: Arc<dyn Meter>,
+    meter: Arc<dyn RecordMeter>,
     /// The first log position that the initial scan has not counted yet.
-    next: Place,
+    next: MeterPosition,
 }
 
 impl Count {
@@ -124,9 +124,9 @@ impl Count {
 /// A change to an index entry: the locations of the key's previous and new records.
 pub type Replacement = (Option<Location>, Option<Location>);
 
-impl Metering {
+impl MeterState {
     #[inline]
-    pub fn is_on(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         self.is_on.load(Ordering::SeqCst)
     }
 
@@ -134,13 +134,13 @@ impl Metering {
         self.count.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn meter(&self) -> Option<(Arc<dyn Meter>, Place)> {
+    fn meter(&self) -> Option<(Arc<dyn RecordMeter>, MeterPosition)> {
         self.lock().as_ref().map(|count| (Arc::clone(&count.meter), count.next))
     }
 
     /// Returns whether a meter is attached and its initial scan is still in progress.
-    pub fn is_counting(&self) -> bool {
-        self.is_on() && self.lock().as_ref().is_some_and(|count| count.next != END)
+    pub fn is_initial_scan_running(&self) -> bool {
+        self.is_enabled() && self.lock().as_ref().is_some_and(|count| count.next != END)
     }
 
     /// Notifies the meter that a keyspace has been cleared.
@@ -156,9 +156,9 @@ impl Metering {
 }
 
 /// Computes record weights and reports them to the store's meter.
-pub struct Reporter<'c>(pub &'c Contents);
+pub struct MeterReporter<'c>(pub &'c StoreContents);
 
-impl Reporter<'_> {
+impl MeterReporter<'_> {
     /// Reports index changes to the meter. The caller must hold the locks of the affected indexes.
     #[cold]
     pub fn report<'k>(
@@ -179,9 +179,10 @@ impl Reporter<'_> {
         }
         let mut count = self.0.metering.lock();
         let Some(count) = count.as_mut() else { return };
-        let counted = |side: &[(Place, Option<Weight>)]| -> Option<Vec<Weight>> {
-            side.iter().filter(|(place, _)| *place < count.next).map(|(_, it)| *it).collect()
-        };
+        let counted =
+            |side: &[(MeterPosition, Option<RecordWeight>)]| -> Option<Vec<RecordWeight>> {
+                side.iter().filter(|(place, _)| *place < count.next).map(|(_, it)| *it).collect()
+            };
         match (counted(&sides[0]), counted(&sides[1])) {
             (Some(removed), Some(added)) => count.meter.count(&removed, &added),
             // The weight of a corrupt record is unknown and cannot be subtracted, so recount from
@@ -200,7 +201,7 @@ impl Reporter<'_> {
         guard: &Guard,
     ) -> bool {
         keyspace.index.remove_then(hash, key, location, || {
-            if self.0.metering.is_on() {
+            if self.0.metering.is_enabled() {
                 self.report([(keyspace, (Some(location), None))].into_iter(), guard);
             }
         })
@@ -209,22 +210,22 @@ impl Reporter<'_> {
     /// Returns the weight of the record at `offset`, or `None` if it cannot be read.
     fn weigh(
         &self,
-        meter: &dyn Meter,
+        meter: &dyn RecordMeter,
         keyspace: &KeyspaceState,
         segment: &Segment,
         offset: u64,
         guard: &Guard,
-    ) -> Option<Weight> {
+    ) -> Option<RecordWeight> {
         let header = segment.header(guard, offset).ok()?;
-        let longest = meter.longest_needed(header.tag()).max(ValuePlace::LENGTH);
+        let longest = meter.longest_needed(header.tag()).max(ValuePointer::LENGTH);
         let weigh = |key: &[u8], length: usize, value: &[u8]| {
-            meter.weigh(&Weighed {
+            meter.weigh(&MeteredRecord {
                 keyspace: keyspace.number,
                 kind: keyspace.kind,
                 key,
                 tag: header.tag(),
                 version: header.sequence(),
-                expires: header.expires(),
+                expires: header.has_expiry(),
                 length,
                 value,
             })
@@ -234,8 +235,8 @@ impl Reporter<'_> {
         }
         let mut whole = |record: &Record<'_>| weigh(record.key, record.value.len(), record.value);
         let weighed = segment.record(guard, offset, |_, record| {
-            let Some(place) = ValuePlace::of(record) else { return Some(whole(record)) };
-            let owner = self.0.segments.referenced(place.segment, guard)?;
+            let Some(place) = ValuePointer::of(record) else { return Some(whole(record)) };
+            let owner = self.0.segments.get_if_referenced(place.segment, guard)?;
             match owner.header(guard, place.offset).ok()?.value_length() {
                 length if length > longest => Some(weigh(record.key, length, &[])),
                 _ => self.0.with_value(guard, record, &mut whole).ok()?,
@@ -259,8 +260,8 @@ fn key_at(segment: &Segment, offset: u64, header: &Header) -> Option<Vec<u8>> {
 #[cfg(feature = "server")]
 impl crate::KvStore {
     /// Attaches `meter` to the store, or detaches the current one if it is `None`. The caller must
-    /// then [scan](crate::KvStore::count_some) the existing records.
-    pub fn set_meter(&self, meter: Option<Arc<dyn Meter>>) {
+    /// then [scan](crate::KvStore::advance_meter_scan) the existing records.
+    pub fn set_meter(&self, meter: Option<Arc<dyn RecordMeter>>) {
         let metering = &self.contents().metering;
         let mut count = metering.lock();
         count.iter_mut().for_each(Count::restart);
@@ -270,13 +271,13 @@ impl crate::KvStore {
 
     /// Returns whether the meter's initial scan is still in progress, so that its totals are
     /// incomplete.
-    pub fn is_counting(&self) -> bool {
-        self.contents().metering.is_counting()
+    pub fn is_meter_scan_running(&self) -> bool {
+        self.contents().metering.is_initial_scan_running()
     }
 
     /// Advances the meter's initial scan by up to `records` records. Corrupt records are skipped,
     /// as is the rest of a segment after a corrupt header. Only one thread may call this.
-    pub fn count_some(&self, records: usize) {
+    pub fn advance_meter_scan(&self, records: usize) {
         let contents = self.contents();
         let guard = crate::reclaim::pin();
         let mut segment = None::<Arc<Segment>>;
@@ -289,11 +290,11 @@ impl crate::KvStore {
             }
             match &segment {
                 Some(segment) if segment.id == next.0 && next.1 >= HEADER_LENGTH => {
-                    Reporter(contents).count_record(&*meter, segment, next.1, &guard);
+                    MeterReporter(contents).count_record(&*meter, segment, next.1, &guard);
                 }
                 // Look up the segment again under the lock, because a new segment may have received
                 // an applied record by now.
-                _ => Reporter(contents).advance(next, |_| {
+                _ => MeterReporter(contents).advance(next, |_| {
                     contents.segments.from(next.0).map_or(END, |it| (it.id, HEADER_LENGTH))
                 }),
             }
@@ -301,16 +302,16 @@ impl crate::KvStore {
     }
 }
 
-impl Reporter<'_> {
+impl MeterReporter<'_> {
     /// Advances the initial scan from `place`, unless it has been restarted concurrently.
-    fn advance(&self, place: Place, next: impl FnOnce(&dyn Meter) -> Place) {
+    fn advance(&self, place: MeterPosition, next: impl FnOnce(&dyn RecordMeter) -> MeterPosition) {
         if let Some(count) = self.0.metering.lock().as_mut().filter(|count| count.next == place) {
             count.next = next(&*count.meter);
         }
     }
 
     /// Counts the record at `offset` if it is live, and advances the initial scan past it.
-    fn count_record(&self, meter: &dyn Meter, segment: &Segment, offset: u64, guard: &Guard) {
+    fn count_record(&self, meter: &dyn RecordMeter, segment: &Segment, offset: u64, guard: &Guard) {
         let place = (segment.id, offset);
         let next_segment = (SegmentId(segment.id.0 + 1), 0);
         if offset >= segment.end() {
@@ -323,7 +324,7 @@ impl Reporter<'_> {
             return self.advance(place, |_| next_segment);
         };
         let behind = (segment.id, offset + header.record_length());
-        let is_covered = header.kind().gives_value() && meter.covers(header.keyspace());
+        let is_covered = header.kind().has_value() && meter.covers(header.keyspace());
         let Some(keyspace) = self.0.keyspaces.get(header.keyspace(), guard).filter(|_| is_covered)
         else {
             return self.advance(place, |_| behind);

@@ -24,7 +24,7 @@ pub mod flipped_bit;
 #[cfg(feature = "server")]
 pub mod for_servers;
 pub mod group_commit;
-mod index_room;
+mod index_capacity;
 pub mod inspect;
 pub mod iterate;
 pub mod keyspace;
@@ -64,14 +64,14 @@ pub mod verify;
 pub mod watcher;
 pub mod write;
 
-use core::Core;
+use core::StoreCore;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use background::Threads;
-use batch::OpenStore;
+use background::BackgroundThreads;
+use batch::OpenStoreId;
 pub use keyspace::Keyspace;
 use snapshot::Snapshot;
 use transaction::Transaction;
@@ -82,7 +82,7 @@ use crate::ids::{Sequence, UnixMillis, ValueTag};
 use crate::kvs1;
 use crate::options::{Durability, Maintenance, Options, StoreAccess, Writers};
 use crate::reclaim::pin;
-use crate::recovery::{self, OnCorruption, RecoveryReport, Trust};
+use crate::recovery::{self, CheckpointTrust, CorruptionPolicy, RecoveryReport};
 
 /// A key with its value, version and expiry time.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,9 +124,9 @@ impl Deref for KvStore {
 /// The state shared by all handles.
 #[derive(Debug)]
 struct Open {
-    identity: OpenStore,
-    core: Core,
-    threads: Threads,
+    identity: OpenStoreId,
+    core: StoreCore,
+    threads: BackgroundThreads,
     directory: PathBuf,
     report: RecoveryReport,
     corruption: Vec<Error>,
@@ -168,7 +168,7 @@ impl KvStore {
     /// - [`Error::InvalidOption`] if the options are invalid.
     /// - [`Error::DiskFull`] or [`Error::Io`] if disk access fails.
     pub fn open_with(directory: impl AsRef<Path>, options: Options) -> Result<KvStore> {
-        KvStore::open_as(directory.as_ref(), options, OnCorruption::Refuse)
+        KvStore::open_as(directory.as_ref(), options, CorruptionPolicy::Refuse)
     }
 
     /// Creates an empty in-memory store, intended for tests. Its data is discarded when the last
@@ -202,10 +202,14 @@ impl KvStore {
     /// Fails like [`open_with`](KvStore::open_with), except that corrupt segments are tolerated.
     pub fn salvage(directory: impl AsRef<Path>, options: Options) -> Result<KvStore> {
         let options = options.access(StoreAccess::ReadOnly);
-        KvStore::open_as(directory.as_ref(), options, OnCorruption::Skip)
+        KvStore::open_as(directory.as_ref(), options, CorruptionPolicy::Skip)
     }
 
-    fn open_as(directory: &Path, options: Options, on_corruption: OnCorruption) -> Result<KvStore> {
+    fn open_as(
+        directory: &Path,
+        options: Options,
+        on_corruption: CorruptionPolicy,
+    ) -> Result<KvStore> {
         options.validate()?;
         let options = options.adjusted_to_access();
         // Use an absolute path, because the process may later change its working directory.
@@ -213,14 +217,14 @@ impl KvStore {
         let directory = &absolute.map_err(|error| Error::io("find", directory, error))?;
         let (names, lock) = recovery::lock(&options, directory)?;
         let trust = match on_corruption {
-            OnCorruption::Refuse => Trust::Checkpoint,
-            OnCorruption::Skip => Trust::RecordsOnly,
+            CorruptionPolicy::Refuse => CheckpointTrust::Checkpoint,
+            CorruptionPolicy::Skip => CheckpointTrust::RecordsOnly,
         };
         let found = match options.writers {
             Writers::Excluded => recovery::recover(&options, &names, on_corruption, trust)?,
             Writers::Allowed => recovery::recover_snapshot(&options, &names)?,
         };
-        if on_corruption == OnCorruption::Skip && found.conversion.is_some() {
+        if on_corruption == CorruptionPolicy::Skip && found.conversion.is_some() {
             // Salvage does not handle KVS1 logs, which are text files that users can repair by
             // hand.
             return Err(Error::NoStore { path: directory.to_owned() });
@@ -229,24 +233,24 @@ impl KvStore {
             return Err(Error::NotConverted { path: directory.to_owned() });
         }
         let keyspaces = found.keyspaces;
-        let core = Core::new(options, found.segments, keyspaces, found.active, found.replicas);
+        let core = StoreCore::new(options, found.segments, keyspaces, found.active, found.replicas);
         core.maintenance.abandoned.add(found.abandoned.into_iter(), &pin());
         core.log_end.lock().filled = found.filled;
         if let Some(prepared) = found.prepared {
-            core.log_end.lock().put_prepared(prepared);
+            core.log_end.lock().set_prepared_segment(prepared);
         }
         if let Some(logs) = found.conversion {
             kvs1::convert(&core, &logs)?;
         }
         core.checkpointer.replayed.store(found.report.bytes_replayed, Ordering::Relaxed);
-        core.contents.segments.check_memory();
+        core.contents.segments.check_memory_budget();
         let threads = match core.options.maintenance {
-            Maintenance::Background => Threads::start(&core)
+            Maintenance::Background => BackgroundThreads::start(&core)
                 .map_err(|error| Error::io("start a thread for", directory, error))?,
-            Maintenance::OnClose | Maintenance::Manual => Threads::default(),
+            Maintenance::OnClose | Maintenance::Manual => BackgroundThreads::default(),
         };
         let open = Open {
-            identity: OpenStore::new(),
+            identity: OpenStoreId::new(),
             core,
             threads,
             directory: directory.to_owned(),

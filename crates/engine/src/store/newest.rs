@@ -18,20 +18,20 @@ use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Location, Sequence, UnixMillis};
 use crate::keyspaces::KeyspaceState;
 use crate::limits::LONG_VALUE;
-use crate::log::append::claim_of;
-use crate::log::reserve::Claim;
-use crate::log::segment::Found;
+use crate::log::append::batch_claim;
+use crate::log::reserve::SpaceClaim;
+use crate::log::segment::MatchedRecord;
 use crate::log::{Appender, Operation};
 use crate::reclaim::{Guard, pin};
-use crate::record::{Kind, Record};
+use crate::record::{Record, RecordKind};
 use crate::store::Entry;
-use crate::store::contents::{Contents, retry_if_file_gone};
-use crate::store::turns::Turn;
+use crate::store::contents::{StoreContents, retry_if_file_gone};
+use crate::store::turns::ExclusiveTurn;
 use crate::store::write::BatchWriter;
 
 /// The metadata of a key's newest value, which may still be in flight.
 #[derive(Clone, Copy, Debug)]
-pub struct Current {
+pub struct CurrentValue {
     location: Location,
     pub sequence: Sequence,
     /// The value's expiry time on the store's expiry clock, if any.
@@ -41,7 +41,7 @@ pub struct Current {
 }
 
 /// Whether a conditional write proceeds, as decided from the latest state of its keys.
-pub enum Decision<W, D> {
+pub enum WriteDecision<W, D> {
     /// The write proceeds. Holds the operations to write or, once they are written, the result.
     Write(W),
     /// Nothing is written, and the contained value is returned to the caller.
@@ -50,20 +50,20 @@ pub enum Decision<W, D> {
 
 /// A view of the latest state of all keys, including in-flight writes. It borrows the locked
 /// appender, so no write can change that state while the view exists.
-pub struct Newest<'a> {
-    contents: &'a Contents,
+pub struct LatestState<'a> {
+    contents: &'a StoreContents,
     appender: &'a Appender,
     guard: Guard,
     saw_in_flight: Cell<bool>,
 }
 
-impl<'a> Newest<'a> {
-    pub fn new(contents: &'a Contents, appender: &'a Appender) -> Newest<'a> {
-        Newest { contents, appender, guard: pin(), saw_in_flight: Cell::new(false) }
+impl<'a> LatestState<'a> {
+    pub fn new(contents: &'a StoreContents, appender: &'a Appender) -> LatestState<'a> {
+        LatestState { contents, appender, guard: pin(), saw_in_flight: Cell::new(false) }
     }
 
     /// Returns whether any lookup observed an in-flight write, which could still be lost.
-    pub fn saw_in_flight(&self) -> bool {
+    pub fn observed_in_flight_write(&self) -> bool {
         self.saw_in_flight.get()
     }
 
@@ -72,7 +72,7 @@ impl<'a> Newest<'a> {
     /// # Errors
     /// Returns [`Error::Corrupt`] or [`Error::Io`] if the record cannot be read, or
     /// [`Error::NoKeyspace`] if the keyspace does not exist.
-    pub fn get(&self, keyspace: KeyspaceNumber, key: &[u8]) -> Result<Option<Current>> {
+    pub fn get(&self, keyspace: KeyspaceNumber, key: &[u8]) -> Result<Option<CurrentValue>> {
         if let Some(in_flight) = self.appender.in_flight.get(keyspace, key) {
             self.saw_in_flight.set(true);
             let Some(location) = in_flight.location else { return Ok(None) };
@@ -92,21 +92,21 @@ impl<'a> Newest<'a> {
     /// Returns the metadata of the record at `location` if it belongs to `key`. The checksum is
     /// verified before the record is treated as expired, because a flipped bit could otherwise make
     /// an existing key appear to be missing.
-    fn match_key(&self, location: Location, key: &[u8]) -> Result<Option<Found>> {
+    fn match_key(&self, location: Location, key: &[u8]) -> Result<Option<MatchedRecord>> {
         match self.contents.match_key(location, key, &self.guard)? {
             Some(found) if self.contents.is_expired(found.expires_at) => {
                 let segment = self.contents.segment(location, &self.guard);
-                segment.match_key_proven(&self.guard, location.offset(), key)
+                segment.match_key_verified(&self.guard, location.offset(), key)
             }
             found => Ok(found),
         }
     }
 
-    fn unexpired(&self, location: Location, found: Found) -> Option<Current> {
-        let Found { length, sequence, expires_at, kind } = found;
+    fn unexpired(&self, location: Location, found: MatchedRecord) -> Option<CurrentValue> {
+        let MatchedRecord { length, sequence, expires_at, kind } = found;
         // A `Deadline` record is short itself, but always points to a long value.
-        let is_long = length >= LONG_VALUE as u64 || kind == Kind::Deadline;
-        let current = Current { location, sequence, expires_at, is_long };
+        let is_long = length >= LONG_VALUE as u64 || kind == RecordKind::Deadline;
+        let current = CurrentValue { location, sequence, expires_at, is_long };
         (!self.contents.is_expired(expires_at)).then_some(current)
     }
 
@@ -116,7 +116,7 @@ impl<'a> Newest<'a> {
     /// Returns [`Error::Corrupt`] or [`Error::Io`] if the record cannot be read.
     pub fn read<R>(
         &self,
-        current: Current,
+        current: CurrentValue,
         take: impl FnMut(&Record<'_>) -> R,
     ) -> Result<Option<R>> {
         read_current(self.contents, &self.guard, current, take)
@@ -130,36 +130,37 @@ impl BatchWriter {
     ///
     /// # Errors
     /// Fails like [`Keyspace::write`](crate::Keyspace::write), or with any error from `decide`.
-    pub fn write_decided<'o, W: AsRef<[Operation<'o>]>, D>(
+    pub fn write_conditionally<'o, W: AsRef<[Operation<'o>]>, D>(
         &self,
-        decide: impl Fn(&Newest<'_>) -> Result<Decision<W, D>>,
-    ) -> Result<Decision<Sequence, D>> {
-        self.write_decided_in(&mut None, decide)
+        decide: impl Fn(&LatestState<'_>) -> Result<WriteDecision<W, D>>,
+    ) -> Result<WriteDecision<Sequence, D>> {
+        self.write_conditionally_in_turn(&mut None, decide)
     }
 
-    /// Works like [`write_decided`](BatchWriter::write_decided) for a caller that may hold
+    /// Works like [`write_conditionally`](BatchWriter::write_conditionally) for a caller that may hold
     /// exclusive write access in `turn`. That access is released if the write proceeds.
-    pub fn write_decided_in<'o, W: AsRef<[Operation<'o>]>, D>(
+    pub fn write_conditionally_in_turn<'o, W: AsRef<[Operation<'o>]>, D>(
         &self,
-        turn: &mut Option<Turn<'_>>,
-        decide: impl Fn(&Newest<'_>) -> Result<Decision<W, D>>,
-    ) -> Result<Decision<Sequence, D>> {
+        turn: &mut Option<ExclusiveTurn<'_>>,
+        decide: impl Fn(&LatestState<'_>) -> Result<WriteDecision<W, D>>,
+    ) -> Result<WriteDecision<Sequence, D>> {
         if turn.is_none() {
-            self.turns.admit()?;
+            self.turns.wait_for_admission()?;
         }
-        let claim = Cell::new(Claim::Growth);
+        let claim = Cell::new(SpaceClaim::Growth);
         let turn = Cell::from_mut(turn);
-        let decide = |newest: &Newest<'_>| -> Result<Decision<W, D>> {
+        let decide = |newest: &LatestState<'_>| -> Result<WriteDecision<W, D>> {
             let decision = decide(newest)?;
-            if let Decision::Write(operations) = &decision {
-                claim.set(claim_of(operations.as_ref()));
+            if let WriteDecision::Write(operations) = &decision {
+                claim.set(batch_claim(operations.as_ref()));
                 turn.set(None);
             }
             Ok(decision)
         };
-        let decided =
-            self.compactor.with_space(|| claim.get(), || self.try_to_write_decided(&decide))?;
-        if matches!(decided, Decision::Write(_)) {
+        let decided = self
+            .compactor
+            .retry_if_disk_full(|| claim.get(), || self.try_write_conditionally(&decide))?;
+        if matches!(decided, WriteDecision::Write(_)) {
             // Apply backpressure after the write, because only the decision reveals whether it is a
             // removal, which is exempt.
             self.compactor.await_credit(|| claim.get());
@@ -167,28 +168,28 @@ impl BatchWriter {
         Ok(decided)
     }
 
-    fn try_to_write_decided<'o, W: AsRef<[Operation<'o>]>, D>(
+    fn try_write_conditionally<'o, W: AsRef<[Operation<'o>]>, D>(
         &self,
-        decide: &impl Fn(&Newest<'_>) -> Result<Decision<W, D>>,
-    ) -> Result<Decision<Sequence, D>> {
+        decide: &impl Fn(&LatestState<'_>) -> Result<WriteDecision<W, D>>,
+    ) -> Result<WriteDecision<Sequence, D>> {
         let appender = self.log_end.lock();
         // Checked under the lock, because the store may have been closed while this thread waited.
         self.contents.check_open()?;
         self.contents.check_writable()?;
-        let newest = Newest::new(&self.contents, &appender);
+        let newest = LatestState::new(&self.contents, &appender);
         let decision = retry_if_file_gone(|| decide(&newest))?;
-        let may_be_lost = newest.saw_in_flight();
+        let may_be_lost = newest.observed_in_flight_write();
         drop(newest);
         let outcome = match decision {
-            Decision::Write(operations) if !operations.as_ref().is_empty() => {
+            WriteDecision::Write(operations) if !operations.as_ref().is_empty() => {
                 let last = self.write_locked(appender, operations.as_ref())?;
-                return Ok(Decision::Write(last));
+                return Ok(WriteDecision::Write(last));
             }
-            Decision::Write(_) => Decision::Write(self.contents.segments.last_sequence()),
-            Decision::Decline(answer) => Decision::Decline(answer),
+            WriteDecision::Write(_) => WriteDecision::Write(self.contents.segments.last_sequence()),
+            WriteDecision::Decline(answer) => WriteDecision::Decline(answer),
         };
         if may_be_lost {
-            self.committer.await_earlier(appender)?;
+            self.committer.await_earlier_commits(appender)?;
         }
         Ok(outcome)
     }
@@ -202,8 +203,8 @@ impl BatchWriter {
         version: Sequence,
     ) -> Result<Option<Sequence>> {
         let operations = [operation];
-        self.admitted(
-            || claim_of(&operations),
+        self.run_when_admitted(
+            || batch_claim(&operations),
             || self.try_to_write_if_current(&operations, version),
         )
     }
@@ -220,16 +221,16 @@ impl BatchWriter {
         let appender = self.log_end.lock();
         // The store may have been closed while this thread waited.
         self.contents.check_open()?;
-        let newest = Newest::new(&self.contents, &appender);
+        let newest = LatestState::new(&self.contents, &appender);
         let current = retry_if_file_gone(|| newest.get(keyspace, key))?;
-        let may_be_lost = newest.saw_in_flight();
+        let may_be_lost = newest.observed_in_flight_write();
         drop(newest);
         if current.is_some_and(|current| current.sequence == version) {
-            return self.write_looked_up(appender, operations, seen, guard).map(Some);
+            return self.write_with_lookup(appender, operations, seen, guard).map(Some);
         }
         drop((seen, guard));
         if may_be_lost {
-            self.committer.await_earlier(appender)?;
+            self.committer.await_earlier_commits(appender)?;
         }
         Ok(None)
     }
@@ -237,7 +238,7 @@ impl BatchWriter {
     /// Returns the newest entry for `key`, which may not be durable yet.
     ///
     /// # Errors
-    /// Fails like [`read`](Contents::read), or with [`Error::NoKeyspace`] if the keyspace does not
+    /// Fails like [`read`](StoreContents::read), or with [`Error::NoKeyspace`] if the keyspace does not
     /// exist.
     pub fn newest_entry(&self, keyspace: &KeyspaceState, key: &[u8]) -> Result<Option<Entry>> {
         // Load the record into memory first, so that the lookup under the appender lock does not
@@ -262,7 +263,7 @@ impl BatchWriter {
             // Pinning keeps the record readable after the appender lock is released.
             let guard = pin();
             let appender = self.log_end.lock();
-            let current = Newest::new(&self.contents, &appender).get(keyspace, key)?;
+            let current = LatestState::new(&self.contents, &appender).get(keyspace, key)?;
             drop(appender);
             let Some(current) = current else { return Ok(None) };
             read_current(&self.contents, &guard, current, &mut take)
@@ -273,9 +274,9 @@ impl BatchWriter {
 /// Calls `take` with the full record that `current` describes. `guard` must have been acquired
 /// before `current` was looked up.
 fn read_current<R>(
-    contents: &Contents,
+    contents: &StoreContents,
     guard: &Guard,
-    current: Current,
+    current: CurrentValue,
     mut take: impl FnMut(&Record<'_>) -> R,
 ) -> Result<Option<R>> {
     let location = current.location;

@@ -4,15 +4,15 @@ mod bounds;
 #[cfg(feature = "server")]
 mod elements;
 mod range;
-mod stretch;
+mod range_buffer;
 #[cfg(feature = "server")]
 mod view;
 
 use std::sync::Arc;
 
-pub use self::bounds::{KeyRange, Owned};
+pub use self::bounds::{KeyRange, OwnedKeyRange};
 #[cfg(feature = "server")]
-pub use self::elements::{Indexed, RecordsReader};
+pub use self::elements::{IndexedRecord, RecordsReader};
 pub use self::range::{End, Range};
 #[cfg(feature = "server")]
 pub use self::view::OrderedView;
@@ -20,11 +20,11 @@ use crate::error::{Error, Result};
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::keyspaces::key_index::KeyIndex;
 use crate::limits::FEW_KEYS;
-use crate::log::keys::LogKeys;
-use crate::ordered::{Tree, View};
+use crate::log::keys::LogKeyReader;
+use crate::ordered::{Tree, TreeView};
 use crate::reclaim::{Guard, pin};
 use crate::store::conditional::Expected;
-use crate::store::contents::{Contents, retry_if_file_gone};
+use crate::store::contents::{StoreContents, retry_if_file_gone};
 use crate::store::keyspace_change::KeyspaceChange;
 use crate::store::{Entry, Keyspace, KvStore};
 
@@ -49,32 +49,32 @@ impl Keyspace {
     /// # Ok::<(), aryavarth::Error>(())
     /// ```
     pub fn range(&self, range: impl KeyRange) -> Range {
-        Range::new(self, Owned::new(range))
+        Range::new(self, OwnedKeyRange::new(range))
     }
 
     /// Iterates over the keys that begin with `prefix`, in order.
     pub fn prefix(&self, prefix: impl AsRef<[u8]>) -> Range {
-        Range::new(self, Owned::of_prefix(prefix.as_ref()))
+        Range::new(self, OwnedKeyRange::from_prefix(prefix.as_ref()))
     }
 
     /// Returns the entry with the smallest key.
     pub fn first(&self) -> Result<Option<Entry>> {
-        Range::new(self, Owned::new(..)).only(End::Start)
+        Range::new(self, OwnedKeyRange::new(..)).entry_at_end(End::Start)
     }
 
     /// Returns the entry with the greatest key.
     pub fn last(&self) -> Result<Option<Entry>> {
-        Range::new(self, Owned::new(..)).only(End::End)
+        Range::new(self, OwnedKeyRange::new(..)).entry_at_end(End::End)
     }
 
     /// Returns the entry with the smallest key in `range`.
     pub fn first_in(&self, range: impl KeyRange) -> Result<Option<Entry>> {
-        Range::new(self, Owned::new(range)).only(End::Start)
+        Range::new(self, OwnedKeyRange::new(range)).entry_at_end(End::Start)
     }
 
     /// Returns the entry with the greatest key in `range`.
     pub fn last_in(&self, range: impl KeyRange) -> Result<Option<Entry>> {
-        Range::new(self, Owned::new(range)).only(End::End)
+        Range::new(self, OwnedKeyRange::new(range)).entry_at_end(End::End)
     }
 
     /// Removes and returns the entry with the smallest key. Concurrent callers never receive the
@@ -102,7 +102,7 @@ impl Keyspace {
     }
 
     fn pop(&self, end: End) -> Result<Option<Entry>> {
-        while let Some(entry) = Range::new(self, Owned::new(..)).only(end)? {
+        while let Some(entry) = Range::new(self, OwnedKeyRange::new(..)).entry_at_end(end)? {
             let expected = Expected::Version(entry.version);
             if self.compare_and_swap(&entry.key, expected, None)?.is_written() {
                 return Ok(Some(entry));
@@ -137,7 +137,7 @@ impl Keyspace {
     /// lists 256 KiB of removed ranges that are separated by live keys. In that case,
     /// [compact](crate::KvStore::compact) the store.
     pub fn remove_range(&self, range: impl KeyRange) -> Result<u64> {
-        self.remove_all(&Owned::new(range))
+        self.remove_all(&OwnedKeyRange::new(range))
     }
 
     /// Atomically removes all keys that begin with `prefix`, in the same way as
@@ -146,13 +146,13 @@ impl Keyspace {
     /// # Errors
     /// Returns the same errors as [`remove_range`](Keyspace::remove_range).
     pub fn remove_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<u64> {
-        self.remove_all(&Owned::of_prefix(prefix.as_ref()))
+        self.remove_all(&OwnedKeyRange::from_prefix(prefix.as_ref()))
     }
 
-    fn remove_all(&self, range: &Owned) -> Result<u64> {
+    fn remove_all(&self, range: &OwnedKeyRange) -> Result<u64> {
         if self.count(range.bounds())? > FEW_KEYS && self.core().options.keep_changes.is_zero() {
             let tree = self.tree()?;
-            let change = KeyspaceChange::removing(self.core())?;
+            let change = KeyspaceChange::begin_destructive(self.core())?;
             if let Some(removed) = change.remove_range(&self.state, tree, range.bounds())? {
                 return Ok(removed);
             }
@@ -165,8 +165,8 @@ impl Keyspace {
     /// Returns the number of keys in `range`. The cost does not depend on the size of the range.
     /// Expired keys are counted until the store removes them.
     pub fn count(&self, range: impl KeyRange) -> Result<u64> {
-        self.look(|tree, keys| {
-            let ranks = tree.view(keys.guard).ranks(range.bounds(), keys)?;
+        self.search_tree(|tree, keys| {
+            let ranks = tree.view(keys.guard).rank_range(range.bounds(), keys)?;
             Ok(ranks.end - ranks.start)
         })
     }
@@ -174,16 +174,18 @@ impl Keyspace {
     /// Returns the number of keys that are less than `key`, which need not exist. Expired keys are
     /// counted until the store removes them.
     pub fn rank(&self, key: impl AsRef<[u8]>) -> Result<u64> {
-        self.look(|tree, keys| tree.view(keys.guard).rank(key.as_ref(), keys))
+        self.search_tree(|tree, keys| tree.view(keys.guard).rank(key.as_ref(), keys))
     }
 
     /// Returns the entry with the given zero-based [`rank`](Keyspace::rank), or the next unexpired
     /// entry if that one has expired.
     pub fn nth(&self, rank: u64) -> Result<Option<Entry>> {
-        let key = self.look(|tree, LogKeys { guard, .. }| {
+        let key = self.search_tree(|tree, LogKeyReader { guard, .. }| {
             key_of_rank(self.contents(), &tree.view(guard), rank, guard)
         })?;
-        key.map_or(Ok(None), |key| Range::new(self, Owned::new(key..)).only(End::Start))
+        key.map_or(Ok(None), |key| {
+            Range::new(self, OwnedKeyRange::new(key..)).entry_at_end(End::Start)
+        })
     }
 
     /// Calls `read` with a consistent view of the keyspace's current version.
@@ -196,19 +198,22 @@ impl Keyspace {
     #[cfg(feature = "server")]
     pub fn in_order<T>(&self, mut read: impl FnMut(&OrderedView<'_>) -> Result<T>) -> Result<T> {
         let contents = self.contents();
-        self.look(|tree, records| {
+        self.search_tree(|tree, records| {
             read(&OrderedView::new(contents, tree.view(records.guard), records))
         })
     }
 
     /// Runs `search` on the tree with the thread pinned, so that the records it refers to stay
     /// readable.
-    fn look<T>(&self, mut search: impl FnMut(&Tree, &LogKeys<'_>) -> Result<T>) -> Result<T> {
+    fn search_tree<T>(
+        &self,
+        mut search: impl FnMut(&Tree, &LogKeyReader<'_>) -> Result<T>,
+    ) -> Result<T> {
         let contents = self.contents();
         let tree = self.tree()?;
         contents.check_open()?;
         retry_if_file_gone(|| {
-            search(tree, &LogKeys { segments: &contents.segments, guard: &pin() })
+            search(tree, &LogKeyReader { segments: &contents.segments, guard: &pin() })
         })
     }
 
@@ -222,8 +227,8 @@ impl Keyspace {
 
 /// Returns the key with the given rank in a version of the tree.
 pub(super) fn key_of_rank(
-    contents: &Contents,
-    tree: &View<'_>,
+    contents: &StoreContents,
+    tree: &TreeView<'_>,
     rank: u64,
     guard: &Guard,
 ) -> Result<Option<Vec<u8>>> {

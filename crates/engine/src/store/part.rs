@@ -5,14 +5,14 @@ use crate::ids::UnixMillis;
 use crate::keyspaces::KeyspaceState;
 use crate::log::segment::ValuePart;
 use crate::reclaim::Guard;
-use crate::record::{Kind, Record, ValuePlace};
-use crate::store::contents::{Contents, retry_if_file_gone};
+use crate::record::{Record, RecordKind, ValuePointer};
+use crate::store::contents::{StoreContents, retry_if_file_gone};
 
 /// A callback that receives a record with a partial value, and the length of the whole value.
 type Take<'t> = &'t mut dyn FnMut(&Record<'_>, usize);
 
-impl Contents {
-    /// Reads a key like [`read_at`](Contents::read_at), but passes only part of its value to
+impl StoreContents {
+    /// Reads a key like [`read_at`](StoreContents::read_at_time), but passes only part of its value to
     /// `take`. Returns whether the key exists.
     pub fn read_part(
         &self,
@@ -30,7 +30,7 @@ impl Contents {
                     (location.offset(), part),
                     |header, record| {
                         let has_passed = |at| self.segments.clock.has_passed(at, now());
-                        answer = match ValuePlace::of(record) {
+                        answer = match ValuePointer::of(record) {
                             _ if record.key != key || record.expires_at.is_some_and(has_passed) => {
                                 Ok(false)
                             }
@@ -51,17 +51,17 @@ impl Contents {
     /// Follows a `Deadline` record to its value.
     fn part_at(
         &self,
-        (place, part): (ValuePlace, ValuePart<'_>),
+        (place, part): (ValuePointer, ValuePart<'_>),
         record: &Record<'_>,
         guard: &Guard,
         take: Take<'_>,
     ) -> Result<bool> {
-        let owner = self.segments.referenced(place.segment, guard);
+        let owner = self.segments.get_if_referenced(place.segment, guard);
         let is_taken =
             owner.filter(|owner| place.offset < owner.end()).map_or(Ok(false), |owner| {
                 owner.part(guard, (place.offset, part), |header, old| {
                     let is_it = (old.kind, old.sequence, old.key)
-                        == (Kind::Set, place.sequence, record.key);
+                        == (RecordKind::Set, place.sequence, record.key);
                     is_it.then(|| {
                         take(&Record { value: old.value, ..*record }, header.value_length())
                     });

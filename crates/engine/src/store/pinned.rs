@@ -9,7 +9,7 @@ use crate::error::{Error, Result};
 use crate::log::pinned::PinnedBytes;
 use crate::options::Writers;
 use crate::reclaim::pin;
-use crate::record::{Record, ValuePlace};
+use crate::record::{Record, ValuePointer};
 use crate::store::Keyspace;
 
 /// A value borrowed from the store's files, created by [`Keyspace::get_pinned`].
@@ -51,11 +51,13 @@ impl PinnedValue {
                 if record.key != key {
                     return false;
                 }
-                let place = ValuePlace::of(record);
+                let place = ValuePointer::of(record);
                 let mut take = |whole: &Record<'_>| -> Result<PinnedValue> {
                     let (owner, offset) = match place {
                         None => (Some(segment), location.offset()),
-                        Some(at) => (contents.segments.referenced(at.segment, &guard), at.offset),
+                        Some(at) => {
+                            (contents.segments.get_if_referenced(at.segment, &guard), at.offset)
+                        }
                     };
                     // Copy the value if a writer in another process could truncate the file.
                     let owner = owner.filter(|_| writers == Writers::Excluded);

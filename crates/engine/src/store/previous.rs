@@ -16,40 +16,40 @@ use crate::keyspaces::key_index::{KeyIndex, first_confirmed};
 use crate::keyspaces::{KeyspaceState, blind};
 use crate::log::Segment;
 use crate::log::segment::MappedRecords;
-use crate::ordered::{Search, Tree, Way};
+use crate::ordered::{LeafLookup, PathHint, Tree};
 use crate::reclaim::Guard;
 use crate::replicated::tables::Replicas;
-use crate::store::contents::{Contents, retry_if_file_gone};
+use crate::store::contents::{StoreContents, retry_if_file_gone};
 
 /// The result of looking up a key's existing record before a write.
 #[derive(Clone, Copy, Debug)]
-pub struct Previous {
+pub struct PreviousRecord {
     pub hash: KeyHash,
     /// The location and length of the key's record, if it has one.
     pub record: Option<(Location, u64)>,
-    pub way: Way,
+    pub way: PathHint,
     /// Whether the lookup was skipped, in which case the key may exist even though `record` is
     /// `None`.
     pub is_blind: bool,
 }
 
-impl Previous {
-    pub fn unread(hash: KeyHash) -> Previous {
-        Previous { hash, record: None, way: Way::UNKNOWN, is_blind: true }
+impl PreviousRecord {
+    pub fn without_lookup(hash: KeyHash) -> PreviousRecord {
+        PreviousRecord { hash, record: None, way: PathHint::UNKNOWN, is_blind: true }
     }
 }
 
 /// A key to look up, together with its keyspace and hash.
-pub type Wanted<'a> = (&'a KeyspaceState, KeyHash, &'a [u8]);
+pub type LookupKey<'a> = (&'a KeyspaceState, KeyHash, &'a [u8]);
 
 /// Returns the segment and location of the key's probable record, if a `Set` may replace that
 /// record without reading it first.
 #[inline]
-pub fn displaceable<'g>(
-    contents: &'g Contents,
+pub fn displaceable_record<'g>(
+    contents: &'g StoreContents,
     replicas: &Replicas,
     guard: &'g Guard,
-    (keyspace, hash, key): Wanted<'_>,
+    (keyspace, hash, key): LookupKey<'_>,
 ) -> Option<(&'g Segment, Location)> {
     let segments = &*contents.segments;
     // With known corruption, always read the old record, so that checking a replicated entry
@@ -57,25 +57,29 @@ pub fn displaceable<'g>(
     let may_fail_to_apply = || replicas.in_use() && contents.hides_keys.load(Ordering::Acquire);
     let is_allowed = segments.memory.is_exceeded()
         && !contents.keyspaces.backlog.is_full(segments)
-        && !contents.metering.is_on()
+        && !contents.metering.is_enabled()
         && !may_fail_to_apply();
-    is_allowed.then(|| blind::displaceable(segments, keyspace, (hash, key), guard))?
+    is_allowed.then(|| blind::find_displaceable_record(segments, keyspace, (hash, key), guard))?
 }
 
 /// Returns whether a `Set` should skip reading the key's old record because it is not in memory.
 #[inline]
-pub fn is_skipped(
-    contents: &Contents,
+pub fn should_skip_read(
+    contents: &StoreContents,
     replicas: &Replicas,
     guard: &Guard,
-    key: Wanted<'_>,
+    key: LookupKey<'_>,
 ) -> bool {
-    displaceable(contents, replicas, guard, key)
+    displaceable_record(contents, replicas, guard, key)
         .is_some_and(|(segment, old)| !segment.is_resident(guard, old.offset()))
 }
 
 /// Returns whether looking up the key would have to read from disk.
-pub fn is_cold(contents: &Contents, guard: &Guard, (keyspace, hash, key): Wanted<'_>) -> bool {
+pub fn is_cold(
+    contents: &StoreContents,
+    guard: &Guard,
+    (keyspace, hash, key): LookupKey<'_>,
+) -> bool {
     let is_cold = |location: Location| {
         Ok::<_, ()>(!contents.segment(location, guard).is_resident(guard, location.offset()))
     };
@@ -87,28 +91,32 @@ pub fn is_cold(contents: &Contents, guard: &Guard, (keyspace, hash, key): Wanted
 /// # Errors
 /// Fails if a record that may belong to the key cannot be read.
 #[inline]
-pub fn find(contents: &Contents, guard: &Guard, wanted: Wanted<'_>) -> Result<Previous> {
+pub fn find(
+    contents: &StoreContents,
+    guard: &Guard,
+    wanted: LookupKey<'_>,
+) -> Result<PreviousRecord> {
     let (keyspace, hash, key) = wanted;
     let record = retry_if_file_gone(|| contents.find(guard, keyspace, hash, key))?;
-    Ok(Previous { hash, record, way: Way::UNKNOWN, is_blind: false })
+    Ok(PreviousRecord { hash, record, way: PathHint::UNKNOWN, is_blind: false })
 }
 
-/// Looks up as many as [`PREFETCHED`](crate::ordered::PREFETCHED) keys and appends the results to
+/// Looks up as many as [`LOOKUP_BATCH_SIZE`](crate::ordered::LOOKUP_BATCH_SIZE) keys and appends the results to
 /// `found`. Only the keys in the first ordered keyspace are searched as a batch.
-pub fn find_together(
-    contents: &Contents,
+pub fn find_batch(
+    contents: &StoreContents,
     guard: &Guard,
-    keys: &[Wanted<'_>],
-    found: &mut Vec<Previous>,
+    keys: &[LookupKey<'_>],
+    found: &mut Vec<PreviousRecord>,
 ) -> Result<()> {
     let ordered = keys.iter().find_map(|(keyspace, ..)| match &keyspace.index {
         KeyIndex::Ordered(tree) => Some((keyspace.number, tree)),
         KeyIndex::Hashed(_) => None,
     });
-    let is_searched = |wanted: &Wanted<'_>| ordered.is_some_and(|it| it.0 == wanted.0.number);
+    let is_searched = |wanted: &LookupKey<'_>| ordered.is_some_and(|it| it.0 == wanted.0.number);
     let searches = ordered.map(|(_, tree)| {
         let keys = keys.iter().filter(|wanted| is_searched(wanted)).map(|(.., key)| *key);
-        search_together(contents, guard, tree, keys)
+        search_and_prefetch(contents, guard, tree, keys)
     });
     let mut searches = searches.unwrap_or_default().into_iter();
     for wanted in keys {
@@ -125,24 +133,24 @@ pub fn find_together(
 }
 
 /// Looks up a batch of keys in a tree and prefetches their candidate records.
-pub fn search_together<'g, 'k>(
-    contents: &'g Contents,
+pub fn search_and_prefetch<'g, 'k>(
+    contents: &'g StoreContents,
     guard: &'g Guard,
     tree: &'g Tree,
     keys: impl Iterator<Item = &'k [u8]>,
-) -> Vec<Search<'g>> {
-    let searches = tree.view(guard).search_together(keys);
+) -> Vec<LeafLookup<'g>> {
+    let searches = tree.view(guard).search_batch(keys);
     let mut records = MappedRecords::new(&contents.segments, guard);
-    searches.iter().flat_map(Search::candidates).for_each(|place| records.prefetch(place));
+    searches.iter().flat_map(LeafLookup::candidates).for_each(|place| records.prefetch(place));
     searches
 }
 
 fn confirm(
-    contents: &Contents,
+    contents: &StoreContents,
     guard: &Guard,
-    (_, hash, key): Wanted<'_>,
-    search: &Search<'_>,
-) -> Result<Previous> {
+    (_, hash, key): LookupKey<'_>,
+    search: &LeafLookup<'_>,
+) -> Result<PreviousRecord> {
     let mut length = 0;
     let location = first_confirmed(search.candidates(), |location| {
         let found = contents.match_key(location, key, guard)?;
@@ -150,5 +158,5 @@ fn confirm(
         Ok::<_, crate::Error>(found.is_some())
     })?;
     let record = location.map(|location| (location, length));
-    Ok(Previous { hash, record, way: search.way, is_blind: false })
+    Ok(PreviousRecord { hash, record, way: search.way, is_blind: false })
 }

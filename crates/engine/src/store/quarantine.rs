@@ -15,11 +15,11 @@ use crate::error::{Error, Result};
 use crate::ids::{EntryIndex, ShardId};
 use crate::log::Segment;
 use crate::replicated::read_entry;
-use crate::store::core::Core;
+use crate::store::core::StoreCore;
 
 /// The result of trying to make recovery skip a corrupt position.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Quarantined {
+pub enum QuarantineOutcome {
     /// Recovery will skip the position, provided that the checkpoint is valid.
     Yes,
     /// The segment contains entries that recovery needs. Purge each listed shard's log up to the
@@ -32,41 +32,48 @@ pub enum Quarantined {
     Never,
 }
 
-impl Core {
+impl StoreCore {
     /// Returns the segment and offset that a corruption error refers to, or `None` if the segment
     /// has been removed.
-    pub(super) fn place_of(&self, corruption: &Error) -> Option<(std::sync::Arc<Segment>, u64)> {
+    pub(super) fn locate_corruption(
+        &self,
+        corruption: &Error,
+    ) -> Option<(std::sync::Arc<Segment>, u64)> {
         let Error::Corrupt { path, offset, .. } = corruption else { return None };
         let segment =
             self.contents.segments.all().into_iter().find(|segment| segment.path == *path)?;
         Some((segment, *offset))
     }
 
-    pub(super) fn quarantine(&self, segment: &Segment, offset: u64) -> Result<Quarantined> {
+    pub(super) fn quarantine(&self, segment: &Segment, offset: u64) -> Result<QuarantineOutcome> {
         if offset < segment.replay_start() {
-            return Ok(Quarantined::Yes);
+            return Ok(QuarantineOutcome::Yes);
         }
         let unapplied = self.replicas.unapplied_in(segment.id);
         if unapplied.iter().any(|place| read_entry(place).is_err_and(|error| error.is_corruption()))
         {
-            return Ok(Quarantined::Never);
+            return Ok(QuarantineOutcome::Never);
         }
         let mut appender = self.log_end.lock();
-        if appender.active().is_some_and(|active| active.id == segment.id) {
+        if appender.active_segment().is_some_and(|active| active.id == segment.id) {
             appender.retire_active_if_used();
         }
         drop(appender);
-        self.syncer.seal_filled()?;
+        self.syncer.seal_full_segments()?;
         // If there is no space to write new states, the ones in this segment remain needed and it
         // cannot be quarantined yet.
-        let _ = self.save_states();
-        let needed = self.replicas.entries_in(segment.id);
+        let _ = self.save_replica_states();
+        let needed = self.replicas.last_entries_in_segment(segment.id);
         if !needed.is_empty() {
-            return Ok(Quarantined::Needed(needed));
+            return Ok(QuarantineOutcome::Needed(needed));
         }
         self.checkpointer.write()?;
         segment.resume_compaction();
-        Ok(if offset < segment.replay_start() { Quarantined::Yes } else { Quarantined::NotYet })
+        Ok(if offset < segment.replay_start() {
+            QuarantineOutcome::Yes
+        } else {
+            QuarantineOutcome::NotYet
+        })
     }
 }
 
@@ -81,7 +88,7 @@ mod tests {
     use crate::replicated::{NewEntry, Payload};
     use crate::store::KvStore;
     use crate::store::batch::WriteBatch;
-    use crate::store::scrub::{CorruptContent, CorruptPlace};
+    use crate::store::scrub::{CorruptContent, ScrubFinding};
     use crate::store::shard_scan::ScanStatus;
 
     fn open(disk: &SimDisk) -> Result<KvStore> {
@@ -102,7 +109,7 @@ mod tests {
         disk.flip_bit(&path, place as u64, 0);
     }
 
-    fn scrub(store: &KvStore) -> CorruptPlace {
+    fn scrub(store: &KvStore) -> ScrubFinding {
         let mut scrub = store.begin_scrub().unwrap();
         let mut found = Vec::new();
         while store.scrub(&mut scrub, 1 << 20, |place| found.push(place)).unwrap()
@@ -119,7 +126,7 @@ mod tests {
         let place = scrub(store);
         assert_eq!(place.content, *content);
         assert!(!store.is_quarantined(&place.error).unwrap());
-        assert_eq!(store.quarantine(&place.error).unwrap(), Quarantined::Yes);
+        assert_eq!(store.quarantine(&place.error).unwrap(), QuarantineOutcome::Yes);
         assert!(store.is_quarantined(&place.error).unwrap());
         // The quarantine survives another checkpoint, and later writes are still recovered.
         store.checkpoint().unwrap();
@@ -141,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nothing_lives_in_is_not_read_at_the_next_opening() {
+    fn recovery_skips_quarantined_stale_records() {
         for (keys, number) in [(400, 3), (400, 399), (20, 7)] {
             let disk = SimDisk::new();
             let store = written(&disk, keys);
@@ -174,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_that_hides_a_key_is_not_read_and_never_answered() {
+    fn a_quarantined_record_with_an_unknown_key_still_fails_reads_and_writes() {
         let disk = SimDisk::new();
         let store = written(&disk, 50);
         corrupt(&disk, b"key 30");
@@ -186,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_that_writes_a_hidden_key_is_not_applied_and_nothing_else_suffers() {
+    fn an_entry_that_writes_a_corrupt_key_stalls_only_its_own_log() {
         let disk = SimDisk::new();
         let store = open(&disk).unwrap();
         let log = store.create_replica(ShardId(3)).unwrap();
@@ -218,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_with_a_corrupt_entry_that_was_not_applied_can_never_go_on() {
+    fn a_corrupt_unapplied_entry_cannot_be_quarantined() {
         let disk = SimDisk::new();
         let store = open(&disk).unwrap();
         let log = store.create_replica(ShardId(3)).unwrap();
@@ -233,11 +240,11 @@ mod tests {
         assert!(log.apply(EntryIndex(1)).is_err());
         let place = scrub(&store);
         assert_eq!(place.content, CorruptContent::Unused);
-        assert_eq!(store.quarantine(&place.error).unwrap(), Quarantined::Never);
+        assert_eq!(store.quarantine(&place.error).unwrap(), QuarantineOutcome::Never);
     }
 
     #[test]
-    fn entries_of_a_log_are_asked_for_before_they_go() {
+    fn retained_entries_must_be_purged_before_quarantine() {
         let disk = SimDisk::new();
         let store = open(&disk).unwrap();
         let log = store.create_replica(ShardId(3)).unwrap();
@@ -252,7 +259,7 @@ mod tests {
         corrupt(&disk, b"value <7>");
         let place = scrub(&store);
         assert_eq!(place.content, CorruptContent::Unused);
-        let Quarantined::Needed(entries) = store.quarantine(&place.error).unwrap() else {
+        let QuarantineOutcome::Needed(entries) = store.quarantine(&place.error).unwrap() else {
             panic!()
         };
         let [(ShardId(3), last)] = entries[..] else { panic!("{entries:?}") };

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use crate::clock::Moment;
+use crate::clock::ClockReading;
 use crate::error::Result;
 use crate::ids::{KeyspaceNumber, Sequence, UnixMillis, ValueTag};
 use crate::reclaim::{Guard, pin};
@@ -22,7 +22,7 @@ pub struct Reader<'s> {
     keyspace: &'s Keyspace,
     guard: Guard,
     /// The timestamp used to evaluate expiry, or `None` until it is first needed.
-    moment: Cell<Option<Moment>>,
+    moment: Cell<Option<ClockReading>>,
 }
 
 /// An entry, borrowed from the log.
@@ -45,7 +45,7 @@ pub struct EntryRef<'a> {
 }
 
 impl<'a> EntryRef<'a> {
-    pub(crate) fn of(record: &Record<'a>) -> EntryRef<'a> {
+    pub(crate) fn from_record(record: &Record<'a>) -> EntryRef<'a> {
         let Record { keyspace, key, value, tag, sequence: version, expires_at, .. } = *record;
         EntryRef { keyspace, key, value, tag, version, expires_at }
     }
@@ -69,14 +69,19 @@ impl Reader<'_> {
         key: impl AsRef<[u8]>,
         mut take: impl FnMut(EntryRef<'_>) -> R,
     ) -> Result<Option<R>> {
-        let take = |record: &Record<'_>| take(EntryRef::of(record));
+        let take = |record: &Record<'_>| take(EntryRef::from_record(record));
         let keyspace = self.keyspace;
-        keyspace.contents().read_at(&keyspace.state, key.as_ref(), || self.moment().now, take)
+        keyspace.contents().read_at_time(
+            &keyspace.state,
+            key.as_ref(),
+            || self.timestamp().now,
+            take,
+        )
     }
 
-    fn moment(&self) -> Moment {
+    fn timestamp(&self) -> ClockReading {
         let clock = &self.keyspace.contents().segments.clock;
-        let moment = self.moment.get().unwrap_or_else(|| clock.moment());
+        let moment = self.moment.get().unwrap_or_else(|| clock.reading());
         self.moment.set(Some(moment));
         moment
     }
@@ -108,11 +113,12 @@ impl Reader<'_> {
     ) -> Result<Option<R>> {
         let keyspace = self.keyspace;
         let mut taken = None;
-        let take =
-            &mut |record: &Record<'_>, length| taken = Some(take(EntryRef::of(record), length));
+        let take = &mut |record: &Record<'_>, length| {
+            taken = Some(take(EntryRef::from_record(record), length))
+        };
         let exists = keyspace.contents().read_part(
             (&keyspace.state, key, part),
-            &|| self.moment().now,
+            &|| self.timestamp().now,
             &self.guard,
             take,
         )?;
@@ -121,25 +127,25 @@ impl Reader<'_> {
 
     /// Reads a key like [`read`](Reader::read), but also finds an entry that has expired and has
     /// not been removed yet.
-    pub fn read_expired<R>(
+    pub fn read_including_expired<R>(
         &self,
         key: &[u8],
         mut take: impl FnMut(EntryRef<'_>) -> R,
     ) -> Result<Option<R>> {
-        let take = |record: &Record<'_>| take(EntryRef::of(record));
+        let take = |record: &Record<'_>| take(EntryRef::from_record(record));
         let keyspace = self.keyspace;
-        keyspace.contents().read_at(&keyspace.state, key, || UnixMillis(0), take)
+        keyspace.contents().read_at_time(&keyspace.state, key, || UnixMillis(0), take)
     }
 
     /// Returns the timestamp at which this reader evaluates expiry.
     pub fn now(&self) -> UnixMillis {
-        self.moment().now
+        self.timestamp().now
     }
 
     /// Returns the timestamp from which a new time to live is measured. It equals
     /// [`now`](Reader::now), or is later if the expiry clock is stopped.
-    pub fn beginning(&self) -> UnixMillis {
-        self.moment().beginning
+    pub fn ttl_start(&self) -> UnixMillis {
+        self.timestamp().beginning
     }
 
     /// Runs `work` with the reader temporarily unpinned, so that memory can be reclaimed. This is
@@ -153,32 +159,32 @@ impl Reader<'_> {
         self.moment.set(None);
     }
 
-    /// Adds the records for `key` to this thread's [`Misses`](crate::Misses) if they are not in
+    /// Adds the records for `key` to this thread's [`CacheMisses`](crate::CacheMisses) if they are not in
     /// memory. The check may require a system call.
-    pub fn request(&self, key: &[u8]) {
-        self.keyspace.contents().request(&self.keyspace.state, key, &self.guard);
+    pub fn request_if_cold(&self, key: &[u8]) {
+        self.keyspace.contents().request_if_cold(&self.keyspace.state, key, &self.guard);
     }
 
     /// Returns whether an unconditional set of `key` would have to wait for the disk. It would not
     /// if the old record is in memory or reading it can be deferred. Does not register a cache
     /// miss.
-    pub fn set_needs_disk(&self, key: &[u8]) -> bool {
+    pub fn would_set_wait_for_disk(&self, key: &[u8]) -> bool {
         let contents = self.keyspace.contents();
         let replicas = &self.keyspace.core().replicas;
         let wanted = (&*self.keyspace.state, contents.hash(key), key);
-        super::previous::displaceable(contents, replicas, &self.guard, wanted).is_none()
+        super::previous::displaceable_record(contents, replicas, &self.guard, wanted).is_none()
             && super::previous::is_cold(contents, &self.guard, wanted)
     }
 
     /// Returns whether the record for `key` holds its own value and is at most `bytes` long. Reads
     /// only the start of the record.
-    pub fn is_short(&self, key: &[u8], bytes: u64) -> bool {
+    pub fn has_inline_value_within(&self, key: &[u8], bytes: u64) -> bool {
         let contents = self.keyspace.contents();
         let mut is_short = false;
         let found = self.keyspace.state.index.find(&self.guard, contents.hash(key), key, |place| {
             let found = contents.match_key(place, key, &self.guard)?;
-            is_short =
-                found.is_some_and(|it| it.kind == crate::record::Kind::Set && it.length <= bytes);
+            is_short = found
+                .is_some_and(|it| it.kind == crate::record::RecordKind::Set && it.length <= bytes);
             Ok::<_, crate::Error>(found.is_some())
         });
         found.is_ok() && is_short
@@ -193,10 +199,10 @@ impl Reader<'_> {
             let keys = keys.take(Self::MAX_PREFETCH);
             let mut records =
                 crate::log::segment::MappedRecords::new(&contents.segments, &self.guard);
-            let searches = tree.view(&self.guard).search_together(keys);
+            let searches = tree.view(&self.guard).search_batch(keys);
             searches
                 .iter()
-                .filter_map(crate::ordered::Search::floor)
+                .filter_map(crate::ordered::LeafLookup::floor)
                 .for_each(|it| records.prefetch_block(it));
             return;
         }

@@ -5,13 +5,13 @@ use std::sync::MutexGuard;
 
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Sequence};
-use crate::log::append::claim_of;
+use crate::log::append::batch_claim;
 use crate::log::{Appender, Operation};
 use crate::reclaim::pin;
-use crate::store::comparison::{Comparison, Verdict};
+use crate::store::comparison::{CachedComparison, ConditionResult};
 use crate::store::conditional::Expected;
 use crate::store::contents::retry_if_file_gone;
-use crate::store::newest::{Current, Newest};
+use crate::store::newest::{CurrentValue, LatestState};
 use crate::store::write::BatchWriter;
 
 /// A condition on one key.
@@ -76,16 +76,16 @@ impl Requirements<'_> {
 /// The cached value comparison for each condition of a batch, by condition index. The list grows on
 /// demand.
 #[derive(Debug, Default)]
-struct Comparisons(Vec<Comparison>);
+struct Comparisons(Vec<CachedComparison>);
 
 impl Comparisons {
-    fn get(&self, number: usize) -> Comparison {
+    fn get(&self, number: usize) -> CachedComparison {
         self.0.get(number).copied().unwrap_or_default()
     }
 
-    fn get_mut(&mut self, number: usize) -> &mut Comparison {
+    fn get_mut(&mut self, number: usize) -> &mut CachedComparison {
         if self.0.len() <= number {
-            self.0.resize(number + 1, Comparison::default());
+            self.0.resize(number + 1, CachedComparison::default());
         }
         &mut self.0[number]
     }
@@ -94,13 +94,13 @@ impl Comparisons {
 /// The reason why a batch's conditions do not currently allow it to be written.
 enum Obstacle {
     /// The condition at index `number` does not hold. `current` is the key's actual value.
-    Unmet { number: usize, current: Option<Current> },
+    Unmet { number: usize, current: Option<CurrentValue> },
     /// These conditions involve long values, which must first be compared outside the lock.
     Unknown { numbers: Vec<usize> },
 }
 
 /// The result of checking the conditions of a batch. It is valid as long as the appender is locked.
-pub struct Checked<'a> {
+pub struct CheckedRequirements<'a> {
     pub appender: MutexGuard<'a, Appender>,
     /// The result to return without writing anything, or `None` if the batch should be written.
     pub answer: Option<Result<Sequence>>,
@@ -109,7 +109,7 @@ pub struct Checked<'a> {
     may_be_lost: bool,
 }
 
-impl Newest<'_> {
+impl LatestState<'_> {
     /// Returns the first condition that does not hold. If any earlier conditions still need a value
     /// comparison, returns those instead.
     fn first_obstacle(
@@ -122,12 +122,12 @@ impl Newest<'_> {
             let (keyspace, key) = requirements.key(number);
             let current = self.get(keyspace, key)?;
             match self.matches(current, requirement.expected(), comparisons.get(number))? {
-                Verdict::Met => {}
-                Verdict::Unmet if numbers.is_empty() => {
+                ConditionResult::Met => {}
+                ConditionResult::Unmet if numbers.is_empty() => {
                     return Ok(Some(Obstacle::Unmet { number, current }));
                 }
-                Verdict::Unmet => break,
-                Verdict::Unknown => numbers.push(number),
+                ConditionResult::Unmet => break,
+                ConditionResult::Unknown => numbers.push(number),
             }
         }
         Ok((!numbers.is_empty()).then_some(Obstacle::Unknown { numbers }))
@@ -140,7 +140,7 @@ impl BatchWriter {
     /// # Errors
     /// Returns [`Error::Mismatch`] if a condition does not hold, and can otherwise fail like
     /// [`Keyspace::write`](crate::Keyspace::write).
-    pub fn write_if_met(
+    pub fn write_if_requirements_hold(
         &self,
         requirements: Requirements<'_>,
         operations: &[Operation<'_>],
@@ -148,8 +148,8 @@ impl BatchWriter {
         if requirements.all.is_empty() {
             return self.write(operations);
         }
-        self.admitted(
-            || claim_of(operations),
+        self.run_when_admitted(
+            || batch_claim(operations),
             || self.try_to_write_if_met(requirements, operations),
         )
     }
@@ -162,14 +162,14 @@ impl BatchWriter {
         self.check_operations(operations)?;
         let guard = pin();
         let seen = self.look_up(&guard, operations)?;
-        let Checked { appender, answer, may_be_lost } =
+        let CheckedRequirements { appender, answer, may_be_lost } =
             self.check_requirements(requirements, operations)?;
         let Some(answer) = answer else {
-            return self.write_looked_up(appender, operations, seen, guard);
+            return self.write_with_lookup(appender, operations, seen, guard);
         };
         drop((seen, guard));
         if may_be_lost {
-            self.committer.await_earlier(appender)?;
+            self.committer.await_earlier_commits(appender)?;
         }
         answer
     }
@@ -184,24 +184,28 @@ impl BatchWriter {
         &self,
         requirements: Requirements<'_>,
         operations: &[Operation<'_>],
-    ) -> Result<Checked<'_>> {
+    ) -> Result<CheckedRequirements<'_>> {
         if requirements.all.is_empty() {
-            return Ok(Checked { appender: self.log_end.lock(), answer: None, may_be_lost: false });
+            return Ok(CheckedRequirements {
+                appender: self.log_end.lock(),
+                answer: None,
+                may_be_lost: false,
+            });
         }
         let mut comparisons = Comparisons::default();
         loop {
             let appender = self.log_end.lock();
             // Check under the appender lock, because nothing is committed once the store is closed.
             self.contents.check_open()?;
-            let newest = Newest::new(&self.contents, &appender);
+            let newest = LatestState::new(&self.contents, &appender);
             let find = || newest.first_obstacle(requirements, &comparisons);
             let obstacle = retry_if_file_gone(find)?;
-            let may_be_lost = newest.saw_in_flight();
+            let may_be_lost = newest.observed_in_flight_write();
             drop(newest);
             let Some(obstacle) = obstacle else {
                 let answer =
                     operations.is_empty().then(|| Ok(self.contents.segments.last_sequence()));
-                return Ok(Checked { appender, answer, may_be_lost });
+                return Ok(CheckedRequirements { appender, answer, may_be_lost });
             };
             drop(appender);
             let unmet = match obstacle {
@@ -226,7 +230,11 @@ impl BatchWriter {
                 Some(unmet) if may_be_lost => {
                     let appender = self.log_end.lock();
                     self.contents.check_open()?;
-                    return Ok(Checked { appender, answer: Some(Err(unmet)), may_be_lost });
+                    return Ok(CheckedRequirements {
+                        appender,
+                        answer: Some(Err(unmet)),
+                        may_be_lost,
+                    });
                 }
                 Some(unmet) => return Err(unmet),
                 None => {}
@@ -239,9 +247,9 @@ impl BatchWriter {
     fn mismatch(
         &self,
         (keyspace, key): (KeyspaceNumber, &[u8]),
-        current: Option<Current>,
+        current: Option<CurrentValue>,
     ) -> Result<Option<Error>> {
-        let Some(Current { sequence, .. }) = current else {
+        let Some(CurrentValue { sequence, .. }) = current else {
             return Ok(Some(Error::Mismatch { key: key.to_vec(), current: None }));
         };
         let entry = self.read_newest(keyspace, key, |record| self.contents.entry(record))?;

@@ -13,7 +13,7 @@
 
 use crate::error::{Error, Result};
 use crate::ids::{Location, UnixMillis, ValueTag};
-use crate::index::{Displaced, Entry, Index, TableNumber};
+use crate::index::{DisplacedEntry, Entry, Index, TableNumber};
 use crate::keyspaces::blind;
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::keyspaces::key_index::KeyIndex;
@@ -63,7 +63,7 @@ impl ScanPosition {
 
 /// The result of a call of [`Keyspace::scan`].
 #[derive(Debug)]
-pub struct Scanned {
+pub struct ScanOutcome {
     /// The position at which to resume, or `None` if the scan is complete.
     pub next: Option<ScanPosition>,
     /// The error of the first record that could not be read.
@@ -86,7 +86,7 @@ impl Keyspace {
         position: ScanPosition,
         count: usize,
         mut show: impl FnMut(EntryRef<'_>),
-    ) -> Result<Scanned> {
+    ) -> Result<ScanOutcome> {
         let contents = self.contents();
         contents.check_open()?;
         let count = count.max(1);
@@ -98,16 +98,16 @@ impl Keyspace {
         {
             let guard = pin();
             let count = (count - visited).min(MAX_AT_ONCE);
-            let (places, Scanned { next: behind, corruption: unreadable }) =
+            let (places, ScanOutcome { next: behind, corruption: unreadable }) =
                 self.locations_from(from, count, &guard)?;
             corruption = corruption.or(unreadable);
-            contents.announce(&self.state, &places, &guard);
+            contents.start_read_ahead(&self.state, &places, &guard);
             for location in &places {
                 corruption = corruption.or(self.show_live(*location, &guard, &mut show).err());
             }
             (next, visited) = (behind, visited + places.len());
         }
-        Ok(Scanned { next, corruption })
+        Ok(ScanOutcome { next, corruption })
     }
 
     /// Scans like [`scan`](Keyspace::scan), but reports only keys that have an expiry time, and
@@ -125,10 +125,10 @@ impl Keyspace {
         let contents = self.contents();
         contents.check_open()?;
         let guard = pin();
-        let (mut places, Scanned { next, .. }) =
+        let (mut places, ScanOutcome { next, .. }) =
             self.locations_from(position, count.clamp(1, MAX_AT_ONCE), &guard)?;
         places.retain(|location| contents.segment(*location, &guard).usage().expiring > 0);
-        contents.announce(&self.state, &places, &guard);
+        contents.start_read_ahead(&self.state, &places, &guard);
         for location in places {
             let segment = contents.segment(location, &guard);
             // Skip a corrupt record here. The error is reported when its key is read.
@@ -149,7 +149,7 @@ impl Keyspace {
     ///
     /// # Errors
     /// Returns the same errors as [`scan_deadlines`](Keyspace::scan_deadlines).
-    pub fn scan_expiring_or(
+    pub fn scan_expiring_or_tagged(
         &self,
         position: ScanPosition,
         count: usize,
@@ -159,12 +159,12 @@ impl Keyspace {
         let contents = self.contents();
         contents.check_open()?;
         let guard = pin();
-        let (places, Scanned { next, .. }) =
+        let (places, ScanOutcome { next, .. }) =
             self.locations_from(position, count.clamp(1, MAX_AT_ONCE), &guard)?;
-        contents.announce(&self.state, &places, &guard);
+        contents.start_read_ahead(&self.state, &places, &guard);
         for location in places {
             let header = contents.segment(location, &guard).header(&guard, location.offset());
-            if header.is_ok_and(|header| header.expires() || accept(header.tag())) {
+            if header.is_ok_and(|header| header.has_expiry() || accept(header.tag())) {
                 // Skip a corrupt record here. The error is reported when its key is read.
                 let _ = self.show_live(location, &guard, &mut show);
             }
@@ -181,7 +181,9 @@ impl Keyspace {
     ) -> Result<()> {
         let contents = self.contents();
         let is_live = |record: &Record<'_>| !contents.is_expired(record.expires_at);
-        contents.read_if(guard, location, is_live, |record| show(EntryRef::of(record))).map(drop)
+        contents
+            .read_if(guard, location, is_live, |record| show(EntryRef::from_record(record)))
+            .map(drop)
     }
 
     /// Collects the next record locations with [`locations_from`], and filters out stale ones.
@@ -190,15 +192,15 @@ impl Keyspace {
         position: ScanPosition,
         count: usize,
         guard: &Guard,
-    ) -> Result<(Vec<Location>, Scanned)> {
+    ) -> Result<(Vec<Location>, ScanOutcome)> {
         let contents = self.contents();
         let mut displaced = Vec::new();
         let (mut places, next) =
             locations_from(self.hashed_index()?, position, count, &mut displaced);
         let unread: Vec<_> = displaced.iter().map(|displaced| displaced.entry.location()).collect();
-        contents.announce(&self.state, &unread, guard);
+        contents.start_read_ahead(&self.state, &unread, guard);
         let errors = blind::omit_stale(&contents.segments, &mut places, &displaced, guard);
-        Ok((places, Scanned { next, corruption: errors.into_iter().next() }))
+        Ok((places, ScanOutcome { next, corruption: errors.into_iter().next() }))
     }
 
     /// Returns the keyspace's hash index, or an error if the keyspace is ordered.
@@ -246,7 +248,7 @@ fn locations_from(
     index: &Index,
     position: ScanPosition,
     count: usize,
-    displaced: &mut Vec<Displaced>,
+    displaced: &mut Vec<DisplacedEntry>,
 ) -> (Vec<Location>, Option<ScanPosition>) {
     let mut found = Vec::new();
     let mut next = Some(position);
@@ -328,7 +330,7 @@ mod tests {
         let mut position = Some(ScanPosition::START);
         while let Some(at) = position {
             let show = |entry: EntryRef<'_>| _ = seen.insert(entry.key.to_vec(), entry.expires_at);
-            position = store.scan_expiring_or(at, 1, |tag| tag == wanted, show).unwrap();
+            position = store.scan_expiring_or_tagged(at, 1, |tag| tag == wanted, show).unwrap();
         }
         let expected = [("both", deadline), ("expires", deadline), ("wanted", None)];
         assert!(seen.into_iter().eq(expected.map(|(key, at)| (key.as_bytes().to_vec(), at))));
@@ -363,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lasting_key_is_shown_though_others_come_and_go() {
+    fn a_stable_key_is_returned_despite_concurrent_changes() {
         let store = store();
         for number in 0..200 {
             store.set(format!("key {number}"), "x").unwrap();

@@ -18,11 +18,11 @@ use crate::disk::Access;
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, SegmentId};
 use crate::log::Segment;
-use crate::log::scan::{Scanner, Step};
+use crate::log::scan::{Scanner, ScannerStep};
 use crate::log::segment::{HEADER_LENGTH, check_header, encode_header};
 use crate::reclaim::{Guard, pin};
 use crate::record::{self, Header};
-use crate::store::contents::Contents;
+use crate::store::contents::StoreContents;
 use crate::store::shard_scan::ScanStatus;
 
 /// The progress of a scrub, created by [`KvStore::begin_scrub`](crate::KvStore::begin_scrub).
@@ -34,7 +34,7 @@ pub struct Scrub {
 
 /// Corruption that a scrub found in the log.
 #[derive(Clone, Debug)]
-pub struct CorruptPlace {
+pub struct ScrubFinding {
     /// An [`Error::Corrupt`] that gives the position and nature of the damage.
     pub error: Error,
     /// The data that the corruption affects.
@@ -60,7 +60,7 @@ pub enum CorruptContent {
 
 /// Whether a corrupt record was repaired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Repaired {
+pub enum RepairOutcome {
     /// The record's original contents have been restored.
     Yes,
     /// The given value was not the original one, or the header of the record is corrupt as well.
@@ -82,7 +82,7 @@ impl Scrub {
         self.left.values().map(|(from, to)| to - from).sum()
     }
 
-    pub(super) fn begin(contents: &Contents) -> Result<Scrub> {
+    pub(super) fn begin(contents: &StoreContents) -> Result<Scrub> {
         contents.check_open()?;
         let segments = contents.segments.all().into_iter();
         let left = segments.map(|segment| (segment.id, (HEADER_LENGTH, segment.end())));
@@ -92,9 +92,9 @@ impl Scrub {
     /// Verifies roughly `bytes` more of the log.
     pub(super) fn step(
         &mut self,
-        contents: &Contents,
+        contents: &StoreContents,
         bytes: u64,
-        found: impl FnMut(CorruptPlace),
+        found: impl FnMut(ScrubFinding),
     ) -> Result<ScanStatus> {
         contents.check_open()?;
         let Some((id, (from, end))) = self.left.pop_first() else {
@@ -118,22 +118,22 @@ impl Scrub {
 
 /// Repairs the corrupt record, provided that `key` and `value` are its original contents.
 pub(super) fn repair_record(
-    contents: &Contents,
+    contents: &StoreContents,
     corruption: &Error,
     key: &[u8],
     value: &[u8],
-) -> Result<Repaired> {
+) -> Result<RepairOutcome> {
     contents.check_open()?;
-    let Error::Corrupt { path, offset, .. } = corruption else { return Ok(Repaired::No) };
+    let Error::Corrupt { path, offset, .. } = corruption else { return Ok(RepairOutcome::No) };
     let segment = contents.segments.all().into_iter().find(|segment| segment.path == *path);
     // A removed segment needs no repair.
-    let Some(segment) = segment else { return Ok(Repaired::Yes) };
+    let Some(segment) = segment else { return Ok(RepairOutcome::Yes) };
     Scrubber { contents, segment: &segment }.repair_record(*offset, key, value)
 }
 
 /// Checks and repairs one segment.
 struct Scrubber<'a> {
-    contents: &'a Contents,
+    contents: &'a StoreContents,
     segment: &'a Segment,
 }
 
@@ -143,24 +143,24 @@ impl Scrubber<'_> {
     fn scrub(
         &self,
         (from, until, end): (u64, u64, u64),
-        mut found: impl FnMut(CorruptPlace),
+        mut found: impl FnMut(ScrubFinding),
     ) -> Result<u64> {
         let segment = self.segment;
         let file = segment.file();
         if from == HEADER_LENGTH {
             for error in [self.restore_header()?, self.restore_dictionary()?].into_iter().flatten()
             {
-                found(CorruptPlace { error, content: CorruptContent::SegmentHeader });
+                found(ScrubFinding { error, content: CorruptContent::SegmentHeader });
             }
         }
         let mut scanner = Scanner::new(segment, &*file, from, end);
         while scanner.offset() < until {
             let why = match scanner.step()? {
-                Step::End => break,
-                Step::Record { .. } => continue,
-                Step::Bad(why) => why,
+                ScannerStep::End => break,
+                ScannerStep::Record { .. } => continue,
+                ScannerStep::Bad(why) => why,
             };
-            let part = scanner.offset()..scanner.next_valid()?;
+            let part = scanner.offset()..scanner.next_valid_offset()?;
             scanner.seek(part.end);
             let guard = pin();
             let start = part.start;
@@ -170,30 +170,30 @@ impl Scrubber<'_> {
                 let error = Error::corrupt(&segment.path, offset, why.describe());
                 let key = self.key_at(offset, &guard);
                 // The record may have been replaced or moved since it was looked up.
-                if segment.stored_record(&guard, offset, |_, _| ()).is_err() {
+                if segment.read_record_uncached(&guard, offset, |_, _| ()).is_err() {
                     lives = true;
                     self.contents.hides_keys.fetch_or(key.is_none(), Ordering::AcqRel);
                     let content = key.map_or(CorruptContent::UnknownKey, CorruptContent::of_key);
-                    found(CorruptPlace { error, content });
+                    found(ScrubFinding { error, content });
                 }
             }
             for (offset, keyspace, key) in self.contents.referenced_values_in(segment, &lost) {
-                if segment.stored_record(&guard, offset, |_, _| ()).is_err() {
+                if segment.read_record_uncached(&guard, offset, |_, _| ()).is_err() {
                     lives = true;
                     let error = Error::corrupt(&segment.path, offset, why.describe());
                     let content = CorruptContent::of_key((keyspace, key));
-                    found(CorruptPlace { error, content });
+                    found(ScrubFinding { error, content });
                 }
             }
             if !lives {
                 let error = Error::corrupt(&segment.path, start, why.describe());
-                found(CorruptPlace { error, content: CorruptContent::Unused });
+                found(ScrubFinding { error, content: CorruptContent::Unused });
             }
         }
         Ok(scanner.offset())
     }
 
-    fn repair_record(&self, offset: u64, key: &[u8], value: &[u8]) -> Result<Repaired> {
+    fn repair_record(&self, offset: u64, key: &[u8], value: &[u8]) -> Result<RepairOutcome> {
         let segment = self.segment;
         let file = segment.file();
         let path = &segment.path;
@@ -202,7 +202,7 @@ impl Scrubber<'_> {
             file.read_copy(offset, length).map_err(|error| Error::io("read", path, error))
         };
         let Ok(header) = Header::decode(&read(record::HEADER_LENGTH as u64)?) else {
-            return Ok(Repaired::No);
+            return Ok(RepairOutcome::No);
         };
         let bytes = read(header.record_length())?;
         // Recompress the value if necessary. A different zstd release may produce different bytes,
@@ -210,12 +210,12 @@ impl Scrubber<'_> {
         let dictionary = segment.dictionary.get().filter(|_| header.is_compressed());
         let mut encoder = dictionary.and_then(|dictionary| dictionary.encoder());
         let value = encoder.as_mut().and_then(|encoder| encoder.compress(value)).unwrap_or(value);
-        let Some(restored) = header.restored(bytes, (key, value), segment.salt, offset) else {
-            return Ok(Repaired::No);
+        let Some(restored) = header.try_repair(bytes, (key, value), segment.salt, offset) else {
+            return Ok(RepairOutcome::No);
         };
         self.rewrite(offset, &restored)?;
         segment.resume_compaction();
-        Ok(Repaired::Yes)
+        Ok(RepairOutcome::Yes)
     }
 
     /// Restores the header of a segment if it is corrupt.
@@ -311,7 +311,7 @@ mod tests {
         disk.flip_bit(path, *place as u64, 0);
     }
 
-    fn scrub(store: &KvStore) -> Vec<CorruptPlace> {
+    fn scrub(store: &KvStore) -> Vec<ScrubFinding> {
         let mut scrub = store.begin_scrub().unwrap();
         let mut found = Vec::new();
         while store.scrub(&mut scrub, 1, |place| found.push(place)).unwrap()
@@ -336,7 +336,7 @@ mod tests {
         assert_eq!(found[0].content, CorruptContent::Key(b"key 30".to_vec()));
         assert!(store.get("key 30").unwrap_err().is_corruption());
         assert!(store.get("key 31").is_ok());
-        assert!(!store.hides_keys());
+        assert!(!store.has_hidden_keys());
         store.set("key 30", "again").unwrap();
         assert_eq!(scrub(&store)[0].content, CorruptContent::Unused);
         assert!(store.get("key 30").is_ok());
@@ -355,10 +355,13 @@ mod tests {
             let error = store.get(key).unwrap_err();
             let key = key.as_bytes();
             let value = value.as_bytes();
-            assert_eq!(store.repair_record(&error, key, b"value <?>").unwrap(), Repaired::No);
-            assert_eq!(store.repair_record(&error, key, b"longer value").unwrap(), Repaired::No);
+            assert_eq!(store.repair_record(&error, key, b"value <?>").unwrap(), RepairOutcome::No);
+            assert_eq!(
+                store.repair_record(&error, key, b"longer value").unwrap(),
+                RepairOutcome::No
+            );
             assert_eq!(scrub(&store).len(), 1);
-            assert_eq!(store.repair_record(&error, key, value).unwrap(), Repaired::Yes);
+            assert_eq!(store.repair_record(&error, key, value).unwrap(), RepairOutcome::Yes);
             assert!(scrub(&store).is_empty());
             assert_eq!(store.get(key).unwrap().as_deref(), Some(value));
         }
@@ -369,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn the_head_of_a_segment_is_put_right() {
+    fn a_corrupt_segment_header_is_repaired() {
         let disk = SimDisk::new();
         let store = open(&disk);
         (0..400).for_each(|number| store.set(format!("key {number}"), "value").unwrap());
@@ -400,7 +403,7 @@ mod tests {
         assert_eq!(found.len(), 1);
         assert_eq!(found[0].content, CorruptContent::UnknownKey);
         assert!(store.get("second").unwrap_err().is_corruption());
-        assert!(store.hides_keys());
+        assert!(store.has_hidden_keys());
         // The corrupt record could belong to a different key, so a write must not replace it.
         assert!(store.set("second", "again").unwrap_err().is_corruption());
         assert!(store.get("third").is_ok());

@@ -25,13 +25,13 @@ use std::sync::Arc;
 
 use crate::error::{Error, Result};
 use crate::ids::{SegmentId, Sequence, ShardId};
-use crate::log::scan::{Scanner, Step};
+use crate::log::scan::{Scanner, ScannerStep};
 use crate::log::segment::HEADER_LENGTH;
 use crate::log::{Segment, sections};
-use crate::manifest::Role;
+use crate::manifest::SegmentRole;
 use crate::reclaim::{Guard, pin};
-use crate::record::{Malformed, Record};
-use crate::store::contents::Contents;
+use crate::record::{Record, RecordDecodeError};
+use crate::store::contents::StoreContents;
 use crate::store::reader::EntryRef;
 
 /// The minimum number of bytes charged to a step's budget for each range read, because even a short
@@ -94,7 +94,7 @@ pub enum ScanStatus {
 
 impl ShardScan {
     pub(super) fn begin(
-        contents: &Contents,
+        contents: &StoreContents,
         shards: RangeInclusive<ShardId>,
         older_than: Sequence,
     ) -> Result<ShardScan> {
@@ -102,7 +102,7 @@ impl ShardScan {
         let mut written = contents.segments.all();
         // Skip log segments created after the cutoff. Unlike compaction output, they cannot contain
         // records older than the segment itself.
-        written.retain(|segment| segment.role == Role::Log && segment.born < older_than);
+        written.retain(|segment| segment.role == SegmentRole::Log && segment.born < older_than);
         let written = written.iter().map(|segment| (segment.id, segment.end())).collect();
         Ok(ShardScan {
             shards,
@@ -124,7 +124,7 @@ impl ShardScan {
     /// Advances the scan by roughly `bytes` of the log.
     pub(super) fn step(
         &mut self,
-        contents: &Contents,
+        contents: &StoreContents,
         bytes: u64,
         wanted: impl Fn(&[u8]) -> bool,
         mut show: impl FnMut(EntryRef<'_>),
@@ -144,14 +144,15 @@ impl ShardScan {
                     Some(_) if sections::extend(segments, &segment, bytes) => {
                         return Ok(ScanStatus::InProgress);
                     }
-                    Some(wanted) => sections::parts(segments, &segment, wanted).into(),
+                    Some(wanted) => sections::ranges_to_scan(segments, &segment, wanted).into(),
                     None => std::iter::once(from..end).collect(),
                 };
                 Remaining { segment: segment.id, parts, end }
             }
         };
         remaining.advance(from);
-        let part = Part { contents, segment: &segment, scan: self, wanted: &wanted, guard: &guard };
+        let part =
+            SegmentScan { contents, segment: &segment, scan: self, wanted: &wanted, guard: &guard };
         let reached = match part.visit(&remaining.next(bytes), remaining.end, &mut show) {
             // Compaction removed the segment concurrently, after moving its live records elsewhere.
             Err(Error::Io { .. }) if segments.by_id(segment.id).is_none() => end,
@@ -165,12 +166,12 @@ impl ShardScan {
     }
 
     /// Returns the next segment with unread data, and the start and end offsets of that data.
-    fn next_part(&self, contents: &Contents) -> Option<(Arc<Segment>, u64, u64)> {
+    fn next_part(&self, contents: &StoreContents) -> Option<(Arc<Segment>, u64, u64)> {
         contents.segments.all().into_iter().find_map(|segment| {
             let end = match segment.role {
-                Role::Survivors => segment.end(),
+                SegmentRole::Survivors => segment.end(),
                 // Compaction may have truncated the segment since the scan began.
-                Role::Log => segment.end().min(*self.written.get(&segment.id)?),
+                SegmentRole::Log => segment.end().min(*self.written.get(&segment.id)?),
             };
             let from = self.visited.get(&segment.id).copied().unwrap_or(HEADER_LENGTH);
             (from < end).then_some((segment, from, end))
@@ -179,22 +180,22 @@ impl ShardScan {
 
     /// Returns whether the record's kind, shard and sequence number match this scan.
     fn wants(&self, record: &Record<'_>) -> bool {
-        record.kind.gives_value()
+        record.kind.has_value()
             && (self.shards.contains(&record.shard) || record.shard == ShardId(0))
             && record.sequence < self.older_than
     }
 }
 
 /// The context for scanning one segment.
-struct Part<'a> {
-    contents: &'a Contents,
+struct SegmentScan<'a> {
+    contents: &'a StoreContents,
     segment: &'a Segment,
     scan: &'a ShardScan,
     wanted: &'a dyn Fn(&[u8]) -> bool,
     guard: &'a Guard,
 }
 
-impl Part<'_> {
+impl SegmentScan<'_> {
     /// Reports the live records that start within `parts`, without reading past `end`. Returns the
     /// offset reached.
     fn visit(
@@ -212,14 +213,14 @@ impl Part<'_> {
             scanner.seek_part(part.start.max(scanner.offset())..part.end);
             while scanner.offset() < part.end {
                 match scanner.step()? {
-                    Step::End => break,
-                    Step::Record { offset, record, .. }
+                    ScannerStep::End => break,
+                    ScannerStep::Record { offset, record, .. }
                         if self.scan.wants(&record) && (self.wanted)(record.key) =>
                     {
-                        self.meet(offset, &record, show)?;
+                        self.visit_record(offset, &record, show)?;
                     }
-                    Step::Record { .. } => {}
-                    Step::Bad(why) => self.pass(&mut scanner, why)?,
+                    ScannerStep::Record { .. } => {}
+                    ScannerStep::Bad(why) => self.skip_corruption(&mut scanner, why)?,
                 }
             }
         }
@@ -227,7 +228,7 @@ impl Part<'_> {
     }
 
     /// Calls `show` with the record if it is live.
-    fn meet(
+    fn visit_record(
         &self,
         offset: u64,
         record: &Record<'_>,
@@ -243,12 +244,13 @@ impl Part<'_> {
         };
         // Read `applied` before the index lookup, because compaction advances it only after
         // updating the index.
-        let is_new_copy = self.segment.role == Role::Survivors && offset >= self.segment.applied();
+        let is_new_copy =
+            self.segment.role == SegmentRole::Survivors && offset >= self.segment.applied_offset();
         if keyspace.index.contains(self.guard, hash, record.key, location) {
-            let mut show = |record: &Record<'_>| show(EntryRef::of(record));
+            let mut show = |record: &Record<'_>| show(EntryRef::from_record(record));
             return match self.contents.with_value(self.guard, record, &mut show) {
                 // Compaction has just moved the value, so it will be reported at its new location.
-                Err(error) if error.is_gone() => Ok(()),
+                Err(error) if error.is_not_found() => Ok(()),
                 shown => shown.map(drop),
             };
         }
@@ -259,7 +261,7 @@ impl Part<'_> {
             // it. Read errors are ignored because they are reported at the other record's location.
             let _ = self.contents.read(keyspace, record.key, |current| {
                 if current.sequence == record.sequence {
-                    show(EntryRef::of(current));
+                    show(EntryRef::from_record(current));
                 }
             });
         }
@@ -267,9 +269,9 @@ impl Part<'_> {
     }
 
     /// Skips corrupt data, or fails if it contains a live record.
-    fn pass(&self, scanner: &mut Scanner<'_>, why: Malformed) -> Result<()> {
+    fn skip_corruption(&self, scanner: &mut Scanner<'_>, why: RecordDecodeError) -> Result<()> {
         let from = scanner.offset();
-        let to = scanner.next_valid()?;
+        let to = scanner.next_valid_offset()?;
         if let Some(lost) = self.contents.live_records_in(self.segment, from..to).min() {
             return Err(Error::corrupt(&self.segment.path, lost, why.describe()));
         }
@@ -337,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn the_live_records_of_a_shard_and_of_none_are_shown() {
+    fn a_scan_reports_the_live_records_of_its_shard_and_direct_writes() {
         let store = open(&SimDisk::new());
         write(&store, ShardId(1), 0, keys("one", 0..30));
         write(&store, ShardId(2), 0, keys("two", 0..30));
@@ -349,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_later_is_not_looked_at() {
+    fn records_newer_than_the_cutoff_are_skipped() {
         let store = open(&SimDisk::new());
         write(&store, ShardId(1), 0, keys("old", 0..20));
         let before = store.write_unsynced(&WriteBatch::new()).unwrap();
@@ -372,7 +374,7 @@ mod tests {
         write_copies();
         let before = store.write_unsynced(&WriteBatch::new()).unwrap().next();
         for segment in store.contents().segments.all() {
-            if segment.role == Role::Survivors {
+            if segment.role == SegmentRole::Survivors {
                 segment.pause_compaction(None);
             }
         }
@@ -391,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn what_compaction_moves_meanwhile_is_found_where_it_went() {
+    fn records_moved_by_compaction_are_found_at_their_new_location() {
         let store = open(&SimDisk::new());
         write(&store, ShardId(1), 0, keys("key", 0..100));
         keys("key", 0..100).step_by(3).for_each(|key| store.set(key, "y").unwrap());
@@ -405,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn compaction_at_the_same_time_hides_nothing() {
+    fn concurrent_compaction_hides_no_records() {
         let store = open(&SimDisk::new());
         write(&store, ShardId(1), 0, keys("key", 0..200));
         for round in 0..20 {

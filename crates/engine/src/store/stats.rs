@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::log::record_cache::RecordCache;
-use crate::store::core::Core;
+use crate::store::core::StoreCore;
 
 /// A point-in-time summary of a store's statistics. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -60,7 +60,7 @@ pub struct Stats {
 }
 
 impl Stats {
-    pub(super) fn of(core: &Core) -> Stats {
+    pub(super) fn collect(core: &StoreCore) -> Stats {
         let segments = core.contents.segments.all();
         let sum = |of: fn(&crate::log::Segment) -> u64| segments.iter().map(|s| of(s)).sum::<u64>();
         let log_bytes = sum(crate::log::Segment::records_length);
@@ -80,11 +80,11 @@ impl Stats {
             quarantined_segments: quarantined.count() as u64,
             index_bytes: core.contents.keyspaces.index_bytes(),
             user_bytes_written: load(&core.writer.user_bytes),
-            bytes_appended: core.log_end.appended(),
+            bytes_appended: core.log_end.appended_bytes(),
             bytes_written: core.log_end.written() + load(&core.checkpointer.bytes_written),
             gathered_bytes: load(&core.compactor.gathered),
             compaction_debt: stale_bytes.saturating_sub(allowed),
-            backpressure_time: core.contents.segments.credit.time_behind(),
+            backpressure_time: core.contents.segments.credit.time_under_backpressure(),
             expiring_records: sum(|s| s.usage().expiring),
             expired_keys: load(&core.expirer.removed),
             memory_budget: memory.bytes(),

@@ -7,7 +7,9 @@ use crate::log::commit::Change;
 
 /// Returns, for each change, whether a later change to the same key overrides it. Returns an empty
 /// vector for fewer than two changes.
-pub fn superseded<'a>(changes: impl Iterator<Item = (&'a [u8], Change)> + Clone) -> Vec<bool> {
+pub fn find_superseded_changes<'a>(
+    changes: impl Iterator<Item = (&'a [u8], Change)> + Clone,
+) -> Vec<bool> {
     if changes.clone().nth(1).is_none() {
         return Vec::new();
     }
@@ -33,7 +35,10 @@ pub fn superseded<'a>(changes: impl Iterator<Item = (&'a [u8], Change)> + Clone)
 
 /// Returns the sorted hash tags that are shared by several keys in a batch. The result is empty
 /// unless some change skips reading the record that it replaces.
-pub fn shared_tags(changes: impl Iterator<Item = Change> + Clone, superseded: &[bool]) -> Vec<Tag> {
+pub fn find_colliding_tags(
+    changes: impl Iterator<Item = Change> + Clone,
+    superseded: &[bool],
+) -> Vec<Tag> {
     if !changes.clone().any(|change| change.is_blind) {
         return Vec::new();
     }
@@ -48,8 +53,8 @@ mod tests {
     use super::*;
     use crate::ids::{Location, Sequence};
     use crate::index::HashSeed;
-    use crate::ordered::Way;
-    use crate::record::Kind;
+    use crate::ordered::PathHint;
+    use crate::record::RecordKind;
 
     #[test]
     fn the_last_change_of_each_key_counts() {
@@ -60,11 +65,11 @@ mod tests {
                 let hash = KeyHash::of(HashSeed(1), key.as_bytes());
                 let length = 1;
                 let sequence = Sequence(1);
-                let kind = Kind::Set;
+                let kind = RecordKind::Set;
                 let old = None;
-                let way = Way::UNKNOWN;
+                let way = PathHint::UNKNOWN;
                 let change = Change {
-                    content: crate::ordered::Content::Plain,
+                    content: crate::ordered::RecordContent::Plain,
                     keyspace,
                     hash,
                     location,
@@ -77,7 +82,7 @@ mod tests {
                 };
                 (key.as_bytes(), change)
             };
-            superseded(keys.iter().map(change))
+            find_superseded_changes(keys.iter().map(change))
         };
         assert!(of(&[]).is_empty() && of(&[(0, "a")]).is_empty());
         let keys = [(0, "a"), (0, "b"), (0, "a"), (1, "a"), (0, "a"), (0, "c")];

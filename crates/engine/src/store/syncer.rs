@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use crate::error::{Error, Result};
 use crate::log::end::LogEnd;
-use crate::log::reserve::Claim;
+use crate::log::reserve::SpaceClaim;
 use crate::log::{Appender, Segment};
-use crate::manifest::Role;
+use crate::manifest::SegmentRole;
 use crate::options::{Durability, Maintenance, Options};
-use crate::store::contents::Contents;
+use crate::store::contents::StoreContents;
 
 /// Syncs and seals the segments of the log.
 pub struct Syncer {
     options: Options,
-    contents: Arc<Contents>,
+    contents: Arc<StoreContents>,
     log_end: Arc<LogEnd>,
     /// A mutex that serializes syncs of the log.
     syncing: Mutex<()>,
@@ -32,12 +32,12 @@ fn unknown(error: Error) -> Error {
 
 /// Returns the segments to sync, in order, each with its current end offset.
 pub fn sync_targets(appender: &Appender) -> Vec<(Arc<Segment>, u64)> {
-    let segments = appender.filled.iter().chain(appender.active());
+    let segments = appender.filled.iter().chain(appender.active_segment());
     segments.map(|segment| (Arc::clone(segment), segment.end())).collect()
 }
 
 impl Syncer {
-    pub fn new(options: Options, contents: Arc<Contents>, log_end: Arc<LogEnd>) -> Syncer {
+    pub fn new(options: Options, contents: Arc<StoreContents>, log_end: Arc<LogEnd>) -> Syncer {
         Syncer { options, contents, log_end, syncing: Mutex::new(()), last_sync: AtomicU64::new(0) }
     }
 
@@ -63,7 +63,7 @@ impl Syncer {
     ///
     /// # Errors
     /// Fails like [`sync`](Syncer::sync), or with [`Error::Closed`] if the store is closed.
-    pub fn sync_and_hold(&self) -> Result<MutexGuard<'_, Appender>> {
+    pub fn sync_and_lock_appender(&self) -> Result<MutexGuard<'_, Appender>> {
         self.contents.segments.fence.check()?;
         let _syncing = self.lock();
         let appender = self.log_end.lock();
@@ -81,7 +81,7 @@ impl Syncer {
                 continue;
             }
             segment.sync(&self.contents.segments.fence).map_err(unknown)?;
-            segment.set_synced(*end);
+            segment.set_synced_offset(*end);
         }
         Ok(())
     }
@@ -90,7 +90,7 @@ impl Syncer {
     ///
     /// # Errors
     /// Fails like [`sync`](Syncer::sync), or if the manifest cannot be written.
-    pub fn seal_filled(&self) -> Result<()> {
+    pub fn seal_full_segments(&self) -> Result<()> {
         let filled = self.log_end.lock().filled.clone();
         if filled.is_empty() {
             return Ok(());
@@ -117,7 +117,7 @@ impl Syncer {
         if self.options.maintenance == Maintenance::Background {
             return;
         }
-        let _ = self.seal_filled();
+        let _ = self.seal_full_segments();
         self.sync_at_interval();
     }
 
@@ -144,8 +144,8 @@ impl Syncer {
     }
 
     /// Preallocates the next segment and seals full ones.
-    pub fn upkeep(&self) {
-        let wanted = self.log_end.lock().wants_next();
+    pub fn preallocate_and_seal(&self) {
+        let wanted = self.log_end.lock().next_segment_to_prepare();
         if let Some(prepared) = wanted {
             let mut prepared = prepared.lock().unwrap_or_else(PoisonError::into_inner);
             if prepared.is_none() {
@@ -153,14 +153,14 @@ impl Syncer {
                 // the error.
                 let born = self.contents.segments.next_sequence();
                 let created = self.contents.segments.create(
-                    Role::Log,
+                    SegmentRole::Log,
                     self.options.segment_size,
                     born,
-                    Claim::Growth,
+                    SpaceClaim::Growth,
                 );
                 *prepared = created.ok();
             }
         }
-        let _ = self.seal_filled();
+        let _ = self.seal_full_segments();
     }
 }

@@ -31,17 +31,17 @@ const SHORTEST_TURN: Duration = Duration::from_secs(1);
 const RUNS_IN_TURN: u32 = 3;
 /// The number of times that exclusive write access may time out, with a growing limit, before the
 /// transaction fails. At that point its closure is assumed to be waiting for a conflicting writer.
-const MOST_REVOKED_TURNS: u32 = 3;
+const MAX_REVOKED_TURNS: u32 = 3;
 
 thread_local! {
     /// The stores for which this thread is currently running a transaction's closure.
-    static ENTERED: RefCell<Vec<*const Turns>> = const { RefCell::new(Vec::new()) };
+    static ENTERED: RefCell<Vec<*const WriteAdmission>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Admission control for a store's writers, which holds them back while a transaction has exclusive
 /// write access.
 #[derive(Debug, Default)]
-pub struct Turns {
+pub struct WriteAdmission {
     /// Whether a turn is active. It is set only once the turn's holder has woken up, so that
     /// writers can proceed between consecutive turns.
     is_taken: AtomicBool,
@@ -58,18 +58,18 @@ struct Queue {
 }
 
 /// Exclusive write access for one transaction. Other writers wait until it is dropped or revoked.
-pub struct Turn<'a> {
-    turns: &'a Turns,
+pub struct ExclusiveTurn<'a> {
+    turns: &'a WriteAdmission,
     number: u64,
 }
 
-impl Turns {
+impl WriteAdmission {
     /// Waits until the transaction that currently has exclusive write access, if any, releases it.
     /// Called before every write.
     ///
     /// # Errors
     /// Returns [`Error::InTransaction`] if called from within a transaction on this store.
-    pub fn admit(&self) -> Result<()> {
+    pub fn wait_for_admission(&self) -> Result<()> {
         self.check_outside_transaction()?;
         if self.is_taken.load(Ordering::Relaxed) {
             drop(self.await_end(self.queue()));
@@ -88,7 +88,7 @@ impl Turns {
 
     /// Runs a transaction's closure, rejecting any direct writes that this thread makes to the
     /// store during the call.
-    pub fn refusing_writes<T>(&self, run: impl FnOnce() -> T) -> T {
+    pub fn with_writes_rejected<T>(&self, run: impl FnOnce() -> T) -> T {
         struct Entered;
         impl Drop for Entered {
             fn drop(&mut self) {
@@ -102,7 +102,7 @@ impl Turns {
 
     /// Queues for exclusive write access and waits until it is granted. The time limit is based on
     /// `longest`, the duration of the closure's longest attempt.
-    fn take(&self, longest: Duration) -> Turn<'_> {
+    fn take(&self, longest: Duration) -> ExclusiveTurn<'_> {
         let mut queue = self.queue();
         let number = queue.first + queue.limits.len() as u64;
         queue.limits.push_back(SHORTEST_TURN + longest * RUNS_IN_TURN);
@@ -112,7 +112,7 @@ impl Turns {
         if queue.first == number {
             self.is_taken.store(true, Ordering::Relaxed);
         }
-        Turn { turns: self, number }
+        ExclusiveTurn { turns: self, number }
     }
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
@@ -147,13 +147,13 @@ pub fn outside_transactions(run: impl FnOnce()) {
     let _ = ENTERED.try_with(|current| current.replace(entered));
 }
 
-impl Turn<'_> {
+impl ExclusiveTurn<'_> {
     fn is_revoked(&self) -> bool {
         self.turns.queue().first != self.number
     }
 }
 
-impl Drop for Turn<'_> {
+impl Drop for ExclusiveTurn<'_> {
     fn drop(&mut self) {
         self.turns.end(&mut self.turns.queue(), self.number);
     }
@@ -162,11 +162,11 @@ impl Drop for Turn<'_> {
 /// The retry state of a closure that may need exclusive write access. Its longest attempt
 /// determines the time limit of that access.
 pub struct Contender<'a> {
-    turns: &'a Turns,
+    turns: &'a WriteAdmission,
     clock: &'a dyn Disk,
     /// The exclusive write access currently held, if any. The owner releases it once it has locked
     /// the appender for its write.
-    pub turn: Option<Turn<'a>>,
+    pub turn: Option<ExclusiveTurn<'a>>,
     revoked_turns: u32,
     /// The start time of the current attempt, if it is being timed.
     begun: Option<Duration>,
@@ -174,7 +174,7 @@ pub struct Contender<'a> {
 }
 
 impl<'a> Contender<'a> {
-    pub fn new(turns: &'a Turns, clock: &'a dyn Disk) -> Contender<'a> {
+    pub fn new(turns: &'a WriteAdmission, clock: &'a dyn Disk) -> Contender<'a> {
         Contender {
             turns,
             clock,
@@ -185,11 +185,11 @@ impl<'a> Contender<'a> {
         }
     }
 
-    pub fn begin_run(&mut self) {
+    pub fn begin_attempt(&mut self) {
         self.begun = Some(self.clock.monotonic());
     }
 
-    pub fn end_run(&mut self) {
+    pub fn end_attempt(&mut self) {
         if let Some(begun) = self.begun.take() {
             self.longest = self.longest.max(self.clock.monotonic().saturating_sub(begun));
         }
@@ -199,12 +199,12 @@ impl<'a> Contender<'a> {
     ///
     /// # Errors
     /// Returns [`Error::Conflict`] if that access has been revoked too many times.
-    pub fn keep_turn(&mut self) -> Result<()> {
+    pub fn ensure_turn(&mut self) -> Result<()> {
         if self.turn.as_ref().is_some_and(|turn| !turn.is_revoked()) {
             return Ok(());
         }
         self.revoked_turns += u32::from(self.turn.is_some());
-        if self.revoked_turns == MOST_REVOKED_TURNS {
+        if self.revoked_turns == MAX_REVOKED_TURNS {
             return Err(Error::Conflict);
         }
         self.turn = Some(self.turns.take(self.longest));

@@ -20,14 +20,14 @@ use crate::ids::Sequence;
 use crate::log::commit::Change;
 use crate::reclaim::pin;
 use crate::store::batch::WriteBatch;
-use crate::store::deadline::HeldValues;
+use crate::store::deadline::ReusedValues;
 use crate::store::write::BatchWriter;
 
 /// A batch that has been appended to the log but not applied yet. If it is dropped without being
 /// applied, the batch still takes effect when the store is reopened.
 #[derive(Debug)]
 #[must_use = "an appended batch must be applied"]
-pub struct Appended {
+pub struct AppendedBatch {
     changes: Vec<Change>,
     last: Sequence,
     /// The segment removal counter at the time the keys were looked up, used to detect stale
@@ -35,10 +35,10 @@ pub struct Appended {
     retirements: u64,
     /// Holds on the existing values that the batch's records point to. They are deliberately leaked
     /// if the batch is never applied, because recovery will apply it.
-    values: ManuallyDrop<HeldValues>,
+    values: ManuallyDrop<ReusedValues>,
 }
 
-impl Appended {
+impl AppendedBatch {
     /// Returns the version of the batch's last operation.
     pub fn version(&self) -> Sequence {
         self.last
@@ -46,24 +46,24 @@ impl Appended {
 }
 
 impl BatchWriter {
-    pub(super) fn append_only(&self, batch: &WriteBatch) -> Result<Appended> {
+    pub(super) fn append_without_applying(&self, batch: &WriteBatch) -> Result<AppendedBatch> {
         batch.assert_unconditional();
         let operations = batch.to_vec();
         self.check_operations(&operations)?;
         assert!(!self.replicas.in_use(), "replicated logs have the store for themselves");
         let claim = batch.claim();
-        self.compactor.with_space(
+        self.compactor.retry_if_disk_full(
             || claim,
             || {
                 let guard = pin();
-                let retirements = self.contents.segments.retirements();
+                let retirements = self.contents.segments.retirement_count();
                 let mut seen = self.look_up(&guard, &operations)?;
                 seen.claim = claim;
                 let mut appender = self.log_end.lock();
                 let last = self.append(&mut appender, &operations, &seen)?;
                 let changes = appender.changes.clone();
                 let values = ManuallyDrop::new(seen.values);
-                Ok(Appended { changes, last, retirements, values })
+                Ok(AppendedBatch { changes, last, retirements, values })
             },
         )
     }
@@ -71,20 +71,20 @@ impl BatchWriter {
     pub(super) fn apply_appended(
         &self,
         batch: &WriteBatch,
-        appended: Appended,
+        appended: AppendedBatch,
     ) -> Result<Sequence> {
         self.apply_changes(batch, &appended)?;
         drop(ManuallyDrop::into_inner(appended.values));
         Ok(appended.last)
     }
 
-    fn apply_changes(&self, batch: &WriteBatch, appended: &Appended) -> Result<()> {
+    fn apply_changes(&self, batch: &WriteBatch, appended: &AppendedBatch) -> Result<()> {
         let changes = &appended.changes;
         assert_eq!(changes.len(), batch.len(), "a batch is applied with its own append");
         let guard = pin();
         // The thread has not stayed pinned since the keys were looked up, so their old locations
         // are valid only if no segment has been removed since then.
-        let valid = self.contents.segments.retirements() == appended.retirements;
+        let valid = self.contents.segments.retirement_count() == appended.retirements;
         let strip = |change: &Change| Change { old: change.old.filter(|_| valid), ..*change };
         let keys = batch.operations().map(|operation| operation.key);
         self.contents.apply(keys.zip(changes.iter().map(strip)), &guard)?;
@@ -93,8 +93,10 @@ impl BatchWriter {
         let _appender = self.log_end.lock();
         if let Some(change) = changes.last() {
             let end = change.location.offset() + change.length;
-            self.contents.segment(change.location, &guard).set_applied(end);
-            self.contents.segments.set_applied(self.replicas.reflected(appended.last));
+            self.contents.segment(change.location, &guard).set_applied_offset(end);
+            self.contents
+                .segments
+                .set_applied_sequence(self.replicas.applied_sequence(appended.last));
         }
         Ok(())
     }
@@ -116,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_appended_shows_when_it_is_applied() {
+    fn an_appended_batch_becomes_visible_when_applied() {
         let store = store();
         let mut first = WriteBatch::new();
         let mut second = WriteBatch::new();
@@ -134,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_applied_is_found_after_reopening() {
+    fn an_unapplied_batch_is_recovered_after_reopening() {
         let disk = Arc::new(SimDisk::new());
         let options = Options::tiny().disk(disk);
         let store = KvStore::open_with("/store", options.clone()).unwrap();

@@ -8,15 +8,15 @@ use crate::compaction::Progress;
 use crate::disk::Disk;
 use crate::error::{Error, Result};
 use crate::kvs1::{self, Kvs1Log};
-use crate::log::scan::{BatchTracker, Scanner, Step};
+use crate::log::scan::{BatchTracker, Scanner, ScannerStep};
 use crate::log::segment::{HEADER_LENGTH, Segment, check_header};
 use crate::manifest::Manifest;
-use crate::names::Names;
+use crate::names::StorePaths;
 use crate::options::{Create, Options, StoreAccess};
-use crate::record::Malformed;
-use crate::recovery::{self, OnCorruption, Trust};
-use crate::store::contents::Contents;
-use crate::store::core::Core;
+use crate::record::RecordDecodeError;
+use crate::recovery::{self, CheckpointTrust, CorruptionPolicy};
+use crate::store::contents::StoreContents;
+use crate::store::core::StoreCore;
 
 /// Number of bytes of a KVS1 log to read between progress reports.
 const PROGRESS_STEP: u64 = 4 << 20;
@@ -43,7 +43,10 @@ impl VerifyReport {
 }
 
 /// Verifies an open store.
-pub(super) fn verify_open(core: &Core, progress: impl FnMut(Progress)) -> Result<VerifyReport> {
+pub(super) fn verify_open(
+    core: &StoreCore,
+    progress: impl FnMut(Progress),
+) -> Result<VerifyReport> {
     let contents = &*core.contents;
     let maintenance = &core.maintenance;
     maintenance.check_may_lock()?;
@@ -83,17 +86,17 @@ pub fn verify_directory(
 
 fn verify_closed(
     options: &Options,
-    names: &Names,
+    names: &StorePaths,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<VerifyReport> {
     let disk = &*options.disk;
-    let kvs1_logs = kvs1::unconverted(disk, names)?;
+    let kvs1_logs = kvs1::unconverted_logs(disk, names)?;
     if !kvs1_logs.is_empty() {
         return verify_kvs1(disk, &kvs1_logs, progress);
     }
-    let skip = OnCorruption::Skip;
-    let records_only = Trust::RecordsOnly;
-    let found = recovery::recover_with(options, names, skip, records_only, progress)?;
+    let skip = CorruptionPolicy::Skip;
+    let records_only = CheckpointTrust::RecordsOnly;
+    let found = recovery::recover_with_progress(options, names, skip, records_only, progress)?;
     let segments = found.segments.all();
     let mut report = VerifyReport {
         records: found.report.records_replayed,
@@ -118,7 +121,7 @@ fn verify_kvs1(
     for (log, length) in logs.iter().zip(lengths) {
         let before = report.bytes;
         let mut reported = 0;
-        let read = log.lines(disk, |line| {
+        let read = log.for_each_line(disk, |line| {
             match line.command {
                 Ok(_) => report.records += 1,
                 Err(error) => report.corruption.push(error),
@@ -140,7 +143,7 @@ fn verify_kvs1(
     Ok(report)
 }
 
-fn verify_lists(contents: &Contents, report: &mut VerifyReport) {
+fn verify_lists(contents: &StoreContents, report: &mut VerifyReport) {
     let disk = &*contents.segments.disk;
     let names = &contents.segments.names;
     match Manifest::load(disk, names) {
@@ -156,7 +159,7 @@ fn verify_lists(contents: &Contents, report: &mut VerifyReport) {
 }
 
 fn verify_segments(
-    contents: &Contents,
+    contents: &StoreContents,
     report: &mut VerifyReport,
     mut progress: impl FnMut(Progress),
 ) {
@@ -178,7 +181,7 @@ fn verify_segments(
 }
 
 fn verify_segment(
-    contents: &Contents,
+    contents: &StoreContents,
     segment: &Segment,
     end: u64,
     report: &mut VerifyReport,
@@ -206,22 +209,22 @@ fn verify_segment(
     loop {
         let offset = scanner.offset();
         let why = match scanner.step()? {
-            Step::Record { offset, length, record } => {
+            ScannerStep::Record { offset, length, record } => {
                 report.records += 1;
                 tracker.follow(&record, offset + length);
                 continue;
             }
             // Compaction on a full disk may have truncated a sealed segment within a batch.
-            Step::End if tracker.start() == offset || segment.is_sealed() => return Ok(()),
-            Step::End => {
-                let short = Malformed::Short.describe();
+            ScannerStep::End if tracker.start() == offset || segment.is_sealed() => return Ok(()),
+            ScannerStep::End => {
+                let short = RecordDecodeError::Short.describe();
                 return Err(Error::corrupt(path, tracker.start(), short));
             }
-            Step::Bad(why) => why,
+            ScannerStep::Bad(why) => why,
         };
         let corruption = || Error::corrupt(path, offset, why.describe());
         report.corruption.push(scanner.take_unreadable().unwrap_or_else(corruption));
-        let next = scanner.next_valid()?;
+        let next = scanner.next_valid_offset()?;
         scanner.seek(next);
         tracker = BatchTracker::new(next);
     }

@@ -22,20 +22,23 @@ pub trait Watcher: Debug + Send + Sync {
 
 /// Holds a store's optional watcher and forwards notifications to it.
 #[derive(Debug, Default)]
-pub struct Watching {
+pub struct WatcherSlot {
     is_on: AtomicBool,
     watcher: RwLock<Option<Arc<dyn Watcher>>>,
 }
 
-impl Watching {
+impl WatcherSlot {
     #[inline]
-    pub fn changing<'k>(&self, mut keys: impl Iterator<Item = (KeyspaceNumber, &'k [u8])>) {
+    pub fn notify_keys_changing<'k>(
+        &self,
+        mut keys: impl Iterator<Item = (KeyspaceNumber, &'k [u8])>,
+    ) {
         if self.is_on.load(Ordering::Relaxed) {
             self.notify(|watcher| watcher.changing(&mut keys));
         }
     }
 
-    pub fn cleared(&self, keyspace: KeyspaceNumber) {
+    pub fn notify_keyspace_cleared(&self, keyspace: KeyspaceNumber) {
         self.notify(|watcher| watcher.cleared(keyspace));
     }
 

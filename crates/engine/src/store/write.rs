@@ -9,24 +9,24 @@ use crate::compaction::Compactor;
 use crate::error::{Error, Result};
 use crate::expiry::Expirer;
 use crate::ids::{KeyspaceNumber, Sequence};
-use crate::log::append::{Placed, claim_of};
-use crate::log::commit::{Change, Completion, Pending};
+use crate::log::append::{RecordPlacement, batch_claim};
+use crate::log::commit::{Change, Completion, UnsyncedBatch};
 use crate::log::end::LogEnd;
-use crate::log::in_flight::InFlight;
-use crate::log::reserve::Claim;
+use crate::log::in_flight::InFlightWrite;
+use crate::log::reserve::SpaceClaim;
 use crate::log::{Appender, Effect, Operation, Segment};
 use crate::options::Durability;
-use crate::ordered::{Content, PREFETCHED};
+use crate::ordered::{LOOKUP_BATCH_SIZE, RecordContent};
 use crate::reclaim::{Guard, pin};
-use crate::record::Kind;
+use crate::record::RecordKind;
 use crate::replicated::tables::Replicas;
-use crate::store::contents::Contents;
-use crate::store::deadline::{DeadlineDraft, HeldValues};
+use crate::store::contents::StoreContents;
+use crate::store::deadline::{DeadlineDraft, ReusedValues};
 use crate::store::group_commit::Committer;
-use crate::store::previous::{self, Previous, Wanted};
-use crate::store::requirement::{Checked, Requirements};
+use crate::store::previous::{self, LookupKey, PreviousRecord};
+use crate::store::requirement::{CheckedRequirements, Requirements};
 use crate::store::syncer::Syncer;
-use crate::store::turns::Turns;
+use crate::store::turns::WriteAdmission;
 
 /// The capacity to which the reusable buffer of changes is shrunk after a large batch.
 const CHANGES_KEPT: usize = 8192;
@@ -36,7 +36,7 @@ pub struct BatchWriter {
     pub(super) durability: Durability,
     pub(super) max_key_length: usize,
     pub(super) max_value_length: usize,
-    pub(super) contents: Arc<Contents>,
+    pub(super) contents: Arc<StoreContents>,
     pub(super) replicas: Arc<Replicas>,
     pub(super) expirer: Arc<Expirer>,
     pub(super) log_end: Arc<LogEnd>,
@@ -44,19 +44,19 @@ pub struct BatchWriter {
     pub(super) committer: Arc<Committer>,
     /// The compactor, used to free space for removals when the disk is full.
     pub(super) compactor: Arc<Compactor>,
-    pub(super) turns: Turns,
+    pub(super) turns: WriteAdmission,
     /// Bytes of keys and values written by callers since the store was opened.
     pub user_bytes: AtomicU64,
 }
 
 /// The existing index entries for a batch's keys.
 enum SeenKeys {
-    One(Previous),
-    Many(Vec<Previous>),
+    One(PreviousRecord),
+    Many(Vec<PreviousRecord>),
 }
 
 impl SeenKeys {
-    fn get(&self, number: usize) -> Previous {
+    fn get(&self, number: usize) -> PreviousRecord {
         match self {
             SeenKeys::One(seen) => *seen,
             SeenKeys::Many(seen) => seen[number],
@@ -65,33 +65,33 @@ impl SeenKeys {
 }
 
 /// The result of looking up a batch's keys before it is written.
-pub(super) struct Lookup {
+pub(super) struct BatchLookup {
     keys: SeenKeys,
     /// The existing values that the batch points to, which must not move until it is applied.
-    pub(super) values: HeldValues,
+    pub(super) values: ReusedValues,
     /// How much of the reserved disk space the batch may use.
-    pub(super) claim: Claim,
+    pub(super) claim: SpaceClaim,
 }
 
 impl BatchWriter {
     /// Waits for any transaction's exclusive [turn](super::turns) to end and then runs `write`,
     /// retrying after freeing disk space if necessary.
-    pub(super) fn admitted<T>(
+    pub(super) fn run_when_admitted<T>(
         &self,
-        claim: impl FnOnce() -> Claim,
+        claim: impl FnOnce() -> SpaceClaim,
         write: impl FnMut() -> Result<T>,
     ) -> Result<T> {
-        self.turns.admit()?;
-        self.compactor.with_space(claim, write)
+        self.turns.wait_for_admission()?;
+        self.compactor.retry_if_disk_full(claim, write)
     }
 
     /// Writes a batch, returning once it has been applied and is as durable as the options require.
     pub fn write(&self, operations: &[Operation<'_>]) -> Result<Sequence> {
         if !self.applies_after_sync() {
-            let last = self.write_unsynced(operations, claim_of(operations))?;
+            let last = self.write_unsynced(operations, batch_claim(operations))?;
             return self.sync_if_asked().map(|()| last);
         }
-        self.admitted(|| claim_of(operations), || self.write_synced(operations))
+        self.run_when_admitted(|| batch_claim(operations), || self.write_synced(operations))
     }
 
     fn write_synced(&self, operations: &[Operation<'_>]) -> Result<Sequence> {
@@ -106,18 +106,22 @@ impl BatchWriter {
     }
 
     /// Appends a batch and applies it without waiting for the disk.
-    pub fn write_unsynced(&self, operations: &[Operation<'_>], claim: Claim) -> Result<Sequence> {
-        self.admitted(|| claim, || self.try_to_write_unsynced(operations, claim))
+    pub fn write_unsynced(
+        &self,
+        operations: &[Operation<'_>],
+        claim: SpaceClaim,
+    ) -> Result<Sequence> {
+        self.run_when_admitted(|| claim, || self.try_to_write_unsynced(operations, claim))
     }
 
     fn try_to_write_unsynced(
         &self,
         operations: &[Operation<'_>],
-        claim: Claim,
+        claim: SpaceClaim,
     ) -> Result<Sequence> {
         self.check_operations(operations)?;
         let guard = pin();
-        let seen = Lookup { claim, ..self.look_up(&guard, operations)? };
+        let seen = BatchLookup { claim, ..self.look_up(&guard, operations)? };
         let mut appender = self.log_end.lock();
         if !appender.in_flight.is_empty() {
             // Earlier writes are still waiting for a sync before being applied, so queue this one
@@ -142,11 +146,11 @@ impl BatchWriter {
         done: Box<dyn FnOnce(Result<Sequence>) + Send>,
     ) {
         if !self.applies_after_sync() {
-            return done(self.write_if_met(requirements, operations));
+            return done(self.write_if_requirements_hold(requirements, operations));
         }
         let mut done = Some(done);
-        let submitted = self.admitted(
-            || claim_of(operations),
+        let submitted = self.run_when_admitted(
+            || batch_claim(operations),
             || {
                 self.check_operations(operations)
                     .and_then(|()| self.submit_once(requirements, operations, &mut done))
@@ -166,18 +170,18 @@ impl BatchWriter {
         done: &mut Option<Box<dyn FnOnce(Result<Sequence>) + Send>>,
     ) -> Result<()> {
         let seen = self.look_up(&pin(), operations)?;
-        let Checked { mut appender, answer, .. } =
+        let CheckedRequirements { mut appender, answer, .. } =
             self.check_requirements(requirements, operations)?;
         let Some(call) = done.take() else { return Ok(()) };
         if let Some(answer) = answer {
             let call = Box::new(move |outcome: Result<Sequence>| call(outcome.and(answer)));
-            appender.gathered.pending.push(Pending::without_changes(Completion::Call(call)));
-            self.committer.find_leader(appender);
+            appender.gathered.pending.push(UnsyncedBatch::without_changes(Completion::Call(call)));
+            self.committer.ensure_leader(appender);
             return Ok(());
         }
         match self.append_pending(&mut appender, operations, seen, Completion::Call(call)) {
             Ok(_) => {
-                self.committer.find_leader(appender);
+                self.committer.ensure_leader(appender);
                 Ok(())
             }
             Err((error, Completion::Call(call))) => {
@@ -209,16 +213,16 @@ impl BatchWriter {
         self.check_operations(operations)?;
         let guard = pin();
         let seen = self.look_up(&guard, operations)?;
-        self.write_looked_up(appender, operations, seen, guard)
+        self.write_with_lookup(appender, operations, seen, guard)
     }
 
     /// Works like [`write_locked`](BatchWriter::write_locked) for a batch whose keys have already
     /// been looked up. `guard` must have been acquired before that lookup.
-    pub(super) fn write_looked_up(
+    pub(super) fn write_with_lookup(
         &self,
         mut appender: MutexGuard<'_, Appender>,
         operations: &[Operation<'_>],
-        seen: Lookup,
+        seen: BatchLookup,
         guard: Guard,
     ) -> Result<Sequence> {
         if !self.applies_after_sync() {
@@ -281,45 +285,51 @@ impl BatchWriter {
     /// Looks up the keys' current records before the appender is locked. This detects corruption
     /// while the write can still be rejected, and warms the CPU cache. A `Set` may skip a record
     /// that is not in memory; see [`blind`](crate::keyspaces::blind).
-    pub(super) fn look_up(&self, guard: &Guard, operations: &[Operation<'_>]) -> Result<Lookup> {
+    pub(super) fn look_up(
+        &self,
+        guard: &Guard,
+        operations: &[Operation<'_>],
+    ) -> Result<BatchLookup> {
         let keys = self.find_all(guard, operations)?;
         let held = |(number, operation): (usize, &Operation<'_>)| {
             Some((number, self.hold_value(guard, operation, keys.get(number))?))
         };
         let values = operations.iter().enumerate().filter_map(held).collect();
-        Ok(Lookup { keys, values, claim: claim_of(operations) })
+        Ok(BatchLookup { keys, values, claim: batch_claim(operations) })
     }
 
     fn find_all(&self, guard: &Guard, operations: &[Operation<'_>]) -> Result<SeenKeys> {
         let contents = &*self.contents;
         let keyspace_of = |operation: &Operation<'_>| contents.keyspace(operation.keyspace, guard);
-        let is_blind = |operation: &Operation<'_>, wanted: Wanted<'_>| {
+        let is_blind = |operation: &Operation<'_>, wanted: LookupKey<'_>| {
             matches!(operation.effect, Effect::Set { .. })
-                && previous::is_skipped(contents, &self.replicas, guard, wanted)
+                && previous::should_skip_read(contents, &self.replicas, guard, wanted)
         };
         if let [operation] = operations {
             let wanted = (keyspace_of(operation)?, contents.hash(operation.key), operation.key);
             if is_blind(operation, wanted) {
-                return Ok(SeenKeys::One(Previous::unread(wanted.1)));
+                return Ok(SeenKeys::One(PreviousRecord::without_lookup(wanted.1)));
             }
             return previous::find(contents, guard, wanted).map(SeenKeys::One);
         }
         let mut found = Vec::with_capacity(operations.len());
-        let mut wanted = Vec::with_capacity(operations.len().min(PREFETCHED));
-        for operations in operations.chunks(PREFETCHED) {
+        let mut wanted = Vec::with_capacity(operations.len().min(LOOKUP_BATCH_SIZE));
+        for operations in operations.chunks(LOOKUP_BATCH_SIZE) {
             wanted.clear();
             let mut unread = Vec::new();
             for (number, operation) in operations.iter().enumerate() {
                 let keyspace = keyspace_of(operation)?;
                 let hash = contents.hash(operation.key);
-                keyspace.index.touch(guard, hash);
+                keyspace.index.prefetch_bucket(guard, hash);
                 match (keyspace, hash, operation.key) {
                     key if is_blind(operation, key) => unread.push((found.len() + number, hash)),
                     key => wanted.push(key),
                 }
             }
-            previous::find_together(contents, guard, &wanted, &mut found)?;
-            unread.into_iter().for_each(|(at, hash)| found.insert(at, Previous::unread(hash)));
+            previous::find_batch(contents, guard, &wanted, &mut found)?;
+            unread
+                .into_iter()
+                .for_each(|(at, hash)| found.insert(at, PreviousRecord::without_lookup(hash)));
         }
         Ok(SeenKeys::Many(found))
     }
@@ -329,7 +339,7 @@ impl BatchWriter {
         &self,
         appender: &mut Appender,
         operations: &[Operation<'_>],
-        seen: &Lookup,
+        seen: &BatchLookup,
     ) -> Result<Sequence> {
         self.contents.check_open()?;
         // This check cannot go stale, because no keyspace can be dropped while the appender is
@@ -343,23 +353,23 @@ impl BatchWriter {
         changes.clear();
         changes.shrink_to(CHANGES_KEPT);
         let mut user_bytes = 0;
-        let note = |number: usize, segment: &Arc<Segment>, placed: Placed| {
+        let note = |number: usize, segment: &Arc<Segment>, placed: RecordPlacement| {
             let operation = &operations[number];
-            let Previous { hash, record: old, way, is_blind } = seen.keys.get(number);
+            let PreviousRecord { hash, record: old, way, is_blind } = seen.keys.get(number);
             let (kind, value, expires_at) = match operation.effect {
                 Effect::Set { value, expires_at, .. } => {
                     segment.add_expiring(u64::from(expires_at.is_some()));
                     if seen.values.get(number).is_some() {
-                        segment.note_deadlines();
-                        (Kind::Deadline, value.len(), expires_at)
+                        segment.mark_has_deadlines();
+                        (RecordKind::Deadline, value.len(), expires_at)
                     } else {
-                        (Kind::Set, value.len(), expires_at)
+                        (RecordKind::Set, value.len(), expires_at)
                     }
                 }
-                Effect::Remove => (Kind::Remove, 0, None),
+                Effect::Remove => (RecordKind::Remove, 0, None),
             };
             user_bytes += (operation.key.len() + value) as u64;
-            let content = Content::of_effect(kind, operation.effect);
+            let content = RecordContent::from_effect(kind, operation.effect);
             let change = Change {
                 keyspace: operation.keyspace,
                 hash,
@@ -377,12 +387,15 @@ impl BatchWriter {
             }
             changes.push(change);
         };
-        let claim =
-            if self.unblocks_compaction(operations, seen) { Claim::Compaction } else { seen.claim };
+        let claim = if self.unblocks_compaction(operations, seen) {
+            SpaceClaim::Compaction
+        } else {
+            seen.claim
+        };
         let last = match seen.values.is_empty() {
             true => appender.append(operations, claim, note),
             false => {
-                let drafts = seen.values.drafts(operations.iter().copied());
+                let drafts = seen.values.to_log_operations(operations.iter().copied());
                 appender.append(&drafts.collect::<Vec<DeadlineDraft<'_>>>(), claim, note)
             }
         };
@@ -394,15 +407,16 @@ impl BatchWriter {
     /// Returns whether this is a small batch that removes a value that may be too large for
     /// compaction to move. Compaction may be unable to free anything until that value is gone, so
     /// the batch may use the disk space reserved for compaction.
-    fn unblocks_compaction(&self, operations: &[Operation<'_>], seen: &Lookup) -> bool {
+    fn unblocks_compaction(&self, operations: &[Operation<'_>], seen: &BatchLookup) -> bool {
         const MAX_OPERATIONS: usize = 16;
         let reserve = &self.contents.segments.reserve;
-        if !reserve.is_short() || operations.len() > MAX_OPERATIONS {
+        if !reserve.is_partly_used() || operations.len() > MAX_OPERATIONS {
             return false;
         }
         let removed = (0..operations.len()).filter_map(|number| seen.keys.get(number).record);
         let longest = removed.map(|(_, length)| length).max().unwrap_or(0);
-        claim_of(operations) == Claim::Remove && longest > reserve.assured_for_compaction() / 2
+        batch_claim(operations) == SpaceClaim::Remove
+            && longest > reserve.bytes_guaranteed_for_compaction() / 2
     }
 
     /// Appends a batch and applies it immediately. This is used when writes need not be synced
@@ -412,36 +426,36 @@ impl BatchWriter {
         &self,
         appender: &mut Appender,
         operations: &[Operation<'_>],
-        seen: Lookup,
+        seen: BatchLookup,
         guard: &Guard,
     ) -> Result<Sequence> {
         let last = self.append(appender, operations, &seen)?;
         let keys = operations.iter().map(|operation| operation.key);
         self.contents.apply(keys.zip(appender.changes.iter().copied()), guard)?;
-        for segment in appender.filled.iter().chain(appender.active()) {
-            segment.set_applied(self.replicas.reflected_end(segment));
+        for segment in appender.filled.iter().chain(appender.active_segment()) {
+            segment.set_applied_offset(self.replicas.applied_end(segment));
         }
-        self.contents.segments.set_applied(self.replicas.reflected(last));
+        self.contents.segments.set_applied_sequence(self.replicas.applied_sequence(last));
         Ok(last)
     }
 
     /// Writes one batch of a KVS1 conversion. The conversion becomes durable as a whole when it
     /// finishes.
-    pub fn convert_batch(&self, operations: &[Operation<'_>]) -> Result<()> {
+    pub fn write_conversion_batch(&self, operations: &[Operation<'_>]) -> Result<()> {
         self.check_operations(operations)?;
         let guard = pin();
         let seen = self.look_up(&guard, operations)?;
         let mut appender = self.log_end.lock();
         self.append_and_apply(&mut appender, operations, seen, &guard)?;
         drop(appender);
-        self.syncer.seal_filled()
+        self.syncer.seal_full_segments()
     }
 
     fn append_pending(
         &self,
         appender: &mut Appender,
         operations: &[Operation<'_>],
-        seen: Lookup,
+        seen: BatchLookup,
         completion: Completion,
     ) -> std::result::Result<Sequence, (Error, Completion)> {
         let last = match self.append(appender, operations, &seen) {
@@ -454,11 +468,12 @@ impl BatchWriter {
         let changes = appender.changes.iter().map(|change| Change { old: None, ..*change });
         let changes: Vec<(Box<[u8]>, Change)> = keys.zip(changes).collect();
         for (key, change) in &changes {
-            let location = change.kind.gives_value().then_some(change.location);
-            let in_flight = InFlight { sequence: change.sequence, location };
+            let location = change.kind.has_value().then_some(change.location);
+            let in_flight = InFlightWrite { sequence: change.sequence, location };
             appender.in_flight.insert(change.keyspace, key.clone(), in_flight);
         }
-        self.committer.add(appender, Pending { changes, values: seen.values, last, completion });
+        self.committer
+            .add(appender, UnsyncedBatch { changes, values: seen.values, last, completion });
         Ok(last)
     }
 }

@@ -9,8 +9,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// The store must recover whether descriptors run out while creating a segment or while syncing its
 /// directory.
 #[test]
-fn a_store_goes_on_once_there_are_descriptors_again() {
-    let _alone = crate::alone();
+fn a_store_recovers_from_file_descriptor_exhaustion() {
+    let _alone = crate::lock_process();
     let limit = Rlimit { current: Some(100), ..getrlimit(Resource::Nofile) };
     setrlimit(Resource::Nofile, limit).unwrap();
     let scratch = tempfile::tempdir().unwrap();

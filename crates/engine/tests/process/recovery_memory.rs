@@ -15,7 +15,7 @@ fn open(disk: &SimDisk) -> KvStore {
 /// it goes.
 #[test]
 fn old_nodes_are_freed_while_many_removes_are_replayed() {
-    let _alone = crate::alone();
+    let _alone = crate::lock_process();
     let disk = SimDisk::new();
     let store = open(&disk);
     let events = store.keyspace("events", Keyspace::ordered()).unwrap();

@@ -7,7 +7,7 @@ use aryavarth::{KvStore, Options};
 
 #[test]
 fn a_store_that_was_opened_by_a_relative_path_stays_there() {
-    let _alone = crate::alone();
+    let _alone = crate::lock_process();
     let scratch = tempfile::tempdir().unwrap();
     let one = scratch.path().join("one");
     let other = scratch.path().join("other");

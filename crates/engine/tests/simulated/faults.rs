@@ -11,5 +11,5 @@ mod copies;
 mod each_call;
 mod emptied;
 mod full_disk;
-mod passing;
 mod reads;
+mod transient;

@@ -25,7 +25,7 @@ use std::path::Path;
 use session::Session;
 
 #[test]
-fn scripts_print_what_they_say() {
+fn scripts_produce_their_expected_output() {
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
     aryavarth_testkit::golden::check(&scripts, run);
 }

@@ -154,7 +154,7 @@ fn a_replica_that_is_forgotten_leaves_values_and_nothing_else() {
     set(&log, 1, 0, "a", "1");
     set(&log, 1, 1, "a", "never");
     log.apply(EntryIndex(0)).unwrap();
-    log.forget().unwrap();
+    log.remove_replica().unwrap();
     assert!(matches!(log.state(), Err(Error::NoReplica { shard: ShardId(1) })));
     assert!(store.replicated_shards().is_empty());
     drop(log);
@@ -181,7 +181,7 @@ fn a_replica_that_is_forgotten_leaves_values_and_nothing_else() {
 /// A recreated replica must not inherit the log position of a removed one. Otherwise its Raft group
 /// would assume that it has every entry committed up to that position.
 #[test]
-fn a_replica_after_one_that_was_forgotten_has_nothing_of_it_after_a_restart_either() {
+fn a_recreated_replica_starts_empty_even_after_a_restart() {
     for cleared in [false, true] {
         let disk = SimDisk::new();
         let mut store = open(&disk);
@@ -190,12 +190,12 @@ fn a_replica_after_one_that_was_forgotten_has_nothing_of_it_after_a_restart_eith
         (0..8).for_each(|index| set(&log, 2, index, "a", "old"));
         log.apply(EntryIndex(5)).unwrap();
         log.save_committed(id(2, 5)).unwrap();
-        log.forget().unwrap();
-        assert_eq!(store.left_behind(), [ShardId(1)]);
+        log.remove_replica().unwrap();
+        assert_eq!(store.shards_with_leftover_keys(), [ShardId(1)]);
         store.remove("a").unwrap();
         if cleared {
-            store.note_cleared(ShardId(1)).unwrap();
-            assert!(store.left_behind().is_empty());
+            store.record_keys_cleared(ShardId(1)).unwrap();
+            assert!(store.shards_with_leftover_keys().is_empty());
         }
         drop(log);
         let pledged = |log: &ReplicatedLog| {
@@ -225,7 +225,7 @@ fn a_replica_after_one_that_was_forgotten_has_nothing_of_it_after_a_restart_eith
         let log = store.create_replica(ShardId(1)).unwrap();
         assert_eq!(log.state().unwrap().applied, Some(id(3, 1)));
         assert_eq!(get(&store, "a").as_deref(), Some("new 1"));
-        log.forget().unwrap();
+        log.remove_replica().unwrap();
         assert_eq!(
             pledged(&store.create_replica(ShardId(1)).unwrap()),
             (promised.0, Some(id(3, 3)))
@@ -234,7 +234,7 @@ fn a_replica_after_one_that_was_forgotten_has_nothing_of_it_after_a_restart_eith
 }
 
 #[test]
-fn writes_of_no_entry_go_beside_the_logs() {
+fn direct_writes_coexist_with_replicated_logs() {
     let disk = SimDisk::new();
     let store = open(&disk);
     let log = store.create_replica(ShardId(1)).unwrap();
@@ -253,7 +253,7 @@ fn writes_of_no_entry_go_beside_the_logs() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused() {
+fn oversized_votes_and_configurations_are_rejected() {
     let disk = SimDisk::new();
     let store = open(&disk);
     let log = store.create_replica(ShardId(1)).unwrap();
@@ -322,7 +322,7 @@ fn the_newest_states_are_not_compacted_away() {
 }
 
 #[test]
-fn a_tombstone_stays_while_what_was_rewritten_before_it_took_effect_needs_it() {
+fn a_tombstone_is_kept_for_a_value_rewritten_before_it_was_applied() {
     let disk = SimDisk::new();
     let store = open(&disk);
     let log = store.create_replica(ShardId(1)).unwrap();

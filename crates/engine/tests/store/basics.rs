@@ -147,7 +147,7 @@ fn submitted_batches_complete_in_order() {
 /// Completion callbacks run on a thread that other writers depend on, so it must survive a panic in
 /// one.
 #[test]
-fn a_panic_in_what_is_called_back_stops_no_other_write() {
+fn a_panic_in_a_callback_does_not_stop_other_writes() {
     let directory = tempfile::tempdir().unwrap();
     let store = KvStore::open(directory.path()).unwrap();
     let mut batch = WriteBatch::new();
@@ -193,7 +193,7 @@ fn keys_expire() {
 }
 
 #[test]
-fn a_backup_is_a_store_of_that_moment() {
+fn a_backup_is_a_point_in_time_copy() {
     let directory = tempfile::tempdir().unwrap();
     let first = directory.path().join("a");
     let second = directory.path().join("b");
@@ -292,7 +292,7 @@ fn a_compaction_cut_by_a_read_error_leaves_nothing_behind() {
         store.remove(format!("key{i}")).unwrap();
     }
     let segment = std::path::Path::new("/store/segments/0000000001.seg");
-    disk.break_media(segment, 400 << 10, 8);
+    disk.make_unreadable(segment, 400 << 10, 8);
     store.compact().unwrap();
     // Taking a backup seals the segment that the interrupted compaction was writing to.
     store.backup("/backup").unwrap();

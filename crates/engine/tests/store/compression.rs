@@ -221,7 +221,7 @@ fn other_data_gets_another_dictionary() {
 }
 
 #[test]
-fn auto_begins_when_memory_is_short_and_only_never_goes_back() {
+fn auto_compresses_under_memory_pressure_and_only_the_never_option_undoes_it() {
     let disk = SimDisk::new();
     let store = open(&disk, Compression::Auto);
     fill(&store);

@@ -147,7 +147,7 @@ impl Keys {
     }
 
     /// Checks that every key reflects its last write.
-    fn check_rest(&self, store: &KvStore) {
+    fn check_final_state(&self, store: &KvStore) {
         let mut expected = 0;
         for (writer, keys) in self.progress.iter().enumerate() {
             for (number, progress) in keys.iter().enumerate() {
@@ -204,12 +204,12 @@ fn writers_and_readers(durability: Durability, rounds: u64) {
         }
         upkeep.join().unwrap();
     });
-    keys.check_rest(&store);
+    keys.check_final_state(&store);
     store.close().unwrap();
     let store = KvStore::open_with(directory.path(), options(durability)).unwrap();
-    keys.check_rest(&store);
+    keys.check_final_state(&store);
     store.compact().unwrap();
-    keys.check_rest(&store);
+    keys.check_final_state(&store);
     assert!(store.verify(|_| {}).unwrap().is_intact());
 }
 
@@ -479,7 +479,7 @@ fn closing_while_threads_write_loses_nothing_acknowledged() {
 /// A batch may remove a key and set it again many operations later. Readers must never see the
 /// intermediate states.
 #[test]
-fn readers_see_the_last_word_of_a_batch_on_a_key_and_none_before() {
+fn readers_see_only_the_final_write_of_a_batch_to_a_key() {
     for durability in [Durability::Os, Durability::Always] {
         let directory = tempfile::tempdir().unwrap();
         let store = KvStore::open_with(directory.path(), options(durability)).unwrap();

@@ -112,7 +112,7 @@ fn long_count(count: u64) -> Vec<u8> {
 
 /// Increments the counter in the long value, on the condition that the entire value is unchanged
 /// since it was read.
-fn count_on(store: &KvStore, in_batch: bool) {
+fn increment_long_value(store: &KvStore, in_batch: bool) {
     loop {
         let old = store.get("long").unwrap().unwrap();
         let new = long_count(count(Some(&old[..8])) + 1);
@@ -146,7 +146,9 @@ fn conditions_on_long_values_lose_no_write() {
         std::thread::scope(|scope| {
             for thread in 0..THREADS {
                 let store = &store;
-                scope.spawn(move || (0..10).for_each(|_| count_on(store, thread % 2 == 0)));
+                scope.spawn(move || {
+                    (0..10).for_each(|_| increment_long_value(store, thread % 2 == 0))
+                });
             }
         });
         assert!(store.get("long").unwrap().unwrap() == long_count(10 * THREADS));

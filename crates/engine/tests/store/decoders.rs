@@ -3,21 +3,21 @@
 //!
 //! The inputs come from fixed seeds, so failures are reproducible.
 
-use aryavarth::fuzzing::{self, feed};
+use aryavarth::fuzzing::{self, run_with_random_inputs};
 
 #[test]
 fn bytes_that_are_no_record() {
-    feed(20_000, 200, |bytes| assert!(!fuzzing::record(bytes)));
+    run_with_random_inputs(20_000, 200, |bytes| assert!(!fuzzing::record(bytes)));
 }
 
 #[test]
 fn bytes_that_are_no_manifest() {
-    feed(20_000, 300, |bytes| assert!(!fuzzing::manifest(bytes)));
+    run_with_random_inputs(20_000, 300, |bytes| assert!(!fuzzing::manifest(bytes)));
 }
 
 #[test]
 fn bytes_as_a_kvs1_line() {
-    feed(20_000, 100, |bytes| assert!(!fuzzing::kvs1_line(bytes)));
+    run_with_random_inputs(20_000, 100, |bytes| assert!(!fuzzing::kvs1_line(bytes)));
 }
 
 #[test]
@@ -40,7 +40,7 @@ fn parts_of_kvs1_lines_in_any_order() {
         "{\"cmd\":\"Set\",\"key\":\"a\",\"value\":\"b\"}\n",
         "{\"Remove\":{\"key\":\"\"}}\n",
     ];
-    feed(3000, 40, |bytes| {
+    run_with_random_inputs(3000, 40, |bytes| {
         let text: String = bytes.iter().map(|byte| PARTS[usize::from(byte % 16)]).collect();
         fuzzing::kvs1_line(text.as_bytes());
         fuzzing::kvs1_log(text.as_bytes());
@@ -49,17 +49,17 @@ fn parts_of_kvs1_lines_in_any_order() {
 
 #[test]
 fn bytes_anywhere_in_the_files_of_a_store() {
-    feed(400, 16, fuzzing::corrupt_store);
+    run_with_random_inputs(400, 16, fuzzing::corrupt_store);
 }
 
 #[test]
-fn bytes_behind_the_last_record() {
-    feed(400, 600, fuzzing::segment_tail);
+fn bytes_after_the_last_record() {
+    run_with_random_inputs(400, 600, fuzzing::segment_tail);
 }
 
 #[test]
-fn a_manifest_of_lies_with_the_right_checksum() {
-    feed(1000, 12, fuzzing::manifest_file);
+fn an_invalid_manifest_with_a_valid_checksum() {
+    run_with_random_inputs(1000, 12, fuzzing::manifest_file);
 }
 
 #[test]
@@ -69,11 +69,11 @@ fn a_checkpoint_with_an_entry_in_a_segment_s_header() {
 }
 
 #[test]
-fn a_checkpoint_of_lies_with_the_right_checksums() {
-    feed(600, 60, fuzzing::checkpoint_file);
+fn an_invalid_checkpoint_with_valid_checksums() {
+    run_with_random_inputs(600, 60, fuzzing::checkpoint_file);
 }
 
 #[test]
 fn operations_of_any_kind() {
-    feed(150, 900, fuzzing::operations);
+    run_with_random_inputs(150, 900, fuzzing::operations);
 }

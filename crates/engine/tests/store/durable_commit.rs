@@ -159,19 +159,19 @@ impl DiskFile for GatedFile {
 
 // --- A store on the gated disk ---
 
-struct Bench {
+struct Fixture {
     disk: GatedDisk,
     store: KvStore,
 }
 
-impl Bench {
-    fn new(maintenance: Maintenance) -> Bench {
+impl Fixture {
+    fn new(maintenance: Maintenance) -> Fixture {
         let disk = GatedDisk { inner: SimDisk::new(), gate: Arc::default() };
         let options = Options::default().maintenance(maintenance).disk(Arc::new(disk.clone()));
         let store = KvStore::open_with("/store", options).unwrap();
         // The first write creates the segment, so that the tests only exercise the common path.
         store.set("first", "1").unwrap();
-        Bench { disk, store }
+        Fixture { disk, store }
     }
 
     fn gate(&self) -> &Gate {
@@ -210,7 +210,7 @@ fn give_time() {
 fn writers_that_wait_share_one_sync() {
     const ROUNDS: u64 = 20;
     for maintenance in [Maintenance::Background, Maintenance::Manual] {
-        let bench = Bench::new(maintenance);
+        let bench = Fixture::new(maintenance);
         let before = bench.gate().syncs();
         for round in 0..ROUNDS {
             bench.gate().set(true);
@@ -238,7 +238,7 @@ fn writers_that_wait_share_one_sync() {
 /// Checks that concurrent transactions share a sync when they increment the same key, which they
 /// read with `read`.
 fn share_one_sync(read: fn(&mut Transaction, &Keyspace) -> Result<u8, Error>) {
-    let bench = Bench::new(Maintenance::Background);
+    let bench = Fixture::new(Maintenance::Background);
     let store = &bench.store;
     store.set("k", [0]).unwrap();
     bench.gate().set(true);
@@ -279,7 +279,7 @@ fn transactions_that_scan_a_hot_key_share_one_sync() {
 
 #[test]
 fn a_transaction_that_only_reads_a_range_returns_no_write_before_its_sync() {
-    let bench = Bench::new(Maintenance::Background);
+    let bench = Fixture::new(Maintenance::Background);
     let store = &bench.store;
     bench.gate().set(true);
     let start = bench.bytes();
@@ -302,7 +302,7 @@ fn a_transaction_that_only_reads_a_range_returns_no_write_before_its_sync() {
 
 #[test]
 fn a_transaction_is_not_repeated_until_the_sync_of_a_value_that_has_expired() {
-    let bench = Bench::new(Maintenance::Background);
+    let bench = Fixture::new(Maintenance::Background);
     let store = &bench.store;
     bench.gate().set(true);
     let start = bench.bytes();
@@ -336,7 +336,7 @@ fn a_transaction_is_not_repeated_until_the_sync_of_a_value_that_has_expired() {
 
 #[test]
 fn a_write_is_neither_acknowledged_nor_seen_before_its_sync() {
-    let bench = Bench::new(Maintenance::Background);
+    let bench = Fixture::new(Maintenance::Background);
     bench.gate().set(true);
     let start = bench.bytes();
     let done = AtomicBool::new(false);
@@ -359,7 +359,7 @@ fn a_write_is_neither_acknowledged_nor_seen_before_its_sync() {
 #[test]
 fn a_submitted_batch_is_acknowledged_only_after_a_sync_that_covers_it() {
     for maintenance in [Maintenance::Background, Maintenance::Manual] {
-        let bench = Bench::new(maintenance);
+        let bench = Fixture::new(maintenance);
         let (sender, receiver) = mpsc::channel();
         if maintenance == Maintenance::Background {
             bench.gate().set(true);
@@ -399,8 +399,8 @@ fn a_submitted_batch_is_acknowledged_only_after_a_sync_that_covers_it() {
 }
 
 #[test]
-fn a_refusal_waits_for_the_write_it_rests_on() {
-    let bench = Bench::new(Maintenance::Background);
+fn a_declined_write_waits_for_the_sync_of_the_write_it_depends_on() {
+    let bench = Fixture::new(Maintenance::Background);
     bench.gate().set(true);
     let start = bench.bytes();
     let refused = AtomicBool::new(false);
@@ -438,7 +438,7 @@ fn a_refusal_waits_for_the_write_it_rests_on() {
 
 #[test]
 fn when_the_sync_fails_no_batch_of_its_group_is_acknowledged_or_refused() {
-    let bench = Bench::new(Maintenance::Background);
+    let bench = Fixture::new(Maintenance::Background);
     bench.gate().set(true);
     bench.disk.inner.fail_next(CallKind::Sync, Fault::SyncFails(FailedSync::Dropped));
     let start = bench.bytes();
@@ -466,7 +466,7 @@ fn when_the_sync_fails_no_batch_of_its_group_is_acknowledged_or_refused() {
 #[test]
 fn the_order_of_the_log_is_the_order_of_effects() {
     const ROUNDS: u64 = 30;
-    let bench = Bench::new(Maintenance::Background);
+    let bench = Fixture::new(Maintenance::Background);
     let newest = Mutex::new(Vec::new());
     std::thread::scope(|scope| {
         for thread in 0..THREADS {
@@ -496,7 +496,7 @@ fn the_order_of_the_log_is_the_order_of_effects() {
 #[test]
 fn an_unsynced_write_does_not_overtake_one_that_waits_for_its_sync() {
     for maintenance in [Maintenance::Background, Maintenance::Manual] {
-        let bench = Bench::new(maintenance);
+        let bench = Fixture::new(maintenance);
         bench.gate().set(true);
         let start = bench.bytes();
         std::thread::scope(|scope| {

@@ -35,7 +35,7 @@ fn after_a_kill_and_a_clock_that_jumps_back() {
     let start = disk.wall_clock();
     disk.advance(Duration::from_secs(1));
     assert_eq!(store.get("key").unwrap(), None);
-    for plan in disk.plans() {
+    for plan in disk.crash_plans() {
         let image = disk.crashed_image(plan);
         image.set_wall_clock(UnixMillis(start.0 - 3_600_000));
         let store = open(&image);
@@ -46,7 +46,7 @@ fn after_a_kill_and_a_clock_that_jumps_back() {
 }
 
 #[test]
-fn a_clean_end_leaves_no_lead() {
+fn the_clock_is_not_ahead_after_a_clean_shutdown() {
     let disk = SimDisk::new();
     let store = open_with_a_key(&disk);
     store.close().unwrap();
@@ -55,7 +55,7 @@ fn a_clean_end_leaves_no_lead() {
 }
 
 #[test]
-fn a_backup_has_no_lead() {
+fn the_clock_of_a_backup_is_not_ahead() {
     let disk = SimDisk::new();
     let store = open_with_a_key(&disk);
     store.backup("/backup").unwrap();
@@ -65,7 +65,7 @@ fn a_backup_has_no_lead() {
 }
 
 #[test]
-fn after_a_clean_end_by_a_store_without_threads() {
+fn after_a_clean_shutdown_with_manual_maintenance() {
     let disk = SimDisk::new();
     let open =
         || KvStore::open_with("/store", Options::tiny().disk(Arc::new(disk.clone()))).unwrap();

@@ -106,7 +106,7 @@ fn kvs1_with_a_torn_last_line() {
 }
 
 #[test]
-fn kvs1_with_text_of_all_the_world() {
+fn kvs1_with_unicode_text() {
     let expected =
         [("नमस्ते", "दुनिया"), ("\0\n\t", "🦀 🦀"), ("quote\"back\\slash", "line 1\nline 2")];
     check_kvs1("unicode", &expected);
@@ -207,7 +207,7 @@ fn open_and_compare(directory: &Path, version: u8) -> KvStore {
 }
 
 #[test]
-fn a_store_of_each_version_opens_and_goes_on_with_the_newest() {
+fn a_store_of_each_version_opens_and_is_upgraded() {
     for version in 1..=NEWEST {
         let copy = copy_of_version(version);
         let has_checkpoint = copy.path().join("segments/checkpoint").exists();

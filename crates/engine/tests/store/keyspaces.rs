@@ -161,11 +161,11 @@ fn readers_see_a_batch_in_all_keyspaces_at_once() {
     let hashed = Keyspace::hashed();
     let ordered = Keyspace::ordered();
     for kinds in [[hashed, hashed], [hashed, ordered], [ordered, hashed], [ordered, ordered]] {
-        check_moment(kinds);
+        check_atomic_visibility(kinds);
     }
 }
 
-fn check_moment(kinds: [KeyspaceKind; 2]) {
+fn check_atomic_visibility(kinds: [KeyspaceKind; 2]) {
     let options = Options::tiny().durability(Durability::Os).disk(Arc::new(SimDisk::new()));
     let store = KvStore::open_with("/store", options).unwrap();
     let one = store.keyspace("one", kinds[0]).unwrap();

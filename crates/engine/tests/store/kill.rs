@@ -156,17 +156,17 @@ fn kill_after(mut child: Child, count: u64, acknowledged: &mut Acknowledged) {
     let mut seen = 0;
     while seen < count {
         let line = lines.next().expect("the child runs until it is killed").unwrap();
-        seen += u64::from(note(&line, acknowledged));
+        seen += u64::from(record_ack(&line, acknowledged));
     }
     child.kill().unwrap();
     child.wait().unwrap();
     // The last line may be truncated, in which case its write does not count as acknowledged.
     for line in lines.map_while(std::result::Result::ok) {
-        note(&line, acknowledged);
+        record_ack(&line, acknowledged);
     }
 }
 
-fn note(line: &str, acknowledged: &mut Acknowledged) -> bool {
+fn record_ack(line: &str, acknowledged: &mut Acknowledged) -> bool {
     // Search within the line, because the test harness prints "test child ..." before the first
     // acknowledgment.
     let Some((_, words)) = line.split_once("ack ") else { return false };
@@ -251,7 +251,7 @@ fn a_running_child_keeps_others_out() {
     let mut child = start(directory.path(), ["os", "default"], &Acknowledged::default());
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
     let mut acknowledged = Acknowledged::default();
-    while !note(&lines.next().unwrap().unwrap(), &mut acknowledged) {}
+    while !record_ack(&lines.next().unwrap().unwrap(), &mut acknowledged) {}
     match KvStore::open(directory.path()) {
         Err(Error::Locked { pid, .. }) => assert_eq!(pid, Some(child.id())),
         other => panic!("{other:?}"),

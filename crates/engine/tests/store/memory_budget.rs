@@ -4,7 +4,9 @@
 use std::sync::Arc;
 
 use aryavarth::disk::sim::SimDisk;
-use aryavarth::{Durability, Error, Keyspace, KvStore, Maintenance, Misses, Options, Waiting};
+use aryavarth::{
+    CacheMisses, DiskWait, Durability, Error, Keyspace, KvStore, Maintenance, Options,
+};
 
 const KEYS: usize = 4000;
 /// A memory budget of about one fifth of the log's size.
@@ -131,13 +133,13 @@ fn without_waiting<T>(
 ) -> (T, usize) {
     for fetches in 0..20 {
         let before = disk.cold_reads();
-        let result = Waiting::Refused.during(&read);
+        let result = DiskWait::Refused.during(&read);
         assert_eq!(disk.cold_reads(), before, "the read has waited");
-        if !Misses::exist() {
+        if !CacheMisses::any_recorded() {
             return (result.unwrap(), fetches);
         }
         assert!(matches!(result, Err(Error::NotInMemory)));
-        store.fetch(Misses::take());
+        store.fetch(CacheMisses::take());
     }
     panic!("the fetches do not help");
 }
@@ -165,7 +167,7 @@ fn one_fetch_has_all_records_of_a_scattered_range() {
             let records = view
                 .between((b"17", b"18"), aryavarth::RangeEnd::Start)?
                 .collect::<Result<Vec<_>, _>>()?;
-            let mut reader = view.read_together(&inboxes, records.iter())?;
+            let mut reader = view.read_batch(&inboxes, records.iter())?;
             records
                 .iter()
                 .map(|_| reader.read_next(|key, _| key.to_vec()))
@@ -180,8 +182,8 @@ fn one_fetch_has_all_records_of_a_scattered_range() {
 #[test]
 fn a_miss_in_a_segment_that_is_gone_is_ignored() {
     let (_, store) = cold_store(BUDGET);
-    assert!(Waiting::Refused.during(|| store.get(key(0))).is_err());
-    let misses = Misses::take();
+    assert!(DiskWait::Refused.during(|| store.get(key(0))).is_err());
+    let misses = CacheMisses::take();
     (0..KEYS).for_each(|number| store.set(key(number), "new").unwrap());
     store.compact().unwrap();
     store.fetch(misses);
@@ -194,16 +196,16 @@ fn one_direct_fetch_serves_several_requests_and_leaves_long_records() {
     let lengths = [3000, 20_000, 12 << 20];
     lengths.iter().for_each(|length| store.set(length.to_string(), vec![1; *length]).unwrap());
     store.set_memory_budget(6 << 20);
-    assert!(store.reads_directly());
+    assert!(store.uses_direct_io());
     disk.evict_pages();
     let keys = [key(0), key(0), key(999), "3000".into(), "20000".into()];
     let mut all = keys.each_ref().map(|key| {
-        assert!(Waiting::Refused.during(|| store.get(key)).is_err());
-        Misses::take()
+        assert!(DiskWait::Refused.during(|| store.get(key)).is_err());
+        CacheMisses::take()
     });
-    assert!(all.iter().all(Misses::is_single_record));
+    assert!(all.iter().all(CacheMisses::is_single_record));
     store.fetch_directly(&mut all);
-    assert_eq!(all.each_ref().map(Misses::is_empty), [true, true, true, true, false]);
+    assert_eq!(all.each_ref().map(CacheMisses::is_empty), [true, true, true, true, false]);
     disk.evict_pages();
     all.into_iter().for_each(|misses| store.fetch(misses));
     let length =
@@ -217,7 +219,7 @@ fn one_fetch_reads_a_hundred_scattered_records_directly() {
     store.set("long", vec![1; 12 << 20]).unwrap();
     store.set_memory_budget(6 << 20);
     disk.evict_pages();
-    Waiting::Refused.during(|| hot().for_each(|number| assert!(store.get(key(number)).is_err())));
-    store.fetch(Misses::take());
+    DiskWait::Refused.during(|| hot().for_each(|number| assert!(store.get(key(number)).is_err())));
+    store.fetch(CacheMisses::take());
     assert_eq!((waits_for_hot(&disk, &store), store.stats().cached_records), (0, 100));
 }

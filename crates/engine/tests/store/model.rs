@@ -24,7 +24,7 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRunner};
 use std::cell::Cell;
 use std::time::Duration;
 
-use harness::{Harness, Machine, Setup};
+use harness::{Harness, StoreSetup, TestDisk};
 use operation::Operation;
 
 fn durability() -> impl Strategy<Value = Durability> {
@@ -43,13 +43,13 @@ fn reads() -> impl Strategy<Value = Reads> {
     prop_oneof![Just(Reads::Borrowed), Just(Reads::Copied)]
 }
 
-fn setup() -> impl Strategy<Value = Setup> {
+fn setup() -> impl Strategy<Value = StoreSetup> {
     let segment_size = prop_oneof![Just(4u64 << 10), Just(64 << 10)];
     // The small budgets leave room for only a few records in the record cache.
     let memory_budget = prop_oneof![2 => Just(u64::MAX), 1 => Just(1 << 10), 1 => Just(8 << 10)];
     let compression = prop_oneof![Just(Compression::Auto), Just(Compression::Always)];
     (durability(), maintenance(), reads(), segment_size, memory_budget, compression).prop_map(
-        |(durability, maintenance, reads, segment_size, memory_budget, compression)| Setup {
+        |(durability, maintenance, reads, segment_size, memory_budget, compression)| StoreSetup {
             durability,
             maintenance,
             reads,
@@ -73,7 +73,12 @@ fn runner(cases: u32) -> TestRunner {
     TestRunner::new(config)
 }
 
-fn run(machine: fn(Reads) -> Machine, adjust: fn(Setup) -> Setup, cases: u32, operations: usize) {
+fn run(
+    machine: fn(Reads) -> TestDisk,
+    adjust: fn(StoreSetup) -> StoreSetup,
+    cases: u32,
+    operations: usize,
+) {
     let operations = prop::collection::vec(operation::operation(), 1..operations);
     runner(cases)
         .run(&(setup(), operations), |(setup, operations)| {
@@ -91,17 +96,22 @@ fn run(machine: fn(Reads) -> Machine, adjust: fn(Setup) -> Setup, cases: u32, op
 
 #[test]
 fn agrees_with_a_map_on_the_simulated_disk() {
-    run(Machine::simulated, |setup| setup, 150, 120);
+    run(TestDisk::simulated, |setup| setup, 150, 120);
 }
 
 #[test]
 fn agrees_with_a_map_if_hashes_collide_and_sets_are_blind() {
-    run(Machine::simulated, |setup| Setup { collides: true, memory_budget: 0, ..setup }, 150, 120);
+    run(
+        TestDisk::simulated,
+        |setup| StoreSetup { collides: true, memory_budget: 0, ..setup },
+        150,
+        120,
+    );
 }
 
 #[test]
 fn agrees_with_a_map_on_the_real_disk() {
-    run(|_| Machine::real(), |setup| setup, 15, 60);
+    run(|_| TestDisk::real(), |setup| setup, 15, 60);
 }
 
 /// Checks live-byte accounting with a restricted set of operations, because in the other tests an
@@ -111,9 +121,12 @@ fn counts_the_live_bytes_of_compressed_values() {
     let operations = prop::collection::vec(operation::countable_operation(), 60);
     let has_compressed = Cell::new(false);
     let outcome = runner(30).run(&(setup(), operations), |(setup, operations)| {
-        let setup =
-            Setup { compression: Compression::Always, maintenance: Maintenance::Manual, ..setup };
-        let mut harness = Harness::open(Machine::simulated(setup.reads), setup);
+        let setup = StoreSetup {
+            compression: Compression::Always,
+            maintenance: Maintenance::Manual,
+            ..setup
+        };
+        let mut harness = Harness::open(TestDisk::simulated(setup.reads), setup);
         operations.iter().for_each(|operation| harness.perform(operation));
         harness.perform(&Operation::Iterate);
         has_compressed.set(has_compressed.get() || harness.has_compressed());

@@ -122,7 +122,7 @@ fn a_corrupt_record_affects_no_other_key() {
         let to = key(to);
         events.in_order(|view| {
             let first = view.between((from.as_bytes(), to.as_bytes()), RangeEnd::Start)?.next();
-            first.map(|record| view.content(&record?, |key, _| key.to_vec())).transpose()
+            first.map(|record| view.with_key_and_value(&record?, |key, _| key.to_vec())).transpose()
         })
     };
     assert!(matches!(first(70, 72), Err(Error::Corrupt { .. })));

@@ -66,7 +66,7 @@ fn the_threads_of_a_store_refuse_its_writes_when_they_panic() {
 }
 
 #[test]
-fn those_who_wait_for_the_commit_thread_learn_that_it_panicked() {
+fn waiting_writers_get_an_error_if_the_commit_thread_panics() {
     let disk = machine();
     let store = open(&disk, Durability::Always);
     store.set("before", "1").unwrap();

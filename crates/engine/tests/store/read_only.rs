@@ -58,7 +58,7 @@ fn entries(store: &KvStore) -> Vec<Entry> {
 fn after_any_crash_it_shows_what_a_writer_finds_and_changes_nothing() {
     let killed = written();
     let mut cut = 0;
-    for plan in killed.plans() {
+    for plan in killed.crash_plans() {
         let disk = killed.crashed_image(plan);
         let before = files(&disk);
         let store = KvStore::open_with(STORE, reading(&disk)).unwrap();
@@ -134,7 +134,7 @@ fn a_backup_of_it_is_a_store() {
 }
 
 #[test]
-fn what_is_no_store_yet_is_not_made_one() {
+fn a_read_only_open_neither_creates_nor_converts_a_store() {
     let disk = SimDisk::new();
     let missing = KvStore::open_with(STORE, reading(&disk));
     assert!(matches!(missing, Err(Error::NoStore { .. })), "{missing:?}");

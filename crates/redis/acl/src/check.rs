@@ -5,14 +5,14 @@ use std::fmt;
 use aryavarth_resp::Arguments;
 use aryavarth_topology::Database;
 
-use super::databases::Databases;
-use super::log::Reason;
+use super::databases::AllowedDatabases;
+use super::log::DenialReason;
 use super::selector::Selector;
 use super::store::AclStore;
-use super::user::{User, lossy};
+use super::user::{User, to_string_lossy};
 use crate::spec::flags::{Categories, Flags, KeyFlags};
 use crate::spec::keys::KeyPosition;
-use crate::spec::{Channels, CommandList, Spec, Special};
+use crate::spec::{ChannelArguments, CommandList, CommandSpec, SpecialCommand};
 
 /// The part of a request that the user lacks permission for.
 ///
@@ -35,11 +35,11 @@ pub enum Denial {
 
 impl Denial {
     /// Returns the error reply for this denial, including the `NOPERM` code.
-    pub fn message(self, user: &User, spec: &Spec) -> String {
+    pub fn message(self, user: &User, spec: &CommandSpec) -> String {
         match self {
             Denial::Command => format!(
                 "NOPERM User {} has no permissions to run the '{}' command",
-                lossy(user.name()),
+                to_string_lossy(user.name()),
                 spec.full_name
             ),
             Denial::AllValues => format!(
@@ -54,9 +54,14 @@ impl Denial {
 
     /// Returns the explanation used by `ACL DRYRUN`, which has no error code and names the denied
     /// key or channel.
-    pub fn verbose<A: Arguments + ?Sized>(self, user: &User, spec: &Spec, arguments: &A) -> String {
-        let name = lossy(user.name());
-        let object = lossy(self.object(spec, arguments));
+    pub fn dry_run_message<A: Arguments + ?Sized>(
+        self,
+        user: &User,
+        spec: &CommandSpec,
+        arguments: &A,
+    ) -> String {
+        let name = to_string_lossy(user.name());
+        let object = to_string_lossy(self.denied_object(spec, arguments));
         match self {
             Denial::Command => {
                 format!("User {name} has no permissions to run the '{object}' command")
@@ -77,7 +82,11 @@ impl Denial {
     }
 
     /// Returns the `object` field for `ACL LOG`: the denied command, key or channel.
-    pub fn object<'a, A: Arguments + ?Sized>(self, spec: &Spec, arguments: &'a A) -> &'a [u8] {
+    pub fn denied_object<'a, A: Arguments + ?Sized>(
+        self,
+        spec: &CommandSpec,
+        arguments: &'a A,
+    ) -> &'a [u8] {
         match self {
             Denial::Database | Denial::Command | Denial::AllValues => spec.full_name.as_bytes(),
             Denial::Key(index) | Denial::Channel(index) => arguments.argument(index),
@@ -85,19 +94,19 @@ impl Denial {
     }
 
     /// Returns the `reason` field for `ACL LOG`.
-    pub fn reason(self) -> Reason {
+    pub fn reason(self) -> DenialReason {
         match self {
-            Denial::Database => Reason::Database,
-            Denial::Command | Denial::AllValues => Reason::Command,
-            Denial::Key(_) => Reason::Key,
-            Denial::Channel(_) => Reason::Channel,
+            Denial::Database => DenialReason::Database,
+            Denial::Command | Denial::AllValues => DenialReason::Command,
+            Denial::Key(_) => DenialReason::Key,
+            Denial::Channel(_) => DenialReason::Channel,
         }
     }
 }
 
 /// Whether a command opens a key for reading or for writing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Opening {
+pub enum KeyOpenMode {
     Read,
     Write,
 }
@@ -108,7 +117,7 @@ impl User {
     #[inline]
     pub fn permits<A: Arguments + ?Sized>(
         &self,
-        spec: &Spec,
+        spec: &CommandSpec,
         arguments: &A,
         selected: Database,
     ) -> Result<(), Denial> {
@@ -121,28 +130,32 @@ impl User {
     /// Returns whether this user still has every permission for the command that `earlier` had. For
     /// a transaction or script, all rules are compared, because it may run any command. Patterns
     /// are compared textually.
-    pub fn permits_as_before(&self, earlier: &User, spec: &Spec) -> bool {
-        let runs_others = spec.is_script() || spec.special == Special::Exec;
+    pub fn retains_permissions_of(&self, earlier: &User, spec: &CommandSpec) -> bool {
+        let runs_others = spec.is_script() || spec.special == SpecialCommand::Exec;
         let is_kept = |old: &Selector| {
             self.all_selectors().any(|new| match runs_others {
                 true => new.covers(old),
                 false => new.covers_command(old, spec),
             })
         };
-        earlier.all_selectors().filter(|old| runs_others || old.allows_some(spec)).all(is_kept)
+        earlier
+            .all_selectors()
+            .filter(|old| runs_others || old.allows_any_use_of(spec))
+            .all(is_kept)
     }
 
     /// Returns whether the user may open `key` with this command. Unlike
     /// [`permits`](User::permits), this does not depend on knowing which arguments are keys.
-    pub fn permits_opening(&self, spec: &Spec, key: &[u8], opening: Opening) -> bool {
+    pub fn permits_opening(&self, spec: &CommandSpec, key: &[u8], opening: KeyOpenMode) -> bool {
         self.all_selectors().any(|selector| selector.permits_opening(spec, key, opening))
     }
 
     /// Returns whether an already permitted command may access every key in database 0 that starts
     /// with `prefix`.
-    pub fn permits_prefix(&self, spec: &Spec, prefix: &[u8], flags: KeyFlags) -> bool {
-        let is_candidate =
-            |it: &&Selector| it.allows_some(spec) && it.databases.contain(Database::FIRST);
+    pub fn permits_prefix(&self, spec: &CommandSpec, prefix: &[u8], flags: KeyFlags) -> bool {
+        let is_candidate = |it: &&Selector| {
+            it.allows_any_use_of(spec) && it.databases.allows_database(Database::FIRST)
+        };
         let candidates = || self.all_selectors().filter(is_candidate);
         let covers = |it: &Selector| it.allows_prefix(prefix, flags);
         // A selector that allows only certain first arguments may not be the one that permitted
@@ -159,7 +172,7 @@ impl User {
     /// Returns whether the user may run a request that also reads keys not named in its arguments.
     pub fn permits_reading_all_keys<A: Arguments + ?Sized>(
         &self,
-        spec: &Spec,
+        spec: &CommandSpec,
         arguments: &A,
         selected: Database,
     ) -> bool {
@@ -170,23 +183,26 @@ impl User {
     }
 
     /// Returns whether this command's reply may show the user the values of all keys.
-    pub fn sees_all_values(&self, spec: &Spec) -> bool {
-        self.all_selectors()
-            .any(|it| it.allows_some(spec) && self.permits_all_values(it, spec, KeyFlags::ACCESS))
+    pub fn may_read_all_values(&self, spec: &CommandSpec) -> bool {
+        self.all_selectors().any(|it| {
+            it.allows_any_use_of(spec) && self.permits_all_values(it, spec, KeyFlags::ACCESS)
+        })
     }
 
-    fn permits_all_values(&self, selector: &Selector, spec: &Spec, flags: KeyFlags) -> bool {
+    fn permits_all_values(&self, selector: &Selector, spec: &CommandSpec, flags: KeyFlags) -> bool {
         // Accept users that are granted the command by name and have no key patterns. Redis users
         // for replicas, Sentinels and exporters are defined that way, as in
         // `+psync +replconf +ping`.
-        let is_dedicated =
-            || selector.names(spec) && !self.all_selectors().any(Selector::has_key_patterns);
-        selector.databases == Databases::All && (selector.allows_every_key(flags) || is_dedicated())
+        let is_dedicated = || {
+            selector.grants_by_name(spec) && !self.all_selectors().any(Selector::has_key_patterns)
+        };
+        selector.databases == AllowedDatabases::All
+            && (selector.allows_every_key(flags) || is_dedicated())
     }
 
     fn examine<A: Arguments + ?Sized>(
         &self,
-        spec: &Spec,
+        spec: &CommandSpec,
         arguments: &A,
         selected: Database,
     ) -> Result<(), Denial> {
@@ -206,11 +222,11 @@ impl User {
 impl Selector {
     fn permits<A: Arguments + ?Sized>(
         &self,
-        spec: &Spec,
+        spec: &CommandSpec,
         arguments: &A,
         selected: Database,
     ) -> Result<(), Denial> {
-        if !self.databases.permit(spec, arguments, selected) {
+        if !self.databases.allows_request(spec, arguments, selected) {
             return Err(Denial::Database);
         }
         let first = (arguments.count() > 1).then(|| arguments.argument(1));
@@ -225,7 +241,7 @@ impl Selector {
                 return Err(Denial::Key(key.index));
             }
         }
-        let is_pattern = spec.channels == Channels::Patterns;
+        let is_pattern = spec.channels == ChannelArguments::Patterns;
         let mut channels = spec.channels.positions(arguments.count());
         match channels.find(|index| !self.allows_channel(arguments.argument(*index), is_pattern)) {
             Some(index) => Err(Denial::Channel(index)),
@@ -233,31 +249,31 @@ impl Selector {
         }
     }
 
-    fn permits_opening(&self, spec: &Spec, key: &[u8], opening: Opening) -> bool {
+    fn permits_opening(&self, spec: &CommandSpec, key: &[u8], opening: KeyOpenMode) -> bool {
         let specs = spec.key_specs.as_slice();
         // `XREADGROUP` changes the stream, but only needs permission to read it.
         let only_reads = specs.iter().all(|keys| keys.flags.contains(KeyFlags::RO));
         let allows = |flags: KeyFlags| match opening {
             // A read-only key spec does not authorize a write. Any spec authorizes a read, because
             // commands also inspect the keys that they write.
-            Opening::Write if flags.contains(KeyFlags::RO) && !only_reads => false,
-            _ => self.allows_key(key, least(flags, opening)),
+            KeyOpenMode::Write if flags.contains(KeyFlags::RO) && !only_reads => false,
+            _ => self.allows_key(key, minimum_access(flags, opening)),
         };
         let allows_key = match specs {
             [] => self.allows_key(key, KeyFlags::NONE),
             specs => specs.iter().any(|keys| allows(keys.flags)),
         };
-        allows_key && self.allows_some(spec)
+        allows_key && self.allows_any_use_of(spec)
     }
 }
 
 /// Returns the minimum access that opening a key requires, allowing for commands whose access
 /// depends on their options.
-fn least(flags: KeyFlags, opening: Opening) -> KeyFlags {
+fn minimum_access(flags: KeyFlags, opening: KeyOpenMode) -> KeyFlags {
     match opening {
         _ if !flags.contains(KeyFlags::VARIABLE_FLAGS) => flags,
-        Opening::Read => KeyFlags::NONE,
-        Opening::Write => KeyFlags::UPDATE,
+        KeyOpenMode::Read => KeyFlags::NONE,
+        KeyOpenMode::Write => KeyFlags::UPDATE,
     }
 }
 
@@ -291,22 +307,22 @@ impl std::error::Error for DryRunError {}
 pub fn dry_run<A: Arguments + ?Sized>(
     store: &AclStore,
     user: &[u8],
-    spec: Option<&Spec>,
+    spec: Option<&CommandSpec>,
     arguments: &A,
     selected: Database,
 ) -> Result<Option<String>, DryRunError> {
-    let user = store.get(user).ok_or_else(|| DryRunError::User(lossy(user)))?;
-    let spec = spec.ok_or_else(|| DryRunError::Command(lossy(arguments.argument(0))))?;
-    if !spec.accepts(arguments.count()) {
+    let user = store.get(user).ok_or_else(|| DryRunError::User(to_string_lossy(user)))?;
+    let spec = spec.ok_or_else(|| DryRunError::Command(to_string_lossy(arguments.argument(0))))?;
+    if !spec.accepts_arg_count(arguments.count()) {
         return Err(DryRunError::Arity(spec.full_name));
     }
     let denial = user.permits(spec, arguments, selected).err();
-    Ok(denial.map(|denial| denial.verbose(&user, spec, arguments)))
+    Ok(denial.map(|denial| denial.dry_run_message(&user, spec, arguments)))
 }
 
 /// Returns the full names of the commands in `category` for `ACL CAT`, or `None` if the category is
 /// unknown or empty.
-pub fn commands_in(commands: CommandList, category: &[u8]) -> Option<Vec<&'static str>> {
+pub fn commands_in_category(commands: CommandList, category: &[u8]) -> Option<Vec<&'static str>> {
     let found = commands.in_category(Categories::named(category)?).map(|spec| spec.full_name);
     Some(Vec::from_iter(found)).filter(|names| !names.is_empty())
 }

@@ -26,10 +26,10 @@ use parking_lot::Mutex;
 use super::PasswordDigest;
 
 /// Number of failed logins that an address is allowed without any delay, to tolerate typos.
-const FREE: u32 = 3;
+const FREE_FAILURES: u32 = 3;
 /// Initial delay of the error reply to a failed login. It doubles with each further failure.
-const SHORTEST: Duration = Duration::from_millis(10);
-const LONGEST: Duration = Duration::from_secs(1);
+const MIN_DELAY: Duration = Duration::from_millis(10);
+const MAX_DELAY: Duration = Duration::from_secs(1);
 /// How long an address is paused after a new wrong guess. All other throttled addresses are paused
 /// for `PAUSE_OF_ALL`.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -66,7 +66,7 @@ struct Failures {
 #[derive(Debug, Default)]
 pub struct DelayedError(Option<Duration>);
 
-pub struct Attempt<'a> {
+pub struct LoginAttempt<'a> {
     pub address: IpAddr,
     pub user: &'a [u8],
     pub password: &'a [u8],
@@ -86,9 +86,9 @@ impl Default for FailedLogins {
 impl FailedLogins {
     /// Throttles a login attempt. Returns the time at which to call this again for the same
     /// attempt, or `None` if the client can be answered now.
-    pub fn wait(
+    pub fn throttle(
         &self,
-        attempt: &Attempt<'_>,
+        attempt: &LoginAttempt<'_>,
         now: Duration,
         delayed: &mut DelayedError,
         is_right: impl FnOnce() -> bool,
@@ -102,7 +102,7 @@ impl FailedLogins {
             return Some(until);
         }
         // Passwords can be long, so they are hashed without the lock.
-        let digest = |text| PasswordDigest::of(text).to_string();
+        let digest = |text| PasswordDigest::from_password(text).to_string();
         let guess = (!is_right()).then(|| [attempt.user, attempt.password].map(digest));
         let mut table = self.0.lock();
         if let Some(until) = table.pause(network, now) {
@@ -118,7 +118,7 @@ impl Table {
     /// Returns the time at which a login may be retried, or `None` if its address is not paused.
     fn pause(&mut self, network: IpAddr, now: Duration) -> Option<Duration> {
         let failures = self.by_address.get(&network);
-        let failures = failures.filter(|it| it.count >= FREE && !it.is_forgotten(now))?;
+        let failures = failures.filter(|it| it.count >= FREE_FAILURES && !it.is_forgotten(now))?;
         let end = failures.paused_until.max(self.paused_until);
         (now < end).then(|| end + PAUSE.mul_f32(self.lottery.f32()))
     }
@@ -130,7 +130,7 @@ impl Table {
             known.retain(|_, failures| !failures.is_forgotten(now));
         }
         if known.len() >= MAX_ADDRESSES {
-            known.retain(|_, failures| failures.count >= FREE);
+            known.retain(|_, failures| failures.count >= FREE_FAILURES);
         }
         if known.len() >= MAX_ADDRESSES {
             // With this many concurrent attackers, it does not matter which ones are forgotten.
@@ -141,13 +141,13 @@ impl Table {
             *failures = Failures::default();
         }
         (failures.count, failures.last) = (failures.count.saturating_add(1), now);
-        let doublings = failures.count.checked_sub(FREE + 1)?;
+        let doublings = failures.count.checked_sub(FREE_FAILURES + 1)?;
         if !failures.guesses.contains(&guess) {
             failures.guesses.rotate_right(1);
             failures.guesses[0] = guess;
             (failures.paused_until, self.paused_until) = (now + PAUSE, now + PAUSE_OF_ALL);
         }
-        Some(SHORTEST.saturating_mul(1 << doublings.min(16)).min(LONGEST))
+        Some(MIN_DELAY.saturating_mul(1 << doublings.min(16)).min(MAX_DELAY))
     }
 }
 
@@ -179,10 +179,10 @@ mod tests {
         millis: u64,
     ) -> Outcome {
         let attempt =
-            Attempt { address: address.into(), user: b"u", password: &password.to_le_bytes() };
+            LoginAttempt { address: address.into(), user: b"u", password: &password.to_le_bytes() };
         let now = Duration::from_millis(millis);
         let mut delayed = DelayedError::default();
-        match failed.wait(&attempt, now, &mut delayed, || password == RIGHT) {
+        match failed.throttle(&attempt, now, &mut delayed, || password == RIGHT) {
             Some(_) if delayed.0.is_none() => Outcome::Paused,
             until => Outcome::Checked(until.map_or(0, |until| (until - now).as_millis())),
         }
@@ -226,9 +226,9 @@ mod tests {
     }
 
     #[test]
-    fn a_block_of_ipv6_addresses_is_one() {
+    fn an_ipv6_subnet_is_throttled_as_one_address() {
         let failed = FailedLogins::default();
-        for last in 0..=FREE as u16 {
+        for last in 0..=FREE_FAILURES as u16 {
             log_in(&failed, [0x2001, 0xdb8, 0, 1, 0, 0, 0, last], 0, 0);
         }
         assert_eq!(log_in(&failed, [0x2001, 0xdb8, 0, 1, 9, 9, 9, 9], 0, 0), Outcome::Paused);

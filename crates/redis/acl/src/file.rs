@@ -5,13 +5,13 @@
 use std::path::{Path, PathBuf};
 use std::{fmt, io};
 
-use aryavarth_settings::replace;
+use aryavarth_settings::replace_file;
 
 use super::error::SetUserError;
 use super::selector::has_spaces;
-use super::shared::Saved;
+use super::shared::UsersToSave;
 use super::store::{AclStore, DEFAULT, UserSet};
-use super::user::{User, UserId, check_name, lossy};
+use super::user::{User, UserId, check_name, to_string_lossy};
 use crate::spec::CommandList;
 
 /// An error in loading or saving an ACL file. The users and the file are left unchanged.
@@ -70,7 +70,7 @@ impl std::error::Error for FileError {}
 
 impl UserSet {
     /// Returns whether clients can use the server without authenticating.
-    pub fn is_open(&self) -> bool {
+    pub fn allows_anonymous_access(&self) -> bool {
         self.by_name.get(DEFAULT).is_some_and(|user| user.is_enabled() && user.needs_no_password())
     }
 }
@@ -78,18 +78,24 @@ impl UserSet {
 impl AclStore {
     /// Replaces all users with those in an ACL file. Used at startup and by `ACL LOAD`.
     pub fn load(&self, path: &Path) -> Result<(), FileError> {
-        self.load_protected(path, None)
+        self.load_with_default_password(path, None)
     }
 
     /// Like [`load`](AclStore::load), but protects the `default` user with `password` if the file
     /// does not define that user.
-    pub fn load_protected(&self, path: &Path, password: Option<&[u8]>) -> Result<(), FileError> {
+    pub fn load_with_default_password(
+        &self,
+        path: &Path,
+        password: Option<&[u8]>,
+    ) -> Result<(), FileError> {
         let mut users = self.read_file(path)?;
         match password {
-            Some(_) if users.is_open() => return Err(FileError::OpenDefault(path.to_owned())),
+            Some(_) if users.allows_anonymous_access() => {
+                return Err(FileError::OpenDefault(path.to_owned()));
+            }
             // The file takes precedence over the password, as in Redis.
             _ if users.contains(DEFAULT) => {}
-            Some(password) => users.protect_default(password, self.commands),
+            Some(password) => users.require_default_password(password, self.commands),
             None => return Err(FileError::NoDefault(path.to_owned())),
         }
         self.replace(users);
@@ -102,24 +108,24 @@ impl AclStore {
         parse(&text, self.commands).map_err(|errors| FileError::Lines(path.to_owned(), errors))
     }
 
-    /// Returns whether parsing the user's [ACL line](User::line) reproduces the same user. This can
+    /// Returns whether parsing the user's [ACL line](User::to_acl_line) reproduces the same user. This can
     /// fail because a pattern that ends in `)` may close its selector early, and because the
     /// settings cannot represent an empty name.
-    pub fn reads_back(&self, user: &User) -> bool {
-        let line = user.line();
+    pub fn user_round_trips(&self, user: &User) -> bool {
+        let line = user.to_acl_line();
         let read = parse_line(&line, &UserSet::empty(), self.commands);
         let has_other_spaces = line.split(|byte| *byte == b' ').any(has_spaces);
         !user.name().is_empty()
             && !has_other_spaces
-            && read.is_ok_and(|read| read.is_some_and(|it| it.line() == line))
+            && read.is_ok_and(|read| read.is_some_and(|it| it.to_acl_line() == line))
     }
 
     /// Writes users to a file for `ACL SAVE`. On error, the file is left unchanged.
-    pub fn save(&self, path: &Path, saved: Saved) -> Result<(), FileError> {
-        let _writing = self.writing();
+    pub fn save(&self, path: &Path, saved: UsersToSave) -> Result<(), FileError> {
+        let _writing = self.lock_for_saving();
         let mut text = self.saved_lines(saved).join(&b'\n');
         text.push(b'\n');
-        replace(path, &text).map_err(|error| FileError::Io(path.to_owned(), error))
+        replace_file(path, &text).map_err(|error| FileError::Io(path.to_owned(), error))
     }
 }
 
@@ -148,11 +154,11 @@ fn parse_line(line: &[u8], users: &UserSet, commands: CommandList) -> Result<Opt
         return Err("should start with user keyword followed by the username".to_owned());
     };
     if has_spaces(name) {
-        return Err(format!("username '{}' contains invalid characters", lossy(name)));
+        return Err(format!("username '{}' contains invalid characters", to_string_lossy(name)));
     }
     check_name(name).map_err(|error| error.to_string())?;
     if users.contains(name) {
-        return Err(format!("duplicate user '{}'", lossy(name)));
+        return Err(format!("duplicate user '{}'", to_string_lossy(name)));
     }
     // The id is a placeholder until `AclStore::replace` assigns the real one.
     let mut user = User::new(UserId(0), name);

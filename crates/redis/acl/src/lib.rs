@@ -43,12 +43,12 @@ pub mod spec;
 pub mod store;
 pub mod user;
 
-pub use check::{Denial, DryRunError, Opening, commands_in, dry_run};
+pub use check::{Denial, DryRunError, KeyOpenMode, commands_in_category, dry_run};
 pub use error::{RuleError, SetUserError};
-pub use failures::{Attempt, DelayedError, FailedLogins};
+pub use failures::{DelayedError, FailedLogins, LoginAttempt};
 pub use file::{FileError, LineError};
-pub use log::{AclLog, LogContext, LogEntry, LogEvent, Reason};
+pub use log::{AclLog, DenialReason, LogContext, LogEntry, LogEvent};
 pub use password::{GenerateError, PasswordDigest, generate_password};
-pub use shared::{Basis, Saved, Update};
+pub use shared::{BaseUser, SharedUserUpdate, UsersToSave};
 pub use store::{AclStore, DeleteDefaultError, Login, UserSet, WrongPassword};
 pub use user::{SelectorDescription, User, UserDescription};

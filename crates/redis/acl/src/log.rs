@@ -9,7 +9,7 @@ use aryavarth::UnixMillis;
 
 /// Number of entries that are kept by default.
 pub const DEFAULT_CAPACITY: usize = 128;
-const LOOKED_AT: usize = 10;
+const MERGE_CANDIDATES: usize = 10;
 /// Length in bytes to which usernames and object names are truncated in the log.
 const LONGEST_NAME: usize = 1024;
 /// Length in bytes to which a client's `CLIENT LIST` line is truncated. It leaves room for a client
@@ -18,7 +18,7 @@ const LONGEST_CLIENT_INFO: usize = 4096;
 const GROUPING_MILLIS: u64 = 60_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reason {
+pub enum DenialReason {
     /// The command is not allowed.
     Command,
     /// A key is not allowed.
@@ -31,15 +31,15 @@ pub enum Reason {
     Auth,
 }
 
-impl Reason {
+impl DenialReason {
     /// Returns the name of this reason in `ACL LOG` replies.
     pub const fn name(self) -> &'static str {
         match self {
-            Reason::Command => "command",
-            Reason::Key => "key",
-            Reason::Channel => "channel",
-            Reason::Database => "database",
-            Reason::Auth => "auth",
+            DenialReason::Command => "command",
+            DenialReason::Key => "key",
+            DenialReason::Channel => "channel",
+            DenialReason::Database => "database",
+            DenialReason::Auth => "auth",
         }
     }
 }
@@ -67,7 +67,7 @@ impl LogContext {
 /// A denied request, or a failed login.
 #[derive(Clone, Debug)]
 pub struct LogEvent<'a> {
-    pub reason: Reason,
+    pub reason: DenialReason,
     pub context: LogContext,
     /// The denied key, channel or full command name. For a failed login, this is the command name
     /// as the client sent it.
@@ -82,7 +82,7 @@ pub struct LogEvent<'a> {
 pub struct LogEntry {
     /// Number of similar denials merged into this entry.
     pub count: u64,
-    pub reason: Reason,
+    pub reason: DenialReason,
     pub context: LogContext,
     pub object: Box<[u8]>,
     pub username: Box<[u8]>,
@@ -117,8 +117,8 @@ pub struct AclLog {
     entries: VecDeque<LogEntry>,
     capacity: usize,
     next_id: u64,
-    /// The number of denials for each [`Reason`], including those whose entries are gone.
-    totals: BTreeMap<Reason, u64>,
+    /// The number of denials for each [`DenialReason`], including those whose entries are gone.
+    totals: BTreeMap<DenialReason, u64>,
 }
 
 impl AclLog {
@@ -129,12 +129,12 @@ impl AclLog {
     pub fn record(&mut self, event: &LogEvent<'_>, now: UnixMillis) {
         *self.totals.entry(event.reason).or_default() += 1;
         let event = &LogEvent {
-            object: beginning(event.object),
-            username: beginning(event.username),
+            object: truncate_name(event.object),
+            username: truncate_name(event.username),
             client_info: &event.client_info[..event.client_info.len().min(LONGEST_CLIENT_INFO)],
             ..*event
         };
-        let mut newest = self.entries.iter().take(LOOKED_AT);
+        let mut newest = self.entries.iter().take(MERGE_CANDIDATES);
         let known = newest.position(|entry| entry.is_like(event, now));
         let entry = match known.and_then(|position| self.entries.remove(position)) {
             Some(mut entry) => {
@@ -176,7 +176,7 @@ impl AclLog {
     }
 
     /// Returns the number of denials for `reason` since the last [`reset_totals`](AclLog::reset_totals).
-    pub fn total(&self, reason: Reason) -> u64 {
+    pub fn denial_count(&self, reason: DenialReason) -> u64 {
         self.totals.get(&reason).copied().unwrap_or(0)
     }
 
@@ -191,7 +191,7 @@ impl AclLog {
 }
 
 /// Truncates a name for the log, because a client may send a very long one.
-fn beginning(name: &[u8]) -> &[u8] {
+fn truncate_name(name: &[u8]) -> &[u8] {
     &name[..name.len().min(LONGEST_NAME)]
 }
 
@@ -205,7 +205,7 @@ impl Default for AclLog {
 mod tests {
     use super::*;
 
-    fn event<'a>(reason: Reason, object: &'a str, client: &'a str) -> LogEvent<'a> {
+    fn event<'a>(reason: DenialReason, object: &'a str, client: &'a str) -> LogEvent<'a> {
         LogEvent {
             reason,
             context: LogContext::TopLevel,
@@ -216,43 +216,43 @@ mod tests {
     }
 
     #[test]
-    fn the_same_within_a_minute_is_one_entry() {
+    fn similar_denials_within_a_minute_are_merged() {
         let mut log = AclLog::default();
-        log.record(&event(Reason::Key, "k", "id=1"), UnixMillis(1_000));
-        log.record(&event(Reason::Command, "get", "id=1"), UnixMillis(2_000));
-        log.record(&event(Reason::Key, "k", "id=2"), UnixMillis(61_000));
+        log.record(&event(DenialReason::Key, "k", "id=1"), UnixMillis(1_000));
+        log.record(&event(DenialReason::Command, "get", "id=1"), UnixMillis(2_000));
+        log.record(&event(DenialReason::Key, "k", "id=2"), UnixMillis(61_000));
         let seen: Vec<_> = log.entries().map(|entry| (entry.id, entry.count)).collect();
         assert_eq!(seen, [(0, 2), (1, 1)]);
         let newest = log.entries().next().unwrap();
         assert_eq!((newest.created.0, newest.updated.0), (1_000, 61_000));
         assert_eq!(&*newest.client_info, b"id=2");
         assert_eq!(newest.age_seconds(UnixMillis(62_500)), 1.5);
-        log.record(&event(Reason::Key, "k", "id=2"), UnixMillis(121_001));
+        log.record(&event(DenialReason::Key, "k", "id=2"), UnixMillis(121_001));
         assert_eq!(log.entries().next().unwrap().id, 2);
     }
 
     #[test]
-    fn only_the_ten_newest_are_looked_at() {
+    fn only_the_ten_newest_entries_can_be_merged() {
         let mut log = AclLog::default();
         for number in 0..11 {
-            log.record(&event(Reason::Key, &number.to_string(), ""), UnixMillis(0));
+            log.record(&event(DenialReason::Key, &number.to_string(), ""), UnixMillis(0));
         }
-        log.record(&event(Reason::Key, "0", ""), UnixMillis(0));
+        log.record(&event(DenialReason::Key, "0", ""), UnixMillis(0));
         assert_eq!(log.entries().len(), 12);
-        log.record(&event(Reason::Key, "10", ""), UnixMillis(0));
+        log.record(&event(DenialReason::Key, "10", ""), UnixMillis(0));
         assert_eq!(log.entries().len(), 12);
     }
 
     #[test]
-    fn old_entries_go() {
+    fn old_entries_are_evicted() {
         let mut log = AclLog::new(2);
         for object in ["a", "b", "c"] {
-            log.record(&event(Reason::Auth, object, ""), UnixMillis(0));
+            log.record(&event(DenialReason::Auth, object, ""), UnixMillis(0));
         }
         let objects: Vec<_> = log.entries().map(|entry| entry.object.to_vec()).collect();
         assert_eq!(objects, [b"c", b"b"]);
         log.reset();
-        log.record(&event(Reason::Auth, "a", ""), UnixMillis(0));
+        log.record(&event(DenialReason::Auth, "a", ""), UnixMillis(0));
         assert_eq!(log.entries().next().unwrap().id, 3);
     }
 }

@@ -12,9 +12,9 @@ pub struct PasswordDigest([u8; 32]);
 
 impl PasswordDigest {
     /// A dummy digest that matches no password.
-    pub(super) const NOBODYS: PasswordDigest = PasswordDigest([0; 32]);
+    pub(super) const DUMMY: PasswordDigest = PasswordDigest([0; 32]);
 
-    pub fn of(password: &[u8]) -> PasswordDigest {
+    pub fn from_password(password: &[u8]) -> PasswordDigest {
         PasswordDigest(Sha256::digest(password).into())
     }
 
@@ -100,17 +100,17 @@ mod tests {
 
     #[test]
     fn digests_are_those_of_redis() {
-        let digest = PasswordDigest::of(b"p1");
+        let digest = PasswordDigest::from_password(b"p1");
         let text = "f64551fcd6f07823cb87971cfb91446425da18286b3ab1ef935e0cbd7a69f68a";
         assert_eq!(digest.to_string(), text);
         let read = PasswordDigest::from_hex(digest.to_string().as_bytes()).unwrap();
         assert!(bool::from(read.matches(&digest)));
-        assert!(!bool::from(PasswordDigest::of(b"p2").matches(&digest)));
+        assert!(!bool::from(PasswordDigest::from_password(b"p2").matches(&digest)));
     }
 
     #[test]
     fn a_digest_is_64_lowercase_digits() {
-        let good = PasswordDigest::of(b"x").to_string();
+        let good = PasswordDigest::from_password(b"x").to_string();
         assert!(PasswordDigest::from_hex(good.as_bytes()).is_some());
         for bad in [good.to_uppercase(), good[1..].to_owned(), format!("{good}0"), "g".repeat(64)] {
             assert!(PasswordDigest::from_hex(bad.as_bytes()).is_none(), "{bad}");

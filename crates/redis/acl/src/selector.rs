@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use aryavarth_types::glob::{self, Pattern};
 
-use super::databases::Databases;
+use super::databases::AllowedDatabases;
 use super::error::RuleError;
 use crate::spec::flags::{Categories, KeyFlags};
-use crate::spec::{Channels, CommandId, CommandList, Spec, absent};
+use crate::spec::{ChannelArguments, CommandId, CommandList, CommandSpec, absent};
 
 const WORDS: usize = CommandId::LIMIT.div_ceil(64);
 
@@ -101,7 +101,7 @@ pub struct Selector {
     patterns: Vec<KeyPattern>,
     all_channels: bool,
     channels: Vec<Pattern>,
-    pub(super) databases: Databases,
+    pub(super) databases: AllowedDatabases,
 }
 
 impl Selector {
@@ -117,7 +117,7 @@ impl Selector {
             patterns: Vec::new(),
             all_channels: false,
             channels: Vec::new(),
-            databases: Databases::All,
+            databases: AllowedDatabases::All,
         }
     }
 
@@ -146,7 +146,7 @@ impl Selector {
             self.set_all_commands(Permission::Allow);
         } else if is("nocommands") || is("-@all") {
             self.set_all_commands(Permission::Deny);
-        } else if let Some(databases) = Databases::of_rule(rule) {
+        } else if let Some(databases) = AllowedDatabases::from_rule(rule) {
             self.databases = databases?;
         } else {
             return self.apply_named(rule, commands);
@@ -163,12 +163,16 @@ impl Selector {
                 self.add_key_pattern(pattern, access)
             }
             [b'&', pattern @ ..] => self.add_channel_pattern(pattern),
-            [b'+', name @ ..] if absent::is_named_by(name, commands) && !has_spaces(name) => {
-                self.note(name, Permission::Allow);
+            [b'+', name @ ..]
+                if absent::names_unsupported_command(name, commands) && !has_spaces(name) =>
+            {
+                self.record_rule(name, Permission::Allow);
                 Ok(())
             }
-            [b'-', name @ ..] if absent::is_named_by(name, commands) && !has_spaces(name) => {
-                self.note(name, Permission::Deny);
+            [b'-', name @ ..]
+                if absent::names_unsupported_command(name, commands) && !has_spaces(name) =>
+            {
+                self.record_rule(name, Permission::Deny);
                 Ok(())
             }
             [b'+', b'@', category @ ..] => self.set_category(category, Permission::Allow, commands),
@@ -177,7 +181,7 @@ impl Selector {
             [b'-', name @ ..] => {
                 let spec = commands.find(name).ok_or(RuleError::Unknown)?;
                 self.set_command(spec, Permission::Deny, commands);
-                self.note(spec.full_name.as_bytes(), Permission::Deny);
+                self.record_rule(spec.full_name.as_bytes(), Permission::Deny);
                 Ok(())
             }
             _ => Err(RuleError::Syntax),
@@ -244,7 +248,7 @@ impl Selector {
         for spec in commands.in_category(category) {
             self.set_command(spec, permission, commands);
         }
-        self.note(&[b"@", name].concat(), permission);
+        self.record_rule(&[b"@", name].concat(), permission);
         Ok(())
     }
 
@@ -252,7 +256,7 @@ impl Selector {
         let Some(bar) = name.iter().rposition(|byte| *byte == b'|') else {
             let spec = commands.find(name).ok_or(RuleError::Unknown)?;
             self.set_command(spec, Permission::Allow, commands);
-            self.note(spec.full_name.as_bytes(), Permission::Allow);
+            self.record_rule(spec.full_name.as_bytes(), Permission::Allow);
             return Ok(());
         };
         let container = &name[..bar];
@@ -266,16 +270,16 @@ impl Selector {
         }
         if commands.subcommands(spec).next().is_none() {
             self.allow_first_argument(spec, argument);
-            self.note(name, Permission::Allow);
+            self.record_rule(name, Permission::Allow);
         } else {
             let sub = commands.find(name).ok_or(RuleError::Unknown)?;
             self.set_command(sub, Permission::Allow, commands);
-            self.note(sub.full_name.as_bytes(), Permission::Allow);
+            self.record_rule(sub.full_name.as_bytes(), Permission::Allow);
         }
         Ok(())
     }
 
-    fn allow_first_argument(&mut self, spec: &Spec, argument: &[u8]) {
+    fn allow_first_argument(&mut self, spec: &CommandSpec, argument: &[u8]) {
         let known = |(id, known): &(CommandId, Box<[u8]>)| {
             *id == spec.id && known.eq_ignore_ascii_case(argument)
         };
@@ -285,7 +289,7 @@ impl Selector {
     }
 
     /// Allows or denies a command and its subcommands.
-    fn set_command(&mut self, spec: &Spec, permission: Permission, commands: CommandList) {
+    fn set_command(&mut self, spec: &CommandSpec, permission: Permission, commands: CommandList) {
         self.first_arguments.retain(|(id, _)| *id != spec.id);
         self.all_commands &= permission == Permission::Allow;
         self.commands.set(spec.id, permission);
@@ -296,7 +300,7 @@ impl Selector {
 
     /// Records a command rule for later descriptions, dropping any earlier rules that it
     /// supersedes.
-    fn note(&mut self, text: &[u8], permission: Permission) {
+    fn record_rule(&mut self, text: &[u8], permission: Permission) {
         let text = text.to_ascii_lowercase();
         self.rules.retain(|rule| match rule.text.strip_prefix(text.as_slice()) {
             Some(rest) => !(rest.is_empty() || rest[0] == b'|'),
@@ -307,12 +311,15 @@ impl Selector {
 
     /// Returns whether the selector allows every command, key, channel and database.
     pub fn allows_everything(&self) -> bool {
-        self.all_commands && self.all_keys && self.all_channels && self.databases == Databases::All
+        self.all_commands
+            && self.all_keys
+            && self.all_channels
+            && self.databases == AllowedDatabases::All
     }
 
     /// Returns whether the selector allows the command, where `first` is the argument after the
     /// command name.
-    pub fn allows_command(&self, spec: &Spec, first: Option<&[u8]>) -> bool {
+    pub fn allows_command(&self, spec: &CommandSpec, first: Option<&[u8]>) -> bool {
         self.all_commands
             || self.commands.contains(spec.id)
             || first.is_some_and(|first| {
@@ -322,7 +329,7 @@ impl Selector {
     }
 
     /// Returns whether the selector allows the command, at least with certain first arguments.
-    pub fn allows_some(&self, spec: &Spec) -> bool {
+    pub fn allows_any_use_of(&self, spec: &CommandSpec) -> bool {
         self.allows_command(spec, None) || self.first_arguments.iter().any(|(id, _)| *id == spec.id)
     }
 
@@ -335,12 +342,12 @@ impl Selector {
     }
 
     /// Returns whether this selector allows every use of the given command that `other` allows.
-    pub fn covers_command(&self, other: &Selector, spec: &Spec) -> bool {
+    pub fn covers_command(&self, other: &Selector, spec: &CommandSpec) -> bool {
         let mut rules = other.first_arguments.iter().filter(|(id, _)| *id == spec.id);
         (self.allows_command(spec, None) || !other.allows_command(spec, None))
             && rules.all(|rule| self.has_first_argument(rule))
             && match spec.channels {
-                Channels::None => self.covers_keys(other),
+                ChannelArguments::None => self.covers_keys(other),
                 _ => self.covers_channels(other),
             }
     }
@@ -362,14 +369,14 @@ impl Selector {
             patterns.get(old.pattern.text()).is_some_and(|new| new.and(old.access) == *new)
         };
         (self.all_keys || !other.all_keys && other.patterns.iter().all(is_kept))
-            && self.databases.include(&other.databases)
+            && self.databases.is_superset_of(&other.databases)
     }
 
-    /// Returns the cost, in [steps](Pattern::steps), of matching a name of `length` bytes against
+    /// Returns the cost, in [steps](Pattern::estimated_steps), of matching a name of `length` bytes against
     /// all key and channel patterns.
-    pub fn steps(&self, length: usize) -> usize {
+    pub fn match_cost(&self, length: usize) -> usize {
         let patterns = self.patterns.iter().map(|it| &it.pattern).chain(&self.channels);
-        patterns.map(|pattern| pattern.steps(length)).sum()
+        patterns.map(|pattern| pattern.estimated_steps(length)).sum()
     }
 
     pub fn has_key_patterns(&self) -> bool {
@@ -378,7 +385,7 @@ impl Selector {
 
     /// Returns whether a rule allows the command explicitly by name, rather than through a
     /// category.
-    pub fn names(&self, spec: &Spec) -> bool {
+    pub fn grants_by_name(&self, spec: &CommandSpec) -> bool {
         let container = spec.full_name.split('|').next().unwrap_or_default();
         let grants = |rule: &CommandRule| {
             rule.permission == Permission::Allow
@@ -487,7 +494,7 @@ impl Default for Selector {
 }
 
 fn parse(pattern: &[u8]) -> Result<Pattern, RuleError> {
-    Pattern::of_client(pattern).map_err(|glob::TooComplex| RuleError::Cost)
+    Pattern::new_checked(pattern).map_err(|glob::PatternTooComplex| RuleError::Cost)
 }
 
 /// Splits a `%RW~pattern` rule into its access mode and pattern. `rest` is the text after the `%`.

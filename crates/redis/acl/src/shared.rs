@@ -10,26 +10,26 @@ use std::sync::Arc;
 use super::error::SetUserError;
 use super::password::PasswordDigest;
 use super::store::{AclStore, DEFAULT, UserSet};
-use super::user::{User, UserId, check_name, lossy};
+use super::user::{User, UserId, check_name, to_string_lossy};
 
 /// The cluster-wide and node-local definitions of one username. `None` means that the user does not
 /// exist in that layer.
 #[derive(Clone, Debug)]
-pub(super) struct Layers {
+pub(super) struct UserLayers {
     pub shared: Option<Arc<User>>,
     pub own: Option<Arc<User>>,
 }
 
-pub(super) type SharedUsers = BTreeMap<Box<[u8]>, Layers>;
+pub(super) type SharedUsers = BTreeMap<Box<[u8]>, UserLayers>;
 
 /// The user to which `ACL CLUSTER-SETUSER` applies its rules.
-pub enum Basis {
+pub enum BaseUser {
     New,
     Existing(Arc<User>),
 }
 
 /// How the cluster's definition of a user has changed.
-pub enum Update {
+pub enum SharedUserUpdate {
     Unchanged,
     /// The user has new rules, and keeps its connections.
     Changed(User),
@@ -40,7 +40,7 @@ pub enum Update {
 
 /// Which users a node writes to its files.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Saved {
+pub enum UsersToSave {
     /// The node's local users, including those shadowed by cluster-wide users.
     Own,
     InForce,
@@ -49,10 +49,10 @@ pub enum Saved {
 impl UserSet {
     /// Overlays the cluster-wide users from `before` on this set, which has just been loaded from a
     /// file.
-    pub(super) fn cover(&mut self, before: &UserSet) {
-        for (name, Layers { shared, .. }) in &before.shared {
+    pub(super) fn overlay_shared_users(&mut self, before: &UserSet) {
+        for (name, UserLayers { shared, .. }) in &before.shared {
             let own = self.put(name, shared.clone());
-            self.shared.insert(name.clone(), Layers { shared: shared.clone(), own });
+            self.shared.insert(name.clone(), UserLayers { shared: shared.clone(), own });
         }
         self.admit_only(before.admitted.clone());
     }
@@ -63,7 +63,7 @@ impl UserSet {
         let own = self.by_name.keys().filter(|name| !self.shared.contains_key(*name));
         for name in own.filter(|name| !self.admits(name)).cloned().collect::<Vec<_>>() {
             let own = self.put(&name, None);
-            self.shared.insert(name, Layers { shared: None, own });
+            self.shared.insert(name, UserLayers { shared: None, own });
         }
     }
 
@@ -73,7 +73,7 @@ impl UserSet {
     }
 
     /// Returns the node's local user with this name, even if a cluster-wide user shadows it.
-    pub(super) fn own(&self, name: &[u8]) -> Option<&Arc<User>> {
+    pub(super) fn local_user(&self, name: &[u8]) -> Option<&Arc<User>> {
         self.shared.get(name).map_or(self.by_name.get(name), |layers| layers.own.as_ref())
     }
 
@@ -89,26 +89,26 @@ impl UserSet {
 impl AclStore {
     /// Returns the user that would result from applying a client's rules, without changing the
     /// store.
-    pub fn draft<R: AsRef<[u8]>>(
+    pub fn draft_user<R: AsRef<[u8]>>(
         &self,
         name: &[u8],
-        basis: Basis,
+        basis: BaseUser,
         rules: &[R],
     ) -> Result<User, SetUserError> {
         check_name(name)?;
         let mut user = match basis {
-            Basis::New => self.new_user(name),
-            Basis::Existing(user) => User::clone(&user),
+            BaseUser::New => self.new_user(name),
+            BaseUser::Existing(user) => User::clone(&user),
         };
         // A stored definition does not record whether `reset` grants all channels, so use the
         // current setting.
         user.starts_with_channels = self.grants_channels();
-        user.apply_of_client(rules, self.commands)?;
+        user.apply_client_rules(rules, self.commands)?;
         Ok(user)
     }
 
     /// Parses a cluster-wide user from a line in `ACL LIST` format.
-    pub fn parse_shared(&self, name: &str, line: &str) -> Result<User, SetUserError> {
+    pub fn parse_cluster_user(&self, name: &str, line: &str) -> Result<User, SetUserError> {
         let rules: Vec<&str> = line.split(' ').skip(2).collect();
         let mut user = User::powerless(name.as_bytes());
         user.apply_all(&rules, self.commands)?;
@@ -118,14 +118,18 @@ impl AclStore {
     /// Atomically applies the cluster-wide users. `entries` must contain every name that the
     /// cluster defines. Any other name falls back to the node's local user, unless `admitted` is
     /// given and omits it.
-    pub fn set_shared(&self, entries: BTreeMap<&[u8], Update>, admitted: Option<BTreeSet<String>>) {
-        self.change(|users| {
+    pub fn set_cluster_users(
+        &self,
+        entries: BTreeMap<&[u8], SharedUserUpdate>,
+        admitted: Option<BTreeSet<String>>,
+    ) {
+        self.modify_users(|users| {
             if users.admitted != admitted {
                 // Register the cluster's names first, so that `admit_only` does not remove those
                 // users and close their connections.
                 for name in entries.keys() {
-                    let own = users.own(name).cloned();
-                    users.shared.entry((*name).into()).or_insert(Layers { shared: None, own });
+                    let own = users.local_user(name).cloned();
+                    users.shared.entry((*name).into()).or_insert(UserLayers { shared: None, own });
                 }
                 users.admit_only(admitted);
             }
@@ -136,60 +140,60 @@ impl AclStore {
                     self.put_with_id(users, &name, layers.own);
                 } else {
                     users.put(&name, None);
-                    users.shared.insert(name, Layers { shared: None, ..layers });
+                    users.shared.insert(name, UserLayers { shared: None, ..layers });
                 }
             }
             entries.into_iter().for_each(|(name, update)| self.update(users, name, update));
         });
     }
 
-    fn update(&self, users: &mut UserSet, name: &[u8], update: Update) {
-        let own = users.own(name).cloned();
+    fn update(&self, users: &mut UserSet, name: &[u8], update: SharedUserUpdate) {
+        let own = users.local_user(name).cloned();
         let shared = match update {
-            Update::Unchanged => return,
-            Update::Changed(user) => Some(user),
-            Update::Recreated(user) => {
+            SharedUserUpdate::Unchanged => return,
+            SharedUserUpdate::Changed(user) => Some(user),
+            SharedUserUpdate::Recreated(user) => {
                 users.put(name, None);
                 Some(user)
             }
-            Update::Deleted => (name == DEFAULT).then(|| User::powerless(name)),
+            SharedUserUpdate::Deleted => (name == DEFAULT).then(|| User::powerless(name)),
         };
         let shared = shared.map(Arc::new);
         self.put_with_id(users, name, shared.clone());
-        users.shared.insert(name.into(), Layers { shared, own });
+        users.shared.insert(name.into(), UserLayers { shared, own });
     }
 
     /// Returns whether the cluster defines the `default` user.
-    pub fn is_default_shared(&self) -> bool {
-        self.read(|users| users.shared.contains_key(DEFAULT))
+    pub fn is_default_user_cluster_wide(&self) -> bool {
+        self.with_users(|users| users.shared.contains_key(DEFAULT))
     }
 
     /// Returns the names of local users that the cluster has deleted or defines with different
     /// rules.
-    pub fn overridden(&self) -> Vec<String> {
-        let line = |user: &Option<Arc<User>>| user.as_deref().map(User::line);
-        self.read(|users| {
-            let differs = |it: &Layers| it.own.is_some() && line(&it.own) != line(&it.shared);
+    pub fn overridden_local_users(&self) -> Vec<String> {
+        let line = |user: &Option<Arc<User>>| user.as_deref().map(User::to_acl_line);
+        self.with_users(|users| {
+            let differs = |it: &UserLayers| it.own.is_some() && line(&it.own) != line(&it.shared);
             let found = users.shared.iter().filter(|(_, layers)| differs(layers));
-            found.map(|(name, _)| lossy(name)).collect()
+            found.map(|(name, _)| to_string_lossy(name)).collect()
         })
     }
 
-    /// Like [`lines`](AclStore::lines), but returns the users that are written to the node's files.
-    pub fn saved_lines(&self, saved: Saved) -> Vec<Vec<u8>> {
-        self.saved(saved).users().map(User::line).collect()
+    /// Like [`lines`](AclStore::acl_lines), but returns the users that are written to the node's files.
+    pub fn saved_lines(&self, saved: UsersToSave) -> Vec<Vec<u8>> {
+        self.saved(saved).users().map(User::to_acl_line).collect()
     }
 
     /// Returns whether `password` is the only password of the `default` user.
-    pub fn is_default_password(&self, saved: Saved, password: &[u8]) -> bool {
-        let only = PasswordDigest::of(password).to_string();
+    pub fn is_default_password(&self, saved: UsersToSave, password: &[u8]) -> bool {
+        let only = PasswordDigest::from_password(password).to_string();
         let users = self.saved(saved);
         users.by_name.get(DEFAULT).is_some_and(|user| user.description().passwords == [only])
     }
 
-    fn saved(&self, saved: Saved) -> UserSet {
-        let mut users = self.read(UserSet::clone);
-        if saved == Saved::Own {
+    fn saved(&self, saved: UsersToSave) -> UserSet {
+        let mut users = self.with_users(UserSet::clone);
+        if saved == UsersToSave::Own {
             for (name, layers) in std::mem::take(&mut users.shared) {
                 users.put(&name, layers.own);
             }

@@ -39,7 +39,7 @@ impl UserSet {
     }
 
     /// Makes `password` the only password of the `default` user, creating that user if necessary.
-    pub(super) fn protect_default(&mut self, password: &[u8], commands: CommandList) {
+    pub(super) fn require_default_password(&mut self, password: &[u8], commands: CommandList) {
         let known = self.by_name.get(DEFAULT).map(|user| User::clone(user));
         let mut user = known.unwrap_or_else(|| default_user(commands));
         let rules = [b"resetpass".to_vec(), [b">", password].concat()];
@@ -134,7 +134,7 @@ impl AclStore {
 
     /// Acquires the lock that serializes saving users to a file. Take it before reading the users,
     /// or an older state could overwrite a newer one.
-    pub fn writing(&self) -> MutexGuard<'_, ()> {
+    pub fn lock_for_saving(&self) -> MutexGuard<'_, ()> {
         self.writing.lock()
     }
 
@@ -144,27 +144,27 @@ impl AclStore {
     }
 
     pub fn get(&self, name: &[u8]) -> Option<Arc<User>> {
-        self.read(|users| users.by_name.get(name).cloned())
+        self.with_users(|users| users.by_name.get(name).cloned())
     }
 
     /// Returns the sorted usernames, for `ACL USERS`.
-    pub fn names(&self) -> Vec<Box<[u8]>> {
-        self.read(|users| users.by_name.keys().cloned().collect())
+    pub fn usernames(&self) -> Vec<Box<[u8]>> {
+        self.with_users(|users| users.by_name.keys().cloned().collect())
     }
 
-    pub fn all(&self) -> Vec<Arc<User>> {
-        self.read(|users| users.by_name.values().cloned().collect())
+    pub fn all_users(&self) -> Vec<Arc<User>> {
+        self.with_users(|users| users.by_name.values().cloned().collect())
     }
 
     /// Returns the definition of each user, sorted by name, for `ACL LIST`.
-    pub fn lines(&self) -> Vec<Vec<u8>> {
-        self.all().iter().map(|user| user.line()).collect()
+    pub fn acl_lines(&self) -> Vec<Vec<u8>> {
+        self.all_users().iter().map(|user| user.to_acl_line()).collect()
     }
 
     /// Atomically applies `rules` to a user, creating the user if necessary, as `ACL SETUSER` does.
     pub fn set_user<R: AsRef<[u8]>>(&self, name: &[u8], rules: &[R]) -> Result<(), SetUserError> {
         check_name(name)?;
-        self.change(|users| {
+        self.modify_users(|users| {
             let mut user = match users.by_name.get(name) {
                 Some(user) => User::clone(user),
                 None => self.new_user(name),
@@ -182,7 +182,7 @@ impl AclStore {
             Some(password) => [b"resetpass".to_vec(), [b">", password].concat()],
             None => [b"resetpass".to_vec(), b"nopass".to_vec()],
         };
-        self.change(|users| {
+        self.modify_users(|users| {
             let hidden = users.shared.get_mut(DEFAULT).and_then(|layers| layers.own.as_mut());
             for user in users.by_name.get_mut(DEFAULT).into_iter().chain(hidden) {
                 let applied = Arc::make_mut(user).apply_all(&rules, self.commands);
@@ -196,7 +196,7 @@ impl AclStore {
         if names.iter().any(|name| name.as_ref() == DEFAULT) {
             return Err(DeleteDefaultError);
         }
-        Ok(self.change(|users| {
+        Ok(self.modify_users(|users| {
             let deleted = names.iter().filter(|name| users.by_name.remove(name.as_ref()).is_some());
             deleted.count()
         }))
@@ -208,8 +208,8 @@ impl AclStore {
         if !set.contains(DEFAULT) {
             set.insert(default_user(self.commands));
         }
-        self.change(|users| {
-            set.cover(users);
+        self.modify_users(|users| {
+            set.overlay_shared_users(users);
             for (name, user) in &mut set.by_name {
                 let known = users.by_name.get(name).map(|known| known.id);
                 Arc::make_mut(user).id = known.unwrap_or_else(|| self.new_id());
@@ -221,11 +221,15 @@ impl AclStore {
     /// Authenticates a user by password. An unknown username takes as long to reject as a wrong
     /// password.
     pub fn authenticate(&self, name: &[u8], password: &[u8]) -> Result<Login, WrongPassword> {
-        self.log_in(name, PasswordDigest::of(password))
+        self.authenticate_digest(name, PasswordDigest::from_password(password))
     }
 
     /// Like [`authenticate`](AclStore::authenticate), but takes the digest of the password.
-    pub fn log_in(&self, name: &[u8], digest: PasswordDigest) -> Result<Login, WrongPassword> {
+    pub fn authenticate_digest(
+        &self,
+        name: &[u8],
+        digest: PasswordDigest,
+    ) -> Result<Login, WrongPassword> {
         let generation = self.generation();
         let user = self.get(name);
         let right = user.as_deref().unwrap_or(&self.nobody).has_password(&digest);
@@ -257,7 +261,7 @@ impl AclStore {
     pub(super) fn new_user(&self, name: &[u8]) -> User {
         let user = User::new(self.new_id(), name);
         match self.grants_channels() {
-            true => user.with_channels(),
+            true => user.with_all_channels(),
             false => user,
         }
     }
@@ -270,13 +274,13 @@ impl AclStore {
         UserId(self.next_id.fetch_add(1, Ordering::Relaxed))
     }
 
-    pub(super) fn read<T>(&self, look: impl FnOnce(&UserSet) -> T) -> T {
+    pub(super) fn with_users<T>(&self, look: impl FnOnce(&UserSet) -> T) -> T {
         look(&self.users.read())
     }
 
     /// Modifies the users under the write lock. The generation is incremented after the change and
     /// before unlocking, so that a reader that sees the new generation also sees the change.
-    pub(super) fn change<T>(&self, change: impl FnOnce(&mut UserSet) -> T) -> T {
+    pub(super) fn modify_users<T>(&self, change: impl FnOnce(&mut UserSet) -> T) -> T {
         let mut users = self.users.write();
         let outcome = change(&mut users);
         self.generation.fetch_add(1, Ordering::Release);
@@ -312,7 +316,7 @@ impl Login {
     }
 
     /// Returns the cached user without checking for changes.
-    pub fn last_seen(&self) -> &Arc<User> {
+    pub fn cached_user(&self) -> &Arc<User> {
         &self.user
     }
 

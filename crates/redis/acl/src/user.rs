@@ -1,6 +1,6 @@
 //! A single ACL user: its enabled state, passwords and selectors.
 
-use aryavarth_types::glob::SHORT_STEPS;
+use aryavarth_types::glob::STEPS_PER_MILLISECOND;
 
 use super::error::{RuleError, SetUserError};
 use super::password::PasswordDigest;
@@ -91,7 +91,7 @@ impl User {
     }
 
     /// Makes the user's selectors start out with access to all channels.
-    pub(super) fn with_channels(mut self) -> User {
+    pub(super) fn with_all_channels(mut self) -> User {
         self.starts_with_channels = true;
         self.root = self.new_selector();
         self
@@ -124,7 +124,7 @@ impl User {
     }
 
     #[inline]
-    pub fn opens_all_keys(&self) -> bool {
+    pub fn may_access_all_keys(&self) -> bool {
         self.opens_all_keys
     }
 
@@ -136,7 +136,7 @@ impl User {
     /// Returns whether `digest` matches one of the user's passwords. To avoid timing leaks, it
     /// always compares against all of them and against a dummy.
     pub(super) fn has_password(&self, digest: &PasswordDigest) -> bool {
-        let mut found = PasswordDigest::NOBODYS.matches(digest);
+        let mut found = PasswordDigest::DUMMY.matches(digest);
         for password in &self.passwords {
             found |= password.matches(digest);
         }
@@ -156,12 +156,12 @@ impl User {
     /// Like [`apply_all`](User::apply_all), but also limits the matching cost of the patterns. A
     /// user from a file that already exceeds the limit can still be changed, as long as its cost
     /// does not grow.
-    pub(super) fn apply_of_client<R: AsRef<[u8]>>(
+    pub(super) fn apply_client_rules<R: AsRef<[u8]>>(
         &mut self,
         rules: &[R],
         commands: CommandList,
     ) -> Result<(), SetUserError> {
-        let most = self.steps().max(SHORT_STEPS);
+        let most = self.steps().max(STEPS_PER_MILLISECOND);
         // Checking after every rule also bounds the time spent searching for duplicate patterns.
         let check = |user: &User| if user.steps() <= most { Ok(()) } else { Err(RuleError::Cost) };
         self.apply_checked(rules, commands, check)
@@ -175,7 +175,7 @@ impl User {
     ) -> Result<(), SetUserError> {
         for rule in merge_selectors(rules)? {
             let applied = self.apply(&rule, commands).and_then(|()| check(self));
-            applied.map_err(|error| SetUserError::Rule(lossy(&rule), error))?;
+            applied.map_err(|error| SetUserError::Rule(to_string_lossy(&rule), error))?;
         }
         self.unrestricted = self.root.allows_everything();
         let has_all_keys = self.all_selectors().all(Selector::allows_all_keys);
@@ -185,7 +185,7 @@ impl User {
 
     /// Returns the cost, in steps, of matching a long name against all of the user's patterns.
     fn steps(&self) -> usize {
-        self.all_selectors().map(|it| it.steps(LONG_NAME)).sum()
+        self.all_selectors().map(|it| it.match_cost(LONG_NAME)).sum()
     }
 
     fn apply(&mut self, rule: &[u8], commands: CommandList) -> Result<(), RuleError> {
@@ -201,7 +201,7 @@ impl User {
             self.selectors.clear();
         } else if is("reset") {
             let user = User::new(self.id, &self.name);
-            *self = if self.starts_with_channels { user.with_channels() } else { user };
+            *self = if self.starts_with_channels { user.with_all_channels() } else { user };
         } else {
             self.apply_marked(rule, commands)?;
         }
@@ -212,9 +212,11 @@ impl User {
         let digest = |text| PasswordDigest::from_hex(text).ok_or(RuleError::BadDigest);
         match rule {
             [] => {}
-            [b'>', password @ ..] => self.add_password(PasswordDigest::of(password)),
+            [b'>', password @ ..] => self.add_password(PasswordDigest::from_password(password)),
             [b'#', text @ ..] => self.add_password(digest(text)?),
-            [b'<', password @ ..] => self.remove_password(&PasswordDigest::of(password))?,
+            [b'<', password @ ..] => {
+                self.remove_password(&PasswordDigest::from_password(password))?
+            }
             [b'!', text @ ..] => self.remove_password(&digest(text)?)?,
             [b'(', rules @ .., b')'] => {
                 let selector = self.new_selector().parse(rules, commands)?;
@@ -259,7 +261,7 @@ impl User {
 
     /// Formats the user as `user NAME rules...` for `ACL LIST` and ACL files, without a trailing
     /// newline.
-    pub fn line(&self) -> Vec<u8> {
+    pub fn to_acl_line(&self) -> Vec<u8> {
         let mut parts = vec![b"user".to_vec(), self.name.to_vec()];
         parts.extend(self.flags().into_iter().map(|flag| flag.as_bytes().to_vec()));
         parts.extend(self.passwords.iter().map(|digest| format!("#{digest}").into_bytes()));
@@ -290,7 +292,7 @@ fn merge_selectors<R: AsRef<[u8]>>(rules: &[R]) -> Result<Vec<Vec<u8>>, SetUserE
         }
     }
     match open {
-        Some((index, _)) => Err(SetUserError::Parenthesis(lossy(rules[index].as_ref()))),
+        Some((index, _)) => Err(SetUserError::Parenthesis(to_string_lossy(rules[index].as_ref()))),
         None => Ok(merged),
     }
 }
@@ -304,6 +306,6 @@ pub(super) fn check_name(name: &[u8]) -> Result<(), SetUserError> {
     }
 }
 
-pub(super) fn lossy(bytes: &[u8]) -> String {
+pub(super) fn to_string_lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }

@@ -6,11 +6,11 @@ use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_keyspace::handles::distinct_keys::DistinctKeys;
 use aryavarth_resp::{Args, Arguments, Reply};
-use aryavarth_types::bitfield::{self, Access, Change, Step};
+use aryavarth_types::bitfield::{self, BitfieldAccess, BitfieldChange, BitfieldOperation};
 use aryavarth_types::bits::{self, Bit, Operation, RangeUnit, Span};
 
 use super::definition::Command;
-use super::string::substrings::longest;
+use super::string::substrings::max_string_length;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("setbit", setbit)
@@ -65,7 +65,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .flags("write denyoom")
         .key(2, "OW update")
         .keys_in(3, -1, 1, "RO access")
-        .hits()
+        .counts_hits()
         .docs(
             "Combines strings bit by bit, and writes the result to a key",
             "2.6.0",
@@ -92,7 +92,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(-2)
         .flags("write denyoom")
         .key(1, "RW access update variable_flags")
-        .key_flags_by(bitfield_flags)
+        .dynamic_key_flags(bitfield_flags)
         .docs(
             "Reads, writes and increments integers at bit offsets of a string",
             "3.2.0",
@@ -135,10 +135,10 @@ const END: Argument = arg::block("end_index", &[arg::integer("end"), UNIT]).opti
 
 /// `SETBIT key offset value`
 fn setbit(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let offset = within_longest(cx, |longest| bits::parse_offset(&args[2], longest))?;
-    let bit = bits::parse_bit(&args[3]).map_err(CommandError::because)?;
+    let offset = parse_within_max_length(cx, |longest| bits::parse_offset(&args[2], longest))?;
+    let bit = bits::parse_bit(&args[3]).map_err(CommandError::from_reason)?;
     let place = (offset / 8) as usize;
-    let old = cx.string(&args[1]).change(|string| {
+    let old = cx.string(&args[1]).modify(|string| {
         let mut byte = string.read(place..place + 1)?;
         let is_behind = byte.is_empty();
         let old = bits::set(&mut byte, offset % 8, bit);
@@ -155,11 +155,11 @@ fn setbit(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 /// `GETBIT key offset`
 fn getbit(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     // An offset beyond `max-value-length` cannot be written, but reading it is valid and yields 0.
-    let most = cx.config().hot().max_argument_length();
-    let offset = bits::parse_offset(&args[2], most).map_err(CommandError::because)?;
+    let most = cx.config().hot_settings().max_argument_length();
+    let offset = bits::parse_offset(&args[2], most).map_err(CommandError::from_reason)?;
     let place = (offset / 8) as usize;
     let byte = |length: usize| place.min(length)..(place + 1).min(length);
-    let bit = cx.string(&args[1]).part(byte, |byte| bits::get(byte, offset % 8))?;
+    let bit = cx.string(&args[1]).read_range(byte, |byte| bits::get(byte, offset % 8))?;
     reply.integer(bit.unwrap_or(Bit::Clear).to_i64());
     Ok(())
 }
@@ -191,7 +191,7 @@ fn bitcount(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
 
 /// `BITPOS key bit [start [end [BYTE | BIT]]]`
 fn bitpos(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let sought = bits::parse_sought(&args[2]).map_err(CommandError::because)?;
+    let sought = bits::parse_bitpos_bit(&args[2]).map_err(CommandError::from_reason)?;
     if args.len() > 6 {
         return Err(CommandError::Syntax);
     }
@@ -208,10 +208,11 @@ fn bitpos(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 
 /// `BITOP operation destkey key [key …]`
 fn bitop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let operation = Operation::parse(&args[1], args.len() - 3).map_err(CommandError::because)?;
+    let operation =
+        Operation::parse(&args[1], args.len() - 3).map_err(CommandError::from_reason)?;
     let target = &args[2];
-    let sources = args.from(3);
-    let DistinctKeys { keys, places } = DistinctKeys::of(sources.iter());
+    let sources = args.starting_at(3);
+    let DistinctKeys { keys, places } = DistinctKeys::from_keys(sources.iter());
     let mut total = 0usize;
     let mut most = 0;
     for key in &keys {
@@ -219,12 +220,12 @@ fn bitop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
         total = total.saturating_add(length);
         most = most.max(length);
     }
-    let places = operation.without_repetitions(&places);
+    let places = operation.deduplicate_operands(&places);
     // An empty result needs no size check, because it at most removes the target.
     if most > 0 {
         cx.limits().check(target, most)?;
     }
-    cx.work().expect_bytes(total)?;
+    cx.work_budget().expect_bytes(total)?;
     let result = combine(cx, operation, &keys, &places)?;
     let length = result.len();
     if result.is_empty() {
@@ -256,18 +257,18 @@ fn combine(
 
 /// `BITFIELD key [GET type offset | [OVERFLOW …] SET type offset value | INCRBY type offset by …]`
 fn bitfield(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let steps = parse_steps(cx, args, Access::ReadWrite)?;
-    if !bitfield::writes(&steps) {
+    let steps = parse_steps(cx, args, BitfieldAccess::ReadWrite)?;
+    if !bitfield::has_writes(&steps) {
         return read_steps(cx, &args[1], &steps, reply);
     }
-    let replies = cx.string(&args[1]).change(|string| {
+    let replies = cx.string(&args[1]).modify(|string| {
         let mut replies = Vec::with_capacity(steps.len());
         let mut event = None;
         for step in steps {
-            let mut bytes = string.read(step.bytes())?;
-            let outcome = bitfield::apply(&mut bytes, &[step.on_its_bytes()]);
-            if outcome.change == Change::Changed {
-                string.write(step.bytes().start, &bytes)?;
+            let mut bytes = string.read(step.byte_range())?;
+            let outcome = bitfield::apply(&mut bytes, &[step.relative_to_first_byte()]);
+            if outcome.change == BitfieldChange::Changed {
+                string.write(step.byte_range().start, &bytes)?;
                 event = Some("setbit");
             }
             replies.extend(outcome.replies);
@@ -280,7 +281,7 @@ fn bitfield(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
 
 /// `BITFIELD_RO key [GET type offset …]`
 fn bitfield_ro(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let steps = parse_steps(cx, args, Access::ReadOnly)?;
+    let steps = parse_steps(cx, args, BitfieldAccess::ReadOnly)?;
     read_steps(cx, &args[1], &steps, reply)
 }
 
@@ -303,34 +304,36 @@ fn bitfield_flags(args: &dyn Arguments) -> KeyFlags {
 fn parse_steps(
     cx: &Context<'_, '_>,
     args: Args<'_>,
-    access: Access,
-) -> Result<Vec<Step>, CommandError> {
-    let words: Vec<&[u8]> = args.from(2).iter().collect();
-    within_longest(cx, |longest| bitfield::parse(&words, longest, access))
+    access: BitfieldAccess,
+) -> Result<Vec<BitfieldOperation>, CommandError> {
+    let words: Vec<&[u8]> = args.starting_at(2).iter().collect();
+    parse_within_max_length(cx, |longest| bitfield::parse(&words, longest, access))
 }
 
 /// Parses bit offsets against the maximum value length. An offset that only `max-value-length`
 /// forbids yields a limit error, because Redis has no such setting.
-fn within_longest<T, E: std::fmt::Display>(
+fn parse_within_max_length<T, E: std::fmt::Display>(
     cx: &Context<'_, '_>,
     parse: impl Fn(usize) -> Result<T, E>,
 ) -> Result<T, CommandError> {
-    parse(longest(cx)).map_err(|error| match parse(cx.config().hot().max_argument_length()) {
-        Ok(_) => CommandError::because(error).into_limit(),
-        Err(error) => CommandError::because(error),
+    parse(max_string_length(cx)).map_err(|error| {
+        match parse(cx.config().hot_settings().max_argument_length()) {
+            Ok(_) => CommandError::from_reason(error).into_limit(),
+            Err(error) => CommandError::from_reason(error),
+        }
     })
 }
 
 fn read_steps(
     cx: &mut Context<'_, '_>,
     key: &[u8],
-    steps: &[Step],
+    steps: &[BitfieldOperation],
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let parts: Vec<_> = steps.iter().map(Step::bytes).collect();
-    let numbers = cx
-        .string(key)
-        .parts(&parts, |number, bytes| bitfield::read(bytes, &[steps[number].on_its_bytes()]))?;
+    let parts: Vec<_> = steps.iter().map(BitfieldOperation::byte_range).collect();
+    let numbers = cx.string(key).read_ranges(&parts, |number, bytes| {
+        bitfield::read(bytes, &[steps[number].relative_to_first_byte()])
+    })?;
     answer_steps(&numbers.concat(), reply);
     Ok(())
 }

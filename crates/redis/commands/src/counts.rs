@@ -40,28 +40,28 @@ pub fn parse_optional_pop_count(args: Args<'_>) -> Result<Option<usize>, Command
 }
 
 /// The parsed arguments of `LMPOP` and `ZMPOP`: `numkeys key [key …] end [COUNT count]`.
-pub struct Pops<'a, E> {
+pub struct MultiPopArgs<'a, E> {
     pub keys: Vec<&'a [u8]>,
     pub end: E,
     pub count: usize,
 }
 
-impl<'a, E> Pops<'a, E> {
+impl<'a, E> MultiPopArgs<'a, E> {
     /// Parses the arguments, starting at `numkeys`. `parse_end` parses the end to pop from, given
     /// its argument index.
     pub fn parse(
         args: Args<'a>,
         parse_end: fn(Args<'_>, usize) -> Result<E, CommandError>,
-    ) -> Result<Pops<'a, E>, CommandError> {
+    ) -> Result<MultiPopArgs<'a, E>, CommandError> {
         let key_count = parse_positive(&args[0], "ERR numkeys should be greater than 0")?;
         if key_count >= args.len() - 1 {
             return Err(CommandError::Syntax);
         }
         let keys = args.iter().skip(1).take(key_count).collect();
         let end = parse_end(args, key_count + 1)?;
-        let options = args.from(key_count + 2);
+        let options = args.starting_at(key_count + 2);
         let (count, parsed) = match options.get(1) {
-            Some(count) if options.is(0, "COUNT") => {
+            Some(count) if options.matches_keyword(0, "COUNT") => {
                 (parse_positive(count, "ERR count should be greater than 0")?, 2)
             }
             _ => (1, 0),
@@ -69,6 +69,6 @@ impl<'a, E> Pops<'a, E> {
         if options.len() > parsed {
             return Err(CommandError::Syntax);
         }
-        Ok(Pops { keys, end, count })
+        Ok(MultiPopArgs { keys, end, count })
     }
 }

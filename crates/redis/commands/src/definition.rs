@@ -16,8 +16,10 @@ use std::ops::Deref;
 
 use aryavarth_acl::spec::arg::Argument;
 use aryavarth_acl::spec::flags::{Categories, Flags, KeyFlags};
-use aryavarth_acl::spec::keys::{Begin, FindKey, FindKeys, KeySpec};
-use aryavarth_acl::spec::{Channels, KeyFlagsOf, Properties, RunsOn, Spec, Special};
+use aryavarth_acl::spec::keys::{BeginSearch, FindKey, FindKeys, KeySpec};
+use aryavarth_acl::spec::{
+    ChannelArguments, CommandSpec, KeyFlagsFn, Properties, RunsOn, SpecialCommand,
+};
 pub(crate) use aryavarth_keyspace::handles::context::Handler;
 use aryavarth_resp::Args;
 
@@ -25,7 +27,7 @@ use aryavarth_resp::Args;
 pub type Command = Definition<Handler>;
 
 /// A group of related commands that are defined in one file.
-pub struct Family<H: 'static> {
+pub struct CommandFamily<H: 'static> {
     /// The name of the command group in the Redis documentation.
     pub group: &'static str,
     /// The default ACL categories for commands that declare none. Container commands do not inherit
@@ -38,14 +40,14 @@ pub const fn family<H>(
     group: &'static str,
     categories: &str,
     commands: &'static [Definition<H>],
-) -> Family<H> {
-    Family { group, categories: Categories::parse(categories), commands }
+) -> CommandFamily<H> {
+    CommandFamily { group, categories: Categories::parse(categories), commands }
 }
 
 /// A command or subcommand: its specification, and the function that runs it.
 #[derive(Clone, Copy, Debug)]
 pub struct Definition<H: 'static> {
-    pub spec: Spec,
+    pub spec: CommandSpec,
     /// The command's handler, or `None` if it only has subcommands.
     pub run: Option<H>,
     /// ACL categories that override those of the command's family.
@@ -55,10 +57,10 @@ pub struct Definition<H: 'static> {
 }
 
 impl<H> Deref for Definition<H> {
-    type Target = Spec;
+    type Target = CommandSpec;
 
     #[inline]
-    fn deref(&self) -> &Spec {
+    fn deref(&self) -> &CommandSpec {
         &self.spec
     }
 }
@@ -68,7 +70,7 @@ impl<H: Copy> Definition<H> {
     /// includes its container, as in `config|get`.
     pub const fn new(full_name: &'static str, run: H) -> Self {
         Self {
-            spec: Spec::new(full_name),
+            spec: CommandSpec::new(full_name),
             run: Some(run),
             own_categories: None,
             declared_subcommands: &[],
@@ -77,7 +79,7 @@ impl<H: Copy> Definition<H> {
 
     /// Defines a container command, which has subcommands but no handler of its own.
     pub const fn container(name: &'static str, subcommands: &'static [Self]) -> Self {
-        let spec = Spec::new(name);
+        let spec = CommandSpec::new(name);
         Self { spec, run: None, own_categories: None, declared_subcommands: subcommands }.arity(-2)
     }
 
@@ -127,14 +129,14 @@ impl<H: Copy> Definition<H> {
     /// `first`, or to the end if it is negative, with -1 meaning the last argument.
     pub const fn keys_in(self, first: u8, last: i32, step: u8, flags: &str) -> Self {
         let find = FindKeys::Range { last, step, limit: 0 };
-        self.key_spec(Begin::Index(first), find, flags)
+        self.key_spec(BeginSearch::Index(first), find, flags)
     }
 
     /// Declares that the argument at index `count` gives the number of keys that follow, `step`
     /// arguments apart, as in `EVAL` and `ZUNION`.
     pub const fn counted_keys(self, count: u8, step: u8, flags: &str) -> Self {
         let find = FindKeys::Counted { first: 1, step };
-        self.flags("movablekeys").key_spec(Begin::Index(count), find, flags)
+        self.flags("movablekeys").key_spec(BeginSearch::Index(count), find, flags)
     }
 
     /// Declares keys that follow the keyword `word`, which clients search for starting at argument
@@ -151,7 +153,7 @@ impl<H: Copy> Definition<H> {
         flags: &str,
     ) -> Self {
         let range = FindKeys::Range { last: -1, step: 1, limit };
-        self.flags("movablekeys").key_spec(Begin::After { word, from, find }, range, flags)
+        self.flags("movablekeys").key_spec(BeginSearch::After { word, from, find }, range, flags)
     }
 
     /// Like [`keys_after`](Self::keys_after), but declares a single key.
@@ -162,17 +164,17 @@ impl<H: Copy> Definition<H> {
         flags: &str,
     ) -> Self {
         let range = FindKeys::Range { last: 0, step: 1, limit: 0 };
-        self.flags("movablekeys").key_spec(Begin::After { word, from, find }, range, flags)
+        self.flags("movablekeys").key_spec(BeginSearch::After { word, from, find }, range, flags)
     }
 
     /// Declares a key whose position cannot be described to clients by a rule. `find` returns its
     /// argument index, and the handler must use the same function.
     pub const fn key_found_by(self, find: FindKey, flags: &str) -> Self {
         let range = FindKeys::Range { last: 0, step: 1, limit: 0 };
-        self.flags("movablekeys").key_spec(Begin::Unknown(find), range, flags)
+        self.flags("movablekeys").key_spec(BeginSearch::Unknown(find), range, flags)
     }
 
-    const fn key_spec(mut self, begin: Begin, find: FindKeys, flags: &str) -> Self {
+    const fn key_spec(mut self, begin: BeginSearch, find: FindKeys, flags: &str) -> Self {
         let flags = KeyFlags::parse(flags);
         self.spec.key_specs = self.spec.key_specs.with(KeySpec { begin, find, flags });
         self
@@ -180,7 +182,7 @@ impl<H: Copy> Definition<H> {
 
     /// Sets a function that computes the key flags from the command's options. The flags declared
     /// with the key must cover the options that need the most access.
-    pub const fn key_flags_by(mut self, flags: KeyFlagsOf) -> Self {
+    pub const fn dynamic_key_flags(mut self, flags: KeyFlagsFn) -> Self {
         self.spec.key_flags = Some(flags);
         self
     }
@@ -224,7 +226,7 @@ impl<H: Copy> Definition<H> {
     }
 
     /// Identifies the command for code besides its handler that has to interpret it.
-    pub const fn special(mut self, special: Special) -> Self {
+    pub const fn special(mut self, special: SpecialCommand) -> Self {
         self.spec.special = special;
         self
     }
@@ -242,7 +244,7 @@ impl<H: Copy> Definition<H> {
     }
 
     /// Marks a command that takes no key arguments and operates on the whole keyspace.
-    pub const fn about_all_keys(mut self) -> Self {
+    pub const fn keyspace_wide(mut self) -> Self {
         self.spec.is_about_all_keys = true;
         self
     }
@@ -261,31 +263,31 @@ impl<H: Copy> Definition<H> {
     }
 
     /// Marks a command that takes no keys and behaves identically on every node.
-    pub const fn same_everywhere(mut self) -> Self {
+    pub const fn node_independent(mut self) -> Self {
         self.spec.is_same_everywhere = true;
         self
     }
 
     /// Marks a command that uses neither keys nor connection state, so that it can run on another
     /// thread when it has many arguments.
-    pub const fn about_server(mut self) -> Self {
+    pub const fn server_scoped(mut self) -> Self {
         self.spec.is_about_server = true;
         self
     }
 
     /// Marks a command that runs immediately inside `MULTI` instead of being queued.
-    pub const fn in_multi(mut self) -> Self {
+    pub const fn runs_in_multi(mut self) -> Self {
         self.spec.runs_in_multi = true;
         self
     }
 
     /// Marks a write command whose reads count as keyspace hits and misses.
-    pub const fn hits(mut self) -> Self {
+    pub const fn counts_hits(mut self) -> Self {
         self.spec.counts_hits = true;
         self
     }
 
-    /// Marks a command that overwrites its keys. See [`Spec::overwrites`].
+    /// Marks a command that overwrites its keys. See [`CommandSpec::overwrites`].
     pub const fn overwrites(mut self) -> Self {
         self.spec.overwrites = true;
         self
@@ -300,13 +302,13 @@ impl<H: Copy> Definition<H> {
     }
 
     /// Declares which argument names a field or member, so that it can be prefetched in a pipeline.
-    pub const fn element(mut self, argument: u8) -> Self {
+    pub const fn element_argument(mut self, argument: u8) -> Self {
         self.spec.element = Some(argument);
         self
     }
 
     /// Marks a command that inspects keys without counting as an access for eviction.
-    pub const fn unused(mut self) -> Self {
+    pub const fn no_touch(mut self) -> Self {
         self.spec.leaves_keys_unused = true;
         self
     }
@@ -318,7 +320,7 @@ impl<H: Copy> Definition<H> {
     }
 
     /// Sets which arguments are channels.
-    pub const fn channels(mut self, channels: Channels) -> Self {
+    pub const fn channels(mut self, channels: ChannelArguments) -> Self {
         self.spec.channels = channels;
         self
     }

@@ -14,10 +14,10 @@
 
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, parse_integer};
-use aryavarth_keyspace::handles::all_keys::Matches;
-use aryavarth_keyspace::handles::page::{Extent, PageRequest, scan_position};
+use aryavarth_keyspace::handles::all_keys::PatternFilter;
+use aryavarth_keyspace::handles::page::{PageRequest, ScanPaging, scan_position};
 use aryavarth_resp::{Args, CountedItems, Reply};
-use aryavarth_types::integer::Text;
+use aryavarth_types::integer::IntegerText;
 
 /// The default value of the `COUNT` option, as in Redis.
 const DEFAULT_COUNT: u64 = 10;
@@ -25,7 +25,7 @@ const DEFAULT_COUNT: u64 = 10;
 /// The type of collection being scanned, which determines whether `NOVALUES` or `NOSCORES` is
 /// allowed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Scanned {
+pub(super) enum ScannedType {
     Hash,
     Set,
     SortedSet,
@@ -37,7 +37,7 @@ pub(super) struct ElementScan<'a> {
     /// The result of parsing the options. As in Redis, an error is reported only if the collection
     /// exists.
     options: Result<ScanOptions<'a>, CommandError>,
-    matches: Matches,
+    matches: PatternFilter,
 }
 
 impl<'a> ElementScan<'a> {
@@ -45,39 +45,39 @@ impl<'a> ElementScan<'a> {
     pub(super) fn parse(
         cx: &mut Context<'_, '_>,
         args: Args<'a>,
-        scanned: Scanned,
+        scanned: ScannedType,
     ) -> Result<Self, CommandError> {
         let cursor = parse_cursor(&args[2])?;
-        let options = ScanOptions::parse(args.from(3), scanned);
-        let matches = Matches::new(options.as_ref().ok().and_then(|it| it.pattern))?;
+        let options = ScanOptions::parse(args.starting_at(3), scanned);
+        let matches = PatternFilter::new(options.as_ref().ok().and_then(|it| it.pattern))?;
         if matches.is_slow() {
-            cx.work().expect_much()?;
+            cx.work_budget().expect_long_work()?;
         }
         Ok(ElementScan { cursor, options, matches })
     }
 
     /// Returns the page to load, which is limited to one element if the options are invalid.
-    pub(super) fn request(&self) -> PageRequest {
+    pub(super) fn page_request(&self) -> PageRequest {
         let count = self.options.as_ref().map_or(1, |options| options.count);
         PageRequest { cursor: self.cursor, count: usize::try_from(count).unwrap_or(usize::MAX) }
     }
 
     /// Starts building the reply page from the `names` of the loaded elements. Fails if the options
     /// are invalid.
-    pub(super) fn page<'r>(
+    pub(super) fn begin_reply_page<'r>(
         &self,
         names: impl Iterator<Item = impl AsRef<[u8]>>,
-        extent: Extent,
+        extent: ScanPaging,
         reply: &Reply<'r>,
-    ) -> Result<Page<'r>, CommandError> {
+    ) -> Result<ElementPage<'r>, CommandError> {
         let is_without_values = self.options.clone()?.is_without_values;
         let next = match extent {
-            Extent::Whole => None,
-            Extent::Pages => self.request().next_cursor(names),
+            ScanPaging::Whole => None,
+            ScanPaging::Pages => self.page_request().next_cursor(names),
         };
         let matches = self.matches.clone();
         let found = CountedItems::new(reply);
-        Ok(Page { from: self.cursor, next, matches, is_without_values, found })
+        Ok(ElementPage { from: self.cursor, next, matches, is_without_values, found })
     }
 }
 
@@ -95,16 +95,19 @@ impl<'a> ScanOptions<'a> {
     ///
     /// # Errors
     /// Fails if an option is unknown or lacks a valid value.
-    fn parse(args: Args<'a>, scanned: Scanned) -> Result<ScanOptions<'a>, CommandError> {
+    fn parse(args: Args<'a>, scanned: ScannedType) -> Result<ScanOptions<'a>, CommandError> {
         let mut options =
             ScanOptions { count: DEFAULT_COUNT, pattern: None, is_without_values: false };
         let mut number = 0;
         let mut refusal = None;
         while number < args.len() {
-            if args.is(number, "NOVALUES") || args.is(number, "NOSCORES") {
-                let (taker, text) = match args.is(number, "NOVALUES") {
-                    true => (Scanned::Hash, "ERR NOVALUES option can only be used in HSCAN"),
-                    false => (Scanned::SortedSet, "ERR NOSCORES option can only be used in ZSCAN"),
+            if args.matches_keyword(number, "NOVALUES") || args.matches_keyword(number, "NOSCORES")
+            {
+                let (taker, text) = match args.matches_keyword(number, "NOVALUES") {
+                    true => (ScannedType::Hash, "ERR NOVALUES option can only be used in HSCAN"),
+                    false => {
+                        (ScannedType::SortedSet, "ERR NOSCORES option can only be used in ZSCAN")
+                    }
                 };
                 refusal = refusal.or((scanned != taker).then_some(text));
                 options.is_without_values = true;
@@ -112,11 +115,11 @@ impl<'a> ScanOptions<'a> {
                 continue;
             }
             let value = args.get(number + 1).ok_or(CommandError::Syntax)?;
-            if args.is(number, "COUNT") {
+            if args.matches_keyword(number, "COUNT") {
                 let count = u64::try_from(parse_integer(value)?).unwrap_or(0);
                 options.count =
                     Some(count).filter(|count| *count > 0).ok_or(CommandError::Syntax)?;
-            } else if args.is(number, "MATCH") {
+            } else if args.matches_keyword(number, "MATCH") {
                 options.pattern = Some(value);
             } else {
                 return Err(CommandError::Syntax);
@@ -137,18 +140,18 @@ pub(super) fn parse_cursor(text: &[u8]) -> Result<u64, CommandError> {
 }
 
 /// The elements that one `HSCAN`, `SSCAN` or `ZSCAN` call returns.
-pub(super) struct Page<'r> {
+pub(super) struct ElementPage<'r> {
     from: u64,
     /// The cursor of the next call. `None` on the last page.
     next: Option<u64>,
-    matches: Matches,
+    matches: PatternFilter,
     is_without_values: bool,
     found: CountedItems<'r>,
 }
 
-impl Page<'_> {
+impl ElementPage<'_> {
     /// Returns whether the element `name` falls within this page and matches the pattern.
-    pub(super) fn has(&self, name: &[u8]) -> bool {
+    pub(super) fn includes(&self, name: &[u8]) -> bool {
         let is_all = self.from == 0 && self.next.is_none();
         (is_all || (self.from..self.next.unwrap_or(u64::MAX)).contains(&scan_position(name)))
             && self.matches.accept(name)
@@ -156,23 +159,23 @@ impl Page<'_> {
 
     /// Adds an element's name to the page.
     pub(super) fn add(&mut self, name: &[u8]) {
-        self.found.add().bulk(name);
+        self.found.next_item().bulk(name);
     }
 
     /// Adds the value of the most recently added element, unless only names were requested.
     pub(super) fn add_value(&mut self, value: &[u8]) {
         if !self.is_without_values {
-            self.found.add().bulk(value);
+            self.found.next_item().bulk(value);
         }
     }
 }
 
 /// Replies with the next cursor and the elements of `page`, which is `None` if the key does not
 /// exist.
-pub(super) fn show_page(page: Option<Page<'_>>, reply: &mut Reply<'_>) {
+pub(super) fn reply_with_page(page: Option<ElementPage<'_>>, reply: &mut Reply<'_>) {
     let next = page.as_ref().and_then(|page| page.next).unwrap_or(0);
     reply.array(2);
-    reply.bulk(Text::of_u64(next).as_bytes());
+    reply.bulk(IntegerText::from_u64(next).as_bytes());
     match page {
         Some(page) => page.found.write_array(reply),
         None => reply.array(0),

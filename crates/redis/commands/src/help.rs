@@ -1,21 +1,25 @@
 //! Generates the replies to `CLIENT HELP` and similar commands, which list the syntax and summary
 //! of each subcommand.
 
-use aryavarth_acl::spec::{Spec, Special};
+use aryavarth_acl::spec::{CommandSpec, SpecialCommand};
 use aryavarth_keyspace::error::CommandResult;
 use aryavarth_resp::Reply;
 
 use crate::definition::Definition;
 
 /// Replies with the help text of a container command. `spec` describes its `HELP` subcommand.
-pub fn show<H>(spec: &Spec, subcommands: &[Definition<H>], reply: &mut Reply<'_>) -> CommandResult {
+pub fn reply_with_help<H>(
+    spec: &CommandSpec,
+    subcommands: &[Definition<H>],
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     let entry = |subcommand: &Definition<H>| {
         let arguments = subcommand.docs.arguments.iter();
         let name = subcommand.name.to_uppercase();
         (arguments.fold(name, |line, it| format!("{line} {it}")), subcommand.docs.summary)
     };
     let mut entries: Vec<_> =
-        subcommands.iter().filter(|it| it.special != Special::Help).map(entry).collect();
+        subcommands.iter().filter(|it| it.special != SpecialCommand::Help).map(entry).collect();
     entries.sort();
     write(reply, &spec.full_name.trim_end_matches("|help").to_uppercase(), &entries);
     Ok(())

@@ -7,7 +7,7 @@
 use aryavarth::UnixMillis;
 use aryavarth_acl::spec::{Properties, arg};
 use aryavarth_keyspace::Context;
-use aryavarth_keyspace::error::{CommandError, CommandResult, clipped};
+use aryavarth_keyspace::error::{CommandError, CommandResult, truncate_for_error};
 use aryavarth_keyspace::handles::distinct_keys::DistinctKeys;
 use aryavarth_keyspace::handles::string::StringBytes;
 use aryavarth_resp::{Args, Reply};
@@ -105,9 +105,9 @@ fn whole(string: &mut StringBytes<'_, '_, '_>) -> Result<HyperLogLog, CommandErr
 
 /// `PFADD key [element [element …]]`
 fn pfadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let elements = args.from(2);
-    let sparse_length = cx.config().hot().sparse_length();
-    let is_changed = cx.string(&args[1]).change(|string| {
+    let elements = args.starting_at(2);
+    let sparse_length = cx.config().hot_settings().hll_sparse_max_bytes();
+    let is_changed = cx.string(&args[1]).modify(|string| {
         let is_changed = match header(string)? {
             Some(header) if header.is_dense() && elements.len() <= FEW_ELEMENTS => {
                 add_in_place(string, header, elements)?
@@ -127,17 +127,17 @@ fn add_in_place(
     elements: Args<'_>,
 ) -> Result<bool, CommandError> {
     let mut is_changed = false;
-    for update in elements.iter().map(DenseUpdate::of) {
-        let mut bytes = string.read(update.bytes())?;
+    for update in elements.iter().map(DenseUpdate::for_element) {
+        let mut bytes = string.read(update.byte_range())?;
         if update.apply(&mut bytes) {
-            string.write(update.bytes().start, &bytes)?;
+            string.write(update.byte_range().start, &bytes)?;
             is_changed = true;
         }
     }
     if is_changed {
         // Write the header even if it is unchanged here, to invalidate any estimate that a Redis
         // replica has cached.
-        string.write(0, &header.outdated())?;
+        string.write(0, &header.with_stale_estimate())?;
     }
     Ok(is_changed)
 }
@@ -151,15 +151,15 @@ fn add_to_whole(
     let mut value = if string.exists() { whole(string)? } else { HyperLogLog::default() };
     let mut is_changed = !string.exists();
     let was_dense = value.is_dense();
-    value.limit_sparse_form(sparse_length);
+    value.set_max_sparse_bytes(sparse_length);
     for element in elements.iter() {
         is_changed |= value.add(element)?;
     }
     if is_changed {
-        value.outdate();
+        value.invalidate_estimate();
         match was_dense {
             true => string.write(0, value.as_bytes())?,
-            false => string.shift_to(value.into_bytes()),
+            false => string.replace_with_shifted(value.into_bytes()),
         }
     }
     Ok(is_changed)
@@ -174,8 +174,8 @@ fn pfcount(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
         };
         cx.string(&args[1]).inspect(estimate)?
     } else {
-        cx.see_uncommitted();
-        let (registers, _) = merged(cx, args.from(1))?;
+        cx.enable_uncommitted_reads();
+        let (registers, _) = merged(cx, args.starting_at(1))?;
         registers.estimate()
     };
     reply.integer(estimate.cast_signed());
@@ -187,7 +187,7 @@ fn pfcount(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
 fn merged(cx: &mut Context<'_, '_>, keys: Args<'_>) -> Result<(Registers, bool), CommandError> {
     let mut registers = Registers::default();
     let mut is_dense = false;
-    for key in DistinctKeys::of(keys.iter()).keys {
+    for key in DistinctKeys::from_keys(keys.iter()).keys {
         if let Some((value, _)) = load(cx, key)? {
             value.merge_into(&mut registers)?;
             is_dense |= value.is_dense();
@@ -198,15 +198,15 @@ fn merged(cx: &mut Context<'_, '_>, keys: Args<'_>) -> Result<(Registers, bool),
 
 /// `PFMERGE destkey [sourcekey [sourcekey …]]`
 fn pfmerge(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (registers, is_dense) = merged(cx, args.from(1))?;
+    let (registers, is_dense) = merged(cx, args.starting_at(1))?;
     let (value, expires_at) = load(cx, &args[1])?.unzip();
     let mut value = value.unwrap_or_default();
-    value.limit_sparse_form(cx.config().hot().sparse_length());
+    value.set_max_sparse_bytes(cx.config().hot_settings().hll_sparse_max_bytes());
     if is_dense {
         value.make_dense()?;
     }
     value.merge(&registers)?;
-    value.outdate();
+    value.invalidate_estimate();
     store(cx, &args[1], &value, expires_at.flatten())?;
     reply.ok();
     Ok(())
@@ -218,25 +218,25 @@ fn pfdebug(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
         return Err(CommandError::text("ERR The specified key does not exist"));
     };
     let was_dense = value.is_dense();
-    let becomes_dense = args.is(1, "GETREG") || args.is(1, "TODENSE");
+    let becomes_dense = args.matches_keyword(1, "GETREG") || args.matches_keyword(1, "TODENSE");
     if becomes_dense && !was_dense {
         value.make_dense()?;
         store(cx, &args[2], &value, expires_at)?;
     }
-    if args.is(1, "GETREG") {
+    if args.matches_keyword(1, "GETREG") {
         let registers = value.registers()?;
         reply.array(registers.values().len());
         registers.values().iter().for_each(|value| reply.integer(i64::from(*value)));
-    } else if args.is(1, "TODENSE") {
+    } else if args.matches_keyword(1, "TODENSE") {
         reply.integer(i64::from(!was_dense));
-    } else if args.is(1, "ENCODING") {
+    } else if args.matches_keyword(1, "ENCODING") {
         reply.simple(if was_dense { "dense" } else { "sparse" });
-    } else if args.is(1, "DECODE") {
+    } else if args.matches_keyword(1, "DECODE") {
         let runs = value.runs_as_text()?;
         let runs = runs.ok_or(CommandError::text("ERR HLL encoding is not sparse"))?;
         reply.bulk(runs.as_bytes());
     } else {
-        let name = clipped(&args[1]);
+        let name = truncate_for_error(&args[1]);
         return Err(CommandError::new(format!("ERR Unknown PFDEBUG subcommand '{name}'")));
     }
     Ok(())
@@ -245,7 +245,7 @@ fn pfdebug(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
 /// `PFSELFTEST`, which checks that the sparse and dense encodings agree and that estimates are
 /// close to the true count.
 fn pfselftest(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.compute(reply, |reply| {
+    cx.offload_computation(reply, |reply| {
         let mut value = HyperLogLog::default();
         let mut dense = HyperLogLog::default();
         dense.make_dense()?;

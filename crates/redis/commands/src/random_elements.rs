@@ -4,30 +4,30 @@ use aryavarth_types::integer;
 
 /// How many random elements a command requests, and whether they may repeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Wanted {
+pub(super) enum SampleCount {
     /// This many distinct elements, or all of them if there are fewer.
     Distinct(usize),
     /// This many elements sampled with replacement, as requested by a negative `count`.
     Repeated(usize),
 }
 
-impl Wanted {
+impl SampleCount {
     /// Parses a `count` argument, where a negative value allows repeated elements.
     ///
     /// # Errors
     /// Fails if the argument is not an integer or is `i64::MIN`.
-    pub(super) fn parse(count: &[u8]) -> Result<Wanted, CommandError> {
+    pub(super) fn parse(count: &[u8]) -> Result<SampleCount, CommandError> {
         match integer::parse_i64(count).ok_or(CommandError::NotAnInteger)? {
             i64::MIN => Err(BEYOND_RANGE),
-            count @ ..0 => Ok(Wanted::Repeated(count.unsigned_abs() as usize)),
-            count => Ok(Wanted::Distinct(count.cast_unsigned() as usize)),
+            count @ ..0 => Ok(SampleCount::Repeated(count.unsigned_abs() as usize)),
+            count => Ok(SampleCount::Distinct(count.cast_unsigned() as usize)),
         }
     }
 
     /// Returns the number of elements requested.
     pub(super) fn count(self) -> usize {
         match self {
-            Wanted::Distinct(count) | Wanted::Repeated(count) => count,
+            SampleCount::Distinct(count) | SampleCount::Repeated(count) => count,
         }
     }
 }

@@ -2,19 +2,19 @@
 
 use std::ops::Range;
 
-use crate::size::Size;
-use crate::{Budget, JsonError, Value};
+use crate::size::JsonSize;
+use crate::{JsonError, Value, WorkBudget};
 
 /// Resolves a possibly negative index, clamping it to `0..=length`.
-pub fn position(index: i64, length: usize) -> usize {
+pub fn clamp_index(index: i64, length: usize) -> usize {
     let distance = usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX);
     if index < 0 { length.saturating_sub(distance) } else { distance.min(length) }
 }
 
 /// Resolves an index, clamping it to the nearest existing element. Returns `None` for an empty
 /// array.
-pub fn nearest(index: i64, length: usize) -> Option<usize> {
-    Some(position(index, length).min(length.checked_sub(1)?))
+pub fn clamp_to_element(index: i64, length: usize) -> Option<usize> {
+    Some(clamp_index(index, length).min(length.checked_sub(1)?))
 }
 
 /// Inserts copies of `new` before `index`, or appends them if it is `None`. `around` is the array's
@@ -23,15 +23,15 @@ pub fn insert(
     (elements, around): (&mut Vec<Value>, usize),
     index: Option<i64>,
     new: &[Value],
-    budget: &mut Budget<'_>,
+    budget: &mut WorkBudget<'_>,
 ) -> Result<(), JsonError> {
     if index.is_some_and(|index| index.unsigned_abs() > elements.len() as u64) {
         return Err(JsonError::OutOfBounds);
     }
     for value in new {
-        Size::of(value, budget)?.place(around + 1, budget)?;
+        JsonSize::measure(value, budget)?.charge_insertion(around + 1, budget)?;
     }
-    let at = index.map_or(elements.len(), |index| position(index, elements.len()));
+    let at = index.map_or(elements.len(), |index| clamp_index(index, elements.len()));
     budget.spend(elements.len() - at)?;
     elements.splice(at..at, new.iter().cloned());
     Ok(())
@@ -41,9 +41,9 @@ pub fn insert(
 pub fn pop(
     elements: &mut Vec<Value>,
     index: i64,
-    budget: &mut Budget<'_>,
+    budget: &mut WorkBudget<'_>,
 ) -> Result<Option<Value>, JsonError> {
-    let Some(at) = nearest(index, elements.len()) else { return Ok(None) };
+    let Some(at) = clamp_to_element(index, elements.len()) else { return Ok(None) };
     budget.spend(elements.len() - at)?;
     Ok(Some(elements.remove(at)))
 }
@@ -53,19 +53,19 @@ pub fn trim(
     elements: &mut Vec<Value>,
     first: i64,
     last: i64,
-    budget: &mut Budget<'_>,
+    budget: &mut WorkBudget<'_>,
 ) -> Result<(), JsonError> {
     budget.spend(elements.len())?;
-    let kept = kept(first, last, elements.len());
+    let kept = range_after_trim(first, last, elements.len());
     elements.truncate(kept.end);
     elements.drain(..kept.start);
     Ok(())
 }
 
 /// Returns the range of positions that [`trim`] keeps.
-pub fn kept(first: i64, last: i64, length: usize) -> Range<usize> {
-    let end = nearest(last, length).map_or(0, |last| last + 1);
-    position(first, length).min(end)..end
+pub fn range_after_trim(first: i64, last: i64, length: usize) -> Range<usize> {
+    let end = clamp_to_element(last, length).map_or(0, |last| last + 1);
+    clamp_index(first, length).min(end)..end
 }
 
 /// Returns the first position of `wanted` in `start..end`, where an `end` of 0 means the end of the
@@ -74,12 +74,12 @@ pub fn find(
     elements: &[Value],
     wanted: &Value,
     (start, end): (i64, i64),
-    budget: &mut Budget<'_>,
+    budget: &mut WorkBudget<'_>,
 ) -> Result<Option<usize>, JsonError> {
-    let Some(start) = nearest(start, elements.len()) else { return Ok(None) };
-    let end = if end == 0 { elements.len() } else { position(end, elements.len()) };
+    let Some(start) = clamp_to_element(start, elements.len()) else { return Ok(None) };
+    let end = if end == 0 { elements.len() } else { clamp_index(end, elements.len()) };
     for (at, element) in elements.iter().enumerate().take(end).skip(start) {
-        Size::of(element, budget)?;
+        JsonSize::measure(element, budget)?;
         if element == wanted {
             return Ok(Some(at));
         }

@@ -10,15 +10,15 @@ use crate::JsonError;
 /// costs about one step.
 pub(crate) const MAX_STEPS: usize = 100_000_000;
 /// Number of steps between requests for more time. This many steps take less than a millisecond.
-const SHORT_STEPS: usize = 16_000;
+const STEPS_PER_TIME_SLICE: usize = 16_000;
 /// Number of steps between checks of memory usage.
 const CHECK_INTERVAL: usize = 256;
 /// Number of bytes that are copied or compared in one step.
-const BYTES_OF_STEP: usize = 64;
+const BYTES_PER_STEP: usize = 64;
 
 /// A resource that an operation requests from the owner of its budget before it continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Need {
+pub enum BudgetRequest {
     /// Another millisecond of CPU time.
     Time,
     /// This many bytes of memory, in addition to what the operation already uses.
@@ -26,22 +26,22 @@ pub enum Need {
 }
 
 #[derive(Default)]
-pub struct Budget<'g> {
+pub struct WorkBudget<'g> {
     /// Callback that decides whether the operation may continue. If `None`, only the fixed limits
     /// apply.
-    grant: Option<&'g mut dyn FnMut(Need) -> bool>,
+    grant: Option<&'g mut dyn FnMut(BudgetRequest) -> bool>,
     steps: usize,
 }
 
-impl<'g> Budget<'g> {
-    pub fn new(grant: &'g mut dyn FnMut(Need) -> bool) -> Budget<'g> {
-        Budget { grant: Some(grant), ..Budget::default() }
+impl<'g> WorkBudget<'g> {
+    pub fn new(grant: &'g mut dyn FnMut(BudgetRequest) -> bool) -> WorkBudget<'g> {
+        WorkBudget { grant: Some(grant), ..WorkBudget::default() }
     }
 
     /// Sets the number of remaining steps, in order to continue from an earlier budget. The result
     /// is capped at the fixed limit.
-    pub fn with_steps_left(self, steps: usize) -> Budget<'g> {
-        Budget { steps: MAX_STEPS.saturating_sub(steps), ..self }
+    pub fn with_steps_left(self, steps: usize) -> WorkBudget<'g> {
+        WorkBudget { steps: MAX_STEPS.saturating_sub(steps), ..self }
     }
 
     pub fn steps_left(&self) -> usize {
@@ -55,44 +55,46 @@ impl<'g> Budget<'g> {
         if self.steps > MAX_STEPS {
             return Err(JsonError::ManySteps);
         }
-        if self.steps.saturating_sub(1) / SHORT_STEPS > before.saturating_sub(1) / SHORT_STEPS {
-            self.request(Need::Time)?;
+        if self.steps.saturating_sub(1) / STEPS_PER_TIME_SLICE
+            > before.saturating_sub(1) / STEPS_PER_TIME_SLICE
+        {
+            self.request(BudgetRequest::Time)?;
         }
         if before / CHECK_INTERVAL != self.steps / CHECK_INTERVAL {
-            self.request(Need::Memory(0))?;
+            self.request(BudgetRequest::Memory(0))?;
         }
         Ok(())
     }
 
     /// Gives the budget's owner a chance to interrupt a long operation whose steps were charged in
     /// advance.
-    pub(crate) fn pause(&mut self) -> Result<(), JsonError> {
-        self.request(Need::Time)
+    pub(crate) fn check_interrupt(&mut self) -> Result<(), JsonError> {
+        self.request(BudgetRequest::Time)
     }
 
     /// Charges the budget for reading `bytes` bytes. Call this before reading them.
-    pub fn read(&mut self, bytes: usize) -> Result<(), JsonError> {
-        self.spend(1 + bytes / BYTES_OF_STEP)
+    pub fn charge_read(&mut self, bytes: usize) -> Result<(), JsonError> {
+        self.spend(1 + bytes / BYTES_PER_STEP)
     }
 
     /// Charges the budget for allocating and filling a block of `bytes` bytes. Call this before
     /// allocating it.
-    pub fn allocate(&mut self, bytes: usize) -> Result<(), JsonError> {
-        self.read(bytes)?;
-        self.request(Need::Memory(bytes))
+    pub fn charge_allocation(&mut self, bytes: usize) -> Result<(), JsonError> {
+        self.charge_read(bytes)?;
+        self.request(BudgetRequest::Memory(bytes))
     }
 
     /// Reserves capacity for `more` additional items, charging any allocation to the budget.
     pub(crate) fn reserve<T>(&mut self, items: &mut Vec<T>, more: usize) -> Result<(), JsonError> {
         if items.capacity() - items.len() < more {
             let capacity = (items.len() + more).max(2 * items.capacity());
-            self.allocate((capacity - items.capacity()) * size_of::<T>())?;
+            self.charge_allocation((capacity - items.capacity()) * size_of::<T>())?;
             items.reserve_exact(capacity - items.len());
         }
         Ok(())
     }
 
-    fn request(&mut self, need: Need) -> Result<(), JsonError> {
+    fn request(&mut self, need: BudgetRequest) -> Result<(), JsonError> {
         let is_granted = self.grant.as_mut().is_none_or(|grant| grant(need));
         is_granted.then_some(()).ok_or(JsonError::Refused)
     }

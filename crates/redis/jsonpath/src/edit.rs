@@ -12,9 +12,9 @@
 
 use serde_json::Map;
 
-use crate::path::{self, Step};
-use crate::size::{Size, children};
-use crate::{Budget, JsonError, Path, Value};
+use crate::path::{self, PathStep};
+use crate::size::{JsonSize, children};
+use crate::{JsonError, Path, Value, WorkBudget};
 
 /// The matches of a path as pairs of memory address and match index, sorted by address.
 struct Matches(Vec<(usize, usize)>);
@@ -24,9 +24,13 @@ fn address(value: &Value) -> usize {
 }
 
 impl Matches {
-    fn find(steps: &[Step], root: &Value, budget: &mut Budget<'_>) -> Result<Matches, JsonError> {
+    fn find(
+        steps: &[PathStep],
+        root: &Value,
+        budget: &mut WorkBudget<'_>,
+    ) -> Result<Matches, JsonError> {
         let values = path::select(steps, root, budget)?;
-        budget.allocate(values.len() * size_of::<(usize, usize)>())?;
+        budget.charge_allocation(values.len() * size_of::<(usize, usize)>())?;
         let mut matches: Vec<_> = values.into_iter().map(address).zip(0..).collect();
         matches.sort_unstable();
         Ok(Matches(matches))
@@ -34,13 +38,13 @@ impl Matches {
 
     /// Returns the indexes of the matches at `address`. There can be several, because a path can
     /// match the same value more than once.
-    fn at(&self, address: usize) -> impl Iterator<Item = usize> {
+    fn indexes_at(&self, address: usize) -> impl Iterator<Item = usize> {
         let from = &self.0[self.0.partition_point(|(other, _)| *other < address)..];
         from.iter().take_while(move |(other, _)| *other == address).map(|(_, number)| *number)
     }
 
     fn contain(&self, value: &Value) -> bool {
-        self.at(address(value)).next().is_some()
+        self.indexes_at(address(value)).next().is_some()
     }
 
     /// Walks `value`, children first, and calls `edit` with each matched value, its nesting depth
@@ -57,7 +61,7 @@ impl Matches {
             Value::Object(members) => members.values_mut().try_for_each(&mut descend)?,
             _ => {}
         }
-        self.at(address(value)).try_for_each(|number| edit(value, around, number))
+        self.indexes_at(address(value)).try_for_each(|number| edit(value, around, number))
     }
 
     /// Removes the matched descendants of `value` and returns how many were removed. Matches nested
@@ -82,20 +86,20 @@ impl Matches {
 
 /// Calls `edit` with each value that `path` matches and its nesting depth, and returns the results
 /// in match order. `edit` should return `None` if the value has the wrong type.
-pub fn each<T>(
+pub fn for_each_match<T>(
     root: &mut Value,
     path: &Path,
-    budget: &mut Budget<'_>,
-    edit: impl FnMut(&mut Value, usize, &mut Budget<'_>) -> Result<Option<T>, JsonError>,
+    budget: &mut WorkBudget<'_>,
+    edit: impl FnMut(&mut Value, usize, &mut WorkBudget<'_>) -> Result<Option<T>, JsonError>,
 ) -> Result<Vec<Option<T>>, JsonError> {
-    each_of((root, path.around), path.steps(), budget, edit)
+    for_each_match_of_steps((root, path.around), path.steps(), budget, edit)
 }
 
-fn each_of<T>(
+fn for_each_match_of_steps<T>(
     (root, around): (&mut Value, usize),
-    steps: &[Step],
-    budget: &mut Budget<'_>,
-    mut edit: impl FnMut(&mut Value, usize, &mut Budget<'_>) -> Result<Option<T>, JsonError>,
+    steps: &[PathStep],
+    budget: &mut WorkBudget<'_>,
+    mut edit: impl FnMut(&mut Value, usize, &mut WorkBudget<'_>) -> Result<Option<T>, JsonError>,
 ) -> Result<Vec<Option<T>>, JsonError> {
     let matches = Matches::find(steps, root, budget)?;
     let mut results = Vec::new();
@@ -109,13 +113,17 @@ fn each_of<T>(
     Ok(results)
 }
 
-fn spend_walk(root: &Value, budget: &mut Budget<'_>) -> Result<(), JsonError> {
-    Size::of(root, budget).map(drop)
+fn spend_walk(root: &Value, budget: &mut WorkBudget<'_>) -> Result<(), JsonError> {
+    JsonSize::measure(root, budget).map(drop)
 }
 
 /// Removes every value that `path` matches, except the root, and returns how many were removed.
 /// Matches nested inside other matches are not counted.
-pub fn remove(root: &mut Value, path: &Path, budget: &mut Budget<'_>) -> Result<usize, JsonError> {
+pub fn remove(
+    root: &mut Value,
+    path: &Path,
+    budget: &mut WorkBudget<'_>,
+) -> Result<usize, JsonError> {
     let matches = Matches::find(path.steps(), root, budget)?;
     spend_walk(root, budget)?;
     Ok(matches.remove(root))
@@ -134,7 +142,7 @@ pub fn clear(value: &mut Value) -> bool {
 
 /// Selects what [`write()`] does when the path matches existing values and when it matches none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Write {
+pub enum WriteMode {
     /// Replaces the matched values, or adds an object member if nothing matches.
     Set,
     OnlyAdd,
@@ -148,20 +156,20 @@ pub enum Write {
 pub fn write(
     root: &mut Value,
     path: &Path,
-    (how, new): (Write, &Value),
-    budget: &mut Budget<'_>,
+    (how, new): (WriteMode, &Value),
+    budget: &mut WorkBudget<'_>,
 ) -> Result<bool, JsonError> {
-    let size = Size::of(new, budget)?;
-    if how != Write::OnlyAdd {
-        let written = each(root, path, budget, |value, around, budget| {
-            size.place(around, budget)?;
+    let size = JsonSize::measure(new, budget)?;
+    if how != WriteMode::OnlyAdd {
+        let written = for_each_match(root, path, budget, |value, around, budget| {
+            size.charge_insertion(around, budget)?;
             match how {
-                Write::Merge => merge(value, new, budget)?,
+                WriteMode::Merge => merge(value, new, budget)?,
                 _ => *value = new.clone(),
             }
             Ok(Some(()))
         })?;
-        if !written.is_empty() || how == Write::OnlyReplace {
+        if !written.is_empty() || how == WriteMode::OnlyReplace {
             return Ok(!written.is_empty());
         }
     }
@@ -173,28 +181,29 @@ pub fn write(
 fn add(
     root: &mut Value,
     path: &Path,
-    (new, size): (&Value, Size),
-    budget: &mut Budget<'_>,
+    (new, size): (&Value, JsonSize),
+    budget: &mut WorkBudget<'_>,
 ) -> Result<bool, JsonError> {
-    if !path.steps().iter().all(|step| matches!(step, Step::Name(_) | Step::Index(_))) {
+    if !path.steps().iter().all(|step| matches!(step, PathStep::Name(_) | PathStep::Index(_))) {
         return Err(JsonError::NotStatic);
     }
-    let Some((Step::Name(name), parent)) = path.steps().split_last() else {
-        let exists = !path.select_within(root, budget)?.is_empty();
+    let Some((PathStep::Name(name), parent)) = path.steps().split_last() else {
+        let exists = !path.select_with_budget(root, budget)?.is_empty();
         return if exists { Ok(false) } else { Err(JsonError::MissingElement) };
     };
-    let added = each_of((root, path.around), parent, budget, |value, around, budget| {
-        let Some(members) = value.as_object_mut().filter(|it| !it.contains_key(name)) else {
-            return Ok(None);
-        };
-        size.place(around + 1, budget)?;
-        members.insert(name.clone(), new.clone());
-        Ok(Some(()))
-    })?;
+    let added =
+        for_each_match_of_steps((root, path.around), parent, budget, |value, around, budget| {
+            let Some(members) = value.as_object_mut().filter(|it| !it.contains_key(name)) else {
+                return Ok(None);
+            };
+            size.charge_insertion(around + 1, budget)?;
+            members.insert(name.clone(), new.clone());
+            Ok(Some(()))
+        })?;
     Ok(added.contains(&Some(())))
 }
 
-fn merge(target: &mut Value, patch: &Value, budget: &mut Budget<'_>) -> Result<(), JsonError> {
+fn merge(target: &mut Value, patch: &Value, budget: &mut WorkBudget<'_>) -> Result<(), JsonError> {
     let Value::Object(patch) = patch else {
         *target = patch.clone();
         return Ok(());
@@ -206,7 +215,7 @@ fn merge(target: &mut Value, patch: &Value, budget: &mut Budget<'_>) -> Result<(
     // Remove the deleted members in one pass, because each individual removal would shift all later
     // members.
     if patch.values().any(Value::is_null) {
-        members.keys().try_for_each(|name| budget.read(name.len()))?;
+        members.keys().try_for_each(|name| budget.charge_read(name.len()))?;
         members.retain(|name, _| !patch.get(name).is_some_and(Value::is_null));
     }
     for (name, patch) in patch.iter().filter(|(_, patch)| !patch.is_null()) {

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Clients control both the documents and the paths, so a short request could demand an enormous
-//! amount of work. The work is therefore charged to a [`Budget`], which enforces fixed limits and
+//! amount of work. The work is therefore charged to a [`WorkBudget`], which enforces fixed limits and
 //! requests time and memory from its owner.
 
 #![allow(missing_docs, reason = "only crates of this workspace use it")]
@@ -27,9 +27,9 @@ mod text;
 
 pub use serde_json::{Number, Value};
 
-pub use self::budget::{Budget, Need};
+pub use self::budget::{BudgetRequest, WorkBudget};
 pub use self::error::JsonError;
-pub use self::number::Arithmetic;
-pub use self::path::{Cover, Path};
-pub use self::size::{MAX_NESTING, Size, parsed_size};
-pub use self::text::{Layout, Selection, parse, parse_within, print, quoted, to_text};
+pub use self::number::ArithmeticOperation;
+pub use self::path::{CandidateChildren, Path};
+pub use self::size::{JsonSize, MAX_NESTING, parsed_size};
+pub use self::text::{JsonFormatting, Selection, parse, parse_with_budget, print, quoted, to_text};

@@ -1,7 +1,7 @@
 //! Conservative estimates of the memory used by parsed JSON values, which can be a hundred times
 //! the size of their text.
 
-use crate::{Budget, JsonError, Value};
+use crate::{JsonError, Value, WorkBudget};
 
 /// Maximum nesting depth of arrays and objects. The JSON parser enforces the same limit.
 pub const MAX_NESTING: usize = 127;
@@ -35,26 +35,26 @@ pub fn parsed_size(text: &[u8]) -> usize {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Size {
+pub struct JsonSize {
     /// Estimated memory needed for a copy of the value, in bytes.
     pub bytes: usize,
     /// Maximum nesting depth of arrays and objects in the value.
     pub nesting: usize,
 }
 
-impl Size {
+impl JsonSize {
     /// Measures `value`, charging the budget for traversing all of it.
-    pub fn of(value: &Value, budget: &mut Budget<'_>) -> Result<Size, JsonError> {
+    pub fn measure(value: &Value, budget: &mut WorkBudget<'_>) -> Result<JsonSize, JsonError> {
         let own = match value {
             Value::String(text) => text.len(),
             Value::Object(members) => members.keys().map(|name| name.len() + MEMBER).sum(),
             _ => 0,
         };
-        budget.read(own)?;
-        let mut size = Size { bytes: ELEMENT + own, nesting: 0 };
+        budget.charge_read(own)?;
+        let mut size = JsonSize { bytes: ELEMENT + own, nesting: 0 };
         for child in children(value) {
-            let Size { bytes, nesting } = Size::of(child, budget)?;
-            size = Size { bytes: size.bytes + bytes, nesting: size.nesting.max(nesting) };
+            let JsonSize { bytes, nesting } = JsonSize::measure(child, budget)?;
+            size = JsonSize { bytes: size.bytes + bytes, nesting: size.nesting.max(nesting) };
         }
         size.nesting += usize::from(is_container(value));
         Ok(size)
@@ -62,11 +62,15 @@ impl Size {
 
     /// Checks the nesting limit and charges the budget before a value of this size is inserted at
     /// depth `around`.
-    pub(crate) fn place(self, around: usize, budget: &mut Budget<'_>) -> Result<(), JsonError> {
+    pub(crate) fn charge_insertion(
+        self,
+        around: usize,
+        budget: &mut WorkBudget<'_>,
+    ) -> Result<(), JsonError> {
         if around + self.nesting > MAX_NESTING {
             return Err(JsonError::TooDeep);
         }
-        budget.allocate(self.bytes)
+        budget.charge_allocation(self.bytes)
     }
 }
 

@@ -1,8 +1,10 @@
 //! Tests for JSON path evaluation, document edits and resource limits.
 
-use crate::edit::{self, Write};
-use crate::{Budget, JsonError, Layout, MAX_NESTING, Need, Path, Selection, Value};
-use crate::{parse, parse_within, to_text};
+use crate::edit::{self, WriteMode};
+use crate::{
+    BudgetRequest, JsonError, JsonFormatting, MAX_NESTING, Path, Selection, Value, WorkBudget,
+};
+use crate::{parse, parse_with_budget, to_text};
 
 const DOCUMENT: &str =
     r#"{"a":1,"b":{"a":"x","c":[1,2.0,"s",null,true,{"a":[5]}]},"a-b":2,"é\"":3,"$x":4}"#;
@@ -20,7 +22,7 @@ fn nested(count: usize) -> String {
 }
 
 #[test]
-fn paths_have_their_matches() {
+fn paths_select_the_expected_values() {
     let root = value(DOCUMENT);
     for (text, matches) in [
         ("a", "[1]"),
@@ -65,40 +67,43 @@ fn deep_paths_are_refused() {
 fn costly_work_asks_for_time_first() {
     let root = value(&nested(MAX_NESTING));
     let texts = value(r#"["a"]"#);
-    let mut grant = |need| need != Need::Time;
+    let mut grant = |need| need != BudgetRequest::Time;
     for (text, root) in
         [("$..*..*..*", &root), ("$..[?(@..[?(@..[?(@..x)])])]", &root), ("$[?(@ =~ 'a')]", &texts)]
     {
-        let found = path(text).select_within(root, &mut Budget::new(&mut grant));
+        let found = path(text).select_with_budget(root, &mut WorkBudget::new(&mut grant));
         assert_eq!(found, Err(JsonError::Refused), "{text}");
     }
-    assert!(path("$..*").select_within(&root, &mut Budget::new(&mut grant)).is_ok());
+    assert!(path("$..*").select_with_budget(&root, &mut WorkBudget::new(&mut grant)).is_ok());
     assert_eq!(path(r"$[?(@ =~ '\w{9999}')]").select(&texts), Err(JsonError::LargePattern));
 }
 
 #[test]
 fn memory_is_requested_before_it_is_taken() {
-    let mut grant = |need| !matches!(need, Need::Memory(100_000..));
+    let mut grant = |need| !matches!(need, BudgetRequest::Memory(100_000..));
     let text = format!("[{}0]", "[0],".repeat(1000));
     assert_eq!(
-        parse_within(text.as_bytes(), &mut Budget::new(&mut grant)),
+        parse_with_budget(text.as_bytes(), &mut WorkBudget::new(&mut grant)),
         Err(JsonError::Refused)
     );
     let quoted = format!(r#""\"{text}""#);
-    assert!(parse_within(quoted.as_bytes(), &mut Budget::new(&mut grant)).is_ok());
-    let layout = Layout { indent: &[b' '; 1000], ..Layout::default() };
-    let printed = layout.print(&Selection::One(&value(&nested(99))), &mut Budget::new(&mut grant));
+    assert!(parse_with_budget(quoted.as_bytes(), &mut WorkBudget::new(&mut grant)).is_ok());
+    let layout = JsonFormatting { indent: &[b' '; 1000], ..JsonFormatting::default() };
+    let printed =
+        layout.print(&Selection::One(&value(&nested(99))), &mut WorkBudget::new(&mut grant));
     assert_eq!(printed, Err(JsonError::Refused));
 }
 
 #[test]
 fn no_write_nests_deeper_than_the_parser_reads() {
     assert!(parse(nested(MAX_NESTING + 1).as_bytes()).is_err());
-    for (text, how) in [("$.a", Write::Set), ("$.new", Write::Set), ("$.a", Write::Merge)] {
+    for (text, how) in
+        [("$.a", WriteMode::Set), ("$.new", WriteMode::Set), ("$.a", WriteMode::Merge)]
+    {
         let write = |count| {
             let mut root = value(r#"{"a":1}"#);
             let new = value(&nested(count));
-            edit::write(&mut root, &path(text), (how, &new), &mut Budget::default())?;
+            edit::write(&mut root, &path(text), (how, &new), &mut WorkBudget::default())?;
             parse(to_text(&root).as_bytes()).map(drop)
         };
         assert_eq!(write(MAX_NESTING - 1), Ok(()));
@@ -109,15 +114,20 @@ fn no_write_nests_deeper_than_the_parser_reads() {
 #[test]
 fn matches_within_matches_are_changed_once() {
     let mut root = value(r#"[[[1],[2]],{"z":[3],"a":[],"m":4}]"#);
-    let lengths = edit::each(&mut root, &path("$..*"), &mut Budget::default(), |value, _, _| {
-        let Value::Array(elements) = value else { return Ok(None) };
-        elements.splice(0..0, vec![Value::Null; 9]);
-        elements.drain(1..9);
-        Ok(Some(elements.len()))
-    });
+    let lengths = edit::for_each_match(
+        &mut root,
+        &path("$..*"),
+        &mut WorkBudget::default(),
+        |value, _, _| {
+            let Value::Array(elements) = value else { return Ok(None) };
+            elements.splice(0..0, vec![Value::Null; 9]);
+            elements.drain(1..9);
+            Ok(Some(elements.len()))
+        },
+    );
     assert_eq!(lengths.unwrap().into_iter().flatten().collect::<Vec<_>>(), [3, 2, 2, 2, 1]);
     assert_eq!(to_text(&root), r#"[[null,[null,1],[null,2]],{"z":[null,3],"a":[null],"m":4}]"#);
-    let removed = edit::remove(&mut root, &path("$..[0,0,'z']"), &mut Budget::default());
+    let removed = edit::remove(&mut root, &path("$..[0,0,'z']"), &mut WorkBudget::default());
     assert_eq!((removed, to_text(&root).as_str()), (Ok(3), r#"[{"a":[],"m":4}]"#));
 }
 

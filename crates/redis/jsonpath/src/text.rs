@@ -6,7 +6,7 @@ use serde::{Serialize, Serializer};
 use serde_json::ser::{CompactFormatter, Formatter};
 
 use crate::size::parsed_size;
-use crate::{Budget, JsonError, Value};
+use crate::{JsonError, Value, WorkBudget};
 
 /// Maximum length of serialized JSON, in bytes.
 pub(crate) const MAX_TEXT_LENGTH: usize = 512 << 20;
@@ -15,16 +15,16 @@ pub fn parse(text: &[u8]) -> Result<Value, JsonError> {
     serde_json::from_slice(text).map_err(|error| JsonError::Document(error.to_string()))
 }
 
-pub fn parse_within(text: &[u8], budget: &mut Budget<'_>) -> Result<Value, JsonError> {
-    budget.read(text.len())?;
-    budget.allocate(parsed_size(text))?;
+pub fn parse_with_budget(text: &[u8], budget: &mut WorkBudget<'_>) -> Result<Value, JsonError> {
+    budget.charge_read(text.len())?;
+    budget.charge_allocation(parsed_size(text))?;
     parse(text)
 }
 
 /// Serializes `value` as compact JSON, formatting numbers the way Redis does.
 pub fn to_text(value: &Value) -> String {
     let mut text = Vec::new();
-    Layout::default().write(value, &mut text).expect("a vector accepts all bytes");
+    JsonFormatting::default().write(value, &mut text).expect("a vector accepts all bytes");
     String::from_utf8(text).expect("JSON is UTF-8")
 }
 
@@ -55,7 +55,7 @@ impl Serialize for Selection<'_> {
 
 /// The whitespace used to format JSON output. The default is compact output without whitespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Layout<'a> {
+pub struct JsonFormatting<'a> {
     /// Indentation written after a line break, once per nesting level.
     pub indent: &'a [u8],
     pub newline: &'a [u8],
@@ -63,11 +63,11 @@ pub struct Layout<'a> {
     pub space: &'a [u8],
 }
 
-impl Layout<'_> {
+impl JsonFormatting<'_> {
     pub fn print(
         self,
         what: &Selection<'_>,
-        budget: &mut Budget<'_>,
+        budget: &mut WorkBudget<'_>,
     ) -> Result<Vec<u8>, JsonError> {
         let mut output = Output { text: Vec::new(), budget, refusal: None };
         let written = self.write(what, &mut output);
@@ -81,13 +81,13 @@ impl Layout<'_> {
 }
 
 /// Serializes `value` like [`to_text`], charging the work to `budget`.
-pub fn print(value: &Value, budget: &mut Budget<'_>) -> Result<Vec<u8>, JsonError> {
-    Layout::default().print(&Selection::One(value), budget)
+pub fn print(value: &Value, budget: &mut WorkBudget<'_>) -> Result<Vec<u8>, JsonError> {
+    JsonFormatting::default().print(&Selection::One(value), budget)
 }
 
 struct Output<'b, 'g> {
     text: Vec<u8>,
-    budget: &'b mut Budget<'g>,
+    budget: &'b mut WorkBudget<'g>,
     refusal: Option<JsonError>,
 }
 
@@ -117,7 +117,7 @@ impl Write for Output<'_, '_> {
 }
 
 struct Printer<'a> {
-    layout: Layout<'a>,
+    layout: JsonFormatting<'a>,
     level: usize,
     /// Whether the array or object being written is still empty.
     is_empty: bool,

@@ -10,7 +10,7 @@
 //! |---|---|
 //! | this module | finds the record that contains an element |
 //! | [`change`], [`recent`] | add, replace and remove an element |
-//! | [`scan`], [`stretch`] | copy the elements of a range |
+//! | [`scan`], [`element_buffer`] | copy the elements of a range |
 //! | [`ranks`] | counts elements, and selects them by rank or at random |
 //!
 //! The store version may already include some of the uncommitted batches, but this never affects a
@@ -18,59 +18,64 @@
 //! and no other record starts between those elements.
 
 mod change;
+mod element_buffer;
 mod ranks;
 mod recent;
 mod scan;
-mod stretch;
 #[cfg(test)]
 mod tests;
 
 use std::cell::{Cell, RefCell};
 
-use aryavarth::{Indexed, Keyspace, OrderedView, Snapshot, Waiting, with_longest_record};
-use aryavarth_base::containment::uncontained;
+use aryavarth::{DiskWait, IndexedRecord, Keyspace, OrderedView, Snapshot, with_max_record_length};
+use aryavarth_base::containment::without_containment;
 use aryavarth_types::blocks::Block;
 use aryavarth_types::elements::{part_prefix, suffix};
 use aryavarth_write_path::{BatchId, ChangedRecord, ChangedRecords};
 
-pub use self::change::{Change, Editor};
-use self::recent::Recent;
-pub use self::stretch::{Copied, Stretch};
+pub use self::change::{BlockEditor, ElementUpdate};
+pub use self::element_buffer::{BufferedElement, ElementBuffer};
+use self::recent::CachedBlock;
 
 #[derive(Debug)]
-pub enum Unreadable {
+pub enum BlockReadError {
     /// The store failed to read a record. The error is boxed because a large `Result` is slow to
     /// move.
     Store(Box<aryavarth::Error>),
     Malformed,
 }
 
-impl From<aryavarth::Error> for Unreadable {
+impl From<aryavarth::Error> for BlockReadError {
     #[cold]
-    fn from(error: aryavarth::Error) -> Unreadable {
-        Unreadable::Store(Box::new(error))
+    fn from(error: aryavarth::Error) -> BlockReadError {
+        BlockReadError::Store(Box::new(error))
     }
 }
 
-pub type Result<T> = std::result::Result<T, Unreadable>;
+pub type Result<T> = std::result::Result<T, BlockReadError>;
 
 /// A half-open range of keys: the start is inclusive and the end is exclusive.
-pub type Keys<'k> = (&'k [u8], &'k [u8]);
+pub type ElementKeyRange<'k> = (&'k [u8], &'k [u8]);
 
 /// Read access to the committed element records of all collections.
-pub struct Committed<'s> {
+pub struct CommittedElements<'s> {
     pub keyspace: &'s Keyspace,
     /// The snapshot to read from, or `None` to read the latest records.
     pub snapshot: Option<Snapshot>,
-    pub waiting: Waiting,
+    pub waiting: DiskWait,
     /// The length of the longest record that may be read, in bytes.
     pub longest: usize,
 }
 
-impl Committed<'_> {
+impl CommittedElements<'_> {
     /// Creates a reader of the latest records, for use on a thread that may block on the disk.
-    pub fn of(keyspace: &Keyspace) -> Committed<'_> {
-        Committed { keyspace, snapshot: None, waiting: Waiting::Allowed, longest: usize::MAX }
+    pub fn latest(keyspace: &Keyspace) -> CommittedElements<'_> {
+        CommittedElements {
+            keyspace,
+            snapshot: None,
+            waiting: DiskWait::Allowed,
+            longest: usize::MAX,
+        }
     }
 
     /// Calls `read`, possibly more than once, on the committed records overlaid with `changed`.
@@ -81,15 +86,15 @@ impl Committed<'_> {
         changed: Option<ChangedRecords<'_>>,
         read: impl FnMut(&Blocks<'_>) -> Result<T>,
     ) -> Result<(T, Option<BatchId>)> {
-        self.read_for(None, changed, read)
+        self.read_with_editor(None, changed, read)
     }
 
-    /// Like [`read`](Committed::read), but caches the last block read in `editor`, for a command
+    /// Like [`read`](CommittedElements::read), but caches the last block read in `editor`, for a command
     /// that may modify it next.
     #[inline]
-    pub fn read_for<T>(
+    pub fn read_with_editor<T>(
         &self,
-        editor: Option<&Editor>,
+        editor: Option<&BlockEditor>,
         changed: Option<ChangedRecords<'_>>,
         mut read: impl FnMut(&Blocks<'_>) -> Result<T>,
     ) -> Result<(T, Option<BatchId>)> {
@@ -99,29 +104,30 @@ impl Committed<'_> {
         });
         // Discard the cached block on error, because a device that fails during a read may have
         // returned corrupt bytes.
-        let batch = batch.inspect_err(|_| editor.into_iter().for_each(Editor::forget))?;
-        Ok((result.ok_or(Unreadable::Malformed)?, batch))
+        let batch =
+            batch.inspect_err(|_| editor.into_iter().for_each(BlockEditor::invalidate_cache))?;
+        Ok((result.ok_or(BlockReadError::Malformed)?, batch))
     }
 
     fn visit(
         &self,
-        recent: Option<&RefCell<Recent>>,
+        recent: Option<&RefCell<CachedBlock>>,
         changed: Option<ChangedRecords<'_>>,
         visit: &mut dyn FnMut(&Blocks<'_>) -> Result<()>,
     ) -> Result<Option<BatchId>> {
         let keyspace = self.keyspace;
         let read = |view: &OrderedView<'_>| {
-            let depends = Cell::new(changed.and_then(ChangedRecords::newest));
+            let depends = Cell::new(changed.and_then(ChangedRecords::newest_batch));
             let blocks = Blocks { keyspace, view, changed, depends, recent };
             match visit(&blocks) {
                 // Pass the error back to the store, which retries if compaction has just removed
                 // the file.
-                Err(Unreadable::Store(error)) => Err(*error),
+                Err(BlockReadError::Store(error)) => Err(*error),
                 visited => Ok(visited.map(|()| blocks.depends.get())),
             }
         };
-        uncontained(|| match &self.snapshot {
-            None => with_longest_record(self.longest, || {
+        without_containment(|| match &self.snapshot {
+            None => with_max_record_length(self.longest, || {
                 self.waiting.during(|| keyspace.in_order(read))
             }),
             Some(snapshot) => snapshot.in_order(keyspace, read),
@@ -134,13 +140,13 @@ pub struct Blocks<'b> {
     view: &'b OrderedView<'b>,
     changed: Option<ChangedRecords<'b>>,
     depends: Cell<Option<BatchId>>,
-    recent: Option<&'b RefCell<Recent>>,
+    recent: Option<&'b RefCell<CachedBlock>>,
 }
 
 #[derive(Clone, Copy)]
 enum Record<'b> {
     Changed(ChangedRecord<'b>),
-    Stored(Indexed),
+    Stored(IndexedRecord),
 }
 
 impl Record<'_> {
@@ -154,26 +160,26 @@ impl Record<'_> {
     fn elements(&self) -> u64 {
         match self {
             Record::Changed(record) => record.elements,
-            Record::Stored(record) => record.elements(),
+            Record::Stored(record) => record.element_count(),
         }
     }
 }
 
 /// The result of searching for the record that contains an element, or would contain it.
-enum Home<'b> {
+enum ElementLocation<'b> {
     /// The element is stored in this record of its own.
     Single(Record<'b>),
     /// The element is in this block, if it exists at all.
     Block(Record<'b>),
     /// The element does not exist, because the block that would contain it has been removed.
-    Removed(Indexed),
+    Removed(IndexedRecord),
     /// The element does not exist and falls into no block. The preceding record, if any, is a
     /// single element or has an earlier key prefix.
     Behind(Option<Record<'b>>),
 }
 
 fn parse(bytes: &[u8]) -> Result<Block<'_>> {
-    Block::parse(bytes).ok_or(Unreadable::Malformed)
+    Block::parse(bytes).ok_or(BlockReadError::Malformed)
 }
 
 /// Returns whether `record` is a block that contains an element at or after `key`.
@@ -192,7 +198,7 @@ impl<'b> Blocks<'b> {
     ) -> Result<T> {
         match record {
             Record::Changed(record) => take(record.key, record.value),
-            Record::Stored(record) => self.view.content(record, take)?,
+            Record::Stored(record) => self.view.with_key_and_value(record, take)?,
         }
     }
 
@@ -203,27 +209,27 @@ impl<'b> Blocks<'b> {
 
     /// Returns whether a stored record has been replaced or removed by an uncommitted write.
     #[inline]
-    fn is_outdated(&self, record: &Indexed) -> Result<bool> {
+    fn is_outdated(&self, record: &IndexedRecord) -> Result<bool> {
         let Some(changed) = self.changed else { return Ok(false) };
         Ok(self.view.with_key(record, |key| changed.contains(key))?)
     }
 
     /// Finds the record in which the element with `key` belongs. The search never iterates over
     /// removed records, however many precede the element.
-    fn locate(&self, key: &[u8]) -> Result<Home<'b>> {
+    fn locate(&self, key: &[u8]) -> Result<ElementLocation<'b>> {
         let part = part_prefix(key);
         let changed =
             self.changed.and_then(|it| it.floor(key)).filter(|it| it.key.starts_with(part));
         let in_changed = |record: ChangedRecord<'b>| match record.is_block {
-            true => Home::Block(Record::Changed(record)),
-            false if record.key == key => Home::Single(Record::Changed(record)),
-            false => Home::Behind(Some(Record::Changed(record))),
+            true => ElementLocation::Block(Record::Changed(record)),
+            false if record.key == key => ElementLocation::Single(Record::Changed(record)),
+            false => ElementLocation::Behind(Some(Record::Changed(record))),
         };
         if let Some(record) = changed.filter(|it| it.key == key || reaches(it, key)) {
             return Ok(in_changed(record));
         }
         let Some((stored, is_equal)) = self.view.floor(key)? else {
-            return Ok(changed.map_or(Home::Behind(None), in_changed));
+            return Ok(changed.map_or(ElementLocation::Behind(None), in_changed));
         };
         if let Some(record) = changed
             && self.view.compare(&stored, record.key)?.is_le()
@@ -231,28 +237,34 @@ impl<'b> Blocks<'b> {
             return Ok(in_changed(record));
         }
         let record = Record::Stored(stored);
-        if !stored.is_block_in(part) {
+        if !stored.is_block_with_prefix(part) {
             let exists = is_equal && !self.changed.is_some_and(|it| it.is_removed(key));
-            return Ok(if exists { Home::Single(record) } else { Home::Behind(Some(record)) });
+            return Ok(if exists {
+                ElementLocation::Single(record)
+            } else {
+                ElementLocation::Behind(Some(record))
+            });
         }
         Ok(match changed {
             _ if !self.changed.is_some_and(ChangedRecords::has_removed)
                 || !self.is_outdated(&stored)? =>
             {
-                Home::Block(record)
+                ElementLocation::Block(record)
             }
             // The removed block was merged into the preceding one.
             Some(before) if self.view.with_key(&stored, |key| reaches(&before, key))? => {
                 in_changed(before)
             }
-            _ => Home::Removed(stored),
+            _ => ElementLocation::Removed(stored),
         })
     }
 
     /// Passes the value of an element to `take`, which may be called twice. Returns whether the
     /// element exists.
     pub fn get(&self, key: &[u8], take: &mut dyn FnMut(&[u8])) -> Result<bool> {
-        let (Home::Single(record) | Home::Block(record)) = self.locate(key)? else {
+        let (ElementLocation::Single(record) | ElementLocation::Block(record)) =
+            self.locate(key)?
+        else {
             return Ok(false);
         };
         let (exists, is_within) = self.content(&record, |own, value| {
@@ -272,11 +284,11 @@ impl<'b> Blocks<'b> {
     }
 
     /// Returns the block that starts before `key`, if it may contain elements at or after `key`.
-    fn block_across(&self, key: &[u8]) -> Result<Option<Record<'b>>> {
-        if suffix(key).is_empty() || !aryavarth_types::blocks::are_in_part_of(key) {
+    fn block_spanning(&self, key: &[u8]) -> Result<Option<Record<'b>>> {
+        if suffix(key).is_empty() || !aryavarth_types::blocks::part_uses_blocks(key) {
             return Ok(None);
         }
-        let Home::Block(record) = self.locate(key)? else { return Ok(None) };
+        let ElementLocation::Block(record) = self.locate(key)? else { return Ok(None) };
         Ok(self.is_before(&record, key)?.then_some(record))
     }
 

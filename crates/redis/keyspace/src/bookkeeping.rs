@@ -3,15 +3,15 @@
 
 use std::ops::{DerefMut, Range};
 
-use aryavarth::{Claim, Sequence, Term};
-use aryavarth_write_path::{BatchId, State};
+use aryavarth::{Sequence, SpaceClaim, Term};
+use aryavarth_write_path::{BatchId, QueueState};
 
 use crate::Data;
 use crate::error::CommandResult;
 
 /// A proposed batch of internal writes that change no client data.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Bookkeeping {
+pub struct BookkeepingBatch {
     pub batch: BatchId,
     /// The sequence number of the last write before this batch, or `None` if earlier writes were
     /// still uncommitted.
@@ -20,25 +20,25 @@ pub struct Bookkeeping {
     term: Term,
 }
 
-impl Bookkeeping {
+impl BookkeepingBatch {
     pub fn propose(
         data: &Data,
-        mut state: impl DerefMut<Target = State>,
-        propose: impl FnOnce(&mut State) -> BatchId,
-    ) -> Bookkeeping {
-        let before = state.is_quiet().then(|| data.store.last_version());
+        mut state: impl DerefMut<Target = QueueState>,
+        propose: impl FnOnce(&mut QueueState) -> BatchId,
+    ) -> BookkeepingBatch {
+        let before = state.is_quiescent().then(|| data.store.last_version());
         let batch = propose(&mut state);
-        Bookkeeping { before, batch, next: state.open_batch(), term: state.term() }
+        BookkeepingBatch { before, batch, next: state.open_batch(), term: state.term() }
     }
 
     /// Calls `stage` to add element removals to the open batch, and then proposes the batch.
     pub(crate) fn stage(
         data: &Data,
-        state: impl DerefMut<Target = State>,
-        stage: impl FnOnce(&mut State),
-    ) -> Bookkeeping {
-        Bookkeeping::propose(data, state, |state| {
-            state.declare(Claim::Remove);
+        state: impl DerefMut<Target = QueueState>,
+        stage: impl FnOnce(&mut QueueState),
+    ) -> BookkeepingBatch {
+        BookkeepingBatch::propose(data, state, |state| {
+            state.declare_disk_claim(SpaceClaim::Remove);
             stage(state);
             let batch = state.open_batch();
             state.flush();
@@ -51,11 +51,11 @@ impl Bookkeeping {
     pub fn commit(self, data: &Data) -> CommandResult {
         data.await_commit(self.batch)?;
         let Some(before) = self.before.filter(|_| !data.is_sharded()) else { return Ok(()) };
-        let mut state = data.write_queues.of(self.batch.queue_id).lock();
+        let mut state = data.write_queues.get(self.batch.queue_id).lock();
         let last = data.store.last_version();
-        let was_alone = state.is_quiet() && state.open_batch() == self.next;
+        let was_alone = state.is_quiescent() && state.open_batch() == self.next;
         // Another leader's writes would bypass the queue, so check the lease after reading `last`.
-        if was_alone && data.leads(&mut state) && state.term() == self.term {
+        if was_alone && data.prepare_write_if_leader(&mut state) && state.term() == self.term {
             let mut span = data.unchanged.lock();
             *span = if span.end == before.0 { span.start } else { before.0 }..last.0;
         }
@@ -64,7 +64,7 @@ impl Bookkeeping {
 }
 
 /// Returns the most recent range of sequence numbers that contains only bookkeeping writes.
-pub fn unchanged(data: &Data) -> Range<u64> {
+pub fn unchanged_sequence_range(data: &Data) -> Range<u64> {
     data.unchanged.lock().clone()
 }
 
@@ -79,21 +79,21 @@ mod tests {
     #[test]
     fn writes_of_another_leader_are_changes() {
         let (data, _) = data_with_log(RefusingLog::new);
-        let queue = data.write_queues.of(QueueId::FIRST);
+        let queue = data.write_queues.get(QueueId::FIRST);
         let propose = || {
             let mut batch = WriteBatch::new();
             batch.set("bookkeeping", "");
-            Bookkeeping::propose(&data, queue.lock(), |state| state.propose(batch))
+            BookkeepingBatch::propose(&data, queue.lock(), |state| state.propose(batch))
         };
         propose().commit(&data).unwrap();
-        let before = unchanged(&data);
+        let before = unchanged_sequence_range(&data);
         assert!(!before.is_empty());
 
         let batch = propose();
         // Simulate a follower, which applies entries without going through its write queue.
         data.store.set("key", "of a client").unwrap();
-        let _ = queue.lock().lead(Term(2));
+        let _ = queue.lock().begin_term(Term(2));
         batch.commit(&data).unwrap();
-        assert_eq!(unchanged(&data), before);
+        assert_eq!(unchanged_sequence_range(&data), before);
     }
 }

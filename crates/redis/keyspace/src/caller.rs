@@ -9,12 +9,12 @@ use aryavarth_write_path::ClientId;
 
 use crate::Data;
 use crate::fieldsets::Fieldsets;
-use crate::scope::{ReadFrom, Scope};
+use crate::scope::{KeyScope, ReadFrom};
 
 /// The session state that is available to data type commands.
 pub struct Caller<'c> {
     pub login: &'c Login,
-    pub sender: Sender,
+    pub sender: RequestOrigin,
     pub reads: &'c ReadFrom,
     pub flags: &'c Arc<ClientFlags>,
     /// The client's ID, if it uses client-side caching and has opted out of invalidations for its
@@ -40,26 +40,26 @@ pub struct ClientFlags {
     /// Whether the client's requests are forwarded to this node by another node.
     is_forwarded: AtomicBool,
     /// The shards that another node has asked this node to cover in a cluster-wide command.
-    part: OnceLock<Box<Scope>>,
+    part: OnceLock<Box<KeyScope>>,
 }
 
 impl ClientFlags {
     /// Marks the client as cluster-aware, so that commands over all keys cover only this node's
     /// shards.
-    pub fn note_cluster_support(&self) {
+    pub fn mark_cluster_aware(&self) {
         self.knows_cluster.store(true, Ordering::Relaxed);
     }
 
-    pub fn forget_cluster_support(&self) {
+    pub fn clear_cluster_awareness(&self) {
         self.knows_cluster.store(false, Ordering::Relaxed);
         self.has_sent_cluster_command.store(false, Ordering::Relaxed);
     }
 
-    pub fn note_cluster_command(&self) {
+    pub fn record_cluster_command(&self) {
         self.has_sent_cluster_command.store(true, Ordering::Relaxed);
     }
 
-    pub fn note_forward_port(&self) {
+    pub fn mark_at_forward_port(&self) {
         self.is_at_forward_port.store(true, Ordering::Relaxed);
     }
 
@@ -73,17 +73,17 @@ impl ClientFlags {
     pub fn routing(&self, data: &Data) -> Routing {
         match self.is_at_forward_port() {
             true => Routing::Forward,
-            false => data.config.hot().routing(),
+            false => data.config.hot_settings().routing(),
         }
     }
 
     /// Returns whether a client that [expects all shards](ClientFlags::expects_all_shards) might
     /// actually be cluster-aware, in which case it would query every node and combine the replies.
-    pub fn may_ask_each_node(&self) -> bool {
+    pub fn may_be_cluster_aware(&self) -> bool {
         self.has_sent_cluster_command.load(Ordering::Relaxed) && !self.is_at_forward_port()
     }
 
-    pub fn note_forwarded(&self) {
+    pub fn mark_forwarded(&self) {
         self.is_forwarded.store(true, Ordering::Relaxed);
     }
 
@@ -95,19 +95,19 @@ impl ClientFlags {
     }
 
     /// Restricts commands that operate on all keys to `scope`, for the lifetime of the connection.
-    pub fn limit_to(&self, scope: Scope) {
+    pub fn restrict_scope(&self, scope: KeyScope) {
         self.part.get_or_init(|| Box::new(scope));
     }
 
-    /// Returns the scope set by [`limit_to`](ClientFlags::limit_to), if any.
-    pub fn part(&self) -> Option<&Scope> {
+    /// Returns the scope set by [`restrict_scope`](ClientFlags::restrict_scope), if any.
+    pub fn limited_scope(&self) -> Option<&KeyScope> {
         self.part.get().map(Box::as_ref)
     }
 }
 
 /// The origin of a session's requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sender {
+pub enum RequestOrigin {
     /// A client of this node.
     Client,
     /// Another node that forwards the requests of one of its clients. The session runs as that
@@ -119,25 +119,25 @@ pub enum Sender {
     Server,
 }
 
-impl Sender {
+impl RequestOrigin {
     /// Returns whether the sender is exempt from permission checks and client limits. Its requests
     /// replay writes that were acknowledged elsewhere, so rejecting them would lose data.
     #[inline]
     pub fn is_trusted(self) -> bool {
-        matches!(self, Sender::Node | Sender::Server)
+        matches!(self, RequestOrigin::Node | RequestOrigin::Server)
     }
 }
 
 /// Per-thread counters of keyspace hits and misses.
 #[derive(Debug, Default)]
-pub struct Lookups {
+pub struct LookupCounters {
     pub hits: AtomicU64,
     pub misses: AtomicU64,
 }
 
-impl Lookups {
+impl LookupCounters {
     #[inline]
-    pub fn count<T>(&self, found: &Option<T>) {
+    pub fn record_lookup<T>(&self, found: &Option<T>) {
         let counter = if found.is_some() { &self.hits } else { &self.misses };
         // A load and a store are cheaper than an atomic add, and sufficient because only one thread
         // updates the counter.

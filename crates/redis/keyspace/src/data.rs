@@ -13,10 +13,12 @@ use aryavarth_base::clock;
 use aryavarth_resp::{Protocol, Reply};
 use aryavarth_settings::{KeyEvents, LiveConfig};
 use aryavarth_topology::{Database, Mode, NodeId};
-use aryavarth_write_path::{BatchError, BatchId, Locked, QueueId, Readiness, State, WriteQueues};
+use aryavarth_write_path::{
+    BatchError, BatchId, Locked, QueueId, QueueState, TermReadiness, WriteQueues,
+};
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::caller::Sender;
+use crate::caller::RequestOrigin;
 use crate::changes::ChangeStream;
 use crate::cluster::Cluster;
 use crate::databases::Databases;
@@ -25,7 +27,7 @@ use crate::eviction::Eviction;
 use crate::eviction::limit::DataLimit;
 use crate::eviction::size::DataSize;
 use crate::host::Host;
-use crate::memory::{Charge, ClientMemory, Metered};
+use crate::memory::{ClientMemory, MemoryCharge, MeteredMemory};
 use crate::shutdown::Shutdown;
 use crate::write_lock::WriteLock;
 
@@ -49,13 +51,13 @@ pub struct Data {
     pub(crate) eviction: Eviction,
     pub(crate) shutdown: Shutdown,
     pub(crate) host: Box<dyn Host>,
-    /// Number of announced changes to key locks. See [`lock_changes`](Data::lock_changes).
+    /// Number of announced changes to key locks. See [`lock_change_count`](Data::lock_change_count).
     lock_changes: AtomicU64,
     /// The change stream, or `None` if the store has no keyspace for it.
     changes: Option<Arc<ChangeStream>>,
     is_sharded: bool,
     /// The latest range of sequence numbers without changes to client data. See
-    /// [`unchanged`](crate::bookkeeping::unchanged).
+    /// [`unchanged`](crate::bookkeeping::unchanged_sequence_range).
     pub(crate) unchanged: Mutex<Range<u64>>,
     /// Number of times a medium-sized record was copied because its key was renamed or given a new
     /// deadline.
@@ -68,7 +70,7 @@ thread_local! {
 }
 
 /// The components that the server supplies to construct a [`Data`].
-pub struct Parts {
+pub struct DataComponents {
     pub config: Arc<LiveConfig>,
     pub store: KvStore,
     pub databases: Arc<Databases>,
@@ -79,11 +81,12 @@ pub struct Parts {
 }
 
 impl Data {
-    pub fn new(parts: Parts, host: impl Host + 'static) -> Data {
-        let Parts { config, store, databases, write_queues, cluster, memory, changes } = parts;
-        let settings = config.current();
+    pub fn new(parts: DataComponents, host: impl Host + 'static) -> Data {
+        let DataComponents { config, store, databases, write_queues, cluster, memory, changes } =
+            parts;
+        let settings = config.snapshot();
         let eviction = Eviction::default();
-        eviction.follow(settings.maxmemory, settings.maxmemory_policy, &store);
+        eviction.apply_settings(settings.maxmemory, settings.maxmemory_policy, &store);
         let size = DataSize::new(&databases);
         Data {
             limit: DataLimit::new(settings.maxmemory, settings.maxmemory_policy, &store, size),
@@ -122,7 +125,7 @@ impl Data {
 
     /// Returns the shared accounting of the memory used by client buffers.
     #[inline]
-    pub fn memory(&self) -> &Arc<ClientMemory> {
+    pub fn client_memory(&self) -> &Arc<ClientMemory> {
         &self.memory
     }
 
@@ -152,14 +155,14 @@ impl Data {
     }
 
     /// Returns this node's ID if it is part of a replicated, unsharded server.
-    pub fn replicated_node(&self) -> Option<NodeId> {
+    pub fn replicated_node_id(&self) -> Option<NodeId> {
         self.cluster.as_ref().filter(|_| !self.is_sharded)?.node_id()
     }
 
     /// Returns the classes of keyspace events that are enabled for subscribers.
     #[inline]
-    pub(crate) fn events(&self) -> KeyEvents {
-        self.write_queues.observed().events()
+    pub(crate) fn enabled_key_events(&self) -> KeyEvents {
+        self.write_queues.observers().events()
     }
 
     /// Publishes a `keymiss` event, or drops it if the workers are congested. Reads are not subject
@@ -173,7 +176,7 @@ impl Data {
 
     /// Returns the change stream, or `None` if this server does not record changes.
     pub fn change_stream(&self) -> Option<&Arc<ChangeStream>> {
-        self.changes.as_ref().filter(|stream| stream.is_on())
+        self.changes.as_ref().filter(|stream| stream.is_enabled())
     }
 
     /// Returns whether the store may contain a change stream, even if this server is not recording
@@ -183,65 +186,74 @@ impl Data {
     }
 
     /// Returns the estimated number of index entries that the change stream occupies.
-    pub(crate) fn records_of_changes(&self) -> u64 {
+    pub(crate) fn change_stream_entries(&self) -> u64 {
         self.changes.as_ref().map_or(0, |stream| stream.keyspace().estimated_len())
     }
 
     /// Returns the `maxmemory-clients` limit for requests from `sender`. Trusted senders are
     /// unlimited.
     #[inline(always)]
-    fn clients_memory(&self, sender: Sender) -> Option<usize> {
-        if sender.is_trusted() { Some(usize::MAX) } else { self.config.hot().clients_memory() }
+    fn clients_memory(&self, sender: RequestOrigin) -> Option<usize> {
+        if sender.is_trusted() {
+            Some(usize::MAX)
+        } else {
+            self.config.hot_settings().max_client_memory()
+        }
     }
 
     /// Starts a reply whose memory is charged to the budget shared by all clients.
     #[inline(always)]
-    pub fn reply<'r>(&'r self, out: &'r mut Vec<u8>, protocol: Protocol, to: Sender) -> Reply<'r> {
+    pub fn reply<'r>(
+        &'r self,
+        out: &'r mut Vec<u8>,
+        protocol: Protocol,
+        to: RequestOrigin,
+    ) -> Reply<'r> {
         Reply::new(out, protocol).with_budget(self.memory.budget(self.clients_memory(to)))
     }
 
     /// Starts measuring the memory that a command allocates in addition to its reply. All clients
     /// share the limit.
     #[inline]
-    pub fn metered(&self, sender: Sender) -> Metered<'_> {
-        self.memory.metered(self.clients_memory(sender))
+    pub fn start_memory_meter(&self, sender: RequestOrigin) -> MeteredMemory<'_> {
+        self.memory.start_meter(self.clients_memory(sender))
     }
 
     /// Returns a guard for explicitly charging memory against the `maxmemory-clients` limit.
     #[inline]
-    pub fn charge(&self, sender: Sender) -> Charge<'_> {
+    pub fn start_memory_charge(&self, sender: RequestOrigin) -> MemoryCharge<'_> {
         self.memory.charge(self.clients_memory(sender))
     }
 
     /// Returns how many bytes of writes may be queued for the log, which is a quarter of the client
     /// memory budget.
     pub fn memory_for_writes(&self) -> usize {
-        self.memory.budget(self.config.hot().clients_memory()).limit / 4
+        self.memory.budget(self.config.hot_settings().max_client_memory()).limit / 4
     }
 
     /// Returns the maximum length of a reply to `sender`. Replies to other nodes are unlimited
     /// because they must arrive complete.
     #[inline]
-    pub fn longest_reply(&self, sender: Sender) -> usize {
-        match self.config.hot().output_limit().hard {
+    pub fn max_reply_len(&self, sender: RequestOrigin) -> usize {
+        match self.config.hot_settings().output_limit().hard {
             0 => usize::MAX,
-            _ if sender != Sender::Client => usize::MAX,
+            _ if sender != RequestOrigin::Client => usize::MAX,
             hard => usize::try_from(hard).unwrap_or(usize::MAX),
         }
     }
 
     /// Prepares a locked queue for an internal write, and returns whether this node may write to
     /// it. In a cluster, only the leader of the queue's shard may.
-    pub fn leads(&self, state: &mut State) -> bool {
+    pub fn prepare_write_if_leader(&self, state: &mut QueueState) -> bool {
         let Some(cluster) = &self.cluster else { return true };
         let shard = state.queue_id().shard();
         let term = cluster.leased_term(shard).filter(|_| !cluster.is_closed(shard));
-        term.is_some_and(|term| state.lead(term) == Readiness::Ready)
+        term.is_some_and(|term| state.begin_term(term) == TermReadiness::Ready)
     }
 
     /// Returns the number of key lock changes [announced](Data::announce_lock_change) so far.
     #[inline]
-    pub fn lock_changes(&self) -> u64 {
+    pub fn lock_change_count(&self) -> u64 {
         self.lock_changes.load(Ordering::Acquire)
     }
 
@@ -254,28 +266,28 @@ impl Data {
     /// Rejects the commands that are waiting for the caller's lock on all keys of a queue, until
     /// that lock is released.
     pub fn declare_busy(&self, queue_id: QueueId) {
-        self.write_queues.of(queue_id).lock().locks().declare_busy();
+        self.write_queues.get(queue_id).lock().locks().declare_busy();
         self.announce_lock_change();
     }
 
     /// Runs `work` while all keys are [locked](WriteLock).
     ///
     /// # Errors
-    /// Returns the error from `work`. If [`WriteLock::take`] fails, returns that error without
+    /// Returns the error from `work`. If [`WriteLock::acquire`] fails, returns that error without
     /// running `work`.
-    pub fn exclusively<R>(
+    pub fn with_all_keys_locked<R>(
         &self,
         work: impl FnOnce() -> Result<R, CommandError>,
     ) -> Result<R, CommandError> {
-        let _lock = WriteLock::take(self, self.write_queues.queue_ids(), Locked::All)?;
+        let _lock = WriteLock::acquire(self, self.write_queues.queue_ids(), Locked::All)?;
         work()
     }
 
     /// Unlocks a queue that a non-worker thread has written to, and asks a worker to serve any
     /// clients blocked on the written keys.
-    pub(crate) fn unlock_written(&self, mut state: MutexGuard<'_, State>) {
+    pub(crate) fn unlock_and_wake_blocked(&self, mut state: MutexGuard<'_, QueueState>) {
         let queue_id = state.queue_id();
-        let has_written = state.waiters().has_written();
+        let has_written = state.waiters().has_ready_keys();
         drop(state);
         if has_written {
             self.host.serve_waiters(queue_id);
@@ -288,9 +300,9 @@ impl Data {
     /// # Errors
     /// Fails if the batch was rejected or its outcome is unknown.
     pub fn await_commit(&self, batch: BatchId) -> Result<(), BatchError> {
-        let outcomes = self.write_queues.of(batch.queue_id).outcomes();
+        let outcomes = self.write_queues.get(batch.queue_id).outcomes();
         let mut last_lease = clock::monotonic();
-        let queue = self.write_queues.of(batch.queue_id);
+        let queue = self.write_queues.get(batch.queue_id);
         drop(queue.lock_when(|_| {
             COMMIT_POLLS.with(|polls| polls.fetch_add(1, Ordering::Relaxed));
             let is_lost = self.cluster().is_some_and(|cluster| {
@@ -300,9 +312,9 @@ impl Data {
                 }
                 now.saturating_sub(last_lease) >= cluster.commit_timeout()
             });
-            is_lost || outcomes.completed() >= batch.number
+            is_lost || outcomes.last_completed() >= batch.number
         }));
-        if outcomes.completed() < batch.number {
+        if outcomes.last_completed() < batch.number {
             let why = "no majority of the replicas answers";
             return Err(BatchError::Undecided(why.to_owned()));
         }
@@ -317,10 +329,10 @@ impl Data {
     /// Returns the error of the batch if it did not commit.
     pub fn await_turn_after(&self, batch: BatchId) -> Result<(), BatchError> {
         self.await_commit(batch)?;
-        let queue = self.write_queues.of(batch.queue_id);
+        let queue = self.write_queues.get(batch.queue_id);
         drop(queue.lock_when(|state| {
             COMMIT_POLLS.with(|polls| polls.fetch_add(1, Ordering::Relaxed));
-            !(state.is_paused() || state.awaits_compaction()) || self.shutdown.is_closing()
+            !(state.is_paused() || state.must_wait_for_compaction()) || self.shutdown.is_closing()
         }));
         Ok(())
     }
@@ -341,7 +353,7 @@ impl Data {
     ///
     /// # Errors
     /// Fails if a batch does not complete, for example because its shard has no quorum.
-    pub fn await_all(&self, batches: &[BatchId]) -> Result<(), CommandError> {
+    pub fn await_batches(&self, batches: &[BatchId]) -> Result<(), CommandError> {
         for batch in batches {
             let failed = self.await_commit(*batch).is_err();
             if failed && !self.write_queues.is_complete(*batch) {

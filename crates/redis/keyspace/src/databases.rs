@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use aryavarth::{Effect, EntryRef, Keyspace, KeyspaceNumber, KvStore, WriteBatch};
 use aryavarth_topology::{CLUSTERED_DATABASES, Database, ELEMENTS, is_staged};
-use aryavarth_types::elements::{CollectionId, Part, owner};
+use aryavarth_types::elements::{CollectionId, CollectionPart, encode_owner};
 
 const MISPLACED: &str = "an application has changed the keyspaces of this store: export the keys, \
                          and import them into a new node";
@@ -75,7 +75,7 @@ impl Databases {
                 .collect::<aryavarth::Result<_>>()?,
             opened => opened?,
         };
-        Databases::of(store, keyspaces, count)
+        Databases::from_keyspaces(store, keyspaces, count)
     }
 
     /// Opens the databases of a cluster node. All nodes open the same databases, regardless of how
@@ -103,14 +103,17 @@ impl Databases {
         if !numbered.all(|(n, keyspace)| keyspace.number() == Database(n).keyspace_number()) {
             return Err(OpenError::Cluster(MISPLACED));
         }
-        let databases = Databases::of(store, keyspaces, count.min(CLUSTERED_DATABASES))?;
+        let databases =
+            Databases::from_keyspaces(store, keyspaces, count.min(CLUSTERED_DATABASES))?;
         if databases.elements.number() != ELEMENTS.number {
             return Err(OpenError::Cluster(MISPLACED));
         }
         let staged = databases.all().map(Database::staged);
         let staged: Vec<_> = staged.map(|it| (it.keyspace_number(), it.keyspace_name())).collect();
         store.numbered_keyspaces(&staged, Keyspace::hashed())?;
-        databases.all().try_for_each(|database| databases.open_staged(store, database))?;
+        databases
+            .all()
+            .try_for_each(|database| databases.open_staging_keyspace(store, database))?;
         if is_single && !databases.elements.is_empty() {
             // The cluster is being bootstrapped from the store of a standalone server.
             renamed::copy_to_slots(store, &databases.elements, &databases.keyspaces)?;
@@ -118,15 +121,19 @@ impl Databases {
         Ok(databases)
     }
 
-    fn of(store: &KvStore, keyspaces: Vec<Keyspace>, count: u16) -> Result<Databases, OpenError> {
+    fn from_keyspaces(
+        store: &KvStore,
+        keyspaces: Vec<Keyspace>,
+        count: u16,
+    ) -> Result<Databases, OpenError> {
         let places = (0..).zip(&keyspaces).map(|(place, _)| AtomicU16::new(place)).collect();
         let kind = Keyspace::ordered();
         let elements = store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, kind)?;
         let staged = keyspaces.iter().map(|_| OnceLock::new()).collect();
         let databases = Databases { keyspaces: keyspaces.into(), places, staged, elements, count };
         for database in staged_with_keys(store) {
-            databases.open_staged(store, database)?;
-            databases.open_staged(store, Database::FIRST)?;
+            databases.open_staging_keyspace(store, database)?;
+            databases.open_staging_keyspace(store, Database::FIRST)?;
         }
         Ok(databases)
     }
@@ -135,7 +142,11 @@ impl Databases {
     ///
     /// # Errors
     /// Fails if the store cannot create the keyspace.
-    pub fn open_staged(&self, store: &KvStore, database: Database) -> aryavarth::Result<()> {
+    pub fn open_staging_keyspace(
+        &self,
+        store: &KvStore,
+        database: Database,
+    ) -> aryavarth::Result<()> {
         let number = database.staged().keyspace_number();
         let name = database.staged().keyspace_name();
         let keyspace = store.numbered_keyspace(number, &name, Keyspace::hashed())?;
@@ -144,25 +155,25 @@ impl Databases {
     }
 
     /// Returns the staging keyspace of a database, if it has been opened.
-    pub fn staged(&self, database: Database) -> Option<&Keyspace> {
+    pub fn staging_keyspace(&self, database: Database) -> Option<&Keyspace> {
         self.staged.get(usize::from(database.unstaged().0))?.get()
     }
 
     /// Returns the staged databases that may contain keys.
-    pub fn all_staged(&self) -> Vec<Database> {
-        self.all().filter(|it| self.staged(*it).is_some()).map(Database::staged).collect()
+    pub fn staged_databases(&self) -> Vec<Database> {
+        self.all().filter(|it| self.staging_keyspace(*it).is_some()).map(Database::staged).collect()
     }
 
     /// Returns the keyspace with the given number, if it belongs to a regular or staged database.
-    pub fn numbered(&self, number: KeyspaceNumber) -> Option<&Keyspace> {
+    pub fn keyspace_by_number(&self, number: KeyspaceNumber) -> Option<&Keyspace> {
         match is_staged(number) {
-            true => self.staged(Database(number.0)),
-            false => Some(self.keyspace(self.of_keyspace(number)?)),
+            true => self.staging_keyspace(Database(number.0)),
+            false => Some(self.keyspace(self.database_of_keyspace(number)?)),
         }
     }
 
     /// Returns the keyspace that holds the elements of all large collections.
-    pub fn elements(&self) -> &Keyspace {
+    pub fn elements_keyspace(&self) -> &Keyspace {
         &self.elements
     }
 
@@ -189,14 +200,14 @@ impl Databases {
     pub fn keyspace(&self, database: Database) -> &Keyspace {
         match self.places.get(usize::from(database.0)) {
             Some(place) => &self.keyspaces[usize::from(place.load(Ordering::Acquire))],
-            None => {
-                self.staged(database).expect("a staged database is opened before it is selected")
-            }
+            None => self
+                .staging_keyspace(database)
+                .expect("a staged database is opened before it is selected"),
         }
     }
 
     /// Returns the database that is currently backed by the given keyspace.
-    pub fn of_keyspace(&self, number: KeyspaceNumber) -> Option<Database> {
+    pub fn database_of_keyspace(&self, number: KeyspaceNumber) -> Option<Database> {
         self.all().find(|database| self.keyspace(*database).number() == number)
     }
 
@@ -220,8 +231,10 @@ impl Databases {
 /// the elements of a large collection. The value is written by the last operation.
 pub fn copy_entry(entry: &EntryRef<'_>, to: KeyspaceNumber, batch: &mut WriteBatch) {
     let EntryRef { key, value, tag, expires_at, .. } = *entry;
-    if let Some(id) = CollectionId::of_record(tag, value) {
-        batch.in_keyspace(ELEMENTS.number).set(id.key(Part::Owner, &[]), owner(to, key));
+    if let Some(id) = CollectionId::from_record(tag, value) {
+        batch
+            .in_keyspace(ELEMENTS.number)
+            .set(id.element_key(CollectionPart::Owner, &[]), encode_owner(to, key));
     }
     batch.in_keyspace(to).push(key, Effect::Set { value, tag, expires_at });
 }
@@ -248,13 +261,13 @@ mod tests {
     }
 
     #[test]
-    fn an_exchange_is_kept() {
+    fn a_database_swap_survives_reopening() {
         let store = KvStore::in_memory().unwrap();
         let databases = Databases::open(&store, 3).unwrap();
         databases.keyspace(Database(1)).set("a", "1").unwrap();
         databases.swap(&store, Database(0), Database(1)).unwrap();
         assert_eq!(keys(&databases), [1, 0, 0]);
-        assert_eq!(databases.of_keyspace(KeyspaceNumber(1)), Some(Database(0)));
+        assert_eq!(databases.database_of_keyspace(KeyspaceNumber(1)), Some(Database(0)));
         assert_eq!(keys(&Databases::open(&store, 3).unwrap()), [1, 0, 0]);
         databases.swap(&store, Database(1), Database(0)).unwrap();
         assert_eq!(keys(&databases), [0, 1, 0]);
@@ -265,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn keyspaces_of_an_application_stay() {
+    fn application_keyspaces_are_preserved() {
         let store = KvStore::in_memory().unwrap();
         store.keyspace("events", Keyspace::hashed()).unwrap().set("a", "1").unwrap();
         assert_eq!(keys(&Databases::open(&store, 3).unwrap()), [0, 0, 0]);

@@ -4,14 +4,14 @@ use std::borrow::Cow;
 
 use aryavarth_base::containment::Panicked;
 use aryavarth_settings::SetError;
-use aryavarth_types::glob::TooComplex;
+use aryavarth_types::glob::PatternTooComplex;
 use aryavarth_types::hyperloglog::HyperLogLogError;
 use aryavarth_types::integer;
 use aryavarth_write_path::BatchError;
 
 /// The reason why a request must be rolled back and run again from the start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Needs {
+pub enum RestartReason {
     /// The request needs records that are not in memory, which another thread will fetch.
     Records,
     /// The request must block on disk reads, because it reads too many records to restart after a
@@ -74,7 +74,7 @@ pub enum CommandError {
     Retry(Cow<'static, str>),
     /// The server will run the request again, so the client gets no reply yet.
     #[error("TRYAGAIN The request was interrupted; nothing was written")]
-    Again(Needs),
+    Again(RestartReason),
     /// The request hit a limit that Redis does not have, so applications do not expect this error.
     #[error("{0}")]
     Limit(Cow<'static, str>),
@@ -89,9 +89,9 @@ pub enum CommandError {
     Store(#[from] aryavarth::Error),
 }
 
-impl From<Needs> for CommandError {
+impl From<RestartReason> for CommandError {
     #[inline]
-    fn from(needs: Needs) -> CommandError {
+    fn from(needs: RestartReason) -> CommandError {
         CommandError::Again(needs)
     }
 }
@@ -102,9 +102,9 @@ impl From<HyperLogLogError> for CommandError {
     }
 }
 
-impl From<TooComplex> for CommandError {
-    fn from(error: TooComplex) -> CommandError {
-        CommandError::because(error).into_limit()
+impl From<PatternTooComplex> for CommandError {
+    fn from(error: PatternTooComplex) -> CommandError {
+        CommandError::from_reason(error).into_limit()
     }
 }
 
@@ -140,7 +140,7 @@ impl CommandError {
 
     /// Returns whether this error aborts and rolls back the enclosing script or transaction. Errors
     /// that also exist in Redis roll back nothing.
-    pub fn undoes_unit(&self) -> bool {
+    pub fn rolls_back_request(&self) -> bool {
         matches!(
             self,
             CommandError::Again(_)
@@ -167,7 +167,7 @@ impl CommandError {
     }
 
     /// Creates an error whose message is the code `ERR` followed by `reason`.
-    pub fn because(reason: impl std::fmt::Display) -> CommandError {
+    pub fn from_reason(reason: impl std::fmt::Display) -> CommandError {
         CommandError::new(format!("ERR {reason}"))
     }
 
@@ -175,7 +175,7 @@ impl CommandError {
     pub fn wrong_subcommand(container: &str, subcommand: &[u8]) -> CommandError {
         CommandError::new(format!(
             "ERR unknown subcommand or wrong number of arguments for '{}'. Try {container} HELP.",
-            clipped(subcommand)
+            truncate_for_error(subcommand)
         ))
     }
 
@@ -185,7 +185,7 @@ impl CommandError {
     }
 }
 
-pub const RESERVED: CommandError =
+pub const RESERVED_KEY_ERROR: CommandError =
     CommandError::limit("ERR keys that begin with \\0aryavarth\\0 are the server's own");
 
 /// The error returned while a node is starting or loading a Redis dataset. Client libraries retry
@@ -248,7 +248,7 @@ pub const LONG_REPLY_OF_WRITE: CommandError = CommandError::limit(
 );
 
 /// The error returned when leadership is lost during a command that has written nothing.
-pub const LOST: CommandError =
+pub const LEADERSHIP_LOST: CommandError =
     CommandError::retry("TRYAGAIN Leadership changed; nothing was written");
 
 /// The error returned when a script times out waiting for earlier writes in its shard to commit.
@@ -269,7 +269,7 @@ pub const BEYOND_RANGE: CommandError = CommandError::text(
 );
 
 /// Returns the first 128 bytes of an argument, for quoting in an error message.
-pub fn clipped(word: &[u8]) -> Cow<'_, str> {
+pub fn truncate_for_error(word: &[u8]) -> Cow<'_, str> {
     String::from_utf8_lossy(&word[..word.len().min(128)])
 }
 

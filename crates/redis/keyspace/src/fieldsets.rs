@@ -21,7 +21,7 @@ impl Fieldset {
     /// Creates a fieldset from an `HIMPORT PREPARE name field [field …]` request. Returns `None` if
     /// a field is repeated.
     pub fn new(request: Args<'_>) -> Option<Fieldset> {
-        let names = request.from(FIRST_FIELD);
+        let names = request.starting_at(FIRST_FIELD);
         let mut order: Vec<usize> = (0..names.len()).collect();
         order.sort_unstable_by(|one, other| {
             let one = &names[*one];
@@ -29,11 +29,11 @@ impl Fieldset {
             one.len().cmp(&other.len()).then_with(|| one.cmp(other))
         });
         let repeats = order.windows(2).any(|pair| names[pair[0]] == names[pair[1]]);
-        (!repeats).then(|| Fieldset { request: OwnedRequest::copy(request), order })
+        (!repeats).then(|| Fieldset { request: OwnedRequest::from_args(request), order })
     }
 
     /// Returns the request that prepares the same fieldset on another connection.
-    pub fn request(&self) -> Args<'_> {
+    pub fn prepare_request(&self) -> Args<'_> {
         self.request.args()
     }
 
@@ -43,14 +43,14 @@ impl Fieldset {
         &'a self,
         values: Args<'a>,
     ) -> Option<impl Iterator<Item = (&'a [u8], &'a [u8])>> {
-        let names = self.request().from(FIRST_FIELD);
+        let names = self.prepare_request().starting_at(FIRST_FIELD);
         let pair = move |place: &usize| names.get(*place).zip(values.get(*place));
         (values.len() == self.order.len()).then(|| self.order.iter().filter_map(pair))
     }
 
     fn memory(&self) -> usize {
         let order = self.order.capacity() * size_of::<usize>();
-        size_of::<Fieldset>() + self.request.memory() + order
+        size_of::<Fieldset>() + self.request.allocated_bytes() + order
     }
 }
 
@@ -86,7 +86,7 @@ impl Fieldsets {
     }
 
     /// Returns the memory used by the fieldsets, in bytes.
-    pub fn memory(&self) -> usize {
+    pub fn memory_usage(&self) -> usize {
         self.memory
     }
 }
@@ -97,18 +97,18 @@ mod tests {
 
     fn fieldset(names: &[&str]) -> Option<Fieldset> {
         let words = [&["HIMPORT", "PREPARE", "set"][..], names].concat();
-        let request = OwnedRequest::of(words.iter().map(|word| word.as_bytes()));
+        let request = OwnedRequest::from_arguments(words.iter().map(|word| word.as_bytes()));
         Fieldset::new(request.args())
     }
 
     #[test]
     fn values_belong_to_the_fields_in_the_order_of_the_request() {
         let fieldset = fieldset(&["long", "b", "a", ""]).unwrap();
-        let values = OwnedRequest::of([&b"1"[..], b"2", b"3", b"4"]);
+        let values = OwnedRequest::from_arguments([&b"1"[..], b"2", b"3", b"4"]);
         let pairs: Vec<_> = fieldset.with_values(values.args()).unwrap().collect();
         let expected = [("", "4"), ("a", "3"), ("b", "2"), ("long", "1")];
         assert_eq!(pairs, expected.map(|(name, value)| (name.as_bytes(), value.as_bytes())));
-        assert!(fieldset.with_values(values.args().from(1)).is_none());
+        assert!(fieldset.with_values(values.args().starting_at(1)).is_none());
     }
 
     #[test]
@@ -120,13 +120,13 @@ mod tests {
     fn removed_fieldsets_take_no_memory() {
         let mut fieldsets = Fieldsets::default();
         fieldsets.insert(b"one", fieldset(&["a", "b"]).unwrap());
-        let memory = fieldsets.memory();
+        let memory = fieldsets.memory_usage();
         assert!(memory > 0);
         fieldsets.insert(b"two", fieldset(&["a", "b"]).unwrap());
         fieldsets.insert(b"two", fieldset(&["a", "b"]).unwrap());
-        assert_eq!(fieldsets.memory(), 2 * memory);
+        assert_eq!(fieldsets.memory_usage(), 2 * memory);
         assert!(fieldsets.remove(b"two") && !fieldsets.remove(b"two"));
-        assert_eq!(fieldsets.memory(), memory);
-        assert_eq!((fieldsets.clear(), fieldsets.memory()), (1, 0));
+        assert_eq!(fieldsets.memory_usage(), memory);
+        assert_eq!((fieldsets.clear(), fieldsets.memory_usage()), (1, 0));
     }
 }

@@ -42,9 +42,9 @@ pub mod sweep;
 pub mod testing;
 pub mod write_lock;
 
-pub use self::caller::{Caller, ClientFlags, Lookups, Sender};
+pub use self::caller::{Caller, ClientFlags, LookupCounters, RequestOrigin};
 pub use self::cluster::{Cluster, RecordsLock};
-pub use self::data::{Data, Parts};
+pub use self::data::{Data, DataComponents};
 pub use self::handles::context::Context;
 pub use self::host::Host;
 pub use self::scope::ReadFrom;

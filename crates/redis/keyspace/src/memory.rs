@@ -3,19 +3,19 @@
 //!
 //! | type | what it counts | used for |
 //! |---|---|---|
-//! | [`Metered`] | allocations measured on one thread | a running command or search |
-//! | [`Charge`] | amounts declared by its owner | a request's writes; tasks that move between threads |
-//! | [`Held`] | a fixed amount | memory that outlives its command |
+//! | [`MeteredMemory`] | allocations measured on one thread | a running command or search |
+//! | [`MemoryCharge`] | amounts declared by its owner | a request's writes; tasks that move between threads |
+//! | [`HeldMemory`] | a fixed amount | memory that outlives its command |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use aryavarth_base::heap::HeapMeter;
-use aryavarth_resp::{Budget, Reply};
+use aryavarth_resp::{BufferBudget, Reply};
 
 /// Bytes that each command may use without being charged, so that small commands still work when
 /// the client budget is exhausted.
-const FREE: usize = 1 << 20;
+const UNCHARGED_BYTES: usize = 1 << 20;
 
 /// Clients may use `1 / DEFAULT_PART` of the usable memory until the server has computed its memory
 /// budget.
@@ -64,15 +64,15 @@ impl ClientMemory {
 
     /// Asks the budget for `bytes` for one request, whose buffer may already be part of the total.
     /// Returns whether they exceed the default limit now, but the server may still make room for them.
-    pub(crate) fn request_room(&self, buffer: usize, bytes: usize) -> bool {
-        let total = self.total().max(buffer).saturating_add(bytes);
-        self.note_demand(total);
+    pub(crate) fn request_memory(&self, buffer: usize, bytes: usize) -> bool {
+        let total = self.total_bytes().max(buffer).saturating_add(bytes);
+        self.record_demand(total);
         total > self.default_limit.load(Ordering::Relaxed)
             && total as u64 <= self.usable / DEMAND_PART
     }
 
     /// Records that clients need `total` bytes.
-    pub fn note_demand(&self, total: usize) {
+    pub fn record_demand(&self, total: usize) {
         if total > self.demand.load(Ordering::Relaxed) && total as u64 <= self.usable / DEMAND_PART
         {
             self.demand.fetch_max(total, Ordering::Relaxed);
@@ -80,52 +80,52 @@ impl ClientMemory {
     }
 
     /// Returns the memory that the process can use, in bytes.
-    pub fn usable(&self) -> u64 {
+    pub fn usable_bytes(&self) -> u64 {
         self.usable
     }
 
     /// Returns the memory limit for one item read from a file or a replication source. See
     /// [`memory_for_input`].
-    pub(crate) fn for_input(&self) -> u64 {
+    pub(crate) fn input_limit(&self) -> u64 {
         memory_for_input(self.usable)
     }
 
     /// Returns the shared budget to which replies are charged. `limit` is the value of
     /// `maxmemory-clients`.
-    pub fn budget(&self, limit: Option<usize>) -> Budget<'_> {
+    pub fn budget(&self, limit: Option<usize>) -> BufferBudget<'_> {
         let limit = limit.unwrap_or_else(|| self.default_limit.load(Ordering::Relaxed));
-        Budget { used: &self.total, limit }
+        BufferBudget { used: &self.total, limit }
     }
 
     /// Returns a guard for charging memory that a command uses in addition to its reply. `limit` is
     /// the value of `maxmemory-clients`.
-    pub fn charge(&self, limit: Option<usize>) -> Charge<'_> {
-        Charge { memory: self, budget: self.budget(limit), taken: 0, left: FREE }
+    pub fn charge(&self, limit: Option<usize>) -> MemoryCharge<'_> {
+        MemoryCharge { memory: self, budget: self.budget(limit), taken: 0, left: UNCHARGED_BYTES }
     }
 
     /// Starts measuring a command's allocations on this thread. `limit` is the value of
     /// `maxmemory-clients`.
     #[inline]
-    pub fn metered(&self, limit: Option<usize>) -> Metered<'_> {
-        Metered { charge: self.charge(limit), meter: HeapMeter::start(), covered: 0 }
+    pub fn start_meter(&self, limit: Option<usize>) -> MeteredMemory<'_> {
+        MeteredMemory { charge: self.charge(limit), meter: HeapMeter::start(), covered: 0 }
     }
 
     /// Adds `bytes` to the total until the returned guard is dropped.
-    pub fn hold(self: &Arc<Self>, bytes: usize) -> Held {
-        self.change(0, bytes);
-        Held { memory: Arc::clone(self), bytes }
+    pub fn hold(self: &Arc<Self>, bytes: usize) -> HeldMemory {
+        self.update_usage(0, bytes);
+        HeldMemory { memory: Arc::clone(self), bytes }
     }
 
     /// Releases a reply's charge, because its buffer is accounted to the client from now on.
     #[inline]
-    pub fn hand_over(&self, reply: &Reply<'_>) {
-        if reply.charged() > 0 {
-            self.change(reply.charged(), 0);
+    pub fn release_reply_charge(&self, reply: &Reply<'_>) {
+        if reply.charged_bytes() > 0 {
+            self.update_usage(reply.charged_bytes(), 0);
         }
     }
 
     /// Updates the total for a client whose memory has changed.
-    pub fn change(&self, before: usize, now: usize) {
+    pub fn update_usage(&self, before: usize, now: usize) {
         if now >= before {
             let total = self.total.fetch_add(now - before, Ordering::Relaxed) + (now - before);
             if total > self.peak.load(Ordering::Relaxed) {
@@ -137,45 +137,45 @@ impl ClientMemory {
     }
 
     /// Returns the total memory used by all clients, in bytes.
-    pub fn total(&self) -> usize {
+    pub fn total_bytes(&self) -> usize {
         self.total.load(Ordering::Relaxed)
     }
 
     /// Returns the highest total since the previous call, in bytes.
     pub fn take_peak(&self) -> usize {
-        self.peak.swap(0, Ordering::Relaxed).max(self.total())
+        self.peak.swap(0, Ordering::Relaxed).max(self.total_bytes())
     }
 }
 
 /// A guard for memory that still counts towards the client total after its command has finished.
 #[derive(Debug)]
-pub struct Held {
+pub struct HeldMemory {
     memory: Arc<ClientMemory>,
     bytes: usize,
 }
 
-impl Drop for Held {
+impl Drop for HeldMemory {
     fn drop(&mut self) {
-        self.memory.change(self.bytes, 0);
+        self.memory.update_usage(self.bytes, 0);
     }
 }
 
 /// An explicit charge against the client memory budget, which is released on drop.
 #[derive(Debug)]
-pub struct Charge<'m> {
+pub struct MemoryCharge<'m> {
     memory: &'m ClientMemory,
-    budget: Budget<'m>,
+    budget: BufferBudget<'m>,
     /// Bytes that this charge has added to the total of all clients.
     taken: usize,
     /// Bytes that the command can still use before it must draw more from the shared budget.
     left: usize,
 }
 
-impl Charge<'_> {
+impl MemoryCharge<'_> {
     /// Charges `bytes` ahead of an allocation. Returns `false` if that would exceed the client
     /// memory budget.
     #[inline]
-    pub fn take(&mut self, bytes: usize) -> bool {
+    pub fn try_charge(&mut self, bytes: usize) -> bool {
         match self.left.checked_sub(bytes) {
             Some(left) => {
                 self.left = left;
@@ -187,10 +187,10 @@ impl Charge<'_> {
 
     #[cold]
     fn take_more(&mut self, bytes: usize) -> bool {
-        let Budget { used, limit } = self.budget;
-        let more = bytes.max(FREE);
+        let BufferBudget { used, limit } = self.budget;
+        let more = bytes.max(UNCHARGED_BYTES);
         let total = used.fetch_add(more, Ordering::Relaxed).saturating_add(more);
-        self.memory.note_demand(total);
+        self.memory.record_demand(total);
         if total > limit {
             used.fetch_sub(more, Ordering::Relaxed);
             return false;
@@ -201,19 +201,19 @@ impl Charge<'_> {
     }
 
     /// Charges `bytes` unconditionally, even if that exceeds the limit.
-    pub fn force(&mut self, bytes: usize) {
-        if !self.take(bytes) {
+    pub fn force_charge(&mut self, bytes: usize) {
+        if !self.try_charge(bytes) {
             self.budget.used.fetch_add(bytes, Ordering::Relaxed);
             self.taken += bytes;
         }
     }
 
     /// Returns the bytes that this charge has drawn from the shared budget.
-    pub fn taken(&self) -> usize {
+    pub fn charged_bytes(&self) -> usize {
         self.taken
     }
 
-    /// Releases everything charged since [`taken`](Charge::taken) returned `kept`.
+    /// Releases everything charged since [`charged_bytes`](MemoryCharge::charged_bytes) returned `kept`.
     pub fn shrink_to(&mut self, kept: usize) {
         let freed = self.taken.saturating_sub(kept);
         self.budget.used.fetch_sub(freed, Ordering::Relaxed);
@@ -222,50 +222,50 @@ impl Charge<'_> {
 
     /// Releases the whole charge.
     #[inline]
-    pub fn end(&mut self) {
+    pub fn release_all(&mut self) {
         if self.taken > 0 {
             self.budget.used.fetch_sub(std::mem::take(&mut self.taken), Ordering::Relaxed);
         }
-        self.left = FREE;
+        self.left = UNCHARGED_BYTES;
     }
 }
 
-impl Drop for Charge<'_> {
+impl Drop for MemoryCharge<'_> {
     fn drop(&mut self) {
-        self.end();
+        self.release_all();
     }
 }
 
 /// Measures the memory that a command allocates, excluding its reply. The peak stays charged until
 /// the command finishes.
 #[derive(Debug)]
-pub struct Metered<'m> {
-    charge: Charge<'m>,
+pub struct MeteredMemory<'m> {
+    charge: MemoryCharge<'m>,
     meter: HeapMeter,
     /// The highest usage in bytes that has been approved so far, whether charged or free.
     covered: usize,
 }
 
-impl Metered<'_> {
+impl MeteredMemory<'_> {
     /// Returns the bytes that the command has allocated and not yet freed.
     #[inline]
-    pub fn used(&mut self) -> usize {
-        self.meter.used()
+    pub fn used_bytes(&mut self) -> usize {
+        self.meter.used_bytes()
     }
 
     /// Charges the command's current allocations plus `bytes` more. Returns `false` if that would
     /// exceed the client memory budget.
     #[inline]
     pub fn reserve(&mut self, bytes: usize) -> bool {
-        let total = self.used().saturating_add(bytes);
-        self.cover(total)
+        let total = self.used_bytes().saturating_add(bytes);
+        self.reserve_total(total)
     }
 
-    /// Like [`reserve`](Metered::reserve), but takes the `total` number of bytes that the command
+    /// Like [`reserve`](MeteredMemory::reserve), but takes the `total` number of bytes that the command
     /// will use.
     #[inline]
-    pub fn cover(&mut self, total: usize) -> bool {
-        let fits = total <= self.covered || self.charge.take(total - self.covered);
+    pub fn reserve_total(&mut self, total: usize) -> bool {
+        let fits = total <= self.covered || self.charge.try_charge(total - self.covered);
         if fits {
             self.covered = self.covered.max(total);
         }
@@ -282,31 +282,31 @@ impl Metered<'_> {
     }
 
     /// Raises the command's free allowance by `bytes`.
-    pub fn allow(&mut self, bytes: usize) {
+    pub fn raise_allowance(&mut self, bytes: usize) {
         self.charge.left += bytes;
     }
 
     /// Returns the bytes that the command has drawn from the shared budget.
-    pub fn taken(&self) -> usize {
+    pub fn charged_bytes(&self) -> usize {
         self.charge.taken
     }
 
     /// Releases the whole charge and starts measuring the next command.
     #[inline]
     pub fn restart(&mut self) {
-        self.charge.end();
+        self.charge.release_all();
         (self.meter, self.covered) = (HeapMeter::start(), 0);
     }
 
     /// Returns a second handle to this meter, for a closure that cannot borrow `self`.
     #[inline]
     pub fn split_off(&self) -> Self {
-        Metered { charge: Charge { taken: 0, ..self.charge }, ..*self }
+        MeteredMemory { charge: MemoryCharge { taken: 0, ..self.charge }, ..*self }
     }
 
-    /// Merges a handle created by [`split_off`](Metered::split_off) back into this one.
+    /// Merges a handle created by [`split_off`](MeteredMemory::split_off) back into this one.
     #[inline]
-    pub fn absorb(&mut self, mut other: Self) {
+    pub fn merge(&mut self, mut other: Self) {
         self.charge.taken += std::mem::take(&mut other.charge.taken);
         if other.covered > self.covered {
             (self.covered, self.charge.left) = (other.covered, other.charge.left);

@@ -55,52 +55,54 @@ pub enum ReadFrom {
 
 /// The set of keys that a keyspace-wide command covers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Scope {
+pub enum KeyScope {
     /// All keys except the server's reserved ones.
     All,
     /// Only the keys in the given shards.
-    Shards(Shards),
+    Shards(ShardSubset),
 }
 
 /// A subset of the cluster's shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Shards {
+pub struct ShardSubset {
     map: ShardMap,
     /// Whether each shard is included, indexed by shard number. Index 0 is the meta group.
     chosen: Box<[bool]>,
 }
 
-impl Shards {
-    fn of(map: ShardMap, choose: impl Fn(ShardId) -> bool) -> Shards {
-        let mut chosen = vec![false; usize::from(map.most().get()) + 1];
+impl ShardSubset {
+    fn of(map: ShardMap, choose: impl Fn(ShardId) -> bool) -> ShardSubset {
+        let mut chosen = vec![false; usize::from(map.max_shards().get()) + 1];
         map.shards().for_each(|shard| chosen[usize::from(shard.0)] = choose(shard));
-        Shards { map, chosen: chosen.into() }
+        ShardSubset { map, chosen: chosen.into() }
     }
 }
 
-impl Scope {
+impl KeyScope {
     /// Returns the keys that a command covers, given its client's read preference.
-    pub fn of(data: &Data, reads: ReadFrom) -> Scope {
+    pub fn for_reads(data: &Data, reads: ReadFrom) -> KeyScope {
         match reads {
-            ReadFrom::Leader => Scope::led(data),
+            ReadFrom::Leader => KeyScope::led_shards(data),
             // Clients of Redis Cluster send `READONLY` to masters too, where it has no effect.
-            ReadFrom::Replicas { max_staleness: None } if data.is_sharded() => Scope::led(data),
-            ReadFrom::Local | ReadFrom::Replicas { .. } => Scope::held(data),
+            ReadFrom::Replicas { max_staleness: None } if data.is_sharded() => {
+                KeyScope::led_shards(data)
+            }
+            ReadFrom::Local | ReadFrom::Replicas { .. } => KeyScope::local_shards(data),
         }
     }
 
-    pub fn of_shards(map: ShardMap, choose: impl Fn(ShardId) -> bool) -> Scope {
-        Scope::Shards(Shards::of(map, choose))
+    pub fn from_shards(map: ShardMap, choose: impl Fn(ShardId) -> bool) -> KeyScope {
+        KeyScope::Shards(ShardSubset::of(map, choose))
     }
 
     /// Returns the scope of the shards that this node leads and may therefore write to.
-    pub fn led(data: &Data) -> Scope {
-        Scope::by(data, |cluster, shard| cluster.leased_term(shard).is_some())
+    pub fn led_shards(data: &Data) -> KeyScope {
+        KeyScope::by(data, |cluster, shard| cluster.leased_term(shard).is_some())
     }
 
     /// Returns whether this node leads a shard that is temporarily unwritable because of a split or
     /// an expired lease. A keyspace-wide command would silently miss that shard's keys.
-    pub fn is_hindered(data: &Data) -> bool {
+    pub fn leads_unavailable_shard(data: &Data) -> bool {
         data.cluster.as_ref().is_some_and(|cluster| {
             let map = cluster.shard_map();
             map.is_some_and(|map| map.shards().any(|shard| cluster.is_hindered(shard)))
@@ -108,28 +110,28 @@ impl Scope {
     }
 
     /// Returns the scope of all shards for which this node holds a replica.
-    pub fn held(data: &Data) -> Scope {
-        Scope::by(data, |cluster, shard| cluster.has_replica(shard))
+    pub fn local_shards(data: &Data) -> KeyScope {
+        KeyScope::by(data, |cluster, shard| cluster.has_replica(shard))
     }
 
-    fn by(data: &Data, choose: impl Fn(&dyn Cluster, ShardId) -> bool) -> Scope {
-        let Some(cluster) = data.cluster() else { return Scope::All };
+    fn by(data: &Data, choose: impl Fn(&dyn Cluster, ShardId) -> bool) -> KeyScope {
+        let Some(cluster) = data.cluster() else { return KeyScope::All };
         // Until the shard map is known, this node holds no shards, so any map will do.
-        let map = cluster.shard_map().unwrap_or(Sharding::DEFAULT.first());
-        Scope::Shards(Shards::of(map, |shard| choose(cluster, shard)))
+        let map = cluster.shard_map().unwrap_or(Sharding::DEFAULT.initial_map());
+        KeyScope::Shards(ShardSubset::of(map, |shard| choose(cluster, shard)))
     }
 
     /// Returns the number of shards in this scope, which is 1 on a standalone server.
     pub(crate) fn shard_count(&self) -> u64 {
         match self {
-            Scope::All => 1,
-            Scope::Shards(shards) => shards.chosen.iter().filter(|it| **it).count() as u64,
+            KeyScope::All => 1,
+            KeyScope::Shards(shards) => shards.chosen.iter().filter(|it| **it).count() as u64,
         }
     }
 
     /// Returns a hash of the included shards' slot ranges, or `None` on a standalone server.
     pub fn fingerprint(&self) -> Option<u64> {
-        let Scope::Shards(Shards { map, chosen }) = self else { return None };
+        let KeyScope::Shards(ShardSubset { map, chosen }) = self else { return None };
         let mut hash = Xxh3Default::new();
         let included = map.shards().filter(|shard| chosen[usize::from(shard.0)]);
         for slots in included.filter_map(|shard| map.slots_of(shard)) {
@@ -141,23 +143,23 @@ impl Scope {
 
     /// Returns whether both scopes use the same shard map, meaning that no shard was split in
     /// between.
-    pub(crate) fn has_same_shards(&self, other: &Scope) -> bool {
+    pub(crate) fn has_same_shards(&self, other: &KeyScope) -> bool {
         match (self, other) {
-            (Scope::Shards(one), Scope::Shards(other)) => one.map == other.map,
+            (KeyScope::Shards(one), KeyScope::Shards(other)) => one.map == other.map,
             _ => self == other,
         }
     }
 
     /// Returns whether `key` is in this scope.
     #[inline]
-    pub fn has(&self, key: &[u8]) -> bool {
+    pub fn contains(&self, key: &[u8]) -> bool {
         if reserved::is_reserved(key) {
             return false;
         }
         match self {
-            Scope::All => true,
-            Scope::Shards(Shards { map, chosen }) => {
-                let shard = map.shard_of(Slot::of(key));
+            KeyScope::All => true,
+            KeyScope::Shards(ShardSubset { map, chosen }) => {
+                let shard = map.shard_of(Slot::for_key(key));
                 chosen.get(usize::from(shard.0)).copied().unwrap_or(false)
             }
         }
@@ -171,19 +173,19 @@ impl Scope {
     ///
     /// # Errors
     /// Fails if the store cannot be read.
-    pub(crate) fn count_at_once(
+    pub(crate) fn count_without_scan(
         &self,
         data: &Data,
         keyspace: &Keyspace,
     ) -> aryavarth::Result<Option<u64>> {
-        if *self != Scope::held(data) {
+        if *self != KeyScope::local_shards(data) {
             return Ok(None);
         }
-        let own_before = self.own_keys(keyspace)?;
+        let own_before = self.reserved_key_count(keyspace)?;
         let records = keyspace.len();
         // A node adds keys of its own in the background. If it has just done so, it is unknown
         // whether `records` includes them, and only a scan gives the right number.
-        let is_stable = self.own_keys(keyspace)? == own_before;
+        let is_stable = self.reserved_key_count(keyspace)? == own_before;
         Ok(is_stable.then(|| records.saturating_sub(own_before)))
     }
 
@@ -191,13 +193,13 @@ impl Scope {
     ///
     /// # Errors
     /// Fails if the store cannot be read.
-    pub(crate) fn own_keys(&self, keyspace: &Keyspace) -> aryavarth::Result<u64> {
+    pub(crate) fn reserved_key_count(&self, keyspace: &Keyspace) -> aryavarth::Result<u64> {
         if keyspace.number() != KeyspaceNumber::DEFAULT {
             return Ok(0);
         }
         // A cluster node may still have this key from when it ran as a standalone server.
         let mut own = u64::from(keyspace.contains(reserved::FUNCTIONS)?);
-        let Scope::Shards(Shards { map, .. }) = self else { return Ok(own) };
+        let KeyScope::Shards(ShardSubset { map, .. }) = self else { return Ok(own) };
         own += u64::from(keyspace.contains(reserved::TOPOLOGY)?);
         for shard in map.groups() {
             for key in reserved::keys_of(shard) {
@@ -217,18 +219,18 @@ mod tests {
     #[test]
     fn a_scope_has_keys_of_its_shards_only() {
         let map = ShardMap::from(ShardCount::new(16).unwrap());
-        let shard = map.shard_of(Slot::of(b"user:1"));
-        let of = |chosen: ShardId| Scope::Shards(Shards::of(map, |shard| shard == chosen));
-        assert!(Scope::All.has(b"user:1") && of(shard).has(b"user:1"));
+        let shard = map.shard_of(Slot::for_key(b"user:1"));
+        let of = |chosen: ShardId| KeyScope::Shards(ShardSubset::of(map, |shard| shard == chosen));
+        assert!(KeyScope::All.contains(b"user:1") && of(shard).contains(b"user:1"));
         let other = ShardId(if shard.0 == 1 { 2 } else { 1 });
-        assert!(!of(other).has(b"user:1"));
+        assert!(!of(other).contains(b"user:1"));
     }
 
     #[test]
-    fn the_servers_own_keys_are_in_none() {
-        let all = Scope::Shards(Shards::of(Sharding::DEFAULT.first(), |_| true));
+    fn reserved_keys_are_in_no_scope() {
+        let all = KeyScope::Shards(ShardSubset::of(Sharding::DEFAULT.initial_map(), |_| true));
         for key in [reserved::TOPOLOGY.to_vec(), reserved::clock_key(ShardId(1))] {
-            assert!(!Scope::All.has(&key) && !all.has(&key));
+            assert!(!KeyScope::All.contains(&key) && !all.contains(&key));
         }
     }
 }

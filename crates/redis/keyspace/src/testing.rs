@@ -6,15 +6,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{KvStore, Options};
-use aryavarth_settings::{Bytes, Config, EvictionPolicy, KeyEvents, LiveConfig, Sources};
+use aryavarth_settings::{Bytes, Config, ConfigSources, EvictionPolicy, KeyEvents, LiveConfig};
 use aryavarth_topology::Database;
 use aryavarth_write_path::{
-    Accepted, BatchError, BatchNumber, ClientId, Log, Proposed, QueueId, Routing, WriteQueues,
+    BatchError, BatchNumber, ClientId, Log, ProposalStatus, ProposedBatch, QueueId, QueueRouting,
+    WriteQueues,
 };
 
 use crate::databases::Databases;
 use crate::memory::ClientMemory;
-use crate::{Data, Host, Parts};
+use crate::{Data, DataComponents, Host};
 
 /// A stub host that behaves like a server without clients.
 struct NoHost;
@@ -50,12 +51,12 @@ impl RefusingLog {
 }
 
 impl Log for RefusingLog {
-    fn propose(&self, proposed: &Arc<Proposed>) -> Result<Accepted, BatchError> {
+    fn propose(&self, proposed: &Arc<ProposedBatch>) -> Result<ProposalStatus, BatchError> {
         if self.refuses.load(Ordering::SeqCst) {
             return Err(BatchError::NotLed);
         }
         self.store.write_unsynced(&proposed.batch)?;
-        Ok(Accepted::Committed)
+        Ok(ProposalStatus::Committed)
     }
 
     fn complete_after(&self, number: BatchNumber) {
@@ -70,18 +71,20 @@ pub fn data_with_log<L: Log + 'static>(create: impl FnOnce(KvStore) -> L) -> (Da
     (Data::new(parts, NoHost), log)
 }
 
-pub fn parts_with_log<L: Log + 'static>(create: impl FnOnce(KvStore) -> L) -> (Parts, Arc<L>) {
+pub fn parts_with_log<L: Log + 'static>(
+    create: impl FnOnce(KvStore) -> L,
+) -> (DataComponents, Arc<L>) {
     let config = Config::default();
     let options = Options::default().disk(Arc::new(SimDisk::new()));
     let store = KvStore::open_with("/store", options).expect("an empty disk opens");
     let log = Arc::new(create(store.clone()));
-    let parts = Parts {
+    let parts = DataComponents {
         databases: Arc::new(
             Databases::open(&store, config.databases).expect("a new store has room"),
         ),
-        config: Arc::new(LiveConfig::new(config, &Sources::default())),
+        config: Arc::new(LiveConfig::new(config, &ConfigSources::default())),
         store,
-        write_queues: WriteQueues::new(Routing::One, [Arc::clone(&log) as Arc<dyn Log>]),
+        write_queues: WriteQueues::new(QueueRouting::One, [Arc::clone(&log) as Arc<dyn Log>]),
         cluster: None,
         memory: Arc::new(ClientMemory::new(16 << 30)),
         changes: None,

@@ -1,15 +1,15 @@
-//! Acquires and releases [write locks](aryavarth_write_path::Locks) on keys, for threads other than
+//! Acquires and releases [write locks](aryavarth_write_path::KeyLocks) on keys, for threads other than
 //! workers.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_types::elements::CollectionId;
-use aryavarth_write_path::{BatchId, Locked, QueueId, QueueIds, State};
+use aryavarth_write_path::{BatchId, Locked, QueueId, QueueIds, QueueState};
 
 use crate::Data;
 use crate::cluster::{Cluster, RecordsLock};
-use crate::error::{CommandError, LOST};
+use crate::error::{CommandError, LEADERSHIP_LOST};
 
 /// How long to pause after releasing a lock, so that waiting commands can run before their keys are
 /// locked again.
@@ -38,19 +38,19 @@ impl WriteLock<'_> {
     ///
     /// # Errors
     /// Fails in a cluster if earlier writes cannot complete because a shard has no quorum.
-    pub fn take(
+    pub fn acquire(
         data: &Data,
         queue_ids: QueueIds,
         locked: Locked,
     ) -> Result<WriteLock<'_>, CommandError> {
         let lock = WriteLock { data, queue_ids, locked: Arc::new(locked) };
-        let queues = || lock.queue_ids.clone().map(|queue_id| data.write_queues.of(queue_id));
+        let queues = || lock.queue_ids.clone().map(|queue_id| data.write_queues.get(queue_id));
         // Request the locks in ascending queue order to avoid deadlocks. This does not block any
         // commands yet.
         for queue in queues() {
             let mut earlier = queue.lock().locks().request(&lock.locked);
             earlier.retain(|other| other.overlaps(&lock.locked));
-            drop(queue.lock_when(|state| !earlier.iter().any(|it| state.locks().contain(it))));
+            drop(queue.lock_when(|state| !earlier.iter().any(|it| state.locks().contains(it))));
         }
         let earlier = queues().filter_map(|queue| {
             let mut state = queue.lock_when(|state| state.locks().try_grant(&lock.locked));
@@ -59,23 +59,23 @@ impl WriteLock<'_> {
             let _ = state.make_room();
             state.newest_uncommitted()
         });
-        data.await_all(&earlier.collect::<Vec<BatchId>>()).map_err(|_| PENDING_WRITES)?;
+        data.await_batches(&earlier.collect::<Vec<BatchId>>()).map_err(|_| PENDING_WRITES)?;
         Ok(lock)
     }
 
     /// Locks a queue and calls `propose`, which proposes a batch of `bytes`. During a large
     /// proposal, workers postpone requests for this queue and serve others.
-    pub fn proposing<R>(
+    pub fn with_queue_for_proposal<R>(
         &self,
         queue_id: QueueId,
         bytes: u64,
-        propose: impl FnOnce(&mut State) -> R,
+        propose: impl FnOnce(&mut QueueState) -> R,
     ) -> R {
-        let queue = self.data.write_queues.of(queue_id);
+        let queue = self.data.write_queues.get(queue_id);
         if bytes < LONG_BATCH {
             return propose(&mut queue.lock());
         }
-        let proposed = queue.propose_long(propose);
+        let proposed = queue.with_long_proposal(propose);
         self.data.announce_lock_change();
         std::thread::sleep(PAUSE);
         proposed
@@ -94,14 +94,14 @@ impl WriteLock<'_> {
 
 impl Drop for WriteLock<'_> {
     fn drop(&mut self) {
-        let queues = self.queue_ids.clone().map(|queue_id| self.data.write_queues.of(queue_id));
+        let queues = self.queue_ids.clone().map(|queue_id| self.data.write_queues.get(queue_id));
         let mut is_awaited = false;
         for queue in queues.clone() {
             let mut state = queue.lock();
             is_awaited |= state.locks().release(&self.locked);
-            state.waiters().touch_postponed();
-            is_awaited |= state.waiters().has_written();
-            self.data.unlock_written(state);
+            state.waiters().retry_postponed();
+            is_awaited |= state.waiters().has_ready_keys();
+            self.data.unlock_and_wake_blocked(state);
         }
         if is_awaited {
             self.data.announce_lock_change();
@@ -126,5 +126,5 @@ pub fn lock_records(
         }
         std::thread::sleep(LOCK_INTERVAL);
     }
-    Err(LOST)
+    Err(LEADERSHIP_LOST)
 }

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use mlua::ffi::lua_CFunction;
 use mlua::{Lua, Table, Value};
 
-use crate::redis::Shared;
+use crate::redis::ScriptState;
 use crate::{guards, strings};
 
 struct Allowed {
@@ -25,7 +25,7 @@ const ALLOWED: [Allowed; 6] = [
     Allowed {
         library: "coroutine",
         unchanged: "create running status yield",
-        guarded: &[("resume", guards::resume), ("wrap", guards::wrap)],
+        guarded: &[("resume", guards::guarded_resume), ("wrap", guards::guarded_coroutine_wrap)],
     },
     Allowed {
         library: "math",
@@ -38,29 +38,29 @@ const ALLOWED: [Allowed; 6] = [
         library: "string",
         unchanged: "byte char len sub",
         guarded: &[
-            ("dump", guards::copy),
+            ("dump", guards::charge_by_result_length),
             ("find", strings::find),
-            ("format", guards::copy),
+            ("format", guards::charge_by_result_length),
             ("gfind", strings::match_all),
             ("gmatch", strings::match_all),
             ("gsub", strings::replace),
-            ("lower", guards::copy),
+            ("lower", guards::charge_by_result_length),
             ("match", strings::match_once),
-            ("rep", guards::repeat),
-            ("reverse", guards::copy),
-            ("upper", guards::copy),
+            ("rep", guards::guarded_string_rep),
+            ("reverse", guards::charge_by_result_length),
+            ("upper", guards::charge_by_result_length),
         ],
     },
     Allowed {
         library: "table",
         unchanged: "getn maxn setn",
         guarded: &[
-            ("concat", guards::copy),
-            ("foreach", guards::for_each),
-            ("foreachi", guards::for_each),
+            ("concat", guards::charge_by_result_length),
+            ("foreach", guards::guarded_foreach),
+            ("foreachi", guards::guarded_foreach),
             ("insert", guards::insert),
             ("remove", guards::remove),
-            ("sort", guards::sort),
+            ("sort", guards::guarded_sort),
         ],
     },
     Allowed {
@@ -68,25 +68,25 @@ const ALLOWED: [Allowed; 6] = [
         unchanged: "_VERSION assert error gcinfo getmetatable ipairs next pairs rawequal rawget \
                     select setmetatable tonumber tostring type coroutine math os string table",
         guarded: &[
-            ("collectgarbage", guards::collect),
-            ("loadstring", guards::compile),
-            ("pcall", guards::call_and_stop),
-            ("rawset", guards::set_raw),
-            ("unpack", guards::unpack),
+            ("collectgarbage", guards::collect_garbage),
+            ("loadstring", guards::guarded_loadstring),
+            ("pcall", guards::call_and_propagate_stop),
+            ("rawset", guards::guarded_rawset),
+            ("unpack", guards::guarded_unpack),
         ],
     },
 ];
 
 /// Removes everything that is not on the allowlist from a new interpreter's globals, and installs
 /// the guards. `shared` must outlive all script execution.
-pub(crate) fn restrict(lua: &Lua, shared: &Rc<Shared>) -> mlua::Result<()> {
+pub(crate) fn restrict_globals(lua: &Lua, shared: &Rc<ScriptState>) -> mlua::Result<()> {
     for Allowed { library, unchanged, guarded } in ALLOWED {
         // Modify each library table in place, because the string metatable and the registry refer
         // to these tables.
         let table: Table = lua.globals().raw_get(library)?;
         for (name, value) in table.pairs().collect::<mlua::Result<Vec<(String, Value)>>>()? {
             if let Some((_, guard)) = guarded.iter().find(|(known, _)| *known == name) {
-                table.raw_set(name, guards::in_front_of(lua, value, *guard, shared)?)?;
+                table.raw_set(name, guards::wrap_with_guard(lua, value, *guard, shared)?)?;
             } else if !unchanged.split(' ').any(|known| known == name) {
                 table.raw_set(name, Value::Nil)?;
             }

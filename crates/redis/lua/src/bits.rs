@@ -2,7 +2,7 @@
 
 use mlua::{Lua, Table, Value};
 
-use crate::native::{self, Arguments, Failure, Returned};
+use crate::native::{self, Arguments, NativeError, ReturnValues};
 
 /// Adding this constant to a float rounds it to an integer and leaves that integer's low 32 bits in
 /// the low bits of the sum's representation.
@@ -11,12 +11,12 @@ const SHIFTER: f64 = 6_755_399_441_055_744.0;
 type Unary = fn(u32) -> u32;
 type Binary = fn(u32, u32) -> u32;
 
-pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
+pub(crate) fn create_bit_library(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     let one: [(&str, Unary); 3] =
         [("tobit", |bits| bits), ("bnot", |bits| !bits), ("bswap", u32::swap_bytes)];
     for (name, operation) in one {
-        let function = native::function(lua, move |lua, arguments| {
+        let function = native::wrap_native_function(lua, move |lua, arguments| {
             number(operation(argument(lua, arguments, 1, name)?))
         })?;
         library.raw_set(name, function)?;
@@ -24,10 +24,10 @@ pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
     let many: [(&str, Binary); 3] =
         [("band", |a, b| a & b), ("bor", |a, b| a | b), ("bxor", |a, b| a ^ b)];
     for (name, operation) in many {
-        let function = native::function(lua, move |lua, arguments| {
+        let function = native::wrap_native_function(lua, move |lua, arguments| {
             let first = argument(lua, arguments, 1, name)?;
             let all = (2..=arguments.len()).try_fold(first, |bits, index| {
-                Ok::<_, Failure>(operation(bits, argument(lua, arguments, index, name)?))
+                Ok::<_, NativeError>(operation(bits, argument(lua, arguments, index, name)?))
             });
             number(all?)
         })?;
@@ -41,13 +41,13 @@ pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
         ("ror", u32::rotate_right),
     ];
     for (name, operation) in shifts {
-        let function = native::function(lua, move |lua, arguments| {
+        let function = native::wrap_native_function(lua, move |lua, arguments| {
             let bits = argument(lua, arguments, 1, name)?;
             number(operation(bits, argument(lua, arguments, 2, name)? & 31))
         })?;
         library.raw_set(name, function)?;
     }
-    let to_hex = native::function(lua, |lua, arguments| {
+    let to_hex = native::wrap_native_function(lua, |lua, arguments| {
         let bits = argument(lua, arguments, 1, "tohex")?;
         let digits = match arguments.len() {
             1 => 8,
@@ -55,7 +55,7 @@ pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
         };
         let shown = digits.unsigned_abs().min(8) as usize;
         let text = if digits < 0 { format!("{bits:08X}") } else { format!("{bits:08x}") };
-        Ok(Returned::One(Value::String(lua.create_string(&text[8 - shown..])?)))
+        Ok(ReturnValues::One(Value::String(lua.create_string(&text[8 - shown..])?)))
     })?;
     library.raw_set("tohex", to_hex)?;
     Ok(library)
@@ -66,10 +66,10 @@ fn argument(
     arguments: &Arguments,
     index: usize,
     function: &str,
-) -> Result<u32, Failure> {
+) -> Result<u32, NativeError> {
     Ok((arguments.number(lua, index, function)? + SHIFTER).to_bits() as u32)
 }
 
 fn number(bits: u32) -> native::NativeResult {
-    Ok(Returned::One(Value::Integer(bits.cast_signed().into())))
+    Ok(ReturnValues::One(Value::Integer(bits.cast_signed().into())))
 }

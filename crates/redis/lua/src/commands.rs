@@ -16,26 +16,26 @@
 use std::ffi::c_int;
 use std::rc::Rc;
 
-use aryavarth_resp::integer::Text;
+use aryavarth_resp::integer::IntegerText;
 use aryavarth_resp::{OwnedRequest, Reply};
 use mlua::ffi::{self, lua_CFunction, lua_State};
 use mlua::{Function, LightUserData, Lua, Table};
 
 use crate::convert::push_reply;
-use crate::guards::{COPIED_AT_ONCE, raise, shared};
+use crate::guards::{BYTES_COPIED_PER_STEP, raise_lua_error, shared};
 use crate::host::Host;
 use crate::number;
-use crate::redis::{STOPPED, Shared};
+use crate::redis::{STOPPED, ScriptState};
 use crate::strings::{push_text, text_at};
 
 const FUNCTIONS: [(&str, lua_CFunction); 3] =
     [("call", call), ("pcall", call_and_catch), ("acl_check_cmd", check_permission)];
 
-/// Index of the upvalue that points to the [`Shared`] state.
+/// Index of the upvalue that points to the [`ScriptState`] state.
 const SHARED: c_int = ffi::lua_upvalueindex(1);
 /// Steps of work charged for each command call. Counting instructions is not enough, because Lua
 /// can make many calls without executing any, as in `table.sort(list, redis.call)`.
-const CALLING: usize = 100;
+const STEPS_PER_CALL: usize = 100;
 
 const NO_ARGUMENTS: &str = "ERR Please specify at least one argument for this redis lib call";
 const TOO_LONG: &str = "ERR The command is longer than script-memory-limit allows";
@@ -46,7 +46,7 @@ const UNKNOWN: &str = "ERR Invalid command passed to redis.acl_check_cmd()";
 
 /// Adds `call`, `pcall` and `acl_check_cmd` to the `redis` table. `shared` must outlive all script
 /// execution.
-pub(crate) fn install(lua: &Lua, redis: &Table, shared: &Rc<Shared>) -> mlua::Result<()> {
+pub(crate) fn install(lua: &Lua, redis: &Table, shared: &Rc<ScriptState>) -> mlua::Result<()> {
     let pointer = LightUserData(Rc::as_ptr(shared).cast_mut().cast());
     for (name, function) in FUNCTIONS {
         let push = move |state: *mut lua_State| {
@@ -84,8 +84,8 @@ unsafe extern "C-unwind" fn check_permission(state: *mut lua_State) -> c_int {
     unsafe {
         let shared = shared(state, SHARED);
         let answer = call_host(state, shared, |host, words| host.may_run(words));
-        if shared.works(CALLING) {
-            return raise(state, STOPPED);
+        if shared.charge_work(STEPS_PER_CALL) {
+            return raise_lua_error(state, STOPPED);
         }
         match answer {
             Ok(Some(may_run)) => {
@@ -111,25 +111,25 @@ unsafe fn run_command(state: *mut lua_State) -> bool {
         let shared = shared(state, SHARED);
         let protocol = shared.protocol.get();
         let outcome = call_host(state, shared, |host, words| {
-            let most = shared.memory.room();
+            let most = shared.memory.max_buffer_size();
             let mut buffer = shared.reply.borrow_mut();
             buffer.clear();
-            let mut reply = Reply::limited(&mut buffer, protocol, most);
+            let mut reply = Reply::new_with_limit(&mut buffer, protocol, most);
             host.call(words, &mut reply);
-            if reply.is_cut() && shared.memory.refuses(most + 1) {
+            if reply.is_truncated() && shared.memory.exceeds_allocation_limit(most + 1) {
                 shared.stop();
             }
-            if reply.is_cut() { Err(LONG_REPLY) } else { Ok(buffer.len()) }
+            if reply.is_truncated() { Err(LONG_REPLY) } else { Ok(buffer.len()) }
         });
         let outcome = outcome.flatten();
         // Charge for the length of the reply, because long replies take time to read and copy.
-        if shared.works(CALLING + outcome.unwrap_or(0) / COPIED_AT_ONCE) {
-            raise(state, STOPPED);
+        if shared.charge_work(STEPS_PER_CALL + outcome.unwrap_or(0) / BYTES_COPIED_PER_STEP) {
+            raise_lua_error(state, STOPPED);
         }
         ffi::lua_settop(state, 0);
         if let Err(why) = outcome {
             if matches!(why, TOO_LONG | LONG_REPLY) {
-                shared.memory.note_lack();
+                shared.memory.record_out_of_memory();
             }
             push_message(state, why);
             return true;
@@ -150,12 +150,12 @@ unsafe fn run_command(state: *mut lua_State) -> bool {
 /// `state` must be running a C function.
 unsafe fn call_host<R>(
     state: *mut lua_State,
-    shared: &Shared,
+    shared: &ScriptState,
     use_host: impl FnOnce(&mut dyn Host, &OwnedRequest) -> R,
 ) -> Result<R, &'static str> {
     let mut words = shared.words.borrow_mut();
     // SAFETY: the caller guarantees that `state` is running a C function.
-    unsafe { read_arguments(state, &mut words, shared.longest_command())? };
+    unsafe { read_arguments(state, &mut words, shared.max_command_len())? };
     shared.with_host(|host| use_host(host, &words)).ok_or(NO_SCRIPT)
 }
 
@@ -198,9 +198,9 @@ unsafe fn read_arguments(
 }
 
 fn push_number(words: &mut OwnedRequest, number: f64) {
-    match number::whole(number) {
-        Some(whole) => words.push([Text::of_i64(whole).as_bytes(), b""]),
-        None => words.push([number::argument(number).as_bytes(), b""]),
+    match number::as_whole_number(number) {
+        Some(whole) => words.push([IntegerText::from_i64(whole).as_bytes(), b""]),
+        None => words.push([number::format_as_argument(number).as_bytes(), b""]),
     }
 }
 

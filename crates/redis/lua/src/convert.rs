@@ -18,11 +18,11 @@
 
 use std::ffi::{CStr, c_int};
 
-use aryavarth_resp::{Part, Protocol, Reply};
+use aryavarth_resp::{Protocol, Reply, ReplyToken};
 use mlua::ffi::{self, lua_State};
 
-use crate::guards::raise;
-use crate::redis::{Exceeded, Shared};
+use crate::guards::raise_lua_error;
+use crate::redis::{LimitExceeded, ScriptState};
 use crate::strings::{push_text, text_at};
 
 /// Maximum nesting of tables in a reply.
@@ -32,7 +32,7 @@ const SLOTS: c_int = 6;
 const TOO_DEEP: &CStr = c"a reply is nested too deeply";
 
 /// Name of the field that marks an error table as already counted in the error statistics.
-pub(crate) const COUNTED: &CStr = c"ignore_error_stats_update";
+pub(crate) const ALREADY_COUNTED_FIELD: &CStr = c"ignore_error_stats_update";
 
 /// Normalizes an error message so that it starts with an error code, adding `ERR` if it has none.
 pub(crate) fn error_text(text: &str) -> String {
@@ -59,33 +59,33 @@ unsafe fn push_next(state: *mut lua_State, rest: &mut &[u8], protocol: Protocol)
     // destructor. Each new table is on the stack directly below the fields and elements being added
     // to it.
     unsafe {
-        let Some(part) = Part::take(rest) else {
-            raise(state, c"a command has no valid reply");
+        let Some(part) = ReplyToken::take(rest) else {
+            raise_lua_error(state, c"a command has no valid reply");
             return;
         };
         match part {
-            Part::Null if protocol == Protocol::Two => ffi::lua_pushboolean(state, 0),
-            Part::Null => ffi::lua_pushnil(state),
-            Part::Bulk(text) => push_text(state, text),
-            Part::Integer(number) => ffi::lua_pushnumber(state, number as f64),
-            Part::Boolean(yes) => ffi::lua_pushboolean(state, yes.into()),
-            Part::Error(text) => push_error(state, text),
-            Part::Simple(text) => {
+            ReplyToken::Null if protocol == Protocol::Two => ffi::lua_pushboolean(state, 0),
+            ReplyToken::Null => ffi::lua_pushnil(state),
+            ReplyToken::Bulk(text) => push_text(state, text),
+            ReplyToken::Integer(number) => ffi::lua_pushnumber(state, number as f64),
+            ReplyToken::Boolean(yes) => ffi::lua_pushboolean(state, yes.into()),
+            ReplyToken::Error(text) => push_error(state, text),
+            ReplyToken::Simple(text) => {
                 ffi::lua_createtable(state, 0, 1);
                 push_text(state, text);
                 ffi::lua_setfield(state, -2, c"ok".as_ptr());
             }
-            Part::Double(number) => {
+            ReplyToken::Double(number) => {
                 ffi::lua_createtable(state, 0, 1);
                 ffi::lua_pushnumber(state, number);
                 ffi::lua_setfield(state, -2, c"double".as_ptr());
             }
-            Part::BigNumber(digits) => {
+            ReplyToken::BigNumber(digits) => {
                 ffi::lua_createtable(state, 0, 1);
                 push_text(state, digits);
                 ffi::lua_setfield(state, -2, c"big_number".as_ptr());
             }
-            Part::Verbatim { format, text } => {
+            ReplyToken::Verbatim { format, text } => {
                 ffi::lua_createtable(state, 0, 1);
                 ffi::lua_createtable(state, 0, 2);
                 push_text(state, format);
@@ -94,7 +94,7 @@ unsafe fn push_next(state: *mut lua_State, rest: &mut &[u8], protocol: Protocol)
                 ffi::lua_setfield(state, -2, c"string".as_ptr());
                 ffi::lua_setfield(state, -2, c"verbatim_string".as_ptr());
             }
-            Part::Array(count) => {
+            ReplyToken::Array(count) => {
                 ffi::luaL_checkstack(state, SLOTS, TOO_DEEP.as_ptr());
                 ffi::lua_createtable(state, count as c_int, 0);
                 for index in 1..=count {
@@ -102,7 +102,7 @@ unsafe fn push_next(state: *mut lua_State, rest: &mut &[u8], protocol: Protocol)
                     ffi::lua_rawseti(state, -2, index as i64);
                 }
             }
-            Part::Map(count) => {
+            ReplyToken::Map(count) => {
                 ffi::luaL_checkstack(state, SLOTS, TOO_DEEP.as_ptr());
                 ffi::lua_createtable(state, 0, 1);
                 ffi::lua_createtable(state, 0, count as c_int);
@@ -113,7 +113,7 @@ unsafe fn push_next(state: *mut lua_State, rest: &mut &[u8], protocol: Protocol)
                 }
                 ffi::lua_setfield(state, -2, c"map".as_ptr());
             }
-            Part::Set(count) => {
+            ReplyToken::Set(count) => {
                 ffi::luaL_checkstack(state, SLOTS, TOO_DEEP.as_ptr());
                 ffi::lua_createtable(state, 0, 1);
                 ffi::lua_createtable(state, 0, count as c_int);
@@ -147,7 +147,7 @@ unsafe fn push_error(state: *mut lua_State, text: &[u8]) {
         }
         ffi::lua_setfield(state, -2, c"err".as_ptr());
         ffi::lua_pushboolean(state, 1);
-        ffi::lua_setfield(state, -2, COUNTED.as_ptr());
+        ffi::lua_setfield(state, -2, ALREADY_COUNTED_FIELD.as_ptr());
     }
 }
 
@@ -155,7 +155,7 @@ unsafe fn push_error(state: *mut lua_State, text: &[u8]) {
 pub(crate) struct ReplyWriter<'w, 'r> {
     state: *mut lua_State,
     reply: &'w mut Reply<'r>,
-    shared: &'w Shared,
+    shared: &'w ScriptState,
     /// The protocol version that the script selected with `redis.setresp`.
     protocol: Protocol,
     /// Offset in the output buffer at which this reply starts.
@@ -170,7 +170,7 @@ impl<'w, 'r> ReplyWriter<'w, 'r> {
     pub(crate) unsafe fn new(
         state: *mut lua_State,
         reply: &'w mut Reply<'r>,
-        shared: &'w Shared,
+        shared: &'w ScriptState,
     ) -> ReplyWriter<'w, 'r> {
         let protocol = shared.protocol.get();
         let start = reply.buffer().len();
@@ -181,7 +181,7 @@ impl<'w, 'r> ReplyWriter<'w, 'r> {
     ///
     /// # Safety
     /// `index` must be the absolute index of a value on the Lua stack.
-    pub(crate) unsafe fn write(&mut self, index: c_int, depth: usize) -> Result<(), Exceeded> {
+    pub(crate) unsafe fn write(&mut self, index: c_int, depth: usize) -> Result<(), LimitExceeded> {
         self.visit()?;
         // SAFETY: the caller guarantees that `index` is valid, and the contract of `new` covers the
         // Lua state.
@@ -207,15 +207,15 @@ impl<'w, 'r> ReplyWriter<'w, 'r> {
     }
 
     /// Charges for one element of the reply, and checks the script's limits.
-    fn visit(&mut self) -> Result<(), Exceeded> {
-        self.shared.visit(self.reply.buffer().len() - self.start)
+    fn visit(&mut self) -> Result<(), LimitExceeded> {
+        self.shared.charge_element(self.reply.buffer().len() - self.start)
     }
 
     /// Writes a Lua table as a scalar, map, set or array, depending on its fields.
     ///
     /// # Safety
     /// The requirements of [`write`](ReplyWriter::write) apply, and the value must be a table.
-    unsafe fn write_table(&mut self, table: c_int, depth: usize) -> Result<(), Exceeded> {
+    unsafe fn write_table(&mut self, table: c_int, depth: usize) -> Result<(), LimitExceeded> {
         // SAFETY: the caller guarantees that `table` is the stack index of a table, and the
         // contract of `new` covers the Lua state.
         unsafe {
@@ -296,7 +296,7 @@ impl<'w, 'r> ReplyWriter<'w, 'r> {
         table: c_int,
         depth: usize,
         is_map: bool,
-    ) -> Result<(), Exceeded> {
+    ) -> Result<(), LimitExceeded> {
         // SAFETY: the caller guarantees that `table` is the stack index of a table in a valid Lua
         // state.
         unsafe {
@@ -338,7 +338,7 @@ impl<'w, 'r> ReplyWriter<'w, 'r> {
     ///
     /// # Safety
     /// The requirements of [`write_table`](ReplyWriter::write_table) apply.
-    unsafe fn write_elements(&mut self, table: c_int, depth: usize) -> Result<(), Exceeded> {
+    unsafe fn write_elements(&mut self, table: c_int, depth: usize) -> Result<(), LimitExceeded> {
         // SAFETY: the caller guarantees that `table` is the stack index of a table in a valid Lua
         // state.
         unsafe {

@@ -29,22 +29,22 @@ use std::rc::Rc;
 use mlua::ffi::{self, lua_CFunction, lua_State};
 use mlua::{Function, LightUserData, Lua, Value};
 
-use crate::memory::{self, CHECK_INTERVAL, NO_MEMORY, Refusable};
-use crate::redis::{STOPPED, Shared, WORK_INTERVAL};
+use crate::memory::{self, CHECK_INTERVAL, NO_MEMORY, RejectionPolicy};
+use crate::redis::{STOPPED, ScriptState, WORK_INTERVAL};
 
 /// Steps charged for resuming a coroutine, which can run almost a whole check interval of
 /// instructions without triggering the hook.
-const RESUMING: usize = WORK_INTERVAL / 100;
+const STEPS_PER_RESUME: usize = WORK_INTERVAL / 100;
 /// Number of copied bytes that count as one step of work.
-pub(crate) const COPIED_AT_ONCE: usize = 64;
+pub(crate) const BYTES_COPIED_PER_STEP: usize = 64;
 /// Number of compared string bytes that count as one step of work.
-const COMPARED_AT_ONCE: usize = 4;
+const BYTES_COMPARED_PER_STEP: usize = 4;
 /// How many times longer it takes to compile source text than to read a string of the same length.
-const COMPILING: usize = 16;
+const COMPILE_COST_FACTOR: usize = 16;
 /// Maximum number of values that a C function can return to Lua.
 const MAX_RESULTS: i64 = 8000;
 /// Maximum length of a list that is sorted without charging for each comparison.
-const SORTED_AT_ONCE: usize = 1000;
+const MAX_UNCHARGED_SORT_LEN: usize = 1000;
 /// Number of holes that a list may always contain when `table.insert` or `table.remove` shifts its
 /// elements.
 const MOVED_GAPS: usize = 1 << 20;
@@ -55,15 +55,15 @@ const LOWEST_POSITION: i64 = -1000;
 
 /// Index of the guard's upvalue that holds the original Lua function.
 const ORIGINAL: c_int = ffi::lua_upvalueindex(1);
-/// Index of the guard's upvalue that points to the [`Shared`] state.
+/// Index of the guard's upvalue that points to the [`ScriptState`] state.
 pub(crate) const SHARED: c_int = ffi::lua_upvalueindex(2);
 
 /// Wraps the built-in function `original` in `guard`. `shared` must outlive all script execution.
-pub(crate) fn in_front_of(
+pub(crate) fn wrap_with_guard(
     lua: &Lua,
     original: Value,
     guard: lua_CFunction,
-    shared: &Rc<Shared>,
+    shared: &Rc<ScriptState>,
 ) -> mlua::Result<Function> {
     let pointer = LightUserData(Rc::as_ptr(shared).cast_mut().cast());
     let push = move |state: *mut lua_State| {
@@ -79,10 +79,10 @@ pub(crate) fn in_front_of(
 /// # Safety
 /// That upvalue of the running function must point to the shared state of an interpreter that is
 /// still alive.
-pub(crate) unsafe fn shared<'s>(state: *mut lua_State, upvalue: c_int) -> &'s Shared {
-    // SAFETY: the caller guarantees that the upvalue points to a live `Shared`, which is never
+pub(crate) unsafe fn shared<'s>(state: *mut lua_State, upvalue: c_int) -> &'s ScriptState {
+    // SAFETY: the caller guarantees that the upvalue points to a live `ScriptState`, which is never
     // borrowed mutably.
-    unsafe { &*ffi::lua_touserdata(state, upvalue).cast::<Shared>() }
+    unsafe { &*ffi::lua_touserdata(state, upvalue).cast::<ScriptState>() }
 }
 
 /// Installs the hook that periodically checks whether the script must stop. The hook also applies
@@ -90,8 +90,8 @@ pub(crate) unsafe fn shared<'s>(state: *mut lua_State, upvalue: c_int) -> &'s Sh
 ///
 /// # Safety
 /// `state` must be the main thread of an interpreter that uses the allocator set by
-/// [`memory::install`].
-pub(crate) unsafe fn watch(state: *mut lua_State) {
+/// [`memory::install_allocator`].
+pub(crate) unsafe fn install_interrupt_hook(state: *mut lua_State) {
     // SAFETY: the caller guarantees that `state` is valid and uses the allocator that the hook
     // relies on.
     unsafe { ffi::lua_sethook(state, Some(check), ffi::LUA_MASKCOUNT, CHECK_INTERVAL as c_int) };
@@ -103,17 +103,17 @@ unsafe extern "C-unwind" fn check(state: *mut lua_State, _: *mut ffi::lua_Debug)
     // SAFETY: the caller of `watch` guaranteed that our allocator is installed, and no local needs
     // dropping if a Lua error is raised.
     unsafe {
-        let shared = memory::shared(state);
-        if shared.executes(ffi::lua_gethookcount(state) as usize) {
-            raise(state, STOPPED);
+        let shared = memory::script_state(state);
+        if shared.charge_instructions(ffi::lua_gethookcount(state) as usize) {
+            raise_lua_error(state, STOPPED);
         }
         if shared.memory.is_collection_due() {
-            shared.memory.collecting(|| ffi::lua_gc(state, ffi::LUA_GCCOLLECT, 0));
+            shared.memory.run_collection(|| ffi::lua_gc(state, ffi::LUA_GCCOLLECT, 0));
         }
         if shared.memory.is_exceeded() {
-            raise(state, NO_MEMORY);
+            raise_lua_error(state, NO_MEMORY);
         }
-        shared.memory.switch_to(state);
+        shared.memory.set_running_thread(state);
     }
 }
 
@@ -121,7 +121,7 @@ unsafe extern "C-unwind" fn check(state: *mut lua_State, _: *mut ffi::lua_Debug)
 ///
 /// # Safety
 /// `state` must be running a C function, and no caller may hold a value that needs dropping.
-pub(crate) unsafe fn raise(state: *mut lua_State, why: &CStr) -> c_int {
+pub(crate) unsafe fn raise_lua_error(state: *mut lua_State, why: &CStr) -> c_int {
     // SAFETY: the format string expects exactly one C string, which `why` provides.
     unsafe { ffi::luaL_error(state, c"%s".as_ptr(), why.as_ptr()) }
 }
@@ -129,12 +129,12 @@ pub(crate) unsafe fn raise(state: *mut lua_State, why: &CStr) -> c_int {
 /// Charges `steps` of work to the script, and raises a Lua error if the script must stop.
 ///
 /// # Safety
-/// The requirements of [`shared`] and [`raise`] apply.
-pub(crate) unsafe fn count(state: *mut lua_State, upvalue: c_int, steps: usize) {
-    // SAFETY: the caller upholds the requirements of `shared` and `raise`.
+/// The requirements of [`shared`] and [`raise_lua_error`] apply.
+pub(crate) unsafe fn charge_steps(state: *mut lua_State, upvalue: c_int, steps: usize) {
+    // SAFETY: the caller upholds the requirements of `shared` and `raise_lua_error`.
     unsafe {
-        if shared(state, upvalue).works(steps) {
-            raise(state, STOPPED);
+        if shared(state, upvalue).charge_work(steps) {
+            raise_lua_error(state, STOPPED);
         }
     }
 }
@@ -143,10 +143,12 @@ pub(crate) unsafe fn count(state: *mut lua_State, upvalue: c_int, steps: usize) 
 /// entire string or table.
 ///
 /// # Safety
-/// Must be called from a guard, and the requirements of [`count`] apply.
-pub(crate) unsafe fn count_call(state: *mut lua_State) {
+/// Must be called from a guard, and the requirements of [`charge_steps`] apply.
+pub(crate) unsafe fn charge_call(state: *mut lua_State) {
     // SAFETY: the caller is a guard, so the `SHARED` upvalue points to the shared state.
-    unsafe { count(state, SHARED, WORK_INTERVAL / shared(state, SHARED).memory.interval()) }
+    unsafe {
+        charge_steps(state, SHARED, WORK_INTERVAL / shared(state, SHARED).memory.check_interval())
+    }
 }
 
 /// Calls the C function at index `function` directly, reusing the current call frame.
@@ -160,21 +162,21 @@ unsafe fn call(state: *mut lua_State, function: c_int) -> c_int {
     unsafe {
         match ffi::lua_tocfunction(state, function) {
             Some(function) => function(state),
-            None => raise(state, c"not a function of C"),
+            None => raise_lua_error(state, c"not a function of C"),
         }
     }
 }
 
 /// Guard for functions such as `pcall` that catch an error and return it after `false`. Re-raises
 /// the error if the script has been stopped.
-pub(crate) unsafe extern "C-unwind" fn call_and_stop(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+pub(crate) unsafe extern "C-unwind" fn call_and_propagate_stop(state: *mut lua_State) -> c_int {
+    // SAFETY: Lua calls this guard with the upvalues set by `wrap_with_guard`, and no local needs
     // dropping if a Lua error is raised.
     unsafe {
         let results = call(state, ORIGINAL);
         // An error may have propagated out of a coroutine, so record that this Lua thread is
         // running again.
-        shared(state, SHARED).memory.switch_to(state);
+        shared(state, SHARED).memory.set_running_thread(state);
         let has_failed = results == 2 && ffi::lua_toboolean(state, -2) == 0;
         if has_failed && shared(state, SHARED).is_stopped() {
             ffi::lua_error(state);
@@ -182,9 +184,9 @@ pub(crate) unsafe extern "C-unwind" fn call_and_stop(state: *mut lua_State) -> c
         // Collect the garbage left by the failed call, so that a script that catches an
         // out-of-memory error can continue.
         let memory = &shared(state, SHARED).memory;
-        if has_failed && memory.is_nearly_full() && is_lack_of_memory(state) {
-            memory.collecting(|| ffi::lua_gc(state, ffi::LUA_GCCOLLECT, 0));
-            count(state, SHARED, WORK_INTERVAL);
+        if has_failed && memory.is_nearly_full() && is_out_of_memory_error(state) {
+            memory.run_collection(|| ffi::lua_gc(state, ffi::LUA_GCCOLLECT, 0));
+            charge_steps(state, SHARED, WORK_INTERVAL);
         }
         results
     }
@@ -194,7 +196,7 @@ pub(crate) unsafe extern "C-unwind" fn call_and_stop(state: *mut lua_State) -> c
 ///
 /// # Safety
 /// The stack of `state` must not be empty.
-unsafe fn is_lack_of_memory(state: *mut lua_State) -> bool {
+unsafe fn is_out_of_memory_error(state: *mut lua_State) -> bool {
     // SAFETY: the caller guarantees a non-empty stack. The value is only read if it is a string,
     // which needs no conversion and is NUL-terminated.
     unsafe {
@@ -205,20 +207,20 @@ unsafe fn is_lack_of_memory(state: *mut lua_State) -> bool {
     }
 }
 
-pub(crate) unsafe extern "C-unwind" fn resume(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+pub(crate) unsafe extern "C-unwind" fn guarded_resume(state: *mut lua_State) -> c_int {
+    // SAFETY: Lua calls this guard with the upvalues set by `wrap_with_guard`, and no local needs
     // dropping if a Lua error is raised.
     unsafe {
-        count(state, SHARED, RESUMING);
+        charge_steps(state, SHARED, STEPS_PER_RESUME);
         enter(state, 1, SHARED);
-        call_and_stop(state)
+        call_and_propagate_stop(state)
     }
 }
 
 /// Grows a coroutine's stack to fit its arguments, and records it as the running Lua thread.
 ///
 /// # Safety
-/// The requirements of [`count`] apply. If the value at `index` is a coroutine, the running
+/// The requirements of [`charge_steps`] apply. If the value at `index` is a coroutine, the running
 /// function must resume it.
 unsafe fn enter(state: *mut lua_State, index: c_int, upvalue: c_int) {
     // SAFETY: the caller guarantees that `upvalue` points to the shared state, and is about to
@@ -232,20 +234,22 @@ unsafe fn enter(state: *mut lua_State, index: c_int, upvalue: c_int) {
         // where nothing can catch it yet.
         let memory = &shared(state, upvalue).memory;
         let grow = || ffi::lua_checkstack(coroutine, ffi::lua_gettop(state));
-        if !memory.is_exceeded() && memory.refusing(Refusable::Nothing, grow) == 0 {
-            raise(state, c"too many arguments to resume");
+        if !memory.is_exceeded()
+            && memory.with_rejection_policy(RejectionPolicy::Nothing, grow) == 0
+        {
+            raise_lua_error(state, c"too many arguments to resume");
         }
         if memory.is_exceeded() {
-            raise(state, NO_MEMORY);
+            raise_lua_error(state, NO_MEMORY);
         }
-        memory.switch_to(coroutine);
+        memory.set_running_thread(coroutine);
     }
 }
 
 /// Guard for `coroutine.wrap`, which also guards the function that it returns. Unlike
 /// `coroutine.resume`, that function does not catch errors.
-pub(crate) unsafe extern "C-unwind" fn wrap(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+pub(crate) unsafe extern "C-unwind" fn guarded_coroutine_wrap(state: *mut lua_State) -> c_int {
+    // SAFETY: Lua calls this guard with the upvalues set by `wrap_with_guard`, and no local needs
     // dropping. The original function pushes a closure whose only upvalue is the coroutine.
     unsafe {
         call(state, ORIGINAL);
@@ -262,28 +266,28 @@ unsafe extern "C-unwind" fn resume_wrapped(state: *mut lua_State) -> c_int {
     // coroutine is the first upvalue, which is where the original function expects it.
     unsafe {
         let shared_state = ffi::lua_upvalueindex(3);
-        count(state, shared_state, RESUMING);
+        charge_steps(state, shared_state, STEPS_PER_RESUME);
         enter(state, ffi::lua_upvalueindex(1), shared_state);
         let results = call(state, ffi::lua_upvalueindex(2));
-        shared(state, shared_state).memory.switch_to(state);
+        shared(state, shared_state).memory.set_running_thread(state);
         results
     }
 }
 
-pub(crate) unsafe extern "C-unwind" fn collect(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+pub(crate) unsafe extern "C-unwind" fn collect_garbage(state: *mut lua_State) -> c_int {
+    // SAFETY: Lua calls this guard with the upvalues set by `wrap_with_guard`, and no local needs
     // dropping if a Lua error is raised.
     unsafe {
         let results = call(state, ORIGINAL);
-        count(state, SHARED, WORK_INTERVAL);
+        charge_steps(state, SHARED, WORK_INTERVAL);
         results
     }
 }
 
 /// Guard for `unpack(list, first, last)`. Lua computes the number of elements as a C `int`, which
 /// can overflow.
-pub(crate) unsafe extern "C-unwind" fn unpack(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+pub(crate) unsafe extern "C-unwind" fn guarded_unpack(state: *mut lua_State) -> c_int {
+    // SAFETY: Lua calls this guard with the upvalues set by `wrap_with_guard`, and no local needs
     // dropping if a Lua error is raised.
     unsafe {
         ffi::luaL_checktype(state, 1, ffi::LUA_TTABLE);
@@ -294,7 +298,7 @@ pub(crate) unsafe extern "C-unwind" fn unpack(state: *mut lua_State) -> c_int {
             _ => ffi::lua_objlen(state, 1) as c_int,
         };
         if i64::from(last) - i64::from(first) >= MAX_RESULTS {
-            return raise(state, c"too many results to unpack");
+            return raise_lua_error(state, c"too many results to unpack");
         }
         call(state, ORIGINAL)
     }
@@ -302,20 +306,20 @@ pub(crate) unsafe extern "C-unwind" fn unpack(state: *mut lua_State) -> c_int {
 
 /// Guard for functions whose running time is proportional to the length of the string that they
 /// return.
-pub(crate) unsafe extern "C-unwind" fn copy(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+pub(crate) unsafe extern "C-unwind" fn charge_by_result_length(state: *mut lua_State) -> c_int {
+    // SAFETY: Lua calls this guard with the upvalues set by `wrap_with_guard`, and no local needs
     // dropping. The original function always pushes a result.
     unsafe {
         let results = call(state, ORIGINAL);
-        count(state, SHARED, ffi::lua_objlen(state, -1) / COPIED_AT_ONCE);
+        charge_steps(state, SHARED, ffi::lua_objlen(state, -1) / BYTES_COPIED_PER_STEP);
         results
     }
 }
 
 /// Guard for `string.rep(text, count)`, which could otherwise append an empty string two billion
 /// times.
-pub(crate) unsafe extern "C-unwind" fn repeat(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+pub(crate) unsafe extern "C-unwind" fn guarded_string_rep(state: *mut lua_State) -> c_int {
+    // SAFETY: Lua calls this guard with the upvalues set by `wrap_with_guard`, and no local needs
     // dropping if a Lua error is raised.
     unsafe {
         let mut length = 0;
@@ -325,33 +329,33 @@ pub(crate) unsafe extern "C-unwind" fn repeat(state: *mut lua_State) -> c_int {
             ffi::lua_settop(state, 1);
             return 1;
         }
-        copy(state)
+        charge_by_result_length(state)
     }
 }
 
 /// Guard for `loadstring(text, name)`, which charges for the length of the source text.
-pub(crate) unsafe extern "C-unwind" fn compile(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+pub(crate) unsafe extern "C-unwind" fn guarded_loadstring(state: *mut lua_State) -> c_int {
+    // SAFETY: Lua calls this guard with the upvalues set by `wrap_with_guard`, and no local needs
     // dropping if a Lua error is raised.
     unsafe {
         let mut length = 0;
         ffi::luaL_checklstring(state, 1, &mut length);
         let shared = shared(state, SHARED);
-        if shared.memory.refuses(length.saturating_mul(COMPILING)) {
+        if shared.memory.exceeds_allocation_limit(length.saturating_mul(COMPILE_COST_FACTOR)) {
             shared.stop();
         }
-        count(state, SHARED, length);
+        charge_steps(state, SHARED, length);
         call(state, ORIGINAL)
     }
 }
 
 /// Guard for `rawset(table, key, value)`, which records that a sandbox table may have been
 /// modified.
-pub(crate) unsafe extern "C-unwind" fn set_raw(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+pub(crate) unsafe extern "C-unwind" fn guarded_rawset(state: *mut lua_State) -> c_int {
+    // SAFETY: Lua calls this guard with the upvalues set by `wrap_with_guard`, and no local needs
     // dropping if a Lua error is raised.
     unsafe {
-        note_raw_write(state);
+        record_raw_write(state);
         call(state, ORIGINAL)
     }
 }
@@ -361,7 +365,7 @@ pub(crate) unsafe extern "C-unwind" fn set_raw(state: *mut lua_State) -> c_int {
 ///
 /// # Safety
 /// The requirements of [`shared`] apply, and the stack must have a free slot.
-unsafe fn note_raw_write(state: *mut lua_State) {
+unsafe fn record_raw_write(state: *mut lua_State) {
     // SAFETY: the caller guarantees the `SHARED` upvalue and a free stack slot for the metatable.
     unsafe {
         if ffi::lua_getmetatable(state, 1) != 0 {
@@ -374,10 +378,10 @@ unsafe fn note_raw_write(state: *mut lua_State) {
 /// Guard for `table.insert(list, [position,] value)`, which charges for shifting the elements after
 /// `position`.
 pub(crate) unsafe extern "C-unwind" fn insert(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+    // SAFETY: Lua calls this guard with the upvalues set by `wrap_with_guard`, and no local needs
     // dropping if a Lua error is raised.
     unsafe {
-        note_raw_write(state);
+        record_raw_write(state);
         if ffi::lua_gettop(state) == 3 {
             ffi::luaL_checktype(state, 1, ffi::LUA_TTABLE);
             let position = i64::from(ffi::luaL_checkinteger(state, 2) as c_int);
@@ -393,7 +397,7 @@ pub(crate) unsafe extern "C-unwind" fn insert(state: *mut lua_State) -> c_int {
 /// Guard for `table.remove(list, [position])`, which charges for shifting the elements after
 /// `position`.
 pub(crate) unsafe extern "C-unwind" fn remove(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+    // SAFETY: Lua calls this guard with the upvalues set by `wrap_with_guard`, and no local needs
     // dropping if a Lua error is raised.
     unsafe {
         ffi::luaL_checktype(state, 1, ffi::LUA_TTABLE);
@@ -410,24 +414,24 @@ pub(crate) unsafe extern "C-unwind" fn remove(state: *mut lua_State) -> c_int {
 /// Charges for shifting the elements of the first argument from `position` onwards.
 ///
 /// # Safety
-/// The requirements of [`count`] apply, and the first argument must be a table.
+/// The requirements of [`charge_steps`] apply, and the first argument must be a table.
 unsafe fn count_moved(state: *mut lua_State, position: i64) {
     // SAFETY: the caller is a guard, and has checked that the first argument is a table.
     unsafe {
         let moved = usize::try_from(ffi::lua_objlen(state, 1) as i64 - position).unwrap_or(0);
         // Reject very sparse lists. A table with just the 31 keys 1, 2, 4, … has a length of a
         // billion, and the shift cannot be interrupted.
-        if moved > MOVED_GAPS + shared(state, SHARED).memory.used() / ELEMENT_SIZE {
-            raise(state, c"the list has too many gaps");
+        if moved > MOVED_GAPS + shared(state, SHARED).memory.used_bytes() / ELEMENT_SIZE {
+            raise_lua_error(state, c"the list has too many gaps");
         }
-        count(state, SHARED, moved);
+        charge_steps(state, SHARED, moved);
     }
 }
 
 /// Guard for `table.foreach` and `table.foreachi`. Charges for each call of a C callback, because
 /// such a callback executes no Lua instructions.
-pub(crate) unsafe extern "C-unwind" fn for_each(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+pub(crate) unsafe extern "C-unwind" fn guarded_foreach(state: *mut lua_State) -> c_int {
+    // SAFETY: Lua calls this guard with the upvalues set by `wrap_with_guard`, and no local needs
     // dropping if a Lua error is raised.
     unsafe {
         if ffi::lua_iscfunction(state, 2) != 0 {
@@ -440,7 +444,7 @@ pub(crate) unsafe extern "C-unwind" fn for_each(state: *mut lua_State) -> c_int 
 /// Wraps the callback in the second argument in [`counted`], so that each call is charged.
 ///
 /// # Safety
-/// Must be called from a guard, and the requirements of [`count`] apply.
+/// Must be called from a guard, and the requirements of [`charge_steps`] apply.
 unsafe fn count_callback(state: *mut lua_State) {
     // SAFETY: the caller is a guard, so `state` is valid and the `SHARED` upvalue exists.
     unsafe {
@@ -452,14 +456,14 @@ unsafe fn count_callback(state: *mut lua_State) {
 
 /// Guard for `table.sort(list, [comparator])`, which takes quadratic time on some inputs.
 /// Comparisons are charged here unless the comparator is written in Lua.
-pub(crate) unsafe extern "C-unwind" fn sort(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this guard with the upvalues set by `in_front_of`, and no local needs
+pub(crate) unsafe extern "C-unwind" fn guarded_sort(state: *mut lua_State) -> c_int {
+    // SAFETY: Lua calls this guard with the upvalues set by `wrap_with_guard`, and no local needs
     // dropping if a Lua error is raised.
     unsafe {
         ffi::luaL_checktype(state, 1, ffi::LUA_TTABLE);
         let has_comparator = ffi::lua_isnoneornil(state, 2) == 0;
-        let takes_long = ffi::lua_objlen(state, 1) > SORTED_AT_ONCE
-            || shared(state, SHARED).memory.interval() < CHECK_INTERVAL;
+        let takes_long = ffi::lua_objlen(state, 1) > MAX_UNCHARGED_SORT_LEN
+            || shared(state, SHARED).memory.check_interval() < CHECK_INTERVAL;
         if ffi::lua_iscfunction(state, 2) != 0 || (!has_comparator && takes_long) {
             count_callback(state);
         }
@@ -478,9 +482,9 @@ unsafe extern "C-unwind" fn counted(state: *mut lua_State) -> c_int {
             ffi::LUA_TSTRING => ffi::lua_objlen(state, index),
             _ => 0,
         };
-        count(state, SHARED, 10 + length(1).min(length(2)) / COMPARED_AT_ONCE);
+        charge_steps(state, SHARED, 10 + length(1).min(length(2)) / BYTES_COMPARED_PER_STEP);
         if ffi::lua_isnil(state, ORIGINAL) == 0 {
-            count_call(state);
+            charge_call(state);
             ffi::lua_pushvalue(state, ORIGINAL);
             ffi::lua_insert(state, 1);
             ffi::lua_call(state, 2, 1);

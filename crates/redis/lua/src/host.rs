@@ -9,7 +9,7 @@ use crate::random::Random;
 
 /// Executes commands on behalf of a script, and decides how long the script may run.
 pub trait Host {
-    /// Runs a command and writes its reply or error. A [truncated](Reply::is_cut) reply is never
+    /// Runs a command and writes its reply or error. A [truncated](Reply::is_truncated) reply is never
     /// passed to the script.
     fn call(&mut self, words: &OwnedRequest, reply: &mut Reply<'_>);
 
@@ -22,11 +22,11 @@ pub trait Host {
 
     /// Decides whether the script may continue. Called about every thousand instructions, so that
     /// long-running scripts can be stopped.
-    fn check(&mut self) -> Verdict;
+    fn check(&mut self) -> ScriptControl;
 
     /// Decides whether the script may continue. Called at shorter intervals than `check` when
     /// individual instructions may be slow.
-    fn check_time(&mut self) -> Verdict;
+    fn check_time(&mut self) -> ScriptControl;
 
     /// Returns the maximum size of a single Lua string or table, in bytes. A script that needs a
     /// larger one is stopped.
@@ -37,7 +37,7 @@ pub trait Host {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum ScriptControl {
     Continue,
     /// Aborts the script with [`RunError::Stopped`](crate::RunError::Stopped).
     Stop,
@@ -58,9 +58,9 @@ pub enum LogLevel {
 pub(crate) struct HostSlot(Cell<Option<NonNull<dyn Host>>>);
 
 /// A guard that clears the host slot when dropped, even during a panic.
-struct End<'s>(&'s HostSlot);
+struct ClearSlotGuard<'s>(&'s HostSlot);
 
-impl Drop for End<'_> {
+impl Drop for ClearSlotGuard<'_> {
     fn drop(&mut self) {
         self.0.0.set(None);
     }
@@ -70,11 +70,11 @@ impl HostSlot {
     /// Stores `host` in the slot for the duration of `run`.
     pub(crate) fn lend<R>(&self, host: &mut dyn Host, run: impl FnOnce() -> R) -> R {
         let host = NonNull::from(host);
-        // SAFETY: only the lifetime changes. `End` empties the slot before the borrow ends.
+        // SAFETY: only the lifetime changes. `ClearSlotGuard` empties the slot before the borrow ends.
         let host = unsafe {
             std::mem::transmute::<NonNull<dyn Host + '_>, NonNull<dyn Host + 'static>>(host)
         };
-        let _end = End(self);
+        let _end = ClearSlotGuard(self);
         self.0.set(Some(host));
         run()
     }

@@ -12,10 +12,10 @@ use mlua::{ChunkMode, Lua, LuaOptions, RegistryKey, StdLib, String as LuaString,
 use crate::convert;
 use crate::host::Host;
 use crate::library::{FunctionInfo, Library};
-use crate::memory::{self, Allocator};
-use crate::native::message;
-use crate::redis::{self, Shared};
-use crate::run::{Input, RunFailure, Runner};
+use crate::memory::{self, OriginalAllocator};
+use crate::native::error_message;
+use crate::redis::{self, ScriptState};
+use crate::run::{RunFailure, Runner, ScriptInput};
 use crate::sandbox::Sandbox;
 use crate::script::{Script, after_first_line};
 use crate::{allowed, bits, guards, json, msgpack, random, strings, structs};
@@ -28,10 +28,10 @@ const MAX_COMPILED: usize = 4096;
 const MAX_LIBRARIES: usize = 1024;
 /// Maximum length of a script or library, in bytes. Lua's parser cannot be interrupted, and it
 /// counts some characters in an `int` that can overflow (CVE-2025-46819).
-pub const MAX_CODE: usize = 16 << 20;
+pub const MAX_CODE_LEN: usize = 16 << 20;
 /// Maximum memory that an interpreter retains between scripts, in bytes. It is further capped at
 /// half of the interpreter's limit.
-const KEPT: usize = 32 << 20;
+const MAX_RETAINED_MEMORY: usize = 32 << 20;
 /// Strings that are kept interned for the lifetime of the interpreter. Lua can free a chunk's name
 /// while parsing the chunk unless something else references that string (CVE-2025-49844). The error
 /// messages are pinned because Lua creates them where a failed allocation would abort the process.
@@ -78,7 +78,7 @@ impl RunError {
 
 /// A sandboxed Lua interpreter that runs one script at a time.
 pub struct Interpreter {
-    pub(crate) shared: Rc<Shared>,
+    pub(crate) shared: Rc<ScriptState>,
     pub(crate) sandbox: Sandbox,
     /// Compiled scripts, keyed by their SHA-1 hash.
     scripts: BTreeMap<String, RegistryKey>,
@@ -91,7 +91,7 @@ pub struct Interpreter {
     limit: usize,
     _pinned: Vec<LuaString>,
     /// The original `mlua` allocator, which is restored when the interpreter is dropped.
-    allocator: Allocator,
+    allocator: OriginalAllocator,
     pub(crate) lua: Lua,
 }
 
@@ -124,39 +124,39 @@ impl Interpreter {
         let names = PINNED.iter().map(|name| lua.create_string(name));
         let pinned = names.collect::<mlua::Result<Vec<LuaString>>>()?;
         reserve_memory(&lua)?;
-        let shared = Rc::new(Shared::new(limit));
+        let shared = Rc::new(ScriptState::new(limit));
         let globals = lua.globals();
-        allowed::restrict(&lua, &shared)?;
+        allowed::restrict_globals(&lua, &shared)?;
         let place = Rc::new(Cell::new(None));
         let noted = Rc::clone(&place);
         let handler = lua.create_function(move |lua, error: Value| {
-            noted.set(place_of_error(lua));
+            noted.set(error_location(lua));
             Ok(error)
         })?;
         random::install(&lua, &globals.raw_get("math")?, &shared)?;
         let libraries = vec![
-            ("redis", redis::for_scripts(&lua, &shared)?),
-            ("cjson", json::library(&lua, &shared.json)?),
-            ("cmsgpack", msgpack::library(&lua)?),
-            ("struct", structs::library(&lua, &shared)?),
-            ("bit", bits::library(&lua)?),
+            ("redis", redis::runtime_table(&lua, &shared)?),
+            ("cjson", json::create_cjson_table(&lua, &shared.json)?),
+            ("cmsgpack", msgpack::create_cmsgpack_table(&lua)?),
+            ("struct", structs::create_struct_table(&lua, &shared)?),
+            ("bit", bits::create_bit_library(&lua)?),
         ];
-        let loading = redis::for_loading(&lua, &shared)?;
+        let loading = redis::load_time_table(&lua, &shared)?;
         let sandbox = Sandbox::new(&lua, libraries, loading)?;
-        let runner = Runner::new(&lua, sandbox.visible(), &handler)?;
+        let runner = Runner::new(&lua, sandbox.visible_globals(), &handler)?;
         add_ballast(&lua)?;
         lua.gc_set_pause(COLLECT_AT);
         // SAFETY: `runner.state()` is valid for as long as `lua` is alive.
-        unsafe { ffi::lua_atpanic(runner.state(), unprotected_error) };
+        unsafe { ffi::lua_atpanic(runner.main_thread(), unprotected_error) };
         // SAFETY: `shared` has a stable address, and the interpreter uninstalls this allocator when
         // it is dropped.
         let allocator = unsafe {
             let used = lua.used_memory().saturating_sub(BALLAST);
-            memory::install(runner.state(), &shared, used)
+            memory::install_allocator(runner.main_thread(), &shared, used)
         };
         // SAFETY: `runner.state()` is the interpreter's main thread, and the allocator has just
         // been installed.
-        unsafe { guards::watch(runner.state()) };
+        unsafe { guards::install_interrupt_hook(runner.main_thread()) };
         Ok(Interpreter {
             shared,
             sandbox,
@@ -172,19 +172,19 @@ impl Interpreter {
     }
 
     /// Returns the memory used by scripts and their functions, in bytes.
-    pub fn memory(&self) -> usize {
-        self.shared.memory.used()
+    pub fn memory_usage(&self) -> usize {
+        self.shared.memory.used_bytes()
     }
 
     /// Returns whether the interpreter uses too much memory to be kept for later scripts.
-    pub fn is_large(&self) -> bool {
-        self.memory() > KEPT.min(self.limit / 2)
+    pub fn is_oversized(&self) -> bool {
+        self.memory_usage() > MAX_RETAINED_MEMORY.min(self.limit / 2)
     }
 
     /// Returns whether the last script hit its memory limit, even if it caught the resulting error.
     #[inline]
-    pub fn has_lacked_memory(&self) -> bool {
-        self.shared.memory.has_lacked()
+    pub fn hit_memory_limit(&self) -> bool {
+        self.shared.memory.hit_limit()
     }
 
     /// Compiles a script and caches the result.
@@ -209,7 +209,7 @@ impl Interpreter {
         let compiled = chunk.set_mode(ChunkMode::Text).into_function();
         let key = compiled.and_then(|function| self.lua.create_registry_value(function));
         let key = key.map_err(|error| {
-            format!("Error compiling script (new function): {}", message(&error))
+            format!("Error compiling script (new function): {}", error_message(&error))
         })?;
         let place = key.id();
         self.scripts.insert(script.sha().to_owned(), key);
@@ -230,11 +230,11 @@ impl Interpreter {
     ) -> Result<(), RunError> {
         let function = self.compiled(script);
         let function = function.map_err(|text| RunError::new(format!("ERR {text}")))?;
-        self.run((function, Input::Globals(keys, args)), script.sha(), host, reply)
+        self.run((function, ScriptInput::Globals(keys, args)), script.sha(), host, reply)
     }
 
     /// Calls a function of a library, and writes its reply. The library must have been loaded.
-    pub fn call(
+    pub fn call_function(
         &mut self,
         (library, name): (&Library, &str),
         (keys, args): (Args<'_>, Args<'_>),
@@ -243,12 +243,12 @@ impl Interpreter {
     ) -> Result<(), RunError> {
         let key = self.libraries.get(&library.sha).and_then(|functions| functions.get(name));
         let key = key.ok_or_else(|| RunError::new("ERR Function not found".to_owned()))?;
-        self.run((key.id(), Input::Tables(keys, args)), name, host, reply)
+        self.run((key.id(), ScriptInput::Tables(keys, args)), name, host, reply)
     }
 
     fn run(
         &self,
-        call: (c_int, Input<'_>),
+        call: (c_int, ScriptInput<'_>),
         name: &str,
         host: &mut dyn Host,
         reply: &mut Reply<'_>,
@@ -259,7 +259,7 @@ impl Interpreter {
                     Some((source, line)) => format!("{text} script: {name}, on {source}:{line}."),
                     None => text,
                 };
-                match self.shared.memory.has_lacked() {
+                match self.shared.memory.hit_limit() {
                     true => RunError::OutOfMemory(text),
                     false => RunError::Raised { text, is_counted },
                 }
@@ -274,19 +274,19 @@ impl Interpreter {
     /// `reply`.
     fn protected(
         &self,
-        call: (c_int, Input<'_>),
+        call: (c_int, ScriptInput<'_>),
         host: &mut dyn Host,
         reply: Option<&mut Reply<'_>>,
     ) -> Result<(), RunError> {
         self.shared.protocol.set(Protocol::Two);
         self.place.set(None);
-        self.shared.memory.begin(host.longest_block());
+        self.shared.memory.begin_script(host.longest_block());
         let outcome = self.shared.host.lend(host, || {
             // SAFETY: the function is in the registry of `lua`, and no other function is running,
             // because that would require a borrow of the interpreter.
             unsafe { self.runner.run(&self.lua, &self.shared, call, reply) }
         });
-        let is_stopped = self.shared.end();
+        let is_stopped = self.shared.finish_script();
         if let Some(panic) = self.shared.panic.take() {
             resume_unwind(panic);
         }
@@ -304,13 +304,14 @@ impl Interpreter {
         self.shared.json.reset();
         // Free large buffers now, because this thread may not run another script for a long time.
         self.shared.free_buffers();
-        if self.is_large() {
+        if self.is_oversized() {
             // Collect explicitly, because Lua does not collect garbage when an allocation hits the
             // limit.
             let _ = self.lua.gc_collect();
             self.shared.memory.release_free_blocks();
         }
-        if self.shared.has_written_raw.replace(false) && self.sandbox.clean().is_err() {
+        if self.shared.has_written_raw.replace(false) && self.sandbox.clear_proxy_tables().is_err()
+        {
             // Cleaning the sandbox failed for lack of memory, so retry after the next script.
             self.shared.has_written_raw.set(true);
         }
@@ -320,7 +321,7 @@ impl Interpreter {
     ///
     /// # Errors
     /// Fails if the library does not compile, raises an error, times out or registers no functions.
-    pub fn load(
+    pub fn load_library(
         &mut self,
         library: &Library,
         host: &mut dyn Host,
@@ -328,15 +329,15 @@ impl Interpreter {
         check_length(library.code())?;
         let chunk = self.lua.load(after_first_line(library.code())).set_name("@user_function");
         let chunk = chunk.set_mode(ChunkMode::Text);
-        let chunk = chunk.set_environment(self.sandbox.functions().clone());
+        let chunk = chunk.set_environment(self.sandbox.function_globals().clone());
         let function = chunk.into_function();
-        let function =
-            function.map_err(|error| format!("Error compiling function: {}", message(&error)))?;
+        let function = function
+            .map_err(|error| format!("Error compiling function: {}", error_message(&error)))?;
         let function = self.lua.create_registry_value(function);
         let function = function.map_err(|error| error.to_string())?;
         self.shared.registered.borrow_mut().clear();
         self.sandbox.set_loading(true).map_err(|error| error.to_string())?;
-        let outcome = self.protected((function.id(), Input::Nothing), host, None);
+        let outcome = self.protected((function.id(), ScriptInput::Nothing), host, None);
         let shown = self.sandbox.set_loading(false);
         self.clean();
         let registered = self.shared.registered.take();
@@ -369,7 +370,7 @@ impl Interpreter {
     }
 
     /// Returns whether `library` is loaded in this interpreter.
-    pub fn has(&self, library: &Library) -> bool {
+    pub fn has_library(&self, library: &Library) -> bool {
         self.libraries.contains_key(&library.sha)
     }
 }
@@ -417,12 +418,12 @@ fn add_ballast(lua: &Lua) -> mlua::Result<()> {
 }
 
 fn check_length(code: &[u8]) -> Result<(), String> {
-    if code.len() < MAX_CODE { Ok(()) } else { Err("The code has 16 MiB or more".to_owned()) }
+    if code.len() < MAX_CODE_LEN { Ok(()) } else { Err("The code has 16 MiB or more".to_owned()) }
 }
 
 /// Returns the chunk name and line number at which the current error was raised. Must be called
 /// from an error handler.
-fn place_of_error(lua: &Lua) -> Option<(String, i64)> {
+fn error_location(lua: &Lua) -> Option<(String, i64)> {
     // Skip level 0, which is the error handler, and any library functions, which are not written in
     // Lua.
     for level in 1..5 {
@@ -446,7 +447,7 @@ fn raised(error: &Value) -> RunError {
                 Ok(Value::String(text)) => text.to_string_lossy(),
                 _ => "ERR unknown error".to_owned(),
             };
-            let is_counted = table.raw_get::<bool>(convert::COUNTED).unwrap_or(false);
+            let is_counted = table.raw_get::<bool>(convert::ALREADY_COUNTED_FIELD).unwrap_or(false);
             RunError::Raised { text, is_counted }
         }
         Value::String(text) => RunError::new(format!("ERR {}", text.to_string_lossy())),

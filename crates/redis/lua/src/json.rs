@@ -15,8 +15,8 @@ use mlua::{LightUserData, Lua, Table, Value};
 
 use self::decode::Parser;
 use self::encode::Writer;
-use crate::native::{self, Returned, bad_argument};
-use crate::stack::{self, Scalar, Slot, Stack};
+use crate::native::{self, ReturnValues, bad_argument};
+use crate::stack::{self, Scalar, Stack, StackSlot};
 
 /// The `cjson` settings that a script can change. They are reset when the script finishes.
 #[derive(Clone, Copy)]
@@ -78,7 +78,7 @@ fn null() -> Value {
     Value::LightUserData(LightUserData(std::ptr::null_mut()))
 }
 
-pub(crate) fn library(lua: &Lua, options: &SharedOptions) -> mlua::Result<Table> {
+pub(crate) fn create_cjson_table(lua: &Lua, options: &SharedOptions) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     library.raw_set("null", null())?;
     library.raw_set("_NAME", "cjson")?;
@@ -86,7 +86,7 @@ pub(crate) fn library(lua: &Lua, options: &SharedOptions) -> mlua::Result<Table>
     stack::install(lua, &library, &[("encode", encode), ("decode", decode)])?;
     configure(lua, &library, options)?;
     let all = library.clone();
-    let new = native::function(lua, move |lua, _| {
+    let new = native::wrap_native_function(lua, move |lua, _| {
         // Return a copy of the library table, so that changes to it are invisible to other scripts.
         // The copy still shares the interpreter's settings.
         let copy = lua.create_table()?;
@@ -94,7 +94,7 @@ pub(crate) fn library(lua: &Lua, options: &SharedOptions) -> mlua::Result<Table>
             let (name, value) = pair?;
             copy.raw_set(name, value)?;
         }
-        Ok(Returned::One(Value::Table(copy)))
+        Ok(ReturnValues::One(Value::Table(copy)))
     })?;
     library.raw_set("new", new)?;
     Ok(library)
@@ -117,18 +117,20 @@ unsafe extern "C-unwind" fn decode(state: *mut lua_State) -> c_int {
     only_argument(stack, "decode");
     let text = stack.text_argument();
     if text.len() >= 2 && text[..2].contains(&0) {
-        stack.fail("JSON parser does not support UTF-16 or UTF-32");
+        stack.raise_error("JSON parser does not support UTF-16 or UTF-32");
     }
     let max_depth = stack.shared.json.0.get().read_depth;
-    Parser { stack, string, text, position: 0, depth: 0, max_depth }.document();
+    Parser { stack, string, text, position: 0, depth: 0, max_depth }.parse_document();
     1
 }
 
-fn only_argument<'s>(stack: Stack<'s>, function: &str) -> Slot<'s> {
+fn only_argument<'s>(stack: Stack<'s>, function: &str) -> StackSlot<'s> {
     let mut arguments = stack.arguments();
     match (arguments.next(), arguments.next()) {
         (Some(only), None) => only,
-        _ => stack.fail(format_args!("bad argument #1 to '{function}' (expected 1 argument)")),
+        _ => {
+            stack.raise_error(format_args!("bad argument #1 to '{function}' (expected 1 argument)"))
+        }
     }
 }
 
@@ -143,7 +145,7 @@ fn configure(lua: &Lua, library: &Table, options: &SharedOptions) -> mlua::Resul
     ];
     for (name, largest, field) in settings {
         let options = options.clone();
-        let function = native::function(lua, move |lua, arguments| {
+        let function = native::wrap_native_function(lua, move |lua, arguments| {
             let mut current = options.0.get();
             if arguments.len() > 0 {
                 let number = arguments.number(lua, 1, name)?;
@@ -156,12 +158,12 @@ fn configure(lua: &Lua, library: &Table, options: &SharedOptions) -> mlua::Resul
                 options.change(|options| *field(options) = number as usize);
                 current = options.0.get();
             }
-            Ok(Returned::One(Value::Number(*field(&mut current) as f64)))
+            Ok(ReturnValues::One(Value::Number(*field(&mut current) as f64)))
         })?;
         library.raw_set(name, function)?;
     }
     let shared = options.clone();
-    let sparse = native::function(lua, move |lua, arguments| {
+    let sparse = native::wrap_native_function(lua, move |lua, arguments| {
         let name = "encode_sparse_array";
         let now = shared.0.get();
         let converts = match arguments.get(1)? {
@@ -179,11 +181,11 @@ fn configure(lua: &Lua, library: &Table, options: &SharedOptions) -> mlua::Resul
         values.raw_set(1, converts)?;
         values.raw_set(2, ratio)?;
         values.raw_set(3, above)?;
-        Ok(Returned::Many(values, 3))
+        Ok(ReturnValues::Many(values, 3))
     })?;
     library.raw_set("encode_sparse_array", sparse)?;
     let shared = options.clone();
-    let invalid = native::function(lua, move |lua, arguments| {
+    let invalid = native::wrap_native_function(lua, move |lua, arguments| {
         let name = "encode_invalid_numbers";
         let choice = match arguments.get(1)? {
             Value::Nil => shared.0.get().invalid_numbers,
@@ -193,7 +195,7 @@ fn configure(lua: &Lua, library: &Table, options: &SharedOptions) -> mlua::Resul
             _ => return Err(bad_argument(1, name, "invalid option")),
         };
         shared.change(|options| options.invalid_numbers = choice);
-        Ok(Returned::One(match choice {
+        Ok(ReturnValues::One(match choice {
             InvalidNumbers::Refuse => Value::Boolean(false),
             InvalidNumbers::Write => Value::Boolean(true),
             InvalidNumbers::WriteNull => Value::String(lua.create_string("null")?),
@@ -202,7 +204,7 @@ fn configure(lua: &Lua, library: &Table, options: &SharedOptions) -> mlua::Resul
     library.raw_set("encode_invalid_numbers", invalid)?;
     // These two settings cannot be changed, and always report their default.
     for name in ["encode_keep_buffer", "decode_invalid_numbers"] {
-        library.raw_set(name, crate::sandbox::constant(lua, Value::Boolean(true))?)?;
+        library.raw_set(name, crate::sandbox::constant_function(lua, Value::Boolean(true))?)?;
     }
     Ok(())
 }

@@ -60,8 +60,8 @@ mod structs;
 #[cfg(test)]
 mod tests;
 
-pub use host::{Host, LogLevel, Verdict};
-pub use interpreter::{Interpreter, MAX_CODE, RunError};
+pub use host::{Host, LogLevel, ScriptControl};
+pub use interpreter::{Interpreter, MAX_CODE_LEN, RunError};
 pub use library::{FunctionInfo, Library};
 pub use random::Random;
 pub use script::{Flags, Script, sha1_hex};

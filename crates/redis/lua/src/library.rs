@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use crate::script::{Flags, first_line, sha1_hex};
+use crate::script::{Flags, sha1_hex, split_first_line};
 
 /// The name and source code of a function library.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ impl Library {
         if !code.starts_with(b"#!") {
             return Err("Missing library metadata".to_owned());
         }
-        let words = first_line(code).ok_or("Invalid library metadata")?;
+        let words = split_first_line(code).ok_or("Invalid library metadata")?;
         let (engine, options) = words.split_first().ok_or("Invalid library metadata")?;
         let engine = &engine[2..];
         let mut name = None;

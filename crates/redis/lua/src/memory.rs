@@ -27,26 +27,26 @@ use std::rc::Rc;
 use mlua::ffi::{self, lua_State};
 
 use self::free_lists::{FreeLists, layout};
-use crate::redis::Shared;
+use crate::redis::ScriptState;
 
 /// Number of Lua instructions between checks of a script while all its allocations are small.
 pub(crate) const CHECK_INTERVAL: usize = 1000;
 /// Minimum number of Lua instructions between checks, used while very large allocations exist.
 const SHORTEST_INTERVAL: usize = 8;
 /// Size in bytes at which an allocation counts as large.
-const LONG: usize = 4 << 10;
+const LARGE_ALLOCATION: usize = 4 << 10;
 /// Allocations up to this many bytes succeed even above the limit, because `mlua` makes some where
 /// a Lua error would abort the process. The next periodic check then fails the script.
 const ALWAYS_ALLOCATED: usize = 64;
 /// At least the memory limit divided by this value is allocated between garbage collections, which
 /// bounds their cost.
-const SMALLEST_PART: usize = 64;
+const MIN_GC_GROWTH_DIVISOR: usize = 64;
 /// Maximum total size of the freed blocks kept for reuse, in bytes. It is slightly more than the
 /// garbage that short scripts produce between collections.
 const MAX_FREE: usize = 1 << 20;
 /// The free lists hold at most the memory limit divided by this value. They do not count against
 /// the limit.
-const FREE_PART: usize = 16;
+const FREE_LIST_DIVISOR: usize = 16;
 
 pub(crate) const NO_MEMORY: &CStr = c"not enough memory";
 
@@ -54,7 +54,7 @@ pub(crate) const NO_MEMORY: &CStr = c"not enough memory";
 /// which aborts the process outside a protected call, and corrupts the state of `mlua` if it jumps
 /// over `mlua` frames.
 #[derive(Clone, Copy)]
-pub(crate) enum Refusable {
+pub(crate) enum RejectionPolicy {
     /// Any allocation may be rejected. Used while Lua is running a script.
     All,
     /// Any allocation except the string table may be rejected. Used inside `mlua`, which protects
@@ -65,7 +65,7 @@ pub(crate) enum Refusable {
 }
 
 /// Tracks an interpreter's allocations and enforces its memory limit.
-pub(crate) struct Memory {
+pub(crate) struct MemoryTracker {
     used: Cell<usize>,
     limit: usize,
     free: FreeLists,
@@ -83,17 +83,17 @@ pub(crate) struct Memory {
     has_lacked: Cell<bool>,
     /// The Lua thread that is currently running, or null between scripts.
     running: Cell<*mut lua_State>,
-    refusable: Cell<Refusable>,
+    refusable: Cell<RejectionPolicy>,
     /// The native stack address at the start of the script, for measuring stack usage.
     stack_start: Cell<usize>,
 }
 
-impl Memory {
-    pub(crate) fn new(limit: usize) -> Memory {
-        Memory {
+impl MemoryTracker {
+    pub(crate) fn new(limit: usize) -> MemoryTracker {
+        MemoryTracker {
             used: Cell::new(0),
             limit,
-            free: FreeLists::new(MAX_FREE.min(limit / FREE_PART)),
+            free: FreeLists::new(MAX_FREE.min(limit / FREE_LIST_DIVISOR)),
             collect_above: Cell::new(limit / 2),
             long: Cell::new(0),
             longest: Cell::new(0),
@@ -101,14 +101,18 @@ impl Memory {
             has_refused: Cell::new(false),
             has_lacked: Cell::new(false),
             running: Cell::new(ptr::null_mut()),
-            refusable: Cell::new(Refusable::AllButStringTable),
+            refusable: Cell::new(RejectionPolicy::AllButStringTable),
             stack_start: Cell::new(0),
         }
     }
 
     /// Runs `work` with the given policy for rejecting allocations. `work` must not let a Lua error
     /// escape.
-    pub(crate) fn refusing<R>(&self, refusable: Refusable, work: impl FnOnce() -> R) -> R {
+    pub(crate) fn with_rejection_policy<R>(
+        &self,
+        refusable: RejectionPolicy,
+        work: impl FnOnce() -> R,
+    ) -> R {
         let before = self.refusable.replace(refusable);
         let result = work();
         self.refusable.set(before);
@@ -121,7 +125,7 @@ impl Memory {
     }
 
     /// Returns the number of bytes that Lua has allocated.
-    pub(crate) fn used(&self) -> usize {
+    pub(crate) fn used_bytes(&self) -> usize {
         self.used.get()
     }
 
@@ -130,24 +134,24 @@ impl Memory {
     pub(crate) fn is_exceeded(&self) -> bool {
         let is_exceeded = self.used.get() > self.limit;
         if is_exceeded {
-            self.note_lack();
+            self.record_out_of_memory();
         }
         is_exceeded
     }
 
     /// Records that the script has received an out-of-memory error.
-    pub(crate) fn note_lack(&self) {
+    pub(crate) fn record_out_of_memory(&self) {
         self.has_lacked.set(true);
     }
 
-    pub(crate) fn has_lacked(&self) -> bool {
+    pub(crate) fn hit_limit(&self) -> bool {
         self.has_lacked.get()
     }
 
     /// Returns whether usage is so close to the limit that garbage could exceed it before the next
     /// collection is due.
     pub(crate) fn is_nearly_full(&self) -> bool {
-        self.used.get() > self.limit - self.limit / SMALLEST_PART
+        self.used.get() > self.limit - self.limit / MIN_GC_GROWTH_DIVISOR
     }
 
     pub(crate) fn is_collection_due(&self) -> bool {
@@ -156,11 +160,11 @@ impl Memory {
 
     /// Runs `collect`, which must perform a full garbage collection, and sets the threshold for the
     /// next one.
-    pub(crate) fn collecting<R>(&self, collect: impl FnOnce() -> R) -> R {
-        let result = self.refusing(Refusable::Nothing, collect);
+    pub(crate) fn run_collection<R>(&self, collect: impl FnOnce() -> R) -> R {
+        let result = self.with_rejection_policy(RejectionPolicy::Nothing, collect);
         let live = self.used.get();
         let half_of_rest = self.limit.saturating_sub(live) / 2;
-        self.collect_above.set(live + half_of_rest.max(self.limit / SMALLEST_PART));
+        self.collect_above.set(live + half_of_rest.max(self.limit / MIN_GC_GROWTH_DIVISOR));
         result
     }
 
@@ -171,23 +175,23 @@ impl Memory {
 
     /// Returns the maximum size, in bytes, of a Rust buffer whose contents will be copied into a
     /// Lua value.
-    pub(crate) fn room(&self) -> usize {
+    pub(crate) fn max_buffer_size(&self) -> usize {
         (self.limit.saturating_sub(self.used.get()) / 2).min(self.allowed.get())
     }
 
     /// Returns whether `size` exceeds the host's limit for a single allocation, regardless of how
     /// much memory is free.
-    pub(crate) fn refuses(&self, size: usize) -> bool {
+    pub(crate) fn exceeds_allocation_limit(&self, size: usize) -> bool {
         size > self.allowed.get()
     }
 
     /// Returns whether an allocation has exceeded the host's limit for a single allocation.
-    pub(crate) fn has_refused(&self) -> bool {
+    pub(crate) fn hit_allocation_limit(&self) -> bool {
         self.has_refused.get()
     }
 
     /// Prepares for a script whose individual allocations are limited to `allowed` bytes.
-    pub(crate) fn begin(&self, allowed: usize) {
+    pub(crate) fn begin_script(&self, allowed: usize) {
         self.allowed.set(allowed);
         self.has_lacked.set(false);
         self.collect_above.set(self.limit / 2);
@@ -195,7 +199,7 @@ impl Memory {
     }
 
     /// Resets the per-script state after a script finishes.
-    pub(crate) fn end(&self) {
+    pub(crate) fn end_script(&self) {
         self.allowed.set(usize::MAX);
         self.has_refused.set(false);
         self.running.set(ptr::null_mut());
@@ -206,7 +210,7 @@ impl Memory {
     /// # Safety
     /// `state` must be a thread of this interpreter, and must stay alive until another thread runs
     /// or the script finishes.
-    pub(crate) unsafe fn switch_to(&self, state: *mut lua_State) {
+    pub(crate) unsafe fn set_running_thread(&self, state: *mut lua_State) {
         self.running.set(state);
         // SAFETY: the caller guarantees that `state` is a thread of this interpreter.
         unsafe { self.adjust(state) }
@@ -217,7 +221,7 @@ impl Memory {
     /// # Safety
     /// `state` must be a thread of this interpreter.
     unsafe fn adjust(&self, state: *mut lua_State) {
-        let interval = self.interval() as c_int;
+        let interval = self.check_interval() as c_int;
         // SAFETY: the caller guarantees that `state` is valid, and the hook functions neither
         // allocate nor raise errors.
         unsafe {
@@ -229,9 +233,9 @@ impl Memory {
 
     /// Returns the number of instructions between checks, chosen so that they take at most a few
     /// tens of milliseconds.
-    pub(crate) fn interval(&self) -> usize {
+    pub(crate) fn check_interval(&self) -> usize {
         let longest = self.longest.get().max(1);
-        (LONG * CHECK_INTERVAL / longest).clamp(SHORTEST_INTERVAL, CHECK_INTERVAL)
+        (LARGE_ALLOCATION * CHECK_INTERVAL / longest).clamp(SHORTEST_INTERVAL, CHECK_INTERVAL)
     }
 
     /// Returns whether a block may be resized from `old` to `new` bytes. `old` is 0 for a new
@@ -241,11 +245,11 @@ impl Memory {
             return true;
         }
         let is_needed = match self.refusable.get() {
-            Refusable::All => false,
-            Refusable::AllButStringTable => old == 0 && new.is_power_of_two(),
-            Refusable::Nothing => true,
+            RejectionPolicy::All => false,
+            RejectionPolicy::AllButStringTable => old == 0 && new.is_power_of_two(),
+            RejectionPolicy::Nothing => true,
         };
-        if self.refuses(new) {
+        if self.exceeds_allocation_limit(new) {
             self.has_refused.set(true);
             return is_needed;
         }
@@ -255,16 +259,16 @@ impl Memory {
     /// Updates the counters after a block has been resized from `old` to `new` bytes.
     fn count(&self, old: usize, new: usize) {
         self.used.set((self.used.get() + new).saturating_sub(old));
-        if old < LONG && new < LONG {
+        if old < LARGE_ALLOCATION && new < LARGE_ALLOCATION {
             return;
         }
-        let size_if_long = |size| if size < LONG { 0 } else { size };
+        let size_if_long = |size| if size < LARGE_ALLOCATION { 0 } else { size };
         let long = (self.long.get() + size_if_long(new)).saturating_sub(size_if_long(old));
         self.long.set(long);
         self.longest.set(self.longest.get().max(size_if_long(new)).min(long));
         let running = self.running.get();
         if !running.is_null() {
-            // SAFETY: `switch_to` requires the running Lua thread to stay alive.
+            // SAFETY: `set_running_thread` requires the running Lua thread to stay alive.
             unsafe { self.adjust(running) }
         }
     }
@@ -281,38 +285,42 @@ fn stack_address() -> usize {
 /// # Safety
 /// `state` must be valid, and its existing blocks must come from the global allocator with the
 /// alignment that `mlua` uses. `shared` must stay alive for as long as this allocator is installed.
-pub(crate) unsafe fn install(state: *mut lua_State, shared: &Rc<Shared>, used: usize) -> Allocator {
+pub(crate) unsafe fn install_allocator(
+    state: *mut lua_State,
+    shared: &Rc<ScriptState>,
+    used: usize,
+) -> OriginalAllocator {
     shared.memory.used.set(used);
     let mut data = ptr::null_mut();
     // SAFETY: the caller guarantees that `state` is valid.
     let function = unsafe { ffi::lua_getallocf(state, &mut data) };
-    // SAFETY: the caller guarantees that `shared` outlives the allocator, and `Shared` is never
+    // SAFETY: the caller guarantees that `shared` outlives the allocator, and `ScriptState` is never
     // borrowed mutably.
     unsafe { ffi::lua_setallocf(state, allocate, Rc::as_ptr(shared).cast_mut().cast()) };
-    Allocator { state, function, data }
+    OriginalAllocator { state, function, data }
 }
 
-/// Returns the shared state of an interpreter that uses the allocator set by [`install`].
+/// Returns the shared state of an interpreter that uses the allocator set by [`install_allocator`].
 ///
 /// # Safety
 /// `state` must be a thread of such an interpreter.
-pub(crate) unsafe fn shared<'s>(state: *mut lua_State) -> &'s Shared {
+pub(crate) unsafe fn script_state<'s>(state: *mut lua_State) -> &'s ScriptState {
     let mut data = ptr::null_mut();
     // SAFETY: the caller guarantees that `state` is valid.
     unsafe { ffi::lua_getallocf(state, &mut data) };
-    // SAFETY: `install` set the allocator's user data to a live `Shared`, which is never borrowed
+    // SAFETY: `install_allocator` set the allocator's user data to a live `ScriptState`, which is never borrowed
     // mutably.
-    unsafe { &*data.cast::<Shared>() }
+    unsafe { &*data.cast::<ScriptState>() }
 }
 
-/// The allocator that an interpreter used before [`install`] replaced it.
-pub(crate) struct Allocator {
+/// The allocator that an interpreter used before [`install_allocator`] replaced it.
+pub(crate) struct OriginalAllocator {
     state: *mut lua_State,
     function: ffi::lua_Alloc,
     data: *mut c_void,
 }
 
-impl Allocator {
+impl OriginalAllocator {
     /// Reinstalls the original allocator.
     ///
     /// # Safety
@@ -332,9 +340,9 @@ unsafe extern "C" fn allocate(
     old: usize,
     new: usize,
 ) -> *mut c_void {
-    // SAFETY: `install` registered this pointer to a live `Shared`, which is never borrowed
+    // SAFETY: `install_allocator` registered this pointer to a live `ScriptState`, which is never borrowed
     // mutably.
-    let memory = unsafe { &(*shared.cast::<Shared>()).memory };
+    let memory = unsafe { &(*shared.cast::<ScriptState>()).memory };
     let block = NonNull::new(block.cast::<u8>());
     let old = if block.is_some() { old } else { 0 };
     if new == 0 {
@@ -350,7 +358,7 @@ unsafe extern "C" fn allocate(
         return ptr::null_mut();
     };
     if !memory.admits(old, new) {
-        memory.note_lack();
+        memory.record_out_of_memory();
         return ptr::null_mut();
     }
     let resized = match (block, memory.free.take(new)) {

@@ -10,7 +10,7 @@ use mlua::ffi::lua_State;
 use mlua::{Lua, Table};
 use rmp::{Marker, decode, encode};
 
-use crate::stack::{self, Scalar, Slot, Stack, TableSlot};
+use crate::stack::{self, Scalar, Stack, StackSlot, TableSlot};
 
 /// Maximum nesting depth of tables when encoding.
 const MAX_WRITTEN_DEPTH: usize = 16;
@@ -20,7 +20,7 @@ const MAX_READ_DEPTH: usize = 500;
 const TRUNCATED: &str = "Missing bytes in input.";
 const BAD_FORMAT: &str = "Bad data format in input.";
 
-pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
+pub(crate) fn create_cmsgpack_table(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     stack::install(lua, &library, &[("pack", pack), ("unpack", unpack_all)])?;
     stack::install(lua, &library, &[("unpack_one", unpack_one), ("unpack_limit", unpack_limit)])?;
@@ -37,7 +37,7 @@ unsafe extern "C-unwind" fn pack(state: *mut lua_State) -> c_int {
     // if a Lua error is raised.
     let (stack, out) = unsafe { Stack::enter(state) };
     if stack.arguments().next().is_none() {
-        stack.fail("bad argument #0 to 'pack' (MessagePack pack needs input.)");
+        stack.raise_error("bad argument #0 to 'pack' (MessagePack pack needs input.)");
     }
     for value in stack.arguments() {
         write(stack, out, value, 0);
@@ -46,13 +46,13 @@ unsafe extern "C-unwind" fn pack(state: *mut lua_State) -> c_int {
     1
 }
 
-fn write(stack: Stack<'_>, out: &mut Vec<u8>, value: Slot<'_>, depth: usize) {
-    stack.count(out.len(), 0);
+fn write(stack: Stack<'_>, out: &mut Vec<u8>, value: StackSlot<'_>, depth: usize) {
+    stack.charge(out.len(), 0);
     match value.scalar() {
         Some(Scalar::Boolean(yes)) => written(encode::write_bool(out, yes)),
         Some(Scalar::Number(number)) => write_number(out, number),
         Some(Scalar::Text(text)) => {
-            stack.count(out.len(), text.len());
+            stack.charge(out.len(), text.len());
             written(encode::write_str_len(out, text.len() as u32));
             out.extend_from_slice(text);
         }
@@ -71,9 +71,9 @@ fn write_table(stack: Stack<'_>, out: &mut Vec<u8>, table: TableSlot<'_>, depth:
     let mut count = 0_usize;
     let mut largest = Some(0.0_f64);
     table.for_each(|key, _| {
-        stack.count(out.len(), 0);
+        stack.charge(out.len(), 0);
         count += 1;
-        largest = largest.zip(key.position()).map(|(largest, key)| largest.max(key));
+        largest = largest.zip(key.as_array_index()).map(|(largest, key)| largest.max(key));
         ControlFlow::Continue(())
     });
     if largest == Some(count as f64) {
@@ -135,12 +135,13 @@ unsafe extern "C-unwind" fn unpack_limit(state: *mut lua_State) -> c_int {
 fn unpack(stack: Stack<'_>, data: &[u8], limit: f64, offset: f64) -> c_int {
     let length = data.len();
     if limit < 0.0 || offset < 0.0 {
-        stack.fail(format_args!(
+        stack.raise_error(format_args!(
             "Invalid request to unpack with offset of {offset} and limit of {length}."
         ));
     }
     let Some(rest) = data.get(offset as usize..) else {
-        stack.fail(format_args!("Start offset {offset} greater than input length {length}."));
+        stack
+            .raise_error(format_args!("Start offset {offset} greater than input length {length}."));
     };
     let decodes_all = limit == 0.0 && offset == 0.0;
     let mut reader = Reader { stack, rest };
@@ -168,14 +169,14 @@ impl<'d> Reader<'d> {
     /// Decodes the next item with `decoder`. Its marker has already been checked, so a failure
     /// means that the input is truncated.
     fn read<T, E>(&mut self, decoder: fn(&mut &'d [u8]) -> Result<T, E>) -> T {
-        decoder(&mut self.rest).ok().unwrap_or_else(|| self.stack.fail(TRUNCATED))
+        decoder(&mut self.rest).ok().unwrap_or_else(|| self.stack.raise_error(TRUNCATED))
     }
 
     /// Decodes the next value and pushes it onto the Lua stack.
     fn value(&mut self, depth: usize) {
         let stack = self.stack;
-        stack.count_decoded();
-        let Some(marker) = self.rest.first() else { stack.fail(TRUNCATED) };
+        stack.charge_decoded_value();
+        let Some(marker) = self.rest.first() else { stack.raise_error(TRUNCATED) };
         stack.push(match Marker::from_u8(*marker) {
             Marker::Null => {
                 self.read(decode::read_nil);
@@ -196,7 +197,9 @@ impl<'d> Reader<'d> {
             | Marker::I64 => Scalar::Number(self.read(decode::read_int)),
             Marker::FixStr(_) | Marker::Str8 | Marker::Str16 | Marker::Str32 => {
                 let length = self.read(decode::read_str_len) as usize;
-                Scalar::Text(self.rest.split_off(..length).unwrap_or_else(|| stack.fail(TRUNCATED)))
+                Scalar::Text(
+                    self.rest.split_off(..length).unwrap_or_else(|| stack.raise_error(TRUNCATED)),
+                )
             }
             Marker::FixArray(_) | Marker::Array16 | Marker::Array32 if depth < MAX_READ_DEPTH => {
                 return stack.push_table(|table| self.array(table, depth + 1));
@@ -204,7 +207,7 @@ impl<'d> Reader<'d> {
             Marker::FixMap(_) | Marker::Map16 | Marker::Map32 if depth < MAX_READ_DEPTH => {
                 return stack.push_table(|table| self.map(table, depth + 1));
             }
-            _ => stack.fail(BAD_FORMAT),
+            _ => stack.raise_error(BAD_FORMAT),
         });
     }
 
@@ -212,7 +215,7 @@ impl<'d> Reader<'d> {
         for index in 1..=self.read(decode::read_array_len) {
             self.stack.push(Scalar::Number(index.into()));
             self.value(depth);
-            table.set_pushed();
+            table.set_field_from_stack();
         }
     }
 
@@ -222,9 +225,9 @@ impl<'d> Reader<'d> {
             let has_key = self.stack.has_key_on_top();
             self.value(depth);
             if !has_key {
-                self.stack.fail(BAD_FORMAT);
+                self.stack.raise_error(BAD_FORMAT);
             }
-            table.set_pushed();
+            table.set_field_from_stack();
         }
     }
 }

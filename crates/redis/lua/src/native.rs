@@ -19,8 +19,8 @@ use std::ffi::c_int;
 
 use mlua::{Function, Lua, Table, Value, ffi};
 
-use crate::guards::raise;
-use crate::memory::{self, NO_MEMORY, Refusable};
+use crate::guards::raise_lua_error;
+use crate::memory::{self, NO_MEMORY, RejectionPolicy};
 
 /// The arguments that a script passed to a Rust function.
 pub(crate) struct Arguments {
@@ -29,14 +29,14 @@ pub(crate) struct Arguments {
 }
 
 /// The values that a Rust function returns to the script.
-pub(crate) enum Returned {
+pub(crate) enum ReturnValues {
     One(Value),
     /// Multiple return values, given as a table and the number of elements to take from it.
     Many(Table, usize),
 }
 
 /// An error that a Rust function raises in the calling script.
-pub(crate) enum Failure {
+pub(crate) enum NativeError {
     /// An error message, which is prefixed with the position in the script.
     Message(String),
     /// A Lua value that is raised unchanged.
@@ -45,13 +45,13 @@ pub(crate) enum Failure {
     Lua(mlua::Error),
 }
 
-impl From<mlua::Error> for Failure {
-    fn from(error: mlua::Error) -> Failure {
-        Failure::Lua(error)
+impl From<mlua::Error> for NativeError {
+    fn from(error: mlua::Error) -> NativeError {
+        NativeError::Lua(error)
     }
 }
 
-pub(crate) type NativeResult = Result<Returned, Failure>;
+pub(crate) type NativeResult = Result<ReturnValues, NativeError>;
 
 /// The first of the codes that tell `raise_or_return` how to handle a result. This one returns a
 /// single value.
@@ -62,7 +62,7 @@ const RAISE_WITH_POSITION: i32 = 3;
 const RAISE_NO_MEMORY: i32 = 4;
 
 /// Wraps a Rust closure as a Lua function that scripts can call.
-pub(crate) fn function(
+pub(crate) fn wrap_native_function(
     lua: &Lua,
     native: impl Fn(&Lua, &Arguments) -> NativeResult + 'static,
 ) -> mlua::Result<Function> {
@@ -72,11 +72,11 @@ pub(crate) fn function(
             Err(_) => (RAISE_NO_MEMORY, Value::Nil, 1),
         };
         Ok(match native(lua, &Arguments { table, count }) {
-            Ok(Returned::One(value)) => (ONE, value, 1),
-            Ok(Returned::Many(table, count)) => (MANY, Value::Table(table), count),
-            Err(Failure::Value(value)) => (RAISE, value, 1),
-            Err(Failure::Message(message)) => raise(message),
-            Err(Failure::Lua(error)) => raise(message(&error)),
+            Ok(ReturnValues::One(value)) => (ONE, value, 1),
+            Ok(ReturnValues::Many(table, count)) => (MANY, Value::Table(table), count),
+            Err(NativeError::Value(value)) => (RAISE, value, 1),
+            Err(NativeError::Message(message)) => raise(message),
+            Err(NativeError::Lua(error)) => raise(error_message(&error)),
         })
     })?;
     // SAFETY: `push_raise_or_return` takes the one argument from the stack, and leaves one result.
@@ -94,7 +94,7 @@ fn push_raise_or_return(state: *mut ffi::lua_State) {
 unsafe extern "C-unwind" fn raise_or_return(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: Lua guarantees 20 free stack slots above the arguments, and no local needs dropping
     // if a Lua error is raised. Only scripts call this function, so the allocator from
-    // `memory::install` is in use.
+    // `memory::install_allocator` is in use.
     unsafe {
         let count = ffi::lua_gettop(state);
         ffi::lua_createtable(state, count, 0);
@@ -105,12 +105,12 @@ unsafe extern "C-unwind" fn raise_or_return(state: *mut ffi::lua_State) -> c_int
         ffi::lua_pushvalue(state, ffi::lua_upvalueindex(1));
         ffi::lua_insert(state, 1);
         ffi::lua_pushnumber(state, count.into());
-        let memory = &memory::shared(state).memory;
+        let memory = &memory::script_state(state).memory;
         let call = || ffi::lua_pcall(state, 2, 3, 0);
         if memory.is_exceeded() {
-            return raise(state, NO_MEMORY);
+            return raise_lua_error(state, NO_MEMORY);
         }
-        if memory.refusing(Refusable::AllButStringTable, call) != ffi::LUA_OK {
+        if memory.with_rejection_policy(RejectionPolicy::AllButStringTable, call) != ffi::LUA_OK {
             ffi::lua_error(state);
         }
         let kind = ffi::lua_tonumber(state, 1);
@@ -127,7 +127,7 @@ unsafe extern "C-unwind" fn raise_or_return(state: *mut ffi::lua_State) -> c_int
                 count
             }
             RAISE => ffi::lua_error(state),
-            RAISE_NO_MEMORY => raise(state, NO_MEMORY),
+            RAISE_NO_MEMORY => raise_lua_error(state, NO_MEMORY),
             _ => {
                 ffi::luaL_where(state, 1);
                 ffi::lua_insert(state, 2);
@@ -139,8 +139,8 @@ unsafe extern "C-unwind" fn raise_or_return(state: *mut ffi::lua_State) -> c_int
 }
 
 /// Creates a "bad argument" error in the format of Lua's standard library.
-pub(crate) fn bad_argument(index: usize, function: &str, why: &str) -> Failure {
-    Failure::Message(format!("bad argument #{index} to '{function}' ({why})"))
+pub(crate) fn bad_argument(index: usize, function: &str, why: &str) -> NativeError {
+    NativeError::Message(format!("bad argument #{index} to '{function}' ({why})"))
 }
 
 /// Returns the Lua type name of `value`.
@@ -183,7 +183,7 @@ impl Arguments {
         lua: &Lua,
         index: usize,
         function: &str,
-    ) -> Result<mlua::String, Failure> {
+    ) -> Result<mlua::String, NativeError> {
         let value = self.get(index)?;
         match value {
             Value::String(text) => Ok(text),
@@ -197,7 +197,12 @@ impl Arguments {
 
     /// Returns the argument at `index` as a number. Numeric strings are coerced, and other values
     /// are an error.
-    pub(crate) fn number(&self, lua: &Lua, index: usize, function: &str) -> Result<f64, Failure> {
+    pub(crate) fn number(
+        &self,
+        lua: &Lua,
+        index: usize,
+        function: &str,
+    ) -> Result<f64, NativeError> {
         let value = self.get(index)?;
         if let Some(number) = as_number(&value) {
             return Ok(number);
@@ -216,21 +221,27 @@ impl Arguments {
         index: usize,
         function: &str,
         default: f64,
-    ) -> Result<f64, Failure> {
+    ) -> Result<f64, NativeError> {
         match self.get(index)? {
             Value::Nil => Ok(default),
             _ => self.number(lua, index, function),
         }
     }
 
-    fn unexpected(&self, value: &Value, index: usize, function: &str, expected: &str) -> Failure {
+    fn unexpected(
+        &self,
+        value: &Value,
+        index: usize,
+        function: &str,
+        expected: &str,
+    ) -> NativeError {
         let actual = if index > self.count { "no value" } else { type_name(value) };
         bad_argument(index, function, &format!("{expected} expected, got {actual}"))
     }
 }
 
 /// Returns the first line of an error's message, without the traceback.
-pub(crate) fn message(error: &mlua::Error) -> String {
+pub(crate) fn error_message(error: &mlua::Error) -> String {
     match error {
         mlua::Error::SyntaxError { message, .. }
         | mlua::Error::RuntimeError(message)

@@ -2,15 +2,15 @@
 
 /// Converts `number` to an integer, or returns `None` if it has a fractional part or is large
 /// enough to be formatted with an exponent.
-pub(crate) fn whole(number: f64) -> Option<i64> {
+pub(crate) fn as_whole_number(number: f64) -> Option<i64> {
     const LARGEST: f64 = (i64::MAX / 2) as f64;
     (number.abs() <= LARGEST && number.trunc() == number).then_some(number as i64)
 }
 
 /// Formats a number as a command argument. Integers have no exponent, and other numbers use the
 /// fewest digits that round-trip.
-pub(crate) fn argument(number: f64) -> String {
-    if let Some(whole) = whole(number) {
+pub(crate) fn format_as_argument(number: f64) -> String {
+    if let Some(whole) = as_whole_number(number) {
         return whole.to_string();
     }
     if !number.is_finite() {
@@ -36,13 +36,13 @@ pub(crate) fn argument(number: f64) -> String {
 }
 
 /// Formats a number with at most `precision` significant digits, like `%.14g` in C.
-pub(crate) fn general(number: f64, precision: usize) -> String {
+pub(crate) fn format_general(number: f64, precision: usize) -> String {
     if !number.is_finite() {
-        return argument(number);
+        return format_as_argument(number);
     }
     // Zero is excluded from the integer fast path, because negative zero must keep its sign.
     let is_short = |whole: &i64| *whole != 0 && (whole.abs().ilog10() as usize) < precision;
-    if let Some(whole) = whole(number).filter(is_short) {
+    if let Some(whole) = as_whole_number(number).filter(is_short) {
         return whole.to_string();
     }
     let sign = if number.is_sign_negative() { "-" } else { "" };
@@ -148,12 +148,12 @@ mod tests {
             (f64::NEG_INFINITY, "-inf"),
         ];
         for (number, text) in expected {
-            assert_eq!(argument(number), text);
+            assert_eq!(format_as_argument(number), text);
         }
     }
 
     #[test]
-    fn general_is_that_of_c() {
+    fn general_format_matches_printf() {
         let expected = [
             (0.1, "0.1"),
             (1e20, "1e+20"),
@@ -170,7 +170,7 @@ mod tests {
             (-2.5, "-2.5"),
         ];
         for (number, text) in expected {
-            assert_eq!(general(number, 14), text);
+            assert_eq!(format_general(number, 14), text);
         }
     }
 

@@ -9,24 +9,24 @@
 
 use std::ffi::CStr;
 
-use crate::redis::{STOPPED, Shared};
+use crate::redis::{STOPPED, ScriptState};
 
 const MAX_CAPTURES: usize = 32;
 /// Maximum recursion depth of the matcher, which limits the number of captures and repetitions in a
 /// pattern.
 const MAX_DEPTH: u32 = 200;
 /// Number of character comparisons that count as one step of work.
-const COMPARED_AT_ONCE: usize = 8;
+const BYTES_COMPARED_PER_STEP: usize = 8;
 
 /// A substring or position captured by a pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Capture {
     pub start: usize,
-    pub length: Length,
+    pub length: CaptureLength,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Length {
+pub(crate) enum CaptureLength {
     /// The capture's closing parenthesis has not been matched yet.
     Open,
     /// A position capture, written `()`.
@@ -42,7 +42,7 @@ type Match = Result<Option<usize>, &'static CStr>;
 pub(crate) struct Matcher<'t> {
     text: &'t [u8],
     pattern: &'t [u8],
-    shared: &'t Shared,
+    shared: &'t ScriptState,
     captures: [Capture; MAX_CAPTURES],
     /// Number of entries of `captures` that are in use.
     level: usize,
@@ -51,8 +51,8 @@ pub(crate) struct Matcher<'t> {
 
 impl<'t> Matcher<'t> {
     /// Creates a matcher. `pattern` must not contain a NUL byte.
-    pub(crate) fn new(text: &'t [u8], pattern: &'t [u8], shared: &'t Shared) -> Matcher<'t> {
-        let captures = [Capture { start: 0, length: Length::Open }; MAX_CAPTURES];
+    pub(crate) fn new(text: &'t [u8], pattern: &'t [u8], shared: &'t ScriptState) -> Matcher<'t> {
+        let captures = [Capture { start: 0, length: CaptureLength::Open }; MAX_CAPTURES];
         Matcher { text, pattern, shared, captures, level: 0, depth: 0 }
     }
 
@@ -84,7 +84,7 @@ impl<'t> Matcher<'t> {
     }
 
     fn work(&self, steps: usize) -> Result<(), &'static CStr> {
-        if self.shared.works(steps) { Err(STOPPED) } else { Ok(()) }
+        if self.shared.charge_work(steps) { Err(STOPPED) } else { Ok(()) }
     }
 
     /// Returns the pattern byte at offset `place`, or 0 past the end.
@@ -108,8 +108,10 @@ impl<'t> Matcher<'t> {
             self.work(1)?;
             match (self.at(place), self.at(place + 1)) {
                 (0, _) => return Ok(Some(start)),
-                (b'(', b')') => return self.begin_capture(start, place + 2, Length::Position),
-                (b'(', _) => return self.begin_capture(start, place + 1, Length::Open),
+                (b'(', b')') => {
+                    return self.begin_capture(start, place + 2, CaptureLength::Position);
+                }
+                (b'(', _) => return self.begin_capture(start, place + 1, CaptureLength::Open),
                 (b')', _) => return self.end_capture(start, place + 1),
                 (b'$', 0) => return Ok(Some(start).filter(|start| *start == self.text.len())),
                 (b'%', b'b') => {
@@ -121,12 +123,12 @@ impl<'t> Matcher<'t> {
                     place = next;
                 }
                 (b'%', digit @ b'0'..=b'9') => {
-                    let Some(end) = self.captured_again(start, digit)? else { return Ok(None) };
+                    let Some(end) = self.back_reference(start, digit)? else { return Ok(None) };
                     (start, place) = (end, place + 2);
                 }
                 _ => {
                     let next = self.class_end(place)?;
-                    self.work((next - place) / COMPARED_AT_ONCE)?;
+                    self.work((next - place) / BYTES_COMPARED_PER_STEP)?;
                     let matches = self.is_single(start, place, next);
                     match self.at(next) {
                         b'?' => {
@@ -149,7 +151,7 @@ impl<'t> Matcher<'t> {
     /// Greedily repeats the character class at `place..next`, then backtracks until the rest of the
     /// pattern matches.
     fn longest(&mut self, start: usize, place: usize, next: usize) -> Match {
-        let steps = 1 + (next - place) / COMPARED_AT_ONCE;
+        let steps = 1 + (next - place) / BYTES_COMPARED_PER_STEP;
         let mut end = start;
         while self.is_single(end, place, next) {
             self.work(steps)?;
@@ -169,7 +171,7 @@ impl<'t> Matcher<'t> {
     /// Repeats the character class at `place..next` as few times as possible for the rest of the
     /// pattern to match.
     fn shortest(&mut self, mut start: usize, place: usize, next: usize) -> Match {
-        let steps = 1 + (next - place) / COMPARED_AT_ONCE;
+        let steps = 1 + (next - place) / BYTES_COMPARED_PER_STEP;
         loop {
             if let Some(found) = self.nested(start, next + 1)? {
                 return Ok(Some(found));
@@ -182,7 +184,7 @@ impl<'t> Matcher<'t> {
         }
     }
 
-    fn begin_capture(&mut self, start: usize, place: usize, length: Length) -> Match {
+    fn begin_capture(&mut self, start: usize, place: usize, length: CaptureLength) -> Match {
         if self.level == MAX_CAPTURES {
             return Err(c"too many captures");
         }
@@ -196,29 +198,30 @@ impl<'t> Matcher<'t> {
     }
 
     fn end_capture(&mut self, start: usize, place: usize) -> Match {
-        let open = self.captures().iter().rposition(|capture| capture.length == Length::Open);
+        let open =
+            self.captures().iter().rposition(|capture| capture.length == CaptureLength::Open);
         let number = open.ok_or(c"invalid pattern capture")?;
-        self.captures[number].length = Length::Bytes(start - self.captures[number].start);
+        self.captures[number].length = CaptureLength::Bytes(start - self.captures[number].start);
         let found = self.nested(start, place)?;
         if found.is_none() {
-            self.captures[number].length = Length::Open;
+            self.captures[number].length = CaptureLength::Open;
         }
         Ok(found)
     }
 
     /// Matches a back-reference such as `%1`, which repeats the text of an earlier capture.
-    fn captured_again(&self, start: usize, digit: u8) -> Match {
+    fn back_reference(&self, start: usize, digit: u8) -> Match {
         let capture = digit.checked_sub(b'1').and_then(|it| self.captures().get(usize::from(it)));
         let known = match capture {
-            None | Some(Capture { length: Length::Open, .. }) => {
+            None | Some(Capture { length: CaptureLength::Open, .. }) => {
                 return Err(c"invalid capture index");
             }
-            Some(Capture { length: Length::Position, .. }) => return Ok(None),
-            Some(Capture { start, length: Length::Bytes(length) }) => {
+            Some(Capture { length: CaptureLength::Position, .. }) => return Ok(None),
+            Some(Capture { start, length: CaptureLength::Bytes(length) }) => {
                 &self.text[*start..start + length]
             }
         };
-        self.work(known.len() / COMPARED_AT_ONCE)?;
+        self.work(known.len() / BYTES_COMPARED_PER_STEP)?;
         Ok(self.text[start..].starts_with(known).then(|| start + known.len()))
     }
 
@@ -255,7 +258,7 @@ impl<'t> Matcher<'t> {
             return Err(c"missing '[' after '%f' in pattern");
         }
         let next = self.class_end(place)?;
-        self.work((next - place) / COMPARED_AT_ONCE)?;
+        self.work((next - place) / BYTES_COMPARED_PER_STEP)?;
         let before = start.checked_sub(1).map_or(0, |before| self.text[before]);
         let after = self.text.get(start).copied().unwrap_or(0);
         let begins =

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use mlua::{Lua, Table, Value};
 
-use crate::native::{self, Returned, bad_argument};
-use crate::redis::Shared;
+use crate::native::{self, ReturnValues, bad_argument};
+use crate::redis::ScriptState;
 
 const MULTIPLIER: u64 = 0x5_DEEC_E66D;
 const INCREMENT: u64 = 0xB;
@@ -44,26 +44,26 @@ impl Random {
 }
 
 /// Installs `random` and `randomseed` in the `math` table.
-pub(crate) fn install(lua: &Lua, math: &Table, shared: &Rc<Shared>) -> mlua::Result<()> {
+pub(crate) fn install(lua: &Lua, math: &Table, shared: &Rc<ScriptState>) -> mlua::Result<()> {
     let state = Rc::clone(shared);
-    let random = native::function(lua, move |lua, arguments| {
+    let random = native::wrap_native_function(lua, move |lua, arguments| {
         let fraction = state.host.with(|host| host.random().next()).unwrap_or_default();
         let bound = |index| arguments.number(lua, index, "random").map(f64::trunc);
         let (low, high) = match arguments.len() {
-            0 => return Ok(Returned::One(Value::Number(fraction))),
+            0 => return Ok(ReturnValues::One(Value::Number(fraction))),
             1 => (1.0, bound(1)?),
             _ => (bound(1)?, bound(2)?),
         };
         if low > high {
             return Err(bad_argument(arguments.len(), "random", "interval is empty"));
         }
-        Ok(Returned::One(Value::Number((fraction * (high - low + 1.0)).floor() + low)))
+        Ok(ReturnValues::One(Value::Number((fraction * (high - low + 1.0)).floor() + low)))
     })?;
     let state = Rc::clone(shared);
-    let seed = native::function(lua, move |lua, arguments| {
+    let seed = native::wrap_native_function(lua, move |lua, arguments| {
         let seed = arguments.number(lua, 1, "randomseed")? as i64 as u32;
         state.host.with(|host| host.random().seed(seed));
-        Ok(Returned::One(Value::Nil))
+        Ok(ReturnValues::One(Value::Nil))
     })?;
     math.raw_set("random", random)?;
     math.raw_set("randomseed", seed)

@@ -10,12 +10,12 @@ use std::rc::Rc;
 use aryavarth_resp::{OwnedRequest, Protocol};
 use mlua::{Function, Lua, Table, Value};
 
-use crate::guards::COPIED_AT_ONCE;
-use crate::host::{Host, HostSlot, LogLevel, Verdict};
+use crate::guards::BYTES_COPIED_PER_STEP;
+use crate::host::{Host, HostSlot, LogLevel, ScriptControl};
 use crate::json::SharedOptions;
 use crate::library::{FunctionInfo, check_name};
-use crate::memory::{CHECK_INTERVAL, Memory};
-use crate::native::{self, Arguments, Failure, NativeResult, Returned, as_number};
+use crate::memory::{CHECK_INTERVAL, MemoryTracker};
+use crate::native::{self, Arguments, NativeError, NativeResult, ReturnValues, as_number};
 use crate::script::{Flags, sha1_hex};
 use crate::{commands, convert};
 
@@ -34,9 +34,9 @@ pub(crate) const STOPPED: &CStr = c"the script was stopped";
 /// nanoseconds.
 pub(crate) const WORK_INTERVAL: usize = 100_000;
 /// Steps charged for each element that Rust code reads or writes on behalf of a script.
-const ELEMENT: usize = 20;
+const STEPS_PER_ELEMENT: usize = 20;
 /// Bytes that are hashed in one step.
-const HASHED_AT_ONCE: usize = 4;
+const BYTES_HASHED_PER_STEP: usize = 4;
 /// Maximum length of a command, in bytes.
 const MAX_COMMAND: usize = 1 << 30;
 /// Capacity of the reply buffer that is retained for the next script, in bytes.
@@ -51,16 +51,16 @@ const MAX_LOGGED: usize = 1024;
 
 /// The error returned when a script exceeds its time or memory limit inside a Rust function.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Exceeded(pub &'static str);
+pub(crate) struct LimitExceeded(pub &'static str);
 
-impl From<Exceeded> for Failure {
-    fn from(exceeded: Exceeded) -> Failure {
-        Failure::Message(exceeded.0.to_owned())
+impl From<LimitExceeded> for NativeError {
+    fn from(exceeded: LimitExceeded) -> NativeError {
+        NativeError::Message(exceeded.0.to_owned())
     }
 }
 
 /// The state of the running script, shared by all the native functions that it calls.
-pub(crate) struct Shared {
+pub(crate) struct ScriptState {
     pub host: HostSlot,
     /// The protocol version that the script selected with `redis.setresp`.
     pub protocol: Cell<Protocol>,
@@ -81,13 +81,13 @@ pub(crate) struct Shared {
     steps: Cell<usize>,
     /// Lua instructions executed since this counter last triggered a check with the host.
     instructions: Cell<usize>,
-    pub memory: Memory,
+    pub memory: MemoryTracker,
     pub json: SharedOptions,
 }
 
-impl Shared {
-    pub(crate) fn new(memory: usize) -> Shared {
-        Shared {
+impl ScriptState {
+    pub(crate) fn new(memory: usize) -> ScriptState {
+        ScriptState {
             host: HostSlot::default(),
             protocol: Cell::new(Protocol::Two),
             registered: RefCell::default(),
@@ -98,20 +98,20 @@ impl Shared {
             reply: RefCell::default(),
             steps: Cell::new(0),
             instructions: Cell::new(0),
-            memory: Memory::new(memory),
+            memory: MemoryTracker::new(memory),
             json: SharedOptions::new(),
         }
     }
 
     /// Returns the maximum length of a command in bytes, given the memory that is still available.
-    pub(crate) fn longest_command(&self) -> usize {
-        self.memory.room().min(MAX_COMMAND)
+    pub(crate) fn max_command_len(&self) -> usize {
+        self.memory.max_buffer_size().min(MAX_COMMAND)
     }
 
     /// Returns whether the script must stop. The host may then choose to restart it on another
     /// thread.
     pub(crate) fn is_stopped(&self) -> bool {
-        self.is_stopped.get() || self.memory.has_refused()
+        self.is_stopped.get() || self.memory.hit_allocation_limit()
     }
 
     /// Marks the script as stopped, so that it fails at its next check.
@@ -120,9 +120,9 @@ impl Shared {
     }
 
     /// Resets the per-script state, and returns whether the script had been stopped.
-    pub(crate) fn end(&self) -> bool {
+    pub(crate) fn finish_script(&self) -> bool {
         let is_stopped = self.is_stopped();
-        self.memory.end();
+        self.memory.end_script();
         self.is_stopped.set(false);
         is_stopped
     }
@@ -149,24 +149,26 @@ impl Shared {
     }
 
     /// Asks the host whether the script must stop, and returns `true` if so.
-    pub(crate) fn is_over(&self) -> bool {
-        if !self.is_stopped() && self.with_host(|host| host.check()) == Some(Verdict::Stop) {
+    pub(crate) fn poll_should_stop(&self) -> bool {
+        if !self.is_stopped() && self.with_host(|host| host.check()) == Some(ScriptControl::Stop) {
             self.stop();
         }
         self.is_stopped()
     }
 
     /// Charges for executed Lua instructions, and returns whether the script must stop.
-    pub(crate) fn executes(&self, instructions: usize) -> bool {
+    pub(crate) fn charge_instructions(&self, instructions: usize) -> bool {
         let instructions = self.instructions.get() + instructions;
         if instructions >= CHECK_INTERVAL {
             self.instructions.set(0);
-            return self.is_over();
+            return self.poll_should_stop();
         }
         self.instructions.set(instructions);
         // The hook fired early because individual instructions may be slow, so check the elapsed
         // time.
-        if !self.is_stopped() && self.with_host(|host| host.check_time()) == Some(Verdict::Stop) {
+        if !self.is_stopped()
+            && self.with_host(|host| host.check_time()) == Some(ScriptControl::Stop)
+        {
             self.stop();
         }
         self.is_stopped()
@@ -175,21 +177,21 @@ impl Shared {
     /// Charges for work that executes no Lua instructions. Returns whether the script must stop, in
     /// which case the caller must raise an error.
     #[inline]
-    pub(crate) fn works(&self, steps: usize) -> bool {
+    pub(crate) fn charge_work(&self, steps: usize) -> bool {
         let steps = self.steps.get().saturating_add(steps);
         if steps < WORK_INTERVAL {
             self.steps.set(steps);
             return self.is_stopped();
         }
         self.steps.set(0);
-        self.is_over()
+        self.poll_should_stop()
     }
 
     /// Checks the script's limits for one element that Rust code reads or writes, given the number
     /// of bytes written so far. Lua's own limits do not cover this work: a table that contains
     /// itself twice uses little memory, but its serialized form is infinite.
-    pub(crate) fn visit(&self, written: usize) -> Result<(), Exceeded> {
-        self.extend(written, 0)
+    pub(crate) fn charge_element(&self, written: usize) -> Result<(), LimitExceeded> {
+        self.charge_output(written, 0)
     }
 
     /// Collects garbage if a collection is due. The `struct` library calls this for every element
@@ -197,44 +199,54 @@ impl Shared {
     /// times the element's size in garbage.
     pub(crate) fn collect_if_due(&self, lua: &Lua) -> mlua::Result<()> {
         match self.memory.is_collection_due() {
-            true => self.memory.collecting(|| lua.gc_collect()),
+            true => self.memory.run_collection(|| lua.gc_collect()),
             false => Ok(()),
         }
     }
 
-    /// Like [`visit`](Shared::visit), for an element that adds `more` bytes to the output.
-    pub(crate) fn extend(&self, written: usize, more: usize) -> Result<(), Exceeded> {
+    /// Like [`charge_element`](ScriptState::charge_element), for an element that adds `more` bytes to the output.
+    pub(crate) fn charge_output(&self, written: usize, more: usize) -> Result<(), LimitExceeded> {
         let length = written.saturating_add(more);
-        if self.memory.refuses(length) {
+        if self.memory.exceeds_allocation_limit(length) {
             self.stop();
         }
-        if self.works(ELEMENT + more / COPIED_AT_ONCE) {
-            return Err(Exceeded("the script was stopped"));
+        if self.charge_work(STEPS_PER_ELEMENT + more / BYTES_COPIED_PER_STEP) {
+            return Err(LimitExceeded("the script was stopped"));
         }
         // Check the memory limit explicitly, because the allocator never rejects small blocks.
         if self.memory.is_exceeded() {
-            return Err(Exceeded("not enough memory"));
+            return Err(LimitExceeded("not enough memory"));
         }
-        if length > self.memory.room() {
-            self.memory.note_lack();
-            return Err(Exceeded("the result is longer than script-memory-limit allows"));
+        if length > self.memory.max_buffer_size() {
+            self.memory.record_out_of_memory();
+            return Err(LimitExceeded("the result is longer than script-memory-limit allows"));
         }
         Ok(())
     }
 }
 
 /// Builds the `redis` table that running scripts and functions see.
-pub(crate) fn for_scripts(lua: &Lua, shared: &Rc<Shared>) -> mlua::Result<Table> {
+pub(crate) fn runtime_table(lua: &Lua, shared: &Rc<ScriptState>) -> mlua::Result<Table> {
     let table = common(lua, shared)?;
     commands::install(lua, &table, shared)?;
     let choosing = Rc::clone(shared);
-    let choose = native::function(lua, move |lua, it| set_protocol(lua, it, &choosing))?;
+    let choose =
+        native::wrap_native_function(lua, move |lua, it| set_protocol(lua, it, &choosing))?;
     table.raw_set("setresp", choose)?;
     let hashing = Rc::clone(shared);
-    table.raw_set("sha1hex", native::function(lua, move |lua, it| sha1(lua, it, &hashing))?)?;
-    table.raw_set("error_reply", native::function(lua, |lua, it| single_field(lua, it, "err"))?)?;
-    table.raw_set("status_reply", native::function(lua, |lua, it| single_field(lua, it, "ok"))?)?;
-    table.raw_set("set_repl", native::function(lua, set_replication)?)?;
+    table.raw_set(
+        "sha1hex",
+        native::wrap_native_function(lua, move |lua, it| sha1(lua, it, &hashing))?,
+    )?;
+    table.raw_set(
+        "error_reply",
+        native::wrap_native_function(lua, |lua, it| single_field(lua, it, "err"))?,
+    )?;
+    table.raw_set(
+        "status_reply",
+        native::wrap_native_function(lua, |lua, it| single_field(lua, it, "ok"))?,
+    )?;
+    table.raw_set("set_repl", native::wrap_native_function(lua, set_replication)?)?;
     for (name, flags) in
         [("REPL_NONE", 0), ("REPL_AOF", 1), ("REPL_SLAVE", 2), ("REPL_REPLICA", 2), ("REPL_ALL", 3)]
     {
@@ -247,26 +259,27 @@ pub(crate) fn for_scripts(lua: &Lua, shared: &Rc<Shared>) -> mlua::Result<Table>
         ("breakpoint", Value::Boolean(false)),
         ("debug", Value::Nil),
     ] {
-        table.raw_set(name, crate::sandbox::constant(lua, value)?)?;
+        table.raw_set(name, crate::sandbox::constant_function(lua, value)?)?;
     }
     Ok(table)
 }
 
 /// Builds the restricted `redis` table that a library sees while it is being loaded.
-pub(crate) fn for_loading(lua: &Lua, shared: &Rc<Shared>) -> mlua::Result<Table> {
+pub(crate) fn load_time_table(lua: &Lua, shared: &Rc<ScriptState>) -> mlua::Result<Table> {
     let table = common(lua, shared)?;
     let shared = Rc::clone(shared);
-    let register =
-        native::function(lua, move |lua, arguments| match register(lua, arguments, &shared) {
-            Ok(()) => Ok(Returned::One(Value::Nil)),
+    let register = native::wrap_native_function(lua, move |lua, arguments| {
+        match register(lua, arguments, &shared) {
+            Ok(()) => Ok(ReturnValues::One(Value::Nil)),
             Err(Refusal::Message(message)) => raise(lua, &message),
             Err(Refusal::Lua(error)) => Err(error.into()),
-        })?;
+        }
+    })?;
     table.raw_set("register_function", register)?;
     Ok(table)
 }
 
-fn common(lua: &Lua, shared: &Rc<Shared>) -> mlua::Result<Table> {
+fn common(lua: &Lua, shared: &Rc<ScriptState>) -> mlua::Result<Table> {
     let table = lua.create_table()?;
     table.raw_set("REDIS_VERSION", VERSION.0)?;
     table.raw_set("REDIS_VERSION_NUM", VERSION.1)?;
@@ -274,13 +287,14 @@ fn common(lua: &Lua, shared: &Rc<Shared>) -> mlua::Result<Table> {
         table.raw_set(*name, number)?;
     }
     let shared = Rc::clone(shared);
-    table.raw_set("log", native::function(lua, move |lua, it| log(lua, it, &shared))?)?;
+    table
+        .raw_set("log", native::wrap_native_function(lua, move |lua, it| log(lua, it, &shared))?)?;
     Ok(table)
 }
 
 /// Raises `message` as an error table, the way Redis does.
 fn raise(lua: &Lua, message: &str) -> NativeResult {
-    Err(Failure::Value(message_table(lua, message)?))
+    Err(NativeError::Value(message_table(lua, message)?))
 }
 
 fn message_table(lua: &Lua, message: &str) -> mlua::Result<Value> {
@@ -290,7 +304,7 @@ fn message_table(lua: &Lua, message: &str) -> mlua::Result<Value> {
 }
 
 /// `redis.setresp(version)`
-fn set_protocol(lua: &Lua, arguments: &Arguments, shared: &Shared) -> NativeResult {
+fn set_protocol(lua: &Lua, arguments: &Arguments, shared: &ScriptState) -> NativeResult {
     if arguments.len() != 1 {
         return raise(lua, "redis.setresp() requires one argument.");
     }
@@ -300,33 +314,35 @@ fn set_protocol(lua: &Lua, arguments: &Arguments, shared: &Shared) -> NativeResu
         _ => return raise(lua, "RESP version must be 2 or 3."),
     };
     shared.protocol.set(protocol);
-    Ok(Returned::One(Value::Nil))
+    Ok(ReturnValues::One(Value::Nil))
 }
 
 /// `redis.sha1hex(text)`
-fn sha1(lua: &Lua, arguments: &Arguments, shared: &Shared) -> NativeResult {
+fn sha1(lua: &Lua, arguments: &Arguments, shared: &ScriptState) -> NativeResult {
     if arguments.len() != 1 {
         return raise(lua, "wrong number of arguments");
     }
     let text = lua.coerce_string(arguments.get(1)?)?;
-    if shared.works(text.as_ref().map_or(0, |text| text.as_bytes().len() / HASHED_AT_ONCE)) {
-        return Err(Exceeded("the script was stopped").into());
+    if shared
+        .charge_work(text.as_ref().map_or(0, |text| text.as_bytes().len() / BYTES_HASHED_PER_STEP))
+    {
+        return Err(LimitExceeded("the script was stopped").into());
     }
     let sha = text.map_or_else(|| sha1_hex(b""), |text| sha1_hex(&text.as_bytes()));
-    Ok(Returned::One(Value::String(lua.create_string(sha)?)))
+    Ok(ReturnValues::One(Value::String(lua.create_string(sha)?)))
 }
 
 /// `redis.error_reply(text)`, `redis.status_reply(text)`
 fn single_field(lua: &Lua, arguments: &Arguments, field: &str) -> NativeResult {
     let (1, Value::String(text)) = (arguments.len(), arguments.get(1)?) else {
-        return Ok(Returned::One(message_table(lua, "wrong number or type of arguments")?));
+        return Ok(ReturnValues::One(message_table(lua, "wrong number or type of arguments")?));
     };
     let table = lua.create_table()?;
     match field {
         "err" => table.raw_set(field, convert::error_text(&text.to_string_lossy()))?,
         _ => table.raw_set(field, text)?,
     }
-    Ok(Returned::One(Value::Table(table)))
+    Ok(ReturnValues::One(Value::Table(table)))
 }
 
 /// Implements `redis.set_repl(flags)`. The flags are validated but ignored, because all effects are
@@ -340,11 +356,11 @@ fn set_replication(lua: &Lua, arguments: &Arguments) -> NativeResult {
         let why = "Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.";
         return raise(lua, why);
     }
-    Ok(Returned::One(Value::Nil))
+    Ok(ReturnValues::One(Value::Nil))
 }
 
 /// `redis.log(level, text, …)`
-fn log(lua: &Lua, arguments: &Arguments, shared: &Shared) -> NativeResult {
+fn log(lua: &Lua, arguments: &Arguments, shared: &ScriptState) -> NativeResult {
     if arguments.len() < 2 {
         return raise(lua, "redis.log() requires two arguments or more.");
     }
@@ -364,7 +380,7 @@ fn log(lua: &Lua, arguments: &Arguments, shared: &Shared) -> NativeResult {
         }
     }
     shared.host.with(|host| host.log(*level, &message));
-    Ok(Returned::One(Value::Nil))
+    Ok(ReturnValues::One(Value::Nil))
 }
 
 // --- registering functions ---
@@ -388,7 +404,7 @@ impl From<&str> for Refusal {
 
 /// Implements `redis.register_function`, which takes either a name and a callback, or a table of
 /// named arguments.
-fn register(lua: &Lua, arguments: &Arguments, shared: &Shared) -> Result<(), Refusal> {
+fn register(lua: &Lua, arguments: &Arguments, shared: &ScriptState) -> Result<(), Refusal> {
     let (info, callback) = match arguments.len() {
         1 => match arguments.get(1)? {
             Value::Table(named) => named_arguments(lua, &named)?,
@@ -469,7 +485,7 @@ fn named_arguments(lua: &Lua, named: &Table) -> Result<(FunctionInfo, Function),
                         .into());
                 };
                 for name in names.sequence_values::<Value>() {
-                    let flag = text_of(lua, name?)?.and_then(|name| Flags::named(&name));
+                    let flag = text_of(lua, name?)?.and_then(|name| Flags::from_name(&name));
                     flags = flags.with(flag.ok_or("unknown flag given")?);
                 }
             }

@@ -17,8 +17,8 @@ use mlua::ffi::{self, lua_State};
 use mlua::{Function, Lua, RegistryKey, Table, Value};
 
 use crate::convert::ReplyWriter;
-use crate::memory::Refusable;
-use crate::redis::{Exceeded, Shared};
+use crate::memory::RejectionPolicy;
+use crate::redis::{LimitExceeded, ScriptState};
 use crate::strings::push_text;
 
 /// Index of the upvalue of `enter` that holds the table of globals.
@@ -31,7 +31,7 @@ const ARGV: c_int = ffi::lua_upvalueindex(4);
 
 /// How keys and other arguments are passed to a script or function.
 #[derive(Clone, Copy)]
-pub(crate) enum Input<'w> {
+pub(crate) enum ScriptInput<'w> {
     /// Passes the keys and arguments in the globals `KEYS` and `ARGV`.
     Globals(Args<'w>, Args<'w>),
     /// Passes the keys and arguments as two table parameters.
@@ -51,8 +51,8 @@ pub(crate) enum RunFailure {
 struct Run<'r, 'b> {
     /// Registry index of the function to run.
     function: c_int,
-    input: Input<'r>,
-    shared: &'r Shared,
+    input: ScriptInput<'r>,
+    shared: &'r ScriptState,
     /// Where to write the result, or `None` to discard it.
     reply: Option<&'r mut Reply<'b>>,
     /// Registry index at which to store an error raised by the function.
@@ -64,7 +64,7 @@ struct Run<'r, 'b> {
 enum Outcome {
     Returned,
     Raised,
-    Exceeded(Exceeded),
+    Exceeded(LimitExceeded),
 }
 
 /// Runs functions that are stored in the Lua registry.
@@ -94,7 +94,7 @@ impl Runner {
     }
 
     /// Returns the interpreter's main Lua thread.
-    pub(crate) fn state(&self) -> *mut lua_State {
+    pub(crate) fn main_thread(&self) -> *mut lua_State {
         self.state
     }
 
@@ -106,8 +106,8 @@ impl Runner {
     pub(crate) unsafe fn run(
         &self,
         lua: &Lua,
-        shared: &Shared,
-        (function, input): (c_int, Input<'_>),
+        shared: &ScriptState,
+        (function, input): (c_int, ScriptInput<'_>),
         reply: Option<&mut Reply<'_>>,
     ) -> Result<(), RunFailure> {
         let error = self.error.id();
@@ -117,10 +117,12 @@ impl Runner {
         // SAFETY: the caller guarantees that the interpreter is idle, so its stack has free slots.
         // Nothing before the protected call allocates Lua memory, and `run` outlives the call.
         let status = unsafe {
-            shared.memory.switch_to(self.state);
+            shared.memory.set_running_thread(self.state);
             ffi::lua_rawgeti(self.state, ffi::LUA_REGISTRYINDEX, self.enter.id().into());
             ffi::lua_pushlightuserdata(self.state, pointer);
-            shared.memory.refusing(Refusable::All, || ffi::lua_pcall(self.state, 1, 0, 0))
+            shared
+                .memory
+                .with_rejection_policy(RejectionPolicy::All, || ffi::lua_pcall(self.state, 1, 0, 0))
         };
         if status != ffi::LUA_OK {
             return Err(RunFailure::Message(self.pop_message()));
@@ -128,7 +130,7 @@ impl Runner {
         match run.outcome {
             Outcome::Returned => Ok(()),
             Outcome::Raised => Err(self.take_error(lua)),
-            Outcome::Exceeded(Exceeded(why)) => Err(RunFailure::Message(why.to_owned())),
+            Outcome::Exceeded(LimitExceeded(why)) => Err(RunFailure::Message(why.to_owned())),
         }
     }
 
@@ -177,16 +179,16 @@ unsafe extern "C-unwind" fn enter(state: *mut lua_State) -> c_int {
     unsafe {
         let run = &mut *ffi::lua_touserdata(state, 1).cast::<Run<'_, '_>>();
         let (keys, args) = match run.input {
-            Input::Globals(keys, args) => (Some(keys), Some(args)),
+            ScriptInput::Globals(keys, args) => (Some(keys), Some(args)),
             // Clear any `KEYS` and `ARGV` left by an earlier script.
-            Input::Tables(..) | Input::Nothing => (None, None),
+            ScriptInput::Tables(..) | ScriptInput::Nothing => (None, None),
         };
         set_global(state, KEYS, keys);
         set_global(state, ARGV, args);
         ffi::lua_pushvalue(state, HANDLER);
         ffi::lua_rawgeti(state, ffi::LUA_REGISTRYINDEX, run.function.into());
         let mut arguments = 0;
-        if let Input::Tables(keys, args) = run.input {
+        if let ScriptInput::Tables(keys, args) = run.input {
             push_list(state, keys);
             push_list(state, args);
             arguments = 2;
@@ -194,7 +196,7 @@ unsafe extern "C-unwind" fn enter(state: *mut lua_State) -> c_int {
         let status = ffi::lua_pcall(state, arguments, 1, HANDLER_COPY);
         // An error may have propagated out of a coroutine, so record that the main thread is
         // running again.
-        run.shared.memory.switch_to(state);
+        run.shared.memory.set_running_thread(state);
         if status != ffi::LUA_OK {
             ffi::lua_rawseti(state, ffi::LUA_REGISTRYINDEX, run.error.into());
             run.outcome = Outcome::Raised;

@@ -16,7 +16,7 @@
 
 use mlua::{Function, Lua, String as LuaString, Table, Value};
 
-use crate::native::{self, Failure, Returned};
+use crate::native::{self, NativeError, ReturnValues};
 
 /// Lua source for the sandbox's replacements of built-in functions:
 ///
@@ -112,17 +112,17 @@ impl Sandbox {
     ) -> mlua::Result<Sandbox> {
         let globals = lua.globals();
         let mut fronts = Vec::new();
-        let read_only = native::function(lua, |_, _| {
-            Err(Failure::Message("Attempt to modify a readonly table".to_owned()))
+        let read_only = native::wrap_native_function(lua, |_, _| {
+            Err(NativeError::Message("Attempt to modify a readonly table".to_owned()))
         })?;
-        let missing = native::function(lua, |_, arguments| {
+        let missing = native::wrap_native_function(lua, |_, arguments| {
             let name = match arguments.get(2)? {
                 Value::String(name) => name.to_string_lossy(),
                 // Report only the key's type, because a script could control its conversion to a
                 // string.
                 other => native::type_name(&other).to_owned(),
             };
-            Err(Failure::Message(format!(
+            Err(NativeError::Message(format!(
                 "Script attempted to access nonexistent global variable '{name}'"
             )))
         })?;
@@ -141,18 +141,18 @@ impl Sandbox {
             visible.raw_set(name, function)?;
         }
         for (name, library) in tables {
-            let (front, _) = front(lua, &library, &read_only)?;
+            let (front, _) = read_only_proxy(lua, &library, &read_only)?;
             visible.raw_set(name, &front)?;
             fronts.push(front);
         }
         let end = lua.create_table()?;
         end.raw_set("__index", &missing)?;
         visible.set_metatable(Some(end.clone()))?;
-        let (environment, _) = front(lua, &visible, &read_only)?;
+        let (environment, _) = read_only_proxy(lua, &visible, &read_only)?;
         visible.raw_set("_G", &environment)?;
-        let (functions, functions_meta) = front(lua, &visible, &read_only)?;
+        let (functions, functions_meta) = read_only_proxy(lua, &visible, &read_only)?;
         loading.set_metatable(Some(end.clone()))?;
-        let (redis, _) = front(lua, &loading, &read_only)?;
+        let (redis, _) = read_only_proxy(lua, &loading, &read_only)?;
         let loading = lua.create_table()?;
         loading.raw_set("redis", &redis)?;
         loading.set_metatable(Some(end))?;
@@ -166,12 +166,12 @@ impl Sandbox {
     }
 
     /// Returns the global environment of function libraries.
-    pub(crate) fn functions(&self) -> &Table {
+    pub(crate) fn function_globals(&self) -> &Table {
         &self.functions
     }
 
     /// Returns the table behind the scripts' globals, in which `KEYS` and `ARGV` are set.
-    pub(crate) fn visible(&self) -> &Table {
+    pub(crate) fn visible_globals(&self) -> &Table {
         &self.visible
     }
 
@@ -183,7 +183,7 @@ impl Sandbox {
     }
 
     /// Clears any fields that scripts wrote to the proxy tables by bypassing their metatables.
-    pub(crate) fn clean(&self) -> mlua::Result<()> {
+    pub(crate) fn clear_proxy_tables(&self) -> mlua::Result<()> {
         self.fronts.iter().filter(|front| !front.is_empty()).try_for_each(clear)
     }
 }
@@ -195,7 +195,7 @@ fn clear(table: &Table) -> mlua::Result<()> {
 }
 
 /// Creates an empty, read-only proxy for `table`, and returns the proxy and its metatable.
-fn front(lua: &Lua, table: &Table, read_only: &Function) -> mlua::Result<(Table, Table)> {
+fn read_only_proxy(lua: &Lua, table: &Table, read_only: &Function) -> mlua::Result<(Table, Table)> {
     let front = lua.create_table()?;
     let meta = lua.create_table()?;
     meta.raw_set("__index", table)?;
@@ -206,6 +206,6 @@ fn front(lua: &Lua, table: &Table, read_only: &Function) -> mlua::Result<(Table,
 }
 
 /// Creates a Lua function that ignores its arguments and always returns `value`.
-pub(crate) fn constant(lua: &Lua, value: Value) -> mlua::Result<Function> {
-    native::function(lua, move |_, _| Ok(Returned::One(value.clone())))
+pub(crate) fn constant_function(lua: &Lua, value: Value) -> mlua::Result<Function> {
+    native::wrap_native_function(lua, move |_, _| Ok(ReturnValues::One(value.clone())))
 }

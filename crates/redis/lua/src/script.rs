@@ -35,7 +35,7 @@ impl Flags {
 
     /// Returns whether a script or function with these flags may start while the data exceeds
     /// `maxmemory`.
-    pub fn runs_above_limit(self) -> bool {
+    pub fn may_run_above_maxmemory(self) -> bool {
         self.contains(Flags::ALLOW_OOM) || self.contains(Flags::NO_WRITES)
     }
 
@@ -43,7 +43,7 @@ impl Flags {
         Flags(self.0 | other.0)
     }
 
-    pub(crate) fn named(name: &str) -> Option<Flags> {
+    pub(crate) fn from_name(name: &str) -> Option<Flags> {
         Flags::NAMES.iter().find(|(known, _)| *known == name).map(|(_, flag)| *flag)
     }
 
@@ -113,7 +113,7 @@ pub(crate) fn after_first_line(text: &[u8]) -> &[u8] {
 
 /// Splits the first line into arguments, honoring quotes and ignoring trailing whitespace such as a
 /// Windows line ending. Returns `None` if the text has only one line or a quote is unterminated.
-pub(crate) fn first_line(text: &[u8]) -> Option<Vec<String>> {
+pub(crate) fn split_first_line(text: &[u8]) -> Option<Vec<String>> {
     let rest = after_first_line(text);
     let mut words = Vec::new();
     let add = |word: &[u8]| words.push(String::from_utf8_lossy(word).into_owned());
@@ -125,7 +125,7 @@ fn shebang_flags(body: &[u8]) -> Result<Option<Flags>, String> {
     if !body.starts_with(b"#!") {
         return Ok(None);
     }
-    let words = first_line(body).ok_or("Invalid script shebang")?;
+    let words = split_first_line(body).ok_or("Invalid script shebang")?;
     let (engine, options) = words.split_first().ok_or("Invalid script shebang")?;
     if engine != "#!lua" {
         return Err(format!("Unexpected engine in script shebang: {engine}"));
@@ -136,7 +136,7 @@ fn shebang_flags(body: &[u8]) -> Result<Option<Flags>, String> {
             return Err(format!("Unknown lua shebang option: {word}"));
         };
         for name in names.split(',').filter(|name| !name.is_empty()) {
-            let flag = Flags::named(name);
+            let flag = Flags::from_name(name);
             flags = flags
                 .with(flag.ok_or_else(|| format!("Unexpected flag in script shebang: {name}"))?);
         }

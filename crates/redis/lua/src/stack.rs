@@ -18,7 +18,7 @@ use mlua::ffi::{self, lua_CFunction, lua_State};
 use mlua::{Lua, Table};
 
 use crate::memory;
-use crate::redis::{Exceeded, Shared};
+use crate::redis::{LimitExceeded, ScriptState};
 use crate::strings::{push_text, text_at};
 
 /// Number of stack slots needed per nesting level, for a table, a key, a value and the pieces of an
@@ -40,19 +40,19 @@ pub(crate) enum Scalar<'v> {
 
 /// A reference to a value that stays on the Lua stack for the lifetime `'v`.
 #[derive(Clone, Copy)]
-pub(crate) struct Slot<'v> {
+pub(crate) struct StackSlot<'v> {
     stack: Stack<'v>,
     index: c_int,
 }
 
 /// A stack slot that holds a table. All accesses through it bypass metatables.
 #[derive(Clone, Copy)]
-pub(crate) struct TableSlot<'v>(Slot<'v>);
+pub(crate) struct TableSlot<'v>(StackSlot<'v>);
 
 #[derive(Clone, Copy)]
 pub(crate) struct Stack<'s> {
     state: *mut lua_State,
-    pub shared: &'s Shared,
+    pub shared: &'s ScriptState,
 }
 
 /// Adds C functions to a library table. The functions access Lua by [entering](Stack::enter) their
@@ -81,7 +81,7 @@ impl<'s> Stack<'s> {
         // SAFETY: the caller enters only once, so this is the only reference to the buffer. The
         // `RefCell` is bypassed because a Lua error would leak its guard.
         unsafe {
-            let shared = memory::shared(state);
+            let shared = memory::script_state(state);
             let buffer = &mut *shared.reply.as_ptr();
             buffer.clear();
             (Stack { state, shared }, buffer)
@@ -89,8 +89,8 @@ impl<'s> Stack<'s> {
     }
 
     /// Iterates over the function's arguments. Must be called before anything is pushed.
-    pub fn arguments(self) -> impl Iterator<Item = Slot<'s>> {
-        (1..=self.top().index).map(move |index| Slot { stack: self, index })
+    pub fn arguments(self) -> impl Iterator<Item = StackSlot<'s>> {
+        (1..=self.top().index).map(move |index| StackSlot { stack: self, index })
     }
 
     /// Returns the first argument as a string. Raises a Lua error unless it is a string or a
@@ -116,7 +116,7 @@ impl<'s> Stack<'s> {
 
     /// Raises a Lua error prefixed with the current position in the script.
     #[cold]
-    pub fn fail(self, message: impl Display + Copy) -> ! {
+    pub fn raise_error(self, message: impl Display + Copy) -> ! {
         let mut text = Cursor::new([0; MAX_MESSAGE]);
         // A message that does not fit in the buffer is truncated.
         let _ = write!(text, "{message}");
@@ -130,23 +130,23 @@ impl<'s> Stack<'s> {
         }
     }
 
-    /// Like [`Shared::extend`], but raises a Lua error if a limit is exceeded.
-    pub fn count(self, written: usize, more: usize) {
-        if let Err(Exceeded(why)) = self.shared.extend(written, more) {
-            self.fail(why);
+    /// Like [`ScriptState::charge_output`], but raises a Lua error if a limit is exceeded.
+    pub fn charge(self, written: usize, more: usize) {
+        if let Err(LimitExceeded(why)) = self.shared.charge_output(written, more) {
+            self.raise_error(why);
         }
     }
 
     /// Charges for one decoded value and collects garbage if necessary. Decoders must call this
     /// because the instruction hook does not fire while they run.
-    pub fn count_decoded(self) {
+    pub fn charge_decoded_value(self) {
         let memory = &self.shared.memory;
         if memory.is_collection_due() {
             // SAFETY: the state is valid, and every value in use is on the Lua stack, so the
             // collector cannot free it.
-            memory.collecting(|| unsafe { ffi::lua_gc(self.state, ffi::LUA_GCCOLLECT, 0) });
+            memory.run_collection(|| unsafe { ffi::lua_gc(self.state, ffi::LUA_GCCOLLECT, 0) });
         }
-        self.count(0, 0);
+        self.charge(0, 0);
     }
 
     /// Reserves enough stack slots for another result or another level of nesting.
@@ -196,13 +196,13 @@ impl<'s> Stack<'s> {
         }
     }
 
-    fn top(self) -> Slot<'s> {
+    fn top(self) -> StackSlot<'s> {
         // SAFETY: the contract of `Stack::enter` guarantees a valid state.
-        Slot { stack: self, index: unsafe { ffi::lua_gettop(self.state) } }
+        StackSlot { stack: self, index: unsafe { ffi::lua_gettop(self.state) } }
     }
 }
 
-impl<'v> Slot<'v> {
+impl<'v> StackSlot<'v> {
     pub fn scalar(self) -> Option<Scalar<'v>> {
         let state = self.stack.state;
         let index = self.index;
@@ -222,7 +222,7 @@ impl<'v> Slot<'v> {
     }
 
     pub fn table(self) -> Option<TableSlot<'v>> {
-        // SAFETY: a `Slot` always refers to a value on the stack.
+        // SAFETY: a `StackSlot` always refers to a value on the stack.
         let is_table = unsafe { ffi::lua_type(self.stack.state, self.index) } == ffi::LUA_TTABLE;
         is_table.then(|| {
             self.stack.reserve();
@@ -231,7 +231,7 @@ impl<'v> Slot<'v> {
     }
 
     /// Returns the value if it is a positive integer, and therefore a valid array index.
-    pub fn position(self) -> Option<f64> {
+    pub fn as_array_index(self) -> Option<f64> {
         match self.scalar()? {
             Scalar::Number(key) if key > 0.0 && key.trunc() == key => Some(key),
             _ => None,
@@ -239,7 +239,7 @@ impl<'v> Slot<'v> {
     }
 
     pub fn type_name(self) -> &'static str {
-        // SAFETY: a `Slot` always refers to a value on the stack, and Lua's type names are static
+        // SAFETY: a `StackSlot` always refers to a value on the stack, and Lua's type names are static
         // strings.
         let name = unsafe { CStr::from_ptr(ffi::luaL_typename(self.stack.state, self.index)) };
         name.to_str().unwrap_or_default()
@@ -248,16 +248,16 @@ impl<'v> Slot<'v> {
 
 impl TableSlot<'_> {
     /// Pops a key and a value from the stack and stores them in this table.
-    pub fn set_pushed(self) {
-        let Slot { stack, index } = self.0;
+    pub fn set_field_from_stack(self) {
+        let StackSlot { stack, index } = self.0;
         assert_eq!(stack.top().index, index + 2);
         // SAFETY: the contract of `Stack::enter` holds, and the table, key and value are on the
         // stack.
         unsafe { ffi::lua_rawset(stack.state, index) }
     }
 
-    pub fn with_element(self, position: usize, visit: impl FnOnce(Slot<'_>)) {
-        let Slot { stack, index } = self.0;
+    pub fn with_element(self, position: usize, visit: impl FnOnce(StackSlot<'_>)) {
+        let StackSlot { stack, index } = self.0;
         stack.push(Scalar::Number(position as f64));
         // SAFETY: the contract of `Stack::enter` holds, and the table is on the stack, which has
         // free slots.
@@ -269,8 +269,8 @@ impl TableSlot<'_> {
     }
 
     /// Calls `visit` with each key and value in the table, until it returns `Break`.
-    pub fn for_each(self, mut visit: impl FnMut(Slot<'_>, Slot<'_>) -> ControlFlow<()>) {
-        let Slot { stack, index } = self.0;
+    pub fn for_each(self, mut visit: impl FnMut(StackSlot<'_>, StackSlot<'_>) -> ControlFlow<()>) {
+        let StackSlot { stack, index } = self.0;
         stack.push(Scalar::Nil);
         let key = stack.top();
         // SAFETY: the contract of `Stack::enter` holds, and the table is on the stack, which has

@@ -9,8 +9,8 @@ use std::mem::MaybeUninit;
 use memchr::memmem;
 use mlua::ffi::{self, lua_State};
 
-use crate::guards::{self, SHARED, raise, shared};
-use crate::patterns::{Capture, Length, Matcher};
+use crate::guards::{self, SHARED, raise_lua_error, shared};
+use crate::patterns::{Capture, CaptureLength, Matcher};
 
 /// The special characters of Lua patterns. A pattern that contains none of them is searched for as
 /// plain text.
@@ -45,13 +45,13 @@ fn unanchored(pattern: &[u8]) -> (&[u8], bool) {
 }
 
 pub(crate) unsafe extern "C-unwind" fn find(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this with the upvalues set by `guards::in_front_of`, and no local needs
+    // SAFETY: Lua calls this with the upvalues set by `guards::wrap_with_guard`, and no local needs
     // dropping if a Lua error is raised.
     unsafe { search(state, true) }
 }
 
 pub(crate) unsafe extern "C-unwind" fn match_once(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this with the upvalues set by `guards::in_front_of`, and no local needs
+    // SAFETY: Lua calls this with the upvalues set by `guards::wrap_with_guard`, and no local needs
     // dropping if a Lua error is raised.
     unsafe { search(state, false) }
 }
@@ -62,7 +62,7 @@ pub(crate) unsafe extern "C-unwind" fn match_once(state: *mut lua_State) -> c_in
 /// # Safety
 /// The requirements of [`find`] apply.
 unsafe fn search(state: *mut lua_State, returns_place: bool) -> c_int {
-    // SAFETY: the caller has the upvalues set by `guards::in_front_of`, and no local needs dropping
+    // SAFETY: the caller has the upvalues set by `guards::wrap_with_guard`, and no local needs dropping
     // if a Lua error is raised.
     unsafe {
         let text = text_at(state, 1);
@@ -94,14 +94,14 @@ unsafe fn search(state: *mut lua_State, returns_place: bool) -> c_int {
                 ffi::lua_pushnil(state);
                 1
             }
-            Err(why) => raise(state, why),
+            Err(why) => raise_lua_error(state, why),
         }
     }
 }
 
 /// `string.gmatch(text, pattern)`
 pub(crate) unsafe extern "C-unwind" fn match_all(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this with the upvalues set by `guards::in_front_of`, and no local needs
+    // SAFETY: Lua calls this with the upvalues set by `guards::wrap_with_guard`, and no local needs
     // dropping if a Lua error is raised.
     unsafe {
         // Validate both arguments, which also converts numbers to strings in place.
@@ -137,14 +137,14 @@ unsafe extern "C-unwind" fn next_match(state: *mut lua_State) -> c_int {
                 push_match(state, text, matcher.captures(), (start, end))
             }
             Ok(None) => 0,
-            Err(why) => raise(state, why),
+            Err(why) => raise_lua_error(state, why),
         }
     }
 }
 
 /// `string.gsub(text, pattern, replacement, most)`
 pub(crate) unsafe extern "C-unwind" fn replace(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this with the upvalues set by `guards::in_front_of`, and no local needs
+    // SAFETY: Lua calls this with the upvalues set by `guards::wrap_with_guard`, and no local needs
     // dropping. The `luaL_Buffer` is initialized before use and has no destructor.
     unsafe {
         let text = text_at(state, 1);
@@ -157,7 +157,7 @@ pub(crate) unsafe extern "C-unwind" fn replace(state: *mut lua_State) -> c_int {
             return ffi::luaL_argerror(state, 3, why.as_ptr());
         }
         if shared(state, SHARED).memory.stack_used() > MAX_STACK {
-            return raise(state, c"C stack overflow");
+            return raise_lua_error(state, c"C stack overflow");
         }
         let mut buffer = MaybeUninit::<ffi::luaL_Buffer>::uninit();
         let buffer = buffer.as_mut_ptr();
@@ -169,7 +169,7 @@ pub(crate) unsafe extern "C-unwind" fn replace(state: *mut lua_State) -> c_int {
         while count < most {
             let found = match matcher.match_at(position) {
                 Ok(found) => found,
-                Err(why) => return raise(state, why),
+                Err(why) => return raise_lua_error(state, why),
             };
             if let Some(end) = found {
                 count += 1;
@@ -212,14 +212,14 @@ unsafe fn add_replacement(
     unsafe {
         match kind {
             ffi::LUA_TFUNCTION => {
-                guards::count_call(state);
+                guards::charge_call(state);
                 ffi::lua_pushvalue(state, 3);
                 let count = push_match(state, text, captures, place);
                 ffi::lua_call(state, count, 1);
             }
             ffi::LUA_TTABLE => {
                 // Charge for a call, because the table's `__index` metamethod may be a C function.
-                guards::count_call(state);
+                guards::charge_call(state);
                 push_capture(state, text, captures, 0, place);
                 ffi::lua_gettable(state, 3);
             }
@@ -254,7 +254,7 @@ unsafe fn add_text(
         let mut rest = text_at(state, 3);
         // Charge for the replacement string, because expanding empty captures takes time without
         // ever reaching the memory limit.
-        guards::count(state, SHARED, rest.len());
+        guards::charge_steps(state, SHARED, rest.len());
         while let Some(escape) = memchr::memchr(b'%', rest) {
             append(buffer, &rest[..escape]);
             match rest.get(escape + 1).copied().unwrap_or(0) {
@@ -361,12 +361,12 @@ unsafe fn push_capture(
         // destructor.
         None if number == 0 => return unsafe { push_text(state, &text[place.0..place.1]) },
         None => c"invalid capture index",
-        Some(Capture { length: Length::Open, .. }) => c"unfinished capture",
-        Some(Capture { start, length: Length::Position }) => {
+        Some(Capture { length: CaptureLength::Open, .. }) => c"unfinished capture",
+        Some(Capture { start, length: CaptureLength::Position }) => {
             // SAFETY: the caller guarantees that the Lua stack has a free slot.
             return unsafe { push_number(state, start + 1) };
         }
-        Some(Capture { start, length: Length::Bytes(length) }) => {
+        Some(Capture { start, length: CaptureLength::Bytes(length) }) => {
             // SAFETY: the caller guarantees a free stack slot, and that a Lua error would skip no
             // destructor.
             return unsafe { push_text(state, &text[*start..start + length]) };
@@ -375,6 +375,6 @@ unsafe fn push_capture(
     // SAFETY: the caller guarantees that `state` is running a C function, and that a Lua error
     // would skip no destructor.
     unsafe {
-        raise(state, why);
+        raise_lua_error(state, why);
     }
 }

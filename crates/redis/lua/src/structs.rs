@@ -16,19 +16,25 @@ use std::rc::Rc;
 
 use mlua::{Lua, Table, Value};
 
-use crate::native::{self, Arguments, Failure, Returned, as_number, bad_argument};
-use crate::redis::Shared;
+use crate::native::{self, Arguments, NativeError, ReturnValues, as_number, bad_argument};
+use crate::redis::ScriptState;
 
 /// Maximum size of an integer, in bytes.
 const MAX_INTEGER: usize = 32;
 
-pub(crate) fn library(lua: &Lua, shared: &Rc<Shared>) -> mlua::Result<Table> {
+pub(crate) fn create_struct_table(lua: &Lua, shared: &Rc<ScriptState>) -> mlua::Result<Table> {
     let library = lua.create_table()?;
     let limits = Rc::clone(shared);
-    library.raw_set("pack", native::function(lua, move |lua, it| pack(lua, it, &limits))?)?;
+    library.raw_set(
+        "pack",
+        native::wrap_native_function(lua, move |lua, it| pack(lua, it, &limits))?,
+    )?;
     let limits = Rc::clone(shared);
-    library.raw_set("unpack", native::function(lua, move |lua, it| unpack(lua, it, &limits))?)?;
-    library.raw_set("size", native::function(lua, size)?)?;
+    library.raw_set(
+        "unpack",
+        native::wrap_native_function(lua, move |lua, it| unpack(lua, it, &limits))?,
+    )?;
+    library.raw_set("size", native::wrap_native_function(lua, size)?)?;
     Ok(library)
 }
 
@@ -54,7 +60,7 @@ impl<'f> Format<'f> {
     }
 
     /// Parses a decimal number, or returns `default` if no digits follow.
-    fn number(&mut self, default: usize) -> Result<usize, Failure> {
+    fn number(&mut self, default: usize) -> Result<usize, NativeError> {
         let count = self.rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
         let (digits, rest) = self.rest.split_at(count);
         self.rest = rest;
@@ -63,12 +69,12 @@ impl<'f> Format<'f> {
         }
         let digits = String::from_utf8_lossy(digits);
         let number = digits.parse::<i32>().ok().and_then(|number| usize::try_from(number).ok());
-        number.ok_or_else(|| Failure::Message("integral size overflow".to_owned()))
+        number.ok_or_else(|| NativeError::Message("integral size overflow".to_owned()))
     }
 
     /// Parses the next field and computes its padding for the data offset `position`. Returns
     /// `None` at the end of the format.
-    fn next(&mut self, position: usize) -> Result<Option<Item>, Failure> {
+    fn next(&mut self, position: usize) -> Result<Option<Item>, NativeError> {
         while let Some((&kind, rest)) = self.rest.split_first() {
             self.rest = rest;
             let size = match kind {
@@ -80,7 +86,7 @@ impl<'f> Format<'f> {
                 b's' => 0,
                 b'i' | b'I' => match self.number(4)? {
                     size if size > MAX_INTEGER => {
-                        return Err(Failure::Message(format!(
+                        return Err(NativeError::Message(format!(
                             "integral size {size} is larger than limit of {MAX_INTEGER}"
                         )));
                     }
@@ -104,7 +110,7 @@ impl<'f> Format<'f> {
         size.wrapping_sub(position & (size - 1)) & (size - 1)
     }
 
-    fn control(&mut self, kind: u8) -> Result<(), Failure> {
+    fn control(&mut self, kind: u8) -> Result<(), NativeError> {
         match kind {
             b' ' => {}
             b'>' => self.is_big = true,
@@ -112,7 +118,7 @@ impl<'f> Format<'f> {
             b'!' => {
                 let alignment = self.number(8)?;
                 if !alignment.is_power_of_two() {
-                    return Err(Failure::Message(format!(
+                    return Err(NativeError::Message(format!(
                         "alignment {alignment} is not a power of 2"
                     )));
                 }
@@ -127,14 +133,14 @@ impl<'f> Format<'f> {
     }
 }
 
-fn pack(lua: &Lua, arguments: &Arguments, limits: &Shared) -> native::NativeResult {
+fn pack(lua: &Lua, arguments: &Arguments, limits: &ScriptState) -> native::NativeResult {
     let text = arguments.string(lua, 1, "pack")?;
     let text = text.as_bytes();
     let mut format = Format::new(&text, "pack");
     let mut out = Vec::new();
     let mut index = 1;
     while let Some(Item { kind, size, padding }) = format.next(out.len())? {
-        limits.extend(out.len(), padding + size)?;
+        limits.charge_output(out.len(), padding + size)?;
         out.resize(out.len() + padding, 0);
         if kind == b'x' {
             out.push(0);
@@ -148,7 +154,7 @@ fn pack(lua: &Lua, arguments: &Arguments, limits: &Shared) -> native::NativeResu
             let Some(value) = value.get(..length) else {
                 return Err(bad_argument(index + 1, "pack", "string too short"));
             };
-            limits.extend(out.len(), length)?;
+            limits.charge_output(out.len(), length)?;
             out.extend_from_slice(value);
             if kind == b's' {
                 out.push(0);
@@ -175,10 +181,10 @@ fn pack(lua: &Lua, arguments: &Arguments, limits: &Shared) -> native::NativeResu
         }
         out.extend_from_slice(&bytes);
     }
-    Ok(Returned::One(Value::String(lua.create_string(&out)?)))
+    Ok(ReturnValues::One(Value::String(lua.create_string(&out)?)))
 }
 
-fn unpack(lua: &Lua, arguments: &Arguments, limits: &Shared) -> native::NativeResult {
+fn unpack(lua: &Lua, arguments: &Arguments, limits: &ScriptState) -> native::NativeResult {
     let short = || bad_argument(2, "unpack", "data string too short");
     let text = arguments.string(lua, 1, "unpack")?;
     let text = text.as_bytes();
@@ -195,22 +201,24 @@ fn unpack(lua: &Lua, arguments: &Arguments, limits: &Shared) -> native::NativeRe
     while let Some(Item { kind, mut size, padding }) = format.next(position)? {
         position = position.saturating_add(padding);
         limits.collect_if_due(lua)?;
-        limits.visit(0)?;
+        limits.charge_element(0)?;
         let rest = data.get(position..).ok_or_else(short)?;
         let bytes = rest.get(..size).ok_or_else(short)?;
         let value = match kind {
             b'x' => None,
             b's' => {
                 let end = rest.iter().position(|byte| *byte == 0);
-                let end =
-                    end.ok_or_else(|| Failure::Message("unfinished string in data".to_owned()))?;
+                let end = end
+                    .ok_or_else(|| NativeError::Message("unfinished string in data".to_owned()))?;
                 size = end + 1;
                 Some(Value::String(lua.create_string(&rest[..end])?))
             }
             b'c' if size == 0 => {
                 let last = if count == 0 { Value::Nil } else { values.raw_get(count)? };
                 let Some(length) = as_number(&last) else {
-                    return Err(Failure::Message("format 'c0' needs a previous size".to_owned()));
+                    return Err(NativeError::Message(
+                        "format 'c0' needs a previous size".to_owned(),
+                    ));
                 };
                 count -= 1;
                 size = length as usize;
@@ -228,7 +236,7 @@ fn unpack(lua: &Lua, arguments: &Arguments, limits: &Shared) -> native::NativeRe
     }
     count += 1;
     values.raw_set(count, position + 1)?;
-    Ok(Returned::Many(values, count))
+    Ok(ReturnValues::Many(values, count))
 }
 
 fn read_number(kind: u8, bytes: &[u8], is_big: bool) -> f64 {
@@ -265,5 +273,5 @@ fn size(lua: &Lua, arguments: &Arguments) -> native::NativeResult {
         }
         total = total.saturating_add(padding + size);
     }
-    Ok(Returned::One(Value::Number(total as f64)))
+    Ok(ReturnValues::One(Value::Number(total as f64)))
 }

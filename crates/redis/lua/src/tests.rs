@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use aryavarth_resp::{OwnedRequest, Protocol, Reply};
 
-use crate::{Host, Interpreter, Library, LogLevel, Random, RunError, Script, Verdict};
+use crate::{Host, Interpreter, Library, LogLevel, Random, RunError, Script, ScriptControl};
 
 /// A fake host with canned commands, such as `echo` and `fail`, that stops a script after a fixed
 /// number of checks.
@@ -43,7 +43,7 @@ impl Host for Echo {
             }
             b"words" => {
                 reply.array(words.len() - 1);
-                words.from(1).iter().for_each(|word| reply.bulk(word));
+                words.starting_at(1).iter().for_each(|word| reply.bulk(word));
             }
             b"nested" => {
                 reply.array(5);
@@ -82,19 +82,19 @@ impl Host for Echo {
 
     fn log(&mut self, _: LogLevel, _: &str) {}
 
-    fn check(&mut self) -> Verdict {
+    fn check(&mut self) -> ScriptControl {
         self.checks = self.checks.saturating_sub(1);
-        if self.checks == 0 || self.check_time() == Verdict::Stop {
-            Verdict::Stop
+        if self.checks == 0 || self.check_time() == ScriptControl::Stop {
+            ScriptControl::Stop
         } else {
-            Verdict::Continue
+            ScriptControl::Continue
         }
     }
 
-    fn check_time(&mut self) -> Verdict {
+    fn check_time(&mut self) -> ScriptControl {
         match self.until.is_some_and(|until| Instant::now() > until) {
-            true => Verdict::Stop,
-            false => Verdict::Continue,
+            true => ScriptControl::Stop,
+            false => ScriptControl::Continue,
         }
     }
 
@@ -115,7 +115,7 @@ fn run(interpreter: &mut Interpreter, body: &str, protocol: Protocol) -> String 
     let script = Script::new(body.as_bytes()).unwrap();
     let mut out = Vec::new();
     let mut reply = Reply::new(&mut out, protocol);
-    let words = OwnedRequest::of([&b"k"[..], b"x", b"y"]);
+    let words = OwnedRequest::from_arguments([&b"k"[..], b"x", b"y"]);
     let words = words.args().split_at(1);
     match interpreter.eval(&script, words, &mut Echo::new(100), &mut reply) {
         Ok(()) => String::from_utf8_lossy(&out).replace("\r\n", " ").trim_end().to_owned(),
@@ -276,7 +276,7 @@ fn errors_of_commands_are_marked() {
 }
 
 #[test]
-fn a_panic_of_the_host_ends_the_script_and_continues_after_it() {
+fn a_host_panic_stops_the_script_and_is_then_resumed() {
     let mut interpreter = interpreter();
     let body = "while true do pcall(redis.call, 'panic') end";
     let outcome = catch_unwind(AssertUnwindSafe(|| run(&mut interpreter, body, Protocol::Two)));
@@ -285,7 +285,7 @@ fn a_panic_of_the_host_ends_the_script_and_continues_after_it() {
 }
 
 #[test]
-fn errors_name_their_place() {
+fn errors_report_their_source_line() {
     check(&[
         ("return redis.call('fail')", "WRONGTYPE no, on @user_script:1."),
         ("\nerror('hi')", "ERR user_script:2: hi, on @user_script:2."),
@@ -347,7 +347,7 @@ fn scripts_that_set_globals_do_not_fill_the_stack() {
 }
 
 #[test]
-fn a_script_without_end_is_stopped_whatever_it_catches() {
+fn an_infinite_loop_is_stopped_even_if_it_catches_errors() {
     check(&[
         ("while true do end", "stopped"),
         ("while true do pcall(function() while true do end end) end", "stopped"),
@@ -370,7 +370,7 @@ fn a_script_without_end_is_stopped_whatever_it_catches() {
 }
 
 #[test]
-fn functions_of_lua_that_take_long_are_stopped() {
+fn slow_builtin_functions_are_interrupted() {
     check(&[
         ("return ('a'):rep(40):match(('a?'):rep(40) .. ('a'):rep(41))", "stopped"),
         ("return ('a'):rep(1000000):match('.-.-.-b')", "stopped"),
@@ -418,7 +418,7 @@ fn what_a_script_returns_is_limited() {
 
 /// The expected results come from the reference Lua interpreter.
 #[test]
-fn patterns_are_those_of_lua() {
+fn pattern_matching_agrees_with_reference_lua() {
     let cases = [
         (r#"('hello world'):find('o w')"#, "5 7"),
         (r#"('hello'):find('l+')"#, "3 4"),
@@ -526,7 +526,7 @@ fn unpack_has_a_limit() {
 /// Regression test for CVE-2025-49844, in which the parser uses a chunk's name after it has been
 /// freed, unless something else references that string.
 #[test]
-fn names_of_chunks_stay_while_lua_reads_them() {
+fn chunk_names_stay_alive_during_parsing() {
     check(&[(
         "local code = 'local a = {} ' .. ('do local b = 1 end '):rep(1000) .. 'syntax' \
          for i = 1, 50 do \
@@ -569,7 +569,7 @@ fn memory_of_long_commands_is_freed() {
     let body = "return #redis.call('echo', ('x'):rep(4000000))";
     assert_eq!(run(&mut interpreter, body, Protocol::Two), ":4000000");
     let shared = &interpreter.shared;
-    let kept = shared.words.borrow().memory() + shared.reply.borrow().capacity();
+    let kept = shared.words.borrow().allocated_bytes() + shared.reply.borrow().capacity();
     assert!(kept < 4 << 20, "{kept}");
 }
 
@@ -579,7 +579,7 @@ fn garbage_of_many_scripts_is_collected() {
     let body = "return #(tostring({}) .. ('x'):rep(1000) .. redis.call('echo', ARGV[1]))";
     for _ in 0..20_000 {
         assert!(run(&mut interpreter, body, Protocol::Two).starts_with(":10"));
-        assert!(interpreter.memory() < 4 << 20, "{}", interpreter.memory());
+        assert!(interpreter.memory_usage() < 4 << 20, "{}", interpreter.memory_usage());
     }
 }
 
@@ -706,13 +706,14 @@ fn functions_do_not_see_the_arguments_of_scripts() {
     let mut host = Echo::new(100);
     let code = "#!lua name=mylib\nredis.register_function('f', function() return KEYS end)";
     let library = Library::new(code.as_bytes()).unwrap();
-    interpreter.load(&library, &mut host).unwrap();
+    interpreter.load_library(&library, &mut host).unwrap();
     assert_eq!(run(&mut interpreter, "return KEYS[1]", Protocol::Two), "$1 k");
     let none = OwnedRequest::default();
     let mut out = Vec::new();
     let words = none.args().split_at(0);
     let mut reply = Reply::new(&mut out, Protocol::Two);
-    let error = interpreter.call((&library, "f"), words, &mut host, &mut reply).unwrap_err();
+    let error =
+        interpreter.call_function((&library, "f"), words, &mut host, &mut reply).unwrap_err();
     let text = "ERR user_function:2: Script attempted to access nonexistent global variable \
                 'KEYS' script: f, on @user_function:2.";
     assert_eq!(error, RunError::Raised { text: text.to_owned(), is_counted: false });
@@ -726,15 +727,16 @@ fn libraries_register_functions() {
                 redis.register_function('f', function(keys, args) return {keys, args} end)\n\
                 redis.register_function{function_name='g', callback=function() return x end, flags={'no-writes'}}";
     let library = Library::new(code.as_bytes()).unwrap();
-    let functions = interpreter.load(&library, &mut host).unwrap();
+    let functions = interpreter.load_library(&library, &mut host).unwrap();
     assert_eq!(functions.iter().map(|it| it.name.as_str()).collect::<Vec<_>>(), ["f", "g"]);
     assert_eq!(functions[1].flags.names().collect::<Vec<_>>(), ["no-writes"]);
     let mut out = Vec::new();
-    let words = OwnedRequest::of([&b"k"[..]]);
+    let words = OwnedRequest::from_arguments([&b"k"[..]]);
     let words = words.args().split_at(1);
     let mut reply = Reply::new(&mut out, Protocol::Two);
-    interpreter.call((&library, "f"), words, &mut host, &mut reply).unwrap();
-    let error = interpreter.call((&library, "g"), words, &mut host, &mut reply).unwrap_err();
+    interpreter.call_function((&library, "f"), words, &mut host, &mut reply).unwrap();
+    let error =
+        interpreter.call_function((&library, "g"), words, &mut host, &mut reply).unwrap_err();
     assert_eq!(out, b"*2\r\n*1\r\n$1\r\nk\r\n*0\r\n");
     let text = "ERR user_function:3: Script attempted to access nonexistent global variable 'x' \
                 script: g, on @user_function:3.";
@@ -756,7 +758,7 @@ fn libraries_register_functions() {
         ),
     ] {
         let library = Library::new(format!("#!lua name=ab\n{code}").as_bytes()).unwrap();
-        assert_eq!(interpreter.load(&library, &mut host).unwrap_err(), expected);
+        assert_eq!(interpreter.load_library(&library, &mut host).unwrap_err(), expected);
     }
 }
 
@@ -775,7 +777,7 @@ fn the_first_line_may_end_in_white_space() {
 }
 
 #[test]
-fn all_interpreters_continue_the_same_random_numbers() {
+fn all_interpreters_share_one_random_sequence() {
     let host = &mut Echo::new(100);
     let mut numbers = Vec::new();
     for _ in 0..3 {

@@ -2,24 +2,24 @@
 
 /// The capacity that [`OwnedRequest::clear`] retains, as a number of arguments and a number of
 /// bytes.
-const KEPT: (usize, usize) = (1024, 1 << 20);
+const RETAINED_CAPACITY: (usize, usize) = (1024, 1 << 20);
 
 /// The byte offset and length of an argument within its buffer.
-pub(super) type Range = (u32, u32);
+pub(super) type ArgumentRange = (u32, u32);
 
 /// A request's command name and arguments, borrowed from the receive buffer.
 #[derive(Clone, Copy)]
 pub struct Args<'a> {
     bytes: &'a [u8],
-    ranges: &'a [Range],
+    ranges: &'a [ArgumentRange],
 }
 
 impl<'a> Args<'a> {
-    pub(super) fn new(bytes: &'a [u8], ranges: &'a [Range]) -> Args<'a> {
+    pub(super) fn new(bytes: &'a [u8], ranges: &'a [ArgumentRange]) -> Args<'a> {
         Args { bytes, ranges }
     }
 
-    pub(super) fn parts(&self) -> (&'a [u8], &'a [Range]) {
+    pub(super) fn parts(&self) -> (&'a [u8], &'a [ArgumentRange]) {
         (self.bytes, self.ranges)
     }
 
@@ -50,7 +50,7 @@ impl<'a> Args<'a> {
     }
 
     /// Returns the arguments starting at index `number`.
-    pub fn from(&self, number: usize) -> Args<'a> {
+    pub fn starting_at(&self, number: usize) -> Args<'a> {
         Args { bytes: self.bytes, ranges: &self.ranges[number.min(self.ranges.len())..] }
     }
 
@@ -68,13 +68,13 @@ impl<'a> Args<'a> {
 
     /// Returns whether the argument at index `number` equals the uppercase keyword `word`, ignoring
     /// ASCII case.
-    pub fn is(&self, number: usize, word: &str) -> bool {
+    pub fn matches_keyword(&self, number: usize, word: &str) -> bool {
         self.get(number).is_some_and(|found| found.eq_ignore_ascii_case(word.as_bytes()))
     }
 
     /// Returns the total length of all arguments in bytes.
     #[inline]
-    pub fn bytes(&self) -> usize {
+    pub fn total_bytes(&self) -> usize {
         self.ranges.iter().map(|(_, length)| *length as usize).sum()
     }
 }
@@ -102,15 +102,15 @@ impl std::fmt::Debug for Args<'_> {
 #[derive(Clone, Default)]
 pub struct OwnedRequest {
     bytes: Vec<u8>,
-    ranges: Vec<Range>,
+    ranges: Vec<ArgumentRange>,
 }
 
 impl OwnedRequest {
-    pub fn copy(args: Args<'_>) -> OwnedRequest {
-        OwnedRequest::of(args.iter())
+    pub fn from_args(args: Args<'_>) -> OwnedRequest {
+        OwnedRequest::from_arguments(args.iter())
     }
 
-    pub fn of<'w>(words: impl IntoIterator<Item = &'w [u8]>) -> OwnedRequest {
+    pub fn from_arguments<'w>(words: impl IntoIterator<Item = &'w [u8]>) -> OwnedRequest {
         let mut request = OwnedRequest::default();
         for word in words {
             request.ranges.push((request.bytes.len() as u32, word.len() as u32));
@@ -135,22 +135,22 @@ impl OwnedRequest {
     /// Removes all arguments and releases any excess capacity left by an unusually large request.
     pub fn clear(&mut self) {
         self.ranges.clear();
-        self.ranges.shrink_to(KEPT.0);
+        self.ranges.shrink_to(RETAINED_CAPACITY.0);
         self.bytes.clear();
-        self.bytes.shrink_to(KEPT.1);
+        self.bytes.shrink_to(RETAINED_CAPACITY.1);
     }
 
     pub fn args(&self) -> Args<'_> {
         Args::new(&self.bytes, &self.ranges)
     }
 
-    pub(super) fn into_parts(self) -> (Vec<u8>, Vec<Range>) {
+    pub(super) fn into_parts(self) -> (Vec<u8>, Vec<ArgumentRange>) {
         (self.bytes, self.ranges)
     }
 
     /// Returns the heap memory allocated by this request, in bytes.
-    pub fn memory(&self) -> usize {
-        self.bytes.capacity() + self.ranges.capacity() * size_of::<Range>()
+    pub fn allocated_bytes(&self) -> usize {
+        self.bytes.capacity() + self.ranges.capacity() * size_of::<ArgumentRange>()
     }
 }
 

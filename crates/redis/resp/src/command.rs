@@ -1,6 +1,6 @@
 //! Builds and encodes the requests that a client sends.
 
-use crate::integer::{Text, write_i64};
+use crate::integer::{IntegerText, write_i64};
 
 /// A request: the name of a command and its arguments.
 ///
@@ -31,8 +31,8 @@ impl Command {
     }
 
     /// Adds a number as an argument.
-    pub fn number(mut self, number: u64) -> Command {
-        self.push(Text::of_u64(number).as_bytes());
+    pub fn number_arg(mut self, number: u64) -> Command {
+        self.push(IntegerText::from_u64(number).as_bytes());
         self
     }
 

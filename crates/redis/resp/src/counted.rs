@@ -1,18 +1,18 @@
 //! Buffers the elements of a reply whose element count is not known in advance.
 
-use crate::reply::{Fragment, Reply};
+use crate::reply::{Reply, ReplyFragment};
 
 /// Buffers and counts the items of an array or map reply, so that its length header can be written
 /// once they are complete.
 #[derive(Debug)]
 pub struct CountedItems<'a> {
-    items: Fragment<'a>,
+    items: ReplyFragment<'a>,
     count: usize,
 }
 
 /// A saved end position to which [`CountedItems`] can later be truncated.
 #[derive(Clone, Copy, Debug)]
-pub struct ItemsEnd {
+pub struct ItemsSavepoint {
     bytes: usize,
     count: usize,
 }
@@ -30,17 +30,17 @@ impl<'a> CountedItems<'a> {
 
     /// Counts one more item and returns the encoder to which the caller must write it.
     #[inline]
-    pub fn add(&mut self) -> Reply<'_> {
+    pub fn next_item(&mut self) -> Reply<'_> {
         self.count += 1;
         self.items.reply()
     }
 
-    pub fn end(&self) -> ItemsEnd {
-        ItemsEnd { bytes: self.items.len(), count: self.count }
+    pub fn savepoint(&self) -> ItemsSavepoint {
+        ItemsSavepoint { bytes: self.items.len(), count: self.count }
     }
 
     /// Drops the items that were added after `end`.
-    pub fn truncate(&mut self, end: ItemsEnd) {
+    pub fn truncate(&mut self, end: ItemsSavepoint) {
         self.items.truncate(end.bytes);
         self.count = end.count;
     }

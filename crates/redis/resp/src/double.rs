@@ -12,7 +12,7 @@ const LARGEST_WHOLE: f64 = (1u64 << 62) as f64;
 
 /// Returns `number` as an integer if both would be formatted identically.
 #[inline]
-pub fn whole(number: f64) -> Option<i64> {
+pub fn as_exact_integer(number: f64) -> Option<i64> {
     let whole = number as i64;
     // Compare the bit patterns to distinguish -0 from 0.
     ((whole as f64).to_bits() == number.to_bits() && number.abs() <= LARGEST_WHOLE).then_some(whole)
@@ -20,7 +20,7 @@ pub fn whole(number: f64) -> Option<i64> {
 
 /// Appends the decimal representation of `number` to `out`.
 pub fn write_f64(out: &mut Vec<u8>, number: f64) {
-    match whole(number) {
+    match as_exact_integer(number) {
         Some(whole) => write_i64(out, whole),
         None if number.is_nan() => out.extend_from_slice(b"nan"),
         None if number == 0.0 => out.extend_from_slice(b"-0"),
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_those_of_redis() {
+    fn formatting_matches_redis() {
         let expected = [
             (0.0, "0"),
             (-0.0, "-0"),

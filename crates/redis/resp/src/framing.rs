@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn replies_of_another_length_than_stated() {
+    fn replies_with_a_wrong_length_are_rejected() {
         for reply in [
             "",
             "*1\r\n",

@@ -5,15 +5,15 @@ pub const MAX_INTEGER_LENGTH: usize = 20;
 
 /// The decimal representation of an integer, stored on the stack.
 #[derive(Clone, Copy)]
-pub struct Text {
+pub struct IntegerText {
     bytes: [u8; MAX_INTEGER_LENGTH],
     start: usize,
 }
 
-impl Text {
+impl IntegerText {
     #[inline]
-    pub fn of_i64(number: i64) -> Text {
-        let mut text = Text::of_u64(number.unsigned_abs());
+    pub fn from_i64(number: i64) -> IntegerText {
+        let mut text = IntegerText::from_u64(number.unsigned_abs());
         if number < 0 {
             text.push_front(b'-');
         }
@@ -21,8 +21,8 @@ impl Text {
     }
 
     #[inline]
-    pub fn of_u64(mut number: u64) -> Text {
-        let mut text = Text { bytes: [0; MAX_INTEGER_LENGTH], start: MAX_INTEGER_LENGTH };
+    pub fn from_u64(mut number: u64) -> IntegerText {
+        let mut text = IntegerText { bytes: [0; MAX_INTEGER_LENGTH], start: MAX_INTEGER_LENGTH };
         // Produce two digits per iteration, because division is slow.
         while number >= 100 {
             let pair = number % 100;
@@ -48,7 +48,7 @@ impl Text {
     }
 }
 
-impl std::fmt::Debug for Text {
+impl std::fmt::Debug for IntegerText {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(formatter, "{}", self.as_bytes().escape_ascii())
     }
@@ -56,7 +56,7 @@ impl std::fmt::Debug for Text {
 
 /// Appends the decimal representation of `number` to `out`.
 pub fn write_i64(out: &mut Vec<u8>, number: i64) {
-    out.extend_from_slice(Text::of_i64(number).as_bytes());
+    out.extend_from_slice(IntegerText::from_i64(number).as_bytes());
 }
 
 #[cfg(test)]
@@ -73,13 +73,13 @@ mod tests {
             let mut out = Vec::new();
             write_i64(&mut out, signed);
             prop_assert_eq!(out, signed.to_string().into_bytes());
-            prop_assert_eq!(Text::of_u64(unsigned).as_bytes().to_vec(), unsigned.to_string().into_bytes());
+            prop_assert_eq!(IntegerText::from_u64(unsigned).as_bytes().to_vec(), unsigned.to_string().into_bytes());
         }
     }
 
     #[test]
     fn the_longest_integers_fit() {
-        assert_eq!(Text::of_i64(i64::MIN).as_bytes(), i64::MIN.to_string().as_bytes());
-        assert_eq!(Text::of_u64(u64::MAX).as_bytes(), u64::MAX.to_string().as_bytes());
+        assert_eq!(IntegerText::from_i64(i64::MIN).as_bytes(), i64::MIN.to_string().as_bytes());
+        assert_eq!(IntegerText::from_u64(u64::MAX).as_bytes(), u64::MAX.to_string().as_bytes());
     }
 }

@@ -20,13 +20,13 @@
 pub mod double;
 pub mod integer;
 
-mod ahead;
 mod args;
 mod command;
 mod counted;
 mod error_kind;
 mod framing;
 mod inline;
+mod lookahead;
 mod part;
 mod reply;
 mod reply_decoder;
@@ -37,16 +37,16 @@ mod value;
 #[cfg(test)]
 mod tests;
 
-pub use ahead::Ahead;
 pub use args::{Args, Arguments, OwnedRequest};
 pub use command::{Command, cmd};
-pub use counted::{CountedItems, ItemsEnd};
+pub use counted::{CountedItems, ItemsSavepoint};
 pub use error_kind::{EXEC_ABORT_PREFIX, ErrorKind, ErrorReason, SEARCH_TIMEOUT};
 pub use framing::is_one_reply;
 pub use inline::{UnbalancedQuotes, split as split_inline};
-pub use part::Part;
-pub use reply::{Budget, Fragment, Mark, Protocol, Reply};
+pub use lookahead::RequestLookahead;
+pub use part::ReplyToken;
+pub use reply::{BufferBudget, Protocol, Reply, ReplyFragment, ReplySavepoint};
 pub use reply_decoder::{ReadError, ReplyDecoder, ReplyError};
-pub use request::{Caller, Decoded, Decoder, Limits, ProtocolError};
+pub use request::{DecodeOutcome, Decoder, Limits, LoginStatus, ProtocolError};
 pub use shared::SharedRequest;
 pub use value::{ErrorReply, Value};

@@ -9,7 +9,7 @@ use memchr::memchr;
 /// One token of a reply: a scalar, or the header of an array, map or set, whose elements follow as
 /// further tokens.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Part<'a> {
+pub enum ReplyToken<'a> {
     Null,
     Simple(&'a [u8]),
     Error(&'a [u8]),
@@ -31,33 +31,33 @@ pub enum Part<'a> {
     Set(usize),
 }
 
-impl<'a> Part<'a> {
+impl<'a> ReplyToken<'a> {
     /// Consumes the next token from `bytes`. Returns `None` if it is incomplete or invalid, or if
     /// it is a push message or attribute, which no command returns.
     #[inline]
-    pub fn take(bytes: &mut &'a [u8]) -> Option<Part<'a>> {
+    pub fn take(bytes: &mut &'a [u8]) -> Option<ReplyToken<'a>> {
         let (kind, rest) = bytes.split_first()?;
         let end = memchr(b'\n', rest)?;
         let line = rest[..end].strip_suffix(b"\r")?;
         *bytes = &rest[end + 1..];
         Some(match kind {
-            b'$' | b'*' if line == b"-1" => Part::Null,
-            b'$' => Part::Bulk(take_string(line, bytes)?),
-            b':' => Part::Integer(number(line)?),
-            b'+' => Part::Simple(line),
-            b'-' => Part::Error(line),
-            b'*' => Part::Array(number(line)?),
-            b'%' => Part::Map(number(line)?),
-            b'~' => Part::Set(number(line)?),
-            b'_' => Part::Null,
-            b',' => Part::Double(number(line)?),
-            b'#' if line == b"t" => Part::Boolean(true),
-            b'#' if line == b"f" => Part::Boolean(false),
-            b'(' => Part::BigNumber(line),
-            b'!' => Part::Error(take_string(line, bytes)?),
+            b'$' | b'*' if line == b"-1" => ReplyToken::Null,
+            b'$' => ReplyToken::Bulk(take_string(line, bytes)?),
+            b':' => ReplyToken::Integer(number(line)?),
+            b'+' => ReplyToken::Simple(line),
+            b'-' => ReplyToken::Error(line),
+            b'*' => ReplyToken::Array(number(line)?),
+            b'%' => ReplyToken::Map(number(line)?),
+            b'~' => ReplyToken::Set(number(line)?),
+            b'_' => ReplyToken::Null,
+            b',' => ReplyToken::Double(number(line)?),
+            b'#' if line == b"t" => ReplyToken::Boolean(true),
+            b'#' if line == b"f" => ReplyToken::Boolean(false),
+            b'(' => ReplyToken::BigNumber(line),
+            b'!' => ReplyToken::Error(take_string(line, bytes)?),
             b'=' => {
                 let (format, text) = take_string(line, bytes)?.split_at_checked(3)?;
-                Part::Verbatim { format, text: text.strip_prefix(b":")? }
+                ReplyToken::Verbatim { format, text: text.strip_prefix(b":")? }
             }
             _ => return None,
         })

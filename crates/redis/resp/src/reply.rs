@@ -39,16 +39,16 @@ impl Protocol {
 }
 
 /// Buffers of at least this many bytes grow by a quarter. Smaller buffers double in size.
-const LARGE: usize = 16 << 20;
+const SLOW_GROWTH_THRESHOLD: usize = 16 << 20;
 /// Upper bound on the encoded length of a header or number, in bytes.
-const SHORT: usize = 32;
+const MAX_HEADER_LENGTH: usize = 32;
 
 /// The smallest increase in buffer capacity that is charged to the budget, in bytes.
-const CHARGED_FROM: usize = 64 << 10;
+const MIN_CHARGED_GROWTH: usize = 64 << 10;
 
 /// A memory budget shared by the buffers of multiple clients.
 #[derive(Clone, Copy, Debug)]
-pub struct Budget<'a> {
+pub struct BufferBudget<'a> {
     /// Number of bytes currently charged to the budget.
     pub used: &'a AtomicUsize,
     pub limit: usize,
@@ -60,16 +60,16 @@ pub struct Reply<'a> {
     protocol: Protocol,
     /// Maximum length of the buffer in bytes. It is set to 0 once the reply has exceeded a limit.
     most: usize,
-    budget: Option<Budget<'a>>,
+    budget: Option<BufferBudget<'a>>,
     /// Number of bytes that this reply has charged to the budget.
     charged: usize,
     /// The fragment's accounting state, if this encoder writes into a fragment.
-    progress: Option<&'a Progress>,
+    progress: Option<&'a FragmentAccounting>,
 }
 
-/// A savepoint to which a reply can be [rewound](Reply::rewind).
+/// A savepoint to which a reply can be [rewound](Reply::roll_back_to).
 #[derive(Clone, Copy, Debug)]
-pub struct Mark {
+pub struct ReplySavepoint {
     length: usize,
     most: usize,
 }
@@ -77,7 +77,7 @@ pub struct Mark {
 /// Tracks whether a fragment has been truncated and how much budget it has used, across all
 /// encoders that write to it.
 #[derive(Debug, Default)]
-struct Progress {
+struct FragmentAccounting {
     is_cut: Cell<bool>,
     charged: Cell<usize>,
 }
@@ -85,31 +85,31 @@ struct Progress {
 /// A separately buffered part of a reply. It allows content to be encoded before the bytes that
 /// precede it, such as an element count, are known.
 #[derive(Debug)]
-pub struct Fragment<'a> {
+pub struct ReplyFragment<'a> {
     bytes: Vec<u8>,
     protocol: Protocol,
     most: usize,
-    budget: Option<Budget<'a>>,
-    progress: Progress,
+    budget: Option<BufferBudget<'a>>,
+    progress: FragmentAccounting,
 }
 
-impl Drop for Fragment<'_> {
+impl Drop for ReplyFragment<'_> {
     fn drop(&mut self) {
         self.end_charge();
     }
 }
 
-impl Fragment<'_> {
+impl ReplyFragment<'_> {
     fn end_charge(&self) {
         if let (Some(budget), charged @ 1..) = (self.budget, self.progress.charged.take()) {
             budget.used.fetch_sub(charged, Ordering::Relaxed);
-            aryavarth_base::heap::adopt(charged);
+            aryavarth_base::heap::charge_to_current_thread(charged);
         }
     }
 
     /// Returns an encoder that appends to this fragment.
     pub fn reply(&mut self) -> Reply<'_> {
-        let reply = Reply::limited(&mut self.bytes, self.protocol, self.most);
+        let reply = Reply::new_with_limit(&mut self.bytes, self.protocol, self.most);
         Reply { budget: self.budget, progress: Some(&self.progress), ..reply }
     }
 
@@ -136,33 +136,33 @@ impl<'a> Reply<'a> {
     /// Creates an encoder that appends a reply to `out`.
     #[inline(always)]
     pub fn new(out: &'a mut Vec<u8>, protocol: Protocol) -> Reply<'a> {
-        Reply::limited(out, protocol, usize::MAX)
+        Reply::new_with_limit(out, protocol, usize::MAX)
     }
 
     /// Like [`new`](Reply::new), but limits `out` to roughly `most` bytes. A write that exceeds the
-    /// limit truncates the reply, which [`is_cut`](Reply::is_cut) reports.
+    /// limit truncates the reply, which [`is_truncated`](Reply::is_truncated) reports.
     #[inline(always)]
-    pub fn limited(out: &'a mut Vec<u8>, protocol: Protocol, most: usize) -> Reply<'a> {
+    pub fn new_with_limit(out: &'a mut Vec<u8>, protocol: Protocol, most: usize) -> Reply<'a> {
         Reply { out, protocol, most: most.max(1), budget: None, charged: 0, progress: None }
     }
 
-    /// Limits the buffer to roughly `most` bytes, as [`limited`](Reply::limited) does.
+    /// Limits the buffer to roughly `most` bytes, as [`new_with_limit`](Reply::new_with_limit) does.
     #[inline(always)]
-    pub fn up_to(self, most: usize) -> Reply<'a> {
+    pub fn with_max_length(self, most: usize) -> Reply<'a> {
         Reply { most: most.max(1), ..self }
     }
 
     /// Charges buffer growth to `budget` before allocating. If the budget is exhausted, the reply
-    /// is [truncated](Reply::is_cut).
-    pub fn with_budget(self, budget: Budget<'a>) -> Reply<'a> {
+    /// is [truncated](Reply::is_truncated).
+    pub fn with_budget(self, budget: BufferBudget<'a>) -> Reply<'a> {
         Reply { budget: Some(budget), ..self }
     }
 
     /// Runs `work` with the reply's budget limit temporarily doubled.
     #[inline(always)]
-    pub fn with_overdraft<R>(&mut self, work: impl FnOnce(&mut Self) -> R) -> R {
+    pub fn with_doubled_budget<R>(&mut self, work: impl FnOnce(&mut Self) -> R) -> R {
         let budget = self.budget;
-        self.budget = budget.map(|it| Budget { limit: it.limit.saturating_mul(2), ..it });
+        self.budget = budget.map(|it| BufferBudget { limit: it.limit.saturating_mul(2), ..it });
         let result = work(self);
         self.budget = budget;
         result
@@ -170,80 +170,86 @@ impl<'a> Reply<'a> {
 
     /// Truncates the reply if its budget would still be exceeded after `freed` bytes are released.
     #[inline(always)]
-    pub fn repay_overdraft(&mut self, freed: usize) {
+    pub fn truncate_if_over_budget(&mut self, freed: usize) {
         if self.charged > 0
-            && let Some(Budget { used, limit }) = self.budget
+            && let Some(BufferBudget { used, limit }) = self.budget
             && used.load(Ordering::Relaxed).saturating_sub(freed) > limit
         {
-            self.cut();
+            self.mark_truncated();
         }
     }
 
     #[inline(always)]
-    pub fn mark(&self) -> Mark {
-        Mark { length: self.out.len(), most: self.most }
+    pub fn savepoint(&self) -> ReplySavepoint {
+        ReplySavepoint { length: self.out.len(), most: self.most }
     }
 
     /// Discards everything written since `mark`. If those writes truncated the reply, this clears
     /// the truncation and frees the excess memory.
-    pub fn rewind(&mut self, mark: Mark) {
+    pub fn roll_back_to(&mut self, mark: ReplySavepoint) {
         self.out.truncate(mark.length);
-        if self.is_cut() {
-            aryavarth_base::heap::exempt(|| self.out.shrink_to(CHARGED_FROM));
+        if self.is_truncated() {
+            aryavarth_base::heap::run_unmetered(|| self.out.shrink_to(MIN_CHARGED_GROWTH));
         }
         self.most = mark.most;
     }
 
     /// Returns the bytes that this reply has charged to the budget. The caller must subtract them
     /// when it takes over accounting for the buffer.
-    pub fn charged(&self) -> usize {
+    pub fn charged_bytes(&self) -> usize {
         self.charged
     }
 
     /// Returns whether the reply was truncated because it exceeded a limit. A truncated reply must
     /// not be sent.
-    pub fn is_cut(&self) -> bool {
+    pub fn is_truncated(&self) -> bool {
         self.most == 0
     }
 
-    /// Like [`is_cut`](Reply::is_cut), but first checks the length, because nulls and simple
+    /// Like [`is_truncated`](Reply::is_truncated), but first checks the length, because nulls and simple
     /// strings are written unchecked. Commands call this to stop early when their reply is too
     /// large.
     #[inline]
-    pub fn overflows(&mut self) -> bool {
-        self.is_cut() || !self.allows(0)
+    pub fn check_overflow(&mut self) -> bool {
+        self.is_truncated() || !self.check_room_for(0)
     }
 
     /// Returns whether the reply may grow by `more` bytes, and marks it as
-    /// [truncated](Reply::is_cut) if not. Call this before building a large element.
-    pub fn allows(&mut self, more: usize) -> bool {
-        let is_left = self.budget.is_none_or(|Budget { used, limit }| {
-            more < CHARGED_FROM || used.load(Ordering::Relaxed).saturating_add(more) <= limit
+    /// [truncated](Reply::is_truncated) if not. Call this before building a large element.
+    pub fn check_room_for(&mut self, more: usize) -> bool {
+        let is_left = self.budget.is_none_or(|BufferBudget { used, limit }| {
+            more < MIN_CHARGED_GROWTH || used.load(Ordering::Relaxed).saturating_add(more) <= limit
         });
-        (is_left && self.out.len().saturating_add(more) <= self.most) || self.cut()
+        (is_left && self.out.len().saturating_add(more) <= self.most) || self.mark_truncated()
     }
 
     /// Creates a fragment to be appended later. Its length limit is the space currently remaining
     /// in this reply.
-    pub fn fragment(&self) -> Fragment<'a> {
+    pub fn fragment(&self) -> ReplyFragment<'a> {
         let Reply { protocol, budget, .. } = *self;
         let most = self.most.saturating_sub(self.out.len());
-        Fragment { bytes: Vec::new(), protocol, most, budget, progress: Progress::default() }
+        ReplyFragment {
+            bytes: Vec::new(),
+            protocol,
+            most,
+            budget,
+            progress: FragmentAccounting::default(),
+        }
     }
 
     /// Appends a previously encoded fragment to the reply.
-    pub fn append(&mut self, part: &Fragment<'_>) {
+    pub fn append(&mut self, part: &ReplyFragment<'_>) {
         // Release the fragment's charge, because the reply accounts for these bytes from now on.
         part.end_charge();
         if part.progress.is_cut.get() {
-            self.cut();
+            self.mark_truncated();
         } else if self.reserve(part.bytes.len()) {
             self.out.extend_from_slice(&part.bytes);
         }
     }
 
     /// Marks the reply as truncated. Always returns `false`.
-    fn cut(&mut self) -> bool {
+    fn mark_truncated(&mut self) -> bool {
         self.most = 0;
         self.progress.iter().for_each(|it| it.is_cut.set(true));
         false
@@ -253,7 +259,7 @@ impl<'a> Reply<'a> {
     #[inline]
     fn reserve(&mut self, more: usize) -> bool {
         if self.out.len().saturating_add(more) > self.most {
-            return self.cut();
+            return self.mark_truncated();
         }
         self.out.capacity() - self.out.len() >= more || self.grow(more)
     }
@@ -262,26 +268,28 @@ impl<'a> Reply<'a> {
     #[cold]
     fn grow(&mut self, more: usize) -> bool {
         let length = self.out.len();
-        let ample = more.max(if length < LARGE { length } else { length / 4 });
+        let ample = more.max(if length < SLOW_GROWTH_THRESHOLD { length } else { length / 4 });
         // Spare capacity is charged too, so allocate generously only when that cannot push the
         // client over the limit.
-        let is_far_from_limit = self.budget.is_none_or(|Budget { used, limit }| {
-            ample < CHARGED_FROM || used.load(Ordering::Relaxed).saturating_add(ample) <= limit / 4
+        let is_far_from_limit = self.budget.is_none_or(|BufferBudget { used, limit }| {
+            ample < MIN_CHARGED_GROWTH
+                || used.load(Ordering::Relaxed).saturating_add(ample) <= limit / 4
         });
-        let more = if is_far_from_limit { ample } else { more + CHARGED_FROM.max(length / 16) };
+        let more =
+            if is_far_from_limit { ample } else { more + MIN_CHARGED_GROWTH.max(length / 16) };
         let growth = length + more - self.out.capacity();
-        if growth >= CHARGED_FROM
-            && let Some(Budget { used, limit }) = self.budget
+        if growth >= MIN_CHARGED_GROWTH
+            && let Some(BufferBudget { used, limit }) = self.budget
         {
             if used.fetch_add(growth, Ordering::Relaxed).saturating_add(growth) > limit {
                 used.fetch_sub(growth, Ordering::Relaxed);
-                return self.cut();
+                return self.mark_truncated();
             }
             self.charged += growth;
             self.progress.iter().for_each(|it| it.charged.set(it.charged.get() + growth));
             // The growth is already charged to the budget, so keep the command's heap meter from
             // counting it again.
-            aryavarth_base::heap::exempt(|| self.out.reserve_exact(more));
+            aryavarth_base::heap::run_unmetered(|| self.out.reserve_exact(more));
         } else {
             self.out.reserve_exact(more);
         }
@@ -304,7 +312,7 @@ impl<'a> Reply<'a> {
     }
 
     fn header(&mut self, kind: u8, number: i64) {
-        if !self.reserve(SHORT) {
+        if !self.reserve(MAX_HEADER_LENGTH) {
             return;
         }
         let digit = |number: i64| b'0' + (number % 10) as u8;
@@ -368,7 +376,7 @@ impl<'a> Reply<'a> {
     /// Writes a bulk string.
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
-        if !self.reserve(bytes.len().saturating_add(2 * SHORT)) {
+        if !self.reserve(bytes.len().saturating_add(2 * MAX_HEADER_LENGTH)) {
             return;
         }
         self.header(b'$', bytes.len() as i64);
@@ -386,7 +394,7 @@ impl<'a> Reply<'a> {
         length: usize,
         fill: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
     ) -> Result<(), E> {
-        if self.reserve(length.saturating_add(2 * SHORT)) {
+        if self.reserve(length.saturating_add(2 * MAX_HEADER_LENGTH)) {
             let start = self.out.len();
             self.header(b'$', length as i64);
             fill(self.out).inspect_err(|_| self.out.truncate(start))?;
@@ -404,7 +412,7 @@ impl<'a> Reply<'a> {
     }
 
     /// Writes an array of bulk strings.
-    pub fn bulks(
+    pub fn bulk_array(
         &mut self,
         items: impl IntoIterator<Item: AsRef<[u8]>, IntoIter: ExactSizeIterator>,
     ) {
@@ -469,8 +477,8 @@ impl<'a> Reply<'a> {
 
     /// Writes a floating-point number.
     pub fn double(&mut self, number: f64) {
-        if let Some(whole) = crate::double::whole(number) {
-            return self.double_text(crate::integer::Text::of_i64(whole).as_bytes());
+        if let Some(whole) = crate::double::as_exact_integer(number) {
+            return self.double_text(crate::integer::IntegerText::from_i64(whole).as_bytes());
         }
         let mut text = Vec::with_capacity(24);
         crate::double::write_f64(&mut text, number);
@@ -504,7 +512,7 @@ impl<'a> Reply<'a> {
         match self.protocol {
             Protocol::Two => self.bulk(text.as_bytes()),
             Protocol::Three => {
-                if !self.reserve(text.len().saturating_add(2 * SHORT)) {
+                if !self.reserve(text.len().saturating_add(2 * MAX_HEADER_LENGTH)) {
                     return;
                 }
                 self.header(b'=', text.len() as i64 + 4);

@@ -21,7 +21,7 @@
 
 use memchr::memchr;
 
-use super::args::{Args, Range};
+use super::args::{Args, ArgumentRange};
 use super::inline;
 
 /// Maximum length in bytes of a header line that declares a count or a length.
@@ -39,12 +39,12 @@ pub struct Limits {
     /// Maximum length of an inline request, in bytes.
     pub inline: usize,
     /// Whether the client is authenticated, which selects the error message for an exceeded limit.
-    pub caller: Caller,
+    pub caller: LoginStatus,
 }
 
 /// Whether the client has logged in.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Caller {
+pub enum LoginStatus {
     /// The client has logged in, or needs no password.
     Known,
     /// The client must log in first.
@@ -54,14 +54,14 @@ pub enum Caller {
 impl Limits {
     /// The limits for unauthenticated clients, which are sufficient for `HELLO` and `AUTH`.
     pub const UNAUTHENTICATED: Limits =
-        Limits { arguments: 10, bulk: 16 << 10, inline: 16 << 10, caller: Caller::Unknown };
+        Limits { arguments: 10, bulk: 16 << 10, inline: 16 << 10, caller: LoginStatus::Unknown };
     /// The limits for replaying commands that a server has already accepted. They are the highest
     /// limits that a server can have.
     pub const REPLAYED: Limits = Limits {
         arguments: i32::MAX as usize,
         bulk: 2 << 30,
         inline: 64 << 20,
-        caller: Caller::Known,
+        caller: LoginStatus::Known,
     };
 }
 
@@ -104,7 +104,7 @@ pub enum ProtocolError {
 
 /// The result of trying to parse one request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Decoded {
+pub enum DecodeOutcome {
     /// A complete request of this many bytes. [`Decoder::args`] returns its argument list, which
     /// may be empty.
     Request(usize),
@@ -121,21 +121,25 @@ pub struct Decoder {
     announced: Option<usize>,
     /// The byte offset up to which the current request has been parsed.
     at: usize,
-    ranges: Vec<Range>,
+    ranges: Vec<ArgumentRange>,
     /// The arguments of an inline request, after removing quotes and resolving escapes.
     line: Vec<u8>,
 }
 
 impl Decoder {
-    /// Parses the request at the beginning of `bytes`. After [`Decoded::Incomplete`], `bytes` must
+    /// Parses the request at the beginning of `bytes`. After [`DecodeOutcome::Incomplete`], `bytes` must
     /// begin with the same bytes as before.
-    pub fn decode(&mut self, bytes: &[u8], limits: &Limits) -> Result<Decoded, ProtocolError> {
+    pub fn decode(
+        &mut self,
+        bytes: &[u8],
+        limits: &Limits,
+    ) -> Result<DecodeOutcome, ProtocolError> {
         if self.left == 0 {
             match bytes.first() {
-                None => return Ok(Decoded::Incomplete),
+                None => return Ok(DecodeOutcome::Incomplete),
                 Some(b'*') => {
                     if !self.begin(bytes, limits)? {
-                        return Ok(Decoded::Incomplete);
+                        return Ok(DecodeOutcome::Incomplete);
                     }
                 }
                 Some(_) => return self.decode_line(bytes, limits),
@@ -146,17 +150,17 @@ impl Decoder {
                 None => self.word_length(bytes, limits)?,
                 announced => announced,
             };
-            let Some(length) = length else { return Ok(Decoded::Incomplete) };
+            let Some(length) = length else { return Ok(DecodeOutcome::Incomplete) };
             let end = self.at + length + 2;
             if bytes.len() < end {
                 self.announced = Some(length);
-                return Ok(Decoded::Incomplete);
+                return Ok(DecodeOutcome::Incomplete);
             }
             self.ranges.push((self.at as u32, length as u32));
             self.at = end;
             self.left -= 1;
         }
-        Ok(Decoded::Request(std::mem::take(&mut self.at)))
+        Ok(DecodeOutcome::Request(std::mem::take(&mut self.at)))
     }
 
     /// Returns the arguments of the most recently parsed request, which must be at the start of
@@ -168,12 +172,12 @@ impl Decoder {
     }
 
     /// Returns the offset and length of each argument in the most recently parsed request.
-    pub(super) fn ranges(&self) -> &[Range] {
+    pub(super) fn argument_ranges(&self) -> &[ArgumentRange] {
         &self.ranges
     }
 
     /// Returns whether the most recently parsed request was an inline request.
-    pub(super) fn is_line(&self) -> bool {
+    pub(super) fn is_inline(&self) -> bool {
         !self.line.is_empty()
     }
 
@@ -188,7 +192,7 @@ impl Decoder {
 
     /// Returns a lower bound on the incomplete request's length in bytes, if the length of its
     /// pending argument is known.
-    pub fn expected(&self) -> Option<usize> {
+    pub fn min_request_length(&self) -> Option<usize> {
         self.announced.map(|length| self.at + length + 2)
     }
 
@@ -212,8 +216,8 @@ impl Decoder {
         let count = usize::try_from(count).unwrap_or(0);
         if count > limits.arguments {
             return Err(match limits.caller {
-                Caller::Known => ProtocolError::Count,
-                Caller::Unknown => ProtocolError::UnauthenticatedCount,
+                LoginStatus::Known => ProtocolError::Count,
+                LoginStatus::Unknown => ProtocolError::UnauthenticatedCount,
             });
         }
         self.left = count;
@@ -240,15 +244,19 @@ impl Decoder {
         let Ok(length) = usize::try_from(number) else { return Err(ProtocolError::Length) };
         if length > limits.bulk {
             return Err(match limits.caller {
-                Caller::Known => ProtocolError::Length,
-                Caller::Unknown => ProtocolError::UnauthenticatedLength,
+                LoginStatus::Known => ProtocolError::Length,
+                LoginStatus::Unknown => ProtocolError::UnauthenticatedLength,
             });
         }
         self.at += 1 + line_length + 2;
         Ok(Some(length))
     }
 
-    fn decode_line(&mut self, bytes: &[u8], limits: &Limits) -> Result<Decoded, ProtocolError> {
+    fn decode_line(
+        &mut self,
+        bytes: &[u8],
+        limits: &Limits,
+    ) -> Result<DecodeOutcome, ProtocolError> {
         let found = memchr(b'\n', &bytes[self.at..]);
         let arrived = &bytes[self.at..found.map_or(bytes.len(), |found| self.at + found)];
         let is_binary = |byte: &u8| byte.is_ascii_control() && !byte.is_ascii_whitespace();
@@ -260,7 +268,7 @@ impl Decoder {
             return if self.at > limits.inline {
                 Err(ProtocolError::InlineLine)
             } else {
-                Ok(Decoded::Incomplete)
+                Ok(DecodeOutcome::Incomplete)
             };
         };
         let end = std::mem::take(&mut self.at) + found;
@@ -281,7 +289,7 @@ impl Decoder {
         }
         // Makes `line` non-empty, which marks an inline request.
         text.push(b'\n');
-        Ok(Decoded::Request(end + 1))
+        Ok(DecodeOutcome::Request(end + 1))
     }
 }
 

@@ -3,14 +3,14 @@
 
 use std::sync::Arc;
 
-use super::args::{Args, OwnedRequest, Range};
+use super::args::{Args, ArgumentRange, OwnedRequest};
 
 /// A request's arguments in a form that can be sent to another thread.
 pub struct SharedRequest {
     buffer: Arc<Vec<u8>>,
     /// The offset in `buffer` to which `ranges` are relative.
     start: usize,
-    ranges: Vec<Range>,
+    ranges: Vec<ArgumentRange>,
 }
 
 impl SharedRequest {
@@ -19,13 +19,13 @@ impl SharedRequest {
     pub fn new(args: Args<'_>, received: Option<&Arc<Vec<u8>>>) -> SharedRequest {
         let (bytes, ranges) = args.parts();
         if let Some(buffer) = received
-            && args.bytes() > buffer.len() / 2
+            && args.total_bytes() > buffer.len() / 2
             && buffer.as_ptr_range().contains(&bytes.as_ptr())
         {
             let start = bytes.as_ptr().addr() - buffer.as_ptr().addr();
             return SharedRequest { buffer: Arc::clone(buffer), start, ranges: ranges.to_vec() };
         }
-        let (bytes, ranges) = OwnedRequest::copy(args).into_parts();
+        let (bytes, ranges) = OwnedRequest::from_args(args).into_parts();
         SharedRequest { buffer: Arc::new(bytes), start: 0, ranges }
     }
 

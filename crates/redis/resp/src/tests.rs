@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::*;
 
 const LIMITS: Limits =
-    Limits { arguments: 1000, bulk: 1 << 20, inline: 1 << 10, caller: Caller::Known };
+    Limits { arguments: 1000, bulk: 1 << 20, inline: 1 << 10, caller: LoginStatus::Known };
 
 type Words = Vec<Vec<u8>>;
 
@@ -20,18 +20,18 @@ fn whole(bytes: &[u8], limits: &Limits) -> (Vec<Words>, Result<usize, ProtocolEr
     let mut used = 0;
     loop {
         match decoder.decode(&bytes[used..], limits) {
-            Ok(Decoded::Request(length)) => {
+            Ok(DecodeOutcome::Request(length)) => {
                 let args = decoder.args(&bytes[used..used + length]);
                 found.push(args.iter().map(<[u8]>::to_vec).collect());
                 used += length;
             }
-            Ok(Decoded::Incomplete) => return (found, Ok(used)),
+            Ok(DecodeOutcome::Incomplete) => return (found, Ok(used)),
             Err(error) => return (found, Err(error)),
         }
     }
 }
 
-/// Parses `bytes` through [`Ahead`], feeding it chunks of the given lengths.
+/// Parses `bytes` through [`RequestLookahead`], feeding it chunks of the given lengths.
 fn in_pieces(
     bytes: &[u8],
     pieces: &[usize],
@@ -39,7 +39,7 @@ fn in_pieces(
     limits: &Limits,
 ) -> (Vec<Words>, Result<usize, ProtocolError>) {
     let mut decoder = Decoder::default();
-    let mut ahead = Ahead::default();
+    let mut ahead = RequestLookahead::default();
     let mut found = Vec::new();
     let mut used = 0;
     let mut shown = 0;
@@ -48,13 +48,13 @@ fn in_pieces(
         shown = (shown + pieces.next().unwrap_or(1).max(1)).min(bytes.len());
         loop {
             let rest = &bytes[used..shown];
-            let filled = ahead.fill(&mut decoder, rest, limits, most);
+            let filled = ahead.parse_requests(&mut decoder, rest, limits, most);
             let count = ahead.len();
             for number in 0..count {
                 let args = ahead.args(number, rest);
                 found.push(args.iter().map(<[u8]>::to_vec).collect());
             }
-            used += (0..count).map(|number| ahead.length(number)).sum::<usize>();
+            used += (0..count).map(|number| ahead.request_length(number)).sum::<usize>();
             match filled {
                 Err(error) => return (found, Err(error)),
                 Ok(()) if count < most => break,
@@ -91,7 +91,7 @@ fn requests_of_both_kinds_are_understood() {
 /// The client chooses the session ID in a TLS ClientHello, so a malicious web page could make a
 /// browser embed commands in it.
 #[test]
-fn the_greeting_of_tls_is_no_command() {
+fn a_tls_client_hello_is_not_parsed_as_a_command() {
     let head = [0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3];
     let greeting = [&head[..], b"\r\nFLUSHALL\r\n"].concat();
     let (requests, end) = whole(&greeting, &LIMITS);
@@ -105,7 +105,7 @@ fn the_greeting_of_tls_is_no_command() {
 }
 
 #[test]
-fn what_is_no_request_is_refused_in_the_words_of_redis() {
+fn invalid_requests_get_the_same_errors_as_in_redis() {
     assert_eq!(refusal(b"*1\r\n+x\r\n"), "expected '$', got '+'");
     assert_eq!(refusal(b"*1\r\n*1\r\n$4\r\nPING\r\n"), "expected '$', got '*'");
     assert_eq!(refusal(b"*x\r\n"), "invalid multibulk length");
@@ -125,16 +125,16 @@ fn what_is_no_request_is_refused_in_the_words_of_redis() {
 }
 
 #[test]
-fn what_was_announced_takes_no_memory() {
+fn declared_lengths_allocate_no_memory() {
     let mut decoder = Decoder::default();
     let limits = Limits { arguments: 1 << 20, bulk: 512 << 20, ..LIMITS };
     let bytes = b"*1048576\r\n$536870912\r\n";
-    assert_eq!(decoder.decode(bytes, &limits), Ok(Decoded::Incomplete));
-    assert_eq!(decoder.expected(), Some(bytes.len() + (512 << 20) + 2));
+    assert_eq!(decoder.decode(bytes, &limits), Ok(DecodeOutcome::Incomplete));
+    assert_eq!(decoder.min_request_length(), Some(bytes.len() + (512 << 20) + 2));
 }
 
 #[test]
-fn replies_are_what_each_version_of_the_protocol_has_for_them() {
+fn replies_are_encoded_according_to_the_protocol_version() {
     let write = |protocol| {
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, protocol);
@@ -173,7 +173,7 @@ fn request() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn pieces_make_no_difference(
+    fn fragmented_input_parses_like_whole_input(
         requests in prop::collection::vec(request(), 0..12),
         pieces in prop::collection::vec(1usize..50, 1..8),
         most in 1usize..20,
@@ -183,12 +183,12 @@ proptest! {
     }
 
     #[test]
-    fn an_emptied_request_has_only_new_words(
+    fn a_cleared_request_contains_only_new_arguments(
         old in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..9), 0..9),
         new in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..9), 0..9),
         place in 0usize..10,
     ) {
-        let mut request = OwnedRequest::of(old.iter().map(Vec::as_slice));
+        let mut request = OwnedRequest::from_arguments(old.iter().map(Vec::as_slice));
         request.clear();
         new.iter().for_each(|word| request.push([word, b""]));
         let (first, rest) = request.args().split_at(place);
@@ -198,7 +198,7 @@ proptest! {
     }
 
     #[test]
-    fn a_request_means_the_words_it_was_made_of(
+    fn requests_round_trip(
         words in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..300), 1..20),
     ) {
         let packed = words.iter().collect::<Command>().packed();
@@ -249,7 +249,7 @@ fn replies_of_resp2_are_decoded() {
 }
 
 #[test]
-fn what_is_no_reply_is_refused_at_once() {
+fn invalid_replies_are_rejected_immediately() {
     assert_eq!(reply_error(b"HTTP"), ReplyError::Type(b'H'));
     assert_eq!(reply_error(b"\x15"), ReplyError::Type(0x15));
     assert_eq!(reply_error(b"$-2\r\n"), ReplyError::StringLength);
@@ -355,21 +355,21 @@ fn write_line(line: String, reply: &mut Reply<'_>) {
 /// Parses the reply at the start of `bytes` token by token.
 fn by_parts(bytes: &mut &[u8]) -> Option<Value> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    Some(match Part::take(bytes)? {
-        Part::Null => Value::Null,
-        Part::Simple(line) => Value::Simple(text(line)),
-        Part::Error(line) => Value::Error(ErrorReply::new(text(line))),
-        Part::Integer(number) => Value::Integer(number),
-        Part::Bulk(string) => Value::Bulk(string.to_vec()),
-        Part::Double(number) => Value::Double(number),
-        Part::Boolean(truth) => Value::Boolean(truth),
-        Part::BigNumber(digits) => Value::BigNumber(text(digits)),
-        Part::Verbatim { format, text: words } => {
+    Some(match ReplyToken::take(bytes)? {
+        ReplyToken::Null => Value::Null,
+        ReplyToken::Simple(line) => Value::Simple(text(line)),
+        ReplyToken::Error(line) => Value::Error(ErrorReply::new(text(line))),
+        ReplyToken::Integer(number) => Value::Integer(number),
+        ReplyToken::Bulk(string) => Value::Bulk(string.to_vec()),
+        ReplyToken::Double(number) => Value::Double(number),
+        ReplyToken::Boolean(truth) => Value::Boolean(truth),
+        ReplyToken::BigNumber(digits) => Value::BigNumber(text(digits)),
+        ReplyToken::Verbatim { format, text: words } => {
             Value::Verbatim { format: text(format), text: text(words) }
         }
-        Part::Array(count) => Value::Array(many_by_parts(count, bytes)?),
-        Part::Set(count) => Value::Set(many_by_parts(count, bytes)?),
-        Part::Map(count) => {
+        ReplyToken::Array(count) => Value::Array(many_by_parts(count, bytes)?),
+        ReplyToken::Set(count) => Value::Set(many_by_parts(count, bytes)?),
+        ReplyToken::Map(count) => {
             let mut values = many_by_parts(2 * count, bytes)?.into_iter();
             Value::Map(std::iter::from_fn(|| values.next().zip(values.next())).collect())
         }
@@ -381,11 +381,13 @@ fn many_by_parts(count: usize, bytes: &mut &[u8]) -> Option<Vec<Value>> {
 }
 
 /// Returns whether a reply contains push messages or attributes, which no command returns.
-fn has_others(value: &Value) -> bool {
+fn contains_push_or_attribute(value: &Value) -> bool {
     match value {
         Value::Push { .. } | Value::Attribute { .. } => true,
-        Value::Array(values) | Value::Set(values) => values.iter().any(has_others),
-        Value::Map(pairs) => pairs.iter().any(|(key, value)| has_others(key) || has_others(value)),
+        Value::Array(values) | Value::Set(values) => values.iter().any(contains_push_or_attribute),
+        Value::Map(pairs) => pairs.iter().any(|(key, value)| {
+            contains_push_or_attribute(key) || contains_push_or_attribute(value)
+        }),
         _ => false,
     }
 }
@@ -394,30 +396,30 @@ fn has_others(value: &Value) -> bool {
 fn an_invalid_part_is_refused() {
     let invalid = ["", ":1", ":1\n", ":x\r\n", "$3\r\nab", "$1\r\nabc\r\n", "$-2\r\n", "#x\r\n"];
     for bytes in invalid {
-        assert_eq!(Part::take(&mut bytes.as_bytes()), None, "{bytes:?}");
+        assert_eq!(ReplyToken::take(&mut bytes.as_bytes()), None, "{bytes:?}");
     }
 }
 
 #[test]
 fn a_reply_is_cut_before_it_exceeds_its_limits() {
     let mut out = Vec::new();
-    let mut reply = Reply::limited(&mut out, Protocol::Two, 10_000);
+    let mut reply = Reply::new_with_limit(&mut out, Protocol::Two, 10_000);
     for _ in 0..1000 {
         reply.bulk(&[b'x'; 1000]);
     }
-    assert!(reply.is_cut() && out.capacity() <= 20_000);
+    assert!(reply.is_truncated() && out.capacity() <= 20_000);
     let used = AtomicUsize::new(1 << 20);
-    let budget = Budget { used: &used, limit: 9 << 20 };
+    let budget = BufferBudget { used: &used, limit: 9 << 20 };
     let mut out = Vec::new();
     let mut reply = Reply::new(&mut out, Protocol::Two).with_budget(budget);
     reply.bulk(&vec![b'x'; 100 << 20]);
-    assert!(reply.is_cut() && reply.charged() == 0 && out.capacity() == 0);
+    assert!(reply.is_truncated() && reply.charged_bytes() == 0 && out.capacity() == 0);
     let mut reply = Reply::new(&mut out, Protocol::Two).with_budget(budget);
     for _ in 0..1000 {
         reply.bulk(&[b'x'; 100_000]);
     }
-    assert!(reply.is_cut());
-    assert_eq!(used.load(Ordering::Relaxed), (1 << 20) + reply.charged());
+    assert!(reply.is_truncated());
+    assert_eq!(used.load(Ordering::Relaxed), (1 << 20) + reply.charged_bytes());
     assert!(out.capacity() <= 8 << 20 && out.len() >= 3 << 20);
 }
 
@@ -440,7 +442,7 @@ proptest! {
         write(&value, &mut Reply::new(&mut bytes, Protocol::Three));
         let mut rest = &bytes[..];
         let found = by_parts(&mut rest);
-        if has_others(&value) {
+        if contains_push_or_attribute(&value) {
             prop_assert_eq!(found, None);
         } else {
             prop_assert_eq!(found, Some(value));

@@ -25,7 +25,7 @@ const ARGUMENT_OVERHEAD: u64 = 32;
 
 /// Returns the file names in an AOF manifest, in load order. Returns `None` if the manifest is
 /// malformed or names a file outside its directory.
-pub fn files_of_manifest(text: &str) -> Option<Vec<String>> {
+pub fn manifest_file_names(text: &str) -> Option<Vec<String>> {
     let mut base = Vec::new();
     let mut later = Vec::new();
     for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
@@ -56,7 +56,7 @@ pub fn files_of_manifest(text: &str) -> Option<Vec<String>> {
 
 /// An error that prevents reading the rest of an append-only file.
 #[derive(Debug, thiserror::Error)]
-pub enum CommandsError {
+pub enum AofReadError {
     /// The file ends within a command or a transaction that begins at `offset`.
     #[error("truncated at offset {offset}")]
     Truncated { offset: u64 },
@@ -69,7 +69,7 @@ pub enum CommandsError {
 }
 
 /// Reads commands and whole transactions from an append-only file.
-pub struct Commands<R> {
+pub struct AofCommandReader<R> {
     from: R,
     offset: u64,
     /// The file offset of the `MULTI` that opened the current transaction, if any.
@@ -78,16 +78,16 @@ pub struct Commands<R> {
     memory: u64,
 }
 
-impl<R: BufRead> Commands<R> {
+impl<R: BufRead> AofCommandReader<R> {
     /// Creates a reader over `from`, which is already positioned at `offset` in the file.
-    pub fn new(from: R, offset: u64) -> Commands<R> {
-        Commands { from, offset, transaction: None, memory: u64::MAX }
+    pub fn new(from: R, offset: u64) -> AofCommandReader<R> {
+        AofCommandReader { from, offset, transaction: None, memory: u64::MAX }
     }
 
     /// Sets a memory limit. A command or transaction that needs more than `memory` bytes is
     /// rejected before it is read in full.
-    pub fn within(self, memory: u64) -> Commands<R> {
-        Commands { memory, ..self }
+    pub fn with_memory_limit(self, memory: u64) -> AofCommandReader<R> {
+        AofCommandReader { memory, ..self }
     }
 
     /// Returns the underlying reader.
@@ -104,9 +104,9 @@ impl<R: BufRead> Commands<R> {
     /// number of commands read, which is 0 at the end of the file.
     ///
     /// # Errors
-    /// Returns a [`CommandsError`] if the command cannot be read. The reader is unusable
+    /// Returns a [`AofReadError`] if the command cannot be read. The reader is unusable
     /// afterwards.
-    pub fn read(&mut self, out: &mut Vec<u8>) -> Result<u64, CommandsError> {
+    pub fn read(&mut self, out: &mut Vec<u8>) -> Result<u64, AofReadError> {
         let mut commands = 0;
         let start = out.len();
         let mut room = self.memory;
@@ -114,7 +114,7 @@ impl<R: BufRead> Commands<R> {
             let begin = self.offset;
             let read = match self.command(out, &mut room) {
                 Ok(None) if self.transaction.is_none() => return Ok(commands),
-                Ok(None) => Err(CommandsError::Truncated { offset: begin }),
+                Ok(None) => Err(AofReadError::Truncated { offset: begin }),
                 read => read,
             };
             match read {
@@ -135,8 +135,8 @@ impl<R: BufRead> Commands<R> {
                 Err(error) => {
                     out.truncate(start);
                     return Err(match (error, self.transaction) {
-                        (CommandsError::Truncated { .. }, Some(offset)) => {
-                            CommandsError::Truncated { offset }
+                        (AofReadError::Truncated { .. }, Some(offset)) => {
+                            AofReadError::Truncated { offset }
                         }
                         (error, _) => error,
                     });
@@ -150,10 +150,10 @@ impl<R: BufRead> Commands<R> {
         &mut self,
         out: &mut Vec<u8>,
         room: &mut u64,
-    ) -> Result<Option<Vec<u8>>, CommandsError> {
+    ) -> Result<Option<Vec<u8>>, AofReadError> {
         let begin = self.offset;
-        let truncated = CommandsError::Truncated { offset: begin };
-        let corrupt = || CommandsError::Corrupt { offset: begin };
+        let truncated = AofReadError::Truncated { offset: begin };
+        let corrupt = || AofReadError::Corrupt { offset: begin };
         let mut line = Vec::new();
         loop {
             self.line(&mut line)?;
@@ -180,7 +180,7 @@ impl<R: BufRead> Commands<R> {
             }
             let length = line.strip_prefix(b"$").and_then(|it| number(it, Limits::REPLAYED.bulk));
             let length = length.ok_or_else(corrupt)?;
-            let too_long = CommandsError::TooLong { offset: self.transaction.unwrap_or(begin) };
+            let too_long = AofReadError::TooLong { offset: self.transaction.unwrap_or(begin) };
             *room = room.checked_sub(length + ARGUMENT_OVERHEAD).ok_or(too_long)?;
             let header = out.len();
             out.extend_from_slice(&line);
@@ -230,7 +230,7 @@ mod tests {
     /// Reads a whole file. Returns the concatenated commands, their count, and the error that
     /// stopped reading, if any.
     fn read(file: &str) -> (String, u64, Option<String>) {
-        let mut commands = Commands::new(file.as_bytes(), 0);
+        let mut commands = AofCommandReader::new(file.as_bytes(), 0);
         let mut out = Vec::new();
         let mut count = 0;
         loop {
@@ -289,10 +289,10 @@ mod tests {
         let words = format!("*99\r\n{}", "$0\r\n\r\n".repeat(50));
         for long in [&format!("{MULTI}{short}"), &words, "*1\r\n$1000\r\n"] {
             let file = format!("{short}{long}");
-            let mut commands = Commands::new(file.as_bytes(), 0).within(1000);
+            let mut commands = AofCommandReader::new(file.as_bytes(), 0).with_memory_limit(1000);
             let error = (0..21).find_map(|_| commands.read(&mut Vec::new()).err());
             let start = short.len() as u64;
-            assert!(matches!(error, Some(CommandsError::TooLong { offset }) if offset == start));
+            assert!(matches!(error, Some(AofReadError::TooLong { offset }) if offset == start));
         }
     }
 
@@ -300,10 +300,10 @@ mod tests {
     fn a_manifest_lists_the_files_in_order() {
         let text = "file a.2.incr.aof seq 2 type i\nfile a.1.incr.aof seq 1 type i\n\
                     file a.0.incr.aof seq 0 type h\nfile \"a b.rdb\" seq 1 type b\n";
-        assert_eq!(files_of_manifest(text).unwrap(), ["a b.rdb", "a.1.incr.aof", "a.2.incr.aof"]);
+        assert_eq!(manifest_file_names(text).unwrap(), ["a b.rdb", "a.1.incr.aof", "a.2.incr.aof"]);
         for wrong in ["file ../a seq 1 type b", "file a seq x type b", "file a type b", "nonsense"]
         {
-            assert!(files_of_manifest(wrong).is_none(), "{wrong}");
+            assert!(manifest_file_names(wrong).is_none(), "{wrong}");
         }
     }
 }

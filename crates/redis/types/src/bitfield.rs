@@ -47,7 +47,7 @@ pub enum Sign {
 
 /// The signedness and bit width of a bitfield integer, such as `i16` or `u8`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Type {
+pub struct BitfieldType {
     sign: Sign,
     bits: u32,
 }
@@ -66,7 +66,7 @@ pub enum Overflow {
 
 /// The action performed by a `BITFIELD` subcommand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action {
+pub enum BitfieldAction {
     /// Returns the integer.
     Get,
     /// Replaces the integer and returns the old one.
@@ -77,30 +77,30 @@ pub enum Action {
 
 /// A parsed `BITFIELD` subcommand, which operates on one integer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Step {
-    pub action: Action,
-    pub kind: Type,
+pub struct BitfieldOperation {
+    pub action: BitfieldAction,
+    pub kind: BitfieldType,
     /// The bit offset at which the integer starts.
     pub offset: u64,
 }
 
-impl Step {
+impl BitfieldOperation {
     /// Returns the range of bytes that contain the integer.
-    pub fn bytes(&self) -> Range<usize> {
+    pub fn byte_range(&self) -> Range<usize> {
         let behind = self.offset + u64::from(self.kind.bits);
         (self.offset / 8) as usize..behind.div_ceil(8) as usize
     }
 
     /// Returns this subcommand with its offset made relative to the start of
-    /// [`bytes`](Step::bytes), so that it can be applied to just that slice.
-    pub fn on_its_bytes(self) -> Step {
-        Step { offset: self.offset % 8, ..self }
+    /// [`byte_range`](BitfieldOperation::byte_range), so that it can be applied to just that slice.
+    pub fn relative_to_first_byte(self) -> BitfieldOperation {
+        BitfieldOperation { offset: self.offset % 8, ..self }
     }
 }
 
 /// Which subcommands are allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Access {
+pub enum BitfieldAccess {
     /// All subcommands are allowed, as in `BITFIELD`.
     ReadWrite,
     /// Only `GET` and `OVERFLOW` are allowed, as in `BITFIELD_RO`.
@@ -116,8 +116,8 @@ pub enum Access {
 pub fn parse<A: AsRef<[u8]>>(
     arguments: &[A],
     longest: usize,
-    access: Access,
-) -> Result<Vec<Step>, BitfieldError> {
+    access: BitfieldAccess,
+) -> Result<Vec<BitfieldOperation>, BitfieldError> {
     let mut steps = Vec::new();
     let mut overflow = Overflow::default();
     let mut left = arguments;
@@ -125,16 +125,20 @@ pub fn parse<A: AsRef<[u8]>>(
         let word = word.as_ref().to_ascii_lowercase();
         left = match (word.as_slice(), behind) {
             (b"get", [kind, offset, behind @ ..]) => {
-                steps.push(step(kind.as_ref(), offset.as_ref(), longest, || Ok(Action::Get))?);
+                steps.push(step(kind.as_ref(), offset.as_ref(), longest, || {
+                    Ok(BitfieldAction::Get)
+                })?);
                 behind
             }
             (b"set", [kind, offset, value, behind @ ..]) => {
-                let action = || Ok(Action::Set(integer::expect_i64(value.as_ref())?, overflow));
+                let action =
+                    || Ok(BitfieldAction::Set(integer::expect_i64(value.as_ref())?, overflow));
                 steps.push(step(kind.as_ref(), offset.as_ref(), longest, action)?);
                 behind
             }
             (b"incrby", [kind, offset, by, behind @ ..]) => {
-                let action = || Ok(Action::Increment(integer::expect_i64(by.as_ref())?, overflow));
+                let action =
+                    || Ok(BitfieldAction::Increment(integer::expect_i64(by.as_ref())?, overflow));
                 steps.push(step(kind.as_ref(), offset.as_ref(), longest, action)?);
                 behind
             }
@@ -145,7 +149,7 @@ pub fn parse<A: AsRef<[u8]>>(
             _ => return Err(BitfieldError::Syntax),
         };
     }
-    if access == Access::ReadOnly && writes(&steps) {
+    if access == BitfieldAccess::ReadOnly && has_writes(&steps) {
         return Err(BitfieldError::ReadOnly);
     }
     Ok(steps)
@@ -155,14 +159,14 @@ fn step(
     kind: &[u8],
     offset: &[u8],
     longest: usize,
-    action: impl FnOnce() -> Result<Action, BitfieldError>,
-) -> Result<Step, BitfieldError> {
-    let kind = Type::parse(kind)?;
+    action: impl FnOnce() -> Result<BitfieldAction, BitfieldError>,
+) -> Result<BitfieldOperation, BitfieldError> {
+    let kind = BitfieldType::parse(kind)?;
     let offset = parse_offset(offset, kind, longest).ok_or(BitfieldError::Offset)?;
-    Ok(Step { action: action()?, kind, offset })
+    Ok(BitfieldOperation { action: action()?, kind, offset })
 }
 
-fn parse_offset(text: &[u8], kind: Type, longest: usize) -> Option<u64> {
+fn parse_offset(text: &[u8], kind: BitfieldType, longest: usize) -> Option<u64> {
     let (number, unit) = match text {
         [b'#', number @ ..] => (number, u64::from(kind.bits)),
         number => (number, 1),
@@ -181,77 +185,79 @@ fn parse_overflow(name: &[u8]) -> Result<Overflow, BitfieldError> {
 }
 
 /// Returns whether any of the subcommands may modify the value.
-pub fn writes(steps: &[Step]) -> bool {
-    steps.iter().any(|step| step.action != Action::Get)
+pub fn has_writes(steps: &[BitfieldOperation]) -> bool {
+    steps.iter().any(|step| step.action != BitfieldAction::Get)
 }
 
 /// The results of the subcommands, and whether the value has changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Outcome {
+pub struct BitfieldOutcome {
     /// The result of each subcommand; `None` if it failed.
     pub replies: Vec<Option<i64>>,
     /// Whether the value changed and must be written back.
-    pub change: Change,
+    pub change: BitfieldChange,
 }
 
 /// Whether a `BITFIELD` command changed the value, which must then be written back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum BitfieldChange {
     None,
     Changed,
 }
 
-/// Runs read-only subcommands, that is, a list for which [`writes`] returns `false`.
-pub fn read(value: &[u8], steps: &[Step]) -> Vec<Option<i64>> {
+/// Runs read-only subcommands, that is, a list for which [`has_writes`] returns `false`.
+pub fn read(value: &[u8], steps: &[BitfieldOperation]) -> Vec<Option<i64>> {
     steps.iter().map(|step| Some(step.kind.load(value, step.offset))).collect()
 }
 
 /// Runs the subcommands in order. If any may write, the value first grows to contain the last bit
 /// that may be written. It keeps this length even if all writes fail.
-pub fn apply(value: &mut Vec<u8>, steps: &[Step]) -> Outcome {
-    let writing = steps.iter().filter(|step| step.action != Action::Get);
-    let needed = writing.map(|step| step.bytes().end).max().unwrap_or(0);
-    let mut change = Change::None;
+pub fn apply(value: &mut Vec<u8>, steps: &[BitfieldOperation]) -> BitfieldOutcome {
+    let writing = steps.iter().filter(|step| step.action != BitfieldAction::Get);
+    let needed = writing.map(|step| step.byte_range().end).max().unwrap_or(0);
+    let mut change = BitfieldChange::None;
     if value.len() < needed {
         value.resize(needed, 0);
-        change = Change::Changed;
+        change = BitfieldChange::Changed;
     }
     let mut replies = Vec::with_capacity(steps.len());
     for step in steps {
         let old = step.kind.load(value, step.offset);
         let (new, reply) = match step.action {
-            Action::Get => (None, Some(old)),
-            Action::Set(new, overflow) => {
-                let new = step.kind.fit(step.kind.widen(new), overflow);
+            BitfieldAction::Get => (None, Some(old)),
+            BitfieldAction::Set(new, overflow) => {
+                let new = step.kind.apply_overflow(step.kind.widen(new), overflow);
                 (new, new.map(|_| old))
             }
-            Action::Increment(by, overflow) => {
-                let new = step.kind.fit(i128::from(old) + i128::from(by), overflow);
+            BitfieldAction::Increment(by, overflow) => {
+                let new = step.kind.apply_overflow(i128::from(old) + i128::from(by), overflow);
                 (new, new)
             }
         };
         if let Some(new) = new.filter(|new| *new != old) {
             step.kind.store(value, step.offset, new);
-            change = Change::Changed;
+            change = BitfieldChange::Changed;
         }
         replies.push(reply);
     }
-    Outcome { replies, change }
+    BitfieldOutcome { replies, change }
 }
 
-impl Type {
+impl BitfieldType {
     /// Parses an integer type name such as `i16` or `u8`.
     ///
     /// # Errors
     /// Returns [`BitfieldError::Type`] if the name or width is invalid.
-    pub fn parse(name: &[u8]) -> Result<Type, BitfieldError> {
+    pub fn parse(name: &[u8]) -> Result<BitfieldType, BitfieldError> {
         let (sign, bits, most) = match name {
             [b'i', bits @ ..] => (Sign::Signed, bits, 64),
             [b'u', bits @ ..] => (Sign::Unsigned, bits, 63),
             _ => return Err(BitfieldError::Type),
         };
         match integer::parse_u64(bits) {
-            Some(bits) if (1..=most).contains(&bits) => Ok(Type { sign, bits: bits as u32 }),
+            Some(bits) if (1..=most).contains(&bits) => {
+                Ok(BitfieldType { sign, bits: bits as u32 })
+            }
             _ => Err(BitfieldError::Type),
         }
     }
@@ -284,7 +290,7 @@ impl Type {
 
     /// Applies the overflow policy to `result`. Returns the integer to store, or `None` if the
     /// write is skipped.
-    fn fit(self, result: i128, overflow: Overflow) -> Option<i64> {
+    fn apply_overflow(self, result: i128, overflow: Overflow) -> Option<i64> {
         let fits = (self.smallest()..=self.largest()).contains(&result);
         match overflow {
             _ if fits => Some(result as i64),

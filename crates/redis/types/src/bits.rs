@@ -12,7 +12,9 @@ mod span;
 
 use std::collections::HashMap;
 
-pub use self::span::{RangeUnit, Search, Span, bytes_with, count, count_in, position};
+pub use self::span::{
+    BitSearch, RangeUnit, Span, count, count_in_part, covering_byte_range, position,
+};
 use super::integer;
 
 /// The state of a bit.
@@ -80,7 +82,7 @@ pub fn parse_bit(text: &[u8]) -> Result<Bit, BitError> {
 /// # Errors
 /// Returns [`BitError::NotAnInteger`] for a non-integer, and [`BitError::Sought`] for an integer
 /// other than 0 or 1.
-pub fn parse_sought(text: &[u8]) -> Result<Bit, BitError> {
+pub fn parse_bitpos_bit(text: &[u8]) -> Result<Bit, BitError> {
     match integer::parse_i64(text) {
         Some(0) => Ok(Bit::Clear),
         Some(1) => Ok(Bit::Set),
@@ -178,7 +180,7 @@ impl Operation {
     /// Removes repeated operands that cannot affect the result, keeping at most two copies of each.
     /// A request that names the same long string a million times then takes no longer than one that
     /// names it a few times.
-    pub fn without_repetitions(self, operands: &[usize]) -> Vec<usize> {
+    pub fn deduplicate_operands(self, operands: &[usize]) -> Vec<usize> {
         let mut counts = HashMap::new();
         let mut seen = HashMap::new();
         operands.iter().for_each(|operand| *counts.entry(*operand).or_insert(0) += 1);

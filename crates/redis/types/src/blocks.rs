@@ -39,74 +39,83 @@ mod writer;
 
 use aryavarth::{Effect, ValueTag};
 
-pub use self::edit::{Edit, Filling};
-pub use self::format::{Arrival, Block, Item, Stored};
+pub use self::edit::{BlockEdit, FillLevel};
+pub use self::format::{Block, BlockItem, InsertionOrder, StoredBlockItem};
 pub use self::pack::{Emit, SortedPacker};
-pub use self::unpack::{each_element, elements_in, find};
+pub use self::unpack::{containing_record_key, elements_in, for_each_element};
 pub use self::writer::{RecordSink, emit_into, write_collection};
-use crate::elements::{ElementRef, Part, suffix};
+use crate::elements::{CollectionPart, ElementRef, suffix};
 
 /// Maximum combined length in bytes of the key suffix and value of an element stored in a block.
-pub const LONGEST_ITEM: usize = u8::MAX as usize;
+pub const MAX_BLOCK_ITEM_LENGTH: usize = u8::MAX as usize;
 /// Minimum key suffix length in bytes for an element in a block. Shorter suffixes belong to owner
 /// and state records, which change more often than their neighbours.
 const SHORTEST_SUFFIX: usize = 8;
 /// Maximum length of a block, in bytes.
-pub const LONGEST: usize = 640;
+pub const MAX_BLOCK_LENGTH: usize = 640;
 /// Maximum block length in bytes for parts where a single command may rewrite up to three blocks.
-const LONGEST_OF_SEVERAL: usize = 384;
+const MAX_MULTI_UPDATE_BLOCK_LENGTH: usize = 384;
 /// Maximum block length in bytes for expiring hash fields. It is small because giving a field a
 /// deadline also rewrites the large block that the field moves out of.
-const LONGEST_OF_EXPIRING: usize = 256;
+const MAX_EXPIRING_BLOCK_LENGTH: usize = 256;
 
 #[inline]
-fn is_in(key: &[u8], parts: &[Part]) -> bool {
+fn is_in(key: &[u8], parts: &[CollectionPart]) -> bool {
     parts.iter().any(|part| ElementRef { key, value: &[] }.is_in(*part))
 }
 
 /// Returns whether `key` belongs to a part of a collection that may use blocks.
 #[inline]
-pub fn are_in_part_of(key: &[u8]) -> bool {
-    !is_in(key, &[Part::Owner, Part::Chunks, Part::Body, Part::Nodes])
+pub fn part_uses_blocks(key: &[u8]) -> bool {
+    !is_in(
+        key,
+        &[
+            CollectionPart::Owner,
+            CollectionPart::Chunks,
+            CollectionPart::Body,
+            CollectionPart::Nodes,
+        ],
+    )
 }
 
 /// Returns whether the element with this key may be stored in a block, provided it is short enough.
 #[inline]
-pub fn may_contain(key: &[u8]) -> bool {
-    are_in_part_of(key)
+pub fn may_be_in_block(key: &[u8]) -> bool {
+    part_uses_blocks(key)
         && suffix(key).len() >= SHORTEST_SUFFIX
-        && (!is_in(key, &[Part::Stream]) || crate::stream::is_packable(suffix(key)))
+        && (!is_in(key, &[CollectionPart::Stream]) || crate::stream::is_packable(suffix(key)))
 }
 
 /// Returns whether a new element should be stored in a block rather than in its own record.
 #[inline]
-pub fn accept(key: &[u8], value: &[u8]) -> bool {
-    may_contain(key) && suffix(key).len() + value.len() <= LONGEST_ITEM
+pub fn belongs_in_block(key: &[u8], value: &[u8]) -> bool {
+    may_be_in_block(key) && suffix(key).len() + value.len() <= MAX_BLOCK_ITEM_LENGTH
 }
 
 /// Returns the maximum length in bytes of a block that holds this element.
-pub fn capacity(key: &[u8], value: &[u8]) -> usize {
-    if is_in(key, &[Part::Expiring, Part::Deadlines]) {
-        return LONGEST_OF_EXPIRING;
+pub fn block_capacity_for(key: &[u8], value: &[u8]) -> usize {
+    if is_in(key, &[CollectionPart::Expiring, CollectionPart::Deadlines]) {
+        return MAX_EXPIRING_BLOCK_LENGTH;
     }
     let may_be_score = value.len() == size_of::<f64>();
-    let changes_alone = is_in(key, &[Part::Items]) || (is_in(key, &[Part::Names]) && !may_be_score);
-    if changes_alone { LONGEST } else { LONGEST_OF_SEVERAL }
+    let changes_alone = is_in(key, &[CollectionPart::Items])
+        || (is_in(key, &[CollectionPart::Names]) && !may_be_score);
+    if changes_alone { MAX_BLOCK_LENGTH } else { MAX_MULTI_UPDATE_BLOCK_LENGTH }
 }
 
 /// Returns whether `key` belongs to a part that is ordered by hash, where insertions land at random
 /// positions.
 fn is_hashed(key: &[u8]) -> bool {
-    is_in(key, &[Part::Names, Part::Expiring])
+    is_in(key, &[CollectionPart::Names, CollectionPart::Expiring])
 }
 
 /// Returns the effect that stores `value` as a standalone element, or removes the record if it is
 /// `None`.
 #[inline]
-pub fn single<'v>(key: &[u8], value: Option<&'v [u8]>) -> Effect<'v> {
+pub fn standalone_effect<'v>(key: &[u8], value: Option<&'v [u8]>) -> Effect<'v> {
     // Body chunks are tagged as plain values, because they are too short to justify keeping their
     // keys in the index.
-    let tag = if is_in(key, &[Part::Body]) { ValueTag::PLAIN } else { ValueTag::ELEMENT };
+    let tag = if is_in(key, &[CollectionPart::Body]) { ValueTag::PLAIN } else { ValueTag::ELEMENT };
     value.map_or(Effect::Remove, |value| Effect::Set { value, tag, expires_at: None })
 }
 

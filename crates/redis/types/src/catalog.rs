@@ -15,10 +15,10 @@ use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_resp::{Command, cmd};
 
 use crate::integer::parse_i64;
-use crate::packing::{read_bytes, read_length, write_number};
+use crate::packing::{read_bytes, read_length, write_varint};
 use crate::rdb::{self, DumpError};
 
-/// Maximum total [size](Entry::size) of the catalog entries in bytes. A restore has to fit them all
+/// Maximum total [size](CatalogEntry::max_encoded_length) of the catalog entries in bytes. A restore has to fit them all
 /// into a single base64-encoded value.
 pub const MAX_BYTES: usize = MAX_VALUE_LENGTH / 2;
 
@@ -29,7 +29,7 @@ const INDEX: u8 = 2;
 const OVERHEAD: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Entry {
+pub enum CatalogEntry {
     /// The source code of a function library.
     Library(Vec<u8>),
     Index(IndexEntry),
@@ -53,7 +53,7 @@ pub enum IfExists {
 
 impl IfExists {
     /// Returns the keyword for this policy in `FUNCTION RESTORE` and `FT._RESTORE`.
-    pub fn word(self) -> &'static str {
+    pub fn keyword(self) -> &'static str {
         match self {
             IfExists::Refuse => "APPEND",
             IfExists::Replace => "REPLACE",
@@ -61,13 +61,13 @@ impl IfExists {
     }
 }
 
-impl Entry {
+impl CatalogEntry {
     /// Returns the entry's name, which is empty if a library does not declare one. Libraries and
     /// indexes have separate namespaces.
     pub fn name(&self) -> &[u8] {
         match self {
-            Entry::Index(index) => &index.name,
-            Entry::Library(code) => {
+            CatalogEntry::Index(index) => &index.name,
+            CatalogEntry::Library(code) => {
                 let line = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
                 let mut words = line.split(u8::is_ascii_whitespace);
                 words.find_map(|word| word.strip_prefix(b"name=")).unwrap_or_default()
@@ -76,14 +76,14 @@ impl Entry {
     }
 
     pub fn is_index(&self) -> bool {
-        matches!(self, Entry::Index(_))
+        matches!(self, CatalogEntry::Index(_))
     }
 
     /// Returns an upper bound on the entry's encoded length in bytes.
-    pub fn size(&self) -> usize {
+    pub fn max_encoded_length(&self) -> usize {
         match self {
-            Entry::Library(code) => code.len() + OVERHEAD,
-            Entry::Index(IndexEntry { name, aliases, words }) => {
+            CatalogEntry::Library(code) => code.len() + OVERHEAD,
+            CatalogEntry::Index(IndexEntry { name, aliases, words }) => {
                 aliases.iter().chain(words).chain([name]).map(|it| it.len() + OVERHEAD).sum()
             }
         }
@@ -92,8 +92,8 @@ impl Entry {
     /// Returns the command that adds this entry to a server, replacing any entry of the same name.
     pub fn command(&self) -> Command {
         match self {
-            Entry::Library(code) => cmd("FUNCTION").arg("LOAD").arg("REPLACE").arg(code),
-            Entry::Index(index) => index.command(IfExists::Replace),
+            CatalogEntry::Library(code) => cmd("FUNCTION").arg("LOAD").arg("REPLACE").arg(code),
+            CatalogEntry::Index(index) => index.command(IfExists::Replace),
         }
     }
 }
@@ -105,7 +105,7 @@ impl IndexEntry {
     }
 
     pub fn command(&self, if_exists: IfExists) -> Command {
-        self.to_arguments().iter().fold(cmd("FT._RESTORE").arg(if_exists.word()), Command::arg)
+        self.to_arguments().iter().fold(cmd("FT._RESTORE").arg(if_exists.keyword()), Command::arg)
     }
 
     /// Serializes the index as its name, alias count, aliases and `FT.CREATE` arguments. `FT._DUMP`
@@ -116,7 +116,7 @@ impl IndexEntry {
     }
 
     /// Parses the argument list produced by `to_arguments`. Returns `None` if it is malformed.
-    pub fn of_arguments<'a>(mut arguments: impl Iterator<Item = &'a [u8]>) -> Option<IndexEntry> {
+    pub fn from_arguments<'a>(mut arguments: impl Iterator<Item = &'a [u8]>) -> Option<IndexEntry> {
         let name = arguments.next()?.to_vec();
         let count = usize::try_from(parse_i64(arguments.next()?)?).ok()?;
         let aliases = (0..count).map(|_| arguments.next().map(Vec::from)).collect::<Option<_>>()?;
@@ -126,19 +126,19 @@ impl IndexEntry {
 
 /// Returns the command with which a backup replaces the entire catalog. Clients cannot send this
 /// command.
-pub fn replacing_command(entries: &[Entry]) -> Command {
+pub fn replace_catalog_command(entries: &[CatalogEntry]) -> Command {
     cmd("FUNCTION").arg("RESTORE").arg(encode(entries)).arg("FLUSH")
 }
 
-pub fn encode(entries: &[Entry]) -> Vec<u8> {
+pub fn encode(entries: &[CatalogEntry]) -> Vec<u8> {
     let mut out = MAGIC.to_vec();
     for entry in entries {
         match entry {
-            Entry::Library(code) => {
+            CatalogEntry::Library(code) => {
                 out.push(LIBRARY);
                 write_string(&mut out, code);
             }
-            Entry::Index(IndexEntry { name, aliases, words }) => {
+            CatalogEntry::Index(IndexEntry { name, aliases, words }) => {
                 out.push(INDEX);
                 write_string(&mut out, name);
                 write_list(&mut out, aliases.iter());
@@ -154,7 +154,7 @@ pub fn encode(entries: &[Entry]) -> Vec<u8> {
 ///
 /// # Errors
 /// Fails if the bytes are malformed.
-pub fn decode(stored: &[u8]) -> Result<Vec<Entry>, DumpError> {
+pub fn decode(stored: &[u8]) -> Result<Vec<CatalogEntry>, DumpError> {
     let Some(mut rest) = stored.strip_prefix(MAGIC) else {
         return rdb::decode_functions(stored, MAX_BYTES);
     };
@@ -166,19 +166,19 @@ pub fn decode(stored: &[u8]) -> Result<Vec<Entry>, DumpError> {
 }
 
 fn write_string(out: &mut Vec<u8>, string: &[u8]) {
-    write_number(out, string.len() as u64);
+    write_varint(out, string.len() as u64);
     out.extend_from_slice(string);
 }
 
 fn write_list<'s>(out: &mut Vec<u8>, strings: impl ExactSizeIterator<Item = &'s Vec<u8>>) {
-    write_number(out, strings.len() as u64);
+    write_varint(out, strings.len() as u64);
     strings.for_each(|string| write_string(out, string));
 }
 
-fn read_entry(from: &mut &[u8]) -> Option<Entry> {
+fn read_entry(from: &mut &[u8]) -> Option<CatalogEntry> {
     match read_bytes(from, 1)? {
-        [LIBRARY] => read_string(from).map(Entry::Library),
-        [INDEX] => Some(Entry::Index(IndexEntry {
+        [LIBRARY] => read_string(from).map(CatalogEntry::Library),
+        [INDEX] => Some(CatalogEntry::Index(IndexEntry {
             name: read_string(from)?,
             aliases: read_list(from)?,
             words: read_list(from)?,
@@ -208,18 +208,21 @@ mod tests {
 
     #[test]
     fn each_form_keeps_all_bytes() {
-        let entries = [Entry::Library(b"#!lua  name=one\r\n--".to_vec()), Entry::Index(index())];
+        let entries = [
+            CatalogEntry::Library(b"#!lua  name=one\r\n--".to_vec()),
+            CatalogEntry::Index(index()),
+        ];
         assert_eq!(entries[0].name(), b"one");
         assert_eq!(decode(&encode(&entries)).unwrap(), entries);
         assert_eq!(decode(&rdb::encode_functions(&entries)).unwrap(), entries);
         let arguments = index().to_arguments();
-        assert_eq!(IndexEntry::of_arguments(arguments.iter().map(Vec::as_slice)), Some(index()));
+        assert_eq!(IndexEntry::from_arguments(arguments.iter().map(Vec::as_slice)), Some(index()));
     }
 
     #[test]
-    fn an_entry_is_stored_as_drawn_and_no_part_of_it_is_valid() {
+    fn entries_match_the_documented_layout_and_truncation_is_rejected() {
         let arguments = ["i", "1", "a", "SCHEMA"].map(str::as_bytes);
-        let entry = Entry::Index(IndexEntry::of_arguments(arguments.into_iter()).unwrap());
+        let entry = CatalogEntry::Index(IndexEntry::from_arguments(arguments.into_iter()).unwrap());
         let stored = encode(&[entry]);
         assert_eq!(stored, b"CAT1\x02\x01i\x01\x01a\x01\x06SCHEMA");
         assert!((MAGIC.len() + 1..stored.len()).all(|end| decode(&stored[..end]).is_err()));

@@ -24,8 +24,8 @@ mod tests;
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
 
-pub use self::loaded::Chunks;
-use super::elements::{Element, ElementRef, position, position_suffix};
+pub use self::loaded::PartiallyLoadedString;
+use super::elements::{Element, ElementRef, position_from_suffix, position_suffix};
 
 /// Chunk size in bytes used for small writes.
 pub const UNIT: usize = 512;
@@ -40,7 +40,7 @@ const MAX_SPARSE_CHUNKS: usize = 8192;
 
 /// A chunk or a fragment that must be written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Changed<'a> {
+pub struct ChangedChunk<'a> {
     pub position: usize,
     pub bytes: &'a [u8],
     /// Whether the store already contains an element at this position.
@@ -48,23 +48,23 @@ pub struct Changed<'a> {
 }
 
 /// Returns the key suffix of the chunk at `position`.
-pub fn suffix(position: usize) -> [u8; 8] {
+pub fn chunk_key_suffix(position: usize) -> [u8; 8] {
     position_suffix(position as u64)
 }
 
 /// Rounds a byte offset down to a multiple of `UNIT`.
-pub fn unit_of(byte: usize) -> usize {
+pub fn align_to_unit(byte: usize) -> usize {
     byte - byte % UNIT
 }
 
 /// Rounds a byte offset down to a multiple of `EXTENT`.
-pub fn extent_of(byte: usize) -> usize {
+pub fn align_to_extent(byte: usize) -> usize {
     byte - byte % EXTENT
 }
 
 /// Splits a string into chunks of [`UNIT`], [`PAGE`] or [`EXTENT`] bytes and yields each with its
 /// offset. All-zero chunks are omitted, except for the last chunk.
-pub fn cut(string: &[u8], length: usize) -> impl Iterator<Item = (usize, &[u8])> {
+pub fn split_into_chunks(string: &[u8], length: usize) -> impl Iterator<Item = (usize, &[u8])> {
     let all = (0..).step_by(length).zip(string.chunks(length));
     all.filter(|(first, chunk)| first + chunk.len() == string.len() || !is_zero(chunk))
 }
@@ -74,7 +74,7 @@ pub fn cut(string: &[u8], length: usize) -> impl Iterator<Item = (usize, &[u8])>
 pub fn join(chunks: &mut dyn Iterator<Item = Element>) -> Option<Vec<u8>> {
     let mut string = Vec::new();
     for chunk in chunks {
-        string.resize(first(chunk.borrowed(), string.len())?, 0);
+        string.resize(chunk_start_offset(chunk.borrowed(), string.len())?, 0);
         string.extend(chunk.value);
     }
     (!string.is_empty()).then_some(string)
@@ -94,12 +94,12 @@ pub fn is_sparse(string: &[u8]) -> bool {
 
 /// Returns the position encoded in the key of a chunk or fragment.
 pub fn position_of(chunk: ElementRef<'_>) -> Option<usize> {
-    position(chunk.suffix())?.try_into().ok()
+    position_from_suffix(chunk.suffix())?.try_into().ok()
 }
 
 /// Returns the string offset at which a chunk or fragment starts, given that its predecessor ends
 /// at `end`. Returns `None` if it is malformed or overlaps the predecessor.
-pub fn first(chunk: ElementRef<'_>, end: usize) -> Option<usize> {
+pub fn chunk_start_offset(chunk: ElementRef<'_>, end: usize) -> Option<usize> {
     let first = position_of(chunk)?;
     let length = chunk.value.len();
     if fragments::POSITIONS.contains(&first) {

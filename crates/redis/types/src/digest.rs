@@ -18,7 +18,7 @@ pub struct NotADigest;
 pub struct Digest(u64);
 
 impl Digest {
-    pub fn of(value: &[u8]) -> Digest {
+    pub fn from_value(value: &[u8]) -> Digest {
         Digest(xxh3_64(value))
     }
 
@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     fn hex(value: &[u8]) -> String {
-        Digest::of(value).to_hex().escape_ascii().to_string()
+        Digest::from_value(value).to_hex().escape_ascii().to_string()
     }
 
     #[test]
@@ -64,7 +64,7 @@ mod tests {
 
     #[test]
     fn parsing() {
-        let digest = Digest::of(b"Hello world");
+        let digest = Digest::from_value(b"Hello world");
         assert_eq!(Digest::parse(&digest.to_hex()), Ok(digest));
         assert_eq!(Digest::parse(b"B6ACB9D84A38FF74"), Ok(digest));
         for text in [&b""[..], b"b6acb9d84a38ff7", b"b6acb9d84a38ff740", b"g6acb9d84a38ff74"] {

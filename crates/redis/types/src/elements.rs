@@ -20,9 +20,9 @@
 //! example, a hash field that never expires is stored in `Names`. A field with a deadline is stored
 //! in `Expiring` instead, and is also indexed in `Deadlines` so that expired fields can be found.
 
-mod agreement;
 mod check;
 mod compact;
+mod consistency;
 mod list;
 pub mod root;
 
@@ -34,10 +34,10 @@ use aryavarth::{KeyspaceNumber, UnixMillis};
 use aryavarth_topology::Slot;
 use xxhash_rust::xxh3::xxh3_64;
 
-pub(crate) use self::agreement::{Balance, require};
-pub use self::agreement::{Contradiction, contradiction};
 pub(crate) use self::compact::MAX_LISTPACK_TEXT;
-pub use self::compact::{Compact, CompactEncoding};
+pub use self::compact::{CompactEncoding, CompactState};
+pub use self::consistency::{CollectionInconsistency, find_inconsistency};
+pub(crate) use self::consistency::{MultisetChecksum, require};
 pub use self::list::ElementList;
 
 /// Length in bytes of the collection ID in an element key: the slot tag in braces, followed by the
@@ -56,15 +56,15 @@ pub const KEY_OVERHEAD: usize = PREFIX_LENGTH + HASH_LENGTH;
 
 /// Values of up to this many bytes stay in a single record, which is rewritten in full on every
 /// partial update.
-pub const LONGEST_REWRITTEN: usize = 900;
+pub const MAX_REWRITTEN_LENGTH: usize = 900;
 /// Collections of at least this many bytes are split into elements even if they are never modified.
-pub const SHORTEST_DIVIDED: usize = 4 << 10;
+pub const MIN_SPLIT_LENGTH: usize = 4 << 10;
 
 /// A key range within a large collection that holds one kind of element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
-pub enum Part {
-    /// A back-reference to the client's key, encoded by [`owner`]. It is the only element without a
+pub enum CollectionPart {
+    /// A back-reference to the client's key, encoded by [`encode_owner`]. It is the only element without a
     /// key suffix.
     Owner = 0,
     /// Non-expiring hash fields, set members and sorted set members, keyed by [name](name_suffix).
@@ -79,9 +79,9 @@ pub enum Part {
     /// The chunks of a long string, keyed by the [offset](position_suffix) of their first byte.
     Chunks = 5,
     /// Expiring hash fields, keyed by [name](name_suffix). Each value is prefixed with the field's
-    /// [deadline](with_deadline).
+    /// [deadline](prefix_with_deadline).
     Expiring = 6,
-    /// An index of expiring hash fields, keyed by [deadline](with_deadline) and then by name. The
+    /// An index of expiring hash fields, keyed by [deadline](prefix_with_deadline) and then by name. The
     /// values are empty.
     Deadlines = 7,
     /// The chunks of a [module-type](crate::module) value, keyed by [offset](position_suffix).
@@ -93,14 +93,14 @@ pub enum Part {
 /// The inclusive range of parts, from `main` to `last`, that contains each element of a collection
 /// exactly once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MainParts {
-    pub main: Part,
-    pub last: Part,
+pub struct PrimaryPartRange {
+    pub main: CollectionPart,
+    pub last: CollectionPart,
 }
 
-impl MainParts {
-    pub const fn only(part: Part) -> MainParts {
-        MainParts { main: part, last: part }
+impl PrimaryPartRange {
+    pub const fn only(part: CollectionPart) -> PrimaryPartRange {
+        PrimaryPartRange { main: part, last: part }
     }
 }
 
@@ -121,12 +121,12 @@ impl CollectionId {
     /// root with a brace in its slot tag never qualifies, because its elements hash to different
     /// slots.
     pub fn shares_slot_with(self, key: &[u8]) -> bool {
-        !self.slot_tag.iter().any(is_brace) && Slot::of(&self.slot_tag) == Slot::of(key)
+        !self.slot_tag.iter().any(is_brace) && Slot::for_key(&self.slot_tag) == Slot::for_key(key)
     }
 
     /// Returns the ID that this collection would have in the hash slot of `key`.
-    pub fn moved_beside(self, key: &[u8]) -> CollectionId {
-        CollectionId { slot_tag: slot_tag(Slot::of(key)), ..self }
+    pub fn in_slot_of(self, key: &[u8]) -> CollectionId {
+        CollectionId { slot_tag: slot_tag(Slot::for_key(key)), ..self }
     }
 
     /// Encodes the collection ID as a single integer.
@@ -141,14 +141,14 @@ impl CollectionId {
 
     /// Extracts the collection ID from an element's key.
     #[inline]
-    pub fn of_element(key: &[u8]) -> Option<CollectionId> {
+    pub fn from_element_key(key: &[u8]) -> Option<CollectionId> {
         let [b'{', first, second, b'}', rest @ ..] = key else { return None };
         let number = u64::from_be_bytes(*rest.first_chunk()?);
         Some(CollectionId { slot_tag: [*first, *second], number })
     }
 
     /// Builds the full key of the element with `suffix` in the given part.
-    pub fn key(self, part: Part, suffix: &[u8]) -> Vec<u8> {
+    pub fn element_key(self, part: CollectionPart, suffix: &[u8]) -> Vec<u8> {
         let mut key = Vec::with_capacity(PREFIX_LENGTH + suffix.len());
         key.extend_from_slice(&self.prefix(part));
         key.extend_from_slice(suffix);
@@ -156,16 +156,16 @@ impl CollectionId {
     }
 
     /// Builds the full key of a named element, using the same suffix as [`name_suffix`].
-    pub fn named_key(self, part: Part, name: &[u8]) -> Vec<u8> {
+    pub fn named_element_key(self, part: CollectionPart, name: &[u8]) -> Vec<u8> {
         let mut key = Vec::with_capacity(KEY_OVERHEAD + name.len());
-        key.extend_from_slice(&self.start_of_named_key(part, name));
+        key.extend_from_slice(&self.named_element_key_prefix(part, name));
         key.extend_from_slice(name);
         key
     }
 
-    /// Returns the fixed-length prefix of a [`named_key`](CollectionId::named_key). It includes the
+    /// Returns the fixed-length prefix of a [`named_element_key`](CollectionId::named_element_key). It includes the
     /// name's hash, so it is almost always unique.
-    pub fn start_of_named_key(self, part: Part, name: &[u8]) -> [u8; KEY_OVERHEAD] {
+    pub fn named_element_key_prefix(self, part: CollectionPart, name: &[u8]) -> [u8; KEY_OVERHEAD] {
         let mut start = [0; KEY_OVERHEAD];
         start[..PREFIX_LENGTH].copy_from_slice(&self.prefix(part));
         start[PREFIX_LENGTH..].copy_from_slice(&xxh3_64(name).to_be_bytes());
@@ -174,7 +174,7 @@ impl CollectionId {
 
     /// Returns the key prefix shared by all elements in `part`.
     #[inline]
-    fn prefix(self, part: Part) -> [u8; PREFIX_LENGTH] {
+    fn prefix(self, part: CollectionPart) -> [u8; PREFIX_LENGTH] {
         let mut prefix = [part as u8; PREFIX_LENGTH];
         prefix[..4].copy_from_slice(&[b'{', self.slot_tag[0], self.slot_tag[1], b'}']);
         prefix[4..ID_LENGTH].copy_from_slice(&self.number.to_be_bytes());
@@ -182,53 +182,55 @@ impl CollectionId {
     }
 
     /// Returns an exclusive upper bound for the keys in `part`. No element has this key.
-    pub fn end(self, part: Part) -> Vec<u8> {
-        let mut key = self.key(part, &[]);
+    pub fn part_end_key(self, part: CollectionPart) -> Vec<u8> {
+        let mut key = self.element_key(part, &[]);
         key[ID_LENGTH] += 1;
         key
     }
 
     /// Returns the key range that covers the given parts.
-    pub fn range(self, parts: MainParts) -> Range<Vec<u8>> {
-        self.key(parts.main, &[])..self.end(parts.last)
+    pub fn key_range(self, parts: PrimaryPartRange) -> Range<Vec<u8>> {
+        self.element_key(parts.main, &[])..self.part_end_key(parts.last)
     }
 
     /// Returns an exclusive upper bound for all keys of this collection.
-    pub fn end_of_all(self) -> Vec<u8> {
-        let mut key = self.key(Part::Owner, &[]);
+    pub fn collection_end_key(self) -> Vec<u8> {
+        let mut key = self.element_key(CollectionPart::Owner, &[]);
         key[ID_LENGTH] = u8::MAX;
         key
     }
 
     /// Returns whether `key` falls within this collection's key range.
-    pub fn has(self, key: &[u8]) -> bool {
-        (self.key(Part::Owner, &[]).as_slice()..self.end_of_all().as_slice()).contains(&key)
+    pub fn contains_key(self, key: &[u8]) -> bool {
+        (self.element_key(CollectionPart::Owner, &[]).as_slice()
+            ..self.collection_end_key().as_slice())
+            .contains(&key)
     }
 
     /// Returns the key that an element of another collection would have if it were copied into this
     /// one.
-    pub fn key_of_copy(self, element: &[u8]) -> Vec<u8> {
-        let mut key = self.key(Part::Owner, &[]);
+    pub fn key_for_copied_element(self, element: &[u8]) -> Vec<u8> {
+        let mut key = self.element_key(CollectionPart::Owner, &[]);
         key.truncate(ID_LENGTH);
         key.extend(element.get(ID_LENGTH..).unwrap_or_default());
         key
     }
 
-    /// Returns the key and the value of the record that names `key` as the [owner](Part::Owner) of
+    /// Returns the key and the value of the record that names `key` as the [owner](CollectionPart::Owner) of
     /// this collection. It must be written in the same batch as the root.
     pub fn owner_record(self, keyspace: KeyspaceNumber, key: &[u8]) -> (Vec<u8>, Vec<u8>) {
-        (self.key(Part::Owner, &[]), owner(keyspace, key))
+        (self.element_key(CollectionPart::Owner, &[]), encode_owner(keyspace, key))
     }
 }
 
-/// Encodes a collection's [owner](Part::Owner) record, which holds the keyspace and key of its
+/// Encodes a collection's [owner](CollectionPart::Owner) record, which holds the keyspace and key of its
 /// root.
-pub fn owner(keyspace: KeyspaceNumber, key: &[u8]) -> Vec<u8> {
+pub fn encode_owner(keyspace: KeyspaceNumber, key: &[u8]) -> Vec<u8> {
     [&keyspace.0.to_be_bytes(), key].concat()
 }
 
-/// Decodes the keyspace and key from a value encoded by [`owner`].
-pub fn read_owner(value: &[u8]) -> Option<(KeyspaceNumber, &[u8])> {
+/// Decodes the keyspace and key from a value encoded by [`encode_owner`].
+pub fn decode_owner(value: &[u8]) -> Option<(KeyspaceNumber, &[u8])> {
     let (keyspace, key) = value.split_first_chunk()?;
     Some((KeyspaceNumber(u16::from_be_bytes(*keyspace)), key))
 }
@@ -253,16 +255,16 @@ pub fn name_suffix(name: &[u8]) -> Vec<u8> {
 
 /// Extracts the name from a key suffix built by [`name_suffix`].
 #[inline]
-pub fn name(suffix: &[u8]) -> &[u8] {
+pub fn name_from_suffix(suffix: &[u8]) -> &[u8] {
     suffix.get(HASH_LENGTH..).unwrap_or_default()
 }
 
 /// Prefixes a field's name or value with its deadline, so that the results sort by deadline.
-pub fn with_deadline(deadline: UnixMillis, bytes: &[u8]) -> Vec<u8> {
+pub fn prefix_with_deadline(deadline: UnixMillis, bytes: &[u8]) -> Vec<u8> {
     [&deadline.0.to_be_bytes(), bytes].concat()
 }
 
-/// Splits bytes encoded by [`with_deadline`] into the deadline and the field's name or value.
+/// Splits bytes encoded by [`prefix_with_deadline`] into the deadline and the field's name or value.
 pub fn split_deadline(bytes: &[u8]) -> Option<(UnixMillis, &[u8])> {
     let (deadline, rest) = bytes.split_first_chunk()?;
     Some((UnixMillis(u64::from_be_bytes(*deadline)), rest))
@@ -296,9 +298,9 @@ pub fn unpack_score(bytes: [u8; 8]) -> f64 {
 }
 
 /// The position of the first item in a new list, which leaves room for 2⁴³ more items at each end.
-pub const MIDDLE: u64 = 1 << 63;
+pub const INITIAL_LIST_POSITION: u64 = 1 << 63;
 /// The gap between the positions of adjacent list items, which leaves room for `LINSERT`.
-pub const SPACING: u64 = 1 << 20;
+pub const LIST_POSITION_GAP: u64 = 1 << 20;
 
 /// Encodes a list item's position as its key suffix.
 pub fn position_suffix(position: u64) -> [u8; 8] {
@@ -306,7 +308,7 @@ pub fn position_suffix(position: u64) -> [u8; 8] {
 }
 
 /// Decodes a position from a key suffix built by [`position_suffix`].
-pub fn position(suffix: &[u8]) -> Option<u64> {
+pub fn position_from_suffix(suffix: &[u8]) -> Option<u64> {
     suffix.try_into().ok().map(u64::from_be_bytes)
 }
 
@@ -327,7 +329,7 @@ impl Element {
     }
 
     /// Returns whether the element belongs to `part`.
-    pub fn is_in(&self, part: Part) -> bool {
+    pub fn is_in(&self, part: CollectionPart) -> bool {
         self.borrowed().is_in(part)
     }
 }
@@ -347,7 +349,7 @@ impl<'e> ElementRef<'e> {
 
     /// Returns whether the element belongs to `part`.
     #[inline]
-    pub fn is_in(self, part: Part) -> bool {
+    pub fn is_in(self, part: CollectionPart) -> bool {
         self.key.get(ID_LENGTH) == Some(&(part as u8))
     }
 
@@ -357,11 +359,11 @@ impl<'e> ElementRef<'e> {
 }
 
 /// A callback that receives each element's part, key suffix and value.
-pub type Put<'p> = dyn FnMut(Part, &[u8], &[u8]) + 'p;
+pub type ElementSink<'p> = dyn FnMut(CollectionPart, &[u8], &[u8]) + 'p;
 
 /// Whether a collection could be split into separately stored elements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scattered {
+pub enum ElementSplitStatus {
     Yes,
     /// The collection must remain a single record, and no elements were passed to the callback.
     No,
@@ -380,7 +382,7 @@ fn slot_tag(slot: Slot) -> [u8; 2] {
         for first in (0..=u8::MAX).filter(is_allowed) {
             for second in (0..=u8::MAX).filter(is_allowed) {
                 let tag = [first, second];
-                tags[usize::from(Slot::of(&tag).number())] = tag;
+                tags[usize::from(Slot::for_key(&tag).number())] = tag;
             }
         }
         tags
@@ -399,30 +401,47 @@ mod tests {
         for number in 0..Slot::COUNT {
             let slot = Slot::new(number).unwrap();
             let id = CollectionId::new(slot, u64::from(number) << 40);
-            let key = id.key(Part::Names, b"name");
-            assert_eq!(Slot::of(&key), slot);
-            assert_eq!(CollectionId::of_element(&key), Some(id));
-            let named = id.named_key(Part::Names, b"name");
-            assert_eq!(named, id.key(Part::Names, &name_suffix(b"name")));
-            assert_eq!(CollectionId::of_root(&id.root()), Some(id));
-            assert!(key < id.end(Part::Names) && id.end(Part::Names) < id.end_of_all());
-            assert!(id.end(Part::Names) <= id.key(Part::Scores, &[]));
+            let key = id.element_key(CollectionPart::Names, b"name");
+            assert_eq!(Slot::for_key(&key), slot);
+            assert_eq!(CollectionId::from_element_key(&key), Some(id));
+            let named = id.named_element_key(CollectionPart::Names, b"name");
+            assert_eq!(named, id.element_key(CollectionPart::Names, &name_suffix(b"name")));
+            assert_eq!(CollectionId::from_root(&id.encode_plain_root()), Some(id));
+            assert!(
+                key < id.part_end_key(CollectionPart::Names)
+                    && id.part_end_key(CollectionPart::Names) < id.collection_end_key()
+            );
+            assert!(
+                id.part_end_key(CollectionPart::Names)
+                    <= id.element_key(CollectionPart::Scores, &[])
+            );
 
             assert!(id.shares_slot_with(&key));
-            let moved = id.moved_beside(b"other");
+            let moved = id.in_slot_of(b"other");
             assert!(
                 moved.shares_slot_with(b"other")
-                    && Slot::of(&moved.key_of_copy(&key)) == Slot::of(b"other")
+                    && Slot::for_key(&moved.key_for_copied_element(&key))
+                        == Slot::for_key(b"other")
             );
-            assert_eq!(moved.key_of_copy(&key), moved.key(Part::Names, b"name"));
+            assert_eq!(
+                moved.key_for_copied_element(&key),
+                moved.element_key(CollectionPart::Names, b"name")
+            );
         }
-        let id = CollectionId::new(Slot::of(b"key"), 1);
-        assert!(id.has(&id.key(Part::Owner, &[])) && id.has(&id.key(Part::Chunks, b"x")));
-        let end = id.end_of_all();
-        assert!(!id.has(&end) && !id.has(&end[..ID_LENGTH]) && !id.has(b"key"));
+        let id = CollectionId::new(Slot::for_key(b"key"), 1);
+        assert!(
+            id.contains_key(&id.element_key(CollectionPart::Owner, &[]))
+                && id.contains_key(&id.element_key(CollectionPart::Chunks, b"x"))
+        );
+        let end = id.collection_end_key();
+        assert!(
+            !id.contains_key(&end)
+                && !id.contains_key(&end[..ID_LENGTH])
+                && !id.contains_key(b"key")
+        );
         let malformed = CollectionId { slot_tag: *b"}x", number: 1 };
         assert!(!malformed.shares_slot_with(b"}x"));
-        assert_eq!(CollectionId::of_element(b"{ab}1234567"), None);
+        assert_eq!(CollectionId::from_element_key(b"{ab}1234567"), None);
     }
 
     proptest! {

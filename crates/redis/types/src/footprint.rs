@@ -13,9 +13,9 @@
 
 use aryavarth::{UnixMillis, ValueTag};
 
-use crate::elements::{self, ElementRef, Part};
-use crate::module::Header;
-use crate::stream::{ElementKey, SentBy};
+use crate::elements::{self, CollectionPart, ElementRef};
+use crate::module::ModuleValueHeader;
+use crate::stream::{ElementKey, MessageIndex};
 use crate::types::{ValueType, is_root};
 use crate::{blocks, hash, integer, list, set, sorted_set};
 
@@ -36,15 +36,15 @@ const LONGEST_PACKED: usize = 256 << 10;
 
 /// A value whose size is to be accounted. For a long value, only the length may be available.
 #[derive(Clone, Copy, Debug)]
-pub struct Measured<'a> {
+pub struct MeasuredValue<'a> {
     pub length: usize,
-    /// The value's contents, which may be omitted if the value is longer than [`longest_needed`].
+    /// The value's contents, which may be omitted if the value is longer than [`max_inspected_length`].
     pub bytes: &'a [u8],
 }
 
-impl<'a> Measured<'a> {
-    pub fn of(bytes: &'a [u8]) -> Measured<'a> {
-        Measured { length: bytes.len(), bytes }
+impl<'a> MeasuredValue<'a> {
+    pub fn from_bytes(bytes: &'a [u8]) -> MeasuredValue<'a> {
+        MeasuredValue { length: bytes.len(), bytes }
     }
 
     fn integer(self) -> Option<i64> {
@@ -59,7 +59,7 @@ impl<'a> Measured<'a> {
 
 /// Returns the length up to which a value with this tag must be read to compute its accounted size.
 /// Longer values are accounted by length alone.
-pub fn longest_needed(tag: ValueTag) -> usize {
+pub fn max_inspected_length(tag: ValueTag) -> usize {
     if [ValueTag::PLAIN, ValueTag::ELEMENT, ValueType::Stream.tag()].contains(&tag) {
         LONGEST_INTEGER
     } else if is_root(tag) {
@@ -71,22 +71,23 @@ pub fn longest_needed(tag: ValueTag) -> usize {
 
 /// Returns the accounted size of a key and its value, excluding the separately stored elements of a
 /// large collection.
-pub fn key(name: &[u8], tag: ValueTag, value: Measured<'_>) -> u64 {
+pub fn key_footprint(name: &[u8], tag: ValueTag, value: MeasuredValue<'_>) -> u64 {
     let packed = value.bytes;
-    let content = match ValueType::of(tag, packed) {
-        _ if value.length > longest_needed(tag) => value.length as u64,
-        Some(ValueType::Module(_)) if is_root(tag) => {
-            Header::of_root(packed).map_or(0, |it| (it.state.len() + it.body_length) as u64)
-        }
+    let content = match ValueType::from_record(tag, packed) {
+        _ if value.length > max_inspected_length(tag) => value.length as u64,
+        Some(ValueType::Module(_)) if is_root(tag) => ModuleValueHeader::from_root(packed)
+            .map_or(0, |it| (it.state.len() + it.body_length) as u64),
         _ if is_root(tag) => 0,
         Some(ValueType::String) if value.integer().is_some() => 0,
-        Some(ValueType::List) => list::Items::of(packed).map(item).sum(),
-        Some(ValueType::Set) => set::Members::of(packed).map(|it| member(it.as_bytes())).sum(),
-        Some(ValueType::SortedSet) => {
-            sorted_set::Entries::of(packed).map(|(name, it)| item(name) + score(it)).sum()
+        Some(ValueType::List) => list::Items::from_packed(packed).map(item).sum(),
+        Some(ValueType::Set) => {
+            set::Members::from_packed(packed).map(|it| member(it.as_bytes())).sum()
         }
-        Some(ValueType::Hash) => hash::Fields::of(packed, UnixMillis(0))
-            .map(|field| item(field.name) + item(field.value) + deadline(field.deadline))
+        Some(ValueType::SortedSet) => {
+            sorted_set::Entries::from_packed(packed).map(|(name, it)| item(name) + score(it)).sum()
+        }
+        Some(ValueType::Hash) => hash::Fields::from_packed(packed, UnixMillis(0))
+            .map(|field| item(field.name) + item(field.value) + deadline_footprint(field.deadline))
             .sum(),
         _ => value.length as u64,
     };
@@ -94,28 +95,28 @@ pub fn key(name: &[u8], tag: ValueTag, value: Measured<'_>) -> u64 {
 }
 
 /// Returns the bytes accounted for a key's or field's deadline, or 0 if it has none.
-pub fn deadline<T>(deadline: Option<T>) -> u64 {
+pub fn deadline_footprint<T>(deadline: Option<T>) -> u64 {
     deadline.map_or(0, |_| DEADLINE)
 }
 
 /// Returns the accounted size of all elements in one record of a large collection.
-pub fn record(key: &[u8], tag: ValueTag, value: Measured<'_>) -> u64 {
+pub fn record_footprint(key: &[u8], tag: ValueTag, value: MeasuredValue<'_>) -> u64 {
     if tag != ValueTag::BLOCK {
-        return element(key, value);
+        return element_footprint(key, value);
     }
     let mut size = 0;
-    blocks::each_element(ElementRef { key, value: value.bytes }, tag, |it, _| {
-        size += element(it.key, Measured::of(it.value));
+    blocks::for_each_element(ElementRef { key, value: value.bytes }, tag, |it, _| {
+        size += element_footprint(it.key, MeasuredValue::from_bytes(it.value));
     });
     size
 }
 
 /// Returns the accounted size of one element of a large collection.
-pub fn element(key: &[u8], value: Measured<'_>) -> u64 {
+pub fn element_footprint(key: &[u8], value: MeasuredValue<'_>) -> u64 {
     let is_in = |part| ElementRef { key, value: &[] }.is_in(part);
     let suffix = elements::suffix(key);
-    let name = elements::name(suffix);
-    if is_in(Part::Names) {
+    let name = elements::name_from_suffix(suffix);
+    if is_in(CollectionPart::Names) {
         match value.length {
             0 => member(name),
             // An 8-byte value may be a score, the rest of whose size is accounted in the `Scores`
@@ -123,23 +124,27 @@ pub fn element(key: &[u8], value: Measured<'_>) -> u64 {
             8 => item(name) + LEAST_ITEM,
             _ => item(name) + value.item(),
         }
-    } else if is_in(Part::Scores) {
-        rest_of_score(suffix)
-    } else if is_in(Part::Items) {
+    } else if is_in(CollectionPart::Scores) {
+        score_index_footprint(suffix)
+    } else if is_in(CollectionPart::Items) {
         value.item()
-    } else if is_in(Part::Chunks) {
+    } else if is_in(CollectionPart::Chunks) {
         value.length as u64
-    } else if is_in(Part::Expiring) {
+    } else if is_in(CollectionPart::Expiring) {
         let bytes = elements::split_deadline(value.bytes).map_or(&[][..], |(_, bytes)| bytes);
-        item(name) + Measured { length: value.length.saturating_sub(8), bytes }.item() + DEADLINE
-    } else if is_in(Part::Stream) {
+        item(name)
+            + MeasuredValue { length: value.length.saturating_sub(8), bytes }.item()
+            + DEADLINE
+    } else if is_in(CollectionPart::Stream) {
         match ElementKey::parse(suffix) {
             Some(ElementKey::State | ElementKey::Block(_)) => value.length as u64,
             Some(ElementKey::Group(name) | ElementKey::Consumer(_, name)) => {
                 STREAM_PART + name.len() as u64
             }
             Some(ElementKey::Pending(..)) => STREAM_PART,
-            Some(ElementKey::Sent(SentBy::Name, sent)) => STREAM_PART + sent.name.len() as u64,
+            Some(ElementKey::Sent(MessageIndex::Name, sent)) => {
+                STREAM_PART + sent.name.len() as u64
+            }
             Some(ElementKey::Delivery(..) | ElementKey::Removed(_) | ElementKey::Sent(..))
             | None => 0,
         }
@@ -150,12 +155,12 @@ pub fn element(key: &[u8], value: Measured<'_>) -> u64 {
 
 /// Returns the accounted size of a sorted set member's entry in the score index. `packed` starts
 /// with the encoded score.
-pub fn rest_of_score(packed: &[u8]) -> u64 {
+pub fn score_index_footprint(packed: &[u8]) -> u64 {
     elements::score_and_member(packed).map_or(0, |(it, _)| score(it) - LEAST_ITEM)
 }
 
 fn item(text: &[u8]) -> u64 {
-    Measured::of(text).item()
+    MeasuredValue::from_bytes(text).item()
 }
 
 fn integer_item(number: i64) -> u64 {
@@ -191,7 +196,7 @@ mod tests {
     use super::*;
     use crate::elements::CollectionId;
     use crate::listpack::{self, Item};
-    use crate::rdb::{Field, Object};
+    use crate::rdb::{HashField, Object};
     use crate::types;
 
     #[test]
@@ -208,13 +213,13 @@ mod tests {
     #[test]
     fn a_collection_counts_the_same_in_one_record_and_in_many() {
         let texts = || (0..3000).map(|n| format!("{}{n}", ["", "text"][n % 2]).into_bytes());
-        let fields = texts().zip(0..).map(|(name, n): (_, u64)| Field {
+        let fields = texts().zip(0..).map(|(name, n): (_, u64)| HashField {
             name,
             value: (n * 7).to_string().into_bytes(),
             expires_at: n.is_multiple_of(3).then_some(n + 1),
         });
         let scores = texts().zip(0..).map(|(member, n)| (member, f64::from(n) * 1.5));
-        let id = CollectionId::new(Slot::of(b"k"), 1);
+        let id = CollectionId::new(Slot::for_key(b"k"), 1);
         for object in [
             Object::List(texts().collect()),
             Object::Set(texts().collect()),
@@ -223,10 +228,17 @@ mod tests {
         ] {
             let (tag, packed) = types::pack(object).unwrap();
             let mut scattered = KEY + 1;
-            types::scatter(tag, &packed, &mut |part, suffix, value| {
-                scattered += element(&id.key(part, suffix), Measured::of(value));
+            types::split_into_elements(tag, &packed, &mut |part, suffix, value| {
+                scattered += element_footprint(
+                    &id.element_key(part, suffix),
+                    MeasuredValue::from_bytes(value),
+                );
             });
-            assert_eq!(scattered, key(b"k", tag, Measured::of(&packed)), "{tag:?}");
+            assert_eq!(
+                scattered,
+                key_footprint(b"k", tag, MeasuredValue::from_bytes(&packed)),
+                "{tag:?}"
+            );
         }
     }
 }

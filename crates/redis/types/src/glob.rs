@@ -30,7 +30,7 @@
 //! segment. A `?` at either end of such a segment simply skips a byte.
 //!
 //! [`check`] limits the number of these elements, so that matching a client's pattern takes time
-//! linear in the input. [`Pattern::steps`] estimates that time for callers that match many patterns
+//! linear in the input. [`Pattern::estimated_steps`] estimates that time for callers that match many patterns
 //! or long inputs.
 
 use memchr::memmem;
@@ -46,10 +46,10 @@ const SHORT: usize = 32;
 /// The limit that [`check`] places on the total length of all inner segments that contain `?` or a
 /// character class.
 const MAX_SEARCHED_SETS: usize = 256;
-/// The fixed cost of one match in [steps](Pattern::steps), in addition to the cost per input byte.
+/// The fixed cost of one match in [steps](Pattern::estimated_steps), in addition to the cost per input byte.
 const STEPS_OF_CALL: usize = 64;
-/// Number of [steps](Pattern::steps) that take about a millisecond.
-pub const SHORT_STEPS: usize = 1 << 20;
+/// Number of [steps](Pattern::estimated_steps) that take about a millisecond.
+pub const STEPS_PER_MILLISECOND: usize = 1 << 20;
 
 /// The error for a pattern whose matching time would be proportional to the pattern length times
 /// the input length.
@@ -58,13 +58,13 @@ pub const SHORT_STEPS: usize = 1 << 20;
     "the pattern is too complex: its parts between two `*` that contain `?` or `[` may match \
      {MAX_SEARCHED_SETS} bytes in all"
 )]
-pub struct TooComplex;
+pub struct PatternTooComplex;
 
 /// Checks that a client-supplied pattern is cheap enough to match.
 ///
 /// # Errors
-/// Returns [`TooComplex`] if the inner segments that contain `?` or classes are too long.
-pub fn check(pattern: &[u8]) -> Result<(), TooComplex> {
+/// Returns [`PatternTooComplex`] if the inner segments that contain `?` or classes are too long.
+pub fn check_complexity(pattern: &[u8]) -> Result<(), PatternTooComplex> {
     if pattern.len() <= MAX_SEARCHED_SETS {
         return Ok(());
     }
@@ -91,7 +91,7 @@ pub fn check(pattern: &[u8]) -> Result<(), TooComplex> {
             }
         }
     }
-    if total > MAX_SEARCHED_SETS { Err(TooComplex) } else { Ok(()) }
+    if total > MAX_SEARCHED_SETS { Err(PatternTooComplex) } else { Ok(()) }
 }
 
 /// The literal prefix shared by all strings that match a pattern.
@@ -124,7 +124,7 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
 }
 
 /// Estimates how many bytes [`Pattern::new`] allocates for `pattern`.
-pub fn memory(pattern: &[u8]) -> usize {
+pub fn estimated_memory(pattern: &[u8]) -> usize {
     let stars = memchr::memchr_iter(b'*', pattern).take(MAX_TEXT).count();
     let has_sets = memchr::memchr2(b'?', b'[', pattern).is_some();
     let (of_element, of_table) = if has_sets { (64, 2048) } else { (2, 512) };
@@ -204,13 +204,13 @@ impl Pattern {
     ///
     /// # Errors
     /// Fails if [`check`] rejects the pattern as too complex.
-    pub fn of_client(pattern: &[u8]) -> Result<Pattern, TooComplex> {
-        check(pattern).map(|()| Pattern::new(pattern))
+    pub fn new_checked(pattern: &[u8]) -> Result<Pattern, PatternTooComplex> {
+        check_complexity(pattern).map(|()| Pattern::new(pattern))
     }
 
     /// Estimates the worst-case cost of matching `length` bytes of text. One step takes about a
     /// nanosecond.
-    pub fn steps(&self, length: usize) -> usize {
+    pub fn estimated_steps(&self, length: usize) -> usize {
         STEPS_OF_CALL + 2 * self.text.len().min(length) + length * self.steps_of_byte
     }
 
@@ -231,10 +231,13 @@ impl Pattern {
         }
         match &self.shape {
             Shape::TooLong => false,
-            Shape::Whole(segment) => segment.len() == text.len() && segment.opens(text),
+            Shape::Whole(segment) => segment.len() == text.len() && segment.matches_prefix_of(text),
             Shape::Parts(first, parts, last) => {
                 let Some(end) = text.len().checked_sub(last.len()) else { return false };
-                if end < first.len() || !first.opens(text) || !last.opens(&text[end..]) {
+                if end < first.len()
+                    || !first.matches_prefix_of(text)
+                    || !last.matches_prefix_of(&text[end..])
+                {
                     return false;
                 }
                 let middle = &text[first.len()..end];
@@ -421,7 +424,7 @@ impl Segment {
 
     /// Returns whether the segment matches the start of `text`, which must be at least as long as
     /// the segment.
-    fn opens(&self, text: &[u8]) -> bool {
+    fn matches_prefix_of(&self, text: &[u8]) -> bool {
         match self {
             Segment::Bytes(bytes) => text.starts_with(bytes),
             Segment::Sets(sets) => sets.iter().zip(text).all(|(set, byte)| set.has(*byte)),
@@ -473,7 +476,8 @@ impl Search {
     fn find_end(&self, text: &[u8]) -> Option<usize> {
         let (length, masks) = match self {
             Search::Short(segment) => {
-                let start = text.windows(segment.len()).position(|it| segment.opens(it));
+                let start =
+                    text.windows(segment.len()).position(|it| segment.matches_prefix_of(it));
                 return start.map(|start| start + segment.len());
             }
             Search::Bytes(finder) => {
@@ -571,7 +575,7 @@ mod tests {
     }
 
     #[test]
-    fn abusive_patterns_end() {
+    fn abusive_patterns_terminate() {
         let text = vec![b'a'; 20_000];
         let mut pattern = b"*a".repeat(50);
         assert!(matches(&pattern, &text));
@@ -612,12 +616,12 @@ mod tests {
             format!("*{}*", "a".repeat(30_000)),
             "*?".repeat(50_000),
         ] {
-            assert_eq!(super::check(accepted.as_bytes()), Ok(()));
+            assert_eq!(super::check_complexity(accepted.as_bytes()), Ok(()));
             assert!(!Pattern::new(accepted.as_bytes()).is_slow());
         }
-        assert_eq!(super::check(format!("*{pairs}*").as_bytes()), Ok(()));
+        assert_eq!(super::check_complexity(format!("*{pairs}*").as_bytes()), Ok(()));
         for refused in [format!("*a{any}b*"), format!("*{pairs}b*"), "*[ab]".repeat(300)] {
-            assert_eq!(super::check(refused.as_bytes()), Err(TooComplex));
+            assert_eq!(super::check_complexity(refused.as_bytes()), Err(PatternTooComplex));
         }
     }
 
@@ -687,7 +691,7 @@ mod tests {
         }
 
         #[test]
-        fn prefix_opens_every_match(pattern in "[ab*?\\\\]{0,6}", text in "[ab]{1,6}") {
+        fn every_match_starts_with_the_prefix(pattern in "[ab*?\\\\]{0,6}", text in "[ab]{1,6}") {
             let pattern = pattern.as_bytes();
             let text = text.as_bytes();
             if matches(pattern, text) {

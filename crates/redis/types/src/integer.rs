@@ -4,7 +4,7 @@
 //! zero. `-0`, `+1`, ` 1` and the empty string are rejected. Each integer therefore has exactly one
 //! representation, and formatting a parsed value reproduces the original bytes.
 
-pub use aryavarth_resp::integer::{MAX_INTEGER_LENGTH, Text, write_i64};
+pub use aryavarth_resp::integer::{IntegerText, MAX_INTEGER_LENGTH, write_i64};
 
 /// The error for an argument or stored value that is not a 64-bit integer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -84,7 +84,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn one_text_an_integer() {
+    fn only_the_canonical_representation_is_accepted() {
         for number in [0, 1, -1, 9, 10, 99, 100, -100, 12345, i64::MAX, i64::MIN] {
             assert_eq!(parse_i64(number.to_string().as_bytes()), Some(number));
         }
@@ -130,13 +130,13 @@ mod tests {
             write_i64(&mut out, number);
             prop_assert_eq!(&out, &number.to_string().into_bytes());
             prop_assert_eq!(parse_i64(&out), Some(number));
-            let text = Text::of_u64(unsigned);
+            let text = IntegerText::from_u64(unsigned);
             prop_assert_eq!(text.as_bytes().to_vec(), unsigned.to_string().into_bytes());
             prop_assert_eq!(parse_u64(text.as_bytes()), Some(unsigned));
         }
 
         #[test]
-        fn what_parses_is_the_text(text in "[-+ 0-9]{0,21}") {
+        fn parsed_integers_format_to_the_original_text(text in "[-+ 0-9]{0,21}") {
             if let Some(number) = parse_i64(text.as_bytes()) {
                 prop_assert_eq!(number.to_string(), text);
             }

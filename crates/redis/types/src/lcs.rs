@@ -18,13 +18,13 @@ use std::ops::RangeInclusive;
 /// The error returned when the LCS table for two strings would exceed the memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len")]
-pub struct TooLarge;
+pub struct LcsTableTooLarge;
 
-/// Number of table entries computed between calls to the [`Proceed`] callback.
+/// Number of table entries computed between calls to the [`CancellationCheck`] callback.
 const STEP: usize = 1 << 16;
 
 /// A callback that is invoked periodically and can cancel the computation by returning an error.
-pub type Proceed<'p, E> = &'p mut dyn FnMut() -> Result<(), E>;
+pub type CancellationCheck<'p, E> = &'p mut dyn FnMut() -> Result<(), E>;
 
 /// A contiguous run of the common subsequence that appears in both strings.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,19 +51,23 @@ pub struct Matches {
     pub length: u32,
 }
 
-/// Returns the length of the longest common subsequence. The inputs must have passed [`check`].
+/// Returns the length of the longest common subsequence. The inputs must have passed [`check_table_size`].
 ///
 /// # Errors
 /// Returns the error from `proceed` if it cancels the computation.
-pub fn length<E>(first: &[u8], second: &[u8], proceed: Proceed<'_, E>) -> Result<u32, E> {
+pub fn length<E>(first: &[u8], second: &[u8], proceed: CancellationCheck<'_, E>) -> Result<u32, E> {
     fill(first, second, proceed, |_, _| ())
 }
 
-/// Returns the longest common subsequence. The inputs must have passed [`check`].
+/// Returns the longest common subsequence. The inputs must have passed [`check_table_size`].
 ///
 /// # Errors
 /// Returns the error from `proceed` if it cancels the computation.
-pub fn sequence<E>(first: &[u8], second: &[u8], proceed: Proceed<'_, E>) -> Result<Vec<u8>, E> {
+pub fn sequence<E>(
+    first: &[u8],
+    second: &[u8],
+    proceed: CancellationCheck<'_, E>,
+) -> Result<Vec<u8>, E> {
     let Matches { mut matches, length } = matches(first, second, 0, proceed)?;
     matches.reverse();
     let mut sequence = Vec::with_capacity(length as usize);
@@ -74,7 +78,7 @@ pub fn sequence<E>(first: &[u8], second: &[u8], proceed: Proceed<'_, E>) -> Resu
 }
 
 /// Returns the runs of the longest common subsequence that are at least `shortest` bytes long. The
-/// inputs must have passed [`check`].
+/// inputs must have passed [`check_table_size`].
 ///
 /// # Errors
 /// Returns the error from `proceed` if it cancels the computation.
@@ -82,7 +86,7 @@ pub fn matches<E>(
     first: &[u8],
     second: &[u8],
     shortest: usize,
-    proceed: Proceed<'_, E>,
+    proceed: CancellationCheck<'_, E>,
 ) -> Result<Matches, E> {
     let mut ups = Bits::of(first.len() * second.len());
     let length = fill(first, second, proceed, |place, up| ups.put(place, up))?;
@@ -98,14 +102,14 @@ pub fn matches<E>(
 /// Checks that Redis's LCS table for strings of these lengths would fit in `limit` bytes.
 ///
 /// # Errors
-/// Returns [`TooLarge`] if it would not.
-pub fn check(first: usize, second: usize, limit: u64) -> Result<(), TooLarge> {
+/// Returns [`LcsTableTooLarge`] if it would not.
+pub fn check_table_size(first: usize, second: usize, limit: u64) -> Result<(), LcsTableTooLarge> {
     let entries = (first as u64 + 1).checked_mul(second as u64 + 1);
     let bytes = entries.and_then(|entries| entries.checked_mul(4));
     match bytes {
         // The lengths must also fit in the 32-bit table entries.
         Some(bytes) if bytes <= limit && first.max(second) < u32::MAX as usize => Ok(()),
-        _ => Err(TooLarge),
+        _ => Err(LcsTableTooLarge),
     }
 }
 
@@ -114,7 +118,7 @@ pub fn check(first: usize, second: usize, limit: u64) -> Result<(), TooLarge> {
 fn fill<E>(
     first: &[u8],
     second: &[u8],
-    proceed: Proceed<'_, E>,
+    proceed: CancellationCheck<'_, E>,
     mut report: impl FnMut(usize, u64),
 ) -> Result<u32, E> {
     let mut row = vec![0u32; second.len() + 1];
@@ -227,13 +231,13 @@ mod tests {
     #[test]
     fn limit() {
         // (3 + 1) × (4 + 1) entries of 4 bytes.
-        assert_eq!(check(3, 4, 80), Ok(()));
-        assert_eq!(check(3, 4, 79), Err(TooLarge));
-        assert_eq!(check(20_000, 20_000, LIMIT), Err(TooLarge));
+        assert_eq!(check_table_size(3, 4, 80), Ok(()));
+        assert_eq!(check_table_size(3, 4, 79), Err(LcsTableTooLarge));
+        assert_eq!(check_table_size(20_000, 20_000, LIMIT), Err(LcsTableTooLarge));
     }
 
     #[test]
-    fn the_caller_can_end_the_work() {
+    fn the_caller_can_cancel_the_computation() {
         let long = vec![0; 1 << 20];
         let mut calls = 0;
         let mut proceed = || {

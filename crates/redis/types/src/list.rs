@@ -10,11 +10,14 @@
 
 use std::ops::Range;
 
-use super::elements::{Element, MIDDLE, Part, Put, SPACING, Scattered, position_suffix};
+use super::elements::{
+    CollectionPart, Element, ElementSink, ElementSplitStatus, INITIAL_LIST_POSITION,
+    LIST_POSITION_GAP, position_suffix,
+};
 use super::integer;
 use super::rdb::Object;
-use super::types::{Collection, Exchange, ValueType};
-use super::validity::{self, Defect};
+use super::types::{Collection, RedisConvertible, ValueType};
+use super::validity::{self, ValueDefect};
 
 /// Maximum size in bytes of a LEB128-encoded item length, which is enough for 32 bits.
 const MAX_WIDTH: usize = 5;
@@ -23,7 +26,7 @@ const MAX_WIDTH: usize = 5;
 pub const MAX_LISTPACK: usize = 8192;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum ListEnd {
     Left,
     Right,
 }
@@ -37,7 +40,7 @@ pub struct Items<'a> {
 
 impl<'a> Items<'a> {
     /// Creates an iterator over all items of an encoded list.
-    pub fn of(bytes: &'a [u8]) -> Items<'a> {
+    pub fn from_packed(bytes: &'a [u8]) -> Items<'a> {
         split(bytes).map_or_else(Items::default, |(count, packed)| Items { count, packed })
     }
 
@@ -64,11 +67,11 @@ impl<'a> Items<'a> {
     }
 
     /// Iterates over the items starting from the given end of the list.
-    pub fn from_end(self, end: End) -> impl Iterator<Item = &'a [u8]> {
+    pub fn iter_from(self, end: ListEnd) -> impl Iterator<Item = &'a [u8]> {
         let mut items = self;
         std::iter::from_fn(move || match end {
-            End::Left => items.next(),
-            End::Right => items.next_back(),
+            ListEnd::Left => items.next(),
+            ListEnd::Right => items.next_back(),
         })
     }
 }
@@ -161,15 +164,15 @@ impl List {
     }
 
     /// Pushes the items onto `end` one by one, so that the last item ends up outermost.
-    pub fn push<'i>(&mut self, end: End, items: impl DoubleEndedIterator<Item = &'i [u8]>) {
+    pub fn push<'i>(&mut self, end: ListEnd, items: impl DoubleEndedIterator<Item = &'i [u8]>) {
         let mut count = 0;
         let mut add = |item: &[u8], into: &mut Vec<u8>| {
             pack(item, into);
             count += 1;
         };
         match end {
-            End::Right => items.for_each(|item| add(item, &mut self.packed)),
-            End::Left => {
+            ListEnd::Right => items.for_each(|item| add(item, &mut self.packed)),
+            ListEnd::Left => {
                 let mut packed = Vec::new();
                 items.rev().for_each(|item| add(item, &mut packed));
                 packed.extend_from_slice(&self.packed);
@@ -193,22 +196,22 @@ impl List {
     }
 
     /// Removes up to `count` items from the given end.
-    pub fn trim(&mut self, end: End, count: usize) {
+    pub fn trim(&mut self, end: ListEnd, count: usize) {
         let count = count.min(self.count);
         let range = match end {
-            End::Left => 0..count,
-            End::Right => self.count - count..self.count,
+            ListEnd::Left => 0..count,
+            ListEnd::Right => self.count - count..self.count,
         };
         self.splice(range, []);
     }
 
     /// Removes up to `most` occurrences of `item`, starting from `end`. Returns the number removed.
-    pub fn remove_equal(&mut self, item: &[u8], end: End, most: usize) -> usize {
+    pub fn remove_occurrences(&mut self, item: &[u8], end: ListEnd, most: usize) -> usize {
         let equal = self.items().filter(|other| *other == item).count();
         let removed = equal.min(most);
         let removals = match end {
-            End::Left => 0..removed,
-            End::Right => equal - removed..equal,
+            ListEnd::Left => 0..removed,
+            ListEnd::Right => equal - removed..equal,
         };
         if removed == 0 {
             return 0;
@@ -235,7 +238,7 @@ impl List {
 
 impl Collection for List {
     const TYPE: ValueType = ValueType::List;
-    const MAIN: Part = Part::Items;
+    const MAIN: CollectionPart = CollectionPart::Items;
 
     fn decode(bytes: &[u8]) -> Option<List> {
         split(bytes).map(|(count, packed)| List { count, packed: packed.to_vec() })
@@ -253,17 +256,17 @@ impl Collection for List {
         self.count == 0
     }
 
-    fn scatter(&self, put: &mut Put<'_>) -> Scattered {
-        let positions = (MIDDLE..).step_by(SPACING as usize);
+    fn scatter(&self, put: &mut ElementSink<'_>) -> ElementSplitStatus {
+        let positions = (INITIAL_LIST_POSITION..).step_by(LIST_POSITION_GAP as usize);
         positions
             .zip(self.items())
-            .for_each(|(at, item)| put(Part::Items, &position_suffix(at), item));
-        Scattered::Yes
+            .for_each(|(at, item)| put(CollectionPart::Items, &position_suffix(at), item));
+        ElementSplitStatus::Yes
     }
 
     fn gather(elements: &mut dyn Iterator<Item = Element>) -> Option<List> {
         let mut list = List::default();
-        elements.for_each(|item| list.push(End::Right, [item.value.as_slice()].into_iter()));
+        elements.for_each(|item| list.push(ListEnd::Right, [item.value.as_slice()].into_iter()));
         Some(list)
     }
 }
@@ -280,7 +283,7 @@ impl List {
     }
 }
 
-impl Exchange for List {
+impl RedisConvertible for List {
     fn encoding(&self) -> &'static str {
         if self.is_compact() { "listpack" } else { "quicklist" }
     }
@@ -292,25 +295,25 @@ impl Exchange for List {
     fn from_object(object: Object) -> Option<List> {
         let Object::List(items) = object else { return None };
         let mut list = List::default();
-        list.push(End::Right, items.iter().map(Vec::as_slice));
+        list.push(ListEnd::Right, items.iter().map(Vec::as_slice));
         Some(list)
     }
 
     /// Validates the item count and the lengths stored before and after each item.
-    fn admit(self) -> Result<List, Defect> {
+    fn admit(self) -> Result<List, ValueDefect> {
         let mut rest = &self.packed[..];
         let mut count = 0;
         while let Some((length, width)) = unpack_length(rest.iter()) {
             let (Some(before), Some(behind)) =
                 (rest.get(..width), rest.get(width + length..2 * width + length))
             else {
-                return Err(Defect::Malformed);
+                return Err(ValueDefect::Malformed);
             };
-            validity::require(before.iter().eq(behind.iter().rev()), Defect::Malformed)?;
+            validity::require(before.iter().eq(behind.iter().rev()), ValueDefect::Malformed)?;
             rest = &rest[2 * width + length..];
             count += 1;
         }
-        validity::require(rest.is_empty() && count == self.count, Defect::Malformed)?;
+        validity::require(rest.is_empty() && count == self.count, ValueDefect::Malformed)?;
         validity::check_length(count).map(|()| self)
     }
 }
@@ -334,7 +337,7 @@ fn listpack_size(item: &[u8]) -> usize {
 
 /// Converts the inclusive indexes `start` and `stop` into a range within a list of `count` items.
 /// Negative indexes count from the end.
-pub fn resolve(start: i64, stop: i64, count: usize) -> Range<usize> {
+pub fn resolve_range(start: i64, stop: i64, count: usize) -> Range<usize> {
     let count = count as i64;
     let from_front = |index: i64| if index < 0 { index.saturating_add(count) } else { index };
     let start = from_front(start).max(0);
@@ -344,7 +347,7 @@ pub fn resolve(start: i64, stop: i64, count: usize) -> Range<usize> {
 
 /// Resolves an index into a list of `count` items, where negative values count from the end.
 /// Returns `None` if it is out of range.
-pub fn index(index: i64, count: usize) -> Option<usize> {
+pub fn resolve_index(index: i64, count: usize) -> Option<usize> {
     let index = if index < 0 { index.checked_add_unsigned(count as u64)? } else { index };
     usize::try_from(index).ok().filter(|index| *index < count)
 }

@@ -37,7 +37,7 @@ pub enum Item<'a> {
 }
 
 impl<'a> Item<'a> {
-    pub fn of(text: &'a [u8]) -> Item<'a> {
+    pub fn from_bytes(text: &'a [u8]) -> Item<'a> {
         integer::parse_i64(text).map_or(Item::Text(text), Item::Integer)
     }
 
@@ -167,7 +167,7 @@ pub fn replace(pack: &mut Vec<u8>, position: usize, number: i64) {
     }
     let mut new = Vec::new();
     encode(Item::Integer(number), &mut new);
-    let end = pack.len().min(position + length + back_length(length));
+    let end = pack.len().min(position + length + backlen_size(length));
     drop(pack.splice(position..end, new));
     write_length(pack);
 }
@@ -200,12 +200,12 @@ impl<'a> Items<'a> {
     }
 
     /// Consumes the next item as a count. Returns 0 if it is missing or not a non-negative integer.
-    pub fn number(&mut self) -> usize {
+    pub fn next_count(&mut self) -> usize {
         self.integer().and_then(|number| usize::try_from(number).ok()).unwrap_or(0)
     }
 
     /// Skips `count` items. Returns `None` if fewer remain.
-    pub fn pass(&mut self, count: usize) -> Option<()> {
+    pub fn skip_items(&mut self, count: usize) -> Option<()> {
         (0..count).try_for_each(|_| self.next().map(drop))
     }
 }
@@ -217,7 +217,7 @@ impl<'a> Iterator for Items<'a> {
         let rest = self.pack.get(self.position..)?;
         let (item, length) = decode(rest)?;
         let padding = usize::from(is_padded(length, &rest[length..]));
-        self.position += length + padding + back_length(length);
+        self.position += length + padding + backlen_size(length);
         Some(item)
     }
 }
@@ -251,11 +251,11 @@ pub fn decode(bytes: &[u8]) -> Option<(Item<'_>, usize)> {
 }
 
 fn decode_integer(bytes: &[u8], length: usize) -> Option<(Item<'_>, usize)> {
-    Some((Item::Integer(signed(bytes.get(..length)?)), length + 1))
+    Some((Item::Integer(decode_signed_le(bytes.get(..length)?)), length + 1))
 }
 
 /// Decodes a little-endian signed integer of up to 8 bytes.
-pub fn signed(bytes: &[u8]) -> i64 {
+pub fn decode_signed_le(bytes: &[u8]) -> i64 {
     let mut wide = [0; 8];
     wide[8 - bytes.len()..].copy_from_slice(bytes);
     i64::from_le_bytes(wide) >> (64 - 8 * bytes.len())
@@ -273,7 +273,7 @@ pub fn encode(item: Item<'_>, out: &mut Vec<u8>) {
 
 /// Appends the trailing length that follows each item.
 fn write_back_length(length: usize, out: &mut Vec<u8>) {
-    let groups = back_length(length);
+    let groups = backlen_size(length);
     for group in (0..groups).rev() {
         let bits = (length >> (7 * group)) as u8 & 0x7f;
         out.push(if group + 1 == groups { bits } else { bits | 0x80 });
@@ -310,7 +310,7 @@ fn encode_text(text: &[u8], out: &mut Vec<u8>) {
 
 /// Returns the number of bytes needed for the trailing length of a `length`-byte item, using the
 /// thresholds of Redis 8.8.
-pub fn back_length(length: usize) -> usize {
+pub fn backlen_size(length: usize) -> usize {
     match length {
         0..=127 => 1,
         128..=16_383 => 2,
@@ -330,14 +330,19 @@ mod tests {
         let mut pack = empty();
         append(
             &mut pack,
-            [Item::of(b"1"), Item::of(b"name"), Item::of(b"-1"), Item::of(b"1000000")],
+            [
+                Item::from_bytes(b"1"),
+                Item::from_bytes(b"name"),
+                Item::from_bytes(b"-1"),
+                Item::from_bytes(b"1000000"),
+            ],
         );
         let items = b"\x01\x01\x84name\x05\xdf\xff\x02\xf2\x40\x42\x0f\x04\xff";
         assert_eq!(pack, [b"\x17\0\0\0\x04\0".as_slice(), items].concat());
     }
 
     #[test]
-    fn lengths_behind_items() {
+    fn trailing_lengths_round_trip() {
         for length in [0, 62, 63, 64, 126, 127, 4095, 4096, 16_377, 16_378, 16_379, 2_097_146] {
             let text = vec![b'x'; length];
             let mut pack = empty();
@@ -347,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_bytes_are_no_listpack() {
+    fn malformed_listpacks_are_rejected() {
         assert_eq!(
             split(b"\x07\0\0\0\0\0\xffrest"),
             Some((empty().as_slice(), b"rest".as_slice()))
@@ -361,7 +366,10 @@ mod tests {
     #[test]
     fn each_byte_besides_the_items_is_checked() {
         let mut pack = empty();
-        append(&mut pack, [Item::of(b"name"), Item::Integer(5000), Item::Text(&[b'x'; 200])]);
+        append(
+            &mut pack,
+            [Item::from_bytes(b"name"), Item::Integer(5000), Item::Text(&[b'x'; 200])],
+        );
         assert!(is_valid(&pack) && is_valid(EMPTY));
         // Corrupt the length fields and the item count, one byte at a time.
         for place in [0, 3, 4, 5, 6, 11, 15, 16, pack.len() - 3, pack.len() - 2, pack.len() - 1] {
@@ -385,7 +393,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn items_come_back(numbers: Vec<(i64, u8)>, replaced: (i64, u8)) {
+        fn items_round_trip(numbers: Vec<(i64, u8)>, replaced: (i64, u8)) {
             let shifted = |(number, shift): (i64, u8)| number >> (shift % 64);
             let replaced = shifted(replaced);
             let mut numbers: Vec<i64> = numbers.into_iter().map(shifted).collect();
@@ -395,7 +403,7 @@ mod tests {
 
             let middle = numbers.len() / 2;
             let mut items = Items::of(&pack);
-            items.pass(middle);
+            items.skip_items(middle);
             let position = items.position();
             replace(&mut pack, position, replaced);
             if let Some(number) = numbers.get_mut(middle) {

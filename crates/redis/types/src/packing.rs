@@ -8,7 +8,7 @@
 /// Maximum length of a 64-bit varint, in bytes.
 const LONGEST_NUMBER: usize = 10;
 
-pub fn write_number(into: &mut Vec<u8>, mut number: u64) {
+pub fn write_varint(into: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         into.push(number as u8 | 0x80);
         number >>= 7;
@@ -18,7 +18,7 @@ pub fn write_number(into: &mut Vec<u8>, mut number: u64) {
 
 /// Consumes a varint from the start of `from`. Returns `None` if it is truncated or too long.
 #[inline]
-pub fn read_number(from: &mut &[u8]) -> Option<u64> {
+pub fn read_varint(from: &mut &[u8]) -> Option<u64> {
     let bytes = *from;
     if let [first @ 0..0x80, rest @ ..] = bytes {
         *from = rest;
@@ -38,7 +38,7 @@ pub fn read_number(from: &mut &[u8]) -> Option<u64> {
 /// Consumes a varint length from the start of `from`. Returns `None` if it is malformed.
 #[inline]
 pub fn read_length(from: &mut &[u8]) -> Option<usize> {
-    usize::try_from(read_number(from)?).ok()
+    usize::try_from(read_varint(from)?).ok()
 }
 
 /// Consumes `length` bytes from the start of `from`. Returns `None` if fewer are available.
@@ -50,11 +50,11 @@ pub fn read_bytes<'a>(from: &mut &'a [u8], length: usize) -> Option<&'a [u8]> {
 }
 
 /// Zigzag-encodes a signed integer, so that values near zero become small unsigned numbers.
-pub fn fold_sign(number: i64) -> u64 {
+pub fn zigzag_encode(number: i64) -> u64 {
     ((number << 1) ^ (number >> 63)).cast_unsigned()
 }
 
-pub fn unfold_sign(number: u64) -> i64 {
+pub fn zigzag_decode(number: u64) -> i64 {
     (number >> 1).cast_signed() ^ -(number & 1).cast_signed()
 }
 
@@ -69,32 +69,32 @@ mod tests {
         for (number, length) in [(0, 1), (127, 1), (128, 2), (16383, 2), (16384, 3), (u64::MAX, 10)]
         {
             let mut bytes = Vec::new();
-            write_number(&mut bytes, number);
+            write_varint(&mut bytes, number);
             assert_eq!(bytes.len(), length, "{number}");
         }
-        assert_eq!([0, -1, 1, -2, i64::MIN].map(fold_sign), [0, 1, 2, 3, u64::MAX]);
+        assert_eq!([0, -1, 1, -2, i64::MIN].map(zigzag_encode), [0, 1, 2, 3, u64::MAX]);
     }
 
     #[test]
-    fn truncated_bytes_are_no_number() {
+    fn truncated_varints_are_rejected() {
         for bytes in [&b""[..], b"\x80", b"\xff\xff", &[0xff; 11]] {
-            assert_eq!(read_number(&mut &*bytes), None);
+            assert_eq!(read_varint(&mut &*bytes), None);
         }
         assert_eq!(read_bytes(&mut &b"ab"[..], 3), None);
     }
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(number: u64, signed: i64, shift in 0u32..64, text: Vec<u8>) {
+        fn numbers_and_strings_round_trip(number: u64, signed: i64, shift in 0u32..64, text: Vec<u8>) {
             let mut bytes = Vec::new();
-            write_number(&mut bytes, number >> shift);
+            write_varint(&mut bytes, number >> shift);
             bytes.extend_from_slice(&text);
             bytes.push(7);
             let mut rest = bytes.as_slice();
-            prop_assert_eq!(read_number(&mut rest), Some(number >> shift));
+            prop_assert_eq!(read_varint(&mut rest), Some(number >> shift));
             prop_assert_eq!(read_bytes(&mut rest, text.len()), Some(text.as_slice()));
             prop_assert_eq!(rest, [7]);
-            prop_assert_eq!(unfold_sign(fold_sign(signed >> shift)), signed >> shift);
+            prop_assert_eq!(zigzag_decode(zigzag_encode(signed >> shift)), signed >> shift);
         }
     }
 }

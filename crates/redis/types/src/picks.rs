@@ -4,7 +4,7 @@ use fastrand::Rng;
 
 /// Uniformly samples `count` distinct positions below `length`, in ascending order. Returns all
 /// positions if `count` exceeds `length`.
-pub fn distinct(count: usize, length: usize, random: &mut Rng) -> Vec<usize> {
+pub fn sample_distinct(count: usize, length: usize, random: &mut Rng) -> Vec<usize> {
     if count == 1 && length > 0 {
         return vec![random.usize(..length)];
     }
@@ -24,7 +24,10 @@ pub fn distinct(count: usize, length: usize, random: &mut Rng) -> Vec<usize> {
 }
 
 /// Yields the items at the given positions, which must be in ascending order.
-pub fn at<I: Iterator>(positions: &[usize], items: I) -> impl Iterator<Item = I::Item> {
+pub fn select_at_positions<I: Iterator>(
+    positions: &[usize],
+    items: I,
+) -> impl Iterator<Item = I::Item> {
     let mut items = items;
     let mut next = 0;
     positions.iter().map_while(move |position| {
@@ -43,7 +46,7 @@ mod tests {
         let mut random = Rng::with_seed(1);
         let mut picked = [0; 10];
         for _ in 0..10_000 {
-            let positions = distinct(3, 10, &mut random);
+            let positions = sample_distinct(3, 10, &mut random);
             assert!(positions.len() == 3 && positions.is_sorted_by(|one, other| one < other));
             positions.iter().for_each(|position| picked[*position] += 1);
         }
@@ -53,18 +56,18 @@ mod tests {
     #[test]
     fn there_may_be_fewer_than_asked_for() {
         let mut random = Rng::with_seed(1);
-        assert_eq!(distinct(5, 3, &mut random), [0, 1, 2]);
-        assert_eq!(distinct(usize::MAX, 1, &mut random), [0]);
+        assert_eq!(sample_distinct(5, 3, &mut random), [0, 1, 2]);
+        assert_eq!(sample_distinct(usize::MAX, 1, &mut random), [0]);
         for count in 0..3 {
-            assert_eq!(distinct(count, 0, &mut random), [0; 0]);
+            assert_eq!(sample_distinct(count, 0, &mut random), [0; 0]);
         }
-        assert_eq!(distinct(0, 3, &mut random), [0; 0]);
+        assert_eq!(sample_distinct(0, 3, &mut random), [0; 0]);
     }
 
     #[test]
     fn items_at_positions() {
-        assert_eq!(at(&[0, 2, 3], "abcde".chars()).collect::<String>(), "acd");
-        assert_eq!(at(&[4], "abcde".chars()).collect::<String>(), "e");
-        assert_eq!(at(&[], "abcde".chars()).count(), 0);
+        assert_eq!(select_at_positions(&[0, 2, 3], "abcde".chars()).collect::<String>(), "acd");
+        assert_eq!(select_at_positions(&[4], "abcde".chars()).collect::<String>(), "e");
+        assert_eq!(select_at_positions(&[], "abcde".chars()).count(), 0);
     }
 }

@@ -30,13 +30,13 @@ pub fn resolve(start: i64, end: i64, length: usize) -> Range<usize> {
     if length == 0 || (start < 0 && end < 0 && start > end) {
         return 0..0;
     }
-    let start = from_the_front(start, length);
-    let end = from_the_front(end, length).min(length - 1);
+    let start = absolute_index(start, length);
+    let end = absolute_index(end, length).min(length - 1);
     if start > end { 0..0 } else { start as usize..end as usize + 1 }
 }
 
 /// Converts a possibly negative index into an offset from the start, clamping it to at least 0.
-pub(super) fn from_the_front(index: i64, length: i64) -> i64 {
+pub(super) fn absolute_index(index: i64, length: i64) -> i64 {
     if index < 0 { (length + index).max(0) } else { index }
 }
 

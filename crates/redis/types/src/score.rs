@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_score() {
+    fn invalid_scores_are_rejected() {
         let others = [
             "",
             " 1",

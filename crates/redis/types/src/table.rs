@@ -16,32 +16,32 @@
 use std::hash::{BuildHasher, RandomState};
 
 /// Tables with up to this many rows are always searched linearly, without an index.
-const SHORT: usize = 32;
+const MAX_UNINDEXED_ROWS: usize = 32;
 
 /// The location of a string within a table's buffer.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Span {
+pub struct TextSpan {
     start: usize,
     end: usize,
 }
 
-impl Span {
+impl TextSpan {
     /// Returns the span of `length` bytes that ends at offset `end`.
-    pub fn before(end: usize, length: usize) -> Span {
-        Span { start: end - length, end }
+    pub fn ending_at(end: usize, length: usize) -> TextSpan {
+        TextSpan { start: end - length, end }
     }
 }
 
 #[derive(Clone, Debug)]
 struct Row<T> {
-    name: Span,
+    name: TextSpan,
     content: T,
     is_removed: bool,
 }
 
 /// An insertion-ordered map from unique byte-string names to values of type `T`.
 #[derive(Clone, Debug, Default)]
-pub struct Table<T> {
+pub struct InsertionOrderedMap<T> {
     bytes: Vec<u8>,
     rows: Vec<Row<T>>,
     removed: usize,
@@ -51,14 +51,14 @@ pub struct Table<T> {
     index: Option<Index>,
 }
 
-impl<T: Copy> Table<T> {
+impl<T: Copy> InsertionOrderedMap<T> {
     /// Creates a table with no rows and capacity for `length` elements, whose buffer starts as a
     /// copy of `bytes`.
-    pub fn over(bytes: &[u8], length: usize) -> Table<T> {
+    pub fn with_buffer(bytes: &[u8], length: usize) -> InsertionOrderedMap<T> {
         // Reserve some slack, because most commands add an element or two.
         let mut copy = Vec::with_capacity(bytes.len() + 128);
         copy.extend_from_slice(bytes);
-        Table {
+        InsertionOrderedMap {
             bytes: copy,
             // Cap the capacity at the input length, so that a corrupt count cannot cause a huge
             // allocation.
@@ -78,18 +78,18 @@ impl<T: Copy> Table<T> {
     }
 
     /// Appends a string to the table's buffer and returns its span, for use as a name or value.
-    pub fn add_text(&mut self, text: &[u8]) -> Span {
+    pub fn add_text(&mut self, text: &[u8]) -> TextSpan {
         self.bytes.extend_from_slice(text);
-        Span::before(self.bytes.len(), text.len())
+        TextSpan::ending_at(self.bytes.len(), text.len())
     }
 
     #[inline]
-    pub fn text(&self, span: Span) -> &[u8] {
+    pub fn text(&self, span: TextSpan) -> &[u8] {
         &self.bytes[span.start..span.end]
     }
 
     /// Appends an element, whose name must not already be in the table.
-    pub fn push(&mut self, name: Span, content: T) {
+    pub fn push(&mut self, name: TextSpan, content: T) {
         let row = self.rows.len();
         self.rows.push(Row { name, content, is_removed: false });
         let Some(index) = &mut self.index else { return };
@@ -102,7 +102,7 @@ impl<T: Copy> Table<T> {
 
     /// Returns the row index of the element named `name`, if it exists.
     pub fn find(&mut self, name: &[u8]) -> Option<usize> {
-        if self.index.is_none() && self.rows.len() > SHORT {
+        if self.index.is_none() && self.rows.len() > MAX_UNINDEXED_ROWS {
             if self.was_searched {
                 self.build_index();
             }
@@ -119,13 +119,13 @@ impl<T: Copy> Table<T> {
         !row.is_removed && self.text(row.name) == name
     }
 
-    /// Returns the name in a row found by [`find`](Table::find).
+    /// Returns the name in a row found by [`find`](InsertionOrderedMap::find).
     pub fn name(&self, row: usize) -> &[u8] {
         self.text(self.rows[row].name)
     }
 
-    /// Returns the value in a row found by [`find`](Table::find).
-    pub fn content(&self, row: usize) -> T {
+    /// Returns the value in a row found by [`find`](InsertionOrderedMap::find).
+    pub fn value_at(&self, row: usize) -> T {
         self.rows[row].content
     }
 
@@ -133,7 +133,7 @@ impl<T: Copy> Table<T> {
         self.rows[row].content = content;
     }
 
-    /// Removes a row that [`find`](Table::find) has returned.
+    /// Removes a row that [`find`](InsertionOrderedMap::find) has returned.
     pub fn remove(&mut self, row: usize) {
         self.rows[row].is_removed = true;
         self.removed += 1;
@@ -206,21 +206,21 @@ impl Index {
 mod tests {
     use super::*;
 
-    fn add(table: &mut Table<usize>, name: usize) {
+    fn add(table: &mut InsertionOrderedMap<usize>, name: usize) {
         let span = table.add_text(name.to_string().as_bytes());
         table.push(span, name);
     }
 
     #[test]
     fn long_tables_find_all_names() {
-        let mut table = Table::default();
+        let mut table = InsertionOrderedMap::default();
         for name in 0..10_000 {
             assert_eq!(table.find(name.to_string().as_bytes()), None);
             add(&mut table, name);
         }
         for name in (0..10_000).step_by(2) {
             let row = table.find(name.to_string().as_bytes()).unwrap();
-            assert_eq!(table.content(row), name);
+            assert_eq!(table.value_at(row), name);
             table.remove(row);
             assert_eq!(table.find(name.to_string().as_bytes()), None);
         }

@@ -7,17 +7,18 @@ mod value_type;
 
 use aryavarth::{UnixMillis, ValueTag};
 
-use self::row::{CollectionFunctions, Functions};
-pub use self::row::{Length, Row, TypeInfo};
+use self::row::{CollectionFunctions, TypeFunctions};
+pub use self::row::{LengthCommand, TypeDescriptor, TypeInfo};
 pub use self::value_type::{ModuleType, ValueType, is_module, is_root};
-use crate::blocks::Arrival;
+use crate::blocks::InsertionOrder;
 use crate::elements::{
-    CollectionId, Compact, CompactEncoding, Element, MainParts, Part, Put, Scattered, root,
+    CollectionId, CollectionPart, CompactEncoding, CompactState, Element, ElementSink,
+    ElementSplitStatus, PrimaryPartRange, root,
 };
 use crate::json::{self, tree};
-use crate::module::{self, Header, ModuleValue};
+use crate::module::{self, ModuleValue, ModuleValueHeader};
 use crate::rdb::Object;
-use crate::validity::{self, Defect};
+use crate::validity::{self, ValueDefect};
 use crate::{chunks, hash, integer};
 
 /// A value that consists of elements. A small collection is packed into one record, and a large one
@@ -25,10 +26,10 @@ use crate::{chunks, hash, integer};
 pub trait Collection: Default {
     const TYPE: ValueType;
     /// The part of a large collection that holds its elements, as opposed to a secondary index.
-    const MAIN: Part = Part::Names;
+    const MAIN: CollectionPart = CollectionPart::Names;
     /// The last part that [`gather`](Collection::gather) must read. It differs from the main part
     /// for hashes, which store expiring fields separately.
-    const LAST: Part = Self::MAIN;
+    const LAST: CollectionPart = Self::MAIN;
 
     /// Decodes a packed collection. Returns `None` if it is malformed.
     fn decode(bytes: &[u8]) -> Option<Self>;
@@ -45,7 +46,7 @@ pub trait Collection: Default {
 
     /// Returns the encoding state to record in the root, if Redis would store this collection as a
     /// listpack or intset.
-    fn compact(&self) -> Option<Compact> {
+    fn compact(&self) -> Option<CompactState> {
         None
     }
 
@@ -58,8 +59,8 @@ pub trait Collection: Default {
 
     /// Splits the collection into the elements used to store a large collection, passing each to
     /// the callback.
-    fn scatter(&self, _put: &mut Put<'_>) -> Scattered {
-        Scattered::No
+    fn scatter(&self, _put: &mut ElementSink<'_>) -> ElementSplitStatus {
+        ElementSplitStatus::No
     }
 
     /// Reassembles a collection from the elements in its parts [`MAIN`](Collection::MAIN) through
@@ -70,13 +71,13 @@ pub trait Collection: Default {
 }
 
 /// A collection whose elements are addressed by name: a hash, set or sorted set.
-pub trait Named: Collection {
+pub trait NamedCollection: Collection {
     /// The data associated with a name: a hash field's value, a sorted set member's
     /// [encoded](super::elements::pack_score) score, or nothing for a set member.
     type Content: AsRef<[u8]>;
 
     /// The part that holds a secondary index of the elements, keyed by content and then by name.
-    const BY_CONTENT: Option<Part> = None;
+    const BY_CONTENT: Option<CollectionPart> = None;
 
     /// Decodes an element's content from its value in the main part. Returns `None` if it is
     /// malformed.
@@ -100,14 +101,14 @@ pub trait Named: Collection {
 
 /// A collection together with its key's expiration time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Stored<C> {
+pub struct StoredCollection<C> {
     pub value: C,
     pub expires_at: Option<UnixMillis>,
 }
 
 /// A collection that can be converted to and from the representation used to exchange values with
 /// Redis.
-pub trait Exchange: Collection {
+pub trait RedisConvertible: Collection {
     /// Returns the name of the encoding that Redis would use, as reported by `OBJECT ENCODING`.
     fn encoding(&self) -> &'static str;
 
@@ -123,55 +124,65 @@ pub trait Exchange: Collection {
     ///
     /// # Errors
     /// Returns the first defect found.
-    fn admit(self) -> Result<Self, Defect>;
+    fn admit(self) -> Result<Self, ValueDefect>;
 }
 
 /// The outcome of [`scatter`]: whether the value was split into elements, and the metadata for its
 /// root record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Division {
-    pub scattered: Scattered,
-    pub compact: Option<Compact>,
+pub struct ScatterOutcome {
+    pub scattered: ElementSplitStatus,
+    pub compact: Option<CompactState>,
     /// The expiration time of the last element, if every element expires.
     end: Option<UnixMillis>,
     /// For a module-type value, the encoded header to store in its root.
     header: Option<Vec<u8>>,
 }
 
-impl Division {
-    pub fn new(scattered: Scattered, end: Option<UnixMillis>) -> Division {
-        Division { scattered, compact: None, end, header: None }
+impl ScatterOutcome {
+    pub fn new(scattered: ElementSplitStatus, end: Option<UnixMillis>) -> ScatterOutcome {
+        ScatterOutcome { scattered, compact: None, end, header: None }
     }
 
     /// Splits a collection into elements, passing each to `put`.
-    pub fn of<C: Collection>(value: &C, put: &mut Put<'_>) -> Division {
-        Division { compact: value.compact(), ..Division::new(value.scatter(put), value.end()) }
+    pub fn from_collection<C: Collection>(value: &C, put: &mut ElementSink<'_>) -> ScatterOutcome {
+        ScatterOutcome {
+            compact: value.compact(),
+            ..ScatterOutcome::new(value.scatter(put), value.end())
+        }
     }
 
     /// Creates the outcome for a module-type value that was split successfully.
-    pub(crate) fn with_header(header: Vec<u8>) -> Division {
-        Division { scattered: Scattered::Yes, compact: None, end: None, header: Some(header) }
+    pub(crate) fn with_header(header: Vec<u8>) -> ScatterOutcome {
+        ScatterOutcome {
+            scattered: ElementSplitStatus::Yes,
+            compact: None,
+            end: None,
+            header: Some(header),
+        }
     }
 
     /// Encodes the root record for a value whose elements were stored under `id`.
-    pub fn root(&self, id: CollectionId) -> Vec<u8> {
+    pub fn encode_root(&self, id: CollectionId) -> Vec<u8> {
         self.header
             .as_ref()
-            .map_or_else(|| id.root_until(self.end, self.compact), |it| id.module_root(it))
+            .map_or_else(|| id.encode_root(self.end, self.compact), |it| id.encode_module_root(it))
     }
 }
 
 fn collection(value_type: ValueType) -> Option<&'static CollectionFunctions> {
-    match &value_type.row().functions {
-        Functions::Collection(functions) => Some(functions),
-        Functions::String | Functions::Module(_) => None,
+    match &value_type.descriptor().functions {
+        TypeFunctions::Collection(functions) => Some(functions),
+        TypeFunctions::String | TypeFunctions::Module(_) => None,
     }
 }
 
 /// Returns the type-specific functions for a single-record value, or `None` for a root or an
 /// unknown type.
-fn functions(tag: ValueTag, bytes: &[u8]) -> Option<&'static Functions> {
-    ValueType::of(tag, bytes).filter(|_| !is_root(tag)).map(|it| &it.row().functions)
+fn functions(tag: ValueTag, bytes: &[u8]) -> Option<&'static TypeFunctions> {
+    ValueType::from_record(tag, bytes)
+        .filter(|_| !is_root(tag))
+        .map(|it| &it.descriptor().functions)
 }
 
 /// Maximum length in bytes of a string for which Redis uses the `embstr` encoding.
@@ -181,10 +192,10 @@ pub const LONGEST_EMBEDDED: usize = 44;
 /// malformed or of an unknown type.
 pub fn encoding(tag: ValueTag, bytes: &[u8]) -> Option<&'static str> {
     match functions(tag, bytes) {
-        Some(Functions::Collection(it)) => (it.encoding)(bytes),
-        Some(Functions::String) if integer::parse_i64(bytes).is_some() => Some("int"),
-        Some(Functions::String) if bytes.len() <= LONGEST_EMBEDDED => Some("embstr"),
-        _ => ValueType::of(tag, bytes).map(|it| it.info().encoding),
+        Some(TypeFunctions::Collection(it)) => (it.encoding)(bytes),
+        Some(TypeFunctions::String) if integer::parse_i64(bytes).is_some() => Some("int"),
+        Some(TypeFunctions::String) if bytes.len() <= LONGEST_EMBEDDED => Some("embstr"),
+        _ => ValueType::from_record(tag, bytes).map(|it| it.info().encoding),
     }
 }
 
@@ -193,45 +204,51 @@ pub fn encoding(tag: ValueTag, bytes: &[u8]) -> Option<&'static str> {
 /// Unlike [`unpack`] followed by [`pack`], this does not allocate a string per element.
 ///
 /// # Errors
-/// Returns the first defect found. A root record or an unknown type gives [`Defect::Malformed`].
-pub fn admit(tag: ValueTag, bytes: Vec<u8>) -> Result<Vec<u8>, Defect> {
-    match functions(tag, &bytes).ok_or(Defect::Malformed)? {
-        Functions::String => Ok(bytes),
-        Functions::Collection(it) => (it.admit)(bytes),
-        Functions::Module(it) => {
-            let (header, body) = Header::of_packed(&bytes).ok_or(Defect::Malformed)?;
-            let (state, body_length) = (it.normalize)(header.state).ok_or(Defect::Malformed)?;
-            validity::require(body_length == body.len(), Defect::Malformed)?;
+/// Returns the first defect found. A root record or an unknown type gives [`ValueDefect::Malformed`].
+pub fn validate_stored(tag: ValueTag, bytes: Vec<u8>) -> Result<Vec<u8>, ValueDefect> {
+    match functions(tag, &bytes).ok_or(ValueDefect::Malformed)? {
+        TypeFunctions::String => Ok(bytes),
+        TypeFunctions::Collection(it) => (it.admit)(bytes),
+        TypeFunctions::Module(it) => {
+            let (header, body) =
+                ModuleValueHeader::from_packed(&bytes).ok_or(ValueDefect::Malformed)?;
+            let (state, body_length) =
+                (it.normalize)(header.state).ok_or(ValueDefect::Malformed)?;
+            validity::require(body_length == body.len(), ValueDefect::Malformed)?;
             if state == header.state {
                 return Ok(bytes);
             }
-            Ok([&Header { state: &state, ..header }.encode(), body].concat())
+            Ok([&ModuleValueHeader { state: &state, ..header }.encode(), body].concat())
         }
     }
 }
 
 /// Splits a packed value into elements and passes each to `put`, as [`Collection::scatter`] does.
 /// Returns `None` if the value is a string or is malformed.
-pub fn scatter(tag: ValueTag, bytes: &[u8], put: &mut Put<'_>) -> Option<Division> {
+pub fn split_into_elements(
+    tag: ValueTag,
+    bytes: &[u8],
+    put: &mut ElementSink<'_>,
+) -> Option<ScatterOutcome> {
     match functions(tag, bytes)? {
-        Functions::String => None,
-        Functions::Collection(it) => (it.scatter)(bytes, put),
-        Functions::Module(_) => {
-            if let Some(text) = json::text_of(tag, bytes) {
-                return Some(tree::scatter_unchecked_text(text, put));
+        TypeFunctions::String => None,
+        TypeFunctions::Collection(it) => (it.scatter)(bytes, put),
+        TypeFunctions::Module(_) => {
+            if let Some(text) = json::document_text(tag, bytes) {
+                return Some(tree::split_if_canonical(text, put));
             }
-            let (header, body) = Header::of_packed(bytes)?;
-            let scattered = module::scatter(body, put);
-            let header = (scattered == Scattered::Yes).then(|| header.encode());
-            Some(Division { header, ..Division::new(scattered, None) })
+            let (header, body) = ModuleValueHeader::from_packed(bytes)?;
+            let scattered = module::split_body_into_chunks(body, put);
+            let header = (scattered == ElementSplitStatus::Yes).then(|| header.encode());
+            Some(ScatterOutcome { header, ..ScatterOutcome::new(scattered, None) })
         }
     }
 }
 
 /// Returns the range of parts that contains each element of a large value exactly once.
-pub fn main_parts(value_type: ValueType) -> Option<MainParts> {
+pub fn main_parts(value_type: ValueType) -> Option<PrimaryPartRange> {
     match value_type {
-        ValueType::String => Some(MainParts::only(Part::Chunks)),
+        ValueType::String => Some(PrimaryPartRange::only(CollectionPart::Chunks)),
         ValueType::Module(_) => Some(module::CHUNKS),
         _ => collection(value_type).map(|it| it.parts),
     }
@@ -239,8 +256,8 @@ pub fn main_parts(value_type: ValueType) -> Option<MainParts> {
 
 /// Packs a large collection into a single value from the ordered `elements` of its
 /// [main parts](main_parts). Returns `None` if they are malformed. Module types also need their
-/// root, so use [`Header::gather`] for them.
-pub fn gather(
+/// root, so use [`ModuleValueHeader::pack_from_chunks`] for them.
+pub fn pack_elements(
     value_type: ValueType,
     elements: &mut dyn Iterator<Item = Element>,
 ) -> Option<Vec<u8>> {
@@ -252,21 +269,21 @@ pub fn gather(
 
 /// Like [`gather`], but also restores the element order and encoding of a collection that Redis
 /// would store compactly.
-pub fn gather_compact(
+pub fn pack_compact_elements(
     value_type: ValueType,
-    compact: Compact,
-    elements: Vec<(Element, Arrival)>,
+    compact: CompactState,
+    elements: Vec<(Element, InsertionOrder)>,
 ) -> Option<Vec<u8>> {
-    (collection(value_type)?.gather)(&mut Compact::sorted(elements), Some(compact.encoding))
+    (collection(value_type)?.gather)(&mut CompactState::sorted(elements), Some(compact.encoding))
 }
 
 /// Decodes a stored value into plain data. Returns `None` if it is malformed, of an unknown type,
 /// or the root of a large collection.
 pub fn unpack(tag: ValueTag, bytes: &[u8]) -> Option<Object> {
     match functions(tag, bytes)? {
-        Functions::String => Some(Object::String(bytes.to_vec())),
-        Functions::Collection(it) => (it.unpack)(bytes),
-        Functions::Module(_) => ModuleValue::unpack(bytes).map(Object::Module),
+        TypeFunctions::String => Some(Object::String(bytes.to_vec())),
+        TypeFunctions::Collection(it) => (it.unpack)(bytes),
+        TypeFunctions::Module(_) => ModuleValue::unpack(bytes).map(Object::Module),
     }
 }
 
@@ -274,7 +291,7 @@ pub fn unpack(tag: ValueTag, bytes: &[u8]) -> Option<Object> {
 ///
 /// # Errors
 /// Returns the first defect found.
-pub fn pack(object: Object) -> Result<(ValueTag, Vec<u8>), Defect> {
+pub fn pack(object: Object) -> Result<(ValueTag, Vec<u8>), ValueDefect> {
     validity::check(&object)?;
     let value_type = object.value_type();
     let bytes = match object {
@@ -282,7 +299,7 @@ pub fn pack(object: Object) -> Result<(ValueTag, Vec<u8>), Defect> {
         Object::Module(value) => Some(value.pack()),
         object => collection(value_type).and_then(|it| (it.pack)(object)),
     };
-    Ok((value_type.tag(), bytes.ok_or(Defect::Malformed)?))
+    Ok((value_type.tag(), bytes.ok_or(ValueDefect::Malformed)?))
 }
 
 const HASH_TAG: ValueTag = ValueType::Hash.tag();
@@ -314,7 +331,7 @@ pub fn field_deadlines(tag: ValueTag, bytes: &[u8], now: UnixMillis) -> Vec<Unix
 /// For a hash whose fields all expire, returns the record's bytes and expiration time. Returns
 /// `None` for any other value, whose record expires with its key.
 #[inline]
-pub fn expiring_hash(
+pub fn expiring_hash_record(
     tag: ValueTag,
     bytes: &[u8],
     deadline: Option<UnixMillis>,
@@ -330,12 +347,12 @@ pub fn expiring_hash(
 
 /// Returns the bytes and expiration time of the record that stores this value under a key with the
 /// given `deadline`.
-pub fn record(
+pub fn encode_record(
     tag: ValueTag,
     bytes: Vec<u8>,
     deadline: Option<UnixMillis>,
 ) -> (Vec<u8>, Option<UnixMillis>) {
-    match expiring_hash(tag, &bytes, deadline) {
+    match expiring_hash_record(tag, &bytes, deadline) {
         Some((bytes, end)) => (bytes, Some(end)),
         None => (bytes, deadline),
     }
@@ -344,23 +361,26 @@ pub fn record(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rdb::{self, Field};
+    use crate::rdb::{self, HashField};
 
     fn is_valid(tag: ValueTag, bytes: &[u8]) -> bool {
-        admit(tag, bytes.to_vec()).is_ok()
+        validate_stored(tag, bytes.to_vec()).is_ok()
     }
 
     /// Returns a packed sample collection of each type.
     fn stored() -> Vec<(ValueTag, Vec<u8>)> {
         let texts = |texts: &[&str]| texts.iter().map(|text| text.as_bytes().to_vec()).collect();
-        let field =
-            |name: &str, expires_at| Field { name: name.into(), value: b"v".to_vec(), expires_at };
+        let field = |name: &str, expires_at| HashField {
+            name: name.into(),
+            value: b"v".to_vec(),
+            expires_at,
+        };
         let id = |number| rdb::EntryId::new(number, 0);
         let entry =
             |number| rdb::StreamEntry { id: id(number), fields: vec![(b"f".into(), b"v".into())] };
         let consumer =
             |name: &str| rdb::Consumer { name: name.into(), seen_at: 5, active_at: None };
-        let pending = |number, consumer| rdb::Pending {
+        let pending = |number, consumer| rdb::PendingEntry {
             id: id(number),
             consumer,
             delivered_at: 6,
@@ -372,7 +392,7 @@ mod tests {
             max_deleted_id: id(0),
             entries_added: 2,
             producers: None,
-            groups: vec![rdb::Group {
+            groups: vec![rdb::ConsumerGroup {
                 name: b"g".to_vec(),
                 last_id: id(2),
                 entries_read: Some(2),
@@ -397,7 +417,7 @@ mod tests {
         assert!(is_valid(ValueTag::PLAIN, b"any"));
         for (tag, bytes) in stored() {
             assert!(is_valid(tag, &bytes), "{tag:?}");
-            let (bytes, _) = record(tag, bytes, Some(UnixMillis(3)));
+            let (bytes, _) = encode_record(tag, bytes, Some(UnixMillis(3)));
             assert!(is_valid(tag, &bytes), "{tag:?} with the deadline of its key");
             assert!(!is_valid(ValueType::List.root_tag(), &bytes));
             // Only a stream has a valid proper prefix, because a stream may have no entries.
@@ -410,7 +430,7 @@ mod tests {
     /// If a value still passes validation after a bit flip, it must also unpack and pack
     /// successfully.
     #[test]
-    fn no_changed_byte_makes_a_valid_value_of_another_length() {
+    fn bit_flips_that_pass_validation_still_round_trip() {
         for (tag, bytes) in stored() {
             for place in 0..bytes.len() {
                 for bit in 0..8 {
@@ -452,7 +472,7 @@ mod tests {
         let field = |expires_at| {
             let name = b"a".to_vec();
             let value = b"b".to_vec();
-            Object::Hash(vec![Field { name, value, expires_at }])
+            Object::Hash(vec![HashField { name, value, expires_at }])
         };
         let at = |millis| Some(UnixMillis(millis));
         for (field_deadline, deadline, expires_at) in [
@@ -462,7 +482,7 @@ mod tests {
             (Some(5), at(3), at(3)),
         ] {
             let (tag, bytes) = pack(field(field_deadline)).unwrap();
-            let (bytes, end) = record(tag, bytes, deadline);
+            let (bytes, end) = encode_record(tag, bytes, deadline);
             assert_eq!(end, expires_at);
             assert_eq!(key_deadline(tag, &bytes, end), deadline);
         }

@@ -24,12 +24,12 @@
 
 use std::collections::HashSet;
 
-use crate::rdb::{EntryId, Group, Object, Stream};
+use crate::rdb::{ConsumerGroup, EntryId, Object, Stream};
 use crate::stream::Retention;
 
 /// The reason why a value is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Defect {
+pub enum ValueDefect {
     /// The bytes do not follow the syntax of their format.
     #[error("it is malformed, or has the format of another release")]
     Malformed,
@@ -52,12 +52,14 @@ pub enum Defect {
     Retention,
 }
 
-impl Defect {
+impl ValueDefect {
     fn remedy(self) -> &'static str {
         match self {
             // Do not suggest deleting the key, because the value may be intact, for example after a
             // downgrade.
-            Defect::Malformed => "restore a backup, or export the key with the build that wrote it",
+            ValueDefect::Malformed => {
+                "restore a backup, or export the key with the build that wrote it"
+            }
             _ => "delete the key or write it again",
         }
     }
@@ -66,15 +68,15 @@ impl Defect {
 /// The error for a key whose stored value cannot be exported, because it could not be read back
 /// from any format.
 #[derive(Debug, thiserror::Error)]
-#[error("{} has an invalid value: {defect}; {}", named(key), defect.remedy())]
+#[error("{} has an invalid value: {defect}; {}", format_key_for_message(key), defect.remedy())]
 pub struct InvalidKey {
     pub key: Vec<u8>,
-    pub defect: Defect,
+    pub defect: ValueDefect,
 }
 
 /// Formats a key for a message, as in `key "user:1"`. A long key is truncated, and bytes that are
 /// not UTF-8 are escaped as `redis-cli` reads them.
-pub fn named(key: &[u8]) -> String {
+pub fn format_key_for_message(key: &[u8]) -> String {
     const MAX_LENGTH: usize = 100;
     let (start, is_truncated) = match str::from_utf8(key) {
         Ok(text) => {
@@ -93,7 +95,7 @@ pub fn named(key: &[u8]) -> String {
 ///
 /// # Errors
 /// Returns the first defect found.
-pub fn check(object: &Object) -> Result<(), Defect> {
+pub fn check(object: &Object) -> Result<(), ValueDefect> {
     match object {
         // Every string is valid, and a `ModuleValue` is validated when it is constructed.
         Object::String(_) | Object::Module(_) => Ok(()),
@@ -109,48 +111,48 @@ pub fn check(object: &Object) -> Result<(), Defect> {
 }
 
 /// Checks that a list, set, sorted set or hash is not empty.
-pub(crate) fn check_length(length: usize) -> Result<(), Defect> {
-    require(length > 0, Defect::Empty)
+pub(crate) fn check_length(length: usize) -> Result<(), ValueDefect> {
+    require(length > 0, ValueDefect::Empty)
 }
 
 /// Checks that there is at least one member or field name, and that none is duplicated.
-pub(crate) fn check_names<'n>(names: impl Iterator<Item = &'n [u8]>) -> Result<(), Defect> {
+pub(crate) fn check_names<'n>(names: impl Iterator<Item = &'n [u8]>) -> Result<(), ValueDefect> {
     check_length(count_distinct(names)?)
 }
 
 /// Checks that no score in a sorted set is NaN.
-pub(crate) fn check_scores(mut scores: impl Iterator<Item = f64>) -> Result<(), Defect> {
-    require(!scores.any(f64::is_nan), Defect::NotANumber)
+pub(crate) fn check_scores(mut scores: impl Iterator<Item = f64>) -> Result<(), ValueDefect> {
+    require(!scores.any(f64::is_nan), ValueDefect::NotANumber)
 }
 
-fn check_stream(stream: &Stream) -> Result<(), Defect> {
+fn check_stream(stream: &Stream) -> Result<(), ValueDefect> {
     let last_entry = stream.entries.checked_last_id()?;
-    require(last_entry <= stream.last_id, Defect::UnorderedIds)?;
+    require(last_entry <= stream.last_id, ValueDefect::UnorderedIds)?;
     if let Some(producers) = &stream.producers {
         let Retention { seconds, max_size } = producers.retention;
-        Retention::new(seconds, max_size).ok_or(Defect::Retention)?;
+        Retention::new(seconds, max_size).ok_or(ValueDefect::Retention)?;
     }
     count_distinct(stream.groups.iter().map(|group| group.name.as_slice()))?;
     stream.groups.iter().try_for_each(check_group)
 }
 
-fn check_group(group: &Group) -> Result<(), Defect> {
+fn check_group(group: &ConsumerGroup) -> Result<(), ValueDefect> {
     let consumers = count_distinct(group.consumers.iter().map(|it| it.name.as_slice()))?;
-    require(group.pending.is_sorted_by(|one, next| one.id < next.id), Defect::UnorderedIds)?;
+    require(group.pending.is_sorted_by(|one, next| one.id < next.id), ValueDefect::UnorderedIds)?;
     // Reject the ID 0-0, which no entry can have and under which a large stream stores its
     // consumers.
-    require(group.pending.iter().all(|it| it.id != EntryId::default()), Defect::UnorderedIds)?;
-    require(group.pending.iter().all(|it| it.consumer < consumers), Defect::MissingConsumer)
+    require(group.pending.iter().all(|it| it.id != EntryId::default()), ValueDefect::UnorderedIds)?;
+    require(group.pending.iter().all(|it| it.consumer < consumers), ValueDefect::MissingConsumer)
 }
 
 /// Returns the number of names, or an error if one of them occurs twice.
-fn count_distinct<'n>(mut names: impl Iterator<Item = &'n [u8]>) -> Result<usize, Defect> {
+fn count_distinct<'n>(mut names: impl Iterator<Item = &'n [u8]>) -> Result<usize, ValueDefect> {
     let mut seen = HashSet::with_capacity(names.size_hint().0);
-    require(names.all(|name| seen.insert(name)), Defect::RepeatedName)?;
+    require(names.all(|name| seen.insert(name)), ValueDefect::RepeatedName)?;
     Ok(seen.len())
 }
 
-pub(crate) fn require(condition: bool, defect: Defect) -> Result<(), Defect> {
+pub(crate) fn require(condition: bool, defect: ValueDefect) -> Result<(), ValueDefect> {
     if condition { Ok(()) } else { Err(defect) }
 }
 

@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 
 use aryavarth_types::rdb::{
-    Entry, EntryId, Field, Item, Object, RdbError, RdbReader, Unsupported, Value, is_rdb_file,
+    EntryId, HashField, Object, RdbEntry, RdbError, RdbItem, RdbReader, RdbValue,
+    UnsupportedRdbData, is_rdb_file,
 };
-use aryavarth_types::validity::Defect;
+use aryavarth_types::validity::ValueDefect;
 use proptest::prelude::*;
 
 const ALL_TYPES: &[u8] = include_bytes!("rdb_files/all-types.rdb");
@@ -20,7 +21,7 @@ const LONGEST: usize = 1 << 20;
 /// A far-future deadline: 2100-01-01 in Unix milliseconds.
 const FAR: u64 = 4_102_444_800_000;
 
-fn read(bytes: &[u8], longest: usize) -> Result<Vec<Item>, RdbError> {
+fn read(bytes: &[u8], longest: usize) -> Result<Vec<RdbItem>, RdbError> {
     let mut reader = RdbReader::open(bytes, longest)?;
     let mut items = Vec::new();
     while let Some(item) = reader.read()? {
@@ -31,24 +32,24 @@ fn read(bytes: &[u8], longest: usize) -> Result<Vec<Item>, RdbError> {
 }
 
 /// Reads all entries of an RDB file, keyed by database number and key name.
-fn entries(bytes: &[u8]) -> BTreeMap<(u64, String), Entry> {
+fn entries(bytes: &[u8]) -> BTreeMap<(u64, String), RdbEntry> {
     entries_of(read(bytes, LONGEST).unwrap())
 }
 
-fn entries_of(items: Vec<Item>) -> BTreeMap<(u64, String), Entry> {
+fn entries_of(items: Vec<RdbItem>) -> BTreeMap<(u64, String), RdbEntry> {
     let mut database = u64::MAX;
     let mut found = BTreeMap::new();
     for item in items {
         match item {
-            Item::Database(number) => database = number,
-            Item::Entry(entry) => {
+            RdbItem::Database(number) => database = number,
+            RdbItem::Entry(entry) => {
                 let key = String::from_utf8(entry.key.clone()).unwrap();
                 found.insert((database, key), *entry);
             }
-            Item::Library(_) => assert_eq!(database, u64::MAX, "libraries are first"),
-            Item::Index(index) => panic!("{index:?}"),
-            Item::Unsupported(data) => panic!("{data}"),
-            Item::More(_) => panic!("the reader has no pieces"),
+            RdbItem::Library(_) => assert_eq!(database, u64::MAX, "libraries are first"),
+            RdbItem::Index(index) => panic!("{index:?}"),
+            RdbItem::Unsupported(data) => panic!("{data}"),
+            RdbItem::More(_) => panic!("the reader has no pieces"),
         }
     }
     found
@@ -58,8 +59,8 @@ fn texts(texts: &[&[u8]]) -> Vec<Vec<u8>> {
     texts.iter().map(|text| text.to_vec()).collect()
 }
 
-fn field(name: &[u8], value: &[u8], expires_at: Option<u64>) -> Field {
-    Field { name: name.to_vec(), value: value.to_vec(), expires_at }
+fn field(name: &[u8], value: &[u8], expires_at: Option<u64>) -> HashField {
+    HashField { name: name.to_vec(), value: value.to_vec(), expires_at }
 }
 
 #[test]
@@ -94,7 +95,7 @@ fn all_types_are_read() {
         assert_eq!(found.len(), expected.len() + 2, "also a set and a stream");
         for (database, key, object) in &expected {
             let entry = &found[&(*database, (*key).to_owned())];
-            assert_eq!(entry.value, Value::Object(object.clone()), "{key}");
+            assert_eq!(entry.value, RdbValue::Object(object.clone()), "{key}");
             match *key {
                 "until" => assert_eq!(entry.expires_at, Some(FAR)),
                 "gone" => assert!(entry.expires_at.is_some_and(|at| at < FAR)),
@@ -102,13 +103,14 @@ fn all_types_are_read() {
             }
         }
         // Redis writes the members of this set in any order.
-        let Value::Object(Object::Set(mut set)) = found[&(0, "set".to_owned())].value.clone()
+        let RdbValue::Object(Object::Set(mut set)) = found[&(0, "set".to_owned())].value.clone()
         else {
             panic!("not a set")
         };
         set.sort();
         assert_eq!(set, texts(&[b"a", b"\xff"]));
-        let Value::Object(Object::Stream(stream)) = &found[&(0, "stream".to_owned())].value else {
+        let RdbValue::Object(Object::Stream(stream)) = &found[&(0, "stream".to_owned())].value
+        else {
             panic!("not a stream")
         };
         let ids: Vec<EntryId> = stream.entries.iter().map(|entry| entry.id).collect();
@@ -121,9 +123,9 @@ fn all_types_are_read() {
 }
 
 #[test]
-fn libraries_and_times_of_use() {
+fn files_with_libraries_and_idle_times_are_read() {
     let first = read(ALL_TYPES, LONGEST).unwrap().remove(0);
-    assert!(matches!(first, Item::Library(code) if code.starts_with(b"#!lua name=mylib\n")));
+    assert!(matches!(first, RdbItem::Library(code) if code.starts_with(b"#!lua name=mylib\n")));
     let found = entries(IDLE);
     assert_eq!(found[&(0, "a".to_owned())].expires_at, None);
     assert_eq!(found[&(0, "b".to_owned())].expires_at, Some(FAR));
@@ -135,15 +137,15 @@ fn file(header: &[u8], items: &[u8]) -> Vec<u8> {
 }
 
 /// Reads the values in `items`, asserting that the sentinel key after them is reached.
-fn values(header: &[u8], items: &[u8]) -> Vec<Value> {
+fn values(header: &[u8], items: &[u8]) -> Vec<RdbValue> {
     values_of(read(&file(header, items), LONGEST).unwrap())
 }
 
-fn values_of(items: Vec<Item>) -> Vec<Value> {
-    let mut entries: Vec<Entry> = items
+fn values_of(items: Vec<RdbItem>) -> Vec<RdbValue> {
+    let mut entries: Vec<RdbEntry> = items
         .into_iter()
         .map(|item| match item {
-            Item::Entry(entry) => *entry,
+            RdbItem::Entry(entry) => *entry,
             other => panic!("{other:?}"),
         })
         .collect();
@@ -174,17 +176,17 @@ fn values_of_other_releases_end_where_they_should() {
     ] {
         let file = file(b"REDIS0013", &[&[number, 1, b'k'][..], &value].concat());
         let found = values_of(read(&file, LONGEST).unwrap());
-        assert!(matches!(&found[..], [Value::Object(_)]), "{number}: {found:?}");
+        assert!(matches!(&found[..], [RdbValue::Object(_)]), "{number}: {found:?}");
     }
     // Valkey 9 also supports expiring fields. It stores the deadline after the value, with -1
     // meaning no expiration.
     let hash = [&b"\x16\x01k\x02\x01a\x01b"[..], &moment, b"\x01c\x01d", &[0xff; 8]].concat();
     let fields = vec![field(b"a", b"b", Some(1000)), field(b"c", b"d", None)];
-    assert_eq!(values(b"VALKEY080", &hash), [Value::Object(Object::Hash(fields))]);
+    assert_eq!(values(b"VALKEY080", &hash), [RdbValue::Object(Object::Hash(fields))]);
 }
 
 #[test]
-fn modules_are_named_and_passed_over() {
+fn unknown_modules_are_reported_and_skipped() {
     let parts = b"\x02\x05\x01\x40\x50\x03abcd\x0412345678\x05\x02xy\0";
     let id = b"\x81\xbd\xe7\x2d\xa2\xbb\x1e\xb4\x01";
     let value = [&b"\x07\x01k"[..], id, parts].concat();
@@ -193,28 +195,35 @@ fn modules_are_named_and_passed_over() {
     let before = [&b"\xf9\x07\xf4\x01\x01\0\xf3\x01name"[..], parts].concat();
     let items = [&settings[..], &before, &value].concat();
     let items = read(&file(b"REDIS0013", &items), LONGEST).unwrap();
-    let [Item::Unsupported(data), Item::Entry(entry), _, Item::Unsupported(metadata)] = &items[..]
+    let [RdbItem::Unsupported(data), RdbItem::Entry(entry), _, RdbItem::Unsupported(metadata)] =
+        &items[..]
     else {
         panic!("{items:?}")
     };
-    assert_eq!(*data, Unsupported::ModuleData("vectorset".to_owned()));
-    assert_eq!(entry.value, Value::Unsupported("vectorset".to_owned()));
-    assert_eq!(*metadata, Unsupported::KeyMetadata(1));
+    assert_eq!(*data, UnsupportedRdbData::ModuleData("vectorset".to_owned()));
+    assert_eq!(entry.value, RdbValue::Unsupported("vectorset".to_owned()));
+    assert_eq!(*metadata, UnsupportedRdbData::KeyMetadata(1));
 }
 
 #[test]
-fn search_indexes_are_counted_and_none_are_no_loss() {
+fn unknown_search_indexes_are_reported_unless_there_are_none() {
     let indexes = b"\xf7\x81\x7e\xdf\xe2\x9d\xd7\xb1\xd0\x18\x02\x01";
     let two = [&indexes[..], b"\x02\x02\x05\x01a\x05\x01b\0"].concat();
     let items = read(&file(b"REDIS0012", &two), LONGEST).unwrap();
-    assert_eq!(items[0], Item::Unsupported(Unsupported::SearchIndexes { count: 2, version: 24 }));
+    assert_eq!(
+        items[0],
+        RdbItem::Unsupported(UnsupportedRdbData::SearchIndexes { count: 2, version: 24 })
+    );
     assert_eq!(values(b"REDIS0012", &[&indexes[..], b"\x02\0\0"].concat()), []);
 }
 
 #[test]
-fn an_import_of_slots_is_named_and_passed_over() {
+fn a_slot_import_is_reported_and_skipped() {
     let items = read(&file(b"VALKEY080", b"\xf3\x03job\x02\0\x05\x07\x40\x80"), LONGEST).unwrap();
-    assert!(matches!(items[..], [Item::Unsupported(Unsupported::SlotImport), Item::Entry(_)]));
+    assert!(matches!(
+        items[..],
+        [RdbItem::Unsupported(UnsupportedRdbData::SlotImport), RdbItem::Entry(_)]
+    ));
 }
 
 #[test]
@@ -223,24 +232,25 @@ fn a_short_value_with_many_elements_has_limited_memory() {
     let list = [&b"\x01\x01k\x80\0\x01\0\0"[..], &[0; 1 << 16]].concat();
     let file = file(b"REDIS0009", &list);
     let is_too_long = |memory| {
-        let item = RdbReader::open(&file[..], LONGEST).unwrap().within(memory).read().unwrap();
-        matches!(item, Some(Item::Entry(entry)) if entry.value == Value::TooLong)
+        let item =
+            RdbReader::open(&file[..], LONGEST).unwrap().with_memory_limit(memory).read().unwrap();
+        matches!(item, Some(RdbItem::Entry(entry)) if entry.value == RdbValue::TooLong)
     };
     assert_eq!([2 << 20, 8 << 20].map(is_too_long), [true, false]);
 }
 
 #[test]
-fn long_and_malformed_values_are_passed_over() {
+fn long_and_malformed_values_are_skipped() {
     let long = [&b"\0\x01k\x7f\xff"[..], &[b'x'; 0x3fff]].concat();
     let items = read(&file(b"REDIS0009", &long), 100).unwrap();
     assert!(
-        matches!(&items[0], Item::Entry(it) if matches!(**it, Entry { value: Value::TooLong, .. }))
+        matches!(&items[0], RdbItem::Entry(it) if matches!(**it, RdbEntry { value: RdbValue::TooLong, .. }))
     );
     assert_eq!(items.len(), 2);
     for (bytes, value) in [
-        (&b"\x01\x01k\0"[..], Value::Invalid(Defect::Empty)),
-        (b"\x10\x01k\x01a", Value::Malformed),
-        (b"\x02\x01k\x02\x01a\x01a", Value::Invalid(Defect::RepeatedName)),
+        (&b"\x01\x01k\0"[..], RdbValue::Invalid(ValueDefect::Empty)),
+        (b"\x10\x01k\x01a", RdbValue::Malformed),
+        (b"\x02\x01k\x02\x01a\x01a", RdbValue::Invalid(ValueDefect::RepeatedName)),
     ] {
         assert_eq!(values(b"REDIS0009", bytes), [value]);
     }
@@ -250,9 +260,11 @@ fn long_and_malformed_values_are_passed_over() {
 fn old_deadlines_are_in_seconds() {
     let items = read(&file(b"REDIS0006", b"\xfd\x02\0\0\0\0\x01k\x01v"), LONGEST).unwrap();
     assert!(
-        matches!(&items[0], Item::Entry(it) if matches!(**it, Entry { expires_at: Some(2000), .. }))
+        matches!(&items[0], RdbItem::Entry(it) if matches!(**it, RdbEntry { expires_at: Some(2000), .. }))
     );
-    assert!(matches!(&items[1], Item::Entry(it) if matches!(**it, Entry { expires_at: None, .. })));
+    assert!(
+        matches!(&items[1], RdbItem::Entry(it) if matches!(**it, RdbEntry { expires_at: None, .. }))
+    );
 }
 
 /// Uses a file in the Redis 2.4 format, which contains a zipmap and has no checksum.
@@ -264,10 +276,10 @@ fn old_files_have_no_checksum() {
     let expected = [(b"h", hash), (b"k", Object::String(b"v".to_vec()))];
     let expected = expected.map(|(key, object)| {
         let key = key.to_vec();
-        let value = Value::Object(object);
-        Item::Entry(Box::new(Entry { key, value, expires_at: None }))
+        let value = RdbValue::Object(object);
+        RdbItem::Entry(Box::new(RdbEntry { key, value, expires_at: None }))
     });
-    assert_eq!(items, [&[Item::Database(0)][..], &expected].concat());
+    assert_eq!(items, [&[RdbItem::Database(0)][..], &expected].concat());
     // A checksummed file whose version was corrupted to an older one must be rejected.
     for version in [b"REDIS0002", b"REDIS0004"] {
         let changed = [&version[..], &file(b"REDIS0011", b"")[9..]].concat();
@@ -294,7 +306,7 @@ fn files_of_other_kinds_are_refused() {
 }
 
 #[test]
-fn no_truncated_file_is_whole() {
+fn every_truncation_is_detected() {
     for bytes in [ALL_TYPES, UNCOMPRESSED, IDLE] {
         for end in 0..bytes.len() {
             let error = read(&bytes[..end], LONGEST).unwrap_err();
@@ -317,7 +329,7 @@ fn every_flipped_bit_is_found() {
 
 proptest! {
     #[test]
-    fn no_bytes_make_it_panic(items in prop::collection::vec(any::<u8>(), 0..200), version in 1..14) {
+    fn arbitrary_input_does_not_panic(items in prop::collection::vec(any::<u8>(), 0..200), version in 1..14) {
         let header = format!("REDIS{version:04}");
         let _ = read(&file(header.as_bytes(), &items), LONGEST);
         let _ = read(&file(b"VALKEY080", &items), LONGEST);
@@ -329,7 +341,7 @@ fn released_entries_of_redis_8_8_can_be_claimed_at_once() {
     let items = read(include_bytes!("rdb_files/redis-8.8.rdb"), LONGEST).unwrap();
     let found = entries_of(items);
     assert_eq!(found.len(), 2);
-    let Value::Object(Object::Stream(stream)) = &found[&(0, "s".to_owned())].value else {
+    let RdbValue::Object(Object::Stream(stream)) = &found[&(0, "s".to_owned())].value else {
         panic!("no stream");
     };
     let [used, unused] = &stream.groups[..] else { panic!("not two groups") };

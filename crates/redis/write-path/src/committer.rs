@@ -8,10 +8,10 @@
 //!
 //! The committer runs on its own thread, so that workers do not wait for the disk. However, the
 //! round trip to that thread takes as long as a fast sync, so while the disk is fast, an otherwise
-//! idle worker commits on its own thread ([`Committer::commit_here`]).
+//! idle worker commits on its own thread ([`Committer::try_commit_inline`]).
 //!
 //! To share each sync among more writes, the committer first waits for as many operations as the
-//! previous sync covered, but no longer than that sync's [`gathering_time`].
+//! previous sync covered, but no longer than that sync's [`group_commit_delay`].
 //!
 //! With `durability = interval`, it syncs any unsynced writes once per interval.
 
@@ -20,13 +20,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use aryavarth::{Appended, Durability, KvStore, gathering_time};
+use aryavarth::{AppendedBatch, Durability, KvStore, group_commit_delay};
 use aryavarth_base::clock;
 use aryavarth_base::progress::Progress;
 use parking_lot::{Condvar, Mutex};
 
-use super::{BatchError, BatchNumber, DurabilityPolicy, Proposed, QueueId, WriteQueues};
-use crate::free_space::VolumeWatch;
+use super::{BatchError, BatchNumber, DurabilityPolicy, ProposedBatch, QueueId, WriteQueues};
+use crate::free_space::FreeSpaceMonitor;
 use crate::metrics::LogMetrics;
 
 /// Maximum sync latency at which workers commit inline instead of using the committer thread.
@@ -37,25 +37,25 @@ const QUICK_SYNC_BYTES: u64 = 4 << 20;
 /// Maximum interval between checks of the durability policy and of free disk space.
 const TICK: Duration = Duration::from_millis(100);
 
-pub enum Entry {
+pub enum SyncEntry {
     /// A batch that has been appended to the log but not yet synced.
-    Appended(Arc<Proposed>, Appended),
+    Appended(Arc<ProposedBatch>, AppendedBatch),
     /// A batch that the log rejected, which must still complete in order.
     Refused(BatchNumber),
 }
 
-impl Entry {
+impl SyncEntry {
     fn number(&self) -> BatchNumber {
         match self {
-            Entry::Appended(proposed, _) => proposed.number,
-            Entry::Refused(number) => *number,
+            SyncEntry::Appended(proposed, _) => proposed.number,
+            SyncEntry::Refused(number) => *number,
         }
     }
 }
 
 #[derive(Default)]
 struct Entries {
-    waiting: VecDeque<Entry>,
+    waiting: VecDeque<SyncEntry>,
     operations: usize,
 }
 
@@ -66,7 +66,7 @@ pub struct SyncQueue {
     changed: Condvar,
     /// Held while batches are dequeued and committed, so that they commit in order.
     committing: Mutex<()>,
-    /// Number of workers currently inside [`SyncQueue::push_quietly`].
+    /// Number of workers currently inside [`SyncQueue::push_without_waking`].
     quiet: AtomicUsize,
     /// Number of batches that have been pushed but have not completed.
     uncommitted: AtomicUsize,
@@ -128,7 +128,7 @@ impl SyncQueue {
     }
 
     /// Records that `bytes` bytes were written to the log, which the next sync has to cover.
-    pub fn note_written(&self, bytes: u64) {
+    pub fn record_written(&self, bytes: u64) {
         self.unsynced_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
@@ -138,15 +138,15 @@ impl SyncQueue {
         }
     }
 
-    /// Enqueues a batch and wakes the committer, unless a worker is in `push_quietly`.
-    pub fn push(&self, entry: Entry) {
+    /// Enqueues a batch and wakes the committer, unless a worker is in `push_without_waking`.
+    pub fn push(&self, entry: SyncEntry) {
         self.uncommitted.fetch_add(1, Ordering::AcqRel);
         let mut entries = self.entries.lock();
-        if let Entry::Appended(proposed, _) = &entry {
+        if let SyncEntry::Appended(proposed, _) = &entry {
             entries.operations += proposed.batch.len();
         }
         entries.waiting.push_back(entry);
-        // Read `quiet` under the lock, so that no wakeup is lost: `push_quietly` checks the entries
+        // Read `quiet` under the lock, so that no wakeup is lost: `push_without_waking` checks the entries
         // after decrementing it.
         if self.quiet.load(Ordering::Relaxed) == 0 {
             self.changed.notify_one();
@@ -156,7 +156,7 @@ impl SyncQueue {
     /// Runs `push`, which may enqueue batches, without waking the committer's thread. Returns
     /// whether any batches are waiting, in which case the caller must commit them or call
     /// [`SyncQueue::wake`].
-    pub fn push_quietly(&self, push: impl FnOnce()) -> bool {
+    pub fn push_without_waking(&self, push: impl FnOnce()) -> bool {
         self.quiet.fetch_add(1, Ordering::Relaxed);
         push();
         self.quiet.fetch_sub(1, Ordering::Relaxed);
@@ -230,11 +230,11 @@ impl SyncQueue {
         let is_short = |entries: &mut Entries| {
             !entries.waiting.is_empty() && entries.operations < expected && !is_disturbed()
         };
-        self.changed.wait_while_for(&mut entries, is_short, gathering_time(last_sync));
+        self.changed.wait_while_for(&mut entries, is_short, group_commit_delay(last_sync));
     }
 
     /// Takes all waiting batches. The caller must hold `committing`.
-    fn take(&self) -> VecDeque<Entry> {
+    fn take(&self) -> VecDeque<SyncEntry> {
         let taken = std::mem::take(&mut *self.entries.lock());
         if !taken.waiting.is_empty() {
             self.last_operations.store(taken.operations, Ordering::Relaxed);
@@ -258,7 +258,7 @@ pub struct Committer {
 impl Committer {
     /// Commits the waiting batches on the calling thread, which should be an otherwise idle worker.
     /// Returns `false` without committing if another thread is doing so or the sync may be slow.
-    pub fn commit_here(&self) -> bool {
+    pub fn try_commit_inline(&self) -> bool {
         let last_sync = Duration::from_nanos(self.queue.last_sync_nanos.load(Ordering::Relaxed));
         if last_sync > QUICK_SYNC
             || self.queue.unsynced_bytes.load(Ordering::Relaxed) > QUICK_SYNC_BYTES
@@ -273,10 +273,10 @@ impl Committer {
     /// Runs the commit loop until the queue has been stopped and drained.
     pub fn run(&self) {
         let mut synced_at = clock::monotonic();
-        let mut volume = VolumeWatch::default();
+        let mut volume = FreeSpaceMonitor::default();
         loop {
             self.queue.rounds.advance();
-            volume.look(&self.store);
+            volume.check_free_space(&self.store);
             let interval = match self.policy.get() {
                 Durability::Interval(interval) => interval,
                 _ => TICK,
@@ -341,7 +341,7 @@ impl Committer {
         self.queue.allow_for_sync(0);
         let took = clock::monotonic().saturating_sub(begun);
         self.queue.last_sync_nanos.store(took.as_nanos() as u64, Ordering::Relaxed);
-        self.queue.metrics.sync(took, &outcome);
+        self.queue.metrics.record_sync(took, &outcome);
         if outcome.is_err() {
             self.queue.has_failed.store(true, Ordering::Release);
         }
@@ -350,20 +350,20 @@ impl Committer {
         )
     }
 
-    fn commit(&self, taken: VecDeque<Entry>) {
-        let Some(last) = taken.back().map(Entry::number) else { return };
+    fn commit(&self, taken: VecDeque<SyncEntry>) {
+        let Some(last) = taken.back().map(SyncEntry::number) else { return };
         let count = taken.len();
         match self.sync_and_apply(taken) {
             // Ignore the returned flush deadline, which only Raft logs use.
-            Ok(()) => _ = self.write_queues.of(self.queue_id).completed(last),
+            Ok(()) => _ = self.write_queues.get(self.queue_id).on_batches_completed(last),
             Err(error) => self.fail(last, &error),
         }
         self.queue.uncommitted.fetch_sub(count, Ordering::AcqRel);
         (self.wake)();
     }
 
-    fn sync_and_apply(&self, taken: VecDeque<Entry>) -> Result<(), BatchError> {
-        if taken.iter().any(|entry| matches!(entry, Entry::Appended(..))) {
+    fn sync_and_apply(&self, taken: VecDeque<SyncEntry>) -> Result<(), BatchError> {
+        if taken.iter().any(|entry| matches!(entry, SyncEntry::Appended(..))) {
             self.sync().map_err(|error| match error {
                 // An earlier sync failed, but these batches are already in the log, so their
                 // outcome is unknown.
@@ -372,7 +372,7 @@ impl Committer {
             })?;
         }
         for entry in taken {
-            if let Entry::Appended(proposed, appended) = entry {
+            if let SyncEntry::Appended(proposed, appended) = entry {
                 self.store.apply(&proposed.batch, appended)?;
             }
         }
@@ -381,8 +381,8 @@ impl Committer {
 
     /// Fails all batches in flight, both those that were dequeued and those appended since.
     fn fail(&self, taken: BatchNumber, error: &BatchError) {
-        let queue = self.write_queues.of(self.queue_id);
-        queue.failed(error);
-        queue.completed(taken);
+        let queue = self.write_queues.get(self.queue_id);
+        queue.fail_in_flight(error);
+        queue.on_batches_completed(taken);
     }
 }

@@ -8,25 +8,25 @@ use aryavarth_topology::ELEMENTS;
 
 use super::overlay::Overlay;
 use super::{
-    BatchError, BatchNumber, CompletedBatches, Note, Order, Proposed, SPARE, SPARE_BYTES, State,
-    Trouble,
+    BatchError, BatchNote, BatchNumber, BatchNumbering, CompletedBatches, ProposedBatch,
+    QueueState, SPARE, SPARE_BYTES, WriteFault,
 };
 
 /// Maximum number of effects reported to the observer while the queue is locked. Larger batches are
 /// reported after unlocking, because their events would stall the workers.
-const OBSERVED_AT_ONCE: usize = 500;
+const MAX_OBSERVED_UNDER_LOCK: usize = 500;
 
-impl State {
+impl QueueState {
     /// Fails a batch that the log rejected, and completes it after any earlier batches in flight. A
     /// log that requires gapless numbers is told about it even if none are in flight.
-    pub(super) fn refused(&mut self, number: BatchNumber, error: BatchError) {
+    pub(super) fn reject_batch(&mut self, number: BatchNumber, error: BatchError) {
         self.trouble = match &error {
-            BatchError::DiskFull => Trouble::DiskFull { since: clock::monotonic() },
-            BatchError::Refused(_) | BatchError::Io(_) | BatchError::NotLed => Trouble::None,
-            fenced => Trouble::Fenced(fenced.clone().as_earlier()),
+            BatchError::DiskFull => WriteFault::DiskFull { since: clock::monotonic() },
+            BatchError::Refused(_) | BatchError::Io(_) | BatchError::NotLed => WriteFault::None,
+            fenced => WriteFault::Fenced(fenced.clone().for_later_writes()),
         };
         self.outcomes.fail(number..=number, &error);
-        if self.in_flight.is_empty() && self.log.order() == Order::WithGaps {
+        if self.in_flight.is_empty() && self.log.order() == BatchNumbering::WithGaps {
             self.outcomes.complete(number);
         } else {
             self.log.complete_after(number);
@@ -35,18 +35,18 @@ impl State {
 
     /// Triggers the watches on a rejected batch's keys and retries the commands blocked on them,
     /// because they may have seen its effects.
-    pub(super) fn take_back(&mut self, batch: &WriteBatch) {
+    pub(super) fn invalidate_rejected(&mut self, batch: &WriteBatch) {
         if batch.operations().any(|operation| operation.keyspace == ELEMENTS.number) {
             // Element records do not name the key of their collection, so trigger everything.
-            self.watches.touched_all();
-            self.waiters.touched_all();
+            self.watches.raise_all();
+            self.waiters.mark_all_written();
         } else {
-            self.touch(batch);
+            self.trigger_watches(batch);
         }
-        self.elements.forget();
+        self.elements.invalidate();
     }
 
-    pub(super) fn retire(&mut self, number: BatchNumber) -> CompletedBatches {
+    pub(super) fn retire_batches(&mut self, number: BatchNumber) -> CompletedBatches {
         let mut completed = CompletedBatches::default();
         while let Some(batch) = self.in_flight.front()
             && batch.proposed.number <= number
@@ -64,35 +64,40 @@ impl State {
             }
             if self.observed.wants_descriptions() {
                 match self.outcomes.failure(batch.proposed.number) {
-                    None => self.observed.feed(&batch.proposed.batch, &batch.notes),
+                    None => self.observed.send_to_feed(&batch.proposed.batch, &batch.notes),
                     // The batch may still commit, so report that an unknown change may have
                     // happened.
                     Some(BatchError::Undecided(_)) => {
-                        self.observed.feed(&batch.proposed.batch, &[Note::Undescribed]);
+                        self.observed
+                            .send_to_feed(&batch.proposed.batch, &[BatchNote::Undescribed]);
                     }
                     Some(_) => {}
                 }
             }
-            if self.observed.wants(&batch.notes) && !failed() {
-                let is_large = batch.proposed.batch.len() > OBSERVED_AT_ONCE;
+            if self.observed.is_interested_in(&batch.notes) && !failed() {
+                let is_large = batch.proposed.batch.len() > MAX_OBSERVED_UNDER_LOCK;
                 if is_large || !completed.unobserved.is_empty() {
                     completed.unobserved.push((Arc::clone(&batch.proposed), batch.notes));
                 } else {
-                    self.observed.committed(&batch.proposed.batch, &batch.notes);
+                    self.observed.notify_committed(&batch.proposed.batch, &batch.notes);
                 }
             }
             self.elements.retire(&batch.proposed.batch, batch.proposed.number);
             if failed() {
                 self.elements.clear_summaries();
             }
-            self.recycle(batch.proposed, batch.overlay);
+            self.recycle_batch_buffers(batch.proposed, batch.overlay);
         }
         completed
     }
 
-    pub(super) fn recycle(&mut self, proposed: Arc<Proposed>, mut overlay: Overlay) {
+    pub(super) fn recycle_batch_buffers(
+        &mut self,
+        proposed: Arc<ProposedBatch>,
+        mut overlay: Overlay,
+    ) {
         if self.spare.len() < SPARE
-            && let Some(Proposed { batch, .. }) = Arc::into_inner(proposed)
+            && let Some(ProposedBatch { batch, .. }) = Arc::into_inner(proposed)
             && let Some(mut batch) = Arc::into_inner(batch)
             && batch.bytes() <= SPARE_BYTES
         {

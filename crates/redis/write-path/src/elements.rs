@@ -21,15 +21,15 @@ use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
 use aryavarth::{Effect, KeyspaceNumber, WriteBatch};
-use aryavarth_base::containment::uncontained;
+use aryavarth_base::containment::without_containment;
 use aryavarth_topology::ELEMENTS;
 use aryavarth_types::blocks;
 use aryavarth_types::elements::CollectionId;
 use aryavarth_types::stream::{BlockSummary, StreamId};
 
-use self::order::{Batches, RecordOrder};
 pub use self::order::{ChangedRecord, ChangedRecords};
-use super::{BatchId, BatchNumber, InFlight, Open, State, Uncommitted};
+use self::order::{RecordOrder, UncommittedBatches};
+use super::{BatchId, BatchNumber, InFlight, OpenBatch, QueueState, UncommittedEffect};
 
 const KEYSPACE: KeyspaceNumber = ELEMENTS.number;
 /// Maximum number of collections with a cached summary.
@@ -38,7 +38,7 @@ const MAX_SUMMARIES: usize = 1024;
 /// The length and bounds of a collection, including all uncommitted changes. Each queue caches
 /// these so that, for example, `RPUSH` need not search for the end of its list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Summary {
+pub struct CollectionSummary {
     /// Number of elements in the collection's main part.
     pub count: u64,
     /// Lower and upper bounds on the elements: positions for a non-empty list, or packed scores for
@@ -71,7 +71,7 @@ pub(super) struct UncommittedElements {
 
     /// The changes indexed in key order, or `None` until a command needs that index.
     order: Option<RecordOrder>,
-    summaries: ById<Summary>,
+    summaries: ById<CollectionSummary>,
 }
 
 type ById<T> = HashMap<CollectionId, T, BuildHasherDefault<IdHasher>>;
@@ -95,9 +95,9 @@ impl Hasher for IdHasher {
 
 impl UncommittedElements {
     /// Indexes the element changes in an open batch that was built outside this queue, and
-    /// invalidates the summaries, because it bypassed [`State::cache_summary`].
-    pub(super) fn take_over(&mut self, open: &Open) {
-        let Open { number, batch, .. } = open;
+    /// invalidates the summaries, because it bypassed [`QueueState::cache_summary`].
+    pub(super) fn adopt_batch(&mut self, open: &OpenBatch) {
+        let OpenBatch { number, batch, .. } = open;
         if batch.operations().any(|operation| operation.keyspace == KEYSPACE) {
             self.newest = *number;
             if let Some(order) = &mut self.order {
@@ -119,12 +119,12 @@ impl UncommittedElements {
     }
 
     /// Invalidates the key-order index after operations have moved within their batch.
-    pub(super) fn drop_order(&mut self) {
+    pub(super) fn invalidate_key_order(&mut self) {
         self.order = None;
     }
 
     /// Invalidates the index and the cached summaries after uncommitted changes were rolled back.
-    pub(super) fn forget(&mut self) {
+    pub(super) fn invalidate(&mut self) {
         self.order = None;
         self.clear_summaries();
     }
@@ -139,21 +139,22 @@ impl UncommittedElements {
     }
 }
 
-impl State {
+impl QueueState {
     /// Sets a single element in the open batch, or removes a record if `value` is `None`.
     pub fn stage_element(&mut self, key: &[u8], value: Option<&[u8]>) {
-        self.stage_record(key, blocks::single(key, value));
+        self.stage_record(key, blocks::standalone_effect(key, value));
     }
 
     /// Stages a change to a collection's record in the open batch. It replaces any change to that
     /// record since the last savepoint, so that a block that receives many elements is written only
     /// once.
     pub fn stage_record(&mut self, key: &[u8], effect: Effect<'_>) {
-        uncontained(|| self.add_change(key, effect));
+        without_containment(|| self.add_change(key, effect));
     }
 
     fn add_change(&mut self, key: &[u8], effect: Effect<'_>) {
-        let Open { number, batch, overlay, fixed, before_request, replaced, .. } = &mut self.open;
+        let OpenBatch { number, batch, overlay, fixed, before_request, replaced, .. } =
+            &mut self.open;
         let earlier = overlay.find(batch, KEYSPACE, key).filter(|operation| operation >= fixed);
         if let Some(operation) = earlier {
             if operation < *before_request {
@@ -180,7 +181,7 @@ impl State {
         if !self.has_elements() {
             return None;
         }
-        let Uncommitted { batch, effect, .. } = self.find(KEYSPACE, key)?;
+        let UncommittedEffect { batch, effect, .. } = self.find_uncommitted(KEYSPACE, key)?;
         let value = match effect {
             Effect::Set { value, .. } => Some(value),
             Effect::Remove => None,
@@ -201,8 +202,8 @@ impl State {
             order.add_all(self.open.number, &self.open.batch);
             order
         });
-        order.sort(id, Batches(&self.in_flight, &self.open.batch)).then_some(())?;
-        self.elements.order.as_ref()?.of(self, id)
+        order.sort(id, UncommittedBatches(&self.in_flight, &self.open.batch)).then_some(())?;
+        self.elements.order.as_ref()?.changes_of(self, id)
     }
 
     /// Calls `read` with the cached summary of a collection, if there is one. Also returns the
@@ -212,7 +213,7 @@ impl State {
     pub fn read_summary<R>(
         &self,
         id: CollectionId,
-        read: impl FnOnce(&Summary) -> R,
+        read: impl FnOnce(&CollectionSummary) -> R,
     ) -> Option<(R, Option<BatchId>)> {
         let summary = self.elements.summaries.get(&id)?;
         Some((read(summary), summary.batch.filter(|batch| self.is_uncommitted(batch.number))))
@@ -229,7 +230,7 @@ impl State {
     }
 
     /// Caches the summary of a collection. The caller must update it with each change.
-    pub fn cache_summary(&mut self, id: CollectionId, summary: Summary) {
+    pub fn cache_summary(&mut self, id: CollectionId, summary: CollectionSummary) {
         let summaries = &mut self.elements.summaries;
         if summaries.len() >= MAX_SUMMARIES && !summaries.contains_key(&id) {
             summaries.clear();
@@ -239,7 +240,7 @@ impl State {
 
     /// Returns the cached summary of a collection for updating.
     #[inline]
-    pub fn summary_mut(&mut self, id: CollectionId) -> Option<&mut Summary> {
+    pub fn summary_mut(&mut self, id: CollectionId) -> Option<&mut CollectionSummary> {
         self.elements.summaries.get_mut(&id)
     }
 
@@ -256,8 +257,8 @@ impl State {
 
     /// Returns whether the observer must be notified of every changed key, even if only its
     /// elements changed.
-    pub fn notes_changes(&self) -> bool {
-        self.observed.wants_all()
+    pub fn observes_all_changes(&self) -> bool {
+        self.observed.observes_all_batches()
     }
 }
 
@@ -266,30 +267,31 @@ mod tests {
     use std::sync::Arc;
 
     use aryavarth_topology::Slot;
-    use aryavarth_types::elements::Part;
+    use aryavarth_types::elements::CollectionPart;
 
     use super::*;
     use crate::fake::write_queues;
-    use crate::{Accepted, BatchError, Log, Proposed, QueueId, WatchFlag, WriteQueue};
+    use crate::{BatchError, Log, ProposalStatus, ProposedBatch, QueueId, WatchFlag, WriteQueue};
 
     /// Returns the keys of a list's uncommitted records, with the removed ones last.
-    fn changed_items(state: &mut State, id: CollectionId) -> Vec<Vec<u8>> {
+    fn changed_items(state: &mut QueueState, id: CollectionId) -> Vec<Vec<u8>> {
         let Some(changed) = state.changed_records(id) else { return Vec::new() };
-        let from = id.key(Part::Items, &[]);
-        let to = id.end(Part::Items);
-        let all = changed.set_in((&from, &to)).chain(changed.removed_in((&from, &to)));
+        let from = id.element_key(CollectionPart::Items, &[]);
+        let to = id.part_end_key(CollectionPart::Items);
+        let all =
+            changed.written_in_range((&from, &to)).chain(changed.removed_in_range((&from, &to)));
         all.map(|record| record.key.to_vec()).collect()
     }
 
     #[test]
     fn the_changes_of_a_script_are_seen_while_they_are_in_flight() {
         let write_queues = write_queues(1);
-        let id = CollectionId::new(Slot::of(b"key"), 1);
-        let mut state = write_queues.of(QueueId::FIRST).lock();
-        let key = id.key(Part::Items, b"1");
+        let id = CollectionId::new(Slot::for_key(b"key"), 1);
+        let mut state = write_queues.get(QueueId::FIRST).lock();
+        let key = id.element_key(CollectionPart::Items, b"1");
         let mut batch = WriteBatch::new();
         batch.in_keyspace(KEYSPACE).set(&key, "x");
-        let summary = Summary { count: 7, ..Summary::default() };
+        let summary = CollectionSummary { count: 7, ..CollectionSummary::default() };
         for cached in [None, Some(summary)] {
             cached.iter().for_each(|summary| state.cache_summary(id, *summary));
             let proposed = state.propose(batch.clone());
@@ -297,18 +299,19 @@ mod tests {
             assert_eq!(state.find_element(&key).map(|change| change.batch), Some(proposed));
             assert_eq!(state.read_summary(id, |summary| *summary), None);
             drop(state);
-            write_queues.of(QueueId::FIRST).completed(proposed.number);
-            state = write_queues.of(QueueId::FIRST).lock();
+            write_queues.get(QueueId::FIRST).on_batches_completed(proposed.number);
+            state = write_queues.get(QueueId::FIRST).lock();
             assert!(changed_items(&mut state, id).is_empty());
         }
     }
 
     #[test]
-    fn changes_that_are_taken_back_uncover_earlier_ones() {
+    fn a_rollback_restores_earlier_changes() {
         let write_queues = write_queues(1);
-        let id = CollectionId::new(Slot::of(b"key"), 1);
-        let mut state = write_queues.of(QueueId::FIRST).lock();
-        let [first, second] = [b"1", b"2"].map(|suffix| id.key(Part::Items, suffix));
+        let id = CollectionId::new(Slot::for_key(b"key"), 1);
+        let mut state = write_queues.get(QueueId::FIRST).lock();
+        let [first, second] =
+            [b"1", b"2"].map(|suffix| id.element_key(CollectionPart::Items, suffix));
         state.stage_element(&first, Some(b"x"));
         let savepoint = state.savepoint();
         state.stage_element(&first, None);
@@ -321,65 +324,67 @@ mod tests {
     #[test]
     fn an_undone_request_restores_the_changes_that_it_has_replaced() {
         let write_queues = write_queues(1);
-        let id = CollectionId::new(Slot::of(b"key"), 1);
-        let mut state = write_queues.of(QueueId::FIRST).lock();
-        let [first, second, third] = [b"1", b"2", b"3"].map(|suffix| id.key(Part::Items, suffix));
+        let id = CollectionId::new(Slot::for_key(b"key"), 1);
+        let mut state = write_queues.get(QueueId::FIRST).lock();
+        let [first, second, third] =
+            [b"1", b"2", b"3"].map(|suffix| id.element_key(CollectionPart::Items, suffix));
         state.stage_element(&first, Some(b"a"));
         state.stage_element(&second, Some(b"b"));
-        let before = state.gathered();
+        let before = state.open_batch_size();
         let start = state.begin_request();
         state.stage_element(&first, Some(b"c"));
         state.stage_element(&second, Some(b"longer"));
         state.stage_element(&second, None);
-        assert_eq!(state.gathered().0, 2);
+        assert_eq!(state.open_batch_size().0, 2);
         state.stage_element(&third, Some(b"d"));
         state.stage_element(&second, Some(b"e"));
         state.stage_element(&first, Some(b"longer"));
         state.undo_request(start);
-        assert_eq!(state.gathered().0, before.0);
+        assert_eq!(state.open_batch_size().0, before.0);
         for (key, value) in [(first, Some(&b"a"[..])), (second, Some(b"b")), (third, None)] {
             assert_eq!(state.find_element(&key).and_then(|change| change.value), value);
         }
     }
 
     #[test]
-    fn a_completed_batch_leaves_the_order() {
+    fn a_completed_batch_is_removed_from_the_index() {
         let write_queues = write_queues(1);
-        let id = CollectionId::new(Slot::of(b"key"), 1);
-        let queue = write_queues.of(QueueId::FIRST);
+        let id = CollectionId::new(Slot::for_key(b"key"), 1);
+        let queue = write_queues.get(QueueId::FIRST);
         for suffix in [1, 2, 1, 3] {
             let mut state = queue.lock();
-            state.stage_element(&id.key(Part::Items, &[suffix]), Some(b"x"));
-            state.propose_gathered();
+            state.stage_element(&id.element_key(CollectionPart::Items, &[suffix]), Some(b"x"));
+            state.propose_now();
         }
         for (completed, left) in (1..).zip([3, 2, 1, 0]) {
-            queue.completed(BatchNumber(completed));
+            queue.on_batches_completed(BatchNumber(completed));
             assert_eq!(changed_items(&mut queue.lock(), id).len(), left);
         }
     }
 
     #[test]
-    fn each_element_that_exists_has_one_lot() {
+    fn each_live_element_has_exactly_one_sample_index() {
         let write_queues = write_queues(1);
-        let id = CollectionId::new(Slot::of(b"key"), 1);
-        let mut state = write_queues.of(QueueId::FIRST).lock();
-        let [first, second, third] = [b"1", b"2", b"3"].map(|suffix| id.key(Part::Items, suffix));
+        let id = CollectionId::new(Slot::for_key(b"key"), 1);
+        let mut state = write_queues.get(QueueId::FIRST).lock();
+        let [first, second, third] =
+            [b"1", b"2", b"3"].map(|suffix| id.element_key(CollectionPart::Items, suffix));
         state.stage_element(&first, Some(b"1"));
         state.stage_element(&second, Some(b"1"));
-        state.propose_gathered();
+        state.propose_now();
         state.stage_element(&third, Some(b"1"));
         state.stage_element(&first, Some(b"2"));
         state.stage_element(&second, None);
         state.stage_element(&third, Some(b"long"));
         let changed = state.changed_records(id).unwrap();
-        let drawn = (0..changed.lots()).filter_map(|lot| changed.with_lot(lot));
+        let drawn = (0..changed.sample_space()).filter_map(|lot| changed.sample_at(lot));
         assert!(drawn.map(|(record, _)| record.key).eq([&third, &first]));
     }
 
     struct Full;
 
     impl Log for Full {
-        fn propose(&self, _: &Arc<Proposed>) -> Result<Accepted, BatchError> {
+        fn propose(&self, _: &Arc<ProposedBatch>) -> Result<ProposalStatus, BatchError> {
             Err(BatchError::DiskFull)
         }
 
@@ -391,12 +396,12 @@ mod tests {
         let queue = WriteQueue::new(QueueId::FIRST, Arc::new(Full), Arc::default());
         let mut state = queue.lock();
         let flag = WatchFlag::default();
-        let id = CollectionId::new(Slot::of(b"key"), 1);
-        state.stage_element(&id.key(Part::Items, b"1"), Some(b"x"));
+        let id = CollectionId::new(Slot::for_key(b"key"), 1);
+        state.stage_element(&id.element_key(CollectionPart::Items, b"1"), Some(b"x"));
         state.watch(KeyspaceNumber::DEFAULT, b"key", &flag);
         assert!(!flag.is_raised());
         assert_eq!(state.make_room(), Err(BatchError::DiskFull));
         assert!(flag.is_raised());
-        assert_eq!(state.find_element(&id.key(Part::Items, b"1")), None);
+        assert_eq!(state.find_element(&id.element_key(CollectionPart::Items, b"1")), None);
     }
 }

@@ -2,14 +2,16 @@
 
 use std::sync::Arc;
 
-use super::{Accepted, BatchError, BatchNumber, Log, Proposed, Routing, WriteQueues};
+use super::{
+    BatchError, BatchNumber, Log, ProposalStatus, ProposedBatch, QueueRouting, WriteQueues,
+};
 
 /// A log that accepts every batch and completes none.
 struct StalledLog;
 
 impl Log for StalledLog {
-    fn propose(&self, _: &Arc<Proposed>) -> Result<Accepted, BatchError> {
-        Ok(Accepted::InFlight)
+    fn propose(&self, _: &Arc<ProposedBatch>) -> Result<ProposalStatus, BatchError> {
+        Ok(ProposalStatus::InFlight)
     }
 
     fn complete_after(&self, number: BatchNumber) {
@@ -19,6 +21,6 @@ impl Log for StalledLog {
 
 /// Creates `count` write queues whose batches stay in flight until the test completes them.
 pub fn write_queues(count: u16) -> WriteQueues {
-    let routing = if count == 1 { Routing::One } else { Routing::FirstByte { count } };
+    let routing = if count == 1 { QueueRouting::One } else { QueueRouting::FirstByte { count } };
     WriteQueues::new(routing, (0..count).map(|_| Arc::new(StalledLog) as Arc<dyn Log>))
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aryavarth::{Fullness, KvStore};
+use aryavarth::{DiskFullness, KvStore};
 use aryavarth_base::clock;
 
 /// Interval between checks of free disk space.
@@ -10,20 +10,20 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Remembers the last logged state of the disk, so that only changes are logged.
 #[derive(Debug)]
-pub struct VolumeWatch {
-    logged: Fullness,
+pub struct FreeSpaceMonitor {
+    logged: DiskFullness,
     checked: Duration,
 }
 
-impl Default for VolumeWatch {
-    fn default() -> VolumeWatch {
-        VolumeWatch { logged: Fullness::Ample, checked: Duration::ZERO }
+impl Default for FreeSpaceMonitor {
+    fn default() -> FreeSpaceMonitor {
+        FreeSpaceMonitor { logged: DiskFullness::Ample, checked: Duration::ZERO }
     }
 }
 
-impl VolumeWatch {
+impl FreeSpaceMonitor {
     /// Checks the free disk space if a check is due, and logs any change of state.
-    pub fn look(&mut self, store: &KvStore) {
+    pub fn check_free_space(&mut self, store: &KvStore) {
         let now = clock::monotonic();
         if now.saturating_sub(self.checked) < INTERVAL {
             return;
@@ -31,8 +31,8 @@ impl VolumeWatch {
         self.checked = now;
         let Ok(space) = store.space() else { return };
         let fullness = match space.fullness {
-            Fullness::Tight => Fullness::Nearly,
-            fullness => fullness.min(Fullness::Full),
+            DiskFullness::Tight => DiskFullness::Nearly,
+            fullness => fullness.min(DiskFullness::Full),
         };
         if fullness == self.logged {
             return;
@@ -42,18 +42,20 @@ impl VolumeWatch {
         let free = space.free;
         let reserved = space.reserved;
         match fullness {
-            Fullness::Ample => {
+            DiskFullness::Ample => {
                 tracing::info!(%directory, free, reserved, "disk has free space again");
             }
-            Fullness::Nearly | Fullness::Tight => tracing::warn!(
+            DiskFullness::Nearly | DiskFullness::Tight => tracing::warn!(
                 %directory, free, reserved,
                 "disk nearly full: remove keys or free up space; once it is full, only reads and \
                  deletes are accepted"
             ),
-            Fullness::Full | Fullness::Exhausted | Fullness::Backlogged => tracing::warn!(
-                %directory, free, reserved,
-                "disk full: only reads and deletes are accepted; remove keys or free up space"
-            ),
+            DiskFullness::Full | DiskFullness::Exhausted | DiskFullness::Backlogged => {
+                tracing::warn!(
+                    %directory, free, reserved,
+                    "disk full: only reads and deletes are accepted; remove keys or free up space"
+                )
+            }
         }
     }
 }

@@ -13,10 +13,10 @@
 
 use std::time::Duration;
 
-use aryavarth::Fullness;
+use aryavarth::DiskFullness;
 use aryavarth_base::clock;
 
-use super::State;
+use super::QueueState;
 
 /// Maximum time that writes wait for compaction to restore the disk reserve.
 const MAX_COMPACTION_WAIT: Duration = Duration::from_secs(10);
@@ -29,48 +29,48 @@ const MAX_IN_FLIGHT: u64 = 32 << 10;
 pub(crate) struct DiskState {
     /// How full the disk was when the open batch accepted its first command. This applies to every
     /// command in the batch.
-    of_open_batch: Option<Fullness>,
+    of_open_batch: Option<DiskFullness>,
     /// Monotonic timestamp at which writes started waiting for compaction.
     backlogged_since: Option<Duration>,
 }
 
-impl State {
+impl QueueState {
     /// Returns how full the log's disk is. If compaction has not caught up in time, it may be
     /// unable to free anything, so the rest of the reserve is then kept for removals.
-    fn check_disk(&mut self) -> Fullness {
+    fn check_disk(&mut self) -> DiskFullness {
         let fullness = self.log.fullness();
-        if fullness != Fullness::Backlogged {
+        if fullness != DiskFullness::Backlogged {
             self.disk.backlogged_since = None;
             return fullness;
         }
         let now = clock::monotonic();
         let since = *self.disk.backlogged_since.get_or_insert(now);
-        if now < since + MAX_COMPACTION_WAIT { fullness } else { Fullness::Exhausted }
+        if now < since + MAX_COMPACTION_WAIT { fullness } else { DiskFullness::Exhausted }
     }
 
     /// Returns whether bulk work that proposes its own batches must wait for compaction to catch
     /// up.
-    pub fn awaits_compaction(&mut self) -> bool {
-        self.check_disk() == Fullness::Backlogged
+    pub fn must_wait_for_compaction(&mut self) -> bool {
+        self.check_disk() == DiskFullness::Backlogged
     }
 
     /// Returns whether the next command must wait because the disk is full.
     #[inline]
-    pub(super) fn awaits_disk(&mut self) -> bool {
+    pub(super) fn must_wait_for_disk_space(&mut self) -> bool {
         // Background work may have started the open batch without checking the disk.
-        let needs_check = matches!(self.disk.of_open_batch, None | Some(Fullness::Backlogged));
+        let needs_check = matches!(self.disk.of_open_batch, None | Some(DiskFullness::Backlogged));
         if self.open.batch.is_empty() || needs_check {
             self.disk.of_open_batch = Some(self.check_disk());
         }
         self.has_full_disk()
-            && (self.disk.of_open_batch == Some(Fullness::Backlogged)
+            && (self.disk.of_open_batch == Some(DiskFullness::Backlogged)
                 || self.log.window().is_some() && self.bytes_in_flight >= MAX_IN_FLIGHT)
     }
 
     /// Returns whether the disk was full or almost full when the open batch was started.
     #[inline]
     pub(super) fn has_full_disk(&self) -> bool {
-        self.disk.of_open_batch >= Some(Fullness::Tight)
+        self.disk.of_open_batch >= Some(DiskFullness::Tight)
     }
 
     /// Clears the cached disk state when the open batch is replaced by one that was built
@@ -80,7 +80,7 @@ impl State {
     }
 
     /// Returns the state of the disk that applies to the open batch, which is being proposed.
-    pub(super) fn take_disk_state(&mut self) -> Fullness {
+    pub(super) fn take_disk_state(&mut self) -> DiskFullness {
         self.disk.of_open_batch.take().unwrap_or_else(|| self.check_disk())
     }
 }

@@ -63,19 +63,22 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 pub use self::committer::{Committer, SyncQueue};
 use self::elements::UncommittedElements;
-pub use self::elements::{ChangedRecord, ChangedRecords, ElementChange, Summary};
+pub use self::elements::{ChangedRecord, ChangedRecords, CollectionSummary, ElementChange};
 pub use self::local_log::{DurabilityPolicy, LocalLog};
-pub use self::locks::{Locked, Locks};
-pub use self::log::{Accepted, Log, Order, Proposed};
-pub use self::observer::{ClientId, Commands, Note, Observed, Observer, Recorder, Signal, Stamper};
-pub use self::open_batch::{RequestStart, Savepoint, Staged};
-pub use self::outcomes::{BatchError, BatchNumber, Outcomes};
+pub use self::locks::{KeyLocks, Locked};
+pub use self::log::{BatchNumbering, Log, ProposalStatus, ProposedBatch};
+pub use self::observer::{
+    BatchNote, BatchStamper, ChangeRecorder, ClientId, EncodedCommands, Observer, ReplicaSignal,
+    WriteObservers,
+};
+pub use self::open_batch::{RequestStart, Savepoint, StageOutcome};
+pub use self::outcomes::{BatchError, BatchNumber, BatchOutcomes};
 use self::overlay::Overlay;
 pub use self::queues::{
-    BatchId, QueueGuard, QueueId, QueueIds, Routing, TouchedQueues, WriteQueues,
+    BatchId, QueueGuard, QueueId, QueueIds, QueueRouting, TouchedQueues, WriteQueues,
 };
 use self::replaced::ReplacedElements;
-pub use self::waiters::{Awaited, Change, Waiter, Waiters, WrittenKey};
+pub use self::waiters::{WaitCondition, Waiter, Waiters, WakeReason, WrittenKey};
 pub use self::watch::WatchFlag;
 use self::watch::Watches;
 
@@ -100,19 +103,19 @@ const BLOCKING_WAIT: Duration = Duration::from_millis(10);
 /// cache lines that CPUs prefetch together.
 #[repr(align(128))]
 pub struct WriteQueue {
-    state: Mutex<State>,
+    state: Mutex<QueueState>,
     /// Notified when batches complete, and when a write lock is removed.
     changed: Condvar,
-    outcomes: Arc<Outcomes>,
-    /// Number of threads in [`WriteQueue::propose_long`] that have yet to propose the open batch.
+    outcomes: Arc<BatchOutcomes>,
+    /// Number of threads in [`WriteQueue::with_long_proposal`] that have yet to propose the open batch.
     long_proposals: AtomicUsize,
 }
 
 /// The mutable state of a write queue, including the open batch and the batches in flight. It is
 /// locked while a command is evaluated.
-pub struct State {
+pub struct QueueState {
     queue_id: QueueId,
-    open: Open,
+    open: OpenBatch,
     in_flight: VecDeque<InFlight>,
     bytes_in_flight: u64,
     /// Monotonic timestamp until which each command gets its own batch.
@@ -122,10 +125,10 @@ pub struct State {
     elements: UncommittedElements,
     spare: Vec<WriteBatch>,
     log: Arc<dyn Log>,
-    outcomes: Arc<Outcomes>,
-    trouble: Trouble,
-    locks: Locks,
-    observed: Arc<Observed>,
+    outcomes: Arc<BatchOutcomes>,
+    trouble: WriteFault,
+    locks: KeyLocks,
+    observed: Arc<WriteObservers>,
     /// Failed batches that a bug planted by the simulation keeps visible as if they were still in
     /// flight.
     #[cfg(feature = "simulation")]
@@ -140,7 +143,7 @@ pub struct State {
 
 /// The group commit delay. While no batch is in flight, the open batch waits for the next writes of
 /// the clients that were just answered, for at most the
-/// [`gathering_time`](aryavarth::gathering_time) of their last batch.
+/// [`group_commit_delay`](aryavarth::group_commit_delay) of their last batch.
 #[derive(Clone, Copy, Debug, Default)]
 struct Gathering {
     /// Number of effects to wait for before proposing the open batch.
@@ -158,7 +161,7 @@ struct CompletedBatches {
     /// Monotonic timestamp at which the last of the batches was proposed.
     proposed_at: Duration,
     /// Batches to report to the observer, in order, once the queue has been unlocked.
-    unobserved: Vec<(Arc<Proposed>, Vec<Note>)>,
+    unobserved: Vec<(Arc<ProposedBatch>, Vec<BatchNote>)>,
 }
 
 /// Whether further batches of a chain can be logged.
@@ -171,13 +174,13 @@ enum ChainState {
 
 /// Whether a queue is ready to evaluate commands in a new Raft term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Readiness {
+pub enum TermReadiness {
     Ready,
     /// Batches of an earlier term are still in flight.
     Pending,
 }
 
-struct Open {
+struct OpenBatch {
     number: BatchNumber,
     batch: WriteBatch,
     /// Number of operations before the last savepoint, which must not be replaced in place.
@@ -187,7 +190,7 @@ struct Open {
     before_request: usize,
     replaced: ReplacedElements,
     overlay: Overlay,
-    notes: Vec<Note>,
+    notes: Vec<BatchNote>,
     /// Total size in bytes of the change descriptions in `notes`, including those that were rolled
     /// back.
     described: usize,
@@ -195,9 +198,9 @@ struct Open {
 
 /// A batch that the log has accepted but not yet completed.
 struct InFlight {
-    proposed: Arc<Proposed>,
+    proposed: Arc<ProposedBatch>,
     overlay: Overlay,
-    notes: Vec<Note>,
+    notes: Vec<BatchNote>,
     /// Number of effects in the batch, excluding change stream records.
     operations: usize,
     /// Monotonic timestamp at which the batch was proposed.
@@ -206,7 +209,7 @@ struct InFlight {
 
 /// A condition under which writes are rejected without being attempted.
 #[derive(Clone, Debug)]
-enum Trouble {
+enum WriteFault {
     None,
     /// The disk was found to be full at this monotonic timestamp.
     DiskFull {
@@ -218,11 +221,11 @@ enum Trouble {
 
 impl WriteQueue {
     /// Creates an empty queue whose first batch will have number 1.
-    pub fn new(queue_id: QueueId, log: Arc<dyn Log>, observed: Arc<Observed>) -> WriteQueue {
-        let outcomes = Arc::new(Outcomes::default());
-        let state = State {
+    pub fn new(queue_id: QueueId, log: Arc<dyn Log>, observed: Arc<WriteObservers>) -> WriteQueue {
+        let outcomes = Arc::new(BatchOutcomes::default());
+        let state = QueueState {
             queue_id,
-            open: Open {
+            open: OpenBatch {
                 number: BatchNumber::FIRST,
                 batch: WriteBatch::new(),
                 fixed: 0,
@@ -241,8 +244,8 @@ impl WriteQueue {
             spare: Vec::new(),
             log,
             outcomes: Arc::clone(&outcomes),
-            trouble: Trouble::None,
-            locks: Locks::default(),
+            trouble: WriteFault::None,
+            locks: KeyLocks::default(),
             observed,
             #[cfg(feature = "simulation")]
             stale: Vec::new(),
@@ -261,18 +264,18 @@ impl WriteQueue {
     ///
     /// A transaction can hold the lock for seconds. If one of the node's async tasks has to wait
     /// for it, the other tasks, such as heartbeats, continue on another thread.
-    pub fn lock(&self) -> MutexGuard<'_, State> {
+    pub fn lock(&self) -> MutexGuard<'_, QueueState> {
         self.state.try_lock_for(BLOCKING_WAIT).unwrap_or_else(|| in_place(|| self.state.lock()))
     }
 
     /// Locks the queue without blocking, or returns `None` if it is already locked.
-    pub fn try_lock(&self) -> Option<MutexGuard<'_, State>> {
+    pub fn try_lock(&self) -> Option<MutexGuard<'_, QueueState>> {
         self.state.try_lock()
     }
 
     /// Runs `propose` under the queue's lock, for a batch that keeps the log busy for many
     /// milliseconds. Other threads can detect this and avoid waiting.
-    pub fn propose_long<R>(&self, propose: impl FnOnce(&mut State) -> R) -> R {
+    pub fn with_long_proposal<R>(&self, propose: impl FnOnce(&mut QueueState) -> R) -> R {
         self.long_proposals.fetch_add(1, Ordering::AcqRel);
         let mut state = self.lock();
         let proposed = propose(&mut state);
@@ -292,7 +295,10 @@ impl WriteQueue {
 
     /// Blocks until `is_met` returns `true`, and returns the locked queue. Must not be called on a
     /// worker thread.
-    pub fn lock_when(&self, mut is_met: impl FnMut(&mut State) -> bool) -> MutexGuard<'_, State> {
+    pub fn lock_when(
+        &self,
+        mut is_met: impl FnMut(&mut QueueState) -> bool,
+    ) -> MutexGuard<'_, QueueState> {
         let mut state = self.lock();
         while !is_met(&mut state) {
             self.changed.wait_for(&mut state, RECHECK_INTERVAL);
@@ -312,7 +318,7 @@ impl WriteQueue {
     }
 
     /// Returns the results of completed batches.
-    pub fn outcomes(&self) -> &Outcomes {
+    pub fn outcomes(&self) -> &BatchOutcomes {
         &self.outcomes
     }
 
@@ -324,14 +330,14 @@ impl WriteQueue {
     /// Records that the log has completed all batches up to `number` and that the store contains
     /// their effects. If the open batch is waiting for more writes, returns the time at which to
     /// [flush](WriteQueue::flush) it.
-    pub fn completed(&self, number: BatchNumber) -> Option<Duration> {
+    pub fn on_batches_completed(&self, number: BatchNumber) -> Option<Duration> {
         let mut state = self.lock();
-        let completed = state.retire(number);
-        let until = state.gather(&completed);
+        let completed = state.retire_batches(number);
+        let until = state.schedule_next_proposal(&completed);
         let observed = Arc::clone(&state.observed);
         drop(state);
         for (proposed, notes) in &completed.unobserved {
-            observed.committed(&proposed.batch, notes);
+            observed.notify_committed(&proposed.batch, notes);
         }
         self.outcomes.complete(number);
         self.changed.notify_all();
@@ -340,33 +346,33 @@ impl WriteQueue {
 
     /// Records that one batch in flight has failed, which dooms all batches computed from it. The
     /// log must still complete the batch afterwards.
-    pub fn refused(&self, number: BatchNumber, error: BatchError) {
+    pub fn on_batch_rejected(&self, number: BatchNumber, error: BatchError) {
         self.lock().chain_state = ChainState::Broken;
         self.outcomes.fail(number..=number, &error);
     }
 
     /// Fails all batches in flight.
-    pub fn failed(&self, error: &BatchError) {
+    pub fn fail_in_flight(&self, error: &BatchError) {
         let mut state = self.lock();
         let Some(last) = state.in_flight.back().map(|batch| batch.proposed.number) else { return };
         let first = state.in_flight[0].proposed.number;
-        state.trouble = Trouble::Fenced(error.clone().as_earlier());
+        state.trouble = WriteFault::Fenced(error.clone().for_later_writes());
         self.outcomes.fail(first..=last, error);
-        state.retire(last);
+        state.retire_batches(last);
         drop(state);
         self.outcomes.complete(last);
     }
 }
 
 /// An uncommitted effect on a key.
-pub struct Uncommitted<'a> {
+pub struct UncommittedEffect<'a> {
     pub batch: BatchId,
     /// The index of the operation within its batch.
     pub operation: usize,
     pub effect: Effect<'a>,
 }
 
-impl State {
+impl QueueState {
     #[inline]
     pub fn queue_id(&self) -> QueueId {
         self.queue_id
@@ -380,17 +386,17 @@ impl State {
     ///
     /// This triggers all watches, because other nodes may have led since the previous term and
     /// written to watched keys.
-    pub fn lead(&mut self, term: Term) -> Readiness {
+    pub fn begin_term(&mut self, term: Term) -> TermReadiness {
         if self.is_in_term(term) {
-            return Readiness::Ready;
+            return TermReadiness::Ready;
         }
         if !self.open.batch.is_empty() {
-            self.propose_open();
+            self.propose_open_batch();
         }
-        if !self.is_quiet() {
-            return Readiness::Pending;
+        if !self.is_quiescent() {
+            return TermReadiness::Pending;
         }
-        self.watches.touched_all();
+        self.watches.raise_all();
         // Invalidate the cached collection state, because other leaders may have changed the
         // collections.
         self.elements = UncommittedElements::default();
@@ -399,7 +405,7 @@ impl State {
         // Start pacing immediately, or the first batch would take every command that was waiting
         // for a leader.
         self.pacing = pacing::Pacing::new(self.log.backpressure());
-        Readiness::Ready
+        TermReadiness::Ready
     }
 
     /// Returns the Raft term in which all uncommitted effects were computed.
@@ -408,11 +414,11 @@ impl State {
     }
 
     #[cfg(feature = "simulation")]
-    pub fn chain(&self) -> Chain {
+    pub fn proposal_chain(&self) -> Chain {
         self.chain
     }
 
-    /// Returns whether [`lead`](State::lead) was called for `term` and no batch has been rejected
+    /// Returns whether [`begin_term`](QueueState::begin_term) was called for `term` and no batch has been rejected
     /// since.
     pub fn is_in_term(&self, term: Term) -> bool {
         self.chain.term == term && self.chain_state == ChainState::Valid
@@ -420,24 +426,28 @@ impl State {
 
     /// Breaks the current chain and triggers all watches, because keys may be moving to another
     /// queue.
-    pub fn renew(&mut self) {
+    pub fn break_chain(&mut self) {
         self.elements.clear_summaries();
-        self.watches.touched_all();
+        self.watches.raise_all();
         self.chain_state = ChainState::Broken;
     }
 
     #[inline]
-    pub fn locks(&mut self) -> &mut Locks {
+    pub fn locks(&mut self) -> &mut KeyLocks {
         &mut self.locks
     }
 
     /// Returns the newest uncommitted effect on `key`, if any.
-    pub fn find(&mut self, keyspace: KeyspaceNumber, key: &[u8]) -> Option<Uncommitted<'_>> {
-        let State { queue_id, open, in_flight, .. } = self;
+    pub fn find_uncommitted(
+        &mut self,
+        keyspace: KeyspaceNumber,
+        key: &[u8],
+    ) -> Option<UncommittedEffect<'_>> {
+        let QueueState { queue_id, open, in_flight, .. } = self;
         let id = |number| BatchId { queue_id: *queue_id, number };
         if let Some(found) = open.overlay.find(&open.batch, keyspace, key) {
             let effect = open.batch.operation(found).effect;
-            return Some(Uncommitted { batch: id(open.number), operation: found, effect });
+            return Some(UncommittedEffect { batch: id(open.number), operation: found, effect });
         }
         let in_flight = in_flight.iter_mut();
         #[cfg(feature = "simulation")]
@@ -447,14 +457,14 @@ impl State {
             if let Some(found) = flying.overlay.find(batch, keyspace, key) {
                 let effect = batch.operation(found).effect;
                 let batch = id(flying.proposed.number);
-                return Some(Uncommitted { batch, operation: found, effect });
+                return Some(UncommittedEffect { batch, operation: found, effect });
             }
         }
         None
     }
 
     /// Calls `show` for every uncommitted effect, oldest first.
-    pub fn each_uncommitted(&self, mut show: impl FnMut(Operation<'_>)) {
+    pub fn for_each_uncommitted(&self, mut show: impl FnMut(Operation<'_>)) {
         let flying = self.in_flight.iter().map(|batch| &*batch.proposed.batch);
         for batch in flying.chain([&self.open.batch]) {
             batch.operations().for_each(&mut show);
@@ -462,7 +472,7 @@ impl State {
     }
 
     /// Returns whether the queue has no uncommitted effects.
-    pub fn is_quiet(&self) -> bool {
+    pub fn is_quiescent(&self) -> bool {
         self.in_flight.is_empty() && self.open.batch.is_empty()
     }
 
@@ -478,36 +488,36 @@ impl State {
     /// Notifies watches and blocked clients that `key` was written. Must be called even if only
     /// elements of its collection changed.
     #[inline]
-    pub fn touched(&mut self, keyspace: KeyspaceNumber, key: &[u8], change: Change) {
-        self.watches.touched(keyspace, key);
-        self.waiters.touched(keyspace, key, change);
+    pub fn notify_key_written(&mut self, keyspace: KeyspaceNumber, key: &[u8], change: WakeReason) {
+        self.watches.record_write(keyspace, key);
+        self.waiters.mark_written(keyspace, key, change);
     }
 
     /// Returns the error with which a command that adds data would currently fail, if any.
-    pub fn refusal(&self) -> Option<BatchError> {
+    pub fn growth_error(&self) -> Option<BatchError> {
         match &self.trouble {
-            Trouble::None => None,
-            Trouble::DiskFull { since } => (clock::monotonic().saturating_sub(*since)
+            WriteFault::None => None,
+            WriteFault::DiskFull { since } => (clock::monotonic().saturating_sub(*since)
                 < DISK_FULL_PAUSE)
                 .then_some(BatchError::DiskFull),
-            Trouble::Fenced(error) => Some(error.clone()),
+            WriteFault::Fenced(error) => Some(error.clone()),
         }
     }
 
     /// Returns the error of the last attempted write, if it failed because the disk was full or the
     /// log is fenced.
-    pub fn trouble(&self) -> Option<BatchError> {
+    pub fn last_write_error(&self) -> Option<BatchError> {
         match &self.trouble {
-            Trouble::None => None,
-            Trouble::DiskFull { .. } => Some(BatchError::DiskFull),
-            Trouble::Fenced(error) => Some(error.clone()),
+            WriteFault::None => None,
+            WriteFault::DiskFull { .. } => Some(BatchError::DiskFull),
+            WriteFault::Fenced(error) => Some(error.clone()),
         }
     }
 
     /// Returns the error with which all writes fail if the log is fenced.
-    pub fn fence(&self) -> Option<BatchError> {
+    pub fn fence_error(&self) -> Option<BatchError> {
         match &self.trouble {
-            Trouble::Fenced(error) => Some(error.clone()),
+            WriteFault::Fenced(error) => Some(error.clone()),
             _ => None,
         }
     }
@@ -532,7 +542,7 @@ impl State {
     /// exist in either are triggered, while other watches and blocked clients follow their
     /// database.
     pub fn swap_watched(&mut self, one: &Keyspace, other: &Keyspace) {
-        self.watches.swap(one, other);
-        self.waiters.swap(one.number(), other.number());
+        self.watches.swap_keyspaces(one, other);
+        self.waiters.swap_keyspaces(one.number(), other.number());
     }
 }

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use aryavarth::{Durability, Fullness, KvStore};
+use aryavarth::{DiskFullness, Durability, KvStore};
 
-use super::committer::{Entry, SyncQueue};
-use super::{Accepted, BatchError, BatchNumber, Log, Proposed};
+use super::committer::{SyncEntry, SyncQueue};
+use super::{BatchError, BatchNumber, Log, ProposalStatus, ProposedBatch};
 
 /// The current durability setting, which determines the failures that an acknowledged write
 /// survives. It can be changed at runtime.
@@ -65,34 +65,34 @@ impl LocalLog {
 }
 
 impl Log for LocalLog {
-    fn propose(&self, proposed: &Arc<Proposed>) -> Result<Accepted, BatchError> {
-        self.queue.metrics().batch(&proposed.batch);
+    fn propose(&self, proposed: &Arc<ProposedBatch>) -> Result<ProposalStatus, BatchError> {
+        self.queue.metrics().record_batch(&proposed.batch);
         // Commit immediately only if nothing is in flight, because batches queued under an earlier
         // policy must be applied first.
         if self.policy.get() != Durability::Always && self.queue.is_idle() {
             let written = self.store.write_unsynced(&proposed.batch);
             // If the outcome is unknown, the log may contain the batch, so it still needs a sync.
             if written.as_ref().err().is_none_or(aryavarth::Error::is_outcome_unknown) {
-                self.queue.note_written(proposed.batch.bytes());
+                self.queue.record_written(proposed.batch.bytes());
                 self.queue.mark_unsynced();
             }
             written?;
-            return Ok(Accepted::Committed);
+            return Ok(ProposalStatus::Committed);
         }
         let appended = self.store.append(&proposed.batch)?;
-        self.queue.note_written(proposed.batch.bytes());
-        self.queue.push(Entry::Appended(Arc::clone(proposed), appended));
-        Ok(Accepted::InFlight)
+        self.queue.record_written(proposed.batch.bytes());
+        self.queue.push(SyncEntry::Appended(Arc::clone(proposed), appended));
+        Ok(ProposalStatus::InFlight)
     }
 
     fn complete_after(&self, number: BatchNumber) {
-        self.queue.push(Entry::Refused(number));
+        self.queue.push(SyncEntry::Refused(number));
     }
 
-    fn fullness(&self) -> Fullness {
+    fn fullness(&self) -> DiskFullness {
         let fullness = self.store.fullness();
-        if fullness == Fullness::Backlogged {
-            self.store.hurry_compaction();
+        if fullness == DiskFullness::Backlogged {
+            self.store.wake_compaction();
         }
         fullness
     }

@@ -31,7 +31,7 @@ impl Locked {
         Locked::Keys(hashes)
     }
 
-    pub fn is_all(&self) -> bool {
+    pub fn covers_all_keys(&self) -> bool {
         !matches!(self, Locked::Keys(_))
     }
 
@@ -46,7 +46,9 @@ impl Locked {
     /// call it while the queue is locked.
     pub fn overlaps(&self, other: &Locked) -> bool {
         match self {
-            Locked::Keys(hashes) => other.is_all() || hashes.iter().any(|hash| other.has(*hash)),
+            Locked::Keys(hashes) => {
+                other.covers_all_keys() || hashes.iter().any(|hash| other.has(*hash))
+            }
             Locked::All => true,
         }
     }
@@ -74,7 +76,7 @@ struct Lock {
 /// The held and pending key locks of a queue. There are usually none, and never more than there are
 /// threads.
 #[derive(Debug, Default)]
-pub struct Locks {
+pub struct KeyLocks {
     locks: Vec<Lock>,
     /// Whether a command is waiting for several locks. To avoid starving it, no new lock is granted
     /// until those are removed.
@@ -82,27 +84,27 @@ pub struct Locks {
 }
 
 /// Methods for writers that do not take a lock themselves.
-impl Locks {
+impl KeyLocks {
     fn held(&self) -> impl Iterator<Item = &Lock> {
         self.locks.iter().filter(|lock| lock.is_held)
     }
 
     #[inline]
-    pub fn are_held(&self) -> bool {
+    pub fn any_held(&self) -> bool {
         self.held().next().is_some()
     }
 
-    pub fn cover_all(&self) -> bool {
-        self.held().any(|lock| lock.locked.is_all())
+    pub fn are_all_keys_locked(&self) -> bool {
+        self.held().any(|lock| lock.locked.covers_all_keys())
     }
 
-    pub fn cover(&self, key: &[u8]) -> bool {
+    pub fn is_key_locked(&self, key: &[u8]) -> bool {
         self.held().any(|lock| lock.locked.has(hash(key)))
     }
 
     /// Returns whether a lock protects the collection's elements from being removed, even though
     /// its root may have expired or not been written yet.
-    pub fn cover_collection(&self, id: CollectionId) -> bool {
+    pub fn is_collection_locked(&self, id: CollectionId) -> bool {
         self.held().any(|lock| lock.collections.as_ref().is_none_or(|ids| ids.contains(&id)))
     }
 
@@ -114,14 +116,15 @@ impl Locks {
 
     /// Returns whether a command on `keys` has to wait, and marks the locks that block it as
     /// awaited.
-    pub fn delay<'k>(&mut self, keys: impl IntoIterator<Item = &'k [u8]>) -> bool {
-        if !self.are_held() {
+    pub fn must_wait_for_keys<'k>(&mut self, keys: impl IntoIterator<Item = &'k [u8]>) -> bool {
+        if !self.any_held() {
             return false;
         }
         let hashes: Vec<u64> = keys.into_iter().map(hash).collect();
         let is_in_the_way = |lock: &&mut Lock| {
             lock.is_held
-                && (lock.locked.is_all() || hashes.iter().any(|hash| lock.locked.has(*hash)))
+                && (lock.locked.covers_all_keys()
+                    || hashes.iter().any(|hash| lock.locked.has(*hash)))
         };
         let mut count = 0;
         for lock in self.locks.iter_mut().filter(is_in_the_way) {
@@ -133,17 +136,17 @@ impl Locks {
         count > 0
     }
 
-    /// Like [`delay`](Locks::delay), for a command that may write any key.
-    pub fn delay_for_any_key(&mut self) -> bool {
+    /// Like [`must_wait_for_keys`](KeyLocks::must_wait_for_keys), for a command that may write any key.
+    pub fn must_wait_for_any_key(&mut self) -> bool {
         for lock in self.locks.iter_mut().filter(|lock| lock.is_held) {
             (lock.is_awaited, self.are_draining) = (true, true);
         }
-        self.are_held()
+        self.any_held()
     }
 }
 
 /// Methods for writers that acquire and release locks.
-impl Locks {
+impl KeyLocks {
     fn get_mut(&mut self, locked: &Arc<Locked>) -> Option<&mut Lock> {
         self.locks.iter_mut().find(|lock| Arc::ptr_eq(&lock.locked, locked))
     }
@@ -162,7 +165,7 @@ impl Locks {
         earlier
     }
 
-    pub fn contain(&mut self, locked: &Arc<Locked>) -> bool {
+    pub fn contains(&mut self, locked: &Arc<Locked>) -> bool {
         self.get_mut(locked).is_some()
     }
 
@@ -176,7 +179,7 @@ impl Locks {
         may_grant
     }
 
-    /// Marks the held locks as [busy](Locks::are_busy) until they are released. The caller must
+    /// Marks the held locks as [busy](KeyLocks::are_busy) until they are released. The caller must
     /// hold the lock on all keys.
     pub fn declare_busy(&mut self) {
         self.locks.iter_mut().for_each(|lock| lock.is_busy = lock.is_held);
@@ -227,26 +230,30 @@ mod tests {
 
     #[test]
     fn a_lock_covers_its_keys_while_it_is_held() {
-        let mut locks = Locks::default();
+        let mut locks = KeyLocks::default();
         let locked = keys(&["a"]);
         locks.request(&locked);
-        assert!(!locks.cover(b"a"));
+        assert!(!locks.is_key_locked(b"a"));
         assert!(locks.try_grant(&locked));
-        assert!(locks.cover(b"a") && !locks.cover(b"b") && !locks.cover_all());
+        assert!(
+            locks.is_key_locked(b"a") && !locks.is_key_locked(b"b") && !locks.are_all_keys_locked()
+        );
         assert!(!locks.release(&locked), "no command has waited");
-        assert!(!locks.cover(b"a"));
+        assert!(!locks.is_key_locked(b"a"));
     }
 
     #[test]
     fn only_a_command_that_waits_for_several_locks_delays_those_of_other_keys() {
-        let waits: [fn(&mut Locks) -> bool; 2] =
-            [Locks::delay_for_any_key, |locks| locks.delay([&b"a"[..], b"b"])];
+        let waits: [fn(&mut KeyLocks) -> bool; 2] =
+            [KeyLocks::must_wait_for_any_key, |locks| locks.must_wait_for_keys([&b"a"[..], b"b"])];
         for wait in waits {
-            let mut locks = Locks::default();
+            let mut locks = KeyLocks::default();
             let [first, second, third] = ["a", "b", "c"].map(|key| keys(&[key]));
             [&first, &second, &third].into_iter().for_each(|locked| _ = locks.request(locked));
             assert!(locks.try_grant(&first));
-            assert!(locks.delay([&b"a"[..]]) && !locks.delay([&b"b"[..]]));
+            assert!(
+                locks.must_wait_for_keys([&b"a"[..]]) && !locks.must_wait_for_keys([&b"b"[..]])
+            );
             assert!(locks.try_grant(&second));
             assert!(wait(&mut locks));
             for locked in [first, second] {

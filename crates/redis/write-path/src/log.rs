@@ -3,13 +3,13 @@
 
 use std::sync::Arc;
 
-use aryavarth::{Fullness, WriteBatch};
+use aryavarth::{DiskFullness, WriteBatch};
 use aryavarth_topology::{Backpressure, Chain};
 
 use super::{BatchError, BatchNumber};
 
 /// A batch that has been proposed to the log.
-pub struct Proposed {
+pub struct ProposedBatch {
     /// The batch's sequence number within its queue.
     pub number: BatchNumber,
     /// The effects to commit. There is always at least one.
@@ -18,22 +18,22 @@ pub struct Proposed {
     /// reject its successors.
     pub chain: Chain,
     /// How full the disk was when the batch's commands were accepted.
-    pub fullness: Fullness,
+    pub fullness: DiskFullness,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Accepted {
+pub enum ProposalStatus {
     /// The batch has been applied and is as durable as the policy requires.
     Committed,
     /// The log will report the result later, through
-    /// [`WriteQueue::completed`](super::WriteQueue::completed) or
-    /// [`WriteQueue::failed`](super::WriteQueue::failed).
+    /// [`WriteQueue::on_batches_completed`](super::WriteQueue::on_batches_completed) or
+    /// [`WriteQueue::fail_in_flight`](super::WriteQueue::fail_in_flight).
     InFlight,
 }
 
 /// Whether a log tolerates gaps in the batch numbers that it receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
+pub enum BatchNumbering {
     /// The log needs only the numbers of accepted batches.
     WithGaps,
     /// The log needs every batch number, so rejected batches are reported through `complete_after`.
@@ -49,7 +49,7 @@ pub trait Log: Send + Sync {
     /// # Errors
     /// Fails if the batch is rejected. No part of it was written, unless the error says that the
     /// outcome is unknown.
-    fn propose(&self, batch: &Arc<Proposed>) -> Result<Accepted, BatchError>;
+    fn propose(&self, batch: &Arc<ProposedBatch>) -> Result<ProposalStatus, BatchError>;
 
     /// Completes the rejected batch `number` once all earlier batches in flight have completed.
     fn complete_after(&self, number: BatchNumber);
@@ -60,12 +60,12 @@ pub trait Log: Send + Sync {
     }
 
     /// Returns how full the disks that store the batches are.
-    fn fullness(&self) -> Fullness {
-        Fullness::Ample
+    fn fullness(&self) -> DiskFullness {
+        DiskFullness::Ample
     }
 
-    fn order(&self) -> Order {
-        Order::WithGaps
+    fn order(&self) -> BatchNumbering {
+        BatchNumbering::WithGaps
     }
 
     /// Returns the maximum number of batches in flight, or `None` for no limit. At the limit,

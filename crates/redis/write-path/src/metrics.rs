@@ -33,13 +33,13 @@ impl Histogram {
     /// Records a value without atomic read-modify-write operations, so only one thread may call
     /// this on a given histogram.
     #[inline]
-    pub fn record_unshared(&self, value: u64) {
-        self.record_many_unshared(value, 1);
+    pub fn record_single_writer(&self, value: u64) {
+        self.record_many_single_writer(value, 1);
     }
 
     /// Records a value `times` times. Only one thread may call this on a given histogram.
     #[inline]
-    pub fn record_many_unshared(&self, value: u64, times: u64) {
+    pub fn record_many_single_writer(&self, value: u64, times: u64) {
         let bucket = (u64::BITS - value.leading_zeros()) as usize;
         let bucket = &self.buckets[bucket.min(BUCKETS - 1)];
         bucket.store(bucket.load(Ordering::Relaxed) + times, Ordering::Relaxed);
@@ -84,12 +84,12 @@ pub struct LogMetrics {
 }
 
 impl LogMetrics {
-    pub fn batch(&self, batch: &WriteBatch) {
+    pub fn record_batch(&self, batch: &WriteBatch) {
         self.batch_operations.record(batch.len() as u64);
         self.batch_bytes.record(batch.bytes());
     }
 
-    pub fn sync<T, E>(&self, took: Duration, result: &Result<T, E>) {
+    pub fn record_sync<T, E>(&self, took: Duration, result: &Result<T, E>) {
         self.sync_micros.record(took.as_micros() as u64);
         if result.is_err() {
             self.failed_syncs.fetch_add(1, Ordering::Relaxed);

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use aryavarth::{Effect, KeyspaceNumber, WriteBatch};
-use aryavarth_resp::{Args, Caller, Command, Decoded, Decoder, Limits};
+use aryavarth_resp::{Args, Command, DecodeOutcome, Decoder, Limits, LoginStatus};
 use aryavarth_settings::KeyEvents;
 use aryavarth_topology::{Database, ShardId};
 
@@ -19,7 +19,7 @@ pub struct ClientId(pub u64);
 
 /// Metadata attached to a batch, which tells observers what its effects alone do not.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Note {
+pub enum BatchNote {
     /// A keyspace event to publish once the batch commits.
     Event { class: KeyEvents, event: &'static str, database: Database, key: Box<[u8]> },
     /// Elements of the large collection at this key changed, but its root record did not. This is
@@ -29,20 +29,20 @@ pub enum Note {
     Author { client: ClientId, key: Box<[u8]> },
     /// The commands that reproduce a change on a replica. `operations` is the number of batch
     /// operations that preceded them.
-    Described { keyspace: KeyspaceNumber, commands: Commands, operations: usize },
+    Described { keyspace: KeyspaceNumber, commands: EncodedCommands, operations: usize },
     /// Marks an operation of the batch as already reproduced by the commands of a `Described` note.
     Covered { operation: usize },
-    /// Marks a [`Note::Changed`] as already reproduced by the commands of a `Described` note.
+    /// Marks a [`BatchNote::Changed`] as already reproduced by the commands of a `Described` note.
     CoveredElements,
     /// A change cannot be expressed as commands, so replicas need a new snapshot.
     Undescribed,
     /// Encoded commands that are sent only to replicas, in a batch that modifies no keys.
-    Signal { kind: Signal, commands: Vec<u8> },
+    Signal { kind: ReplicaSignal, commands: Vec<u8> },
 }
 
-/// The purpose of a [`Note::Signal`].
+/// The purpose of a [`BatchNote::Signal`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Signal {
+pub enum ReplicaSignal {
     /// The signal changes no data, as with `PING` and `PUBLISH`.
     Message,
     /// The signal modifies the replica, so `WAIT` waits for it.
@@ -54,14 +54,14 @@ pub enum Signal {
 
 /// A sequence of RESP-encoded commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Commands {
+pub struct EncodedCommands {
     pub packed: Vec<u8>,
     pub count: usize,
 }
 
-impl Commands {
-    pub fn of(command: &Command) -> Commands {
-        Commands { packed: command.packed(), count: 1 }
+impl EncodedCommands {
+    pub fn from_command(command: &Command) -> EncodedCommands {
+        EncodedCommands { packed: command.packed(), count: 1 }
     }
 
     pub fn add(&mut self, command: &Command) {
@@ -71,29 +71,30 @@ impl Commands {
 
     /// Calls `visit` with the arguments and raw bytes of each command in `packed`, stopping at the
     /// first malformed one.
-    pub fn each<'p>(mut packed: &'p [u8], mut visit: impl FnMut(Args<'_>, &'p [u8])) {
+    pub fn for_each_command<'p>(mut packed: &'p [u8], mut visit: impl FnMut(Args<'_>, &'p [u8])) {
         let most = packed.len();
-        let limits = Limits { arguments: most, bulk: most, inline: most, caller: Caller::Known };
+        let limits =
+            Limits { arguments: most, bulk: most, inline: most, caller: LoginStatus::Known };
         let mut decoder = Decoder::default();
-        while let Ok(Decoded::Request(length)) = decoder.decode(packed, &limits) {
+        while let Ok(DecodeOutcome::Request(length)) = decoder.decode(packed, &limits) {
             visit(decoder.args(packed), &packed[..length]);
             packed = &packed[length..];
         }
     }
 }
 
-impl Note {
+impl BatchNote {
     /// Returns the memory used by the note, in bytes.
     pub fn size(&self) -> usize {
         let owned = match self {
-            Note::Event { key, .. } | Note::Changed { key, .. } | Note::Author { key, .. } => {
-                key.len()
-            }
-            Note::Described { commands, .. } => commands.packed.len(),
-            Note::Signal { commands, .. } => commands.len(),
-            Note::Covered { .. } | Note::CoveredElements | Note::Undescribed => 0,
+            BatchNote::Event { key, .. }
+            | BatchNote::Changed { key, .. }
+            | BatchNote::Author { key, .. } => key.len(),
+            BatchNote::Described { commands, .. } => commands.packed.len(),
+            BatchNote::Signal { commands, .. } => commands.len(),
+            BatchNote::Covered { .. } | BatchNote::CoveredElements | BatchNote::Undescribed => 0,
         };
-        size_of::<Note>() + owned
+        size_of::<BatchNote>() + owned
     }
 }
 
@@ -101,12 +102,12 @@ impl Note {
 pub trait Observer: Send + Sync {
     /// Called once a batch's effects are committed and visible to readers. Each queue reports its
     /// batches in order, possibly while holding its lock.
-    fn committed(&self, batch: &WriteBatch, notes: &[Note]);
+    fn committed(&self, batch: &WriteBatch, notes: &[BatchNote]);
 }
 
 /// Adds change stream records to a batch, so that they commit atomically with the changes that they
 /// describe.
-pub trait Recorder: Send + Sync {
+pub trait ChangeRecorder: Send + Sync {
     /// Adds the records to `batch` just before it is proposed, with its queue locked. `in_flight`
     /// is the newest uncommitted effect on the head of the shard's change stream.
     fn record(
@@ -114,7 +115,7 @@ pub trait Recorder: Send + Sync {
         shard: ShardId,
         in_flight: Option<Effect<'_>>,
         batch: &mut WriteBatch,
-        notes: &[Note],
+        notes: &[BatchNote],
     );
 
     /// Called after a batch has been committed.
@@ -123,8 +124,8 @@ pub trait Recorder: Send + Sync {
 
 /// Adds a record to each batch that identifies which writes the store will contain once the batch
 /// commits. Both methods are called with the queue locked.
-pub trait Stamper: Send + Sync {
-    /// Called before a batch is proposed, after the [`Recorder`]. May add one operation.
+pub trait BatchStamper: Send + Sync {
+    /// Called before a batch is proposed, after the [`ChangeRecorder`]. May add one operation.
     fn stamp(&self, batch: &mut WriteBatch);
 
     /// Called when the log has accepted or rejected the batch that was last stamped.
@@ -133,7 +134,7 @@ pub trait Stamper: Send + Sync {
 
 /// The observers and hooks shared by all write queues.
 #[derive(Default)]
-pub struct Observed {
+pub struct WriteObservers {
     /// Whether the observer also wants to be notified of batches that have no notes.
     wants_all: AtomicBool,
     /// The `notify-keyspace-events` setting, as a bitset.
@@ -143,13 +144,13 @@ pub struct Observed {
     is_feed_on: AtomicBool,
     /// The replication feed, which receives each batch while its queue is locked.
     feed: OnceLock<Weak<dyn Observer>>,
-    pub(super) recorder: OnceLock<Arc<dyn Recorder>>,
+    pub(super) recorder: OnceLock<Arc<dyn ChangeRecorder>>,
     /// Whether changes must be described as commands for the change stream recorder.
     is_recording: AtomicBool,
-    pub(super) stamper: OnceLock<Arc<dyn Stamper>>,
+    pub(super) stamper: OnceLock<Arc<dyn BatchStamper>>,
 }
 
-impl Observed {
+impl WriteObservers {
     pub fn set_events(&self, events: KeyEvents) {
         self.events.store(events.bits(), Ordering::Relaxed);
     }
@@ -161,16 +162,16 @@ impl Observed {
     }
 
     /// Adds a keyspace event to `notes` if its class is enabled.
-    pub fn note_event(
+    pub fn record_event(
         &self,
-        notes: &mut Vec<Note>,
+        notes: &mut Vec<BatchNote>,
         class: KeyEvents,
         event: &'static str,
         database: Database,
         key: &[u8],
     ) {
-        if self.events().wants(class) && !database.is_staged() {
-            notes.push(Note::Event { class, event, database, key: key.into() });
+        if self.events().publishes(class) && !database.is_staged() {
+            notes.push(BatchNote::Event { class, event, database, key: key.into() });
         }
     }
 
@@ -181,28 +182,28 @@ impl Observed {
     }
 
     /// Sets whether the observer is notified of every batch, including those without notes.
-    pub fn want_all(&self, yes: bool) {
+    pub fn set_wants_all(&self, yes: bool) {
         self.wants_all.store(yes, Ordering::Release);
     }
 
     /// Returns whether the observer wants to be notified of every batch.
     #[inline]
-    pub fn wants_all(&self) -> bool {
+    pub fn observes_all_batches(&self) -> bool {
         self.wants_all.load(Ordering::Relaxed)
     }
 
     #[inline]
-    pub(super) fn wants(&self, notes: &[Note]) -> bool {
-        !notes.is_empty() || self.wants_all()
+    pub(super) fn is_interested_in(&self, notes: &[BatchNote]) -> bool {
+        !notes.is_empty() || self.observes_all_batches()
     }
 
     /// Registers the replication feed. Call this only once.
-    pub fn set_feed(&self, feed: Weak<dyn Observer>) {
+    pub fn set_replication_feed(&self, feed: Weak<dyn Observer>) {
         // If a feed is already registered, keep it.
         let _ = self.feed.set(feed);
     }
 
-    pub fn switch_feed(&self, yes: bool) {
+    pub fn set_feed_enabled(&self, yes: bool) {
         self.is_feed_on.store(yes, Ordering::Release);
     }
 
@@ -212,13 +213,13 @@ impl Observed {
     }
 
     /// Registers the change stream recorder. Call this once, before the first write.
-    pub fn set_recorder(&self, recorder: Arc<dyn Recorder>) {
+    pub fn set_recorder(&self, recorder: Arc<dyn ChangeRecorder>) {
         // If a recorder is already registered, keep it.
         let _ = self.recorder.set(recorder);
     }
 
     /// Registers the stamper. Call this once, before the first write.
-    pub fn set_stamper(&self, stamper: Arc<dyn Stamper>) {
+    pub fn set_stamper(&self, stamper: Arc<dyn BatchStamper>) {
         // If a stamper is already registered, keep it.
         let _ = self.stamper.set(stamper);
     }
@@ -240,7 +241,7 @@ impl Observed {
 
     /// Passes a committed batch to the replication feed and wakes the change stream's consumers.
     /// The queue must be locked.
-    pub(super) fn feed(&self, batch: &WriteBatch, notes: &[Note]) {
+    pub(super) fn send_to_feed(&self, batch: &WriteBatch, notes: &[BatchNote]) {
         if self.is_recording() {
             self.recorder.get().iter().for_each(|recorder| recorder.committed());
         }
@@ -251,7 +252,7 @@ impl Observed {
         }
     }
 
-    pub(super) fn committed(&self, batch: &WriteBatch, notes: &[Note]) {
+    pub(super) fn notify_committed(&self, batch: &WriteBatch, notes: &[BatchNote]) {
         if let Some(observer) = self.observer.get().and_then(Weak::upgrade) {
             observer.committed(batch, notes);
         }

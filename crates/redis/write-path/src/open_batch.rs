@@ -1,12 +1,12 @@
 //! Operations on the open batch: staging effects, replacing earlier ones and rolling them back.
 
-use aryavarth::{Claim, Effect, KeyspaceNumber, Operation, WriteBatch};
-use aryavarth_base::containment::uncontained;
+use aryavarth::{Effect, KeyspaceNumber, Operation, SpaceClaim, WriteBatch};
+use aryavarth_base::containment::without_containment;
 use aryavarth_topology::CHANGES;
-use aryavarth_topology::reserved::changes_head;
+use aryavarth_topology::reserved::change_stream_head_key;
 
 use super::elements::UncommittedElements;
-use super::{BatchId, Change, Commands, Note, Open, State};
+use super::{BatchId, BatchNote, EncodedCommands, OpenBatch, QueueState, WakeReason};
 
 /// Minimum size, in bytes, at which a value replaces an earlier write to its key in the same batch
 /// instead of being appended.
@@ -41,13 +41,13 @@ pub struct RequestStart {
 
 /// How an effect was added to the open batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Staged {
+pub enum StageOutcome {
     Added,
     /// The effect replaced an earlier write to the same key by the same transaction.
     Replaced,
 }
 
-impl State {
+impl QueueState {
     #[inline]
     pub fn open_batch(&self) -> BatchId {
         self.id(self.open.number)
@@ -55,52 +55,56 @@ impl State {
 
     /// Returns the number of effects in the open batch and their size in bytes.
     #[inline]
-    pub fn gathered(&self) -> (usize, u64) {
+    pub fn open_batch_size(&self) -> (usize, u64) {
         (self.open.batch.len(), self.open.batch.bytes())
     }
 
     /// Returns the size of the open batch in bytes, including its change descriptions.
-    pub fn open_bytes(&self) -> usize {
+    pub fn open_batch_bytes(&self) -> usize {
         self.open.batch.bytes() as usize + self.open.described.min(MAX_DESCRIBED)
     }
 
     /// Declares how much of the reserved disk space the next effects may use if the disk is full.
     #[inline]
-    pub fn declare(&mut self, claim: Claim) {
-        self.open.batch.declare(claim);
+    pub fn declare_disk_claim(&mut self, claim: SpaceClaim) {
+        self.open.batch.declare_space_claim(claim);
     }
 
     /// Adds an effect to the open batch.
     pub fn stage(&mut self, keyspace: KeyspaceNumber, key: &[u8], effect: Effect<'_>) {
-        self.declare(if effect == Effect::Remove { Claim::Remove } else { Claim::Growth });
+        self.declare_disk_claim(if effect == Effect::Remove {
+            SpaceClaim::Remove
+        } else {
+            SpaceClaim::Growth
+        });
         self.open.batch.in_keyspace(keyspace).push(key, effect);
-        self.touched(keyspace, key, Change::Any);
+        self.notify_key_written(keyspace, key, WakeReason::Any);
     }
 
     /// Stages an effect of the transaction whose operations start at index `first`. Where possible,
     /// a large value replaces the transaction's earlier write to the key, so that a bitmap modified
     /// a hundred times is written once.
     #[inline(always)]
-    pub fn stage_together(
+    pub fn stage_in_transaction(
         &mut self,
         first: usize,
         keyspace: KeyspaceNumber,
         key: &[u8],
         effect: Effect<'_>,
-        change: Change,
-    ) -> Staged {
-        uncontained(|| {
+        change: WakeReason,
+    ) -> StageOutcome {
+        without_containment(|| {
             let replaced = match effect {
                 Effect::Set { value, .. } => self.replaced(first, keyspace, key, value.len()),
                 Effect::Remove => None,
             };
-            self.touched(keyspace, key, change);
+            self.notify_key_written(keyspace, key, change);
             if let Some(number) = replaced {
                 self.open.batch.replace(number, effect);
-                return Staged::Replaced;
+                return StageOutcome::Replaced;
             }
             self.open.batch.in_keyspace(keyspace).push(key, effect);
-            Staged::Added
+            StageOutcome::Added
         })
     }
 
@@ -116,7 +120,7 @@ impl State {
         if length < WORTH_REPLACING || first >= self.open.batch.len() {
             return None;
         }
-        let Open { batch, overlay, .. } = &mut self.open;
+        let OpenBatch { batch, overlay, .. } = &mut self.open;
         let newest = overlay.find(batch, keyspace, key).filter(|newest| *newest >= first)?;
         let has_place = newest + 1 == batch.len()
             || matches!(batch.operation(newest).effect, Effect::Set { value, .. } if value.len() == length);
@@ -125,7 +129,7 @@ impl State {
 
     /// Returns how many bytes of the open batch would be replaced if the transaction that starts at
     /// operation `first` wrote `length` bytes to `key`.
-    pub fn freed_by(
+    pub fn bytes_replaced_by(
         &mut self,
         first: usize,
         keyspace: KeyspaceNumber,
@@ -141,73 +145,77 @@ impl State {
     }
 
     /// Adds notifications about the last effect, which are sent once it is committed.
-    pub fn annotate(&mut self, notes: impl IntoIterator<Item = Note>) {
+    pub fn annotate(&mut self, notes: impl IntoIterator<Item = BatchNote>) {
         self.open.notes.extend(notes);
     }
 
     /// Returns the notes attached to the open batch.
-    pub fn notes(&self) -> &[Note] {
+    pub fn notes(&self) -> &[BatchNote] {
         &self.open.notes
     }
 
     /// Attaches the commands that reproduce a change on replicas. Pass `None` if the change cannot
     /// be expressed as commands.
-    pub fn describe(&mut self, keyspace: KeyspaceNumber, commands: Option<Commands>) {
-        let Open { batch, notes, described, .. } = &mut self.open;
-        *described += commands.as_ref().map_or(0, |it| it.packed.len() + size_of::<Note>());
+    pub fn attach_replication_commands(
+        &mut self,
+        keyspace: KeyspaceNumber,
+        commands: Option<EncodedCommands>,
+    ) {
+        let OpenBatch { batch, notes, described, .. } = &mut self.open;
+        *described += commands.as_ref().map_or(0, |it| it.packed.len() + size_of::<BatchNote>());
         match commands.filter(|_| *described <= MAX_DESCRIBED) {
             Some(commands) if commands.count == 0 => {}
             Some(commands) => {
-                notes.push(Note::Described { keyspace, commands, operations: batch.len() });
+                notes.push(BatchNote::Described { keyspace, commands, operations: batch.len() });
             }
-            None if notes.last() == Some(&Note::Undescribed) => {}
-            None => notes.push(Note::Undescribed),
+            None if notes.last() == Some(&BatchNote::Undescribed) => {}
+            None => notes.push(BatchNote::Undescribed),
         }
     }
 
     /// Marks the last effect as already reproduced by a change description.
-    pub fn cover_last(&mut self) {
+    pub fn mark_last_described(&mut self) {
         let last = self.open.batch.len().checked_sub(1);
-        self.open.notes.extend(last.map(|operation| Note::Covered { operation }));
+        self.open.notes.extend(last.map(|operation| BatchNote::Covered { operation }));
     }
 
     /// Marks a collection's changed elements as already reproduced by a change description.
-    pub fn cover_elements(&mut self) {
-        self.open.notes.push(Note::CoveredElements);
+    pub fn mark_elements_described(&mut self) {
+        self.open.notes.push(BatchNote::CoveredElements);
     }
 
     /// Attaches replication commands for a change that writes nothing, such as an expiry. They are
     /// ordered after all uncommitted changes, and the caller must flush the queue.
-    pub fn describe_unwritten(&mut self, keyspace: KeyspaceNumber, commands: Commands) {
+    pub fn describe_unwritten(&mut self, keyspace: KeyspaceNumber, commands: EncodedCommands) {
         if self.open.batch.is_empty() && self.observed.is_recording() {
             // The change stream record needs a non-empty batch to travel in.
-            self.stage_head();
+            self.stage_change_stream_head();
         }
         if !self.open.batch.is_empty() {
-            return self.describe(keyspace, Some(commands));
+            return self.attach_replication_commands(keyspace, Some(commands));
         }
         let operations = self.in_flight.back().map_or(0, |last| last.proposed.batch.len());
-        let note = Note::Described { keyspace, commands, operations };
+        let note = BatchNote::Described { keyspace, commands, operations };
         match self.in_flight.back_mut() {
             Some(last) => last.notes.push(note),
-            None => self.observed.feed(&self.open.batch, &[note]),
+            None => self.observed.send_to_feed(&self.open.batch, &[note]),
         }
     }
 
     /// Starts the open batch, which must be empty, with a placeholder for the head of the change
     /// stream. The recorder later adds the real head, creating a new stream if necessary.
-    pub fn stage_head(&mut self) {
+    pub fn stage_change_stream_head(&mut self) {
         debug_assert!(self.open.batch.is_empty());
-        let head = changes_head(self.queue_id.shard());
+        let head = change_stream_head_key(self.queue_id.shard());
         self.open.batch.in_keyspace(CHANGES.number).remove(head);
     }
 
     /// Proposes the open batch, followed by a batch that contains only `notes` and the head of the
     /// change stream.
-    pub fn propose_head(&mut self, notes: Vec<Note>) -> BatchId {
+    pub fn propose_change_stream_head(&mut self, notes: Vec<BatchNote>) -> BatchId {
         let mut batch = WriteBatch::new();
-        batch.in_keyspace(CHANGES.number).remove(changes_head(self.queue_id.shard()));
-        self.propose_noted(batch, notes)
+        batch.in_keyspace(CHANGES.number).remove(change_stream_head_key(self.queue_id.shard()));
+        self.propose_with_notes(batch, notes)
     }
 
     /// Creates a savepoint at the end of the open batch, and protects the earlier operations from
@@ -220,12 +228,12 @@ impl State {
 
     /// Releases the newest savepoint, so that later changes may again replace the operations before
     /// it.
-    pub fn release(&mut self, savepoint: Savepoint) {
+    pub fn release_savepoint(&mut self, savepoint: Savepoint) {
         self.open.fixed = self.open.fixed.min(savepoint.fixed);
     }
 
     /// Marks the start of a request, before its first write. Unlike a
-    /// [`savepoint`](State::savepoint), this still lets the request replace earlier changes to
+    /// [`savepoint`](QueueState::savepoint), this still lets the request replace earlier changes to
     /// elements.
     #[inline]
     pub fn begin_request(&mut self) -> RequestStart {
@@ -249,7 +257,7 @@ impl State {
             fixed: self.open.fixed,
             notes: self.open.notes.len(),
             described: self.open.described,
-            raised_watches: self.watches.raised(),
+            raised_watches: self.watches.raised_count(),
         }
     }
 
@@ -262,11 +270,11 @@ impl State {
         self.open.described = savepoint.described;
         self.open.overlay.clear();
         self.watches.roll_back(savepoint.raised_watches);
-        self.elements.forget();
+        self.elements.invalidate();
     }
 
     /// Removes and returns the open batch and its notes, without proposing it.
-    pub fn take_open(&mut self) -> (WriteBatch, Vec<Note>) {
+    pub fn take_open_batch(&mut self) -> (WriteBatch, Vec<BatchNote>) {
         self.open.overlay.clear();
         (self.open.fixed, self.open.before_request, self.open.described) = (0, 0, 0);
         self.elements = UncommittedElements::default();

@@ -9,7 +9,7 @@ use tokio::sync::Notify;
 
 /// Number of subsequent batches after which a failure is forgotten. Workers check each batch in
 /// their next event loop iteration, long before that.
-const REMEMBERED: u64 = 1 << 24;
+const FAILURE_RETENTION_BATCHES: u64 = 1 << 24;
 
 /// The sequence number of a batch within its queue, starting at 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -62,7 +62,7 @@ pub enum BatchError {
 
 impl BatchError {
     /// Converts this failure into the error reported to later writes, which it prevents.
-    pub fn as_earlier(self) -> BatchError {
+    pub fn for_later_writes(self) -> BatchError {
         match self {
             BatchError::Unknown(cause) => BatchError::Fenced(cause),
             other => other,
@@ -86,17 +86,17 @@ impl From<aryavarth::Error> for BatchError {
 
 /// Records which of a queue's batches have completed, and which of those failed.
 #[derive(Debug, Default)]
-pub struct Outcomes {
+pub struct BatchOutcomes {
     completed: AtomicU64,
     any_failed: AtomicBool,
     failures: RwLock<BTreeMap<BatchNumber, BatchError>>,
     progress: Notify,
 }
 
-impl Outcomes {
+impl BatchOutcomes {
     /// Returns the number of the last completed batch. All earlier batches have completed too.
     #[inline]
-    pub fn completed(&self) -> BatchNumber {
+    pub fn last_completed(&self) -> BatchNumber {
         BatchNumber(self.completed.load(Ordering::Acquire))
     }
 
@@ -111,7 +111,7 @@ impl Outcomes {
         loop {
             // Register for notification before checking, so that no completion is missed.
             let progress = self.progress.notified();
-            if self.completed() >= number {
+            if self.last_completed() >= number {
                 return;
             }
             progress.await;
@@ -123,7 +123,7 @@ impl Outcomes {
     pub fn fail(&self, numbers: RangeInclusive<BatchNumber>, error: &BatchError) {
         let mut failures = self.failures.write();
         let (first, last) = numbers.into_inner();
-        let forgotten = BatchNumber(last.0.saturating_sub(REMEMBERED));
+        let forgotten = BatchNumber(last.0.saturating_sub(FAILURE_RETENTION_BATCHES));
         *failures = failures.split_off(&forgotten);
         for number in first.0..=last.0 {
             failures.entry(BatchNumber(number)).or_insert_with(|| error.clone());
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn a_task_waits_until_its_batch_has_completed() {
-        let outcomes = Outcomes::default();
+        let outcomes = BatchOutcomes::default();
         let mut context = Context::from_waker(Waker::noop());
         let mut wait = pin!(outcomes.wait_for(BatchNumber(2)));
         assert!(wait.as_mut().poll(&mut context).is_pending());
@@ -162,8 +162,8 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_is_that_of_its_batches_alone() {
-        let outcomes = Outcomes::default();
+    fn a_failure_affects_only_its_own_batches() {
+        let outcomes = BatchOutcomes::default();
         outcomes.complete(BatchNumber(4));
         assert_eq!(outcomes.failure(BatchNumber(4)), None);
         // Batch 6 was rejected before the batches around it failed, and must keep its own error.
@@ -176,8 +176,8 @@ mod tests {
         assert_eq!(failed, [5, 6, 7]);
         assert_eq!(outcomes.failure(BatchNumber(6)), Some(BatchError::DiskFull));
         assert_eq!(outcomes.failure(BatchNumber(5)), Some(lost));
-        assert_eq!(outcomes.completed(), BatchNumber(9));
+        assert_eq!(outcomes.last_completed(), BatchNumber(9));
         outcomes.complete(BatchNumber(3));
-        assert_eq!(outcomes.completed(), BatchNumber(9));
+        assert_eq!(outcomes.last_completed(), BatchNumber(9));
     }
 }

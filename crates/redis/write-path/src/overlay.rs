@@ -107,7 +107,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_finds_what_a_map_would(
+        fn lookups_agree_with_a_hash_map(
             steps in prop::collection::vec((0_u16..2, 0_u8..20, prop::bool::ANY), 0..400),
         ) {
             let mut overlay = Overlay::default();

@@ -9,7 +9,7 @@ use std::time::Duration;
 use aryavarth_base::clock;
 use aryavarth_topology::Backpressure;
 
-use super::{CompletedBatches, State};
+use super::{CompletedBatches, QueueState};
 
 /// Maximum time for which the open batch is held back, because a leadership transfer has to wait
 /// for it. During a longer pause, no commands are accepted.
@@ -33,10 +33,10 @@ impl Pacing {
     }
 }
 
-impl State {
+impl QueueState {
     /// Recomputes the limits after batches have completed, and returns the time until which the
     /// open batch must wait.
-    pub(super) fn pace(&mut self, completed: &CompletedBatches) -> Option<Duration> {
+    pub(super) fn update_backpressure(&mut self, completed: &CompletedBatches) -> Option<Duration> {
         let backpressure = self.log.backpressure();
         let start = self.pacing.paused_until.unwrap_or_default().max(completed.proposed_at);
         let pausing = backpressure.filter(|it| it.needs_pauses());
@@ -56,7 +56,7 @@ impl State {
 
     /// Returns whether the next command must wait because of backpressure.
     #[inline]
-    pub(super) fn throttles(&mut self) -> bool {
+    pub(super) fn should_throttle(&mut self) -> bool {
         let Some((effects, bytes)) = self.pacing.max_batch else { return false };
         let batch = &self.open.batch;
         // Keep throttling while a command is waiting. Proposing a batch frees capacity without
@@ -93,17 +93,17 @@ mod tests {
     use crate::{QueueId, fake};
 
     #[test]
-    fn a_later_command_does_not_take_the_room_of_one_that_waits() {
+    fn a_later_command_does_not_overtake_a_throttled_one() {
         let queues = fake::write_queues(1);
-        let mut state = queues.of(QueueId::FIRST).lock();
+        let mut state = queues.get(QueueId::FIRST).lock();
         state.pacing.max_batch = Some((1, u64::MAX));
-        assert!(!state.throttles());
+        assert!(!state.should_throttle());
         state.stage(KeyspaceNumber::DEFAULT, b"key", Effect::Remove);
-        assert!(state.throttles());
+        assert!(state.should_throttle());
         let number = state.open_batch().number;
         state.flush();
-        assert!(state.throttles());
-        state.retire(number);
-        assert!(!state.throttles());
+        assert!(state.should_throttle());
+        state.retire_batches(number);
+        assert!(!state.should_throttle());
     }
 }

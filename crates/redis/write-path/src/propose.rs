@@ -4,20 +4,20 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::{Claim, Effect, Operation, WriteBatch, gathering_time};
+use aryavarth::{Effect, Operation, SpaceClaim, WriteBatch, group_commit_delay};
 use aryavarth_base::clock;
-use aryavarth_topology::reserved::changes_head;
+use aryavarth_topology::reserved::change_stream_head_key;
 use aryavarth_topology::{CHANGES, ShardId, log_group};
 
 use super::{
-    Accepted, BatchError, BatchId, ChainState, Change, CompletedBatches, Gathering, InFlight, Note,
-    Proposed, State, Trouble,
+    BatchError, BatchId, BatchNote, ChainState, CompletedBatches, Gathering, InFlight,
+    ProposalStatus, ProposedBatch, QueueState, WakeReason, WriteFault,
 };
 
 /// Number of effects at which the open batch is proposed, even if more commands are waiting.
-const MAX_GATHERED: usize = 8192;
+const MAX_BATCH_EFFECTS: usize = 8192;
 /// Size in bytes at which the open batch is proposed, even if more commands are waiting.
-const MAX_GATHERED_BYTES: u64 = 2 << 20;
+const MAX_BATCH_BYTES: u64 = 2 << 20;
 /// Number of copies of each change description: in its note, in a change stream record, and in the
 /// batch.
 const DESCRIPTION_COPIES: u64 = 3;
@@ -28,13 +28,13 @@ const MAX_IN_FLIGHT: u64 = 256 << 20;
 /// may have been the cause.
 const SINGLE_COMMAND_PERIOD: Duration = Duration::from_secs(1);
 
-impl State {
+impl QueueState {
     /// Returns whether the open batch must be proposed before more is added to it.
     #[inline(always)]
-    pub fn has_much_gathered(&self) -> bool {
-        let (operations, bytes) = self.gathered();
+    pub fn is_open_batch_full(&self) -> bool {
+        let (operations, bytes) = self.open_batch_size();
         let bytes = bytes + DESCRIPTION_COPIES * self.open.described as u64;
-        let is_large = operations >= MAX_GATHERED || bytes >= MAX_GATHERED_BYTES;
+        let is_large = operations >= MAX_BATCH_EFFECTS || bytes >= MAX_BATCH_BYTES;
         operations > 0 && (is_large || self.batches_single_commands())
     }
 
@@ -48,18 +48,18 @@ impl State {
     /// memory allowance in bytes.
     #[inline]
     pub fn is_full(&mut self, share: impl FnOnce() -> usize) -> bool {
-        self.throttles()
-            || self.awaits_disk()
-            || (self.bytes_in_flight >= MAX_GATHERED_BYTES
+        self.should_throttle()
+            || self.must_wait_for_disk_space()
+            || (self.bytes_in_flight >= MAX_BATCH_BYTES
                 && self.bytes_in_flight >= MAX_IN_FLIGHT.min(share() as u64))
     }
 
     /// Proposes the open batch unless it is worth waiting for more writes. A deferred batch is
     /// proposed when the next batch completes, or at the deadline returned by
-    /// [`WriteQueue::completed`](super::WriteQueue::completed).
+    /// [`WriteQueue::on_batches_completed`](super::WriteQueue::on_batches_completed).
     pub fn flush(&mut self) {
         if !self.open.batch.is_empty() && self.is_due() {
-            self.propose_open();
+            self.propose_open_batch();
         }
     }
 
@@ -81,15 +81,18 @@ impl State {
 
     /// After batches have completed, either proposes the open batch or returns the deadline until
     /// which it waits for more writes.
-    pub(super) fn gather(&mut self, completed: &CompletedBatches) -> Option<Duration> {
+    pub(super) fn schedule_next_proposal(
+        &mut self,
+        completed: &CompletedBatches,
+    ) -> Option<Duration> {
         self.log.window()?;
-        if let Some(until) = self.pace(completed) {
+        if let Some(until) = self.update_backpressure(completed) {
             self.gathering = Gathering { expected: usize::MAX, until };
             return Some(until);
         }
         if self.in_flight.is_empty() && completed.operations > 1 {
             let now = clock::monotonic();
-            let timeout = gathering_time(now.saturating_sub(completed.proposed_at));
+            let timeout = group_commit_delay(now.saturating_sub(completed.proposed_at));
             let expected = self.open.batch.len() + completed.operations;
             self.gathering = Gathering { expected, until: now + timeout };
             return Some(self.gathering.until);
@@ -102,12 +105,12 @@ impl State {
 
     /// Proposes the open batch. Call this between commands and without holding a store reader,
     /// because on a full disk it first frees space, which waits for all readers.
-    pub fn propose_gathered(&mut self) {
-        self.propose_open();
+    pub fn propose_now(&mut self) {
+        self.propose_open_batch();
     }
 
     /// Proposes the open batch immediately to make room for a large command. As with
-    /// [`propose_gathered`](State::propose_gathered), the caller must not hold a store reader.
+    /// [`propose_now`](QueueState::propose_now), the caller must not hold a store reader.
     ///
     /// # Errors
     /// Fails if the log rejects the batch, whose effects are then discarded.
@@ -116,7 +119,7 @@ impl State {
             return Ok(());
         }
         let number = self.open.number;
-        self.propose_open();
+        self.propose_open_batch();
         // This only sees an immediate rejection, because a batch in flight cannot fail while the
         // queue is locked.
         self.outcomes.failure(number).map_or(Ok(()), Err)
@@ -124,43 +127,43 @@ impl State {
 
     /// Proposes the open batch, followed by a non-empty `batch` that was built outside this queue.
     pub fn propose(&mut self, batch: WriteBatch) -> BatchId {
-        self.propose_noted(batch, Vec::new())
+        self.propose_with_notes(batch, Vec::new())
     }
 
-    /// Like [`propose`](State::propose), with notifications to send once the batch commits.
-    pub fn propose_noted(&mut self, batch: WriteBatch, notes: Vec<Note>) -> BatchId {
+    /// Like [`propose`](QueueState::propose), with notifications to send once the batch commits.
+    pub fn propose_with_notes(&mut self, batch: WriteBatch, notes: Vec<BatchNote>) -> BatchId {
         if !self.open.batch.is_empty() {
-            self.propose_open();
+            self.propose_open_batch();
         }
         self.forget_disk_state();
-        self.touch(&batch);
+        self.trigger_watches(&batch);
         for note in &notes {
-            if let Note::Changed { keyspace, key } = note {
-                self.touched(*keyspace, key, Change::Any);
+            if let BatchNote::Changed { keyspace, key } = note {
+                self.notify_key_written(*keyspace, key, WakeReason::Any);
             }
         }
         self.spare.push(std::mem::replace(&mut self.open.batch, batch));
         self.open.notes.extend(notes);
-        self.elements.take_over(&self.open);
+        self.elements.adopt_batch(&self.open);
         let proposed = self.open_batch();
-        self.propose_open();
+        self.propose_open_batch();
         proposed
     }
 
-    pub(super) fn propose_open(&mut self) {
+    pub(super) fn propose_open_batch(&mut self) {
         let number = self.open.number;
         let spare = self.spare.pop().unwrap_or_default();
         let mut batch = std::mem::replace(&mut self.open.batch, spare);
         let mut overlay = std::mem::take(&mut self.open.overlay);
         let notes = std::mem::take(&mut self.open.notes);
         self.open.number = number.next();
-        self.watches.keep_raised();
+        self.watches.commit_raised_flags();
         let fullness = self.take_disk_state();
         let claim = batch.claim();
         (self.open.fixed, self.open.before_request, self.open.described) = (0, 0, 0);
         if self.chain_state == ChainState::Broken {
-            self.take_back(&batch);
-            return self.refused(number, BatchError::NotLed);
+            self.invalidate_rejected(&batch);
+            return self.reject_batch(number, BatchError::NotLed);
         }
         let operations = batch.len();
         let shard = self.queue_id.shard();
@@ -172,15 +175,16 @@ impl State {
             {
                 // The recorder moved the last effect, so the indexes into the batch are stale.
                 overlay.clear();
-                self.elements.drop_order();
+                self.elements.invalidate_key_order();
             }
         }
         let has_records = batch.len() > operations;
         self.observed.stamper.get().iter().for_each(|stamper| stamper.stamp(&mut batch));
         // Change stream records are live data, so they must not use the disk reserve.
-        batch.set_claim(if has_records { Claim::Growth } else { claim });
+        batch.set_claim(if has_records { SpaceClaim::Growth } else { claim });
         let chain = self.chain;
-        let wrap = |batch| Arc::new(Proposed { number, batch: Arc::new(batch), chain, fullness });
+        let wrap =
+            |batch| Arc::new(ProposedBatch { number, batch: Arc::new(batch), chain, fullness });
         let mut proposed = wrap(batch);
         let mut accepted = self.log.propose(&proposed);
         if accepted == Err(BatchError::DiskFull)
@@ -197,18 +201,18 @@ impl State {
             stamper.proposed(accepted.as_ref().map(drop));
         }
         match accepted {
-            Ok(Accepted::Committed) => {
-                self.trouble = Trouble::None;
-                self.observed.feed(&proposed.batch, &notes);
+            Ok(ProposalStatus::Committed) => {
+                self.trouble = WriteFault::None;
+                self.observed.send_to_feed(&proposed.batch, &notes);
                 self.outcomes.complete(number);
-                if self.observed.wants(&notes) {
-                    self.observed.committed(&proposed.batch, &notes);
+                if self.observed.is_interested_in(&notes) {
+                    self.observed.notify_committed(&proposed.batch, &notes);
                 }
                 self.elements.retire(&proposed.batch, number);
-                self.recycle(proposed, overlay);
+                self.recycle_batch_buffers(proposed, overlay);
             }
-            Ok(Accepted::InFlight) => {
-                self.trouble = Trouble::None;
+            Ok(ProposalStatus::InFlight) => {
+                self.trouble = WriteFault::None;
                 let proposed_at = clock::monotonic();
                 self.bytes_in_flight += proposed.batch.bytes();
                 let flying = InFlight { proposed, overlay, notes, operations, proposed_at };
@@ -218,15 +222,16 @@ impl State {
                 if matches!(error, BatchError::Io(_) | BatchError::DiskFull) {
                     self.single_until = clock::monotonic() + SINGLE_COMMAND_PERIOD;
                 }
-                self.take_back(&proposed.batch);
-                self.refused(number, error);
+                self.invalidate_rejected(&proposed.batch);
+                self.reject_batch(number, error);
             }
         }
     }
 
     /// Triggers the watches on all keys of a batch.
-    pub(super) fn touch(&mut self, batch: &WriteBatch) {
-        let touched = |it: Operation<'_>| self.touched(it.keyspace, it.key, Change::Any);
+    pub(super) fn trigger_watches(&mut self, batch: &WriteBatch) {
+        let touched =
+            |it: Operation<'_>| self.notify_key_written(it.keyspace, it.key, WakeReason::Any);
         batch.operations().for_each(touched);
     }
 }
@@ -239,7 +244,7 @@ fn head_in_flight(in_flight: &VecDeque<InFlight>, shard: ShardId) -> Option<Effe
         let mut last = (0..batch.len()).rev().take(3).map(|number| batch.operation(number));
         // Compare the key too, because this keyspace contains other keys, such as the backup
         // history.
-        last.find(|it| it.keyspace == CHANGES.number && it.key == changes_head(shard))
+        last.find(|it| it.keyspace == CHANGES.number && it.key == change_stream_head_key(shard))
             .map(|it| it.effect)
     })
 }
@@ -251,15 +256,15 @@ fn without_records(
     batch: &WriteBatch,
     operations: usize,
     shard: ShardId,
-    claim: Claim,
+    claim: SpaceClaim,
 ) -> Option<WriteBatch> {
     let has_keys = batch.operations().take(operations).any(|it| it.keyspace != CHANGES.number);
     // The batch cannot be truncated if the recorder has moved a very long value after its records.
     let is_in_order = batch.operation(batch.len() - 1).keyspace == CHANGES.number;
-    (claim > Claim::Growth && has_keys && is_in_order).then(|| {
+    (claim > SpaceClaim::Growth && has_keys && is_in_order).then(|| {
         let mut own = batch.clone();
         own.truncate(operations);
-        own.in_keyspace(CHANGES.number).remove(changes_head(shard));
+        own.in_keyspace(CHANGES.number).remove(change_stream_head_key(shard));
         own.set_claim(claim);
         own
     })

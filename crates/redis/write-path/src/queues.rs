@@ -30,7 +30,7 @@ use aryavarth::Reader;
 use aryavarth_topology::{ShardCount, ShardId, ShardMap, Slot, Slots};
 use parking_lot::MutexGuard;
 
-use super::{BatchNumber, Log, Observed, State, WriteQueue};
+use super::{BatchNumber, Log, QueueState, WriteObservers, WriteQueue};
 
 /// The zero-based index of a write queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,7 +41,7 @@ impl QueueId {
     pub const FIRST: QueueId = QueueId(0);
 
     #[inline]
-    pub fn of(shard: ShardId) -> QueueId {
+    pub fn from_shard(shard: ShardId) -> QueueId {
         QueueId(shard.0 - 1)
     }
 
@@ -101,7 +101,7 @@ impl DoubleEndedIterator for QueueIds {
 
 /// Determines which write queue a key belongs to.
 #[derive(Clone, Debug)]
-pub enum Routing {
+pub enum QueueRouting {
     /// There is only one queue.
     One,
     /// Each shard of a cluster has a queue, and a key's slot determines its shard. Until the number
@@ -114,20 +114,20 @@ pub enum Routing {
     FirstByte { count: u16 },
 }
 
-impl Routing {
+impl QueueRouting {
     fn count(&self) -> u16 {
         match self {
-            Routing::One | Routing::FirstShard => 1,
-            Routing::Slots(slots) => slots.most().map_or(1, ShardCount::get),
+            QueueRouting::One | QueueRouting::FirstShard => 1,
+            QueueRouting::Slots(slots) => slots.most().map_or(1, ShardCount::get),
             #[cfg(any(test, feature = "simulation"))]
-            Routing::FirstByte { count } => *count,
+            QueueRouting::FirstByte { count } => *count,
         }
     }
 
     /// Returns the maximum number of queues that this routing can ever use.
     fn most(&self) -> u16 {
         match self {
-            Routing::Slots(_) | Routing::FirstShard => ShardCount::MAX.get(),
+            QueueRouting::Slots(_) | QueueRouting::FirstShard => ShardCount::MAX.get(),
             fixed => fixed.count(),
         }
     }
@@ -137,16 +137,16 @@ impl Routing {
     #[inline]
     fn queue_by<'k>(&self, key: impl FnOnce() -> Option<&'k [u8]>) -> QueueId {
         match self {
-            Routing::One | Routing::FirstShard => {
+            QueueRouting::One | QueueRouting::FirstShard => {
                 let _ = key;
                 QueueId::FIRST
             }
-            Routing::Slots(slots) => {
-                let shard = key().and_then(|key| slots.shard_of(Slot::of(key)));
-                shard.map_or(QueueId::FIRST, QueueId::of)
+            QueueRouting::Slots(slots) => {
+                let shard = key().and_then(|key| slots.shard_of(Slot::for_key(key)));
+                shard.map_or(QueueId::FIRST, QueueId::from_shard)
             }
             #[cfg(any(test, feature = "simulation"))]
-            Routing::FirstByte { count } => {
+            QueueRouting::FirstByte { count } => {
                 let first = key().and_then(|key| key.first().copied());
                 first.map_or(QueueId::FIRST, |byte| QueueId(u16::from(byte) % count))
             }
@@ -157,9 +157,9 @@ impl Routing {
 /// A shared handle to all write queues. Clones refer to the same queues.
 #[derive(Clone)]
 pub struct WriteQueues {
-    routing: Routing,
+    routing: QueueRouting,
     all: Arc<[WriteQueue]>,
-    observed: Arc<Observed>,
+    observed: Arc<WriteObservers>,
 }
 
 impl WriteQueues {
@@ -167,11 +167,11 @@ impl WriteQueues {
     ///
     /// # Panics
     /// Panics if the number of logs does not match.
-    pub fn new(routing: Routing, logs: impl IntoIterator<Item = Arc<dyn Log>>) -> WriteQueues {
+    pub fn new(routing: QueueRouting, logs: impl IntoIterator<Item = Arc<dyn Log>>) -> WriteQueues {
         let queue_ids = QueueIds(0..routing.most());
         let mut logs = logs.into_iter();
         let mut all = Vec::with_capacity(usize::from(routing.most()));
-        let observed = Arc::new(Observed::default());
+        let observed = Arc::new(WriteObservers::default());
         for queue_id in queue_ids {
             let log = logs.next().expect("each queue has a log");
             all.push(WriteQueue::new(queue_id, log, Arc::clone(&observed)));
@@ -181,12 +181,12 @@ impl WriteQueues {
     }
 
     /// Returns the observers of committed writes.
-    pub fn observed(&self) -> &Arc<Observed> {
+    pub fn observers(&self) -> &Arc<WriteObservers> {
         &self.observed
     }
 
     #[inline]
-    pub fn of(&self, queue_id: QueueId) -> &WriteQueue {
+    pub fn get(&self, queue_id: QueueId) -> &WriteQueue {
         &self.all[queue_id.index()]
     }
 
@@ -198,7 +198,7 @@ impl WriteQueues {
     /// Returns the queue for the key produced by `key`, or the first queue if there is no key.
     /// `key` is not called if there is only one queue.
     #[inline]
-    pub fn queue_by<'k>(&self, key: impl FnOnce() -> Option<&'k [u8]>) -> QueueId {
+    pub fn queue_for_lazy_key<'k>(&self, key: impl FnOnce() -> Option<&'k [u8]>) -> QueueId {
         self.routing.queue_by(key)
     }
 
@@ -208,42 +208,45 @@ impl WriteQueues {
 
     /// Returns the queues of the shards that currently exist, so that periodic work can skip the
     /// rest.
-    pub fn in_use(&self) -> Vec<QueueId> {
+    pub fn active_queue_ids(&self) -> Vec<QueueId> {
         match &self.routing {
-            Routing::Slots(slots) => {
-                slots.map().into_iter().flat_map(ShardMap::shards).map(QueueId::of).collect()
-            }
+            QueueRouting::Slots(slots) => slots
+                .map()
+                .into_iter()
+                .flat_map(ShardMap::shards)
+                .map(QueueId::from_shard)
+                .collect(),
             _ => self.queue_ids().collect(),
         }
     }
 
     #[inline]
-    pub fn are_several(&self) -> bool {
-        self.all.len() > 1 && !matches!(self.routing, Routing::FirstShard)
+    pub fn has_multiple_queues(&self) -> bool {
+        self.all.len() > 1 && !matches!(self.routing, QueueRouting::FirstShard)
     }
 
     /// Returns whether a batch has either committed or failed.
     pub fn is_complete(&self, batch: BatchId) -> bool {
-        self.of(batch.queue_id).outcomes().completed() >= batch.number
+        self.get(batch.queue_id).outcomes().last_completed() >= batch.number
     }
 
     pub fn has_failed(&self, batch: BatchId) -> bool {
-        self.of(batch.queue_id).outcomes().failure(batch.number).is_some()
+        self.get(batch.queue_id).outcomes().failure(batch.number).is_some()
     }
 
     /// Waits until a batch [is complete](WriteQueues::is_complete).
-    pub async fn completion(&self, batch: BatchId) {
-        self.of(batch.queue_id).outcomes().wait_for(batch.number).await;
+    pub async fn wait_for_completion(&self, batch: BatchId) {
+        self.get(batch.queue_id).outcomes().wait_for(batch.number).await;
     }
 
     /// Blocks the thread until `is_done`, which is called with the queue locked, returns `true`.
     pub fn block_until(&self, queue_id: QueueId, mut is_done: impl FnMut() -> bool) {
-        drop(self.of(queue_id).lock_when(|_| is_done()));
+        drop(self.get(queue_id).lock_when(|_| is_done()));
     }
 
     /// Proposes the open batches of all queues.
     pub fn flush(&self) {
-        self.queue_ids().for_each(|queue_id| self.of(queue_id).flush());
+        self.queue_ids().for_each(|queue_id| self.get(queue_id).flush());
     }
 
     /// Flushes the queues in `touched` and clears that set. Queues with a long proposal in progress
@@ -303,7 +306,7 @@ fn set_bits(mut bits: u64) -> impl Iterator<Item = usize> {
 /// threads could write to a released queue before the transaction finished.
 pub struct QueueGuard<'p> {
     write_queues: &'p WriteQueues,
-    locked: Option<MutexGuard<'p, State>>,
+    locked: Option<MutexGuard<'p, QueueState>>,
 }
 
 impl<'p> QueueGuard<'p> {
@@ -312,20 +315,27 @@ impl<'p> QueueGuard<'p> {
     }
 
     /// Creates a guard that holds a private copy of a queue, whose effects stay in its open batch.
-    pub fn holding(write_queues: &'p WriteQueues, private: &'p WriteQueue) -> QueueGuard<'p> {
+    pub fn with_private_queue(
+        write_queues: &'p WriteQueues,
+        private: &'p WriteQueue,
+    ) -> QueueGuard<'p> {
         QueueGuard { write_queues, locked: Some(private.lock()) }
     }
 
     /// Locks the given queue, first releasing any other queue that this guard holds.
     #[inline]
-    pub fn lock(&mut self, queue_id: QueueId) -> &mut State {
+    pub fn lock(&mut self, queue_id: QueueId) -> &mut QueueState {
         self.lock_by(queue_id, WriteQueue::lock)
     }
 
     /// Like [`lock`](QueueGuard::lock), but suspends `reader` while waiting. Otherwise it could
     /// deadlock, because on a full disk the queue's holder waits for all readers to finish.
     #[inline]
-    pub fn lock_as_reader(&mut self, queue_id: QueueId, reader: &mut Reader<'_>) -> &mut State {
+    pub fn lock_as_reader(
+        &mut self,
+        queue_id: QueueId,
+        reader: &mut Reader<'_>,
+    ) -> &mut QueueState {
         self.lock_by(queue_id, |queue| {
             queue.try_lock().unwrap_or_else(|| reader.interrupted(|| queue.lock()))
         })
@@ -335,18 +345,18 @@ impl<'p> QueueGuard<'p> {
     fn lock_by(
         &mut self,
         queue_id: QueueId,
-        lock: impl FnOnce(&'p WriteQueue) -> MutexGuard<'p, State>,
-    ) -> &mut State {
+        lock: impl FnOnce(&'p WriteQueue) -> MutexGuard<'p, QueueState>,
+    ) -> &mut QueueState {
         if self.locked.as_ref().is_some_and(|state| state.queue_id() != queue_id) {
             // Release the current queue before waiting for the other, to avoid a deadlock.
             self.locked = None;
         }
-        self.locked.get_or_insert_with(|| lock(self.write_queues.of(queue_id)))
+        self.locked.get_or_insert_with(|| lock(self.write_queues.get(queue_id)))
     }
 
     /// Returns the currently locked queue, if any.
     #[inline]
-    pub fn locked(&mut self) -> Option<&mut State> {
+    pub fn locked_queue(&mut self) -> Option<&mut QueueState> {
         self.locked.as_deref_mut()
     }
 

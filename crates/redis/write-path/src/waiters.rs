@@ -1,6 +1,6 @@
 //! Tracks blocked commands, such as `BLPOP`, that wait for one of their keys to be written.
 //!
-//! Each key has a wait list (a `Line`). A write marks the key, and its wait list is served once the
+//! Each key has a wait list (a `WaitList`). A write marks the key, and its wait list is served once the
 //! writing command has finished:
 //!
 //! ```text
@@ -11,7 +11,7 @@
 //! Each write queue has its own waiters, protected by its lock, so a command that finds no data and
 //! then blocks cannot miss a write. Writes only have to check a table that is almost always empty.
 //!
-//! A wait list is grouped by what its commands [are waiting for](Awaited), so that a write reruns
+//! A wait list is grouped by what its commands [are waiting for](WaitCondition), so that a write reruns
 //! only the commands that it can satisfy:
 //!
 //! ```text
@@ -35,11 +35,11 @@ const KEY_OVERHEAD: usize = 320;
 
 /// A sequence number that orders a queue's commands by when they blocked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Arrival(u64);
+pub struct WaitSequence(u64);
 
 /// What a blocked command needs from one of its keys.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Awaited {
+pub enum WaitCondition {
     List,
     SortedSet,
     /// New entries in a stream, as with `XREAD`.
@@ -52,27 +52,27 @@ pub enum Awaited {
     Pending(Box<[u8]>),
 }
 
-impl Awaited {
+impl WaitCondition {
     /// Returns whether the command may need to be rerun when its key holds a value of type `found`.
     fn is_met_by(&self, found: Option<ValueType>) -> bool {
         match self {
-            Awaited::List => found == Some(ValueType::List),
-            Awaited::SortedSet => found == Some(ValueType::SortedSet),
-            Awaited::Entries => found == Some(ValueType::Stream),
-            Awaited::Group(_) | Awaited::Pending(_) => true,
+            WaitCondition::List => found == Some(ValueType::List),
+            WaitCondition::SortedSet => found == Some(ValueType::SortedSet),
+            WaitCondition::Entries => found == Some(ValueType::Stream),
+            WaitCondition::Group(_) | WaitCondition::Pending(_) => true,
         }
     }
 
     /// Returns whether the command reads from a consumer group. If one such command finds nothing,
     /// neither will the others in its group.
-    pub fn is_of_group(&self) -> bool {
-        matches!(self, Awaited::Group(_) | Awaited::Pending(_))
+    pub fn is_group_read(&self) -> bool {
+        matches!(self, WaitCondition::Group(_) | WaitCondition::Pending(_))
     }
 }
 
 /// How a write changed a key, which determines the blocked commands that it wakes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum WakeReason {
     Any,
     /// The stream gained no entries and lost no groups, but entries may have become pending.
     Pending,
@@ -80,14 +80,14 @@ pub enum Change {
 
 /// A blocked command, with everything needed to rerun it on another thread.
 pub struct Waiter {
-    pub arrival: Arrival,
+    pub arrival: WaitSequence,
     /// The server's session state, which is opaque to the queue.
     pub session: Box<dyn Any + Send + Sync>,
     pub request: OwnedRequest,
     /// The request as the client sent it, if it differs from `request`.
     pub sent: Option<OwnedRequest>,
     pub keys: Vec<Box<[u8]>>,
-    pub awaited: Awaited,
+    pub awaited: WaitCondition,
     /// Monotonic timestamp at which the wait times out.
     pub until: Option<Duration>,
     /// Whether the command is rerun at the `until` deadline, instead of timing out without a
@@ -97,9 +97,10 @@ pub struct Waiter {
 
 impl Waiter {
     /// Returns the memory used by this waiter in bytes, including its entries in the wait lists.
-    pub fn memory(&self) -> usize {
+    pub fn memory_usage(&self) -> usize {
         let keys = self.keys.iter().map(|key| 2 * key.len() + KEY_OVERHEAD);
-        let requests = [&self.request].into_iter().chain(&self.sent).map(OwnedRequest::memory);
+        let requests =
+            [&self.request].into_iter().chain(&self.sent).map(OwnedRequest::allocated_bytes);
         let own = size_of::<Waiter>() + size_of_val(&*self.session);
         own + requests.sum::<usize>() + keys.sum::<usize>()
     }
@@ -111,7 +112,7 @@ pub struct WrittenKey {
     pub keyspace: KeyspaceNumber,
     pub key: Box<[u8]>,
     /// The last command that was rerun, if the key's wait list has been partially served.
-    last: Option<(Awaited, Arrival)>,
+    last: Option<(WaitCondition, WaitSequence)>,
 }
 
 impl WrittenKey {
@@ -120,30 +121,30 @@ impl WrittenKey {
     }
 
     /// Skips the remaining commands that wait for the same condition as the last one served.
-    pub fn skip_alike(&mut self) {
+    pub fn skip_same_condition(&mut self) {
         if let Some((_, last)) = &mut self.last {
-            *last = Arrival(u64::MAX);
+            *last = WaitSequence(u64::MAX);
         }
     }
 }
 
 /// The wait list of commands blocked on one key. It is never empty.
 #[derive(Default)]
-struct Line {
+struct WaitList {
     /// The blocked commands, grouped by condition and ordered by arrival. Empty groups are removed.
-    waiters: BTreeMap<Awaited, BTreeMap<Arrival, Arc<Waiter>>>,
+    waiters: BTreeMap<WaitCondition, BTreeMap<WaitSequence, Arc<Waiter>>>,
     is_written: bool,
     /// The stream's expiry time, tracked only while a consumer group is blocked on it.
     expires_at: Option<UnixMillis>,
 }
 
-impl Line {
+impl WaitList {
     fn awaits_pending(&self) -> bool {
-        self.waiters.last_key_value().is_some_and(|(it, _)| matches!(it, Awaited::Pending(_)))
+        self.waiters.last_key_value().is_some_and(|(it, _)| matches!(it, WaitCondition::Pending(_)))
     }
 
     fn awaits_group(&self) -> bool {
-        self.waiters.last_key_value().is_some_and(|(awaited, _)| awaited.is_of_group())
+        self.waiters.last_key_value().is_some_and(|(awaited, _)| awaited.is_group_read())
     }
 }
 
@@ -152,7 +153,7 @@ pub struct Waiters {
     arrivals: u64,
     /// The wait lists by keyspace and key, without empty maps. Ordered maps keep simulations
     /// deterministic.
-    by_keyspace: BTreeMap<KeyspaceNumber, BTreeMap<Box<[u8]>, Line>>,
+    by_keyspace: BTreeMap<KeyspaceNumber, BTreeMap<Box<[u8]>, WaitList>>,
     /// Number of keys on which a consumer group is blocked.
     group_keys: usize,
     /// Written keys whose wait lists have not been served yet, in write order.
@@ -167,16 +168,16 @@ pub struct Waiters {
 
 impl Waiters {
     /// Returns the sequence number for a command that is about to block.
-    pub fn arrive(&mut self) -> Arrival {
+    pub fn next_sequence(&mut self) -> WaitSequence {
         self.arrivals += 1;
-        Arrival(self.arrivals)
+        WaitSequence(self.arrivals)
     }
 
     pub fn add(&mut self, keyspace: KeyspaceNumber, waiter: &Arc<Waiter>) {
         let by_key = self.by_keyspace.entry(keyspace).or_default();
         for key in &waiter.keys {
             let line = by_key.entry(key.clone()).or_default();
-            self.group_keys += usize::from(waiter.awaited.is_of_group() && !line.awaits_group());
+            self.group_keys += usize::from(waiter.awaited.is_group_read() && !line.awaits_group());
             let alike = line.waiters.entry(waiter.awaited.clone()).or_default();
             // Inserting is idempotent, because a command may name the same key twice.
             alike.insert(waiter.arrival, Arc::clone(waiter));
@@ -195,7 +196,7 @@ impl Waiters {
                     if alike.is_empty() {
                         line.waiters.remove(&waiter.awaited);
                         *group_keys -=
-                            usize::from(waiter.awaited.is_of_group() && !line.awaits_group());
+                            usize::from(waiter.awaited.is_group_read() && !line.awaits_group());
                     }
                 }
                 if let Some(deadline) = line.expires_at
@@ -224,13 +225,13 @@ impl Waiters {
     }
 
     #[inline]
-    pub fn touched(&mut self, keyspace: KeyspaceNumber, key: &[u8], change: Change) {
+    pub fn mark_written(&mut self, keyspace: KeyspaceNumber, key: &[u8], change: WakeReason) {
         if self.by_keyspace.is_empty() {
             return;
         }
         let line = self.by_keyspace.get_mut(&keyspace).and_then(|by_key| by_key.get_mut(key));
         if let Some(line) = line
-            && (change == Change::Any || line.awaits_pending())
+            && (change == WakeReason::Any || line.awaits_pending())
             && !std::mem::replace(&mut line.is_written, true)
         {
             self.written.push_back(WrittenKey::new(keyspace, key));
@@ -238,7 +239,7 @@ impl Waiters {
     }
 
     /// Marks every key that has blocked commands as written, for when any value may have changed.
-    pub fn touched_all(&mut self) {
+    pub fn mark_all_written(&mut self) {
         for (keyspace, by_key) in &mut self.by_keyspace {
             for (key, line) in by_key {
                 if !std::mem::replace(&mut line.is_written, true) {
@@ -255,9 +256,9 @@ impl Waiters {
 
     /// Marks the postponed keys as written after a write lock is released, so that the skipped
     /// commands are retried.
-    pub fn touch_postponed(&mut self) {
+    pub fn retry_postponed(&mut self) {
         for (keyspace, key) in std::mem::take(&mut self.postponed) {
-            self.touched(keyspace, &key, Change::Any);
+            self.mark_written(keyspace, &key, WakeReason::Any);
         }
     }
 
@@ -280,7 +281,7 @@ impl Waiters {
 
     /// Marks the keys that have expired by `now` as written. Returns whether any wait list needs to
     /// be served.
-    pub fn touch_expired(&mut self, now: UnixMillis) -> bool {
+    pub fn mark_expired_keys(&mut self, now: UnixMillis) -> bool {
         while self.deadlines.first().is_some_and(|(deadline, ..)| *deadline <= now)
             && let Some((_, keyspace, key)) = self.deadlines.pop_first()
         {
@@ -288,20 +289,20 @@ impl Waiters {
             if let Some(line) = by_key.and_then(|by_key| by_key.get_mut(&key)) {
                 line.expires_at = None;
             }
-            self.touched(keyspace, &key, Change::Any);
+            self.mark_written(keyspace, &key, WakeReason::Any);
         }
-        self.has_written()
+        self.has_ready_keys()
     }
 
     /// Returns whether any wait list is ready to be served.
     #[inline]
-    pub fn has_written(&self) -> bool {
+    pub fn has_ready_keys(&self) -> bool {
         !self.written.is_empty() && !self.is_interrupted
     }
 
     /// Returns whether commands blocked on `key` must run before others may use it, because serving
     /// them was interrupted. `None` means any key.
-    pub fn precede(&self, keyspace: KeyspaceNumber, key: Option<&[u8]>) -> bool {
+    pub fn have_priority_on(&self, keyspace: KeyspaceNumber, key: Option<&[u8]>) -> bool {
         if !self.is_interrupted {
             return false;
         }
@@ -312,7 +313,7 @@ impl Waiters {
     }
 
     /// Dequeues the next written key whose wait list must be served.
-    pub fn take_written(&mut self) -> Option<WrittenKey> {
+    pub fn pop_written_key(&mut self) -> Option<WrittenKey> {
         let written = self.written.pop_front()?;
         let by_key = self.by_keyspace.get_mut(&written.keyspace);
         if let Some(line) = by_key.and_then(|by_key| by_key.get_mut(&written.key))
@@ -344,7 +345,11 @@ impl Waiters {
     /// Returns the next command blocked on the written key that may be able to proceed. `found` is
     /// the type of the key's value, or `None` if it does not exist. Commands with the same
     /// condition are returned in arrival order.
-    pub fn next(&self, written: &mut WrittenKey, found: Option<ValueType>) -> Option<Arc<Waiter>> {
+    pub fn next_waiter(
+        &self,
+        written: &mut WrittenKey,
+        found: Option<ValueType>,
+    ) -> Option<Arc<Waiter>> {
         let line = self.by_keyspace.get(&written.keyspace)?.get(&written.key)?;
         let first = match &written.last {
             Some((awaited, _)) => Bound::Included(awaited),
@@ -366,7 +371,7 @@ impl Waiters {
 
     /// Moves the wait lists along with their databases when two databases swap keyspaces, and marks
     /// their keys as written, because any of them may now have a value.
-    pub fn swap(&mut self, one: KeyspaceNumber, other: KeyspaceNumber) {
+    pub fn swap_keyspaces(&mut self, one: KeyspaceNumber, other: KeyspaceNumber) {
         let taken =
             [(other, one), (one, other)].map(|(to, from)| (to, self.by_keyspace.remove(&from)));
         for (keyspace, by_key) in taken {

@@ -59,7 +59,7 @@ impl Watches {
     pub fn add(&mut self, keyspace: KeyspaceNumber, key: &[u8], flag: &WatchFlag) {
         // No request is running, so nothing can be rolled back and the list of raised flags can be
         // cleared. Otherwise, writes that need no batch could make it grow indefinitely.
-        self.keep_raised();
+        self.commit_raised_flags();
         let by_key = self.by_keyspace.entry(keyspace).or_default();
         match by_key.get_mut(key) {
             Some(flags) => _ = flags.insert(flag.clone()),
@@ -82,14 +82,14 @@ impl Watches {
 
     /// Raises the flags of all watched keys. The watches are then dropped, because the flags stay
     /// raised.
-    pub fn touched_all(&mut self) {
-        self.keep_raised();
+    pub fn raise_all(&mut self) {
+        self.commit_raised_flags();
         let all = std::mem::take(&mut self.by_keyspace).into_values();
         all.flat_map(HashMap::into_values).flatten().for_each(|flag| flag.raise());
     }
 
     #[inline]
-    pub fn touched(&mut self, keyspace: KeyspaceNumber, key: &[u8]) {
+    pub fn record_write(&mut self, keyspace: KeyspaceNumber, key: &[u8]) {
         if !self.by_keyspace.is_empty() {
             self.raise(keyspace, key);
         }
@@ -104,7 +104,7 @@ impl Watches {
     }
 
     /// Returns the number of flags raised by writes in the open batch.
-    pub fn raised(&self) -> usize {
+    pub fn raised_count(&self) -> usize {
         self.raised.len()
     }
 
@@ -120,13 +120,13 @@ impl Watches {
 
     /// Makes the raised flags permanent. Called once the writes so far can no longer be rolled
     /// back.
-    pub fn keep_raised(&mut self) {
+    pub fn commit_raised_flags(&mut self) {
         self.raised.clear();
     }
 
     /// Updates the watches when two databases are swapped. A watched key that exists in either
     /// keyspace has its flags raised, and the remaining watches move to the other keyspace.
-    pub fn swap(&mut self, one: &Keyspace, other: &Keyspace) {
+    pub fn swap_keyspaces(&mut self, one: &Keyspace, other: &Keyspace) {
         // If a key cannot be read, assume that it exists.
         let exists =
             |key: &[u8]| [one, other].iter().any(|keyspace| keyspace.contains(key).unwrap_or(true));
@@ -163,14 +163,14 @@ mod tests {
         watches.add(store.number(), b"there", &flags[1]);
         watches.add(other.number(), b"missing", &flags[2]);
         let raised = || flags.each_ref().map(WatchFlag::is_raised);
-        watches.touched(other.number(), b"there");
+        watches.record_write(other.number(), b"there");
         assert_eq!(raised(), [false; 3]);
-        watches.swap(&store, &other);
+        watches.swap_keyspaces(&store, &other);
         assert_eq!(raised(), [false, true, false], "the key exists in the other database");
-        watches.touched(store.number(), b"missing");
+        watches.record_write(store.number(), b"missing");
         assert_eq!(raised(), [false, true, true], "the watches have moved along");
         watches.remove(b"missing", &flags[0]);
-        watches.touched(other.number(), b"missing");
+        watches.record_write(other.number(), b"missing");
         assert!(!flags[0].is_raised());
     }
 }

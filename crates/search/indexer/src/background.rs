@@ -11,11 +11,11 @@ use aryavarth_settings::Switch;
 use aryavarth_topology::Database;
 
 use crate::Definition;
+use crate::document_snapshot::{DocumentSnapshot, UncommittedWrites};
 use crate::error::Result;
 use crate::indexer::Indexer;
-use crate::moment::{Moment, Uncommitted};
 use crate::supervisor::Supervisor;
-use crate::upkeep::Upkeep;
+use crate::upkeep::IndexMaintenance;
 
 /// Interval between checks for changed keys and definitions. A search does not wait for the next
 /// check.
@@ -23,16 +23,16 @@ const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs the indexing loop until the server shuts down. `definitions` returns the current index
 /// definitions, or `None` if they cannot be read.
-pub fn keep_current(
+pub fn run_indexing_loop(
     data: &Data,
     indexer: &Indexer,
     definitions: impl Fn() -> Option<Vec<Arc<Definition>>>,
 ) {
-    let mut upkeep = Upkeep::default();
+    let mut upkeep = IndexMaintenance::default();
     let mut next_check = Duration::ZERO;
-    let background = Background { data, uncommitted: &Uncommitted::default() };
+    let background = BackgroundSupervisor { data, uncommitted: &UncommittedWrites::default() };
     if is_indexing(data) {
-        indexer.resume();
+        indexer.restore_from_checkpoint();
     } else {
         tracing::warn!("search indexing is off");
         indexer.discard_files();
@@ -44,28 +44,33 @@ pub fn keep_current(
             if is_indexing(data)
                 && let Some(all) = definitions()
             {
-                upkeep.follow(indexer, all.iter().map(Arc::as_ref), background.memory_limit(), now);
+                upkeep.sync_definitions(
+                    indexer,
+                    all.iter().map(Arc::as_ref),
+                    background.memory_limit(),
+                    now,
+                );
             }
         }
-        if !upkeep.work(indexer, &background, now) {
+        if !upkeep.run_maintenance_step(indexer, &background, now) {
             data.shutdown().is_requested_within(INTERVAL);
         }
     }
-    upkeep.end(indexer, data);
+    upkeep.save_on_shutdown(indexer, data);
 }
 
 /// Returns whether search indexing is enabled on this node.
 pub(crate) fn is_indexing(data: &Data) -> bool {
-    data.config().current().search_indexing == Switch::Yes
+    data.config().snapshot().search_indexing == Switch::Yes
 }
 
 /// Gives indexing work access to the current state of database 0.
-pub(crate) struct Background<'m> {
+pub(crate) struct BackgroundSupervisor<'m> {
     pub data: &'m Data,
-    pub uncommitted: &'m Uncommitted,
+    pub uncommitted: &'m UncommittedWrites,
 }
 
-impl<'m> Supervisor<'m> for Background<'m> {
+impl<'m> Supervisor<'m> for BackgroundSupervisor<'m> {
     fn data(&self) -> &Data {
         self.data
     }
@@ -74,11 +79,11 @@ impl<'m> Supervisor<'m> for Background<'m> {
         self.data.databases().keyspace(Database::FIRST)
     }
 
-    fn moment(&self) -> Result<Moment<'m>> {
-        Ok(Moment {
+    fn moment(&self) -> Result<DocumentSnapshot<'m>> {
+        Ok(DocumentSnapshot {
             snapshot: self.data.snapshot()?,
             keyspace: self.keyspace(),
-            elements: self.data.databases().elements(),
+            elements: self.data.databases().elements_keyspace(),
             now: self.data.now(),
             uncommitted: self.uncommitted,
         })
@@ -89,8 +94,8 @@ impl<'m> Supervisor<'m> for Background<'m> {
     }
 
     fn memory_limit(&self) -> usize {
-        let bytes = match self.data.config().current().search_max_memory.0 {
-            0 => self.data.memory().usable() / 2,
+        let bytes = match self.data.config().snapshot().search_max_memory.0 {
+            0 => self.data.client_memory().usable_bytes() / 2,
             bytes => bytes,
         };
         usize::try_from(bytes).unwrap_or(usize::MAX)

@@ -6,39 +6,43 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use aryavarth::{Keyspace, Misses, Waiting};
+use aryavarth::{CacheMisses, DiskWait, Keyspace};
 use aryavarth_base::clock;
-use aryavarth_base::containment::{Panicked, contain, uncontained};
-use aryavarth_base::heap::exempt;
-use aryavarth_keyspace::error::{CommandError, CommandResult, LOADING, LOST, NO_MEMORY_TEXT};
+use aryavarth_base::containment::{Panicked, contain_panic, without_containment};
+use aryavarth_base::heap::run_unmetered;
+use aryavarth_keyspace::error::{
+    CommandError, CommandResult, LEADERSHIP_LOST, LOADING, NO_MEMORY_TEXT,
+};
 use aryavarth_keyspace::handles::access::ReadClock;
-use aryavarth_keyspace::handles::all_keys::Led;
-use aryavarth_keyspace::memory::Metered;
+use aryavarth_keyspace::handles::all_keys::LedShards;
+use aryavarth_keyspace::memory::MeteredMemory;
 use aryavarth_keyspace::write_lock::lock_records;
-use aryavarth_keyspace::{ClientFlags, Data, Sender};
-use aryavarth_query::{CHECK_INTERVAL, Content, Host, Memory, Part, SearchError, Wanted};
+use aryavarth_keyspace::{ClientFlags, Data, RequestOrigin};
+use aryavarth_query::{
+    CHECK_INTERVAL, FieldSelection, Host, KeyContent, SearchBudget, SearchError, SlotCoverage,
+};
 use aryavarth_resp::Args;
 use aryavarth_search_index::Index;
 use aryavarth_topology::{ShardSlots, Slot};
 use aryavarth_write_path::{BatchId, QueueId};
 
 use crate::Definition;
-use crate::background::{Background, is_indexing};
+use crate::background::{BackgroundSupervisor, is_indexing};
+use crate::document_snapshot::{DocumentSnapshot, UncommittedWrites};
 use crate::error::IndexerError;
 use crate::indexer::Indexer;
 use crate::key_scan::scan_keys;
 use crate::live::LiveIndex;
-use crate::moment::{Moment, Uncommitted};
 use crate::supervisor::Supervisor;
 
 /// The connection state that a search command needs while it runs on another thread.
-pub struct Call {
+pub struct SearchCall {
     pub client: Arc<ClientFlags>,
-    pub sender: Sender,
+    pub sender: RequestOrigin,
     pub clock: ReadClock,
     /// The connection's earlier writes that are still in flight, which the search must wait for.
     pub earlier: Vec<BatchId>,
-    pub uncommitted: Uncommitted,
+    pub uncommitted: UncommittedWrites,
     /// The shard to lock while taking a snapshot on a replicated server, unless the caller already
     /// holds its lock.
     pub shard: Option<QueueId>,
@@ -52,22 +56,26 @@ pub struct Call {
     pub delays_since: Duration,
 }
 
-impl Call {
+impl SearchCall {
     /// Starts the call once the connection's earlier writes have completed. `timeout` is in
     /// milliseconds, or 0 for none. A call that blocks other commands is also aborted after
     /// `search-timeout`, regardless of `timeout`.
-    pub fn begin<'c>(&'c self, data: &'c Data, timeout: u64) -> Result<Running<'c>, CommandError> {
-        data.await_all(&self.earlier)?;
-        Ok(Running {
+    pub fn begin<'c>(
+        &'c self,
+        data: &'c Data,
+        timeout: u64,
+    ) -> Result<RunningSearch<'c>, CommandError> {
+        data.await_batches(&self.earlier)?;
+        Ok(RunningSearch {
             call: self,
             shards: self.shard.into_iter().collect(),
-            background: Background { data, uncommitted: &self.uncommitted },
+            background: BackgroundSupervisor { data, uncommitted: &self.uncommitted },
             deadline: after(self.began, timeout),
             deadline_if_awaited: after(
                 self.delays_since,
-                data.config().current().search_timeout.0.unsigned_abs(),
+                data.config().snapshot().search_timeout.0.unsigned_abs(),
             ),
-            memory: Some(RefCell::new(data.metered(self.sender))),
+            memory: Some(RefCell::new(data.start_memory_meter(self.sender))),
             spent: Cell::new(0),
             refusal: OnceCell::new(),
             is_lost: Cell::new(false),
@@ -83,15 +91,15 @@ fn after(start: Duration, millis: u64) -> Option<Duration> {
 
 /// A search command in progress. Until it is dropped, the thread's allocations count as client
 /// memory.
-pub struct Running<'c> {
-    call: &'c Call,
+pub struct RunningSearch<'c> {
+    call: &'c SearchCall,
     /// The shards whose records are locked while a snapshot is taken.
     shards: Vec<QueueId>,
-    background: Background<'c>,
+    background: BackgroundSupervisor<'c>,
     deadline: Option<Duration>,
     /// An additional deadline that applies only while other commands are waiting for this call.
     deadline_if_awaited: Option<Duration>,
-    memory: Option<RefCell<Metered<'c>>>,
+    memory: Option<RefCell<MeteredMemory<'c>>>,
     /// Units of work performed since the last timeout check.
     spent: Cell<usize>,
     /// The error that aborts the call once it has run out of memory or time.
@@ -103,21 +111,21 @@ pub struct Running<'c> {
     failed_read: Cell<Option<IndexerError>>,
 }
 
-impl Running<'_> {
+impl RunningSearch<'_> {
     /// Sets the cluster shards that this call reads.
-    pub fn of_shards(self, shards: Vec<QueueId>) -> Self {
-        Running { shards, ..self }
+    pub fn with_shards(self, shards: Vec<QueueId>) -> Self {
+        RunningSearch { shards, ..self }
     }
 
-    /// Overrides the timeout that was passed to [`Call::begin`].
+    /// Overrides the timeout that was passed to [`SearchCall::begin`].
     pub fn with_timeout(self, timeout: u64) -> Self {
-        Running { deadline: after(self.call.began, timeout), ..self }
+        RunningSearch { deadline: after(self.call.began, timeout), ..self }
     }
 
     /// Removes the time and memory limits. For work that only a shutdown or its own client may
     /// abort, and whose memory is freed by other threads.
     pub fn without_limits(self) -> Self {
-        Running { deadline: None, deadline_if_awaited: None, memory: None, ..self }
+        RunningSearch { deadline: None, deadline_if_awaited: None, memory: None, ..self }
     }
 
     /// Calls `search` on an index that reflects all acknowledged writes, and converts a panic into
@@ -137,7 +145,7 @@ impl Running<'_> {
         &self,
         indexer: &Indexer,
         definition: &Definition,
-        part: Part<'_>,
+        part: SlotCoverage<'_>,
     ) -> Result<Vec<Vec<u8>>, CommandError> {
         let live = self.live(indexer, definition)?;
         match self.search(&live, |index, host| index.keys(part, host)) {
@@ -157,13 +165,13 @@ impl Running<'_> {
         definition: &Definition,
     ) -> Result<Arc<LiveIndex>, CommandError> {
         match is_indexing(self.data()) {
-            true => Ok(exempt(|| indexer.index(definition))),
+            true => Ok(run_unmetered(|| indexer.get_or_create_index(definition))),
             false => Err(command_error(IndexerError::SwitchedOff)),
         }
     }
 
     fn explain(&self, error: IndexerError) -> CommandError {
-        if self.is_lost.get() { LOST } else { command_error(error) }
+        if self.is_lost.get() { LEADERSHIP_LOST } else { command_error(error) }
     }
 
     fn search<R>(
@@ -172,11 +180,11 @@ impl Running<'_> {
         search: impl Fn(&Index, &dyn Host) -> aryavarth_search_index::Result<R>,
     ) -> crate::Result<R> {
         loop {
-            let reading = exempt(|| live.read(self))?;
+            let reading = run_unmetered(|| live.read(self))?;
             let host = Documents { running: self, moment: Some((&reading.moment, live)) };
             let name = live.name.escape_ascii();
             let found =
-                contain(format_args!("search in {name}"), || search(reading.index(), &host));
+                contain_panic(format_args!("search in {name}"), || search(reading.index(), &host));
             // Verify the files after a panic, because corruption may have caused it.
             if reading.index().corruption().is_none()
                 && (found.is_ok() || reading.index().verify().is_ok())
@@ -223,7 +231,7 @@ fn no_memory() -> SearchError {
     SearchError::Host(NO_MEMORY_TEXT.to_owned())
 }
 
-impl<'c> Supervisor<'c> for Running<'c> {
+impl<'c> Supervisor<'c> for RunningSearch<'c> {
     fn data(&self) -> &Data {
         self.background.data()
     }
@@ -232,7 +240,7 @@ impl<'c> Supervisor<'c> for Running<'c> {
         self.background.keyspace()
     }
 
-    fn moment(&self) -> crate::Result<Moment<'c>> {
+    fn moment(&self) -> crate::Result<DocumentSnapshot<'c>> {
         let data = self.background.data;
         // Lock the shards while taking the snapshot, because large Raft entries are applied in
         // several steps.
@@ -246,7 +254,7 @@ impl<'c> Supervisor<'c> for Running<'c> {
             return Err(SearchError::Host(LOADING.to_string()).into());
         }
         if self.call.clock == ReadClock::Running {
-            moment.now = moment.now.max(data.expiry_clock().running());
+            moment.now = moment.now.max(data.expiry_clock().free_running_time());
         }
         Ok(moment)
     }
@@ -261,15 +269,20 @@ impl<'c> Supervisor<'c> for Running<'c> {
 }
 
 struct Documents<'d, 'c> {
-    running: &'d Running<'c>,
-    moment: Option<(&'d Moment<'d>, &'d LiveIndex)>,
+    running: &'d RunningSearch<'c>,
+    moment: Option<(&'d DocumentSnapshot<'d>, &'d LiveIndex)>,
 }
 
 impl Host for Documents<'_, '_> {
-    fn read(&self, key: &[u8], wanted: Wanted<'_>) -> aryavarth_query::Result<Option<Content>> {
+    fn read(
+        &self,
+        key: &[u8],
+        wanted: FieldSelection<'_>,
+    ) -> aryavarth_query::Result<Option<KeyContent>> {
         let Some((moment, live)) = self.moment else { return Ok(None) };
         let mut admit = |bytes| self.reserve(bytes).is_ok();
-        let stored = uncontained(|| moment.document(key, live.schema.source, wanted, &mut admit));
+        let stored =
+            without_containment(|| moment.document(key, live.schema.source, wanted, &mut admit));
         let stored = stored.map_err(|error| {
             let text = error.to_string();
             self.running.failed_read.set(Some(error));
@@ -278,9 +291,10 @@ impl Host for Documents<'_, '_> {
         stored.map(|it| it.content.ok_or_else(no_memory)).transpose()
     }
 
-    fn fetch(&self, keys: &[&[u8]], wanted: Wanted<'_>) {
+    fn fetch(&self, keys: &[&[u8]], wanted: FieldSelection<'_>) {
         let data = self.running.data();
-        let Some((moment, live)) = self.moment.filter(|_| uncontained(|| data.exceeds_memory()))
+        let Some((moment, live)) =
+            self.moment.filter(|_| without_containment(|| data.exceeds_memory()))
         else {
             return;
         };
@@ -289,12 +303,12 @@ impl Host for Documents<'_, '_> {
             for key in keys {
                 let attempt = || moment.document(key, live.schema.source, wanted, &mut |_| false);
                 // Ignore errors while prefetching, because the actual read reports them.
-                let _ = uncontained(|| Waiting::Refused.during(attempt));
+                let _ = without_containment(|| DiskWait::Refused.during(attempt));
             }
-            if !Misses::exist() {
+            if !CacheMisses::any_recorded() {
                 break;
             }
-            uncontained(|| data.fetch(Misses::take()));
+            without_containment(|| data.fetch(CacheMisses::take()));
         }
     }
 
@@ -303,9 +317,9 @@ impl Host for Documents<'_, '_> {
     }
 }
 
-impl Memory for Documents<'_, '_> {
+impl SearchBudget for Documents<'_, '_> {
     fn reserve(&self, bytes: usize) -> aryavarth_query::Result<()> {
-        let Running { memory, refusal, .. } = self.running;
+        let RunningSearch { memory, refusal, .. } = self.running;
         if memory.as_ref().is_some_and(|it| !it.borrow_mut().reserve(bytes)) {
             refusal.get_or_init(no_memory);
         }
@@ -313,7 +327,7 @@ impl Memory for Documents<'_, '_> {
     }
 
     fn spend(&self, units: usize) -> aryavarth_query::Result<()> {
-        let Running { spent, refusal, .. } = self.running;
+        let RunningSearch { spent, refusal, .. } = self.running;
         spent.set(spent.get().saturating_add(units));
         if spent.get() >= CHECK_INTERVAL {
             spent.set(0);
@@ -327,13 +341,13 @@ impl Memory for Documents<'_, '_> {
 
 impl Documents<'_, '_> {
     fn check_time(&self) -> aryavarth_query::Result<()> {
-        let Running { call, background, deadline, deadline_if_awaited, .. } = self.running;
+        let RunningSearch { call, background, deadline, deadline_if_awaited, .. } = self.running;
         if background.data.shutdown().is_closing() || call.client.killed.load(Ordering::Relaxed) {
             return Err(SearchError::Host("TRYAGAIN The connection is closing".to_owned()));
         }
         let is_awaited = || {
-            uncontained(&call.delays_others)
-                || self.moment.is_some_and(|(_, live)| live.is_awaited())
+            without_containment(&call.delays_others)
+                || self.moment.is_some_and(|(_, live)| live.has_waiting_searches())
         };
         let has_passed =
             |moment: &Option<Duration>| moment.is_some_and(|it| clock::monotonic() > it);
@@ -347,26 +361,26 @@ impl Documents<'_, '_> {
 
 /// Calls `answer` with the slots of the given shards. Fails unless this node leads them both before
 /// and after the call.
-pub fn answer_for(
+pub fn answer_for_shards(
     data: &Data,
     shards: Args<'_>,
-    answer: impl FnOnce(Part<'_>, Vec<QueueId>) -> CommandResult,
+    answer: impl FnOnce(SlotCoverage<'_>, Vec<QueueId>) -> CommandResult,
 ) -> CommandResult {
     let shards: Vec<Vec<u8>> = shards.iter().map(Vec::from).collect();
-    let before = Led::with(data, &shards)?;
-    let map = data.cluster().and_then(|cluster| cluster.shard_map()).ok_or(LOST)?;
+    let before = LedShards::requiring(data, &shards)?;
+    let map = data.cluster().and_then(|cluster| cluster.shard_map()).ok_or(LEADERSHIP_LOST)?;
     let mut is_asked = vec![false; usize::from(Slot::COUNT)];
     let mut queues = Vec::new();
     for it in ShardSlots::all(map).filter(|it| shards.contains(&it.to_string().into_bytes())) {
-        queues.push(QueueId::of(it.shard));
+        queues.push(QueueId::from_shard(it.shard));
         map.slots_of(it.shard)
             .into_iter()
             .flatten()
             .for_each(|slot| is_asked[usize::from(slot)] = true);
     }
-    answer(Part::Slots(&|slot| is_asked[usize::from(slot)]), queues)?;
-    match Led::with(data, &shards)?.has_terms_of(&before) {
+    answer(SlotCoverage::Slots(&|slot| is_asked[usize::from(slot)]), queues)?;
+    match LedShards::requiring(data, &shards)?.has_same_terms_as(&before) {
         true => Ok(()),
-        false => Err(LOST),
+        false => Err(LEADERSHIP_LOST),
     }
 }

@@ -27,9 +27,9 @@ use aryavarth_search_index::FORMAT;
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::changes::Changes;
+use crate::changes::ChangeRouter;
 use crate::error::Result;
-use crate::live::{Captured, LiveIndex, SavedLiveIndex};
+use crate::live::{CaptureOutcome, LiveIndex, SavedLiveIndex};
 
 /// A new checkpoint is due once the log has grown by this many bytes since the last one.
 const MAX_DISTANCE: u64 = 32 << 20;
@@ -75,7 +75,7 @@ pub(crate) struct Checkpoints {
 }
 
 impl Checkpoints {
-    pub fn of(store: &KvStore) -> Checkpoints {
+    pub fn for_store(store: &KvStore) -> Checkpoints {
         Checkpoints {
             store: store.clone(),
             bookmark: None,
@@ -98,11 +98,11 @@ impl Checkpoints {
     pub fn read(
         &mut self,
         resume: impl FnMut(SavedLiveIndex) -> Vec<Arc<Segment>>,
-        changes: &Changes,
+        changes: &ChangeRouter,
     ) -> std::result::Result<(), String> {
         let outcome = self.decode().and_then(|found| {
             let Some((bookmark, Checkpoint { indexes, time, .. })) = found else { return Ok(()) };
-            if bookmark.distance(&self.store) > Some(MAX_REPLAYED) {
+            if bookmark.bytes_to_catch_up(&self.store) > Some(MAX_REPLAYED) {
                 return Err(TOO_OLD.to_owned());
             }
             self.unchecked_time = Some(time);
@@ -138,7 +138,7 @@ impl Checkpoints {
     pub fn has_clock_gone_back(&mut self) -> bool {
         let clock = self.store.clock();
         let time = self.unchecked_time.take_if(|_| clock.is_set());
-        time > Some(clock.now().max(clock.running()).0 + CLOCK_TOLERANCE)
+        time > Some(clock.now().max(clock.free_running_time()).0 + CLOCK_TOLERANCE)
     }
 
     pub fn remove(&mut self) {
@@ -148,8 +148,9 @@ impl Checkpoints {
     }
 
     pub fn is_due(&self, version: u64) -> bool {
-        let is_far =
-            |it: &Bookmark| it.distance(&self.store).is_none_or(|bytes| bytes > MAX_DISTANCE);
+        let is_far = |it: &Bookmark| {
+            it.bytes_to_catch_up(&self.store).is_none_or(|bytes| bytes > MAX_DISTANCE)
+        };
         version != self.version || self.bookmark.as_ref().is_some_and(is_far)
     }
 
@@ -158,7 +159,7 @@ impl Checkpoints {
         &mut self,
         version: u64,
         all: &[Arc<LiveIndex>],
-        changes: &Changes,
+        changes: &ChangeRouter,
         data: &Data,
     ) -> Result<()> {
         let bookmark = self.store.bookmark();
@@ -167,12 +168,12 @@ impl Checkpoints {
         let mut segments = Vec::new();
         for index in all {
             match index.capture() {
-                Captured::Saved(saved, own) => {
+                CaptureOutcome::Saved(saved, own) => {
                     indexes.push(*saved);
                     segments.extend(own);
                 }
-                Captured::Nothing => {}
-                Captured::NotNow => return Ok(()),
+                CaptureOutcome::Nothing => {}
+                CaptureOutcome::NotNow => return Ok(()),
             }
         }
         if indexes.is_empty() {

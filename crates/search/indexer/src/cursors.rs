@@ -13,15 +13,15 @@ use aryavarth_base::clock;
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::random::random;
-use aryavarth_query::{Cursor, Found, MAX_CURSORS, Row, write_rows};
+use aryavarth_query::{CursorOptions, MAX_CURSORS, Row, SearchResults, write_rows};
 use aryavarth_resp::Reply;
 use parking_lot::Mutex;
 
 /// All cursors together may use 1/n of the client memory limit, in addition to that limit.
-const PART: usize = 2;
+const MEMORY_DIVISOR: usize = 2;
 /// How long an idle cursor is kept if its index is not defined, which allows for a transaction that
 /// has not committed the index yet.
-const WITHOUT_INDEX: Duration = Duration::from_secs(1);
+const MISSING_INDEX_GRACE: Duration = Duration::from_secs(1);
 
 const NOT_FOUND: CommandError = CommandError::text("Cursor not found");
 const TOO_MANY: CommandError =
@@ -31,7 +31,7 @@ const TOO_LARGE: CommandError = CommandError::limit(
      their end, or use FT.CURSOR DEL",
 );
 
-/// Identifies a cursor by the [scope](crate::Definition::scope) of its index and its own id.
+/// Identifies a cursor by the [scope](crate::Definition::access_scope_hash) of its index and its own id.
 type CursorName = (u128, u64);
 
 #[derive(Default)]
@@ -43,7 +43,7 @@ pub struct Cursors {
 
 struct Open {
     owner: Login,
-    options: Cursor,
+    options: CursorOptions,
     total: u64,
     rows: VecDeque<Row>,
     /// The memory used by the remaining rows and their queue, in bytes.
@@ -57,9 +57,9 @@ impl Cursors {
     pub fn open(
         &self,
         data: &Data,
-        (index, options): (u128, Cursor),
+        (index, options): (u128, CursorOptions),
         owner: Login,
-        Found { total, mut rows }: Found,
+        SearchResults { total, mut rows }: SearchResults,
         reply: &mut Reply<'_>,
     ) -> CommandResult {
         // As in Redis, a cursor is finished only when it returns a page that is not full.
@@ -68,9 +68,11 @@ impl Cursors {
             return Ok(());
         }
         let rest = VecDeque::from(rows.split_off(options.count));
-        let memory = size_of::<Open>() + rest.iter().map(Row::memory).sum::<usize>();
+        let memory = size_of::<Open>() + rest.iter().map(Row::memory_usage).sum::<usize>();
         let new = Open { owner, options, total, rows: rest, memory, last_used: clock::monotonic() };
-        let limit = data.memory().budget(data.config().hot().clients_memory()).limit / PART;
+        let limit =
+            data.client_memory().budget(data.config().hot_settings().max_client_memory()).limit
+                / MEMORY_DIVISOR;
         // Keep the id within 53 bits, so that JavaScript clients can represent it exactly.
         let id = (random() >> 12) + 1;
         self.change(|open| {
@@ -102,7 +104,7 @@ impl Cursors {
                 let rows: Vec<Row> = cursor.rows.drain(..count.min(cursor.rows.len())).collect();
                 // Subtract only the rows' contents, because the queue keeps its capacity.
                 cursor.memory -=
-                    rows.iter().map(|row| row.memory() - size_of::<Row>()).sum::<usize>();
+                    rows.iter().map(|row| row.memory_usage() - size_of::<Row>()).sum::<usize>();
                 cursor.last_used = clock::monotonic();
                 let total = cursor.total;
                 let is_done = rows.len() < count;
@@ -136,7 +138,7 @@ impl Cursors {
         let is_unused = |(index, _): &CursorName, cursor: &mut Open| {
             let idle = now.saturating_sub(cursor.last_used);
             idle > Duration::from_millis(cursor.options.max_idle)
-                || idle > WITHOUT_INDEX && !indexes.contains(index)
+                || idle > MISSING_INDEX_GRACE && !indexes.contains(index)
                 || !is_user(&mut cursor.owner)
         };
         self.change(|open| open.extract_if(.., is_unused).collect::<Vec<_>>());
@@ -162,16 +164,16 @@ fn displaced_by(
 ) -> Option<Vec<CursorName>> {
     let mut used: BTreeMap<&[u8], usize> = BTreeMap::new();
     for cursor in open.values().chain([new]) {
-        *used.entry(cursor.owner.last_seen().name()).or_default() += cursor.memory;
+        *used.entry(cursor.owner.cached_user().name()).or_default() += cursor.memory;
     }
     let mut excess = used.values().sum::<usize>().saturating_sub(limit);
     let mut displaced = Vec::new();
     if excess > 0 {
-        let own = used[new.owner.last_seen().name()];
+        let own = used[new.owner.cached_user().name()];
         let mut oldest_first: Vec<_> = open.iter().collect();
         oldest_first.sort_unstable_by_key(|(_, cursor)| cursor.last_used);
         for (name, cursor) in oldest_first {
-            let of_user = used.get_mut(cursor.owner.last_seen().name())?;
+            let of_user = used.get_mut(cursor.owner.cached_user().name())?;
             if excess > 0 && *of_user > own {
                 *of_user -= cursor.memory;
                 excess = excess.saturating_sub(cursor.memory);

@@ -11,7 +11,7 @@ use aryavarth_search_index::Index;
 use parking_lot::{Mutex, RwLock};
 
 use crate::Definition;
-use crate::changes::Changes;
+use crate::changes::ChangeRouter;
 use crate::checkpoint::Checkpoints;
 use crate::cursors::Cursors;
 use crate::error::Result;
@@ -27,7 +27,7 @@ pub struct Indexer {
     /// Held while an index is added or removed.
     changing: Mutex<()>,
     totals: Arc<Totals>,
-    changes: Arc<Changes>,
+    changes: Arc<ChangeRouter>,
     storage: Arc<Storage>,
     checkpoints: Mutex<Checkpoints>,
     resumed: Once,
@@ -44,8 +44,8 @@ impl Indexer {
             changing,
             totals,
             changes,
-            storage: Arc::new(Storage::of(store)),
-            checkpoints: Mutex::new(Checkpoints::of(store)),
+            storage: Arc::new(Storage::for_store(store)),
+            checkpoints: Mutex::new(Checkpoints::for_store(store)),
             resumed: Once::new(),
             has_started,
         }
@@ -55,20 +55,20 @@ impl Indexer {
         &self.storage
     }
 
-    pub(crate) fn changes(&self) -> &Changes {
+    pub(crate) fn changes(&self) -> &ChangeRouter {
         &self.changes
     }
 
     /// Restores the indexes from the checkpoint. Only the first call does the work, and concurrent
     /// calls wait for it.
-    pub(crate) fn resume(&self) {
+    pub(crate) fn restore_from_checkpoint(&self) {
         self.resumed.call_once(|| {
             let Some(folder) = self.storage.folder() else { return };
             let mut all = BTreeMap::new();
             let resume = |saved: SavedLiveIndex| {
                 let Ok(definition) = saved.definition() else { return Vec::new() };
                 let index = all.entry(definition.id).or_insert_with(|| self.begin(&definition));
-                if let Err(error) = index.resume(saved, folder) {
+                if let Err(error) = index.restore(saved, folder) {
                     tracing::warn!(index = %index.name.escape_ascii(), %error, "search index corrupt; rebuilding it");
                 }
                 index.segments()
@@ -123,25 +123,25 @@ impl Indexer {
         self.has_started.load(Ordering::Relaxed)
     }
 
-    pub fn note_started(&self) {
+    pub fn mark_started(&self) {
         self.has_started.store(true, Ordering::Relaxed);
     }
 
     /// Stops writing index files. Used for a transient store, whose data is discarded when the
     /// process exits.
     pub fn stop_saving(&self) {
-        self.storage.stop();
+        self.storage.disable_saving();
     }
 
     pub fn resume_saving(&self) {
-        self.storage.resume();
+        self.storage.enable_saving();
         // Rebuild the indexes, because transient ones omit the data that is needed to restore them
         // after a restart.
         self.rebuild_all();
     }
 
     fn rebuild_all(&self) {
-        self.all().iter().for_each(|(_, index)| index.rebuild());
+        self.all_indexes().iter().for_each(|(_, index)| index.rebuild());
     }
 
     /// Returns the index for `definition`, if it has been created.
@@ -151,40 +151,41 @@ impl Indexer {
 
     /// Returns the index for `definition`, creating it if necessary. Creation may read from disk,
     /// so do not call this on a worker thread.
-    pub fn index(&self, definition: &Definition) -> Arc<LiveIndex> {
+    pub fn get_or_create_index(&self, definition: &Definition) -> Arc<LiveIndex> {
         self.find(definition).unwrap_or_else(|| self.add(definition))
     }
 
     /// Returns the memory used by all indexes, in bytes.
-    pub fn memory(&self) -> usize {
+    pub fn memory_usage(&self) -> usize {
         self.totals.memory.load(Ordering::Relaxed)
     }
 
-    /// Returns whether any index may currently be applying [backpressure](Indexer::slows_until) to
+    /// Returns whether any index may currently be applying [backpressure](Indexer::throttle_deadline) to
     /// writers.
     #[inline]
-    pub fn may_slow_writers(&self) -> bool {
+    pub fn may_throttle_writes(&self) -> bool {
         self.totals.may_slow_writers.load(Ordering::Relaxed)
     }
 
     /// Returns the time until which a write to `keys` in database 0 should be delayed, if an index
     /// that covers them is still catching up.
-    pub fn slows_until(&self, keys: &[&[u8]], now: Duration) -> Option<Duration> {
+    pub fn throttle_deadline(&self, keys: &[&[u8]], now: Duration) -> Option<Duration> {
         let indexes = self.indexes.read();
-        let mut behind = indexes.values().filter(|it| now < it.usage.slows_until()).peekable();
+        let mut behind =
+            indexes.values().filter(|it| now < it.usage.throttle_deadline()).peekable();
         if behind.peek().is_none() {
             self.totals.may_slow_writers.store(false, Ordering::Relaxed);
         }
-        let covering = behind.filter(|index| keys.iter().any(|key| index.schema.covers(key)));
-        covering.map(|index| index.usage.slows_until()).max()
+        let covering = behind.filter(|index| keys.iter().any(|key| index.schema.covers_key(key)));
+        covering.map(|index| index.usage.throttle_deadline()).max()
     }
 
-    pub(crate) fn all(&self) -> Vec<(u128, Arc<LiveIndex>)> {
+    pub(crate) fn all_indexes(&self) -> Vec<(u128, Arc<LiveIndex>)> {
         self.indexes.read().iter().map(|(id, index)| (*id, Arc::clone(index))).collect()
     }
 
     fn add(&self, definition: &Definition) -> Arc<LiveIndex> {
-        self.resume();
+        self.restore_from_checkpoint();
         let _changing = self.changing.lock();
         if let Some(index) = self.find(definition) {
             return index;
@@ -198,8 +199,9 @@ impl Indexer {
         let name = &definition.name;
         // After `FT.ALTER`, prefer the graphs of the previous index, which are newer than the saved
         // file.
-        let earlier = self.all().into_iter().filter(|(_, index)| index.name == *name);
-        let graphs = earlier.filter_map(|(_, index)| index.if_complete(Index::save_graphs)).next();
+        let earlier = self.all_indexes().into_iter().filter(|(_, index)| index.name == *name);
+        let graphs =
+            earlier.filter_map(|(_, index)| index.with_complete_index(Index::save_graphs)).next();
         let graphs = graphs.unwrap_or_else(|| self.storage.graphs.read(name));
         self.store.set_watcher(Some(Arc::clone(&self.changes) as Arc<dyn Watcher>));
         let changes = Arc::clone(&self.changes);

@@ -8,14 +8,14 @@
 use std::cell::{Cell, OnceCell};
 
 use aryavarth_base::heap::HeapMeter;
-use aryavarth_query::{Memory, SearchError};
+use aryavarth_query::{SearchBudget, SearchError};
 use parking_lot::{Mutex, MutexGuard};
 
 /// Indexing one key may use 1/n of `search-max-memory`.
 const SHARE: usize = 4;
 /// Minimum per-key memory limit in bytes. With a very low `search-max-memory`, the whole index
 /// fails rather than individual keys.
-const LEAST: usize = 4 << 20;
+const MIN_KEY_LIMIT: usize = 4 << 20;
 /// Keys that need more than this many bytes of memory are indexed one at a time.
 const LARGE: usize = 2 << 20;
 /// Maximum size of a JSON document, or of the needed fields of a hash, in bytes.
@@ -36,7 +36,7 @@ impl<'l> KeyMemory<'l> {
     pub fn begin(limit: usize, large_keys: &'l Mutex<()>) -> KeyMemory<'l> {
         KeyMemory {
             meter: HeapMeter::start(),
-            limit: KeyMemory::limit_under(limit),
+            limit: KeyMemory::per_key_limit(limit),
             large_keys,
             turn: OnceCell::new(),
             is_refused: Cell::new(false),
@@ -44,13 +44,13 @@ impl<'l> KeyMemory<'l> {
     }
 
     /// Returns the per-key memory limit in bytes, given the limit for all indexes.
-    pub fn limit_under(limit: usize) -> usize {
-        LEAST.max(limit / SHARE)
+    pub fn per_key_limit(limit: usize) -> usize {
+        MIN_KEY_LIMIT.max(limit / SHARE)
     }
 
     /// Returns a callback that decides, given its size, whether the next part of a document may be
     /// copied.
-    pub fn admit_copies(&self) -> impl FnMut(usize) -> bool {
+    pub fn copy_limiter(&self) -> impl FnMut(usize) -> bool {
         let mut copied = 0;
         move |bytes| {
             copied += bytes;
@@ -58,15 +58,15 @@ impl<'l> KeyMemory<'l> {
         }
     }
 
-    pub fn is_refused(&self) -> bool {
+    pub fn exceeded_limit(&self) -> bool {
         self.is_refused.get()
     }
 }
 
-impl Memory for KeyMemory<'_> {
+impl SearchBudget for KeyMemory<'_> {
     fn reserve(&self, bytes: usize) -> aryavarth_query::Result<()> {
         let needed = (self.meter.growth().max(0) as usize).saturating_add(bytes);
-        if needed > self.limit || self.is_refused() {
+        if needed > self.limit || self.exceeded_limit() {
             self.is_refused.set(true);
             return Err(SearchError::Host(format!(
                 "the key needs more than {} bytes of memory: index fewer or shorter values, or raise \

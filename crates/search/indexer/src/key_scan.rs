@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use aryavarth::ScanPosition;
-use aryavarth_query::{Memory, Part, Wanted};
+use aryavarth_query::{FieldSelection, SearchBudget, SlotCoverage};
 use aryavarth_topology::Slot;
 
 use crate::changes::{Key, covers, scan_step};
@@ -16,15 +16,15 @@ use crate::supervisor::Supervisor;
 /// result.
 pub(crate) fn scan_keys(
     live: &LiveIndex,
-    part: Part<'_>,
+    part: SlotCoverage<'_>,
     supervisor: &dyn Supervisor<'_>,
-    memory: &dyn Memory,
+    memory: &dyn SearchBudget,
 ) -> Result<Vec<Vec<u8>>> {
     let schema = &live.schema;
     let names = live.schema.needed_fields();
     let is_asked = |key: &Key| match part {
-        Part::Whole => covers(schema, key),
-        Part::Slots(accepts) => covers(schema, key) && accepts(Slot::of(key).number()),
+        SlotCoverage::Whole => covers(schema, key),
+        SlotCoverage::Slots(accepts) => covers(schema, key) && accepts(Slot::for_key(key).number()),
     };
     let mut keys = BTreeSet::new();
     let mut next = Some(ScanPosition::START);
@@ -43,11 +43,12 @@ pub(crate) fn scan_keys(
             memory.reserve(0)?;
 
             let of_key = live.usage.begin_key(supervisor.memory_limit());
-            let wanted = Wanted::Fields(&names);
+            let wanted = FieldSelection::Fields(&names);
             let stored =
-                moment.document(&key, schema.source, wanted, &mut of_key.admit_copies())?;
-            let is_indexed = || stored.is_some_and(|stored| schema.indexes(&key, stored, &of_key));
-            if aryavarth_base::containment::contain("a key of a dropped index", is_indexed)
+                moment.document(&key, schema.source, wanted, &mut of_key.copy_limiter())?;
+            let is_indexed =
+                || stored.is_some_and(|stored| schema.accepts_document(&key, stored, &of_key));
+            if aryavarth_base::containment::contain_panic("a key of a dropped index", is_indexed)
                 == Ok(true)
             {
                 keys.insert(key);

@@ -7,11 +7,11 @@ use aryavarth_base::clock;
 use aryavarth_keyspace::Data;
 use aryavarth_postings::{Destination, PostingsError, SegmentName};
 
-use crate::background::Background;
+use crate::background::BackgroundSupervisor;
+use crate::document_snapshot::UncommittedWrites;
 use crate::error::IndexerError;
 use crate::indexer::Indexer;
 use crate::live::LiveIndex;
-use crate::moment::Uncommitted;
 
 const INTERVAL: Duration = Duration::from_millis(250);
 /// How long merges to disk are paused after a segment could not be written.
@@ -20,15 +20,15 @@ const ERROR_DELAY: Duration = Duration::from_secs(2);
 const SCRUBBED: usize = 256 << 10;
 
 /// Merges and scrubs segments until the server shuts down.
-pub fn keep_merging(data: &Data, indexer: &Indexer) {
-    let background = Background { data, uncommitted: &Uncommitted::default() };
+pub fn run_merge_loop(data: &Data, indexer: &Indexer) {
+    let background = BackgroundSupervisor { data, uncommitted: &UncommittedWrites::default() };
     let mut paused_until = Duration::ZERO;
     let mut is_failing = false;
     let mut scrub = Scrub::default();
     while !data.shutdown().is_requested() {
         let folder = indexer.storage().folder().filter(|_| clock::monotonic() >= paused_until);
         let mut has_merged = false;
-        for (_, index) in indexer.all() {
+        for (_, index) in indexer.all_indexes() {
             match index.merge(folder.map_or(Destination::Memory, Destination::Folder), &background)
             {
                 Ok(true) => (has_merged, is_failing) = (true, is_failing && folder.is_none()),
@@ -44,7 +44,7 @@ pub fn keep_merging(data: &Data, indexer: &Indexer) {
             }
         }
         if !has_merged {
-            scrub.step(indexer.all().into_iter().map(|(_, index)| index));
+            scrub.step(indexer.all_indexes().into_iter().map(|(_, index)| index));
             data.shutdown().is_requested_within(INTERVAL);
         }
     }
@@ -66,7 +66,7 @@ impl Scrub {
         let mut left = SCRUBBED;
         for segment in segments {
             let start = if segment.name() == self.segment { self.offset } else { 0 };
-            let end = segment.bytes().min(start + left);
+            let end = segment.file_bytes().min(start + left);
             // The result can be ignored, because the segment itself records any corruption.
             let _ = segment.verify(start..end);
             left -= end - start;

@@ -11,13 +11,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use aryavarth::KvStore;
-use aryavarth_postings::{Destination, Folder, PostingsError};
+use aryavarth_postings::{Destination, PostingsError, SegmentDirectory};
 use aryavarth_search_index::Index;
 
 use crate::graph_files::GraphFiles;
 
 pub(crate) struct Storage {
-    folder: Arc<Folder>,
+    folder: Arc<SegmentDirectory>,
     pub graphs: GraphFiles,
     /// Whether saving is disabled, in which case the data directory must not be modified.
     is_stopped: AtomicBool,
@@ -28,18 +28,19 @@ pub(crate) struct Storage {
 }
 
 impl Storage {
-    pub fn of(store: &KvStore) -> Storage {
-        let folder = Folder::new(Arc::clone(store.place().0), store.directory().join("search"));
+    pub fn for_store(store: &KvStore) -> Storage {
+        let folder =
+            SegmentDirectory::new(Arc::clone(store.place().0), store.directory().join("search"));
         let graphs = GraphFiles::in_directory(store.directory());
         let (is_stopped, is_failing, version) = Default::default();
         Storage { folder, graphs, is_stopped, is_failing, version }
     }
 
-    pub fn stop(&self) {
+    pub fn disable_saving(&self) {
         self.is_stopped.store(true, Relaxed);
     }
 
-    pub fn resume(&self) {
+    pub fn enable_saving(&self) {
         self.is_stopped.store(false, Relaxed);
     }
 
@@ -48,11 +49,11 @@ impl Storage {
     }
 
     /// Returns the segment directory, or `None` while saving is disabled.
-    pub fn folder(&self) -> Option<&Arc<Folder>> {
+    pub fn folder(&self) -> Option<&Arc<SegmentDirectory>> {
         (!self.is_stopped()).then_some(&self.folder)
     }
 
-    pub fn note_change(&self) {
+    pub fn record_change(&self) {
         self.version.fetch_add(1, Relaxed);
     }
 
@@ -63,7 +64,7 @@ impl Storage {
     /// Flushes an index's buffer to a new segment. If the disk write fails, the segment is kept in
     /// memory until a merge moves it to disk.
     pub fn flush(&self, index: &mut Index) -> Result<(), PostingsError> {
-        self.note_change();
+        self.record_change();
         if let Some(folder) = self.folder() {
             let outcome = index.flush(Destination::Folder(folder));
             match (self.is_failing.swap(outcome.is_err(), Relaxed), outcome) {

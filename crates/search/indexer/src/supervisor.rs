@@ -4,8 +4,8 @@
 use aryavarth::Keyspace;
 use aryavarth_keyspace::Data;
 
+use crate::document_snapshot::DocumentSnapshot;
 use crate::error::Result;
-use crate::moment::Moment;
 
 /// Provides store access and limits to indexing work. Implemented by searches and by the background
 /// thread.
@@ -16,7 +16,7 @@ pub trait Supervisor<'m> {
     fn keyspace(&self) -> &'m Keyspace;
 
     /// Takes a snapshot of the store from which documents can be read.
-    fn moment(&self) -> Result<Moment<'m>>;
+    fn moment(&self) -> Result<DocumentSnapshot<'m>>;
 
     /// Fails if indexing must be interrupted. The remaining work is resumed later.
     fn check(&self) -> Result<()>;

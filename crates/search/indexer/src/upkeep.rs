@@ -15,7 +15,7 @@ use crate::supervisor::Supervisor;
 
 /// How long a dropped index is kept for reuse, because some applications drop and recreate their
 /// index at every startup.
-const KEPT: Duration = Duration::from_secs(60);
+const DROPPED_INDEX_RETENTION: Duration = Duration::from_secs(60);
 /// Maximum number of dropped indexes that are kept.
 const MAX_KEPT: usize = 8;
 /// How long background work on an index is paused after an error.
@@ -33,8 +33,8 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The state of the background indexing thread. All timestamps come from the monotonic clock.
 #[derive(Default)]
-pub struct Upkeep {
-    notes: BTreeMap<u128, Notes>,
+pub struct IndexMaintenance {
+    notes: BTreeMap<u128, MaintenanceState>,
     last_sweep: Option<Duration>,
     /// The time of the first call to `follow`, and the number of indexes at that time.
     start: Option<(Duration, usize)>,
@@ -44,7 +44,7 @@ pub struct Upkeep {
 }
 
 #[derive(Default)]
-struct Notes {
+struct MaintenanceState {
     last_defined: Duration,
     last_retry: Duration,
     paused_until: Duration,
@@ -54,10 +54,10 @@ struct Notes {
     saved_changes: u64,
 }
 
-impl Upkeep {
+impl IndexMaintenance {
     /// Creates indexes for new definitions, and removes indexes whose definitions were dropped a
     /// while ago.
-    pub fn follow<'d>(
+    pub fn sync_definitions<'d>(
         &mut self,
         indexer: &Indexer,
         definitions: impl Iterator<Item = &'d Definition>,
@@ -65,21 +65,25 @@ impl Upkeep {
         now: Duration,
     ) {
         let defined: BTreeSet<_> =
-            definitions.inspect(|it| _ = indexer.index(it)).map(|it| it.id).collect();
-        let (start, saved) = *self.start.get_or_insert_with(|| (now, indexer.all().len()));
+            definitions.inspect(|it| _ = indexer.get_or_create_index(it)).map(|it| it.id).collect();
+        let (start, saved) = *self.start.get_or_insert_with(|| (now, indexer.all_indexes().len()));
         // Keep restored indexes for a while after startup, because the node may not have received
         // their definitions yet.
         if self.notes.is_empty()
             && defined.is_empty()
-            && indexer.all().len() == saved
-            && now - start < KEPT
+            && indexer.all_indexes().len() == saved
+            && now - start < DROPPED_INDEX_RETENTION
         {
             return;
         }
-        let new =
-            || Notes { last_defined: now, last_retry: now, last_save: now, ..Notes::default() };
+        let new = || MaintenanceState {
+            last_defined: now,
+            last_retry: now,
+            last_save: now,
+            ..MaintenanceState::default()
+        };
         let mut dropped = Vec::new();
-        for (id, index) in indexer.all() {
+        for (id, index) in indexer.all_indexes() {
             let notes = self.notes.entry(id).or_insert_with(new);
             match defined.contains(&id) {
                 true => notes.last_defined = now,
@@ -92,11 +96,14 @@ impl Upkeep {
         }
         dropped.sort_unstable();
         for (number, (age, id)) in dropped.into_iter().enumerate() {
-            if age > KEPT || number >= MAX_KEPT || indexer.memory() > memory_limit / 2 {
+            if age > DROPPED_INDEX_RETENTION
+                || number >= MAX_KEPT
+                || indexer.memory_usage() > memory_limit / 2
+            {
                 indexer.remove(id);
             }
         }
-        let all = indexer.all();
+        let all = indexer.all_indexes();
         if all.len() < self.notes.len() {
             all.iter().for_each(|(_, index)| index.retry());
         }
@@ -105,9 +112,10 @@ impl Upkeep {
         let is_lasting = |(id, index): &(u128, Arc<LiveIndex>)| {
             !index.status().is_building() && defined.contains(id)
         };
-        if indexer.memory() > memory_limit
+        if indexer.memory_usage() > memory_limit
             && all.iter().all(is_lasting)
-            && let Some((_, largest)) = all.iter().max_by_key(|(_, index)| index.usage.memory())
+            && let Some((_, largest)) =
+                all.iter().max_by_key(|(_, index)| index.usage.memory_usage())
         {
             largest.try_evict(memory_limit);
         }
@@ -124,7 +132,7 @@ impl Upkeep {
 
     /// Performs one step of background work for each index. Returns whether there was anything to
     /// do.
-    pub fn work(
+    pub fn run_maintenance_step(
         &mut self,
         indexer: &Indexer,
         supervisor: &dyn Supervisor<'_>,
@@ -136,18 +144,18 @@ impl Upkeep {
             self.checkpoint(indexer, supervisor.data());
         }
         let mut has_worked = false;
-        for (id, index) in indexer.all() {
+        for (id, index) in indexer.all_indexes() {
             let Some(notes) = self.notes.get_mut(&id).filter(|it| it.paused_until <= now) else {
                 continue;
             };
-            let outcome = index.work(supervisor);
+            let outcome = index.run_indexing_step(supervisor);
             if let Err(error) = &outcome {
                 notes.paused_until = now + ERROR_DELAY;
                 // An unreadable record stalls the index, so mark startup as complete rather than
                 // keep all clients waiting.
                 if matches!(error, crate::IndexerError::Store(it) if !matches!(it, aryavarth::Error::SnapshotEnded))
                 {
-                    indexer.note_started();
+                    indexer.mark_started();
                 }
                 if !notes.is_failing && matches!(error, crate::IndexerError::Store(_)) {
                     tracing::warn!(index = %index.name.escape_ascii(), %error, "indexing stalled");
@@ -175,21 +183,21 @@ impl Upkeep {
     }
 
     /// Saves the indexes before a shutdown.
-    pub fn end(mut self, indexer: &Indexer, data: &Data) {
+    pub fn save_on_shutdown(mut self, indexer: &Indexer, data: &Data) {
         self.checkpoint(indexer, data);
-        for (id, index) in indexer.all() {
+        for (id, index) in indexer.all_indexes() {
             self.notes.entry(id).or_default().save(indexer.storage(), &index);
         }
     }
 }
 
-impl Notes {
+impl MaintenanceState {
     fn save(&mut self, storage: &Storage, live: &LiveIndex) {
         if storage.is_stopped() {
             return;
         }
-        let saved = live.if_complete(|index| {
-            let documents = index.documents();
+        let saved = live.with_complete_index(|index| {
+            let documents = index.document_count();
             let changes = index.graph_changes();
             let is_due =
                 changes.abs_diff(self.saved_changes) >= FEWEST_CHANGES.max(documents / 100);

@@ -63,33 +63,33 @@ impl Usage {
     }
 
     /// Returns the memory used by this index, in bytes.
-    pub fn memory(&self) -> usize {
+    pub fn memory_usage(&self) -> usize {
         self.memory.load(Relaxed)
     }
 
     /// Returns the total size of this index's files, in bytes.
-    pub fn files(&self) -> usize {
+    pub fn file_bytes(&self) -> usize {
         self.files.load(Relaxed)
     }
 
     /// Updates the recorded memory and file sizes from `index`. Pass `None` if the index is about
     /// to be freed.
-    pub fn count(&self, index: Option<&Index>) {
+    pub fn update_sizes(&self, index: Option<&Index>) {
         let set = |own: &AtomicUsize, total: &AtomicUsize, bytes: usize| {
             total.fetch_add(bytes.wrapping_sub(own.swap(bytes, Relaxed)), Relaxed);
         };
-        set(&self.memory, &self.totals.memory, index.map_or(0, Index::memory));
+        set(&self.memory, &self.totals.memory, index.map_or(0, Index::memory_usage));
         set(&self.buffer, &self.totals.buffers, index.map_or(0, Index::buffer_memory));
         self.files.store(index.map_or(0, Index::file_bytes), Relaxed);
     }
 
     /// Returns one index's share if `bytes` is split equally among all indexes.
-    pub fn share(&self, bytes: usize) -> usize {
+    pub fn per_index_share(&self, bytes: usize) -> usize {
         bytes / self.totals.indexes.load(Relaxed)
     }
 
     /// Returns the memory used by the write buffers of all indexes, in bytes.
-    pub fn total_buffers(&self) -> usize {
+    pub fn total_buffer_bytes(&self) -> usize {
         self.totals.buffers.load(Relaxed)
     }
 
@@ -109,7 +109,7 @@ impl Usage {
     }
 
     /// Records how long it took to index a key.
-    pub fn note_key(&self, time: Duration) {
+    pub fn record_key_time(&self, time: Duration) {
         let mean = self.nanos_per_key.load(Relaxed);
         // Cap outliers, because a single stall or huge value says little about the following keys.
         let nanos = (time.as_nanos() as u64).min(8 * mean + 1_000_000);
@@ -117,14 +117,14 @@ impl Usage {
     }
 
     /// Estimates the time needed to index `keys` keys, based on the recent average.
-    pub fn time_for(&self, keys: usize) -> Duration {
+    pub fn estimate_indexing_time(&self, keys: usize) -> Duration {
         Duration::from_nanos(self.nanos_per_key.load(Relaxed).saturating_mul(keys as u64))
     }
 
     /// Applies backpressure if the backlog of `keys` unindexed keys is too large. Called repeatedly
     /// while the index is catching up.
-    pub fn note_backlog(&self, keys: usize, now: Duration) {
-        let excess = self.time_for(keys).saturating_sub(MAX_LAG);
+    pub fn record_backlog(&self, keys: usize, now: Duration) {
+        let excess = self.estimate_indexing_time(keys).saturating_sub(MAX_LAG);
         if keys > MAX_BACKLOG || !excess.is_zero() {
             // Scale the duration with the lag, because backpressure is not renewed during a flush
             // or while a large value is indexed.
@@ -135,14 +135,14 @@ impl Usage {
     }
 
     /// Returns the monotonic time until which writers are throttled.
-    pub fn slows_until(&self) -> Duration {
+    pub fn throttle_deadline(&self) -> Duration {
         Duration::from_millis(self.slows_until.load(Relaxed))
     }
 }
 
 impl Drop for Usage {
     fn drop(&mut self) {
-        self.count(None);
+        self.update_sizes(None);
         self.totals.indexes.fetch_sub(1, Relaxed);
     }
 }
@@ -155,9 +155,9 @@ mod tests {
     /// times in microseconds.
     fn delay(times: &[u64], backlog: usize) -> Duration {
         let usage = Usage::new(&Arc::default());
-        times.iter().for_each(|time| usage.note_key(Duration::from_micros(*time)));
-        usage.note_backlog(backlog, Duration::ZERO);
-        usage.slows_until()
+        times.iter().for_each(|time| usage.record_key_time(Duration::from_micros(*time)));
+        usage.record_backlog(backlog, Duration::ZERO);
+        usage.throttle_deadline()
     }
 
     #[test]

@@ -7,7 +7,7 @@ const DENSE: usize = 32;
 const BLOCK: usize = 128;
 const ABSENT: u16 = u16::MAX;
 
-pub(crate) struct Batch<'d> {
+pub(crate) struct BatchIntersector<'d> {
     documents: &'d [u32],
     /// The offset that converts document numbers in posting blocks to those in `documents`.
     base: u32,
@@ -20,9 +20,9 @@ pub(crate) struct Batch<'d> {
     shared: [(u32, u32); BLOCK],
 }
 
-impl Batch<'_> {
+impl BatchIntersector<'_> {
     /// Prepares to intersect `documents` with a posting list that has `postings` entries.
-    pub fn new(documents: &[u32], base: u32, postings: usize) -> Batch<'_> {
+    pub fn new(documents: &[u32], base: u32, postings: usize) -> BatchIntersector<'_> {
         let mut table = Vec::new();
         if let [first, .., last] = documents
             && let span = (last - first) as usize + 1
@@ -32,7 +32,7 @@ impl Batch<'_> {
             table = vec![ABSENT; span + 1];
             (0..).zip(documents).for_each(|(place, it)| table[(it - first) as usize] = place);
         }
-        Batch { documents, base, next: 0, table, shared: [(0, 0); BLOCK] }
+        BatchIntersector { documents, base, next: 0, table, shared: [(0, 0); BLOCK] }
     }
 
     /// Returns the next unprocessed document, relative to `base`.
@@ -43,7 +43,7 @@ impl Batch<'_> {
     /// Returns the `(index in block, index in batch)` of each document that is in both. Blocks must
     /// be passed in ascending order.
     #[inline]
-    pub fn shared_with(&mut self, block: &[u32]) -> &[(u32, u32)] {
+    pub fn intersect_block(&mut self, block: &[u32]) -> &[(u32, u32)] {
         let Some(&last) = block.last() else { return &[] };
         let start = self.next;
         let base = self.base;

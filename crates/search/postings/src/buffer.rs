@@ -8,7 +8,7 @@ use crate::columns::GrowingColumn;
 
 #[derive(Default)]
 pub struct Buffer {
-    pub(crate) terms: BTreeMap<Term, List>,
+    pub(crate) terms: BTreeMap<Term, BufferedPostings>,
     pub(crate) columns: Vec<GrowingColumn>,
     documents: u32,
 }
@@ -58,7 +58,7 @@ impl PartialOrd for Term {
 
 /// The postings of a term.
 #[derive(Default)]
-pub(crate) struct List {
+pub(crate) struct BufferedPostings {
     /// The flattened postings: each document's number, followed by its position count and its
     /// positions.
     numbers: Vec<u32>,
@@ -68,7 +68,7 @@ pub(crate) struct List {
 }
 
 impl Buffer {
-    pub fn documents(&self) -> u32 {
+    pub fn document_count(&self) -> u32 {
         self.documents
     }
 
@@ -101,7 +101,7 @@ impl Buffer {
     }
 }
 
-impl List {
+impl BufferedPostings {
     fn add(&mut self, document: u32, position: u32) {
         if self.numbers.get(self.last as usize) != Some(&document) {
             self.last = self.numbers.len() as u32;

@@ -83,7 +83,7 @@ impl ColumnTable {
         Ok(ColumnTable { ends, documents: read(&counts[1]) as u32 })
     }
 
-    pub fn columns(&self) -> usize {
+    pub fn column_count(&self) -> usize {
         self.ends.len()
     }
 

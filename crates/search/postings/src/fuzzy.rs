@@ -11,28 +11,28 @@ use tantivy_fst::Automaton;
 const LONGEST_WORD: usize = 48;
 
 /// An automaton that accepts all words within a given Levenshtein distance of a query word.
-pub struct Fuzzy(DFA);
+pub struct FuzzyAutomaton(DFA);
 
-impl Fuzzy {
+impl FuzzyAutomaton {
     /// Builds an automaton for `word`. Returns `None` if that would be too slow, because the word
     /// is long or the distance exceeds 2.
-    pub fn new(word: &str, distance: usize) -> Option<Fuzzy> {
+    pub fn new(word: &str, distance: usize) -> Option<FuzzyAutomaton> {
         static BUILDERS: [OnceLock<LevenshteinAutomatonBuilder>; 3] =
             [const { OnceLock::new() }; 3];
         let builder = BUILDERS.get(distance).filter(|_| word.len() <= LONGEST_WORD)?;
         let builder =
             builder.get_or_init(|| LevenshteinAutomatonBuilder::new(distance as u8, false));
-        Some(Fuzzy(builder.build_dfa(word)))
+        Some(FuzzyAutomaton(builder.build_dfa(word)))
     }
 }
 
 /// An automaton that accepts an exact prefix followed by a fuzzy match of a word.
-pub(crate) struct Prefixed<'f> {
+pub(crate) struct PrefixedFuzzyAutomaton<'f> {
     pub prefix: &'f [u8],
-    pub word: &'f Fuzzy,
+    pub word: &'f FuzzyAutomaton,
 }
 
-impl Prefixed<'_> {
+impl PrefixedFuzzyAutomaton<'_> {
     pub fn accepts(&self, term: &[u8]) -> bool {
         let step =
             |state, byte: &u8| Some(self.accept(&state, *byte)).filter(|it| self.can_match(it));
@@ -40,7 +40,7 @@ impl Prefixed<'_> {
     }
 }
 
-impl Automaton for Prefixed<'_> {
+impl Automaton for PrefixedFuzzyAutomaton<'_> {
     /// The number of bytes consumed so far, and the state of the Levenshtein automaton.
     type State = (usize, u32);
 

@@ -5,10 +5,10 @@ use std::ops::Range;
 
 use tantivy::termdict::TermStreamer;
 
-use crate::buffer::{Buffer, List, Term};
+use crate::buffer::{Buffer, BufferedPostings, Term};
 use crate::columns::{Column, GrowingColumn};
 use crate::error::Result;
-use crate::fuzzy::{Fuzzy, Prefixed};
+use crate::fuzzy::{FuzzyAutomaton, PrefixedFuzzyAutomaton};
 use crate::postings::Postings;
 use crate::segment::Segment;
 
@@ -26,11 +26,11 @@ enum Source<'l> {
 }
 
 impl<'l> Layer<'l> {
-    pub fn of_buffer(buffer: &'l Buffer, base: u32) -> Layer<'l> {
+    pub fn from_buffer(buffer: &'l Buffer, base: u32) -> Layer<'l> {
         Layer { source: Source::Buffer(buffer), base }
     }
 
-    pub fn of_segment(segment: &'l Segment, base: u32) -> Layer<'l> {
+    pub fn from_segment(segment: &'l Segment, base: u32) -> Layer<'l> {
         Layer { source: Source::Segment(segment), base }
     }
 
@@ -38,17 +38,17 @@ impl<'l> Layer<'l> {
         if let Source::Segment(segment) = self.source { Some(segment) } else { None }
     }
 
-    pub fn documents(self) -> Range<u32> {
+    pub fn document_range(self) -> Range<u32> {
         match self.source {
-            Source::Buffer(buffer) => self.base..self.base + buffer.documents(),
-            Source::Segment(segment) => self.base..self.base + segment.documents(),
+            Source::Buffer(buffer) => self.base..self.base + buffer.document_count(),
+            Source::Segment(segment) => self.base..self.base + segment.document_count(),
         }
     }
 
-    pub(crate) fn columns(self) -> usize {
+    pub(crate) fn column_count(self) -> usize {
         match self.source {
             Source::Buffer(buffer) => buffer.columns.len(),
-            Source::Segment(segment) => segment.columns(),
+            Source::Segment(segment) => segment.column_count(),
         }
     }
 
@@ -66,11 +66,12 @@ impl<'l> Layer<'l> {
     pub fn find(self, term: &[u8]) -> Result<Option<Postings<'l>>> {
         Ok(match self.source {
             Source::Buffer(buffer) => {
-                buffer.terms.get(&term.into()).map(|it| Postings::buffered(it, self.base))
+                buffer.terms.get(&term.into()).map(|it| Postings::from_buffer(it, self.base))
             }
             Source::Segment(segment) => {
-                let found = segment.reader.terms().get(term).map_err(|it| segment.fail(it))?;
-                found.map(|info| Postings::stored(segment, info, self.base))
+                let found =
+                    segment.reader.terms().get(term).map_err(|it| segment.mark_corrupt(it))?;
+                found.map(|info| Postings::from_segment(segment, info, self.base))
             }
         })
     }
@@ -96,39 +97,46 @@ impl<'l> Layer<'l> {
             Source::Segment(segment) => segment,
         };
         let rank = |term| {
-            stream_from(segment, term)
-                .map(|mut it| if it.advance() { it.term_ord() as usize } else { segment.terms() })
+            stream_from(segment, term).map(|mut it| {
+                if it.advance() { it.term_ord() as usize } else { segment.term_count() }
+            })
         };
         Ok(most.min(rank(end)? - rank(first)?))
     }
 
     /// Calls `show` for each term that consists of `prefix` followed by a fuzzy match of `word`,
     /// until `show` returns false.
-    pub fn each_similar(
+    pub fn for_each_fuzzy_match(
         self,
         prefix: &[u8],
-        word: &Fuzzy,
+        word: &FuzzyAutomaton,
         show: &mut dyn FnMut(&[u8], Postings<'l>) -> bool,
     ) -> Result<()> {
-        let automaton = Prefixed { prefix, word };
+        let automaton = PrefixedFuzzyAutomaton { prefix, word };
         let Source::Segment(segment) = self.source else {
             let mut terms = self.terms_from(prefix)?;
-            while let Some((term, postings)) = terms.next_with(prefix)
+            while let Some((term, postings)) = terms.next_with_prefix(prefix)
                 && (!automaton.accepts(term) || show(term, postings))
             {}
             return Ok(());
         };
         let terms = segment.reader.terms().search(automaton).into_stream();
-        let mut terms = terms.map_err(|error| segment.fail(error))?;
+        let mut terms = terms.map_err(|error| segment.mark_corrupt(error))?;
         while let Some((term, info)) = terms.next()
-            && show(term, Postings::stored(segment, info.clone(), self.base))
+            && show(term, Postings::from_segment(segment, info.clone(), self.base))
         {}
         Ok(())
     }
 }
 
 fn stream_from<'l>(segment: &'l Segment, first: &[u8]) -> Result<TermStreamer<'l>> {
-    segment.reader.terms().range().ge(first).into_stream().map_err(|error| segment.fail(error))
+    segment
+        .reader
+        .terms()
+        .range()
+        .ge(first)
+        .into_stream()
+        .map_err(|error| segment.mark_corrupt(error))
 }
 
 /// A cursor over the terms of a layer, in ascending order.
@@ -138,20 +146,20 @@ pub struct Terms<'l> {
 }
 
 enum Stream<'l> {
-    Buffer(btree_map::Range<'l, Term, List>),
+    Buffer(btree_map::Range<'l, Term, BufferedPostings>),
     Segment(&'l Segment, Box<TermStreamer<'l>>),
 }
 
 impl<'l> Terms<'l> {
     /// Advances to the next term, and returns it with its postings if it starts with `prefix`.
-    pub fn next_with(&mut self, prefix: &[u8]) -> Option<(&[u8], Postings<'l>)> {
+    pub fn next_with_prefix(&mut self, prefix: &[u8]) -> Option<(&[u8], Postings<'l>)> {
         let next = match &mut self.stream {
-            Stream::Buffer(terms) => {
-                terms.next().map(|(term, list)| (term.bytes(), Postings::buffered(list, self.base)))
-            }
+            Stream::Buffer(terms) => terms
+                .next()
+                .map(|(term, list)| (term.bytes(), Postings::from_buffer(list, self.base))),
             Stream::Segment(segment, terms) => terms
                 .next()
-                .map(|(term, it)| (term, Postings::stored(segment, it.clone(), self.base))),
+                .map(|(term, it)| (term, Postings::from_segment(segment, it.clone(), self.base))),
         };
         next.filter(|(term, _)| term.starts_with(prefix))
     }

@@ -11,7 +11,7 @@ use tantivy::schema::IndexRecordOption::WithFreqsAndPositions;
 
 use crate::columns::ColumnTable;
 use crate::error::{PostingsError, Result};
-use crate::files::{EXTENSIONS, FileWriter, Folder};
+use crate::files::{EXTENSIONS, FileWriter, SegmentDirectory};
 use crate::layer::Layer;
 use crate::library::FIELD;
 use crate::postings::Postings;
@@ -22,7 +22,7 @@ const DROPPED: u32 = u32::MAX;
 
 #[derive(Clone, Copy)]
 pub enum Destination<'f> {
-    Folder(&'f Arc<Folder>),
+    Folder(&'f Arc<SegmentDirectory>),
     Memory,
 }
 
@@ -41,7 +41,7 @@ impl Merge<'_> {
     pub fn write(&self, destination: Destination<'_>) -> Result<Option<Segment>> {
         let mut numbers = Vec::new();
         let mut documents = 0;
-        for document in self.layers.iter().flat_map(|layer| layer.documents()) {
+        for document in self.layers.iter().flat_map(|layer| layer.document_range()) {
             let is_current = (self.is_current)(document);
             numbers.push(if is_current { documents } else { DROPPED });
             documents += u32::from(is_current);
@@ -52,7 +52,7 @@ impl Merge<'_> {
         let folder =
             if let Destination::Folder(folder) = destination { Some(folder) } else { None };
         let writer =
-            Writer { merge: self, base: self.layers[0].documents().start, numbers, documents };
+            Writer { merge: self, base: self.layers[0].document_range().start, numbers, documents };
         let written = writer.write(folder);
         if let Some(corruption) = self.segments().find_map(Segment::corruption) {
             return Err(corruption);
@@ -88,10 +88,10 @@ struct Writer<'m> {
 type Output<'o, 'f> = FieldSerializer<'o, &'f mut FileWriter>;
 
 impl Writer<'_> {
-    fn write(&self, folder: Option<&Arc<Folder>>) -> io::Result<Segment> {
-        let bytes: usize = self.merge.segments().map(Segment::bytes).sum();
+    fn write(&self, folder: Option<&Arc<SegmentDirectory>>) -> io::Result<Segment> {
+        let bytes: usize = self.merge.segments().map(Segment::file_bytes).sum();
         let bytes = bytes as u64 * u64::from(self.documents) / self.numbers.len() as u64;
-        let claim = folder.map(|folder| folder.claim_new(bytes)).transpose()?;
+        let claim = folder.map(|folder| folder.reserve_new_segment(bytes)).transpose()?;
         // Verify the inputs again, so that bytes corrupted since their first check are not given a
         // fresh, valid checksum.
         self.merge.segments().try_for_each(|segment| segment.verify(0..usize::MAX))?;
@@ -113,8 +113,8 @@ impl Writer<'_> {
         parts.into_iter().try_for_each(CompositeWrite::close)?;
         self.write_columns(columns)?;
         Ok(match claim {
-            Some(claim) => Segment::of_claim(claim)?,
-            None => Segment::of_files(files.iter().map(FileWriter::to_file))?,
+            Some(claim) => Segment::from_guard(claim)?,
+            None => Segment::from_files(files.iter().map(FileWriter::to_file))?,
         })
     }
 
@@ -133,7 +133,7 @@ impl Writer<'_> {
         let mut streams = Vec::new();
         for layer in self.merge.layers {
             let mut terms = layer.terms_from(b"")?;
-            let Some((term, postings)) = terms.next_with(b"") else { continue };
+            let Some((term, postings)) = terms.next_with_prefix(b"") else { continue };
             queue.push(Reverse((term.to_vec(), streams.len())));
             streams.push((*layer, terms, postings));
         }
@@ -148,7 +148,7 @@ impl Writer<'_> {
                 is_open = true;
             }
             if is_open && postings.count() > 0 {
-                postings.each_with_positions(&mut positions, |document, positions| {
+                postings.for_each_with_positions(&mut positions, |document, positions| {
                     let Some(number) = self.number(document) else { return };
                     let mut last = 0;
                     gaps.clear();
@@ -160,7 +160,7 @@ impl Writer<'_> {
                 output.close_term()?;
                 is_open = false;
             }
-            if let Some((next, of_next)) = terms.next_with(b"") {
+            if let Some((next, of_next)) = terms.next_with_prefix(b"") {
                 next.clone_into(&mut term);
                 *postings = of_next;
                 queue.push(Reverse((term, place)));
@@ -178,9 +178,9 @@ impl Writer<'_> {
         let mut is_needed = false;
         let note = |document| is_needed |= self.number(document).is_some();
         if postings.count() > 0 {
-            postings.each(note)?;
+            postings.for_each_document(note)?;
         } else if let Some(target) = layer.find(&(self.merge.target_of)(term))? {
-            target.each(note)?;
+            target.for_each_document(note)?;
         }
         Ok(is_needed)
     }
@@ -189,7 +189,7 @@ impl Writer<'_> {
         let layers = self.merge.layers;
         let mut table = ColumnTable::default();
         table.documents = self.documents;
-        for number in 0..layers.iter().map(|layer| layer.columns()).max().unwrap_or(0) {
+        for number in 0..layers.iter().map(|layer| layer.column_count()).max().unwrap_or(0) {
             self.check()?;
             let mut parts: Vec<_> =
                 layers.iter().map(|it| it.column(number)).collect::<Result<_>>()?;
@@ -197,7 +197,10 @@ impl Writer<'_> {
                 parts.clear();
             }
             let values = parts.iter().zip(layers).flat_map(|(part, layer)| {
-                layer.documents().filter(|it| self.number(*it).is_some()).map(|it| part.get(it))
+                layer
+                    .document_range()
+                    .filter(|it| self.number(*it).is_some())
+                    .map(|it| part.get(it))
             });
             table.write_column(file, values)?;
         }

@@ -34,7 +34,7 @@ impl Positions {
     }
 
     /// Merges the position lists that different terms have added for the same document.
-    pub fn unite(&mut self) {
+    pub fn merge_by_document(&mut self) {
         if self.documents.is_sorted_by(|one, next| one.place < next.place) {
             return;
         }

@@ -6,8 +6,8 @@ use tantivy::postings::{BlockSegmentPostings, Postings as _, TermInfo};
 use tantivy::schema::IndexRecordOption::{self, Basic, WithFreqs, WithFreqsAndPositions};
 use tantivy::{DocSet, TERMINATED};
 
-use crate::batch::Batch;
-use crate::buffer::List;
+use crate::batch::BatchIntersector;
+use crate::buffer::BufferedPostings;
 use crate::error::Result;
 use crate::positions::Positions;
 use crate::segment::Segment;
@@ -26,12 +26,12 @@ pub struct Postings<'l> {
 
 #[derive(Clone)]
 enum Source<'l> {
-    Buffered(&'l List),
+    Buffered(&'l BufferedPostings),
     Stored(&'l Segment, TermInfo),
 }
 
 impl<'l> Postings<'l> {
-    pub(crate) fn buffered(list: &'l List, base: u32) -> Postings<'l> {
+    pub(crate) fn from_buffer(list: &'l BufferedPostings, base: u32) -> Postings<'l> {
         Postings {
             source: Source::Buffered(list),
             base,
@@ -40,7 +40,7 @@ impl<'l> Postings<'l> {
         }
     }
 
-    pub(crate) fn stored(segment: &'l Segment, info: TermInfo, base: u32) -> Postings<'l> {
+    pub(crate) fn from_segment(segment: &'l Segment, info: TermInfo, base: u32) -> Postings<'l> {
         Postings {
             source: Source::Stored(segment, info),
             base,
@@ -62,11 +62,11 @@ impl<'l> Postings<'l> {
             return Ok(list.last_document().map(|document| self.base + document));
         }
         let mut last = None;
-        self.each(|document| last = Some(document)).map(|()| last)
+        self.for_each_document(|document| last = Some(document)).map(|()| last)
     }
 
     #[inline]
-    pub fn each(&self, mut show: impl FnMut(u32)) -> Result<()> {
+    pub fn for_each_document(&self, mut show: impl FnMut(u32)) -> Result<()> {
         let base = self.base;
         match &self.source {
             Source::Buffered(list) => list.iter().for_each(|(document, _)| show(base + document)),
@@ -82,7 +82,7 @@ impl<'l> Postings<'l> {
     }
 
     /// Calls `show` with each document and its positions. `positions` is used as a scratch buffer.
-    pub(crate) fn each_with_positions(
+    pub(crate) fn for_each_with_positions(
         &self,
         positions: &mut Vec<u32>,
         mut show: impl FnMut(u32, &[u32]),
@@ -92,7 +92,7 @@ impl<'l> Postings<'l> {
             Source::Stored(segment, info) => {
                 let cursor =
                     segment.reader.read_postings_from_terminfo(info, WithFreqsAndPositions);
-                let mut cursor = cursor.map_err(|error| segment.fail(error))?;
+                let mut cursor = cursor.map_err(|error| segment.mark_corrupt(error))?;
                 while cursor.doc() != TERMINATED {
                     cursor.positions(positions);
                     show(self.base + cursor.doc(), positions);
@@ -106,14 +106,14 @@ impl<'l> Postings<'l> {
     /// Returns false if an earlier read has shown that none of the sorted `documents` contains the
     /// term.
     #[inline]
-    pub fn may_have(&self, documents: &[u32]) -> bool {
+    pub fn may_contain_any(&self, documents: &[u32]) -> bool {
         let (before, behind) = self.gap.get();
         documents.first() <= Some(&before) || documents.last() >= Some(&behind)
     }
 
     /// Records the gap between the last of `documents` and the next posting. `blocks` must not have
     /// advanced past the block that would contain that document.
-    fn note_gap_behind(&self, documents: &[u32], blocks: &mut BlockSegmentPostings) {
+    fn record_gap_after(&self, documents: &[u32], blocks: &mut BlockSegmentPostings) {
         if let Some(&last) = documents.last() {
             let next = blocks.seek(last + 1 - self.base);
             self.gap.set((last, self.base.saturating_add(blocks.doc(next))));
@@ -123,7 +123,11 @@ impl<'l> Postings<'l> {
     /// Calls `show` with the index and term frequency of each of `documents` that contains the
     /// term. The documents must be sorted and belong to this layer.
     #[inline]
-    pub fn frequencies(&self, documents: &[u32], mut show: impl FnMut(usize, u32)) -> Result<()> {
+    pub fn for_each_frequency(
+        &self,
+        documents: &[u32],
+        mut show: impl FnMut(usize, u32),
+    ) -> Result<()> {
         let (segment, info) = match &self.source {
             Source::Stored(segment, info) => (segment, info),
             Source::Buffered(list) => {
@@ -132,18 +136,18 @@ impl<'l> Postings<'l> {
             }
         };
         let mut blocks = blocks(segment, info, WithFreqs)?;
-        let mut batch = Batch::new(documents, self.base, self.count());
+        let mut batch = BatchIntersector::new(documents, self.base, self.count());
         while batch.next().is_some_and(|next| blocks.seek(next) < blocks.docs().len()) {
-            for &(at, place) in batch.shared_with(blocks.docs()) {
+            for &(at, place) in batch.intersect_block(blocks.docs()) {
                 show(place as usize, blocks.freq(at as usize));
             }
         }
-        self.note_gap_behind(documents, &mut blocks);
+        self.record_gap_after(documents, &mut blocks);
         Ok(())
     }
 
     /// Adds the term's positions in `documents` to `found`. The documents must meet the same
-    /// requirements as for [`frequencies`](Postings::frequencies).
+    /// requirements as for [`for_each_frequency`](Postings::for_each_frequency).
     pub fn positions(&self, documents: &[u32], found: &mut Positions) -> Result<()> {
         let (segment, info) = match &self.source {
             Source::Stored(segment, info) => (segment, info),
@@ -154,7 +158,7 @@ impl<'l> Postings<'l> {
         };
         let mut blocks = blocks(segment, info, WithFreqs)?;
         let mut reader = segment.positions(info)?;
-        let mut batch = Batch::new(documents, self.base, self.count());
+        let mut batch = BatchIntersector::new(documents, self.base, self.count());
         let (mut first, mut offset) =
             Some(self.last_block.get()).filter(|it| Some(it.0) <= batch.next()).unwrap_or_default();
         blocks.seek(first);
@@ -168,18 +172,18 @@ impl<'l> Postings<'l> {
                     &mut reader,
                     offset,
                     blocks.freqs(),
-                    batch.shared_with(blocks.docs()),
+                    batch.intersect_block(blocks.docs()),
                 );
                 self.last_block.set((first, offset));
             }
         }
-        self.note_gap_behind(documents, &mut blocks);
+        self.record_gap_after(documents, &mut blocks);
         Ok(())
     }
 
     fn shared(
         &self,
-        list: &'l List,
+        list: &'l BufferedPostings,
         documents: &[u32],
     ) -> impl Iterator<Item = (usize, &'l [u32])> {
         list.iter()
@@ -192,5 +196,8 @@ fn blocks(
     info: &TermInfo,
     parts: IndexRecordOption,
 ) -> Result<BlockSegmentPostings> {
-    segment.reader.read_block_postings_from_terminfo(info, parts).map_err(|it| segment.fail(it))
+    segment
+        .reader
+        .read_block_postings_from_terminfo(info, parts)
+        .map_err(|it| segment.mark_corrupt(it))
 }

@@ -14,7 +14,7 @@ use tantivy::postings::TermInfo;
 
 use crate::columns::{Column, ColumnTable};
 use crate::error::{PostingsError, Result};
-use crate::files::{CheckedFile, Claim, EXTENSIONS, Folder, SegmentName};
+use crate::files::{CheckedFile, EXTENSIONS, SegmentDirectory, SegmentFilesGuard, SegmentName};
 use crate::library;
 
 /// The index of the positions file in [`EXTENSIONS`].
@@ -26,7 +26,7 @@ pub struct Segment {
     files: Vec<Arc<CheckedFile>>,
     table: ColumnTable,
     /// Protects the segment's files from deletion. `None` for an in-memory segment.
-    claim: Option<Claim>,
+    claim: Option<SegmentFilesGuard>,
     is_synced: AtomicBool,
     memory: usize,
 }
@@ -34,17 +34,17 @@ pub struct Segment {
 impl Segment {
     /// Opens a segment that was previously [synced](Segment::sync). Only the term dictionary is
     /// read up front.
-    pub fn open(folder: &Arc<Folder>, name: SegmentName) -> Result<Segment> {
-        Ok(Segment { is_synced: true.into(), ..Segment::of_claim(folder.claim(name))? })
+    pub fn open(folder: &Arc<SegmentDirectory>, name: SegmentName) -> Result<Segment> {
+        Ok(Segment { is_synced: true.into(), ..Segment::from_guard(folder.reserve_segment(name))? })
     }
 
-    pub(crate) fn of_claim(claim: Claim) -> Result<Segment> {
+    pub(crate) fn from_guard(claim: SegmentFilesGuard) -> Result<Segment> {
         let files = EXTENSIONS.iter().map(|it| CheckedFile::open(claim.disk(), claim.path(it)));
-        let segment = Segment::of_files(files)?;
+        let segment = Segment::from_files(files)?;
         Ok(Segment { claim: Some(claim), ..segment })
     }
 
-    pub(crate) fn of_files(files: impl Iterator<Item = Result<CheckedFile>>) -> Result<Segment> {
+    pub(crate) fn from_files(files: impl Iterator<Item = Result<CheckedFile>>) -> Result<Segment> {
         let mut meter = HeapMeter::start();
         let files: Vec<_> = files.map(|file| file.map(Arc::new)).collect::<Result<_>>()?;
         let reader = library::open(&files).map_err(|error| fail(&files, error))?;
@@ -55,7 +55,7 @@ impl Segment {
             table,
             claim: None,
             is_synced: false.into(),
-            memory: meter.used(),
+            memory: meter.used_bytes(),
         })
     }
 
@@ -64,34 +64,37 @@ impl Segment {
         self.claim.as_ref().map(|claim| claim.name)
     }
 
-    pub fn documents(&self) -> u32 {
+    pub fn document_count(&self) -> u32 {
         self.table.documents
     }
 
-    pub fn terms(&self) -> usize {
+    pub fn term_count(&self) -> usize {
         self.reader.terms().num_terms()
     }
 
     /// Returns the total size of the segment's files, in bytes.
-    pub fn bytes(&self) -> usize {
+    pub fn file_bytes(&self) -> usize {
         self.files.iter().map(|file| file.length()).sum()
     }
 
     /// Returns the heap memory used by the segment, in bytes.
-    pub fn memory(&self) -> usize {
+    pub fn memory_usage(&self) -> usize {
         self.memory
     }
 
     pub fn sync(&self) -> Result<()> {
         if !self.is_synced.load(Relaxed) {
             self.files.iter().try_for_each(|file| file.sync())?;
-            self.claim.iter().try_for_each(Claim::sync).map_err(|error| self.fail(error))?;
+            self.claim
+                .iter()
+                .try_for_each(SegmentFilesGuard::sync)
+                .map_err(|error| self.mark_corrupt(error))?;
             self.is_synced.store(true, Relaxed);
         }
         Ok(())
     }
 
-    /// Verifies the checksums of a range of the segment's [bytes](Segment::bytes), even if they
+    /// Verifies the checksums of a range of the segment's [bytes](Segment::file_bytes), even if they
     /// were verified before.
     pub fn verify(&self, mut range: Range<usize>) -> Result<()> {
         for file in &self.files {
@@ -109,7 +112,7 @@ impl Segment {
     }
 
     /// Marks the segment as corrupt.
-    pub fn fail(&self, detail: impl Display) -> PostingsError {
+    pub fn mark_corrupt(&self, detail: impl Display) -> PostingsError {
         fail(&self.files, detail)
     }
 
@@ -117,11 +120,11 @@ impl Segment {
         // The range needs no adjustment, because the segment's only field starts at the beginning
         // of the file.
         let bytes = self.files[POSITIONS].read_bytes(term.positions_range.clone());
-        bytes.and_then(PositionReader::open).map_err(|error| self.fail(error))
+        bytes.and_then(PositionReader::open).map_err(|error| self.mark_corrupt(error))
     }
 
-    pub(crate) fn columns(&self) -> usize {
-        self.table.columns()
+    pub(crate) fn column_count(&self) -> usize {
+        self.table.column_count()
     }
 
     pub(crate) fn column(&self, number: usize) -> Result<Column<'_>> {
@@ -132,5 +135,5 @@ impl Segment {
 /// Returns the corruption recorded by any of `files`. If there is none, blames the first file,
 /// because tantivy's errors do not identify one.
 fn fail(files: &[Arc<CheckedFile>], detail: impl Display) -> PostingsError {
-    files.iter().find_map(|file| file.corruption()).unwrap_or_else(|| files[0].fail(detail))
+    files.iter().find_map(|file| file.corruption()).unwrap_or_else(|| files[0].mark_corrupt(detail))
 }

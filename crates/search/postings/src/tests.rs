@@ -41,18 +41,19 @@ fn merge(
 fn content(layer: Layer<'_>) -> Result<Vec<String>> {
     let mut lines = Vec::new();
     let mut terms = layer.terms_from(b"")?;
-    while let Some((term, postings)) = terms.next_with(b"") {
+    while let Some((term, postings)) = terms.next_with_prefix(b"") {
         lines.push(format!(
             "{term:?} {:?} {}",
             postings.last()?,
             layer.count_between(term, b"z", 5)?
         ));
-        postings.each(|document| lines.push(document.to_string()))?;
+        postings.for_each_document(|document| lines.push(document.to_string()))?;
         for step in [1, 5, 40, 200] {
-            let all: Vec<u32> = layer.documents().step_by(step).collect();
-            for some in all.chunks(150 / step + 1).filter(|some| postings.may_have(some)) {
-                postings
-                    .frequencies(some, |place, count| lines.push(format!("{place} {count}")))?;
+            let all: Vec<u32> = layer.document_range().step_by(step).collect();
+            for some in all.chunks(150 / step + 1).filter(|some| postings.may_contain_any(some)) {
+                postings.for_each_frequency(some, |place, count| {
+                    lines.push(format!("{place} {count}"))
+                })?;
                 let mut found = Positions::default();
                 postings.positions(some, &mut found)?;
                 lines.extend(
@@ -66,7 +67,7 @@ fn content(layer: Layer<'_>) -> Result<Vec<String>> {
     }
     for number in 0..5 {
         let column = layer.column(number)?;
-        lines.extend(layer.documents().map(|document| format!("{:?}", column.get(document))));
+        lines.extend(layer.document_range().map(|document| format!("{:?}", column.get(document))));
     }
     Ok(lines)
 }
@@ -75,25 +76,25 @@ fn content(layer: Layer<'_>) -> Result<Vec<String>> {
 fn a_merge_has_exactly_the_current_documents() {
     let first = buffer(0..512);
     let second = buffer(512..900);
-    let segment = merge(&[Layer::of_buffer(&first, 9)], &|_| true, Destination::Memory).unwrap();
-    let layers = [Layer::of_segment(&segment, 0), Layer::of_buffer(&second, 512)];
+    let segment = merge(&[Layer::from_buffer(&first, 9)], &|_| true, Destination::Memory).unwrap();
+    let layers = [Layer::from_segment(&segment, 0), Layer::from_buffer(&second, 512)];
     for is_current in [|_| true, |it| it % 7 != 0, |it| it < 256, |it| it == 899] {
         let merged = merge(&layers, &is_current, Destination::Memory).unwrap();
         let wanted = buffer((0..900).filter(|it| is_current(*it)));
         let [found, wanted] =
-            [Layer::of_segment(&merged, 3), Layer::of_buffer(&wanted, 3)].map(content);
+            [Layer::from_segment(&merged, 3), Layer::from_buffer(&wanted, 3)].map(content);
         assert_eq!(found.unwrap(), wanted.unwrap());
     }
 }
 
 #[test]
-fn each_changed_byte_and_each_missing_end_is_found() {
+fn every_changed_byte_and_every_truncation_is_detected() {
     let directory = tempfile::tempdir().unwrap();
-    let folder = Folder::new(Arc::new(OsDisk::new()), directory.path().to_owned());
+    let folder = SegmentDirectory::new(Arc::new(OsDisk::new()), directory.path().to_owned());
     let written =
-        merge(&[Layer::of_buffer(&buffer(0..3), 0)], &|_| true, Destination::Folder(&folder));
+        merge(&[Layer::from_buffer(&buffer(0..3), 0)], &|_| true, Destination::Folder(&folder));
     let name = written.unwrap().name().unwrap();
-    let read = || content(Layer::of_segment(&Segment::open(&folder, name)?, 0));
+    let read = || content(Layer::from_segment(&Segment::open(&folder, name)?, 0));
     for file in fs::read_dir(directory.path()).unwrap() {
         let path = file.unwrap().path();
         let intact = fs::read(&path).unwrap();
@@ -116,14 +117,14 @@ fn each_changed_byte_and_each_missing_end_is_found() {
 #[test]
 fn a_file_that_is_truncated_while_in_use_is_corrupt_and_is_removed_afterwards() {
     let directory = tempfile::tempdir().unwrap();
-    let folder = Folder::new(Arc::new(OsDisk::new()), directory.path().to_owned());
+    let folder = SegmentDirectory::new(Arc::new(OsDisk::new()), directory.path().to_owned());
     let to = Destination::Folder(&folder);
-    let segment = merge(&[Layer::of_buffer(&buffer(0..3), 0)], &|_| true, to).unwrap();
+    let segment = merge(&[Layer::from_buffer(&buffer(0..3), 0)], &|_| true, to).unwrap();
     let files = || fs::read_dir(directory.path()).unwrap().map(|it| it.unwrap().path());
     fs::write(files().next().unwrap(), b"").unwrap();
     fs::write(directory.path().join("notes.pos"), b"").unwrap();
 
-    let merged = merge(&[Layer::of_segment(&segment, 0)], &|_| true, to);
+    let merged = merge(&[Layer::from_segment(&segment, 0)], &|_| true, to);
     assert!(matches!(merged, Err(PostingsError::Corrupt { .. })));
     folder.remove_unused();
     assert_eq!(files().count(), 5);

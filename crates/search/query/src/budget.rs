@@ -3,27 +3,27 @@
 
 use std::cmp::Ordering;
 
-use crate::document::Content;
+use crate::document::KeyContent;
 use crate::error::Result;
 
 /// Number of work units between timeout checks. One unit represents up to a microsecond of work.
 pub const CHECK_INTERVAL: usize = 1000;
 /// Number of bytes that one unit of work copies or compares.
-pub const BYTES_OF_UNIT: usize = 256;
+pub const BYTES_PER_WORK_UNIT: usize = 256;
 /// Maximum number of work units in a slice that is sorted directly, without being split to allow
 /// budget checks.
-const SORTED_AT_ONCE: usize = 4096;
+const MAX_UNSPLIT_SORT_UNITS: usize = 4096;
 
 /// Selects which fields of a hash to read. A JSON document is always read in full.
 #[derive(Clone, Copy, Debug)]
-pub enum Wanted<'a> {
+pub enum FieldSelection<'a> {
     All,
     Fields(&'a [&'a [u8]]),
 }
 
 /// Limits the memory used by a search or by indexing one key. The implementor is responsible for
 /// measuring that memory.
-pub trait Memory {
+pub trait SearchBudget {
     /// Checks that the memory allocated so far, plus `bytes` that are about to be allocated, fits
     /// within the limit. Once a call has failed, all later calls fail too.
     fn reserve(&self, bytes: usize) -> Result<()>;
@@ -36,12 +36,12 @@ pub trait Memory {
     }
 }
 
-pub trait Host: Memory {
+pub trait Host: SearchBudget {
     /// Reads the content of a key as of the snapshot that the index reflects.
-    fn read(&self, key: &[u8], wanted: Wanted<'_>) -> Result<Option<Content>>;
+    fn read(&self, key: &[u8], wanted: FieldSelection<'_>) -> Result<Option<KeyContent>>;
 
     /// Prefetches keys that are about to be read, so that their disk reads can run concurrently.
-    fn fetch(&self, _keys: &[&[u8]], _wanted: Wanted<'_>) {}
+    fn fetch(&self, _keys: &[&[u8]], _wanted: FieldSelection<'_>) {}
 
     /// Fails if the search must be aborted, for example because it has timed out or run out of
     /// memory.
@@ -53,11 +53,11 @@ pub trait Host: Memory {
 pub fn sort<T>(
     items: &mut [T],
     weight: usize,
-    memory: &dyn Memory,
+    memory: &dyn SearchBudget,
     compare: &impl Fn(&T, &T) -> Ordering,
 ) -> Result<()> {
     let units = items.len() * weight;
-    if items.len() > 2 && units > SORTED_AT_ONCE {
+    if items.len() > 2 && units > MAX_UNSPLIT_SORT_UNITS {
         // Sort the halves separately. The standard library's sort then merges them in a single
         // pass.
         let (first, second) = items.split_at_mut(items.len() / 2);
@@ -71,7 +71,7 @@ pub fn sort<T>(
 
 /// Returns the `weight` argument for [`sort`], given the number of bytes that a comparison reads
 /// from each item.
-pub fn weight(bytes: impl ExactSizeIterator<Item = usize>) -> usize {
+pub fn comparison_weight(bytes: impl ExactSizeIterator<Item = usize>) -> usize {
     let count = bytes.len().max(1);
-    1 + bytes.sum::<usize>() / count / BYTES_OF_UNIT
+    1 + bytes.sum::<usize>() / count / BYTES_PER_WORK_UNIT
 }

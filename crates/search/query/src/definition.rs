@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
-use aryavarth_base::containment::contain;
+use aryavarth_base::containment::contain_panic;
 use aryavarth_resp::{Args, OwnedRequest};
 use aryavarth_types::catalog::IndexEntry;
 use aryavarth_vectors::VectorIndex;
@@ -55,7 +55,7 @@ impl Definition {
             }
             Ok(schema)
         };
-        let schema = contain("schema", parse).map_err(|_| SearchError::Panicked)??;
+        let schema = contain_panic("schema", parse).map_err(|_| SearchError::Panicked)??;
         let id = hash([name].into_iter().chain(words.args().iter()));
         Ok(Definition { name: name.to_vec(), aliases: BTreeSet::new(), words, schema, id })
     }
@@ -77,12 +77,12 @@ impl Definition {
     pub fn check_length(words: Args<'_>) -> Result<(), SearchError> {
         let error =
             SearchError::Limit { what: "bytes in the definition of an index", most: MAX_BYTES };
-        if words.bytes() + words.len() > MAX_BYTES { Err(error) } else { Ok(()) }
+        if words.total_bytes() + words.len() > MAX_BYTES { Err(error) } else { Ok(()) }
     }
 
     /// Returns a hash of the index name and key prefixes, which determine who may read the index.
     /// `FT.ALTER` does not change it.
-    pub fn scope(&self) -> u128 {
+    pub fn access_scope_hash(&self) -> u128 {
         let prefixes = self.schema.prefixes.iter().map(Vec::as_slice);
         hash([&*self.name].into_iter().chain(prefixes))
     }
@@ -96,9 +96,9 @@ impl Definition {
     ///
     /// # Errors
     /// Fails for the same reasons as [`new`](Definition::new), or if an alias is too long.
-    pub fn of_entry(entry: &IndexEntry) -> Result<Definition, SearchError> {
+    pub fn from_entry(entry: &IndexEntry) -> Result<Definition, SearchError> {
         entry.aliases.iter().try_for_each(|alias| Definition::check_name(alias))?;
-        let words = OwnedRequest::of(entry.words.iter().map(Vec::as_slice));
+        let words = OwnedRequest::from_arguments(entry.words.iter().map(Vec::as_slice));
         Ok(Definition { aliases: entry.aliases.clone(), ..Definition::new(&entry.name, words)? })
     }
 }

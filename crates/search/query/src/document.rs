@@ -3,13 +3,15 @@
 use std::cell::{Cell, OnceCell};
 use std::collections::BTreeSet;
 
-use aryavarth_jsonpath::{Budget, Need, Value as Json};
+use aryavarth_jsonpath::{BudgetRequest, Value as Json, WorkBudget};
 use aryavarth_types::geo::Point;
 
-use crate::budget::{BYTES_OF_UNIT, CHECK_INTERVAL, Memory};
-use crate::error::{SearchError, quoted};
+use crate::budget::{BYTES_PER_WORK_UNIT, CHECK_INTERVAL, SearchBudget};
+use crate::error::{SearchError, sanitize_for_error};
 use crate::row::{Row, Value, lookup_cost};
-use crate::schema::{Field, FieldKind, FieldNumber, Flag, Schema, Selector, Source, VectorField};
+use crate::schema::{
+    DocumentType, Field, FieldKind, FieldNumber, Flag, Schema, Selector, VectorField,
+};
 use crate::term_list::TermList;
 use crate::text::{self, Language, lower_case};
 use crate::words::parse_number;
@@ -26,9 +28,9 @@ const LARGEST_TREE: usize = 256 << 20;
 /// checked until after parsing.
 const SHORT_DOCUMENT: usize = 8 << 10;
 /// Base number of evaluation steps allowed for all JSON paths in one document. Each byte of the
-/// document adds `STEPS_OF_BYTE` more.
+/// document adds `STEPS_PER_BYTE` more.
 const FREE_STEPS: usize = 1_000_000;
-const STEPS_OF_BYTE: usize = 16;
+const STEPS_PER_BYTE: usize = 16;
 /// Every integer below this bound is exactly representable as an `f64`.
 const EXACT_INTEGERS: f64 = (1_u64 << 53) as f64;
 
@@ -36,7 +38,7 @@ const EXACT_INTEGERS: f64 = (1_u64 << 53) as f64;
 type Extracted<T> = Result<T, String>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Content {
+pub enum KeyContent {
     Hash(Vec<(Vec<u8>, Vec<u8>)>),
     /// A JSON document in serialized form.
     Json(Vec<u8>),
@@ -44,9 +46,9 @@ pub enum Content {
 
 /// The content and metadata of a key, as read from the store for indexing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Stored {
+pub struct StoredDocument {
     /// The content of the key, or `None` if it is too large to copy.
-    pub content: Option<Content>,
+    pub content: Option<KeyContent>,
     /// Breaks ties between search results of equal rank. Lower numbers come first.
     pub order: u64,
     /// The next time at which the key or one of its fields expires, after which the key must be
@@ -58,7 +60,7 @@ pub struct Stored {
 
 /// The values extracted from a document for one schema field.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Values {
+pub enum FieldValues {
     Missing,
     /// One list of words per value of a text field, or a single list with the tags of a tag field.
     Terms(Vec<TermList>),
@@ -71,7 +73,7 @@ pub enum Values {
 #[derive(Clone, Debug)]
 pub struct Document {
     /// The values of each schema field, together with its text sort key if the field is `SORTABLE`.
-    pub fields: Vec<(Values, Option<Vec<u8>>)>,
+    pub fields: Vec<(FieldValues, Option<Vec<u8>>)>,
     /// The sortable text and tag fields whose sort key differs from the value that is returned to
     /// clients.
     pub inexact: Vec<FieldNumber>,
@@ -81,7 +83,7 @@ pub struct Document {
 
 /// Determines how the matches of a JSON path are returned to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum JsonForm {
+pub enum JsonReplyFormat {
     /// Only the first match is returned, and a string is not quoted.
     First,
     /// All matches are returned as a JSON array. Used by dialect 3 and later.
@@ -89,27 +91,27 @@ pub enum JsonForm {
 }
 
 /// Reads field values from the content of a key, parsing JSON lazily when a path first needs it.
-pub struct Opened<'m> {
-    pub content: Content,
+pub struct ContentReader<'m> {
+    pub content: KeyContent,
     parsed: OnceCell<Extracted<Json>>,
     /// The remaining budget of evaluation steps, shared by all JSON paths in this document.
     steps: Cell<usize>,
-    memory: &'m dyn Memory,
+    memory: &'m dyn SearchBudget,
     /// The first error from evaluating a JSON path, which caused a value to be reported as missing.
     pub failure: OnceCell<String>,
 }
 
-impl Content {
-    pub fn source(&self) -> Source {
-        if matches!(self, Content::Hash(_)) { Source::Hash } else { Source::Json }
+impl KeyContent {
+    pub fn source(&self) -> DocumentType {
+        if matches!(self, KeyContent::Hash(_)) { DocumentType::Hash } else { DocumentType::Json }
     }
 }
 
-impl<'m> Opened<'m> {
-    pub fn new(content: Content, memory: &'m dyn Memory) -> Opened<'m> {
-        let length = if let Content::Json(text) = &content { text.len() } else { 0 };
-        let steps = Cell::new(FREE_STEPS + STEPS_OF_BYTE * length);
-        Opened { content, parsed: OnceCell::new(), steps, memory, failure: OnceCell::new() }
+impl<'m> ContentReader<'m> {
+    pub fn new(content: KeyContent, memory: &'m dyn SearchBudget) -> ContentReader<'m> {
+        let length = if let KeyContent::Json(text) = &content { text.len() } else { 0 };
+        let steps = Cell::new(FREE_STEPS + STEPS_PER_BYTE * length);
+        ContentReader { content, parsed: OnceCell::new(), steps, memory, failure: OnceCell::new() }
     }
 
     fn reserve(&self, bytes: usize) -> Extracted<()> {
@@ -117,13 +119,13 @@ impl<'m> Opened<'m> {
     }
 
     fn field(&self, selector: &Selector) -> Option<&[u8]> {
-        let Content::Hash(fields) = &self.content else { return None };
+        let KeyContent::Hash(fields) = &self.content else { return None };
         self.memory.spend(lookup_cost(fields.len(), &selector.text)).ok()?;
         fields.iter().find(|(name, _)| *name == selector.text).map(|(_, value)| &**value)
     }
 
     fn matches(&self, selector: &Selector) -> Extracted<Vec<&Json>> {
-        let (Content::Json(text), Some(path)) = (&self.content, &selector.path) else {
+        let (KeyContent::Json(text), Some(path)) = (&self.content, &selector.path) else {
             return Ok(Vec::new());
         };
         let root = self.parsed.get_or_init(|| {
@@ -135,11 +137,11 @@ impl<'m> Opened<'m> {
         });
         let matches = root.as_ref().map_err(String::clone).and_then(|root| {
             let mut grant = |need| match need {
-                Need::Time => self.memory.spend(CHECK_INTERVAL).is_ok(),
-                Need::Memory(bytes) => self.memory.reserve(bytes).is_ok(),
+                BudgetRequest::Time => self.memory.spend(CHECK_INTERVAL).is_ok(),
+                BudgetRequest::Memory(bytes) => self.memory.reserve(bytes).is_ok(),
             };
-            let mut budget = Budget::new(&mut grant).with_steps_left(self.steps.get());
-            let found = path.select_within(root, &mut budget);
+            let mut budget = WorkBudget::new(&mut grant).with_steps_left(self.steps.get());
+            let found = path.select_with_budget(root, &mut budget);
             let left = budget.steps_left();
             // Charge for the steps used, because a short path never triggers a time check but a
             // request can contain many such paths.
@@ -152,7 +154,7 @@ impl<'m> Opened<'m> {
     /// Serializes `matches` as a JSON array. The size is limited, because a path can match the same
     /// large value many times.
     fn list(&self, matches: &[&Json]) -> Option<String> {
-        let whole = if let Content::Json(text) = &self.content { text.len() } else { 0 };
+        let whole = if let KeyContent::Json(text) = &self.content { text.len() } else { 0 };
         let mut list = "[".to_owned();
         for (number, found) in matches.iter().enumerate() {
             list.extend((number > 0).then_some(','));
@@ -165,10 +167,14 @@ impl<'m> Opened<'m> {
 
     /// Returns the selected value in the form sent to clients, or `None` if the document has no
     /// such value.
-    pub fn value(&self, selector: &Selector, form: JsonForm) -> Option<Value> {
-        if let (Content::Json(text), b"$") = (&self.content, &*selector.text) {
+    pub fn value(&self, selector: &Selector, form: JsonReplyFormat) -> Option<Value> {
+        if let (KeyContent::Json(text), b"$") = (&self.content, &*selector.text) {
             let list = || [b"[", &**text, b"]"].concat();
-            return Some(Value::Text(if form == JsonForm::All { list() } else { text.clone() }));
+            return Some(Value::Text(if form == JsonReplyFormat::All {
+                list()
+            } else {
+                text.clone()
+            }));
         }
         if let Some(value) = self.field(selector) {
             return Some(Value::Text(value.to_vec()));
@@ -176,7 +182,7 @@ impl<'m> Opened<'m> {
         let matches = self.matches(selector).ok()?;
         let first = *matches.first()?;
         let is_bare = selector.is_sortable && matches.len() == 1 && !first.is_array();
-        if form == JsonForm::First || is_bare {
+        if form == JsonReplyFormat::First || is_bare {
             return Some(value_of(first));
         }
         let item = first.as_array().and_then(|items| items.first()).unwrap_or(first);
@@ -205,7 +211,7 @@ impl<'m> Opened<'m> {
                 (Json::String(text), kind) if !matches!(kind, FieldKind::Numeric) => text.clone(),
                 (_, kind) => {
                     let kind = kind.name();
-                    let name = quoted(&field.name);
+                    let name = sanitize_for_error(&field.name);
                     return Err(format!("Invalid JSON type for the {kind} field `{name}`"));
                 }
             };
@@ -222,7 +228,7 @@ impl<'m> Opened<'m> {
         field: &VectorField,
     ) -> Extracted<Option<Vec<Vec<f32>>>> {
         if let Some(bytes) = self.field(selector) {
-            self.memory.spend(bytes.len() / BYTES_OF_UNIT)?;
+            self.memory.spend(bytes.len() / BYTES_PER_WORK_UNIT)?;
             return Ok(Some(vec![field.decode(bytes)?]));
         }
         let matches = self.matches(selector)?;
@@ -239,7 +245,7 @@ impl<'m> Opened<'m> {
     }
 
     fn text(&self, selector: Option<&Selector>) -> Option<Vec<u8>> {
-        Some(self.value(selector?, JsonForm::First)?.text()?.into_owned())
+        Some(self.value(selector?, JsonReplyFormat::First)?.text()?.into_owned())
     }
 }
 
@@ -268,7 +274,7 @@ impl From<SearchError> for String {
 /// Tracks the total size of the values extracted from one key.
 struct Length<'m> {
     bytes: usize,
-    memory: &'m dyn Memory,
+    memory: &'m dyn SearchBudget,
 }
 
 impl Length<'_> {
@@ -284,21 +290,27 @@ impl Length<'_> {
 
 impl Schema {
     /// Returns whether an index with this schema would accept the content of the key.
-    pub fn indexes(&self, key: &[u8], stored: Stored, memory: &dyn Memory) -> bool {
-        matches!(Document::of_content(self, key, stored.content, memory), Ok(Some(_)))
+    pub fn accepts_document(
+        &self,
+        key: &[u8],
+        stored: StoredDocument,
+        memory: &dyn SearchBudget,
+    ) -> bool {
+        matches!(Document::from_content(self, key, stored.content, memory), Ok(Some(_)))
     }
 }
 
 impl Document {
-    /// Extracts a document like [`of`](Document::of), but from the content of a [`Stored`] key.
-    pub fn of_content(
+    /// Extracts a document like [`from_reader`](Document::from_reader), but from the content of a [`StoredDocument`] key.
+    pub fn from_content(
         schema: &Schema,
         key: &[u8],
-        content: Option<Content>,
-        memory: &dyn Memory,
+        content: Option<KeyContent>,
+        memory: &dyn SearchBudget,
     ) -> Extracted<Option<Document>> {
         let content = content.ok_or_else(|| "the key is too large".to_owned());
-        let document = content.and_then(|it| Document::of(schema, key, &Opened::new(it, memory)));
+        let document = content
+            .and_then(|it| Document::from_reader(schema, key, &ContentReader::new(it, memory)));
         // Check the memory limit again, because hitting it earlier may have looked like a missing
         // value or a false filter.
         memory.reserve(0)?;
@@ -307,14 +319,19 @@ impl Document {
 
     /// Extracts the schema's fields from a key. Returns `None` if the schema's filter excludes the
     /// key.
-    pub fn of(schema: &Schema, key: &[u8], opened: &Opened<'_>) -> Extracted<Option<Document>> {
+    pub fn from_reader(
+        schema: &Schema,
+        key: &[u8],
+        opened: &ContentReader<'_>,
+    ) -> Extracted<Option<Document>> {
         let memory = opened.memory;
         if let Some((_, filter)) = &schema.filter {
             let mut row = Row::default();
             let mut length = Length { bytes: 0, memory };
             for name in BTreeSet::from_iter(filter.properties()) {
-                let value = schema.selector(name).and_then(|it| opened.value(&it, JsonForm::First));
-                length.add(value.as_ref().map_or(0, Value::memory))?;
+                let value =
+                    schema.selector(name).and_then(|it| opened.value(&it, JsonReplyFormat::First));
+                length.add(value.as_ref().map_or(0, Value::memory_usage))?;
                 row.fields.push((name.to_vec(), value.unwrap_or_default()));
             }
             row.set(b"__key", Value::Text(key.to_vec()));
@@ -334,7 +351,7 @@ impl Document {
             let field = &schema.fields[number];
             let sort_key = &fields[number].1;
             field.is_sorted_by_text()
-                && match opened.value(&field.selector, JsonForm::All).unwrap_or_default() {
+                && match opened.value(&field.selector, JsonReplyFormat::All).unwrap_or_default() {
                     Value::Text(text) => Some(text) != *sort_key,
                     other => other != Value::Null,
                 }
@@ -352,48 +369,50 @@ fn extract(
     schema: &Schema,
     field: &Field,
     language: Language,
-    opened: &Opened<'_>,
+    opened: &ContentReader<'_>,
     length: &mut Length<'_>,
-) -> Extracted<(Values, Option<Vec<u8>>)> {
+) -> Extracted<(FieldValues, Option<Vec<u8>>)> {
     if let FieldKind::Vector(vector) = &field.kind {
         let vectors = opened.vectors(&field.selector, vector)?;
         length.add(vectors.iter().flatten().map(|it| size_of_val(&**it)).sum())?;
-        return Ok((vectors.map_or(Values::Missing, Values::Vectors), None));
+        return Ok((vectors.map_or(FieldValues::Missing, FieldValues::Vectors), None));
     }
-    let Some(scalars) = opened.scalars(field, length)? else { return Ok((Values::Missing, None)) };
+    let Some(scalars) = opened.scalars(field, length)? else {
+        return Ok((FieldValues::Missing, None));
+    };
 
     let sort_key = scalars.first().filter(|_| field.is_sorted_by_text()).cloned().map(|text| {
-        let keeps_case = schema.source == Source::Json
-            || field.has(Flag::Unnormalized)
-            || field.has(Flag::CaseSensitive);
+        let keeps_case = schema.source == DocumentType::Json
+            || field.has_flag(Flag::Unnormalized)
+            || field.has_flag(Flag::CaseSensitive);
         if keeps_case { text } else { lower_case(text) }
     });
     let texts = scalars.iter().map(Vec::as_slice);
     let values = match field.kind {
-        FieldKind::Numeric => Values::Numbers(texts.map(number).collect::<Extracted<_>>()?),
-        FieldKind::Geo => Values::Points(texts.map(point).collect::<Extracted<_>>()?),
-        _ if field.has(Flag::NoIndex) => Values::Terms(Vec::new()),
+        FieldKind::Numeric => FieldValues::Numbers(texts.map(number).collect::<Extracted<_>>()?),
+        FieldKind::Geo => FieldValues::Points(texts.map(parse_point).collect::<Extracted<_>>()?),
+        _ if field.has_flag(Flag::NoIndex) => FieldValues::Terms(Vec::new()),
         FieldKind::Tag { separator } => {
             let parts = texts.flat_map(|text| text.split(|byte| Some(*byte) == separator));
             let kept = parts.map(<[u8]>::trim_ascii);
-            let kept = kept.filter(|tag| !tag.is_empty() || field.has(Flag::IndexEmpty));
-            let tags = kept.map(|tag| tag_of(field, tag.to_vec()));
-            Values::Terms(vec![TermList::of(tags, opened.memory)?])
+            let kept = kept.filter(|tag| !tag.is_empty() || field.has_flag(Flag::IndexEmpty));
+            let tags = kept.map(|tag| normalize_tag(field, tag.to_vec()));
+            FieldValues::Terms(vec![TermList::from_terms(tags, opened.memory)?])
         }
         _ => {
             let list = |text| {
                 opened.memory.reserve(0)?;
-                TermList::of(words(schema, field, language, text), opened.memory)
+                TermList::from_terms(words(schema, field, language, text), opened.memory)
             };
-            Values::Terms(texts.map(list).collect::<crate::Result<_>>()?)
+            FieldValues::Terms(texts.map(list).collect::<crate::Result<_>>()?)
         }
     };
     Ok((values, sort_key))
 }
 
 /// Normalizes a tag for indexing by lowercasing it, unless the field is case-sensitive.
-pub(crate) fn tag_of(field: &Field, tag: Vec<u8>) -> Vec<u8> {
-    if field.has(Flag::CaseSensitive) { tag } else { lower_case(tag) }
+pub(crate) fn normalize_tag(field: &Field, tag: Vec<u8>) -> Vec<u8> {
+    if field.has_flag(Flag::CaseSensitive) { tag } else { lower_case(tag) }
 }
 
 fn words(
@@ -402,21 +421,22 @@ fn words(
     language: Language,
     text: &[u8],
 ) -> impl Iterator<Item = Vec<u8>> {
-    let empty = (text.is_empty() && field.has(Flag::IndexEmpty)).then(Vec::new);
+    let empty = (text.is_empty() && field.has_flag(Flag::IndexEmpty)).then(Vec::new);
     text::words(text, language).filter(|word| !schema.stop_words.contains(word)).chain(empty)
 }
 
 fn number(text: &[u8]) -> Extracted<f64> {
-    parse_number(text).ok_or_else(|| format!("Invalid numeric value: '{}'", quoted(text)))
+    parse_number(text)
+        .ok_or_else(|| format!("Invalid numeric value: '{}'", sanitize_for_error(text)))
 }
 
 /// Parses `longitude,latitude`.
-pub(crate) fn point(text: &[u8]) -> Extracted<Point> {
+pub(crate) fn parse_point(text: &[u8]) -> Extracted<Point> {
     let mut parts = text.split(|byte| b", ".contains(byte)).filter(|part| !part.is_empty());
     let mut number = || parse_number(parts.next()?);
     let point = number().zip(number()).and_then(|(lon, lat)| Point::new(lon, lat));
     let point = point.filter(|_| parts.next().is_none());
-    point.ok_or_else(|| format!("Invalid geo string: '{}'", quoted(text)))
+    point.ok_or_else(|| format!("Invalid geo string: '{}'", sanitize_for_error(text)))
 }
 
 fn check_length(length: usize, most: usize) -> Extracted<()> {

@@ -36,11 +36,14 @@ impl SearchError {
     pub(crate) fn syntax(text: &[u8], offset: usize) -> SearchError {
         let rest = text.get(offset..).filter(|rest| !rest.is_empty());
         let word = rest.and_then(|rest| rest.split(u8::is_ascii_whitespace).next());
-        SearchError::Syntax { offset, near: word.map_or_else(|| "the end".to_owned(), quoted) }
+        SearchError::Syntax {
+            offset,
+            near: word.map_or_else(|| "the end".to_owned(), sanitize_for_error),
+        }
     }
 
     pub(crate) fn unsupported(name: &[u8]) -> SearchError {
-        SearchError::Unsupported(quoted(name).to_uppercase())
+        SearchError::Unsupported(sanitize_for_error(name).to_uppercase())
     }
 }
 
@@ -49,11 +52,11 @@ pub fn invalid(text: impl Into<String>) -> SearchError {
 }
 
 /// Fails if `count` exceeds `most`.
-pub(crate) fn limit(count: usize, most: usize, what: &'static str) -> Result<()> {
+pub(crate) fn check_limit(count: usize, most: usize, what: &'static str) -> Result<()> {
     if count > most { Err(SearchError::Limit { what, most }) } else { Ok(()) }
 }
 
 /// Prepares a client's argument for an error message by truncating it and replacing line breaks.
-pub(crate) fn quoted(word: &[u8]) -> String {
+pub(crate) fn sanitize_for_error(word: &[u8]) -> String {
     String::from_utf8_lossy(&word[..word.len().min(QUOTED)]).replace(['\r', '\n'], " ")
 }

@@ -31,14 +31,17 @@ pub mod term_list;
 pub mod text;
 mod words;
 
-pub use self::budget::{CHECK_INTERVAL, Host, Memory, Wanted};
+pub use self::budget::{CHECK_INTERVAL, FieldSelection, Host, SearchBudget};
 pub use self::definition::Definition;
-pub use self::document::{Content, Stored};
+pub use self::document::{KeyContent, StoredDocument};
 pub use self::error::{Result, SearchError};
 pub use self::reply::{write_field_list, write_rows, write_search, write_timed_out};
-pub use self::request::{Cursor, Defaults, Expansion, Kind, Listing, Part, Request};
-pub use self::row::{Found, Rank, Row, Value};
-pub use self::schema::{Schema, Source, separator_before};
+pub use self::request::{
+    CursorOptions, Defaults, ParsedSearch, ResultOptions, SearchKind, SlotCoverage,
+    TermExpansionLimits,
+};
+pub use self::row::{Rank, Row, SearchResults, Value};
+pub use self::schema::{DocumentType, Schema, separator_before};
 
 /// Maximum number of open cursors per user and index.
 pub const MAX_CURSORS: usize = 128;

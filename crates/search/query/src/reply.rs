@@ -3,11 +3,12 @@
 use aryavarth_resp::{Protocol, Reply};
 
 use crate::error::SearchError;
-use crate::request::{Listing, Request};
-use crate::row::{Found, Row, Value, number_text};
+use crate::request::{ParsedSearch, ResultOptions};
+use crate::row::{Row, SearchResults, Value, format_number};
 
-pub fn write_search(listing: &Listing, found: &Found, reply: &mut Reply<'_>) {
-    let Listing { shows_content, shows_scores, shows_payloads, shows_sort_keys, .. } = *listing;
+pub fn write_search(listing: &ResultOptions, found: &SearchResults, reply: &mut Reply<'_>) {
+    let ResultOptions { shows_content, shows_scores, shows_payloads, shows_sort_keys, .. } =
+        *listing;
     let shown = [shows_content, shows_scores, shows_payloads, shows_sort_keys];
     let parts = 1 + shown.into_iter().filter(|is_shown| *is_shown).count();
     write_results(found.total, &found.rows, None, parts, reply, |row, reply| {
@@ -37,7 +38,7 @@ pub fn write_rows(total: u64, rows: &[Row], reply: &mut Reply<'_>) {
 }
 
 /// Writes the empty reply for a request that timed out. Only RESP3 can include the timeout warning.
-pub fn write_timed_out(request: &Request, reply: &mut Reply<'_>) {
+pub fn write_timed_out(request: &ParsedSearch, reply: &mut Reply<'_>) {
     if request.cursor().is_some() {
         reply.array(2);
     }
@@ -110,7 +111,7 @@ fn write_pairs(row: &Row, reply: &mut Reply<'_>) {
 fn write_value(value: &Value, reply: &mut Reply<'_>) {
     match value {
         Value::Null => reply.null(),
-        Value::Number(number) => reply.bulk(number_text(*number).as_bytes()),
+        Value::Number(number) => reply.bulk(format_number(*number).as_bytes()),
         Value::Text(text) => reply.bulk(text),
         Value::Json(json) => reply.bulk(&json.1),
         Value::List(items) => {

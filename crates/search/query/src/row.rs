@@ -5,7 +5,7 @@ use std::cmp::Ordering;
 
 use aryavarth_resp::Reply;
 
-use crate::budget::{BYTES_OF_UNIT, Memory};
+use crate::budget::{BYTES_PER_WORK_UNIT, SearchBudget};
 use crate::error::Result;
 use crate::words::parse_number;
 
@@ -46,7 +46,7 @@ pub struct Rank {
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Found {
+pub struct SearchResults {
     /// The total number of results before `LIMIT` is applied.
     pub total: u64,
     pub rows: Vec<Row>,
@@ -66,12 +66,12 @@ impl Direction {
     /// Compares two sort keys in this direction. Null values sort last in either direction.
     pub fn compare(self, one: &Value, other: &Value) -> Ordering {
         let is_present = |value: &&Value| !matches!(value.operand(), Value::Null);
-        self.compare_present(Some(one).filter(is_present), Some(other).filter(is_present))
+        self.compare_optional(Some(one).filter(is_present), Some(other).filter(is_present))
     }
 
     /// Compares two optional sort keys, with `None` always last. An explicit null, such as a group
     /// key, counts as the smallest value.
-    pub(crate) fn compare_present(self, one: Option<&Value>, other: Option<&Value>) -> Ordering {
+    pub(crate) fn compare_optional(self, one: Option<&Value>, other: Option<&Value>) -> Ordering {
         match one.zip(other) {
             Some((one, other)) => self.apply(one.compare(other)),
             None => one.is_none().cmp(&other.is_none()),
@@ -97,7 +97,7 @@ impl Value {
 
     pub(crate) fn text(&self) -> Option<Cow<'_, [u8]>> {
         match self {
-            Value::Number(number) => Some(number_text(*number).into_bytes().into()),
+            Value::Number(number) => Some(format_number(*number).into_bytes().into()),
             Value::Text(text) => Some(text.into()),
             Value::Json(json) => json.0.text(),
             Value::Null | Value::List(_) => None,
@@ -133,13 +133,13 @@ impl Value {
         }
     }
 
-    pub fn memory(&self) -> usize {
+    pub fn memory_usage(&self) -> usize {
         OVERHEAD
             + match self {
                 Value::Null | Value::Number(_) => 0,
                 Value::Text(text) => text.len(),
-                Value::List(items) => items.iter().map(Value::memory).sum(),
-                Value::Json(json) => json.0.memory() + json.1.len(),
+                Value::List(items) => items.iter().map(Value::memory_usage).sum(),
+                Value::Json(json) => json.0.memory_usage() + json.1.len(),
             }
     }
 
@@ -177,7 +177,7 @@ impl Value {
 }
 
 /// Formats a number as Redis does: as an integer if possible, and otherwise like C's `%.12g`.
-pub(crate) fn number_text(number: f64) -> String {
+pub(crate) fn format_number(number: f64) -> String {
     if number.fract() == 0.0 && number.abs() < 9e18 {
         return (number as i64).to_string();
     }
@@ -197,15 +197,16 @@ pub(crate) fn number_text(number: f64) -> String {
 
 /// Returns the work units needed to find `name` by a linear scan over `names` entries.
 pub fn lookup_cost(names: usize, name: &[u8]) -> usize {
-    names * (4 + name.len()) / BYTES_OF_UNIT
+    names * (4 + name.len()) / BYTES_PER_WORK_UNIT
 }
 
 impl Row {
     /// Returns a field like [`get`](Row::get), and charges the cost of finding and reading it to
     /// `memory`.
-    pub(crate) fn read(&self, name: &[u8], memory: &dyn Memory) -> Result<&Value> {
+    pub(crate) fn read(&self, name: &[u8], memory: &dyn SearchBudget) -> Result<&Value> {
         let value = self.get(name);
-        let units = 1 + lookup_cost(self.fields.len(), name) + value.memory() / BYTES_OF_UNIT;
+        let units =
+            1 + lookup_cost(self.fields.len(), name) + value.memory_usage() / BYTES_PER_WORK_UNIT;
         memory.spend(units).map(|()| value)
     }
 
@@ -225,9 +226,10 @@ impl Row {
     }
 
     /// Returns the approximate memory usage of this row, in bytes.
-    pub fn memory(&self) -> usize {
-        let fields = self.fields.iter().map(|(name, value)| OVERHEAD + name.len() + value.memory());
-        let values = self.rank.sort_key.memory() + self.payload.memory();
+    pub fn memory_usage(&self) -> usize {
+        let fields =
+            self.fields.iter().map(|(name, value)| OVERHEAD + name.len() + value.memory_usage());
+        let values = self.rank.sort_key.memory_usage() + self.payload.memory_usage();
         size_of::<Row>() + self.key.len() + values + fields.sum::<usize>()
     }
 
@@ -248,7 +250,7 @@ impl Row {
     }
 }
 
-impl Found {
+impl SearchResults {
     /// Encodes partial results for the node that merges them. Floating-point numbers are
     /// transferred without loss.
     pub fn encode(&self, reply: &mut Reply<'_>) {
@@ -269,12 +271,15 @@ impl Found {
         }
     }
 
-    /// Decodes results written by [`encode`](Found::encode). Returns `None` for any other reply.
-    pub fn decode(reply: aryavarth_resp::Value) -> Option<Found> {
+    /// Decodes results written by [`encode`](SearchResults::encode). Returns `None` for any other reply.
+    pub fn decode(reply: aryavarth_resp::Value) -> Option<SearchResults> {
         let aryavarth_resp::Value::Array(parts) = reply else { return None };
         let mut parts = parts.into_iter();
         let aryavarth_resp::Value::Integer(total) = parts.next()? else { return None };
-        Some(Found { total: total as u64, rows: parts.map(Row::decode).collect::<Option<_>>()? })
+        Some(SearchResults {
+            total: total as u64,
+            rows: parts.map(Row::decode).collect::<Option<_>>()?,
+        })
     }
 }
 
@@ -286,6 +291,6 @@ mod tests {
     fn numbers_have_twelve_digits() {
         let numbers = [2.0 / 3.0, -1.5, 1.7e12, 5.960_464_477_539_063e-8, 1e30, f64::NAN, -0.0];
         let texts = ["0.666666666667", "-1.5", "1700000000000", "5.96046447754e-08", "1e+30"];
-        assert_eq!(numbers.map(number_text)[..], [&texts[..], &["nan", "0"]].concat());
+        assert_eq!(numbers.map(format_number)[..], [&texts[..], &["nan", "0"]].concat());
     }
 }

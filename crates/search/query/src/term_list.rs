@@ -1,6 +1,6 @@
 //! A list of words or tags, stored compactly in a single buffer.
 
-use crate::budget::Memory;
+use crate::budget::SearchBudget;
 use crate::error::{Result, invalid};
 
 /// Maximum length of a word or tag in bytes, which bounds the cost of matching a pattern against
@@ -16,7 +16,10 @@ pub struct TermList {
 }
 
 impl TermList {
-    pub fn of(terms: impl Iterator<Item = Vec<u8>>, memory: &dyn Memory) -> Result<TermList> {
+    pub fn from_terms(
+        terms: impl Iterator<Item = Vec<u8>>,
+        memory: &dyn SearchBudget,
+    ) -> Result<TermList> {
         let mut list = TermList::default();
         for term in terms {
             if term.len() > LONGEST_TERM {

@@ -2,7 +2,7 @@
 
 use frostem::{Algorithm, Stemmer};
 
-use crate::error::{Result, SearchError, invalid, quoted};
+use crate::error::{Result, SearchError, invalid, sanitize_for_error};
 
 /// Redis's default stop words, which are not indexed.
 pub(crate) const STOP_WORDS: &str = "a an and are as at be but by for if in into is it no not of on \
@@ -48,7 +48,7 @@ impl Language {
         match LANGUAGES.iter().position(|(known, _)| is_named(known)) {
             Some(row) => Ok(Language(row as u8)),
             None if MISSING_LANGUAGES.split(' ').any(is_named) => {
-                Err(SearchError::Unsupported(format!("the language {}", quoted(name))))
+                Err(SearchError::Unsupported(format!("the language {}", sanitize_for_error(name))))
             }
             None => Err(invalid("No such language")),
         }
@@ -71,8 +71,8 @@ impl Language {
     }
 
     /// Returns whether a query word contains characters that this language indexes individually.
-    pub fn splits(self, word: &[u8]) -> bool {
-        self.lacks_spaces() && (0..word.len()).any(|at| chinese_sign(&word[at..]).is_some())
+    pub fn splits_into_ideographs(self, word: &[u8]) -> bool {
+        self.lacks_spaces() && (0..word.len()).any(|at| leading_chinese_char(&word[at..]).is_some())
     }
 
     /// Returns the stem of a lowercase word.
@@ -92,7 +92,7 @@ pub(crate) fn is_word_byte(byte: u8) -> bool {
 
 /// Reads bytes while `is_part` accepts them, and also accepts any non-alphanumeric byte escaped by
 /// a backslash. Returns the unescaped text and the number of input bytes consumed.
-pub(crate) fn escaped(text: &[u8], is_part: impl Fn(u8) -> bool) -> (Vec<u8>, usize) {
+pub(crate) fn read_escaped(text: &[u8], is_part: impl Fn(u8) -> bool) -> (Vec<u8>, usize) {
     let mut word = Vec::new();
     let mut length = 0;
     loop {
@@ -113,7 +113,7 @@ pub(crate) fn words(text: &[u8], language: Language) -> impl Iterator<Item = Vec
     std::iter::from_fn(move || {
         let mut word = Vec::new();
         loop {
-            if lacks_spaces && let Some(sign) = chinese_sign(bytes.as_slice()) {
+            if lacks_spaces && let Some(sign) = leading_chinese_char(bytes.as_slice()) {
                 if !word.is_empty() {
                     break;
                 }
@@ -137,7 +137,7 @@ pub(crate) fn words(text: &[u8], language: Language) -> impl Iterator<Item = Vec
 
 /// Returns the first character of `text` if it is an ideograph or a punctuation mark used in
 /// Chinese.
-fn chinese_sign(text: &[u8]) -> Option<char> {
+fn leading_chinese_char(text: &[u8]) -> Option<char> {
     let first = text[..text.len().min(4)].utf8_chunks().next()?.valid().chars().next()?;
     // These Unicode ranges cover general punctuation, CJK radicals through unified ideographs,
     // compatibility and full-width forms, and rare ideographs.

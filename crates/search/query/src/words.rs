@@ -4,55 +4,56 @@ use std::str::FromStr;
 
 use aryavarth_resp::Args;
 
-use crate::error::{Result, SearchError, invalid, quoted};
+use crate::error::{Result, SearchError, invalid, sanitize_for_error};
 
 #[derive(Clone, Copy)]
-pub(crate) struct Words<'a>(pub Args<'a>);
+pub(crate) struct ArgumentReader<'a>(pub Args<'a>);
 
-impl<'a> Words<'a> {
+impl<'a> ArgumentReader<'a> {
     pub fn peek(&self) -> Option<&'a [u8]> {
         self.0.get(0)
     }
 
     pub fn next(&mut self) -> Option<&'a [u8]> {
         let word = self.peek()?;
-        self.0 = self.0.from(1);
+        self.0 = self.0.starting_at(1);
         Some(word)
     }
 
     /// Consumes the next argument and returns it in uppercase.
-    pub fn keyword(&mut self) -> Option<String> {
-        self.next().map(|word| quoted(word).to_ascii_uppercase())
+    pub fn next_keyword(&mut self) -> Option<String> {
+        self.next().map(|word| sanitize_for_error(word).to_ascii_uppercase())
     }
 
     /// Consumes the next argument if it equals `keyword`, and returns whether it did.
-    pub fn take(&mut self, keyword: &str) -> bool {
-        self.0.is(0, keyword) && self.next().is_some()
+    pub fn consume_keyword(&mut self, keyword: &str) -> bool {
+        self.0.matches_keyword(0, keyword) && self.next().is_some()
     }
 
     /// Consumes the value of `option`, failing if no argument is left.
-    pub fn value(&mut self, option: &str) -> Result<&'a [u8]> {
-        self.next().ok_or_else(|| bad(option, "Expected an argument, but none provided"))
+    pub fn next_value(&mut self, option: &str) -> Result<&'a [u8]> {
+        self.next().ok_or_else(|| bad_arguments(option, "Expected an argument, but none provided"))
     }
 
-    pub fn number<T: FromStr>(&mut self, option: &str) -> Result<T> {
-        let word = self.value(option)?;
-        parse(word).ok_or_else(|| bad(option, "Could not convert argument to expected type"))
+    pub fn next_number<T: FromStr>(&mut self, option: &str) -> Result<T> {
+        let word = self.next_value(option)?;
+        parse(word)
+            .ok_or_else(|| bad_arguments(option, "Could not convert argument to expected type"))
     }
 
     /// Consumes a count followed by that many arguments, and returns a reader over them.
-    pub fn list(&mut self, option: &str) -> Result<Words<'a>> {
-        let count: usize = self.number(option)?;
+    pub fn next_counted_list(&mut self, option: &str) -> Result<ArgumentReader<'a>> {
+        let count: usize = self.next_number(option)?;
         if count > self.0.len() {
-            return Err(bad(option, "Expected an argument, but none provided"));
+            return Err(bad_arguments(option, "Expected an argument, but none provided"));
         }
         let (list, rest) = self.0.split_at(count);
         self.0 = rest;
-        Ok(Words(list))
+        Ok(ArgumentReader(list))
     }
 }
 
-pub(crate) fn bad(option: &str, why: &str) -> SearchError {
+pub(crate) fn bad_arguments(option: &str, why: &str) -> SearchError {
     invalid(format!("Bad arguments for {option}: {why}"))
 }
 

@@ -4,7 +4,7 @@
 use aryavarth_query::Value;
 use aryavarth_query::schema::{Field, FieldKind, FieldNumber};
 
-/// The column that holds each document's encoded [`Entry`].
+/// The column that holds each document's encoded [`DocumentMetadata`].
 pub const ENTRIES: usize = 0;
 pub const KEYS: usize = 1;
 /// The column for words and tags that are too long to be terms. Each is stored as its hash, its
@@ -13,27 +13,27 @@ pub const LONG_TERMS: usize = 2;
 
 /// Returns the column that holds a field's values: numbers, longitude and latitude pairs, or vector
 /// codes.
-pub fn values(field: FieldNumber) -> usize {
+pub fn value_column(field: FieldNumber) -> usize {
     3 + 2 * field
 }
 
 /// Returns the column that holds a field's sort key. Text keys are prefixed with one byte, so that
 /// an empty string differs from a missing value.
-pub fn sort_keys(number: FieldNumber, field: &Field) -> usize {
-    values(number) + usize::from(!matches!(field.kind, FieldKind::Numeric))
+pub fn sort_key_column(number: FieldNumber, field: &Field) -> usize {
+    value_column(number) + usize::from(!matches!(field.kind, FieldKind::Numeric))
 }
 
-/// Decodes a value from a [`sort_keys`] column.
+/// Decodes a value from a [`sort_key_column`] column.
 #[inline]
-pub fn sort_key(field: &Field, bytes: &[u8]) -> Value {
+pub fn decode_sort_key(field: &Field, bytes: &[u8]) -> Value {
     match field.kind {
-        FieldKind::Numeric => numbers(bytes).next().map_or(Value::Null, Value::Number),
+        FieldKind::Numeric => decode_numbers(bytes).next().map_or(Value::Null, Value::Number),
         _ => bytes.get(1..).map_or(Value::Null, |text| Value::Text(text.to_vec())),
     }
 }
 
 #[inline]
-pub fn numbers(bytes: &[u8]) -> impl Iterator<Item = f64> {
+pub fn decode_numbers(bytes: &[u8]) -> impl Iterator<Item = f64> {
     bytes.as_chunks().0.iter().map(|number| f64::from_le_bytes(*number))
 }
 
@@ -50,7 +50,7 @@ pub fn long_terms(mut rest: &[u8]) -> impl Iterator<Item = (&[u8; 16], &[u8])> {
 
 /// The per-document metadata needed to score and rank results.
 #[derive(Clone, Copy, Default)]
-pub struct Entry {
+pub struct DocumentMetadata {
     pub order: u64,
     pub score: f32,
     /// The length of the document in words, with each word weighted by its field.
@@ -62,7 +62,7 @@ pub struct Entry {
     pub slot: u16,
 }
 
-impl Entry {
+impl DocumentMetadata {
     pub fn encode(&self) -> Vec<u8> {
         let floats = [self.score, self.length, self.top_frequency].map(f32::to_le_bytes);
         let order = self.order.to_le_bytes();
@@ -71,12 +71,12 @@ impl Entry {
     }
 
     #[inline(always)]
-    pub fn decode(bytes: &[u8]) -> Entry {
+    pub fn decode(bytes: &[u8]) -> DocumentMetadata {
         fn at<const N: usize>(bytes: &[u8; 26], offset: usize) -> [u8; N] {
             bytes[offset..].first_chunk().copied().unwrap_or([0; N])
         }
         let bytes = bytes.try_into().expect("each document has an entry");
-        Entry {
+        DocumentMetadata {
             order: u64::from_le_bytes(at(bytes, 0)),
             score: f32::from_le_bytes(at(bytes, 8)),
             length: f32::from_le_bytes(at(bytes, 12)),

@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
-use aryavarth_query::schema::{Field, FieldKind, Schema, Source};
+use aryavarth_query::schema::{DocumentType, Field, FieldKind, Schema};
 use aryavarth_resp::{Protocol, Reply, Value};
 
-use crate::index::{Counts, Index, SavedGraphs};
+use crate::index::{DocumentCounts, Index, SavedGraphs};
 use crate::terms::TermKind;
 
 type Pairs = Vec<(&'static str, Value)>;
@@ -16,16 +16,26 @@ pub struct Info(Value);
 impl Info {
     /// Builds the reply for `index`. In a cluster, `counts` covers all shards, whereas the sizes
     /// describe only the local index.
-    pub fn of(name: &[u8], index: &Index, counts: Counts, protocol: Protocol) -> Info {
+    pub fn for_index(
+        name: &[u8],
+        index: &Index,
+        counts: DocumentCounts,
+        protocol: Protocol,
+    ) -> Info {
         Info(map(describe(name, (index, counts), 1.0, protocol)))
     }
 
     /// Builds the reply for an index that is empty because it ran out of memory. `why` is reported
     /// as the last indexing error.
-    pub fn of_empty(name: &[u8], schema: &Arc<Schema>, why: &str, protocol: Protocol) -> Info {
+    pub fn for_empty_index(
+        name: &[u8],
+        schema: &Arc<Schema>,
+        why: &str,
+        protocol: Protocol,
+    ) -> Info {
         let mut index = Index::new(Arc::clone(schema), &SavedGraphs::new());
-        index.note_failure(b"N/A", why);
-        Info(map(describe(name, (&index, Counts::default()), 0.0, protocol)))
+        index.record_failure(b"N/A", why);
+        Info(map(describe(name, (&index, DocumentCounts::default()), 0.0, protocol)))
     }
 
     pub fn write(&self, reply: &mut Reply<'_>) {
@@ -37,7 +47,7 @@ impl Info {
 /// scanned.
 fn describe(
     name: &[u8],
-    (index, counts): (&Index, Counts),
+    (index, counts): (&Index, DocumentCounts),
     indexed: f64,
     protocol: Protocol,
 ) -> Pairs {
@@ -45,9 +55,10 @@ fn describe(
     let summary = index.summary();
     let count = |number: usize| Value::Integer(number as i64);
     let megabytes = |bytes: usize| Value::Double(bytes as f64 / f64::from(1 << 20));
-    let vector_bytes: usize = index.vectors().map(|(_, vectors)| vectors.memory()).sum();
-    let other_bytes = index.file_bytes() + index.memory() - vector_bytes - index.set_memory();
-    let average = summary.records as f64 / index.documents().max(1) as f64;
+    let vector_bytes: usize = index.vectors().map(|(_, vectors)| vectors.memory_usage()).sum();
+    let other_bytes =
+        index.file_bytes() + index.memory_usage() - vector_bytes - index.bitmap_memory();
+    let average = summary.records as f64 / index.document_count().max(1) as f64;
     let failed_key = summary.failed_key.as_deref().unwrap_or(b"N/A");
     let failure = summary.failure.as_deref().unwrap_or("N/A");
     let attributes = schema.fields.iter().map(|field| attribute(field, protocol));
@@ -58,19 +69,19 @@ fn describe(
         ("attributes", Value::Array(attributes.collect())),
         ("num_docs", count(counts.indexed as usize)),
         ("max_doc_id", count(counts.indexed as usize)),
-        ("num_terms", count(terms(index))),
+        ("num_terms", count(term_count(index))),
         ("num_records", count(summary.records as usize)),
         ("inverted_sz_mb", megabytes(other_bytes)),
         ("vector_index_sz_mb", megabytes(vector_bytes)),
         // Statistics for data structures that exist only in Redis are reported as zero.
         ("total_inverted_index_blocks", count(0)),
         ("offset_vectors_sz_mb", megabytes(0)),
-        ("doc_table_size_mb", megabytes(index.set_memory())),
+        ("doc_table_size_mb", megabytes(index.bitmap_memory())),
         ("sortable_values_size_mb", megabytes(0)),
         ("key_table_size_mb", megabytes(0)),
         ("tag_overhead_sz_mb", megabytes(0)),
         ("text_overhead_sz_mb", megabytes(0)),
-        ("total_index_memory_sz_mb", megabytes(index.memory())),
+        ("total_index_memory_sz_mb", megabytes(index.memory_usage())),
         ("geoshapes_sz_mb", megabytes(0)),
         ("records_per_doc_avg", Value::Double(average)),
         ("bytes_per_record_avg", Value::Double(other_bytes as f64 / summary.records.max(1) as f64)),
@@ -80,7 +91,10 @@ fn describe(
         // `indexing` is always 0, because the command waits until the index is complete.
         ("indexing", count(0)),
         ("percent_indexed", Value::Double(indexed)),
-        ("unlinked_vectors", count(index.vectors().map(|(_, vectors)| vectors.unlinked()).sum())),
+        (
+            "unlinked_vectors",
+            count(index.vectors().map(|(_, vectors)| vectors.unlinked_count()).sum()),
+        ),
         ("gc_stats", map(vec![("bytes_collected", Value::Double(0.0))])),
         ("cursor_stats", map(vec![("index_capacity", count(aryavarth_query::MAX_CURSORS))])),
     ];
@@ -97,18 +111,18 @@ fn describe(
 }
 
 /// Returns the number of distinct words and tags, counting each once per layer that contains it.
-pub(crate) fn terms(index: &Index) -> usize {
+pub(crate) fn term_count(index: &Index) -> usize {
     let kind = TermKind::Word as u8;
     index
         .layers()
-        .all()
+        .oldest_first()
         .flat_map(|layer| layer.count_between(&[kind], &[kind + 1], usize::MAX))
         .sum()
 }
 
 fn definition(schema: &Schema) -> Pairs {
     let mut pairs = vec![
-        ("key_type", text(if schema.source == Source::Hash { "HASH" } else { "JSON" })),
+        ("key_type", text(if schema.source == DocumentType::Hash { "HASH" } else { "JSON" })),
         ("prefixes", Value::Array(schema.prefixes.iter().map(text).collect())),
     ];
     pairs.extend(schema.filter.iter().map(|(filter, _)| ("filter", text(filter))));

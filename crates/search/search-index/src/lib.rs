@@ -32,7 +32,9 @@ mod tests;
 mod work_tests;
 
 pub use self::error::{IndexError, Result};
-pub use self::index::{Counts, Effort, Index, Outcome, PlannedMerge, SavedGraphs, SavedIndex};
+pub use self::index::{
+    DocumentCounts, Index, IndexingOutcome, MergeMode, PlannedMerge, SavedGraphs, SavedIndex,
+};
 pub use self::info::Info;
 
 /// The index format version. Increment it whenever the same document would produce different terms,

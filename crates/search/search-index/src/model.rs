@@ -3,7 +3,7 @@
 
 use std::ops::RangeBounds;
 
-use aryavarth_query::document::{Document, Values};
+use aryavarth_query::document::{Document, FieldValues};
 use aryavarth_query::query::{Node, Pattern, Proximity, Similarity};
 use aryavarth_query::schema::{FieldKind, FieldNumber, Flag, Schema};
 use aryavarth_query::text::SHORTEST_STEMMED;
@@ -25,18 +25,18 @@ impl Model<'_> {
             Node::Weighted(_, node) => self.matches(node),
             Node::Term(..) => self.terms().any(|(field, term)| self.is_term(node, field, term)),
             Node::Range(field, range) => {
-                matches!(self.values(*field), Values::Numbers(all) if all.iter().any(|it| range.contains(it)))
+                matches!(self.values(*field), FieldValues::Numbers(all) if all.iter().any(|it| range.contains(it)))
             }
             Node::Circle(field, center, radius) => {
-                matches!(self.values(*field), Values::Points(all) if all.iter().any(|it| center.distance(*it) <= *radius))
+                matches!(self.values(*field), FieldValues::Points(all) if all.iter().any(|it| center.distance(*it) <= *radius))
             }
-            Node::Missing(field) => *self.values(*field) == Values::Missing,
+            Node::Missing(field) => *self.values(*field) == FieldValues::Missing,
             Node::Similar(to) => self.distance(to).is_some_and(|distance| distance <= to.radius),
         }
     }
 
     pub fn distance(&self, to: &Similarity) -> Option<f32> {
-        let (FieldKind::Vector(kind), Values::Vectors(all)) =
+        let (FieldKind::Vector(kind), FieldValues::Vectors(all)) =
             (self.schema.fields[to.field].kind, self.values(to.field))
         else {
             return None;
@@ -44,14 +44,14 @@ impl Model<'_> {
         all.iter().map(|vector| kind.shape.metric.distance(vector, &to.vector)).reduce(f32::min)
     }
 
-    fn values(&self, field: FieldNumber) -> &Values {
+    fn values(&self, field: FieldNumber) -> &FieldValues {
         &self.document.fields[field].0
     }
 
     fn texts(&self) -> impl Iterator<Item = (FieldNumber, Vec<&[u8]>)> {
         (0..self.schema.fields.len()).flat_map(|field| {
             let texts =
-                if let Values::Terms(texts) = self.values(field) { &texts[..] } else { &[] };
+                if let FieldValues::Terms(texts) = self.values(field) { &texts[..] } else { &[] };
             texts.iter().map(move |text| (field, text.iter().collect()))
         })
     }
@@ -65,7 +65,7 @@ impl Model<'_> {
         match node {
             Node::Term(fields, _) if !fields.contains(&field) => false,
             Node::Term(_, Pattern::Stemmed { word, stem })
-                if !self.schema.fields[field].has(Flag::NoStem) =>
+                if !self.schema.fields[field].has_flag(Flag::NoStem) =>
             {
                 let has_stem =
                     term.len() >= SHORTEST_STEMMED && self.document.language.stem(term) == *stem;

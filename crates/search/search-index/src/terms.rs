@@ -28,7 +28,7 @@ pub enum TermKind {
     Deadline,
     /// The term has no text, and marks documents that lack the field.
     Missing,
-    /// The term is a number or a geographic latitude, encoded by [`ordered`].
+    /// The term is a number or a geographic latitude, encoded by [`to_sortable_bits`].
     Number,
     /// The term links a stem to a word. It consists of the stem, [`STEM_END`] and the word.
     Form,
@@ -38,19 +38,19 @@ pub enum TermKind {
 
 /// A namespace in the term dictionary, consisting of all terms with the same header.
 #[derive(Clone, Copy)]
-pub struct Space(pub [u8; HEADER]);
+pub struct TermNamespace(pub [u8; HEADER]);
 
-impl Space {
-    pub const KEYS: Space = Space::of(TermKind::Key, 0);
-    pub const DEADLINES: Space = Space::of(TermKind::Deadline, 0);
+impl TermNamespace {
+    pub const KEYS: TermNamespace = TermNamespace::new(TermKind::Key, 0);
+    pub const DEADLINES: TermNamespace = TermNamespace::new(TermKind::Deadline, 0);
 
-    pub const fn of(kind: TermKind, field: FieldNumber) -> Space {
-        Space([kind as u8, (field >> 8) as u8, field as u8, 0])
+    pub const fn new(kind: TermKind, field: FieldNumber) -> TermNamespace {
+        TermNamespace([kind as u8, (field >> 8) as u8, field as u8, 0])
     }
 
     /// Returns this namespace for the given language. Stemmed fields need this, because a word's
     /// stem depends on its document's language.
-    pub fn in_language(mut self, language: u8) -> Space {
+    pub fn in_language(mut self, language: u8) -> TermNamespace {
         self.0[3] = language;
         self
     }
@@ -61,7 +61,7 @@ impl Space {
         term
     }
 
-    /// Encodes a term like [`term`](Space::term), but reuses an existing buffer.
+    /// Encodes a term like [`term`](TermNamespace::term), but reuses an existing buffer.
     pub fn write(self, text: &[u8], term: &mut Vec<u8>) {
         term.clear();
         term.extend(self.0);
@@ -91,11 +91,11 @@ pub fn word_of_form(form: &[u8]) -> Vec<u8> {
 
 /// Maps a float to an integer with the same sort order.
 #[inline]
-pub fn ordered(number: f64) -> u64 {
+pub fn to_sortable_bits(number: f64) -> u64 {
     u64::from_be_bytes(pack_score(number))
 }
 
 /// Decodes the integer stored in a `Number` or `Deadline` term.
-pub fn integer_of(term: &[u8]) -> u64 {
+pub fn decode_integer_term(term: &[u8]) -> u64 {
     term.last_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes))
 }

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use aryavarth::disk::MemoryDisk;
-use aryavarth_postings::{Destination, Folder};
-use aryavarth_query::document::{Document, Opened};
+use aryavarth_postings::{Destination, SegmentDirectory};
+use aryavarth_query::document::{ContentReader, Document};
 use aryavarth_query::*;
 use aryavarth_resp::{OwnedRequest, Protocol, Reply, ReplyDecoder};
 use fastrand::Rng;
 
 use crate::model::Model;
-use crate::{Counts, Effort, Index, SavedGraphs};
+use crate::{DocumentCounts, Index, MergeMode, SavedGraphs};
 
 const WORDS: [&str; 12] =
     ["run", "runs", "running", "runner", "cat", "cats", "dog", "dig", "the", "über", "a_b", "42"];
@@ -23,16 +23,16 @@ const FIELDS: &str = "t TEXT WEIGHT 2|u TEXT NOSTEM SORTABLE|g TAG INDEXMISSING 
 const DEFAULTS: Defaults = Defaults::UNLIMITED;
 
 #[derive(Default)]
-struct Keys(BTreeMap<Vec<u8>, Content>);
+struct Keys(BTreeMap<Vec<u8>, KeyContent>);
 
-impl Memory for Keys {
+impl SearchBudget for Keys {
     fn reserve(&self, _: usize) -> Result<()> {
         Ok(())
     }
 }
 
 impl Host for Keys {
-    fn read(&self, key: &[u8], _: Wanted<'_>) -> Result<Option<Content>> {
+    fn read(&self, key: &[u8], _: FieldSelection<'_>) -> Result<Option<KeyContent>> {
         Ok(self.0.get(key).cloned())
     }
 
@@ -41,14 +41,17 @@ impl Host for Keys {
     }
 }
 
-fn schema(source: Source) -> Arc<Schema> {
+fn schema(source: DocumentType) -> Arc<Schema> {
     let text = match source {
-        Source::Hash => format!("SCHEMA {}", FIELDS.replace('|', " ")),
-        Source::Json => FIELDS.split('|').fold("ON JSON SCHEMA".to_owned(), |text, field| {
+        DocumentType::Hash => format!("SCHEMA {}", FIELDS.replace('|', " ")),
+        DocumentType::Json => FIELDS.split('|').fold("ON JSON SCHEMA".to_owned(), |text, field| {
             format!("{text} $.{}[*] AS {field}", &field[..1])
         }),
     };
-    Arc::new(Schema::parse(OwnedRequest::of(text.split(' ').map(str::as_bytes)).args()).unwrap())
+    Arc::new(
+        Schema::parse(OwnedRequest::from_arguments(text.split(' ').map(str::as_bytes)).args())
+            .unwrap(),
+    )
 }
 
 fn pick<'a>(random: &mut Rng, all: &[&'a str]) -> &'a str {
@@ -92,10 +95,10 @@ fn value(random: &mut Rng, field: char) -> (Vec<u8>, String) {
     (text.clone().into(), format!("\"{text}\""))
 }
 
-fn content(random: &mut Rng, source: Source) -> Content {
+fn content(random: &mut Rng, source: DocumentType) -> KeyContent {
     let fields: Vec<char> = "tugnpvw".chars().filter(|_| random.u8(..5) > 0).collect();
-    if source == Source::Hash {
-        return Content::Hash(
+    if source == DocumentType::Hash {
+        return KeyContent::Hash(
             fields.into_iter().map(|it| (vec![it as u8], value(random, it).0)).collect(),
         );
     }
@@ -103,7 +106,7 @@ fn content(random: &mut Rng, source: Source) -> Content {
         let values: Vec<_> = (0..random.u8(..3)).map(|_| value(random, field).1).collect();
         format!("\"{field}\":[{}]", values.join(","))
     });
-    Content::Json(format!("{{{}}}", members.collect::<Vec<_>>().join(",")).into())
+    KeyContent::Json(format!("{{{}}}", members.collect::<Vec<_>>().join(",")).into())
 }
 
 fn query(random: &mut Rng, depth: u8) -> String {
@@ -135,21 +138,28 @@ fn query(random: &mut Rng, depth: u8) -> String {
     }
 }
 
-fn request(schema: &Arc<Schema>, query: &str, vector: &[u8], options: &str) -> Request {
+fn request(schema: &Arc<Schema>, query: &str, vector: &[u8], options: &str) -> ParsedSearch {
     let (command, options) = options.split_once(' ').unwrap();
     let start = [query.as_bytes(), b"PARAMS", b"2", b"x", vector];
-    let words = OwnedRequest::of(start.into_iter().chain(options.split(' ').map(str::as_bytes)));
-    let parse = if command == "SEARCH" { Request::search } else { Request::aggregate };
+    let words = OwnedRequest::from_arguments(
+        start.into_iter().chain(options.split(' ').map(str::as_bytes)),
+    );
+    let parse = if command == "SEARCH" {
+        ParsedSearch::parse_search
+    } else {
+        ParsedSearch::parse_aggregate
+    };
     parse(schema, words.args(), DEFAULTS, &Keys::default())
         .unwrap_or_else(|error| panic!("{query}: {error}"))
 }
 
 /// Returns the sorted keys that match according to the reference model.
-fn expected(request: &Request, keys: &Keys) -> Vec<Vec<u8>> {
+fn expected(request: &ParsedSearch, keys: &Keys) -> Vec<Vec<u8>> {
     let schema = &*request.schema;
     let mut found = Vec::new();
     for (key, content) in &keys.0 {
-        let Ok(Some(document)) = &Document::of(schema, key, &Opened::new(content.clone(), keys))
+        let Ok(Some(document)) =
+            &Document::from_reader(schema, key, &ContentReader::new(content.clone(), keys))
         else {
             continue;
         };
@@ -167,12 +177,13 @@ fn expected(request: &Request, keys: &Keys) -> Vec<Vec<u8>> {
 
 /// Runs a request as a three-node cluster would, by searching three sets of slots and merging the
 /// results.
-fn in_parts(index: &Index, request: &Request, keys: &Keys) -> Found {
+fn in_parts(index: &Index, request: &ParsedSearch, keys: &Keys) -> SearchResults {
     let parts = (0..3).map(|part| {
-        let found = index.search(request, Part::Slots(&|slot| slot % 3 == part), keys).unwrap();
+        let found =
+            index.search(request, SlotCoverage::Slots(&|slot| slot % 3 == part), keys).unwrap();
         let mut bytes = Vec::new();
         found.encode(&mut Reply::new(&mut bytes, Protocol::Two));
-        Found::decode(ReplyDecoder::default().read(&mut &bytes[..]).unwrap()).unwrap()
+        SearchResults::decode(ReplyDecoder::default().read(&mut &bytes[..]).unwrap()).unwrap()
     });
     request.merge(parts.collect(), keys).unwrap()
 }
@@ -186,17 +197,17 @@ fn check(random: &mut Rng, [index, plain]: &[Index; 2], keys: &Keys) -> usize {
         text = format!("({text})=>[KNN {} @{} $x]", random.u8(..8), pick(random, &["v", "w"]));
     }
     let all = request(index.schema(), &text, &vector, "SEARCH LIMIT 0 1000");
-    let Found { total, rows } = index.search(&all, Part::Whole, keys).unwrap();
+    let SearchResults { total, rows } = index.search(&all, SlotCoverage::Whole, keys).unwrap();
     let mut found: Vec<_> = rows.iter().map(|row| row.key.clone()).collect();
     found.sort();
     assert_eq!((total as usize, &found), (found.len(), &expected(&all, keys)), "{text}");
-    assert_eq!(plain.search(&all, Part::Whole, keys).unwrap().rows, rows, "{text}");
+    assert_eq!(plain.search(&all, SlotCoverage::Whole, keys).unwrap().rows, rows, "{text}");
     assert_eq!(
-        index.tags(b"g", Part::Whole, keys).unwrap(),
-        plain.tags(b"g", Part::Whole, keys).unwrap()
+        index.tags(b"g", SlotCoverage::Whole, keys).unwrap(),
+        plain.tags(b"g", SlotCoverage::Whole, keys).unwrap()
     );
     let page = request(index.schema(), &text, &vector, "SEARCH LIMIT 1 2");
-    let page = index.search(&page, Part::Whole, keys).unwrap().rows;
+    let page = index.search(&page, SlotCoverage::Whole, keys).unwrap().rows;
     assert_eq!(page, rows[rows.len().min(1)..rows.len().min(3)], "{text}");
     for options in [
         "SEARCH WITHSCORES LIMIT 2 3",
@@ -210,17 +221,21 @@ fn check(random: &mut Rng, [index, plain]: &[Index; 2], keys: &Keys) -> usize {
         "AGGREGATE LOAD 1 __key APPLY @n*2 AS m LIMIT 1 4",
     ] {
         let request = request(index.schema(), &text, &vector, options);
-        let whole = index.search(&request, Part::Whole, keys).unwrap();
+        let whole = index.search(&request, SlotCoverage::Whole, keys).unwrap();
         assert_eq!(in_parts(index, &request, keys), whole, "{text} {options}");
     }
     found.len()
 }
 
 /// Simulates a restart by saving the index and restoring it.
-fn restarted(index: &Index, folder: &Arc<Folder>, stored: &BTreeMap<Vec<u8>, Stored>) -> Index {
+fn restarted(
+    index: &Index,
+    folder: &Arc<SegmentDirectory>,
+    stored: &BTreeMap<Vec<u8>, StoredDocument>,
+) -> Index {
     let (saved, unsaved) = index.save().unwrap().unwrap();
     let empty = Index::new(Arc::clone(index.schema()), &index.save_graphs());
-    let mut index = empty.resume(saved, folder).unwrap();
+    let mut index = empty.restore(saved, folder).unwrap();
     while index.load_vectors().unwrap() {}
     unsaved
         .iter()
@@ -231,11 +246,11 @@ fn restarted(index: &Index, folder: &Arc<Folder>, stored: &BTreeMap<Vec<u8>, Sto
 
 #[test]
 fn the_index_answers_as_the_model_does() {
-    for (seed, source) in (0..6).zip([Source::Hash, Source::Json].into_iter().cycle()) {
+    for (seed, source) in (0..6).zip([DocumentType::Hash, DocumentType::Json].into_iter().cycle()) {
         let random = &mut Rng::with_seed(seed);
         let mut keys = Keys::default();
         let mut stored = BTreeMap::new();
-        let folder = Folder::new(Arc::new(MemoryDisk::new()), "/search".into());
+        let folder = SegmentDirectory::new(Arc::new(MemoryDisk::new()), "/search".into());
         let to = Destination::Folder(&folder);
         let mut indexes = [(); 2].map(|()| Index::new(schema(source), &SavedGraphs::new()));
         indexes.iter_mut().for_each(Index::end_loading);
@@ -251,10 +266,12 @@ fn the_index_answers_as_the_model_does() {
                 let content = content(random, source);
                 let deadline = Some(order + random.u64(1..400));
                 keys.0.insert(key.clone(), content.clone());
-                stored
-                    .insert(key.clone(), Stored { content: Some(content), order, deadline, slot });
+                stored.insert(
+                    key.clone(),
+                    StoredDocument { content: Some(content), order, deadline, slot },
+                );
             }
-            let mut expired = indexes[0].expired(order, usize::MAX).unwrap();
+            let mut expired = indexes[0].expired_keys(order, usize::MAX).unwrap();
             expired.retain(|it| *it != key);
             expired.sort();
             let wanted = stored.extract_if(.., |_, it| it.deadline <= Some(order));
@@ -264,13 +281,13 @@ fn the_index_answers_as_the_model_does() {
                 for key in expired.iter().chain([&key]) {
                     index.set(key, stored.get(key).cloned(), &keys).unwrap();
                 }
-                index.work();
+                index.maintain_graphs();
             }
             let index = &mut indexes[0];
             match (random.u8(..40), &plan) {
                 (0..3, _) => index.flush(to).unwrap(),
                 (3, _) => *index = restarted(index, &folder, &stored),
-                (4..8, None) => plan = index.plan_merge(Effort::Idle, to, usize::MAX),
+                (4..8, None) => plan = index.plan_merge(MergeMode::Idle, to, usize::MAX),
                 (4..8, Some(it)) => {
                     index.finish_merge(it, it.write(to, &|| false).unwrap());
                     (plan, merges) = (None, merges + 1);
@@ -285,11 +302,11 @@ fn the_index_answers_as_the_model_does() {
         );
         let [mut index, _] = indexes;
         keys.0.keys().for_each(|key| _ = index.set(key, None, &keys).unwrap());
-        while let Some(plan) = index.plan_merge(Effort::Busy, to, usize::MAX) {
+        while let Some(plan) = index.plan_merge(MergeMode::Busy, to, usize::MAX) {
             index.finish_merge(&plan, plan.write(to, &|| false).unwrap());
         }
-        assert_eq!((crate::info::terms(&index), index.summary().records), (0, 0));
-        assert_eq!(index.counts(Part::Whole).unwrap(), Counts::default());
+        assert_eq!((crate::info::term_count(&index), index.summary().records), (0, 0));
+        assert_eq!(index.counts(SlotCoverage::Whole).unwrap(), DocumentCounts::default());
     }
 }
 
@@ -297,14 +314,14 @@ fn the_index_answers_as_the_model_does() {
 fn mutilated_queries_and_expressions_cause_no_panic() {
     let random = &mut Rng::with_seed(1);
     let mut keys = Keys::default();
-    let mut index = Index::new(schema(Source::Hash), &SavedGraphs::new());
+    let mut index = Index::new(schema(DocumentType::Hash), &SavedGraphs::new());
     for slot in 0..5 {
-        let content = content(random, Source::Hash);
+        let content = content(random, DocumentType::Hash);
         keys.0.insert(vec![slot as u8], content.clone());
         index
             .set(
                 &[slot as u8],
-                Some(Stored { content: Some(content), order: 0, deadline: None, slot }),
+                Some(StoredDocument { content: Some(content), order: 0, deadline: None, slot }),
                 &keys,
             )
             .unwrap();
@@ -321,10 +338,14 @@ fn mutilated_queries_and_expressions_cause_no_panic() {
         }
         let (query, applied) =
             if round % 4 == 0 { (&b"*"[..], &*text) } else { (&*text, &b"1"[..]) };
-        let words = OwnedRequest::of([query, b"PARAMS", b"2", b"x", &[1; 12], b"APPLY", applied]);
+        let words = OwnedRequest::from_arguments([
+            query, b"PARAMS", b"2", b"x", &[1; 12], b"APPLY", applied,
+        ]);
         let defaults = Defaults { dialect: random.u32(1..3), ..DEFAULTS };
-        if let Ok(request) = Request::aggregate(index.schema(), words.args(), defaults, &keys) {
-            let _ = index.search(&request, Part::Whole, &keys);
+        if let Ok(request) =
+            ParsedSearch::parse_aggregate(index.schema(), words.args(), defaults, &keys)
+        {
+            let _ = index.search(&request, SlotCoverage::Whole, &keys);
         }
     }
 }

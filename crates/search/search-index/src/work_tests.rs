@@ -13,12 +13,12 @@ const LONG: usize = 64 << 10;
 
 /// A host that counts units of work and returns the same content for every key.
 struct Counter {
-    content: Content,
+    content: KeyContent,
     /// The total number of work units, and the largest number charged in one step.
     spent: Cell<(usize, usize)>,
 }
 
-impl Memory for Counter {
+impl SearchBudget for Counter {
     fn reserve(&self, _: usize) -> Result<()> {
         Ok(())
     }
@@ -31,7 +31,7 @@ impl Memory for Counter {
 }
 
 impl Host for Counter {
-    fn read(&self, _: &[u8], _: Wanted<'_>) -> Result<Option<Content>> {
+    fn read(&self, _: &[u8], _: FieldSelection<'_>) -> Result<Option<KeyContent>> {
         Ok(Some(self.content.clone()))
     }
 
@@ -41,7 +41,7 @@ impl Host for Counter {
 }
 
 fn words(text: &str) -> OwnedRequest {
-    OwnedRequest::of(text.split_whitespace().map(str::as_bytes))
+    OwnedRequest::from_arguments(text.split_whitespace().map(str::as_bytes))
 }
 
 fn repeated(count: usize, part: &str) -> String {
@@ -50,26 +50,31 @@ fn repeated(count: usize, part: &str) -> String {
 
 /// Runs a request against `keys` identical documents, and returns the total work and the largest
 /// single step.
-fn work(schema: &str, (content, keys): (&Content, u16), line: &str) -> (usize, usize) {
+fn work(schema: &str, (content, keys): (&KeyContent, u16), line: &str) -> (usize, usize) {
     let host = Counter { content: content.clone(), spent: Cell::default() };
     let schema = Arc::new(Schema::parse(words(schema).args()).unwrap());
     let mut index = Index::new(Arc::clone(&schema), &SavedGraphs::new());
     for slot in 0..keys {
-        let stored = Stored { content: Some(content.clone()), order: 0, deadline: None, slot };
+        let stored =
+            StoredDocument { content: Some(content.clone()), order: 0, deadline: None, slot };
         index.set(&slot.to_be_bytes(), Some(stored), &host).unwrap();
     }
     host.spent.take();
     let (command, line) = line.split_once(' ').unwrap();
-    let parse = if command == "SEARCH" { Request::search } else { Request::aggregate };
+    let parse = if command == "SEARCH" {
+        ParsedSearch::parse_search
+    } else {
+        ParsedSearch::parse_aggregate
+    };
     let defaults = Defaults::UNLIMITED;
     let request = parse(&schema, words(line).args(), defaults, &host).unwrap();
-    index.search(&request, Part::Whole, &host).unwrap();
+    index.search(&request, SlotCoverage::Whole, &host).unwrap();
     host.spent.get()
 }
 
 #[test]
 fn each_use_of_a_long_value_is_a_step_of_its_own() {
-    let content = Content::Hash(vec![(b"t".to_vec(), vec![b'0'; LONG])]);
+    let content = KeyContent::Hash(vec![(b"t".to_vec(), vec![b'0'; LONG])]);
     let nested = format!("{}@t{}", "lower(".repeat(20), ")".repeat(20));
     for (keys, uses, line) in [
         (1, 100, format!("AGGREGATE * APPLY @t{} AS a", "+@t".repeat(99))),
@@ -89,9 +94,9 @@ fn each_use_of_a_long_value_is_a_step_of_its_own() {
 #[test]
 fn lookups_and_paths_count_although_they_find_nothing() {
     let fields = (0..20_000).map(|it: u32| (it.to_string().into_bytes(), Vec::new()));
-    let hash = Content::Hash(fields.collect());
+    let hash = KeyContent::Hash(fields.collect());
     let of_hash = "SCHEMA t TAG";
-    let json = Content::Json(format!("[{}{:?}]", "0,".repeat(2000), "x".repeat(200_000)).into());
+    let json = KeyContent::Json(format!("[{}{:?}]", "0,".repeat(2000), "x".repeat(200_000)).into());
     for (schema, content, line) in [
         (of_hash, &hash, format!("AGGREGATE * LOAD * GROUPBY 200 {}", repeated(200, "@m# "))),
         (of_hash, &hash, format!("SEARCH * RETURN 200 {}", repeated(200, "m# "))),
@@ -109,7 +114,7 @@ fn lookups_and_paths_count_although_they_find_nothing() {
 
 #[test]
 fn a_sort_in_steps_is_stable() {
-    let host = Counter { content: Content::Json(Vec::new()), spent: Cell::default() };
+    let host = Counter { content: KeyContent::Json(Vec::new()), spent: Cell::default() };
     let mut items = Vec::from_iter((0..1000).map(|place| (place * 7919 % 13, place)));
     budget::sort(&mut items, 1000, &host, &|one, other| one.0.cmp(&other.0)).unwrap();
     assert!(items.is_sorted());

@@ -17,18 +17,18 @@ const HEADER: usize = 12;
 const ROUNDING: f64 = 5e-7;
 
 #[derive(Clone, Copy)]
-pub(crate) struct Code<'a> {
+pub(crate) struct QuantizedVector<'a> {
     scale: f64,
     residual: f64,
     squares: u32,
     digits: &'a [i8],
 }
 
-impl<'a> Code<'a> {
+impl<'a> QuantizedVector<'a> {
     #[inline(always)]
     pub fn read(row: &'a [i8]) -> Self {
         let (header, digits) = row.split_at(HEADER);
-        Code {
+        QuantizedVector {
             scale: f32::from_bits(word(header, 0)).into(),
             residual: f32::from_bits(word(header, 4)).into(),
             squares: word(header, 8),
@@ -58,16 +58,16 @@ pub(crate) struct Bounds {
 
 /// Encodes and compares the vectors of one index.
 #[derive(Clone, Copy)]
-pub(crate) struct Coder {
+pub(crate) struct Quantizer {
     pub dimensions: usize,
     pub metric: Metric,
     negated_product: Distance<i8, i8>,
 }
 
-impl Coder {
-    pub fn new(dimensions: usize, metric: Metric) -> Coder {
+impl Quantizer {
+    pub fn new(dimensions: usize, metric: Metric) -> Quantizer {
         let negated_product = Distance::new(distance::Metric::InnerProduct, Some(dimensions));
-        Coder { dimensions, metric, negated_product }
+        Quantizer { dimensions, metric, negated_product }
     }
 
     pub fn row_width(&self) -> usize {
@@ -86,7 +86,11 @@ impl Coder {
     /// Returns the distance used for building the graph, which is a squared metric because pruning
     /// requires one. Returns `None` if both codes represent the same vector.
     #[inline]
-    pub fn separation(&self, a: Code<'_>, b: Code<'_>) -> Option<f32> {
+    pub fn construction_distance(
+        &self,
+        a: QuantizedVector<'_>,
+        b: QuantizedVector<'_>,
+    ) -> Option<f32> {
         let digits = self.product(a.digits, b.digits);
         if a.squares == b.squares && a.scale == b.scale && digits == f64::from(a.squares as f32) {
             return None;
@@ -171,7 +175,7 @@ struct Approximation {
 /// A quantized query vector. Its residual is quantized as a second code, which halves the width of
 /// the distance bounds.
 pub(crate) struct Query {
-    coder: Coder,
+    coder: Quantizer,
     first: Vec<i8>,
     second: Vec<i8>,
     coarse: Approximation,
@@ -179,14 +183,14 @@ pub(crate) struct Query {
 }
 
 impl Query {
-    pub fn new(coder: Coder, vector: &[f32]) -> Query {
+    pub fn new(coder: Quantizer, vector: &[f32]) -> Query {
         let exact = coder.widen(vector);
         let mut rest = exact.clone();
         let mut approximate = |length| {
             let mut row = vec![0; coder.row_width()];
             quantize(&mut rest, length, &mut row);
             let squares: f64 = exact.iter().zip(&rest).map(|(a, b)| (a - b) * (a - b)).sum();
-            let residual = Code::read(&row).residual;
+            let residual = QuantizedVector::read(&row).residual;
             (row, Approximation { norm: squares.sqrt(), residual })
         };
         let (first, coarse) = approximate(coder.length());
@@ -196,7 +200,7 @@ impl Query {
 
     /// Returns the best estimate of the distance from the query to `code`.
     #[inline]
-    pub fn estimate(&self, code: Code<'_>) -> f32 {
+    pub fn estimate_distance(&self, code: QuantizedVector<'_>) -> f32 {
         let product = self.product(&self.first, code);
         let distance = match self.coder.metric {
             Metric::L2 => self.coarse.norm * self.coarse.norm + code.squared_norm() - 2.0 * product,
@@ -206,23 +210,23 @@ impl Query {
     }
 
     #[inline]
-    pub fn coarse_bounds(&self, code: Code<'_>) -> Bounds {
+    pub fn coarse_bounds(&self, code: QuantizedVector<'_>) -> Bounds {
         self.bounds(self.coarse, self.product(&self.first, code), code)
     }
 
-    pub fn fine_bounds(&self, code: Code<'_>) -> Bounds {
+    pub fn fine_bounds(&self, code: QuantizedVector<'_>) -> Bounds {
         let product = self.product(&self.first, code) + self.product(&self.second, code);
         self.bounds(self.fine, product, code)
     }
 
     #[inline(always)]
-    fn product(&self, row: &[i8], code: Code<'_>) -> f64 {
-        let own = Code::read(row);
+    fn product(&self, row: &[i8], code: QuantizedVector<'_>) -> f64 {
+        let own = QuantizedVector::read(row);
         own.scale * code.scale * self.coder.product(own.digits, code.digits)
     }
 
     #[inline(always)]
-    fn bounds(&self, own: Approximation, product: f64, code: Code<'_>) -> Bounds {
+    fn bounds(&self, own: Approximation, product: f64, code: QuantizedVector<'_>) -> Bounds {
         let around_product = |norm: f64| {
             let error = own.norm * code.residual + own.residual * (norm + code.residual);
             let error = error * (1.0 + ROUNDING) + ROUNDING * own.norm * norm;

@@ -5,11 +5,11 @@ use std::io::{self, Write};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::code::{Coder, Query};
+use crate::code::{Quantizer, Query};
 use crate::graph::Graph;
 use crate::nodes::Nodes;
-use crate::shortlist::{Goal, Shortlist};
-use crate::{Candidate, Probe, Shape, VectorError};
+use crate::shortlist::{CandidateSet, SearchGoal};
+use crate::{Candidate, VectorError, VectorIndexConfig, VectorQuery};
 
 /// A nearest-neighbor index that stores quantized vectors for many documents, optionally linked in
 /// a graph.
@@ -25,8 +25,8 @@ enum Body {
 impl VectorIndex {
     /// Creates an empty index. Call [`Self::end_loading`] after adding the initial documents with
     /// [`Self::set`].
-    pub fn new(shape: Shape) -> VectorIndex {
-        let coder = Coder::new(shape.dimensions, shape.metric);
+    pub fn new(shape: VectorIndexConfig) -> VectorIndex {
+        let coder = Quantizer::new(shape.dimensions, shape.metric);
         let body = match shape.graph {
             None => Body::Flat(Box::new(Nodes::new(coder))),
             Some(options) => Body::Graph(Box::new(Graph::new(coder, options))),
@@ -37,7 +37,7 @@ impl VectorIndex {
     /// Creates an empty index from the output of [`Self::save`], so that each saved vector regains
     /// its edges when it is added again. The data is ignored if it is corrupt or was saved with a
     /// different configuration.
-    pub fn resume(shape: Shape, saved: &[u8]) -> VectorIndex {
+    pub fn from_saved(shape: VectorIndexConfig, saved: &[u8]) -> VectorIndex {
         let mut index = VectorIndex::new(shape);
         if let Body::Graph(graph) = &mut index.body
             && graph.load(saved).is_none()
@@ -54,7 +54,7 @@ impl VectorIndex {
     /// and contain only finite values. `key_hash` identifies the document across restarts.
     pub fn set(&mut self, document: u32, key_hash: u64, vectors: &[Vec<f32>]) {
         let nodes = self.nodes_mut();
-        let old = nodes.disown(document).into_iter();
+        let old = nodes.detach_document(document).into_iter();
         let mut old: BTreeMap<u64, u32> =
             old.map(|node| (nodes.fingerprints[node], node)).collect();
         let mut seen = BTreeSet::new();
@@ -77,7 +77,7 @@ impl VectorIndex {
             }
         }
         if let Body::Flat(nodes) = &mut self.body
-            && nodes.vectors() == 0
+            && nodes.vector_count() == 0
         {
             **nodes = Nodes::new(nodes.coder);
         }
@@ -95,7 +95,7 @@ impl VectorIndex {
     /// Moves the vectors of document `old` to document `new`, which must not have any.
     pub fn renumber(&mut self, old: u32, new: u32) {
         let nodes = self.nodes_mut();
-        for node in nodes.disown(old) {
+        for node in nodes.detach_document(old) {
             nodes.assign(node, new);
         }
     }
@@ -104,7 +104,7 @@ impl VectorIndex {
     pub fn codes(&self, document: u32) -> Vec<u8> {
         let nodes = self.nodes();
         let mut bytes = Vec::new();
-        for node in nodes.of_document(document) {
+        for node in nodes.nodes_of_document(document) {
             bytes.extend(nodes.fingerprints[node].to_le_bytes());
             bytes.extend(nodes.code_bytes(node));
         }
@@ -130,46 +130,50 @@ impl VectorIndex {
         }
     }
 
-    /// Returns whether [`Self::work`] has maintenance to perform. Always false before
+    /// Returns whether [`Self::run_maintenance_step`] has maintenance to perform. Always false before
     /// [`Self::end_loading`].
     pub fn has_work(&self) -> bool {
         self.graph().is_some_and(Graph::has_work)
     }
 
     /// Returns whether removed vectors occupy significant memory and no slot is free for a new
-    /// vector. [`Self::work`] reclaims their slots.
-    pub fn is_crowded(&self) -> bool {
-        self.graph().is_some_and(Graph::is_crowded)
+    /// vector. [`Self::run_maintenance_step`] reclaims their slots.
+    pub fn needs_reclaim(&self) -> bool {
+        self.graph().is_some_and(Graph::needs_reclaim)
     }
 
     /// Spends a millisecond or two linking new vectors and repairing the graph around removed ones.
     /// Always processes at least one vector, which can take longer with thousands of dimensions.
-    pub fn work(&mut self) {
+    pub fn run_maintenance_step(&mut self) {
         if let Body::Graph(graph) = &mut self.body {
-            graph.work();
+            graph.run_maintenance_step();
         }
     }
 
     /// Returns the documents that may be among the `k` nearest, in ascending order of `at_least`. A
     /// graph search can miss some, but returns at least `k` if that many exist.
-    pub fn nearest(&self, probe: &Probe<'_>, k: usize) -> Result<Vec<Candidate>, VectorError> {
-        if k == 0 { Ok(Vec::new()) } else { self.search(probe, Goal::Nearest(k)) }
+    pub fn nearest(
+        &self,
+        probe: &VectorQuery<'_>,
+        k: usize,
+    ) -> Result<Vec<Candidate>, VectorError> {
+        if k == 0 { Ok(Vec::new()) } else { self.search(probe, SearchGoal::Nearest(k)) }
     }
 
     /// Returns the documents with `at_least <= radius`, in ascending order of that bound. A graph
     /// search continues until it has passed `radius * (1 + epsilon)`, and can miss some.
-    pub fn within(
+    pub fn within_radius(
         &self,
-        probe: &Probe<'_>,
+        probe: &VectorQuery<'_>,
         radius: f32,
         epsilon: f32,
     ) -> Result<Vec<Candidate>, VectorError> {
-        self.search(probe, Goal::Within { radius, epsilon })
+        self.search(probe, SearchGoal::Within { radius, epsilon })
     }
 
     /// Returns the number of vectors. Duplicates within one document count once.
     pub fn len(&self) -> usize {
-        self.nodes().vectors()
+        self.nodes().vector_count()
     }
 
     /// Returns whether the index contains no vectors.
@@ -177,20 +181,20 @@ impl VectorIndex {
         self.len() == 0
     }
 
-    /// Returns the number of vectors that [`Self::work`] has not linked into the graph yet, and
+    /// Returns the number of vectors that [`Self::run_maintenance_step`] has not linked into the graph yet, and
     /// that every search must scan.
-    pub fn unlinked(&self) -> usize {
-        self.graph().map_or(0, Graph::unlinked)
+    pub fn unlinked_count(&self) -> usize {
+        self.graph().map_or(0, Graph::unlinked_count)
     }
 
     /// Returns the memory allocated by the index, in bytes.
-    pub fn memory(&self) -> usize {
-        self.nodes().memory() + self.graph().map_or(0, Graph::memory)
+    pub fn memory_usage(&self) -> usize {
+        self.nodes().memory_usage() + self.graph().map_or(0, Graph::memory_usage)
     }
 
     /// Returns a counter that increases whenever the graph's edges change.
-    pub fn changes(&self) -> u64 {
-        self.graph().map_or(0, Graph::changes)
+    pub fn change_count(&self) -> u64 {
+        self.graph().map_or(0, Graph::change_count)
     }
 
     /// Serializes the graph's edges, along with a fingerprint of each node's key and vector. The
@@ -210,14 +214,18 @@ impl VectorIndex {
         self.graph().map_or(Ok(()), |graph| graph.save(output))
     }
 
-    fn search(&self, probe: &Probe<'_>, goal: Goal) -> Result<Vec<Candidate>, VectorError> {
+    fn search(
+        &self,
+        probe: &VectorQuery<'_>,
+        goal: SearchGoal,
+    ) -> Result<Vec<Candidate>, VectorError> {
         let nodes = self.nodes();
         let dimensions = nodes.coder.dimensions;
         if probe.vector.len() != dimensions || !probe.vector.iter().all(|value| value.is_finite()) {
             return Err(VectorError::InvalidVector { dimensions });
         }
         let query = Query::new(nodes.coder, probe.vector);
-        let mut shortlist = Shortlist::new(nodes, probe, &query, goal);
+        let mut shortlist = CandidateSet::new(nodes, probe, &query, goal);
         match self.graph() {
             Some(graph) => graph.search(&mut shortlist)?,
             None => shortlist.scan()?,

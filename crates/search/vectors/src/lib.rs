@@ -42,7 +42,7 @@ pub struct GraphOptions {
 
 /// The configuration of a vector index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shape {
+pub struct VectorIndexConfig {
     /// The number of dimensions of each vector, from 1 to 32,768.
     pub dimensions: usize,
     /// The distance metric by which vectors are compared.
@@ -66,7 +66,7 @@ pub struct Candidate {
 
 /// The parameters of a search.
 #[derive(Clone, Copy)]
-pub struct Probe<'a> {
+pub struct VectorQuery<'a> {
     /// The vector from which distances are measured.
     pub vector: &'a [f32],
     /// Restricts the search to these documents.
@@ -81,7 +81,7 @@ pub struct Probe<'a> {
 /// The reason why a vector search failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VectorError {
-    /// [`Probe::is_cancelled`] returned true.
+    /// [`VectorQuery::is_cancelled`] returned true.
     #[error("the search was cancelled")]
     Cancelled,
     /// The query vector has the wrong number of dimensions or contains a non-finite value.

@@ -2,7 +2,7 @@
 
 use roaring::RoaringBitmap;
 
-use crate::code::{Code, Coder};
+use crate::code::{QuantizedVector, Quantizer};
 use crate::rows::Rows;
 
 const CACHE_LINE: usize = 64;
@@ -29,7 +29,7 @@ struct Owner {
 }
 
 pub(crate) struct Nodes {
-    pub coder: Coder,
+    pub coder: Quantizer,
     codes: Rows<i8>,
     owners: Rows<Owner>,
     pub fingerprints: Rows<u64>,
@@ -41,7 +41,7 @@ pub(crate) struct Nodes {
 }
 
 impl Nodes {
-    pub fn new(coder: Coder) -> Nodes {
+    pub fn new(coder: Quantizer) -> Nodes {
         Nodes {
             coder,
             codes: Rows::new(coder.row_width()),
@@ -55,21 +55,23 @@ impl Nodes {
     }
 
     /// Returns the number of allocated nodes, including those that no document owns.
-    pub fn slots(&self) -> u32 {
+    pub fn slot_count(&self) -> u32 {
         self.owners.len()
     }
 
-    pub fn vectors(&self) -> usize {
+    pub fn vector_count(&self) -> usize {
         self.vectors
     }
 
-    pub fn documents(&self) -> usize {
+    pub fn document_count(&self) -> usize {
         self.documents
     }
 
-    pub fn memory(&self) -> usize {
-        let tables = self.owners.memory() + self.fingerprints.memory() + self.firsts.memory();
-        self.codes.memory() + tables + self.slots() as usize / 8
+    pub fn memory_usage(&self) -> usize {
+        let tables = self.owners.memory_usage()
+            + self.fingerprints.memory_usage()
+            + self.firsts.memory_usage();
+        self.codes.memory_usage() + tables + self.slot_count() as usize / 8
     }
 
     pub fn free_slots(&self) -> usize {
@@ -81,7 +83,7 @@ impl Nodes {
             self.free.remove(node);
             return node;
         }
-        let node = self.slots();
+        let node = self.slot_count();
         self.codes.grow_to(node + 1);
         self.owners.grow_to(node + 1);
         self.fingerprints.grow_to(node + 1);
@@ -107,8 +109,8 @@ impl Nodes {
     }
 
     /// Detaches all nodes from `document` and returns them. Their codes are left intact.
-    pub fn disown(&mut self, document: u32) -> Vec<u32> {
-        let nodes: Vec<u32> = self.of_document(document).collect();
+    pub fn detach_document(&mut self, document: u32) -> Vec<u32> {
+        let nodes: Vec<u32> = self.nodes_of_document(document).collect();
         for &node in &nodes {
             self.owners[node] = Owner::default();
         }
@@ -120,7 +122,7 @@ impl Nodes {
         nodes
     }
 
-    pub fn of_document(&self, document: u32) -> impl Iterator<Item = u32> {
+    pub fn nodes_of_document(&self, document: u32) -> impl Iterator<Item = u32> {
         let first = if document < self.firsts.len() { self.firsts[document].get() } else { None };
         std::iter::successors(first, |&node| self.owners[node].next.get())
     }
@@ -137,8 +139,8 @@ impl Nodes {
     }
 
     #[inline]
-    pub fn code(&self, node: u32) -> Code<'_> {
-        Code::read(self.codes.row(node))
+    pub fn code(&self, node: u32) -> QuantizedVector<'_> {
+        QuantizedVector::read(self.codes.row(node))
     }
 
     /// Prefetches the codes of `nodes` by reading one byte per cache line, so that the cache misses

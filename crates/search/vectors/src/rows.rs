@@ -50,7 +50,7 @@ impl<T: Default> Rows<T> {
         &mut self.chunks[chunk][start..start + self.width]
     }
 
-    pub fn memory(&self) -> usize {
+    pub fn memory_usage(&self) -> usize {
         self.chunks.len() * self.chunks.first().map_or(0, Vec::len) * size_of::<T>()
     }
 

@@ -6,13 +6,13 @@ use std::collections::BinaryHeap;
 
 use crate::code::Query;
 use crate::nodes::Nodes;
-use crate::{Candidate, Probe, VectorError};
+use crate::{Candidate, VectorError, VectorQuery};
 
 /// The number of codes that are preloaded together.
 const BATCH: usize = 16;
 
 #[derive(Clone, Copy)]
-pub(crate) enum Goal {
+pub(crate) enum SearchGoal {
     /// Finds the given number of nearest documents, which must be at least 1.
     Nearest(usize),
     Within {
@@ -43,11 +43,11 @@ impl PartialEq for UpperBound {
 
 impl Eq for UpperBound {}
 
-pub(crate) struct Shortlist<'a> {
+pub(crate) struct CandidateSet<'a> {
     nodes: &'a Nodes,
-    pub probe: &'a Probe<'a>,
+    pub probe: &'a VectorQuery<'a>,
     pub query: &'a Query,
-    pub goal: Goal,
+    pub goal: SearchGoal,
     /// The current distance cutoff. Any vector farther away than this cannot be in the result.
     limit: f32,
     /// The `k` smallest upper bounds seen so far, each from a different document.
@@ -57,20 +57,25 @@ pub(crate) struct Shortlist<'a> {
     until_poll: usize,
 }
 
-impl<'a> Shortlist<'a> {
-    pub fn new(nodes: &'a Nodes, probe: &'a Probe<'a>, query: &'a Query, goal: Goal) -> Self {
+impl<'a> CandidateSet<'a> {
+    pub fn new(
+        nodes: &'a Nodes,
+        probe: &'a VectorQuery<'a>,
+        query: &'a Query,
+        goal: SearchGoal,
+    ) -> Self {
         let limit = match goal {
-            Goal::Nearest(_) => f32::INFINITY,
-            Goal::Within { radius, .. } => radius,
+            SearchGoal::Nearest(_) => f32::INFINITY,
+            SearchGoal::Within { radius, .. } => radius,
         };
         let best = BinaryHeap::new();
         let kept = Vec::new();
-        Shortlist { nodes, probe, query, goal, limit, best, kept, until_poll: 0 }
+        CandidateSet { nodes, probe, query, goal, limit, best, kept, until_poll: 0 }
     }
 
     /// Returns the document that owns `node`, if there is one and it passes the filter.
     #[inline]
-    pub fn accepted(&self, node: u32) -> Option<u32> {
+    pub fn filtered_document(&self, node: u32) -> Option<u32> {
         let document = self.nodes.document(node)?;
         self.probe.among.is_none_or(|among| among.contains(document)).then_some(document)
     }
@@ -79,16 +84,18 @@ impl<'a> Shortlist<'a> {
     pub fn scan(&mut self) -> Result<(), VectorError> {
         let nodes = self.nodes;
         match self.probe.among {
-            Some(among) if among.len() < u64::from(nodes.slots() / 2) => {
-                self.consider(among.iter().flat_map(|document| nodes.of_document(document)))
-            }
-            _ => self.consider(0..nodes.slots()),
+            Some(among) if among.len() < u64::from(nodes.slot_count() / 2) => self
+                .compare_nodes(among.iter().flat_map(|document| nodes.nodes_of_document(document))),
+            _ => self.compare_nodes(0..nodes.slot_count()),
         }
     }
 
     /// Compares the query with those of `nodes` that pass the filter. A node must not be passed
     /// twice in one search.
-    pub fn consider(&mut self, mut nodes: impl Iterator<Item = u32>) -> Result<(), VectorError> {
+    pub fn compare_nodes(
+        &mut self,
+        mut nodes: impl Iterator<Item = u32>,
+    ) -> Result<(), VectorError> {
         loop {
             let mut batch = [0; BATCH];
             let mut documents = [0; BATCH];
@@ -96,7 +103,7 @@ impl<'a> Shortlist<'a> {
             let mut count = 0;
             for node in nodes.by_ref().take(BATCH) {
                 seen += 1;
-                if let Some(document) = self.accepted(node) {
+                if let Some(document) = self.filtered_document(node) {
                     (batch[count], documents[count]) = (node, document);
                     count += 1;
                 }
@@ -119,7 +126,7 @@ impl<'a> Shortlist<'a> {
             return;
         }
         self.kept.push((document, bounds.at_least));
-        if let Goal::Nearest(k) = self.goal
+        if let SearchGoal::Nearest(k) = self.goal
             && bounds.at_most < self.limit
             && self.nodes.is_last_of_document(node)
         {
@@ -145,7 +152,7 @@ impl<'a> Shortlist<'a> {
         for (document, _) in kept {
             let mut at_least = f32::INFINITY;
             let mut at_most = f32::INFINITY;
-            for node in nodes.of_document(document) {
+            for node in nodes.nodes_of_document(document) {
                 self.spend(2)?;
                 let bounds = self.query.fine_bounds(nodes.code(node));
                 at_least = at_least.min(bounds.at_least);
@@ -153,7 +160,7 @@ impl<'a> Shortlist<'a> {
             }
             candidates.push(Candidate { document, at_least, at_most });
         }
-        if let Goal::Nearest(k) = self.goal
+        if let SearchGoal::Nearest(k) = self.goal
             && candidates.len() > k
         {
             candidates.select_nth_unstable_by(k - 1, |a, b| a.at_most.total_cmp(&b.at_most));

@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 use roaring::RoaringBitmap;
 
-use crate::{Candidate, GraphOptions, Metric, Probe, Shape, VectorError, VectorIndex};
+use crate::{
+    Candidate, GraphOptions, Metric, VectorError, VectorIndex, VectorIndexConfig, VectorQuery,
+};
 
 const METRICS: [Metric; 3] = [Metric::L2, Metric::InnerProduct, Metric::Cosine];
 const GRAPH: Option<GraphOptions> = Some(GraphOptions { m: 8, ef_construction: 64 });
@@ -16,13 +18,13 @@ const LARGE: u32 = 3000;
 
 /// An index and its exact vectors.
 struct Model {
-    shape: Shape,
+    shape: VectorIndexConfig,
     index: VectorIndex,
     documents: BTreeMap<u32, (u64, Vec<Vec<f32>>)>,
 }
 
-fn probe<'a>(vector: &'a [f32], among: Option<&'a RoaringBitmap>) -> Probe<'a> {
-    Probe { vector, among, effort: None, is_cancelled: &|| false }
+fn probe<'a>(vector: &'a [f32], among: Option<&'a RoaringBitmap>) -> VectorQuery<'a> {
+    VectorQuery { vector, among, effort: None, is_cancelled: &|| false }
 }
 
 fn uniform(rng: &mut Rng, dimensions: usize) -> Vec<f32> {
@@ -31,7 +33,7 @@ fn uniform(rng: &mut Rng, dimensions: usize) -> Vec<f32> {
 
 impl Model {
     fn new(dimensions: usize, metric: Metric, graph: Option<GraphOptions>) -> Model {
-        let shape = Shape { dimensions, metric, graph };
+        let shape = VectorIndexConfig { dimensions, metric, graph };
         let mut index = VectorIndex::new(shape);
         index.end_loading();
         Model { shape, index, documents: BTreeMap::new() }
@@ -54,9 +56,9 @@ impl Model {
 
     fn finish_work(&mut self) {
         while self.index.has_work() {
-            self.index.work();
+            self.index.run_maintenance_step();
         }
-        assert_eq!(self.index.unlinked(), 0);
+        assert_eq!(self.index.unlinked_count(), 0);
         self.check_graph();
     }
 
@@ -67,7 +69,7 @@ impl Model {
     /// Simulates a restart by restoring the `saved` graph and adding the documents again under
     /// different numbers.
     fn restart(&mut self, saved: &[u8]) {
-        self.index = VectorIndex::resume(self.shape, saved);
+        self.index = VectorIndex::from_saved(self.shape, saved);
         self.documents =
             (0..).zip(std::mem::take(&mut self.documents).into_values().rev()).collect();
         for (&document, (key, vectors)) in &self.documents {
@@ -84,7 +86,7 @@ impl Model {
     }
 
     /// Returns the sorted exact distances of all documents that pass the filter.
-    fn truth(&self, probe: &Probe<'_>) -> Vec<f32> {
+    fn truth(&self, probe: &VectorQuery<'_>) -> Vec<f32> {
         let accepted =
             self.documents.keys().filter(|&&d| probe.among.is_none_or(|a| a.contains(d)));
         let mut distances: Vec<f32> = accepted.map(|&d| self.distance(d, probe.vector)).collect();
@@ -93,7 +95,7 @@ impl Model {
     }
 
     /// Checks the invariants of a search result, and returns its exact distances in sorted order.
-    fn verify(&self, probe: &Probe<'_>, found: &[Candidate]) -> Vec<f32> {
+    fn verify(&self, probe: &VectorQuery<'_>, found: &[Candidate]) -> Vec<f32> {
         assert!(found.is_sorted_by_key(|candidate| candidate.at_least));
         let mut seen = RoaringBitmap::new();
         let mut distances = Vec::new();
@@ -109,7 +111,7 @@ impl Model {
         distances
     }
 
-    fn recall_of(&self, probe: &Probe<'_>, k: usize) -> f64 {
+    fn recall_of(&self, probe: &VectorQuery<'_>, k: usize) -> f64 {
         let found = self.verify(probe, &self.index.nearest(probe, k).unwrap());
         let truth = self.truth(probe);
         let k = k.min(truth.len());
@@ -124,11 +126,11 @@ impl Model {
         assert!(recall >= 0.95, "recall {recall} {:?}", self.shape);
     }
 
-    fn assert_exact(&self, probe: &Probe<'_>, k: usize) {
+    fn assert_exact(&self, probe: &VectorQuery<'_>, k: usize) {
         assert_eq!(self.recall_of(probe, k), 1.0);
         let truth = self.truth(probe);
         let radius = truth.get(k).copied().unwrap_or(1.0);
-        let found = self.index.within(probe, radius, 0.01).unwrap();
+        let found = self.index.within_radius(probe, radius, 0.01).unwrap();
         assert!(found.iter().all(|candidate| candidate.at_least <= radius));
         let inside = |distances: &[f32]| distances.partition_point(|&distance| distance <= radius);
         assert_eq!(inside(&self.verify(probe, &found)), inside(&truth));
@@ -213,7 +215,7 @@ fn random_operations_keep_small_indexes_exact() {
                 0 => (0..150).for_each(|document| model.set(document, Vec::new())),
                 1..8 => saved = model.index.save(),
                 8..12 => model.restart(&saved),
-                12..30 => model.index.work(),
+                12..30 => model.index.run_maintenance_step(),
                 30..50 => {
                     let among: RoaringBitmap = (0..rng.u32(..200)).filter(|_| rng.bool()).collect();
                     let among = rng.bool().then_some(&among);
@@ -249,7 +251,7 @@ fn recall_survives_filters_and_churn() {
             for document in (round % 2..LARGE).step_by(2) {
                 model.set(document, vec![vector()]);
                 if document % 100 < 2 {
-                    model.index.work();
+                    model.index.run_maintenance_step();
                 }
             }
             model.check_graph();
@@ -259,11 +261,12 @@ fn recall_survives_filters_and_churn() {
         model.assert_recall(None, &mut vector);
         // Imperfect recall at a low effort proves that the search used the graph rather than a
         // scan.
-        let hasty = |_| model.recall_of(&Probe { effort: Some(10), ..probe(&vector(), None) }, 10);
+        let hasty =
+            |_| model.recall_of(&VectorQuery { effort: Some(10), ..probe(&vector(), None) }, 10);
         let recall = (0..40).map(hasty).sum::<f64>() / 40.0;
         assert!((0.5..1.0).contains(&recall), "{recall} {metric:?}");
-        assert!(model.index.graph().unwrap().unreachable() <= 3, "{metric:?}");
-        assert!(model.index.graph().unwrap().nodes().slots() < LARGE * 8 / 5);
+        assert!(model.index.graph().unwrap().unreachable_count() <= 3, "{metric:?}");
+        assert!(model.index.graph().unwrap().nodes().slot_count() < LARGE * 8 / 5);
     }
 }
 
@@ -273,14 +276,14 @@ fn a_caller_that_works_while_the_graph_is_crowded_bounds_its_memory() {
     let mut vector = || uniform(&mut rng, 16);
     let mut model = Model::large(16, Metric::L2, |_| vector());
     for document in (0..LARGE).chain(0..LARGE) {
-        while model.index.is_crowded() {
-            model.index.work();
+        while model.index.needs_reclaim() {
+            model.index.run_maintenance_step();
         }
         model.set(document, vec![vector()]);
     }
     model.check_graph();
     model.assert_recall(None, &mut vector);
-    assert!(model.index.graph().unwrap().nodes().slots() < LARGE * 11 / 10);
+    assert!(model.index.graph().unwrap().nodes().slot_count() < LARGE * 11 / 10);
 }
 
 #[test]
@@ -297,15 +300,16 @@ fn a_graph_search_widens_for_ranges_filters_and_documents_with_many_vectors() {
     let query = uniform(&mut rng, 8);
     let truth = model.truth(&probe(&query, None));
     for count in [5, 25, 500] {
-        let found = model.index.within(&probe(&query, None), truth[count - 1], 0.01).unwrap();
+        let found =
+            model.index.within_radius(&probe(&query, None), truth[count - 1], 0.01).unwrap();
         assert_eq!(model.verify(&probe(&query, None), &found)[..count], truth[..count]);
     }
     for nearest in [20, 300] {
         let far = (0..1500).filter(|&d| model.distance(d, &query) > truth[nearest]).collect();
         assert!(model.recall_of(&probe(&query, Some(&far)), 10) >= 0.9);
     }
-    model.recall_of(&Probe { effort: Some(0), ..probe(&query, None) }, 10);
-    model.assert_exact(&Probe { effort: Some(usize::MAX), ..probe(&query, None) }, 10);
+    model.recall_of(&VectorQuery { effort: Some(0), ..probe(&query, None) }, 10);
+    model.assert_exact(&VectorQuery { effort: Some(usize::MAX), ..probe(&query, None) }, 10);
     assert_eq!(model.recall_of(&probe(&query, None), usize::MAX), 1.0);
 }
 
@@ -356,7 +360,7 @@ fn a_graph_is_rebuilt_after_all_vectors_were_removed() {
     (0..LARGE).for_each(|document| model.set(document, Vec::new()));
     model.assert_exact(&probe(&[1.0; 16], None), 10);
     model.finish_work();
-    assert_eq!((model.index.len(), model.index.memory()), (0, 0));
+    assert_eq!((model.index.len(), model.index.memory_usage()), (0, 0));
 }
 
 #[test]
@@ -364,9 +368,9 @@ fn a_saved_graph_needs_work_only_for_what_has_changed() {
     let mut rng = Rng::with_seed(9);
     let mut model = Model::large(16, Metric::Cosine, |_| uniform(&mut rng, 16));
     let saved = model.index.save();
-    let changes = model.index.changes();
+    let changes = model.index.change_count();
     model.set(7, model.documents[&7].1.clone());
-    assert!(!model.index.has_work() && model.index.changes() == changes);
+    assert!(!model.index.has_work() && model.index.change_count() == changes);
     model.restart(&saved);
     assert!(!model.index.has_work() && model.index.save() == saved);
     let original = model.documents.clone();
@@ -375,11 +379,11 @@ fn a_saved_graph_needs_work_only_for_what_has_changed() {
         (0..changed).for_each(|document| model.set(document, vec![uniform(&mut rng, 16)]));
         model.restart(&saved);
         assert_eq!(
-            model.index.unlinked() as u32,
+            model.index.unlinked_count() as u32,
             if changed < LARGE / 2 { changed } else { LARGE }
         );
         model.assert_recall(None, || uniform(&mut rng, 16));
-        model.index.work();
+        model.index.run_maintenance_step();
         model.restart(&model.index.save());
         model.finish_work();
         model.assert_recall(None, || uniform(&mut rng, 16));
@@ -398,7 +402,7 @@ fn corrupt_saved_bytes_are_harmless() {
         bytes[at] ^= 1 << rng.u8(..8);
         for corrupt in [&bytes, &saved[..at]] {
             model.restart(corrupt);
-            assert_eq!(model.index.unlinked(), 20);
+            assert_eq!(model.index.unlinked_count(), 20);
         }
         bytes.truncate(saved.len() - 8);
         bytes.extend(model.index.graph().unwrap().checksum(&bytes));
@@ -407,7 +411,7 @@ fn corrupt_saved_bytes_are_harmless() {
     }
     model.shape.metric = Metric::Cosine;
     model.restart(&saved);
-    assert_eq!(model.index.unlinked(), 20);
+    assert_eq!(model.index.unlinked_count(), 20);
 }
 
 #[test]
@@ -418,7 +422,7 @@ fn a_search_can_be_cancelled_and_refuses_a_wrong_vector() {
     (0..2000).for_each(|document| model.index.set(document, 0, std::slice::from_ref(&vector)));
     let polls = Cell::new(0);
     let is_cancelled = || polls.replace(polls.get() + 1) > 0;
-    let cancelled = Probe { is_cancelled: &is_cancelled, ..probe(&vector, None) };
+    let cancelled = VectorQuery { is_cancelled: &is_cancelled, ..probe(&vector, None) };
     assert_eq!(model.index.nearest(&cancelled, 1).unwrap_err(), VectorError::Cancelled);
     for wrong in [&[1.0; 3][..], &[f32::NAN; 4096]] {
         let error = model.index.nearest(&probe(wrong, None), 1).unwrap_err();

@@ -9,14 +9,14 @@
 
 use std::sync::Arc;
 
-use crate::names::{Seal, functions_name};
-use crate::{Attempt, Catalog, Error, Result};
+use crate::names::{CompletionMarker, functions_name};
+use crate::{BackupAttempt, Catalog, Error, Result};
 
 const MAGIC: &[u8; 8] = b"ARYABAK1";
 
 /// A backend that stores named backup objects. Writes and removals are atomic: after an error, the
 /// operation may or may not have taken effect, but it is never partially applied.
-pub trait Storage: Send + Sync {
+pub trait BackupStorage: Send + Sync {
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<()>;
     /// Returns the contents of the object `name`, or `None` if it does not exist.
     fn get(&self, name: &str) -> Result<Option<Vec<u8>>>;
@@ -30,7 +30,7 @@ pub trait Storage: Send + Sync {
 /// Checksummed access to the objects in a backup location, or in the folder of one backup history
 /// within it.
 pub struct Archive {
-    storage: Arc<dyn Storage>,
+    storage: Arc<dyn BackupStorage>,
     /// The prefix added to all object names. It is either empty or ends with `/`.
     pub(crate) folder: String,
     /// Size in bytes at which a log part or a piece of a full backup is closed and the next one is
@@ -39,11 +39,11 @@ pub struct Archive {
 }
 
 impl Archive {
-    pub fn new(storage: impl Storage + 'static) -> Archive {
+    pub fn new(storage: impl BackupStorage + 'static) -> Archive {
         Archive { storage: Arc::new(storage), folder: String::new(), object_size: 8 << 20 }
     }
 
-    pub(crate) fn within(&self, folder: String) -> Archive {
+    pub(crate) fn with_folder(&self, folder: String) -> Archive {
         Archive { storage: Arc::clone(&self.storage), folder, object_size: self.object_size }
     }
 
@@ -56,17 +56,17 @@ impl Archive {
         Ok(paths.iter().filter_map(|it| Some(it.strip_prefix(&self.folder)?.to_owned())).collect())
     }
 
-    pub(crate) fn remove_pieces(&self, catalog: &Catalog, attempt: Attempt) -> Result<()> {
+    pub(crate) fn remove_pieces(&self, catalog: &Catalog, attempt: BackupAttempt) -> Result<()> {
         let mut numbers = catalog.pieces.get(&attempt).into_iter().flatten();
-        numbers.try_for_each(|number| self.remove(&attempt.piece(*number)))
+        numbers.try_for_each(|number| self.remove(&attempt.piece_name(*number)))
     }
 
     pub fn catalog(&self) -> Result<Catalog> {
-        Ok(Catalog::of(&self.list("")?))
+        Ok(Catalog::from_object_names(&self.list("")?))
     }
 
-    pub(crate) fn catalog_of(&self, shard: u16) -> Result<Catalog> {
-        Ok(Catalog::of(&self.list(&format!("shard-{shard}"))?))
+    pub(crate) fn shard_catalog(&self, shard: u16) -> Result<Catalog> {
+        Ok(Catalog::from_object_names(&self.list(&format!("shard-{shard}"))?))
     }
 
     /// Appends the magic string and checksum to `bytes`, and writes them as the object `name`.
@@ -95,11 +95,11 @@ impl Archive {
     pub fn verify(&self, catalog: &Catalog) -> Result<Vec<Error>> {
         let parts = catalog.logs.values().flatten().filter(|part| !part.is_empty());
         let fulls = catalog.fulls.iter().flat_map(|full| {
-            (0..full.pieces).map(|number| full.attempt.piece(number)).chain([full.name()])
+            (0..full.pieces).map(|number| full.attempt.piece_name(number)).chain([full.name()])
         });
         let mut found = Vec::new();
         let functions = catalog.functions.iter().map(|time| functions_name(*time));
-        let others = functions.chain(catalog.seal.map(Seal::name));
+        let others = functions.chain(catalog.seal.map(CompletionMarker::name));
         for name in fulls.chain(parts.map(|part| part.name())).chain(others) {
             match self.get(&name) {
                 Err(error @ Error::Corrupt(_)) => found.push(error),

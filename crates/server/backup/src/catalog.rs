@@ -4,63 +4,66 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use aryavarth_topology::Position;
 
-use crate::names::{Attempt, Name, Seal};
-use crate::{Error, Full, Part, Result, Slots, Timestamp};
+use crate::names::{BackupAttempt, CompletionMarker, ObjectName};
+use crate::{BackupSlotRange, Error, FullBackup, LogPart, Result, Timestamp};
 
 #[derive(Debug, Default)]
 pub struct Catalog {
     /// The complete full backups, oldest first.
-    pub fulls: Vec<Full>,
+    pub fulls: Vec<FullBackup>,
     /// Full backups that have a manifest but are missing at least one piece.
-    pub broken: Vec<Full>,
+    pub broken: Vec<FullBackup>,
     /// The log parts of each shard, sorted by their last position. Parts may overlap after a
     /// failover.
-    pub logs: BTreeMap<u16, Vec<Part>>,
-    pub(crate) pieces: BTreeMap<Attempt, BTreeSet<u64>>,
+    pub logs: BTreeMap<u16, Vec<LogPart>>,
+    pub(crate) pieces: BTreeMap<BackupAttempt, BTreeSet<u64>>,
     /// The timestamps, in Unix milliseconds, at which the function libraries were backed up.
     pub(crate) functions: BTreeSet<u64>,
-    pub(crate) seal: Option<Seal>,
+    pub(crate) seal: Option<CompletionMarker>,
 }
 
 impl Catalog {
-    pub(crate) fn of(names: &[String]) -> Catalog {
+    pub(crate) fn from_object_names(names: &[String]) -> Catalog {
         let mut catalog = Catalog::default();
         let mut fulls = Vec::new();
-        for name in names.iter().filter_map(|name| Name::parse(name)) {
+        for name in names.iter().filter_map(|name| ObjectName::parse(name)) {
             match name {
-                Name::Part(part) => catalog.logs.entry(part.shard).or_default().push(part),
-                Name::Piece(of, number) => _ = catalog.pieces.entry(of).or_default().insert(number),
-                Name::Seal(seal) => catalog.seal = Some(seal),
-                Name::Full(full) => fulls.push(full),
-                Name::Functions(time) => _ = catalog.functions.insert(time),
+                ObjectName::Part(part) => catalog.logs.entry(part.shard).or_default().push(part),
+                ObjectName::Piece(of, number) => {
+                    _ = catalog.pieces.entry(of).or_default().insert(number)
+                }
+                ObjectName::Seal(seal) => catalog.seal = Some(seal),
+                ObjectName::Full(full) => fulls.push(full),
+                ObjectName::Functions(time) => _ = catalog.functions.insert(time),
             }
         }
         catalog.logs.values_mut().for_each(|log| log.sort_by_key(|part| (part.last, part.until)));
         fulls.sort_by_key(|full| full.time);
         let has = |of, number| catalog.pieces.get(&of).is_some_and(|it| it.contains(&number));
-        let is_complete = |full: &Full| (0..full.pieces).all(|number| has(full.attempt, number));
+        let is_complete =
+            |full: &FullBackup| (0..full.pieces).all(|number| has(full.attempt, number));
         (catalog.fulls, catalog.broken) = fulls.into_iter().partition(is_complete);
         catalog
     }
 
     /// Returns the full backups that have no manifest, because they are still being written or were
     /// interrupted.
-    pub fn unfinished(&self) -> impl Iterator<Item = Attempt> {
+    pub fn unfinished_attempts(&self) -> impl Iterator<Item = BackupAttempt> {
         let has_manifest =
-            |of: &Attempt| self.fulls.iter().chain(&self.broken).any(|it| it.attempt == *of);
+            |of: &BackupAttempt| self.fulls.iter().chain(&self.broken).any(|it| it.attempt == *of);
         self.pieces.keys().copied().filter(move |attempt| !has_manifest(attempt))
     }
 
-    pub(crate) fn log(&self, shard: u16) -> &[Part] {
+    pub(crate) fn log(&self, shard: u16) -> &[LogPart] {
         self.logs.get(&shard).map_or(&[], Vec::as_slice)
     }
 
     /// Returns the newest full backups taken at or before `time` that together cover each slot
     /// exactly once, oldest first. Fails if some slot has no such backup.
-    pub(crate) fn cover(&self, time: u64) -> Result<Vec<Full>> {
-        let mut chosen: Vec<Full> = Vec::new();
-        let lacks = |slots: Slots, chosen: &[Full]| {
-            slots.lowest_outside(chosen.iter().map(|full| full.slots)).is_some()
+    pub(crate) fn covering_full_backups(&self, time: u64) -> Result<Vec<FullBackup>> {
+        let mut chosen: Vec<FullBackup> = Vec::new();
+        let lacks = |slots: BackupSlotRange, chosen: &[FullBackup]| {
+            slots.first_uncovered(chosen.iter().map(|full| full.slots)).is_some()
         };
         for full in self.fulls.iter().rev().filter(|full| full.time <= time) {
             if lacks(full.slots, &chosen) {
@@ -70,12 +73,17 @@ impl Catalog {
                 chosen.insert(0, *full);
             }
         }
-        if lacks(Slots::ALL, &chosen) { Err(Error::NoFull) } else { Ok(chosen) }
+        if lacks(BackupSlotRange::ALL, &chosen) { Err(Error::NoFull) } else { Ok(chosen) }
     }
 
     /// Returns the log parts that contain all changes of `shard` from the position `after` up to
     /// `time`. The result is never empty. Fails if the log has a gap or ends too early.
-    pub(crate) fn chain(&self, shard: u16, mut after: Position, time: u64) -> Result<Vec<Part>> {
+    pub(crate) fn contiguous_log_parts(
+        &self,
+        shard: u16,
+        mut after: Position,
+        time: u64,
+    ) -> Result<Vec<LogPart>> {
         let log = self.log(shard);
         let mut chain = Vec::new();
         let mut has_later = false;

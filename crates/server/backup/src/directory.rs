@@ -1,4 +1,4 @@
-//! Implements [`Storage`] on a local directory. The files and subdirectories that it creates are
+//! Implements [`BackupStorage`] on a local directory. The files and subdirectories that it creates are
 //! accessible only to their owner.
 #![allow(clippy::disallowed_methods, reason = "a backup is no part of the store")]
 
@@ -8,7 +8,7 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use crate::{Error, Result, Storage};
+use crate::{BackupStorage, Error, Result};
 
 /// The character that marks the name of a temporary file that is still being written.
 const UNFINISHED: char = '#';
@@ -69,7 +69,7 @@ fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-impl Storage for Directory {
+impl BackupStorage for Directory {
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<()> {
         self.write(name, &bytes).map_err(|error| self.failed("write", name, &error))
     }

@@ -10,7 +10,7 @@ use aryavarth_topology::Position;
 /// One command in a backup, encoded in the Redis protocol, with its position in the change stream.
 /// In a full backup, the position is zero.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct BackupEntry {
     pub position: Position,
     /// The sequence number of the last change that was committed in the same batch as this one.
     pub batch_end: u64,
@@ -18,7 +18,7 @@ pub struct Entry {
     pub command: Vec<u8>,
 }
 
-impl Entry {
+impl BackupEntry {
     pub(crate) fn append_to(&self, bytes: &mut Vec<u8>) {
         bytes.extend_from_slice(&self.position.encode());
         bytes.extend_from_slice(&self.batch_end.to_be_bytes());
@@ -28,7 +28,7 @@ impl Entry {
     }
 
     /// Decodes all entries of a backup object, or returns `None` if the bytes are malformed.
-    pub(crate) fn decode_all(mut bytes: &[u8]) -> Option<Vec<Entry>> {
+    pub(crate) fn decode_all(mut bytes: &[u8]) -> Option<Vec<BackupEntry>> {
         let mut entries = Vec::new();
         while !bytes.is_empty() {
             let (position, rest) = bytes.split_first_chunk()?;
@@ -37,7 +37,7 @@ impl Entry {
             let (length, rest) = rest.split_first_chunk()?;
             let (command, rest) =
                 rest.split_at_checked(u64::from_be_bytes(*length).try_into().ok()?)?;
-            entries.push(Entry {
+            entries.push(BackupEntry {
                 position: Position::decode(*position),
                 batch_end: u64::from_be_bytes(*batch_end),
                 database: u16::from_be_bytes(*database),

@@ -52,7 +52,7 @@ pub enum Error {
 
 impl Error {
     /// Returns the exit code for a program that fails with this error.
-    pub fn exit(&self) -> Exit {
+    pub fn exit_code(&self) -> Exit {
         match self {
             Error::Url(_) | Error::Until(_) | Error::Ambiguous(_) => Exit::Usage,
             Error::Missing(_) | Error::Corrupt(_) | Error::Incomplete(_) => Exit::Corrupt,
@@ -70,7 +70,7 @@ impl Error {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
-        Failure::new(error.exit(), error.to_string())
+        Failure::new(error.exit_code(), error.to_string())
     }
 }
 

@@ -6,11 +6,13 @@ use std::time::Duration;
 
 use aryavarth_topology::Position;
 
-use crate::names::{Attempt, SHARD_OF_FUNCTIONS, functions_name};
-use crate::{Archive, Catalog, Entry, Error, Full, Result, Shard, Slots};
+use crate::names::{BackupAttempt, SHARD_OF_FUNCTIONS, functions_name};
+use crate::{
+    Archive, BackupEntry, BackupSlotRange, BackupSource, Catalog, Error, FullBackup, Result,
+};
 
 #[derive(Clone, Copy, Debug)]
-pub struct Schedule {
+pub struct BackupSchedule {
     /// The interval between full backups.
     pub every: Duration,
     /// The retention period. Every point in time within this period before now remains restorable.
@@ -18,53 +20,59 @@ pub struct Schedule {
 }
 
 /// Metadata of the shard snapshot that was written to a full backup.
-pub struct Copied {
+pub struct ShardSnapshotInfo {
     /// The change stream position of the last change included in the snapshot.
     pub position: Position,
     pub time: u64,
-    pub slots: Slots,
+    pub slots: BackupSlotRange,
     /// The server settings that a restore needs in order to accept all keys.
     pub settings: String,
 }
 
 /// Buffers the commands of a full backup and writes them to the archive as numbered pieces.
-pub struct Pieces<'a> {
+pub struct PieceWriter<'a> {
     pub(crate) archive: &'a Archive,
-    attempt: Attempt,
+    attempt: BackupAttempt,
     written: u64,
     bytes: Vec<u8>,
 }
 
-impl<'a> Pieces<'a> {
-    pub(crate) fn begin(archive: &'a Archive, shard: u16, began: u64) -> Pieces<'a> {
-        let attempt = Attempt { shard, began, random: RandomState::new().hash_one(began) };
-        Pieces { archive, attempt, written: 0, bytes: Vec::new() }
+impl<'a> PieceWriter<'a> {
+    pub(crate) fn begin(archive: &'a Archive, shard: u16, began: u64) -> PieceWriter<'a> {
+        let attempt = BackupAttempt { shard, began, random: RandomState::new().hash_one(began) };
+        PieceWriter { archive, attempt, written: 0, bytes: Vec::new() }
     }
 
     /// Starts the full backup over as a new attempt. The pieces written so far are cleaned up
     /// later, like those of an interrupted backup.
     pub fn restart(&mut self) {
-        *self = Pieces::begin(self.archive, self.attempt.shard, self.attempt.began);
+        *self = PieceWriter::begin(self.archive, self.attempt.shard, self.attempt.began);
     }
 
     /// Writes the last piece and returns the description of the full backup. The caller must still
     /// write the manifest.
-    pub(crate) fn finish(mut self, position: Position, time: u64, slots: Slots) -> Result<Full> {
+    pub(crate) fn finish(
+        mut self,
+        position: Position,
+        time: u64,
+        slots: BackupSlotRange,
+    ) -> Result<FullBackup> {
         self.flush()?;
         let attempt = self.attempt;
         let time = time.max(position.time);
-        Ok(Full { attempt, time, position, slots, pieces: self.written })
+        Ok(FullBackup { attempt, time, position, slots, pieces: self.written })
     }
 
     pub fn add(&mut self, database: u16, command: Vec<u8>) -> Result<()> {
-        Entry { position: Position::ZERO, batch_end: 0, database, command }
+        BackupEntry { position: Position::ZERO, batch_end: 0, database, command }
             .append_to(&mut self.bytes);
         if self.bytes.len() >= self.archive.object_size { self.flush() } else { Ok(()) }
     }
 
     fn flush(&mut self) -> Result<()> {
         if !self.bytes.is_empty() {
-            self.archive.put(&self.attempt.piece(self.written), std::mem::take(&mut self.bytes))?;
+            self.archive
+                .put(&self.attempt.piece_name(self.written), std::mem::take(&mut self.bytes))?;
             self.written += 1;
         }
         Ok(())
@@ -75,22 +83,24 @@ impl<'a> Pieces<'a> {
 /// gap or shard split has occurred since the last one. Returns the newest full backup.
 ///
 /// The shard's log must have been [shipped](crate::Log::ship) before `catalog` was read.
-pub fn upkeep(
+pub fn maintain_backups(
     archive: &Archive,
     catalog: &Catalog,
-    shard: &dyn Shard,
-    schedule: Schedule,
+    shard: &dyn BackupSource,
+    schedule: BackupSchedule,
     now: u64,
-) -> Result<Full> {
+) -> Result<FullBackup> {
     let number = shard.number();
     // Remove old objects first, because that frees space in a full bucket. If the removal fails,
     // the backup is still taken and the error is returned afterwards.
     let removed =
         remove_old(archive, catalog, number, now.saturating_sub(schedule.keep.as_millis() as u64));
     let newest = catalog.fulls.iter().rfind(|full| full.attempt.shard == number);
-    let is_good = |full: &&Full| {
-        let has_gap =
-            matches!(catalog.chain(number, full.position, u64::MAX), Err(Error::Gap { .. }));
+    let is_good = |full: &&FullBackup| {
+        let has_gap = matches!(
+            catalog.contiguous_log_parts(number, full.position, u64::MAX),
+            Err(Error::Gap { .. })
+        );
         // A split requires a new full backup. As long as restores depend on one from before the
         // split, the other half of the shard cannot recover from a gap in its log.
         let was_split = catalog.log(number).last().is_some_and(|it| it.slots != full.slots);
@@ -101,8 +111,8 @@ pub fn upkeep(
     removed.map(|()| full)
 }
 
-fn write(archive: &Archive, shard: &dyn Shard, began: u64) -> Result<Full> {
-    let mut pieces = Pieces::begin(archive, shard.number(), began);
+fn write(archive: &Archive, shard: &dyn BackupSource, began: u64) -> Result<FullBackup> {
+    let mut pieces = PieceWriter::begin(archive, shard.number(), began);
     let copied = shard.copy(&mut pieces)?;
     pieces.complete(copied)
 }
@@ -111,8 +121,11 @@ fn write(archive: &Archive, shard: &dyn Shard, began: u64) -> Result<Full> {
 /// later one.
 fn remove_old(archive: &Archive, catalog: &Catalog, shard: u16, oldest: u64) -> Result<()> {
     let remove_pieces = |attempt| archive.remove_pieces(catalog, attempt);
-    catalog.unfinished().filter(|attempt| attempt.shard == shard).try_for_each(remove_pieces)?;
-    let cover = catalog.cover(oldest).unwrap_or_default();
+    catalog
+        .unfinished_attempts()
+        .filter(|attempt| attempt.shard == shard)
+        .try_for_each(remove_pieces)?;
+    let cover = catalog.covering_full_backups(oldest).unwrap_or_default();
     let Some(needed) = cover.iter().find(|full| full.attempt.shard == shard) else { return Ok(()) };
     let fulls = catalog.fulls.iter().chain(&catalog.broken);
     for full in fulls.filter(|full| full.attempt.shard == shard && full.time < needed.time) {

@@ -3,9 +3,9 @@
 //! A *history* is the sequence of states that one store goes through. Each history is written to
 //! its own folder, so a store can never overwrite or prune another store's backups. A copy of a
 //! store initially has the same history id as the original. To detect that case, each shard records
-//! which process is writing its log in a [`Writer`].
+//! which process is writing its log in a [`LogWriterId`].
 
-use crate::{Archive, Catalog, Error, Plan, Result, Timestamp};
+use crate::{Archive, Catalog, Error, RestorePlan, Result, Timestamp};
 
 const FOLDER: &str = "history-";
 /// History id given to backups that are stored outside any `history-` folder.
@@ -20,7 +20,7 @@ pub struct History {
 
 /// Identifies the process that most recently wrote to a shard's backup log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Writer {
+pub struct LogWriterId {
     /// A monotonically increasing counter that is persisted in the store.
     pub generation: u64,
     pub process: u64,
@@ -29,7 +29,7 @@ pub struct Writer {
 impl Archive {
     /// Returns a view of the archive that is restricted to the folder of history `id`.
     pub fn history(&self, id: &str) -> Archive {
-        self.within(if id == UNNAMED { String::new() } else { format!("{FOLDER}{id}/") })
+        self.with_folder(if id == UNNAMED { String::new() } else { format!("{FOLDER}{id}/") })
     }
 
     /// Lists all histories that contain backups, from least to most recently written.
@@ -42,7 +42,7 @@ impl Archive {
         }
         let history = |(id, names): (String, Vec<String>)| History {
             archive: self.history(&id),
-            catalog: Catalog::of(&names),
+            catalog: Catalog::from_object_names(&names),
             id,
         };
         let mut all: Vec<History> = names.into_iter().map(history).collect();
@@ -60,7 +60,7 @@ impl Archive {
     /// # Errors
     /// Returns [`Error::Ambiguous`] if `id` does not identify exactly one history. Defaulting to
     /// the newest would be unsafe, because it may belong to an empty store.
-    pub fn select(&self, id: Option<&str>) -> Result<History> {
+    pub fn select_history(&self, id: Option<&str>) -> Result<History> {
         let mut all = self.histories()?;
         let chosen = match id {
             _ if all.is_empty() => return Err(Error::Empty),
@@ -79,7 +79,7 @@ impl Archive {
     /// # Errors
     /// Returns [`Error::Diverged`] if another process has, which means that this store was rolled
     /// back or that a copy of it is running.
-    pub fn check_writer(&self, shard: u16, first: Writer) -> Result<()> {
+    pub fn check_writer(&self, shard: u16, first: LogWriterId) -> Result<()> {
         let bytes = match self.get(&writer_name(shard)) {
             Err(Error::Missing(_)) => return Ok(()),
             found => found?,
@@ -94,7 +94,7 @@ impl Archive {
         Ok(())
     }
 
-    pub fn set_writer(&self, shard: u16, writer: Writer) -> Result<()> {
+    pub fn set_writer(&self, shard: u16, writer: LogWriterId) -> Result<()> {
         let numbers = [writer.generation, writer.process].map(u64::to_be_bytes);
         self.put(&writer_name(shard), numbers.concat())
     }
@@ -106,7 +106,7 @@ fn writer_name(shard: u16) -> String {
 
 impl History {
     fn summary(&self) -> String {
-        let windows = Plan::windows(&self.catalog);
+        let windows = RestorePlan::restorable_windows(&self.catalog);
         match windows.first().zip(windows.last()) {
             Some((first, last)) => {
                 format!("{} ({} to {})", self.id, Timestamp(*first.start()), Timestamp(*last.end()))

@@ -15,13 +15,13 @@
 //! the first one and replays the changes made between 02:00 and 09:30.
 //!
 //! The crate treats commands as opaque bytes and never accesses a store. The server implements
-//! [`Shard`] to supply the data, and executes the commands that a [`Plan`] replays. The
-//! command-line tool writes a [`OneOff`] backup, which has no log.
+//! [`BackupSource`] to supply the data, and executes the commands that a [`RestorePlan`] replays. The
+//! command-line tool writes a [`OneOffBackup`] backup, which has no log.
 //!
 //! # Invariants
 //! - Each store writes only to the folder of its own [`History`], so it cannot damage the backups
 //!   of another store.
-//! - Objects are written atomically, and only the [`Writer`] record is ever overwritten. An
+//! - Objects are written atomically, and only the [`LogWriterId`] record is ever overwritten. An
 //!   object's name describes its contents, so a single listing describes the whole archive.
 //! - A manifest is written after its pieces and removed before them, so an interrupted backup never
 //!   looks complete.
@@ -45,15 +45,15 @@ mod replay;
 #[cfg(test)]
 mod tests;
 
-pub use archive::{Archive, Storage};
+pub use archive::{Archive, BackupStorage};
 pub use catalog::Catalog;
 pub use directory::Directory;
-pub use entries::Entry;
+pub use entries::BackupEntry;
 pub use error::{Error, Result, Timestamp};
-pub use full::{Copied, Pieces, Schedule, upkeep};
-pub use history::{History, Writer};
-pub use log::{Log, Mark, Read, Shard, Shipped};
-pub use names::{Attempt, Full, Part, Slots};
-pub use one_off::OneOff;
-pub use pipe::{Piped, serve};
-pub use plan::{Plan, Until};
+pub use full::{BackupSchedule, PieceWriter, ShardSnapshotInfo, maintain_backups};
+pub use history::{History, LogWriterId};
+pub use log::{BackupSource, LogShipper, ShipOutcome, StreamRead, Watermark};
+pub use names::{BackupAttempt, BackupSlotRange, FullBackup, LogPart};
+pub use one_off::OneOffBackup;
+pub use pipe::{PipedStorage, serve};
+pub use plan::{RestorePlan, RestorePoint};

@@ -6,44 +6,46 @@
 use aryavarth_topology::Position;
 
 use crate::names::{SHARD_OF_FUNCTIONS, functions_name};
-use crate::{Archive, Copied, Entry, Error, Part, Pieces, Result, Slots};
+use crate::{
+    Archive, BackupEntry, BackupSlotRange, Error, LogPart, PieceWriter, Result, ShardSnapshotInfo,
+};
 
 /// The position at which the change stream begins for a shard that was created by a split.
 pub(crate) const ORIGIN: Position = Position { time: 0, number: 1 };
 /// Limits how many times one `ship` call reads the change stream while the system clock is earlier
 /// than the newest timestamp in the backup.
-const READS_AFTER_STEP: usize = 256;
+const MAX_READS_AFTER_CLOCK_JUMP: usize = 256;
 
 /// The data source for a backup: a shard of which this server is the leader.
-pub trait Shard {
+pub trait BackupSource {
     fn number(&self) -> u16;
     /// Waits until all changes made so far are readable, and returns a watermark that covers them.
-    fn mark(&self) -> Result<Mark>;
+    fn mark(&self) -> Result<Watermark>;
     /// Reads the next group of durable changes that follow position `after`.
-    fn read(&self, after: Position) -> Result<Read>;
+    fn read(&self, after: Position) -> Result<StreamRead>;
     /// Returns an encoded command that replaces all function libraries with the ones currently
     /// loaded.
     fn functions(&self) -> Result<Vec<u8>>;
     /// Writes a point-in-time snapshot of the shard to `pieces`, as commands that recreate every
     /// key.
-    fn copy(&self, pieces: &mut Pieces<'_>) -> Result<Copied>;
+    fn copy(&self, pieces: &mut PieceWriter<'_>) -> Result<ShardSnapshotInfo>;
 }
 
-pub struct Mark {
+pub struct Watermark {
     /// Watermark in Unix milliseconds. Every future change will have a strictly greater timestamp.
     pub time: u64,
-    pub slots: Slots,
+    pub slots: BackupSlotRange,
 }
 
-pub enum Read {
+pub enum StreamRead {
     /// The next changes in the stream, or an empty list if the reader has caught up.
-    Changes(Vec<Entry>),
+    Changes(Vec<BackupEntry>),
     /// The stream has a gap, because the next changes were never recorded or are no longer
     /// retained.
     Lost { resumes_after: Position },
 }
 
-pub struct Shipped {
+pub struct ShipOutcome {
     /// The time, in Unix milliseconds, up to which changes have been archived.
     pub until: u64,
     /// Whether a new full backup is needed, because the log skipped changes or the shard was split.
@@ -51,23 +53,23 @@ pub struct Shipped {
 }
 
 /// Appends a shard's changes to its log in the archive, and tracks where that log ends.
-pub struct Log {
-    newest: Option<Part>,
+pub struct LogShipper {
+    newest: Option<LogPart>,
     /// The function libraries that this leader last archived, kept to avoid uploading them again
     /// unchanged.
     functions: Vec<u8>,
 }
 
-impl Log {
-    pub fn resume(archive: &Archive, shard: u16) -> Result<Log> {
-        let newest = archive.catalog_of(shard)?.log(shard).last().copied();
-        Ok(Log { newest, functions: Vec::new() })
+impl LogShipper {
+    pub fn resume(archive: &Archive, shard: u16) -> Result<LogShipper> {
+        let newest = archive.shard_catalog(shard)?.log(shard).last().copied();
+        Ok(LogShipper { newest, functions: Vec::new() })
     }
 
     /// Uploads all changes made so far, always writing at least one log part. The call is safe to
     /// retry after an error.
-    pub fn ship(&mut self, archive: &Archive, shard: &dyn Shard) -> Result<Shipped> {
-        let Mark { time, slots } = shard.mark()?;
+    pub fn ship(&mut self, archive: &Archive, shard: &dyn BackupSource) -> Result<ShipOutcome> {
+        let Watermark { time, slots } = shard.mark()?;
         // Shards are never merged, so a shard that has gained slots cannot be the one that wrote
         // this log.
         if self.newest.is_some_and(|newest| !newest.slots.contains(slots)) {
@@ -75,7 +77,7 @@ impl Log {
         }
         let start = self.newest.map_or(ORIGIN, |part| part.last);
         let mut part =
-            Part { shard: shard.number(), after: start, last: start, until: time, slots };
+            LogPart { shard: shard.number(), after: start, last: start, until: time, slots };
         let mut needs_full = self.newest.is_some_and(|newest| newest.slots != slots);
         // Detect a system clock that has jumped backwards. In that case every change has a
         // timestamp greater than `time`.
@@ -84,10 +86,11 @@ impl Log {
         let mut reads = 0;
         // A part that is closed early cannot claim to cover its last millisecond, because more
         // changes with that timestamp may follow.
-        let cut = |part: Part| Part { until: time.min(part.last.time.saturating_sub(1)), ..part };
+        let cut =
+            |part: LogPart| LogPart { until: time.min(part.last.time.saturating_sub(1)), ..part };
         loop {
             match shard.read(part.last)? {
-                Read::Changes(entries) => {
+                StreamRead::Changes(entries) => {
                     let Some(last) = entries.last().map(|entry| entry.position) else { break };
                     if bytes.len() >= archive.object_size {
                         self.put(archive, cut(part), std::mem::take(&mut bytes))?;
@@ -96,14 +99,16 @@ impl Log {
                     entries.iter().for_each(|entry| entry.append_to(&mut bytes));
                     part.last = last;
                     reads += 1;
-                    if last.time > time && (before_step.is_none() || reads >= READS_AFTER_STEP) {
+                    if last.time > time
+                        && (before_step.is_none() || reads >= MAX_READS_AFTER_CLOCK_JUMP)
+                    {
                         break;
                     }
                 }
-                Read::Lost { resumes_after } if resumes_after <= part.last => {
+                StreamRead::Lost { resumes_after } if resumes_after <= part.last => {
                     return Err(Error::Diverged(part.shard));
                 }
-                Read::Lost { resumes_after } => {
+                StreamRead::Lost { resumes_after } => {
                     if !part.is_empty() {
                         self.put(archive, cut(part), std::mem::take(&mut bytes))?;
                     }
@@ -118,7 +123,7 @@ impl Log {
             self.put_functions(archive, shard.functions()?, part.until)?;
         }
         self.put(archive, part, bytes)?;
-        Ok(Shipped { until: time, needs_full })
+        Ok(ShipOutcome { until: time, needs_full })
     }
 
     /// Archives the function libraries if they have changed. They need separate handling because a
@@ -131,9 +136,9 @@ impl Log {
         Ok(())
     }
 
-    fn put(&mut self, archive: &Archive, part: Part, bytes: Vec<u8>) -> Result<()> {
+    fn put(&mut self, archive: &Archive, part: LogPart, bytes: Vec<u8>) -> Result<()> {
         archive.put(&part.name(), bytes)?;
-        let is_replaced = |old: &Part| {
+        let is_replaced = |old: &LogPart| {
             old.is_empty()
                 && (old.last, old.slots) == (part.after, part.slots)
                 && old.until < part.until

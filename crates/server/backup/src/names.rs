@@ -25,14 +25,14 @@ pub(crate) fn functions_name(time: u64) -> String {
 /// An inclusive range of hash slots. Within one cluster, any two ranges are either disjoint or
 /// nested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Slots {
+pub struct BackupSlotRange {
     pub first: u16,
     pub last: u16,
 }
 
 /// Describes one object of a shard's backup log, which holds a run of consecutive changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Part {
+pub struct LogPart {
     pub shard: u16,
     /// The stream position immediately before the first change in this log part.
     pub after: Position,
@@ -41,12 +41,12 @@ pub struct Part {
     /// has a greater timestamp, unless the clock has jumped backwards.
     pub until: u64,
     /// The slots that the shard owned, observed at or after the time `until`.
-    pub slots: Slots,
+    pub slots: BackupSlotRange,
 }
 
 /// Identifies one attempt to write a full backup of a shard, whether or not it completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Attempt {
+pub struct BackupAttempt {
     pub shard: u16,
     pub began: u64,
     pub random: u64,
@@ -55,43 +55,43 @@ pub struct Attempt {
 /// Describes a completed full backup: a snapshot of all keys of a shard at one position in its
 /// change stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Full {
-    pub attempt: Attempt,
+pub struct FullBackup {
+    pub attempt: BackupAttempt,
     /// Upper bound on the timestamps of the changes included in the backup, in Unix milliseconds.
     pub time: u64,
     pub position: Position,
-    pub slots: Slots,
+    pub slots: BackupSlotRange,
     pub pieces: u64,
 }
 
 /// A marker object whose presence shows that a one-off backup is complete.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Seal {
+pub(crate) struct CompletionMarker {
     /// Timestamp of the newest full backup that the seal covers, in Unix milliseconds.
     pub time: u64,
     pub fulls: u64,
 }
 
-pub(crate) enum Name {
-    Seal(Seal),
-    Part(Part),
-    Piece(Attempt, u64),
-    Full(Full),
+pub(crate) enum ObjectName {
+    Seal(CompletionMarker),
+    Part(LogPart),
+    Piece(BackupAttempt, u64),
+    Full(FullBackup),
     Functions(u64),
 }
 
-impl Slots {
-    pub const ALL: Slots = Slots { first: 0, last: 16383 };
+impl BackupSlotRange {
+    pub const ALL: BackupSlotRange = BackupSlotRange { first: 0, last: 16383 };
 
-    pub(crate) fn contains(self, other: Slots) -> bool {
+    pub(crate) fn contains(self, other: BackupSlotRange) -> bool {
         self.first <= other.first && other.last <= self.last
     }
 
     /// Returns the lowest slot in this range that is not covered by any of `ranges`.
-    pub fn lowest_outside(self, ranges: impl Iterator<Item = Slots>) -> Option<u16> {
-        let mut ranges: Vec<Slots> = ranges.collect();
+    pub fn first_uncovered(self, ranges: impl Iterator<Item = BackupSlotRange>) -> Option<u16> {
+        let mut ranges: Vec<BackupSlotRange> = ranges.collect();
         ranges.sort_by_key(|range| range.first);
-        let pass = |next: u16, range: &Slots| match range.first <= next {
+        let pass = |next: u16, range: &BackupSlotRange| match range.first <= next {
             true => next.max(range.last.saturating_add(1)),
             false => next,
         };
@@ -99,15 +99,15 @@ impl Slots {
     }
 }
 
-impl fmt::Display for Slots {
+impl fmt::Display for BackupSlotRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{}", self.first, self.last)
     }
 }
 
-impl Part {
+impl LogPart {
     pub(crate) fn name(&self) -> String {
-        let Part { shard, after, last, until, slots } = self;
+        let LogPart { shard, after, last, until, slots } = self;
         format!("shard-{shard}/log/{after}_{last}_{until}_{slots}")
     }
 
@@ -118,37 +118,42 @@ impl Part {
     }
 }
 
-impl Attempt {
-    pub(crate) fn piece(&self, number: u64) -> String {
+impl BackupAttempt {
+    pub(crate) fn piece_name(&self, number: u64) -> String {
         format!("shard-{}/piece/{}-{}_{number}", self.shard, self.began, self.random)
     }
 }
 
-impl Full {
+impl FullBackup {
     pub(crate) fn name(&self) -> String {
-        let Full { attempt: Attempt { shard, began, random }, time, position, slots, pieces } =
-            self;
+        let FullBackup {
+            attempt: BackupAttempt { shard, began, random },
+            time,
+            position,
+            slots,
+            pieces,
+        } = self;
         format!("shard-{shard}/full/{began}-{random}_{time}_{position}_{slots}_{pieces}")
     }
 }
 
-impl Seal {
+impl CompletionMarker {
     pub fn name(self) -> String {
         format!("shard-{SHARD_OF_FUNCTIONS}/seal/{}_{}", self.time, self.fulls)
     }
 }
 
-impl Name {
+impl ObjectName {
     /// Parses an object name. Returns `None` if it is not one of the recognized kinds of backup
     /// object.
-    pub fn parse(name: &str) -> Option<Name> {
+    pub fn parse(name: &str) -> Option<ObjectName> {
         let (shard, rest) = name.strip_prefix("shard-")?.split_once('/')?;
         let shard = shard.parse().ok()?;
         let (kind, rest) = rest.split_once('/')?;
         let numbers: Option<Vec<u64>> = rest.split(['_', '-']).map(|it| it.parse().ok()).collect();
         let at = |time, number| Position { time, number };
         let slots = |first: u64, last: u64| {
-            Some(Slots { first: first.try_into().ok()?, last: last.try_into().ok()? })
+            Some(BackupSlotRange { first: first.try_into().ok()?, last: last.try_into().ok()? })
         };
         // Reject huge timestamps, so that arithmetic on them cannot overflow when a restore is
         // planned.
@@ -159,19 +164,27 @@ impl Name {
             {
                 let after = at(after_time, after_number);
                 let slots = slots(first, last)?;
-                Name::Part(Part { shard, after, last: at(time, number), until, slots })
+                ObjectName::Part(LogPart { shard, after, last: at(time, number), until, slots })
             }
-            ("seal", &[time, fulls]) if is_time(time) => Name::Seal(Seal { time, fulls }),
-            ("functions", &[time]) => Name::Functions(time),
+            ("seal", &[time, fulls]) if is_time(time) => {
+                ObjectName::Seal(CompletionMarker { time, fulls })
+            }
+            ("functions", &[time]) => ObjectName::Functions(time),
             ("piece", &[began, random, number]) => {
-                Name::Piece(Attempt { shard, began, random }, number)
+                ObjectName::Piece(BackupAttempt { shard, began, random }, number)
             }
             ("full", &[began, random, time, change_time, number, first, last, pieces])
                 if is_time(time) =>
             {
-                let attempt = Attempt { shard, began, random };
+                let attempt = BackupAttempt { shard, began, random };
                 let slots = slots(first, last)?;
-                Name::Full(Full { attempt, time, position: at(change_time, number), slots, pieces })
+                ObjectName::Full(FullBackup {
+                    attempt,
+                    time,
+                    position: at(change_time, number),
+                    slots,
+                    pieces,
+                })
             }
             _ => return None,
         })

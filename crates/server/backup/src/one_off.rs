@@ -6,25 +6,27 @@
 
 use std::hash::{BuildHasher, RandomState};
 
-use crate::names::Seal;
-use crate::{Archive, Catalog, Copied, Error, Full, Pieces, Result};
+use crate::names::CompletionMarker;
+use crate::{Archive, Catalog, Error, FullBackup, PieceWriter, Result, ShardSnapshotInfo};
 
 /// A one-off backup in progress. Each one is stored as a separate history with a random id.
-pub struct OneOff {
+pub struct OneOffBackup {
     archive: Archive,
 }
 
-impl OneOff {
+impl OneOffBackup {
     /// Starts a one-off backup in the empty archive `root`.
     ///
     /// # Errors
     /// Returns [`Error::NotEmpty`] if `root` already contains objects, because a second history
     /// would make every restore ambiguous.
-    pub fn begin(root: &Archive) -> Result<OneOff> {
+    pub fn begin(root: &Archive) -> Result<OneOffBackup> {
         if !root.list("")?.is_empty() {
             return Err(Error::NotEmpty);
         }
-        Ok(OneOff { archive: root.history(&format!("{:016x}", RandomState::new().hash_one(0))) })
+        Ok(OneOffBackup {
+            archive: root.history(&format!("{:016x}", RandomState::new().hash_one(0))),
+        })
     }
 
     /// Returns the name of the folder that contains all objects of this backup.
@@ -32,18 +34,23 @@ impl OneOff {
         self.archive.folder.trim_end_matches('/')
     }
 
-    /// Starts an attempt to back up one shard. Call [`Pieces::complete`] to finish it.
-    pub fn shard(&self, shard: u16, began: u64) -> Pieces<'_> {
-        Pieces::begin(&self.archive, shard, began)
+    /// Starts an attempt to back up one shard. Call [`PieceWriter::complete`] to finish it.
+    pub fn begin_shard(&self, shard: u16, began: u64) -> PieceWriter<'_> {
+        PieceWriter::begin(&self.archive, shard, began)
     }
 
     /// Deletes the pieces left by failed attempts and writes the seal, which makes the backup
     /// restorable. Returns the backup's timestamp.
     pub fn seal(&self) -> Result<u64> {
         let catalog = self.archive.catalog()?;
-        catalog.unfinished().try_for_each(|it| self.archive.remove_pieces(&catalog, it))?;
-        let fulls = catalog.cover(u64::MAX)?;
-        let seal = Seal { time: fulls.last().map_or(0, |it| it.time), fulls: fulls.len() as u64 };
+        catalog
+            .unfinished_attempts()
+            .try_for_each(|it| self.archive.remove_pieces(&catalog, it))?;
+        let fulls = catalog.covering_full_backups(u64::MAX)?;
+        let seal = CompletionMarker {
+            time: fulls.last().map_or(0, |it| it.time),
+            fulls: fulls.len() as u64,
+        };
         self.archive.put(&seal.name(), Vec::new()).map(|()| seal.time)
     }
 
@@ -53,11 +60,11 @@ impl OneOff {
     }
 }
 
-impl Pieces<'_> {
+impl PieceWriter<'_> {
     /// Completes the full backup by writing its last piece and then its manifest.
-    pub fn complete(self, copied: Copied) -> Result<Full> {
+    pub fn complete(self, copied: ShardSnapshotInfo) -> Result<FullBackup> {
         let archive = self.archive;
-        let Copied { position, time, slots, settings } = copied;
+        let ShardSnapshotInfo { position, time, slots, settings } = copied;
         let full = self.finish(position, time, slots)?;
         archive.put(&full.name(), settings.into_bytes()).map(|()| full)
     }
@@ -72,9 +79,10 @@ impl Catalog {
 
     /// Returns the timestamp and the per-shard full backups of a one-off backup. Fails if the seal
     /// or any full backup is missing.
-    pub(crate) fn sealed(&self) -> Result<(u64, Vec<Full>)> {
+    pub(crate) fn sealed_backups(&self) -> Result<(u64, Vec<FullBackup>)> {
         let seal = self.seal.ok_or(Error::Incomplete("it is running, or was interrupted"))?;
-        let fulls = self.cover(u64::MAX).ok().filter(|it| it.len() as u64 == seal.fulls);
+        let fulls =
+            self.covering_full_backups(u64::MAX).ok().filter(|it| it.len() as u64 == seal.fulls);
         Ok((seal.time, fulls.ok_or(Error::Incomplete("an object is missing"))?))
     }
 }

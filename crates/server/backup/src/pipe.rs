@@ -1,4 +1,4 @@
-//! Forwards [`Storage`] calls over pipes to another process, so that the CLI does not need to link
+//! Forwards [`BackupStorage`] calls over pipes to another process, so that the CLI does not need to link
 //! an object storage client.
 //!
 //! ```text
@@ -9,14 +9,14 @@
 use std::io::{self, Read, Write};
 use std::sync::{Mutex, PoisonError};
 
-use crate::{Error, Result, Storage};
+use crate::{BackupStorage, Error, Result};
 
 /// The client side of the pipe protocol, which forwards each storage call to another process.
-pub struct Piped<R, W>(Mutex<(R, W)>);
+pub struct PipedStorage<R, W>(Mutex<(R, W)>);
 
-impl<R: Read, W: Write> Piped<R, W> {
-    pub fn new(replies: R, requests: W) -> Piped<R, W> {
-        Piped(Mutex::new((replies, requests)))
+impl<R: Read, W: Write> PipedStorage<R, W> {
+    pub fn new(replies: R, requests: W) -> PipedStorage<R, W> {
+        PipedStorage(Mutex::new((replies, requests)))
     }
 
     fn ask(&self, verb: &str, name: &str, content: &[u8]) -> Result<Option<Vec<u8>>> {
@@ -36,7 +36,7 @@ impl<R: Read, W: Write> Piped<R, W> {
     }
 }
 
-impl<R: Read + Send, W: Write + Send> Storage for Piped<R, W> {
+impl<R: Read + Send, W: Write + Send> BackupStorage for PipedStorage<R, W> {
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<()> {
         self.ask("put", name, &bytes).map(drop)
     }
@@ -55,10 +55,10 @@ impl<R: Read + Send, W: Write + Send> Storage for Piped<R, W> {
     }
 }
 
-/// Serves requests from a [`Piped`] until it closes the pipe. If the storage could not be opened,
+/// Serves requests from a [`PipedStorage`] until it closes the pipe. If the storage could not be opened,
 /// every request is answered with that error.
 pub fn serve(
-    storage: &Result<impl Storage>,
+    storage: &Result<impl BackupStorage>,
     mut requests: impl Read,
     mut replies: impl Write,
 ) -> io::Result<()> {
@@ -114,7 +114,7 @@ mod tests {
             let requests = io::pipe().unwrap();
             let replies = io::pipe().unwrap();
             std::thread::spawn(move || serve(&storage, requests.0, replies.1));
-            Piped::new(replies.0, requests.1)
+            PipedStorage::new(replies.0, requests.1)
         };
         let piped = connect(Ok(Directory(root.path().to_owned())));
         piped.put("a/long", vec![7; 1 << 20]).unwrap();

@@ -18,11 +18,11 @@ use std::time::UNIX_EPOCH;
 use aryavarth_topology::Position;
 
 use crate::log::ORIGIN;
-use crate::{Catalog, Error, Full, Part, Result};
+use crate::{Catalog, Error, FullBackup, LogPart, Result};
 
 /// The point in a store's history up to which a backup is restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Until {
+pub enum RestorePoint {
     /// Restore the most recent state in the backup.
     End,
     /// Restore all changes up to and including this Unix timestamp, in milliseconds.
@@ -32,112 +32,123 @@ pub enum Until {
 }
 
 #[derive(Debug)]
-pub struct Plan {
+pub struct RestorePlan {
     /// The change stream position at which replay stops, inclusive.
     pub end: Position,
-    pub(crate) steps: Vec<Step>,
+    pub(crate) steps: Vec<RestoreStep>,
 }
 
 #[derive(Debug)]
-pub(crate) enum Step {
-    Full(Full),
-    Log { after: Position, parts: Vec<Part> },
+pub(crate) enum RestoreStep {
+    Full(FullBackup),
+    Log { after: Position, parts: Vec<LogPart> },
     Functions { time: u64 },
 }
 
-impl Until {
+impl RestorePoint {
     /// Parses a restore target: either a time such as `2026-12-21T10:15:00Z` or a stream position
     /// such as `1798265371204-3`.
-    pub fn parse(text: &str) -> Result<Until> {
+    pub fn parse(text: &str) -> Result<RestorePoint> {
         if let Some(position) = Position::parse(text.as_bytes()).filter(|_| text.contains('-')) {
-            return Ok(Until::Position(position));
+            return Ok(RestorePoint::Position(position));
         }
         let time =
             humantime::parse_rfc3339(text).ok().and_then(|it| it.duration_since(UNIX_EPOCH).ok());
         let expected = "give a time in UTC, such as 2026-12-21T10:15:00Z, or a position, such as 1798265371204-3";
-        time.map(|time| Until::Time(time.as_millis() as u64)).ok_or(Error::Until(expected))
+        time.map(|time| RestorePoint::Time(time.as_millis() as u64)).ok_or(Error::Until(expected))
     }
 }
 
-impl Plan {
+impl RestorePlan {
     /// Plans a restore up to `until` from the objects in `catalog`.
     ///
     /// # Errors
-    /// Fails if the backups do not cover the target. [`Until::End`] also fails if a gap in a log
+    /// Fails if the backups do not cover the target. [`RestorePoint::End`] also fails if a gap in a log
     /// makes newer changes unreachable.
-    pub fn new(catalog: &Catalog, until: Until) -> Result<Plan> {
+    pub fn new(catalog: &Catalog, until: RestorePoint) -> Result<RestorePlan> {
         match until {
-            Until::End if catalog.is_one_off() => {
-                let (time, fulls) = catalog.sealed()?;
-                let steps = fulls.into_iter().map(Step::Full).collect();
-                Ok(Plan { end: Position { time, number: u64::MAX }, steps })
+            RestorePoint::End if catalog.is_one_off() => {
+                let (time, fulls) = catalog.sealed_backups()?;
+                let steps = fulls.into_iter().map(RestoreStep::Full).collect();
+                Ok(RestorePlan { end: Position { time, number: u64::MAX }, steps })
             }
             _ if catalog.is_one_off() => Err(Error::Until("this backup has only one moment")),
-            Until::Time(time) => Plan::at(catalog, time, time),
-            Until::Position(_) if catalog.logs.len() > 1 => {
+            RestorePoint::Time(time) => RestorePlan::at(catalog, time, time),
+            RestorePoint::Position(_) if catalog.logs.len() > 1 => {
                 Err(Error::Until("each shard has its own positions: give a time"))
             }
-            Until::Position(end) => {
+            RestorePoint::Position(end) => {
                 // Start from a strictly older full backup, because one taken in the same
                 // millisecond may already include changes after `end`.
-                Ok(Plan { end, ..Plan::at(catalog, end.time.saturating_sub(1), end.time)? })
+                Ok(RestorePlan {
+                    end,
+                    ..RestorePlan::at(catalog, end.time.saturating_sub(1), end.time)?
+                })
             }
-            Until::End => {
+            RestorePoint::End => {
                 let newest_full = catalog.fulls.last().ok_or(Error::NoFull)?.time;
-                let time = Plan::windows(catalog).last().map_or(newest_full, |it| *it.end());
+                let time = RestorePlan::restorable_windows(catalog)
+                    .last()
+                    .map_or(newest_full, |it| *it.end());
                 let logs = catalog.logs.keys().filter_map(|shard| {
                     let full = catalog
                         .fulls
                         .iter()
                         .rfind(|it| it.attempt.shard == *shard && it.time <= time);
-                    catalog.chain(*shard, full.map_or(ORIGIN, |it| it.position), time + 1).err()
+                    catalog
+                        .contiguous_log_parts(
+                            *shard,
+                            full.map_or(ORIGIN, |it| it.position),
+                            time + 1,
+                        )
+                        .err()
                 });
                 let gap = logs.into_iter().find(|error| matches!(error, Error::Gap { .. }));
-                gap.map_or_else(|| Plan::at(catalog, time, time), Err)
+                gap.map_or_else(|| RestorePlan::at(catalog, time, time), Err)
             }
         }
     }
 
     /// Plans a restore up to `time`, starting from full backups taken no later than `full_time`.
-    fn at(catalog: &Catalog, full_time: u64, time: u64) -> Result<Plan> {
+    fn at(catalog: &Catalog, full_time: u64, time: u64) -> Result<RestorePlan> {
         let mut steps = Vec::new();
         let mut newest_full = 0;
-        for full in catalog.cover(full_time)? {
+        for full in catalog.covering_full_backups(full_time)? {
             newest_full = full.time;
-            steps.push(Step::Full(full));
-            let parts = catalog.chain(full.attempt.shard, full.position, time)?;
+            steps.push(RestoreStep::Full(full));
+            let parts = catalog.contiguous_log_parts(full.attempt.shard, full.position, time)?;
             let mut reached: Vec<_> = parts.last().map(|part| part.slots).into_iter().collect();
-            steps.push(Step::Log { after: full.position, parts });
+            steps.push(RestoreStep::Log { after: full.position, parts });
             for (shard, log) in catalog.logs.iter().filter(|(it, _)| **it > full.attempt.shard) {
                 let slots = log[0].slots;
                 // Replay a child shard only if its slots are not covered yet. At the target time,
                 // its parent may still have owned them.
                 if full.slots.contains(slots)
-                    && slots.lowest_outside(reached.iter().copied()).is_some()
+                    && slots.first_uncovered(reached.iter().copied()).is_some()
                 {
-                    let parts = catalog.chain(*shard, ORIGIN, time)?;
+                    let parts = catalog.contiguous_log_parts(*shard, ORIGIN, time)?;
                     reached.extend(parts.last().map(|part| part.slots));
-                    steps.push(Step::Log { after: ORIGIN, parts });
+                    steps.push(RestoreStep::Log { after: ORIGIN, parts });
                 }
             }
-            if let Some(slot) = full.slots.lowest_outside(reached.into_iter()) {
+            if let Some(slot) = full.slots.first_uncovered(reached.into_iter()) {
                 return Err(Error::NoLog(slot));
             }
         }
         let functions = catalog.functions.range(..=time).next_back();
         steps.extend(
-            functions.filter(|it| **it >= newest_full).map(|&time| Step::Functions { time }),
+            functions.filter(|it| **it >= newest_full).map(|&time| RestoreStep::Functions { time }),
         );
-        Ok(Plan { end: Position { time, number: u64::MAX }, steps })
+        Ok(RestorePlan { end: Position { time, number: u64::MAX }, steps })
     }
 
     /// Returns the time ranges within which a point-in-time restore is possible, in ascending
     /// order.
-    pub fn windows(catalog: &Catalog) -> Vec<RangeInclusive<u64>> {
-        if let Ok((time, _)) = catalog.sealed() {
+    pub fn restorable_windows(catalog: &Catalog) -> Vec<RangeInclusive<u64>> {
+        if let Ok((time, _)) = catalog.sealed_backups() {
             return vec![time..=time];
         }
-        let is_reached = |time| Plan::at(catalog, time, time).is_ok();
+        let is_reached = |time| RestorePlan::at(catalog, time, time).is_ok();
         let end = catalog.logs.values().flatten().map(|part| part.until).max().unwrap_or(0);
         let starts: Vec<u64> = catalog.fulls.iter().map(|full| full.time).collect();
         let mut windows: Vec<RangeInclusive<u64>> = Vec::new();

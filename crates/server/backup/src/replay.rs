@@ -3,16 +3,16 @@
 use aryavarth_topology::Position;
 
 use crate::names::functions_name;
-use crate::plan::Step;
-use crate::{Archive, Entry, Error, Part, Plan, Result};
+use crate::plan::RestoreStep;
+use crate::{Archive, BackupEntry, Error, LogPart, RestorePlan, Result};
 
-impl Plan {
+impl RestorePlan {
     /// Returns the [`Copied::settings`](crate::Copied::settings) that were saved with the plan's
     /// newest full backup.
     pub fn settings(&self, archive: &Archive) -> Result<String> {
         let newest = self.steps.iter().rev().find_map(|step| match step {
-            Step::Full(full) => Some(full.name()),
-            Step::Log { .. } | Step::Functions { .. } => None,
+            RestoreStep::Full(full) => Some(full.name()),
+            RestoreStep::Log { .. } | RestoreStep::Functions { .. } => None,
         });
         let name = newest.ok_or(Error::NoFull)?;
         String::from_utf8(archive.get(&name)?).map_err(|_| Error::Corrupt(name))
@@ -26,22 +26,29 @@ impl Plan {
     pub fn replay<E: From<Error>>(
         &self,
         archive: &Archive,
-        run: &mut dyn FnMut(Entry) -> Result<(), E>,
+        run: &mut dyn FnMut(BackupEntry) -> Result<(), E>,
     ) -> Result<(), E> {
         for step in &self.steps {
             match step {
-                Step::Full(full) => {
+                RestoreStep::Full(full) => {
                     archive.get(&full.name())?;
                     for number in 0..full.pieces {
-                        read(archive, full.attempt.piece(number))?
+                        read(archive, full.attempt.piece_name(number))?
                             .into_iter()
                             .try_for_each(&mut *run)?;
                     }
                 }
-                Step::Log { after, parts } => self.replay_log(archive, *after, parts, run)?,
-                Step::Functions { time } => {
+                RestoreStep::Log { after, parts } => {
+                    self.replay_log(archive, *after, parts, run)?
+                }
+                RestoreStep::Functions { time } => {
                     let command = archive.get(&functions_name(*time))?;
-                    run(Entry { position: Position::ZERO, batch_end: 0, database: 0, command })?;
+                    run(BackupEntry {
+                        position: Position::ZERO,
+                        batch_end: 0,
+                        database: 0,
+                        command,
+                    })?;
                 }
             }
         }
@@ -52,8 +59,8 @@ impl Plan {
         &self,
         archive: &Archive,
         mut after: Position,
-        parts: &[Part],
-        run: &mut dyn FnMut(Entry) -> Result<(), E>,
+        parts: &[LogPart],
+        run: &mut dyn FnMut(BackupEntry) -> Result<(), E>,
     ) -> Result<(), E> {
         for part in parts {
             if part.last == after {
@@ -77,6 +84,6 @@ impl Plan {
     }
 }
 
-fn read(archive: &Archive, name: String) -> Result<Vec<Entry>> {
-    Entry::decode_all(&archive.get(&name)?).ok_or(Error::Corrupt(name))
+fn read(archive: &Archive, name: String) -> Result<Vec<BackupEntry>> {
+    BackupEntry::decode_all(&archive.get(&name)?).ok_or(Error::Corrupt(name))
 }

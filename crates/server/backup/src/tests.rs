@@ -11,9 +11,10 @@ use aryavarth_topology::Position;
 use crate::log::ORIGIN;
 use crate::*;
 
-const SCHEDULE: Schedule =
-    Schedule { every: Duration::from_millis(30), keep: Duration::from_millis(45) };
-const HALVES: [Slots; 2] = [Slots { first: 0, last: 8191 }, Slots { first: 8192, last: 16383 }];
+const SCHEDULE: BackupSchedule =
+    BackupSchedule { every: Duration::from_millis(30), keep: Duration::from_millis(45) };
+const HALVES: [BackupSlotRange; 2] =
+    [BackupSlotRange { first: 0, last: 8191 }, BackupSlotRange { first: 8192, last: 16383 }];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Fault {
@@ -66,7 +67,7 @@ impl Memory {
     }
 }
 
-impl Storage for Memory {
+impl BackupStorage for Memory {
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<()> {
         self.call("put", |objects| drop(objects.insert(name.to_owned(), bytes)))
     }
@@ -93,7 +94,7 @@ struct Cluster {
     now: Cell<u64>,
     is_split: Cell<bool>,
     /// Every committed change, paired with the number of its shard.
-    changes: RefCell<Vec<(u16, Entry)>>,
+    changes: RefCell<Vec<(u16, BackupEntry)>>,
     /// If set, the change streams report all changes up to this position as lost.
     lost: Cell<Option<Position>>,
 }
@@ -108,8 +109,12 @@ impl Cluster {
             let half = u16::from(number > 3);
             let position = Position { time, number };
             let batch_end = 3 + 3 * u64::from(half);
-            let entry =
-                Entry { position, batch_end, database: half, command: position.to_string().into() };
+            let entry = BackupEntry {
+                position,
+                batch_end,
+                database: half,
+                command: position.to_string().into(),
+            };
             self.changes.borrow_mut().push((if self.is_split.get() { 1 + half } else { 1 }, entry));
         }
         self.now.set(time + 5);
@@ -125,19 +130,19 @@ impl Cluster {
     fn back_up(&self, archive: &Archive) -> Result<u64> {
         let leaders = (1..=1 + u16::from(self.is_split.get())).map(|shard| Leader(self, shard));
         for leader in leaders {
-            Log::resume(archive, leader.1)?.ship(archive, &leader)?;
-            upkeep(archive, &archive.catalog()?, &leader, SCHEDULE, self.now.get())?;
+            LogShipper::resume(archive, leader.1)?.ship(archive, &leader)?;
+            maintain_backups(archive, &archive.catalog()?, &leader, SCHEDULE, self.now.get())?;
         }
         Ok(self.now.get())
     }
 }
 
 impl Leader<'_> {
-    fn slots(&self) -> Slots {
-        if self.0.is_split.get() { HALVES[usize::from(self.1 - 1)] } else { Slots::ALL }
+    fn slots(&self) -> BackupSlotRange {
+        if self.0.is_split.get() { HALVES[usize::from(self.1 - 1)] } else { BackupSlotRange::ALL }
     }
 
-    fn stream(&self) -> Vec<Entry> {
+    fn stream(&self) -> Vec<BackupEntry> {
         self.0
             .changes
             .borrow()
@@ -148,7 +153,7 @@ impl Leader<'_> {
     }
 }
 
-impl Shard for Leader<'_> {
+impl BackupSource for Leader<'_> {
     fn functions(&self) -> Result<Vec<u8>> {
         Ok(Vec::new())
     }
@@ -157,27 +162,27 @@ impl Shard for Leader<'_> {
         self.1
     }
 
-    fn mark(&self) -> Result<Mark> {
-        Ok(Mark { time: self.0.now.get(), slots: self.slots() })
+    fn mark(&self) -> Result<Watermark> {
+        Ok(Watermark { time: self.0.now.get(), slots: self.slots() })
     }
 
-    fn read(&self, after: Position) -> Result<Read> {
+    fn read(&self, after: Position) -> Result<StreamRead> {
         Ok(match self.0.lost.get().filter(|lost| *lost > after) {
-            Some(resumes_after) => Read::Lost { resumes_after },
-            None => Read::Changes(
+            Some(resumes_after) => StreamRead::Lost { resumes_after },
+            None => StreamRead::Changes(
                 self.stream().into_iter().filter(|it| it.position > after).take(2).collect(),
             ),
         })
     }
 
-    fn copy(&self, pieces: &mut Pieces<'_>) -> Result<Copied> {
+    fn copy(&self, pieces: &mut PieceWriter<'_>) -> Result<ShardSnapshotInfo> {
         for (_, entry) in self.0.changes.borrow().iter() {
             if self.slots().contains(HALVES[usize::from(entry.database)]) {
                 pieces.add(entry.database, entry.command.clone())?;
             }
         }
         let position = self.stream().last().map_or(ORIGIN, |entry| entry.position);
-        Ok(Copied {
+        Ok(ShardSnapshotInfo {
             position,
             time: self.0.now.get(),
             slots: self.slots(),
@@ -186,15 +191,15 @@ impl Shard for Leader<'_> {
     }
 }
 
-fn by_half(entries: Vec<Entry>) -> [Vec<Vec<u8>>; 2] {
+fn by_half(entries: Vec<BackupEntry>) -> [Vec<Vec<u8>>; 2] {
     [0, 1].map(|half| {
         entries.iter().filter(|it| it.database == half).map(|it| it.command.clone()).collect()
     })
 }
 
-fn restored(archive: &Archive, until: Until) -> Result<[Vec<Vec<u8>>; 2]> {
+fn restored(archive: &Archive, until: RestorePoint) -> Result<[Vec<Vec<u8>>; 2]> {
     let mut entries = Vec::new();
-    Plan::new(&archive.catalog()?, until)?.replay(archive, &mut |entry| {
+    RestorePlan::new(&archive.catalog()?, until)?.replay(archive, &mut |entry| {
         entries.push(entry);
         Ok(())
     })?;
@@ -206,12 +211,12 @@ fn restored(archive: &Archive, until: Until) -> Result<[Vec<Vec<u8>>; 2]> {
 fn check_all_times(cluster: &Cluster, memory: &Memory) -> Vec<(u64, u64)> {
     let objects = memory.bucket().objects.clone();
     let archive = Memory(Arc::new(Mutex::new(Bucket { objects, ..Bucket::default() }))).archive();
-    let windows = Plan::windows(&archive.catalog().unwrap());
+    let windows = RestorePlan::restorable_windows(&archive.catalog().unwrap());
     for time in (0..=cluster.now.get() + 5).step_by(5) {
         let is_listed = windows.iter().any(|window| window.contains(&time));
         let expected = is_listed.then(|| cluster.state(Position { time, number: u64::MAX }));
         assert_eq!(
-            restored(&archive, Until::Time(time)).ok(),
+            restored(&archive, RestorePoint::Time(time)).ok(),
             expected,
             "at {time} of {windows:?}"
         );
@@ -260,7 +265,7 @@ fn a_fault_at_any_call_loses_nothing() {
         for call in 1..=calls {
             let (memory, windows) = run(Some((call, fault)));
             assert!(matches!(windows[..], [(..=55, 100)]), "{fault:?} at {call}: {windows:?}");
-            assert_eq!(memory.archive().catalog().unwrap().unfinished().count(), 0);
+            assert_eq!(memory.archive().catalog().unwrap().unfinished_attempts().count(), 0);
         }
     }
 }
@@ -290,7 +295,7 @@ fn a_missing_or_corrupt_object_never_gives_wrong_data() {
             flipped[at] ^= 1;
             memory.bucket().objects.insert(name.clone(), flipped);
             assert_eq!(archive.verify(&archive.catalog().unwrap()).unwrap().len(), 1, "{name}");
-            match restored(&archive, Until::End) {
+            match restored(&archive, RestorePoint::End) {
                 Ok(state) => assert_eq!(state, expected),
                 Err(_) => refused += 1,
             }
@@ -307,12 +312,16 @@ fn a_gap_is_refused_and_followed_by_a_full_backup() {
     cluster.write();
     cluster.lost.set(Some(Position { time: 25, number: 2 }));
     assert!(
-        Log::resume(&archive, 1).unwrap().ship(&archive, &Leader(&cluster, 1)).unwrap().needs_full
+        LogShipper::resume(&archive, 1)
+            .unwrap()
+            .ship(&archive, &Leader(&cluster, 1))
+            .unwrap()
+            .needs_full
     );
-    assert!(matches!(restored(&archive, Until::End), Err(Error::Gap { shard: 1, .. })));
+    assert!(matches!(restored(&archive, RestorePoint::End), Err(Error::Gap { shard: 1, .. })));
     cluster.back_up(&archive).unwrap();
     assert_eq!(check_all_times(&cluster, &memory), [(10, 20), (30, 30)]);
-    assert!(restored(&archive, Until::End).is_ok());
+    assert!(restored(&archive, RestorePoint::End).is_ok());
 }
 
 #[test]
@@ -322,7 +331,10 @@ fn a_split_needs_the_log_of_the_new_shard_and_no_full_backup() {
     cluster.is_split.set(true);
     cluster.write();
     for (shard, end) in [(1, 20), (2, 30)] {
-        Log::resume(&archive, shard).unwrap().ship(&archive, &Leader(&cluster, shard)).unwrap();
+        LogShipper::resume(&archive, shard)
+            .unwrap()
+            .ship(&archive, &Leader(&cluster, shard))
+            .unwrap();
         assert_eq!(check_all_times(&cluster, &memory), [(10, end)]);
     }
 }
@@ -337,13 +349,13 @@ fn a_gap_after_a_split_ends_with_the_next_full_backups() {
     cluster.write();
     let archive = memory.archive();
     let parent = Leader(&cluster, 1);
-    assert!(Log::resume(&archive, 1).unwrap().ship(&archive, &parent).unwrap().needs_full);
+    assert!(LogShipper::resume(&archive, 1).unwrap().ship(&archive, &parent).unwrap().needs_full);
     // Only the new shard loses changes.
     cluster.lost.set(Some(Position { time: 15, number: 5 }));
     let child = Leader(&cluster, 2);
-    Log::resume(&archive, 2).unwrap().ship(&archive, &child).unwrap();
+    LogShipper::resume(&archive, 2).unwrap().ship(&archive, &child).unwrap();
     for leader in [parent, child] {
-        upkeep(&archive, &archive.catalog().unwrap(), &leader, SCHEDULE, 20).unwrap();
+        maintain_backups(&archive, &archive.catalog().unwrap(), &leader, SCHEDULE, 20).unwrap();
     }
     assert_eq!(check_all_times(&cluster, &memory), [(10, 10), (20, 20)]);
 }
@@ -360,12 +372,12 @@ fn no_change_is_omitted_after_the_clock_steps_back() {
         for number in first..first + 6 {
             let position = Position { time: 25, number };
             let command = position.to_string().into();
-            let entry = Entry { position, batch_end: number, database: 0, command };
+            let entry = BackupEntry { position, batch_end: number, database: 0, command };
             cluster.changes.borrow_mut().push((1, entry));
         }
         cluster.back_up(&archive).unwrap();
         let all = cluster.state(Position { time: 25, number: u64::MAX });
-        assert_eq!(restored(&archive, Until::End).unwrap(), all);
+        assert_eq!(restored(&archive, RestorePoint::End).unwrap(), all);
     }
 }
 
@@ -373,7 +385,7 @@ fn no_change_is_omitted_after_the_clock_steps_back() {
 fn a_deposed_leader_repeats_no_change() {
     let (cluster, memory) = two_rounds();
     let archive = memory.archive();
-    let mut logs = [(); 2].map(|()| Log::resume(&archive, 1).unwrap());
+    let mut logs = [(); 2].map(|()| LogShipper::resume(&archive, 1).unwrap());
     for turn in [0, 1, 0] {
         cluster.write();
         logs[turn].ship(&archive, &Leader(&cluster, 1)).unwrap();
@@ -385,10 +397,10 @@ fn a_deposed_leader_repeats_no_change() {
 fn a_position_never_cuts_a_batch() {
     let (cluster, memory) = two_rounds();
     for (asked, reached) in [("15-2", 0), ("15-3", 3), ("15-5", 3), ("15-6", 6)] {
-        let state = restored(&memory.archive(), Until::parse(asked).unwrap()).unwrap();
+        let state = restored(&memory.archive(), RestorePoint::parse(asked).unwrap()).unwrap();
         assert_eq!(state, cluster.state(Position { time: 15, number: reached }), "{asked}");
     }
-    assert_eq!(Until::parse("1970-01-01T00:00:01.5Z").unwrap(), Until::Time(1500));
+    assert_eq!(RestorePoint::parse("1970-01-01T00:00:01.5Z").unwrap(), RestorePoint::Time(1500));
 }
 
 #[test]
@@ -396,7 +408,7 @@ fn an_idle_shard_adds_one_object() {
     let (cluster, memory) = two_rounds();
     let archive = memory.archive();
     let before = memory.bucket().objects.len();
-    let mut log = Log::resume(&archive, 1).unwrap();
+    let mut log = LogShipper::resume(&archive, 1).unwrap();
     for now in 21..30 {
         cluster.now.set(now);
         log.ship(&archive, &Leader(&cluster, 1)).unwrap();
@@ -412,22 +424,22 @@ fn a_history_is_never_guessed_and_never_pruned_by_another() {
     let new = Cluster::default();
     old.write();
     old.back_up(&root.history("old")).unwrap();
-    assert_eq!(root.select(None).unwrap().id, "old");
+    assert_eq!(root.select_history(None).unwrap().id, "old");
     for _ in 0..20 {
         new.write();
         new.back_up(&root.history("new")).unwrap();
     }
-    assert!(matches!(root.select(None), Err(Error::Ambiguous(all)) if all.len() == 2));
-    let chosen = root.select(Some("old")).unwrap();
+    assert!(matches!(root.select_history(None), Err(Error::Ambiguous(all)) if all.len() == 2));
+    let chosen = root.select_history(Some("old")).unwrap();
     let end = Position { time: u64::MAX, number: 0 };
-    assert_eq!(restored(&chosen.archive, Until::End).unwrap(), old.state(end));
+    assert_eq!(restored(&chosen.archive, RestorePoint::End).unwrap(), old.state(end));
 }
 
 #[test]
 fn only_a_later_generation_takes_over_a_log() {
     let archive = Memory::default().archive();
-    archive.set_writer(1, Writer { generation: 5, process: 1 }).unwrap();
+    archive.set_writer(1, LogWriterId { generation: 5, process: 1 }).unwrap();
     for (generation, process, may) in [(3, 1, true), (6, 2, true), (5, 2, false), (4, 2, false)] {
-        assert_eq!(archive.check_writer(1, Writer { generation, process }).is_ok(), may);
+        assert_eq!(archive.check_writer(1, LogWriterId { generation, process }).is_ok(), may);
     }
 }

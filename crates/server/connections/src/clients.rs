@@ -34,11 +34,13 @@ use aryavarth_settings::EnabledFor;
 use aryavarth_topology::{Database, NodeId};
 pub use aryavarth_write_path::ClientId;
 pub use blocked::{BlockedFlag, UnblockReply};
-pub use message::{Delivery, Publication};
+pub use message::{Publication, PushDelivery};
 use parking_lot::{Mutex, RwLock};
 pub use recent_buffers::BufferSizes;
 use recent_buffers::RecentBuffers;
-pub use subscriptions::{Caching, Kind, Receiver, Subscription, Subscriptions, TrackingMode};
+pub use subscriptions::{
+    CachingPolicy, PushState, Subscription, SubscriptionKind, Subscriptions, TrackingMode,
+};
 use tokio::sync::Notify;
 
 /// Client name prefix that marks a connection as cluster-aware. This is useful because client
@@ -47,7 +49,7 @@ const CLUSTER_CLIENT: &str = "cluster-client";
 
 /// Where a connection comes from.
 #[derive(Clone, Debug)]
-pub enum Origin {
+pub enum ConnectionOrigin {
     Network {
         peer: SocketAddr,
         local: SocketAddr,
@@ -60,12 +62,14 @@ pub enum Origin {
     Server(Database),
 }
 
-impl Origin {
+impl ConnectionOrigin {
     /// Returns whether the connection counts as local, so that protected mode accepts it.
     pub fn is_local(&self) -> bool {
         match self {
-            Origin::Network { peer, .. } => peer.ip().to_canonical().is_loopback(),
-            Origin::File(_) | Origin::Node(_) | Origin::Server(_) => true,
+            ConnectionOrigin::Network { peer, .. } => peer.ip().to_canonical().is_loopback(),
+            ConnectionOrigin::File(_) | ConnectionOrigin::Node(_) | ConnectionOrigin::Server(_) => {
+                true
+            }
         }
     }
 
@@ -78,37 +82,37 @@ impl Origin {
     /// Returns the IP address against which failed logins are counted.
     pub fn address(&self) -> IpAddr {
         match self {
-            Origin::Network { peer, .. } => peer.ip(),
-            Origin::File(_) | Origin::Node(_) | Origin::Server(_) => {
+            ConnectionOrigin::Network { peer, .. } => peer.ip(),
+            ConnectionOrigin::File(_) | ConnectionOrigin::Node(_) | ConnectionOrigin::Server(_) => {
                 IpAddr::V4(Ipv4Addr::LOCALHOST)
             }
         }
     }
 
     /// Returns the client's address, formatted as in Redis.
-    pub fn peer(&self) -> String {
+    pub fn peer_address(&self) -> String {
         match self {
-            Origin::Network { peer, .. } => peer.to_string(),
-            Origin::File(path) => format!("{}:0", path.display()),
-            Origin::Node(node) => format!("node-{node}:0"),
-            Origin::Server(_) => "server:0".to_owned(),
+            ConnectionOrigin::Network { peer, .. } => peer.to_string(),
+            ConnectionOrigin::File(path) => format!("{}:0", path.display()),
+            ConnectionOrigin::Node(node) => format!("node-{node}:0"),
+            ConnectionOrigin::Server(_) => "server:0".to_owned(),
         }
     }
 
     /// Returns the server-side address of the connection, formatted as in Redis.
-    pub fn local(&self) -> String {
+    pub fn local_address(&self) -> String {
         match self {
-            Origin::Network { local, .. } => local.to_string(),
-            Origin::File(path) => format!("{}:0", path.display()),
-            Origin::Node(node) => format!("node-{node}:0"),
-            Origin::Server(_) => "server:0".to_owned(),
+            ConnectionOrigin::Network { local, .. } => local.to_string(),
+            ConnectionOrigin::File(path) => format!("{}:0", path.display()),
+            ConnectionOrigin::Node(node) => format!("node-{node}:0"),
+            ConnectionOrigin::Server(_) => "server:0".to_owned(),
         }
     }
 }
 
 /// The names that identify a client: its connection name, client library and ACL user.
 #[derive(Clone, Debug, Default)]
-pub struct Names {
+pub struct ClientNames {
     /// The connection name set with `CLIENT SETNAME`.
     pub name: String,
     /// The client library's name, set with `CLIENT SETINFO LIB-NAME`.
@@ -123,16 +127,16 @@ pub struct Names {
 /// connection keeps it up to date.
 pub struct Client {
     pub(crate) id: ClientId,
-    pub(crate) origin: Origin,
+    pub(crate) origin: ConnectionOrigin,
     pub(crate) flags: Arc<ClientFlags>,
-    /// Wakes the tasks that are [waiting for the connection to close](Client::has_left).
+    /// Wakes the tasks that are [waiting for the connection to close](Client::wait_until_closed).
     left: Notify,
     /// The file descriptor of the client's socket.
     fd: i32,
     pub(crate) worker: usize,
     /// The monotonic time at which the client connected.
     pub(crate) since: Duration,
-    names: Mutex<Names>,
+    names: Mutex<ClientNames>,
     /// Memory used by `names`, in bytes.
     pub(crate) names_memory: AtomicUsize,
     /// The monotonic time of the client's last activity, in milliseconds.
@@ -148,7 +152,7 @@ pub struct Client {
     /// Number of watched keys.
     pub(crate) watched: AtomicUsize,
     /// Number of channels, patterns and shard channels to which the client is subscribed.
-    pub(crate) subscriptions: [AtomicUsize; Kind::COUNT],
+    pub(crate) subscriptions: [AtomicUsize; SubscriptionKind::COUNT],
     /// ID of the client to which cache invalidations are redirected: 0 if they are not redirected,
     /// or -1 if tracking is off.
     pub(crate) redirection: AtomicI64,
@@ -189,7 +193,7 @@ impl Client {
     }
 
     #[inline]
-    pub fn origin(&self) -> &Origin {
+    pub fn origin(&self) -> &ConnectionOrigin {
         &self.origin
     }
 
@@ -205,7 +209,7 @@ impl Client {
 
     /// Returns the index of the worker that serves this client.
     #[inline]
-    pub fn worker(&self) -> usize {
+    pub fn worker_index(&self) -> usize {
         self.worker
     }
 
@@ -217,7 +221,7 @@ impl Client {
     }
 
     /// Waits until the connection has been closed or marked for closing.
-    pub async fn has_left(&self) {
+    pub async fn wait_until_closed(&self) {
         // Register for the notification before checking the flag, so that a wakeup cannot be
         // missed.
         let left = self.left.notified();
@@ -231,17 +235,17 @@ impl Client {
         clock::monotonic().saturating_sub(self.since)
     }
 
-    pub fn names(&self) -> impl Deref<Target = Names> {
+    pub fn names(&self) -> impl Deref<Target = ClientNames> {
         self.names.lock()
     }
 
     /// Applies `change` to the client's names and updates the memory accounted for them.
-    pub fn set_names(&self, change: impl FnOnce(&mut Names)) {
+    pub fn set_names(&self, change: impl FnOnce(&mut ClientNames)) {
         let mut names = self.names.lock();
         change(&mut names);
-        let Names { name, library, library_version, user } = &*names;
+        let ClientNames { name, library, library_version, user } = &*names;
         if name.starts_with(CLUSTER_CLIENT) {
-            self.flags.note_cluster_support();
+            self.flags.mark_cluster_aware();
         }
         let memory = name.len() + library.len() + library_version.len() + user.len();
         self.names_memory.store(memory, Ordering::Relaxed);
@@ -253,7 +257,7 @@ impl Client {
     }
 
     /// Returns the time elapsed since the client was last active.
-    pub fn idle(&self) -> Duration {
+    pub fn idle_time(&self) -> Duration {
         let last = Duration::from_millis(self.last_active.load(Ordering::Relaxed));
         clock::monotonic().saturating_sub(last)
     }
@@ -265,19 +269,19 @@ impl Client {
     }
 
     #[inline]
-    pub fn note_command(&self, command: CommandId) {
+    pub fn record_command(&self, command: CommandId) {
         self.last_command.store(command.index() + 1, Ordering::Relaxed);
     }
 
     /// Counts bytes received from the client and resets its idle time.
     #[inline]
-    pub fn note_received(&self, bytes: usize, now: Duration) {
+    pub fn record_received(&self, bytes: usize, now: Duration) {
         self.touch(now);
         self.received.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     #[inline]
-    pub fn note_sent(&self, bytes: usize) {
+    pub fn record_sent(&self, bytes: usize) {
         self.sent.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
@@ -290,18 +294,18 @@ impl Client {
 
     /// Makes the size of the client's unprocessed input visible to other threads.
     #[inline]
-    pub fn report_input(&self, bytes: usize) {
+    pub fn report_input_size(&self, bytes: usize) {
         self.input.store(bytes, Ordering::Relaxed);
     }
 
     /// Makes the size of the client's unsent output visible to other threads.
     #[inline]
-    pub fn report_output(&self, bytes: usize) {
+    pub fn report_output_size(&self, bytes: usize) {
         self.output.store(bytes, Ordering::Relaxed);
     }
 
     /// Returns the buffer sizes most recently reported by the client's worker.
-    pub fn buffers(&self) -> BufferSizes {
+    pub fn buffer_sizes(&self) -> BufferSizes {
         BufferSizes {
             input: self.input.load(Ordering::Relaxed),
             output: self.output.load(Ordering::Relaxed),
@@ -315,7 +319,7 @@ impl Client {
         self.memory.store(bytes, Ordering::Relaxed);
     }
 
-    pub fn memory(&self) -> usize {
+    pub fn memory_usage(&self) -> usize {
         self.memory.load(Ordering::Relaxed)
     }
 
@@ -331,13 +335,13 @@ impl Client {
     /// Returns whether the client is blocked waiting for a key to be written.
     #[inline]
     pub fn is_blocked(&self) -> bool {
-        self.blocked.is_on()
+        self.blocked.is_set()
     }
 
     /// Unblocks the client. Returns `true` if this call unblocked it, in which case the caller must
     /// send the reply, or `false` if it was no longer blocked.
     pub fn unblock(&self) -> bool {
-        self.blocked.end()
+        self.blocked.clear_blocked()
     }
 
     /// Marks the client as waiting for replicas until
@@ -381,7 +385,7 @@ impl Client {
 
     /// Returns the ID of the client to which invalidations are redirected, as reported by
     /// `CLIENT GETREDIR`.
-    pub fn redirection(&self) -> i64 {
+    pub fn tracking_redirect_id(&self) -> i64 {
         self.redirection.load(Ordering::Relaxed)
     }
 
@@ -392,7 +396,7 @@ impl Client {
 
     /// Records this client as the author of its user's new ACL rules, identified by `hash`, and
     /// then calls `store` to save them. The previous hash is restored if `store` fails.
-    pub fn author_own_rules<T, E>(
+    pub fn update_own_acl_rules<T, E>(
         &self,
         hash: u64,
         store: impl FnOnce() -> Result<T, E>,
@@ -402,7 +406,7 @@ impl Client {
     }
 
     /// Returns whether `hash` matches the ACL rules that this client last set for its own user.
-    pub fn is_author_of(&self, hash: u64) -> bool {
+    pub fn authored_acl_rules(&self, hash: u64) -> bool {
         self.own_rules.load(Ordering::Acquire) == hash
     }
 
@@ -410,14 +414,14 @@ impl Client {
     pub(crate) fn reset(&self) {
         self.set_names(|names| names.name.clear());
         self.allow_eviction();
-        self.flags.forget_cluster_support();
+        self.flags.clear_cluster_awareness();
         self.flags.no_touch.store(false, Ordering::Relaxed);
     }
 }
 
 impl fmt::Debug for Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "client {} from {}", self.id.0, self.origin.peer())
+        write!(f, "client {} from {}", self.id.0, self.origin.peer_address())
     }
 }
 
@@ -427,7 +431,7 @@ const CLIENT_ID_BITS: u32 = 40;
 
 /// Determines the ID assigned to a new client of a replicated server.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct IdChoice {
+pub struct ClientIdAssignment {
     /// The ID that the client already had on a follower, which is reused if it is free.
     pub kept: Option<ClientId>,
     /// This node's ID. Each node allocates from its own range of client IDs, so that a client can
@@ -457,19 +461,19 @@ impl ConnectionEvent {
 pub struct Clients {
     eviction: eviction::ClientEviction,
     /// The server-wide `CLIENT PAUSE` state.
-    pause: pause::Pause,
+    pause: pause::ClientPause,
     last_id: AtomicU64,
     by_id: RwLock<BTreeMap<ClientId, Arc<Client>>>,
     count: AtomicUsize,
     /// How often each [`ConnectionEvent`] has happened.
     totals: [AtomicU64; ConnectionEvent::COUNT],
     /// Traffic totals of disconnected clients. Only updated while `by_id` is locked.
-    gone: Gone,
+    gone: ClosedClientTraffic,
     recent_buffers: Mutex<RecentBuffers>,
 }
 
 #[derive(Debug, Default)]
-struct Gone {
+struct ClosedClientTraffic {
     received: AtomicU64,
     sent: AtomicU64,
 }
@@ -482,11 +486,17 @@ pub struct Traffic {
 
 impl Clients {
     #[cfg(test)]
-    pub fn add(&self, origin: Origin, fd: i32, worker: usize) -> Arc<Client> {
-        self.add_as(IdChoice::default(), origin, fd, worker)
+    pub fn add(&self, origin: ConnectionOrigin, fd: i32, worker: usize) -> Arc<Client> {
+        self.register(ClientIdAssignment::default(), origin, fd, worker)
     }
 
-    pub fn add_as(&self, choice: IdChoice, origin: Origin, fd: i32, worker: usize) -> Arc<Client> {
+    pub fn register(
+        &self,
+        choice: ClientIdAssignment,
+        origin: ConnectionOrigin,
+        fd: i32,
+        worker: usize,
+    ) -> Arc<Client> {
         let mut by_id = self.by_id.write();
         // A restarted follower reuses client IDs, so the requested ID may already be taken.
         let id = choice.kept.filter(|id| !by_id.contains_key(id)).unwrap_or_else(|| {
@@ -579,25 +589,29 @@ impl Clients {
     /// seconds.
     pub fn largest_recent_buffers(&self) -> BufferSizes {
         let recent = self.recent_buffers.lock().largest(clock::monotonic());
-        self.by_id.read().values().map(|client| client.buffers()).fold(recent, BufferSizes::max)
+        self.by_id
+            .read()
+            .values()
+            .map(|client| client.buffer_sizes())
+            .fold(recent, BufferSizes::max)
     }
 
     #[inline]
-    pub fn pause(&self) -> &pause::Pause {
+    pub fn pause(&self) -> &pause::ClientPause {
         &self.pause
     }
 
     /// Marks clients as killed until the remaining clients' buffers fit within `limit` bytes.
     /// Returns the evicted clients.
     pub fn evict(&self, limit: usize) -> Vec<Arc<Client>> {
-        self.eviction.choose(self, limit)
+        self.eviction.choose_victims(self, limit)
     }
 
-    pub fn note(&self, event: ConnectionEvent) {
+    pub fn record_event(&self, event: ConnectionEvent) {
         self.totals[event as usize].fetch_add(1, Ordering::Relaxed);
     }
 
-    pub fn total(&self, event: ConnectionEvent) -> u64 {
+    pub fn event_count(&self, event: ConnectionEvent) -> u64 {
         self.totals[event as usize].load(Ordering::Relaxed)
     }
 

@@ -27,22 +27,22 @@ use std::time::Duration;
 
 use aryavarth_acl::{DelayedError, Login};
 use aryavarth_keyspace::fieldsets::{Fieldset, Fieldsets};
-use aryavarth_keyspace::{Caller, ReadFrom, Sender};
+use aryavarth_keyspace::{Caller, ReadFrom, RequestOrigin};
 use aryavarth_resp::Protocol;
 use aryavarth_topology::Database;
 use aryavarth_write_path::WatchFlag;
 
-use self::key_wait::KeyWait;
-use self::leader::Tie;
-pub use self::replica::Announced;
-pub use self::request::{BegunRequest, ReplyMode, ScriptCall};
+use self::key_wait::BlockedOnKeys;
+use self::leader::LeaderBinding;
+pub use self::replica::ReplconfOptions;
+pub use self::request::{ReplyMode, SavedReplyMode, ScriptCall};
 pub use self::transaction::Transaction;
-use self::waiting::Waiting;
+use self::waiting::CommandWaitState;
 use self::watched_keys::WatchedKeys;
-use crate::clients::{Client, Receiver};
-use crate::net::Transfer;
+use crate::clients::{Client, PushState};
+use crate::net::ChunkReceiver;
 use crate::net::tunnel::Tunnel;
-use crate::stats::Awaited;
+use crate::stats::TimedRequest;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LoginState {
@@ -59,7 +59,7 @@ pub struct Session {
     login_error: DelayedError,
     /// The monotonic time at which the client connected or was logged out by `RESET`.
     since: Duration,
-    sender: Sender,
+    sender: RequestOrigin,
     protocol: Protocol,
     /// The selected database.
     database: Database,
@@ -72,9 +72,9 @@ pub struct Session {
     watch_flag: WatchFlag,
     /// The session's subscription, tracking and monitoring state, or `None` if it receives no push
     /// messages.
-    receiver: Option<Box<Receiver>>,
+    receiver: Option<Box<PushState>>,
     /// Set while the session's state is lent to a transaction running on another thread.
-    loan: Option<loan::Loan>,
+    loan: Option<loan::SessionLoan>,
     /// The state to restore on rollback, set while running a transaction that may modify the
     /// session.
     savepoint: Option<Box<savepoint::Savepoint>>,
@@ -83,25 +83,25 @@ pub struct Session {
     /// The dump that the client is reading with `DUMPDATA`.
     dump: Option<dump::SharedDump>,
     /// The dataset replacement that the client has started with `REPLACEDATA`.
-    staging: Option<Arc<staging::Staging>>,
+    staging: Option<Arc<staging::StagedDataset>>,
     /// Whether recent requests accessed a large collection, which hints that the next ones will
     /// too.
     uses_elements: bool,
     /// If a request is being retried, the time at which it was originally read.
     read_at: Option<Duration>,
     /// Latency information for the request that is being forwarded to another node.
-    forwarded: Option<Awaited>,
+    forwarded: Option<TimedRequest>,
     /// The cluster conditions that the next command has waited for so far.
-    waiting: Waiting,
+    waiting: CommandWaitState,
     /// Set while the client is blocked waiting for a key to be written.
-    key_wait: Option<KeyWait>,
+    key_wait: Option<BlockedOnKeys>,
     /// The options that a replica has announced with `REPLCONF`.
-    announced: Announced,
+    announced: ReplconfOptions,
     /// The host at which Sentinels can reach the replica, if it has announced one.
     announced_host: Option<Box<str>>,
     /// The snapshot or replication stream being sent to the client. No replies follow it.
-    transfer: Option<Transfer>,
-    tie: Tie,
+    transfer: Option<ChunkReceiver>,
+    tie: LeaderBinding,
     /// On a follower, the tunnel through which the leader now serves this client.
     tunnel: Option<Tunnel>,
     /// On the leader, whether this client is tunneled through a follower.
@@ -125,7 +125,7 @@ impl Session {
             login,
             login_state,
             login_error: DelayedError::default(),
-            sender: Sender::Client,
+            sender: RequestOrigin::Client,
             protocol: Protocol::Two,
             database: Database::FIRST,
             replies: ReplyMode::On,
@@ -142,12 +142,12 @@ impl Session {
             uses_elements: false,
             read_at: None,
             forwarded: None,
-            waiting: Waiting::default(),
+            waiting: CommandWaitState::default(),
             key_wait: None,
-            announced: Announced::default(),
+            announced: ReplconfOptions::default(),
             announced_host: None,
             transfer: None,
-            tie: Tie::None,
+            tie: LeaderBinding::None,
             tunnel: None,
             is_tunnelled: false,
             is_console: false,
@@ -162,7 +162,7 @@ impl Session {
     }
 
     #[inline]
-    pub fn sender(&self) -> Sender {
+    pub fn request_origin(&self) -> RequestOrigin {
         self.sender
     }
 
@@ -178,7 +178,7 @@ impl Session {
 
     /// Returns which replicas may serve this session's reads.
     #[inline]
-    pub fn reads(&self) -> ReadFrom {
+    pub fn read_preference(&self) -> ReadFrom {
         self.reads
     }
 
@@ -207,17 +207,17 @@ impl Session {
     }
 
     /// Configures this as an internal session of the server, which needs no authentication.
-    pub fn serve_server(&mut self) {
-        self.sender = Sender::Server;
+    pub fn configure_as_internal(&mut self) {
+        self.sender = RequestOrigin::Server;
         self.login_state = LoginState::Done;
     }
 
     /// Configures the session for a console request. `login` is `None` if the user has not logged
     /// in yet.
-    pub fn serve_console(&mut self, login: Option<(Login, Database)>) {
+    pub fn configure_for_console(&mut self, login: Option<(Login, Database)>) {
         // Read from the leader so that the console always sees its own writes.
         (self.is_console, self.reads) = (true, ReadFrom::Leader);
-        self.client.flags.note_cluster_support();
+        self.client.flags.mark_cluster_aware();
         self.client.set_names(|names| names.name = "console".to_owned());
         if let Some((login, database)) = login {
             self.log_in(login);
@@ -227,14 +227,20 @@ impl Session {
 
     /// Configures the session for requests from another node. `login` is the user of the client
     /// whose requests are forwarded, or `None` for the node's own requests.
-    pub fn serve_node(&mut self, login: Option<Login>, protocol: Protocol, database: Database) {
-        self.sender = if login.is_some() { Sender::ForwardingNode } else { Sender::Node };
-        self.client.flags.note_forwarded();
+    pub fn configure_for_peer(
+        &mut self,
+        login: Option<Login>,
+        protocol: Protocol,
+        database: Database,
+    ) {
+        self.sender =
+            if login.is_some() { RequestOrigin::ForwardingNode } else { RequestOrigin::Node };
+        self.client.flags.mark_forwarded();
         if let Some(login) = login {
             self.log_in(login);
         }
         self.login_state = LoginState::Done;
-        self.speak(protocol);
+        self.set_protocol(protocol);
         self.select(database);
     }
 
@@ -244,26 +250,26 @@ impl Session {
         self.client.database.store(database.0, Ordering::Relaxed);
     }
 
-    pub fn speak(&mut self, protocol: Protocol) {
+    pub fn set_protocol(&mut self, protocol: Protocol) {
         self.protocol = protocol;
         self.client.protocol.store(protocol.number() as u64, Ordering::Relaxed);
     }
 
     /// Returns the memory, in bytes, that the session holds between commands.
     #[inline]
-    pub fn memory(&self) -> usize {
-        let queued = self.transaction.as_ref().map_or(0, Transaction::memory);
-        let received = self.receiver.as_ref().map_or(0, |receiver| receiver.memory());
+    pub fn memory_usage(&self) -> usize {
+        let queued = self.transaction.as_ref().map_or(0, Transaction::memory_usage);
+        let received = self.receiver.as_ref().map_or(0, |receiver| receiver.memory_usage());
         let names = self.client.names_memory.load(Ordering::Relaxed);
         let awaited = self.key_wait.as_ref().map_or(0, |key_wait| key_wait.memory);
-        let tunnelled = self.tunnel.as_ref().map_or(0, Tunnel::memory);
-        let kept = self.watched.memory() + self.fieldsets.memory();
+        let tunnelled = self.tunnel.as_ref().map_or(0, Tunnel::memory_usage);
+        let kept = self.watched.memory_usage() + self.fieldsets.memory_usage();
         let lent = self.loan.as_ref().map_or(0, |loan| loan.memory);
         queued + kept + lent + received + names + awaited + tunnelled
     }
 
     /// Sets which replicas may serve this session's reads.
-    pub fn read_from(&mut self, replicas: ReadFrom) {
+    pub fn set_read_preference(&mut self, replicas: ReadFrom) {
         self.reads = replicas;
     }
 
@@ -283,7 +289,7 @@ impl Session {
     /// watched keys and subscriptions.
     pub fn reset(&mut self, default_login: Login) {
         self.log_out(default_login);
-        self.speak(Protocol::Two);
+        self.set_protocol(Protocol::Two);
         self.select(Database::FIRST);
         if self.replies != ReplyMode::Skip {
             self.replies = ReplyMode::On;
@@ -297,5 +303,5 @@ impl Session {
 }
 
 fn user_name(login: &Login) -> String {
-    String::from_utf8_lossy(login.last_seen().name()).into_owned()
+    String::from_utf8_lossy(login.cached_user().name()).into_owned()
 }

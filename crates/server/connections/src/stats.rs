@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use aryavarth_acl::spec::CommandId;
-use aryavarth_keyspace::Lookups;
+use aryavarth_keyspace::LookupCounters;
 use aryavarth_topology::Database;
 use aryavarth_write_path::metrics::Histogram;
 use parking_lot::Mutex;
@@ -22,9 +22,9 @@ mod waits;
 pub use rates::Rates;
 use rates::Sampler;
 pub use redact::redacted;
-pub use waits::{Awaited, Kind};
+pub use waits::{TimedRequest, TimedRequestKind};
 
-use busy_keys::{BusyKey, KeyCounters};
+use busy_keys::{HotKey, KeyCounters};
 use latency::SlowCommand;
 
 /// Maximum number of distinct error codes that are tracked. The server itself uses fewer, so only
@@ -47,14 +47,14 @@ pub struct CommandStats {
 impl CommandStats {
     /// Records one call of the command. Only the worker that owns these statistics may call this.
     #[inline]
-    pub fn ran(&self, took: Duration, outcome: Outcome) {
-        self.nanos.record_unshared(took.as_nanos() as u64);
-        if outcome == Outcome::Failed {
+    pub fn record_call(&self, took: Duration, outcome: CommandOutcome) {
+        self.nanos.record_single_writer(took.as_nanos() as u64);
+        if outcome == CommandOutcome::Failed {
             self.failed.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    pub fn reject(&self) {
+    pub fn record_rejection(&self) {
         self.rejected.fetch_add(1, Ordering::Relaxed);
     }
 }
@@ -69,7 +69,7 @@ pub struct WorkerStats {
     unknown: AtomicU64,
     errors: Mutex<BTreeMap<String, u64>>,
     ran: AtomicU64,
-    lookups: Lookups,
+    lookups: LookupCounters,
     received: AtomicU64,
     sent: AtomicU64,
     disk_waits: AtomicU64,
@@ -78,21 +78,21 @@ pub struct WorkerStats {
 
 /// A command's statistics, which are recorded once its background job finishes.
 #[derive(Debug)]
-pub struct Unfinished {
+pub struct PendingCommandStats {
     pub command: CommandId,
     /// The monotonic time at which the command started.
     pub began: Duration,
     /// Timing information for measuring reply latency, if a client is waiting for the reply.
-    pub awaited: Option<Awaited>,
+    pub awaited: Option<TimedRequest>,
     /// Whether the command has succeeded so far.
-    pub outcome: Outcome,
+    pub outcome: CommandOutcome,
     /// The entry for `SLOWLOG`, if the command may appear there.
     pub slow: Option<SlowCommand>,
 }
 
 /// Server-wide totals across all commands and workers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct ServerTotals {
     /// Number of commands executed.
     pub commands: u64,
     /// Number of key lookups by reads that found the key.
@@ -121,14 +121,14 @@ pub fn hit_ratio(requests: u64, disk_waits: u64) -> Option<f64> {
 
 /// Whether a command succeeded or failed, as recorded in the statistics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum CommandOutcome {
     Succeeded,
     Failed,
 }
 
-impl<T, E> From<&Result<T, E>> for Outcome {
-    fn from(result: &Result<T, E>) -> Outcome {
-        if result.is_ok() { Outcome::Succeeded } else { Outcome::Failed }
+impl<T, E> From<&Result<T, E>> for CommandOutcome {
+    fn from(result: &Result<T, E>) -> CommandOutcome {
+        if result.is_ok() { CommandOutcome::Succeeded } else { CommandOutcome::Failed }
     }
 }
 
@@ -149,7 +149,7 @@ impl WorkerStats {
             unknown: AtomicU64::new(0),
             errors: Mutex::default(),
             ran: AtomicU64::new(0),
-            lookups: Lookups::default(),
+            lookups: LookupCounters::default(),
             received: AtomicU64::new(0),
             sent: AtomicU64::new(0),
             disk_waits: AtomicU64::new(0),
@@ -160,50 +160,54 @@ impl WorkerStats {
     /// Records one call of a command. Like the other recording methods, this may only be called by
     /// the owning worker.
     #[inline]
-    pub fn ran(&self, id: CommandId, took: Duration, outcome: Outcome) {
+    pub fn record_call(&self, id: CommandId, took: Duration, outcome: CommandOutcome) {
         add_unshared(&self.ran, 1);
-        self.command(id).ran(took, outcome);
+        self.command(id).record_call(took, outcome);
     }
 
     /// Counts a request that has to wait for a disk read.
-    pub fn waited_for_disk(&self) {
+    pub fn record_disk_wait(&self) {
         add_unshared(&self.disk_waits, 1);
     }
 
     /// Returns whether the current command is sampled for hot key detection.
     #[inline]
-    pub fn samples_command(&self) -> bool {
+    pub fn is_command_sampled(&self) -> bool {
         busy_keys::is_sampled(self.ran.load(Ordering::Relaxed))
     }
 
-    pub fn used_keys<'k>(&self, database: Database, keys: impl Iterator<Item = &'k [u8]>) {
+    pub fn record_sampled_keys<'k>(
+        &self,
+        database: Database,
+        keys: impl Iterator<Item = &'k [u8]>,
+    ) {
         let mut counters = self.keys.lock();
         keys.for_each(|key| counters.add(database, key));
     }
 
     /// Records how long the clients of `count` requests waited for their replies.
     #[inline]
-    pub fn waited(&self, kind: Kind, wait: Duration, count: u32) {
+    pub fn record_reply_latency(&self, kind: TimedRequestKind, wait: Duration, count: u32) {
         if count > 0 {
-            self.waits(kind).record_many_unshared(wait.as_nanos() as u64, u64::from(count));
+            self.waits(kind).record_many_single_writer(wait.as_nanos() as u64, u64::from(count));
         }
     }
 
     #[inline]
-    fn waits(&self, kind: Kind) -> &Histogram {
+    fn waits(&self, kind: TimedRequestKind) -> &Histogram {
         match kind {
-            Kind::Read => &self.reads,
-            Kind::Write => &self.writes,
+            TimedRequestKind::Read => &self.reads,
+            TimedRequestKind::Write => &self.writes,
         }
     }
 
     #[inline]
-    pub fn received(&self, bytes: u64) {
+    pub fn record_received(&self, bytes: u64) {
         add_unshared(&self.received, bytes);
     }
 
     #[inline]
-    pub fn sent(&self, bytes: u64) {
+    pub fn record_sent(&self, bytes: u64) {
         add_unshared(&self.sent, bytes);
     }
 
@@ -217,13 +221,13 @@ impl WorkerStats {
         &self.commands[id.index()]
     }
 
-    pub fn unknown(&self) {
+    pub fn record_unknown_command(&self) {
         self.unknown.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts an error reply under its code, which is the first word of `text`, or under `ERR` if
     /// that word is not a valid code.
-    pub fn error(&self, text: &str) {
+    pub fn record_error(&self, text: &str) {
         // Some search errors start with a client-chosen name, which must not be mistaken for an
         // error code.
         let is_code = |word: &&str| !word.contains([':', '\r', '\n']);
@@ -239,7 +243,7 @@ impl WorkerStats {
 
     /// Returns the counters for keyspace hits and misses.
     #[inline]
-    pub fn lookups(&self) -> &Lookups {
+    pub fn lookups(&self) -> &LookupCounters {
         &self.lookups
     }
 }
@@ -314,7 +318,7 @@ impl Stats {
 
     /// Returns the extra worker index under which scripts on dedicated threads record their
     /// commands.
-    pub fn of_scripts(&self) -> usize {
+    pub fn script_worker_index(&self) -> usize {
         self.workers.len() - 1
     }
 
@@ -347,7 +351,7 @@ impl Stats {
 
     /// Returns a histogram of reply latencies in nanoseconds, measured from when each request was
     /// read.
-    pub fn waits(&self, kind: Kind) -> Histogram {
+    pub fn reply_latencies(&self, kind: TimedRequestKind) -> Histogram {
         let sum = Histogram::default();
         self.workers.iter().for_each(|worker| sum.add(worker.waits(kind)));
         sum
@@ -355,21 +359,22 @@ impl Stats {
 
     /// Returns the number of answered requests that read or write data.
     pub fn data_requests(&self) -> u64 {
-        self.waits(Kind::Read).count() + self.waits(Kind::Write).count()
+        self.reply_latencies(TimedRequestKind::Read).count()
+            + self.reply_latencies(TimedRequestKind::Write).count()
     }
 
     /// Takes the keys sampled since the last call. The same key can appear once per worker.
-    pub fn take_keys(&self) -> impl Iterator<Item = BusyKey> {
+    pub fn take_sampled_keys(&self) -> impl Iterator<Item = HotKey> {
         self.workers.iter().flat_map(|worker| std::mem::take(&mut *worker.keys.lock()).into_keys())
     }
 
-    pub fn counts(&self) -> Counts {
+    pub fn server_totals(&self) -> ServerTotals {
         let sum = |of: fn(&WorkerStats) -> &AtomicU64| -> u64 {
             self.workers.iter().map(|worker| of(worker).load(Ordering::Relaxed)).sum()
         };
         let replication_received = self.replication.received.load(Ordering::Relaxed);
         let replication_sent = self.replication.sent.load(Ordering::Relaxed);
-        Counts {
+        ServerTotals {
             commands: sum(|worker| &worker.ran),
             hits: sum(|worker| &worker.lookups.hits),
             misses: sum(|worker| &worker.lookups.misses),
@@ -383,7 +388,7 @@ impl Stats {
 
     /// Samples the current totals for computing rates. Called several times per second.
     pub fn sample(&self, now: Duration) {
-        let counts = self.counts();
+        let counts = self.server_totals();
         self.sampler.lock().add(now, counts);
     }
 
@@ -394,12 +399,12 @@ impl Stats {
 
     /// Returns the number of keys that have expired since the last reset, given the lifetime total
     /// `all`.
-    pub fn expired(&self, all: u64) -> u64 {
+    pub fn expired_since_reset(&self, all: u64) -> u64 {
         all.saturating_sub(self.expired_before.load(Ordering::Relaxed))
     }
 
     /// Returns the number of requests for unknown commands.
-    pub fn unknown(&self) -> u64 {
+    pub fn unknown_command_count(&self) -> u64 {
         self.workers.iter().map(|worker| worker.unknown.load(Ordering::Relaxed)).sum()
     }
 

@@ -1,4 +1,4 @@
-//! A blocking implementation of [`Storage`] for S3, Google Cloud Storage, Azure and local
+//! A blocking implementation of [`BackupStorage`] for S3, Google Cloud Storage, Azure and local
 //! directories.
 //!
 //! The URL scheme (`s3`, `gs`, `az` or `file`) selects the backend. Requests run on a private async
@@ -15,7 +15,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use aryavarth_backup::{Directory, Error, Result, Storage};
+use aryavarth_backup::{BackupStorage, Directory, Error, Result};
 use futures_util::TryStreamExt;
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
@@ -32,7 +32,7 @@ const OPTIONS: [&str; 5] =
 /// How long to wait before each successive retry of a failed request.
 const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(200), Duration::from_secs(1)];
 /// How often an in-flight request checks for cancellation.
-const TICK: Duration = Duration::from_millis(100);
+const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Error messages are truncated to this many characters.
 const ERROR_LENGTH: usize = 600;
 
@@ -113,7 +113,7 @@ impl ObjectStorage {
             let mut request = pin!(request);
             let began = tokio::time::Instant::now();
             while !(self.is_cancelled)(began.elapsed()) {
-                if let Ok(result) = tokio::time::timeout(TICK, &mut request).await {
+                if let Ok(result) = tokio::time::timeout(CANCEL_POLL_INTERVAL, &mut request).await {
                     return result;
                 }
             }
@@ -130,7 +130,7 @@ impl Drop for ObjectStorage {
     }
 }
 
-impl Storage for ObjectStorage {
+impl BackupStorage for ObjectStorage {
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<()> {
         match &self.backend {
             Backend::Directory(it) => self.access(it, name, |it, name| it.put(name, bytes)),
@@ -294,7 +294,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn errors_lose_credentials() {
+    fn credentials_are_redacted_from_errors() {
         let text = "PUT https://host/a?sig=hunter2 by AKIA1 failed: 403: <?xml?><Code>Denied</Code><Token>t0</Token>";
         let variables = [("AWS_ACCESS_KEY_ID".to_owned(), "AKIA1".to_owned())];
         assert_eq!(

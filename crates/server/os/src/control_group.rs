@@ -3,14 +3,14 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::system::read;
+use crate::system::read_proc_file;
 
 /// Limits of this size or more mean "unlimited", for which cgroup v1 reports a number near 2⁶³.
 const UNLIMITED: u64 = 1 << 62;
 
 /// The memory limit and usage of the most restrictive cgroup that contains this process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct GroupMemory {
+pub struct CgroupMemory {
     /// The cgroup's memory limit in bytes. The page cache also counts against it.
     pub limit: u64,
     /// Bytes used by the processes in the cgroup, excluding the page cache.
@@ -19,13 +19,13 @@ pub struct GroupMemory {
 
 /// Returns the memory limit and usage of this process's cgroup, or `None` if no cgroup limits its
 /// memory.
-pub fn memory() -> Option<GroupMemory> {
-    memory_in(&read("/proc/self/cgroup")?, Path::new("/sys/fs/cgroup"))
+pub fn memory() -> Option<CgroupMemory> {
+    memory_in(&read_proc_file("/proc/self/cgroup")?, Path::new("/sys/fs/cgroup"))
 }
 
 /// Finds the cgroup with the lowest memory limit. `groups` contains a `number:controllers:path`
 /// line for each hierarchy mounted under `mounts`.
-fn memory_in(groups: &str, mounts: &Path) -> Option<GroupMemory> {
+fn memory_in(groups: &str, mounts: &Path) -> Option<CgroupMemory> {
     let of_line = |line: &str| {
         let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
         // Check every ancestor, because a container often has its own cgroup at the mount point
@@ -34,7 +34,7 @@ fn memory_in(groups: &str, mounts: &Path) -> Option<GroupMemory> {
             let ancestors = Path::new(path.trim_start_matches('/')).ancestors();
             ancestors.map(move |ancestor| mount.join(ancestor))
         };
-        let lowest = |found: &GroupMemory| found.limit;
+        let lowest = |found: &CgroupMemory| found.limit;
         match controllers {
             "" => folders(mounts.to_owned()).filter_map(|it| version_2(&it)).min_by_key(lowest),
             _ if controllers.split(',').any(|name| name == "memory") => {
@@ -46,26 +46,26 @@ fn memory_in(groups: &str, mounts: &Path) -> Option<GroupMemory> {
     groups.lines().filter_map(of_line).min_by_key(|found| found.limit)
 }
 
-fn version_1(folder: &Path) -> Option<GroupMemory> {
+fn version_1(folder: &Path) -> Option<CgroupMemory> {
     let limit = limit(folder, "memory.limit_in_bytes")?;
-    Some(GroupMemory { limit, used: sum(folder, &["total_rss", "total_shmem"]) })
+    Some(CgroupMemory { limit, used: sum(folder, &["total_rss", "total_shmem"]) })
 }
 
 /// Reads the limit and usage of a v2 cgroup. `memory.high` counts as a limit, because a group that
 /// exceeds it is throttled until it frees memory.
-fn version_2(folder: &Path) -> Option<GroupMemory> {
+fn version_2(folder: &Path) -> Option<CgroupMemory> {
     let limit = ["memory.max", "memory.high"].iter().filter_map(|it| limit(folder, it)).min()?;
-    Some(GroupMemory { limit, used: sum(folder, &["anon", "shmem"]) })
+    Some(CgroupMemory { limit, used: sum(folder, &["anon", "shmem"]) })
 }
 
 fn limit(folder: &Path, file: &str) -> Option<u64> {
-    let limit = read(folder.join(file).to_str()?)?.trim().parse().ok();
+    let limit = read_proc_file(folder.join(file).to_str()?)?.trim().parse().ok();
     limit.filter(|limit| *limit < UNLIMITED)
 }
 
 /// Returns the sum of the named counters in the cgroup's `memory.stat`.
 fn sum(folder: &Path, names: &[&str]) -> u64 {
-    let text = folder.join("memory.stat").to_str().and_then(read).unwrap_or_default();
+    let text = folder.join("memory.stat").to_str().and_then(read_proc_file).unwrap_or_default();
     let lines = text.lines().filter_map(|line| line.split_once(' '));
     lines.filter(|(name, _)| names.contains(name)).filter_map(|it| it.1.parse::<u64>().ok()).sum()
 }

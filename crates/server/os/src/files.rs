@@ -26,14 +26,14 @@ impl Tmpfs {
     /// Returns the tmpfs that contains `path`, which need not exist yet, or `None` if the path is
     /// on another kind of file system.
     #[expect(clippy::disallowed_methods, reason = "the directory is opened only for statistics")]
-    pub fn at(path: &Path) -> Option<Tmpfs> {
+    pub fn containing(path: &Path) -> Option<Tmpfs> {
         let directory = File::open(path.ancestors().find(|path| path.is_dir())?).ok()?;
         is_on_tmpfs(&directory).then_some(Tmpfs { directory })
     }
 
     /// Returns the bytes used by all files on the tmpfs, including deleted files that are still
     /// open.
-    pub fn used(&self) -> u64 {
+    pub fn used_bytes(&self) -> u64 {
         let statistics = rustix::fs::fstatvfs(&self.directory);
         statistics.map_or(0, |it| it.f_blocks.saturating_sub(it.f_bfree) * it.f_frsize)
     }
@@ -53,7 +53,7 @@ pub fn is_on_tmpfs(_: &File) -> bool {
 }
 
 /// Changes the group that owns a file. `group` is a group name or a numeric ID.
-pub fn give_to_group(path: &Path, group: &str) -> io::Result<()> {
+pub fn change_group(path: &Path, group: &str) -> io::Result<()> {
     let groups = fs::read_to_string("/etc/group").unwrap_or_default();
     let mut rows = groups.lines().filter_map(|line| line.strip_prefix(group)?.strip_prefix(':'));
     let number = rows.next().and_then(|row| row.split(':').nth(1)).unwrap_or(group);

@@ -5,16 +5,16 @@
 //! fifteen arenas retained 61 MB after a backup and a snapshot.
 
 /// Each arena may retain the usable memory divided by this number.
-const SHARE: u64 = 256;
-const LEAST: u64 = 1 << 20;
+const RETENTION_DIVISOR: u64 = 256;
+const MIN_RETAINED_BYTES: u64 = 1 << 20;
 /// glibc's own limit on the free memory that an arena retains, in bytes.
-const MOST: u64 = 64 << 20;
+const MAX_RETAINED_BYTES: u64 = 64 << 20;
 
 /// Limits the freed memory that the allocator retains, in proportion to the `usable_memory` of the
 /// process in bytes.
 pub fn limit_free_memory(usable_memory: u64) {
-    let kept = (usable_memory / SHARE).max(LEAST);
-    if kept < MOST {
+    let kept = (usable_memory / RETENTION_DIVISOR).max(MIN_RETAINED_BYTES);
+    if kept < MAX_RETAINED_BYTES {
         keep_at_most(kept as libc::c_int);
     }
 }

@@ -34,39 +34,39 @@ use tracing_subscriber::{Registry, fmt, reload};
 pub use self::queue::{dropped_lines, flush, print_in_order};
 
 /// The prefix shared by the tracing targets of all Aryavarth crates.
-const OURS: &str = "aryavarth";
+const OWN_TARGET_PREFIX: &str = "aryavarth";
 /// The tracing target for audit events, which record who did what. They are logged regardless of
 /// the log level.
 pub const AUDIT: &str = "aryavarth::audit";
 
 /// The stream that receives the log when no `logfile` is configured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Console {
+pub enum ConsoleStream {
     /// Standard output, which is where Redis logs and where programs that launch Redis expect its
     /// log.
     Stdout,
     Stderr,
 }
 
-impl Console {
+impl ConsoleStream {
     pub fn writer(self) -> Box<dyn Write> {
         match self {
-            Console::Stdout => Box::new(io::stdout()),
-            Console::Stderr => Box::new(io::stderr()),
+            ConsoleStream::Stdout => Box::new(io::stdout()),
+            ConsoleStream::Stderr => Box::new(io::stderr()),
         }
     }
 
     fn is_terminal(self) -> bool {
         match self {
-            Console::Stdout => io::stdout().is_terminal(),
-            Console::Stderr => io::stderr().is_terminal(),
+            ConsoleStream::Stdout => io::stdout().is_terminal(),
+            ConsoleStream::Stderr => io::stderr().is_terminal(),
         }
     }
 }
 
 /// A handle for changing the log level at runtime.
 #[derive(Clone, Debug)]
-pub struct Logging {
+pub struct LogLevelHandle {
     filter: reload::Handle<Targets, Registry>,
 }
 
@@ -75,7 +75,7 @@ pub struct Logging {
 ///
 /// # Errors
 /// Fails if the log writer thread cannot be spawned.
-pub fn init(config: &Config, console: Console) -> io::Result<Logging> {
+pub fn init(config: &Config, console: ConsoleStream) -> io::Result<LogLevelHandle> {
     queue::start()?;
     let (filter, handle) = reload::Layer::new(filter(config.log_level));
     let writer = QueuedWriter { logfile: config.logfile.as_deref().map(Arc::from), console };
@@ -91,14 +91,14 @@ pub fn init(config: &Config, console: Console) -> io::Result<Logging> {
     };
     // This fails only if a subscriber is already installed.
     let _ = tracing_subscriber::registry().with(filter).with(lines).try_init();
-    Ok(Logging { filter: handle })
+    Ok(LogLevelHandle { filter: handle })
 }
 
 /// A writer that hands each log line to the background [`queue`].
 #[derive(Clone)]
 struct QueuedWriter {
     logfile: Option<Arc<Path>>,
-    console: Console,
+    console: ConsoleStream,
 }
 
 impl QueuedWriter {
@@ -181,7 +181,7 @@ fn is_color(text: &str) -> bool {
     codes.trim_start_matches(|it: char| it.is_ascii_digit() || it == ';').starts_with('m')
 }
 
-impl Logging {
+impl LogLevelHandle {
     pub fn set_level(&self, level: LogLevel) {
         // Reloading fails only if the subscriber has been dropped.
         let _ = self.filter.reload(filter(level));
@@ -199,7 +199,7 @@ fn filter(level: LogLevel) -> Targets {
         LogLevel::Trace => LevelFilter::TRACE,
     };
     Targets::new()
-        .with_target(OURS, ours)
+        .with_target(OWN_TARGET_PREFIX, ours)
         .with_target(AUDIT, LevelFilter::INFO)
         .with_default(ours.min(LevelFilter::WARN))
 }
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn no_text_of_a_client_can_begin_a_line() {
+    fn client_text_cannot_forge_a_log_line() {
         let text = "a\n2026-12-22 INFO forged\r\x1b[2J\u{85}\u{2028}\u{9b}1m\x08";
         for is_json in [false, true] {
             let lines = Lines::default();

@@ -10,7 +10,7 @@ use std::panic::PanicHookInfo;
 use std::thread;
 use std::time::Duration;
 
-use aryavarth_base::containment::{Report, note_panic};
+use aryavarth_base::containment::{PanicReport, record_panic};
 
 /// Time limit for logging a fatal panic, in case the panicking thread holds a lock that logging
 /// needs.
@@ -22,12 +22,12 @@ const LONGEST_MESSAGE: usize = 2000;
 /// `exit_code`.
 ///
 /// Only binaries should call this, because a library must not terminate its host process.
-pub fn end_process_on_panic(exit_code: i32) {
+pub fn exit_on_panic(exit_code: i32) {
     std::panic::set_hook(Box::new(move |panic| {
         let place = panic.location().map(ToString::to_string).unwrap_or_default();
-        match note_panic(&place) {
-            Some(Report::Logged { times }) => return log(panic, &place, Some(times)),
-            Some(Report::Skipped) => return,
+        match record_panic(&place) {
+            Some(PanicReport::Logged { times }) => return log(panic, &place, Some(times)),
+            Some(PanicReport::Skipped) => return,
             None => {}
         }
         let _ = thread::Builder::new().spawn(move || {

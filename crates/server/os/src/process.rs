@@ -7,14 +7,14 @@ use aryavarth_settings::Config;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::system::{self, kibibytes, read};
+use crate::system::{self, read_memory_field, read_proc_file};
 
 /// File descriptors reserved for everything other than client connections, such as log segments,
 /// listeners and event loops.
 pub const RESERVED_FILES: u64 = 512;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Usage {
+pub struct ResourceUsage {
     /// CPU time used by the process, summed over all CPUs.
     pub cpu: CpuTime,
     /// Resident memory in bytes.
@@ -27,10 +27,10 @@ pub struct Usage {
 }
 
 /// Lowers `maxclients` and `sentinel-maxclients` if necessary to fit within the open file limit.
-pub fn fit_clients(config: &mut Config) {
+pub fn clamp_max_clients(config: &mut Config) {
     let sentinel = u64::from(config.sentinel_connections());
     let wanted = u64::from(config.maxclients) + sentinel;
-    let mut room = make_room(wanted);
+    let mut room = raise_open_file_limit(wanted);
     if room < wanted && sentinel > (room / 4).max(1) {
         config.sentinel_maxclients = u32::try_from(room / 4).unwrap_or(u32::MAX).max(1);
         tracing::warn!(
@@ -52,7 +52,7 @@ pub fn fit_clients(config: &mut Config) {
 
 /// Tries to raise the open file limit enough for `clients` connections. Returns the number of
 /// clients that the resulting limit allows.
-pub fn make_room(clients: u64) -> u64 {
+pub fn raise_open_file_limit(clients: u64) -> u64 {
     let wanted = clients.saturating_add(RESERVED_FILES);
     let limit = getrlimit(Resource::Nofile);
     // `None` means no limit.
@@ -74,10 +74,10 @@ pub fn make_room(clients: u64) -> u64 {
 
 /// Returns the current resource usage of the process. Values that the operating system does not
 /// provide are 0.
-pub fn usage() -> Usage {
+pub fn usage() -> ResourceUsage {
     let pages = memory_pages().unwrap_or_default();
     let page = rustix::param::page_size() as u64;
-    Usage {
+    ResourceUsage {
         cpu: cpu_time(),
         resident: pages.1 * page,
         virtual_memory: pages.0 * page,
@@ -127,7 +127,7 @@ pub fn thread_user_time() -> Duration {
 /// hardware, the cgroup and `ulimit -v`. Only half of `ulimit -v` is considered usable, because it
 /// also covers address space reserved by stacks and the allocator.
 pub fn usable_memory() -> u64 {
-    let addresses = address_space().map(|limit| limit / 2);
+    let addresses = address_space_limit().map(|limit| limit / 2);
     let group = crate::control_group::memory().map(|group| group.limit);
     let limits = [Some(system::total_memory()), group, addresses];
     limits.into_iter().flatten().filter(|limit| *limit > 0).min().unwrap_or(u64::MAX)
@@ -137,14 +137,14 @@ pub fn usable_memory() -> u64 {
 /// `None` if the operating system does not report this.
 pub fn memory_left() -> Option<u64> {
     // A large memory-mapped log needs many page tables, which count against the cgroup's limit.
-    let tables = || kibibytes("/proc/self/status", "VmPTE:");
+    let tables = || read_memory_field("/proc/self/status", "VmPTE:");
     let group = crate::control_group::memory();
     let in_group = group.map(|group| group.limit.saturating_sub(group.used + tables()));
     in_group.into_iter().chain(system::available_memory()).min()
 }
 
 /// Returns the address space limit (`ulimit -v`) in bytes, if one is set.
-pub fn address_space() -> Option<u64> {
+pub fn address_space_limit() -> Option<u64> {
     getrlimit(Resource::As).current
 }
 
@@ -155,19 +155,19 @@ pub fn resident_memory() -> u64 {
 
 /// Returns the resident bytes of the heap and the stacks.
 pub fn anonymous_memory() -> u64 {
-    kibibytes("/proc/self/status", "RssAnon:")
+    read_memory_field("/proc/self/status", "RssAnon:")
 }
 
 /// Returns the resident bytes of memory-mapped files, mostly the log. The operating system reclaims
 /// these pages under memory pressure.
-pub fn mapped_files() -> u64 {
-    kibibytes("/proc/self/status", "RssFile:")
+pub fn mapped_file_bytes() -> u64 {
+    read_memory_field("/proc/self/status", "RssFile:")
 }
 
 /// Returns the resident bytes that the operating system cannot reclaim, which is everything except
-/// [`mapped_files`].
-pub fn needed_memory() -> u64 {
-    resident_memory().saturating_sub(mapped_files())
+/// [`mapped_file_bytes`].
+pub fn unreclaimable_memory() -> u64 {
+    resident_memory().saturating_sub(mapped_file_bytes())
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -185,7 +185,7 @@ impl CpuTime {
 }
 
 pub fn cpu_time() -> CpuTime {
-    let text = read("/proc/self/stat").unwrap_or_default();
+    let text = read_proc_file("/proc/self/stat").unwrap_or_default();
     parse_cpu_time(&text, rustix::param::clock_ticks_per_second()).unwrap_or_default()
 }
 
@@ -202,7 +202,7 @@ fn parse_cpu_time(text: &str, ticks_per_second: u64) -> Option<CpuTime> {
 
 /// Returns the virtual and resident sizes of the process, in pages.
 fn memory_pages() -> Option<(u64, u64)> {
-    let text = read("/proc/self/statm")?;
+    let text = read_proc_file("/proc/self/statm")?;
     let mut numbers = text.split(' ').map(str::parse);
     Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
 }
@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_takes_something() {
+    fn resource_usage_is_nonzero() {
         let begun = usage().cpu.total();
         let busy = || (0..1_000_000_u64).fold(1, |sum: u64, n| std::hint::black_box(sum ^ n));
         while usage().cpu.total() == begun {
@@ -248,17 +248,17 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     #[test]
-    fn mapped_files_are_a_part_of_what_is_in_memory() {
-        let mapped = mapped_files();
+    fn mapped_files_are_part_of_resident_memory() {
+        let mapped = mapped_file_bytes();
         assert!(mapped > 0 && mapped < resident_memory());
     }
 
     #[test]
-    fn there_is_room_for_what_the_system_allows() {
-        assert_eq!(make_room(16), 16);
+    fn open_file_limit_is_raised_to_the_hard_limit() {
+        assert_eq!(raise_open_file_limit(16), 16);
         let most = getrlimit(Resource::Nofile).maximum;
         if let Some(most) = most.filter(|most| *most < 1 << 40) {
-            assert!(make_room(u64::MAX - RESERVED_FILES) >= most - RESERVED_FILES);
+            assert!(raise_open_file_limit(u64::MAX - RESERVED_FILES) >= most - RESERVED_FILES);
         }
     }
 }

@@ -78,7 +78,7 @@ pub struct KeepAlive {
 
 impl KeepAlive {
     /// Returns a keep-alive sender if the service manager expects keep-alives from this process.
-    pub fn requested() -> Option<KeepAlive> {
+    pub fn if_requested() -> Option<KeepAlive> {
         let unsets_variables = false;
         let timeout = daemon::watchdog_enabled(unsets_variables).filter(|it| !it.is_zero())?;
         Some(KeepAlive { interval: timeout / KEEP_ALIVES_PER_TIMEOUT, due_at: Duration::ZERO })
@@ -100,7 +100,7 @@ impl KeepAlive {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Progress {
+pub enum ServiceState {
     Ready,
     /// The server is reloading certificates and users while it continues to serve requests.
     Reloading,
@@ -109,15 +109,15 @@ pub enum Progress {
 
 /// Notifies the service manager, if there is one. Waits for at most a second, so that the notification is
 /// normally sent even if the process exits right afterwards.
-pub fn notify(progress: Progress) {
+pub fn notify(progress: ServiceState) {
     let states = match progress {
-        Progress::Ready => vec![NotifyState::Ready],
-        Progress::Reloading => {
+        ServiceState::Ready => vec![NotifyState::Ready],
+        ServiceState::Reloading => {
             // The service manager compares this with its own reading of the same clock.
             let now = format!("MONOTONIC_USEC={}", monotonic_time().as_micros());
             vec![NotifyState::Reloading, NotifyState::Other(now)]
         }
-        Progress::Stopping => vec![NotifyState::Stopping],
+        ServiceState::Stopping => vec![NotifyState::Stopping],
     };
     let _ = enqueue(states).recv_timeout(SEND_TIMEOUT);
 }
@@ -133,7 +133,9 @@ mod tests {
     #[test]
     #[ignore = "the process that the other tests start"]
     fn notifying_process() {
-        [Progress::Ready, Progress::Reloading, Progress::Stopping].into_iter().for_each(notify);
+        [ServiceState::Ready, ServiceState::Reloading, ServiceState::Stopping]
+            .into_iter()
+            .for_each(notify);
     }
 
     #[test]

@@ -10,18 +10,20 @@ use std::time::Duration;
 use aryavarth_base::clock;
 use aryavarth_base::progress::Progress;
 use aryavarth_connections::notify::expired_keys;
-use aryavarth_keyspace::bookkeeping::Bookkeeping;
-use aryavarth_keyspace::changes::{ChangeStream, Page, Query, ReadError, Start};
+use aryavarth_keyspace::bookkeeping::BookkeepingBatch;
+use aryavarth_keyspace::changes::{
+    ChangePage, ChangeQuery, ChangeQueryStart, ChangeStream, ReadError,
+};
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::{Data, Shutdown};
-use aryavarth_node::Clustered;
+use aryavarth_node::ClusterHandle;
 use aryavarth_replication::Activity;
 use aryavarth_resp::Reply;
 use aryavarth_topology::ShardId;
 use aryavarth_write_path::QueueId;
 use parking_lot::Mutex;
 
-use super::jobs::Recipient;
+use super::jobs::ReplyRecipient;
 use crate::server::Server;
 
 /// Interval at which the thread checks for disconnected consumers and lost leaderships.
@@ -34,20 +36,20 @@ const NOT_LED: CommandError =
     CommandError::retry("TRYAGAIN This node is not the leader now: send CHANGES again");
 
 /// A client that is waiting for the reply to a `CHANGES` command.
-pub(crate) struct Consumer {
-    pub recipient: Recipient,
-    pub query: Query,
+pub(crate) struct ChangeConsumer {
+    pub recipient: ReplyRecipient,
+    pub query: ChangeQuery,
     /// The monotonic time at which the consumer times out with an empty page, or `None` to wait
     /// forever.
     pub until: Option<Duration>,
-    pub reply: fn(&Page, &mut Reply<'_>),
+    pub reply: fn(&ChangePage, &mut Reply<'_>),
 }
 
 /// New `CHANGES` requests that the consumer thread has not picked up yet.
 #[derive(Default)]
-pub(crate) struct Consumers(Mutex<Vec<Consumer>>);
+pub(crate) struct PendingChangeConsumers(Mutex<Vec<ChangeConsumer>>);
 
-impl Consumers {
+impl PendingChangeConsumers {
     /// Hands a consumer over to the change stream thread.
     ///
     /// # Errors
@@ -56,7 +58,7 @@ impl Consumers {
         &self,
         shutdown: &Shutdown,
         stream: &ChangeStream,
-        consumer: Consumer,
+        consumer: ChangeConsumer,
     ) -> CommandResult {
         let mut consumers = self.0.lock();
         if shutdown.is_closing() {
@@ -81,7 +83,7 @@ pub(crate) fn start(server: &Arc<Server>) -> std::io::Result<Option<JoinHandle<(
 }
 
 fn run(server: &Arc<Server>, stream: &ChangeStream) {
-    let mut waiting: Vec<Consumer> = Vec::new();
+    let mut waiting: Vec<ChangeConsumer> = Vec::new();
     let progress = Arc::<Progress>::default();
     let watched = Arc::downgrade(&progress);
     let commit_polls = Data::commit_polls_of_this_thread();
@@ -93,7 +95,7 @@ fn run(server: &Arc<Server>, stream: &ChangeStream) {
         let is_last = server.data.shutdown().is_closing();
         waiting.append(&mut server.consumers.0.lock());
         if !waiting.is_empty() {
-            stream.news.expect_commit();
+            stream.news.wake_on_next_commit();
         }
         waiting.retain_mut(|consumer| {
             progress.advance();
@@ -102,7 +104,7 @@ fn run(server: &Arc<Server>, stream: &ChangeStream) {
         if is_last {
             return;
         }
-        if expired_keys::describe_some(&server.data, &server.notifier) {
+        if expired_keys::propagate_expirations(&server.data, &server.notifier) {
             stream.news.wake();
         }
         if !waiting.is_empty() {
@@ -120,7 +122,7 @@ enum Served {
     Waiting,
 }
 
-fn serve(server: &Arc<Server>, stream: &ChangeStream, consumer: &mut Consumer) -> Served {
+fn serve(server: &Arc<Server>, stream: &ChangeStream, consumer: &mut ChangeConsumer) -> Served {
     if server.clients.get(consumer.recipient.client).is_none() {
         return Served::Answered;
     }
@@ -128,14 +130,14 @@ fn serve(server: &Arc<Server>, stream: &ChangeStream, consumer: &mut Consumer) -
         || server.data.shutdown().is_closing();
     let page = match read(server.cluster.as_deref(), stream, &consumer.query).transpose() {
         Some(Ok(page)) if page.changes.is_empty() && !is_over => {
-            consumer.query.start = Start::After(page.position);
+            consumer.query.start = ChangeQueryStart::After(page.position);
             if page.has_more {
                 stream.news.wake();
             }
             return Served::Waiting;
         }
         Some(page) => page,
-        None => match begin_stream(&server.data, consumer.query.shard) {
+        None => match commit_stream_head(&server.data, consumer.query.shard) {
             Ok(_) if !server.data.shutdown().is_closing() => return Served::Waiting,
             begun => begun.and(Err(NOT_LED)),
         },
@@ -144,17 +146,17 @@ fn serve(server: &Arc<Server>, stream: &ChangeStream, consumer: &mut Consumer) -
     let job = |_: &Arc<Server>, reply: &mut Reply<'_>| -> CommandResult {
         page.map(|page| write(&page, reply))
     };
-    consumer.recipient.answer(server, job, None);
+    consumer.recipient.run_and_reply(server, job, None);
     Served::Answered
 }
 
 fn read(
-    cluster: Option<&Clustered>,
+    cluster: Option<&ClusterHandle>,
     stream: &ChangeStream,
-    query: &Query,
-) -> Result<Option<Page>, CommandError> {
+    query: &ChangeQuery,
+) -> Result<Option<ChangePage>, CommandError> {
     let term = |shard: ShardId| match cluster {
-        Some(cluster) => cluster.shards.of(shard).lease().map(|it| Some(it.term)).ok_or(NOT_LED),
+        Some(cluster) => cluster.shards.get(shard).lease().map(|it| Some(it.term)).ok_or(NOT_LED),
         None => Ok(None),
     };
     let before = term(query.shard)?;
@@ -173,14 +175,15 @@ fn read(
 /// Commits a head record for a shard's change stream, so that consumers have a valid starting
 /// position. Returns `false` without committing if all keys are locked, as they are during
 /// `SWAPDB`. In either case, a subsequent commit wakes the consumer thread.
-pub(crate) fn begin_stream(data: &Data, shard: ShardId) -> Result<bool, CommandError> {
-    let mut state = data.lock_queue(QueueId::of(shard));
-    if state.locks().cover_all() {
+pub(crate) fn commit_stream_head(data: &Data, shard: ShardId) -> Result<bool, CommandError> {
+    let mut state = data.lock_queue(QueueId::from_shard(shard));
+    if state.locks().are_all_keys_locked() {
         return Ok(false);
     }
-    if !data.leads(&mut state) {
+    if !data.prepare_write_if_leader(&mut state) {
         return Err(NOT_LED);
     }
-    Bookkeeping::propose(data, state, |state| state.propose_head(Vec::new())).commit(data)?;
+    BookkeepingBatch::propose(data, state, |state| state.propose_change_stream_head(Vec::new()))
+        .commit(data)?;
     Ok(true)
 }

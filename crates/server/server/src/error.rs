@@ -8,7 +8,7 @@ use aryavarth_acl::FileError;
 use aryavarth_connections::net::listener::ListenError;
 use aryavarth_keyspace::databases::OpenError;
 use aryavarth_node::NodeError;
-use aryavarth_settings::{ConfigError, Place};
+use aryavarth_settings::{ConfigError, SettingOrigin};
 
 use crate::tls::TlsProblem;
 
@@ -50,7 +50,7 @@ pub enum Error {
     Users(#[from] FileError),
     /// A user definition in the configuration is invalid and must be corrected.
     #[error("{place}: user \"{user}\": {detail}")]
-    User { place: Place, user: String, detail: String },
+    User { place: SettingOrigin, user: String, detail: String },
     /// The node could not start, or had to stop.
     #[error(transparent)]
     Cluster(NodeError),

@@ -25,26 +25,28 @@ use std::thread::JoinHandle;
 use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;
 use aryavarth_keyspace::Data;
-use aryavarth_node::Start;
-use aryavarth_resp::{Ahead, Caller, Decoded, Decoder, Limits, ProtocolError};
-use aryavarth_settings::{Bytes, Config, Sources};
+use aryavarth_node::StartupMode;
+use aryavarth_resp::{
+    DecodeOutcome, Decoder, Limits, LoginStatus, ProtocolError, RequestLookahead,
+};
+use aryavarth_settings::{Bytes, Config, ConfigSources};
 
 pub use self::backup::backup;
 pub use self::data_files::{aof, rdb, replication};
 pub use self::json::json;
 pub use self::lua::lua;
-use self::parse::End;
+use self::parse::OutputEnding;
 pub use self::redis_conf::redis_conf;
-use self::script::{Script, random};
+use self::script::{ClientTraffic, random};
 pub use self::search::search;
 pub use self::tunnel::tunnel;
 use crate::server::{LogState, Server};
-use crate::startup::{assemble, start_committer};
+use crate::startup::{build_server, start_committer};
 use crate::tls::{self, Tls};
 use crate::worker::{IdleState, ManualWorker};
 
 /// Protocol limits for the decoder, kept small so that fuzz inputs can reach them.
-const LIMITS: Limits = Limits { arguments: 40, bulk: 300, inline: 200, caller: Caller::Known };
+const LIMITS: Limits = Limits { arguments: 40, bulk: 300, inline: 200, caller: LoginStatus::Known };
 
 type Words = Vec<Vec<u8>>;
 type Outcome = Result<usize, ProtocolError>;
@@ -73,12 +75,12 @@ fn whole(bytes: &[u8], limits: &Limits) -> (Vec<Words>, Outcome) {
     let mut used = 0;
     loop {
         match decoder.decode(&bytes[used..], limits) {
-            Ok(Decoded::Request(length)) => {
+            Ok(DecodeOutcome::Request(length)) => {
                 let args = decoder.args(&bytes[used..used + length]);
                 found.push(args.iter().map(<[u8]>::to_vec).collect());
                 used += length;
             }
-            Ok(Decoded::Incomplete) => return (found, Ok(used)),
+            Ok(DecodeOutcome::Incomplete) => return (found, Ok(used)),
             Err(error) => return (found, Err(error)),
         }
     }
@@ -88,7 +90,7 @@ fn whole(bytes: &[u8], limits: &Limits) -> (Vec<Words>, Outcome) {
 /// ahead.
 fn in_pieces(bytes: &[u8], mut piece: impl FnMut() -> usize, most: usize) -> (Vec<Words>, Outcome) {
     let mut decoder = Decoder::default();
-    let mut ahead = Ahead::default();
+    let mut ahead = RequestLookahead::default();
     let mut found = Vec::new();
     let mut used = 0;
     let mut shown = 0;
@@ -96,11 +98,11 @@ fn in_pieces(bytes: &[u8], mut piece: impl FnMut() -> usize, most: usize) -> (Ve
         shown = (shown + piece()).min(bytes.len());
         loop {
             let rest = &bytes[used..shown];
-            let filled = ahead.fill(&mut decoder, rest, &LIMITS, most);
+            let filled = ahead.parse_requests(&mut decoder, rest, &LIMITS, most);
             let count = ahead.len();
             for number in 0..count {
                 found.push(ahead.args(number, rest).iter().map(<[u8]>::to_vec).collect());
-                used += ahead.length(number);
+                used += ahead.request_length(number);
             }
             match filled {
                 Err(error) => return (found, Err(error)),
@@ -119,7 +121,7 @@ fn in_pieces(bytes: &[u8], mut piece: impl FnMut() -> usize, most: usize) -> (Ve
 /// # Panics
 /// Panics if the server hangs, replies with invalid RESP, or fails to answer every request.
 pub fn conversation(bytes: &[u8]) {
-    let script = Script::of(bytes);
+    let script = ClientTraffic::from_fuzz_input(bytes);
     let server = server();
     let mut connection = ManualWorker::new(&server).expect("the system has sockets");
     let committer = start_committer(&server).expect("the system has threads");
@@ -156,8 +158,8 @@ fn stop(data: &Data, log: &LogState, committer: JoinHandle<()>) {
 pub fn sentinel(bytes: &[u8]) -> usize {
     let replies = |password| {
         let output = crate::sentinel::fuzzing::converse(bytes, password);
-        let (replies, end) = parse::replies(&output);
-        assert_eq!(end, End::Whole, "{}", output.escape_ascii());
+        let (replies, end) = parse::count_replies(&output);
+        assert_eq!(end, OutputEnding::Whole, "{}", output.escape_ascii());
         replies
     };
     replies(None) + replies(Some("secret"))
@@ -173,27 +175,27 @@ fn server() -> Arc<Server> {
     config.io_threads = 1;
     let tls = Tls::new(tls::load(&config).expect("there is none to load"));
     let disk = Arc::new(SimDisk::new());
-    assemble(disk, config, &Sources::default(), tls, &Start::Resume)
+    build_server(disk, config, &ConfigSources::default(), tls, &StartupMode::Resume)
         .expect("an empty store opens")
         .0
 }
 
 /// Checks that the output consists of replies and, if the server has read the whole script, that
 /// there is one for each request.
-fn check_output(script: &Script, output: &[u8], is_whole: bool) {
+fn check_output(script: &ClientTraffic, output: &[u8], is_whole: bool) {
     let shown = || (script.bytes.escape_ascii().to_string(), output.escape_ascii().to_string());
-    let (replies, end) = parse::replies(output);
-    assert!(end != End::Malformed, "no RESP: {:?}", shown());
-    if !is_whole || script.is_uncounted() {
+    let (replies, end) = parse::count_replies(output);
+    assert!(end != OutputEnding::Malformed, "no RESP: {:?}", shown());
+    if !is_whole || script.has_unpredictable_reply_count() {
         return;
     }
-    assert!(end == End::Whole, "the last reply is cut: {:?}", shown());
+    assert!(end == OutputEnding::Whole, "the last reply is cut: {:?}", shown());
     let config = Config::default();
     let limits = Limits {
         arguments: config.max_arguments as usize,
         bulk: config.proto_max_bulk_len.0 as usize,
         inline: config.max_inline_length.0 as usize,
-        caller: Caller::Known,
+        caller: LoginStatus::Known,
     };
     let (found, outcome) = whole(&script.bytes, &limits);
     let expected = found.iter().filter(|words| !words.is_empty()).count();

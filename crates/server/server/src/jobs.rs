@@ -1,7 +1,7 @@
 //! Thread pools for commands that would take too long on a worker. The client's connection waits
 //! while its job runs. Background work has a separate thread.
 //!
-//! Each [class](Class) of jobs has its own [pool], which users share fairly. When a connection
+//! Each [class](JobClass) of jobs has its own [pool], which users share fairly. When a connection
 //! closes, its queued job is removed immediately, and a running job stops the next time it checks
 //! on its client.
 
@@ -15,38 +15,38 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::thread::JoinHandle;
 
 use aryavarth_connections::clients::{ClientId, ConnectionEvent};
-use aryavarth_connections::net::{JobDone, Message, WorkerHandle};
+use aryavarth_connections::net::{JobDone, WorkerHandle, WorkerMessage};
 use aryavarth_connections::session::Session;
-use aryavarth_connections::stats::{Outcome, Unfinished};
+use aryavarth_connections::stats::{CommandOutcome, PendingCommandStats};
 use aryavarth_keyspace::error::{CommandError, CommandResult, DISCONNECTED, LONG_REPLY, NO_MEMORY};
-use aryavarth_keyspace::{ClientFlags, Data, Sender};
+use aryavarth_keyspace::{ClientFlags, Data, RequestOrigin};
 use aryavarth_node::tasks;
 use aryavarth_replication::{Activity, Watchdog};
 use aryavarth_resp::{Protocol, Reply};
 
-pub(crate) use self::fetches::Fetches;
-pub use self::open::{Class, Purpose, Writers};
-use self::open::{Entry, OpenJobs};
-use self::pool::{Owner, Pool, PoolKind};
+pub(crate) use self::fetches::PendingFetches;
+use self::open::{ActiveJobs, OpenJobGuard};
+pub use self::open::{JobClass, JobDescription, WritingJobs};
+use self::pool::{Pool, PoolConfig, TaskOwner};
 use self::queued::{QueuedRequest, QueuedRequests};
 use crate::scripting::STACK_SIZE;
 use crate::server::Server;
 
-const fn kind(name: &'static str, shared: usize, most: usize) -> PoolKind {
-    PoolKind { name, shared, most, stack_size: STACK_SIZE }
+const fn kind(name: &'static str, shared: usize, most: usize) -> PoolConfig {
+    PoolConfig { name, shared, most, stack_size: STACK_SIZE }
 }
 
 /// The pool for administrative jobs. It has many threads because these jobs mostly wait for the
 /// disk, other nodes or earlier writes.
-const ADMINISTRATION: PoolKind = kind("aryavarth-op", 16, 32);
-const LONG: PoolKind = kind("aryavarth-job", 3, 16);
-const SCRIPTS: PoolKind = kind("aryavarth-lua", 4, 8);
+const ADMINISTRATION: PoolConfig = kind("aryavarth-op", 16, 32);
+const LONG: PoolConfig = kind("aryavarth-job", 3, 16);
+const SCRIPTS: PoolConfig = kind("aryavarth-lua", 4, 8);
 /// The pool for searches, which may spend time waiting for an index or for other nodes.
-const SEARCHES: PoolKind = kind("aryavarth-search", 16, 32);
-const BACKGROUND: PoolKind = kind("aryavarth-alone", 1, 1);
+const SEARCHES: PoolConfig = kind("aryavarth-search", 16, 32);
+const BACKGROUND: PoolConfig = kind("aryavarth-alone", 1, 1);
 /// The pool that reads records from disk for commands that then run on their worker. A cloud volume
 /// needs this many concurrent reads to reach full throughput.
-const FETCHING: PoolKind = PoolKind { stack_size: 512 << 10, ..kind("aryavarth-get", 32, 32) };
+const FETCHING: PoolConfig = PoolConfig { stack_size: 512 << 10, ..kind("aryavarth-get", 32, 32) };
 
 const STOPPING: CommandError =
     CommandError::retry("TRYAGAIN The server stops; the command has not run");
@@ -59,23 +59,23 @@ pub type Job = Box<dyn FnOnce(&Arc<Server>, &mut Reply<'_>) -> CommandResult + S
 pub type Work = Box<dyn FnOnce(&Arc<Server>) + Send>;
 
 /// The client that gets the reply of a job.
-pub(crate) struct Recipient {
+pub(crate) struct ReplyRecipient {
     worker: usize,
     pub client: ClientId,
     protocol: Protocol,
-    sender: Sender,
+    sender: RequestOrigin,
     /// Whether the client gets a reply.
     is_awaited: bool,
 }
 
 /// A job that finishes the command of a client.
 struct ClientJob {
-    recipient: Recipient,
+    recipient: ReplyRecipient,
     job: Job,
-    unfinished: Unfinished,
+    unfinished: PendingCommandStats,
     /// The client's flags, present if the job should be cancelled when its connection closes.
     cancelled_by: Option<Arc<ClientFlags>>,
-    entry: Entry,
+    entry: OpenJobGuard,
     request: Option<QueuedRequest>,
 }
 
@@ -91,7 +91,7 @@ impl ClientJob {
             let _request = request;
             admitted.and_then(|()| job(server, reply))
         };
-        recipient.answer(server, run, Some(unfinished));
+        recipient.run_and_reply(server, run, Some(unfinished));
     }
 }
 
@@ -99,8 +99,8 @@ impl ClientJob {
 #[must_use = "the client waits until the job is submitted"]
 pub(crate) struct PreparedJob {
     job: Box<ClientJob>,
-    owner: Owner,
-    class: Class,
+    owner: TaskOwner,
+    class: JobClass,
     admitted: CommandResult,
 }
 
@@ -131,7 +131,7 @@ pub struct Jobs {
     background: Pool<Task>,
     /// A weak reference for the pool threads, which must not keep the server alive.
     server: OnceLock<Weak<Server>>,
-    open: OpenJobs,
+    open: ActiveJobs,
     queued: QueuedRequests,
 }
 
@@ -145,7 +145,7 @@ impl Default for Jobs {
             fetches: Pool::new(&FETCHING),
             background: Pool::new(&BACKGROUND),
             server: OnceLock::new(),
-            open: OpenJobs::default(),
+            open: ActiveJobs::default(),
             queued: QueuedRequests::default(),
         }
     }
@@ -158,7 +158,7 @@ impl Jobs {
         self.server.get_or_init(|| Arc::downgrade(server));
         self.long.start_shared(|| self.runner())?;
         self.background.start_shared(|| self.runner())?;
-        self.pools().into_iter().for_each(Pool::allow_threads);
+        self.pools().into_iter().for_each(Pool::enable_thread_spawning);
         Ok(())
     }
 
@@ -166,7 +166,7 @@ impl Jobs {
     /// limit how long a task runs.
     pub(crate) fn register_with(&self, watchdog: &Watchdog) {
         for pool in self.pools() {
-            watchdog.watch(Activity::Jobs, pool.sampler());
+            watchdog.watch(Activity::Jobs, pool.progress_sampler());
         }
     }
 
@@ -187,19 +187,19 @@ impl Jobs {
 
     /// Sends a task to `pool`, or to the pool for long-running work if `pool` has no thread. That
     /// happens when spawning fails, and when workers serve clients before [`start`](Jobs::start).
-    fn send(&self, pool: &Pool<Task>, owner: Owner, task: Task) {
+    fn send(&self, pool: &Pool<Task>, owner: TaskOwner, task: Task) {
         let pool = if pool.ensure_thread(|| self.runner()) { pool } else { &self.long };
         pool.send(owner, task, || self.runner());
     }
 
     /// Returns the unfinished jobs that may write.
-    pub fn writers(&self) -> Writers {
-        self.open.writers()
+    pub fn writing_jobs(&self) -> WritingJobs {
+        self.open.writing_jobs()
     }
 
     /// Describes a client's queued or running job, or returns `None` if it has no job.
-    pub fn purpose_of(&self, client: ClientId) -> Option<Purpose> {
-        self.open.of(client)
+    pub fn describe_client_job(&self, client: ClientId) -> Option<JobDescription> {
+        self.open.latest_for_client(client)
     }
 
     /// Prepares a job that finishes a command. Its reply or its error goes to the session's client.
@@ -208,19 +208,22 @@ impl Jobs {
         &self,
         data: &Data,
         (worker, session): (usize, &Session),
-        purpose: Purpose,
+        purpose: JobDescription,
         (job, bytes): (Job, usize),
-        unfinished: Unfinished,
+        unfinished: PendingCommandStats,
     ) -> PreparedJob {
-        let owner = match session.sender() {
-            Sender::Server => Owner::Server,
-            Sender::Node => Owner::Nodes,
-            Sender::Client | Sender::ForwardingNode => Owner::User(session.user().name().into()),
+        let owner = match session.request_origin() {
+            RequestOrigin::Server => TaskOwner::Server,
+            RequestOrigin::Node => TaskOwner::Nodes,
+            RequestOrigin::Client | RequestOrigin::ForwardingNode => {
+                TaskOwner::User(session.user().name().into())
+            }
         };
-        let may_cancel = purpose.class != Class::Administration && !session.sender().is_trusted();
+        let may_cancel =
+            purpose.class != JobClass::Administration && !session.request_origin().is_trusted();
         let is_refused = may_cancel && !self.queued.admit(data, bytes);
         let job = ClientJob {
-            recipient: Recipient::new(worker, session),
+            recipient: ReplyRecipient::new(worker, session),
             job,
             unfinished,
             cancelled_by: may_cancel.then(|| Arc::clone(session.client().flags())),
@@ -234,10 +237,10 @@ impl Jobs {
     /// Queues a job for the threads of its class.
     pub(crate) fn submit(&self, PreparedJob { job, owner, class, admitted }: PreparedJob) {
         let pool = match class {
-            Class::Administration => &self.administration,
-            Class::Long => &self.long,
-            Class::Script => &self.scripts,
-            Class::Search => &self.searches,
+            JobClass::Administration => &self.administration,
+            JobClass::Long => &self.long,
+            JobClass::Script => &self.scripts,
+            JobClass::Search => &self.searches,
         };
         match admitted {
             Ok(()) => self.send(pool, owner, Task::OfClient(job)),
@@ -246,19 +249,19 @@ impl Jobs {
     }
 
     /// Runs long internal work without queueing it after users' jobs.
-    pub fn run_for_server(&self, work: Work) {
-        self.send(&self.administration, Owner::Server, Task::Work(work));
+    pub fn run_internal_job(&self, work: Work) {
+        self.send(&self.administration, TaskOwner::Server, Task::Work(work));
     }
 
     /// Removes the job of a closed connection from its queue.
     pub fn cancel(&self, client: ClientId) {
-        if self.open.of(client).is_some() {
+        if self.open.latest_for_client(client).is_some() {
             self.refuse_waiting(|job| job.recipient.client == client, &DISCONNECTED);
         }
     }
 
     /// Rejects the jobs that are still waiting for a thread, so that they do not delay shutdown.
-    pub fn refuse_all_waiting(&self) {
+    pub fn reject_queued_jobs(&self) {
         self.refuse_waiting(|_| true, &STOPPING);
     }
 
@@ -284,7 +287,7 @@ impl Jobs {
 
     /// Runs work that reads records from the disk.
     fn fetch(&self, work: Work) {
-        self.send(&self.fetches, Owner::Server, Task::Work(work));
+        self.send(&self.fetches, TaskOwner::Server, Task::Work(work));
     }
 
     /// Blocks a connection until `work` is done, without occupying a thread. Then its command is
@@ -312,20 +315,20 @@ impl Jobs {
     ) {
         let client = session.client().id();
         let worker = Arc::clone(worker);
-        tasks::begin(runtime, async move {
+        tasks::spawn_on(runtime, async move {
             let reply = reply.await;
             let done = JobDone { client, reply, depends: None, unfinished: None, may_retry: false };
-            worker.send(Message::Done(done));
+            worker.send(WorkerMessage::Done(done));
         });
     }
 
     pub fn run_in_background(&self, work: Work) {
-        self.background.send(Owner::Server, Task::Work(work), || self.runner());
+        self.background.send(TaskOwner::Server, Task::Work(work), || self.runner());
     }
 
     /// Runs all queued work on the calling thread, for a server without threads.
     #[cfg(feature = "simulation")]
-    pub(crate) fn work_off(&self, server: &Arc<Server>) {
+    pub(crate) fn run_queued_inline(&self, server: &Arc<Server>) {
         let run = |task: Task| task.run(server);
         while self.long.run_next(run) || self.background.run_next(run) {}
     }
@@ -336,43 +339,43 @@ impl Jobs {
     }
 }
 
-impl Recipient {
-    pub fn new(worker: usize, session: &Session) -> Recipient {
+impl ReplyRecipient {
+    pub fn new(worker: usize, session: &Session) -> ReplyRecipient {
         let client = session.client().id();
         let protocol = session.protocol();
-        let sender = session.sender();
+        let sender = session.request_origin();
         let is_awaited = session.wants_reply();
-        Recipient { worker, client, protocol, sender, is_awaited }
+        ReplyRecipient { worker, client, protocol, sender, is_awaited }
     }
 
     /// Runs `job` on this thread, and sends the client its reply or its error.
-    pub fn answer(
+    pub fn run_and_reply(
         &self,
         server: &Arc<Server>,
         job: impl FnOnce(&Arc<Server>, &mut Reply<'_>) -> CommandResult,
-        mut unfinished: Option<Unfinished>,
+        mut unfinished: Option<PendingCommandStats>,
     ) {
         let mut bytes = Vec::new();
         let mut may_retry = false;
         let mut reply = server
             .data
             .reply(&mut bytes, self.protocol, self.sender)
-            .up_to(server.data.longest_reply(self.sender));
+            .with_max_length(server.data.max_reply_len(self.sender));
         let mut outcome = job(server, &mut reply);
-        let is_cut = reply.is_cut();
+        let is_cut = reply.is_truncated();
         // The worker takes over the memory accounting for this buffer when it receives it.
-        server.data.memory().hand_over(&reply);
+        server.data.client_memory().release_reply_charge(&reply);
         let mut reply = bytes;
         if is_cut {
             outcome = Err(LONG_REPLY);
-            if self.sender == Sender::Client && self.is_awaited {
+            if self.sender == RequestOrigin::Client && self.is_awaited {
                 // Disconnect the client for exceeding its output limit, as Redis does. A command
                 // that wrote has been rolled back instead.
                 tracing::warn!(
                     client = self.client.0,
                     "connection closed: output buffer limit exceeded (long reply)"
                 );
-                server.clients.note(ConnectionEvent::OverOutputLimit);
+                server.clients.record_event(ConnectionEvent::OverOutputLimit);
                 server
                     .clients
                     .get(self.client)
@@ -383,16 +386,16 @@ impl Recipient {
         if let Err(error) = outcome {
             may_retry = error.may_retry();
             let text = error.to_string();
-            server.stats.worker(self.worker).error(&text);
-            server.note_error(self.sender, &error);
+            server.stats.worker(self.worker).record_error(&text);
+            server.record_error(self.sender, &error);
             if let Some(unfinished) = &mut unfinished {
-                unfinished.outcome = Outcome::Failed;
+                unfinished.outcome = CommandOutcome::Failed;
             }
             reply = Vec::new();
             Reply::new(&mut reply, self.protocol).error(&text);
         }
         let client = self.client;
         let done = JobDone { client, reply, depends: None, unfinished, may_retry };
-        server.workers.all()[self.worker].send(Message::Done(done));
+        server.workers.all()[self.worker].send(WorkerMessage::Done(done));
     }
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use aryavarth_base::clock;
-use aryavarth_connections::session::staging::Staging;
+use aryavarth_connections::session::staging::StagedDataset;
 use aryavarth_keyspace::handles::access::KeyView;
 use parking_lot::Mutex;
 
@@ -18,7 +18,7 @@ pub(crate) type MarkParts = (String, Arc<String>);
 
 /// What clients may do with the data during a replacement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Access {
+pub enum ClientAccess {
     #[default]
     Full,
     ReadOnly,
@@ -28,15 +28,15 @@ pub enum Access {
     None,
 }
 
-impl Access {
+impl ClientAccess {
     /// Returns whether the databases hold neither all old data nor all new data.
     fn is_incomplete(self) -> bool {
-        matches!(self, Access::ReadNew(_) | Access::None)
+        matches!(self, ClientAccess::ReadNew(_) | ClientAccess::None)
     }
 }
 
 #[derive(Debug, Default)]
-pub struct Loading {
+pub struct LoadingState {
     is_active: Arc<AtomicBool>,
     refuses_clients: Arc<AtomicBool>,
     pub(crate) views: KeyViews,
@@ -48,25 +48,25 @@ pub struct Loading {
     pub began: AtomicU64,
     /// A callback to run when the load finishes.
     at_end: Mutex<Option<fn()>>,
-    access: Mutex<Access>,
+    access: Mutex<ClientAccess>,
     /// Whether `access` is restricted. Workers read this flag to avoid taking the lock.
     is_replacing: AtomicBool,
     /// Whether the old data was removed to make room for a snapshot that has not replaced it yet.
     is_withheld: AtomicBool,
     /// The dataset replacement that this server is currently loading data for.
-    claimed: Mutex<Weak<Staging>>,
+    claimed: Mutex<Weak<StagedDataset>>,
     /// The replacement marker persisted in the store of a standalone server.
     pub stored_mark: Mutex<Option<MarkParts>>,
 }
 
-impl Loading {
+impl LoadingState {
     /// Returns whether clients get `-LOADING` for their reads.
     #[inline]
     pub fn refuses_clients(&self) -> bool {
         self.refuses_clients.load(Ordering::Relaxed)
     }
 
-    /// Returns the flag behind [`refuses_clients`](Loading::refuses_clients).
+    /// Returns the flag behind [`refuses_clients`](LoadingState::refuses_clients).
     pub fn refusal_flag(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.refuses_clients)
     }
@@ -86,11 +86,11 @@ impl Loading {
 
     /// Sets the clients' access level to the result of `current`. Returns `true` if the databases
     /// have just become incomplete.
-    pub fn restrict(&self, current: impl FnOnce() -> Access) -> bool {
+    pub fn update_client_access(&self, current: impl FnOnce() -> ClientAccess) -> bool {
         let mut access = self.access.lock();
         let old = *access;
         let new = current();
-        let new = if self.is_withheld() { Access::None } else { new };
+        let new = if self.is_dataset_withheld() { ClientAccess::None } else { new };
         *access = new;
         if old == new {
             return false;
@@ -99,38 +99,42 @@ impl Loading {
         if begins {
             self.activate(0);
         }
-        if new == Access::None {
+        if new == ClientAccess::None {
             self.refuses_clients.store(true, Ordering::Relaxed);
         }
         // The view changes last, so that the writes which have waited for it are treated as usual.
-        self.is_replacing.store(new != Access::Full, Ordering::Relaxed);
+        self.is_replacing.store(new != ClientAccess::Full, Ordering::Relaxed);
         if old.is_incomplete() && !new.is_incomplete() {
             self.end();
         }
-        self.views.set(if let Access::ReadNew(view) = new { view } else { KeyView::Database });
-        if old == Access::None {
+        self.views.set(if let ClientAccess::ReadNew(view) = new {
+            view
+        } else {
+            KeyView::Database
+        });
+        if old == ClientAccess::None {
             self.refuses_clients.store(false, Ordering::Relaxed);
         }
         begins
     }
 
-    /// Makes clients get `-LOADING` after the next call to [`restrict`](Loading::restrict),
+    /// Makes clients get `-LOADING` after the next call to [`update_client_access`](LoadingState::update_client_access),
     /// regardless of the access level that it requests.
-    pub fn withhold(&self) {
+    pub fn withhold_dataset(&self) {
         self.is_withheld.store(true, Ordering::Relaxed);
     }
 
-    pub fn end_withholding(&self) {
+    pub fn resume_serving_dataset(&self) {
         self.is_withheld.store(false, Ordering::Relaxed);
     }
 
-    pub fn is_withheld(&self) -> bool {
+    pub fn is_dataset_withheld(&self) -> bool {
         self.is_withheld.load(Ordering::Relaxed)
     }
 
     /// Reserves the staging databases. Returns `false` if another replacement on this server is
     /// using them.
-    pub fn claim(&self, staging: &Arc<Staging>) -> bool {
+    pub fn claim_staging(&self, staging: &Arc<StagedDataset>) -> bool {
         let mut claimed = self.claimed.lock();
         let is_free = claimed.upgrade().is_none_or(|other| other.has_ended());
         if is_free {
@@ -141,7 +145,7 @@ impl Loading {
     }
 
     /// Returns the replacement that is using the staging databases, if any.
-    pub fn claimed(&self) -> Option<Arc<Staging>> {
+    pub fn claimed_staging(&self) -> Option<Arc<StagedDataset>> {
         self.claimed.lock().upgrade().filter(|staging| !staging.has_ended())
     }
 
@@ -162,13 +166,13 @@ impl Loading {
         self.is_active.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the flag that backs [`is_active`](Loading::is_active), for use by the change stream.
-    pub fn flag(&self) -> Arc<AtomicBool> {
+    /// Returns the flag that backs [`is_active`](LoadingState::is_active), for use by the change stream.
+    pub fn active_flag(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.is_active)
     }
 
     /// Adds the size of another file to the total number of bytes to load.
-    pub fn add_total(&self, bytes: u64) {
+    pub fn add_total_bytes(&self, bytes: u64) {
         self.total_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
@@ -186,7 +190,7 @@ impl Loading {
     }
 
     /// Runs `call` when the current load finishes, or immediately if no load is in progress.
-    pub fn after(&self, call: fn()) {
+    pub fn on_finished(&self, call: fn()) {
         let mut at_end = self.at_end.lock();
         if self.is_active() {
             *at_end = Some(call);
@@ -196,7 +200,7 @@ impl Loading {
     }
 
     /// Returns the fraction of the data loaded so far, from 0 to 1.
-    pub fn part(&self) -> f64 {
+    pub fn loaded_fraction(&self) -> f64 {
         let loaded = self.loaded_bytes.load(Ordering::Relaxed);
         // The total may be unknown, because Redis can send a snapshot without announcing its
         // length.
@@ -205,7 +209,7 @@ impl Loading {
     }
 
     /// Returns the number of seconds since the load began.
-    pub fn seconds(&self) -> u64 {
+    pub fn elapsed_seconds(&self) -> u64 {
         clock::wall().as_secs().saturating_sub(self.began.load(Ordering::Relaxed))
     }
 }

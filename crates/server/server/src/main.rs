@@ -22,22 +22,25 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use aryavarth_base::heap::CountingAllocator;
-use aryavarth_diagnostics::arguments::{SecretValues, given, hide_secrets, version_option};
+use aryavarth_diagnostics::arguments::{
+    SecretValues, hide_secrets, original_arguments, version_option,
+};
 use aryavarth_diagnostics::command_line::quoted;
 use aryavarth_diagnostics::exit::Exit;
 use aryavarth_diagnostics::failure::{
-    Failure, Result, Style, misused, print_to_stderr, stderr_is_watched,
+    Failure, OutputStyle, Result, print_to_stderr, report_usage_error, stderr_is_terminal,
 };
 use aryavarth_diagnostics::logical_backup;
-use aryavarth_node::{NodeError, Start};
+use aryavarth_node::{NodeError, StartupMode};
 use aryavarth_os::crashes::log_crashes;
-use aryavarth_os::logging::Console;
-use aryavarth_os::panics::end_process_on_panic;
+use aryavarth_os::logging::ConsoleStream;
+use aryavarth_os::panics::exit_on_panic;
 use aryavarth_os::signals::{self, Signal};
 use aryavarth_os::{heap, logging, process};
-use aryavarth_server::{Error, Running, Server, start_node};
+use aryavarth_server::{Error, RunningServer, Server, start_node};
 use aryavarth_settings::{
-    Config, LogFormat, Place, ServerArguments, Sources, Switch, Task, is_secret, standalone,
+    Config, ConfigSources, LogFormat, ServerArguments, ServerTask, SettingOrigin, Switch,
+    add_server_arguments, is_secret,
 };
 use clap::{Arg, ArgAction, FromArgMatches};
 use parking_lot::Mutex;
@@ -67,25 +70,25 @@ fn main() -> ExitCode {
         let is_secret = is_secret(option) || option.eq_ignore_ascii_case(b"rename-command");
         if is_secret { SecretValues::All } else { SecretValues::None }
     });
-    if redis::is_called() {
+    if redis::is_invoked_as_redis() {
         return redis::main();
     }
-    if std::env::args_os().nth(1).is_some_and(|word| word == archive::WORD) {
+    if std::env::args_os().nth(1).is_some_and(|word| word == archive::MODE_FLAG) {
         return archive::main();
     }
-    if std::env::args_os().nth(1).is_some_and(|word| word == fork::WORD) {
+    if std::env::args_os().nth(1).is_some_and(|word| word == fork::MODE_FLAG) {
         return fork::main();
     }
     let (arguments, style) = match read_arguments() {
         Ok(read) => read,
-        Err(error) => return misused(&error),
+        Err(error) => return report_usage_error(&error),
     };
     finish(run(arguments), style)
 }
 
 /// Flushes the log, reports any failure after it, and returns the exit code. If log output is
 /// blocked, the exit is only delayed briefly.
-fn finish(outcome: Result<()>, style: Style) -> ExitCode {
+fn finish(outcome: Result<()>, style: OutputStyle) -> ExitCode {
     let code = outcome.as_ref().map_or_else(Failure::exit_code, |()| ExitCode::SUCCESS);
     if let Err(failure) = outcome {
         logging::print_in_order(move || _ = failure.report(style));
@@ -100,7 +103,7 @@ fn exit_now(exit: Exit) -> ! {
     std::process::exit(i32::from(exit.code()))
 }
 
-fn read_arguments() -> std::result::Result<(ServerArguments, Style), clap::Error> {
+fn read_arguments() -> std::result::Result<(ServerArguments, OutputStyle), clap::Error> {
     let json = Arg::new("json")
         .long("json")
         .action(ArgAction::SetTrue)
@@ -110,65 +113,74 @@ fn read_arguments() -> std::result::Result<(ServerArguments, Style), clap::Error
         .about("Serve a store to Redis clients; the same as `aryavarth serve`")
         .disable_version_flag(true)
         .args([json, version_option()]);
-    let matches = standalone(command).try_get_matches_from(given())?;
-    Ok((ServerArguments::from_arg_matches(&matches)?, Style::of(matches.get_flag("json"))))
+    let matches = add_server_arguments(command).try_get_matches_from(original_arguments())?;
+    Ok((
+        ServerArguments::from_arg_matches(&matches)?,
+        OutputStyle::from_json_flag(matches.get_flag("json")),
+    ))
 }
 
 fn run(arguments: ServerArguments) -> Result<()> {
     let environment = std::env::vars_os().collect();
-    let mut sources =
-        Sources { file: arguments.file, environment, flags: arguments.flags, ..Sources::default() };
-    if arguments.task == Task::CheckHealth {
-        sources.remove_requests();
+    let mut sources = ConfigSources {
+        file: arguments.file,
+        environment,
+        flags: arguments.flags,
+        ..ConfigSources::default()
+    };
+    if arguments.task == ServerTask::CheckHealth {
+        sources.remove_protection_requests();
     }
     let config = Config::load(&sources).map_err(|error| failure(error.into()))?;
     match arguments.task {
-        Task::Serve => serve(config, &sources, arguments.start, Console::Stderr, |_| {}),
-        Task::CheckHealth => check_health(&config),
-        Task::CheckConfig => Ok(()),
+        ServerTask::Serve => {
+            serve(config, &sources, arguments.start, ConsoleStream::Stderr, |_| {})
+        }
+        ServerTask::CheckHealth => check_health(&config),
+        ServerTask::CheckConfig => Ok(()),
     }
 }
 
 /// Runs the server until it is asked to shut down. Calls `announce` once it is ready.
 fn serve(
     config: Config,
-    sources: &Sources,
-    start: Start,
-    console: Console,
-    announce: impl FnOnce(&Running),
+    sources: &ConfigSources,
+    start: StartupMode,
+    console: ConsoleStream,
+    announce: impl FnOnce(&RunningServer),
 ) -> Result<()> {
     heap::limit_free_memory(process::usable_memory());
-    logical_backup::refuse(&config.dir)?;
+    logical_backup::reject_backup_directory(&config.dir)?;
     let format = config.log_format;
     if let Some(path) = &config.logfile {
         let opened = logging::open_log(path);
-        opened.map_err(|error| Failure::file("open the log", path, &error))?;
+        opened.map_err(|error| Failure::from_file_error("open the log", path, &error))?;
     }
     let renamed = aryavarth_server::rename_commands(&config.redis.renamed_commands);
     renamed.map_err(|error| Failure::new(Exit::Usage, error))?;
     config.mode().set_for_process();
     let logging = logging::init(&config, console);
     let logging = logging.map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
-    if config.daemonize == Switch::Yes && !redis::is_called() {
+    if config.daemonize == Switch::Yes && !redis::is_invoked_as_redis() {
         tracing::warn!("`daemonize` ignored: it applies only under the name redis-server");
     }
-    end_process_on_panic(Exit::Panicked.code().into());
+    exit_on_panic(Exit::Panicked.code().into());
     let started = log_crashes(&config).and_then(|()| watch_signals());
     let started = started.map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
     let running = start_node(config, sources, start).map_err(failure)?;
     running.server().set_logging(logging);
     started.set(running.server());
     #[cfg(feature = "simulation")]
-    planted_panic::arm(running.server());
-    running.announce();
+    planted_panic::install_panic_trigger(running.server());
+    running.notify_ready();
     announce(&running);
     if format == LogFormat::Text {
         greet(&running, console);
     }
     let server = Arc::clone(running.server());
     running.wait().map_err(failure)?;
-    if format == LogFormat::Text && stderr_is_watched() {
-        let text = format!("Stopped: {}.", server.farewell());
+    if format == LogFormat::Text && stderr_is_terminal() {
+        let text = format!("Stopped: {}.", server.shutdown_summary());
         logging::print_in_order(move || print_to_stderr(&text));
     }
     Ok(())
@@ -179,7 +191,7 @@ fn failure(error: Error) -> Failure {
     let exit = match &error {
         Error::Config(_) | Error::NoListener | Error::Users(_) | Error::User { .. } => Exit::Usage,
         Error::Cluster(NodeError::Setting { .. }) | Error::Backups(_) => Exit::Usage,
-        Error::Cluster(refusal) if refusal.is_refusal() => Exit::Refused,
+        Error::Cluster(refusal) if refusal.is_startup_rejection() => Exit::Refused,
         _ => Exit::Io,
     };
     match error {
@@ -187,7 +199,7 @@ fn failure(error: Error) -> Failure {
         Error::Listen { ref source, .. } if source.kind() == io::ErrorKind::AddrInUse => {
             let advice = "stop the program that listens there, or choose another address: --port \
                           sets the port for clients, and --admin-address that of the console";
-            Failure::new(exit, error.to_string()).hinted(exit, advice)
+            Failure::new(exit, error.to_string()).with_hint_for(exit, advice)
         }
         error => Failure::new(exit, error.to_string()),
     }
@@ -208,13 +220,13 @@ fn check_health(config: &Config) -> Result<()> {
         }
         _ => Failure::new(Exit::Unreachable, format!("{address}: {error}")),
     };
-    aryavarth_server::ask_health(address).map_err(failed)?;
+    aryavarth_server::probe_health(address).map_err(failed)?;
     // Without an explicit `admin-address`, a server uses the next free port, so the response may
     // have come from a different server.
-    if config.place_of("admin-address") != Place::Default {
+    if config.origin_of("admin-address") != SettingOrigin::Default {
         return Ok(());
     }
-    let served = aryavarth_server::ask_addresses(address).map_err(failed)?;
+    let served = aryavarth_server::fetch_client_addresses(address).map_err(failed)?;
     match own_address(config) {
         Some(own) if !served.is_empty() && !served.iter().any(|one| one.ends_with(&own)) => {
             let others = served.join(", ");
@@ -309,9 +321,9 @@ fn watch_signals() -> io::Result<Arc<Started>> {
 
 // --- Startup banner ---
 
-fn greet(running: &Running, console: Console) {
+fn greet(running: &RunningServer, console: ConsoleStream) {
     let server = running.server();
-    let config = server.config.current();
+    let config = server.config.snapshot();
     let addresses = server.instance.addresses().join(", ");
     let version = env!("CARGO_PKG_VERSION");
     let peers = config.peer_address.filter(|_| server.cluster.is_some());
@@ -354,7 +366,7 @@ fn try_line(config: &Config) -> String {
 fn command_line() -> String {
     let own = std::env::args_os().next().unwrap_or_default();
     let own = own.to_string_lossy();
-    if redis::is_called() {
+    if redis::is_invoked_as_redis() {
         return "aryavarth".to_owned();
     }
     own.strip_suffix("-server").unwrap_or("aryavarth").to_owned()

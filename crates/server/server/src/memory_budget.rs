@@ -2,7 +2,7 @@
 //!
 //! The kernel kills a process whose container is full, unless it can reclaim page cache. The heap
 //! cannot be reclaimed, and neither can [files in memory](crate::memory_files). So each limit on them
-//! is derived here, from one [`Measurement`]:
+//! is derived here, from one [`MemoryMeasurement`]:
 //!
 //! ```text
 //!  memory  │ margin │ process, clients │ index │ files in memory │ record cache, page cache │
@@ -21,8 +21,10 @@
 //! - The measured memory stops the growth of the index, but never shrinks it, because the allocator
 //!   may keep the memory of removed keys.
 
-use aryavarth::{Options, Space, Stats};
-use aryavarth_keyspace::eviction::room::{INDEX_ENTRY, LogRoom, Room};
+use aryavarth::{DiskSpaceStats, Options, Stats};
+use aryavarth_keyspace::eviction::machine_limits::{
+    BYTES_PER_INDEX_ENTRY, LogSizeLimit, MachineLimits,
+};
 use aryavarth_os::process;
 use aryavarth_settings::Config;
 
@@ -57,7 +59,7 @@ const GARBAGE_PART_OF_MEMORY: u64 = 7;
 
 /// A point-in-time measurement of the process's memory and its store. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Measurement {
+pub(crate) struct MemoryMeasurement {
     /// The limit of the container, or the memory of the machine.
     pub usable: u64,
     /// The memory that the process could still allocate if the page cache were reclaimed, or `None`
@@ -70,8 +72,8 @@ pub(crate) struct Measurement {
     /// The most memory that clients have recently needed for large commands.
     pub demand: u64,
     pub stats: Stats,
-    /// The space available to the store, as limited by the previous [`Budget::files`].
-    pub space: Option<Space>,
+    /// The space available to the store, as limited by the previous [`MemoryBudget::files`].
+    pub space: Option<DiskSpaceStats>,
     /// The memory used by the store's files, or `None` if they are never held in memory.
     pub files: Option<FileUsage>,
 }
@@ -84,7 +86,7 @@ pub(crate) struct FileUsage {
     /// Total size of all files on the store's tmpfs, including those of other programs, or `None`
     /// if the store is not on a tmpfs.
     pub on_tmpfs: Option<u64>,
-    /// By how much the files and their free space exceed the previous [`Budget::files`].
+    /// By how much the files and their free space exceed the previous [`MemoryBudget::files`].
     pub excess: u64,
 }
 
@@ -96,7 +98,7 @@ impl FileUsage {
 
 /// The memory limits derived from a measurement, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Budget {
+pub(crate) struct MemoryBudget {
     /// The limit for all clients, unless `maxmemory-clients` is set.
     pub clients: u64,
     /// The limit of [`FileUsage::total`].
@@ -104,66 +106,71 @@ pub(crate) struct Budget {
     /// The memory for the record cache and the page cache together.
     pub caches: u64,
     /// The limits of the index and of the live records.
-    pub room: Room,
+    pub room: MachineLimits,
 }
 
 /// Derives budgets from successive measurements.
 #[derive(Debug, Default)]
-pub(crate) struct Planner {
+pub(crate) struct BudgetPlanner {
     /// The number of index entries at the time when memory ran low.
     index_frozen_at: Option<u64>,
 }
 
-impl Planner {
+impl BudgetPlanner {
     /// Computes the budget from a measurement. The `memory-budget` and `index-memory` settings
     /// override the corresponding limits.
-    pub fn plan(&mut self, measured: &Measurement, config: &Config) -> Budget {
+    pub fn plan(&mut self, measured: &MemoryMeasurement, config: &Config) -> MemoryBudget {
         // A server that cannot evict makes room for large commands only by reclaiming garbage.
         // Reserving more would force it to reject small writes too.
         let can_make_room = config.is_cache() || measured.live_records_fit_easily();
         let demand = if can_make_room { measured.demand } else { 0 };
-        let measured = &Measurement { demand, ..*measured };
+        let measured = &MemoryMeasurement { demand, ..*measured };
         let caches = match config.memory_budget.0 {
-            0 => measured.for_caches(),
+            0 => measured.cache_limit(),
             bytes => bytes,
         };
         let records = match config.index_memory.0 {
-            0 => self.for_index(measured),
-            bytes => bytes / INDEX_ENTRY,
+            0 => self.index_entry_limit(measured),
+            bytes => bytes / BYTES_PER_INDEX_ENTRY,
         };
-        let room = Room { records: Some(records), log: measured.for_live_records() };
-        Budget { clients: measured.for_clients(), files: measured.for_files(), caches, room }
+        let room = MachineLimits { records: Some(records), log: measured.live_record_limit() };
+        MemoryBudget {
+            clients: measured.client_limit(),
+            files: measured.file_limit(),
+            caches,
+            room,
+        }
     }
 
     /// Returns the maximum number of entries in the index. It gets at most 70 % of the memory, because
     /// recovery and `FLUSHALL` need the rest.
-    fn for_index(&mut self, measured: &Measurement) -> u64 {
-        let Measurement { usable, stats, .. } = *measured;
+    fn index_entry_limit(&mut self, measured: &MemoryMeasurement) -> u64 {
+        let MemoryMeasurement { usable, stats, .. } = *measured;
         // The index has priority over in-memory files, so the limit on live records falls as the
         // index grows.
         let yielding = stats.cache_bytes + measured.log_in_memory();
         let spare = measured.free().saturating_add(yielding).saturating_sub(margin(usable));
         self.index_frozen_at = (spare == 0).then(|| self.index_frozen_at.unwrap_or(stats.keys));
-        let fitting = self.index_frozen_at.unwrap_or(stats.keys + spare / INDEX_ENTRY);
+        let fitting = self.index_frozen_at.unwrap_or(stats.keys + spare / BYTES_PER_INDEX_ENTRY);
         let share = usable.saturating_sub(PROCESS) / 10 * 7;
-        fitting.min(share / INDEX_ENTRY).max(usable / LEAST_PART / INDEX_ENTRY)
+        fitting.min(share / BYTES_PER_INDEX_ENTRY).max(usable / LEAST_PART / BYTES_PER_INDEX_ENTRY)
     }
 }
 
-impl Measurement {
+impl MemoryMeasurement {
     /// Measures the process, as if it had an empty store and no clients. This reads several files of
     /// the kernel, which is a noticeable part of an idle server's work.
-    pub fn of_process() -> Measurement {
-        Measurement {
+    pub fn measure_process() -> MemoryMeasurement {
+        MemoryMeasurement {
             usable: process::usable_memory(),
             left: process::memory_left(),
             anonymous: process::anonymous_memory(),
-            ..Measurement::default()
+            ..MemoryMeasurement::default()
         }
     }
 
     /// Returns the limit of [`FileUsage::total`].
-    pub fn for_files(&self) -> u64 {
+    pub fn file_limit(&self) -> u64 {
         let Some(files) = self.files else { return u64::MAX };
         // After a crash, the index needs about half of its size again while the store opens.
         let withheld = margin(self.usable) + self.stats.index_bytes / 2 + self.for_large_commands();
@@ -173,7 +180,7 @@ impl Measurement {
     }
 
     /// Returns how many bytes the files must leave free, in addition to the margin, for
-    /// [`for_clients`](Self::for_clients) to cover the recent demand.
+    /// [`client_limit`](Self::client_limit) to cover the recent demand.
     fn for_large_commands(&self) -> u64 {
         let fits_into_margin = self.demand <= self.usable / LEAST_PART;
         if fits_into_margin { 0 } else { (self.demand / 2 * 3).saturating_sub(self.clients) }
@@ -184,7 +191,7 @@ impl Measurement {
     fn live_records_fit_easily(&self) -> bool {
         let of_others = self.files.map_or(0, FileUsage::total).saturating_sub(self.log_in_memory());
         let needed = self.stats.live_bytes / 3 * 4 + self.stats.keys * CHECKPOINT_ENTRY;
-        of_others + needed + self.demand / 3 <= self.for_files()
+        of_others + needed + self.demand / 3 <= self.file_limit()
     }
 
     /// Returns the bytes of the log that are in files in memory.
@@ -201,7 +208,7 @@ impl Measurement {
         left.min(self.usable.saturating_sub(self.anonymous + on_tmpfs))
     }
 
-    fn for_clients(&self) -> u64 {
+    fn client_limit(&self) -> u64 {
         let most = self.usable / CLIENTS_PART;
         if self.files.is_none() {
             return most;
@@ -213,7 +220,7 @@ impl Measurement {
         (spare / 3 * 2).clamp(self.usable / LEAST_PART, most)
     }
 
-    fn for_caches(&self) -> u64 {
+    fn cache_limit(&self) -> u64 {
         let Some(left) = self.left else { return u64::MAX };
         if self.log_in_memory() > 0 && self.log_in_memory() == self.stats.log_bytes {
             // The log never exceeds this budget, so no records are cached a second time.
@@ -224,24 +231,24 @@ impl Measurement {
         (left + self.stats.cache_bytes).saturating_sub(CACHE_MARGIN + for_files)
     }
 
-    fn for_live_records(&self) -> Option<LogRoom> {
+    fn live_record_limit(&self) -> Option<LogSizeLimit> {
         let stats = &self.stats;
         let space = self.space.filter(|space| space.free < stats.log_bytes + FAR)?;
         let capacity = stats.log_bytes + space.free + space.reserved;
         let capacity = capacity.saturating_sub(stats.keys * CHECKPOINT_ENTRY);
         let Some(files) = self.files else {
-            return Some(LogRoom::Volume(capacity - capacity / GARBAGE_PART_OF_VOLUME));
+            return Some(LogSizeLimit::Volume(capacity - capacity / GARBAGE_PART_OF_VOLUME));
         };
-        let memory_free = self.for_files().saturating_sub(files.total());
+        let memory_free = self.file_limit().saturating_sub(files.total());
         if files.on_tmpfs.is_some() && memory_free > space.free + FAR.min(self.usable / 2) {
             // The tmpfs is much smaller than the memory, so it is a volume like any other.
-            return Some(LogRoom::Volume(capacity - capacity / GARBAGE_PART_OF_VOLUME));
+            return Some(LogSizeLimit::Volume(capacity - capacity / GARBAGE_PART_OF_VOLUME));
         }
         // Leave room for compaction to copy a large value, whose size is a third of the memory that
         // its command needed.
         let capacity =
             (capacity + stats.cache_bytes).saturating_sub(files.excess + self.demand / 3);
-        Some(LogRoom::Memory(capacity - capacity / GARBAGE_PART_OF_MEMORY))
+        Some(LogSizeLimit::Memory(capacity - capacity / GARBAGE_PART_OF_MEMORY))
     }
 }
 
@@ -251,7 +258,7 @@ fn margin(usable: u64) -> u64 {
 }
 
 /// Returns the bytes that a file outside of the store, such as an RDB file, may still take on a tmpfs.
-pub(crate) fn left_for_other_files() -> u64 {
+pub(crate) fn available_tmpfs_bytes() -> u64 {
     let left = process::memory_left().unwrap_or(u64::MAX);
     // Reduce the margin when memory is low, so that a small store can still be saved after other
     // programs have eaten into it.
@@ -259,22 +266,22 @@ pub(crate) fn left_for_other_files() -> u64 {
 }
 
 /// Adjusts the options for opening a store to fit the memory available to the process.
-pub(crate) fn fit(options: Options, config: &Config) -> Options {
-    let measured = Measurement::of_process();
+pub(crate) fn fit_options_to_memory(options: Options, config: &Config) -> Options {
+    let measured = MemoryMeasurement::measure_process();
     // A save needs its snapshot until the end, however many keys clients change concurrently.
     let snapshots = match config.snapshot_memory.0 {
         0 => measured.usable / CLIENTS_PART,
         bytes => bytes,
     };
     options
-        .memory_budget(Planner::default().plan(&measured, config).caches)
+        .memory_budget(BudgetPlanner::default().plan(&measured, config).caches)
         .snapshot_memory(snapshots)
         .buffer_size(measured.usable / BUFFER_PART)
         .checkpoint_interval(config.checkpoint_interval.0.min(measured.usable / REPLAY_PART))
 }
 
-/// Returns [`Budget::caches`] for monitoring: 0 if there is no limit, as for `maxmemory`.
-pub(crate) fn shown(stats: &Stats) -> u64 {
+/// Returns [`MemoryBudget::caches`] for monitoring: 0 if there is no limit, as for `maxmemory`.
+pub(crate) fn reported_cache_budget(stats: &Stats) -> u64 {
     if stats.memory_budget == u64::MAX { 0 } else { stats.memory_budget }
 }
 

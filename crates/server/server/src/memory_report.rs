@@ -6,7 +6,7 @@
 //! | | `used_memory` | the dataset in it | its peak |
 //! |---|---|---|---|
 //! | with `maxmemory` | the size that the limit counts | all of it | updated after each batch |
-//! | without | the index, clients, the replication backlog and cached code | the index | [sampled](sample) |
+//! | without | the index, clients, the replication backlog and cached code | the index | [sampled](sample_peak_memory) |
 //!
 //! Each quantity has its own peak, and all ratios are derived here from a single measurement, so
 //! that related fields cannot contradict each other.
@@ -24,7 +24,7 @@ use crate::server::Server;
 pub(crate) struct PeakMemory(AtomicU64);
 
 /// The memory used by each component of the server, in bytes.
-pub(crate) struct Parts {
+pub(crate) struct MemoryBreakdown {
     pub index: u64,
     /// The buffers of clients other than replicas.
     pub clients: u64,
@@ -41,30 +41,37 @@ pub(crate) struct Parts {
     pub functions: u64,
 }
 
-impl Parts {
+impl MemoryBreakdown {
     /// Measures each component. `connections` is the memory used by all connections, including
     /// those of replicas.
-    fn measure(server: &Server, store: &Stats, connections: usize) -> Parts {
+    fn measure(server: &Server, store: &Stats, connections: usize) -> MemoryBreakdown {
         let feed = server.primary.feed.status();
-        let of_replicas: usize = feed.replicas.iter().map(|it| it.client.memory()).sum();
+        let of_replicas: usize = feed.replicas.iter().map(|it| it.client.memory_usage()).sum();
         let of_replicas = of_replicas.min(connections);
         let backlog =
             if feed.replicas.is_empty() { feed.memory } else { feed.memory.min(feed.backlog_size) };
         let catalog = server.catalog.last_known();
-        Parts {
+        MemoryBreakdown {
             index: store.index_bytes,
             clients: (connections - of_replicas) as u64,
             replicas: of_replicas as u64 + (feed.memory - backlog),
             backlog,
-            append_only_buffer: server.primary.feed.tap_length() as u64,
-            scripts: server.scripting.size().1 as u64,
+            append_only_buffer: server.primary.feed.captured_bytes() as u64,
+            scripts: server.scripting.cache_count_and_bytes().1 as u64,
             functions: catalog.libraries.iter().map(|it| it.library.code().len() as u64).sum(),
         }
     }
 
     fn total(&self) -> u64 {
-        let Parts { index, clients, replicas, backlog, append_only_buffer, scripts, functions } =
-            self;
+        let MemoryBreakdown {
+            index,
+            clients,
+            replicas,
+            backlog,
+            append_only_buffer,
+            scripts,
+            functions,
+        } = self;
         index + clients + replicas + backlog + append_only_buffer + scripts + functions
     }
 }
@@ -74,12 +81,12 @@ impl Parts {
 ///
 /// The buffers of clients can grow and shrink between two samples, so their highest total since the
 /// previous sample is used.
-pub(crate) fn sample(server: &Server) {
+pub(crate) fn sample_peak_memory(server: &Server) {
     sample_with(server, &server.data.store_stats());
 }
 
 fn sample_with(server: &Server, store: &Stats) {
-    let parts = Parts::measure(server, store, server.data.memory().take_peak());
+    let parts = MemoryBreakdown::measure(server, store, server.data.client_memory().take_peak());
     server.peak_memory.0.fetch_max(parts.total(), Ordering::Relaxed);
 }
 
@@ -91,7 +98,7 @@ pub(crate) struct MemoryReport {
     pub peak: u64,
     /// The portion of `used` that is attributable to keys.
     pub dataset: u64,
-    pub parts: Parts,
+    pub parts: MemoryBreakdown,
     /// The memory used by Lua interpreters. As in Redis, it is not included in `used`.
     pub interpreters: u64,
     /// All heap memory that is accounted for: the parts, Lua, the record cache and search indexes.
@@ -105,10 +112,11 @@ pub(crate) struct MemoryReport {
 impl MemoryReport {
     pub fn measure(server: &Server, store: &Stats) -> MemoryReport {
         sample_with(server, store);
-        let parts = Parts::measure(server, store, server.data.memory().total());
+        let parts =
+            MemoryBreakdown::measure(server, store, server.data.client_memory().total_bytes());
         let total = parts.total();
-        let (used, peak, dataset) = match server.data.counted_bytes() {
-            Some(counted) => (counted, server.data.peak_counted_bytes(), counted),
+        let (used, peak, dataset) = match server.data.dataset_bytes() {
+            Some(counted) => (counted, server.data.peak_dataset_bytes(), counted),
             None => {
                 let peak = server.peak_memory.0.fetch_max(total, Ordering::Relaxed).max(total);
                 (total, peak, parts.index)
@@ -121,9 +129,12 @@ impl MemoryReport {
             dataset,
             parts,
             interpreters,
-            allocated: total + interpreters + store.cache_bytes + server.search.memory() as u64,
+            allocated: total
+                + interpreters
+                + store.cache_bytes
+                + server.search.memory_usage() as u64,
             resident: process::resident_memory(),
-            mapped: process::mapped_files(),
+            mapped: process::mapped_file_bytes(),
         }
     }
 
@@ -141,22 +152,22 @@ impl MemoryReport {
     }
 
     /// Returns the resident memory that the operating system cannot reclaim.
-    pub fn needed(&self) -> u64 {
+    pub fn unreclaimable_bytes(&self) -> u64 {
         self.resident.saturating_sub(self.mapped)
     }
 
-    /// Returns the part of [`needed`](MemoryReport::needed) that is not accounted for.
+    /// Returns the part of [`unreclaimable_bytes`](MemoryReport::unreclaimable_bytes) that is not accounted for.
     pub fn fragmentation_bytes(&self) -> u64 {
-        self.needed().saturating_sub(self.allocated)
+        self.unreclaimable_bytes().saturating_sub(self.allocated)
     }
 
     pub fn fragmentation_ratio(&self) -> f64 {
-        ratio(self.needed(), self.allocated)
+        ratio(self.unreclaimable_bytes(), self.allocated)
     }
 
     /// Returns the factor by which mapped files increase the resident memory.
     pub fn mapped_ratio(&self) -> f64 {
-        ratio(self.resident, self.needed())
+        ratio(self.resident, self.unreclaimable_bytes())
     }
 }
 

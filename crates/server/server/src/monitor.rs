@@ -33,21 +33,21 @@ const PROBE_BYTES: usize = 4096;
 
 /// A handle to a periodic thread, which exits when the handle is dropped. The thread is never
 /// joined, because it may be stuck in a sync.
-pub(crate) struct Periodic {
+pub(crate) struct PeriodicThread {
     _stop: mpsc::Sender<()>,
 }
 
-impl Periodic {
+impl PeriodicThread {
     /// Starts a thread. `run` gets a function that sleeps for `interval`, and returns whether to continue.
     fn start(
         name: &str,
         interval: Duration,
         run: impl FnOnce(&dyn Fn() -> bool) + Send + 'static,
-    ) -> io::Result<Periodic> {
+    ) -> io::Result<PeriodicThread> {
         let (stop, stopped) = mpsc::channel();
         let sleep = move || stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout);
         thread::Builder::new().name(name.to_owned()).spawn(move || run(&sleep))?;
-        Ok(Periodic { _stop: stop })
+        Ok(PeriodicThread { _stop: stop })
     }
 }
 
@@ -66,7 +66,7 @@ fn watch_committer(watchdog: &Arc<Watchdog>, sync_queue: &Arc<SyncQueue>) {
 ///
 /// # Errors
 /// Fails if the thread cannot be spawned.
-pub(crate) fn start(server: &Server) -> io::Result<Periodic> {
+pub(crate) fn start(server: &Server) -> io::Result<PeriodicThread> {
     let watchdog = Arc::clone(&server.watchdog);
     server.jobs.register_with(&watchdog);
     let data = Arc::downgrade(&server.data);
@@ -75,9 +75,9 @@ pub(crate) fn start(server: &Server) -> io::Result<Periodic> {
         Some(cluster) => watch_runtime(&watchdog, &cluster.runtime),
         None => watch_committer(&watchdog, &server.log.sync_queue),
     }
-    let keep_alive = KeepAlive::requested();
+    let keep_alive = KeepAlive::if_requested();
     let interval = keep_alive.as_ref().map_or(CHECK_INTERVAL, KeepAlive::interval);
-    Periodic::start("aryavarth-watch", interval.min(CHECK_INTERVAL), move |sleep| {
+    PeriodicThread::start("aryavarth-watch", interval.min(CHECK_INTERVAL), move |sleep| {
         let mut keep_alive = keep_alive;
         while sleep() {
             watchdog.check();
@@ -108,12 +108,12 @@ fn watch_runtime(watchdog: &Watchdog, runtime: &tokio::runtime::Handle) {
 ///
 /// # Errors
 /// Fails if the thread cannot be spawned.
-pub(crate) fn start_disk_probe(server: &Arc<Server>) -> io::Result<Periodic> {
+pub(crate) fn start_disk_probe(server: &Arc<Server>) -> io::Result<PeriodicThread> {
     let progress = server.watchdog.track(Activity::Disk);
     let directory = server.data.directory().to_owned();
     let server = Arc::downgrade(server);
     let is_wanted = move || server.upgrade().is_some_and(|server| needs_probe(&server));
-    Periodic::start("aryavarth-probe", PROBE_INTERVAL, move |sleep| {
+    PeriodicThread::start("aryavarth-probe", PROBE_INTERVAL, move |sleep| {
         let mut file = None;
         while sleep() {
             if !is_wanted() {

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use aryavarth::{Fullness, Sequence, Stats};
+use aryavarth::{DiskFullness, Sequence, Stats};
 use aryavarth_base::clock;
 use aryavarth_keyspace::Data;
-use aryavarth_keyspace::eviction::room::Room;
+use aryavarth_keyspace::eviction::machine_limits::MachineLimits;
 
-use crate::memory_budget::{Measurement, Planner};
+use crate::memory_budget::{BudgetPlanner, MemoryMeasurement};
 use crate::memory_files::MemoryFiles;
 
 /// Interval between measurements. The page cache absorbs any growth in between.
@@ -41,7 +41,7 @@ pub(crate) fn start(
                 sample();
                 watch.measure(&data);
             } else {
-                data.set_room(watch.room);
+                data.set_machine_limits(watch.room);
             }
         }
     })
@@ -50,8 +50,8 @@ pub(crate) fn start(
 #[derive(Default)]
 struct Watch {
     files: Arc<MemoryFiles>,
-    planner: Planner,
-    room: Room,
+    planner: BudgetPlanner,
+    room: MachineLimits,
     /// The time of the last measurement, by the monotonic clock.
     measured_at: Duration,
     /// Sequence number of the last write before the latest measurement.
@@ -79,28 +79,28 @@ impl Watch {
     fn measure(&mut self, data: &Data) {
         self.measured_at = clock::monotonic();
         self.measured_version = Some(data.last_version());
-        let config = data.config().current();
-        let demand = data.memory().take_demand();
+        let config = data.config().snapshot();
+        let demand = data.client_memory().take_demand();
         if demand >= self.demand.0 - self.demand.0 / 8 {
             self.demand = (demand.max(self.demand.0), self.measured_at + DEMAND_PERIOD);
         } else if self.measured_at >= self.demand.1 {
             self.demand = (demand, self.measured_at + DEMAND_PERIOD);
         }
-        let measured = Measurement {
+        let measured = MemoryMeasurement {
             demand: self.demand.0,
-            clients: data.memory().total() as u64,
+            clients: data.client_memory().total_bytes() as u64,
             stats: data.store_stats(),
             space: data.disk_space().ok(),
             files: self.files.usage(),
-            ..Measurement::of_process()
+            ..MemoryMeasurement::measure_process()
         };
         let budget = self.planner.plan(&measured, &config);
         self.room = budget.room;
-        let fullness = measured.space.map_or(Fullness::Ample, |space| space.fullness);
+        let fullness = measured.space.map_or(DiskFullness::Ample, |space| space.fullness);
         self.files.set_budget(budget.files, fullness);
-        data.memory().set_default_limit(budget.clients);
+        data.client_memory().set_default_limit(budget.clients);
         data.set_memory_budget(budget.caches);
-        data.set_room(budget.room);
+        data.set_machine_limits(budget.room);
         if self.measured_at >= self.silent_until && self.warn(&measured.stats, config.is_cache()) {
             self.silent_until = self.measured_at + WARNING_INTERVAL;
         }
@@ -120,7 +120,7 @@ impl Watch {
             );
             return true;
         }
-        let Some(limit) = reached(stats.live_bytes, self.room.live_bytes(is_cache)) else {
+        let Some(limit) = reached(stats.live_bytes, self.room.max_live_bytes(is_cache)) else {
             return false;
         };
         if self.room.is_in_memory() {

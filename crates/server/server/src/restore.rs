@@ -10,20 +10,20 @@ use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
 
-use aryavarth_backup::{Archive, Error, Plan, Result};
-use aryavarth_resp::{Args, Decoded, Decoder, Limits, cmd};
-use aryavarth_settings::{Config, Sources};
+use aryavarth_backup::{Archive, Error, RestorePlan, Result};
+use aryavarth_resp::{Args, DecodeOutcome, Decoder, Limits, cmd};
+use aryavarth_settings::{Config, ConfigSources};
 use aryavarth_topology::reserved::is_reserved;
 
-pub use self::writer::OnRefusal;
-use self::writer::Writer;
-use crate::backup::SETTINGS_OF_DATA;
+pub use self::writer::OnRejectedKey;
+use self::writer::RestoreWriter;
+use crate::backup::RESTORE_SETTINGS;
 use crate::scripting::functions::Libraries;
 use crate::server::Server;
-use crate::startup::start_private;
+use crate::startup::start_without_listeners;
 
 /// The outcome of a restore.
-pub struct Restored {
+pub struct RestoreSummary {
     /// Number of keys in the new store.
     pub keys: u64,
     /// A message for each key that was left out, with the reason.
@@ -36,22 +36,22 @@ pub struct Restored {
 /// If the restore fails, the directory contains an incomplete store, which the caller must remove.
 pub fn restore(
     archive: &Archive,
-    plan: &Plan,
+    plan: &RestorePlan,
     directory: &Path,
     prefix: &[u8],
-    on_refusal: OnRefusal,
-) -> Result<Restored> {
+    on_refusal: OnRejectedKey,
+) -> Result<RestoreSummary> {
     let settings = plan.settings(archive)?;
     let settings = settings.lines().filter_map(|line| line.split_once(' '));
-    let settings = settings.filter(|(name, _)| SETTINGS_OF_DATA.contains(name));
+    let settings = settings.filter(|(name, _)| RESTORE_SETTINGS.contains(name));
     // Lift the argument limit, because the backed-up server may have accepted more arguments than
     // the default.
     let own = [("durability", "os"), ("max-arguments", "2147483647")];
     let flags = settings.chain(own).map(|(name, value)| (name.into(), value.into()));
-    let sources = Sources { flags: flags.collect(), ..Sources::default() };
+    let sources = ConfigSources { flags: flags.collect(), ..ConfigSources::default() };
     let mut config = Config::load(&sources).map_err(failed)?;
     config.dir = directory.to_owned();
-    let running = start_private(config, &sources).map_err(failed)?;
+    let running = start_without_listeners(config, &sources).map_err(failed)?;
     let restored = fill(running.server(), archive, plan, prefix, on_refusal);
     running.server().shutdown();
     let closed = running.wait().map_err(failed);
@@ -61,11 +61,11 @@ pub fn restore(
 fn fill(
     server: &Arc<Server>,
     archive: &Archive,
-    plan: &Plan,
+    plan: &RestorePlan,
     prefix: &[u8],
-    on_refusal: OnRefusal,
-) -> Result<Restored> {
-    let mut writer = Writer::open(server, on_refusal)?;
+    on_refusal: OnRejectedKey,
+) -> Result<RestoreSummary> {
+    let mut writer = RestoreWriter::open(server, on_refusal)?;
     plan.replay(archive, &mut |entry| writer.run(entry.database, entry.command))?;
     let skipped = writer.remove_skipped()?;
     if !prefix.is_empty() {
@@ -75,7 +75,7 @@ fn fill(
     // matching one.
     let snapshot = server.data.snapshot().map_err(failed)?;
     let mut kept = 0;
-    let now = server.data.expiry_clock().running();
+    let now = server.data.expiry_clock().free_running_time();
     for database in server.data.databases().all() {
         let keyspace = server.data.databases().keyspace(database);
         for key in snapshot.iter(keyspace).keys() {
@@ -93,14 +93,14 @@ fn fill(
         }
     }
     writer.flush(0)?;
-    Ok(Restored { keys: kept, skipped })
+    Ok(RestoreSummary { keys: kept, skipped })
 }
 
 /// Keeps only the indexes that may cover keys with `prefix`. Functions are dropped because they are
 /// not tied to any key.
 fn keep_indexes_of(server: &Server, prefix: &[u8]) -> Result<()> {
     let overlaps = |other: &Vec<u8>| other.starts_with(prefix) || prefix.starts_with(other);
-    let changed = server.catalog.change(&server.data, &server.primary, |catalog| {
+    let changed = server.catalog.apply_change(&server.data, &server.primary, |catalog| {
         catalog.libraries = Libraries::default();
         catalog.indexes.retain(|_, index| index.schema.prefixes.iter().any(overlaps));
         Ok(())
@@ -112,7 +112,7 @@ fn keep_indexes_of(server: &Server, prefix: &[u8]) -> Result<()> {
 /// for the rest of a truncated one.
 pub(crate) fn check_command<'a>(decoder: &'a mut Decoder, entry: &'a [u8]) -> Result<Args<'a>> {
     match decoder.decode(entry, &Limits::REPLAYED) {
-        Ok(Decoded::Request(length))
+        Ok(DecodeOutcome::Request(length))
             if length == entry.len() && !decoder.args(entry).is_empty() =>
         {
             Ok(decoder.args(entry))

@@ -26,7 +26,7 @@ use std::sync::{Arc, OnceLock};
 
 use aryavarth::Durability;
 use aryavarth_acl::AclStore;
-use aryavarth_connections::clients::{Clients, ConnectionEvent, Origin};
+use aryavarth_connections::clients::{Clients, ConnectionEvent, ConnectionOrigin};
 use aryavarth_connections::net::Workers;
 use aryavarth_connections::notify::Notifier;
 use aryavarth_connections::session::Session;
@@ -34,13 +34,13 @@ use aryavarth_connections::stats::Stats;
 use aryavarth_connections::stats::diagnostics::Diagnostics;
 use aryavarth_indexer::Indexer;
 use aryavarth_keyspace::error::{CommandError, READ_ONLY_REPLICA};
-use aryavarth_keyspace::{Data, Sender};
-use aryavarth_node::{Clustered, NodeError};
-use aryavarth_os::logging::Logging;
-use aryavarth_os::service_manager::{Progress, notify};
+use aryavarth_keyspace::{Data, RequestOrigin};
+use aryavarth_node::{ClusterHandle, NodeError};
+use aryavarth_os::logging::LogLevelHandle;
+use aryavarth_os::service_manager::{ServiceState, notify};
 use aryavarth_os::signals::Signal;
 use aryavarth_replication::{Timing, Watchdog};
-use aryavarth_resp::{Caller, Limits};
+use aryavarth_resp::{Limits, LoginStatus};
 use aryavarth_settings::{LiveConfig, Switch};
 use aryavarth_write_path::metrics::LogMetrics;
 use aryavarth_write_path::{Committer, DurabilityPolicy, SyncQueue};
@@ -48,13 +48,13 @@ use aryavarth_write_path::{Committer, DurabilityPolicy, SyncQueue};
 use self::instance::Instance;
 use crate::backup::state::BackupProgress;
 use crate::catalog::CatalogStore;
-use crate::cluster_wide::SharedState;
-use crate::consumers::Consumers;
+use crate::cluster_wide::ClusterWideState;
+use crate::consumers::PendingChangeConsumers;
 use crate::jobs::Jobs;
-use crate::loading::Loading;
+use crate::loading::LoadingState;
 use crate::memory_report::PeakMemory;
 use crate::proxy::relay::Relay;
-use crate::proxy::replicated::{Followed, Replicated};
+use crate::proxy::replicated::{FollowerStatus, ReplicatedServerState};
 use crate::proxy::watch::ParkedWatches;
 use crate::psync::primary::state::Primary;
 use crate::psync::replica::state::{LinkState, Replica};
@@ -63,7 +63,7 @@ use crate::scripting::Scripting;
 use crate::shutdown_clients::ShutdownClients;
 use crate::stop;
 use crate::tls::Tls;
-use crate::transient::{Place, Transience, TransientDisk};
+use crate::transient::{TransientDisk, TransientLocation, TransientState};
 
 /// The state used to make writes durable on a standalone server. A cluster node uses only the
 /// metrics.
@@ -82,15 +82,15 @@ pub struct Server {
     /// The keyspace layer, through which all keys are accessed.
     pub data: Arc<Data>,
     pub log: LogState,
-    pub(crate) transience: Transience,
+    pub(crate) transience: TransientState,
     pub instance: Instance,
     /// This node's cluster state, or `None` on a standalone server.
-    pub cluster: Option<Arc<Clustered>>,
+    pub cluster: Option<Arc<ClusterHandle>>,
     /// Additional state that is present only if the node belongs to a replicated server.
-    pub(crate) replicated: Option<Replicated>,
+    pub(crate) replicated: Option<ReplicatedServerState>,
     pub acl: AclStore,
     /// Cluster-wide settings and users.
-    pub(crate) shared: SharedState,
+    pub(crate) shared: ClusterWideState,
     pub clients: Clients,
     pub stats: Stats,
     pub(crate) peak_memory: PeakMemory,
@@ -108,15 +108,15 @@ pub struct Server {
     /// The TLS configuration of new connections.
     pub tls: Tls,
     /// A handle to the process's logger, present if `CONFIG SET log-level` may change it.
-    pub(crate) logging: OnceLock<Logging>,
+    pub(crate) logging: OnceLock<LogLevelHandle>,
     /// The progress of loading Redis data or replacing the dataset.
-    pub loading: Arc<Loading>,
+    pub loading: Arc<LoadingState>,
     /// This server's state as a replica of Redis.
     pub(crate) replica: Arc<Replica>,
     /// This server's state as a primary, including the replicas that follow it.
     pub(crate) primary: Primary,
     pub(crate) backups: BackupProgress,
-    pub(crate) consumers: Consumers,
+    pub(crate) consumers: PendingChangeConsumers,
     /// The state of the checkpoints written by `SAVE` and `BGSAVE`.
     pub checkpoints: Checkpoints,
     pub(crate) shutdown_clients: ShutdownClients,
@@ -149,7 +149,7 @@ impl Server {
     }
 
     /// Starts a shutdown because of an error that prevents the node from continuing.
-    pub fn shutdown_because(&self, why: NodeError) {
+    pub fn shutdown_with_error(&self, why: NodeError) {
         // Keep only the first reason, because several of the node's Raft groups may report the same
         // one.
         if let Err(_known) = self.shutdown_reason.set(why) {
@@ -167,34 +167,38 @@ impl Server {
 
     /// Returns the number of shutdown requests that were aborted.
     pub fn aborted_shutdowns(&self) -> u64 {
-        self.primary.farewell.aborted()
+        self.primary.farewell.abort_count()
     }
 
     pub fn handle_signal(self: &Arc<Server>, signal: Signal) {
-        let config = self.config.current();
+        let config = self.config.snapshot();
         match signal {
-            Signal::Interrupt => stop::after_signal(self, config.shutdown_on_sigint.clone()),
-            Signal::Terminate => stop::after_signal(self, config.shutdown_on_sigterm.clone()),
+            Signal::Interrupt => {
+                stop::spawn_signal_shutdown(self, config.shutdown_on_sigint.clone())
+            }
+            Signal::Terminate => {
+                stop::spawn_signal_shutdown(self, config.shutdown_on_sigterm.clone())
+            }
             Signal::Reload => self.reload(),
         }
     }
 
     /// Lets `CONFIG SET log-level` change the level of this log.
-    pub fn set_logging(&self, logging: Logging) {
-        logging.set_level(self.config.current().log_level);
+    pub fn set_logging(&self, logging: LogLevelHandle) {
+        logging.set_level(self.config.snapshot().log_level);
         // If a logger is already registered, it is kept.
         let _ = self.logging.set(logging);
     }
     /// Reloads certificates, the cluster secret and users. Invalid files change nothing.
     fn reload(&self) {
-        notify(Progress::Reloading);
-        self.tls.reload(&self.config.current());
+        notify(ServiceState::Reloading);
+        self.tls.reload(&self.config.snapshot());
         if let Some(node) = self.cluster.as_ref().and_then(|cluster| cluster.node.get())
-            && let Some(path) = &self.config.current().cluster_secret_file
+            && let Some(path) = &self.config.snapshot().cluster_secret_file
         {
             node.options().reload_secret(path);
         }
-        if let Some(path) = &self.config.current().aclfile {
+        if let Some(path) = &self.config.snapshot().aclfile {
             match self.reload_users() {
                 Ok(()) => tracing::info!(file = %path.display(), "users reloaded"),
                 Err(error) => {
@@ -202,7 +206,7 @@ impl Server {
                 }
             }
         }
-        notify(Progress::Ready);
+        notify(ServiceState::Ready);
     }
 
     /// Describes the current durability guarantee for operators.
@@ -211,7 +215,10 @@ impl Server {
             return "always: an OK is on the disks of a majority".to_owned();
         }
         if let Some(disk) = self.transience.disk() {
-            return format!("none: nothing is kept after the end; values are in {}", disk.place());
+            return format!(
+                "none: nothing is kept after the end; values are in {}",
+                disk.location()
+            );
         }
         match self.log.durability.get() {
             Durability::Always => "always: an OK is on the disk".to_owned(),
@@ -224,15 +231,15 @@ impl Server {
 
     /// Returns a directory for temporary files on the same volume as the store.
     pub(crate) fn spool_directory(&self) -> PathBuf {
-        match self.transience.disk().map(TransientDisk::place) {
-            Some(Place::Volume(directory)) => directory.clone(),
-            Some(Place::Memory) => PathBuf::from("/dev/shm"),
-            None => self.config.current().dir.clone(),
+        match self.transience.disk().map(TransientDisk::location) {
+            Some(TransientLocation::Volume(directory)) => directory.clone(),
+            Some(TransientLocation::Memory) => PathBuf::from("/dev/shm"),
+            None => self.config.snapshot().dir.clone(),
         }
     }
 
     /// Describes for operators what has happened to the data after a shutdown.
-    pub fn farewell(&self) -> &'static str {
+    pub fn shutdown_summary(&self) -> &'static str {
         if self.transience.is_active() { "no store is kept" } else { "all data is on disk" }
     }
 
@@ -242,15 +249,17 @@ impl Server {
     #[inline]
     pub(crate) fn lacks_replicas(&self) -> bool {
         let missing = self.primary.feed.missing_replicas();
-        missing > 0 && missing > self.replicated.as_ref().map_or(0, Replicated::other_voters)
+        missing > 0
+            && missing
+                > self.replicated.as_ref().map_or(0, ReplicatedServerState::other_voter_count)
     }
 
     /// Returns whether `replica-serve-stale-data no` currently denies this sender access to the
     /// data.
     #[inline]
-    pub(crate) fn hides_stale_data(&self, sender: Sender) -> bool {
+    pub(crate) fn rejects_stale_reads(&self, sender: RequestOrigin) -> bool {
         self.replica.refuses_writes()
-            && !self.config.hot().serves_stale_data()
+            && !self.config.hot_settings().serves_stale_data()
             && !sender.is_trusted()
             && self.lacks_link()
     }
@@ -259,17 +268,17 @@ impl Server {
     /// the followers of a replicated server defer to it.
     #[cold]
     fn lacks_link(&self) -> bool {
-        let following = self.replica.following();
-        following.map_or(self.data.is_sharded(), |it| it.link() != LinkState::Connected)
+        let following = self.replica.source_state();
+        following.map_or(self.data.is_sharded(), |it| it.worst_link_state() != LinkState::Connected)
     }
 
     /// Returns whether this cluster node is still starting up, during which clients get `-LOADING`.
     pub fn is_starting(&self) -> bool {
-        self.cluster.as_deref().is_some_and(Clustered::is_starting)
+        self.cluster.as_deref().is_some_and(ClusterHandle::is_starting)
     }
 
     /// Returns the node of this server if it belongs to a sharded cluster.
-    pub(crate) fn sharded_cluster(&self) -> Option<&Clustered> {
+    pub(crate) fn sharded_cluster(&self) -> Option<&ClusterHandle> {
         self.cluster.as_deref().filter(|_| self.data.is_sharded())
     }
 
@@ -284,14 +293,14 @@ impl Server {
     ///
     /// # Errors
     /// Returns the error reply to send before closing the connection.
-    pub fn admit(&self, origin: &Origin) -> std::result::Result<(), String> {
-        self.clients.note(ConnectionEvent::Accepted);
-        if self.clients.count() >= self.config.hot().max_clients() {
-            self.clients.note(ConnectionEvent::Refused);
+    pub fn admit_connection(&self, origin: &ConnectionOrigin) -> std::result::Result<(), String> {
+        self.clients.record_event(ConnectionEvent::Accepted);
+        if self.clients.count() >= self.config.hot_settings().max_clients() {
+            self.clients.record_event(ConnectionEvent::Refused);
             return Err("ERR max number of clients reached".to_owned());
         }
         if !origin.is_local() && self.is_protected() {
-            self.clients.note(ConnectionEvent::Refused);
+            self.clients.record_event(ConnectionEvent::Refused);
             return Err(
                 "DENIED Aryavarth takes no connections from other machines as long as its \
                         default user needs no password. Set one (`requirepass`, or users in \
@@ -304,7 +313,7 @@ impl Server {
 
     /// Returns whether protected mode rejects connections from other machines.
     pub fn is_protected(&self) -> bool {
-        self.config.current().protected_mode == Switch::Yes
+        self.config.snapshot().protected_mode == Switch::Yes
             && self.acl.default_login().needs_no_authentication()
     }
 
@@ -313,15 +322,15 @@ impl Server {
         if session.needs_login() {
             return Limits::UNAUTHENTICATED;
         }
-        if session.sender().is_trusted() {
+        if session.request_origin().is_trusted() {
             return Limits::REPLAYED;
         }
-        let hot = self.config.hot();
+        let hot = self.config.hot_settings();
         Limits {
             arguments: hot.max_arguments(),
             bulk: hot.max_argument_length(),
             inline: hot.max_inline_length(),
-            caller: Caller::Known,
+            caller: LoginStatus::Known,
         }
     }
 
@@ -337,7 +346,7 @@ impl Server {
 
     /// Adds the bytes that Raft has sent and received since the previous call to the statistics.
     pub(crate) fn collect_peer_traffic(&self) {
-        if let Some(member) = self.cluster.as_deref().and_then(Clustered::member) {
+        if let Some(member) = self.cluster.as_deref().and_then(ClusterHandle::member) {
             let traffic = member.take_traffic();
             self.stats.replication().add_received(traffic.received);
             self.stats.replication().add_sent(traffic.sent);
@@ -348,11 +357,11 @@ impl Server {
     ///
     /// At `forward-port` every node reports `master`, because some clients send no writes to a replica and a load balancer
     /// may give them any node. While the whole server follows a Redis, it refuses writes, and reports the true roles.
-    pub(crate) fn reported_leader(&self, session: &Session) -> Option<Followed> {
+    pub(crate) fn reported_leader(&self, session: &Session) -> Option<FollowerStatus> {
         let replicated = self.replicated.as_ref()?;
         let is_master =
             session.client().flags().is_at_forward_port() && !self.replica.refuses_writes();
-        if is_master { None } else { replicated.followed(session) }
+        if is_master { None } else { replicated.follower_status_for(session) }
     }
 
     // --- write admission ---
@@ -360,13 +369,13 @@ impl Server {
     /// Records an error reply. This must be called for every error, so that a replica's offset
     /// never advances past a failed command.
     #[cold]
-    pub(crate) fn note_error(&self, sender: Sender, error: &CommandError) {
-        if sender == Sender::Server {
+    pub(crate) fn record_error(&self, sender: RequestOrigin, error: &CommandError) {
+        if sender == RequestOrigin::Server {
             self.stats.replication().add_failed_command();
             // The replication link sees only the reply, and both must agree on whether the command is
             // skipped. The error is therefore classified by its code instead of its variant.
             let kind = aryavarth_resp::ErrorKind::of_cause(&error.to_string());
-            self.replica.ledger.note_error(&self.config, kind);
+            self.replica.ledger.record_error(&self.config, kind);
         }
     }
 
@@ -376,7 +385,10 @@ impl Server {
     /// # Errors
     /// Fails if the server is a replica, or if its dataset is being replaced.
     #[inline]
-    pub(crate) fn check_writable(&self, sender: Sender) -> std::result::Result<(), CommandError> {
+    pub(crate) fn check_writable(
+        &self,
+        sender: RequestOrigin,
+    ) -> std::result::Result<(), CommandError> {
         match (self.replica.refuses_writes(), self.loading.is_replacing()) {
             (false, false) => Ok(()),
             _ if sender.is_trusted() => self.replica.ledger.check_writable(),

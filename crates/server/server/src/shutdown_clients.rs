@@ -18,19 +18,19 @@ pub(crate) struct ShutdownClients(Mutex<State>);
 struct State {
     /// The connected clients that have sent `SHUTDOWN`.
     requested: HashSet<ClientId>,
-    /// The sockets kept open until shutdown completes. This is `None` unless a [`Release`] exists
+    /// The sockets kept open until shutdown completes. This is `None` unless a [`HeldSocketsGuard`] exists
     /// to close them.
     held: Option<Vec<Socket>>,
 }
 
 /// A guard that closes the held sockets on drop.
-pub(crate) struct Release<'c>(&'c ShutdownClients);
+pub(crate) struct HeldSocketsGuard<'c>(&'c ShutdownClients);
 
 impl ShutdownClients {
     /// Allows sockets to be held until the returned guard is dropped.
-    pub fn hold(&self) -> Release<'_> {
+    pub fn hold(&self) -> HeldSocketsGuard<'_> {
         self.0.lock().held = Some(Vec::new());
-        Release(self)
+        HeldSocketsGuard(self)
     }
 
     /// Records that a client has sent `SHUTDOWN`.
@@ -53,7 +53,7 @@ impl ShutdownClients {
     }
 }
 
-impl Drop for Release<'_> {
+impl Drop for HeldSocketsGuard<'_> {
     fn drop(&mut self) {
         let held = self.0.0.lock().held.take();
         held.into_iter().flatten().for_each(|mut socket| socket.close());

@@ -12,18 +12,18 @@ use std::sync::{Arc, OnceLock};
 
 use aryavarth::{KvStore, Options};
 use aryavarth_base::progress::Progress;
-use aryavarth_connections::clients::Origin;
-pub use aryavarth_connections::net::ClientEnd;
-use aryavarth_connections::net::{Message, Socket, Wire};
+use aryavarth_connections::clients::ConnectionOrigin;
+pub use aryavarth_connections::net::SimulatedClientSocket;
+use aryavarth_connections::net::{SimulatedSocket, Socket, WorkerMessage};
 use aryavarth_keyspace::{eviction, sweep};
-pub use aryavarth_node::simulation::{Simulated, Watcher};
+pub use aryavarth_node::simulation::{SimulatedEnvironment, StoreObserver};
 use aryavarth_node::{
-    AdminRequest, ClusterNode, ClusterOptions, Clustered, DataDir, LocalShards, NodeContext,
-    NodeError, Start, Summary, Views, open_or_replace,
+    AdminRequest, ClusterHandle, ClusterNode, ClusterOptions, DataDir, HealthSummary, LocalShards,
+    NodeContext, NodeError, StartupMode, ViewPublisher, open_or_replace,
 };
 use aryavarth_replication::simulation::Host;
 use aryavarth_replication::{Activity, Group, Secret, Timing};
-use aryavarth_settings::{Config, Sources};
+use aryavarth_settings::{Config, ConfigSources};
 use aryavarth_topology::{Address, ClusterVersion, NodeId, ShardId, Topology};
 use aryavarth_write_path::metrics::LogMetrics;
 use aryavarth_write_path::{DurabilityPolicy, SyncQueue};
@@ -34,14 +34,14 @@ use crate::dispatch::node_host::ServerHost;
 use crate::error::{Error, Result};
 use crate::monitor::PROBE_INTERVAL;
 use crate::server::Server;
-use crate::server::build::{Parts, build};
+use crate::server::build::{ServerComponents, build};
 use crate::startup::clustered::{complete_batches, create_write_queues, wake_on_route_changes};
 use crate::tls::{self, Tls};
 use crate::worker::serve_simulated;
 
 /// The parameters of a simulated server.
 #[derive(Clone, Debug)]
-pub struct Setup {
+pub struct SimServerConfig {
     /// The node's data directory.
     pub data_dir: DataDir,
     /// The server's configuration.
@@ -57,9 +57,9 @@ pub struct Setup {
     /// The newest cluster version that the simulated release supports.
     pub newest_version: ClusterVersion,
     /// Whether the node resumes, bootstraps or joins a cluster.
-    pub start: Start,
+    pub start: StartupMode,
     /// The node's simulated environment.
-    pub simulated: Simulated,
+    pub simulated: SimulatedEnvironment,
 }
 
 /// Tests the simulated disk as often as a real server tests its own.
@@ -87,9 +87,9 @@ impl SimServer {
     ///
     /// # Panics
     /// Panics if there is no current machine.
-    pub async fn start(setup: Setup) -> Result<SimServer> {
+    pub async fn start(setup: SimServerConfig) -> Result<SimServer> {
         let machine = Host::current().expect("a simulated server is started on its machine");
-        let Setup {
+        let SimServerConfig {
             data_dir,
             config,
             store,
@@ -116,11 +116,11 @@ impl SimServer {
         let store = open_or_replace(&options, config.on_damage, store, &start).await?;
         let tls = Tls::new(tls::load(&config)?);
         let shards = Arc::new(LocalShards::default());
-        let views = Arc::new(Views::new(shards.route_changes()));
+        let views = Arc::new(ViewPublisher::new(shards.route_changes()));
         let log_metrics = Arc::new(LogMetrics::default());
         let (write_queues, completion_task) =
             create_write_queues(options.mode, &shards, &log_metrics);
-        let clustered = Clustered {
+        let clustered = ClusterHandle {
             timing,
             node: OnceLock::new(),
             store: store.clone(),
@@ -128,7 +128,7 @@ impl SimServer {
             views: Arc::clone(&views),
             runtime: tokio::runtime::Handle::current(),
         };
-        let parts = Parts {
+        let parts = ServerComponents {
             store: store.clone(),
             write_queues: write_queues.clone(),
             cluster: Some(clustered),
@@ -136,7 +136,7 @@ impl SimServer {
             sync_queue: Arc::new(SyncQueue::new(Arc::clone(&log_metrics))),
             log_metrics,
         };
-        let server = build(parts, registry::specs(), config, &Sources::default(), tls)?;
+        let server = build(parts, registry::specs(), config, &ConfigSources::default(), tls)?;
         let waker =
             serve_simulated(&server, &machine).map_err(Error::io("create an event loop"))?;
         machine.spawn(complete_batches(completion_task, write_queues, &server.workers));
@@ -170,8 +170,8 @@ impl SimServer {
     }
 
     /// Returns the cluster summary as this node reports it.
-    pub fn summary(&self) -> Option<Summary> {
-        Some(self.server.cluster.as_deref()?.views.newest().summary.clone())
+    pub fn summary(&self) -> Option<HealthSummary> {
+        Some(self.server.cluster.as_deref()?.views.latest_view().summary.clone())
     }
 
     /// Returns the reason why `/readyz` would answer 503, or `None` if the node is ready.
@@ -190,7 +190,7 @@ impl SimServer {
 
     /// Returns a shard's Raft group, if this node holds a replica of it.
     pub fn group(&self, shard: ShardId) -> Option<Group> {
-        self.server.cluster.as_deref()?.shards.of(shard).group()
+        self.server.cluster.as_deref()?.shards.get(shard).group()
     }
 
     pub fn store(&self) -> &KvStore {
@@ -202,7 +202,7 @@ impl SimServer {
     ///
     /// # Panics
     /// Panics if the settings are rejected.
-    pub fn limit_data(&self, excess: Option<u64>) {
+    pub fn set_maxmemory_below_usage(&self, excess: Option<u64>) {
         let set = |limit: u64, policy: &str| {
             let limit = limit.to_string();
             let settings = [("maxmemory", &*limit), ("maxmemory-policy", policy)];
@@ -213,10 +213,10 @@ impl SimServer {
         let Some(excess) = excess else { return set(0, "noeviction") };
         // Set a huge limit first, because the data size is tracked only while there is a limit.
         set(i64::MAX as u64, "volatile-random");
-        while self.store().is_counting() {
-            self.store().count_some(4096);
+        while self.store().is_meter_scan_running() {
+            self.store().advance_meter_scan(4096);
         }
-        let size = self.server.data.counted_bytes().unwrap_or(0);
+        let size = self.server.data.dataset_bytes().unwrap_or(0);
         set(size.saturating_sub(excess).max(1), "volatile-random");
     }
 
@@ -240,20 +240,20 @@ impl SimServer {
     }
 
     /// Waits for other nodes and transfers all leaderships, as before a graceful shutdown.
-    pub async fn hand_over(&self) {
+    pub async fn transfer_leaderships(&self) {
         if let Some(member) = self.node().and_then(|node| node.member()) {
-            member.await_other_copies().await;
+            member.wait_until_safe_to_stop().await;
             member.transfer_all_leaderships().await;
         }
     }
 
     /// Opens a client connection to this server.
-    pub fn connect(&self) -> ClientEnd {
-        let (wire, client) = Wire::new(Arc::clone(&self.waker));
-        let origin = Origin::File("simulation".into());
+    pub fn connect(&self) -> SimulatedClientSocket {
+        let (wire, client) = SimulatedSocket::new(Arc::clone(&self.waker));
+        let origin = ConnectionOrigin::File("simulation".into());
         let worker = &self.server.workers.all()[0];
-        worker.connections().fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        worker.send(Message::Connection(Socket::Wire(wire), origin));
+        worker.connection_count().fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        worker.send(WorkerMessage::Connection(Socket::Wire(wire), origin));
         client
     }
 }

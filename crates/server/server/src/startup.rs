@@ -17,33 +17,36 @@ use std::thread::JoinHandle;
 
 use aryavarth::disk::{Disk, OsDisk};
 use aryavarth::{Durability, KvStore, Timekeeper};
-use aryavarth_connections::net::Message;
+use aryavarth_connections::net::WorkerMessage;
 use aryavarth_connections::net::listener::{Encryption, Listener};
 use aryavarth_keyspace::{eviction, sweep};
 use aryavarth_node::{
-    ClusterOptions, DataDir, NodeError, Start, open_or_replace, refuse_directory_of_node, runtime,
+    ClusterOptions, DataDir, NodeError, StartupMode, open_or_replace, reject_cluster_directory,
+    runtime,
 };
 use aryavarth_os::process;
-use aryavarth_os::service_manager::{Progress, notify};
-use aryavarth_settings::{Config, LogFormat, Place, RedisOptions, Sources, Switch};
+use aryavarth_os::service_manager::{ServiceState, notify};
+use aryavarth_settings::{Config, ConfigSources, LogFormat, RedisOptions, SettingOrigin, Switch};
 use aryavarth_topology::{Mode, Sharding};
 use aryavarth_write_path::metrics::LogMetrics;
-use aryavarth_write_path::{DurabilityPolicy, LocalLog, Log, Routing, SyncQueue, WriteQueues};
+use aryavarth_write_path::{DurabilityPolicy, LocalLog, Log, QueueRouting, SyncQueue, WriteQueues};
 
 use self::clustered::NodeBuilder;
 use crate::admin::Admin;
-use crate::cluster_wide::start::{admit_clients, hold_clients};
+use crate::cluster_wide::start::{admit_clients, defer_accepting_clients};
 use crate::command::registry;
 use crate::error::{Error, Result};
-use crate::memory_files::Storage;
-use crate::monitor::{self, Periodic};
-use crate::psync::position::Position;
-use crate::psync::primary::succession;
+use crate::memory_files::BudgetedStorage;
+use crate::monitor::{self, PeriodicThread};
+use crate::psync::position::ReplicationPosition;
+use crate::psync::primary::role_change;
 use crate::psync::replica;
-use crate::rdb_files::{self, Found, LoadError, divergence, own_files, schedule, transient};
+use crate::rdb_files::{
+    self, FoundRedisFiles, LoadError, divergence, own_files, schedule, transient,
+};
 use crate::sentinel::Sentinel;
 use crate::server::Server;
-use crate::server::build::{Parts, build, worker_count};
+use crate::server::build::{ServerComponents, build, worker_count};
 use crate::tls::{self, Tls};
 use crate::transient::TransientDisk;
 use crate::worker::{self, Worker, prepare_workers};
@@ -51,9 +54,9 @@ use crate::{backup, consumers, memory_budget, memory_report, replacement, resour
 
 /// The outcome of loading Redis data. An error includes the files for which an incomplete store was
 /// created, if any.
-type Loaded = std::result::Result<(), (LoadError, Option<Found>)>;
+type Loaded = std::result::Result<(), (LoadError, Option<FoundRedisFiles>)>;
 
-pub struct Running {
+pub struct RunningServer {
     server: Arc<Server>,
     workers: Vec<JoinHandle<()>>,
     committer: JoinHandle<()>,
@@ -66,11 +69,11 @@ pub struct Running {
     load: Option<JoinHandle<Loaded>>,
     /// The watchdog thread. It runs until shutdown completes, because the service manager may still
     /// expect keep-alives.
-    _monitor: Option<Periodic>,
-    disk_probe: Option<Periodic>,
+    _monitor: Option<PeriodicThread>,
+    disk_probe: Option<PeriodicThread>,
 }
 
-impl Running {
+impl RunningServer {
     pub fn server(&self) -> &Arc<Server> {
         &self.server
     }
@@ -81,8 +84,8 @@ impl Running {
     }
 
     /// Notifies the service manager that the server is ready.
-    pub fn announce(&self) {
-        notify(Progress::Ready);
+    pub fn notify_ready(&self) {
+        notify(ServiceState::Ready);
     }
 
     /// Blocks until a shutdown is requested. Then sends the remaining replies, commits all writes,
@@ -93,7 +96,7 @@ impl Running {
     pub fn wait(self) -> Result<()> {
         let _waiting_clients = self.server.shutdown_clients.hold();
         self.server.data.shutdown().wait();
-        notify(Progress::Stopping);
+        notify(ServiceState::Stopping);
         tracing::info!("stopping: finishing accepted requests");
         self.server.replica.stop();
         let node = self.server.cluster.as_deref().and_then(|cluster| cluster.node.get());
@@ -106,15 +109,15 @@ impl Running {
         // The Sentinel port can close now, because its subscribers have learned of the new leader.
         drop(self.sentinel);
         self.server.data.begin_closing();
-        self.server.jobs.refuse_all_waiting();
-        drain::recall_forwarded(&self.server);
+        self.server.jobs.reject_queued_jobs();
+        drain::unblock_all_forwarded(&self.server);
         for worker in self.server.workers.all() {
-            worker.send(Message::Stop);
+            worker.send(WorkerMessage::Stop);
         }
         for worker in self.workers {
             worker.join().expect("workers do not panic");
         }
-        self.server.primary.rewrites.await_end();
+        self.server.primary.rewrites.join_thread();
         if let Some(upkeep) = self.server.primary.upkeep.lock().take() {
             upkeep.join().expect("the thread does not panic");
         }
@@ -126,7 +129,7 @@ impl Running {
             job.join().expect("jobs do not panic");
         }
         self.server.data.propose_all();
-        succession::at_shutdown(&self.server);
+        role_change::store_final_position(&self.server);
         self.queue.stop();
         self.committer.join().expect("the committer does not panic");
         if let Some(node) = node {
@@ -144,19 +147,19 @@ impl Running {
         // Save only after the checkpoint, because a service manager might not wait for a long save
         // to finish.
         let saved = match self.server.shutdown_reason() {
-            None => schedule::at_shutdown(&self.server),
+            None => schedule::save_at_shutdown(&self.server),
             Some(_) => Ok(()),
         };
         let closed = self.server.data.close();
         match &closed {
-            Ok(()) => tracing::info!("stopped: {}", self.server.farewell()),
+            Ok(()) => tracing::info!("stopped: {}", self.server.shutdown_summary()),
             Err(error) => tracing::error!(%error, "the store was not closed cleanly"),
         }
         // The admin endpoint stays available until the store has been closed.
         drop(self.admin);
         let load = self.load.map(|load| load.join().expect("the load does not panic"));
         if let Some(Err((error, found))) = load {
-            if let Some(Err(error)) = found.map(|found| found.mark.abandon()) {
+            if let Some(Err(error)) = found.map(|found| found.mark.roll_back_load()) {
                 tracing::warn!(%error, "failed to remove the incomplete store: it will be removed at the next startup");
             }
             return Err(old_data(error));
@@ -190,12 +193,16 @@ pub fn serves_clients() -> bool {
 ///
 /// # Errors
 /// Returns the error that prevents the server from starting.
-pub fn start(config: Config, sources: &Sources) -> Result<Running> {
-    start_node(config, sources, Start::Resume)
+pub fn start(config: Config, sources: &ConfigSources) -> Result<RunningServer> {
+    start_node(config, sources, StartupMode::Resume)
 }
 
 /// Starts a server. `start` determines whether the node resumes, bootstraps or joins a cluster.
-pub fn start_node(config: Config, sources: &Sources, start: Start) -> Result<Running> {
+pub fn start_node(
+    config: Config,
+    sources: &ConfigSources,
+    start: StartupMode,
+) -> Result<RunningServer> {
     let mut running = start_node_on(Arc::new(os_disk()), config, sources, start)?;
     let probe = monitor::start_disk_probe(&running.server);
     running.disk_probe = Some(probe.map_err(Error::io("start a thread"))?);
@@ -206,9 +213,9 @@ pub fn start_node(config: Config, sources: &Sources, start: Start) -> Result<Run
 pub fn start_node_on(
     disk: Arc<dyn Disk>,
     mut config: Config,
-    sources: &Sources,
-    start: Start,
-) -> Result<Running> {
+    sources: &ConfigSources,
+    start: StartupMode,
+) -> Result<RunningServer> {
     let directory = disk.absolute(&config.dir).unwrap_or_else(|_| config.dir.clone());
     rdb_files::names::check_settings(&config).map_err(Error::OldData)?;
     if let Some(disk) =
@@ -216,7 +223,7 @@ pub fn start_node_on(
     {
         return start_transient(disk, config, sources, start);
     }
-    let disk = Storage::in_directory(disk, &directory);
+    let disk = BudgetedStorage::in_directory(disk, &directory);
     divergence::resolve(&config, sources).map_err(|error| match error.raw_os_error() {
         Some(_) => Error::OldData(format!(
             "cannot use the files in {}: {error}; check their owners and permissions",
@@ -228,13 +235,14 @@ pub fn start_node_on(
         refuse_old_data(&config, sources, &directory)?;
     }
     if config.cluster == Switch::Yes && config.mode() != Mode::Replicated {
-        let prepare = |server: &Server| own_files::retire(&server.config.current(), sources);
+        let prepare =
+            |server: &Server| own_files::move_redis_files_aside(&server.config.snapshot(), sources);
         return launch(disk, config, sources, start, prepare);
     }
     schedule::inherit_defaults(&mut config, sources);
     if config.cluster == Switch::Yes {
         let prepare = |server: &Server| {
-            own_files::take_over(&server.config.current(), sources);
+            own_files::take_ownership_of_files(&server.config.snapshot(), sources);
             schedule::prepare(server);
         };
         let mut running = launch(disk, config, sources, start, prepare)?;
@@ -245,9 +253,9 @@ pub fn start_node_on(
     let found = rdb_files::find(&config, sources, &directory).map_err(old_data)?;
     let mut running = launch(disk, config, sources, start, |server| {
         if let Some(found) = &found {
-            server.loading.begin(found.bytes());
+            server.loading.begin(found.total_bytes());
         } else {
-            own_files::take_over(&server.config.current(), sources);
+            own_files::take_ownership_of_files(&server.config.snapshot(), sources);
         }
         schedule::prepare(server);
         if let Some(source) = source {
@@ -267,9 +275,9 @@ pub fn start_node_on(
 fn start_transient(
     disk: Arc<TransientDisk>,
     config: Config,
-    sources: &Sources,
-    start: Start,
-) -> Result<Running> {
+    sources: &ConfigSources,
+    start: StartupMode,
+) -> Result<RunningServer> {
     let source = config.replicaof.clone();
     let mut file = None;
     let mut running = launch(disk.storage(), config, sources, start, |server| {
@@ -289,7 +297,7 @@ fn start_transient(
 /// Starts the threads specific to a standalone server. The server shuts down if `load` fails, and a
 /// replica connects to its primary only after loading.
 fn start_single(
-    running: &mut Running,
+    running: &mut RunningServer,
     load: Option<impl FnOnce(&Arc<Server>) -> Loaded + Send + 'static>,
 ) -> Result<()> {
     let server = Arc::clone(&running.server);
@@ -317,11 +325,11 @@ fn start_single(
 
 /// Fails if the directory contains Redis data but no store, because a cluster node would ignore
 /// that data and start empty.
-fn refuse_old_data(config: &Config, sources: &Sources, directory: &Path) -> Result<()> {
+fn refuse_old_data(config: &Config, sources: &ConfigSources, directory: &Path) -> Result<()> {
     let Some(found) = rdb_files::find(config, sources, directory).map_err(old_data)? else {
         return Ok(());
     };
-    found.mark.abandon().map_err(old_data)?;
+    found.mark.roll_back_load().map_err(old_data)?;
     let advice = match config.mode() {
         Mode::Replicated => {
             "On the first node, start the server once without `replicated`; on other nodes, move the files away"
@@ -339,7 +347,7 @@ fn refuse_old_data(config: &Config, sources: &Sources, directory: &Path) -> Resu
 /// Returns the real disk, without memory mapping if the address space is limited. Mapped files
 /// would eventually exhaust it, and the next allocation would abort the process.
 fn os_disk() -> OsDisk {
-    let Some(bytes) = process::address_space() else { return OsDisk::new() };
+    let Some(bytes) = process::address_space_limit() else { return OsDisk::new() };
     tracing::warn!(
         bytes,
         "address space limited (ulimit -v): files are not mapped, so reads are slower"
@@ -352,41 +360,45 @@ fn old_data(error: LoadError) -> Error {
 }
 
 /// Starts a server on `disk`, for tests with a simulated one.
-pub fn start_on(disk: Arc<dyn Disk>, config: Config, sources: &Sources) -> Result<Running> {
-    launch(Storage::unlimited(disk), config, sources, Start::Resume, |_| ())
+pub fn start_on(
+    disk: Arc<dyn Disk>,
+    config: Config,
+    sources: &ConfigSources,
+) -> Result<RunningServer> {
+    launch(BudgetedStorage::unlimited(disk), config, sources, StartupMode::Resume, |_| ())
 }
 
 /// Starts a server. `prepare` is called before clients are served.
 fn launch(
-    Storage { disk, files }: Storage,
+    BudgetedStorage { disk, files }: BudgetedStorage,
     mut config: Config,
-    sources: &Sources,
-    start: Start,
+    sources: &ConfigSources,
+    start: StartupMode,
     prepare: impl FnOnce(&Server),
-) -> Result<Running> {
-    let start = clustered::with_join(start, &config)?;
-    if start != Start::Resume && config.cluster == Switch::No {
+) -> Result<RunningServer> {
+    let start = clustered::apply_join_setting(start, &config)?;
+    if start != StartupMode::Resume && config.cluster == Switch::No {
         let detail = "only a node can join or found a cluster: say --replicated or --cluster, too"
             .to_owned();
         return Err(NodeError::Setting { setting: "cluster", detail }.into());
     }
     if config.mode() == Mode::Replicated
-        && matches!(start, Start::Found { shards: Sharding::Fixed(_), .. })
+        && matches!(start, StartupMode::Found { shards: Sharding::Fixed(_), .. })
     {
         let detail = "a replicated server has no shards: remove --shards".to_owned();
         return Err(NodeError::Setting { setting: "replicated", detail }.into());
     }
-    process::fit_clients(&mut config);
-    let destination = backup::Destination::open(&config)?;
-    let start_admin = match config.place_of("admin-address") {
-        Place::Default => Admin::start_near,
+    process::clamp_max_clients(&mut config);
+    let destination = backup::BackupDestination::open(&config)?;
+    let start_admin = match config.origin_of("admin-address") {
+        SettingOrigin::Default => Admin::start_on_free_port,
         _ => Admin::start,
     };
     let admin = config.admin_address.map(start_admin).transpose()?;
     let tls = Tls::new(tls::load(&config)?);
     tls.expiries().note_clients(&config);
     let listeners = listen(&config, &tls)?;
-    let (server, node_builder) = assemble(disk, config, sources, tls, &start)?;
+    let (server, node_builder) = build_server(disk, config, sources, tls, &start)?;
     let ports = listeners.iter().map(Listener::address).collect::<std::io::Result<Vec<_>>>();
     let ports = ports.map_err(Error::io("ask for the address of a socket"))?;
     server.instance.set_addresses(ports);
@@ -400,11 +412,11 @@ fn launch(
         rdb_files::remove_store_copy(server.data.directory());
     }
     let is_primary = server.cluster.is_none() && !server.replica.refuses_writes();
-    let inheritance = is_primary.then(|| succession::at_start(&server)).flatten();
+    let inheritance = is_primary.then(|| role_change::resume_stored_history(&server)).flatten();
     // Open the Sentinel port only after the store. A client whose connection is refused tries the
     // next node, whereas an accepted one would wait.
     let sentinel = Sentinel::start(&server)?;
-    hold_clients(server.cluster.as_deref(), &server.shared);
+    defer_accepting_clients(server.cluster.as_deref(), &server.shared);
     SERVES_CLIENTS.fetch_or(server.cluster.is_none(), Ordering::SeqCst);
     let handles = start_workers(&server, listeners)?;
     let committer = start_committer(&server)?;
@@ -416,8 +428,9 @@ fn launch(
         inheritance.complete(&server).map_err(Error::io("start a thread"))?;
     }
     let sampled = Arc::clone(&server);
-    let measuring =
-        resources::start(Arc::clone(&server.data), files, move || memory_report::sample(&sampled));
+    let measuring = resources::start(Arc::clone(&server.data), files, move || {
+        memory_report::sample_peak_memory(&sampled)
+    });
     let mut jobs = vec![measuring.map_err(Error::io("start a thread"))?];
     jobs.push(sweep::start(&server.data).map_err(Error::io("start a thread"))?);
     jobs.push(eviction::start(&server.data).map_err(Error::io("start a thread"))?);
@@ -438,7 +451,7 @@ fn launch(
     }
     log_start(&server, admin.as_ref());
     let queue = Arc::clone(&server.log.sync_queue);
-    Ok(Running {
+    Ok(RunningServer {
         server,
         workers: handles,
         committer,
@@ -455,16 +468,20 @@ fn launch(
 
 /// Starts a standalone server that has no listeners and serves only its own connections. Keys never
 /// expire on it.
-pub(crate) fn start_private(config: Config, sources: &Sources) -> Result<Running> {
+pub(crate) fn start_without_listeners(
+    config: Config,
+    sources: &ConfigSources,
+) -> Result<RunningServer> {
     let tls = Tls::new(tls::load(&config)?);
-    let (server, _) = assemble(Arc::new(os_disk()), config, sources, tls, &Start::Resume)?;
+    let (server, _) =
+        build_server(Arc::new(os_disk()), config, sources, tls, &StartupMode::Resume)?;
     server.data.expiry_clock().unset();
     let workers = start_workers(&server, Vec::new())?;
     let committer = start_committer(&server)?;
     server.jobs.start(&server).map_err(Error::io("start a thread"))?;
     let jobs = vec![sweep::start(&server.data).map_err(Error::io("start a thread"))?];
     let queue = Arc::clone(&server.log.sync_queue);
-    Ok(Running {
+    Ok(RunningServer {
         server,
         workers,
         committer,
@@ -486,22 +503,22 @@ fn start_indexing(server: &Arc<Server>) -> std::io::Result<[JoinHandle<()>; 2]> 
         thread.stack_size(crate::scripting::STACK_SIZE).spawn(move || work(&server))
     };
     let indexing = start("aryavarth-index", |server| {
-        aryavarth_indexer::keep_current(&server.data, &server.search, || {
+        aryavarth_indexer::run_indexing_loop(&server.data, &server.search, || {
             // Catalog errors are ignored here because commands report them.
-            let catalog = server.catalog.current(&server.data).ok()?;
+            let catalog = server.catalog.current_catalog(&server.data).ok()?;
             Some(catalog.indexes.values().cloned().collect())
         });
     })?;
     Ok([
         indexing,
-        start("aryavarth-merge", |it| aryavarth_indexer::keep_merging(&it.data, &it.search))?,
+        start("aryavarth-merge", |it| aryavarth_indexer::run_merge_loop(&it.data, &it.search))?,
     ])
 }
 
 /// Logs the startup message and any configuration warnings. In a terminal, `main` prints a greeting
 /// instead of that message.
 fn log_start(server: &Server, admin: Option<&Admin>) {
-    let config = server.config.current();
+    let config = server.config.snapshot();
     if config.log_format == LogFormat::Json || !std::io::stderr().is_terminal() {
         tracing::info!(
             version = env!("CARGO_PKG_VERSION"),
@@ -538,7 +555,7 @@ fn log_options(options: &RedisOptions) {
     for note in &options.notes {
         tracing::warn!("{note}");
     }
-    let unused: Vec<&str> = options.without_effect().collect();
+    let unused: Vec<&str> = options.ignored_options().collect();
     if !unused.is_empty() {
         let options = unused.join(" ");
         tracing::info!(options, "some Redis options have no effect: see docs/configuration.md");
@@ -546,19 +563,19 @@ fn log_options(options: &RedisOptions) {
 }
 
 /// Opens the store and creates the server, without threads.
-pub(crate) fn assemble(
+pub(crate) fn build_server(
     disk: Arc<dyn Disk>,
     mut config: Config,
-    sources: &Sources,
+    sources: &ConfigSources,
     mut tls: Tls,
-    start: &Start,
+    start: &StartupMode,
 ) -> Result<(Arc<Server>, Option<NodeBuilder>)> {
     // Make the directory absolute so that messages show the full path.
     config.dir = disk.absolute(&config.dir).unwrap_or(config.dir);
     // The committer syncs the log, so the store need not.
-    let data_dir = DataDir::on(Arc::clone(&disk), &config.dir);
+    let data_dir = DataDir::on_disk(Arc::clone(&disk), &config.dir);
     let options = config.store_options().durability(Durability::Os).disk(disk);
-    let options = memory_budget::fit(options, &config);
+    let options = memory_budget::fit_options_to_memory(options, &config);
     let durability = Arc::new(DurabilityPolicy::new(config.durability));
     let log_metrics = Arc::new(LogMetrics::default());
     let queue = Arc::new(SyncQueue::new(Arc::clone(&log_metrics)));
@@ -567,7 +584,7 @@ pub(crate) fn assemble(
             setting: problem.setting,
             detail: problem.to_string(),
         })?;
-        let node = ClusterOptions::of(data_dir, &config, peer_tls)?;
+        let node = ClusterOptions::from_config(data_dir, &config, peer_tls)?;
         let runtime = runtime()?;
         tls = tls.with_peers(node.tls.clone());
         tls.expiries().note_peers(&config);
@@ -580,15 +597,22 @@ pub(crate) fn assemble(
         // If the store has a replication position, no key may expire until the server knows whether
         // it is a replica.
         let store = KvStore::open_with(&config.dir, options.timekeeper(Timekeeper::Cluster))?;
-        if !Position::exists_in(&store) {
+        if !ReplicationPosition::exists_in(&store) {
             store.clock().set(0);
         }
-        refuse_directory_of_node(&data_dir, &store)?;
+        reject_cluster_directory(&data_dir, &store)?;
         let log = LocalLog::new(store.clone(), Arc::clone(&durability), Arc::clone(&queue));
-        let write_queues = WriteQueues::new(Routing::One, [Arc::new(log) as Arc<dyn Log>]);
+        let write_queues = WriteQueues::new(QueueRouting::One, [Arc::new(log) as Arc<dyn Log>]);
         (store, None, write_queues, None)
     };
-    let parts = Parts { store, write_queues, cluster, durability, sync_queue: queue, log_metrics };
+    let parts = ServerComponents {
+        store,
+        write_queues,
+        cluster,
+        durability,
+        sync_queue: queue,
+        log_metrics,
+    };
     Ok((build(parts, registry::specs(), config, sources, tls)?, node_builder))
 }
 
@@ -598,7 +622,7 @@ pub(crate) fn start_committer(server: &Arc<Server>) -> Result<JoinHandle<()>> {
     let committer = Arc::new(server.data.committer(
         Arc::clone(&server.log.sync_queue),
         Arc::clone(&server.log.durability),
-        move || workers.iter().for_each(|worker| worker.completed()),
+        move || workers.iter().for_each(|worker| worker.notify_batches_completed()),
     ));
     let _ = server.log.committer.set(Arc::clone(&committer));
     std::thread::Builder::new()
@@ -608,14 +632,14 @@ pub(crate) fn start_committer(server: &Arc<Server>) -> Result<JoinHandle<()>> {
 }
 
 fn listen(config: &Config, tls: &Tls) -> Result<Vec<Listener>> {
-    let mut listeners = Listener::on_all(config, config.port, &Encryption::None)?;
+    let mut listeners = Listener::bind_all(config, config.port, &Encryption::None)?;
     let encryption = tls.shared().map_or(Encryption::None, Encryption::Tls);
     for port in [config.tls_port, config.forward_port] {
-        listeners.extend(Listener::on_all(config, port, &encryption)?);
+        listeners.extend(Listener::bind_all(config, port, &encryption)?);
     }
     if let Some(path) = &config.unixsocket {
         let failed = |source| Error::Listen { address: path.display().to_string(), source };
-        let mode = config.unixsocketperm.to_set();
+        let mode = config.unixsocketperm.explicit_mode();
         let group = Some(&*config.unixsocketgroup).filter(|group| !group.is_empty());
         listeners.push(Listener::unix(path, mode, group, config.tcp_backlog).map_err(failed)?);
     }
@@ -623,7 +647,7 @@ fn listen(config: &Config, tls: &Tls) -> Result<Vec<Listener>> {
 }
 
 fn start_workers(server: &Arc<Server>, listeners: Vec<Listener>) -> Result<Vec<JoinHandle<()>>> {
-    let prepared = prepare_workers(&server.workers, worker_count(&server.config.current()))?;
+    let prepared = prepare_workers(&server.workers, worker_count(&server.config.snapshot()))?;
     let mut listeners = Some(listeners);
     let mut threads = Vec::new();
     for (number, (poll, handle)) in prepared.into_iter().enumerate() {

@@ -10,14 +10,14 @@ use std::sync::Arc;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_settings::{ShutdownFlag, ShutdownFlags};
 
-use crate::psync::primary::farewell::{self, Paused};
+use crate::psync::primary::shutdown_wait::{self, PausedForShutdown};
 use crate::rdb_files::state::FinalSave;
-use crate::rdb_files::{self, AtShutdown};
+use crate::rdb_files::{self, ShutdownBehavior};
 use crate::server::Server;
 
 /// Returns whether this shutdown must wait for replicas.
-pub(crate) fn waits(server: &Server, flags: &ShutdownFlags) -> bool {
-    !flags.has(ShutdownFlag::Now) && farewell::is_needed(server)
+pub(crate) fn must_wait_for_replicas(server: &Server, flags: &ShutdownFlags) -> bool {
+    !flags.has(ShutdownFlag::Now) && shutdown_wait::is_needed(server)
 }
 
 /// Performs all steps that precede a shutdown. Blocks if the server [waits] for replicas or saves.
@@ -25,8 +25,9 @@ pub(crate) fn waits(server: &Server, flags: &ShutdownFlags) -> bool {
 /// # Errors
 /// Returns the reason if the shutdown was cancelled.
 pub(crate) fn run(server: &Server, flags: &ShutdownFlags) -> CommandResult {
-    let paused = waits(server, flags).then(|| farewell::wait(server)).transpose()?;
-    conclude(server, flags, paused)
+    let paused =
+        must_wait_for_replicas(server, flags).then(|| shutdown_wait::wait(server)).transpose()?;
+    finish_shutdown(server, flags, paused)
 }
 
 /// Performs the shutdown steps that follow the wait for replicas. Blocks only if there was such a
@@ -34,13 +35,13 @@ pub(crate) fn run(server: &Server, flags: &ShutdownFlags) -> CommandResult {
 ///
 /// # Errors
 /// Returns the reason if the shutdown was cancelled.
-pub(crate) fn conclude(
+pub(crate) fn finish_shutdown(
     server: &Server,
     flags: &ShutdownFlags,
-    paused: Option<Paused>,
+    paused: Option<PausedForShutdown>,
 ) -> CommandResult {
-    let final_save = final_save(server, flags).inspect_err(|_| _ = farewell::abort(server))?;
-    paused.map_or(Ok(()), |paused| paused.conclude(server))?;
+    let final_save = final_save(server, flags).inspect_err(|_| _ = shutdown_wait::abort(server))?;
+    paused.map_or(Ok(()), |paused| paused.close_feed(server))?;
     final_save.into_iter().for_each(|choice| server.checkpoints.set_final_save(choice));
     match flags.has(ShutdownFlag::Now) {
         true => server.shutdown(),
@@ -50,7 +51,7 @@ pub(crate) fn conclude(
 }
 
 /// Like [`run`], but uses a new thread so that the caller can handle a second signal.
-pub(crate) fn after_signal(server: &Arc<Server>, flags: ShutdownFlags) {
+pub(crate) fn spawn_signal_shutdown(server: &Arc<Server>, flags: ShutdownFlags) {
     let own = Arc::clone(server);
     let started = std::thread::Builder::new().name("aryavarth-stop".to_owned()).spawn(move || {
         if let Err(error) = run(&own, &flags) {
@@ -74,8 +75,8 @@ fn final_save(server: &Server, flags: &ShutdownFlags) -> Result<Option<FinalSave
         tracing::warn!("RDB file not written: the data is being loaded");
         return Ok(Some(FinalSave::Never));
     }
-    server.checkpoints.begin_next();
-    match rdb_files::save(server, AtShutdown::Abort) {
+    server.checkpoints.begin_blocking();
+    match rdb_files::save(server, ShutdownBehavior::Abort) {
         Ok(()) => Ok(Some(FinalSave::Always)),
         // With `FORCE`, the save is retried during shutdown so that the exit code reports a
         // persistent failure.

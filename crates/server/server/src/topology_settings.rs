@@ -2,7 +2,7 @@
 //! heartbeats.
 
 use aryavarth_keyspace::error::{CommandError, CommandResult, LOADING};
-use aryavarth_node::{AdminRequest, Clustered};
+use aryavarth_node::{AdminRequest, ClusterHandle};
 use aryavarth_replication::Timeout;
 
 use crate::cluster_adapters::command_error;
@@ -12,8 +12,8 @@ const NEWS_TIMEOUT: Timeout = Timeout::from_secs(2);
 /// Maximum number of attempts to update a value that other nodes are changing concurrently.
 const ATTEMPTS: usize = 8;
 
-pub(crate) fn get(cluster: &Clustered, name: &str) -> Option<String> {
-    cluster.views.newest().topology.as_ref()?.settings().get(name).cloned()
+pub(crate) fn get(cluster: &ClusterHandle, name: &str) -> Option<String> {
+    cluster.views.latest_view().topology.as_ref()?.settings().get(name).cloned()
 }
 
 /// Asks the leader of the meta group to compare and swap a value, and waits for the change to
@@ -21,8 +21,8 @@ pub(crate) fn get(cluster: &Clustered, name: &str) -> Option<String> {
 ///
 /// # Errors
 /// Fails if the value is no longer `old`, or if the meta group has no leader.
-pub(crate) fn replace(
-    cluster: &Clustered,
+pub(crate) fn compare_and_swap(
+    cluster: &ClusterHandle,
     name: &str,
     old: Option<String>,
     new: Option<String>,
@@ -41,7 +41,7 @@ pub(crate) fn replace(
 ///
 /// # Errors
 /// Fails if the value is different, or if the meta group has no leader.
-pub(crate) fn confirm(cluster: &Clustered, name: &str, value: String) -> CommandResult {
+pub(crate) fn confirm(cluster: &ClusterHandle, name: &str, value: String) -> CommandResult {
     let old = Some(value.clone());
     let new = Some(value);
     let request = AdminRequest::SetSetting { name: name.to_owned(), old, new };
@@ -54,14 +54,14 @@ pub(crate) fn confirm(cluster: &Clustered, name: &str, value: String) -> Command
 /// # Errors
 /// Fails if `compute` fails, or if the meta group has no leader.
 pub(crate) fn update(
-    cluster: &Clustered,
+    cluster: &ClusterHandle,
     name: &str,
     compute: impl Fn() -> Result<Option<String>, CommandError>,
 ) -> CommandResult {
     let mut outcome = Ok(());
     for _ in 0..ATTEMPTS {
         let old = get(cluster, name);
-        outcome = replace(cluster, name, old.clone(), compute()?);
+        outcome = compare_and_swap(cluster, name, old.clone(), compute()?);
         if outcome.is_ok() || !await_other(cluster, name, old.as_deref()) {
             break;
         }
@@ -71,15 +71,15 @@ pub(crate) fn update(
 
 /// Sends the latest topology to all reachable nodes. The others receive it later through
 /// heartbeats.
-pub(crate) fn broadcast(cluster: &Clustered) {
+pub(crate) fn broadcast(cluster: &ClusterHandle) {
     if let Some((node, member)) = cluster.node.get().and_then(|it| Some((it, it.member()?))) {
-        node.handle().block_on(member.broadcast_topology());
+        node.runtime_handle().block_on(member.broadcast_topology());
     }
 }
 
 /// Waits until this node sees a value other than `old`. Returns `false` on timeout.
-fn await_other(cluster: &Clustered, name: &str, old: Option<&str>) -> bool {
-    cluster.views.await_view(cluster.timing.of(NEWS_TIMEOUT), |view| {
+fn await_other(cluster: &ClusterHandle, name: &str, old: Option<&str>) -> bool {
+    cluster.views.await_view(cluster.timing.scale(NEWS_TIMEOUT), |view| {
         let value = view.topology.as_ref().and_then(|topology| topology.settings().get(name));
         value.map(String::as_str) != old
     })

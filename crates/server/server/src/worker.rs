@@ -52,10 +52,10 @@ mod wake_tests;
 mod write_path_tests;
 
 use aryavarth_base::progress::Progress;
-use aryavarth_connections::clients::{ConnectionEvent, Origin};
-use aryavarth_connections::net::handle::{Message, Waker, WorkerHandle};
+use aryavarth_connections::clients::{ConnectionEvent, ConnectionOrigin};
+use aryavarth_connections::net::handle::{Waker, WorkerHandle, WorkerMessage};
 use aryavarth_connections::net::listener::Listener;
-use aryavarth_connections::net::{ColdReads, Workers};
+use aryavarth_connections::net::{ColdReadDetector, Workers};
 #[cfg(feature = "simulation")]
 pub(crate) use manual::{IdleState, ManualWorker};
 #[cfg(feature = "simulated-cluster")]
@@ -70,21 +70,21 @@ use std::time::Duration;
 
 use aryavarth_base::clock;
 use aryavarth_replication::Activity;
-use aryavarth_resp::Ahead;
+use aryavarth_resp::RequestLookahead;
 use aryavarth_write_path::TouchedQueues;
 use mio::{Events, Poll, Token};
 
 use self::accept::Acceptor;
-use self::connection::{Arrived, Connection, MAX_UNKNOWN_INPUT, READ};
+use self::connection::{Connection, MAX_UNAUTHENTICATED_INPUT, READ_SIZE, ReadOutcome};
 use self::connections::Connections;
 use self::deliver::Deliveries;
-use self::ready::Weight;
+use self::ready::SchedulingClass;
 use self::requests::evaluate;
 use self::subscriptions::SubscriptionCheck;
 use crate::dispatch::Wait;
 use crate::error::{Error, Result};
-use crate::jobs::Fetches;
-use crate::run::Turn;
+use crate::jobs::PendingFetches;
+use crate::run::RequestExecutor;
 use crate::scripting::STACK_SIZE;
 use crate::server::Server;
 
@@ -103,15 +103,15 @@ pub struct Worker {
     acceptor: Acceptor,
     connections: Connections,
     /// Messages from other threads that have been received but not yet handled.
-    inbox: VecDeque<Message>,
+    inbox: VecDeque<WorkerMessage>,
     deliveries: Deliveries,
     subscription_check: SubscriptionCheck,
     /// Connections that are waiting for a deadline or for an obstacle to clear.
     blocked: Vec<usize>,
     scratch: Vec<u8>,
-    ahead: Ahead,
-    cold_reads: ColdReads,
-    fetches: Fetches,
+    ahead: RequestLookahead,
+    cold_reads: ColdReadDetector,
+    fetches: PendingFetches,
     /// The queues to flush at the end of the round.
     touched: TouchedQueues,
     last_check: Duration,
@@ -173,10 +173,10 @@ impl Worker {
             deliveries: Deliveries::default(),
             subscription_check: SubscriptionCheck::default(),
             blocked: Vec::new(),
-            scratch: vec![0; READ],
-            ahead: Ahead::default(),
-            cold_reads: ColdReads::default(),
-            fetches: Fetches::default(),
+            scratch: vec![0; READ_SIZE],
+            ahead: RequestLookahead::default(),
+            cold_reads: ColdReadDetector::default(),
+            fetches: PendingFetches::default(),
             touched: TouchedQueues::default(),
             last_check: Duration::ZERO,
             has_expired_keys: false,
@@ -192,7 +192,7 @@ impl Worker {
                 break;
             }
         }
-        self.connections.handle.end();
+        self.connections.handle.mark_stopped();
     }
 
     /// Waits up to `longest` for events, and handles them.
@@ -204,8 +204,8 @@ impl Worker {
         }
         for event in &*events {
             match event.token() {
-                WAKER => self.inbox.extend(self.connections.handle.take()),
-                Token(token @ ..FIRST_LISTENER) => self.connections.note_event(token, event),
+                WAKER => self.inbox.extend(self.connections.handle.take_messages()),
+                Token(token @ ..FIRST_LISTENER) => self.connections.handle_event(token, event),
                 Token(token) => self.acceptor.accept(token - FIRST_LISTENER, &mut self.connections),
             }
         }
@@ -239,9 +239,9 @@ impl Worker {
     fn round(&mut self) {
         let now = clock::monotonic();
         self.resume_blocked(now);
-        self.end_late_key_waits(now);
-        let mut ready = self.serve_some(Weight::Light, now);
-        ready.extend(self.serve_some(Weight::Heavy, now));
+        self.expire_key_waits(now);
+        let mut ready = self.serve_some(SchedulingClass::Light, now);
+        ready.extend(self.serve_some(SchedulingClass::Heavy, now));
         let commit = self.propose(&ready);
         if !ready.is_empty() {
             let evaluated = clock::monotonic();
@@ -257,7 +257,7 @@ impl Worker {
         if now.saturating_sub(self.last_check) >= TICK {
             self.last_check = now;
             self.progress.advance();
-            self.connections.check(now);
+            self.connections.enforce_limits(now);
             self.acceptor.retry(&mut self.connections);
             self.subscription_check.begin(&self.connections);
             self.check_key_waits();
@@ -265,13 +265,13 @@ impl Worker {
             if self.number == 0 {
                 self.server.collect_peer_traffic();
                 self.server.stats.sample(now);
-                self.server.check_keys();
-                self.server.check_cursors();
+                self.server.check_leaders_and_expiry();
+                self.server.remove_stale_cursors();
                 self.has_expired_keys = true;
                 self.server.tls.expiries().warn(now);
             }
         }
-        self.connections.ready.queue(Weight::Light).reuse(ready);
+        self.connections.ready.queue(SchedulingClass::Light).recycle_buffer(ready);
         // Check again before sleeping, so that the obstacles hit in this round register a wake-up.
         self.resume_blocked(now);
     }
@@ -282,13 +282,16 @@ impl Worker {
             return Commit::Elsewhere;
         }
         let server = &self.server;
-        let waits =
-            server.log.sync_queue.push_quietly(|| server.data.propose_touched(&self.touched));
+        let waits = server
+            .log
+            .sync_queue
+            .push_without_waking(|| server.data.propose_touched(&self.touched));
         if !waits {
             return Commit::Elsewhere;
         }
-        let is_held =
-            |token: &usize| self.connections.slab.get(*token).is_some_and(|c| c.output.is_held());
+        let is_held = |token: &usize| {
+            self.connections.slab.get(*token).is_some_and(|c| c.output.is_awaiting_commit())
+        };
         if self.connections.ready.is_empty() && served.iter().all(is_held) {
             return Commit::Here;
         }
@@ -299,15 +302,15 @@ impl Worker {
     /// Commits the proposed writes, unless the committer's thread should do it.
     fn commit(&self) {
         // No wake-up is needed, because this worker checks the held replies immediately afterwards.
-        self.connections.handle.ignore_completion();
-        if !self.server.log.committer.get().is_some_and(|committer| committer.commit_here()) {
+        self.connections.handle.cancel_completion_wakeup();
+        if !self.server.log.committer.get().is_some_and(|committer| committer.try_commit_inline()) {
             self.server.log.sync_queue.wake();
         }
     }
 
     /// Serves connections from one ready queue for about a millisecond, and returns those served.
     /// The rest are left for the next round.
-    fn serve_some(&mut self, weight: Weight, now: Duration) -> Vec<usize> {
+    fn serve_some(&mut self, weight: SchedulingClass, now: Duration) -> Vec<usize> {
         let mut ready = self.connections.ready.queue(weight).take();
         if ready.is_empty() {
             return ready;
@@ -316,7 +319,7 @@ impl Worker {
         let mut turn_begun = begun;
         for served in 0..ready.len() {
             if turn_begun.saturating_sub(begun) >= STEP {
-                self.connections.ready.queue(weight).leave(ready.split_off(served));
+                self.connections.ready.queue(weight).requeue_unserved(ready.split_off(served));
                 break;
             }
             let token = ready[served];
@@ -325,7 +328,7 @@ impl Worker {
             connection.listed = false;
             let received = self.serve(token, now);
             if self.connections.slab.get(token).is_some_and(Connection::has_long_output) {
-                self.connections.send_long(token);
+                self.connections.send_large_output(token);
             }
             let ended = clock::monotonic();
             let turn = ended.saturating_sub(std::mem::replace(&mut turn_begun, ended));
@@ -355,17 +358,17 @@ impl Worker {
     fn serve(&mut self, token: usize, now: Duration) -> usize {
         let connection = &mut self.connections.slab[token];
         if matches!(connection.blocked_on, Some(Wait::Tunnel)) {
-            let received = connection.pass_requests(&mut self.scratch);
-            self.note_received(token, received, now);
+            let received = connection.forward_input_to_tunnel(&mut self.scratch);
+            self.record_received(token, received, now);
             return received;
         }
-        if connection.is_orphaned() {
+        if connection.disconnected_while_blocked() {
             connection.close_after_replies();
         }
         if let Some(received) = connection.read_while_blocked() {
             self.after_serving(token, received, now);
             if self.connections.slab[token].readable {
-                self.connections.list(token);
+                self.connections.mark_ready(token);
             }
             return received;
         }
@@ -374,17 +377,19 @@ impl Worker {
         }
         // After `CLIENT KILL`, no further request of the client may run.
         if connection.client().flags().killed.load(Ordering::Relaxed) {
-            self.connections.abandon(token);
+            self.connections.free_killed_connection(token);
             return 0;
         }
         let mut received = 0;
-        let sender = connection.session.sender();
-        let turn = || Turn::new(&self.server, self.number, sender, &self.cold_reads, &self.touched);
+        let sender = connection.session.request_origin();
+        let turn = || {
+            RequestExecutor::new(&self.server, self.number, sender, &self.cold_reads, &self.touched)
+        };
         let buffers = (&mut self.ahead, &mut self.fetches);
         if connection.input.is_empty() && connection.readable {
             let room = connection.read_size();
             let arrived = connection.read(&mut self.scratch[..room]);
-            if let Arrived::Bytes(bytes) = arrived {
+            if let ReadOutcome::Bytes(bytes) = arrived {
                 received = bytes;
                 let used = evaluate(turn(), connection, buffers, &self.scratch[..bytes]);
                 connection.input.extend_from_slice(&self.scratch[used..bytes]);
@@ -393,7 +398,7 @@ impl Worker {
             if connection.readable
                 && !connection.is_behind
                 && needs_more(connection)
-                && let Arrived::Bytes(bytes) = connection.read_more()
+                && let ReadOutcome::Bytes(bytes) = connection.read_more()
             {
                 received = bytes;
             }
@@ -415,55 +420,55 @@ impl Worker {
     }
 
     /// Counts the bytes that were read from a connection.
-    fn note_received(&self, token: usize, received: usize, now: Duration) {
+    fn record_received(&self, token: usize, received: usize, now: Duration) {
         let connection = &self.connections.slab[token];
         let client = connection.client();
         if received > 0 {
-            client.note_received(received, now);
+            client.record_received(received, now);
             // Commands replayed from a file or a replication source arrive over a local connection,
             // and do not count as network traffic.
-            if !matches!(client.origin(), Origin::Server(_)) {
-                self.server.stats.worker(self.number).received(received as u64);
+            if !matches!(client.origin(), ConnectionOrigin::Server(_)) {
+                self.server.stats.worker(self.number).record_received(received as u64);
             }
         }
-        client.report_input(connection.input.len());
+        client.report_input_size(connection.input.len());
     }
 
     /// Updates a connection's traffic and memory accounting, and schedules it according to what it
     /// is waiting for.
     fn after_serving(&mut self, token: usize, received: usize, now: Duration) {
-        self.note_received(token, received, now);
+        self.record_received(token, received, now);
         let server = &self.server;
         let connections = &mut self.connections;
         connections.update_memory(token);
         let connection = &mut connections.slab[token];
-        let mut limit = server.config.hot().query_buffer_limit();
-        if connection.is_unknown() {
-            limit = limit.min(MAX_UNKNOWN_INPUT);
-            connection.limit_unknown();
+        let mut limit = server.config.hot_settings().query_buffer_limit();
+        if connection.is_unauthenticated() {
+            limit = limit.min(MAX_UNAUTHENTICATED_INPUT);
+            connection.limit_unauthenticated();
         }
-        let is_limited = !connection.session.sender().is_trusted();
-        if is_limited && connection.input.len() + connection.session.memory() > limit {
+        let is_limited = !connection.session.request_origin().is_trusted();
+        if is_limited && connection.input.len() + connection.session.memory_usage() > limit {
             tracing::warn!(
                 client = connection.client().id().0,
                 "connection closed: query buffer limit exceeded"
             );
-            server.clients.note(ConnectionEvent::OverQueryLimit);
+            server.clients.record_event(ConnectionEvent::OverQueryLimit);
             connection.session.close();
-            connection.end("query buffer limit");
+            connection.mark_for_close("query buffer limit");
         }
         match connection.blocked_on {
-            _ if connection.is_orphaned() => connection.close_after_replies(),
+            _ if connection.disconnected_while_blocked() => connection.close_after_replies(),
             Some(wait) if wait.is_polled() => self.blocked.push(token),
             Some(Wait::Keys(Some(moment))) => _ = connections.key_deadlines.insert((moment, token)),
-            Some(Wait::Tunnel) => connections.list(token),
+            Some(Wait::Tunnel) => connections.mark_ready(token),
             // Requeue the connection only if its socket may have more data. Otherwise an incomplete
             // request waits for the next event.
             None if connection.readable
                 && !connection.session.is_closing()
                 && !connection.ended =>
             {
-                connections.list(token);
+                connections.mark_ready(token);
             }
             _ => {}
         }
@@ -480,11 +485,11 @@ impl Worker {
                 continue;
             };
             if wait.is_over(&self.server, &self.connections.handle, now) {
-                if !connection.is_orphaned() {
+                if !connection.disconnected_while_blocked() {
                     connection.blocked_on = None;
                 }
                 connection.readable = true;
-                self.connections.list(token);
+                self.connections.mark_ready(token);
             } else {
                 self.blocked.push(token);
             }
@@ -494,5 +499,5 @@ impl Worker {
 
 /// Returns whether more input may be needed to complete the current request.
 fn needs_more(connection: &Connection) -> bool {
-    connection.decoder.expected().is_none_or(|expected| connection.input.len() < expected)
+    connection.decoder.min_request_length().is_none_or(|expected| connection.input.len() < expected)
 }

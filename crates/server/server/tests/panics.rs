@@ -18,16 +18,16 @@ use std::time::{Duration, Instant};
 
 use aryavarth::disk::OsDisk;
 use aryavarth::disk::sim::PanickingDisk;
-use aryavarth_base::containment::{contain, note_panic};
-use aryavarth_node::Start;
+use aryavarth_base::containment::{contain_panic, record_panic};
+use aryavarth_node::StartupMode;
 use aryavarth_os::logging;
-use aryavarth_os::panics::end_process_on_panic;
+use aryavarth_os::panics::exit_on_panic;
 use aryavarth_server::{start_node, start_on};
-use aryavarth_settings::{Config, Sources};
+use aryavarth_settings::{Config, ConfigSources};
 use aryavarth_testkit::{Connection, TIMEOUT, TestCluster, TestServer, free_port};
 use aryavarth_topology::{ReplicationFactor, Sharding};
 
-use self::embedded::Embedded;
+use self::embedded::InProcessServer;
 
 const EXIT_CODE: i32 = 15;
 /// The environment variable that tells the child process which thread should panic.
@@ -115,9 +115,9 @@ fn the_harness_sees_a_contained_panic_and_a_call_back_ends_the_process() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let failure = std::panic::catch_unwind(|| {
             let prelude = format!("export PLANTED_CONTAINED_PANICS='{}'", file.path().display());
-            let server = TestServer::new().start_after(&prelude, &[]);
+            let server = TestServer::new().start_with_shell_prelude(&prelude, &[]);
             let mut client = server.client();
-            let mut ask = |line: &str| _ = client.ask(&line.split(' ').collect::<Vec<_>>());
+            let mut ask = |line: &str| _ = client.query(&line.split(' ').collect::<Vec<_>>());
             let setup = ["JSON.SET json $ 1", "HSET hash n 1", "FT.CREATE index SCHEMA n TAG"];
             setup.into_iter().for_each(&mut ask);
             std::fs::write(file.path(), subject).unwrap();
@@ -135,7 +135,7 @@ fn a_panic_in_the_code_of_the_store_is_never_contained() {
         let source = format!("{}/../../{name}", env!("CARGO_MANIFEST_DIR"));
         assert!(std::path::Path::new(&source).is_file(), "{name} has moved: update `STORE`");
         let mut is_fatal = false;
-        let _ = contain("test", || is_fatal = note_panic(&place).is_none());
+        let _ = contain_panic("test", || is_fatal = record_panic(&place).is_none());
         is_fatal
     };
     let store = [
@@ -160,7 +160,7 @@ fn careless_child() {
         let begun = Instant::now();
         // Avoid `eventually`, which checks for panics, so that the harness has to detect the panic
         // when the test ends.
-        while client.ask(&["SET", "key", "value"]).is_ok() && begun.elapsed() < TIMEOUT {}
+        while client.query(&["SET", "key", "value"]).is_ok() && begun.elapsed() < TIMEOUT {}
     };
     match std::env::var(HARNESS).unwrap().as_str() {
         "server" => write_until_closed(TestServer::new().start().client()),
@@ -168,12 +168,12 @@ fn careless_child() {
             let mut cluster = TestCluster::start(1, 1);
             write_until_closed(Connection::open(cluster.address(0)).unwrap());
             cluster.kill(0);
-            cluster.run(0);
+            cluster.start_node(0);
         }
         _ => {
             let disk = Arc::new(PanickingDisk::new(Arc::new(OsDisk::new())));
             let setup = TestServer::new().set("admin-address", "127.0.0.1:0");
-            let server = Embedded::start_by(setup, |config, sources| {
+            let server = InProcessServer::start_with_launcher(setup, |config, sources| {
                 start_on(disk.clone(), config, sources)
             });
             disk.panic_in("aryavarth-admin");
@@ -210,14 +210,14 @@ fn child() {
     if is_node {
         let shards = Sharding::DEFAULT;
         let factor = ReplicationFactor::One;
-        let running = start_node(config.clone(), &sources, Start::Found { shards, factor });
+        let running = start_node(config.clone(), &sources, StartupMode::Found { shards, factor });
         let running = running.unwrap();
         running.server().shutdown();
         running.wait().unwrap();
     }
     let port = config.port;
-    logging::init(&config, logging::Console::Stderr).unwrap();
-    end_process_on_panic(EXIT_CODE);
+    logging::init(&config, logging::ConsoleStream::Stderr).unwrap();
+    exit_on_panic(EXIT_CODE);
     let disk = PanickingDisk::new(Arc::new(OsDisk::new()));
     let running = start_on(Arc::new(disk.clone()), config, &sources).unwrap();
     let client = SocketAddr::from(([127, 0, 0, 1], port));
@@ -242,7 +242,7 @@ fn ask(address: SocketAddr, what: &str) {
     let _ = server.read(&mut [0; 1024]);
 }
 
-fn settings(directory: &Path, is_node: bool) -> (Config, Sources) {
+fn settings(directory: &Path, is_node: bool) -> (Config, ConfigSources) {
     let peer = format!("127.0.0.1:{}", free_port("127.0.0.1"));
     let mut setup = TestServer::new()
         .unset("unixsocket")
@@ -255,6 +255,6 @@ fn settings(directory: &Path, is_node: bool) -> (Config, Sources) {
     if is_node {
         setup = setup.set("cluster", "yes").set("peer-address", peer);
     }
-    let sources = Sources { flags: setup.flags().to_vec(), ..Sources::default() };
+    let sources = ConfigSources { flags: setup.flags().to_vec(), ..ConfigSources::default() };
     (Config::load(&sources).unwrap(), sources)
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use aryavarth::Durability;
 use aryavarth_topology::Address;
 
-use super::refusal::Refusal;
+use super::refusal::InvalidValue;
 use super::table::Config;
 use super::types::{LogLevel, Milliseconds, Switch};
 
@@ -23,7 +23,7 @@ pub struct Alias {
     /// Formats the native setting as the equivalent Redis value.
     pub show: fn(&Config) -> String,
     /// Updates the native setting from a Redis value.
-    pub amend: fn(&mut Config, &str) -> Result<(), Refusal>,
+    pub amend: fn(&mut Config, &str) -> Result<(), InvalidValue>,
 }
 
 pub const ALIASES: [Alias; 8] = [
@@ -45,7 +45,7 @@ pub const ALIASES: [Alias; 8] = [
                 "always" => Durability::Always,
                 "everysec" => Durability::Interval(Duration::from_secs(1)),
                 "no" => Durability::Os,
-                _ => return Err(Refusal::NotOneOf(&["everysec", "always", "no"])),
+                _ => return Err(InvalidValue::NotOneOf(&["everysec", "always", "no"])),
             };
             Ok(())
         },
@@ -56,21 +56,21 @@ pub const ALIASES: [Alias; 8] = [
         help: "the host, if it is a host name; used at startup with \
                `cluster-preferred-endpoint-type hostname`",
         show: |config| announced_host(config, HostKind::Name),
-        amend: |_, _| Err(FOLLOWS),
+        amend: |_, _| Err(READ_ONLY_ALIAS),
     },
     Alias {
         name: "cluster-announce-ip",
         of: "announce-address",
         help: "the host, if it is an IP address",
         show: |config| announced_host(config, HostKind::Address),
-        amend: |_, _| Err(FOLLOWS),
+        amend: |_, _| Err(READ_ONLY_ALIAS),
     },
     Alias {
         name: "cluster-announce-port",
         of: "announce-address",
         help: "the port, or 0 if no address is set",
         show: |config| config.announce_address.as_ref().map_or(0, Address::port).to_string(),
-        amend: |_, _| Err(FOLLOWS),
+        amend: |_, _| Err(READ_ONLY_ALIAS),
     },
     Alias {
         name: "cluster-enabled",
@@ -82,7 +82,7 @@ pub const ALIASES: [Alias; 8] = [
         },
         amend: |config, text| {
             config.cluster = Switch::from_word(&text.to_ascii_lowercase())
-                .ok_or(Refusal::NotOneOf(&["yes", "no"]))?;
+                .ok_or(InvalidValue::NotOneOf(&["yes", "no"]))?;
             Ok(())
         },
     },
@@ -106,7 +106,7 @@ pub const ALIASES: [Alias; 8] = [
                 "warning" => LogLevel::Warn,
                 "nothing" => LogLevel::Error,
                 word => LogLevel::from_word(word)
-                    .ok_or(Refusal::NotOneOf(&["debug", "verbose", "notice", "warning"]))?,
+                    .ok_or(InvalidValue::NotOneOf(&["debug", "verbose", "notice", "warning"]))?,
             };
             Ok(())
         },
@@ -118,7 +118,7 @@ pub const ALIASES: [Alias; 8] = [
         show: |config| config.busy_reply_threshold.0.to_string(),
         amend: |config, text| {
             let number = text.parse::<i64>().ok().filter(|number| *number >= 0);
-            config.busy_reply_threshold = Milliseconds(number.ok_or(Refusal::NotInteger)?);
+            config.busy_reply_threshold = Milliseconds(number.ok_or(InvalidValue::NotInteger)?);
             Ok(())
         },
     },
@@ -127,13 +127,14 @@ pub const ALIASES: [Alias; 8] = [
         of: "peer-tls-cert-file",
         help: "`yes` if a certificate is set; a node refuses to start with `yes` and no certificate",
         show: secures_peers,
-        amend: |_, _| Err(FOLLOWS),
+        amend: |_, _| Err(READ_ONLY_ALIAS),
     },
 ];
 
 /// The error for an attempt to set a read-only alias, whose value is derived from another setting.
-pub const FOLLOWS: Refusal =
-    Refusal::Other(Cow::Borrowed("it follows from another setting: see docs/configuration.md"));
+pub const READ_ONLY_ALIAS: InvalidValue = InvalidValue::Other(Cow::Borrowed(
+    "it follows from another setting: see docs/configuration.md",
+));
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum HostKind {
@@ -155,11 +156,11 @@ fn secures_peers(config: &Config) -> String {
 }
 
 /// Looks up an alias by name, ignoring case.
-pub fn alias(name: &str) -> Option<&'static Alias> {
+pub fn find_alias(name: &str) -> Option<&'static Alias> {
     const { &ALIASES }.iter().find(|alias| alias.name.eq_ignore_ascii_case(name))
 }
 
 /// Returns the setting to use in a configuration file instead of the Redis name `name`.
-pub fn written_as(name: &str) -> Option<&'static str> {
-    alias(&name.replace('_', "-")).map(|alias| alias.of)
+pub fn native_setting_name(name: &str) -> Option<&'static str> {
+    find_alias(&name.replace('_', "-")).map(|alias| alias.of)
 }

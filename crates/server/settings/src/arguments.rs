@@ -11,21 +11,21 @@ use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 
-use aryavarth_topology::{ReplicationFactor, ShardCount, Sharding, Start};
+use aryavarth_topology::{ReplicationFactor, ShardCount, Sharding, StartupMode};
 use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args, FromArgMatches};
 
 use super::aliases::{ALIASES, Alias};
 use super::redis::SYNONYMS;
-use super::setting::{Flag, flags};
+use super::setting::{CommandLineFlag, flags};
 
 /// Settings that are also global options of `aryavarth`. The CLI's defaults for them differ from
 /// the server's, so only explicitly given values are passed on.
 const SHARED: [&str; 2] = ["dir", "durability"];
 
 /// Settings whose value may span several arguments, as in `redis-server --save 60 1`.
-const OF_SEVERAL_WORDS: [&str; 7] = [
+const MULTI_VALUE_SETTINGS: [&str; 7] = [
     "bind",
     "client-output-buffer-limit",
     "latency-tracking-info-percentiles",
@@ -49,7 +49,7 @@ const STRAY_WORD: &str = "an argument belongs to no option: quote a value with s
 const CLUSTER: &str = "A node of a cluster";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Task {
+pub enum ServerTask {
     #[default]
     Serve,
     /// Report the health of the running server with these settings.
@@ -63,16 +63,16 @@ pub enum Task {
 pub struct ServerArguments {
     /// Path of the configuration file.
     pub file: Option<PathBuf>,
-    pub task: Task,
+    pub task: ServerTask,
     /// Names and values of the settings that were given as options.
     pub flags: Vec<(String, String)>,
     /// Whether the node bootstraps a new cluster. `--join` is an ordinary setting and is not stored
     /// here.
-    pub start: Start,
+    pub start: StartupMode,
 }
 
 /// Adds all server arguments to the clap command of the `aryavarth-server` binary.
-pub fn standalone(command: clap::Command) -> clap::Command {
+pub fn add_server_arguments(command: clap::Command) -> clap::Command {
     let address = Arg::new("addr")
         .long("addr")
         .short_alias('p')
@@ -82,11 +82,11 @@ pub fn standalone(command: clap::Command) -> clap::Command {
     ServerArguments::augment_args(command.arg(address).args(shared))
 }
 
-fn own_flags() -> impl Iterator<Item = Flag> {
+fn own_flags() -> impl Iterator<Item = CommandLineFlag> {
     flags().filter(|flag| !SHARED.contains(&flag.name))
 }
 
-fn argument(flag: Flag) -> Arg {
+fn argument(flag: CommandLineFlag) -> Arg {
     let help = format!("{} [default: {}]", flag.help, flag.default);
     let synonyms = SYNONYMS.iter().filter(|(_, usual)| *usual == flag.name).map(|(name, _)| *name);
     let argument = Arg::new(flag.name).long(flag.name).aliases(synonyms).help(help);
@@ -180,10 +180,10 @@ impl FromArgMatches for ServerArguments {
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
         self.file = matches.get_one("config").cloned();
         if matches.get_flag("check-health") {
-            self.task = Task::CheckHealth;
+            self.task = ServerTask::CheckHealth;
         }
         if matches.get_flag("check-config") {
-            self.task = Task::CheckConfig;
+            self.task = ServerTask::CheckConfig;
         }
         self.read_membership(matches)?;
         self.read_settings(matches)?;
@@ -207,7 +207,8 @@ impl ServerArguments {
             positions.zip(matches.get_many(WORDS).into_iter().flatten()).collect();
         for name in ALIASES.iter().map(|it| it.name).chain(own_flags().map(|it| it.name)) {
             let Some(mut value) = matches.get_one::<String>(name).cloned() else { continue };
-            if let Some(first) = matches.index_of(name).filter(|_| OF_SEVERAL_WORDS.contains(&name))
+            if let Some(first) =
+                matches.index_of(name).filter(|_| MULTI_VALUE_SETTINGS.contains(&name))
             {
                 for word in (first + 1..).map_while(|position| words.remove(&position)) {
                     value.extend([" ", word]);
@@ -232,7 +233,7 @@ impl ServerArguments {
                 Some("5") => ReplicationFactor::Five,
                 _ => ReplicationFactor::Three,
             };
-            self.start = Start::Found { shards, factor };
+            self.start = StartupMode::Found { shards, factor };
         }
         if let Some(address) = matches.get_one::<String>("peer-addr") {
             self.flags.push(("peer-address".to_owned(), address.clone()));
@@ -274,11 +275,11 @@ impl ServerArguments {
         let mut args = Vec::new();
         args.extend(self.file.iter().map(|file| flag("config", file)));
         match self.task {
-            Task::Serve => {}
-            Task::CheckHealth => args.push("--check-health".into()),
-            Task::CheckConfig => args.push("--check-config".into()),
+            ServerTask::Serve => {}
+            ServerTask::CheckHealth => args.push("--check-health".into()),
+            ServerTask::CheckConfig => args.push("--check-config".into()),
         }
-        if let Start::Found { shards, factor } = &self.start {
+        if let StartupMode::Found { shards, factor } = &self.start {
             args.push("--init".into());
             if let Sharding::Fixed(count) = shards {
                 args.push(flag("shards", count.to_string()));
@@ -305,10 +306,11 @@ fn wrong(text: String) -> clap::Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Config, SETTINGS, Sources};
+    use crate::{Config, ConfigSources, SETTINGS};
 
     fn parse(words: impl IntoIterator<Item = OsString>) -> Result<ServerArguments, clap::Error> {
-        let command = standalone(clap::Command::new("aryavarth-server").no_binary_name(true));
+        let command =
+            add_server_arguments(clap::Command::new("aryavarth-server").no_binary_name(true));
         let mut arguments =
             ServerArguments::from_arg_matches(&command.try_get_matches_from(words)?)?;
         arguments.flags.sort_unstable();
@@ -320,8 +322,8 @@ mod tests {
     }
 
     #[test]
-    fn the_definition_is_sound() {
-        standalone(clap::Command::new("aryavarth-server")).debug_assert();
+    fn the_clap_definition_is_valid() {
+        add_server_arguments(clap::Command::new("aryavarth-server")).debug_assert();
     }
 
     #[test]
@@ -345,7 +347,8 @@ mod tests {
         let load = |line: &str| {
             let typed = parse(line.split(' ').map(|it| it.replace('+', " ").into())).unwrap();
             let flags = parse(typed.to_args()).unwrap().flags;
-            let config = Config::load(&Sources { flags, ..Sources::default() }).unwrap();
+            let config =
+                Config::load(&ConfigSources { flags, ..ConfigSources::default() }).unwrap();
             Vec::from_iter(SETTINGS.iter().map(|setting| (setting.show)(&config)))
         };
         for (habit, usual) in [
@@ -366,11 +369,11 @@ mod tests {
         ] {
             assert!(parse_line(line).is_err(), "{line}");
         }
-        assert!(OF_SEVERAL_WORDS.iter().all(|name| flags().any(|flag| flag.name == *name)));
+        assert!(MULTI_VALUE_SETTINGS.iter().all(|name| flags().any(|flag| flag.name == *name)));
     }
 
     #[test]
-    fn an_address_is_where_to_listen() {
+    fn addr_sets_bind_and_port() {
         let flags = parse_line("--addr [::1]:7").unwrap().flags;
         let expected = [("bind", "::1"), ("port", "7")];
         assert_eq!(flags, expected.map(|(name, value)| (name.to_owned(), value.to_owned())));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use aryavarth::Options;
 use aryavarth_topology::CLUSTERED_DATABASES;
 
-use super::error::{Place, Problem};
+use super::error::{ConfigProblem, SettingOrigin};
 use super::table::Config;
 use super::types::{ClientCertificates, Compression, SavePoints, Switch};
 
@@ -14,7 +14,7 @@ const CHANGES_KEPT_FOR_BACKUPS: Duration = Duration::from_secs(3600);
 
 /// A conflict between settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Mismatch {
+pub struct SettingConflict {
     /// The setting that most likely has to change.
     pub setting: &'static str,
     pub what: &'static str,
@@ -22,11 +22,11 @@ pub struct Mismatch {
     pub advice: &'static str,
 }
 
-impl Mismatch {
+impl SettingConflict {
     /// Converts the conflict into a startup error that points to where the setting was given.
-    pub fn problem(&self, config: &Config) -> Problem {
-        Problem {
-            place: config.place_of(self.setting),
+    pub fn to_config_problem(&self, config: &Config) -> ConfigProblem {
+        ConfigProblem {
+            place: config.origin_of(self.setting),
             setting: Some(self.setting.to_owned()),
             what: self.what.to_owned(),
             advice: Some(self.advice.to_owned()),
@@ -35,7 +35,7 @@ impl Mismatch {
 }
 
 /// Returns all conflicts between the settings in `config`.
-pub fn check(config: &Config) -> Vec<Mismatch> {
+pub fn find_conflicts(config: &Config) -> Vec<SettingConflict> {
     let with_tls = config.tls_port != 0;
     let with_tcp = !config.bind.is_empty() && (config.port != 0 || with_tls);
     let authenticates = config.tls_auth_clients != ClientCertificates::No;
@@ -43,7 +43,7 @@ pub fn check(config: &Config) -> Vec<Mismatch> {
     let rules = [
         (
             !with_tcp && config.unixsocket.is_none(),
-            Mismatch {
+            SettingConflict {
                 setting: "port",
                 what: "there is no address to listen on",
                 advice: "set `bind` with `port` or `tls-port`, or set `unixsocket`",
@@ -51,7 +51,7 @@ pub fn check(config: &Config) -> Vec<Mismatch> {
         ),
         (
             with_tls && config.port == config.tls_port,
-            Mismatch {
+            SettingConflict {
                 setting: "tls-port",
                 what: "the same as `port`",
                 advice: "use another port, or set `port` to 0",
@@ -59,7 +59,7 @@ pub fn check(config: &Config) -> Vec<Mismatch> {
         ),
         (
             with_tls && config.tls_cert_file.is_none(),
-            Mismatch {
+            SettingConflict {
                 setting: "tls-port",
                 what: "the certificate is missing",
                 advice: "set `tls-cert-file`",
@@ -67,7 +67,7 @@ pub fn check(config: &Config) -> Vec<Mismatch> {
         ),
         (
             with_tls && config.tls_key_file.is_none(),
-            Mismatch {
+            SettingConflict {
                 setting: "tls-port",
                 what: "the private key is missing",
                 advice: "set `tls-key-file`",
@@ -75,7 +75,7 @@ pub fn check(config: &Config) -> Vec<Mismatch> {
         ),
         (
             with_tls && authenticates && config.tls_ca_cert_file.is_none(),
-            Mismatch {
+            SettingConflict {
                 setting: "tls-auth-clients",
                 what: "the certificate authority for clients is missing",
                 advice: "set `tls-ca-cert-file`, or set `tls-auth-clients` to no",
@@ -83,7 +83,7 @@ pub fn check(config: &Config) -> Vec<Mismatch> {
         ),
         (
             with_sentinel && config.replicated == Switch::No,
-            Mismatch {
+            SettingConflict {
                 setting: "sentinel-port",
                 what: "only a node of a replicated server has a Sentinel port",
                 advice: "set `replicated`, or set `sentinel-port` to 0",
@@ -91,7 +91,7 @@ pub fn check(config: &Config) -> Vec<Mismatch> {
         ),
         (
             with_sentinel && !with_tcp,
-            Mismatch {
+            SettingConflict {
                 setting: "sentinel-port",
                 what: "the server has no port to which it could send clients",
                 advice: "set `bind` with `port` or `tls-port`",
@@ -99,7 +99,7 @@ pub fn check(config: &Config) -> Vec<Mismatch> {
         ),
         (
             with_sentinel && [config.port, config.tls_port].contains(&config.sentinel_port),
-            Mismatch {
+            SettingConflict {
                 setting: "sentinel-port",
                 what: "the same as `port` or `tls-port`",
                 advice: "use another port, such as 26379",
@@ -109,7 +109,7 @@ pub fn check(config: &Config) -> Vec<Mismatch> {
             config.forward_port != 0
                 && [config.port, config.tls_port, config.sentinel_port]
                     .contains(&config.forward_port),
-            Mismatch {
+            SettingConflict {
                 setting: "forward-port",
                 what: "the same as `port`, `tls-port` or `sentinel-port`",
                 advice: "use another port",
@@ -117,7 +117,7 @@ pub fn check(config: &Config) -> Vec<Mismatch> {
         ),
         (
             config.aclfile.is_some() && !config.user.is_empty(),
-            Mismatch {
+            SettingConflict {
                 setting: "user",
                 what: "there are also users in `aclfile`",
                 advice: "define all users in one of the two",
@@ -125,7 +125,7 @@ pub fn check(config: &Config) -> Vec<Mismatch> {
         ),
         (
             config.cluster == Switch::Yes && config.databases > CLUSTERED_DATABASES,
-            Mismatch {
+            SettingConflict {
                 setting: "databases",
                 what: "a cluster has at most 16 databases",
                 advice: "set `databases` to 16 or less",
@@ -135,7 +135,7 @@ pub fn check(config: &Config) -> Vec<Mismatch> {
             config.cluster == Switch::Yes
                 && config.replicated == Switch::No
                 && !config.save.is_empty(),
-            Mismatch {
+            SettingConflict {
                 setting: "save",
                 what: "a sharded cluster writes no RDB file",
                 advice: "remove `save`, and set `backup-to` for backups",
@@ -143,15 +143,15 @@ pub fn check(config: &Config) -> Vec<Mismatch> {
         ),
     ];
     let broken = rules.into_iter().filter_map(|(broken, mismatch)| broken.then_some(mismatch));
-    broken.chain(super::redis::unmet(config)).collect()
+    broken.chain(super::redis::unsupported_values(config)).collect()
 }
 
 impl Config {
     /// Returns how long the change stream retains changes, or `None` if the server does not record
     /// them.
-    pub fn changes_kept(&self) -> Option<Duration> {
+    pub fn change_retention(&self) -> Option<Duration> {
         let for_backups = self.backup_to.reveal().map(|_| CHANGES_KEPT_FOR_BACKUPS);
-        self.changes_keep.above_zero().or(for_backups)
+        self.changes_keep.positive_duration().or(for_backups)
     }
 
     /// Returns whether keys are evicted when the data reaches `maxmemory`.
@@ -160,19 +160,19 @@ impl Config {
     }
 
     /// Returns the `save` setting if the operator set it explicitly.
-    pub fn given_save(&self) -> Option<&SavePoints> {
-        (self.place_of("save") != Place::Default).then_some(&self.save)
+    pub fn explicit_save(&self) -> Option<&SavePoints> {
+        (self.origin_of("save") != SettingOrigin::Default).then_some(&self.save)
     }
 
     /// Returns the `appendonly` setting if the operator set it explicitly.
-    pub fn given_appendonly(&self) -> Option<Switch> {
-        (self.place_of("appendonly") != Place::Default).then_some(self.appendonly)
+    pub fn explicit_appendonly(&self) -> Option<Switch> {
+        (self.origin_of("appendonly") != SettingOrigin::Default).then_some(self.appendonly)
     }
 
     /// Returns whether the operator explicitly disabled both RDB and AOF persistence.
-    pub fn asks_to_keep_nothing(&self) -> bool {
-        self.given_save().is_some_and(SavePoints::is_empty)
-            && self.given_appendonly() == Some(Switch::No)
+    pub fn disables_persistence(&self) -> bool {
+        self.explicit_save().is_some_and(SavePoints::is_empty)
+            && self.explicit_appendonly() == Some(Switch::No)
     }
 
     /// Returns the maximum number of connections to the Sentinel port, or 0 if that port is

@@ -50,14 +50,14 @@ macro_rules! settings {
                 section: Section::$section,
                 unit: concat!($($unit)?),
                 bounds: bounds!($($least, $most)?),
-                reach: Reach::$reach,
-                shape: <$type as Kind>::SHAPE,
-                examples: <$type as Kind>::EXAMPLES,
-                choices: <$type as Kind>::CHOICES,
-                secrecy: <$type as Kind>::SECRECY,
-                bound: <$type as Kind>::bound,
+                reach: Mutability::$reach,
+                shape: <$type as SettingType>::SHAPE,
+                examples: <$type as SettingType>::EXAMPLES,
+                choices: <$type as SettingType>::CHOICES,
+                secrecy: <$type as SettingType>::SECRECY,
+                bound: <$type as SettingType>::bound,
                 parse: |config, text, bounds| {
-                    config.$field = <$type as Kind>::parse(text, bounds)?;
+                    config.$field = <$type as SettingType>::parse(text, bounds)?;
                     Ok(())
                 },
                 amend: |config, text, bounds| {
@@ -65,7 +65,7 @@ macro_rules! settings {
                     Ok(())
                 },
                 read: |config, written, bounds| {
-                    config.$field = <$type as Kind>::read(written, bounds)?;
+                    config.$field = <$type as SettingType>::read(written, bounds)?;
                     Ok(())
                 },
                 show: |config| config.$field.show(),

@@ -11,12 +11,12 @@ use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use super::error::{Place, Problem};
+use super::error::{ConfigProblem, SettingOrigin};
 
 #[expect(clippy::disallowed_methods, reason = "the settings are read before there is a store")]
-pub fn read(path: &Path) -> Result<Vec<u8>, Problem> {
-    fs::read(path).map_err(|error| Problem {
-        place: Place::Whole(path.to_owned()),
+pub fn read(path: &Path) -> Result<Vec<u8>, ConfigProblem> {
+    fs::read(path).map_err(|error| ConfigProblem {
+        place: SettingOrigin::Whole(path.to_owned()),
         setting: None,
         what: format!("cannot be read: {error}"),
         advice: None,
@@ -46,11 +46,11 @@ pub fn warn_if_public(setting: &'static str, path: &Path) {
 /// # Errors
 /// Fails if the path is not a regular file. That includes symbolic links, which could point to
 /// another user's file. After an error, the file is unchanged.
-pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     replace_checked(path, bytes, |_| Ok(()))
 }
 
-/// Like [`replace`], but first calls `check` on the temporary file, and keeps the old contents if
+/// Like [`replace_file`], but first calls `check` on the temporary file, and keeps the old contents if
 /// that fails.
 #[expect(clippy::disallowed_methods, reason = "the file is no part of the store")]
 pub(crate) fn replace_checked(
@@ -71,7 +71,7 @@ pub(crate) fn replace_checked(
             metadata.permissions()
         }
     };
-    let beside = beside(&path);
+    let beside = temporary_path(&path);
     // This process writes one file at a time, so an existing temporary file must be left over from
     // a crash.
     match fs::remove_file(&beside) {
@@ -99,7 +99,7 @@ fn write(mut file: File, bytes: &[u8], permissions: fs::Permissions) -> io::Resu
 }
 
 /// Returns the path of the hidden temporary file next to `path`.
-fn beside(path: &Path) -> PathBuf {
+fn temporary_path(path: &Path) -> PathBuf {
     let mut name = std::ffi::OsString::from(".");
     name.push(path.file_name().unwrap_or_default());
     name.push(format!(".{}.new", std::process::id()));

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 
 /// Where a setting's value came from, for use in error messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum SettingOrigin {
     /// A specific position in a configuration file.
     File {
         path: PathBuf,
@@ -33,25 +33,25 @@ pub enum Place {
     Default,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for SettingOrigin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Place::File { path, line, column } => {
+            SettingOrigin::File { path, line, column } => {
                 write!(f, "{}:{line}:{column}", path.display())
             }
-            Place::Whole(path) => write!(f, "{}", path.display()),
-            Place::Variable(name) => f.write_str(name),
-            Place::Flag(name) => write!(f, "--{name}"),
-            Place::Client => f.write_str("CONFIG SET"),
-            Place::Default => f.write_str("by default"),
+            SettingOrigin::Whole(path) => write!(f, "{}", path.display()),
+            SettingOrigin::Variable(name) => f.write_str(name),
+            SettingOrigin::Flag(name) => write!(f, "--{name}"),
+            SettingOrigin::Client => f.write_str("CONFIG SET"),
+            SettingOrigin::Default => f.write_str("by default"),
         }
     }
 }
 
 /// A single configuration error, with its location and advice on fixing it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Problem {
-    pub place: Place,
+pub struct ConfigProblem {
+    pub place: SettingOrigin,
     /// The name of the affected setting, if there is one.
     pub setting: Option<String>,
     pub what: String,
@@ -59,7 +59,7 @@ pub struct Problem {
     pub advice: Option<String>,
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for ConfigProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: ", self.place)?;
         if let Some(setting) = &self.setting {
@@ -73,7 +73,7 @@ impl fmt::Display for Problem {
 /// A non-empty list of configuration errors, ordered by location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigError {
-    pub problems: Vec<Problem>,
+    pub problems: Vec<ConfigProblem>,
 }
 
 impl fmt::Display for ConfigError {
@@ -90,15 +90,15 @@ impl std::error::Error for ConfigError {}
 
 /// Records where each explicitly configured setting came from.
 #[derive(Clone, Debug, Default)]
-pub struct Origins(BTreeMap<&'static str, Place>);
+pub struct Origins(BTreeMap<&'static str, SettingOrigin>);
 
 impl Origins {
     /// Records the origin of a setting, replacing any earlier one.
-    pub fn note(&mut self, name: &'static str, place: Place) {
+    pub fn record(&mut self, name: &'static str, place: SettingOrigin) {
         self.0.insert(name, place);
     }
 
-    pub fn of(&self, name: &str) -> Place {
-        self.0.get(name).cloned().unwrap_or(Place::Default)
+    pub fn get(&self, name: &str) -> SettingOrigin {
+        self.0.get(name).cloned().unwrap_or(SettingOrigin::Default)
     }
 }

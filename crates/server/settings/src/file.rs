@@ -4,43 +4,43 @@ use std::path::PathBuf;
 
 use toml::de::{DeTable, DeValue};
 
-use super::error::{Place, Problem};
-use super::kind::Written;
+use super::error::{ConfigProblem, SettingOrigin};
+use super::kind::TomlValue;
 use super::redis::{self, RedisOption};
-use super::setting::{Section, Setting, unknown};
+use super::setting::{Section, Setting, unknown_setting};
 use super::table::Config;
 
 /// The contents of a configuration file, together with its path for error messages.
 #[derive(Clone, Debug)]
-pub struct Source {
+pub struct ConfigFileText {
     path: PathBuf,
     text: String,
 }
 
-impl Source {
-    pub fn new(path: PathBuf, text: String) -> Source {
-        Source { path, text }
+impl ConfigFileText {
+    pub fn new(path: PathBuf, text: String) -> ConfigFileText {
+        ConfigFileText { path, text }
     }
 
     /// Decodes the contents of a file. Fails if they are not valid UTF-8.
-    pub fn from_bytes(path: PathBuf, bytes: Vec<u8>) -> Result<Source, Problem> {
+    pub fn from_bytes(path: PathBuf, bytes: Vec<u8>) -> Result<ConfigFileText, ConfigProblem> {
         match String::from_utf8(bytes) {
-            Ok(text) => Ok(Source { path, text }),
+            Ok(text) => Ok(ConfigFileText { path, text }),
             Err(error) => {
                 let good = &error.as_bytes()[..error.utf8_error().valid_up_to()];
                 let text = String::from_utf8_lossy(good).into_owned();
-                let place = Source { path, text }.place(good.len());
+                let place = ConfigFileText { path, text }.location_at(good.len());
                 let what = "the bytes here are not UTF-8".to_owned();
-                Err(Problem { place, setting: None, what, advice: None })
+                Err(ConfigProblem { place, setting: None, what, advice: None })
             }
         }
     }
 
     /// Converts a byte offset in the file to a line and column.
-    pub fn place(&self, offset: usize) -> Place {
+    pub fn location_at(&self, offset: usize) -> SettingOrigin {
         let before = self.text.get(..offset).unwrap_or(&self.text);
         let line_starts = before.rfind('\n').map_or(0, |newline| newline + 1);
-        Place::File {
+        SettingOrigin::File {
             path: self.path.clone(),
             line: before.matches('\n').count() + 1,
             column: before[line_starts..].chars().count() + 1,
@@ -49,12 +49,12 @@ impl Source {
 
     /// Applies every valid setting in the file to `config`, and returns the problems with the
     /// others.
-    pub fn read_into(&self, config: &mut Config) -> Vec<Problem> {
+    pub fn read_into(&self, config: &mut Config) -> Vec<ConfigProblem> {
         let (good, mut problems) = self.syntax();
         let Ok(table) = DeTable::parse(&good) else { return problems };
         for (key, value) in table.get_ref() {
-            let place = self.place(key.span().start);
-            let at_value = self.place(value.span().start);
+            let place = self.location_at(key.span().start);
+            let at_value = self.location_at(value.span().start);
             let taken = self.take(config, key.get_ref(), value.get_ref(), place, at_value);
             problems.extend(taken.err());
         }
@@ -67,18 +67,18 @@ impl Source {
         config: &mut Config,
         name: &str,
         value: &DeValue<'_>,
-        place: Place,
-        at_value: Place,
-    ) -> Result<(), Problem> {
+        place: SettingOrigin,
+        at_value: SettingOrigin,
+    ) -> Result<(), ConfigProblem> {
         // Names must be in lower case, so that there is one way to write each.
         let found = Setting::find(name).filter(|setting| setting.name == name);
         let Some(setting) = found else {
-            if let Some(option) = redis::option(name).filter(|option| option.name == name) {
+            if let Some(option) = redis::find_option(name).filter(|option| option.name == name) {
                 return take_option(config, option, value, at_value);
             }
             return Err(match value {
                 DeValue::Table(_) => flat(place, name),
-                _ => unknown(place, name, |setting| setting.name.to_owned()),
+                _ => unknown_setting(place, name, |setting| setting.name.to_owned()),
             });
         };
         let taken = match (setting.section, as_text(value)) {
@@ -87,17 +87,17 @@ impl Source {
             (Section::Replication | Section::Compatibility, Some(text)) => {
                 (setting.parse)(config, &text, setting.bounds)
             }
-            _ => (setting.read)(config, Written { value, source: self }, setting.bounds),
+            _ => (setting.read)(config, TomlValue { value, source: self }, setting.bounds),
         };
         match taken {
             Ok(()) => {
-                config.origins.note(setting.name, place);
+                config.origins.record(setting.name, place);
                 Ok(())
             }
             Err(refusal) => {
                 let number = value.as_integer().map(ToString::to_string);
                 let shown = value.as_str().or(number.as_deref());
-                Err(setting.problem(at_value, shown, &refusal))
+                Err(setting.invalid_value_problem(at_value, shown, &refusal))
             }
         }
     }
@@ -105,11 +105,11 @@ impl Source {
     /// Returns the text with invalid TOML lines blanked out, which preserves all other positions,
     /// and the errors for those lines. The parser stops at some errors, so it is rerun until it
     /// finds no more.
-    fn syntax(&self) -> (String, Vec<Problem>) {
+    fn syntax(&self) -> (String, Vec<ConfigProblem>) {
         // Bound the number of rounds, because each one parses the whole file.
         const ROUNDS: usize = 64;
         let mut text = self.text.clone();
-        let mut problems: Vec<Problem> = Vec::new();
+        let mut problems: Vec<ConfigProblem> = Vec::new();
         for _ in 0..ROUNDS {
             let (_, errors) = DeTable::parse_recoverable(&text);
             let messages: Vec<(usize, String)> = errors
@@ -134,9 +134,9 @@ impl Source {
         (text, problems)
     }
 
-    fn no_toml(&self, offset: usize, what: String) -> Problem {
+    fn no_toml(&self, offset: usize, what: String) -> ConfigProblem {
         let advice = Some("the file is TOML, such as `maxclients = 100`".to_owned());
-        Problem { place: self.place(offset), setting: None, what, advice }
+        ConfigProblem { place: self.location_at(offset), setting: None, what, advice }
     }
 }
 
@@ -145,16 +145,16 @@ fn take_option(
     config: &mut Config,
     option: &RedisOption,
     value: &DeValue<'_>,
-    place: Place,
-) -> Result<(), Problem> {
+    place: SettingOrigin,
+) -> Result<(), ConfigProblem> {
     let text = as_text(value).unwrap_or_else(|| "?".to_owned());
     let value = option.rule.parse(&text).map_err(|refusal| {
         let setting = Some(option.name.to_owned());
         let advice =
             (!option.default.is_empty()).then(|| format!("for example {}", option.default));
-        Problem { place: place.clone(), setting, what: refusal.for_client(), advice }
+        ConfigProblem { place: place.clone(), setting, what: refusal.client_message(), advice }
     })?;
-    config.origins.note(option.name, place);
+    config.origins.record(option.name, place);
     config.redis.set(option, value);
     Ok(())
 }
@@ -182,16 +182,16 @@ fn blank(text: &mut String, offset: usize) -> bool {
 }
 
 /// Returns the line and column of a location, for sorting errors.
-fn position(place: &Place) -> (usize, usize) {
+fn position(place: &SettingOrigin) -> (usize, usize) {
     match place {
-        Place::File { line, column, .. } => (*line, *column),
+        SettingOrigin::File { line, column, .. } => (*line, *column),
         _ => (0, 0),
     }
 }
 
 /// Builds the error for a TOML table, which the configuration file does not allow.
-fn flat(place: Place, name: &str) -> Problem {
-    Problem {
+fn flat(place: SettingOrigin, name: &str) -> ConfigProblem {
+    ConfigProblem {
         place,
         setting: None,
         what: format!("`{name}` is a table"),

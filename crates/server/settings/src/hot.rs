@@ -11,7 +11,7 @@ use super::types::{Microseconds, Milliseconds, OutputLimit, Reads, Routing, Seco
 
 /// Lock-free copies of the settings that are read on hot paths.
 #[derive(Debug, Default)]
-pub struct Hot {
+pub struct HotSettings {
     max_clients: AtomicU64,
     timeout: AtomicI64,
     keepalive: AtomicI64,
@@ -75,9 +75,9 @@ fn length(number: &AtomicU64) -> usize {
     usize::try_from(number.load(Ordering::Relaxed)).unwrap_or(usize::MAX)
 }
 
-impl Hot {
+impl HotSettings {
     /// Refreshes all atomic copies from `config`.
-    pub(super) fn follow(&self, config: &Config) {
+    pub(super) fn update_from(&self, config: &Config) {
         self.reads_ask.store(config.reads == Reads::ReadIndex, Ordering::Relaxed);
         self.forwards.store(config.routing == Routing::Forward, Ordering::Relaxed);
         self.serves_stale_data
@@ -95,7 +95,7 @@ impl Hot {
             (&self.max_arguments, u64::from(config.max_arguments)),
             (&self.max_inline_length, config.max_inline_length.0),
             (&self.tracked_keys, u64::from(config.tracking_table_max_keys)),
-            (&self.clients_memory, config.maxmemory_clients.of(config.maxmemory)),
+            (&self.clients_memory, config.maxmemory_clients.to_bytes(config.maxmemory)),
             (&self.max_queued_commands, u64::from(config.max_multi_commands)),
             (&self.slow_commands, u64::from(config.slowlog_max_len)),
             (&self.slow_words, config.slowlog_entry_max_argc as u64),
@@ -120,7 +120,7 @@ impl Hot {
         }
     }
 
-    pub fn reads(&self) -> Reads {
+    pub fn read_confirmation(&self) -> Reads {
         match self.reads_ask.load(Ordering::Relaxed) {
             true => Reads::ReadIndex,
             false => Reads::Lease,
@@ -139,13 +139,13 @@ impl Hot {
     }
 
     /// Returns the idle `timeout`, or `None` if idle clients are never disconnected.
-    pub fn timeout(&self) -> Option<Duration> {
-        Seconds(self.timeout.load(Ordering::Relaxed)).above_zero()
+    pub fn idle_timeout(&self) -> Option<Duration> {
+        Seconds(self.timeout.load(Ordering::Relaxed)).positive_duration()
     }
 
     /// Returns the `tcp-keepalive` interval, or `None` if keepalives are disabled.
     pub fn keepalive(&self) -> Option<Duration> {
-        Seconds(self.keepalive.load(Ordering::Relaxed)).above_zero()
+        Seconds(self.keepalive.load(Ordering::Relaxed)).positive_duration()
     }
 
     /// Returns `proto-max-bulk-len`, in bytes.
@@ -180,13 +180,13 @@ impl Hot {
     }
 
     /// Returns `tracking-table-max-keys`, or `None` if there is no limit.
-    pub fn tracked_keys(&self) -> Option<usize> {
+    pub fn max_tracked_keys(&self) -> Option<usize> {
         Some(length(&self.tracked_keys)).filter(|keys| *keys != 0)
     }
 
     /// Returns `maxmemory-clients` in bytes, or `None` if there is no limit.
     #[inline(always)]
-    pub fn clients_memory(&self) -> Option<usize> {
+    pub fn max_client_memory(&self) -> Option<usize> {
         Some(length(&self.clients_memory)).filter(|bytes| *bytes != 0)
     }
 
@@ -208,38 +208,38 @@ impl Hot {
 
     /// Returns `slowlog-log-slower-than`, or `None` if the slow log is disabled.
     #[inline]
-    pub fn slow_from(&self) -> Option<Duration> {
-        Microseconds(self.slow_from.load(Ordering::Relaxed)).from_zero()
+    pub fn slowlog_threshold(&self) -> Option<Duration> {
+        Microseconds(self.slow_from.load(Ordering::Relaxed)).non_negative()
     }
 
-    pub fn slow_commands(&self) -> usize {
+    pub fn slowlog_max_len(&self) -> usize {
         length(&self.slow_commands)
     }
 
     /// Returns `slowlog-entry-max-argc`, the maximum number of arguments in a slow log entry.
-    pub fn slow_words(&self) -> usize {
+    pub fn slowlog_max_args(&self) -> usize {
         length(&self.slow_words)
     }
 
     /// Returns `slowlog-entry-max-string-len`, in bytes.
-    pub fn slow_word_length(&self) -> usize {
+    pub fn slowlog_max_arg_len(&self) -> usize {
         length(&self.slow_word_length)
     }
 
     /// Returns `stream-node-max-entries`, the maximum number of entries in a stream block.
     #[inline]
-    pub fn block_entries(&self) -> usize {
+    pub fn stream_node_max_entries(&self) -> usize {
         length(&self.block_entries)
     }
 
     /// Returns `stream-node-max-bytes`, the maximum size of a stream block.
     #[inline]
-    pub fn block_length(&self) -> usize {
+    pub fn stream_node_max_bytes(&self) -> usize {
         length(&self.block_length)
     }
 
     /// Returns `hll-sparse-max-bytes`, the maximum size of a sparse HyperLogLog.
-    pub fn sparse_length(&self) -> usize {
+    pub fn hll_sparse_max_bytes(&self) -> usize {
         length(&self.sparse_length)
     }
 
@@ -249,8 +249,8 @@ impl Hot {
 
     /// Returns `latency-monitor-threshold`, or `None` if latency monitoring is disabled.
     #[inline]
-    pub fn delay_from(&self) -> Option<Duration> {
-        Milliseconds(self.delay_from.load(Ordering::Relaxed)).above_zero()
+    pub fn latency_monitor_threshold(&self) -> Option<Duration> {
+        Milliseconds(self.delay_from.load(Ordering::Relaxed)).positive_duration()
     }
 
     /// Returns `script-memory-limit`, in bytes.
@@ -260,6 +260,6 @@ impl Hot {
 
     /// Returns `busy-reply-threshold`, or `None` if it is disabled.
     pub fn busy_reply_threshold(&self) -> Option<Duration> {
-        Milliseconds(self.busy_reply_threshold.load(Ordering::Relaxed)).above_zero()
+        Milliseconds(self.busy_reply_threshold.load(Ordering::Relaxed)).positive_duration()
     }
 }

@@ -8,28 +8,28 @@ use aryavarth::Durability;
 use aryavarth_topology::{Address, Zone};
 use toml::de::DeValue;
 
-use super::file::Source;
-use super::refusal::Refusal;
+use super::file::ConfigFileText;
+use super::refusal::InvalidValue;
 use super::setting::{Bounds, Secrecy};
-use super::units::{parse_durability, show_size, show_span};
+use super::units::{format_duration, format_size, parse_durability};
 
 /// A TOML value from the configuration file.
 #[derive(Clone, Copy)]
-pub struct Written<'a> {
+pub struct TomlValue<'a> {
     pub value: &'a DeValue<'a>,
     /// The file that contains the value, used to locate list elements.
-    pub source: &'a Source,
+    pub source: &'a ConfigFileText,
 }
 
-impl Written<'_> {
+impl TomlValue<'_> {
     /// Returns the value as a string, or fails if it has another type.
-    pub fn text(&self) -> Result<&str, Refusal> {
+    pub fn text(&self) -> Result<&str, InvalidValue> {
         self.value.as_str().ok_or_else(|| self.wrong_type())
     }
 
     /// Returns the error to report when this value has the wrong TOML type.
-    pub fn wrong_type(&self) -> Refusal {
-        Refusal::Type(match self.value {
+    pub fn wrong_type(&self) -> InvalidValue {
+        InvalidValue::Type(match self.value {
             DeValue::String(_) => "a string",
             DeValue::Integer(_) => "a number",
             DeValue::Float(_) => "a fraction",
@@ -41,17 +41,17 @@ impl Written<'_> {
     }
 
     /// Returns a string value, or a list of strings joined with spaces. Fails for other types.
-    pub fn words(&self) -> Result<String, Refusal> {
+    pub fn joined_strings(&self) -> Result<String, InvalidValue> {
         let DeValue::Array(items) = self.value else { return self.text().map(str::to_owned) };
-        let words = items.iter().map(|item| Written { value: item.get_ref(), ..*self });
-        let words: Result<Vec<String>, Refusal> =
+        let words = items.iter().map(|item| TomlValue { value: item.get_ref(), ..*self });
+        let words: Result<Vec<String>, InvalidValue> =
             words.map(|word| word.text().map(str::to_owned)).collect();
         Ok(words?.join(" "))
     }
 }
 
 /// A type that a setting can have, with its parsing and formatting rules.
-pub trait Kind: Sized + Clone + PartialEq {
+pub trait SettingType: Sized + Clone + PartialEq {
     /// Describes the accepted values in the documentation.
     const SHAPE: &'static str;
     /// Example values to show in error messages. If there are none, the default is shown.
@@ -62,16 +62,16 @@ pub trait Kind: Sized + Clone + PartialEq {
     const SECRECY: Secrecy = Secrecy::Plain;
 
     /// Parses a value from an environment variable, a command-line option or `CONFIG SET`.
-    fn parse(text: &str, bounds: Option<Bounds>) -> Result<Self, Refusal>;
+    fn parse(text: &str, bounds: Option<Bounds>) -> Result<Self, InvalidValue>;
 
     /// Returns the value that results from `CONFIG SET` with `text`. Some types override this to
     /// support partial updates.
-    fn amend(&self, text: &str, bounds: Option<Bounds>) -> Result<Self, Refusal> {
+    fn amend(&self, text: &str, bounds: Option<Bounds>) -> Result<Self, InvalidValue> {
         Self::parse(text, bounds)
     }
 
     /// Parses a value from the TOML configuration file.
-    fn read(written: Written<'_>, bounds: Option<Bounds>) -> Result<Self, Refusal> {
+    fn read(written: TomlValue<'_>, bounds: Option<Bounds>) -> Result<Self, InvalidValue> {
         Self::parse(written.text()?, bounds)
     }
 
@@ -80,7 +80,7 @@ pub trait Kind: Sized + Clone + PartialEq {
 
     /// Formats the value as a TOML literal for the configuration file.
     fn literal(&self) -> String {
-        quoted(&self.show())
+        toml_string_literal(&self.show())
     }
 
     /// Formats a minimum or maximum for documentation and error messages.
@@ -90,67 +90,75 @@ pub trait Kind: Sized + Clone + PartialEq {
 }
 
 /// Formats `text` as a TOML string literal.
-pub fn quoted(text: &str) -> String {
+pub fn toml_string_literal(text: &str) -> String {
     toml::Value::from(text).to_string()
 }
 
 /// Formats `texts` as a TOML array of strings.
-pub fn list<'a>(texts: impl Iterator<Item = &'a str>) -> String {
-    format!("[{}]", texts.map(quoted).collect::<Vec<_>>().join(", "))
+pub fn toml_string_array<'a>(texts: impl Iterator<Item = &'a str>) -> String {
+    format!("[{}]", texts.map(toml_string_literal).collect::<Vec<_>>().join(", "))
 }
 
 /// Splits `text` on whitespace and parses each item.
-pub fn each<T>(text: &str, parse: impl Fn(&str) -> Result<T, Refusal>) -> Result<Vec<T>, Refusal> {
+pub fn parse_each<T>(
+    text: &str,
+    parse: impl Fn(&str) -> Result<T, InvalidValue>,
+) -> Result<Vec<T>, InvalidValue> {
     text.split_whitespace().map(parse).collect()
 }
 
 /// Checks that `number` is within `bounds`, using `show` to format them in the error.
-pub fn within(
+pub fn check_bounds(
     number: i64,
     bounds: Option<Bounds>,
     show: fn(i64) -> String,
-) -> Result<i64, Refusal> {
+) -> Result<i64, InvalidValue> {
     match bounds {
         Some(Bounds { least, most }) if number < least || number > most => {
-            Err(Refusal::OutOfBounds { least: show(least), most: show(most) })
+            Err(InvalidValue::OutOfBounds { least: show(least), most: show(most) })
         }
         _ => Ok(number),
     }
 }
 
 /// Parses an integer with an optional minus sign, and checks its bounds.
-pub fn parse_integer(text: &str, bounds: Option<Bounds>) -> Result<i64, Refusal> {
+pub fn parse_integer(text: &str, bounds: Option<Bounds>) -> Result<i64, InvalidValue> {
     // Reject a leading plus sign, as Redis does.
     let digits = text.strip_prefix('-').unwrap_or(text);
     if !digits.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(Refusal::NotInteger);
+        return Err(InvalidValue::NotInteger);
     }
-    within(text.parse().map_err(|_| Refusal::NotInteger)?, bounds, |bound| bound.to_string())
+    check_bounds(text.parse().map_err(|_| InvalidValue::NotInteger)?, bounds, |bound| {
+        bound.to_string()
+    })
 }
 
 /// Reads a TOML integer and checks its bounds.
-pub fn whole_in_file(written: Written<'_>, bounds: Option<Bounds>) -> Result<i64, Refusal> {
+pub fn read_toml_integer(
+    written: TomlValue<'_>,
+    bounds: Option<Bounds>,
+) -> Result<i64, InvalidValue> {
     let DeValue::Integer(integer) = written.value else { return Err(written.wrong_type()) };
     let number = i64::from_str_radix(integer.as_str(), integer.radix());
-    within(number.map_err(|_| Refusal::NotInteger)?, bounds, |bound| bound.to_string())
+    check_bounds(number.map_err(|_| InvalidValue::NotInteger)?, bounds, |bound| bound.to_string())
 }
 
 /// Narrows `number` to the setting's integer type.
-fn narrow<T: TryFrom<i64>>(number: i64) -> Result<T, Refusal> {
-    T::try_from(number).map_err(|_| Refusal::NotInteger)
+fn narrow<T: TryFrom<i64>>(number: i64) -> Result<T, InvalidValue> {
+    T::try_from(number).map_err(|_| InvalidValue::NotInteger)
 }
 
 macro_rules! whole_numbers {
     ($($type:ty),+) => {$(
-        impl Kind for $type {
+        impl SettingType for $type {
             const SHAPE: &'static str = "whole number";
 
-            fn parse(text: &str, bounds: Option<Bounds>) -> Result<Self, Refusal> {
+            fn parse(text: &str, bounds: Option<Bounds>) -> Result<Self, InvalidValue> {
                 narrow(parse_integer(text, bounds)?)
             }
 
-            fn read(written: Written<'_>, bounds: Option<Bounds>) -> Result<Self, Refusal> {
-                narrow(whole_in_file(written, bounds)?)
+            fn read(written: TomlValue<'_>, bounds: Option<Bounds>) -> Result<Self, InvalidValue> {
+                narrow(read_toml_integer(written, bounds)?)
             }
 
             fn show(&self) -> String {
@@ -166,10 +174,10 @@ macro_rules! whole_numbers {
 
 whole_numbers!(u8, u16, u32, usize, i32, i64);
 
-impl Kind for String {
+impl SettingType for String {
     const SHAPE: &'static str = "text, or empty";
 
-    fn parse(text: &str, _: Option<Bounds>) -> Result<String, Refusal> {
+    fn parse(text: &str, _: Option<Bounds>) -> Result<String, InvalidValue> {
         Ok(text.to_owned())
     }
 
@@ -187,15 +195,15 @@ pub fn is_url(text: &str) -> bool {
     })
 }
 
-impl Kind for PathBuf {
+impl SettingType for PathBuf {
     const SHAPE: &'static str = "path";
     const EXAMPLES: &'static [&'static str] = &["/var/lib/aryavarth"];
 
-    fn parse(text: &str, _: Option<Bounds>) -> Result<PathBuf, Refusal> {
+    fn parse(text: &str, _: Option<Bounds>) -> Result<PathBuf, InvalidValue> {
         if is_url(text) {
-            return Err(Refusal::other("a URL, not a local path"));
+            return Err(InvalidValue::other("a URL, not a local path"));
         }
-        if text.is_empty() { Err(Refusal::other("empty")) } else { Ok(PathBuf::from(text)) }
+        if text.is_empty() { Err(InvalidValue::other("empty")) } else { Ok(PathBuf::from(text)) }
     }
 
     fn show(&self) -> String {
@@ -203,12 +211,16 @@ impl Kind for PathBuf {
     }
 }
 
-impl Kind for Option<PathBuf> {
+impl SettingType for Option<PathBuf> {
     const SHAPE: &'static str = "path, or empty";
     const EXAMPLES: &'static [&'static str] = &["/etc/aryavarth/file"];
 
-    fn parse(text: &str, _: Option<Bounds>) -> Result<Option<PathBuf>, Refusal> {
-        if text.is_empty() { Ok(None) } else { <PathBuf as Kind>::parse(text, None).map(Some) }
+    fn parse(text: &str, _: Option<Bounds>) -> Result<Option<PathBuf>, InvalidValue> {
+        if text.is_empty() {
+            Ok(None)
+        } else {
+            <PathBuf as SettingType>::parse(text, None).map(Some)
+        }
     }
 
     fn show(&self) -> String {
@@ -216,17 +228,17 @@ impl Kind for Option<PathBuf> {
     }
 }
 
-impl Kind for Option<SocketAddr> {
+impl SettingType for Option<SocketAddr> {
     const SHAPE: &'static str = "local port, address and port such as 10.0.0.1:16379 (peer) or [::1]:9121 (admin), or empty";
 
-    fn parse(text: &str, _: Option<Bounds>) -> Result<Option<SocketAddr>, Refusal> {
+    fn parse(text: &str, _: Option<Bounds>) -> Result<Option<SocketAddr>, InvalidValue> {
         if text.is_empty() {
             return Ok(None);
         }
         if let Ok(port) = text.strip_prefix("localhost:").unwrap_or(text).parse::<u16>() {
             return Ok(Some(SocketAddr::from((Ipv4Addr::LOCALHOST, port))));
         }
-        let address = text.parse().map_err(|_| Refusal::other("not an address and a port"))?;
+        let address = text.parse().map_err(|_| InvalidValue::other("not an address and a port"))?;
         Ok(Some(address))
     }
 
@@ -235,11 +247,11 @@ impl Kind for Option<SocketAddr> {
     }
 }
 
-impl Kind for Option<Address> {
+impl SettingType for Option<Address> {
     const SHAPE: &'static str = "host:port, or empty";
     const EXAMPLES: &'static [&'static str] = &["10.0.0.1:6379", "kv.example.org:6379"];
 
-    fn parse(text: &str, _: Option<Bounds>) -> Result<Option<Address>, Refusal> {
+    fn parse(text: &str, _: Option<Bounds>) -> Result<Option<Address>, InvalidValue> {
         parse_unless_empty(text)
     }
 
@@ -248,17 +260,17 @@ impl Kind for Option<Address> {
     }
 }
 
-impl Kind for Vec<Address> {
+impl SettingType for Vec<Address> {
     const SHAPE: &'static str = "list of host:port, separated by commas or spaces";
     const EXAMPLES: &'static [&'static str] = &["10.0.0.1:16379,10.0.0.2:16379"];
 
-    fn parse(text: &str, _: Option<Bounds>) -> Result<Vec<Address>, Refusal> {
-        let refusal = |error: aryavarth_topology::Error| Refusal::other(error.to_string());
-        each(&text.replace(',', " "), |word| word.parse().map_err(refusal))
+    fn parse(text: &str, _: Option<Bounds>) -> Result<Vec<Address>, InvalidValue> {
+        let refusal = |error: aryavarth_topology::Error| InvalidValue::other(error.to_string());
+        parse_each(&text.replace(',', " "), |word| word.parse().map_err(refusal))
     }
 
-    fn read(written: Written<'_>, bounds: Option<Bounds>) -> Result<Vec<Address>, Refusal> {
-        Self::parse(&written.words()?, bounds)
+    fn read(written: TomlValue<'_>, bounds: Option<Bounds>) -> Result<Vec<Address>, InvalidValue> {
+        Self::parse(&written.joined_strings()?, bounds)
     }
 
     fn show(&self) -> String {
@@ -266,15 +278,15 @@ impl Kind for Vec<Address> {
     }
 
     fn literal(&self) -> String {
-        list(self.show().split_whitespace())
+        toml_string_array(self.show().split_whitespace())
     }
 }
 
-impl Kind for Option<Zone> {
+impl SettingType for Option<Zone> {
     const SHAPE: &'static str = "1 to 64 letters, digits, dots, dashes and underscores, or empty";
     const EXAMPLES: &'static [&'static str] = &["eu-west-1a"];
 
-    fn parse(text: &str, _: Option<Bounds>) -> Result<Option<Zone>, Refusal> {
+    fn parse(text: &str, _: Option<Bounds>) -> Result<Option<Zone>, InvalidValue> {
         parse_unless_empty(text)
     }
 
@@ -285,35 +297,35 @@ impl Kind for Option<Zone> {
 
 fn parse_unless_empty<T: FromStr<Err = aryavarth_topology::Error>>(
     text: &str,
-) -> Result<Option<T>, Refusal> {
+) -> Result<Option<T>, InvalidValue> {
     if text.is_empty() {
         return Ok(None);
     }
-    text.parse().map(Some).map_err(|error: T::Err| Refusal::other(error.to_string()))
+    text.parse().map(Some).map_err(|error: T::Err| InvalidValue::other(error.to_string()))
 }
 
-impl Kind for Durability {
+impl SettingType for Durability {
     const SHAPE: &'static str = "always, interval:TIME such as interval:100ms (1ms to 1h), or os";
 
-    fn parse(text: &str, _: Option<Bounds>) -> Result<Durability, Refusal> {
+    fn parse(text: &str, _: Option<Bounds>) -> Result<Durability, InvalidValue> {
         let durability =
-            parse_durability(text).ok_or(Refusal::other("not always, interval:TIME or os"))?;
+            parse_durability(text).ok_or(InvalidValue::other("not always, interval:TIME or os"))?;
         // Let the engine validate the range of the sync interval.
         let checked = aryavarth::Options::default().durability(durability).validate();
-        checked.map_err(|error| Refusal::other(error.to_string()))?;
+        checked.map_err(|error| InvalidValue::other(error.to_string()))?;
         Ok(durability)
     }
 
     fn show(&self) -> String {
         match self {
             Durability::Always => "always".to_owned(),
-            Durability::Interval(span) => format!("interval:{}", show_span(*span)),
+            Durability::Interval(span) => format!("interval:{}", format_duration(*span)),
             Durability::Os => "os".to_owned(),
         }
     }
 }
 
 /// Formats the minimum or maximum of a size setting.
-pub fn size_bound(bound: i64) -> String {
-    show_size(u64::try_from(bound).unwrap_or(0))
+pub fn format_size_bound(bound: i64) -> String {
+    format_size(u64::try_from(bound).unwrap_or(0))
 }

@@ -50,26 +50,26 @@ pub mod units;
 #[cfg(test)]
 mod tests;
 
-pub use arguments::{ServerArguments, Task, standalone};
-pub use disk::{replace, warn_if_public};
-pub use error::{ConfigError, Place, Problem};
-pub use hot::{Hot, MAX_CLUSTERED_VALUE};
+pub use arguments::{ServerArguments, ServerTask, add_server_arguments};
+pub use disk::{replace_file, warn_if_public};
+pub use error::{ConfigError, ConfigProblem, SettingOrigin};
+pub use hot::{HotSettings, MAX_CLUSTERED_VALUE};
 pub use kind::is_url;
-pub use live::{Changes, Declined, LiveConfig, SetError, is_secret};
-pub use load::{FILE_VARIABLE, Sources};
-pub use page::{commented_file, documentation};
+pub use live::{ChangeRejected, ConfigChanges, LiveConfig, SetError, is_secret};
+pub use load::{ConfigSources, FILE_VARIABLE};
+pub use page::{render_settings_reference, sample_config_file};
 pub use redis::{
-    NO_SENTINEL, RedisArguments, RedisCall, RedisOptions, SEARCH_NAMES, search_setting,
+    NO_SENTINEL, RedisArguments, RedisInvocation, RedisOptions, SEARCH_NAMES, search_setting,
 };
-pub use rewrite::{RewriteError, Users};
-pub use setting::{Bounds, Flag, PREFIX, Reach, Secrecy, Section, Setting, flags};
-pub use shared::{Assignments, shared_name};
+pub use rewrite::{RewriteError, UserRewrite};
+pub use setting::{Bounds, CommandLineFlag, Mutability, PREFIX, Secrecy, Section, Setting, flags};
+pub use shared::{Assignments, cluster_wide_name};
 pub use table::{Config, SETTINGS};
 pub use types::{
-    Absence, AofFolder, AofName, BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates,
-    ConsoleReach, DisklessLoad, EnabledFor, EvictionPolicy, FileMode, HostName, KeyEvents,
-    LogFormat, LogLevel, MasterName, Microseconds, Milliseconds, OnCorruption, OnTimeout,
-    OutputLimit, OutputLimits, Percentiles, RdbFormat, RdbName, Reads, ReplicaFormat, ReplicaReads,
-    Routing, SavePoints, Seconds, Secret, Share, ShutdownFlag, ShutdownFlags, Source, Span, Switch,
-    TlsVersion, UserLine,
+    AofFolder, AofName, BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates, ConsoleReach,
+    DisklessLoad, EnabledFor, EvictionPolicy, FileMode, HostName, KeyEvents, LogFormat, LogLevel,
+    MasterName, Microseconds, Milliseconds, OnCorruption, OnTimeout, OnUnavailable, OutputLimit,
+    OutputLimits, Percentiles, RdbFormat, RdbName, Reads, ReplicaFormat, ReplicaOfAddress,
+    ReplicaReads, Routing, SavePoints, Seconds, Secret, ShutdownFlag, ShutdownFlags, SizeOrPercent,
+    Switch, TimeSpan, TlsVersion, UserLine,
 };

@@ -12,15 +12,17 @@ use std::path::{Path, PathBuf};
 
 use aryavarth_topology::Mode;
 
-use super::aliases::alias;
-use super::check::check;
+use super::aliases::find_alias;
+use super::check::find_conflicts;
 use super::disk;
-use super::error::{ConfigError, Place, Problem};
-use super::file::Source;
-use super::image::{IMAGE_VARIABLE, Image};
-use super::protection::{LOGIN_VARIABLES, Request, certificate_request, own_requests};
+use super::error::{ConfigError, ConfigProblem, SettingOrigin};
+use super::file::ConfigFileText;
+use super::image::{IMAGE_VARIABLE, ImageConfig};
+use super::protection::{
+    LOGIN_VARIABLES, ProtectionRequest, certificate_request, native_protection_requests,
+};
 use super::redis::{self, RedisArguments};
-use super::setting::{PREFIX, Reach, Setting, unknown};
+use super::setting::{Mutability, PREFIX, Setting, unknown_setting};
 use super::table::Config;
 use super::types::{BindAddress, Bytes, Switch};
 
@@ -34,7 +36,7 @@ const OTHER_VARIABLES: [&str; 4] =
 /// Security settings that must not be empty in an environment variable or command-line option,
 /// where a script could leave them empty by mistake. An empty value in the file is taken to be
 /// intentional.
-const PROTECTING: [&str; 4] =
+const SECURITY_SETTINGS: [&str; 4] =
     ["requirepass", "aclfile", "cluster-secret-file", "sentinel-password"];
 
 /// Default checkpoint interval for cluster nodes. In a new store, checkpoints add about a tenth to
@@ -44,7 +46,7 @@ const CHECKPOINT_INTERVAL_IN_CLUSTER: Bytes = Bytes(128 << 20);
 
 /// The inputs from which the configuration is loaded.
 #[derive(Clone, Debug, Default)]
-pub struct Sources {
+pub struct ConfigSources {
     /// Path of the configuration file. If `None`, it may be given by `ARYAVARTH_CONFIG`.
     pub file: Option<PathBuf>,
     /// The environment variables. Outside the container image, only this server's own variables are
@@ -57,10 +59,10 @@ pub struct Sources {
     pub redis: Option<RedisArguments>,
 }
 
-impl Sources {
+impl ConfigSources {
     /// Removes the environment variables that request security protections. Clients such as the
     /// health check load the settings without them.
-    pub fn remove_requests(&mut self) {
+    pub fn remove_protection_requests(&mut self) {
         let asks =
             |name: &OsStr| name == IMAGE_VARIABLE || LOGIN_VARIABLES.iter().any(|it| name == *it);
         self.environment.retain(|(name, _)| !asks(name));
@@ -69,14 +71,14 @@ impl Sources {
 
 impl Config {
     /// Loads and validates the settings, reporting all errors together.
-    pub fn load(sources: &Sources) -> Result<Config, ConfigError> {
+    pub fn load(sources: &ConfigSources) -> Result<Config, ConfigError> {
         let mut config = Config::default();
         if sources.redis.is_some() {
-            config.suit_redis();
+            config.apply_redis_defaults();
         }
         let mut problems = Vec::new();
         if let Some(path) = toml_file(sources) {
-            match disk::read(&path).and_then(|bytes| Source::from_bytes(path, bytes)) {
+            match disk::read(&path).and_then(|bytes| ConfigFileText::from_bytes(path, bytes)) {
                 Ok(source) => problems.extend(source.read_into(&mut config)),
                 Err(problem) => problems.push(problem),
             }
@@ -87,7 +89,7 @@ impl Config {
         for (name, value) in &sources.flags {
             problems.extend(take_flag(&mut config, name, value).err());
         }
-        let mut requests = own_requests(&config, &sources.environment);
+        let mut requests = native_protection_requests(&config, &sources.environment);
         match take_redis_options(&mut config, sources) {
             Ok(more) => requests.extend(more),
             Err(more) => problems.extend(more),
@@ -99,23 +101,27 @@ impl Config {
         // Check for conflicts only if all values are valid, because an invalid value can cause
         // spurious conflicts.
         if problems.is_empty() {
-            problems =
-                check(&config).into_iter().map(|mismatch| mismatch.problem(&config)).collect();
-            problems.extend(requests.into_iter().filter_map(|request| request.unmet(&config)));
+            problems = find_conflicts(&config)
+                .into_iter()
+                .map(|mismatch| mismatch.to_config_problem(&config))
+                .collect();
+            problems.extend(
+                requests.into_iter().filter_map(|request| request.problem_if_unmet(&config)),
+            );
         }
-        config.suit_cluster();
+        config.apply_cluster_defaults();
         if problems.is_empty() { Ok(config) } else { Err(ConfigError { problems }) }
     }
 
     /// Applies the `redis-server` defaults: listen on all addresses, and open no admin port.
-    fn suit_redis(&mut self) {
-        self.bind = BindAddress::all();
+    fn apply_redis_defaults(&mut self) {
+        self.bind = BindAddress::wildcards();
         self.admin_address = None;
     }
 
     /// Applies the defaults that differ for cluster nodes.
-    fn suit_cluster(&mut self) {
-        let is_free = self.place_of("checkpoint-interval") == Place::Default;
+    fn apply_cluster_defaults(&mut self) {
+        let is_free = self.origin_of("checkpoint-interval") == SettingOrigin::Default;
         if self.cluster == Switch::Yes && is_free {
             self.checkpoint_interval = CHECKPOINT_INTERVAL_IN_CLUSTER;
         }
@@ -130,13 +136,13 @@ impl Config {
     }
 
     /// Returns where a setting was configured, for use in later error messages.
-    pub fn place_of(&self, name: &str) -> Place {
-        self.origins.of(name)
+    pub fn origin_of(&self, name: &str) -> SettingOrigin {
+        self.origins.get(name)
     }
 }
 
 /// Returns the file that `CONFIG REWRITE` updates, if any.
-pub fn file_of(sources: &Sources) -> Option<PathBuf> {
+pub fn config_file_path(sources: &ConfigSources) -> Option<PathBuf> {
     match &sources.redis {
         Some(arguments) => arguments.file.clone(),
         None => toml_file(sources),
@@ -144,7 +150,7 @@ pub fn file_of(sources: &Sources) -> Option<PathBuf> {
 }
 
 /// Returns the path of the TOML configuration file, if any.
-fn toml_file(sources: &Sources) -> Option<PathBuf> {
+fn toml_file(sources: &ConfigSources) -> Option<PathBuf> {
     let named = || {
         let variable = sources.environment.iter().find(|(name, _)| name == FILE_VARIABLE);
         variable.map(|(_, path)| PathBuf::from(path)).filter(|path| path != Path::new(""))
@@ -156,9 +162,9 @@ fn toml_file(sources: &Sources) -> Option<PathBuf> {
 /// protections that the variables request.
 fn take_redis_options(
     config: &mut Config,
-    sources: &Sources,
-) -> Result<Vec<Request>, Vec<Problem>> {
-    let image = Image::read(&sources.environment).map_err(|problem| vec![problem])?;
+    sources: &ConfigSources,
+) -> Result<Vec<ProtectionRequest>, Vec<ConfigProblem>> {
+    let image = ImageConfig::read(&sources.environment).map_err(|problem| vec![problem])?;
     let directives = image.as_ref().map(|image| (&image.defaults[..], &image.overrides[..]));
     let (defaults, overrides) = directives.unwrap_or_default();
     let problems =
@@ -170,22 +176,28 @@ fn take_redis_options(
     }
 }
 
-fn take_variable(config: &mut Config, name: &OsStr, value: &OsStr) -> Result<(), Problem> {
+fn take_variable(config: &mut Config, name: &OsStr, value: &OsStr) -> Result<(), ConfigProblem> {
     let name = name.to_string_lossy();
     let is_other = OTHER_VARIABLES.iter().chain(&LOGIN_VARIABLES).any(|other| *other == name);
     let Some(rest) = name.strip_prefix(PREFIX).filter(|_| !is_other) else { return Ok(()) };
-    if is_of_kubernetes(rest, value) {
+    if is_kubernetes_service_variable(rest, value) {
         return Ok(());
     }
-    let place = Place::Variable(name.clone().into_owned());
+    let place = SettingOrigin::Variable(name.clone().into_owned());
     // Accept only the canonical variable name, in uppercase with underscores.
-    let setting = Setting::find(&rest.replace('_', "-")).filter(|found| found.variable() == name);
+    let setting =
+        Setting::find(&rest.replace('_', "-")).filter(|found| found.env_var_name() == name);
     let Some(setting) = setting else {
-        return Err(unknown(place, rest, Setting::variable));
+        return Err(unknown_setting(place, rest, Setting::env_var_name));
     };
     let Some(value) = value.to_str() else {
         let what = "the value is not UTF-8".to_owned();
-        return Err(Problem { place, setting: Some(setting.name.to_owned()), what, advice: None });
+        return Err(ConfigProblem {
+            place,
+            setting: Some(setting.name.to_owned()),
+            what,
+            advice: None,
+        });
     };
     assign(config, setting, value, place)
 }
@@ -193,7 +205,7 @@ fn take_variable(config: &mut Config, name: &OsStr, value: &OsStr) -> Result<(),
 /// Returns whether this is one of the service discovery variables that Kubernetes injects into
 /// every pod: `…_SERVICE_HOST`, `…_SERVICE_PORT_<name>`, `…_PORT=tcp://…` or
 /// `…_PORT_6379_TCP_ADDR`.
-pub fn is_of_kubernetes(name: &str, value: &OsStr) -> bool {
+pub fn is_kubernetes_service_variable(name: &str, value: &OsStr) -> bool {
     let is_port = |part: &str| part.starts_with(|first: char| first.is_ascii_digit());
     let words: Vec<&str> = name.split('_').collect();
     let has = |pair: [&str; 2]| words.windows(2).any(|words| words == pair);
@@ -204,20 +216,20 @@ pub fn is_of_kubernetes(name: &str, value: &OsStr) -> bool {
         || (words.last() == Some(&"PORT") && is_url)
 }
 
-fn take_flag(config: &mut Config, name: &str, value: &str) -> Result<(), Problem> {
-    let place = Place::Flag(name.to_owned());
-    if let Some(alias) = alias(name) {
-        config.origins.note(alias.of, place.clone());
-        return (alias.amend)(config, value).map_err(|refusal| Problem {
+fn take_flag(config: &mut Config, name: &str, value: &str) -> Result<(), ConfigProblem> {
+    let place = SettingOrigin::Flag(name.to_owned());
+    if let Some(alias) = find_alias(name) {
+        config.origins.record(alias.of, place.clone());
+        return (alias.amend)(config, value).map_err(|refusal| ConfigProblem {
             place,
             setting: None,
-            what: refusal.for_client(),
+            what: refusal.client_message(),
             advice: None,
         });
     }
     match Setting::find(name).filter(|setting| setting.name == name) {
         Some(setting) => assign(config, setting, value, place),
-        None => Err(unknown(place, name, |setting| format!("--{}", setting.name))),
+        None => Err(unknown_setting(place, name, |setting| format!("--{}", setting.name))),
     }
 }
 
@@ -225,19 +237,24 @@ fn assign(
     config: &mut Config,
     setting: &Setting,
     value: &str,
-    place: Place,
-) -> Result<(), Problem> {
-    if setting.reach == Reach::FileOnly {
+    place: SettingOrigin,
+) -> Result<(), ConfigProblem> {
+    if setting.reach == Mutability::FileOnly {
         let what = "is allowed only in the file".to_owned();
-        return Err(Problem { place, setting: Some(setting.name.to_owned()), what, advice: None });
+        return Err(ConfigProblem {
+            place,
+            setting: Some(setting.name.to_owned()),
+            what,
+            advice: None,
+        });
     }
-    if value.trim_ascii().is_empty() && PROTECTING.contains(&setting.name) {
+    if value.trim_ascii().is_empty() && SECURITY_SETTINGS.contains(&setting.name) {
         let what = "must not be empty".to_owned();
         let advice = Some("set a value, or remove the variable or option".to_owned());
-        return Err(Problem { place, setting: Some(setting.name.to_owned()), what, advice });
+        return Err(ConfigProblem { place, setting: Some(setting.name.to_owned()), what, advice });
     }
     (setting.parse)(config, value, setting.bounds)
-        .map_err(|refusal| setting.problem(place.clone(), Some(value), &refusal))?;
-    config.origins.note(setting.name, place);
+        .map_err(|refusal| setting.invalid_value_problem(place.clone(), Some(value), &refusal))?;
+    config.origins.record(setting.name, place);
     Ok(())
 }

@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 
 use super::aliases::ALIASES;
 use super::redis::{SYNONYMS, options};
-use super::{Reach, SETTINGS};
+use super::{Mutability, SETTINGS};
 
 /// Pairs of an option and the names to list directly before it, instead of in their declaration
 /// order.
@@ -47,7 +47,7 @@ const LISTED_BEFORE: &[(&str, &str)] = &[
 /// Every name that `CONFIG GET` knows, in reply order.
 pub(crate) static NAMES: LazyLock<Vec<&str>> = LazyLock::new(|| {
     let moved: Vec<&str> = LISTED_BEFORE.iter().flat_map(|(_, names)| names.split(' ')).collect();
-    let settings = SETTINGS.iter().filter(|setting| setting.reach != Reach::FileOnly);
+    let settings = SETTINGS.iter().filter(|setting| setting.reach != Mutability::FileOnly);
     let mut names: Vec<&str> = settings.map(|setting| setting.name).collect();
     names.retain(|name| !moved.contains(name));
     names.extend(const { &ALIASES }.iter().map(|alias| alias.name));
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn each_name_is_listed_once() {
-        let settings = SETTINGS.iter().filter(|setting| setting.reach != Reach::FileOnly);
+        let settings = SETTINGS.iter().filter(|setting| setting.reach != Mutability::FileOnly);
         let mut all: Vec<&str> = settings.map(|setting| setting.name).collect();
         all.extend(const { &ALIASES }.iter().map(|alias| alias.name));
         all.extend(options().map(|option| option.name).chain(SYNONYMS.iter().map(|it| it.0)));

@@ -3,8 +3,8 @@
 use std::fmt::Write as _;
 
 use super::aliases::ALIASES;
-use super::redis::{RESTRICTED, RedisOption, SYNONYMS, groups};
-use super::setting::{Reach, Section, Setting};
+use super::redis::{RESTRICTED, RedisOption, SYNONYMS, ignored_option_groups};
+use super::setting::{Mutability, Section, Setting};
 use super::table::SETTINGS;
 
 /// The introduction that precedes the tables in the settings reference.
@@ -77,7 +77,7 @@ and `ACL` [change all nodes, too](replicated.md#users-and-settings).
 ";
 
 /// Generates the contents of `docs/configuration.md`.
-pub fn documentation() -> String {
+pub fn render_settings_reference() -> String {
     let mut page = INTRODUCTION.to_owned();
     for section in Section::ALL {
         let title = section.title();
@@ -92,7 +92,7 @@ pub fn documentation() -> String {
                     "| `{}` | {} | {} | `{}` | {} |\n",
                     setting.name,
                     cell(setting.help),
-                    cell(&setting.allowed()),
+                    cell(&setting.allowed_values()),
                     setting.default_literal(),
                     live(setting)
                 ),
@@ -134,7 +134,7 @@ fn redis(page: &mut String) {
          existing configuration files, scripts and clients work unchanged:\n\n\
          | names and defaults | why |\n|---|---|\n",
     );
-    for group in groups() {
+    for group in ignored_option_groups() {
         let options: Vec<String> = group.options.iter().map(with_default).collect();
         write(page, format_args!("| {} | {} |\n", options.join(", "), group.why));
     }
@@ -148,7 +148,7 @@ fn with_default(option: &RedisOption) -> String {
 }
 
 /// Generates `deploy/aryavarth.toml`, which lists every setting with its default, commented out.
-pub fn commented_file() -> String {
+pub fn sample_config_file() -> String {
     let mut file = "\
 # All settings of the server with their defaults. To change one, remove the # and edit the value.
 # See docs/configuration.md.
@@ -158,14 +158,14 @@ pub fn commented_file() -> String {
         write(&mut file, format_args!("\n# --- {} ---\n", section.title()));
         for setting in of(section) {
             let changes = match setting.reach {
-                Reach::Live => "; live",
-                Reach::Restart | Reach::FileOnly => "",
+                Mutability::Live => "; live",
+                Mutability::Restart | Mutability::FileOnly => "",
             };
             file.push('\n');
             for line in wrapped(&format!("{}.", setting.help)) {
                 write(&mut file, format_args!("# {line}\n"));
             }
-            for line in wrapped(&format!("Allowed: {}{changes}.", setting.allowed())) {
+            for line in wrapped(&format!("Allowed: {}{changes}.", setting.allowed_values())) {
                 write(&mut file, format_args!("# {line}\n"));
             }
             let name = setting.name;
@@ -182,9 +182,9 @@ fn of(section: Section) -> impl Iterator<Item = &'static Setting> {
 
 fn live(setting: &Setting) -> &'static str {
     match setting.reach {
-        Reach::Live => "yes",
-        Reach::Restart => "",
-        Reach::FileOnly => "file only",
+        Mutability::Live => "yes",
+        Mutability::Restart => "",
+        Mutability::FileOnly => "file only",
     }
 }
 

@@ -15,9 +15,9 @@
 use std::ffi::OsString;
 
 use super::disk;
-use super::error::{Place, Problem};
-use super::load::is_of_kubernetes;
-use super::spelling::closest;
+use super::error::{ConfigProblem, SettingOrigin};
+use super::load::is_kubernetes_service_variable;
+use super::spelling::closest_match;
 use super::table::Config;
 use super::types::Switch;
 
@@ -109,39 +109,48 @@ impl Protection {
 }
 
 /// A security protection that the operator asked for, and where it was requested.
-pub struct Request(pub Protection, pub Place);
+pub struct ProtectionRequest(pub Protection, pub SettingOrigin);
 
-impl Request {
+impl ProtectionRequest {
     /// Returns an error if `config` does not enable the requested protection.
-    pub fn unmet(self, config: &Config) -> Option<Problem> {
-        let Request(protection, place) = self;
+    pub fn problem_if_unmet(self, config: &Config) -> Option<ConfigProblem> {
+        let ProtectionRequest(protection, place) = self;
         let (wanted, setting) = protection.description();
-        let advice = match config.place_of(setting) {
-            other if other == Place::Default || other == place => {
+        let advice = match config.origin_of(setting) {
+            other if other == SettingOrigin::Default || other == place => {
                 format!("set `{setting}`, or remove {place}")
             }
             other => format!("{other} overrides it: remove one of the two"),
         };
         let what = format!("asks for {wanted}, but the server would start without this protection");
-        let problem = Problem { place, setting: None, what, advice: Some(advice) };
+        let problem = ConfigProblem { place, setting: None, what, advice: Some(advice) };
         (!protection.is_in_force(config)).then_some(problem)
     }
 }
 
 /// Returns the protections requested through this server's native configuration sources. Must be
 /// called before the Redis options are applied to `config`.
-pub fn own_requests(config: &Config, environment: &[(OsString, OsString)]) -> Vec<Request> {
+pub fn native_protection_requests(
+    config: &Config,
+    environment: &[(OsString, OsString)],
+) -> Vec<ProtectionRequest> {
     use Protection::{AclFile, ClusterSecret, Password, SentinelPassword, Tls};
     let given = [Password, AclFile, Tls, ClusterSecret, SentinelPassword].into_iter();
     let given = given.filter(|protection| protection.is_in_force(config));
-    let given = given.map(|it| Request(it, config.place_of(it.description().1)));
-    let mut requests: Vec<Request> = given.filter(|it| it.1 != Place::Default).collect();
+    let given = given.map(|it| ProtectionRequest(it, config.origin_of(it.description().1)));
+    let mut requests: Vec<ProtectionRequest> =
+        given.filter(|it| it.1 != SettingOrigin::Default).collect();
     for (name, value) in environment {
         let name = name.to_string_lossy();
         if LOGIN_VARIABLES.contains(&name.as_ref()) {
-            requests.push(Request(Password, Place::Variable(name.into_owned())));
-        } else if !name.starts_with(super::PREFIX) && !is_of_kubernetes(&name, value) {
-            requests.extend(resembled(&["aryavarth"], &name, &value.to_string_lossy()));
+            requests.push(ProtectionRequest(Password, SettingOrigin::Variable(name.into_owned())));
+        } else if !name.starts_with(super::PREFIX) && !is_kubernetes_service_variable(&name, value)
+        {
+            requests.extend(implied_protection_requests(
+                &["aryavarth"],
+                &name,
+                &value.to_string_lossy(),
+            ));
         }
     }
     requests
@@ -149,12 +158,12 @@ pub fn own_requests(config: &Config, environment: &[(OsString, OsString)]) -> Ve
 
 /// Returns a request for TLS if a certificate or key is configured but would go unused. Must be
 /// called after all sources have been applied.
-pub fn certificate_request(config: &Config) -> Option<Request> {
-    let is_for_source =
-        config.place_of("tls-port") != Place::Default || config.tls_replication == Switch::Yes;
+pub fn certificate_request(config: &Config) -> Option<ProtectionRequest> {
+    let is_for_source = config.origin_of("tls-port") != SettingOrigin::Default
+        || config.tls_replication == Switch::Yes;
     let files = [("tls-cert-file", &config.tls_cert_file), ("tls-key-file", &config.tls_key_file)];
     let (setting, _) = files.into_iter().find(|(_, path)| path.is_some() && !is_for_source)?;
-    Some(Request(Protection::Tls, config.place_of(setting)))
+    Some(ProtectionRequest(Protection::Tls, config.origin_of(setting)))
 }
 
 /// The variables that hold the command-line client's credentials. An operator who sets them on a
@@ -163,11 +172,15 @@ pub const LOGIN_VARIABLES: [&str; 2] = ["ARYAVARTH_PASSWORD", "ARYAVARTH_USER"];
 
 /// Returns the protections that a variable appears to request, because its name resembles a known
 /// one or its value contains a security option. A misspelled prefix is tolerated too.
-pub fn resembled(prefixes: &[&str], name: &str, value: &str) -> Vec<Request> {
+pub fn implied_protection_requests(
+    prefixes: &[&str],
+    name: &str,
+    value: &str,
+) -> Vec<ProtectionRequest> {
     let lower = name.trim().to_ascii_lowercase();
     let after_similar_prefix = || {
         let (first, rest) = lower.split_once(['_', '-', '.'])?;
-        closest(first, prefixes.iter().copied()).map(|_| rest)
+        closest_match(first, prefixes.iter().copied()).map(|_| rest)
     };
     let after_prefix = || prefixes.iter().find_map(|prefix| lower.strip_prefix(prefix));
     let Some(rest) = after_similar_prefix().or_else(after_prefix) else { return Vec::new() };
@@ -178,11 +191,11 @@ pub fn resembled(prefixes: &[&str], name: &str, value: &str) -> Vec<Request> {
     let is_like = |known: &&str| {
         let with_file = format!("{known}file");
         *known == rest
-            || (known.len() > 6 && closest(rest, [*known, &with_file].into_iter()).is_some())
+            || (known.len() > 6 && closest_match(rest, [*known, &with_file].into_iter()).is_some())
     };
     let is_wanted = |protection: Protection| match protection {
-        Protection::LocalClients => switch(value) == Some(Switch::No),
-        _ => !value.is_empty() && switch(value) != Some(Switch::No),
+        Protection::LocalClients => parse_switch(value) == Some(Switch::No),
+        _ => !value.is_empty() && parse_switch(value) != Some(Switch::No),
     };
     let by_name = NAMES.iter().filter(|(it, names)| is_wanted(*it) && names.iter().any(is_like));
     let words: Vec<&str> = value.split_whitespace().collect();
@@ -190,11 +203,13 @@ pub fn resembled(prefixes: &[&str], name: &str, value: &str) -> Vec<Request> {
         .iter()
         .filter(|(_, option)| words.windows(2).any(|pair| pair[0] == *option && pair[1] != "0"));
     let protections = by_name.map(|row| row.0).chain(by_value.map(|row| row.0));
-    protections.map(|protection| Request(protection, Place::Variable(name.to_owned()))).collect()
+    protections
+        .map(|protection| ProtectionRequest(protection, SettingOrigin::Variable(name.to_owned())))
+        .collect()
 }
 
 /// Parses a boolean in any of the spellings that are common in environment variables.
-pub fn switch(text: &str) -> Option<Switch> {
+pub fn parse_switch(text: &str) -> Option<Switch> {
     match text.trim().to_ascii_lowercase().as_str() {
         "yes" | "true" | "on" | "1" => Some(Switch::Yes),
         "no" | "false" | "off" | "0" => Some(Switch::No),
@@ -205,7 +220,8 @@ pub fn switch(text: &str) -> Option<Switch> {
 impl Config {
     /// Returns whether `requirepass` or a `user` line requires clients to authenticate.
     pub(crate) fn has_password(&self) -> bool {
-        self.requirepass.reveal().is_some() || self.user.iter().any(|it| closes_default(&it.line))
+        self.requirepass.reveal().is_some()
+            || self.user.iter().any(|it| locks_default_user(&it.line))
     }
 
     /// Returns whether the `aclfile` requires clients to authenticate. An unreadable file counts as
@@ -214,7 +230,7 @@ impl Config {
         let Some(path) = &self.aclfile else { return false };
         let Ok(bytes) = disk::read(path) else { return true };
         let text = String::from_utf8_lossy(&bytes);
-        text.lines().filter_map(|line| line.trim().strip_prefix("user")).any(closes_default)
+        text.lines().filter_map(|line| line.trim().strip_prefix("user")).any(locks_default_user)
     }
 
     /// Returns the name of a setting that restricts clients and that a process could bypass by
@@ -238,7 +254,7 @@ impl Config {
 }
 
 /// Returns whether `line` defines the `default` user in a way that requires authentication.
-fn closes_default(line: &str) -> bool {
+fn locks_default_user(line: &str) -> bool {
     let words: Vec<&str> = line.split_ascii_whitespace().collect();
     let has = |rule: &str| words.iter().any(|word| word.eq_ignore_ascii_case(rule));
     words.first() == Some(&"default") && !(has("on") && has("nopass"))

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 /// The reason why a setting's value was rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum InvalidValue {
     /// The value is not an integer.
     NotInteger,
     /// The value is not a valid size.
@@ -22,38 +22,38 @@ pub enum Refusal {
     Other(Cow<'static, str>),
 }
 
-impl Refusal {
-    pub fn other(what: impl Into<Cow<'static, str>>) -> Refusal {
-        Refusal::Other(what.into())
+impl InvalidValue {
+    pub fn other(what: impl Into<Cow<'static, str>>) -> InvalidValue {
+        InvalidValue::Other(what.into())
     }
 
     /// Returns the reason as Redis 7.2 words it at the end of a `CONFIG SET` error.
-    pub fn for_client(&self) -> String {
+    pub fn client_message(&self) -> String {
         match self {
-            Refusal::NotInteger => "argument couldn't be parsed into an integer".to_owned(),
-            Refusal::NotMemory => "argument must be a memory value".to_owned(),
-            Refusal::NotYesOrNo => "argument must be 'yes' or 'no'".to_owned(),
-            Refusal::NotOneOf(words) => {
+            InvalidValue::NotInteger => "argument couldn't be parsed into an integer".to_owned(),
+            InvalidValue::NotMemory => "argument must be a memory value".to_owned(),
+            InvalidValue::NotYesOrNo => "argument must be 'yes' or 'no'".to_owned(),
+            InvalidValue::NotOneOf(words) => {
                 format!("argument(s) must be one of the following: {}", words.join(", "))
             }
-            Refusal::OutOfBounds { least, most } => {
+            InvalidValue::OutOfBounds { least, most } => {
                 format!("argument must be between {least} and {most} inclusive")
             }
-            Refusal::Type(found) => format!("argument is {found}"),
-            Refusal::Other(what) => what.clone().into_owned(),
+            InvalidValue::Type(found) => format!("argument is {found}"),
+            InvalidValue::Other(what) => what.clone().into_owned(),
         }
     }
 
     /// Returns the reason as worded for operators. The caller appends the allowed values.
-    pub fn for_operator(&self) -> String {
+    pub fn operator_message(&self) -> String {
         match self {
-            Refusal::NotInteger => "not a whole number".to_owned(),
-            Refusal::NotMemory => "not a size".to_owned(),
-            Refusal::NotYesOrNo => "neither yes nor no".to_owned(),
-            Refusal::NotOneOf(_) => "not an allowed value".to_owned(),
-            Refusal::OutOfBounds { .. } => "out of bounds".to_owned(),
-            Refusal::Type(found) => format!("{found} is not allowed here"),
-            Refusal::Other(what) => what.clone().into_owned(),
+            InvalidValue::NotInteger => "not a whole number".to_owned(),
+            InvalidValue::NotMemory => "not a size".to_owned(),
+            InvalidValue::NotYesOrNo => "neither yes nor no".to_owned(),
+            InvalidValue::NotOneOf(_) => "not an allowed value".to_owned(),
+            InvalidValue::OutOfBounds { .. } => "out of bounds".to_owned(),
+            InvalidValue::Type(found) => format!("{found} is not allowed here"),
+            InvalidValue::Other(what) => what.clone().into_owned(),
         }
     }
 }
@@ -64,15 +64,15 @@ mod tests {
 
     #[test]
     fn clients_get_the_errors_of_redis() {
-        let bounds = Refusal::OutOfBounds { least: "1".to_owned(), most: "9".to_owned() };
+        let bounds = InvalidValue::OutOfBounds { least: "1".to_owned(), most: "9".to_owned() };
         for (refusal, text) in [
-            (Refusal::NotInteger, "argument couldn't be parsed into an integer"),
-            (Refusal::NotMemory, "argument must be a memory value"),
-            (Refusal::NotYesOrNo, "argument must be 'yes' or 'no'"),
-            (Refusal::NotOneOf(&["a", "b"]), "argument(s) must be one of the following: a, b"),
+            (InvalidValue::NotInteger, "argument couldn't be parsed into an integer"),
+            (InvalidValue::NotMemory, "argument must be a memory value"),
+            (InvalidValue::NotYesOrNo, "argument must be 'yes' or 'no'"),
+            (InvalidValue::NotOneOf(&["a", "b"]), "argument(s) must be one of the following: a, b"),
             (bounds, "argument must be between 1 and 9 inclusive"),
         ] {
-            assert_eq!(refusal.for_client(), text);
+            assert_eq!(refusal.client_message(), text);
         }
     }
 }

@@ -16,8 +16,8 @@ use std::path::Path;
 use toml::de::DeTable;
 
 use super::disk;
-use super::file::Source;
-use super::kind::{list, quoted};
+use super::file::ConfigFileText;
+use super::kind::{toml_string_array, toml_string_literal};
 use super::live::LiveConfig;
 use super::redis;
 use super::setting::Setting;
@@ -28,7 +28,7 @@ const HEADING: &str = "# Written by CONFIG REWRITE";
 
 /// What `CONFIG REWRITE` does with the users defined in the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Users {
+pub enum UserRewrite {
     /// Leaves the users alone, because they are unchanged or stored in an `aclfile`.
     Keep,
     /// Replaces the users with these definitions, each written like the arguments of `ACL SETUSER`.
@@ -61,14 +61,14 @@ impl std::error::Error for RewriteError {}
 impl LiveConfig {
     /// Saves the settings that clients have changed to the configuration file. On error, the file
     /// is left unchanged.
-    pub fn rewrite(&self, users: &Users) -> Result<(), RewriteError> {
+    pub fn rewrite(&self, users: &UserRewrite) -> Result<(), RewriteError> {
         // Hold the lock throughout, because concurrent rewrites would overwrite each other.
         let changed = self.changed.lock();
-        self.write(&changed, &self.current(), users)
+        self.write(&changed, &self.snapshot(), users)
     }
 
     /// Returns whether the server would start as a replica with the current file and options.
-    pub fn follows_at_start(&self) -> bool {
+    pub fn would_start_as_replica(&self) -> bool {
         Config::load(&self.sources).is_ok_and(|next| next.replicaof.is_some())
     }
 
@@ -78,12 +78,12 @@ impl LiveConfig {
     /// Returns the reason if the server would still start as a replica.
     pub fn remove_saved_replicaof(&self) -> Result<(), String> {
         let _changed = self.changed.lock();
-        if !self.follows_at_start() {
+        if !self.would_start_as_replica() {
             return Ok(());
         }
-        let written = self.write(&["replicaof"].into(), &Config::default(), &Users::Keep);
+        let written = self.write(&["replicaof"].into(), &Config::default(), &UserRewrite::Keep);
         match (written, &self.file) {
-            _ if !self.follows_at_start() => Ok(()),
+            _ if !self.would_start_as_replica() => Ok(()),
             (Err(RewriteError::Io(error)), Some(path)) => {
                 Err(format!("cannot remove it from {}: {error}", path.display()))
             }
@@ -96,25 +96,26 @@ impl LiveConfig {
         &self,
         changed: &BTreeSet<&'static str>,
         current: &Config,
-        users: &Users,
+        users: &UserRewrite,
     ) -> Result<(), RewriteError> {
         let path = self.file.as_ref().ok_or(RewriteError::NoFile)?;
         let text = disk::read_text(path).map_err(RewriteError::Io)?;
         if self.sources.redis.is_some() {
-            let rewritten = redis::rewritten(&text, changed.iter().copied(), current, users);
+            let rewritten =
+                redis::rewrite_redis_conf(&text, changed.iter().copied(), current, users);
             return self.replace(path, rewritten.as_bytes());
         }
-        let stands = standing(path, &text)?;
+        let stands = settings_in_file(path, &text)?;
         let mut rewritten = text.clone();
         for name in changed {
             if let Some(setting) = Setting::find(name) {
                 if !(setting.same)(&stands, current) {
                     put(&mut rewritten, name, &(setting.literal)(current));
                 }
-            } else if let Some(option) = redis::option(name)
+            } else if let Some(option) = redis::find_option(name)
                 && stands.redis.get(option) != current.redis.get(option)
             {
-                put(&mut rewritten, name, &quoted(current.redis.get(option)));
+                put(&mut rewritten, name, &toml_string_literal(current.redis.get(option)));
             }
         }
         put_users(&mut rewritten, &stands, users);
@@ -146,20 +147,20 @@ impl LiveConfig {
 }
 
 /// Parses the settings that the file currently contains.
-fn standing(path: &Path, text: &str) -> Result<Config, RewriteError> {
+fn settings_in_file(path: &Path, text: &str) -> Result<Config, RewriteError> {
     let mut config = Config::default();
-    let problems = Source::new(path.to_owned(), text.to_owned()).read_into(&mut config);
+    let problems = ConfigFileText::new(path.to_owned(), text.to_owned()).read_into(&mut config);
     match problems.first() {
         None => Ok(config),
         Some(problem) => Err(RewriteError::Syntax(problem.to_string())),
     }
 }
 
-fn put_users(text: &mut String, stands: &Config, users: &Users) {
-    let Users::Replace(lines) = users else { return };
+fn put_users(text: &mut String, stands: &Config, users: &UserRewrite) {
+    let UserRewrite::Replace(lines) = users else { return };
     let same = stands.user.iter().map(|user| &user.line).eq(lines.iter());
     if !same {
-        put(text, "user", &list(lines.iter().map(String::as_str)));
+        put(text, "user", &toml_string_array(lines.iter().map(String::as_str)));
     }
 }
 

@@ -1,9 +1,9 @@
 //! The metadata of a setting, and lookup by name.
 
-use super::error::{Place, Problem};
-use super::kind::Written;
-use super::refusal::Refusal;
-use super::spelling::closest;
+use super::error::{ConfigProblem, SettingOrigin};
+use super::kind::TomlValue;
+use super::refusal::InvalidValue;
+use super::spelling::closest_match;
 use super::table::{Config, SETTINGS};
 
 /// The prefix of the server's environment variables.
@@ -51,7 +51,7 @@ impl Section {
 
 /// Where and when a setting can be configured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reach {
+pub enum Mutability {
     /// Can be set at startup and changed with `CONFIG SET`.
     Live,
     /// Can only be set at startup.
@@ -75,10 +75,10 @@ pub struct Bounds {
 }
 
 /// A function that parses text and stores the result in one field of `Config`.
-type TakeText = fn(&mut Config, &str, Option<Bounds>) -> Result<(), Refusal>;
+type TakeText = fn(&mut Config, &str, Option<Bounds>) -> Result<(), InvalidValue>;
 
 /// A function that parses a TOML value and stores the result in one field of `Config`.
-type TakeValue = fn(&mut Config, Written<'_>, Option<Bounds>) -> Result<(), Refusal>;
+type TakeValue = fn(&mut Config, TomlValue<'_>, Option<Bounds>) -> Result<(), InvalidValue>;
 
 /// One entry of the settings table: its metadata, and functions that access its field in `Config`.
 pub struct Setting {
@@ -91,7 +91,7 @@ pub struct Setting {
     /// The unit of a numeric setting, or empty if values include their own unit.
     pub unit: &'static str,
     pub bounds: Option<Bounds>,
-    pub reach: Reach,
+    pub reach: Mutability,
     pub secrecy: Secrecy,
     pub(super) shape: &'static str,
     pub(super) examples: &'static [&'static str],
@@ -112,12 +112,12 @@ impl Setting {
     }
 
     /// Returns the name of the setting's environment variable.
-    pub fn variable(&self) -> String {
+    pub fn env_var_name(&self) -> String {
         format!("{PREFIX}{}", self.name.to_ascii_uppercase().replace('-', "_"))
     }
 
     /// Returns a description of the allowed values.
-    pub fn allowed(&self) -> String {
+    pub fn allowed_values(&self) -> String {
         if !self.choices.is_empty() {
             return self.choices.join(", ");
         }
@@ -162,10 +162,15 @@ impl Setting {
     }
 
     /// Builds the error for a rejected value. `shown` is the value's text, if it has any.
-    pub(super) fn problem(&self, place: Place, shown: Option<&str>, refusal: &Refusal) -> Problem {
-        let said = refusal.for_operator();
+    pub(super) fn invalid_value_problem(
+        &self,
+        place: SettingOrigin,
+        shown: Option<&str>,
+        refusal: &InvalidValue,
+    ) -> ConfigProblem {
+        let said = refusal.operator_message();
         let what = match (shown, self.secrecy, refusal) {
-            (Some(shown), Secrecy::Plain, Refusal::Type(_) | Refusal::Other(_)) => {
+            (Some(shown), Secrecy::Plain, InvalidValue::Type(_) | InvalidValue::Other(_)) => {
                 format!("`{}`: {said}", short(shown))
             }
             (Some(shown), Secrecy::Plain, _) => format!("`{}` is {said}", short(shown)),
@@ -173,14 +178,16 @@ impl Setting {
         };
         let examples = match refusal {
             // The list of choices or the bounds already serve as examples.
-            Refusal::NotOneOf(_) | Refusal::NotYesOrNo | Refusal::OutOfBounds { .. } => Vec::new(),
+            InvalidValue::NotOneOf(_)
+            | InvalidValue::NotYesOrNo
+            | InvalidValue::OutOfBounds { .. } => Vec::new(),
             _ => self.examples(),
         };
         let advice = Some(match examples[..] {
-            [] => format!("allowed: {}", self.allowed()),
-            _ => format!("allowed: {}; for example {}", self.allowed(), examples.join(", ")),
+            [] => format!("allowed: {}", self.allowed_values()),
+            _ => format!("allowed: {}; for example {}", self.allowed_values(), examples.join(", ")),
         });
-        Problem { place, setting: Some(self.name.to_owned()), what, advice }
+        ConfigProblem { place, setting: Some(self.name.to_owned()), what, advice }
     }
 }
 
@@ -200,12 +207,16 @@ fn short(text: &str) -> String {
 }
 
 /// Builds the error for an unknown setting, suggesting a similar name formatted by `spell`.
-pub(super) fn unknown(place: Place, name: &str, spell: impl Fn(&Setting) -> String) -> Problem {
-    let meant = super::aliases::written_as(name)
-        .or_else(|| closest(name, SETTINGS.iter().map(|setting| setting.name)));
+pub(super) fn unknown_setting(
+    place: SettingOrigin,
+    name: &str,
+    spell: impl Fn(&Setting) -> String,
+) -> ConfigProblem {
+    let meant = super::aliases::native_setting_name(name)
+        .or_else(|| closest_match(name, SETTINGS.iter().map(|setting| setting.name)));
     let advice =
         meant.and_then(Setting::find).map(|setting| format!("did you mean `{}`?", spell(setting)));
-    Problem {
+    ConfigProblem {
         place,
         setting: None,
         what: format!("no setting is called `{}`", short(name)),
@@ -215,7 +226,7 @@ pub(super) fn unknown(place: Place, name: &str, spell: impl Fn(&Setting) -> Stri
 
 /// Describes the command-line option for a setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Flag {
+pub struct CommandLineFlag {
     /// The option's name, without the leading `--`.
     pub name: &'static str,
     /// A one-line description for `--help`.
@@ -231,13 +242,13 @@ pub struct Flag {
 }
 
 /// Returns the command-line options for all settings, in documentation order.
-pub fn flags() -> impl Iterator<Item = Flag> {
-    let on_the_command_line = |setting: &&Setting| setting.reach != Reach::FileOnly;
-    SETTINGS.iter().filter(on_the_command_line).map(|setting| Flag {
+pub fn flags() -> impl Iterator<Item = CommandLineFlag> {
+    let on_the_command_line = |setting: &&Setting| setting.reach != Mutability::FileOnly;
+    SETTINGS.iter().filter(on_the_command_line).map(|setting| CommandLineFlag {
         name: setting.name,
         help: setting.help,
-        allowed: setting.allowed(),
-        variable: setting.variable(),
+        allowed: setting.allowed_values(),
+        variable: setting.env_var_name(),
         default: setting.default_word(),
         heading: setting.section.title(),
     })

@@ -1,14 +1,15 @@
 //! Determines which settings can be cluster-wide, and applies them on a node.
 
 use super::live::{
-    Changes, Declined, LiveConfig, SetError, Target, amended, is_secret, one_line, resolve,
+    ChangeRejected, ConfigChanges, LiveConfig, SetError, SettingTarget, apply_assignments,
+    is_secret, resolve_setting_names, to_single_line,
 };
 use super::setting::Section;
 use super::table::{Config, SETTINGS};
 use super::types::Switch;
 
 /// Live settings that are specific to one machine, in addition to paths and announced addresses.
-const OF_MACHINE: [&str; 7] = [
+const MACHINE_SPECIFIC: [&str; 7] = [
     "admin-hosts",
     "availability-zone",
     "bind-source-addr",
@@ -33,18 +34,18 @@ pub struct Assignments {
 fn describes_machine(name: &str) -> bool {
     ["-file", "-file-pass", "-dir"].iter().any(|end| name.ends_with(end))
         || name.contains("-announce-")
-        || OF_MACHINE.contains(&name)
+        || MACHINE_SPECIFIC.contains(&name)
 }
 
 /// Returns the reason why a setting cannot be cluster-wide, or `None` if it can. `name` must not be
 /// an alias.
-fn obstacle(name: &str) -> Option<&'static str> {
-    let target = Target::find(name)?;
+fn why_not_cluster_wide(name: &str) -> Option<&'static str> {
+    let target = SettingTarget::find(name)?;
     if name == "requirepass" {
         Some(
             "it belongs to a user: use ACL CLUSTER-SETUSER default resetpass >PASSWORD, or ACL CLUSTER-UNSETUSER default",
         )
-    } else if target.is_fixed() {
+    } else if target.is_immutable() {
         Some("it is read only at the start: set it on each node")
     } else if describes_machine(name) {
         Some("paths and addresses belong to one node: set it on each node")
@@ -57,36 +58,40 @@ fn obstacle(name: &str) -> Option<&'static str> {
 ///
 /// # Errors
 /// Fails if the setting is unknown or cannot be cluster-wide.
-pub fn shared_name(given: &[u8]) -> Result<&'static str, SetError> {
-    let name = one_line(given);
-    let Some(target) = Target::find(&name) else { return Err(SetError::Unknown(name)) };
-    match obstacle(target.changes()) {
+pub fn cluster_wide_name(given: &[u8]) -> Result<&'static str, SetError> {
+    let name = to_single_line(given);
+    let Some(target) = SettingTarget::find(&name) else { return Err(SetError::Unknown(name)) };
+    match why_not_cluster_wide(target.setting_name()) {
         Some(why) => Err(SetError::Failed { name, why: why.to_owned() }),
-        None => Ok(target.changes()),
+        None => Ok(target.setting_name()),
     }
 }
 
 impl Config {
     /// Returns the names and values of the settings that should match across nodes, excluding
     /// secrets.
-    pub fn shareable(&self) -> impl Iterator<Item = (&'static str, String)> {
+    pub fn cluster_wide_values(&self) -> impl Iterator<Item = (&'static str, String)> {
         let compared = SETTINGS.iter().filter(|setting| setting.section != Section::Compatibility);
-        let names = compared.map(|setting| setting.name).filter(|name| obstacle(name).is_none());
-        names.filter(|name| !is_secret(name.as_bytes())).map(|name| (name, self.shown(name)))
+        let names = compared
+            .map(|setting| setting.name)
+            .filter(|name| why_not_cluster_wide(name).is_none());
+        names
+            .filter(|name| !is_secret(name.as_bytes()))
+            .map(|name| (name, self.display_value(name)))
     }
 
     /// Returns a setting's value as `CONFIG GET` reports it, or an empty string if the name is
     /// unknown.
-    pub fn shown(&self, name: &str) -> String {
-        Target::find(name).map(|target| target.show(self)).unwrap_or_default()
+    pub fn display_value(&self, name: &str) -> String {
+        SettingTarget::find(name).map(|target| target.format_value(self)).unwrap_or_default()
     }
 
     /// Returns the configuration that `CONFIG SET` would produce, without applying it.
     ///
     /// # Errors
     /// Fails with the error that `CONFIG SET` would return.
-    pub fn after(&self, pairs: &[(&[u8], &[u8])]) -> Result<Config, SetError> {
-        amended(self, &resolve(pairs, self)?)
+    pub fn preview_set(&self, pairs: &[(&[u8], &[u8])]) -> Result<Config, SetError> {
+        apply_assignments(self, &resolve_setting_names(pairs, self)?)
     }
 
     /// Returns the values that `CONFIG SET` would assign, without applying them.
@@ -94,12 +99,12 @@ impl Config {
     /// # Errors
     /// Fails if `CONFIG SET` would reject a name or a value.
     pub fn assignments(&self, pairs: &[(&[u8], &[u8])]) -> Result<Assignments, SetError> {
-        let targets = resolve(pairs, self)?;
-        let after = amended(self, &targets)?;
+        let targets = resolve_setting_names(pairs, self)?;
+        let after = apply_assignments(self, &targets)?;
         let mut assignments = Assignments::default();
-        for (_, target, _) in targets.iter().filter(|(_, target, _)| !target.is_fixed()) {
-            let value = after.shown(target.changes());
-            match target.changes() {
+        for (_, target, _) in targets.iter().filter(|(_, target, _)| !target.is_immutable()) {
+            let value = after.display_value(target.setting_name());
+            match target.setting_name() {
                 "requirepass" => assignments.password = Some(value),
                 name if describes_machine(name) => assignments.local.push((name, value)),
                 name => assignments.shared.push((name, value)),
@@ -110,11 +115,11 @@ impl Config {
 
     /// Converts the arguments of `CONFIG CLUSTER-SET` to the canonical names and values that the
     /// cluster stores.
-    pub fn to_shared(
+    pub fn to_cluster_settings(
         &self,
         pairs: &[(&[u8], &[u8])],
     ) -> Result<Vec<(&'static str, String)>, SetError> {
-        pairs.iter().try_for_each(|(name, _)| shared_name(name).map(drop))?;
+        pairs.iter().try_for_each(|(name, _)| cluster_wide_name(name).map(drop))?;
         Ok(self.assignments(pairs)?.shared)
     }
 }
@@ -122,14 +127,14 @@ impl Config {
 impl LiveConfig {
     /// Atomically applies cluster-wide settings on this node. `CONFIG REWRITE` saves them only on a
     /// replicated server, where they result from a plain `CONFIG SET`.
-    pub fn set_shared(
+    pub fn apply_cluster_settings(
         &self,
         pairs: &[(&[u8], &[u8])],
-        act: impl FnOnce(&Changes) -> Result<(), Declined>,
-    ) -> Result<Changes, SetError> {
-        pairs.iter().try_for_each(|(name, _)| shared_name(name).map(drop))?;
+        act: impl FnOnce(&ConfigChanges) -> Result<(), ChangeRejected>,
+    ) -> Result<ConfigChanges, SetError> {
+        pairs.iter().try_for_each(|(name, _)| cluster_wide_name(name).map(drop))?;
         let mut changed = self.changed.lock();
-        let changes = self.change(pairs, act)?;
+        let changes = self.apply_change(pairs, act)?;
         match changes.after.replicated {
             Switch::Yes => changed.extend(&changes.names),
             Switch::No => changed.retain(|name| !changes.set.contains(name)),
@@ -141,11 +146,11 @@ impl LiveConfig {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Sources;
+    use crate::ConfigSources;
 
     fn stored(name: &str, value: &str) -> Result<Vec<(&'static str, String)>, String> {
         let pairs = [(name.as_bytes(), value.as_bytes())];
-        Config::default().to_shared(&pairs).map_err(|error| error.to_string())
+        Config::default().to_cluster_settings(&pairs).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -179,18 +184,19 @@ mod tests {
     /// must round-trip.
     #[test]
     fn each_shown_value_can_be_set_again() {
-        let live = LiveConfig::new(Config::default(), &Sources::default());
-        for (name, value) in Config::default().shareable() {
-            live.set_shared(&[(name.as_bytes(), value.as_bytes())], |_| Ok(())).unwrap();
+        let live = LiveConfig::new(Config::default(), &ConfigSources::default());
+        for (name, value) in Config::default().cluster_wide_values() {
+            live.apply_cluster_settings(&[(name.as_bytes(), value.as_bytes())], |_| Ok(()))
+                .unwrap();
         }
-        assert!(live.current().shareable().eq(Config::default().shareable()));
+        assert!(live.snapshot().cluster_wide_values().eq(Config::default().cluster_wide_values()));
     }
 
     #[test]
     fn a_value_of_a_sharded_cluster_is_not_saved_to_the_file() {
-        let live = LiveConfig::new(Config::default(), &Sources::default());
+        let live = LiveConfig::new(Config::default(), &ConfigSources::default());
         live.set(&[(b"timeout", b"5")], |_| Ok(())).unwrap();
-        live.set_shared(&[(b"timeout", b"7")], |_| Ok(())).unwrap();
+        live.apply_cluster_settings(&[(b"timeout", b"7")], |_| Ok(())).unwrap();
         assert!(live.changed.lock().is_empty());
     }
 }

@@ -4,7 +4,7 @@
 const MAX_EDITS: usize = 2;
 
 /// Returns the name that is most similar to `written`, if any is close enough.
-pub fn closest<'a>(written: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub fn closest_match<'a>(written: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let written = written.to_ascii_lowercase().replace('_', "-");
     // Allow fewer edits for short names, where two edits could produce almost any other name.
     let most = MAX_EDITS.min(written.chars().count() / 3);
@@ -20,7 +20,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slips_of_the_finger_are_forgiven() {
+    fn typos_get_a_suggestion() {
         let names = ["maxclients", "port", "tls-port", "dir"];
         for (written, meant) in [
             ("maxclient", Some("maxclients")),
@@ -34,7 +34,7 @@ mod tests {
             ("", None),
             ("something-else", None),
         ] {
-            assert_eq!(closest(written, names.into_iter()), meant, "{written}");
+            assert_eq!(closest_match(written, names.into_iter()), meant, "{written}");
         }
     }
 }

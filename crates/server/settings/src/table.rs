@@ -11,15 +11,16 @@ use aryavarth_topology::{Address, Zone};
 
 use super::declare::{bounds, settings};
 use super::error::Origins;
-use super::kind::Kind;
+use super::kind::SettingType;
 use super::redis::RedisOptions;
-use super::setting::{Bounds, Reach, Section, Setting};
+use super::setting::{Bounds, Mutability, Section, Setting};
 use super::types::{
     AofFolder, AofName, BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates, Compression,
     ConsoleReach, DisklessLoad, EnabledFor, EvictionPolicy, FileMode, HostName, KeyEvents,
     LogFormat, LogLevel, MasterName, Microseconds, Milliseconds, OnCorruption, OnTimeout,
-    OutputLimits, Percentiles, RdbFormat, RdbName, Reads, ReplicaFormat, ReplicaReads, Routing,
-    SavePoints, Seconds, Secret, Share, ShutdownFlags, Source, Span, Switch, TlsVersion, UserLine,
+    OutputLimits, Percentiles, RdbFormat, RdbName, Reads, ReplicaFormat, ReplicaOfAddress,
+    ReplicaReads, Routing, SavePoints, Seconds, Secret, ShutdownFlags, SizeOrPercent, Switch,
+    TimeSpan, TlsVersion, UserLine,
 };
 
 /// The largest C `int`, which is the upper bound of many Redis settings.
@@ -72,8 +73,8 @@ settings! {
         "tls-protocols" tls_protocols: Vec<TlsVersion> =
             vec![TlsVersion::V12, TlsVersion::V13], Live;
         /// Time within which a client must authenticate if a password is required; 0s for no limit
-        "auth-timeout" auth_timeout: Span =
-            Span(std::time::Duration::from_secs(60)), [0, 86_400_000] "", Live;
+        "auth-timeout" auth_timeout: TimeSpan =
+            TimeSpan(std::time::Duration::from_secs(60)), [0, 86_400_000] "", Live;
         /// Pub/Sub channels that new users may access: allchannels (all) or resetchannels (none)
         "acl-pubsub-default" acl_pubsub_default: ChannelsOfNewUsers =
             ChannelsOfNewUsers::None, Live;
@@ -100,7 +101,7 @@ settings! {
         /// Maximum memory for all client buffers, above which the clients with the largest buffers
         /// are disconnected. A percentage such as 5% is relative to `maxmemory`. 0 means a quarter
         /// of the memory available to the process, or less while in-memory files occupy it
-        "maxmemory-clients" maxmemory_clients: Share = Share::Size(Bytes(0)), [0, i64::MAX] "", Live;
+        "maxmemory-clients" maxmemory_clients: SizeOrPercent = SizeOrPercent::Size(Bytes(0)), [0, i64::MAX] "", Live;
         /// Maximum number of commands between `MULTI` and `EXEC`
         "max-multi-commands" max_multi_commands: u32 = 1 << 20, [1, MAX_INT] "commands", Live;
         /// Maximum number of keys that the server tracks for client-side caching; 0 for no limit
@@ -196,16 +197,16 @@ settings! {
         "maxmemory-policy" maxmemory_policy: EvictionPolicy = EvictionPolicy::NoEviction, Live;
         /// How long changes stay readable with `CHANGES`; 0s disables the change stream. Use the
         /// same value on all nodes
-        "changes-keep" changes_keep: Span = Span(std::time::Duration::ZERO), [0, 2_592_000_000] "", Restart;
+        "changes-keep" changes_keep: TimeSpan = TimeSpan(std::time::Duration::ZERO), [0, 2_592_000_000] "", Restart;
         /// Where backups are written: s3://BUCKET/PREFIX, gs://…, az://… or file:///DIRECTORY; see
         /// docs/backups.md. If `changes-keep` is not set, this also retains changes for an hour
         "backup-to" backup_to: Secret = Secret::new(""), Restart;
         /// Interval between full backups
-        "backup-every" backup_every: Span = Span(std::time::Duration::from_secs(86_400)), [1_000, 31_536_000_000] "", Restart;
+        "backup-every" backup_every: TimeSpan = TimeSpan(std::time::Duration::from_secs(86_400)), [1_000, 31_536_000_000] "", Restart;
         /// Maximum delay before a write is included in the backup
-        "backup-lag" backup_lag: Span = Span(std::time::Duration::from_secs(60)), [300, 1_800_000] "", Restart;
+        "backup-lag" backup_lag: TimeSpan = TimeSpan(std::time::Duration::from_secs(60)), [300, 1_800_000] "", Restart;
         /// How far back a restore can go; older backups are removed
-        "backup-keep" backup_keep: Span = Span(std::time::Duration::from_secs(604_800)), [1_000, 315_360_000_000] "", Restart;
+        "backup-keep" backup_keep: TimeSpan = TimeSpan(std::time::Duration::from_secs(604_800)), [1_000, 315_360_000_000] "", Restart;
         /// Data format sent to replicas. auto rejects a replica that might lose hash field expiries
         /// or idempotent producers; redis-7.4 sends the expiries to every replica, and redis-8.6
         /// sends both; redis-7 drops both, and redis-6 also drops functions and some stream
@@ -256,8 +257,8 @@ settings! {
         /// disables splitting by load
         "shard-split-load" shard_split_load: u32 = 50_000, [0, 1_000_000_000] "commands", Live;
         /// How long high load or uneven data distribution must persist before the cluster reacts
-        "balance-period" balance_period: Span =
-            Span(std::time::Duration::from_secs(60)), [1000, 86_400_000] "", Live;
+        "balance-period" balance_period: TimeSpan =
+            TimeSpan(std::time::Duration::from_secs(60)), [1000, 86_400_000] "", Live;
         /// File containing the secret shared by all nodes of the cluster; required if client access
         /// is restricted
         "cluster-secret-file" cluster_secret_file: Option<PathBuf> = None, Restart;
@@ -285,27 +286,27 @@ settings! {
         "replica-reads" replica_reads: ReplicaReads = ReplicaReads::Leader, Live;
         /// Maximum age of data that a follower returns after `READONLY`, unless the client sets
         /// another limit
-        "replica-max-staleness" replica_max_staleness: Span =
-            Span(std::time::Duration::from_secs(1)), [0, 86_400_000] "", Live;
+        "replica-max-staleness" replica_max_staleness: TimeSpan =
+            TimeSpan(std::time::Duration::from_secs(1)), [0, 86_400_000] "", Live;
         /// Base for all timeouts between nodes; use at least twice the longest round-trip time.
         /// Failover of a leader takes one to two times this value
-        "cluster-timeout" cluster_timeout: Span =
-            Span(std::time::Duration::from_secs(1)), [500, 10_000] "", Restart;
+        "cluster-timeout" cluster_timeout: TimeSpan =
+            TimeSpan(std::time::Duration::from_secs(1)), [500, 10_000] "", Restart;
         /// Time without a heartbeat after which a node is considered lost and its replicas are
         /// rebuilt on other nodes; 0s for never
-        "node-lost-after" node_lost_after: Span =
-            Span(std::time::Duration::from_secs(600)), [0, 86_400_000] "", Live;
+        "node-lost-after" node_lost_after: TimeSpan =
+            TimeSpan(std::time::Duration::from_secs(600)), [0, 86_400_000] "", Live;
         /// Time since the last restart of any node after which the cluster finalizes an upgrade,
         /// which can then no longer be rolled back; 0s for never
-        "finalize-after" finalize_after: Span =
-            Span(std::time::Duration::from_secs(604_800)), [0, 2_592_000_000] "", Live;
+        "finalize-after" finalize_after: TimeSpan =
+            TimeSpan(std::time::Duration::from_secs(604_800)), [0, 2_592_000_000] "", Live;
         /// Maximum number of entries that a Raft log retains for a lagging follower, as long as a
         /// snapshot would be larger
         "raft-log-keep" raft_log_keep: u32 = 100_000_000, [0, 100_000_000] "entries", Live;
         /// Period within which a node verifies all its records and compares replicas; 0s disables
         /// scrubbing
-        "scrub-period" scrub_period: Span =
-            Span(std::time::Duration::from_secs(604_800)), [0, 2_592_000_000] "", Live;
+        "scrub-period" scrub_period: TimeSpan =
+            TimeSpan(std::time::Duration::from_secs(604_800)), [0, 2_592_000_000] "", Live;
         /// What a node does if it cannot repair a corrupt store in place: replace (rejoin as a new
         /// node and copy the data from the others) or stop
         "on-damage" on_damage: OnCorruption = OnCorruption::Replace, Live;
@@ -313,7 +314,7 @@ settings! {
         /// disables it
         "sentinel-port" sentinel_port: u16 = 0, [0, 65_535] "", Restart;
         /// Master names that clients use to look up the leader on the Sentinel port
-        "sentinel-name" sentinel_name: Vec<MasterName> = MasterName::usual(), Restart;
+        "sentinel-name" sentinel_name: Vec<MasterName> = MasterName::default_names(), Restart;
         /// Password for the Sentinel port. If empty, the port serves all clients and accepts any
         /// password
         "sentinel-password" sentinel_password: Secret = Secret::new(""), Live;
@@ -364,7 +365,7 @@ settings! {
     Replication {
         /// Host and port of a Redis primary to replicate from until its clients have moved to this
         /// server
-        "replicaof" replicaof: Option<Source> = None, Restart;
+        "replicaof" replicaof: Option<ReplicaOfAddress> = None, Restart;
         /// Username for authenticating to the Redis primary; empty for its default user
         "masteruser" masteruser: String = String::new(), Live;
         /// Password for authenticating to the Redis primary

@@ -46,14 +46,14 @@ pub fn parse_size(text: &str) -> Option<u64> {
 }
 
 /// Formats a size using the largest unit that divides it evenly.
-pub fn show_size(bytes: u64) -> String {
+pub fn format_size(bytes: u64) -> String {
     let fits = |length: u64| bytes != 0 && bytes.is_multiple_of(length);
     let (unit, length) = SIZES.iter().find(|(_, length)| fits(*length)).unwrap_or(&("", 1));
     format!("{}{unit}", bytes / length)
 }
 
 /// Parses a duration written as an integer and a unit, such as `10s`.
-pub fn parse_span(text: &str) -> Option<Duration> {
+pub fn parse_duration(text: &str) -> Option<Duration> {
     let (number, unit) = split(text);
     let (_, length) = SPANS.iter().find(|(name, _)| *name == unit)?;
     number.parse::<u64>().ok()?.checked_mul(*length).map(Duration::from_millis)
@@ -66,12 +66,12 @@ pub fn parse_durability(text: &str) -> Option<Durability> {
         "always" => Some(Durability::Always),
         "everysec" => Some(Durability::Interval(Duration::from_secs(1))),
         "os" | "no" => Some(Durability::Os),
-        _ => text.strip_prefix("interval:").and_then(parse_span).map(Durability::Interval),
+        _ => text.strip_prefix("interval:").and_then(parse_duration).map(Durability::Interval),
     }
 }
 
 /// Formats a duration using the largest unit that divides it evenly.
-pub fn show_span(span: Duration) -> String {
+pub fn format_duration(span: Duration) -> String {
     let total = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
     let fits = |length: u64| total != 0 && total.is_multiple_of(length);
     let (unit, length) = SPANS.iter().find(|(_, length)| fits(*length)).unwrap_or(&("s", 1_000));
@@ -116,10 +116,10 @@ mod tests {
         for (text, milliseconds) in
             [("500ms", 500), ("10s", 10_000), ("5m", 300_000), ("1h", 3_600_000), ("0s", 0)]
         {
-            assert_eq!(parse_span(text), Some(Duration::from_millis(milliseconds)), "{text}");
+            assert_eq!(parse_duration(text), Some(Duration::from_millis(milliseconds)), "{text}");
         }
         for wrong in ["", "10", "s", "-1s", "1.5s", "1 s", "1S", "213503982335d0"] {
-            assert_eq!(parse_span(wrong), None, "{wrong}");
+            assert_eq!(parse_duration(wrong), None, "{wrong}");
         }
     }
 
@@ -137,15 +137,15 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_can_be_read_again() {
+    fn formatted_values_round_trip() {
         for bytes in [0, 1, 1_000, 1_023, 1_024, 65_536, 1 << 20, 5 << 30, u64::MAX] {
-            assert_eq!(parse_size(&show_size(bytes)), Some(bytes));
+            assert_eq!(parse_size(&format_size(bytes)), Some(bytes));
         }
-        assert_eq!(show_size(512 << 20), "512mb");
+        assert_eq!(format_size(512 << 20), "512mb");
         for milliseconds in [0, 1, 999, 1_000, 60_000, 90_000, 86_400_000] {
             let span = Duration::from_millis(milliseconds);
-            assert_eq!(parse_span(&show_span(span)), Some(span));
+            assert_eq!(parse_duration(&format_duration(span)), Some(span));
         }
-        assert_eq!(show_span(Duration::from_secs(60)), "1m");
+        assert_eq!(format_duration(Duration::from_secs(60)), "1m");
     }
 }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use aryavarth::UNFINISHED_COPY;
 use aryavarth::limits::MAX_VALUE_LENGTH;
-use aryavarth_diagnostics::known_files::{KnownFiles, Relation};
+use aryavarth_diagnostics::known_files::{FileRelation, KnownFiles};
 use parking_lot::Mutex;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -29,23 +29,23 @@ use crate::output::Output;
 
 /// A file argument: either a path, or `-` for standard input or output.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum FileArg {
     Standard,
     File(PathBuf),
 }
 
-impl From<OsString> for Place {
-    fn from(text: OsString) -> Place {
-        if text == "-" { Place::Standard } else { Place::File(text.into()) }
+impl From<OsString> for FileArg {
+    fn from(text: OsString) -> FileArg {
+        if text == "-" { FileArg::Standard } else { FileArg::File(text.into()) }
     }
 }
 
-impl Place {
+impl FileArg {
     /// Returns the name of this input for use in messages.
     pub fn input_name(&self) -> String {
         match self {
-            Place::Standard => "<stdin>".to_owned(),
-            Place::File(path) => path.display().to_string(),
+            FileArg::Standard => "<stdin>".to_owned(),
+            FileArg::File(path) => path.display().to_string(),
         }
     }
 
@@ -53,8 +53,8 @@ impl Place {
     /// because they may resolve to a redirected file that must not be replaced.
     pub fn is_standard_output(&self) -> bool {
         match self {
-            Place::Standard => true,
-            Place::File(path) => STANDARD_OUTPUT.iter().any(|name| path == Path::new(name)),
+            FileArg::Standard => true,
+            FileArg::File(path) => STANDARD_OUTPUT.iter().any(|name| path == Path::new(name)),
         }
     }
 }
@@ -68,39 +68,40 @@ pub fn refuse_url(path: &Path) -> Result<()> {
     // The message does not quote the path, because a URL may contain a password.
     let failure = Failure::new(Exit::Usage, "a URL was given where a local path is needed");
     let advice = "--addr names a server; a server with `backup-to` writes to object storage";
-    Err(failure.hinted(Exit::Usage, advice))
+    Err(failure.with_hint_for(Exit::Usage, advice))
 }
 
 // --- reading ---
 
-pub struct Source {
-    place: Place,
+pub struct InputFile {
+    place: FileArg,
     /// Size of the input in bytes, if it is a regular file.
     pub length: Option<u64>,
     reader: BufReader<Box<dyn Read>>,
 }
 
-impl Source {
-    pub fn open(place: &Place) -> Result<Source> {
+impl InputFile {
+    pub fn open(place: &FileArg) -> Result<InputFile> {
         let (length, reader): (_, Box<dyn Read>) = match place {
-            Place::Standard => (None, Box::new(io::stdin())),
-            Place::File(path) => {
+            FileArg::Standard => (None, Box::new(io::stdin())),
+            FileArg::File(path) => {
                 let open = || {
                     let file = File::open(path)?;
                     let metadata = file.metadata()?;
                     Ok((metadata.is_file().then_some(metadata.len()), file))
                 };
-                let (length, file) = open().map_err(|error| Failure::file("open", path, &error))?;
+                let (length, file) =
+                    open().map_err(|error| Failure::from_file_error("open", path, &error))?;
                 (length, Box::new(file))
             }
         };
         let reader = BufReader::with_capacity(256 << 10, reader);
-        Ok(Source { place: place.clone(), length, reader })
+        Ok(InputFile { place: place.clone(), length, reader })
     }
 
     /// Returns up to `length` bytes from the start of the input without consuming them. For a pipe,
     /// only the bytes from the first read are available.
-    pub fn start(&mut self, length: usize) -> Result<Vec<u8>> {
+    pub fn peek(&mut self, length: usize) -> Result<Vec<u8>> {
         use io::BufRead as _;
         let start = self.reader.fill_buf().map(|bytes| bytes[..bytes.len().min(length)].to_vec());
         start.map_err(|error| self.broken(&error))
@@ -137,15 +138,15 @@ impl Source {
     }
 
     fn broken(&self, error: &io::Error) -> Failure {
-        Failure::file("read", Path::new(&self.place.input_name()), error)
+        Failure::from_file_error("read", Path::new(&self.place.input_name()), error)
     }
 }
 
 // --- writing ---
 
 /// An output file, or standard output. A regular file is replaced only by
-/// [`finish`](Target::finish).
-pub enum Target<'a> {
+/// [`finish`](OutputFile::finish).
+pub enum OutputFile<'a> {
     Standard(&'a mut Output),
     File(FileTarget),
 }
@@ -161,27 +162,27 @@ pub struct FileTarget {
 /// Paths that refer to standard output.
 const STANDARD_OUTPUT: [&str; 3] = ["/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"];
 
-impl<'a> Target<'a> {
+impl<'a> OutputFile<'a> {
     /// Opens the destination for writing. Writes to standard output go through `output`.
-    pub fn create(place: &Place, output: &'a mut Output) -> Result<Target<'a>> {
-        if let Place::File(path) = place {
+    pub fn create(place: &FileArg, output: &'a mut Output) -> Result<OutputFile<'a>> {
+        if let FileArg::File(path) = place {
             refuse_url(path)?;
         }
         match place {
-            Place::File(path) if !place.is_standard_output() => FileTarget::create(path)
-                .map(Target::File)
-                .map_err(|error| Failure::file("create", path, &error)),
-            _ => Ok(Target::Standard(output)),
+            FileArg::File(path) if !place.is_standard_output() => FileTarget::create(path)
+                .map(OutputFile::File)
+                .map_err(|error| Failure::from_file_error("create", path, &error)),
+            _ => Ok(OutputFile::Standard(output)),
         }
     }
 
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
         match self {
-            Target::Standard(output) => output.bytes(bytes),
-            Target::File(file) => file
+            OutputFile::Standard(output) => output.write_bytes(bytes),
+            OutputFile::File(file) => file
                 .writer
                 .write_all(bytes)
-                .map_err(|error| Failure::file("write", &file.path, &error)),
+                .map_err(|error| Failure::from_file_error("write", &file.path, &error)),
         }
     }
 
@@ -189,10 +190,10 @@ impl<'a> Target<'a> {
     /// closed.
     pub fn finish(self) -> Result<()> {
         match self {
-            Target::Standard(_) => Ok(()),
-            Target::File(mut file) => {
-                file.publish().map_err(|error| Failure::file("write", &file.path, &error))
-            }
+            OutputFile::Standard(_) => Ok(()),
+            OutputFile::File(mut file) => file
+                .publish()
+                .map_err(|error| Failure::from_file_error("write", &file.path, &error)),
         }
     }
 }
@@ -221,7 +222,7 @@ impl FileTarget {
                 let unfinished = PathBuf::from(&name);
                 // Delete the temporary file if a signal terminates the process. After the rename,
                 // this has no effect.
-                before_signal_ends(move || drop(fs::remove_file(unfinished)))?;
+                on_termination_signal(move || drop(fs::remove_file(unfinished)))?;
                 // Create the file as private. Other users gain access only if they had access to
                 // the file it replaces.
                 let file = File::options().write(true).create_new(true).mode(0o600).open(&name)?;
@@ -262,10 +263,10 @@ fn is_own(file: &fs::Metadata) -> bool {
 
 /// When running as root, rejects a directory for sensitive data if another user owns it or its
 /// nearest existing ancestor, because that user could replace the files.
-pub fn refuse_foreign_directory(path: &Path) -> Result<()> {
+pub fn check_directory_owner(path: &Path) -> Result<()> {
     let refuse = |why: &str| {
         let error = io::Error::new(io::ErrorKind::PermissionDenied, why);
-        Err(Failure::file("use", path, &error))
+        Err(Failure::from_file_error("use", path, &error))
     };
     let absolute = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     match absolute.ancestors().find_map(|path| fs::metadata(path).ok()) {
@@ -278,17 +279,17 @@ pub fn refuse_foreign_directory(path: &Path) -> Result<()> {
 
 /// Records that an imported or exported RDB file is superseded by the store, if the file is in the
 /// store's directory. This tells a server that the store already contains the file's data.
-pub fn note_rdb_file(directory: &Path, file: &Path) -> Result<()> {
+pub fn record_rdb_file(directory: &Path, file: &Path) -> Result<()> {
     let beside = directory.join(file.file_name().unwrap_or_default());
     if !fs::canonicalize(&beside).is_ok_and(|real| fs::canonicalize(file).ok() == Some(real)) {
         return Ok(());
     }
     let note = || {
         let mut known = KnownFiles::read(directory)?;
-        known.note(&beside, Relation::Superseded)?;
+        known.record_file(&beside, FileRelation::Superseded)?;
         known.write()
     };
-    note().map_err(|error| Failure::file("record", file, &error))
+    note().map_err(|error| Failure::from_file_error("record", file, &error))
 }
 
 /// Creates a directory and any missing parents, accessible only to the owner.
@@ -300,10 +301,12 @@ pub fn make_private_directory(path: &Path) -> io::Result<()> {
 
 /// Creates an owner-only directory or accepts an existing empty one, and returns whether it was
 /// created. Fails with [`Exit::NotEmpty`] if the directory has contents.
-pub fn take_empty_directory(path: &Path) -> Result<bool> {
+pub fn ensure_empty_directory(path: &Path) -> Result<bool> {
     let is_new = !path.exists();
-    make_private_directory(path).map_err(|error| Failure::file("create", path, &error))?;
-    let mut entries = fs::read_dir(path).map_err(|error| Failure::file("read", path, &error))?;
+    make_private_directory(path)
+        .map_err(|error| Failure::from_file_error("create", path, &error))?;
+    let mut entries =
+        fs::read_dir(path).map_err(|error| Failure::from_file_error("read", path, &error))?;
     // A new ext4 file system contains `lost+found`.
     let is_content = |entry: &io::Result<fs::DirEntry>| {
         !entry.as_ref().is_ok_and(|entry| entry.file_name() == "lost+found")
@@ -320,7 +323,7 @@ pub fn take_empty_directory(path: &Path) -> Result<bool> {
 // --- signals ---
 
 /// Registers `clean_up` to run before `SIGHUP`, `SIGINT` or `SIGTERM` terminates the process.
-pub fn before_signal_ends(clean_up: impl FnOnce() + Send + 'static) -> io::Result<()> {
+pub fn on_termination_signal(clean_up: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let ending = [SIGHUP, SIGINT, SIGTERM].into_iter().filter(|signal| !is_ignored(*signal));
     let mut signals = Signals::new(ending)?;
     std::thread::spawn(move || {
@@ -356,7 +359,8 @@ pub fn copy_to<T>(directory: &Path, copy: impl FnOnce() -> T) -> Result<T> {
         // `remove_dir` fails on a non-empty directory, so a completed copy is preserved.
         created.iter().for_each(|directory| _ = fs::remove_dir(directory));
     };
-    before_signal_ends(clean_up).map_err(|error| Failure::file("use", directory, &error))?;
+    on_termination_signal(clean_up)
+        .map_err(|error| Failure::from_file_error("use", directory, &error))?;
     let copied = copy();
     drop(ending.lock());
     Ok(copied)
@@ -374,34 +378,36 @@ fn is_ignored(signal: i32) -> bool {
 // --- scratch space ---
 
 /// A temporary directory that is removed on drop, or when a signal terminates the process.
-pub struct Scratch {
+pub struct ScratchDir {
     path: PathBuf,
     /// Whether the parent directory was newly created, and should therefore also be removed if it
     /// ends up empty.
     has_new_parent: bool,
 }
 
-impl Scratch {
+impl ScratchDir {
     /// Creates a scratch directory inside `parent`, so that both are on the same file system.
     /// `purpose` becomes part of its name. If `has_new_parent` is set, cleanup also removes the
     /// parent unless it contains other files.
-    pub fn create(parent: &Path, purpose: &str, has_new_parent: bool) -> Result<Scratch> {
+    pub fn create(parent: &Path, purpose: &str, has_new_parent: bool) -> Result<ScratchDir> {
         let path = parent.join(format!("aryavarth-{purpose}-{}", std::process::id()));
         // Restrict access to the owner, because the parent may be a shared directory such as
         // `/tmp`.
         fs::DirBuilder::new()
             .mode(0o700)
             .create(&path)
-            .map_err(|error| Failure::file("create", &path, &error))?;
-        let scratch = Scratch { path, has_new_parent };
-        scratch.remove_at_signal().map_err(|error| Failure::file("use", &scratch.path, &error))?;
+            .map_err(|error| Failure::from_file_error("create", &path, &error))?;
+        let scratch = ScratchDir { path, has_new_parent };
+        scratch
+            .remove_at_signal()
+            .map_err(|error| Failure::from_file_error("use", &scratch.path, &error))?;
         Ok(scratch)
     }
 
     fn remove_at_signal(&self) -> io::Result<()> {
         let path = self.path.clone();
         let has_new_parent = self.has_new_parent;
-        before_signal_ends(move || {
+        on_termination_signal(move || {
             // Retry until the directory is gone, because other threads may still be creating files
             // in it.
             while fs::remove_dir_all(&path)
@@ -417,18 +423,18 @@ impl Scratch {
     }
 
     /// Durably moves a file or directory out of the scratch directory and into its parent.
-    pub fn release(&self, inside: &Path) -> Result<()> {
+    pub fn move_to_parent(&self, inside: &Path) -> Result<()> {
         let parent = self.path.parent().unwrap_or(&self.path);
         let to = parent.join(inside.file_name().unwrap_or_default());
         let release = || {
             fs::rename(self.path.join(inside), &to)?;
             File::open(parent)?.sync_all()
         };
-        release().map_err(|error| Failure::file("create", &to, &error))
+        release().map_err(|error| Failure::from_file_error("create", &to, &error))
     }
 }
 
-impl Drop for Scratch {
+impl Drop for ScratchDir {
     fn drop(&mut self) {
         // Ignore errors, because at worst temporary files are left behind.
         let _ = fs::remove_dir_all(&self.path);
@@ -458,8 +464,8 @@ mod tests {
         let path = |name: &str| scratch.path().join(name);
         fs::create_dir(path("foreign")).unwrap();
         chown(path("foreign"), Some(12_345), None).unwrap();
-        assert!(refuse_foreign_directory(&path("foreign/new/one")).is_err());
-        assert!(refuse_foreign_directory(&path("own/one")).is_ok());
+        assert!(check_directory_owner(&path("foreign/new/one")).is_err());
+        assert!(check_directory_owner(&path("own/one")).is_ok());
         // Another user has planted a world-readable file at the export path.
         fs::write(path("public"), "").unwrap();
         fs::set_permissions(path("public"), fs::Permissions::from_mode(0o666)).unwrap();

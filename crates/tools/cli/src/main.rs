@@ -27,23 +27,23 @@ mod commands;
 mod examples;
 mod files;
 mod formats;
+mod json_encoding;
 mod output;
 mod progress;
 mod redis_cli;
 mod remote;
 mod repl;
-mod spelling;
 mod spool;
 mod store;
 mod units;
 
 use std::process::ExitCode;
 
-use aryavarth_diagnostics::arguments::{SecretValues, given, hide_secrets};
+use aryavarth_diagnostics::arguments::{SecretValues, hide_secrets, original_arguments};
 use aryavarth_diagnostics::{command_line, exit, failure, logical_backup};
 
 use crate::arguments::Arguments;
-use crate::output::{Output, Style};
+use crate::output::{Output, OutputStyle};
 
 fn main() -> ExitCode {
     hide_secrets(|option| match option {
@@ -51,18 +51,18 @@ fn main() -> ExitCode {
         _ if aryavarth_settings::is_secret(option) => SecretValues::First,
         _ => SecretValues::None,
     });
-    let mut words = given().iter().cloned();
-    if words.next().is_some_and(|program| redis_cli::is_name(&program)) {
+    let mut words = original_arguments().iter().cloned();
+    if words.next().is_some_and(|program| redis_cli::is_redis_cli_name(&program)) {
         return redis_cli::run(words.collect());
     }
-    match Arguments::read(given()) {
+    match Arguments::parse_command_line(original_arguments()) {
         Ok(arguments) => run(arguments),
-        Err(error) => failure::misused(&error),
+        Err(error) => failure::report_usage_error(&error),
     }
 }
 
 fn run(arguments: Arguments) -> ExitCode {
-    let style = Style::of(arguments.json);
+    let style = OutputStyle::from_json_flag(arguments.json);
     let mut output = Output::new(style);
     let result = commands::run(arguments, &mut output);
     // Flush first, so that any partial results appear before the error message.

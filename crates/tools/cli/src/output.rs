@@ -8,46 +8,46 @@ use std::io::{self, BufWriter, Write};
 use indicatif::HumanCount;
 use serde::Serialize;
 
-pub use aryavarth_diagnostics::failure::Style;
+pub use aryavarth_diagnostics::failure::OutputStyle;
 
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::spool::Spool;
 
 pub struct Output {
-    style: Style,
+    style: OutputStyle,
     out: BufWriter<Spool>,
 }
 
 impl Output {
-    pub fn new(style: Style) -> Output {
+    pub fn new(style: OutputStyle) -> Output {
         Output { style, out: BufWriter::with_capacity(64 << 10, Spool::new()) }
     }
 
-    pub fn style(&self) -> Style {
+    pub fn style(&self) -> OutputStyle {
         self.style
     }
 
     /// Writes raw bytes. Like the other output methods, fails with [`Failure::ReaderGone`] if the
     /// reader has closed the pipe.
-    pub fn bytes(&mut self, bytes: &[u8]) -> Result<()> {
+    pub fn write_bytes(&mut self, bytes: &[u8]) -> Result<()> {
         self.out.write_all(bytes).map_err(|error| broken(&error))
     }
 
-    pub fn line(&mut self, text: &str) -> Result<()> {
-        self.bytes(text.as_bytes())?;
-        self.bytes(b"\n")
+    pub fn write_line(&mut self, text: &str) -> Result<()> {
+        self.write_bytes(text.as_bytes())?;
+        self.write_bytes(b"\n")
     }
 
-    pub fn json(&mut self, value: &impl Serialize) -> Result<()> {
-        self.line(&to_json(value))
+    pub fn write_json(&mut self, value: &impl Serialize) -> Result<()> {
+        self.write_line(&to_json(value))
     }
 
     /// Prints either `json` or `text`, depending on the output style.
-    pub fn result(&mut self, json: &impl Serialize, text: &str) -> Result<()> {
+    pub fn print_result(&mut self, json: &impl Serialize, text: &str) -> Result<()> {
         match self.style {
-            Style::Json => self.json(json),
-            Style::Text => self.line(text),
+            OutputStyle::Json => self.write_json(json),
+            OutputStyle::Text => self.write_line(text),
         }
     }
 
@@ -63,7 +63,7 @@ pub fn to_json(value: &impl Serialize) -> String {
 }
 
 /// Formats a count with a correctly pluralized noun, such as "1 record" or "2,000 records".
-pub fn counted(number: u64, thing: &str) -> String {
+pub fn pluralize(number: u64, thing: &str) -> String {
     let (thing, plural) = match thing.strip_suffix("library") {
         _ if number == 1 => (thing, ""),
         Some(kind) => (kind, "libraries"),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use aryavarth::disk::{Disk, OsDisk};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-use crate::failure::stderr_is_watched;
+use crate::failure::stderr_is_terminal;
 
 /// Delay before a progress bar appears, so that quick operations show none.
 const SHOWN_AFTER: Duration = Duration::from_secs(1);
@@ -44,7 +44,7 @@ impl Progress {
     pub fn new(label: &'static str, unit: Unit) -> Progress {
         let clock = OsDisk::new();
         let started = clock.monotonic();
-        let state = if stderr_is_watched() { State::Waiting } else { State::Unwatched };
+        let state = if stderr_is_terminal() { State::Waiting } else { State::Unwatched };
         Progress { label, unit, clock, started, state }
     }
 

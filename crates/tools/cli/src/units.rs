@@ -13,8 +13,8 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
 }
 
 /// Parses a duration with a unit, such as `500ms`. The error message gives valid examples.
-pub fn parse_span(text: &str) -> Result<Duration, String> {
-    units::parse_span(text).ok_or_else(|| {
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    units::parse_duration(text).ok_or_else(|| {
         "write a whole number and its unit, such as 500ms, 10s, 5m, 1h or 2d".to_owned()
     })
 }

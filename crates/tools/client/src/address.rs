@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_shown_as_they_may_be_given() {
+    fn displayed_addresses_round_trip() {
         for text in ["localhost:7000", "[::1]:6379"] {
             assert_eq!(Address::parse(text).unwrap().to_string(), text);
         }

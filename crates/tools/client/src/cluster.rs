@@ -14,7 +14,7 @@ use crate::address::NodeAddress;
 /// Maximum number of redirections for a command.
 const MAX_REDIRECTIONS: usize = 5;
 /// Default time to wait for a new leader to be elected.
-const REPLACED_WITHIN: Duration = Duration::from_secs(10);
+const DEFAULT_FAILOVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between retries, which gives nodes time to learn about a new leader.
 pub const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -28,7 +28,7 @@ pub struct SlotRange {
 
 impl SlotRange {
     /// Parses the entries of a `CLUSTER SLOTS` reply, skipping malformed ones.
-    pub fn all(reply: &Value) -> impl Iterator<Item = SlotRange> {
+    pub fn parse_all(reply: &Value) -> impl Iterator<Item = SlotRange> {
         reply.elements().iter().filter_map(|entry| match entry.elements() {
             [Value::Integer(first), Value::Integer(last), leader, replicas @ ..] => {
                 Some(SlotRange {
@@ -52,21 +52,21 @@ pub fn moved_to(error: &ErrorReply) -> Option<NodeAddress> {
 }
 
 /// Bounds the total time spent retrying to reach a leader.
-pub struct LeaderWait {
+pub struct LeaderRetryTimer {
     timeout: Duration,
     /// When the first attempt failed.
     since: Option<Instant>,
 }
 
-impl Default for LeaderWait {
-    fn default() -> LeaderWait {
-        LeaderWait::new(REPLACED_WITHIN)
+impl Default for LeaderRetryTimer {
+    fn default() -> LeaderRetryTimer {
+        LeaderRetryTimer::new(DEFAULT_FAILOVER_TIMEOUT)
     }
 }
 
-impl LeaderWait {
-    pub fn new(timeout: Duration) -> LeaderWait {
-        LeaderWait { timeout, since: None }
+impl LeaderRetryTimer {
+    pub fn new(timeout: Duration) -> LeaderRetryTimer {
+        LeaderRetryTimer { timeout, since: None }
     }
 
     /// Records progress, so that the next failure gets the whole timeout.
@@ -76,7 +76,7 @@ impl LeaderWait {
 
     /// Sleeps before the next attempt. Returns `false` once the timeout has expired.
     #[expect(clippy::disallowed_methods, reason = "a timeout of a client is no part of the store")]
-    pub fn again(&mut self) -> bool {
+    pub fn wait_for_retry(&mut self) -> bool {
         let since = *self.since.get_or_insert_with(Instant::now);
         std::thread::sleep(RETRY_DELAY);
         since.elapsed() < self.timeout
@@ -85,20 +85,20 @@ impl LeaderWait {
 
 /// Tracks and limits the redirections followed for one command.
 #[derive(Default)]
-pub struct Moves {
+pub struct RedirectTracker {
     followed: usize,
-    wait: LeaderWait,
+    wait: LeaderRetryTimer,
 }
 
-impl Moves {
+impl RedirectTracker {
     /// Creates a redirection tracker that waits up to `timeout` for a new leader.
-    pub fn new(timeout: Duration) -> Moves {
-        Moves { followed: 0, wait: LeaderWait::new(timeout) }
+    pub fn new(timeout: Duration) -> RedirectTracker {
+        RedirectTracker { followed: 0, wait: LeaderRetryTimer::new(timeout) }
     }
 
     /// Returns the node to which `error` redirects. Returns `None` if it is not a `MOVED` error or
     /// the redirection limit is reached, as happens when two nodes redirect to each other.
-    pub fn next(&mut self, error: &ErrorReply) -> Option<NodeAddress> {
+    pub fn follow_redirect(&mut self, error: &ErrorReply) -> Option<NodeAddress> {
         let place = moved_to(error).filter(|_| self.followed < MAX_REDIRECTIONS)?;
         self.followed += 1;
         if self.followed > 2 {
@@ -109,9 +109,9 @@ impl Moves {
 
     /// Handles an unreachable redirection target, which may mean that a failover is in progress.
     /// Sleeps briefly and returns whether to retry.
-    pub fn missed(&mut self) -> bool {
+    pub fn retry_after_unreachable(&mut self) -> bool {
         self.followed = 0;
-        self.wait.again()
+        self.wait.wait_for_retry()
     }
 }
 

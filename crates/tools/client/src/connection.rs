@@ -68,9 +68,9 @@ impl<S: Read + Write> Connection<S> {
     }
 
     /// Sends a command and returns its reply, which may be an error reply.
-    pub fn ask(&mut self, command: &Command) -> Result<Value, ConnectionError> {
+    pub fn request(&mut self, command: &Command) -> Result<Value, ConnectionError> {
         self.send(&command.packed())?;
-        self.reply()
+        self.read_reply()
     }
 
     /// Sends encoded commands.
@@ -80,7 +80,7 @@ impl<S: Read + Write> Connection<S> {
     }
 
     /// Reads the next reply, skipping push messages.
-    pub fn reply(&mut self) -> Result<Value, ConnectionError> {
+    pub fn read_reply(&mut self) -> Result<Value, ConnectionError> {
         loop {
             let value = self.decode()?;
             if !matches!(value, Value::Push { .. }) {
@@ -168,7 +168,7 @@ mod tests {
         let mut connection = Connection::new(ours).with_max_reply(10);
         let outcome = |part: &&str| {
             theirs.write_all(part.as_bytes()).unwrap();
-            match connection.reply() {
+            match connection.read_reply() {
                 Ok(value) => value.text().unwrap().to_owned(),
                 Err(error) => io::Error::from(error).to_string(),
             }

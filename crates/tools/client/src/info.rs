@@ -28,7 +28,7 @@ impl Info {
         self.fields().find(|(field, _)| *field == name).map(|(_, value)| value)
     }
 
-    pub fn number(&self, name: &str) -> Option<u64> {
+    pub fn numeric_field(&self, name: &str) -> Option<u64> {
         self.get(name)?.parse().ok()
     }
 
@@ -41,12 +41,15 @@ impl Info {
     /// Returns the number and key count of each non-empty database.
     pub fn databases(&self) -> impl Iterator<Item = (u64, u64)> {
         self.fields().filter_map(|(name, value)| {
-            Some((name.strip_prefix("db")?.parse().ok()?, Info::part(value, "keys")?.parse().ok()?))
+            Some((
+                name.strip_prefix("db")?.parse().ok()?,
+                Info::subfield(value, "keys")?.parse().ok()?,
+            ))
         })
     }
 
     /// Extracts the subfield `name` from a comma-separated field value such as `keys=1,expires=0`.
-    pub fn part<'v>(value: &'v str, name: &str) -> Option<&'v str> {
+    pub fn subfield<'v>(value: &'v str, name: &str) -> Option<&'v str> {
         value.split(',').find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
     }
 }

@@ -11,7 +11,7 @@ pub struct Login {
 
 impl Login {
     /// Builds the `AUTH [user] password` command for these credentials.
-    pub fn command(&self) -> Command {
+    pub fn auth_command(&self) -> Command {
         self.user.iter().fold(cmd("AUTH"), Command::arg).arg(&self.password)
     }
 }

@@ -35,13 +35,13 @@ impl RdbLength {
 
 impl<S: Read + Write> Connection<S> {
     /// Sends a command whose reply is one line, and returns the line.
-    pub fn ask_line(&mut self, command: &Command) -> io::Result<String> {
+    pub fn request_line(&mut self, command: &Command) -> io::Result<String> {
         self.send(&command.packed())?;
-        self.line()
+        self.read_nonempty_line()
     }
 
     /// Reads the next line, skipping the empty lines that the master sends as heartbeats.
-    pub fn line(&mut self) -> io::Result<String> {
+    pub fn read_nonempty_line(&mut self) -> io::Result<String> {
         loop {
             let mut line = Vec::new();
             if self.by_ref().take(MAX_LINE).read_until(b'\n', &mut line)? == 0 {
@@ -63,7 +63,7 @@ mod tests {
     fn headers_follow_heartbeats() {
         let mut connection =
             Connection::new(io::Cursor::new(b"\n\n$12\r\n$EOF:abc\r\n-ERR\r\n".to_vec()));
-        let mut next = || RdbLength::parse(&connection.line().unwrap());
+        let mut next = || RdbLength::parse(&connection.read_nonempty_line().unwrap());
         assert_eq!(next(), Some(RdbLength::Bytes(12)));
         assert_eq!(next(), Some(RdbLength::Until(b"abc".to_vec())));
         assert_eq!(next(), None);

@@ -42,13 +42,13 @@ pub struct SearchIndex {
 
 impl SearchIndex {
     /// Returns the index names in an `FT._LIST` reply.
-    pub fn names(list: &Value) -> Words {
+    pub fn parse_index_names(list: &Value) -> Words {
         list.elements().iter().filter_map(word).collect()
     }
 
     /// Returns the real index name from an `FT.INFO` reply, which may have been requested through
     /// an alias.
-    pub fn name_in(info: &Value) -> Option<Vec<u8>> {
+    pub fn name_from_info(info: &Value) -> Option<Vec<u8>> {
         word(field(info, "index_name")?)
     }
 
@@ -57,7 +57,7 @@ impl SearchIndex {
     ///
     /// # Errors
     /// Returns any error from the callback that sends the commands.
-    pub fn ask<E>(
+    pub fn fetch<E>(
         name: &[u8],
         mut ask: impl FnMut(&Command) -> Result<Value, E>,
     ) -> Result<Result<SearchIndex, String>, E> {
@@ -75,7 +75,7 @@ impl SearchIndex {
             _ if plan.text().is_some_and(|plan| plan.contains(PHONETIC_SOUND)) => {
                 Err("PHONETIC is not supported".into())
             }
-            _ => SearchIndex::of_info(&info),
+            _ => SearchIndex::from_info(&info),
         })
     }
 
@@ -84,13 +84,14 @@ impl SearchIndex {
     ///
     /// # Errors
     /// Fails if the reply is an error or part of the definition is missing.
-    pub fn of_info(info: &Value) -> Result<SearchIndex, String> {
+    pub fn from_info(info: &Value) -> Result<SearchIndex, String> {
         if let Value::Error(error) = info {
             return Err(error.to_string());
         }
         let definition = field(info, "index_definition").ok_or(MALFORMED)?;
         let value = |name| field(definition, name).and_then(word);
-        let prefixes = field(definition, "prefixes").map(SearchIndex::names).ok_or(MALFORMED)?;
+        let prefixes =
+            field(definition, "prefixes").map(SearchIndex::parse_index_names).ok_or(MALFORMED)?;
         let mut outline = [vec![value("key_type").ok_or(MALFORMED)?], prefixes.clone()].concat();
         let options = OPTIONS.iter().filter_map(|(name, it)| Some([(*it).into(), value(name)?]));
         let mut words: Words = options.flatten().collect();
@@ -100,13 +101,15 @@ impl SearchIndex {
         if value("indexes_all").is_some_and(|it| it == b"true") {
             words.extend(["INDEXALL", "ENABLE"].map(Vec::from));
         }
-        words.extend(field(info, "index_options").into_iter().flat_map(SearchIndex::names));
+        words.extend(
+            field(info, "index_options").into_iter().flat_map(SearchIndex::parse_index_names),
+        );
         if let Some(list) = field(info, "stopwords_list") {
-            words.extend(counted("STOPWORDS", SearchIndex::names(list)));
+            words.extend(counted("STOPWORDS", SearchIndex::parse_index_names(list)));
         }
         words.push("SCHEMA".into());
         for attribute in field(info, "attributes").ok_or(MALFORMED)?.elements() {
-            let all = SearchIndex::names(attribute);
+            let all = SearchIndex::parse_index_names(attribute);
             let [_, path, _, name, _, kind, rest @ ..] = &all[..] else {
                 return Err(MALFORMED.into());
             };
@@ -175,7 +178,7 @@ mod tests {
             "index_name i index_options [ NOHL ] index_definition [ key_type JSON prefixes [ a: ] \
              {definition} ] attributes [ [ identifier $.f attribute f type {attribute} ] ] new [ 1 ]"
         );
-        let index = SearchIndex::of_info(&list(&mut info.split_whitespace()))?;
+        let index = SearchIndex::from_info(&list(&mut info.split_whitespace()))?;
         Ok(String::from_utf8(index.words.join(&b' ')).unwrap())
     }
 

@@ -21,7 +21,7 @@ pub enum Stream {
 
 /// The client-side settings for a TLS handshake.
 #[derive(Clone)]
-pub struct Tls {
+pub struct TlsClientSettings {
     pub config: Arc<ClientConfig>,
     /// The server name to expect in the certificate, if it differs from the host name.
     pub name: Option<String>,
@@ -48,7 +48,7 @@ impl Stream {
     pub fn connect(
         host: &str,
         port: u16,
-        tls: Option<&Tls>,
+        tls: Option<&TlsClientSettings>,
         timeout: Duration,
     ) -> Result<Stream, ConnectError> {
         if host.starts_with('/') {
@@ -93,7 +93,7 @@ impl Stream {
     }
 }
 
-impl Tls {
+impl TlsClientSettings {
     /// Performs the TLS handshake on a socket connected to `host`, subject to the socket's
     /// timeouts.
     pub fn handshake(&self, host: &str, mut socket: TcpStream) -> Result<Stream, ConnectError> {

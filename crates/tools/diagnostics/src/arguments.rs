@@ -17,7 +17,7 @@ pub enum SecretValues {
 
 /// Returns the original program name and arguments, including the secrets that are masked in
 /// `std::env::args_os`.
-pub fn given() -> &'static [OsString] {
+pub fn original_arguments() -> &'static [OsString] {
     static GIVEN: OnceLock<Vec<OsString>> = OnceLock::new();
     GIVEN.get_or_init(|| std::env::args_os().collect())
 }
@@ -34,7 +34,7 @@ pub fn version_option() -> clap::Arg {
 /// without Linux's `/proc`.
 pub fn hide_secrets(secrets_of: impl Fn(&[u8]) -> SecretValues) {
     let mut words: Vec<Vec<u8>> =
-        given().iter().map(|word| word.as_encoded_bytes().to_vec()).collect();
+        original_arguments().iter().map(|word| word.as_encoded_bytes().to_vec()).collect();
     let line = words.join(&0);
     mask(&mut words, secrets_of);
     let masked = words.join(&0);

@@ -20,7 +20,7 @@ impl CommandLine {
     }
 
     /// Appends text that needs no quoting, such as command names, option names and placeholders.
-    pub fn words(mut self, words: &str) -> CommandLine {
+    pub fn append_unquoted(mut self, words: &str) -> CommandLine {
         self.0.push(' ');
         self.0.push_str(words);
         self
@@ -28,7 +28,7 @@ impl CommandLine {
 
     /// Appends an argument, quoted if necessary.
     pub fn argument(self, argument: impl AsRef<OsStr>) -> CommandLine {
-        self.words(&quoted(argument))
+        self.append_unquoted(&quoted(argument))
     }
 }
 
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn arguments_are_quoted_for_the_shell() {
-        let line = |path: &str| CommandLine::in_directory(path).words("set KEY VALUE");
+        let line = |path: &str| CommandLine::in_directory(path).append_unquoted("set KEY VALUE");
         for (path, expected) in [
             ("/data/one", "`aryavarth --dir /data/one set KEY VALUE`"),
             ("my data", "`aryavarth --dir 'my data' set KEY VALUE`"),
@@ -63,7 +63,7 @@ mod tests {
         ] {
             assert_eq!(line(path).to_string(), expected);
         }
-        let line = CommandLine::at_server("[::1]:6379").words("restore").argument("a b");
+        let line = CommandLine::at_server("[::1]:6379").append_unquoted("restore").argument("a b");
         assert_eq!(line.to_string(), "`aryavarth --addr '[::1]:6379' restore 'a b'`");
     }
 }

@@ -101,7 +101,7 @@ impl Exit {
     }
 
     /// Returns the description of this exit code shown in `--help`.
-    pub fn meaning(self) -> &'static str {
+    pub fn description(self) -> &'static str {
         match self {
             Exit::Done => "success (also if the reader of the output closes it early)",
             Exit::NotFound => {
@@ -131,12 +131,12 @@ impl Exit {
 }
 
 /// Returns the table of exit codes printed at the end of `--help`.
-pub fn table() -> String {
+pub fn help_table() -> String {
     let mut table = "Exit codes (and \"kind\" of errors with --json):\n".to_owned();
     for exit in Exit::ALL {
         let code = exit.code();
         let kind = exit.kind();
-        let meaning = exit.meaning();
+        let meaning = exit.description();
         writeln!(table, "  {code:>2}  {kind:<15}  {meaning}").expect("a String takes all text");
     }
     table

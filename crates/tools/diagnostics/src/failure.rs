@@ -17,17 +17,17 @@ use crate::exit::Exit;
 use crate::permission;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Style {
+pub enum OutputStyle {
     /// Human-readable text.
     Text,
     /// Machine-readable JSON, with one object per line.
     Json,
 }
 
-impl Style {
+impl OutputStyle {
     /// Returns the output style selected by the `--json` flag.
-    pub fn of(json: bool) -> Style {
-        if json { Style::Json } else { Style::Text }
+    pub fn from_json_flag(json: bool) -> OutputStyle {
+        if json { OutputStyle::Json } else { OutputStyle::Text }
     }
 }
 
@@ -74,7 +74,7 @@ impl Failure {
 
     /// Creates a failure for an I/O error that occurred during `operation` on a user-specified
     /// file.
-    pub fn file(operation: &str, path: &Path, source: &io::Error) -> Failure {
+    pub fn from_file_error(operation: &str, path: &Path, source: &io::Error) -> Failure {
         let exit = match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Exit::DiskFull,
             _ => Exit::Io,
@@ -82,7 +82,7 @@ impl Failure {
         Failure::new(exit, format!("cannot {operation} {}: {source}", path.display()))
     }
 
-    pub fn is(&self, kind: Exit) -> bool {
+    pub fn has_exit_code(&self, kind: Exit) -> bool {
         matches!(self, Failure::Reported { exit, .. } | Failure::Shown { exit } if *exit == kind)
     }
 
@@ -96,7 +96,7 @@ impl Failure {
 
     /// Marks the failure as occurring after the partial progress described by `done`. Because data
     /// has already changed, `Unreachable` becomes `OutcomeUnknown`.
-    pub fn after_part(mut self, done: &str) -> Failure {
+    pub fn after_partial_progress(mut self, done: &str) -> Failure {
         if let Failure::Reported { exit: exit @ Exit::Unreachable, .. } = &mut self {
             *exit = Exit::OutcomeUnknown;
         }
@@ -104,7 +104,7 @@ impl Failure {
     }
 
     /// Sets `advice` as the hint if the failure's exit code is `kind`.
-    pub fn hinted(mut self, kind: Exit, advice: impl Into<String>) -> Failure {
+    pub fn with_hint_for(mut self, kind: Exit, advice: impl Into<String>) -> Failure {
         if let Failure::Reported { exit, hint, .. } = &mut self
             && *exit == kind
         {
@@ -114,10 +114,10 @@ impl Failure {
     }
 
     /// Sets `advice` as the hint if the failure's exit code is `kind` and it has no hint yet.
-    pub fn hinted_if_bare(self, kind: Exit, advice: impl Into<String>) -> Failure {
+    pub fn with_default_hint_for(self, kind: Exit, advice: impl Into<String>) -> Failure {
         match self {
             Failure::Reported { hint: Some(_), .. } => self,
-            bare => bare.hinted(kind, advice),
+            bare => bare.with_hint_for(kind, advice),
         }
     }
 
@@ -130,7 +130,7 @@ impl Failure {
     }
 
     /// Prints the error to standard error and returns the exit code.
-    pub fn report(&self, style: Style) -> ExitCode {
+    pub fn report(&self, style: OutputStyle) -> ExitCode {
         let (exit, message, hint) = match self {
             Failure::Reported { exit, message, hint } => (exit, message, hint),
             Failure::Shown { exit } => return ExitCode::from(exit.code()),
@@ -138,10 +138,10 @@ impl Failure {
         };
         let hint = hint.as_deref();
         let text = match style {
-            Style::Json => json(*exit, message, hint),
+            OutputStyle::Json => json(*exit, message, hint),
             // Scripts depend on exactly this line, without the name of the program.
-            Style::Text if *exit == Exit::NotFound => message.clone(),
-            Style::Text => {
+            OutputStyle::Text if *exit == Exit::NotFound => message.clone(),
+            OutputStyle::Text => {
                 let hint = hint.map_or_else(String::new, |hint| format!("\nhint: {hint}"));
                 format!("aryavarth: {message}{hint}")
             }
@@ -174,15 +174,15 @@ impl From<Error> for Failure {
             _ => Exit::Io,
         };
         let failure = Failure::new(exit, error.to_string());
-        match permission::advice(&error) {
-            Some(advice) => failure.hinted(exit, advice),
+        match permission::permission_hint(&error) {
+            Some(advice) => failure.with_hint_for(exit, advice),
             None => failure,
         }
     }
 }
 
 /// Describes the location and kind of a corruption, omitting the recovery advice.
-pub fn finding(error: &Error) -> String {
+pub fn describe_corruption(error: &Error) -> String {
     match error {
         Error::Corrupt { path, offset, detail } => {
             format!("{} offset {offset}: {detail}", path.display())
@@ -195,18 +195,18 @@ pub fn finding(error: &Error) -> String {
 }
 
 /// Prints a warning to standard error.
-pub fn warn(style: Style, exit: Exit, message: &str) {
+pub fn warn(style: OutputStyle, exit: Exit, message: &str) {
     print_to_stderr(&match style {
-        Style::Json => {
+        OutputStyle::Json => {
             let body = Body { kind: exit.kind(), message, hint: None };
             serde_json::json!({ "warning": body }).to_string()
         }
-        Style::Text => format!("aryavarth: warning: {message}"),
+        OutputStyle::Text => format!("aryavarth: warning: {message}"),
     });
 }
 
 /// Prints a usage error, or the requested help or version text, and returns the exit code.
-pub fn misused(error: &clap::Error) -> ExitCode {
+pub fn report_usage_error(error: &clap::Error) -> ExitCode {
     let wants_json = std::env::args_os().any(|argument| argument == "--json");
     if error.use_stderr() && wants_json {
         print_to_stderr(&json(Exit::Usage, &first_paragraph(&error.render().to_string()), None));
@@ -237,6 +237,6 @@ pub fn print_to_stderr(text: &str) {
 }
 
 /// Returns whether standard error is a terminal, in which case progress bars are useful.
-pub fn stderr_is_watched() -> bool {
+pub fn stderr_is_terminal() -> bool {
     io::stderr().is_terminal()
 }

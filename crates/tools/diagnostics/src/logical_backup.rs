@@ -13,7 +13,7 @@ use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 
 /// Returns whether `directory` contains a backup history folder and no store.
-pub fn is_in(directory: &Path) -> bool {
+pub fn is_backup_directory(directory: &Path) -> bool {
     let mut entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let is_history = |entry: fs::DirEntry| {
         let has_shard = |it: fs::DirEntry| it.file_name().as_encoded_bytes().starts_with(b"shard-");
@@ -25,12 +25,12 @@ pub fn is_in(directory: &Path) -> bool {
 }
 
 /// Fails with [`Exit::NoStore`] if `directory` contains a logical backup.
-pub fn refuse(directory: &Path) -> Result<()> {
-    if !is_in(directory) {
+pub fn reject_backup_directory(directory: &Path) -> Result<()> {
+    if !is_backup_directory(directory) {
         return Ok(());
     }
     let text = format!("{} is a backup, not a store", directory.display());
-    let restore = CommandLine::in_directory("NEW").words("restore").argument(directory);
+    let restore = CommandLine::in_directory("NEW").append_unquoted("restore").argument(directory);
     let advice = format!("{restore} creates a store from it");
-    Err(Failure::new(Exit::NoStore, text).hinted(Exit::NoStore, advice))
+    Err(Failure::new(Exit::NoStore, text).with_hint_for(Exit::NoStore, advice))
 }

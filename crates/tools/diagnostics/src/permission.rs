@@ -11,10 +11,10 @@ use aryavarth::{Error, is_store_folder};
 use crate::command_line::quoted;
 
 /// Returns a hint for resolving a permission error, or `None` for other kinds of error.
-pub fn advice(error: &Error) -> Option<String> {
+pub fn permission_hint(error: &Error) -> Option<String> {
     let Error::Io { path, source, .. } = error else { return None };
     match source.kind() {
-        ErrorKind::PermissionDenied => Some(ask_owner(path)),
+        ErrorKind::PermissionDenied => Some(ownership_hint(path)),
         ErrorKind::ReadOnlyFilesystem => Some(
             "the file system is mounted read-only: only commands that read work there".to_owned(),
         ),
@@ -22,7 +22,7 @@ pub fn advice(error: &Error) -> Option<String> {
     }
 }
 
-fn ask_owner(path: &Path) -> String {
+fn ownership_hint(path: &Path) -> String {
     let is_new = is_to_be_created(path);
     // The owner of a file in an inaccessible directory cannot be read, so fall back to the
     // directory's owner.

@@ -20,7 +20,7 @@ const HEADER_LENGTH: u64 = 256;
 /// Whether the files in the data directory came from Redis or Valkey. The two encode hash field
 /// expiration times differently.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Lineage {
+pub enum ServerFamily {
     #[default]
     Redis,
     Valkey,
@@ -28,42 +28,46 @@ pub enum Lineage {
 
 /// The origin of an RDB file, as recorded near the start of the file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Header {
+pub struct RdbOriginHeader {
     /// Sequence number of the last write included in the file, or `None` if another program wrote
     /// the file.
     pub sequence: Option<Sequence>,
     /// The ID of the store that wrote the file. Early builds did not record it.
     pub store: Option<u64>,
-    pub lineage: Lineage,
+    pub lineage: ServerFamily,
 }
 
-impl Header {
-    pub fn new(store: u64, sequence: Sequence) -> Header {
-        Header { sequence: Some(sequence), store: Some(store), lineage: Lineage::Redis }
+impl RdbOriginHeader {
+    pub fn new(store: u64, sequence: Sequence) -> RdbOriginHeader {
+        RdbOriginHeader {
+            sequence: Some(sequence),
+            store: Some(store),
+            lineage: ServerFamily::Redis,
+        }
     }
 
     /// Reads the header of the RDB file at `path`. Returns the default header if the file is
     /// unreadable.
-    pub fn of(path: &Path) -> Header {
+    pub fn from_file(path: &Path) -> RdbOriginHeader {
         let mut start = Vec::new();
         let _ = File::open(path).and_then(|it| it.take(HEADER_LENGTH).read_to_end(&mut start));
-        Header::parse(&String::from_utf8_lossy(&start))
+        RdbOriginHeader::parse(&String::from_utf8_lossy(&start))
     }
 
-    fn parse(start: &str) -> Header {
+    fn parse(start: &str) -> RdbOriginHeader {
         let mut words = start.split_once(MARK).map_or("", |(_, rest)| rest).split(';');
         let is_valkey = words.next().is_some_and(|it| it.ends_with("valkey"));
         let is_valkey = is_valkey || start.starts_with("VALKEY");
-        Header {
+        RdbOriginHeader {
             sequence: words.next().and_then(|number| number.parse().ok()).map(Sequence),
             store: words.next().and_then(|id| u64::from_str_radix(id, 16).ok()),
-            lineage: if is_valkey { Lineage::Valkey } else { Lineage::Redis },
+            lineage: if is_valkey { ServerFamily::Valkey } else { ServerFamily::Redis },
         }
     }
 
     /// Returns the name and value of the RDB auxiliary field that encodes this header.
-    pub fn setting(self) -> (&'static str, String) {
-        let lineage = if self.lineage == Lineage::Valkey { "valkey" } else { "redis" };
+    pub fn aux_field(self) -> (&'static str, String) {
+        let lineage = if self.lineage == ServerFamily::Valkey { "valkey" } else { "redis" };
         let sequence = self.sequence.map_or(0, |it| it.0);
         let store = self.store.unwrap_or(0);
         (MARK, format!("{lineage};{sequence};{store:016x};"))
@@ -76,11 +80,14 @@ mod tests {
 
     #[test]
     fn marks_with_and_without_a_store_are_read() {
-        let header = Header { lineage: Lineage::Valkey, ..Header::new(0xab, Sequence(7)) };
-        let (name, value) = header.setting();
-        assert_eq!(Header::parse(&format!("REDIS0010{name}\x1a{value}\u{fffd}")), header);
-        let early = Header::parse("REDIS0010aryavarth-saved\x08redis;7;\u{fffd}\0ab;");
+        let header = RdbOriginHeader {
+            lineage: ServerFamily::Valkey,
+            ..RdbOriginHeader::new(0xab, Sequence(7))
+        };
+        let (name, value) = header.aux_field();
+        assert_eq!(RdbOriginHeader::parse(&format!("REDIS0010{name}\x1a{value}\u{fffd}")), header);
+        let early = RdbOriginHeader::parse("REDIS0010aryavarth-saved\x08redis;7;\u{fffd}\0ab;");
         assert_eq!((early.sequence, early.store), (Some(Sequence(7)), None));
-        assert_eq!(Header::parse("REDIS0010redis-ver"), Header::default());
+        assert_eq!(RdbOriginHeader::parse("REDIS0010redis-ver"), RdbOriginHeader::default());
     }
 }

@@ -1,11 +1,11 @@
 //! Events that export or back up the data, and then continue the run with data restored from that
 //! copy.
 
-use crate::client::{call, info, text, words_with};
+use crate::client::{args_with_key, call, format_reply, info};
 use crate::contents::now;
-use crate::failure::{Failure, Result, eventually, fault, linger, retry};
+use crate::failure::{Failure, Result, eventually, fault, retry, sleep_millis};
 use crate::site::Endpoint;
-use crate::world::World;
+use crate::world::TestEnvironment;
 
 /// A payload in our stored format, with a correct checksum, for a stream whose only entry has no fields.
 const STREAM_WITHOUT_FIELDS: &[u8] = b"aryavarth\0\
@@ -17,103 +17,107 @@ const STREAM_WITHOUT_FIELDS: &[u8] = b"aryavarth\0\
 
 /// Sends a value that no copy could read back. It must be refused without changing its key, and the
 /// run continues with a restored backup.
-pub fn restore_invalid(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn restore_invalid(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(&["SET {a}valid 1".to_owned()])?;
     let mut client = world.site.endpoint().connect()?;
     for line in ["RESTORE {a}invalid 0 ?", "RESTORE {a}valid 0 ? REPLACE"] {
-        let reply = text(&client.pipeline(&[words_with(line, STREAM_WITHOUT_FIELDS)])?[0]);
+        let reply =
+            format_reply(&client.pipeline(&[args_with_key(line, STREAM_WITHOUT_FIELDS)])?[0]);
         if reply != "ERR Bad data format" {
             return fault(format!("an invalid payload was answered with {reply}"));
         }
     }
-    of_server(world, lines)
+    back_up_server(world, lines)
 }
 
 /// Exports the data from a stopped standalone server's directory, or from a running cluster.
-fn export(world: &mut World<'_>, arguments: &[&str]) -> Result {
-    let (option, source) = if world.configuration.has("topology=single") {
+fn export(world: &mut TestEnvironment<'_>, arguments: &[&str]) -> Result {
+    let (option, source) = if world.configuration.satisfies("topology=single") {
         world.site.stop()?;
         ("--dir", world.site.dir())
     } else {
         ("--addr", world.site.address())
     };
-    world.command_line(&[&[option, &source, "export"], arguments].concat()).map(drop)
+    world.run_cli(&[&[option, &source, "export"], arguments].concat()).map(drop)
 }
 
 /// Creates a new store by running the CLI `command`, verifies it, and moves the site onto it.
-fn continue_with(world: &mut World<'_>, command: &[&str]) -> Result {
-    let dir = world.path("site");
-    world.command_line(&[&["--dir", &dir], command].concat())?;
-    world.command_line(&["--dir", &dir, "verify"])?;
-    world.move_to(&dir)
+fn continue_with(world: &mut TestEnvironment<'_>, command: &[&str]) -> Result {
+    let dir = world.new_temp_path("site");
+    world.run_cli(&[&["--dir", &dir], command].concat())?;
+    world.run_cli(&["--dir", &dir, "verify"])?;
+    world.replace_site(&dir)
 }
 
-pub fn export_jsonl(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn export_jsonl(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
-    let file = world.path("all.jsonl");
+    let file = world.new_temp_path("all.jsonl");
     export(world, &[&file])?;
     continue_with(world, &["import", &file])
 }
 
 /// Exports an RDB file, checks that a real Redis can load it, and continues with a store imported
 /// from it.
-pub fn export_rdb(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn export_rdb(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
-    let file = world.path("all.rdb");
-    let format = if world.configuration.has("model=valkey-9.1") { "rdb-valkey" } else { "rdb" };
+    let file = world.new_temp_path("all.rdb");
+    let format =
+        if world.configuration.satisfies("model=valkey-9.1") { "rdb-valkey" } else { "rdb" };
     export(world, &[&file, "--format", format])?;
     let peer = world.peer_with_file(file.as_ref())?;
-    world.compare("a Redis with the export", &Endpoint::of(&peer))?;
+    world.compare("a Redis with the export", &Endpoint::for_server(&peer))?;
     continue_with(world, &["import", &file])
 }
 
-pub fn of_directory(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn back_up_directory(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     world.site.kill();
-    let backup = world.path("backup");
-    world.command_line(&["--dir", &world.site.dir(), "backup", &backup])?;
+    let backup = world.new_temp_path("backup");
+    world.run_cli(&["--dir", &world.site.dir(), "backup", &backup])?;
     continue_with(world, &["restore", &backup])
 }
 
-pub fn by_hard_links(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn back_up_with_hard_links(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     world.site.kill();
-    let backup = world.path("backup");
-    world.command_line(&["--dir", &world.site.dir(), "backup", "--hard-links", &backup])?;
+    let backup = world.new_temp_path("backup");
+    world.run_cli(&["--dir", &world.site.dir(), "backup", "--hard-links", &backup])?;
     continue_with(world, &["restore", &backup])
 }
 
-pub fn bgsave_to(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn bgsave_to(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
-    let backup = world.path("backup");
+    let backup = world.new_temp_path("backup");
     let port = world.site.port();
     // Retry the command, because a periodic save may be in progress.
-    retry("BGSAVE TO", || call(port, &format!("BGSAVE TO {backup}")).map_err(Failure::transient))?;
+    retry("BGSAVE TO", || {
+        call(port, &format!("BGSAVE TO {backup}")).map_err(Failure::into_transient)
+    })?;
     eventually("the backup", || Ok(info(port, "rdb_bgsave_in_progress")? == "0"))?;
     continue_with(world, &["restore", &backup])
 }
 
-fn back_up_site(world: &World<'_>) -> Result<String> {
-    let backup = world.path("backup");
-    world.command_line(&["--addr", &world.site.address(), "backup", &backup])?;
+fn back_up_site(world: &TestEnvironment<'_>) -> Result<String> {
+    let backup = world.new_temp_path("backup");
+    world.run_cli(&["--addr", &world.site.address(), "backup", &backup])?;
     Ok(backup)
 }
 
-pub fn of_server(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn back_up_server(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let backup = back_up_site(world)?;
     continue_with(world, &["restore", &backup])
 }
 
 /// Restores a backup into the running site, whose data has changed since.
-pub fn roll_back(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn roll_back(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let backup = back_up_site(world)?;
     undo_mistakes(world, &[&backup])
 }
 
 /// Rolls the running site back to a point in time, using the continuous backup.
-pub fn roll_back_to_time(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn roll_back_to_time(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     // The first full backup must be older than the timestamp to restore.
     await_backup(world)?;
@@ -122,24 +126,24 @@ pub fn roll_back_to_time(world: &mut World<'_>, lines: &[String]) -> Result {
     undo_mistakes(world, &[&world.site.backups, "--history", &history, "--until", &moment])
 }
 
-fn undo_mistakes(world: &World<'_>, source: &[&str]) -> Result {
+fn undo_mistakes(world: &TestEnvironment<'_>, source: &[&str]) -> Result {
     let mut client = world.site.endpoint().connect()?;
     for line in ["SET {a}mistake 1", "UNLINK {b}hash0", "SELECT 3", "RPUSH {c}mistake 1"] {
         client.call(line)?;
     }
     let restore = ["--addr", &world.site.address(), "restore", "--replace"];
-    world.command_line(&[&restore, source].concat()).map(drop)
+    world.run_cli(&[&restore, source].concat()).map(drop)
 }
 
 /// Waits until the continuous backup contains all writes so far, and returns its history ID. There
 /// can be several histories, because a store loaded from Redis files starts a new one.
-fn await_backup(world: &World<'_>) -> Result<String> {
+fn await_backup(world: &TestEnvironment<'_>) -> Result<String> {
     // Add a margin, because a cluster's clock may be slightly ahead.
     let goal = timestamp(now() + 200);
     retry("the continuous backup", || {
-        linger(300);
-        let listing = world.command_line(&["backups", &world.site.backups, "--list-only"]);
-        let listing = listing.map_err(Failure::transient)?;
+        sleep_millis(300);
+        let listing = world.run_cli(&["backups", &world.site.backups, "--list-only"]);
+        let listing = listing.map_err(Failure::into_transient)?;
         let has_arrived = |history: &&str| {
             let ranges = history.lines().filter(|line| line.starts_with("restorable"));
             ranges.filter_map(|line| line.split(" to ").nth(1)).any(|end| *end >= *goal)
@@ -155,7 +159,7 @@ fn timestamp(milliseconds: i64) -> String {
     humantime::format_rfc3339_millis(time).to_string()
 }
 
-pub fn restore_continuous(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn restore_continuous(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let history = await_backup(world)?;
     world.site.kill();
@@ -164,7 +168,7 @@ pub fn restore_continuous(world: &mut World<'_>, lines: &[String]) -> Result {
 
 /// Restarts the site with empty disks and the same `backup-to`, and checks that the existing backup
 /// can still be restored.
-pub fn lose_disk(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn lose_disk(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let history = await_backup(world)?;
     world.site.kill();
@@ -172,8 +176,8 @@ pub fn lose_disk(world: &mut World<'_>, lines: &[String]) -> Result {
         std::fs::remove_dir_all(&node.dir)?;
         std::fs::create_dir(&node.dir)?;
     }
-    match world.site.found() {
-        Ok(()) => linger(1500),
+    match world.site.bootstrap() {
+        Ok(()) => sleep_millis(1500),
         Err(refusal) if refusal.to_string().contains("backup") => {}
         Err(failure) => return Err(failure),
     }

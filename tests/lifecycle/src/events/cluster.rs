@@ -2,21 +2,21 @@
 
 use std::time::{Duration, Instant};
 
-use crate::client::{call, text};
+use crate::client::{call, format_reply};
 use crate::failure::{Failure, Result, eventually, fault, retry};
-use crate::script::halves;
-use crate::world::World;
+use crate::script::split_pipeline;
+use crate::world::TestEnvironment;
 
 /// How long the slot map must stay unchanged to count as stable. This exceeds the balancer's pause
 /// after an election.
 const REST: Duration = Duration::from_secs(7);
 
-pub fn sentinel_failover(world: &mut World<'_>, lines: &[String]) -> Result {
-    let (before, after) = halves(lines);
+pub fn sentinel_failover(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+    let (before, after) = split_pipeline(lines);
     world.write(before)?;
     let leader = world.site.leader()?;
     let mut node = world.site.connect_to_node(lines.len() % world.site.nodes.len())?;
-    let port = text(node.call("CONFIG GET sentinel-port")?.field("sentinel-port"));
+    let port = format_reply(node.call("CONFIG GET sentinel-port")?.field("sentinel-port"));
     let Ok(port) = port.parse() else { return fault(format!("sentinel-port: {port}")) };
     call(port, "SENTINEL FAILOVER mymaster")?;
     eventually("another leader", || Ok(world.site.leader()? != leader))?;
@@ -26,8 +26,8 @@ pub fn sentinel_failover(world: &mut World<'_>, lines: &[String]) -> Result {
 
 /// Loses two of three nodes with their disks, recovers the cluster from the survivor, and then adds
 /// two empty nodes.
-pub fn recover(world: &mut World<'_>, lines: &[String]) -> Result {
-    let (before, after) = halves(lines);
+pub fn recover(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+    let (before, after) = split_pipeline(lines);
     world.write(before)?;
     let mut lost = vec![world.site.nodes.remove(lines.len() % 3)];
     lost[0].kill();
@@ -37,11 +37,11 @@ pub fn recover(world: &mut World<'_>, lines: &[String]) -> Result {
     lost[1].kill();
 
     let command = ["--addr", &world.site.address(), "cluster", "recover"];
-    let plan = world.command_line(&command)?;
+    let plan = world.run_cli(&command)?;
     let Some(code) = plan.split_once("--confirm ").and_then(|(_, rest)| rest.get(..8)) else {
         return fault(format!("a plan without a code: {plan}"));
     };
-    world.command_line(&[&command[..], &["--confirm", code]].concat())?;
+    world.run_cli(&[&command[..], &["--confirm", code]].concat())?;
     world.site.await_writable()?;
     world.write(&after)?;
     for mut node in lost {
@@ -50,13 +50,13 @@ pub fn recover(world: &mut World<'_>, lines: &[String]) -> Result {
         node.start()?;
         world.site.nodes.insert(0, node);
     }
-    await_rest(world)
+    await_stable_slots(world)
 }
 
 /// Forks a new cluster from the nodes' directories. To mimic disk snapshots taken at different
 /// times, one node is killed before the second half of the writes and the others after it.
-pub fn fork(world: &mut World<'_>, lines: &[String]) -> Result {
-    let (before, after) = halves(lines);
+pub fn fork(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+    let (before, after) = split_pipeline(lines);
     world.write(before)?;
     let mut outdated = world.site.nodes.remove(lines.len() % 3);
     outdated.kill();
@@ -68,27 +68,27 @@ pub fn fork(world: &mut World<'_>, lines: &[String]) -> Result {
     let directories =
         Vec::from_iter(world.site.nodes.iter().map(|it| it.dir.display().to_string()));
     let arguments = ["cluster", "fork"].into_iter().chain(directories.iter().map(String::as_str));
-    world.command_line(&Vec::from_iter(arguments))?;
+    world.run_cli(&Vec::from_iter(arguments))?;
     world.site.start()?;
-    await_rest(world)
+    await_stable_slots(world)
 }
 
 /// Commits a write on every shard. With only two replicas running, this ensures that both have all
 /// earlier writes.
-fn write_to_each_shard(world: &World<'_>) -> Result {
+fn write_to_each_shard(world: &TestEnvironment<'_>) -> Result {
     retry("a write to each shard", || {
         let mut client = world.site.endpoint().connect()?;
         for key in 0..200 {
-            client.call(&format!("SET probe{key} x")).map_err(Failure::transient)?;
-            client.call(&format!("UNLINK probe{key}")).map_err(Failure::transient)?;
+            client.call(&format!("SET probe{key} x")).map_err(Failure::into_transient)?;
+            client.call(&format!("UNLINK probe{key}")).map_err(Failure::into_transient)?;
         }
         Ok(())
     })
 }
 
 /// Lowers `shard-split-size` until a shard is split. More splits may run during the second pipeline.
-pub fn split(world: &mut World<'_>, lines: &[String]) -> Result {
-    let (before, after) = halves(lines);
+pub fn split(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+    let (before, after) = split_pipeline(lines);
     world.write(before)?;
     let port = world.site.port();
     let shards = || -> Result<usize> {
@@ -105,18 +105,18 @@ pub fn split(world: &mut World<'_>, lines: &[String]) -> Result {
     let value = "x".repeat(1000);
     world.write(&Vec::from_iter(keys.clone().map(|key| format!("SET spread{key} {value}"))))?;
     let size = keys.len() * value.len() / count * 9 / 10;
-    world.site.call_each(&format!("CONFIG SET shard-split-size {size}"))?;
+    world.site.call_on_every_node(&format!("CONFIG SET shard-split-size {size}"))?;
     eventually("a split", || Ok(shards()? > count))?;
     world.write(&after)?;
-    world.site.call_each("CONFIG SET shard-split-size 8gb")?;
+    world.site.call_on_every_node("CONFIG SET shard-split-size 8gb")?;
     world.write(&Vec::from_iter(keys.map(|key| format!("UNLINK spread{key}"))))?;
-    await_rest(world)
+    await_stable_slots(world)
 }
 
 /// Waits until shards stop moving, because the comparison lists the keys one node at a time.
-fn await_rest(world: &mut World<'_>) -> Result {
+fn await_stable_slots(world: &mut TestEnvironment<'_>) -> Result {
     world.site.await_health()?;
-    if world.configuration.has("topology=replicated") {
+    if world.configuration.satisfies("topology=replicated") {
         return Ok(());
     }
     let mut last = None;

@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use aryavarth_testkit::Log;
 
 use super::operation;
-use crate::client::{text, words};
+use crate::client::{format_reply, split_args};
 use crate::failure::{Failure, Result, eventually, fault, retry};
 use crate::process::Server;
-use crate::site::Site;
-use crate::world::World;
+use crate::site::SiteUnderTest;
+use crate::world::TestEnvironment;
 
 const TAGS: [&str; 3] = ["{a}", "{b}", "{c}"];
 const INTERNAL: &str = "internal error";
@@ -22,7 +22,7 @@ const SOUND_HASHES: &str = "[3]";
 
 /// Injects panics into indexing, searches and commands. Once the panics are removed, all hashes
 /// must be searchable again.
-pub fn contain_panics(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn contain_panics(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     if !world.can_plant_panics() {
         return operation::restart(world, lines);
     }
@@ -60,7 +60,7 @@ pub fn contain_panics(world: &mut World<'_>, lines: &[String]) -> Result {
 
 /// Writes while indexing is disabled on all nodes. The indexes must include these writes after the
 /// next restart.
-pub fn pause_indexing(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn pause_indexing(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     restart_with(&mut world.site, &["--search-indexing", "no"])?;
     for at in 0..world.site.nodes.len() {
         let reply = retry("a refused search", || search(&world.site, at))?;
@@ -72,7 +72,7 @@ pub fn pause_indexing(world: &mut World<'_>, lines: &[String]) -> Result {
     restart_with(&mut world.site, &[])
 }
 
-fn restart_with(site: &mut Site, arguments: &[&str]) -> Result {
+fn restart_with(site: &mut SiteUnderTest, arguments: &[&str]) -> Result {
     site.stop()?;
     for node in &mut site.nodes {
         node.arguments = arguments.iter().map(ToString::to_string).collect();
@@ -102,13 +102,13 @@ fn failed_keys(node: &Server) -> usize {
     own_log(node).text().matches("}fatal,").count()
 }
 
-fn search(site: &Site, at: usize) -> Result<String> {
-    Ok(text(&site.connect_to_node(at)?.attempt(SEARCH)?))
+fn search(site: &SiteUnderTest, at: usize) -> Result<String> {
+    Ok(format_reply(&site.connect_to_node(at)?.try_call(SEARCH)?))
 }
 
 /// Checks that each node logs more failed keys than its count in `before`, and still finds the
 /// other hashes.
-fn check_indexing(site: &Site, before: &[usize]) -> Result {
+fn check_indexing(site: &SiteUnderTest, before: &[usize]) -> Result {
     for (at, node) in site.nodes.iter().enumerate() {
         eventually("a key that panics in the log", || Ok(failed_keys(node) > before[at]))?;
         // Retry the search, because a follower may lag.
@@ -122,7 +122,7 @@ fn check_indexing(site: &Site, before: &[usize]) -> Result {
 
 /// Makes each node in turn panic in every search, and checks that searches that depend on it fail
 /// instead of returning partial results.
-fn check_searches(site: &Site) -> Result {
+fn check_searches(site: &SiteUnderTest) -> Result {
     let mut failures = 0;
     for node in &site.nodes {
         plant(node, "search in hashes")?;
@@ -145,14 +145,14 @@ fn check_searches(site: &Site) -> Result {
 
 /// Checks that panicking commands return an error. The model never receives them, so any write that
 /// is not rolled back shows up in the next comparison.
-fn check_commands(site: &Site) -> Result {
+fn check_commands(site: &SiteUnderTest) -> Result {
     site.nodes.iter().try_for_each(|node| plant(node, "rpush"))?;
     for tag in TAGS {
         let add = format!("SADD {tag}undone-set 1");
         let push = format!("RPUSH {tag}undone 1");
-        let lines = [push.as_str(), "MULTI", &add, &push, "EXEC"].map(words);
+        let lines = [push.as_str(), "MULTI", &add, &push, "EXEC"].map(split_args);
         let replies = retry("commands that panic", || site.endpoint().connect()?.pipeline(&lines))?;
-        for reply in [&replies[0], &replies[4]].map(text) {
+        for reply in [&replies[0], &replies[4]].map(format_reply) {
             if !reply.contains(INTERNAL) {
                 return fault(format!("a command that panics: {reply}"));
             }

@@ -5,14 +5,14 @@ use std::os::unix::fs::FileExt;
 
 use crate::failure::{Result, eventually, fault};
 use crate::process::Server;
-use crate::script::halves;
-use crate::world::World;
+use crate::script::split_pipeline;
+use crate::world::TestEnvironment;
 
 /// Flips a bit in a different field of a large hash on each node and waits for the scrub to repair
 /// it. The scrub also compares the replicas, and must find no differences in the data left by
 /// earlier events.
-pub fn flip_bits(world: &mut World<'_>, lines: &[String]) -> Result {
-    let (before, after) = halves(lines);
+pub fn flip_bits(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+    let (before, after) = split_pipeline(lines);
     world.write(before)?;
     let run = fastrand::u64(..);
     let field = |node: usize| format!("field-{run}-of-{node}");

@@ -3,13 +3,13 @@
 use super::operation;
 use crate::arguments::expand;
 use crate::client::{Client, call, info};
-use crate::failure::{Result, eventually, fault, linger};
+use crate::failure::{Result, eventually, fault, sleep_millis};
 use crate::process::Server;
-use crate::script::halves;
+use crate::script::split_pipeline;
 use crate::site::Endpoint;
-use crate::world::{World, await_link};
+use crate::world::{TestEnvironment, await_link};
 
-pub(super) fn begin_following(world: &World<'_>, source: &Server) -> Result {
+pub(super) fn start_replicating(world: &TestEnvironment<'_>, source: &Server) -> Result {
     // The source lacks this key, so the snapshot must remove it.
     call(world.site.port(), "SET replaced 1")?;
     call(world.site.port(), &format!("REPLICAOF 127.0.0.1 {}", source.port))?;
@@ -23,11 +23,11 @@ pub(super) fn await_online(source: &Server) -> Result {
 }
 
 /// Makes the site replicate from a Redis, dropping the connection halfway through the writes.
-pub fn follow(world: &mut World<'_>, lines: &[String]) -> Result {
-    let peer = world.peer()?;
-    let source = Endpoint::of(&peer);
-    let (before, after) = halves(lines);
-    begin_following(world, &peer)?;
+pub fn replicate_from_redis(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+    let peer = world.start_redis_peer()?;
+    let source = Endpoint::for_server(&peer);
+    let (before, after) = split_pipeline(lines);
+    start_replicating(world, &peer)?;
     world.write_to(&source, before)?;
     call(peer.port, "CLIENT KILL TYPE replica")?;
     world.write_to(&source, &after)?;
@@ -38,16 +38,16 @@ pub fn follow(world: &mut World<'_>, lines: &[String]) -> Result {
 
 /// Makes the site replicate from a Redis replica. That replica forwards its primary's stream
 /// unchanged, so the site does not get a fresh `SELECT` when it connects.
-pub fn follow_replica(world: &mut World<'_>, lines: &[String]) -> Result {
-    let peer = world.peer()?;
+pub fn replicate_from_replica(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+    let peer = world.start_redis_peer()?;
     let middle = world.replica_of(peer.port)?;
-    let source = Endpoint::of(&peer);
-    let (before, after) = halves(lines);
+    let source = Endpoint::for_server(&peer);
+    let (before, after) = split_pipeline(lines);
     world.write_to(&source, before)?;
     let offset = |port| info(port, "master_repl_offset").map(|it| it.parse().unwrap_or(0u64));
     let written = offset(peer.port)?;
     eventually("the replica in the middle", || Ok(offset(middle.port)? >= written))?;
-    begin_following(world, &middle)?;
+    start_replicating(world, &middle)?;
     world.write_to(&source, &after)?;
     world.await_replica(&source, &world.site.endpoint())?;
     world.site.promote()
@@ -55,18 +55,18 @@ pub fn follow_replica(world: &mut World<'_>, lines: &[String]) -> Result {
 
 /// Replicates from a source that dies while sending a snapshot of different data. The site's
 /// existing data must survive.
-pub fn follow_dying_source(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn replicate_from_dying_source(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     // Slow the snapshot down so that it would take two minutes to complete.
-    let mut peer = world.empty_peer("rdb-key-save-delay 100000")?;
+    let mut peer = world.start_empty_peer("rdb-key-save-delay 100000")?;
     let fill = (0..1200).map(|at| expand(&format!("SET foreign{at} @bytes:5000"), peer.port));
-    Client::connect(peer.port)?.require(&fill.collect::<Result<Vec<_>>>()?.concat())?;
+    Client::connect(peer.port)?.pipeline_ok(&fill.collect::<Result<Vec<_>>>()?.concat())?;
     call(world.site.port(), &format!("REPLICAOF 127.0.0.1 {}", peer.port))?;
     eventually("the snapshot to begin", || Ok(info(peer.port, "rdb_bgsave_in_progress")? == "1"))?;
-    linger(900);
+    sleep_millis(900);
     peer.allow_exit();
     // `SHUTDOWN` also terminates the child process that is writing the snapshot.
-    let _ = Client::connect(peer.port)?.attempt("SHUTDOWN NOSAVE NOW");
+    let _ = Client::connect(peer.port)?.try_call("SHUTDOWN NOSAVE NOW");
     peer.kill();
     world.compare("our replica without a source", &world.site.endpoint())?;
     world.site.promote()
@@ -74,30 +74,30 @@ pub fn follow_dying_source(world: &mut World<'_>, lines: &[String]) -> Result {
 
 /// Points `REPLICAOF` at the site's own leader. The server may accept or reject the command, but
 /// must keep its data.
-pub fn follow_itself(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn replicate_from_self(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let leader = world.site.leader()?;
     let nodes = &world.site.nodes;
     let asked = &nodes[(leader + 1) % nodes.len()];
     let command = format!("REPLICAOF 127.0.0.1 {}", nodes[leader].port);
-    if Client::connect(asked.port)?.attempt(&command)?.is_ok() {
-        linger(700);
+    if Client::connect(asked.port)?.try_call(&command)?.is_ok() {
+        sleep_millis(700);
     }
     world.site.promote()
 }
 
 /// Restarts the site while it replicates from a Redis. A standalone server without `replicaof` in
 /// its settings must come back as a primary, whereas a cluster resumes replicating.
-pub fn restart_while_following(world: &mut World<'_>, lines: &[String]) -> Result {
-    let peer = world.peer()?;
-    let source = Endpoint::of(&peer);
-    let (before, after) = halves(lines);
-    begin_following(world, &peer)?;
+pub fn restart_while_following(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+    let peer = world.start_redis_peer()?;
+    let source = Endpoint::for_server(&peer);
+    let (before, after) = split_pipeline(lines);
+    start_replicating(world, &peer)?;
     world.write_to(&source, before)?;
     world.await_replica(&source, &world.site.endpoint())?;
     world.site.stop()?;
     world.site.start()?;
-    if world.configuration.has("topology=single") {
+    if world.configuration.satisfies("topology=single") {
         if info(world.site.port(), "role")? != "master" {
             return fault("the server follows after a restart, against its settings");
         }
@@ -110,9 +110,9 @@ pub fn restart_while_following(world: &mut World<'_>, lines: &[String]) -> Resul
 
 /// Makes a Redis replicate from the site, as when rolling back a migration. The connection is
 /// dropped halfway through the writes.
-pub fn be_followed(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn replicate_to_redis(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let replica = world.replica_of(world.site.port())?;
-    let (before, after) = halves(lines);
+    let (before, after) = split_pipeline(lines);
     world.write(before)?;
     call(replica.port, "CLIENT KILL TYPE master")?;
     world.write(&after)?;
@@ -121,14 +121,14 @@ pub fn be_followed(world: &mut World<'_>, lines: &[String]) -> Result {
 
 /// Kills the site's leader or only server, and checks that a Redis replica resumes without a second
 /// full synchronization.
-pub fn be_resumed(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn resume_redis_replica(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let leader = world.site.leader()?;
     let nodes = &world.site.nodes;
     let replica = world.replica_of(nodes[(leader + 1) % nodes.len()].port)?;
     let snapshots = || replica.log().matches("Finished with success").count();
     eventually("the first snapshot", || Ok(snapshots() == 1))?;
-    if world.configuration.has("topology=single") {
-        let (before, after) = halves(lines);
+    if world.configuration.satisfies("topology=single") {
+        let (before, after) = split_pipeline(lines);
         operation::kill(world, before)?;
         world.write(&after)?;
     } else {
@@ -141,23 +141,24 @@ pub fn be_resumed(world: &mut World<'_>, lines: &[String]) -> Result {
     }
 }
 
-fn compare_replica(world: &mut World<'_>, replica: &Server) -> Result {
+fn compare_replica(world: &mut TestEnvironment<'_>, replica: &Server) -> Result {
     // Wait for imminent deadlines before detaching the replica, which relies on the site to notify
     // it that keys have expired.
-    world.wanted()?;
-    world.await_replica(&world.site.endpoint(), &Endpoint::of(replica))?;
+    world.expected_contents()?;
+    world.await_replica(&world.site.endpoint(), &Endpoint::for_server(replica))?;
     call(replica.port, "REPLICAOF NO ONE")?;
     require_no_refusal(replica)?;
-    world.compare("the Redis that followed", &Endpoint::of(replica))
+    world.compare("the Redis that followed", &Endpoint::for_server(replica))
 }
 
 /// Replicates through a chain that runs from the site to a Redis, and from there to another
 /// Aryavarth server.
-pub fn be_followed_by_chain(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn replicate_through_chain(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let middle = world.replica_of(world.site.port())?;
-    let (before, after) = halves(lines);
+    let (before, after) = split_pipeline(lines);
     world.write(before)?;
-    let last = world.site_in(&world.path("replica"), &world.single())?;
+    let last =
+        world.start_site_in(&world.new_temp_path("replica"), &world.standalone_configuration())?;
     call(last.port(), &format!("REPLICAOF 127.0.0.1 {}", middle.port))?;
     await_link(last.port())?;
     world.write(&after)?;

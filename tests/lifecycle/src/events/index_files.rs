@@ -4,10 +4,10 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
-use crate::client::words;
+use crate::client::split_args;
 use crate::failure::{Result, eventually, fault, retry};
 use crate::process::{self, Server};
-use crate::world::World;
+use crate::world::TestEnvironment;
 
 const SEGMENTS: &str = "search";
 const CHECKPOINT: &str = "segments/search-checkpoint";
@@ -26,13 +26,13 @@ fn segment_files(node: &Server) -> Vec<PathBuf> {
 }
 
 /// Writes some documents and stops the site once every node has index files on disk.
-fn stop_with_files(world: &mut World<'_>) -> Result {
+fn stop_with_files(world: &mut TestEnvironment<'_>) -> Result {
     world.write(&documents("ann"))?;
     await_files(world)?;
     world.site.stop()
 }
 
-fn await_files(world: &World<'_>) -> Result {
+fn await_files(world: &TestEnvironment<'_>) -> Result {
     let has_files =
         |node: &Server| node.dir.join(CHECKPOINT).exists() && !segment_files(node).is_empty();
     eventually("the files of indexes", || Ok(world.site.nodes.iter().all(has_files)))
@@ -45,7 +45,11 @@ fn copy(from: &Path, to: &Path) -> Result {
 
 /// Stops the site, applies `change` to each node's index checkpoint, one segment file or all
 /// segment files, and restarts it.
-fn spoil(world: &mut World<'_>, lines: &[String], change: impl Fn(&Path) -> Result) -> Result {
+fn spoil(
+    world: &mut TestEnvironment<'_>,
+    lines: &[String],
+    change: impl Fn(&Path) -> Result,
+) -> Result {
     stop_with_files(world)?;
     for (turn, node) in (lines.concat().len()..).zip(&world.site.nodes) {
         let files = segment_files(node);
@@ -59,11 +63,11 @@ fn spoil(world: &mut World<'_>, lines: &[String], change: impl Fn(&Path) -> Resu
     world.write(lines)
 }
 
-pub fn remove(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn remove(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     spoil(world, lines, |file| Ok(fs::remove_file(file)?))
 }
 
-pub fn corrupt(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn corrupt(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     spoil(world, lines, |file| {
         let mut bytes = fs::read(file)?;
         let place = lines.concat().len() % bytes.len().max(1);
@@ -74,9 +78,9 @@ pub fn corrupt(world: &mut World<'_>, lines: &[String]) -> Result {
 
 /// Restores index files that are older than the log. They are taken from the first node, so on the
 /// other nodes they also belong to a different store.
-pub fn put_back(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn restore_stale_files(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     stop_with_files(world)?;
-    let kept = PathBuf::from(world.path("index-files"));
+    let kept = PathBuf::from(world.new_temp_path("index-files"));
     copy(&world.site.nodes[0].dir, &kept)?;
     world.site.start()?;
     world.write(&[&documents("bob"), &["UNLINK filed3".to_owned()][..], lines].concat())?;
@@ -91,17 +95,18 @@ pub fn put_back(world: &mut World<'_>, lines: &[String]) -> Result {
 
 /// Installs index files containing writes that the log has lost, as after a power failure on a disk
 /// that ignores syncs. Later writes have reused the sequence numbers of the lost ones.
-pub fn outlast_log(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn index_ahead_of_log(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     stop_with_files(world)?;
-    let kept = PathBuf::from(world.path("log"));
+    let kept = PathBuf::from(world.new_temp_path("log"));
     let dir = world.site.nodes[0].dir.clone();
     copy(&dir, &kept)?;
     world.site.start()?;
     let endpoint = world.site.endpoint();
-    let lost = documents("lost").iter().map(|line| words(line)).chain([words(SEARCH)]).collect();
-    endpoint.connect()?.require(&endpoint.renamed(lost))?;
+    let lost =
+        documents("lost").iter().map(|line| split_args(line)).chain([split_args(SEARCH)]).collect();
+    endpoint.connect()?.pipeline_ok(&endpoint.apply_command_renames(lost))?;
     world.site.stop()?;
-    let files = PathBuf::from(world.path("index-files"));
+    let files = PathBuf::from(world.new_temp_path("index-files"));
     fs::rename(&dir, &files)?;
     fs::rename(kept, &dir)?;
     world.site.start()?;
@@ -116,7 +121,7 @@ pub fn outlast_log(world: &mut World<'_>, lines: &[String]) -> Result {
 
 /// Makes a node install a Raft snapshot while its index files still reflect the keys from before
 /// the snapshot.
-pub fn outlast_snapshot(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn index_older_than_snapshot(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(&documents("ann"))?;
     await_files(world)?;
     world.site.configure("CONFIG SET raft-log-keep 0")?;
@@ -125,7 +130,7 @@ pub fn outlast_snapshot(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(&[&documents("bob"), &["UNLINK filed3".to_owned()][..], lines].concat())?;
     eventually("a purged log", || {
         let status = ["--json", "--addr", &world.site.address(), "cluster", "status"];
-        let status = world.command_line(&status).unwrap_or_else(|failure| failure.to_string());
+        let status = world.run_cli(&status).unwrap_or_else(|failure| failure.to_string());
         Ok(status.rsplit("\"log_held\":").next().is_some_and(|held| held.starts_with('0')))
     })?;
     let snapshots = |node: &Server| node.log().matches("snapshot installed").count();
@@ -142,7 +147,7 @@ pub fn outlast_snapshot(world: &mut World<'_>, lines: &[String]) -> Result {
 }
 
 /// Temporarily puts the directory of the index segments on a volume with no free space.
-pub fn fill_disk(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn fill_disk(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     stop_with_files(world)?;
     for node in &world.site.nodes {
         fs::remove_dir_all(node.dir.join(SEGMENTS))?;
@@ -157,7 +162,7 @@ pub fn fill_disk(world: &mut World<'_>, lines: &[String]) -> Result {
     world.write(&documents("full"))?;
     let search = SEARCH.replace('*', "@m1:{full}");
     let found = retry("a search", || world.site.endpoint().connect()?.call(&search))?;
-    if crate::client::text(&found) != "[9]" {
+    if crate::client::format_reply(&found) != "[9]" {
         return fault(format!("a search on a full disk: {found:?}"));
     }
     world.site.nodes.iter().try_for_each(|node| fs::remove_file(node.dir.join(SEGMENTS)))?;

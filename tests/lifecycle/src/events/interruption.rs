@@ -4,19 +4,19 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use aryavarth_resp::Value;
 
-use super::following::{await_online, begin_following};
-use crate::client::{Client, call, text, words};
+use super::following::{await_online, start_replicating};
+use crate::client::{Client, call, format_reply, split_args};
 use crate::contents::Contents;
-use crate::failure::{Result, eventually, fault, linger};
+use crate::failure::{Result, eventually, fault, sleep_millis};
 use crate::site::Endpoint;
-use crate::world::World;
+use crate::world::TestEnvironment;
 
 /// The key prefix for each concurrent writer's list and counter.
 const WRITERS: [&str; 4] = ["{a}first", "{a}second", "{b}third", "{c}fourth"];
 
 /// Kills the site during concurrent transactions. Every acknowledged transaction must survive, and
 /// those in flight must be applied completely or not at all.
-pub fn kill_during_writes(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn kill_during_writes(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     world.write(&WRITERS.map(|name| format!("UNLINK {name}-list {name}-count")))?;
     let port = world.site.port();
@@ -36,19 +36,19 @@ pub fn kill_during_writes(world: &mut World<'_>, lines: &[String]) -> Result {
     // accepting others.
     world.site.await_writable()?;
     for (name, acknowledged) in WRITERS.into_iter().zip(acknowledged) {
-        let found = text(&call(port, &format!("LLEN {name}-list"))?).parse().unwrap_or(0);
+        let found = format_reply(&call(port, &format!("LLEN {name}-list"))?).parse().unwrap_or(0);
         if !(acknowledged..=acknowledged + 1).contains(&found) {
             return fault(format!("{name}: {acknowledged} writes acknowledged, and {found} found"));
         }
         let commands = (0..found).flat_map(|number| transaction(name, number));
-        Client::connect(world.model.port)?.one_by_one(&commands.collect::<Vec<_>>())?;
+        Client::connect(world.model.port)?.send_sequentially(&commands.collect::<Vec<_>>())?;
     }
     Ok(())
 }
 
 fn transaction(name: &str, number: usize) -> [Vec<Vec<u8>>; 4] {
     ["MULTI", &format!("RPUSH {name}-list {number}"), &format!("INCR {name}-count"), "EXEC"]
-        .map(words)
+        .map(split_args)
 }
 
 /// Sends transactions until one fails, and returns the number that were acknowledged.
@@ -64,18 +64,18 @@ fn write_until_failure(port: u16, name: &str, total: &AtomicUsize) -> usize {
 
 /// Kills both the source and the site while the site is loading a snapshot. Afterwards, the data
 /// must be either entirely old or entirely new.
-pub fn kill_while_loading(world: &mut World<'_>, lines: &[String]) -> Result {
-    let old = world.wanted()?;
-    let mut peer = world.peer()?;
-    world.write_to(&Endpoint::of(&peer), lines)?;
+pub fn kill_while_loading(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+    let old = world.expected_contents()?;
+    let mut peer = world.start_redis_peer()?;
+    world.write_to(&Endpoint::for_server(&peer), lines)?;
     // The ballast keys prolong the load and make the new data differ from the old in every shard.
     let keys = || (0..240).map(|at| format!("{{{}}}ballast{at}", ["a", "b", "c"][at % 3]));
     let each = |line: &str| keys().map(|key| line.replace('?', &key)).collect::<Vec<_>>();
-    world.write_to(&Endpoint::of(&peer), &each("SADD ? @members:0:150"))?;
-    let new = world.wanted()?;
+    world.write_to(&Endpoint::for_server(&peer), &each("SADD ? @members:0:150"))?;
+    let new = world.expected_contents()?;
     call(world.site.port(), &format!("REPLICAOF 127.0.0.1 {}", peer.port))?;
     await_online(&peer)?;
-    linger([0, 20, 60, 150, 400, 900][lines.len() % 6]);
+    sleep_millis([0, 20, 60, 150, 400, 900][lines.len() % 6]);
     world.site.kill();
     peer.kill();
     world.site.start()?;
@@ -86,10 +86,10 @@ pub fn kill_while_loading(world: &mut World<'_>, lines: &[String]) -> Result {
         return world.write(&each("UNLINK ?"));
     }
     world.require_same("our old data", &old, &found)?;
-    let removals: Vec<_> = each("UNLINK ?").iter().map(|line| words(line)).collect();
-    Client::connect(world.model.port)?.one_by_one(&removals)?;
-    let peer = world.peer()?;
-    begin_following(world, &peer)?;
-    world.await_replica(&Endpoint::of(&peer), &world.site.endpoint())?;
+    let removals: Vec<_> = each("UNLINK ?").iter().map(|line| split_args(line)).collect();
+    Client::connect(world.model.port)?.send_sequentially(&removals)?;
+    let peer = world.start_redis_peer()?;
+    start_replicating(world, &peer)?;
+    world.await_replica(&Endpoint::for_server(&peer), &world.site.endpoint())?;
     world.site.promote()
 }

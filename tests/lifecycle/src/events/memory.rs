@@ -3,21 +3,21 @@
 use aryavarth_resp::Value;
 
 use crate::arguments::expand;
-use crate::client::{Client, call, info, text, words, words_with};
+use crate::client::{Client, args_with_key, call, format_reply, info, split_args};
 use crate::contents::Contents;
-use crate::failure::{Result, eventually, fault, linger};
+use crate::failure::{Result, eventually, fault, sleep_millis};
 use crate::settings::MEMORY_LIMIT;
-use crate::world::World;
+use crate::world::TestEnvironment;
 
 const TAGS: [&str; 3] = ["{a}", "{b}", "{c}"];
 
 /// Fills two segments with similar values and waits until one is compressed. The values are left in
 /// place for later events.
-pub fn compress(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn compress(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let session =
         |at: usize| (0..200).map(move |field| format!("field-{field}={:08};", at * field));
     let set = |at| format!("SET session{at} {}", session(at).collect::<String>());
-    let is_cluster = world.configuration.has("topology!=single");
+    let is_cluster = world.configuration.satisfies("topology!=single");
     for first in (0..560).step_by(140) {
         world.write(&(first..first + 140).map(set).collect::<Vec<_>>())?;
         // Change a setting so that a replicated server's meta group, which is rarely written, has
@@ -39,7 +39,7 @@ pub fn compress(world: &mut World<'_>, lines: &[String]) -> Result {
 
 /// Writes a total of twice the memory limit while deleting it along the way. No key may be evicted
 /// and no write rejected.
-pub fn churn(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn churn(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let mut round: Vec<String> =
         (0..4).map(|at| format!("HSET churn @pairs:{at}00:100:5000")).collect();
@@ -49,7 +49,7 @@ pub fn churn(world: &mut World<'_>, lines: &[String]) -> Result {
 
 /// Checks that the data, which includes many short elements, fits when `maxmemory` is set to the
 /// memory that the model uses for it.
-pub fn fit_limit(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn fit_limit(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let keys = || (0..12).map(|at| format!("{}fit{at}", TAGS[at % 3]));
     let fill = keys().map(|key| format!("RPUSH {key} @numbers:0:8000 ; EXPIRE {key} 50000"));
@@ -57,7 +57,7 @@ pub fn fit_limit(world: &mut World<'_>, lines: &[String]) -> Result {
     let needed = info(world.model.port, "used_memory")?;
     world.site.configure(&format!("CONFIG SET maxmemory {needed}"))?;
     world.write(&TAGS.map(|tag| format!("SET {tag}marker 0")))?;
-    linger(300);
+    sleep_millis(300);
     world.compare("our data at the limit", &world.site.endpoint())?;
     world.site.configure(&format!("CONFIG SET maxmemory {MEMORY_LIMIT}"))?;
     world.write(&keys().map(|key| format!("DEL {key}")).collect::<Vec<_>>())
@@ -65,7 +65,7 @@ pub fn fit_limit(world: &mut World<'_>, lines: &[String]) -> Result {
 
 /// Puts our site and the model above `maxmemory`. Both must refuse the same commands, and still run the
 /// commands and transactions that only read or consume data.
-pub fn consume_above_limit(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn consume_above_limit(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     const FILL: [&str; 3] = [
         "DEL {a}jobs {a}due {a}events ; RPUSH {a}jobs @members:0:300 ; ZADD {a}due @scored:0:300",
         "XADD {a}events 1-1 f v ; XADD {a}events 1-2 f v ; XADD {a}events 1-3 f v",
@@ -84,8 +84,8 @@ pub fn consume_above_limit(world: &mut World<'_>, lines: &[String]) -> Result {
         call(world.model.port, &line)?;
         world.site.configure(&line)?;
         eventually("the new limit to apply", || {
-            let reply = world.site.endpoint().connect()?.attempt("SET {a}absent 1 XX")?;
-            Ok(text(&reply).starts_with("OOM") == (bytes > 0))
+            let reply = world.site.endpoint().connect()?.try_call("SET {a}absent 1 XX")?;
+            Ok(format_reply(&reply).starts_with("OOM") == (bytes > 0))
         })
     };
     world.write(lines)?;
@@ -97,12 +97,12 @@ pub fn consume_above_limit(world: &mut World<'_>, lines: &[String]) -> Result {
 
 /// Writes more than the memory limit. Each key must then be intact or, if the eviction policy
 /// allows it, completely gone.
-pub fn exceed_limit(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn exceed_limit(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     const FILLERS: usize = 3000;
     world.write(lines)?;
     let endpoint = world.site.endpoint();
     let policy = world.configuration.choice("maxmemory");
-    let mut wanted = world.wanted()?;
+    let mut wanted = world.expected_contents()?;
     // The oldest filler keys get the longest TTLs, which distinguishes eviction by TTL from
     // eviction by age.
     let filler = |at: usize| format!("{}filler{at}", TAGS[at % 3]);
@@ -115,7 +115,7 @@ pub fn exceed_limit(world: &mut World<'_>, lines: &[String]) -> Result {
             match reply {
                 Value::Error(error) if error.code() == "OOM" => refused += 1,
                 reply if reply.is_ok() => {}
-                reply => return fault(format!("a filler was refused: {}", text(&reply))),
+                reply => return fault(format!("a filler was refused: {}", format_reply(&reply))),
             }
         }
     }
@@ -123,11 +123,11 @@ pub fn exceed_limit(world: &mut World<'_>, lines: &[String]) -> Result {
         return fault(format!("{refused} writes above the limit were refused with {policy}"));
     }
     let each = |command: &str| {
-        (0..FILLERS).map(|at| words(&format!("{command} {}", filler(at)))).collect::<Vec<_>>()
+        (0..FILLERS).map(|at| split_args(&format!("{command} {}", filler(at)))).collect::<Vec<_>>()
     };
     let mut lengths = Vec::new();
     eventually("the data to fall to the limit", || {
-        lengths = client.require(&each("STRLEN"))?.iter().map(text).collect();
+        lengths = client.pipeline_ok(&each("STRLEN"))?.iter().map(format_reply).collect();
         Ok(lengths.iter().filter(|it| *it != "0").count() * 4000 <= MEMORY_LIMIT * 11 / 10)
     })?;
     if let Some(length) = lengths.iter().find(|it| *it != "0" && *it != "4000") {
@@ -138,7 +138,7 @@ pub fn exceed_limit(world: &mut World<'_>, lines: &[String]) -> Result {
     if policy == "volatile-ttl" && kept < 150 {
         return fault(format!("volatile-ttl has kept {kept} of the 200 fillers that live longest"));
     }
-    client.require(&each("UNLINK"))?;
+    client.pipeline_ok(&each("UNLINK"))?;
     let found = Contents::read(&endpoint, &wanted)?;
     let mut model = Client::connect(world.model.port)?;
     for (name, entry) in wanted.keys.clone() {
@@ -146,7 +146,10 @@ pub fn exceed_limit(world: &mut World<'_>, lines: &[String]) -> Result {
         let may_go =
             policy.starts_with("allkeys") || (policy.starts_with("volatile") && is_volatile);
         if may_go && !found.keys.contains_key(&name) {
-            model.require(&[words(&format!("SELECT {}", name.0)), words_with("DEL ?", &name.1)])?;
+            model.pipeline_ok(&[
+                split_args(&format!("SELECT {}", name.0)),
+                args_with_key("DEL ?", &name.1),
+            ])?;
             wanted.keys.remove(&name);
         }
     }

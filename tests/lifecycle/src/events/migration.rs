@@ -2,51 +2,51 @@
 
 use aryavarth_resp::Value;
 
-use crate::client::{Client, call, text, words, words_with};
-use crate::contents::Name;
+use crate::client::{Client, args_with_key, call, format_reply, split_args};
+use crate::contents::DatabaseKey;
 use crate::failure::{Result, eventually, fault};
 use crate::process::{Server, address, free_port};
-use crate::script::halves;
-use crate::site::{Endpoint, Site};
-use crate::world::World;
+use crate::script::split_pipeline;
+use crate::site::{Endpoint, SiteUnderTest};
+use crate::world::TestEnvironment;
 
 fn url(port: u16) -> String {
     format!("redis://{}", address(port))
 }
 
-fn catch_up(world: &World<'_>, site: &Site, port: u16) -> Result<String> {
-    world.command_line(&["migrate", &url(port), "--to", &site.address()])
+fn catch_up(world: &TestEnvironment<'_>, site: &SiteUnderTest, port: u16) -> Result<String> {
+    world.run_cli(&["migrate", &url(port), "--to", &site.address()])
 }
 
 /// Starts a new site that replicates from the server at `port`.
-fn begin(world: &World<'_>, port: u16) -> Result<Site> {
-    let site = world.site_in(&world.path("site"), &world.configuration)?;
+fn begin(world: &TestEnvironment<'_>, port: u16) -> Result<SiteUnderTest> {
+    let site = world.start_site_in(&world.new_temp_path("site"), &world.configuration)?;
     catch_up(world, &site, port)?;
     Ok(site)
 }
 
 /// Completes the migration and switches the test to `site`. `port` must be the one passed to
 /// `begin`.
-fn finish(world: &mut World<'_>, site: Site, port: u16) -> Result {
+fn finish(world: &mut TestEnvironment<'_>, site: SiteUnderTest, port: u16) -> Result {
     catch_up(world, &site, port)?;
-    world.command_line(&["migrate", "finish", "--to", &site.address()])?;
+    world.run_cli(&["migrate", "finish", "--to", &site.address()])?;
     world.site = site;
     Ok(())
 }
 
-pub fn from_redis(world: &mut World<'_>, lines: &[String]) -> Result {
-    let peer = world.peer()?;
+pub fn from_redis(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+    let peer = world.start_redis_peer()?;
     world.site.kill();
     let site = begin(world, peer.port)?;
-    world.write_to(&Endpoint::of(&peer), lines)?;
+    world.write_to(&Endpoint::for_server(&peer), lines)?;
     finish(world, site, peer.port)?;
-    if Client::connect(peer.port)?.attempt("SET late 1")?.is_ok() {
+    if Client::connect(peer.port)?.try_call("SET late 1")?.is_ok() {
         return fault("the old server accepts writes after the switch");
     }
     Ok(())
 }
 
-pub fn from_us(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn from_aryavarth(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let port = world.site.nodes[world.site.leader()?].port;
     let site = begin(world, port)?;
     world.write(lines)?;
@@ -54,10 +54,10 @@ pub fn from_us(world: &mut World<'_>, lines: &[String]) -> Result {
 }
 
 /// Migrates from a Sentinel-managed Redis, with a failover halfway through the writes.
-pub fn from_sentinel(world: &mut World<'_>, lines: &[String]) -> Result {
-    let first = world.peer()?;
+pub fn from_sentinel(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+    let first = world.start_redis_peer()?;
     let second = world.replica_of(first.port)?;
-    let mut sentinel = world.peer_in(&world.path("sentinel"), "")?;
+    let mut sentinel = world.prepare_peer(&world.new_temp_path("sentinel"), "")?;
     let settings =
         format!("port {}\nsentinel monitor old 127.0.0.1 {} 1\n", sentinel.port, first.port);
     std::fs::write(sentinel.dir.with_extension("conf"), settings)?;
@@ -65,36 +65,38 @@ pub fn from_sentinel(world: &mut World<'_>, lines: &[String]) -> Result {
     sentinel.start()?;
     world.site.kill();
     let site = begin(world, sentinel.port)?;
-    let (before, after) = halves(lines);
-    world.write_to(&Endpoint::of(&first), before)?;
-    world.await_replica(&Endpoint::of(&first), &Endpoint::of(&second))?;
+    let (before, after) = split_pipeline(lines);
+    world.write_to(&Endpoint::for_server(&first), before)?;
+    world.await_replica(&Endpoint::for_server(&first), &Endpoint::for_server(&second))?;
     let mut client = Client::connect(sentinel.port)?;
-    eventually("a failover", || Ok(client.attempt("SENTINEL FAILOVER old")?.is_ok()))?;
+    eventually("a failover", || Ok(client.try_call("SENTINEL FAILOVER old")?.is_ok()))?;
     eventually("the new primary", || {
         let primary = client.call("SENTINEL MASTER old")?;
-        Ok(text(primary.field("port")) == second.port.to_string())
+        Ok(format_reply(primary.field("port")) == second.port.to_string())
     })?;
     drop(first);
-    world.write_to(&Endpoint::of(&second), &after)?;
+    world.write_to(&Endpoint::for_server(&second), &after)?;
     finish(world, site, sentinel.port)
 }
 
 /// Migrates from a Redis Cluster with two primaries, which receives half of the keys before the
 /// migration starts and half during it.
-pub fn from_cluster(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn from_cluster(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     world.site.kill();
     // A Redis Cluster has only database 0.
-    let (keys, others): (Vec<Name>, _) = world.wanted()?.keys.into_keys().partition(|it| it.0 == 0);
+    let (keys, others): (Vec<DatabaseKey>, _) =
+        world.expected_contents()?.keys.into_keys().partition(|it| it.0 == 0);
     let mut model = Client::connect(world.model.port)?;
     for (database, _) in others {
-        model.require(&[&format!("SELECT {database}"), "FLUSHDB", "SELECT 0"].map(words))?;
+        model
+            .pipeline_ok(&[&format!("SELECT {database}"), "FLUSHDB", "SELECT 0"].map(split_args))?;
     }
     let primaries = start_cluster(world)?;
     let functions = model.call("FUNCTION DUMP")?;
     for primary in &primaries {
-        let restore = words_with("FUNCTION RESTORE ?", functions.bytes().unwrap_or_default());
-        Client::connect(primary.port)?.require(&[restore])?;
+        let restore = args_with_key("FUNCTION RESTORE ?", functions.bytes().unwrap_or_default());
+        Client::connect(primary.port)?.pipeline_ok(&[restore])?;
     }
     let (before, after) = keys.split_at(keys.len() / 2);
     copy_keys(&mut model, before, &primaries)?;
@@ -103,11 +105,12 @@ pub fn from_cluster(world: &mut World<'_>, lines: &[String]) -> Result {
     finish(world, site, primaries[1].port)
 }
 
-fn start_cluster(world: &World<'_>) -> Result<Vec<Server>> {
+fn start_cluster(world: &TestEnvironment<'_>) -> Result<Vec<Server>> {
     let mut primaries: Vec<Server> = Vec::new();
     for slots in ["0 8000", "8001 16383"] {
         let bus = free_port();
-        let primary = world.empty_peer(&format!("cluster-enabled yes\ncluster-port {bus}"))?;
+        let primary =
+            world.start_empty_peer(&format!("cluster-enabled yes\ncluster-port {bus}"))?;
         call(primary.port, &format!("CLUSTER ADDSLOTSRANGE {slots}"))?;
         for other in &primaries {
             call(other.port, &format!("CLUSTER MEET 127.0.0.1 {} {bus}", primary.port))?;
@@ -123,27 +126,28 @@ fn start_cluster(world: &World<'_>) -> Result<Vec<Server>> {
     Ok(primaries)
 }
 
-fn copy_keys(model: &mut Client, keys: &[Name], primaries: &[Server]) -> Result {
+fn copy_keys(model: &mut Client, keys: &[DatabaseKey], primaries: &[Server]) -> Result {
     let mut clients =
         primaries.iter().map(|it| Client::connect(it.port)).collect::<Result<Vec<_>>>()?;
     for (_, key) in keys {
-        let found = model.require(&["PEXPIRETIME ?", "DUMP ?"].map(|it| words_with(it, key)))?;
+        let found =
+            model.pipeline_ok(&["PEXPIRETIME ?", "DUMP ?"].map(|it| args_with_key(it, key)))?;
         let deadline = if let Value::Integer(at @ 0..) = found[0] { at } else { 0 };
-        let mut restore = words_with(&format!("RESTORE ? {deadline}"), key);
+        let mut restore = args_with_key(&format!("RESTORE ? {deadline}"), key);
         restore.extend([found[1].bytes().unwrap_or_default().to_vec(), b"ABSTTL".to_vec()]);
-        let slot = clients[0].require(&[words_with("CLUSTER KEYSLOT ?", key)])?;
+        let slot = clients[0].pipeline_ok(&[args_with_key("CLUSTER KEYSLOT ?", key)])?;
         let owner = usize::from(matches!(slot[0], Value::Integer(8001..)));
-        clients[owner].require(&[restore])?;
+        clients[owner].pipeline_ok(&[restore])?;
     }
     Ok(())
 }
 
 /// Migrates from a Redis with `import --from`, which copies the keys using ordinary client
 /// commands.
-pub fn import(world: &mut World<'_>, lines: &[String]) -> Result {
-    let peer = world.peer()?;
-    world.write_to(&Endpoint::of(&peer), lines)?;
-    let dir = world.path("site");
-    world.command_line(&["--dir", &dir, "import", "--from", &url(peer.port)])?;
-    world.move_to(&dir)
+pub fn import(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+    let peer = world.start_redis_peer()?;
+    world.write_to(&Endpoint::for_server(&peer), lines)?;
+    let dir = world.new_temp_path("site");
+    world.run_cli(&["--dir", &dir, "import", "--from", &url(peer.port)])?;
+    world.replace_site(&dir)
 }

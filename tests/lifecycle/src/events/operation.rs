@@ -3,14 +3,14 @@
 
 use aryavarth_resp::Value;
 
-use crate::client::{Client, call, text, words};
+use crate::client::{Client, call, format_reply, split_args};
 use crate::contents::Contents;
 use crate::failure::{Result, fault};
-use crate::script::halves;
+use crate::script::split_pipeline;
 use crate::site::Endpoint;
-use crate::world::World;
+use crate::world::TestEnvironment;
 
-pub fn restart(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn restart(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     world.site.stop()?;
     world.site.start()
@@ -18,7 +18,7 @@ pub fn restart(world: &mut World<'_>, lines: &[String]) -> Result {
 
 /// Kills and restarts the site. Acknowledged writes must survive in every durability mode, because
 /// only the process dies.
-pub fn kill(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn kill(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     undo_at_limit(world)?;
     world.site.kill();
@@ -27,11 +27,11 @@ pub fn kill(world: &mut World<'_>, lines: &[String]) -> Result {
 
 /// Sends a transaction that exceeds a limit and must be rolled back. The model never receives it,
 /// so any leftover write shows up in the next comparison.
-fn undo_at_limit(world: &World<'_>) -> Result {
+fn undo_at_limit(world: &TestEnvironment<'_>) -> Result {
     let too_long = format!("SET {{a}}{} 1", "k".repeat(70_000));
     let lines = ["MULTI", "RPUSH {a}undone 1", too_long.as_str(), "EXEC"];
-    let replies = world.site.endpoint().connect()?.pipeline(&lines.map(words))?;
-    let reply = text(&replies[3]);
+    let replies = world.site.endpoint().connect()?.pipeline(&lines.map(split_args))?;
+    let reply = format_reply(&replies[3]);
     if reply.starts_with("EXECABORT") && reply.contains("max-key-length") {
         return Ok(());
     }
@@ -39,8 +39,8 @@ fn undo_at_limit(world: &World<'_>) -> Result {
 }
 
 /// Kills a leader, writes while it is down, and then restarts it.
-pub fn failover(world: &mut World<'_>, lines: &[String]) -> Result {
-    let (before, after) = halves(lines);
+pub fn failover(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+    let (before, after) = split_pipeline(lines);
     world.write(before)?;
     let mut leader = world.site.nodes.remove(world.site.leader()?);
     leader.kill();
@@ -53,38 +53,38 @@ pub fn failover(world: &mut World<'_>, lines: &[String]) -> Result {
     world.site.await_health()
 }
 
-pub fn compact(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn compact(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     world.site.stop()?;
-    world.command_line(&["--dir", &world.site.dir(), "compact"])?;
-    world.command_line(&["--dir", &world.site.dir(), "verify"])?;
+    world.run_cli(&["--dir", &world.site.dir(), "compact"])?;
+    world.run_cli(&["--dir", &world.site.dir(), "verify"])?;
     world.site.start()
 }
 
 /// Changes settings between two pipelines and usually persists them with `CONFIG REWRITE`.
-pub fn change_settings(world: &mut World<'_>, lines: &[String]) -> Result {
-    let (before, after) = halves(lines);
+pub fn change_settings(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+    let (before, after) = split_pipeline(lines);
     world.write(before)?;
     let turn = lines.len();
     world.site.set("notify-keyspace-events", ["AKE", "xE"][turn % 2])?;
     world.site.set("repl-backlog-size", &((1 + turn % 4) << 20).to_string())?;
-    if world.configuration.has("topology=single") {
+    if world.configuration.satisfies("topology=single") {
         let durability = ["os", "always", "interval:100ms"][turn % 3];
-        world.site.call_each(&format!("CONFIG SET durability {durability}"))?;
+        world.site.call_on_every_node(&format!("CONFIG SET durability {durability}"))?;
     }
     world.write(&after)?;
-    if saves(world, turn) { world.site.call_each("CONFIG REWRITE") } else { Ok(()) }
+    if saves(world, turn) { world.site.call_on_every_node("CONFIG REWRITE") } else { Ok(()) }
 }
 
 /// Returns whether to save the configuration to disk this time. A replicated server often skips
 /// this, because it must retain users and settings even if its files are stale.
-fn saves(world: &World<'_>, turn: usize) -> bool {
-    world.configuration.has("topology!=replicated") || turn.is_multiple_of(3)
+fn saves(world: &TestEnvironment<'_>, turn: usize) -> bool {
+    world.configuration.satisfies("topology!=replicated") || turn.is_multiple_of(3)
 }
 
 /// Creates and deletes users on both the model and the site. Later sites start from the ACL file
 /// that the model saves here.
-pub fn change_users(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn change_users(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let number = lines.len();
     let rules = ["~a:* +@read", "%R~a:* %W~b:* &news +@all -lpop", "allkeys +set"][number % 3];
@@ -99,28 +99,28 @@ pub fn change_users(world: &mut World<'_>, lines: &[String]) -> Result {
 
 /// Applies the change stream to a copy of the data, as a consumer would, and compares the result
 /// with the model.
-pub fn read_changes(world: &mut World<'_>, lines: &[String]) -> Result {
-    let copy = world.peer()?;
+pub fn read_changes(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+    let copy = world.start_redis_peer()?;
     let mut source = world.site.endpoint().connect()?;
-    let mut position = text(source.call("CHANGES $")?.field("position"));
+    let mut position = format_reply(source.call("CHANGES $")?.field("position"));
     world.write(lines)?;
     undo_at_limit(world)?;
     let mut commands = Vec::new();
     loop {
         let page = source.call(&format!("CHANGES {position}"))?;
         for change in page.field("changes").elements() {
-            commands.push(words(&format!("SELECT {}", text(change.field("db")))));
+            commands.push(split_args(&format!("SELECT {}", format_reply(change.field("db")))));
             let command = change.field("command").elements().iter().filter_map(Value::bytes);
             commands.push(command.map(Vec::from).collect());
         }
-        position = text(page.field("position"));
-        if text(page.field("more")) == "0" {
+        position = format_reply(page.field("position"));
+        if format_reply(page.field("more")) == "0" {
             break;
         }
     }
-    Client::connect(copy.port)?.one_by_one(&commands)?;
-    let mut wanted = world.wanted()?;
-    let mut found = Contents::read(&Endpoint::of(&copy), &wanted)?;
+    Client::connect(copy.port)?.send_sequentially(&commands)?;
+    let mut wanted = world.expected_contents()?;
+    let mut found = Contents::read(&Endpoint::for_server(&copy), &wanted)?;
     // Ignore functions, which the change stream omits, and short-lived keys, which the copy expires
     // by its own clock.
     for contents in [&mut wanted, &mut found] {

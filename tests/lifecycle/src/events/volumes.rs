@@ -5,85 +5,87 @@ use std::fs;
 use std::path::Path;
 
 use crate::client::{call, info};
-use crate::contents::Entry;
+use crate::contents::KeyContents;
 use crate::failure::{Failure, Result, eventually, retry};
 use crate::process::Server;
-use crate::script::halves;
+use crate::script::split_pipeline;
 use crate::site::Endpoint;
-use crate::world::World;
+use crate::world::TestEnvironment;
 
-pub fn start_on_rdb(world: &mut World<'_>, lines: &[String]) -> Result {
-    let peer = world.peer()?;
-    world.write_to(&Endpoint::of(&peer), lines)?;
+pub fn start_on_rdb(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+    let peer = world.start_redis_peer()?;
+    world.write_to(&Endpoint::for_server(&peer), lines)?;
     call(peer.port, "SAVE")?;
     // Avoid `appendonly yes`, with which Redis would ignore the RDB file.
-    let files = if world.configuration.has("files=save") { "files=save" } else { "files=none" };
+    let files =
+        if world.configuration.satisfies("files=save") { "files=save" } else { "files=none" };
     take_over(world, peer, files)
 }
 
 /// Starts the site from a Redis's append-only files, in a directory that also contains an older
 /// `dump.rdb`.
-pub fn start_on_aof(world: &mut World<'_>, lines: &[String]) -> Result {
-    let peer = world.peer()?;
+pub fn start_on_aof(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+    let peer = world.start_redis_peer()?;
     // Force the RDB preamble where Redis needs it. Without it, Redis crashes on module types that
     // cannot be rewritten as commands, and omits the tracked producer messages whose stream entries
     // were removed.
     let has_preamble = lines.len().is_multiple_of(2)
-        || crate::modules::are_any()
-        || world.wanted()?.keys.values().any(Entry::may_track_removed_entries);
+        || crate::modules::any_configured()
+        || world.expected_contents()?.keys.values().any(KeyContents::may_track_removed_entries);
     let preamble = if has_preamble { "yes" } else { "no" };
     call(peer.port, &format!("CONFIG SET aof-use-rdb-preamble {preamble} appendonly yes"))?;
     eventually("the first append-only file", || {
         Ok(info(peer.port, "aof_rewrite_scheduled")? == "0"
             && info(peer.port, "aof_rewrite_in_progress")? == "0")
     })?;
-    let (before, after) = halves(lines);
-    world.write_to(&Endpoint::of(&peer), before)?;
+    let (before, after) = split_pipeline(lines);
+    world.write_to(&Endpoint::for_server(&peer), before)?;
     call(peer.port, "SAVE")?;
-    world.write_to(&Endpoint::of(&peer), &after)?;
+    world.write_to(&Endpoint::for_server(&peer), &after)?;
     take_over(world, peer, "files=appendonly")
 }
 
 /// Loads the files of `peer` into a standalone server, and then moves the run's site onto the
 /// resulting store.
-fn take_over(world: &mut World<'_>, mut peer: Server, files: &str) -> Result {
+fn take_over(world: &mut TestEnvironment<'_>, mut peer: Server, files: &str) -> Result {
     peer.stop()?;
     // Wait for imminent deadlines now, so that they pass while no server is running on the files.
-    world.wanted()?;
+    world.expected_contents()?;
     let dir = peer.dir.display().to_string();
-    let mut configuration = world.single();
+    let mut configuration = world.standalone_configuration();
     for assignment in [files, "backup-to=no"] {
         configuration.set(assignment).expect("a choice of the table");
     }
-    let mut single = world.site_in(&dir, &configuration)?;
+    let mut single = world.start_site_in(&dir, &configuration)?;
     world.compare("the loaded volume", &single.endpoint())?;
     single.stop()?;
-    world.move_to(&dir)
+    world.replace_site(&dir)
 }
 
 /// Runs a Redis on the site's data directory for half of the writes, and then restarts the site on
 /// it.
-pub fn lend_volume(world: &mut World<'_>, lines: &[String]) -> Result {
-    let (before, after) = halves(lines);
+pub fn run_redis_on_our_files(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+    let (before, after) = split_pipeline(lines);
     world.write(before)?;
-    if world.configuration.has("files=none") {
+    if world.configuration.satisfies("files=none") {
         call(world.site.port(), "SAVE")?;
     }
     world.site.stop()?;
     let dir = world.site.dir();
-    let has_aof = world.configuration.has("files=appendonly");
+    let has_aof = world.configuration.satisfies("files=appendonly");
     let files = if has_aof { "appendonly yes" } else { "save 3600 1" };
-    let mut peer = world.peer_in(&world.path("peer"), &format!("dir {dir}\n{files}"))?;
+    let mut peer =
+        world.prepare_peer(&world.new_temp_path("peer"), &format!("dir {dir}\n{files}"))?;
     peer.start()?;
-    world.compare("a Redis on our volume", &Endpoint::of(&peer))?;
-    world.write_to(&Endpoint::of(&peer), &after)?;
+    world.compare("a Redis on our volume", &Endpoint::for_server(&peer))?;
+    world.write_to(&Endpoint::for_server(&peer), &after)?;
     peer.stop()?;
     start_on_other_files(world)
 }
 
 /// Starts the server after its files were replaced. The old stores kept by earlier loads are
 /// deleted first, because the server refuses to keep more than a few at startup.
-fn start_on_other_files(world: &mut World<'_>) -> Result {
+fn start_on_other_files(world: &mut TestEnvironment<'_>) -> Result {
     for entry in fs::read_dir(world.site.dir())? {
         let entry = entry?;
         if entry.file_name().to_string_lossy().starts_with("segments-before-redis-") {
@@ -94,10 +96,10 @@ fn start_on_other_files(world: &mut World<'_>) -> Result {
 }
 
 /// Checks that a Redis can load a copy of the `dump.rdb` saved by the running site.
-pub fn save(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn save(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let port = world.site.port();
-    if world.configuration.has("files=save") {
+    if world.configuration.satisfies("files=save") {
         eventually("a periodic save", || {
             Ok(info(port, "rdb_changes_since_last_save")? == "0"
                 && info(port, "rdb_bgsave_in_progress")? == "0")
@@ -106,12 +108,12 @@ pub fn save(world: &mut World<'_>, lines: &[String]) -> Result {
         call(port, "SAVE")?;
     }
     let peer = world.peer_with_file(&Path::new(&world.site.dir()).join("dump.rdb"))?;
-    world.compare("a Redis with our dump.rdb", &Endpoint::of(&peer))
+    world.compare("a Redis with our dump.rdb", &Endpoint::for_server(&peer))
 }
 
 /// Makes the saves of the leader fail. It must report that, set its `dump.rdb` aside and still accept
 /// writes. After a restart, it must save a file with all of them without being asked.
-pub fn fail_save(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn fail_save(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     const EXIT_CODE: i32 = 6;
     let leader = world.site.leader()?;
     let dump = world.site.nodes[leader].dir.join("dump.rdb");
@@ -119,12 +121,12 @@ pub fn fail_save(world: &mut World<'_>, lines: &[String]) -> Result {
     let temporary = dump.with_extension("rdb.tmp");
     let mut client = world.site.connect_to_node(leader)?;
     // A periodic save may be running, and using the name of the temporary file.
-    retry("SAVE", || client.call("SAVE").map_err(Failure::transient))?;
+    retry("SAVE", || client.call("SAVE").map_err(Failure::into_transient))?;
     eventually("saves to be blocked", || Ok(fs::create_dir(&temporary).is_ok()))?;
     world.write(&[format!("SET {{a}}unsaved {}", world.next_number())])?;
     eventually("a failed save that sets the file aside", || {
         let has_failed =
-            !client.attempt("SAVE")?.is_ok() && client.info("rdb_last_bgsave_status")? == "err";
+            !client.try_call("SAVE")?.is_ok() && client.info("rdb_last_bgsave_status")? == "err";
         Ok(has_failed && outdated.exists() && !dump.exists())
     })?;
     world.write(lines)?;
@@ -137,17 +139,17 @@ pub fn fail_save(world: &mut World<'_>, lines: &[String]) -> Result {
     world.site.await_health()?;
     eventually("a save after the start", || Ok(dump.exists() && !outdated.exists()))?;
     let peer = world.peer_with_file(&dump)?;
-    world.compare("a Redis with our dump.rdb", &Endpoint::of(&peer))
+    world.compare("a Redis with our dump.rdb", &Endpoint::for_server(&peer))
 }
 
 /// Undoes an accidental write by restoring an earlier copy of the site's `dump.rdb`, as an operator
 /// would.
-pub fn put_back_rdb(world: &mut World<'_>, lines: &[String]) -> Result {
+pub fn restore_earlier_rdb(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let port = world.site.port();
     let dir = world.site.nodes[0].dir.clone();
     // Retry the command, because a periodic save may be in progress.
-    retry("SAVE", || call(port, "SAVE").map_err(Failure::transient))?;
+    retry("SAVE", || call(port, "SAVE").map_err(Failure::into_transient))?;
     let backup = fs::read(dir.join("dump.rdb"))?;
     call(port, "SET {a}mistake 1")?;
     world.site.stop()?;

@@ -30,8 +30,9 @@ const SERVERS: [&str; 3] = ["a", "b", "c"];
 
 /// Generates a procedure of `length` episodes. An example of an episode is a restart together with
 /// the steps around it.
-pub fn draw(seed: u64, length: usize) -> Procedure {
-    let mut author = Author { random: Rng::with_seed(seed), text: String::new(), backups: vec![] };
+pub fn generate_procedure(seed: u64, length: usize) -> Procedure {
+    let mut author =
+        ProcedureBuilder { random: Rng::with_seed(seed), text: String::new(), backups: vec![] };
     let model = author.pick(&["redis-8.8", "redis-8.8", "valkey-9.1", "redis-7.0"]);
     author.add(&format!("settings model={model}"));
     match seed % 6 {
@@ -48,14 +49,14 @@ enum Failover {
     BySentinel,
 }
 
-struct Author {
+struct ProcedureBuilder {
     random: Rng,
     text: String,
     /// The path of each backup and the path to which it is restored.
     backups: Vec<(String, &'static str)>,
 }
 
-impl Author {
+impl ProcedureBuilder {
     fn add(&mut self, steps: &str) {
         self.text.extend(steps.split(", ").map(|step| format!("{step}\n")));
     }
@@ -72,7 +73,7 @@ impl Author {
         // Use only commands from the oldest Redis version, so that any version can be the model.
         let mut oldest = Configuration::default();
         oldest.set("model=redis-7.0").expect("a choice of the table");
-        let lines = Generator::new(&mut self.random, &oldest).few_commands();
+        let lines = Generator::new(&mut self.random, &oldest).short_pipeline();
         self.add(&format!("write {server}"));
         self.add_lines(&lines);
     }
@@ -297,8 +298,8 @@ mod tests {
     #[test]
     fn a_seed_gives_one_script_that_can_be_replayed() {
         for seed in 0..60 {
-            let text = draw(seed, 6).to_string();
-            assert_eq!(draw(seed, 6).to_string(), text);
+            let text = generate_procedure(seed, 6).to_string();
+            assert_eq!(generate_procedure(seed, 6).to_string(), text);
             assert_eq!(text.parse::<Procedure>().unwrap().to_string(), text);
         }
     }

@@ -17,33 +17,35 @@ const LOCK: &str = "segments/lock";
 /// A file's inode, length and modification time, which together change whenever it is written or
 /// replaced.
 #[derive(PartialEq)]
-pub struct Stamp(u64, u64, SystemTime);
+pub struct FileStamp(u64, u64, SystemTime);
 
-impl Stamp {
+impl FileStamp {
     /// Reads the stamp of the file at `path`, or returns `None` if the file is missing.
-    pub fn of(path: &Path) -> Option<Stamp> {
+    pub fn for_path(path: &Path) -> Option<FileStamp> {
         let file = fs::metadata(path).ok()?;
-        Some(Stamp(file.ino(), file.len(), file.modified().ok()?))
+        Some(FileStamp(file.ino(), file.len(), file.modified().ok()?))
     }
 }
 
 /// A snapshot of a directory tree that maps each path to a hash of its contents.
 #[derive(Default)]
-pub struct Tree(BTreeMap<PathBuf, u64>);
+pub struct DirectorySnapshot(BTreeMap<PathBuf, u64>);
 
-impl Tree {
-    pub fn read(dir: &Path) -> io::Result<Tree> {
-        Tree::read_where(dir, |_| true)
+impl DirectorySnapshot {
+    pub fn read(dir: &Path) -> io::Result<DirectorySnapshot> {
+        DirectorySnapshot::read_where(dir, |_| true)
     }
 
     /// Takes a snapshot of only the RDB and append-only files, because a running server may change
     /// its store at any time.
-    pub fn read_files_of_redis(dir: &Path) -> io::Result<Tree> {
-        Tree::read_where(dir, |name| name.ends_with(".rdb") || name.starts_with("appendonly"))
+    pub fn read_files_of_redis(dir: &Path) -> io::Result<DirectorySnapshot> {
+        DirectorySnapshot::read_where(dir, |name| {
+            name.ends_with(".rdb") || name.starts_with("appendonly")
+        })
     }
 
-    fn read_where(dir: &Path, is_wanted: fn(&str) -> bool) -> io::Result<Tree> {
-        let mut tree = Tree::default();
+    fn read_where(dir: &Path, is_wanted: fn(&str) -> bool) -> io::Result<DirectorySnapshot> {
+        let mut tree = DirectorySnapshot::default();
         for entry in fs::read_dir(dir)? {
             let entry = entry?;
             if !is_wanted(&entry.file_name().to_string_lossy()) {
@@ -52,7 +54,7 @@ impl Tree {
             let path = entry.path();
             let mut hasher = DefaultHasher::new();
             if path.is_dir() {
-                tree.0.append(&mut Tree::read(&path)?.0);
+                tree.0.append(&mut DirectorySnapshot::read(&path)?.0);
             } else if !path.ends_with(LOCK) {
                 hasher.write(&fs::read(&path)?);
             }
@@ -66,7 +68,7 @@ impl Tree {
     }
 
     /// Returns the paths that were changed, removed or added between this snapshot and `later`.
-    pub fn differences<'t>(&'t self, later: &'t Tree) -> Vec<&'t PathBuf> {
+    pub fn differences<'t>(&'t self, later: &'t DirectorySnapshot) -> Vec<&'t PathBuf> {
         let changed = self.0.keys().filter(|path| self.0.get(*path) != later.0.get(*path));
         changed.chain(later.0.keys().filter(|path| !self.0.contains_key(*path))).collect()
     }
@@ -93,7 +95,7 @@ pub fn are_equal(one: &Path, other: &Path) -> bool {
     let content = |path: &Path| -> Option<Vec<(Option<OsString>, u64)>> {
         let named = |(file, hash): (PathBuf, u64)| (file.file_name().map(Into::into), hash);
         Some(
-            Tree::read_where(path, |name| !name.ends_with(".manifest"))
+            DirectorySnapshot::read_where(path, |name| !name.ends_with(".manifest"))
                 .ok()?
                 .0
                 .into_iter()
@@ -121,7 +123,7 @@ pub fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-pub fn cut(path: &Path, bytes: u64) -> io::Result<()> {
+pub fn truncate_by(path: &Path, bytes: u64) -> io::Result<()> {
     let file = fs::File::options().write(true).open(path)?;
     file.set_len(file.metadata()?.len().saturating_sub(bytes))
 }

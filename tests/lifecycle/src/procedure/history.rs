@@ -8,7 +8,7 @@ use std::fmt;
 
 use aryavarth_resp::Value;
 
-use crate::client::{Client, words};
+use crate::client::{Client, split_args};
 use crate::failure::{Failure, Result};
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -16,22 +16,22 @@ pub struct History(pub Vec<usize>);
 
 /// The result of reading the write history from a server.
 #[derive(Debug, PartialEq)]
-pub enum Served {
+pub enum ServedState {
     Data(History),
     /// The read failed with this error code, such as `MASTERDOWN`.
     Error(String),
 }
 
-impl Served {
-    pub fn read(port: u16) -> Result<Served> {
-        Ok(match Client::connect(port)?.exchange(&words("GET history"))? {
+impl ServedState {
+    pub fn read(port: u16) -> Result<ServedState> {
+        Ok(match Client::connect(port)?.exchange(&split_args("GET history"))? {
             Value::Error(error) if error.code() == "LOADING" => {
                 return Err(Failure::Disturbed(error.to_string()));
             }
-            Value::Error(error) => Served::Error(error.code().to_owned()),
+            Value::Error(error) => ServedState::Error(error.code().to_owned()),
             reply => {
                 let numbers = reply.text().unwrap_or_default().split(',');
-                Served::Data(History(numbers.flat_map(str::parse).collect()))
+                ServedState::Data(History(numbers.flat_map(str::parse).collect()))
             }
         })
     }
@@ -54,7 +54,7 @@ impl History {
 
     /// Returns the writes made after `earlier`, or `None` if `earlier` is not a prefix of this
     /// history.
-    pub fn since(&self, earlier: &History) -> Option<&[usize]> {
+    pub fn writes_since(&self, earlier: &History) -> Option<&[usize]> {
         self.0.strip_prefix(&earlier.0[..])
     }
 }

@@ -4,8 +4,8 @@
 //! cause spurious failovers. The Sentinel still discovers the replicas, chooses one, promotes it,
 //! and reconfigures the others.
 
-use crate::client::{Client, call, info, info_sections, text};
-use crate::failure::{Result, eventually, linger};
+use crate::client::{Client, call, format_reply, info, info_sections};
+use crate::failure::{Result, eventually, sleep_millis};
 
 const SHORT_PERIODS: &str = "SENTINEL DEBUG info-period 100 ping-period 100";
 /// Sets the long polling periods that are normally in effect. With short periods, Sentinel would
@@ -34,7 +34,7 @@ fn refresh_until(sentinel: u16, goal: &str, condition: impl Fn() -> Result<bool>
         }
         let mut client = Client::connect(sentinel)?;
         client.call(SHORT_PERIODS)?;
-        linger(150);
+        sleep_millis(150);
         client.call(LONG_PERIODS).map(|_| false)
     })
 }
@@ -48,7 +48,7 @@ pub fn await_server(sentinel: u16, port: u16) -> Result {
 
 /// Returns the port of the primary according to the Sentinel.
 fn primary(sentinel: u16) -> Result<u16> {
-    Ok(text(call(sentinel, "SENTINEL MASTER main")?.field("port")).parse().unwrap_or(0))
+    Ok(format_reply(call(sentinel, "SENTINEL MASTER main")?.field("port")).parse().unwrap_or(0))
 }
 
 /// Returns whether the server at `port` replicates from the primary and the Sentinel's view of it
@@ -57,17 +57,17 @@ fn knows_replica(sentinel: u16, port: u16) -> Result<bool> {
     let primary = primary(sentinel)?;
     let replicas = call(sentinel, "SENTINEL REPLICAS main")?;
     let mut replicas = replicas.elements().iter();
-    let Some(view) = replicas.find(|it| text(it.field("port")) == port.to_string()) else {
+    let Some(view) = replicas.find(|it| format_reply(it.field("port")) == port.to_string()) else {
         return Ok(false);
     };
     let server = info_sections(port, "server replication")?;
     let primary = primary.to_string();
-    let is_current = |seen, field| server.get(field) == Some(&text(view.field(seen))[..]);
+    let is_current = |seen, field| server.get(field) == Some(&format_reply(view.field(seen))[..]);
     // Do not compare the offset of a connected replica, because the Sentinel's own messages keep
     // advancing it.
     let is_linked = server.get("master_link_status") == Some("up");
     Ok(server.get("master_port") == Some(&primary[..])
-        && text(view.field("flags")) == "slave"
+        && format_reply(view.field("flags")) == "slave"
         && is_current("master-port", "master_port")
         && is_current("runid", "run_id")
         && is_current("slave-priority", "slave_priority")
@@ -78,7 +78,7 @@ fn knows_replica(sentinel: u16, port: u16) -> Result<bool> {
 /// running servers.
 pub fn fail_over(sentinel: u16, servers: &[u16]) -> Result {
     let old = primary(sentinel)?;
-    let begin = || Ok(Client::connect(sentinel)?.attempt("SENTINEL FAILOVER main")?.is_ok());
+    let begin = || Ok(Client::connect(sentinel)?.try_call("SENTINEL FAILOVER main")?.is_ok());
     refresh_until(sentinel, "a failover to begin", begin)?;
     eventually("a promotion", || {
         let is_promoted = |port| port != old && info(port, "role").is_ok_and(|it| it == "master");

@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 
 use aryavarth_resp::Value;
 
-use super::files::{self, Tree};
-use super::history::Served;
+use super::files::{self, DirectorySnapshot};
+use super::history::ServedState;
 use super::script::{Action, Control, FileChange, Program, Step};
 use super::sentinel;
-use super::verdict::{Outcome, Place, Refusal};
-use crate::client::{Client, Words, call, info, info_sections, text, words};
-use crate::failure::{Result, eventually, fault, linger};
+use super::verdict::{DataLocation, Outcome, RejectedStep};
+use crate::client::{Client, CommandArgs, call, format_reply, info, info_sections, split_args};
+use crate::failure::{Result, eventually, fault, sleep_millis};
 use crate::process::{self, Server};
 
 /// The first lines of every `redis.conf`. They make Redis react quickly and keep the contents of
@@ -64,7 +64,7 @@ impl Instance {
     }
 }
 
-pub struct Side {
+pub struct ComparedDeployment {
     root: PathBuf,
     tested: PathBuf,
     /// The path of the real `redis-server`. Tools such as `redis-cli` are in the same directory.
@@ -73,11 +73,11 @@ pub struct Side {
     last_fetch: Option<Instant>,
 }
 
-impl Side {
-    pub fn new(root: &Path, tested: PathBuf, redis: PathBuf) -> Result<Side> {
+impl ComparedDeployment {
+    pub fn new(root: &Path, tested: PathBuf, redis: PathBuf) -> Result<ComparedDeployment> {
         fs::create_dir_all(root)?;
         let root = root.canonicalize()?;
-        Ok(Side { root, tested, redis, instances: BTreeMap::new(), last_fetch: None })
+        Ok(ComparedDeployment { root, tested, redis, instances: BTreeMap::new(), last_fetch: None })
     }
 
     pub fn path(&self, path: &Path) -> PathBuf {
@@ -100,7 +100,7 @@ impl Side {
 
     /// Returns the running servers whose data does not depend on timing, which excludes replicas of
     /// a primary that is shutting down.
-    pub fn comparable(&self) -> Result<Vec<String>> {
+    pub fn comparable_servers(&self) -> Result<Vec<String>> {
         let mut names = Vec::new();
         for (name, _) in self.running() {
             if self.primary_of(name)?.is_none_or(|it| self.state(&it) != State::Stopping) {
@@ -118,7 +118,7 @@ impl Side {
         Ok((!port.is_empty()).then(|| known.map_or(port, |(name, _)| name.clone())))
     }
 
-    pub fn place(&self, name: &str) -> Result<Place> {
+    pub fn data_location(&self, name: &str) -> Result<DataLocation> {
         let instance = &self.instances[name];
         let settings = call(instance.server.port, "CONFIG GET dir dbfilename save append*")?;
         let get = |name| settings.field(name).text().unwrap_or_default().to_owned();
@@ -126,7 +126,7 @@ impl Side {
         let appends = get("appendonly") == "yes";
         let append_only = ["appenddirname", "appendfilename"].map(|name| dir.join(get(name)));
         let is_given = |name| instance.given_settings().any(|it| it == name);
-        Ok(Place {
+        Ok(DataLocation {
             dbfilename: get("dbfilename"),
             append_only: append_only.into_iter().filter(|_| appends).collect(),
             keeps_nothing: !appends && get("save").is_empty() && is_given("appendonly"),
@@ -135,7 +135,7 @@ impl Side {
     }
 
     /// Returns the reason why `action` is impossible in the current state, if it is.
-    pub fn obstacle(&self, action: &Action) -> Option<String> {
+    pub fn why_impossible(&self, action: &Action) -> Option<String> {
         match action {
             Action::Start(name, ..) => {
                 (self.state(name) != State::Stopped).then(|| format!("{name} runs"))
@@ -160,10 +160,10 @@ impl Side {
 
     /// Executes a step on this side. Writes are skipped, because the caller sends them to both
     /// sides together.
-    pub fn take(&mut self, step: &Step) -> Result<Outcome> {
-        if let Some(message) = self.obstacle(&step.action) {
+    pub fn run_step(&mut self, step: &Step) -> Result<Outcome> {
+        if let Some(message) = self.why_impossible(&step.action) {
             let (code, subjects, files) = Default::default();
-            return Ok(Outcome::Refused(Refusal { code, message, subjects, files }));
+            return Ok(Outcome::Refused(RejectedStep { code, message, subjects, files }));
         }
         match &step.action {
             Action::Start(name, ..) => {
@@ -218,7 +218,7 @@ impl Side {
 
     fn start(&mut self, name: &str) -> Result<Outcome> {
         let instance = self.instances.get_mut(name).expect("a server that was prepared");
-        let before = Tree::read(instance.dir())?;
+        let before = DirectorySnapshot::read(instance.dir())?;
         let Some(message) = instance.server.try_start()? else {
             instance.state = State::Running;
             if instance.program == Program::Sentinel {
@@ -227,8 +227,8 @@ impl Side {
             return Ok(Outcome::Done(String::new()));
         };
         let subjects = instance.given_settings().map(str::to_owned).chain(before.names()).collect();
-        let files = [before, Tree::read(instance.dir())?];
-        Ok(Outcome::Refused(Refusal { code: String::new(), message, subjects, files }))
+        let files = [before, DirectorySnapshot::read(instance.dir())?];
+        Ok(Outcome::Refused(RejectedStep { code: String::new(), message, subjects, files }))
     }
 
     fn control(&mut self, name: &str, control: &Control) -> Result<Outcome> {
@@ -254,18 +254,18 @@ impl Side {
                 let server = self.enter(name, State::Stopped);
                 if !options.is_empty() {
                     server.allow_exit();
-                    let command = words(&format!("SHUTDOWN {}", options.join(" ")));
+                    let command = split_args(&format!("SHUTDOWN {}", options.join(" ")));
                     if let Ok(reply) = Client::connect(port)?.exchange(&command) {
-                        return fault(format!("SHUTDOWN has replied: {}", text(&reply)));
+                        return fault(format!("SHUTDOWN has replied: {}", format_reply(&reply)));
                     }
                 } else if !is_stopping {
                     server.signal("-TERM");
                 }
-                server.await_end()?;
+                server.await_exit()?;
             }
             Control::BeginStop => {
                 self.enter(name, State::Stopping).signal("-TERM");
-                linger(1500);
+                sleep_millis(1500);
             }
             Control::Kill => self.enter(name, State::Stopped).kill(),
             Control::Pause => self.enter(name, State::Paused).signal("-STOP"),
@@ -283,20 +283,21 @@ impl Side {
     /// Sends the commands of a `call` step, stopping at the first error reply.
     fn call(&self, name: &str, words: &[String]) -> Result<Outcome> {
         let instance = &self.instances[name];
-        let before = Tree::read_files_of_redis(instance.dir())?;
+        let before = DirectorySnapshot::read_files_of_redis(instance.dir())?;
         let mut client = Client::connect(instance.server.port)?;
         let mut replies = Vec::new();
         for command in words.split(|word| word == ";") {
-            let command: Words = command.iter().map(|word| self.expand(word).into()).collect();
+            let command: CommandArgs =
+                command.iter().map(|word| self.expand(word).into()).collect();
             match client.exchange(&command)? {
                 Value::Error(error) => {
                     let code = error.code().to_owned();
                     let message = error.to_string();
-                    let files = [before, Tree::read_files_of_redis(instance.dir())?];
-                    let refusal = Refusal { code, message, subjects: Vec::new(), files };
+                    let files = [before, DirectorySnapshot::read_files_of_redis(instance.dir())?];
+                    let refusal = RejectedStep { code, message, subjects: Vec::new(), files };
                     return Ok(Outcome::Refused(refusal));
                 }
-                reply => replies.push(text(&reply)),
+                reply => replies.push(format_reply(&reply)),
             }
         }
         Ok(Outcome::Done(replies.join(" ; ")))
@@ -312,7 +313,7 @@ impl Side {
             }
             FileChange::Move(from, to) => files::rename(&self.path(from), &self.path(to))?,
             FileChange::Remove(path) => files::remove(&self.path(path))?,
-            FileChange::Cut(path, bytes) => files::cut(&self.path(path), *bytes)?,
+            FileChange::Cut(path, bytes) => files::truncate_by(&self.path(path), *bytes)?,
             FileChange::Verify(path) => {
                 let is_rdb = path.extension().is_some_and(|it| it == "rdb");
                 let tool = if is_rdb { "redis-check-rdb" } else { "redis-check-aof" };
@@ -332,22 +333,22 @@ impl Side {
     }
 
     /// Starts a real Redis on the RDB file `file` and returns the state that it serves.
-    pub fn load(&self, file: &Path) -> Result<Served> {
+    pub fn load(&self, file: &Path) -> Result<ServedState> {
         let dir = self.root.join("reader");
         let mut reader = Server::new(self.redis.clone(), &dir, "")?;
         fs::copy(file, dir.join("dump.rdb"))?;
         reader.start()?;
-        Served::read(reader.port)
+        ServedState::read(reader.port)
     }
 
     /// Waits until replication and background saves are idle, as a careful operator would before
     /// the next step.
-    pub fn await_quiet(&self) -> Result {
+    pub fn await_idle(&self) -> Result {
         let sentinels = self.instances.values().filter(|it| it.program == Program::Sentinel);
         for watcher in sentinels.filter(|it| it.state == State::Running).map(|it| it.server.port) {
             for (name, instance) in self.running() {
                 sentinel::await_server(watcher, instance.server.port)
-                    .map_err(|it| it.during(name))?;
+                    .map_err(|it| it.with_context(name))?;
             }
         }
         // Go through the servers twice, so that a replica of a replica also catches up.
@@ -360,7 +361,7 @@ impl Side {
             })?;
             eventually(&format!("{name} to write its files"), || {
                 let state = info_sections(instance.server.port, "persistence")?;
-                Ok(PENDING_WORK.iter().all(|field| state.number(field).unwrap_or(0) == 0))
+                Ok(PENDING_WORK.iter().all(|field| state.numeric_field(field).unwrap_or(0) == 0))
             })?;
         }
         Ok(())
@@ -393,7 +394,7 @@ impl Side {
                 let online = format!("port={port},state=online");
                 Ok(replicas.fields().any(|(_, replica)| replica.contains(&online))
                     && replication(port, "master_link_status")? == "up"
-                    && Served::read(port)? == Served::read(source)?)
+                    && ServedState::read(port)? == ServedState::read(source)?)
             }
         }
     }

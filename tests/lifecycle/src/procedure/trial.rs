@@ -9,26 +9,26 @@ use std::path::Path;
 use std::time::Instant;
 
 use super::files::are_equal;
-use super::history::{History, Served};
+use super::history::{History, ServedState};
 use super::script::{Action, Control, FileChange, Program, Step};
-use super::side::Side;
-use super::verdict::{Allowance, Ledger, Outcome, compare_outcomes};
-use crate::client::{Client, Words};
+use super::side::ComparedDeployment;
+use super::verdict::{AllowedStates, FileTracker, Outcome, compare_outcomes};
+use crate::client::{Client, CommandArgs};
 use crate::contents::{CLOCK_LEAD, Contents, Tolerance};
 use crate::failure::{Result, fault};
 use crate::settings::Configuration;
 use crate::site::Endpoint;
-use crate::world::{Programs, redis, write_to_both};
+use crate::world::{Programs, redis_server_path, write_to_both};
 
-pub struct Trial {
-    redis: Side,
-    ours: Side,
-    ledger: Ledger,
+pub struct DifferentialRun {
+    redis: ComparedDeployment,
+    ours: ComparedDeployment,
+    ledger: FileTracker,
     /// The differences permitted for each server, from its startup until both sides serve the same
     /// data.
-    allowances: BTreeMap<String, Allowance>,
+    allowances: BTreeMap<String, AllowedStates>,
     /// The commands of each numbered write as they were sent to Redis. Numbering starts at 1.
-    writes: Vec<Vec<Words>>,
+    writes: Vec<Vec<CommandArgs>>,
     /// The servers whose most recent startup Aryavarth refused.
     blocked: BTreeSet<String>,
     refused: Vec<String>,
@@ -36,14 +36,22 @@ pub struct Trial {
     begun: Instant,
 }
 
-impl Trial {
-    pub fn new(programs: &Programs, configuration: &Configuration, root: &Path) -> Result<Trial> {
-        let redis = redis(programs, configuration);
+impl DifferentialRun {
+    pub fn new(
+        programs: &Programs,
+        configuration: &Configuration,
+        root: &Path,
+    ) -> Result<DifferentialRun> {
+        let redis = redis_server_path(programs, configuration);
         let ours = programs.ours.canonicalize()?;
-        Ok(Trial {
-            redis: Side::new(&root.join("redis"), redis.clone(), redis.clone())?,
-            ours: Side::new(&root.join("ours"), ours.join("aryavarth-server"), redis)?,
-            ledger: Ledger::default(),
+        Ok(DifferentialRun {
+            redis: ComparedDeployment::new(&root.join("redis"), redis.clone(), redis.clone())?,
+            ours: ComparedDeployment::new(
+                &root.join("ours"),
+                ours.join("aryavarth-server"),
+                redis,
+            )?,
+            ledger: FileTracker::default(),
             allowances: BTreeMap::new(),
             writes: Vec::new(),
             blocked: BTreeSet::new(),
@@ -59,8 +67,8 @@ impl Trial {
         Ok(format!("starts that kept more: {}; refused: {:?}", self.kept_more, self.refused))
     }
 
-    pub fn take(&mut self, step: &Step) -> Result {
-        match self.redis.obstacle(&step.action) {
+    pub fn run_step(&mut self, step: &Step) -> Result {
+        match self.redis.why_impossible(&step.action) {
             Some(obstacle) if self.refused.is_empty() => {
                 return fault(format!("the script is impossible with Redis: {obstacle}"));
             }
@@ -84,7 +92,11 @@ impl Trial {
         let model = self.redis.server(name).port;
         let number = self.writes.len() + 1;
         let lines = [lines, &history(model)?.commands_to_add(number)].concat();
-        self.writes.push(write_to_both(&Endpoint::of(self.ours.server(name)), model, &lines)?);
+        self.writes.push(write_to_both(
+            &Endpoint::for_server(self.ours.server(name)),
+            model,
+            &lines,
+        )?);
         if history(model)?.0.last() != Some(&number) {
             return fault("the script is impossible with Redis: it refuses the write");
         }
@@ -95,7 +107,7 @@ impl Trial {
         let started = if let Action::Start(name, ..) = &step.action { Some(name) } else { None };
         let was_blocked = started.is_some_and(|name| self.blocked.remove(name));
         let changes_nothing = self.changes_no_file_of_ours(&step.action);
-        let ours = self.ours.take(step).map_err(|it| it.during("our side"))?;
+        let ours = self.ours.run_step(step).map_err(|it| it.with_context("our side"))?;
         if let Outcome::Refused(refusal) = &ours
             && (step.may_be_refused || was_blocked)
         {
@@ -112,16 +124,16 @@ impl Trial {
         {
             return Ok(());
         }
-        let redis = self.redis.take(step).map_err(|it| it.during("the side of Redis"))?;
+        let redis = self.redis.run_step(step).map_err(|it| it.with_context("the side of Redis"))?;
         compare_outcomes(&redis, &ours)?;
         match ours {
             Outcome::Done(_) if changes_nothing => {
                 if let Action::Files(FileChange::Copy(from, to)) = &step.action {
-                    self.ledger.note_equal_copy(&self.redis.path(from), &self.redis.path(to));
+                    self.ledger.record_equal_copy(&self.redis.path(from), &self.redis.path(to));
                 }
                 Ok(())
             }
-            Outcome::Done(_) => self.note(&step.action),
+            Outcome::Done(_) => self.record_action(&step.action),
             Outcome::Refused(refusal) => refusal.check(),
         }
     }
@@ -139,26 +151,29 @@ impl Trial {
     }
 
     /// Records the effect on files of a step that both sides have executed.
-    fn note(&mut self, action: &Action) -> Result {
+    fn record_action(&mut self, action: &Action) -> Result {
         let redis = &self.redis;
         let ledger = &mut self.ledger;
         match action {
             Action::Start(name, Program::Tested | Program::Redis, _) => {
-                self.allowances.insert(name.clone(), ledger.allowance(&redis.place(name)?));
+                self.allowances.insert(
+                    name.clone(),
+                    ledger.allowed_states_at_startup(&redis.data_location(name)?),
+                );
             }
             Action::Control(name, Control::Fetch(path)) => {
-                ledger.note_fetched(&redis.place(name)?, &redis.path(path));
+                ledger.record_fetched(&redis.data_location(name)?, &redis.path(path));
             }
-            Action::Control(_, Control::Stop(_) | Control::Kill) => ledger.note_stop(),
+            Action::Control(_, Control::Stop(_) | Control::Kill) => ledger.record_stop(),
             Action::Files(FileChange::Copy(from, to)) => {
-                ledger.note_copy(&redis.path(from), &redis.path(to));
+                ledger.record_copy(&redis.path(from), &redis.path(to));
             }
             Action::Files(FileChange::Move(from, to)) => {
-                ledger.note_copy(&redis.path(from), &redis.path(to));
-                ledger.note_touched(&redis.path(from));
+                ledger.record_copy(&redis.path(from), &redis.path(to));
+                ledger.record_touched(&redis.path(from));
             }
             Action::Files(FileChange::Remove(path) | FileChange::Cut(path, _)) => {
-                ledger.note_touched(&redis.path(path));
+                ledger.record_touched(&redis.path(path));
             }
             _ => {}
         }
@@ -167,11 +182,11 @@ impl Trial {
 
     fn check(&mut self) -> Result {
         aryavarth_testkit::check_processes();
-        self.redis.await_quiet().map_err(|it| it.during("the side of Redis"))?;
-        self.ours.await_quiet().map_err(|it| it.during("our side"))?;
+        self.redis.await_idle().map_err(|it| it.with_context("the side of Redis"))?;
+        self.ours.await_idle().map_err(|it| it.with_context("our side"))?;
         let mut primaries = Vec::new();
         let mut replicas = Vec::new();
-        for name in self.redis.comparable()? {
+        for name in self.redis.comparable_servers()? {
             let wanted = self.redis.primary_of(&name)?;
             let found = self.ours.primary_of(&name)?;
             if wanted != found {
@@ -180,23 +195,23 @@ impl Trial {
             if wanted.is_none() { primaries.push(name) } else { replicas.push(name) }
         }
         for name in &primaries {
-            let kept = self.compare(name).map_err(|it| it.during(name))?;
+            let kept = self.compare(name).map_err(|it| it.with_context(name))?;
             if !kept.is_empty() {
                 self.kept_more += 1;
                 for number in kept {
                     let mut model = Client::connect(self.redis.server(name).port)?;
-                    model.one_by_one(&self.writes[number - 1])?;
+                    model.send_sequentially(&self.writes[number - 1])?;
                 }
-                self.redis.await_quiet()?;
+                self.redis.await_idle()?;
                 self.allowances.remove(name);
-                self.compare(name).map_err(|it| it.during(name))?;
+                self.compare(name).map_err(|it| it.with_context(name))?;
             }
         }
         // A replica that has lost its primary may keep extra writes until it resynchronizes or is
         // promoted.
         replicas
             .iter()
-            .try_for_each(|name| self.compare(name).map(drop).map_err(|it| it.during(name)))
+            .try_for_each(|name| self.compare(name).map(drop).map_err(|it| it.with_context(name)))
     }
 
     /// Compares the write histories of a server on both sides, and returns the writes that only
@@ -204,16 +219,17 @@ impl Trial {
     fn compare(&mut self, name: &str) -> Result<Vec<usize>> {
         let model = self.redis.server(name);
         let server = self.ours.server(name);
-        let (wanted, found) = match (Served::read(model.port)?, Served::read(server.port)?) {
-            (Served::Data(wanted), Served::Data(found)) => (wanted, found),
-            (wanted, found) if wanted == found => return Ok(Vec::new()),
-            (wanted, found) => {
-                return fault(format!("a read differs\nRedis: {wanted:?}\nours: {found:?}"));
-            }
-        };
+        let (wanted, found) =
+            match (ServedState::read(model.port)?, ServedState::read(server.port)?) {
+                (ServedState::Data(wanted), ServedState::Data(found)) => (wanted, found),
+                (wanted, found) if wanted == found => return Ok(Vec::new()),
+                (wanted, found) => {
+                    return fault(format!("a read differs\nRedis: {wanted:?}\nours: {found:?}"));
+                }
+            };
         let allowance = self.allowances.remove(name).unwrap_or_default();
-        let kept = allowance.judge(&wanted, &found, |file| data(self.redis.load(file)?))?;
-        self.ledger.note_served(&self.redis.place(name)?, &found);
+        let kept = allowance.extra_writes(&wanted, &found, |file| data(self.redis.load(file)?))?;
+        self.ledger.record_served(&self.redis.data_location(name)?, &found);
         if !kept.is_empty() {
             self.allowances.insert(name.to_owned(), allowance);
         }
@@ -223,13 +239,13 @@ impl Trial {
     /// Checks that servers with the same write history have the same keys, deadlines and functions.
     fn compare_data(&self) -> Result {
         let others = self.begun.elapsed() + CLOCK_LEAD;
-        for name in self.redis.comparable()? {
+        for name in self.redis.comparable_servers()? {
             let model = self.redis.server(&name);
             let server = self.ours.server(&name);
-            let served = Served::read(model.port)?;
-            if matches!(served, Served::Data(_)) && served == Served::read(server.port)? {
-                let wanted = Contents::read(&Endpoint::of(model), &Contents::default())?;
-                let found = Contents::read(&Endpoint::of(server), &wanted)?;
+            let served = ServedState::read(model.port)?;
+            if matches!(served, ServedState::Data(_)) && served == ServedState::read(server.port)? {
+                let wanted = Contents::read(&Endpoint::for_server(model), &Contents::default())?;
+                let found = Contents::read(&Endpoint::for_server(server), &wanted)?;
                 wanted.require_same(
                     &name,
                     &found,
@@ -242,12 +258,12 @@ impl Trial {
 }
 
 fn history(port: u16) -> Result<History> {
-    data(Served::read(port)?)
+    data(ServedState::read(port)?)
 }
 
-fn data(served: Served) -> Result<History> {
+fn data(served: ServedState) -> Result<History> {
     match served {
-        Served::Data(history) => Ok(history),
-        Served::Error(code) => fault(format!("the script is impossible with Redis: {code}")),
+        ServedState::Data(history) => Ok(history),
+        ServedState::Error(code) => fault(format!("the script is impossible with Redis: {code}")),
     }
 }

@@ -25,7 +25,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use super::files::{Stamp, Tree};
+use super::files::{DirectorySnapshot, FileStamp};
 use super::history::History;
 use crate::failure::{Result, fault};
 
@@ -33,23 +33,23 @@ use crate::failure::{Result, fault};
 pub enum Outcome {
     /// The step succeeded. Contains the text of its replies, if any.
     Done(String),
-    Refused(Refusal),
+    Refused(RejectedStep),
 }
 
-pub struct Refusal {
+pub struct RejectedStep {
     /// The code of the error reply, or an empty string if the step was not a command.
     pub code: String,
     pub message: String,
     /// File and setting names, one of which the message must mention unless the list is empty.
     pub subjects: Vec<String>,
     /// Snapshots of the files before and after the step.
-    pub files: [Tree; 2],
+    pub files: [DirectorySnapshot; 2],
 }
 
-impl Refusal {
+impl RejectedStep {
     /// Checks that the rejection names its cause and did not change any file.
     pub fn check(&self) -> Result {
-        let Refusal { message, subjects, files: [before, after], .. } = self;
+        let RejectedStep { message, subjects, files: [before, after], .. } = self;
         if !subjects.is_empty() && !subjects.iter().any(|it| message.contains(it)) {
             return fault(format!("the refusal names no file and no setting\n{message}"));
         }
@@ -78,7 +78,7 @@ pub fn compare_outcomes(redis: &Outcome, ours: &Outcome) -> Result {
 
 /// Where a running Redis keeps its data.
 #[derive(Clone)]
-pub struct Place {
+pub struct DataLocation {
     pub dir: PathBuf,
     pub dbfilename: String,
     /// The paths of the append-only directory and the single append-only file. Empty with
@@ -88,7 +88,7 @@ pub struct Place {
     pub keeps_nothing: bool,
 }
 
-impl Place {
+impl DataLocation {
     pub fn rdb_file(&self) -> PathBuf {
         self.dir.join(&self.dbfilename)
     }
@@ -104,15 +104,15 @@ impl Place {
 
 /// The states that Aryavarth may serve after startup instead of the one that Redis serves.
 #[derive(Default)]
-pub struct Allowance {
+pub struct AllowedStates {
     served_last: Option<History>,
     ignored_rdb_file: Option<PathBuf>,
 }
 
-impl Allowance {
+impl AllowedStates {
     /// Returns the writes that Aryavarth legitimately has beyond those of Redis, or fails if the
     /// difference is not allowed. `load` uses a Redis to read the history in an RDB file.
-    pub fn judge<'h>(
+    pub fn extra_writes<'h>(
         &self,
         redis: &History,
         ours: &'h History,
@@ -125,7 +125,7 @@ impl Allowance {
                 _ => false,
             })
         };
-        match ours.since(redis) {
+        match ours.writes_since(redis) {
             Some(more) if is_allowed()? => Ok(more),
             Some(_) => fault(format!(
                 "we serve data that the operator has replaced or never had here\n\
@@ -141,12 +141,12 @@ impl Allowance {
 /// Tracks the state last served from each data location and the operator's changes to files. All
 /// paths refer to the Redis side.
 #[derive(Default)]
-pub struct Ledger {
+pub struct FileTracker {
     /// The history last served for each combination of `dir` and `dbfilename`.
     served: BTreeMap<(PathBuf, String), History>,
     /// Files that the operator has touched and that no server has since read at startup. The value
     /// is `None` for a removed file.
-    touched: BTreeMap<PathBuf, Option<Stamp>>,
+    touched: BTreeMap<PathBuf, Option<FileStamp>>,
     /// The copied directories in which no server has run yet.
     copies: BTreeSet<PathBuf>,
     /// The touched files whose contents stayed the same on the Aryavarth side.
@@ -156,8 +156,8 @@ pub struct Ledger {
     fetched: Option<(PathBuf, PathBuf)>,
 }
 
-impl Ledger {
-    pub fn note_served(&mut self, place: &Place, history: &History) {
+impl FileTracker {
+    pub fn record_served(&mut self, place: &DataLocation, history: &History) {
         let key = (place.dir.clone(), place.dbfilename.clone());
         // An existing store is never removed or hidden, even if persistence is later disabled.
         if !place.keeps_nothing || self.served.contains_key(&key) {
@@ -169,20 +169,20 @@ impl Ledger {
     }
 
     /// Records that the operator has added, changed or removed `path`.
-    pub fn note_touched(&mut self, path: &Path) {
+    pub fn record_touched(&mut self, path: &Path) {
         self.served.retain(|(dir, _), _| !dir.starts_with(path));
         self.touched.retain(|other, _| !other.starts_with(path));
         self.fetched.take_if(|(file, _)| file.starts_with(path));
         self.unchanged.retain(|other| !other.starts_with(path));
-        self.touched.insert(path.to_owned(), Stamp::of(path));
+        self.touched.insert(path.to_owned(), FileStamp::for_path(path));
     }
 
-    /// Records a copy like [`note_copy`](Ledger::note_copy), for a destination that already had
+    /// Records a copy like [`record_copy`](FileTracker::record_copy), for a destination that already had
     /// identical contents.
-    pub fn note_equal_copy(&mut self, from: &Path, to: &Path) {
+    pub fn record_equal_copy(&mut self, from: &Path, to: &Path) {
         let was_changed =
             self.touched.keys().any(|path| path.starts_with(to) && !self.unchanged.contains(path));
-        self.note_copy(from, to);
+        self.record_copy(from, to);
         if !was_changed {
             self.unchanged.insert(to.to_owned());
         }
@@ -190,11 +190,11 @@ impl Ledger {
 
     /// Records that the operator copied `from` to `to`. A copy of a whole directory inherits the
     /// history of the original.
-    pub fn note_copy(&mut self, from: &Path, to: &Path) {
+    pub fn record_copy(&mut self, from: &Path, to: &Path) {
         if self.fetched == Some((from.to_owned(), to.to_owned())) {
             return;
         }
-        self.note_touched(to);
+        self.record_touched(to);
         for ((dir, dbfilename), history) in self.served.clone() {
             if dir == from {
                 self.served.insert((to.to_owned(), dbfilename), history);
@@ -204,7 +204,7 @@ impl Ledger {
         let touched: Vec<PathBuf> = self.touched.keys().cloned().collect();
         for rest in touched.iter().flat_map(|path| path.strip_prefix(from)) {
             if rest != Path::new("") {
-                self.note_touched(&to.join(rest));
+                self.record_touched(&to.join(rest));
                 if self.unchanged.contains(&from.join(rest)) {
                     self.unchanged.insert(to.join(rest));
                 }
@@ -214,25 +214,25 @@ impl Ledger {
 
     /// Records that a snapshot of the server at `source` was fetched to `path`. Fetching into the
     /// server's own RDB file counts as a save.
-    pub fn note_fetched(&mut self, source: &Place, path: &Path) {
+    pub fn record_fetched(&mut self, source: &DataLocation, path: &Path) {
         if path != source.rdb_file() {
-            self.note_touched(path);
+            self.record_touched(path);
         }
         self.fetched = Some((path.to_owned(), source.rdb_file()));
     }
 
-    pub fn note_stop(&mut self) {
+    pub fn record_stop(&mut self) {
         self.fetched = None;
     }
 
     /// Forgets the touched files that Redis has since overwritten.
     pub fn forget_overwritten(&mut self) {
-        self.touched.retain(|path, stamp| Stamp::of(path) == *stamp);
+        self.touched.retain(|path, stamp| FileStamp::for_path(path) == *stamp);
     }
 
     /// Records that a server has started at `place`, and returns the differences from Redis that it
     /// is allowed.
-    pub fn allowance(&mut self, place: &Place) -> Allowance {
+    pub fn allowed_states_at_startup(&mut self, place: &DataLocation) -> AllowedStates {
         let is_copy = self.copies.contains(&place.dir);
         let mut read = self.touched.iter().filter(|(path, _)| place.reads(path));
         let is_touched =
@@ -242,7 +242,7 @@ impl Ledger {
         self.touched.retain(|path, _| !place.reads(path) && !has_lapsed(path));
         let served = self.served.get(&(place.dir.clone(), place.dbfilename.clone()));
         let rdb_file = place.rdb_file();
-        Allowance {
+        AllowedStates {
             served_last: served.filter(|_| !is_touched).cloned(),
             ignored_rdb_file: (!place.reads(&rdb_file) && rdb_file.exists()).then_some(rdb_file),
         }
@@ -253,26 +253,34 @@ impl Ledger {
 mod tests {
     use super::*;
 
-    fn place(dir: &Path, dbfilename: &str) -> Place {
+    fn place(dir: &Path, dbfilename: &str) -> DataLocation {
         let dir = dir.to_owned();
         let dbfilename = dbfilename.to_owned();
-        Place { dir, dbfilename, append_only: Vec::new(), keeps_nothing: false }
+        DataLocation { dir, dbfilename, append_only: Vec::new(), keeps_nothing: false }
     }
 
     /// Creates a tracker in which `place` has served the writes 1, 2 and 3.
-    fn ledger(place: &Place) -> Ledger {
-        let mut ledger = Ledger::default();
-        ledger.note_served(place, &History(vec![1, 2, 3]));
+    fn ledger(place: &DataLocation) -> FileTracker {
+        let mut ledger = FileTracker::default();
+        ledger.record_served(place, &History(vec![1, 2, 3]));
         ledger
     }
 
     /// Returns whether serving `ours` instead of `redis` is allowed, assuming that any RDB file
     /// contains only write 7.
-    fn allows(ledger: &mut Ledger, place: &Place, redis: &[usize], ours: &[usize]) -> bool {
+    fn allows(
+        ledger: &mut FileTracker,
+        place: &DataLocation,
+        redis: &[usize],
+        ours: &[usize],
+    ) -> bool {
         ledger.forget_overwritten();
         let redis = History(redis.to_vec());
         let ours = History(ours.to_vec());
-        ledger.allowance(place).judge(&redis, &ours, |_| Ok(History(vec![7]))).is_ok()
+        ledger
+            .allowed_states_at_startup(place)
+            .extra_writes(&redis, &ours, |_| Ok(History(vec![7])))
+            .is_ok()
     }
 
     #[test]
@@ -283,7 +291,7 @@ mod tests {
         assert!(!allows(&mut ledger(&own), &own, &[1, 2, 3], &[1]));
         assert!(!allows(&mut ledger(&own), &own, &[4], &[1, 2, 3]));
         assert!(!allows(&mut ledger(&own), &place("a".as_ref(), "other.rdb"), &[], &[1, 2, 3]));
-        let cache = Place { keeps_nothing: true, ..own.clone() };
+        let cache = DataLocation { keeps_nothing: true, ..own.clone() };
         assert!(!allows(&mut ledger(&cache), &cache, &[], &[1, 2, 3]));
     }
 
@@ -294,8 +302,8 @@ mod tests {
         let with_backup = || {
             let mut ledger = ledger(&own);
             std::fs::write(own.rdb_file(), "backup").unwrap();
-            ledger.note_touched(&own.rdb_file());
-            ledger.note_served(&own, &History(vec![1, 2, 3]));
+            ledger.record_touched(&own.rdb_file());
+            ledger.record_served(&own, &History(vec![1, 2, 3]));
             ledger
         };
         assert!(!allows(&mut with_backup(), &own, &[1], &[1, 2, 3]));
@@ -303,7 +311,7 @@ mod tests {
         std::fs::write(own.rdb_file(), "a later save").unwrap();
         assert!(allows(&mut overwritten, &own, &[1], &[1, 2, 3]));
 
-        let appending = Place { append_only: vec![dir.path().join("aof")], ..own.clone() };
+        let appending = DataLocation { append_only: vec![dir.path().join("aof")], ..own.clone() };
         assert!(allows(&mut with_backup(), &appending, &[], &[7]));
         assert!(!allows(&mut with_backup(), &appending, &[], &[8]));
         assert!(!allows(&mut with_backup(), &own, &[], &[7]));
@@ -313,16 +321,16 @@ mod tests {
     fn a_copy_onto_an_equal_file_counts_only_at_the_next_start() {
         let dir = tempfile::tempdir().unwrap();
         let own = place(dir.path(), "dump.rdb");
-        let appending = Place { append_only: vec![dir.path().join("aof")], ..own.clone() };
+        let appending = DataLocation { append_only: vec![dir.path().join("aof")], ..own.clone() };
         std::fs::write(own.rdb_file(), "backup").unwrap();
         let mut ledger = ledger(&own);
-        ledger.note_equal_copy("night".as_ref(), &own.rdb_file());
+        ledger.record_equal_copy("night".as_ref(), &own.rdb_file());
         assert!(!allows(&mut ledger, &own, &[1], &[1, 2, 3]));
-        ledger.note_equal_copy("night".as_ref(), &own.rdb_file());
-        ledger.allowance(&appending);
+        ledger.record_equal_copy("night".as_ref(), &own.rdb_file());
+        ledger.allowed_states_at_startup(&appending);
         assert!(allows(&mut ledger, &own, &[1], &[1, 2, 3]));
-        ledger.note_copy("night".as_ref(), &own.rdb_file());
-        ledger.allowance(&appending);
+        ledger.record_copy("night".as_ref(), &own.rdb_file());
+        ledger.allowed_states_at_startup(&appending);
         assert!(!allows(&mut ledger, &own, &[1], &[1, 2, 3]));
     }
 
@@ -330,29 +338,29 @@ mod tests {
     fn a_removal_counts_unless_the_server_runs_or_was_copied() {
         let own = place("a".as_ref(), "dump.rdb");
         let mut stopped = ledger(&own);
-        stopped.note_touched(&own.rdb_file());
+        stopped.record_touched(&own.rdb_file());
         assert!(!allows(&mut stopped, &own, &[], &[1, 2, 3]));
         let mut running = ledger(&own);
-        running.note_touched(&own.rdb_file());
-        running.note_served(&own, &History(vec![1, 2, 3]));
+        running.record_touched(&own.rdb_file());
+        running.record_served(&own, &History(vec![1, 2, 3]));
         assert!(allows(&mut running, &own, &[], &[1, 2, 3]));
         let mut copied = ledger(&own);
         let copy = place("b".as_ref(), "dump.rdb");
-        copied.note_touched(&own.rdb_file());
-        copied.note_copy(&own.dir, &copy.dir);
+        copied.record_touched(&own.rdb_file());
+        copied.record_copy(&own.dir, &copy.dir);
         assert!(allows(&mut copied, &copy, &[], &[1, 2, 3]));
     }
 
     #[test]
     fn a_refusal_must_be_clear_and_touch_nothing() {
         let dir = tempfile::tempdir().unwrap();
-        let refusal = |message: &str, before| Refusal {
+        let refusal = |message: &str, before| RejectedStep {
             code: String::new(),
             message: message.into(),
             subjects: vec!["dump.rdb".into()],
-            files: [before, Tree::read(dir.path()).unwrap()],
+            files: [before, DirectorySnapshot::read(dir.path()).unwrap()],
         };
-        let files = || Tree::read(dir.path()).unwrap();
+        let files = || DirectorySnapshot::read(dir.path()).unwrap();
         std::fs::write(dir.path().join("dump.rdb"), "old").unwrap();
         assert!(refusal("move dump.rdb away", files()).check().is_ok());
         assert!(refusal("error", files()).check().is_err());

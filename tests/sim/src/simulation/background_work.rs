@@ -9,7 +9,7 @@ use aryavarth::disk::sim::Random;
 use super::cluster::{Cluster, FIRST_COLD_SEED};
 
 /// One in this many seeds triggers background work constantly.
-const WORLDS: u64 = 4;
+const SEED_INTERVAL: u64 = 4;
 /// Probability that a machine runs a compaction in a tick, in thousandths.
 const COMPACTION: u64 = 150;
 const CHECKPOINT: u64 = 50;
@@ -35,7 +35,7 @@ pub struct BackgroundWork {
 impl BackgroundWork {
     /// Creates the background work schedule for a seed.
     pub fn new(seed: u64) -> BackgroundWork {
-        let random = seed.is_multiple_of(WORLDS).then(|| Random::new(!seed));
+        let random = seed.is_multiple_of(SEED_INTERVAL).then(|| Random::new(!seed));
         let page_evictions = (seed >= FIRST_COLD_SEED).then(|| Random::new(seed.rotate_left(32)));
         BackgroundWork { random, page_evictions }
     }
@@ -58,9 +58,9 @@ impl BackgroundWork {
             let compacts = random.chance(COMPACTION);
             let writes = random.chance(CHECKPOINT);
             if random.chance(LIMIT) {
-                process.running.server.limit_data(Some(random.below(EXCESS)));
+                process.running.server.set_maxmemory_below_usage(Some(random.below(EXCESS)));
             } else if random.chance(NO_LIMIT) {
-                process.running.server.limit_data(None);
+                process.running.server.set_maxmemory_below_usage(None);
             }
             process.running.host.enter(|| {
                 // Ignore errors, which are expected from a store that is full, corrupt or fenced.
@@ -75,6 +75,6 @@ impl BackgroundWork {
 /// limit if `excess` is `None`.
 pub fn limit_data(cluster: &Cluster, excess: Option<u64>) {
     for process in cluster.machines.values().filter_map(|machine| machine.process()) {
-        process.running.server.limit_data(excess);
+        process.running.server.set_maxmemory_below_usage(excess);
     }
 }

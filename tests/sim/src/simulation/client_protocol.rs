@@ -14,19 +14,19 @@ use std::time::Duration;
 
 use aryavarth::disk::sim::Random;
 use aryavarth_replication::ShardId;
-use aryavarth_server::simulation::{ClientEnd, SimServer};
+use aryavarth_server::simulation::{SimServer, SimulatedClientSocket};
 use aryavarth_testkit::Reply;
 use aryavarth_testkit::linearizability::{Answer, Request};
 use aryavarth_topology::{ShardCount, Slot};
 use parking_lot::Mutex;
 
 use super::collections;
-use super::expiry::{self, Deadline, Terms};
+use super::expiry::{self, Deadline, TimeToLive};
 use super::machine::MachineId;
 
 /// The reason why a client request produced no result.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Refused {
+pub enum RequestFailure {
     /// The request was not executed, and was redirected to the leader on the given machine.
     Elsewhere(MachineId),
     /// The request was not executed and can be retried.
@@ -39,7 +39,7 @@ pub enum Refused {
 
 /// A key or pair of keys that is checked as one register, with its own history.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Subject {
+pub struct TestRegister {
     /// The name under which this register's history is recorded.
     pub name: Vec<u8>,
     /// The register's key, or both keys if it is a pair.
@@ -55,36 +55,36 @@ enum Content {
     Hash,
 }
 
-impl Subject {
+impl TestRegister {
     /// Returns the register with the given number in `shard`. Odd numbers are pairs of keys.
-    pub fn new(shards: ShardCount, shard: ShardId, number: u8) -> Subject {
-        let name = format!("{{{}}}{number}", tag_of(shards, shard)).into_bytes();
+    pub fn new(shards: ShardCount, shard: ShardId, number: u8) -> TestRegister {
+        let name = format!("{{{}}}{number}", hash_tag_for_shard(shards, shard)).into_bytes();
         let half = |which: &[u8]| [&name, which].concat();
         let keys = match number % 2 {
             0 => vec![name.clone()],
             _ => vec![half(b"a"), half(b"b")],
         };
-        Subject { name, keys, content: Content::Strings }
+        TestRegister { name, keys, content: Content::Strings }
     }
 
     /// Returns the register that is stored as the large hash of `shard`.
-    pub fn hash(shards: ShardCount, shard: ShardId) -> Subject {
-        let name = format!("{{{}}}h", tag_of(shards, shard)).into_bytes();
-        Subject { keys: vec![name.clone()], name, content: Content::Hash }
+    pub fn hash(shards: ShardCount, shard: ShardId) -> TestRegister {
+        let name = format!("{{{}}}h", hash_tag_for_shard(shards, shard)).into_bytes();
+        TestRegister { keys: vec![name.clone()], name, content: Content::Hash }
     }
 
     /// Returns the expiring single-key register with the given number in `shard`.
-    pub fn expiring(shards: ShardCount, shard: ShardId, number: u8) -> Subject {
-        let name = format!("{{{}}}x{number}", tag_of(shards, shard)).into_bytes();
-        Subject { keys: vec![name.clone()], name, content: Content::Strings }
+    pub fn expiring(shards: ShardCount, shard: ShardId, number: u8) -> TestRegister {
+        let name = format!("{{{}}}x{number}", hash_tag_for_shard(shards, shard)).into_bytes();
+        TestRegister { keys: vec![name.clone()], name, content: Content::Strings }
     }
 }
 
 /// Returns a hash tag that maps keys to `shard`.
-pub fn tag_of(shards: ShardCount, shard: ShardId) -> String {
+pub fn hash_tag_for_shard(shards: ShardCount, shard: ShardId) -> String {
     // Cache the tags, because finding one is slow when there are many slot ranges.
     static FOUND: Mutex<BTreeMap<(ShardCount, ShardId), String>> = Mutex::new(BTreeMap::new());
-    let owns = |tag: &String| shards.range_of(Slot::of(tag.as_bytes())) == shard;
+    let owns = |tag: &String| shards.range_of(Slot::for_key(tag.as_bytes())) == shard;
     let find = || (0..).map(|tag| format!("t{tag}")).find(owns).unwrap_or_default();
     FOUND.lock().entry((shards, shard)).or_insert_with(find).clone()
 }
@@ -106,7 +106,7 @@ impl From<Answer> for Response {
 
 /// The way in which an abstract request is expressed as Redis commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Style {
+pub enum RequestStyle {
     /// Uses a single command where possible.
     Plain,
     /// Wraps the commands in a `MULTI` transaction.
@@ -115,7 +115,7 @@ pub enum Style {
     /// value has changed.
     Watched(Duration),
     /// Operates on an expiring key, with the given time to live.
-    Until(Terms),
+    Until(TimeToLive),
     /// Reads from any replica whose data is no staler than the given bound.
     Stale(Duration),
 }
@@ -123,21 +123,21 @@ pub enum Style {
 /// Maximum ratio of true elapsed time to the time measured by the slowest clock, in thousandths.
 const SLOWNESS: u128 = 1_050;
 
-impl Style {
+impl RequestStyle {
     /// Returns the maximum staleness of a read in this style, in microseconds.
     pub fn staleness(self) -> u64 {
-        let Style::Stale(bound) = self else { return 0 };
+        let RequestStyle::Stale(bound) = self else { return 0 };
         u64::try_from(bound.as_micros() * SLOWNESS / 1_000).unwrap_or(u64::MAX)
     }
 
     /// Picks a random style: plain, transaction or watched.
-    pub fn any(random: &mut Random) -> Style {
+    pub fn random(random: &mut Random) -> RequestStyle {
         match random.below(3) {
-            0 => Style::Plain,
-            1 => Style::Transaction,
+            0 => RequestStyle::Plain,
+            1 => RequestStyle::Transaction,
             _ => {
                 let longest = *random.pick(&[5, 5, 50, 1_000]);
-                Style::Watched(random.millis(0..=longest))
+                RequestStyle::Watched(random.millis(0..=longest))
             }
         }
     }
@@ -145,7 +145,7 @@ impl Style {
 
 /// A connection to a node.
 pub struct Connection {
-    end: ClientEnd,
+    end: SimulatedClientSocket,
     received: Vec<u8>,
 }
 
@@ -177,12 +177,12 @@ impl Connection {
         self.end.send(
             &commands
                 .iter()
-                .flat_map(|words| aryavarth_testkit::request(words))
+                .flat_map(|words| aryavarth_testkit::encode_request(words))
                 .collect::<Vec<_>>(),
         );
         let mut replies = Vec::new();
         while replies.len() < commands.len() {
-            match aryavarth_testkit::take(&mut self.received) {
+            match aryavarth_testkit::take_reply(&mut self.received) {
                 Some(reply) => replies.push(reply),
                 None => {
                     let more = self.end.receive().await.ok_or(Closed)?;
@@ -197,11 +197,11 @@ impl Connection {
     ///
     /// # Errors
     /// Fails if any command returns an error or the connection is closed.
-    pub async fn decide(
+    pub async fn send_pipeline(
         &mut self,
         request: Request,
         commands: &[Command],
-    ) -> Result<Reply, Refused> {
+    ) -> Result<Reply, RequestFailure> {
         let mut replies = self.ask(commands).await.map_err(|Closed| unknown_outcome(request))?;
         let last = replies.pop().unwrap_or(Reply::Null);
         let first = replies.iter().find_map(|reply| match reply {
@@ -212,14 +212,14 @@ impl Connection {
             // `EXECABORT` does not give the cause, so use the error of the command that made the
             // transaction fail.
             (Reply::Error(last), Some(first)) if last.starts_with("EXECABORT") => {
-                Err(refusal(&first))
+                Err(classify_error(&first))
             }
-            (Reply::Error(text), _) => Err(refusal(&text)),
+            (Reply::Error(text), _) => Err(classify_error(&text)),
             (last, None) => Ok(last),
             (Reply::Array(done), Some(first)) if ends_transaction(commands) => {
-                Err(Refused::Wrong(format!("{first}, and yet {done:?}")))
+                Err(RequestFailure::Wrong(format!("{first}, and yet {done:?}")))
             }
-            (_, Some(first)) => Err(refusal(&first)),
+            (_, Some(first)) => Err(classify_error(&first)),
         }
     }
 
@@ -229,69 +229,73 @@ impl Connection {
     /// Fails if the request is rejected, its outcome is unknown, or the reply is invalid.
     pub async fn request(
         &mut self,
-        subject: &Subject,
+        subject: &TestRegister,
         request: Request,
-        words: Style,
-    ) -> Result<Response, Refused> {
-        if let (Request::Add(more), Style::Watched(think)) = (request, words) {
+        words: RequestStyle,
+    ) -> Result<Response, RequestFailure> {
+        if let (Request::Add(more), RequestStyle::Watched(think)) = (request, words) {
             return Ok(self.add_watched(subject, more, think).await?.into());
         }
-        if let Style::Stale(bound) = words {
+        if let RequestStyle::Stale(bound) = words {
             return Ok(self.read_stale(subject, bound).await?.into());
         }
-        if let Style::Until(terms) = words {
-            return self.request_until(subject, request, terms).await;
+        if let RequestStyle::Until(terms) = words {
+            return self.request_with_expiry(subject, request, terms).await;
         }
-        let multi = words == Style::Transaction || matches!(request, Request::Add(_));
-        let multi = multi && (subject.keys.len() > 1 || words == Style::Transaction);
+        let multi = words == RequestStyle::Transaction || matches!(request, Request::Add(_));
+        let multi = multi && (subject.keys.len() > 1 || words == RequestStyle::Transaction);
         let commands = commands(subject, request, multi);
         let is_transaction = commands.len() > 1;
-        let reply = self.decide(request, &commands).await?;
+        let reply = self.send_pipeline(request, &commands).await?;
         let answers = match reply {
             Reply::Array(parts) if is_transaction => parts,
             reply if !is_transaction => vec![reply],
-            reply => return Err(Refused::Wrong(format!("{request:?}: {reply:?}"))),
+            reply => return Err(RequestFailure::Wrong(format!("{request:?}: {reply:?}"))),
         };
         // A read inside a transaction may fail because of disk corruption. A write must be atomic,
         // so a partial failure is an invalid reply.
         let error = answers.iter().find(|answer| matches!(answer, Reply::Error(_)));
         if let (Request::Read, Some(Reply::Error(text))) = (request, error) {
-            return Err(refusal(text));
+            return Err(classify_error(text));
         }
         Ok(answer(subject, request, &answers)?.into())
     }
 
     /// Performs a bounded-staleness read on the connected node, which need not be the leader.
-    async fn read_stale(&mut self, subject: &Subject, bound: Duration) -> Result<Answer, Refused> {
+    async fn read_stale(
+        &mut self,
+        subject: &TestRegister,
+        bound: Duration,
+    ) -> Result<Answer, RequestFailure> {
         let bound = bound.as_millis().to_string();
         let begin = command(&[b"READONLY", b"MAXSTALENESS", bound.as_bytes()]);
         let mut look = commands(subject, Request::Read, false);
         look.insert(0, begin);
-        let seen = self.decide(Request::Read, &look).await?;
-        let end = self.decide(Request::Read, &[command(&[b"READWRITE"])]).await?;
+        let seen = self.send_pipeline(Request::Read, &look).await?;
+        let end = self.send_pipeline(Request::Read, &[command(&[b"READWRITE"])]).await?;
         match end == Reply::Simple("OK".into()) {
             true => answer(subject, Request::Read, &[seen]),
-            false => Err(Refused::Wrong(format!("READWRITE: {end:?}"))),
+            false => Err(RequestFailure::Wrong(format!("READWRITE: {end:?}"))),
         }
     }
 
     /// Executes a request on an expiring key.
-    async fn request_until(
+    async fn request_with_expiry(
         &mut self,
-        subject: &Subject,
+        subject: &TestRegister,
         request: Request,
-        terms: Terms,
-    ) -> Result<Response, Refused> {
+        terms: TimeToLive,
+    ) -> Result<Response, RequestFailure> {
         let commands = expiry::commands(&subject.name, request, terms);
-        let reply = self.decide(request, &commands).await?;
+        let reply = self.send_pipeline(request, &commands).await?;
         let Reply::Array(replies) = reply else {
-            return Err(Refused::Wrong(format!("{request:?}: {reply:?}")));
+            return Err(RequestFailure::Wrong(format!("{request:?}: {reply:?}")));
         };
         if let Some(Reply::Error(text)) = replies.iter().find(|one| matches!(one, Reply::Error(_)))
         {
-            return Err(refusal(text));
+            return Err(classify_error(text));
         }
-        let (answer, deadline) = expiry::answer(request, &replies)?;
+        let (answer, deadline) = expiry::interpret_replies(request, &replies)?;
         Ok(Response { answer, deadline })
     }
 
@@ -299,28 +303,28 @@ impl Connection {
     /// value changes concurrently.
     async fn add_watched(
         &mut self,
-        subject: &Subject,
+        subject: &TestRegister,
         more: u64,
         think: Duration,
-    ) -> Result<Answer, Refused> {
+    ) -> Result<Answer, RequestFailure> {
         let mut look = vec![[vec![b"WATCH".to_vec()], subject.keys.clone()].concat()];
         look.extend(commands(subject, Request::Read, false));
         // Nothing has been written yet, so a failure here is treated like a failed read.
-        let seen = self.decide(Request::Read, &look).await?;
+        let seen = self.send_pipeline(Request::Read, &look).await?;
         let Answer::Value(before) = answer(subject, Request::Read, &[seen])? else {
-            return Err(Refused::Wrong("a read returns no value".into()));
+            return Err(RequestFailure::Wrong("a read returns no value".into()));
         };
         tokio::time::sleep(think).await;
         let sum = before.unwrap_or(0).wrapping_add(more);
         let request = Request::Set(sum);
-        match self.decide(request, &commands(subject, request, true)).await? {
+        match self.send_pipeline(request, &commands(subject, request, true)).await? {
             Reply::Array(parts) => match parts.last() {
                 // The write failed because an element of the collection could not be read.
-                Some(Reply::Error(text)) => Err(refusal(text)),
+                Some(Reply::Error(text)) => Err(classify_error(text)),
                 _ => Ok(Answer::Sum(sum)),
             },
-            Reply::Null => Err(Refused::NotNow),
-            reply => Err(Refused::Wrong(format!("EXEC: {reply:?}"))),
+            Reply::Null => Err(RequestFailure::NotNow),
+            reply => Err(RequestFailure::Wrong(format!("EXEC: {reply:?}"))),
         }
     }
 }
@@ -331,12 +335,12 @@ fn ends_transaction(commands: &[Command]) -> bool {
 
 /// Classifies a request that received no reply: a read can be retried, while a write may have taken
 /// effect.
-pub fn unknown_outcome(request: Request) -> Refused {
-    if request == Request::Read { Refused::NotNow } else { Refused::Unknown }
+pub fn unknown_outcome(request: Request) -> RequestFailure {
+    if request == Request::Read { RequestFailure::NotNow } else { RequestFailure::Unknown }
 }
 
 /// Builds the commands for a request, optionally wrapped in a transaction.
-fn commands(subject: &Subject, request: Request, transaction: bool) -> Vec<Command> {
+fn commands(subject: &TestRegister, request: Request, transaction: bool) -> Vec<Command> {
     if subject.content == Content::Hash {
         return collections::commands(&subject.name, request, transaction);
     }
@@ -374,22 +378,26 @@ pub fn in_one_transaction(inner: Vec<Command>) -> Vec<Command> {
 }
 
 /// Interprets the replies to a request's commands as its logical result.
-fn answer(subject: &Subject, request: Request, replies: &[Reply]) -> Result<Answer, Refused> {
+fn answer(
+    subject: &TestRegister,
+    request: Request,
+    replies: &[Reply],
+) -> Result<Answer, RequestFailure> {
     if subject.content == Content::Hash {
-        return collections::answer(request, replies);
+        return collections::interpret_replies(request, replies);
     }
-    let wrong = || Refused::Wrong(format!("{request:?} of {:?}: {replies:?}", subject.keys));
+    let wrong = || RequestFailure::Wrong(format!("{request:?} of {:?}: {replies:?}", subject.keys));
     // `MGET` returns the values of both keys of a pair in one array.
     let replies = match replies {
         [Reply::Array(parts)] => parts,
         replies => replies,
     };
-    let mut answers = replies.iter().map(|reply| one(subject, request, reply));
+    let mut answers = replies.iter().map(|reply| interpret_reply(subject, request, reply));
     let first = answers.next().flatten().ok_or_else(wrong)?;
     if answers.all(|other| other == Some(first)) { Ok(first) } else { Err(wrong()) }
 }
 
-fn one(subject: &Subject, request: Request, reply: &Reply) -> Option<Answer> {
+fn interpret_reply(subject: &TestRegister, request: Request, reply: &Reply) -> Option<Answer> {
     let pair = i64::try_from(subject.keys.len()).ok()?;
     Some(match (request, reply) {
         (Request::Read, Reply::Null) => Answer::Value(None),
@@ -408,14 +416,15 @@ fn one(subject: &Subject, request: Request, reply: &Reply) -> Option<Answer> {
 }
 
 /// Classifies an error reply by whether the request may have taken effect.
-pub fn refusal(text: &str) -> Refused {
+pub fn classify_error(text: &str) -> RequestFailure {
     let text = text.strip_prefix("EXECABORT Transaction discarded because of: ").unwrap_or(text);
     match text.split(' ').next().unwrap_or_default() {
-        "MOVED" => named(text).map_or(Refused::Wrong(text.to_owned()), Refused::Elsewhere),
+        "MOVED" => redirect_target(text)
+            .map_or(RequestFailure::Wrong(text.to_owned()), RequestFailure::Elsewhere),
         "TRYAGAIN" | "CLUSTERDOWN" | "MASTERDOWN" | "LOADING" | "MISCONF" | "OOM" | "READONLY"
-        | "IOERR" => Refused::NotNow,
-        "UNKNOWN" => Refused::Unknown,
-        _ => Refused::Wrong(text.to_owned()),
+        | "IOERR" => RequestFailure::NotNow,
+        "UNKNOWN" => RequestFailure::Unknown,
+        _ => RequestFailure::Wrong(text.to_owned()),
     }
 }
 
@@ -425,7 +434,7 @@ pub fn host_name(machine: MachineId) -> String {
 }
 
 /// Returns the machine to which a `MOVED` error redirects.
-fn named(text: &str) -> Option<MachineId> {
+fn redirect_target(text: &str) -> Option<MachineId> {
     machine_at(text.split(' ').nth(2)?)
 }
 

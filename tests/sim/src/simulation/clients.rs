@@ -15,9 +15,11 @@ use aryavarth_testkit::linearizability::Request;
 use aryavarth_topology::{ShardCount, Topology};
 use parking_lot::Mutex;
 
-use super::client_protocol::{Connection, Refused, Response, Style, Subject, unknown_outcome};
-use super::expiry::Terms;
-use super::history::{Call, History, answered, begin};
+use super::client_protocol::{
+    Connection, RequestFailure, RequestStyle, Response, TestRegister, unknown_outcome,
+};
+use super::expiry::TimeToLive;
+use super::history::{Call, History, begin_call, complete_call};
 use super::machine::MachineId;
 use super::queues::Queues;
 use super::stream_history::Streams;
@@ -30,27 +32,27 @@ pub const ATTEMPTS: usize = 8;
 
 /// A registry of the machines whose nodes are running. Clones share the same registry.
 #[derive(Clone, Default)]
-pub struct Directory(Arc<Mutex<BTreeMap<MachineId, Running>>>);
+pub struct NodeRegistry(Arc<Mutex<BTreeMap<MachineId, RunningNode>>>);
 
 /// Handles to the node that is running on a machine.
 #[derive(Clone)]
-pub struct Running {
+pub struct RunningNode {
     /// The simulated host on which the node's tasks run.
     pub host: Host,
     /// The simulated server, which contains the cluster node.
     pub server: Arc<SimServer>,
 }
 
-impl Running {
+impl RunningNode {
     /// Returns the Raft group of `shard`, if this node has a replica of it.
     pub fn group(&self, shard: ShardId) -> Option<Group> {
         self.server.group(shard)
     }
 }
 
-impl Directory {
+impl NodeRegistry {
     /// Registers a machine whose node has started.
-    pub fn add(&self, machine: MachineId, running: Running) {
+    pub fn add(&self, machine: MachineId, running: RunningNode) {
         self.0.lock().insert(machine, running);
     }
 
@@ -60,7 +62,7 @@ impl Directory {
     }
 
     /// Returns the node on `machine`, if it is running.
-    pub fn get(&self, machine: MachineId) -> Option<Running> {
+    pub fn get(&self, machine: MachineId) -> Option<RunningNode> {
         self.0.lock().get(&machine).cloned()
     }
 
@@ -70,14 +72,14 @@ impl Directory {
     }
 
     /// Returns the newest topology known to any running node.
-    pub fn newest(&self) -> Option<Arc<Topology>> {
+    pub fn newest_topology(&self) -> Option<Arc<Topology>> {
         let running = self.0.lock();
         let known = running.values().filter_map(|running| running.server.topology());
         known.max_by_key(|topology| topology.epoch())
     }
 
     /// Picks a random running machine, or returns `None` if there is none.
-    pub fn any(&self, random: &mut Random) -> Option<MachineId> {
+    pub fn random_machine(&self, random: &mut Random) -> Option<MachineId> {
         let machines = self.machines();
         (!machines.is_empty()).then(|| *random.pick(&machines))
     }
@@ -98,12 +100,12 @@ pub struct Workload {
     pub expiring: u64,
     /// The fraction of reads of non-expiring keys that any replica may serve, in thousandths.
     pub following: u64,
-    pub content: Content,
+    pub content: WorkloadValueType,
 }
 
 /// The type of the values that a client reads and writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Content {
+pub enum WorkloadValueType {
     Strings,
     Collections,
 }
@@ -114,7 +116,7 @@ pub const EXPIRING: u8 = 2;
 pub struct Client {
     pub number: u64,
     pub habits: Workload,
-    pub directory: Directory,
+    pub directory: NodeRegistry,
     pub history: History,
     pub queues: Queues,
     pub streams: Streams,
@@ -134,8 +136,8 @@ impl Client {
             tokio::time::sleep(self.random.millis(0..=rest)).await;
             let shards: Vec<ShardId> = self.habits.shards.shards().collect();
             let shard = *self.random.pick(&shards);
-            if self.habits.content == Content::Collections {
-                hint = self.use_collection(shard, hint).await;
+            if self.habits.content == WorkloadValueType::Collections {
+                hint = self.send_collection_request(shard, hint).await;
                 continue;
             }
             let expires = self.random.chance(self.habits.expiring);
@@ -144,29 +146,31 @@ impl Client {
             let (subject, request, words) = if expires {
                 // The last key is rarely written, so that it has time to expire.
                 let is_quiet = number == EXPIRING - 1 && !self.random.chance(30);
-                let request = if is_quiet { Request::Read } else { self.request_until() };
-                let words = Style::Until(Terms::any(request, &mut self.random));
-                (Subject::expiring(self.habits.shards, shard, number), request, words)
+                let request = if is_quiet { Request::Read } else { self.random_expiring_request() };
+                let words = RequestStyle::Until(TimeToLive::random(request, &mut self.random));
+                (TestRegister::expiring(self.habits.shards, shard, number), request, words)
             } else {
-                let (request, words) = self.request_in_words();
-                (Subject::new(self.habits.shards, shard, number), request, words)
+                let (request, words) = self.random_request_and_style();
+                (TestRegister::new(self.habits.shards, shard, number), request, words)
             };
-            let follows = matches!(words, Style::Stale(_));
-            let reported = self.ask(&subject, request, words, hint.filter(|_| !follows)).await;
+            let follows = matches!(words, RequestStyle::Stale(_));
+            let reported = self
+                .request_with_retries(&subject, request, words, hint.filter(|_| !follows))
+                .await;
             hint = if follows { hint } else { reported };
         }
     }
 
-    fn request_in_words(&mut self) -> (Request, Style) {
+    fn random_request_and_style(&mut self) -> (Request, RequestStyle) {
         let request = self.request();
         if request == Request::Read && self.random.chance(self.habits.following) {
             let bound = *self.random.pick(&[0, 50, 300, 1_000]);
-            return (request, Style::Stale(Duration::from_millis(bound)));
+            return (request, RequestStyle::Stale(Duration::from_millis(bound)));
         }
-        (request, Style::any(&mut self.random))
+        (request, RequestStyle::random(&mut self.random))
     }
 
-    fn request_until(&mut self) -> Request {
+    fn random_expiring_request(&mut self) -> Request {
         match self.random.below(12) {
             0..3 => Request::Set(self.history.new_value()),
             3..5 => Request::Replace(self.history.new_value()),
@@ -177,11 +181,12 @@ impl Client {
     }
 
     /// Records a call in the history, along with the value's expiry time if the key expires.
-    fn note(&self, call: Call, words: Style, reported: Option<Response>) {
-        let Style::Until(terms) = words else { return self.history.add(call) };
-        let deadline = reported.map_or(terms.unanswered(), |reported| reported.deadline);
-        if let Err(why) = self.history.add_until(call, deadline) {
-            self.trace.violation(format_args!("{why}"));
+    fn record_call(&self, call: Call, words: RequestStyle, reported: Option<Response>) {
+        let RequestStyle::Until(terms) = words else { return self.history.add(call) };
+        let deadline =
+            reported.map_or(terms.deadline_without_reply(), |reported| reported.deadline);
+        if let Err(why) = self.history.add_with_deadline(call, deadline) {
+            self.trace.record_violation(format_args!("{why}"));
         }
     }
 
@@ -198,11 +203,11 @@ impl Client {
     }
 
     /// Retries a request until it is answered or times out. Returns the machine to contact next.
-    pub(super) async fn ask(
+    pub(super) async fn request_with_retries(
         &mut self,
-        subject: &Subject,
+        subject: &TestRegister,
         request: Request,
-        words: Style,
+        words: RequestStyle,
         mut hint: Option<MachineId>,
     ) -> Option<MachineId> {
         let name = subject.name.escape_ascii().to_string();
@@ -210,27 +215,32 @@ impl Client {
             // Start a new call for each attempt, because earlier attempts were rejected and had no
             // effect.
             let since = self.trace.now().saturating_sub(words.staleness());
-            let call = begin(self.number, &subject.name, request, since);
-            let Some(machine) = hint.or_else(|| self.directory.any(&mut self.random)) else {
+            let call = begin_call(self.number, &subject.name, request, since);
+            let Some(machine) = hint.or_else(|| self.directory.random_machine(&mut self.random))
+            else {
                 break;
             };
             let reported = self.attempt(machine, subject, request, words).await;
-            self.trace
-                .note(format_args!("c{} m{machine} {name} {request:?}: {reported:?}", self.number));
+            self.trace.record(format_args!(
+                "c{} m{machine} {name} {request:?}: {reported:?}",
+                self.number
+            ));
             match reported {
                 Ok(reported) => {
-                    let call = answered(call, reported.answer, self.trace.now());
-                    self.note(call, words, Some(reported));
+                    let call = complete_call(call, reported.answer, self.trace.now());
+                    self.record_call(call, words, Some(reported));
                     return Some(machine);
                 }
-                Err(Refused::Unknown) => {
-                    self.note(call, words, None);
+                Err(RequestFailure::Unknown) => {
+                    self.record_call(call, words, None);
                     return None;
                 }
-                Err(Refused::Elsewhere(leader)) => hint = Some(leader),
-                Err(Refused::NotNow) => hint = None,
-                Err(Refused::Wrong(why)) => {
-                    self.trace.violation(format_args!("machine {machine} answered wrongly: {why}"));
+                Err(RequestFailure::Elsewhere(leader)) => hint = Some(leader),
+                Err(RequestFailure::NotNow) => hint = None,
+                Err(RequestFailure::Wrong(why)) => {
+                    self.trace.record_violation(format_args!(
+                        "machine {machine} answered wrongly: {why}"
+                    ));
                     return None;
                 }
             }
@@ -241,22 +251,24 @@ impl Client {
     }
 
     /// Takes the cached connection to a machine, or opens a new one.
-    pub(super) fn connection(&mut self, machine: MachineId) -> Result<Connection, Refused> {
+    pub(super) fn connection(&mut self, machine: MachineId) -> Result<Connection, RequestFailure> {
         let kept = self.connections.remove(&machine).filter(|kept| !kept.is_closed());
         Ok(match kept {
             Some(kept) => kept,
             // If the machine is down, the connection is refused and no request is sent.
-            None => Connection::new(&self.directory.get(machine).ok_or(Refused::NotNow)?.server),
+            None => {
+                Connection::new(&self.directory.get(machine).ok_or(RequestFailure::NotNow)?.server)
+            }
         })
     }
 
     async fn attempt(
         &mut self,
         machine: MachineId,
-        subject: &Subject,
+        subject: &TestRegister,
         request: Request,
-        words: Style,
-    ) -> Result<Response, Refused> {
+        words: RequestStyle,
+    ) -> Result<Response, RequestFailure> {
         tokio::time::sleep(self.random.millis(0..=3)).await;
         let mut connection = self.connection(machine)?;
         let asking = connection.request(subject, request, words);

@@ -10,9 +10,9 @@ use aryavarth_replication::{NodeId, ShardId};
 use aryavarth_settings::{OnCorruption, Switch};
 use aryavarth_topology::{ReplicationFactor, ShardCount, Sharding};
 
-use super::clients::Directory;
-use super::disk_corruption::{Harm, check_alarms};
-use super::expiry::Clocks;
+use super::clients::NodeRegistry;
+use super::disk_corruption::{DiskDamage, check_no_false_alarms};
+use super::expiry::WallClockHistory;
 use super::machine::{Environment, Machine, MachineId, Settings};
 use super::trace::{Events, Trace};
 
@@ -21,7 +21,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(20);
 pub const TICK: Duration = Duration::from_millis(50);
 /// Time limit for replicas to move to their assigned nodes. It allows for a lost placement order to
 /// time out.
-pub const LONG: Duration = Duration::from_secs(60);
+pub const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The first seed that simulates a replicated server instead of a sharded cluster.
 pub const FIRST_REPLICATED_SEED: u64 = 1_000_000;
@@ -43,10 +43,10 @@ pub struct Cluster {
     pub factor: ReplicationFactor,
     /// The machines with corrupt disks, each with the node id that it had when it was corrupted.
     pub corrupt: BTreeMap<MachineId, NodeId>,
-    pub harm: Harm,
-    pub directory: Directory,
+    pub harm: DiskDamage,
+    pub directory: NodeRegistry,
     pub environment: Environment,
-    pub clocks: Clocks,
+    pub clocks: WallClockHistory,
     /// The true wall-clock time in the simulation.
     pub today: UnixMillis,
     /// Machines whose wall clocks are wrong.
@@ -77,7 +77,7 @@ impl Cluster {
         };
         let replicated = if is_replicated { Switch::Yes } else { Switch::No };
         let memory_budget = (seed >= FIRST_COLD_SEED).then_some(TINY_BUDGET);
-        let settings = Settings { replicated, memory_budget, ..Settings::any(&mut random) };
+        let settings = Settings { replicated, memory_budget, ..Settings::randomized(&mut random) };
         let environment = Environment::new(events, network_random, sharding, settings);
         let (machines, factor) = *random.pick(&[(3, 3), (3, 3), (4, 3), (5, 3), (5, 5)]);
         Cluster {
@@ -88,10 +88,10 @@ impl Cluster {
             members: (1..=machines).map(MachineId).collect(),
             factor: ReplicationFactor::new(factor).expect("it is odd"),
             corrupt: BTreeMap::new(),
-            harm: Harm::None,
-            directory: Directory::default(),
+            harm: DiskDamage::None,
+            directory: NodeRegistry::default(),
             environment,
-            clocks: Clocks::default(),
+            clocks: WallClockHistory::default(),
             today: SimDisk::new().wall_clock(),
             wrong_clocks: BTreeSet::new(),
             has_stalls: seed % 4 == 1,
@@ -99,18 +99,18 @@ impl Cluster {
     }
 
     /// Returns whether nodes with unrepairable corruption replace themselves automatically.
-    pub fn replaces_itself(&self) -> bool {
+    pub fn replaces_corrupt_nodes(&self) -> bool {
         self.environment.settings.on_damage == OnCorruption::Replace
     }
 
     /// Returns whether nodes that stay offline are eventually declared lost.
-    pub fn takes_for_lost(&self) -> bool {
+    pub fn declares_nodes_lost(&self) -> bool {
         self.environment.settings.lost_after > 0
     }
 
     /// Fails with the first violated guarantee.
     pub fn check(&self) -> Result<(), String> {
-        self.trace.found().map_or_else(|| check_alarms(self), Err)
+        self.trace.first_violation().map_or_else(|| check_no_false_alarms(self), Err)
     }
 
     /// Waits without moving the wall clocks, then checks for a violated guarantee.
@@ -124,20 +124,20 @@ impl Cluster {
         let environment = self.environment.clone();
         let random = self.random.fork();
         self.machines.insert(machine, Machine::new(machine, self.today, environment, random));
-        self.note_clocks();
+        self.record_clocks();
     }
 
-    fn note_clocks(&mut self) {
-        self.clocks.note(self.trace.now(), self.today.0);
+    fn record_clocks(&mut self) {
+        self.clocks.record(self.trace.now(), self.today.0);
     }
 
     /// Moves all clocks forward.
-    pub fn let_time_pass(&mut self, span: Duration) {
+    pub fn advance_clocks(&mut self, span: Duration) {
         self.today.0 += span.as_millis() as u64;
         for machine in self.machines.values() {
             machine.disk().advance(span);
         }
-        self.note_clocks();
+        self.record_clocks();
     }
 
     pub async fn crash(&mut self, id: MachineId, plan: CrashPlan) {

@@ -18,15 +18,17 @@ use aryavarth_replication::ShardId;
 use aryavarth_testkit::Reply;
 use aryavarth_testkit::linearizability::{Answer, Request};
 
-use super::client_protocol::{Command, Refused, Style, Subject, command, in_one_transaction};
+use super::client_protocol::{
+    Command, RequestFailure, RequestStyle, TestRegister, command, in_one_transaction,
+};
 use super::clients::Client;
-use super::judge::Judge;
+use super::judge::FinalCheckClient;
 use super::machine::MachineId;
 use super::queues::Queues;
 use super::stream_history::Streams;
 
 /// One in this many seeds runs the collection clients.
-const WORLDS: u64 = 5;
+const SEED_INTERVAL: u64 = 5;
 /// Number of clients that use collections in a run.
 pub const CLIENTS: u64 = 2;
 /// Number of padding fields that are added to make a hash large.
@@ -46,20 +48,22 @@ pub struct Collections {
 impl Collections {
     /// Creates the collection workload for a seed. It is disabled for most seeds.
     pub fn new(seed: u64) -> Collections {
-        let random = (seed % WORLDS == WORLDS - 1).then(|| Random::new(!seed ^ 0xC011));
+        let random =
+            (seed % SEED_INTERVAL == SEED_INTERVAL - 1).then(|| Random::new(!seed ^ 0xC011));
         Collections { random, queues: Queues::default(), streams: Streams::default() }
     }
 
     /// Checks the collections of all shards.
-    pub async fn judge(&self, judge: &Judge<'_>) -> Result<(), String> {
+    pub async fn check_final_state(&self, judge: &FinalCheckClient<'_>) -> Result<(), String> {
         if self.random.is_none() {
             return Ok(());
         }
         for &shard in &judge.cluster.shards {
-            let subject = Subject::hash(judge.cluster.environment.sharding.most(), shard);
-            judge.insist(shard, &subject, Request::Read, Style::Plain).await?;
-            self.queues.judge(judge, shard).await?;
-            self.streams.judge(judge, shard).await?;
+            let subject =
+                TestRegister::hash(judge.cluster.environment.sharding.max_shards(), shard);
+            judge.request_with_retries(shard, &subject, Request::Read, RequestStyle::Plain).await?;
+            self.queues.check_final_state(judge, shard).await?;
+            self.streams.check_final_state(judge, shard).await?;
         }
         Ok(())
     }
@@ -67,29 +71,30 @@ impl Collections {
 
 impl Client {
     /// Sends a random request to one of a shard's collections. Returns the machine to contact next.
-    pub(super) async fn use_collection(
+    pub(super) async fn send_collection_request(
         &mut self,
         shard: ShardId,
         hint: Option<MachineId>,
     ) -> Option<MachineId> {
         match self.random.below(10) {
-            0..4 => return self.use_queue(shard, hint).await,
-            4..7 => return self.use_stream(shard, hint).await,
+            0..4 => return self.send_queue_request(shard, hint).await,
+            4..7 => return self.send_stream_request(shard, hint).await,
             _ => {}
         }
-        let subject = Subject::hash(self.habits.shards, shard);
+        let subject = TestRegister::hash(self.habits.shards, shard);
         let (request, words) = match self.random.below(10) {
-            0 => (Request::Remove, Style::Plain),
-            1..3 => (Request::Set(self.random.below(1_000_000) * 1_000), Style::Transaction),
-            3..6 => (Request::Add(1), Style::Watched(self.random.millis(0..=50))),
+            0 => (Request::Remove, RequestStyle::Plain),
+            1..3 => (Request::Set(self.random.below(1_000_000) * 1_000), RequestStyle::Transaction),
+            3..6 => (Request::Add(1), RequestStyle::Watched(self.random.millis(0..=50))),
             6..8 => {
                 let bound = *self.random.pick(&[0, 300]);
-                (Request::Read, Style::Stale(Duration::from_millis(bound)))
+                (Request::Read, RequestStyle::Stale(Duration::from_millis(bound)))
             }
-            _ => (Request::Read, Style::Plain),
+            _ => (Request::Read, RequestStyle::Plain),
         };
-        let follows = matches!(words, Style::Stale(_));
-        let answered = self.ask(&subject, request, words, hint.filter(|_| !follows)).await;
+        let follows = matches!(words, RequestStyle::Stale(_));
+        let answered =
+            self.request_with_retries(&subject, request, words, hint.filter(|_| !follows)).await;
         if follows { hint } else { answered }
     }
 }
@@ -125,8 +130,8 @@ pub fn commands(key: &[u8], request: Request, transaction: bool) -> Vec<Command>
 }
 
 /// Interprets the replies to a request on a hash as its logical result.
-pub fn answer(request: Request, replies: &[Reply]) -> Result<Answer, Refused> {
-    let wrong = || Refused::Wrong(format!("{request:?} of a hash: {replies:?}"));
+pub fn interpret_replies(request: Request, replies: &[Reply]) -> Result<Answer, RequestFailure> {
+    let wrong = || RequestFailure::Wrong(format!("{request:?} of a hash: {replies:?}"));
     Ok(match (request, replies) {
         (Request::Read, [Reply::Array(fields)]) => Answer::Value(value(fields).ok_or_else(wrong)?),
         (Request::Set(_), [.., Reply::Integer(_)]) => Answer::Done,

@@ -58,7 +58,7 @@ impl State {
         nodes.iter().filter(|it| self.down.get(it).is_none_or(|at| at.elapsed() < GRACE)).count()
     }
 
-    fn note_topology(&mut self, new: Topology) {
+    fn record_topology(&mut self, new: Topology) {
         let rules = |it: &Topology| (it.replication_factor(), it.forced_drains());
         match &self.topology {
             Some(old) if old.epoch() > new.epoch() => return,
@@ -74,22 +74,22 @@ impl CopyChecker {
         CopyChecker { state: Arc::default(), trace }
     }
 
-    pub fn started(&self, node: NodeId) {
+    pub fn on_node_started(&self, node: NodeId) {
         self.state.lock().down.remove(&node);
     }
 
-    pub fn crashed(&self, node: NodeId) {
+    pub fn on_node_crashed(&self, node: NodeId) {
         self.state.lock().down.entry(node).or_insert_with(Instant::now);
     }
 
-    pub fn appended(&self, node: NodeId, shard: ShardId, entry: &NewEntry<'_>) {
+    pub fn on_entry_appended(&self, node: NodeId, shard: ShardId, entry: &NewEntry<'_>) {
         match entry.payload {
             Payload::Effects(batch) if shard == META_GROUP => {
                 for operation in batch.operations().filter(|it| it.key == TOPOLOGY) {
                     if let Effect::Set { value, .. } = operation.effect
                         && let Ok(topology) = Topology::decode(value)
                     {
-                        self.state.lock().note_topology(topology);
+                        self.state.lock().record_topology(topology);
                     }
                 }
             }
@@ -118,17 +118,17 @@ impl CopyChecker {
         // Two voters count as one replica, because a group has two only while its single replica is
         // being moved.
         let before = if old.len() == 2 { 1 } else { old.len() };
-        let needed = before.min(topology.required_copies(shard).get().into());
+        let needed = before.min(topology.required_replicas(shard).get().into());
         let left = state.copies(new);
         if is_counted && left < needed {
-            self.trace.violation(format_args!(
+            self.trace.record_violation(format_args!(
                 "shard {shard} drops the sound copy on node {node}, and keeps {left} of {needed}"
             ));
         }
     }
 
     /// Checks that `shard` still has enough replicas after `node` has deleted a complete one.
-    pub fn erased(&self, node: NodeId, shard: ShardId) {
+    pub fn on_replica_deleted(&self, node: NodeId, shard: ShardId) {
         let state = self.state.lock();
         let topology = state.in_force(&[node].into());
         let Some(topology) = topology.filter(|_| shard != META_GROUP) else { return };
@@ -138,9 +138,9 @@ impl CopyChecker {
         let makes_way = matches!(topology.shards().sharding(), Sharding::Growing(_))
             && topology.groups_of(node).any(|other| other > shard);
         let needed = usize::from(topology.replication_factor().get());
-        let left = state.copies(&group.holders().collect());
+        let left = state.copies(&group.replica_nodes().collect());
         if !makes_way && left < needed {
-            self.trace.violation(format_args!(
+            self.trace.record_violation(format_args!(
                 "node {node} erases its copy of shard {shard}, which has {left} of {needed}"
             ));
         }

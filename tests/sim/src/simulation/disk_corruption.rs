@@ -19,7 +19,7 @@ use aryavarth::disk::sim::{CrashPlan, Random, SimDisk};
 use aryavarth::{Effect, KvStore, SEGMENTS, WriteBatch};
 use tokio::time::Instant;
 
-use super::cluster::{Cluster, LONG, TICK};
+use super::cluster::{Cluster, PLACEMENT_TIMEOUT, TICK};
 use super::machine::{MachineId, data_dir};
 use super::operator::Operator;
 use super::supervisor::Supervisor;
@@ -27,11 +27,11 @@ use super::supervisor::Supervisor;
 /// Size in bytes of a disk sector, which is corrupted as a unit.
 const SECTOR: u64 = 512;
 /// Minimum size in bytes of a segment that may be corrupted.
-const LEAST: u64 = 3 * SECTOR;
+const MIN_SEGMENT_BYTES: u64 = 3 * SECTOR;
 
 /// The most severe damage that has been injected into any disk during a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Harm {
+pub enum DiskDamage {
     None,
     Corruption,
     /// A wrong value was stored with a valid checksum.
@@ -63,18 +63,18 @@ pub fn corrupt_disk(cluster: &mut Cluster) {
     }
     // Skip while placement is unfinished, because a lost node's replacement may lack entries that
     // only the victim has.
-    if cluster.takes_for_lost() && cluster.unfinished().is_some() {
+    if cluster.declares_nodes_lost() && cluster.placement_mismatch().is_some() {
         return;
     }
     let victim = *cluster.random.pick(&whole);
     let Some(machine) = cluster.machines.get(&victim) else { return };
-    let Some(node) = cluster.environment.node_locations.newest(victim) else { return };
+    let Some(node) = cluster.environment.node_locations.newest_node_on(victim) else { return };
     let times = 1 + cluster.random.below(3);
     for _ in 0..times {
         if let Some(answered) = corrupt(machine.disk(), &mut cluster.random) {
-            cluster.trace.note(format_args!("m{victim} {answered}"));
+            cluster.trace.record(format_args!("m{victim} {answered}"));
             cluster.corrupt.insert(victim, node);
-            cluster.harm = Harm::Corruption;
+            cluster.harm = DiskDamage::Corruption;
         }
     }
 }
@@ -101,7 +101,7 @@ pub async fn replace_corrupt(
             supervisor.await_joined(cluster, newest.unwrap_or(victim)).await?;
         }
     }
-    operator.end_replacements(cluster, supervisor).await
+    operator.await_replacements(cluster, supervisor).await
 }
 
 /// Waits until each corrupt machine has either rejoined as a new node, or has been repaired and
@@ -112,22 +112,22 @@ pub async fn await_repaired(
 ) -> Result<(), String> {
     let scrub = Duration::from_secs(2 * cluster.environment.settings.scrub_period);
     let mut look = Instant::now() + scrub;
-    let deadline = Instant::now() + LONG;
+    let deadline = Instant::now() + PLACEMENT_TIMEOUT;
     let mut restarted = BTreeSet::new();
     while let Some((machine, node)) = cluster.corrupt.first_key_value().map(|(m, n)| (*m, *n)) {
         if Instant::now() > deadline {
-            let standing = cluster.standing();
+            let standing = cluster.status_report();
             return Err(format!(
                 "machine {machine} is corrupt still, though all is well: {standing}"
             ));
         }
         tokio::time::sleep(TICK).await;
-        supervisor.look_after(cluster).await;
+        supervisor.supervise(cluster).await;
         cluster.check()?;
-        if cluster.machines[&machine].joined().is_some_and(|now| now != node) {
+        if cluster.machines[&machine].node_id().is_some_and(|now| now != node) {
             cluster.corrupt.remove(&machine);
         } else if Instant::now() > look
-            && cluster.machines[&machine].joined().is_some()
+            && cluster.machines[&machine].node_id().is_some()
             && !cluster.machines[&machine].is_corrupt()
         {
             if restarted.insert(machine) {
@@ -157,7 +157,7 @@ fn corrupt(disk: &SimDisk, random: &mut Random) -> Option<String> {
     let path = segments.get(usize::try_from(random.below(segments.len().max(1) as u64)).ok()?)?;
     let contents = disk.contents(path);
     let used = contents.iter().rposition(|byte| *byte != 0)? as u64;
-    if used < LEAST {
+    if used < MIN_SEGMENT_BYTES {
         return None;
     }
     let place = random.below(used / 2);
@@ -171,13 +171,13 @@ fn corrupt(disk: &SimDisk, random: &mut Random) -> Option<String> {
             let other = contents.get(from..from + SECTOR as usize)?.to_vec();
             disk.overwrite(path, sector, &other);
         }
-        Corruption::Unreadable => disk.break_media(path, sector, SECTOR),
+        Corruption::Unreadable => disk.make_unreadable(path, sector, SECTOR),
     }
     Some(format!("bits flip: {corruption:?} at {place} of {used} in {}", path.display()))
 }
 
 /// Returns the file and offset of every occurrence of `bytes` in the store's segments.
-pub fn places_of(disk: &SimDisk, bytes: &[u8]) -> Vec<(PathBuf, u64)> {
+pub fn find_in_segments(disk: &SimDisk, bytes: &[u8]) -> Vec<(PathBuf, u64)> {
     let segments = data_dir().join(SEGMENTS);
     let mut places = Vec::new();
     for (path, _) in disk.files().iter().filter(|(path, _)| path.starts_with(&segments)) {
@@ -190,17 +190,17 @@ pub fn places_of(disk: &SimDisk, bytes: &[u8]) -> Vec<(PathBuf, u64)> {
 
 /// Checks for false alarms. A replica may be outvoted only if a value was forged, and digests may
 /// differ only if a disk was damaged.
-pub fn check_alarms(cluster: &Cluster) -> Result<(), String> {
+pub fn check_no_false_alarms(cluster: &Cluster) -> Result<(), String> {
     for (id, machine) in &cluster.machines {
         let Some(member) = machine.process().and_then(|it| it.running.server.node()?.member())
         else {
             continue;
         };
         let counts = member.repair_counts();
-        if counts.outvoted.load(Ordering::Relaxed) > 0 && cluster.harm != Harm::Forgery {
+        if counts.outvoted.load(Ordering::Relaxed) > 0 && cluster.harm != DiskDamage::Forgery {
             return Err(format!("machine {id} has found a replica that differs"));
         }
-        if counts.mismatches.load(Ordering::Relaxed) > 0 && cluster.harm == Harm::None {
+        if counts.mismatches.load(Ordering::Relaxed) > 0 && cluster.harm == DiskDamage::None {
             return Err(format!("machine {id} has found digests that differ"));
         }
     }
@@ -208,8 +208,8 @@ pub fn check_alarms(cluster: &Cluster) -> Result<(), String> {
 }
 
 /// Changes values directly in one store, bypassing replication. See
-/// [`ScriptedCluster::forge`](super::ScriptedCluster::forge).
-pub fn forge(store: &KvStore, old: &str, new: Option<&str>) -> aryavarth::Result<()> {
+/// [`ScriptedCluster::tamper_with_values`](super::ScriptedCluster::tamper_with_values).
+pub fn tamper_with_values(store: &KvStore, old: &str, new: Option<&str>) -> aryavarth::Result<()> {
     let mut batch = WriteBatch::new();
     for info in store.keyspaces() {
         let keyspace = store.keyspace(&info.name, info.kind)?;

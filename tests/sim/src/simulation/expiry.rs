@@ -21,20 +21,20 @@ use aryavarth::disk::sim::Random;
 use aryavarth_testkit::Reply;
 use aryavarth_testkit::linearizability::{Answer, Request};
 
-use super::client_protocol::{Command, Refused, command};
+use super::client_protocol::{Command, RequestFailure, command};
 use super::history::Call;
 use super::machine::MAX_SKEW;
 
 /// How early a key may expire, in milliseconds. This allows for skew between correct clocks, and
 /// for a new leader advancing its clock to the shard's time mark by up to 1.2 seconds.
-const AHEAD: u64 = 1_200 + MAX_SKEW;
+const MAX_EARLY_EXPIRY_MILLIS: u64 = 1_200 + MAX_SKEW;
 /// How long a key may outlive its expiry time, in microseconds. A newly elected or stalled leader
 /// first has to wait for its time marks.
 const GRACE: u64 = 6_000_000;
 
 /// The time to live that a request gives to a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Terms {
+pub enum TimeToLive {
     /// A time to live in milliseconds, set with `PX` or `PEXPIRE`.
     Milliseconds(u64),
     /// A time to live in seconds, set with `EX` or `EXPIRE`.
@@ -52,32 +52,32 @@ pub enum Deadline {
     Never,
 }
 
-impl Terms {
+impl TimeToLive {
     /// Picks a random time to live that is valid for `request`.
-    pub fn any(request: Request, random: &mut Random) -> Terms {
+    pub fn random(request: Request, random: &mut Random) -> TimeToLive {
         match random.below(10) {
-            0..3 if matches!(request, Request::Replace(_)) => Terms::Forever,
-            0..5 => Terms::Seconds(1 + random.below(8)),
+            0..3 if matches!(request, Request::Replace(_)) => TimeToLive::Forever,
+            0..5 => TimeToLive::Seconds(1 + random.below(8)),
             // This time to live exceeds any clock skew, so the value should not expire unless a
             // clock jumps.
-            5..7 => Terms::Milliseconds(30_000 + random.below(30_000)),
-            _ => Terms::Milliseconds(300 + random.below(4_000)),
+            5..7 => TimeToLive::Milliseconds(30_000 + random.below(30_000)),
+            _ => TimeToLive::Milliseconds(300 + random.below(4_000)),
         }
     }
 
     /// Returns the expiry time that can be inferred for a request that received no reply.
-    pub fn unanswered(self) -> Option<Deadline> {
-        (self == Terms::Forever).then_some(Deadline::Never)
+    pub fn deadline_without_reply(self) -> Option<Deadline> {
+        (self == TimeToLive::Forever).then_some(Deadline::Never)
     }
 }
 
 /// Builds the transaction for a request on an expiring key. Its last command reads the key's expiry
 /// time.
-pub fn commands(key: &[u8], request: Request, terms: Terms) -> Vec<Command> {
+pub fn commands(key: &[u8], request: Request, terms: TimeToLive) -> Vec<Command> {
     let (option, name, amount): (&[u8], &[u8], u64) = match terms {
-        Terms::Milliseconds(amount) => (b"PX", b"PEXPIRE", amount),
-        Terms::Seconds(amount) => (b"EX", b"EXPIRE", amount),
-        Terms::Forever => (b"", b"", 0),
+        TimeToLive::Milliseconds(amount) => (b"PX", b"PEXPIRE", amount),
+        TimeToLive::Seconds(amount) => (b"EX", b"EXPIRE", amount),
+        TimeToLive::Forever => (b"", b"", 0),
     };
     let amount = amount.to_string();
     let set = |value: u64, options: &[&[u8]]| {
@@ -89,7 +89,7 @@ pub fn commands(key: &[u8], request: Request, terms: Terms) -> Vec<Command> {
         Request::Claim(value) => vec![set(value, &[b"NX", option, amount.as_bytes()])],
         Request::Replace(value) => {
             let renewed: &[&[u8]] = match terms {
-                Terms::Forever => &[b"PERSIST", key],
+                TimeToLive::Forever => &[b"PERSIST", key],
                 _ => &[name, key, amount.as_bytes()],
             };
             vec![set(value, &[b"XX", b"KEEPTTL"]), command(renewed)]
@@ -105,8 +105,11 @@ pub fn commands(key: &[u8], request: Request, terms: Terms) -> Vec<Command> {
 
 /// Interprets a transaction's replies, and returns the result together with the key's expiry time
 /// afterwards.
-pub fn answer(request: Request, replies: &[Reply]) -> Result<(Answer, Option<Deadline>), Refused> {
-    let wrong = || Refused::Wrong(format!("{request:?} of a key that expires: {replies:?}"));
+pub fn interpret_replies(
+    request: Request,
+    replies: &[Reply],
+) -> Result<(Answer, Option<Deadline>), RequestFailure> {
+    let wrong = || RequestFailure::Wrong(format!("{request:?} of a key that expires: {replies:?}"));
     let (Reply::Integer(until), said) = replies.split_last().ok_or_else(wrong)? else {
         return Err(wrong());
     };
@@ -157,7 +160,7 @@ impl Deadlines {
     ///
     /// # Errors
     /// Fails if a different expiry time was already observed for the same value.
-    pub fn note(
+    pub fn record(
         &mut self,
         (request, answer): (Request, Option<Answer>),
         deadline: Option<Deadline>,
@@ -192,7 +195,7 @@ impl Deadlines {
     pub fn expiries(
         &self,
         calls: &[Call],
-        clocks: &Clocks,
+        clocks: &WallClockHistory,
         evicts: bool,
     ) -> Result<Vec<Call>, String> {
         let mut given: BTreeMap<u64, Call> = BTreeMap::new();
@@ -202,11 +205,11 @@ impl Deadlines {
             let Some(deadline) = self.0.get(&value) else { continue };
             let from = match deadline {
                 Some(Deadline::Never) => continue,
-                Some(Deadline::At(moment)) if !evicts => clocks.may_show(*moment),
+                Some(Deadline::At(moment)) if !evicts => clocks.earliest_expiry(*moment),
                 _ => Some(0),
             };
             if let (Request::Read, Some(Deadline::At(moment))) = (call.request, deadline)
-                && clocks.must_show(*moment).is_some_and(|late| late <= call.begun)
+                && clocks.latest_expiry(*moment).is_some_and(|late| late <= call.begun)
             {
                 let Call { client, key, begun, .. } = call;
                 return Err(format!(
@@ -232,7 +235,7 @@ impl Deadlines {
 /// The history of the true wall clock, which maps simulation time in microseconds to Unix time in
 /// milliseconds.
 #[derive(Clone, Debug, Default)]
-pub struct Clocks(Vec<Shown>);
+pub struct WallClockHistory(Vec<Shown>);
 
 #[derive(Clone, Copy, Debug)]
 struct Shown {
@@ -240,9 +243,9 @@ struct Shown {
     time: u64,
 }
 
-impl Clocks {
+impl WallClockHistory {
     /// Records that the wall clock shows `time` from simulation time `since` onwards.
-    pub fn note(&mut self, since: u64, time: u64) {
+    pub fn record(&mut self, since: u64, time: u64) {
         self.0.push(Shown { since, time });
     }
 
@@ -252,20 +255,20 @@ impl Clocks {
     }
 
     /// Returns the latest timestamp that any node may currently consider to be the present.
-    pub fn horizon(&self) -> UnixMillis {
-        UnixMillis(self.latest() + AHEAD)
+    pub fn latest_possible_time(&self) -> UnixMillis {
+        UnixMillis(self.latest() + MAX_EARLY_EXPIRY_MILLIS)
     }
 
     /// Returns the earliest simulation time at which a node may consider the given timestamp to
     /// have passed.
-    fn may_show(&self, moment: u64) -> Option<u64> {
-        let place = self.0.partition_point(|shown| shown.time + AHEAD < moment);
+    fn earliest_expiry(&self, moment: u64) -> Option<u64> {
+        let place = self.0.partition_point(|shown| shown.time + MAX_EARLY_EXPIRY_MILLIS < moment);
         self.0.get(place).map(|shown| shown.since)
     }
 
     /// Returns the simulation time from which every leader must consider the given timestamp to
     /// have passed.
-    fn must_show(&self, moment: u64) -> Option<u64> {
+    fn latest_expiry(&self, moment: u64) -> Option<u64> {
         let place = self.0.partition_point(|shown| shown.time < moment);
         self.0.get(place).map(|shown| shown.since + GRACE)
     }

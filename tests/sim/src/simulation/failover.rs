@@ -10,19 +10,19 @@ use std::time::Duration;
 
 use aryavarth::disk::sim::CrashPlan;
 use aryavarth_testkit::linearizability::Request;
-use aryavarth_topology::status::Condition;
+use aryavarth_topology::status::ClusterCondition;
 use futures_util::future::try_join_all;
 use tokio::time::Instant;
 
-use super::client_protocol::{Style, Subject};
+use super::client_protocol::{RequestStyle, TestRegister};
 use super::cluster::{Cluster, TIMEOUT};
 use super::machine::{Machine, MachineId};
 use super::network_faults::{LinkFault, LinkFaults};
-use super::world::World;
+use super::world::ClusterSimulation;
 
 /// How long the followers are slow before the failure.
 const SLOW_FOR: Duration = Duration::from_secs(6);
-const PROMISE: Duration = Duration::from_secs(5);
+const MAX_FAILOVER_TIME: Duration = Duration::from_secs(5);
 /// Time limit for a graceful shutdown, during which followers need twice their backlog to catch up
 /// because clients keep writing. It is below the five minutes after which a node stops regardless.
 const STOP_TIMEOUT: Duration = Duration::from_secs(280);
@@ -33,22 +33,22 @@ const EFFECT_TIME: Duration = Duration::from_millis(30);
 const COLLECTION_EFFECT_TIME: Duration = Duration::from_millis(8);
 const NARROW: LinkFault = LinkFault::Narrow(8_000);
 
-impl World {
+impl ClusterSimulation {
     /// Runs the failover scenario. If it stops a machine, that machine is left powered off.
     pub(super) async fn check_failover(&mut self) -> Result<(), String> {
-        self.cluster.await_leaders(self.cluster.elections()).await?;
+        self.cluster.await_leaders(self.cluster.election_allowance()).await?;
         let effect_time =
             if self.collections.random.is_some() { COLLECTION_EFFECT_TIME } else { EFFECT_TIME };
         let Some(victim) = slow_down_followers(&mut self.cluster, effect_time) else {
             return Ok(());
         };
-        let was_ok = self.status_at(victim) == Some(Condition::Ok);
+        let was_ok = self.status_at(victim) == Some(ClusterCondition::Ok);
         let end = Instant::now() + SLOW_FOR;
         let is_early = |_: &Cluster| (Instant::now() < end).then(String::new);
-        self.supervisor.await_none(&mut self.cluster, TIMEOUT, is_early).await?;
+        self.supervisor.await_resolved(&mut self.cluster, TIMEOUT, is_early).await?;
         let state = self.status_at(victim);
-        self.cluster.trace.note(format_args!("status with slow followers: {state:?}"));
-        if state == Some(Condition::Ok) {
+        self.cluster.trace.record(format_args!("status with slow followers: {state:?}"));
+        if state == Some(ClusterCondition::Ok) {
             let written = self.write_without(victim).await;
             written
                 .map_err(|why| format!("the status was ok, and machine {victim} failed: {why}"))?;
@@ -58,11 +58,14 @@ impl World {
             written.map_err(|why| format!("machine {victim} stopped gracefully: {why}"))?;
         }
         self.cluster.environment.faulty_network.set_faults(LinkFaults::new());
-        self.cluster.machines.values().for_each(|machine| machine.set_effect_time(Duration::ZERO));
+        self.cluster
+            .machines
+            .values()
+            .for_each(|machine| machine.set_apply_latency(Duration::ZERO));
         Ok(())
     }
 
-    fn status_at(&self, machine: MachineId) -> Option<Condition> {
+    fn status_at(&self, machine: MachineId) -> Option<ClusterCondition> {
         Some(self.cluster.machines.get(&machine)?.process()?.running.server.summary()?.state)
     }
 
@@ -71,20 +74,28 @@ impl World {
             return Ok(());
         };
         let server = Arc::clone(&process.running.server);
-        let stop = process.running.host.spawn(async move { server.hand_over().await });
+        let stop = process.running.host.spawn(async move { server.transfer_leaderships().await });
         let waits =
             |_: &Cluster| (!stop.is_finished()).then(|| format!("machine {machine} does not stop"));
-        self.supervisor.await_none(&mut self.cluster, STOP_TIMEOUT, waits).await
+        self.supervisor.await_resolved(&mut self.cluster, STOP_TIMEOUT, waits).await
     }
 
     /// Crashes `victim`, and checks that a write to every shard succeeds within the failover limit.
     async fn write_without(&mut self, victim: MachineId) -> Result<(), String> {
         self.cluster.crash(victim, CrashPlan::LoseUnsynced).await;
-        let judge = self.judge();
-        let most = self.cluster.environment.sharding.most();
+        let judge = self.final_check_client();
+        let most = self.cluster.environment.sharding.max_shards();
         let write = async |shard| {
-            let subject = Subject::new(most, shard, 0);
-            judge.insist_within(PROMISE, shard, &subject, Request::Add(1), Style::Plain).await
+            let subject = TestRegister::new(most, shard, 0);
+            judge
+                .request_with_retries_within(
+                    MAX_FAILOVER_TIME,
+                    shard,
+                    &subject,
+                    Request::Add(1),
+                    RequestStyle::Plain,
+                )
+                .await
         };
         try_join_all(self.cluster.shards.iter().map(|shard| write(*shard))).await.map(drop)
     }
@@ -104,6 +115,6 @@ fn slow_down_followers(cluster: &mut Cluster, effect_time: Duration) -> Option<M
         1 => &others[..1],
         _ => &others[..],
     };
-    slow.iter().for_each(|id| cluster.machines[id].set_effect_time(effect_time));
+    slow.iter().for_each(|id| cluster.machines[id].set_apply_latency(effect_time));
     Some(leader)
 }

@@ -9,38 +9,44 @@ use aryavarth_testkit::linearizability::Request;
 use tokio::time::Instant;
 
 use super::background_work::limit_data;
-use super::client_protocol::{Style, Subject};
+use super::client_protocol::{RequestStyle, TestRegister};
 use super::cluster::{self, Cluster, TICK, TIMEOUT};
-use super::expiry::{Deadline, Terms};
-use super::judge::Judge;
+use super::expiry::{Deadline, TimeToLive};
+use super::judge::FinalCheckClient;
 use super::machine::{MachineId, Records};
-use super::world::World;
+use super::world::ClusterSimulation;
 
 /// How far the clocks are advanced past the latest expiry deadline at the end of a run, in
 /// milliseconds.
-const LONG: u64 = 60_000;
+const EXPIRY_MARGIN_MILLIS: u64 = 60_000;
 /// Time allowed for a healthy leader to notice that the clocks have advanced.
-const SOON: Duration = Duration::from_millis(1_000);
+const CLOCK_NOTICE_TIME: Duration = Duration::from_millis(1_000);
 /// Interval between scans for orphaned elements, whose collection no longer has a root record.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 
-impl World {
-    pub(super) fn judge(&self) -> Judge<'_> {
-        Judge { cluster: &self.cluster, history: &self.history }
+impl ClusterSimulation {
+    pub(super) fn final_check_client(&self) -> FinalCheckClient<'_> {
+        FinalCheckClient { cluster: &self.cluster, history: &self.history }
     }
 
-    pub(super) async fn check_end(&mut self) -> Result<(), String> {
+    pub(super) async fn run_final_checks(&mut self) -> Result<(), String> {
         self.cluster.check()?;
         limit_data(&self.cluster, None);
-        self.cluster.await_leaders(self.cluster.elections()).await?;
+        self.cluster.await_leaders(self.cluster.election_allowance()).await?;
         for &shard in &self.cluster.shards {
-            self.judge().serve_each(shard).await?;
+            self.final_check_client().check_shard_available(shard).await?;
         }
-        self.collections.judge(&self.judge()).await?;
-        self.transactions.judge(&self.judge()).await?;
-        self.operator.end_replacements(&mut self.cluster, &mut self.supervisor).await?;
-        self.supervisor.await_none(&mut self.cluster, cluster::LONG, Cluster::unfinished).await?;
-        agree(&self.cluster).await?;
+        self.collections.check_final_state(&self.final_check_client()).await?;
+        self.transactions.check_final_state(&self.final_check_client()).await?;
+        self.operator.await_replacements(&mut self.cluster, &mut self.supervisor).await?;
+        self.supervisor
+            .await_resolved(
+                &mut self.cluster,
+                cluster::PLACEMENT_TIMEOUT,
+                Cluster::placement_mismatch,
+            )
+            .await?;
+        check_replicas_agree(&self.cluster).await?;
         self.expire_all().await?;
         if self.collections.random.is_some() {
             poll(&self.cluster, SEARCH_INTERVAL, element_without_root).await?;
@@ -48,14 +54,14 @@ impl World {
         if self.background_work.evicts() {
             self.evict_all().await?;
         }
-        agree(&self.cluster).await?;
+        check_replicas_agree(&self.cluster).await?;
         self.check_history()
     }
 
     /// Checks that the history observed by the clients is linearizable.
     pub(super) fn check_history(&self) -> Result<(), String> {
         self.cluster.check()?;
-        let mut calls = self.history.seen();
+        let mut calls = self.history.calls();
         calls.extend(self.history.deadlines().expiries(
             &calls,
             &self.cluster.clocks,
@@ -69,11 +75,11 @@ impl World {
     async fn expire_all(&mut self) -> Result<(), String> {
         let mut latest = self.history.deadlines().latest().max(self.cluster.clocks.latest());
         loop {
-            let shown = latest + LONG;
+            let shown = latest + EXPIRY_MARGIN_MILLIS;
             self.cluster
-                .let_time_pass(Duration::from_millis(shown.saturating_sub(self.cluster.today.0)));
-            tokio::time::sleep(SOON).await;
-            match self.judge().still_there().await? {
+                .advance_clocks(Duration::from_millis(shown.saturating_sub(self.cluster.today.0)));
+            tokio::time::sleep(CLOCK_NOTICE_TIME).await;
+            match self.final_check_client().find_unexpired_value().await? {
                 None => return Ok(()),
                 // The key was written after the clocks advanced, by an abandoned request that had
                 // been waiting for a leadership transfer.
@@ -92,18 +98,19 @@ impl World {
     async fn evict_all(&mut self) -> Result<(), String> {
         let mut keys = Vec::new();
         for &shard in &self.cluster.shards {
-            let subject = Subject::expiring(self.cluster.environment.sharding.most(), shard, 0);
+            let subject =
+                TestRegister::expiring(self.cluster.environment.sharding.max_shards(), shard, 0);
             let request = Request::Set(self.history.new_value());
-            let style = Style::Until(Terms::Milliseconds(LONG));
-            self.judge().insist(shard, &subject, request, style).await?;
+            let style = RequestStyle::Until(TimeToLive::Milliseconds(EXPIRY_MARGIN_MILLIS));
+            self.final_check_client().request_with_retries(shard, &subject, request, style).await?;
             keys.push(subject.name);
         }
-        agree(&self.cluster).await?;
+        check_replicas_agree(&self.cluster).await?;
         limit_data(&self.cluster, Some(u64::MAX));
         let kept = |cluster: &Cluster| {
             let mut machines = cluster.machines.values();
             machines.find_map(|machine| {
-                let records = match machine.records(cluster.clocks.horizon()) {
+                let records = match machine.records(cluster.clocks.latest_possible_time()) {
                     Ok(records) => records,
                     Err(why) => return Some(why),
                 };
@@ -112,7 +119,7 @@ impl World {
                 Some(format!("machine {} keeps {key}, which must be evicted", machine.id))
             })
         };
-        self.supervisor.await_none(&mut self.cluster, TIMEOUT, kept).await?;
+        self.supervisor.await_resolved(&mut self.cluster, TIMEOUT, kept).await?;
         limit_data(&self.cluster, None);
         Ok(())
     }
@@ -137,18 +144,18 @@ async fn poll(
 
 /// Checks that all replicas of a shard hold the same records, and that nodes without a replica hold
 /// none.
-pub(super) async fn agree(cluster: &Cluster) -> Result<(), String> {
+pub(super) async fn check_replicas_agree(cluster: &Cluster) -> Result<(), String> {
     poll(cluster, TICK, lagging).await?;
     let mut all: BTreeMap<ShardId, (MachineId, Records)> = BTreeMap::new();
     // A failover or restart moves a node's time forward, and the simulated clocks may not have
     // advanced since then.
-    let mut horizon = cluster.clocks.horizon();
+    let mut horizon = cluster.clocks.latest_possible_time();
     let farthest = aryavarth::UnixMillis(horizon.0 + 1_000);
     for machine in cluster.machines.values() {
         let Some(now) = machine.process().map(|process| process.store.now()) else { continue };
         cluster
             .trace
-            .note(format_args!("m{} is at {}, the horizon at {}", machine.id, now.0, horizon.0));
+            .record(format_args!("m{} is at {}, the horizon at {}", machine.id, now.0, horizon.0));
         horizon = horizon.max(now.min(farthest));
     }
     for machine in cluster.machines.values() {
@@ -180,17 +187,17 @@ pub(super) async fn agree(cluster: &Cluster) -> Result<(), String> {
 /// records behind, if there is one.
 fn lagging(cluster: &Cluster) -> Result<Option<String>, String> {
     for shard in cluster.groups() {
-        let chosen = cluster.environment.raft_checker.chosen(shard);
+        let chosen = cluster.environment.raft_checker.committed_count(shard);
         for machine in cluster.machines.values() {
             let Some(group) = machine.group(shard) else { continue };
-            if group.applied().map_or(0, |applied| applied.index.0 + 1) < chosen {
+            if group.last_applied().map_or(0, |applied| applied.index.0 + 1) < chosen {
                 let machine = machine.id;
                 return Ok(Some(format!("machine {machine} does not catch up with shard {shard}")));
             }
         }
     }
     for machine in cluster.machines.values() {
-        let records = machine.records(cluster.clocks.horizon())?;
+        let records = machine.records(cluster.clocks.latest_possible_time())?;
         if let Some(shard) = records.keys().find(|shard| machine.group(**shard).is_none()) {
             let machine = machine.id;
             return Ok(Some(format!(
@@ -204,7 +211,7 @@ fn lagging(cluster: &Cluster) -> Result<Option<String>, String> {
 /// Describes an element of a deleted collection that some machine still stores, if there is one.
 fn element_without_root(cluster: &Cluster) -> Result<Option<String>, String> {
     for machine in cluster.machines.values() {
-        if let Some(element) = machine.element_without_root()? {
+        if let Some(element) = machine.find_orphaned_element()? {
             let id = machine.id;
             let element = element.escape_ascii();
             return Ok(Some(format!("machine {id} has the element {element} without a root")));

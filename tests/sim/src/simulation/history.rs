@@ -10,19 +10,19 @@ use super::expiry::{Deadline, Deadlines};
 
 /// Values written to expiring keys are greater than this number, which distinguishes them from all
 /// other values.
-const FIRST: u64 = 1 << 40;
+const EXPIRING_VALUE_BASE: u64 = 1 << 40;
 
 /// A request on one key, in the form that the linearizability checker expects. Timestamps are in
 /// microseconds.
 pub type Call = aryavarth_testkit::linearizability::Call<Vec<u8>>;
 
 /// Creates a call that starts at `now` and has not been answered yet.
-pub fn begin(client: u64, key: &[u8], request: Request, now: u64) -> Call {
+pub fn begin_call(client: u64, key: &[u8], request: Request, now: u64) -> Call {
     Call { client, key: key.to_vec(), request, begun: now, end: None }
 }
 
 /// Completes `call` with the answer that arrived at `now`.
-pub fn answered(call: Call, answer: Answer, now: u64) -> Call {
+pub fn complete_call(call: Call, answer: Answer, now: u64) -> Call {
     Call { end: Some((answer, now)), ..call }
 }
 
@@ -52,10 +52,10 @@ impl History {
     ///
     /// # Errors
     /// Fails if the same value was previously seen with a different deadline.
-    pub fn add_until(&self, call: Call, deadline: Option<Deadline>) -> Result<(), String> {
+    pub fn add_with_deadline(&self, call: Call, deadline: Option<Deadline>) -> Result<(), String> {
         let mut state = self.state();
         let answer = call.end.map(|(answer, _)| answer);
-        state.deadlines.note((call.request, answer), deadline)?;
+        state.deadlines.record((call.request, answer), deadline)?;
         state.calls.push(call);
         Ok(())
     }
@@ -64,7 +64,7 @@ impl History {
     pub fn new_value(&self) -> u64 {
         let mut state = self.state();
         state.values += 1;
-        FIRST + state.values
+        EXPIRING_VALUE_BASE + state.values
     }
 
     /// Returns a copy of the deadlines recorded for expiring values.
@@ -73,7 +73,7 @@ impl History {
     }
 
     /// Returns a copy of all calls recorded so far.
-    pub fn seen(&self) -> Vec<Call> {
+    pub fn calls(&self) -> Vec<Call> {
         self.state().calls.clone()
     }
 

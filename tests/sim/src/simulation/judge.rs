@@ -9,25 +9,26 @@ use aryavarth_testkit::linearizability::{Answer, Request};
 use tokio::time::{Instant, timeout};
 
 use super::client_protocol::{
-    Command, Connection, Refused, Response, Style, Subject, in_one_transaction, unknown_outcome,
+    Command, Connection, RequestFailure, RequestStyle, Response, TestRegister, in_one_transaction,
+    unknown_outcome,
 };
 use super::clients::EXPIRING;
 use super::cluster::{Cluster, TICK};
-use super::expiry::{Deadline, Terms};
-use super::history::{History, answered, begin};
+use super::expiry::{Deadline, TimeToLive};
+use super::history::{History, begin_call, complete_call};
 
 /// The client ID under which the requests of the final checks appear in the history.
 const JUDGE: u64 = u64::MAX;
 const SUBJECTS: u8 = 8;
 
-pub struct Judge<'a> {
+pub struct FinalCheckClient<'a> {
     pub cluster: &'a Cluster,
     pub history: &'a History,
 }
 
-impl Judge<'_> {
+impl FinalCheckClient<'_> {
     fn connect_to_leader(&self, shard: ShardId) -> Option<Connection> {
-        let carrier = self.cluster.carrier(shard);
+        let carrier = self.cluster.owning_shard(shard);
         // A new shard starts serving before the topology lists it. If the response to the split
         // request is lost, the topology stays stale until that request times out.
         let mut candidates = (carrier.0..=shard.0).rev().map(ShardId);
@@ -39,42 +40,53 @@ impl Judge<'_> {
 
     /// Sends a request to the shard's current leader, retrying until it is answered or the time
     /// allowed for elections runs out.
-    pub async fn insist(
+    pub async fn request_with_retries(
         &self,
         shard: ShardId,
-        subject: &Subject,
+        subject: &TestRegister,
         request: Request,
-        words: Style,
+        words: RequestStyle,
     ) -> Result<Response, String> {
-        self.insist_within(self.cluster.elections(), shard, subject, request, words).await
+        self.request_with_retries_within(
+            self.cluster.election_allowance(),
+            shard,
+            subject,
+            request,
+            words,
+        )
+        .await
     }
 
-    pub async fn insist_within(
+    pub async fn request_with_retries_within(
         &self,
         within: Duration,
         shard: ShardId,
-        subject: &Subject,
+        subject: &TestRegister,
         request: Request,
-        words: Style,
+        words: RequestStyle,
     ) -> Result<Response, String> {
         let deadline = Instant::now() + within;
         while Instant::now() < deadline {
-            let call = begin(JUDGE, &subject.name, request, self.cluster.trace.now());
+            let call = begin_call(JUDGE, &subject.name, request, self.cluster.trace.now());
             if let Some(mut connection) = self.connect_to_leader(shard) {
                 let asking = connection.request(subject, request, words);
                 let answer = timeout(deadline - Instant::now(), asking).await;
                 match answer.unwrap_or(Err(unknown_outcome(request))) {
                     Ok(reported) => {
-                        let call = answered(call, reported.answer, self.cluster.trace.now());
+                        let call = complete_call(call, reported.answer, self.cluster.trace.now());
                         match words {
-                            Style::Until(_) => self.history.add_until(call, reported.deadline)?,
+                            RequestStyle::Until(_) => {
+                                self.history.add_with_deadline(call, reported.deadline)?
+                            }
                             _ => self.history.add(call),
                         }
                         return Ok(reported);
                     }
-                    Err(Refused::Unknown) => self.history.add(call),
-                    Err(Refused::Wrong(why)) => return Err(format!("a wrong answer: {why}")),
-                    Err(Refused::Elsewhere(_) | Refused::NotNow) => {}
+                    Err(RequestFailure::Unknown) => self.history.add(call),
+                    Err(RequestFailure::Wrong(why)) => {
+                        return Err(format!("a wrong answer: {why}"));
+                    }
+                    Err(RequestFailure::Elsewhere(_) | RequestFailure::NotNow) => {}
                 }
             }
             self.cluster.sleep(TICK).await?;
@@ -83,17 +95,17 @@ impl Judge<'_> {
     }
 
     /// Runs `reads` in a single transaction on the shard's leader and returns their replies.
-    pub async fn read_together(
+    pub async fn read_in_transaction(
         &self,
         shard: ShardId,
         reads: Vec<Command>,
     ) -> Result<Vec<Reply>, String> {
         let commands = in_one_transaction(reads);
-        let deadline = Instant::now() + self.cluster.elections();
+        let deadline = Instant::now() + self.cluster.election_allowance();
         let mut last = None;
         while Instant::now() < deadline {
             if let Some(mut connection) = self.connect_to_leader(shard) {
-                let asking = connection.decide(Request::Read, &commands);
+                let asking = connection.send_pipeline(Request::Read, &commands);
                 match timeout(deadline - Instant::now(), asking).await {
                     Ok(Ok(Reply::Array(replies)))
                         if !replies.iter().any(|reply| matches!(reply, Reply::Error(_))) =>
@@ -109,24 +121,30 @@ impl Judge<'_> {
     }
 
     /// Checks that a shard is available by writing one key and then reading every key.
-    pub async fn serve_each(&self, shard: ShardId) -> Result<(), String> {
-        let subject =
-            |number| Subject::new(self.cluster.environment.sharding.most(), shard, number);
-        self.insist(shard, &subject(0), Request::Add(1), Style::Plain).await?;
+    pub async fn check_shard_available(&self, shard: ShardId) -> Result<(), String> {
+        let subject = |number| {
+            TestRegister::new(self.cluster.environment.sharding.max_shards(), shard, number)
+        };
+        self.request_with_retries(shard, &subject(0), Request::Add(1), RequestStyle::Plain).await?;
         for number in 0..SUBJECTS {
-            self.insist(shard, &subject(number), Request::Read, Style::Plain).await?;
+            self.request_with_retries(shard, &subject(number), Request::Read, RequestStyle::Plain)
+                .await?;
         }
         Ok(())
     }
 
     /// Returns a value that has a deadline but has not expired yet, if any shard still serves one.
-    pub async fn still_there(&self) -> Result<Option<(u64, Option<Deadline>)>, String> {
+    pub async fn find_unexpired_value(&self) -> Result<Option<(u64, Option<Deadline>)>, String> {
         for &shard in &self.cluster.shards {
             for number in 0..EXPIRING {
-                let subject =
-                    Subject::expiring(self.cluster.environment.sharding.most(), shard, number);
-                let words = Style::Until(Terms::Forever);
-                let reported = self.insist(shard, &subject, Request::Read, words).await?;
+                let subject = TestRegister::expiring(
+                    self.cluster.environment.sharding.max_shards(),
+                    shard,
+                    number,
+                );
+                let words = RequestStyle::Until(TimeToLive::Forever);
+                let reported =
+                    self.request_with_retries(shard, &subject, Request::Read, words).await?;
                 if let Answer::Value(Some(value)) = reported.answer
                     && reported.deadline != Some(Deadline::Never)
                 {

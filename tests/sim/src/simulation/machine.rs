@@ -11,18 +11,18 @@ use std::time::Duration;
 use aryavarth::disk::Disk;
 use aryavarth::disk::sim::{CrashPlan, Random, SimDisk};
 use aryavarth::{CorruptContent, Durability, Keyspace, KvStore, Options, UnixMillis};
-use aryavarth_node::{DataDir, Start};
-use aryavarth_replication::simulation::{Host, Pace, SimNetwork};
+use aryavarth_node::{DataDir, StartupMode};
+use aryavarth_replication::simulation::{Host, LatencyRanges, SimNetwork};
 use aryavarth_replication::{Group, NodeId, ShardId, Timing};
-use aryavarth_server::simulation::{Setup, SimServer, Simulated};
-use aryavarth_settings::{Config, OnCorruption, Reads, Routing, Span, Switch};
+use aryavarth_server::simulation::{SimServer, SimServerConfig, SimulatedEnvironment};
+use aryavarth_settings::{Config, OnCorruption, Reads, Routing, Switch, TimeSpan};
 use aryavarth_topology::{Address, ClusterVersion, ELEMENTS, Sharding};
 use aryavarth_types::elements::CollectionId;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use super::client_protocol::host_name;
-use super::clients::Running;
+use super::clients::RunningNode;
 use super::copy_checker::CopyChecker;
 use super::network_faults::FaultyNetwork;
 use super::raft_checker::RaftChecker;
@@ -50,8 +50,8 @@ impl NodeLocations {
     /// # Errors
     /// Fails if another machine already uses that node ID, or if this machine has since been given
     /// a newer one.
-    pub fn note(&self, machine: MachineId, node: NodeId) -> Result<(), String> {
-        if let Some(newest) = self.newest(machine).filter(|newest| *newest > node) {
+    pub fn record_location(&self, machine: MachineId, node: NodeId) -> Result<(), String> {
+        if let Some(newest) = self.newest_node_on(machine).filter(|newest| *newest > node) {
             return Err(format!("machine {machine} is node {node} again, after it was {newest}"));
         }
         let mut nodes = self.0.lock();
@@ -62,12 +62,12 @@ impl NodeLocations {
     }
 
     /// Returns the machine that `node` runs on.
-    pub fn of(&self, node: NodeId) -> Option<MachineId> {
+    pub fn machine_of(&self, node: NodeId) -> Option<MachineId> {
         self.0.lock().get(&node).copied()
     }
 
     /// Returns the node ID most recently assigned to `machine`.
-    pub fn newest(&self, machine: MachineId) -> Option<NodeId> {
+    pub fn newest_node_on(&self, machine: MachineId) -> Option<NodeId> {
         let nodes = self.0.lock();
         nodes.iter().rev().find(|(_, on)| **on == machine).map(|(node, _)| *node)
     }
@@ -95,13 +95,13 @@ impl Environment {
         let node_locations = NodeLocations::default();
         let faulty_network = FaultyNetwork::new(random, trace.clone(), node_locations.clone());
         Environment {
-            raft_checker: RaftChecker::new(trace.clone(), sharding.most()),
+            raft_checker: RaftChecker::new(trace.clone(), sharding.max_shards()),
             copy_checker: CopyChecker::new(trace.clone()),
             trace,
             network: SimNetwork::new(Arc::new(faulty_network.clone())),
             faulty_network,
             node_locations,
-            timing: Timing::quick(),
+            timing: Timing::for_local_tests(),
             sharding,
             settings,
         }
@@ -135,7 +135,7 @@ pub struct Settings {
 
 impl Settings {
     /// Returns randomly chosen settings.
-    pub fn any(random: &mut Random) -> Settings {
+    pub fn randomized(random: &mut Random) -> Settings {
         let on_damage =
             *random.pick(&[OnCorruption::Stop, OnCorruption::Stop, OnCorruption::Replace]);
         Settings {
@@ -157,7 +157,7 @@ impl Settings {
     }
 
     /// Returns settings that disable background work such as scrubbing and replacing lost nodes.
-    pub fn quiet() -> Settings {
+    pub fn without_background_work() -> Settings {
         Settings {
             log_keep: Config::default().raft_log_keep,
             scrub_period: 0,
@@ -176,9 +176,9 @@ impl Settings {
         (config.cluster, config.io_threads) = (Switch::Yes, 1);
         config.reads = *random.pick(&[Reads::Lease, Reads::Lease, Reads::ReadIndex]);
         config.raft_log_keep = self.log_keep;
-        config.scrub_period = Span(Duration::from_secs(self.scrub_period));
+        config.scrub_period = TimeSpan(Duration::from_secs(self.scrub_period));
         config.on_damage = self.on_damage;
-        config.node_lost_after = Span(Duration::from_millis(self.lost_after));
+        config.node_lost_after = TimeSpan(Duration::from_millis(self.lost_after));
         config.replicated = self.replicated;
         let zone = machine.0.checked_rem(self.zones);
         config.zone = zone.and_then(|zone| format!("zone-{zone}").parse().ok());
@@ -204,11 +204,11 @@ pub struct Machine {
     /// The clock reading when the machine last stopped, and the clock rate in millionths of real
     /// time.
     clock: (Duration, u32),
-    pace: Pace,
-    life: Life,
+    pace: LatencyRanges,
+    life: MachineState,
 }
 
-enum Life {
+enum MachineState {
     Off,
     /// The node is starting up: it is opening its store, asking its peers to replace it, or
     /// bootstrapping a cluster.
@@ -225,7 +225,7 @@ struct Starting {
 /// The process of a running node.
 pub struct Process {
     /// Handles to the simulated host and to the server that runs on it.
-    pub running: Running,
+    pub running: RunningNode,
     /// The store that holds the node's records.
     pub store: KvStore,
     alive: Arc<AtomicBool>,
@@ -234,10 +234,10 @@ pub struct Process {
 /// Maximum skew between the wall clocks of machines without a clock fault, in milliseconds.
 pub const MAX_SKEW: u64 = 600;
 /// Number of bytes verified in each scrub step.
-const AT_ONCE: u64 = 1 << 20;
+const SCRUB_STEP_BYTES: u64 = 1 << 20;
 /// How long the simulation waits for a node to start before letting the startup finish in the
 /// background.
-const START: Duration = Duration::from_millis(100);
+const STARTUP_WAIT: Duration = Duration::from_millis(100);
 
 /// Maps each key to its value and optional expiry deadline.
 pub type Records = BTreeMap<Vec<u8>, (Vec<u8>, Option<UnixMillis>)>;
@@ -274,7 +274,7 @@ impl Machine {
         let disk = SimDisk::with_seed(random.u64());
         disk.set_wall_clock(UnixMillis(now.0 + random.below(MAX_SKEW)));
         let clock = (random.millis(0..=1_000_000), 1_000_000);
-        let pace = Pace { sync: 1..=4, work: 0..=5 };
+        let pace = LatencyRanges { sync: 1..=4, work: 0..=5 };
         Machine {
             timing: environment.timing,
             settings: environment.settings,
@@ -285,26 +285,26 @@ impl Machine {
             disk,
             clock,
             pace,
-            life: Life::Off,
+            life: MachineState::Off,
         }
     }
 
     /// Returns the node's process, or `None` if the machine is off or still starting.
     pub fn process(&self) -> Option<&Process> {
         match &self.life {
-            Life::Runs(process) => Some(process),
-            Life::Off | Life::Starts(_) => None,
+            MachineState::Runs(process) => Some(process),
+            MachineState::Off | MachineState::Starts(_) => None,
         }
     }
 
     /// Returns whether the machine's node is still starting up.
     pub fn is_starting(&self) -> bool {
-        matches!(self.life, Life::Starts(_))
+        matches!(self.life, MachineState::Starts(_))
     }
 
     /// Returns whether the machine's node is neither running nor starting.
     pub fn is_off(&self) -> bool {
-        matches!(self.life, Life::Off)
+        matches!(self.life, MachineState::Off)
     }
 
     /// Returns the Raft group of `shard` if the node is running and hosts a replica of it.
@@ -313,7 +313,7 @@ impl Machine {
     }
 
     /// Returns the machine's node ID if it is running and has joined the cluster.
-    pub fn joined(&self) -> Option<NodeId> {
+    pub fn node_id(&self) -> Option<NodeId> {
         self.process()?.running.server.id()
     }
 
@@ -340,7 +340,7 @@ impl Machine {
                 }
                 // Convert back to the stored deadline, because its wall-clock form depends on each
                 // node's clock.
-                let stored = entry.expires_at.map(|at| process.store.clock().at_time_of_day(at));
+                let stored = entry.expires_at.map(|at| process.store.clock().to_expiry_time(at));
                 let value = (entry.value, stored);
                 records.entry(shard).or_default().insert(entry.key, value);
             }
@@ -353,18 +353,18 @@ impl Machine {
     ///
     /// # Errors
     /// Fails if the node is not running or the records cannot be read.
-    pub fn element_without_root(&self) -> Result<Option<Vec<u8>>, String> {
+    pub fn find_orphaned_element(&self) -> Result<Option<Vec<u8>>, String> {
         let process = self.process().ok_or_else(|| format!("machine {} is down", self.id))?;
         let elements = process.store.keyspace(ELEMENTS.name, Keyspace::ordered());
         let elements = elements.map_err(|error| error.to_string())?;
         let mut roots = HashSet::new();
         for entry in process.store.iter() {
             let entry = entry.map_err(|error| error.to_string())?;
-            roots.extend(CollectionId::of_record(entry.tag, &entry.value));
+            roots.extend(CollectionId::from_record(entry.tag, &entry.value));
         }
         for entry in elements.iter() {
             let key = entry.map_err(|error| error.to_string())?.key;
-            if CollectionId::of_element(&key).is_some_and(|id| !roots.contains(&id)) {
+            if CollectionId::from_element_key(&key).is_some_and(|id| !roots.contains(&id)) {
                 return Ok(Some(key));
             }
         }
@@ -378,7 +378,7 @@ impl Machine {
             let mut scrub = process.store.begin_scrub()?;
             let mut is_corrupt = false;
             while scrub.left() > 0 {
-                process.store.scrub(&mut scrub, AT_ONCE, |place| {
+                process.store.scrub(&mut scrub, SCRUB_STEP_BYTES, |place| {
                     let is_quarantined =
                         process.store.is_quarantined(&place.error).unwrap_or(false);
                     is_corrupt |= place.content != CorruptContent::Unused || !is_quarantined;
@@ -395,27 +395,27 @@ impl Machine {
     }
 
     /// Sets the rate of the machine's clock in millionths, where 1,000,000 is normal speed.
-    pub fn set_rate(&mut self, rate: u32) {
+    pub fn set_clock_rate(&mut self, rate: u32) {
         self.clock.1 = rate;
         if let Some(process) = self.process()
             && process.running.host.is_running()
         {
-            process.running.host.set_rate(rate);
+            process.running.host.set_clock_rate(rate);
         }
     }
 
     /// Sets the latency of the machine's disk.
-    pub fn set_pace(&mut self, pace: Pace) {
+    pub fn set_disk_latency(&mut self, pace: LatencyRanges) {
         self.pace = pace.clone();
         if let Some(process) = self.process() {
-            process.running.host.set_pace(pace);
+            process.running.host.set_latencies(pace);
         }
     }
 
     /// Sets how long the current process takes to apply each write in a log entry.
-    pub fn set_effect_time(&self, time: Duration) {
+    pub fn set_apply_latency(&self, time: Duration) {
         if let Some(process) = self.process() {
-            process.running.host.set_effect_time(time);
+            process.running.host.set_apply_latency(time);
         }
     }
 
@@ -443,18 +443,20 @@ impl Machine {
     /// Crashes the machine, even if it is still starting up. `plan` determines which writes survive
     /// on disk.
     pub async fn crash(&mut self, plan: CrashPlan) {
-        let (host, alive, rest) = match std::mem::replace(&mut self.life, Life::Off) {
-            Life::Off => return,
-            Life::Starts(Starting { host, alive, task }) => (host, alive, (Some(task), None)),
-            Life::Runs(process) => {
+        let (host, alive, rest) = match std::mem::replace(&mut self.life, MachineState::Off) {
+            MachineState::Off => return,
+            MachineState::Starts(Starting { host, alive, task }) => {
+                (host, alive, (Some(task), None))
+            }
+            MachineState::Runs(process) => {
                 let alive = Arc::clone(&process.alive);
                 (process.running.host.clone(), alive, (None, Some(process)))
             }
         };
-        self.environment.trace.note(format_args!("m{} crashes: {plan:?}", self.id));
+        self.environment.trace.record(format_args!("m{} crashes: {plan:?}", self.id));
         alive.store(false, Ordering::SeqCst);
-        if let Some(node) = self.environment.node_locations.newest(self.id) {
-            self.environment.copy_checker.crashed(node);
+        if let Some(node) = self.environment.node_locations.newest_node_on(self.id) {
+            self.environment.copy_checker.on_node_crashed(node);
         }
         self.disk = self.disk.crashed_image(plan);
         self.clock.0 = host.now();
@@ -485,11 +487,11 @@ impl Machine {
     ///
     /// # Errors
     /// Returns the node's error message if it fails to start.
-    pub async fn start(&mut self, start: Start) -> Result<(), String> {
+    pub async fn start(&mut self, start: StartupMode) -> Result<(), String> {
         if !self.is_off() {
             return Ok(());
         }
-        self.environment.trace.note(format_args!("m{} starts", self.id));
+        self.environment.trace.record(format_args!("m{} starts", self.id));
         // The clock runs while the machine is off.
         self.clock.0 += Duration::from_millis(1);
         let seed = self.random.u64();
@@ -500,12 +502,12 @@ impl Machine {
             let started = SimServer::start(setup).await;
             started.map_err(|error| error.to_string())
         });
-        let ended = tokio::time::timeout(START, &mut task).await;
+        let ended = tokio::time::timeout(STARTUP_WAIT, &mut task).await;
         let starting = Starting { host, alive, task };
         match ended {
             Ok(ended) => self.started(starting, ended.map_err(|error| error.to_string())).await,
             Err(_) => {
-                self.life = Life::Starts(starting);
+                self.life = MachineState::Starts(starting);
                 Ok(())
             }
         }
@@ -516,8 +518,8 @@ impl Machine {
     /// # Errors
     /// Returns the node's error message if it failed to start.
     pub async fn finish_start(&mut self) -> Result<bool, String> {
-        match std::mem::replace(&mut self.life, Life::Off) {
-            Life::Starts(mut starting) if starting.task.is_finished() => {
+        match std::mem::replace(&mut self.life, MachineState::Off) {
+            MachineState::Starts(mut starting) if starting.task.is_finished() => {
                 let ended = (&mut starting.task).await.map_err(|error| error.to_string());
                 self.started(starting, ended).await?;
                 Ok(true)
@@ -539,20 +541,20 @@ impl Machine {
                 let Starting { host, alive, task: _ } = starting;
                 let store = server.store().clone();
                 let server = Arc::new(server);
-                let running = Running { host, server };
-                self.life = Life::Runs(Process { running, store, alive });
+                let running = RunningNode { host, server };
+                self.life = MachineState::Runs(Process { running, store, alive });
                 Ok(())
             }
             Err(error) => {
                 // A process exits if its startup fails.
-                self.life = Life::Starts(starting);
+                self.life = MachineState::Starts(starting);
                 self.crash(CrashPlan::KillProcess).await;
                 Err(error)
             }
         }
     }
 
-    fn setup(&mut self, start: Start, alive: &Arc<AtomicBool>) -> Setup {
+    fn setup(&mut self, start: StartupMode, alive: &Arc<AtomicBool>) -> SimServerConfig {
         let watcher = LogWatcher {
             disk: self.disk.clone(),
             raft_checker: self.environment.raft_checker.clone(),
@@ -561,8 +563,8 @@ impl Machine {
             machine: self.id,
             node_locations: self.environment.node_locations.clone(),
         };
-        Setup {
-            data_dir: DataDir::on(Arc::new(self.disk.clone()), HOME),
+        SimServerConfig {
+            data_dir: DataDir::on_disk(Arc::new(self.disk.clone()), HOME),
             config: self.settings.config(self.id, &mut self.random),
             store: options(&self.disk, self.settings),
             peer: address(self.id),
@@ -570,7 +572,7 @@ impl Machine {
             timing: self.timing,
             newest_version: self.release,
             start,
-            simulated: Simulated {
+            simulated: SimulatedEnvironment {
                 network: self.environment.network.clone(),
                 watcher: Arc::new(watcher),
             },

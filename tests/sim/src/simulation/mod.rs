@@ -70,16 +70,16 @@ use std::cell::RefCell;
 use std::panic::{self, AssertUnwindSafe};
 use std::sync::Once;
 
-use aryavarth::planted::{Planted, plant};
+use aryavarth::planted::{PlantedBug, inject_bug};
 use tokio::runtime::{Builder, Runtime};
 
 pub use cluster::{FIRST_COLD_SEED, FIRST_REPLICATED_SEED};
 pub use machine::MachineId;
 pub use network_faults::{LinkFault, LinkFaults};
-pub use scale::Phase;
-pub use scripted_cluster::{NoReply, Plan, ScriptedCluster};
+pub use scale::PhaseStats;
+pub use scripted_cluster::{ClusterPlan, NoReply, ScriptedCluster};
 pub use trace::Events;
-use world::World;
+use world::ClusterSimulation;
 
 /// The result of running the simulation with one seed.
 #[derive(Clone, Debug)]
@@ -149,8 +149,8 @@ fn paused_runtime() -> Runtime {
 ///
 /// # Panics
 /// Panics if the runtime cannot be created.
-pub fn run(seed: u64, bug: Option<Planted>, events: Events) -> Outcome {
-    simulate(seed, bug, || World::new(seed, events), async |world| world.run().await)
+pub fn run(seed: u64, bug: Option<PlantedBug>, events: Events) -> Outcome {
+    simulate(seed, bug, || ClusterSimulation::new(seed, events), async |world| world.run().await)
 }
 
 /// Simulates a cluster that grows to `nodes` nodes, loses a zone and shrinks again. Calls `report`
@@ -158,20 +158,22 @@ pub fn run(seed: u64, bug: Option<Planted>, events: Events) -> Outcome {
 ///
 /// # Panics
 /// Panics if the runtime cannot be created.
-pub fn run_large(seed: u64, nodes: u8, events: Events, report: impl FnMut(Phase)) -> Outcome {
-    let scale = async |world: &mut World| world.scale(nodes.into(), report).await;
-    simulate(seed, None, || World::large(seed, events), scale)
+pub fn run_large(seed: u64, nodes: u8, events: Events, report: impl FnMut(PhaseStats)) -> Outcome {
+    let scale = async |world: &mut ClusterSimulation| {
+        world.run_scaling_scenario(nodes.into(), report).await
+    };
+    simulate(seed, None, || ClusterSimulation::for_large_cluster(seed, events), scale)
 }
 
 fn simulate(
     seed: u64,
-    bug: Option<Planted>,
-    create: impl FnOnce() -> World,
-    live: impl AsyncFnOnce(&mut World) -> Result<(), String>,
+    bug: Option<PlantedBug>,
+    create: impl FnOnce() -> ClusterSimulation,
+    live: impl AsyncFnOnce(&mut ClusterSimulation) -> Result<(), String>,
 ) -> Outcome {
     watch_panics();
     PANICS.set(Some(Vec::new()));
-    plant(bug);
+    inject_bug(bug);
     // Seed the thread-local generator, which servers use to pick keys to evict and random elements.
     fastrand::seed(seed);
     let runtime = paused_runtime();
@@ -180,18 +182,18 @@ fn simulate(
     let ended = caught(|| drop(runtime));
     let trace = world.cluster.trace.clone();
     let checker = &world.cluster.environment.raft_checker;
-    let (count, hash) = trace.sum();
+    let (count, hash) = trace.fingerprint();
     let mut outcome = Outcome {
         seed,
         trace: hash,
         events: count,
-        committed: world.cluster.shards.iter().map(|shard| checker.chosen(*shard)).sum(),
-        leaders: checker.leaders(),
+        committed: world.cluster.shards.iter().map(|shard| checker.committed_count(*shard)).sum(),
+        leaders: checker.elected_term_count(),
         calls: world.history.counts(),
         violation: None,
     };
-    let dropped = caught(|| drop(world)).and(trace.end());
-    plant(None);
+    let dropped = caught(|| drop(world)).and(trace.check_no_leaks());
+    inject_bug(None);
     let panicked =
         PANICS.take().into_iter().flatten().next().map(|panic| format!("panic: {panic}"));
     outcome.violation = panicked.or(judged.and(ended).and(dropped).err());

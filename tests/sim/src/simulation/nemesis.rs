@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use aryavarth::disk::sim::{CallKind, FailedSync, Fault};
 use aryavarth::{KvStore, UnixMillis};
 use aryavarth_replication::entry_log::EntryIndex;
-use aryavarth_replication::simulation::Pace;
+use aryavarth_replication::simulation::LatencyRanges;
 use aryavarth_replication::{Activity, MemberRole, NodeId};
 use tokio::time::Instant;
 
@@ -22,7 +22,7 @@ use super::supervisor::Supervisor;
 const SLOWEST: u64 = 953_000;
 const FASTEST: u64 = 1_047_000;
 
-pub(super) const SLOW_DISK: Pace = Pace { sync: 20..=250, work: 0..=100 };
+pub(super) const SLOW_DISK: LatencyRanges = LatencyRanges { sync: 20..=250, work: 0..=100 };
 
 #[derive(Clone, Copy, Debug)]
 enum FaultKind {
@@ -71,7 +71,7 @@ const FAULTS: [(FaultKind, u64); 19] = [
 ];
 
 /// Relative frequency of disk corruption in clusters whose nodes replace themselves automatically.
-const OFTEN: u64 = 10;
+const SELF_REPLACING_CORRUPTION_WEIGHT: u64 = 10;
 
 pub struct Nemesis {
     /// A copy of `FAULTS` with the frequencies adjusted for this cluster's configuration.
@@ -87,7 +87,9 @@ impl Nemesis {
         let faults = FAULTS.map(|(fault_kind, weight)| match fault_kind {
             // Corrupt disks more often if nodes replace themselves, because recovery then needs no
             // operator.
-            FaultKind::CorruptDisk if cluster.replaces_itself() => (fault_kind, OFTEN),
+            FaultKind::CorruptDisk if cluster.replaces_corrupt_nodes() => {
+                (fault_kind, SELF_REPLACING_CORRUPTION_WEIGHT)
+            }
             FaultKind::Stall if !cluster.has_stalls => (fault_kind, 0),
             _ => (fault_kind, weight),
         });
@@ -97,7 +99,7 @@ impl Nemesis {
     }
 
     /// Injects one fault, if it is due.
-    pub async fn act(
+    pub async fn inject_if_due(
         &mut self,
         cluster: &mut Cluster,
         supervisor: &mut Supervisor,
@@ -114,7 +116,7 @@ impl Nemesis {
             here
         });
         let (fault_kind, _) = found.expect("the place is below the total");
-        cluster.trace.note(format_args!("fault: {fault_kind:?}"));
+        cluster.trace.record(format_args!("fault: {fault_kind:?}"));
         match fault_kind {
             FaultKind::Crash => crash_some(cluster, supervisor).await,
             FaultKind::PowerCut => cut_power(cluster, supervisor).await,
@@ -142,7 +144,7 @@ impl Nemesis {
 }
 
 fn change_network(cluster: &mut Cluster) {
-    cluster.environment.faulty_network.set_quality(NetworkQuality::any(&mut cluster.random));
+    cluster.environment.faulty_network.set_quality(NetworkQuality::randomized(&mut cluster.random));
 }
 
 fn running(cluster: &Cluster) -> Vec<MachineId> {
@@ -164,9 +166,9 @@ async fn crash_some(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     crash_randomly(cluster, victim).await;
     // If lost nodes are replaced automatically, allow outages long enough for the node to be
     // declared lost.
-    let longest = if cluster.takes_for_lost() { 8_000 } else { 2_500 };
+    let longest = if cluster.declares_nodes_lost() { 8_000 } else { 2_500 };
     let off = cluster.random.millis(10..=longest);
-    supervisor.recover_in(off, Recovery::Start(victim));
+    supervisor.schedule_recovery(off, Recovery::Start(victim));
 }
 
 /// Cuts the power to all machines simultaneously.
@@ -174,7 +176,7 @@ async fn cut_power(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     for victim in running(cluster) {
         crash_randomly(cluster, victim).await;
         let off = cluster.random.millis(10..=600);
-        supervisor.recover_in(off, Recovery::Start(victim));
+        supervisor.schedule_recovery(off, Recovery::Start(victim));
     }
 }
 
@@ -182,7 +184,7 @@ fn pause_some(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     let Some(victim) = victim(cluster) else { return };
     cluster.machines[&victim].pause();
     let span = cluster.random.millis(50..=1_500);
-    supervisor.recover_in(span, Recovery::Resume(victim));
+    supervisor.schedule_recovery(span, Recovery::Resume(victim));
 }
 
 /// Freezes the disk or one thread of a node, usually for long enough that its watchdog notices.
@@ -191,7 +193,7 @@ fn stall_some(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     let activity = *cluster.random.pick(&[Activity::Disk, Activity::SyncThread, Activity::Worker]);
     cluster.machines[&victim].freeze(Some(activity));
     let span = cluster.random.millis(2_000..=6_000);
-    supervisor.recover_in(span, Recovery::Thaw(victim));
+    supervisor.schedule_recovery(span, Recovery::Thaw(victim));
 }
 
 fn partition(cluster: &mut Cluster, supervisor: &mut Supervisor) {
@@ -231,21 +233,21 @@ fn partition(cluster: &mut Cluster, supervisor: &mut Supervisor) {
             pairs.into_iter().filter(|_| cluster.random.chance(300)).collect()
         }
     };
-    cluster.trace.note(format_args!("cut {cut:?}"));
-    cluster.environment.faulty_network.cut(cut);
+    cluster.trace.record(format_args!("cut {cut:?}"));
+    cluster.environment.faulty_network.set_cut_links(cut);
     let span = cluster.random.millis(100..=3_000);
-    supervisor.recover_in(span, Recovery::HealNetwork);
+    supervisor.schedule_recovery(span, Recovery::HealNetwork);
 }
 
 fn narrow_some(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     let Some(victim) = victim(cluster) else { return };
-    narrow_links(cluster, victim);
+    throttle_links(cluster, victim);
     let span = cluster.random.millis(500..=3_000);
-    supervisor.recover_in(span, Recovery::HealNetwork);
+    supervisor.schedule_recovery(span, Recovery::HealNetwork);
 }
 
 /// Throttles the bandwidth of all links to and from `machine`, and heals all other links.
-pub(super) fn narrow_links(cluster: &mut Cluster, machine: MachineId) {
+pub(super) fn throttle_links(cluster: &mut Cluster, machine: MachineId) {
     let fault = LinkFault::Narrow(*cluster.random.pick(&[8_000, 32_000]));
     let links = cluster.machines.keys().flat_map(|other| [(machine, *other), (*other, machine)]);
     cluster.environment.faulty_network.set_faults(links.map(|link| (link, fault)).collect());
@@ -255,7 +257,7 @@ fn change_clock(cluster: &mut Cluster) {
     let Some(victim) = victim(cluster) else { return };
     let rate = cluster.random.within(&(SLOWEST..=FASTEST));
     if let Some(machine) = cluster.machines.get_mut(&victim) {
-        machine.set_rate(u32::try_from(rate).unwrap_or(1_000_000));
+        machine.set_clock_rate(u32::try_from(rate).unwrap_or(1_000_000));
     }
 }
 
@@ -278,17 +280,17 @@ async fn change_wall_clock(cluster: &mut Cluster, supervisor: &mut Supervisor) {
         supervisor.start(cluster, victim).await;
     }
     let span = cluster.random.millis(200..=8_000);
-    supervisor.recover_in(span, Recovery::SetClock(victim));
+    supervisor.schedule_recovery(span, Recovery::SetClock(victim));
 }
 
 fn slow_disk(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     let Some(victim) = victim(cluster) else { return };
     if let Some(machine) = cluster.machines.get_mut(&victim) {
-        machine.set_pace(SLOW_DISK);
-        machine.set_effect_time(cluster.random.millis(0..=10));
+        machine.set_disk_latency(SLOW_DISK);
+        machine.set_apply_latency(cluster.random.millis(0..=10));
     }
     let span = cluster.random.millis(200..=3_000);
-    supervisor.recover_in(span, Recovery::RestoreDiskSpeed(victim));
+    supervisor.schedule_recovery(span, Recovery::RestoreDiskSpeed(victim));
 }
 
 fn fill_disk(cluster: &mut Cluster, supervisor: &mut Supervisor) {
@@ -300,7 +302,7 @@ fn fill_disk(cluster: &mut Cluster, supervisor: &mut Supervisor) {
         cluster.machines.keys().copied().filter(|id| all || *id == victim).collect();
     for machine in full {
         cluster.machines[&machine].disk().fill();
-        supervisor.recover_in(span, Recovery::FreeDisk(machine));
+        supervisor.schedule_recovery(span, Recovery::FreeDisk(machine));
     }
 }
 
@@ -309,7 +311,7 @@ fn fail_sync(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     let fault = Fault::SyncFails(FailedSync::Dropped);
     cluster.machines[&victim].disk().fail_next(CallKind::Sync, fault);
     let span = cluster.random.millis(200..=1_500);
-    supervisor.recover_in(span, Recovery::Restart(victim));
+    supervisor.schedule_recovery(span, Recovery::Restart(victim));
 }
 
 fn purge(cluster: &mut Cluster) {
@@ -319,7 +321,7 @@ fn purge(cluster: &mut Cluster) {
     let Some(process) = machine.process() else { return };
     for shard in &cluster.shards {
         let Some(group) = machine.group(*shard) else { continue };
-        let applied = group.applied().map_or(0, |applied| applied.index.0);
+        let applied = group.last_applied().map_or(0, |applied| applied.index.0);
         process.running.host.spawn(async move {
             // Ignore errors, because the Raft group may have stopped.
             let _ = group.purge(EntryIndex(applied.saturating_sub(kept))).await;
@@ -332,14 +334,14 @@ fn maintain(cluster: &mut Cluster, what: &str, work: fn(&KvStore) -> bool) {
     let Some(victim) = victim(cluster) else { return };
     let Some(process) = cluster.machines[&victim].process() else { return };
     let done = process.running.host.enter(|| work(&process.store));
-    cluster.trace.note(format_args!("m{victim} {what}: {done}"));
+    cluster.trace.record(format_args!("m{victim} {what}: {done}"));
 }
 
 fn transfer(cluster: &mut Cluster) {
     let shard = *cluster.random.pick(&cluster.shards);
     let leader = cluster.machines.values().find(|machine| machine.leads_any(&[shard]));
     let Some((id, process, group)) = leader
-        .and_then(|machine| Some((machine.joined()?, machine.process()?, machine.group(shard)?)))
+        .and_then(|machine| Some((machine.node_id()?, machine.process()?, machine.group(shard)?)))
     else {
         return;
     };
@@ -361,7 +363,7 @@ fn stop_gracefully(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     let Some(victim) = victim(cluster) else { return };
     let Some(process) = cluster.machines[&victim].process() else { return };
     let server = std::sync::Arc::clone(&process.running.server);
-    process.running.host.spawn(async move { server.hand_over().await });
+    process.running.host.spawn(async move { server.transfer_leaderships().await });
     let span = cluster.random.millis(200..=3_000);
-    supervisor.recover_in(span, Recovery::Restart(victim));
+    supervisor.schedule_recovery(span, Recovery::Restart(victim));
 }

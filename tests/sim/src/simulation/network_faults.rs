@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use aryavarth::disk::sim::Random;
 use aryavarth_replication::NodeId;
-use aryavarth_replication::simulation::{Connection, Delivery, NetworkModel, SimMessage};
+use aryavarth_replication::simulation::{Connection, DeliveryOutcome, NetworkModel, SimMessage};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
@@ -32,11 +32,11 @@ pub struct NetworkQuality {
 
 impl NetworkQuality {
     /// Returns the quality of a healthy network, with low latency and no message loss.
-    pub fn fair() -> NetworkQuality {
+    pub fn healthy() -> NetworkQuality {
         NetworkQuality { lost: 0, broken: 0, doubled: 0, late: 0, delay: 2, long_delay: 0 }
     }
 
-    pub fn any(random: &mut Random) -> NetworkQuality {
+    pub fn randomized(random: &mut Random) -> NetworkQuality {
         NetworkQuality {
             lost: *random.pick(&[0, 0, 5, 20, 80]),
             broken: *random.pick(&[0, 5, 20, 80]),
@@ -81,7 +81,7 @@ struct State {
 impl FaultyNetwork {
     /// Creates an initially healthy network that draws its delays and faults from `random`.
     pub fn new(random: Random, trace: Trace, node_locations: NodeLocations) -> FaultyNetwork {
-        let quality = NetworkQuality::fair();
+        let quality = NetworkQuality::healthy();
         let faults = BTreeMap::new();
         let last = BTreeMap::new();
         FaultyNetwork(
@@ -99,7 +99,7 @@ impl FaultyNetwork {
     }
 
     /// Cuts the given one-way links and heals all others.
-    pub fn cut(&self, cut: BTreeSet<(MachineId, MachineId)>) {
+    pub fn set_cut_links(&self, cut: BTreeSet<(MachineId, MachineId)>) {
         self.set_faults(cut.into_iter().map(|link| (link, LinkFault::Cut)).collect());
     }
 
@@ -109,7 +109,7 @@ impl FaultyNetwork {
         let mut state = self.state();
         let State { last, node_locations, faults: before, .. } = &mut *state;
         last.retain(|(from, to, _), _| {
-            let link = node_locations.of(*from).zip(node_locations.of(*to));
+            let link = node_locations.machine_of(*from).zip(node_locations.machine_of(*to));
             let is_narrow = |all: &LinkFaults| {
                 matches!(link.and_then(|link| all.get(&link)), Some(LinkFault::Narrow(_)))
             };
@@ -121,7 +121,10 @@ impl FaultyNetwork {
 
 impl State {
     fn fault(&self, message: &SimMessage) -> Option<LinkFault> {
-        let ends = self.node_locations.of(message.from).zip(self.node_locations.of(message.to));
+        let ends = self
+            .node_locations
+            .machine_of(message.from)
+            .zip(self.node_locations.machine_of(message.to));
         self.faults.get(&ends?).copied()
     }
 
@@ -133,7 +136,7 @@ impl State {
         }
     }
 
-    fn journey(&mut self) -> Duration {
+    fn random_latency(&mut self) -> Duration {
         let most = self.quality.delay.max(1);
         let mut journey = self.random.millis(0..=most);
         if self.random.chance(self.quality.late) {
@@ -147,7 +150,7 @@ impl State {
     /// order.
     fn in_order(&mut self, message: &SimMessage) -> Duration {
         let now = Instant::now();
-        let mut arrival = now + self.journey();
+        let mut arrival = now + self.random_latency();
         if let Some(LinkFault::Delay(delay)) = self.fault(message) {
             arrival += delay;
         }
@@ -167,10 +170,10 @@ impl State {
 }
 
 impl NetworkModel for FaultyNetwork {
-    fn delivery(&self, message: &SimMessage) -> Delivery {
+    fn delivery(&self, message: &SimMessage) -> DeliveryOutcome {
         let mut state = self.state();
         let quality = state.quality.clone();
-        let mut delivery = Delivery::default();
+        let mut delivery = DeliveryOutcome::default();
         if state.is_cut(message) || state.random.chance(quality.lost) {
             return delivery;
         }
@@ -200,6 +203,6 @@ impl NetworkModel for FaultyNetwork {
     fn arrived(&self, message: &SimMessage) {
         let SimMessage { from, to, connection: _, kind, shard, checksum, bytes: _ } = message;
         let shard = shard.map_or(0, |shard| shard.0);
-        self.1.note(format_args!("{from}->{to} s{shard} {kind:?} {checksum:08x}"));
+        self.1.record(format_args!("{from}->{to} s{shard} {kind:?} {checksum:08x}"));
     }
 }

@@ -15,8 +15,8 @@ use aryavarth_replication::NodeId;
 use aryavarth_topology::{Node, NodeState, Topology};
 use tokio::time::Instant;
 
-use super::clients::{Directory, Running};
-use super::cluster::{Cluster, LONG, TICK};
+use super::clients::{NodeRegistry, RunningNode};
+use super::cluster::{Cluster, PLACEMENT_TIMEOUT, TICK};
 use super::machine::{MachineId, address};
 use super::supervisor::Supervisor;
 use super::trace::Trace;
@@ -36,7 +36,7 @@ struct Replacement {
 impl Replacement {
     /// Keeps requesting the removal of the old node, regardless of faults, until the replacement is
     /// complete.
-    async fn run(self, directory: Directory, trace: Trace) {
+    async fn run(self, directory: NodeRegistry, trace: Trace) {
         while !self.is_done(&directory) {
             for machine in directory.machines() {
                 let Some(running) = directory.get(machine) else { continue };
@@ -47,28 +47,28 @@ impl Replacement {
             }
             tokio::time::sleep(RETRY_DELAY).await;
         }
-        trace.note(format_args!("machine {} is replaced by {}", self.from, self.to));
+        trace.record(format_args!("machine {} is replaced by {}", self.from, self.to));
         self.done.store(true, Ordering::SeqCst);
     }
 
-    async fn ask(&self, running: Running, directory: &Directory) -> bool {
-        let Some(known) = directory.newest() else { return false };
+    async fn ask(&self, running: RunningNode, directory: &NodeRegistry) -> bool {
+        let Some(known) = directory.newest_topology() else { return false };
         let mut there = nodes_on(&known, self.from);
         let Some(from) = there.find(|node| node.state != NodeState::Gone) else { return true };
         let request = match directory.get(self.from) {
             Some(_) => AdminRequest::Remove(from.id.0),
             None => AdminRequest::RemoveLost(from.id.0),
         };
-        let Running { host, server } = running;
+        let RunningNode { host, server } = running;
         let asked = host.spawn(async move { server.request(request).await.is_ok() });
         matches!(tokio::time::timeout(ANSWER_TIMEOUT, asked).await, Ok(Ok(true)))
     }
 
-    fn is_done(&self, directory: &Directory) -> bool {
-        let newest = directory.newest();
+    fn is_done(&self, directory: &NodeRegistry) -> bool {
+        let newest = directory.newest_topology();
         newest.is_some_and(|known| {
             let is_out =
-                |node: &Node| node.state == NodeState::Gone && holds_places_only(&known, node.id);
+                |node: &Node| node.state == NodeState::Gone && is_only_placeholder(&known, node.id);
             nodes_on(&known, self.from).all(is_out)
                 && nodes_on(&known, self.to).any(|node| node.state == NodeState::Active)
         })
@@ -94,9 +94,9 @@ impl Operator {
         }
         let leaves = |id: &MachineId| match cluster.corrupt.contains_key(id) {
             // Skip a node with a corrupt store if it is configured to rejoin automatically.
-            true => !cluster.replaces_itself(),
+            true => !cluster.replaces_corrupt_nodes(),
             // A machine that has not joined the cluster yet cannot be removed from it.
-            false => cluster.machines[id].joined().is_some() || !cluster.takes_for_lost(),
+            false => cluster.machines[id].node_id().is_some() || !cluster.declares_nodes_lost(),
         };
         let mut members: Vec<MachineId> = cluster.members.iter().copied().filter(leaves).collect();
         if let Some(corrupt) = members.iter().find(|id| cluster.corrupt.contains_key(id)).copied() {
@@ -122,7 +122,7 @@ impl Operator {
         self.newest += 1;
         let to = MachineId(self.newest);
         if let Err(error) = supervisor.add_machine(cluster, to).await {
-            return cluster.trace.violation(format_args!("{error}"));
+            return cluster.trace.record_violation(format_args!("{error}"));
         }
         cluster.members.remove(&from);
         cluster.members.insert(to);
@@ -142,21 +142,21 @@ impl Operator {
     }
 
     /// Waits until all replacements in progress have completed.
-    pub async fn end_replacements(
+    pub async fn await_replacements(
         &mut self,
         cluster: &mut Cluster,
         supervisor: &mut Supervisor,
     ) -> Result<(), String> {
-        let deadline = Instant::now() + LONG;
+        let deadline = Instant::now() + PLACEMENT_TIMEOUT;
         while self.is_replacing() {
             if Instant::now() > deadline {
                 return Err(format!(
                     "a node is not replaced though all is well: {}",
-                    cluster.standing()
+                    cluster.status_report()
                 ));
             }
             tokio::time::sleep(TICK).await;
-            supervisor.look_after(cluster).await;
+            supervisor.supervise(cluster).await;
             self.finish_replacements(cluster).await;
             cluster.check()?;
         }
@@ -172,7 +172,7 @@ fn nodes_on(topology: &Topology, machine: MachineId) -> impl Iterator<Item = &No
 
 /// Returns whether the removed node `gone` remains a member only of groups in which no other node
 /// could replace it.
-pub fn holds_places_only(topology: &Topology, gone: NodeId) -> bool {
+pub fn is_only_placeholder(topology: &Topology, gone: NodeId) -> bool {
     let active = topology.nodes_in(NodeState::Active);
     topology.groups_of(gone).filter_map(|shard| topology.replicas(shard)).all(|group| {
         group.running.is_none() && active.iter().all(|node| group.voters.contains(node))

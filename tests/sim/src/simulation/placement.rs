@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use aryavarth_replication::{NodeId, ShardId};
-use aryavarth_topology::{NodeState, ShardMap, group_size, wanted_width};
+use aryavarth_topology::{NodeState, ShardMap, desired_shard_width, group_size};
 use tokio::time::Instant;
 
 use super::cluster::{Cluster, TICK};
@@ -15,9 +15,9 @@ const ELECTIONS: u32 = 12;
 
 impl Cluster {
     /// Describes a Raft group that has fewer voters than the replication factor, if there is one.
-    pub fn without_copies(&self) -> Option<String> {
+    pub fn find_under_replicated(&self) -> Option<String> {
         let copies = usize::from(self.factor.get());
-        let newest = self.directory.newest();
+        let newest = self.directory.newest_topology();
         let mut groups = newest.iter().flat_map(|topology| topology.groups());
         let alone = groups.find(|(_, group)| group.voters.len() < copies);
         alone.map(|(shard, group)| format!("shard {shard} is on {:?} only", group.voters))
@@ -25,15 +25,15 @@ impl Cluster {
 
     /// Describes the first difference from the desired placement, or returns `None` if the cluster
     /// has converged.
-    pub fn unfinished(&self) -> Option<String> {
-        let Some(topology) = self.directory.newest() else {
+    pub fn placement_mismatch(&self) -> Option<String> {
+        let Some(topology) = self.directory.newest_topology() else {
             return Some("no node knows the cluster".to_owned());
         };
         let active = topology.nodes_in(NodeState::Active);
         // Removed nodes may remain in a group only as placeholders, while no other node could
         // replace them.
         let gone = topology.nodes_in(NodeState::Gone);
-        let members = self.members.iter().map(|id| (*id, self.machines[id].joined()));
+        let members = self.members.iter().map(|id| (*id, self.machines[id].node_id()));
         let members: Vec<(MachineId, Option<NodeId>)> = members.collect();
         let is_there = |(_, node): &(_, Option<NodeId>)| node.is_some_and(|n| active.contains(&n));
         let is_complete = active.len() == members.len() && members.iter().all(is_there);
@@ -42,14 +42,14 @@ impl Cluster {
             return Some(format!("the nodes are {known:?}, and not {members:?}"));
         }
         let shards = topology.shards();
-        let widest = wanted_width(&topology);
-        if shards.shards().any(|shard| shards.width(shard) > widest) {
+        let widest = desired_shard_width(&topology);
+        if shards.shards().any(|shard| shards.range_count(shard) > widest) {
             return Some(format!("{} nodes have the shards {shards:?}", active.len()));
         }
         for (shard, group) in topology.groups() {
             let kept = &group.voters & &active;
             let lost = &group.voters & &gone;
-            let factor = topology.factor_of(shard);
+            let factor = topology.replication_factor_of(shard);
             let size = group_size(factor, active.len(), kept.len(), lost.len());
             let is_whole = group.voters.len() == size && group.running.is_none();
             if !is_whole || (!lost.is_empty() && kept != active) {
@@ -59,7 +59,7 @@ impl Cluster {
                 ));
             }
             for (id, machine) in &self.machines {
-                let is_voter = machine.joined().is_some_and(|node| group.voters.contains(&node));
+                let is_voter = machine.node_id().is_some_and(|node| group.voters.contains(&node));
                 if machine.group(shard).is_some() != is_voter {
                     return Some(format!(
                         "machine {id} has a replica of shard {shard}, or has none"
@@ -72,8 +72,8 @@ impl Cluster {
 
     /// Returns the shard map from the newest topology known to any node.
     fn map(&self) -> ShardMap {
-        let newest = self.directory.newest();
-        newest.map_or_else(|| self.environment.sharding.first(), |topology| topology.shards())
+        let newest = self.directory.newest_topology();
+        newest.map_or_else(|| self.environment.sharding.initial_map(), |topology| topology.shards())
     }
 
     /// Returns all Raft groups in the newest topology known to any node.
@@ -83,20 +83,20 @@ impl Cluster {
 
     /// Returns `shard` if it already exists, or else the shard that holds its slots until it is
     /// split off.
-    pub fn carrier(&self, shard: ShardId) -> ShardId {
+    pub fn owning_shard(&self, shard: ShardId) -> ShardId {
         self.map().shards().rfind(|open| *open <= shard).unwrap_or(shard)
     }
 
     /// Formats the status of every Raft group, as reported by its leader, for use in failure
     /// messages.
-    pub fn standing(&self) -> String {
+    pub fn status_report(&self) -> String {
         let groups = self.machines.values().flat_map(|machine| {
             self.groups().into_iter().filter_map(|shard| Some((machine.id, machine.group(shard)?)))
         });
         let leading = groups.filter(|(_, group)| group.is_leader());
         let answered =
             leading.map(|(id, group)| format!("\n    on machine {id}: {:?}", group.status()));
-        let newest = self.directory.newest();
+        let newest = self.directory.newest_topology();
         answered.chain(newest.map(|topology| format!("\n    the topology: {topology:?}"))).collect()
     }
 
@@ -116,7 +116,7 @@ impl Cluster {
 
     /// Returns the time that a healthy cluster is allowed for electing leaders and becoming
     /// available again.
-    pub fn elections(&self) -> Duration {
+    pub fn election_allowance(&self) -> Duration {
         Duration::from_millis(self.environment.timing.election_max) * ELECTIONS
     }
 }

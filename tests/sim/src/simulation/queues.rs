@@ -22,9 +22,9 @@ use aryavarth_topology::ShardCount;
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use super::client_protocol::{Command, Refused, command, tag_of};
+use super::client_protocol::{Command, RequestFailure, command, hash_tag_for_shard};
 use super::clients::{ATTEMPTS, Client, TIMEOUT};
-use super::judge::Judge;
+use super::judge::FinalCheckClient;
 use super::machine::MachineId;
 
 /// Number of items appended by each push.
@@ -76,15 +76,19 @@ impl Queues {
         state.newest
     }
 
-    fn note(&self, shard: ShardId, change: impl FnOnce(&mut Queue)) {
+    fn update_queue(&self, shard: ShardId, change: impl FnOnce(&mut Queue)) {
         change(self.0.lock().queues.entry(shard).or_default());
     }
 
     /// Checks the final contents of a shard's queue against the recorded pushes and pops.
-    pub async fn judge(&self, judge: &Judge<'_>, shard: ShardId) -> Result<(), String> {
-        let key = key(judge.cluster.environment.sharding.most(), shard);
+    pub async fn check_final_state(
+        &self,
+        judge: &FinalCheckClient<'_>,
+        shard: ShardId,
+    ) -> Result<(), String> {
+        let key = key(judge.cluster.environment.sharding.max_shards(), shard);
         let reads = vec![command(&[b"LLEN", &key]), command(&[b"LRANGE", &key, b"0", b"-1"])];
-        let replies = judge.read_together(shard, reads).await?;
+        let replies = judge.read_in_transaction(shard, reads).await?;
         let items = match replies.as_slice() {
             [Reply::Integer(length), Reply::Array(items)]
                 if usize::try_from(*length) == Ok(items.len()) =>
@@ -159,7 +163,7 @@ impl Queue {
         end.zip(begun).is_some_and(|(end, begun)| end < begun)
     }
 
-    fn note_popped(&mut self, item: Item, times: (u64, u64)) {
+    fn record_popped(&mut self, item: Item, times: (u64, u64)) {
         if self.popped.insert(item, times).is_some() {
             self.repeated.insert(item);
         }
@@ -213,7 +217,7 @@ impl Action {
     }
 
     /// Returns the maximum number of items that the request can pop.
-    fn most(self) -> usize {
+    fn max_popped(self) -> usize {
         match self {
             Action::Push(_) => 0,
             Action::Pop | Action::AwaitOne(_) => 1,
@@ -223,7 +227,7 @@ impl Action {
 }
 
 fn key(shards: ShardCount, shard: ShardId) -> Vec<u8> {
-    format!("{{{}}}q", tag_of(shards, shard)).into_bytes()
+    format!("{{{}}}q", hash_tag_for_shard(shards, shard)).into_bytes()
 }
 
 fn decode_all(items: &[Reply]) -> Option<Vec<Item>> {
@@ -251,7 +255,7 @@ fn popped(reply: &Reply) -> Option<Vec<Item>> {
 impl Client {
     /// Pushes to or pops from the queue of `shard`. Returns the machine to send the next request
     /// to.
-    pub(super) async fn use_queue(
+    pub(super) async fn send_queue_request(
         &mut self,
         shard: ShardId,
         mut hint: Option<MachineId>,
@@ -259,38 +263,41 @@ impl Client {
         let action = Action::any(&self.queues, &mut self.random);
         let words = action.command(&key(self.habits.shards, shard));
         for _ in 0..ATTEMPTS {
-            let machine = hint.or_else(|| self.directory.any(&mut self.random))?;
+            let machine = hint.or_else(|| self.directory.random_machine(&mut self.random))?;
             let begun = self.trace.now();
             let answer = self.send(machine, std::slice::from_ref(&words), action.wait()).await;
             let end = self.trace.now();
             let client = self.number;
             self.trace
-                .note(format_args!("c{client} m{machine} queue {shard} {action:?}: {answer:?}"));
+                .record(format_args!("c{client} m{machine} queue {shard} {action:?}: {answer:?}"));
             match (answer, action) {
                 (Ok(Reply::Integer(_)), Action::Push(push)) => {
                     let times = (begun, Some(end));
-                    self.queues.note(shard, |queue| _ = queue.pushed.insert(push, times));
+                    self.queues.update_queue(shard, |queue| _ = queue.pushed.insert(push, times));
                     return Some(machine);
                 }
-                (Err(Refused::Unknown), Action::Push(push)) => {
+                (Err(RequestFailure::Unknown), Action::Push(push)) => {
                     let times = (begun, None);
-                    self.queues.note(shard, |queue| _ = queue.pushed.insert(push, times));
+                    self.queues.update_queue(shard, |queue| _ = queue.pushed.insert(push, times));
                     return None;
                 }
-                (Err(Refused::Unknown), _) => {
-                    self.queues.note(shard, |queue| queue.unanswered += action.most());
+                (Err(RequestFailure::Unknown), _) => {
+                    self.queues
+                        .update_queue(shard, |queue| queue.unanswered += action.max_popped());
                     return None;
                 }
-                (Err(Refused::Elsewhere(leader)), _) => hint = Some(leader),
-                (Err(Refused::NotNow), _) => hint = None,
+                (Err(RequestFailure::Elsewhere(leader)), _) => hint = Some(leader),
+                (Err(RequestFailure::NotNow), _) => hint = None,
                 (answer, _) => {
                     let items = answer.as_ref().ok().and_then(popped);
-                    let Some(items) = items.filter(|items| items.len() <= action.most()) else {
-                        self.trace.violation(format_args!("wrong answer of a queue: {answer:?}"));
+                    let Some(items) = items.filter(|items| items.len() <= action.max_popped())
+                    else {
+                        self.trace
+                            .record_violation(format_args!("wrong answer of a queue: {answer:?}"));
                         return None;
                     };
-                    self.queues.note(shard, |queue| {
-                        items.iter().for_each(|item| queue.note_popped(*item, (begun, end)));
+                    self.queues.update_queue(shard, |queue| {
+                        items.iter().for_each(|item| queue.record_popped(*item, (begun, end)));
                     });
                     return Some(machine);
                 }
@@ -307,11 +314,11 @@ impl Client {
         machine: MachineId,
         commands: &[Command],
         wait: Duration,
-    ) -> Result<Reply, Refused> {
+    ) -> Result<Reply, RequestFailure> {
         let mut connection = self.connection(machine)?;
-        let asking = connection.decide(Request::Remove, commands);
+        let asking = connection.send_pipeline(Request::Remove, commands);
         let limit = wait + self.random.millis(TIMEOUT);
-        let answer = timeout(limit, asking).await.unwrap_or(Err(Refused::Unknown));
+        let answer = timeout(limit, asking).await.unwrap_or(Err(RequestFailure::Unknown));
         if answer.is_ok() {
             self.connections.insert(machine, connection);
         }
@@ -321,8 +328,8 @@ impl Client {
 
 #[cfg(test)]
 mod tests {
-    use aryavarth_types::list::{End, List};
-    use aryavarth_types::types::Exchange;
+    use aryavarth_types::list::{List, ListEnd};
+    use aryavarth_types::types::RedisConvertible;
 
     use super::*;
 
@@ -331,7 +338,7 @@ mod tests {
         let mut list = List::default();
         let encodings = [1, 2].map(|push| {
             let items: Vec<Vec<u8>> = (0..ITEMS).map(|place| encode((push, place))).collect();
-            list.push(End::Right, items.iter().map(Vec::as_slice));
+            list.push(ListEnd::Right, items.iter().map(Vec::as_slice));
             list.encoding()
         });
         assert_eq!(encodings, ["listpack", "quicklist"]);

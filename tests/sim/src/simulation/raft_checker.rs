@@ -38,16 +38,16 @@ use aryavarth_replication::{EntryId, EntryIndex, NodeId, ShardId, Term};
 use aryavarth_topology::ShardCount;
 use parking_lot::{Mutex, MutexGuard};
 
-use self::replica::{Chosen, View};
-pub use self::seen::Seen;
-use self::seen::config;
-use self::shard::{Shard, place};
+use self::replica::{ChosenEntry, LogView};
+pub use self::seen::EntrySummary;
+use self::seen::hash_config;
+use self::shard::{ShardModel, index_to_usize};
 use super::trace::Trace;
 
 /// Verifies Raft's safety guarantees for all shards of a cluster. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct RaftChecker {
-    state: Arc<Mutex<BTreeMap<ShardId, Shard>>>,
+    state: Arc<Mutex<BTreeMap<ShardId, ShardModel>>>,
     trace: Trace,
     most: ShardCount,
     has_ended: Arc<AtomicBool>,
@@ -62,11 +62,12 @@ struct Reporter<'a> {
 
 impl Reporter<'_> {
     fn note(&self, what: fmt::Arguments<'_>) {
-        self.trace.note(format_args!("n{} s{} {what}", self.node, self.shard));
+        self.trace.record(format_args!("n{} s{} {what}", self.node, self.shard));
     }
 
     fn violation(&self, what: fmt::Arguments<'_>) {
-        self.trace.violation(format_args!("node {} shard {}: {what}", self.node, self.shard));
+        self.trace
+            .record_violation(format_args!("node {} shard {}: {what}", self.node, self.shard));
     }
 }
 
@@ -78,15 +79,15 @@ impl RaftChecker {
 
     /// Disables all further checks, because a forced recovery violates Raft's guarantees on
     /// purpose.
-    pub fn end(&self) {
+    pub fn disable(&self) {
         self.has_ended.store(true, Ordering::SeqCst);
     }
 
-    fn state(&self) -> MutexGuard<'_, BTreeMap<ShardId, Shard>> {
+    fn state(&self) -> MutexGuard<'_, BTreeMap<ShardId, ShardModel>> {
         self.state.lock()
     }
 
-    fn with(&self, node: NodeId, shard: ShardId, act: impl FnOnce(&mut Shard, &Reporter<'_>)) {
+    fn with(&self, node: NodeId, shard: ShardId, act: impl FnOnce(&mut ShardModel, &Reporter<'_>)) {
         if self.has_ended.load(Ordering::SeqCst) {
             return;
         }
@@ -95,17 +96,17 @@ impl RaftChecker {
     }
 
     /// Returns the number of committed entries in `shard`.
-    pub fn chosen(&self, shard: ShardId) -> u64 {
+    pub fn committed_count(&self, shard: ShardId) -> u64 {
         self.state().get(&shard).map_or(0, |shard| shard.chosen.len() as u64)
     }
 
     /// Returns the number of terms in which a leader was elected, summed over all shards.
-    pub fn leaders(&self) -> u64 {
+    pub fn elected_term_count(&self) -> u64 {
         self.state().values().map(|shard| shard.leaders.len() as u64).sum()
     }
 
     /// Records that `node` appended an entry to its log.
-    pub fn appended(&self, node: NodeId, shard: ShardId, seen: &Seen) {
+    pub fn on_appended(&self, node: NodeId, shard: ShardId, seen: &EntrySummary) {
         self.with(node, shard, |shard, reporter| {
             reporter.note(format_args!("append {} {:016x}", seen.id, seen.contents));
             shard.append(node, seen, reporter);
@@ -115,7 +116,7 @@ impl RaftChecker {
 
     /// Records that `node` is about to append `entries`, which may therefore be in its log after a
     /// crash.
-    pub fn appending(&self, node: NodeId, shard: ShardId, entries: &[NewEntry<'_>]) {
+    pub fn before_append(&self, node: NodeId, shard: ShardId, entries: &[NewEntry<'_>]) {
         self.with(node, shard, |shard, _| {
             let ids = entries.iter().map(|entry| (entry.id.index.0, entry.id.term));
             shard.replicas.entry(node).or_default().unsynced.extend(ids);
@@ -123,7 +124,7 @@ impl RaftChecker {
     }
 
     /// Records that `node` saved the vote encoded in `bytes`.
-    pub fn voted(&self, node: NodeId, shard: ShardId, bytes: &[u8]) {
+    pub fn on_voted(&self, node: NodeId, shard: ShardId, bytes: &[u8]) {
         self.with(node, shard, |shard, reporter| match read_vote(bytes) {
             Some(vote) => {
                 reporter.note(format_args!("vote {vote:?}"));
@@ -134,7 +135,7 @@ impl RaftChecker {
     }
 
     /// Records that `node` treats all entries up to `index` as committed.
-    pub fn committed(&self, node: NodeId, shard: ShardId, index: EntryIndex) {
+    pub fn on_committed(&self, node: NodeId, shard: ShardId, index: EntryIndex) {
         self.with(node, shard, |shard, reporter| {
             let acted = shard.replicas.entry(node).or_default().acted;
             if index.0 >= acted {
@@ -145,7 +146,7 @@ impl RaftChecker {
     }
 
     /// Records that `node` dropped all log entries after `last`.
-    pub fn truncated(&self, node: NodeId, shard: ShardId, last: Option<EntryId>) {
+    pub fn on_truncated(&self, node: NodeId, shard: ShardId, last: Option<EntryId>) {
         self.with(node, shard, |shard, reporter| {
             reporter.note(format_args!("truncated to {last:?}"));
             shard.truncate(node, last.map_or(0, |last| last.index.0 + 1), reporter);
@@ -153,7 +154,7 @@ impl RaftChecker {
     }
 
     /// Records that `node` purged all log entries up to `up_to`.
-    pub fn purged(&self, node: NodeId, shard: ShardId, up_to: EntryId) {
+    pub fn on_purged(&self, node: NodeId, shard: ShardId, up_to: EntryId) {
         self.with(node, shard, |shard, reporter| {
             reporter.note(format_args!("purged {up_to}"));
             let held = shard.replicas.entry(node).or_default().live.last();
@@ -165,7 +166,7 @@ impl RaftChecker {
     }
 
     /// Records that `node` replaced its log with a snapshot taken at `base`.
-    pub fn reset(&self, node: NodeId, shard: ShardId, base: EntryId, config: &[u8]) {
+    pub fn on_log_reset(&self, node: NodeId, shard: ShardId, base: EntryId, config: &[u8]) {
         self.with(node, shard, |shard, reporter| {
             reporter.note(format_args!("reset to {base}"));
             let replica = shard.replicas.entry(node).or_default();
@@ -182,7 +183,11 @@ impl RaftChecker {
             replica.live.entries.clear();
             replica.base_voters = read_voters(config);
             for (index, seen) in dropped {
-                if shard.chosen.get(place(index)).is_some_and(|chosen| chosen.is(&seen)) {
+                if shard
+                    .chosen
+                    .get(index_to_usize(index))
+                    .is_some_and(|chosen| chosen.matches_entry(&seen))
+                {
                     reporter
                         .violation(format_args!("a snapshot dropped the committed {}", seen.id));
                 }
@@ -193,10 +198,13 @@ impl RaftChecker {
 
     /// Records that a split created a replica on `node`, and checks that all replicas of the new
     /// shard start with the same configuration.
-    pub fn born(&self, node: NodeId, shard: ShardId, bytes: &[u8]) {
+    pub fn created_by_split(&self, node: NodeId, shard: ShardId, bytes: &[u8]) {
         self.with(node, shard, |shard, reporter| {
-            let first =
-                Chosen { term: Term(0), contents: config(bytes).value(), committed_in: None };
+            let first = ChosenEntry {
+                term: Term(0),
+                contents: hash_config(bytes).value(),
+                committed_in: None,
+            };
             match shard.chosen.first() {
                 None => shard.chosen.push(first),
                 Some(chosen) if *chosen == first => {}
@@ -208,29 +216,29 @@ impl RaftChecker {
                 replica.live.base = Some(EntryId { term: Term(0), index: EntryIndex(0) });
                 replica.base_voters = read_voters(bytes);
                 replica.acted = 1;
-                replica.touch(0);
+                replica.mark_changed(0);
             }
         });
     }
 
     /// Records that `node` removed its replica of `shard`.
-    pub fn forgot(&self, node: NodeId, shard: ShardId) {
+    pub fn replica_removed(&self, node: NodeId, shard: ShardId) {
         self.with(node, shard, |shard, reporter| {
             reporter.note(format_args!("forgot"));
             // Discard the log, whose entries other replicas must hold by now, but keep the votes it
             // cast, which remain binding.
             let replica = shard.replicas.entry(node).or_default();
-            replica.live = View::default();
+            replica.live = LogView::default();
             replica.base_voters = None;
             replica.splits.clear();
             replica.acted = 0;
-            replica.touch(0);
+            replica.mark_changed(0);
         });
     }
 
     /// Records that all of the node's writes so far are durable.
-    pub fn synced(&self, node: NodeId) {
-        self.trace.note(format_args!("n{node} synced"));
+    pub fn on_synced(&self, node: NodeId) {
+        self.trace.record(format_args!("n{node} synced"));
         for shard in self.state().values_mut() {
             if let Some(replica) = shard.replicas.get_mut(&node) {
                 replica.sync();
@@ -239,7 +247,7 @@ impl RaftChecker {
     }
 
     /// Checks the log that `node` recovered for `shard` after a restart.
-    pub fn recovered(&self, node: NodeId, shard: ShardId, found: &Found) {
+    pub fn on_recovered(&self, node: NodeId, shard: ShardId, found: &RecoveredLog) {
         self.with(node, shard, |shard, reporter| {
             reporter.note(format_args!("recovered {:?} {:?}", found.base, found.last()));
             shard.recover(node, found, reporter);
@@ -249,7 +257,7 @@ impl RaftChecker {
 
 /// The state of a shard's Raft log as recovered after a restart.
 #[derive(Debug)]
-pub struct Found {
+pub struct RecoveredLog {
     /// The newest entry that has been purged from the log.
     pub base: Option<EntryId>,
     /// The entries retained in the log, which all follow `base`.
@@ -273,7 +281,7 @@ pub enum Durability {
     InMemory,
 }
 
-impl Found {
+impl RecoveredLog {
     fn last(&self) -> Option<EntryId> {
         self.entries.last().map(|entry| entry.id).or(self.base)
     }

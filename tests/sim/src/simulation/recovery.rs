@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use aryavarth::UnixMillis;
 use aryavarth::disk::sim::{CrashPlan, Random};
-use aryavarth_replication::simulation::Pace;
+use aryavarth_replication::simulation::LatencyRanges;
 
 use super::cluster::Cluster;
 use super::machine::{MAX_SKEW, MachineId};
@@ -29,7 +29,7 @@ pub enum Recovery {
 
 impl Recovery {
     pub async fn apply(self, cluster: &mut Cluster, supervisor: &mut Supervisor) {
-        cluster.trace.note(format_args!("recovery: {self:?}"));
+        cluster.trace.record(format_args!("recovery: {self:?}"));
         match self {
             Recovery::Start(node) => supervisor.start(cluster, node).await,
             Recovery::Restart(node) => {
@@ -46,7 +46,9 @@ impl Recovery {
                     machine.resume();
                 }
             }
-            Recovery::HealNetwork => cluster.environment.faulty_network.cut(BTreeSet::new()),
+            Recovery::HealNetwork => {
+                cluster.environment.faulty_network.set_cut_links(BTreeSet::new())
+            }
             Recovery::FreeDisk(node) => {
                 if let Some(machine) = cluster.machines.get(&node) {
                     machine.disk().set_capacity(u64::MAX);
@@ -61,8 +63,8 @@ impl Recovery {
             }
             Recovery::RestoreDiskSpeed(node) => {
                 if let Some(machine) = cluster.machines.get_mut(&node) {
-                    machine.set_pace(Pace { sync: 1..=4, work: 0..=5 });
-                    machine.set_effect_time(Duration::ZERO);
+                    machine.set_disk_latency(LatencyRanges { sync: 1..=4, work: 0..=5 });
+                    machine.set_apply_latency(Duration::ZERO);
                 }
             }
         }

@@ -11,13 +11,13 @@ use aryavarth::disk::sim::CrashPlan;
 use aryavarth_replication::ShardId;
 use tokio::time::Instant;
 
-use super::client_protocol::tag_of;
-use super::cluster::{Cluster, LONG};
-use super::disk_corruption::{Harm, forge, places_of};
-use super::final_checks::agree;
+use super::client_protocol::hash_tag_for_shard;
+use super::cluster::{Cluster, PLACEMENT_TIMEOUT};
+use super::disk_corruption::{DiskDamage, find_in_segments, tamper_with_values};
+use super::final_checks::check_replicas_agree;
 use super::machine::{Machine, MachineId};
 use super::network_faults::LinkFault;
-use super::world::World;
+use super::world::ClusterSimulation;
 
 const ITEMS: usize = 40;
 const VALUE_LENGTH: usize = 200;
@@ -36,12 +36,12 @@ fn value(item: usize) -> String {
     format!("{:.^VALUE_LENGTH$}", label(item))
 }
 
-impl World {
+impl ClusterSimulation {
     /// Corrupts every replica of a list and checks that they are repaired. The cluster must be
     /// healthy and have no running clients.
     pub(super) async fn check_repair(&mut self) -> Result<(), String> {
         let shard = *self.cluster.random.pick(&self.cluster.shards);
-        let carrier = self.cluster.carrier(shard);
+        let carrier = self.cluster.owning_shard(shard);
         let replicas = self.cluster.machines.values().filter(|it| it.group(carrier).is_some());
         let replicas: Vec<MachineId> = replicas.map(|it| it.id).collect();
         if replicas.len() < 3 || self.cluster.environment.settings.scrub_period == 0 {
@@ -49,15 +49,15 @@ impl World {
         }
         self.write_list(shard).await?;
         let nodes =
-            |cluster: &Cluster| Vec::from_iter(cluster.machines.values().map(Machine::joined));
+            |cluster: &Cluster| Vec::from_iter(cluster.machines.values().map(Machine::node_id));
         let before = nodes(&self.cluster);
-        harm(&mut self.cluster, &replicas)?;
+        corrupt_replicas(&mut self.cluster, &replicas)?;
         self.add_second_fault(&replicas).await?;
         let unrepaired = |cluster: &Cluster| {
-            let machine = replicas.iter().find(|id| !is_whole(cluster, **id, carrier))?;
+            let machine = replicas.iter().find(|id| !is_repaired(cluster, **id, carrier))?;
             Some(format!("machine {machine} is not repaired"))
         };
-        self.supervisor.await_none(&mut self.cluster, LONG, unrepaired).await?;
+        self.supervisor.await_resolved(&mut self.cluster, PLACEMENT_TIMEOUT, unrepaired).await?;
         let is_replaced = |(old, new): (&Option<_>, Option<_>)| new.is_some() && *old != new;
         if before.iter().zip(nodes(&self.cluster)).any(is_replaced) {
             return Err("a node was replaced because of one flipped bit".to_owned());
@@ -66,28 +66,30 @@ impl World {
     }
 
     async fn write_list(&mut self, shard: ShardId) -> Result<(), String> {
-        let key =
-            format!("{{{}}}repaired", tag_of(self.cluster.environment.sharding.most(), shard));
+        let key = format!(
+            "{{{}}}repaired",
+            hash_tag_for_shard(self.cluster.environment.sharding.max_shards(), shard)
+        );
         // The second write proves that the first was synced, so recovery cannot mistake corruption
         // in it for a torn tail.
         for items in [0..ITEMS - 1, ITEMS - 1..ITEMS] {
             let words = ["RPUSH".to_owned(), key.clone()].into_iter().chain(items.map(value));
-            self.judge()
-                .read_together(shard, vec![words.map(String::into_bytes).collect()])
+            self.final_check_client()
+                .read_in_transaction(shard, vec![words.map(String::into_bytes).collect()])
                 .await?;
-            self.let_pass(Duration::from_millis(500)).await?;
-            agree(&self.cluster).await?;
+            self.run_for(Duration::from_millis(500)).await?;
+            check_replicas_agree(&self.cluster).await?;
         }
         Ok(())
     }
 
     async fn add_second_fault(&mut self, replicas: &[MachineId]) -> Result<(), String> {
         let delay = self.cluster.random.millis(0..=3_000);
-        self.let_pass(delay).await?;
+        self.run_for(delay).await?;
         let cluster = &mut self.cluster;
         let victims = cluster.random.choose(2, replicas);
         match cluster.random.below(4) {
-            0 => cluster.machines[&victims[0]].set_effect_time(EFFECT_TIME),
+            0 => cluster.machines[&victims[0]].set_apply_latency(EFFECT_TIME),
             1 => {
                 let narrow = [((victims[0], victims[1]), NARROW)];
                 cluster.environment.faulty_network.set_faults(narrow.into());
@@ -100,39 +102,44 @@ impl World {
         Ok(())
     }
 
-    async fn let_pass(&mut self, span: Duration) -> Result<(), String> {
+    async fn run_for(&mut self, span: Duration) -> Result<(), String> {
         let end = Instant::now() + span;
         let is_early = |_: &Cluster| (Instant::now() < end).then(String::new);
-        self.supervisor.await_none(&mut self.cluster, LONG, is_early).await
+        self.supervisor.await_resolved(&mut self.cluster, PLACEMENT_TIMEOUT, is_early).await
     }
 }
 
-fn harm(cluster: &mut Cluster, replicas: &[MachineId]) -> Result<(), String> {
-    cluster.harm = Harm::Forgery;
+fn corrupt_replicas(cluster: &mut Cluster, replicas: &[MachineId]) -> Result<(), String> {
+    cluster.harm = DiskDamage::Forgery;
     let odd = *cluster.random.pick(replicas);
     let process = cluster.machines[&odd].process().ok_or("a replica is down")?;
     let old = value(ITEMS_OF_BLOCK - 1);
     let new = "?".repeat(VALUE_LENGTH);
-    let forged = process.running.host.enter(|| forge(&process.store, &old, Some(&new)));
+    let forged =
+        process.running.host.enter(|| tamper_with_values(&process.store, &old, Some(&new)));
     forged.map_err(|error| error.to_string())?;
-    cluster.trace.note(format_args!("m{odd} has a forged value"));
+    cluster.trace.record(format_args!("m{odd} has a forged value"));
     for (id, item) in replicas.iter().zip((0..).step_by(2 * ITEMS_OF_BLOCK).skip(1)) {
         let disk = cluster.machines[id].disk();
         let distance = cluster.random.below(REACH);
         let bit = cluster.random.below(8) as u8;
-        for (path, offset) in places_of(disk, label(item).as_bytes()) {
+        for (path, offset) in find_in_segments(disk, label(item).as_bytes()) {
             // Avoid hitting the segment header, because this test only corrupts records.
             disk.flip_bit(&path, if offset > 2 * REACH { offset - distance } else { offset }, bit);
         }
-        cluster.trace.note(format_args!("m{id} has a flipped bit, {distance} before item {item}"));
+        cluster
+            .trace
+            .record(format_args!("m{id} has a flipped bit, {distance} before item {item}"));
     }
     Ok(())
 }
 
-fn is_whole(cluster: &Cluster, id: MachineId, shard: ShardId) -> bool {
+fn is_repaired(cluster: &Cluster, id: MachineId, shard: ShardId) -> bool {
     let machine = &cluster.machines[&id];
-    let records =
-        machine.records(cluster.clocks.horizon()).ok().and_then(|mut it| it.remove(&shard));
+    let records = machine
+        .records(cluster.clocks.latest_possible_time())
+        .ok()
+        .and_then(|mut it| it.remove(&shard));
     records.is_some_and(|records| {
         let has = |value: String| {
             records

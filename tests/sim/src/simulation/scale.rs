@@ -8,14 +8,14 @@ use std::time::Duration;
 use aryavarth::disk::sim::CrashPlan;
 use aryavarth_node::AdminRequest;
 use aryavarth_replication::Timing;
-use aryavarth_topology::{NodeId, ReplicationFactor, Sharding, wanted};
+use aryavarth_topology::{NodeId, ReplicationFactor, Sharding, desired_placement};
 use tokio::time::Instant;
 
 use super::cluster::Cluster;
-use super::final_checks::agree;
+use super::final_checks::check_replicas_agree;
 use super::machine::{Environment, MachineId, Settings};
 use super::trace::Events;
-use super::world::World;
+use super::world::ClusterSimulation;
 
 const ZONES: u64 = 3;
 const LAST_NODES: usize = 6;
@@ -27,7 +27,7 @@ const REST: Duration = Duration::from_secs(5);
 
 /// Statistics of the cluster once it has stabilized after a scaling event.
 #[derive(Clone, Debug)]
-pub struct Phase {
+pub struct PhaseStats {
     pub nodes: usize,
     pub shards: usize,
     /// Simulated time until the last replica or leader moved.
@@ -39,30 +39,30 @@ pub struct Phase {
     pub led: f64,
 }
 
-impl fmt::Display for Phase {
+impl fmt::Display for PhaseStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Phase { nodes, shards, took, epoch, held, led } = self;
+        let PhaseStats { nodes, shards, took, epoch, held, led } = self;
         write!(f, "{nodes} nodes, {shards} shards after {took:.0?}, epoch {epoch}; ")?;
         write!(f, "a node holds {held:.2} and leads {led:.2} times the mean")
     }
 }
 
-impl World {
-    pub fn large(seed: u64, events: Events) -> World {
-        let mut world = World::new(seed, events);
+impl ClusterSimulation {
+    pub fn for_large_cluster(seed: u64, events: Events) -> ClusterSimulation {
+        let mut world = ClusterSimulation::new(seed, events);
         let cluster = &mut world.cluster;
         let lost_after = LOST_AFTER.as_millis() as u64;
         let settings = Settings {
             lost_after,
             zones: ZONES,
             segment_size: Some(256 << 10),
-            ..Settings::quiet()
+            ..Settings::without_background_work()
         };
         let random = cluster.random.fork();
         cluster.environment = Environment::new(events, random, Sharding::DEFAULT, settings);
         cluster.environment.timing = Timing::default();
         cluster.trace = cluster.environment.trace.clone();
-        cluster.shards = Sharding::DEFAULT.most().shards().collect();
+        cluster.shards = Sharding::DEFAULT.max_shards().shards().collect();
         cluster.factor = ReplicationFactor::Three;
         cluster.members.clear();
         world.collections.random = None;
@@ -71,21 +71,25 @@ impl World {
 
     /// Runs the scaling scenario with up to `nodes` nodes, calling `report` after each phase. Fails
     /// with the first violated guarantee.
-    pub async fn scale(&mut self, nodes: u64, mut report: impl FnMut(Phase)) -> Result<(), String> {
+    pub async fn run_scaling_scenario(
+        &mut self,
+        nodes: u64,
+        mut report: impl FnMut(PhaseStats),
+    ) -> Result<(), String> {
         report(self.grow_to(ZONES).await?);
-        let clients = self.send_clients();
+        let clients = self.spawn_clients();
         report(self.grow_to(nodes).await?);
         report(self.lose_zone().await?);
         report(self.shrink().await?);
         self.stop_clients(clients).await?;
         for &range in &self.cluster.shards {
-            self.judge().serve_each(range).await?;
+            self.final_check_client().check_shard_available(range).await?;
         }
-        agree(&self.cluster).await?;
+        check_replicas_agree(&self.cluster).await?;
         self.check_history()
     }
 
-    async fn grow_to(&mut self, nodes: u64) -> Result<Phase, String> {
+    async fn grow_to(&mut self, nodes: u64) -> Result<PhaseStats, String> {
         let begun = Instant::now();
         let first = self.cluster.members.len() as u64 + 1;
         let new: Vec<MachineId> = (first..=nodes).map(MachineId).collect();
@@ -95,7 +99,7 @@ impl World {
     }
 
     /// Permanently removes all machines in the zone of the node that bootstrapped the cluster.
-    async fn lose_zone(&mut self) -> Result<Phase, String> {
+    async fn lose_zone(&mut self) -> Result<PhaseStats, String> {
         let cluster = &mut self.cluster;
         let begun = Instant::now();
         for id in cluster.members.clone().into_iter().filter(|id| id.0 % ZONES == 1) {
@@ -103,18 +107,18 @@ impl World {
             cluster.members.remove(&id);
             cluster.machines.remove(&id);
         }
-        cluster.await_leaders(cluster.elections()).await?;
+        cluster.await_leaders(cluster.election_allowance()).await?;
         self.await_rest(begun).await
     }
 
     /// Removes the oldest nodes concurrently until only `LAST_NODES` remain.
-    async fn shrink(&mut self) -> Result<Phase, String> {
+    async fn shrink(&mut self) -> Result<PhaseStats, String> {
         let cluster = &mut self.cluster;
         let begun = Instant::now();
         while cluster.members.len() > LAST_NODES
             && let Some(id) = cluster.members.pop_first()
         {
-            let node = cluster.machines[&id].joined().ok_or("a node has ended")?;
+            let node = cluster.machines[&id].node_id().ok_or("a node has ended")?;
             while let Err(why) = remove(cluster, node).await {
                 if begun.elapsed() > PHASE_TIMEOUT {
                     return Err(format!("node {node} is not removed: {why}"));
@@ -127,24 +131,24 @@ impl World {
         Ok(phase)
     }
 
-    async fn await_rest(&mut self, begun: Instant) -> Result<Phase, String> {
+    async fn await_rest(&mut self, begun: Instant) -> Result<PhaseStats, String> {
         let mut last = None;
         let mut since = Instant::now();
         while begun.elapsed() < PHASE_TIMEOUT {
             self.cluster.sleep(INTERVAL).await?;
-            self.cluster.let_time_pass(INTERVAL);
-            self.supervisor.look_after(&mut self.cluster).await;
-            let epoch = self.cluster.directory.newest().map(|topology| topology.epoch());
-            let now = Some((epoch, self.cluster.environment.raft_checker.leaders()));
+            self.cluster.advance_clocks(INTERVAL);
+            self.supervisor.supervise(&mut self.cluster).await;
+            let epoch = self.cluster.directory.newest_topology().map(|topology| topology.epoch());
+            let now = Some((epoch, self.cluster.environment.raft_checker.elected_term_count()));
             if now != last {
                 (last, since) = (now, Instant::now());
             } else if since.elapsed() >= REST
-                && let Some(phase) = placed(&self.cluster, since - begun)
+                && let Some(phase) = stats_if_converged(&self.cluster, since - begun)
             {
                 return Ok(phase);
             }
         }
-        Err(format!("the cluster does not come to rest: {:?}", self.cluster.unfinished()))
+        Err(format!("the cluster does not come to rest: {:?}", self.cluster.placement_mismatch()))
     }
 }
 
@@ -157,19 +161,20 @@ async fn remove(cluster: &Cluster, node: NodeId) -> Result<(), String> {
 }
 
 /// Returns the cluster's statistics, or `None` if some shard has not reached its desired placement.
-fn placed(cluster: &Cluster, took: Duration) -> Option<Phase> {
-    let topology = cluster.directory.newest().filter(|_| cluster.unfinished().is_none())?;
+fn stats_if_converged(cluster: &Cluster, took: Duration) -> Option<PhaseStats> {
+    let topology =
+        cluster.directory.newest_topology().filter(|_| cluster.placement_mismatch().is_none())?;
     let map = topology.shards();
-    let wanted = wanted(&topology);
+    let wanted = desired_placement(&topology);
     let mut held = BTreeMap::new();
     let mut led = BTreeMap::new();
     for (shard, group) in topology.groups() {
-        let width = map.width(shard);
+        let width = map.range_count(shard);
         if group.voters != wanted[&shard] {
             return None;
         }
         let leader = cluster.machines.values().find(|machine| machine.leads_any(&[shard]))?;
-        *led.entry(leader.joined()?).or_default() += width;
+        *led.entry(leader.node_id()?).or_default() += width;
         group.voters.iter().for_each(|node| *held.entry(*node).or_default() += width);
     }
     let nodes = cluster.members.len();
@@ -179,5 +184,5 @@ fn placed(cluster: &Cluster, took: Duration) -> Option<Phase> {
     };
     let shards = map.count();
     let epoch = topology.epoch().0;
-    Some(Phase { nodes, shards, took, epoch, held: ratio(held), led: ratio(led) })
+    Some(PhaseStats { nodes, shards, took, epoch, held: ratio(held), led: ratio(led) })
 }

@@ -14,17 +14,17 @@ use std::time::Duration;
 use aryavarth::UnixMillis;
 use aryavarth::disk::Disk;
 use aryavarth::disk::sim::{CrashPlan, Random, SimDisk};
-use aryavarth_node::{AdminRequest, Recovery, Start, recover};
+use aryavarth_node::{AdminRequest, RecoverySummary, StartupMode, recover};
 use aryavarth_replication::{Activity, Timing};
-use aryavarth_server::simulation::{ClientEnd, SimServer};
+use aryavarth_server::simulation::{SimServer, SimulatedClientSocket};
 use aryavarth_settings::{OnCorruption, Routing, Switch};
 use aryavarth_topology::{ClusterVersion, Mode, ReplicationFactor, Sharding};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Runtime;
 use tokio::time::{Instant, timeout};
 
-use super::clients::Running;
-use super::disk_corruption::{forge, places_of};
+use super::clients::RunningNode;
+use super::disk_corruption::{find_in_segments, tamper_with_values};
 use super::machine::{Environment, Machine, MachineId, Process, Settings, address};
 use super::network_faults::LinkFaults;
 use super::trace::Events;
@@ -34,7 +34,7 @@ const FIRST: MachineId = MachineId(1);
 /// How long to wait for a node to be admitted to the cluster.
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// How long to wait for a node's reply.
-const ANSWER: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 const TICK: Duration = Duration::from_millis(20);
 
 /// The reason why a connection to a node produced no reply.
@@ -85,7 +85,7 @@ impl Clocks {
 
 /// The configuration of a cluster.
 #[derive(Clone, Copy, Debug)]
-pub struct Plan {
+pub struct ClusterPlan {
     /// How the cluster's keyspace is split into shards.
     pub sharding: Sharding,
     /// The desired number of replicas of each shard.
@@ -99,12 +99,12 @@ impl ScriptedCluster {
     ///
     /// # Panics
     /// Panics if the async runtime cannot be created.
-    pub fn new(plan: Plan) -> ScriptedCluster {
+    pub fn new(plan: ClusterPlan) -> ScriptedCluster {
         super::watch_panics();
         let runtime = super::paused_runtime();
         let entered = runtime.enter();
         let mut random = Random::new(0);
-        let settings = Settings { routing: plan.routing, ..Settings::quiet() };
+        let settings = Settings { routing: plan.routing, ..Settings::without_background_work() };
         let environment = Environment::new(Events::Hashed, random.fork(), plan.sharding, settings);
         drop(entered);
         let clocks = Clocks { right: SimDisk::new(), machines: Arc::default() };
@@ -153,7 +153,7 @@ impl ScriptedCluster {
     /// # Errors
     /// Fails if the node does not start or is not admitted to the cluster.
     pub fn start(&mut self, id: MachineId) -> Result<(), String> {
-        self.launch(id)?;
+        self.start_without_waiting(id)?;
         self.await_joined(id)
     }
 
@@ -162,13 +162,13 @@ impl ScriptedCluster {
     ///
     /// # Errors
     /// Returns the node's error message if it fails to start.
-    pub fn launch(&mut self, id: MachineId) -> Result<(), String> {
+    pub fn start_without_waiting(&mut self, id: MachineId) -> Result<(), String> {
         let running = self.machines.values().find(|machine| machine.process().is_some());
         let contact =
             running.filter(|_| !self.machines.contains_key(&id)).map_or(FIRST, |it| it.id);
         let way_in = match id {
-            FIRST => Start::Found { shards: self.environment.sharding, factor: self.factor },
-            _ => Start::Join { member: address(contact).to_string() },
+            FIRST => StartupMode::Found { shards: self.environment.sharding, factor: self.factor },
+            _ => StartupMode::Join { member: address(contact).to_string() },
         };
         let environment = self.environment.clone();
         let random = &mut self.random;
@@ -189,11 +189,11 @@ impl ScriptedCluster {
         for _ in 0..TIMEOUT.as_millis() / TICK.as_millis() {
             let machine = self.machines.get_mut(&id).ok_or("there is no such machine")?;
             self.runtime.block_on(machine.finish_start())?;
-            if let Some(why) = self.ended(id) {
+            if let Some(why) = self.exit_reason(id) {
                 self.crash(id, CrashPlan::KillProcess);
                 return Err(why);
             }
-            if self.machines[&id].joined().is_some() {
+            if self.machines[&id].node_id().is_some() {
                 return Ok(());
             }
             self.wait(TICK);
@@ -208,7 +208,7 @@ impl ScriptedCluster {
 
     /// Crashes a node. `plan` determines which writes survive on its disk.
     pub fn crash(&mut self, machine: MachineId, plan: CrashPlan) {
-        self.check_end(machine);
+        self.assert_no_unexpected_exit(machine);
         let Some(machine) = self.machines.get_mut(&machine) else { return };
         self.runtime.block_on(machine.crash(plan));
         self.clocks.machines().insert(machine.id, machine.disk().clone());
@@ -217,7 +217,7 @@ impl ScriptedCluster {
     /// Replaces the disk of a stopped machine with an earlier image. This disables the Raft safety
     /// checks, because the node forgets votes and log entries.
     pub fn roll_back(&mut self, machine: MachineId, image: SimDisk) {
-        self.environment.raft_checker.end();
+        self.environment.raft_checker.disable();
         if let Some(machine) = self.machines.get_mut(&machine) {
             machine.roll_back(image);
         }
@@ -226,9 +226,14 @@ impl ScriptedCluster {
     /// Silently corrupts a node's data, bypassing the Raft log and keeping checksums valid. Each
     /// value `old` is replaced with `new`, or its key is deleted if `new` is `None`. If no such
     /// value exists, `old` is inserted as a key.
-    pub fn forge(&self, machine: MachineId, old: &str, new: Option<&str>) -> Result<(), String> {
+    pub fn tamper_with_values(
+        &self,
+        machine: MachineId,
+        old: &str,
+        new: Option<&str>,
+    ) -> Result<(), String> {
         let process = self.process(machine)?;
-        let forged = process.running.host.enter(|| forge(&process.store, old, new));
+        let forged = process.running.host.enter(|| tamper_with_values(&process.store, old, new));
         forged.map_err(|error| error.to_string())
     }
 
@@ -236,14 +241,14 @@ impl ScriptedCluster {
     /// and returns the number of occurrences.
     pub fn corrupt(&self, machine: MachineId, bytes: &[u8], harm: impl Fn(&Path, u64)) -> usize {
         let Some(disk) = self.disk(machine) else { return 0 };
-        let places = places_of(disk, bytes);
+        let places = find_in_segments(disk, bytes);
         places.iter().for_each(|(path, offset)| harm(path, *offset));
         places.len()
     }
 
     /// Sets a machine's wall clock `ahead` milliseconds ahead of the correct time, or behind it if
     /// the value is negative.
-    pub fn set_clock(&self, machine: MachineId, ahead: i64) {
+    pub fn set_clock_skew(&self, machine: MachineId, ahead: i64) {
         let right = self.clocks.right.wall_clock().0;
         if let Some(machine) = self.machines.get(&machine) {
             machine.disk().set_wall_clock(UnixMillis(right.saturating_add_signed(ahead)));
@@ -251,17 +256,17 @@ impl ScriptedCluster {
     }
 
     /// Sets how long a node takes to apply each write in a log entry, to simulate a slow disk.
-    pub fn set_effect_time(&self, machine: MachineId, time: Duration) {
-        self.machines[&machine].set_effect_time(time);
+    pub fn set_apply_latency(&self, machine: MachineId, time: Duration) {
+        self.machines[&machine].set_apply_latency(time);
     }
 
     /// Shuts a node down gracefully, as `SIGTERM` would. `meanwhile` is called repeatedly until the
     /// shutdown completes and must advance simulated time.
     pub fn stop_gracefully(&mut self, machine: MachineId, meanwhile: impl Fn(&ScriptedCluster)) {
         let Ok(process) = self.process(machine) else { return };
-        let Running { host, server } = process.running.clone();
+        let RunningNode { host, server } = process.running.clone();
         let entered = self.runtime.enter();
-        let stopping = host.spawn(async move { server.hand_over().await });
+        let stopping = host.spawn(async move { server.transfer_leaderships().await });
         drop(entered);
         while !stopping.is_finished() {
             meanwhile(self);
@@ -286,13 +291,13 @@ impl ScriptedCluster {
         self.machines.get(&machine).into_iter().for_each(Machine::resume);
     }
 
-    /// Fills a machine's disk completely until it is [freed](ScriptedCluster::free).
-    pub fn fill(&self, machine: MachineId) {
+    /// Fills a machine's disk completely until it is [freed](ScriptedCluster::remove_disk_limit).
+    pub fn fill_disk(&self, machine: MachineId) {
         self.machines.get(&machine).into_iter().for_each(|machine| machine.disk().fill());
     }
 
     /// Removes the capacity limit from a machine's disk.
-    pub fn free(&self, machine: MachineId) {
+    pub fn remove_disk_limit(&self, machine: MachineId) {
         let machine = self.machines.get(&machine).into_iter();
         machine.for_each(|machine| machine.disk().set_capacity(u64::MAX));
     }
@@ -308,7 +313,7 @@ impl ScriptedCluster {
     }
 
     /// Partitions the network so that machines on different `sides` cannot reach each other.
-    pub fn cut(&self, sides: &[BTreeSet<MachineId>]) {
+    pub fn partition(&self, sides: &[BTreeSet<MachineId>]) {
         let apart = |from: &MachineId, to: &MachineId| {
             sides.iter().any(|side| side.contains(from))
                 && sides.iter().any(|side| side.contains(to) && !side.contains(from))
@@ -316,7 +321,7 @@ impl ScriptedCluster {
         let all = || self.machines.keys().copied();
         let pairs = all().flat_map(|from| all().map(move |to| (from, to)));
         let cut = pairs.filter(|(from, to)| apart(from, to)).collect();
-        self.environment.faulty_network.cut(cut);
+        self.environment.faulty_network.set_cut_links(cut);
     }
 
     /// Returns the current simulated time.
@@ -332,7 +337,7 @@ impl ScriptedCluster {
     }
 
     /// Opens a client connection to a node, or returns `None` if the node is not running.
-    pub fn connect(&self, machine: MachineId) -> Option<ClientEnd> {
+    pub fn connect(&self, machine: MachineId) -> Option<SimulatedClientSocket> {
         let _entered = self.runtime.enter();
         Some(self.process(machine).ok()?.running.server.connect())
     }
@@ -341,8 +346,8 @@ impl ScriptedCluster {
     ///
     /// # Errors
     /// Fails if the connection is closed or nothing arrives before the timeout.
-    pub fn receive(&self, from: &ClientEnd) -> Result<Vec<u8>, NoReply> {
-        match self.runtime.block_on(async { timeout(ANSWER, from.receive()).await }) {
+    pub fn receive(&self, from: &SimulatedClientSocket) -> Result<Vec<u8>, NoReply> {
+        match self.runtime.block_on(async { timeout(REPLY_TIMEOUT, from.receive()).await }) {
             Ok(Some(bytes)) => Ok(bytes),
             Ok(None) => Err(NoReply::Closed),
             Err(_) => Err(NoReply::Silence),
@@ -354,10 +359,10 @@ impl ScriptedCluster {
     /// # Errors
     /// Fails if the node is not running, rejects the request or does not reply in time.
     pub fn request(&self, of: MachineId, request: AdminRequest) -> Result<(), String> {
-        let Running { host, server } = self.process(of)?.running.clone();
+        let RunningNode { host, server } = self.process(of)?.running.clone();
         self.runtime.block_on(async {
             let asked = host.spawn(async move { server.request(request).await });
-            match timeout(ANSWER, asked).await {
+            match timeout(REPLY_TIMEOUT, asked).await {
                 Ok(Ok(outcome)) => outcome.map_err(|refusal| refusal.to_string()),
                 Ok(Err(ended)) => Err(ended.to_string()),
                 Err(_) => Err("no answer".to_owned()),
@@ -369,11 +374,11 @@ impl ScriptedCluster {
     ///
     /// # Errors
     /// Fails if the node is not running or rejects the recovery.
-    pub fn recover(&self, of: MachineId, code: Option<String>) -> Result<Recovery, String> {
-        let Running { host, server } = self.process(of)?.running.clone();
+    pub fn recover(&self, of: MachineId, code: Option<String>) -> Result<RecoverySummary, String> {
+        let RunningNode { host, server } = self.process(of)?.running.clone();
         let node = server.node().cloned().ok_or("the node has not started")?;
         if code.is_some() {
-            self.environment.raft_checker.end();
+            self.environment.raft_checker.disable();
         }
         let asked =
             async { host.spawn(async move { recover(&node, code.as_deref()).await }).await };
@@ -388,7 +393,7 @@ impl ScriptedCluster {
 
     /// Formats the topology with one line for each node's state and one for each shard's replicas
     /// and leader. The meta group is listed before the other shards.
-    pub fn table(&self) -> String {
+    pub fn topology_table(&self) -> String {
         let servers = || self.machines.values().filter_map(|machine| machine.process());
         let known = servers().filter_map(|process| process.running.server.topology());
         let Some(topology) = known.max_by_key(|topology| topology.epoch()) else {
@@ -398,7 +403,7 @@ impl ScriptedCluster {
         let shards = topology.groups().map(|(shard, group)| {
             let on: Vec<_> = group.voters.iter().map(ToString::to_string).collect();
             let leads = |machine: &&Machine| machine.leads_any(&[shard]);
-            let leader = self.machines.values().find(leads).and_then(Machine::joined);
+            let leader = self.machines.values().find(leads).and_then(Machine::node_id);
             let leader = leader.map(|node| node.to_string());
             let leader = leader.unwrap_or_else(|| "nobody".to_owned());
             let moves = if group.running.is_some() { ", and moves" } else { "" };
@@ -408,7 +413,7 @@ impl ScriptedCluster {
     }
 
     /// Formats the cluster version known to each running node, one per line.
-    pub fn versions(&self) -> String {
+    pub fn format_versions(&self) -> String {
         let line = |machine: &Machine| {
             let version = machine.process()?.running.server.topology()?.version();
             Some(format!("machine {} knows version {version}\n", machine.id))
@@ -420,14 +425,14 @@ impl ScriptedCluster {
     pub fn violation(&self) -> Option<String> {
         if let Some(panic) = super::TASK_PANIC.take() {
             let _entered = self.runtime.enter();
-            self.environment.trace.violation(format_args!("a task {panic}"));
+            self.environment.trace.record_violation(format_args!("a task {panic}"));
         }
-        self.environment.trace.found()
+        self.environment.trace.first_violation()
     }
 
     /// Returns the reason why a node has requested its process to exit, if it has, and marks that
     /// exit as expected.
-    pub fn ended(&self, machine: MachineId) -> Option<String> {
+    pub fn exit_reason(&self, machine: MachineId) -> Option<String> {
         let why = self.shutdown_reason(machine)?;
         self.known_ends.lock().insert(machine);
         Some(why)
@@ -439,7 +444,7 @@ impl ScriptedCluster {
 
     /// Panics if a process that is about to be discarded exited without the test noticing. An exit
     /// after a disk failure is accepted, because the test injected that failure.
-    fn check_end(&self, machine: MachineId) {
+    fn assert_no_unexpected_exit(&self, machine: MachineId) {
         let is_known = self.known_ends.lock().remove(&machine)
             || self.disk(machine).is_some_and(SimDisk::is_crashed);
         if let Some(why) = self.shutdown_reason(machine) {
@@ -452,7 +457,7 @@ impl Drop for ScriptedCluster {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             assert_eq!(self.violation(), None);
-            self.machines.keys().for_each(|machine| self.check_end(*machine));
+            self.machines.keys().for_each(|machine| self.assert_no_unexpected_exit(*machine));
         }
     }
 }

@@ -8,22 +8,24 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::cluster::{Cluster, LONG};
+use super::cluster::{Cluster, PLACEMENT_TIMEOUT};
 use super::copy_checker::GRACE;
 use super::machine::MachineId;
-use super::nemesis::{SLOW_DISK, narrow_links};
+use super::nemesis::{SLOW_DISK, throttle_links};
 use super::recovery::{Recovery, crash_randomly};
-use super::world::World;
+use super::world::ClusterSimulation;
 
 /// Time allowed for copying a shard to a new node.
 const COPY_TIME: Duration = Duration::from_secs(5);
 
-impl World {
+impl ClusterSimulation {
     /// Crashes one machine while another is being replaced. On return, the crashed machine is still
     /// off and the replacement has not been awaited.
     pub(super) async fn fail_during_replacement(&mut self) -> Result<(), String> {
-        self.operator.end_replacements(&mut self.cluster, &mut self.supervisor).await?;
-        self.supervisor.await_none(&mut self.cluster, LONG, Cluster::unfinished).await?;
+        self.operator.await_replacements(&mut self.cluster, &mut self.supervisor).await?;
+        self.supervisor
+            .await_resolved(&mut self.cluster, PLACEMENT_TIMEOUT, Cluster::placement_mismatch)
+            .await?;
         let members: Vec<MachineId> = self.cluster.members.iter().copied().collect();
         let [leaving, failing] = self.cluster.random.choose(2, &members)[..] else { return Ok(()) };
         if self.cluster.random.chance(500) {
@@ -41,14 +43,14 @@ impl World {
     }
 
     async fn replace_slowly(&mut self, leaving: MachineId) {
-        let World { cluster, supervisor, operator, .. } = self;
+        let ClusterSimulation { cluster, supervisor, operator, .. } = self;
         operator.replace_machine(cluster, supervisor, leaving).await;
         let Some((&new, machine)) = cluster.machines.iter_mut().next_back() else { return };
         if cluster.random.chance(500) {
-            machine.set_pace(SLOW_DISK);
-            supervisor.recover_in(LONG, Recovery::RestoreDiskSpeed(new));
+            machine.set_disk_latency(SLOW_DISK);
+            supervisor.schedule_recovery(PLACEMENT_TIMEOUT, Recovery::RestoreDiskSpeed(new));
         } else {
-            narrow_links(cluster, new);
+            throttle_links(cluster, new);
         }
     }
 

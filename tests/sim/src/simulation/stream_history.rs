@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 /// millisecond.
 pub type StreamId = (u64, u64);
 /// A stream entry, consisting of its ID and the unique number that serves as its payload.
-pub type Entry = (StreamId, u64);
+pub type StreamEntry = (StreamId, u64);
 
 /// The stream histories of all shards. Clones share the same state.
 #[derive(Clone, Debug, Default)]
@@ -31,14 +31,14 @@ struct State {
 
 impl Streams {
     /// Returns a unique payload number for a new entry.
-    pub fn new_number(&self) -> u64 {
+    pub fn next_payload_number(&self) -> u64 {
         let mut state = self.0.lock();
         state.newest += 1;
         state.newest
     }
 
     /// Calls `act` with the history of the shard's stream.
-    pub fn with<R>(&self, shard: ShardId, act: impl FnOnce(&mut StreamHistory) -> R) -> R {
+    pub fn with_history<R>(&self, shard: ShardId, act: impl FnOnce(&mut StreamHistory) -> R) -> R {
         act(self.0.lock().streams.entry(shard).or_default())
     }
 }
@@ -79,19 +79,19 @@ struct Acknowledgments {
 
 impl StreamHistory {
     /// Returns the highest entry ID that any client has seen.
-    pub fn newest(&self) -> Option<StreamId> {
+    pub fn highest_id(&self) -> Option<StreamId> {
         self.numbers.last_key_value().map(|(id, _)| *id)
     }
 
     /// Returns the ID at the first quartile of the known, untrimmed entries.
-    pub fn first_quarter(&self) -> Option<StreamId> {
+    pub fn first_quartile_id(&self) -> Option<StreamId> {
         let known: Vec<StreamId> = self.numbers.range(self.trimmed..).map(|(id, _)| *id).collect();
         known.get(known.len() / 4).copied()
     }
 
     /// Returns the untrimmed entries that consumers have received, including acknowledged ones only
     /// if `with_acknowledged` is set.
-    pub fn received(&self, with_acknowledged: bool) -> Vec<StreamId> {
+    pub fn received_ids(&self, with_acknowledged: bool) -> Vec<StreamId> {
         let received = self.received.range(self.trimmed..).copied();
         received.filter(|id| with_acknowledged || self.acknowledged(*id).is_none()).collect()
     }
@@ -102,7 +102,7 @@ impl StreamHistory {
     }
 
     /// Records an observed entry and checks that IDs and payloads correspond one to one.
-    fn see(&mut self, (id, number): Entry) -> Result<(), String> {
+    fn observe(&mut self, (id, number): StreamEntry) -> Result<(), String> {
         let known = *self.numbers.entry(id).or_insert(number);
         if known != number {
             return Err(format!("the entry {id:?} is {number}, and was {known}"));
@@ -115,9 +115,9 @@ impl StreamHistory {
     }
 
     /// Records an `XADD` whose reply arrived at time `end`.
-    pub fn add(&mut self, entry: Entry, end: u64) -> Result<(), String> {
+    pub fn add(&mut self, entry: StreamEntry, end: u64) -> Result<(), String> {
         self.added.insert(entry.0, end);
-        self.see(entry)
+        self.observe(entry)
     }
 
     /// Records that an `XTRIM` is being sent, so that entries before `id` may now disappear.
@@ -132,9 +132,9 @@ impl StreamHistory {
 
     /// Records that a consumer received `entries` as new, and checks that none was delivered as new
     /// before.
-    pub fn deliver(&mut self, entries: &[Entry]) -> Result<(), String> {
+    pub fn record_delivery(&mut self, entries: &[StreamEntry]) -> Result<(), String> {
         for entry in entries {
-            self.see(*entry)?;
+            self.observe(*entry)?;
             self.received.insert(entry.0);
             if !self.delivered.insert(entry.0) {
                 return Err(format!("entry {entry:?} was delivered as new twice"));
@@ -145,9 +145,9 @@ impl StreamHistory {
 
     /// Records that a request started at `begun` returned `entries` as pending, and checks that
     /// none had already been acknowledged.
-    pub fn deliver_again(&mut self, entries: &[Entry], begun: u64) -> Result<(), String> {
+    pub fn record_redelivery(&mut self, entries: &[StreamEntry], begun: u64) -> Result<(), String> {
         for entry in entries {
-            self.see(*entry)?;
+            self.observe(*entry)?;
             self.received.insert(entry.0);
             if self.acknowledged(entry.0).is_some_and(|done| done < begun) {
                 return Err(format!("entry {entry:?} is pending after it was acknowledged"));
@@ -176,7 +176,7 @@ impl StreamHistory {
     pub fn check_content(
         &mut self,
         length: i64,
-        entries: &[Entry],
+        entries: &[StreamEntry],
         begun: u64,
     ) -> Result<(), String> {
         if usize::try_from(length) != Ok(entries.len()) {
@@ -185,7 +185,7 @@ impl StreamHistory {
         if !entries.is_sorted_by(|(id, _), (next, _)| id < next) {
             return Err(format!("the entries are not in order: {entries:?}"));
         }
-        entries.iter().try_for_each(|entry| self.see(*entry))?;
+        entries.iter().try_for_each(|entry| self.observe(*entry))?;
         let found: BTreeSet<StreamId> = entries.iter().map(|(id, _)| *id).collect();
         let mut kept = self.added.range(self.trimmed..).filter(|(_, end)| **end < begun);
         if let Some((id, _)) = kept.find(|(id, _)| !found.contains(*id)) {
@@ -201,10 +201,10 @@ impl StreamHistory {
 
     /// Checks the final state of the stream: its length, its entries and the IDs of its pending
     /// entries.
-    pub fn check_end(
+    pub fn check_final_state(
         &mut self,
         length: i64,
-        entries: &[Entry],
+        entries: &[StreamEntry],
         pending: &BTreeSet<StreamId>,
     ) -> Result<(), String> {
         self.check_content(length, entries, u64::MAX)?;
@@ -229,9 +229,9 @@ impl StreamHistory {
 mod tests {
     use super::*;
 
-    const ONE: Entry = ((5, 0), 1);
-    const TWO: Entry = ((5, 1), 2);
-    const THREE: Entry = ((6, 0), 3);
+    const ONE: StreamEntry = ((5, 0), 1);
+    const TWO: StreamEntry = ((5, 1), 2);
+    const THREE: StreamEntry = ((6, 0), 3);
 
     /// Builds a history of three entries, of which the first two were delivered and the first was
     /// acknowledged.
@@ -240,12 +240,12 @@ mod tests {
         for (entry, end) in [(ONE, 10), (TWO, 20), (THREE, 30)] {
             stream.add(entry, end).unwrap();
         }
-        stream.deliver(&[ONE, TWO]).unwrap();
+        stream.record_delivery(&[ONE, TWO]).unwrap();
         stream.acknowledge(ONE.0, true, 40).unwrap();
         stream
     }
 
-    fn ids(entries: &[Entry]) -> BTreeSet<StreamId> {
+    fn ids(entries: &[StreamEntry]) -> BTreeSet<StreamId> {
         entries.iter().map(|(id, _)| *id).collect()
     }
 
@@ -258,17 +258,17 @@ mod tests {
     #[test]
     fn what_a_correct_server_answers_is_accepted() {
         let mut stream = history();
-        stream.deliver_again(&[ONE, TWO], 40).unwrap();
+        stream.record_redelivery(&[ONE, TWO], 40).unwrap();
         stream.check_content(1, &[ONE], 20).unwrap();
-        stream.check_end(3, &[ONE, TWO, THREE], &ids(&[TWO])).unwrap();
+        stream.check_final_state(3, &[ONE, TWO, THREE], &ids(&[TWO])).unwrap();
         stream.begin_trim(TWO.0);
-        stream.check_end(3, &[ONE, TWO, THREE], &ids(&[TWO])).unwrap();
+        stream.check_final_state(3, &[ONE, TWO, THREE], &ids(&[TWO])).unwrap();
         stream.end_trim(TWO.0, 50);
-        stream.check_end(2, &[TWO, THREE], &ids(&[TWO])).unwrap();
+        stream.check_final_state(2, &[TWO, THREE], &ids(&[TWO])).unwrap();
         // An `XACK` whose reply was lost may have acknowledged the second entry.
         stream.acknowledge_unanswered(TWO.0);
         stream.acknowledge(TWO.0, false, 60).unwrap();
-        stream.check_end(2, &[TWO, THREE], &ids(&[])).unwrap();
+        stream.check_final_state(2, &[TWO, THREE], &ids(&[])).unwrap();
     }
 
     #[test]
@@ -288,15 +288,27 @@ mod tests {
     #[test]
     fn lost_and_repeated_deliveries_are_found() {
         let all = [ONE, TWO, THREE];
-        assert_wrong(history().deliver(&[TWO]), "delivered as new twice");
-        assert_wrong(history().deliver_again(&[ONE], 41), "pending after it was acknowledged");
+        assert_wrong(history().record_delivery(&[TWO]), "delivered as new twice");
+        assert_wrong(history().record_redelivery(&[ONE], 41), "pending after it was acknowledged");
         assert_wrong(history().acknowledge(ONE.0, true, 50), "acknowledged twice");
-        assert_wrong(history().check_end(3, &all, &ids(&[ONE, TWO])), "after it was acknowledged");
-        assert_wrong(history().check_end(3, &all, &ids(&[])), "pending entry (5, 1) is lost");
+        assert_wrong(
+            history().check_final_state(3, &all, &ids(&[ONE, TWO])),
+            "after it was acknowledged",
+        );
+        assert_wrong(
+            history().check_final_state(3, &all, &ids(&[])),
+            "pending entry (5, 1) is lost",
+        );
         // The third entry is pending, so the group must have read all three.
-        assert_wrong(history().check_end(3, &all, &ids(&[THREE])), "pending entry (5, 1) is lost");
+        assert_wrong(
+            history().check_final_state(3, &all, &ids(&[THREE])),
+            "pending entry (5, 1) is lost",
+        );
         let mut stream = history();
         stream.acknowledge(TWO.0, false, 50).unwrap();
-        assert_wrong(stream.check_end(3, &all, &ids(&[TWO])), "pending entry (5, 1) is lost");
+        assert_wrong(
+            stream.check_final_state(3, &all, &ids(&[TWO])),
+            "pending entry (5, 1) is lost",
+        );
     }
 }

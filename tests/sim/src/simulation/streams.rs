@@ -9,11 +9,13 @@ use aryavarth_replication::ShardId;
 use aryavarth_testkit::Reply;
 use aryavarth_topology::ShardCount;
 
-use super::client_protocol::{Command, Refused, command, in_one_transaction, refusal, tag_of};
+use super::client_protocol::{
+    Command, RequestFailure, classify_error, command, hash_tag_for_shard, in_one_transaction,
+};
 use super::clients::{ATTEMPTS, Client};
-use super::judge::Judge;
+use super::judge::FinalCheckClient;
 use super::machine::MachineId;
-use super::stream_history::{Entry, StreamHistory, StreamId, Streams};
+use super::stream_history::{StreamEntry, StreamHistory, StreamId, Streams};
 
 /// Length of the padding in each entry, in bytes. Seven entries are enough to make the stream a
 /// large collection.
@@ -55,13 +57,13 @@ impl Action {
         if !stream.has_group {
             return Action::CreateGroup;
         }
-        let received = stream.received(random.chance(REPEATED));
+        let received = stream.received_ids(random.chance(REPEATED));
         let one = (!received.is_empty()).then(|| *random.pick(&received));
         let add = Action::Add { number, id: None };
         match random.below(20) {
             0..6 => add,
             6 => {
-                let newest = stream.newest();
+                let newest = stream.highest_id();
                 let id = newest.map(|(millis, place)| (millis, place + 1 + random.below(3)));
                 Action::Add { number, id }
             }
@@ -70,7 +72,7 @@ impl Action {
             12..16 => one.map_or(add, Action::Acknowledge),
             16 => one.map_or(add, Action::Claim),
             17 => Action::ClaimAll,
-            18 => stream.first_quarter().map_or(add, Action::Trim),
+            18 => stream.first_quartile_id().map_or(add, Action::Trim),
             _ => Action::Look,
         }
     }
@@ -108,40 +110,42 @@ impl Action {
 
     /// Checks the reply to this request and records it in the history, along with the request's
     /// start and end timestamps.
-    fn note(
+    fn record_reply(
         self,
         stream: &mut StreamHistory,
-        answer: &Result<Reply, Refused>,
+        answer: &Result<Reply, RequestFailure>,
         (begun, end): (u64, u64),
     ) -> Result<(), String> {
         let wrong = || format!("a wrong answer to {self:?}: {answer:?}");
         match (self, answer) {
             (Action::CreateGroup, Ok(Reply::Simple(_))) => stream.has_group = true,
-            (Action::CreateGroup, Err(Refused::Wrong(text))) if text.starts_with("BUSYGROUP") => {
+            (Action::CreateGroup, Err(RequestFailure::Wrong(text)))
+                if text.starts_with("BUSYGROUP") =>
+            {
                 stream.has_group = true;
             }
             (Action::Add { number, id }, Ok(Reply::Bulk(new))) => {
                 let new = decode_id(new).filter(|new| id.is_none_or(|id| id == *new));
                 stream.add((new.ok_or_else(wrong)?, number), end)?;
             }
-            (Action::Add { id: Some(_), .. }, Err(Refused::Wrong(text)))
+            (Action::Add { id: Some(_), .. }, Err(RequestFailure::Wrong(text)))
                 if text.starts_with(NOT_HIGHER) => {}
             (Action::Read { .. }, Ok(Reply::Null)) => {}
             (Action::Read { .. }, Ok(Reply::Array(streams))) => {
-                stream.deliver(&decode_stream(streams).ok_or_else(wrong)?)?;
+                stream.record_delivery(&decode_stream(streams).ok_or_else(wrong)?)?;
             }
             (Action::ReadAgain, Ok(Reply::Array(streams))) => {
-                stream.deliver_again(&decode_stream(streams).ok_or_else(wrong)?, begun)?;
+                stream.record_redelivery(&decode_stream(streams).ok_or_else(wrong)?, begun)?;
             }
             (Action::Acknowledge(id), Ok(Reply::Integer(count @ (0 | 1)))) => {
                 stream.acknowledge(id, *count == 1, end)?;
             }
             (Action::Claim(_), Ok(Reply::Array(entries))) => {
-                stream.deliver_again(&decode_entries(entries).ok_or_else(wrong)?, begun)?;
+                stream.record_redelivery(&decode_entries(entries).ok_or_else(wrong)?, begun)?;
             }
             (Action::ClaimAll, Ok(Reply::Array(parts))) => {
                 let [_, Reply::Array(entries), _] = &parts[..] else { return Err(wrong()) };
-                stream.deliver_again(&decode_entries(entries).ok_or_else(wrong)?, begun)?;
+                stream.record_redelivery(&decode_entries(entries).ok_or_else(wrong)?, begun)?;
             }
             (Action::Trim(id), Ok(Reply::Integer(_))) => stream.end_trim(id, end),
             (Action::Look, Ok(Reply::Array(parts))) => match parts.as_slice() {
@@ -151,7 +155,7 @@ impl Action {
                 }
                 // A corrupt disk may prevent reads.
                 [Reply::Error(text), _] | [_, Reply::Error(text)]
-                    if refusal(text) == Refused::NotNow => {}
+                    if classify_error(text) == RequestFailure::NotNow => {}
                 _ => return Err(wrong()),
             },
             _ => return Err(wrong()),
@@ -161,7 +165,7 @@ impl Action {
 }
 
 fn key(shards: ShardCount, shard: ShardId) -> Vec<u8> {
-    format!("{{{}}}s", tag_of(shards, shard)).into_bytes()
+    format!("{{{}}}s", hash_tag_for_shard(shards, shard)).into_bytes()
 }
 
 fn look(key: &[u8]) -> Vec<Command> {
@@ -184,14 +188,14 @@ fn decode_id(id: &[u8]) -> Option<StreamId> {
 }
 
 /// Decodes the entries in the reply to an `XREADGROUP` on a single stream.
-fn decode_stream(streams: &[Reply]) -> Option<Vec<Entry>> {
+fn decode_stream(streams: &[Reply]) -> Option<Vec<StreamEntry>> {
     let [Reply::Array(stream)] = streams else { return None };
     let [Reply::Bulk(_), Reply::Array(entries)] = stream.as_slice() else { return None };
     decode_entries(entries)
 }
 
 /// Decodes a list of stream entries, skipping pending entries that have been trimmed.
-fn decode_entries(entries: &[Reply]) -> Option<Vec<Entry>> {
+fn decode_entries(entries: &[Reply]) -> Option<Vec<StreamEntry>> {
     let mut decoded = Vec::new();
     for entry in entries {
         let Reply::Array(parts) = entry else { return None };
@@ -226,14 +230,14 @@ fn decode_pending(pending: &[Reply]) -> Option<BTreeSet<StreamId>> {
 impl Client {
     /// Sends a random request to the shard's stream. Returns the machine to send the next request
     /// to.
-    pub(super) async fn use_stream(
+    pub(super) async fn send_stream_request(
         &mut self,
         shard: ShardId,
         mut hint: Option<MachineId>,
     ) -> Option<MachineId> {
-        let number = self.streams.new_number();
+        let number = self.streams.next_payload_number();
         let random = &mut self.random;
-        let action = self.streams.with(shard, |stream| {
+        let action = self.streams.with_history(shard, |stream| {
             let action = Action::any(stream, number, random);
             if let Action::Trim(id) = action {
                 stream.begin_trim(id);
@@ -242,27 +246,31 @@ impl Client {
         });
         let commands = action.commands(&key(self.habits.shards, shard), self.number);
         for _ in 0..ATTEMPTS {
-            let machine = hint.or_else(|| self.directory.any(&mut self.random))?;
+            let machine = hint.or_else(|| self.directory.random_machine(&mut self.random))?;
             let begun = self.trace.now();
             let answer = self.send(machine, &commands, action.wait()).await;
             let end = self.trace.now();
             let client = self.number;
             self.trace
-                .note(format_args!("c{client} m{machine} stream {shard} {action:?}: {answer:?}"));
+                .record(format_args!("c{client} m{machine} stream {shard} {action:?}: {answer:?}"));
             match answer {
-                Err(Refused::Elsewhere(leader)) => hint = Some(leader),
-                Err(Refused::NotNow) => hint = None,
-                Err(Refused::Unknown) => {
+                Err(RequestFailure::Elsewhere(leader)) => hint = Some(leader),
+                Err(RequestFailure::NotNow) => hint = None,
+                Err(RequestFailure::Unknown) => {
                     if let Action::Acknowledge(id) = action {
-                        self.streams.with(shard, |stream| stream.acknowledge_unanswered(id));
+                        self.streams
+                            .with_history(shard, |stream| stream.acknowledge_unanswered(id));
                     }
                     return None;
                 }
                 answer => {
                     let times = (begun, end);
-                    let noted = self.streams.with(shard, |it| action.note(it, &answer, times));
+                    let noted = self
+                        .streams
+                        .with_history(shard, |it| action.record_reply(it, &answer, times));
                     if let Err(why) = noted {
-                        self.trace.violation(format_args!("the stream of shard {shard}: {why}"));
+                        self.trace
+                            .record_violation(format_args!("the stream of shard {shard}: {why}"));
                     }
                     return Some(machine);
                 }
@@ -275,14 +283,18 @@ impl Client {
 
 impl Streams {
     /// Checks the final state of a shard's stream against the recorded history.
-    pub async fn judge(&self, judge: &Judge<'_>, shard: ShardId) -> Result<(), String> {
-        if !self.with(shard, |stream| stream.has_group) {
+    pub async fn check_final_state(
+        &self,
+        judge: &FinalCheckClient<'_>,
+        shard: ShardId,
+    ) -> Result<(), String> {
+        if !self.with_history(shard, |stream| stream.has_group) {
             return Ok(());
         }
-        let key = key(judge.cluster.environment.sharding.most(), shard);
+        let key = key(judge.cluster.environment.sharding.max_shards(), shard);
         let mut reads = look(&key);
         reads.push(command(&[b"XPENDING", &key, b"g", b"-", b"+", b"1000000"]));
-        let replies = judge.read_together(shard, reads).await?;
+        let replies = judge.read_in_transaction(shard, reads).await?;
         let wrong = || format!("a wrong answer about the stream of shard {shard}: {replies:?}");
         let [Reply::Integer(length), Reply::Array(entries), Reply::Array(pending)] =
             replies.as_slice()
@@ -291,7 +303,8 @@ impl Streams {
         };
         let entries = decode_entries(entries).ok_or_else(wrong)?;
         let pending = decode_pending(pending).ok_or_else(wrong)?;
-        let checked = self.with(shard, |stream| stream.check_end(*length, &entries, &pending));
+        let checked = self
+            .with_history(shard, |stream| stream.check_final_state(*length, &entries, &pending));
         checked.map_err(|why| format!("the stream of shard {shard}: {why}"))
     }
 }

@@ -14,18 +14,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use aryavarth::disk::sim::CrashPlan;
-use aryavarth_node::{NodeError, Start};
+use aryavarth_node::{NodeError, StartupMode};
 use aryavarth_replication::NodeId;
 use aryavarth_topology::{NodeState, Topology};
 use tokio::time::Instant;
 
 use super::cluster::{Cluster, TICK, TIMEOUT};
 use super::machine::{Machine, MachineId, address};
-use super::operator::holds_places_only;
+use super::operator::is_only_placeholder;
 use super::recovery::Recovery;
 
 /// How long a joining machine waits to be admitted through one member before trying another.
-const PERSISTENCE: Duration = Duration::from_secs(3);
+const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// Maximum delay before a process that has exited is restarted, in milliseconds.
 const RESTART_DELAY: u64 = 500;
 
@@ -71,8 +71,8 @@ impl Supervisor {
         cluster: &mut Cluster,
         machine: MachineId,
     ) -> Result<(), String> {
-        self.await_none(cluster, TIMEOUT, |cluster| {
-            let is_out = cluster.machines[&machine].joined().is_none();
+        self.await_resolved(cluster, TIMEOUT, |cluster| {
+            let is_out = cluster.machines[&machine].node_id().is_none();
             is_out.then(|| format!("machine {machine} is not admitted"))
         })
         .await
@@ -80,7 +80,7 @@ impl Supervisor {
 
     /// Keeps supervising the cluster until `wrong` reports no problem. Fails if that takes longer
     /// than `within`.
-    pub async fn await_none(
+    pub async fn await_resolved(
         &mut self,
         cluster: &mut Cluster,
         within: Duration,
@@ -89,12 +89,12 @@ impl Supervisor {
         let deadline = Instant::now() + within;
         while let Some(why) = wrong(cluster) {
             if Instant::now() > deadline {
-                let standing = cluster.standing();
+                let standing = cluster.status_report();
                 return Err(format!("{why}, without any fault: {standing}"));
             }
             tokio::time::sleep(TICK).await;
-            cluster.let_time_pass(TICK);
-            self.look_after(cluster).await;
+            cluster.advance_clocks(TICK);
+            self.supervise(cluster).await;
             cluster.check()?;
         }
         Ok(())
@@ -102,40 +102,50 @@ impl Supervisor {
 
     /// Chooses how a machine enters the cluster: by bootstrapping it, or by joining through a
     /// random member, preferably a running one.
-    fn way_in(&self, cluster: &mut Cluster, machine: MachineId) -> Start {
+    fn start_mode(&self, cluster: &mut Cluster, machine: MachineId) -> StartupMode {
         if !self.is_founded {
-            return Start::Found { shards: cluster.environment.sharding, factor: cluster.factor };
+            return StartupMode::Found {
+                shards: cluster.environment.sharding,
+                factor: cluster.factor,
+            };
         }
         let others = cluster.machines.keys().copied().filter(|id| *id != machine);
         let others: Vec<MachineId> = others.collect();
-        let running = |id: &MachineId| cluster.machines[id].joined().is_some();
+        let running = |id: &MachineId| cluster.machines[id].node_id().is_some();
         let there: Vec<MachineId> = others.iter().copied().filter(running).collect();
         let from = if there.is_empty() { others } else { there };
         match from.is_empty() {
-            true => Start::Resume,
-            false => Start::Join { member: address(*cluster.random.pick(&from)).to_string() },
+            true => StartupMode::Resume,
+            false => StartupMode::Join { member: address(*cluster.random.pick(&from)).to_string() },
         }
     }
 
     /// Starts a machine's node unless it is already running.
     pub async fn start(&mut self, cluster: &mut Cluster, id: MachineId) {
-        let way_in = self.way_in(cluster, id);
+        let way_in = self.start_mode(cluster, id);
         let Some(machine) = cluster.machines.get_mut(&id) else { return };
         let started = machine.start(way_in).await;
-        self.note_start(cluster, id, started);
+        self.handle_start_result(cluster, id, started);
     }
 
     /// Handles the result of starting a node, and registers the node in the directory once it is
     /// running.
-    fn note_start(&mut self, cluster: &mut Cluster, id: MachineId, started: Result<(), String>) {
+    fn handle_start_result(
+        &mut self,
+        cluster: &mut Cluster,
+        id: MachineId,
+        started: Result<(), String>,
+    ) {
         match started {
             Ok(()) => {}
             Err(error) if cluster.corrupt.contains_key(&id) => {
-                cluster.trace.note(format_args!("m{id} does not start: {error}"));
+                cluster.trace.record(format_args!("m{id} does not start: {error}"));
                 self.start_again(cluster, id);
             }
             Err(error) => {
-                cluster.trace.violation(format_args!("machine {id} does not start: {error}"));
+                cluster
+                    .trace
+                    .record_violation(format_args!("machine {id} does not start: {error}"));
             }
         }
         if let Some(process) = cluster.machines.get(&id).and_then(Machine::process) {
@@ -143,13 +153,13 @@ impl Supervisor {
         }
     }
 
-    pub fn recover_in(&mut self, span: Duration, recovery: Recovery) {
+    pub fn schedule_recovery(&mut self, span: Duration, recovery: Recovery) {
         self.recoveries.push((Instant::now() + span, recovery));
     }
 
     /// Applies, in chronological order, the recoveries that are due by `until`, or all of them if
     /// `until` is `None`.
-    pub async fn recover(&mut self, cluster: &mut Cluster, until: Option<Instant>) {
+    pub async fn apply_due_recoveries(&mut self, cluster: &mut Cluster, until: Option<Instant>) {
         let due = self.recoveries.extract_if(.., |(at, _)| until.is_none_or(|until| *at <= until));
         let mut due: Vec<_> = due.collect();
         due.sort_by_key(|(at, _)| *at);
@@ -159,30 +169,30 @@ impl Supervisor {
     }
 
     /// Applies due recoveries, and handles nodes that have started, stopped, or cannot join.
-    pub async fn look_after(&mut self, cluster: &mut Cluster) {
-        self.recover(cluster, Some(Instant::now())).await;
+    pub async fn supervise(&mut self, cluster: &mut Cluster) {
+        self.apply_due_recoveries(cluster, Some(Instant::now())).await;
         for id in cluster.machines.keys().copied().collect::<Vec<_>>() {
             let Some(machine) = cluster.machines.get_mut(&id) else { continue };
             let finished = machine.finish_start().await;
             if finished != Ok(false) {
-                self.note_start(cluster, id, finished.map(|_| ()));
+                self.handle_start_result(cluster, id, finished.map(|_| ()));
             }
             let ended = cluster.machines[&id].process();
             let ended = ended.and_then(|process| process.running.server.shutdown_reason());
             if let Some(why) = ended.cloned() {
-                cluster.trace.note(format_args!("m{id} ends: {why}"));
+                cluster.trace.record(format_args!("m{id} ends: {why}"));
                 cluster.crash(id, CrashPlan::KillProcess).await;
-                self.see_to_end(cluster, id, &why).await;
+                self.handle_exit(cluster, id, &why).await;
             }
         }
-        self.see_to_joining(cluster).await;
-        self.see_to_gone(cluster).await;
+        self.retry_stalled_joins(cluster).await;
+        self.recycle_removed_nodes(cluster).await;
         // A corrupt machine that rejoined under a new node ID counts as intact once the placement
         // has converged.
         let locations = &cluster.environment.node_locations;
-        let is_same = |id: &MachineId, node: &NodeId| locations.newest(*id) == Some(*node);
+        let is_same = |id: &MachineId, node: &NodeId| locations.newest_node_on(*id) == Some(*node);
         if cluster.corrupt.iter().any(|(id, node)| !is_same(id, node))
-            && cluster.unfinished().is_none()
+            && cluster.placement_mismatch().is_none()
         {
             cluster.corrupt.retain(|id, node| is_same(id, node));
         }
@@ -191,17 +201,17 @@ impl Supervisor {
     /// Schedules a restart of a node that stopped or failed to start because of corruption. This
     /// only helps if nodes replace themselves.
     fn start_again(&mut self, cluster: &mut Cluster, id: MachineId) {
-        if cluster.replaces_itself() {
+        if cluster.replaces_corrupt_nodes() {
             self.start_soon(cluster, id);
         }
     }
 
     fn start_soon(&mut self, cluster: &mut Cluster, id: MachineId) {
         let off = cluster.random.millis(10..=RESTART_DELAY);
-        self.recover_in(off, Recovery::Start(id));
+        self.schedule_recovery(off, Recovery::Start(id));
     }
 
-    async fn see_to_end(&mut self, cluster: &mut Cluster, id: MachineId, why: &NodeError) {
+    async fn handle_exit(&mut self, cluster: &mut Cluster, id: MachineId, why: &NodeError) {
         if !cluster.members.contains(&id) {
             // The machine has been replaced, so its exit is expected.
             return;
@@ -211,10 +221,10 @@ impl Supervisor {
         }
         let text = why.to_string();
         let was_lost = text.contains("was removed from the cluster");
-        if cluster.takes_for_lost() && was_lost {
+        if cluster.declares_nodes_lost() && was_lost {
             let may_join = text.contains("empty the directory")
                 || text.contains("with a new directory") && awaits_a_node(cluster);
-            match may_join && is_spared(cluster, id) {
+            match may_join && is_dispensable(cluster, id) {
                 true => self.wipe_and_join(cluster, id).await,
                 // Keep the node's data, which may still be needed if another disk has corruption
                 // that the cluster has not detected.
@@ -223,25 +233,27 @@ impl Supervisor {
         } else if cluster.corrupt.contains_key(&id) && text.contains("corruption hides keys") {
             self.start_again(cluster, id);
         } else {
-            cluster.trace.violation(format_args!("machine {id} ends: {why}"));
+            cluster.trace.record_violation(format_args!("machine {id} ends: {why}"));
         }
     }
 
     /// Wipes a machine's disk and makes it join the cluster as a new node.
     async fn wipe_and_join(&mut self, cluster: &mut Cluster, id: MachineId) {
         let Some(machine) = cluster.machines.get_mut(&id) else { return };
-        cluster.trace.note(format_args!("m{id} is emptied"));
+        cluster.trace.record(format_args!("m{id} is emptied"));
         machine.wipe();
         self.joining.insert(id, Instant::now());
         self.start(cluster, id).await;
     }
 
-    async fn see_to_joining(&mut self, cluster: &mut Cluster) {
+    async fn retry_stalled_joins(&mut self, cluster: &mut Cluster) {
         for (id, since) in self.joining.clone() {
             let machine = cluster.machines.get(&id);
-            if machine.is_none_or(|machine| machine.joined().is_some()) {
+            if machine.is_none_or(|machine| machine.node_id().is_some()) {
                 self.joining.remove(&id);
-            } else if since.elapsed() > PERSISTENCE && machine.is_some_and(|it| !it.is_off()) {
+            } else if since.elapsed() > JOIN_RETRY_INTERVAL
+                && machine.is_some_and(|it| !it.is_off())
+            {
                 self.joining.insert(id, Instant::now());
                 cluster.crash(id, CrashPlan::LoseUnsynced).await;
                 self.start(cluster, id).await;
@@ -251,18 +263,18 @@ impl Supervisor {
 
     /// Wipes and rejoins the machines of removed nodes that remain in groups only because no other
     /// node can replace them.
-    async fn see_to_gone(&mut self, cluster: &mut Cluster) {
-        if !cluster.takes_for_lost() {
+    async fn recycle_removed_nodes(&mut self, cluster: &mut Cluster) {
+        if !cluster.declares_nodes_lost() {
             return;
         }
-        let Some(topology) = cluster.directory.newest() else { return };
+        let Some(topology) = cluster.directory.newest_topology() else { return };
         for node in topology.nodes_in(NodeState::Gone) {
-            let Some(id) = cluster.environment.node_locations.of(node) else { continue };
-            let is_here = cluster.machines.get(&id).is_some_and(|it| it.joined() == Some(node));
+            let Some(id) = cluster.environment.node_locations.machine_of(node) else { continue };
+            let is_here = cluster.machines.get(&id).is_some_and(|it| it.node_id() == Some(node));
             if is_here
                 && cluster.members.contains(&id)
-                && holds_places_only(&topology, node)
-                && does_without(cluster, &topology, node)
+                && is_only_placeholder(&topology, node)
+                && has_quorum_without(cluster, &topology, node)
             {
                 cluster.crash(id, CrashPlan::LoseUnsynced).await;
                 self.wipe_and_join(cluster, id).await;
@@ -277,19 +289,23 @@ fn awaits_a_node(cluster: &Cluster) -> bool {
         topology.nodes_in(NodeState::Active).len() < usize::from(cluster.factor.get())
             && topology.groups().all(|(_, group)| group.running.is_none())
     };
-    cluster.corrupt.is_empty() && cluster.directory.newest().is_some_and(|it| lacks_nodes(&it))
+    cluster.corrupt.is_empty()
+        && cluster.directory.newest_topology().is_some_and(|it| lacks_nodes(&it))
 }
 
 /// Returns whether the data on a stopped machine is no longer needed.
-fn is_spared(cluster: &Cluster, id: MachineId) -> bool {
-    let known = cluster.directory.newest().zip(cluster.environment.node_locations.newest(id));
-    known.is_some_and(|(topology, node)| does_without(cluster, &topology, node))
+fn is_dispensable(cluster: &Cluster, id: MachineId) -> bool {
+    let known = cluster
+        .directory
+        .newest_topology()
+        .zip(cluster.environment.node_locations.newest_node_on(id));
+    known.is_some_and(|(topology, node)| has_quorum_without(cluster, &topology, node))
 }
 
 /// Returns whether every Raft group of `node` has a running, uncorrupted quorum without it.
-fn does_without(cluster: &Cluster, topology: &Topology, node: NodeId) -> bool {
+fn has_quorum_without(cluster: &Cluster, topology: &Topology, node: NodeId) -> bool {
     let is_there = |machine: &Machine, voter: NodeId| {
-        machine.joined() == Some(voter) && !cluster.corrupt.contains_key(&machine.id)
+        machine.node_id() == Some(voter) && !cluster.corrupt.contains_key(&machine.id)
     };
     let stays = |voter: &&NodeId| {
         **voter != node && cluster.machines.values().any(|machine| is_there(machine, **voter))

@@ -77,7 +77,7 @@ impl Trace {
     }
 
     /// Records an event with the current timestamp.
-    pub fn note(&self, event: fmt::Arguments<'_>) {
+    pub fn record(&self, event: fmt::Arguments<'_>) {
         let mut state = self.state();
         state.count += 1;
         let at = state.begun.elapsed().as_micros();
@@ -89,15 +89,15 @@ impl Trace {
     }
 
     /// Records a violated guarantee. Only the first violation is reported as the result of the run.
-    pub fn violation(&self, what: fmt::Arguments<'_>) {
-        self.note(format_args!("VIOLATION {what}"));
+    pub fn record_violation(&self, what: fmt::Arguments<'_>) {
+        self.record(format_args!("VIOLATION {what}"));
         let mut state = self.state();
         let at = state.begun.elapsed().as_millis();
         state.violation.get_or_insert_with(|| format!("at {at} ms: {what}"));
     }
 
     /// Returns the first recorded violation, if any.
-    pub fn found(&self) -> Option<String> {
+    pub fn first_violation(&self) -> Option<String> {
         self.state().violation.clone()
     }
 
@@ -107,7 +107,7 @@ impl Trace {
     /// # Errors
     /// Fails if a clone still exists. This points to a reference cycle, which makes memory use grow
     /// when one process runs many seeds.
-    pub fn end(self) -> Result<(), String> {
+    pub fn check_no_leaks(self) -> Result<(), String> {
         match Arc::strong_count(&self.0) {
             1 => Ok(()),
             count => Err(format!("the run is over, and {} parts of it are still there", count - 1)),
@@ -115,7 +115,7 @@ impl Trace {
     }
 
     /// Returns the number of recorded events and their hash.
-    pub fn sum(&self) -> (u64, u64) {
+    pub fn fingerprint(&self) -> (u64, u64) {
         let state = self.state();
         (state.count, state.hash.value())
     }

@@ -24,10 +24,11 @@ use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
 use super::client_protocol::{
-    Command, Connection, Refused, command, in_one_transaction, refusal, tag_of,
+    Command, Connection, RequestFailure, classify_error, command, hash_tag_for_shard,
+    in_one_transaction,
 };
 use super::clients::{ATTEMPTS, Client, TIMEOUT};
-use super::judge::Judge;
+use super::judge::FinalCheckClient;
 use super::machine::MachineId;
 
 type Step = transactions::Step<String>;
@@ -92,7 +93,9 @@ impl Transactions {
             let mut hint = None;
             for _ in 0..ATTEMPTS {
                 sleep(client.random.millis(1..=80)).await;
-                if let Some(machine) = hint.or_else(|| client.directory.any(&mut client.random)) {
+                if let Some(machine) =
+                    hint.or_else(|| client.directory.random_machine(&mut client.random))
+                {
                     hint = self.attempt(&mut client, machine, shard).await;
                 }
             }
@@ -100,7 +103,7 @@ impl Transactions {
     }
 
     fn new_steps(&self, client: &mut Client, shard: ShardId) -> Vec<Step> {
-        let tag = tag_of(client.habits.shards, shard);
+        let tag = hash_tag_for_shard(client.habits.shards, shard);
         let mut state = self.state.lock();
         let steps = (0..2 + client.random.below(4)).map(|_| {
             let number = state.newest_value / VALUES_OF_LIST + client.random.below(LISTS);
@@ -129,20 +132,20 @@ impl Transactions {
         let begun = client.trace.now();
         let mut steps = self.new_steps(client, shard);
         let sent = timeout(client.random.millis(TIMEOUT), send(&mut connection, form, &mut steps));
-        let answer = sent.await.unwrap_or(Err(Refused::Unknown));
+        let answer = sent.await.unwrap_or(Err(RequestFailure::Unknown));
         client
             .trace
-            .note(format_args!("c{} m{machine} {form:?} {steps:?}: {answer:?}", client.number));
+            .record(format_args!("c{} m{machine} {form:?} {steps:?}: {answer:?}", client.number));
         let (outcome, next) = match answer {
             Ok(()) => {
                 client.connections.insert(machine, connection);
                 (Outcome::Committed(client.trace.now()), Some(machine))
             }
-            Err(Refused::Elsewhere(leader)) => (Outcome::Aborted, Some(leader)),
-            Err(Refused::NotNow) => (Outcome::Aborted, None),
-            Err(Refused::Unknown) => (Outcome::Unknown, None),
-            Err(Refused::Wrong(why)) => {
-                client.trace.violation(format_args!("wrong answer to a transaction: {why}"));
+            Err(RequestFailure::Elsewhere(leader)) => (Outcome::Aborted, Some(leader)),
+            Err(RequestFailure::NotNow) => (Outcome::Aborted, None),
+            Err(RequestFailure::Unknown) => (Outcome::Unknown, None),
+            Err(RequestFailure::Wrong(why)) => {
+                client.trace.record_violation(format_args!("wrong answer to a transaction: {why}"));
                 return None;
             }
         };
@@ -151,12 +154,13 @@ impl Transactions {
     }
 
     /// Reads the final contents of all lists and checks that the history is strictly serializable.
-    pub async fn judge(&self, judge: &Judge<'_>) -> Result<(), String> {
+    pub async fn check_final_state(&self, judge: &FinalCheckClient<'_>) -> Result<(), String> {
         let State { mut history, lists, .. } = std::mem::take(&mut *self.state.lock());
         for (shard, keys) in lists {
             let mut steps: Vec<_> = keys.into_iter().map(|it| Step::Read(it, Vec::new())).collect();
             let begun = judge.cluster.trace.now();
-            let replies = judge.read_together(shard, steps.iter().map(words).collect()).await?;
+            let replies =
+                judge.read_in_transaction(shard, steps.iter().map(words).collect()).await?;
             fill(&mut steps, &replies).map_err(|why| format!("wrong lists: {why:?}"))?;
             let outcome = Outcome::Committed(judge.cluster.trace.now());
             history.push(Transaction { steps, begun, outcome });
@@ -166,7 +170,11 @@ impl Transactions {
 }
 
 /// Runs a transaction and stores the values that it read in `steps`.
-async fn send(connection: &mut Connection, form: Form, steps: &mut [Step]) -> Result<(), Refused> {
+async fn send(
+    connection: &mut Connection,
+    form: Form,
+    steps: &mut [Step],
+) -> Result<(), RequestFailure> {
     let mut replies = Vec::new();
     if let Form::Watched(pause) = form {
         steps.sort_by_key(|step| matches!(step, Step::Append(..)));
@@ -176,7 +184,7 @@ async fn send(connection: &mut Connection, form: Form, steps: &mut [Step]) -> Re
         let mut watch = Some(watch);
         for read in reads {
             let commands: Vec<Command> = watch.take().into_iter().chain([words(read)]).collect();
-            replies.push(connection.decide(Request::Read, &commands).await?);
+            replies.push(connection.send_pipeline(Request::Read, &commands).await?);
         }
         sleep(pause).await;
     }
@@ -185,10 +193,10 @@ async fn send(connection: &mut Connection, form: Form, steps: &mut [Step]) -> Re
         _ => in_one_transaction(steps[replies.len()..].iter().map(words).collect()),
     };
     // `Request::Remove` stands for any write here: without a reply, its outcome is unknown.
-    match connection.decide(Request::Remove, &commands).await? {
+    match connection.send_pipeline(Request::Remove, &commands).await? {
         Reply::Array(more) => replies.extend(more),
-        Reply::Null if !replies.is_empty() => return Err(Refused::NotNow),
-        reply => return Err(Refused::Wrong(format!("{reply:?}"))),
+        Reply::Null if !replies.is_empty() => return Err(RequestFailure::NotNow),
+        reply => return Err(RequestFailure::Wrong(format!("{reply:?}"))),
     }
     fill(steps, &replies)
 }
@@ -215,8 +223,8 @@ fn script(steps: &[Step]) -> Command {
 }
 
 /// Copies the values from `replies` into the corresponding read steps.
-fn fill(steps: &mut [Step], replies: &[Reply]) -> Result<(), Refused> {
-    let wrong = || Refused::Wrong(format!("{replies:?}"));
+fn fill(steps: &mut [Step], replies: &[Reply]) -> Result<(), RequestFailure> {
+    let wrong = || RequestFailure::Wrong(format!("{replies:?}"));
     let number = |item: &Reply| match item {
         Reply::Bulk(digits) => std::str::from_utf8(digits).ok()?.parse().ok(),
         _ => None,
@@ -229,7 +237,7 @@ fn fill(steps: &mut [Step], replies: &[Reply]) -> Result<(), Refused> {
             }
             // An error reply indicates a corrupt record. The checker will detect it if the
             // transaction wrote anything nonetheless.
-            (_, Reply::Error(text)) => return Err(refusal(text)),
+            (_, Reply::Error(text)) => return Err(classify_error(text)),
             _ => return Err(wrong()),
         }
     }

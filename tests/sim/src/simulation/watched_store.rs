@@ -10,21 +10,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use aryavarth::disk::sim::SimDisk;
-use aryavarth::{Claim, Error, Fullness, Result, Room, WriteBatch};
+use aryavarth::{DiskFullness, Error, Result, Room, SpaceClaim, WriteBatch};
 use aryavarth_replication::entry_log::{
     EntryIndex, EntryLog, LoggedEntry, NewEntry, ReplicatedState, Term,
 };
-use aryavarth_replication::store::{Chunks, NodeStore, ShardData, ShardInstall};
+use aryavarth_replication::store::{NodeStore, ShardData, ShardInstall, SnapshotChunks};
 use aryavarth_replication::{EngineStore, EntryId, NodeId, ShardId};
 use aryavarth_server::simulation;
 
 use super::copy_checker::CopyChecker;
 use super::machine::{MachineId, NodeLocations};
-use super::raft_checker::{Durability, Found, RaftChecker, Seen};
+use super::raft_checker::{Durability, EntrySummary, RaftChecker, RecoveredLog};
 
 /// Reports the log events of one node process to the checkers.
 #[derive(Clone)]
-pub struct Watch {
+pub struct LogReporter {
     /// The node whose events are reported.
     pub node: NodeId,
     /// The Raft safety checker that receives the reports.
@@ -34,7 +34,7 @@ pub struct Watch {
     pub alive: Arc<AtomicBool>,
 }
 
-impl Watch {
+impl LogReporter {
     fn report(&self, report: impl FnOnce(&RaftChecker, NodeId)) {
         if self.alive.load(Ordering::SeqCst) {
             report(&self.raft_checker, self.node);
@@ -43,9 +43,9 @@ impl Watch {
 }
 
 /// Maximum number of bytes to read from a log in one call.
-const READ_AT_ONCE: u64 = 1 << 20;
+const READ_BATCH_BYTES: u64 = 1 << 20;
 
-/// Creates a [`Watch`] once a machine's process has been assigned its node ID.
+/// Creates a [`LogReporter`] once a machine's process has been assigned its node ID.
 pub struct LogWatcher {
     /// The simulated disk that the process runs on.
     pub disk: SimDisk,
@@ -66,18 +66,19 @@ impl fmt::Debug for LogWatcher {
     }
 }
 
-impl simulation::Watcher for LogWatcher {
+impl simulation::StoreObserver for LogWatcher {
     fn watch(
         &self,
         node: NodeId,
         store: &EngineStore,
     ) -> std::result::Result<Arc<dyn NodeStore>, String> {
-        self.node_locations.note(self.machine, node)?;
+        self.node_locations.record_location(self.machine, node)?;
         self.report(node, store)?;
         let raft_checker = self.raft_checker.clone();
         let alive = Arc::clone(&self.alive);
-        self.copy_checker.started(node);
-        let watch = Watch { node, raft_checker, copy_checker: self.copy_checker.clone(), alive };
+        self.copy_checker.on_node_started(node);
+        let watch =
+            LogReporter { node, raft_checker, copy_checker: self.copy_checker.clone(), alive };
         Ok(Arc::new(WatchedStore { store: store.clone(), watch }))
     }
 }
@@ -90,8 +91,8 @@ impl LogWatcher {
         for shard in store.shards() {
             let log = store.log(shard).map_err(|error| error.to_string())?;
             let state = log.state();
-            if let Some(config) = birth(&state) {
-                self.raft_checker.born(node, shard, config);
+            if let Some(config) = initial_split_config(&state) {
+                self.raft_checker.created_by_split(node, shard, config);
             }
             let mut entries = Vec::new();
             let mut next = state.purged.map_or(0, |purged| purged.index.0 + 1);
@@ -99,13 +100,13 @@ impl LogWatcher {
                 && next <= last.index.0
             {
                 let range = next..last.index.0 + 1;
-                let more = log.read(range, READ_AT_ONCE).map_err(|error| error.to_string())?;
+                let more = log.read(range, READ_BATCH_BYTES).map_err(|error| error.to_string())?;
                 let Some(newest) = more.last().map(|entry| entry.id.index) else { break };
                 let EntryIndex(newest) = newest;
                 next = newest + 1;
                 entries.extend(more);
             }
-            let found = Found {
+            let found = RecoveredLog {
                 base: state.purged,
                 entries,
                 vote: state.vote,
@@ -113,7 +114,7 @@ impl LogWatcher {
                 applied: state.applied,
                 durability,
             };
-            self.raft_checker.recovered(node, shard, &found);
+            self.raft_checker.on_recovered(node, shard, &found);
         }
         Ok(())
     }
@@ -121,7 +122,7 @@ impl LogWatcher {
 
 /// Returns the initial configuration of a replica created by a split, if its log still starts from
 /// that state.
-fn birth(state: &ReplicatedState) -> Option<&[u8]> {
+fn initial_split_config(state: &ReplicatedState) -> Option<&[u8]> {
     let first = EntryId { term: Term(0), index: EntryIndex(0) };
     let (_, config) = state.config.as_ref().filter(|(id, _)| *id == first)?;
     (state.purged == Some(first)).then_some(config)
@@ -132,14 +133,15 @@ pub struct WatchedStore {
     /// The underlying engine store, to which all calls are forwarded.
     pub store: EngineStore,
     /// Reports the store's events to the checkers.
-    pub watch: Watch,
+    pub watch: LogReporter,
 }
 
 impl NodeStore for WatchedStore {
     fn log(&self, shard: ShardId) -> Result<Arc<dyn EntryLog>> {
         let log = self.store.log(shard)?;
-        if let Some(config) = birth(&log.state()) {
-            self.watch.report(|raft_checker, node| raft_checker.born(node, shard, config));
+        if let Some(config) = initial_split_config(&log.state()) {
+            self.watch
+                .report(|raft_checker, node| raft_checker.created_by_split(node, shard, config));
         }
         Ok(Arc::new(WatchedLog { log, shard, watch: self.watch.clone() }))
     }
@@ -152,7 +154,7 @@ impl NodeStore for WatchedStore {
         self.store.can_install_snapshot(shard, split_off)
     }
 
-    fn fullness(&self) -> Fullness {
+    fn fullness(&self) -> DiskFullness {
         self.store.fullness()
     }
 
@@ -160,11 +162,11 @@ impl NodeStore for WatchedStore {
         self.store.room()
     }
 
-    fn request_room(&self, claim: Claim, bytes: u64) {
+    fn request_room(&self, claim: SpaceClaim, bytes: u64) {
         self.store.request_room(claim, bytes);
     }
 
-    fn await_room(&self, claim: Claim, bytes: u64) -> bool {
+    fn await_room(&self, claim: SpaceClaim, bytes: u64) -> bool {
         self.store.await_room(claim, bytes)
     }
 
@@ -174,7 +176,7 @@ impl NodeStore for WatchedStore {
 
     fn sync(&self) -> Result<()> {
         self.store.sync()?;
-        self.watch.report(RaftChecker::synced);
+        self.watch.report(RaftChecker::on_synced);
         Ok(())
     }
 }
@@ -184,7 +186,7 @@ impl ShardData for WatchedStore {
         self.store.split_off(shard)
     }
 
-    fn export(&self, shard: ShardId) -> Result<Chunks> {
+    fn export(&self, shard: ShardId) -> Result<SnapshotChunks> {
         self.store.export(shard)
     }
 
@@ -197,7 +199,7 @@ impl ShardData for WatchedStore {
 struct WatchedInstall {
     install: Box<dyn ShardInstall>,
     shard: ShardId,
-    watch: Watch,
+    watch: LogReporter,
 }
 
 impl ShardInstall for WatchedInstall {
@@ -212,8 +214,8 @@ impl ShardInstall for WatchedInstall {
     fn finish(self: Box<Self>, base: EntryId, config: &[u8]) -> Result<()> {
         self.install.finish(base, config)?;
         self.watch.report(|raft_checker, node| {
-            raft_checker.reset(node, self.shard, base, config);
-            raft_checker.synced(node);
+            raft_checker.on_log_reset(node, self.shard, base, config);
+            raft_checker.on_synced(node);
         });
         Ok(())
     }
@@ -222,7 +224,7 @@ impl ShardInstall for WatchedInstall {
 struct WatchedLog {
     log: Arc<dyn EntryLog>,
     shard: ShardId,
-    watch: Watch,
+    watch: LogReporter,
 }
 
 impl fmt::Debug for WatchedLog {
@@ -237,15 +239,16 @@ impl EntryLog for WatchedLog {
     }
 
     fn append(&self, entries: &[NewEntry<'_>]) -> Result<()> {
-        self.watch.report(|raft_checker, node| raft_checker.appending(node, self.shard, entries));
+        self.watch
+            .report(|raft_checker, node| raft_checker.before_append(node, self.shard, entries));
         let outcome = self.log.append(entries);
         // If an append fails partway, for example on a full disk, the earlier entries are still in
         // the log and must be reported.
         let last = self.log.state().last.map(|id| id.index);
         self.watch.report(|raft_checker, node| {
             for entry in entries.iter().filter(|entry| Some(entry.id.index) <= last) {
-                raft_checker.appended(node, self.shard, &Seen::new(entry));
-                self.watch.copy_checker.appended(node, self.shard, entry);
+                raft_checker.on_appended(node, self.shard, &EntrySummary::new(entry));
+                self.watch.copy_checker.on_entry_appended(node, self.shard, entry);
             }
         });
         outcome
@@ -253,19 +256,20 @@ impl EntryLog for WatchedLog {
 
     fn save_vote(&self, vote: &[u8]) -> Result<()> {
         self.log.save_vote(vote)?;
-        self.watch.report(|raft_checker, node| raft_checker.voted(node, self.shard, vote));
+        self.watch.report(|raft_checker, node| raft_checker.on_voted(node, self.shard, vote));
         Ok(())
     }
 
     fn save_committed(&self, id: EntryId) -> Result<()> {
         self.log.save_committed(id)?;
-        self.watch.report(|raft_checker, node| raft_checker.committed(node, self.shard, id.index));
+        self.watch
+            .report(|raft_checker, node| raft_checker.on_committed(node, self.shard, id.index));
         Ok(())
     }
 
     fn truncate_after(&self, last: Option<EntryId>) -> Result<()> {
         self.log.truncate_after(last)?;
-        self.watch.report(|raft_checker, node| raft_checker.truncated(node, self.shard, last));
+        self.watch.report(|raft_checker, node| raft_checker.on_truncated(node, self.shard, last));
         Ok(())
     }
 
@@ -274,7 +278,7 @@ impl EntryLog for WatchedLog {
         let purged = self.log.state().purged;
         self.watch.report(|raft_checker, node| {
             if let Some(purged) = purged {
-                raft_checker.purged(node, self.shard, purged);
+                raft_checker.on_purged(node, self.shard, purged);
             }
         });
         Ok(())
@@ -289,7 +293,7 @@ impl EntryLog for WatchedLog {
     }
 
     fn apply(&self, up_to: EntryIndex) -> Result<()> {
-        self.watch.report(|raft_checker, node| raft_checker.committed(node, self.shard, up_to));
+        self.watch.report(|raft_checker, node| raft_checker.on_committed(node, self.shard, up_to));
         self.log.apply(up_to)
     }
 
@@ -311,7 +315,8 @@ impl EntryLog for WatchedLog {
 
     fn reset(&self, base: EntryId, config: &[u8]) -> Result<()> {
         self.log.reset(base, config)?;
-        self.watch.report(|raft_checker, node| raft_checker.reset(node, self.shard, base, config));
+        self.watch
+            .report(|raft_checker, node| raft_checker.on_log_reset(node, self.shard, base, config));
         Ok(())
     }
 
@@ -319,15 +324,16 @@ impl EntryLog for WatchedLog {
         let was_complete = self.log.state().applied.is_some();
         self.log.forget()?;
         if was_complete {
-            self.watch.report(|_, node| self.watch.copy_checker.erased(node, self.shard));
+            self.watch
+                .report(|_, node| self.watch.copy_checker.on_replica_deleted(node, self.shard));
         }
-        self.watch.report(|raft_checker, node| raft_checker.forgot(node, self.shard));
+        self.watch.report(|raft_checker, node| raft_checker.replica_removed(node, self.shard));
         Ok(())
     }
 
     fn sync(&self) -> Result<()> {
         self.log.sync()?;
-        self.watch.report(RaftChecker::synced);
+        self.watch.report(RaftChecker::on_synced);
         Ok(())
     }
 }

@@ -10,7 +10,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use super::background_work::BackgroundWork;
-use super::clients::{Client, Content, Workload};
+use super::clients::{Client, Workload, WorkloadValueType};
 use super::cluster::{Cluster, TICK, TIMEOUT};
 use super::collections::{self, Collections};
 use super::disk_corruption::{await_repaired, replace_corrupt};
@@ -24,7 +24,7 @@ use super::trace::Events;
 use super::transactions::Transactions;
 
 /// The complete state of a simulation run: a cluster with its clients, supervisor and operator.
-pub struct World {
+pub struct ClusterSimulation {
     pub(super) cluster: Cluster,
     pub(super) supervisor: Supervisor,
     pub(super) operator: Operator,
@@ -43,10 +43,10 @@ pub struct World {
     stop: Arc<AtomicBool>,
 }
 
-impl World {
-    pub fn new(seed: u64, events: Events) -> World {
+impl ClusterSimulation {
+    pub fn new(seed: u64, events: Events) -> ClusterSimulation {
         let cluster = Cluster::new(seed, events);
-        World {
+        ClusterSimulation {
             operator: Operator::new(&cluster),
             cluster,
             supervisor: Supervisor::default(),
@@ -69,19 +69,23 @@ impl World {
         self.supervisor.join(&mut self.cluster, &first).await?;
         if !grows {
             self.supervisor.join(&mut self.cluster, &others).await?;
-            self.supervisor.await_none(&mut self.cluster, TIMEOUT, Cluster::unfinished).await?;
+            self.supervisor
+                .await_resolved(&mut self.cluster, TIMEOUT, Cluster::placement_mismatch)
+                .await?;
         }
-        let clients = self.send_clients();
+        let clients = self.spawn_clients();
         if grows {
             self.supervisor.join(&mut self.cluster, &others).await?;
             // Start injecting faults while shards are still splitting, but only once every shard is
             // fully replicated.
-            self.supervisor.await_none(&mut self.cluster, TIMEOUT, Cluster::without_copies).await?;
+            self.supervisor
+                .await_resolved(&mut self.cluster, TIMEOUT, Cluster::find_under_replicated)
+                .await?;
         }
-        self.live_through().await?;
+        self.inject_faults().await?;
         self.heal().await?;
-        let World { cluster, supervisor, operator, .. } = self;
-        match cluster.replaces_itself() {
+        let ClusterSimulation { cluster, supervisor, operator, .. } = self;
+        match cluster.replaces_corrupt_nodes() {
             true => await_repaired(cluster, supervisor).await?,
             false => replace_corrupt(cluster, supervisor, operator).await?,
         }
@@ -94,7 +98,7 @@ impl World {
             self.heal().await?;
         }
         self.stop_clients(clients).await?;
-        self.check_end().await?;
+        self.run_final_checks().await?;
         if self.checks_repair { self.check_repair().await } else { Ok(()) }
     }
 
@@ -106,16 +110,16 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn send_clients(&mut self) -> Vec<JoinHandle<()>> {
+    pub(super) fn spawn_clients(&mut self) -> Vec<JoinHandle<()>> {
         let cluster = &mut self.cluster;
         let habits = Workload {
-            shards: cluster.environment.sharding.most(),
+            shards: cluster.environment.sharding.max_shards(),
             subjects: *cluster.random.pick(&[2, 4, 8]),
             rest: *cluster.random.pick(&[10, 40, 120]),
             reads: *cluster.random.pick(&[300, 500]),
             expiring: *cluster.random.pick(&[0, 150, 300]),
             following: *cluster.random.pick(&[0, 300, 600]),
-            content: Content::Strings,
+            content: WorkloadValueType::Strings,
         };
         let clients = 4 + cluster.random.below(6);
         let client = |number, habits: &Workload, random| Client {
@@ -134,7 +138,7 @@ impl World {
         for number in 0..clients {
             sent.push(tokio::spawn(client(number, &habits, cluster.random.fork()).run()));
         }
-        let habits = Workload { content: Content::Collections, ..habits };
+        let habits = Workload { content: WorkloadValueType::Collections, ..habits };
         if let Some(random) = &mut self.collections.random {
             for number in clients..clients + collections::CLIENTS {
                 sent.push(tokio::spawn(client(number, &habits, random.fork()).run()));
@@ -147,12 +151,14 @@ impl World {
     }
 
     /// Injects random faults for 6 to 14 seconds of simulated time.
-    async fn live_through(&mut self) -> Result<(), String> {
+    async fn inject_faults(&mut self) -> Result<(), String> {
         let end = Instant::now() + self.cluster.random.millis(6_000..=14_000);
         let mut nemesis = Nemesis::begin(&mut self.cluster);
         while Instant::now() < end {
             self.tick().await;
-            nemesis.act(&mut self.cluster, &mut self.supervisor, &mut self.operator).await;
+            nemesis
+                .inject_if_due(&mut self.cluster, &mut self.supervisor, &mut self.operator)
+                .await;
             self.cluster.check()?;
         }
         Ok(())
@@ -160,21 +166,21 @@ impl World {
 
     /// Advances simulated time by one tick and lets the supervisor and the operator act.
     pub(super) async fn tick(&mut self) {
-        let World { cluster, supervisor, operator, background_work, .. } = self;
+        let ClusterSimulation { cluster, supervisor, operator, background_work, .. } = self;
         tokio::time::sleep(TICK).await;
-        cluster.let_time_pass(TICK);
-        supervisor.look_after(cluster).await;
+        cluster.advance_clocks(TICK);
+        supervisor.supervise(cluster).await;
         operator.finish_replacements(cluster).await;
         background_work.tick(cluster);
     }
 
     /// Ends all injected faults and restarts the machines that are down.
     async fn heal(&mut self) -> Result<(), String> {
-        let World { cluster, supervisor, .. } = self;
-        cluster.trace.note(format_args!("healing"));
-        cluster.environment.faulty_network.set_quality(NetworkQuality::fair());
-        cluster.environment.faulty_network.cut(BTreeSet::new());
-        supervisor.recover(cluster, None).await;
+        let ClusterSimulation { cluster, supervisor, .. } = self;
+        cluster.trace.record(format_args!("healing"));
+        cluster.environment.faulty_network.set_quality(NetworkQuality::healthy());
+        cluster.environment.faulty_network.set_cut_links(BTreeSet::new());
+        supervisor.apply_due_recoveries(cluster, None).await;
         for id in cluster.machines.keys().copied().collect::<Vec<_>>() {
             // Restart nodes whose store is fenced after a failure, because only reopening the store
             // clears that state.
@@ -186,7 +192,7 @@ impl World {
             }
             supervisor.start(cluster, id).await;
         }
-        supervisor.await_none(cluster, TIMEOUT, starting).await
+        supervisor.await_resolved(cluster, TIMEOUT, starting).await
     }
 }
 

@@ -6,14 +6,14 @@ use std::time::Duration;
 use aryavarth::disk::sim::CrashPlan;
 use aryavarth_replication::{Group, ShardId};
 use aryavarth_settings::Routing;
-use aryavarth_sim::simulation::{LinkFault, MachineId, Plan, ScriptedCluster};
-use aryavarth_testkit::request;
+use aryavarth_sim::simulation::{ClusterPlan, LinkFault, MachineId, ScriptedCluster};
+use aryavarth_testkit::encode_request;
 use aryavarth_topology::{ReplicationFactor, ShardCount, Sharding};
 
 const MACHINES: [MachineId; 3] = [MachineId(1), MachineId(2), MachineId(3)];
 const ABSENT: MachineId = MachineId(3);
 /// A wait that is long enough for an election and two log purges.
-const A_WHILE: Duration = Duration::from_secs(10);
+const ELECTION_AND_PURGE_TIME: Duration = Duration::from_secs(10);
 /// Maximum number of entries in a log once all members have caught up: the retained tail, plus a
 /// remainder too small to trigger a purge.
 const TAIL: u64 = 1_064;
@@ -24,19 +24,20 @@ impl Scene {
     /// Sets up three nodes, one of which is down while `writes` writes are committed.
     fn after_missing(writes: u64, value_bytes: usize) -> Scene {
         let sharding = Sharding::Fixed(ShardCount::new(1).unwrap());
-        let plan = Plan { sharding, factor: ReplicationFactor::Three, routing: Routing::Forward };
+        let plan =
+            ClusterPlan { sharding, factor: ReplicationFactor::Three, routing: Routing::Forward };
         let mut cluster = ScriptedCluster::new(plan);
         MACHINES.into_iter().for_each(|machine| cluster.start(machine).unwrap());
-        cluster.wait(A_WHILE);
+        cluster.wait(ELECTION_AND_PURGE_TIME);
         cluster.crash(ABSENT, CrashPlan::LoseUnsynced);
-        cluster.wait(A_WHILE);
+        cluster.wait(ELECTION_AND_PURGE_TIME);
         let connection = cluster.connect(MACHINES[0]).unwrap();
         for number in 0..writes {
             let value = vec![number as u8; value_bytes];
-            connection.send(&request(&[b"SET".to_vec(), b"key".to_vec(), value]));
+            connection.send(&encode_request(&[b"SET".to_vec(), b"key".to_vec(), value]));
             assert_eq!(cluster.receive(&connection).unwrap(), b"+OK\r\n");
         }
-        cluster.wait(A_WHILE);
+        cluster.wait(ELECTION_AND_PURGE_TIME);
         Scene(cluster)
     }
 
@@ -46,14 +47,17 @@ impl Scene {
 
     /// Restarts the absent node and returns the number of snapshots it needed to catch up.
     fn snapshots_to_catch_up(&mut self) -> Option<u64> {
-        let missed = self.look(MACHINES[0], Group::applied);
+        let missed = self.look(MACHINES[0], Group::last_applied);
         self.0.start(ABSENT).unwrap();
-        self.0.wait(2 * A_WHILE);
-        assert!(self.look(ABSENT, Group::applied) >= missed);
+        self.0.wait(2 * ELECTION_AND_PURGE_TIME);
+        assert!(self.look(ABSENT, Group::last_applied) >= missed);
         for machine in MACHINES {
-            assert!(self.look(machine, Group::status).held() <= TAIL, "{machine} keeps its log");
+            assert!(
+                self.look(machine, Group::status).retained_entries() <= TAIL,
+                "{machine} keeps its log"
+            );
         }
-        self.look(ABSENT, Group::snapshots)
+        self.look(ABSENT, Group::snapshot_count)
     }
 }
 
@@ -61,10 +65,13 @@ fn only_missed_entries_are_sent(writes: u64) {
     let mut scene = Scene::after_missing(writes, 1);
     for machine in [MACHINES[0], MACHINES[1]] {
         scene.0.crash(machine, CrashPlan::LoseUnsynced);
-        scene.0.wait(A_WHILE);
+        scene.0.wait(ELECTION_AND_PURGE_TIME);
         scene.0.start(machine).unwrap();
-        scene.0.wait(A_WHILE);
-        assert!(scene.look(machine, Group::status).held() >= writes, "{machine} could not lead");
+        scene.0.wait(ELECTION_AND_PURGE_TIME);
+        assert!(
+            scene.look(machine, Group::status).retained_entries() >= writes,
+            "{machine} could not lead"
+        );
     }
     scene.0.set_faults(MACHINES.map(|from| ((from, ABSENT), LinkFault::Narrow(200_000))).into());
     assert_eq!(scene.snapshots_to_catch_up(), Some(0));
@@ -86,7 +93,10 @@ fn many_tiny_writes_need_no_snapshot() {
 fn a_snapshot_is_sent_if_it_is_smaller_than_the_missed_entries() {
     let mut scene = Scene::after_missing(200, 24_000);
     for machine in [MACHINES[0], MACHINES[1]] {
-        assert!(scene.look(machine, Group::status).held() < 200, "{machine} keeps its log");
+        assert!(
+            scene.look(machine, Group::status).retained_entries() < 200,
+            "{machine} keeps its log"
+        );
     }
     assert_eq!(scene.snapshots_to_catch_up(), Some(1));
 }

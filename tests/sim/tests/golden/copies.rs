@@ -3,16 +3,18 @@
 //! faults that its random seeds do not produce.
 
 use aryavarth::disk::sim::Random;
-use aryavarth::planted::{Planted, plant};
+use aryavarth::planted::{PlantedBug, inject_bug};
 use aryavarth_sim::simulation::{LinkFault, MachineId};
 
-use super::recovery::{await_table, begin, check_keys, expect, perform, recover};
+use super::recovery::{
+    assert_reply, await_table, check_keys, recover, run_script_lines, start_with_keys,
+};
 use super::script::Session;
 
 /// Starts a cluster in which shard 1 is replicated on nodes 1 to 3.
 fn three_nodes() -> Session {
-    let mut session = begin("!shards 1");
-    perform(&mut session, "!start 2 3");
+    let mut session = start_with_keys("!shards 1");
+    run_script_lines(&mut session, "!start 2 3");
     await_voters(&mut session, "1 2 3");
     session
 }
@@ -26,9 +28,9 @@ fn await_voters(session: &mut Session, voters: &str) {
 /// Starts a cluster in which node 3 has crashed, been removed, and been replaced by node 4.
 fn with_a_removed_node() -> Session {
     let mut session = three_nodes();
-    perform(&mut session, "!crash 3");
-    expect(&mut session, "~!admin remove 3 lost", "OK");
-    perform(&mut session, "!start 4");
+    run_script_lines(&mut session, "!crash 3");
+    assert_reply(&mut session, "~!admin remove 3 lost", "OK");
+    run_script_lines(&mut session, "!start 4");
     await_table(&mut session, |table| !table.contains("node 3"));
     session
 }
@@ -37,14 +39,14 @@ fn with_a_removed_node() -> Session {
 /// after `remedy`.
 fn drain_waits_for(fault: &str, remedy: &str) {
     let mut session = three_nodes();
-    perform(&mut session, &format!("!start 4; {fault}"));
+    run_script_lines(&mut session, &format!("!start 4; {fault}"));
     let write = format!("~> SET large {}", "x".repeat(2000));
-    (0..60).for_each(|_| expect(&mut session, &write, "OK"));
-    perform(&mut session, "!sleep 9000ms");
-    expect(&mut session, "~!admin drain 2", "OK");
-    perform(&mut session, "!sleep 5000ms");
+    (0..60).for_each(|_| assert_reply(&mut session, &write, "OK"));
+    run_script_lines(&mut session, "!sleep 9000ms");
+    assert_reply(&mut session, "~!admin drain 2", "OK");
+    run_script_lines(&mut session, "!sleep 5000ms");
     await_table(&mut session, |table| table.contains("shard 1 on 1 2 3,"));
-    perform(&mut session, remedy);
+    run_script_lines(&mut session, remedy);
     await_voters(&mut session, "1 3 4");
 }
 
@@ -61,15 +63,15 @@ fn a_drain_waits_for_a_stopped_copy_on_a_reachable_node() {
 #[test]
 #[should_panic(expected = "drops the sound copy on node 2")]
 fn a_drain_that_does_not_wait_is_found() {
-    plant(Some(Planted::CopiesNotCounted));
+    inject_bug(Some(PlantedBug::CopiesNotCounted));
     a_drain_waits_for_a_dead_node();
 }
 
 #[test]
 fn a_rebuild_does_not_wait_for_a_dead_spare_node() {
     let mut session = three_nodes();
-    perform(&mut session, "!start 4 5; !sleep 4000ms; !crash 3; !crash 4; !sleep 3000ms");
-    expect(&mut session, "~!admin remove 3 lost", "OK");
+    run_script_lines(&mut session, "!start 4 5; !sleep 4000ms; !crash 3; !crash 4; !sleep 3000ms");
+    assert_reply(&mut session, "~!admin remove 3 lost", "OK");
     await_voters(&mut session, "1 2 5");
 }
 
@@ -77,10 +79,10 @@ fn a_rebuild_does_not_wait_for_a_dead_spare_node() {
 /// throttled link.
 fn begin_slow_copy(session: &mut Session, order: &str) {
     let write = format!("~> SET large {}", "x".repeat(20_000));
-    expect(session, &write, "OK");
+    assert_reply(session, &write, "OK");
     let links = (1..=3).map(|from| ((MachineId(from), MachineId(4)), LinkFault::Narrow(8_000)));
     session.cluster().set_faults(links.collect());
-    expect(session, &format!("~!admin {order}"), "OK");
+    assert_reply(session, &format!("~!admin {order}"), "OK");
     await_table(session, |table| {
         table.lines().any(|line| line.starts_with("shard 1") && line.contains("moves"))
     });
@@ -89,42 +91,42 @@ fn begin_slow_copy(session: &mut Session, order: &str) {
 #[test]
 fn a_rebuild_continues_elsewhere_if_its_spare_node_dies() {
     let mut session = three_nodes();
-    perform(&mut session, "!start 4 5; !sleep 4000ms; !crash 3; !sleep 3000ms");
+    run_script_lines(&mut session, "!start 4 5; !sleep 4000ms; !crash 3; !sleep 3000ms");
     begin_slow_copy(&mut session, "remove 3 lost");
-    perform(&mut session, "!crash 4");
+    run_script_lines(&mut session, "!crash 4");
     await_voters(&mut session, "1 2 5");
 }
 
 #[test]
 fn a_node_that_dies_during_a_drain_can_be_drained_too() {
     let mut session = three_nodes();
-    perform(&mut session, "!start 4 5; !sleep 4000ms");
+    run_script_lines(&mut session, "!start 4 5; !sleep 4000ms");
     begin_slow_copy(&mut session, "drain 2");
-    perform(&mut session, "!crash 3; !sleep 3000ms; !repair; !sleep 3000ms");
+    run_script_lines(&mut session, "!crash 3; !sleep 3000ms; !repair; !sleep 3000ms");
     assert!(session.perform("!table").contains("shard 1 on 1 2 3,"));
-    expect(&mut session, "~!admin drain 3", "OK");
+    assert_reply(&mut session, "~!admin drain 3", "OK");
     await_voters(&mut session, "1 4 5");
 }
 
 #[test]
 fn a_node_that_was_removed_as_lost_returns_until_another_has_its_copies() {
     let mut session = three_nodes();
-    perform(&mut session, "!crash 3");
-    expect(&mut session, "~!admin remove 3 lost", "OK");
-    perform(&mut session, "!start 3");
+    run_script_lines(&mut session, "!crash 3");
+    assert_reply(&mut session, "~!admin remove 3 lost", "OK");
+    run_script_lines(&mut session, "!start 3");
     await_table(&mut session, |table| table.contains("node 3 draining"));
-    expect(&mut session, "!ended 3", "no");
-    perform(&mut session, "!start 4");
-    expect(&mut session, "~!ended 3", "node 3 was removed from the cluster: empty <any>");
+    assert_reply(&mut session, "!ended 3", "no");
+    run_script_lines(&mut session, "!start 4");
+    assert_reply(&mut session, "~!ended 3", "node 3 was removed from the cluster: empty <any>");
 }
 
 #[test]
 fn a_removed_directory_is_kept_while_a_shard_lacks_a_copy() {
     let mut session = with_a_removed_node();
-    perform(&mut session, "!crash 4; !sleep 4000ms; !launch 3; !sleep 4000ms");
+    run_script_lines(&mut session, "!crash 4; !sleep 4000ms; !launch 3; !sleep 4000ms");
     let ending = |session: &mut Session| session.perform("!start 3");
     assert!(ending(&mut session).contains("keep its directory"));
-    perform(&mut session, "!start 4; !sleep 4000ms; !launch 3; !sleep 4000ms");
+    run_script_lines(&mut session, "!start 4; !sleep 4000ms; !launch 3; !sleep 4000ms");
     assert!(ending(&mut session).contains("empty the directory"));
 }
 
@@ -132,17 +134,23 @@ fn a_removed_directory_is_kept_while_a_shard_lacks_a_copy() {
 fn a_recovery_uses_the_directory_of_a_removed_node() {
     for through in [5, 3] {
         let mut session = three_nodes();
-        perform(&mut session, "!start 4 5; !sleep 4000ms; !crash 3");
-        expect(&mut session, "~!admin remove 3 lost", "OK");
+        run_script_lines(&mut session, "!start 4 5; !sleep 4000ms; !crash 3");
+        assert_reply(&mut session, "~!admin remove 3 lost", "OK");
         await_table(&mut session, |table| !table.contains("node 3"));
         await_voters(&mut session, "1 2 4");
-        perform(&mut session, "!sleep 1000ms; !crash 1; !crash 2; !crash 4; !sleep 3000ms");
+        run_script_lines(
+            &mut session,
+            "!sleep 1000ms; !crash 1; !crash 2; !crash 4; !sleep 3000ms",
+        );
         // Start node 3 twice, so that on the second startup it already knows that it was removed.
-        perform(&mut session, &format!("!start 3; !sleep 3000ms; !crash 3; !start 3; @{through}"));
+        run_script_lines(
+            &mut session,
+            &format!("!start 3; !sleep 3000ms; !crash 3; !start 3; @{through}"),
+        );
         let plan = recover(&mut session);
         assert!(plan.contains("continues on node 3; its copy IS OUTDATED"), "{plan}");
         check_keys(&mut session, "");
-        perform(&mut session, "!start 6");
+        run_script_lines(&mut session, "!start 6");
         await_voters(&mut session, "3 5 106");
     }
 }
@@ -150,10 +158,10 @@ fn a_recovery_uses_the_directory_of_a_removed_node() {
 #[test]
 fn a_meta_group_with_a_majority_readmits_a_removed_node() {
     let mut session = three_nodes();
-    perform(&mut session, "!start 4 5 6; !sleep 4000ms; !crash 3");
-    expect(&mut session, "~!admin remove 3 lost", "OK");
+    run_script_lines(&mut session, "!start 4 5 6; !sleep 4000ms; !crash 3");
+    assert_reply(&mut session, "~!admin remove 3 lost", "OK");
     await_table(&mut session, |table| !table.contains("node 3"));
-    perform(&mut session, "!crash 1; !crash 2; !sleep 4000ms; !start 3; @6");
+    run_script_lines(&mut session, "!crash 1; !crash 2; !sleep 4000ms; !start 3; @6");
     let plan = recover(&mut session);
     assert!(plan.contains("becomes a member again") && !plan.contains("meta group"), "{plan}");
     assert!(!plan.contains("OUTDATED"), "{plan}");
@@ -163,14 +171,14 @@ fn a_meta_group_with_a_majority_readmits_a_removed_node() {
 
 #[test]
 fn the_second_survivor_of_a_recovery_keeps_its_copy() {
-    let mut session = begin("!shards 1; !factor 5");
-    perform(&mut session, "!start 2 3 4 5");
+    let mut session = start_with_keys("!shards 1; !factor 5");
+    run_script_lines(&mut session, "!start 2 3 4 5");
     await_voters(&mut session, "1 2 3 4 5");
-    perform(&mut session, "!sleep 2000ms; !crash 1; !crash 2; !crash 3; @5");
+    run_script_lines(&mut session, "!sleep 2000ms; !crash 1; !crash 2; !crash 3; @5");
     recover(&mut session);
     await_voters(&mut session, "4");
     check_keys(&mut session, "");
-    perform(&mut session, "!sleep 5000ms; !crash 4");
+    run_script_lines(&mut session, "!sleep 5000ms; !crash 4");
     assert!(recover(&mut session).contains("IS OUTDATED"));
     check_keys(&mut session, "");
 }
@@ -178,7 +186,7 @@ fn the_second_survivor_of_a_recovery_keeps_its_copy() {
 #[test]
 #[should_panic(expected = "node 5 erases its copy of shard 1")]
 fn an_erasure_that_does_not_wait_is_found() {
-    plant(Some(Planted::CopiesNotCounted));
+    inject_bug(Some(PlantedBug::CopiesNotCounted));
     the_second_survivor_of_a_recovery_keeps_its_copy();
 }
 
@@ -186,31 +194,31 @@ fn an_erasure_that_does_not_wait_is_found() {
 /// removes it as lost.
 fn fail_during_a_repair(seed: u64) {
     let mut random = Random::new(seed);
-    let mut session = begin(if random.chance(500) { "!shards 6" } else { "!growing 6" });
-    perform(&mut session, "!start 2 3 4; !sleep 10000ms");
+    let mut session = start_with_keys(if random.chance(500) { "!shards 6" } else { "!growing 6" });
+    run_script_lines(&mut session, "!start 2 3 4; !sleep 10000ms");
     let nodes = random.choose(3, &[1, 2, 3, 4]);
     let [first, second, through] = nodes[..] else { unreachable!() };
     eprintln!("seed {seed}: {nodes:?}");
-    perform(&mut session, &format!("@{through}"));
+    run_script_lines(&mut session, &format!("@{through}"));
     let is_first_lost = seed % 3 == 1;
     match seed % 3 {
-        0 => expect(&mut session, &format!("~!admin drain {first}"), "OK"),
+        0 => assert_reply(&mut session, &format!("~!admin drain {first}"), "OK"),
         1 => {
-            perform(&mut session, &format!("!crash {first}"));
-            expect(&mut session, &format!("~!admin remove {first} lost"), "OK");
+            run_script_lines(&mut session, &format!("!crash {first}"));
+            assert_reply(&mut session, &format!("~!admin remove {first} lost"), "OK");
         }
-        _ => perform(&mut session, "!start 5"),
+        _ => run_script_lines(&mut session, "!start 5"),
     }
-    perform(
+    run_script_lines(
         &mut session,
         &format!("!sleep {}ms; !crash {second}; !sleep 10000ms", random.below(700)),
     );
     if is_first_lost || seed % 2 == 1 {
-        perform(&mut session, &format!("!start {second}"));
+        run_script_lines(&mut session, &format!("!start {second}"));
     } else {
-        expect(&mut session, &format!("~!admin remove {second} lost"), "OK");
+        assert_reply(&mut session, &format!("~!admin remove {second} lost"), "OK");
     }
-    perform(&mut session, "!sleep 5000ms; !start 6");
+    run_script_lines(&mut session, "!sleep 5000ms; !start 6");
     await_table(&mut session, |table| {
         let mut shards = table.lines().filter(|line| line.starts_with("shard"));
         ["gone", "moves", "nobody"].iter().all(|word| !table.contains(word))

@@ -10,12 +10,14 @@ use std::time::Duration;
 use aryavarth::disk::sim::CrashPlan;
 use aryavarth_node::AdminRequest;
 use aryavarth_replication::{ShardId, Timing};
-use aryavarth_server::simulation::{ClientEnd, SimServer};
+use aryavarth_server::simulation::{SimServer, SimulatedClientSocket};
 use aryavarth_settings::Routing;
-use aryavarth_sim::simulation::{LinkFault, LinkFaults, MachineId, NoReply, Plan, ScriptedCluster};
+use aryavarth_sim::simulation::{
+    ClusterPlan, LinkFault, LinkFaults, MachineId, NoReply, ScriptedCluster,
+};
 use aryavarth_testkit::golden::show;
-use aryavarth_testkit::{request, take};
-use aryavarth_topology::status::Condition;
+use aryavarth_testkit::{encode_request, take_reply};
+use aryavarth_topology::status::ClusterCondition;
 use aryavarth_topology::{META_GROUP, Mode, ReplicationFactor, ShardCount, Sharding};
 
 const SHARD: ShardId = ShardId(1);
@@ -31,14 +33,15 @@ struct Scene {
 impl Scene {
     fn new(mode: Mode, machines: u64, cluster_timeout: Duration) -> Scene {
         let sharding = Sharding::Fixed(ShardCount::new(1).unwrap());
-        let plan = Plan { sharding, factor: ReplicationFactor::Three, routing: Routing::Forward };
+        let plan =
+            ClusterPlan { sharding, factor: ReplicationFactor::Three, routing: Routing::Forward };
         let mut cluster = ScriptedCluster::new(plan);
         cluster.configure(mode, Timing::scaled_to(cluster_timeout));
         let machines: Vec<_> = (1..=machines).map(MachineId).collect();
         machines.iter().for_each(|machine| cluster.start(*machine).unwrap());
         cluster.wait(10 * cluster_timeout);
         let scene = Scene { cluster, machines };
-        scene.assert_status(&scene.machines, Condition::Ok);
+        scene.assert_status(&scene.machines, ClusterCondition::Ok);
         scene
     }
 
@@ -46,7 +49,7 @@ impl Scene {
         let leads = |server: &SimServer| server.group(shard).is_some_and(|it| it.is_leader());
         let leader =
             self.machines.iter().find(|it| self.cluster.inspect(**it, leads) == Some(true));
-        *leader.unwrap_or_else(|| panic!("no leader:\n{}", self.cluster.table()))
+        *leader.unwrap_or_else(|| panic!("no leader:\n{}", self.cluster.topology_table()))
     }
 
     fn others(&self, machine: MachineId) -> Vec<MachineId> {
@@ -69,22 +72,22 @@ impl Scene {
         self.cluster.set_faults(links.map(|link| (link, fault)).collect());
     }
 
-    fn send(&self, to: MachineId, line: &str) -> ClientEnd {
+    fn send(&self, to: MachineId, line: &str) -> SimulatedClientSocket {
         let connection = self.cluster.connect(to).unwrap();
-        connection.send(&request(&line.split(' ').map(Vec::from).collect::<Vec<_>>()));
+        connection.send(&encode_request(&line.split(' ').map(Vec::from).collect::<Vec<_>>()));
         connection
     }
 
     /// Sends a 3 kB write. The key has a TTL, so the leader also needs the shared clock and time
     /// marks to serve it.
-    fn write(&self, to: MachineId) -> ClientEnd {
+    fn write(&self, to: MachineId) -> SimulatedClientSocket {
         self.send(to, &format!("SET key {} EX 1000", "x".repeat(3_000)))
     }
 
     #[track_caller]
-    fn reply(&self, connection: &ClientEnd) -> String {
+    fn reply(&self, connection: &SimulatedClientSocket) -> String {
         match self.cluster.receive(connection) {
-            Ok(mut bytes) => show::reply(&take(&mut bytes).unwrap()),
+            Ok(mut bytes) => show::format_reply(&take_reply(&mut bytes).unwrap()),
             Err(NoReply::Closed) => "closed".to_owned(),
             Err(NoReply::Silence) => panic!("a request gets no answer"),
         }
@@ -121,7 +124,7 @@ impl Scene {
     }
 
     #[track_caller]
-    fn assert_status(&self, at: &[MachineId], expected: Condition) {
+    fn assert_status(&self, at: &[MachineId], expected: ClusterCondition) {
         for machine in at {
             let summary = self.cluster.inspect(*machine, SimServer::summary).flatten().unwrap();
             assert_eq!(summary.state, expected, "at {machine}: {summary:?}");
@@ -134,7 +137,7 @@ impl Scene {
     fn heal(&self) {
         self.cluster.set_faults(LinkFaults::new());
         self.cluster.wait(15 * SECOND);
-        self.assert_status(&self.machines, Condition::Ok);
+        self.assert_status(&self.machines, ClusterCondition::Ok);
     }
 }
 
@@ -146,13 +149,16 @@ fn each_node_and_direction(mode: Mode, fault: LinkFault, bound_in_seconds: u32) 
     for (sent, received) in [(true, true), (true, false), (false, true)] {
         for &victim in &scene.machines {
             let leads = victim == scene.leader(SHARD);
-            eprintln!("{victim}: sent {sent}, received {received}\n{}", scene.cluster.table());
+            eprintln!(
+                "{victim}: sent {sent}, received {received}\n{}",
+                scene.cluster.topology_table()
+            );
             scene.disturb(fault, |from, to| sent && from == victim || received && to == victim);
             scene.assert_answers(bound_in_seconds);
             // Large entries travel only from the leader to its followers.
             if matches!(fault, LinkFault::Cut) || if leads { sent } else { received } {
                 scene.assert_writes(&scene.others(victim));
-                scene.assert_status(&scene.others(victim), Condition::AtRisk);
+                scene.assert_status(&scene.others(victim), ClusterCondition::AtRisk);
             }
             scene.heal();
         }
@@ -214,12 +220,12 @@ fn one_cut_link_is_a_risk_and_no_outage() {
         let leader = scene.others(meta_leader).into_iter().rfind(has_replica).unwrap();
         scene.transfer(leader);
         for other in scene.others(meta_leader) {
-            eprintln!("{mode:?}: {meta_leader} and {other}\n{}", scene.cluster.table());
+            eprintln!("{mode:?}: {meta_leader} and {other}\n{}", scene.cluster.topology_table());
             let ends = [meta_leader, other];
             scene.disturb(LinkFault::Cut, |from, to| ends.contains(&from) && ends.contains(&to));
             scene.assert_answers(6);
             scene.assert_writes(&scene.others(meta_leader));
-            scene.assert_status(&scene.machines, Condition::AtRisk);
+            scene.assert_status(&scene.machines, ClusterCondition::AtRisk);
             let follows_in_vain = other == leader && has_replica(&meta_leader);
             assert_eq!(scene.readiness_problem(meta_leader).is_some(), follows_in_vain);
             scene.heal();
@@ -241,7 +247,7 @@ fn nodes_restart_and_hand_over_with_round_trips_of_half_the_cluster_timeout() {
             machines.iter().for_each(|it| scene.cluster.start(*it).unwrap());
             scene.cluster.wait(20 * cluster_timeout);
             scene.assert_writes(&machines);
-            scene.assert_status(&machines, Condition::Ok);
+            scene.assert_status(&machines, ClusterCondition::Ok);
             if cluster_timeout == SECOND {
                 scene.transfer(scene.others(scene.leader(SHARD))[0]);
             }
@@ -260,7 +266,7 @@ fn the_cluster_timeout_changes_in_a_rolling_restart() {
             scene.cluster.wait(15 * SECOND);
             scene.transfer(machine);
             scene.assert_writes(&scene.machines);
-            scene.assert_status(&scene.machines, Condition::Ok);
+            scene.assert_status(&scene.machines, ClusterCondition::Ok);
         }
     }
 }

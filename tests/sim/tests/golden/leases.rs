@@ -1,23 +1,23 @@
 //! Tests that a leader's lease expires even while its machine is suspended.
 
-use aryavarth::planted::{Planted, plant};
+use aryavarth::planted::{PlantedBug, inject_bug};
 
-use super::recovery::{await_table, begin, expect, perform};
+use super::recovery::{assert_reply, await_table, run_script_lines, start_with_keys};
 
 /// Suspends a leader, changes a key through its successor, and returns what the old leader replies
 /// for that key once it resumes. The old leader stays partitioned, because any message from the new
 /// term would also end its lease.
 fn read_after_suspension() -> String {
-    let mut session = begin("!shards 1");
-    perform(&mut session, "!start 2 3");
+    let mut session = start_with_keys("!shards 1");
+    run_script_lines(&mut session, "!start 2 3");
     await_table(&mut session, |table| {
         table.matches("on 1 2 3,").count() == 2 && !table.contains("moves")
     });
-    expect(&mut session, "~!admin transfer all 1", "OK");
-    expect(&mut session, "~> SET name old", "OK");
-    perform(&mut session, "!pause 1; !cut 1 | 2 3; @2");
-    expect(&mut session, "~> SET name new", "OK");
-    perform(&mut session, "!resume 1; @1");
+    assert_reply(&mut session, "~!admin transfer all 1", "OK");
+    assert_reply(&mut session, "~> SET name old", "OK");
+    run_script_lines(&mut session, "!pause 1; !cut 1 | 2 3; @2");
+    assert_reply(&mut session, "~> SET name new", "OK");
+    run_script_lines(&mut session, "!resume 1; @1");
     session.perform("> GET name")
 }
 
@@ -29,6 +29,6 @@ fn a_resumed_leader_serves_no_stale_value() {
 
 #[test]
 fn a_lease_on_a_clock_that_stops_is_found() {
-    plant(Some(Planted::LeaseOnStoppingClock));
+    inject_bug(Some(PlantedBug::LeaseOnStoppingClock));
     assert_eq!(read_after_suspension().trim_end(), "\"old\"");
 }

@@ -24,7 +24,7 @@ impl Write for LogOfThread {
 }
 
 /// Starts capturing log output on this thread, discarding anything captured earlier.
-pub fn begin() {
+pub fn start_capture() {
     static SUBSCRIBED: Once = Once::new();
     SUBSCRIBED.call_once(|| {
         let format = tracing_subscriber::fmt().without_time().with_target(false).with_ansi(false);

@@ -6,11 +6,11 @@ use std::time::Duration;
 use aryavarth::disk::sim::{CrashPlan, SimDisk};
 use aryavarth_node::AdminRequest;
 use aryavarth_replication::Timing;
-use aryavarth_server::simulation::{ClientEnd, SimServer};
+use aryavarth_server::simulation::{SimServer, SimulatedClientSocket};
 use aryavarth_settings::Routing;
-use aryavarth_sim::simulation::{MachineId, NoReply, Plan, ScriptedCluster};
-use aryavarth_testkit::golden::{merged, show, steps, words};
-use aryavarth_testkit::{Reply, request, take};
+use aryavarth_sim::simulation::{ClusterPlan, MachineId, NoReply, ScriptedCluster};
+use aryavarth_testkit::golden::{merge_with_patterns, run_steps, show, split_args};
+use aryavarth_testkit::{Reply, encode_request, take_reply};
 use aryavarth_topology::{Mode, ReplicationFactor, ShardCount, Sharding};
 
 use super::node_logs;
@@ -18,12 +18,12 @@ use super::node_logs;
 /// Maximum number of attempts for a script line that is retried. `BETWEEN` is the delay between
 /// attempts.
 const TRIES: u32 = 200;
-const BETWEEN: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Overall time limit for retrying a line, which matters when each attempt is slow.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Session {
-    plan: Plan,
+    plan: ClusterPlan,
     cluster: Option<ScriptedCluster>,
     connections: BTreeMap<String, Connection>,
     /// The name of the current connection: a machine number, optionally followed by a label.
@@ -36,16 +36,16 @@ pub struct Session {
 }
 
 struct Connection {
-    end: ClientEnd,
+    end: SimulatedClientSocket,
     received: Vec<u8>,
 }
 
 /// Runs a script and returns its text with the actual output in place of the expected output.
 pub fn run(script: &str) -> String {
-    node_logs::begin();
+    node_logs::start_capture();
     let mut session = Session::new();
-    steps(script, &['>', '@', '!', '~'], |line, expected| {
-        let got = session.follow(line, expected);
+    run_steps(script, &['>', '@', '!', '~'], |line, expected| {
+        let got = session.run_line(line, expected);
         let violation = session.cluster.as_ref().and_then(ScriptedCluster::violation);
         assert_eq!(violation, None, "after {line:?}");
         got
@@ -54,7 +54,7 @@ pub fn run(script: &str) -> String {
 
 impl Session {
     pub fn new() -> Session {
-        let plan = Plan {
+        let plan = ClusterPlan {
             sharding: Sharding::Fixed(ShardCount::new(3).unwrap()),
             factor: ReplicationFactor::Three,
             routing: Routing::Redirect,
@@ -74,7 +74,7 @@ impl Session {
 
     /// Executes a command or directive and returns its output. A line starting with `~` is retried
     /// until the output matches `expected`.
-    pub fn follow(&mut self, line: &str, expected: &[&str]) -> Vec<String> {
+    pub fn run_line(&mut self, line: &str, expected: &[&str]) -> Vec<String> {
         let (line, tries) = match line.strip_prefix('~') {
             Some(line) => (line, TRIES),
             None => (line, 1),
@@ -87,10 +87,10 @@ impl Session {
                 if now > *deadline.get_or_insert(now + RETRY_TIMEOUT) {
                     break;
                 }
-                self.cluster().wait(BETWEEN);
+                self.cluster().wait(RETRY_DELAY);
             }
             let actual = self.perform(line);
-            got = merged(expected, &actual.lines().collect::<Vec<_>>());
+            got = merge_with_patterns(expected, &actual.lines().collect::<Vec<_>>());
             if got == expected {
                 break;
             }
@@ -104,16 +104,16 @@ impl Session {
             return String::new();
         }
         if let Some(command) = line.strip_prefix("> ") {
-            let words = words(command).unwrap_or_else(|| panic!("unbalanced quotes: {line}"));
-            return show::reply(&self.call(&words));
+            let words = split_args(command).unwrap_or_else(|| panic!("unbalanced quotes: {line}"));
+            return show::format_reply(&self.call(&words));
         }
         let (directive, rest) = line.split_once(' ').unwrap_or((line, ""));
         match directive {
             "!send" => {
-                let words = words(rest).unwrap_or_else(|| panic!("unbalanced quotes: {line}"));
+                let words = split_args(rest).unwrap_or_else(|| panic!("unbalanced quotes: {line}"));
                 assert!(self.send(&words), "no node to send to: {line}");
             }
-            "!read" => return show::reply(&self.reply()),
+            "!read" => return show::format_reply(&self.reply()),
             "!shards" => {
                 self.plan.sharding = Sharding::Fixed(ShardCount::new(number(rest)).unwrap())
             }
@@ -124,7 +124,7 @@ impl Session {
             "!routing" if rest == "forward" => self.plan.routing = Routing::Forward,
             "!replicated" => self.cluster().configure(Mode::Replicated, Timing::default()),
             "!start" => return self.start(machines(rest)),
-            "!launch" => self.cluster().launch(MachineId(number(rest))).unwrap(),
+            "!launch" => self.cluster().start_without_waiting(MachineId(number(rest))).unwrap(),
             "!repairs" => self.cluster().enable_repairs(number(rest.trim_end_matches('s'))),
             "!corrupt" | "!wipe" | "!forge" | "!image" | "!rollback" | "!exists" => {
                 return self.use_disk(directive, rest);
@@ -144,30 +144,34 @@ impl Session {
             "!recover" => return self.recover(None),
             "!confirm" => return self.recover(Some(self.code.clone())),
             "!ended" => {
-                let why = self.cluster().ended(MachineId(number(rest)));
+                let why = self.cluster().exit_reason(MachineId(number(rest)));
                 return why.map_or_else(|| "no\n".to_owned(), |why| format!("{why}\n"));
             }
             "!release" => self.cluster().release = number(rest),
-            "!versions" => return self.cluster().versions(),
-            "!table" => return self.cluster().table(),
+            "!versions" => return self.cluster().format_versions(),
+            "!table" => return self.cluster().topology_table(),
             "!crash" => self.end(rest, CrashPlan::LoseUnsynced),
             "!kill" => self.end(rest, CrashPlan::KillProcess),
             "!clock" => {
                 let (machine, ahead) = rest.split_once(' ').expect("a machine, and seconds");
                 let ahead: i64 = number(ahead.trim_end_matches('s'));
-                self.cluster().set_clock(MachineId(number(machine)), 1000 * ahead);
+                self.cluster().set_clock_skew(MachineId(number(machine)), 1000 * ahead);
             }
             "!pause" => self.cluster().pause(MachineId(number(rest))),
             "!resume" => self.cluster().resume(MachineId(number(rest))),
-            "!cut" => self.cluster().cut(&rest.split('|').map(machines).collect::<Vec<_>>()),
-            "!fill" => machines(rest).into_iter().for_each(|machine| self.cluster().fill(machine)),
-            "!free" => machines(rest).into_iter().for_each(|machine| self.cluster().free(machine)),
+            "!cut" => self.cluster().partition(&rest.split('|').map(machines).collect::<Vec<_>>()),
+            "!fill" => {
+                machines(rest).into_iter().for_each(|machine| self.cluster().fill_disk(machine))
+            }
+            "!free" => machines(rest)
+                .into_iter()
+                .for_each(|machine| self.cluster().remove_disk_limit(machine)),
             "!compact" => {
                 let outcomes =
                     machines(rest).into_iter().map(|machine| self.cluster().compact(machine));
                 return outcomes.filter_map(Result::err).map(|why| format!("{why}\n")).collect();
             }
-            "!repair" => self.cluster().cut(&[]),
+            "!repair" => self.cluster().partition(&[]),
             "!sleep" => {
                 let millis = rest.strip_suffix("ms").unwrap_or_else(|| panic!("no span: {rest}"));
                 self.cluster().wait(Duration::from_millis(number(millis)));
@@ -184,7 +188,9 @@ impl Session {
         match directive {
             "!forge" => {
                 let mut words = text.split(' ');
-                self.cluster().forge(machine, words.next().unwrap(), words.next()).unwrap();
+                self.cluster()
+                    .tamper_with_values(machine, words.next().unwrap(), words.next())
+                    .unwrap();
             }
             "!corrupt" | "!wipe" => {
                 let (text, before) = text
@@ -323,7 +329,7 @@ impl Session {
             let connection = Connection { end, received: Vec::new() };
             self.connections.insert(self.current.clone(), connection);
         }
-        self.connections[&self.current].end.send(&request(words));
+        self.connections[&self.current].end.send(&encode_request(words));
         true
     }
 
@@ -332,7 +338,7 @@ impl Session {
         let cluster = self.cluster.as_mut().expect("a request was sent");
         let connection = self.connections.get_mut(&self.current).expect("a request was sent");
         loop {
-            if let Some(reply) = take(&mut connection.received) {
+            if let Some(reply) = take_reply(&mut connection.received) {
                 return reply;
             }
             match cluster.receive(&connection.end) {

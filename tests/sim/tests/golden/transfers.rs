@@ -6,16 +6,16 @@ use aryavarth_node::AdminRequest;
 use aryavarth_replication::simulation::Host;
 use aryavarth_sim::simulation::{LinkFault, MachineId};
 
-use super::recovery::{await_table, begin, expect, perform};
+use super::recovery::{assert_reply, await_table, run_script_lines, start_with_keys};
 
 #[test]
 fn a_long_transfer_continues_after_a_late_election() {
-    let mut session = begin("!shards 16");
-    perform(&mut session, "!start 2 3");
+    let mut session = start_with_keys("!shards 16");
+    run_script_lines(&mut session, "!start 2 3");
     await_table(&mut session, |table| table.matches("on 1 2 3").count() == 17);
-    expect(&mut session, "~!admin transfer all 2", "OK");
+    assert_reply(&mut session, "~!admin transfer all 2", "OK");
     await_table(&mut session, |table| !table.contains("shard 0 on 1 2 3, led by 2"));
-    expect(&mut session, "~!admin transfer 0 1", "OK");
+    assert_reply(&mut session, "~!admin transfer 0 1", "OK");
     let links = (1..=3).flat_map(|from| (1..=3).map(move |to| (MachineId(from), MachineId(to))));
     let delay = LinkFault::Delay(Duration::from_millis(40));
     session.cluster().set_faults(links.map(|link| (link, delay)).collect());
@@ -27,12 +27,12 @@ fn a_long_transfer_continues_after_a_late_election() {
             sender.send(node.send_admin_request(request).await).unwrap();
         });
     });
-    perform(&mut session, "!sleep 5500ms");
+    run_script_lines(&mut session, "!sleep 5500ms");
     assert!(outcome.try_recv().is_err(), "the transfer is too short for this test");
-    perform(&mut session, "!crash 1; !repair");
+    run_script_lines(&mut session, "!crash 1; !repair");
     await_table(&mut session, |table| {
         table.lines().rev().take(16).all(|line| line.ends_with("led by 3"))
     });
-    perform(&mut session, "!sleep 500ms");
+    run_script_lines(&mut session, "!sleep 500ms");
     outcome.try_recv().unwrap().unwrap();
 }

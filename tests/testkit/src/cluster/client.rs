@@ -14,7 +14,7 @@ const SEARCH: Duration = Duration::from_secs(15);
 
 /// Determines which nodes a client sends its requests to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Habit {
+enum NodeSelection {
     /// The client follows redirects, and tries other nodes until one answers.
     Follows,
     /// The client asks only one node, so a test sees that node's answers even if they are stale.
@@ -33,7 +33,7 @@ pub enum Outcome {
 
 /// A cluster client that retries on other nodes until one of them replies.
 pub struct Client {
-    habit: Habit,
+    habit: NodeSelection,
     open: fn(&str) -> io::Result<Connection>,
     search: Duration,
     addresses: Vec<String>,
@@ -45,7 +45,7 @@ impl Client {
     /// Creates a client with long timeouts, which waits for slow nodes.
     pub fn new(addresses: Vec<String>) -> Client {
         Client {
-            habit: Habit::Follows,
+            habit: NodeSelection::Follows,
             open: Connection::open,
             search: TIMEOUT,
             addresses,
@@ -56,13 +56,17 @@ impl Client {
 
     /// Creates a client that gives up on a silent node after a few seconds, because the node may be
     /// frozen or partitioned.
-    pub fn impatient(addresses: Vec<String>) -> Client {
-        Client { open: Connection::probe, search: SEARCH, ..Client::new(addresses) }
+    pub fn with_short_timeouts(addresses: Vec<String>) -> Client {
+        Client {
+            open: Connection::open_with_short_timeout,
+            search: SEARCH,
+            ..Client::new(addresses)
+        }
     }
 
     /// Creates a client with short timeouts that only ever talks to the node at `address`.
-    pub fn of(address: String) -> Client {
-        Client { habit: Habit::Stays, ..Client::impatient(vec![address]) }
+    pub fn pinned_to(address: String) -> Client {
+        Client { habit: NodeSelection::Stays, ..Client::with_short_timeouts(vec![address]) }
     }
 
     fn connect(&mut self, address: &str) -> io::Result<&mut Connection> {
@@ -74,21 +78,21 @@ impl Client {
 
     /// Sends a request, retrying only as long as it is certain that the request has not been
     /// executed.
-    pub fn ask(&mut self, words: &[&str]) -> Outcome {
+    pub fn send_request(&mut self, words: &[&str]) -> Outcome {
         let since = Instant::now();
         let mut address = match &self.connection {
             Some((address, _)) => address.clone(),
             None => self.another(),
         };
         while since.elapsed() < self.search {
-            match self.connect(&address).map(|connection| connection.ask(words)) {
+            match self.connect(&address).map(|connection| connection.query(words)) {
                 // Connecting failed, so the request was not sent and is safe to retry.
                 Err(_) => {
                     self.connection = None;
                     address = self.another();
                 }
                 Ok(Ok(Reply::Error(error))) => match error.split(' ').next().unwrap() {
-                    "MOVED" if self.habit == Habit::Follows => {
+                    "MOVED" if self.habit == NodeSelection::Follows => {
                         address = error.rsplit(' ').next().unwrap().to_owned();
                         continue;
                     }
@@ -108,7 +112,7 @@ impl Client {
             }
             check_processes();
             std::thread::sleep(Duration::from_millis(20));
-            if self.habit == Habit::Stays {
+            if self.habit == NodeSelection::Stays {
                 break;
             }
         }

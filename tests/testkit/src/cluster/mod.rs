@@ -14,10 +14,10 @@ use tempfile::TempDir;
 
 pub use self::client::{Client, Outcome};
 pub use self::network::{Namespace, Network};
-pub use self::proxies::{Lines, Weather};
+pub use self::proxies::{LinkCondition, LinkProxies};
 use crate::connection::Connection;
 use crate::ports::free_port;
-use crate::process::{Log, Process, end_with_thread, isolated, program};
+use crate::process::{Log, Process, binary_path, isolated_command, kill_on_thread_exit};
 use crate::wait::{TIMEOUT, poll};
 
 /// The client port of a node that runs in its own network namespace. `PEER_PORT` is the matching
@@ -26,7 +26,7 @@ pub const CLIENT_PORT: u16 = 6379;
 pub const PEER_PORT: u16 = 16379;
 
 /// A node's addresses and settings, and its process while it is running.
-struct Site {
+struct TestNode {
     client: String,
     peer: String,
     /// Extra command-line arguments for this node only.
@@ -52,14 +52,14 @@ pub enum Timeouts {
 }
 
 fn command_of(addresses: &str, words: &[&str]) -> Command {
-    let mut command = isolated(&program("aryavarth"));
+    let mut command = isolated_command(&binary_path("aryavarth"));
     command.args(["--addr", addresses]).args(words);
     command
 }
 
 /// A cluster of server processes for tests. Its nodes are numbered from 0.
 pub struct TestCluster {
-    sites: Vec<Site>,
+    sites: Vec<TestNode>,
     /// The initial number of shards, or `None` if shards are split as the cluster grows.
     shards: Option<u16>,
     lost_after: &'static str,
@@ -80,11 +80,11 @@ impl TestCluster {
     /// Starts `count` nodes on this machine and waits until all replicas are in place. Silent nodes
     /// are never declared lost.
     pub fn start(count: usize, shards: impl Into<Option<u16>>) -> TestCluster {
-        TestCluster::plan(count, shards).begun()
+        TestCluster::new_unstarted(count, shards).start_all()
     }
 
     /// Prepares a cluster of `count` nodes without starting any of them.
-    pub fn plan(count: usize, shards: impl Into<Option<u16>>) -> TestCluster {
+    pub fn new_unstarted(count: usize, shards: impl Into<Option<u16>>) -> TestCluster {
         // Give each cluster its own loopback address, so that another cluster's connections cannot
         // take its ports.
         static NEXT: AtomicU16 = AtomicU16::new(0);
@@ -114,13 +114,13 @@ impl TestCluster {
     }
 
     /// Sets how long a node may be silent before it is declared permanently lost.
-    pub fn losing_after(mut self, lost_after: &'static str) -> TestCluster {
+    pub fn node_lost_after(mut self, lost_after: &'static str) -> TestCluster {
         self.lost_after = lost_after;
         self
     }
 
     /// Sets extra command-line arguments for all nodes.
-    pub fn with(mut self, settings: &'static [&'static str]) -> TestCluster {
+    pub fn with_args(mut self, settings: &'static [&'static str]) -> TestCluster {
         self.settings = settings;
         self
     }
@@ -143,14 +143,14 @@ impl TestCluster {
 
     /// Makes the nodes communicate over TLS. `directory` must contain `0.pem`, `0.key` and `0.ca`
     /// for node 0, and likewise for each other node.
-    pub fn secured_by(mut self, directory: &Path) -> TestCluster {
+    pub fn with_peer_tls(mut self, directory: &Path) -> TestCluster {
         self.certificates = Some(directory.to_owned());
         self
     }
 
     /// Runs each node in its own namespace of `network`, while the test thread stays in the outer
     /// namespace.
-    pub fn on(mut self, network: Network) -> TestCluster {
+    pub fn on_network(mut self, network: Network) -> TestCluster {
         for (node, site) in self.sites.iter_mut().enumerate() {
             let host = network.address(node);
             site.client = format!("{host}:{CLIENT_PORT}");
@@ -161,8 +161,8 @@ impl TestCluster {
     }
 
     /// Starts all nodes and waits until all replicas are in place.
-    pub fn begun(mut self) -> TestCluster {
-        (0..self.sites.len()).for_each(|node| self.run(node));
+    pub fn start_all(mut self) -> TestCluster {
+        (0..self.sites.len()).for_each(|node| self.start_node(node));
         self.await_healthy();
         self
     }
@@ -173,7 +173,7 @@ impl TestCluster {
 
     /// Runs `work` on a new thread in the clients' network namespace.
     pub fn spawn(&self, work: impl FnOnce() + Send + 'static) -> JoinHandle<()> {
-        let outside = self.network.as_ref().map(Network::outside);
+        let outside = self.network.as_ref().map(Network::client_namespace);
         std::thread::spawn(move || {
             if let Some(outside) = outside {
                 outside.enter();
@@ -189,11 +189,11 @@ impl TestCluster {
         let address = |host: &str| format!("{host}:{}", free_port(host));
         let client = address(&self.host);
         let peer = address(&own_host);
-        self.sites.push(Site { client, peer, settings: Vec::new(), process: None });
+        self.sites.push(TestNode { client, peer, settings: Vec::new(), process: None });
     }
 
     /// Assigns new addresses to all nodes, which must be stopped.
-    pub fn move_all(&mut self) {
+    pub fn reassign_addresses(&mut self) {
         let before = self.sites.len();
         (0..before).for_each(|_| self.add_site());
         self.sites.drain(..before);
@@ -201,8 +201,8 @@ impl TestCluster {
 
     /// Builds the command that runs a node with the given data directory, client address and peer
     /// address.
-    pub fn serve(&self, store: &Path, client: &str, peer: &str) -> Command {
-        let mut command = isolated(&program("aryavarth"));
+    pub fn serve_command(&self, store: &Path, client: &str, peer: &str) -> Command {
+        let mut command = isolated_command(&binary_path("aryavarth"));
         command
             .args(["serve", "--cluster"])
             // Use an environment variable, so that an individual node can override it with a
@@ -223,13 +223,13 @@ impl TestCluster {
         if self.network.is_some() {
             command.args(["--protected-mode", "no"]);
         }
-        end_with_thread(&mut command);
+        kill_on_thread_exit(&mut command);
         command
     }
 
     /// Starts a node and waits until it accepts connections. A node with existing data resumes.
     /// Otherwise the first node bootstraps the cluster and the others join it.
-    pub fn run(&mut self, node: usize) {
+    pub fn start_node(&mut self, node: usize) {
         let before = self.count_in_log(node, "serving version");
         self.start_process(node);
         let mut process = self.sites[node].process.take().unwrap();
@@ -243,7 +243,7 @@ impl TestCluster {
     /// Starts a node's process without waiting for it to accept connections.
     pub fn start_process(&mut self, node: usize) {
         let site = &self.sites[node];
-        let mut command = self.serve(&self.store(node), &site.client, &site.peer);
+        let mut command = self.serve_command(&self.store_path(node), &site.client, &site.peer);
         command.args(&site.settings);
         match (&self.join, node) {
             (Some(join), _) => command.env("ARYAVARTH_JOIN", join),
@@ -261,38 +261,39 @@ impl TestCluster {
         }
         let process = match &self.network {
             None => Process::spawn(&mut command, &self.log_file(node)),
-            Some(network) => network
-                .inside(&network.host(node), || Process::spawn(&mut command, &self.log_file(node))),
+            Some(network) => network.run_in_namespace(&network.host_namespace(node), || {
+                Process::spawn(&mut command, &self.log_file(node))
+            }),
         };
         self.sites[node].process = Some(process.unwrap());
     }
 
     /// Starts a standalone server with a node's directory and address, and waits until it accepts
     /// connections.
-    pub fn start_single(&self, node: usize, settings: &[&str]) -> Process {
+    pub fn start_standalone(&self, node: usize, settings: &[&str]) -> Process {
         let words = ["serve", "--admin-address", "", "--dir"];
         let mut command = command_of(self.address(node), &words);
         let log = Log(self.directory.path().join(format!("single-{node}.log")));
         let mut process =
-            Process::spawn(command.arg(self.store(node)).args(settings), &log).unwrap();
+            Process::spawn(command.arg(self.store_path(node)).args(settings), &log).unwrap();
         process.await_ready(&log, || Connection::open(self.address(node)).is_ok());
         process
     }
 
-    /// Spawns a command built by [`serve`](TestCluster::serve), logging to the log file of `node`.
+    /// Spawns a command built by [`serve_command`](TestCluster::serve_command), logging to the log file of `node`.
     /// Returns immediately.
     pub fn start_command(&self, node: usize, command: &mut Command) -> Process {
         Process::spawn(command, &self.log_file(node)).unwrap()
     }
 
     /// Starts an additional node on this machine and returns its number.
-    pub fn add(&mut self) -> usize {
+    pub fn add_node(&mut self) -> usize {
         self.add_site();
-        self.run(self.sites.len() - 1);
+        self.start_node(self.sites.len() - 1);
         self.sites.len() - 1
     }
 
-    pub fn store(&self, node: usize) -> PathBuf {
+    pub fn store_path(&self, node: usize) -> PathBuf {
         self.directory.path().join(format!("node-{node}"))
     }
 
@@ -324,7 +325,7 @@ impl TestCluster {
         &self.sites[node].client
     }
 
-    pub fn peer(&self, node: usize) -> &str {
+    pub fn peer_address(&self, node: usize) -> &str {
         &self.sites[node].peer
     }
 
@@ -337,12 +338,12 @@ impl TestCluster {
     }
 
     /// Returns the client addresses of the running nodes.
-    pub fn running(&self) -> Vec<String> {
+    pub fn running_addresses(&self) -> Vec<String> {
         self.live().map(|node| self.address(node).to_owned()).collect()
     }
 
     /// Returns the process ID of a running node.
-    pub fn process(&self, node: usize) -> String {
+    pub fn pid(&self, node: usize) -> String {
         self.sites[node].process.as_ref().unwrap().id().to_string()
     }
 
@@ -364,18 +365,18 @@ impl TestCluster {
     /// Sends `SIGTERM` to a node, waits for it to exit, and returns its exit code.
     pub fn stop(&mut self, node: usize) -> Option<i32> {
         self.signal(node, "-TERM");
-        self.await_end(node)
+        self.await_exit(node)
     }
 
     /// Returns whether a node has exited on its own. The test must have called `allow_exit` first.
-    pub fn has_ended(&mut self, node: usize) -> bool {
+    pub fn has_exited(&mut self, node: usize) -> bool {
         let process = self.sites[node].process.as_mut();
         process.is_some_and(|process| process.status().is_some())
     }
 
     /// Waits for a node to exit and returns its exit code.
-    pub fn await_end(&mut self, node: usize) -> Option<i32> {
-        let status = self.sites[node].process.take().unwrap().await_end();
+    pub fn await_exit(&mut self, node: usize) -> Option<i32> {
+        let status = self.sites[node].process.take().unwrap().await_exit();
         status.unwrap_or_else(|| panic!("node {node} does not end: {}", self.log(node))).code()
     }
 
@@ -392,7 +393,7 @@ impl TestCluster {
 
     /// Runs an `aryavarth cluster` subcommand against a node, and returns its exit code and
     /// combined output.
-    pub fn operate(&self, node: usize, words: &[&str]) -> (Option<i32>, String) {
+    pub fn run_cluster_command(&self, node: usize, words: &[&str]) -> (Option<i32>, String) {
         let output = self.command(node, &[&["cluster"], words].concat()).output().unwrap();
         let said = [output.stdout, output.stderr].concat();
         (output.status.code(), String::from_utf8_lossy(&said).into_owned())
@@ -403,13 +404,16 @@ impl Drop for TestCluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
             for node in self.live() {
-                eprintln!("--- the leaders, as node {node} knows them: {}", self.leaders(node));
+                eprintln!(
+                    "--- the leaders, as node {node} knows them: {}",
+                    self.format_leaders(node)
+                );
             }
         }
         self.sites.iter_mut().for_each(|site| drop(site.process.take()));
         if std::thread::panicking() {
             for node in 0..self.sites.len() {
-                eprintln!("--- node {node}, the end of its log:\n{}", self.log_file(node).end());
+                eprintln!("--- node {node}, the end of its log:\n{}", self.log_file(node).tail());
             }
         }
     }

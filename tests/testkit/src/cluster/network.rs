@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use super::proxies::Lines;
+use super::proxies::LinkProxies;
 
 const PREFIX: &str = "aryavarth-test";
 
@@ -37,7 +37,7 @@ impl Namespace {
     }
 
     /// Runs a batch of `ip` commands in this namespace.
-    pub fn ip(&self, commands: &str) {
+    pub fn run_ip_commands(&self, commands: &str) {
         ip(&["-n", &self.0], commands)
             .unwrap_or_else(|why| panic!("{}: {why}: {commands}", self.0));
     }
@@ -71,7 +71,7 @@ pub struct Network {
     hosts: usize,
     home: File,
     /// The fault-injecting proxies that carry the traffic between nodes, if enabled.
-    pub lines: Option<Lines>,
+    pub lines: Option<LinkProxies>,
 }
 
 impl Network {
@@ -85,15 +85,15 @@ impl Network {
         ip(&[], &format!("netns add {name}\n")).unwrap();
         let network = Network { name, hosts, home, lines: None };
         network.build();
-        network.outside().enter();
+        network.client_namespace().enter();
         network
     }
 
     /// Creates a network like [`new`](Network::new), but routes the traffic between nodes through
-    /// [`Lines`] so that faults can be injected.
-    pub fn with_lines(hosts: usize) -> Network {
+    /// [`LinkProxies`] so that faults can be injected.
+    pub fn with_proxies(hosts: usize) -> Network {
         let mut network = Network::new(hosts);
-        network.lines = Some(Lines::lay(&network, hosts));
+        network.lines = Some(LinkProxies::start(&network, hosts));
         network
     }
 
@@ -103,29 +103,30 @@ impl Network {
              addr add 10.77.0.254/24 dev bridge\n",
         );
         for host in 0..self.hosts {
-            let name = &self.host(host).0;
+            let name = &self.host_namespace(host).0;
             ip(&[], &format!("netns add {name}\n")).unwrap();
             commands.push_str(&format!(
                 "link add port{host} type veth peer name eth0 netns {name}\n\
                  link set port{host} master bridge\nlink set port{host} up\n"
             ));
         }
-        self.outside().ip(&commands);
+        self.client_namespace().run_ip_commands(&commands);
         for host in 0..self.hosts {
             let address = self.address(host);
-            self.host(host)
-                .ip(&format!("link set lo up\nlink set eth0 up\naddr add {address}/24 dev eth0\n"));
+            self.host_namespace(host).run_ip_commands(&format!(
+                "link set lo up\nlink set eth0 up\naddr add {address}/24 dev eth0\n"
+            ));
         }
     }
 
     /// Returns the namespace of the clients and of everything else that does not run on a node's
     /// machine.
-    pub fn outside(&self) -> Namespace {
+    pub fn client_namespace(&self) -> Namespace {
         Namespace(self.name.clone())
     }
 
     /// Returns the namespace that emulates a node's machine.
-    pub fn host(&self, host: usize) -> Namespace {
+    pub fn host_namespace(&self, host: usize) -> Namespace {
         Namespace(format!("{}-{host}", self.name))
     }
 
@@ -134,39 +135,40 @@ impl Network {
     }
 
     /// Runs `work` inside `namespace`, then moves the current thread back to the outer namespace.
-    pub fn inside<T>(&self, namespace: &Namespace, work: impl FnOnce() -> T) -> T {
+    pub fn run_in_namespace<T>(&self, namespace: &Namespace, work: impl FnOnce() -> T) -> T {
         namespace.enter();
         let result = work();
-        self.outside().enter();
+        self.client_namespace().enter();
         result
     }
 
     /// Starts silently dropping all packets from machine `from` to machine `to`.
-    pub fn cut(&self, from: usize, to: usize) {
-        self.host(from).ip(&format!(
+    pub fn cut_link(&self, from: usize, to: usize) {
+        self.host_namespace(from).run_ip_commands(&format!(
             "neigh replace {} lladdr 02:00:00:00:00:00 dev eth0 nud permanent\n",
             self.address(to)
         ));
     }
 
     /// Restores packet delivery from machine `from` to machine `to`.
-    pub fn repair(&self, from: usize, to: usize) {
-        self.host(from).ip(&format!("neigh del {} dev eth0\n", self.address(to)));
+    pub fn restore_link(&self, from: usize, to: usize) {
+        self.host_namespace(from)
+            .run_ip_commands(&format!("neigh del {} dev eth0\n", self.address(to)));
     }
 
     /// Cuts the link between each pair of machines in both directions.
-    pub fn part(&self, pairs: &[(usize, usize)]) {
+    pub fn partition(&self, pairs: &[(usize, usize)]) {
         for (one, other) in pairs {
-            self.cut(*one, *other);
-            self.cut(*other, *one);
+            self.cut_link(*one, *other);
+            self.cut_link(*other, *one);
         }
     }
 
     /// Restores the link between each pair of machines in both directions.
-    pub fn join(&self, pairs: &[(usize, usize)]) {
+    pub fn heal(&self, pairs: &[(usize, usize)]) {
         for (one, other) in pairs {
-            self.repair(*one, *other);
-            self.repair(*other, *one);
+            self.restore_link(*one, *other);
+            self.restore_link(*other, *one);
         }
     }
 
@@ -174,18 +176,20 @@ impl Network {
     pub fn set_mtu(&self, host: usize, mtu: u32) {
         // Disable segmentation offload, because the kernel does not check the size of packets that
         // it has yet to segment.
-        (0..self.hosts).for_each(|host| self.host(host).ip("link set eth0 gso_max_segs 1\n"));
-        self.outside().ip(&format!("link set port{host} mtu {mtu}\n"));
+        (0..self.hosts).for_each(|host| {
+            self.host_namespace(host).run_ip_commands("link set eth0 gso_max_segs 1\n")
+        });
+        self.client_namespace().run_ip_commands(&format!("link set port{host} mtu {mtu}\n"));
     }
 
     /// Disconnects a machine from the bridge, so that neither nodes nor clients can reach it.
     pub fn unplug(&self, host: usize) {
-        self.outside().ip(&format!("link set port{host} down\n"));
+        self.client_namespace().run_ip_commands(&format!("link set port{host} down\n"));
     }
 
     /// Reconnects a machine to the bridge after `unplug`.
     pub fn plug(&self, host: usize) {
-        self.outside().ip(&format!("link set port{host} up\n"));
+        self.client_namespace().run_ip_commands(&format!("link set port{host} up\n"));
     }
 }
 
@@ -195,7 +199,7 @@ impl Drop for Network {
         self.lines = None;
         enter(&self.home);
         for host in 0..self.hosts {
-            let _ = ip(&[], &format!("netns del {}\n", self.host(host).0));
+            let _ = ip(&[], &format!("netns del {}\n", self.host_namespace(host).0));
         }
         let _ = ip(&[], &format!("netns del {}\n", self.name));
     }

@@ -24,7 +24,7 @@ const TICK: Duration = Duration::from_millis(10);
 
 /// The fault, if any, that a proxy applies to the traffic on its link.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub enum Weather {
+pub enum LinkCondition {
     Clear,
     /// Delays all data by the given duration.
     Late(Duration),
@@ -43,50 +43,51 @@ pub enum Weather {
 }
 
 /// The proxies for all links of a network, keyed by connecting and accepting node.
-pub struct Lines {
-    lines: BTreeMap<(usize, usize), Arc<Line>>,
+pub struct LinkProxies {
+    lines: BTreeMap<(usize, usize), Arc<LinkProxy>>,
     stop: Arc<AtomicBool>,
     listeners: Vec<JoinHandle<()>>,
 }
 
 /// The state of the proxy for connections from one node to another.
-struct Line {
-    weather: Mutex<Weather>,
+struct LinkProxy {
+    weather: Mutex<LinkCondition>,
     /// Sequence number of the next chunk, which determines whether a fault affects it.
     pieces: AtomicU64,
     /// Number of bits flipped so far.
     turned: AtomicU64,
 }
 
-impl Lines {
+impl LinkProxies {
     /// Starts a proxy for each ordered pair of machines in `network`.
-    pub fn lay(network: &Network, hosts: usize) -> Lines {
+    pub fn start(network: &Network, hosts: usize) -> LinkProxies {
         let mut lines =
-            Lines { lines: BTreeMap::new(), stop: Arc::default(), listeners: Vec::new() };
+            LinkProxies { lines: BTreeMap::new(), stop: Arc::default(), listeners: Vec::new() };
         for from in 0..hosts {
             let others = (0..hosts).filter(|to| *to != from);
             let own: String = others
                 .clone()
                 .map(|to| format!("addr add {}/32 dev lo\n", network.address(to)))
                 .collect();
-            network.inside(&network.host(from), || {
+            network.run_in_namespace(&network.host_namespace(from), || {
                 // Keep the machine from answering ARP requests on the bridge for the other
                 // machines' addresses, which it adds to its loopback interface.
                 std::fs::write("/proc/sys/net/ipv4/conf/all/arp_ignore", "1").unwrap();
             });
-            network.host(from).ip(&own);
+            network.host_namespace(from).run_ip_commands(&own);
             for to in others {
-                let line = Arc::new(Line {
-                    weather: Mutex::new(Weather::Clear),
+                let line = Arc::new(LinkProxy {
+                    weather: Mutex::new(LinkCondition::Clear),
                     pieces: AtomicU64::new(0),
                     turned: AtomicU64::new(0),
                 });
                 let address = format!("{}:{PEER_PORT}", network.address(to));
-                let listener =
-                    network.inside(&network.host(from), || TcpListener::bind(&address).unwrap());
+                let listener = network.run_in_namespace(&network.host_namespace(from), || {
+                    TcpListener::bind(&address).unwrap()
+                });
                 let kept = Arc::clone(&line);
                 let stop = Arc::clone(&lines.stop);
-                let outside = network.outside();
+                let outside = network.client_namespace();
                 let serve = move || accept(&listener, &address, &outside, &kept, &stop);
                 lines.listeners.push(std::thread::spawn(serve));
                 lines.lines.insert((from, to), line);
@@ -96,22 +97,22 @@ impl Lines {
     }
 
     /// Sets the condition of the link that carries connections from node `from` to node `to`.
-    pub fn set(&self, from: usize, to: usize, weather: Weather) {
+    pub fn set(&self, from: usize, to: usize, weather: LinkCondition) {
         *self.lines[&(from, to)].weather.lock().unwrap() = weather;
     }
 
     /// Sets the condition of every link.
-    pub fn set_all(&self, weather: Weather) {
+    pub fn set_all(&self, weather: LinkCondition) {
         self.lines.values().for_each(|line| *line.weather.lock().unwrap() = weather);
     }
 
     /// Returns the total number of bits that the proxies have flipped.
-    pub fn turned(&self) -> u64 {
+    pub fn flipped_bits(&self) -> u64 {
         self.lines.values().map(|line| line.turned.load(Ordering::SeqCst)).sum()
     }
 }
 
-impl Drop for Lines {
+impl Drop for LinkProxies {
     fn drop(&mut self) {
         self.stop.store(true, Ordering::SeqCst);
         for listener in self.listeners.drain(..) {
@@ -125,7 +126,7 @@ fn accept(
     listener: &TcpListener,
     address: &str,
     outside: &Namespace,
-    line: &Arc<Line>,
+    line: &Arc<LinkProxy>,
     stop: &Arc<AtomicBool>,
 ) {
     outside.enter();
@@ -133,7 +134,7 @@ fn accept(
     let address = address.parse().unwrap();
     while !stop.load(Ordering::SeqCst) {
         let near = match listener.accept() {
-            Ok((near, _)) if line.weather() != Weather::Dead => near,
+            Ok((near, _)) if line.weather() != LinkCondition::Dead => near,
             // While the link is dead, a connecting client waits here or in the listen backlog until
             // it times out.
             Ok((near, _)) => {
@@ -157,14 +158,14 @@ fn accept(
     }
 }
 
-impl Line {
-    fn weather(&self) -> Weather {
+impl LinkProxy {
+    fn weather(&self) -> LinkCondition {
         *self.weather.lock().unwrap()
     }
 
     /// Blocks until the link is no longer dead or the proxy is stopped.
     fn wait(&self, stop: &AtomicBool) {
-        while self.weather() == Weather::Dead && !stop.load(Ordering::SeqCst) {
+        while self.weather() == LinkCondition::Dead && !stop.load(Ordering::SeqCst) {
             std::thread::sleep(TICK);
         }
     }
@@ -185,7 +186,7 @@ impl Line {
 
 /// Forwards data in one direction, using one thread to read chunks and another to write each when
 /// it is due.
-fn carry(from: TcpStream, to: TcpStream, line: &Arc<Line>, stop: &Arc<AtomicBool>) {
+fn carry(from: TcpStream, to: TcpStream, line: &Arc<LinkProxy>, stop: &Arc<AtomicBool>) {
     let (pieces, due) = mpsc::sync_channel::<(Instant, Vec<u8>)>(64);
     let reading = Arc::clone(line);
     let stopped = Arc::clone(stop);
@@ -198,7 +199,7 @@ fn carry(from: TcpStream, to: TcpStream, line: &Arc<Line>, stop: &Arc<AtomicBool
 fn read(
     mut from: TcpStream,
     pieces: &mpsc::SyncSender<(Instant, Vec<u8>)>,
-    line: &Line,
+    line: &LinkProxy,
     stop: &AtomicBool,
 ) {
     from.set_read_timeout(Some(10 * TICK)).unwrap();
@@ -214,11 +215,11 @@ fn read(
         };
         let mut piece = buffer[..length].to_vec();
         let delay = match line.weather() {
-            Weather::Late(delay) => delay,
+            LinkCondition::Late(delay) => delay,
             // Model a lost packet as a delay of one TCP retransmission timeout.
-            Weather::Lossy(of) if line.is_struck(of) => Duration::from_millis(200),
-            Weather::Breaking(of) if line.is_struck(of) => break,
-            Weather::Noisy(of) if line.is_struck(of) => {
+            LinkCondition::Lossy(of) if line.is_struck(of) => Duration::from_millis(200),
+            LinkCondition::Breaking(of) if line.is_struck(of) => break,
+            LinkCondition::Noisy(of) if line.is_struck(of) => {
                 line.corrupt(&mut piece);
                 Duration::ZERO
             }
@@ -234,13 +235,13 @@ fn read(
 fn write(
     mut to: TcpStream,
     due: &mpsc::Receiver<(Instant, Vec<u8>)>,
-    line: &Line,
+    line: &LinkProxy,
     stop: &AtomicBool,
 ) {
     while let Ok((at, piece)) = due.recv() {
         std::thread::sleep(at.saturating_duration_since(Instant::now()));
         line.wait(stop);
-        if let Weather::Narrow(speed) = line.weather() {
+        if let LinkCondition::Narrow(speed) = line.weather() {
             let length = u64::try_from(piece.len()).unwrap();
             std::thread::sleep(Duration::from_millis(1000 * length / speed));
         }

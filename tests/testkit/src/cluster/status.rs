@@ -17,7 +17,7 @@ impl TestCluster {
     pub fn status(&self, node: usize) -> Option<serde_json::Value> {
         match Connection::open(self.address(node))
             .ok()?
-            .ask(&["CLUSTER", "STATUS", "GROUPS"])
+            .query(&["CLUSTER", "STATUS", "GROUPS"])
             .ok()?
         {
             Reply::Bulk(bytes) => serde_json::from_slice(&bytes).ok(),
@@ -86,7 +86,7 @@ impl TestCluster {
 
     /// Waits until each shard has a leader, and the numbers of shards that the nodes lead differ by
     /// at most one. After that, the balancer moves no leaders.
-    pub fn await_spread(&self) {
+    pub fn await_balanced_leaders(&self) {
         self.await_status(0, "the leaders are not spread", |status| {
             let shards = status["shards"].as_array().unwrap().iter();
             let shards: Vec<_> = shards.filter(|shard| !shard["slots"].is_null()).collect();
@@ -102,7 +102,7 @@ impl TestCluster {
     }
 
     /// Returns the node that leads the most shards.
-    pub fn chief(&self) -> usize {
+    pub fn busiest_leader(&self) -> usize {
         let status = eventually_some("a status", || self.live().find_map(|node| self.status(node)));
         let nodes = status["nodes"].as_array().unwrap();
         let chief = nodes.iter().max_by_key(|node| node["leads"].as_u64()).unwrap();
@@ -112,7 +112,7 @@ impl TestCluster {
 
     /// Formats the leader, term and log progress of each shard, as known to `node`. Shard 0 is the
     /// meta group.
-    pub(super) fn leaders(&self, node: usize) -> String {
+    pub(super) fn format_leaders(&self, node: usize) -> String {
         let status = self.status(node).unwrap_or_default();
         let shards = status["shards"].as_array().cloned().unwrap_or_default();
         let leader = |shard: &serde_json::Value| {

@@ -2,7 +2,7 @@
 
 use crate::reply::Reply;
 
-pub fn reply(reply: &Reply) -> String {
+pub fn format_reply(reply: &Reply) -> String {
     nested(reply, "")
 }
 
@@ -64,7 +64,7 @@ pub fn quoted(bytes: &[u8]) -> String {
 }
 
 /// Formats raw protocol bytes with escape sequences, using one output line per protocol line.
-pub fn raw(bytes: &[u8]) -> String {
+pub fn format_raw_bytes(bytes: &[u8]) -> String {
     let lines = bytes.split_inclusive(|byte| *byte == b'\n');
     lines.map(|line| escaped(line, b"\\") + "\n").collect()
 }

@@ -5,7 +5,7 @@
 /// A command is a line that starts with one of `marks`. The mark `>` must be followed by a space,
 /// because RESP push messages also start with it. `follow` receives the command and its expected
 /// output, and returns the actual output. Comments (`#`) and empty lines are preserved.
-pub fn steps(
+pub fn run_steps(
     script: &str,
     marks: &[char],
     mut follow: impl FnMut(&str, &[&str]) -> Vec<String>,
@@ -32,10 +32,10 @@ pub fn steps(
 }
 
 #[test]
-fn what_lines_get_comes_below_them() {
+fn output_is_written_below_each_command() {
     let mut asked = Vec::new();
     let script = "# a remark\n> one\nold\n>1\n\n! two\n";
-    let now = steps(script, &['>', '!'], |line, expected| {
+    let now = run_steps(script, &['>', '!'], |line, expected| {
         asked.push(format!("{line}: {expected:?}"));
         vec!["new".to_owned()]
     });

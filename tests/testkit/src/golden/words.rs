@@ -3,12 +3,12 @@
 /// Decodes the escape sequences in `text`. Panics if a quote is not closed.
 pub fn unescaped(text: &str) -> Vec<u8> {
     let quoted = format!("\"{}\"", text.replace('"', "\\\""));
-    words(&quoted).unwrap_or_else(|| panic!("no bytes: {text:?}")).swap_remove(0)
+    split_args(&quoted).unwrap_or_else(|| panic!("no bytes: {text:?}")).swap_remove(0)
 }
 
 /// Splits a line into arguments, using the quoting and escaping rules of `redis-cli`. Returns
 /// `None` if a quote is not closed.
-pub fn words(line: &str) -> Option<Vec<Vec<u8>>> {
+pub fn split_args(line: &str) -> Option<Vec<Vec<u8>>> {
     let mut words = Vec::new();
     let mut rest = line.as_bytes();
     loop {
@@ -66,9 +66,9 @@ fn double_quoted(text: &[u8]) -> Option<(Vec<u8>, &[u8])> {
 
 #[test]
 fn words_as_in_a_terminal() {
-    let read = |line: &str| words(line).map(|words| words.concat().escape_ascii().to_string());
-    assert_eq!(words("SET a  b").map(|words| words.len()), Some(3));
+    let read = |line: &str| split_args(line).map(|words| words.concat().escape_ascii().to_string());
+    assert_eq!(split_args("SET a  b").map(|words| words.len()), Some(3));
     assert_eq!(read(r#""a\x00\n\"b" 'c d'"#).as_deref(), Some(r#"a\x00\n\"bc d"#));
-    assert_eq!(words("\"open"), None);
+    assert_eq!(split_args("\"open"), None);
     assert_eq!(unescaped("a\\r\\n"), b"a\r\n");
 }

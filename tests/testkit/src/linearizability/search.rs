@@ -15,7 +15,7 @@
 //! * A call that changes nothing (a read, or a claim or removal without effect) is added as soon as
 //!   its reply is consistent. No alternatives are explored, because it cannot affect later calls.
 //! * Unanswered calls are added only directly before an answered call whose reply could not be
-//!   explained otherwise ([`Unknown`]).
+//!   explained otherwise ([`UnansweredCalls`]).
 //! * If two partial orders differ only in the unanswered calls that they use, and one uses a subset
 //!   of the other's, only that one is kept.
 
@@ -24,7 +24,7 @@ use std::fmt::{Display, Formatter, Result as Formatted, Write};
 use std::rc::Rc;
 
 use crate::linearizability::call::{Answer, Call, Request};
-use crate::linearizability::unknown::{Needs, Unknown};
+use crate::linearizability::unknown::{Precondition, UnansweredCalls};
 
 struct Answered {
     client: u64,
@@ -37,13 +37,13 @@ struct Answered {
 pub struct Search {
     /// The calls that received a reply, sorted by start time.
     answered: Vec<Answered>,
-    unknown: Unknown,
+    unknown: UnansweredCalls,
 }
 
 /// A prefix of a candidate linearization: the calls ordered so far and the resulting value.
 #[derive(Clone)]
-struct Place {
-    at: At,
+struct PartialOrder {
+    at: SearchPosition,
     /// The indexes of the unanswered calls used so far, in ascending order.
     used: Rc<Vec<usize>>,
 }
@@ -51,7 +51,7 @@ struct Place {
 /// The answered calls in a partial order and the resulting value, regardless of which unanswered
 /// calls it used.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct At {
+struct SearchPosition {
     /// The index of the first answered call that has not been ordered yet.
     first: usize,
     /// The indexes of the calls after `first` that have already been ordered, in ascending order.
@@ -60,10 +60,10 @@ struct At {
 }
 
 /// Maps each reachable search position to the minimal sets of unanswered calls needed to reach it.
-type Places = BTreeMap<At, Vec<Rc<Vec<usize>>>>;
+type PartialOrders = BTreeMap<SearchPosition, Vec<Rc<Vec<usize>>>>;
 
 /// Adds a partial order, unless an equivalent or better one exists.
-fn add(places: &mut Places, place: Place) {
+fn add(places: &mut PartialOrders, place: PartialOrder) {
     let within = |some: &[usize], others: &[usize]| {
         some.iter().all(|number| others.binary_search(number).is_ok())
     };
@@ -74,15 +74,15 @@ fn add(places: &mut Places, place: Place) {
     }
 }
 
-impl At {
+impl SearchPosition {
     fn has(&self, call: usize) -> bool {
         call < self.first || self.ahead.binary_search(&call).is_ok()
     }
 
     /// Returns the search position after ordering the answered call `call`, which leaves the key at
     /// `value`.
-    fn after(&self, call: usize, value: Option<u64>) -> At {
-        let mut next = At { first: self.first, ahead: self.ahead.clone(), value };
+    fn after(&self, call: usize, value: Option<u64>) -> SearchPosition {
+        let mut next = SearchPosition { first: self.first, ahead: self.ahead.clone(), value };
         let place = next.ahead.partition_point(|other| *other < call);
         next.ahead.insert(place, call);
         let run = next.ahead.iter().zip(next.first..).take_while(|(call, at)| *call == at).count();
@@ -100,7 +100,7 @@ impl Answered {
         (answer == self.answer).then_some(after)
     }
 
-    fn only_looks(&self) -> bool {
+    fn is_read_only(&self) -> bool {
         matches!(
             self.answer,
             Answer::Value(_)
@@ -111,14 +111,14 @@ impl Answered {
     }
 
     /// Returns the state that the key must be in beforehand to explain this call's reply.
-    fn needs(&self) -> Needs {
+    fn needs(&self) -> Precondition {
         match (self.request, self.answer) {
-            (_, Answer::Value(Some(value))) => Needs::Number(value),
-            (Request::Add(more), Answer::Sum(sum)) => Needs::Number(sum.wrapping_sub(more)),
+            (_, Answer::Value(Some(value))) => Precondition::Number(value),
+            (Request::Add(more), Answer::Sum(sum)) => Precondition::Number(sum.wrapping_sub(more)),
             (_, Answer::Removed(true) | Answer::Claimed(false) | Answer::Replaced(true)) => {
-                Needs::Something
+                Precondition::Something
             }
-            _ => Needs::Nothing,
+            _ => Precondition::Nothing,
         }
     }
 }
@@ -147,25 +147,25 @@ impl Search {
         }
         answered.sort_by_key(|call| (call.begun, call.ended));
         let needed = answered.iter().filter_map(|call| match call.needs() {
-            Needs::Number(number) => Some(number),
+            Precondition::Number(number) => Some(number),
             _ => None,
         });
         let adds = calls.iter().any(|call| matches!(call.request, Request::Add(_)));
-        let unknown = Unknown::new(unknown, &needed.collect(), adds);
+        let unknown = UnansweredCalls::new(unknown, &needed.collect(), adds);
         Search { answered, unknown }
     }
 
     /// Searches for a valid linearization. On failure, the error describes the longest partial
     /// order found.
     pub fn run(&self) -> Result<(), String> {
-        let start = At { first: 0, ahead: Vec::new(), value: None };
-        let mut places = Places::from([(start, vec![Rc::default()])]);
+        let start = SearchPosition { first: 0, ahead: Vec::new(), value: None };
+        let mut places = PartialOrders::from([(start, vec![Rc::default()])]);
         for taken in 0..self.answered.len() {
-            let mut next = Places::new();
+            let mut next = PartialOrders::new();
             for (at, ways) in &places {
                 for used in ways {
-                    let place = Place { at: at.clone(), used: Rc::clone(used) };
-                    self.onward(&place).into_iter().for_each(|place| add(&mut next, place));
+                    let place = PartialOrder { at: at.clone(), used: Rc::clone(used) };
+                    self.extensions(&place).into_iter().for_each(|place| add(&mut next, place));
                 }
             }
             if next.is_empty() {
@@ -178,7 +178,7 @@ impl Search {
 
     /// Returns the answered calls that may come next, and the earliest end time of any remaining
     /// call.
-    fn next(&self, at: &At) -> (Vec<usize>, u64) {
+    fn next(&self, at: &SearchPosition) -> (Vec<usize>, u64) {
         let mut calls = Vec::new();
         let mut deadline = u64::MAX;
         for (index, call) in self.answered.iter().enumerate().skip(at.first) {
@@ -195,16 +195,16 @@ impl Search {
     }
 
     /// Returns the partial orders that extend `place` by one answered call.
-    fn onward(&self, place: &Place) -> Vec<Place> {
-        let Place { at, used } = place;
+    fn extensions(&self, place: &PartialOrder) -> Vec<PartialOrder> {
+        let PartialOrder { at, used } = place;
         let (calls, deadline) = self.next(at);
-        let take = |index: usize, after: Option<u64>, used: &Rc<Vec<usize>>| Place {
+        let take = |index: usize, after: Option<u64>, used: &Rc<Vec<usize>>| PartialOrder {
             at: at.after(index, after),
             used: Rc::clone(used),
         };
         let looks = |index: &&usize| {
             let call = &self.answered[**index];
-            call.only_looks() && call.fits(at.value).is_some()
+            call.is_read_only() && call.fits(at.value).is_some()
         };
         if let Some(index) = calls.iter().find(looks) {
             return vec![take(*index, at.value, used)];
@@ -216,7 +216,7 @@ impl Search {
                 places.push(take(index, after, used));
                 continue;
             }
-            for way in self.unknown.ways(at.value, &call.needs(), used, deadline) {
+            for way in self.unknown.sequences(at.value, &call.needs(), used, deadline) {
                 places.extend(call.fits(way.value).map(|after| take(index, after, &way.used)));
             }
         }
@@ -225,7 +225,7 @@ impl Search {
 
     /// Describes why the search is stuck, using the first partial order of the last step as an
     /// example.
-    fn explain(&self, taken: usize, places: &Places) -> String {
+    fn explain(&self, taken: usize, places: &PartialOrders) -> String {
         let Some((at, ways)) = places.first_key_value() else { return String::new() };
         let (calls, deadline) = self.next(at);
         let mut text = format!(
@@ -244,7 +244,7 @@ impl Search {
             let _ = write!(text, "\n  {call}");
         }
         text.push_str("\nWithout an answer, and not needed so far:");
-        for (request, begun) in self.unknown.open(&ways[0], deadline) {
+        for (request, begun) in self.unknown.available(&ways[0], deadline) {
             let _ = write!(text, "\n  {begun}.. {request:?}");
         }
         text

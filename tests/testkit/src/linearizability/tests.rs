@@ -25,7 +25,7 @@ fn is_linear(lines: &[Line]) -> bool {
 }
 
 #[test]
-fn what_one_copy_could_have_answered_is_linear() {
+fn single_copy_histories_are_linearizable() {
     let explained: [&[Line]; 11] = [
         &[],
         &[
@@ -190,7 +190,7 @@ fn it_agrees_with_trying_every_order() {
 }
 
 #[test]
-fn it_agrees_with_trying_every_order_of_what_expires() {
+fn it_agrees_with_brute_force_on_expiring_values() {
     agrees_with_trying_every_order(any_request_with_expiry);
 }
 
@@ -270,7 +270,7 @@ fn long_history(
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
-fn long_histories_with_many_unknown_outcomes_are_judged_soon() {
+fn long_histories_with_many_unknown_outcomes_are_checked_quickly() {
     let mut random = Rng::with_seed(11);
     let register = long_history(&mut random, 20_000, |random, done| match random.u64(..6) {
         0 | 1 => Set(done),

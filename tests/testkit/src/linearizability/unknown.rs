@@ -22,7 +22,7 @@ use crate::linearizability::call::Request;
 
 /// The state that a key must be in for a call to get the reply that it got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Needs {
+pub enum Precondition {
     Nothing,
     Something,
     /// The key must hold this value. For an addition, a missing value also counts as 0.
@@ -30,7 +30,7 @@ pub enum Needs {
 }
 
 /// A sequence of unanswered calls that could come next in the linearization.
-pub struct Way {
+pub struct CallSequence {
     /// The value of the key after the sequence.
     pub value: Option<u64>,
     /// The indexes of all unanswered calls used so far, including this sequence, in ascending
@@ -43,7 +43,7 @@ type Open = (u64, usize);
 
 /// The unanswered calls on one key. Identical calls are grouped together and sorted by start time.
 #[derive(Default)]
-pub struct Unknown {
+pub struct UnansweredCalls {
     /// The request and start time of every unanswered call. The other fields index into this list.
     calls: Vec<(Request, u64)>,
     sets: BTreeMap<u64, Vec<Open>>,
@@ -69,12 +69,16 @@ fn with(used: &[usize], number: usize) -> Vec<usize> {
     used
 }
 
-impl Unknown {
+impl UnansweredCalls {
     /// Groups the unanswered `calls`. `needed` contains the values that answered calls require, and
     /// `adds` is true if the history contains any addition, answered or not.
-    pub fn new(mut calls: Vec<(Request, u64)>, needed: &BTreeSet<u64>, adds: bool) -> Unknown {
+    pub fn new(
+        mut calls: Vec<(Request, u64)>,
+        needed: &BTreeSet<u64>,
+        adds: bool,
+    ) -> UnansweredCalls {
         calls.sort_by_key(|(_, begun)| *begun);
-        let mut unknown = Unknown::default();
+        let mut unknown = UnansweredCalls::default();
         let mut expiring = BTreeSet::new();
         for (request, _) in &mut calls {
             match *request {
@@ -101,24 +105,24 @@ impl Unknown {
             };
             alike.push((*begun, number));
         }
-        Unknown { calls, ..unknown }
+        UnansweredCalls { calls, ..unknown }
     }
 
     /// Returns the sequences of unused calls that take the key from `value` to a state that
     /// satisfies `needs`.
-    pub fn ways(
+    pub fn sequences(
         &self,
         value: Option<u64>,
-        needs: &Needs,
+        needs: &Precondition,
         used: &Rc<Vec<usize>>,
         deadline: u64,
-    ) -> Vec<Way> {
-        let mut rows = Rows { unknown: self, deadline, found: Vec::new() };
+    ) -> Vec<CallSequence> {
+        let mut rows = SequenceSearch { unknown: self, deadline, found: Vec::new() };
         match *needs {
-            Needs::Nothing => {
+            Precondition::Nothing => {
                 rows.found.extend(rows.emptied(value, used).into_iter().map(|used| (None, used)));
             }
-            Needs::Something => {
+            Precondition::Something => {
                 if let Some(number) = first(&self.unseen, used, deadline) {
                     let value = self.calls[number].0.apply(None).1;
                     rows.found.push((value, with(used, number)));
@@ -127,14 +131,14 @@ impl Unknown {
                     rows.found.extend(rows.unused(calls, 0..=u64::MAX, used));
                 }
             }
-            Needs::Number(number) => rows.reach(number, value, used),
+            Precondition::Number(number) => rows.reach(number, value, used),
         }
         let found = rows.found.into_iter();
-        found.map(|(value, used)| Way { value, used: Rc::new(used) }).collect()
+        found.map(|(value, used)| CallSequence { value, used: Rc::new(used) }).collect()
     }
 
     /// Returns the unused calls that began by `deadline`.
-    pub fn open(&self, used: &[usize], deadline: u64) -> impl Iterator<Item = (Request, u64)> {
+    pub fn available(&self, used: &[usize], deadline: u64) -> impl Iterator<Item = (Request, u64)> {
         let calls = self.calls.iter().enumerate().filter(move |(number, (_, begun))| {
             *begun <= deadline && used.binary_search(number).is_err()
         });
@@ -144,13 +148,13 @@ impl Unknown {
 
 /// Collects candidate sequences of unanswered calls, each as its resulting value and the set of
 /// calls used.
-struct Rows<'a> {
-    unknown: &'a Unknown,
+struct SequenceSearch<'a> {
+    unknown: &'a UnansweredCalls,
     deadline: u64,
     found: Vec<(Option<u64>, Vec<usize>)>,
 }
 
-impl Rows<'_> {
+impl SequenceSearch<'_> {
     /// Returns a sequence of one unused call from `calls` for each operand in `numbers` that has
     /// one.
     fn unused(
@@ -167,7 +171,7 @@ impl Rows<'_> {
 
     /// Returns the sequences that leave the key without a value.
     fn emptied(&self, value: Option<u64>, used: &[usize]) -> Vec<Vec<usize>> {
-        let Unknown { sets, removals, expiries, .. } = self.unknown;
+        let UnansweredCalls { sets, removals, expiries, .. } = self.unknown;
         let open = |alike: Option<&Vec<Open>>| first(alike?, used, self.deadline);
         let own = value.and_then(|value| open(expiries.get(&value)));
         if let Some(one) = own.or_else(|| open(Some(removals))) {

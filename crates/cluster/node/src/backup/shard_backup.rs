@@ -9,12 +9,12 @@ use std::ops::RangeInclusive;
 use aryavarth_replication::{Term, split};
 use aryavarth_topology::{Address, NodeId, ShardId, Slot, slots_of};
 
-use crate::clustered::Clustered;
-use crate::local_shards::Authority;
+use crate::clustered::ClusterHandle;
+use crate::local_shards::ServingAuthority;
 
 /// The reason why a shard backup cannot be started or completed on this node.
 #[derive(Clone, Debug, thiserror::Error)]
-pub enum NoBackup {
+pub enum ShardBackupError {
     #[error("this node belongs to no cluster yet")]
     NoCluster,
     #[error("{0} leads the shard")]
@@ -35,50 +35,51 @@ pub struct ShardBackup {
     pub term: Term,
 }
 
-impl Clustered {
+impl ClusterHandle {
     /// The shard that owns `slot`, if this node leads it.
-    pub fn begin_backup(&self, slot: Slot) -> Result<ShardBackup, NoBackup> {
-        let shard = self.shards.slots().shard_of(slot).ok_or(NoBackup::NoCluster)?;
-        let local = self.shards.of(shard);
+    pub fn begin_backup(&self, slot: Slot) -> Result<ShardBackup, ShardBackupError> {
+        let shard = self.shards.slots().shard_of(slot).ok_or(ShardBackupError::NoCluster)?;
+        let local = self.shards.get(shard);
         let Some(lease) = local.lease() else {
             return Err(match self.leader_elsewhere(shard) {
-                Some(address) => NoBackup::Elsewhere(address),
-                None => NoBackup::Leaderless(shard),
+                Some(address) => ShardBackupError::Elsewhere(address),
+                None => ShardBackupError::Leaderless(shard),
             });
         };
         let slots = self.own_slots(shard)?.filter(|slots| slots.contains(&slot.number()));
-        Ok(ShardBackup { shard, slots: slots.ok_or(NoBackup::Split)?, term: lease.term })
+        Ok(ShardBackup { shard, slots: slots.ok_or(ShardBackupError::Split)?, term: lease.term })
     }
 
     /// Starts a backup of every shard that this node leads.
-    pub fn begin_backups(&self) -> Result<Vec<ShardBackup>, NoBackup> {
-        let map = self.shards.slots().map().ok_or(NoBackup::NoCluster)?;
-        let first_slots = self.shards.led().filter_map(|it| Slot::new(*map.slots_of(it)?.start()));
+    pub fn begin_backups(&self) -> Result<Vec<ShardBackup>, ShardBackupError> {
+        let map = self.shards.slots().map().ok_or(ShardBackupError::NoCluster)?;
+        let first_slots =
+            self.shards.led_shards().filter_map(|it| Slot::new(*map.slots_of(it)?.start()));
         first_slots.map(|slot| self.begin_backup(slot)).collect()
     }
 
     /// Checks that this node has led the shard, with the same slots, since its backup began.
-    pub fn check_backup(&self, backup: &ShardBackup) -> Result<(), NoBackup> {
-        if self.shards.of(backup.shard).lease().is_none_or(|it| it.term != backup.term) {
-            return Err(NoBackup::Leaderless(backup.shard));
+    pub fn check_backup(&self, backup: &ShardBackup) -> Result<(), ShardBackupError> {
+        if self.shards.get(backup.shard).lease().is_none_or(|it| it.term != backup.term) {
+            return Err(ShardBackupError::Leaderless(backup.shard));
         }
         let is_same = self.own_slots(backup.shard)?.as_ref() == Some(&backup.slots);
-        if is_same { Ok(()) } else { Err(NoBackup::Split) }
+        if is_same { Ok(()) } else { Err(ShardBackupError::Split) }
     }
 
     /// Returns the shard's slots according to the local store, because the topology may not reflect
     /// a recent split yet.
     fn own_slots(&self, shard: ShardId) -> aryavarth::Result<Option<RangeInclusive<u16>>> {
-        Ok(slots_of(self.shards.slots(), shard, &split::split_off(&self.store, shard)?))
+        Ok(slots_of(self.shards.slots(), shard, &split::child_shards(&self.store, shard)?))
     }
 
     /// Returns the client address of the shard's leader, if the leader is known to be another node.
     fn leader_elsewhere(&self, shard: ShardId) -> Option<Address> {
-        let view = self.views.newest();
-        let leader: Option<NodeId> = match self.shards.of(shard).authority() {
-            Authority::Elsewhere(node) => Some(node),
-            Authority::Absent => view.leaders.get(&shard).copied(),
-            Authority::Leads(_) | Authority::Unsure => None,
+        let view = self.views.latest_view();
+        let leader: Option<NodeId> = match self.shards.get(shard).authority() {
+            ServingAuthority::Elsewhere(node) => Some(node),
+            ServingAuthority::Absent => view.leaders.get(&shard).copied(),
+            ServingAuthority::Leads(_) | ServingAuthority::Unsure => None,
         };
         let leader = leader.filter(|node| view.myself != Some(*node))?;
         view.client_address(leader).cloned()

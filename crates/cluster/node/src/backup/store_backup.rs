@@ -14,11 +14,11 @@ use std::collections::BTreeMap;
 use aryavarth_topology::{META_GROUP, ShardId};
 use futures_util::future::join_all;
 
-use crate::clustered::Clustered;
+use crate::clustered::ClusterHandle;
 
 /// The reason why a copy of this node's store would be incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotWhole {
+pub enum IncompleteCopy {
     #[error("this node has no shard yet")]
     Empty,
     /// The replica is receiving a snapshot, or its leader is not responding.
@@ -42,52 +42,52 @@ pub enum NotWhole {
     Moved,
 }
 
-impl Clustered {
+impl ClusterHandle {
     /// Runs `copy`, which copies the store of this node. Blocks.
     ///
     /// # Errors
-    /// [`NotWhole`]: nothing was copied, or the copy must be discarded.
-    pub fn copy_whole<T>(&self, copy: impl FnOnce() -> T) -> Result<T, NotWhole> {
+    /// [`IncompleteCopy`]: nothing was copied, or the copy must be discarded.
+    pub fn copy_complete_store<T>(&self, copy: impl FnOnce() -> T) -> Result<T, IncompleteCopy> {
         let before = self.runtime.block_on(self.whole_replicas())?;
         // Leftover keys of a dropped replica would be resurrected if this copy were imported
         // together with those of other nodes.
-        if let Some(shard) = self.store.left_behind().first() {
-            return Err(NotWhole::Leaves(*shard));
+        if let Some(shard) = self.store.shards_with_leftover_keys().first() {
+            return Err(IncompleteCopy::Leaves(*shard));
         }
         let copied = copy();
         let now = self.snapshots();
         if !now.keys().eq(before.keys()) {
-            return Err(NotWhole::Moved);
+            return Err(IncompleteCopy::Moved);
         }
         match before.iter().find(|(shard, snapshots)| now.get(*shard) != Some(*snapshots)) {
-            Some((shard, _)) => Err(NotWhole::Lags(*shard)),
+            Some((shard, _)) => Err(IncompleteCopy::Lags(*shard)),
             None => Ok(copied),
         }
     }
 
     /// Waits until every replica has all writes acknowledged so far. Returns the number of
     /// snapshots that each replica has received.
-    async fn whole_replicas(&self) -> Result<BTreeMap<ShardId, Option<u64>>, NotWhole> {
+    async fn whole_replicas(&self) -> Result<BTreeMap<ShardId, Option<u64>>, IncompleteCopy> {
         let before = self.snapshots();
         if before.is_empty() {
-            return Err(NotWhole::Empty);
+            return Err(IncompleteCopy::Empty);
         }
         let all = self.shards.slots().map().map_or(0, |map| map.count());
         if before.len() < all {
-            return Err(NotWhole::Part { here: before.len(), all });
+            return Err(IncompleteCopy::Part { here: before.len(), all });
         }
         let lags = before.keys().map(|shard| async move {
-            let is_whole = self.shards.of(*shard).lease().is_some() || self.catch_up(*shard).await;
+            let is_whole = self.shards.get(*shard).lease().is_some() || self.catch_up(*shard).await;
             (!is_whole).then_some(*shard)
         });
         match join_all(lags).await.into_iter().flatten().next() {
-            Some(shard) => Err(NotWhole::Lags(shard)),
+            Some(shard) => Err(IncompleteCopy::Lags(shard)),
             None => Ok(before),
         }
     }
 
     fn snapshots(&self) -> BTreeMap<ShardId, Option<u64>> {
         let shards = self.shards.groups().filter(|(shard, _)| *shard != META_GROUP);
-        shards.map(|(shard, group)| (shard, group.snapshots())).collect()
+        shards.map(|(shard, group)| (shard, group.snapshot_count())).collect()
     }
 }

@@ -37,12 +37,12 @@ const HEAD: &str =
 pub struct IdentityFile {
     /// A random number that identifies the directory.
     pub incarnation: Incarnation,
-    pub phase: Phase,
+    pub phase: MembershipPhase,
 }
 
 /// The stage that a data directory has reached in becoming a cluster member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Phase {
+pub enum MembershipPhase {
     /// The node is requesting admission to a cluster, or is about to.
     Joining,
     /// The node has started bootstrapping a new cluster but has not finished.
@@ -85,7 +85,7 @@ struct Numbered {
 /// The serialized form of the identity file.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Written {
+struct SerializedIdentity {
     format: u32,
     phase: String,
     incarnation: String,
@@ -100,14 +100,14 @@ struct Written {
     former_incarnation: Option<String>,
 }
 
-impl Phase {
+impl MembershipPhase {
     /// Returns the cluster's sharding scheme, or `None` if the node has not joined a cluster yet.
     pub fn sharding(&self) -> Option<Sharding> {
         match self {
-            Phase::Joining => None,
-            Phase::Founding { shards, .. }
-            | Phase::Member { shards, .. }
-            | Phase::Replacing { shards, .. } => Some(*shards),
+            MembershipPhase::Joining => None,
+            MembershipPhase::Founding { shards, .. }
+            | MembershipPhase::Member { shards, .. }
+            | MembershipPhase::Replacing { shards, .. } => Some(*shards),
         }
     }
 }
@@ -129,7 +129,8 @@ impl IdentityFile {
                 "format {format} was written by a newer release: use that release"
             )));
         }
-        let written: Written = toml::from_str(&text).map_err(|error| wrong(error.to_string()))?;
+        let written: SerializedIdentity =
+            toml::from_str(&text).map_err(|error| wrong(error.to_string()))?;
         written.identity_file().map(Some).ok_or_else(|| {
             wrong(
                 "it contradicts itself: restore it, or move the directory away and join again"
@@ -140,11 +141,12 @@ impl IdentityFile {
 
     /// Replaces the identity file durably. On an error, the old one is still there.
     pub fn write(&self, data_dir: &DataDir) -> Result<(), NodeError> {
-        let text =
-            toml::to_string(&Written::of(self)).map_err(|error| NodeError::IdentityFile {
+        let text = toml::to_string(&SerializedIdentity::of(self)).map_err(|error| {
+            NodeError::IdentityFile {
                 path: data_dir.directory().join(FILE),
                 detail: error.to_string(),
-            })?;
+            }
+        })?;
         data_dir.replace(FILE, [HEAD, &text].concat().as_bytes())
     }
 
@@ -152,25 +154,25 @@ impl IdentityFile {
     /// directory has become a member. During a replacement, that is the identity of the old node.
     pub(crate) fn identity(&self) -> Option<Identity> {
         match self.phase {
-            Phase::Joining | Phase::Founding { .. } => None,
-            Phase::Member { cluster, node, .. } => {
+            MembershipPhase::Joining | MembershipPhase::Founding { .. } => None,
+            MembershipPhase::Member { cluster, node, .. } => {
                 Some(Identity { cluster, node, incarnation: self.incarnation })
             }
-            Phase::Replacing { cluster, former, incarnation, .. } => {
+            MembershipPhase::Replacing { cluster, former, incarnation, .. } => {
                 Some(Identity { cluster, node: former, incarnation })
             }
         }
     }
 
     /// Creates a new identity with a random incarnation.
-    pub fn draw(data_dir: &DataDir, phase: Phase) -> IdentityFile {
-        IdentityFile { incarnation: Incarnation(data_dir.draw()), phase }
+    pub fn generate(data_dir: &DataDir, phase: MembershipPhase) -> IdentityFile {
+        IdentityFile { incarnation: Incarnation(data_dir.random_nonzero()), phase }
     }
 }
 
-impl Written {
-    fn of(identity_file: &IdentityFile) -> Written {
-        let mut written = Written {
+impl SerializedIdentity {
+    fn of(identity_file: &IdentityFile) -> SerializedIdentity {
+        let mut written = SerializedIdentity {
             format: FIXED,
             phase: "joining".to_owned(),
             incarnation: identity_file.incarnation.to_string(),
@@ -183,21 +185,21 @@ impl Written {
             former_incarnation: None,
         };
         match identity_file.phase {
-            Phase::Joining => {}
-            Phase::Founding { cluster, shards, factor } => {
+            MembershipPhase::Joining => {}
+            MembershipPhase::Founding { cluster, shards, factor } => {
                 written.phase = "founding".to_owned();
                 written.cluster = Some(cluster.to_string());
                 written.set_sharding(shards);
                 written.factor = Some(factor.get());
             }
-            Phase::Member { cluster, node, shards, replicas } => {
+            MembershipPhase::Member { cluster, node, shards, replicas } => {
                 written.phase = "member".to_owned();
                 written.cluster = Some(cluster.to_string());
                 written.node = Some(node.0);
                 written.set_sharding(shards);
                 written.holds = Some(replicas);
             }
-            Phase::Replacing { cluster, shards, former, incarnation, replicas } => {
+            MembershipPhase::Replacing { cluster, shards, former, incarnation, replicas } => {
                 written.phase = "replacing".to_owned();
                 written.cluster = Some(cluster.to_string());
                 written.node = Some(former.0);
@@ -210,7 +212,7 @@ impl Written {
     }
 
     fn set_sharding(&mut self, sharding: Sharding) {
-        self.shards = Some(sharding.most().get());
+        self.shards = Some(sharding.max_shards().get());
         if let Sharding::Growing(_) = sharding {
             self.format = FORMAT;
             self.grows = Some(true);
@@ -230,19 +232,19 @@ impl Written {
         let cluster = || Some(ClusterId(number(self.cluster.as_deref()?)?));
         let node = || Some(NodeId(self.node.filter(|node| *node > 0)?));
         let phase = match self.phase.as_str() {
-            "joining" => Phase::Joining,
-            "founding" => Phase::Founding {
+            "joining" => MembershipPhase::Joining,
+            "founding" => MembershipPhase::Founding {
                 cluster: cluster()?,
                 shards: self.sharding()?,
                 factor: ReplicationFactor::new(self.factor?).ok()?,
             },
-            "member" => Phase::Member {
+            "member" => MembershipPhase::Member {
                 cluster: cluster()?,
                 node: node()?,
                 shards: self.sharding()?,
                 replicas: self.holds?,
             },
-            "replacing" => Phase::Replacing {
+            "replacing" => MembershipPhase::Replacing {
                 cluster: cluster()?,
                 shards: self.sharding()?,
                 former: node()?,
@@ -259,7 +261,7 @@ impl Written {
 ///
 /// # Errors
 /// Returns [`NodeError::OfCluster`] if the directory belongs to a cluster node.
-pub fn refuse_directory_of_node(
+pub fn reject_cluster_directory(
     data_dir: &DataDir,
     store: &aryavarth::KvStore,
 ) -> Result<(), NodeError> {
@@ -272,7 +274,7 @@ pub fn refuse_directory_of_node(
 
 /// Returns whether the identity file records that corruption hides some keys.
 pub(crate) fn is_corrupt(identity_file: &IdentityFile) -> bool {
-    matches!(identity_file.phase, Phase::Member { replicas: StoreContent::Corrupt, .. })
+    matches!(identity_file.phase, MembershipPhase::Member { replicas: StoreContent::Corrupt, .. })
 }
 
 #[cfg(test)]
@@ -284,7 +286,7 @@ mod tests {
     use super::*;
 
     fn data_dir() -> DataDir {
-        let data_dir = DataDir::on(Arc::new(SimDisk::new()), "/node");
+        let data_dir = DataDir::on_disk(Arc::new(SimDisk::new()), "/node");
         data_dir.disk().create_directory(data_dir.directory()).unwrap();
         data_dir
     }
@@ -294,15 +296,16 @@ mod tests {
         let cluster = ClusterId(7);
         let shards = Sharding::DEFAULT;
         let fixed = Sharding::Fixed(ShardCount::new(16).unwrap());
-        let member = |replicas| Phase::Member { cluster, node: NodeId(3), shards, replicas };
+        let member =
+            |replicas| MembershipPhase::Member { cluster, node: NodeId(3), shards, replicas };
         [
-            Phase::Joining,
-            Phase::Founding { cluster, shards, factor: ReplicationFactor::Five },
-            Phase::Founding { cluster, shards: fixed, factor: ReplicationFactor::Five },
+            MembershipPhase::Joining,
+            MembershipPhase::Founding { cluster, shards, factor: ReplicationFactor::Five },
+            MembershipPhase::Founding { cluster, shards: fixed, factor: ReplicationFactor::Five },
             member(StoreContent::Nothing),
             member(StoreContent::Replicas),
             member(StoreContent::Corrupt),
-            Phase::Replacing {
+            MembershipPhase::Replacing {
                 cluster,
                 shards,
                 former: NodeId(3),

@@ -12,7 +12,7 @@ use crate::error::NodeError;
 const FILE: &str = "cluster.fork";
 
 /// Returns the id of the original cluster if a fork of this directory was interrupted.
-pub(crate) fn origin(data_dir: &DataDir) -> Result<Option<ClusterId>, NodeError> {
+pub(crate) fn original_cluster_id(data_dir: &DataDir) -> Result<Option<ClusterId>, NodeError> {
     let parse = |bytes: Vec<u8>| u64::from_str_radix(str::from_utf8(&bytes).ok()?, 16).ok();
     Ok(data_dir.read(FILE)?.and_then(parse).map(ClusterId))
 }
@@ -28,7 +28,7 @@ pub(crate) fn finish(data_dir: &DataDir) -> Result<(), NodeError> {
 }
 
 /// Fails with [`NodeError::NotNow`] if a fork of this directory was interrupted.
-pub(crate) fn refuse(data_dir: &DataDir) -> Result<(), NodeError> {
+pub(crate) fn check_no_unfinished_fork(data_dir: &DataDir) -> Result<(), NodeError> {
     match data_dir.read(FILE)? {
         None => Ok(()),
         Some(_) => Err(NodeError::NotNow {

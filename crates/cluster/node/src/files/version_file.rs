@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 use crate::data_dir::DataDir;
 use crate::error::NodeError;
-use crate::files::identity_file::{IdentityFile, Phase};
+use crate::files::identity_file::{IdentityFile, MembershipPhase};
 use crate::files::saved_topology;
 use crate::options::ClusterOptions;
 
@@ -20,10 +20,12 @@ const FILE: &str = "cluster.version";
 pub(crate) fn check_directory(options: &ClusterOptions) -> Result<(), NodeError> {
     let required = VersionFile::open(options)?.version();
     let phase = IdentityFile::read(&options.data_dir)?.map(|it| it.phase);
-    if let (Some(Phase::Member { .. } | Phase::Replacing { .. }), Some(topology)) =
-        (phase, saved_topology::read(&options.data_dir))
+    if let (
+        Some(MembershipPhase::Member { .. } | MembershipPhase::Replacing { .. }),
+        Some(topology),
+    ) = (phase, saved_topology::read(&options.data_dir))
     {
-        options.newest_version.check_runs_in(required.max(topology.version()))?;
+        options.newest_version.check_compatible_with(required.max(topology.version()))?;
     }
     Ok(())
 }
@@ -64,7 +66,7 @@ impl VersionFile {
 
     /// Durably raises the required version, so that releases older than `version` refuse to open
     /// the directory.
-    pub fn raise(&self, version: ClusterVersion) -> Result<(), NodeError> {
+    pub fn raise_version(&self, version: ClusterVersion) -> Result<(), NodeError> {
         let mut written = self.version.lock();
         if *written < version {
             self.data_dir.replace(FILE, format!("{version}\n").as_bytes())?;

@@ -16,13 +16,14 @@ use std::time::Duration;
 use aryavarth_replication::{Activity, Timeout, Timing};
 use aryavarth_topology::{
     MAX_VOTERS, META_GROUP, Mode, NodeId, NodeState, Reachability, Replicas, ShardId, Topology,
-    wanted,
+    desired_placement,
 };
 
-use crate::messages::{Difference, Heartbeat, LeaderReport, SearchState};
-use crate::shared_clock::Offset;
+use crate::messages::{Heartbeat, LeaderReport, ReplicaDivergence, SearchState};
+use crate::shared_clock::ClockOffset;
 use crate::status::{
-    Condition, Copies, Diagnosis, Missing, MissingCopy, OutageReason, Problem, ShardOutage, Summary,
+    ClusterCondition, Diagnosis, HealthSummary, MissingReason, MissingReplica, OutageReason,
+    Problem, ReplicaSummary, ShardOutage,
 };
 use crate::timeouts::FAILURE_TIMEOUT;
 
@@ -38,7 +39,7 @@ pub const LOST_MAJORITY_ADVICE: &str = "if too few of the missing nodes still ha
     `aryavarth cluster recover` on a survivor (docs/recovery.md); otherwise start or reconnect them";
 
 /// The observations from which the cluster's health is assessed.
-pub(crate) struct Evidence<'n> {
+pub(crate) struct HealthEvidence<'n> {
     pub topology: &'n Topology,
     pub timing: Timing,
     /// The last heartbeat of each node.
@@ -58,40 +59,41 @@ pub(crate) struct Evidence<'n> {
 
 /// Returns why a follower cannot currently replace another replica according to its leader's
 /// report, along with the length of its silence or lag.
-pub(crate) fn missing_for_leader(
+pub(crate) fn missing_reason_from_report(
     led: &LeaderReport,
     node: NodeId,
     timing: Timing,
-) -> Option<(Missing, Option<Duration>)> {
+) -> Option<(MissingReason, Option<Duration>)> {
     let span =
         |millis: &BTreeMap<u64, u64>| millis.get(&node.0).copied().map(Duration::from_millis);
-    match span(&led.silence_ms).filter(|silent| *silent >= timing.of(FAILURE_TIMEOUT)) {
-        Some(silent) => Some((Missing::Silent, Some(silent))),
-        None if led.snapshots.contains_key(&node.0) => Some((Missing::CatchingUp, None)),
-        None => span(&led.behind_ms).map(|delay| (Missing::Behind, Some(delay))),
+    match span(&led.silence_ms).filter(|silent| *silent >= timing.scale(FAILURE_TIMEOUT)) {
+        Some(silent) => Some((MissingReason::Silent, Some(silent))),
+        None if led.snapshots.contains_key(&node.0) => Some((MissingReason::CatchingUp, None)),
+        None => span(&led.behind_ms).map(|delay| (MissingReason::Behind, Some(delay))),
     }
 }
 
 /// Returns the nodes whose replicas are voters but are still catching up.
-fn catching_up(copies: &Copies) -> impl Iterator<Item = u64> {
+fn catching_up(copies: &ReplicaSummary) -> impl Iterator<Item = u64> {
     copies.missing.iter().filter(|copy| copy.reason.is_catching_up()).map(|copy| copy.node)
 }
 
 /// Returns the nodes whose data replicas are running but cannot replace another replica. This
 /// includes silent replicas, because appends can time out on a slow link.
-fn nodes_behind(copies: &BTreeMap<ShardId, Copies>) -> BTreeSet<u64> {
+fn nodes_behind(copies: &BTreeMap<ShardId, ReplicaSummary>) -> BTreeSet<u64> {
     let of_data = copies.iter().filter(|(shard, _)| **shard != META_GROUP);
     let missing = of_data.flat_map(|(_, copies)| &copies.missing);
-    let running = missing.filter(|it| it.reason.is_catching_up() || it.reason == Missing::Silent);
+    let running =
+        missing.filter(|it| it.reason.is_catching_up() || it.reason == MissingReason::Silent);
     running.map(|copy| copy.node).collect()
 }
 
-impl Evidence<'_> {
+impl HealthEvidence<'_> {
     pub fn is_reachable(&self, node: NodeId) -> bool {
         self.node_reachability.get(&node) == Some(&Reachability::Reachable)
     }
 
-    pub fn copies(&self, shard: ShardId, group: &Replicas) -> Copies {
+    pub fn replica_summary(&self, shard: ShardId, group: &Replicas) -> ReplicaSummary {
         let led = self.led.get(&shard);
         // Prefer the leader's view of the voters, because the topology lags behind it during a
         // move.
@@ -99,7 +101,8 @@ impl Evidence<'_> {
             Some((_, led)) => led.voters.iter().copied().map(NodeId).collect(),
             None => group.voters.clone(),
         };
-        let mut copies = Copies { wanted: self.wanted(shard, &voters), ..Copies::default() };
+        let mut copies =
+            ReplicaSummary { wanted: self.wanted(shard, &voters), ..ReplicaSummary::default() };
         for &node in &voters {
             match self.missing(shard, node) {
                 None => copies.live.push(node.0),
@@ -121,19 +124,19 @@ impl Evidence<'_> {
     }
 
     /// Returns why the replica of `shard` on `node` does not count as live, or `None` if it does.
-    fn missing(&self, shard: ShardId, node: NodeId) -> Option<MissingCopy> {
+    fn missing(&self, shard: ShardId, node: NodeId) -> Option<MissingReplica> {
         let because = |reason, since: Option<Duration>| {
             let seconds = since.map(|since| since.as_secs());
-            Some(MissingCopy { node: node.0, reason, seconds })
+            Some(MissingReplica { node: node.0, reason, seconds })
         };
         let state = self.topology.node(node).map(|node| node.state);
         let silent_for = self.silent_for.get(&node).copied();
         match self.node_reachability.get(&node) {
             None | Some(Reachability::Reachable) => {}
             Some(_) if matches!(state, None | Some(NodeState::Gone)) => {
-                return because(Missing::Removed, None);
+                return because(MissingReason::Removed, None);
             }
-            Some(_) => return because(Missing::Unreachable, silent_for),
+            Some(_) => return because(MissingReason::Unreachable, silent_for),
         }
         let stopped =
             self.heartbeats.get(&node).and_then(|heartbeat| heartbeat.stopped.get(&shard.0));
@@ -141,14 +144,14 @@ impl Evidence<'_> {
             return because(*reason, None);
         }
         let (_, led) = self.led.get(&shard).filter(|(leader, _)| *leader != node)?;
-        missing_for_leader(led, node, self.timing)
+        missing_reason_from_report(led, node, self.timing)
             .and_then(|(reason, since)| because(reason, since))
     }
 
-    pub fn summary(&self) -> Summary {
+    pub fn summary(&self) -> HealthSummary {
         let groups = self.topology.groups();
-        let copies: BTreeMap<ShardId, Copies> =
-            groups.map(|(shard, group)| (shard, self.copies(shard, group))).collect();
+        let copies: BTreeMap<ShardId, ReplicaSummary> =
+            groups.map(|(shard, group)| (shard, self.replica_summary(shard, group))).collect();
         let outages: Vec<ShardOutage> =
             copies.iter().filter_map(|(shard, copies)| self.outage(*shard, copies)).collect();
         let unreachable = self.diagnoses();
@@ -170,16 +173,16 @@ impl Evidence<'_> {
         problems.extend(self.clock_problems());
         problems.extend(self.slow_disks());
         problems.extend(self.search_problems());
-        problems.extend(self.want_of_nodes(&copies));
+        problems.extend(self.node_shortage(&copies));
         problems.extend(self.risks(&copies));
         if problems.is_empty() {
             problems.extend(self.elections());
         }
         let serves = outages.is_empty() && !copies.values().any(|it| self.is_stopped_by_stalls(it));
         let state = match (serves, problems.is_empty()) {
-            (false, _) => Condition::Down,
-            (true, false) => Condition::AtRisk,
-            (true, true) => Condition::Ok,
+            (false, _) => ClusterCondition::Down,
+            (true, false) => ClusterCondition::AtRisk,
+            (true, true) => ClusterCondition::Ok,
         };
         // The remaining problems, such as a waiting drain, endanger no shard and so do not affect
         // the overall state.
@@ -191,7 +194,7 @@ impl Evidence<'_> {
         // move.
         let moves = self.mode().choose(moves, moves.min(1));
         let behind = nodes_behind(&copies);
-        Summary { state, moves, problems, outages, behind, unreachable }
+        HealthSummary { state, moves, problems, outages, behind, unreachable }
     }
 
     /// Returns the cause if the last heartbeat of a node has reported a stall.
@@ -206,14 +209,14 @@ impl Evidence<'_> {
         self.heartbeats.keys().filter_map(|&node| {
             let activity = self.stall(node)?;
             let state = if self.is_reachable(node) { "stalled" } else { "stalled when last seen" };
-            let what = format!("{}: {state}, {}", self.name(node), activity.symptom());
+            let what = format!("{}: {state}, {}", self.node_display_name(node), activity.symptom());
             Some(Problem { what, action: Some(activity.advice().to_owned()) })
         })
     }
 
     /// Returns whether stalls keep a shard from completing writes, although it may have a leader: either no
     /// majority can sync its log, or no node is fit to lead it.
-    fn is_stopped_by_stalls(&self, copies: &Copies) -> bool {
+    fn is_stopped_by_stalls(&self, copies: &ReplicaSummary) -> bool {
         let voting = copies.live.iter().copied().chain(catching_up(copies));
         let stalls: Vec<Option<Activity>> = voting.map(|node| self.stall(NodeId(node))).collect();
         let syncing =
@@ -229,7 +232,7 @@ impl Evidence<'_> {
         let electing: Vec<ShardId> = groups.filter(|shard| !self.led.contains_key(shard)).collect();
         (!electing.is_empty()).then(|| Problem {
             what: match self.mode() {
-                Mode::Sharded => format!("{} electing a leader", all(&electing)),
+                Mode::Sharded => format!("{} electing a leader", format_shards(&electing)),
                 Mode::Replicated if electing == [META_GROUP] => {
                     "changes of the member list wait for an election".to_owned()
                 }
@@ -239,11 +242,11 @@ impl Evidence<'_> {
         })
     }
 
-    fn outage(&self, shard: ShardId, copies: &Copies) -> Option<ShardOutage> {
+    fn outage(&self, shard: ShardId, copies: &ReplicaSummary) -> Option<ShardOutage> {
         let all = copies.live.len() + copies.missing.len();
         let voting = copies.live.len() + catching_up(copies).count();
         let is_leaderless =
-            self.leaderless.get(&shard).is_some_and(|since| *since >= self.timing.of(ELECTION));
+            self.leaderless.get(&shard).is_some_and(|since| *since >= self.timing.scale(ELECTION));
         let reason = match (voting * 2 > all, is_leaderless) {
             (false, _) => OutageReason::NoMajority,
             (true, true) => OutageReason::NoLeader,
@@ -281,14 +284,14 @@ impl Evidence<'_> {
     /// Returns the problems that concern individual nodes.
     fn node_problems(
         &self,
-        copies: &BTreeMap<ShardId, Copies>,
+        copies: &BTreeMap<ShardId, ReplicaSummary>,
         outages: &[ShardOutage],
         diagnoses: &[Diagnosis],
     ) -> Vec<Problem> {
-        let mut causes: BTreeMap<(u64, Missing), (usize, Option<u64>)> = BTreeMap::new();
+        let mut causes: BTreeMap<(u64, MissingReason), (usize, Option<u64>)> = BTreeMap::new();
         // The meta group comes last, so that a replicated server reports it only for a node without another problem.
         for (shard, copies) in copies.iter().rev() {
-            let is_shown = self.mode().shows(*shard);
+            let is_shown = self.mode().is_group_visible(*shard);
             for missing in &copies.missing {
                 if !is_shown && causes.keys().any(|(node, _)| *node == missing.node) {
                     continue;
@@ -300,7 +303,7 @@ impl Evidence<'_> {
         }
         // The copies of a stalled node are silent or behind because of the stall, which has its own advice.
         causes.retain(|(node, reason), _| {
-            !matches!(reason, Missing::Silent | Missing::Behind)
+            !matches!(reason, MissingReason::Silent | MissingReason::Behind)
                 || self.stall(NodeId(*node)).is_none()
         });
         // Report a full disk even if no replica is missing, because it blocks writes before it
@@ -310,18 +313,25 @@ impl Evidence<'_> {
             .iter()
             .filter(|(node, heartbeat)| heartbeat.disk_full && self.is_reachable(**node))
         {
-            causes.entry((node.0, Missing::DiskFull)).or_default();
+            causes.entry((node.0, MissingReason::DiskFull)).or_default();
         }
         let problem = |((node, reason), (count, seconds))| {
             let problem = self.node_problem(node, reason, (count, seconds), outages);
-            match diagnoses.iter().find(|it| it.node == node && reason == Missing::Unreachable) {
+            match diagnoses
+                .iter()
+                .find(|it| it.node == node && reason == MissingReason::Unreachable)
+            {
                 Some(diagnosis) => self.with_cause(problem, diagnosis, outages),
                 None => problem,
             }
         };
         let reachable = self.heartbeats.iter().filter(|(node, _)| self.is_reachable(**node));
         let of_backups = reachable.filter_map(|(node, heartbeat)| {
-            let what = format!("{}: {}", self.name(*node), heartbeat.backup_problem.as_ref()?);
+            let what = format!(
+                "{}: {}",
+                self.node_display_name(*node),
+                heartbeat.backup_problem.as_ref()?
+            );
             Some(Problem { what, action: Some("check the storage of `backup-to`".to_owned()) })
         });
         causes.into_iter().map(problem).chain(of_backups).collect()
@@ -330,14 +340,14 @@ impl Evidence<'_> {
     fn node_problem(
         &self,
         node: u64,
-        reason: Missing,
+        reason: MissingReason,
         (count, seconds): (usize, Option<u64>),
         outages: &[ShardOutage],
     ) -> Problem {
-        let name = self.name(NodeId(node));
+        let name = self.node_display_name(NodeId(node));
         let since = seconds.map_or(String::new(), |seconds| format!(" for {seconds} s"));
         let copies = match count {
-            0 if self.mode() == Mode::Replicated && reason == Missing::DiskFull => {
+            0 if self.mode() == Mode::Replicated && reason == MissingReason::DiskFull => {
                 "writes".to_owned()
             }
             0 if self.mode() == Mode::Replicated => "copy of the member list".to_owned(),
@@ -345,7 +355,7 @@ impl Evidence<'_> {
             _ => format!("{count} copies"),
         };
         let (what, action) = match reason {
-            Missing::Unreachable => (
+            MissingReason::Unreachable => (
                 format!("unreachable{since}, {copies} missing"),
                 match outages {
                     _ if lacks_majority(outages) => {
@@ -366,27 +376,27 @@ impl Evidence<'_> {
                     ),
                 },
             ),
-            Missing::DiskFull => (
+            MissingReason::DiskFull => (
                 format!("disk full, {copies} stopped"),
                 "free space on its disk: it goes on by itself".to_owned(),
             ),
-            Missing::Corrupt => (
+            MissingReason::Corrupt => (
                 format!("store corrupt, {copies} stopped"),
                 "start it again when it has ended: it replaces itself".to_owned(),
             ),
-            Missing::Removed => self.removed(NodeId(node), &copies),
-            Missing::CatchingUp => {
+            MissingReason::Removed => self.removed(NodeId(node), &copies),
+            MissingReason::CatchingUp => {
                 (format!("{copies} catching up"), "wait until it has the snapshot".to_owned())
             }
-            Missing::Behind => (
+            MissingReason::Behind => (
                 format!("{copies} behind by {} s or more", seconds.unwrap_or(0)),
                 "stop no other node; if this lasts, check its disk and its network".to_owned(),
             ),
-            Missing::Silent => (
+            MissingReason::Silent => (
                 format!("{copies} silent{since}, though the node is reachable"),
                 "check the network between the nodes, and its log".to_owned(),
             ),
-            Missing::Stopped => (format!("{copies} stopped"), "see its log".to_owned()),
+            MissingReason::Stopped => (format!("{copies} stopped"), "see its log".to_owned()),
         };
         Problem { what: format!("{name}: {what}"), action: Some(action) }
     }
@@ -396,7 +406,7 @@ impl Evidence<'_> {
         // Computing the placement is expensive, so skip it when there are enough nodes that no
         // removed node keeps its replicas.
         let has_few = self.topology.nodes_in(NodeState::Active).len() < MAX_VOTERS;
-        let wanted = if has_few { wanted(self.topology) } else { BTreeMap::new() };
+        let wanted = if has_few { desired_placement(self.topology) } else { BTreeMap::new() };
         let keeps =
             |shard: &ShardId| wanted.get(shard).is_some_and(|voters| voters.contains(&node));
         let shards = self.topology.groups_of(node).filter(keeps).collect::<Vec<_>>();
@@ -425,7 +435,7 @@ impl Evidence<'_> {
     fn is_meta_large_enough(&self) -> bool {
         let active = self.topology.nodes_in(NodeState::Active);
         let group = self.topology.replicas(META_GROUP);
-        let required = usize::from(self.topology.required_copies(META_GROUP).get());
+        let required = usize::from(self.topology.required_replicas(META_GROUP).get());
         group.is_some_and(|group| group.voters.intersection(&active).count() >= required)
     }
 
@@ -436,9 +446,13 @@ impl Evidence<'_> {
         if draining.is_empty() || self.topology.nodes_in(NodeState::Active).len() >= MAX_VOTERS {
             return Vec::new();
         }
-        let kept: BTreeSet<NodeId> = wanted(self.topology).into_values().flatten().collect();
+        let kept: BTreeSet<NodeId> =
+            desired_placement(self.topology).into_values().flatten().collect();
         let problem = |node: &NodeId| Problem {
-            what: format!("{}: drain waits, no other node can hold its copies", self.name(*node)),
+            what: format!(
+                "{}: drain waits, no other node can hold its copies",
+                self.node_display_name(*node)
+            ),
             action: Some(undrain_advice(*node)),
         };
         draining.intersection(&kept).map(problem).collect()
@@ -484,7 +498,7 @@ impl Evidence<'_> {
     fn stalled_copies(&self) -> impl Iterator<Item = Problem> {
         let reachable = self.stalled.iter().filter(|(node, _)| self.is_reachable(**node));
         reachable.map(|(node, shard)| {
-            let name = self.name(*node);
+            let name = self.node_display_name(*node);
             let shard = self.contents(&[*shard]);
             let what = format!("{name}: no progress with a new copy of {shard}");
             let action = "check that the other nodes can connect to its peer address, and its log";
@@ -498,8 +512,11 @@ impl Evidence<'_> {
         let mut cut_links = BTreeSet::new();
         for (&node, heartbeat) in self.heartbeats.iter().filter(|(it, _)| self.is_reachable(**it)) {
             if heartbeat.loses_large_packets {
-                let what =
-                    format!("{}: large packets lost, {}", self.name(node), self.does_not_lead());
+                let what = format!(
+                    "{}: large packets lost, {}",
+                    self.node_display_name(node),
+                    self.does_not_lead()
+                );
                 problems
                     .push(Problem { what, action: Some("check the MTU of its network".into()) });
             }
@@ -510,8 +527,8 @@ impl Evidence<'_> {
         problems.extend(cut_links.into_iter().take(MAX_NAMED).map(|(one, other)| Problem {
             what: format!(
                 "{} and {}: unreachable for each other",
-                self.name(one),
-                self.name(other)
+                self.node_display_name(one),
+                self.node_display_name(other)
             ),
             action: Some("check the network between the two".to_owned()),
         }));
@@ -524,7 +541,8 @@ impl Evidence<'_> {
             heartbeat.has_corrupt_records && self.is_reachable(**node)
         });
         corrupt.map(|(node, _)| {
-            let what = format!("{}: corrupt records not repaired yet", self.name(*node));
+            let what =
+                format!("{}: corrupt records not repaired yet", self.node_display_name(*node));
             let action = "start all nodes, and undrain removed ones; if this lasts, write or \
                           delete the keys that answer IOERR";
             Problem { what, action: Some(action.to_owned()) }
@@ -536,19 +554,19 @@ impl Evidence<'_> {
         let mut problems = Vec::new();
         let mut disputed = BTreeSet::new();
         for (node, heartbeat) in self.heartbeats.iter().filter(|(it, _)| self.is_reachable(**it)) {
-            let with = |kind: Difference| {
+            let with = |kind: ReplicaDivergence| {
                 heartbeat
                     .differences
                     .iter()
                     .filter(move |it| *it.1 == kind)
                     .map(|it| ShardId(*it.0))
             };
-            disputed.extend(with(Difference::Disputed));
-            let odd = Vec::from_iter(with(Difference::Odd));
+            disputed.extend(with(ReplicaDivergence::Disputed));
+            let odd = Vec::from_iter(with(ReplicaDivergence::Odd));
             if !odd.is_empty() {
                 let what = format!(
                     "{}: differs from the majority in {}",
-                    self.name(*node),
+                    self.node_display_name(*node),
                     self.contents(&odd)
                 );
                 let action = "it is being repaired; check its memory and its disk";
@@ -567,11 +585,15 @@ impl Evidence<'_> {
     /// Reports nodes whose wall clock is wrong.
     fn clock_problems(&self) -> impl Iterator<Item = Problem> {
         let wrong = self.heartbeats.iter().filter(move |(node, heartbeat)| {
-            heartbeat.clock.is_wrong() && self.is_reachable(**node)
+            heartbeat.clock.is_skewed() && self.is_reachable(**node)
         });
         wrong.map(|(node, heartbeat)| {
-            let offset = Offset(heartbeat.clock.wall_error().unwrap_or_default());
-            let what = format!("{}: clock {offset}, {}", self.name(*node), self.does_not_lead());
+            let offset = ClockOffset(heartbeat.clock.wall_clock_skew().unwrap_or_default());
+            let what = format!(
+                "{}: clock {offset}, {}",
+                self.node_display_name(*node),
+                self.does_not_lead()
+            );
             Problem { what, action: Some("set its clock right, as with chrony".to_owned()) }
         })
     }
@@ -585,7 +607,7 @@ impl Evidence<'_> {
                 && self.topology.groups_of(**node).next().is_some()
         };
         let problem = |(node, _): (&NodeId, _)| Problem {
-            what: format!("{}: stopping", self.name(*node)),
+            what: format!("{}: stopping", self.node_display_name(*node)),
             action: None,
         };
         self.heartbeats.iter().filter(is_stopping).map(problem)
@@ -598,7 +620,8 @@ impl Evidence<'_> {
         });
         slow.map(|(node, heartbeat)| {
             let took = heartbeat.slow_sync_ms;
-            let what = format!("{}: disk slow, a sync takes {took} ms", self.name(*node));
+            let what =
+                format!("{}: disk slow, a sync takes {took} ms", self.node_display_name(*node));
             let action = self.mode().choose(
                 "check its disk; shards move to it only if their leaders are as slow",
                 "check its disk; it takes over only if the leader is as slow",
@@ -622,20 +645,20 @@ impl Evidence<'_> {
                 }
                 SearchState::Unavailable => ("unavailable", "see its `INFO search` and its log"),
             };
-            let what = format!("{}: search indexes {state}", self.name(*node));
+            let what = format!("{}: search indexes {state}", self.node_display_name(*node));
             Some(Problem { what, action: Some(action.to_owned()) })
         })
     }
 
     /// Formats a node's id and client address for display.
-    pub(super) fn name(&self, node: NodeId) -> String {
+    pub(super) fn node_display_name(&self, node: NodeId) -> String {
         let address = self.topology.node(node).map(|node| node.client.to_string());
         address.map_or(format!("node {node}"), |at| format!("node {node} ({at})"))
     }
 
     /// Reports shards that are under-replicated because the cluster has too few nodes.
-    fn want_of_nodes(&self, copies: &BTreeMap<ShardId, Copies>) -> Option<Problem> {
-        let held = |copies: &Copies| copies.live.len() + copies.missing.len();
+    fn node_shortage(&self, copies: &BTreeMap<ShardId, ReplicaSummary>) -> Option<Problem> {
+        let held = |copies: &ReplicaSummary| copies.live.len() + copies.missing.len();
         let few = copies.values().filter(|copies| held(copies) < copies.wanted);
         let least = few.min_by_key(|copies| held(copies))?;
         let held = held(least);
@@ -645,7 +668,8 @@ impl Evidence<'_> {
             let advice = self.more_nodes_advice();
             // Only suggest a lower replication factor if no shard would lose a replica. After a
             // recovery, an additional node may hold one.
-            let has_as_many = |copies: &Copies| copies.live.len() + copies.missing.len() == held;
+            let has_as_many =
+                |copies: &ReplicaSummary| copies.live.len() + copies.missing.len() == held;
             match active <= held && copies.values().all(has_as_many) {
                 true => format!(
                     "{advice}, or accept that (`aryavarth cluster replication-factor {held}`)"
@@ -660,7 +684,7 @@ impl Evidence<'_> {
     }
 
     /// Reports the nodes whose loss would stop shards.
-    fn risks(&self, copies: &BTreeMap<ShardId, Copies>) -> Vec<Problem> {
+    fn risks(&self, copies: &BTreeMap<ShardId, ReplicaSummary>) -> Vec<Problem> {
         let mut by_nodes: BTreeMap<&[u64], Vec<ShardId>> = BTreeMap::new();
         let lacking = copies.iter().filter(|(_, copies)| copies.live.len() < copies.wanted);
         for (shard, copies) in lacking.filter(|(_, copies)| !copies.stops_without.is_empty()) {
@@ -685,15 +709,15 @@ impl Evidence<'_> {
     /// Describes the data that these groups store, for use in a message.
     fn contents(&self, shards: &[ShardId]) -> String {
         match (self.mode(), shards.iter().max()) {
-            (Mode::Replicated, Some(shard)) => Mode::Replicated.name(*shard),
-            _ => all(shards),
+            (Mode::Replicated, Some(shard)) => Mode::Replicated.group_display_name(*shard),
+            _ => format_shards(shards),
         }
     }
 
     /// Describes what becomes unavailable if these groups stop, for use in a message.
     fn service(&self, shards: &[ShardId]) -> String {
         match (self.mode(), shards) {
-            (Mode::Sharded, _) => all(shards),
+            (Mode::Sharded, _) => format_shards(shards),
             (Mode::Replicated, [META_GROUP]) => "changes of the member list".to_owned(),
             (Mode::Replicated, _) => "the server".to_owned(),
         }
@@ -715,7 +739,7 @@ pub(crate) fn lacks_majority(outages: &[ShardOutage]) -> bool {
 }
 
 /// Formats a list of shard numbers, or just their count if there are many.
-fn all(shards: &[ShardId]) -> String {
+fn format_shards(shards: &[ShardId]) -> String {
     let name = |shard: &ShardId| match *shard {
         META_GROUP => "meta".to_owned(),
         shard => shard.to_string(),

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use aryavarth_topology::{NodeId, Reachability};
 
 use crate::certificates::RELOAD;
-use crate::health::assessment::{Evidence, lacks_majority};
-use crate::status::{Cause, Diagnosis, Problem, ShardOutage};
+use crate::health::assessment::{HealthEvidence, lacks_majority};
+use crate::status::{Diagnosis, Problem, ShardOutage, UnreachableCause};
 
 /// Maximum number of problems to report about running nodes that reject connections.
 const MAX_REFUSALS: usize = 8;
@@ -30,7 +30,7 @@ enum LastResort {
     Recover,
 }
 
-impl Evidence<'_> {
+impl HealthEvidence<'_> {
     /// Returns the most informative finding about each node. For a node that is not unreachable,
     /// only a misconfiguration or a second cluster counts: other failures are transient, or concern a
     /// removed node whose address has been reused.
@@ -48,7 +48,8 @@ impl Evidence<'_> {
         }
         let counts = |it: &Diagnosis| {
             let is_member = self.topology.node(NodeId(it.node)).is_some();
-            let is_lasting = it.cause.is_misconfiguration() || it.cause == Cause::AnotherCluster;
+            let is_lasting =
+                it.cause.is_misconfiguration() || it.cause == UnreachableCause::AnotherCluster;
             is_member && (self.is_unreachable(NodeId(it.node)) || is_lasting)
         };
         best.into_values().filter(counts).collect()
@@ -83,7 +84,10 @@ impl Evidence<'_> {
     /// own connections still work, or they have been away for so long that they were removed.
     pub(super) fn refused_connections(&self, diagnoses: &[Diagnosis]) -> Vec<Problem> {
         let others = diagnoses.iter().filter(|it| !self.is_unreachable(NodeId(it.node)));
-        others.take(MAX_REFUSALS).map(|it| problem(&self.name(NodeId(it.node)), it)).collect()
+        others
+            .take(MAX_REFUSALS)
+            .map(|it| problem(&self.node_display_name(NodeId(it.node)), it))
+            .collect()
     }
 
     /// Returns the advice for a lost majority if only misconfigurations have caused it. A recovery
@@ -114,48 +118,56 @@ pub(crate) fn problem(name: &str, diagnosis: &Diagnosis) -> Problem {
 
 fn describe(&Diagnosis { cause, observer, .. }: &Diagnosis) -> String {
     match cause {
-        Cause::NoCluster => {
+        UnreachableCause::NoCluster => {
             "its process is running, but has an empty data directory and waits for a cluster".into()
         }
-        Cause::AnotherCluster => "the process that last answered at its peer address belongs to \
+        UnreachableCause::AnotherCluster => {
+            "the process that last answered at its peer address belongs to \
                                   another cluster, so clients may find two clusters"
-            .into(),
-        Cause::AnotherNode => "another node of this cluster answers at its peer address".into(),
-        Cause::AnotherDirectory => "its process is running with another data directory".into(),
-        Cause::AddressNotConfirmed => {
+                .into()
+        }
+        UnreachableCause::AnotherNode => {
+            "another node of this cluster answers at its peer address".into()
+        }
+        UnreachableCause::AnotherDirectory => {
+            "its process is running with another data directory".into()
+        }
+        UnreachableCause::AddressNotConfirmed => {
             format!("it is running, but does not accept node {observer} at its current address")
         }
-        Cause::WrongSecret => {
+        UnreachableCause::WrongSecret => {
             format!(
                 "a process answers at its peer address, but its cluster secret differs from that of node {observer}"
             )
         }
-        Cause::IncompatibleRelease => {
+        UnreachableCause::IncompatibleRelease => {
             format!("it is running a release that is incompatible with that of node {observer}")
         }
-        Cause::TlsMismatch => {
+        UnreachableCause::TlsMismatch => {
             format!("it is running, but either it or node {observer} has no peer certificate")
         }
-        Cause::CertificateExpired => {
+        UnreachableCause::CertificateExpired => {
             "it is running, but its peer certificate has expired or is not valid yet".into()
         }
-        Cause::CertificateRejected => {
+        UnreachableCause::CertificateRejected => {
             format!("it is running, but node {observer} rejects its peer certificate")
         }
-        Cause::ObserverCertificateExpired => format!(
+        UnreachableCause::ObserverCertificateExpired => format!(
             "it is running, but rejects the peer certificate of node {observer} as expired or not \
              valid yet"
         ),
-        Cause::ObserverCertificateRejected => {
+        UnreachableCause::ObserverCertificateRejected => {
             format!("it is running, but rejects the peer certificate of node {observer}")
         }
-        Cause::NotANode => "a program that is not a node listens at its peer address".into(),
-        Cause::NoHeartbeats => {
+        UnreachableCause::NotANode => {
+            "a program that is not a node listens at its peer address".into()
+        }
+        UnreachableCause::NoHeartbeats => {
             format!("it accepts connections, but its heartbeats do not reach node {observer}")
         }
-        Cause::ConnectionRefused => "its peer address refuses connections".into(),
-        Cause::NoAnswer => "its peer address does not answer".into(),
-        Cause::Unknown => "connections to its peer address fail".into(),
+        UnreachableCause::ConnectionRefused => "its peer address refuses connections".into(),
+        UnreachableCause::NoAnswer => "its peer address does not answer".into(),
+        UnreachableCause::Unknown => "connections to its peer address fail".into(),
     }
 }
 
@@ -183,48 +195,58 @@ fn advise(diagnosis: &Diagnosis, last_resort: LastResort) -> Option<String> {
         )
     };
     Some(match (cause, last_resort) {
-        (Cause::NoCluster, LastResort::Remove) => format!(
+        (UnreachableCause::NoCluster, LastResort::Remove) => format!(
             "if its data is lost, run {remove}, so that it can join as a new node through its `join` setting; if its volume is \
              merely not mounted, {restore}"
         ),
-        (Cause::AnotherCluster | Cause::AnotherDirectory, LastResort::Remove) => format!(
+        (
+            UnreachableCause::AnotherCluster | UnreachableCause::AnotherDirectory,
+            LastResort::Remove,
+        ) => format!(
             "stop that process; if the data of node {node} is lost, run {remove} and start it with \
              an empty directory and `--join`, never with `--init`; otherwise {restore}"
         ),
-        (Cause::NoCluster | Cause::AnotherCluster | Cause::AnotherDirectory, _) => {
-            or_give_up(restore)
+        (
+            UnreachableCause::NoCluster
+            | UnreachableCause::AnotherCluster
+            | UnreachableCause::AnotherDirectory,
+            _,
+        ) => or_give_up(restore),
+        (UnreachableCause::AnotherNode, _) => {
+            or_give_up("start it with a `peer-address` of its own")
         }
-        (Cause::AnotherNode, _) => or_give_up("start it with a `peer-address` of its own"),
-        (Cause::NotANode, _) => or_give_up("stop that program, and start the node again"),
-        (Cause::NoAnswer, _) => or_give_up(
+        (UnreachableCause::NotANode, _) => {
+            or_give_up("stop that program, and start the node again")
+        }
+        (UnreachableCause::NoAnswer, _) => or_give_up(
             "check that its machine is up, that its process is not frozen, and that no firewall \
              blocks its peer port",
         ),
-        (Cause::NoHeartbeats, _) => or_give_up(&format!(
+        (UnreachableCause::NoHeartbeats, _) => or_give_up(&format!(
             "run `aryavarth cluster status` on node {node}, which shows why it cannot connect to \
              the other nodes"
         )),
-        (Cause::AddressNotConfirmed, _) => format!(
+        (UnreachableCause::AddressNotConfirmed, _) => format!(
             "if node {observer} has moved, confirm that on node {node} with `aryavarth cluster \
              set-address`; if it runs on a copy of a directory, stop it (docs/moving-and-copying.md)"
         ),
-        (Cause::WrongSecret, _) => format!(
+        (UnreachableCause::WrongSecret, _) => format!(
             "if that process is node {node}, copy the `cluster-secret-file` of the other nodes to the \
              node that differs, and reload it ({RELOAD}); restart it if it was started without that setting"
         ),
-        (Cause::IncompatibleRelease, _) => {
+        (UnreachableCause::IncompatibleRelease, _) => {
             "install the same release on all nodes (`aryavarth --version`), and restart those that \
              had another one"
                 .to_owned()
         }
-        (Cause::TlsMismatch, _) => {
+        (UnreachableCause::TlsMismatch, _) => {
             "set the `peer-tls-*` files on all nodes or on none, and restart the node that differs"
                 .to_owned()
         }
-        (Cause::CertificateExpired, _) => renew(node),
-        (Cause::ObserverCertificateExpired, _) => renew(observer),
-        (Cause::CertificateRejected, _) => trust(node, observer),
-        (Cause::ObserverCertificateRejected, _) => trust(observer, node),
-        (Cause::ConnectionRefused | Cause::Unknown, _) => return None,
+        (UnreachableCause::CertificateExpired, _) => renew(node),
+        (UnreachableCause::ObserverCertificateExpired, _) => renew(observer),
+        (UnreachableCause::CertificateRejected, _) => trust(node, observer),
+        (UnreachableCause::ObserverCertificateRejected, _) => trust(observer, node),
+        (UnreachableCause::ConnectionRefused | UnreachableCause::Unknown, _) => return None,
     })
 }

@@ -13,13 +13,13 @@ use std::collections::BTreeMap;
 use aryavarth_topology::{NodeId, NodeState};
 
 use crate::certificates::{ExpiringCertificate, RELOAD};
-use crate::health::assessment::Evidence;
+use crate::health::assessment::HealthEvidence;
 use crate::status::Problem;
 
 /// Maximum number of certificates or nodes to list in one report.
 const MAX_NAMED: usize = 12;
 
-impl Evidence<'_> {
+impl HealthEvidence<'_> {
     /// Returns the problems with credentials that would make a new connection fail.
     pub(super) fn credential_risks(&self) -> Vec<Problem> {
         let mut problems = self.certificate_problems(ExpiringCertificate::prevents_connections);
@@ -41,7 +41,10 @@ impl Evidence<'_> {
         });
         let problem = |(node, certificate): (NodeId, &ExpiringCertificate)| {
             let problem = certificate.problem();
-            Problem { what: format!("{}: {}", self.name(node), problem.what), ..problem }
+            Problem {
+                what: format!("{}: {}", self.node_display_name(node), problem.what),
+                ..problem
+            }
         };
         certificates.filter(|(_, it)| include(it)).take(MAX_NAMED).map(problem).collect()
     }
@@ -66,8 +69,8 @@ impl Evidence<'_> {
         Some(Problem {
             what: format!(
                 "no cluster secret of {} is known to {}, so they cannot reconnect",
-                named(one.min(other)),
-                named(one.max(other))
+                format_nodes(one.min(other)),
+                format_nodes(one.max(other))
             ),
             action: Some(format!(
                 "restart no node; write the new secret, a line `---` and the old secret to \
@@ -93,7 +96,7 @@ impl Evidence<'_> {
                 what: format!(
                     "rotation of the cluster secret: the first secret of node {model} is not yet \
                      first on {}",
-                    named(&pending)
+                    format_nodes(&pending)
                 ),
                 action: Some(format!(
                     "copy the `cluster-secret-file` of node {model} there, and reload ({RELOAD}); \
@@ -107,7 +110,7 @@ impl Evidence<'_> {
             what: format!(
                 "rotation of the cluster secret: all nodes have the same first secret, and the old \
                  one is still accepted by {}",
-                named(&with_old)
+                format_nodes(&with_old)
             ),
             action: Some(format!(
                 "it is now safe to keep only the first secret in `cluster-secret-file`, and to \
@@ -118,7 +121,7 @@ impl Evidence<'_> {
 }
 
 /// Lists nodes as in `node 2` or `nodes 1, 3`, and abbreviates a long list.
-fn named(nodes: &[NodeId]) -> String {
+fn format_nodes(nodes: &[NodeId]) -> String {
     let ids: Vec<String> = nodes.iter().take(MAX_NAMED).map(ToString::to_string).collect();
     let noun = if nodes.len() == 1 { "node" } else { "nodes" };
     match nodes.len() - ids.len() {

@@ -15,12 +15,12 @@ use tokio::time::Instant;
 /// transfer timeout.
 const SLOW: Timeout = Timeout::from_millis(150);
 /// Number of recent sync latencies to keep.
-const REMEMBERED: usize = 9;
+const MAX_SAMPLES: usize = 9;
 /// Minimum number of samples needed to call a disk slow, because fewer could be slow by chance.
-const LEAST: usize = 3;
+const MIN_SAMPLES: usize = 3;
 /// Age after which a sample is ignored. An idle node does not sync, so old samples would otherwise
 /// never be replaced.
-const OUTDATED: Duration = Duration::from_secs(120);
+const MAX_SAMPLE_AGE: Duration = Duration::from_secs(120);
 
 /// The completion times and latencies of the most recent syncs.
 #[derive(Debug, Default)]
@@ -28,9 +28,9 @@ pub(crate) struct DiskSpeed(Mutex<VecDeque<(Instant, Duration)>>);
 
 impl DiskSpeed {
     /// Records the duration of a sync.
-    pub fn note(&self, now: Instant, took: Duration) {
+    pub fn record_sync(&self, now: Instant, took: Duration) {
         let mut syncs = self.0.lock();
-        if syncs.len() == REMEMBERED {
+        if syncs.len() == MAX_SAMPLES {
             syncs.pop_front();
         }
         syncs.push_back((now, took));
@@ -39,11 +39,12 @@ impl DiskSpeed {
     /// Returns the median latency of recent syncs if the disk is slow, and `None` otherwise.
     pub fn slow_sync(&self, now: Instant, timing: Timing) -> Option<Duration> {
         let syncs = self.0.lock();
-        let recent = syncs.iter().filter(|(at, _)| now.saturating_duration_since(*at) < OUTDATED);
+        let recent =
+            syncs.iter().filter(|(at, _)| now.saturating_duration_since(*at) < MAX_SAMPLE_AGE);
         let mut recent: Vec<Duration> = recent.map(|(_, took)| *took).collect();
         recent.sort_unstable();
-        let median = recent.get(recent.len() / 2).filter(|_| recent.len() >= LEAST);
-        median.copied().filter(|median| *median >= timing.of(SLOW))
+        let median = recent.get(recent.len() / 2).filter(|_| recent.len() >= MIN_SAMPLES);
+        median.copied().filter(|median| *median >= timing.scale(SLOW))
     }
 }
 
@@ -57,16 +58,16 @@ mod tests {
         let slow = Duration::from_millis(300);
         let now = Instant::now();
         let timing = Timing::default();
-        disk.note(now, slow);
-        disk.note(now, slow);
+        disk.record_sync(now, slow);
+        disk.record_sync(now, slow);
         assert_eq!(disk.slow_sync(now, timing), None, "two may have been slow by chance");
-        disk.note(now, slow);
+        disk.record_sync(now, slow);
         assert_eq!(disk.slow_sync(now, timing), Some(slow));
         assert_eq!(disk.slow_sync(now, Timing::scaled_to(Duration::from_secs(3))), None);
-        (0..4).for_each(|_| disk.note(now, Duration::from_millis(2)));
+        (0..4).for_each(|_| disk.record_sync(now, Duration::from_millis(2)));
         assert_eq!(disk.slow_sync(now, timing), None);
-        (0..6).for_each(|_| disk.note(now, slow));
+        (0..6).for_each(|_| disk.record_sync(now, slow));
         assert_eq!(disk.slow_sync(now, timing), Some(slow));
-        assert_eq!(disk.slow_sync(now + OUTDATED, timing), None);
+        assert_eq!(disk.slow_sync(now + MAX_SAMPLE_AGE, timing), None);
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use aryavarth::{Claim, Fullness};
+use aryavarth::{DiskFullness, SpaceClaim};
 use aryavarth_replication::{Group, Node, Role, Watchdog};
 use aryavarth_topology::{META_GROUP, ShardId};
 use parking_lot::Mutex;
@@ -15,7 +15,7 @@ use crate::context::NodeContext;
 use crate::error::NodeError;
 use crate::health::disk_speed::DiskSpeed;
 use crate::health::packet_loss::LargePackets;
-use crate::lifetime::Lifetime;
+use crate::lifetime::ShutdownState;
 use crate::messages::Health;
 use crate::shared_clock::SharedClock;
 
@@ -29,7 +29,7 @@ pub(crate) enum Liveness {
 pub(crate) struct LocalHealth {
     context: NodeContext,
     node: Arc<Node>,
-    lifetime: Arc<Lifetime>,
+    lifetime: Arc<ShutdownState>,
     shared_clock: Arc<SharedClock>,
     disk_speed: Arc<DiskSpeed>,
     watchdog: Arc<Watchdog>,
@@ -49,7 +49,7 @@ impl LocalHealth {
     pub(crate) fn new(
         context: &NodeContext,
         node: &Arc<Node>,
-        lifetime: &Arc<Lifetime>,
+        lifetime: &Arc<ShutdownState>,
         shared_clock: &Arc<SharedClock>,
         disk_speed: &Arc<DiskSpeed>,
         watchdog: Arc<Watchdog>,
@@ -71,11 +71,11 @@ impl LocalHealth {
     }
 
     /// Returns whether this node is unfit to lead and must hand over its shards.
-    pub(crate) fn forbids_leading(&self) -> bool {
-        self.shared_clock.reading().is_wrong() || self.loses_large_packets()
+    pub(crate) fn is_unfit_to_lead(&self) -> bool {
+        self.shared_clock.reading().is_skewed() || self.loses_large_packets()
     }
 
-    pub(crate) fn note_elected(&self, shard: ShardId) {
+    pub(crate) fn record_elected(&self, shard: ShardId) {
         if shard != META_GROUP && !self.context.host.search_state().is_ready() {
             self.elected_while_building.lock().insert(shard);
         }
@@ -84,7 +84,7 @@ impl LocalHealth {
     /// Returns the shards to hand over to a node whose search indexes are ready. Shards that this
     /// node already led before the build are excluded, because all nodes build a new index
     /// concurrently and the first to finish must not receive every shard.
-    pub(crate) fn elected_while_building(&self) -> BTreeSet<ShardId> {
+    pub(crate) fn shards_won_while_indexing(&self) -> BTreeSet<ShardId> {
         let mut shards = self.elected_while_building.lock();
         if !shards.is_empty() && self.context.host.search_state().is_ready() {
             shards.clear();
@@ -93,8 +93,8 @@ impl LocalHealth {
     }
 
     /// Returns how many milliseconds this host's wall clock is ahead of the majority's, if known.
-    pub(crate) fn clock_error(&self) -> Option<i64> {
-        self.shared_clock.wall_error()
+    pub(crate) fn clock_skew_millis(&self) -> Option<i64> {
+        self.shared_clock.wall_clock_skew()
     }
 
     /// Returns the health report that this node sends to others.
@@ -102,15 +102,15 @@ impl LocalHealth {
         // Idle groups need no check, because they have applied all of their entries.
         let groups =
             if self.node.idle_period().is_some() { Vec::new() } else { self.node.groups() };
-        let blocked = groups.iter().filter(|group| group.is_blocked());
+        let blocked = groups.iter().filter(|group| group.is_apply_blocked());
         Health {
             leaving: self.lifetime.is_leaving(),
-            clock_wrong: self.shared_clock.reading().is_wrong(),
+            clock_wrong: self.shared_clock.reading().is_skewed(),
             loses_large_packets: *self.large_packets.lock() != LargePackets::Arrive,
             disk_full: self.stays_full() && !self.leads_full_group(),
             blocked: blocked
                 .map(|group| group.shard().0)
-                .chain(self.context.shards.odd())
+                .chain(self.context.shards.divergent_shards())
                 .collect(),
             has_stopped_replicas: groups
                 .iter()
@@ -143,12 +143,13 @@ impl LocalHealth {
         /// Time after which the garbage is assumed to be impossible to free.
         const MAX_COMPACTION_WAIT: Duration = Duration::from_secs(10);
         let store = &self.context.store;
-        if !store.space().is_ok_and(|space| space.fullness >= Fullness::Full) {
+        if !store.space().is_ok_and(|space| space.fullness >= DiskFullness::Full) {
             *self.full_since.lock() = None;
             return false;
         }
         let since = *self.full_since.lock().get_or_insert_with(Instant::now);
-        store.room().after_compaction(Claim::Growth) == 0 || since.elapsed() >= MAX_COMPACTION_WAIT
+        store.room().after_compaction(SpaceClaim::Growth) == 0
+            || since.elapsed() >= MAX_COMPACTION_WAIT
     }
 
     /// Returns whether this node leads a group whose other disks are full too.
@@ -157,9 +158,10 @@ impl LocalHealth {
     /// different times, so leadership would otherwise keep moving between them and disconnect the
     /// clients that are freeing space.
     fn leads_full_group(&self) -> bool {
-        let is_led = |group: &Group| self.context.shards.of(group.shard()).lease().is_some();
+        let is_led = |group: &Group| self.context.shards.get(group.shard()).lease().is_some();
         let groups = self.node.groups();
-        let is_full = |group: &Group| !group.can_grow() && group.status().members.len() > 1;
+        let is_full =
+            |group: &Group| !group.has_space_for_growth() && group.status().members.len() > 1;
         groups.iter().any(|group| group.shard() != META_GROUP && is_led(group) && is_full(group))
     }
 
@@ -177,7 +179,7 @@ impl LocalHealth {
     /// does not.
     pub(crate) fn has_disk_space(&self) -> bool {
         let store = &self.context.store;
-        if store.takes_removes() {
+        if store.has_space_for_removals() {
             self.is_disk_full.store(false, Ordering::Relaxed);
             return true;
         }
@@ -194,7 +196,7 @@ impl LocalHealth {
 
     /// Shuts the node down if its store no longer accepts writes. After a failed sync, nothing can
     /// be made durable until the store is reopened.
-    pub(crate) fn end_if_failed(&self) -> Liveness {
+    pub(crate) fn shut_down_if_failed(&self) -> Liveness {
         if self.lifetime.is_stopping() {
             return Liveness::Ending;
         }

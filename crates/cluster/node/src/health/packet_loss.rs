@@ -15,9 +15,9 @@ use aryavarth_replication::{Group, Node, Timeout};
 use aryavarth_topology::NodeId;
 
 use crate::health::local::LocalHealth;
-use crate::idle_watch::IdleWatch;
-use crate::knowledge::Knowledge;
-use crate::lifetime::Lifetime;
+use crate::idle_watch::IdleScanTracker;
+use crate::knowledge::ClusterStateCache;
+use crate::lifetime::ShutdownState;
 use crate::peers::Peers;
 use crate::tasks::spawn;
 
@@ -41,9 +41,9 @@ pub(crate) enum LargePackets {
 
 /// The task that tests the network of this node after a sign of trouble.
 pub(crate) struct PacketLossWatcher {
-    lifetime: Arc<Lifetime>,
+    lifetime: Arc<ShutdownState>,
     node: Arc<Node>,
-    knowledge: Arc<Knowledge>,
+    knowledge: Arc<ClusterStateCache>,
     peers: Arc<Peers>,
     health: Arc<LocalHealth>,
 }
@@ -57,9 +57,9 @@ enum Arrived {
 
 impl PacketLossWatcher {
     pub(crate) fn new(
-        lifetime: &Arc<Lifetime>,
+        lifetime: &Arc<ShutdownState>,
         node: &Arc<Node>,
-        knowledge: &Arc<Knowledge>,
+        knowledge: &Arc<ClusterStateCache>,
         peers: &Arc<Peers>,
         health: &Arc<LocalHealth>,
     ) -> PacketLossWatcher {
@@ -74,11 +74,12 @@ impl PacketLossWatcher {
 
     pub(crate) async fn run(self) {
         let mut peers = BTreeSet::new();
-        let mut idle = IdleWatch::default();
+        let mut idle = IdleScanTracker::default();
         while !self.lifetime.is_stopping() {
-            self.lifetime.rest(self.knowledge.timing().of(INTERVAL)).await;
+            self.lifetime.sleep_unless_stopping(self.knowledge.timing().scale(INTERVAL)).await;
             let before = *self.health.large_packets.lock();
-            let is_well = before == LargePackets::Arrive && !self.knowledge.misses_voters();
+            let is_well =
+                before == LargePackets::Arrive && !self.knowledge.is_cut_off_from_voters();
             if is_well && !idle.is_due(&self.node, ()) {
                 continue;
             }
@@ -90,7 +91,7 @@ impl PacketLossWatcher {
                     *self.health.large_packets.lock() = LargePackets::InDoubt;
                     peers = self.peers_in(&failed);
                 }
-                LargePackets::Arrive if self.knowledge.misses_voters() => {
+                LargePackets::Arrive if self.knowledge.is_cut_off_from_voters() => {
                     peers = self.peers_in(&groups)
                 }
                 LargePackets::Arrive => continue,
@@ -137,9 +138,9 @@ impl PacketLossWatcher {
 
 async fn test(node: Arc<Node>, peers: Arc<Peers>, peer: NodeId) -> Arrived {
     let Ok(address) = peers.address(peer) else { return Arrived::Nothing };
-    if node.hello(&address).await.is_err() {
+    if node.fetch_identity(&address).await.is_err() {
         Arrived::Nothing
-    } else if node.padded_hello(&address, LARGE).await.is_err() {
+    } else if node.fetch_identity_padded(&address, LARGE).await.is_err() {
         Arrived::OnlySmall
     } else {
         Arrived::All

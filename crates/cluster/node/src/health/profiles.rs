@@ -42,7 +42,7 @@ async fn group_of(host: Arc<dyn Host>, peers: Arc<Peers>, nodes: Vec<u64>) -> Op
     if nodes.contains(&peers.own_id().0) {
         return Some(ProfileGroup { nodes, profile: host.profile() });
     }
-    match peers.ask(NodeId(*nodes.first()?), &PeerRequest::Profile, PROMPT_TIMEOUT).await {
+    match peers.send_request(NodeId(*nodes.first()?), &PeerRequest::Profile, PROMPT_TIMEOUT).await {
         Ok(PeerResponse::Profile(profile)) => Some(ProfileGroup { nodes, profile }),
         _ => None,
     }

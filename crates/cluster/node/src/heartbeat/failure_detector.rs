@@ -17,14 +17,16 @@ use aryavarth_topology::{
 };
 use tokio::time::Instant;
 
-use crate::health::assessment::{Evidence, lacks_majority};
+use crate::health::assessment::{HealthEvidence, lacks_majority};
 use crate::health::causes;
-use crate::heartbeat::may_return;
-use crate::idle_watch::Visit;
+use crate::heartbeat::may_rejoin;
+use crate::idle_watch::GroupScan;
 use crate::knowledge::last_seen::leaders;
-use crate::knowledge::{Knowledge, Known, relay, votes_in_meta};
+use crate::knowledge::{ClusterStateCache, KnownState, is_meta_voter, relay};
 use crate::meta_group::MetaGroup;
-use crate::status::{Condition, Diagnosis, OutageReason, Problem, ShardOutage, Summary};
+use crate::status::{
+    ClusterCondition, Diagnosis, HealthSummary, OutageReason, Problem, ShardOutage,
+};
 use crate::timeouts::FAILURE_TIMEOUT;
 
 /// How long a node waits for a health summary from the meta group's leader before it computes its
@@ -33,23 +35,23 @@ const SUMMARY_TIMEOUT: Timeout = Timeout::from_secs(4);
 
 /// Updates which nodes are reachable, if this node receives their heartbeats. Returns whether
 /// anything changed.
-pub(crate) fn look(knowledge: &Knowledge, known: &mut Known) -> bool {
+pub(crate) fn update_reachability(knowledge: &ClusterStateCache, known: &mut KnownState) -> bool {
     let Some(topology) = known.topology.clone() else { return false };
-    if !votes_in_meta(known, knowledge.id()) {
+    if !is_meta_voter(known, knowledge.id()) {
         return false;
     }
     let now = Instant::now();
     // Right after startup, other nodes may not have sent their first heartbeat yet.
-    let fresh = knowledge.since.elapsed() < known.timing.of(FAILURE_TIMEOUT);
+    let fresh = knowledge.since.elapsed() < known.timing.scale(FAILURE_TIMEOUT);
     let reachability = |node: &Node| match (
         node.state,
-        if relay::is_recent(known, node.id) {
+        if relay::was_seen_recently(known, node.id) {
             Reachability::Reachable
         } else {
             Reachability::Unreachable
         },
     ) {
-        (NodeState::Gone, Reachability::Reachable) if may_return(&topology, node.id) => {
+        (NodeState::Gone, Reachability::Reachable) if may_rejoin(&topology, node.id) => {
             Reachability::Reachable
         }
         (NodeState::Gone, _) => Reachability::Lost,
@@ -60,8 +62,9 @@ pub(crate) fn look(knowledge: &Knowledge, known: &mut Known) -> bool {
     };
     let node_reachability: BTreeMap<_, _> =
         topology.nodes().map(|node| (node.id, reachability(node))).collect();
-    let is_recent =
-        |node: &NodeId| known.last_seen.is_recent(*node, now, known.timing.of(FAILURE_TIMEOUT));
+    let is_recent = |node: &NodeId| {
+        known.last_seen.was_seen_recently(*node, now, known.timing.scale(FAILURE_TIMEOUT))
+    };
     let others = topology.nodes().map(|node| node.id).filter(|node| *node != knowledge.id());
     let silent_nodes = others.filter(|node| !is_recent(node)).collect();
     let changed = known.node_reachability != node_reachability;
@@ -69,44 +72,48 @@ pub(crate) fn look(knowledge: &Knowledge, known: &mut Known) -> bool {
         log_changes(known, &topology, &node_reachability);
     }
     (known.node_reachability, known.silent_nodes) = (node_reachability, silent_nodes);
-    known.note_leaderless(&topology, now);
+    known.record_leaderless(&topology, now);
     changed
 }
 
 /// Recomputes the health summary if this node leads the meta group or has not heard from its
 /// leader.
-pub(crate) fn summarize(knowledge: &Knowledge, meta: &MetaGroup) {
-    let leads = meta.is_led_here();
+pub(crate) fn summarize(knowledge: &ClusterStateCache, meta: &MetaGroup) {
+    let leads = meta.is_local_leader();
     let mut known = knowledge.lock();
     if known.has_summary_of_leader() && !leads {
         return;
     }
-    if known.is_still_well() {
+    if known.is_still_healthy() {
         return;
     }
     let summary = match known.topology.as_deref() {
         None => return,
-        Some(topology) if votes_in_meta(&known, knowledge.id()) => {
+        Some(topology) if is_meta_voter(&known, knowledge.id()) => {
             known.evidence(topology, Instant::now()).summary()
         }
         // This node started or got a response only recently, so it is too early to conclude that it
         // is partitioned.
         Some(_)
             if known.answered.unwrap_or(knowledge.since).elapsed()
-                < known.timing.of(SUMMARY_TIMEOUT) =>
+                < known.timing.scale(SUMMARY_TIMEOUT) =>
         {
             return;
         }
         Some(topology) => with_own_probes(cut_off(topology), knowledge.id(), &known),
     };
     let is_well =
-        summary.state == Condition::Ok && summary.moves == 0 && known.leaderless.is_empty();
+        summary.state == ClusterCondition::Ok && summary.moves == 0 && known.leaderless.is_empty();
     set_summary(knowledge, &mut known, summary);
-    known.well_at = known.revision().filter(|_| is_well).map(Visit::now);
+    known.well_at = known.revision().filter(|_| is_well).map(GroupScan::now);
 }
 
 /// Stores and publishes the cluster's health summary if it has changed.
-pub(crate) fn set_summary(knowledge: &Knowledge, known: &mut Known, summary: Summary) {
+pub(crate) fn set_summary(
+    knowledge: &ClusterStateCache,
+    known: &mut KnownState,
+    summary: HealthSummary,
+) {
     if known.summary != summary {
         let has_begun = lacks_majority(&summary.outages) && !lacks_majority(&known.summary.outages);
         if has_begun && let Some(Problem { what, action: Some(action) }) = summary.problems.first()
@@ -119,20 +126,20 @@ pub(crate) fn set_summary(knowledge: &Knowledge, known: &mut Known, summary: Sum
     }
 }
 
-impl Known {
+impl KnownState {
     pub(crate) fn has_summary_of_leader(&self) -> bool {
-        self.summarized.is_some_and(|at| at.elapsed() < self.timing.of(SUMMARY_TIMEOUT))
+        self.summarized.is_some_and(|at| at.elapsed() < self.timing.scale(SUMMARY_TIMEOUT))
     }
 
     /// Returns whether the last summary was healthy and its inputs are unchanged. It can then be
     /// reused, because only problems and moves depend on the current time.
-    fn is_still_well(&self) -> bool {
+    fn is_still_healthy(&self) -> bool {
         let both = self.well_at.as_ref().zip(self.revision());
-        both.is_some_and(|(last, revision)| last.covers(&revision, self.leaders.len()))
+        both.is_some_and(|(last, revision)| last.is_still_valid(&revision, self.leaders.len()))
     }
 
     /// Records the time at which each leaderless shard lost its leader.
-    fn note_leaderless(&mut self, topology: &Topology, now: Instant) {
+    fn record_leaderless(&mut self, topology: &Topology, now: Instant) {
         let revision = self.revision();
         if revision.is_some() && revision == self.leaderless_from {
             return;
@@ -156,15 +163,20 @@ impl Known {
     pub(crate) fn find_stalled_copies(&mut self, topology: &Topology, now: Instant) {
         let mut copies = std::mem::take(&mut self.stalled_copies);
         let answers = |node| self.is_reachable(node);
-        copies.look(topology, &leaders(relay::heartbeats(self), answers), self.timing, now);
+        copies.check_progress(
+            topology,
+            &leaders(relay::heartbeats(self), answers),
+            self.timing,
+            now,
+        );
         self.stalled_copies = copies;
     }
 
-    fn evidence<'n>(&'n self, topology: &'n Topology, now: Instant) -> Evidence<'n> {
+    fn evidence<'n>(&'n self, topology: &'n Topology, now: Instant) -> HealthEvidence<'n> {
         let answers = |node| self.is_reachable(node);
         let silent_for = |node| Some((node, now.duration_since(relay::last_seen_at(self, node)?)));
         let leaderless = self.leaderless.iter();
-        Evidence {
+        HealthEvidence {
             topology,
             timing: self.timing,
             heartbeats: relay::heartbeats(self),
@@ -173,13 +185,13 @@ impl Known {
             leaderless: leaderless.map(|(shard, at)| (*shard, now.duration_since(*at))).collect(),
             led: leaders(relay::heartbeats(self), answers),
             stalled: self.stalled_copies.nodes(),
-            claimants: self.claimants.recent(now),
+            claimants: self.claimants.recent_claims(now),
         }
     }
 }
 
 /// Returns the health summary for a node that gets no response from any voter of the meta group.
-fn cut_off(topology: &Topology) -> Summary {
+fn cut_off(topology: &Topology) -> HealthSummary {
     let shards = topology.groups().map(|(shard, _)| shard).filter(|shard| *shard != META_GROUP);
     let outage = |shard: ShardId| ShardOutage { shard: shard.0, reason: OutageReason::NoMajority };
     let problem = Problem {
@@ -193,8 +205,8 @@ fn cut_off(topology: &Topology) -> Summary {
                 .into(),
         ),
     };
-    Summary {
-        state: Condition::Down,
+    HealthSummary {
+        state: ClusterCondition::Down,
         moves: 0,
         problems: vec![problem],
         outages: shards.map(outage).collect(),
@@ -204,7 +216,11 @@ fn cut_off(topology: &Topology) -> Summary {
 }
 
 /// Extends a partitioned node's summary with the reason why it cannot connect to each voter.
-fn with_own_probes(mut summary: Summary, myself: NodeId, known: &Known) -> Summary {
+fn with_own_probes(
+    mut summary: HealthSummary,
+    myself: NodeId,
+    known: &KnownState,
+) -> HealthSummary {
     for (node, cause) in &known.probes {
         let Some(member) = known.topology.as_ref().and_then(|it| it.node(*node)) else { continue };
         let diagnosis = Diagnosis { node: node.0, cause: *cause, observer: myself.0 };
@@ -217,7 +233,7 @@ fn with_own_probes(mut summary: Summary, myself: NodeId, known: &Known) -> Summa
 
 /// Logs which nodes became unreachable, and which are back.
 fn log_changes(
-    known: &Known,
+    known: &KnownState,
     topology: &Topology,
     node_reachability: &BTreeMap<NodeId, Reachability>,
 ) {
@@ -230,8 +246,8 @@ fn log_changes(
         let address = topology.node(*node).map(|node| node.peer.to_string()).unwrap_or_default();
         let silent = known
             .last_seen
-            .times(*node)
-            .map_or(known.timing.of(FAILURE_TIMEOUT), |(last, _)| last.elapsed());
+            .seen_times(*node)
+            .map_or(known.timing.scale(FAILURE_TIMEOUT), |(last, _)| last.elapsed());
         let mut heartbeats = known.last_seen.heartbeats();
         let has_stopped = heartbeats.any(|(from, heartbeat)| from == *node && heartbeat.leaving);
         match (before, reachability) {
@@ -245,7 +261,7 @@ fn log_changes(
             }
             // Do not log a newly joined node as having come back.
             (_, Reachability::Reachable) => {
-                let away = known.last_seen.away(*node).filter(|away| !away.is_zero());
+                let away = known.last_seen.last_absence(*node).filter(|away| !away.is_zero());
                 let Some(away) = away else { continue };
                 tracing::info!("node {node} ({address}) is back after {away:.1?}");
             }

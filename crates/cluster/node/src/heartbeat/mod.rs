@@ -27,19 +27,19 @@ pub(crate) mod sender;
 pub(crate) mod service;
 mod survey;
 
-use aryavarth_topology::{NodeId, ShardId, Topology, keeps_place};
+use aryavarth_topology::{NodeId, ShardId, Topology, is_retained_as_voter};
 
 use crate::knowledge::redundancy::Redundancy;
-use crate::knowledge::{Known, is_removed, votes_in_meta};
-use crate::messages::{Digests, LeaderReport};
+use crate::knowledge::{KnownState, is_meta_voter, is_removed};
+use crate::messages::{LeaderReport, ViewDigests};
 
-impl Digests {
-    fn of(known: &Known) -> Digests {
+impl ViewDigests {
+    fn of(known: &KnownState) -> ViewDigests {
         let mix =
             |hash: u64, it: u64| (hash.rotate_left(29) ^ it).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let terms = known.leaders.iter().map(|(shard, it)| it.0 << u16::BITS | u64::from(shard.0));
         let nodes = known.node_reachability.iter().map(|(node, it)| node.0 << 2 | *it as u64);
-        Digests { leaders: terms.fold(1, mix), reachability: nodes.fold(1, mix) }
+        ViewDigests { leaders: terms.fold(1, mix), reachability: nodes.fold(1, mix) }
     }
 }
 
@@ -52,10 +52,15 @@ fn leads_a_move(topology: Option<&Topology>, reports: &[LeaderReport]) -> bool {
 /// Returns the shutdown message for a heartbeat sender that has been removed from the topology.
 /// While any shard is down, a removed node that still has keys is left running, so that a recovery
 /// can use them.
-fn removal_notice(known: &Known, myself: NodeId, node: NodeId, has_keys: bool) -> Option<String> {
+fn removal_notice(
+    known: &KnownState,
+    myself: NodeId,
+    node: NodeId,
+    has_keys: bool,
+) -> Option<String> {
     let topology = known.topology.as_ref().filter(|it| is_removed(it, node))?;
     // Non-voters respond with the topology instead, from which the sender can find the voters.
-    if !votes_in_meta(known, myself) {
+    if !is_meta_voter(known, myself) {
         return None;
     }
     let advice = match (has_keys, known.redundancy(topology)) {
@@ -70,17 +75,17 @@ fn removal_notice(known: &Known, myself: NodeId, node: NodeId, has_keys: bool) -
 }
 
 /// Returns whether a removed node may rejoin because no other node could take over its replicas.
-pub(crate) fn may_return(topology: &Topology, node: NodeId) -> bool {
-    topology.corruption(node).is_none() && keeps_place(topology, node)
+pub(crate) fn may_rejoin(topology: &Topology, node: NodeId) -> bool {
+    topology.corruption(node).is_none() && is_retained_as_voter(topology, node)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::knowledge::redundancy::tests::{REMOVED, known, report};
+    use crate::knowledge::redundancy::tests::{REMOVED, report, three_node_state};
 
     fn notice(caught_up: &[u64], keys: u64) -> Option<String> {
-        removal_notice(&known(&report(caught_up)), NodeId(1), REMOVED, keys > 0)
+        removal_notice(&three_node_state(&report(caught_up)), NodeId(1), REMOVED, keys > 0)
     }
 
     #[test]
@@ -93,7 +98,7 @@ mod tests {
 
     #[test]
     fn only_a_voter_of_the_meta_group_ends_a_node_and_only_a_removed_one() {
-        let known = known(&report(&[1, 2, 3]));
+        let known = three_node_state(&report(&[1, 2, 3]));
         let voter = NodeId(1);
         let member = NodeId(2);
         let newcomer = NodeId(5);

@@ -15,7 +15,7 @@ use crate::error::NodeError;
 use crate::heartbeat::receiver;
 use crate::heartbeat::service::HeartbeatService;
 use crate::membership::claims;
-use crate::messages::addresses::Verdict;
+use crate::messages::addresses::ClaimVerdict;
 use crate::messages::{PeerRequest, PeerResponse};
 use crate::tasks::spawn;
 use crate::timeouts::PROMPT_TIMEOUT;
@@ -56,14 +56,16 @@ impl MovedNodeFinder {
     /// Starts looking for other nodes at the `join` addresses if no voter responds or the topology
     /// does not contain this node's current address yet. Returns immediately.
     pub(crate) fn search_if_needed(self: &Arc<Self>) {
-        if self.service.knowledge.misses_voters() || self.service.addresses.own_claim().has_moved {
+        if self.service.knowledge.is_cut_off_from_voters()
+            || self.service.addresses.own_claim().has_moved
+        {
             self.contacts.iter().for_each(|contact| self.start(Target::Contact(contact.clone())));
         }
     }
 
     /// Sends an address claim to a member that has rejected this node's address. Returns
     /// immediately.
-    pub(crate) fn appeal_to(self: &Arc<Self>, member: NodeId) {
+    pub(crate) fn send_address_claim(self: &Arc<Self>, member: NodeId) {
         if let Some(address) = self.service.node.roster().address(member) {
             self.start(Target::Member(address));
         }
@@ -86,46 +88,46 @@ impl MovedNodeFinder {
     async fn ask_contact(&self, name: &str) {
         let service = &self.service;
         for address in claims::resolve(&service.context.options, name).await {
-            if let Some(Verdict::Accepted(member)) = self.claim_at(&address.to_string()).await
+            if let Some(ClaimVerdict::Accepted(member)) = self.claim_at(&address.to_string()).await
                 && service.addresses.accept_contact(member)
                 && let member = NodeId(member.node)
                 && let Ok(PeerResponse::News(news)) =
-                    service.peers.ask(member, &PeerRequest::Overview, PROMPT_TIMEOUT).await
+                    service.peers.send_request(member, &PeerRequest::Overview, PROMPT_TIMEOUT).await
             {
-                receiver::apply_news(service, member, *news);
+                receiver::apply_heartbeat_response(service, member, *news);
             }
         }
     }
 
     /// Sends this node's address claim to `address`, and reports any objection to the operator.
-    async fn claim_at(&self, address: &str) -> Option<Verdict> {
+    async fn claim_at(&self, address: &str) -> Option<ClaimVerdict> {
         let context = &self.service.context;
         let node = self.service.knowledge.id();
         let claim = self.service.addresses.own_claim();
-        let verdict = claims::ask(&context.options, Some(node), claim, address).await?;
+        let verdict = claims::submit_claim(&context.options, Some(node), claim, address).await?;
         match &verdict {
-            Verdict::Accepted(_) => {}
+            ClaimVerdict::Accepted(_) => {}
             // Shut down only if the cluster is not responding to this node. Otherwise, the other
             // process may be the copy.
-            Verdict::Duplicate { running_at } if self.service.knowledge.misses_voters() => {
+            ClaimVerdict::Duplicate { running_at } if self.service.knowledge.is_cut_off_from_voters() => {
                 let running_at = running_at.clone();
                 let directory = context.options.data_dir.directory().to_owned();
                 context.host.shutdown(NodeError::Copied { node, running_at, directory });
             }
-            Verdict::Duplicate { running_at } => self.warn_once(
+            ClaimVerdict::Duplicate { running_at } => self.warn_once(
                 running_at,
                 &format!(
                     "another process runs as node {node} at {running_at}, so one of the two directories is a \
                      copy. Stop the copy, and make a separate cluster of it with `aryavarth cluster fork`"
                 ),
             ),
-            Verdict::Removed(why) => self.warn_once(address, why),
-            Verdict::Unconfirmed { member, .. } => self.warn_once(
+            ClaimVerdict::Removed(why) => self.warn_once(address, why),
+            ClaimVerdict::Unconfirmed { member, .. } => self.warn_once(
                 member,
                 &format!(
                     "the member at {member} does not accept node {node} at {}. {}",
                     claim.peer,
-                    claim.advice(member)
+                    claim.operator_advice(member)
                 ),
             ),
         }

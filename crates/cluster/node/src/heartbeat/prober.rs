@@ -17,8 +17,8 @@ use aryavarth_topology::{META_GROUP, NodeId, NodeState};
 use futures_util::{StreamExt as _, stream};
 
 use crate::heartbeat::service::HeartbeatService;
-use crate::knowledge::{relay, votes_in_meta};
-use crate::status::Cause;
+use crate::knowledge::{is_meta_voter, relay};
+use crate::status::UnreachableCause;
 use crate::timeouts::FAILURE_TIMEOUT;
 
 /// The pause between two rounds of probes.
@@ -48,12 +48,12 @@ impl PeerProber {
     pub(crate) async fn run(self) {
         let HeartbeatService { lifetime, knowledge, node, .. } = &*self.service;
         loop {
-            lifetime.rest(knowledge.timing().of(INTERVAL)).await;
+            lifetime.sleep_unless_stopping(knowledge.timing().scale(INTERVAL)).await;
             if lifetime.is_stopping() {
                 return;
             }
-            for foreign in node.roster().take_foreign() {
-                self.record(foreign, Some(Cause::AnotherCluster));
+            for foreign in node.roster().take_foreign_nodes() {
+                self.record(foreign, Some(UnreachableCause::AnotherCluster));
             }
             let suspects = self.suspects();
             knowledge.lock().probes.retain(|node, _| suspects.contains_key(node));
@@ -65,14 +65,14 @@ impl PeerProber {
     /// Returns the nodes to probe. A node stays among them until a probe succeeds.
     fn suspects(&self) -> BTreeMap<NodeId, Suspicion> {
         let knowledge = &self.service.knowledge;
-        let is_cut_off = knowledge.misses_voters();
+        let is_cut_off = knowledge.is_cut_off_from_voters();
         let known = knowledge.lock();
         let Some(topology) = known.topology.as_deref() else { return BTreeMap::new() };
         let mut unconfirmed: Vec<NodeId> = known.probes.keys().copied().collect();
         // Overdue nodes are not unreachable yet, so the cause is usually known by the time they are.
-        let overdue = relay::overdue(&known, knowledge.id());
+        let overdue = relay::overdue_nodes(&known, knowledge.id());
         let mut silent: Vec<NodeId> = overdue.into_iter().map(NodeId).collect();
-        if votes_in_meta(&known, knowledge.id()) {
+        if is_meta_voter(&known, knowledge.id()) {
             // These nodes send heartbeats, but entries or snapshots do not reach them.
             unconfirmed.extend(known.summary.behind.iter().copied().map(NodeId));
             unconfirmed.extend(known.stalled_copies.nodes().into_keys());
@@ -92,13 +92,13 @@ impl PeerProber {
 
     async fn probe(&self, node: NodeId, suspicion: Suspicion) {
         let Some(address) = self.service.node.roster().address(node) else { return };
-        let timeout = self.service.knowledge.timing().of(FAILURE_TIMEOUT);
+        let timeout = self.service.knowledge.timing().scale(FAILURE_TIMEOUT);
         let failure = self.service.node.diagnose(node, &address, timeout).await;
-        let silence = (suspicion == Suspicion::Silent).then_some(Cause::NoHeartbeats);
+        let silence = (suspicion == Suspicion::Silent).then_some(UnreachableCause::NoHeartbeats);
         self.record(node, failure.or(silence));
     }
 
-    fn record(&self, node: NodeId, found: Option<Cause>) {
+    fn record(&self, node: NodeId, found: Option<UnreachableCause>) {
         let mut known = self.service.knowledge.lock();
         let previous = known.probes.get(&node).copied();
         match (previous, found) {
@@ -107,7 +107,10 @@ impl PeerProber {
             // exits as soon as a node of the first one calls it. If the subsequent connection
             // failures replaced the finding, the operator would wrongly be advised to restart that
             // process.
-            (Some(Cause::AnotherCluster), Some(Cause::ConnectionRefused | Cause::Unknown)) => {}
+            (
+                Some(UnreachableCause::AnotherCluster),
+                Some(UnreachableCause::ConnectionRefused | UnreachableCause::Unknown),
+            ) => {}
             (_, Some(cause)) => _ = known.probes.insert(node, cause),
         }
     }

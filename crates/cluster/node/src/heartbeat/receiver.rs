@@ -9,10 +9,10 @@ use tokio::time::Instant;
 use crate::error::NodeError;
 use crate::heartbeat::service::HeartbeatService;
 use crate::heartbeat::{failure_detector, leads_a_move, removal_notice};
-use crate::knowledge::last_seen::Recorded;
-use crate::knowledge::{Known, relay, votes_in_meta};
-use crate::messages::addresses::{Claim, Verdict};
-use crate::messages::{Digests, Heartbeat, News};
+use crate::knowledge::last_seen::HeartbeatOutcome;
+use crate::knowledge::{KnownState, is_meta_voter, relay};
+use crate::messages::addresses::{AddressClaim, ClaimVerdict};
+use crate::messages::{Heartbeat, HeartbeatResponse, ViewDigests};
 use crate::timeouts::FAILURE_TIMEOUT;
 
 /// The time after startup within which a node finds out whether it has committed entries that the
@@ -28,10 +28,10 @@ pub(crate) fn receive_heartbeat(
     service: &HeartbeatService,
     from: NodeId,
     heartbeat: Heartbeat,
-) -> News {
+) -> HeartbeatResponse {
     let digests = heartbeat.digests;
     let clock = heartbeat.clock;
-    let is_served = heartbeat.reaches_meta_leader && !service.meta.is_led_here();
+    let is_served = heartbeat.reaches_meta_leader && !service.meta.is_local_leader();
     let epoch = if is_served { u64::MAX } else { heartbeat.epoch };
     let run = heartbeat.run;
     let synced = heartbeat.synced;
@@ -55,16 +55,16 @@ pub(crate) fn receive_heartbeat(
     let is_awaited = leads_a_move(known.topology.as_deref(), &heartbeat.led);
     let mut end = removal_notice(&known, service.knowledge.id(), from, heartbeat.keys > 0);
     let taken = match end {
-        None => known.last_seen.take(
+        None => known.last_seen.record_heartbeat(
             from,
             heartbeat,
             Instant::now(),
-            service.knowledge.timing().of(FAILURE_TIMEOUT),
+            service.knowledge.timing().scale(FAILURE_TIMEOUT),
         ),
-        Some(_) => Recorded::Ignored,
+        Some(_) => HeartbeatOutcome::Ignored,
     };
-    let is_copied = known.last_seen.is_copied(from);
-    if is_urgent && failure_detector::look(&service.knowledge, &mut known) {
+    let is_copied = known.last_seen.has_duplicate_process(from);
+    if is_urgent && failure_detector::update_reachability(&service.knowledge, &mut known) {
         service.knowledge.publish(&known);
     }
     drop(known);
@@ -72,18 +72,18 @@ pub(crate) fn receive_heartbeat(
         service.rollback.positions().forget_restarts(from);
     }
     match taken {
-        Recorded::Newest => {
+        HeartbeatOutcome::Newest => {
             if from != service.knowledge.id() {
-                service.addresses.note_contact(from);
-                service.shared_clock.note_heartbeat(from, clock);
+                service.addresses.record_contact(from);
+                service.shared_clock.record_heartbeat(from, clock);
                 let mut log_positions = service.rollback.positions();
-                log_positions.note(from, run, synced);
+                log_positions.record_synced(from, run, synced);
                 if !may_be_outdated {
-                    synced_before = log_positions.before(from, run);
+                    synced_before = log_positions.synced_before_run(from, run);
                 }
             }
-            service.knowledge.note_leaders(leaders);
-            service.context.views.sentinels.note(from, sentinel.as_deref());
+            service.knowledge.record_leaders(leaders);
+            service.context.views.sentinels.record(from, sentinel.as_deref());
             if from != service.knowledge.id()
                 && noted.is_some_and(|noted| noted.peer.to_string() != peer)
             {
@@ -91,31 +91,31 @@ pub(crate) fn receive_heartbeat(
                 // not state its address. Connect to the new address before the topology has it.
                 service.node.roster().set_address(from, peer);
             }
-            if is_urgent || (is_awaited && service.meta.is_led_here()) {
+            if is_urgent || (is_awaited && service.meta.is_local_leader()) {
                 service.meta.reconcile_now.notify_one();
             }
         }
         // After a quick restart, the new process is not accepted immediately, but its log is
         // already growing and must be tracked.
-        Recorded::Ignored if end.is_none() && from != service.knowledge.id() => {
-            service.rollback.positions().note_restart(from, run, synced);
+        HeartbeatOutcome::Ignored if end.is_none() && from != service.knowledge.id() => {
+            service.rollback.positions().record_restart(from, run, synced);
         }
-        Recorded::Ignored => {}
-        Recorded::Impostor => {
+        HeartbeatOutcome::Ignored => {}
+        HeartbeatOutcome::Impostor => {
             end = Some(format!(
                 "another process runs as node {from}: its directory was copied. A node that is to be \
                  added must join with an empty directory"
             ));
         }
     }
-    let mut news = News { synced_before, ..news(service, epoch, digests, end) };
+    let mut news = HeartbeatResponse { synced_before, ..news(service, epoch, digests, end) };
     let known = service.knowledge.lock();
-    news.led_as_in = known.last_seen.led_as_in(from, run);
-    if is_served && !is_urgent && !votes_in_meta(&known, from) {
+    news.led_as_in = known.last_seen.reports_heartbeat_number(from, run);
+    if is_served && !is_urgent && !is_meta_voter(&known, from) {
         news.pause_ms =
-            u16::try_from(service.knowledge.timing().of(PAUSE).as_millis()).unwrap_or(u16::MAX);
+            u16::try_from(service.knowledge.timing().scale(PAUSE).as_millis()).unwrap_or(u16::MAX);
     }
-    relay::offer(&known, &overdue, &mut news);
+    relay::attach_relayed_heartbeats(&known, &overdue, &mut news);
     news.relayed_summary = (lacks_summary && news.summary.is_none()).then(|| known.summary.clone());
     news
 }
@@ -125,7 +125,8 @@ pub(crate) fn receive_heartbeat(
 /// which the others rely.
 fn may_be_outdated(service: &HeartbeatService, meta_term: u64) -> bool {
     meta_term > service.heartbeats.meta_term_at_start
-        && service.knowledge.since.elapsed() < service.knowledge.timing().of(CONTRADICTION_TIMEOUT)
+        && service.knowledge.since.elapsed()
+            < service.knowledge.timing().scale(CONTRADICTION_TIMEOUT)
 }
 
 /// Builds a heartbeat response with whatever is new to a node that has the topology of `epoch` and
@@ -133,17 +134,17 @@ fn may_be_outdated(service: &HeartbeatService, meta_term: u64) -> bool {
 fn news(
     service: &HeartbeatService,
     epoch: u64,
-    digests: Option<Digests>,
+    digests: Option<ViewDigests>,
     end: Option<String>,
-) -> News {
-    let leads_meta = service.meta.is_led_here();
+) -> HeartbeatResponse {
+    let leads_meta = service.meta.is_local_leader();
     let known = service.knowledge.lock();
     let newer = known.topology.as_ref().filter(|topology| topology.epoch().0 > epoch);
-    let own = Digests::of(&known);
+    let own = ViewDigests::of(&known);
     let lacks_leaders = digests.is_none_or(|it| it.leaders != own.leaders);
     let lacks_nodes = digests.is_none_or(|it| it.reachability != own.reachability);
     let leaders = known.leaders.iter().take_while(|_| lacks_leaders);
-    News {
+    HeartbeatResponse {
         topology: newer.map(|topology| topology.encode()),
         leaders: leaders.map(|(s, (term, node))| (s.0, *term, node.0)).collect(),
         node_reachability: known
@@ -152,25 +153,28 @@ fn news(
             .take_while(|_| lacks_nodes)
             .map(|(node, reachability)| (node.0, (*reachability).into()))
             .collect(),
-        places: places(service, &known),
+        places: peer_addresses(service, &known),
         sentinels: service.context.views.sentinels.report(known.topology.as_deref()),
         clock: service.shared_clock.reading(),
         summary: leads_meta.then(|| known.summary.clone()),
         end,
-        ..News::default()
+        ..HeartbeatResponse::default()
     }
 }
 
 /// Returns the peer addresses of this node and of recently moved nodes. The topology cannot record
 /// new addresses until a majority of nodes have found each other.
-fn places(service: &HeartbeatService, known: &Known) -> Vec<(u64, String)> {
+fn peer_addresses(service: &HeartbeatService, known: &KnownState) -> Vec<(u64, String)> {
     let now = Instant::now();
     let noted = |node| known.topology.as_ref()?.node(node).map(|node| node.peer.to_string());
     let counts = |node: NodeId, heartbeat: &Heartbeat| {
         let has_moved = || noted(node).as_ref() != Some(&heartbeat.peer);
         node == service.knowledge.id()
-            || known.last_seen.is_recent(node, now, service.knowledge.timing().of(FAILURE_TIMEOUT))
-                && has_moved()
+            || known.last_seen.was_seen_recently(
+                node,
+                now,
+                service.knowledge.timing().scale(FAILURE_TIMEOUT),
+            ) && has_moved()
     };
     let seen = known.last_seen.heartbeats().filter(|(node, heartbeat)| counts(*node, heartbeat));
     seen.map(|(node, heartbeat)| (node.0, heartbeat.peer.clone())).collect()
@@ -178,14 +182,14 @@ fn places(service: &HeartbeatService, known: &Known) -> Vec<(u64, String)> {
 
 /// Adopts the peer addresses reported by `from`, except for nodes that this node hears from
 /// directly.
-fn note_places(service: &HeartbeatService, from: NodeId, places: Vec<(u64, String)>) {
+fn record_peer_addresses(service: &HeartbeatService, from: NodeId, places: Vec<(u64, String)>) {
     let known = service.knowledge.lock();
     for (node, address) in places.into_iter().map(|(node, address)| (NodeId(node), address)) {
         let is_seen = || {
-            known.last_seen.is_recent(
+            known.last_seen.was_seen_recently(
                 node,
                 Instant::now(),
-                service.knowledge.timing().of(FAILURE_TIMEOUT),
+                service.knowledge.timing().scale(FAILURE_TIMEOUT),
             )
         };
         if node == from || node != service.knowledge.id() && !is_seen() {
@@ -198,10 +202,10 @@ fn note_places(service: &HeartbeatService, from: NodeId, places: Vec<(u64, Strin
 /// for acceptance, so it receives the removal notice that a heartbeat response would have carried.
 pub(crate) async fn receive_claim(
     service: &HeartbeatService,
-    claim: Claim,
-) -> Result<Verdict, NodeError> {
-    let verdict = service.addresses.judge(claim).await?;
-    if !matches!(verdict, Verdict::Unconfirmed { .. }) {
+    claim: AddressClaim,
+) -> Result<ClaimVerdict, NodeError> {
+    let verdict = service.addresses.evaluate_claim(claim).await?;
+    if !matches!(verdict, ClaimVerdict::Unconfirmed { .. }) {
         return Ok(verdict);
     }
     let node = NodeId(claim.node);
@@ -210,11 +214,11 @@ pub(crate) async fn receive_claim(
         return Ok(verdict);
     };
     known.claimants.forget(node);
-    Ok(Verdict::Removed(notice))
+    Ok(ClaimVerdict::Removed(notice))
 }
 
 /// Returns everything that this node knows about all nodes of the cluster.
-pub(crate) fn overview(service: &HeartbeatService) -> News {
+pub(crate) fn overview(service: &HeartbeatService) -> HeartbeatResponse {
     let mut news = news(service, 0, None, None);
     let known = service.knowledge.lock();
     let heartbeats = relay::heartbeats(&known);
@@ -224,7 +228,7 @@ pub(crate) fn overview(service: &HeartbeatService) -> News {
     news.heartbeats = heartbeats.into_iter().map(|(node, it)| (node.0, it.clone())).collect();
     let stalled = known.stalled_copies.nodes().into_iter();
     news.stalled = stalled.map(|(node, shard)| (node.0, shard.0)).collect();
-    let claimants = known.claimants.recent(Instant::now()).into_iter();
+    let claimants = known.claimants.recent_claims(Instant::now()).into_iter();
     news.claimants = claimants.map(|(node, peer)| (node.0, peer)).collect();
     let leaderless = known.leaderless.iter();
     news.leaderless_ms = leaderless.map(|(shard, since)| (shard.0, millis(*since))).collect();
@@ -232,37 +236,41 @@ pub(crate) fn overview(service: &HeartbeatService) -> News {
 }
 
 /// Updates this node's view of the cluster from a heartbeat response.
-pub(crate) fn apply_news(service: &HeartbeatService, from: NodeId, mut news: News) {
-    service.addresses.note_contact(from);
-    relay::accept(&mut service.knowledge.lock(), &mut news);
+pub(crate) fn apply_heartbeat_response(
+    service: &HeartbeatService,
+    from: NodeId,
+    mut news: HeartbeatResponse,
+) {
+    service.addresses.record_contact(from);
+    relay::store_relayed_heartbeats(&mut service.knowledge.lock(), &mut news);
     if let Some(why) = news.end {
         return service.context.host.shutdown(NodeError::Refused(why));
     }
     if let Some(topology) = news.topology {
         match Topology::decode(&topology) {
-            Ok(topology) => service.meta.note_topology(topology),
+            Ok(topology) => service.meta.install_topology(topology),
             Err(error) => tracing::warn!(%error, "received an invalid topology from another node"),
         }
     }
-    service.rollback.compare_log(news.synced_before);
-    note_places(service, from, news.places);
+    service.rollback.check_for_rollback(news.synced_before);
+    record_peer_addresses(service, from, news.places);
     let leaders = news.leaders.into_iter();
     service
         .knowledge
-        .note_leaders(leaders.map(|(shard, term, node)| (ShardId(shard), term, NodeId(node))));
+        .record_leaders(leaders.map(|(shard, term, node)| (ShardId(shard), term, NodeId(node))));
     let mut known = service.knowledge.lock();
     if let Some(summary) = news.summary {
         known.summarized = Some(Instant::now());
         failure_detector::set_summary(&service.knowledge, &mut known, summary);
     }
-    if votes_in_meta(&known, from) {
+    if is_meta_voter(&known, from) {
         known.answered = Some(Instant::now());
         // Only non-voters adopt the reported state, because a voter runs its own failure detector.
-        if !votes_in_meta(&known, service.knowledge.id()) {
+        if !is_meta_voter(&known, service.knowledge.id()) {
             if let Some(summary) = news.relayed_summary {
                 failure_detector::set_summary(&service.knowledge, &mut known, summary);
             }
-            service.context.views.sentinels.adopt(&news.sentinels);
+            service.context.views.sentinels.merge_report(&news.sentinels);
             let node_reachability = news.node_reachability.into_iter();
             let node_reachability: BTreeMap<_, _> = node_reachability
                 .map(|(node, reachability)| (NodeId(node), reachability.into()))

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use aryavarth::{KvStore, Stats};
 use aryavarth_base::blocking::in_place;
-use aryavarth_replication::{Error, Refusal, Timeout};
+use aryavarth_replication::{Error, PeerRejection, Timeout};
 use aryavarth_topology::{
     CHANGES, Database, ELEMENTS, META_GROUP, NodeId, NodeState, Topology, Zone,
 };
@@ -16,14 +16,14 @@ use tokio::time::Instant;
 use crate::error::NodeError;
 use crate::heartbeat::moved_nodes::MovedNodeFinder;
 use crate::heartbeat::service::HeartbeatService;
-use crate::heartbeat::survey::{self, Survey};
+use crate::heartbeat::survey::{self, GroupSurvey};
 use crate::heartbeat::{failure_detector, receiver};
-use crate::idle_watch::IdleWatch;
-use crate::knowledge::{relay, votes_in_meta};
-use crate::messages::{Digests, Health, Heartbeat, PeerRequest, PeerResponse};
-use crate::shared_clock::{Compared, Demand};
-use crate::status::Missing;
-use crate::tasks::{all, spawn};
+use crate::idle_watch::IdleScanTracker;
+use crate::knowledge::{is_meta_voter, relay};
+use crate::messages::{Health, Heartbeat, PeerRequest, PeerResponse, ViewDigests};
+use crate::shared_clock::{ClockComparison, ClockDemand};
+use crate::status::MissingReason;
+use crate::tasks::{join_tasks, spawn};
 use crate::timeouts::{FAILURE_TIMEOUT, PROMPT_TIMEOUT};
 
 /// The normal interval between heartbeats. A shorter one applies while a group led by this node is
@@ -34,24 +34,24 @@ const HEARTBEAT_INTERVAL_MOVING: Timeout = Timeout::from_millis(100);
 /// consider this one unreachable.
 const MAX_INTERVAL: Duration = Duration::from_millis(750);
 /// How long to delay an on-demand heartbeat, so that several triggers are coalesced into one.
-const GATHERING: Duration = Duration::from_millis(10);
+const COALESCING_DELAY: Duration = Duration::from_millis(10);
 /// The coalescing delay per Raft group. With many groups the delay grows, so that collecting their
 /// reports does not hold up their elections.
-const GATHERING_PER_GROUP: Duration = Duration::from_micros(200);
+const COALESCING_DELAY_PER_GROUP: Duration = Duration::from_micros(200);
 /// Timeout for the final heartbeat that a node sends during shutdown.
-const GOODBYE: Timeout = Timeout::from_millis(300);
+const FINAL_HEARTBEAT_TIMEOUT: Timeout = Timeout::from_millis(300);
 /// How often to refresh the store's statistics, which requires a scan of the entire index.
-const FIGURES: Duration = Duration::from_secs(5);
+const STATS_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Cached store statistics, with the time at which they were read.
-struct Figures {
+struct CachedStats {
     taken: Instant,
     stats: Stats,
 }
 
-impl Figures {
-    fn of(store: &KvStore) -> Figures {
-        Figures { taken: Instant::now(), stats: in_place(|| store.stats()) }
+impl CachedStats {
+    fn read(store: &KvStore) -> CachedStats {
+        CachedStats { taken: Instant::now(), stats: in_place(|| store.stats()) }
     }
 }
 
@@ -76,12 +76,12 @@ impl HeartbeatSender {
     }
 
     pub(crate) async fn run(self) {
-        let mut figures = Figures::of(&self.service.context.store);
-        let mut idle = IdleWatch::default();
-        let mut survey = Arc::<Survey>::default();
+        let mut figures = CachedStats::read(&self.service.context.store);
+        let mut idle = IdleScanTracker::default();
+        let mut survey = Arc::<GroupSurvey>::default();
         while !self.service.lifetime.is_stopping() {
-            if figures.taken.elapsed() > FIGURES {
-                figures = Figures::of(&self.service.context.store);
+            if figures.taken.elapsed() > STATS_REFRESH_INTERVAL {
+                figures = CachedStats::read(&self.service.context.store);
             }
             let topology = self.service.knowledge.topology();
             self.finder.search_if_needed();
@@ -90,10 +90,10 @@ impl HeartbeatSender {
                 topology.as_ref().map(|it| it.epoch()),
                 self.service.context.store.last_version(),
                 self.service.usages.lock().clone(),
-                self.service.reports.avoided(),
+                self.service.reports.nodes_in_backoff(),
             );
             if idle.is_due(&self.service.node, inputs) || survey.leads_a_move {
-                let newer = Survey::of(&self.service, topology.as_deref());
+                let newer = GroupSurvey::collect(&self.service, topology.as_deref());
                 if !survey.is_confirmed_by(&newer) {
                     survey = Arc::new(newer);
                 }
@@ -119,35 +119,44 @@ impl HeartbeatSender {
                 true => HEARTBEAT_INTERVAL_MOVING,
                 false => HEARTBEAT_INTERVAL,
             };
-            let gathering =
-                GATHERING.max(GATHERING_PER_GROUP * self.service.node.group_count() as u32);
+            let gathering = COALESCING_DELAY
+                .max(COALESCING_DELAY_PER_GROUP * self.service.node.group_count() as u32);
             tokio::select! {
                 biased;
-                () = self.service.lifetime.rest(self.service.knowledge.timing().of(interval).min(MAX_INTERVAL)) => {}
-                () = self.service.heartbeats.now.notified() => self.service.lifetime.rest(gathering).await,
+                () = self.service.lifetime.sleep_unless_stopping(self.service.knowledge.timing().scale(interval).min(MAX_INTERVAL)) => {}
+                () = self.service.heartbeats.now.notified() => self.service.lifetime.sleep_unless_stopping(gathering).await,
             }
         }
     }
 
-    fn record_own(&self, heartbeat: Heartbeat, survey: &Survey) {
+    fn record_own(&self, heartbeat: Heartbeat, survey: &GroupSurvey) {
         let id = self.service.knowledge.id();
-        let heartbeat = survey.complete(heartbeat, id);
-        let carrier = survey::carrier(&heartbeat);
-        survey.note_answer(id, carrier, &receiver::receive_heartbeat(&self.service, id, heartbeat));
+        let heartbeat = survey.attach_reports(heartbeat, id);
+        let carrier = survey::reports_heartbeat_number(&heartbeat);
+        survey.record_response(
+            id,
+            carrier,
+            &receiver::receive_heartbeat(&self.service, id, heartbeat),
+        );
     }
 
     /// Builds a heartbeat without the per-group reports.
-    fn heartbeat(&self, topology: Option<&Topology>, stats: &Stats, survey: &Survey) -> Heartbeat {
+    fn heartbeat(
+        &self,
+        topology: Option<&Topology>,
+        stats: &Stats,
+        survey: &GroupSurvey,
+    ) -> Heartbeat {
         let options = &self.service.context.options;
         let Health { leaving, disk_full, blocked, slow_sync_ms, stall, search, .. } =
             self.service.health.report();
         let known = self.service.knowledge.lock();
         let id = self.service.knowledge.id();
-        let overdue = relay::overdue(&known, id);
-        let cut_off_from = relay::cut_off_from(&known);
-        let lacks_summary = !known.has_summary_of_leader() && !votes_in_meta(&known, id);
-        let digests = Some(Digests::of(&known));
-        let recently = known.timing.of(FAILURE_TIMEOUT) / 2;
+        let overdue = relay::overdue_nodes(&known, id);
+        let cut_off_from = relay::indirectly_seen_nodes(&known);
+        let lacks_summary = !known.has_summary_of_leader() && !is_meta_voter(&known, id);
+        let digests = Some(ViewDigests::of(&known));
+        let recently = known.timing.scale(FAILURE_TIMEOUT) / 2;
         let reaches_meta_leader = known.summarized.is_some_and(|at| at.elapsed() < recently);
         let probes = known.probes.iter().map(|(node, cause)| (node.0, *cause)).collect();
         let second_cluster = known.second_cluster.clone();
@@ -167,7 +176,7 @@ impl HeartbeatSender {
             led: Vec::new(),
             led_as_in: None,
             blocked,
-            differences: self.service.differences.all(),
+            differences: self.service.differences.by_shard(),
             has_corrupt_records: self.service.corruption.counts().has_unrepaired(),
             disk_full,
             slow_sync_ms,
@@ -185,7 +194,7 @@ impl HeartbeatSender {
             disk_bytes: stats.log_bytes,
             index_bytes: self.index_bytes(stats),
             clock: self.service.shared_clock.reading(),
-            synced: self.service.data.synced().0,
+            synced: self.service.data.synced_sequence().0,
             meta_term: self
                 .service
                 .knowledge
@@ -196,7 +205,7 @@ impl HeartbeatSender {
             profile: self.profile_digest(),
             backup_problem: self.service.health.backup_problem.lock().clone(),
             second_cluster,
-            upgrade: topology.and_then(|it| self.service.finalizer.offer(it.version())),
+            upgrade: topology.and_then(|it| self.service.finalizer.upgrade_offer(it.version())),
         }
     }
 
@@ -211,14 +220,14 @@ impl HeartbeatSender {
     }
 
     /// Returns the replicas on this node that have stopped, each with the reason.
-    fn stopped_replicas(&self, survey: &Survey) -> BTreeMap<u16, Missing> {
+    fn stopped_replicas(&self, survey: &GroupSurvey) -> BTreeMap<u16, MissingReason> {
         let reason = match (
             self.service.health.is_disk_full(),
             self.service.corruption.waits_to_be_replaced(),
         ) {
-            (true, _) => Missing::DiskFull,
-            (_, true) => Missing::Corrupt,
-            _ => Missing::Stopped,
+            (true, _) => MissingReason::DiskFull,
+            (_, true) => MissingReason::Corrupt,
+            _ => MissingReason::Stopped,
         };
         survey.stopped.iter().map(|shard| (shard.0, reason)).collect()
     }
@@ -235,7 +244,7 @@ impl HeartbeatSender {
     }
 
     /// Returns the estimated number of client keys on this node.
-    fn keys_of_clients(&self, survey: &Survey) -> u64 {
+    fn keys_of_clients(&self, survey: &GroupSurvey) -> u64 {
         let store = &self.service.context.store;
         let keyspaces = store.estimated_keyspaces().into_iter();
         let keyspaces = keyspaces.filter(|it| ![ELEMENTS.name, CHANGES.name].contains(&&*it.name));
@@ -262,7 +271,7 @@ pub(crate) async fn announce_leaving(service: &Arc<HeartbeatService>) {
         number,
         leaving: true,
         led_as_in: None,
-        synced: service.data.synced().0,
+        synced: service.data.synced_sequence().0,
         ..last
     };
     receiver::receive_heartbeat(service, service.knowledge.id(), heartbeat.clone());
@@ -270,11 +279,11 @@ pub(crate) async fn announce_leaving(service: &Arc<HeartbeatService>) {
     for node in heartbeat_targets(service, service.knowledge.topology().as_deref()) {
         let service = Arc::clone(service);
         let question = PeerRequest::Heartbeat(Box::new(heartbeat.clone()));
-        reported.push(spawn(
-            async move { service.peers.ask(node, &question, GOODBYE).await.map(drop) },
-        ));
+        reported.push(spawn(async move {
+            service.peers.send_request(node, &question, FINAL_HEARTBEAT_TIMEOUT).await.map(drop)
+        }));
     }
-    all(reported).await;
+    join_tasks(reported).await;
 }
 
 async fn send_heartbeat(
@@ -282,34 +291,36 @@ async fn send_heartbeat(
     finder: Arc<MovedNodeFinder>,
     node: NodeId,
     heartbeat: Heartbeat,
-    survey: Arc<Survey>,
+    survey: Arc<GroupSurvey>,
     under_way: Arc<Mutex<BTreeSet<NodeId>>>,
 ) {
-    let heartbeat = survey.complete(heartbeat, node);
-    let carrier = survey::carrier(&heartbeat);
+    let heartbeat = survey.attach_reports(heartbeat, node);
+    let carrier = survey::reports_heartbeat_number(&heartbeat);
     let asked = Instant::now();
-    let answer =
-        service.peers.ask(node, &PeerRequest::Heartbeat(Box::new(heartbeat)), PROMPT_TIMEOUT).await;
+    let answer = service
+        .peers
+        .send_request(node, &PeerRequest::Heartbeat(Box::new(heartbeat)), PROMPT_TIMEOUT)
+        .await;
     let mut pause = Duration::ZERO;
     match answer {
         Ok(PeerResponse::News(news)) => {
-            survey.note_answer(node, carrier, &news);
-            service.shared_clock.note_answer(node, news.clock, asked);
+            survey.record_response(node, carrier, &news);
+            service.shared_clock.record_response(node, news.clock, asked);
             if !service.shared_clock.is_set() {
                 compare_clocks(&service, service.knowledge.topology().as_deref());
             }
             pause = Duration::from_millis(news.pause_ms.into());
-            receiver::apply_news(&service, node, *news);
+            receiver::apply_heartbeat_response(&service, node, *news);
         }
-        Ok(PeerResponse::Excluded) => service.recovery.end_this_node().await,
+        Ok(PeerResponse::Excluded) => service.recovery.shut_down_as_excluded().await,
         Ok(_) => {}
-        Err(NodeError::Replication(Error::Refused(Refusal::AnotherAddress))) => {
-            finder.appeal_to(node)
+        Err(NodeError::Replication(Error::Refused(PeerRejection::AnotherAddress))) => {
+            finder.send_address_claim(node)
         }
         Err(error) => tracing::debug!(%node, %error, "heartbeat not answered"),
     }
     if let Some(left) = pause.checked_sub(asked.elapsed()).filter(|left| !left.is_zero()) {
-        service.lifetime.rest(left).await;
+        service.lifetime.sleep_unless_stopping(left).await;
     }
     under_way.lock().remove(&node);
 }
@@ -322,7 +333,7 @@ async fn send_heartbeat(
 fn heartbeat_targets(service: &HeartbeatService, topology: Option<&Topology>) -> Vec<NodeId> {
     let Some(topology) = topology else { return Vec::new() };
     let mut nodes: BTreeSet<NodeId> =
-        topology.replicas(META_GROUP).into_iter().flat_map(|group| group.holders()).collect();
+        topology.replicas(META_GROUP).into_iter().flat_map(|group| group.replica_nodes()).collect();
     if service.knowledge.is_isolated() || service.shared_clock.is_overdue() {
         let there = topology.nodes().filter(|node| node.state != NodeState::Gone);
         nodes.extend(there.map(|node| node.id));
@@ -337,8 +348,12 @@ fn compare_clocks(service: &HeartbeatService, topology: Option<&Topology>) {
     let Some(topology) = topology else { return };
     let nodes = topology.nodes().filter(|node| node.state != NodeState::Gone);
     let members: Vec<NodeId> = nodes.map(|node| node.id).collect();
-    let demand = if service.clocks.is_awaited() { Demand::Waiting } else { Demand::None };
-    if service.shared_clock.compare(&members, demand) == Compared::Reset {
-        service.clocks.retire_all();
+    let demand = if service.clocks.is_waiting_for_clock() {
+        ClockDemand::Waiting
+    } else {
+        ClockDemand::None
+    };
+    if service.shared_clock.sync_with_peers(&members, demand) == ClockComparison::Reset {
+        service.clocks.invalidate_all_takeovers();
     }
 }

@@ -6,30 +6,30 @@ use aryavarth_replication::{EngineStore, Node};
 use aryavarth_topology::Usages;
 use parking_lot::Mutex;
 
-use crate::base::Base;
+use crate::base::BaseComponents;
 use crate::context::NodeContext;
 use crate::corruption::CorruptionReports;
 use crate::health::local::LocalHealth;
-use crate::knowledge::Knowledge;
+use crate::knowledge::ClusterStateCache;
 use crate::leadership::reports::LeaderReports;
 use crate::leadership::time_marks::TimeMarks;
-use crate::lifetime::Lifetime;
+use crate::lifetime::ShutdownState;
 use crate::membership::addresses::AddressGuard;
 use crate::meta_group::MetaGroup;
 use crate::own_heartbeats::Heartbeats;
 use crate::peers::Peers;
 use crate::recovery::service::RecoveryService;
-use crate::repair::differences::Differences;
+use crate::repair::differences::DivergenceTracker;
 use crate::repair::rollback::RollbackDetector;
 use crate::shared_clock::SharedClock;
-use crate::upgrade::finalization::Finalizer;
+use crate::upgrade::finalization::UpgradeFinalizer;
 
 pub(crate) struct HeartbeatService {
     pub(super) context: NodeContext,
     pub(super) node: Arc<Node>,
     pub(super) data: EngineStore,
-    pub(super) lifetime: Arc<Lifetime>,
-    pub(super) knowledge: Arc<Knowledge>,
+    pub(super) lifetime: Arc<ShutdownState>,
+    pub(super) knowledge: Arc<ClusterStateCache>,
     pub(super) peers: Arc<Peers>,
     pub(super) addresses: Arc<AddressGuard>,
     pub(super) meta: Arc<MetaGroup>,
@@ -40,20 +40,20 @@ pub(crate) struct HeartbeatService {
     pub(super) usages: Arc<Mutex<Usages>>,
     pub(super) clocks: Arc<TimeMarks>,
     pub(super) reports: Arc<LeaderReports>,
-    pub(super) differences: Arc<Differences>,
+    pub(super) differences: Arc<DivergenceTracker>,
     pub(super) rollback: Arc<RollbackDetector>,
-    pub(super) finalizer: Arc<Finalizer>,
+    pub(super) finalizer: Arc<UpgradeFinalizer>,
     pub(super) recovery: Arc<RecoveryService>,
 }
 
 impl HeartbeatService {
     pub(crate) fn new(
-        base: &Base,
+        base: &BaseComponents,
         clocks: &Arc<TimeMarks>,
         reports: &Arc<LeaderReports>,
-        differences: &Arc<Differences>,
+        differences: &Arc<DivergenceTracker>,
         rollback: &Arc<RollbackDetector>,
-        finalizer: &Arc<Finalizer>,
+        finalizer: &Arc<UpgradeFinalizer>,
         recovery: &Arc<RecoveryService>,
     ) -> HeartbeatService {
         HeartbeatService {

@@ -11,11 +11,11 @@ use parking_lot::Mutex;
 
 use crate::heartbeat::leads_a_move;
 use crate::heartbeat::service::HeartbeatService;
-use crate::messages::{Heartbeat, LeaderReport, News};
+use crate::messages::{Heartbeat, HeartbeatResponse, LeaderReport};
 use crate::reserved::{TOPOLOGY, keys_of};
 
 #[derive(Default)]
-pub(super) struct Survey {
+pub(super) struct GroupSurvey {
     led: Vec<LeaderReport>,
     pub leads_a_move: bool,
     pub stopped: Vec<ShardId>,
@@ -25,16 +25,17 @@ pub(super) struct Survey {
     delivered: Mutex<BTreeMap<NodeId, u64>>,
 }
 
-impl Survey {
-    pub fn of(service: &HeartbeatService, topology: Option<&Topology>) -> Survey {
+impl GroupSurvey {
+    pub fn collect(service: &HeartbeatService, topology: Option<&Topology>) -> GroupSurvey {
         let groups = service.node.groups();
-        let led: Vec<_> = groups.iter().filter_map(|group| service.reports.of(group)).collect();
+        let led: Vec<_> =
+            groups.iter().filter_map(|group| service.reports.for_group(group)).collect();
         let stopped =
             groups.iter().filter(|group| group.leadership().borrow().role == Role::Stopped);
         // Count a key that cannot be read as present.
         let is_here = |key: &[u8]| service.context.store.contains(key).unwrap_or(true);
         let own = groups.iter().flat_map(|group| keys_of(group.shard()));
-        Survey {
+        GroupSurvey {
             leads_a_move: leads_a_move(topology, &led),
             led,
             stopped: stopped.map(|group| group.shard()).collect(),
@@ -46,7 +47,7 @@ impl Survey {
     /// Returns whether `newer` has nothing to add, so that this survey can be kept along with its record
     /// of who has received it. During a move the reports are always sent, because their arrival wakes
     /// the reconciler.
-    pub fn is_confirmed_by(&self, newer: &Survey) -> bool {
+    pub fn is_confirmed_by(&self, newer: &GroupSurvey) -> bool {
         !self.leads_a_move
             && !newer.leads_a_move
             && self.led == newer.led
@@ -56,7 +57,7 @@ impl Survey {
 
     /// Adds the group reports to a heartbeat, unless the last response from `to` confirmed that it
     /// already has them.
-    pub fn complete(&self, heartbeat: Heartbeat, to: NodeId) -> Heartbeat {
+    pub fn attach_reports(&self, heartbeat: Heartbeat, to: NodeId) -> Heartbeat {
         match self.delivered.lock().remove(&to) {
             Some(number) => Heartbeat { led_as_in: Some(number), ..heartbeat },
             None => Heartbeat { led: self.led.clone(), ..heartbeat },
@@ -65,7 +66,7 @@ impl Survey {
 
     /// Records whether `from` has confirmed receiving the group reports, which were sent in
     /// heartbeat number `carrier`.
-    pub fn note_answer(&self, from: NodeId, carrier: u64, news: &News) {
+    pub fn record_response(&self, from: NodeId, carrier: u64, news: &HeartbeatResponse) {
         if news.led_as_in == Some(carrier) {
             self.delivered.lock().insert(from, carrier);
         }
@@ -74,6 +75,6 @@ impl Survey {
 
 /// Returns the number of the heartbeat that carries the group reports for `heartbeat`, which may be
 /// an earlier one.
-pub(super) fn carrier(heartbeat: &Heartbeat) -> u64 {
+pub(super) fn reports_heartbeat_number(heartbeat: &Heartbeat) -> u64 {
     heartbeat.led_as_in.unwrap_or(heartbeat.number)
 }

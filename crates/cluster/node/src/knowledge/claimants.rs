@@ -12,11 +12,11 @@ const SHOWN_FOR: Duration = Duration::from_secs(30);
 
 /// The most recent unaccepted claim for each node, with the time at which it arrived.
 #[derive(Debug, Default)]
-pub(crate) struct Claimants(BTreeMap<NodeId, (SocketAddr, Instant)>);
+pub(crate) struct PendingAddressClaims(BTreeMap<NodeId, (SocketAddr, Instant)>);
 
-impl Claimants {
+impl PendingAddressClaims {
     /// Records a claim. Returns true unless the node already had a recent claimant.
-    pub fn note(&mut self, node: NodeId, peer: SocketAddr, now: Instant) -> bool {
+    pub fn record_claim(&mut self, node: NodeId, peer: SocketAddr, now: Instant) -> bool {
         self.0.retain(|_, (_, at)| now.duration_since(*at) < SHOWN_FOR);
         self.0.insert(node, (peer, now)).is_none()
     }
@@ -27,7 +27,7 @@ impl Claimants {
     }
 
     /// Returns the peer addresses of the recent claimants, by the node that they claim to be.
-    pub fn recent(&self, now: Instant) -> BTreeMap<NodeId, String> {
+    pub fn recent_claims(&self, now: Instant) -> BTreeMap<NodeId, String> {
         let recent = self.0.iter().filter(|(_, (_, at))| now.duration_since(*at) < SHOWN_FOR);
         recent.map(|(node, (peer, _))| (*node, peer.to_string())).collect()
     }

@@ -26,7 +26,7 @@ use crate::messages::{Heartbeat, LeaderReport};
 
 /// Number of further heartbeats needed to prove that a node's original process is still running, as
 /// opposed to an old message arriving late.
-const ALIVE: u32 = 2;
+const HEARTBEATS_TO_PROVE_ALIVE: u32 = 2;
 
 /// The last heartbeat of each node.
 #[derive(Debug, Default)]
@@ -71,7 +71,7 @@ struct Challenger {
 
 /// The outcome of recording a heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Recorded {
+pub enum HeartbeatOutcome {
     /// The heartbeat was accepted as the node's most recent one.
     Newest,
     /// The heartbeat was out of date, or came from a process that has not been confirmed as the
@@ -83,14 +83,14 @@ pub enum Recorded {
 
 impl LastSeen {
     /// Records a heartbeat. A node that is silent for `gap` counts as offline.
-    pub fn take(
+    pub fn record_heartbeat(
         &mut self,
         node: NodeId,
         mut heartbeat: Heartbeat,
         now: Instant,
         gap: Duration,
-    ) -> Recorded {
-        heartbeat.led.retain(|led| self.note_membership(led));
+    ) -> HeartbeatOutcome {
+        heartbeat.led.retain(|led| self.record_membership(led));
         let before = self.nodes.get(&node).map(|record| &record.heartbeat);
         let is_same = |it: &Heartbeat| {
             it.run == heartbeat.run
@@ -113,37 +113,37 @@ impl LastSeen {
         }
         let Some(record) = self.nodes.get_mut(&node) else {
             self.nodes.insert(node, NodeRecord::new(heartbeat, now));
-            return Recorded::Newest;
+            return HeartbeatOutcome::Newest;
         };
         if record.replaced.contains(&heartbeat.run) {
-            return Recorded::Impostor;
+            return HeartbeatOutcome::Impostor;
         }
         if record.heartbeat.run == heartbeat.run {
-            return record.go_on(heartbeat, now, gap);
+            return record.record_next(heartbeat, now, gap);
         }
         let silent = now.duration_since(record.at);
         match &mut record.challenger {
             Some(challenger) if challenger.run == heartbeat.run => {
-                if challenger.answers >= ALIVE {
-                    return Recorded::Impostor;
+                if challenger.answers >= HEARTBEATS_TO_PROVE_ALIVE {
+                    return HeartbeatOutcome::Impostor;
                 }
                 if silent < gap && !record.heartbeat.leaving {
                     challenger.at = now;
-                    return Recorded::Ignored;
+                    return HeartbeatOutcome::Ignored;
                 }
                 record.replace(heartbeat, now);
-                Recorded::Newest
+                HeartbeatOutcome::Newest
             }
             // The original process has announced its shutdown or has been silent for long enough,
             // so this is a restart.
             _ if silent >= gap || record.heartbeat.leaving => {
                 record.replace(heartbeat, now);
-                Recorded::Newest
+                HeartbeatOutcome::Newest
             }
             _ => {
                 let run = heartbeat.run;
                 record.challenger = Some(Challenger { run, since: now, at: now, answers: 0 });
-                Recorded::Ignored
+                HeartbeatOutcome::Ignored
             }
         }
     }
@@ -154,7 +154,7 @@ impl LastSeen {
 
     /// Returns the number of the heartbeat whose group reports are stored for process `run` of
     /// `node`.
-    pub fn led_as_in(&self, node: NodeId, run: u64) -> Option<u64> {
+    pub fn reports_heartbeat_number(&self, node: NodeId, run: u64) -> Option<u64> {
         self.nodes.get(&node).filter(|record| record.heartbeat.run == run)?.led_as_in
     }
 
@@ -168,8 +168,8 @@ impl LastSeen {
     }
 
     /// Updates a node's stored heartbeat with a newer report about a group that it leads.
-    pub fn amend(&mut self, node: NodeId, newer: LeaderReport) {
-        if !self.note_membership(&newer) {
+    pub fn update_leader_report(&mut self, node: NodeId, newer: LeaderReport) {
+        if !self.record_membership(&newer) {
             return;
         }
         let Some(record) = self.nodes.get_mut(&node) else { return };
@@ -182,7 +182,7 @@ impl LastSeen {
     }
 
     /// Records the membership of a group. Returns false if a newer one is known.
-    fn note_membership(&mut self, led: &LeaderReport) -> bool {
+    fn record_membership(&mut self, led: &LeaderReport) -> bool {
         let reported = (led.term, led.config);
         let newest = self.memberships.entry(led.shard).or_default();
         *newest = reported.max(*newest);
@@ -200,12 +200,12 @@ impl LastSeen {
 
     /// Returns when `node` was last seen, and when its current uninterrupted series of heartbeats
     /// began.
-    pub fn times(&self, node: NodeId) -> Option<(Instant, Instant)> {
+    pub fn seen_times(&self, node: NodeId) -> Option<(Instant, Instant)> {
         self.nodes.get(&node).map(|record| (record.at, record.since))
     }
 
     /// Returns how long `node` was silent before it last came back.
-    pub fn away(&self, node: NodeId) -> Option<Duration> {
+    pub fn last_absence(&self, node: NodeId) -> Option<Duration> {
         self.nodes.get(&node).map(|record| record.away)
     }
 
@@ -220,13 +220,13 @@ impl LastSeen {
 
     /// Returns whether a node's original process kept running after a second one appeared, which
     /// means that its directory was copied.
-    pub fn is_copied(&self, node: NodeId) -> bool {
+    pub fn has_duplicate_process(&self, node: NodeId) -> bool {
         let challenger = self.nodes.get(&node).and_then(|record| record.challenger.as_ref());
-        challenger.is_some_and(|challenger| challenger.answers >= ALIVE)
+        challenger.is_some_and(|challenger| challenger.answers >= HEARTBEATS_TO_PROVE_ALIVE)
     }
 
     /// Returns whether `node` was seen within the last `gap`.
-    pub fn is_recent(&self, node: NodeId, now: Instant, gap: Duration) -> bool {
+    pub fn was_seen_recently(&self, node: NodeId, now: Instant, gap: Duration) -> bool {
         self.reachability(node, now, gap) == Reachability::Reachable
     }
 
@@ -237,7 +237,10 @@ impl LastSeen {
         now: Instant,
         gap: Duration,
     ) -> Option<&Heartbeat> {
-        self.nodes.get(&node).filter(|_| self.is_recent(node, now, gap)).map(|it| &it.heartbeat)
+        self.nodes
+            .get(&node)
+            .filter(|_| self.was_seen_recently(node, now, gap))
+            .map(|it| &it.heartbeat)
     }
 
     pub fn reachability(&self, node: NodeId, now: Instant, gap: Duration) -> Reachability {
@@ -261,9 +264,14 @@ impl NodeRecord {
         }
     }
 
-    fn go_on(&mut self, mut heartbeat: Heartbeat, now: Instant, gap: Duration) -> Recorded {
+    fn record_next(
+        &mut self,
+        mut heartbeat: Heartbeat,
+        now: Instant,
+        gap: Duration,
+    ) -> HeartbeatOutcome {
         if heartbeat.number <= self.heartbeat.number {
-            return Recorded::Ignored;
+            return HeartbeatOutcome::Ignored;
         }
         if let Some(challenger) = &mut self.challenger {
             challenger.answers += 1;
@@ -281,7 +289,7 @@ impl NodeRecord {
             None => self.led_as_in = Some(heartbeat.number),
         }
         self.heartbeat = heartbeat;
-        Recorded::Newest
+        HeartbeatOutcome::Newest
     }
 
     fn replace(&mut self, heartbeat: Heartbeat, now: Instant) {
@@ -325,13 +333,15 @@ mod tests {
     }
 
     /// Records heartbeats half a second apart, each given as a run id and a sequence number.
-    fn receive(heartbeats: &[(u64, u64)]) -> Vec<Recorded> {
+    fn receive(heartbeats: &[(u64, u64)]) -> Vec<HeartbeatOutcome> {
         let mut last_seen = LastSeen::default();
         let start = Instant::now();
         let at = |index: usize| start + Duration::from_millis(500) * u32::try_from(index).unwrap();
         let taken = heartbeats.iter().enumerate();
         taken
-            .map(|(n, (run, number))| last_seen.take(NODE, heartbeat(*run, *number), at(n), GAP))
+            .map(|(n, (run, number))| {
+                last_seen.record_heartbeat(NODE, heartbeat(*run, *number), at(n), GAP)
+            })
             .collect()
     }
 
@@ -343,7 +353,7 @@ mod tests {
             let mut last_seen = LastSeen::default();
             for number in 1..=2 {
                 let heartbeat = Heartbeat { led: vec![led.clone()], ..heartbeat(1, number) };
-                last_seen.take(NODE, heartbeat, Instant::now(), GAP);
+                last_seen.record_heartbeat(NODE, heartbeat, Instant::now(), GAP);
                 change(&mut led);
             }
             last_seen.revision() > 1
@@ -364,8 +374,8 @@ mod tests {
             let mut last_seen = LastSeen::default();
             let mut next = Heartbeat { led_as_in: Some(1), ..heartbeat(1, 2) };
             change(&mut next);
-            last_seen.take(NODE, heartbeat(1, 1), Instant::now(), GAP);
-            last_seen.take(NODE, next, Instant::now(), GAP);
+            last_seen.record_heartbeat(NODE, heartbeat(1, 1), Instant::now(), GAP);
+            last_seen.record_heartbeat(NODE, next, Instant::now(), GAP);
             last_seen.revision()
         };
         assert_eq!(revision_after(|_| {}), 1);
@@ -376,7 +386,7 @@ mod tests {
 
     #[test]
     fn a_late_heartbeat_changes_nothing() {
-        use Recorded::*;
+        use HeartbeatOutcome::*;
         assert_eq!(
             receive(&[(1, 1), (1, 3), (1, 2), (1, 3), (1, 4)]),
             [Newest, Newest, Ignored, Ignored, Newest]
@@ -385,7 +395,7 @@ mod tests {
 
     #[test]
     fn late_heartbeats_of_the_previous_process_are_ignored() {
-        use Recorded::*;
+        use HeartbeatOutcome::*;
         let taken = receive(&[(1, 1), (2, 1), (1, 2), (2, 2), (2, 3), (2, 4), (2, 5), (1, 3)]);
         assert_eq!(taken[..2], [Newest, Ignored]);
         assert_eq!(taken[2], Newest);
@@ -394,7 +404,7 @@ mod tests {
 
     #[test]
     fn of_two_processes_the_later_one_must_stop() {
-        use Recorded::*;
+        use HeartbeatOutcome::*;
         let taken = receive(&[(1, 1), (2, 1), (1, 2), (2, 2), (1, 3), (2, 3), (1, 4)]);
         assert_eq!(taken[4..], [Newest, Impostor, Newest]);
     }
@@ -403,27 +413,27 @@ mod tests {
     fn a_restart_is_distinguished_from_a_copy_once_the_first_process_goes_on() {
         let mut last_seen = LastSeen::default();
         let start = Instant::now();
-        last_seen.take(NODE, heartbeat(1, 1), start, GAP);
-        last_seen.take(NODE, heartbeat(2, 1), start + GAP / 2, GAP);
+        last_seen.record_heartbeat(NODE, heartbeat(1, 1), start, GAP);
+        last_seen.record_heartbeat(NODE, heartbeat(2, 1), start + GAP / 2, GAP);
         assert!(last_seen.is_running(NODE, start + GAP, GAP), "the second process runs");
         assert!(!last_seen.is_running(NODE, start + GAP * 2, GAP));
-        last_seen.take(NODE, heartbeat(1, 2), start + GAP / 2, GAP);
-        assert!(!last_seen.is_copied(NODE), "this heartbeat may have been late");
-        last_seen.take(NODE, heartbeat(1, 3), start + GAP, GAP);
-        assert!(last_seen.is_copied(NODE));
+        last_seen.record_heartbeat(NODE, heartbeat(1, 2), start + GAP / 2, GAP);
+        assert!(!last_seen.has_duplicate_process(NODE), "this heartbeat may have been late");
+        last_seen.record_heartbeat(NODE, heartbeat(1, 3), start + GAP, GAP);
+        assert!(last_seen.has_duplicate_process(NODE));
     }
 
     #[test]
     fn a_silent_node_is_unreachable_until_its_next_heartbeat() {
         let mut last_seen = LastSeen::default();
         let start = Instant::now();
-        last_seen.take(NODE, heartbeat(1, 1), start, GAP);
+        last_seen.record_heartbeat(NODE, heartbeat(1, 1), start, GAP);
         assert_eq!(last_seen.reachability(NODE, start + GAP / 2, GAP), Reachability::Reachable);
         assert_eq!(last_seen.reachability(NODE, start + GAP, GAP), Reachability::Unreachable);
-        last_seen.take(NODE, heartbeat(1, 2), start + GAP, GAP);
-        assert_eq!(last_seen.times(NODE), Some((start + GAP, start + GAP)));
-        last_seen.take(NODE, heartbeat(1, 3), start + GAP * 3 / 2, GAP);
-        assert_eq!(last_seen.times(NODE), Some((start + GAP * 3 / 2, start + GAP)));
+        last_seen.record_heartbeat(NODE, heartbeat(1, 2), start + GAP, GAP);
+        assert_eq!(last_seen.seen_times(NODE), Some((start + GAP, start + GAP)));
+        last_seen.record_heartbeat(NODE, heartbeat(1, 3), start + GAP * 3 / 2, GAP);
+        assert_eq!(last_seen.seen_times(NODE), Some((start + GAP * 3 / 2, start + GAP)));
     }
 
     #[test]
@@ -439,18 +449,18 @@ mod tests {
         let start = Instant::now();
         let say = |last_seen: &mut LastSeen, number, led| {
             let heartbeat = Heartbeat { led: vec![led], ..heartbeat(1, number) };
-            last_seen.take(NODE, heartbeat, start, GAP);
+            last_seen.record_heartbeat(NODE, heartbeat, start, GAP);
             let heartbeats = last_seen.heartbeats().flat_map(|(_, heartbeat)| &heartbeat.led);
             heartbeats.map(|led| led.voters.clone()).collect::<Vec<_>>()
         };
         assert_eq!(say(&mut last_seen, 1, led(5, 20, &[1, 2, 3])), [[1, 2, 3].into()]);
-        last_seen.amend(NODE, led(5, 24, &[1, 3, 4]));
+        last_seen.update_leader_report(NODE, led(5, 24, &[1, 3, 4]));
         // A heartbeat sent before the membership change is ignored.
         assert!(say(&mut last_seen, 2, led(5, 20, &[1, 2, 3])).is_empty());
         assert_eq!(say(&mut last_seen, 3, led(5, 24, &[1, 3, 4])), [[1, 3, 4].into()]);
         // The next leader may report the same membership with a different log index.
         assert_eq!(say(&mut last_seen, 4, led(6, 9, &[1, 3, 4])), [[1, 3, 4].into()]);
-        last_seen.amend(NODE, led(5, 25, &[1, 2, 3]));
+        last_seen.update_leader_report(NODE, led(5, 25, &[1, 2, 3]));
         assert_eq!(say(&mut last_seen, 5, led(6, 9, &[1, 3, 4])), [[1, 3, 4].into()]);
     }
 }

@@ -33,24 +33,24 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::idle_watch::Visit;
-use crate::knowledge::claimants::Claimants;
+use crate::idle_watch::GroupScan;
+use crate::knowledge::claimants::PendingAddressClaims;
 use crate::knowledge::last_seen::LastSeen;
 use crate::knowledge::stalled_copies::StalledCopies;
 use crate::messages::Heartbeat;
-use crate::status::{Cause, Summary};
+use crate::status::{HealthSummary, UnreachableCause};
 use crate::timeouts::FAILURE_TIMEOUT;
-use crate::view::{ClusterView, Views};
+use crate::view::{ClusterView, ViewPublisher};
 
 /// If no voter of the meta group has responded for this long, heartbeats are sent to all nodes.
 const ALL_ASKED_AFTER: Timeout = Timeout::from_secs(4);
 
-/// Guards this node's knowledge of the cluster (see [`Known`]) and publishes changes to it.
-pub(crate) struct Knowledge {
+/// Guards this node's knowledge of the cluster (see [`KnownState`]) and publishes changes to it.
+pub(crate) struct ClusterStateCache {
     id: NodeId,
     timing: Timing,
-    views: Arc<Views>,
-    known: Mutex<Known>,
+    views: Arc<ViewPublisher>,
+    known: Mutex<KnownState>,
     /// The epoch of the known topology.
     pub epoch: watch::Sender<u64>,
     /// The time at which this node started, before which it cannot have received any heartbeats.
@@ -58,7 +58,7 @@ pub(crate) struct Knowledge {
 }
 
 #[derive(Default)]
-pub(crate) struct Known {
+pub(crate) struct KnownState {
     pub timing: Timing,
     pub topology: Option<Arc<Topology>>,
     /// When this node learned of each node.
@@ -70,13 +70,13 @@ pub(crate) struct Known {
     /// node starts.
     pub silent_nodes: BTreeSet<NodeId>,
     pub last_seen: LastSeen,
-    pub claimants: Claimants,
+    pub claimants: PendingAddressClaims,
     /// Why this node, which is alone in its cluster, appears to belong to another cluster.
     pub second_cluster: Option<String>,
     /// Why the last probe of each suspect node has failed.
-    pub probes: BTreeMap<NodeId, Cause>,
+    pub probes: BTreeMap<NodeId, UnreachableCause>,
     /// Heartbeats that did not arrive directly but were relayed by other voters of the meta group.
-    pub relayed: Relayed,
+    pub relayed: RelayedHeartbeats,
     /// When a voter of the meta group last answered.
     pub answered: Option<Instant>,
     /// The shards that have no leader, each with the time since which it has had none.
@@ -84,13 +84,13 @@ pub(crate) struct Known {
     /// New replicas that are making no progress. Only the leader of the meta group tracks them.
     pub stalled_copies: StalledCopies,
     /// The current summary of the cluster's health.
-    pub summary: Summary,
+    pub summary: HealthSummary,
     /// When the leader of the meta group last sent the summary.
     pub summarized: Option<Instant>,
     /// The revision of the inputs from which `leaderless` was computed.
     pub leaderless_from: Option<Revision>,
     /// The inputs and time of this node's last summary, if that summary found the cluster healthy.
-    pub well_at: Option<Visit<Revision>>,
+    pub well_at: Option<GroupScan<Revision>>,
 }
 
 /// A cache key that stays the same as long as the topology, the leader reports and the set of
@@ -102,7 +102,7 @@ pub(crate) struct Revision {
     nodes: BTreeMap<NodeId, Reachability>,
 }
 
-impl Known {
+impl KnownState {
     /// Returns the current revision of the cluster state. Returns `None` while heartbeats are being
     /// relayed, because changes in those are not tracked.
     pub(crate) fn revision(&self) -> Option<Revision> {
@@ -119,13 +119,13 @@ impl Known {
     }
 }
 
-impl Knowledge {
-    pub(crate) fn new(id: NodeId, timing: Timing, views: &Arc<Views>) -> Knowledge {
-        Knowledge {
+impl ClusterStateCache {
+    pub(crate) fn new(id: NodeId, timing: Timing, views: &Arc<ViewPublisher>) -> ClusterStateCache {
+        ClusterStateCache {
             id,
             timing,
             views: Arc::clone(views),
-            known: Mutex::new(Known { timing, ..Known::default() }),
+            known: Mutex::new(KnownState { timing, ..KnownState::default() }),
             epoch: watch::Sender::default(),
             since: Instant::now(),
         }
@@ -133,11 +133,11 @@ impl Knowledge {
 
     /// Returns whether `node` is likely to respond to a request. A removed node never counts as
     /// reachable, but it may still be running and hold the only intact copy of a record.
-    pub(crate) fn may_answer(&self, node: NodeId) -> bool {
+    pub(crate) fn is_likely_reachable(&self, node: NodeId) -> bool {
         let known = self.lock();
         node == self.id
             || known.is_reachable(node)
-            || known.last_seen.is_running(node, Instant::now(), self.timing.of(FAILURE_TIMEOUT))
+            || known.last_seen.is_running(node, Instant::now(), self.timing.scale(FAILURE_TIMEOUT))
     }
 
     /// Returns the id of this node.
@@ -149,7 +149,7 @@ impl Knowledge {
         self.timing
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, Known> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, KnownState> {
         self.known.lock()
     }
 
@@ -157,7 +157,7 @@ impl Knowledge {
         self.lock().topology.clone()
     }
 
-    pub(crate) fn is_alone(&self) -> bool {
+    pub(crate) fn is_single_node(&self) -> bool {
         self.topology().is_some_and(|topology| topology.nodes().count() == 1)
     }
 
@@ -167,7 +167,7 @@ impl Knowledge {
     }
 
     /// Records the given shard leaders, ignoring any whose term is not newer than the known one.
-    pub(crate) fn note_leaders(&self, leaders: impl IntoIterator<Item = (ShardId, u64, NodeId)>) {
+    pub(crate) fn record_leaders(&self, leaders: impl IntoIterator<Item = (ShardId, u64, NodeId)>) {
         let mut known = self.lock();
         let mut changed = false;
         for (shard, term, leader) in leaders {
@@ -187,7 +187,7 @@ impl Knowledge {
     }
 
     /// Publishes the current cluster state as the view used to serve clients.
-    pub(crate) fn publish(&self, known: &Known) {
+    pub(crate) fn publish(&self, known: &KnownState) {
         self.views.publish(ClusterView {
             myself: Some(self.id()),
             topology: known.topology.clone(),
@@ -200,27 +200,28 @@ impl Knowledge {
 
     /// Returns whether no voter of the meta group has responded for a while.
     pub(crate) fn is_isolated(&self) -> bool {
-        self.lock().answered.unwrap_or(self.since).elapsed() > self.timing().of(ALL_ASKED_AFTER)
+        self.lock().answered.unwrap_or(self.since).elapsed() > self.timing().scale(ALL_ASKED_AFTER)
     }
 
     /// Returns whether the meta group has voters on other nodes and none of them has responded for
     /// a while.
-    pub(crate) fn misses_voters(&self) -> bool {
+    pub(crate) fn is_cut_off_from_voters(&self) -> bool {
         let topology = self.topology();
         let meta = topology.as_ref().and_then(|topology| topology.replicas(META_GROUP));
-        self.is_isolated() && meta.is_none_or(|group| group.holders().any(|node| node != self.id()))
+        self.is_isolated()
+            && meta.is_none_or(|group| group.replica_nodes().any(|node| node != self.id()))
     }
 }
 
-pub(crate) fn votes_in_meta(known: &Known, node: NodeId) -> bool {
+pub(crate) fn is_meta_voter(known: &KnownState, node: NodeId) -> bool {
     let group = known.topology.as_ref().and_then(|topology| topology.replicas(META_GROUP));
     group.is_some_and(|group| group.voters.contains(&node))
 }
 
 /// Returns whether `node` was once part of the cluster but is no longer in `topology`.
 pub(crate) fn is_removed(topology: &Topology, node: NodeId) -> bool {
-    topology.node(node).is_none() && node < topology.next_node()
+    topology.node(node).is_none() && node < topology.next_node_id()
 }
 
 /// The relayed heartbeat of each node, with the time at which the relaying voter received it.
-pub(crate) type Relayed = BTreeMap<NodeId, (Heartbeat, Instant)>;
+pub(crate) type RelayedHeartbeats = BTreeMap<NodeId, (Heartbeat, Instant)>;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use aryavarth_topology::{META_GROUP, NodeId, NodeSet, ShardId, Topology, group_name};
 
 use crate::knowledge::last_seen::leaders;
-use crate::knowledge::{Known, relay};
+use crate::knowledge::{KnownState, relay};
 use crate::messages::LeaderReport;
 use crate::timeouts::FAILURE_TIMEOUT;
 
@@ -20,11 +20,11 @@ pub(crate) enum Redundancy {
     Complete,
 }
 
-impl Known {
+impl KnownState {
     /// Returns the voters whose replica is corrupt, is not responding to its leader, or has only
     /// part of a snapshot.
     pub(crate) fn broken_voters(&self, topology: &Topology, led: &LeaderReport) -> NodeSet {
-        let is_recent = |ms: &u64| Duration::from_millis(*ms) < self.timing.of(FAILURE_TIMEOUT);
+        let is_recent = |ms: &u64| Duration::from_millis(*ms) < self.timing.scale(FAILURE_TIMEOUT);
         // A short silence does not prove that a voter is alive, because the silence timer restarts
         // with each new leader.
         let follows = |node: &u64| {
@@ -38,7 +38,7 @@ impl Known {
     }
 
     /// Returns the number of reachable voters in a group whose replicas are working.
-    pub(crate) fn working_copies(&self, topology: &Topology, led: &LeaderReport) -> usize {
+    pub(crate) fn healthy_replica_count(&self, topology: &Topology, led: &LeaderReport) -> usize {
         let broken = self.broken_voters(topology, led);
         let voters = led.voters.iter().copied().map(NodeId);
         voters.filter(|node| self.is_reachable(*node) && !broken.contains(node)).count()
@@ -50,7 +50,7 @@ impl Known {
         let reports = leaders(relay::heartbeats(self), |node| self.is_reachable(node));
         let of_group = |shard: ShardId| {
             let Some((_, led)) = reports.get(&shard) else { return Redundancy::Down };
-            let working = self.working_copies(topology, led);
+            let working = self.healthy_replica_count(topology, led);
             if 2 * working <= led.voters.len() {
                 Redundancy::Down
             } else if shard != META_GROUP
@@ -66,14 +66,14 @@ impl Known {
 }
 
 /// Returns a shard whose only replica is on `node`, if there is one.
-pub(crate) fn alone(topology: &Topology, node: NodeId) -> Option<ShardId> {
+pub(crate) fn shard_with_only_replica_on(topology: &Topology, node: NodeId) -> Option<ShardId> {
     let mut groups = topology.groups();
     groups.find(|(_, group)| group.voters.contains(&node) && group.voters.len() == 1).map(|g| g.0)
 }
 
 /// Returns the message explaining that `node` cannot be removed because it has the only replica of
 /// `shard`.
-pub(crate) fn only_replica(node: NodeId, shard: ShardId) -> String {
+pub(crate) fn only_replica_message(node: NodeId, shard: ShardId) -> String {
     format!(
         "node {node} has the only replica of {}, so it cannot be rebuilt: restore a backup, or save \
          what is intact (`aryavarth verify`, `aryavarth export --skip-damaged`)",
@@ -86,7 +86,8 @@ pub(crate) mod tests {
     use std::sync::Arc;
 
     use aryavarth_topology::{
-        Change, ClusterId, Incarnation, NewNode, Reachability, ReplicationFactor, ShardCount,
+        ClusterId, Incarnation, NewNode, Reachability, ReplicationFactor, ShardCount,
+        TopologyChange,
     };
     use tokio::time::Instant;
 
@@ -119,28 +120,28 @@ pub(crate) mod tests {
 
     /// Returns a cluster state with three reachable nodes, in which node 1 bootstrapped both groups
     /// and reports `led` for each.
-    pub(crate) fn known(led: &LeaderReport) -> Known {
+    pub(crate) fn three_node_state(led: &LeaderReport) -> KnownState {
         let shards = ShardCount::new(1).unwrap();
         let factor = ReplicationFactor::Three;
-        let mut topology = Topology::found(ClusterId(7), shards, factor, new_node(1));
+        let mut topology = Topology::bootstrap(ClusterId(7), shards, factor, new_node(1));
         for id in 2..=REMOVED.0 {
-            topology.apply(&Change::AddNode(new_node(id))).unwrap();
+            topology.apply(&TopologyChange::AddNode(new_node(id))).unwrap();
         }
-        topology.apply(&Change::RemoveNode { node: REMOVED }).unwrap();
-        let mut known = Known {
+        topology.apply(&TopologyChange::RemoveNode { node: REMOVED }).unwrap();
+        let mut known = KnownState {
             topology: Some(Arc::new(topology)),
             node_reachability: (1..=3).map(|id| (NodeId(id), Reachability::Reachable)).collect(),
-            ..Known::default()
+            ..KnownState::default()
         };
         let led = (0..=1).map(|shard| LeaderReport { shard, ..led.clone() }).collect();
         let heartbeat = Heartbeat { led, ..Heartbeat::default() };
-        known.last_seen.take(NodeId(1), heartbeat, Instant::now(), Duration::ZERO);
+        known.last_seen.record_heartbeat(NodeId(1), heartbeat, Instant::now(), Duration::ZERO);
         known
     }
 
     fn working(led: &LeaderReport) -> usize {
-        let known = known(led);
-        known.working_copies(known.topology.as_deref().unwrap(), led)
+        let known = three_node_state(led);
+        known.healthy_replica_count(known.topology.as_deref().unwrap(), led)
     }
 
     #[test]

@@ -46,7 +46,7 @@ struct CopyState {
 
 impl StalledCopies {
     /// Checks every new replica for progress since the previous call.
-    pub fn look(
+    pub fn check_progress(
         &mut self,
         topology: &Topology,
         led: &BTreeMap<ShardId, (NodeId, &LeaderReport)>,
@@ -72,13 +72,13 @@ impl StalledCopies {
                 let since = known.map_or(now, |(_, since)| *since);
                 self.watched.insert((shard, node), (state, since));
                 let is_answering = led.silence_ms.get(&node.0).is_some_and(|silence| {
-                    Duration::from_millis(*silence) < timing.of(FAILURE_TIMEOUT)
+                    Duration::from_millis(*silence) < timing.scale(FAILURE_TIMEOUT)
                 });
                 // Allow one second for each MiB that would have to be copied again.
                 let worth = Duration::from_secs(state.snapshot_bytes.unwrap_or(0) >> 20);
                 let silent = worth.clamp(STALL_TIMEOUT, BUSY_TIMEOUT);
                 let timeout = if is_answering { BUSY_TIMEOUT } else { silent };
-                let timeout = timeout.max(timing.of(MAJORITY_TIMEOUT));
+                let timeout = timeout.max(timing.scale(MAJORITY_TIMEOUT));
                 if now.duration_since(since) >= timeout && !self.is_excluded(node, now) {
                     tracing::warn!(
                         "node {node} made no progress with a new copy of {} for {timeout:?}: the \
@@ -99,7 +99,7 @@ impl StalledCopies {
     }
 
     /// Returns the nodes that must not be assigned new replicas at this time.
-    pub fn excluded(&self, now: Instant) -> NodeSet {
+    pub fn excluded_nodes(&self, now: Instant) -> NodeSet {
         self.found.keys().copied().filter(|node| self.is_excluded(*node, now)).collect()
     }
 
@@ -116,7 +116,8 @@ fn lag(led: &LeaderReport, node: NodeId) -> u64 {
 #[cfg(test)]
 mod tests {
     use aryavarth_topology::{
-        Change, ClusterId, Incarnation, Move, NewNode, NodeState, ReplicationFactor, ShardCount,
+        ClusterId, Incarnation, NewNode, NodeState, ReplicaMove, ReplicationFactor, ShardCount,
+        TopologyChange,
     };
 
     use super::*;
@@ -135,12 +136,12 @@ mod tests {
     fn moving() -> Topology {
         let shards = ShardCount::new(1).unwrap();
         let factor = ReplicationFactor::Three;
-        let mut topology = Topology::found(ClusterId(7), shards, factor, newcomer(1));
-        let step = Move { add: NodeSet::from([NEW]), remove: NodeSet::from([NodeId(1)]) };
+        let mut topology = Topology::bootstrap(ClusterId(7), shards, factor, newcomer(1));
+        let step = ReplicaMove { add: NodeSet::from([NEW]), remove: NodeSet::from([NodeId(1)]) };
         for change in [
-            Change::AddNode(newcomer(2)),
-            Change::SetNodeState { node: NEW, state: NodeState::Active },
-            Change::BeginMove { shard: SHARD, step },
+            TopologyChange::AddNode(newcomer(2)),
+            TopologyChange::SetNodeState { node: NEW, state: NodeState::Active },
+            TopologyChange::BeginMove { shard: SHARD, step },
         ] {
             topology.apply(&change).unwrap();
         }
@@ -154,13 +155,13 @@ mod tests {
         let mut copies = StalledCopies::default();
         let mut look = |seconds: u64, report: &LeaderReport| {
             let now = begun + Duration::from_secs(seconds);
-            copies.look(
+            copies.check_progress(
                 &topology,
                 &BTreeMap::from([(SHARD, (NodeId(1), report))]),
                 Timing::default(),
                 now,
             );
-            (copies.excluded(now).contains(&NEW), copies.nodes().get(&NEW) == Some(&SHARD))
+            (copies.excluded_nodes(now).contains(&NEW), copies.nodes().get(&NEW) == Some(&SHARD))
         };
         let silent = LeaderReport { last: Some(9), ..LeaderReport::default() };
         let sending = LeaderReport { snapshots: BTreeMap::from([(2, 1 << 20)]), ..silent.clone() };

@@ -111,13 +111,13 @@ impl Deadlines {
             far_in_last_pass: Mutex::new(0),
         });
         let deadlines = Deadlines { store, shards, reports, known: Mutex::default() };
-        deadlines.start_over();
+        deadlines.reset();
         deadlines
     }
 
     /// Discards all tracked deadlines and starts again. This is needed after the clock is set back,
     /// because deadlines that were already dropped may be in the future again.
-    pub fn start_over(&self) {
+    pub fn reset(&self) {
         let mut known = self.known.lock();
         *known = Known::default();
         self.store.set_deadline_watcher(Arc::clone(&self.reports) as Arc<dyn DeadlineWatcher>);
@@ -135,7 +135,8 @@ impl Deadlines {
         // With a single shard, treat all deadlines as far. Such a shard always writes time marks
         // anyway, and writers can report far deadlines without a lock.
         let map = self.shards.slots().map();
-        let has_several = map.is_some_and(|map| map.width(ShardId(1)) < map.most().get());
+        let has_several =
+            map.is_some_and(|map| map.range_count(ShardId(1)) < map.max_shards().get());
         let near_until = if has_several { now + HORIZON } else { 0 };
         self.reports.near_until.store(near_until, Ordering::Relaxed);
         let second = now / SECOND;
@@ -149,7 +150,7 @@ impl Deadlines {
         for (range, second) in near {
             known.seconds.entry(range).or_default().insert(second);
         }
-        for range in self.shards.take_used() {
+        for range in self.shards.take_active_ranges() {
             known.seconds.entry(range).or_default().extend(second..=second + SECONDS_IN_USE);
         }
     }
@@ -165,7 +166,7 @@ impl Deadlines {
             return ExpiringShards { shards: map.shards().collect(), others_until: None };
         }
         let owner = |range: &ShardId| {
-            let first = *map.most().slots_of_range(*range)?.start();
+            let first = *map.max_shards().slots_of_range(*range)?.start();
             Some(map.shard_of(Slot::new(first)?))
         };
         let shards = known.seconds.keys().filter_map(owner).collect();
@@ -173,11 +174,12 @@ impl Deadlines {
     }
 
     /// Returns the latest time up to which no further key of `shard` expires after `mark`.
-    pub fn covered_by(&self, shard: ShardId, mark: UnixMillis) -> UnixMillis {
+    pub fn no_expiry_until(&self, shard: ShardId, mark: UnixMillis) -> UnixMillis {
         // Do not extend the mark of a single shard. A replicated server does not track its
         // commands, and its one mark is cheap to write.
-        let map = self.shards.slots().map().filter(|map| map.width(shard) < map.most().get());
-        let Some(ranges) = map.and_then(|map| map.numbers_of(shard)) else { return mark };
+        let map =
+            self.shards.slots().map().filter(|map| map.range_count(shard) < map.max_shards().get());
+        let Some(ranges) = map.and_then(|map| map.range_numbers(shard)) else { return mark };
         let known = self.known.lock();
         let after_mark = mark.0.saturating_add(1) / SECOND..;
         let next = |range: ShardId| {
@@ -211,10 +213,10 @@ mod tests {
         let shards = Arc::<LocalShards>::default();
         shards.slots().set_sharding(Sharding::Fixed(ShardCount::new(2).unwrap()));
         let deadlines = Deadlines::new(store.clone(), Arc::clone(&shards));
-        let own = shards.slots().owner_of(Slot::of(b"k"));
+        let own = shards.slots().owner_of(Slot::for_key(b"k"));
         let covered = |mark, limit| {
             deadlines.update(limit);
-            [own, ShardId(3 - own.0)].map(|shard| deadlines.covered_by(shard, mark).0)
+            [own, ShardId(3 - own.0)].map(|shard| deadlines.no_expiry_until(shard, mark).0)
         };
         let expiring = |time| Vec::from_iter(deadlines.expiring_by(UnixMillis(time)).shards);
         assert_eq!(covered(MARK, NO_LIMIT), [MARK.0; 2], "the key is not found yet");
@@ -233,7 +235,7 @@ mod tests {
         assert_eq!(expiring(deadline), [own]);
         assert_eq!(covered(UnixMillis(deadline + SECOND), NO_LIMIT), [u64::MAX - 1; 2]);
 
-        deadlines.start_over();
+        deadlines.reset();
         assert_eq!(covered(MARK, NO_LIMIT), [MARK.0; 2]);
     }
 }

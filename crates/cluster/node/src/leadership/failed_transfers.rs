@@ -24,7 +24,7 @@ struct Failure {
 
 impl FailedTransfers {
     /// Records that a node did not take over in time. Returns the delay before the next attempt.
-    pub fn note_failure(&self, node: NodeId, now: Instant) -> Duration {
+    pub fn record_failure(&self, node: NodeId, now: Instant) -> Duration {
         let mut failures = self.0.lock();
         let before = failures.get(&node).map(|failure| failure.delay);
         let delay = before.map_or(FIRST_DELAY, |before| (2 * before).min(MAX_DELAY));
@@ -33,12 +33,12 @@ impl FailedTransfers {
     }
 
     /// Records that a node has taken over.
-    pub fn note_success(&self, node: NodeId) {
+    pub fn record_success(&self, node: NodeId) {
         self.0.lock().remove(&node);
     }
 
     /// Returns the nodes that are still in backoff and must not be asked to lead.
-    pub fn avoided(&self, now: Instant) -> BTreeSet<NodeId> {
+    pub fn nodes_in_backoff(&self, now: Instant) -> BTreeSet<NodeId> {
         let failures = self.0.lock();
         failures.iter().filter(|(_, it)| it.until > now).map(|(node, _)| *node).collect()
     }
@@ -55,14 +55,14 @@ mod tests {
         let mut delays = Vec::new();
         let mut now = Instant::now();
         for _ in 0..9 {
-            let delay = failed.note_failure(node, now);
-            assert_eq!(failed.avoided(now), [node].into());
+            let delay = failed.record_failure(node, now);
+            assert_eq!(failed.nodes_in_backoff(now), [node].into());
             now += delay;
-            assert!(failed.avoided(now).is_empty());
+            assert!(failed.nodes_in_backoff(now).is_empty());
             delays.push(delay.as_secs());
         }
         assert_eq!(delays, [10, 20, 40, 80, 160, 320, 640, 1280, 1800]);
-        failed.note_success(node);
-        assert_eq!(failed.note_failure(node, now), FIRST_DELAY);
+        failed.record_success(node);
+        assert_eq!(failed.record_failure(node, now), FIRST_DELAY);
     }
 }

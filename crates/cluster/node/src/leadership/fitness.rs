@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use crate::error::NodeError;
 use crate::health::local::LocalHealth;
-use crate::knowledge::Knowledge;
+use crate::knowledge::ClusterStateCache;
 use crate::leadership::failed_transfers::FailedTransfers;
 use crate::messages::{Health, LeaderReport, PeerRequest, PeerResponse, SearchState};
 use crate::peers::Peers;
@@ -37,8 +37,8 @@ pub(crate) const MAX_SILENCE: Timeout = Timeout::from_millis(600);
 pub(crate) const MAX_LAG: u64 = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Unfit {
-    #[error("it has no {}", Mode::of_process().choose("vote in the shard", "vote"))]
+pub(crate) enum UnfitReason {
+    #[error("it has no {}", Mode::for_current_process().choose("vote in the shard", "vote"))]
     NoVote,
     #[error("it does not answer")]
     Unreachable,
@@ -64,9 +64,9 @@ pub(crate) enum Unfit {
     IndexesNotReady,
 }
 
-impl Unfit {
+impl UnfitReason {
     /// Returns the error for a transfer of `shard` that was rejected because `node` is unfit.
-    pub fn refusal(self, shard: ShardId, node: NodeId) -> NodeError {
+    pub fn to_transfer_error(self, shard: ShardId, node: NodeId) -> NodeError {
         NodeError::Later(format!("node {node} cannot take over {}: {self}", group_name(shard)))
     }
 }
@@ -97,36 +97,36 @@ impl Candidate<'_> {
 }
 
 /// Checks whether a replica may be given leadership, and returns the reason if not.
-pub(crate) fn fit_to_lead(candidate: Candidate<'_>) -> Result<(), Unfit> {
+pub(crate) fn fit_to_lead(candidate: Candidate<'_>) -> Result<(), UnfitReason> {
     let Candidate { shard, silent_for, lag, behind, health, leader_sync_ms, timing } = candidate;
     if health.leaving {
-        return Err(Unfit::Leaving);
+        return Err(UnfitReason::Leaving);
     }
     if let Some(activity) = health.stall {
-        return Err(Unfit::Stalled(activity));
+        return Err(UnfitReason::Stalled(activity));
     }
     if health.disk_full {
-        return Err(Unfit::DiskFull);
+        return Err(UnfitReason::DiskFull);
     }
     if health.clock_wrong {
-        return Err(Unfit::ClockWrong);
+        return Err(UnfitReason::ClockWrong);
     }
     if health.loses_large_packets {
-        return Err(Unfit::PacketsLost);
+        return Err(UnfitReason::PacketsLost);
     }
     if health.blocked.contains(&shard.0) {
-        return Err(Unfit::Blocked);
+        return Err(UnfitReason::Blocked);
     }
-    if silent_for.is_none_or(|silent| silent > timing.of(MAX_SILENCE)) {
-        return Err(Unfit::Unreachable);
+    if silent_for.is_none_or(|silent| silent > timing.scale(MAX_SILENCE)) {
+        return Err(UnfitReason::Unreachable);
     }
     if lag > MAX_LAG || behind.is_some() {
-        return Err(Unfit::Behind);
+        return Err(UnfitReason::Behind);
     }
     // Compare against the leader's disk, so that leadership is still balanced when all disks are
     // slow.
     if health.slow_sync_ms > 2 * leader_sync_ms {
-        return Err(Unfit::DiskSlow);
+        return Err(UnfitReason::DiskSlow);
     }
     Ok(())
 }
@@ -139,7 +139,7 @@ fn search_state(shard: ShardId, health: &Health) -> SearchState {
 
 /// Returns the voters that the reconciler must not choose as leader, based on the current leader's
 /// latest report.
-pub(crate) fn unfit_by_report(
+pub(crate) fn unfit_voters(
     (leader, led): (NodeId, &LeaderReport),
     health: impl Fn(NodeId) -> Health,
     timing: Timing,
@@ -162,7 +162,7 @@ fn fit_by_report(
     node: NodeId,
     health: impl Fn(NodeId) -> Health,
     timing: Timing,
-) -> Result<(), Unfit> {
+) -> Result<(), UnfitReason> {
     let shard = ShardId(led.shard);
     let leader_sync_ms = health(leader).slow_sync_ms;
     let health = &health(node);
@@ -170,7 +170,7 @@ fn fit_by_report(
         return fit_to_lead(Candidate::leader(shard, health, timing));
     }
     if led.avoided.contains(&node.0) {
-        return Err(Unfit::Avoided);
+        return Err(UnfitReason::Avoided);
     }
     let silent_for = led.silence_ms.get(&node.0).copied().map(Duration::from_millis);
     let lag = led.lag.get(&node.0).copied().unwrap_or(u64::MAX);
@@ -179,21 +179,21 @@ fn fit_by_report(
 }
 
 /// Finds the nodes that can take over the groups that this node leads.
-pub(crate) struct Fitness {
-    knowledge: Arc<Knowledge>,
+pub(crate) struct FitnessChecker {
+    knowledge: Arc<ClusterStateCache>,
     peers: Arc<Peers>,
     health: Arc<LocalHealth>,
     /// Nodes that failed to take over a shard from this node in time.
     pub failed_transfers: FailedTransfers,
 }
 
-impl Fitness {
+impl FitnessChecker {
     pub(crate) fn new(
-        knowledge: &Arc<Knowledge>,
+        knowledge: &Arc<ClusterStateCache>,
         peers: &Arc<Peers>,
         health: &Arc<LocalHealth>,
-    ) -> Fitness {
-        Fitness {
+    ) -> FitnessChecker {
+        FitnessChecker {
             knowledge: Arc::clone(knowledge),
             peers: Arc::clone(peers),
             health: Arc::clone(health),
@@ -202,15 +202,20 @@ impl Fitness {
     }
 
     /// Asks `node` for its health and checks whether it may take over a group that this node leads.
-    pub(crate) async fn check(&self, group: &Group, node: NodeId) -> Result<SearchState, Unfit> {
-        if self.failed_transfers.avoided(Instant::now()).contains(&node) {
-            return Err(Unfit::Avoided);
+    pub(crate) async fn check(
+        &self,
+        group: &Group,
+        node: NodeId,
+    ) -> Result<SearchState, UnfitReason> {
+        if self.failed_transfers.nodes_in_backoff(Instant::now()).contains(&node) {
+            return Err(UnfitReason::Avoided);
         }
         // Do not wait for a node that is known to be silent.
         self.fit_by_status(&group.status(), node, &Health::default())?;
-        let health = match self.peers.ask(node, &PeerRequest::Health, PROMPT_TIMEOUT).await {
+        let health = match self.peers.send_request(node, &PeerRequest::Health, PROMPT_TIMEOUT).await
+        {
             Ok(PeerResponse::Health(health)) => health,
-            Ok(_) | Err(_) => return Err(Unfit::Unreachable),
+            Ok(_) | Err(_) => return Err(UnfitReason::Unreachable),
         };
         self.fit_by_status(&group.status(), node, &health)?;
         Ok(search_state(group.shard(), &health))
@@ -218,7 +223,11 @@ impl Fitness {
 
     /// Checks whether to carry out an order to transfer leadership to `node`, taking into account
     /// that this node could also remain the leader.
-    pub(crate) async fn check_order(&self, group: &Group, node: NodeId) -> Result<(), Unfit> {
+    pub(crate) async fn check_transfer_order(
+        &self,
+        group: &Group,
+        node: NodeId,
+    ) -> Result<(), UnfitReason> {
         if self.check(group, node).await?.is_ready() {
             return Ok(());
         }
@@ -226,7 +235,7 @@ impl Fitness {
         let candidate = Candidate::leader(group.shard(), &own, self.knowledge.timing());
         let can_stay = own.search.is_ready() && fit_to_lead(candidate).is_ok();
         if can_stay || self.ready_successor(group).await.is_some() {
-            return Err(Unfit::IndexesNotReady);
+            return Err(UnfitReason::IndexesNotReady);
         }
         Ok(())
     }
@@ -276,12 +285,12 @@ impl Fitness {
         status: &GroupStatus,
         node: NodeId,
         health: &Health,
-    ) -> Result<(), Unfit> {
+    ) -> Result<(), UnfitReason> {
         let leader_sync_ms = self.health.slow_sync_ms();
         let timing = self.knowledge.timing();
         let mut members = status.members.iter();
         let member = members.find(|member| member.node == node && member.role == MemberRole::Voter);
-        let member = member.ok_or(Unfit::NoVote)?;
+        let member = member.ok_or(UnfitReason::NoVote)?;
         let shard = status.shard;
         let silent_for = member.silent_for;
         let lag = status.lag_of(member);
@@ -342,7 +351,7 @@ mod tests {
                 ..LeaderReport::default()
             };
             let health = |node: NodeId| healths[node.0 as usize].clone();
-            let nodes = unfit_by_report((NodeId(0), &led), health, Timing::default());
+            let nodes = unfit_voters((NodeId(0), &led), health, Timing::default());
             nodes.iter().map(|node| node.0).collect::<Vec<_>>()
         };
         let ready = &Health::default();
@@ -360,26 +369,26 @@ mod tests {
         let fit = Health::default();
         assert_eq!(fit_to_lead(of(&fit)), Ok(()));
         let silent = Candidate { silent_for: Some(Duration::from_secs(1)), ..of(&fit) };
-        assert_eq!(fit_to_lead(silent), Err(Unfit::Unreachable));
+        assert_eq!(fit_to_lead(silent), Err(UnfitReason::Unreachable));
         assert_eq!(
             fit_to_lead(Candidate { silent_for: None, ..of(&fit) }),
-            Err(Unfit::Unreachable)
+            Err(UnfitReason::Unreachable)
         );
         let behind = Candidate { lag: MAX_LAG + 1, ..of(&fit) };
-        assert_eq!(fit_to_lead(behind), Err(Unfit::Behind));
+        assert_eq!(fit_to_lead(behind), Err(UnfitReason::Behind));
         let full = Health { disk_full: true, ..Health::default() };
-        assert_eq!(fit_to_lead(of(&full)), Err(Unfit::DiskFull));
+        assert_eq!(fit_to_lead(of(&full)), Err(UnfitReason::DiskFull));
         let stalled = Health { stall: Some(Activity::Worker), ..Health::default() };
-        assert_eq!(fit_to_lead(of(&stalled)), Err(Unfit::Stalled(Activity::Worker)));
+        assert_eq!(fit_to_lead(of(&stalled)), Err(UnfitReason::Stalled(Activity::Worker)));
         let wrong = Health { clock_wrong: true, ..Health::default() };
-        assert_eq!(fit_to_lead(of(&wrong)), Err(Unfit::ClockWrong));
+        assert_eq!(fit_to_lead(of(&wrong)), Err(UnfitReason::ClockWrong));
         let leaving = Health { leaving: true, ..Health::default() };
-        assert_eq!(fit_to_lead(of(&leaving)), Err(Unfit::Leaving));
+        assert_eq!(fit_to_lead(of(&leaving)), Err(UnfitReason::Leaving));
         let blocked = |shard| Health { blocked: [shard].into(), ..Health::default() };
-        assert_eq!(fit_to_lead(of(&blocked(3))), Err(Unfit::Blocked));
+        assert_eq!(fit_to_lead(of(&blocked(3))), Err(UnfitReason::Blocked));
         assert_eq!(fit_to_lead(of(&blocked(4))), Ok(()), "another shard's");
         let slow = Health { slow_sync_ms: 300, ..Health::default() };
-        assert_eq!(fit_to_lead(of(&slow)), Err(Unfit::DiskSlow));
+        assert_eq!(fit_to_lead(of(&slow)), Err(UnfitReason::DiskSlow));
         let all_slow = Candidate { leader_sync_ms: 200, ..of(&slow) };
         assert_eq!(fit_to_lead(all_slow), Ok(()), "the disk of the leader is slow, too");
     }

@@ -9,25 +9,28 @@ use aryavarth_topology::{NodeId, ShardId, Usages};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::base::Base;
+use crate::base::BaseComponents;
 use crate::context::NodeContext;
 use crate::error::NodeError;
-use crate::knowledge::Knowledge;
+use crate::knowledge::ClusterStateCache;
 use crate::leadership::fitness::{MAX_LAG, MAX_SILENCE};
-use crate::leadership::transfer::Transfers;
+use crate::leadership::transfer::LeadershipTransfers;
 use crate::messages::LeaderReport;
 use crate::timeouts::FAILURE_TIMEOUT;
 
 pub(crate) struct LeaderReports {
     context: NodeContext,
     node: Arc<Node>,
-    knowledge: Arc<Knowledge>,
+    knowledge: Arc<ClusterStateCache>,
     usages: Arc<Mutex<Usages>>,
-    transfers: Arc<Transfers>,
+    transfers: Arc<LeadershipTransfers>,
 }
 
 impl LeaderReports {
-    pub(crate) fn new(base: &Base, transfers: &Arc<Transfers>) -> LeaderReports {
+    pub(crate) fn new(
+        base: &BaseComponents,
+        transfers: &Arc<LeadershipTransfers>,
+    ) -> LeaderReports {
         LeaderReports {
             context: base.context.clone(),
             node: Arc::clone(&base.node),
@@ -38,22 +41,22 @@ impl LeaderReports {
     }
 
     /// Returns the report for `group`, or `None` if this node is not its leader.
-    pub(crate) fn of(&self, group: &Group) -> Option<LeaderReport> {
+    pub(crate) fn for_group(&self, group: &Group) -> Option<LeaderReport> {
         let mut led = led(group, &self.context.store, self.knowledge.timing())?;
         led.usage = self.usages.lock().get(&group.shard()).copied();
-        led.avoided = self.avoided().into_iter().map(|node| node.0).collect();
+        led.avoided = self.nodes_in_backoff().into_iter().map(|node| node.0).collect();
         Some(led)
     }
 
     /// Returns the report for `shard`, or an error if this node is not its leader.
-    pub(crate) fn of_shard(&self, shard: ShardId) -> Result<LeaderReport, NodeError> {
+    pub(crate) fn for_shard(&self, shard: ShardId) -> Result<LeaderReport, NodeError> {
         let group = self.node.group(shard)?;
-        self.of(&group).ok_or(Error::NotLeader { leader: None }.into())
+        self.for_group(&group).ok_or(Error::NotLeader { leader: None }.into())
     }
 
     /// Returns the nodes to which this node will not currently transfer leadership.
-    pub(crate) fn avoided(&self) -> BTreeSet<NodeId> {
-        self.transfers.fitness.failed_transfers.avoided(Instant::now())
+    pub(crate) fn nodes_in_backoff(&self) -> BTreeSet<NodeId> {
+        self.transfers.fitness.failed_transfers.nodes_in_backoff(Instant::now())
     }
 }
 
@@ -68,9 +71,9 @@ fn led(group: &Group, store: &KvStore, timing: Timing) -> Option<LeaderReport> {
         last: status.last.map(|last| last.0),
         committed: status.committed.map(|id| id.index.0),
         applied: status.applied.map(|id| id.index.0),
-        held: status.held(),
+        held: status.retained_entries(),
         // If the splits cannot be read now, the next heartbeat will report them.
-        split_off: split::split_off(store, group.shard())
+        split_off: split::child_shards(store, group.shard())
             .map(|shards| shards.iter().map(|shard| shard.0).collect())
             .unwrap_or_default(),
         ..LeaderReport::default()
@@ -89,12 +92,13 @@ fn led(group: &Group, store: &KvStore, timing: Timing) -> Option<LeaderReport> {
         led.lag.insert(node, behind);
         led.behind_ms.extend(member.behind.map(|delay| (node, delay.as_millis() as u64)));
         if let Some(silent) = member.silent_for {
-            let is_notable = silent > timing.of(MAX_SILENCE);
+            let is_notable = silent > timing.scale(MAX_SILENCE);
             led.silence_ms.insert(node, if is_notable { silent.as_millis() as u64 } else { 0 });
         }
         // Check the replica itself, because a node with a full disk still responds to cluster
         // heartbeats while its replicas are stopped.
-        let answers = member.silent_for.is_some_and(|silent| silent < timing.of(FAILURE_TIMEOUT));
+        let answers =
+            member.silent_for.is_some_and(|silent| silent < timing.scale(FAILURE_TIMEOUT));
         if member.matched.is_some() && behind <= MAX_LAG && answers {
             led.caught_up.insert(node);
         }

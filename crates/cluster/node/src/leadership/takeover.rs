@@ -17,10 +17,10 @@ use aryavarth_topology::{Mode, ShardId, log_group};
 use crate::corruption::CorruptionReports;
 use crate::error::NodeError;
 use crate::health::local::LocalHealth;
-use crate::knowledge::Knowledge;
-use crate::leadership::time_marks::{self, Refused, TimeMarks};
-use crate::leadership::transfer::Transfers;
-use crate::lifetime::Lifetime;
+use crate::knowledge::ClusterStateCache;
+use crate::leadership::time_marks::{self, FailedTakeover, TimeMarks};
+use crate::leadership::transfer::LeadershipTransfers;
+use crate::lifetime::ShutdownState;
 use crate::meta_group::MetaGroup;
 use crate::own_heartbeats::Heartbeats;
 use crate::tasks::spawn;
@@ -31,8 +31,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The task that reacts to leadership changes in one group.
 pub(crate) struct LeaderWatcher {
-    lifetime: Arc<Lifetime>,
-    knowledge: Arc<Knowledge>,
+    lifetime: Arc<ShutdownState>,
+    knowledge: Arc<ClusterStateCache>,
     meta: Arc<MetaGroup>,
     health: Arc<LocalHealth>,
     heartbeats: Arc<Heartbeats>,
@@ -42,8 +42,8 @@ pub(crate) struct LeaderWatcher {
 
 impl LeaderWatcher {
     pub(crate) fn new(
-        lifetime: &Arc<Lifetime>,
-        knowledge: &Arc<Knowledge>,
+        lifetime: &Arc<ShutdownState>,
+        knowledge: &Arc<ClusterStateCache>,
         meta: &Arc<MetaGroup>,
         health: &Arc<LocalHealth>,
         heartbeats: &Arc<Heartbeats>,
@@ -83,7 +83,7 @@ impl LeaderWatcher {
             if ready && led_in.replace(term) != Some(term) {
                 let node = self.knowledge.id();
                 let shard = group.shard();
-                match Mode::of_process() {
+                match Mode::for_current_process() {
                     Mode::Sharded => {
                         tracing::info!("node {node} elected leader of shard {shard} (term {term})")
                     }
@@ -91,7 +91,7 @@ impl LeaderWatcher {
                         log_group!(INFO, shard, "node {node} elected leader (term {term})")
                     }
                 }
-                self.health.note_elected(shard);
+                self.health.record_elected(shard);
             }
             if ready {
                 // On failure, `TimeMarkKeeper` tries again.
@@ -101,12 +101,12 @@ impl LeaderWatcher {
                 spawn(async move { finish_change(&lifetime, &group).await });
             }
             if let Some(leader) = leader {
-                self.knowledge.note_leaders([(group.shard(), term, leader)]);
+                self.knowledge.record_leaders([(group.shard(), term, leader)]);
             }
             self.meta.reconcile_now.notify_one();
             self.heartbeats.now.notify_one();
             if leadership.changed().await.is_err() {
-                self.health.end_if_failed();
+                self.health.shut_down_if_failed();
                 return;
             }
         }
@@ -116,11 +116,11 @@ impl LeaderWatcher {
 /// The task that renews time marks, the replicated timestamps up to which keys may be treated as
 /// expired.
 pub(crate) struct TimeMarkKeeper {
-    lifetime: Arc<Lifetime>,
+    lifetime: Arc<ShutdownState>,
     node: Arc<Node>,
-    knowledge: Arc<Knowledge>,
+    knowledge: Arc<ClusterStateCache>,
     clocks: Arc<TimeMarks>,
-    transfers: Arc<Transfers>,
+    transfers: Arc<LeadershipTransfers>,
     corruption: Arc<CorruptionReports>,
     /// The shards and terms for which a failed takeover has already been logged.
     reported: BTreeSet<(ShardId, u64)>,
@@ -128,11 +128,11 @@ pub(crate) struct TimeMarkKeeper {
 
 impl TimeMarkKeeper {
     pub(crate) fn new(
-        lifetime: &Arc<Lifetime>,
+        lifetime: &Arc<ShutdownState>,
         node: &Arc<Node>,
-        knowledge: &Arc<Knowledge>,
+        knowledge: &Arc<ClusterStateCache>,
         clocks: &Arc<TimeMarks>,
-        transfers: &Arc<Transfers>,
+        transfers: &Arc<LeadershipTransfers>,
         corruption: &Arc<CorruptionReports>,
     ) -> TimeMarkKeeper {
         TimeMarkKeeper {
@@ -150,14 +150,14 @@ impl TimeMarkKeeper {
     /// shard that it cannot serve.
     pub(crate) async fn run(mut self) {
         while !self.lifetime.is_stopping() {
-            self.lifetime.rest(time_marks::INTERVAL).await;
-            for Refused { shard, term, why } in self.clocks.keep().await {
+            self.lifetime.sleep_unless_stopping(time_marks::INTERVAL).await;
+            for FailedTakeover { shard, term, why } in self.clocks.renew_marks().await {
                 if self.reported.insert((shard, term)) {
-                    self.note_refusal(shard, &why);
+                    self.report_failed_takeover(shard, &why);
                 }
                 // Limit the wait so that the time marks of other shards are not delayed.
                 let _ = tokio::time::timeout(
-                    self.knowledge.timing().of(PROMPT_TIMEOUT),
+                    self.knowledge.timing().scale(PROMPT_TIMEOUT),
                     self.transfer_to_successor(shard),
                 )
                 .await;
@@ -165,10 +165,10 @@ impl TimeMarkKeeper {
         }
     }
 
-    fn note_refusal(&self, shard: ShardId, why: &NodeError) {
+    fn report_failed_takeover(&self, shard: ShardId, why: &NodeError) {
         log_group!(ERROR, shard, error = %why, "this node cannot lead: transferring leadership");
         if let NodeError::Store(error) = why {
-            self.corruption.note_failed_read(error);
+            self.corruption.report_failed_read(error);
         }
     }
 
@@ -184,12 +184,12 @@ impl TimeMarkKeeper {
 
 /// Completes a change of voters that was left half done, while this node leads the group. The
 /// reconciler gives no orders to a group whose membership is changing.
-pub(crate) async fn finish_change(lifetime: &Lifetime, group: &Group) {
+pub(crate) async fn finish_change(lifetime: &ShutdownState, group: &Group) {
     while let Err(error) = group.finish_change().await {
         log_group!(INFO, group.shard(), %error, "change of voters incomplete; retrying");
         if group.status().leadership.role != Role::Leader || lifetime.is_stopping() {
             return;
         }
-        lifetime.rest(RETRY_DELAY).await;
+        lifetime.sleep_unless_stopping(RETRY_DELAY).await;
     }
 }

@@ -37,8 +37,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{KeyspaceInfo, KvStore, ScanPosition, UnixMillis, WriteBatch};
-use aryavarth_replication::{Basis, Group, Timeout, Timing, split};
-use aryavarth_topology::reserved::changes_head;
+use aryavarth_replication::{Group, ProposalBasis, Timeout, Timing, split};
+use aryavarth_topology::reserved::change_stream_head_key;
 use aryavarth_topology::{CHANGES, META_GROUP, ShardId, ShardMap, log_group};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
@@ -58,12 +58,12 @@ const LEAD: Timeout = Timeout::from_millis(1200);
 /// expire early. If a long `cluster-timeout` would require a larger jump, the leader waits first.
 const MAX_JUMP: Duration = Duration::from_millis(1200);
 /// A time mark is renewed when it is less than this far ahead of the clock.
-const LEAST: Timeout = Timeout::from_millis(700);
+const MIN_LEAD: Timeout = Timeout::from_millis(700);
 /// A time mark further ahead than this must have been set by a wrong clock. The value exceeds
 /// [`LEAD`] for any `cluster-timeout`, because that setting can differ between nodes.
-const FARTHEST: Duration = Duration::from_secs(15);
+const MAX_PLAUSIBLE_LEAD: Duration = Duration::from_secs(15);
 /// Batch size for deleting the keys that a wrong clock has treated as expired.
-const REMOVED_AT_ONCE: usize = 1000;
+const REMOVAL_BATCH_SIZE: usize = 1000;
 /// Delay before a new leader tries again to set a mark.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
@@ -93,12 +93,12 @@ pub struct TimeMarks {
 }
 
 /// A guard that keeps a shard's time mark from being raised during a leadership transfer.
-pub struct Leaving<'m> {
+pub struct FrozenMarkGuard<'m> {
     marks: &'m TimeMarks,
     shard: ShardId,
 }
 
-impl Drop for Leaving<'_> {
+impl Drop for FrozenMarkGuard<'_> {
     fn drop(&mut self) {
         self.marks.leaving().remove(&self.shard);
     }
@@ -117,7 +117,7 @@ enum TakeOver {
 
 /// A shard that this node leads but cannot serve because its takeover failed.
 #[derive(Debug)]
-pub struct Refused {
+pub struct FailedTakeover {
     pub shard: ShardId,
     pub term: u64,
     pub why: NodeError,
@@ -142,7 +142,7 @@ impl TimeMarks {
 
     /// Returns the shard's time mark as of the start of `term`. `mark` is the current value, which
     /// is remembered on the first call in a term.
-    fn found_in(&self, shard: ShardId, term: u64, mark: UnixMillis) -> UnixMillis {
+    fn mark_at_term_start(&self, shard: ShardId, term: u64, mark: UnixMillis) -> UnixMillis {
         let mut found = self.found.lock();
         let (in_term, first) = found.entry(shard).or_insert((term, mark));
         if *in_term != term {
@@ -157,19 +157,19 @@ impl TimeMarks {
 
     /// Waits until the clock reaches the shard's time mark, while this node keeps serving requests.
     /// The next leader's clock starts at the mark, so keys would otherwise expire early.
-    pub async fn run_out(&self, shard: ShardId) -> Leaving<'_> {
+    pub async fn wait_until_mark_reached(&self, shard: ShardId) -> FrozenMarkGuard<'_> {
         // A transfer has no election timeout between the two leaders, so even a key that has only
         // just been written needs a mark.
         let is_idle = self.mark_or_none(shard) < self.ahead(Duration::ZERO);
-        if is_idle && self.store.may_expire() && self.shards.of(shard).is_ready() {
-            let next = self.store.now().max(self.ahead(self.timing.of(LEAST)));
+        if is_idle && self.store.may_have_expiring_keys() && self.shards.get(shard).is_ready() {
+            let next = self.store.now().max(self.ahead(self.timing.scale(MIN_LEAD)));
             self.set(vec![(shard, next)]).await;
         }
         self.leaving().insert(shard);
-        let leaving = Leaving { marks: self, shard };
-        let deadline = Instant::now() + self.timing.of(LEAD);
+        let leaving = FrozenMarkGuard { marks: self, shard };
+        let deadline = Instant::now() + self.timing.scale(LEAD);
         let is_due = || self.ahead(Duration::ZERO) >= self.mark_or_none(shard);
-        while self.shards.of(shard).is_ready() && !is_due() && Instant::now() < deadline {
+        while self.shards.get(shard).is_ready() && !is_due() && Instant::now() < deadline {
             tokio::time::sleep(RETRY_DELAY).await;
         }
         leaving
@@ -211,9 +211,9 @@ impl TimeMarks {
     /// happen first.
     fn try_to_take_over(&self, shard: ShardId, term: u64) -> Result<TakeOver, NodeError> {
         let _setting = self.setting();
-        let local = self.shards.of(shard);
+        let local = self.shards.get(shard);
         if shard == META_GROUP {
-            local.note_ready(term);
+            local.mark_ready(term);
             return Ok(TakeOver::Done);
         }
         self.unready.lock().insert(shard);
@@ -223,26 +223,29 @@ impl TimeMarks {
         // Load the shard's splits first, so that this node does not serve slots that now belong to
         // another shard.
         if !planted::split_is_not_noticed() {
-            self.shards.slots().open(split::split_off(&self.store, shard)?);
+            self.shards.slots().open(split::child_shards(&self.store, shard)?);
         }
         let mark = self.mark(shard)?.unwrap_or_default();
-        if mark > self.ahead(FARTHEST) {
+        if mark > self.ahead(MAX_PLAUSIBLE_LEAD) {
             return Ok(TakeOver::AfterReset(mark));
         }
-        let found = self.found_in(shard, term, mark);
-        if found > self.ahead(MAX_JUMP) && found <= self.ahead(self.timing.of(LEAD)) {
+        let found = self.mark_at_term_start(shard, term, mark);
+        if found > self.ahead(MAX_JUMP) && found <= self.ahead(self.timing.scale(LEAD)) {
             return Ok(TakeOver::Later);
         }
-        if !self.store.may_expire() {
+        if !self.store.may_have_expiring_keys() {
             self.store.clock().raise(found);
-            local.note_ready(term);
+            local.mark_ready(term);
             return Ok(TakeOver::Done);
         }
         // Many shards may be taken over concurrently, so the other shards' marks are read only when
         // needed.
         let least = self.store.now().max(found).max(self.ahead(Duration::ZERO));
         if mark < least {
-            return Ok(TakeOver::After(vec![(shard, least.max(self.ahead(self.timing.of(LEAD))))]));
+            return Ok(TakeOver::After(vec![(
+                shard,
+                least.max(self.ahead(self.timing.scale(LEAD))),
+            )]));
         }
         // The clock must not pass the mark while it is being checked.
         let mut marks = self.ready_marks();
@@ -257,10 +260,10 @@ impl TimeMarks {
         let behind: Vec<_> = all.filter(|(_, mark)| *mark < least).collect();
         if behind.is_empty() {
             self.store.clock().raise(found);
-            local.note_ready(term);
+            local.mark_ready(term);
             return Ok(TakeOver::Done);
         }
-        let next = least.max(self.ahead(self.timing.of(LEAD)));
+        let next = least.max(self.ahead(self.timing.scale(LEAD)));
         // Skip marks that the takeover of another shard has already proposed.
         let proposed = self.proposed.lock();
         let lacking =
@@ -283,16 +286,16 @@ impl TimeMarks {
             let mut position = Some(ScanPosition::START);
             while let Some(from) = position {
                 let mut batch = WriteBatch::new();
-                let scanned = keyspace.scan(from, REMOVED_AT_ONCE, |entry| {
+                let scanned = keyspace.scan(from, REMOVAL_BATCH_SIZE, |entry| {
                     let is_due = entry.expires_at.is_some_and(|at| at <= mark);
                     if is_due && reserved::group_of(self.shards.slots(), entry.key) == shard {
                         batch.in_keyspace(entry.keyspace).remove(entry.key);
                     }
                 })?;
-                if !batch.is_empty() && reserved::has_changes_head(&self.store, shard)? {
+                if !batch.is_empty() && reserved::has_change_stream_head(&self.store, shard)? {
                     // These deletions are not recorded in the change stream, so invalidate its
                     // head.
-                    batch.in_keyspace(CHANGES.number).remove(changes_head(shard));
+                    batch.in_keyspace(CHANGES.number).remove(change_stream_head_key(shard));
                 }
                 if !batch.is_empty() && !self.propose(shard, batch).await {
                     return Ok(());
@@ -300,7 +303,7 @@ impl TimeMarks {
                 position = scanned.next;
             }
         }
-        let next = self.ahead(self.timing.of(LEAD));
+        let next = self.ahead(self.timing.scale(LEAD));
         self.proposed.lock().insert(shard, next);
         self.found.lock().remove(&shard);
         let mut batch = WriteBatch::new();
@@ -311,50 +314,50 @@ impl TimeMarks {
 
     /// Writes to a shard that this node leads. Returns whether it succeeded.
     async fn propose(&self, shard: ShardId, batch: WriteBatch) -> bool {
-        let Some(group) = self.shards.of(shard).group() else { return false };
+        let Some(group) = self.shards.get(shard).group() else { return false };
         let Some(lease) = group.lease() else { return false };
-        group.propose(Arc::new(batch), Basis::Term(lease.term)).await.is_ok()
+        group.propose(Arc::new(batch), ProposalBasis::Term(lease.term)).await.is_ok()
     }
 
     /// Returns whether this node leads a shard that is waiting for the shared clock to be set.
-    pub fn is_awaited(&self) -> bool {
+    pub fn is_waiting_for_clock(&self) -> bool {
         if self.store.clock().is_set() {
             return false;
         }
         let mut shards = self.shards.slots().map().into_iter().flat_map(ShardMap::shards);
-        shards.any(|shard| self.shards.of(shard).unready_term().is_some())
+        shards.any(|shard| self.shards.get(shard).pending_takeover_term().is_some())
     }
 
     /// Forces a new takeover of every shard that this node leads, after the clock was found to be
     /// wrong.
-    pub fn retire_all(&self) {
+    pub fn invalidate_all_takeovers(&self) {
         let _setting = self.setting();
         self.store.clock().set_ceiling(None);
-        self.deadlines.start_over();
+        self.deadlines.reset();
         for (shard, _) in self.ready_marks() {
-            self.shards.of(shard).retire();
+            self.shards.get(shard).stop_serving();
             self.unready.lock().insert(shard);
         }
     }
 
     /// Raises the time marks that are about to be reached. Returns the shards that this node leads
     /// but cannot serve.
-    pub async fn keep(&self) -> Vec<Refused> {
-        self.deadlines.update(self.store.now().max(self.ahead(self.timing.of(LEAD))));
+    pub async fn renew_marks(&self) -> Vec<FailedTakeover> {
+        self.deadlines.update(self.store.now().max(self.ahead(self.timing.scale(LEAD))));
         if !self.store.clock().is_set() {
             return self.take_over_again().await;
         }
-        if !self.store.may_expire() {
+        if !self.store.may_have_expiring_keys() {
             self.store.clock().set_ceiling(None);
             return self.take_over_again().await;
         }
         let now = self.store.now();
-        let least = now.max(self.ahead(self.timing.of(LEAST)));
-        let next = now.max(self.ahead(self.timing.of(LEAD)));
+        let least = now.max(self.ahead(self.timing.scale(MIN_LEAD)));
+        let next = now.max(self.ahead(self.timing.scale(LEAD)));
         let leaving = self.leaving().clone();
         let expiring = self.deadlines.expiring_by(least).shards;
         let staying = expiring.difference(&leaving).copied();
-        let led = staying.filter(|shard| self.shards.of(*shard).lease().is_some());
+        let led = staying.filter(|shard| self.shards.get(*shard).lease().is_some());
         let led = led.filter(|shard| self.covered(*shard) < least);
         self.set(led.map(|shard| (shard, next)).collect()).await;
         self.limit_clock();
@@ -366,10 +369,10 @@ impl TimeMarks {
     fn limit_clock(&self) {
         let _setting = self.setting();
         let now = self.ahead(Duration::ZERO);
-        let least = self.store.now().max(self.ahead(self.timing.of(LEAST)));
+        let least = self.store.now().max(self.ahead(self.timing.scale(MIN_LEAD)));
         let ExpiringShards { mut shards, others_until } = self.deadlines.expiring_by(least);
         shards.extend(self.leaving().iter().filter(|shard| **shard != META_GROUP));
-        let ready = shards.into_iter().filter(|shard| self.shards.of(*shard).is_ready());
+        let ready = shards.into_iter().filter(|shard| self.shards.get(*shard).is_ready());
         let marks = ready.map(|shard| (shard, self.covered(shard)));
         let marks = marks.filter(|(shard, mark)| *mark >= now || !self.retire(*shard));
         let earliest = marks.map(|(_, mark)| mark).min();
@@ -380,13 +383,17 @@ impl TimeMarks {
     /// Returns the time up to which the shard's time mark allows the clock to advance.
     fn covered(&self, shard: ShardId) -> UnixMillis {
         let mark = self.mark_or_none(shard);
-        if self.leaving().contains(&shard) { mark } else { self.deadlines.covered_by(shard, mark) }
+        if self.leaving().contains(&shard) {
+            mark
+        } else {
+            self.deadlines.no_expiry_until(shard, mark)
+        }
     }
 
     /// Returns the shards that this node may serve, either now or as soon as it regains its quorum.
     fn ready_shards(&self) -> impl Iterator<Item = ShardId> + '_ {
         let shards = self.shards.slots().map().into_iter().flat_map(ShardMap::shards);
-        shards.filter(|shard| self.shards.of(*shard).is_ready())
+        shards.filter(|shard| self.shards.get(*shard).is_ready())
     }
 
     /// Returns the time that the mark of each [ready shard](TimeMarks::ready_shards) covers.
@@ -397,10 +404,10 @@ impl TimeMarks {
     /// Forces a new takeover of a shard that has no lease, because its mark cannot be raised and
     /// would stop the clock for all other shards. Returns whether the shard was retired.
     fn retire(&self, shard: ShardId) -> bool {
-        let local = self.shards.of(shard);
+        let local = self.shards.get(shard);
         let has_no_lease = local.lease().is_none();
         if has_no_lease {
-            local.retire();
+            local.stop_serving();
             self.unready.lock().insert(shard);
         }
         has_no_lease
@@ -411,7 +418,7 @@ impl TimeMarks {
     fn unready_shards(&self) -> BTreeSet<ShardId> {
         let mut unready = self.unready.lock();
         unready.retain(|shard| {
-            let local = self.shards.of(*shard);
+            let local = self.shards.get(*shard);
             !local.is_ready() && local.group().is_some_and(|group| group.is_leader())
         });
         unready.clone()
@@ -419,19 +426,19 @@ impl TimeMarks {
 
     /// Retries the takeover of shards that this node still leads but is not serving. Returns those
     /// for which it failed.
-    async fn take_over_again(&self) -> Vec<Refused> {
+    async fn take_over_again(&self) -> Vec<FailedTakeover> {
         let mut refused = Vec::new();
         for shard in self.unready_shards() {
-            let Some(term) = self.shards.of(shard).unready_term() else { continue };
+            let Some(term) = self.shards.get(shard).pending_takeover_term() else { continue };
             match self.try_to_take_over(shard, term) {
                 Ok(TakeOver::After(marks)) => self.set(marks).await,
                 Ok(TakeOver::AfterReset(mark)) => {
                     if let Err(why) = self.reset(shard, mark).await {
-                        refused.push(Refused { shard, term, why });
+                        refused.push(FailedTakeover { shard, term, why });
                     }
                 }
                 Ok(TakeOver::Done | TakeOver::Later) => {}
-                Err(why) => refused.push(Refused { shard, term, why }),
+                Err(why) => refused.push(FailedTakeover { shard, term, why }),
             }
         }
         refused
@@ -441,7 +448,7 @@ impl TimeMarks {
     /// it may have been advanced to a previous mark, so that every failover would push it further
     /// ahead.
     fn ahead(&self, span: Duration) -> UnixMillis {
-        UnixMillis(self.store.clock().running().0 + span.as_millis() as u64)
+        UnixMillis(self.store.clock().free_running_time().0 + span.as_millis() as u64)
     }
 
     pub(crate) fn mark(&self, shard: ShardId) -> Result<Option<UnixMillis>, NodeError> {
@@ -460,7 +467,7 @@ impl TimeMarks {
     /// Proposes time marks and waits briefly for them to be applied.
     async fn set(&self, marks: Vec<(ShardId, UnixMillis)>) {
         let propose = |(shard, mark): (ShardId, UnixMillis)| {
-            let group = self.shards.of(shard).group()?;
+            let group = self.shards.get(shard).group()?;
             let lease = group.lease()?;
             let mut proposed = self.proposed.lock();
             let latest = proposed.entry(shard).or_default();
@@ -468,7 +475,7 @@ impl TimeMarks {
             *latest = mark;
             let mut batch = WriteBatch::new();
             batch.set(reserved::clock_key(shard), mark.0.to_le_bytes());
-            Some(group.propose(Arc::new(batch), Basis::Term(lease.term)))
+            Some(group.propose(Arc::new(batch), ProposalBasis::Term(lease.term)))
         };
         let proposed: Vec<_> = marks.into_iter().filter_map(propose).collect();
         let all = async {
@@ -477,6 +484,6 @@ impl TimeMarks {
                 let _ = one.await;
             }
         };
-        let _ = tokio::time::timeout(self.timing.of(PROMPT_TIMEOUT), all).await;
+        let _ = tokio::time::timeout(self.timing.scale(PROMPT_TIMEOUT), all).await;
     }
 }

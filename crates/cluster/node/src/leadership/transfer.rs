@@ -19,9 +19,9 @@ use tokio::time::Instant;
 use crate::context::NodeContext;
 use crate::error::NodeError;
 use crate::health::local::LocalHealth;
-use crate::leadership::fitness::Fitness;
+use crate::leadership::fitness::FitnessChecker;
 use crate::leadership::time_marks::TimeMarks;
-use crate::lifetime::Lifetime;
+use crate::lifetime::ShutdownState;
 use crate::local_shards::LocalShards;
 use crate::tasks::spawn;
 
@@ -43,36 +43,36 @@ const SEARCH_HANDOVER_PAUSE: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A guard that blocks new writes to a shard until it is dropped.
-pub(crate) struct ClosedShard {
+pub(crate) struct WritePauseGuard {
     shards: Arc<LocalShards>,
     shard: ShardId,
 }
 
-impl ClosedShard {
-    pub(crate) fn new(shards: Arc<LocalShards>, shard: ShardId) -> ClosedShard {
-        shards.of(shard).close();
-        ClosedShard { shards, shard }
+impl WritePauseGuard {
+    pub(crate) fn new(shards: Arc<LocalShards>, shard: ShardId) -> WritePauseGuard {
+        shards.get(shard).pause_writes();
+        WritePauseGuard { shards, shard }
     }
 }
 
-impl Drop for ClosedShard {
+impl Drop for WritePauseGuard {
     fn drop(&mut self) {
-        self.shards.of(self.shard).open();
+        self.shards.get(self.shard).resume_writes();
     }
 }
 
 /// The task that watches whether this node is fit to lead.
 pub(crate) struct FitnessWatcher {
-    lifetime: Arc<Lifetime>,
+    lifetime: Arc<ShutdownState>,
     health: Arc<LocalHealth>,
-    transfers: Arc<Transfers>,
+    transfers: Arc<LeadershipTransfers>,
 }
 
 impl FitnessWatcher {
     pub(crate) fn new(
-        lifetime: &Arc<Lifetime>,
+        lifetime: &Arc<ShutdownState>,
         health: &Arc<LocalHealth>,
-        transfers: &Arc<Transfers>,
+        transfers: &Arc<LeadershipTransfers>,
     ) -> FitnessWatcher {
         FitnessWatcher {
             lifetime: Arc::clone(lifetime),
@@ -86,11 +86,11 @@ impl FitnessWatcher {
     pub(crate) async fn run(self) {
         let mut paused_until = Instant::now();
         while !self.lifetime.is_stopping() {
-            self.lifetime.rest(CHECK_INTERVAL).await;
-            if self.health.forbids_leading() {
+            self.lifetime.sleep_unless_stopping(CHECK_INTERVAL).await;
+            if self.health.is_unfit_to_lead() {
                 self.transfers.transfer_led_groups().await;
             }
-            let shards = self.health.elected_while_building();
+            let shards = self.health.shards_won_while_indexing();
             if Instant::now() >= paused_until && self.transfers.transfer_to_ready(shards).await {
                 paused_until = Instant::now() + SEARCH_HANDOVER_PAUSE;
             }
@@ -99,21 +99,21 @@ impl FitnessWatcher {
 }
 
 /// Hands over the groups that this node leads.
-pub(crate) struct Transfers {
+pub(crate) struct LeadershipTransfers {
     context: NodeContext,
     node: Arc<Node>,
     clocks: Arc<TimeMarks>,
-    pub fitness: Fitness,
+    pub fitness: FitnessChecker,
 }
 
-impl Transfers {
+impl LeadershipTransfers {
     pub(crate) fn new(
         context: &NodeContext,
         node: &Arc<Node>,
         clocks: &Arc<TimeMarks>,
-        fitness: Fitness,
-    ) -> Transfers {
-        Transfers {
+        fitness: FitnessChecker,
+    ) -> LeadershipTransfers {
+        LeadershipTransfers {
             context: context.clone(),
             node: Arc::clone(node),
             clocks: Arc::clone(clocks),
@@ -131,7 +131,7 @@ impl Transfers {
         if to == group.node() {
             return Ok(());
         }
-        self.fitness.check(&group, to).await.map_err(|why| why.refusal(shard, to))?;
+        self.fitness.check(&group, to).await.map_err(|why| why.to_transfer_error(shard, to))?;
         self.hand_over(&group, to).await
     }
 
@@ -144,30 +144,33 @@ impl Transfers {
         if to == group.node() {
             return Ok(());
         }
-        self.fitness.check_order(group, to).await.map_err(|why| why.refusal(group.shard(), to))?;
+        self.fitness
+            .check_transfer_order(group, to)
+            .await
+            .map_err(|why| why.to_transfer_error(group.shard(), to))?;
         self.hand_over(group, to).await
     }
 
     async fn hand_over(&self, group: &Group, to: NodeId) -> Result<(), NodeError> {
         let shard = group.shard();
-        let _leaving = self.clocks.run_out(shard).await;
+        let _leaving = self.clocks.wait_until_mark_reached(shard).await;
         // Check the target again, because waiting for the time mark may have taken a second.
-        self.fitness.check(group, to).await.map_err(|why| why.refusal(shard, to))?;
-        let _closed = ClosedShard::new(Arc::clone(&self.context.shards), shard);
+        self.fitness.check(group, to).await.map_err(|why| why.to_transfer_error(shard, to))?;
+        let _closed = WritePauseGuard::new(Arc::clone(&self.context.shards), shard);
         let begun = Instant::now();
-        let local = self.context.shards.of(shard);
+        let local = self.context.shards.get(shard);
         let timeout = || local.lease().map_or(IN_FLIGHT_TIMEOUT, |_| IN_FLIGHT_TIMEOUT_WITH_LEASE);
         while !self.context.host.is_quiet(shard)
-            && begun.elapsed() < self.context.options.timing.of(timeout())
+            && begun.elapsed() < self.context.options.timing.scale(timeout())
         {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         let transferred = group.transfer(to).await;
         match &transferred {
-            Ok(()) => self.fitness.failed_transfers.note_success(to),
+            Ok(()) => self.fitness.failed_transfers.record_success(to),
             Err(aryavarth_replication::Error::TransferTimedOut { .. }) => {
                 let delay =
-                    self.fitness.failed_transfers.note_failure(to, Instant::now()).as_secs();
+                    self.fitness.failed_transfers.record_failure(to, Instant::now()).as_secs();
                 tracing::warn!(
                     "node {to} did not take over {} in time: its disk or the network is \
                  slow; no further attempt for {delay} s",
@@ -186,7 +189,7 @@ impl Transfers {
             // may still make this node a leader.
             while self.transfer_led_groups().await > 0 {}
         };
-        if tokio::time::timeout(self.context.options.timing.of(TRANSFERS_TIMEOUT), handed)
+        if tokio::time::timeout(self.context.options.timing.scale(TRANSFERS_TIMEOUT), handed)
             .await
             .is_err()
         {

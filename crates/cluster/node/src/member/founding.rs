@@ -18,46 +18,51 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::WriteBatch;
-use aryavarth_replication::{Basis, Identity};
+use aryavarth_replication::{Identity, ProposalBasis};
 use aryavarth_topology::reserved::{FUNCTIONS, FUNCTIONS_SETTING};
-use aryavarth_topology::{Change, META_GROUP, Mode, NewNode, NodeId, ShardId, Topology};
+use aryavarth_topology::{META_GROUP, Mode, NewNode, NodeId, ShardId, Topology, TopologyChange};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
 use crate::context::NodeContext;
 use crate::error::NodeError;
-use crate::files::identity_file::{IdentityFile, Phase, StoreContent};
+use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreContent};
 use crate::member::Member;
 use crate::meta_group::stored_topology;
 use crate::reserved;
 use crate::tasks::spawn;
 
 /// The id of the node that bootstraps a cluster.
-pub(crate) const FIRST: NodeId = NodeId(1);
+pub(crate) const FIRST_NODE_ID: NodeId = NodeId(1);
 /// How long a single voter may take to elect itself.
 const ELECTION: Duration = Duration::from_secs(30);
 
 impl Member {
     /// Bootstraps the cluster described by the identity file. Returns the updated identity file and
     /// the member.
-    pub(crate) async fn found(
+    pub(crate) async fn bootstrap(
         context: NodeContext,
         identity_file: IdentityFile,
     ) -> Result<(IdentityFile, Arc<Member>), NodeError> {
-        let Phase::Founding { cluster, shards, factor } = identity_file.phase else {
+        let MembershipPhase::Founding { cluster, shards, factor } = identity_file.phase else {
             return Err(NodeError::NoCluster);
         };
         context.shards.slots().set_sharding(shards);
-        let identity = Identity { cluster, node: FIRST, incarnation: identity_file.incarnation };
-        let phase =
-            Phase::Member { cluster, node: FIRST, shards, replicas: StoreContent::Replicas };
+        let identity =
+            Identity { cluster, node: FIRST_NODE_ID, incarnation: identity_file.incarnation };
+        let phase = MembershipPhase::Member {
+            cluster,
+            node: FIRST_NODE_ID,
+            shards,
+            replicas: StoreContent::Replicas,
+        };
         let member_file = IdentityFile { phase, ..identity_file };
         let member = Member::assemble(context, member_file, identity, None).await?;
         let found = |shard| {
             let member = Arc::clone(&member);
-            spawn(async move { member.found_group(shard).await })
+            spawn(async move { member.bootstrap_group(shard).await })
         };
-        let founding: Vec<_> = shards.first().groups().map(found).collect();
+        let founding: Vec<_> = shards.initial_map().groups().map(found).collect();
         for founded in founding {
             founded.await.map_err(|error| NodeError::System {
                 operation: "found a Raft group",
@@ -67,30 +72,30 @@ impl Member {
         if stored_topology(&member.base.context.store)?.is_none() {
             let options = &member.base.context.options;
             let first = NewNode {
-                id: FIRST,
+                id: FIRST_NODE_ID,
                 incarnation: identity_file.incarnation,
                 client: options.client.clone(),
                 peer: options.peer.to_string().parse()?,
                 zone: options.zone.clone(),
             };
-            let mut topology = Topology::found(cluster, shards, factor, first);
-            topology.apply(&options.mode.change())?;
-            topology.apply(&options.newest_version.change())?;
+            let mut topology = Topology::bootstrap(cluster, shards, factor, first);
+            topology.apply(&options.mode.to_topology_change())?;
+            topology.apply(&options.newest_version.to_topology_change())?;
             // If a standalone server used this store before, carry its function libraries over into
             // the topology.
             if let Some(functions) = member.base.context.store.get(FUNCTIONS)? {
                 let name = FUNCTIONS_SETTING.to_owned();
                 let value = Some(BASE64.encode(functions));
-                topology.apply(&Change::SetSetting { name, value })?;
+                topology.apply(&TopologyChange::SetSetting { name, value })?;
             }
-            member.write_first(topology).await?;
+            member.write_initial_topology(topology).await?;
         }
-        let shards = Mode::of_process().choose(Some(tracing::field::debug(shards)), None);
+        let shards = Mode::for_current_process().choose(Some(tracing::field::debug(shards)), None);
         tracing::info!(%cluster, shards, "cluster bootstrapped");
         Ok((member_file, member))
     }
 
-    pub(super) async fn found_group(self: &Arc<Self>, shard: ShardId) -> Result<(), NodeError> {
+    pub(super) async fn bootstrap_group(self: &Arc<Self>, shard: ShardId) -> Result<(), NodeError> {
         let group = match self.base.node.group(shard) {
             Ok(group) => group,
             Err(_) => self.base.node.create_group(shard).await?,
@@ -109,21 +114,21 @@ impl Member {
             detail: detail.to_owned(),
         };
         leads.map_err(|_| cannot("it takes too long"))?.map_err(|_| cannot("its group stopped"))?;
-        if let Some(applied) = group.applied()
+        if let Some(applied) = group.last_applied()
             && group.status().purged.is_none()
         {
             group.purge(applied.index).await?;
         }
-        self.replicas.follow_group(&group);
+        self.replicas.serve_group(&group);
         Ok(())
     }
 
-    pub(super) async fn write_first(&self, topology: Topology) -> Result<(), NodeError> {
+    pub(super) async fn write_initial_topology(&self, topology: Topology) -> Result<(), NodeError> {
         let group = self.base.node.group(META_GROUP)?;
         let mut batch = WriteBatch::new();
         batch.set(reserved::TOPOLOGY, topology.encode());
-        group.propose(Arc::new(batch), Basis::Anything).await?;
-        self.base.meta.note_topology(topology);
+        group.propose(Arc::new(batch), ProposalBasis::Anything).await?;
+        self.base.meta.install_topology(topology);
         Ok(())
     }
 }

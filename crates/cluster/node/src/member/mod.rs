@@ -24,17 +24,19 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use aryavarth_replication::{EngineStore, Identity, Node, NodeConfig, PeerHandler, Roster, Timing};
+use aryavarth_replication::{
+    EngineStore, Identity, Node, NodeConfig, PeerHandler, PeerRegistry, Timing,
+};
 use aryavarth_topology::{META_GROUP, NodeId, Topology};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::base::Base;
+use crate::base::BaseComponents;
 use crate::context::NodeContext;
-use crate::corruption::{CorruptionReports, Repairs};
+use crate::corruption::{CorruptionReports, RepairCoordinator};
 use crate::error::NodeError;
-use crate::files::identity_file::{IdentityFile, Phase, StoreContent};
+use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreContent};
 use crate::files::saved_topology;
 use crate::files::version_file::VersionFile;
 use crate::health::disk_speed::DiskSpeed;
@@ -43,17 +45,17 @@ use crate::health::packet_loss::PacketLossWatcher;
 use crate::heartbeat::prober::PeerProber;
 use crate::heartbeat::sender::{self, HeartbeatSender};
 use crate::heartbeat::service::HeartbeatService;
-use crate::knowledge::{Knowledge, Known};
-use crate::leadership::fitness::Fitness;
+use crate::knowledge::{ClusterStateCache, KnownState};
+use crate::leadership::fitness::FitnessChecker;
 use crate::leadership::reports::LeaderReports;
 use crate::leadership::takeover::TimeMarkKeeper;
 use crate::leadership::time_marks::TimeMarks;
-use crate::leadership::transfer::{FitnessWatcher, Transfers};
+use crate::leadership::transfer::{FitnessWatcher, LeadershipTransfers};
 use crate::member::requests::PeerRequestHandler;
 use crate::membership::accidental_cluster::AccidentalClusterDetector;
 use crate::membership::addresses::AddressGuard;
 use crate::meta_client::MetaClient;
-use crate::meta_group::{MetaGroup, fill, stored_topology};
+use crate::meta_group::{MetaGroup, populate_roster, stored_topology};
 use crate::options::ClusterOptions;
 use crate::own_heartbeats::Heartbeats;
 use crate::peers::Peers;
@@ -61,11 +63,11 @@ use crate::placement::reconciler::Reconciler;
 use crate::placement::service::PlacementService;
 use crate::recovery::fencing::Fencer;
 use crate::recovery::service::RecoveryService;
-use crate::repair::comparison::Comparer;
-use crate::repair::differences::Differences;
+use crate::repair::comparison::ReplicaComparer;
+use crate::repair::differences::DivergenceTracker;
 use crate::repair::quarantine::Quarantiner;
 use crate::repair::repairer::Repairer;
-use crate::repair::replacement_request::ReplacementSeeker;
+use crate::repair::replacement_request::ReplacementRequester;
 use crate::repair::rollback::{self, LogPositions, RollbackDetector};
 use crate::repair::scrub::Scrubber;
 use crate::repair::service::RepairService;
@@ -77,20 +79,20 @@ use crate::shards::splitting::{self, SplitAdopter};
 use crate::shards::startup_catch_up::StartupCatchUp;
 use crate::shared_clock::SharedClock;
 use crate::tasks::spawn;
-use crate::upgrade::finalization::Finalizer;
+use crate::upgrade::finalization::UpgradeFinalizer;
 use crate::usage::UsageMeter;
 use crate::{exclusion, reserved};
 
 /// A node that belongs to a cluster. Each of its components depends only on those listed before it.
 pub struct Member {
-    base: Base,
+    base: BaseComponents,
     /// The timestamps up to which the shards led by this node may treat keys as expired.
     clocks: Arc<TimeMarks>,
-    transfers: Arc<Transfers>,
+    transfers: Arc<LeadershipTransfers>,
     reports: Arc<LeaderReports>,
     addresses: Arc<AddressGuard>,
     rollback: Arc<RollbackDetector>,
-    finalizer: Arc<Finalizer>,
+    finalizer: Arc<UpgradeFinalizer>,
     follower_reads: Arc<FollowerReads>,
     replicas: Arc<ReplicaService>,
     repair: Arc<RepairService>,
@@ -113,7 +115,8 @@ impl Member {
         identity_file: IdentityFile,
         reported: Option<Topology>,
     ) -> Result<Arc<Member>, NodeError> {
-        let Phase::Member { cluster, node, shards, replicas } = identity_file.phase else {
+        let MembershipPhase::Member { cluster, node, shards, replicas } = identity_file.phase
+        else {
             return Err(NodeError::NoCluster);
         };
         if replicas != StoreContent::Nothing && !context.store.is_replicated() {
@@ -122,7 +125,7 @@ impl Member {
         }
         let identity = Identity { cluster, node, incarnation: identity_file.incarnation };
         if replicas == StoreContent::Corrupt {
-            context.store.note_hidden_keys();
+            context.store.record_hidden_keys();
         }
         context.shards.slots().set_sharding(shards);
         Member::assemble(context, identity_file, identity, reported).await
@@ -139,10 +142,10 @@ impl Member {
         let options = Arc::clone(&context.options);
         let log_at_start = rollback::end_of_log(&context.store)?.0;
         let positions = LogPositions::read(&options.data_dir, identity.cluster);
-        let roster = Roster::default();
+        let roster = PeerRegistry::default();
         roster.exclude(exclusion::read(&options.data_dir, identity.cluster)?);
         if roster.is_excluded(identity.node) {
-            return Err(NodeError::Refused(exclusion::notice(identity.node)));
+            return Err(NodeError::Refused(exclusion::exclusion_message(identity.node)));
         }
         let stored = match stored_topology(&context.store) {
             // Continue without the topology, because other nodes will send it and replace a corrupt
@@ -159,8 +162,8 @@ impl Member {
         let known = known.max_by_key(Topology::epoch);
         let version_file = VersionFile::open(&options)?;
         if let Some(topology) = &known {
-            options.newest_version.check_runs_in(topology.version())?;
-            fill(&roster, topology);
+            options.newest_version.check_compatible_with(topology.version())?;
+            populate_roster(&roster, topology);
             context.shards.slots().open(topology.shards().shards());
         }
         let watchdog = context.host.watchdog();
@@ -175,7 +178,7 @@ impl Member {
         };
         let questions = Arc::new(PeerRequestHandler::default());
         let split = Arc::<Notify>::default();
-        let repairs = Arc::<Repairs>::default();
+        let repairs = Arc::<RepairCoordinator>::default();
         let disk_speed = Arc::<DiskSpeed>::default();
         let sharding = identity_file.phase.sharding().ok_or(NodeError::NoCluster)?;
         let store = observed_store(&context, &repairs, &disk_speed);
@@ -184,7 +187,7 @@ impl Member {
         let node = Arc::new(start_node(&options, config, &store, handler).await?);
         let meta_group = node.group(META_GROUP).ok();
         let meta_term_at_start = meta_group.map_or(0, |it| it.status().leadership.term.0);
-        let run = options.data_dir.draw();
+        let run = options.data_dir.random_nonzero();
         let shared_clock = Arc::new(SharedClock::new(context.store.clone(), options.timing));
         let clocks = Arc::new(TimeMarks::new(
             context.store.clone(),
@@ -193,7 +196,8 @@ impl Member {
         ));
         let lifetime = Arc::default();
         let identity_file = Arc::new(Mutex::new(identity_file));
-        let knowledge = Arc::new(Knowledge::new(identity.node, options.timing, &context.views));
+        let knowledge =
+            Arc::new(ClusterStateCache::new(identity.node, options.timing, &context.views));
         let peers = Arc::new(Peers::new(&node, &knowledge));
         let meta = Arc::new(MetaGroup::new(&context, &node, &knowledge, &peers, version_file));
         let health = Arc::new(LocalHealth::new(
@@ -207,7 +211,7 @@ impl Member {
         let corruption = CorruptionReports::new(&context, &knowledge, &repairs, &identity_file);
         let rollback = RollbackDetector::new(&context, &node, &knowledge, positions, log_at_start);
         let heartbeats = Arc::new(Heartbeats::new(run, meta_term_at_start));
-        let base = Base {
+        let base = BaseComponents {
             meta_client: Arc::new(MetaClient::new(&knowledge, &peers, &meta, &heartbeats)),
             corruption: Arc::new(corruption),
             usages: Arc::default(),
@@ -224,7 +228,7 @@ impl Member {
             shared_clock,
             health,
         };
-        let member = Arc::new(Member::on(base, clocks, Arc::new(rollback), &split));
+        let member = Arc::new(Member::from_base(base, clocks, Arc::new(rollback), &split));
         member.base.meta_client.set_responder(Arc::<Member>::downgrade(&member));
         // Give the host the newest known topology first, because it treats its first one as the
         // state before the restart. The meta group, which is followed from here on, may start with
@@ -232,29 +236,29 @@ impl Member {
         if let Some(topology) = &known {
             member.base.context.host.adopt(topology);
         }
-        questions.begin(&member);
+        questions.set_member(&member);
         for group in member.base.node.groups() {
-            member.replicas.follow_group(&group);
+            member.replicas.serve_group(&group);
         }
         if let Some(topology) = known {
-            member.base.meta.note_topology(topology);
+            member.base.meta.install_topology(topology);
         }
         Ok(member)
     }
 
     /// Builds the higher-level components on top of `base`.
-    fn on(
-        base: Base,
+    fn from_base(
+        base: BaseComponents,
         clocks: Arc<TimeMarks>,
         rollback: Arc<RollbackDetector>,
         split: &Arc<Notify>,
     ) -> Member {
-        let Base { context, node, knowledge, peers, meta, health, .. } = &base;
-        let fitness = Fitness::new(knowledge, peers, health);
-        let transfers = Arc::new(Transfers::new(context, node, &clocks, fitness));
+        let BaseComponents { context, node, knowledge, peers, meta, health, .. } = &base;
+        let fitness = FitnessChecker::new(knowledge, peers, health);
+        let transfers = Arc::new(LeadershipTransfers::new(context, node, &clocks, fitness));
         let reports = Arc::new(LeaderReports::new(&base, &transfers));
-        let differences = Arc::new(Differences::read(context, knowledge.id()));
-        let finalizer = Arc::new(Finalizer::new(context, knowledge, meta, peers));
+        let differences = Arc::new(DivergenceTracker::read(context, knowledge.id()));
+        let finalizer = Arc::new(UpgradeFinalizer::new(context, knowledge, meta, peers));
         let replicas = Arc::new(ReplicaService::new(&base, &clocks, split));
         let addresses = Arc::new(AddressGuard::new(context, base.identity, node, knowledge));
         let recovery = Arc::new(RecoveryService::new(&base, &addresses, &clocks, &replicas));
@@ -286,12 +290,12 @@ impl Member {
     }
 
     /// Starts the background tasks. `contacts` are the peer addresses configured by the operator.
-    pub(crate) fn begin(&self, contacts: &Arc<[String]>) {
-        let Base { context, node, lifetime, knowledge, peers, health, .. } = &self.base;
-        let Base { corruption, usages, .. } = &self.base;
+    pub(crate) fn start_tasks(&self, contacts: &Arc<[String]>) {
+        let BaseComponents { context, node, lifetime, knowledge, peers, health, .. } = &self.base;
+        let BaseComponents { corruption, usages, .. } = &self.base;
         let Member { clocks, transfers, follower_reads, .. } = self;
         let repairs = &corruption.repairs;
-        self.addresses.begin(contacts);
+        self.addresses.start_evaluating_claims(contacts);
         spawn(HeartbeatSender::new(&self.heartbeat, contacts).run());
         spawn(PeerProber::new(&self.heartbeat).run());
         spawn(ReplicaMaintainer::new(&self.replicas).run());
@@ -304,13 +308,13 @@ impl Member {
         spawn(PacketLossWatcher::new(lifetime, node, knowledge, peers, health).run());
         spawn(Scrubber::new(lifetime, context, repairs, corruption).run());
         spawn(Repairer::new(&self.repair).run());
-        spawn(Comparer::new(&self.repair).run());
+        spawn(ReplicaComparer::new(&self.repair).run());
         spawn(Quarantiner::new(lifetime, context, node, repairs, corruption, health).run());
-        spawn(ReplacementSeeker::new(&self.repair).run());
+        spawn(ReplacementRequester::new(&self.repair).run());
         spawn(Reconciler::new(&self.placement).run());
         spawn(Fencer::new(&self.recovery, contacts).run());
         spawn(Arc::clone(&self.finalizer).run(Arc::clone(lifetime)));
-        if knowledge.is_alone() {
+        if knowledge.is_single_node() {
             spawn(
                 AccidentalClusterDetector::new(lifetime, context, node, knowledge, contacts).run(),
             );
@@ -351,7 +355,7 @@ impl Member {
         self.base.context.options.timing
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn known(&self) -> MutexGuard<'_, KnownState> {
         self.base.knowledge.lock()
     }
 }
@@ -374,16 +378,16 @@ async fn start_node(
 /// Returns the store for the Raft groups, configured to report corruption and sync latencies.
 fn observed_store(
     context: &NodeContext,
-    repairs: &Arc<Repairs>,
+    repairs: &Arc<RepairCoordinator>,
     disk_speed: &Arc<DiskSpeed>,
 ) -> EngineStore {
     let alarm = Arc::clone(repairs);
     let host = Arc::clone(&context.host);
     let measured = Arc::clone(disk_speed);
-    reserved::store_of_groups(context.store.clone(), context.shards.slots())
-        .with_alarm(Arc::new(move || alarm.look()))
+    reserved::build_engine_store(context.store.clone(), context.shards.slots())
+        .with_corruption_callback(Arc::new(move || alarm.request_full_scrub()))
         .with_observer(Arc::new(move |took, outcome| {
-            measured.note(Instant::now(), took);
+            measured.record_sync(Instant::now(), took);
             host.note_sync(took, outcome);
         }))
 }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_replication::{Messages, Timeout};
+use aryavarth_replication::{MessageStream, Timeout};
 use aryavarth_topology::{NodeId, ShardId, Topology};
 use bytes::Bytes;
 
@@ -15,7 +15,7 @@ use crate::member::Member;
 use crate::membership::graceful_stop::GracefulStop;
 use crate::messages::AdminRequest;
 use crate::placement::admin_requests;
-use crate::recovery::{self, Recovery};
+use crate::recovery::{self, RecoverySummary};
 
 impl Member {
     /// Returns the failure that has stopped the store from accepting writes, if any.
@@ -48,8 +48,8 @@ impl Member {
     }
 
     /// Returns how many milliseconds this host's wall clock is ahead of the majority's, if known.
-    pub fn clock_error(&self) -> Option<i64> {
-        self.base.health.clock_error()
+    pub fn clock_skew_millis(&self) -> Option<i64> {
+        self.base.health.clock_skew_millis()
     }
 
     /// Returns the number of replicas that have not caught up since startup.
@@ -68,32 +68,32 @@ impl Member {
     }
 
     /// Fetches the result of [`Host::measurements`](crate::Host::measurements) from another node.
-    pub async fn measurements(
+    pub async fn fetch_measurements(
         &self,
         node: NodeId,
         since: u64,
         within: Timeout,
     ) -> Result<Option<String>, NodeError> {
-        self.base.peers.measurements(node, since, within).await
+        self.base.peers.fetch_measurements(node, since, within).await
     }
 
     /// Forwards `body` to another node and waits for its response.
-    pub async fn pass_on(
+    pub async fn forward_to(
         &self,
         node: NodeId,
         body: Bytes,
         within: Timeout,
     ) -> Result<Bytes, NodeError> {
-        self.base.peers.pass_on(node, body, within).await
+        self.base.peers.send_raw(node, body, within).await
     }
 
     /// Opens a pipe to the [`Host`](crate::Host) of a node, and returns its messages.
     pub async fn open_pipe(
         &self,
         node: NodeId,
-        outgoing: Messages,
+        outgoing: MessageStream,
         within: Timeout,
-    ) -> Result<Messages, NodeError> {
+    ) -> Result<MessageStream, NodeError> {
         self.base.peers.open_pipe(node, outgoing, within).await
     }
 
@@ -111,10 +111,10 @@ impl Member {
         node: NodeId,
         peer: SocketAddr,
     ) -> Result<(), NodeError> {
-        self.addresses.confirm_everywhere(&self.base.peers, node, peer).await
+        self.addresses.confirm_on_all_members(&self.base.peers, node, peer).await
     }
 
-    pub(crate) async fn recover(&self, code: Option<&str>) -> Result<Recovery, NodeError> {
+    pub(crate) async fn recover(&self, code: Option<&str>) -> Result<RecoverySummary, NodeError> {
         recovery::recover(&self.recovery, code).await
     }
 
@@ -122,14 +122,14 @@ impl Member {
         self.follower_reads.catch_up(shard).await
     }
 
-    pub(crate) fn note_failed_read(&self, error: &aryavarth::Error) {
-        self.base.corruption.note_failed_read(error);
+    pub(crate) fn report_failed_read(&self, error: &aryavarth::Error) {
+        self.base.corruption.report_failed_read(error);
     }
 
     /// Returns whether `voter` of the meta group reports that it is not receiving this node's
     /// heartbeats.
-    pub(crate) fn is_missed_by(&self, voter: NodeId) -> bool {
-        relay::misses(&self.known(), voter, self.id())
+    pub(crate) fn are_heartbeats_missed_by(&self, voter: NodeId) -> bool {
+        relay::misses_heartbeats(&self.known(), voter, self.id())
     }
 
     pub(crate) fn uptime(&self) -> Duration {
@@ -143,8 +143,8 @@ impl Member {
 
     /// Waits until this node can shut down without blocking writes to any shard, giving up after a
     /// few minutes.
-    pub async fn await_other_copies(&self) {
-        Arc::new(GracefulStop::new(&self.base, &self.reports)).await_other_copies().await;
+    pub async fn wait_until_safe_to_stop(&self) {
+        Arc::new(GracefulStop::new(&self.base, &self.reports)).await_other_replicas().await;
     }
 
     /// Starts a repair and waits until some repair has rewritten records.

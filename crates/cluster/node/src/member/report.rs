@@ -12,14 +12,14 @@ use aryavarth_topology::{
 use tokio::time::timeout;
 
 use crate::error::NodeError;
-use crate::health::assessment::Evidence;
+use crate::health::assessment::HealthEvidence;
 use crate::health::profiles;
 use crate::heartbeat::receiver;
+use crate::knowledge::is_meta_voter;
 use crate::knowledge::last_seen::leaders;
-use crate::knowledge::votes_in_meta;
 use crate::member::Member;
-use crate::messages::{News, PeerRequest, PeerResponse};
-use crate::status::{ClusterStatus, Moving, NodeStatus, ShardStatus};
+use crate::messages::{HeartbeatResponse, PeerRequest, PeerResponse};
+use crate::status::{ClusterStatus, MoveStatus, NodeStatus, ShardStatus};
 use crate::timeouts::PROMPT_TIMEOUT;
 use crate::upgrade;
 
@@ -30,7 +30,7 @@ impl Member {
     pub(crate) async fn status(&self) -> Result<ClusterStatus, NodeError> {
         let topology = self.topology().ok_or(NodeError::NoCluster)?;
         let news = overview(self, &topology).await;
-        let lacks_heartbeats = news.is_none() && !votes_in_meta(&self.known(), self.id());
+        let lacks_heartbeats = news.is_none() && !is_meta_voter(&self.known(), self.id());
         let news = news.unwrap_or_else(|| receiver::overview(&self.heartbeat));
         let topology = match news.topology.as_deref().map(Topology::decode) {
             Some(Ok(newer)) => Arc::new(newer),
@@ -46,17 +46,20 @@ impl Member {
     }
 
     /// Returns the settings and users of the nodes that `status` lists as reachable.
-    pub(crate) async fn profiles(&self, status: &ClusterStatus) -> Vec<ProfileGroup> {
+    pub(crate) async fn collect_config_profiles(
+        &self,
+        status: &ClusterStatus,
+    ) -> Vec<ProfileGroup> {
         profiles::collect(&self.base.context.host, &self.base.peers, status).await
     }
 }
 
 /// Fetches the cluster overview from the leader of the meta group, or from another voter if the
 /// leader does not respond.
-async fn overview(member: &Member, topology: &Topology) -> Option<News> {
+async fn overview(member: &Member, topology: &Topology) -> Option<HeartbeatResponse> {
     let asked = timeout(
-        member.timing().of(OVERVIEW_TIMEOUT),
-        member.base.meta_client.ask(PeerRequest::Overview),
+        member.timing().scale(OVERVIEW_TIMEOUT),
+        member.base.meta_client.send_to_leader(PeerRequest::Overview),
     );
     if let Ok(PeerResponse::News(news)) = asked.await {
         return Some(*news);
@@ -67,7 +70,7 @@ async fn overview(member: &Member, topology: &Topology) -> Option<News> {
     });
     if let Some(voter) = other
         && let Ok(PeerResponse::News(news)) =
-            member.base.peers.ask(*voter, &PeerRequest::Overview, PROMPT_TIMEOUT).await
+            member.base.peers.send_request(*voter, &PeerRequest::Overview, PROMPT_TIMEOUT).await
     {
         return Some(*news);
     }
@@ -76,11 +79,11 @@ async fn overview(member: &Member, topology: &Topology) -> Option<News> {
 
 struct Report<'n> {
     myself: NodeId,
-    evidence: Evidence<'n>,
+    evidence: HealthEvidence<'n>,
 }
 
 impl<'n> Report<'n> {
-    fn of(news: &'n News, topology: &'n Topology, member: &Member) -> Report<'n> {
+    fn of(news: &'n HeartbeatResponse, topology: &'n Topology, member: &Member) -> Report<'n> {
         let node_reachability = news
             .node_reachability
             .iter()
@@ -96,7 +99,7 @@ impl<'n> Report<'n> {
         let millis = Duration::from_millis;
         let silent_for = news.silent_ms.iter().map(|(node, ms)| (NodeId(*node), millis(*ms)));
         let leaderless = news.leaderless_ms.iter().map(|(it, ms)| (ShardId(*it), millis(*ms)));
-        let evidence = Evidence {
+        let evidence = HealthEvidence {
             topology,
             timing: member.timing(),
             heartbeats: heartbeats.collect(),
@@ -119,7 +122,7 @@ impl<'n> Report<'n> {
     }
 
     fn status(&self) -> ClusterStatus {
-        let Evidence { topology, heartbeats, .. } = &self.evidence;
+        let HealthEvidence { topology, heartbeats, .. } = &self.evidence;
         let recent_heartbeat =
             |node| heartbeats.get(&node).copied().filter(|_| self.evidence.is_reachable(node));
         let shards: Vec<_> = topology.groups().map(|(id, group)| self.shard(id, group)).collect();
@@ -140,7 +143,7 @@ impl<'n> Report<'n> {
     }
 
     fn node(&self, node: &Node, shards: &[ShardStatus]) -> NodeStatus {
-        let Evidence { topology, heartbeats, node_reachability, silent_for, led, .. } =
+        let HealthEvidence { topology, heartbeats, node_reachability, silent_for, led, .. } =
             &self.evidence;
         let heartbeat = heartbeats.get(&node.id);
         let reachability =
@@ -150,7 +153,7 @@ impl<'n> Report<'n> {
         let leading = shards.iter().filter(|shard| shard.leader == Some(node.id.0));
         NodeStatus {
             id: node.id.0,
-            name: NodeName::of(topology.cluster(), node.id).to_string(),
+            name: NodeName::from_ids(topology.cluster(), node.id).to_string(),
             client: node.client.to_string(),
             peer: node.peer.to_string(),
             zone: node.zone.as_ref().map(ToString::to_string),
@@ -182,12 +185,12 @@ impl<'n> Report<'n> {
     fn shard(&self, shard: ShardId, group: &Replicas) -> ShardStatus {
         let led = self.evidence.led.get(&shard);
         let slots = self.evidence.topology.shards().slots_of(shard);
-        let moving = group.running.as_ref().map(|step| Moving {
+        let moving = group.running.as_ref().map(|step| MoveStatus {
             add: step.add.iter().map(|node| node.0).collect(),
             remove: step.remove.iter().map(|node| node.0).collect(),
         });
         let is_current =
-            |usage: &Usage| usage.width == self.evidence.topology.shards().width(shard);
+            |usage: &Usage| usage.width == self.evidence.topology.shards().range_count(shard);
         let usage = led.and_then(|(_, led)| led.usage).filter(is_current).unwrap_or_default();
         ShardStatus {
             shard: shard.0,
@@ -196,7 +199,7 @@ impl<'n> Report<'n> {
             commands_per_second: usage.load.map(|load| load.total),
             leader: led.map(|(node, _)| node.0),
             term: led.map(|(_, led)| led.term),
-            copies: self.evidence.copies(shard, group),
+            copies: self.evidence.replica_summary(shard, group),
             voters: group.voters.iter().map(|node| node.0).collect(),
             learners: group.learners().map(|node| node.0).collect(),
             moving: moving.unwrap_or_default(),

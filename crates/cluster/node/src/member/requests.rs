@@ -2,15 +2,15 @@
 
 use std::sync::{Arc, OnceLock, Weak};
 
-use aryavarth_replication::{EntryId, Group, Incarnation, Messages, PeerHandler};
+use aryavarth_replication::{EntryId, Group, Incarnation, MessageStream, PeerHandler};
 use aryavarth_topology::{NodeId, ShardId};
 use bytes::Bytes;
 
-use crate::base::Base;
+use crate::base::BaseComponents;
 use crate::error::NodeError;
 use crate::exclusion;
 use crate::heartbeat::receiver;
-use crate::host::Later;
+use crate::host::BoxedFuture;
 use crate::member::Member;
 use crate::membership::admission;
 use crate::messages::{
@@ -29,7 +29,7 @@ pub(crate) struct PeerRequestHandler(OnceLock<Weak<Member>>);
 
 impl PeerRequestHandler {
     /// Routes all further requests to `member`.
-    pub(crate) fn begin(&self, member: &Arc<Member>) {
+    pub(crate) fn set_member(&self, member: &Arc<Member>) {
         // This cannot fail, because the method is only called once.
         let _ = self.0.set(Arc::downgrade(member));
     }
@@ -40,15 +40,15 @@ impl PeerRequestHandler {
 }
 
 impl PeerHandler for PeerRequestHandler {
-    fn answer(&self, from: NodeId, body: Bytes) -> Later<Bytes> {
+    fn answer(&self, from: NodeId, body: Bytes) -> BoxedFuture<Bytes> {
         let Some(member) = self.member() else {
             return refuse("the node is starting");
         };
         if member.base.node.roster().is_excluded(from) {
-            return Box::pin(std::future::ready(exclusion::answer(from, &body)));
+            return Box::pin(std::future::ready(exclusion::rejection_response(from, &body)));
         }
         if body.first() == Some(&REPAIR_REQUEST) {
-            return repair_messages::answer(Arc::clone(&member.repair), body);
+            return repair_messages::handle_repair_request(Arc::clone(&member.repair), body);
         }
         if body.first() == Some(&CLIENT_REQUESTS) {
             return member.base.context.host.answer(from, body.slice(1..));
@@ -64,17 +64,23 @@ impl PeerHandler for PeerRequestHandler {
         })
     }
 
-    fn accept_pipe(&self, incoming: Messages) -> Option<Messages> {
+    fn accept_pipe(&self, incoming: MessageStream) -> Option<MessageStream> {
         self.member()?.base.context.host.accept_pipe(incoming)
     }
 
-    fn answer_join_request(&self, incarnation: Incarnation, body: Bytes) -> Later<Bytes> {
+    fn answer_join_request(&self, incarnation: Incarnation, body: Bytes) -> BoxedFuture<Bytes> {
         let Some(member) = self.member() else { return refuse("the node is starting") };
         Box::pin(async move {
             let answer = match decode(&body) {
                 Some(PeerRequest::Join(applicant)) if applicant.incarnation == incarnation.0 => {
                     match admission::check_authenticated(&member.base.context) {
-                        Ok(()) => member.base.meta_client.ask(PeerRequest::Join(applicant)).await,
+                        Ok(()) => {
+                            member
+                                .base
+                                .meta_client
+                                .send_to_leader(PeerRequest::Join(applicant))
+                                .await
+                        }
                         Err(error) => PeerResponse::Refused(error.to_string()),
                     }
                 }
@@ -82,9 +88,11 @@ impl PeerHandler for PeerRequestHandler {
                     PeerResponse::Progress(member.rollback.progress_of(NodeId(node)))
                 }
                 Some(claim @ PeerRequest::Claim(_)) => member.answer(member.id(), claim).await,
-                Some(PeerRequest::Recovered(notice)) => fencing::answer(&member.recovery, &notice)
-                    .await
-                    .unwrap_or_else(|error| decline(&error)),
+                Some(PeerRequest::Recovered(notice)) => {
+                    fencing::handle_recovery_notice(&member.recovery, &notice)
+                        .await
+                        .unwrap_or_else(|error| error_response(&error))
+                }
                 _ => PeerResponse::Refused("a stranger may only ask to join".to_owned()),
             };
             encode(&answer)
@@ -105,18 +113,18 @@ impl PeerHandler for PeerRequestHandler {
         });
     }
 
-    fn successor(&self, group: Group) -> Later<Option<NodeId>> {
+    fn successor(&self, group: Group) -> BoxedFuture<Option<NodeId>> {
         let member = self.member();
         Box::pin(async move { member?.transfers.fitness.successor(&group).await })
     }
 }
 
-fn refuse(why: &str) -> Later<Bytes> {
+fn refuse(why: &str) -> BoxedFuture<Bytes> {
     Box::pin(std::future::ready(retry_later(why)))
 }
 
 impl Responder for Member {
-    fn respond(self: Arc<Self>, question: PeerRequest) -> Later<PeerResponse> {
+    fn respond(self: Arc<Self>, question: PeerRequest) -> BoxedFuture<PeerResponse> {
         Box::pin(async move { self.answer(self.id(), question).await })
     }
 }
@@ -148,10 +156,10 @@ impl Member {
             }
             PeerRequest::Members(shard) => self
                 .reports
-                .of_shard(ShardId(shard))
+                .for_shard(ShardId(shard))
                 .map(|led| PeerResponse::Members(Box::new(led))),
             PeerRequest::Join(applicant) => {
-                let Base { context, node, lifetime, knowledge, meta, .. } = &self.base;
+                let BaseComponents { context, node, lifetime, knowledge, meta, .. } = &self.base;
                 let addresses = &self.addresses;
                 let admission =
                     admission::Admission { context, node, lifetime, knowledge, meta, addresses };
@@ -161,7 +169,7 @@ impl Member {
                 receiver::receive_claim(&self.heartbeat, claim).await.map(PeerResponse::Verdict)
             }
             PeerRequest::ConfirmAddress { node, peer } => {
-                self.addresses.confirm(NodeId(node), peer).map(|()| PeerResponse::Done)
+                self.addresses.confirm_address(NodeId(node), peer).map(|()| PeerResponse::Done)
             }
             PeerRequest::Act(order) => {
                 orders::execute_order(&self.placement, order).await.map(|()| PeerResponse::Done)
@@ -180,18 +188,22 @@ impl Member {
                 .await
                 .map(|()| PeerResponse::Done),
             PeerRequest::RequireVersion(version) => {
-                self.finalizer.require(version).map(|()| PeerResponse::Done)
+                self.finalizer.require_version(version).map(|()| PeerResponse::Done)
             }
             PeerRequest::Adopt(encoded) => {
-                self.base.meta.adopt(&encoded).map(|()| PeerResponse::Done)
+                self.base.meta.install_if_newer(&encoded).map(|()| PeerResponse::Done)
             }
-            PeerRequest::Recovery(request) => survivor::answer(&self.recovery, request).await,
-            PeerRequest::Recovered(notice) => fencing::answer(&self.recovery, &notice).await,
+            PeerRequest::Recovery(request) => {
+                survivor::handle_recovery_request(&self.recovery, request).await
+            }
+            PeerRequest::Recovered(notice) => {
+                fencing::handle_recovery_notice(&self.recovery, &notice).await
+            }
             PeerRequest::ReadIndex(shard) => {
                 self.read_index(ShardId(shard)).await.map(PeerResponse::Index)
             }
         };
-        answer.unwrap_or_else(|error| decline(&error))
+        answer.unwrap_or_else(|error| error_response(&error))
     }
 
     async fn read_index(&self, shard: ShardId) -> Result<u64, NodeError> {
@@ -200,7 +212,7 @@ impl Member {
 }
 
 /// Converts an error into a response that tells the peer whether retrying may help.
-fn decline(error: &NodeError) -> PeerResponse {
+fn error_response(error: &NodeError) -> PeerResponse {
     match error {
         NodeError::Refused(_) | NodeError::Topology(_) | NodeError::NotNow { .. } => {
             PeerResponse::Refused(error.to_string())

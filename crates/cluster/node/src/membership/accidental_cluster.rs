@@ -12,41 +12,41 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{EntryRef, ScanPosition};
-use aryavarth_replication::{Error, Node, Refusal};
+use aryavarth_replication::{Error, Node, PeerRejection};
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
 use crate::error::NodeError;
-use crate::knowledge::Knowledge;
-use crate::lifetime::Lifetime;
+use crate::knowledge::ClusterStateCache;
+use crate::lifetime::ShutdownState;
 use crate::reserved;
 
 /// The period after startup during which most accidental clusters are detected.
-const SOON: Duration = Duration::from_secs(10);
+const STARTUP_PERIOD: Duration = Duration::from_secs(10);
 /// Interval between checks for an accidental cluster shortly after startup.
-const AT_FIRST: Duration = Duration::from_millis(50);
+const STARTUP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval between checks for an accidental cluster once the startup period is over.
-const LATER: Duration = Duration::from_secs(2);
+const STEADY_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// An upper bound on the number of reserved (internal) keys that a node stores.
 const RESERVED_KEYS: usize = 100_000;
 
 /// A background task that looks for signs of an accidental bootstrap while this node is the only
 /// member of its cluster.
 pub(crate) struct AccidentalClusterDetector {
-    lifetime: Arc<Lifetime>,
+    lifetime: Arc<ShutdownState>,
     context: NodeContext,
     node: Arc<Node>,
-    knowledge: Arc<Knowledge>,
+    knowledge: Arc<ClusterStateCache>,
     /// The peer addresses that the operator configured at startup.
     contacts: Arc<[String]>,
 }
 
 impl AccidentalClusterDetector {
     pub(crate) fn new(
-        lifetime: &Arc<Lifetime>,
+        lifetime: &Arc<ShutdownState>,
         context: &NodeContext,
         node: &Arc<Node>,
-        knowledge: &Arc<Knowledge>,
+        knowledge: &Arc<ClusterStateCache>,
         contacts: &Arc<[String]>,
     ) -> AccidentalClusterDetector {
         AccidentalClusterDetector {
@@ -64,16 +64,24 @@ impl AccidentalClusterDetector {
     pub(crate) async fn run(self) {
         let begun = Instant::now();
         let mut asked = None;
-        while self.knowledge.is_alone() && !self.lifetime.is_stopping() {
-            let is_old = begun.elapsed() >= SOON;
-            self.lifetime.rest(if is_old { LATER } else { AT_FIRST }).await;
-            let mut mistake = self.is_called_by_others();
-            if mistake.is_none() && asked.is_none_or(|at: Instant| at.elapsed() >= LATER) {
-                mistake = self.was_to_join_others().await;
+        while self.knowledge.is_single_node() && !self.lifetime.is_stopping() {
+            let is_old = begun.elapsed() >= STARTUP_PERIOD;
+            self.lifetime
+                .sleep_unless_stopping(if is_old {
+                    STEADY_CHECK_INTERVAL
+                } else {
+                    STARTUP_CHECK_INTERVAL
+                })
+                .await;
+            let mut mistake = self.detect_request_from_other_cluster();
+            if mistake.is_none()
+                && asked.is_none_or(|at: Instant| at.elapsed() >= STEADY_CHECK_INTERVAL)
+            {
+                mistake = self.detect_contact_in_other_cluster().await;
                 asked = Some(Instant::now());
             }
             let Some(why) = mistake else { continue };
-            if is_old || self.has_keys_of_clients() {
+            if is_old || self.has_client_keys() {
                 tracing::error!(why, "clients may find two clusters");
                 return self.report_in_status().await;
             }
@@ -85,15 +93,15 @@ impl AccidentalClusterDetector {
     /// another cluster. An incoming request from another cluster is not reported there, because the
     /// address may merely have been reused.
     async fn report_in_status(&self) {
-        while self.knowledge.is_alone() && !self.lifetime.is_stopping() {
-            let why = self.was_to_join_others().await;
+        while self.knowledge.is_single_node() && !self.lifetime.is_stopping() {
+            let why = self.detect_contact_in_other_cluster().await;
             self.knowledge.lock().second_cluster = why;
-            self.lifetime.rest(LATER).await;
+            self.lifetime.sleep_unless_stopping(STEADY_CHECK_INTERVAL).await;
         }
     }
 
-    fn is_called_by_others(&self) -> Option<String> {
-        let (cluster, node) = self.node.roster().mistaken_for()?;
+    fn detect_request_from_other_cluster(&self) -> Option<String> {
+        let (cluster, node) = self.node.roster().identity_expected_by_peer()?;
         Some(format!(
             "cluster {cluster} has a node {node} at this address, and this directory is a cluster of its own: \
              if the volume of that node is not mounted, mount it. Otherwise move this directory away, start with --join \
@@ -101,10 +109,10 @@ impl AccidentalClusterDetector {
         ))
     }
 
-    async fn was_to_join_others(&self) -> Option<String> {
+    async fn detect_contact_in_other_cluster(&self) -> Option<String> {
         for contact in self.contacts.iter() {
-            let greeting = self.node.hello(contact).await;
-            if matches!(greeting, Err(Error::Refused(Refusal::AnotherCluster))) {
+            let greeting = self.node.fetch_identity(contact).await;
+            if matches!(greeting, Err(Error::Refused(PeerRejection::AnotherCluster))) {
                 return Some(format!(
                     "{contact} is a node of another cluster, and this directory is a cluster of its own, which cannot \
                      join: move it away and start with --join again, or start it without. Copies become one cluster only if \
@@ -115,7 +123,7 @@ impl AccidentalClusterDetector {
         None
     }
 
-    fn has_keys_of_clients(&self) -> bool {
+    fn has_client_keys(&self) -> bool {
         // Skip the default keyspace, which comes first, because its count includes the reserved
         // keys.
         let others = self.context.store.estimated_keyspaces().into_iter().skip(1);

@@ -6,7 +6,7 @@
 //! node is silent during a restart. The only thing that a copy cannot take along is the address.
 //!
 //! For that reason a node id is bound to a peer address, and the replication layer refuses every
-//! connection that uses the id from elsewhere. A process at another address sends a [`Claim`] to the
+//! connection that uses the id from elsewhere. A process at another address sends a [`AddressClaim`] to the
 //! members, and each member changes the binding only on evidence that does not come from the
 //! claimant:
 //!
@@ -41,10 +41,10 @@ use tokio::time::Instant;
 
 use crate::context::NodeContext;
 use crate::error::NodeError;
-use crate::knowledge::{Knowledge, is_removed};
+use crate::knowledge::{ClusterStateCache, is_removed};
 use crate::membership::claims::resolve;
 use crate::messages::PeerRequest;
-use crate::messages::addresses::{Claim, Verdict};
+use crate::messages::addresses::{AddressClaim, ClaimVerdict};
 use crate::peers::Peers;
 use crate::timeouts::{FAILURE_TIMEOUT, PROMPT_TIMEOUT};
 
@@ -54,7 +54,7 @@ pub(crate) struct AddressGuard {
     context: NodeContext,
     identity: Identity,
     node: Arc<Node>,
-    knowledge: Arc<Knowledge>,
+    knowledge: Arc<ClusterStateCache>,
     state: Mutex<GuardState>,
 }
 
@@ -77,7 +77,7 @@ impl AddressGuard {
         context: &NodeContext,
         identity: Identity,
         node: &Arc<Node>,
-        knowledge: &Arc<Knowledge>,
+        knowledge: &Arc<ClusterStateCache>,
     ) -> AddressGuard {
         AddressGuard {
             context: context.clone(),
@@ -89,7 +89,7 @@ impl AddressGuard {
     }
 
     /// Enables the evaluation of address claims. `contacts` are the entries of the `join` setting.
-    pub(crate) fn begin(&self, contacts: &Arc<[String]>) {
+    pub(crate) fn start_evaluating_claims(&self, contacts: &Arc<[String]>) {
         let has_moved = self.own_claim().has_moved;
         let topology = self.knowledge.topology();
         let mut state = self.state.lock();
@@ -104,14 +104,14 @@ impl AddressGuard {
     }
 
     /// Returns the identity and peer address that this node presents to other members.
-    pub(crate) fn own_claim(&self) -> Claim {
+    pub(crate) fn own_claim(&self) -> AddressClaim {
         let topology = self.knowledge.topology();
-        Claim::of(self.identity, self.context.options.peer, topology.as_deref())
+        AddressClaim::for_process(self.identity, self.context.options.peer, topology.as_deref())
     }
 
     /// Records that a heartbeat was exchanged with `node`. A node that is still at its old address
     /// shows that the cluster has not moved as a whole.
-    pub(crate) fn note_contact(&self, node: NodeId) {
+    pub(crate) fn record_contact(&self, node: NodeId) {
         let mut state = self.state.lock();
         if state.awaited.remove(&node)
             && self.node.roster().address(node).as_ref() == state.old_addresses.get(&node)
@@ -127,35 +127,40 @@ impl AddressGuard {
     /// Returns [`NodeError::Later`] if this member cannot evaluate the claim because it is
     /// starting, belongs to another cluster or does not know the node yet. Returns
     /// [`NodeError::Refused`] if the node is registered with a different data directory.
-    pub(crate) async fn judge(&self, claim: Claim) -> Result<Verdict, NodeError> {
+    pub(crate) async fn evaluate_claim(
+        &self,
+        claim: AddressClaim,
+    ) -> Result<ClaimVerdict, NodeError> {
         let node = NodeId(claim.node);
         let topology = self.check_identity(claim)?;
         if node == self.identity.node {
             // Ignore this node's own claim, which a proxy in the `join` setting may have routed
             // back to it.
             if claim.peer != self.context.options.peer {
-                self.note_claimant(node, claim.peer);
+                self.record_claimant(node, claim.peer);
             }
-            return Ok(Verdict::Duplicate { running_at: self.context.options.peer.to_string() });
+            return Ok(ClaimVerdict::Duplicate {
+                running_at: self.context.options.peer.to_string(),
+            });
         }
         // The topology no longer records the address of a removed node, so trust its claim that it
         // has not moved. Accepting it cannot displace a member.
         let has_stayed = is_removed(&topology, node) && !claim.has_moved;
         let has_evidence = has_stayed || self.has_evidence(&topology, node, claim.peer).await;
         if has_evidence && self.bind(node, claim.peer) {
-            return Ok(Verdict::Accepted(self.own_claim()));
+            return Ok(ClaimVerdict::Accepted(self.own_claim()));
         }
-        self.note_claimant(node, claim.peer);
+        self.record_claimant(node, claim.peer);
         let member = self.context.options.client.to_string();
-        Ok(Verdict::Unconfirmed { registered: self.node.roster().address(node), member })
+        Ok(ClaimVerdict::Unconfirmed { registered: self.node.roster().address(node), member })
     }
 
     /// Accepts a member that has answered at an entry of this node's `join` setting, which may be a
     /// proxy or a service in front of it. Returns false if another process still acts as that member.
-    pub(crate) fn accept_contact(&self, claim: Claim) -> bool {
+    pub(crate) fn accept_contact(&self, claim: AddressClaim) -> bool {
         let node = NodeId(claim.node);
         // A member that has joined while this node was offline is not in the known topology yet.
-        let is_new = self.knowledge.topology().is_some_and(|it| node >= it.next_node());
+        let is_new = self.knowledge.topology().is_some_and(|it| node >= it.next_node_id());
         node != self.identity.node
             && (is_new || self.check_identity(claim).is_ok())
             && self.bind(node, claim.peer)
@@ -163,7 +168,7 @@ impl AddressGuard {
 
     /// Returns whether this member has independent evidence that `node` is at `peer`. If not, the
     /// address is shown to the operator as an unconfirmed claim.
-    pub(crate) async fn is_plausible(
+    pub(crate) async fn has_evidence_of_address(
         &self,
         topology: &Topology,
         node: NodeId,
@@ -172,7 +177,7 @@ impl AddressGuard {
         if self.has_evidence(topology, node, peer).await {
             return true;
         }
-        self.note_claimant(node, peer);
+        self.record_claimant(node, peer);
         false
     }
 
@@ -182,7 +187,7 @@ impl AddressGuard {
     /// # Errors
     /// Returns [`NodeError::Refused`] if the node is still running at another address, and
     /// [`NodeError::Topology`] if the node has never existed.
-    pub(crate) async fn confirm_everywhere(
+    pub(crate) async fn confirm_on_all_members(
         &self,
         peers: &Peers,
         node: NodeId,
@@ -195,14 +200,14 @@ impl AddressGuard {
                  the node, stop it first"
             )));
         }
-        self.confirm(node, peer)?;
+        self.confirm_address(node, peer)?;
         let topology = self.knowledge.topology().ok_or(NodeError::NoCluster)?;
         let request = PeerRequest::ConfirmAddress { node: node.0, peer };
         let others = topology.nodes().filter(|it| ![self.identity.node, node].contains(&it.id));
         // Failures are ignored, because a member that misses the request learns the address from
         // any node that it accepts. If there is no such node, it reports the unconfirmed claim in
         // its own status.
-        join_all(others.map(|other| peers.ask(other.id, &request, PROMPT_TIMEOUT))).await;
+        join_all(others.map(|other| peers.send_request(other.id, &request, PROMPT_TIMEOUT))).await;
         Ok(())
     }
 
@@ -211,9 +216,9 @@ impl AddressGuard {
     ///
     /// # Errors
     /// Returns [`NodeError::Topology`] if the node has never existed.
-    pub(crate) fn confirm(&self, node: NodeId, peer: SocketAddr) -> Result<(), NodeError> {
+    pub(crate) fn confirm_address(&self, node: NodeId, peer: SocketAddr) -> Result<(), NodeError> {
         let topology = self.knowledge.topology().ok_or(NodeError::NoCluster)?;
-        if node.0 == 0 || node >= topology.next_node() {
+        if node.0 == 0 || node >= topology.next_node_id() {
             return Err(aryavarth_topology::Error::UnknownNode { node }.into());
         }
         self.state.lock().confirmed.insert(node, peer);
@@ -221,8 +226,8 @@ impl AddressGuard {
         Ok(())
     }
 
-    fn note_claimant(&self, node: NodeId, peer: SocketAddr) {
-        let is_new = self.knowledge.lock().claimants.note(node, peer, Instant::now());
+    fn record_claimant(&self, node: NodeId, peer: SocketAddr) {
+        let is_new = self.knowledge.lock().claimants.record_claim(node, peer, Instant::now());
         if is_new {
             tracing::warn!(
                 "a process at {peer} claims to be node {node}, and is not accepted: it may run on a copy of the \
@@ -237,19 +242,19 @@ impl AddressGuard {
             return Some(self.context.options.peer.to_string());
         }
         let address = self.node.roster().address(node)?;
-        let answering = self.node.hello(&address).await.ok()?;
+        let answering = self.node.fetch_identity(&address).await.ok()?;
         (answering.node == node).then_some(address)
     }
 
     /// Verifies the cluster id, node id and incarnation of a claim, and returns the topology. A
     /// copied data directory passes this check just as its original does.
-    fn check_identity(&self, claim: Claim) -> Result<Arc<Topology>, NodeError> {
+    fn check_identity(&self, claim: AddressClaim) -> Result<Arc<Topology>, NodeError> {
         let node = NodeId(claim.node);
         if claim.cluster != self.identity.cluster.0 {
             return Err(NodeError::Later(format!("node {node} is of another cluster")));
         }
         let has_begun = self.state.lock().contacts.is_some();
-        let topology = self.knowledge.topology().filter(|it| has_begun && node < it.next_node());
+        let topology = self.knowledge.topology().filter(|it| has_begun && node < it.next_node_id());
         let topology = topology
             .ok_or_else(|| NodeError::Later(format!("node {node} is not known here yet")))?;
         if topology.node(node).is_some_and(|known| known.incarnation.0 != claim.incarnation) {
@@ -285,11 +290,12 @@ impl AddressGuard {
         let host_name =
             registered.and_then(|it| Address::new(it.client.host(), it.peer.port()).ok());
         let host_name = host_name.map(|name| name.to_string());
-        self.leads_to(host_name.as_slice(), peer).await || self.leads_to(&contacts, peer).await
+        self.any_resolves_to(host_name.as_slice(), peer).await
+            || self.any_resolves_to(&contacts, peer).await
     }
 
     /// Returns whether one of these `host:port` names resolves to `peer`.
-    async fn leads_to(&self, names: &[String], peer: SocketAddr) -> bool {
+    async fn any_resolves_to(&self, names: &[String], peer: SocketAddr) -> bool {
         let resolved =
             join_all(names.iter().map(|name| resolve(&self.context.options, name))).await;
         resolved.iter().any(|addresses| addresses.contains(&peer))
@@ -303,7 +309,7 @@ impl AddressGuard {
             return true;
         }
         let mut known = self.knowledge.lock();
-        if known.last_seen.is_running(node, Instant::now(), known.timing.of(FAILURE_TIMEOUT)) {
+        if known.last_seen.is_running(node, Instant::now(), known.timing.scale(FAILURE_TIMEOUT)) {
             return false;
         }
         known.claimants.forget(node);

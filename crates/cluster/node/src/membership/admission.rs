@@ -17,20 +17,20 @@
 
 use aryavarth_replication::{Incarnation, Node};
 use aryavarth_topology::{
-    Change, ClusterId, Corruption, NewNode, NodeId, NodeSet, NodeState, Reachability, ShardId,
-    Topology, group_name,
+    ClusterId, CorruptionState, NewNode, NodeId, NodeSet, NodeState, Reachability, ShardId,
+    Topology, TopologyChange, group_name,
 };
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
 use crate::error::NodeError;
 use crate::exclusion;
-use crate::knowledge::redundancy::{alone, only_replica};
-use crate::knowledge::{Knowledge, Known};
-use crate::lifetime::Lifetime;
+use crate::knowledge::redundancy::{only_replica_message, shard_with_only_replica_on};
+use crate::knowledge::{ClusterStateCache, KnownState};
+use crate::lifetime::ShutdownState;
 use crate::membership::addresses::AddressGuard;
-use crate::messages::addresses::{Claim, Verdict};
-use crate::messages::{Applicant, ReplacedNode, Welcome};
+use crate::messages::addresses::{AddressClaim, ClaimVerdict};
+use crate::messages::{JoinAcceptance, JoinApplicant, ReplacedNode};
 use crate::meta_group::MetaGroup;
 use crate::timeouts::FAILURE_TIMEOUT;
 
@@ -38,18 +38,21 @@ use crate::timeouts::FAILURE_TIMEOUT;
 pub(crate) struct Admission<'m> {
     pub context: &'m NodeContext,
     pub node: &'m Node,
-    pub lifetime: &'m Lifetime,
-    pub knowledge: &'m Knowledge,
+    pub lifetime: &'m ShutdownState,
+    pub knowledge: &'m ClusterStateCache,
     pub meta: &'m MetaGroup,
     pub addresses: &'m AddressGuard,
 }
 
 impl Admission<'_> {
     /// Adds a new node to the cluster. A repeated request returns the same node id.
-    pub(crate) async fn admit(&self, applicant: &Applicant) -> Result<Welcome, NodeError> {
+    pub(crate) async fn admit(
+        &self,
+        applicant: &JoinApplicant,
+    ) -> Result<JoinAcceptance, NodeError> {
         check_authenticated(self.context)?;
         if let Some(topology) = self.knowledge.topology() {
-            applicant.newest_version.check_runs_in(topology.version())?;
+            applicant.newest_version.check_compatible_with(topology.version())?;
         }
         if applicant.listens {
             self.check_reachable(&applicant.peer).await?;
@@ -63,11 +66,11 @@ impl Admission<'_> {
         };
         let newcomer = |topology: &Topology| {
             if applicant.mode != topology.mode() {
-                return Err(NodeError::other_mode(topology.mode()));
+                return Err(NodeError::mode_mismatch(topology.mode()));
             }
             // Check the version again, because an upgrade may have been finalized since the first
             // check.
-            applicant.newest_version.check_runs_in(topology.version())?;
+            applicant.newest_version.check_compatible_with(topology.version())?;
             let known = find(topology);
             if let Some(gone) = known.as_ref().filter(|node| node.state == NodeState::Gone) {
                 return Err(NodeError::Refused(format!(
@@ -76,15 +79,15 @@ impl Admission<'_> {
                     gone.id
                 )));
             }
-            Ok(Change::AddNode(NewNode {
-                id: known.map_or(exclusion::next_node(topology), |node| node.id),
+            Ok(TopologyChange::AddNode(NewNode {
+                id: known.map_or(exclusion::next_node_id(topology), |node| node.id),
                 incarnation,
                 client: applicant.client.parse()?,
                 peer: applicant.peer.parse()?,
                 zone: applicant.zone.as_deref().map(str::parse).transpose()?,
             }))
         };
-        let topology = match self.meta.change(newcomer).await {
+        let topology = match self.meta.commit_change_with(newcomer).await {
             Err(NodeError::Topology(
                 taken @ aryavarth_topology::Error::AddressTaken { node, .. },
             )) if self.will_be_lost(node).await => {
@@ -94,7 +97,7 @@ impl Admission<'_> {
         };
         let node = find(&topology).ok_or(NodeError::NoLeader)?.id;
         let ClusterId(cluster) = topology.cluster();
-        Ok(Welcome { cluster, node: node.0, topology: topology.encode() })
+        Ok(JoinAcceptance { cluster, node: node.0, topology: topology.encode() })
     }
 
     /// Checks that this node can connect to the joining node, which would otherwise be assigned
@@ -118,13 +121,15 @@ impl Admission<'_> {
         }
         let begun = Instant::now();
         while node != self.knowledge.id()
-            && begun.elapsed() < 2 * self.knowledge.timing().of(FAILURE_TIMEOUT)
+            && begun.elapsed() < 2 * self.knowledge.timing().scale(FAILURE_TIMEOUT)
             && !self.lifetime.is_stopping()
         {
-            if !self.knowledge.lock().answers(node) {
+            if !self.knowledge.lock().is_responsive(node) {
                 return true;
             }
-            self.lifetime.rest(self.knowledge.timing().of(FAILURE_TIMEOUT) / 8).await;
+            self.lifetime
+                .sleep_unless_stopping(self.knowledge.timing().scale(FAILURE_TIMEOUT) / 8)
+                .await;
         }
         false
     }
@@ -133,7 +138,7 @@ impl Admission<'_> {
     async fn remove_replaced(
         &self,
         former: ReplacedNode,
-        applicant: &Applicant,
+        applicant: &JoinApplicant,
     ) -> Result<(), NodeError> {
         let ReplacedNode { node, incarnation, cluster, has_moved } = former;
         let topology = self.knowledge.topology().ok_or(NodeError::NoCluster)?;
@@ -144,9 +149,9 @@ impl Admission<'_> {
         }
         let malformed = |_| NodeError::Refused("the peer address is malformed".to_owned());
         let peer = applicant.peer.parse().map_err(malformed)?;
-        let claim = Claim { cluster, node, incarnation, peer, has_moved };
-        if !matches!(self.addresses.judge(claim).await?, Verdict::Accepted(_)) {
-            let advice = claim.advice(&self.context.options.client.to_string());
+        let claim = AddressClaim { cluster, node, incarnation, peer, has_moved };
+        if !matches!(self.addresses.evaluate_claim(claim).await?, ClaimVerdict::Accepted(_)) {
+            let advice = claim.operator_advice(&self.context.options.client.to_string());
             let why = format!("{peer} is not confirmed as the address of node {node}. {advice}");
             return Err(NodeError::Later(why));
         }
@@ -159,14 +164,14 @@ impl Admission<'_> {
         // concurrently.
         let decide = |topology: &Topology| {
             let known = self.knowledge.lock();
-            if known.answers(node) {
+            if known.is_responsive(node) {
                 let why = format!("node {node} answered a moment ago: its process must end first");
                 return Err(NodeError::Later(why));
             }
-            known.can_do_without(topology, node)?;
-            Ok(Change::SetNodeState { node, state: NodeState::Gone })
+            known.check_removable(topology, node)?;
+            Ok(TopologyChange::SetNodeState { node, state: NodeState::Gone })
         };
-        self.meta.change(decide).await?;
+        self.meta.commit_change_with(decide).await?;
         tracing::warn!(%node, "corrupt node removed: a new one replaces it");
         Ok(())
     }
@@ -184,21 +189,21 @@ pub(crate) fn check_authenticated(context: &NodeContext) -> Result<(), NodeError
     Ok(())
 }
 
-impl Known {
+impl KnownState {
     /// Checks that, without `node`, every Raft group keeps a quorum and an intact replica to
     /// rebuild from. Nodes that already have permission to leave are not counted.
-    pub(crate) fn can_do_without(
+    pub(crate) fn check_removable(
         &self,
         topology: &Topology,
         node: NodeId,
     ) -> Result<(), NodeError> {
-        if let Some(shard) = alone(topology, node) {
-            return Err(NodeError::Refused(only_replica(node, shard)));
+        if let Some(shard) = shard_with_only_replica_on(topology, node) {
+            return Err(NodeError::Refused(only_replica_message(node, shard)));
         }
         let stays = |other: &&NodeId| {
             **other != node
-                && self.answers(**other)
-                && topology.corruption(**other) != Some(Corruption::Goes)
+                && self.is_responsive(**other)
+                && topology.corruption(**other) != Some(CorruptionState::Goes)
         };
         for (shard, voters) in electorates_with(topology, node) {
             let others: Vec<&NodeId> = voters.iter().filter(stays).collect();
@@ -220,7 +225,7 @@ impl Known {
 
     /// Returns whether `node` has responded recently. This includes removed nodes, which keep
     /// voting for as long as they run.
-    fn answers(&self, node: NodeId) -> bool {
+    fn is_responsive(&self, node: NodeId) -> bool {
         let reachability = self.node_reachability.get(&node);
         let is_seen = !self.silent_nodes.contains(&node);
         matches!(reachability, Some(Reachability::Reachable | Reachability::Lost)) && is_seen
@@ -230,8 +235,9 @@ impl Known {
 /// Returns every voter set that contains `node` and may currently be in effect, together with its
 /// shard.
 fn electorates_with(topology: &Topology, node: NodeId) -> impl Iterator<Item = (ShardId, NodeSet)> {
-    let all =
-        topology.groups().flat_map(|(shard, group)| group.electorates().map(move |v| (shard, v)));
+    let all = topology
+        .groups()
+        .flat_map(|(shard, group)| group.possible_voter_sets().map(move |v| (shard, v)));
     all.filter(move |(_, voters)| voters.contains(&node))
 }
 
@@ -256,28 +262,33 @@ mod tests {
 
     /// Builds a view of a five-node cluster in which only the `answering` nodes are reachable and
     /// shard 1 has the given voters.
-    fn known(voters: impl IntoIterator<Item = u64>, answering: &[u64]) -> Known {
+    fn known(voters: impl IntoIterator<Item = u64>, answering: &[u64]) -> KnownState {
         let cluster = ClusterId(7);
         let shards = ShardCount::new(2).unwrap();
-        let mut topology = Topology::found(cluster, shards, ReplicationFactor::Three, newcomer(1));
+        let mut topology =
+            Topology::bootstrap(cluster, shards, ReplicationFactor::Three, newcomer(1));
         for id in 2..=5 {
-            topology.apply(&Change::AddNode(newcomer(id))).unwrap();
+            topology.apply(&TopologyChange::AddNode(newcomer(id))).unwrap();
         }
         let set = |ids: &mut dyn Iterator<Item = u64>| ids.map(NodeId).collect::<NodeSet>();
         let mut adopt = |shard, voters| {
-            topology.apply(&Change::AdoptVoters { shard: ShardId(shard), voters }).unwrap();
+            topology.apply(&TopologyChange::AdoptVoters { shard: ShardId(shard), voters }).unwrap();
         };
         adopt(0, set(&mut (1..=5)));
         adopt(1, set(&mut voters.into_iter()));
         adopt(2, set(&mut (3..=5)));
         let node_reachability =
             answering.iter().map(|id| (NodeId(*id), Reachability::Reachable)).collect();
-        Known { topology: Some(Arc::new(topology)), node_reachability, ..Known::default() }
+        KnownState {
+            topology: Some(Arc::new(topology)),
+            node_reachability,
+            ..KnownState::default()
+        }
     }
 
     fn outcome(voters: impl IntoIterator<Item = u64>, answering: &[u64]) -> Result<(), NodeError> {
         let known = known(voters, answering);
-        known.can_do_without(known.topology.as_ref().unwrap(), NodeId(1))
+        known.check_removable(known.topology.as_ref().unwrap(), NodeId(1))
     }
 
     #[test]
@@ -299,24 +310,24 @@ mod tests {
         let known = known(1..=3, &[1, 2, 3, 4, 5]);
         let mut topology = Topology::clone(known.topology.as_ref().unwrap());
         let can_do_without =
-            |topology: &Topology, node| known.can_do_without(topology, NodeId(node));
+            |topology: &Topology, node| known.check_removable(topology, NodeId(node));
         can_do_without(&topology, 1).unwrap();
         let mut note = |node, corruption| {
-            topology.apply(&Change::note_corruption(NodeId(node), corruption)).unwrap();
+            topology.apply(&TopologyChange::record_corruption(NodeId(node), corruption)).unwrap();
             topology.clone()
         };
-        let with_3_let_go = note(3, Some(Corruption::Goes));
+        let with_3_let_go = note(3, Some(CorruptionState::Goes));
         let error = can_do_without(&with_3_let_go, 1).unwrap_err();
         assert!(matches!(&error, NodeError::Later(why) if why.contains("shard 1 ")), "{error}");
         // A node may repeat its request to leave, and a node that shares no data shard with it may
         // leave too.
         can_do_without(&with_3_let_go, 3).unwrap();
         can_do_without(&note(3, None), 1).unwrap();
-        can_do_without(&note(5, Some(Corruption::Goes)), 1).unwrap();
+        can_do_without(&note(5, Some(CorruptionState::Goes)), 1).unwrap();
         // A corrupt node that is still waiting to leave counts towards the quorum, but one of the
         // two remaining replicas must be intact to send a snapshot.
-        can_do_without(&note(3, Some(Corruption::Waits)), 1).unwrap();
-        let error = can_do_without(&note(2, Some(Corruption::Waits)), 1).unwrap_err();
+        can_do_without(&note(3, Some(CorruptionState::Waits)), 1).unwrap();
+        let error = can_do_without(&note(2, Some(CorruptionState::Waits)), 1).unwrap_err();
         assert!(error.to_string().contains("on corrupt nodes"), "{error}");
     }
 
@@ -326,10 +337,10 @@ mod tests {
             let mut known = known(1..=3, answering);
             let mut topology = Topology::clone(known.topology.as_ref().unwrap());
             // Add a spare node that could take over any replica.
-            topology.apply(&Change::AddNode(newcomer(6))).unwrap();
+            topology.apply(&TopologyChange::AddNode(newcomer(6))).unwrap();
             for id in 1..=6 {
                 let state = if id == 1 { NodeState::Gone } else { NodeState::Active };
-                topology.apply(&Change::SetNodeState { node: NodeId(id), state }).unwrap();
+                topology.apply(&TopologyChange::SetNodeState { node: NodeId(id), state }).unwrap();
             }
             known.topology = Some(Arc::new(topology));
             known
@@ -337,12 +348,14 @@ mod tests {
         // The replica on node 3 may be corrupt.
         let mut corrupt = gone(&[2, 3, 4, 5]);
         let mut topology = Topology::clone(corrupt.topology.as_ref().unwrap());
-        topology.apply(&Change::note_corruption(NodeId(3), Some(Corruption::Waits))).unwrap();
+        topology
+            .apply(&TopologyChange::record_corruption(NodeId(3), Some(CorruptionState::Waits)))
+            .unwrap();
         // Node 3 may leave only while the removed node 1 is still responding.
         corrupt.node_reachability.insert(NodeId(1), Reachability::Lost);
-        corrupt.can_do_without(&topology, NodeId(3)).unwrap();
+        corrupt.check_removable(&topology, NodeId(3)).unwrap();
         corrupt.silent_nodes.insert(NodeId(1));
-        corrupt.can_do_without(&topology, NodeId(3)).unwrap_err();
+        corrupt.check_removable(&topology, NodeId(3)).unwrap_err();
     }
 
     #[test]

@@ -28,12 +28,12 @@ use futures_util::future::{join, join_all};
 use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
 
-use crate::Start;
+use crate::StartupMode;
 use crate::error::NodeError;
 use crate::files::identity_file::IdentityFile;
 use crate::files::saved_topology;
 use crate::membership::joining;
-use crate::messages::addresses::{Claim, Verdict};
+use crate::messages::addresses::{AddressClaim, ClaimVerdict};
 use crate::messages::{PeerRequest, PeerResponse, decode, encode};
 use crate::options::ClusterOptions;
 use crate::timeouts::FAILURE_TIMEOUT;
@@ -54,12 +54,16 @@ const LASTING_OBJECTION: Duration = Duration::from_secs(20);
 /// Delay before a process whose address has not been accepted resends its claim.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-impl Claim {
+impl AddressClaim {
     /// Builds the claim of a process that listens at `peer`, using `topology` to determine whether
     /// its address has changed.
-    pub(crate) fn of(identity: Identity, peer: SocketAddr, topology: Option<&Topology>) -> Claim {
+    pub(crate) fn for_process(
+        identity: Identity,
+        peer: SocketAddr,
+        topology: Option<&Topology>,
+    ) -> AddressClaim {
         let recorded = topology.and_then(|topology| topology.node(identity.node));
-        Claim {
+        AddressClaim {
             cluster: identity.cluster.0,
             node: identity.node.0,
             incarnation: identity.incarnation.0,
@@ -71,8 +75,8 @@ impl Claim {
 
     /// Returns a message that tells the operator which two commands can resolve an unconfirmed
     /// claim. `member` is the client address of a cluster member.
-    pub(crate) fn advice(&self, member: &str) -> String {
-        let Claim { node, peer, .. } = self;
+    pub(crate) fn operator_advice(&self, member: &str) -> String {
+        let AddressClaim { node, peer, .. } = self;
         format!(
             "If the node has moved, run `aryavarth cluster set-address {node} {peer} --addr {member}`. If its \
              directory is a copy, stop the process and make a separate cluster of it with `aryavarth cluster fork`"
@@ -88,14 +92,14 @@ impl Claim {
 /// was removed from its cluster.
 pub(crate) async fn await_acceptance(
     options: &ClusterOptions,
-    start: &Start,
+    start: &StartupMode,
 ) -> Result<(), NodeError> {
     let data_dir = &options.data_dir;
     let identity = IdentityFile::read(data_dir)?.and_then(|file| file.identity());
     let Some((identity, topology)) = identity.zip(saved_topology::read(data_dir)) else {
         return Ok(());
     };
-    let claim = Claim::of(identity, options.peer, Some(&topology));
+    let claim = AddressClaim::for_process(identity, options.peer, Some(&topology));
     let is_marked = || Ok::<_, NodeError>(data_dir.read(UNCONFIRMED_MARK)?.is_some());
     if !claim.has_moved {
         return if is_marked()? { data_dir.remove(UNCONFIRMED_MARK) } else { Ok(()) };
@@ -111,20 +115,21 @@ pub(crate) async fn await_acceptance(
         targets.extend(contacts.iter().flatten().map(SocketAddr::to_string));
         // Use a shorter timeout for the old address, which often drops packets after a node has
         // moved.
-        let timeout = options.timing.of(FAILURE_TIMEOUT);
-        let ask_original = tokio::time::timeout(timeout, ask(options, None, claim, &old_address));
+        let timeout = options.timing.scale(FAILURE_TIMEOUT);
+        let ask_original =
+            tokio::time::timeout(timeout, submit_claim(options, None, claim, &old_address));
         let (from_old_address, from_others) =
-            join(ask_original, ask_all(options, claim, &targets)).await;
+            join(ask_original, broadcast_claim(options, claim, &targets)).await;
         let verdict = match from_old_address.ok().flatten() {
             // A response from the original node overrides acceptance by another member, because
             // that member may be a copy too.
-            duplicate @ Some(Verdict::Duplicate { .. }) => duplicate,
+            duplicate @ Some(ClaimVerdict::Duplicate { .. }) => duplicate,
             from_old_address => from_others.or(from_old_address),
         };
         let deserves_mark = match verdict {
-            None | Some(Verdict::Accepted(_)) => false,
-            Some(Verdict::Unconfirmed { .. }) => begun.elapsed() >= LASTING_OBJECTION,
-            Some(Verdict::Duplicate { .. } | Verdict::Removed(_)) => true,
+            None | Some(ClaimVerdict::Accepted(_)) => false,
+            Some(ClaimVerdict::Unconfirmed { .. }) => begun.elapsed() >= LASTING_OBJECTION,
+            Some(ClaimVerdict::Duplicate { .. } | ClaimVerdict::Removed(_)) => true,
         };
         if deserves_mark
             && !is_marked()?
@@ -133,14 +138,17 @@ pub(crate) async fn await_acceptance(
             tracing::warn!(%error, "failed to write {UNCONFIRMED_MARK}");
         }
         let reason = match verdict {
-            Some(Verdict::Accepted(_)) => return data_dir.remove(UNCONFIRMED_MARK),
-            Some(Verdict::Removed(why)) => return Err(NodeError::Refused(why)),
-            Some(Verdict::Duplicate { running_at }) => {
+            Some(ClaimVerdict::Accepted(_)) => return data_dir.remove(UNCONFIRMED_MARK),
+            Some(ClaimVerdict::Removed(why)) => return Err(NodeError::Refused(why)),
+            Some(ClaimVerdict::Duplicate { running_at }) => {
                 let directory = data_dir.directory().to_owned();
                 return Err(NodeError::Copied { node, running_at, directory });
             }
-            Some(Verdict::Unconfirmed { member, .. }) => {
-                format!("the cluster has not confirmed the new address. {}", claim.advice(&member))
+            Some(ClaimVerdict::Unconfirmed { member, .. }) => {
+                format!(
+                    "the cluster has not confirmed the new address. {}",
+                    claim.operator_advice(&member)
+                )
             }
             None if is_marked()? => format!(
                 "no member answers, and the cluster has not accepted this directory before. If it is a copy, stop \
@@ -167,23 +175,24 @@ pub(crate) async fn await_acceptance(
 /// Sends a claim to all addresses concurrently, and returns as soon as a member accepts it.
 /// Otherwise waits for all members, so that each can report the claim, and returns the most
 /// conclusive rejection. Ties go to the lowest address, which keeps the logged advice stable.
-async fn ask_all(
+async fn broadcast_claim(
     options: &ClusterOptions,
-    claim: Claim,
+    claim: AddressClaim,
     addresses: &BTreeSet<String>,
-) -> Option<Verdict> {
-    let ask_one = |address| async move { (address, ask(options, None, claim, address).await) };
+) -> Option<ClaimVerdict> {
+    let ask_one =
+        |address| async move { (address, submit_claim(options, None, claim, address).await) };
     let mut answers: FuturesUnordered<_> =
         addresses.iter().map(String::as_str).map(ask_one).collect();
     let mut objections = Vec::new();
     while let Some((address, verdict)) = answers.next().await {
         match verdict {
-            Some(accepted @ Verdict::Accepted(_)) => return Some(accepted),
+            Some(accepted @ ClaimVerdict::Accepted(_)) => return Some(accepted),
             Some(objection) => objections.push((address, objection)),
             None => {}
         }
     }
-    let is_open = |objection: &Verdict| matches!(objection, Verdict::Unconfirmed { .. });
+    let is_open = |objection: &ClaimVerdict| matches!(objection, ClaimVerdict::Unconfirmed { .. });
     let first = objections.into_iter().min_by_key(|(address, it)| (is_open(it), *address));
     first.map(|(_, objection)| objection)
 }
@@ -193,15 +202,15 @@ async fn ask_all(
 /// only its answer proves that two processes claim to be the same node.
 ///
 /// `running_as` is the id of this node if it has started.
-pub(crate) async fn ask(
+pub(crate) async fn submit_claim(
     options: &ClusterOptions,
     running_as: Option<NodeId>,
-    claim: Claim,
+    claim: AddressClaim,
     address: &str,
-) -> Option<Verdict> {
+) -> Option<ClaimVerdict> {
     let verdict = send(options, running_as, claim, address).await?;
-    if let Verdict::Unconfirmed { registered: Some(registered), .. } = &verdict
-        && let duplicate @ Some(Verdict::Duplicate { .. }) =
+    if let ClaimVerdict::Unconfirmed { registered: Some(registered), .. } = &verdict
+        && let duplicate @ Some(ClaimVerdict::Duplicate { .. }) =
             send(options, running_as, claim, registered).await
     {
         return duplicate;
@@ -212,19 +221,25 @@ pub(crate) async fn ask(
 async fn send(
     options: &ClusterOptions,
     running_as: Option<NodeId>,
-    claim: Claim,
+    claim: AddressClaim,
     address: &str,
-) -> Option<Verdict> {
+) -> Option<ClaimVerdict> {
     if address == claim.peer.to_string() {
         return None;
     }
     let request = encode(&PeerRequest::Claim(claim));
-    let sent =
-        joining::say_as(options, running_as, Incarnation(claim.incarnation), address, request);
-    let answer = tokio::time::timeout(options.timing.of(CLAIM_TIMEOUT), sent).await.ok()?.ok()?;
+    let sent = joining::send_as_nonmember_from(
+        options,
+        running_as,
+        Incarnation(claim.incarnation),
+        address,
+        request,
+    );
+    let answer =
+        tokio::time::timeout(options.timing.scale(CLAIM_TIMEOUT), sent).await.ok()?.ok()?;
     match decode(&answer)? {
         // A proxy or a service in the `join` setting may lead back to this process.
-        PeerResponse::Verdict(Verdict::Duplicate { running_at })
+        PeerResponse::Verdict(ClaimVerdict::Duplicate { running_at })
             if running_at == claim.peer.to_string() =>
         {
             None
@@ -242,7 +257,7 @@ pub(crate) async fn resolve(options: &ClusterOptions, name: &str) -> Vec<SocketA
         return name.parse().into_iter().collect();
     }
     let lookup = tokio::net::lookup_host(name);
-    match tokio::time::timeout(options.timing.of(LOOKUP_TIMEOUT), lookup).await {
+    match tokio::time::timeout(options.timing.scale(LOOKUP_TIMEOUT), lookup).await {
         Ok(Ok(addresses)) => addresses.collect(),
         Ok(Err(_)) | Err(_) => Vec::new(),
     }

@@ -17,11 +17,11 @@ use aryavarth_replication::{Group, Node};
 use aryavarth_topology::{NodeId, ShardId, group_name};
 use tokio::time::{Instant, timeout};
 
-use crate::base::Base;
-use crate::health::assessment::missing_for_leader;
-use crate::knowledge::Knowledge;
+use crate::base::BaseComponents;
+use crate::health::assessment::missing_reason_from_report;
+use crate::knowledge::ClusterStateCache;
 use crate::leadership::reports::LeaderReports;
-use crate::lifetime::Lifetime;
+use crate::lifetime::ShutdownState;
 use crate::messages::{LeaderReport, PeerRequest, PeerResponse};
 use crate::peers::Peers;
 use crate::tasks::spawn;
@@ -41,7 +41,7 @@ const LAST_INTERVAL: Duration = Duration::from_millis(500);
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// Whether the other replicas of a shard can form a quorum without this node.
-enum Others {
+enum QuorumReadiness {
     /// The other replicas form a quorum that can serve requests.
     Ready,
     /// The other replicas will form a quorum once the given node has caught up.
@@ -52,14 +52,14 @@ enum Others {
 
 pub(crate) struct GracefulStop {
     node: Arc<Node>,
-    lifetime: Arc<Lifetime>,
-    knowledge: Arc<Knowledge>,
+    lifetime: Arc<ShutdownState>,
+    knowledge: Arc<ClusterStateCache>,
     peers: Arc<Peers>,
     reports: Arc<LeaderReports>,
 }
 
 impl GracefulStop {
-    pub(crate) fn new(base: &Base, reports: &Arc<LeaderReports>) -> GracefulStop {
+    pub(crate) fn new(base: &BaseComponents, reports: &Arc<LeaderReports>) -> GracefulStop {
         GracefulStop {
             node: Arc::clone(&base.node),
             lifetime: Arc::clone(&base.lifetime),
@@ -71,7 +71,7 @@ impl GracefulStop {
 
     /// Waits, for at most `MAX_WAIT`, as long as stopping this node would stall writes to a shard
     /// until a lagging replica has caught up.
-    pub(crate) async fn await_other_copies(self: &Arc<Self>) {
+    pub(crate) async fn await_other_replicas(self: &Arc<Self>) {
         // Check all shards again after a long wait for one, because the replicas of another may
         // have fallen behind.
         let waiting = async { while await_groups(self).await {} };
@@ -102,8 +102,8 @@ async fn await_group(stop: Arc<GracefulStop>, group: Group) -> bool {
     let mut interval = FIRST_INTERVAL;
     let mut last_needed: Option<Instant> = None;
     while !stop.lifetime.is_stopping() {
-        match others(&stop, &group, goal).await {
-            Others::CatchingUp(node) => {
+        match quorum_readiness(&stop, &group, goal).await {
+            QuorumReadiness::CatchingUp(node) => {
                 if begun.elapsed() >= GRACE_PERIOD && last_needed.replace(Instant::now()).is_none()
                 {
                     tracing::warn!(
@@ -112,13 +112,15 @@ async fn await_group(stop: Arc<GracefulStop>, group: Group) -> bool {
                     );
                 }
             }
-            Others::Absent if last_needed.is_some_and(|at| at.elapsed() < GRACE_PERIOD) => {}
+            QuorumReadiness::Absent
+                if last_needed.is_some_and(|at| at.elapsed() < GRACE_PERIOD) => {}
             // Keep waiting briefly, because shutdown may have been requested during a leader
             // election.
-            Others::Absent if begun.elapsed() < GRACE_PERIOD && is_another_behind(&stop) => {}
-            Others::Ready | Others::Absent => break,
+            QuorumReadiness::Absent
+                if begun.elapsed() < GRACE_PERIOD && is_another_behind(&stop) => {}
+            QuorumReadiness::Ready | QuorumReadiness::Absent => break,
         }
-        stop.lifetime.rest(interval).await;
+        stop.lifetime.sleep_unless_stopping(interval).await;
         interval = LAST_INTERVAL.min(2 * interval);
     }
     last_needed.is_some()
@@ -131,33 +133,37 @@ fn is_another_behind(stop: &GracefulStop) -> bool {
 
 /// Determines whether the other replicas of `group` form a quorum. A replica counts as ready only
 /// once it has reached log index `goal`.
-async fn others(stop: &GracefulStop, group: &Group, goal: Option<u64>) -> Others {
-    let Some(led) = report(stop, group).await else { return Others::Absent };
+async fn quorum_readiness(
+    stop: &GracefulStop,
+    group: &Group,
+    goal: Option<u64>,
+) -> QuorumReadiness {
+    let Some(led) = report(stop, group).await else { return QuorumReadiness::Absent };
     let mut ready = 0;
     let mut late = Vec::new();
     for node in led.voters.iter().copied().map(NodeId).filter(|node| *node != stop.knowledge.id()) {
         let lag = led.lag.get(&node.0).copied().unwrap_or(0);
-        match missing_for_leader(&led, node, stop.knowledge.timing()) {
+        match missing_reason_from_report(&led, node, stop.knowledge.timing()) {
             None if led.last.and_then(|last| last.checked_sub(lag)) >= goal => ready += 1,
             _ => late.push(node),
         }
     }
     if ready * 2 > led.voters.len() || !led.voters.contains(&stop.knowledge.id().0) {
-        return Others::Ready;
+        return QuorumReadiness::Ready;
     }
     for node in late {
         ready += usize::from(can_catch_up(stop, node, group.shard()).await);
         if ready * 2 > led.voters.len() {
-            return Others::CatchingUp(node);
+            return QuorumReadiness::CatchingUp(node);
         }
     }
-    Others::Absent
+    QuorumReadiness::Absent
 }
 
 async fn report(stop: &GracefulStop, group: &Group) -> Option<LeaderReport> {
     let leader = group.leadership().borrow().leader.as_ref()?.node;
     if leader == stop.knowledge.id() {
-        return stop.reports.of_shard(group.shard()).ok();
+        return stop.reports.for_shard(group.shard()).ok();
     }
     match ask(stop, leader, &PeerRequest::Members(group.shard().0)).await? {
         PeerResponse::Members(led) => Some(*led),
@@ -182,5 +188,8 @@ async fn can_catch_up(stop: &GracefulStop, node: NodeId, shard: ShardId) -> bool
 }
 
 async fn ask(stop: &GracefulStop, node: NodeId, question: &PeerRequest) -> Option<PeerResponse> {
-    timeout(ANSWER_TIMEOUT, stop.peers.ask(node, question, PROMPT_TIMEOUT)).await.ok()?.ok()
+    timeout(ANSWER_TIMEOUT, stop.peers.send_request(node, question, PROMPT_TIMEOUT))
+        .await
+        .ok()?
+        .ok()
 }

@@ -9,14 +9,14 @@ use aryavarth_topology::{ClusterId, Incarnation, NodeId, Topology, Zone};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::Start;
+use crate::StartupMode;
 use crate::data_dir::DataDir;
 use crate::error::NodeError;
-use crate::files::identity_file::{IdentityFile, Phase, StoreContent};
+use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreContent};
 use crate::files::saved_topology;
 use crate::messages::{
-    Applicant, PeerRequest, PeerResponse, ReplacedNode, WaitingNode, Welcome, decode, encode,
-    retry_later,
+    JoinAcceptance, JoinApplicant, PeerRequest, PeerResponse, ReplacedNode, WaitingNode, decode,
+    encode, retry_later,
 };
 use crate::options::ClusterOptions;
 
@@ -30,22 +30,23 @@ const MAX_REMEMBERED: usize = 16;
 /// The peer addresses that receive join requests in round-robin order. Addresses can be added while
 /// a join is in progress.
 #[derive(Debug, Default)]
-pub(crate) struct Contacts(Mutex<Vec<String>>);
+pub(crate) struct JoinContacts(Mutex<Vec<String>>);
 
 /// Indicates whether a newly added contact address is the first one, or the list already had
 /// entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Asked {
+pub(crate) enum ContactListState {
     Already,
     First,
 }
 
-impl Contacts {
+impl JoinContacts {
     /// Adds a contact address unless it is already listed, and reports whether the list was empty
     /// before.
-    pub fn add(&self, address: String) -> Asked {
+    pub fn add(&self, address: String) -> ContactListState {
         let mut contacts = self.0.lock();
-        let asked = if contacts.is_empty() { Asked::First } else { Asked::Already };
+        let asked =
+            if contacts.is_empty() { ContactListState::First } else { ContactListState::Already };
         if !contacts.contains(&address) {
             contacts.push(address);
         }
@@ -59,9 +60,9 @@ impl Contacts {
     }
 }
 
-impl From<Vec<String>> for Contacts {
-    fn from(addresses: Vec<String>) -> Contacts {
-        Contacts(Mutex::new(addresses))
+impl From<Vec<String>> for JoinContacts {
+    fn from(addresses: Vec<String>) -> JoinContacts {
+        JoinContacts(Mutex::new(addresses))
     }
 }
 
@@ -69,14 +70,15 @@ impl From<Vec<String>> for Contacts {
 ///
 /// # Errors
 /// Fails if the cluster rejects the node permanently.
-pub(crate) async fn ask(
+pub(crate) async fn request_admission(
     options: &ClusterOptions,
     incarnation: Incarnation,
     replaces: Option<ReplacedNode>,
-    members: &Contacts,
-) -> Result<Welcome, NodeError> {
+    members: &JoinContacts,
+) -> Result<JoinAcceptance, NodeError> {
     let listener = listen(options, incarnation, || None).await;
-    let asked = ask_all(options, (incarnation, replaces), members, listener.is_some()).await;
+    let asked =
+        retry_until_admitted(options, (incarnation, replaces), members, listener.is_some()).await;
     if let Some(listener) = listener {
         listener.stop().await;
     }
@@ -109,7 +111,7 @@ pub(crate) async fn listen(
 /// Starts a probe listener in a process that has neither a cluster nor a contact address. If the
 /// process is a former node that lost its volume, this lets its cluster distinguish it from one
 /// that is not running.
-pub(crate) async fn listen_until_met(options: &ClusterOptions) -> Option<ProbeListener> {
+pub(crate) async fn listen_without_cluster(options: &ClusterOptions) -> Option<ProbeListener> {
     // This process has no identity yet. Reporting an empty `join` list prevents other processes
     // from bootstrapping a cluster with it.
     let state = WaitingNode {
@@ -122,18 +124,20 @@ pub(crate) async fn listen_until_met(options: &ClusterOptions) -> Option<ProbeLi
     listen(options, Incarnation(0), move || Some(state.clone())).await
 }
 
-pub(crate) async fn ask_all(
+pub(crate) async fn retry_until_admitted(
     options: &ClusterOptions,
     (incarnation, replaces): (Incarnation, Option<ReplacedNode>),
-    members: &Contacts,
+    members: &JoinContacts,
     listens: bool,
-) -> Result<Welcome, NodeError> {
+) -> Result<JoinAcceptance, NodeError> {
     // Remember more than the last logged error, because a peer with a wrong certificate alternates
     // between two errors.
     let mut said = BTreeSet::new();
     for turn in 0.. {
         let Some(member) = members.at(turn) else { break };
-        let error = match ask_once(options, (incarnation, replaces), &member, listens).await {
+        let error = match request_admission_once(options, (incarnation, replaces), &member, listens)
+            .await
+        {
             Ok(welcome) => return Ok(welcome),
             Err(error @ NodeError::Refused(_)) => return Err(error),
             // A rejected connection is fatal only for a brand-new node. A former node may remember
@@ -155,13 +159,13 @@ pub(crate) async fn ask_all(
     Err(NodeError::Refused("no member of the cluster is known".to_owned()))
 }
 
-async fn ask_once(
+async fn request_admission_once(
     options: &ClusterOptions,
     (incarnation, replaces): (Incarnation, Option<ReplacedNode>),
     member: &str,
     listens: bool,
-) -> Result<Welcome, NodeError> {
-    let applicant = Applicant {
+) -> Result<JoinAcceptance, NodeError> {
+    let applicant = JoinApplicant {
         incarnation: incarnation.0,
         client: options.client.to_string(),
         peer: options.peer.to_string(),
@@ -172,27 +176,27 @@ async fn ask_once(
         newest_version: options.newest_version,
     };
     let body = encode(&PeerRequest::Join(applicant));
-    let answer = say(options, incarnation, member, body).await?;
+    let answer = send_as_nonmember(options, incarnation, member, body).await?;
     match decode(&answer) {
         Some(PeerResponse::Welcome(welcome)) => Ok(welcome),
-        Some(other) => Err(other.refusal()),
+        Some(other) => Err(other.into_error()),
         None => Err(NodeError::Refused("the member sent an unexpected response".to_owned())),
     }
 }
 
 /// Sends a request to a member without identifying the sender as a node of the cluster.
-pub(crate) async fn say(
+pub(crate) async fn send_as_nonmember(
     options: &ClusterOptions,
     incarnation: Incarnation,
     member: &str,
     body: Bytes,
 ) -> Result<Bytes, Error> {
-    say_as(options, None, incarnation, member, body).await
+    send_as_nonmember_from(options, None, incarnation, member, body).await
 }
 
-/// Sends a request as [`say`] does. A running node passes its id as `running_as`, so that a simulated
+/// Sends a request as [`send_as_nonmember`] does. A running node passes its id as `running_as`, so that a simulated
 /// network applies the faults of that node's links. The receiver does not learn the id.
-pub(crate) async fn say_as(
+pub(crate) async fn send_as_nonmember_from(
     options: &ClusterOptions,
     running_as: Option<NodeId>,
     incarnation: Incarnation,
@@ -227,7 +231,7 @@ pub(crate) fn join_request(
 }
 
 /// Retries `attempt` while the disk is full.
-pub(crate) async fn once_there_is_room<T>(
+pub(crate) async fn retry_while_disk_full<T>(
     mut attempt: impl FnMut() -> Result<T, NodeError>,
 ) -> Result<T, NodeError> {
     let mut is_reported = false;
@@ -248,15 +252,17 @@ pub(crate) async fn once_there_is_room<T>(
 pub(crate) fn write_files(
     data_dir: &DataDir,
     incarnation: Incarnation,
-    welcome: &Welcome,
+    welcome: &JoinAcceptance,
 ) -> Result<(IdentityFile, Topology), NodeError> {
     let topology = Topology::decode(&welcome.topology)?;
     let cluster = ClusterId(welcome.cluster);
     let node = NodeId(welcome.node);
     let shards = topology.shards().sharding();
     let replicas = StoreContent::Nothing;
-    let identity_file =
-        IdentityFile { incarnation, phase: Phase::Member { cluster, node, shards, replicas } };
+    let identity_file = IdentityFile {
+        incarnation,
+        phase: MembershipPhase::Member { cluster, node, shards, replicas },
+    };
     // Write the topology before the identity file, so that a member always knows the addresses of
     // the other nodes.
     saved_topology::write(data_dir, &topology);
@@ -267,7 +273,7 @@ pub(crate) fn write_files(
 
 /// Returns the peer addresses to send join requests to: all other known nodes, followed by the
 /// configured contacts in case all nodes have moved.
-pub(crate) fn asked(known: &Topology, node: NodeId, start: &Start) -> Vec<String> {
+pub(crate) fn rejoin_addresses(known: &Topology, node: NodeId, start: &StartupMode) -> Vec<String> {
     let others = known.nodes().filter(|other| other.id != node);
     let mut asked: Vec<String> = others.map(|other| other.peer.to_string()).collect();
     for contact in start.contacts() {

@@ -1,14 +1,14 @@
 //! Drains and removes nodes. Draining moves a node's replicas and leaderships to other nodes, and
 //! removal then deletes the drained node from the topology.
 
-use aryavarth_topology::{Change, NodeId, NodeState, Topology, check_drain};
+use aryavarth_topology::{NodeId, NodeState, Topology, TopologyChange, check_drain};
 
 use crate::error::NodeError;
 use crate::meta_group::MetaGroup;
 
 /// Whether draining a node may reduce the number of replicas of its shards.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Copies {
+pub(crate) enum RedundancyPolicy {
     Keep,
     GiveUp,
 }
@@ -17,7 +17,7 @@ pub(crate) async fn remove(
     meta: &MetaGroup,
     topology: &Topology,
     node: u64,
-    copies: Copies,
+    copies: RedundancyPolicy,
 ) -> Result<(), NodeError> {
     if topology.nodes().len() == 1 {
         let why = "the last node of a cluster cannot be removed";
@@ -25,11 +25,15 @@ pub(crate) async fn remove(
     }
     drain(meta, node, copies).await?;
     // The reconciler removes the node once it is empty.
-    meta.log(&Change::note_leaving(NodeId(node))).await
+    meta.commit_change(&TopologyChange::request_removal(NodeId(node))).await
 }
 
 /// Moves all replicas off a node, unless it is already drained or removed.
-pub(crate) async fn drain(meta: &MetaGroup, node: u64, copies: Copies) -> Result<(), NodeError> {
+pub(crate) async fn drain(
+    meta: &MetaGroup,
+    node: u64,
+    copies: RedundancyPolicy,
+) -> Result<(), NodeError> {
     let node = NodeId(node);
     // Decide against the latest topology, so that the second of two concurrent drains sees the
     // first.
@@ -37,15 +41,15 @@ pub(crate) async fn drain(meta: &MetaGroup, node: u64, copies: Copies) -> Result
         let known = topology.node(node);
         let known = known.ok_or(aryavarth_topology::Error::UnknownNode { node })?;
         match (known.state, copies) {
-            (state @ NodeState::Gone, _) => Ok(Change::SetNodeState { node, state }),
-            (_, Copies::GiveUp) => Ok(Change::ForceDrain { node }),
-            (_, Copies::Keep) => {
+            (state @ NodeState::Gone, _) => Ok(TopologyChange::SetNodeState { node, state }),
+            (_, RedundancyPolicy::GiveUp) => Ok(TopologyChange::ForceDrain { node }),
+            (_, RedundancyPolicy::Keep) => {
                 check_drain(topology, node)?;
-                Ok(Change::SetNodeState { node, state: NodeState::Draining })
+                Ok(TopologyChange::SetNodeState { node, state: NodeState::Draining })
             }
         }
     };
-    meta.change(decide).await.map(drop)
+    meta.commit_change_with(decide).await.map(drop)
 }
 
 pub(crate) async fn set_state(
@@ -59,5 +63,5 @@ pub(crate) async fn set_state(
     if known.state == state {
         return Ok(());
     }
-    meta.log(&Change::SetNodeState { node, state }).await
+    meta.commit_change(&TopologyChange::SetNodeState { node, state }).await
 }

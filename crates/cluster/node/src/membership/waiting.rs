@@ -27,8 +27,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use crate::error::NodeError;
-use crate::membership::joining::{self, Contacts};
-use crate::messages::{PeerRequest, PeerResponse, WaitingNode, Welcome, decode, encode};
+use crate::membership::joining::{self, JoinContacts};
+use crate::messages::{JoinAcceptance, PeerRequest, PeerResponse, WaitingNode, decode, encode};
 use crate::options::ClusterOptions;
 use crate::tasks::spawn;
 
@@ -45,26 +45,26 @@ pub(crate) struct InitRequest {
     pub outcome: oneshot::Sender<Result<(), NodeError>>,
 }
 
-pub(crate) enum EndOfWait {
-    Admitted(Welcome),
+pub(crate) enum MembershipWaitOutcome {
+    Admitted(JoinAcceptance),
     MayFound(InitRequest),
 }
 
 /// The task that runs on a node until it has joined a cluster or is allowed to bootstrap one.
-pub(crate) struct Waiter<'n> {
+pub(crate) struct MembershipWaiter<'n> {
     options: &'n ClusterOptions,
-    contacts: &'n Contacts,
+    contacts: &'n JoinContacts,
     /// The bootstrap state that this node reports to other waiting nodes.
     state: Arc<Mutex<WaitingNode>>,
 }
 
-impl<'n> Waiter<'n> {
+impl<'n> MembershipWaiter<'n> {
     pub(crate) fn new(
         options: &'n ClusterOptions,
-        contacts: &'n Contacts,
+        contacts: &'n JoinContacts,
         state: WaitingNode,
-    ) -> Waiter<'n> {
-        Waiter { options, contacts, state: Arc::new(Mutex::new(state)) }
+    ) -> MembershipWaiter<'n> {
+        MembershipWaiter { options, contacts, state: Arc::new(Mutex::new(state)) }
     }
 
     /// Waits until this node is admitted or may bootstrap a cluster. The probe listener is stopped
@@ -75,7 +75,7 @@ impl<'n> Waiter<'n> {
     pub(crate) async fn run(
         self,
         mut requests: mpsc::Receiver<InitRequest>,
-    ) -> Result<EndOfWait, NodeError> {
+    ) -> Result<MembershipWaitOutcome, NodeError> {
         let WaitingNode { incarnation, has_keys, .. } = *self.state.lock();
         let incarnation = Incarnation(incarnation);
         let state = Arc::clone(&self.state);
@@ -89,18 +89,24 @@ impl<'n> Waiter<'n> {
                     // data would replace them.
                     std::future::pending::<()>().await;
                 }
-                joining::ask_all(self.options, (incarnation, None), self.contacts, listens).await
+                joining::retry_until_admitted(
+                    self.options,
+                    (incarnation, None),
+                    self.contacts,
+                    listens,
+                )
+                .await
             };
             let mut admitted = std::pin::pin!(admitted);
             loop {
                 let request = tokio::select! {
                     biased;
-                    welcome = &mut admitted => break welcome.map(EndOfWait::Admitted),
+                    welcome = &mut admitted => break welcome.map(MembershipWaitOutcome::Admitted),
                     Some(request) = requests.recv() => request,
                 };
                 self.state.lock().is_founding = true;
                 let Err(refusal) = self.check_listed_nodes().await else {
-                    break Ok(EndOfWait::MayFound(request));
+                    break Ok(MembershipWaitOutcome::MayFound(request));
                 };
                 self.state.lock().is_founding = false;
                 tracing::warn!(%refusal, "cluster bootstrap rejected");
@@ -118,7 +124,7 @@ impl<'n> Waiter<'n> {
     /// the higher incarnation withdraws, and the other waits for it to do so.
     async fn check_listed_nodes(&self) -> Result<(), NodeError> {
         let own = self.state.lock().clone();
-        let deadline = Instant::now() + self.options.timing.of(TIMEOUT);
+        let deadline = Instant::now() + self.options.timing.scale(TIMEOUT);
         loop {
             let answers = self.ask_listed_nodes(&own).await;
             let Some((address, rival)) = first_rival(&own, &answers)? else { return Ok(()) };
@@ -249,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_founds_only_if_all_others_wait_with_the_same_list_and_without_keys() {
+    fn a_node_bootstraps_only_if_all_others_wait_with_the_same_list_and_without_keys() {
         let with_keys = |incarnation| WaitingNode { has_keys: true, ..node(incarnation) };
         let waiting = Answer::Waiting;
         for (own, third, expected) in [

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 /// A process's assertion that it is a particular node and listens at a particular peer address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Claim {
+pub struct AddressClaim {
     pub cluster: u64,
     pub node: u64,
     pub incarnation: u64,
@@ -15,12 +15,12 @@ pub struct Claim {
     pub has_moved: bool,
 }
 
-/// The decision of a member on a [`Claim`].
+/// The decision of a member on a [`AddressClaim`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Verdict {
+pub enum ClaimVerdict {
     /// The member accepts the process as the node. It states its own identity in return, because
     /// it may have moved as well.
-    Accepted(Claim),
+    Accepted(AddressClaim),
     /// The member has no evidence that the process is the node, or still receives heartbeats from
     /// another address.
     Unconfirmed {

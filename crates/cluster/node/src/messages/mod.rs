@@ -26,7 +26,7 @@ pub(crate) mod recovery;
 use std::collections::{BTreeMap, BTreeSet};
 
 use aryavarth_replication::Activity;
-use aryavarth_topology::shared::Profile;
+use aryavarth_topology::shared::ConfigProfile;
 use aryavarth_topology::{
     ClusterVersion, Membership, NodeId, NodeSet, Reachability, ShardId, ShardObservation, Usage,
 };
@@ -36,7 +36,7 @@ use serde::{Deserialize, Serialize};
 use crate::certificates::ExpiringCertificate;
 use crate::error::NodeError;
 use crate::shared_clock::ClockReading;
-use crate::status::{Cause, Missing, Summary};
+use crate::status::{HealthSummary, MissingReason, UnreachableCause};
 
 /// The tag byte that starts every JSON control message between nodes.
 const CONTROL: u8 = b'J';
@@ -46,11 +46,11 @@ pub const CLIENT_REQUESTS: u8 = b'R';
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum PeerRequest {
     /// Asks the cluster to admit a new node.
-    Join(Applicant),
+    Join(JoinApplicant),
     #[serde(rename = "Pulse")]
     Heartbeat(Box<Heartbeat>),
     /// A placement order from the leader of the meta group to the leader of a shard.
-    Act(Order),
+    Act(PlacementOrder),
     /// Asks a node to confirm that it has created a Raft group for the shard and will not drop it.
     Prepare {
         shard: u16,
@@ -89,14 +89,14 @@ pub enum PeerRequest {
     /// topology.
     Adopt(Vec<u8>),
     /// One step in the recovery of Raft groups that have lost their quorum.
-    Recovery(recovery::Request),
+    Recovery(recovery::RecoveryRequest),
     /// Tells a node to shut down because the cluster was recovered without it.
-    Recovered(recovery::Notice),
+    Recovered(recovery::RecoveryNotice),
     /// Asks for the metrics and events that the node's console has recorded since the given Unix
     /// timestamp, in seconds.
     Measurements(u64),
     /// Asks a member to accept the sender as a node at a given address.
-    Claim(addresses::Claim),
+    Claim(addresses::AddressClaim),
     /// Relays an operator's confirmation that `node` has moved to the address `peer`.
     ConfirmAddress { node: u64, peer: std::net::SocketAddr },
 }
@@ -104,22 +104,22 @@ pub enum PeerRequest {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum PeerResponse {
     /// The new node was admitted.
-    Welcome(Welcome),
-    News(Box<News>),
+    Welcome(JoinAcceptance),
+    News(Box<HeartbeatResponse>),
     Done,
     Members(Box<LeaderReport>),
     Index(u64),
     Health(Health),
-    Progress(Progress),
+    Progress(NodeLogProgress),
     Waiting(WaitingNode),
-    Profile(Profile),
-    Survivor(Box<recovery::Survivor>),
+    Profile(ConfigProfile),
+    Survivor(Box<recovery::SurvivorReport>),
     /// The peer addresses of additional nodes that must be notified of a recovery.
     Addresses(BTreeSet<String>),
     /// Tells the sender of a heartbeat that the cluster was recovered without it.
     Excluded,
     Measurements(Option<String>),
-    Verdict(addresses::Verdict),
+    Verdict(addresses::ClaimVerdict),
     /// The request was rejected permanently, for the given reason.
     Refused(String),
     /// The request cannot be handled right now, or not by this node, and should be retried.
@@ -128,7 +128,7 @@ pub enum PeerResponse {
 
 impl PeerResponse {
     /// Converts a rejection or an unexpected response into an error.
-    pub fn refusal(self) -> NodeError {
+    pub fn into_error(self) -> NodeError {
         match self {
             PeerResponse::Refused(why) => NodeError::Refused(why),
             PeerResponse::Later(why) => NodeError::Later(why),
@@ -139,7 +139,7 @@ impl PeerResponse {
 
 /// A new node that asks to be admitted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Applicant {
+pub struct JoinApplicant {
     /// The incarnation number that identifies the joining node's data directory.
     pub incarnation: u64,
     /// The address at which clients reach the joining node.
@@ -191,7 +191,7 @@ pub struct ReplacedNode {
 /// The response to a successful join request, with the identity and topology that the new node
 /// needs to start.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Welcome {
+pub struct JoinAcceptance {
     pub cluster: u64,
     pub node: u64,
     /// The current cluster topology in encoded form.
@@ -269,7 +269,7 @@ pub struct Heartbeat {
     pub version: String,
     /// The epoch of the sender's topology, or 0 if it has none.
     pub epoch: u64,
-    pub digests: Option<Digests>,
+    pub digests: Option<ViewDigests>,
     /// Whether the leader of the meta group has recently responded to the sender. If so, other
     /// voters omit the topology from their responses.
     pub reaches_meta_leader: bool,
@@ -283,7 +283,7 @@ pub struct Heartbeat {
     /// replica has diverged from the majority.
     pub blocked: BTreeSet<u16>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub differences: BTreeMap<u16, Difference>,
+    pub differences: BTreeMap<u16, ReplicaDivergence>,
     /// Whether the sender has corrupt records for which no replica has provided an intact copy.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_corrupt_records: bool,
@@ -308,7 +308,7 @@ pub struct Heartbeat {
     pub cut_off_from: BTreeSet<u64>,
     /// The nodes that the sender fails to probe, with the cause of each failure.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub probes: BTreeMap<u64, Cause>,
+    pub probes: BTreeMap<u64, UnreachableCause>,
     /// The fingerprints of the sender's cluster secrets, in the order of its secret file.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub secrets: Vec<u32>,
@@ -320,7 +320,7 @@ pub struct Heartbeat {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_summary: bool,
     /// The shards whose replicas have stopped on the sender, with the reason for each.
-    pub stopped: BTreeMap<u16, Missing>,
+    pub stopped: BTreeMap<u16, MissingReason>,
     /// The number of client keys that the sender stores.
     pub keys: u64,
     /// The total size of the sender's files, in bytes.
@@ -366,7 +366,7 @@ impl Heartbeat {
         Health {
             leaving: self.leaving,
             disk_full: self.disk_full,
-            clock_wrong: self.clock.is_wrong(),
+            clock_wrong: self.clock.is_skewed(),
             loses_large_packets: self.loses_large_packets,
             has_stopped_replicas: !self.stopped.is_empty(),
             blocked: self.blocked.clone(),
@@ -492,7 +492,7 @@ impl LeaderReport {
 /// The response to a heartbeat, which updates the sender's view of the cluster.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct News {
+pub struct HeartbeatResponse {
     /// The encoded topology, included only if it is newer than that of the heartbeat's sender.
     #[serde(with = "base64_field")]
     pub topology: Option<Vec<u8>>,
@@ -526,11 +526,11 @@ pub struct News {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub claimants: Vec<(u64, String)>,
     /// A summary of the cluster's state. Only set by the leader of the meta group.
-    pub summary: Option<Summary>,
+    pub summary: Option<HealthSummary>,
     /// The cluster summary as relayed by another voter, for a node that gets no response from the
     /// leader of the meta group.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub relayed_summary: Option<Summary>,
+    pub relayed_summary: Option<HealthSummary>,
     /// The sequence number of the heartbeat whose leader reports the responding node still holds
     /// unmodified.
     pub led_as_in: Option<u64>,
@@ -575,7 +575,7 @@ impl From<PeerReachability> for Reachability {
 /// An instruction from the leader of the meta group to the leader of a shard. It is rejected if the
 /// state on which it was based has changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Order {
+pub struct PlacementOrder {
     /// The Raft term of the meta group leader that issued the order.
     pub meta_term: u64,
     /// The epoch of the topology on which the order is based.
@@ -584,11 +584,11 @@ pub struct Order {
     pub term: u64,
     /// The expected log index of the shard's current membership entry.
     pub config: Option<u64>,
-    pub action: Action,
+    pub action: PlacementAction,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Action {
+pub enum PlacementAction {
     /// Adds a learner to the group.
     AddLearner { shard: u16, node: u64, address: String },
     /// Changes the voters of the group.
@@ -605,15 +605,15 @@ pub enum Action {
     Transfer { shard: u16, to: u64 },
 }
 
-impl Action {
+impl PlacementAction {
     /// Returns the shard whose leader must execute this action.
     pub fn shard(&self) -> ShardId {
         match self {
-            Action::AddLearner { shard, .. }
-            | Action::ChangeVoters { shard, .. }
-            | Action::RemoveLearner { shard, .. }
-            | Action::Split { shard, .. }
-            | Action::Transfer { shard, .. } => ShardId(*shard),
+            PlacementAction::AddLearner { shard, .. }
+            | PlacementAction::ChangeVoters { shard, .. }
+            | PlacementAction::RemoveLearner { shard, .. }
+            | PlacementAction::Split { shard, .. }
+            | PlacementAction::Transfer { shard, .. } => ShardId(*shard),
         }
     }
 }
@@ -688,7 +688,7 @@ pub fn reason_to_retry(response: &[u8]) -> Option<String> {
 /// Hashes of a node's view of the cluster, which let the response to its heartbeat omit unchanged
 /// information.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct Digests {
+pub struct ViewDigests {
     /// A hash of the terms of all Raft groups. The terms suffice because each has at most one
     /// leader.
     pub leaders: u64,
@@ -696,7 +696,7 @@ pub struct Digests {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Difference {
+pub enum ReplicaDivergence {
     /// A record in this node's replica differed from the majority's version, or was corrected at
     /// startup.
     Odd,
@@ -707,7 +707,7 @@ pub enum Difference {
 /// The state of a node and its log, as last seen by another node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Progress {
+pub struct NodeLogProgress {
     /// The sequence number up to which the node's log is known to have been synced.
     pub synced: u64,
     /// Whether a process is currently running as this node.
@@ -734,7 +734,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_reply_of_a_client_request_is_a_reason_to_retry() {
+    fn a_client_reply_is_never_mistaken_for_a_retry_response() {
         assert_eq!(reason_to_retry(&retry_later("starting")).as_deref(), Some("starting"));
         for reply in ["-TRYAGAIN starting\r\n", "+J\r\n", "$13\r\nJ{\"Later\":\"x\"}\r\n", ""] {
             assert_eq!(reason_to_retry(reply.as_bytes()), None, "{reply}");

@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 
 /// The `(term, index)` of a Raft log entry. The log whose last entry compares greater is the more
 /// up to date.
-pub(crate) type Entry = (u64, u64);
+pub(crate) type TermAndIndex = (u64, u64);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum Request {
+pub enum RecoveryRequest {
     Report,
     /// Asks the receiver to confirm that none of these nodes responds to it.
     CheckSilent(BTreeSet<u64>),
@@ -21,24 +21,24 @@ pub enum Request {
     RemoveExcluded(Vec<NodeRecord>),
     /// Forces a Raft group to restart on the receiver. If it is the meta group, the given nodes are
     /// also readmitted.
-    Force(Force, Vec<NodeRecord>),
+    Force(ForcedRestartOrder, Vec<NodeRecord>),
 }
 
-/// An order that makes the receiver the sole member of a Raft group. See `forced::Restart` for the
+/// An order that makes the receiver the sole member of a Raft group. See `forced::ForcedRestart` for the
 /// meaning of the fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Force {
+pub struct ForcedRestartOrder {
     pub shard: u16,
     /// The expected last log entry of the replica. The order is rejected if the log has changed.
-    pub last: Option<Entry>,
-    pub base: Entry,
+    pub last: Option<TermAndIndex>,
+    pub base: TermAndIndex,
     pub later: BTreeSet<u16>,
     pub heirs: BTreeSet<u16>,
 }
 
 /// A surviving node's report of its topology and replicas, from which a recovery is planned.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Survivor {
+pub struct SurvivorReport {
     pub record: NodeRecord,
     /// The peer addresses of removed nodes that are still running.
     pub removed: BTreeMap<u64, String>,
@@ -47,7 +47,7 @@ pub struct Survivor {
     pub excluded: BTreeSet<u64>,
     /// Whether corruption makes some of the node's keys unreadable.
     pub is_corrupt: bool,
-    pub replicas: BTreeMap<u16, Replica>,
+    pub replicas: BTreeMap<u16, SurvivingReplica>,
     /// The highest Raft term that the node has seen for each shard.
     pub terms: BTreeMap<u16, u64>,
     /// The highest commit index that a leader has reported for each shard.
@@ -55,9 +55,9 @@ pub struct Survivor {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Replica {
+pub struct SurvivingReplica {
     /// The replica's last log entry, or `None` if it has not received its first snapshot.
-    pub last: Option<Entry>,
+    pub last: Option<TermAndIndex>,
     /// If set, an installed snapshot contains some effects of entries up to this index that the
     /// replica's log does not contain.
     pub horizon: Option<u64>,
@@ -65,7 +65,7 @@ pub struct Replica {
     pub split_off: BTreeSet<u16>,
 }
 
-impl Replica {
+impl SurvivingReplica {
     pub(crate) fn last_index(&self) -> u64 {
         self.last.map_or(0, |(_, index)| index)
     }
@@ -84,7 +84,7 @@ pub struct NodeRecord {
 
 /// Notifies a node that its cluster has been recovered, and lists the nodes that were excluded.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Notice {
+pub struct RecoveryNotice {
     pub cluster: u64,
     pub excluded: BTreeSet<u64>,
     /// The addresses of lost nodes that the sender knows.

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use aryavarth_replication::Timeout;
 use aryavarth_topology::{
-    Change, META_GROUP, Mode, NodeId, NodeState, ReplicationFactor, ShardId, Topology,
+    META_GROUP, Mode, NodeId, NodeState, ReplicationFactor, ShardId, Topology, TopologyChange,
 };
 use tokio::time::Instant;
 
 use crate::error::NodeError;
-use crate::membership::removal::{self, Copies};
-use crate::messages::{Action, AdminRequest, PeerRequest, PeerResponse};
+use crate::membership::removal::{self, RedundancyPolicy};
+use crate::messages::{AdminRequest, PeerRequest, PeerResponse, PlacementAction};
 use crate::meta_client::MetaClient;
 use crate::meta_group::MetaGroup;
 use crate::placement::reconciler;
@@ -45,9 +45,9 @@ pub(crate) async fn send_admin_request(
 }
 
 async fn send(client: &MetaClient, request: AdminRequest) -> Result<(), NodeError> {
-    match client.ask(PeerRequest::Admin(request)).await {
+    match client.send_to_leader(PeerRequest::Admin(request)).await {
         PeerResponse::Done => Ok(()),
-        other => Err(other.refusal()),
+        other => Err(other.into_error()),
     }
 }
 
@@ -56,29 +56,29 @@ pub(crate) async fn execute_admin_request(
     service: &Arc<PlacementService>,
     request: AdminRequest,
 ) -> Result<(), NodeError> {
-    if !service.meta.is_led_here() {
+    if !service.meta.is_local_leader() {
         return Err(NodeError::NoLeader);
     }
     let topology = service.knowledge.topology().ok_or(NodeError::NoCluster)?;
     match request {
         AdminRequest::Drain(node) => {
-            removal::drain(&service.meta, node, Copies::Keep).await?;
+            removal::drain(&service.meta, node, RedundancyPolicy::Keep).await?;
             // A drained node remains a member, so cancel any pending removal.
-            service.meta.log(&Change::forget_leaving(NodeId(node))).await
+            service.meta.commit_change(&TopologyChange::cancel_removal(NodeId(node))).await
         }
         AdminRequest::DrainForced(node) => {
-            removal::drain(&service.meta, node, Copies::GiveUp).await?;
-            service.meta.log(&Change::forget_leaving(NodeId(node))).await
+            removal::drain(&service.meta, node, RedundancyPolicy::GiveUp).await?;
+            service.meta.commit_change(&TopologyChange::cancel_removal(NodeId(node))).await
         }
         AdminRequest::Undrain(node) => {
-            service.meta.log(&Change::forget_leaving(NodeId(node))).await?;
+            service.meta.commit_change(&TopologyChange::cancel_removal(NodeId(node))).await?;
             removal::set_state(&service.meta, &topology, node, NodeState::Active).await
         }
         AdminRequest::Remove(node) => {
-            removal::remove(&service.meta, &topology, node, Copies::Keep).await
+            removal::remove(&service.meta, &topology, node, RedundancyPolicy::Keep).await
         }
         AdminRequest::RemoveForced(node) => {
-            removal::remove(&service.meta, &topology, node, Copies::GiveUp).await
+            removal::remove(&service.meta, &topology, node, RedundancyPolicy::GiveUp).await
         }
         AdminRequest::RemoveLost(node) => {
             if service.knowledge.lock().is_reachable(NodeId(node)) {
@@ -88,7 +88,7 @@ pub(crate) async fn execute_admin_request(
                 )));
             }
             removal::set_state(&service.meta, &topology, node, NodeState::Gone).await?;
-            service.meta.log(&Change::note_leaving(NodeId(node))).await
+            service.meta.commit_change(&TopologyChange::request_removal(NodeId(node))).await
         }
         AdminRequest::Transfer { shard, to } => {
             let shard = shard.ok_or_else(|| NodeError::Refused("no shard is named".to_owned()))?;
@@ -100,9 +100,11 @@ pub(crate) async fn execute_admin_request(
         AdminRequest::Rebalance => unpin(&service.meta, &topology).await,
         AdminRequest::ReplicationFactor(factor) => {
             let factor = ReplicationFactor::new(factor)?;
-            service.meta.log(&Change::SetReplicationFactor(factor)).await
+            service.meta.commit_change(&TopologyChange::SetReplicationFactor(factor)).await
         }
-        AdminRequest::EnableSharding => service.meta.log(&Mode::Sharded.change()).await,
+        AdminRequest::EnableSharding => {
+            service.meta.commit_change(&Mode::Sharded.to_topology_change()).await
+        }
         AdminRequest::Finalize => service.finalizer.finalize().await,
         AdminRequest::SetSetting { name, old, new } => {
             let replace = |topology: &Topology| {
@@ -110,9 +112,9 @@ pub(crate) async fn execute_admin_request(
                     let why = format!("the cluster's `{name}` has changed meanwhile: try again");
                     return Err(NodeError::Refused(why));
                 }
-                Ok(Change::SetSetting { name: name.clone(), value: new })
+                Ok(TopologyChange::SetSetting { name: name.clone(), value: new })
             };
-            service.meta.change(replace).await.map(drop)
+            service.meta.commit_change_with(replace).await.map(drop)
         }
     }
 }
@@ -126,7 +128,7 @@ async fn pin_leader(
 ) -> Result<(), NodeError> {
     topology.node(to).ok_or(aryavarth_topology::Error::UnknownNode { node: to })?;
     if shard != META_GROUP {
-        service.meta.log(&Change::PinLeader { shard, leader: Some(to) }).await?;
+        service.meta.commit_change(&TopologyChange::PinLeader { shard, leader: Some(to) }).await?;
     }
     transfer_and_wait(service, shard, to).await
 }
@@ -137,13 +139,13 @@ async fn transfer_and_wait(
     shard: ShardId,
     to: NodeId,
 ) -> Result<(), NodeError> {
-    let deadline = Instant::now() + service.knowledge.timing().of(TRANSFER_TIMEOUT);
+    let deadline = Instant::now() + service.knowledge.timing().scale(TRANSFER_TIMEOUT);
     loop {
         let leader = service.knowledge.lock().leaders.get(&shard).copied();
         let (term, leader) = leader.ok_or(NodeError::NoLeader)?;
         // Send the order even if `to` is already the leader, because it rejects the order while an
         // earlier one is still transferring leadership away.
-        let action = Action::Transfer { shard: shard.0, to: to.0 };
+        let action = PlacementAction::Transfer { shard: shard.0, to: to.0 };
         match reconciler::send_order(service, leader, term, None, action).await {
             Ok(()) => return Ok(()),
             // This node no longer leads the meta group, so the requester must retry with the new
@@ -179,9 +181,9 @@ async fn fail_over(
             continue;
         }
         if group.pinned.is_some() {
-            service.meta.log(&Change::PinLeader { shard, leader: None }).await?;
+            service.meta.commit_change(&TopologyChange::PinLeader { shard, leader: None }).await?;
         }
-        let action = Action::Transfer { shard: shard.0, to: to.0 };
+        let action = PlacementAction::Transfer { shard: shard.0, to: to.0 };
         match reconciler::send_order(service, leader, term, None, action).await {
             Ok(()) => return Ok(()),
             Err(error) => refusal = error,
@@ -193,7 +195,7 @@ async fn fail_over(
 async fn unpin(meta: &MetaGroup, topology: &Topology) -> Result<(), NodeError> {
     for (shard, group) in topology.groups() {
         if group.pinned.is_some() {
-            meta.log(&Change::PinLeader { shard, leader: None }).await?;
+            meta.commit_change(&TopologyChange::PinLeader { shard, leader: None }).await?;
         }
     }
     meta.reconcile_now.notify_one();

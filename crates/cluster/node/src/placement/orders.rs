@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use crate::error::NodeError;
 use crate::leadership::takeover::finish_change;
-use crate::messages::{Action, Order, PeerRequest, PeerResponse};
+use crate::messages::{PeerRequest, PeerResponse, PlacementAction, PlacementOrder};
 use crate::placement::service::PlacementService;
 use crate::shards::splitting;
 use crate::tasks::spawn;
@@ -35,7 +35,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Executes an order, unless it is outdated.
 pub(crate) async fn execute_order(
     service: &Arc<PlacementService>,
-    order: Order,
+    order: PlacementOrder,
 ) -> Result<(), NodeError> {
     let newest = service.knowledge.lock().leaders.get(&META_GROUP).map_or(0, |(term, _)| *term);
     if order.meta_term < newest {
@@ -46,7 +46,7 @@ pub(crate) async fn execute_order(
         let why = "the group has changed since the order was made";
         return Err(NodeError::Refused(why.into()));
     }
-    let acting = Acting::begin(service, group.shard())?;
+    let acting = RunningOrderGuard::begin(service, group.shard())?;
     let service = Arc::clone(service);
     // Run the order in a separate task, so that it is not left half done if the sender stops
     // waiting.
@@ -62,25 +62,27 @@ pub(crate) async fn execute_order(
 async fn act(
     service: &Arc<PlacementService>,
     group: &Group,
-    order: Order,
+    order: PlacementOrder,
 ) -> Result<(), NodeError> {
     match order.action {
-        Action::AddLearner { shard, node, address } => {
-            have_prepared(service, NodeId(node), shard, order.epoch).await?;
+        PlacementAction::AddLearner { shard, node, address } => {
+            wait_until_prepared(service, NodeId(node), shard, order.epoch).await?;
             Ok(group.add_learner(NodeId(node), &address).await?)
         }
-        Action::ChangeVoters { voters, .. } => {
+        PlacementAction::ChangeVoters { voters, .. } => {
             let voters = voters.into_iter().map(NodeId).collect();
             let changed = group.set_voters(&voters).await;
             // Complete the membership change, which `set_voters` may have left half done.
             finish_change(&service.lifetime, group).await;
             Ok(changed?)
         }
-        Action::Split { into, .. } => {
+        PlacementAction::Split { into, .. } => {
             splitting::split_group(&service.replicas, group, ShardId(into), Term(order.term)).await
         }
-        Action::RemoveLearner { node, .. } => Ok(group.remove_learner(NodeId(node)).await?),
-        Action::Transfer { to, .. } => {
+        PlacementAction::RemoveLearner { node, .. } => {
+            Ok(group.remove_learner(NodeId(node)).await?)
+        }
+        PlacementAction::Transfer { to, .. } => {
             service.transfers.transfer_as_ordered(group, NodeId(to)).await
         }
     }
@@ -88,17 +90,17 @@ async fn act(
 
 /// Waits until `node` has created a Raft group for the shard and promises to keep it. A learner
 /// must not discard entries that may later be counted as replicated.
-async fn have_prepared(
+async fn wait_until_prepared(
     service: &PlacementService,
     node: NodeId,
     shard: u16,
     epoch: u64,
 ) -> Result<(), NodeError> {
-    let deadline = Instant::now() + service.knowledge.timing().of(PREPARE_TIMEOUT);
+    let deadline = Instant::now() + service.knowledge.timing().scale(PREPARE_TIMEOUT);
     loop {
         let why = match service
             .peers
-            .ask(node, &PeerRequest::Prepare { shard, epoch }, PROMPT_TIMEOUT)
+            .send_request(node, &PeerRequest::Prepare { shard, epoch }, PROMPT_TIMEOUT)
             .await
         {
             Ok(PeerResponse::Done) => return Ok(()),
@@ -123,7 +125,7 @@ pub(crate) async fn prepare(
     // The lock prevents the group from being dropped during this check. Afterwards it is kept
     // because the topology assigns it to this node.
     let Ok(_keeping) = tokio::time::timeout(
-        service.knowledge.timing().of(PROMPT_TIMEOUT) / 2,
+        service.knowledge.timing().scale(PROMPT_TIMEOUT) / 2,
         service.replicas.lock_changes(),
     )
     .await
@@ -137,32 +139,37 @@ pub(crate) async fn prepare(
         return PeerResponse::Later("the node does not have this topology yet".into());
     };
     let group = topology.replicas(shard);
-    if !group.is_some_and(|group| group.holders().any(|holder| holder == service.knowledge.id())) {
+    if !group
+        .is_some_and(|group| group.replica_nodes().any(|holder| holder == service.knowledge.id()))
+    {
         return PeerResponse::Refused("the topology does not name this node".into());
     }
-    match service.context.shards.of(shard).group() {
+    match service.context.shards.get(shard).group() {
         Some(_) => PeerResponse::Done,
         None => PeerResponse::Later("the group is being created".into()),
     }
 }
 
 /// A guard that marks an order as in progress, so that each shard executes only one at a time.
-struct Acting {
+struct RunningOrderGuard {
     service: Arc<PlacementService>,
     shard: ShardId,
 }
 
-impl Acting {
-    fn begin(service: &Arc<PlacementService>, shard: ShardId) -> Result<Acting, NodeError> {
+impl RunningOrderGuard {
+    fn begin(
+        service: &Arc<PlacementService>,
+        shard: ShardId,
+    ) -> Result<RunningOrderGuard, NodeError> {
         let mut acting = service.acting.lock();
         match acting.insert(shard) {
-            true => Ok(Acting { service: Arc::clone(service), shard }),
+            true => Ok(RunningOrderGuard { service: Arc::clone(service), shard }),
             false => Err(NodeError::Refused("another order is being carried out".into())),
         }
     }
 }
 
-impl Drop for Acting {
+impl Drop for RunningOrderGuard {
     fn drop(&mut self) {
         self.service.acting.lock().remove(&self.shard);
     }
@@ -170,12 +177,12 @@ impl Drop for Acting {
 
 /// Returns whether the group still has the leader, term and membership on which the order was
 /// based.
-fn is_current(group: &Group, order: &Order) -> bool {
+fn is_current(group: &Group, order: &PlacementOrder) -> bool {
     let status = group.status();
     let leads = status.leadership.role == Role::Leader && status.leadership.ready;
     // A leadership transfer skips the membership check, because it changes no members and the group
     // validates the target itself.
-    let same = matches!(order.action, Action::Transfer { .. })
+    let same = matches!(order.action, PlacementAction::Transfer { .. })
         || (status.config.map(|id| id.index.0) == order.config && !status.changing);
     leads && status.leadership.term.0 == order.term && same
 }

@@ -26,20 +26,20 @@ use std::time::Duration;
 
 use aryavarth_replication::Timeout;
 use aryavarth_topology::{
-    Address, Applied, Change, Limits, META_GROUP, Mode, NodeId, NodeState, Observed, Reachability,
-    ShardId, Step, Topology, log_group, next_step,
+    Address, ApplyOutcome, META_GROUP, Mode, NodeId, NodeState, ObservedCluster, Reachability,
+    ReconcileLimits, ReconcileStep, ShardId, Topology, TopologyChange, log_group, next_step,
 };
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::error::NodeError;
-use crate::heartbeat::{failure_detector, may_return};
+use crate::heartbeat::{failure_detector, may_rejoin};
 use crate::knowledge::relay;
-use crate::leadership::fitness::unfit_by_report;
-use crate::messages::{Action, LeaderReport, Order, PeerRequest, PeerResponse};
+use crate::leadership::fitness::unfit_voters;
+use crate::messages::{LeaderReport, PeerRequest, PeerResponse, PlacementAction, PlacementOrder};
 use crate::placement::orders;
 use crate::placement::service::PlacementService;
-use crate::placement::usage_watch::UsageWatch;
+use crate::placement::usage_watch::ShardUsageMonitor;
 use crate::planted;
 use crate::tasks::spawn;
 use crate::timeouts::{FAILURE_TIMEOUT, MAJORITY_TIMEOUT, PROMPT_TIMEOUT};
@@ -52,14 +52,14 @@ const MIN_INTERVAL: Duration = Duration::from_millis(20);
 /// are unchanged.
 const PAUSE_PER_GROUP: Duration = Duration::from_millis(10);
 /// How long the reconciler skips a shard after one of its steps has failed.
-const REST: Duration = Duration::from_secs(2);
+const FAILED_STEP_BACKOFF: Duration = Duration::from_secs(2);
 /// How long a node must have been back online before leaderships are rebalanced onto it.
-const CALM: Duration = Duration::from_secs(1);
+const BALANCE_DELAY_AFTER_RETURN: Duration = Duration::from_secs(1);
 /// How long leader balancing is suspended after an election. This exceeds [`FAILURE_TIMEOUT`], so
 /// that a dead node has been detected by the time balancing resumes.
-const CALM_AFTER_ELECTION: Timeout = Timeout::from_secs(3);
+const BALANCE_DELAY_AFTER_ELECTION: Timeout = Timeout::from_secs(3);
 /// Maximum number of placement steps that the reconciler takes per wakeup.
-const STEPS: usize = 256;
+const MAX_STEPS_PER_WAKEUP: usize = 256;
 
 /// The reconciler's in-memory state for one term as leader of the meta group.
 struct MetaLeadership {
@@ -74,7 +74,7 @@ struct MetaLeadership {
     ordered: BTreeMap<ShardId, NodeId>,
     /// When the last unplanned leader change was seen, or initially when this node was elected.
     elected: Instant,
-    usage: UsageWatch,
+    usage: ShardUsageMonitor,
     /// The inputs and time of the previous pass, if it found nothing to do.
     stable: Option<(Inputs, Instant)>,
 }
@@ -90,9 +90,9 @@ struct Inputs {
 }
 
 /// The last report of each shard, and the leader that sent it.
-type Seen = BTreeMap<ShardId, (NodeId, LeaderReport)>;
+type LatestReports = BTreeMap<ShardId, (NodeId, LeaderReport)>;
 
-enum Look {
+enum PassOutcome {
     /// The pass took a step, so another pass should follow immediately.
     Again,
     Nothing,
@@ -118,11 +118,11 @@ impl Reconciler {
             }
             {
                 let mut known = self.service.knowledge.lock();
-                if failure_detector::look(&self.service.knowledge, &mut known) {
+                if failure_detector::update_reachability(&self.service.knowledge, &mut known) {
                     self.service.knowledge.publish(&known);
                 }
             }
-            let lease = self.service.context.shards.of(META_GROUP).lease();
+            let lease = self.service.context.shards.get(META_GROUP).lease();
             let Some(term) =
                 lease.map(|lease| lease.term.0).filter(|_| !self.service.lifetime.is_leaving())
             else {
@@ -138,14 +138,14 @@ impl Reconciler {
                     leaders: BTreeMap::new(),
                     ordered: BTreeMap::new(),
                     elected: Instant::now(),
-                    usage: UsageWatch::default(),
+                    usage: ShardUsageMonitor::default(),
                     stable: None,
                 }),
             };
-            for _ in 0..STEPS {
-                match leadership.look(&self.service).await {
-                    Ok(Look::Again) => {}
-                    Ok(Look::Nothing) => break,
+            for _ in 0..MAX_STEPS_PER_WAKEUP {
+                match leadership.reconcile_once(&self.service).await {
+                    Ok(PassOutcome::Again) => {}
+                    Ok(PassOutcome::Nothing) => break,
                     Err(error) => {
                         tracing::info!(%error, "placement step failed");
                         break;
@@ -162,23 +162,23 @@ pub(crate) async fn send_order(
     leader: NodeId,
     term: u64,
     config: Option<u64>,
-    action: Action,
+    action: PlacementAction,
 ) -> Result<(), NodeError> {
-    let lease = service.context.shards.of(META_GROUP).lease().ok_or(NodeError::NoLeader)?;
+    let lease = service.context.shards.get(META_GROUP).lease().ok_or(NodeError::NoLeader)?;
     let epoch = *service.knowledge.epoch.borrow();
-    let order = Order { meta_term: lease.term.0, epoch, term, config, action };
+    let order = PlacementOrder { meta_term: lease.term.0, epoch, term, config, action };
     if leader == service.knowledge.id() {
         return orders::execute_order(service, order).await;
     }
-    match service.peers.ask(leader, &PeerRequest::Act(order), MAJORITY_TIMEOUT).await? {
+    match service.peers.send_request(leader, &PeerRequest::Act(order), MAJORITY_TIMEOUT).await? {
         PeerResponse::Done => Ok(()),
-        other => Err(other.refusal()),
+        other => Err(other.into_error()),
     }
 }
 
 /// Fetches a fresh report from a shard's leader after a step, so that the next step is not based on
 /// stale state.
-async fn look_again(
+async fn refresh_shard_report(
     service: &PlacementService,
     shard: ShardId,
     before: NodeId,
@@ -186,11 +186,11 @@ async fn look_again(
     for _ in 0..20 {
         let leader = service.knowledge.leader_of(shard).unwrap_or(before);
         let led = match leader == service.knowledge.id() {
-            true => service.reports.of_shard(shard).ok(),
+            true => service.reports.for_shard(shard).ok(),
             false => {
                 match service
                     .peers
-                    .ask(leader, &PeerRequest::Members(shard.0), PROMPT_TIMEOUT)
+                    .send_request(leader, &PeerRequest::Members(shard.0), PROMPT_TIMEOUT)
                     .await
                 {
                     Ok(PeerResponse::Members(led)) => Some(*led),
@@ -199,10 +199,10 @@ async fn look_again(
             }
         };
         if let Some(led) = led {
-            service.knowledge.note_leaders([(shard, led.term, leader)]);
+            service.knowledge.record_leaders([(shard, led.term, leader)]);
             let mut known = service.knowledge.lock();
             known.last_seen.forget_group(shard.0);
-            known.last_seen.amend(leader, led);
+            known.last_seen.update_leader_report(leader, led);
             return Ok(());
         }
         tokio::time::sleep(INTERVAL / 4).await;
@@ -214,19 +214,26 @@ async fn look_again(
 
 /// Returns the topology change needed for a node whose heartbeat reports a new address or zone, if
 /// there is one.
-fn moved(service: &PlacementService, topology: &Topology) -> Option<Change> {
+fn address_or_zone_change(
+    service: &PlacementService,
+    topology: &Topology,
+) -> Option<TopologyChange> {
     let known = service.knowledge.lock();
     let now = Instant::now();
     let is_seen = |node: NodeId| {
         node == service.knowledge.id()
-            || known.last_seen.is_recent(node, now, service.knowledge.timing().of(FAILURE_TIMEOUT))
+            || known.last_seen.was_seen_recently(
+                node,
+                now,
+                service.knowledge.timing().scale(FAILURE_TIMEOUT),
+            )
     };
     known.last_seen.heartbeats().filter(|(id, _)| is_seen(*id)).find_map(|(id, heartbeat)| {
         let node = topology.node(id)?;
         let client = heartbeat.client.parse().ok()?;
         let peer = heartbeat.peer.parse().ok()?;
         let zone = heartbeat.zone.as_deref().map(str::parse).transpose().ok()?;
-        let set = |client: &Address, peer: &Address| Change::SetAddresses {
+        let set = |client: &Address, peer: &Address| TopologyChange::SetAddresses {
             node: id,
             client: client.clone(),
             peer: peer.clone(),
@@ -237,7 +244,7 @@ fn moved(service: &PlacementService, topology: &Topology) -> Option<Change> {
         let changes = if (&node.client, &node.peer) != (&client, &peer) {
             vec![set(&client, &peer), set(&client, &node.peer), set(&node.client, &peer)]
         } else if node.zone != zone {
-            vec![Change::SetZone { node: id, zone }]
+            vec![TopologyChange::SetZone { node: id, zone }]
         } else {
             return None;
         };
@@ -249,30 +256,35 @@ fn moved(service: &PlacementService, topology: &Topology) -> Option<Change> {
         {
             return None;
         }
-        changes.into_iter().find(|change| topology.clone().apply(change) == Ok(Applied::Changed))
+        changes
+            .into_iter()
+            .find(|change| topology.clone().apply(change) == Ok(ApplyOutcome::Changed))
     })
 }
 
 impl MetaLeadership {
-    fn away(&self) -> MutexGuard<'_, BTreeMap<ShardId, Option<Instant>>> {
+    fn skipped_shards(&self) -> MutexGuard<'_, BTreeMap<ShardId, Option<Instant>>> {
         self.away.lock()
     }
 
-    async fn look(&mut self, service: &Arc<PlacementService>) -> Result<Look, NodeError> {
+    async fn reconcile_once(
+        &mut self,
+        service: &Arc<PlacementService>,
+    ) -> Result<PassOutcome, NodeError> {
         let now = Instant::now();
-        self.away().retain(|_, until| until.is_none_or(|until| until > now));
-        let Some(topology) = service.knowledge.topology() else { return Ok(Look::Nothing) };
+        self.skipped_shards().retain(|_, until| until.is_none_or(|until| until > now));
+        let Some(topology) = service.knowledge.topology() else { return Ok(PassOutcome::Nothing) };
         let inputs = self.inputs(service, &topology);
         let policy = service.context.host.policy();
         let pause = (PAUSE_PER_GROUP * topology.groups().len() as u32).min(policy.sample_interval);
         self.stable.take_if(|(seen, at)| *seen != inputs || now >= *at + pause);
         if self.stable.is_some() {
-            return Ok(Look::Nothing);
+            return Ok(PassOutcome::Nothing);
         }
-        self.note_elections(&service.knowledge.lock().leaders, now);
-        if let Some(change) = moved(service, &topology) {
-            service.meta.log(&change).await?;
-            return Ok(Look::Again);
+        self.record_elections(&service.knowledge.lock().leaders, now);
+        if let Some(change) = address_or_zone_change(service, &topology) {
+            service.meta.commit_change(&change).await?;
+            return Ok(PassOutcome::Again);
         }
         let (mut observed, seen) = self.observe(service, &topology);
         let usages =
@@ -280,37 +292,37 @@ impl MetaLeadership {
         let changes = self.usage.changes(&topology, &usages, &policy);
         for change in &changes {
             // Continue if a weight or zone change is rejected, so that it cannot block repairs.
-            if let Err(error) = service.meta.log(change).await {
+            if let Err(error) = service.meta.commit_change(change).await {
                 tracing::debug!(%error, "weights or zone for leaders not logged");
             }
         }
         if *service.knowledge.epoch.borrow() > topology.epoch().0 {
-            return Ok(Look::Again);
+            return Ok(PassOutcome::Again);
         }
-        observed.outgrown = self.usage.outgrown(&topology, &usages, &policy);
-        let Some(step) = next_step(&topology, &observed, Limits::default()) else {
+        observed.outgrown = self.usage.shards_over_split_limits(&topology, &usages, &policy);
+        let Some(step) = next_step(&topology, &observed, ReconcileLimits::default()) else {
             self.stable = Some((inputs, now));
-            return Ok(Look::Nothing);
+            return Ok(PassOutcome::Nothing);
         };
         match step {
-            Step::Log(change) => service.meta.log(&change).await?,
-            Step::TransferLeader { shard, to }
+            ReconcileStep::Log(change) => service.meta.commit_change(&change).await?,
+            ReconcileStep::TransferLeader { shard, to }
                 if !self.may_transfer_leadership(service, &topology, shard, to) =>
             {
-                return Ok(Look::Nothing);
+                return Ok(PassOutcome::Nothing);
             }
             step => {
-                if let Step::TransferLeader { shard, to } = step {
+                if let ReconcileStep::TransferLeader { shard, to } = step {
                     self.ordered.insert(shard, to);
                 }
                 self.give_order(service, &topology, step, &seen)?;
             }
         }
-        Ok(Look::Again)
+        Ok(PassOutcome::Again)
     }
 
     fn inputs(&self, service: &PlacementService, topology: &Topology) -> Inputs {
-        let away = self.away().len();
+        let away = self.skipped_shards().len();
         let known = service.knowledge.lock();
         let revision = known.last_seen.revision();
         let silent_nodes = known.silent_nodes.clone();
@@ -319,7 +331,7 @@ impl MetaLeadership {
 
     /// Records leader changes that the reconciler did not order, which indicate that a node
     /// crashed, stopped or was partitioned.
-    fn note_elections(&mut self, leaders: &BTreeMap<ShardId, (u64, NodeId)>, now: Instant) {
+    fn record_elections(&mut self, leaders: &BTreeMap<ShardId, (u64, NodeId)>, now: Instant) {
         for (shard, (_, leader)) in leaders {
             let before = self.leaders.insert(*shard, *leader);
             let is_new = before.is_some_and(|before| before != *leader);
@@ -344,25 +356,30 @@ impl MetaLeadership {
             .knowledge
             .lock()
             .last_seen
-            .times(to)
-            .is_some_and(|(_, since)| since.elapsed() >= CALM)
+            .seen_times(to)
+            .is_some_and(|(_, since)| since.elapsed() >= BALANCE_DELAY_AFTER_RETURN)
             || to == service.knowledge.id();
-        let idle = self.away().values().all(Option::is_some);
+        let idle = self.skipped_shards().values().all(Option::is_some);
         moving
             || (back
                 && idle
-                && self.elected.elapsed() >= service.knowledge.timing().of(CALM_AFTER_ELECTION))
+                && self.elected.elapsed()
+                    >= service.knowledge.timing().scale(BALANCE_DELAY_AFTER_ELECTION))
     }
 
     /// Builds the observed state of all nodes and Raft groups, omitting shards that are currently
     /// being skipped.
-    fn observe(&self, service: &PlacementService, topology: &Topology) -> (Observed, Seen) {
+    fn observe(
+        &self,
+        service: &PlacementService,
+        topology: &Topology,
+    ) -> (ObservedCluster, LatestReports) {
         let mut known = service.knowledge.lock();
         let now = Instant::now();
         known.find_stalled_copies(topology, now);
         let lost_after = service.context.host.policy().lost_after;
-        let stalled = known.stalled_copies.excluded(now);
-        let mut observed = Observed { stalled, ..Observed::default() };
+        let stalled = known.stalled_copies.excluded_nodes(now);
+        let mut observed = ObservedCluster { stalled, ..ObservedCluster::default() };
         for node in topology.nodes() {
             // A new node has not sent a heartbeat yet, so measure from when it first appeared in
             // the topology.
@@ -373,34 +390,37 @@ impl MetaLeadership {
             let reachability = match known.last_seen.reachability(
                 node.id,
                 now,
-                service.knowledge.timing().of(FAILURE_TIMEOUT),
+                service.knowledge.timing().scale(FAILURE_TIMEOUT),
             ) {
                 _ if node.id == service.knowledge.id() => Reachability::Reachable,
                 reachability => reachability,
             };
             let is_gone = node.state == NodeState::Gone;
             let is_back =
-                || reachability == Reachability::Reachable && may_return(topology, node.id);
+                || reachability == Reachability::Reachable && may_rejoin(topology, node.id);
             let reachability =
                 if (is_gone && !is_back()) || lost { Reachability::Lost } else { reachability };
             observed.nodes.insert(node.id, reachability);
         }
-        let mut seen = Seen::new();
+        let mut seen = LatestReports::new();
         for (node, heartbeat) in known.last_seen.heartbeats() {
             // Treat a node that has announced its shutdown as unreachable, however old the
             // announcement is.
             if heartbeat.leaving && observed.reachability(node) == Reachability::Reachable {
                 observed.nodes.insert(node, Reachability::Unreachable);
             }
-            if !known.last_seen.is_recent(node, now, service.knowledge.timing().of(FAILURE_TIMEOUT))
-            {
+            if !known.last_seen.was_seen_recently(
+                node,
+                now,
+                service.knowledge.timing().scale(FAILURE_TIMEOUT),
+            ) {
                 continue;
             }
             for led in &heartbeat.led {
                 let shard = ShardId(led.shard);
                 let newest = known.leaders.get(&shard).is_none_or(|(term, _)| led.term >= *term);
                 let newer = seen.get(&shard).is_none_or(|(_, other)| other.term < led.term);
-                if newest && newer && !self.away().contains_key(&shard) {
+                if newest && newer && !self.skipped_shards().contains_key(&shard) {
                     seen.insert(shard, (node, led.clone()));
                 }
             }
@@ -413,7 +433,7 @@ impl MetaLeadership {
         let health = |node| healths.get(&node).cloned().unwrap_or_default();
         for (shard, (leader, led)) in &seen {
             let mut observation = led.observation(*leader);
-            observation.unfit = unfit_by_report((*leader, led), health, known.timing);
+            observation.unfit = unfit_voters((*leader, led), health, known.timing);
             observed.shards.insert(*shard, observation);
             let broken = known.broken_voters(topology, led);
             observed.broken.extend(broken.into_iter().map(|node| (*shard, node)));
@@ -440,22 +460,22 @@ impl MetaLeadership {
         &self,
         service: &Arc<PlacementService>,
         topology: &Topology,
-        step: Step,
-        seen: &Seen,
+        step: ReconcileStep,
+        seen: &LatestReports,
     ) -> Result<(), NodeError> {
         let Some(action) = action(topology, step)? else { return Ok(()) };
         let shard = action.shard();
         let (leader, led) = seen.get(&shard).cloned().ok_or(NodeError::NoLeader)?;
         match &action {
-            action if Mode::of_process() == Mode::Replicated => {
+            action if Mode::for_current_process() == Mode::Replicated => {
                 log_group!(INFO, shard, "{}", describe_for_replicated(action, leader));
             }
-            Action::Transfer { to, .. } => {
+            PlacementAction::Transfer { to, .. } => {
                 tracing::info!(
                     "moving leadership of shard {shard} from node {leader} to node {to}"
                 );
             }
-            Action::Split { into, .. } => {
+            PlacementAction::Split { into, .. } => {
                 let usage = led.usage.unwrap_or_default();
                 let [bytes, load] = [usage.bytes, usage.load].map(|it| it.map(|it| it.total));
                 tracing::info!(bytes, load, "splitting shard {into} off shard {shard}");
@@ -464,13 +484,13 @@ impl MetaLeadership {
                 tracing::info!(%shard, %leader, ?action, "placement step")
             }
         }
-        self.away().insert(shard, None);
+        self.skipped_shards().insert(shard, None);
         let service = Arc::clone(service);
         let away = Arc::clone(&self.away);
         spawn(async move {
             let done = async {
                 send_order(&service, leader, led.term, led.config, action).await?;
-                look_again(&service, shard, leader).await
+                refresh_shard_report(&service, shard, leader).await
             };
             let outcome = done.await;
             let mut away = away.lock();
@@ -478,7 +498,7 @@ impl MetaLeadership {
                 Ok(()) => away.remove(&shard),
                 Err(error) => {
                     log_group!(INFO, shard, %error, "placement step failed; retrying later");
-                    away.insert(shard, Some(Instant::now() + REST))
+                    away.insert(shard, Some(Instant::now() + FAILED_STEP_BACKOFF))
                 }
             };
             drop(away);
@@ -490,34 +510,44 @@ impl MetaLeadership {
 
 /// Converts a step into an action for the shard's leader. Returns `None` if the step only changes
 /// the topology.
-fn action(topology: &Topology, step: Step) -> Result<Option<Action>, NodeError> {
+fn action(topology: &Topology, step: ReconcileStep) -> Result<Option<PlacementAction>, NodeError> {
     Ok(Some(match step {
-        Step::Log(_) => return Ok(None),
-        Step::AddLearner { shard, node } => {
+        ReconcileStep::Log(_) => return Ok(None),
+        ReconcileStep::AddLearner { shard, node } => {
             let unknown = aryavarth_topology::Error::UnknownNode { node };
             let address = topology.node(node).ok_or(unknown)?.peer.to_string();
-            Action::AddLearner { shard: shard.0, node: node.0, address }
+            PlacementAction::AddLearner { shard: shard.0, node: node.0, address }
         }
-        Step::ChangeVoters { shard, voters } => Action::ChangeVoters {
+        ReconcileStep::ChangeVoters { shard, voters } => PlacementAction::ChangeVoters {
             shard: shard.0,
             voters: voters.iter().map(|node| node.0).collect(),
         },
-        Step::RemoveLearner { shard, node } => {
-            Action::RemoveLearner { shard: shard.0, node: node.0 }
+        ReconcileStep::RemoveLearner { shard, node } => {
+            PlacementAction::RemoveLearner { shard: shard.0, node: node.0 }
         }
-        Step::Split { shard, into } => Action::Split { shard: shard.0, into: into.0 },
-        Step::TransferLeader { shard, to } => Action::Transfer { shard: shard.0, to: to.0 },
+        ReconcileStep::Split { shard, into } => {
+            PlacementAction::Split { shard: shard.0, into: into.0 }
+        }
+        ReconcileStep::TransferLeader { shard, to } => {
+            PlacementAction::Transfer { shard: shard.0, to: to.0 }
+        }
     }))
 }
 
 /// Describes an order to `leader` for the log of a replicated server.
-fn describe_for_replicated(action: &Action, leader: NodeId) -> String {
+fn describe_for_replicated(action: &PlacementAction, leader: NodeId) -> String {
     match action {
-        Action::AddLearner { node, .. } => format!("copying the data to node {node}"),
-        Action::ChangeVoters { voters, .. } => format!("changing the voting nodes to {voters:?}"),
-        Action::RemoveLearner { node, .. } => format!("no longer copying the data to node {node}"),
-        Action::Transfer { to, .. } => format!("moving leadership from node {leader} to node {to}"),
+        PlacementAction::AddLearner { node, .. } => format!("copying the data to node {node}"),
+        PlacementAction::ChangeVoters { voters, .. } => {
+            format!("changing the voting nodes to {voters:?}")
+        }
+        PlacementAction::RemoveLearner { node, .. } => {
+            format!("no longer copying the data to node {node}")
+        }
+        PlacementAction::Transfer { to, .. } => {
+            format!("moving leadership from node {leader} to node {to}")
+        }
         // A node may still have the old mode while the server is being converted into a sharded cluster.
-        Action::Split { into, .. } => format!("splitting off shard {into}"),
+        PlacementAction::Split { into, .. } => format!("splitting off shard {into}"),
     }
 }

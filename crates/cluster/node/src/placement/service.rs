@@ -7,41 +7,41 @@ use aryavarth_replication::Node;
 use aryavarth_topology::ShardId;
 use parking_lot::Mutex;
 
-use crate::base::Base;
+use crate::base::BaseComponents;
 use crate::context::NodeContext;
-use crate::knowledge::Knowledge;
+use crate::knowledge::ClusterStateCache;
 use crate::leadership::reports::LeaderReports;
-use crate::leadership::transfer::Transfers;
-use crate::lifetime::Lifetime;
+use crate::leadership::transfer::LeadershipTransfers;
+use crate::lifetime::ShutdownState;
 use crate::meta_group::MetaGroup;
 use crate::own_heartbeats::Heartbeats;
 use crate::peers::Peers;
 use crate::shards::service::ReplicaService;
-use crate::upgrade::finalization::Finalizer;
+use crate::upgrade::finalization::UpgradeFinalizer;
 
 pub(crate) struct PlacementService {
     pub(super) context: NodeContext,
     pub(super) node: Arc<Node>,
-    pub(super) lifetime: Arc<Lifetime>,
-    pub(super) knowledge: Arc<Knowledge>,
+    pub(super) lifetime: Arc<ShutdownState>,
+    pub(super) knowledge: Arc<ClusterStateCache>,
     pub(super) peers: Arc<Peers>,
     pub(super) meta: Arc<MetaGroup>,
     pub(super) heartbeats: Arc<Heartbeats>,
-    pub(super) transfers: Arc<Transfers>,
+    pub(super) transfers: Arc<LeadershipTransfers>,
     pub(super) reports: Arc<LeaderReports>,
     pub(super) replicas: Arc<ReplicaService>,
-    pub(super) finalizer: Arc<Finalizer>,
+    pub(super) finalizer: Arc<UpgradeFinalizer>,
     /// Shards for which an order is being executed.
     pub(super) acting: Mutex<BTreeSet<ShardId>>,
 }
 
 impl PlacementService {
     pub(crate) fn new(
-        base: &Base,
-        transfers: &Arc<Transfers>,
+        base: &BaseComponents,
+        transfers: &Arc<LeadershipTransfers>,
         reports: &Arc<LeaderReports>,
         replicas: &Arc<ReplicaService>,
-        finalizer: &Arc<Finalizer>,
+        finalizer: &Arc<UpgradeFinalizer>,
     ) -> PlacementService {
         PlacementService {
             context: base.context.clone(),

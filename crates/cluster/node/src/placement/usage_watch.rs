@@ -3,40 +3,45 @@
 
 use std::collections::BTreeSet;
 
-use aryavarth_topology::{Change, Quantity, ShardId, Topology, UsageHistory, Usages};
+use aryavarth_topology::{BalanceMetric, ShardId, Topology, TopologyChange, UsageHistory, Usages};
 use tokio::time::Instant;
 
-use crate::options::Policy;
+use crate::options::ClusterPolicy;
 
 #[derive(Default)]
-pub(super) struct UsageWatch {
+pub(super) struct ShardUsageMonitor {
     history: UsageHistory,
     sampled: Option<Instant>,
 }
 
-impl UsageWatch {
+impl ShardUsageMonitor {
     /// Samples shard usage if a sample is due. Returns the topology changes that must precede
     /// placement: updated shard weights and a new preferred leader zone.
-    pub fn changes(&mut self, topology: &Topology, now: &Usages, policy: &Policy) -> Vec<Change> {
+    pub fn changes(
+        &mut self,
+        topology: &Topology,
+        now: &Usages,
+        policy: &ClusterPolicy,
+    ) -> Vec<TopologyChange> {
         let mut changes = Vec::new();
         if topology.leader_zone() != policy.leader_zone {
-            changes.push(Change::set_leader_zone(policy.leader_zone.as_ref()));
+            changes.push(TopologyChange::set_leader_zone(policy.leader_zone.as_ref()));
         }
         if self.sampled.is_none_or(|at| at.elapsed() >= policy.sample_interval) {
             self.sampled = Some(Instant::now());
             self.history.add(now.clone());
-            let revision = |quantity| self.history.revision(topology, quantity);
-            changes.extend(Quantity::ALL.into_iter().filter_map(revision));
+            let revision = |quantity| self.history.revised_weights(topology, quantity);
+            changes.extend(BalanceMetric::ALL.into_iter().filter_map(revision));
         }
         changes
     }
 
-    pub fn outgrown(
+    pub fn shards_over_split_limits(
         &self,
         topology: &Topology,
         now: &Usages,
-        policy: &Policy,
+        policy: &ClusterPolicy,
     ) -> BTreeSet<ShardId> {
-        self.history.outgrown(topology, now, policy.split_limits)
+        self.history.shards_to_split(topology, now, policy.split_limits)
     }
 }

@@ -14,7 +14,7 @@
 //! - If two parts of a cluster have each recovered without the other, exactly one of them shuts
 //!   down.
 //! - Recovering copied directories does not shut down the original cluster, because a node obeys a
-//!   notice only if it [accepts](crate::membership::addresses) the survivors at the addresses that
+//!   notice only if it [accepts](crate::membership::excluded_addresses) the survivors at the addresses that
 //!   the notice lists.
 
 use std::collections::{BTreeSet, VecDeque};
@@ -27,18 +27,18 @@ use futures_util::future::join_all;
 
 use crate::error::NodeError;
 use crate::exclusion;
-use crate::knowledge::votes_in_meta;
+use crate::knowledge::is_meta_voter;
 use crate::membership::joining;
-use crate::messages::recovery::Notice;
+use crate::messages::recovery::RecoveryNotice;
 use crate::messages::{AdminRequest, PeerRequest, PeerResponse, decode, encode};
-use crate::recovery::service::{RecoveryService, SILENCE};
+use crate::recovery::service::{LOST_NODE_TIMEOUT, RecoveryService};
 
 /// Interval at which the recovery notice is resent to each address.
 const INTERVAL: Timeout = Timeout::from_secs(2);
 
 /// Returns the nodes that a topology does not exclude.
 fn members(topology: &Topology) -> impl Iterator<Item = &Node> {
-    let excluded = exclusion::of(topology);
+    let excluded = exclusion::excluded_nodes(topology);
     topology.nodes().filter(move |node| !excluded.contains(&node.id))
 }
 
@@ -47,13 +47,17 @@ fn addresses_of_members(topology: &Topology) -> BTreeSet<String> {
 }
 
 /// Returns whether a notice comes from the real survivors, rather than from copies of them.
-async fn is_authentic(service: &RecoveryService, topology: &Topology, notice: &Notice) -> bool {
+async fn is_authentic(
+    service: &RecoveryService,
+    topology: &Topology,
+    notice: &RecoveryNotice,
+) -> bool {
     let mut knows_a_survivor = false;
     for (&node, &(incarnation, peer)) in &notice.survivors {
         // Compare incarnations, because both sides of a partitioned cluster may have assigned the
         // same id to a new node.
         if topology.node(NodeId(node)).is_some_and(|known| known.incarnation.0 == incarnation) {
-            if !service.addresses.is_plausible(topology, NodeId(node), peer).await {
+            if !service.addresses.has_evidence_of_address(topology, NodeId(node), peer).await {
                 return false;
             }
             knows_a_survivor = true;
@@ -64,13 +68,15 @@ async fn is_authentic(service: &RecoveryService, topology: &Topology, notice: &N
     knows_a_survivor || !notice.was_run_elsewhere
 }
 
-pub(crate) async fn answer(
+pub(crate) async fn handle_recovery_notice(
     service: &RecoveryService,
-    notice: &Notice,
+    notice: &RecoveryNotice,
 ) -> Result<PeerResponse, NodeError> {
     let topology = service.knowledge.topology().ok_or(NodeError::NoCluster)?;
     let id = service.knowledge.id();
-    if notice.cluster != topology.cluster().0 || !exclusion::ends(id, &topology, &notice.excluded) {
+    if notice.cluster != topology.cluster().0
+        || !exclusion::must_shut_down(id, &topology, &notice.excluded)
+    {
         return Ok(PeerResponse::Done);
     }
     if !is_authentic(service, &topology, notice).await {
@@ -80,7 +86,7 @@ pub(crate) async fn answer(
     if !unknown.is_empty() {
         return Ok(PeerResponse::Addresses(unknown));
     }
-    service.end_this_node().await;
+    service.shut_down_as_excluded().await;
     Ok(PeerResponse::Done)
 }
 
@@ -103,9 +109,12 @@ impl Fencer {
 
     pub(crate) async fn run(mut self) {
         while !self.service.lifetime.is_stopping() {
-            self.service.lifetime.rest(self.service.knowledge.timing().of(INTERVAL)).await;
+            self.service
+                .lifetime
+                .sleep_unless_stopping(self.service.knowledge.timing().scale(INTERVAL))
+                .await;
             let Some(topology) = self.service.knowledge.topology() else { continue };
-            let logged = exclusion::addresses(&topology);
+            let logged = exclusion::excluded_addresses(&topology);
             if logged.is_empty() || !self.is_sender(&topology) {
                 continue;
             }
@@ -115,7 +124,7 @@ impl Fencer {
             if self.addresses != logged {
                 // Persist the new addresses before the next notice, because the nodes that reported
                 // them will then shut down.
-                self.log_addresses(&topology).await;
+                self.persist_addresses(&topology).await;
                 self.notify_all(&topology).await;
             }
         }
@@ -126,7 +135,7 @@ impl Fencer {
     /// serving.
     fn is_sender(&self, topology: &Topology) -> bool {
         topology.nodes_in(NodeState::Active).len() <= MAX_VOTERS
-            || votes_in_meta(&self.service.knowledge.lock(), self.service.knowledge.id())
+            || is_meta_voter(&self.service.knowledge.lock(), self.service.knowledge.id())
     }
 
     /// Sends the recovery notice to all lost nodes, and returns any additional addresses that they
@@ -140,11 +149,11 @@ impl Fencer {
             };
             Some((node.id.0, (node.incarnation.0, peer)))
         };
-        let notice = encode(&PeerRequest::Recovered(Notice {
+        let notice = encode(&PeerRequest::Recovered(RecoveryNotice {
             survivors: members(topology).filter_map(located).collect(),
             was_run_elsewhere: topology.settings().contains_key(exclusion::ELSEWHERE_SETTING),
             cluster: topology.cluster().0,
-            excluded: exclusion::ids(&exclusion::of(topology)),
+            excluded: exclusion::ids(&exclusion::excluded_nodes(topology)),
             addresses: self.addresses.clone(),
         }));
         let mut targets = self.addresses.clone();
@@ -155,7 +164,7 @@ impl Fencer {
             self.contacts.push_back(contact);
         }
         let targets = &targets - &addresses_of_members(topology);
-        let timeout = self.service.knowledge.timing().of(SILENCE);
+        let timeout = self.service.knowledge.timing().scale(LOST_NODE_TIMEOUT);
         let sent =
             targets.iter().map(|to| tokio::time::timeout(timeout, self.send(to, notice.clone())));
         let answers = join_all(sent).await;
@@ -173,13 +182,14 @@ impl Fencer {
 
     /// Stores the addresses of lost nodes in the topology. Failures are ignored, because the next
     /// round retries.
-    async fn log_addresses(&self, topology: &Topology) {
+    async fn persist_addresses(&self, topology: &Topology) {
         let name = exclusion::ADDRESSES_SETTING.to_owned();
         let old = topology.settings().get(&name).cloned();
         let new = Some(Vec::from_iter(self.addresses.clone()).join(" "));
         let request = PeerRequest::Admin(AdminRequest::SetSetting { name, old, new });
-        let timeout = self.service.knowledge.timing().of(INTERVAL);
-        let _ = tokio::time::timeout(timeout, self.service.meta_client.ask(request)).await;
+        let timeout = self.service.knowledge.timing().scale(INTERVAL);
+        let _ =
+            tokio::time::timeout(timeout, self.service.meta_client.send_to_leader(request)).await;
     }
 
     /// Sends a notice without identifying as a node, because regular node connections cannot reach
@@ -187,6 +197,6 @@ impl Fencer {
     async fn send(&self, address: &str, notice: Bytes) -> Result<Bytes, Error> {
         let options = &self.service.context.options;
         let Identity { node, incarnation, .. } = self.service.identity;
-        joining::say_as(options, Some(node), incarnation, address, notice).await
+        joining::send_as_nonmember_from(options, Some(node), incarnation, address, notice).await
     }
 }

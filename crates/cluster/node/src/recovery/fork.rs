@@ -24,21 +24,21 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use aryavarth::{Create, KvStore, Options, Timekeeper, WriteBatch};
-use aryavarth_replication::engine::forced::{self, Restart};
+use aryavarth_replication::engine::forced::{self, ForcedRestart};
 use aryavarth_replication::{EngineStore, EntryId, NodeStore};
 use aryavarth_topology::{
-    Address, Change, ClusterId, ClusterVersion, META_GROUP, Mode, Node, NodeId, NodeState, ShardId,
-    Sharding, Slots, Topology,
+    Address, ClusterId, ClusterVersion, META_GROUP, Mode, Node, NodeId, NodeState, ShardId,
+    Sharding, Slots, Topology, TopologyChange,
 };
 
-use super::plan::{Plan, Scope, Source, Survivors};
+use super::plan::{RecoveryPlan, RecoveryScope, RecoverySource, Survivors};
 use super::survivor::replica_of;
 use crate::data_dir::DataDir;
 use crate::error::NodeError;
-use crate::files::identity_file::{IdentityFile, Phase, StoreContent};
+use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreContent};
 use crate::files::{saved_topology, unfinished_fork};
 use crate::membership::claims::UNCONFIRMED_MARK;
-use crate::messages::recovery::Survivor;
+use crate::messages::recovery::SurvivorReport;
 use crate::meta_group::stored_topology;
 use crate::repair::{differences, replacement};
 use crate::shards::splitting;
@@ -46,7 +46,7 @@ use crate::{exclusion, reserved};
 
 /// The cluster that [`fork`] has created.
 #[derive(Clone, Debug)]
-pub struct Fork {
+pub struct ForkedCluster {
     /// The id of the cluster from which the directories were copied.
     pub origin: ClusterId,
     /// The topology of the new cluster.
@@ -84,11 +84,11 @@ type Directories = BTreeMap<NodeId, Directory>;
 /// # Errors
 /// Returns [`NodeError::Refused`] if the directories do not belong together or lack a shard, and
 /// [`NodeError::Store`] if a store is in use. Nothing has been modified in either case.
-pub fn fork(data_dirs: &[DataDir], options: &Options) -> Result<Fork, NodeError> {
+pub fn fork(data_dirs: &[DataDir], options: &Options) -> Result<ForkedCluster, NodeError> {
     let directories = open_all(data_dirs, options)?;
     let origin = common_origin(&directories)?;
     let topology = newest_topology(&directories)?;
-    ClusterVersion::NEWEST.check_runs_in(topology.version())?;
+    ClusterVersion::NEWEST.check_compatible_with(topology.version())?;
     let plan = choose_replicas(&directories, &topology)?;
     check_complete(&directories, &topology, &plan).map_err(|why| refusal(&why))?;
 
@@ -101,7 +101,7 @@ pub fn fork(data_dirs: &[DataDir], options: &Options) -> Result<Fork, NodeError>
             "{why}. No node starts on these directories until a fork has succeeded"
         ))
     })?;
-    let cluster = ClusterId(data_dirs[0].draw());
+    let cluster = ClusterId(data_dirs[0].random_nonzero());
     let topology = forked_topology(&directories, topology, &plan)?.with_cluster(cluster);
     restart_groups(&directories, &topology, &plan)?;
     let nodes = directories.values().map(|directory| directory.join(&topology, &plan));
@@ -110,7 +110,7 @@ pub fn fork(data_dirs: &[DataDir], options: &Options) -> Result<Fork, NodeError>
         directory.store.close()?;
         unfinished_fork::finish(&directory.data_dir)?;
     }
-    Ok(Fork { origin, topology, nodes })
+    Ok(ForkedCluster { origin, topology, nodes })
 }
 
 fn refusal(why: &str) -> NodeError {
@@ -164,19 +164,22 @@ fn newest_topology(directories: &Directories) -> Result<Topology, NodeError> {
 }
 
 /// Chooses the replica from which each Raft group is restarted.
-fn choose_replicas(directories: &Directories, topology: &Topology) -> Result<Plan, NodeError> {
+fn choose_replicas(
+    directories: &Directories,
+    topology: &Topology,
+) -> Result<RecoveryPlan, NodeError> {
     let mut survivors = Survivors::new();
     for (node, directory) in directories {
-        let mut survivor = Survivor::default();
+        let mut survivor = SurvivorReport::default();
         // Skip divergent replicas, because their records are known to be wrong and no other replica
         // would remain to repair them.
-        let odd = differences::odd_shards(&directory.data_dir, *node);
+        let odd = differences::divergent_shards(&directory.data_dir, *node);
         for shard in directory.groups.shards().into_iter().filter(|shard| !odd.contains(shard)) {
             survivor.replicas.insert(shard.0, replica_of(&directory.groups, shard)?);
         }
         survivors.insert(node.0, survivor);
     }
-    Plan::of_groups(topology.shards(), survivors, Scope::All)
+    RecoveryPlan::with_scope(topology.shards(), survivors, RecoveryScope::All)
 }
 
 /// Checks that all directories belong to members, and that each shard has a usable replica among
@@ -184,7 +187,7 @@ fn choose_replicas(directories: &Directories, topology: &Topology) -> Result<Pla
 fn check_complete(
     directories: &Directories,
     topology: &Topology,
-    plan: &Plan,
+    plan: &RecoveryPlan,
 ) -> Result<(), String> {
     let is_member = |node| topology.node(node).is_some_and(|it| it.state != NodeState::Gone);
     if let Some(removed) = directories.values().find(|directory| !is_member(directory.node)) {
@@ -194,13 +197,13 @@ fn check_complete(
             removed.node
         ));
     }
-    let inconsistent = plan.inconsistent();
+    let inconsistent = plan.inconsistent_shards();
     for (&shard, &(_, source)) in plan.groups.iter().filter(|(shard, _)| **shard != META_GROUP.0) {
         let voters = topology.replicas(ShardId(shard)).map(|group| &group.voters);
         // The replica on a node that has left the group may be arbitrarily old.
         let has_voter =
             voters.is_none_or(|it| it.iter().any(|voter| directories.contains_key(voter)));
-        if source != Source::Replica || !has_voter || inconsistent.contains(&shard) {
+        if source != RecoverySource::Replica || !has_voter || inconsistent.contains(&shard) {
             let missing = match topology.mode() {
                 Mode::Replicated => "the data".to_owned(),
                 Mode::Sharded => format!("shard {shard}"),
@@ -219,10 +222,13 @@ fn check_complete(
 
 /// Applies the whole log of each chosen replica, because any of its entries may have been
 /// acknowledged. Returns the final topology and plan, which these entries may have changed.
-fn apply_logs(directories: &Directories, mut plan: Plan) -> Result<(Topology, Plan), NodeError> {
+fn apply_logs(
+    directories: &Directories,
+    mut plan: RecoveryPlan,
+) -> Result<(Topology, RecoveryPlan), NodeError> {
     loop {
         for (&shard, &(node, source)) in &plan.groups {
-            if source == Source::Replica {
+            if source == RecoverySource::Replica {
                 forced::apply_all(&directories[&NodeId(node)].groups, ShardId(shard))?;
             }
         }
@@ -239,27 +245,27 @@ fn apply_logs(directories: &Directories, mut plan: Plan) -> Result<(Topology, Pl
 fn forked_topology(
     directories: &Directories,
     mut topology: Topology,
-    plan: &Plan,
+    plan: &RecoveryPlan,
 ) -> Result<Topology, NodeError> {
     let mut changes = Vec::from(exclusion::changes_of_fork());
     for (shard, group) in topology.groups() {
-        changes.extend(group.running.clone().map(|step| Change::AbortMove { shard, step }));
-        changes.push(Change::PinLeader { shard, leader: None });
+        changes.extend(group.running.clone().map(|step| TopologyChange::AbortMove { shard, step }));
+        changes.push(TopologyChange::PinLeader { shard, leader: None });
     }
     let mut previous = META_GROUP;
     for (&shard, &(node, _)) in &plan.groups {
         let shard = ShardId(shard);
         if topology.replicas(shard).is_none() {
-            changes.push(Change::Split { shard: previous, into: shard });
+            changes.push(TopologyChange::Split { shard: previous, into: shard });
         }
-        changes.push(Change::AdoptVoters { shard, voters: [NodeId(node)].into() });
+        changes.push(TopologyChange::AdoptVoters { shard, voters: [NodeId(node)].into() });
         previous = shard;
     }
     let (kept, left_out): (Vec<&Node>, Vec<&Node>) =
         topology.nodes().partition(|node| directories.contains_key(&node.id));
     for &Node { id: node, .. } in left_out {
-        changes.push(Change::SetNodeState { node, state: NodeState::Gone });
-        changes.push(Change::RemoveNode { node });
+        changes.push(TopologyChange::SetNodeState { node, state: NodeState::Gone });
+        changes.push(TopologyChange::RemoveNode { node });
     }
     for Node { id, client, peer, .. } in kept {
         let node = *id;
@@ -267,10 +273,14 @@ fn forked_topology(
         // original cluster, which accepts the same passwords. Each node reports its real addresses
         // when it starts.
         let unknown = |old: &Address| Address::new(&format!("node-{node}.invalid"), old.port());
-        changes.push(Change::SetAddresses { node, client: unknown(client)?, peer: unknown(peer)? });
-        changes.push(Change::SetNodeState { node, state: NodeState::Active });
-        changes.push(Change::forget_leaving(node));
-        changes.push(Change::note_corruption(node, None));
+        changes.push(TopologyChange::SetAddresses {
+            node,
+            client: unknown(client)?,
+            peer: unknown(peer)?,
+        });
+        changes.push(TopologyChange::SetNodeState { node, state: NodeState::Active });
+        changes.push(TopologyChange::cancel_removal(node));
+        changes.push(TopologyChange::record_corruption(node, None));
     }
     for change in &changes {
         topology.apply(change)?;
@@ -282,9 +292,9 @@ fn forked_topology(
 fn restart_groups(
     directories: &Directories,
     topology: &Topology,
-    plan: &Plan,
+    plan: &RecoveryPlan,
 ) -> Result<(), NodeError> {
-    for (node, order) in plan.orders() {
+    for (node, order) in plan.restart_orders() {
         let node = NodeId(node);
         let groups = &directories[&node].groups;
         let shard = ShardId(order.shard);
@@ -296,7 +306,7 @@ fn restart_groups(
             effects.set(reserved::TOPOLOGY, topology.encode());
         }
         let address = topology.node(node).map(|node| node.peer.to_string()).unwrap_or_default();
-        let restart = Restart {
+        let restart = ForcedRestart {
             shard,
             base: EntryId::new(order.base.0, order.base.1),
             member: (node, address),
@@ -304,7 +314,7 @@ fn restart_groups(
             // No shard needs to inherit keys from this one, because each has its own replica. No
             // group is therefore left waiting for a lost node.
             heirs: BTreeSet::new(),
-            lost: topology.next_node(),
+            lost: topology.next_node_id(),
             effects,
         };
         restart.write(groups)?;
@@ -323,8 +333,10 @@ impl Directory {
         // A volume snapshot that was started by mistake may have been marked for replacement as a
         // rolled-back disk. Use its former identity, because the store stays intact until the
         // cluster approves the replacement.
-        let identity_file = replacement::former(identity_file).unwrap_or(identity_file);
-        let Phase::Member { cluster, node, shards: sharding, replicas } = identity_file.phase
+        let identity_file =
+            replacement::identity_before_replacement(identity_file).unwrap_or(identity_file);
+        let MembershipPhase::Member { cluster, node, shards: sharding, replicas } =
+            identity_file.phase
         else {
             return Err(refusal(&format!("{name} has not joined a cluster yet: leave it out")));
         };
@@ -338,10 +350,10 @@ impl Directory {
             KvStore::open_with(data_dir.directory(), options.timekeeper(Timekeeper::Cluster))?;
         let slots = Arc::<Slots>::default();
         slots.set_sharding(sharding);
-        let groups = reserved::store_of_groups(store.clone(), &slots);
+        let groups = reserved::build_engine_store(store.clone(), &slots);
         Ok(Directory {
             groups: splitting::follow_splits(groups, &slots, sharding, &Arc::default())?,
-            origin: unfinished_fork::origin(data_dir)?.unwrap_or(cluster),
+            origin: unfinished_fork::original_cluster_id(data_dir)?.unwrap_or(cluster),
             data_dir: data_dir.clone(),
             identity_file,
             cluster,
@@ -358,7 +370,7 @@ impl Directory {
     /// Makes the directory a node of the new cluster. The replicas that were not chosen are
     /// discarded, because two of them could otherwise elect a leader of their own. The node deletes
     /// their keys after it has started.
-    fn join(&self, topology: &Topology, plan: &Plan) -> Result<ForkedNode, NodeError> {
+    fn join(&self, topology: &Topology, plan: &RecoveryPlan) -> Result<ForkedNode, NodeError> {
         let mut shards = Vec::new();
         for shard in self.groups.shards() {
             if plan.groups.get(&shard.0).is_none_or(|(node, _)| *node != self.node.0) {
@@ -372,7 +384,7 @@ impl Directory {
             true => StoreContent::Replicas,
             false => StoreContent::Nothing,
         };
-        let phase = Phase::Member {
+        let phase = MembershipPhase::Member {
             cluster: topology.cluster(),
             node: self.node,
             shards: self.sharding,

@@ -42,12 +42,12 @@ use aryavarth_replication::Timeout;
 use aryavarth_topology::{META_GROUP, NodeId, Topology};
 use futures_util::future::{join_all, try_join_all};
 
-use self::plan::{Plan, Survivors};
+use self::plan::{RecoveryPlan, Survivors};
 use crate::error::NodeError;
 use crate::exclusion;
-use crate::messages::recovery::{NodeRecord, Request};
+use crate::messages::recovery::{NodeRecord, RecoveryRequest};
 use crate::messages::{PeerRequest, PeerResponse};
-use crate::recovery::service::{RecoveryService, SILENCE};
+use crate::recovery::service::{LOST_NODE_TIMEOUT, RecoveryService};
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How long a surviving node may take to execute one recovery step.
@@ -61,7 +61,7 @@ const MAX_ROUNDS: usize = 8;
 
 /// A description of a recovery plan, together with the code that confirms it.
 #[derive(Clone, Debug)]
-pub struct Recovery {
+pub struct RecoverySummary {
     /// The plan as shown to the operator, with one line per lost node, readmitted node and
     /// recovered group.
     pub lines: Vec<String>,
@@ -74,7 +74,7 @@ pub struct Recovery {
 pub(crate) async fn recover(
     service: &Arc<RecoveryService>,
     code: Option<&str>,
-) -> Result<Recovery, NodeError> {
+) -> Result<RecoverySummary, NodeError> {
     let (topology, survivors) = find_survivors(service).await?;
     let nodes: BTreeSet<u64> = survivors.keys().copied().collect();
     let lost_nodes = || topology.nodes().filter(|node| !nodes.contains(&node.id.0));
@@ -86,11 +86,12 @@ pub(crate) async fn recover(
     let records = survivors.values().map(|survivor| survivor.record.clone());
     let readmitted: Vec<NodeRecord> =
         records.filter(|it| it.needs_readmission(&topology)).collect();
-    let plan = Plan::new(topology.shards(), survivors)?;
+    let plan = RecoveryPlan::new(topology.shards(), survivors)?;
     if plan.groups.is_empty() {
         return Err(nothing_to_recover(&topology));
     }
-    ask_all(service, &nodes, &PeerRequest::Recovery(Request::CheckSilent(lost.clone()))).await?;
+    ask_all(service, &nodes, &PeerRequest::Recovery(RecoveryRequest::CheckSilent(lost.clone())))
+        .await?;
     let lines = lost_nodes().map(|node| {
         format!("node {} ({}): does not answer; removed for good", node.id, node.client)
     });
@@ -100,9 +101,9 @@ pub(crate) async fn recover(
         &lost,
         &readmitted,
         &plan.groups,
-        plan.inconsistent(),
+        plan.inconsistent_shards(),
     ));
-    let recovery = Recovery {
+    let recovery = RecoverySummary {
         lines: lines.chain(plan.describe(&topology)).collect(),
         code: format!("{:08x}", digest >> 32),
     };
@@ -161,24 +162,28 @@ async fn find_survivors(
 async fn if_answering(service: &RecoveryService, node: NodeId) -> Option<u64> {
     let answered = async {
         while node != service.knowledge.id()
-            && service.peers.ask(node, &PeerRequest::Health, SILENCE).await.is_err()
+            && service
+                .peers
+                .send_request(node, &PeerRequest::Health, LOST_NODE_TIMEOUT)
+                .await
+                .is_err()
         {
             tokio::time::sleep(RETRY_DELAY).await;
         }
         node.0
     };
-    tokio::time::timeout(service.knowledge.timing().of(SILENCE), answered).await.ok()
+    tokio::time::timeout(service.knowledge.timing().scale(LOST_NODE_TIMEOUT), answered).await.ok()
 }
 
 async fn reports(
     service: &Arc<RecoveryService>,
     nodes: &BTreeSet<u64>,
 ) -> Result<Survivors, NodeError> {
-    let answers = ask_all(service, nodes, &PeerRequest::Recovery(Request::Report)).await?;
+    let answers = ask_all(service, nodes, &PeerRequest::Recovery(RecoveryRequest::Report)).await?;
     let mut survivors = Survivors::new();
     for (node, answer) in nodes.iter().zip(answers) {
-        let PeerResponse::Survivor(survivor) = answer else { return Err(answer.refusal()) };
-        service.meta.note_topology(Topology::decode(&survivor.topology)?);
+        let PeerResponse::Survivor(survivor) = answer else { return Err(answer.into_error()) };
+        service.meta.install_topology(Topology::decode(&survivor.topology)?);
         survivors.insert(*node, *survivor);
     }
     Ok(survivors)
@@ -190,17 +195,17 @@ async fn execute(
     nodes: &BTreeSet<u64>,
     mut lost: BTreeSet<u64>,
     readmitted: &[NodeRecord],
-    confirmed: &Plan,
+    confirmed: &RecoveryPlan,
 ) -> Result<(), NodeError> {
     let has_meta_group = !confirmed.groups.contains_key(&META_GROUP.0);
     if !has_meta_group {
-        let next = exclusion::next_node(topology).0;
+        let next = exclusion::next_node_id(topology).0;
         lost.extend(next..next.saturating_add(UNKNOWN_NODES));
     }
-    ask_all(service, nodes, &PeerRequest::Recovery(Request::Exclude(lost.clone()))).await?;
+    ask_all(service, nodes, &PeerRequest::Recovery(RecoveryRequest::Exclude(lost.clone()))).await?;
     if has_meta_group {
-        let request = Request::RemoveExcluded(readmitted.to_vec());
-        accepted(service.meta_client.ask(PeerRequest::Recovery(request)).await)?;
+        let request = RecoveryRequest::RemoveExcluded(readmitted.to_vec());
+        accepted(service.meta_client.send_to_leader(PeerRequest::Recovery(request)).await)?;
     }
     let mut recovered = BTreeSet::new();
     for _ in 0..MAX_ROUNDS {
@@ -208,23 +213,23 @@ async fn execute(
         // were excluded.
         let survivors = reports(service, nodes).await?;
         let topology = service.knowledge.topology().ok_or(NodeError::NoCluster)?;
-        let mut plan = Plan::new(topology.shards(), survivors)?;
+        let mut plan = RecoveryPlan::new(topology.shards(), survivors)?;
         // Skip groups that already have a quorum, because they may be moving to newly joined nodes
         // that were not queried.
-        plan.groups.retain(|shard, _| !confirmed.is_intact(*shard) && !recovered.contains(shard));
+        plan.groups.retain(|shard, _| !confirmed.has_quorum(*shard) && !recovered.contains(shard));
         plan.skip_new_groups(confirmed, &lost);
         if plan.groups.is_empty() {
             return Ok(());
         }
-        if !plan.emptied().is_subset(&confirmed.emptied())
-            || !plan.inconsistent().is_subset(&confirmed.inconsistent())
+        if !plan.emptied_groups().is_subset(&confirmed.emptied_groups())
+            || !plan.inconsistent_shards().is_subset(&confirmed.inconsistent_shards())
         {
             break;
         }
         ask_all(service, nodes, &PeerRequest::Adopt(topology.encode())).await?;
-        for (node, order) in plan.orders() {
+        for (node, order) in plan.restart_orders() {
             recovered.insert(order.shard);
-            let request = Request::Force(order, readmitted.to_vec());
+            let request = RecoveryRequest::Force(order, readmitted.to_vec());
             ask(service, node, &PeerRequest::Recovery(request)).await?;
         }
     }
@@ -246,15 +251,15 @@ async fn ask(
 ) -> Result<PeerResponse, NodeError> {
     accepted(match NodeId(node) {
         node if node == service.knowledge.id() => {
-            service.meta_client.ask_self(request.clone()).await
+            service.meta_client.handle_locally(request.clone()).await
         }
-        node => service.peers.ask(node, request, STEP_TIMEOUT).await?,
+        node => service.peers.send_request(node, request, STEP_TIMEOUT).await?,
     })
 }
 
 fn accepted(response: PeerResponse) -> Result<PeerResponse, NodeError> {
     match response {
-        PeerResponse::Refused(_) | PeerResponse::Later(_) => Err(response.refusal()),
+        PeerResponse::Refused(_) | PeerResponse::Later(_) => Err(response.into_error()),
         response => Ok(response),
     }
 }

@@ -7,15 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use aryavarth_topology::{META_GROUP, ShardId, ShardMap, Sharding, Topology};
 
 use crate::error::NodeError;
-use crate::messages::recovery::{Force, Replica, Survivor};
+use crate::messages::recovery::{ForcedRestartOrder, SurvivingReplica, SurvivorReport};
 
 /// The reports of the surviving nodes, keyed by node id.
-pub(super) type Survivors = BTreeMap<u64, Survivor>;
+pub(super) type Survivors = BTreeMap<u64, SurvivorReport>;
 
 /// Where a recovered group gets its keys from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Source {
-    /// The keys come from the group's [best](Plan::best) surviving replica.
+pub(super) enum RecoverySource {
+    /// The keys come from the group's [best](RecoveryPlan::best) surviving replica.
     Replica,
     /// The keys come from a replica of the given parent shard that predates the split.
     Parent(u16),
@@ -24,50 +24,51 @@ pub(super) enum Source {
 
 /// The groups that a plan restarts from a single replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Scope {
+pub(super) enum RecoveryScope {
     /// Only the groups that have lost their quorum, as in a recovery.
     WithoutMajority,
     /// All groups, as in a fork.
     All,
 }
 
-pub(super) struct Plan {
+pub(super) struct RecoveryPlan {
     survivors: Survivors,
     /// All known shards, including any from splits that the topology does not record yet.
     shards: ShardMap,
     /// The groups to recover, each with the node on which it restarts and the source of its keys.
-    pub groups: BTreeMap<u16, (u64, Source)>,
+    pub groups: BTreeMap<u16, (u64, RecoverySource)>,
 }
 
-impl Plan {
+impl RecoveryPlan {
     /// Plans the recovery of all groups that have lost their quorum.
     ///
     /// # Errors
     /// Returns [`NodeError::Later`] while a group that has a quorum has yet to apply a split.
-    pub fn new(shards: ShardMap, survivors: Survivors) -> Result<Plan, NodeError> {
-        Plan::of_groups(shards, survivors, Scope::WithoutMajority)
+    pub fn new(shards: ShardMap, survivors: Survivors) -> Result<RecoveryPlan, NodeError> {
+        RecoveryPlan::with_scope(shards, survivors, RecoveryScope::WithoutMajority)
     }
 
     /// Builds a plan by choosing a node and a data source for each group in `scope`.
-    pub fn of_groups(
+    pub fn with_scope(
         mut shards: ShardMap,
         survivors: Survivors,
-        scope: Scope,
-    ) -> Result<Plan, NodeError> {
-        let possible = 1..=shards.most().get();
+        scope: RecoveryScope,
+    ) -> Result<RecoveryPlan, NodeError> {
+        let possible = 1..=shards.max_shards().get();
         for (shard, replica) in survivors.values().flat_map(|survivor| &survivor.replicas) {
             let known = replica.split_off.iter().chain([shard]).filter(|it| possible.contains(it));
-            known.for_each(|shard| _ = shards.open(ShardId(*shard)));
+            known.for_each(|shard| _ = shards.add_shard(ShardId(*shard)));
         }
-        let mut plan = Plan { survivors, shards, groups: BTreeMap::new() };
+        let mut plan = RecoveryPlan { survivors, shards, groups: BTreeMap::new() };
         for ShardId(shard) in shards.groups() {
             let choice = match plan.newest(shard).zip(plan.best(shard)) {
                 Some(((_, newest), _))
-                    if scope == Scope::WithoutMajority && plan.has_majority(shard, newest) =>
+                    if scope == RecoveryScope::WithoutMajority
+                        && plan.has_majority(shard, newest) =>
                 {
                     continue;
                 }
-                Some((_, (node, _))) => (node, Source::Replica),
+                Some((_, (node, _))) => (node, RecoverySource::Replica),
                 None => plan.without_replica(shard).ok_or_else(|| {
                     NodeError::Later(format!("shard {shard} is still being split off"))
                 })?,
@@ -77,20 +78,20 @@ impl Plan {
         Ok(plan)
     }
 
-    fn replicas(&self, shard: u16) -> impl Iterator<Item = (u64, &Replica)> {
+    fn replicas(&self, shard: u16) -> impl Iterator<Item = (u64, &SurvivingReplica)> {
         self.survivors.iter().filter_map(move |(node, it)| Some((*node, it.replicas.get(&shard)?)))
     }
 
     /// Returns the replica that Raft would elect. Terms are compared first, because a longer log
     /// from an earlier term ends with entries that were never committed.
-    fn newest(&self, shard: u16) -> Option<(u64, &Replica)> {
+    fn newest(&self, shard: u16) -> Option<(u64, &SurvivingReplica)> {
         self.newest_of(self.replicas(shard))
     }
 
     fn newest_of<'p>(
         &self,
-        replicas: impl Iterator<Item = (u64, &'p Replica)>,
-    ) -> Option<(u64, &'p Replica)> {
+        replicas: impl Iterator<Item = (u64, &'p SurvivingReplica)>,
+    ) -> Option<(u64, &'p SurvivingReplica)> {
         let whole = replicas.filter(|(_, replica)| replica.last.is_some());
         whole.max_by_key(|(node, it)| (it.last, !self.survivors[node].is_corrupt, Reverse(*node)))
     }
@@ -98,7 +99,7 @@ impl Plan {
     /// Returns the replica to recover from, which is normally the newest. If a snapshot left that
     /// one with partial effects of later entries, a consistent replica is preferred, unless it lags
     /// by more than that many entries or has missed a split.
-    fn best(&self, shard: u16) -> Option<(u64, &Replica)> {
+    fn best(&self, shard: u16) -> Option<(u64, &SurvivingReplica)> {
         let (node, newest) = self.newest(shard)?;
         let Some(horizon) = newest.horizon else { return Some((node, newest)) };
         let partial = horizon.saturating_sub(newest.last_index());
@@ -110,7 +111,7 @@ impl Plan {
         self.newest_of(better).or(Some((node, newest)))
     }
 
-    fn has_majority(&self, shard: u16, newest: &Replica) -> bool {
+    fn has_majority(&self, shard: u16, newest: &SurvivingReplica) -> bool {
         let holders: BTreeSet<u64> = self.replicas(shard).map(|(node, _)| node).collect();
         newest.voter_sets.iter().all(|voters| 2 * (voters & &holders).len() > voters.len())
     }
@@ -121,46 +122,50 @@ impl Plan {
 
     /// Returns whether a replica of `parent` still contains the keys of `shard`, because it has not
     /// applied that split.
-    fn covers(&self, parent: u16, replica: &Replica, shard: u16) -> bool {
+    fn covers(&self, parent: u16, replica: &SurvivingReplica, shard: u16) -> bool {
         let end = replica.split_off.first().copied().unwrap_or(u16::MAX);
         self.can_split(parent) && replica.last.is_some() && parent < shard && shard < end
     }
 
-    fn without_replica(&self, shard: u16) -> Option<(u64, Source)> {
+    fn without_replica(&self, shard: u16) -> Option<(u64, RecoverySource)> {
         for parent in (1..shard).rev() {
             if let Some((node, replica)) = self.best(parent)
                 && self.covers(parent, replica, shard)
             {
-                return self.groups.contains_key(&parent).then_some((node, Source::Parent(parent)));
+                return self
+                    .groups
+                    .contains_key(&parent)
+                    .then_some((node, RecoverySource::Parent(parent)));
             }
         }
         let free = self.survivors.iter().filter(|(_, survivor)| {
             !survivor.replicas.iter().any(|(parent, replica)| self.covers(*parent, replica, shard))
         });
-        free.cycle().nth(shard.into()).map(|(node, _)| (*node, Source::Nothing))
+        free.cycle().nth(shard.into()).map(|(node, _)| (*node, RecoverySource::Nothing))
     }
 
     /// Returns the restart orders that can be executed now, each with its target node. The meta
     /// group comes first. Shards without data are deferred, because applying other shards' logs may
     /// still split them off.
-    pub fn orders(&self) -> Vec<(u64, Force)> {
-        let has_data = self.groups.values().any(|(_, source)| *source == Source::Replica);
+    pub fn restart_orders(&self) -> Vec<(u64, ForcedRestartOrder)> {
+        let has_data = self.groups.values().any(|(_, source)| *source == RecoverySource::Replica);
         let due = self.groups.iter().filter(|(shard, (_, source))| match source {
-            Source::Replica => true,
-            Source::Parent(_) => false,
-            Source::Nothing => **shard == META_GROUP.0 || !has_data,
+            RecoverySource::Replica => true,
+            RecoverySource::Parent(_) => false,
+            RecoverySource::Nothing => **shard == META_GROUP.0 || !has_data,
         });
         due.map(|(shard, (node, _))| (*node, self.order(*shard))).collect()
     }
 
-    fn order(&self, shard: u16) -> Force {
+    fn order(&self, shard: u16) -> ForcedRestartOrder {
         let ends = || self.replicas(shard).filter_map(|(_, replica)| replica.last);
         let terms = self.survivors.values().filter_map(|it| it.terms.get(&shard).copied());
         let term = terms.chain(ends().map(|(term, _)| term)).max().unwrap_or(0);
         let index = ends().map(|(_, index)| index).fold(self.committed(shard), u64::max);
         let later = self.shards.shards().map(|it| it.0);
-        let heirs = self.groups.iter().filter(|(_, (_, source))| *source == Source::Parent(shard));
-        Force {
+        let heirs =
+            self.groups.iter().filter(|(_, (_, source))| *source == RecoverySource::Parent(shard));
+        ForcedRestartOrder {
             shard,
             last: self.best(shard).and_then(|(_, replica)| replica.last),
             base: (term + 1, index + 1),
@@ -179,14 +184,14 @@ impl Plan {
     }
 
     /// Returns whether the group is known to this plan and still has a quorum.
-    pub fn is_intact(&self, shard: u16) -> bool {
+    pub fn has_quorum(&self, shard: u16) -> bool {
         self.shards.groups().any(|known| known.0 == shard) && !self.groups.contains_key(&shard)
     }
 
     /// Drops groups that are missing from the `earlier` plan, unless a `lost` node votes in them.
     /// They come from a concurrent split, and other survivors may be about to create their
     /// replicas.
-    pub fn skip_new_groups(&mut self, earlier: &Plan, lost: &BTreeSet<u64>) {
+    pub fn skip_new_groups(&mut self, earlier: &RecoveryPlan, lost: &BTreeSet<u64>) {
         let mut groups = std::mem::take(&mut self.groups);
         groups.retain(|shard, _| {
             let mut voter_sets = self.replicas(*shard).flat_map(|(_, it)| &it.voter_sets);
@@ -196,16 +201,18 @@ impl Plan {
     }
 
     /// Returns the groups that lose all their keys under this plan.
-    pub fn emptied(&self) -> BTreeSet<u16> {
-        let emptied = self.groups.iter().filter(|(_, (_, source))| *source == Source::Nothing);
+    pub fn emptied_groups(&self) -> BTreeSet<u16> {
+        let emptied =
+            self.groups.iter().filter(|(_, (_, source))| *source == RecoverySource::Nothing);
         emptied.map(|(shard, _)| *shard).collect()
     }
 
     /// Returns the shards that would restart from an inconsistent replica, whose records reflect
     /// different points in time.
-    pub fn inconsistent(&self) -> BTreeSet<u16> {
+    pub fn inconsistent_shards(&self) -> BTreeSet<u16> {
         let inconsistent = self.groups.iter().filter(|(shard, (_, source))| {
-            let origin = if let Source::Parent(parent) = source { *parent } else { **shard };
+            let origin =
+                if let RecoverySource::Parent(parent) = source { *parent } else { **shard };
             origin != META_GROUP.0 && self.best(origin).is_some_and(|(_, it)| it.horizon.is_some())
         });
         inconsistent.map(|(shard, _)| *shard).collect()
@@ -213,7 +220,7 @@ impl Plan {
 
     /// Returns one line per recovered group that tells the operator which data may be lost.
     pub fn describe(&self, topology: &Topology) -> impl Iterator<Item = String> {
-        let inconsistent = self.inconsistent();
+        let inconsistent = self.inconsistent_shards();
         let mode = topology.mode();
         self.groups.iter().map(move |(&shard, &(node, source))| {
             let slots = (shard != META_GROUP.0).then(|| self.shards.slots_of(ShardId(shard)));
@@ -226,27 +233,27 @@ impl Plan {
             };
             let last = self.best(shard).map_or(0, |(_, replica)| replica.last_index());
             let group = topology.replicas(ShardId(shard));
-            let has_left = group.is_some_and(|group| group.holders().all(|it| it.0 != node));
+            let has_left = group.is_some_and(|group| group.replica_nodes().all(|it| it.0 != node));
             let loss = match (source, self.committed(shard).saturating_sub(last)) {
                 _ if inconsistent.contains(&shard) => "its copy IS INCONSISTENT, as it was catching up by a \
                      snapshot: keys may be old or missing, and transactions and collections incomplete"
                     .to_owned(),
-                (Source::Replica, _) if has_left => format!(
+                (RecoverySource::Replica, _) if has_left => format!(
                     "its copy IS OUTDATED, as the node had {}: all writes after its entry {last} ARE LOST",
  mode.choose("left the shard", "given it up")
                 ),
-                (Source::Replica, 0) => format!("acknowledged writes after its entry {last} may be lost"),
-                (Source::Replica, missing) => format!(
+                (RecoverySource::Replica, 0) => format!("acknowledged writes after its entry {last} may be lost"),
+                (RecoverySource::Replica, missing) => format!(
                     "acknowledged writes after its entry {last} ARE LOST: {missing} or more entries"
                 ),
-                (Source::Parent(parent), _) => {
+                (RecoverySource::Parent(parent), _) => {
                     format!("all writes since it was split off shard {parent} ARE LOST")
                 }
-                (Source::Nothing, _) => "no copy is left: ALL ITS KEYS ARE LOST".to_owned(),
+                (RecoverySource::Nothing, _) => "no copy is left: ALL ITS KEYS ARE LOST".to_owned(),
             };
             let (first, end) = slots.into_inner();
             let slots = mode.choose(format!(" (slots {first}-{end})"), String::new());
-format!("{}{slots}: continues on node {node}; {loss}", mode.name(ShardId(shard)))
+format!("{}{slots}: continues on node {node}; {loss}", mode.group_display_name(ShardId(shard)))
         })
     }
 }
@@ -256,19 +263,24 @@ mod tests {
     use aryavarth_topology::ShardCount;
 
     use super::*;
-    use crate::messages::recovery::Entry;
+    use crate::messages::recovery::TermAndIndex;
 
     /// Returns the restart order for shard 1, given the last log entries of its replicas on nodes
     /// 1, 2 and so on.
-    fn order(voter_sets: &[&[u64]], ends: &[Option<Entry>]) -> Option<(u64, Force)> {
-        let survivor = |last: &Option<Entry>| {
+    fn order(
+        voter_sets: &[&[u64]],
+        ends: &[Option<TermAndIndex>],
+    ) -> Option<(u64, ForcedRestartOrder)> {
+        let survivor = |last: &Option<TermAndIndex>| {
             let voter_sets = voter_sets.iter().map(|it| it.iter().copied().collect()).collect();
-            let replica = Replica { last: *last, voter_sets, ..Replica::default() };
-            Survivor { replicas: [(1, replica)].into(), ..Survivor::default() }
+            let replica =
+                SurvivingReplica { last: *last, voter_sets, ..SurvivingReplica::default() };
+            SurvivorReport { replicas: [(1, replica)].into(), ..SurvivorReport::default() }
         };
-        let shards = Sharding::Fixed(ShardCount::new(1).unwrap()).first();
-        let plan = Plan::new(shards, (1..).zip(ends.iter().map(survivor)).collect()).unwrap();
-        plan.orders().into_iter().find(|(_, order)| order.shard == 1)
+        let shards = Sharding::Fixed(ShardCount::new(1).unwrap()).initial_map();
+        let plan =
+            RecoveryPlan::new(shards, (1..).zip(ends.iter().map(survivor)).collect()).unwrap();
+        plan.restart_orders().into_iter().find(|(_, order)| order.shard == 1)
     }
 
     #[test]
@@ -284,15 +296,16 @@ mod tests {
             let survivor = |index, horizon| {
                 let last = Some((1, index));
                 let voter_sets = vec![(1..=5).collect()];
-                let replica = Replica { last, horizon, voter_sets, ..Replica::default() };
-                Survivor { replicas: [(1, replica)].into(), ..Survivor::default() }
+                let replica =
+                    SurvivingReplica { last, horizon, voter_sets, ..SurvivingReplica::default() };
+                SurvivorReport { replicas: [(1, replica)].into(), ..SurvivorReport::default() }
             };
-            let shards = Sharding::Fixed(ShardCount::new(1).unwrap()).first();
+            let shards = Sharding::Fixed(ShardCount::new(1).unwrap()).initial_map();
             let survivors = [(1, survivor(50, Some(70))), (2, survivor(index, None))];
-            let plan = Plan::new(shards, survivors.into()).unwrap();
-            let (node, order) = plan.orders().pop().unwrap();
+            let plan = RecoveryPlan::new(shards, survivors.into()).unwrap();
+            let (node, order) = plan.restart_orders().pop().unwrap();
             assert_eq!(order.base, (2, 71));
-            (node, order.last.unwrap().1, plan.inconsistent().len())
+            (node, order.last.unwrap().1, plan.inconsistent_shards().len())
         };
         assert_eq!([50, 30, 29].map(choice), [(2, 50, 0), (2, 30, 0), (1, 50, 1)]);
     }
@@ -300,18 +313,26 @@ mod tests {
     #[test]
     fn a_shard_without_a_replica_gets_the_keys_from_before_its_split() {
         let plan = |voters: &[u64]| {
-            let mut shards = Sharding::Growing(ShardCount::new(8).unwrap()).first();
-            shards.open(ShardId(3));
+            let mut shards = Sharding::Growing(ShardCount::new(8).unwrap()).initial_map();
+            shards.add_shard(ShardId(3));
             let voter_sets = vec![voters.iter().copied().collect()];
-            let replica =
-                Replica { last: Some((1, 5)), voter_sets, split_off: [6].into(), horizon: None };
-            let survivor = Survivor { replicas: [(1, replica)].into(), ..Survivor::default() };
-            Plan::new(shards, [(1, survivor)].into())
+            let replica = SurvivingReplica {
+                last: Some((1, 5)),
+                voter_sets,
+                split_off: [6].into(),
+                horizon: None,
+            };
+            let survivor =
+                SurvivorReport { replicas: [(1, replica)].into(), ..SurvivorReport::default() };
+            RecoveryPlan::new(shards, [(1, survivor)].into())
         };
         assert!(matches!(plan(&[1]), Err(NodeError::Later(_))));
         let plan = plan(&[1, 8, 9]).unwrap();
-        assert_eq!((plan.groups[&3], plan.emptied()), ((1, Source::Parent(1)), [0, 6].into()));
-        let (_, last) = plan.orders().pop().unwrap();
+        assert_eq!(
+            (plan.groups[&3], plan.emptied_groups()),
+            ((1, RecoverySource::Parent(1)), [0, 6].into())
+        );
+        let (_, last) = plan.restart_orders().pop().unwrap();
         assert_eq!((last.shard, last.later, last.heirs), (1, [3, 6].into(), [3].into()));
     }
 

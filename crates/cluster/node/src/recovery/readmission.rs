@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use aryavarth_topology::{Change, Incarnation, NewNode, NodeId, NodeState, Topology, Zone};
+use aryavarth_topology::{Incarnation, NewNode, NodeId, NodeState, Topology, TopologyChange, Zone};
 use tokio::time::Instant;
 
 use crate::error::NodeError;
@@ -16,7 +16,7 @@ use crate::recovery::service::RecoveryService;
 use crate::timeouts::FAILURE_TIMEOUT;
 
 impl NodeRecord {
-    pub(super) fn of(service: &RecoveryService) -> NodeRecord {
+    pub(super) fn for_local_node(service: &RecoveryService) -> NodeRecord {
         let options = &service.context.options;
         NodeRecord {
             id: service.knowledge.id().0,
@@ -39,11 +39,11 @@ impl NodeRecord {
 
 /// Returns the topology changes that readmit `nodes`. Apply them after excluding the lost nodes,
 /// whose addresses the readmitted nodes may now be using.
-pub(super) fn changes(nodes: &[NodeRecord]) -> Result<Vec<Change>, NodeError> {
+pub(super) fn readmission_changes(nodes: &[NodeRecord]) -> Result<Vec<TopologyChange>, NodeError> {
     let mut changes = Vec::new();
     for node in nodes {
-        changes.push(Change::forget_leaving(NodeId(node.id)));
-        changes.push(Change::ReadmitNode(NewNode {
+        changes.push(TopologyChange::cancel_removal(NodeId(node.id)));
+        changes.push(TopologyChange::ReadmitNode(NewNode {
             id: NodeId(node.id),
             incarnation: Incarnation(node.incarnation),
             client: node.client.parse()?,
@@ -60,7 +60,7 @@ pub(super) fn running_nodes(
     topology: &Topology,
 ) -> BTreeMap<u64, String> {
     let known = service.knowledge.lock();
-    let timeout = service.knowledge.timing().of(FAILURE_TIMEOUT);
+    let timeout = service.knowledge.timing().scale(FAILURE_TIMEOUT);
     let running = known.last_seen.heartbeats().filter(|(node, _)| {
         is_removed(topology, *node) && known.last_seen.is_running(*node, Instant::now(), timeout)
     });

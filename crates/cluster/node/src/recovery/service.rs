@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use aryavarth_replication::{EngineStore, Identity, Node, Timeout};
 
-use crate::base::Base;
+use crate::base::BaseComponents;
 use crate::context::NodeContext;
 use crate::error::NodeError;
 use crate::exclusion;
-use crate::knowledge::Knowledge;
+use crate::knowledge::ClusterStateCache;
 use crate::leadership::time_marks::TimeMarks;
-use crate::lifetime::Lifetime;
+use crate::lifetime::ShutdownState;
 use crate::membership::addresses::AddressGuard;
 use crate::meta_client::MetaClient;
 use crate::meta_group::MetaGroup;
@@ -19,15 +19,15 @@ use crate::peers::Peers;
 use crate::shards::service::ReplicaService;
 
 /// A node that does not answer for this long counts as lost.
-pub(super) const SILENCE: Timeout = Timeout::from_secs(5);
+pub(super) const LOST_NODE_TIMEOUT: Timeout = Timeout::from_secs(5);
 
 pub(crate) struct RecoveryService {
     pub(super) context: NodeContext,
     pub(super) identity: Identity,
     pub(super) node: Arc<Node>,
     pub(super) data: EngineStore,
-    pub(super) lifetime: Arc<Lifetime>,
-    pub(super) knowledge: Arc<Knowledge>,
+    pub(super) lifetime: Arc<ShutdownState>,
+    pub(super) knowledge: Arc<ClusterStateCache>,
     pub(super) peers: Arc<Peers>,
     pub(crate) addresses: Arc<AddressGuard>,
     pub(super) meta: Arc<MetaGroup>,
@@ -38,7 +38,7 @@ pub(crate) struct RecoveryService {
 
 impl RecoveryService {
     pub(crate) fn new(
-        base: &Base,
+        base: &BaseComponents,
         addresses: &Arc<AddressGuard>,
         clocks: &Arc<TimeMarks>,
         replicas: &Arc<ReplicaService>,
@@ -66,10 +66,11 @@ impl RecoveryService {
     }
 
     /// Shuts this node down permanently, because the cluster was recovered without it.
-    pub(crate) async fn end_this_node(&self) {
+    pub(crate) async fn shut_down_as_excluded(&self) {
         let _alone = self.replicas.lock_changes().await;
         let data_dir = &self.context.options.data_dir;
-        let why = exclusion::accept(data_dir, self.identity.cluster, self.knowledge.id());
+        let why =
+            exclusion::record_own_exclusion(data_dir, self.identity.cluster, self.knowledge.id());
         self.context.host.shutdown(why);
     }
 }

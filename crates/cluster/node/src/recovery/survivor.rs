@@ -5,44 +5,46 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use aryavarth::WriteBatch;
-use aryavarth_replication::engine::forced::{self, Restart};
+use aryavarth_replication::engine::forced::{self, ForcedRestart};
 use aryavarth_replication::{EngineStore, EntryId, NodeStore};
-use aryavarth_topology::{Change, META_GROUP, NodeId, ShardId, Topology, group_name};
+use aryavarth_topology::{META_GROUP, NodeId, ShardId, Topology, TopologyChange, group_name};
 use futures_util::future::join_all;
 
 use super::readmission;
 use crate::error::NodeError;
-use crate::messages::recovery::{Entry, Force, NodeRecord, Replica, Request, Survivor};
+use crate::messages::recovery::{
+    ForcedRestartOrder, NodeRecord, RecoveryRequest, SurvivingReplica, SurvivorReport, TermAndIndex,
+};
 use crate::messages::{PeerRequest, PeerResponse};
 use crate::meta_group::stored_topology;
-use crate::recovery::service::{RecoveryService, SILENCE};
-use crate::tasks::{blocking, spawn};
+use crate::recovery::service::{LOST_NODE_TIMEOUT, RecoveryService};
+use crate::tasks::{run_blocking, spawn};
 use crate::{exclusion, reserved};
 
-pub(crate) async fn answer(
+pub(crate) async fn handle_recovery_request(
     service: &Arc<RecoveryService>,
-    request: Request,
+    request: RecoveryRequest,
 ) -> Result<PeerResponse, NodeError> {
     match request {
-        Request::Report => {
+        RecoveryRequest::Report => {
             let service = Arc::clone(service);
-            let survivor = blocking("read the logs", move || report(&service)).await??;
+            let survivor = run_blocking("read the logs", move || report(&service)).await??;
             return Ok(PeerResponse::Survivor(Box::new(survivor)));
         }
-        Request::CheckSilent(nodes) => check_silent(service, nodes).await?,
-        Request::Exclude(nodes) => service.exclude(nodes).await?,
-        Request::RemoveExcluded(readmitted) => {
+        RecoveryRequest::CheckSilent(nodes) => check_silent(service, nodes).await?,
+        RecoveryRequest::Exclude(nodes) => service.exclude(nodes).await?,
+        RecoveryRequest::RemoveExcluded(readmitted) => {
             let topology = service.knowledge.topology().ok_or(NodeError::NoCluster)?;
-            let mut changes = exclusion::changes(&service.node, &topology);
-            changes.extend(readmission::changes(&readmitted)?);
+            let mut changes = exclusion::exclusion_changes(&service.node, &topology);
+            changes.extend(readmission::readmission_changes(&readmitted)?);
             for change in changes {
-                service.meta.log(&change).await?;
+                service.meta.commit_change(&change).await?;
             }
             service.meta.broadcast_topology().await;
         }
         // Run the restart in a separate task, so that a dropped connection cannot cause the group
         // to be reopened while it is being rewritten.
-        Request::Force(order, readmitted) => {
+        RecoveryRequest::Force(order, readmitted) => {
             spawn(force(Arc::clone(service), order, readmitted)).await.map_err(|error| {
                 NodeError::System { operation: "recover a replica", detail: error.to_string() }
             })??
@@ -51,14 +53,17 @@ pub(crate) async fn answer(
     Ok(PeerResponse::Done)
 }
 
-fn last_entry(data: &EngineStore, shard: ShardId) -> Result<Option<Entry>, NodeError> {
+fn last_entry(data: &EngineStore, shard: ShardId) -> Result<Option<TermAndIndex>, NodeError> {
     Ok(forced::last_entry(data, shard)?.map(|id| (id.term.0, id.index.0)))
 }
 
 /// Reads the state of the local replica of `shard` for a recovery report.
-pub(super) fn replica_of(data: &EngineStore, shard: ShardId) -> Result<Replica, NodeError> {
+pub(super) fn replica_of(
+    data: &EngineStore,
+    shard: ShardId,
+) -> Result<SurvivingReplica, NodeError> {
     let ids = |nodes: &BTreeSet<NodeId>| nodes.iter().map(|node| node.0).collect();
-    Ok(Replica {
+    Ok(SurvivingReplica {
         last: last_entry(data, shard)?,
         horizon: data.inconsistent_until(shard)?.map(|entry| entry.index.0),
         voter_sets: forced::voter_sets(data, shard)?.iter().map(ids).collect(),
@@ -66,15 +71,15 @@ pub(super) fn replica_of(data: &EngineStore, shard: ShardId) -> Result<Replica, 
     })
 }
 
-fn report(service: &RecoveryService) -> Result<Survivor, NodeError> {
+fn report(service: &RecoveryService) -> Result<SurvivorReport, NodeError> {
     let topology = service.knowledge.topology().ok_or(NodeError::NoCluster)?;
-    let mut survivor = Survivor {
-        record: NodeRecord::of(service),
+    let mut survivor = SurvivorReport {
+        record: NodeRecord::for_local_node(service),
         removed: readmission::running_nodes(service, &topology),
         topology: topology.encode(),
         excluded: exclusion::ids(&service.node.roster().excluded()),
-        is_corrupt: service.context.store.hides_keys(),
-        ..Survivor::default()
+        is_corrupt: service.context.store.has_hidden_keys(),
+        ..SurvivorReport::default()
     };
     for shard in service.data.shards() {
         survivor.replicas.insert(shard.0, replica_of(&service.data, shard)?);
@@ -96,7 +101,12 @@ fn report(service: &RecoveryService) -> Result<Survivor, NodeError> {
 
 async fn check_silent(service: &RecoveryService, nodes: BTreeSet<u64>) -> Result<(), NodeError> {
     let answers = nodes.into_iter().map(|node| async move {
-        service.peers.ask(NodeId(node), &PeerRequest::Health, SILENCE).await.ok().map(|_| node)
+        service
+            .peers
+            .send_request(NodeId(node), &PeerRequest::Health, LOST_NODE_TIMEOUT)
+            .await
+            .ok()
+            .map(|_| node)
     });
     match join_all(answers).await.into_iter().flatten().next() {
         Some(node) => Err(NodeError::Refused(format!(
@@ -109,7 +119,7 @@ async fn check_silent(service: &RecoveryService, nodes: BTreeSet<u64>) -> Result
 
 async fn force(
     service: Arc<RecoveryService>,
-    order: Force,
+    order: ForcedRestartOrder,
     readmitted: Vec<NodeRecord>,
 ) -> Result<(), NodeError> {
     let shard = ShardId(order.shard);
@@ -120,16 +130,16 @@ async fn force(
     service.node.stop_group(shard).await?;
     let stopped = Arc::clone(&service);
     let restarted =
-        blocking("recover a replica", move || restart(&stopped, &order, &readmitted)).await;
-    service.replicas.follow_group(&service.node.reopen_group(shard).await?);
+        run_blocking("recover a replica", move || restart(&stopped, &order, &readmitted)).await;
+    service.replicas.serve_group(&service.node.reopen_group(shard).await?);
     restarted??;
-    service.replicas.note_replicas()?;
+    service.replicas.record_has_replicas()?;
     drop(keeping);
     tracing::warn!("{} recovered: this node has its only copy", group_name(shard));
     if shard == META_GROUP
         && let Some(topology) = stored_topology(&service.context.store)?
     {
-        service.meta.note_topology(topology);
+        service.meta.install_topology(topology);
         service.meta.broadcast_topology().await;
     }
     Ok(())
@@ -137,7 +147,7 @@ async fn force(
 
 fn restart(
     service: &RecoveryService,
-    order: &Force,
+    order: &ForcedRestartOrder,
     readmitted: &[NodeRecord],
 ) -> Result<(), NodeError> {
     let shard = ShardId(order.shard);
@@ -160,7 +170,7 @@ fn restart(
             .iter()
             .for_each(|heir| _ = effects.set(reserved::clock_key(*heir), mark.0.to_le_bytes()));
     }
-    let restart = Restart {
+    let restart = ForcedRestart {
         shard,
         base: EntryId::new(order.base.0, order.base.1),
         member: (service.knowledge.id(), service.context.options.peer.to_string()),
@@ -182,16 +192,18 @@ fn recovered_topology(
     let stored = stored_topology(&service.context.store).ok().flatten();
     let all = stored.into_iter().chain(service.knowledge.topology().as_deref().cloned());
     let mut topology = all.max_by_key(Topology::epoch).ok_or(NodeError::NoCluster)?;
-    let mut changes = exclusion::changes(&service.node, &topology);
-    changes.extend(readmission::changes(readmitted)?);
+    let mut changes = exclusion::exclusion_changes(&service.node, &topology);
+    changes.extend(readmission::readmission_changes(readmitted)?);
     if service.addresses.own_claim().has_moved {
         let name = exclusion::ELSEWHERE_SETTING.to_owned();
-        changes.push(Change::SetSetting { name, value: Some("yes".to_owned()) });
+        changes.push(TopologyChange::SetSetting { name, value: Some("yes".to_owned()) });
     }
     let running = topology.replicas(META_GROUP).and_then(|group| group.running.clone());
-    changes.extend(running.map(|step| Change::AbortMove { shard: META_GROUP, step }));
-    changes
-        .push(Change::AdoptVoters { shard: META_GROUP, voters: [service.knowledge.id()].into() });
+    changes.extend(running.map(|step| TopologyChange::AbortMove { shard: META_GROUP, step }));
+    changes.push(TopologyChange::AdoptVoters {
+        shard: META_GROUP,
+        voters: [service.knowledge.id()].into(),
+    });
     for change in changes {
         topology.apply(&change)?;
     }

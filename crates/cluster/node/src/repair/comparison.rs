@@ -25,15 +25,15 @@ use aryavarth_topology::{META_GROUP, ShardId, group_name};
 use tokio::time::Instant;
 
 use super::differences;
-use super::digest::{Part, differing_buckets, differing_keys};
-use super::messages::{Request, later, leader_of};
-use super::rewrite::{self, Outcome, voters};
-use super::sessions::Pass;
-use super::survey::Survey;
+use super::digest::{ShardFraction, differing_buckets, differing_keys};
+use super::messages::{RepairRequest, leader_of, retryable_error};
+use super::rewrite::{self, RewriteOutcome, voters};
+use super::sessions::ScanPass;
+use super::survey::ReplicaSurvey;
 use crate::error::NodeError;
-use crate::messages::Difference;
+use crate::messages::ReplicaDivergence;
 use crate::repair::service::RepairService;
-use crate::tasks::{blocking, spawn};
+use crate::tasks::{run_blocking, spawn};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// No shard is compared more often than this, whatever the scrub period.
@@ -47,20 +47,20 @@ const EXPIRY_MARGIN: Duration = Duration::from_secs(60);
 const PART_BYTES: u64 = 256 << 20;
 
 /// The task that compares replicas, one shard at a time.
-pub(crate) struct Comparer {
+pub(crate) struct ReplicaComparer {
     service: Arc<RepairService>,
     period: Option<Duration>,
     /// The time slot up to which each shard has been compared. A scrub period consists of
-    /// [`Part::WHOLE`] slots.
+    /// [`ShardFraction::WHOLE`] slots.
     turns: BTreeMap<ShardId, u64>,
     /// Shards whose next comparison is postponed until the given time, or until their divergence
     /// state changes.
-    delayed: BTreeMap<ShardId, (Instant, Option<Difference>)>,
+    delayed: BTreeMap<ShardId, (Instant, Option<ReplicaDivergence>)>,
 }
 
-impl Comparer {
-    pub(crate) fn new(service: &Arc<RepairService>) -> Comparer {
-        Comparer {
+impl ReplicaComparer {
+    pub(crate) fn new(service: &Arc<RepairService>) -> ReplicaComparer {
+        ReplicaComparer {
             service: Arc::clone(service),
             period: None,
             turns: BTreeMap::new(),
@@ -70,8 +70,11 @@ impl Comparer {
 
     pub(crate) async fn run(mut self) {
         let service = Arc::clone(&self.service);
-        for shard in service.differences.all().into_keys() {
-            spawn(differences::hand_over_while_odd(Arc::clone(&service), ShardId(shard)));
+        for shard in service.differences.by_shard().into_keys() {
+            spawn(differences::yield_leadership_while_divergent(
+                Arc::clone(&service),
+                ShardId(shard),
+            ));
         }
         while !service.lifetime.is_stopping() {
             let period = service.context.host.policy().scrub_period.map(|it| it.max(MIN_PERIOD));
@@ -80,43 +83,43 @@ impl Comparer {
                 self.delayed.clear();
             }
             self.delayed.retain(|shard, (until, then)| {
-                *until > Instant::now() && service.differences.of(*shard) == *then
+                *until > Instant::now() && service.differences.state_of(*shard) == *then
             });
-            for shard in service.differences.all().into_keys().map(ShardId) {
+            for shard in service.differences.by_shard().into_keys().map(ShardId) {
                 if service.context.store.existing_replica(shard).is_none() {
-                    differences::change(&service, shard, |_| None).await;
+                    differences::update_divergence(&service, shard, |_| None).await;
                 }
             }
             let groups = service.node.groups();
             let parts =
                 service.context.store.live_bytes() / groups.len().max(1) as u64 / PART_BYTES;
-            let width = Part::WHOLE / parts.next_power_of_two().min(Part::WHOLE);
+            let width = ShardFraction::WHOLE / parts.next_power_of_two().min(ShardFraction::WHOLE);
             for group in groups {
                 self.visit(&group, width).await;
             }
-            service.lifetime.rest(INTERVAL).await;
+            service.lifetime.sleep_unless_stopping(INTERVAL).await;
         }
     }
 
     /// Runs any comparison that is due for `group`, in parts of `width` out of the shard's
-    /// `Part::WHOLE` slices.
+    /// `ShardFraction::WHOLE` slices.
     async fn visit(&mut self, group: &Group, width: u64) {
         let shard = group.shard();
         if self.delayed.contains_key(&shard) || !self.service.context.store.clock().is_set() {
             return;
         }
         let begun = Instant::now();
-        let compared = match self.service.differences.of(shard) {
+        let compared = match self.service.differences.state_of(shard) {
             Some(known) => self.compare_again(group, known, width).await,
             None => self.compare_due(group, width).await,
         };
-        let state = self.service.differences.of(shard);
+        let state = self.service.differences.state_of(shard);
         let delay = match compared {
             Err(error) => {
                 tracing::debug!(%shard, %error, "replicas not compared; retrying");
                 begun.elapsed()
             }
-            Ok(()) if state == Some(Difference::Disputed) => {
+            Ok(()) if state == Some(ReplicaDivergence::Disputed) => {
                 self.period.unwrap_or(DISPUTE_DELAY).min(DISPUTE_DELAY)
             }
             Ok(()) => return,
@@ -131,8 +134,8 @@ impl Comparer {
         let shard = group.shard();
         // Give each shard a different offset, so that comparisons are spread across the period.
         let offset = period * u64::from(shard.0.wrapping_mul(40_503)) / (1 << u16::BITS);
-        let turn =
-            (self.service.context.store.clock().running().0 + offset) / (period / Part::WHOLE);
+        let turn = (self.service.context.store.clock().free_running_time().0 + offset)
+            / (period / ShardFraction::WHOLE);
         let due = turn - turn % width;
         let done = self.turns.entry(shard).or_insert(due);
         if *done >= due || !group.is_leader() {
@@ -140,14 +143,16 @@ impl Comparer {
             return Ok(());
         }
         // Skip whole missed periods, so that catching up compares each part only once.
-        *done += (due - *done - 1) / Part::WHOLE * Part::WHOLE;
-        let start = *done % Part::WHOLE;
+        *done += (due - *done - 1) / ShardFraction::WHOLE * ShardFraction::WHOLE;
+        let start = *done % ShardFraction::WHOLE;
         let end = (start + 1).next_multiple_of(width);
-        let outcome = compare(&self.service, group, Part(start..end)).await?;
+        let outcome = compare(&self.service, group, ShardFraction(start..end)).await?;
         *done += end - start;
         if outcome.disputed.is_some() {
-            differences::change(&self.service, shard, |old| old.or(Some(Difference::Disputed)))
-                .await;
+            differences::update_divergence(&self.service, shard, |old| {
+                old.or(Some(ReplicaDivergence::Disputed))
+            })
+            .await;
         }
         Ok(())
     }
@@ -156,37 +161,40 @@ impl Comparer {
     async fn compare_again(
         &self,
         group: &Group,
-        known: Difference,
+        known: ReplicaDivergence,
         width: u64,
     ) -> Result<(), NodeError> {
         let service = &self.service;
         let shard = group.shard();
         let node = service.knowledge.id();
-        let mut outcome = Outcome::default();
-        for start in (0..Part::WHOLE).step_by(width as usize) {
-            outcome.add(compare(service, group, Part(start..start + width)).await?);
+        let mut outcome = RewriteOutcome::default();
+        for start in (0..ShardFraction::WHOLE).step_by(width as usize) {
+            outcome.add(compare(service, group, ShardFraction(start..start + width)).await?);
         }
-        let state = outcome.disputed.map(|_| Difference::Disputed);
+        let state = outcome.disputed.map(|_| ReplicaDivergence::Disputed);
         // Deciding whether a dispute exists requires all voters, because an absent one may resolve
         // it or be its cause.
-        let needs_all = state.is_some() || known == Difference::Disputed;
+        let needs_all = state.is_some() || known == ReplicaDivergence::Disputed;
         if outcome.outvoted.contains(&node.0)
             || outcome.absent.contains(&node.0)
             || (needs_all && !outcome.absent.is_empty())
         {
-            return if known == Difference::Odd {
-                Err(later("the replica is not confirmed"))
+            return if known == ReplicaDivergence::Odd {
+                Err(retryable_error("the replica is not confirmed"))
             } else {
                 Ok(())
             };
         }
-        if known == Difference::Odd && shard != META_GROUP && service.context.host.is_quiet(shard) {
+        if known == ReplicaDivergence::Odd
+            && shard != META_GROUP
+            && service.context.host.is_quiet(shard)
+        {
             // Reset the write path, which may have cached a collection length from the divergent
             // data.
             service.context.host.renew(shard);
         }
         let update = |old| if old == Some(known) { state } else { old };
-        if differences::change(service, shard, update).await && state.is_none() {
+        if differences::update_divergence(service, shard, update).await && state.is_none() {
             tracing::warn!(
                 "the replica of {} on node {node} matches the other replicas again",
                 group_name(shard)
@@ -200,20 +208,21 @@ impl Comparer {
 async fn compare(
     service: &Arc<RepairService>,
     group: &Group,
-    part: Part,
-) -> Result<Outcome, NodeError> {
+    part: ShardFraction,
+) -> Result<RewriteOutcome, NodeError> {
     let shard = group.shard().0;
     let mut nodes = voters(&group.status());
     nodes.insert(service.knowledge.id());
     if nodes.len() == 1 {
-        return Ok(Outcome::default());
+        return Ok(RewriteOutcome::default());
     }
-    let expired_by = service.context.store.clock().running().0 + EXPIRY_MARGIN.as_millis() as u64;
-    let request = |session| Request::Compare { session, shard, part, expired_by };
-    let mut survey = Survey::begin(service, nodes, request).await;
+    let expired_by =
+        service.context.store.clock().free_running_time().0 + EXPIRY_MARGIN.as_millis() as u64;
+    let request = |session| RepairRequest::Compare { session, shard, part, expired_by };
+    let mut survey = ReplicaSurvey::begin(service, nodes, request).await;
     let outcome = compare_in(service, group, &mut survey).await;
     spawn(survey.end());
-    if let Ok(Outcome { disputed: Some(key), .. }) = &outcome {
+    if let Ok(RewriteOutcome { disputed: Some(key), .. }) = &outcome {
         tracing::error!(
             "replicas of {} differ without a majority, so they are left unchanged: key {key}",
             group_name(ShardId(shard))
@@ -225,35 +234,35 @@ async fn compare(
 async fn compare_in(
     service: &Arc<RepairService>,
     group: &Group,
-    survey: &mut Survey,
-) -> Result<Outcome, NodeError> {
+    survey: &mut ReplicaSurvey,
+) -> Result<RewriteOutcome, NodeError> {
     let voters = voters(&group.status());
-    let check = |survey: &Survey| {
-        let nodes = survey.answering();
+    let check = |survey: &ReplicaSurvey| {
+        let nodes = survey.responding_nodes();
         let suffice = nodes.contains(&service.knowledge.id())
             && 2 * nodes.intersection(&voters).count() > voters.len();
-        if suffice { Ok(()) } else { Err(later("too few replicas take part")) }
+        if suffice { Ok(()) } else { Err(retryable_error("too few replicas take part")) }
     };
     check(survey)?;
-    let mark = Request::Mark { session: survey.id(), shard: group.shard().0 };
+    let mark = RepairRequest::Mark { session: survey.id(), shard: group.shard().0 };
     mark.send::<()>(service, leader_of(group)?).await?;
-    let found = survey.pass(Pass::DigestOnly).await;
+    let found = survey.run_pass(ScanPass::DigestOnly).await;
     check(survey)?;
     if found.windows(2).any(|pair| pair[0].0.applied != pair[1].0.applied) {
-        return Err(later("the mark was proposed twice"));
+        return Err(retryable_error("the mark was proposed twice"));
     }
     let differing = differing_buckets(&Vec::from_iter(found.iter().map(|(it, _)| &it.digest)));
     let counts = service.corruption.counts();
     counts.mismatches.fetch_add(u64::from(!differing.is_empty()), Ordering::Relaxed);
-    let mut outcome = Outcome::default();
+    let mut outcome = RewriteOutcome::default();
     for buckets in differing {
-        let found = survey.pass(Pass::Buckets(buckets)).await;
+        let found = survey.run_pass(ScanPass::Buckets(buckets)).await;
         check(survey)?;
         let listings: Vec<WriteBatch> = found.into_iter().map(|(_, listing)| listing).collect();
-        let keys = blocking("compare keys", move || differing_keys(&listings)).await?;
-        outcome.add(rewrite::request(service, group, &keys).await?);
+        let keys = run_blocking("compare keys", move || differing_keys(&listings)).await?;
+        outcome.add(rewrite::request_rewrite(service, group, &keys).await?);
     }
     counts.comparisons.fetch_add(1, Ordering::Relaxed);
-    outcome.absent.extend(voters.difference(survey.answering()).map(|node| node.0));
+    outcome.absent.extend(voters.difference(survey.responding_nodes()).map(|node| node.0));
     Ok(outcome)
 }

@@ -16,17 +16,17 @@ use parking_lot::Mutex;
 use crate::context::NodeContext;
 use crate::data_dir::DataDir;
 use crate::error::NodeError;
-use crate::messages::Difference;
+use crate::messages::ReplicaDivergence;
 use crate::repair::service::RepairService;
-use crate::tasks::{blocking, spawn};
+use crate::tasks::{run_blocking, spawn};
 
 const FILE: &str = "cluster.differences";
 /// Interval between a divergent replica's attempts to transfer its leadership away.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-type ByShard = BTreeMap<u16, Difference>;
+type ByShard = BTreeMap<u16, ReplicaDivergence>;
 
-pub(crate) struct Differences {
+pub(crate) struct DivergenceTracker {
     context: NodeContext,
     node: NodeId,
     shards: Mutex<ByShard>,
@@ -34,10 +34,10 @@ pub(crate) struct Differences {
     saving: Mutex<()>,
 }
 
-impl Differences {
-    pub(crate) fn read(context: &NodeContext, node: NodeId) -> Differences {
+impl DivergenceTracker {
+    pub(crate) fn read(context: &NodeContext, node: NodeId) -> DivergenceTracker {
         let shards = load(&context.options.data_dir, node);
-        let differences = Differences {
+        let differences = DivergenceTracker {
             context: context.clone(),
             node,
             shards: Mutex::default(),
@@ -49,11 +49,11 @@ impl Differences {
         differences
     }
 
-    pub(crate) fn all(&self) -> ByShard {
+    pub(crate) fn by_shard(&self) -> ByShard {
         self.shards.lock().clone()
     }
 
-    pub(super) fn of(&self, shard: ShardId) -> Option<Difference> {
+    pub(super) fn state_of(&self, shard: ShardId) -> Option<ReplicaDivergence> {
         self.shards.lock().get(&shard.0).copied()
     }
 
@@ -62,19 +62,19 @@ impl Differences {
     fn change(
         &self,
         shard: ShardId,
-        change: impl FnOnce(Option<Difference>) -> Option<Difference>,
+        change: impl FnOnce(Option<ReplicaDivergence>) -> Option<ReplicaDivergence>,
     ) -> bool {
         let mut shards = self.shards.lock();
         let old = shards.remove(&shard.0);
         let new = change(old);
         shards.extend(new.map(|new| (shard.0, new)));
-        self.context.shards.of(shard).note_difference(new);
+        self.context.shards.get(shard).record_difference(new);
         new != old
     }
 
     fn save(&self) {
         let _saving = self.saving.lock();
-        if let Err(error) = save(&self.context.options.data_dir, self.node, &self.all()) {
+        if let Err(error) = save(&self.context.options.data_dir, self.node, &self.by_shard()) {
             tracing::warn!(%error, "failed to write {FILE}");
         }
     }
@@ -82,8 +82,8 @@ impl Differences {
 
 /// Returns the shards whose replicas are marked as divergent in the data directory of a stopped
 /// node.
-pub(crate) fn odd_shards(data_dir: &DataDir, node: NodeId) -> Vec<ShardId> {
-    let odd = load(data_dir, node).into_iter().filter(|(_, it)| *it == Difference::Odd);
+pub(crate) fn divergent_shards(data_dir: &DataDir, node: NodeId) -> Vec<ShardId> {
+    let odd = load(data_dir, node).into_iter().filter(|(_, it)| *it == ReplicaDivergence::Odd);
     odd.map(|(shard, _)| ShardId(shard)).collect()
 }
 
@@ -99,35 +99,36 @@ fn save(data_dir: &DataDir, node: NodeId, shards: &ByShard) -> Result<(), NodeEr
 }
 
 /// Durably marks the local replica of `shard` as divergent. For use before the node has started.
-pub(crate) fn save_as_odd(
+pub(crate) fn save_as_divergent(
     data_dir: &DataDir,
     node: NodeId,
     shard: ShardId,
 ) -> Result<(), NodeError> {
     let mut shards = load(data_dir, node);
-    shards.insert(shard.0, Difference::Odd);
+    shards.insert(shard.0, ReplicaDivergence::Odd);
     save(data_dir, node, &shards)
 }
 
 /// Updates and persists the divergence state of a shard. Returns whether the state changed.
-pub(super) async fn change(
+pub(super) async fn update_divergence(
     service: &Arc<RepairService>,
     shard: ShardId,
-    change: impl FnOnce(Option<Difference>) -> Option<Difference>,
+    change: impl FnOnce(Option<ReplicaDivergence>) -> Option<ReplicaDivergence>,
 ) -> bool {
     if !service.differences.change(shard, change) {
         return false;
     }
     service.heartbeats.now.notify_one();
-    spawn(hand_over_while_odd(Arc::clone(service), shard));
+    spawn(yield_leadership_while_divergent(Arc::clone(service), shard));
     let service = Arc::clone(service);
     // The only possible error is a panic in the blocking task, which has already been logged.
-    let _ = blocking("save differences", move || service.differences.save()).await;
+    let _ = run_blocking("save differences", move || service.differences.save()).await;
     true
 }
 
-pub(super) async fn note_outvoted(service: &Arc<RepairService>, shard: ShardId) {
-    if service.node.group(shard).is_ok() && change(service, shard, |_| Some(Difference::Odd)).await
+pub(super) async fn record_outvoted(service: &Arc<RepairService>, shard: ShardId) {
+    if service.node.group(shard).is_ok()
+        && update_divergence(service, shard, |_| Some(ReplicaDivergence::Odd)).await
     {
         let node = service.knowledge.id();
         tracing::error!(
@@ -139,14 +140,14 @@ pub(super) async fn note_outvoted(service: &Arc<RepairService>, shard: ShardId) 
 
 /// Keeps transferring leadership away while the local replica is divergent. Such a replica can
 /// still win an election if it is the only one with all log entries.
-pub(super) async fn hand_over_while_odd(service: Arc<RepairService>, shard: ShardId) {
-    while service.context.shards.of(shard).is_odd() && !service.lifetime.is_stopping() {
+pub(super) async fn yield_leadership_while_divergent(service: Arc<RepairService>, shard: ShardId) {
+    while service.context.shards.get(shard).is_divergent() && !service.lifetime.is_stopping() {
         if let Ok(group) = service.node.group(shard)
             && let Some(to) = service.transfers.fitness.successor(&group).await
             && let Err(error) = service.transfers.transfer(shard, to).await
         {
             log_group!(WARN, shard, %to, %error, "leadership not transferred");
         }
-        service.lifetime.rest(INTERVAL).await;
+        service.lifetime.sleep_unless_stopping(INTERVAL).await;
     }
 }

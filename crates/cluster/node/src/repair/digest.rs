@@ -22,15 +22,17 @@ pub(super) const MAX_LISTING: u64 = 8 << 20;
 /// A contiguous fraction of a shard's hash slots. A large shard is compared in several such parts,
 /// so that no snapshot is held for long.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Part(pub Range<u64>);
+pub(super) struct ShardFraction(pub Range<u64>);
 
-impl Part {
+impl ShardFraction {
     /// The number of equal slices into which a shard is split, so that `0..WHOLE` covers all of it.
     pub(super) const WHOLE: u64 = 64;
 
-    pub(super) fn of(&self, sections: &Range<u16>) -> Range<u16> {
+    pub(super) fn subrange_of(&self, sections: &Range<u16>) -> Range<u16> {
         let at = |point: u64| {
-            sections.start + (sections.len() as u64 * point.min(Part::WHOLE) / Part::WHOLE) as u16
+            sections.start
+                + (sections.len() as u64 * point.min(ShardFraction::WHOLE) / ShardFraction::WHOLE)
+                    as u16
         };
         at(self.0.start)..at(self.0.end)
     }
@@ -44,7 +46,7 @@ pub(super) struct RecordHash {
 }
 
 impl RecordHash {
-    pub(super) fn of(entry: &EntryRef<'_>) -> RecordHash {
+    pub(super) fn from_entry(entry: &EntryRef<'_>) -> RecordHash {
         let key = xxh3_64_with_seed(entry.key, entry.keyspace.0.into());
         let header = [u64::from(entry.tag.number()), entry.expires_at.map_or(0, |at| at.0)];
         let header = xxh3_64_with_seed(header.map(u64::to_le_bytes).as_flattened(), key);
@@ -59,9 +61,9 @@ impl RecordHash {
 /// Maps each non-empty bucket to the sum of its record hashes and the size of its key listing in
 /// bytes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Digest(BTreeMap<u16, (u64, u64)>);
+pub(super) struct ReplicaDigest(BTreeMap<u16, (u64, u64)>);
 
-impl Digest {
+impl ReplicaDigest {
     pub(super) fn add(&mut self, record: RecordHash) {
         let (sum, bytes) = self.0.entry(record.bucket).or_default();
         *sum = sum.wrapping_add(record.hash);
@@ -71,7 +73,7 @@ impl Digest {
 
 /// Returns the buckets on which the digests disagree, grouped into sets small enough to be listed
 /// in one pass.
-pub(super) fn differing_buckets(digests: &[&Digest]) -> Vec<BTreeSet<u16>> {
+pub(super) fn differing_buckets(digests: &[&ReplicaDigest]) -> Vec<BTreeSet<u16>> {
     let all: BTreeSet<u16> = digests.iter().flat_map(|digest| digest.0.keys()).copied().collect();
     let mut sets: Vec<(u64, BTreeSet<u16>)> = Vec::new();
     for bucket in all {
@@ -124,7 +126,8 @@ mod tests {
             version: Sequence(1),
             expires_at: None,
         };
-        let is_equal = |other| RecordHash::of(&other).hash == RecordHash::of(&entry).hash;
+        let is_equal =
+            |other| RecordHash::from_entry(&other).hash == RecordHash::from_entry(&entry).hash;
         assert!(is_equal(EntryRef { version: Sequence(2), ..entry }));
         assert!(!is_equal(EntryRef { keyspace: KeyspaceNumber(1), ..entry }));
         assert!(!is_equal(EntryRef { key: b"a", value: b"bc", ..entry }));
@@ -134,17 +137,18 @@ mod tests {
     }
 
     #[test]
-    fn the_parts_have_each_section_once() {
+    fn the_parts_cover_each_section_exactly_once() {
         for sections in [0..16384, 7..30, 16385..16386] {
-            let parts = (0..Part::WHOLE).flat_map(|at| Part(at..at + 1).of(&sections));
+            let parts = (0..ShardFraction::WHOLE)
+                .flat_map(|at| ShardFraction(at..at + 1).subrange_of(&sections));
             assert!(parts.eq(sections.clone()));
         }
     }
 
     #[test]
     fn a_pass_lists_a_bounded_number_of_bytes() {
-        let full = Digest((0..5).map(|bucket| (bucket, (1, MAX_LISTING / 2))).collect());
-        let one = Digest([(1, (1, MAX_LISTING / 2))].into());
+        let full = ReplicaDigest((0..5).map(|bucket| (bucket, (1, MAX_LISTING / 2))).collect());
+        let one = ReplicaDigest([(1, (1, MAX_LISTING / 2))].into());
         assert_eq!(differing_buckets(&[&full, &one, &full]), [[0, 2], [3, 4]].map(BTreeSet::from));
     }
 }

@@ -12,24 +12,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use aryavarth::{
-    Diagnosis, Effect, HiddenKey, KeyClues, KeyspaceNumber, KvStore, LoggedPayload, WriteBatch,
+    CandidateKeyFilter, CorruptionDiagnosis, Effect, KeyspaceNumber, KvStore, LoggedPayload,
+    UnreadableKey, WriteBatch,
 };
 use aryavarth_topology::ShardId;
 
-use super::messages::Request;
+use super::messages::RepairRequest;
 use super::rewrite::voters;
-use super::sessions::{Findings, Pass};
-use super::survey::Survey;
+use super::sessions::{ScanFindings, ScanPass};
+use super::survey::ReplicaSurvey;
 use crate::error::NodeError;
 use crate::repair::service::RepairService;
-use crate::tasks::{blocking, spawn};
+use crate::tasks::{run_blocking, spawn};
 
 /// Number of bytes of Raft log entries to read per batch.
-const READ_AT_ONCE: u64 = 1 << 20;
+const READ_BATCH_BYTES: u64 = 1 << 20;
 
 /// How many of the other nodes took part in a search for the keys of corrupt records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Searched {
+pub(super) enum PeerSearchCoverage {
     NoNode,
     SomeNodes,
     AllNodes,
@@ -47,32 +48,37 @@ struct Evidence {
 #[derive(Default)]
 struct Candidates(BTreeMap<KeyspaceNumber, BTreeMap<Vec<u8>, Evidence>>);
 
-fn hidden(diagnosis: &Diagnosis) -> Option<&HiddenKey> {
-    if let Diagnosis::Hidden(hidden) = diagnosis { Some(hidden) } else { None }
+fn hidden(diagnosis: &CorruptionDiagnosis) -> Option<&UnreadableKey> {
+    if let CorruptionDiagnosis::Hidden(hidden) = diagnosis { Some(hidden) } else { None }
 }
 
 /// Tries to identify the unreadable keys in `diagnoses`, first locally and then by searching other
 /// replicas.
 pub(super) async fn identify(
     service: &Arc<RepairService>,
-    diagnoses: Vec<Diagnosis>,
-) -> Result<(Vec<Diagnosis>, Searched), NodeError> {
+    diagnoses: Vec<CorruptionDiagnosis>,
+) -> Result<(Vec<CorruptionDiagnosis>, PeerSearchCoverage), NodeError> {
     let store = service.context.store.clone();
-    let diagnoses = blocking("identify keys", move || identify_alone(&store, diagnoses)).await?;
+    let diagnoses =
+        run_blocking("identify keys", move || identify_locally(&store, diagnoses)).await?;
     if !diagnoses.iter().any(|diagnosis| hidden(diagnosis).is_some()) {
-        return Ok((diagnoses, Searched::NoNode));
+        return Ok((diagnoses, PeerSearchCoverage::NoNode));
     }
     let store = service.context.store.clone();
-    let clues = store.clues(diagnoses.iter().filter_map(hidden));
+    let clues = store.key_clues(diagnoses.iter().filter_map(hidden));
     let groups = service.node.groups();
     let applied =
-        groups.iter().filter_map(|it| Some((it.shard().0, it.applied()?.index.0))).collect();
+        groups.iter().filter_map(|it| Some((it.shard().0, it.last_applied()?.index.0))).collect();
     let mut peers: BTreeSet<_> = groups.iter().flat_map(|group| voters(&group.status())).collect();
     peers.remove(&service.knowledge.id());
     let asked = peers.len();
-    let mut survey =
-        Survey::begin(service, peers, |session| Request::Search { session, clues, applied }).await;
-    let found = survey.pass(Pass::All).await;
+    let mut survey = ReplicaSurvey::begin(service, peers, |session| RepairRequest::Search {
+        session,
+        clues,
+        applied,
+    })
+    .await;
+    let found = survey.run_pass(ScanPass::All).await;
     spawn(survey.end());
     // A peer skips shards on which it lags behind this node, so check which shards were actually
     // searched.
@@ -80,38 +86,44 @@ pub(super) async fn identify(
         |shard: ShardId| found.iter().any(|(it, _)| it.applied.contains_key(&shard.0));
     let are_all_searched = groups.iter().all(|group| is_searched(group.shard()));
     let searched = match found.len() {
-        0 => Searched::NoNode,
-        answers if answers == asked && are_all_searched => Searched::AllNodes,
-        _ => Searched::SomeNodes,
+        0 => PeerSearchCoverage::NoNode,
+        answers if answers == asked && are_all_searched => PeerSearchCoverage::AllNodes,
+        _ => PeerSearchCoverage::SomeNodes,
     };
     Ok((
-        blocking("identify keys", move || identify_with(&store, diagnoses, &found)).await?,
+        run_blocking("identify keys", move || identify_with(&store, diagnoses, &found)).await?,
         searched,
     ))
 }
 
 /// Identifies unreadable keys from local data only. Tries correction by checksum first and then,
 /// for keys whose hash is known, the remains of the record and the unapplied log entries.
-fn identify_alone(store: &KvStore, diagnoses: Vec<Diagnosis>) -> Vec<Diagnosis> {
-    let diagnoses = resolve(diagnoses, |hidden| store.identify(hidden, &[&hidden.corrected()?]));
+fn identify_locally(
+    store: &KvStore,
+    diagnoses: Vec<CorruptionDiagnosis>,
+) -> Vec<CorruptionDiagnosis> {
+    let diagnoses =
+        resolve(diagnoses, |hidden| store.identify_hidden_key(hidden, &[&hidden.corrected_key()?]));
     let diagnoses = resolve(diagnoses, |hidden| {
-        let guesses = hidden.is_hashed().then(|| hidden.guesses())?;
-        store.identify(hidden, &Vec::from_iter(guesses.iter().map(Vec::as_slice)))
+        let guesses = hidden.is_hashed().then(|| hidden.candidate_keys())?;
+        store.identify_hidden_key(hidden, &Vec::from_iter(guesses.iter().map(Vec::as_slice)))
     });
-    let clues = store.clues(diagnoses.iter().filter_map(hidden).filter(|it| it.is_hashed()));
+    let clues = store.key_clues(diagnoses.iter().filter_map(hidden).filter(|it| it.is_hashed()));
     let mut candidates = Candidates::default();
     for shard in store.replicated_shards().into_iter().filter(|_| !clues.tags.is_empty()) {
         candidates.add_unapplied(store, shard, &clues);
     }
-    resolve(diagnoses, |hidden| store.identify(hidden, &candidates.those(hidden, |_, _| true)))
+    resolve(diagnoses, |hidden| {
+        store.identify_hidden_key(hidden, &candidates.matching(hidden, |_, _| true))
+    })
 }
 
 fn identify_with(
     store: &KvStore,
-    diagnoses: Vec<Diagnosis>,
-    found: &[(Findings, WriteBatch)],
-) -> Vec<Diagnosis> {
-    let clues = store.clues(diagnoses.iter().filter_map(hidden));
+    diagnoses: Vec<CorruptionDiagnosis>,
+    found: &[(ScanFindings, WriteBatch)],
+) -> Vec<CorruptionDiagnosis> {
+    let clues = store.key_clues(diagnoses.iter().filter_map(hidden));
     let mut candidates = Candidates::default();
     for record in found.iter().flat_map(|(_, listing)| listing.operations()) {
         candidates.entry(record.keyspace, record.key).is_on_peer = true;
@@ -123,23 +135,23 @@ fn identify_with(
         let apparent = hidden.apparent();
         // A key that the next unapplied entry sets may be new, whereas all other candidates must
         // already exist in this replica.
-        let certain = candidates.those(hidden, |_, it| it.is_removed_next != Some(false));
+        let certain = candidates.matching(hidden, |_, it| it.is_removed_next != Some(false));
         let likely =
-            candidates.those(hidden, |_, it| it.is_on_peer || it.is_removed_next == Some(true));
-        let confirmed = candidates.those(hidden, |key, _| apparent.as_deref() == Some(key));
-        [certain, confirmed, likely].iter().find_map(|keys| store.identify(hidden, keys))
+            candidates.matching(hidden, |_, it| it.is_on_peer || it.is_removed_next == Some(true));
+        let confirmed = candidates.matching(hidden, |key, _| apparent.as_deref() == Some(key));
+        [certain, confirmed, likely].iter().find_map(|keys| store.identify_hidden_key(hidden, keys))
     })
 }
 
 fn resolve(
-    mut diagnoses: Vec<Diagnosis>,
-    find: impl Fn(&HiddenKey) -> Option<Vec<u8>>,
-) -> Vec<Diagnosis> {
+    mut diagnoses: Vec<CorruptionDiagnosis>,
+    find: impl Fn(&UnreadableKey) -> Option<Vec<u8>>,
+) -> Vec<CorruptionDiagnosis> {
     for diagnosis in &mut diagnoses {
         if let Some(hidden) = hidden(diagnosis)
             && let Some(key) = find(hidden)
         {
-            *diagnosis = Diagnosis::Key(hidden.keyspace(), key);
+            *diagnosis = CorruptionDiagnosis::Key(hidden.keyspace(), key);
         }
     }
     diagnoses
@@ -150,22 +162,22 @@ impl Candidates {
         self.0.entry(keyspace).or_default().entry(key.to_vec()).or_default()
     }
 
-    fn those(
+    fn matching(
         &self,
-        hidden: &HiddenKey,
+        hidden: &UnreadableKey,
         is_wanted: impl Fn(&[u8], &Evidence) -> bool,
     ) -> Vec<&[u8]> {
         let all = self.0.get(&hidden.keyspace()).into_iter().flatten();
         all.filter(|(key, evidence)| is_wanted(key, evidence)).map(|(key, _)| &key[..]).collect()
     }
 
-    fn add_unapplied(&mut self, store: &KvStore, shard: ShardId, clues: &KeyClues) {
+    fn add_unapplied(&mut self, store: &KvStore, shard: ShardId, clues: &CandidateKeyFilter) {
         let Some(log) = store.existing_replica(shard) else { return };
         let Some((mut read, last)) = log.state().ok().and_then(|it| it.applied.zip(it.last)) else {
             return;
         };
         while read.index < last.index
-            && let Ok(entries) = log.read(read.index.next()..last.index.next(), READ_AT_ONCE)
+            && let Ok(entries) = log.read(read.index.next()..last.index.next(), READ_BATCH_BYTES)
             && let Some(newest) = entries.last()
         {
             read = newest.id;

@@ -11,20 +11,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use aryavarth::{EntryIndex, KeyClues, UnixMillis, WriteBatch};
-use aryavarth_replication::{Basis, Group, Mark, Timeout};
+use aryavarth::{CandidateKeyFilter, EntryIndex, UnixMillis, WriteBatch};
+use aryavarth_replication::{Group, LogMark, ProposalBasis, Timeout};
 use aryavarth_topology::{NodeId, ShardId, effects};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::digest::Part;
-use super::sessions::{self, Pass, SessionId};
+use super::digest::ShardFraction;
+use super::sessions::{self, ScanPass, SessionId};
 use super::{differences, rewrite};
 use crate::error::NodeError;
-use crate::host::Later;
+use crate::host::BoxedFuture;
 use crate::repair::service::RepairService;
-use crate::tasks::blocking;
+use crate::tasks::run_blocking;
 use crate::timeouts::MAJORITY_TIMEOUT;
 
 /// The tag byte that starts every repair request.
@@ -33,12 +33,12 @@ pub(crate) const REPAIR_REQUEST: u8 = b'P';
 const SHORT_TIMEOUT: Timeout = Timeout::from_secs(3);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Request {
+pub(super) enum RepairRequest {
     /// Opens a comparison session, which waits for its marker entry to appear in the Raft log.
     Compare {
         session: SessionId,
         shard: u16,
-        part: Part,
+        part: ShardFraction,
         expired_by: u64,
     },
     /// Asks the leader to propose the marker entry at which the replicas are compared.
@@ -51,13 +51,13 @@ pub(super) enum Request {
     Search {
         session: SessionId,
         #[serde(with = "Clues")]
-        clues: KeyClues,
+        clues: CandidateKeyFilter,
         applied: BTreeMap<u16, u64>,
     },
     /// Advances a session's scan of the records. The response says whether the scan is complete.
-    Step(SessionId, Pass),
+    Step(SessionId, ScanPass),
     /// Asks for the results of a completed scan.
-    Findings(SessionId, Pass),
+    Findings(SessionId, ScanPass),
     End(SessionId),
     /// Asks the leader to rewrite the attached keys with the records that the voters agree on.
     Rewrite {
@@ -78,14 +78,14 @@ pub(super) enum Request {
 type KeyBounds = (Bound<Vec<u8>>, Bound<Vec<u8>>);
 
 #[derive(Serialize, Deserialize)]
-#[serde(remote = "KeyClues")]
+#[serde(remote = "CandidateKeyFilter")]
 struct Clues {
     seed: u64,
     tags: BTreeMap<u16, BTreeSet<u64>>,
     ranges: BTreeMap<u16, Vec<KeyBounds>>,
 }
 
-impl Request {
+impl RepairRequest {
     /// Sends the request to a node, which may be this one.
     pub(super) async fn send<T: DeserializeOwned + Send + 'static>(
         &self,
@@ -95,7 +95,7 @@ impl Request {
         Ok(self.exchange(service, to, &WriteBatch::new()).await?.0)
     }
 
-    /// Sends the request like [`send`](Request::send), but attaches `keys` and also returns the
+    /// Sends the request like [`send`](RepairRequest::send), but attaches `keys` and also returns the
     /// records in the response.
     pub(super) async fn exchange<T: DeserializeOwned + Send + 'static>(
         &self,
@@ -105,46 +105,51 @@ impl Request {
     ) -> Result<(T, WriteBatch), NodeError> {
         let body = encode(vec![REPAIR_REQUEST], self, keys);
         let response = if to == service.knowledge.id() {
-            let answered = answer(Arc::clone(service), body);
+            let answered = handle_repair_request(Arc::clone(service), body);
             let answered =
-                tokio::time::timeout(service.knowledge.timing().of(self.timeout()), answered).await;
-            answered.map_err(|_| later("no answer in time"))?
+                tokio::time::timeout(service.knowledge.timing().scale(self.timeout()), answered)
+                    .await;
+            answered.map_err(|_| retryable_error("no answer in time"))?
         } else {
-            service.peers.pass_on(to, body, self.timeout()).await?
+            service.peers.send_raw(to, body, self.timeout()).await?
         };
-        let decoded = blocking("decode records", move || decode::<Result<T, String>>(&response));
+        let decoded =
+            run_blocking("decode records", move || decode::<Result<T, String>>(&response));
         let (head, records) = decoded.await??;
         Ok((head.map_err(NodeError::Refused)?, records))
     }
 
     fn timeout(&self) -> Timeout {
         match self {
-            Request::Step(..)
-            | Request::Findings(..)
-            | Request::Rewrite { .. }
-            | Request::Vote { .. } => MAJORITY_TIMEOUT,
+            RepairRequest::Step(..)
+            | RepairRequest::Findings(..)
+            | RepairRequest::Rewrite { .. }
+            | RepairRequest::Vote { .. } => MAJORITY_TIMEOUT,
             _ => SHORT_TIMEOUT,
         }
     }
 }
 
-pub(super) fn later(why: &str) -> NodeError {
+pub(super) fn retryable_error(why: &str) -> NodeError {
     NodeError::Later(why.to_owned())
 }
 
 pub(super) fn leader_of(group: &Group) -> Result<NodeId, NodeError> {
     let leader = group.leadership().borrow().leader.as_ref().map(|leader| leader.node);
-    leader.ok_or_else(|| later("there is no leader"))
+    leader.ok_or_else(|| retryable_error("there is no leader"))
 }
 
 /// Fails if the group's disks are full, because repairs must not consume the space reserved for
 /// deletions.
 pub(super) fn check_space(group: &Group) -> Result<(), NodeError> {
-    if group.can_grow() { Ok(()) } else { Err(later("the disks are full")) }
+    if group.has_space_for_growth() { Ok(()) } else { Err(retryable_error("the disks are full")) }
 }
 
 /// Answers a request that begins with [`REPAIR_REQUEST`].
-pub(crate) fn answer(service: Arc<RepairService>, body: Bytes) -> Later<Bytes> {
+pub(crate) fn handle_repair_request(
+    service: Arc<RepairService>,
+    body: Bytes,
+) -> BoxedFuture<Bytes> {
     Box::pin(async move {
         execute(&service, &body[1..]).await.unwrap_or_else(|error| {
             encode(Vec::new(), &Err::<(), String>(error.to_string()), &WriteBatch::new())
@@ -156,7 +161,7 @@ async fn execute(service: &Arc<RepairService>, body: &[u8]) -> Result<Bytes, Nod
     let (request, keys) = decode(body)?;
     let group = |shard| service.node.group(ShardId(shard));
     match request {
-        Request::Compare { session, shard, part, expired_by } => {
+        RepairRequest::Compare { session, shard, part, expired_by } => {
             sessions::begin_comparison(
                 service,
                 session,
@@ -165,27 +170,33 @@ async fn execute(service: &Arc<RepairService>, body: &[u8]) -> Result<Bytes, Nod
                 UnixMillis(expired_by),
             )?;
         }
-        Request::Mark { session, shard } => {
+        RepairRequest::Mark { session, shard } => {
             let group = group(shard)?;
             check_space(&group)?;
-            group.propose(Mark::from(session).effects(), Basis::Anything).await?;
+            group.propose(LogMark::from(session).to_write_batch(), ProposalBasis::Anything).await?;
         }
-        Request::Search { session, clues, applied } => {
+        RepairRequest::Search { session, clues, applied } => {
             sessions::begin_search(service, session, clues, applied)?
         }
-        Request::Step(session, pass) => return service.sessions.step(session, pass).await,
-        Request::Findings(session, pass) => return service.sessions.findings(session, pass).await,
-        Request::End(session) => service.sessions.end(session),
-        Request::Rewrite { shard } => return rewrite::lead(service, &group(shard)?, keys).await,
-        Request::Vote { shard, applied } => {
+        RepairRequest::Step(session, pass) => return service.sessions.step(session, pass).await,
+        RepairRequest::Findings(session, pass) => {
+            return service.sessions.findings(session, pass).await;
+        }
+        RepairRequest::End(session) => service.sessions.end(session),
+        RepairRequest::Rewrite { shard } => {
+            return rewrite::coordinate_rewrite(service, &group(shard)?, keys).await;
+        }
+        RepairRequest::Vote { shard, applied } => {
             return rewrite::vote(service, &group(shard)?, EntryIndex(applied), keys).await;
         }
-        Request::Outvoted { shard } => differences::note_outvoted(service, ShardId(shard)).await,
+        RepairRequest::Outvoted { shard } => {
+            differences::record_outvoted(service, ShardId(shard)).await
+        }
     }
-    Ok(response(&(), &WriteBatch::new()))
+    Ok(encode_response(&(), &WriteBatch::new()))
 }
 
-pub(super) fn response<T: Serialize>(head: &T, records: &WriteBatch) -> Bytes {
+pub(super) fn encode_response<T: Serialize>(head: &T, records: &WriteBatch) -> Bytes {
     encode(Vec::new(), &Ok::<&T, String>(head), records)
 }
 
@@ -200,5 +211,6 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, WriteBatch), NodeErro
     let mut parts = bytes.splitn(2, |byte| *byte == b'\n');
     let head = parts.next().and_then(|head| serde_json::from_slice(head).ok());
     let records = parts.next().and_then(|records| effects::decode(records).ok());
-    head.zip(records).ok_or_else(|| later("the other node is starting, or runs another release"))
+    head.zip(records)
+        .ok_or_else(|| retryable_error("the other node is starting, or runs another release"))
 }

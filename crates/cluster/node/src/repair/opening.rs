@@ -10,7 +10,7 @@ use aryavarth::{Error, FlippedBit, KvStore, Options};
 
 use super::differences;
 use crate::data_dir::DataDir;
-use crate::files::identity_file::{IdentityFile, Phase};
+use crate::files::identity_file::{IdentityFile, MembershipPhase};
 use crate::files::saved_topology;
 use crate::reserved;
 
@@ -36,13 +36,15 @@ pub(super) fn open(data_dir: &DataDir, options: &Options) -> Result<KvStore, Err
 /// corrected.
 fn correct(data_dir: &DataDir, options: &Options, corruption: &Error) -> Option<()> {
     let bit = FlippedBit::find(data_dir.directory(), options, corruption)?;
-    let Phase::Member { node, .. } = IdentityFile::read(data_dir).ok()??.phase else { return None };
+    let MembershipPhase::Member { node, .. } = IdentityFile::read(data_dir).ok()??.phase else {
+        return None;
+    };
     let topology = saved_topology::read(data_dir)?;
     if let Some(key) = bit.key() {
-        let shard = reserved::group_in(&topology, key);
+        let shard = reserved::group_in_topology(&topology, key);
         // Without another voter, nothing could confirm the correction.
         topology.replicas(shard).filter(|it| it.voters.iter().any(|voter| *voter != node))?;
-        differences::save_as_odd(data_dir, node, shard).ok()?;
+        differences::save_as_divergent(data_dir, node, shard).ok()?;
     }
     bit.correct().ok()?;
     tracing::error!(place = corruption.place(), "flipped bit corrected; check the disk");

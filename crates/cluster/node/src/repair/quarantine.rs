@@ -13,15 +13,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::{Error, Quarantined, ShardId};
+use aryavarth::{Error, QuarantineOutcome, ShardId};
 use aryavarth_replication::{EntryIndex, Node};
 
 use crate::context::NodeContext;
-use crate::corruption::{CorruptionReports, Repairs};
+use crate::corruption::{CorruptionReports, RepairCoordinator};
 use crate::error::NodeError;
 use crate::health::local::LocalHealth;
-use crate::lifetime::Lifetime;
-use crate::tasks::blocking;
+use crate::lifetime::ShutdownState;
+use crate::tasks::run_blocking;
 
 /// Delay before retrying to quarantine a corrupt region.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -30,10 +30,10 @@ const MAX_FAILURES: u32 = 5;
 
 /// The background task that quarantines corrupt regions of the log, one at a time.
 pub(crate) struct Quarantiner {
-    lifetime: Arc<Lifetime>,
+    lifetime: Arc<ShutdownState>,
     context: NodeContext,
     node: Arc<Node>,
-    repairs: Arc<Repairs>,
+    repairs: Arc<RepairCoordinator>,
     corruption: Arc<CorruptionReports>,
     health: Arc<LocalHealth>,
     /// The number of consecutive failed quarantine attempts.
@@ -42,10 +42,10 @@ pub(crate) struct Quarantiner {
 
 impl Quarantiner {
     pub(crate) fn new(
-        lifetime: &Arc<Lifetime>,
+        lifetime: &Arc<ShutdownState>,
         context: &NodeContext,
         node: &Arc<Node>,
-        repairs: &Arc<Repairs>,
+        repairs: &Arc<RepairCoordinator>,
         corruption: &Arc<CorruptionReports>,
         health: &Arc<LocalHealth>,
     ) -> Quarantiner {
@@ -66,7 +66,7 @@ impl Quarantiner {
                 tokio::select! {
                     biased;
                     () = self.repairs.quarantine_wanted.notified() => {}
-                    () = self.lifetime.rest(RETRY_DELAY) => {}
+                    () = self.lifetime.sleep_unless_stopping(RETRY_DELAY) => {}
                 }
                 continue;
             };
@@ -76,22 +76,22 @@ impl Quarantiner {
             self.repairs.to_quarantine.lock().retain(|known| known.place() != corruption.place());
             self.failures = if quarantined.is_err() { self.failures + 1 } else { 0 };
             match quarantined {
-                Ok(Quarantined::Yes) => {
+                Ok(QuarantineOutcome::Yes) => {
                     tracing::warn!(
                         place = corruption.place(),
                         "corrupt region quarantined: the next startup will skip it"
                     );
                     continue;
                 }
-                Ok(Quarantined::Never) => {
-                    self.corruption.ask_for_replacement(&corruption);
+                Ok(QuarantineOutcome::Never) => {
+                    self.corruption.request_replacement(&corruption);
                     continue;
                 }
-                Ok(Quarantined::Needed(_) | Quarantined::NotYet) => {}
+                Ok(QuarantineOutcome::Needed(_) | QuarantineOutcome::NotYet) => {}
                 // Give up on persistent failures, such as a stopped Raft group that cannot be
                 // reopened because its log is corrupt.
                 Err(_) if self.failures >= MAX_FAILURES && self.health.has_disk_space() => {
-                    self.corruption.ask_for_replacement(&corruption);
+                    self.corruption.request_replacement(&corruption);
                     self.failures = 0;
                     continue;
                 }
@@ -100,23 +100,24 @@ impl Quarantiner {
                 }
             }
             self.repairs.to_quarantine.lock().push(corruption);
-            self.lifetime.rest(RETRY_DELAY).await;
+            self.lifetime.sleep_unless_stopping(RETRY_DELAY).await;
         }
     }
 
-    async fn quarantine(&self, corruption: &Error) -> Result<Quarantined, NodeError> {
+    async fn quarantine(&self, corruption: &Error) -> Result<QuarantineOutcome, NodeError> {
         let quarantined = self.quarantine_once(corruption).await?;
-        let Quarantined::Needed(entries) = quarantined else { return Ok(quarantined) };
+        let QuarantineOutcome::Needed(entries) = quarantined else { return Ok(quarantined) };
         for (shard, last) in entries {
             self.purge_up_to(shard, last).await?;
         }
         self.quarantine_once(corruption).await
     }
 
-    async fn quarantine_once(&self, corruption: &Error) -> Result<Quarantined, NodeError> {
+    async fn quarantine_once(&self, corruption: &Error) -> Result<QuarantineOutcome, NodeError> {
         let store = self.context.store.clone();
         let corruption = corruption.clone();
-        Ok(blocking("have a checkpoint written", move || store.quarantine(&corruption)).await??)
+        Ok(run_blocking("have a checkpoint written", move || store.quarantine(&corruption))
+            .await??)
     }
 
     /// Purges a shard's Raft log up to index `last`, but not beyond the applied index.

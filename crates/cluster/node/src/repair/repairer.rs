@@ -5,22 +5,22 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aryavarth::{Diagnosis, Error, KeyspaceNumber, KvStore, Repaired, WriteBatch};
+use aryavarth::{CorruptionDiagnosis, Error, KeyspaceNumber, KvStore, RepairOutcome, WriteBatch};
 use aryavarth_topology::ShardId;
 use tokio::time::Instant;
 
-use super::hidden_keys::{self, Searched};
+use super::hidden_keys::{self, PeerSearchCoverage};
 use super::rewrite;
 use crate::error::NodeError;
 use crate::repair::service::RepairService;
 use crate::reserved;
-use crate::tasks::blocking;
+use crate::tasks::run_blocking;
 
 /// Interval at which the store is polled for corrupt records. Also the initial retry delay.
 const INTERVAL: Duration = Duration::from_secs(2);
 const MAX_DELAY: Duration = Duration::from_secs(16);
 /// Maximum number of corrupt records that are repaired in one batch.
-const MAX_PLACES: usize = 4096;
+const MAX_PENDING_REPAIRS: usize = 4096;
 /// How long searches on all other nodes may fail to identify a corrupt record's key before this
 /// node asks to be replaced.
 const SEARCH_TIME: Duration = Duration::from_secs(5);
@@ -29,7 +29,7 @@ const SEARCH_TIME: Duration = Duration::from_secs(5);
 const PARTIAL_SEARCH_TIME: Duration = Duration::from_secs(25);
 
 #[derive(Clone)]
-struct Place {
+struct PendingRepair {
     error: Error,
     /// Whether the corrupt record was found to hold the current value of a key.
     was_live: bool,
@@ -41,7 +41,7 @@ struct Place {
 pub(crate) struct Repairer {
     service: Arc<RepairService>,
     /// The corrupt records awaiting repair, keyed by the description of their location.
-    places: BTreeMap<String, Place>,
+    places: BTreeMap<String, PendingRepair>,
 }
 
 impl Repairer {
@@ -56,11 +56,13 @@ impl Repairer {
             tokio::select! {
                 biased;
                 () = self.service.corruption.repairs.noted.notified() => {}
-                () = self.service.lifetime.rest(INTERVAL) => {}
+                () = self.service.lifetime.sleep_unless_stopping(INTERVAL) => {}
             }
             let known = self.places.len();
-            for error in self.service.context.store.take_corrupt_places(MAX_PLACES - known) {
-                let place = Place { error, was_live: false, key: None, missed_since: None };
+            for error in
+                self.service.context.store.take_corruption_reports(MAX_PENDING_REPAIRS - known)
+            {
+                let place = PendingRepair { error, was_live: false, key: None, missed_since: None };
                 self.places.entry(place.error.place()).or_insert(place);
             }
             if self.places.len() > known {
@@ -68,16 +70,16 @@ impl Repairer {
             } else if known == 0 || Instant::now() < due {
                 continue;
             }
-            let was_full = self.places.len() == MAX_PLACES;
+            let was_full = self.places.len() == MAX_PENDING_REPAIRS;
             if let Err(error) = self.repair().await {
                 tracing::warn!(%error, "corrupt record not repaired yet; retrying");
             }
             let unrepaired = self.places.values().filter(|place| place.was_live).count();
             self.service.corruption.counts().unrepaired.store(unrepaired as u64, Ordering::Relaxed);
-            if was_full && self.places.len() < MAX_PLACES {
+            if was_full && self.places.len() < MAX_PENDING_REPAIRS {
                 // The list was full, so the store may not have recorded every corrupt record. Scrub
                 // to find the rest.
-                self.service.corruption.repairs.look();
+                self.service.corruption.repairs.request_full_scrub();
             }
             due = Instant::now() + delay;
             delay = MAX_DELAY.min(2 * delay);
@@ -86,7 +88,7 @@ impl Repairer {
 
     async fn repair(&mut self) -> Result<(), NodeError> {
         let mut diagnoses = self.examine().await?;
-        let mut searched = Searched::NoNode;
+        let mut searched = PeerSearchCoverage::NoNode;
         if !self.service.corruption.waits_to_be_replaced() {
             (diagnoses, searched) = hidden_keys::identify(&self.service, diagnoses).await?;
         }
@@ -94,23 +96,25 @@ impl Repairer {
         let mut by_shard: BTreeMap<ShardId, WriteBatch> = BTreeMap::new();
         for (place, diagnosis) in self.places.values_mut().zip(&diagnoses) {
             match diagnosis {
-                Diagnosis::Key(_, key) if reserved::is_local(key) => {
+                CorruptionDiagnosis::Key(_, key) if reserved::is_local(key) => {
                     self.service.context.store.write_unsynced(WriteBatch::new().remove(key))?;
                 }
-                Diagnosis::Key(keyspace, key) => {
+                CorruptionDiagnosis::Key(keyspace, key) => {
                     let shard = reserved::group_of(self.service.context.shards.slots(), key);
                     by_shard.entry(shard).or_default().in_keyspace(*keyspace).remove(key);
                     place.key = Some((*keyspace, key.clone()));
                 }
-                Diagnosis::Hidden(_) => place.note_hidden(&self.service, searched),
-                Diagnosis::Gone | Diagnosis::Unused => {}
+                CorruptionDiagnosis::Hidden(_) => {
+                    place.handle_unidentified_key(&self.service, searched)
+                }
+                CorruptionDiagnosis::Gone | CorruptionDiagnosis::Unused => {}
             }
         }
         for (shard, keys) in &by_shard {
             // If the Raft group no longer exists, the keys belong to a dropped replica and are
             // about to be deleted anyway.
             if let Ok(group) = self.service.node.group(*shard) {
-                outcome = rewrite::request(&self.service, &group, keys).await.and(outcome);
+                outcome = rewrite::request_rewrite(&self.service, &group, keys).await.and(outcome);
             }
         }
         if !by_shard.is_empty() {
@@ -121,11 +125,12 @@ impl Repairer {
     }
 
     /// Diagnoses each pending corrupt record, and logs those that are newly found to be live.
-    async fn examine(&mut self) -> Result<Vec<Diagnosis>, NodeError> {
+    async fn examine(&mut self) -> Result<Vec<CorruptionDiagnosis>, NodeError> {
         let store = self.service.context.store.clone();
         let errors: Vec<Error> = self.places.values().map(|place| place.error.clone()).collect();
         let diagnoses =
-            blocking("examine corrupt records", move || store.examine(&errors)).await??;
+            run_blocking("examine corrupt records", move || store.diagnose_corruption(&errors))
+                .await??;
         for ((name, place), diagnosis) in self.places.iter_mut().zip(&diagnoses) {
             if is_live(diagnosis) && !std::mem::replace(&mut place.was_live, true) {
                 self.service.corruption.counts().found.fetch_add(1, Ordering::Relaxed);
@@ -140,17 +145,17 @@ impl Repairer {
 
     /// Restores or quarantines corrupt records that are no longer live, so that they cannot make
     /// the next startup fail.
-    async fn finish(&mut self, diagnoses: &[Diagnosis]) -> Result<(), NodeError> {
+    async fn finish(&mut self, diagnoses: &[CorruptionDiagnosis]) -> Result<(), NodeError> {
         let dead = self.places.values().zip(diagnoses).filter(|(_, it)| !is_live(it));
         let dead: Vec<_> =
             dead.map(|(place, diagnosis)| (place.clone(), diagnosis.clone())).collect();
         let service = Arc::clone(&self.service);
-        let finished = blocking("restore corrupt records", move || -> Result<_, Error> {
+        let finished = run_blocking("restore corrupt records", move || -> Result<_, Error> {
             let store = &service.context.store;
             let mut needs_checkpoint = false;
             for (place, diagnosis) in &dead {
-                if matches!(diagnosis, Diagnosis::Unused)
-                    && place.restore(store) != Some(Repaired::Yes)
+                if matches!(diagnosis, CorruptionDiagnosis::Unused)
+                    && place.restore(store) != Some(RepairOutcome::Yes)
                 {
                     service.corruption.quarantine_later(&place.error);
                     needs_checkpoint |= place.was_live;
@@ -171,30 +176,30 @@ impl Repairer {
     }
 }
 
-fn is_live(diagnosis: &Diagnosis) -> bool {
-    matches!(diagnosis, Diagnosis::Key(..) | Diagnosis::Hidden(_))
+fn is_live(diagnosis: &CorruptionDiagnosis) -> bool {
+    matches!(diagnosis, CorruptionDiagnosis::Key(..) | CorruptionDiagnosis::Hidden(_))
 }
 
-impl Place {
-    fn note_hidden(&mut self, service: &RepairService, searched: Searched) {
+impl PendingRepair {
+    fn handle_unidentified_key(&mut self, service: &RepairService, searched: PeerSearchCoverage) {
         // The record can be quarantined, because its index entry makes reading it at startup
         // unnecessary.
         service.corruption.quarantine_later(&self.error);
         let limit = match searched {
-            Searched::NoNode => return,
-            Searched::SomeNodes => PARTIAL_SEARCH_TIME,
-            Searched::AllNodes => SEARCH_TIME,
+            PeerSearchCoverage::NoNode => return,
+            PeerSearchCoverage::SomeNodes => PARTIAL_SEARCH_TIME,
+            PeerSearchCoverage::AllNodes => SEARCH_TIME,
         };
         if self.missed_since.get_or_insert_with(Instant::now).elapsed() >= limit {
-            service.corruption.ask_for_replacement(&self.error);
+            service.corruption.request_replacement(&self.error);
         }
     }
 
     /// Repairs the corrupt record in place, provided that its header is intact and the key still
     /// has the same value.
-    fn restore(&self, store: &KvStore) -> Option<Repaired> {
+    fn restore(&self, store: &KvStore) -> Option<RepairOutcome> {
         let (keyspace, key) = self.key.as_ref()?;
-        let value = store.read_in(*keyspace, key, |entry| entry.value.to_vec()).ok()??;
+        let value = store.read_in_keyspace(*keyspace, key, |entry| entry.value.to_vec()).ok()??;
         store.repair_record(&self.error, key, &value).ok()
     }
 }

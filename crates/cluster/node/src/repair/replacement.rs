@@ -24,21 +24,21 @@ use aryavarth::{KvStore, Options, Timekeeper};
 use aryavarth_settings::OnCorruption;
 use aryavarth_topology::{Incarnation, NodeId, Topology};
 
-use crate::Start;
+use crate::StartupMode;
 use crate::data_dir::DataDir;
 use crate::error::NodeError;
-use crate::files::identity_file::{FILE, IdentityFile, Phase, StoreContent};
+use crate::files::identity_file::{FILE, IdentityFile, MembershipPhase, StoreContent};
 use crate::files::{saved_topology, unfinished_fork, version_file};
-use crate::knowledge::redundancy::{alone, only_replica};
+use crate::knowledge::redundancy::{only_replica_message, shard_with_only_replica_on};
 use crate::membership::claims;
-use crate::membership::joining::{self, asked};
+use crate::membership::joining::{self, rejoin_addresses};
 use crate::messages::ReplacedNode;
-use crate::messages::addresses::Claim;
+use crate::messages::addresses::AddressClaim;
 use crate::options::ClusterOptions;
 use crate::repair::{opening, rollback};
 
 /// Name prefix of the directory to which a corrupt store is moved.
-const ASIDE: &str = "damaged-node-";
+const DAMAGED_STORE_PREFIX: &str = "damaged-node-";
 
 /// Opens a node's store. If the store is corrupt and other nodes have all its data, the node is
 /// replaced first. A node that starts at a new address waits until the cluster accepts it there.
@@ -49,22 +49,22 @@ pub async fn open_or_replace(
     options: &ClusterOptions,
     on_damage: OnCorruption,
     store: Options,
-    start: &Start,
+    start: &StartupMode,
 ) -> Result<KvStore, NodeError> {
     version_file::check_directory(options)?;
-    unfinished_fork::refuse(&options.data_dir)?;
+    unfinished_fork::check_no_unfinished_fork(&options.data_dir)?;
     claims::await_acceptance(options, start).await?;
     // Use cluster time, so that this host's clock alone cannot expire keys.
     let store = store.timekeeper(Timekeeper::Cluster);
     let data_dir = &options.data_dir;
     let replaces = on_damage == OnCorruption::Replace;
-    match IdentityFile::read(data_dir)?.and_then(former) {
+    match IdentityFile::read(data_dir)?.and_then(identity_before_replacement) {
         Some(_) if replaces => {
             replace(options, &store, start, "found while the node ran").await?;
         }
         // Replacement is disabled, so restore the old identity and keep serving the intact data.
         Some(identity_file) if has_store(data_dir) => identity_file.write(data_dir)?,
-        Some(_) => return Err(NodeError::awaits_replacement(data_dir.directory())),
+        Some(_) => return Err(NodeError::replacement_required(data_dir.directory())),
         None => {}
     }
     match opening::open(data_dir, &store) {
@@ -98,35 +98,41 @@ pub async fn open_or_replace(
 
 /// Returns the identity file as it was before the replacement began, or `None` if no replacement is
 /// in progress.
-pub(crate) fn former(identity_file: IdentityFile) -> Option<IdentityFile> {
-    let Phase::Replacing { cluster, shards, former: node, incarnation, replicas } =
+pub(crate) fn identity_before_replacement(identity_file: IdentityFile) -> Option<IdentityFile> {
+    let MembershipPhase::Replacing { cluster, shards, former: node, incarnation, replicas } =
         identity_file.phase
     else {
         return None;
     };
-    Some(IdentityFile { incarnation, phase: Phase::Member { cluster, node, shards, replicas } })
+    Some(IdentityFile {
+        incarnation,
+        phase: MembershipPhase::Member { cluster, node, shards, replicas },
+    })
 }
 
 /// Marks a member's data directory for replacement, and returns the new identity file.
 ///
 /// # Errors
 /// Returns [`NodeError::Refused`], without changing anything, if the node cannot be replaced.
-pub(crate) fn prepare(
+pub(crate) fn mark_for_replacement(
     data_dir: &DataDir,
     identity_file: IdentityFile,
     topology: &Topology,
 ) -> Result<IdentityFile, NodeError> {
-    let Phase::Member { cluster, node, shards, replicas } = identity_file.phase else {
+    let MembershipPhase::Member { cluster, node, shards, replicas } = identity_file.phase else {
         return Err(NodeError::NoCluster);
     };
     // Refuse locally only in a single-node cluster. Otherwise the other nodes know better whether
     // this is still the only replica.
-    if let Some(shard) = alone(topology, node).filter(|_| topology.nodes().len() == 1) {
-        return Err(NodeError::Refused(only_replica(node, shard)));
+    if let Some(shard) =
+        shard_with_only_replica_on(topology, node).filter(|_| topology.nodes().len() == 1)
+    {
+        return Err(NodeError::Refused(only_replica_message(node, shard)));
     }
-    let incarnation = Incarnation(data_dir.draw());
+    let incarnation = Incarnation(data_dir.random_nonzero());
     let former = identity_file.incarnation;
-    let phase = Phase::Replacing { cluster, shards, former: node, incarnation: former, replicas };
+    let phase =
+        MembershipPhase::Replacing { cluster, shards, former: node, incarnation: former, replicas };
     let identity_file = IdentityFile { incarnation, phase };
     identity_file.write(data_dir)?;
     Ok(identity_file)
@@ -140,7 +146,7 @@ pub(crate) fn prepare(
 async fn replace(
     options: &ClusterOptions,
     store: &Options,
-    start: &Start,
+    start: &StartupMode,
     corruption: &str,
 ) -> Result<(), NodeError> {
     let data_dir = &options.data_dir;
@@ -149,10 +155,10 @@ async fn replace(
     let found = IdentityFile::read(data_dir)?.ok_or(NodeError::NoCluster)?;
     let known = saved_topology::read(data_dir).ok_or(NodeError::NoCluster)?;
     let identity_file = match found.phase {
-        Phase::Member { .. } => prepare(data_dir, found, &known)?,
+        MembershipPhase::Member { .. } => mark_for_replacement(data_dir, found, &known)?,
         _ => found,
     };
-    let before = former(identity_file).ok_or(NodeError::NoCluster)?;
+    let before = identity_before_replacement(identity_file).ok_or(NodeError::NoCluster)?;
     let identity = before.identity().ok_or(NodeError::NoCluster)?;
     let node = identity.node;
     tracing::error!(
@@ -160,26 +166,31 @@ async fn replace(
         corruption,
         "store not usable: asking the other nodes to replace this one"
     );
-    let Claim { cluster, incarnation, has_moved, .. } =
-        Claim::of(identity, options.peer, Some(&known));
+    let AddressClaim { cluster, incarnation, has_moved, .. } =
+        AddressClaim::for_process(identity, options.peer, Some(&known));
     let former = ReplacedNode { node: node.0, incarnation, cluster, has_moved };
-    let members = asked(&known, node, start);
-    let welcome =
-        match joining::ask(options, identity_file.incarnation, Some(former), &members.into()).await
-        {
-            Ok(welcome) => welcome,
-            Err(error) => {
-                // Restore the old identity only if the store is still there, because an attempt
-                // before a crash may have moved it aside.
-                if has_store(data_dir) {
-                    before.write(data_dir)?;
-                }
-                return Err(error);
+    let members = rejoin_addresses(&known, node, start);
+    let welcome = match joining::request_admission(
+        options,
+        identity_file.incarnation,
+        Some(former),
+        &members.into(),
+    )
+    .await
+    {
+        Ok(welcome) => welcome,
+        Err(error) => {
+            // Restore the old identity only if the store is still there, because an attempt
+            // before a crash may have moved it aside.
+            if has_store(data_dir) {
+                before.write(data_dir)?;
             }
-        };
+            return Err(error);
+        }
+    };
     put_aside(data_dir, node, &before)?;
     let write = || joining::write_files(data_dir, identity_file.incarnation, &welcome);
-    joining::once_there_is_room(write).await.map(drop)
+    joining::retry_while_disk_full(write).await.map(drop)
 }
 
 /// Returns whether the node has been admitted but has not received a replica yet. During a
@@ -188,9 +199,9 @@ fn awaits_first_replica(data_dir: &DataDir) -> bool {
     // Ignore an unreadable identity file here, because opening the store reports it.
     let Ok(Some(identity_file)) = IdentityFile::read(data_dir) else { return false };
     match identity_file.phase {
-        Phase::Replacing { .. } => !has_store(data_dir),
-        Phase::Member { replicas, .. } => replicas == StoreContent::Nothing,
-        Phase::Joining | Phase::Founding { .. } => false,
+        MembershipPhase::Replacing { .. } => !has_store(data_dir),
+        MembershipPhase::Member { replicas, .. } => replicas == StoreContent::Nothing,
+        MembershipPhase::Joining | MembershipPhase::Founding { .. } => false,
     }
 }
 
@@ -198,7 +209,8 @@ fn awaits_first_replica(data_dir: &DataDir) -> bool {
 /// replica.
 pub fn is_being_replaced(data_dir: &DataDir) -> bool {
     let names = data_dir.disk().list(data_dir.directory()).unwrap_or_default();
-    names.iter().any(|name| name.starts_with(ASIDE)) && awaits_first_replica(data_dir)
+    names.iter().any(|name| name.starts_with(DAMAGED_STORE_PREFIX))
+        && awaits_first_replica(data_dir)
 }
 
 /// Returns whether the store is still in the data directory, rather than moved aside.
@@ -214,7 +226,7 @@ fn put_aside(
 ) -> Result<(), NodeError> {
     let disk = data_dir.disk();
     let directory = data_dir.directory();
-    let to = directory.join(format!("{ASIDE}{node}"));
+    let to = directory.join(format!("{DAMAGED_STORE_PREFIX}{node}"));
     let put = || -> io::Result<()> {
         disk.create_directory(&to)?;
         if let Some(from) = KvStore::folder(&**disk, directory)? {
@@ -231,7 +243,7 @@ fn put_aside(
         detail: format!("{}: {error}", to.display()),
     };
     put().map_err(failed)?;
-    identity_file.write(&DataDir::on(Arc::clone(disk), &to))?;
+    identity_file.write(&DataDir::on_disk(Arc::clone(disk), &to))?;
     tracing::warn!(
         directory = %to.display(),
         "corrupt store moved aside, with its {FILE}: delete it once you no longer need it"
@@ -245,7 +257,7 @@ mod tests {
 
     use aryavarth::disk::sim::{CallKind, CrashPlan, FailedSync, Fault, SimDisk};
     use aryavarth_topology::{
-        Change, ClusterId, NewNode, NodeSet, ReplicationFactor, ShardCount, ShardMap,
+        ClusterId, NewNode, NodeSet, ReplicationFactor, ShardCount, ShardMap, TopologyChange,
     };
 
     use super::*;
@@ -259,39 +271,50 @@ mod tests {
 
     #[test]
     fn a_cancelled_replacement_restores_the_old_identity_and_remembers_the_corruption() {
-        let data_dir = DataDir::on(Arc::new(SimDisk::new()), "/node");
+        let data_dir = DataDir::on_disk(Arc::new(SimDisk::new()), "/node");
         data_dir.disk().create_directory(data_dir.directory()).unwrap();
         let shards = ShardCount::new(2).unwrap();
-        let mut known = Topology::found(ClusterId(7), shards, ReplicationFactor::Three, node(1));
+        let mut known =
+            Topology::bootstrap(ClusterId(7), shards, ReplicationFactor::Three, node(1));
         let voters = (1..=3).map(NodeId).collect();
         for id in 2..=3 {
-            known.apply(&Change::AddNode(node(id))).unwrap();
+            known.apply(&TopologyChange::AddNode(node(id))).unwrap();
         }
         for shard in ShardMap::from(shards).groups() {
-            known.apply(&Change::AdoptVoters { shard, voters: NodeSet::clone(&voters) }).unwrap();
+            known
+                .apply(&TopologyChange::AdoptVoters { shard, voters: NodeSet::clone(&voters) })
+                .unwrap();
         }
         let shards = known.shards().sharding();
         for replicas in [StoreContent::Replicas, StoreContent::Corrupt] {
-            let phase = Phase::Member { cluster: ClusterId(7), node: NodeId(1), shards, replicas };
+            let phase = MembershipPhase::Member {
+                cluster: ClusterId(7),
+                node: NodeId(1),
+                shards,
+                replicas,
+            };
             let before = IdentityFile { incarnation: Incarnation(1), phase };
-            let identity_file = prepare(&data_dir, before, &known).unwrap();
+            let identity_file = mark_for_replacement(&data_dir, before, &known).unwrap();
             assert_ne!(identity_file.incarnation, before.incarnation);
-            assert_eq!(IdentityFile::read(&data_dir).unwrap().and_then(former), Some(before));
+            assert_eq!(
+                IdentityFile::read(&data_dir).unwrap().and_then(identity_before_replacement),
+                Some(before)
+            );
         }
     }
 
     #[test]
     fn a_store_that_was_moved_aside_does_not_return_after_a_power_failure() {
         let disk = SimDisk::new();
-        let data_dir = DataDir::on(Arc::new(disk.clone()), "/node");
+        let data_dir = DataDir::on_disk(Arc::new(disk.clone()), "/node");
         let options = Options::tiny().disk(Arc::new(disk.clone()));
         KvStore::open_with(data_dir.directory(), options).unwrap().close().unwrap();
         let shards = ShardCount::new(2).unwrap();
-        let known = Topology::found(ClusterId(7), shards, ReplicationFactor::Three, node(1));
+        let known = Topology::bootstrap(ClusterId(7), shards, ReplicationFactor::Three, node(1));
         let cluster = ClusterId(7);
         let replicas = StoreContent::Corrupt;
         let shards = known.shards().sharding();
-        let phase = Phase::Member { cluster, node: NodeId(1), shards, replicas };
+        let phase = MembershipPhase::Member { cluster, node: NodeId(1), shards, replicas };
         let identity_file = IdentityFile { incarnation: Incarnation(1), phase };
         // Make the first attempt fail between the rename and the directory syncs.
         disk.fail_next(CallKind::SyncDirectory, Fault::SyncFails(FailedSync::Kept));
@@ -299,27 +322,33 @@ mod tests {
         assert!(!has_store(&data_dir));
         put_aside(&data_dir, NodeId(1), &identity_file).unwrap();
         let restarted = disk.crashed_image(CrashPlan::LoseUnsynced);
-        assert!(!has_store(&DataDir::on(Arc::new(restarted), "/node")));
+        assert!(!has_store(&DataDir::on_disk(Arc::new(restarted), "/node")));
     }
 
     #[test]
     fn a_replaced_node_awaits_its_first_replica_once_its_store_is_moved_aside() {
         let disk = SimDisk::new();
-        let data_dir = DataDir::on(Arc::new(disk.clone()), "/node");
+        let data_dir = DataDir::on_disk(Arc::new(disk.clone()), "/node");
         let options = Options::tiny().disk(Arc::new(disk));
         KvStore::open_with(data_dir.directory(), options).unwrap().close().unwrap();
         let shards = ShardCount::new(2).unwrap();
-        let mut known = Topology::found(ClusterId(7), shards, ReplicationFactor::Three, node(1));
-        known.apply(&Change::AddNode(node(2))).unwrap();
+        let mut known =
+            Topology::bootstrap(ClusterId(7), shards, ReplicationFactor::Three, node(1));
+        known.apply(&TopologyChange::AddNode(node(2))).unwrap();
         let shards = known.shards().sharding();
         let member = |id: u64, replicas: StoreContent| IdentityFile {
             incarnation: Incarnation(id),
-            phase: Phase::Member { cluster: ClusterId(7), node: NodeId(id), shards, replicas },
+            phase: MembershipPhase::Member {
+                cluster: ClusterId(7),
+                node: NodeId(id),
+                shards,
+                replicas,
+            },
         };
         member(1, StoreContent::Nothing).write(&data_dir).unwrap();
         assert!(!is_being_replaced(&data_dir), "a node that has only joined");
         let old = member(1, StoreContent::Corrupt);
-        prepare(&data_dir, old, &known).unwrap();
+        mark_for_replacement(&data_dir, old, &known).unwrap();
         assert!(!is_being_replaced(&data_dir));
         put_aside(&data_dir, NodeId(1), &old).unwrap();
         assert!(is_being_replaced(&data_dir));
@@ -331,34 +360,36 @@ mod tests {
 
     #[test]
     fn a_node_that_may_be_alone_looks_for_others() {
-        let data_dir = DataDir::on(Arc::new(SimDisk::new()), "/node");
+        let data_dir = DataDir::on_disk(Arc::new(SimDisk::new()), "/node");
         data_dir.disk().create_directory(data_dir.directory()).unwrap();
         let shards = ShardCount::new(2).unwrap();
-        let mut known = Topology::found(ClusterId(7), shards, ReplicationFactor::Three, node(1));
+        let mut known =
+            Topology::bootstrap(ClusterId(7), shards, ReplicationFactor::Three, node(1));
         let cluster = ClusterId(7);
         let replicas = StoreContent::Corrupt;
         let shards = known.shards().sharding();
-        let phase = Phase::Member { cluster, node: NodeId(1), shards, replicas };
+        let phase = MembershipPhase::Member { cluster, node: NodeId(1), shards, replicas };
         let identity_file = IdentityFile { incarnation: Incarnation(1), phase };
-        let refused = prepare(&data_dir, identity_file, &known).unwrap_err();
+        let refused = mark_for_replacement(&data_dir, identity_file, &known).unwrap_err();
         assert!(refused.to_string().contains("the only replica of shard 0"), "{refused}");
         // With a second node, replacement is attempted, because the saved topology may be stale and
         // that node may have replicas by now.
-        known.apply(&Change::AddNode(node(2))).unwrap();
-        prepare(&data_dir, identity_file, &known).unwrap();
+        known.apply(&TopologyChange::AddNode(node(2))).unwrap();
+        mark_for_replacement(&data_dir, identity_file, &known).unwrap();
     }
 
     #[test]
     fn all_known_nodes_and_the_configured_one_are_asked() {
         let shards = ShardCount::new(2).unwrap();
-        let mut known = Topology::found(ClusterId(7), shards, ReplicationFactor::Three, node(1));
+        let mut known =
+            Topology::bootstrap(ClusterId(7), shards, ReplicationFactor::Three, node(1));
         for id in 2..=3 {
-            known.apply(&Change::AddNode(node(id))).unwrap();
+            known.apply(&TopologyChange::AddNode(node(id))).unwrap();
         }
-        let asked = |start: &Start| asked(&known, NodeId(2), start);
-        let join = |member: &str| Start::Join { member: member.to_owned() };
+        let asked = |start: &StartupMode| rejoin_addresses(&known, NodeId(2), start);
+        let join = |member: &str| StartupMode::Join { member: member.to_owned() };
         let others = ["10.0.0.1:16379", "10.0.0.3:16379"];
-        assert_eq!(asked(&Start::Resume), others);
+        assert_eq!(asked(&StartupMode::Resume), others);
         assert_eq!(asked(&join(others[1])), others);
         let moved = "10.0.0.9:16379";
         assert_eq!(asked(&join(moved)), [others[0], others[1], moved]);

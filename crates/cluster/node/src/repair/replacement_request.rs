@@ -26,11 +26,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_settings::OnCorruption;
-use aryavarth_topology::{Change, Corruption, NodeId, NodeState, Topology, log_group};
+use aryavarth_topology::{CorruptionState, NodeId, NodeState, Topology, TopologyChange, log_group};
 
 use crate::error::NodeError;
-use crate::files::identity_file::{Phase, is_corrupt};
-use crate::knowledge::Knowledge;
+use crate::files::identity_file::{MembershipPhase, is_corrupt};
+use crate::knowledge::ClusterStateCache;
 use crate::messages::{PeerRequest, PeerResponse};
 use crate::meta_group::MetaGroup;
 use crate::repair::replacement;
@@ -40,15 +40,15 @@ use crate::repair::service::RepairService;
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The task that asks for the replacement of this node.
-pub(crate) struct ReplacementSeeker {
+pub(crate) struct ReplacementRequester {
     service: Arc<RepairService>,
     /// The most recently logged error, kept to avoid logging it repeatedly.
     logged: String,
 }
 
-impl ReplacementSeeker {
-    pub(crate) fn new(service: &Arc<RepairService>) -> ReplacementSeeker {
-        ReplacementSeeker { service: Arc::clone(service), logged: String::new() }
+impl ReplacementRequester {
+    pub(crate) fn new(service: &Arc<RepairService>) -> ReplacementRequester {
+        ReplacementRequester { service: Arc::clone(service), logged: String::new() }
     }
 
     /// Requests permission to leave for as long as corruption makes keys unreadable, and shuts the
@@ -65,7 +65,7 @@ impl ReplacementSeeker {
             tokio::select! {
                 biased;
                 () = self.service.corruption.repairs.hidden.notified() => {}
-                () = self.service.lifetime.rest(RETRY_DELAY) => {}
+                () = self.service.lifetime.sleep_unless_stopping(RETRY_DELAY) => {}
             }
         }
     }
@@ -74,7 +74,7 @@ impl ReplacementSeeker {
         let Some(topology) = self.service.knowledge.topology() else { return Ok(()) };
         // The node is already shutting down, which may take a while. Reporting now that it stays
         // would allow a second node to leave.
-        if matches!(self.service.identity_file.lock().phase, Phase::Replacing { .. }) {
+        if matches!(self.service.identity_file.lock().phase, MembershipPhase::Replacing { .. }) {
             return Ok(());
         }
         let goes = self.service.corruption.waits_to_be_replaced()
@@ -87,10 +87,10 @@ impl ReplacementSeeker {
         if goes {
             self.transfer_to_intact_nodes().await;
         }
-        match self.service.meta_client.ask(question).await {
-            PeerResponse::Done if goes => self.end_for_replacement(&topology),
+        match self.service.meta_client.send_to_leader(question).await {
+            PeerResponse::Done if goes => self.shut_down_for_replacement(&topology),
             PeerResponse::Done => Ok(()),
-            other => Err(other.refusal()),
+            other => Err(other.into_error()),
         }
     }
 
@@ -109,11 +109,11 @@ impl ReplacementSeeker {
 
     /// Marks the directory for replacement and shuts the node down. The replacement happens at the
     /// next startup.
-    fn end_for_replacement(&self, topology: &Topology) -> Result<(), NodeError> {
+    fn shut_down_for_replacement(&self, topology: &Topology) -> Result<(), NodeError> {
         let mut identity_file = self.service.identity_file.lock();
         // Skip this if the node is already shutting down for its replacement.
         if is_corrupt(&identity_file) {
-            *identity_file = replacement::prepare(
+            *identity_file = replacement::mark_for_replacement(
                 &self.service.context.options.data_dir,
                 *identity_file,
                 topology,
@@ -132,7 +132,7 @@ impl ReplacementSeeker {
 /// that already have permission. Otherwise records that the node is waiting.
 pub(crate) async fn allow_leave(
     meta: &MetaGroup,
-    knowledge: &Knowledge,
+    knowledge: &ClusterStateCache,
     node: NodeId,
 ) -> Result<(), NodeError> {
     let mut may_go = Ok(());
@@ -140,21 +140,21 @@ pub(crate) async fn allow_leave(
         let unknown = aryavarth_topology::Error::UnknownNode { node };
         let state = topology.node(node).ok_or(unknown)?.state;
         if state != NodeState::Gone {
-            may_go = knowledge.lock().can_do_without(topology, node);
+            may_go = knowledge.lock().check_removable(topology, node);
         }
         // Never withdraw an earlier permission here, because this request may be delayed and the
         // node may already have left.
         let corruption = match (topology.corruption(node), &may_go) {
-            (Some(Corruption::Goes), _) | (_, Ok(())) => Corruption::Goes,
-            _ => Corruption::Waits,
+            (Some(CorruptionState::Goes), _) | (_, Ok(())) => CorruptionState::Goes,
+            _ => CorruptionState::Waits,
         };
-        Ok(Change::note_corruption(node, Some(corruption)))
+        Ok(TopologyChange::record_corruption(node, Some(corruption)))
     };
-    meta.change(decide).await?;
+    meta.commit_change_with(decide).await?;
     may_go
 }
 
 /// Revokes the permission of a node to leave.
 pub(crate) async fn revoke_leave(meta: &MetaGroup, node: NodeId) -> Result<(), NodeError> {
-    meta.log(&Change::note_corruption(node, None)).await
+    meta.commit_change(&TopologyChange::record_corruption(node, None)).await
 }

@@ -22,12 +22,12 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
-use super::messages::{Request, check_space, later, leader_of, response};
-use super::verdict::{Ballot, Verdict, decide};
+use super::messages::{RepairRequest, check_space, encode_response, leader_of, retryable_error};
+use super::verdict::{RecordVote, RepairVerdict, decide};
 use crate::error::NodeError;
 use crate::repair::service::RepairService;
 use crate::reserved;
-use crate::tasks::blocking;
+use crate::tasks::run_blocking;
 
 /// Maximum number of keys in one rewrite request.
 const MAX_KEYS: usize = 256;
@@ -40,10 +40,10 @@ const APPLY_TIMEOUT: Timeout = Timeout::from_secs(5);
 const ATTEMPTS: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Maximum number of bytes of a disputed key to include in a log message.
-const SHOWN: usize = 64;
+const MAX_LOGGED_KEY_BYTES: usize = 64;
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Outcome {
+pub(super) struct RewriteOutcome {
     /// The number of keys that were processed, counted from the start of the request.
     handled: usize,
     /// The index of the log entry that rewrote the keys, if any were written.
@@ -56,8 +56,8 @@ pub(super) struct Outcome {
     pub absent: BTreeSet<u64>,
 }
 
-impl Outcome {
-    pub(super) fn add(&mut self, other: Outcome) {
+impl RewriteOutcome {
+    pub(super) fn add(&mut self, other: RewriteOutcome) {
         self.handled += other.handled;
         self.entry = self.entry.max(other.entry);
         self.disputed = self.disputed.take().or(other.disputed);
@@ -82,12 +82,12 @@ pub(super) fn voters(status: &GroupStatus) -> BTreeSet<NodeId> {
 }
 
 /// Asks the leader to rewrite `keys`, and waits until the result has been applied locally.
-pub(super) async fn request(
+pub(super) async fn request_rewrite(
     service: &Arc<RepairService>,
     group: &Group,
     keys: &WriteBatch,
-) -> Result<Outcome, NodeError> {
-    let mut all = Outcome::default();
+) -> Result<RewriteOutcome, NodeError> {
+    let mut all = RewriteOutcome::default();
     let mut failures = 0;
     while all.handled < keys.len() {
         match request_from(service, group, keys, all.handled).await {
@@ -103,7 +103,9 @@ pub(super) async fn request(
         }
     }
     if let Some(entry) = all.entry {
-        group.wait_applied(EntryIndex(entry), service.knowledge.timing().of(APPLY_TIMEOUT)).await?;
+        group
+            .wait_applied(EntryIndex(entry), service.knowledge.timing().scale(APPLY_TIMEOUT))
+            .await?;
     }
     Ok(all)
 }
@@ -113,19 +115,19 @@ async fn request_from(
     group: &Group,
     keys: &WriteBatch,
     first: usize,
-) -> Result<Outcome, NodeError> {
+) -> Result<RewriteOutcome, NodeError> {
     let mut page = WriteBatch::new();
     while first + page.len() < keys.len() && page.len() < MAX_KEYS && page.bytes() < MAX_KEY_BYTES {
         let Operation { keyspace, key, .. } = keys.operation(first + page.len());
         page.in_keyspace(keyspace).remove(key);
     }
-    let request = Request::Rewrite { shard: group.shard().0 };
+    let request = RepairRequest::Rewrite { shard: group.shard().0 };
     Ok(request.exchange(service, leader_of(group)?, &page).await?.0)
 }
 
 /// Handles a rewrite request on the leader: collects the voters' records and proposes the winning
 /// versions.
-pub(super) async fn lead(
+pub(super) async fn coordinate_rewrite(
     service: &Arc<RepairService>,
     group: &Group,
     keys: WriteBatch,
@@ -136,27 +138,30 @@ pub(super) async fn lead(
     // may ask concurrently.
     let turn = Arc::clone(service.turns.lock().entry(shard).or_default());
     let turn =
-        tokio::time::timeout(service.knowledge.timing().of(APPLY_TIMEOUT), turn.lock_owned());
-    let _turn = turn.await.map_err(|_| later("another repair takes long"))?;
-    let watch = group.watch(&keys).ok_or_else(|| later("the node cannot lead a repair now"))?;
+        tokio::time::timeout(service.knowledge.timing().scale(APPLY_TIMEOUT), turn.lock_owned());
+    let _turn = turn.await.map_err(|_| retryable_error("another repair takes long"))?;
+    let watch =
+        group.watch(&keys).ok_or_else(|| retryable_error("the node cannot lead a repair now"))?;
     let status = group.status();
     let voters = voters(&status);
-    group.wait_applied(watch.since(), service.knowledge.timing().of(APPLY_TIMEOUT)).await?;
+    group
+        .wait_applied(watch.start_index(), service.knowledge.timing().scale(APPLY_TIMEOUT))
+        .await?;
     let slots = Arc::clone(service.context.shards.slots());
-    if !service.context.shards.of(shard).is_ready() {
+    if !service.context.shards.get(shard).is_ready() {
         slots.open(service.data.split_off(shard)?);
     }
-    let request = Request::Vote { shard: shard.0, applied: watch.since().0 };
+    let request = RepairRequest::Vote { shard: shard.0, applied: watch.start_index().0 };
     let votes = collect(service, &status, &request, &keys).await;
     if status.changing || 2 * votes.len() <= voters.len() {
-        return Err(later("no majority of the replicas has answered"));
+        return Err(retryable_error("no majority of the replicas has answered"));
     }
-    let unwritten = watch.unwritten().await?;
-    let counted = blocking("compare records", move || {
+    let unwritten = watch.unwritten_keys().await?;
+    let counted = run_blocking("compare records", move || {
         let is_open = |it: &Operation<'_>| {
             unwritten.contains(it.keyspace, it.key) && reserved::group_of(&slots, it.key) == shard
         };
-        (count(&keys, is_open, &votes, &voters), unwritten)
+        (tally_votes(&keys, is_open, &votes, &voters), unwritten)
     });
     let ((mut outcome, records), unwritten) = counted.await?;
     for node in outcome.outvoted.iter().copied().map(NodeId) {
@@ -165,22 +170,22 @@ pub(super) async fn lead(
             group_name(shard)
         );
         service.corruption.counts().outvoted.fetch_add(1, Ordering::Relaxed);
-        Request::Outvoted { shard: shard.0 }.send::<()>(service, node).await?;
+        RepairRequest::Outvoted { shard: shard.0 }.send::<()>(service, node).await?;
     }
     if !records.is_empty() {
         outcome.entry = Some(watch.propose(records, &unwritten).await?.0);
     }
-    Ok(response(&outcome, &WriteBatch::new()))
+    Ok(encode_response(&outcome, &WriteBatch::new()))
 }
 
 async fn collect(
     service: &Arc<RepairService>,
     status: &GroupStatus,
-    request: &Request,
+    request: &RepairRequest,
     keys: &WriteBatch,
 ) -> Votes {
     let mut nodes = voters(status);
-    nodes.retain(|node| service.knowledge.may_answer(*node));
+    nodes.retain(|node| service.knowledge.is_likely_reachable(*node));
     let asked: Vec<_> =
         nodes.iter().map(|node| request.exchange::<Vote>(service, *node, keys)).collect();
     let votes = join_all(asked).await;
@@ -188,27 +193,27 @@ async fn collect(
 }
 
 /// Tallies the votes for each key, and returns the outcome together with the records to write.
-fn count(
+fn tally_votes(
     keys: &WriteBatch,
     is_open: impl Fn(&Operation<'_>) -> bool,
     votes: &Votes,
     voters: &BTreeSet<NodeId>,
-) -> (Outcome, WriteBatch) {
-    let mut outcome = Outcome {
+) -> (RewriteOutcome, WriteBatch) {
+    let mut outcome = RewriteOutcome {
         handled: votes.values().map(|(_, records)| records.len()).min().unwrap_or(0),
         absent: voters.iter().filter(|node| !votes.contains_key(node)).map(|node| node.0).collect(),
-        ..Outcome::default()
+        ..RewriteOutcome::default()
     };
     let mut written = WriteBatch::new();
     let handled = keys.operations().take(outcome.handled).enumerate();
     for (number, Operation { keyspace, key, .. }) in handled.filter(|(_, key)| is_open(key)) {
-        let ballots = Vec::from_iter(votes.values().map(|(vote, records)| Ballot {
+        let ballots = Vec::from_iter(votes.values().map(|(vote, records)| RecordVote {
             record: (!vote.corrupt.contains(&number)).then(|| records.operation(number).effect),
             is_odd: vote.is_odd,
             now: UnixMillis(vote.now),
         }));
         match decide(&ballots, voters.len()) {
-            Verdict::Write(record) => {
+            RepairVerdict::Write(record) => {
                 written.in_keyspace(keyspace).push(key, record);
                 let others = votes
                     .keys()
@@ -216,11 +221,11 @@ fn count(
                     .filter(|(_, it)| it.record.is_some_and(|it| it != record));
                 outcome.outvoted.extend(others.map(|(node, _)| node.0));
             }
-            Verdict::Disputed => {
-                let shown = key[..key.len().min(SHOWN)].escape_ascii();
+            RepairVerdict::Disputed => {
+                let shown = key[..key.len().min(MAX_LOGGED_KEY_BYTES)].escape_ascii();
                 outcome.disputed = Some(format!("\"{shown}\" in keyspace {}", keyspace.0));
             }
-            Verdict::Undecided => {}
+            RepairVerdict::Undecided => {}
         }
     }
     (outcome, written)
@@ -234,31 +239,32 @@ pub(super) async fn vote(
     applied: EntryIndex,
     keys: WriteBatch,
 ) -> Result<Bytes, NodeError> {
-    if group.is_blocked() {
-        return Err(later("the replica cannot apply an entry"));
+    if group.is_apply_blocked() {
+        return Err(retryable_error("the replica cannot apply an entry"));
     }
-    let snapshots = group.snapshots();
-    group.wait_applied(applied, service.knowledge.timing().of(APPLY_TIMEOUT)).await?;
+    let snapshots = group.snapshot_count();
+    group.wait_applied(applied, service.knowledge.timing().scale(APPLY_TIMEOUT)).await?;
     let store = service.context.store.clone();
-    let is_odd = service.context.shards.of(group.shard()).is_odd();
-    let encoded = blocking("read records for a repair", move || {
+    let is_odd = service.context.shards.get(group.shard()).is_divergent();
+    let encoded = run_blocking("read records for a repair", move || {
         read(&store, &keys).map(|(corrupt, records)| {
-            response(&Vote { corrupt, is_odd, now: store.now().0 }, &records)
+            encode_response(&Vote { corrupt, is_odd, now: store.now().0 }, &records)
         })
     });
     let encoded = encoded.await??;
-    let is_same = snapshots.is_some() && snapshots == group.snapshots();
-    if is_same { Ok(encoded) } else { Err(later("a snapshot is coming in")) }
+    let is_same = snapshots.is_some() && snapshots == group.snapshot_count();
+    if is_same { Ok(encoded) } else { Err(retryable_error("a snapshot is coming in")) }
 }
 
 fn read(store: &KvStore, keys: &WriteBatch) -> aryavarth::Result<(BTreeSet<usize>, WriteBatch)> {
     let mut corrupt = BTreeSet::new();
     let mut records = WriteBatch::new();
     for (number, Operation { keyspace, key, .. }) in keys.operations().enumerate() {
-        let found = store.read_in(keyspace, key, |EntryRef { value, tag, expires_at, .. }| {
-            records.truncate(number);
-            records.in_keyspace(keyspace).push(key, Effect::Set { value, tag, expires_at });
-        });
+        let found =
+            store.read_in_keyspace(keyspace, key, |EntryRef { value, tag, expires_at, .. }| {
+                records.truncate(number);
+                records.in_keyspace(keyspace).push(key, Effect::Set { value, tag, expires_at });
+            });
         if !matches!(found, Ok(Some(()))) {
             records.truncate(number);
             records.in_keyspace(keyspace).remove(key);

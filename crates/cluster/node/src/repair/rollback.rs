@@ -34,17 +34,17 @@ use tokio::time::Instant;
 use crate::context::NodeContext;
 use crate::data_dir::DataDir;
 use crate::error::NodeError;
-use crate::files::identity_file::{IdentityFile, Phase, StoreContent};
+use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreContent};
 use crate::files::saved_topology;
-use crate::knowledge::Knowledge;
-use crate::knowledge::redundancy::alone;
-use crate::lifetime::Lifetime;
-use crate::membership::joining::{self, asked};
-use crate::messages::{PeerRequest, PeerResponse, Progress, decode, encode};
+use crate::knowledge::ClusterStateCache;
+use crate::knowledge::redundancy::shard_with_only_replica_on;
+use crate::lifetime::ShutdownState;
+use crate::membership::joining::{self, rejoin_addresses};
+use crate::messages::{NodeLogProgress, PeerRequest, PeerResponse, decode, encode};
 use crate::options::ClusterOptions;
-use crate::tasks::{blocking, spawn};
+use crate::tasks::{run_blocking, spawn};
 use crate::timeouts::FAILURE_TIMEOUT;
-use crate::{Start, exclusion};
+use crate::{StartupMode, exclusion};
 
 const FILE: &str = "cluster.marks";
 /// Interval at which the log positions of other nodes are saved while they keep advancing.
@@ -55,9 +55,9 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const TIMEOUT: Timeout = Timeout::from_secs(3);
 /// How long a node's previous process may still appear to be running, because other nodes only
 /// detect its exit from missed heartbeats.
-const GHOST: Timeout = Timeout::from_secs(5);
+const STALE_PROCESS_TIMEOUT: Timeout = Timeout::from_secs(5);
 
-const GOES_ON: &str =
+const CONTINUING_AFTER_ROLLBACK: &str =
     "the node continues because it has the only replica of some data: later writes are lost";
 
 /// The highest synced log positions that the other nodes have reported.
@@ -103,7 +103,7 @@ impl LogPosition {
         if self.run == run { self.before } else { self.highest() }
     }
 
-    fn note(&mut self, run: u64, synced: u64) {
+    fn record_synced(&mut self, run: u64, synced: u64) {
         if self.run != run {
             *self = LogPosition { run, synced: 0, before: self.highest() };
         }
@@ -128,12 +128,12 @@ impl NodePositions {
             let before = restarted.before.max(self.accepted.highest());
             self.accepted = LogPosition { before, ..restarted };
         }
-        self.accepted.note(run, synced);
+        self.accepted.record_synced(run, synced);
     }
 }
 
 #[derive(Serialize, Deserialize)]
-struct Written {
+struct PositionsFile {
     cluster: u64,
     nodes: BTreeMap<u64, NodePositions>,
 }
@@ -142,7 +142,7 @@ impl LogPositions {
     /// Loads the saved log positions, ignoring a file that belongs to another cluster.
     pub fn read(data_dir: &DataDir, cluster: ClusterId) -> LogPositions {
         let bytes = data_dir.read(FILE).ok().flatten();
-        let written = bytes.and_then(|bytes| serde_json::from_slice::<Written>(&bytes).ok());
+        let written = bytes.and_then(|bytes| serde_json::from_slice::<PositionsFile>(&bytes).ok());
         let written = written.filter(|written| written.cluster == cluster.0);
         let nodes = written.into_iter().flat_map(|written| written.nodes);
         let nodes: BTreeMap<_, _> =
@@ -152,21 +152,21 @@ impl LogPositions {
     }
 
     /// Records that the process `run` of a node has synced its log up to `synced`.
-    pub fn note(&mut self, node: NodeId, run: u64, synced: u64) {
+    pub fn record_synced(&mut self, node: NodeId, run: u64, synced: u64) {
         self.nodes.entry(node).or_default().accept(run, synced);
     }
 
     /// Records the synced position of a restarted process that has not been accepted as the node
     /// yet.
-    pub fn note_restart(&mut self, node: NodeId, run: u64, synced: u64) {
+    pub fn record_restart(&mut self, node: NodeId, run: u64, synced: u64) {
         let positions = self.nodes.entry(node).or_default();
         // Ignore a delayed heartbeat from the process that has already been accepted.
         if positions.accepted.run != run {
-            positions.restarted.note(run, synced);
+            positions.restarted.record_synced(run, synced);
         }
     }
 
-    /// Discards the positions recorded by `note_restart`. Called when the accepted process turns
+    /// Discards the positions recorded by `record_restart`. Called when the accepted process turns
     /// out to be still running.
     pub fn forget_restarts(&mut self, node: NodeId) {
         if let Some(positions) = self.nodes.get_mut(&node) {
@@ -175,7 +175,7 @@ impl LogPositions {
     }
 
     /// Returns the highest sequence number that `node` had synced before its process `run` started.
-    pub fn before(&self, node: NodeId, run: u64) -> u64 {
+    pub fn synced_before_run(&self, node: NodeId, run: u64) -> u64 {
         self.nodes.get(&node).copied().unwrap_or_default().before(run)
     }
 
@@ -185,7 +185,7 @@ impl LogPositions {
         &mut self,
         now: Instant,
         is_silent: impl Fn(NodeId) -> bool,
-    ) -> Option<Written> {
+    ) -> Option<PositionsFile> {
         let is_due = self.saved_at.is_none_or(|at| now.duration_since(at) >= SAVE_INTERVAL);
         let has_grown = |(node, position): (&NodeId, &NodePositions)| {
             self.saved.get(node) != Some(position) && (is_due || is_silent(*node))
@@ -196,7 +196,7 @@ impl LogPositions {
         self.saved = self.nodes.clone();
         self.saved_at = Some(now);
         let nodes = self.saved.iter().map(|(node, position)| (node.0, *position)).collect();
-        Some(Written { cluster: self.cluster, nodes })
+        Some(PositionsFile { cluster: self.cluster, nodes })
     }
 }
 
@@ -215,23 +215,27 @@ pub(crate) fn end_of_log(store: &KvStore) -> aryavarth::Result<Sequence> {
 pub(crate) async fn check(
     options: &ClusterOptions,
     store: &KvStore,
-    start: &Start,
+    start: &StartupMode,
 ) -> Result<(), NodeError> {
     let Some(identity_file) = IdentityFile::read(&options.data_dir)? else { return Ok(()) };
-    let Phase::Member { cluster, node, replicas, .. } = identity_file.phase else { return Ok(()) };
+    let MembershipPhase::Member { cluster, node, replicas, .. } = identity_file.phase else {
+        return Ok(());
+    };
     let Some(known) = saved_topology::read(&options.data_dir) else { return Ok(()) };
     // The loss of the whole store is detected elsewhere.
     if replicas == StoreContent::Nothing || !store.is_replicated() {
         return Ok(());
     }
     let end = end_of_log(store)?.0;
-    let others = asked(&known, node, start);
+    let others = rejoin_addresses(&known, node, start);
     let begun = Instant::now();
     loop {
         let reported = ask_all(options, &identity_file, node, &others).await;
         let mut recoveries = reported.iter().filter_map(|reported| reported.excluded_from.as_ref());
-        if recoveries.any(|(of, lost)| *of == cluster.0 && exclusion::ends(node, &known, lost)) {
-            return Err(exclusion::accept(&options.data_dir, cluster, node));
+        if recoveries
+            .any(|(of, lost)| *of == cluster.0 && exclusion::must_shut_down(node, &known, lost))
+        {
+            return Err(exclusion::record_own_exclusion(&options.data_dir, cluster, node));
         }
         let Some(furthest) = reported.into_iter().max_by_key(|reported| reported.synced) else {
             return Ok(());
@@ -240,7 +244,7 @@ pub(crate) async fn check(
             return Ok(());
         }
         if furthest.is_running {
-            if begun.elapsed() >= options.timing.of(GHOST) {
+            if begun.elapsed() >= options.timing.scale(STALE_PROCESS_TIMEOUT) {
                 // The original node is still running, so this directory is a copy. The other nodes
                 // will reject this process.
                 return Ok(());
@@ -250,7 +254,7 @@ pub(crate) async fn check(
         }
         let rolled_back = NodeError::RolledBack { node, end, synced: furthest.synced };
         if furthest.is_alone {
-            tracing::error!(%rolled_back, "{GOES_ON}");
+            tracing::error!(%rolled_back, "{CONTINUING_AFTER_ROLLBACK}");
             return Ok(());
         }
         return Err(rolled_back);
@@ -262,7 +266,7 @@ async fn ask_all(
     identity_file: &IdentityFile,
     node: NodeId,
     others: &[String],
-) -> Vec<Progress> {
+) -> Vec<NodeLogProgress> {
     let question = encode(&PeerRequest::Progress(node.0));
     let asking = others.iter().map(|other| {
         let options = options.clone();
@@ -270,9 +274,10 @@ async fn ask_all(
         let other = other.clone();
         let question = question.clone();
         spawn(async move {
-            let asked = joining::say(&options, incarnation, &other, question);
-            match decode(&tokio::time::timeout(options.timing.of(TIMEOUT), asked).await.ok()?.ok()?)
-            {
+            let asked = joining::send_as_nonmember(&options, incarnation, &other, question);
+            match decode(
+                &tokio::time::timeout(options.timing.scale(TIMEOUT), asked).await.ok()?.ok()?,
+            ) {
                 Some(PeerResponse::Progress(progress)) => Some(progress),
                 _ => None,
             }
@@ -291,7 +296,7 @@ async fn ask_all(
 pub(crate) struct RollbackDetector {
     context: NodeContext,
     node: Arc<Node>,
-    knowledge: Arc<Knowledge>,
+    knowledge: Arc<ClusterStateCache>,
     cluster: ClusterId,
     positions: Mutex<LogPositions>,
     /// The last sequence number in the log when the store was opened.
@@ -302,7 +307,7 @@ impl RollbackDetector {
     pub(crate) fn new(
         context: &NodeContext,
         node: &Arc<Node>,
-        knowledge: &Arc<Knowledge>,
+        knowledge: &Arc<ClusterStateCache>,
         positions: LogPositions,
         log_at_start: u64,
     ) -> RollbackDetector {
@@ -322,7 +327,7 @@ impl RollbackDetector {
 
     /// Periodically saves the reported log positions, so that they survive a simultaneous restart
     /// of all nodes.
-    pub(crate) async fn save_positions(self: Arc<Self>, lifetime: Arc<Lifetime>) {
+    pub(crate) async fn save_positions(self: Arc<Self>, lifetime: Arc<ShutdownState>) {
         while !lifetime.is_stopping() {
             let now = Instant::now();
             let silent = self.knowledge.lock().silent_nodes.clone();
@@ -332,43 +337,48 @@ impl RollbackDetector {
                 let save = move || {
                     data_dir.replace(FILE, &serde_json::to_vec(&written).unwrap_or_default())
                 };
-                match blocking("write a file", save).await {
+                match run_blocking("write a file", save).await {
                     Ok(Ok(())) => {}
                     Ok(Err(error)) | Err(error) => {
                         tracing::warn!(%error, "failed to write {FILE}");
                     }
                 }
             }
-            lifetime.rest(INTERVAL).await;
+            lifetime.sleep_unless_stopping(INTERVAL).await;
         }
     }
 
     /// Returns the last known state of another node and its log, for that node's rollback check.
-    pub(crate) fn progress_of(&self, node: NodeId) -> Progress {
-        let synced = self.positions().before(node, 0);
+    pub(crate) fn progress_of(&self, node: NodeId) -> NodeLogProgress {
+        let synced = self.positions().synced_before_run(node, 0);
         let known = self.knowledge.lock();
         let is_running =
-            known.last_seen.is_running(node, Instant::now(), known.timing.of(FAILURE_TIMEOUT));
-        let is_alone = known.topology.as_ref().is_some_and(|it| alone(it, node).is_some());
+            known.last_seen.is_running(node, Instant::now(), known.timing.scale(FAILURE_TIMEOUT));
+        let is_alone = known
+            .topology
+            .as_ref()
+            .is_some_and(|it| shard_with_only_replica_on(it, node).is_some());
         let excluded = exclusion::ids(&self.node.roster().excluded());
         let excluded_from = excluded.contains(&node.0).then_some((self.cluster.0, excluded));
-        Progress { synced, is_running, is_alone, excluded_from }
+        NodeLogProgress { synced, is_running, is_alone, excluded_from }
     }
 
     /// Shuts this node down if its log ended before `synced` at startup, which indicates a
     /// rollback. A node that holds the only replica of a shard logs an error instead.
-    pub(crate) fn compare_log(&self, synced: u64) {
+    pub(crate) fn check_for_rollback(&self, synced: u64) {
         if synced <= self.log_at_start {
             return;
         }
         let rolled_back =
             NodeError::RolledBack { node: self.knowledge.id(), end: self.log_at_start, synced };
-        let is_alone =
-            self.knowledge.topology().is_some_and(|it| alone(&it, self.knowledge.id()).is_some());
+        let is_alone = self
+            .knowledge
+            .topology()
+            .is_some_and(|it| shard_with_only_replica_on(&it, self.knowledge.id()).is_some());
         if !is_alone {
             self.context.host.shutdown(rolled_back);
         } else if !std::mem::replace(&mut self.positions().is_reported, true) {
-            tracing::error!(%rolled_back, "{GOES_ON}");
+            tracing::error!(%rolled_back, "{CONTINUING_AFTER_ROLLBACK}");
         }
     }
 }
@@ -384,97 +394,124 @@ mod tests {
     #[test]
     fn a_position_reported_by_the_same_process_is_no_rollback() {
         let mut log_positions = LogPositions::default();
-        log_positions.note(NODE, 7, 0);
-        assert_eq!(log_positions.before(NODE, 7), 0);
-        log_positions.note(NODE, 7, 100);
-        assert_eq!((log_positions.before(NODE, 7), log_positions.before(NODE, 8)), (0, 100));
-        log_positions.note(NODE, 8, 120);
-        assert_eq!((log_positions.before(NODE, 8), log_positions.before(NODE, 9)), (100, 120));
+        log_positions.record_synced(NODE, 7, 0);
+        assert_eq!(log_positions.synced_before_run(NODE, 7), 0);
+        log_positions.record_synced(NODE, 7, 100);
+        assert_eq!(
+            (log_positions.synced_before_run(NODE, 7), log_positions.synced_before_run(NODE, 8)),
+            (0, 100)
+        );
+        log_positions.record_synced(NODE, 8, 120);
+        assert_eq!(
+            (log_positions.synced_before_run(NODE, 8), log_positions.synced_before_run(NODE, 9)),
+            (100, 120)
+        );
         // The highest position is retained, so the rollback is detected again at every startup.
-        log_positions.note(NODE, 9, 50);
-        log_positions.note(NODE, 10, 50);
-        assert_eq!(log_positions.before(NODE, 10), 120);
+        log_positions.record_synced(NODE, 9, 50);
+        log_positions.record_synced(NODE, 10, 50);
+        assert_eq!(log_positions.synced_before_run(NODE, 10), 120);
     }
 
     #[test]
     fn a_process_that_ended_before_it_was_accepted_counts() {
         let mut log_positions = LogPositions::default();
-        log_positions.note(NODE, 7, 100);
-        log_positions.note_restart(NODE, 8, 200);
-        assert_eq!(log_positions.before(NODE, 7), 0, "process 8 may run on a copy");
-        assert_eq!((log_positions.before(NODE, 8), log_positions.before(NODE, 9)), (100, 200));
+        log_positions.record_synced(NODE, 7, 100);
+        log_positions.record_restart(NODE, 8, 200);
+        assert_eq!(log_positions.synced_before_run(NODE, 7), 0, "process 8 may run on a copy");
+        assert_eq!(
+            (log_positions.synced_before_run(NODE, 8), log_positions.synced_before_run(NODE, 9)),
+            (100, 200)
+        );
         // The disk is rolled back, and process 9 also exits before it is accepted.
-        log_positions.note_restart(NODE, 9, 150);
-        assert_eq!((log_positions.before(NODE, 9), log_positions.before(NODE, 10)), (200, 200));
-        log_positions.note(NODE, 10, 160);
-        assert_eq!((log_positions.before(NODE, 10), log_positions.before(NODE, 11)), (200, 200));
+        log_positions.record_restart(NODE, 9, 150);
+        assert_eq!(
+            (log_positions.synced_before_run(NODE, 9), log_positions.synced_before_run(NODE, 10)),
+            (200, 200)
+        );
+        log_positions.record_synced(NODE, 10, 160);
+        assert_eq!(
+            (log_positions.synced_before_run(NODE, 10), log_positions.synced_before_run(NODE, 11)),
+            (200, 200)
+        );
     }
 
     #[test]
     fn a_restarted_process_that_is_accepted_is_not_compared_with_itself() {
         let mut log_positions = LogPositions::default();
-        log_positions.note(NODE, 7, 100);
-        log_positions.note_restart(NODE, 8, 200);
-        log_positions.note(NODE, 8, 210);
+        log_positions.record_synced(NODE, 7, 100);
+        log_positions.record_restart(NODE, 8, 200);
+        log_positions.record_synced(NODE, 8, 210);
         // A delayed heartbeat from the accepted process must be ignored.
-        log_positions.note_restart(NODE, 8, 205);
-        assert_eq!((log_positions.before(NODE, 8), log_positions.before(NODE, 9)), (100, 210));
+        log_positions.record_restart(NODE, 8, 205);
+        assert_eq!(
+            (log_positions.synced_before_run(NODE, 8), log_positions.synced_before_run(NODE, 9)),
+            (100, 210)
+        );
     }
 
     #[test]
     fn a_copy_of_the_directory_does_not_count() {
         let mut log_positions = LogPositions::default();
-        log_positions.note(NODE, 7, 100);
-        log_positions.note_restart(NODE, 8, 200);
+        log_positions.record_synced(NODE, 7, 100);
+        log_positions.record_restart(NODE, 8, 200);
         log_positions.forget_restarts(NODE);
-        log_positions.note(NODE, 7, 110);
-        assert_eq!(log_positions.before(NODE, 9), 110);
+        log_positions.record_synced(NODE, 7, 110);
+        assert_eq!(log_positions.synced_before_run(NODE, 9), 110);
     }
 
     #[test]
     fn positions_of_restarted_processes_are_saved_and_older_files_are_read() {
-        let data_dir = DataDir::on(Arc::new(SimDisk::new()), "/node");
+        let data_dir = DataDir::on_disk(Arc::new(SimDisk::new()), "/node");
         data_dir.disk().create_directory(data_dir.directory()).unwrap();
         let old = br#"{"cluster":5,"nodes":{"3":{"run":7,"synced":100,"before":40}}}"#;
         data_dir.replace(FILE, old).unwrap();
         let mut log_positions = LogPositions::read(&data_dir, ClusterId(5));
-        assert_eq!((log_positions.before(NODE, 7), log_positions.before(NODE, 8)), (40, 100));
-        log_positions.note_restart(NODE, 8, 200);
+        assert_eq!(
+            (log_positions.synced_before_run(NODE, 7), log_positions.synced_before_run(NODE, 8)),
+            (40, 100)
+        );
+        log_positions.record_restart(NODE, 8, 200);
         let written = log_positions.take_unsaved(Instant::now(), |_| false).unwrap();
         data_dir.replace(FILE, &serde_json::to_vec(&written).unwrap()).unwrap();
         let log_positions = LogPositions::read(&data_dir, ClusterId(5));
-        assert_eq!((log_positions.before(NODE, 8), log_positions.before(NODE, 9)), (100, 200));
+        assert_eq!(
+            (log_positions.synced_before_run(NODE, 8), log_positions.synced_before_run(NODE, 9)),
+            (100, 200)
+        );
     }
 
     #[test]
     fn positions_of_running_processes_survive_a_restart_of_this_node() {
-        let data_dir = DataDir::on(Arc::new(SimDisk::new()), "/node");
+        let data_dir = DataDir::on_disk(Arc::new(SimDisk::new()), "/node");
         data_dir.disk().create_directory(data_dir.directory()).unwrap();
         let mut log_positions = LogPositions::read(&data_dir, ClusterId(5));
-        log_positions.note(NODE, 6, 40);
-        log_positions.note(NODE, 7, 100);
+        log_positions.record_synced(NODE, 6, 40);
+        log_positions.record_synced(NODE, 7, 100);
         let written = log_positions.take_unsaved(Instant::now(), |_| false).unwrap();
         data_dir.replace(FILE, &serde_json::to_vec(&written).unwrap()).unwrap();
         let mut log_positions = LogPositions::read(&data_dir, ClusterId(5));
-        log_positions.note(NODE, 7, 110);
-        assert_eq!((log_positions.before(NODE, 7), log_positions.before(NODE, 8)), (40, 110));
-        assert_eq!(LogPositions::read(&data_dir, ClusterId(6)).before(NODE, 8), 0);
+        log_positions.record_synced(NODE, 7, 110);
+        assert_eq!(
+            (log_positions.synced_before_run(NODE, 7), log_positions.synced_before_run(NODE, 8)),
+            (40, 110)
+        );
+        assert_eq!(LogPositions::read(&data_dir, ClusterId(6)).synced_before_run(NODE, 8), 0);
     }
 
     #[test]
     fn positions_are_saved_periodically_and_when_a_node_becomes_silent() {
         let mut log_positions = LogPositions::default();
         let now = Instant::now();
-        log_positions.note(NODE, 7, 100);
+        log_positions.record_synced(NODE, 7, 100);
         let written = log_positions.take_unsaved(now, |_| false).unwrap();
         assert_eq!(written.nodes[&3].accepted.synced, 100);
-        log_positions.note(NODE, 7, 110);
+        log_positions.record_synced(NODE, 7, 110);
         assert!(log_positions.take_unsaved(now, |_| false).is_none());
         assert!(log_positions.take_unsaved(now, |node| node != NODE).is_none());
         let written = log_positions.take_unsaved(now, |node| node == NODE).unwrap();
         assert_eq!(written.nodes[&3].accepted.synced, 110);
         assert!(log_positions.take_unsaved(now + SAVE_INTERVAL, |_| true).is_none());
-        log_positions.note(NODE, 7, 120);
+        log_positions.record_synced(NODE, 7, 120);
         assert!(log_positions.take_unsaved(now + SAVE_INTERVAL, |_| false).is_some());
     }
 }

@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aryavarth::{CorruptContent, CorruptPlace, Scrub};
+use aryavarth::{CorruptContent, Scrub, ScrubFinding};
 use tokio::time::Instant;
 
 use crate::context::NodeContext;
-use crate::corruption::{CorruptionReports, Repairs};
+use crate::corruption::{CorruptionReports, RepairCoordinator};
 use crate::error::NodeError;
-use crate::lifetime::Lifetime;
-use crate::tasks::blocking;
+use crate::lifetime::ShutdownState;
+use crate::tasks::run_blocking;
 
 /// Number of bytes that one scrub step reads.
 const STEP: u64 = 1 << 20;
@@ -36,9 +36,9 @@ impl Round {
 
 /// The background task that reads all records to detect corruption.
 pub(crate) struct Scrubber {
-    lifetime: Arc<Lifetime>,
+    lifetime: Arc<ShutdownState>,
     context: NodeContext,
-    repairs: Arc<Repairs>,
+    repairs: Arc<RepairCoordinator>,
     corruption: Arc<CorruptionReports>,
     /// The periodic scrub in progress.
     round: Option<Round>,
@@ -46,9 +46,9 @@ pub(crate) struct Scrubber {
 
 impl Scrubber {
     pub(crate) fn new(
-        lifetime: &Arc<Lifetime>,
+        lifetime: &Arc<ShutdownState>,
         context: &NodeContext,
-        repairs: &Arc<Repairs>,
+        repairs: &Arc<RepairCoordinator>,
         corruption: &Arc<CorruptionReports>,
     ) -> Scrubber {
         Scrubber {
@@ -65,8 +65,8 @@ impl Scrubber {
             let period = self.context.host.policy().scrub_period;
             let scrubbed = tokio::select! {
                 biased;
-                () = self.lifetime.rest(RETRY_DELAY.min(period.unwrap_or(RETRY_DELAY))) => match period {
-                    Some(period) => self.go_on(period).await,
+                () = self.lifetime.sleep_unless_stopping(RETRY_DELAY.min(period.unwrap_or(RETRY_DELAY))) => match period {
+                    Some(period) => self.advance_round(period).await,
                     None => Ok(()),
                 },
                 () = self.repairs.wanted.notified() => self.scrub_all().await,
@@ -78,7 +78,7 @@ impl Scrubber {
     }
 
     /// Advances the periodic scrub until its progress matches the elapsed fraction of `period`.
-    async fn go_on(&mut self, period: Duration) -> Result<(), NodeError> {
+    async fn advance_round(&mut self, period: Duration) -> Result<(), NodeError> {
         let mut now = match self.round.take() {
             Some(now) => now,
             None => Round::begin(self.context.store.begin_scrub()?),
@@ -108,7 +108,7 @@ impl Scrubber {
     async fn scrub_step(&self, mut scrub: Scrub) -> Result<Scrub, NodeError> {
         let store = self.context.store.clone();
         let before = scrub.left();
-        let step = blocking("look for corruption", move || {
+        let step = run_blocking("look for corruption", move || {
             let mut found = Vec::new();
             let again = scrub.clone();
             let mut walked = store.scrub(&mut scrub, STEP, |place| found.push(place));
@@ -123,20 +123,20 @@ impl Scrubber {
         });
         let (scrub, walked, found) = step.await?;
         self.repairs.counts.scrubbed.fetch_add(before - scrub.left(), Ordering::Relaxed);
-        found.into_iter().for_each(|place| self.take_note(place));
+        found.into_iter().for_each(|place| self.handle_corruption(place));
         if let Err(error) = walked {
             tracing::error!(%error, "part of the log is unreadable");
             // The keys in an unreadable region are unknown and cannot be repaired, so the node must
             // be replaced.
             if error.is_unreadable() {
                 self.repairs.counts.found.fetch_add(1, Ordering::Relaxed);
-                self.corruption.ask_for_replacement(&error);
+                self.corruption.request_replacement(&error);
             }
         }
         Ok(scrub)
     }
 
-    fn take_note(&self, place: CorruptPlace) {
+    fn handle_corruption(&self, place: ScrubFinding) {
         match place.content {
             CorruptContent::Key(_) | CorruptContent::KeyIn(..) | CorruptContent::UnknownKey => {
                 self.repairs.repair_now();

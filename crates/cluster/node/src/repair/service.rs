@@ -7,42 +7,42 @@ use aryavarth_replication::{EngineStore, Node};
 use aryavarth_topology::ShardId;
 use parking_lot::Mutex;
 
-use crate::base::Base;
+use crate::base::BaseComponents;
 use crate::context::NodeContext;
 use crate::corruption::CorruptionReports;
 use crate::files::identity_file::IdentityFile;
-use crate::knowledge::Knowledge;
-use crate::leadership::transfer::Transfers;
-use crate::lifetime::Lifetime;
+use crate::knowledge::ClusterStateCache;
+use crate::leadership::transfer::LeadershipTransfers;
+use crate::lifetime::ShutdownState;
 use crate::meta_client::MetaClient;
 use crate::own_heartbeats::Heartbeats;
 use crate::peers::Peers;
-use crate::repair::differences::Differences;
-use crate::repair::sessions::Sessions;
+use crate::repair::differences::DivergenceTracker;
+use crate::repair::sessions::RepairSessions;
 
 pub(crate) struct RepairService {
     pub(super) context: NodeContext,
     pub(super) identity_file: Arc<Mutex<IdentityFile>>,
     pub(super) node: Arc<Node>,
     pub(super) data: EngineStore,
-    pub(super) lifetime: Arc<Lifetime>,
-    pub(super) knowledge: Arc<Knowledge>,
+    pub(super) lifetime: Arc<ShutdownState>,
+    pub(super) knowledge: Arc<ClusterStateCache>,
     pub(super) peers: Arc<Peers>,
     pub(super) heartbeats: Arc<Heartbeats>,
     pub(super) meta_client: Arc<MetaClient>,
     pub(super) corruption: Arc<CorruptionReports>,
-    pub(super) transfers: Arc<Transfers>,
-    pub(super) differences: Arc<Differences>,
-    pub(super) sessions: Sessions,
+    pub(super) transfers: Arc<LeadershipTransfers>,
+    pub(super) differences: Arc<DivergenceTracker>,
+    pub(super) sessions: RepairSessions,
     /// One lock per shard, held while this node coordinates a repair of that shard.
     pub(super) turns: Mutex<BTreeMap<ShardId, Arc<tokio::sync::Mutex<()>>>>,
 }
 
 impl RepairService {
     pub(crate) fn new(
-        base: &Base,
-        transfers: &Arc<Transfers>,
-        differences: &Arc<Differences>,
+        base: &BaseComponents,
+        transfers: &Arc<LeadershipTransfers>,
+        differences: &Arc<DivergenceTracker>,
     ) -> RepairService {
         RepairService {
             context: base.context.clone(),
@@ -57,7 +57,7 @@ impl RepairService {
             corruption: Arc::clone(&base.corruption),
             transfers: Arc::clone(transfers),
             differences: Arc::clone(differences),
-            sessions: Sessions::default(),
+            sessions: RepairSessions::default(),
             turns: Mutex::default(),
         }
     }

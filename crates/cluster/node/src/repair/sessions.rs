@@ -11,9 +11,10 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use aryavarth::{
-    EntryIndex, EntryRef, KeyClues, ScanStatus, Snapshot, SnapshotScan, UnixMillis, WriteBatch,
+    CandidateKeyFilter, EntryIndex, EntryRef, ScanStatus, Snapshot, SnapshotScan, UnixMillis,
+    WriteBatch,
 };
-use aryavarth_replication::{Group, Mark, ShardData, Timeout};
+use aryavarth_replication::{Group, LogMark, ShardData, Timeout};
 use aryavarth_topology::{ShardId, Slots};
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -22,12 +23,12 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedMutexGuard, watch};
 use tokio::time::timeout;
 
-use super::digest::{Digest, MAX_LISTING, Part, RecordHash};
-use super::messages::{later, response};
+use super::digest::{MAX_LISTING, RecordHash, ReplicaDigest, ShardFraction};
+use super::messages::{encode_response, retryable_error};
 use crate::error::NodeError;
 use crate::repair::service::RepairService;
 use crate::reserved;
-use crate::tasks::{blocking, spawn};
+use crate::tasks::{run_blocking, spawn};
 
 const MAX_SESSIONS: usize = 16;
 /// Time limit for opening a session. A replica that cannot catch up within it does not participate.
@@ -44,46 +45,46 @@ const STEP: u64 = 2 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct SessionId(pub u64);
 
-impl From<SessionId> for Mark {
-    fn from(session: SessionId) -> Mark {
-        Mark(session.0)
+impl From<SessionId> for LogMark {
+    fn from(session: SessionId) -> LogMark {
+        LogMark(session.0)
     }
 }
 
 /// Selects the records whose keys and hashes a scan returns in addition to the digest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Pass {
+pub(super) enum ScanPass {
     DigestOnly,
     Buckets(BTreeSet<u16>),
     All,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Findings {
+pub(super) struct ScanFindings {
     /// The shards that were scanned, each with a log index that it had applied. For a comparison,
     /// this is exactly the last applied index.
     pub applied: BTreeMap<u16, u64>,
-    pub digest: Digest,
+    pub digest: ReplicaDigest,
 }
 
 /// Determines which records a session scans.
 enum Scope {
     Comparison { sections: Vec<Range<u16>>, expired_by: UnixMillis },
-    Search { clues: KeyClues, slots: Arc<Slots> },
+    Search { clues: CandidateKeyFilter, slots: Arc<Slots> },
 }
 
 struct Session {
     snapshot: Snapshot,
     scope: Scope,
     applied: BTreeMap<u16, u64>,
-    running: Option<Running>,
+    running: Option<RunningScan>,
 }
 
-struct Running {
-    pass: Pass,
+struct RunningScan {
+    pass: ScanPass,
     scan: SnapshotScan,
     status: ScanStatus,
-    digest: Digest,
+    digest: ReplicaDigest,
     listing: WriteBatch,
 }
 
@@ -95,9 +96,9 @@ struct Handle {
 }
 
 #[derive(Default)]
-pub(crate) struct Sessions(Mutex<BTreeMap<SessionId, Handle>>);
+pub(crate) struct RepairSessions(Mutex<BTreeMap<SessionId, Handle>>);
 
-impl Sessions {
+impl RepairSessions {
     async fn lock(
         &self,
         id: SessionId,
@@ -106,20 +107,20 @@ impl Sessions {
             handle.used.send_replace(());
             Arc::clone(&handle.session)
         });
-        Ok(session.ok_or_else(|| later("the session has ended"))?.lock_owned().await)
+        Ok(session.ok_or_else(|| retryable_error("the session has ended"))?.lock_owned().await)
     }
 
-    pub(super) async fn step(&self, id: SessionId, pass: Pass) -> Result<Bytes, NodeError> {
+    pub(super) async fn step(&self, id: SessionId, pass: ScanPass) -> Result<Bytes, NodeError> {
         let mut session = self.lock(id).await?;
         let step = move || session.as_mut().map_err(|error| error.clone())?.step(pass);
-        let status = blocking("read records for a comparison", step).await??;
-        Ok(response(&(status == ScanStatus::Complete), &WriteBatch::new()))
+        let status = run_blocking("read records for a comparison", step).await??;
+        Ok(encode_response(&(status == ScanStatus::Complete), &WriteBatch::new()))
     }
 
-    pub(super) async fn findings(&self, id: SessionId, pass: Pass) -> Result<Bytes, NodeError> {
+    pub(super) async fn findings(&self, id: SessionId, pass: ScanPass) -> Result<Bytes, NodeError> {
         let session = self.lock(id).await?;
         let encode = move || session.as_ref().map_err(NodeError::clone)?.findings(&pass);
-        blocking("encode a digest", encode).await?
+        run_blocking("encode a digest", encode).await?
     }
 
     pub(super) fn end(&self, id: SessionId) {
@@ -131,15 +132,15 @@ pub(super) fn begin_comparison(
     service: &Arc<RepairService>,
     id: SessionId,
     group: &Group,
-    part: Part,
+    part: ShardFraction,
     expired_by: UnixMillis,
 ) -> Result<(), NodeError> {
     let shard = group.shard();
     let mark = group.expect_mark(id.into());
     let own = Arc::clone(service);
     begin(service, id, async move {
-        let (index, _records) = mark.await.map_err(|_| later("the mark was missed"))?;
-        blocking("begin a comparison", move || {
+        let (index, _records) = mark.await.map_err(|_| retryable_error("the mark was missed"))?;
+        run_blocking("begin a comparison", move || {
             Session::at_mark(&own, (shard, index), &part, expired_by)
         })
         .await?
@@ -149,12 +150,12 @@ pub(super) fn begin_comparison(
 pub(super) fn begin_search(
     service: &Arc<RepairService>,
     id: SessionId,
-    clues: KeyClues,
+    clues: CandidateKeyFilter,
     mut applied: BTreeMap<u16, u64>,
 ) -> Result<(), NodeError> {
-    let within = service.knowledge.timing().of(CATCH_UP_TIMEOUT);
+    let within = service.knowledge.timing().scale(CATCH_UP_TIMEOUT);
     let catch_up = |(shard, index): (&u16, &u64)| {
-        let group = service.node.group(ShardId(*shard)).ok().filter(|it| !it.is_blocked())?;
+        let group = service.node.group(ShardId(*shard)).ok().filter(|it| !it.is_apply_blocked())?;
         let index = EntryIndex(*index);
         Some(async move { group.wait_applied(index, within).await.is_ok() })
     };
@@ -162,9 +163,10 @@ pub(super) fn begin_search(
     let own = Arc::clone(service);
     let search = move || -> Result<Session, NodeError> {
         applied.retain(|shard, index| {
-            let group = own.node.group(ShardId(*shard)).ok().filter(|it| it.snapshots().is_some());
-            group.and_then(|group| group.applied()).is_some_and(|last| last.index.0 >= *index)
-                && own.data.is_of_one_moment(ShardId(*shard))
+            let group =
+                own.node.group(ShardId(*shard)).ok().filter(|it| it.snapshot_count().is_some());
+            group.and_then(|group| group.last_applied()).is_some_and(|last| last.index.0 >= *index)
+                && own.data.is_point_in_time_consistent(ShardId(*shard))
         });
         let scope = Scope::Search { clues, slots: Arc::clone(own.context.shards.slots()) };
         Ok(Session { snapshot: own.context.store.snapshot()?, scope, applied, running: None })
@@ -173,7 +175,7 @@ pub(super) fn begin_search(
         // Wait for the replicas to catch up, because under load a follower almost always lags
         // behind its leader.
         caught_up.await;
-        blocking("begin a search", search).await?
+        run_blocking("begin a search", search).await?
     })
 }
 
@@ -188,20 +190,21 @@ fn begin(
         return Ok(());
     }
     if all.len() >= MAX_SESSIONS {
-        return Err(later("too many comparisons run on this node"));
+        return Err(retryable_error("too many comparisons run on this node"));
     }
-    let session = Arc::new(tokio::sync::Mutex::new(Err(later("the replica is behind"))));
+    let session = Arc::new(tokio::sync::Mutex::new(Err(retryable_error("the replica is behind"))));
     let mut locked = Arc::clone(&session).try_lock_owned().expect("the lock is new");
     let (used, mut uses) = watch::channel(());
     all.insert(id, Handle { session, used });
     let service = Arc::clone(service);
     spawn(async move {
-        if let Ok(created) = timeout(service.knowledge.timing().of(BEGIN_TIMEOUT), create).await {
+        if let Ok(created) = timeout(service.knowledge.timing().scale(BEGIN_TIMEOUT), create).await
+        {
             *locked = created;
         }
         drop(locked);
         while let Ok(Ok(())) =
-            timeout(service.knowledge.timing().of(IDLE_TIMEOUT), uses.changed()).await
+            timeout(service.knowledge.timing().scale(IDLE_TIMEOUT), uses.changed()).await
         {}
         service.sessions.end(id);
     });
@@ -214,20 +217,20 @@ impl Session {
     fn at_mark(
         service: &RepairService,
         (shard, index): (ShardId, EntryIndex),
-        part: &Part,
+        part: &ShardFraction,
         expired_by: UnixMillis,
     ) -> Result<Session, NodeError> {
         let snapshot = service.context.store.snapshot()?;
         if service.context.store.now() > expired_by {
-            return Err(later("the clock is ahead"));
+            return Err(retryable_error("the clock is ahead"));
         }
-        if !service.data.is_of_one_moment(shard) {
-            return Err(later("a snapshot has brought newer records"));
+        if !service.data.is_point_in_time_consistent(shard) {
+            return Err(retryable_error("a snapshot has brought newer records"));
         }
         let sections = reserved::sections(Arc::clone(service.context.shards.slots()));
         let sections = sections(shard, &service.data.split_off(shard)?);
         let sections =
-            sections.iter().map(|all| part.of(all)).filter(|it| !it.is_empty()).collect();
+            sections.iter().map(|all| part.subrange_of(all)).filter(|it| !it.is_empty()).collect();
         let scope = Scope::Comparison { sections, expired_by };
         Ok(Session { snapshot, scope, applied: [(shard.0, index.0)].into(), running: None })
     }
@@ -249,24 +252,24 @@ impl Session {
 
     /// Scans the next batch of records for `pass`. After an error, the next call restarts the pass
     /// from the beginning.
-    fn step(&mut self, pass: Pass) -> Result<ScanStatus, NodeError> {
+    fn step(&mut self, pass: ScanPass) -> Result<ScanStatus, NodeError> {
         let running = self.running.take().filter(|running| running.pass == pass);
-        let mut running = running.unwrap_or_else(|| Running {
+        let mut running = running.unwrap_or_else(|| RunningScan {
             pass,
             scan: match &self.scope {
                 Scope::Comparison { sections, .. } => self.snapshot.scan_sections(sections.clone()),
                 Scope::Search { clues, .. } => self.snapshot.scan_for(clues),
             },
             status: ScanStatus::InProgress,
-            digest: Digest::default(),
+            digest: ReplicaDigest::default(),
             listing: WriteBatch::new(),
         });
         let (records, status) = running.scan.step(STEP, |entry| {
-            let record = self.includes(&entry).then(|| RecordHash::of(&entry))?;
+            let record = self.includes(&entry).then(|| RecordHash::from_entry(&entry))?;
             let is_listed = match &running.pass {
-                Pass::DigestOnly => false,
-                Pass::Buckets(buckets) => buckets.contains(&record.bucket),
-                Pass::All => true,
+                ScanPass::DigestOnly => false,
+                ScanPass::Buckets(buckets) => buckets.contains(&record.bucket),
+                ScanPass::All => true,
             };
             Some((record, is_listed.then(|| (entry.keyspace, entry.key.to_vec()))))
         })?;
@@ -276,23 +279,24 @@ impl Session {
                 running.listing.in_keyspace(keyspace).set(key, record.hash.to_le_bytes());
             }
         }
-        if running.pass == Pass::All && running.listing.bytes() > MAX_LISTING {
+        if running.pass == ScanPass::All && running.listing.bytes() > MAX_LISTING {
             // Discard an oversized listing rather than truncating it, because an incomplete list
             // could lead to choosing the wrong key.
             self.applied.clear();
             running.listing.clear();
         }
-        self.running = Some(Running { status, ..running });
+        self.running = Some(RunningScan { status, ..running });
         Ok(status)
     }
 
-    fn findings(&self, pass: &Pass) -> Result<Bytes, NodeError> {
+    fn findings(&self, pass: &ScanPass) -> Result<Bytes, NodeError> {
         let running = self
             .running
             .as_ref()
             .filter(|it| it.pass == *pass && it.status == ScanStatus::Complete);
-        let running = running.ok_or_else(|| later("the pass is not complete"))?;
-        let findings = Findings { applied: self.applied.clone(), digest: running.digest.clone() };
-        Ok(response(&findings, &running.listing))
+        let running = running.ok_or_else(|| retryable_error("the pass is not complete"))?;
+        let findings =
+            ScanFindings { applied: self.applied.clone(), digest: running.digest.clone() };
+        Ok(encode_response(&findings, &running.listing))
     }
 }

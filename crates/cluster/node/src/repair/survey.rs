@@ -11,31 +11,35 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use super::messages::Request;
-use super::sessions::{Findings, Pass, SessionId};
+use super::messages::RepairRequest;
+use super::sessions::{ScanFindings, ScanPass, SessionId};
 use crate::repair::service::RepairService;
 
 /// Upper limit on the pause after each scan step. Below this limit, the pause is as long as the
 /// step took.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
-pub(super) struct Survey {
+pub(super) struct ReplicaSurvey {
     service: Arc<RepairService>,
     id: SessionId,
     asked: BTreeSet<NodeId>,
     answering: BTreeSet<NodeId>,
 }
 
-impl Survey {
+impl ReplicaSurvey {
     pub(super) async fn begin(
         service: &Arc<RepairService>,
         mut nodes: BTreeSet<NodeId>,
-        request: impl FnOnce(SessionId) -> Request,
-    ) -> Survey {
-        nodes.retain(|node| service.knowledge.may_answer(*node));
-        let id = SessionId(service.context.options.data_dir.draw());
-        let mut survey =
-            Survey { service: Arc::clone(service), id, asked: nodes.clone(), answering: nodes };
+        request: impl FnOnce(SessionId) -> RepairRequest,
+    ) -> ReplicaSurvey {
+        nodes.retain(|node| service.knowledge.is_likely_reachable(*node));
+        let id = SessionId(service.context.options.data_dir.random_nonzero());
+        let mut survey = ReplicaSurvey {
+            service: Arc::clone(service),
+            id,
+            asked: nodes.clone(),
+            answering: nodes,
+        };
         survey.ask::<()>(&request(id)).await;
         survey
     }
@@ -44,12 +48,12 @@ impl Survey {
         self.id
     }
 
-    pub(super) fn answering(&self) -> &BTreeSet<NodeId> {
+    pub(super) fn responding_nodes(&self) -> &BTreeSet<NodeId> {
         &self.answering
     }
 
-    pub(super) async fn pass(&mut self, pass: Pass) -> Vec<(Findings, WriteBatch)> {
-        let step = Request::Step(self.id, pass.clone());
+    pub(super) async fn run_pass(&mut self, pass: ScanPass) -> Vec<(ScanFindings, WriteBatch)> {
+        let step = RepairRequest::Step(self.id, pass.clone());
         while !self.service.lifetime.is_stopping() {
             let begun = Instant::now();
             if self.ask::<bool>(&step).await.iter().all(|(is_complete, _)| *is_complete) {
@@ -57,17 +61,17 @@ impl Survey {
             }
             tokio::time::sleep(begun.elapsed().min(MAX_PAUSE)).await;
         }
-        self.ask(&Request::Findings(self.id, pass)).await
+        self.ask(&RepairRequest::Findings(self.id, pass)).await
     }
 
     pub(super) async fn end(mut self) {
         self.answering = std::mem::take(&mut self.asked);
-        self.ask::<()>(&Request::End(self.id)).await;
+        self.ask::<()>(&RepairRequest::End(self.id)).await;
     }
 
     async fn ask<T: DeserializeOwned + Send + 'static>(
         &mut self,
-        request: &Request,
+        request: &RepairRequest,
     ) -> Vec<(T, WriteBatch)> {
         let nodes = std::mem::take(&mut self.answering);
         let no_keys = WriteBatch::new();

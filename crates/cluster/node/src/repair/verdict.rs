@@ -11,7 +11,7 @@ use aryavarth::{Effect, UnixMillis};
 
 /// One voter's version of a key.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Ballot<'r> {
+pub(super) struct RecordVote<'r> {
     /// The voter's record, or `None` if it is corrupt.
     pub record: Option<Effect<'r>>,
     /// Whether the voter's replica was outvoted earlier and has not been verified since.
@@ -21,32 +21,32 @@ pub(super) struct Ballot<'r> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict<'r> {
+pub(super) enum RepairVerdict<'r> {
     Write(Effect<'r>),
     Disputed,
     Undecided,
 }
 
-pub(super) fn decide<'r>(ballots: &[Ballot<'r>], voters: usize) -> Verdict<'r> {
+pub(super) fn decide<'r>(ballots: &[RecordVote<'r>], voters: usize) -> RepairVerdict<'r> {
     let intact = || ballots.iter().filter_map(|ballot| ballot.record);
     let latest = ballots.iter().map(|ballot| ballot.now).max().unwrap_or_default();
     let is_expiring =
         |record| matches!(record, Effect::Set { expires_at: Some(at), .. } if at <= latest);
     let votes = |record: &Effect<'r>| intact().filter(|other| other == record).count();
-    let Some(best) = intact().max_by_key(votes) else { return Verdict::Undecided };
+    let Some(best) = intact().max_by_key(votes) else { return RepairVerdict::Undecided };
     if 2 * ballots.len() <= voters || intact().any(is_expiring) {
-        return Verdict::Undecided;
+        return RepairVerdict::Undecided;
     }
     if 2 * votes(&best) > voters {
-        return Verdict::Write(best);
+        return RepairVerdict::Write(best);
     }
     if votes(&best) < intact().count() {
-        return Verdict::Disputed;
+        return RepairVerdict::Disputed;
     }
     let is_trusted = ballots.iter().any(|ballot| ballot.record.is_some() && !ballot.is_odd);
     match is_trusted && (best != Effect::Remove || ballots.len() == voters) {
-        true => Verdict::Write(best),
-        false => Verdict::Undecided,
+        true => RepairVerdict::Write(best),
+        false => RepairVerdict::Undecided,
     }
 }
 
@@ -58,34 +58,39 @@ mod tests {
 
     /// Builds a ballot from a one-character code: `?` is corrupt, `-` is missing, `e` has just
     /// expired on another node, and `o` comes from a divergent replica.
-    fn ballot(value: &[u8]) -> Ballot<'_> {
+    fn ballot(value: &[u8]) -> RecordVote<'_> {
         let expires_at = (value == b"e").then_some(UnixMillis(5));
         let record = match value {
             b"?" => None,
             b"-" => Some(Effect::Remove),
             _ => Some(Effect::Set { value, tag: ValueTag::PLAIN, expires_at }),
         };
-        Ballot { record, is_odd: value == b"o", now: UnixMillis(if value == b"e" { 4 } else { 5 }) }
+        RecordVote {
+            record,
+            is_odd: value == b"o",
+            now: UnixMillis(if value == b"e" { 4 } else { 5 }),
+        }
     }
 
     #[test]
     fn only_a_majority_replaces_an_intact_record() {
-        let write = |value: &'static str| Verdict::Write(ballot(value.as_bytes()).record.unwrap());
+        let write =
+            |value: &'static str| RepairVerdict::Write(ballot(value.as_bytes()).record.unwrap());
         for (answers, voters, verdict) in [
             ("baa", 3, write("a")),
             ("a--", 3, write("-")),
             ("??a", 3, write("a")),
             ("?a", 3, write("a")),
             ("??-", 3, write("-")),
-            ("abc", 3, Verdict::Disputed),
-            ("a-", 3, Verdict::Disputed),
-            ("ab?", 3, Verdict::Disputed),
-            ("aab", 5, Verdict::Disputed),
-            ("a", 3, Verdict::Undecided),
-            ("?-", 3, Verdict::Undecided),
-            ("??o", 3, Verdict::Undecided),
-            ("???", 3, Verdict::Undecided),
-            ("e--", 3, Verdict::Undecided),
+            ("abc", 3, RepairVerdict::Disputed),
+            ("a-", 3, RepairVerdict::Disputed),
+            ("ab?", 3, RepairVerdict::Disputed),
+            ("aab", 5, RepairVerdict::Disputed),
+            ("a", 3, RepairVerdict::Undecided),
+            ("?-", 3, RepairVerdict::Undecided),
+            ("??o", 3, RepairVerdict::Undecided),
+            ("???", 3, RepairVerdict::Undecided),
+            ("e--", 3, RepairVerdict::Undecided),
         ] {
             let ballots: Vec<_> = answers.as_bytes().chunks(1).map(ballot).collect();
             assert_eq!(decide(&ballots, voters), verdict, "{answers} of {voters}");

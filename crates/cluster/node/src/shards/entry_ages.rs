@@ -37,7 +37,7 @@ impl EntryAges {
         }
     }
 
-    pub(super) fn last_old(&self, shard: ShardId) -> Option<EntryIndex> {
+    pub(super) fn last_old_entry(&self, shard: ShardId) -> Option<EntryIndex> {
         self.old.get(&shard).copied()
     }
 }
@@ -52,9 +52,9 @@ mod tests {
         let shard = ShardId(0);
         let old = [50, 100, 199, 200, 299, 300].map(|appended| {
             ages.advance(appended, 100, || [(shard, EntryIndex(appended))].into());
-            ages.last_old(shard).map(|index| index.0)
+            ages.last_old_entry(shard).map(|index| index.0)
         });
         assert_eq!(old, [None, None, None, Some(100), Some(100), Some(200)]);
-        assert_eq!(ages.last_old(ShardId(1)), None);
+        assert_eq!(ages.last_old_entry(ShardId(1)), None);
     }
 }

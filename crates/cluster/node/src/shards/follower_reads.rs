@@ -22,7 +22,7 @@ use aryavarth_topology::ShardId;
 
 use crate::context::NodeContext;
 use crate::error::NodeError;
-use crate::knowledge::Knowledge;
+use crate::knowledge::ClusterStateCache;
 use crate::messages::{PeerRequest, PeerResponse};
 use crate::peers::Peers;
 use crate::planted;
@@ -36,7 +36,7 @@ const READ_INDEX_TIMEOUT: Timeout = Timeout::from_secs(2);
 pub(crate) struct FollowerReads {
     context: NodeContext,
     node: Arc<Node>,
-    knowledge: Arc<Knowledge>,
+    knowledge: Arc<ClusterStateCache>,
     peers: Arc<Peers>,
 }
 
@@ -44,7 +44,7 @@ impl FollowerReads {
     pub(crate) fn new(
         context: &NodeContext,
         node: &Arc<Node>,
-        knowledge: &Arc<Knowledge>,
+        knowledge: &Arc<ClusterStateCache>,
         peers: &Arc<Peers>,
     ) -> FollowerReads {
         FollowerReads {
@@ -63,27 +63,27 @@ impl FollowerReads {
     pub(crate) async fn catch_up(&self, shard: ShardId) -> Result<(), NodeError> {
         let group = self.node.group(shard)?;
         let leader = self.knowledge.leader_of(shard).ok_or(NodeError::NoLeader)?;
-        if self.context.shards.of(shard).is_odd() {
+        if self.context.shards.get(shard).is_divergent() {
             return Err(NodeError::Later("the replica is being repaired".to_owned()));
         }
         let coming_in = || NodeError::Later("a snapshot is coming in".to_owned());
-        let snapshots = group.snapshots().ok_or_else(coming_in)?;
+        let snapshots = group.snapshot_count().ok_or_else(coming_in)?;
         let asked = clock::monotonic();
         let index = match self
             .peers
-            .ask(leader, &PeerRequest::ReadIndex(shard.0), READ_INDEX_TIMEOUT)
+            .send_request(leader, &PeerRequest::ReadIndex(shard.0), READ_INDEX_TIMEOUT)
             .await?
         {
             PeerResponse::Index(index) => EntryIndex(index),
-            other => return Err(other.refusal()),
+            other => return Err(other.into_error()),
         };
         if !planted::follower_does_not_wait() {
-            group.wait_applied(index, self.knowledge.timing().of(PROMPT_TIMEOUT)).await?;
+            group.wait_applied(index, self.knowledge.timing().scale(PROMPT_TIMEOUT)).await?;
         }
-        if group.snapshots() != Some(snapshots) {
+        if group.snapshot_count() != Some(snapshots) {
             return Err(coming_in());
         }
-        self.context.shards.of(shard).note_fresh(asked, snapshots);
+        self.context.shards.get(shard).mark_fresh(asked, snapshots);
         Ok(())
     }
 }

@@ -29,18 +29,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::{Fullness, Stats};
+use aryavarth::{DiskFullness, Stats};
 use aryavarth_base::blocking::in_place;
 use aryavarth_replication::{EntryIndex, Group, GroupStatus, MemberStatus, Node, Role, Timeout};
 use aryavarth_topology::{META_GROUP, NodeId, ShardId, Usages};
 use parking_lot::Mutex;
 
 use super::entry_ages::EntryAges;
-use super::missed_entries::{Allowance, CHEAP_FOR_NODE, Missed};
+use super::missed_entries::{MIN_NODE_RETENTION_BYTES, MissedEntries, RetentionBudget};
 use crate::context::NodeContext;
-use crate::idle_watch::IdleWatch;
-use crate::lifetime::Lifetime;
-use crate::tasks::{all, spawn};
+use crate::idle_watch::IdleScanTracker;
+use crate::lifetime::ShutdownState;
+use crate::tasks::{join_tasks, spawn};
 
 /// Interval at which the Raft logs are purged.
 const INTERVAL: Duration = Duration::from_secs(3);
@@ -49,27 +49,27 @@ const INTERVAL: Duration = Duration::from_secs(3);
 const SHORT_INTERVAL: Duration = Duration::from_millis(100);
 /// When the disk is full, no tail of Raft entries is retained if more than 1/n of the log's bytes
 /// are stale.
-const STALE_PART: u64 = 64;
+const STALE_BYTES_DIVISOR: u64 = 64;
 /// How long a follower may be unresponsive before the leader stops retaining an extended log tail
 /// for it.
-const SILENCE: Timeout = Timeout::from_secs(5);
+const FOLLOWER_TIMEOUT: Timeout = Timeout::from_secs(5);
 /// Number of checks without progress after which entries are no longer retained for a member that
 /// received a snapshot.
-const LOOKS_IN_VAIN: u32 = 10;
+const MAX_CHECKS_WITHOUT_PROGRESS: u32 = 10;
 /// Maximum number of entries retained in the meta group's log.
 const META_KEEP: u64 = 100;
 /// Factor by which the retained log tail may grow for a follower that is lagging but responsive.
-const FOR_THE_SLOW: u64 = 10;
+const SLOW_FOLLOWER_FACTOR: u64 = 10;
 /// Minimum number of entries that makes a purge worthwhile.
-const LEAST: u64 = 64;
+const MIN_PURGE_ENTRIES: u64 = 64;
 /// Number of recent entries that are retained even if all members already have them.
 const TAIL: u64 = 1_000;
 /// Cap, in bytes, on the recent part of the node's log in which tail entries are retained. Below
 /// the cap, an entry is purged once the bytes that all shards logged after it exceed the node's
 /// live data.
-const MOST_KEPT: u64 = 1 << 30;
-/// Raises the `MOST_KEPT` cap to 1/n of the node's log, if that is larger.
-const MOST_KEPT_PART: u64 = 8;
+const MAX_RETAINED_BYTES: u64 = 1 << 30;
+/// Raises the `MAX_RETAINED_BYTES` cap to 1/n of the node's log, if that is larger.
+const RETAINED_LOG_DIVISOR: u64 = 8;
 
 /// Members that received a snapshot and still lack entries after it.
 #[derive(Debug, Default)]
@@ -108,7 +108,8 @@ impl SnapshotReceivers {
             if lacks < newcomer.lacked {
                 (newcomer.lacked, newcomer.looks_in_vain) = (lacks, 0);
             }
-            if newcomer.has + keep.min(LEAST) >= applied || newcomer.looks_in_vain >= LOOKS_IN_VAIN
+            if newcomer.has + keep.min(MIN_PURGE_ENTRIES) >= applied
+                || newcomer.looks_in_vain >= MAX_CHECKS_WITHOUT_PROGRESS
             {
                 self.0.remove(&key);
                 continue;
@@ -122,7 +123,7 @@ impl SnapshotReceivers {
 
 /// The task that purges the Raft logs.
 pub(crate) struct LogPurger {
-    lifetime: Arc<Lifetime>,
+    lifetime: Arc<ShutdownState>,
     context: NodeContext,
     node: Arc<Node>,
     usages: Arc<Mutex<Usages>>,
@@ -132,7 +133,7 @@ pub(crate) struct LogPurger {
 
 impl LogPurger {
     pub(crate) fn new(
-        lifetime: &Arc<Lifetime>,
+        lifetime: &Arc<ShutdownState>,
         context: &NodeContext,
         node: &Arc<Node>,
         usages: &Arc<Mutex<Usages>>,
@@ -148,7 +149,7 @@ impl LogPurger {
     }
 
     pub(crate) async fn run(mut self) {
-        let mut idle = IdleWatch::default();
+        let mut idle = IdleScanTracker::default();
         while !self.lifetime.is_stopping() {
             self.rest().await;
             let limits = (self.context.host.policy().log_keep, self.context.store.fullness());
@@ -162,8 +163,8 @@ impl LogPurger {
     /// wait ends early when space becomes short.
     async fn rest(&self) {
         for _ in 0..INTERVAL.as_millis() / SHORT_INTERVAL.as_millis() {
-            self.lifetime.rest(SHORT_INTERVAL).await;
-            if self.context.store.fullness() != Fullness::Ample {
+            self.lifetime.sleep_unless_stopping(SHORT_INTERVAL).await;
+            if self.context.store.fullness() != DiskFullness::Ample {
                 return;
             }
         }
@@ -175,7 +176,7 @@ impl LogPurger {
         let keep = most.min(TAIL);
         // Reading the statistics can block while a large entry is being appended.
         let stats = in_place(|| self.context.store.stats());
-        let allowance = Allowance::of(&self.context.store, &stats);
+        let allowance = RetentionBudget::for_store(&self.context.store, &stats);
         let crowded = stats.compaction_debt.saturating_mul(4) > stats.log_bytes;
         let old = kept_bytes(&stats);
         self.ages.advance(stats.bytes_appended, old, || {
@@ -184,68 +185,73 @@ impl LogPurger {
         });
         // Once any entry is too old, also purge those that nearly are, to avoid a tiny purge on
         // every run.
-        let nearly_old = self.context.store.entries_behind(old / 4 * 3);
-        let old = self.context.store.entries_behind(old);
+        let nearly_old = self.context.store.last_entries_beyond_distance(old / 4 * 3);
+        let old = self.context.store.last_entries_beyond_distance(old);
         let fullness = self.context.store.fullness();
-        let has_stale = stats.stale_bytes.saturating_mul(STALE_PART) > stats.log_bytes;
+        let has_stale = stats.stale_bytes.saturating_mul(STALE_BYTES_DIVISOR) > stats.log_bytes;
         // Shorten the tail when space is scarce, because compaction cannot free a segment that
         // contains retained entries.
         let keep = match fullness {
-            Fullness::Ample if crowded => keep / 10,
-            Fullness::Ample => keep,
-            Fullness::Tight | Fullness::Full | Fullness::Exhausted if has_stale => 0,
-            Fullness::Nearly | Fullness::Tight | Fullness::Full | Fullness::Exhausted => {
-                keep.min(LEAST)
-            }
-            Fullness::Backlogged => 0,
+            DiskFullness::Ample if crowded => keep / 10,
+            DiskFullness::Ample => keep,
+            DiskFullness::Tight | DiskFullness::Full | DiskFullness::Exhausted if has_stale => 0,
+            DiskFullness::Nearly
+            | DiskFullness::Tight
+            | DiskFullness::Full
+            | DiskFullness::Exhausted => keep.min(MIN_PURGE_ENTRIES),
+            DiskFullness::Backlogged => 0,
         };
         let mut purges = Vec::new();
         for group in self.node.groups() {
             let most = if group.shard() == META_GROUP { most.min(META_KEEP) } else { most };
             let old = old.get(&group.shard()).and(nearly_old.get(&group.shard()).copied());
-            let old = old.max(self.ages.last_old(group.shard()));
+            let old = old.max(self.ages.last_old_entry(group.shard()));
             let status = group.status();
             let Some(goal) = goal(
                 &status,
                 (keep.min(most), old),
-                self.context.options.timing.of(SILENCE),
+                self.context.options.timing.scale(FOLLOWER_TIMEOUT),
                 &mut self.receivers,
             ) else {
                 continue;
             };
-            let first_kept = self.missed(&group).and_then(|missed| allowance.first_kept(&missed));
-            let Some(goal) = short_of(first_kept, goal, &status, most) else { continue };
+            let first_kept =
+                self.missed(&group).and_then(|missed| allowance.first_retained_index(&missed));
+            let Some(goal) = limit_purge_target(first_kept, goal, &status, most) else { continue };
             // Otherwise a member that is slightly behind would need a snapshot after a failover.
             // Writes that wait for compaction take precedence, because that member may be down.
-            let is_full = (Fullness::Tight..Fullness::Backlogged).contains(&fullness);
-            let lacked = (keep == 0 && is_full).then(|| group.first_needed());
-            let Some(goal) = short_of(lacked, goal, &status, most.min(LEAST)) else { continue };
+            let is_full = (DiskFullness::Tight..DiskFullness::Backlogged).contains(&fullness);
+            let lacked = (keep == 0 && is_full).then(|| group.first_needed_index());
+            let Some(goal) = limit_purge_target(lacked, goal, &status, most.min(MIN_PURGE_ENTRIES))
+            else {
+                continue;
+            };
             purges.push(spawn(async move {
                 if let Err(error) = group.purge(EntryIndex(goal)).await {
                     tracing::debug!(shard = %group.shard(), %error, "the log was not purged");
                 }
             }));
         }
-        all(purges).await;
-        if fullness == Fullness::Backlogged {
-            self.context.store.hurry_compaction();
+        join_tasks(purges).await;
+        if fullness == DiskFullness::Backlogged {
+            self.context.store.wake_compaction();
         }
     }
 
     /// Describes the log entries that other members of `group` may lack. Returns `None` if the
     /// local replica was removed.
-    fn missed(&self, group: &Group) -> Option<Missed> {
+    fn missed(&self, group: &Group) -> Option<MissedEntries> {
         let shard = group.shard();
-        let first = group.first_needed();
+        let first = group.first_needed_index();
         let bytes = self.context.store.existing_replica(shard)?.bytes_from(first).ok()?;
         let size = self.usages.lock().get(&shard).and_then(|usage| usage.bytes);
-        Some(Missed { shard, first, bytes, shard_bytes: size.map(|it| it.total + it.error) })
+        Some(MissedEntries { shard, first, bytes, shard_bytes: size.map(|it| it.total + it.error) })
     }
 }
 
 /// Lowers the purge target `goal` to retain the entries from `first_kept` onwards, up to a limit of
 /// `most` applied entries.
-fn short_of(
+fn limit_purge_target(
     first_kept: Option<EntryIndex>,
     goal: u64,
     status: &GroupStatus,
@@ -260,7 +266,10 @@ fn short_of(
 /// Returns the size in bytes of the most recent part of the node's log, within which entries are
 /// not purged for their age.
 fn kept_bytes(stats: &Stats) -> u64 {
-    stats.live_bytes.clamp(CHEAP_FOR_NODE, MOST_KEPT.max(stats.log_bytes / MOST_KEPT_PART))
+    stats.live_bytes.clamp(
+        MIN_NODE_RETENTION_BYTES,
+        MAX_RETAINED_BYTES.max(stats.log_bytes / RETAINED_LOG_DIVISOR),
+    )
 }
 
 /// Returns the number of entries up to and including `index`.
@@ -286,7 +295,8 @@ fn goal(
                 && member.matched.is_some()
         });
         let slowest = others.map(|member| next(member.matched.map(|index| index.0))).min();
-        let floor = applied.saturating_sub(keep.max(LEAST).saturating_mul(FOR_THE_SLOW));
+        let floor = applied
+            .saturating_sub(keep.max(MIN_PURGE_ENTRIES).saturating_mul(SLOW_FOLLOWER_FACTOR));
         until = until.min(slowest.unwrap_or(until).max(floor));
     }
     let unneeded = newcomers.follow(status, applied, keep);
@@ -294,7 +304,7 @@ fn goal(
     until = until.min(unneeded).max(old);
     // Purging even a single entry can be worthwhile, for example in the meta group, because it
     // prevents compaction of its whole segment.
-    let worth = if old > purged || keep == 0 { 1 } else { LEAST.max(keep / 16) };
+    let worth = if old > purged || keep == 0 { 1 } else { MIN_PURGE_ENTRIES.max(keep / 16) };
     (until >= purged + worth).then(|| until - 1)
 }
 
@@ -309,7 +319,7 @@ mod tests {
     /// Builds the status of a group that has applied 10,000 entries. Each follower is given as its
     /// last matched index and the seconds since it responded.
     fn status(role: Role, followers: &[(u64, u64)]) -> GroupStatus {
-        let leader = aryavarth_replication::Leader { node: NodeId(1), address: None };
+        let leader = aryavarth_replication::LeaderHint { node: NodeId(1), address: None };
         let members = followers.iter().zip(2..).map(|((matched, silent), node)| MemberStatus {
             node: NodeId(node),
             address: String::new(),
@@ -357,7 +367,7 @@ mod tests {
         (status.members[1].snapshot, status.members[1].matched) = (Some(sending), None);
         assert_eq!(goal(&status), Some(2_000));
         status.members[1].snapshot = None;
-        let goals: Vec<_> = (0..LOOKS_IN_VAIN).map(|_| goal(&status)).collect();
+        let goals: Vec<_> = (0..MAX_CHECKS_WITHOUT_PROGRESS).map(|_| goal(&status)).collect();
         assert_eq!(goals[..9], [Some(2_000); 9]);
         assert_eq!(goals[9], Some(9_899));
     }

@@ -10,15 +10,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aryavarth::{Fullness, KvStore, Stats};
+use aryavarth::{DiskFullness, KvStore, Stats};
 use aryavarth_replication::EntryIndex;
 use aryavarth_topology::ShardId;
 
 /// Number of log bytes that a node considers cheap to retain, no matter how little data it stores.
-pub(super) const CHEAP_FOR_NODE: u64 = 64 << 20;
+pub(super) const MIN_NODE_RETENTION_BYTES: u64 = 64 << 20;
 /// Number of bytes of missed entries that are considered cheap to retain for a shard, no matter how
 /// small it is.
-const CHEAP_FOR_SHARD: u64 = 4 << 20;
+const MIN_SHARD_RETENTION_BYTES: u64 = 4 << 20;
 /// The compression ratio assumed when estimating snapshot sizes, because snapshots and log entries
 /// are not compressed.
 const COMPRESSION: u64 = 3;
@@ -29,8 +29,8 @@ const LEAST_MEMORY: u64 = 16 << 20;
 const MOST_MEMORY: u64 = 1 << 30;
 
 /// The current limits on the log entries that this node can retain for lagging members.
-pub(super) struct Allowance {
-    fullness: Fullness,
+pub(super) struct RetentionBudget {
+    fullness: DiskFullness,
     /// For each shard, the newest entry that is too far back in the node's log to be retained.
     too_old: BTreeMap<ShardId, EntryIndex>,
     /// The shards whose entries take too much memory.
@@ -39,7 +39,7 @@ pub(super) struct Allowance {
 }
 
 /// The entries of a shard that some member may lack.
-pub(super) struct Missed {
+pub(super) struct MissedEntries {
     pub shard: ShardId,
     pub first: EntryIndex,
     pub bytes: u64,
@@ -47,18 +47,19 @@ pub(super) struct Missed {
     pub shard_bytes: Option<u64>,
 }
 
-impl Allowance {
-    pub fn of(store: &KvStore, stats: &Stats) -> Allowance {
+impl RetentionBudget {
+    pub fn for_store(store: &KvStore, stats: &Stats) -> RetentionBudget {
         let snapshots = snapshot_bytes(stats);
-        let memory = store.memory_of_entries();
+        let memory = store.entry_memory_by_shard();
         // Use at most half of the free space, because writes continue while compaction reclaims the
         // retained entries.
         let spare = store.space().map_or(u64::MAX, |space| space.free / 2);
         // Exclude the meta group from the shard count, because it holds almost no data.
         let shards = memory.len().saturating_sub(1).max(1) as u64;
-        Allowance {
+        RetentionBudget {
             fullness: store.fullness(),
-            too_old: store.entries_behind(snapshots.max(CHEAP_FOR_NODE).min(spare)),
+            too_old: store
+                .last_entries_beyond_distance(snapshots.max(MIN_NODE_RETENTION_BYTES).min(spare)),
             too_many: over_budget(&memory, stats.memory_budget),
             mean_snapshot: snapshots / shards,
         }
@@ -66,11 +67,12 @@ impl Allowance {
 
     /// Returns the index of the first missed entry to retain, or `None` if retaining them is too
     /// expensive.
-    pub fn first_kept(&self, missed: &Missed) -> Option<EntryIndex> {
+    pub fn first_retained_index(&self, missed: &MissedEntries) -> Option<EntryIndex> {
         // Assume at least the mean snapshot size, because the shard may have grown since it was
         // sampled.
-        let snapshot = missed.shard_bytes.map(|it| it.max(self.mean_snapshot).max(CHEAP_FOR_SHARD));
-        let is_affordable = self.fullness < Fullness::Tight
+        let snapshot =
+            missed.shard_bytes.map(|it| it.max(self.mean_snapshot).max(MIN_SHARD_RETENTION_BYTES));
+        let is_affordable = self.fullness < DiskFullness::Tight
             && !self.too_many.contains(&missed.shard)
             && snapshot.is_none_or(|snapshot| missed.bytes <= snapshot);
         let oldest = self.too_old.get(&missed.shard).map_or(EntryIndex(0), |last| last.next());
@@ -99,15 +101,17 @@ mod tests {
     const SHARD: ShardId = ShardId(1);
     const MB: u64 = 1 << 20;
 
-    fn ample() -> Allowance {
+    fn ample() -> RetentionBudget {
         let (too_old, too_many) = Default::default();
-        Allowance { fullness: Fullness::Ample, too_old, too_many, mean_snapshot: 10 * MB }
+        RetentionBudget { fullness: DiskFullness::Ample, too_old, too_many, mean_snapshot: 10 * MB }
     }
 
-    fn first_kept(allowance: &Allowance, bytes: u64, shard_bytes: u64) -> Option<u64> {
+    fn first_kept(allowance: &RetentionBudget, bytes: u64, shard_bytes: u64) -> Option<u64> {
         let first = EntryIndex(7);
         let shard_bytes = Some(shard_bytes);
-        allowance.first_kept(&Missed { shard: SHARD, first, bytes, shard_bytes }).map(|it| it.0)
+        allowance
+            .first_retained_index(&MissedEntries { shard: SHARD, first, bytes, shard_bytes })
+            .map(|it| it.0)
     }
 
     #[test]
@@ -118,16 +122,17 @@ mod tests {
     }
 
     #[test]
-    fn the_disk_and_the_memory_limit_them() {
+    fn disk_space_and_memory_limit_the_retained_entries() {
         let kept = |allowance| first_kept(&allowance, MB, 100 * MB);
-        assert_eq!(kept(Allowance { fullness: Fullness::Nearly, ..ample() }), Some(7));
-        assert_eq!(kept(Allowance { fullness: Fullness::Tight, ..ample() }), None);
+        assert_eq!(kept(RetentionBudget { fullness: DiskFullness::Nearly, ..ample() }), Some(7));
+        assert_eq!(kept(RetentionBudget { fullness: DiskFullness::Tight, ..ample() }), None);
         assert_eq!(
-            kept(Allowance { too_old: [(SHARD, EntryIndex(20))].into(), ..ample() }),
+            kept(RetentionBudget { too_old: [(SHARD, EntryIndex(20))].into(), ..ample() }),
             Some(21)
         );
         let memory = [(SHARD, 30 * MB), (ShardId(2), MB)].into();
-        let within = |budget| kept(Allowance { too_many: over_budget(&memory, budget), ..ample() });
+        let within =
+            |budget| kept(RetentionBudget { too_many: over_budget(&memory, budget), ..ample() });
         assert_eq!([100 * MB, 200 * MB].map(within), [None, Some(7)]);
     }
 }

@@ -18,7 +18,7 @@ pub(super) fn is_needed(
     report: Option<&LeaderReport>,
 ) -> bool {
     let Some(topology) = service.knowledge.topology() else { return true };
-    let is_whole = service.node.group(shard).is_ok_and(|group| group.applied().is_some());
+    let is_whole = service.node.group(shard).is_ok_and(|group| group.last_applied().is_some());
     // An outdated replica of the meta group is never needed, because every node already has the
     // topology.
     if shard == META_GROUP || !is_whole || planted::copies_are_not_counted() {
@@ -29,19 +29,19 @@ pub(super) fn is_needed(
         // directory.
         return true;
     }
-    let covered = splitting::covered_by(service, shard);
+    let covered = splitting::shards_held_by(service, shard);
     let groups: Vec<&Replicas> = covered.filter_map(|it| topology.replicas(it)).collect();
     // If the outdated replica missed a split, its keys would conflict with a current replica of the
     // new shard on this node.
     let is_in_the_way =
-        groups.iter().any(|group| group.holders().any(|it| it == service.knowledge.id()));
+        groups.iter().any(|group| group.replica_nodes().any(|it| it == service.knowledge.id()));
     if is_in_the_way || topology.forced_drains().contains(&service.knowledge.id()) {
         return false;
     }
     let known = service.knowledge.lock();
     let reachable =
         |group: &Replicas| group.voters.iter().filter(|it| known.is_reachable(**it)).count();
-    let working = report.map(|led| known.working_copies(&topology, led));
+    let working = report.map(|led| known.healthy_replica_count(&topology, led));
     let required = usize::from(topology.replication_factor().get());
     groups.into_iter().map(reachable).chain(working).any(|copies| copies < required)
 }

@@ -20,11 +20,11 @@ use tokio::time::Instant;
 
 use crate::error::NodeError;
 use crate::health::local::Liveness;
-use crate::idle_watch::IdleWatch;
+use crate::idle_watch::IdleScanTracker;
 use crate::messages::{LeaderReport, PeerRequest, PeerResponse};
 use crate::shards::service::ReplicaService;
 use crate::shards::{outdated_copies, splitting};
-use crate::tasks::blocking;
+use crate::tasks::run_blocking;
 use crate::timeouts::PROMPT_TIMEOUT;
 
 /// Interval at which the local replicas are checked when the topology has not changed.
@@ -32,31 +32,31 @@ const INTERVAL: Duration = Duration::from_secs(2);
 
 /// Number of times that a group may stop shortly after being reopened before reopening is
 /// temporarily suspended.
-const MAX_RELAPSES: u32 = 5;
+const MAX_REOPEN_ATTEMPTS: u32 = 5;
 /// How long reopening is suspended for a group that keeps stopping. A group that runs for this long
 /// is considered recovered.
-const RELAPSE_DELAY: Duration = Duration::from_secs(60);
+const REOPEN_BACKOFF: Duration = Duration::from_secs(60);
 
 /// Tracks how many times in quick succession each group has been reopened, and when that last
 /// happened.
 #[derive(Debug, Default)]
-struct Relapses(Mutex<BTreeMap<ShardId, (u32, Instant)>>);
+struct ReopenLimiter(Mutex<BTreeMap<ShardId, (u32, Instant)>>);
 
-impl Relapses {
+impl ReopenLimiter {
     /// Returns whether a stopped group may be reopened now. Logs an error when it reaches the limit
     /// of attempts.
     fn may_reopen(&self, shard: ShardId) -> bool {
         let now = Instant::now();
         let mut groups = self.0.lock();
         let (count, last) = groups.entry(shard).or_insert((0, now));
-        if now.duration_since(*last) >= RELAPSE_DELAY {
+        if now.duration_since(*last) >= REOPEN_BACKOFF {
             *count = 0;
         }
-        if *count == MAX_RELAPSES {
+        if *count == MAX_REOPEN_ATTEMPTS {
             return false;
         }
         (*count, *last) = (*count + 1, now);
-        if *count == MAX_RELAPSES {
+        if *count == MAX_REOPEN_ATTEMPTS {
             log_group!(
                 ERROR,
                 shard,
@@ -72,17 +72,17 @@ impl Relapses {
 /// The task that creates, drops and reopens replicas.
 pub(crate) struct ReplicaMaintainer {
     service: Arc<ReplicaService>,
-    relapses: Relapses,
+    relapses: ReopenLimiter,
 }
 
 impl ReplicaMaintainer {
     pub(crate) fn new(service: &Arc<ReplicaService>) -> ReplicaMaintainer {
-        ReplicaMaintainer { service: Arc::clone(service), relapses: Relapses::default() }
+        ReplicaMaintainer { service: Arc::clone(service), relapses: ReopenLimiter::default() }
     }
 
     pub(crate) async fn run(self) {
         let mut epoch = self.service.knowledge.epoch.subscribe();
-        let mut idle = IdleWatch::default();
+        let mut idle = IdleScanTracker::default();
         while !self.service.lifetime.is_stopping() {
             let newest = *epoch.borrow_and_update();
             self.clear_left_behind().await;
@@ -106,8 +106,8 @@ impl ReplicaMaintainer {
             self.service.health.is_disk_full.store(false, Ordering::Relaxed);
         }
         for (shard, _) in topology.groups() {
-            let wanted = names(topology, shard, self.service.knowledge.id());
-            let served = self.service.context.shards.of(shard).group();
+            let wanted = assigns_replica(topology, shard, self.service.knowledge.id());
+            let served = self.service.context.shards.get(shard).group();
             let outcome = match (wanted, served) {
                 (true, None) => self.create_replica(shard).await,
                 // A group can exist without being served, either because it is kept as an outdated
@@ -127,7 +127,7 @@ impl ReplicaMaintainer {
     async fn create_replica(&self, shard: ShardId) -> Result<(), NodeError> {
         if self.service.node.group(shard).is_err()
             && !self.service.data.shards().contains(&shard)
-            && !splitting::covers(&self.service, shard)
+            && !splitting::is_held_by_parent_replica(&self.service, shard)
         {
             // Delete any keys left by an earlier replica. This can be slow, so it runs before the
             // lock is taken.
@@ -138,11 +138,11 @@ impl ReplicaMaintainer {
             .service
             .knowledge
             .topology()
-            .is_some_and(|newest| names(&newest, shard, self.service.knowledge.id()))
+            .is_some_and(|newest| assigns_replica(&newest, shard, self.service.knowledge.id()))
         {
             return Ok(());
         }
-        if splitting::covers(&self.service, shard) {
+        if splitting::is_held_by_parent_replica(&self.service, shard) {
             // A local replica of the parent shard still holds these keys, and will apply the split
             // from its log or a snapshot.
             return Ok(());
@@ -157,14 +157,14 @@ impl ReplicaMaintainer {
         self.sync().await?;
         // Update the identity file only after the sync. If it claimed replicas that are not on
         // disk, the next startup would conclude that the store was lost.
-        self.service.note_replicas()?;
-        self.service.follow_group(&group);
+        self.service.record_has_replicas()?;
+        self.service.serve_group(&group);
         log_group!(INFO, shard, "replica created");
         Ok(())
     }
 
     async fn drop_replica(&self, shard: ShardId) -> Result<(), NodeError> {
-        let is_served = self.service.context.shards.of(shard).group().is_some();
+        let is_served = self.service.context.shards.get(shard).group().is_some();
         if !is_served && outdated_copies::is_needed(&self.service, shard, None) {
             let has_stopped = is_stopped(&self.service.node.group(shard)?);
             return if has_stopped { self.reopen(shard).await } else { Ok(()) };
@@ -180,8 +180,11 @@ impl ReplicaMaintainer {
         // Take the lock before asking the leader, so that this node cannot concurrently promise to
         // keep the group.
         let keeping = self.service.lock_changes().await;
-        let answer =
-            self.service.peers.ask(leader, &PeerRequest::Members(shard.0), PROMPT_TIMEOUT).await?;
+        let answer = self
+            .service
+            .peers
+            .send_request(leader, &PeerRequest::Members(shard.0), PROMPT_TIMEOUT)
+            .await?;
         let PeerResponse::Members(led) = answer else { return Ok(()) };
         let LeaderReport { voters, learners, changing: false, .. } = &*led else {
             return Ok(());
@@ -191,11 +194,11 @@ impl ReplicaMaintainer {
             .service
             .knowledge
             .topology()
-            .is_none_or(|newest| names(&newest, shard, self.service.knowledge.id()));
+            .is_none_or(|newest| assigns_replica(&newest, shard, self.service.knowledge.id()));
         if named || voters.is_empty() || voters.contains(&me) || learners.contains(&me) {
             return Ok(());
         }
-        self.service.context.shards.of(shard).set_group(None);
+        self.service.context.shards.get(shard).set_group(None);
         if outdated_copies::is_needed(&self.service, shard, Some(&led)) {
             if is_served {
                 log_group!(
@@ -220,17 +223,17 @@ impl ReplicaMaintainer {
         // count towards the reopen limit, because the replica must resume as soon as there is
         // space.
         let was_disk_full = self.service.node.group(shard)?.is_stopped_by_full_disk();
-        if self.service.health.end_if_failed() == Liveness::Ending
+        if self.service.health.shut_down_if_failed() == Liveness::Ending
             || !self.service.health.has_disk_space()
             || !(was_disk_full || self.relapses.may_reopen(shard))
         {
             return Ok(());
         }
         // Request a scrub, because the group may have stopped due to corruption.
-        self.service.corruption.repairs.look();
+        self.service.corruption.repairs.request_full_scrub();
         let _keeping = self.service.lock_changes().await;
         let group = self.service.node.reopen_group(shard).await?;
-        self.service.follow_group(&group);
+        self.service.serve_group(&group);
         log_group!(WARN, shard, "group had stopped; reopened");
         Ok(())
     }
@@ -238,7 +241,7 @@ impl ReplicaMaintainer {
     /// Deletes keys that no local replica owns. They remain if the node stopped while dropping a
     /// replica, or if a replica received a snapshot taken after a split.
     async fn clear_left_behind(&self) {
-        for shard in self.service.data.left_behind() {
+        for shard in self.service.data.shards_pending_cleanup() {
             match self.clear(shard).await {
                 Ok(()) => log_group!(INFO, shard, "keys of a dropped replica removed"),
                 Err(error) => {
@@ -251,19 +254,19 @@ impl ReplicaMaintainer {
     /// Syncs the store.
     async fn sync(&self) -> Result<(), NodeError> {
         let store = self.service.context.store.clone();
-        Ok(blocking("sync the store", move || store.sync()).await??)
+        Ok(run_blocking("sync the store", move || store.sync()).await??)
     }
 
     /// Removes the keys of a shard that has no replica here.
     async fn clear(&self, shard: ShardId) -> Result<(), NodeError> {
         let data = self.service.data.clone();
-        Ok(blocking("remove the keys of a replica", move || data.clear(shard)).await??)
+        Ok(run_blocking("remove the keys of a replica", move || data.clear_shard(shard)).await??)
     }
 }
 
-pub(super) fn names(topology: &Topology, shard: ShardId, node: NodeId) -> bool {
+pub(super) fn assigns_replica(topology: &Topology, shard: ShardId, node: NodeId) -> bool {
     let group = topology.replicas(shard);
-    group.is_some_and(|group| group.holders().any(|holder| holder == node))
+    group.is_some_and(|group| group.replica_nodes().any(|holder| holder == node))
 }
 
 fn is_stopped(group: &Group) -> bool {

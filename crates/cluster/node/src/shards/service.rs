@@ -7,16 +7,16 @@ use aryavarth_topology::META_GROUP;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::base::Base;
+use crate::base::BaseComponents;
 use crate::context::NodeContext;
 use crate::corruption::CorruptionReports;
 use crate::error::NodeError;
-use crate::files::identity_file::{IdentityFile, Phase, StoreContent};
+use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreContent};
 use crate::health::local::LocalHealth;
-use crate::knowledge::Knowledge;
+use crate::knowledge::ClusterStateCache;
 use crate::leadership::takeover::LeaderWatcher;
 use crate::leadership::time_marks::TimeMarks;
-use crate::lifetime::Lifetime;
+use crate::lifetime::ShutdownState;
 use crate::meta_group::MetaGroup;
 use crate::own_heartbeats::Heartbeats;
 use crate::peers::Peers;
@@ -27,8 +27,8 @@ pub(crate) struct ReplicaService {
     pub(super) identity_file: Arc<Mutex<IdentityFile>>,
     pub(super) node: Arc<Node>,
     pub(super) data: EngineStore,
-    pub(super) lifetime: Arc<Lifetime>,
-    pub(super) knowledge: Arc<Knowledge>,
+    pub(super) lifetime: Arc<ShutdownState>,
+    pub(super) knowledge: Arc<ClusterStateCache>,
     pub(super) peers: Arc<Peers>,
     pub(super) meta: Arc<MetaGroup>,
     pub(super) heartbeats: Arc<Heartbeats>,
@@ -41,7 +41,11 @@ pub(crate) struct ReplicaService {
 }
 
 impl ReplicaService {
-    pub(crate) fn new(base: &Base, clocks: &Arc<TimeMarks>, split: &Arc<Notify>) -> ReplicaService {
+    pub(crate) fn new(
+        base: &BaseComponents,
+        clocks: &Arc<TimeMarks>,
+        split: &Arc<Notify>,
+    ) -> ReplicaService {
         ReplicaService {
             context: base.context.clone(),
             identity_file: Arc::clone(&base.identity_file),
@@ -67,9 +71,9 @@ impl ReplicaService {
     }
 
     /// Starts serving requests for `group`, and spawns a task that watches its leadership.
-    pub(crate) fn follow_group(&self, group: &Group) {
+    pub(crate) fn serve_group(&self, group: &Group) {
         let shard = group.shard();
-        self.context.shards.of(shard).set_group(Some(group.clone()));
+        self.context.shards.get(shard).set_group(Some(group.clone()));
         let ReplicaService { lifetime, knowledge, meta, health, heartbeats, clocks, .. } = self;
         spawn(
             LeaderWatcher::new(lifetime, knowledge, meta, health, heartbeats, clocks, group).run(),
@@ -81,14 +85,15 @@ impl ReplicaService {
 
     /// Records in the identity file that the store contains replicas. Call this only once a replica
     /// is durable.
-    pub(crate) fn note_replicas(&self) -> Result<(), NodeError> {
+    pub(crate) fn record_has_replicas(&self) -> Result<(), NodeError> {
         let mut identity_file = self.identity_file.lock();
-        let Phase::Member { replicas: StoreContent::Nothing, cluster, node, shards } =
+        let MembershipPhase::Member { replicas: StoreContent::Nothing, cluster, node, shards } =
             identity_file.phase
         else {
             return Ok(());
         };
-        let phase = Phase::Member { cluster, node, shards, replicas: StoreContent::Replicas };
+        let phase =
+            MembershipPhase::Member { cluster, node, shards, replicas: StoreContent::Replicas };
         let noted = IdentityFile { phase, ..*identity_file };
         noted.write(&self.context.options.data_dir)?;
         *identity_file = noted;

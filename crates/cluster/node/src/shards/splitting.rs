@@ -23,9 +23,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_replication::{
-    Basis, EngineStore, Group, MemberRole, Node, NodeId, NodeStore, Role, Term, Timeout, split,
+    EngineStore, Group, MemberRole, Node, NodeId, NodeStore, ProposalBasis, Role, Term, Timeout,
+    split,
 };
-use aryavarth_topology::reserved::changes_head;
+use aryavarth_topology::reserved::change_stream_head_key;
 use aryavarth_topology::{
     CHANGES, META_GROUP, ShardId, Sharding, Slot, Slots, log_group, slots_of,
 };
@@ -33,7 +34,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::error::NodeError;
-use crate::leadership::transfer::ClosedShard;
+use crate::leadership::transfer::WritePauseGuard;
 use crate::local_shards::LocalShard;
 use crate::shards::service::ReplicaService;
 use crate::tasks::spawn;
@@ -44,9 +45,9 @@ const IN_FLIGHT_TIMEOUT: Timeout = Timeout::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Number of times that this node campaigns to lead a newly split shard before leaving the election
 /// to the other nodes.
-const TRIES: u32 = 5;
+const MAX_CAMPAIGNS: u32 = 5;
 /// The time initially allowed for the other nodes to apply a split and vote in the new shard.
-const ELECTION: Duration = Duration::from_millis(60);
+const CAMPAIGN_DELAY: Duration = Duration::from_millis(60);
 
 /// Keeps `slots` in sync with the store's replicas and with every split that it applies. `created`
 /// is notified when a split creates a replica.
@@ -67,7 +68,7 @@ pub(crate) fn follow_splits(
 
 /// Returns the callback for applied splits, which updates the slot table immediately and wakes the
 /// task that opens new replicas once that task is running.
-fn listener(slots: &Arc<Slots>, created: &Arc<Notify>) -> split::Listener {
+fn listener(slots: &Arc<Slots>, created: &Arc<Notify>) -> split::SplitListener {
     let slots = Arc::clone(slots);
     let created = Arc::clone(created);
     Arc::new(move |into: &BTreeSet<ShardId>| {
@@ -81,39 +82,39 @@ fn listener(slots: &Arc<Slots>, created: &Arc<Notify>) -> split::Listener {
 }
 
 /// Determines which keys belong to a shard, given the shards that were split off it.
-fn extent(slots: &Arc<Slots>) -> split::Extent {
+fn extent(slots: &Arc<Slots>) -> split::ShardExtent {
     let slots = Arc::clone(slots);
     Arc::new(move |shard, split_off| {
         let slots = Arc::clone(&slots);
         let own = slots_of(&slots, shard, split_off);
         Arc::new(move |key| match &own {
-            Some(own) if !reserved::is_reserved(key) => own.contains(&Slot::of(key).number()),
+            Some(own) if !reserved::is_reserved(key) => own.contains(&Slot::for_key(key).number()),
             _ => reserved::group_of(&slots, key) == shard,
         })
     })
 }
 
 /// A guard that blocks all reads and writes on a shard until it is dropped.
-struct Bar {
+struct ShardBlockGuard {
     service: Arc<ReplicaService>,
     shard: ShardId,
 }
 
-impl Bar {
-    fn begin(service: &Arc<ReplicaService>, shard: ShardId) -> Bar {
-        let bar = Bar { service: Arc::clone(service), shard };
-        bar.local().bar();
+impl ShardBlockGuard {
+    fn begin(service: &Arc<ReplicaService>, shard: ShardId) -> ShardBlockGuard {
+        let bar = ShardBlockGuard { service: Arc::clone(service), shard };
+        bar.local().suspend();
         bar
     }
 
     fn local(&self) -> &LocalShard {
-        self.service.context.shards.of(self.shard)
+        self.service.context.shards.get(self.shard)
     }
 }
 
-impl Drop for Bar {
+impl Drop for ShardBlockGuard {
     fn drop(&mut self) {
-        self.local().unbar();
+        self.local().unsuspend();
     }
 }
 
@@ -151,7 +152,7 @@ impl SplitAdopter {
         for shard in self.service.data.shards().into_iter().filter(is_new) {
             match self.service.node.create_group(shard).await {
                 Ok(group) => {
-                    self.service.follow_group(&group);
+                    self.service.serve_group(&group);
                     tracing::info!(%shard, "replica created by a split");
                 }
                 Err(error) => log_group!(ERROR, shard, %error, "replica not opened"),
@@ -173,31 +174,31 @@ pub(crate) async fn split_group(
 ) -> Result<(), NodeError> {
     let shard = group.shard();
     let shards = Arc::clone(&service.context.shards);
-    let owns = shards.slots().map().and_then(|shards| shards.numbers_of(shard));
+    let owns = shards.slots().map().and_then(|shards| shards.range_numbers(shard));
     if !owns.is_some_and(|mut numbers| numbers.any(|number| number == into)) || into == shard {
         // The shard has already been split.
         return Ok(());
     }
     let mut bars = None;
     if !planted::split_is_not_barred() {
-        let closed = ClosedShard::new(Arc::clone(&shards), shard);
+        let closed = WritePauseGuard::new(Arc::clone(&shards), shard);
         await_commits(service, shard).await?;
-        let bar = Bar::begin(service, shard);
+        let bar = ShardBlockGuard::begin(service, shard);
         // Wait again for any writes that started just before the shard was blocked.
         await_commits(service, shard).await?;
         bars = Some((bar, closed));
     }
     let voters = voters(group);
-    let mut batch = split::effects(&service.context.store, shard, into, &voters)?;
+    let mut batch = split::split_write_batch(&service.context.store, shard, into, &voters)?;
     if let Some(mark) = service.clocks.mark(shard)? {
         batch.set(reserved::clock_key(into), mark.0.to_le_bytes());
     }
     let records_changes = service.context.host.policy().records_changes;
-    if records_changes || reserved::has_changes_head(&service.context.store, shard)? {
+    if records_changes || reserved::has_change_stream_head(&service.context.store, shard)? {
         // Start the new shard's change stream by writing an empty head record.
-        batch.in_keyspace(CHANGES.number).set(changes_head(into), "");
+        batch.in_keyspace(CHANGES.number).set(change_stream_head_key(into), "");
     }
-    let proposed = group.propose(Arc::new(batch), Basis::Term(term)).await;
+    let proposed = group.propose(Arc::new(batch), ProposalBasis::Term(term)).await;
     service.context.host.renew(shard);
     let outcome = match proposed {
         Ok(_) => Ok(()),
@@ -215,14 +216,14 @@ pub(crate) async fn split_group(
     drop(bars);
     if outcome.is_ok() {
         tracing::info!(%shard, %into, "shard split");
-        spawn(have_led(Arc::clone(&service.node), into));
+        spawn(campaign_for_new_shard(Arc::clone(&service.node), into));
     }
     outcome
 }
 
 /// Waits until a shard has no writes in flight.
 async fn await_commits(service: &ReplicaService, shard: ShardId) -> Result<(), NodeError> {
-    let deadline = Instant::now() + service.knowledge.timing().of(IN_FLIGHT_TIMEOUT);
+    let deadline = Instant::now() + service.knowledge.timing().scale(IN_FLIGHT_TIMEOUT);
     while !service.context.host.is_quiet(shard) {
         if Instant::now() >= deadline {
             return Err(NodeError::Later("writes in flight take too long".to_owned()));
@@ -241,7 +242,7 @@ async fn await_split(service: &ReplicaService, group: &Group, into: ShardId, ter
         && !is_open(service, into)
         && !service.lifetime.is_stopping()
     {
-        tokio::time::sleep(ELECTION).await;
+        tokio::time::sleep(CAMPAIGN_DELAY).await;
     }
 }
 
@@ -251,11 +252,11 @@ fn is_open(service: &ReplicaService, shard: ShardId) -> bool {
 
 /// Campaigns for leadership of a newly split shard, which this node is the first to know about.
 /// Waiting for a regular election would take about a second.
-async fn have_led(node: Arc<Node>, shard: ShardId) {
-    for attempt in 0..TRIES {
+async fn campaign_for_new_shard(node: Arc<Node>, shard: ShardId) {
+    for attempt in 0..MAX_CAMPAIGNS {
         // Back off exponentially, because a new campaign invalidates votes for the previous one
         // that may still be in flight.
-        tokio::time::sleep(ELECTION * (1 << attempt)).await;
+        tokio::time::sleep(CAMPAIGN_DELAY * (1 << attempt)).await;
         let Ok(group) = node.group(shard) else { continue };
         let is_led = group.leadership().borrow().leader.is_some();
         if is_led || group.campaign().is_err() {
@@ -266,21 +267,24 @@ async fn have_led(node: Arc<Node>, shard: ShardId) {
 
 /// Returns whether a local replica of another shard still holds the keys of `shard`, because it has
 /// not applied the split yet.
-pub(crate) fn covers(service: &ReplicaService, shard: ShardId) -> bool {
+pub(crate) fn is_held_by_parent_replica(service: &ReplicaService, shard: ShardId) -> bool {
     let mut replicas = service.node.groups().into_iter().map(|group| group.shard());
-    replicas.any(|here| here != shard && covered_by(service, here).any(|it| it == shard))
+    replicas.any(|here| here != shard && shards_held_by(service, here).any(|it| it == shard))
 }
 
 /// Returns the shards whose keys the local replica `here` holds: the shard itself, and any that may
 /// still be split off from it.
-pub(super) fn covered_by(service: &ReplicaService, here: ShardId) -> impl Iterator<Item = ShardId> {
+pub(super) fn shards_held_by(
+    service: &ReplicaService,
+    here: ShardId,
+) -> impl Iterator<Item = ShardId> {
     let sharding = service.identity_file.lock().phase.sharding();
     let numbers = sharding.filter(|_| here != META_GROUP).and_then(|sharding| {
-        let mut own = sharding.first();
-        own.open(here);
+        let mut own = sharding.initial_map();
+        own.add_shard(here);
         // Consult the store, which may already have applied splits whose replicas are not open yet.
-        service.data.known_splits(here).into_iter().for_each(|other| _ = own.open(other));
-        own.numbers_of(here)
+        service.data.known_splits(here).into_iter().for_each(|other| _ = own.add_shard(other));
+        own.range_numbers(here)
     });
     numbers.into_iter().flatten()
 }

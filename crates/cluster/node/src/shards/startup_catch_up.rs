@@ -12,10 +12,10 @@ use aryavarth_replication::Node;
 use aryavarth_topology::{NodeId, NodeSet, NodeState, Reachability, ShardId};
 
 use crate::health::local::LocalHealth;
-use crate::knowledge::Knowledge;
-use crate::lifetime::Lifetime;
+use crate::knowledge::ClusterStateCache;
+use crate::lifetime::ShutdownState;
 use crate::shards::follower_reads::FollowerReads;
-use crate::shards::replicas::names;
+use crate::shards::replicas::assigns_replica;
 use crate::tasks::spawn;
 
 /// Base interval between checks of whether the replicas have caught up.
@@ -26,18 +26,18 @@ const NODES_PER_INTERVAL: usize = 6;
 
 /// The task that monitors this node's replicas after startup until all have caught up.
 pub(crate) struct StartupCatchUp {
-    lifetime: Arc<Lifetime>,
+    lifetime: Arc<ShutdownState>,
     node: Arc<Node>,
-    knowledge: Arc<Knowledge>,
+    knowledge: Arc<ClusterStateCache>,
     health: Arc<LocalHealth>,
     follower_reads: Arc<FollowerReads>,
 }
 
 impl StartupCatchUp {
     pub(crate) fn new(
-        lifetime: &Arc<Lifetime>,
+        lifetime: &Arc<ShutdownState>,
         node: &Arc<Node>,
-        knowledge: &Arc<Knowledge>,
+        knowledge: &Arc<ClusterStateCache>,
         health: &Arc<LocalHealth>,
         follower_reads: &Arc<FollowerReads>,
     ) -> StartupCatchUp {
@@ -60,13 +60,19 @@ impl StartupCatchUp {
                 // Ignore replicas that are no longer assigned to this node, because they will never
                 // catch up.
                 let is_new = |shard| topology.replicas(shard).is_none();
-                behind.retain(|it| is_new(*it) || names(&topology, *it, self.knowledge.id()));
+                behind.retain(|it| {
+                    is_new(*it) || assigns_replica(&topology, *it, self.knowledge.id())
+                });
             }
             // Check all replicas concurrently, because each check takes several round trips.
             let check = |shard| {
                 (
                     shard,
-                    spawn(is_back(Arc::clone(&self.node), Arc::clone(&self.follower_reads), shard)),
+                    spawn(has_caught_up(
+                        Arc::clone(&self.node),
+                        Arc::clone(&self.follower_reads),
+                        shard,
+                    )),
                 )
             };
             for (shard, checked) in behind.drain(..).map(check).collect::<Vec<_>>() {
@@ -74,28 +80,28 @@ impl StartupCatchUp {
                     behind.push(shard);
                 }
             }
-            let missing = behind.len() + self.replicas_to_come();
+            let missing = behind.len() + self.pending_replica_count();
             self.health.behind.store(missing, Ordering::Relaxed);
             if missing == 0 {
                 return;
             }
             let nodes = self.knowledge.topology().map_or(1, |topology| topology.nodes().len());
             let interval = INTERVAL * nodes.div_ceil(NODES_PER_INTERVAL) as u32;
-            self.lifetime.rest(interval).await;
+            self.lifetime.sleep_unless_stopping(interval).await;
         }
     }
 
     /// Returns the number of replicas that this node has yet to receive. Replicas that depend on an
     /// unreachable node are excluded, because that node may not be restarted until this one is
     /// ready.
-    fn replicas_to_come(&self) -> usize {
+    fn pending_replica_count(&self) -> usize {
         let (Some(topology), id) = (self.knowledge.topology(), self.knowledge.id()) else {
             return 1;
         };
         if topology.node(id).is_none_or(|node| node.state == NodeState::Joining) {
             return 1;
         }
-        let wanted = aryavarth_topology::wanted(&topology);
+        let wanted = aryavarth_topology::desired_placement(&topology);
         let known = self.knowledge.lock();
         // Assume that a node is reachable if no heartbeat information has arrived for it yet.
         let answers = |node: &NodeId| {
@@ -115,7 +121,7 @@ impl StartupCatchUp {
     }
 }
 
-async fn is_back(node: Arc<Node>, reads: Arc<FollowerReads>, shard: ShardId) -> bool {
+async fn has_caught_up(node: Arc<Node>, reads: Arc<FollowerReads>, shard: ShardId) -> bool {
     match node.group(shard) {
         Ok(group) => group.is_leader() || reads.catch_up(shard).await.is_ok(),
         // The replica was dropped, so there is nothing to wait for.

@@ -12,12 +12,12 @@ use tokio::time::Instant;
 use super::{participants, progress};
 use crate::context::NodeContext;
 use crate::error::NodeError;
-use crate::knowledge::Knowledge;
-use crate::lifetime::Lifetime;
+use crate::knowledge::ClusterStateCache;
+use crate::lifetime::ShutdownState;
 use crate::messages::{PeerRequest, PeerResponse, UpgradeOffer};
 use crate::meta_group::MetaGroup;
 use crate::peers::Peers;
-use crate::status::Upgrade;
+use crate::status::UpgradeStatus;
 use crate::timeouts::FAILURE_TIMEOUT;
 
 /// Interval between checks of whether an upgrade is due to be finalized.
@@ -28,21 +28,21 @@ const RETRY_DELAY: Duration = Duration::from_secs(30);
 const WRITE_TIMEOUT: Timeout = Timeout::from_secs(5);
 
 /// Advertises the cluster version that this release supports, and finalizes the upgrade to it.
-pub(crate) struct Finalizer {
+pub(crate) struct UpgradeFinalizer {
     context: NodeContext,
-    knowledge: Arc<Knowledge>,
+    knowledge: Arc<ClusterStateCache>,
     meta: Arc<MetaGroup>,
     peers: Arc<Peers>,
 }
 
-impl Finalizer {
+impl UpgradeFinalizer {
     pub(crate) fn new(
         context: &NodeContext,
-        knowledge: &Arc<Knowledge>,
+        knowledge: &Arc<ClusterStateCache>,
         meta: &Arc<MetaGroup>,
         peers: &Arc<Peers>,
-    ) -> Finalizer {
-        Finalizer {
+    ) -> UpgradeFinalizer {
+        UpgradeFinalizer {
             context: context.clone(),
             knowledge: Arc::clone(knowledge),
             meta: Arc::clone(meta),
@@ -52,23 +52,23 @@ impl Finalizer {
 
     /// Finalizes an upgrade automatically once `finalize-after` has elapsed. Returns when the
     /// cluster has reached this release's version.
-    pub(crate) async fn run(self: Arc<Self>, lifetime: Arc<Lifetime>) {
+    pub(crate) async fn run(self: Arc<Self>, lifetime: Arc<ShutdownState>) {
         while !lifetime.is_stopping() && !self.has_newest_version() {
             let is_due = self.upgrade().is_some_and(|upgrade| upgrade.due_in_seconds == Some(0));
             if is_due
-                && self.meta.is_led_here()
+                && self.meta.is_local_leader()
                 && let Err(error) = self.finalize().await
             {
                 tracing::warn!(%error, "failed to finalize the upgrade; retrying");
-                lifetime.rest(RETRY_DELAY).await;
+                lifetime.sleep_unless_stopping(RETRY_DELAY).await;
             }
-            lifetime.rest(INTERVAL).await;
+            lifetime.sleep_unless_stopping(INTERVAL).await;
         }
     }
 
     /// Returns the upgrade to advertise in this node's heartbeats, or `None` if the cluster is
     /// already at this release's version.
-    pub(crate) fn offer(&self, cluster: ClusterVersion) -> Option<UpgradeOffer> {
+    pub(crate) fn upgrade_offer(&self, cluster: ClusterVersion) -> Option<UpgradeOffer> {
         let version = self.context.options.newest_version;
         (version > cluster).then(|| {
             let after = self.context.host.policy().finalize_after;
@@ -97,7 +97,8 @@ impl Finalizer {
                 ))),
             };
         };
-        if let Some(why) = upgrade.obstacle().map(|obstacle| format!("cannot finalize: {obstacle}"))
+        if let Some(why) =
+            upgrade.finalization_blocker().map(|obstacle| format!("cannot finalize: {obstacle}"))
         {
             // If the only obstacle is an unreachable node, the error is retryable, because that
             // node may be starting up.
@@ -117,9 +118,9 @@ impl Finalizer {
         let raise =
             |topology: &Topology| match participants(topology).find(|node| !nodes.contains(node)) {
                 Some(node) => Err(NodeError::Later(format!("node {node} has just joined"))),
-                None => Ok(version.max(topology.version()).change()),
+                None => Ok(version.max(topology.version()).to_topology_change()),
             };
-        self.meta.change(raise).await?;
+        self.meta.commit_change_with(raise).await?;
         tracing::info!(cluster_version = %version, "upgrade finalized");
         Ok(())
     }
@@ -132,27 +133,31 @@ impl Finalizer {
 
     /// Handles [`PeerRequest::RequireVersion`] by marking the data directory as requiring
     /// `version`.
-    pub(crate) fn require(&self, version: ClusterVersion) -> Result<(), NodeError> {
-        self.context.options.newest_version.check_runs_in(version)?;
-        self.meta.version_file.raise(version)
+    pub(crate) fn require_version(&self, version: ClusterVersion) -> Result<(), NodeError> {
+        self.context.options.newest_version.check_compatible_with(version)?;
+        self.meta.version_file.raise_version(version)
     }
 
     async fn ask_to_require(&self, node: NodeId, version: ClusterVersion) -> Result<(), NodeError> {
         if node == self.knowledge.id() {
-            return self.require(version);
+            return self.require_version(version);
         }
-        match self.peers.ask(node, &PeerRequest::RequireVersion(version), WRITE_TIMEOUT).await? {
+        match self
+            .peers
+            .send_request(node, &PeerRequest::RequireVersion(version), WRITE_TIMEOUT)
+            .await?
+        {
             PeerResponse::Done => Ok(()),
-            other => Err(other.refusal()),
+            other => Err(other.into_error()),
         }
     }
 
     /// Returns the progress of the upgrade according to the heartbeats that this node has received.
-    fn upgrade(&self) -> Option<Upgrade> {
+    fn upgrade(&self) -> Option<UpgradeStatus> {
         let known = self.knowledge.lock();
         let now = Instant::now();
         progress(known.topology.as_ref()?, |node| {
-            known.last_seen.recent_heartbeat(node, now, known.timing.of(FAILURE_TIMEOUT))
+            known.last_seen.recent_heartbeat(node, now, known.timing.scale(FAILURE_TIMEOUT))
         })
     }
 }

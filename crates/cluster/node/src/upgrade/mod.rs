@@ -21,16 +21,16 @@ pub(crate) mod finalization;
 use aryavarth_topology::{NodeId, NodeState, Topology};
 
 use crate::messages::Heartbeat;
-use crate::status::Upgrade;
+use crate::status::UpgradeStatus;
 
 /// Returns the progress of the current upgrade, or `None` if no node offers the next version.
 /// `heartbeat` supplies the latest heartbeat of each reachable node.
 pub(crate) fn progress<'h>(
     topology: &Topology,
     heartbeat: impl Fn(NodeId) -> Option<&'h Heartbeat>,
-) -> Option<Upgrade> {
+) -> Option<UpgradeStatus> {
     let to = topology.version().next();
-    let mut upgrade = Upgrade { to, ..Upgrade::default() };
+    let mut upgrade = UpgradeStatus { to, ..UpgradeStatus::default() };
     let mut due_in_seconds = Some(0);
     for node in participants(topology) {
         // Treat a node that is shutting down as unreachable, because it may restart with any
@@ -45,7 +45,7 @@ pub(crate) fn progress<'h>(
             None => upgrade.unreachable.push(node.0),
         }
     }
-    upgrade.due_in_seconds = due_in_seconds.filter(|_| upgrade.obstacle().is_none());
+    upgrade.due_in_seconds = due_in_seconds.filter(|_| upgrade.finalization_blocker().is_none());
     (!upgrade.upgraded.is_empty()).then_some(upgrade)
 }
 

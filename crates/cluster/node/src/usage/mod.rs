@@ -17,16 +17,16 @@ use std::time::Duration;
 
 use aryavarth::Sequence;
 use aryavarth_replication::Node;
-use aryavarth_topology::{Measure, Mode, ShardId, ShardMap, Topology, Usage, Usages};
+use aryavarth_topology::{Measurement, Mode, ShardId, ShardMap, Topology, Usage, Usages};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use self::sizes::Sizes;
+use self::sizes::SizeEstimates;
 use crate::context::NodeContext;
-use crate::idle_watch::IdleWatch;
-use crate::knowledge::Knowledge;
-use crate::lifetime::Lifetime;
-use crate::tasks::blocking;
+use crate::idle_watch::IdleScanTracker;
+use crate::knowledge::ClusterStateCache;
+use crate::lifetime::ShutdownState;
+use crate::tasks::run_blocking;
 
 /// Maximum interval between load measurements.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -39,17 +39,17 @@ const DEVIATIONS: f64 = 3.0;
 
 /// The background task that measures the size and load of shards.
 pub(crate) struct UsageMeter {
-    lifetime: Arc<Lifetime>,
+    lifetime: Arc<ShutdownState>,
     context: NodeContext,
     node: Arc<Node>,
-    knowledge: Arc<Knowledge>,
+    knowledge: Arc<ClusterStateCache>,
     usages: Arc<Mutex<Usages>>,
-    sizes: Sizes,
+    sizes: SizeEstimates,
     /// The store's last version, live bytes and local shards at the previous sample. Sampling is
     /// skipped while they are unchanged.
     sampled: Option<(Sequence, u64, Vec<ShardId>)>,
     next_sample: Instant,
-    idle: IdleWatch<(u64, Sequence, u64)>,
+    idle: IdleScanTracker<(u64, Sequence, u64)>,
     /// The shards that this node led at the last measurement, with their terms.
     terms: BTreeMap<ShardId, u64>,
     measured: Instant,
@@ -57,10 +57,10 @@ pub(crate) struct UsageMeter {
 
 impl UsageMeter {
     pub(crate) fn new(
-        lifetime: &Arc<Lifetime>,
+        lifetime: &Arc<ShutdownState>,
         context: &NodeContext,
         node: &Arc<Node>,
-        knowledge: &Arc<Knowledge>,
+        knowledge: &Arc<ClusterStateCache>,
         usages: &Arc<Mutex<Usages>>,
     ) -> UsageMeter {
         UsageMeter {
@@ -69,10 +69,10 @@ impl UsageMeter {
             node: Arc::clone(node),
             knowledge: Arc::clone(knowledge),
             usages: Arc::clone(usages),
-            sizes: Sizes::default(),
+            sizes: SizeEstimates::default(),
             sampled: None,
             next_sample: Instant::now(),
-            idle: IdleWatch::default(),
+            idle: IdleScanTracker::default(),
             terms: BTreeMap::new(),
             measured: Instant::now(),
         }
@@ -85,7 +85,7 @@ impl UsageMeter {
                 self.measure(topology.shards());
             }
             let policy = self.context.host.policy();
-            self.lifetime.rest(policy.sample_interval.min(INTERVAL)).await;
+            self.lifetime.sleep_unless_stopping(policy.sample_interval.min(INTERVAL)).await;
         }
     }
 
@@ -99,12 +99,12 @@ impl UsageMeter {
             return;
         }
         let is_complete = |shard: &ShardId| {
-            let local = self.context.shards.of(*shard);
+            let local = self.context.shards.get(*shard);
             topology
                 .replicas(*shard)
                 .is_some_and(|group| group.voters.contains(&self.knowledge.id()))
-                && local.group().is_some_and(|group| group.applied().is_some())
-                && !local.is_receiving()
+                && local.group().is_some_and(|group| group.last_applied().is_some())
+                && !local.is_receiving_snapshot()
         };
         let held: Vec<ShardId> = map.shards().filter(is_complete).collect();
         let state = Some((store.last_version(), store.live_bytes(), held.clone()));
@@ -113,8 +113,8 @@ impl UsageMeter {
         }
         let store = store.clone();
         let lifetime = Arc::clone(&self.lifetime);
-        let sample = move || Sizes::sample(&store, map, &held, &|| lifetime.is_stopping());
-        match blocking("measure the shards", sample).await.and_then(|sizes| Ok(sizes?)) {
+        let sample = move || SizeEstimates::sample(&store, map, &held, &|| lifetime.is_stopping());
+        match run_blocking("measure the shards", sample).await.and_then(|sizes| Ok(sizes?)) {
             Ok(sizes) => (self.sizes, self.sampled) = (sizes, state),
             Err(error) => tracing::debug!(%error, "sizes of shards not measured"),
         }
@@ -127,18 +127,26 @@ impl UsageMeter {
         let rate = |count: f64| (count / seconds).round() as u64;
         let terms_before = std::mem::take(&mut self.terms);
         let usages = map.shards().filter_map(|shard| {
-            let term = shards.of(shard).lease()?.term.0;
+            let term = shards.get(shard).lease()?.term.0;
             self.terms.insert(shard, term);
-            let counts = map.numbers_of(shard)?.map(|range| shards.take_commands(range) as f64);
+            let counts =
+                map.range_numbers(shard)?.map(|range| shards.take_command_count(range) as f64);
             let (total, peak) = counts.fold((0.0, 0.0), |(sum, peak), it| (sum + it, it.max(peak)));
             // Report no load in the first interval of a term, because a new leader has seen only
             // some of the commands.
-            let load = (terms_before.get(&shard) == Some(&term)).then(|| Measure {
+            let load = (terms_before.get(&shard) == Some(&term)).then(|| Measurement {
                 total: rate(total),
                 peak: rate(peak),
                 error: rate(DEVIATIONS * f64::sqrt(total)),
             });
-            Some((shard, Usage { width: map.width(shard), bytes: self.sizes.of(map, shard), load }))
+            Some((
+                shard,
+                Usage {
+                    width: map.range_count(shard),
+                    bytes: self.sizes.shard_size(map, shard),
+                    load,
+                },
+            ))
         });
         *self.usages.lock() = usages.collect();
     }

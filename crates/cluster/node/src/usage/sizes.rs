@@ -6,18 +6,18 @@
 use std::collections::BTreeMap;
 
 use aryavarth::{EntryRef, Keyspace, KeyspaceKind, KvStore, Result, ScanPosition};
-use aryavarth_topology::{CHANGES, Measure, ShardId, ShardMap, Slot, is_staged};
+use aryavarth_topology::{CHANGES, Measurement, ShardId, ShardMap, Slot, is_staged};
 
 use super::DEVIATIONS;
 use crate::reserved::is_reserved;
 
-/// Number of records to sample per local shard. The total is clamped between `FEWEST_RECORDS` and
-/// `MOST_RECORDS`.
+/// Number of records to sample per local shard. The total is clamped between `MIN_SAMPLE_RECORDS` and
+/// `MAX_SAMPLE_RECORDS`.
 const RECORDS_PER_SHARD: u64 = 1 << 10;
-const FEWEST_RECORDS: u64 = 1 << 14;
-const MOST_RECORDS: u64 = 1 << 17;
+const MIN_SAMPLE_RECORDS: u64 = 1 << 14;
+const MAX_SAMPLE_RECORDS: u64 = 1 << 17;
 /// Maximum number of bytes to sample from one keyspace.
-const MOST_BYTES: u64 = 256 << 20;
+const MAX_SAMPLE_BYTES: u64 = 256 << 20;
 /// Number of records that the sampler reads per batch.
 const STEP: u64 = 64;
 /// The fractional part of the golden ratio. Its multiples modulo 1 spread samples evenly over an
@@ -32,12 +32,12 @@ struct Estimate {
 
 /// Estimated sizes of the slot ranges for which this node has a complete replica.
 #[derive(Debug, Default)]
-pub(super) struct Sizes {
+pub(super) struct SizeEstimates {
     ranges: BTreeMap<ShardId, Estimate>,
     mean_variance: f64,
 }
 
-impl Sizes {
+impl SizeEstimates {
     /// Estimates the size of every slot range in the `held` shards. Blocks while it reads the
     /// records.
     pub fn sample(
@@ -45,12 +45,13 @@ impl Sizes {
         map: ShardMap,
         held: &[ShardId],
         is_cancelled: &dyn Fn() -> bool,
-    ) -> Result<Sizes> {
-        let mut estimates = vec![Estimate::default(); usize::from(map.most().get()) + 1];
+    ) -> Result<SizeEstimates> {
+        let mut estimates = vec![Estimate::default(); usize::from(map.max_shards().get()) + 1];
         let mut keyspaces = store.estimated_keyspaces();
         keyspaces.retain(|it| it.len > 0 && it.name != CHANGES.name);
         let records: u64 = keyspaces.iter().map(|it| it.len).sum();
-        let wanted = (RECORDS_PER_SHARD * held.len() as u64).clamp(FEWEST_RECORDS, MOST_RECORDS);
+        let wanted =
+            (RECORDS_PER_SHARD * held.len() as u64).clamp(MIN_SAMPLE_RECORDS, MAX_SAMPLE_RECORDS);
         for info in keyspaces {
             let keyspace = store.keyspace(&info.name, info.kind)?;
             if is_staged(keyspace.number()) {
@@ -58,9 +59,9 @@ impl Sizes {
             }
             let wanted = (wanted * info.len / records).max(RECORDS_PER_SHARD);
             let mut sample = Sample { len: info.len, ..Sample::default() };
-            while sample.visited < wanted.min(info.len) && sample.bytes < MOST_BYTES {
+            while sample.visited < wanted.min(info.len) && sample.bytes < MAX_SAMPLE_BYTES {
                 if is_cancelled() {
-                    return Ok(Sizes::default());
+                    return Ok(SizeEstimates::default());
                 }
                 match info.kind {
                     KeyspaceKind::Hashed => sample.read_hashed(&keyspace)?,
@@ -69,24 +70,24 @@ impl Sizes {
             }
             let scale = (info.len as f64 / sample.visited as f64).max(1.0);
             for (slot, bytes) in sample.records {
-                let estimate = &mut estimates[usize::from(map.most().range_of(slot).0)];
+                let estimate = &mut estimates[usize::from(map.max_shards().range_of(slot).0)];
                 estimate.bytes += bytes as f64 * scale;
                 estimate.variance += (bytes as f64).powi(2) * scale * (scale - 1.0);
             }
         }
-        let ranges = held.iter().filter_map(|shard| map.numbers_of(*shard)).flatten();
+        let ranges = held.iter().filter_map(|shard| map.range_numbers(*shard)).flatten();
         let ranges: BTreeMap<_, _> = ranges.map(|it| (it, estimates[usize::from(it.0)])).collect();
         let variance: f64 = ranges.values().map(|it| it.variance).sum();
-        Ok(Sizes { mean_variance: variance / ranges.len().max(1) as f64, ranges })
+        Ok(SizeEstimates { mean_variance: variance / ranges.len().max(1) as f64, ranges })
     }
 
     /// Returns the estimated size of `shard`, or `None` if this node did not hold it when the
     /// sample was taken.
-    pub fn of(&self, map: ShardMap, shard: ShardId) -> Option<Measure> {
+    pub fn shard_size(&self, map: ShardMap, shard: ShardId) -> Option<Measurement> {
         let mut total = 0.0;
         let mut peak = 0.0;
         let mut variance = 0.0;
-        for range in map.numbers_of(shard)? {
+        for range in map.range_numbers(shard)? {
             let estimate = self.ranges.get(&range)?;
             total += estimate.bytes;
             peak = estimate.bytes.max(peak);
@@ -94,9 +95,9 @@ impl Sizes {
         }
         // Assume at least the mean variance, because the sample may have missed large records like
         // those found in other shards.
-        let variance = (self.mean_variance * f64::from(map.width(shard))).max(variance);
+        let variance = (self.mean_variance * f64::from(map.range_count(shard))).max(variance);
         let error = DEVIATIONS * variance.sqrt();
-        Some(Measure { total: total as u64, peak: peak as u64, error: error as u64 })
+        Some(Measurement { total: total as u64, peak: peak as u64, error: error as u64 })
     }
 }
 
@@ -136,7 +137,7 @@ impl Sample {
 }
 
 fn weigh(entry: EntryRef<'_>) -> Option<(Slot, u64)> {
-    (!is_reserved(entry.key)).then(|| (Slot::of(entry.key), entry.stored_bytes()))
+    (!is_reserved(entry.key)).then(|| (Slot::for_key(entry.key), entry.stored_bytes()))
 }
 
 #[cfg(test)]
@@ -149,8 +150,8 @@ mod tests {
     #[test]
     fn a_sample_finds_the_bytes_of_keys_and_of_elements() {
         let store = KvStore::in_memory().unwrap();
-        let mut map = Sharding::DEFAULT.first();
-        [342, 684].into_iter().for_each(|shard| _ = map.open(ShardId(shard)));
+        let mut map = Sharding::DEFAULT.initial_map();
+        [342, 684].into_iter().for_each(|shard| _ = map.add_shard(ShardId(shard)));
         let mut exact = BTreeMap::<ShardId, u64>::new();
         let hashed = Keyspace::hashed();
         let ordered = Keyspace::ordered();
@@ -167,13 +168,13 @@ mod tests {
             }
         }
         let held = [ShardId(1), ShardId(342)];
-        let sizes = Sizes::sample(&store, map, &held, &|| false).unwrap();
+        let sizes = SizeEstimates::sample(&store, map, &held, &|| false).unwrap();
         for shard in held {
-            let Measure { total, peak, error } = sizes.of(map, shard).unwrap();
+            let Measurement { total, peak, error } = sizes.shard_size(map, shard).unwrap();
             assert!(total.abs_diff(exact[&shard]) < 2 * error, "{total} {error} {exact:?}");
             assert!(error < total / 8, "{total} {error}");
-            assert_eq!(peak > total / 2, shard == map.shard_of(Slot::of(b"b")));
+            assert_eq!(peak > total / 2, shard == map.shard_of(Slot::for_key(b"b")));
         }
-        assert_eq!(sizes.of(map, ShardId(684)), None);
+        assert_eq!(sizes.shard_size(map, ShardId(684)), None);
     }
 }

@@ -14,7 +14,7 @@ fn learners(members: &Membership) -> impl Iterator<Item = NodeId> {
     members.addresses().keys().copied().filter(|node| !members.is_voter(*node))
 }
 
-pub(super) fn state(members: &Membership) -> ConfState {
+pub(super) fn to_conf_state(members: &Membership) -> ConfState {
     let ids = |set: Option<&BTreeSet<NodeId>>| set.into_iter().flatten().map(|it| it.0).collect();
     let mut newest_first = members.voter_sets().iter().rev();
     ConfState {
@@ -25,21 +25,21 @@ pub(super) fn state(members: &Membership) -> ConfState {
     }
 }
 
-pub(super) fn is_state_of(mut found: ConfState, members: &Membership) -> bool {
+pub(super) fn conf_state_matches(mut found: ConfState, members: &Membership) -> bool {
     for ids in [&mut found.voters, &mut found.voters_outgoing, &mut found.learners] {
         ids.sort_unstable();
     }
-    found == state(members)
+    found == to_conf_state(members)
 }
 
 /// Returns the raft-rs change that turns `old` into `new`, assuming that they are one
-/// [step](Membership::changed) apart.
-pub(super) fn change(old: &Membership, new: &Membership) -> ConfChangeV2 {
+/// [step](Membership::with_change) apart.
+pub(super) fn conf_change_between(old: &Membership, new: &Membership) -> ConfChangeV2 {
     let mut change = ConfChangeV2::default();
     let mut push = |change_type, NodeId(node_id)| {
         change.changes.push(ConfChangeSingle { change_type, node_id, ..Default::default() });
     };
-    match (old.goal(), new.goal()) {
+    match (old.incoming_voters(), new.incoming_voters()) {
         // An empty change tells raft-rs to leave joint consensus.
         (Some(_), _) => {}
         (None, Some(goal)) => {

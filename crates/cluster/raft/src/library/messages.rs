@@ -8,12 +8,12 @@ use raft_rs::eraftpb::MessageType::{self, *};
 use raft_rs::{CAMPAIGN_TRANSFER, Progress, ProgressState, SnapshotStatus};
 
 use super::numbers::{self, index_of, term_of, to_id, to_index, to_term};
-use super::{Library, storage};
-use crate::protocol::{Ballot, Body, Response, Subject, Ticket};
+use super::{RaftRsAdapter, storage};
+use crate::protocol::{ElectionKind, RequestBody, RequestSummary, RequestTicket, Response};
 
 /// What raft-rs wants to send to a follower.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Flow {
+pub(crate) enum ReplicationMode {
     /// Send a single request with entries starting at this index, to find out whether the logs
     /// match.
     Probe(EntryIndex),
@@ -26,13 +26,13 @@ fn message(msg_type: MessageType, from: NodeId, term: Term) -> Message {
     Message { msg_type, from: from.0, term: numbers::term(term), ..Message::default() }
 }
 
-impl Library {
+impl RaftRsAdapter {
     fn step(&mut self, message: Message) {
         // The result can be ignored because `step` only fails for proposals.
         let _ = self.raw.raft.step(message);
     }
 
-    pub(super) fn step_own(&mut self, kind: MessageType) {
+    pub(super) fn step_local_message(&mut self, kind: MessageType) {
         self.step(message(kind, self.node(), self.vote().term));
     }
 
@@ -41,23 +41,23 @@ impl Library {
     }
 
     /// Passes a [validated](crate::requests) request to raft-rs and returns the response.
-    pub fn receive<D>(&mut self, from: NodeId, term: Term, body: &Body<D>) -> Response {
+    pub fn receive<D>(&mut self, from: NodeId, term: Term, body: &RequestBody<D>) -> Response {
         let (kind, position, committed) = match *body {
-            Body::Vote { ballot: Ballot::PreVote, last, committed } => {
+            RequestBody::Vote { ballot: ElectionKind::PreVote, last, committed } => {
                 (MsgRequestPreVote, last, committed)
             }
-            Body::Vote { last, committed, .. } => (MsgRequestVote, last, committed),
-            Body::Append { previous, committed, .. } => (MsgAppend, previous, committed),
-            Body::Heartbeat { committed, .. } => (MsgHeartbeat, None, committed),
-            Body::TakeOver => {
-                self.campaign(Ballot::Transfer);
+            RequestBody::Vote { last, committed, .. } => (MsgRequestVote, last, committed),
+            RequestBody::Append { previous, committed, .. } => (MsgAppend, previous, committed),
+            RequestBody::Heartbeat { committed, .. } => (MsgHeartbeat, None, committed),
+            RequestBody::TakeOver => {
+                self.campaign(ElectionKind::Transfer);
                 return Response::Accepted;
             }
         };
         let mut request = message(kind, from, term);
         (request.log_term, request.index) = (term_of(position), index_of(position));
         (request.commit_term, request.commit) = (term_of(committed), index_of(committed));
-        if let Body::Append { entries, .. } = body {
+        if let RequestBody::Append { entries, .. } = body {
             request.entries = entries.iter().map(|entry| storage::entry(Some(entry.id))).collect();
         }
         let sender_term = request.term - u64::from(kind == MsgRequestPreVote);
@@ -77,32 +77,34 @@ impl Library {
     }
 
     /// Passes a response to raft-rs, unless it does not match the type of its request.
-    pub fn answered(&mut self, ticket: Ticket, answer: Response) {
+    pub fn handle_response(&mut self, ticket: RequestTicket, answer: Response) {
         let kind = match ticket.subject {
-            Subject::Vote(Ballot::PreVote) => MsgRequestPreVoteResponse,
-            Subject::Vote(_) => MsgRequestVoteResponse,
-            Subject::Append { .. } | Subject::Snapshot => MsgAppendResponse,
-            Subject::Heartbeat { .. } => MsgHeartbeatResponse,
-            Subject::TakeOver => return,
+            RequestSummary::Vote(ElectionKind::PreVote) => MsgRequestPreVoteResponse,
+            RequestSummary::Vote(_) => MsgRequestVoteResponse,
+            RequestSummary::Append { .. } | RequestSummary::Snapshot => MsgAppendResponse,
+            RequestSummary::Heartbeat { .. } => MsgHeartbeatResponse,
+            RequestSummary::TakeOver => return,
         };
         let term = if planted!(OldAnswerCounted) { self.vote().term } else { ticket.term };
         let mut reply = message(kind, ticket.to, term);
         match (ticket.subject, answer) {
-            (Subject::Vote(_) | Subject::Heartbeat { .. }, Response::Accepted)
-            | (Subject::Heartbeat { .. }, Response::Syncing) => {}
-            (Subject::Vote(ballot), Response::VoteDenied { committed }) => {
+            (RequestSummary::Vote(_) | RequestSummary::Heartbeat { .. }, Response::Accepted)
+            | (RequestSummary::Heartbeat { .. }, Response::Syncing) => {}
+            (RequestSummary::Vote(ballot), Response::VoteDenied { committed }) => {
                 // A pre-vote asks about the next term, but its rejection must carry the candidate's
                 // current term.
-                reply.term -= u64::from(ballot == Ballot::PreVote);
+                reply.term -= u64::from(ballot == ElectionKind::PreVote);
                 (reply.commit_term, reply.commit) = (term_of(committed), index_of(committed));
                 reply.reject = true;
             }
-            (Subject::Append { last, .. }, Response::Accepted) => reply.index = index_of(last),
-            (Subject::Append { previous, .. }, Response::Mismatch { retry_after }) => {
+            (RequestSummary::Append { last, .. }, Response::Accepted) => {
+                reply.index = index_of(last)
+            }
+            (RequestSummary::Append { previous, .. }, Response::Mismatch { retry_after }) => {
                 (reply.log_term, reply.reject_hint) = (term_of(retry_after), index_of(retry_after));
                 (reply.index, reply.reject) = (index_of(previous), true);
             }
-            (Subject::Snapshot, Response::Installed(base)) => {
+            (RequestSummary::Snapshot, Response::Installed(base)) => {
                 self.raw.report_snapshot(ticket.to.0, SnapshotStatus::Finish);
                 reply.index = index_of(Some(base));
             }
@@ -118,19 +120,19 @@ impl Library {
 
     /// Removes and returns the pending vote and takeover requests, each with its recipient and
     /// term.
-    pub fn take_requests<D>(&mut self) -> Vec<(NodeId, Term, Body<D>)> {
+    pub fn take_requests<D>(&mut self) -> Vec<(NodeId, Term, RequestBody<D>)> {
         let mut requests = Vec::new();
         while let Some(sent) = self.raw.raft.msgs.pop() {
             let to = NodeId(sent.to);
             let term = to_term(sent.term);
             let last = to_id(sent.log_term, sent.index);
             let committed = to_id(sent.commit_term, sent.commit);
-            let vote = |ballot| Body::Vote { ballot, last, committed };
+            let vote = |ballot| RequestBody::Vote { ballot, last, committed };
             let body = match sent.msg_type {
-                MsgRequestPreVote => vote(Ballot::PreVote),
-                MsgRequestVote if sent.context == CAMPAIGN_TRANSFER => vote(Ballot::Transfer),
-                MsgRequestVote => vote(Ballot::Vote),
-                MsgTimeoutNow => Body::TakeOver,
+                MsgRequestPreVote => vote(ElectionKind::PreVote),
+                MsgRequestVote if sent.context == CAMPAIGN_TRANSFER => vote(ElectionKind::Transfer),
+                MsgRequestVote => vote(ElectionKind::Vote),
+                MsgTimeoutNow => RequestBody::TakeOver,
                 _ => {
                     self.defer(&sent);
                     continue;
@@ -141,7 +143,7 @@ impl Library {
         requests
     }
 
-    /// Postpones the entries of a message until [`send_entries`](Library::send_entries) is called.
+    /// Postpones the entries of a message until [`send_entries`](RaftRsAdapter::send_entries) is called.
     /// raft-rs would send each proposal separately, whereas deferring lets proposals be batched
     /// while the caller is busy.
     fn defer(&mut self, sent: &Message) {
@@ -155,16 +157,16 @@ impl Library {
 
     /// Returns what raft-rs wants to send to `follower`, or `None` while it is waiting for a
     /// response.
-    pub fn flow(&self, follower: NodeId) -> Option<Flow> {
+    pub fn replication_mode(&self, follower: NodeId) -> Option<ReplicationMode> {
         let progress = self.raw.raft.prs().get(follower.0)?;
         let next = to_index(progress.next_idx)?;
         match progress.state {
-            ProgressState::Snapshot => Some(Flow::Snapshot),
+            ProgressState::Snapshot => Some(ReplicationMode::Snapshot),
             // If the next entry has been purged, raft-rs will notice on the next heartbeat
             // response.
-            _ if progress.is_paused() || next < self.log().start() => None,
-            ProgressState::Probe => Some(Flow::Probe(next)),
-            ProgressState::Replicate => Some(Flow::Stream(next)),
+            _ if progress.is_paused() || next < self.log().first_index() => None,
+            ProgressState::Probe => Some(ReplicationMode::Probe(next)),
+            ProgressState::Replicate => Some(ReplicationMode::Stream(next)),
         }
     }
 
@@ -194,7 +196,7 @@ impl Library {
     }
 
     /// Resets the replication progress that raft-rs has recorded for a follower.
-    pub fn forget(&mut self, follower: NodeId) {
+    pub fn reset_progress(&mut self, follower: NodeId) {
         let unknown = Progress::new(index_of(self.log().last()) + 1, self.raw.raft.max_inflight);
         if let Some(progress) = self.progress_mut(follower) {
             *progress = unknown;

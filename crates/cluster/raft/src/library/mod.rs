@@ -7,7 +7,7 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `mod.rs` | [`Library`]: initialization, state, proposals and syncs |
+//! | `mod.rs` | [`RaftRsAdapter`]: initialization, state, proposals and syncs |
 //! | `messages.rs` | converts requests and responses to raft-rs messages |
 //! | `storage.rs` | presents the log to raft-rs |
 //! | `members.rs` | converts configurations to raft-rs configuration changes |
@@ -26,17 +26,17 @@ use aryavarth_topology::NodeId;
 use raft_rs::eraftpb::{HardState, MessageType};
 use raft_rs::{Config, INVALID_ID, NO_LIMIT, RawNode, StateRole};
 
-pub(crate) use self::messages::Flow;
-pub(crate) use self::numbers::MAX_NUMBER;
+pub(crate) use self::messages::ReplicationMode;
+pub(crate) use self::numbers::MAX_TERM_OR_INDEX;
 use self::numbers::{index_of, to_id, to_term};
 use self::storage::Storage;
 use crate::Error;
 use crate::log::Log;
 use crate::membership::Membership;
-use crate::protocol::{Ballot, Choice, Vote, WriteCount};
+use crate::protocol::{ElectionKind, Vote, VoteChoice, WriteCount};
 use crate::raft::Role;
 
-pub(crate) struct Library {
+pub(crate) struct RaftRsAdapter {
     raw: RawNode<Storage>,
     /// The configuration that raft-rs uses.
     members: Arc<Membership>,
@@ -48,11 +48,13 @@ pub(crate) struct Library {
 #[derive(Clone, Copy)]
 pub(crate) struct ReadyNumber(u64);
 
-impl Library {
+impl RaftRsAdapter {
     /// Creates a raft-rs node from the stored vote and log. The node starts as a follower.
-    pub fn new(node: NodeId, vote: Vote, log: Log) -> Library {
+    pub fn new(node: NodeId, vote: Vote, log: Log) -> RaftRsAdapter {
         let voted_for = match vote.choice {
-            Choice::Candidate(node) | Choice::Leader(node) if !planted!(VoteForgotten) => node.0,
+            VoteChoice::Candidate(node) | VoteChoice::Leader(node) if !planted!(VoteForgotten) => {
+                node.0
+            }
             _ => INVALID_ID,
         };
         let term = numbers::term(vote.term);
@@ -70,7 +72,7 @@ impl Library {
         let members = Arc::clone(log.members());
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raw = RawNode::new(&config, Storage { log, initial, fetched: None }, &logger);
-        Library {
+        RaftRsAdapter {
             raw: raw.expect("each `Membership` is valid"),
             members,
             unsynced: VecDeque::new(),
@@ -100,9 +102,9 @@ impl Library {
 
     pub fn vote(&self) -> Vote {
         let choice = match (self.raw.raft.leader_id, self.raw.raft.vote) {
-            (INVALID_ID, INVALID_ID) => Choice::Open,
-            (INVALID_ID, candidate) => Choice::Candidate(NodeId(candidate)),
-            (leader, _) => Choice::Leader(NodeId(leader)),
+            (INVALID_ID, INVALID_ID) => VoteChoice::Open,
+            (INVALID_ID, candidate) => VoteChoice::Candidate(NodeId(candidate)),
+            (leader, _) => VoteChoice::Leader(NodeId(leader)),
         };
         Vote { term: to_term(self.raw.raft.term), choice }
     }
@@ -112,33 +114,33 @@ impl Library {
     }
 
     /// Returns the last entry that is durable on this node.
-    pub fn durable(&self) -> Option<EntryId> {
+    pub fn last_durable(&self) -> Option<EntryId> {
         self.raw.store().id_at(self.raw.raft.raft_log.persisted)
     }
 
     /// Advances the commit position to an entry that is known to be committed, provided that the
     /// log contains it.
-    pub fn learn_commit(&mut self, id: Option<EntryId>) {
+    pub fn advance_commit(&mut self, id: Option<EntryId>) {
         self.raw.raft.raft_log.maybe_commit(index_of(id), numbers::term_of(id));
     }
 
     /// Starts an election. This node must be a voter, and all of its entries must be durable.
-    pub fn campaign(&mut self, ballot: Ballot) {
+    pub fn campaign(&mut self, ballot: ElectionKind) {
         if self.members.is_only_voter(self.node()) {
             // raft-rs would make a sole voter the leader before its new term is durable, so the
             // term could be reused after a crash.
             self.raw.raft.become_candidate();
-        } else if ballot == Ballot::Transfer {
+        } else if ballot == ElectionKind::Transfer {
             self.step_down(self.vote().term);
-            self.step_own(MessageType::MsgTimeoutNow);
+            self.step_local_message(MessageType::MsgTimeoutNow);
         } else {
-            self.step_own(MessageType::MsgHup);
+            self.step_local_message(MessageType::MsgHup);
         }
     }
 
     /// Counts the candidate's vote for itself. Call this once the vote is durable.
     pub fn count_own_vote(&mut self) {
-        self.step_own(MessageType::MsgRequestVoteResponse);
+        self.step_local_message(MessageType::MsgRequestVoteResponse);
     }
 
     /// Becomes a follower without a leader, in the current term or a later one.
@@ -160,12 +162,12 @@ impl Library {
         if self.raw.raft.has_pending_conf() && !planted!(ChangesOverlap) {
             return Err(Error::Change("the previous change is not committed yet"));
         }
-        let change = members::change(&self.members, members);
+        let change = members::conf_change_between(&self.members, members);
         self.raw.propose_conf_change(Vec::new(), change).map_err(|_| Error::NotLeader)
     }
 
     /// Passes the committed configuration of the log to raft-rs, if it is new.
-    pub fn adopt_members(&mut self) {
+    pub fn apply_committed_config(&mut self) {
         if Arc::ptr_eq(&self.members, self.log().members()) {
             return;
         }
@@ -175,21 +177,22 @@ impl Library {
         if campaigns || !members.is_voter(self.node()) {
             self.step_down(self.vote().term);
         }
-        let applied = self.raw.apply_conf_change(&members::change(&self.members, &members));
-        if applied.is_ok_and(|state| members::is_state_of(state, &members)) {
+        let applied =
+            self.raw.apply_conf_change(&members::conf_change_between(&self.members, &members));
+        if applied.is_ok_and(|state| members::conf_state_matches(state, &members)) {
             self.members = members;
         } else {
             // The initial configuration, or one forced by an operator, cannot be expressed as an
             // incremental change, so recreate the raft-rs node.
             let committed = self.committed();
-            *self = Library::new(self.node(), self.vote(), self.log().clone());
-            self.learn_commit(committed);
+            *self = RaftRsAdapter::new(self.node(), self.vote(), self.log().clone());
+            self.advance_commit(committed);
         }
     }
 
     /// Drains the pending output of raft-rs and returns the id of the first new entry, if any. The
     /// caller must then add the new entries to the log and call
-    /// [`await_sync`](Library::await_sync).
+    /// [`await_sync`](RaftRsAdapter::await_sync).
     pub fn take_new_entries(&mut self) -> Option<(EntryId, ReadyNumber)> {
         while self.raw.has_ready() {
             let ready = self.raw.ready();
@@ -213,7 +216,7 @@ impl Library {
         self.unsynced.push_back((ready, write));
     }
 
-    pub fn synced(&mut self, count: WriteCount) {
+    pub fn mark_synced(&mut self, count: WriteCount) {
         let is_durable = |write| write <= count || planted!(UnsyncedEntriesCounted);
         let durable = self.unsynced.partition_point(|(_, write)| is_durable(*write));
         if let Some((ReadyNumber(number), _)) = self.unsynced.drain(..durable).next_back() {

@@ -5,7 +5,7 @@ use aryavarth::{EntryId, EntryIndex, Term};
 
 /// Upper bound for terms and indexes, which no real group reaches. Larger values are rejected so
 /// that additions cannot overflow.
-pub(crate) const MAX_NUMBER: u64 = 1 << 62;
+pub(crate) const MAX_TERM_OR_INDEX: u64 = 1 << 62;
 
 pub(super) fn term(term: Term) -> u64 {
     term.0 + 1

@@ -10,7 +10,7 @@ use super::numbers::{index_of, term_of, to_index};
 use crate::log::Log;
 
 /// Maximum number of committed entries returned to raft-rs in one call.
-const COMMITTED_AT_ONCE: u64 = 1024;
+const MAX_COMMITTED_PER_CALL: u64 = 1024;
 
 pub(super) struct Storage {
     pub log: Log,
@@ -32,7 +32,7 @@ pub(super) fn entry(id: Option<EntryId>) -> Entry {
 
 impl raft_rs::Storage for Storage {
     fn initial_state(&self) -> Result<RaftState> {
-        Ok(RaftState::new(self.initial.clone(), members::state(self.log.members())))
+        Ok(RaftState::new(self.initial.clone(), members::to_conf_state(self.log.members())))
     }
 
     fn entries(
@@ -44,7 +44,7 @@ impl raft_rs::Storage for Storage {
     ) -> Result<Vec<Entry>> {
         let count = match context.can_async() {
             true => self.fetched.ok_or(StorageError::LogTemporarilyUnavailable)?,
-            false => COMMITTED_AT_ONCE,
+            false => MAX_COMMITTED_PER_CALL,
         };
         Ok((low..high.min(low + count)).map(|index| entry(self.id_at(index))).collect())
     }
@@ -57,7 +57,7 @@ impl raft_rs::Storage for Storage {
     }
 
     fn first_index(&self) -> Result<u64> {
-        Ok(index_of(self.log.purged()) + 1)
+        Ok(index_of(self.log.last_purged()) + 1)
     }
 
     fn last_index(&self) -> Result<u64> {
@@ -68,8 +68,8 @@ impl raft_rs::Storage for Storage {
     /// state, which is at least as recent.
     fn snapshot(&self, _at_least: u64, _to: u64) -> Result<Snapshot> {
         let mut snapshot = Snapshot::default();
-        snapshot.mut_metadata().index = index_of(self.log.purged());
-        snapshot.mut_metadata().term = term_of(self.log.purged());
+        snapshot.mut_metadata().index = index_of(self.log.last_purged());
+        snapshot.mut_metadata().term = term_of(self.log.last_purged());
         Ok(snapshot)
     }
 }

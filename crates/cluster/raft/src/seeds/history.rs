@@ -14,12 +14,12 @@ use std::time::Duration;
 use aryavarth::{EntryId, Term};
 use aryavarth_topology::NodeId;
 
-use super::node::{Entry, Node, Raft, id, place};
-use crate::log::after;
-use crate::protocol::Subject;
-use crate::{Ballot, Choice, Membership, Payload, Ticket, Vote};
+use super::node::{Entry, Node, Raft, id, node_position};
+use crate::log::index_after;
+use crate::protocol::RequestSummary;
+use crate::{ElectionKind, Membership, Payload, RequestTicket, Vote, VoteChoice};
 
-pub type Checked = Result<(), String>;
+pub type CheckResult = Result<(), String>;
 
 #[derive(Default)]
 pub struct History {
@@ -37,21 +37,21 @@ pub struct History {
 }
 
 impl History {
-    pub fn note_leader(&mut self, nodes: &[Node], leader: usize, term: Term) -> Checked {
+    pub fn record_leader(&mut self, nodes: &[Node], leader: usize, term: Term) -> CheckResult {
         if self.leaders.insert(term, leader).is_some() {
             return Err(format!("{term:?} has two leaders"));
         }
         let mut earlier = self.committed.iter().filter(|(_, committed_in)| *committed_in < term);
-        match earlier.find(|(entry, _)| !nodes[leader].cached.has(entry.id)) {
+        match earlier.find(|(entry, _)| !nodes[leader].cached.contains_entry(entry.id)) {
             Some((entry, _)) => Err(format!("the leader of {term:?} lacks entry {}", entry.id)),
             None => Ok(()),
         }
     }
 
     /// Records and validates that a node has committed all entries up to `up_to`.
-    pub fn note_commit(&mut self, nodes: &[Node], node: usize, up_to: EntryId) -> Checked {
+    pub fn record_commit(&mut self, nodes: &[Node], node: usize, up_to: EntryId) -> CheckResult {
         let own = &nodes[node];
-        let entries = own.cached.from(after(own.applied.last)).iter();
+        let entries = own.cached.entries_from(index_after(own.applied.last)).iter();
         for entry in entries.take_while(|entry| entry.id.index <= up_to.index) {
             match self.committed.get(entry.id.index.0 as usize) {
                 Some((known, _)) if known == entry => {}
@@ -62,8 +62,8 @@ impl History {
         Ok(())
     }
 
-    fn commit_first(&mut self, nodes: &[Node], leader: usize, entry: &Entry) -> Checked {
-        let has_it = |node: &usize| nodes[*node].durable.has(entry.id);
+    fn commit_first(&mut self, nodes: &[Node], leader: usize, entry: &Entry) -> CheckResult {
+        let has_it = |node: &usize| nodes[*node].durable.contains_entry(entry.id);
         let holders: BTreeSet<_> = (0..nodes.len()).filter(has_it).map(id).collect();
         let is_majority =
             |set: &BTreeSet<NodeId>| 2 * set.intersection(&holders).count() > set.len();
@@ -86,12 +86,13 @@ impl History {
     }
 
     /// Checks that `node` can remove its entries after `last` without losing a committed entry.
-    pub fn check_removal(&self, node: &Node, last: Option<EntryId>) -> Checked {
+    pub fn check_removal(&self, node: &Node, last: Option<EntryId>) -> CheckResult {
         let is_committed = |entry: &&Entry| {
             let known = self.committed.get(entry.id.index.0 as usize);
             known.is_some_and(|(known, term)| known == *entry && *term <= node.cached.vote.term)
         };
-        let mut removed = node.cached.log.iter().filter(|entry| entry.id.index >= after(last));
+        let mut removed =
+            node.cached.log.iter().filter(|entry| entry.id.index >= index_after(last));
         match removed.find(is_committed) {
             Some(entry) => Err(format!("the committed entry {} is removed", entry.id)),
             None => Ok(()),
@@ -99,7 +100,7 @@ impl History {
     }
 
     /// Checks that the previous configuration is committed before `leader` appends a new one.
-    pub fn check_change(&self, leader: &Node) -> Checked {
+    pub fn check_change(&self, leader: &Node) -> CheckResult {
         let is_config = |entry: &&Entry| matches!(entry.payload, Payload::Members(_));
         match leader.cached.log.iter().rfind(is_config) {
             Some(last) if last.id.index.0 >= self.committed.len() as u64 => {
@@ -110,7 +111,7 @@ impl History {
     }
 
     /// Checks that a node's active configuration is at most one change behind its log.
-    pub fn check_lag(&self, node: &Node) -> Checked {
+    pub fn check_lag(&self, node: &Node) -> CheckResult {
         match node.raft.as_ref().and_then(|raft| raft.log().proven_committed()) {
             Some(entry) => Err(format!("a node is two configurations behind, from {entry}")),
             None => Ok(()),
@@ -119,13 +120,15 @@ impl History {
 
     /// Records that a node has changed its vote. Merely moving to a later term does not release the
     /// node from a lease that it has granted.
-    pub fn note_vote(&mut self, node: NodeId, vote: Vote) {
-        if matches!(vote.choice, Choice::Leader(_)) || vote.choice == Choice::Candidate(node) {
+    pub fn record_vote(&mut self, node: NodeId, vote: Vote) {
+        if matches!(vote.choice, VoteChoice::Leader(_))
+            || vote.choice == VoteChoice::Candidate(node)
+        {
             self.promises.remove(&node);
         }
     }
 
-    pub fn note_promise(&mut self, node: NodeId, (leader, lease): (NodeId, Duration), now: u64) {
+    pub fn record_promise(&mut self, node: NodeId, (leader, lease): (NodeId, Duration), now: u64) {
         self.promises.insert(node, (leader, now + lease.as_millis() as u64 * 9 / 10));
     }
 
@@ -133,14 +136,16 @@ impl History {
     /// heartbeat is recorded as a new grant.
     pub fn check_promise(
         &mut self,
-        ticket: Ticket,
+        ticket: RequestTicket,
         (sender, lease): (NodeId, Duration),
         now: u64,
-    ) -> Checked {
+    ) -> CheckResult {
         let is_bound = self.promises.get(&ticket.to).is_some_and(|it| it.0 != sender && now < it.1);
         match ticket.subject {
-            Subject::Heartbeat { .. } => self.note_promise(ticket.to, (sender, lease), now),
-            Subject::Vote(Ballot::PreVote) if is_bound => {
+            RequestSummary::Heartbeat { .. } => {
+                self.record_promise(ticket.to, (sender, lease), now)
+            }
+            RequestSummary::Vote(ElectionKind::PreVote) if is_bound => {
                 return Err(format!("node {} breaks its promise", ticket.to));
             }
             _ => {}
@@ -148,7 +153,7 @@ impl History {
         Ok(())
     }
 
-    pub fn check_leases(&self, nodes: &[Node], now: u64) -> Checked {
+    pub fn check_leases(&self, nodes: &[Node], now: u64) -> CheckResult {
         let Some((newest, _)) = self.leaders.last_key_value() else { return Ok(()) };
         match nodes.iter().position(|it| it.cached.vote.term < *newest && it.has_lease(now)) {
             Some(node) => Err(format!("node {node} has a lease, and {newest:?} a leader")),
@@ -158,15 +163,15 @@ impl History {
 }
 
 /// Checks that a majority would still use the configuration of `leader` after a power failure.
-pub fn check_commit_is_saved(nodes: &[Node], leader: &Raft) -> Checked {
+pub fn check_commit_is_saved(nodes: &[Node], leader: &Raft) -> CheckResult {
     // Skip the initial configuration, which needs no commit, and configurations from a snapshot,
     // whose entry is unknown.
     let config = leader
         .log()
         .committed_config()
-        .filter(|it| it.index.0 > 0 && Some(*it) > leader.log().purged());
+        .filter(|it| it.index.0 > 0 && Some(*it) > leader.log().last_purged());
     let has_saved = |node: &&NodeId| {
-        let disk = &nodes[place(**node)].durable;
+        let disk = &nodes[node_position(**node)].durable;
         disk.saved_commit.max(disk.base.last) >= config
     };
     match leader

@@ -17,10 +17,10 @@ mod world;
 use std::cell::Cell;
 use std::panic::catch_unwind;
 
-use world::World;
+use world::RaftSimulation;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Bug {
+pub(crate) enum InjectedBug {
     AckBeforeSync,
     VoteBeforeSync,
     CampaignBeforeSync,
@@ -52,45 +52,45 @@ pub(crate) enum Bug {
 
 /// Every planted bug, paired with a seed that is known to detect it. If a change to the Raft core
 /// invalidates a seed, the test prints a new one.
-const BUGS: [(Bug, u64); 27] = [
-    (Bug::AckBeforeSync, 0),
-    (Bug::VoteBeforeSync, 0),
-    (Bug::CampaignBeforeSync, 21),
-    (Bug::VoteForgotten, 0),
-    (Bug::OldAnswerCounted, 15),
-    (Bug::UnsyncedEntriesCounted, 0),
-    (Bug::UnstoredEntriesAccepted, 0),
-    (Bug::ReadBeforeReady, 1),
-    (Bug::ReadNotConfirmed, 182),
-    (Bug::FollowerAppliesFirst, 0),
-    (Bug::LeaseTooLong, 0),
-    (Bug::LeaseFromAnswer, 118),
-    (Bug::LeaseKeptInTransfer, 40),
-    (Bug::PromiseBroken, 5),
-    (Bug::PromiseForgotten, 0),
-    (Bug::PromiseEndsWithTerm, 663),
-    (Bug::PromiseTooShort, 61),
-    (Bug::RenewalForgotten, 1),
-    (Bug::IdleLeaseOfMinority, 1),
-    (Bug::JointSkipped, 0),
-    (Bug::ChangesOverlap, 0),
-    (Bug::ConfigurationsLag, 214),
-    (Bug::CommitForgotten, 0),
-    (Bug::VotersLeaveEarly, 0),
-    (Bug::SnapshotDropsEntries, 22),
-    (Bug::SlowLeaderStays, 10),
-    (Bug::StuckLeaderStays, 29),
+const BUGS: [(InjectedBug, u64); 27] = [
+    (InjectedBug::AckBeforeSync, 0),
+    (InjectedBug::VoteBeforeSync, 0),
+    (InjectedBug::CampaignBeforeSync, 21),
+    (InjectedBug::VoteForgotten, 0),
+    (InjectedBug::OldAnswerCounted, 15),
+    (InjectedBug::UnsyncedEntriesCounted, 0),
+    (InjectedBug::UnstoredEntriesAccepted, 0),
+    (InjectedBug::ReadBeforeReady, 1),
+    (InjectedBug::ReadNotConfirmed, 182),
+    (InjectedBug::FollowerAppliesFirst, 0),
+    (InjectedBug::LeaseTooLong, 0),
+    (InjectedBug::LeaseFromAnswer, 118),
+    (InjectedBug::LeaseKeptInTransfer, 40),
+    (InjectedBug::PromiseBroken, 5),
+    (InjectedBug::PromiseForgotten, 0),
+    (InjectedBug::PromiseEndsWithTerm, 663),
+    (InjectedBug::PromiseTooShort, 61),
+    (InjectedBug::RenewalForgotten, 1),
+    (InjectedBug::IdleLeaseOfMinority, 1),
+    (InjectedBug::JointSkipped, 0),
+    (InjectedBug::ChangesOverlap, 0),
+    (InjectedBug::ConfigurationsLag, 214),
+    (InjectedBug::CommitForgotten, 0),
+    (InjectedBug::VotersLeaveEarly, 0),
+    (InjectedBug::SnapshotDropsEntries, 22),
+    (InjectedBug::SlowLeaderStays, 10),
+    (InjectedBug::StuckLeaderStays, 29),
 ];
 
 /// The number of seeds that `.ci/run` tries. Every planted bug must be detected within this many.
-const BOUND: u64 = 10_000;
+const CI_SEED_COUNT: u64 = 10_000;
 
 thread_local! {
-    pub(crate) static PLANTED: Cell<Option<Bug>> = const { Cell::new(None) };
+    pub(crate) static PLANTED: Cell<Option<InjectedBug>> = const { Cell::new(None) };
 }
 
 fn run(seed: u64) -> Result<[usize; 4], String> {
-    catch_unwind(|| World::new(seed).run()).unwrap_or_else(|_| Err("panic".to_owned()))
+    catch_unwind(|| RaftSimulation::new(seed).run()).unwrap_or_else(|_| Err("panic".to_owned()))
 }
 
 #[test]
@@ -112,10 +112,10 @@ fn no_seed_breaks_a_guarantee() {
 
 #[test]
 fn a_seed_finds_each_planted_bug() {
-    let is_missed = |(bug, known): &(Bug, u64)| {
+    let is_missed = |(bug, known): &(InjectedBug, u64)| {
         PLANTED.set(Some(*bug));
         let failure = |seed| Some((seed, run(seed).err()?));
-        let found = [*known].into_iter().chain(0..BOUND).find_map(failure);
+        let found = [*known].into_iter().chain(0..CI_SEED_COUNT).find_map(failure);
         found.inspect(|(seed, why)| println!("{bug:?}: seed {seed}: {why:.80}")).is_none()
     };
     assert_eq!(BUGS.into_iter().filter(is_missed).collect::<Vec<_>>(), []);

@@ -9,9 +9,10 @@ use aryavarth::{EntryId, EntryIndex};
 use aryavarth_testkit::linearizability::{Answer, Request};
 use aryavarth_topology::NodeId;
 
-use crate::log::after;
+use crate::log::index_after;
 use crate::{
-    Idle, Log, Membership, Payload, Reply, Stored, Ticket, Time, Timeouts, Vote, WriteCount,
+    IdleMember, Log, Membership, Payload, PersistedState, Reply, RequestTicket, Time, Timeouts,
+    Vote, WriteCount,
 };
 
 pub const KEYS: usize = 4;
@@ -20,7 +21,7 @@ pub fn id(node: usize) -> NodeId {
     NodeId(node as u64 + 1)
 }
 
-pub fn place(id: NodeId) -> usize {
+pub fn node_position(id: NodeId) -> usize {
     id.0 as usize - 1
 }
 
@@ -39,13 +40,13 @@ pub type Write = crate::Write<Command>;
 
 /// The state machine after applying all entries up to `last`. It also serves as a snapshot.
 #[derive(Clone, Debug, Default)]
-pub struct Applied {
+pub struct AppliedState {
     pub last: Option<EntryId>,
     pub config: Option<(EntryId, Arc<Membership>)>,
     pub values: [Option<u64>; KEYS],
 }
 
-impl Applied {
+impl AppliedState {
     /// Applies the next entry. For a client operation, returns its call index and reply.
     pub fn apply(&mut self, entry: &Entry) -> Option<(usize, Answer)> {
         self.last = Some(entry.id);
@@ -71,25 +72,25 @@ pub struct Disk {
     committed: Option<EntryId>,
     pub saved_commit: Option<EntryId>,
     /// The state produced by the entries that have been purged from the log.
-    pub base: Applied,
+    pub base: AppliedState,
     pub log: Vec<Entry>,
 }
 
 impl Disk {
     /// Returns the position in `log` of the entry at `index`.
-    fn place(&self, index: EntryIndex) -> usize {
-        (index.0 - after(self.base.last).0) as usize
+    fn position_of(&self, index: EntryIndex) -> usize {
+        (index.0 - index_after(self.base.last).0) as usize
     }
 
     /// Returns the entries starting at `index`, which must not have been purged.
-    pub fn from(&self, index: EntryIndex) -> &[Entry] {
-        &self.log[self.place(index)..]
+    pub fn entries_from(&self, index: EntryIndex) -> &[Entry] {
+        &self.log[self.position_of(index)..]
     }
 
     /// Returns whether the log contains the committed entry `id` or has already purged it.
-    pub fn has(&self, id: EntryId) -> bool {
-        id.index < after(self.base.last)
-            || self.log.get(self.place(id.index)).is_some_and(|entry| entry.id == id)
+    pub fn contains_entry(&self, id: EntryId) -> bool {
+        id.index < index_after(self.base.last)
+            || self.log.get(self.position_of(id.index)).is_some_and(|entry| entry.id == id)
     }
 
     fn write(&mut self, write: &Write) {
@@ -98,12 +99,16 @@ impl Disk {
                 (self.vote, self.leader_lease, self.saved_commit) = (*vote, *lease, self.committed)
             }
             Write::Append(entries) => {
-                assert_eq!(self.place(entries[0].id.index), self.log.len(), "a gap in the log");
+                assert_eq!(
+                    self.position_of(entries[0].id.index),
+                    self.log.len(),
+                    "a gap in the log"
+                );
                 self.log.extend_from_slice(entries);
             }
-            Write::TruncateAfter(last) => self.log.truncate(self.place(after(*last))),
+            Write::TruncateAfter(last) => self.log.truncate(self.position_of(index_after(*last))),
             Write::Purge(up_to) => {
-                let count = self.place(up_to.index.next());
+                let count = self.position_of(up_to.index.next());
                 self.log.drain(..count).for_each(|entry| _ = self.base.apply(&entry));
             }
             Write::Commit(up_to) => self.committed = self.committed.max(Some(*up_to)),
@@ -119,16 +124,16 @@ pub struct Node {
     rate: u32,
     /// The running Raft instance, or `None` while the node is down.
     pub raft: Option<Raft>,
-    pub idle: Option<Idle>,
+    pub idle: Option<IdleMember>,
     /// Counts restarts, so that events scheduled before a crash can be ignored.
     pub run: u64,
     pub durable: Disk,
     /// The disk contents as seen by the process, including unsynced writes.
     pub cached: Disk,
     unsynced: VecDeque<Write>,
-    pub applied: Applied,
+    pub applied: AppliedState,
     /// Replies that are waiting for a sync, each with the requesting node and its restart count.
-    pub held: Vec<(Reply, (usize, u64), Ticket)>,
+    pub held: Vec<(Reply, (usize, u64), RequestTicket)>,
     pub is_receiving_snapshot: bool,
 }
 
@@ -144,7 +149,7 @@ impl Node {
             durable: Disk::default(),
             cached: Disk::default(),
             unsynced: VecDeque::new(),
-            applied: Applied::default(),
+            applied: AppliedState::default(),
             held: Vec::new(),
             is_receiving_snapshot: false,
         }
@@ -164,7 +169,7 @@ impl Node {
                 log.add_config(entry.id, Arc::clone(members));
             }
         }
-        let stored = Stored {
+        let stored = PersistedState {
             vote: *vote,
             leader_lease: *leader_lease,
             log,
@@ -197,7 +202,7 @@ impl Node {
     }
 
     /// Durably replaces the log with a snapshot.
-    pub fn install(&mut self, snapshot: Applied) {
+    pub fn install(&mut self, snapshot: AppliedState) {
         self.unsynced.drain(..).for_each(|write| self.durable.write(&write));
         self.durable = Disk { base: snapshot.clone(), log: Vec::new(), ..self.durable };
         self.cached = self.durable.clone();
@@ -214,8 +219,8 @@ impl Node {
 
     /// Returns whether the node holds a lease that lets it serve reads locally.
     pub fn has_lease(&self, now: u64) -> bool {
-        let lease = self.raft.as_ref().filter(|raft| raft.is_ready()).and_then(Raft::lease);
-        let lease = self.idle.as_ref().map_or(lease, Idle::lease);
+        let lease = self.raft.as_ref().filter(|raft| raft.is_ready()).and_then(Raft::lease_expiry);
+        let lease = self.idle.as_ref().map_or(lease, IdleMember::lease_expiry);
         lease.is_some_and(|until| self.clock(now) < until)
     }
 }

@@ -13,14 +13,15 @@ use aryavarth::{EntryId, EntryIndex};
 use aryavarth_testkit::linearizability::{self as check, Call};
 use aryavarth_topology::NodeId;
 
-use super::history::{Checked, History, check_commit_is_saved};
-use super::lasting::Lasting;
-use super::node::{Applied, Command, KEYS, Node, Raft, Write, id, place};
-use crate::log::after;
-use crate::protocol::Subject;
+use super::history::{CheckResult, History, check_commit_is_saved};
+use super::lasting::PersistentFault;
+use super::node::{AppliedState, Command, KEYS, Node, Raft, Write, id, node_position};
+use crate::log::index_after;
+use crate::protocol::RequestSummary;
 use crate::{
-    Ballot, Change, Choice, Delivery, Membership, OnTimeout, Outgoing, Output, Payload, ReadIndex,
-    Renewal, Reply, Request, Response, Role, Ticket, Time, Timeouts, WriteCount,
+    ElectionKind, LeaseRenewal, Membership, MembershipChange, OnTransferTimeout, OutgoingRequest,
+    Output, Payload, ReadIndex, ReplicationTask, Reply, Request, RequestTicket, Response, Role,
+    Time, Timeouts, VoteChoice, WriteCount,
 };
 
 const NODES: usize = 5;
@@ -41,19 +42,19 @@ enum Event {
     Start(usize),
     Request {
         from: Process,
-        ticket: Ticket,
+        ticket: RequestTicket,
         request: Request<Command>,
     },
     Renewal {
         from: Process,
         to: usize,
-        renewal: Renewal,
+        renewal: LeaseRenewal,
         sent: Time,
     },
     Snapshot {
         from: Process,
-        ticket: Ticket,
-        snapshot: Applied,
+        ticket: RequestTicket,
+        snapshot: AppliedState,
     },
     /// An event for a specific process, which is dropped if the node has crashed since.
     Local(Process, Local),
@@ -64,12 +65,12 @@ enum Event {
 }
 
 enum Local {
-    Response(Ticket, Response),
+    Response(RequestTicket, Response),
     Renewed { by: NodeId, last: EntryId, sent: Time },
     RenewalRefused,
     Synced(WriteCount),
     Apply(EntryId),
-    Install { from: Process, ticket: Ticket, snapshot: Applied },
+    Install { from: Process, ticket: RequestTicket, snapshot: AppliedState },
 }
 
 /// A read that `leader` confirms and `node` answers.
@@ -80,7 +81,7 @@ struct PendingRead {
     index: EntryIndex,
 }
 
-pub struct World {
+pub struct RaftSimulation {
     random: fastrand::Rng,
     now: u64,
     /// Pending events, ordered by time and then by the order in which they were scheduled.
@@ -89,7 +90,7 @@ pub struct World {
     nodes: Vec<Node>,
     /// Directed links `(from, to)` on which all messages are dropped.
     cut: BTreeSet<(usize, usize)>,
-    lasting: Option<Lasting>,
+    lasting: Option<PersistentFault>,
     /// Former members that an operator has switched off.
     retired: BTreeSet<usize>,
     /// Percentage of messages that are lost. The same percentage applies to duplicated and to
@@ -106,8 +107,8 @@ pub struct World {
     snapshots: usize,
 }
 
-impl World {
-    pub fn new(seed: u64) -> World {
+impl RaftSimulation {
+    pub fn new(seed: u64) -> RaftSimulation {
         let mut random = fastrand::Rng::with_seed(seed);
         let span = Duration::from_millis;
         let turn = random.bool().then(|| span(random.u64(8..30)));
@@ -117,7 +118,7 @@ impl World {
             let timeouts = Timeouts { lease, election: span(40)..span(100), turn };
             Node::new(id(node), timeouts, random.u32(96..=105))
         };
-        World {
+        RaftSimulation {
             nodes: (0..NODES).map(node).collect(),
             loss: [0, 3, 20][random.usize(..3)],
             slowest_disk: [2, 10, 40][random.usize(..3)],
@@ -146,9 +147,9 @@ impl World {
             self.handle(Event::Start(node))?;
             self.after(1, Event::Tick(node));
         }
-        self.step(0, |raft| raft.initialize(Membership::of_voters(&voters).unwrap()).unwrap())?;
+        self.step(0, |raft| raft.initialize(Membership::from_voters(&voters).unwrap()).unwrap())?;
         // Sync the initial entry so that no crash can lose it.
-        let written = self.nodes[0].raft.as_ref().unwrap().written();
+        let written = self.nodes[0].raft.as_ref().unwrap().write_count();
         self.nodes[0].sync(written);
         [Event::Call, Event::Operation, Event::Fault].into_iter().for_each(|it| self.after(1, it));
         self.run_for(FAULTS_END + 300)?;
@@ -167,7 +168,7 @@ impl World {
         Ok([self.calls.len(), leaders.len(), configs.len(), self.snapshots])
     }
 
-    fn run_for(&mut self, span: u64) -> Checked {
+    fn run_for(&mut self, span: u64) -> CheckResult {
         let end = self.now + span;
         while let Some(next) = self.events.first_entry().filter(|next| next.key().0 < end) {
             self.now = next.key().0;
@@ -180,8 +181,8 @@ impl World {
 
     /// Runs until ten new writes have committed and, unless all messages are delayed, some node
     /// holds a lease.
-    fn await_progress(&mut self) -> Checked {
-        let is_delayed = matches!(self.lasting, Some(Lasting::Delay(_)));
+    fn await_progress(&mut self) -> CheckResult {
+        let is_delayed = matches!(self.lasting, Some(PersistentFault::Delay(_)));
         let earlier = self.calls.len();
         let end = self.now + RECOVERY * if is_delayed { 4 } else { 1 };
         let is_written = |it: &&Call<usize>| it.request != check::Request::Read && it.end.is_some();
@@ -196,9 +197,9 @@ impl World {
         Ok(())
     }
 
-    fn check_recovery(&self) -> Checked {
+    fn check_recovery(&self) -> CheckResult {
         let last = self.history.committed.last().map(|(entry, _)| entry.id);
-        let is_behind = |node: &NodeId| self.nodes[place(*node)].applied.last != last;
+        let is_behind = |node: &NodeId| self.nodes[node_position(*node)].applied.last != last;
         match self.history.configs.last().is_some_and(|it| it.addresses().keys().any(is_behind)) {
             true => Err(format!("a member is behind:\n{}", self.describe())),
             false => Ok(()),
@@ -223,7 +224,7 @@ impl World {
         (node, self.nodes[node].run)
     }
 
-    fn handle(&mut self, event: Event) -> Checked {
+    fn handle(&mut self, event: Event) -> CheckResult {
         let are_faults_over = self.now >= FAULTS_END;
         match event {
             Event::Start(node) if self.nodes[node].raft.is_none() => {
@@ -236,7 +237,7 @@ impl World {
                 self.retire_former_members(node)?;
             }
             Event::Request { from, ticket, request } => {
-                let node = place(ticket.to);
+                let node = node_position(ticket.to);
                 let lease = request.lease;
                 if let Some(reply) = self.step(node, |raft| raft.receive(request))? {
                     let raft = self.nodes[node].raft.as_ref();
@@ -271,35 +272,42 @@ impl World {
         Ok(())
     }
 
-    fn tick(&mut self, node: usize) -> Checked {
+    fn tick(&mut self, node: usize) -> CheckResult {
         let from = self.process(node);
         let sent = self.nodes[node].clock(self.now);
         if !self.nodes[node].idle.as_mut().is_some_and(|idle| idle.tick(sent)) {
             self.step(node, Raft::tick)?;
-            self.nodes[node].idle = self.nodes[node].raft.as_ref().and_then(Raft::idle_leader);
+            self.nodes[node].idle =
+                self.nodes[node].raft.as_ref().and_then(Raft::try_idle_as_leader);
         }
         let Some(idle) = self.nodes[node].idle.clone() else {
             return self.step(node, Raft::heartbeat).map(drop);
         };
         let lease = self.nodes[node].timeouts.lease;
-        let renewal = Renewal { leader: id(node), lease, last: idle.last() };
-        for to in idle.contacts().iter().map(|contact| place(contact.node)) {
+        let renewal = LeaseRenewal { leader: id(node), lease, last: idle.last_entry_id() };
+        for to in idle.contacts().iter().map(|contact| node_position(contact.node)) {
             self.transmit(node, to, || Event::Renewal { from, to, renewal, sent });
         }
         Ok(())
     }
 
-    fn renew(&mut self, from: Process, node: usize, renewal: Renewal, sent: Time) -> Checked {
+    fn renew(
+        &mut self,
+        from: Process,
+        node: usize,
+        renewal: LeaseRenewal,
+        sent: Time,
+    ) -> CheckResult {
         let now = self.nodes[node].clock(self.now);
         if !self.nodes[node].idle.as_mut().is_some_and(|idle| idle.renew(renewal, now)) {
             self.step(node, |_| ())?;
             let Node { raft: Some(raft), idle, .. } = &mut self.nodes[node] else { return Ok(()) };
-            *idle = raft.idle_follower(renewal);
+            *idle = raft.try_idle_as_follower(renewal);
         }
         if self.nodes[node].idle.is_some() {
             let by = id(node);
             let last = renewal.last;
-            self.history.note_promise(by, (renewal.leader, renewal.lease), self.now);
+            self.history.record_promise(by, (renewal.leader, renewal.lease), self.now);
             self.transmit(node, from.0, || Event::Local(from, Local::Renewed { by, last, sent }));
         } else {
             self.transmit(node, from.0, || Event::Local(from, Local::RenewalRefused));
@@ -307,27 +315,30 @@ impl World {
         Ok(())
     }
 
-    fn handle_local(&mut self, node: usize, event: Local) -> Checked {
+    fn handle_local(&mut self, node: usize, event: Local) -> CheckResult {
         match event {
             Local::Response(ticket, answer) => {
-                _ = self.step(node, |it| it.answered(ticket, answer))?
+                _ = self.step(node, |it| it.handle_response(ticket, answer))?
             }
             Local::Renewed { by, last, sent } => {
                 let now = self.nodes[node].clock(self.now);
-                if !self.nodes[node].idle.as_mut().is_some_and(|it| it.renewed(by, last, sent, now))
+                if !self.nodes[node]
+                    .idle
+                    .as_mut()
+                    .is_some_and(|it| it.record_renewal_ack(by, last, sent, now))
                 {
-                    self.step(node, |raft| raft.renewed(by, last, sent))?;
+                    self.step(node, |raft| raft.record_renewal_ack(by, last, sent))?;
                 }
                 self.history.check_leases(&self.nodes, self.now)?;
             }
             Local::RenewalRefused => _ = self.step(node, Raft::heartbeat)?,
             Local::Synced(count) => {
                 self.nodes[node].sync(count);
-                self.step(node, |raft| raft.synced(count))?;
+                self.step(node, |raft| raft.mark_synced(count))?;
             }
             Local::Apply(up_to) if Some(up_to) > self.nodes[node].applied.last => {
                 let Node { cached, applied, .. } = &mut self.nodes[node];
-                let entries = cached.from(after(applied.last)).iter();
+                let entries = cached.entries_from(index_after(applied.last)).iter();
                 for entry in entries.take_while(|entry| entry.id.index <= up_to.index) {
                     if let Some((call, answer)) = applied.apply(entry) {
                         // Record the earliest possible reply time, which makes the linearizability
@@ -335,7 +346,7 @@ impl World {
                         self.calls[call].end.get_or_insert((answer, self.now));
                     }
                 }
-                self.step(node, |raft| raft.applied(up_to.index))?;
+                self.step(node, |raft| raft.mark_applied(up_to.index))?;
             }
             Local::Apply(_) => {}
             Local::Install { from, ticket, snapshot } => {
@@ -344,7 +355,7 @@ impl World {
                 self.nodes[node].install(snapshot);
                 self.nodes[node].is_receiving_snapshot = false;
                 self.snapshots += 1;
-                self.step(node, |raft| raft.installed(base, Membership::clone(&members)))?;
+                self.step(node, |raft| raft.finish_install(base, Membership::clone(&members)))?;
                 self.after(
                     4,
                     Event::Local(from, Local::Response(ticket, Response::Installed(base))),
@@ -354,15 +365,20 @@ impl World {
         Ok(())
     }
 
-    fn receive(&mut self, from: Process, ticket: Ticket, snapshot: Applied) -> Checked {
-        let node = place(ticket.to);
+    fn receive(
+        &mut self,
+        from: Process,
+        ticket: RequestTicket,
+        snapshot: AppliedState,
+    ) -> CheckResult {
+        let node = node_position(ticket.to);
         let base = snapshot.last.unwrap();
         if self.nodes[node].is_receiving_snapshot {
             return Ok(());
         }
         let begun = self.step(node, |raft| {
             let begun = raft.begin_install(id(from.0), ticket.term, base);
-            (begun, raft.written())
+            (begun, raft.write_count())
         })?;
         let (answer, after) = match begun {
             None => return Ok(()),
@@ -378,7 +394,13 @@ impl World {
         self.reply(node, Reply { answer, after }, from, ticket)
     }
 
-    fn reply(&mut self, node: usize, reply: Reply, to: Process, ticket: Ticket) -> Checked {
+    fn reply(
+        &mut self,
+        node: usize,
+        reply: Reply,
+        to: Process,
+        ticket: RequestTicket,
+    ) -> CheckResult {
         if self.nodes[node].raft.is_some() {
             self.nodes[node].held.push((reply, to, ticket));
         }
@@ -400,23 +422,23 @@ impl World {
     }
 
     /// Picks a persistent fault that still lets a majority of nodes communicate.
-    fn lasting_fault(&mut self) -> Lasting {
+    fn lasting_fault(&mut self) -> PersistentFault {
         let leader = self.any_leader().unwrap_or(0);
         let other = self.random.usize(..NODES);
         let sets = self.history.configs.last().map_or(&[][..], |members| members.voter_sets());
         if sets.iter().all(|voters| voters.len() > 2) && self.random.u8(..6) > 0 {
             let (node, other) =
                 if self.random.u8(..4) > 0 { (leader, other) } else { (other, leader) };
-            return Lasting::of_node(&mut self.random, node, other);
+            return PersistentFault::random_for_node(&mut self.random, node, other);
         }
         // Crash the leader to check that elections also work with round trips of up to three
         // quarters of a lease.
         self.crash(leader);
-        Lasting::Delay(self.random.u64(15..=35))
+        PersistentFault::Delay(self.random.u64(15..=35))
     }
 
     /// Shuts down former members once the current leader reports that they are no longer needed.
-    fn retire_former_members(&mut self, node: usize) -> Checked {
+    fn retire_former_members(&mut self, node: usize) -> CheckResult {
         let Some(raft) = self.nodes[node].raft.as_ref().filter(|it| it.is_ready()) else {
             return Ok(());
         };
@@ -443,7 +465,7 @@ impl World {
 
     /// Performs a random operator action: a membership change, a leadership transfer or a log
     /// purge.
-    fn operate(&mut self) -> Checked {
+    fn operate(&mut self) -> CheckResult {
         let kind = self.random.u8(..12);
         let other = self.random.usize(..NODES);
         if self.random.u8(..100) < self.idleness {
@@ -454,23 +476,26 @@ impl World {
             return self.step(other, |raft| raft.purge(index)).map(drop);
         };
         let members = self.nodes[leader].raft.as_ref().unwrap().members();
-        let on_timeout = if kind == 0 { OnTimeout::Campaign } else { OnTimeout::Resign };
-        let change = match (kind, members.goal()) {
+        let on_timeout =
+            if kind == 0 { OnTransferTimeout::Campaign } else { OnTransferTimeout::Resign };
+        let change = match (kind, members.incoming_voters()) {
             (0 | 1, _) => {
-                return self.step(leader, |it| it.transfer(id(other), on_timeout)).map(drop);
+                return self
+                    .step(leader, |it| it.transfer_leadership(id(other), on_timeout))
+                    .map(drop);
             }
-            (4.., Some(goal)) => Change::Voters(goal.clone()),
-            (2..6, _) => Change::AddLearner(id(other), String::new()),
-            (6, _) => Change::RemoveLearner(id(other)),
+            (4.., Some(goal)) => MembershipChange::Voters(goal.clone()),
+            (2..6, _) => MembershipChange::AddLearner(id(other), String::new()),
+            (6, _) => MembershipChange::RemoveLearner(id(other)),
             _ => {
                 let members = members.addresses().keys().copied();
-                Change::Voters(members.filter(|_| self.random.u8(..4) > 0).collect())
+                MembershipChange::Voters(members.filter(|_| self.random.u8(..4) > 0).collect())
             }
         };
         self.step(leader, |raft| raft.change_members(&change)).map(drop)
     }
 
-    fn call(&mut self) -> Checked {
+    fn call(&mut self) -> CheckResult {
         let Some(node) = self.any_leader() else { return Ok(()) };
         let call = self.calls.len();
         let key = self.random.usize(..KEYS);
@@ -488,7 +513,7 @@ impl World {
         self.calls.push(Call { client: call as u64, key, request, begun: self.now, end: None });
         let process = self.process(node);
         let leader = &self.nodes[node];
-        let length = after(leader.cached.base.last).0 + leader.cached.log.len() as u64;
+        let length = index_after(leader.cached.base.last).0 + leader.cached.log.len() as u64;
         match kind {
             0 | 1 if length < self.history.committed.len() as u64 + MAX_UNCOMMITTED => {
                 self.step(node, |raft| raft.propose(Command { call, key, request }))?;
@@ -520,7 +545,7 @@ impl World {
             }
             let applied = &self.nodes[pending.node].applied;
             let call = &mut self.calls[pending.call];
-            if after(applied.last) > pending.index {
+            if index_after(applied.last) > pending.index {
                 call.end = Some((check::Answer::Value(applied.values[call.key]), self.now));
             }
             call.end.is_none() && self.now < call.begun + 200
@@ -537,8 +562,8 @@ impl World {
         let now = self.nodes[node].clock(self.now);
         let Node { raft: Some(raft), idle, .. } = &mut self.nodes[node] else { return Ok(None) };
         if let Some(idle) = idle.take() {
-            raft.absorb(&idle);
-            if idle.lease() != raft.lease() {
+            raft.merge_idle_state(&idle);
+            if idle.lease_expiry() != raft.lease_expiry() {
                 return Err(format!("node {node} had another lease while it was idle"));
             }
         }
@@ -548,7 +573,7 @@ impl World {
         // Probability, in percent, of crashing right after this step. Crashes at purely random
         // times rarely hit the critical windows.
         let mut crash_risk = 0;
-        for output in raft.outputs().collect::<Vec<_>>() {
+        for output in raft.drain_outputs().collect::<Vec<_>>() {
             match output {
                 Output::Write(write) => crash_risk = crash_risk.max(self.write(node, write)?),
                 Output::Send(outgoing) => self.send(node, outgoing),
@@ -575,17 +600,17 @@ impl World {
     fn write(&mut self, node: usize, write: Write) -> Result<u8, String> {
         let process = self.process(node);
         let own = &self.nodes[node];
-        let leads = own.cached.vote.choice == Choice::Leader(id(node));
+        let leads = own.cached.vote.choice == VoteChoice::Leader(id(node));
         let mut crash_risk = 0;
         if let Write::Vote(vote, _) = write
             && vote != own.cached.vote
         {
-            self.history.note_vote(id(node), vote);
+            self.history.record_vote(id(node), vote);
         }
         match &write {
             Write::Vote(vote, _) if *vote == own.cached.vote => {}
-            Write::Vote(vote, _) if vote.choice == Choice::Leader(id(node)) => {
-                self.history.note_leader(&self.nodes, node, vote.term)?;
+            Write::Vote(vote, _) if vote.choice == VoteChoice::Leader(id(node)) => {
+                self.history.record_leader(&self.nodes, node, vote.term)?;
                 crash_risk = 10;
             }
             Write::Vote(..) => crash_risk = 3,
@@ -598,7 +623,7 @@ impl World {
             Write::TruncateAfter(last) => self.history.check_removal(own, *last)?,
             Write::Commit(up_to) => {
                 crash_risk = if leads && up_to.term < own.cached.vote.term { 50 } else { 0 };
-                self.history.note_commit(&self.nodes, node, *up_to)?;
+                self.history.record_commit(&self.nodes, node, *up_to)?;
                 self.after(self.slowest_disk, Event::Local(process, Local::Apply(*up_to)));
             }
             Write::Sync(count) => {
@@ -616,21 +641,21 @@ impl World {
             let Node { raft: Some(raft), cached, applied, .. } = &mut self.nodes[node] else {
                 return;
             };
-            let Some(delivery) = raft.deliveries().next() else { return };
+            let Some(delivery) = raft.replication_tasks().next() else { return };
             match &delivery {
-                Delivery::Entries { indexes, .. } => {
+                ReplicationTask::Entries { indexes, .. } => {
                     let count =
                         ((indexes.end.0 - indexes.start.0) as usize).min(self.entries_per_request);
-                    let entries = cached.from(indexes.start)[..count].to_vec();
+                    let entries = cached.entries_from(indexes.start)[..count].to_vec();
                     let outgoing = raft.send_entries(&delivery, entries).unwrap();
                     let timeout = Local::Response(outgoing.ticket, Response::Refused);
                     self.at(self.now + REQUEST_TIMEOUT, Event::Local(from, timeout));
                     self.send(node, outgoing);
                 }
-                Delivery::Snapshot { to } => {
+                ReplicationTask::Snapshot { to } => {
                     let ticket = raft.send_snapshot(*to).unwrap();
                     let snapshot = applied.clone();
-                    self.transmit(node, place(*to), || Event::Snapshot {
+                    self.transmit(node, node_position(*to), || Event::Snapshot {
                         from,
                         ticket,
                         snapshot: snapshot.clone(),
@@ -643,7 +668,7 @@ impl World {
         }
     }
 
-    fn release_answers(&mut self, node: usize) -> Checked {
+    fn release_answers(&mut self, node: usize) -> CheckResult {
         let Node { raft: Some(raft), held, durable, .. } = &mut self.nodes[node] else {
             return Ok(());
         };
@@ -651,9 +676,11 @@ impl World {
         let ready: Vec<_> =
             held.extract_if(.., |(reply, ..)| raft.is_synced(reply.after)).collect();
         for (Reply { answer, .. }, to, ticket) in ready {
-            let is_binding =
-                !matches!(ticket.subject, Subject::Vote(Ballot::PreVote) | Subject::TakeOver);
-            let is_durable = (vote.term, vote.choice != Choice::Open) >= (ticket.term, true);
+            let is_binding = !matches!(
+                ticket.subject,
+                RequestSummary::Vote(ElectionKind::PreVote) | RequestSummary::TakeOver
+            );
+            let is_durable = (vote.term, vote.choice != VoteChoice::Open) >= (ticket.term, true);
             match answer {
                 Response::Accepted if is_binding && !is_durable => {
                     return Err(format!("node {node} answers before its vote is on its disk"));
@@ -669,10 +696,10 @@ impl World {
         Ok(())
     }
 
-    fn send(&mut self, node: usize, Outgoing { ticket, request }: Outgoing<Command>) {
+    fn send(&mut self, node: usize, OutgoingRequest { ticket, request }: OutgoingRequest<Command>) {
         let from = self.process(node);
-        let to = place(ticket.to);
-        if self.lasting.is_some_and(|fault| fault.loses(node, &request)) {
+        let to = node_position(ticket.to);
+        if self.lasting.is_some_and(|fault| fault.drops_request(node, &request)) {
             return;
         }
         self.transmit(node, to, || Event::Request { from, ticket, request: request.clone() });
@@ -684,8 +711,8 @@ impl World {
     fn transmit(&mut self, from: usize, to: usize, arrival: impl Fn() -> Event) {
         let loss = self.loss;
         let [is_lost, is_doubled, is_late] = [(); 3].map(|()| self.random.u8(..100) < loss);
-        let is_cut =
-            self.cut.contains(&(from, to)) || self.lasting.is_some_and(|it| it.cuts(from, to));
+        let is_cut = self.cut.contains(&(from, to))
+            || self.lasting.is_some_and(|it| it.blocks_link(from, to));
         if is_lost || is_cut || self.retired.contains(&to) {
             return;
         }

@@ -18,7 +18,7 @@ use crate::entry_log::ShardId;
 use crate::split::bookmark_key;
 
 #[derive(Debug, Default)]
-pub(super) struct Bookmark {
+pub(super) struct SnapshotBookmark {
     pub snapshot: u64,
     /// Identifies the replica instance. The value changes if the replica is removed and recreated.
     pub replica: u64,
@@ -31,9 +31,9 @@ pub(super) struct Bookmark {
     pub splits: Vec<u8>,
 }
 
-impl Bookmark {
+impl SnapshotBookmark {
     /// Reads the bookmark of `shard`. Returns `None` if it is missing or unreadable.
-    pub fn read(store: &KvStore, shard: ShardId) -> Option<Bookmark> {
+    pub fn read(store: &KvStore, shard: ShardId) -> Option<SnapshotBookmark> {
         let bytes = store.get(bookmark_key(shard)).ok()??;
         let mut rest = &bytes[..];
         let mut next = || rest.try_get_u64_le().ok();
@@ -42,11 +42,11 @@ impl Bookmark {
         let chunks = next()?;
         let before = next()?;
         let before = (before != u64::MAX).then_some(Sequence(before));
-        Some(Bookmark { snapshot, replica, chunks, before, splits: rest.to_vec() })
+        Some(SnapshotBookmark { snapshot, replica, chunks, before, splits: rest.to_vec() })
     }
 
     /// Returns a write batch that stores this bookmark for `shard`.
-    pub fn batch(&self, shard: ShardId) -> WriteBatch {
+    pub fn to_write_batch(&self, shard: ShardId) -> WriteBatch {
         let before = self.before.map_or(u64::MAX, |before| before.0);
         let numbers = [self.snapshot, self.replica, self.chunks, before].map(u64::to_le_bytes);
         let mut batch = WriteBatch::new();

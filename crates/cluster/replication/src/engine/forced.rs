@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use aryavarth::{ResetWrites, WriteBatch};
 use aryavarth_raft::{Membership, Vote};
 
-use super::{EngineStore, SCANNED_AT_ONCE};
+use super::{EngineStore, SCAN_STEP_BYTES};
 use crate::entry_log::{EntryId, EntryIndex, LoggedPayload, ShardId};
 use crate::error::{Error, Result};
 use crate::raft::{membership, vote};
@@ -24,7 +24,7 @@ use crate::store::{NodeStore, ShardData};
 
 /// Parameters for forcibly restarting a Raft group with this node as its only member.
 #[derive(Debug)]
-pub struct Restart {
+pub struct ForcedRestart {
     pub shard: ShardId,
     /// The entry at which the new log starts. Its term and index are higher than any that a
     /// surviving replica has seen.
@@ -67,7 +67,7 @@ pub fn voter_sets(data: &EngineStore, shard: ShardId) -> Result<Vec<BTreeSet<Nod
     let mut next = after(state.applied);
     let end = after(state.last);
     while next < end {
-        let entries = log.read(next..end, SCANNED_AT_ONCE)?;
+        let entries = log.read(next..end, SCAN_STEP_BYTES)?;
         next = entries.last().map_or(end, |entry| entry.id.index.next());
         configs.extend(entries.into_iter().filter_map(|entry| match entry.payload {
             LoggedPayload::Config(config) => Some(config),
@@ -91,13 +91,13 @@ pub fn apply_all(data: &EngineStore, shard: ShardId) -> Result<()> {
     Ok(data.log(shard)?.apply(last.index)?)
 }
 
-impl Restart {
+impl ForcedRestart {
     /// Durably resets the replica's log and membership. Call [`apply_all`] first.
     ///
     /// # Errors
     /// Fails if the store is not accepting writes.
     pub fn write(self, data: &EngineStore) -> Result<()> {
-        let Restart { shard, base, member, later, heirs, lost, mut effects } = self;
+        let ForcedRestart { shard, base, member, later, heirs, lost, mut effects } = self;
         let config = config_of(std::slice::from_ref(&member))?;
         let log = data.replica(shard)?;
         log.save_vote(&vote::encode(Vote { term: base.term, ..Vote::default() }))?;
@@ -139,7 +139,7 @@ impl Restart {
 }
 
 fn config_of(voters: &[(NodeId, String)]) -> Result<Vec<u8>> {
-    membership::encode(&Membership::of_voters(voters).map_err(rejected)?).map_err(rejected)
+    membership::encode(&Membership::from_voters(voters).map_err(rejected)?).map_err(rejected)
 }
 
 fn rejected(cause: impl ToString) -> Error {

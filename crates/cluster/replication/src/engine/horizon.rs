@@ -40,7 +40,7 @@ impl EngineStore {
     }
 
     /// Returns whether a replica's records are exactly the state as of its last applied entry.
-    pub fn is_of_one_moment(&self, shard: ShardId) -> bool {
+    pub fn is_point_in_time_consistent(&self, shard: ShardId) -> bool {
         self.horizon(shard).is_none_or(|horizon| self.has_applied(shard, horizon))
     }
 

@@ -83,15 +83,15 @@ impl EntryLog for EngineLog {
     }
 
     fn check_room(&self, effects: &WriteBatch) -> Result<()> {
-        self.log.check_room(effects)
+        self.log.check_index_capacity(effects)
     }
 
     fn hides_keys(&self) -> bool {
-        self.store.store.hides_keys()
+        self.store.store.has_hidden_keys()
     }
 
     fn exceeds_memory(&self) -> bool {
-        self.store.store.exceeds_memory()
+        self.store.store.exceeds_memory_budget()
     }
 
     fn reset(&self, base: EntryId, config: &[u8]) -> Result<()> {
@@ -101,7 +101,7 @@ impl EntryLog for EngineLog {
     fn forget(&self) -> Result<()> {
         // Hold the lock so that a snapshot cannot write a chunk after the replica is removed.
         let _incoming = self.store.incoming();
-        self.log.forget()?;
+        self.log.remove_replica()?;
         if let Some(splits) = &self.store.splits {
             // Forget the reported splits, because a future replica may receive a snapshot that
             // predates them.

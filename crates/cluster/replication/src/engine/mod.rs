@@ -36,37 +36,37 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use aryavarth::{
-    Claim, EntryRef, Error, Fullness, KvStore, ReplicatedLog, Result, Room, ScanStatus, SectionOf,
-    Sequence, ShardScan, WriteBatch,
+    DiskFullness, EntryRef, Error, KvStore, ReplicatedLog, Result, Room, ScanStatus, SectionOf,
+    Sequence, ShardScan, SpaceClaim, WriteBatch,
 };
 use parking_lot::{Mutex, MutexGuard};
 
 use self::log::EngineLog;
 use crate::entry_log::{EntryLog, ShardId};
-use crate::runtime::Moment;
+use crate::runtime::BootInstant;
 use crate::split;
 use crate::store::NodeStore;
 
 /// A function that maps a key to the shard that owns it.
-pub type Owner = Arc<dyn Fn(&[u8]) -> ShardId + Send + Sync>;
+pub type ShardResolver = Arc<dyn Fn(&[u8]) -> ShardId + Send + Sync>;
 
 /// A function that returns the index sections that contain a shard's keys, given the shards that
 /// have been split off from it.
-pub type Sections = Arc<dyn Fn(ShardId, &BTreeSet<ShardId>) -> Vec<Range<u16>> + Send + Sync>;
+pub type ShardSections = Arc<dyn Fn(ShardId, &BTreeSet<ShardId>) -> Vec<Range<u16>> + Send + Sync>;
 
 /// Number of log bytes read by each step of a scan.
-const SCANNED_AT_ONCE: u64 = 1 << 20;
+const SCAN_STEP_BYTES: u64 = 1 << 20;
 
 /// A callback that is invoked when corruption is detected.
-pub type Alarm = Arc<dyn Fn() + Send + Sync>;
+pub type CorruptionCallback = Arc<dyn Fn() + Send + Sync>;
 
 /// Called after each sync with its duration and result.
 pub type SyncObserver = Arc<dyn Fn(Duration, &Result<()>) + Send + Sync>;
 
 #[derive(Clone)]
 struct Splits {
-    listener: split::Listener,
-    extent: split::Extent,
+    listener: split::SplitListener,
+    extent: split::ShardExtent,
     /// For each local shard, the splits that have already been reported to the listener.
     notified: Arc<Mutex<BTreeMap<ShardId, BTreeSet<ShardId>>>>,
 }
@@ -74,10 +74,10 @@ struct Splits {
 #[derive(Clone)]
 pub struct EngineStore {
     store: KvStore,
-    owner: Owner,
+    owner: ShardResolver,
     /// Maps a shard to its index sections. If `None`, scans read the entire log.
-    sections: Option<Sections>,
-    alarm: Option<Alarm>,
+    sections: Option<ShardSections>,
+    alarm: Option<CorruptionCallback>,
     observer: Option<SyncObserver>,
     /// The last synced sequence number.
     synced: Arc<AtomicU64>,
@@ -100,7 +100,7 @@ impl fmt::Debug for EngineStore {
 
 impl EngineStore {
     /// Wraps `store` for use by Raft groups. `owner` maps each key to its shard.
-    pub fn new(store: KvStore, owner: Owner) -> EngineStore {
+    pub fn new(store: KvStore, owner: ShardResolver) -> EngineStore {
         EngineStore {
             store,
             owner,
@@ -117,8 +117,8 @@ impl EngineStore {
     /// Lets snapshots and removals read only the sections of their shard. All keys of a section must
     /// belong to the same shard.
     #[must_use]
-    pub fn with_sections(mut self, of_key: SectionOf, of_shard: Sections) -> EngineStore {
-        self.store.index_sections(of_key);
+    pub fn with_sections(mut self, of_key: SectionOf, of_shard: ShardSections) -> EngineStore {
+        self.store.enable_section_index(of_key);
         self.sections = Some(of_shard);
         self
     }
@@ -126,7 +126,7 @@ impl EngineStore {
     /// Sets a callback that is invoked when reading a snapshot, installing one or removing a
     /// replica detects corruption. It is also invoked for the first entry that cannot be applied.
     #[must_use]
-    pub fn with_alarm(mut self, alarm: Alarm) -> EngineStore {
+    pub fn with_corruption_callback(mut self, alarm: CorruptionCallback) -> EngineStore {
         self.alarm = Some(alarm);
         self
     }
@@ -149,8 +149,8 @@ impl EngineStore {
     /// Fails if the store is not accepting writes.
     pub fn with_splits(
         mut self,
-        listener: split::Listener,
-        extent: split::Extent,
+        listener: split::SplitListener,
+        extent: split::ShardExtent,
     ) -> Result<EngineStore> {
         self.splits = Some(Splits { listener, extent, notified: Arc::default() });
         for shard in self.store.replicated_shards() {
@@ -181,7 +181,7 @@ impl EngineStore {
         splits: &Splits,
         notified: &mut BTreeMap<ShardId, BTreeSet<ShardId>>,
     ) -> Result<()> {
-        let into = match split::split_off(&self.store, shard) {
+        let into = match split::child_shards(&self.store, shard) {
             Err(error) if error.is_corruption() || error.is_unreadable() => {
                 self.raise_alarm();
                 return Ok(());
@@ -205,8 +205,8 @@ impl EngineStore {
 
     /// Returns the shards whose replicas have been removed but whose keys may not all have been
     /// deleted yet.
-    pub fn left_behind(&self) -> Vec<ShardId> {
-        self.store.left_behind()
+    pub fn shards_pending_cleanup(&self) -> Vec<ShardId> {
+        self.store.shards_with_leftover_keys()
     }
 
     fn raise_alarm(&self) {
@@ -220,7 +220,7 @@ impl EngineStore {
     /// Returns a predicate for the keys that remain in `shard` once the shards in `split_off` are
     /// split off. Later splits known to this node are ignored, because locally their keys still
     /// belong to `shard`.
-    fn keys_of(&self, shard: ShardId, split_off: &BTreeSet<ShardId>) -> split::Keys {
+    fn keys_of(&self, shard: ShardId, split_off: &BTreeSet<ShardId>) -> split::KeyPredicate {
         if let Some(splits) = &self.splits {
             return (splits.extent)(shard, split_off);
         }
@@ -248,7 +248,7 @@ impl EngineStore {
 
     /// Returns the last sequence number synced on behalf of the Raft groups, or 0 if there is none.
     /// Writes up to this number survive any crash.
-    pub fn synced(&self) -> Sequence {
+    pub fn synced_sequence(&self) -> Sequence {
         Sequence(self.synced.load(Ordering::Acquire))
     }
 
@@ -283,7 +283,7 @@ impl EngineStore {
         scan: &mut ShardScan,
         show: impl FnMut(EntryRef<'_>),
     ) -> Result<ScanStatus> {
-        let status = self.store.scan_shard(scan, SCANNED_AT_ONCE, keys, show);
+        let status = self.store.scan_shard(scan, SCAN_STEP_BYTES, keys, show);
         if let Err(error) = &status
             && error.is_corruption()
         {
@@ -313,7 +313,7 @@ impl NodeStore for EngineStore {
                 .store
                 .replicated_shards()
                 .iter()
-                .chain(&self.store.left_behind())
+                .chain(&self.store.shards_with_leftover_keys())
                 .any(is_within)
     }
 
@@ -321,7 +321,7 @@ impl NodeStore for EngineStore {
         self.store.slows_writers()
     }
 
-    fn fullness(&self) -> Fullness {
+    fn fullness(&self) -> DiskFullness {
         self.store.fullness()
     }
 
@@ -329,11 +329,11 @@ impl NodeStore for EngineStore {
         self.store.room()
     }
 
-    fn request_room(&self, claim: Claim, bytes: u64) {
+    fn request_room(&self, claim: SpaceClaim, bytes: u64) {
         self.store.request_room(claim, bytes);
     }
 
-    fn await_room(&self, claim: Claim, bytes: u64) -> bool {
+    fn await_room(&self, claim: SpaceClaim, bytes: u64) -> bool {
         self.store.await_room(claim, bytes)
     }
 
@@ -342,7 +342,7 @@ impl NodeStore for EngineStore {
     }
 
     fn sync(&self) -> Result<()> {
-        let begun = Moment::now();
+        let begun = BootInstant::now();
         // Read the sequence number first, so that the sync is guaranteed to cover it.
         let newest = self.newest();
         let synced = self.store.sync();
@@ -350,7 +350,7 @@ impl NodeStore for EngineStore {
             self.synced.fetch_max(newest.0, Ordering::AcqRel);
         }
         if let Some(observer) = &self.observer {
-            observer(Moment::now() - begun, &synced);
+            observer(BootInstant::now() - begun, &synced);
         }
         synced
     }

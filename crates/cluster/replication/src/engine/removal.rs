@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use aryavarth::{
-    CorruptContent, CorruptPlace, Error, KeyspaceNumber, Result, ScanStatus, Sequence, WriteBatch,
+    CorruptContent, Error, KeyspaceNumber, Result, ScanStatus, ScrubFinding, Sequence, WriteBatch,
 };
 
-use super::bookmark::Bookmark;
-use super::{EngineStore, SCANNED_AT_ONCE, Splits};
+use super::bookmark::SnapshotBookmark;
+use super::{EngineStore, SCAN_STEP_BYTES, Splits};
 use crate::entry_log::ShardId;
 use crate::snapshot::throttle::{Throttle, Urgency};
 use crate::split;
@@ -22,15 +22,15 @@ use crate::split;
 #[derive(Default)]
 struct OtherReplicas {
     /// The keys of the replicas that are fully initialized.
-    whole: Vec<split::Keys>,
+    whole: Vec<split::KeyPredicate>,
     whole_sections: Vec<Range<u16>>,
     /// The keys of the replicas that are still receiving their first snapshot.
-    coming_in: Vec<split::Keys>,
+    coming_in: Vec<split::KeyPredicate>,
 }
 
 /// Whether keys remain that may have to be removed later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Leftover {
+pub(super) enum LeftoverKeys {
     Nothing,
     /// Some keys were kept because an in-progress snapshot may own them. Their ownership is known
     /// once the snapshot completes.
@@ -42,13 +42,13 @@ impl EngineStore {
     /// the deletions are not synced.
     ///
     /// Keys that an in-progress snapshot may own are kept, in which case the shard remains in
-    /// [`left_behind`](EngineStore::left_behind).
+    /// [`left_behind`](EngineStore::shards_pending_cleanup).
     ///
     /// # Errors
     /// Fails if the store cannot be read or is not accepting writes. After [`Error::Corrupt`], the
     /// call should be retried, because the shard's corrupt records have then been removed, provided
     /// that their keys are readable.
-    pub fn clear(&self, shard: ShardId) -> Result<()> {
+    pub fn clear_shard(&self, shard: ShardId) -> Result<()> {
         if self.store.existing_replica(shard).is_some() {
             // A concurrent split has created a new replica, which now owns the keys.
             return Ok(());
@@ -56,12 +56,14 @@ impl EngineStore {
         // Ignore splits, because the removed replica may not have applied its latest ones. Keys of
         // split-off shards are then removed too, unless another replica owns them.
         let keys = self.keys_of(shard, &BTreeSet::new());
-        if self.remove(shard, &BTreeSet::new(), &keys, self.newest()?)? == Leftover::Something {
+        if self.remove_unowned_keys(shard, &BTreeSet::new(), &keys, self.newest()?)?
+            == LeftoverKeys::Something
+        {
             self.empty().remove(&shard);
-            return self.store.note_left_behind(shard);
+            return self.store.record_leftover_keys(shard);
         }
         self.empty().insert(shard);
-        self.store.note_cleared(shard)
+        self.store.record_keys_cleared(shard)
     }
 
     /// Returns the keys owned by all local replicas other than that of `shard`.
@@ -111,13 +113,13 @@ impl EngineStore {
 
     /// Removes the `keys` that are no newer than `newest` and are not owned by another local
     /// replica.
-    pub(super) fn remove(
+    pub(super) fn remove_unowned_keys(
         &self,
         shard: ShardId,
         split_off: &BTreeSet<ShardId>,
-        keys: &split::Keys,
+        keys: &split::KeyPredicate,
         newest: Sequence,
-    ) -> Result<Leftover> {
+    ) -> Result<LeftoverKeys> {
         let removed = self.remove_intact(shard, split_off, keys, newest);
         if removed.as_ref().is_err_and(Error::is_corruption) {
             self.remove_corrupt(shard, keys)?;
@@ -140,7 +142,10 @@ impl EngineStore {
             // Invalidate the bookmarks of interrupted snapshots. No replica owns their keys, so
             // this batch may delete some of them.
             let shards = self.store.replicated_shards().into_iter();
-            Bookmark::remove(&self.store, shards.filter(|shard| !coming_in.contains_key(shard)))?;
+            SnapshotBookmark::remove(
+                &self.store,
+                shards.filter(|shard| !coming_in.contains_key(shard)),
+            )?;
         }
         self.store.write_unsynced(removed).map(drop)
     }
@@ -149,14 +154,14 @@ impl EngineStore {
         &self,
         shard: ShardId,
         split_off: &BTreeSet<ShardId>,
-        keys: &split::Keys,
+        keys: &split::KeyPredicate,
         newest: Sequence,
-    ) -> Result<Leftover> {
+    ) -> Result<LeftoverKeys> {
         let sections = self.unowned_sections(shard, split_off);
         let mut scan = self.begin_shard_scan(shard, sections, newest.next())?;
         let mut removed = WriteBatch::new();
         let mut throttle = Throttle::begin();
-        let left = Cell::new(Leftover::Nothing);
+        let left = Cell::new(LeftoverKeys::Nothing);
         let mut known = None;
         loop {
             // Hold the lock so that a snapshot cannot write a key between the ownership check and
@@ -167,12 +172,12 @@ impl EngineStore {
             }
             let others = known.as_ref().map(|(_, others)| others);
             let is_unowned = |key: &[u8]| {
-                let has = |replicas: fn(&OtherReplicas) -> &[split::Keys]| {
+                let has = |replicas: fn(&OtherReplicas) -> &[split::KeyPredicate]| {
                     others.is_some_and(|others| replicas(others).iter().any(|keys| keys(key)))
                 };
                 let may_go = keys(key) && !has(|others| &others.whole);
                 if may_go && has(|others| &others.coming_in) {
-                    left.set(Leftover::Something);
+                    left.set(LeftoverKeys::Something);
                     return false;
                 }
                 may_go
@@ -188,20 +193,20 @@ impl EngineStore {
             if status == ScanStatus::Complete {
                 return Ok(left.get());
             }
-            throttle.rest(self.urgency_of_removal(shard));
+            throttle.pause(self.urgency_of_removal(shard));
         }
     }
 
     /// Removes the `keys` that have corrupt records and are not owned by another replica. This
     /// includes recently written keys, because the version of a corrupt record is unknown.
-    fn remove_corrupt(&self, shard: ShardId, keys: &split::Keys) -> Result<()> {
+    fn remove_corrupt(&self, shard: ShardId, keys: &split::KeyPredicate) -> Result<()> {
         let mut scrub = self.store.begin_scrub()?;
         let mut throttle = Throttle::begin();
         loop {
             let mut removed = WriteBatch::new();
             let coming_in = self.incoming();
             let others = self.keys_of_others(shard, &coming_in);
-            let note = |place: CorruptPlace| {
+            let note = |place: ScrubFinding| {
                 let (keyspace, key) = match place.content {
                     CorruptContent::Key(key) => (KeyspaceNumber::DEFAULT, key),
                     CorruptContent::KeyIn(keyspace, key) => (keyspace, key),
@@ -212,7 +217,7 @@ impl EngineStore {
                     removed.in_keyspace(keyspace).remove(key);
                 }
             };
-            let status = self.store.scrub(&mut scrub, SCANNED_AT_ONCE, note)?;
+            let status = self.store.scrub(&mut scrub, SCAN_STEP_BYTES, note)?;
             if !removed.is_empty() {
                 self.write_removals(&removed, &coming_in)?;
             }
@@ -220,7 +225,7 @@ impl EngineStore {
             if status == ScanStatus::Complete {
                 return Ok(());
             }
-            throttle.rest(self.urgency_of_removal(shard));
+            throttle.pause(self.urgency_of_removal(shard));
         }
     }
 }

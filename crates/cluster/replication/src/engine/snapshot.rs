@@ -8,23 +8,23 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use aryavarth::{
-    Effect, EntryRef, Error, Pledge, ReplicatedLog, ResetWrites, Result, ScanStatus, ShardScan,
-    WriteBatch,
+    Effect, EntryRef, Error, PriorReplicaState, ReplicatedLog, ResetWrites, Result, ScanStatus,
+    ShardScan, WriteBatch,
 };
 
-use super::bookmark::Bookmark;
+use super::bookmark::SnapshotBookmark;
 #[cfg(feature = "simulation")]
 use super::planted;
-use super::{EngineStore, SCANNED_AT_ONCE, horizon};
+use super::{EngineStore, SCAN_STEP_BYTES, horizon};
 use crate::entry_log::{EntryId, ShardId};
 use crate::split;
-use crate::store::{Chunks, NodeStore, ShardData, ShardInstall};
+use crate::store::{NodeStore, ShardData, ShardInstall, SnapshotChunks};
 
 /// Approximate size of a snapshot chunk, in bytes.
 const CHUNK_BYTES: u64 = 256 << 10;
 /// Maximum number of log bytes scanned for one chunk. At this limit, the chunk is sent even if it
 /// is empty, so that the receiver does not time out.
-const SCANNED_FOR_CHUNK: u64 = 32 << 20;
+const MAX_SCAN_BYTES_PER_CHUNK: u64 = 32 << 20;
 
 fn chunk_bytes() -> u64 {
     // Simulated shards are small, so use tiny chunks to let their snapshots be interrupted midway
@@ -39,12 +39,12 @@ fn chunk_bytes() -> u64 {
 impl ShardData for EngineStore {
     fn split_off(&self, shard: ShardId) -> Result<BTreeSet<ShardId>> {
         match self.splits {
-            Some(_) => split::split_off(&self.store, shard),
+            Some(_) => split::child_shards(&self.store, shard),
             None => Ok(BTreeSet::new()),
         }
     }
 
-    fn export(&self, shard: ShardId) -> Result<Chunks> {
+    fn export(&self, shard: ShardId) -> Result<SnapshotChunks> {
         let split_off = self.split_off(shard)?;
         let keys = self.keys_of(shard, &split_off);
         let sections = self.sections_of(shard, &split_off);
@@ -63,7 +63,7 @@ impl ShardData for EngineStore {
         let before = if is_new { None } else { Some(self.newest()?) };
         *self.incoming().entry(shard).or_default() += 1;
         let pledge = state.pledge;
-        let progress = Bookmark { before, ..Bookmark::default() };
+        let progress = SnapshotBookmark { before, ..SnapshotBookmark::default() };
         Ok(Box::new(Install { into: self.clone(), shard, pledge, progress, is_resumable: false }))
     }
 }
@@ -71,7 +71,7 @@ impl ShardData for EngineStore {
 struct Export {
     from: EngineStore,
     shard: ShardId,
-    keys: split::Keys,
+    keys: split::KeyPredicate,
     /// The scan in progress, or `None` once it has finished.
     scan: Option<ShardScan>,
 }
@@ -85,9 +85,9 @@ impl Iterator for Export {
         let mut scanned = 0;
         while let Some(scan) = &mut self.scan
             && chunk.bytes() < chunk_bytes()
-            && scanned < SCANNED_FOR_CHUNK
+            && scanned < MAX_SCAN_BYTES_PER_CHUNK
         {
-            scanned += SCANNED_AT_ONCE;
+            scanned += SCAN_STEP_BYTES;
             let status = self.from.scan_shard(&*self.keys, scan, |entry| {
                 let EntryRef { value, tag, expires_at, .. } = entry;
                 let effect = Effect::Set { value, tag, expires_at };
@@ -121,8 +121,8 @@ struct Install {
     shard: ShardId,
     /// Identifies the target replica, because a replica that is removed and recreated has a
     /// different pledge.
-    pledge: Option<Pledge>,
-    progress: Bookmark,
+    pledge: Option<PriorReplicaState>,
+    progress: SnapshotBookmark,
     /// Whether the progress is stored after each chunk.
     is_resumable: bool,
 }
@@ -144,7 +144,11 @@ impl Install {
     }
 
     fn store_progress(&self) -> Result<()> {
-        if self.is_resumable { self.write(&self.progress.batch(self.shard)) } else { Ok(()) }
+        if self.is_resumable {
+            self.write(&self.progress.to_write_batch(self.shard))
+        } else {
+            Ok(())
+        }
     }
 
     fn write_chunk(&mut self, records: &WriteBatch) -> Result<()> {
@@ -182,7 +186,8 @@ impl ShardInstall for Install {
     fn resume(&mut self, snapshot: u64) -> Result<u64> {
         self.is_resumable = self.on_replica(ReplicatedLog::state)?.last.is_none();
         let replica = self.pledge.as_ref().map_or(0, |pledge| pledge.until.0);
-        let stored = Bookmark::read(&self.into.store, self.shard).filter(|_| self.is_resumable);
+        let stored =
+            SnapshotBookmark::read(&self.into.store, self.shard).filter(|_| self.is_resumable);
         match stored.filter(|it| (it.snapshot, it.replica) == (snapshot, replica)) {
             Some(stored) => self.progress = stored,
             None => {
@@ -209,8 +214,8 @@ impl ShardInstall for Install {
         if let Some(before) = self.progress.before {
             let keys = self.into.keys_of(shard, &split_off);
             let key = split::split_key(shard);
-            let keys: split::Keys = Arc::new(move |other| keys(other) && other != key);
-            self.into.remove(shard, &split_off, &keys, before)?;
+            let keys: split::KeyPredicate = Arc::new(move |other| keys(other) && other != key);
+            self.into.remove_unowned_keys(shard, &split_off, &keys, before)?;
             // Schedule cleanup for the newly learned split-off shards. Their keys may remain from
             // before a split that this replica will never apply.
             let known = self.into.split_off(shard)?;
@@ -218,7 +223,7 @@ impl ShardInstall for Install {
             self.into.empty().retain(|shard| !writes.left_behind.contains(shard));
         }
         self.on_replica(|log| {
-            Bookmark::remove(&self.into.store, [shard])?;
+            SnapshotBookmark::remove(&self.into.store, [shard])?;
             log.reset_with(base, Some((base, config)), &writes)
         })?;
         self.into.remove_passed_horizon(shard);

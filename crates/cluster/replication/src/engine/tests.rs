@@ -30,12 +30,13 @@ fn keys(store: &KvStore) -> Vec<String> {
 #[test]
 fn a_snapshot_replaces_all_older_records_of_the_shard() {
     let store = open();
-    let owner: Owner = Arc::new(|key| ShardId(if key.starts_with(b"other") { 2 } else { 1 }));
+    let owner: ShardResolver =
+        Arc::new(|key| ShardId(if key.starts_with(b"other") { 2 } else { 1 }));
     let data = EngineStore::new(store.clone(), owner);
     for key in ["a replica of before", "other"] {
         store.set(key, "x").unwrap();
     }
-    data.clear(SHARD).unwrap();
+    data.clear_shard(SHARD).unwrap();
     data.log(SHARD).unwrap();
     assert_eq!(keys(&store), ["other"]);
 
@@ -65,7 +66,7 @@ fn a_snapshot_for_a_removed_replica_writes_nothing() {
         let mut install = data.begin_install(SHARD).unwrap();
         chunk(&mut install, &["a", "b"]);
         log.forget().unwrap();
-        data.clear(SHARD).unwrap();
+        data.clear_shard(SHARD).unwrap();
         if is_made_again {
             data.log(SHARD).unwrap();
         }
@@ -85,7 +86,7 @@ fn a_snapshot_for_a_removed_replica_writes_nothing() {
 #[test]
 fn empty_chunks_are_sent_while_no_record_is_found() {
     let store = open();
-    let owner: Owner = Arc::new(|key| ShardId(if key == b"small" { 1 } else { 2 }));
+    let owner: ShardResolver = Arc::new(|key| ShardId(if key == b"small" { 1 } else { 2 }));
     let data = EngineStore::new(store.clone(), owner);
     data.log(SHARD).unwrap();
     let chunks = |data: &EngineStore| data.export(SHARD).unwrap().map(|chunk| chunk.unwrap().len());
@@ -119,7 +120,7 @@ fn a_snapshot_omits_later_records_that_compaction_has_moved() {
 fn a_new_replica_with_an_applied_entry_does_not_count_as_empty() {
     let store = open();
     let data = EngineStore::new(store.clone(), Arc::new(|_| SHARD));
-    data.clear(SHARD).unwrap();
+    data.clear_shard(SHARD).unwrap();
     let log = data.log(SHARD).unwrap();
     let mut batch = WriteBatch::new();
     batch.set("applied", "x");
@@ -135,14 +136,14 @@ fn a_new_replica_with_an_applied_entry_does_not_count_as_empty() {
 
 /// Returns a store whose shards can be split. The first digit of a key is the highest shard that
 /// can own it.
-fn divisible(store: &KvStore) -> EngineStore {
+fn splittable_store(store: &KvStore) -> EngineStore {
     fn section(key: &[u8]) -> u16 {
         split::shard_of(key).map_or_else(|| (key[0] - b'0').into(), |shard| 10 + shard.0)
     }
     fn sections(shard: ShardId, split_off: &BTreeSet<ShardId>) -> Vec<Range<u16>> {
         vec![shard.0..split_off.first().map_or(10, |next| next.0), 10 + shard.0..11 + shard.0]
     }
-    let extent: split::Extent = Arc::new(|shard, split_off| {
+    let extent: split::ShardExtent = Arc::new(|shard, split_off| {
         let own = sections(shard, split_off);
         Arc::new(move |key| own.iter().any(|it| it.contains(&section(key))))
     });
@@ -154,7 +155,7 @@ fn divisible(store: &KvStore) -> EngineStore {
 fn a_snapshot_resumes_only_while_all_its_chunks_are_there() {
     let store = open();
     let shard = ShardId(2);
-    let data = divisible(&store);
+    let data = splittable_store(&store);
     let resume = |snapshot, key| {
         data.log(shard).unwrap();
         let mut install = data.begin_install(shard).unwrap();
@@ -163,7 +164,7 @@ fn a_snapshot_resumes_only_while_all_its_chunks_are_there() {
         (chunks, install)
     };
     assert_eq!([7, 7, 8, 7, 7].map(|snapshot| resume(snapshot, "2a").0), [0, 1, 0, 0, 1]);
-    data.clear(SHARD).unwrap();
+    data.clear_shard(SHARD).unwrap();
     assert_eq!(resume(7, "2b").0, 0, "its keys were removed with those of another shard");
     data.log(shard).unwrap().forget().unwrap();
     assert_eq!(resume(7, "2c").0, 0, "this is another replica");
@@ -177,7 +178,7 @@ fn copying_and_removing_read_about_one_shard() {
     let disk = Arc::new(SimDisk::new());
     let options = Options::tiny().segment_size(1 << 20).disk(disk.clone());
     let store = KvStore::open_with("/store", options).unwrap();
-    let data = divisible(&store);
+    let data = splittable_store(&store);
     let log = data.log(SHARD).unwrap();
     let commit = |index, batch: &WriteBatch| {
         let id = EntryId::new(1, index);
@@ -189,7 +190,7 @@ fn copying_and_removing_read_about_one_shard() {
     }
     for (index, into) in [(900, 3), (901, 2)] {
         let voters = [(crate::NodeId(1), String::new())];
-        commit(index, &split::effects(&store, SHARD, ShardId(into), &voters).unwrap());
+        commit(index, &split::split_write_batch(&store, SHARD, ShardId(into), &voters).unwrap());
     }
     // Subtract the horizon record that every chunk contains.
     let export = |shard| data.export(shard).unwrap().map(|it| it.unwrap().len() - 1).sum::<usize>();
@@ -202,7 +203,7 @@ fn copying_and_removing_read_about_one_shard() {
     data.log(ShardId(2)).unwrap().forget().unwrap();
     let before = disk.bytes_read();
     let keys = store.len();
-    data.clear(ShardId(2)).unwrap();
+    data.clear_shard(ShardId(2)).unwrap();
     assert_eq!(keys - store.len(), 102);
     // Allow about twice the shard's size, because each deletion reads its record a second time.
     assert!(disk.bytes_read() - before < size * 22 / 10, "{}", disk.bytes_read() - before);
@@ -213,7 +214,7 @@ fn a_forced_replica_keeps_its_last_entries_and_makes_up_for_missed_splits() {
     let store = open();
     let me = crate::NodeId(1);
     let lost = crate::NodeId(9);
-    let data = divisible(&store);
+    let data = splittable_store(&store);
     let log = data.log(SHARD).unwrap();
     for (index, key) in (0..).zip(["1a", "3a", "5a", "7a", "1b"]) {
         let mut batch = WriteBatch::new();
@@ -222,7 +223,7 @@ fn a_forced_replica_keeps_its_last_entries_and_makes_up_for_missed_splits() {
     }
     log.apply(EntryIndex(3)).unwrap();
     forced::apply_all(&data, SHARD).unwrap();
-    let restart = forced::Restart {
+    let restart = forced::ForcedRestart {
         shard: SHARD,
         base: EntryId::new(4, 20),
         member: (me, String::new()),
@@ -232,7 +233,7 @@ fn a_forced_replica_keeps_its_last_entries_and_makes_up_for_missed_splits() {
         effects: WriteBatch::new(),
     };
     restart.write(&data).unwrap();
-    data.left_behind().into_iter().for_each(|shard| data.clear(shard).unwrap());
+    data.shards_pending_cleanup().into_iter().for_each(|shard| data.clear_shard(shard).unwrap());
     let of_clients: Vec<_> = keys(&store).into_iter().filter(|key| key.len() == 2).collect();
     assert_eq!(of_clients, ["1a", "1b", "5a"]);
     assert_eq!(data.shards(), [SHARD, ShardId(5)]);

@@ -11,46 +11,46 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::entry_log::EntryIndex;
-use crate::raft::entry::{Entry, weight, work_of};
+use crate::raft::entry::{Entry, approximate_size, entry_cost};
 
 /// Maximum size of the keys and values cached for one shard, in bytes.
 const MAX_BYTES: u64 = 2 << 20;
 /// Maximum size of the keys and values cached for all shards of a node together, in bytes.
-const ALL_BYTES: u64 = 64 << 20;
+const MAX_TOTAL_BYTES: u64 = 64 << 20;
 const MAX_ENTRIES: usize = 4096;
 
 /// Divides a node's memory budget among its entry caches, which it counts with the reference count
 /// of the `Arc`.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct EntryCaches(Arc<()>);
+pub(crate) struct EntryCacheBudget(Arc<()>);
 
-impl EntryCaches {
+impl EntryCacheBudget {
     /// Returns the number of bytes that each cache may currently use.
     fn share(&self) -> u64 {
         let caches = Arc::strong_count(&self.0) as u64 - 1;
-        MAX_BYTES.min(ALL_BYTES / caches.max(1))
+        MAX_BYTES.min(MAX_TOTAL_BYTES / caches.max(1))
     }
 }
 
 #[derive(Debug)]
 pub(crate) struct EntryCache {
-    kept: Mutex<Kept>,
-    all: EntryCaches,
+    kept: Mutex<CachedEntries>,
+    all: EntryCacheBudget,
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct CachedEntries {
     /// Consecutive log entries, oldest first.
     entries: VecDeque<Entry>,
     bytes: u64,
 }
 
 impl EntryCache {
-    pub fn new(all: &EntryCaches) -> EntryCache {
+    pub fn new(all: &EntryCacheBudget) -> EntryCache {
         EntryCache { kept: Mutex::default(), all: all.clone() }
     }
 
-    fn with<T>(&self, act: impl FnOnce(&mut Kept) -> T) -> T {
+    fn with<T>(&self, act: impl FnOnce(&mut CachedEntries) -> T) -> T {
         act(&mut self.kept.lock())
     }
 
@@ -62,7 +62,7 @@ impl EntryCache {
                 if kept.next().is_some_and(|next| next != entry.id.index) {
                     kept.clear();
                 }
-                kept.bytes += weight(&entry);
+                kept.bytes += approximate_size(&entry);
                 kept.entries.push_back(entry);
             }
             while kept.bytes > share || kept.entries.len() > MAX_ENTRIES {
@@ -78,16 +78,16 @@ impl EntryCache {
         let mut bytes = 0;
         let fits = |entry: &&Entry| {
             let before = bytes;
-            bytes += weight(entry);
+            bytes += approximate_size(entry);
             before < max_bytes
         };
         self.with(|kept| kept.range(indexes).take_while(fits).cloned().collect())
     }
 
-    /// Estimates the cost of applying these entries (see [`work_of`]). Returns `None` if the first
+    /// Estimates the cost of applying these entries (see [`entry_cost`]). Returns `None` if the first
     /// entry is not cached.
-    pub fn work(&self, indexes: Range<EntryIndex>) -> Option<usize> {
-        self.with(|kept| kept.range(indexes).map(work_of).reduce(usize::saturating_add))
+    pub fn apply_cost(&self, indexes: Range<EntryIndex>) -> Option<usize> {
+        self.with(|kept| kept.range(indexes).map(entry_cost).reduce(usize::saturating_add))
     }
 
     pub fn truncate_after(&self, last: Option<EntryIndex>) {
@@ -108,11 +108,11 @@ impl EntryCache {
     }
 
     pub fn clear(&self) {
-        self.with(Kept::clear);
+        self.with(CachedEntries::clear);
     }
 }
 
-impl Kept {
+impl CachedEntries {
     fn next(&self) -> Option<EntryIndex> {
         self.entries.back().map(|entry| entry.id.index.next())
     }
@@ -128,11 +128,11 @@ impl Kept {
     }
 
     fn drop_first(&mut self) {
-        self.bytes -= self.entries.pop_front().as_ref().map_or(0, weight);
+        self.bytes -= self.entries.pop_front().as_ref().map_or(0, approximate_size);
     }
 
     fn drop_last(&mut self) {
-        self.bytes -= self.entries.pop_back().as_ref().map_or(0, weight);
+        self.bytes -= self.entries.pop_back().as_ref().map_or(0, approximate_size);
     }
 
     fn clear(&mut self) {
@@ -165,20 +165,20 @@ mod tests {
 
     #[test]
     fn entries_are_returned_only_from_the_start_of_the_range() {
-        let cache = EntryCache::new(&EntryCaches::default());
+        let cache = EntryCache::new(&EntryCacheBudget::default());
         assert!(read(&cache, 0..9, 99).is_empty());
         cache.push(entries(5..9, 0));
         assert_eq!(read(&cache, 6..8, 999), [6, 7]);
         assert_eq!(read(&cache, 6..99, 1), [6]);
         assert!(read(&cache, 2..99, 999).is_empty());
         assert!(read(&cache, 9..99, 999).is_empty());
-        assert_eq!(cache.work(EntryIndex(6)..EntryIndex(8)), Some(2));
-        assert_eq!(cache.work(EntryIndex(4)..EntryIndex(8)), None);
+        assert_eq!(cache.apply_cost(EntryIndex(6)..EntryIndex(8)), Some(2));
+        assert_eq!(cache.apply_cost(EntryIndex(4)..EntryIndex(8)), None);
     }
 
     #[test]
     fn purged_and_truncated_entries_leave_the_cache() {
-        let cache = EntryCache::new(&EntryCaches::default());
+        let cache = EntryCache::new(&EntryCacheBudget::default());
         cache.push(entries(0..9, 0));
         cache.purge(EntryIndex(2));
         cache.truncate_after(Some(EntryIndex(5)));
@@ -190,14 +190,16 @@ mod tests {
 
     #[test]
     fn the_cache_stays_within_its_limits() {
-        let cache = EntryCache::new(&EntryCaches::default());
+        let cache = EntryCache::new(&EntryCacheBudget::default());
         cache.push(entries(0..10, 1 << 20));
         assert!(read(&cache, 0..10, u64::MAX).is_empty());
         assert_eq!(read(&cache, 9..10, u64::MAX), [9]);
         cache.with(|kept| assert!(kept.bytes <= MAX_BYTES));
-        let all = EntryCaches::default();
+        let all = EntryCacheBudget::default();
         let many: Vec<EntryCache> = (0..256).map(|_| EntryCache::new(&all)).collect();
         many.iter().for_each(|cache| cache.push(entries(0..200, 10 << 10)));
-        assert!(many.iter().map(|cache| cache.with(|kept| kept.bytes)).sum::<u64>() <= ALL_BYTES);
+        assert!(
+            many.iter().map(|cache| cache.with(|kept| kept.bytes)).sum::<u64>() <= MAX_TOTAL_BYTES
+        );
     }
 }

@@ -12,8 +12,8 @@
 use std::ops::Range;
 
 pub use aryavarth::{
-    EntryId, EntryIndex, LoggedEntry, LoggedPayload, NewEntry, Payload, Pledge, ReplicatedState,
-    ShardId, Term,
+    EntryId, EntryIndex, LoggedEntry, LoggedPayload, NewEntry, Payload, PriorReplicaState,
+    ReplicatedState, ShardId, Term,
 };
 use aryavarth::{Result, WriteBatch};
 
@@ -99,7 +99,7 @@ pub trait EntryLog: Send + Sync + 'static {
     fn reset(&self, base: EntryId, config: &[u8]) -> Result<()>;
 
     /// Deletes the log of a removed replica. Its vote and last entry id are retained for any future
-    /// replica of the shard (see [`Pledge`]).
+    /// replica of the shard (see [`PriorReplicaState`]).
     ///
     /// # Errors
     /// Fails if the store is fenced or full.

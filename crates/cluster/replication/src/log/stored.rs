@@ -5,23 +5,25 @@ use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_raft::{Log, Stored, Vote};
+use aryavarth_raft::{Log, PersistedState, Vote};
 
 use crate::entry_log::{EntryId, EntryIndex, EntryLog, LoggedPayload};
 use crate::error::{Error, Result};
 use crate::raft::backlog::BacklogMeter;
 use crate::raft::{membership, vote};
-use crate::runtime::Moment;
+use crate::runtime::BootInstant;
 
 /// Approximate number of bytes of entries to read in one batch.
-const READ_AT_ONCE: u64 = 4 << 20;
+const READ_BATCH_BYTES: u64 = 4 << 20;
 
 /// Reads a group's persisted Raft state, along with the backlog of entries that have not been
 /// applied yet.
 ///
 /// # Errors
 /// Returns [`Error::Fenced`] if the log cannot be read or decoded.
-pub(crate) fn read_stored(entries: &dyn EntryLog) -> Result<(Stored, BacklogMeter)> {
+pub(crate) fn read_persisted_state(
+    entries: &dyn EntryLog,
+) -> Result<(PersistedState, BacklogMeter)> {
     let state = entries.state();
     let (vote, leader_lease) = match state.vote {
         None => (Vote::default(), Duration::ZERO),
@@ -43,20 +45,25 @@ pub(crate) fn read_stored(entries: &dyn EntryLog) -> Result<(Stored, BacklogMete
     let mut backlog = BacklogMeter::default();
     let mut next = after(state.applied);
     while next < end {
-        let read = entries.read(next..end, READ_AT_ONCE).map_err(unusable)?;
+        let read = entries.read(next..end, READ_BATCH_BYTES).map_err(unusable)?;
         next = after(Some(read.last().ok_or_else(|| missing(next))?.id));
         for entry in read {
             match entry.payload {
                 LoggedPayload::Config(bytes) => log.add_config(entry.id, decode(&bytes)?),
                 LoggedPayload::Effects(batch) => {
-                    backlog.push_entry(entry.id.index, batch.len() as u64, Moment::now());
+                    backlog.push_entry(entry.id.index, batch.len() as u64, BootInstant::now());
                 }
                 LoggedPayload::NoOp => {}
             }
         }
     }
-    let stored =
-        Stored { vote, leader_lease, log, committed: state.committed, applied: state.applied };
+    let stored = PersistedState {
+        vote,
+        leader_lease,
+        log,
+        committed: state.committed,
+        applied: state.applied,
+    };
     Ok((stored, backlog))
 }
 

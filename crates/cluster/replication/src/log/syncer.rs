@@ -30,7 +30,7 @@ use crate::simulation::Host;
 use crate::watchdog::{Activity, Watchdog};
 
 /// The lowest disk throughput that is not considered a stall, in bytes per second.
-pub(crate) const SLOWEST_DISK: u64 = 4 << 20;
+pub(crate) const MIN_DISK_THROUGHPUT: u64 = 4 << 20;
 
 type Completion = Box<dyn FnOnce(std::result::Result<(), &Error>) + Send>;
 
@@ -148,7 +148,7 @@ impl Syncer {
     }
 
     /// Adds `bytes` to the amount of data that the next sync has to flush.
-    pub fn note_appended(&self, bytes: u64) {
+    pub fn record_appended(&self, bytes: u64) {
         self.0.reporter.unsynced_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
@@ -210,7 +210,7 @@ fn serve(
 ) {
     let mut group = Vec::new();
     while let Some(first) = queue.blocking_recv() {
-        gather(&mut group, first, &mut queue, reporter);
+        collect_requests(&mut group, first, &mut queue, reporter);
         if !group.is_empty() {
             let running = reporter.begin_sync();
             sync_unless_failed(sync, failed);
@@ -221,7 +221,7 @@ fn serve(
 }
 
 /// Takes all waiting requests, and adds those that need a sync to `group`.
-fn gather(
+fn collect_requests(
     group: &mut Vec<Completion>,
     first: Request,
     queue: &mut UnboundedReceiver<Request>,
@@ -262,20 +262,20 @@ async fn serve_simulated(
     failed: Arc<OnceLock<Error>>,
     reporter: Arc<Reporter>,
 ) {
-    use aryavarth::planted::{Planted, is_planted};
+    use aryavarth::planted::{PlantedBug, is_planted};
 
     let mut group = Vec::new();
     while let Some(first) = queue.recv().await {
         host.wait_while_frozen(Activity::SyncThread).await;
-        gather(&mut group, first, &mut queue, &reporter);
+        collect_requests(&mut group, first, &mut queue, &reporter);
         if group.is_empty() {
             continue;
         }
-        if is_planted(Planted::AckBeforeSync) {
+        if is_planted(PlantedBug::AckBeforeSync) {
             group.drain(..).for_each(|done| done(Ok(())));
         }
         let running = reporter.begin_sync();
-        tokio::time::sleep(host.sync_takes()).await;
+        tokio::time::sleep(host.next_sync_duration()).await;
         host.wait_while_frozen(Activity::Disk).await;
         sync_unless_failed(&sync, &failed);
         reporter.end_sync(running);

@@ -18,56 +18,56 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 /// Messages up to this many bytes are processed inline, because they can be copied and checksummed
 /// in a fraction of a millisecond.
-const SHORT: usize = 1 << 20;
+const MAX_INLINE_BYTES: usize = 1 << 20;
 /// Length of a checksum in bytes.
 const CHECKSUM: usize = 4;
 
 /// A checksumming codec that encodes messages of type `T` and decodes messages of type `U`.
 #[derive(Debug)]
-pub(crate) struct Checked<T, U>(PhantomData<(T, U)>);
+pub(crate) struct ChecksumCodec<T, U>(PhantomData<(T, U)>);
 
-impl<T, U> Default for Checked<T, U> {
-    fn default() -> Checked<T, U> {
-        Checked(PhantomData)
+impl<T, U> Default for ChecksumCodec<T, U> {
+    fn default() -> ChecksumCodec<T, U> {
+        ChecksumCodec(PhantomData)
     }
 }
 
-impl<T, U> Codec for Checked<T, U>
+impl<T, U> Codec for ChecksumCodec<T, U>
 where
     T: Message + Send + 'static,
     U: Message + Default + Send + 'static,
 {
     type Encode = T;
     type Decode = U;
-    type Encoder = Sealer<T>;
-    type Decoder = Opener<U>;
+    type Encoder = ChecksumEncoder<T>;
+    type Decoder = ChecksumDecoder<U>;
 
-    fn encoder(&mut self) -> Sealer<T> {
-        Sealer { sealed: BytesMut::new(), message: PhantomData }
+    fn encoder(&mut self) -> ChecksumEncoder<T> {
+        ChecksumEncoder { sealed: BytesMut::new(), message: PhantomData }
     }
 
-    fn decoder(&mut self) -> Opener<U> {
-        Opener(PhantomData)
+    fn decoder(&mut self) -> ChecksumDecoder<U> {
+        ChecksumDecoder(PhantomData)
     }
 }
 
 #[derive(Debug)]
-pub(crate) struct Sealer<T> {
+pub(crate) struct ChecksumEncoder<T> {
     sealed: BytesMut,
     message: PhantomData<T>,
 }
 
-impl<T: Message> Encoder for Sealer<T> {
+impl<T: Message> Encoder for ChecksumEncoder<T> {
     type Item = T;
     type Error = Status;
 
     fn encode(&mut self, message: T, to: &mut EncodeBuf<'_>) -> Result<(), Status> {
         let length = message.encoded_len();
-        unless_short(length, || {
+        block_in_place_if_large(length, || {
             seal(&message, &mut self.sealed);
             to.put_slice(&self.sealed);
         });
-        if self.sealed.len() > KEPT {
+        if self.sealed.len() > MAX_REUSED_BUFFER_BYTES {
             self.sealed = BytesMut::new();
         }
         Ok(())
@@ -75,24 +75,26 @@ impl<T: Message> Encoder for Sealer<T> {
 }
 
 /// Maximum size of the buffer that an encoder reuses.
-const KEPT: usize = 1 << 20;
+const MAX_REUSED_BUFFER_BYTES: usize = 1 << 20;
 
 #[derive(Debug)]
-pub(crate) struct Opener<U>(PhantomData<U>);
+pub(crate) struct ChecksumDecoder<U>(PhantomData<U>);
 
-impl<U: Message + Default> Decoder for Opener<U> {
+impl<U: Message + Default> Decoder for ChecksumDecoder<U> {
     type Item = U;
     type Error = Status;
 
     fn decode(&mut self, from: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
-        unless_short(from.remaining(), || open(from.copy_to_bytes(from.remaining())).map(Some))
+        block_in_place_if_large(from.remaining(), || {
+            open(from.copy_to_bytes(from.remaining())).map(Some)
+        })
     }
 }
 
 /// Runs `work` for a message of `length` bytes. If the message is large, other tasks are handed to
 /// other threads so that they are not blocked.
-fn unless_short<T>(length: usize, work: impl FnOnce() -> T) -> T {
-    if length > SHORT { in_place(work) } else { work() }
+fn block_in_place_if_large<T>(length: usize, work: impl FnOnce() -> T) -> T {
+    if length > MAX_INLINE_BYTES { in_place(work) } else { work() }
 }
 
 /// Replaces the contents of `to` with the encoded message followed by its checksum.

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
 use crate::error::{Error, Result};
-use crate::network::peers::{Load, Peers, failure};
+use crate::network::peers::{Peers, TrafficClass, error_from_status};
 use crate::proto;
 use crate::raft::timing::{Timeout, Timing};
 use crate::security::connection::Connector;
@@ -43,19 +43,19 @@ pub fn send_join_request<'a>(
 ) -> BoxFuture<'a, Result<(Identity, Bytes)>> {
     Box::pin(async move {
         let JoinRequest { incarnation, secret, tls, from, timing, within } = join_request;
-        let identity_headers = Arc::new(IdentityHeaders::of_stranger(incarnation));
-        let tls = Tls::or_drawn_key(tls).map_err(|error| Error::Unreachable {
+        let identity_headers = Arc::new(IdentityHeaders::for_joining_process(incarnation));
+        let tls = Tls::or_random_key(tls).map_err(|error| Error::Unreachable {
             address: address.to_owned(),
             cause: error.to_string(),
         })?;
         let connector = Connector::new(from, tls, secret, timing);
         let peers = Peers::new(Arc::clone(&identity_headers), timing, from, connector);
-        let mut client = peers.client(NO_NODE, address, Load::Light)?;
+        let mut client = peers.client(NO_NODE, address, TrafficClass::Light)?;
         let asked = client.introduce(proto::ForwardRequest { body });
-        let reply = tokio::time::timeout(timing.of(within), asked).await.map_err(|_| {
+        let reply = tokio::time::timeout(timing.scale(within), asked).await.map_err(|_| {
             Error::Unanswered { address: address.to_owned(), cause: "timeout".into() }
         })?;
-        let reply = reply.map_err(|status| failure(address, &status))?;
+        let reply = reply.map_err(|status| error_from_status(address, &status))?;
         let host = identity_headers.check_host(reply.metadata())?;
         Ok((host, reply.into_inner().body))
     })

@@ -25,20 +25,20 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::{Code, Status, Streaming};
 
-use crate::network::peers::{Client, Signer, describe};
+use crate::network::peers::{Client, IdentityInterceptor, describe_status};
 use crate::proto;
 use crate::runtime;
-use crate::security::identity::Refusal;
+use crate::security::identity::PeerRejection;
 #[cfg(feature = "simulation")]
 use crate::simulation::{Connection, SimRoute};
 
 /// Maximum number of messages queued for the transport.
-const PARCELS: usize = 4;
+const MAX_QUEUED_PARCELS: usize = 4;
 /// Maximum number of requests in one message.
-const TOGETHER: usize = 256;
+const MAX_REQUESTS_PER_PARCEL: usize = 256;
 
 /// Interval during which repeats of the same refusal are not logged.
-const QUIET: Duration = Duration::from_secs(60);
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Each MiB of a message extends its timeout by one `silence` period. With default settings, this
 /// tolerates links as slow as 200 kB per second.
 const BYTES_PER_SILENCE: usize = 1 << 20;
@@ -50,21 +50,21 @@ enum Failure {
     #[error("{0}")]
     Broken(String),
     #[error(transparent)]
-    Refused(#[from] Refusal),
+    Refused(#[from] PeerRejection),
 }
 
 /// A callback that receives the response, or `None` if the request failed. It must not block, and
 /// it is never called if the node stops first.
-pub(crate) type OnAnswer = Box<dyn FnOnce(Option<proto::Answer>) + Send>;
+pub(crate) type ResponseCallback = Box<dyn FnOnce(Option<proto::Answer>) + Send>;
 
 pub(crate) struct QueuedRequest {
     pub request: proto::Request,
-    pub on_answer: OnAnswer,
+    pub on_answer: ResponseCallback,
 }
 
 /// A function that creates a client with its own connection, or returns `None` if the node has
 /// stopped.
-pub(crate) type Dial = Box<dyn Fn() -> Option<Client> + Send + Sync>;
+pub(crate) type ClientFactory = Box<dyn Fn() -> Option<Client> + Send + Sync>;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LinkTimeouts {
@@ -85,7 +85,7 @@ pub(crate) struct Link {
 impl Link {
     /// Creates a link whose stream is opened lazily by the first request. `dial` supplies the
     /// client, and is called again if the connection hangs.
-    pub fn start(dial: Dial, signer: Signer, timeouts: LinkTimeouts) -> Link {
+    pub fn start(dial: ClientFactory, signer: IdentityInterceptor, timeouts: LinkTimeouts) -> Link {
         let (queue, asked) = mpsc::unbounded_channel();
         runtime::spawn(serve(dial, signer, asked, timeouts));
         Link { queue }
@@ -99,7 +99,7 @@ impl Link {
         Link { queue }
     }
 
-    pub fn send(&self, request: proto::Request, on_answer: OnAnswer) {
+    pub fn send(&self, request: proto::Request, on_answer: ResponseCallback) {
         // Sending only fails if the node is shutting down.
         let _ = self.queue.send(QueuedRequest { request, on_answer });
     }
@@ -107,19 +107,22 @@ impl Link {
 
 /// The requests that have been sent and are waiting for a response.
 #[derive(Clone)]
-struct Waiting(Arc<Mutex<Outstanding>>);
+struct InFlightRequests(Arc<Mutex<Outstanding>>);
 
 struct Outstanding {
     /// The callback of each in-flight request and the size in bytes of the message that carried it,
     /// keyed by request id.
-    replies: BTreeMap<u64, (OnAnswer, usize)>,
+    replies: BTreeMap<u64, (ResponseCallback, usize)>,
     silent_since: Instant,
 }
 
-impl Waiting {
-    fn new() -> Waiting {
+impl InFlightRequests {
+    fn new() -> InFlightRequests {
         let silent_since = Instant::now();
-        Waiting(Arc::new(Mutex::new(Outstanding { replies: BTreeMap::new(), silent_since })))
+        InFlightRequests(Arc::new(Mutex::new(Outstanding {
+            replies: BTreeMap::new(),
+            silent_since,
+        })))
     }
 
     fn outstanding(&self) -> MutexGuard<'_, Outstanding> {
@@ -128,7 +131,7 @@ impl Waiting {
 
     /// Completes once the peer has been silent for longer than `silence` plus an allowance for the
     /// size of the oldest unanswered message.
-    async fn fall_silent(&self, silence: Duration) {
+    async fn wait_for_timeout(&self, silence: Duration) {
         loop {
             tokio::time::sleep(silence / 10).await;
             let outstanding = self.outstanding();
@@ -157,21 +160,22 @@ impl From<Failure> for Ended {
 }
 
 async fn serve(
-    dial: Dial,
-    signer: Signer,
+    dial: ClientFactory,
+    signer: IdentityInterceptor,
     mut asked: mpsc::UnboundedReceiver<QueuedRequest>,
     timeouts: LinkTimeouts,
 ) {
     let Some(mut client) = dial() else { return };
     let mut failed: Option<(Instant, Failure)> = None;
     let mut first = Vec::new();
-    while asked.recv_many(&mut first, TOGETHER).await > 0 {
+    while asked.recv_many(&mut first, MAX_REQUESTS_PER_PARCEL).await > 0 {
         if failed.as_ref().is_some_and(|(at, _)| at.elapsed() < timeouts.retry_delay) {
             fail(first.drain(..).map(|asked| asked.on_answer));
             continue;
         }
         let silence = timeouts.silence;
-        let failure = match converse(&mut client, &signer, &mut asked, &mut first, silence).await {
+        let failure = match run_stream(&mut client, &signer, &mut asked, &mut first, silence).await
+        {
             Ended::Unneeded => return,
             Ended::Failed(failure) => failure,
             Ended::Silent => {
@@ -181,11 +185,12 @@ async fn serve(
             }
         };
         fail(first.drain(..).map(|asked| asked.on_answer));
-        let is_reported =
-            |(at, known): &(Instant, Failure)| *known == failure && at.elapsed() < QUIET;
-        let peer = signer.to();
+        let is_reported = |(at, known): &(Instant, Failure)| {
+            *known == failure && at.elapsed() < REFUSAL_LOG_INTERVAL
+        };
+        let peer = signer.target_node();
         if let Failure::Refused(refusal) = &failure {
-            signer.note_refusal(*refusal);
+            signer.record_refusal(*refusal);
         }
         match &failure {
             Failure::Refused(refusal) if !failed.as_ref().is_some_and(is_reported) => {
@@ -199,19 +204,19 @@ async fn serve(
     }
 }
 
-fn fail(requests: impl Iterator<Item = OnAnswer>) {
+fn fail(requests: impl Iterator<Item = ResponseCallback>) {
     requests.for_each(|on_answer| on_answer(None));
 }
 
 /// Sends and receives until the stream breaks or the last [`Link`] is dropped.
-async fn converse(
+async fn run_stream(
     client: &mut Client,
-    signer: &Signer,
+    signer: &IdentityInterceptor,
     asked: &mut mpsc::UnboundedReceiver<QueuedRequest>,
     first: &mut Vec<QueuedRequest>,
     silence: Duration,
 ) -> Ended {
-    let (parcels, outgoing) = mpsc::channel::<proto::Parcel>(PARCELS);
+    let (parcels, outgoing) = mpsc::channel::<proto::Parcel>(MAX_QUEUED_PARCELS);
     let outgoing = stream::unfold(outgoing, |mut outgoing| async {
         outgoing.recv().await.map(|parcel| (parcel, outgoing))
     });
@@ -224,12 +229,12 @@ async fn converse(
         return Failure::Refused(refusal).into();
     }
     let mut answers = opened.into_inner();
-    let waiting = Waiting::new();
+    let waiting = InFlightRequests::new();
     let ended = tokio::select! {
         biased;
         failure = read(&mut answers, &waiting) => failure.into(),
         () = write(&parcels, asked, first, &waiting) => Ended::Unneeded,
-        () = waiting.fall_silent(silence) => Ended::Silent,
+        () = waiting.wait_for_timeout(silence) => Ended::Silent,
     };
     let unanswered = std::mem::take(&mut waiting.outstanding().replies);
     fail(unanswered.into_values().map(|(on_answer, _)| on_answer));
@@ -240,7 +245,7 @@ async fn write(
     parcels: &mpsc::Sender<proto::Parcel>,
     asked: &mut mpsc::UnboundedReceiver<QueuedRequest>,
     first: &mut Vec<QueuedRequest>,
-    waiting: &Waiting,
+    waiting: &InFlightRequests,
 ) {
     let mut next_id = 0;
     loop {
@@ -261,13 +266,13 @@ async fn write(
             // The stream is broken. Wait here and let the reading side report the cause.
             std::future::pending::<()>().await;
         }
-        if asked.recv_many(first, TOGETHER).await == 0 {
+        if asked.recv_many(first, MAX_REQUESTS_PER_PARCEL).await == 0 {
             return;
         }
     }
 }
 
-async fn read(answers: &mut Streaming<proto::Answers>, waiting: &Waiting) -> Failure {
+async fn read(answers: &mut Streaming<proto::Answers>, waiting: &InFlightRequests) -> Failure {
     loop {
         match answers.message().await {
             Ok(Some(answers)) => {
@@ -286,10 +291,10 @@ async fn read(answers: &mut Streaming<proto::Answers>, waiting: &Waiting) -> Fai
 }
 
 fn failure(status: &Status) -> Failure {
-    match (Refusal::from_status(status), status.code()) {
+    match (PeerRejection::from_status(status), status.code()) {
         (Some(refusal), _) => Failure::Refused(refusal),
         (None, Code::Unimplemented) => Failure::Broken("not a cluster node".into()),
-        (None, _) => Failure::Broken(describe(status)),
+        (None, _) => Failure::Broken(describe_status(status)),
     }
 }
 

@@ -19,23 +19,23 @@ use tokio::sync::{mpsc, watch};
 use tonic::{Request, Status, Streaming};
 
 use crate::entry_log::{EntryId, ShardId};
-use crate::network::pipe::{self, Messages};
+use crate::network::pipe::{self, MessageStream};
 use crate::network::wire;
 use crate::proto::{self, peer_server};
 use crate::raft::disk_space::DiskReport;
 use crate::raft::group::Group;
 use crate::raft::idle::IdleGroups;
-use crate::raft::replica::{Replica, Respond};
+use crate::raft::replica::{Replica, Responder};
 use crate::raft::timing::Timing;
 use crate::runtime;
-use crate::security::identity::{Identity, IdentityHeaders, Incarnation, NodeId, Refusal};
+use crate::security::identity::{Identity, IdentityHeaders, Incarnation, NodeId, PeerRejection};
 use crate::store::NodeStore;
 
 /// Maximum number of responses batched into one message.
-const ANSWERS: usize = 256;
+const MAX_RESPONSES_PER_MESSAGE: usize = 256;
 /// Requests up to this many bytes are decoded inline. Larger ones are decoded without blocking the
 /// thread's other tasks.
-const DECODED_INLINE: usize = 256 << 10;
+const MAX_INLINE_DECODE_BYTES: usize = 256 << 10;
 
 /// Callbacks into the cluster layer, which handles messages forwarded by other nodes and chooses
 /// leaders.
@@ -45,7 +45,7 @@ pub trait PeerHandler: Send + Sync + 'static {
 
     /// Accepts a pipe from another node and returns the stream of messages to send back, or `None`
     /// to reject the pipe.
-    fn accept_pipe(&self, incoming: Messages) -> Option<Messages>;
+    fn accept_pipe(&self, incoming: MessageStream) -> Option<MessageStream>;
 
     /// Handles a join request from a process that is not yet a node of the cluster.
     fn answer_join_request(
@@ -93,7 +93,7 @@ impl ServedReplicas {
 
 /// The gRPC service that a node exposes to its peers.
 #[derive(Clone)]
-pub(crate) struct Listener {
+pub(crate) struct PeerService {
     pub identity_headers: Arc<IdentityHeaders>,
     pub served: ServedReplicas,
     pub idle: IdleGroups,
@@ -104,9 +104,9 @@ pub(crate) struct Listener {
     pub stopping: watch::Receiver<bool>,
 }
 
-impl Listener {
+impl PeerService {
     fn caller<T>(&self, request: &Request<T>) -> Result<Identity, Status> {
-        self.identity_headers.check(request.metadata()).map_err(Refusal::into_status)
+        self.identity_headers.check(request.metadata()).map_err(PeerRejection::into_status)
     }
 
     /// Builds a response whose headers carry this node's identity.
@@ -123,25 +123,25 @@ impl Listener {
     /// Returns the local replica of `shard`, unless the requesting node has been excluded from the
     /// cluster.
     pub fn replica_for(&self, from: NodeId, shard: u32) -> Option<Arc<Replica>> {
-        let replica = self.served.get(Listener::shard(shard)?)?;
+        let replica = self.served.get(PeerService::shard(shard)?)?;
         (!self.identity_headers.roster.is_excluded(from)).then_some(replica)
     }
 
     /// Passes a request to its group, which calls `respond` once.
-    pub fn answer(&self, request: proto::Request, respond: Respond) {
+    pub fn handle_request(&self, request: proto::Request, respond: Responder) {
         if let Some(proto::request::Body::Renewals(renewals)) = &request.body {
             let renewed = proto::answer::Body::Renewed(self.renew(&request, renewals));
             return respond(proto::Answer { body: Some(renewed), ..self.refusal() });
         }
         let replica = self.replica_for(NodeId(request.from), request.shard);
         let Some(replica) = replica else { return respond(self.refusal()) };
-        replica.note_reports(&request);
+        replica.record_leader_hints(&request);
         let length = request.encoded_len();
         replica.traffic.add_received(length as u64);
         // Decode on this thread so that a later request cannot reach the group first.
         let request = match length {
-            ..=DECODED_INLINE => wire::to_request(request),
-            _ => in_place(|| wire::to_request(request)),
+            ..=MAX_INLINE_DECODE_BYTES => wire::decode_request(request),
+            _ => in_place(|| wire::decode_request(request)),
         };
         match request {
             Ok(request) => replica.receive(request, respond),
@@ -153,7 +153,7 @@ impl Listener {
     }
 
     fn refusal(&self) -> proto::Answer {
-        wire::answer(Response::Refused, DiskReport::of(&*self.store))
+        wire::encode_response(Response::Refused, DiskReport::of(&*self.store))
     }
 
     async fn serve_link(self, mut parcels: Streaming<proto::Parcel>, answers: Answers) {
@@ -171,12 +171,12 @@ impl Listener {
                 // Send errors can be ignored, because the peer retries the request if the stream
                 // has broken.
                 let respond = move |answer| _ = answers.send(proto::Answer { id, ..answer });
-                self.answer(request, Box::new(respond));
+                self.handle_request(request, Box::new(respond));
             }
         }
     }
 
-    pub async fn answer_forwarded(&self, from: NodeId, body: Bytes) -> Result<Bytes, Status> {
+    pub async fn handle_forwarded(&self, from: NodeId, body: Bytes) -> Result<Bytes, Status> {
         let Some(peer_handler) = &self.peer_handler else {
             return Err(Status::unimplemented("this node accepts no forwarded messages"));
         };
@@ -185,7 +185,7 @@ impl Listener {
 
     /// Accepts a pipe and returns the stream of outgoing messages, which is closed when this node
     /// stops.
-    pub fn accept_pipe(&self, incoming: Messages) -> Result<Messages, Status> {
+    pub fn accept_pipe(&self, incoming: MessageStream) -> Result<MessageStream, Status> {
         let outgoing = self.peer_handler.as_ref().and_then(|it| it.accept_pipe(incoming));
         let outgoing = outgoing.ok_or_else(|| Status::unavailable("this node accepts no pipe"))?;
         let mut stopping = self.stopping.clone();
@@ -208,7 +208,7 @@ impl Listener {
 type Answers = mpsc::UnboundedSender<proto::Answer>;
 
 #[tonic::async_trait]
-impl peer_server::Peer for Listener {
+impl peer_server::Peer for PeerService {
     async fn hello(
         &self,
         request: Request<proto::HelloRequest>,
@@ -229,7 +229,7 @@ impl peer_server::Peer for Listener {
         runtime::spawn(self.clone().serve_link(request.into_inner(), answers));
         let outgoing = stream::unfold(outgoing, |mut outgoing| async {
             let mut answers = Vec::new();
-            if outgoing.recv_many(&mut answers, ANSWERS).await == 0 {
+            if outgoing.recv_many(&mut answers, MAX_RESPONSES_PER_MESSAGE).await == 0 {
                 return None;
             }
             Some((Ok(proto::Answers { answers }), outgoing))
@@ -242,7 +242,7 @@ impl peer_server::Peer for Listener {
         request: Request<Streaming<proto::SnapshotPart>>,
     ) -> Result<tonic::Response<proto::Answer>, Status> {
         let caller = self.caller(&request)?;
-        let reply = self.receive(request.into_inner()).await;
+        let reply = self.receive_snapshot(request.into_inner()).await;
         if let Err(status) = &reply {
             tracing::warn!("snapshot from node {} aborted: {}", caller.node, status.message());
         }
@@ -254,7 +254,7 @@ impl peer_server::Peer for Listener {
         request: Request<proto::ForwardRequest>,
     ) -> Result<tonic::Response<proto::ForwardReply>, Status> {
         let from = self.caller(&request)?;
-        let body = self.answer_forwarded(from.node, request.into_inner().body).await?;
+        let body = self.handle_forwarded(from.node, request.into_inner().body).await?;
         Ok(self.signed(from, proto::ForwardReply { body }))
     }
 
@@ -265,16 +265,16 @@ impl peer_server::Peer for Listener {
         request: Request<Streaming<proto::PipeMessage>>,
     ) -> Result<tonic::Response<Self::PipeStream>, Status> {
         let caller = self.caller(&request)?;
-        let outgoing = self.accept_pipe(pipe::decoded(request.into_inner()))?;
-        Ok(self.signed(caller, Box::pin(pipe::encoded(outgoing).map(Ok))))
+        let outgoing = self.accept_pipe(pipe::decode_stream(request.into_inner()))?;
+        Ok(self.signed(caller, Box::pin(pipe::encode_stream(outgoing).map(Ok))))
     }
 
     async fn introduce(
         &self,
         request: Request<proto::ForwardRequest>,
     ) -> Result<tonic::Response<proto::ForwardReply>, Status> {
-        let stranger = self.identity_headers.check_stranger(request.metadata());
-        let stranger = stranger.map_err(Refusal::into_status)?;
+        let stranger = self.identity_headers.check_joining_process(request.metadata());
+        let stranger = stranger.map_err(PeerRejection::into_status)?;
         let body =
             self.answer_join_request(stranger.incarnation, request.into_inner().body).await?;
         Ok(self.signed(stranger, proto::ForwardReply { body }))

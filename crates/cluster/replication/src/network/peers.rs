@@ -16,7 +16,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_topology::status::Cause;
+use aryavarth_topology::status::UnreachableCause;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
@@ -31,73 +31,73 @@ use tonic::{ConnectError, Request, Response, Status};
 
 use crate::error::{Error, Result};
 use crate::network::diagnosis::{cause_of_refusal, cause_of_status};
-use crate::network::link::{Dial, Link, LinkTimeouts};
-use crate::network::pipe::{self, Messages};
+use crate::network::link::{ClientFactory, Link, LinkTimeouts};
+use crate::network::pipe::{self, MessageStream};
 use crate::proto;
 use crate::proto::peer_client::PeerClient;
 use crate::raft::timing::Timing;
 use crate::security::connection::Connector;
-use crate::security::identity::{Identity, IdentityHeaders, NO_NODE, NodeId, Refusal};
+use crate::security::identity::{Identity, IdentityHeaders, NO_NODE, NodeId, PeerRejection};
 #[cfg(feature = "simulation")]
 use crate::simulation::{Connection, SimEndpoint, SimRoute};
 
 /// Maximum message size in bytes, which is enough for one entry containing the largest batch that
 /// the engine accepts.
-pub(crate) const MAX_MESSAGE: usize = (1 << 30) + (64 << 20);
+pub(crate) const MAX_MESSAGE_BYTES: usize = (1 << 30) + (64 << 20);
 /// The HTTP/2 flow-control window of a stream: how many bytes may be in flight before the receiver
 /// consumes them.
 pub(crate) const STREAM_WINDOW: u32 = 4 << 20;
 pub(crate) const CONNECTION_WINDOW: u32 = 8 << 20;
 
-pub(crate) type Client = PeerClient<InterceptedService<Channel, Signer>>;
+pub(crate) type Client = PeerClient<InterceptedService<Channel, IdentityInterceptor>>;
 
 /// An interceptor that adds this node's identity to every request sent to a particular peer.
 #[derive(Clone)]
-pub(crate) struct Signer {
+pub(crate) struct IdentityInterceptor {
     identity_headers: Arc<IdentityHeaders>,
     to: NodeId,
 }
 
-impl Interceptor for Signer {
+impl Interceptor for IdentityInterceptor {
     fn call(&mut self, mut request: Request<()>) -> std::result::Result<Request<()>, Status> {
         self.identity_headers.sign(request.metadata_mut(), self.to);
         Ok(request)
     }
 }
 
-impl Signer {
-    pub fn to(&self) -> NodeId {
+impl IdentityInterceptor {
+    pub fn target_node(&self) -> NodeId {
         self.to
     }
 
     /// Records that the peer has refused a call.
-    pub fn note_refusal(&self, refusal: Refusal) {
-        self.identity_headers.roster.note_refusal(self.to, refusal);
+    pub fn record_refusal(&self, refusal: PeerRejection) {
+        self.identity_headers.roster.record_refusal(self.to, refusal);
     }
 
     /// Checks that a response comes from the peer that was called, and returns that peer's
     /// identity.
-    pub fn verify(&self, headers: &MetadataMap) -> std::result::Result<Identity, Refusal> {
+    pub fn verify(&self, headers: &MetadataMap) -> std::result::Result<Identity, PeerRejection> {
         let identity = self.identity_headers.check(headers)?;
         let meant = self.to == NO_NODE || self.to == identity.node;
-        if meant { Ok(identity) } else { Err(Refusal::WrongNode) }
+        if meant { Ok(identity) } else { Err(PeerRejection::WrongNode) }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Load {
+pub(crate) enum TrafficClass {
     /// The connection carries small, latency-sensitive messages.
     Light,
     /// The connection carries large messages, which can delay keep-alive responses.
     Heavy,
 }
 
-impl Load {
+impl TrafficClass {
     /// Returns how long to wait for a keep-alive response.
     fn keep_alive(self, timing: Timing) -> Duration {
         match self {
-            Load::Light => 2 * timing.lease(),
-            Load::Heavy => Duration::from_millis(timing.snapshot_idle),
+            TrafficClass::Light => 2 * timing.lease(),
+            TrafficClass::Heavy => Duration::from_millis(timing.snapshot_idle),
         }
     }
 }
@@ -123,40 +123,40 @@ pub(crate) struct Peer {
     address: String,
     pub urgent: Link,
     pub entries: Link,
-    pub bulk: Bulk,
-    pub snapshots: Bulk,
+    pub bulk: BulkConnection,
+    pub snapshots: BulkConnection,
 }
 
 /// A connection for snapshots, or for forwarded messages.
-pub(crate) enum Bulk {
-    Real(Box<Reconnecting>),
+pub(crate) enum BulkConnection {
+    Real(Box<ReconnectingClient>),
     #[cfg(feature = "simulation")]
     Simulated(SimRoute),
 }
 
 /// A connection that can be replaced with a new one if it hangs.
-pub(crate) struct Reconnecting {
+pub(crate) struct ReconnectingClient {
     client: Mutex<Client>,
-    dial: Dial,
+    dial: ClientFactory,
     /// The time at which the connection was created, or `None` once the peer has responded on it.
     opening_since: Mutex<Option<Instant>>,
 }
 
-impl Reconnecting {
+impl ReconnectingClient {
     fn client(&self) -> Client {
         self.client.lock().clone()
     }
 }
 
-impl Bulk {
+impl BulkConnection {
     /// Switches future calls to a new connection after a timeout, because a corrupt frame can make
     /// a connection hang. Calls in flight continue on the old connection. A newly opened connection
     /// is not replaced until its handshake has timed out.
     pub fn reconnect(&self, timing: Timing) {
         match self {
-            Bulk::Real(renewed) => {
+            BulkConnection::Real(renewed) => {
                 let mut opening_since = renewed.opening_since.lock();
-                if opening_since.is_none_or(|since| since.elapsed() >= timing.handshake())
+                if opening_since.is_none_or(|since| since.elapsed() >= timing.handshake_timeout())
                     && let Some(client) = (renewed.dial)()
                 {
                     *opening_since = Some(Instant::now());
@@ -164,7 +164,7 @@ impl Bulk {
                 }
             }
             #[cfg(feature = "simulation")]
-            Bulk::Simulated(_) => {}
+            BulkConnection::Simulated(_) => {}
         }
     }
 
@@ -175,7 +175,7 @@ impl Bulk {
         within: Duration,
     ) -> std::result::Result<proto::Answer, Status> {
         match self {
-            Bulk::Real(renewed) => {
+            BulkConnection::Real(renewed) => {
                 let parts = stream::unfold(parts, |mut parts| async {
                     parts.recv().await.map(|part| (part, parts))
                 });
@@ -184,47 +184,61 @@ impl Bulk {
                 renewed.client().install_snapshot(call).await.map(Response::into_inner)
             }
             #[cfg(feature = "simulation")]
-            Bulk::Simulated(bulk) => bulk.install_snapshot(parts).await,
+            BulkConnection::Simulated(bulk) => bulk.install_snapshot(parts).await,
         }
     }
 
     /// Sends `body` and waits for the response, using `signer` to verify that it comes from the
     /// intended peer.
-    pub async fn forward(&self, body: Bytes, signer: &Signer) -> Verified<Bytes> {
+    pub async fn forward(
+        &self,
+        body: Bytes,
+        signer: &IdentityInterceptor,
+    ) -> VerifiedResponse<Bytes> {
         match self {
-            Bulk::Real(renewed) => {
+            BulkConnection::Real(renewed) => {
                 let reply = renewed.client().forward(proto::ForwardRequest { body }).await;
                 let reply = reply.map_err(Box::new)?;
                 *renewed.opening_since.lock() = None;
                 Ok(signer.verify(reply.metadata()).map(|_| reply.into_inner().body))
             }
             #[cfg(feature = "simulation")]
-            Bulk::Simulated(bulk) => Ok(Ok(bulk.forward(body).await.map_err(Box::new)?)),
+            BulkConnection::Simulated(bulk) => {
+                Ok(Ok(bulk.forward(body).await.map_err(Box::new)?))
+            }
         }
     }
 
     /// Opens a pipe on a new connection, and returns the peer's messages.
-    pub async fn open_pipe(&self, outgoing: Messages, signer: &Signer) -> Verified<Messages> {
+    pub async fn open_pipe(
+        &self,
+        outgoing: MessageStream,
+        signer: &IdentityInterceptor,
+    ) -> VerifiedResponse<MessageStream> {
         match self {
-            Bulk::Real(renewed) => {
+            BulkConnection::Real(renewed) => {
                 let stopped = || Box::new(Status::unavailable("this node has stopped"));
                 let mut client = (renewed.dial)().ok_or_else(stopped)?;
-                let opened = client.pipe(pipe::encoded(outgoing)).await.map_err(Box::new)?;
+                let opened = client.pipe(pipe::encode_stream(outgoing)).await.map_err(Box::new)?;
                 // Keep the client alive inside the stream, because dropping it would close the
                 // connection.
                 let keep_open = move |_: &Bytes| _ = &client;
                 let verified = signer.verify(opened.metadata());
-                Ok(verified.map(|_| pipe::decoded(opened.into_inner()).inspect(keep_open).boxed()))
+                Ok(verified
+                    .map(|_| pipe::decode_stream(opened.into_inner()).inspect(keep_open).boxed()))
             }
             #[cfg(feature = "simulation")]
-            Bulk::Simulated(bulk) => Ok(Ok(bulk.open_pipe(outgoing).await.map_err(Box::new)?)),
+            BulkConnection::Simulated(bulk) => {
+                Ok(Ok(bulk.open_pipe(outgoing).await.map_err(Box::new)?))
+            }
         }
     }
 }
 
 /// The result of a call to a peer. The outer error means that the call failed, and the inner one
 /// that the response did not come from the intended peer.
-pub(crate) type Verified<T> = std::result::Result<std::result::Result<T, Refusal>, Box<Status>>;
+pub(crate) type VerifiedResponse<T> =
+    std::result::Result<std::result::Result<T, PeerRejection>, Box<Status>>;
 
 type HelloResult = std::result::Result<Response<proto::HelloReply>, Box<Status>>;
 
@@ -304,30 +318,30 @@ impl Peers {
                 address: address.to_owned(),
                 urgent: link(Connection::Urgent),
                 entries: link(Connection::Entries),
-                bulk: Bulk::Simulated(route.clone()),
-                snapshots: Bulk::Simulated(route),
+                bulk: BulkConnection::Simulated(route.clone()),
+                snapshots: BulkConnection::Simulated(route),
             });
         }
         let timeouts = LinkTimeouts {
             retry_delay: Duration::from_millis(self.0.timing.heartbeat),
             silence: self.0.timing.append_timeout(),
         };
-        let bulk = || -> Result<Bulk> {
-            let client = Mutex::new(self.client(node, address, Load::Heavy)?);
-            Ok(Bulk::Real(Box::new(Reconnecting {
+        let bulk = || -> Result<BulkConnection> {
+            let client = Mutex::new(self.client(node, address, TrafficClass::Heavy)?);
+            Ok(BulkConnection::Real(Box::new(ReconnectingClient {
                 client,
-                dial: self.dial(node, address, Load::Heavy),
+                dial: self.dial(node, address, TrafficClass::Heavy),
                 opening_since: Mutex::new(Some(Instant::now())),
             })))
         };
         let link = |load| Link::start(self.dial(node, address, load), self.signer(node), timeouts);
-        let urgent = link(Load::Light);
-        let entries = link(Load::Heavy);
+        let urgent = link(TrafficClass::Light);
+        let entries = link(TrafficClass::Heavy);
         Ok(Peer { address: address.to_owned(), urgent, entries, bulk: bulk()?, snapshots: bulk()? })
     }
 
     /// Returns a function that creates connections to `node` for as long as this node is running.
-    fn dial(&self, node: NodeId, address: &str, load: Load) -> Dial {
+    fn dial(&self, node: NodeId, address: &str, load: TrafficClass) -> ClientFactory {
         // Use a weak reference to avoid a cycle, because the links are owned by `Shared`.
         let shared = Arc::downgrade(&self.0);
         let address = address.to_owned();
@@ -338,7 +352,7 @@ impl Peers {
     ///
     /// # Errors
     /// Fails if the address is malformed.
-    pub fn client(&self, node: NodeId, address: &str, load: Load) -> Result<Client> {
+    pub fn client(&self, node: NodeId, address: &str, load: TrafficClass) -> Result<Client> {
         let endpoint = self.endpoint(address, load)?;
         let connector = self.0.connector.clone().ok_or_else(|| Error::Unreachable {
             address: address.to_owned(),
@@ -347,8 +361,8 @@ impl Peers {
         let channel = endpoint.connect_with_connector_lazy(connector);
         let service = InterceptedService::new(channel, self.signer(node));
         Ok(PeerClient::new(service)
-            .max_decoding_message_size(MAX_MESSAGE)
-            .max_encoding_message_size(MAX_MESSAGE))
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES))
     }
 
     /// Asks the node at `address` for its identity.
@@ -356,20 +370,20 @@ impl Peers {
     /// # Errors
     /// Returns [`Error::Refused`] if the identity check fails, [`Error::Unreachable`] if no
     /// connection can be made, and [`Error::Unanswered`] if no response arrives.
-    pub async fn hello(&self, address: &str, padding: usize) -> Result<Identity> {
+    pub async fn fetch_identity(&self, address: &str, padding: usize) -> Result<Identity> {
         let hello = proto::HelloRequest { padding: vec![0; padding].into() };
         let reply = self.hello_reply(NO_NODE, address, hello).await?;
-        let reply = reply.map_err(|status| failure(address, &status))?;
+        let reply = reply.map_err(|status| error_from_status(address, &status))?;
         Ok(self.signer(NO_NODE).verify(reply.metadata())?)
     }
 
     /// Calls `node` on a new connection. Returns the cause of the failure, or `None` if the call
     /// succeeds.
-    pub async fn diagnose(&self, node: NodeId, address: &str) -> Option<Cause> {
+    pub async fn diagnose(&self, node: NodeId, address: &str) -> Option<UnreachableCause> {
         match self.hello_reply(node, address, proto::HelloRequest::default()).await {
             Ok(Ok(reply)) => self.signer(node).verify(reply.metadata()).err().map(cause_of_refusal),
             Ok(Err(status)) => Some(cause_of_status(&status)),
-            Err(_) => Some(Cause::Unknown),
+            Err(_) => Some(UnreachableCause::Unknown),
         }
     }
 
@@ -383,9 +397,9 @@ impl Peers {
         if let Some(sim_endpoint) = &self.0.sim_endpoint {
             let mut asked = Request::new(hello);
             self.0.identity_headers.sign(asked.metadata_mut(), to);
-            return Ok(sim_endpoint.hello(address, asked).await.map_err(Box::new));
+            return Ok(sim_endpoint.fetch_identity(address, asked).await.map_err(Box::new));
         }
-        let mut client = self.client(to, address, Load::Light)?;
+        let mut client = self.client(to, address, TrafficClass::Light)?;
         Ok(client.hello(hello).await.map_err(Box::new))
     }
 
@@ -396,11 +410,11 @@ impl Peers {
 
     /// Returns a signer that adds this node's identity to requests for `node` and verifies the
     /// responses.
-    pub fn signer(&self, node: NodeId) -> Signer {
-        Signer { identity_headers: Arc::clone(&self.0.identity_headers), to: node }
+    pub fn signer(&self, node: NodeId) -> IdentityInterceptor {
+        IdentityInterceptor { identity_headers: Arc::clone(&self.0.identity_headers), to: node }
     }
 
-    fn endpoint(&self, address: &str, load: Load) -> Result<Endpoint> {
+    fn endpoint(&self, address: &str, load: TrafficClass) -> Result<Endpoint> {
         let unusable = |error: tonic::transport::Error| Error::Unreachable {
             address: address.to_owned(),
             cause: error.to_string(),
@@ -409,7 +423,7 @@ impl Peers {
         // The scheme is plain HTTP because the connector adds TLS and binds the local address.
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(unusable)?
-            .connect_timeout(timing.handshake())
+            .connect_timeout(timing.handshake_timeout())
             // Detects a peer that disappeared without closing the connection.
             .http2_keep_alive_interval(Duration::from_millis(timing.election_max))
             .keep_alive_timeout(load.keep_alive(timing))
@@ -421,10 +435,11 @@ impl Peers {
 }
 
 /// Converts the gRPC status of a failed call into an error.
-pub(crate) fn failure(address: &str, status: &Status) -> Error {
+pub(crate) fn error_from_status(address: &str, status: &Status) -> Error {
     let address = address.to_owned();
-    let cause = describe(status);
-    match Refusal::from_status(status).or_else(|| causes(status).find_map(refused_handshake)) {
+    let cause = describe_status(status);
+    match PeerRejection::from_status(status).or_else(|| causes(status).find_map(refused_handshake))
+    {
         Some(refusal) => Error::Refused(refusal),
         None if causes(status).any(|cause| cause.is::<ConnectError>()) => {
             Error::Unreachable { address, cause }
@@ -433,12 +448,12 @@ pub(crate) fn failure(address: &str, status: &Status) -> Error {
     }
 }
 
-fn refused_handshake(cause: &(dyn std::error::Error + 'static)) -> Option<Refusal> {
-    Refusal::from_io_error(cause.downcast_ref()?)
+fn refused_handshake(cause: &(dyn std::error::Error + 'static)) -> Option<PeerRejection> {
+    PeerRejection::from_io_error(cause.downcast_ref()?)
 }
 
 /// Formats a status together with its chain of causes, which tonic omits.
-pub(crate) fn describe(status: &Status) -> String {
+pub(crate) fn describe_status(status: &Status) -> String {
     causes(status).fold(status.message().to_owned(), |text, cause| {
         let cause = cause.to_string();
         if text.contains(&cause) { text } else { format!("{text}: {cause}") }

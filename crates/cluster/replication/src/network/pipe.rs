@@ -17,13 +17,13 @@ use crate::proto::PipeMessage;
 
 /// One direction of a pipe. The stream ends when the sender has no more messages or the pipe
 /// breaks.
-pub type Messages = BoxStream<'static, Bytes>;
+pub type MessageStream = BoxStream<'static, Bytes>;
 
-pub(crate) fn encoded(messages: Messages) -> impl Stream<Item = PipeMessage> + Send {
+pub(crate) fn encode_stream(messages: MessageStream) -> impl Stream<Item = PipeMessage> + Send {
     messages.map(|body| PipeMessage { body })
 }
 
-pub(crate) fn decoded(messages: Streaming<PipeMessage>) -> Messages {
+pub(crate) fn decode_stream(messages: Streaming<PipeMessage>) -> MessageStream {
     let body = |(): &mut (), message: Result<PipeMessage, Status>| {
         future::ready(message.ok().map(|message| message.body))
     };

@@ -25,9 +25,9 @@ use crate::network::diagnosis::no_cluster_status;
 use crate::node::{SHUTDOWN_TIMEOUT, serve};
 use crate::proto::{self, peer_server};
 use crate::raft::timing::Timing;
-use crate::security::acceptor::Incoming;
+use crate::security::acceptor::IncomingConnections;
 use crate::security::connection::Connector;
-use crate::security::identity::{IdentityHeaders, Incarnation, NO_NODE, Refusal};
+use crate::security::identity::{IdentityHeaders, Incarnation, NO_NODE, PeerRejection};
 use crate::security::secret::Secret;
 use crate::security::tls::Tls;
 
@@ -53,13 +53,14 @@ impl ProbeListener {
     ) -> BoxFuture<'static, Result<ProbeListener, Error>> {
         Box::pin(async move {
             let unusable = |cause: String| Error::Listen { address: listen.to_string(), cause };
-            let tls = Tls::or_drawn_key(tls).map_err(|error| unusable(error.to_string()))?;
+            let tls = Tls::or_random_key(tls).map_err(|error| unusable(error.to_string()))?;
             let socket = TcpListener::bind(listen).await;
             let socket = socket.map_err(|error| unusable(error.to_string()))?;
-            let identity_headers = IdentityHeaders::of_stranger(incarnation);
+            let identity_headers = IdentityHeaders::for_joining_process(incarnation);
             let (stop, stopping) = watch::channel(false);
-            let service = NoNodeYet { identity_headers, answer };
-            let server = serve(Incoming::new(socket, tls, secret, timing), service, stopping);
+            let service = UnjoinedService { identity_headers, answer };
+            let server =
+                serve(IncomingConnections::new(socket, tls, secret, timing), service, stopping);
             Ok(ProbeListener { stop, server })
         })
     }
@@ -78,7 +79,7 @@ impl ProbeListener {
 
 /// The gRPC service of a process that has not joined a cluster. It only responds to other processes
 /// that have not joined one either.
-struct NoNodeYet {
+struct UnjoinedService {
     identity_headers: IdentityHeaders,
     answer: Box<dyn Fn(Bytes) -> Bytes + Send + Sync>,
 }
@@ -88,7 +89,7 @@ fn no_node<T>() -> Result<T, Status> {
 }
 
 #[tonic::async_trait]
-impl peer_server::Peer for NoNodeYet {
+impl peer_server::Peer for UnjoinedService {
     async fn hello(
         &self,
         _: Request<proto::HelloRequest>,
@@ -132,7 +133,9 @@ impl peer_server::Peer for NoNodeYet {
         &self,
         request: Request<proto::ForwardRequest>,
     ) -> Result<Response<proto::ForwardReply>, Status> {
-        self.identity_headers.check_stranger(request.metadata()).map_err(Refusal::into_status)?;
+        self.identity_headers
+            .check_joining_process(request.metadata())
+            .map_err(PeerRejection::into_status)?;
         let body = (self.answer)(request.into_inner().body);
         let mut response = Response::new(proto::ForwardReply { body });
         self.identity_headers.sign(response.metadata_mut(), NO_NODE);

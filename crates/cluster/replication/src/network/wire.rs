@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::{Fullness, WriteBatch};
-use aryavarth_raft::{Ballot, Body, Payload, Response};
+use aryavarth::{DiskFullness, WriteBatch};
+use aryavarth_raft::{ElectionKind, Payload, RequestBody, Response};
 use bytes::Bytes;
 
 use crate::effects;
@@ -25,7 +25,7 @@ const MAX_LENGTH_TO_COMPRESS: u32 = 1 << 20;
 
 /// The error for a message that a correct peer would never send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Malformed {
+pub(crate) enum MalformedMessage {
     #[error("a message has no field `{0}`")]
     Missing(&'static str),
     #[error("entries are out of order")]
@@ -35,45 +35,48 @@ pub(crate) enum Malformed {
     #[error("a chunk cannot be decompressed")]
     Compression,
     #[error(transparent)]
-    Effects(#[from] effects::Malformed),
+    Effects(#[from] effects::MalformedEffects),
     #[error(transparent)]
-    Config(#[from] membership::Malformed),
+    Config(#[from] membership::MalformedMembership),
 }
 
-pub(crate) fn id(id: EntryId) -> proto::EntryId {
+pub(crate) fn encode_id(id: EntryId) -> proto::EntryId {
     proto::EntryId { term: id.term.0, index: id.index.0 }
 }
 
-pub(crate) fn to_id(id: proto::EntryId) -> EntryId {
+pub(crate) fn decode_id(id: proto::EntryId) -> EntryId {
     EntryId::new(id.term, id.index)
 }
 
-pub(crate) fn request(
+pub(crate) fn encode_request(
     shard: ShardId,
     request: &Request,
-) -> Result<proto::Request, membership::TooLarge> {
+) -> Result<proto::Request, membership::MembershipTooLarge> {
     let body = match &request.body {
-        Body::Vote { ballot, last, committed } => {
-            let vote = proto::VoteRequest { last: last.map(id), committed: committed.map(id) };
+        RequestBody::Vote { ballot, last, committed } => {
+            let vote = proto::VoteRequest {
+                last: last.map(encode_id),
+                committed: committed.map(encode_id),
+            };
             match ballot {
-                Ballot::PreVote => request::Body::PreVote(vote),
-                Ballot::Vote => request::Body::Vote(vote),
-                Ballot::Transfer => request::Body::TransferVote(vote),
+                ElectionKind::PreVote => request::Body::PreVote(vote),
+                ElectionKind::Vote => request::Body::Vote(vote),
+                ElectionKind::Transfer => request::Body::TransferVote(vote),
             }
         }
-        Body::Append { previous, entries, committed } => {
+        RequestBody::Append { previous, entries, committed } => {
             request::Body::Append(proto::AppendRequest {
-                previous: previous.map(id),
-                committed: committed.map(id),
-                entries: entries.iter().map(entry).collect::<Result<_, _>>()?,
+                previous: previous.map(encode_id),
+                committed: committed.map(encode_id),
+                entries: entries.iter().map(encode_entry).collect::<Result<_, _>>()?,
             })
         }
-        Body::Heartbeat { matched, committed } => {
-            let matched = matched.map(id);
-            let committed = committed.map(id);
+        RequestBody::Heartbeat { matched, committed } => {
+            let matched = matched.map(encode_id);
+            let committed = committed.map(encode_id);
             request::Body::Heartbeat(proto::HeartbeatRequest { matched, committed })
         }
-        Body::TakeOver => request::Body::TakeOver(proto::Empty {}),
+        RequestBody::TakeOver => request::Body::TakeOver(proto::Empty {}),
     };
     let shard = u32::from(shard.0);
     let from = request.from.0;
@@ -82,39 +85,40 @@ pub(crate) fn request(
     Ok(proto::Request { shard, from, term, lease_ms, body: Some(body), ..Default::default() })
 }
 
-pub(crate) fn to_request(request: proto::Request) -> Result<Request, Malformed> {
+pub(crate) fn decode_request(request: proto::Request) -> Result<Request, MalformedMessage> {
     let from = NodeId(request.from);
     let term = Term(request.term);
     let lease = Duration::from_millis(request.lease_ms.into());
-    let vote = |ballot, vote: proto::VoteRequest| Body::Vote {
+    let vote = |ballot, vote: proto::VoteRequest| RequestBody::Vote {
         ballot,
-        last: vote.last.map(to_id),
-        committed: vote.committed.map(to_id),
+        last: vote.last.map(decode_id),
+        committed: vote.committed.map(decode_id),
     };
-    let body = match request.body.ok_or(Malformed::Missing("body"))? {
-        request::Body::PreVote(request) => vote(Ballot::PreVote, request),
-        request::Body::Vote(request) => vote(Ballot::Vote, request),
-        request::Body::TransferVote(request) => vote(Ballot::Transfer, request),
+    let body = match request.body.ok_or(MalformedMessage::Missing("body"))? {
+        request::Body::PreVote(request) => vote(ElectionKind::PreVote, request),
+        request::Body::Vote(request) => vote(ElectionKind::Vote, request),
+        request::Body::TransferVote(request) => vote(ElectionKind::Transfer, request),
         request::Body::Append(append) => {
-            let previous = append.previous.map(to_id);
-            let committed = append.committed.map(to_id);
-            let entries = append.entries.into_iter().map(to_entry);
+            let previous = append.previous.map(decode_id);
+            let committed = append.committed.map(decode_id);
+            let entries = append.entries.into_iter().map(decode_entry);
             let entries = entries.collect::<Result<Vec<_>, _>>()?;
             check_order(previous, &entries, term)?;
-            Body::Append { previous, entries, committed }
+            RequestBody::Append { previous, entries, committed }
         }
-        request::Body::Heartbeat(heartbeat) => Body::Heartbeat {
-            matched: heartbeat.matched.map(to_id),
-            committed: heartbeat.committed.map(to_id),
+        request::Body::Heartbeat(heartbeat) => RequestBody::Heartbeat {
+            matched: heartbeat.matched.map(decode_id),
+            committed: heartbeat.committed.map(decode_id),
         },
-        request::Body::TakeOver(_) => Body::TakeOver,
-        request::Body::Renewals(_) => return Err(Malformed::Missing("shard")),
+        request::Body::TakeOver(_) => RequestBody::TakeOver,
+        request::Body::Renewals(_) => return Err(MalformedMessage::Missing("shard")),
     };
     match body {
-        Body::Append { committed: Some(id), .. } | Body::Heartbeat { committed: Some(id), .. }
+        RequestBody::Append { committed: Some(id), .. }
+        | RequestBody::Heartbeat { committed: Some(id), .. }
             if id.term > term =>
         {
-            Err(Malformed::Order)
+            Err(MalformedMessage::Order)
         }
         _ => Ok(Request { from, term, lease, body }),
     }
@@ -125,41 +129,41 @@ fn check_order(
     mut previous: Option<EntryId>,
     entries: &[Entry],
     term: Term,
-) -> Result<(), Malformed> {
+) -> Result<(), MalformedMessage> {
     for &Entry { id, .. } in entries {
         let follows = id.index.0.checked_sub(1) == previous.map(|previous| previous.index.0);
         if !follows || Some(id) < previous || id.term > term {
-            return Err(Malformed::Order);
+            return Err(MalformedMessage::Order);
         }
         previous = Some(id);
     }
     Ok(())
 }
 
-fn entry(entry: &Entry) -> Result<proto::Entry, membership::TooLarge> {
+fn encode_entry(entry: &Entry) -> Result<proto::Entry, membership::MembershipTooLarge> {
     use proto::entry::Payload::{Config, Effects};
     let payload = match &entry.payload {
         Payload::NoOp => None,
         Payload::Data(batch) => Some(Effects(effects::encode(batch))),
         Payload::Members(members) => Some(Config(Bytes::from(membership::encode(members)?))),
     };
-    let id = id(entry.id);
+    let id = encode_id(entry.id);
     let checksum = checksum(&id, payload.as_ref());
     Ok(proto::Entry { id: Some(id), payload, checksum })
 }
 
-fn to_entry(entry: proto::Entry) -> Result<Entry, Malformed> {
+fn decode_entry(entry: proto::Entry) -> Result<Entry, MalformedMessage> {
     use proto::entry::Payload::{Config, Effects};
-    let id = entry.id.ok_or(Malformed::Missing("id"))?;
+    let id = entry.id.ok_or(MalformedMessage::Missing("id"))?;
     if checksum(&id, entry.payload.as_ref()) != entry.checksum {
-        return Err(Malformed::Checksum);
+        return Err(MalformedMessage::Checksum);
     }
     let payload = match entry.payload {
         None => Payload::NoOp,
         Some(Effects(bytes)) => Payload::Data(Arc::new(effects::decode(&bytes)?)),
         Some(Config(bytes)) => Payload::Members(Arc::new(membership::decode(&bytes)?)),
     };
-    Ok(Entry { id: to_id(id), payload })
+    Ok(Entry { id: decode_id(id), payload })
 }
 
 fn checksum(id: &proto::EntryId, payload: Option<&proto::entry::Payload>) -> u32 {
@@ -175,19 +179,19 @@ fn checksum(id: &proto::EntryId, payload: Option<&proto::entry::Payload>) -> u32
     crc32c::crc32c_append(sum, bytes)
 }
 
-pub(crate) fn answer(answer: Response, disk: DiskReport) -> proto::Answer {
+pub(crate) fn encode_response(answer: Response, disk: DiskReport) -> proto::Answer {
     let body = match answer {
         Response::Accepted => Some(answer::Body::Accepted(proto::Empty {})),
         Response::Mismatch { retry_after } => {
-            let retry_after = retry_after.map(id);
+            let retry_after = retry_after.map(encode_id);
             Some(answer::Body::Mismatch(proto::Mismatch { retry_after }))
         }
-        Response::VoteDenied { committed } => {
-            Some(answer::Body::VoteDenied(proto::VoteDenied { committed: committed.map(id) }))
-        }
+        Response::VoteDenied { committed } => Some(answer::Body::VoteDenied(proto::VoteDenied {
+            committed: committed.map(encode_id),
+        })),
         Response::Syncing => Some(answer::Body::Syncing(proto::Empty {})),
         Response::Deferred => Some(answer::Body::Deferred(proto::Empty {})),
-        Response::Installed(base) => Some(answer::Body::Installed(id(base))),
+        Response::Installed(base) => Some(answer::Body::Installed(encode_id(base))),
         Response::Outdated(term) => Some(answer::Body::Outdated(term.0)),
         Response::Refused | Response::Contradiction(_) => None,
     };
@@ -200,24 +204,24 @@ pub(crate) fn answer(answer: Response, disk: DiskReport) -> proto::Answer {
     }
 }
 
-pub(crate) fn to_answer(answer: &proto::Answer) -> Response {
+pub(crate) fn decode_response(answer: &proto::Answer) -> Response {
     match answer.body {
         Some(answer::Body::Accepted(_)) => Response::Accepted,
         Some(answer::Body::Mismatch(mismatch)) => {
-            Response::Mismatch { retry_after: mismatch.retry_after.map(to_id) }
+            Response::Mismatch { retry_after: mismatch.retry_after.map(decode_id) }
         }
         Some(answer::Body::VoteDenied(denied)) => {
-            Response::VoteDenied { committed: denied.committed.map(to_id) }
+            Response::VoteDenied { committed: denied.committed.map(decode_id) }
         }
         Some(answer::Body::Syncing(_)) => Response::Syncing,
         Some(answer::Body::Deferred(_)) => Response::Deferred,
-        Some(answer::Body::Installed(base)) => Response::Installed(to_id(base)),
+        Some(answer::Body::Installed(base)) => Response::Installed(decode_id(base)),
         Some(answer::Body::Outdated(term)) => Response::Outdated(Term(term)),
         Some(answer::Body::Received(_) | answer::Body::Renewed(_)) | None => Response::Refused,
     }
 }
 
-pub(crate) fn backlog(backlog: Backlog) -> proto::Backlog {
+pub(crate) fn encode_backlog(backlog: Backlog) -> proto::Backlog {
     let limited = |number: u128| u32::try_from(number).unwrap_or(u32::MAX);
     proto::Backlog {
         millis: limited(backlog.time.as_millis()),
@@ -226,7 +230,7 @@ pub(crate) fn backlog(backlog: Backlog) -> proto::Backlog {
     }
 }
 
-pub(crate) fn to_backlog(backlog: proto::Backlog) -> Backlog {
+pub(crate) fn decode_backlog(backlog: proto::Backlog) -> Backlog {
     Backlog {
         time: Duration::from_millis(backlog.millis.into()),
         effect_time: Duration::from_micros(backlog.effect_micros.into()),
@@ -237,26 +241,26 @@ pub(crate) fn to_backlog(backlog: proto::Backlog) -> Backlog {
 /// Returns what a follower reports about its disk. Unknown room does not limit the leader.
 pub(crate) fn to_disk_report(answer: &proto::Answer) -> DiskReport {
     DiskReport {
-        fullness: to_fullness(answer),
+        fullness: decode_fullness(answer),
         room_for_growth: answer.room_for_growth.unwrap_or(u64::MAX),
         room_for_removes: answer.room_for_removes.unwrap_or(u64::MAX),
     }
 }
 
 /// Decodes the disk fullness that a follower reports in its response.
-pub(crate) fn to_fullness(answer: &proto::Answer) -> Fullness {
+pub(crate) fn decode_fullness(answer: &proto::Answer) -> DiskFullness {
     match answer.fullness {
-        0 => Fullness::Ample,
-        1 => Fullness::Nearly,
-        2 => Fullness::Tight,
-        3 => Fullness::Full,
-        4 => Fullness::Exhausted,
-        _ => Fullness::Backlogged,
+        0 => DiskFullness::Ample,
+        1 => DiskFullness::Nearly,
+        2 => DiskFullness::Tight,
+        3 => DiskFullness::Full,
+        4 => DiskFullness::Exhausted,
+        _ => DiskFullness::Backlogged,
     }
 }
 
 /// Encodes chunk `number` of a snapshot, compressing it if that saves space.
-pub(crate) fn chunk(number: u64, records: &WriteBatch) -> proto::SnapshotChunk {
+pub(crate) fn encode_chunk(number: u64, records: &WriteBatch) -> proto::SnapshotChunk {
     let effects = effects::encode(records);
     let checksum = chunk_checksum(number, &effects);
     let length =
@@ -271,17 +275,17 @@ pub(crate) fn chunk(number: u64, records: &WriteBatch) -> proto::SnapshotChunk {
     proto::SnapshotChunk { number, effects, checksum, uncompressed_length: None }
 }
 
-pub(crate) fn to_chunk(chunk: &proto::SnapshotChunk) -> Result<WriteBatch, Malformed> {
+pub(crate) fn decode_chunk(chunk: &proto::SnapshotChunk) -> Result<WriteBatch, MalformedMessage> {
     let effects = match chunk.uncompressed_length {
         None => chunk.effects.clone(),
         Some(length @ ..=MAX_LENGTH_TO_COMPRESS) => {
             let effects = lz4_flex::decompress(&chunk.effects, length as usize);
-            effects.map_err(|_| Malformed::Compression)?.into()
+            effects.map_err(|_| MalformedMessage::Compression)?.into()
         }
-        Some(_) => return Err(Malformed::Compression),
+        Some(_) => return Err(MalformedMessage::Compression),
     };
     if chunk_checksum(chunk.number, &effects) != chunk.checksum {
-        return Err(Malformed::Checksum);
+        return Err(MalformedMessage::Checksum);
     }
     Ok(effects::decode(&effects)?)
 }
@@ -305,12 +309,13 @@ mod tests {
         batch.set("key", "value").remove("gone");
         // Round-trip the batch so that its `Debug` output matches that of a decoded one.
         let batch = effects::decode(&effects::encode(&batch)).unwrap();
-        let members = Membership::of_voters(&[(NodeId(1), "a:1".into())]).unwrap();
+        let members = Membership::from_voters(&[(NodeId(1), "a:1".into())]).unwrap();
         let payloads =
             [Payload::NoOp, Payload::Data(batch.into()), Payload::Members(members.into())];
         let entry = |((term, index), payload)| Entry { id: EntryId::new(term, index), payload };
         let entries = ids.into_iter().zip(payloads).map(entry).collect();
-        let body = Body::Append { previous: Some(EntryId::new(2, 3)), entries, committed: None };
+        let body =
+            RequestBody::Append { previous: Some(EntryId::new(2, 3)), entries, committed: None };
         Request { from: NodeId(1), term: Term(3), lease: Duration::from_secs(2), body }
     }
 
@@ -320,13 +325,16 @@ mod tests {
     fn requests_survive_their_encoding() {
         let early = Some(EntryId::new(1, 2));
         let late = Some(EntryId::new(3, 4));
-        let ballots = [Ballot::PreVote, Ballot::Vote, Ballot::Transfer];
-        let votes = ballots.map(|ballot| Body::Vote { ballot, last: late, committed: early });
-        let heartbeat = Body::Heartbeat { matched: late, committed: early };
-        for body in votes.into_iter().chain([heartbeat, Body::TakeOver, append(IN_ORDER).body]) {
+        let ballots = [ElectionKind::PreVote, ElectionKind::Vote, ElectionKind::Transfer];
+        let votes =
+            ballots.map(|ballot| RequestBody::Vote { ballot, last: late, committed: early });
+        let heartbeat = RequestBody::Heartbeat { matched: late, committed: early };
+        for body in
+            votes.into_iter().chain([heartbeat, RequestBody::TakeOver, append(IN_ORDER).body])
+        {
             let before =
                 Request { from: NodeId(1), term: Term(3), lease: Duration::from_secs(2), body };
-            let after = to_request(request(SHARD, &before).unwrap()).unwrap();
+            let after = decode_request(encode_request(SHARD, &before).unwrap()).unwrap();
             assert_eq!(format!("{before:?}"), format!("{after:?}"));
         }
     }
@@ -345,10 +353,13 @@ mod tests {
             Response::Installed(EntryId::new(1, 2)),
             Response::Outdated(Term(7)),
         ] {
-            let disk =
-                DiskReport { fullness: Fullness::Tight, room_for_growth: 0, room_for_removes: 9 };
-            let sent = answer(before, disk);
-            assert_eq!((to_answer(&sent), to_disk_report(&sent)), (before, disk));
+            let disk = DiskReport {
+                fullness: DiskFullness::Tight,
+                room_for_growth: 0,
+                room_for_removes: 9,
+            };
+            let sent = encode_response(before, disk);
+            assert_eq!((decode_response(&sent), to_disk_report(&sent)), (before, disk));
         }
     }
 
@@ -360,12 +371,12 @@ mod tests {
             |entry| entry.payload = None,
         ];
         for change in changes {
-            let mut sent = request(SHARD, &append(IN_ORDER)).unwrap();
+            let mut sent = encode_request(SHARD, &append(IN_ORDER)).unwrap();
             let Some(request::Body::Append(append)) = &mut sent.body else { panic!() };
             change(&mut append.entries[1]);
-            assert_eq!(to_request(sent).unwrap_err(), Malformed::Checksum);
+            assert_eq!(decode_request(sent).unwrap_err(), MalformedMessage::Checksum);
         }
-        assert!(to_request(proto::Request::default()).is_err());
+        assert!(decode_request(proto::Request::default()).is_err());
     }
 
     #[test]
@@ -374,8 +385,8 @@ mod tests {
         let falling_term = [(3, 4), (2, 5), (3, 6)];
         let later_term = [(3, 4), (3, 5), (4, 6)];
         for ids in [gap, falling_term, later_term, [(3, 0), (3, 1), (3, 2)]] {
-            let sent = request(SHARD, &append(ids)).unwrap();
-            assert_eq!(to_request(sent).unwrap_err(), Malformed::Order);
+            let sent = encode_request(SHARD, &append(ids)).unwrap();
+            assert_eq!(decode_request(sent).unwrap_err(), MalformedMessage::Order);
         }
     }
 
@@ -383,23 +394,23 @@ mod tests {
     fn chunks_are_checked() {
         let mut batch = WriteBatch::new();
         batch.set("key", "value");
-        let good = chunk(1, &batch);
-        assert_eq!(to_chunk(&good).unwrap().len(), 1);
+        let good = encode_chunk(1, &batch);
+        assert_eq!(decode_chunk(&good).unwrap().len(), 1);
         let moved = proto::SnapshotChunk { number: 2, ..good };
-        assert_eq!(to_chunk(&moved).unwrap_err(), Malformed::Checksum);
+        assert_eq!(decode_chunk(&moved).unwrap_err(), MalformedMessage::Checksum);
     }
 
     #[test]
     fn chunks_are_compressed() {
         let mut batch = WriteBatch::new();
         batch.set("key", "value".repeat(1000));
-        let compressed = chunk(1, &batch);
+        let compressed = encode_chunk(1, &batch);
         assert!(compressed.effects.len() < 200);
-        assert_eq!(effects::encode(&to_chunk(&compressed).unwrap()), effects::encode(&batch));
+        assert_eq!(effects::encode(&decode_chunk(&compressed).unwrap()), effects::encode(&batch));
         for wrong in [10, u32::MAX] {
             let chunk =
                 proto::SnapshotChunk { uncompressed_length: Some(wrong), ..compressed.clone() };
-            assert_eq!(to_chunk(&chunk).unwrap_err(), Malformed::Compression);
+            assert_eq!(decode_chunk(&chunk).unwrap_err(), MalformedMessage::Compression);
         }
     }
 }

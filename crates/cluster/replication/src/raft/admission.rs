@@ -17,12 +17,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::{Claim, WriteBatch};
+use aryavarth::{SpaceClaim, WriteBatch};
 use aryavarth_raft::Payload;
 use parking_lot::Mutex;
 
 use crate::raft::entry::Entry;
-use crate::runtime::Moment;
+use crate::runtime::BootInstant;
 use crate::store::NodeStore;
 
 /// Maximum time for which a follower refuses entries while it waits for compaction.
@@ -30,7 +30,7 @@ const MAX_DEFERRAL: Duration = Duration::from_secs(10);
 /// A leader that has waited this long for room without success does not wait again for the same time.
 const FUTILE_WAIT: Duration = Duration::from_millis(500);
 /// Total size of pending entries, in bytes, that even the smallest reserve can hold. Up to this size,
-/// the [`Fullness`](aryavarth::Fullness) of the disks decides which claims are accepted.
+/// the [`DiskFullness`](aryavarth::DiskFullness) of the disks decides which claims are accepted.
 pub(crate) const SMALL_ENTRIES: u64 = 32 << 10;
 /// Approximate size of a record's header, deadline and padding, in bytes.
 const RECORD_OVERHEAD: u64 = 40;
@@ -82,9 +82,9 @@ impl Drop for SpaceReservation {
 pub(crate) struct Admission {
     pending: PendingBytes,
     /// The first and the latest time at which this follower deferred entries in the current shortage.
-    deferrals: Mutex<Option<(Moment, Moment)>>,
+    deferrals: Mutex<Option<(BootInstant, BootInstant)>>,
     /// Until when this leader refuses batches that do not fit, instead of waiting for room.
-    no_wait_until: Mutex<Option<Moment>>,
+    no_wait_until: Mutex<Option<BootInstant>>,
 }
 
 impl Admission {
@@ -118,13 +118,13 @@ impl Admission {
 
     /// Blocks while compaction makes room for a proposal, and returns whether it fits. The caller may
     /// retry a refused batch in a smaller form, and two long waits in a row would count as a stall.
-    pub fn await_room(&self, store: &dyn NodeStore, claim: Claim, bytes: u64) -> bool {
-        let began = Moment::now();
+    pub fn await_room(&self, store: &dyn NodeStore, claim: SpaceClaim, bytes: u64) -> bool {
+        let began = BootInstant::now();
         if self.no_wait_until.lock().is_some_and(|until| began < until) {
             return false;
         }
         let fits = store.await_room(claim, bytes);
-        let ended = Moment::now();
+        let ended = BootInstant::now();
         if !fits && ended >= began + FUTILE_WAIT {
             *self.no_wait_until.lock() = Some(ended + FUTILE_WAIT);
         }
@@ -146,17 +146,17 @@ impl Admission {
             return Some(reservation);
         }
         let needed = totals.all + SEGMENT_OVERHEAD;
-        if needed <= store.room().now(Claim::Remove) {
+        if needed <= store.room().now(SpaceClaim::Remove) {
             *self.deferrals.lock() = None;
             return Some(reservation);
         }
-        store.request_room(Claim::Remove, needed);
-        (!self.defers_at(Moment::now())).then_some(reservation)
+        store.request_room(SpaceClaim::Remove, needed);
+        (!self.defers_at(BootInstant::now())).then_some(reservation)
     }
 
     /// Records that entries do not fit, and returns whether they may still be deferred. A leader
     /// resends deferred entries promptly, so a long pause means that the earlier shortage has ended.
-    fn defers_at(&self, now: Moment) -> bool {
+    fn defers_at(&self, now: BootInstant) -> bool {
         let mut deferrals = self.deferrals.lock();
         let ongoing = deferrals.filter(|(_, latest)| now < *latest + MAX_DEFERRAL / 2);
         let first = ongoing.map_or(now, |(first, _)| first);
@@ -184,7 +184,7 @@ mod tests {
     #[test]
     fn each_shortage_gets_the_full_time_for_compaction() {
         let admission = Admission::new(&PendingBytes::default());
-        let start = Moment::now();
+        let start = BootInstant::now();
         let defers = |second| admission.defers_at(start + Duration::from_secs(second));
         assert!(defers(0));
         assert!((60..70).all(defers));

@@ -16,15 +16,15 @@ use crate::entry_log::EntryIndex;
 use crate::error::Result;
 use crate::raft::delays;
 use crate::raft::group::Group;
-use crate::raft::marks::Marks;
+use crate::raft::marks::ExpectedMarks;
 use crate::raft::replica::{HaltOnDrop, Replica};
-use crate::raft::state::State;
+use crate::raft::state::ReplicaState;
 use crate::raft::stepping_down::step_down;
 use crate::raft::timing::Timing;
-use crate::runtime::{self, Moment};
+use crate::runtime::{self, BootInstant};
 
 /// Maximum number of entries that are applied before the callers that proposed them are notified.
-const APPLIED_AT_ONCE: u64 = 1024;
+const MAX_ENTRIES_PER_STEP: u64 = 1024;
 
 /// Spawns the applier task, which exits when the replica stops.
 pub(crate) fn start(replica: &Arc<Replica>) {
@@ -53,15 +53,15 @@ async fn run(replica: &Arc<Replica>) -> Result<()> {
         let last = EntryIndex(indexes.end.0 - 1);
         // Assume the worst for entries that have been evicted from the cache, because they may be
         // large.
-        let work = replica.cache.work(indexes).unwrap_or(usize::MAX);
+        let work = replica.cache.apply_cost(indexes).unwrap_or(usize::MAX);
         #[cfg(feature = "simulation")]
         if let Some(host) = crate::simulation::Host::current() {
-            host.await_effects(effects).await;
+            host.simulate_apply_latency(effects).await;
         }
         replica.gate.apply(&replica.log, last, work).await?;
-        replica.marks.note_applied(replica, last);
+        replica.marks.record_applied(replica, last);
         let is_late = replica.step(|state| {
-            state.applied(last);
+            state.mark_applied(last);
             is_late_leader(state, replica.timing)
         })?;
         if is_late && handover.as_ref().is_none_or(JoinHandle::is_finished) {
@@ -74,19 +74,20 @@ async fn run(replica: &Arc<Replica>) -> Result<()> {
 
 /// Returns whether this node has won an election but has such a large apply backlog that another
 /// voter might be able to serve sooner.
-fn is_late_leader(state: &State, timing: Timing) -> bool {
+fn is_late_leader(state: &ReplicaState, timing: Timing) -> bool {
     state.raft.role() == Role::Leader
         && !state.raft.is_ready()
-        && delays::behind(Duration::ZERO, state.backlog.estimate(Moment::now()), timing).is_some()
+        && delays::excessive_lag(Duration::ZERO, state.backlog.estimate(BootInstant::now()), timing)
+            .is_some()
 }
 
 /// Returns the range of entries to apply next, and the number of write operations in them.
-fn begin_step(state: &mut State, marks: &Marks) -> Option<(Range<EntryIndex>, u64)> {
+fn begin_step(state: &mut ReplicaState, marks: &ExpectedMarks) -> Option<(Range<EntryIndex>, u64)> {
     let start = state.raft.last_applied().map_or(0, |applied| applied.index.0 + 1);
-    let end = (state.to_apply?.index.0 + 1).min(start + APPLIED_AT_ONCE);
-    let end = marks.limit(EntryIndex(start), EntryIndex(end)).0;
+    let end = (state.to_apply?.index.0 + 1).min(start + MAX_ENTRIES_PER_STEP);
+    let end = marks.limit_apply_range(EntryIndex(start), EntryIndex(end)).0;
     (start < end).then(|| {
-        let (last, effects) = state.backlog.begin_step(EntryIndex(end - 1), Moment::now());
+        let (last, effects) = state.backlog.begin_step(EntryIndex(end - 1), BootInstant::now());
         (EntryIndex(start)..last.next(), effects)
     })
 }

@@ -27,11 +27,11 @@ use crate::runtime;
 
 /// Maximum number of write operations to apply inline, on a thread that also serves other groups.
 /// Each takes about a microsecond.
-const APPLIED_INLINE: usize = 500;
+const MAX_INLINE_EFFECTS: usize = 500;
 /// Write-locked while a large entry is being applied, which locks the store's index. Threads that
 /// serve other groups check this lock to avoid blocking on the index. It can be global because a
 /// process has only one store, except in tests.
-static LARGE: parking_lot::RwLock<()> = parking_lot::RwLock::new(());
+static LARGE_APPLY_LOCK: parking_lot::RwLock<()> = parking_lot::RwLock::new(());
 /// Delay before retrying an entry that cannot be applied.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -42,8 +42,8 @@ fn is_lost(error: &Error) -> bool {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Gate {
-    receiving: parking_lot::Mutex<Option<Receiving>>,
+pub(crate) struct ApplyGate {
+    receiving: parking_lot::Mutex<Option<IncomingSnapshot>>,
     /// Write-locked while the shard's records are modified, and read-locked by multi-key reads. A
     /// snapshot holds the lock from its first chunk until it is installed.
     records: Arc<RwLock<()>>,
@@ -70,7 +70,7 @@ pub type RecordsLock = OwnedRwLockReadGuard<()>;
 
 /// A snapshot that is being received.
 #[derive(Debug)]
-struct Receiving {
+struct IncomingSnapshot {
     /// The term of the leader that is sending the snapshot.
     term: Term,
     base: EntryIndex,
@@ -83,28 +83,28 @@ struct Receiving {
 /// last chunk or because the group has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the replica's log is past the snapshot")]
-pub(crate) struct Overtaken;
+pub(crate) struct SnapshotOvertaken;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("another snapshot is being received")]
-pub(crate) struct Busy;
+pub(crate) struct SnapshotInProgress;
 
-impl Gate {
+impl ApplyGate {
     /// Acquires exclusive access to the records for a snapshot whose last entry is `base`. Returns
     /// once no entry is being applied or written. Dropping the permit releases the access.
     pub async fn begin_snapshot(
-        self: &Arc<Gate>,
+        self: &Arc<ApplyGate>,
         term: Term,
         base: EntryIndex,
-    ) -> std::result::Result<SnapshotPermit, Busy> {
+    ) -> std::result::Result<SnapshotPermit, SnapshotInProgress> {
         // Abort a snapshot from an older leader, which may have died without closing its stream.
         // The new leader will retry.
         self.overtake_if(|running| running.term < term);
         match &mut *self.receiving.lock() {
             free @ None if !self.is_sealed() => {
-                *free = Some(Receiving { term, base, overtaken: false });
+                *free = Some(IncomingSnapshot { term, base, overtaken: false });
             }
-            _ => return Err(Busy),
+            _ => return Err(SnapshotInProgress),
         }
         let mut permit = SnapshotPermit { gate: Arc::clone(self), records: None };
         permit.records = Some(Arc::clone(&self.records).write_owned().await);
@@ -114,7 +114,7 @@ impl Gate {
         Ok(permit)
     }
 
-    fn overtake_if(&self, is_overtaken: impl Fn(&Receiving) -> bool) {
+    fn overtake_if(&self, is_overtaken: impl Fn(&IncomingSnapshot) -> bool) {
         if let Some(running) = self.receiving.lock().as_mut().filter(|it| is_overtaken(it)) {
             running.overtaken = true;
             self.overtaken_signal.notify_one();
@@ -122,7 +122,7 @@ impl Gate {
     }
 
     /// Applies entries up to `up_to` as soon as the gate allows it. `work` is their number of
-    /// effects (see [`work_of`](crate::raft::entry::work_of)).
+    /// effects (see [`entry_cost`](crate::raft::entry::entry_cost)).
     ///
     /// If the store contains corrupt records, an entry may be impossible to apply. It is then
     /// retried until the keys of those records are identified or the node is replaced. During that
@@ -153,7 +153,10 @@ impl Gate {
     ) -> Result<()> {
         let records = Arc::clone(&self.records).write_owned().await;
         let applying = Arc::clone(&self.applying).lock_owned().await;
-        assert!(self.snapshots().is_some(), "no entry is applied while a snapshot is received");
+        assert!(
+            self.snapshot_count().is_some(),
+            "no entry is applied while a snapshot is received"
+        );
         if self.is_sealed() {
             return Err(Error::Closed);
         }
@@ -173,10 +176,10 @@ impl Gate {
 
     /// Acquires the right to append entries up to `last`. Hold the returned guard until they have
     /// been appended.
-    pub async fn begin_append(&self, last: EntryIndex) -> Writing {
+    pub async fn begin_append(&self, last: EntryIndex) -> LogWriteGuard {
         let writing = Arc::clone(&self.writing).lock_owned().await;
         self.overtake_if(|running| last > running.base);
-        Writing { _lock: writing }
+        LogWriteGuard { _lock: writing }
     }
 
     /// Returns whether the replica is stuck on a committed entry that cannot be applied.
@@ -186,7 +189,7 @@ impl Gate {
 
     /// Waits until the replica gets stuck on a committed entry. Returns false if the group stops
     /// instead.
-    pub async fn blocked(&self) -> bool {
+    pub async fn wait_until_blocked(&self) -> bool {
         self.wait_until(|| self.is_blocked() || self.is_sealed()).await;
         !self.is_sealed()
     }
@@ -215,8 +218,8 @@ impl Gate {
     }
 
     /// Waits until no entry is being applied and no chunk is being written. Call
-    /// [`seal`](Gate::seal) first.
-    pub async fn wait_quiet(&self) {
+    /// [`seal`](ApplyGate::seal) first.
+    pub async fn wait_for_writers(&self) {
         assert!(self.is_sealed(), "only a sealed gate stays quiet");
         drop(self.applying.lock().await);
         drop(self.writing.lock().await);
@@ -227,20 +230,20 @@ impl Gate {
     ///
     /// # Errors
     /// Returns [`Error::Closed`] if the gate has been sealed.
-    pub async fn install(&self) -> Result<MutexGuard<'_, ()>> {
+    pub async fn lock_for_install(&self) -> Result<MutexGuard<'_, ()>> {
         let installing = self.installing.lock().await;
         if self.is_sealed() { Err(Error::Closed) } else { Ok(installing) }
     }
 
     /// Waits for any snapshot installation to finish, which can take a long time. Call
-    /// [`seal`](Gate::seal) first.
+    /// [`seal`](ApplyGate::seal) first.
     pub async fn wait_installed(&self) {
         drop(self.installing.lock().await);
     }
 
-    /// Read-locks the records like [`lock_records`](Gate::lock_records), but waits if they are
+    /// Read-locks the records like [`lock_records`](ApplyGate::lock_records), but waits if they are
     /// being modified.
-    pub async fn records(&self) -> RwLockReadGuard<'_, ()> {
+    pub async fn read_lock_records(&self) -> RwLockReadGuard<'_, ()> {
         self.records.read().await
     }
 
@@ -251,7 +254,7 @@ impl Gate {
     }
 
     /// Returns the number of snapshots received so far, or `None` while one is being received.
-    pub fn snapshots(&self) -> Option<u64> {
+    pub fn snapshot_count(&self) -> Option<u64> {
         let turns = self.turns.load(Ordering::Acquire);
         turns.is_multiple_of(2).then_some(turns / 2)
     }
@@ -269,9 +272,9 @@ async fn apply_now(
         return applied;
     }
     let log = Arc::clone(log);
-    let is_large = work > APPLIED_INLINE;
-    let applied = runtime::blocking(move || {
-        let _large = is_large.then(|| LARGE.write());
+    let is_large = work > MAX_INLINE_EFFECTS;
+    let applied = runtime::run_blocking(move || {
+        let _large = is_large.then(|| LARGE_APPLY_LOCK.write());
         let applied = log.apply(up_to);
         drop(locks);
         applied
@@ -289,7 +292,7 @@ async fn apply_now(
 /// Tries to apply entries on the current thread. Returns `None` if that would be slow or could
 /// block on the index or the disk.
 fn apply_inline(log: &dyn EntryLog, up_to: EntryIndex, work: usize) -> Option<Result<()>> {
-    if work > APPLIED_INLINE || log.exceeds_memory() {
+    if work > MAX_INLINE_EFFECTS || log.exceeds_memory() {
         return None;
     }
     // Skip the global lock, because simulations on other threads share it and must not influence
@@ -298,14 +301,14 @@ fn apply_inline(log: &dyn EntryLog, up_to: EntryIndex, work: usize) -> Option<Re
     if crate::simulation::Host::current().is_some() {
         return Some(log.apply(up_to));
     }
-    let _small = LARGE.try_read()?;
+    let _small = LARGE_APPLY_LOCK.try_read()?;
     Some(log.apply(up_to))
 }
 
 /// The permission to write a snapshot over the records of a shard.
 #[derive(Debug)]
 pub(crate) struct SnapshotPermit {
-    gate: Arc<Gate>,
+    gate: Arc<ApplyGate>,
     /// The exclusive lock on the shard's records, or `None` until it has been acquired.
     records: Option<OwnedRwLockWriteGuard<()>>,
 }
@@ -313,7 +316,7 @@ pub(crate) struct SnapshotPermit {
 /// A guard that is held while entries or a snapshot chunk are written. It excludes other writers
 /// and new snapshots.
 #[derive(Debug)]
-pub(crate) struct Writing {
+pub(crate) struct LogWriteGuard {
     _lock: OwnedMutexGuard<()>,
 }
 
@@ -324,13 +327,17 @@ impl SnapshotPermit {
 
     /// Acquires the right to write one snapshot chunk. Hold the returned guard until the chunk has
     /// been written.
-    pub async fn write(&self) -> std::result::Result<Writing, Overtaken> {
+    pub async fn lock_for_chunk(&self) -> std::result::Result<LogWriteGuard, SnapshotOvertaken> {
         let writing = Arc::clone(&self.gate.writing).lock_owned().await;
-        if self.is_overtaken() { Err(Overtaken) } else { Ok(Writing { _lock: writing }) }
+        if self.is_overtaken() {
+            Err(SnapshotOvertaken)
+        } else {
+            Ok(LogWriteGuard { _lock: writing })
+        }
     }
 
     /// Waits until the snapshot is superseded and must be aborted.
-    pub async fn overtaken(&self) {
+    pub async fn wait_until_overtaken(&self) {
         while !self.is_overtaken() {
             self.gate.overtaken_signal.notified().await;
         }
@@ -352,7 +359,7 @@ mod tests {
 
     use super::*;
     use crate::entry_log::{EntryId, NewEntry, Payload, ShardId};
-    use crate::simulation::{Host, Pace};
+    use crate::simulation::{Host, LatencyRanges};
     use crate::testing::SimStore;
 
     const SHORT: Duration = Duration::from_millis(30);
@@ -374,13 +381,16 @@ mod tests {
 
     #[tokio::test]
     async fn no_entry_is_applied_while_a_snapshot_is_received() {
-        let gate = Arc::new(Gate::default());
+        let gate = Arc::new(ApplyGate::default());
         let log = log_of(9);
         gate.apply(&log, EntryIndex(2), 1).await.unwrap();
         drop(gate.lock_records().unwrap());
         let permit = gate.begin_snapshot(Term(1), EntryIndex(6)).await.unwrap();
         assert!(gate.lock_records().is_none());
-        assert_eq!(gate.begin_snapshot(Term(1), EntryIndex(6)).await.unwrap_err(), Busy);
+        assert_eq!(
+            gate.begin_snapshot(Term(1), EntryIndex(6)).await.unwrap_err(),
+            SnapshotInProgress
+        );
         let applying = gate.apply(&log, EntryIndex(5), 1);
         tokio::pin!(applying);
         assert!(tokio::time::timeout(SHORT, &mut applying).await.is_err());
@@ -394,17 +404,17 @@ mod tests {
 
     #[tokio::test]
     async fn entries_after_its_base_overtake_a_snapshot() {
-        let gate = Arc::new(Gate::default());
+        let gate = Arc::new(ApplyGate::default());
         let permit = gate.begin_snapshot(Term(1), EntryIndex(6)).await.unwrap();
-        let writing = permit.write().await.unwrap();
+        let writing = permit.lock_for_chunk().await.unwrap();
         let coming = gate.begin_append(EntryIndex(6));
         tokio::pin!(coming);
         assert!(tokio::time::timeout(SHORT, &mut coming).await.is_err(), "a chunk is written");
         drop(writing);
         drop(coming.await);
-        assert!(permit.write().await.is_ok(), "what it covers does not overtake it");
+        assert!(permit.lock_for_chunk().await.is_ok(), "what it covers does not overtake it");
         drop(gate.begin_append(EntryIndex(7)).await);
-        assert_eq!(permit.write().await.unwrap_err(), Overtaken);
+        assert_eq!(permit.lock_for_chunk().await.unwrap_err(), SnapshotOvertaken);
         drop(permit);
         assert!(gate.lock_records().is_some());
     }
@@ -412,7 +422,7 @@ mod tests {
     /// A snapshot that started during an append would not notice that those entries supersede it.
     #[tokio::test]
     async fn no_snapshot_begins_while_entries_are_appended() {
-        let gate = Arc::new(Gate::default());
+        let gate = Arc::new(ApplyGate::default());
         let appending = gate.begin_append(EntryIndex(9)).await;
         let beginning = gate.begin_snapshot(Term(1), EntryIndex(6));
         tokio::pin!(beginning);
@@ -425,9 +435,9 @@ mod tests {
     /// entries.
     #[tokio::test(start_paused = true)]
     async fn entries_are_appended_while_a_large_one_is_applied() {
-        let slow_work = Pace { sync: 0..=0, work: 1_000..=1_000 };
+        let slow_work = LatencyRanges { sync: 0..=0, work: 1_000..=1_000 };
         let _host = Host::new(0, Duration::ZERO, 1_000_000, slow_work).make_current();
-        let gate = Gate::default();
+        let gate = ApplyGate::default();
         let log = log_of(1);
         let applying = gate.apply(&log, EntryIndex(0), 100_000);
         tokio::pin!(applying);
@@ -444,7 +454,7 @@ mod tests {
     #[tokio::test]
     async fn the_thread_of_the_groups_does_not_wait_for_old_records() {
         let store = SimStore::new(ShardId(1));
-        let gate = Gate::default();
+        let gate = ApplyGate::default();
         let log = store.node_store().log(ShardId(1)).unwrap();
         let mut batch = WriteBatch::new();
         (0..100).for_each(|number: u32| _ = batch.set(number.to_be_bytes(), [0; 500]));
@@ -460,7 +470,7 @@ mod tests {
 
     #[tokio::test]
     async fn locked_records_delay_entries_and_snapshots() {
-        let gate = Arc::new(Gate::default());
+        let gate = Arc::new(ApplyGate::default());
         let log = log_of(3);
         let lock = gate.lock_records().unwrap();
         let applying = gate.apply(&log, EntryIndex(1), 1);
@@ -478,30 +488,30 @@ mod tests {
 
     #[tokio::test]
     async fn a_later_leader_replaces_the_snapshot_of_an_earlier_one() {
-        let gate = Arc::new(Gate::default());
+        let gate = Arc::new(ApplyGate::default());
         let permit = gate.begin_snapshot(Term(2), EntryIndex(2)).await.unwrap();
-        let mut outdated = Box::pin(permit.overtaken());
+        let mut outdated = Box::pin(permit.wait_until_overtaken());
         assert!(tokio::time::timeout(SHORT, &mut outdated).await.is_err());
         assert!(gate.begin_snapshot(Term(2), EntryIndex(2)).await.is_err());
         assert!(tokio::time::timeout(SHORT, &mut outdated).await.is_err());
         assert!(gate.begin_snapshot(Term(3), EntryIndex(2)).await.is_err());
         tokio::time::timeout(10 * SHORT, &mut outdated).await.unwrap();
-        assert_eq!(gate.snapshots(), None);
+        assert_eq!(gate.snapshot_count(), None);
         drop(outdated);
         drop(permit);
-        assert_eq!(gate.snapshots(), Some(1));
+        assert_eq!(gate.snapshot_count(), Some(1));
     }
 
     /// Without sealing, the shard's old and new groups could apply the same entries concurrently,
     /// and so apply older entries after newer ones.
     #[tokio::test]
     async fn a_sealed_gate_rejects_all_writes() {
-        let gate = Arc::new(Gate::default());
+        let gate = Arc::new(ApplyGate::default());
         let log = log_of(9);
         gate.apply(&log, EntryIndex(2), 1).await.unwrap();
         let permit = gate.begin_snapshot(Term(1), EntryIndex(6)).await.unwrap();
         gate.seal();
-        assert!(permit.write().await.is_err());
+        assert!(permit.lock_for_chunk().await.is_err());
         drop(permit);
         assert!(gate.begin_snapshot(Term(1), EntryIndex(6)).await.is_err());
         assert!(gate.apply(&log, EntryIndex(5), 1).await.is_err());

@@ -12,7 +12,7 @@ use aryavarth_raft::Payload;
 
 use crate::entry_log::EntryIndex;
 use crate::raft::entry::Entry;
-use crate::runtime::Moment;
+use crate::runtime::BootInstant;
 
 /// A speed sample is complete after this many write operations or after `SAMPLE_TIME`, whichever
 /// comes first.
@@ -47,7 +47,7 @@ pub(crate) struct Backlog {
 struct Stored {
     index: EntryIndex,
     effects: u64,
-    at: Moment,
+    at: BootInstant,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -73,13 +73,13 @@ pub(crate) struct BacklogMeter {
     /// The current speed sample. It already counts the operations being applied, but not yet their
     /// time.
     sample: Sample,
-    applying_since: Option<Moment>,
+    applying_since: Option<BootInstant>,
     /// The time per write operation in each of the last two samples, newest first.
     effect_times: [Duration; 2],
 }
 
 impl BacklogMeter {
-    pub fn push(&mut self, entries: &[Entry], at: Moment) {
+    pub fn push(&mut self, entries: &[Entry], at: BootInstant) {
         for entry in entries {
             if let Payload::Data(batch) = &entry.payload {
                 self.push_entry(entry.id.index, batch.len() as u64, at);
@@ -87,7 +87,7 @@ impl BacklogMeter {
         }
     }
 
-    pub fn push_entry(&mut self, index: EntryIndex, effects: u64, at: Moment) {
+    pub fn push_entry(&mut self, index: EntryIndex, effects: u64, at: BootInstant) {
         let is_long = self.entries.len() >= SINGLE_ENTRIES;
         match self.entries.back_mut().filter(|it| is_long && it.effects < SAMPLE_EFFECTS) {
             Some(last) => (last.index, last.effects) = (index, last.effects + effects),
@@ -103,7 +103,7 @@ impl BacklogMeter {
 
     /// Starts an apply step that extends at most to `last`, and may stop earlier to keep the
     /// estimate current. Returns the step's last entry and its number of write operations.
-    pub fn begin_step(&mut self, mut last: EntryIndex, now: Moment) -> (EntryIndex, u64) {
+    pub fn begin_step(&mut self, mut last: EntryIndex, now: BootInstant) -> (EntryIndex, u64) {
         let most = self.effects_in_sample_time().clamp(SAMPLE_EFFECTS, MAX_STEP);
         let mut effects = 0;
         for entry in self.entries.iter().take_while(move |entry| entry.index <= last) {
@@ -118,7 +118,7 @@ impl BacklogMeter {
         (last, effects)
     }
 
-    pub fn end_step(&mut self, last: EntryIndex, now: Moment) {
+    pub fn end_step(&mut self, last: EntryIndex, now: BootInstant) {
         let applied = self.entries.partition_point(|entry| entry.index <= last);
         let step = Sample {
             effects: self.entries.drain(..applied).map(|entry| entry.effects).sum(),
@@ -149,7 +149,7 @@ impl BacklogMeter {
     }
 
     /// Returns the estimated backlog, or `None` if the replica is keeping up easily.
-    pub fn estimate(&self, now: Moment) -> Option<Backlog> {
+    pub fn estimate(&self, now: BootInstant) -> Option<Backlog> {
         let running = self.sample.time + (now - self.applying_since.unwrap_or(now));
         let at_least = Sample { time: running, ..self.sample }.least_effect_time();
         // Use the faster of the last two samples, because a single slow one may be due to a process
@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn two_slow_steps_make_a_backlog_and_one_does_not() {
         let mut meter = BacklogMeter::default();
-        let mut now = Moment::now();
+        let mut now = BootInstant::now();
         let mut batch = WriteBatch::new();
         (0..200_u8).for_each(|key| _ = batch.set([key], ""));
         let payload = Payload::Data(Arc::new(batch));
@@ -199,7 +199,7 @@ mod tests {
         // Each step is given as its number of operations and its duration in milliseconds.
         for steps in [[(100, 0), (8, 250), (16, 500)], [(128, 0), (128, 0), (128, 4000)]] {
             let mut meter = BacklogMeter::default();
-            let mut now = Moment::now();
+            let mut now = BootInstant::now();
             for (index, (effects, _)) in (0..).zip(steps) {
                 meter.push_entry(EntryIndex(index), effects, now);
             }
@@ -216,7 +216,7 @@ mod tests {
     #[test]
     fn one_fast_effect_corrects_the_speed_of_two_huge_values() {
         let mut meter = BacklogMeter::default();
-        let mut now = Moment::now();
+        let mut now = BootInstant::now();
         for (index, micros, is_slow) in [(0, 200_000, false), (1, 200_000, true), (2, 5, false)] {
             meter.push_entry(EntryIndex(index), 1, now);
             meter.begin_step(EntryIndex(index), now);

@@ -20,7 +20,7 @@ use crate::entry_log::{EntryId, Term};
 use crate::raft::backlog::Backlog;
 use crate::raft::entry::Raft;
 use crate::raft::timing::{Timeout, Timing};
-use crate::runtime::Moment;
+use crate::runtime::BootInstant;
 use crate::security::identity::NodeId;
 
 /// The backlog towards which [`Backpressure`] steers a majority of the replicas.
@@ -37,26 +37,27 @@ const SATURATION: Timeout = Timeout::from_secs(1);
 
 /// Returns a replica's total lag if it exceeds the limit. `to_store` is the time that the replica
 /// needs to store the committed entries.
-pub(crate) fn behind(
+pub(crate) fn excessive_lag(
     to_store: Duration,
     backlog: Option<Backlog>,
     timing: Timing,
 ) -> Option<Duration> {
-    let lasting = backlog.filter(|backlog| backlog.age >= timing.of(MIN_AGE));
-    Some(to_store + lasting.unwrap_or_default().time).filter(|delay| *delay > timing.of(MAX_DELAY))
+    let lasting = backlog.filter(|backlog| backlog.age >= timing.scale(MIN_AGE));
+    Some(to_store + lasting.unwrap_or_default().time)
+        .filter(|delay| *delay > timing.scale(MAX_DELAY))
 }
 
 #[derive(Clone, Copy)]
 struct Round {
     goal: Option<EntryId>,
-    begun: Moment,
+    begun: BootInstant,
     /// The duration of the previous measurement round.
     previous: Duration,
 }
 
 /// Information about a follower's load, extracted from one of its responses.
 #[derive(Clone, Copy)]
-pub(crate) struct Feedback {
+pub(crate) struct FollowerFeedback {
     pub backlog: Option<Backlog>,
     /// The size of the entries in the acknowledged request, in bytes.
     pub bytes: u64,
@@ -65,26 +66,26 @@ pub(crate) struct Feedback {
 
 /// Measures the throughput at which a follower receives and stores entries.
 #[derive(Default)]
-struct Intake {
+struct ThroughputMeter {
     /// The start time of the current measurement period and the bytes acknowledged since then.
-    period: Option<(Moment, u64)>,
+    period: Option<(BootInstant, u64)>,
     /// The last measured throughput, in bytes per second.
     rate: Option<NonZeroU64>,
 }
 
 #[derive(Default)]
-pub(crate) struct Delays {
+pub(crate) struct ReplicationLag {
     term: Term,
     /// The current lag measurement for each follower that is missing committed entries.
     rounds: BTreeMap<NodeId, Round>,
     backlogs: BTreeMap<NodeId, Backlog>,
-    intakes: BTreeMap<NodeId, Intake>,
+    intakes: BTreeMap<NodeId, ThroughputMeter>,
     /// The followers that are about to shut down, with the time at which each last announced it.
-    stopping: BTreeMap<NodeId, Moment>,
+    stopping: BTreeMap<NodeId, BootInstant>,
     own_stop: bool,
 }
 
-impl Delays {
+impl ReplicationLag {
     pub fn expect_own_stop(&mut self) {
         self.own_stop = true;
     }
@@ -98,35 +99,45 @@ impl Delays {
     }
 
     /// Updates the lag measurements. Call this after `raft` has processed a response from `from`.
-    pub fn note(&mut self, raft: &Raft, from: NodeId, feedback: Feedback, timing: Timing) {
+    pub fn record_response(
+        &mut self,
+        raft: &Raft,
+        from: NodeId,
+        feedback: FollowerFeedback,
+        timing: Timing,
+    ) {
         if self.term != raft.term() {
-            *self = Delays { term: raft.term(), own_stop: self.own_stop, ..Delays::default() };
+            *self = ReplicationLag {
+                term: raft.term(),
+                own_stop: self.own_stop,
+                ..ReplicationLag::default()
+            };
         }
         if !self.is_current(raft) {
             return;
         }
-        let now = Moment::now();
+        let now = BootInstant::now();
         self.backlogs.remove(&from);
         self.backlogs.extend(feedback.backlog.map(|backlog| (from, backlog)));
-        self.stopping.retain(|node, at| *node != from && now - *at < timing.of(MAX_DELAY));
+        self.stopping.retain(|node, at| *node != from && now - *at < timing.scale(MAX_DELAY));
         self.stopping.extend(feedback.stopping.then_some((from, now)));
-        self.measure_intake(from, feedback.bytes, timing.of(SATURATION), now);
+        self.measure_intake(from, feedback.bytes, timing.scale(SATURATION), now);
         let members = raft.members().addresses();
         let goal = raft.last_committed();
         self.intakes.retain(|node, _| members.contains_key(node));
-        let lacks = |node: &NodeId| *node != raft.node() && raft.matched(*node) < goal;
+        let lacks = |node: &NodeId| *node != raft.node() && raft.last_matched_entry(*node) < goal;
         self.backlogs.retain(|node, _| members.contains_key(node));
         self.rounds.retain(|node, _| members.contains_key(node) && lacks(node));
         for node in members.keys().copied().filter(lacks) {
             let first = Round { goal, begun: now, previous: Duration::ZERO };
             let round = self.rounds.entry(node).or_insert(first);
-            if raft.matched(node) >= round.goal {
+            if raft.last_matched_entry(node) >= round.goal {
                 *round = Round { previous: now - round.begun, ..first };
             }
         }
     }
 
-    fn measure_intake(&mut self, node: NodeId, bytes: u64, saturation: Duration, now: Moment) {
+    fn measure_intake(&mut self, node: NodeId, bytes: u64, saturation: Duration, now: BootInstant) {
         if self.time_to_store(node) < saturation {
             // Keep the measured throughput while a shutdown is pending, because the follower would
             // fall behind again without throttling.
@@ -141,7 +152,7 @@ impl Delays {
             intake.period = Some((begun, sum));
             if now - begun >= saturation {
                 let rate = NonZeroU64::new((sum as f64 / (now - begun).as_secs_f64()) as u64);
-                *intake = Intake { period: Some((now, 0)), rate };
+                *intake = ThroughputMeter { period: Some((now, 0)), rate };
             }
         }
     }
@@ -156,13 +167,13 @@ impl Delays {
     }
 
     fn time_to_store(&self, node: NodeId) -> Duration {
-        let time = |round: &Round| round.previous.max(Moment::now() - round.begun);
+        let time = |round: &Round| round.previous.max(BootInstant::now() - round.begun);
         self.rounds.get(&node).map(time).unwrap_or_default()
     }
 
     /// Returns the lag of follower `node` if it exceeds the limit and this node is the leader.
-    pub fn of(&self, raft: &Raft, node: NodeId, timing: Timing) -> Option<Duration> {
-        behind(self.time_to_store(node), self.backlogs.get(&node).copied(), timing)
+    pub fn excessive_lag_of(&self, raft: &Raft, node: NodeId, timing: Timing) -> Option<Duration> {
+        excessive_lag(self.time_to_store(node), self.backlogs.get(&node).copied(), timing)
             .filter(|_| self.is_current(raft))
     }
 
@@ -184,14 +195,15 @@ impl Delays {
         }
         (backlog.is_some() || rate.is_some()).then(|| {
             let Backlog { time, effect_time, .. } = backlog.unwrap_or_default();
-            Backpressure { backlog: time, effect_time, rate, target: timing.of(TARGET_BACKLOG) }
+            Backpressure { backlog: time, effect_time, rate, target: timing.scale(TARGET_BACKLOG) }
         })
     }
 
     fn backlog_of_majority(&self, voters: &BTreeSet<NodeId>, timing: Timing) -> Option<Backlog> {
         // Exclude followers that are not receiving entries, because their backlog is empty even
         // though they do not help the quorum.
-        let receiving = voters.iter().filter(|it| self.time_to_store(**it) <= timing.of(MAX_DELAY));
+        let receiving =
+            voters.iter().filter(|it| self.time_to_store(**it) <= timing.scale(MAX_DELAY));
         let mut backlogs: Vec<_> = receiving.map(|it| self.backlogs.get(it).copied()).collect();
         backlogs.sort_unstable();
         backlogs.get(voters.len() / 2).copied().flatten()

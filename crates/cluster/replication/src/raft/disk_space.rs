@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aryavarth::{Claim, Fullness};
+use aryavarth::{DiskFullness, SpaceClaim};
 
-use crate::runtime::Moment;
+use crate::runtime::BootInstant;
 use crate::security::identity::NodeId;
 use crate::store::NodeStore;
 
 /// What a node reports about its disk in each answer to a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DiskReport {
-    pub fullness: Fullness,
+    pub fullness: DiskFullness,
     /// Bytes that fit after compaction without using the reserve.
     pub room_for_growth: u64,
     /// Bytes that fit after compaction, including the part of the reserve that removes may use.
@@ -23,24 +23,24 @@ impl DiskReport {
         let room = store.room();
         DiskReport {
             fullness: store.fullness(),
-            room_for_growth: room.after_compaction(Claim::Growth),
-            room_for_removes: room.after_compaction(Claim::Remove),
+            room_for_growth: room.after_compaction(SpaceClaim::Growth),
+            room_for_removes: room.after_compaction(SpaceClaim::Remove),
         }
     }
 
-    fn room(&self, claim: Claim) -> u64 {
-        if claim == Claim::Growth { self.room_for_growth } else { self.room_for_removes }
+    fn room(&self, claim: SpaceClaim) -> u64 {
+        if claim == SpaceClaim::Growth { self.room_for_growth } else { self.room_for_removes }
     }
 }
 
 /// The disk fullness that each follower last reported, with the send time of the request that it
 /// responded to.
 #[derive(Debug, Default)]
-pub(crate) struct DiskSpace(BTreeMap<NodeId, (Moment, DiskReport)>);
+pub(crate) struct DiskSpace(BTreeMap<NodeId, (BootInstant, DiskReport)>);
 
 impl DiskSpace {
     /// Records the disk fullness that `node` reported in response to a request sent at `sent`.
-    pub fn note(&mut self, node: NodeId, sent: Moment, report: DiskReport) {
+    pub fn record_fullness(&mut self, node: NodeId, sent: BootInstant, report: DiskReport) {
         let newest = self.0.entry(node).or_insert((sent, report));
         if newest.0 <= sent {
             *newest = (sent, report);
@@ -59,8 +59,8 @@ impl DiskSpace {
         &self,
         voters: &[BTreeSet<NodeId>],
         leader: (NodeId, DiskReport),
-        since: Moment,
-        claim: Claim,
+        since: BootInstant,
+        claim: SpaceClaim,
     ) -> u64 {
         let room = |node: &NodeId| match self.0.get(node) {
             _ if *node == leader.0 => Some(leader.1.room(claim)),
@@ -77,19 +77,23 @@ impl DiskSpace {
 
     /// Returns whether a majority of every voter set has ample disk space, according to the latest
     /// reports.
-    pub fn is_ample(&self, voters: &[BTreeSet<NodeId>], leader: (NodeId, Fullness)) -> bool {
+    pub fn has_ample_space(
+        &self,
+        voters: &[BTreeSet<NodeId>],
+        leader: (NodeId, DiskFullness),
+    ) -> bool {
         let is_ample = |node: &&NodeId| match **node == leader.0 {
-            true => leader.1 == Fullness::Ample,
-            false => self.0.get(node).is_none_or(|(_, disk)| disk.fullness == Fullness::Ample),
+            true => leader.1 == DiskFullness::Ample,
+            false => self.0.get(node).is_none_or(|(_, disk)| disk.fullness == DiskFullness::Ample),
         };
         voters.iter().all(|set| set.iter().filter(is_ample).count() * 2 > set.len())
     }
 
     /// Returns the disk fullness of the group as a whole.
     ///
-    /// The result is [`Fullness::Ample`] as long as a majority of every voter set has room for
+    /// The result is [`DiskFullness::Ample`] as long as a majority of every voter set has room for
     /// writes that grow the store. Otherwise, it is the state of the fullest disk, and at least
-    /// [`Fullness::Tight`]. Nodes that have not responded since `since` do not count towards the
+    /// [`DiskFullness::Tight`]. Nodes that have not responded since `since` do not count towards the
     /// majority.
     ///
     /// Disks of equal size fill up at about the same time. If one disk is full and no other has
@@ -98,24 +102,24 @@ impl DiskSpace {
     pub fn fullness(
         &self,
         voters: &[BTreeSet<NodeId>],
-        leader: (NodeId, Fullness),
-        since: Moment,
-    ) -> Fullness {
+        leader: (NodeId, DiskFullness),
+        since: BootInstant,
+    ) -> DiskFullness {
         let fullness = |node: &NodeId| match self.0.get(node) {
             _ if *node == leader.0 => Some(leader.1),
             Some((sent, report)) => (*sent >= since).then_some(report.fullness),
-            None => Some(Fullness::Ample),
+            None => Some(DiskFullness::Ample),
         };
         let can_grow = voters.iter().all(|set| {
             let all = || set.iter().filter_map(fullness);
-            let takers = all().filter(|disk| *disk < Fullness::Tight).count();
-            let is_any_ample = all().any(|disk| disk == Fullness::Ample);
+            let takers = all().filter(|disk| *disk < DiskFullness::Tight).count();
+            let is_any_ample = all().any(|disk| disk == DiskFullness::Ample);
             takers == all().count() || (takers * 2 > set.len() && is_any_ample)
         });
         if can_grow {
-            return Fullness::Ample;
+            return DiskFullness::Ample;
         }
-        voters.iter().flatten().filter_map(fullness).fold(Fullness::Tight, Fullness::max)
+        voters.iter().flatten().filter_map(fullness).fold(DiskFullness::Tight, DiskFullness::max)
     }
 }
 
@@ -125,33 +129,33 @@ mod tests {
 
     use super::*;
 
-    fn report(fullness: Fullness, room: u64) -> DiskReport {
+    fn report(fullness: DiskFullness, room: u64) -> DiskReport {
         DiskReport { fullness, room_for_growth: room, room_for_removes: room + 5 }
     }
 
     #[test]
     fn an_entry_must_fit_on_a_majority_of_responsive_voters() {
-        let start = Moment::now();
+        let start = BootInstant::now();
         let later = start + Duration::from_secs(5);
         let voters = [BTreeSet::from([1, 2, 3].map(NodeId))];
-        let leader = (NodeId(1), report(Fullness::Ample, 300));
+        let leader = (NodeId(1), report(DiskFullness::Ample, 300));
         let mut disks = DiskSpace::default();
-        assert_eq!(disks.room(&voters, leader, start, Claim::Growth), 300);
-        disks.note(NodeId(2), start, report(Fullness::Ample, 200));
-        disks.note(NodeId(3), later, report(Fullness::Ample, 100));
-        assert_eq!(disks.room(&voters, leader, start, Claim::Growth), 200);
-        assert_eq!(disks.room(&voters, leader, start, Claim::Remove), 205);
-        assert_eq!(disks.room(&voters, leader, later, Claim::Growth), 100, "node 2 is silent");
+        assert_eq!(disks.room(&voters, leader, start, SpaceClaim::Growth), 300);
+        disks.record_fullness(NodeId(2), start, report(DiskFullness::Ample, 200));
+        disks.record_fullness(NodeId(3), later, report(DiskFullness::Ample, 100));
+        assert_eq!(disks.room(&voters, leader, start, SpaceClaim::Growth), 200);
+        assert_eq!(disks.room(&voters, leader, start, SpaceClaim::Remove), 205);
+        assert_eq!(disks.room(&voters, leader, later, SpaceClaim::Growth), 100, "node 2 is silent");
     }
 
     #[test]
     fn stores_grow_while_a_majority_has_space_and_equal_disks_stop_together() {
-        use Fullness::{Ample, Backlogged, Full, Nearly, Tight};
-        let start = Moment::now();
-        let of_group = |own, others: [Fullness; 2]| {
+        use DiskFullness::{Ample, Backlogged, Full, Nearly, Tight};
+        let start = BootInstant::now();
+        let of_group = |own, others: [DiskFullness; 2]| {
             let mut disks = DiskSpace::default();
-            disks.note(NodeId(2), start, report(others[0], 0));
-            disks.note(NodeId(3), start, report(others[1], 0));
+            disks.record_fullness(NodeId(2), start, report(others[0], 0));
+            disks.record_fullness(NodeId(3), start, report(others[1], 0));
             disks.fullness(&[BTreeSet::from([1, 2, 3].map(NodeId))], (NodeId(1), own), start)
         };
         assert_eq!(of_group(Ample, [Ample, Ample]), Ample);
@@ -168,8 +172,8 @@ mod tests {
             Ample,
             "no follower has answered yet"
         );
-        disks.note(NodeId(2), start, report(Ample, 0));
-        disks.note(NodeId(3), start + Duration::from_secs(9), report(Full, 0));
+        disks.record_fullness(NodeId(2), start, report(Ample, 0));
+        disks.record_fullness(NodeId(3), start + Duration::from_secs(9), report(Full, 0));
         let later = start + Duration::from_secs(5);
         assert_eq!(
             disks.fullness(&three, (NodeId(1), Ample), later),

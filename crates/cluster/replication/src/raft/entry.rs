@@ -7,28 +7,28 @@ use aryavarth::WriteBatch;
 use aryavarth_raft::Payload;
 
 use crate::entry_log::{LoggedEntry, LoggedPayload};
-use crate::raft::membership::{self, Malformed};
+use crate::raft::membership::{self, MalformedMembership};
 
 pub(crate) type Entry = aryavarth_raft::Entry<Arc<WriteBatch>>;
-pub(crate) type Outgoing = aryavarth_raft::Outgoing<Arc<WriteBatch>>;
+pub(crate) type Outgoing = aryavarth_raft::OutgoingRequest<Arc<WriteBatch>>;
 pub(crate) type Raft = aryavarth_raft::Raft<Arc<WriteBatch>>;
 pub(crate) type Request = aryavarth_raft::Request<Arc<WriteBatch>>;
 pub(crate) type Write = aryavarth_raft::Write<Arc<WriteBatch>>;
 
 /// Number of key and value bytes that take about as long to write or verify as one write operation
 /// takes to apply.
-const BYTES_OF_AN_EFFECT: u64 = 4 << 10;
+const BYTES_PER_EFFECT: u64 = 4 << 10;
 
 /// Estimates the cost of writing or applying an entry, in units of one write operation.
-pub(crate) fn work_of(entry: &Entry) -> usize {
+pub(crate) fn entry_cost(entry: &Entry) -> usize {
     match &entry.payload {
-        Payload::Data(batch) => batch.len() + (batch.bytes() / BYTES_OF_AN_EFFECT) as usize,
+        Payload::Data(batch) => batch.len() + (batch.bytes() / BYTES_PER_EFFECT) as usize,
         Payload::NoOp | Payload::Members(_) => 0,
     }
 }
 
 /// Returns the approximate size of an entry in a network message, in bytes.
-pub(crate) fn weight(entry: &Entry) -> u64 {
+pub(crate) fn approximate_size(entry: &Entry) -> u64 {
     match &entry.payload {
         Payload::Data(batch) => 64 + batch.bytes(),
         Payload::NoOp => 64,
@@ -36,7 +36,7 @@ pub(crate) fn weight(entry: &Entry) -> u64 {
     }
 }
 
-pub(crate) fn from_log(logged: LoggedEntry) -> Result<Entry, Malformed> {
+pub(crate) fn from_log(logged: LoggedEntry) -> Result<Entry, MalformedMembership> {
     let payload = match logged.payload {
         LoggedPayload::NoOp => Payload::NoOp,
         LoggedPayload::Effects(batch) => Payload::Data(Arc::new(batch)),

@@ -12,13 +12,13 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_raft::{Idle, Renewal, Time};
+use aryavarth_raft::{IdleMember, LeaseRenewal, Time};
 use parking_lot::Mutex;
 
 use crate::entry_log::{EntryId, ShardId};
 use crate::raft::disk_space::DiskReport;
 use crate::raft::lease::SharedLease;
-use crate::raft::state::State;
+use crate::raft::state::ReplicaState;
 use crate::security::identity::NodeId;
 
 /// Identifies a period during which all groups on a node remain idle and no follower fails or comes
@@ -36,14 +36,20 @@ pub(crate) struct IdleGroups(Arc<Mutex<Table>>);
 
 #[derive(Default)]
 struct Table {
-    groups: BTreeMap<ShardId, (Idle, Arc<SharedLease>)>,
+    groups: BTreeMap<ShardId, (IdleMember, Arc<SharedLease>)>,
     /// The disk fullness that each follower last reported.
     disks: BTreeMap<NodeId, DiskReport>,
     period: IdlePeriod,
 }
 
 impl IdleGroups {
-    pub fn enter(&self, shard: ShardId, state: &mut State, idle: Idle, lease: &Arc<SharedLease>) {
+    pub fn mark_idle(
+        &self,
+        shard: ShardId,
+        state: &mut ReplicaState,
+        idle: IdleMember,
+        lease: &Arc<SharedLease>,
+    ) {
         let mut table = self.0.lock();
         table.period.0 += 1;
         let before = table.groups.insert(shard, (idle, Arc::clone(lease)));
@@ -52,13 +58,13 @@ impl IdleGroups {
     }
 
     /// Brings the state of an idle replica up to date.
-    pub fn update(&self, shard: ShardId, state: &mut State) {
+    pub fn update(&self, shard: ShardId, state: &mut ReplicaState) {
         if state.is_idle {
             self.0.lock().update(shard, state);
         }
     }
 
-    pub fn wake(&self, shard: ShardId, state: &mut State) {
+    pub fn wake(&self, shard: ShardId, state: &mut ReplicaState) {
         if std::mem::take(&mut state.is_idle) {
             let mut table = self.0.lock();
             table.update(shard, state);
@@ -86,7 +92,7 @@ impl IdleGroups {
         let mut due = DueRenewals::new();
         for (shard, (idle, _)) in groups {
             for contact in idle.contacts() {
-                due.entry(contact.node).or_default().push((*shard, idle.last()));
+                due.entry(contact.node).or_default().push((*shard, idle.last_entry_id()));
                 if contact.seen_at.is_some_and(|at| notable.contains(&now.0.saturating_sub(at.0))) {
                     period.0 += 1;
                 }
@@ -96,15 +102,15 @@ impl IdleGroups {
         due
     }
 
-    /// Calls [`Idle::renew`] for `shard`. Returns false if the replica is not idle or rejects the
+    /// Calls [`IdleMember::renew`] for `shard`. Returns false if the replica is not idle or rejects the
     /// renewal.
-    pub fn renew(&self, shard: ShardId, renewal: Renewal, now: Time) -> bool {
+    pub fn renew(&self, shard: ShardId, renewal: LeaseRenewal, now: Time) -> bool {
         self.0.lock().groups.get_mut(&shard).is_some_and(|(idle, _)| idle.renew(renewal, now))
     }
 
-    /// Calls [`Idle::renewed`] for a shard and publishes the extended lease. Returns false if the
+    /// Calls [`IdleMember::record_renewal_ack`] for a shard and publishes the extended lease. Returns false if the
     /// replica is not idle or must wake up.
-    pub fn renewed(
+    pub fn record_renewal_ack(
         &self,
         (shard, last): (ShardId, EntryId),
         by: NodeId,
@@ -113,29 +119,29 @@ impl IdleGroups {
     ) -> bool {
         let mut table = self.0.lock();
         let Some((idle, lease)) = table.groups.get_mut(&shard) else { return false };
-        let stays = idle.renewed(by, last, sent, now);
-        lease.set(idle.lease().map(|until| (idle.last().term, until)));
+        let stays = idle.record_renewal_ack(by, last, sent, now);
+        lease.set(idle.lease_expiry().map(|until| (idle.last_entry_id().term, until)));
         stays
     }
 
-    pub fn note_disk(&self, node: NodeId, report: DiskReport) {
+    pub fn record_fullness(&self, node: NodeId, report: DiskReport) {
         self.0.lock().disks.insert(node, report);
     }
 
     /// Returns the current idle period, or `None` unless exactly `groups` groups are idle.
-    pub fn period(&self, groups: usize) -> Option<IdlePeriod> {
+    pub fn idle_period(&self, groups: usize) -> Option<IdlePeriod> {
         let table = self.0.lock();
         (table.groups.len() == groups).then_some(table.period)
     }
 }
 
 impl Table {
-    fn update(&self, shard: ShardId, state: &mut State) {
+    fn update(&self, shard: ShardId, state: &mut ReplicaState) {
         let (idle, _) = &self.groups[&shard];
-        state.raft.absorb(idle);
+        state.raft.merge_idle_state(idle);
         for contact in idle.contacts() {
             if let Some((sent, report)) = contact.promised_at.zip(self.disks.get(&contact.node)) {
-                state.disk_space.note(contact.node, sent.into(), *report);
+                state.disk_space.record_fullness(contact.node, sent.into(), *report);
             }
         }
     }

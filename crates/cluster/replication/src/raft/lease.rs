@@ -11,7 +11,7 @@ use aryavarth_raft::Time;
 use parking_lot::RwLock;
 
 use crate::entry_log::Term;
-use crate::runtime::Moment;
+use crate::runtime::BootInstant;
 use crate::signal::Signal;
 
 /// A period during which no other node can become leader. Check that it is valid both before and
@@ -20,13 +20,13 @@ use crate::signal::Signal;
 pub struct Lease {
     /// The term in which this node is the leader.
     pub term: Term,
-    pub until: Moment,
+    pub until: BootInstant,
 }
 
 impl Lease {
     /// Returns whether the lease has not yet expired.
     pub fn is_valid(&self) -> bool {
-        Moment::now() < self.until
+        BootInstant::now() < self.until
     }
 }
 
@@ -44,7 +44,7 @@ impl SharedLease {
         SharedLease { newest: RwLock::default(), length, signal: OnceLock::new() }
     }
 
-    pub fn announce_to(&self, signal: Arc<Signal>) {
+    pub fn set_signal(&self, signal: Arc<Signal>) {
         let _ = self.signal.set(signal);
     }
 
@@ -53,9 +53,9 @@ impl SharedLease {
             let old = std::mem::replace(&mut *self.newest.write(), lease);
             if let Some(signal) = self.signal.get()
                 && lease.is_some()
-                && old.is_none_or(|(_, until)| Moment::from(until) <= Moment::now())
+                && old.is_none_or(|(_, until)| BootInstant::from(until) <= BootInstant::now())
             {
-                signal.announce();
+                signal.notify_change();
             }
         }
     }
@@ -66,8 +66,8 @@ impl SharedLease {
         // expired by the next `set`.
         let newest = self.newest.read();
         let (term, until) = (*newest)?;
-        let now = Moment::now();
-        let until = Moment::from(until).min(now + self.length);
+        let now = BootInstant::now();
+        let until = BootInstant::from(until).min(now + self.length);
         (now < until).then_some(Lease { term, until })
     }
 }

@@ -22,11 +22,11 @@ use crate::raft::replica::Replica;
 
 /// A random identifier for a no-op log entry at which replicas pause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Mark(pub u64);
+pub struct LogMark(pub u64);
 
-impl Mark {
+impl LogMark {
     /// Returns the write batch for the mark's log entry, which deletes a key that never exists.
-    pub fn effects(self) -> Arc<WriteBatch> {
+    pub fn to_write_batch(self) -> Arc<WriteBatch> {
         let mut effects = WriteBatch::new();
         effects.remove(self.key());
         Arc::new(effects)
@@ -39,7 +39,7 @@ impl Mark {
 
 /// The marker entries at which a replica has been asked to pause.
 #[derive(Default)]
-pub(crate) struct Marks(Mutex<Vec<Expected>>);
+pub(crate) struct ExpectedMarks(Mutex<Vec<Expected>>);
 
 struct Expected {
     key: Vec<u8>,
@@ -49,8 +49,8 @@ struct Expected {
     reached: oneshot::Sender<(EntryIndex, RecordsLock)>,
 }
 
-impl Marks {
-    pub fn note_appended(&self, entries: &[Entry]) {
+impl ExpectedMarks {
+    pub fn record_appended(&self, entries: &[Entry]) {
         let mut all = self.0.lock();
         all.retain(|expected| !expected.reached.is_closed());
         for Expected { key, entry, .. } in all.iter_mut().filter(|it| it.entry.is_none()) {
@@ -64,7 +64,7 @@ impl Marks {
 
     /// Shortens the range `start..end` so that an apply step stops right after the first expected
     /// mark, and returns the new end.
-    pub fn limit(&self, start: EntryIndex, end: EntryIndex) -> EntryIndex {
+    pub fn limit_apply_range(&self, start: EntryIndex, end: EntryIndex) -> EntryIndex {
         let all = self.0.lock();
         let ends = all.iter().filter_map(|it| Some(it.entry?.index.next()));
         ends.filter(|end| *end > start).fold(end, Ord::min)
@@ -72,7 +72,7 @@ impl Marks {
 
     /// Notifies the callers waiting for a mark at `last`. Call this after applying `last` and
     /// before applying the next entry.
-    pub fn note_applied(&self, replica: &Replica, last: EntryIndex) {
+    pub fn record_applied(&self, replica: &Replica, last: EntryIndex) {
         let is_passed = |it: &mut Expected| it.entry.is_some_and(|entry| entry.index <= last);
         let passed: Vec<Expected> = self.0.lock().extract_if(.., is_passed).collect();
         for expected in passed {
@@ -89,7 +89,7 @@ impl Group {
     /// Registers interest in a mark that has not been proposed yet. The receiver yields the mark's
     /// index and a lock that keeps it the last applied entry. There is no guarantee that a value
     /// ever arrives.
-    pub fn expect_mark(&self, mark: Mark) -> oneshot::Receiver<(EntryIndex, RecordsLock)> {
+    pub fn expect_mark(&self, mark: LogMark) -> oneshot::Receiver<(EntryIndex, RecordsLock)> {
         let (reached, receiver) = oneshot::channel();
         self.replica().marks.0.lock().push(Expected { key: mark.key(), entry: None, reached });
         receiver

@@ -22,7 +22,7 @@ const VERSION: u8 = 1;
 pub(crate) const MAX_LENGTH: usize = 32 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Malformed {
+pub(crate) enum MalformedMembership {
     #[error("a newer release wrote this configuration (version {0})")]
     Version(u8),
     #[error("the configuration has a wrong length")]
@@ -33,9 +33,9 @@ pub(crate) enum Malformed {
     Voters,
 }
 
-impl From<TryGetError> for Malformed {
-    fn from(_: TryGetError) -> Malformed {
-        Malformed::Length
+impl From<TryGetError> for MalformedMembership {
+    fn from(_: TryGetError) -> MalformedMembership {
+        MalformedMembership::Length
     }
 }
 
@@ -43,45 +43,45 @@ impl From<TryGetError> for Malformed {
 #[error(
     "the configuration is too large: maximum {MAX_LENGTH} bytes, and 255 bytes for each address"
 )]
-pub(crate) struct TooLarge;
+pub(crate) struct MembershipTooLarge;
 
-pub(crate) fn encode(membership: &Membership) -> Result<Vec<u8>, TooLarge> {
+pub(crate) fn encode(membership: &Membership) -> Result<Vec<u8>, MembershipTooLarge> {
     let mut bytes = vec![VERSION];
     let members = membership.addresses();
     bytes.extend(count16(members.len())?);
     for (node, address) in members {
-        let length = u8::try_from(address.len()).map_err(|_| TooLarge)?;
+        let length = u8::try_from(address.len()).map_err(|_| MembershipTooLarge)?;
         bytes.extend(node.0.to_le_bytes());
         bytes.push(length);
         bytes.extend(address.as_bytes());
     }
     let sets = membership.voter_sets();
-    bytes.push(u8::try_from(sets.len()).map_err(|_| TooLarge)?);
+    bytes.push(u8::try_from(sets.len()).map_err(|_| MembershipTooLarge)?);
     for voters in sets {
         bytes.extend(count16(voters.len())?);
         for node in voters {
             bytes.extend(node.0.to_le_bytes());
         }
     }
-    if bytes.len() > MAX_LENGTH { Err(TooLarge) } else { Ok(bytes) }
+    if bytes.len() > MAX_LENGTH { Err(MembershipTooLarge) } else { Ok(bytes) }
 }
 
-fn count16(count: usize) -> Result<[u8; 2], TooLarge> {
-    u16::try_from(count).map(u16::to_le_bytes).map_err(|_| TooLarge)
+fn count16(count: usize) -> Result<[u8; 2], MembershipTooLarge> {
+    u16::try_from(count).map(u16::to_le_bytes).map_err(|_| MembershipTooLarge)
 }
 
-pub(crate) fn decode(bytes: &[u8]) -> Result<Membership, Malformed> {
+pub(crate) fn decode(bytes: &[u8]) -> Result<Membership, MalformedMembership> {
     let mut rest = bytes;
     match rest.try_get_u8()? {
         VERSION => {}
-        other => return Err(Malformed::Version(other)),
+        other => return Err(MalformedMembership::Version(other)),
     }
     let mut members = BTreeMap::new();
     for _ in 0..rest.try_get_u16_le()? {
         let node = NodeId(rest.try_get_u64_le()?);
         let length = rest.try_get_u8()?;
-        let address = rest.split_off(..usize::from(length)).ok_or(Malformed::Length)?;
-        let address = std::str::from_utf8(address).map_err(|_| Malformed::Address)?;
+        let address = rest.split_off(..usize::from(length)).ok_or(MalformedMembership::Length)?;
+        let address = std::str::from_utf8(address).map_err(|_| MalformedMembership::Address)?;
         members.insert(node, address.to_owned());
     }
     let sets = rest.try_get_u8()?;
@@ -94,12 +94,12 @@ pub(crate) fn decode(bytes: &[u8]) -> Result<Membership, Malformed> {
         config.push(voters);
     }
     if !rest.is_empty() {
-        return Err(Malformed::Length);
+        return Err(MalformedMembership::Length);
     }
     if config.is_empty() && members.is_empty() {
         return Ok(Membership::default());
     }
-    Membership::new(config, members).map_err(|_| Malformed::Voters)
+    Membership::new(config, members).map_err(|_| MalformedMembership::Voters)
 }
 
 #[cfg(test)]
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_these() {
+    fn encoding_matches_the_documented_layout() {
         let bytes = encode(&group(&[&[1]], &[(1, "a:1"), (2, "")])).unwrap();
         let mut expected = vec![1, 2, 0];
         expected.extend([1, 0, 0, 0, 0, 0, 0, 0, 3, b'a', b':', b'1']);
@@ -137,32 +137,32 @@ mod tests {
     #[test]
     fn malformed_bytes_are_refused_with_the_cause() {
         let good = encode(&group(&[&[1]], &[(1, "a:1")])).unwrap();
-        assert_eq!(decode(&[2]), Err(Malformed::Version(2)));
-        assert_eq!(decode(&good[..good.len() - 1]), Err(Malformed::Length));
-        assert_eq!(decode(&[&good[..], &[0]].concat()), Err(Malformed::Length));
+        assert_eq!(decode(&[2]), Err(MalformedMembership::Version(2)));
+        assert_eq!(decode(&good[..good.len() - 1]), Err(MalformedMembership::Length));
+        assert_eq!(decode(&[&good[..], &[0]].concat()), Err(MalformedMembership::Length));
         let mut bad = good.clone();
         bad[12] = 0xff;
-        assert_eq!(decode(&bad), Err(Malformed::Address));
+        assert_eq!(decode(&bad), Err(MalformedMembership::Address));
         let mut bad = good;
         let voter = bad.len() - 8;
         bad[voter] = 7;
-        assert_eq!(decode(&bad), Err(Malformed::Voters));
+        assert_eq!(decode(&bad), Err(MalformedMembership::Voters));
     }
 
     #[test]
     fn an_address_that_does_not_fit_is_refused() {
         let long = "x".repeat(256);
-        assert_eq!(encode(&group(&[&[1]], &[(1, &long)])), Err(TooLarge));
+        assert_eq!(encode(&group(&[&[1]], &[(1, &long)])), Err(MembershipTooLarge));
     }
 
     proptest! {
         #[test]
-        fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn decoding_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let _ = decode(&bytes);
         }
 
         #[test]
-        fn no_bytes_after_a_good_start_make_it_panic(
+        fn decoding_arbitrary_bytes_after_a_valid_version_never_panics(
             mut bytes in proptest::collection::vec(0_u8..4, 0..100),
         ) {
             bytes.insert(0, VERSION);

@@ -12,33 +12,36 @@ use crate::raft::entry::Raft;
 /// The oldest needed log index, as last reported by a leader. Until the first report arrives, all
 /// entries are considered needed.
 #[derive(Debug, Default)]
-pub(crate) struct Needed(AtomicU64);
+pub(crate) struct FirstNeededIndex(AtomicU64);
 
-impl Needed {
-    pub fn note_report(&self, first_needed: Option<u64>) {
+impl FirstNeededIndex {
+    pub fn record_report(&self, first_needed: Option<u64>) {
         if let Some(index) = first_needed {
             self.0.store(index, Ordering::Relaxed);
         }
     }
 
-    pub fn first(&self, raft: &Raft) -> EntryIndex {
-        EntryIndex(report(raft).unwrap_or_else(|| self.0.load(Ordering::Relaxed)))
+    pub fn first_needed_index(&self, raft: &Raft) -> EntryIndex {
+        EntryIndex(
+            first_needed_by_followers(raft).unwrap_or_else(|| self.0.load(Ordering::Relaxed)),
+        )
     }
 }
 
 /// Computes the oldest log index that a follower may still need. Returns `None` if this node is not
 /// the leader.
-pub(crate) fn report(raft: &Raft) -> Option<u64> {
+pub(crate) fn first_needed_by_followers(raft: &Raft) -> Option<u64> {
     raft.leader().filter(|leader| *leader == raft.node())?;
     let after = |id: Option<EntryId>| id.map_or(0, |id| id.index.0 + 1);
     let followers = raft.members().addresses().keys().filter(|node| **node != raft.node());
-    let purged = raft.log().purged();
+    let purged = raft.log().last_purged();
     let can_use_log = |matched: &Option<EntryId>| match matched {
         Some(_) => *matched >= purged,
         // The log of a follower that has not responded to this leader could end anywhere before the
         // current term.
         None => purged.is_none_or(|purged| purged.term < raft.term()),
     };
-    let needed = followers.map(|node| raft.matched(*node)).filter(can_use_log).map(after);
+    let needed =
+        followers.map(|node| raft.last_matched_entry(*node)).filter(can_use_log).map(after);
     Some(needed.min().unwrap_or(after(raft.log().last())))
 }

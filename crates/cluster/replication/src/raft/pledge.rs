@@ -8,18 +8,23 @@
 //! The new replica does not have the entries that the old one acknowledged, but a candidate that is
 //! unaware of the removal still treats it as the old voter. With its vote, the candidate could win
 //! a majority of an outdated configuration and roll back committed entries. To prevent this, the
-//! engine retains a [`Pledge`] containing the old replica's last vote and last entry id.
+//! engine retains a [`PriorReplicaState`] containing the old replica's last vote and last entry id.
 
-use aryavarth::Pledge;
-use aryavarth_raft::{Body, Choice, Response, Vote};
+use aryavarth::PriorReplicaState;
+use aryavarth_raft::{RequestBody, Response, Vote, VoteChoice};
 
 use crate::entry_log::{EntryLog, Term};
 use crate::raft::entry::Request;
 use crate::raft::vote;
 
 /// Returns a rejection if this node's previous replica of the shard would have rejected `request`.
-pub(crate) fn refusal(pledge: &Pledge, request: &Request) -> Option<Response> {
-    let Body::Vote { last, .. } = request.body else { return outdated(pledge, request.term) };
+pub(crate) fn rejection_for_request(
+    pledge: &PriorReplicaState,
+    request: &Request,
+) -> Option<Response> {
+    let RequestBody::Vote { last, .. } = request.body else {
+        return rejection_for_term(pledge, request.term);
+    };
     let given = vote::decode(&pledge.vote).unwrap_or_default();
     if !given.allows(request.term, request.from) {
         return Some(Response::Outdated(given.term));
@@ -29,18 +34,18 @@ pub(crate) fn refusal(pledge: &Pledge, request: &Request) -> Option<Response> {
 
 /// Returns a rejection for a leader of `term` if the previous replica had seen a later term.
 /// Otherwise, that leader could gain a majority of an outdated configuration.
-pub(crate) fn outdated(pledge: &Pledge, term: Term) -> Option<Response> {
+pub(crate) fn rejection_for_term(pledge: &PriorReplicaState, term: Term) -> Option<Response> {
     let given = vote::decode(&pledge.vote)?;
     (term < given.term).then_some(Response::Outdated(given.term))
 }
 
 /// Carries forward the newest vote cast by any of this node's replicas of the shard. Call this
 /// before removing a replica.
-pub(crate) fn renew(log: &dyn EntryLog) -> aryavarth::Result<()> {
+pub(crate) fn carry_forward_vote(log: &dyn EntryLog) -> aryavarth::Result<()> {
     let state = log.state();
     let own = state.vote.as_deref().and_then(vote::decode);
     let earlier = state.pledge.and_then(|pledge| vote::decode(&pledge.vote));
-    let rank = |vote: Vote| (vote.term, vote.choice != Choice::Open);
+    let rank = |vote: Vote| (vote.term, vote.choice != VoteChoice::Open);
     match earlier {
         Some(earlier) if own.is_none_or(|own| rank(own) < rank(earlier)) => {
             log.save_vote(&vote::encode(earlier))
@@ -52,24 +57,27 @@ pub(crate) fn renew(log: &dyn EntryLog) -> aryavarth::Result<()> {
 #[cfg(test)]
 mod tests {
     use aryavarth::EntryId;
-    use aryavarth_raft::Ballot;
+    use aryavarth_raft::ElectionKind;
 
     use super::*;
     use crate::security::identity::NodeId;
 
     fn request(term: u64, node: u64, last: Option<(u64, u64)>) -> Request {
         let last = last.map(|(term, index)| EntryId::new(term, index));
-        let body = Body::Vote { ballot: Ballot::Vote, last, committed: None };
+        let body = RequestBody::Vote { ballot: ElectionKind::Vote, last, committed: None };
         Request { from: NodeId(node), term: Term(term), lease: std::time::Duration::ZERO, body }
     }
 
     #[test]
     fn a_new_replica_votes_as_the_old_one_would_have() {
-        let vote = Vote { term: Term(5), choice: Choice::Candidate(NodeId(1)) };
+        let vote = Vote { term: Term(5), choice: VoteChoice::Candidate(NodeId(1)) };
         let vote = vote::encode(vote).to_vec();
-        let pledge =
-            Pledge { vote, last: Some(EntryId::new(5, 90)), until: aryavarth::Sequence(0) };
-        let forbidden = |request| refusal(&pledge, &request).is_some();
+        let pledge = PriorReplicaState {
+            vote,
+            last: Some(EntryId::new(5, 90)),
+            until: aryavarth::Sequence(0),
+        };
+        let forbidden = |request| rejection_for_request(&pledge, &request).is_some();
         assert!(forbidden(request(6, 2, Some((5, 89)))), "it has less");
         assert!(forbidden(request(6, 2, None)), "it has nothing");
         assert!(forbidden(request(4, 1, Some((5, 90)))), "the term is over");
@@ -77,8 +85,11 @@ mod tests {
         assert!(!forbidden(request(5, 1, Some((5, 90)))));
         assert!(!forbidden(request(6, 2, Some((5, 90)))));
         assert!(!forbidden(request(6, 2, Some((6, 3)))), "what it has is of a later leader");
-        assert_eq!(refusal(&Pledge::default(), &request(1, 2, None)), None);
-        assert_eq!(outdated(&pledge, Term(4)), Some(Response::Outdated(Term(5))));
-        assert_eq!(outdated(&pledge, Term(5)), None);
+        assert_eq!(
+            rejection_for_request(&PriorReplicaState::default(), &request(1, 2, None)),
+            None
+        );
+        assert_eq!(rejection_for_term(&pledge, Term(4)), Some(Response::Outdated(Term(5))));
+        assert_eq!(rejection_for_term(&pledge, Term(5)), None);
     }
 }

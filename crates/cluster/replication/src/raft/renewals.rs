@@ -6,52 +6,52 @@
 
 use std::time::Duration;
 
-use aryavarth_raft::{Renewal, Time};
+use aryavarth_raft::{LeaseRenewal, Time};
 
 use crate::entry_log::{EntryId, ShardId};
-use crate::network::listener::{Listener, ServedReplicas};
+use crate::network::listener::{PeerService, ServedReplicas};
 use crate::network::wire;
 use crate::proto::{self, answer, request};
 use crate::raft::idle::IdleGroups;
 use crate::raft::replica::NodeContext;
 use crate::raft::timing::Timing;
-use crate::runtime::Moment;
+use crate::runtime::BootInstant;
 use crate::security::identity::NodeId;
 
 /// Maximum number of renewals per request, which is the width of the bitmask in the response.
-const TOGETHER: usize = u64::BITS as usize;
+const MAX_RENEWALS_PER_REQUEST: usize = u64::BITS as usize;
 /// Number of lease periods after which a follower's silence has passed every threshold that affects
 /// the reported status.
 const NOTABLE_LEASES: u32 = 8;
 
 /// Sends the lease renewals for all idle groups that this node leads.
 #[derive(Clone)]
-pub(crate) struct Renewer {
+pub(crate) struct LeaseRenewer {
     node: NodeId,
     pub timing: Timing,
     pub served: ServedReplicas,
     pub idle: IdleGroups,
 }
 
-impl Renewer {
-    pub fn new(context: &NodeContext, served: &ServedReplicas) -> Renewer {
+impl LeaseRenewer {
+    pub fn new(context: &NodeContext, served: &ServedReplicas) -> LeaseRenewer {
         let node = context.node;
         let timing = context.timing;
-        Renewer { node, timing, served: served.clone(), idle: context.idle.clone() }
+        LeaseRenewer { node, timing, served: served.clone(), idle: context.idle.clone() }
     }
 
     pub fn send_all(&self) {
-        let sent = Time::from(Moment::now());
+        let sent = Time::from(BootInstant::now());
         let lease = self.timing.lease();
         for (to, due) in self.idle.due_renewals(sent, lease / 2..lease * NOTABLE_LEASES) {
             let peer = due.iter().find_map(|(shard, _)| self.served.get(*shard)?.peer(to));
             let Some(peer) = peer else { continue };
-            for groups in due.chunks(TOGETHER).map(<[_]>::to_vec) {
+            for groups in due.chunks(MAX_RENEWALS_PER_REQUEST).map(<[_]>::to_vec) {
                 let request = self.request(&groups);
                 let renewer = self.clone();
                 let on_answer = move |answer: Option<proto::Answer>| {
                     if let Some(answer) = answer {
-                        renewer.note_answer(to, &groups, sent, &answer);
+                        renewer.handle_response(to, &groups, sent, &answer);
                     }
                 };
                 peer.urgent.send(request, Box::new(on_answer));
@@ -73,7 +73,7 @@ impl Renewer {
         }
     }
 
-    fn note_answer(
+    fn handle_response(
         &self,
         from: NodeId,
         groups: &[(ShardId, EntryId)],
@@ -81,23 +81,23 @@ impl Renewer {
         answer: &proto::Answer,
     ) {
         let accepted = if let Some(answer::Body::Renewed(bits)) = answer.body { bits } else { 0 };
-        let now = Moment::now().into();
-        self.idle.note_disk(from, wire::to_disk_report(answer));
+        let now = BootInstant::now().into();
+        self.idle.record_fullness(from, wire::to_disk_report(answer));
         for (place, &(shard, last)) in groups.iter().enumerate() {
             let is_accepted = accepted & (1 << place) != 0;
-            if is_accepted && self.idle.renewed((shard, last), from, sent, now) {
+            if is_accepted && self.idle.record_renewal_ack((shard, last), from, sent, now) {
                 continue;
             }
             let Some(replica) = self.served.get(shard) else { continue };
             let _ = replica.step(|state| match is_accepted {
-                true => state.raft.renewed(from, last, sent),
+                true => state.raft.record_renewal_ack(from, last, sent),
                 false => state.raft.heartbeat(),
             });
         }
     }
 }
 
-impl Listener {
+impl PeerService {
     /// Processes a batch of lease renewals and returns a bitmask of those that were accepted.
     pub fn renew(&self, request: &proto::Request, renewals: &proto::Renewals) -> u64 {
         let leader = NodeId(request.from);
@@ -105,15 +105,23 @@ impl Listener {
         if self.identity_headers.roster.is_excluded(leader) {
             return 0;
         }
-        let now = Moment::now().into();
+        let now = BootInstant::now().into();
         let accepts = |((shard, term), index): ((&u32, &u64), &u64)| {
-            let renewal = Renewal { leader, lease, last: EntryId::new(*term, *index) };
-            Listener::shard(*shard).is_some_and(|shard| {
+            let renewal = LeaseRenewal { leader, lease, last: EntryId::new(*term, *index) };
+            PeerService::shard(*shard).is_some_and(|shard| {
                 self.idle.renew(shard, renewal, now)
-                    || self.served.get(shard).is_some_and(|replica| replica.renew(renewal))
+                    || self
+                        .served
+                        .get(shard)
+                        .is_some_and(|replica| replica.accept_lease_renewal(renewal))
             })
         };
-        let all = renewals.shards.iter().zip(&renewals.terms).zip(&renewals.indexes).take(TOGETHER);
+        let all = renewals
+            .shards
+            .iter()
+            .zip(&renewals.terms)
+            .zip(&renewals.indexes)
+            .take(MAX_RENEWALS_PER_REQUEST);
         all.map(accepts).enumerate().map(|(place, accepted)| u64::from(accepted) << place).sum()
     }
 }

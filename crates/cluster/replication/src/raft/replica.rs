@@ -9,16 +9,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use aryavarth::Pledge;
-use aryavarth_raft::{Body, Renewal, Response, Ticket};
+use aryavarth::PriorReplicaState;
+use aryavarth_raft::{LeaseRenewal, RequestBody, RequestTicket, Response};
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message as _;
 use tokio::sync::{Notify, watch};
 
 use crate::entry_log::{EntryLog, ShardId};
 use crate::error::{Error, Result};
-use crate::log::entry_cache::{EntryCache, EntryCaches};
-use crate::log::stored::read_stored;
+use crate::log::entry_cache::{EntryCache, EntryCacheBudget};
+use crate::log::stored::read_persisted_state;
 use crate::log::syncer::Syncer;
 use crate::network::listener::PeerHandler;
 use crate::network::peers::{Peer, Peers};
@@ -27,28 +27,28 @@ use crate::network::wire;
 use crate::node::NodeConfig;
 use crate::proto;
 use crate::raft::admission::{Admission, PendingBytes};
-use crate::raft::apply_gate::Gate;
-use crate::raft::delays::Feedback;
+use crate::raft::apply_gate::ApplyGate;
+use crate::raft::delays::FollowerFeedback;
 use crate::raft::disk_space::DiskReport;
-use crate::raft::entry::{Outgoing, Raft, Request, weight};
+use crate::raft::entry::{Outgoing, Raft, Request, approximate_size};
 use crate::raft::idle::IdleGroups;
 use crate::raft::lease::SharedLease;
-use crate::raft::marks::Marks;
-use crate::raft::needed::{self, Needed};
+use crate::raft::marks::ExpectedMarks;
+use crate::raft::needed::{self, FirstNeededIndex};
 use crate::raft::pledge;
-use crate::raft::state::{Actions, State};
+use crate::raft::state::{DeferredActions, ReplicaState};
 use crate::raft::status::Leadership;
 use crate::raft::stepping_down::hand_over_if_stalled;
 use crate::raft::ticker::Ticker;
 use crate::raft::timing::Timing;
-use crate::runtime::{self, Moment};
+use crate::runtime::{self, BootInstant};
 use crate::security::identity::NodeId;
-use crate::snapshot::progress::Transfers;
+use crate::snapshot::progress::SnapshotTransfers;
 use crate::store::NodeStore;
 use crate::watchdog::Watchdog;
 
 /// A callback that sends the response to a peer's request. It must not block.
-pub(crate) type Respond = Box<dyn FnOnce(proto::Answer) + Send>;
+pub(crate) type Responder = Box<dyn FnOnce(proto::Answer) + Send>;
 
 /// The resources shared by all replicas on a node.
 #[derive(Clone)]
@@ -56,7 +56,7 @@ pub(crate) struct NodeContext {
     pub node: NodeId,
     pub store: Arc<dyn NodeStore>,
     pub syncer: Syncer,
-    pub caches: EntryCaches,
+    pub caches: EntryCacheBudget,
     pub pending_bytes: PendingBytes,
     pub peers: Peers,
     pub traffic: Arc<TrafficCounter>,
@@ -79,7 +79,7 @@ impl NodeContext {
             node: config.identity.node,
             store,
             syncer,
-            caches: EntryCaches::default(),
+            caches: EntryCacheBudget::default(),
             pending_bytes: PendingBytes::default(),
             peers,
             traffic: Arc::default(),
@@ -100,13 +100,13 @@ pub(crate) struct Replica {
     pub store: Arc<dyn NodeStore>,
     pub cache: EntryCache,
     pub admission: Admission,
-    pub gate: Arc<Gate>,
-    pub marks: Marks,
+    pub gate: Arc<ApplyGate>,
+    pub marks: ExpectedMarks,
     /// The last vote and last entry of this node's earlier replicas of the shard, which still
     /// restrict how this one votes.
-    pub pledge: Pledge,
-    pub transfers: Transfers,
-    pub needed: Needed,
+    pub pledge: PriorReplicaState,
+    pub transfers: SnapshotTransfers,
+    pub needed: FirstNeededIndex,
     pub lease: Arc<SharedLease>,
     pub leadership: watch::Receiver<Leadership>,
     /// The handler that chooses the next leader. It is `None` in this crate's tests.
@@ -117,7 +117,7 @@ pub(crate) struct Replica {
     pub to_apply: Notify,
     /// Held by the writer task until it exits.
     pub writing: Arc<tokio::sync::Mutex<()>>,
-    state: Mutex<State>,
+    state: Mutex<ReplicaState>,
     /// Whether the leader's last heartbeat reported that this replica is lagging.
     is_behind: AtomicBool,
     /// Notified after every input to the Raft core.
@@ -134,12 +134,12 @@ impl Replica {
     /// started.
     pub fn open(shard: ShardId, context: &NodeContext) -> Result<Arc<Replica>> {
         let log = context.store.log(shard)?;
-        let (stored, backlog) = read_stored(log.as_ref())?;
+        let (stored, backlog) = read_persisted_state(log.as_ref())?;
         let timeouts = context.timing.timeouts();
         let lease = Arc::new(SharedLease::new(timeouts.trusted_lease()));
-        let now = Moment::now().into();
+        let now = BootInstant::now().into();
         let mut state =
-            State::new(Raft::new(context.node, timeouts, stored, now, runtime::random()));
+            ReplicaState::new(Raft::new(context.node, timeouts, stored, now, runtime::random()));
         state.backlog = backlog;
         Ok(Arc::new(Replica {
             shard,
@@ -151,9 +151,9 @@ impl Replica {
             cache: EntryCache::new(&context.caches),
             admission: Admission::new(&context.pending_bytes),
             gate: Arc::default(),
-            marks: Marks::default(),
-            transfers: Transfers::default(),
-            needed: Needed::default(),
+            marks: ExpectedMarks::default(),
+            transfers: SnapshotTransfers::default(),
+            needed: FirstNeededIndex::default(),
             lease,
             leadership: state.watch_leadership(),
             peer_handler: context.peer_handler.clone(),
@@ -173,13 +173,13 @@ impl Replica {
 
     /// Locks the replica's state for reading. To pass inputs to the Raft core, use
     /// [`step`](Replica::step) instead.
-    pub fn state(&self) -> MutexGuard<'_, State> {
+    pub fn state(&self) -> MutexGuard<'_, ReplicaState> {
         let mut state = self.state.lock();
         self.idle.update(self.shard, &mut state);
         state
     }
 
-    fn awake_state(&self) -> MutexGuard<'_, State> {
+    fn awake_state(&self) -> MutexGuard<'_, ReplicaState> {
         let mut state = self.state.lock();
         self.idle.wake(self.shard, &mut state);
         state
@@ -189,20 +189,20 @@ impl Replica {
     ///
     /// # Errors
     /// Fails if the replica has stopped, for example with [`Error::Stopped`] or [`Error::Fenced`].
-    pub fn step<T>(self: &Arc<Self>, input: impl FnOnce(&mut State) -> T) -> Result<T> {
+    pub fn step<T>(self: &Arc<Self>, input: impl FnOnce(&mut ReplicaState) -> T) -> Result<T> {
         let mut state = self.awake_state();
         if let Some(cause) = &state.stopped {
             return Err(cause.clone());
         }
-        state.raft.set_time(Moment::now().into());
+        state.raft.set_time(BootInstant::now().into());
         state.is_stalled = self.watchdog.stall().is_some();
         let result = input(&mut state);
         let actions = state.take_actions(self.shard);
         self.publish(&mut state);
         if let Some(idle) = state.becomes_idle.take() {
-            self.idle.enter(self.shard, &mut state, idle, &self.lease);
+            self.idle.mark_idle(self.shard, &mut state, idle, &self.lease);
         }
-        let has_work = !state.writes.is_empty() || state.raft.deliveries().next().is_some();
+        let has_work = !state.writes.is_empty() || state.raft.replication_tasks().next().is_some();
         let has_commit_update = state.raft.has_commit_update();
         drop(state);
         if has_work {
@@ -215,13 +215,13 @@ impl Replica {
         Ok(result)
     }
 
-    fn publish(&self, state: &mut State) {
-        let lease = state.raft.lease().filter(|_| state.is_ready());
+    fn publish(&self, state: &mut ReplicaState) {
+        let lease = state.raft.lease_expiry().filter(|_| state.is_ready());
         self.lease.set(lease.map(|until| (state.raft.term(), until)));
         state.publish_leadership();
     }
 
-    fn perform(self: &Arc<Self>, actions: Actions) {
+    fn perform(self: &Arc<Self>, actions: DeferredActions) {
         actions.requests.into_iter().for_each(|request| self.send(request));
         let backlog = actions.backlog.map(|mut backlog| {
             // A replica with a corrupt log lags behind, but throttling writes would not help it
@@ -229,14 +229,14 @@ impl Replica {
             if self.gate.is_blocked() {
                 backlog.effect_time = Duration::ZERO;
             }
-            wire::backlog(backlog)
+            wire::encode_backlog(backlog)
         });
         #[cfg(feature = "simulation")]
         let backlog = backlog.filter(|_| {
-            !aryavarth::planted::is_planted(aryavarth::planted::Planted::BacklogNotReported)
+            !aryavarth::planted::is_planted(aryavarth::planted::PlantedBug::BacklogNotReported)
         });
         for (answer, respond) in actions.answers {
-            let answer = wire::answer(answer, DiskReport::of(&*self.store));
+            let answer = wire::encode_response(answer, DiskReport::of(&*self.store));
             let stalling = self.watchdog.is_stalling();
             respond(proto::Answer { backlog, stopping: actions.stopping, stalling, ..answer });
         }
@@ -252,24 +252,27 @@ impl Replica {
 
     /// Sends a request to a peer and passes the response to the Raft core when it arrives.
     pub fn send(self: &Arc<Self>, Outgoing { ticket, request }: Outgoing) {
-        let (Some(peer), Ok(encoded)) = (self.peer(ticket.to), wire::request(self.shard, &request))
+        let (Some(peer), Ok(encoded)) =
+            (self.peer(ticket.to), wire::encode_request(self.shard, &request))
         else {
-            return self.note_answer(ticket, 0, None);
+            return self.handle_response(ticket, 0, None);
         };
         let (link, bytes) = match &request.body {
-            Body::Append { entries, .. } => (&peer.entries, entries.iter().map(weight).sum()),
+            RequestBody::Append { entries, .. } => {
+                (&peer.entries, entries.iter().map(approximate_size).sum())
+            }
             _ => (&peer.urgent, 0),
         };
         let replica = Arc::downgrade(self);
         let on_answer = move |answer| {
             if let Some(replica) = replica.upgrade() {
-                replica.note_answer(ticket, bytes, answer);
+                replica.handle_response(ticket, bytes, answer);
             }
         };
         let state = self.state();
-        let first_needed = needed::report(&state.raft);
-        let behind = matches!(request.body, Body::Heartbeat { .. })
-            && state.delays.of(&state.raft, ticket.to, self.timing).is_some();
+        let first_needed = needed::first_needed_by_followers(&state.raft);
+        let behind = matches!(request.body, RequestBody::Heartbeat { .. })
+            && state.delays.excessive_lag_of(&state.raft, ticket.to, self.timing).is_some();
         drop(state);
         self.traffic.add_sent(encoded.encoded_len() as u64);
         link.send(proto::Request { first_needed, behind, ..encoded }, Box::new(on_answer));
@@ -277,8 +280,8 @@ impl Replica {
 
     /// Records the hints that the leader piggybacks on a request: the oldest needed entry, and
     /// whether this replica is lagging.
-    pub fn note_reports(&self, request: &proto::Request) {
-        self.needed.note_report(request.first_needed);
+    pub fn record_leader_hints(&self, request: &proto::Request) {
+        self.needed.record_report(request.first_needed);
         if matches!(request.body, Some(proto::request::Body::Heartbeat(_))) {
             self.is_behind.store(request.behind, Ordering::Relaxed);
         }
@@ -290,35 +293,43 @@ impl Replica {
 
     /// Processes the response to a request that carried `bytes` bytes of entries. `received` is
     /// `None` if the request failed.
-    fn note_answer(self: &Arc<Self>, ticket: Ticket, bytes: u64, received: Option<proto::Answer>) {
-        let answer = received.as_ref().map_or(Response::Refused, wire::to_answer);
+    fn handle_response(
+        self: &Arc<Self>,
+        ticket: RequestTicket,
+        bytes: u64,
+        received: Option<proto::Answer>,
+    ) {
+        let answer = received.as_ref().map_or(Response::Refused, wire::decode_response);
         #[cfg(feature = "simulation")]
-        let answer = match aryavarth::planted::Planted::CommitMiscounted {
+        let answer = match aryavarth::planted::PlantedBug::CommitMiscounted {
             bug if received.is_none() && aryavarth::planted::is_planted(bug) => Response::Accepted,
             _ => answer,
         };
         let _ = self.step(|state| {
-            state.raft.answered(ticket, answer);
+            state.raft.handle_response(ticket, answer);
             if let Some(received) = received.filter(|_| answer != Response::Refused) {
-                state.disk_space.note(
+                state.disk_space.record_fullness(
                     ticket.to,
                     ticket.sent.into(),
                     wire::to_disk_report(&received),
                 );
-                let backlog = received.backlog.map(wire::to_backlog);
-                let feedback = Feedback { backlog, bytes, stopping: received.stopping };
-                state.delays.note(&state.raft, ticket.to, feedback, self.timing);
+                let backlog = received.backlog.map(wire::decode_backlog);
+                let feedback = FollowerFeedback { backlog, bytes, stopping: received.stopping };
+                state.delays.record_response(&state.raft, ticket.to, feedback, self.timing);
                 hand_over_if_stalled(state, self, ticket.to, &received);
             }
         });
     }
 
     /// Processes a request from a peer and calls `respond` with the result.
-    pub fn receive(self: &Arc<Self>, request: Request, respond: Respond) {
-        let respond: Respond = match &request.body {
-            Body::Append { entries, .. } => {
+    pub fn receive(self: &Arc<Self>, request: Request, respond: Responder) {
+        let respond: Responder = match &request.body {
+            RequestBody::Append { entries, .. } => {
                 let Some(reservation) = self.admission.admit_entries(&*self.store, entries) else {
-                    return respond(wire::answer(Response::Deferred, DiskReport::of(&*self.store)));
+                    return respond(wire::encode_response(
+                        Response::Deferred,
+                        DiskReport::of(&*self.store),
+                    ));
                 };
                 Box::new(move |answer| {
                     drop(reservation);
@@ -328,25 +339,28 @@ impl Replica {
             _ => respond,
         };
         let mut respond = Some(respond);
-        let answer = pledge::refusal(&self.pledge, &request).unwrap_or_else(|| {
+        let answer = pledge::rejection_for_request(&self.pledge, &request).unwrap_or_else(|| {
             let received = self.step(|state| {
                 let reply = state.raft.receive(request);
-                respond.take().into_iter().for_each(|respond| state.hold(reply, respond));
+                respond
+                    .take()
+                    .into_iter()
+                    .for_each(|respond| state.respond_after_sync(reply, respond));
                 reply.answer
             });
             received.unwrap_or(Response::Refused)
         });
-        self.report_contradiction(answer);
+        self.report_log_conflict(answer);
         // If the callback is still here, the request was rejected before it reached the Raft core.
         if let Some(respond) = respond {
-            respond(wire::answer(answer, DiskReport::of(&*self.store)));
+            respond(wire::encode_response(answer, DiskReport::of(&*self.store)));
         }
     }
 
     /// Tries to accept a lease renewal and become idle. Returns whether the renewal was accepted.
-    pub fn renew(self: &Arc<Self>, renewal: Renewal) -> bool {
+    pub fn accept_lease_renewal(self: &Arc<Self>, renewal: LeaseRenewal) -> bool {
         let accepted = self.step(|state| {
-            state.becomes_idle = state.raft.idle_follower(renewal);
+            state.becomes_idle = state.raft.try_idle_as_follower(renewal);
             state.becomes_idle.is_some()
         });
         let accepted = accepted.unwrap_or(false);
@@ -360,7 +374,7 @@ impl Replica {
 
     /// Notifies the peer handler if `answer` indicates that the leader's log conflicts with a
     /// committed entry.
-    pub fn report_contradiction(&self, answer: Response) {
+    pub fn report_log_conflict(&self, answer: Response) {
         if let (Response::Contradiction(entry), Some(handler)) = (answer, &self.peer_handler) {
             handler.note_contradiction(self.shard, entry);
         }
@@ -424,7 +438,7 @@ impl Replica {
     pub async fn stop(self: &Arc<Self>) {
         self.halt(Error::Stopped);
         drop(self.writing.lock().await);
-        self.gate.wait_quiet().await;
+        self.gate.wait_for_writers().await;
     }
 }
 

@@ -4,25 +4,25 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use aryavarth_raft::{Idle, Membership, Obstacle, Output, Reply, Response};
+use aryavarth_raft::{IdleMember, LeaderObstacle, Membership, Output, Reply, Response};
 use aryavarth_topology::{Chain, group_name};
 use tokio::sync::watch;
 
 use crate::entry_log::{EntryId, EntryIndex, ShardId};
 use crate::error::{Error, Result};
 use crate::raft::backlog::{Backlog, BacklogMeter};
-use crate::raft::delays::Delays;
+use crate::raft::delays::ReplicationLag;
 use crate::raft::disk_space::DiskSpace;
 use crate::raft::entry::{Outgoing, Raft, Write};
-use crate::raft::group::key_watch::Unwritten;
+use crate::raft::group::key_watch::UnwrittenKeys;
 use crate::raft::needed;
-use crate::raft::replica::Respond;
+use crate::raft::replica::Responder;
 use crate::raft::status::{self, Leadership, Role};
 use crate::raft::timing::{Timeout, Timing};
-use crate::runtime::Moment;
+use crate::runtime::BootInstant;
 
 /// A callback that receives the outcome of a proposal.
-pub(crate) type Done = Box<dyn FnOnce(Result<EntryIndex>) + Send>;
+pub(crate) type ProposalCallback = Box<dyn FnOnce(Result<EntryIndex>) + Send>;
 
 pub(crate) const STOPPED_EARLY: Error =
     Error::Unknown { cause: "the group stopped before the entry was applied" };
@@ -33,7 +33,7 @@ const DEPOSED: Error =
 /// eventually, because it may be the only running node that has all committed entries.
 const STALLED_CAMPAIGN_DELAY: Timeout = Timeout::from_secs(5);
 
-pub(crate) struct State {
+pub(crate) struct ReplicaState {
     pub raft: Raft,
     /// The reason why the replica has stopped, if it has. The Raft core receives no further input
     /// once this is set.
@@ -44,12 +44,12 @@ pub(crate) struct State {
     pub to_apply: Option<EntryId>,
     /// The most recent proposal chain in which a proposal was rejected.
     pub broken_chain: Option<Chain>,
-    pub watched: Option<Unwritten>,
+    pub watched: Option<UnwrittenKeys>,
     pub disk_space: DiskSpace,
     pub backlog: BacklogMeter,
-    pub delays: Delays,
+    pub delays: ReplicationLag,
     /// The time after which the writer task's current writes are considered stalled.
-    pub write_deadline: Option<Moment>,
+    pub write_deadline: Option<BootInstant>,
     /// Whether the [watchdog](crate::watchdog) reported a stall when the current step began.
     pub is_stalled: bool,
     /// Set when this node steps down because its entries did not reach a majority.
@@ -57,32 +57,32 @@ pub(crate) struct State {
     /// Whether the replica is in the [table of idle groups](crate::raft::idle).
     pub is_idle: bool,
     /// Set during a step to move the replica into the table of idle groups when the step finishes.
-    pub becomes_idle: Option<Idle>,
+    pub becomes_idle: Option<IdleMember>,
     /// The last entry and the oldest needed index, as announced in the previous heartbeat.
     announced: (Option<EntryId>, Option<u64>),
     watchers: Option<watch::Sender<Leadership>>,
     /// Responses that are held back until a sync completes.
-    held: Vec<(Reply, Respond)>,
+    held: Vec<(Reply, Responder)>,
     /// Proposals that are waiting for their outcome, in log order.
-    pending: VecDeque<(EntryId, Done)>,
+    pending: VecDeque<(EntryId, ProposalCallback)>,
     /// Finished proposals whose callbacks have not been invoked yet.
-    outcomes: Vec<(Done, Result<EntryIndex>)>,
+    outcomes: Vec<(ProposalCallback, Result<EntryIndex>)>,
 }
 
 /// The work to perform after the replica's lock has been released.
 #[derive(Default)]
-pub(crate) struct Actions {
+pub(crate) struct DeferredActions {
     pub requests: Vec<Outgoing>,
-    pub answers: Vec<(Response, Respond)>,
+    pub answers: Vec<(Response, Responder)>,
     /// The apply backlog to report in the responses.
     pub backlog: Option<Backlog>,
     pub stopping: bool,
-    pub outcomes: Vec<(Done, Result<EntryIndex>)>,
+    pub outcomes: Vec<(ProposalCallback, Result<EntryIndex>)>,
 }
 
-impl State {
-    pub fn new(raft: Raft) -> State {
-        State {
+impl ReplicaState {
+    pub fn new(raft: Raft) -> ReplicaState {
+        ReplicaState {
             raft,
             stopped: None,
             writes: Vec::new(),
@@ -91,7 +91,7 @@ impl State {
             watched: None,
             disk_space: DiskSpace::default(),
             backlog: BacklogMeter::default(),
-            delays: Delays::default(),
+            delays: ReplicationLag::default(),
             write_deadline: None,
             is_stalled: false,
             could_not_commit: false,
@@ -106,13 +106,13 @@ impl State {
     }
 
     /// Calls `respond` once the writes that `reply` depends on are durable.
-    pub fn hold(&mut self, reply: Reply, respond: Respond) {
+    pub fn respond_after_sync(&mut self, reply: Reply, respond: Responder) {
         self.held.push((reply, respond));
     }
 
     /// Calls `done` once the proposed entry has been applied locally, or immediately if the
     /// proposal was rejected.
-    pub fn await_outcome(&mut self, proposed: Result<EntryId>, done: Done) {
+    pub fn await_outcome(&mut self, proposed: Result<EntryId>, done: ProposalCallback) {
         match proposed {
             Ok(id) => {
                 let is_newest = self.pending.back().is_none_or(|(last, _)| last.index < id.index);
@@ -124,7 +124,7 @@ impl State {
     }
 
     /// Converts a rejection from the Raft core into this crate's error type.
-    pub fn error(&self, refusal: aryavarth_raft::Error) -> Error {
+    pub fn convert_raft_error(&self, refusal: aryavarth_raft::Error) -> Error {
         match refusal {
             aryavarth_raft::Error::NotLeader => {
                 let leader = status::leader(&self.raft);
@@ -137,7 +137,7 @@ impl State {
 
     /// Handles expired timeouts. A leader whose disk writes are stalled steps down, because it
     /// cannot send entries and its heartbeats would prevent an election.
-    pub fn tick(&mut self, shard: ShardId, now: Moment, timing: Timing) {
+    pub fn tick(&mut self, shard: ShardId, now: BootInstant, timing: Timing) {
         if self.write_deadline.is_some_and(|deadline| now > deadline)
             && self.role() == Role::Leader
             && !self.raft.members().is_only_voter(self.raft.node())
@@ -153,27 +153,27 @@ impl State {
     }
 
     /// Returns the time at which the next timeout expires.
-    pub fn deadline(&self, timing: Timing) -> Moment {
-        Moment::from(self.raft.deadline() + self.campaign_delay(timing))
+    pub fn deadline(&self, timing: Timing) -> BootInstant {
+        BootInstant::from(self.raft.deadline() + self.campaign_delay(timing))
     }
 
     fn campaign_delay(&self, timing: Timing) -> Duration {
         let yields = self.is_stalled
             && self.role() != Role::Leader
             && !self.raft.members().is_only_voter(self.raft.node());
-        if yields { timing.of(STALLED_CAMPAIGN_DELAY) } else { Duration::ZERO }
+        if yields { timing.scale(STALLED_CAMPAIGN_DELAY) } else { Duration::ZERO }
     }
 
     /// Sends the leader's heartbeats, or makes the group idle if they would carry no new
     /// information. A stalled leader stays awake, because it uses the responses to find a
     /// successor.
     pub fn heartbeat(&mut self) {
-        let news = (self.raft.log().last(), needed::report(&self.raft));
+        let news = (self.raft.log().last(), needed::first_needed_by_followers(&self.raft));
         if std::mem::replace(&mut self.announced, news) == news
             && !self.delays.has_backlog()
             && !self.is_stalled
         {
-            self.becomes_idle = self.raft.idle_leader();
+            self.becomes_idle = self.raft.try_idle_as_leader();
         }
         if self.becomes_idle.is_none() {
             self.raft.heartbeat();
@@ -181,18 +181,18 @@ impl State {
     }
 
     /// Records that the entries up to `index` have been applied, and completes their proposals.
-    pub fn applied(&mut self, index: EntryIndex) {
+    pub fn mark_applied(&mut self, index: EntryIndex) {
         let committed = self.raft.last_committed().map(|id| id.index);
         assert!(Some(index) <= committed, "only committed entries are applied");
-        self.raft.applied(index);
-        self.backlog.end_step(index, Moment::now());
+        self.raft.mark_applied(index);
+        self.backlog.end_step(index, BootInstant::now());
         let count = self.pending.partition_point(|(id, _)| id.index <= index);
         self.outcomes.extend(self.pending.drain(..count).map(|(id, done)| (done, Ok(id.index))));
     }
 
     /// Records that a snapshot has replaced the log, and fails all pending proposals.
-    pub fn installed(&mut self, base: EntryId, members: Membership) {
-        self.raft.installed(base, members);
+    pub fn finish_install(&mut self, base: EntryId, members: Membership) {
+        self.raft.finish_install(base, members);
         self.backlog = BacklogMeter::default();
         self.fail_pending_after(None, &DEPOSED);
     }
@@ -230,7 +230,7 @@ impl State {
         self.watchers.take_if(|_| self.stopped.is_some());
     }
 
-    /// Returns whether [`leadership`](State::leadership) would return `known`, without allocating.
+    /// Returns whether [`leadership`](ReplicaState::leadership) would return `known`, without allocating.
     fn has_leadership(&self, known: &Leadership) -> bool {
         let addresses = self.raft.members().addresses();
         let leader = self.raft.leader().map(|node| (node, addresses.get(&node)));
@@ -245,7 +245,7 @@ impl State {
     /// Returns whether this node is the leader and has applied all entries from earlier terms.
     pub fn is_ready(&self) -> bool {
         #[cfg(feature = "simulation")]
-        if aryavarth::planted::is_planted(aryavarth::planted::Planted::ReadBeforeReady) {
+        if aryavarth::planted::is_planted(aryavarth::planted::PlantedBug::ReadBeforeReady) {
             return self.role() == Role::Leader;
         }
         self.stopped.is_none() && self.raft.is_ready()
@@ -253,14 +253,14 @@ impl State {
 
     /// Drains the outputs of the Raft core. Log writes are queued for the writer task, and the
     /// other actions are returned.
-    pub fn take_actions(&mut self, shard: ShardId) -> Actions {
+    pub fn take_actions(&mut self, shard: ShardId) -> DeferredActions {
         assert!(self.stopped.is_none(), "the core gets no input after a stop");
         let mut requests = Vec::new();
-        for output in self.raft.outputs() {
+        for output in self.raft.drain_outputs() {
             match output {
                 Output::Write(write) => {
                     match &write {
-                        Write::Append(entries) => self.backlog.push(entries, Moment::now()),
+                        Write::Append(entries) => self.backlog.push(entries, BootInstant::now()),
                         Write::TruncateAfter(last) => {
                             self.backlog.truncate_after(last.map(|id| id.index));
                         }
@@ -270,7 +270,7 @@ impl State {
                 }
                 Output::SteppedDown(obstacle) => {
                     tracing::warn!("{}: {obstacle}; this node steps down", group_name(shard));
-                    self.could_not_commit |= obstacle == Obstacle::EntriesLost;
+                    self.could_not_commit |= obstacle == LeaderObstacle::EntriesLost;
                 }
                 Output::Send(request) => requests.push(request),
                 // This is serious, because the follower may have forgotten a vote or lost entries
@@ -292,9 +292,9 @@ impl State {
         }
         let durable = self.held.extract_if(.., |(reply, _)| self.raft.is_synced(reply.after));
         let answers: Vec<_> = durable.map(|(reply, respond)| (reply.answer, respond)).collect();
-        let backlog = answers.first().and_then(|_| self.backlog.estimate(Moment::now()));
+        let backlog = answers.first().and_then(|_| self.backlog.estimate(BootInstant::now()));
         let stopping = self.delays.expects_own_stop();
-        Actions {
+        DeferredActions {
             requests,
             answers,
             backlog,
@@ -304,18 +304,22 @@ impl State {
     }
 
     /// Stops the replica permanently, failing all pending proposals and held responses.
-    pub fn stop(&mut self, cause: Error) -> Actions {
+    pub fn stop(&mut self, cause: Error) -> DeferredActions {
         self.stopped.get_or_insert(cause);
         self.fail_pending_after(None, &STOPPED_EARLY);
         let answers =
             self.held.drain(..).map(|(_, respond)| (Response::Refused, respond)).collect();
-        Actions { answers, outcomes: std::mem::take(&mut self.outcomes), ..Actions::default() }
+        DeferredActions {
+            answers,
+            outcomes: std::mem::take(&mut self.outcomes),
+            ..DeferredActions::default()
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use aryavarth_raft::{Log, Stored, Vote};
+    use aryavarth_raft::{Log, PersistedState, Vote};
 
     use super::*;
     use crate::security::identity::NodeId;
@@ -323,23 +327,24 @@ mod tests {
     const SHARD: ShardId = ShardId(1);
 
     /// Returns node 1 as the elected leader of a group with `voters` voters.
-    fn leader(voters: u64, now: Moment) -> State {
+    fn leader(voters: u64, now: BootInstant) -> ReplicaState {
         let log = Log::new(None, None);
-        let stored = Stored {
+        let stored = PersistedState {
             vote: Vote::default(),
             leader_lease: Duration::ZERO,
             log,
             committed: None,
             applied: None,
         };
-        let raft = Raft::new(NodeId(1), Timing::quick().timeouts(), stored, now.into(), 0);
-        let mut state = State::new(raft);
+        let raft =
+            Raft::new(NodeId(1), Timing::for_local_tests().timeouts(), stored, now.into(), 0);
+        let mut state = ReplicaState::new(raft);
         let voters: Vec<_> = (1..=voters).map(|node| (NodeId(node), String::new())).collect();
-        state.raft.initialize(Membership::of_voters(&voters).unwrap()).unwrap();
+        state.raft.initialize(Membership::from_voters(&voters).unwrap()).unwrap();
         while state.role() != Role::Leader {
-            state.raft.synced(state.raft.written());
+            state.raft.mark_synced(state.raft.write_count());
             for request in state.take_actions(SHARD).requests {
-                state.raft.answered(request.ticket, Response::Accepted);
+                state.raft.handle_response(request.ticket, Response::Accepted);
             }
         }
         state
@@ -347,13 +352,13 @@ mod tests {
 
     #[test]
     fn a_leader_with_stalled_writes_resigns_unless_it_is_the_only_voter() {
-        let now = Moment::now();
+        let now = BootInstant::now();
         for (voters, role) in [(3, Role::Follower), (1, Role::Leader)] {
             let mut state = leader(voters, now);
             state.write_deadline = Some(now);
-            state.tick(SHARD, now, Timing::quick());
+            state.tick(SHARD, now, Timing::for_local_tests());
             assert_eq!(state.role(), Role::Leader);
-            state.tick(SHARD, now + Duration::from_millis(1), Timing::quick());
+            state.tick(SHARD, now + Duration::from_millis(1), Timing::for_local_tests());
             assert_eq!(state.role(), role);
         }
     }

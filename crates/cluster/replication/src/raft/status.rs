@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use crate::entry_log::{EntryId, EntryIndex, ShardId, Term};
-use crate::error::Leader;
+use crate::error::LeaderHint;
 use crate::raft::entry::Raft;
-use crate::runtime::Moment;
+use crate::runtime::BootInstant;
 use crate::security::identity::NodeId;
 use crate::snapshot::progress::SnapshotProgress;
 
@@ -25,7 +25,7 @@ pub struct Leadership {
     pub term: Term,
     pub role: Role,
     /// The leader of the current term, if known.
-    pub leader: Option<Leader>,
+    pub leader: Option<LeaderHint>,
     /// Whether this node is the leader and has applied all entries from earlier terms, so that it
     /// can serve reads.
     pub ready: bool,
@@ -74,7 +74,7 @@ pub struct GroupStatus {
 
 impl GroupStatus {
     /// Returns the number of entries retained in this node's log.
-    pub fn held(&self) -> u64 {
+    pub fn retained_entries(&self) -> u64 {
         let next = |index: Option<EntryIndex>| index.map_or(0, |index| index.0 + 1);
         next(self.last).saturating_sub(next(self.purged.map(|purged| purged.index)))
     }
@@ -94,9 +94,9 @@ impl GroupStatus {
 }
 
 /// Returns the id and address of the leader known to `raft`.
-pub(crate) fn leader(raft: &Raft) -> Option<Leader> {
+pub(crate) fn leader(raft: &Raft) -> Option<LeaderHint> {
     let node = raft.leader()?;
-    Some(Leader { node, address: raft.members().addresses().get(&node).cloned() })
+    Some(LeaderHint { node, address: raft.members().addresses().get(&node).cloned() })
 }
 
 pub(crate) fn members(
@@ -104,13 +104,13 @@ pub(crate) fn members(
     snapshots: &[(NodeId, SnapshotProgress)],
     behind: impl Fn(NodeId) -> Option<Duration>,
 ) -> Vec<MemberStatus> {
-    let now = Moment::now();
+    let now = BootInstant::now();
     let member = |(&node, address): (&NodeId, &String)| MemberStatus {
         node,
         address: address.clone(),
         role: if raft.members().is_voter(node) { MemberRole::Voter } else { MemberRole::Learner },
-        matched: raft.matched(node).map(|matched| matched.index),
-        silent_for: raft.silent_since(node).map(|since| now - Moment::from(since)),
+        matched: raft.last_matched_entry(node).map(|matched| matched.index),
+        silent_for: raft.silent_since(node).map(|since| now - BootInstant::from(since)),
         behind: behind(node),
         snapshot: snapshots.iter().find(|(to, _)| *to == node).map(|(_, sending)| *sending),
     };

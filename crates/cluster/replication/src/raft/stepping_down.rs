@@ -30,9 +30,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::Fullness;
+use aryavarth::DiskFullness;
 use aryavarth_base::progress::Progress;
-use aryavarth_raft::{OnTimeout, Time};
+use aryavarth_raft::{OnTransferTimeout, Time};
 use aryavarth_topology::group_name;
 
 use crate::entry_log::{EntryIndex, ShardId};
@@ -43,7 +43,7 @@ use crate::network::wire;
 use crate::proto;
 use crate::raft::group::Group;
 use crate::raft::replica::{NodeContext, Replica};
-use crate::raft::state::State;
+use crate::raft::state::ReplicaState;
 use crate::raft::status::Role;
 use crate::security::identity::NodeId;
 use crate::watchdog::{Activity, Watchdog};
@@ -88,7 +88,7 @@ impl StallCheck {
 /// Starts a leadership transfer to `follower` if this node is a stalled leader and `answer` shows
 /// that the follower is healthy.
 pub(crate) fn hand_over_if_stalled(
-    state: &mut State,
+    state: &mut ReplicaState,
     replica: &Replica,
     follower: NodeId,
     answer: &proto::Answer,
@@ -100,11 +100,14 @@ pub(crate) fn hand_over_if_stalled(
     let may_transfer = state.raft.deadline() == Time::NEVER;
     let is_healthy = !answer.stalling
         && !answer.stopping
-        && wire::to_fullness(answer) < Fullness::Full
-        && state.delays.of(&state.raft, follower, replica.timing).is_none();
+        && wire::decode_fullness(answer) < DiskFullness::Full
+        && state.delays.excessive_lag_of(&state.raft, follower, replica.timing).is_none();
     // The Raft core rejects the transfer unless this node is the leader and the follower is a
     // voter.
-    if may_transfer && is_healthy && state.raft.transfer(follower, OnTimeout::Resign).is_ok() {
+    if may_transfer
+        && is_healthy
+        && state.raft.transfer_leadership(follower, OnTransferTimeout::Resign).is_ok()
+    {
         let group = group_name(replica.shard);
         tracing::warn!("{group}: this node is stalled, and steps down for node {follower}");
     }
@@ -115,7 +118,7 @@ pub(crate) async fn step_down_while_blocked(group: Group) {
     let lost = Error::Unknown {
         cause: "the log is corrupt on this node, which can no longer apply the entry",
     };
-    while group.replica().gate.blocked().await {
+    while group.replica().gate.wait_until_blocked().await {
         step_down(&group).await;
         if group.leadership().borrow().role != Role::Leader {
             let _ = group.replica().step(|state| state.fail_pending_after(None, &lost));

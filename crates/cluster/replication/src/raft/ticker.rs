@@ -12,9 +12,9 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use crate::entry_log::ShardId;
-use crate::raft::renewals::Renewer;
+use crate::raft::renewals::LeaseRenewer;
 use crate::raft::stepping_down::StallCheck;
-use crate::runtime::{self, Moment};
+use crate::runtime::{self, BootInstant};
 
 /// A cheaply cloneable handle to the timer that drives all Raft groups on a node.
 #[derive(Clone, Default)]
@@ -39,27 +39,27 @@ impl Ticker {
     /// Runs the timer loop until the node stops.
     pub async fn run(
         self,
-        renewer: Renewer,
+        renewer: LeaseRenewer,
         stall_check: StallCheck,
         mut stopping: watch::Receiver<bool>,
     ) {
-        let Renewer { timing, served, idle, .. } = &renewer;
+        let LeaseRenewer { timing, served, idle, .. } = &renewer;
         let interval = Duration::from_millis(timing.heartbeat);
-        let mut heartbeat_at = Moment::now() + interval;
+        let mut heartbeat_at = BootInstant::now() + interval;
         let mut tick_at = heartbeat_at;
         // The group timeouts that expire before the next heartbeat.
-        let mut deadlines: Vec<(Moment, ShardId)> = Vec::new();
+        let mut deadlines: Vec<(BootInstant, ShardId)> = Vec::new();
         loop {
             tokio::select! {
                 biased;
                 _ = stopping.wait_for(|stopping| *stopping) => return,
                 () = runtime::sleep_until(tick_at) => {}
                 () = self.0.wanted_soon.notified() => {
-                    tick_at = tick_at.min(Moment::now() + timing.commit_update_delay());
+                    tick_at = tick_at.min(BootInstant::now() + timing.commit_update_delay());
                     continue;
                 }
             }
-            let now = Moment::now();
+            let now = BootInstant::now();
             let mut due = std::mem::take(&mut *self.0.soon.lock());
             due.extend(deadlines.extract_if(.., |(at, _)| *at <= now).map(|(_, shard)| shard));
             let is_heartbeat_due = now >= heartbeat_at;

@@ -13,7 +13,7 @@ use aryavarth_raft::Timeouts;
 use crate::error::{Error, Result};
 
 /// A timeout for an operation that involves other nodes, specified for the default
-/// `cluster-timeout`. [`Timing::of`] scales it to the configured value.
+/// `cluster-timeout`. [`Timing::scale`] scales it to the configured value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timeout(Duration);
 
@@ -81,18 +81,18 @@ impl Timing {
     }
 
     /// Scales a nominal timeout to this node's `cluster-timeout`.
-    pub fn of(self, Timeout(span): Timeout) -> Duration {
+    pub fn scale(self, Timeout(span): Timeout) -> Duration {
         span.checked_mul(self.unit).map_or(Duration::MAX, |scaled| scaled / 1_000)
     }
 
     /// Returns the timeout for the first response on a new connection. This takes four round trips:
     /// TCP, TLS, authentication and the request itself.
-    pub(crate) fn handshake(self) -> Duration {
-        self.of(Timeout::from_secs(5))
+    pub(crate) fn handshake_timeout(self) -> Duration {
+        self.scale(Timeout::from_secs(5))
     }
 
     /// Returns short timeouts for tests that run on a single machine.
-    pub fn quick() -> Timing {
+    pub fn for_local_tests() -> Timing {
         Timing {
             unit: 1_000,
             heartbeat: 50,
@@ -108,7 +108,7 @@ impl Timing {
     /// Returns a copy of this timing in which a failed leader is replaced soon after its lease
     /// expires. As a trade-off, a leader that merely stalls for that long is replaced too.
     #[must_use]
-    pub fn with_prompt_elections(self) -> Timing {
+    pub fn with_fast_elections(self) -> Timing {
         Timing { turn: Some(self.heartbeat / 2), ..self }
     }
 
@@ -159,7 +159,7 @@ mod tests {
     #[test]
     fn both_timings_are_valid() {
         Timing::default().check().unwrap();
-        Timing::quick().check().unwrap();
+        Timing::for_local_tests().check().unwrap();
         let timing = Timing::default();
         let worst = 2 * timing.election_max + 2 * timing.heartbeat;
         assert!(worst < 2_000, "a lost leader is replaced within 2 seconds");

@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use aryavarth_raft::{Choice, Vote};
+use aryavarth_raft::{Vote, VoteChoice};
 
 use crate::entry_log::Term;
 use crate::security::identity::{NO_NODE, NodeId};
@@ -19,9 +19,9 @@ const USUAL_LEASE: Duration = Duration::from_millis(800);
 
 pub(crate) fn encode(vote: Vote) -> [u8; LENGTH] {
     let (node, won) = match vote.choice {
-        Choice::Open => (NO_NODE, 0),
-        Choice::Candidate(node) => (node, 0),
-        Choice::Leader(node) => (node, 1),
+        VoteChoice::Open => (NO_NODE, 0),
+        VoteChoice::Candidate(node) => (node, 0),
+        VoteChoice::Leader(node) => (node, 1),
     };
     let mut bytes = [0; LENGTH];
     bytes[0] = VERSION;
@@ -51,9 +51,9 @@ pub(crate) fn decode_with_lease(bytes: &[u8]) -> Option<(Vote, Duration)> {
     }
     let term = Term(u64::from_le_bytes(bytes[1..9].try_into().ok()?));
     let choice = match (NodeId(u64::from_le_bytes(bytes[9..17].try_into().ok()?)), bytes[17]) {
-        (NO_NODE, 0) => Choice::Open,
-        (node, 0) => Choice::Candidate(node),
-        (node, 1) => Choice::Leader(node),
+        (NO_NODE, 0) => VoteChoice::Open,
+        (node, 0) => VoteChoice::Candidate(node),
+        (node, 1) => VoteChoice::Leader(node),
         _ => return None,
     };
     Some((Vote { term, choice }, lease))
@@ -64,11 +64,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_bytes_are_these() {
+    fn encoding_matches_the_documented_layout() {
         for (choice, node, won) in [
-            (Choice::Open, 0, 0),
-            (Choice::Candidate(NodeId(3)), 3, 0),
-            (Choice::Leader(NodeId(3)), 3, 1),
+            (VoteChoice::Open, 0, 0),
+            (VoteChoice::Candidate(NodeId(3)), 3, 0),
+            (VoteChoice::Leader(NodeId(3)), 3, 1),
         ] {
             let vote = Vote { term: Term(7), choice };
             let bytes = [1, 7, 0, 0, 0, 0, 0, 0, 0, node, 0, 0, 0, 0, 0, 0, 0, won];

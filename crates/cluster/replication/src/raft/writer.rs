@@ -15,11 +15,11 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::planted::{Planted, is_planted};
-use aryavarth::{Effect, Fullness};
+use aryavarth::planted::{PlantedBug, is_planted};
+use aryavarth::{DiskFullness, Effect};
 #[cfg(feature = "simulation")]
 use aryavarth_base::blocking::in_place;
-use aryavarth_raft::{Delivery, Role, WriteCount};
+use aryavarth_raft::{ReplicationTask, Role, WriteCount};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -27,13 +27,13 @@ use tokio::task::JoinHandle;
 
 use crate::entry_log::{EntryIndex, EntryLog, NewEntry, Payload};
 use crate::error::{Error, Result};
-use crate::log::syncer::{SLOWEST_DISK, Syncer};
-use crate::raft::entry::{self, Entry, Write, weight, work_of};
+use crate::log::syncer::{MIN_DISK_THROUGHPUT, Syncer};
+use crate::raft::entry::{self, Entry, Write, approximate_size, entry_cost};
 use crate::raft::replica::{HaltOnDrop, Replica};
 use crate::raft::stepping_down::purge_corrupt_entries;
 use crate::raft::timing::Timeout;
 use crate::raft::{membership, vote};
-use crate::runtime::{self, Moment};
+use crate::runtime::{self, BootInstant};
 use crate::security::identity::NodeId;
 use crate::snapshot::sender::send_snapshot;
 
@@ -53,7 +53,7 @@ const COMPACTION_RETRY_DELAY: Duration = Duration::from_millis(2);
 /// The result of reading entries from the log on behalf of a follower.
 struct LogRead {
     to: NodeId,
-    delivery: Delivery,
+    delivery: ReplicationTask,
     entries: Result<Vec<Entry>>,
 }
 
@@ -99,7 +99,7 @@ impl Writer {
                     return Ok(());
                 }
                 std::mem::swap(&mut writes, &mut state.writes);
-                deliveries.extend(state.raft.deliveries());
+                deliveries.extend(state.raft.replication_tasks());
                 state.write_deadline = Some(self.deadline(&writes));
             }
             self.wait_for_compaction(&writes).await;
@@ -127,21 +127,21 @@ impl Writer {
         let is_slowed =
             || replica.store.slows_writers() && replica.state().raft.role() != Role::Leader;
         if is_slowed() && writes.iter().any(stores_values) {
-            let until = Moment::now() + replica.timing.of(MAX_COMPACTION_WAIT);
-            while is_slowed() && Moment::now() < until {
+            let until = BootInstant::now() + replica.timing.scale(MAX_COMPACTION_WAIT);
+            while is_slowed() && BootInstant::now() < until {
                 tokio::time::sleep(COMPACTION_RETRY_DELAY).await;
             }
         }
     }
 
     /// Returns the time after which `writes` are considered stalled.
-    fn deadline(&self, writes: &[Write]) -> Moment {
+    fn deadline(&self, writes: &[Write]) -> BootInstant {
         let bytes = |write: &Write| match write {
-            Write::Append(entries) => entries.iter().map(weight).sum(),
+            Write::Append(entries) => entries.iter().map(approximate_size).sum(),
             _ => 0,
         };
-        let seconds = writes.iter().map(bytes).sum::<u64>() / SLOWEST_DISK;
-        Moment::now() + self.replica.timing.append_timeout() + Duration::from_secs(seconds)
+        let seconds = writes.iter().map(bytes).sum::<u64>() / MIN_DISK_THROUGHPUT;
+        BootInstant::now() + self.replica.timing.append_timeout() + Duration::from_secs(seconds)
     }
 
     async fn write(&self, write: Write) -> Result<()> {
@@ -169,7 +169,7 @@ impl Writer {
 
     async fn append(&self, entries: Vec<Entry>) -> Result<()> {
         let Some(last) = entries.last().map(|entry| entry.id.index) else { return Ok(()) };
-        let work: usize = entries.iter().map(work_of).sum();
+        let work: usize = entries.iter().map(entry_cost).sum();
         let appending = self.replica.gate.begin_append(last).await;
         let log = Arc::clone(&self.replica.log);
         let write = move || {
@@ -178,17 +178,17 @@ impl Writer {
             appended.map(|()| entries)
         };
         let entries = match work {
-            ..=INLINE_WORK if self.replica.store.fullness() < Fullness::Tight => write()?,
+            ..=INLINE_WORK if self.replica.store.fullness() < DiskFullness::Tight => write()?,
             // On a nearly full disk, the append may block while it waits for compaction.
             ..=INLINE_WORK => in_place(write)?,
-            _ => runtime::blocking(write).await.map_err(fenced)??,
+            _ => runtime::run_blocking(write).await.map_err(fenced)??,
         };
         #[cfg(feature = "simulation")]
-        if is_planted(Planted::AppliedBeforeCommitted) {
+        if is_planted(PlantedBug::AppliedBeforeCommitted) {
             self.replica.log.apply(last)?;
         }
-        self.syncer.note_appended(entries.iter().map(weight).sum());
-        self.replica.marks.note_appended(&entries);
+        self.syncer.record_appended(entries.iter().map(approximate_size).sum());
+        self.replica.marks.record_appended(&entries);
         self.replica.cache.push(entries);
         Ok(())
     }
@@ -198,7 +198,7 @@ impl Writer {
         self.syncer.after_sync(move |outcome| {
             let Some(replica) = replica.upgrade() else { return };
             match outcome {
-                Ok(()) => _ = replica.step(|state| state.raft.synced(count)),
+                Ok(()) => _ = replica.step(|state| state.raft.mark_synced(count)),
                 Err(error) => replica.fail(&Error::Store(error.clone())),
             }
         });
@@ -206,11 +206,14 @@ impl Writer {
 
     /// Sends entries or a snapshot to a follower. If the entries are not cached, returns a future
     /// that reads them from the log instead.
-    fn deliver(&mut self, delivery: Delivery) -> Result<Option<BoxFuture<'static, LogRead>>> {
+    fn deliver(
+        &mut self,
+        delivery: ReplicationTask,
+    ) -> Result<Option<BoxFuture<'static, LogRead>>> {
         let (to, Range { start, end }) = match &delivery {
-            Delivery::Snapshot { to } => return self.begin_snapshot(*to).map(|()| None),
-            Delivery::Entries { to, .. } if self.reading.contains(to) => return Ok(None),
-            Delivery::Entries { to, indexes, .. } => (*to, indexes.clone()),
+            ReplicationTask::Snapshot { to } => return self.begin_snapshot(*to).map(|()| None),
+            ReplicationTask::Entries { to, .. } if self.reading.contains(to) => return Ok(None),
+            ReplicationTask::Entries { to, indexes, .. } => (*to, indexes.clone()),
         };
         let indexes = start..end.min(EntryIndex(start.0 + REQUEST_ENTRIES));
         // A follower refuses a request that does not fit on its disk as a whole, and small records
@@ -224,7 +227,8 @@ impl Writer {
         self.reading.insert(to);
         let log = Arc::clone(&self.replica.log);
         Ok(Some(Box::pin(async move {
-            let read = runtime::blocking(move || read_log(log.as_ref(), indexes, max_bytes)).await;
+            let read =
+                runtime::run_blocking(move || read_log(log.as_ref(), indexes, max_bytes)).await;
             LogRead { to, delivery, entries: read.unwrap_or_else(|error| Err(fenced(error))) }
         })))
     }
@@ -235,16 +239,16 @@ impl Writer {
             Ok(entries) => self.send(&delivery, entries),
             // Ignore the error if the delivery is obsolete, because a purge, a snapshot or a new
             // leader may have changed the log during the read.
-            Err(_) if !self.replica.state().raft.is_due(&delivery) => Ok(()),
+            Err(_) if !self.replica.state().raft.is_delivery_needed(&delivery) => Ok(()),
             Err(Error::Store(error)) if is_lost(&error) => self.skip_corrupt(to, &error),
             Err(error) => Err(error),
         }
     }
 
-    fn send(&self, delivery: &Delivery, entries: Vec<Entry>) -> Result<()> {
+    fn send(&self, delivery: &ReplicationTask, entries: Vec<Entry>) -> Result<()> {
         let follows = |entry: &Entry, next: &Entry| entry.id.index.next() == next.id.index;
         assert!(entries.is_sorted_by(follows), "the cache and the log have no gaps");
-        let work: usize = entries.iter().map(work_of).sum();
+        let work: usize = entries.iter().map(entry_cost).sum();
         match self.replica.step(|state| state.raft.send_entries(delivery, entries))? {
             Some(request) if work > INLINE_WORK => in_place(|| self.replica.send(request)),
             Some(request) => self.replica.send(request),
@@ -259,12 +263,12 @@ impl Writer {
             let group = Arc::clone(&self.replica).into();
             self.purging = Some(runtime::spawn(purge_corrupt_entries(group)));
         }
-        self.replica.step(|state| state.raft.pause(follower))
+        self.replica.step(|state| state.raft.pause_replication(follower))
     }
 
     fn begin_snapshot(&self, to: NodeId) -> Result<()> {
         let Some(peer) = self.replica.peer(to) else {
-            return self.replica.step(|state| state.raft.pause(to));
+            return self.replica.step(|state| state.raft.pause_replication(to));
         };
         if let Some(ticket) = self.replica.step(|state| state.raft.send_snapshot(to))? {
             runtime::spawn(send_snapshot(Arc::clone(&self.replica), peer, ticket));

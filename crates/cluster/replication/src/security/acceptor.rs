@@ -29,7 +29,7 @@ use tokio::time::{Instant, Sleep};
 use tokio_rustls::TlsAcceptor;
 
 use crate::raft::timing::Timing;
-use crate::security::connection::{Secured, explained};
+use crate::security::connection::{SecureStream, explain_tls_error};
 use crate::security::handshake;
 use crate::security::secret::Secret;
 use crate::security::tls::Tls;
@@ -37,7 +37,7 @@ use crate::security::tls::Tls;
 /// Maximum number of connections with a pending handshake.
 const MAX_PENDING: usize = 128;
 /// Maximum number of connections to accept before yielding to the handshakes in progress.
-const MAX_ACCEPTED_AT_ONCE: usize = 32;
+const MAX_ACCEPTS_PER_POLL: usize = 32;
 /// Delay after a failed `accept`, for example with too many open files.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long to keep reading and discarding data from a rejected peer before closing its connection.
@@ -47,10 +47,10 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
 const MAX_REFUSALS: usize = 20;
 
-pub(crate) struct Incoming {
+pub(crate) struct IncomingConnections {
     listener: TcpListener,
     credentials: Arc<Credentials>,
-    handshakes: JoinSet<Option<Secured>>,
+    handshakes: JoinSet<Option<SecureStream>>,
     handshake_timeout: Duration,
     /// Connections whose handshake is in progress, oldest first.
     pending: VecDeque<Pending>,
@@ -72,14 +72,19 @@ struct Credentials {
     refusals: Refusals,
 }
 
-impl Incoming {
-    pub fn new(listener: TcpListener, tls: Tls, secret: Secret, timing: Timing) -> Incoming {
+impl IncomingConnections {
+    pub fn new(
+        listener: TcpListener,
+        tls: Tls,
+        secret: Secret,
+        timing: Timing,
+    ) -> IncomingConnections {
         let credentials = Credentials { tls, secret, refusals: Refusals::default() };
-        Incoming {
+        IncomingConnections {
             listener,
             credentials: Arc::new(credentials),
             handshakes: JoinSet::new(),
-            handshake_timeout: timing.handshake(),
+            handshake_timeout: timing.handshake_timeout(),
             pending: VecDeque::new(),
             retry: None,
         }
@@ -87,7 +92,7 @@ impl Incoming {
 
     /// Accepts waiting connections and starts their handshakes.
     fn accept(&mut self, context: &mut Context<'_>) {
-        for _ in 0..MAX_ACCEPTED_AT_ONCE {
+        for _ in 0..MAX_ACCEPTS_PER_POLL {
             if let Some(retry) = &mut self.retry {
                 if retry.as_mut().poll(context).is_pending() {
                     return;
@@ -155,8 +160,8 @@ impl Incoming {
     }
 }
 
-impl Stream for Incoming {
-    type Item = io::Result<Secured>;
+impl Stream for IncomingConnections {
+    type Item = io::Result<SecureStream>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let incoming = self.get_mut();
@@ -172,18 +177,20 @@ impl Stream for Incoming {
     }
 }
 
-async fn secure(tcp: TcpStream, credentials: &Credentials) -> io::Result<Secured> {
+async fn secure(tcp: TcpStream, credentials: &Credentials) -> io::Result<SecureStream> {
     tcp.set_nodelay(true)?;
     let accepting = TlsAcceptor::from(credentials.tls.server()).accept(tcp).into_fallible();
     let mut stream = match accepting.await {
         Ok(stream) => stream,
         Err((error, tcp)) => {
             drain(tcp).await;
-            return Err(explained(error));
+            return Err(explain_tls_error(error));
         }
     };
-    handshake::answer(&mut stream, &credentials.secret).await.map_err(explained)?;
-    Ok(Secured::new(stream.into()))
+    handshake::authenticate_as_server(&mut stream, &credentials.secret)
+        .await
+        .map_err(explain_tls_error)?;
+    Ok(SecureStream::new(stream.into()))
 }
 
 /// Discards what a refused peer has sent. Closing a connection with unread bytes would reset it, and the peer might

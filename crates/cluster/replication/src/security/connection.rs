@@ -19,16 +19,16 @@ use tonic::transport::server::Connected;
 
 use crate::raft::timing::Timing;
 use crate::security::handshake;
-use crate::security::identity::Refusal;
+use crate::security::identity::PeerRejection;
 use crate::security::secret::Secret;
 use crate::security::tls::{Tls, TlsFailure};
 
 /// A connection whose handshake has succeeded.
-pub(crate) struct Secured(Box<TlsStream<TcpStream>>);
+pub(crate) struct SecureStream(Box<TlsStream<TcpStream>>);
 
-impl Secured {
-    pub fn new(stream: TlsStream<TcpStream>) -> Secured {
-        Secured(Box::new(stream))
+impl SecureStream {
+    pub fn new(stream: TlsStream<TcpStream>) -> SecureStream {
+        SecureStream(Box::new(stream))
     }
 
     fn stream(self: Pin<&mut Self>) -> Pin<&mut TlsStream<TcpStream>> {
@@ -37,25 +37,25 @@ impl Secured {
 }
 
 /// Replaces a TLS error with one that explains the cause to operators.
-pub(crate) fn explained(error: io::Error) -> io::Error {
+pub(crate) fn explain_tls_error(error: io::Error) -> io::Error {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
-    match inner.map(TlsFailure::of) {
+    match inner.map(TlsFailure::from_error) {
         Some(failure) => io::Error::new(error.kind(), failure),
         None => error,
     }
 }
 
-impl AsyncRead for Secured {
+impl AsyncRead for SecureStream {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.stream().poll_read(context, into).map_err(explained)
+        self.stream().poll_read(context, into).map_err(explain_tls_error)
     }
 }
 
-impl AsyncWrite for Secured {
+impl AsyncWrite for SecureStream {
     fn poll_write(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -85,7 +85,7 @@ impl AsyncWrite for Secured {
     }
 }
 
-impl Connected for Secured {
+impl Connected for SecureStream {
     type ConnectInfo = ();
 
     fn connect_info(&self) -> Self::ConnectInfo {}
@@ -111,7 +111,7 @@ impl Connector {
 }
 
 impl Service<Uri> for Connector {
-    type Response = TokioIo<Secured>;
+    type Response = TokioIo<SecureStream>;
     type Error = StdError;
     type Future = BoxFuture<'static, Result<Self::Response, StdError>>;
 
@@ -132,16 +132,18 @@ impl Service<Uri> for Connector {
                 let socket = tcp.call(to.clone()).await?.into_inner();
                 let connected =
                     TlsConnector::from(tls.client()).connect(name.clone(), socket).await;
-                let mut stream = connected.map_err(explained)?;
+                let mut stream = connected.map_err(explain_tls_error)?;
                 // If the peer rejects this node's certificate, the error occurs only here, at the
                 // first read.
-                match handshake::call(&mut stream, key).await {
-                    Ok(()) => return Ok(TokioIo::new(Secured::new(stream.into()))),
-                    Err(error) if Refusal::from_io_error(&error) == Some(Refusal::WrongSecret) => {}
-                    Err(error) => return Err(StdError::from(explained(error))),
+                match handshake::authenticate_as_client(&mut stream, key).await {
+                    Ok(()) => return Ok(TokioIo::new(SecureStream::new(stream.into()))),
+                    Err(error)
+                        if PeerRejection::from_io_error(&error)
+                            == Some(PeerRejection::WrongSecret) => {}
+                    Err(error) => return Err(StdError::from(explain_tls_error(error))),
                 }
             }
-            Err(StdError::from(handshake::wrong_secret()))
+            Err(StdError::from(handshake::wrong_secret_error()))
         })
     }
 }

@@ -24,7 +24,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::{client, server};
 
-use crate::security::identity::Refusal;
+use crate::security::identity::PeerRejection;
 use crate::security::secret::{Key, Secret};
 
 /// Length of a proof in bytes.
@@ -57,9 +57,9 @@ enum End {
 /// back.
 ///
 /// # Errors
-/// Returns an [`io::Error`] wrapping [`Refusal::WrongSecret`] if the secrets differ, or the
+/// Returns an [`io::Error`] wrapping [`PeerRejection::WrongSecret`] if the secrets differ, or the
 /// underlying error if the connection breaks.
-pub(crate) async fn call(
+pub(crate) async fn authenticate_as_client(
     stream: &mut client::TlsStream<TcpStream>,
     secret: &Key,
 ) -> io::Result<()> {
@@ -78,7 +78,7 @@ pub(crate) async fn call(
 }
 
 /// Verifies the caller's proof of the secret and responds with this node's own proof.
-pub(crate) async fn answer(
+pub(crate) async fn authenticate_as_server(
     stream: &mut server::TlsStream<TcpStream>,
     secret: &Secret,
 ) -> io::Result<()> {
@@ -94,17 +94,17 @@ pub(crate) async fn answer(
     };
     stream.write_all(&answer).await?;
     stream.flush().await?;
-    proven.map(drop).ok_or_else(wrong_secret)
+    proven.map(drop).ok_or_else(wrong_secret_error)
 }
 
-pub(crate) fn wrong_secret() -> io::Error {
-    io::Error::new(io::ErrorKind::PermissionDenied, Refusal::WrongSecret)
+pub(crate) fn wrong_secret_error() -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, PeerRejection::WrongSecret)
 }
 
 fn verify(expected: &Hmac<Sha256>, claimed: &[u8; PROOF_LENGTH]) -> io::Result<()> {
     // `verify_slice` compares in constant time.
     let verified = expected.clone().verify_slice(claimed);
-    verified.map_err(|_| wrong_secret())
+    verified.map_err(|_| wrong_secret_error())
 }
 
 fn channel_key<Data>(session: &ConnectionCommon<Data>) -> io::Result<[u8; 32]> {
@@ -127,7 +127,7 @@ mod tests {
             Secret::new("open barley").keys()[0].proof(End::Caller, &[1; 32]),
         ] {
             let error = verify(&other, &proof).unwrap_err();
-            assert_eq!(Refusal::from_io_error(&error), Some(Refusal::WrongSecret));
+            assert_eq!(PeerRejection::from_io_error(&error), Some(PeerRejection::WrongSecret));
         }
     }
 }

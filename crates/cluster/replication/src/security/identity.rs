@@ -14,7 +14,7 @@
 //!
 //! The incarnation distinguishes a node from an empty directory that has taken its address. The
 //! address distinguishes it from a copy of its directory, which has the same cluster id, node id,
-//! incarnation and secret. A member is therefore accepted only from the address that the [`Roster`]
+//! incarnation and secret. A member is therefore accepted only from the address that the [`PeerRegistry`]
 //! has for it, and the layer above decides when that address may change.
 //!
 //! A node that has just joined is not in every roster yet, so its address proves nothing. It is
@@ -36,7 +36,7 @@ use tonic::{Code, Status};
 /// The peer protocol version of this build. Peers with a different version are rejected, so
 /// incrementing it prevents rolling upgrades. New features are gated on the cluster version
 /// instead.
-pub const PROTOCOL: u32 = 8;
+pub const PROTOCOL_VERSION: u32 = 8;
 
 /// The placeholder cluster id of a process that has not joined a cluster yet.
 pub(crate) const NO_CLUSTER: ClusterId = ClusterId(0);
@@ -56,7 +56,7 @@ pub struct Identity {
 /// The reason why a peer was rejected. It is sent in a header so that the rejected node can log it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
-pub enum Refusal {
+pub enum PeerRejection {
     #[error("identity missing: only nodes of the cluster may connect to this address")]
     NoIdentity,
     #[error(
@@ -82,46 +82,48 @@ pub enum Refusal {
     AnotherAddress,
 }
 
-impl Refusal {
-    const ALL: [(Refusal, &'static str); 7] = [
-        (Refusal::NoIdentity, "no-identity"),
-        (Refusal::AnotherProtocol, "protocol-too-new"),
-        (Refusal::AnotherCluster, "another-cluster"),
-        (Refusal::WrongSecret, "wrong-secret"),
-        (Refusal::AnotherIncarnation, "another-incarnation"),
-        (Refusal::WrongNode, "not-me"),
-        (Refusal::AnotherAddress, "another-address"),
+impl PeerRejection {
+    const ALL: [(PeerRejection, &'static str); 7] = [
+        (PeerRejection::NoIdentity, "no-identity"),
+        (PeerRejection::AnotherProtocol, "protocol-too-new"),
+        (PeerRejection::AnotherCluster, "another-cluster"),
+        (PeerRejection::WrongSecret, "wrong-secret"),
+        (PeerRejection::AnotherIncarnation, "another-incarnation"),
+        (PeerRejection::WrongNode, "not-me"),
+        (PeerRejection::AnotherAddress, "another-address"),
     ];
     const HEADER: &'static str = "aryavarth-refusal";
 
     fn word(self) -> &'static str {
-        Refusal::ALL.iter().find(|(refusal, _)| *refusal == self).map_or("", |(_, word)| word)
+        PeerRejection::ALL.iter().find(|(refusal, _)| *refusal == self).map_or("", |(_, word)| word)
     }
 
     /// Converts the refusal into the gRPC status that is sent to the rejected peer.
     pub(crate) fn into_status(self) -> Status {
         let mut status = Status::new(Code::PermissionDenied, self.to_string());
-        status.metadata_mut().insert(Refusal::HEADER, MetadataValue::from_static(self.word()));
+        status
+            .metadata_mut()
+            .insert(PeerRejection::HEADER, MetadataValue::from_static(self.word()));
         status
     }
 
     /// Extracts the refusal, if any, from the error of a failed handshake.
-    pub(crate) fn from_io_error(error: &io::Error) -> Option<Refusal> {
+    pub(crate) fn from_io_error(error: &io::Error) -> Option<PeerRejection> {
         error.get_ref()?.downcast_ref().copied()
     }
 
     /// Extracts the refusal, if any, from the gRPC status of a response.
-    pub(crate) fn from_status(status: &Status) -> Option<Refusal> {
-        let word = status.metadata().get(Refusal::HEADER)?.to_str().ok()?;
-        Refusal::ALL.iter().find(|(_, known)| *known == word).map(|(refusal, _)| *refusal)
+    pub(crate) fn from_status(status: &Status) -> Option<PeerRejection> {
+        let word = status.metadata().get(PeerRejection::HEADER)?.to_str().ok()?;
+        PeerRejection::ALL.iter().find(|(_, known)| *known == word).map(|(refusal, _)| *refusal)
     }
 }
 
 /// The nodes that this node exchanges messages with: their incarnations and their addresses.
 ///
-/// For a node that has not been [expected](Roster::expect), the first incarnation seen is accepted.
+/// For a node that has not been [expected](PeerRegistry::register_member), the first incarnation seen is accepted.
 #[derive(Clone, Debug, Default)]
-pub struct Roster {
+pub struct PeerRegistry {
     incarnations: Arc<RwLock<HashMap<NodeId, Incarnation>>>,
     addresses: Arc<RwLock<HashMap<NodeId, String>>>,
     /// The registered members, each of which is accepted only from its address in `addresses`.
@@ -134,10 +136,10 @@ pub struct Roster {
     foreign: Arc<RwLock<BTreeSet<NodeId>>>,
 }
 
-impl Roster {
+impl PeerRegistry {
     /// Registers `node` as a member. From now on, it is accepted only with this incarnation and
-    /// only from its [address](Roster::set_address).
-    pub fn expect(&self, node: NodeId, incarnation: Incarnation) {
+    /// only from its [address](PeerRegistry::set_address).
+    pub fn register_member(&self, node: NodeId, incarnation: Incarnation) {
         self.incarnations.write().insert(node, incarnation);
         self.members.write().insert(node);
     }
@@ -197,33 +199,33 @@ impl Roster {
 
     /// Returns the cluster and node id that a peer from another cluster expected to find at this
     /// node's address, if that has happened. Such a peer has proven that it knows the secret.
-    pub fn mistaken_for(&self) -> Option<(ClusterId, NodeId)> {
+    pub fn identity_expected_by_peer(&self) -> Option<(ClusterId, NodeId)> {
         self.mistaken_for.get().copied()
     }
 
     /// Returns the nodes at whose address a process of another cluster has answered since the last
     /// call. Such a process may exit right after its answer, before anything else can observe it.
-    pub fn take_foreign(&self) -> BTreeSet<NodeId> {
+    pub fn take_foreign_nodes(&self) -> BTreeSet<NodeId> {
         std::mem::take(&mut *self.foreign.write())
     }
 
-    /// Records that a call to `node` was refused, for [`take_foreign`](Roster::take_foreign).
-    pub(crate) fn note_refusal(&self, node: NodeId, refusal: Refusal) {
-        if refusal == Refusal::AnotherCluster {
+    /// Records that a call to `node` was refused, for [`take_foreign_nodes`](PeerRegistry::take_foreign_nodes).
+    pub(crate) fn record_refusal(&self, node: NodeId, refusal: PeerRejection) {
+        if refusal == PeerRejection::AnotherCluster {
             self.foreign.write().insert(node);
         }
     }
 
-    fn admit(&self, node: NodeId, incarnation: Incarnation) -> Result<(), Refusal> {
+    fn admit(&self, node: NodeId, incarnation: Incarnation) -> Result<(), PeerRejection> {
         let known = self.incarnations.read().get(&node).copied();
         match known {
             Some(known) if known == incarnation => Ok(()),
-            Some(_) => Err(Refusal::AnotherIncarnation),
+            Some(_) => Err(PeerRejection::AnotherIncarnation),
             None => {
                 let mut nodes = self.incarnations.write();
                 match *nodes.entry(node).or_insert(incarnation) {
                     known if known == incarnation => Ok(()),
-                    _ => Err(Refusal::AnotherIncarnation),
+                    _ => Err(PeerRejection::AnotherIncarnation),
                 }
             }
         }
@@ -236,24 +238,24 @@ pub(crate) struct IdentityHeaders {
     pub identity: Identity,
     /// The peer address of this node, or `None` for a process that is not a node yet.
     pub address: Option<String>,
-    pub roster: Roster,
+    pub roster: PeerRegistry,
     pub protocol: u32,
 }
 
 impl IdentityHeaders {
     /// Returns the headers of a process that is not a node yet.
-    pub fn of_stranger(incarnation: Incarnation) -> IdentityHeaders {
+    pub fn for_joining_process(incarnation: Incarnation) -> IdentityHeaders {
         IdentityHeaders {
             identity: Identity { cluster: NO_CLUSTER, node: NO_NODE, incarnation },
             address: None,
-            roster: Roster::default(),
-            protocol: PROTOCOL,
+            roster: PeerRegistry::default(),
+            protocol: PROTOCOL_VERSION,
         }
     }
 
     /// Returns the identity information that this node includes in a message to `to`.
-    pub fn claim_for(&self, to: NodeId) -> Claim {
-        Claim {
+    pub fn claim_for(&self, to: NodeId) -> IdentityClaim {
+        IdentityClaim {
             protocol: self.protocol,
             identity: self.identity,
             to,
@@ -284,26 +286,26 @@ impl IdentityHeaders {
     }
 
     /// Returns the identity of the peer that sent these headers, if it is accepted.
-    pub fn check(&self, headers: &MetadataMap) -> Result<Identity, Refusal> {
+    pub fn check(&self, headers: &MetadataMap) -> Result<Identity, PeerRejection> {
         self.accept(&self.claim(headers)?)
     }
 
     /// Returns the identity of the peer that makes this claim, if it is accepted.
-    pub fn accept(&self, claim: &Claim) -> Result<Identity, Refusal> {
+    pub fn accept(&self, claim: &IdentityClaim) -> Result<Identity, PeerRejection> {
         if claim.identity.cluster != self.identity.cluster {
             if claim.to != NO_NODE {
                 // Only the first case of mistaken identity is recorded.
                 let _ = self.roster.mistaken_for.set((claim.identity.cluster, claim.to));
             }
-            return Err(Refusal::AnotherCluster);
+            return Err(PeerRejection::AnotherCluster);
         }
         if claim.to != NO_NODE && claim.to != self.identity.node {
-            return Err(Refusal::WrongNode);
+            return Err(PeerRejection::WrongNode);
         }
         if claim.identity.node == self.identity.node {
             // The peer claims this node's own id, so two data directories share an id or one is a
             // copy of the other.
-            return Err(Refusal::AnotherIncarnation);
+            return Err(PeerRejection::AnotherIncarnation);
         }
         self.check_address(claim)?;
         self.roster.admit(claim.identity.node, claim.identity.incarnation)?;
@@ -312,7 +314,7 @@ impl IdentityHeaders {
 
     /// Rejects a member that is not at its known address, or an unknown node that disagrees about
     /// the address of a voter.
-    fn check_address(&self, claim: &Claim) -> Result<(), Refusal> {
+    fn check_address(&self, claim: &IdentityClaim) -> Result<(), PeerRejection> {
         // Older builds do not send an address.
         let Some(address) = &claim.address else { return Ok(()) };
         let node = claim.identity.node;
@@ -324,25 +326,25 @@ impl IdentityHeaders {
         if self.roster.is_elsewhere(node, address)
             || other_voters.any(|(voter, address)| self.roster.is_elsewhere(*voter, address))
         {
-            return Err(Refusal::AnotherAddress);
+            return Err(PeerRejection::AnotherAddress);
         }
         Ok(())
     }
 
     /// Returns the sender's identity after checking that it has not joined any cluster yet.
-    pub fn check_stranger(&self, headers: &MetadataMap) -> Result<Identity, Refusal> {
+    pub fn check_joining_process(&self, headers: &MetadataMap) -> Result<Identity, PeerRejection> {
         let claim = self.claim(headers)?;
         let stranger = claim.identity.cluster == NO_CLUSTER && claim.identity.node == NO_NODE;
-        if stranger { Ok(claim.identity) } else { Err(Refusal::AnotherCluster) }
+        if stranger { Ok(claim.identity) } else { Err(PeerRejection::AnotherCluster) }
     }
 
     /// Returns the identity of the responding node without checking which cluster it belongs to.
-    pub fn check_host(&self, headers: &MetadataMap) -> Result<Identity, Refusal> {
+    pub fn check_host(&self, headers: &MetadataMap) -> Result<Identity, PeerRejection> {
         Ok(self.claim(headers)?.identity)
     }
 
     /// Reads the headers of a message, and checks the protocol version.
-    fn claim(&self, headers: &MetadataMap) -> Result<Claim, Refusal> {
+    fn claim(&self, headers: &MetadataMap) -> Result<IdentityClaim, PeerRejection> {
         let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
         let decimal = |name: &str| text(name).and_then(|text| text.parse::<u64>().ok());
         let hexadecimal =
@@ -353,7 +355,7 @@ impl IdentityHeaders {
         };
         let voters = text("aryavarth-voters").unwrap_or_default().split(',');
         let read = || {
-            Some(Claim {
+            Some(IdentityClaim {
                 protocol: u32::try_from(decimal("aryavarth-protocol")?).ok()?,
                 identity: Identity {
                     cluster: ClusterId(hexadecimal("aryavarth-topology")?),
@@ -365,16 +367,16 @@ impl IdentityHeaders {
                 voters: voters.filter_map(voter).collect(),
             })
         };
-        let claim = read().ok_or(Refusal::NoIdentity)?;
+        let claim = read().ok_or(PeerRejection::NoIdentity)?;
         if claim.protocol != self.protocol {
-            return Err(Refusal::AnotherProtocol);
+            return Err(PeerRejection::AnotherProtocol);
         }
         Ok(claim)
     }
 }
 
 /// The identity information that a peer presents in the headers of a message.
-pub(crate) struct Claim {
+pub(crate) struct IdentityClaim {
     protocol: u32,
     identity: Identity,
     to: NodeId,
@@ -394,8 +396,8 @@ mod tests {
                 incarnation: Incarnation(node * 100),
             },
             address: Some(format!("10.0.0.{node}:16379")),
-            roster: Roster::default(),
-            protocol: PROTOCOL,
+            roster: PeerRegistry::default(),
+            protocol: PROTOCOL_VERSION,
         }
     }
 
@@ -403,7 +405,7 @@ mod tests {
     /// `network`.
     fn add_members(at: &IdentityHeaders, network: &str) {
         for node in 1..=3 {
-            at.roster.expect(NodeId(node), Incarnation(node * 100));
+            at.roster.register_member(NodeId(node), Incarnation(node * 100));
             at.roster.set_address(NodeId(node), format!("{network}.{node}:16379"));
         }
         at.roster.set_voters((1..=3).map(NodeId).collect());
@@ -415,11 +417,11 @@ mod tests {
         add_members(&at, "10.0.0");
         let original = identity_headers(1);
         let copy = IdentityHeaders { address: Some("10.9.9.1:16379".into()), ..original.clone() };
-        assert_eq!(call(&copy, 2, &at), Err(Refusal::AnotherAddress));
+        assert_eq!(call(&copy, 2, &at), Err(PeerRejection::AnotherAddress));
         assert_eq!(call(&original, 2, &at), Ok(original.identity));
         at.roster.set_address(NodeId(1), "10.9.9.1:16379".into());
         assert_eq!(call(&copy, 2, &at), Ok(original.identity));
-        assert_eq!(call(&original, 2, &at), Err(Refusal::AnotherAddress));
+        assert_eq!(call(&original, 2, &at), Err(PeerRejection::AnotherAddress));
     }
 
     #[test]
@@ -428,12 +430,16 @@ mod tests {
         add_members(&at, "10.0.0");
         let newcomer = identity_headers(4);
         add_members(&newcomer, "10.9.9");
-        assert_eq!(call(&newcomer, 2, &at), Err(Refusal::AnotherAddress));
+        assert_eq!(call(&newcomer, 2, &at), Err(PeerRejection::AnotherAddress));
         add_members(&newcomer, "10.0.0");
         assert_eq!(call(&newcomer, 2, &at), Ok(newcomer.identity));
     }
 
-    fn call(from: &IdentityHeaders, to: u64, at: &IdentityHeaders) -> Result<Identity, Refusal> {
+    fn call(
+        from: &IdentityHeaders,
+        to: u64,
+        at: &IdentityHeaders,
+    ) -> Result<Identity, PeerRejection> {
         let mut headers = MetadataMap::new();
         from.sign(&mut headers, NodeId(to));
         at.check(&headers)
@@ -450,20 +456,20 @@ mod tests {
     #[test]
     fn a_refusal_names_the_cause() {
         let at = identity_headers(2);
-        assert_eq!(at.check(&MetadataMap::new()), Err(Refusal::NoIdentity));
-        assert_eq!(call(&identity_headers(1), 3, &at), Err(Refusal::WrongNode));
-        assert_eq!(call(&identity_headers(2), 2, &at), Err(Refusal::AnotherIncarnation));
+        assert_eq!(at.check(&MetadataMap::new()), Err(PeerRejection::NoIdentity));
+        assert_eq!(call(&identity_headers(1), 3, &at), Err(PeerRejection::WrongNode));
+        assert_eq!(call(&identity_headers(2), 2, &at), Err(PeerRejection::AnotherIncarnation));
         let mut newer = identity_headers(1);
-        newer.protocol = PROTOCOL + 1;
-        assert_eq!(call(&newer, 2, &at), Err(Refusal::AnotherProtocol));
-        let older = IdentityHeaders { protocol: PROTOCOL - 1, ..newer };
-        assert_eq!(call(&older, 2, &at), Err(Refusal::AnotherProtocol));
+        newer.protocol = PROTOCOL_VERSION + 1;
+        assert_eq!(call(&newer, 2, &at), Err(PeerRejection::AnotherProtocol));
+        let older = IdentityHeaders { protocol: PROTOCOL_VERSION - 1, ..newer };
+        assert_eq!(call(&older, 2, &at), Err(PeerRejection::AnotherProtocol));
         let mut foreign = identity_headers(1);
         foreign.identity.cluster = ClusterId(8);
-        assert_eq!(call(&foreign, 0, &at), Err(Refusal::AnotherCluster));
-        assert_eq!(at.roster.mistaken_for(), None);
-        assert_eq!(call(&foreign, 4, &at), Err(Refusal::AnotherCluster));
-        assert_eq!(at.roster.mistaken_for(), Some((ClusterId(8), NodeId(4))));
+        assert_eq!(call(&foreign, 0, &at), Err(PeerRejection::AnotherCluster));
+        assert_eq!(at.roster.identity_expected_by_peer(), None);
+        assert_eq!(call(&foreign, 4, &at), Err(PeerRejection::AnotherCluster));
+        assert_eq!(at.roster.identity_expected_by_peer(), Some((ClusterId(8), NodeId(4))));
     }
 
     #[test]
@@ -472,8 +478,8 @@ mod tests {
         let mut peer = identity_headers(1);
         assert!(call(&peer, 2, &at).is_ok());
         peer.identity.incarnation = Incarnation(5);
-        assert_eq!(call(&peer, 2, &at), Err(Refusal::AnotherIncarnation));
-        at.roster.expect(NodeId(1), Incarnation(5));
+        assert_eq!(call(&peer, 2, &at), Err(PeerRejection::AnotherIncarnation));
+        at.roster.register_member(NodeId(1), Incarnation(5));
         assert!(call(&peer, 2, &at).is_ok());
     }
 
@@ -485,20 +491,20 @@ mod tests {
             Identity { cluster: NO_CLUSTER, node: NO_NODE, incarnation: Incarnation(5) };
         let mut headers = MetadataMap::new();
         stranger.sign(&mut headers, NO_NODE);
-        assert_eq!(at.check_stranger(&headers), Ok(stranger.identity));
-        assert_eq!(at.check(&headers), Err(Refusal::AnotherCluster));
+        assert_eq!(at.check_joining_process(&headers), Ok(stranger.identity));
+        assert_eq!(at.check(&headers), Err(PeerRejection::AnotherCluster));
         let mut answer = MetadataMap::new();
         at.sign(&mut answer, NO_NODE);
         assert_eq!(stranger.check_host(&answer), Ok(at.identity));
         let mut member = MetadataMap::new();
         identity_headers(1).sign(&mut member, NO_NODE);
-        assert_eq!(at.check_stranger(&member), Err(Refusal::AnotherCluster));
+        assert_eq!(at.check_joining_process(&member), Err(PeerRejection::AnotherCluster));
     }
 
     #[test]
     fn refusals_survive_the_wire() {
-        for (refusal, _) in Refusal::ALL {
-            assert_eq!(Refusal::from_status(&refusal.into_status()), Some(refusal));
+        for (refusal, _) in PeerRejection::ALL {
+            assert_eq!(PeerRejection::from_status(&refusal.into_status()), Some(refusal));
         }
     }
 }

@@ -57,7 +57,7 @@ impl Key {
 impl Secret {
     /// Creates a single secret from these bytes.
     pub fn new(bytes: impl Into<Vec<u8>>) -> Secret {
-        Secret::of(vec![Key(bytes.into())])
+        Secret::from_keys(vec![Key(bytes.into())])
     }
 
     /// Parses the contents of a secret file. Whitespace around each secret is ignored.
@@ -73,11 +73,11 @@ impl Secret {
             1 if has_empty => Err(InvalidSecret::Empty),
             _ if has_empty => Err(InvalidSecret::StraySeparator),
             count if count > MAX_SECRETS => Err(InvalidSecret::TooMany),
-            _ => Ok(Secret::of(keys)),
+            _ => Ok(Secret::from_keys(keys)),
         }
     }
 
-    fn of(keys: Vec<Key>) -> Secret {
+    fn from_keys(keys: Vec<Key>) -> Secret {
         Secret(Arc::new(RwLock::new(keys.into())))
     }
 

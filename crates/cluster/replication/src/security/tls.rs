@@ -14,7 +14,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_topology::status::Cause;
+use aryavarth_topology::status::UnreachableCause;
 use parking_lot::RwLock;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{self, CryptoProvider, WebPkiSupportedAlgorithms};
@@ -67,7 +67,7 @@ impl fmt::Debug for Tls {
 }
 
 impl Current {
-    fn of(certificates: Certificates) -> Result<Current, Error> {
+    fn from_certificates(certificates: Certificates) -> Result<Current, Error> {
         let Certificates { authorities, chain, key } = certificates;
         let mut roots = RootCertStore::empty();
         for authority in authorities {
@@ -90,9 +90,9 @@ impl Current {
 
     /// Creates a configuration without certificates, using a random key that encrypts connections
     /// but does not authenticate nodes.
-    fn with_drawn_key() -> Result<Current, Error> {
+    fn with_random_key() -> Result<Current, Error> {
         let provider = Arc::new(crypto::ring::default_provider());
-        let key = CertifiedKey::new(vec![], draw_key(&provider)?);
+        let key = CertifiedKey::new(vec![], generate_key(&provider)?);
         let public = key.key.public_key().ok_or(Error::General("no public key".to_owned()))?;
         let key = CertifiedKey::new(vec![CertificateDer::from(public.to_vec())], key.key);
         let verifier = AnyKey(provider.signature_verification_algorithms);
@@ -116,7 +116,7 @@ impl Current {
 }
 
 /// Generates an Ed25519 key.
-fn draw_key(provider: &CryptoProvider) -> Result<Arc<dyn rustls::sign::SigningKey>, Error> {
+fn generate_key(provider: &CryptoProvider) -> Result<Arc<dyn rustls::sign::SigningKey>, Error> {
     // Per RFC 8410, the encoding is the algorithm identifier followed by the 32 key bytes.
     const PKCS8_HEAD: [u8; 16] =
         [0x30, 0x2e, 2, 1, 0, 0x30, 5, 6, 3, 0x2b, 0x65, 0x70, 4, 0x22, 4, 0x20];
@@ -176,11 +176,11 @@ impl Tls {
     ///
     /// # Errors
     /// Fails if the operating system cannot provide random numbers.
-    pub(crate) fn or_drawn_key(configured: Option<Tls>) -> Result<Tls, Error> {
+    pub(crate) fn or_random_key(configured: Option<Tls>) -> Result<Tls, Error> {
         if let Some(configured) = configured {
             return Ok(configured);
         }
-        let current = Arc::new(RwLock::new(Current::with_drawn_key()?));
+        let current = Arc::new(RwLock::new(Current::with_random_key()?));
         Ok(Tls { current, peer_name: None })
     }
 
@@ -190,7 +190,7 @@ impl Tls {
     /// # Errors
     /// Fails if the certificates are unusable.
     pub fn new(certificates: Certificates) -> Result<Tls, Error> {
-        let current = Arc::new(RwLock::new(Current::of(certificates)?));
+        let current = Arc::new(RwLock::new(Current::from_certificates(certificates)?));
         Ok(Tls { current, peer_name: None })
     }
 
@@ -206,7 +206,7 @@ impl Tls {
     /// # Errors
     /// Fails if the certificates are unusable, in which case nothing changes.
     pub fn renew(&self, certificates: Certificates) -> Result<(), Error> {
-        let current = Current::of(certificates)?;
+        let current = Current::from_certificates(certificates)?;
         *self.current.write() = current;
         Ok(())
     }
@@ -232,32 +232,32 @@ impl Tls {
 #[derive(Debug, thiserror::Error)]
 #[error("{explanation}")]
 pub(crate) struct TlsFailure {
-    cause: Cause,
+    cause: UnreachableCause,
     explanation: String,
 }
 
 impl TlsFailure {
-    pub(crate) fn of(error: &Error) -> TlsFailure {
+    pub(crate) fn from_error(error: &Error) -> TlsFailure {
         TlsFailure { cause: classify(error), explanation: explain(error) }
     }
 
-    pub(crate) fn cause(&self) -> Cause {
+    pub(crate) fn cause(&self) -> UnreachableCause {
         self.cause
     }
 }
 
 /// Classifies a failed TLS handshake from the point of view of the caller.
-fn classify(error: &Error) -> Cause {
+fn classify(error: &Error) -> UnreachableCause {
     match error {
         Error::InvalidCertificate(
             CertificateError::Expired
             | CertificateError::ExpiredContext { .. }
             | CertificateError::NotValidYet
             | CertificateError::NotValidYetContext { .. },
-        ) => Cause::CertificateExpired,
-        Error::InvalidCertificate(_) => Cause::CertificateRejected,
+        ) => UnreachableCause::CertificateExpired,
+        Error::InvalidCertificate(_) => UnreachableCause::CertificateRejected,
         Error::AlertReceived(AlertDescription::CertificateExpired) => {
-            Cause::ObserverCertificateExpired
+            UnreachableCause::ObserverCertificateExpired
         }
         // A certificate authority with a known name but a different key causes `DecryptError`.
         Error::AlertReceived(
@@ -267,13 +267,13 @@ fn classify(error: &Error) -> Cause {
             | AlertDescription::CertificateUnknown
             | AlertDescription::UnsupportedCertificate
             | AlertDescription::DecryptError,
-        ) => Cause::ObserverCertificateRejected,
+        ) => UnreachableCause::ObserverCertificateRejected,
         Error::PeerIncompatible(_)
         | Error::AlertReceived(
             AlertDescription::HandshakeFailure | AlertDescription::CertificateRequired,
-        ) => Cause::TlsMismatch,
-        Error::InvalidMessage(_) => Cause::NotANode,
-        _ => Cause::Unknown,
+        ) => UnreachableCause::TlsMismatch,
+        Error::InvalidMessage(_) => UnreachableCause::NotANode,
+        _ => UnreachableCause::Unknown,
     }
 }
 

@@ -18,7 +18,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use aryavarth::disk::sim::Random;
-use aryavarth::planted::{Planted, is_planted};
+use aryavarth::planted::{PlantedBug, is_planted};
 use aryavarth_base::clock::install_simulated_clock;
 use aryavarth_base::simulation::install_random_source;
 use parking_lot::{Mutex, MutexGuard};
@@ -38,7 +38,7 @@ thread_local! {
 
 /// Latency ranges for simulated operations, in milliseconds.
 #[derive(Clone, Debug)]
-pub struct Pace {
+pub struct LatencyRanges {
     /// The latency range of an fsync, in milliseconds.
     pub sync: RangeInclusive<u64>,
     /// The latency range of blocking work other than fsync, in milliseconds.
@@ -54,7 +54,7 @@ pub struct Host(Arc<Mutex<State>>);
 struct State {
     clock: Clock,
     random: Random,
-    pace: Pace,
+    pace: LatencyRanges,
     effect_time: Duration,
     frozen: Option<Activity>,
     life: Life,
@@ -88,7 +88,7 @@ impl Clock {
 impl Host {
     /// Creates a machine whose clock starts at `shown` and runs at `rate` parts per million of true
     /// speed.
-    pub fn new(seed: u64, shown: Duration, rate: u32, pace: Pace) -> Host {
+    pub fn new(seed: u64, shown: Duration, rate: u32, pace: LatencyRanges) -> Host {
         install_simulated_clock(|| Host::current().map(|host| host.now()));
         install_random_source(|| Host::current().map(|host| host.random()));
         let clock = Clock { at: Instant::now(), shown, rate };
@@ -124,8 +124,8 @@ impl Host {
     }
 
     /// Makes this host the current one of this thread, until the guard is dropped.
-    pub fn make_current(&self) -> Entered {
-        Entered(CURRENT.replace(Some(self.clone())))
+    pub fn make_current(&self) -> CurrentHostGuard {
+        CurrentHostGuard(CURRENT.replace(Some(self.clone())))
     }
 
     pub fn spawn<F>(&self, task: F) -> JoinHandle<F::Output>
@@ -150,14 +150,14 @@ impl Host {
     }
 
     /// Sets the clock's speed relative to true time, in parts per million.
-    pub fn set_rate(&self, rate: u32) {
+    pub fn set_clock_rate(&self, rate: u32) {
         let mut state = self.state();
         state.clock = Clock { at: Instant::now(), shown: state.clock.now(), rate };
     }
 
     /// Converts a duration on this host's clock to true time. The result is rounded up, because
     /// otherwise a sleeping task could wake before its deadline without any time having passed.
-    pub fn true_span(&self, span: Duration) -> Duration {
+    pub fn to_true_duration(&self, span: Duration) -> Duration {
         let rate = u128::from(self.state().clock.rate.max(1));
         let nanoseconds = (span.as_nanos() * MILLION).div_ceil(rate);
         Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(u64::MAX))
@@ -168,30 +168,30 @@ impl Host {
     }
 
     /// Returns a random duration for the next fsync.
-    pub fn sync_takes(&self) -> Duration {
+    pub fn next_sync_duration(&self) -> Duration {
         let mut state = self.state();
         let range = state.pace.sync.clone();
         state.random.millis(range)
     }
 
     /// Returns a random duration for the next piece of blocking work.
-    pub fn work_takes(&self) -> Duration {
+    pub fn next_work_duration(&self) -> Duration {
         let mut state = self.state();
         let range = state.pace.work.clone();
         state.random.millis(range)
     }
 
-    pub fn set_pace(&self, pace: Pace) {
+    pub fn set_latencies(&self, pace: LatencyRanges) {
         self.state().pace = pace;
     }
 
     /// Makes every applied write operation take `time`, to simulate a slow disk.
-    pub fn set_effect_time(&self, time: Duration) {
+    pub fn set_apply_latency(&self, time: Duration) {
         self.state().effect_time = time;
     }
 
     /// Sleeps for the simulated disk time needed to apply `effects` write operations.
-    pub(crate) async fn await_effects(&self, effects: u64) {
+    pub(crate) async fn simulate_apply_latency(&self, effects: u64) {
         let time = self.state().effect_time.mul_f64(effects as f64);
         if !time.is_zero() {
             tokio::time::sleep(time).await;
@@ -217,7 +217,7 @@ impl Host {
         let mut state = self.state();
         if state.life == Life::Running {
             state.life = Life::Paused;
-            if is_planted(Planted::LeaseOnStoppingClock) {
+            if is_planted(PlantedBug::LeaseOnStoppingClock) {
                 let shown = state.clock.now();
                 state.clock = Clock { at: Instant::now(), shown, rate: 0 };
             }
@@ -254,9 +254,9 @@ impl Host {
 
 /// Restores the previous host of this thread when it is dropped.
 #[must_use]
-pub struct Entered(Option<Host>);
+pub struct CurrentHostGuard(Option<Host>);
 
-impl Drop for Entered {
+impl Drop for CurrentHostGuard {
     fn drop(&mut self) {
         CURRENT.replace(self.0.take());
     }

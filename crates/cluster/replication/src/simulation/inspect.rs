@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use aryavarth_raft::Choice;
+use aryavarth_raft::VoteChoice;
 
 use crate::entry_log::Term;
 use crate::raft::{membership, vote};
 use crate::security::identity::NodeId;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SeenVote {
+pub struct DecodedVote {
     pub term: Term,
     /// The candidate that was voted for, or `None` if the node has not voted in this term.
     pub node: Option<NodeId>,
@@ -17,14 +17,14 @@ pub struct SeenVote {
     pub won: bool,
 }
 
-pub fn read_vote(bytes: &[u8]) -> Option<SeenVote> {
+pub fn read_vote(bytes: &[u8]) -> Option<DecodedVote> {
     let vote = vote::decode(bytes)?;
     let (node, won) = match vote.choice {
-        Choice::Open => (None, false),
-        Choice::Candidate(node) => (Some(node), false),
-        Choice::Leader(node) => (Some(node), true),
+        VoteChoice::Open => (None, false),
+        VoteChoice::Candidate(node) => (Some(node), false),
+        VoteChoice::Leader(node) => (Some(node), true),
     };
-    Some(SeenVote { term: vote.term, node, won })
+    Some(DecodedVote { term: vote.term, node, won })
 }
 
 /// Decodes the voter sets of a configuration. There is normally one set, or two during joint

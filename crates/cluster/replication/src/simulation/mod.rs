@@ -15,8 +15,8 @@ mod host;
 mod inspect;
 mod network;
 
-pub use host::{Entered, Host, Pace};
-pub use inspect::{SeenVote, read_vote, read_voters};
-pub use network::{Connection, Delivery, Kind, NetworkModel, SimMessage, SimNetwork};
+pub use host::{CurrentHostGuard, Host, LatencyRanges};
+pub use inspect::{DecodedVote, read_vote, read_voters};
+pub use network::{Connection, DeliveryOutcome, MessageKind, NetworkModel, SimMessage, SimNetwork};
 
 pub(crate) use network::{SimEndpoint, SimRoute};

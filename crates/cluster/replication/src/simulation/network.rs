@@ -33,13 +33,13 @@ use tonic::{Request, Response, Status};
 use super::Host;
 use crate::entry_log::ShardId;
 use crate::error::{self, Error};
-use crate::network::link::{OnAnswer, QueuedRequest};
-use crate::network::listener::Listener;
-use crate::network::pipe::Messages;
+use crate::network::link::{QueuedRequest, ResponseCallback};
+use crate::network::listener::PeerService;
+use crate::network::pipe::MessageStream;
 use crate::proto::peer_server::Peer;
 use crate::proto::{self, request, snapshot_part};
 use crate::runtime;
-use crate::security::identity::{IdentityHeaders, Incarnation, NO_NODE, NodeId, Refusal};
+use crate::security::identity::{IdentityHeaders, Incarnation, NO_NODE, NodeId, PeerRejection};
 
 /// Number of snapshot parts or pipe messages that can be buffered at the receiver.
 const PARTS: usize = 4;
@@ -57,7 +57,7 @@ pub enum Connection {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Kind {
+pub enum MessageKind {
     Vote,
     PreVote,
     Append,
@@ -78,7 +78,7 @@ pub struct SimMessage {
     pub from: NodeId,
     pub to: NodeId,
     pub connection: Connection,
-    pub kind: Kind,
+    pub kind: MessageKind,
     pub shard: Option<ShardId>,
     /// A checksum of the content.
     pub checksum: u32,
@@ -88,7 +88,7 @@ pub struct SimMessage {
 
 /// The simulated fate of a message: whether it is delayed, lost or duplicated.
 #[derive(Clone, Debug, Default)]
-pub struct Delivery {
+pub struct DeliveryOutcome {
     /// The delay after which the message arrives, or `None` if it is lost.
     pub arrives: Option<Duration>,
     /// The part of the delay spent queued behind earlier messages on a low-bandwidth link. It does
@@ -102,7 +102,7 @@ pub struct Delivery {
 
 /// Decides which simulated messages are delayed, lost or duplicated.
 pub trait NetworkModel: Send + Sync + 'static {
-    fn delivery(&self, message: &SimMessage) -> Delivery;
+    fn delivery(&self, message: &SimMessage) -> DeliveryOutcome;
 
     /// Returns whether messages are still being queued on the link that carries this message. Once
     /// they are not, its timeout starts.
@@ -130,7 +130,7 @@ struct Shared {
 #[derive(Clone)]
 struct Inbox {
     host: Host,
-    listener: Listener,
+    listener: PeerService,
 }
 
 impl fmt::Debug for SimNetwork {
@@ -144,7 +144,7 @@ impl SimNetwork {
         SimNetwork(Arc::new(Shared { model, inboxes: Mutex::default(), places: Mutex::default() }))
     }
 
-    pub(crate) fn open(&self, address: String, host: Host, listener: Listener) {
+    pub(crate) fn open(&self, address: String, host: Host, listener: PeerService) {
         self.0.places.lock().insert(address.clone(), listener.identity_headers.identity.node);
         self.0.inboxes.lock().insert(address, Inbox { host, listener });
     }
@@ -202,7 +202,7 @@ impl SimNetwork {
 
     /// Carries one direction of a pipe from the current host, and returns the stream of arriving
     /// messages. The pipe goes silent once a message is lost.
-    fn carry(&self, route: SimMessage, mut sent: Messages) -> Messages {
+    fn carry(&self, route: SimMessage, mut sent: MessageStream) -> MessageStream {
         let network = self.clone();
         let (arriving, mut arrived) = mpsc::channel(PARTS);
         runtime::spawn(async move {
@@ -255,7 +255,7 @@ pub(crate) struct SimRoute {
 /// The response callback of an in-flight request. It runs only once, even if the request is
 /// delivered twice.
 #[derive(Clone, Default)]
-struct Waiting(Arc<Mutex<Option<(Host, OnAnswer)>>>);
+struct Waiting(Arc<Mutex<Option<(Host, ResponseCallback)>>>);
 
 impl Waiting {
     fn notify(&self, answer: Option<proto::Answer>) {
@@ -278,16 +278,16 @@ impl SimEndpoint {
         }
     }
 
-    pub async fn hello(
+    pub async fn fetch_identity(
         &self,
         address: &str,
         asked: Request<proto::HelloRequest>,
     ) -> Result<Response<proto::HelloReply>, Status> {
-        let to = self.network.node_at(address).ok_or_else(nobody)?;
+        let to = self.network.node_at(address).ok_or_else(connection_refused)?;
         let route = SimRoute { caller: None, ..self.route_to(to, address) };
         let padding = asked.get_ref().padding.clone();
-        let answer = |listener: Listener| async move { listener.hello(asked).await };
-        route.converse(&padding, answer, |_| &[]).await
+        let answer = |listener: PeerService| async move { listener.hello(asked).await };
+        route.round_trip(&padding, answer, |_| &[]).await
     }
 }
 
@@ -305,7 +305,7 @@ impl SimRoute {
     }
 
     /// Returns the process at the end of the route, or `None` if no process listens there.
-    fn receiver(&self) -> Result<Option<Inbox>, Refusal> {
+    fn receiver(&self) -> Result<Option<Inbox>, PeerRejection> {
         let inbox = self.network.0.inboxes.lock().get(&*self.address).cloned();
         if let Some((inbox, caller)) = inbox.as_ref().zip(self.caller.as_ref()) {
             inbox.listener.identity_headers.accept(&caller.claim_for(self.to))?;
@@ -316,14 +316,16 @@ impl SimRoute {
     fn ask(&self, connection: Connection, timeout: Duration, asked: QueuedRequest) {
         let QueuedRequest { request, on_answer } = asked;
         let kind = match &request.body {
-            Some(request::Body::Vote(_) | request::Body::TransferVote(_)) => Kind::Vote,
-            Some(request::Body::PreVote(_)) => Kind::PreVote,
-            Some(request::Body::Append(_)) => Kind::Append,
-            Some(request::Body::Heartbeat(_) | request::Body::Renewals(_)) => Kind::Heartbeat,
-            Some(request::Body::TakeOver(_)) | None => Kind::Transfer,
+            Some(request::Body::Vote(_) | request::Body::TransferVote(_)) => MessageKind::Vote,
+            Some(request::Body::PreVote(_)) => MessageKind::PreVote,
+            Some(request::Body::Append(_)) => MessageKind::Append,
+            Some(request::Body::Heartbeat(_) | request::Body::Renewals(_)) => {
+                MessageKind::Heartbeat
+            }
+            Some(request::Body::TakeOver(_)) | None => MessageKind::Transfer,
         };
         let is_shared = matches!(request.body, Some(request::Body::Renewals(_)));
-        let shard = Listener::shard(request.shard).filter(|_| !is_shared);
+        let shard = PeerService::shard(request.shard).filter(|_| !is_shared);
         let checksum = crc32c::crc32c(&request.encode_to_vec());
         let bytes = request.encoded_len();
         let message =
@@ -348,7 +350,7 @@ impl SimRoute {
                 Ok(None) | Err(_) => waiting.notify(None),
             });
         }
-        if let Some(breaks) = delivery.breaks.or((kind == Kind::Append).then_some(timeout)) {
+        if let Some(breaks) = delivery.breaks.or((kind == MessageKind::Append).then_some(timeout)) {
             let network = self.network.clone();
             let mut queued = delivery.queued;
             tokio::spawn(async move {
@@ -376,12 +378,12 @@ impl Inbox {
         let listener = self.listener.clone();
         self.host.spawn(async move {
             let (respond, answer) = oneshot::channel();
-            listener.answer(request, Box::new(move |answer| _ = respond.send(answer)));
+            listener.handle_request(request, Box::new(move |answer| _ = respond.send(answer)));
             let Ok(answer) = answer.await else { return };
             let message = SimMessage {
                 from: asked.to,
                 to: asked.from,
-                kind: Kind::Answer,
+                kind: MessageKind::Answer,
                 checksum: crc32c::crc32c(&answer.encode_to_vec()),
                 bytes: answer.encoded_len(),
                 ..asked
@@ -396,7 +398,7 @@ impl Inbox {
 
 /// The connection for snapshots and forwarded messages.
 impl SimRoute {
-    fn message(&self, kind: Kind, shard: Option<ShardId>, bytes: &[u8]) -> SimMessage {
+    fn message(&self, kind: MessageKind, shard: Option<ShardId>, bytes: &[u8]) -> SimMessage {
         let from = self.from;
         let checksum = crc32c::crc32c(bytes);
         SimMessage {
@@ -410,19 +412,20 @@ impl SimRoute {
         }
     }
 
-    fn back(&self, kind: Kind, shard: Option<ShardId>, bytes: &[u8]) -> SimMessage {
+    fn back(&self, kind: MessageKind, shard: Option<ShardId>, bytes: &[u8]) -> SimMessage {
         SimMessage { from: self.to, to: self.from, ..self.message(kind, shard, bytes) }
     }
 
     /// Runs `work` on the remote node and returns a channel that receives the result.
-    async fn there<T: Send + 'static, F>(
+    async fn run_remotely<T: Send + 'static, F>(
         &self,
-        work: impl FnOnce(Listener) -> F,
+        work: impl FnOnce(PeerService) -> F,
     ) -> Result<oneshot::Receiver<T>, Status>
     where
         F: Future<Output = T> + Send + 'static,
     {
-        let inbox = self.receiver().map_err(Refusal::into_status)?.ok_or_else(nobody)?;
+        let inbox =
+            self.receiver().map_err(PeerRejection::into_status)?.ok_or_else(connection_refused)?;
         let (done, outcome) = oneshot::channel();
         let work = work(inbox.listener);
         inbox.host.spawn(async move {
@@ -443,9 +446,9 @@ impl SimRoute {
         let mut shard = None;
         while let Some(part) = parts.recv().await {
             let kind = match &part.part {
-                Some(snapshot_part::Part::Piece(_)) => Kind::SnapshotChunk,
-                Some(snapshot_part::Part::End(_)) => Kind::SnapshotEnd,
-                Some(snapshot_part::Part::Head(_)) | None => Kind::SnapshotHead,
+                Some(snapshot_part::Part::Piece(_)) => MessageKind::SnapshotChunk,
+                Some(snapshot_part::Part::End(_)) => MessageKind::SnapshotEnd,
+                Some(snapshot_part::Part::Head(_)) | None => MessageKind::SnapshotHead,
             };
             if let Some(snapshot_part::Part::Head(head)) = &part.part {
                 shard = u16::try_from(head.shard).ok().map(ShardId);
@@ -459,9 +462,10 @@ impl SimRoute {
                 let arrived = stream::unfold(arrived, |mut arrived| async {
                     arrived.recv().await.map(|part| (Ok(part), arrived))
                 });
-                let receive =
-                    |listener: Listener| async move { listener.receive(Box::pin(arrived)).await };
-                outcome = Some(self.there(receive).await?);
+                let receive = |listener: PeerService| async move {
+                    listener.receive_snapshot(Box::pin(arrived)).await
+                };
+                outcome = Some(self.run_remotely(receive).await?);
             }
             if arriving.send(part).await.is_err() {
                 break;
@@ -469,7 +473,7 @@ impl SimRoute {
         }
         drop(arriving);
         let reply = outcome.ok_or_else(lost)?.await.map_err(|_| lost())??;
-        let message = self.back(Kind::SnapshotReply, shard, &reply.encode_to_vec());
+        let message = self.back(MessageKind::SnapshotReply, shard, &reply.encode_to_vec());
         if self.network.travel(message).await { Ok(reply) } else { Err(lost()) }
     }
 
@@ -477,45 +481,45 @@ impl SimRoute {
         let from = self.from;
         let said = body.clone();
         let answer =
-            |listener: Listener| async move { listener.answer_forwarded(from, body).await };
-        self.converse(&said, answer, Bytes::as_ref).await
+            |listener: PeerService| async move { listener.handle_forwarded(from, body).await };
+        self.round_trip(&said, answer, Bytes::as_ref).await
     }
 
-    pub async fn open_pipe(&self, outgoing: Messages) -> Result<Messages, Status> {
+    pub async fn open_pipe(&self, outgoing: MessageStream) -> Result<MessageStream, Status> {
         let network = self.network.clone();
-        let forth = self.message(Kind::Piped, None, &[]);
-        let back = self.back(Kind::Piped, None, &[]);
+        let forth = self.message(MessageKind::Piped, None, &[]);
+        let back = self.back(MessageKind::Piped, None, &[]);
         let arriving = network.carry(forth, outgoing);
-        let accept = |listener: Listener| async move {
+        let accept = |listener: PeerService| async move {
             Ok(network.carry(back, listener.accept_pipe(arriving)?))
         };
-        self.converse(&[], accept, |_| &[]).await
+        self.round_trip(&[], accept, |_| &[]).await
     }
 
     async fn send_join_request(&self, stranger: Incarnation, body: Bytes) -> Result<Bytes, Status> {
         let said = body.clone();
-        let answer = move |listener: Listener| async move {
+        let answer = move |listener: PeerService| async move {
             listener.answer_join_request(stranger, body).await
         };
-        self.converse(&said, answer, Bytes::as_ref).await
+        self.round_trip(&said, answer, Bytes::as_ref).await
     }
 
     /// Sends a request and waits for the response. If either is lost, this never completes.
-    async fn converse<T: Send + 'static, F>(
+    async fn round_trip<T: Send + 'static, F>(
         &self,
         said: &[u8],
-        answer: impl FnOnce(Listener) -> F,
+        answer: impl FnOnce(PeerService) -> F,
         bytes: fn(&T) -> &[u8],
     ) -> Result<T, Status>
     where
         F: Future<Output = Result<T, Status>> + Send + 'static,
     {
         let lost = || Status::unavailable("the connection broke");
-        if !self.network.travel(self.message(Kind::Forward, None, said)).await {
+        if !self.network.travel(self.message(MessageKind::Forward, None, said)).await {
             return std::future::pending().await;
         }
-        let answer = self.there(answer).await?.await.map_err(|_| lost())??;
-        let message = self.back(Kind::ForwardReply, None, bytes(&answer));
+        let answer = self.run_remotely(answer).await?.await.map_err(|_| lost())??;
+        let message = self.back(MessageKind::ForwardReply, None, bytes(&answer));
         if self.network.travel(message).await {
             return Ok(answer);
         }
@@ -523,7 +527,7 @@ impl SimRoute {
     }
 }
 
-fn nobody() -> Status {
+fn connection_refused() -> Status {
     let mut status = Status::unavailable("connection refused");
     status.set_source(Arc::new(std::io::Error::from(std::io::ErrorKind::ConnectionRefused)));
     status

@@ -21,14 +21,14 @@ use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
 
 use crate::error::Error;
-use crate::network::peers::MAX_MESSAGE;
+use crate::network::peers::MAX_MESSAGE_BYTES;
 use crate::network::wire;
 use crate::proto::{SnapshotChunk, SnapshotPiece, SnapshotPosition};
-use crate::raft::apply_gate::{Overtaken, SnapshotPermit};
+use crate::raft::apply_gate::{SnapshotOvertaken, SnapshotPermit};
 use crate::raft::replica::Replica;
 use crate::runtime;
-use crate::snapshot::receiver::{Head, blocking, invalid};
-use crate::snapshot::sender::MAX_TIMEOUT;
+use crate::snapshot::receiver::{SnapshotHeader, invalid_snapshot_status, run_blocking};
+use crate::snapshot::sender::MAX_TIMEOUT_FACTOR;
 use crate::store::ShardInstall;
 
 /// Number of inputs that can be queued while a chunk is being written.
@@ -37,27 +37,27 @@ const INPUTS: usize = 16;
 enum Input {
     Piece(SnapshotPiece),
     Report(oneshot::Sender<SnapshotPosition>),
-    End { chunks: u64, head: Head, answer: oneshot::Sender<Result<Response, Error>> },
+    End { chunks: u64, head: SnapshotHeader, answer: oneshot::Sender<Result<Response, Error>> },
     Cancel,
 }
 
 /// A handle for sending input to the task that is receiving a snapshot.
 #[derive(Clone)]
-pub(super) struct Inlet {
+pub(super) struct IncomingSnapshotHandle {
     id: u64,
     inputs: mpsc::Sender<Input>,
 }
 
-impl Inlet {
+impl IncomingSnapshotHandle {
     /// Starts the task for the snapshot `id`.
     pub async fn start(
         replica: &Arc<Replica>,
         id: u64,
         permit: SnapshotPermit,
-    ) -> Result<Inlet, Status> {
+    ) -> Result<IncomingSnapshotHandle, Status> {
         let store = Arc::clone(&replica.store);
         let shard = replica.shard;
-        let incoming = blocking(move || {
+        let incoming = run_blocking(move || {
             let mut install = store.begin_install(shard)?;
             Ok(Incoming { chunks: install.resume(id)?, install, permit, partial: Vec::new() })
         });
@@ -74,10 +74,10 @@ impl Inlet {
                 );
             }
         });
-        Ok(Inlet { id, inputs })
+        Ok(IncomingSnapshotHandle { id, inputs })
     }
 
-    pub fn receives(&self, id: u64) -> bool {
+    pub fn is_receiving(&self, id: u64) -> bool {
         self.id == id && !self.inputs.is_closed()
     }
 
@@ -87,7 +87,7 @@ impl Inlet {
         self.inputs.closed().await;
     }
 
-    pub async fn put(&self, piece: SnapshotPiece) -> Result<(), Status> {
+    pub async fn push_piece(&self, piece: SnapshotPiece) -> Result<(), Status> {
         self.inputs.send(Input::Piece(piece)).await.map_err(ended)
     }
 
@@ -99,7 +99,11 @@ impl Inlet {
 
     /// Finishes the transfer and installs the snapshot. The installation continues even if the
     /// caller is cancelled.
-    pub async fn end(&self, chunks: u64, head: Head) -> Result<Response, Status> {
+    pub async fn finish_and_install(
+        &self,
+        chunks: u64,
+        head: SnapshotHeader,
+    ) -> Result<Response, Status> {
         let (answer, answered) = oneshot::channel();
         self.inputs.send(Input::End { chunks, head, answer }).await.map_err(ended)?;
         Ok(answered.await.map_err(ended)??)
@@ -129,18 +133,19 @@ impl Incoming {
     ) -> Result<(), Status> {
         // Wait one timeout longer than the sender does, because it may need that long to notice the
         // interruption.
-        let timeout = Duration::from_millis(replica.timing.snapshot_idle) * (MAX_TIMEOUT + 1);
+        let timeout =
+            Duration::from_millis(replica.timing.snapshot_idle) * (MAX_TIMEOUT_FACTOR + 1);
         loop {
             let input = tokio::select! {
                 biased;
-                () = self.permit.overtaken() => return Err(Status::aborted(Overtaken.to_string())),
+                () = self.permit.wait_until_overtaken() => return Err(Status::aborted(SnapshotOvertaken.to_string())),
                 input = tokio::time::timeout(timeout, inputs.recv()) => input,
             };
             match input.map_err(|_| Status::deadline_exceeded("the leader has not resumed it"))? {
                 Some(Input::Piece(piece)) => self = self.take(piece).await?,
                 Some(Input::Report(position)) => {
                     let store = Arc::clone(&replica.store);
-                    blocking(move || store.sync()).await?;
+                    run_blocking(move || store.sync()).await?;
                     let _ = position.send(self.position());
                 }
                 Some(Input::End { chunks, head, answer }) if chunks == self.chunks => {
@@ -148,7 +153,9 @@ impl Incoming {
                     let _ = answer.send(install_snapshot(replica, head, self).await);
                     return Ok(());
                 }
-                Some(Input::End { .. }) => return Err(invalid("chunks are missing at its end")),
+                Some(Input::End { .. }) => {
+                    return Err(invalid_snapshot_status("chunks are missing at its end"));
+                }
                 Some(Input::Cancel) | None => return Ok(()),
             }
         }
@@ -162,8 +169,8 @@ impl Incoming {
         if piece.start != Some(self.position()) {
             return Ok(self);
         }
-        if self.partial.len() + piece.data.len() > MAX_MESSAGE {
-            return Err(invalid("a chunk is too large"));
+        if self.partial.len() + piece.data.len() > MAX_MESSAGE_BYTES {
+            return Err(invalid_snapshot_status("a chunk is too large"));
         }
         self.partial.extend_from_slice(&piece.data);
         if !piece.ends_chunk {
@@ -172,11 +179,12 @@ impl Incoming {
         let chunk = SnapshotChunk::decode(Bytes::from(std::mem::take(&mut self.partial)));
         // Substitute the expected chunk number, so that the checksum also verifies that this is the
         // right chunk.
-        let chunk = SnapshotChunk { number: self.chunks, ..chunk.map_err(invalid)? };
-        let records = wire::to_chunk(&chunk).map_err(invalid)?;
+        let chunk =
+            SnapshotChunk { number: self.chunks, ..chunk.map_err(invalid_snapshot_status)? };
+        let records = wire::decode_chunk(&chunk).map_err(invalid_snapshot_status)?;
         let writing =
-            self.permit.write().await.map_err(|past| Status::aborted(past.to_string()))?;
-        blocking(move || {
+            self.permit.lock_for_chunk().await.map_err(|past| Status::aborted(past.to_string()))?;
+        run_blocking(move || {
             self.install.chunk(&records)?;
             self.chunks += 1;
             drop(writing);
@@ -190,14 +198,14 @@ impl Incoming {
 /// until this has finished.
 async fn install_snapshot(
     replica: Arc<Replica>,
-    Head { leader, term, base, config, members }: Head,
+    SnapshotHeader { leader, term, base, config, members }: SnapshotHeader,
     Incoming { install, permit: _permit, .. }: Incoming,
 ) -> Result<Response, Error> {
-    let _installing = replica.gate.install().await?;
-    assert!(replica.gate.snapshots().is_none(), "the gate is closed until the log is reset");
+    let _installing = replica.gate.lock_for_install().await?;
+    assert!(replica.gate.snapshot_count().is_none(), "the gate is closed until the log is reset");
     let (begun, written) = replica.step(|state| {
         let begun = state.raft.begin_install(leader, term, base);
-        (begun, state.raft.written())
+        (begun, state.raft.write_count())
     })?;
     replica.wait(|raft| raft.is_synced(written).then_some(())).await?;
     match begun {
@@ -205,13 +213,13 @@ async fn install_snapshot(
         // The entries have arrived through the log in the meantime, so there is nothing to install.
         Ok(false) => {}
         Ok(true) => {
-            let finished = runtime::blocking(move || install.finish(base, &config)).await;
+            let finished = runtime::run_blocking(move || install.finish(base, &config)).await;
             if let Err(error) = finished.unwrap_or(Err(aryavarth::Error::Closed)) {
                 replica.fail(&error.clone().into());
                 return Err(error.into());
             }
             replica.cache.clear();
-            replica.step(|state| state.installed(base, members))?;
+            replica.step(|state| state.finish_install(base, members))?;
             tracing::debug!(shard = %replica.shard, "snapshot installed");
         }
     }

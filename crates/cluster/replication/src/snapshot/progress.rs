@@ -8,18 +8,18 @@ use parking_lot::Mutex;
 
 use crate::entry_log::EntryIndex;
 use crate::security::identity::NodeId;
-use crate::snapshot::incoming::Inlet;
-use crate::snapshot::sender::Outgoing;
+use crate::snapshot::incoming::IncomingSnapshotHandle;
+use crate::snapshot::sender::OutgoingSnapshot;
 
 #[derive(Default)]
-pub(crate) struct Transfers {
+pub(crate) struct SnapshotTransfers {
     /// The snapshots currently being sent, keyed by recipient.
     active: Mutex<HashMap<NodeId, Arc<Transfer>>>,
     /// Interrupted snapshots that Raft is no longer waiting for but may request again, keyed by
     /// recipient.
-    pub(super) suspended: Mutex<HashMap<NodeId, Outgoing>>,
+    pub(super) suspended: Mutex<HashMap<NodeId, OutgoingSnapshot>>,
     /// The snapshot that this replica most recently started to receive.
-    pub(super) incoming: Mutex<Option<Inlet>>,
+    pub(super) incoming: Mutex<Option<IncomingSnapshotHandle>>,
 }
 
 #[derive(Debug)]
@@ -37,7 +37,7 @@ pub struct SnapshotProgress {
     pub bytes: u64,
 }
 
-impl Transfers {
+impl SnapshotTransfers {
     /// Registers a snapshot transfer to node `to`, which stays registered until the returned guard
     /// is dropped.
     pub fn begin(&self, to: NodeId, base: EntryIndex) -> ActiveTransfer<'_> {
@@ -59,7 +59,7 @@ impl Transfers {
 
 /// A snapshot that is being sent.
 pub(crate) struct ActiveTransfer<'a> {
-    transfers: &'a Transfers,
+    transfers: &'a SnapshotTransfers,
     to: NodeId,
     transfer: Arc<Transfer>,
 }

@@ -23,7 +23,7 @@ use crate::snapshot::throttle::{Throttle, Urgency};
 /// Maximum number of chunks that are read ahead of the sender.
 const CHUNKS: usize = 4;
 
-pub(super) enum Read {
+pub(super) enum SnapshotItem {
     /// An encoded chunk of records.
     Chunk(Bytes),
     /// The snapshot is complete. If the queue closes without this marker, the snapshot is
@@ -37,19 +37,20 @@ pub(super) enum Read {
 pub(super) fn start(
     replica: &Arc<Replica>,
     split_off: BTreeSet<ShardId>,
-) -> Result<mpsc::Receiver<Read>> {
+) -> Result<mpsc::Receiver<SnapshotItem>> {
     let store = Arc::clone(&replica.store);
     let shard = replica.shard;
     let chunks = store.export(shard)?.zip(0..).map(move |(records, number)| {
-        Ok(Read::Chunk(wire::chunk(number, &records?).encode_to_vec().into()))
+        Ok(SnapshotItem::Chunk(wire::encode_chunk(number, &records?).encode_to_vec().into()))
     });
-    let reads = chunks.chain([Ok(Read::End)]).map_while(move |read: Result<Read>| {
-        // Abort if the shard has been split since, because keys that it owned at the base may now
-        // be missing.
-        let whole =
-            read.and_then(|read| Ok((store.split_off(shard)? == split_off).then_some(read)));
-        whole.inspect_err(|error| log_unreadable(shard, error)).ok()?
-    });
+    let reads =
+        chunks.chain([Ok(SnapshotItem::End)]).map_while(move |read: Result<SnapshotItem>| {
+            // Abort if the shard has been split since, because keys that it owned at the base may now
+            // be missing.
+            let whole =
+                read.and_then(|read| Ok((store.split_off(shard)? == split_off).then_some(read)));
+            whole.inspect_err(|error| log_unreadable(shard, error)).ok()?
+        });
     let (queue, queued) = mpsc::channel(CHUNKS);
     #[cfg(feature = "simulation")]
     if crate::simulation::Host::current().is_some() {
@@ -68,12 +69,12 @@ pub(super) fn start(
     tokio::task::spawn_blocking(move || {
         let mut throttle = Throttle::begin();
         for read in reads {
-            let Some(urgency) = replica.upgrade().map(|it| Urgency::of_snapshots(&it)) else {
+            let Some(urgency) = replica.upgrade().map(|it| Urgency::for_snapshots_from(&it)) else {
                 break;
             };
             // Throttle before enqueueing, so that time spent waiting for the receiver does not
             // count as work.
-            throttle.rest(urgency);
+            throttle.pause(urgency);
             if queue.blocking_send(read).is_err() {
                 break;
             }

@@ -10,7 +10,7 @@ use tonic::Status;
 
 use crate::entry_log::{EntryId, EntryLog, ShardId, Term};
 use crate::error::Error;
-use crate::network::listener::Listener;
+use crate::network::listener::PeerService;
 use crate::network::wire;
 use crate::proto::{self, snapshot_part};
 use crate::raft::disk_space::DiskReport;
@@ -18,10 +18,10 @@ use crate::raft::replica::Replica;
 use crate::raft::{membership, pledge};
 use crate::runtime;
 use crate::security::identity::NodeId;
-use crate::snapshot::incoming::Inlet;
+use crate::snapshot::incoming::IncomingSnapshotHandle;
 
 /// The decoded header with which a leader describes its snapshot.
-pub(super) struct Head {
+pub(super) struct SnapshotHeader {
     pub leader: NodeId,
     pub term: Term,
     pub base: EntryId,
@@ -30,33 +30,42 @@ pub(super) struct Head {
 }
 
 /// The parts of a snapshot that is being received.
-pub(crate) trait Parts: Stream<Item = Result<proto::SnapshotPart, Status>> + Unpin {}
+pub(crate) trait SnapshotPartStream:
+    Stream<Item = Result<proto::SnapshotPart, Status>> + Unpin
+{
+}
 
-impl<S: Stream<Item = Result<proto::SnapshotPart, Status>> + Unpin> Parts for S {}
+impl<S: Stream<Item = Result<proto::SnapshotPart, Status>> + Unpin> SnapshotPartStream for S {}
 
-impl Listener {
+impl PeerService {
     /// Receives one round of a snapshot from a leader.
-    pub async fn receive(&self, mut parts: impl Parts) -> Result<proto::Answer, Status> {
-        let reply = |answer| wire::answer(answer, DiskReport::of(&*self.store));
+    pub async fn receive_snapshot(
+        &self,
+        mut parts: impl SnapshotPartStream,
+    ) -> Result<proto::Answer, Status> {
+        let reply = |answer| wire::encode_response(answer, DiskReport::of(&*self.store));
         let Some(snapshot_part::Part::Head(sent)) = self.next_part(&mut parts).await? else {
-            return Err(invalid("the first part of a snapshot must be its header"));
+            return Err(invalid_snapshot_status("the first part of a snapshot must be its header"));
         };
         let replica = self.replica_for(NodeId(sent.from), sent.shard);
         let replica = replica.ok_or_else(|| Status::not_found("no such replica here"))?;
-        let head = Head {
+        let head = SnapshotHeader {
             leader: NodeId(sent.from),
             term: Term(sent.term),
-            base: sent.base.map(wire::to_id).ok_or_else(|| invalid("the base is missing"))?,
+            base: sent
+                .base
+                .map(wire::decode_id)
+                .ok_or_else(|| invalid_snapshot_status("the base is missing"))?,
             config: sent.config.to_vec(),
-            members: membership::decode(&sent.config).map_err(invalid)?,
+            members: membership::decode(&sent.config).map_err(invalid_snapshot_status)?,
         };
-        if let Some(refusal) = pledge::outdated(&replica.pledge, head.term) {
+        if let Some(refusal) = pledge::rejection_for_term(&replica.pledge, head.term) {
             return Ok(reply(refusal));
         }
         let accepted =
             replica.step(|state| state.raft.accept_snapshot(head.leader, head.term, head.base))?;
         if let Err(refusal) = accepted {
-            replica.report_contradiction(refusal);
+            replica.report_log_conflict(refusal);
             return Ok(reply(refusal));
         }
         let Some(inlet) = self.inlet(&replica, &head, &sent).await? else {
@@ -66,13 +75,13 @@ impl Listener {
             match self.next_part(&mut parts).await {
                 Ok(Some(snapshot_part::Part::Piece(piece))) => {
                     replica.traffic.add_received(piece.data.len() as u64);
-                    inlet.put(piece).await?;
+                    inlet.push_piece(piece).await?;
                 }
                 Ok(Some(snapshot_part::Part::End(end))) => {
-                    return inlet.end(end.chunks, head).await.map(reply);
+                    return inlet.finish_and_install(end.chunks, head).await.map(reply);
                 }
                 Ok(Some(snapshot_part::Part::Head(_))) => {
-                    return Err(invalid("a snapshot has two headers"));
+                    return Err(invalid_snapshot_status("a snapshot has two headers"));
                 }
                 // Treat an interrupted round like a short one, and report the position reached.
                 Ok(None) | Err(_) => {
@@ -88,14 +97,14 @@ impl Listener {
     async fn inlet(
         &self,
         replica: &Arc<Replica>,
-        head: &Head,
+        head: &SnapshotHeader,
         sent: &proto::SnapshotHead,
-    ) -> Result<Option<Inlet>, Status> {
+    ) -> Result<Option<IncomingSnapshotHandle>, Status> {
         let shard = replica.shard;
         let base = head.base;
         let last = replica.transfers.incoming.lock().clone();
         match last {
-            Some(inlet) if inlet.receives(sent.id) => return Ok(Some(inlet)),
+            Some(inlet) if inlet.is_receiving(sent.id) => return Ok(Some(inlet)),
             Some(abandoned) => abandoned.cancel().await,
             None => {}
         }
@@ -107,7 +116,7 @@ impl Listener {
             // The records may be here but not yet durable, for example after an installation whose
             // sync failed.
             let store = Arc::clone(&self.store);
-            blocking(move || store.sync()).await?;
+            run_blocking(move || store.sync()).await?;
             return Ok(None);
         }
         let split_off = sent.split_off.iter().filter_map(|shard| u16::try_from(*shard).ok());
@@ -116,14 +125,14 @@ impl Listener {
                 "this node has a shard whose split it has not applied yet",
             ));
         }
-        let inlet = Inlet::start(replica, sent.id, permit).await?;
+        let inlet = IncomingSnapshotHandle::start(replica, sent.id, permit).await?;
         *replica.transfers.incoming.lock() = Some(inlet.clone());
         Ok(Some(inlet))
     }
 
     async fn next_part(
         &self,
-        parts: &mut impl Parts,
+        parts: &mut impl SnapshotPartStream,
     ) -> Result<Option<snapshot_part::Part>, Status> {
         let idle = Duration::from_millis(self.timing.snapshot_idle);
         let part = tokio::time::timeout(idle, parts.next()).await;
@@ -144,14 +153,14 @@ fn is_in_log(log: &dyn EntryLog, base: EntryId) -> bool {
         || log.id_at(base.index) == Some(base)
 }
 
-pub(super) fn invalid(why: impl ToString) -> Status {
+pub(super) fn invalid_snapshot_status(why: impl ToString) -> Status {
     Status::invalid_argument(why.to_string())
 }
 
-pub(super) async fn blocking<T: Send + 'static>(
+pub(super) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> aryavarth::Result<T> + Send + 'static,
 ) -> Result<T, Status> {
-    let done = runtime::blocking(work).await;
+    let done = runtime::run_blocking(work).await;
     let done = done.map_err(|error| Status::internal(error.to_string()))?;
     done.map_err(|error| Status::aborted(error.to_string()))
 }

@@ -17,24 +17,24 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_raft::{Response, Ticket};
+use aryavarth_raft::{RequestTicket, Response};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::{Code, Status};
 
 use crate::entry_log::EntryId;
-use crate::network::peers::{Peer, describe};
+use crate::network::peers::{Peer, describe_status};
 use crate::network::wire;
 use crate::proto::snapshot_part::Part;
 use crate::proto::{self, SnapshotPosition, answer};
 use crate::raft::replica::Replica;
 use crate::runtime;
-use crate::snapshot::reader::{self, Read};
+use crate::snapshot::reader::{self, SnapshotItem};
 
 /// Maximum size of one piece of a chunk, in bytes. A broken connection loses only the piece that it
 /// interrupts.
-const PIECE: usize = 32 << 10;
+const MAX_PIECE_BYTES: usize = 32 << 10;
 /// Number of bytes to send in the first round. Later rounds adapt to the speed of the link.
 const FIRST_ROUND: usize = 512 << 10;
 const LONGEST_ROUND: usize = 16 << 20;
@@ -43,11 +43,11 @@ const LONGEST_ROUND: usize = 16 << 20;
 const BYTES_WORTH_A_SECOND: u64 = 1 << 20;
 /// Upper limit for how long an interrupted snapshot is retained, as a multiple of `snapshot_idle`.
 /// The lower limit is `snapshot_idle` itself.
-pub(super) const MAX_TIMEOUT: u32 = 10;
+pub(super) const MAX_TIMEOUT_FACTOR: u32 = 10;
 
 /// Sends a snapshot to a follower and passes the response to Raft. The transfer is suspended if
 /// this node loses leadership or the follower leaves the group.
-pub(crate) async fn send_snapshot(replica: Arc<Replica>, peer: Arc<Peer>, ticket: Ticket) {
+pub(crate) async fn send_snapshot(replica: Arc<Replica>, peer: Arc<Peer>, ticket: RequestTicket) {
     let suspended = replica.transfers.suspended.lock().remove(&ticket.to);
     let mut outgoing = suspended.filter(|outgoing| outgoing.can_resume(&replica));
     let unneeded = replica.wait(|raft| (!raft.awaits_snapshot(ticket)).then_some(()));
@@ -55,7 +55,7 @@ pub(crate) async fn send_snapshot(replica: Arc<Replica>, peer: Arc<Peer>, ticket
         biased;
         _ = unneeded => {}
         answer = send(&replica, peer, ticket, &mut outgoing) => {
-            let _ = replica.step(|state| state.raft.answered(ticket, answer));
+            let _ = replica.step(|state| state.raft.handle_response(ticket, answer));
             return;
         }
     }
@@ -74,12 +74,12 @@ pub(crate) async fn send_snapshot(replica: Arc<Replica>, peer: Arc<Peer>, ticket
 async fn send(
     replica: &Arc<Replica>,
     mut peer: Arc<Peer>,
-    ticket: Ticket,
-    outgoing: &mut Option<Outgoing>,
+    ticket: RequestTicket,
+    outgoing: &mut Option<OutgoingSnapshot>,
 ) -> Response {
     let shard = replica.shard;
     if outgoing.is_none() {
-        let begun = Outgoing::begin(replica).await;
+        let begun = OutgoingSnapshot::begin(replica).await;
         *outgoing = begun.inspect_err(|error| reader::log_unreadable(shard, error)).ok();
     }
     let Some(outgoing) = outgoing else { return Response::Refused };
@@ -99,7 +99,7 @@ async fn send(
             Ok(Some(answer)) => return answer,
             Ok(None) => {}
             Err(status) => {
-                tracing::debug!(%shard, bytes = furthest, "snapshot interrupted: {}", describe(&status));
+                tracing::debug!(%shard, bytes = furthest, "snapshot interrupted: {}", describe_status(&status));
                 let broken_for = broken_since.get_or_insert_with(Instant::now).elapsed();
                 if is_refusal(&status) || broken_for > outgoing.timeout() {
                     return Response::Refused;
@@ -121,13 +121,13 @@ fn is_refusal(status: &Status) -> bool {
 }
 
 /// A snapshot that is being sent.
-pub(super) struct Outgoing {
+pub(super) struct OutgoingSnapshot {
     head: proto::SnapshotHead,
     base: EntryId,
     /// The number of snapshots that this replica had itself received when the transfer started.
     snapshots: Option<u64>,
     /// The source of further chunks, or `None` once all have been read.
-    reader: Option<mpsc::Receiver<Read>>,
+    reader: Option<mpsc::Receiver<SnapshotItem>>,
     /// The position that the follower last reported.
     position: SnapshotPosition,
     /// Whether the last round got no response, in which case the follower's position is unknown.
@@ -141,28 +141,28 @@ pub(super) struct Outgoing {
     idle: Duration,
 }
 
-impl Outgoing {
+impl OutgoingSnapshot {
     /// Begins a snapshot of the applied state.
-    async fn begin(replica: &Arc<Replica>) -> aryavarth::Result<Outgoing> {
+    async fn begin(replica: &Arc<Replica>) -> aryavarth::Result<OutgoingSnapshot> {
         let shard = replica.shard;
-        let _unchanged = replica.gate.records().await;
+        let _unchanged = replica.gate.read_lock_records().await;
         let state = replica.log.state();
         let applied = state.applied.zip(state.config);
         let (base, (_, config)) = applied.ok_or(aryavarth::Error::NoReplica { shard })?;
         let split_off = replica.store.split_off(shard)?;
         tracing::debug!(%shard, "sending a snapshot");
-        Ok(Outgoing {
+        Ok(OutgoingSnapshot {
             head: proto::SnapshotHead {
                 shard: u32::from(shard.0),
                 from: replica.node.0,
                 term: 0,
-                base: Some(wire::id(base)),
+                base: Some(wire::encode_id(base)),
                 config: config.into(),
                 split_off: split_off.iter().map(|shard| u32::from(shard.0)).collect(),
                 id: runtime::random(),
             },
             base,
-            snapshots: replica.gate.snapshots(),
+            snapshots: replica.gate.snapshot_count(),
             reader: Some(reader::start(replica, split_off)?),
             position: SnapshotPosition::default(),
             is_broken: false,
@@ -179,7 +179,7 @@ impl Outgoing {
     /// changed the membership.
     fn can_resume(&self, replica: &Replica) -> bool {
         let state = replica.log.state();
-        replica.gate.snapshots() == self.snapshots
+        replica.gate.snapshot_count() == self.snapshots
             && state.purged.is_none_or(|purged| purged.index <= self.base.index)
             && state.config.is_some_and(|(id, _)| id.index <= self.base.index)
     }
@@ -192,7 +192,7 @@ impl Outgoing {
     /// time, the leader does not purge entries after the base.
     fn timeout(&self) -> Duration {
         let worth = Duration::from_secs(self.confirmed_bytes() / BYTES_WORTH_A_SECOND);
-        worth.clamp(self.idle, self.idle * MAX_TIMEOUT)
+        worth.clamp(self.idle, self.idle * MAX_TIMEOUT_FACTOR)
     }
 
     /// Sends one round of the snapshot. Returns the response for Raft if this was the final round.
@@ -228,14 +228,14 @@ impl Outgoing {
         // Adapt the round size, because network buffers instantly absorb megabytes that a slow link
         // cannot deliver within the timeout.
         if begun.elapsed() > 2 * goal {
-            self.round_bytes = (self.round_bytes / 2).max(PIECE);
+            self.round_bytes = (self.round_bytes / 2).max(MAX_PIECE_BYTES);
         } else if begun.elapsed() < goal && answer.is_ok() && !only_asks {
             self.round_bytes = (self.round_bytes * 2).min(LONGEST_ROUND);
         }
         let answer = answer?;
         match answer.body {
             Some(answer::Body::Received(position)) => self.confirm(position).map(|()| None),
-            _ => Ok(Some(wire::to_answer(&answer))),
+            _ => Ok(Some(wire::decode_response(&answer))),
         }
     }
 
@@ -253,15 +253,15 @@ impl Outgoing {
             let Some(chunk) = self.unconfirmed.get(place) else {
                 let Some(reader) = &mut self.reader else { break };
                 match reader.recv().await {
-                    Some(Read::Chunk(chunk)) => self.unconfirmed.push_back(chunk),
-                    Some(Read::End) => self.reader = None,
+                    Some(SnapshotItem::Chunk(chunk)) => self.unconfirmed.push_back(chunk),
+                    Some(SnapshotItem::End) => self.reader = None,
                     None => {
                         return Err(Status::aborted("the replica was split, or cannot be read"));
                     }
                 }
                 continue;
             };
-            let end = chunk.len().min(offset + PIECE);
+            let end = chunk.len().min(offset + MAX_PIECE_BYTES);
             let data = chunk.slice(offset..end);
             let ends_chunk = end == chunk.len();
             let chunk = self.position.chunk + place as u64;

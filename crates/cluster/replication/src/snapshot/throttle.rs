@@ -7,7 +7,7 @@ use std::time::Duration;
 use aryavarth::disk::CpuThrottle;
 
 use crate::raft::replica::Replica;
-use crate::runtime::Moment;
+use crate::runtime::BootInstant;
 use crate::security::identity::NodeId;
 
 /// A voter that lags by more than this many committed entries cannot immediately replace another
@@ -29,14 +29,15 @@ pub enum Urgency {
 }
 
 impl Urgency {
-    pub(crate) fn of_snapshots(leader: &Replica) -> Urgency {
+    pub(crate) fn for_snapshots_from(leader: &Replica) -> Urgency {
         let state = leader.state();
-        let now = Moment::now();
+        let now = BootInstant::now();
         let raft = &state.raft;
         let committed = raft.last_committed().map_or(0, |id| id.index.0);
         let is_sound = |node: NodeId| {
-            let silence = raft.silent_since(node).map(|since| now - Moment::from(since));
-            let matched = raft.matched(node).filter(|id| Some(*id) >= raft.log().purged());
+            let silence = raft.silent_since(node).map(|since| now - BootInstant::from(since));
+            let matched =
+                raft.last_matched_entry(node).filter(|id| Some(*id) >= raft.log().last_purged());
             silence.is_none_or(|silence| silence < 2 * leader.timing.lease())
                 && matched.is_some_and(|id| id.index.0 + MAX_LAG >= committed)
         };
@@ -59,7 +60,7 @@ impl Throttle {
     }
 
     /// Sleeps to throttle the calling thread. Call this after each unit of work.
-    pub fn rest(&mut self, urgency: Urgency) {
+    pub fn pause(&mut self, urgency: Urgency) {
         #[cfg(feature = "simulation")]
         if crate::simulation::Host::current().is_some() {
             return;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use aryavarth::WriteBatch;
 use aryavarth::disk::sim::Random;
-use aryavarth_replication::{Basis, EntryIndex, NodeId, Role, Timing};
+use aryavarth_replication::{EntryIndex, NodeId, ProposalBasis, Role, Timing};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -105,7 +105,7 @@ impl Link {
 
 async fn write(cluster: &Cluster, batch: WriteBatch) {
     let leader = cluster.processes[cluster.leader().await].group();
-    leader.propose(Arc::new(batch), Basis::Anything).await.unwrap();
+    leader.propose(Arc::new(batch), ProposalBasis::Anything).await.unwrap();
 }
 
 /// Writes values that cannot be compressed, and purges their entries.
@@ -118,7 +118,7 @@ async fn fill(cluster: &Cluster) {
         batch.set(number.to_string(), value);
         write(cluster, batch).await;
     }
-    cluster.agree().await;
+    cluster.wait_for_convergence().await;
     for process in &cluster.processes {
         process.group().purge(EntryIndex(u64::MAX)).await.unwrap();
     }
@@ -126,7 +126,7 @@ async fn fill(cluster: &Cluster) {
 
 /// Returns a cluster whose leader has started copying its shard to a new node over `link`.
 async fn copying(link: &Arc<Link>) -> Cluster {
-    let mut cluster = Cluster::on_sockets(1).await;
+    let mut cluster = Cluster::start_with_sockets(1).await;
     fill(&cluster).await;
     let address = cluster.add(2).await.address();
     link.connect(&cluster.processes[0], NodeId(2), address.clone()).await;
@@ -136,7 +136,7 @@ async fn copying(link: &Arc<Link>) -> Cluster {
 
 async fn await_installed(cluster: &Cluster) {
     let group = cluster.processes[1].group();
-    let has_all = || group.applied().filter(|id| id.index.0 > VALUES);
+    let has_all = || group.last_applied().filter(|id| id.index.0 > VALUES);
     eventually(has_all).await.expect("the snapshot is installed");
 }
 
@@ -154,13 +154,13 @@ async fn restart(cluster: &mut Cluster, place: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_connection_lasts_for_the_largest_value() {
+async fn a_snapshot_completes_although_connections_break_within_one_value() {
     let link = Link::new(Duration::ZERO, SIZE / 8, u64::MAX);
     let cluster = copying(&link).await;
     let before = cluster.processes[0].store.bytes_read();
     await_installed(&cluster).await;
     assert!(cluster.processes[0].store.bytes_read() - before < SIZE * 5 / 4);
-    cluster.agree().await;
+    cluster.wait_for_convergence().await;
     link.assert_repeated_less_than(SIZE / 4);
 }
 
@@ -169,7 +169,7 @@ async fn round_trips_take_600_ms_and_connections_break() {
     let link = Link::new(Duration::from_millis(300), SIZE * 2 / 3, u64::MAX);
     let cluster = copying(&link).await;
     await_installed(&cluster).await;
-    cluster.agree().await;
+    cluster.wait_for_convergence().await;
     link.assert_repeated_less_than(SIZE / 4);
 }
 
@@ -181,7 +181,7 @@ async fn a_new_replica_continues_after_a_power_failure() {
     disturb(&cluster).await;
     restart(&mut cluster, 1).await;
     link.repair();
-    assert_eq!(cluster.agree().await.len() as u64, VALUES);
+    assert_eq!(cluster.wait_for_convergence().await.len() as u64, VALUES);
     link.assert_repeated_less_than(SIZE / 2);
 }
 
@@ -193,16 +193,16 @@ async fn a_restarted_leader_replaces_its_unfinished_snapshot() {
     disturb(&cluster).await;
     restart(&mut cluster, 0).await;
     link.repair();
-    assert_eq!(cluster.agree().await.len() as u64, VALUES);
+    assert_eq!(cluster.wait_for_convergence().await.len() as u64, VALUES);
 }
 
 /// The quorum depends on the follower, so every long interruption makes the leader step down.
 #[tokio::test(start_paused = true)]
 async fn a_leader_continues_after_it_is_elected_again() {
-    let timing = Timing { snapshot_idle: 30_000, ..Timing::quick() };
+    let timing = Timing { snapshot_idle: 30_000, ..Timing::for_local_tests() };
     let mut cluster = Cluster::start_with(3, timing).await;
     cluster.put("0", "old").await;
-    cluster.agree().await;
+    cluster.wait_for_convergence().await;
     let (config, store) = cluster.kill(2);
     fill(&cluster).await;
     cluster.kill(1);
@@ -210,11 +210,11 @@ async fn a_leader_continues_after_it_is_elected_again() {
     cluster.start_node(config, store).await;
     let carried = || *cluster.links().snapshot_bytes.lock();
     eventually(|| (carried() > SIZE * 3 / 4).then_some(())).await.expect("a snapshot is sent");
-    cluster.cut(&cluster.processes[0], &[&cluster.processes[1]]);
+    cluster.cut_links(&cluster.processes[0], &[&cluster.processes[1]]);
     let has_stepped_down = || (leader.status().leadership.role != Role::Leader).then_some(());
     eventually(has_stepped_down).await.expect("the leader has no majority");
     assert!(carried() < SIZE, "the break interrupts the snapshot");
-    cluster.repair();
-    cluster.agree().await;
+    cluster.restore_links();
+    cluster.wait_for_convergence().await;
     assert!(carried() < SIZE + SIZE / 50, "{} bytes for {SIZE}", carried());
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aryavarth_replication::{Basis, Timing};
+use aryavarth_replication::{ProposalBasis, Timing};
 
 use crate::harness::{Cluster, Process, TIMEOUT, batch, eventually};
 
@@ -12,7 +12,7 @@ fn slow(heartbeat: Duration) -> Timing {
     let heartbeat = u64::try_from(heartbeat.as_millis()).unwrap();
     let election_min = 3 * heartbeat;
     let election_max = 4 * heartbeat;
-    Timing { heartbeat, election_min, election_max, ..Timing::quick() }
+    Timing { heartbeat, election_min, election_max, ..Timing::for_local_tests() }
 }
 
 /// Returns timing so slow that no standalone commit update is sent during the test.
@@ -55,7 +55,7 @@ async fn a_follower_read_does_not_wait_for_the_commit_update() {
 async fn a_commit_update_is_sent_alone_if_no_entry_follows() {
     let cluster = Cluster::start_with(3, slow(TIMEOUT * 2)).await;
     cluster.put("key", "1").await;
-    assert_eq!(cluster.agree().await.len(), 1);
+    assert_eq!(cluster.wait_for_convergence().await.len(), 1);
 }
 
 /// If a follower applied an entry first, reading from it and then from the leader would appear to
@@ -64,11 +64,11 @@ async fn a_commit_update_is_sent_alone_if_no_entry_follows() {
 async fn a_follower_applies_no_entry_before_the_leader() {
     let cluster = Cluster::start(3).await;
     cluster.put("key", "old").await;
-    cluster.agree().await;
+    cluster.wait_for_convergence().await;
     let leader = cluster.leader().await;
     let group = cluster.processes[leader].group();
     let lock = eventually(|| group.lock_records()).await.expect("nothing is applied for long");
-    let written = group.propose(batch("key", "new"), Basis::Anything);
+    let written = group.propose(batch("key", "new"), ProposalBasis::Anything);
     let value = |process: &Process| process.records().remove(&b"key"[..]);
     let is_committed = || (group.status().lag() > 0).then_some(());
     eventually(is_committed).await.expect("the followers have it");

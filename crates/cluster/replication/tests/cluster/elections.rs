@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use aryavarth_replication::{Basis, Error, ReadPolicy, Role, Term, Timing};
+use aryavarth_replication::{Error, ProposalBasis, ReadPolicy, Role, Term, Timing};
 use tokio::time::Instant;
 
 use crate::harness::{Cluster, SHARD, TIMEOUT, batch, eventually, role};
@@ -20,16 +20,16 @@ fn assert_took(since: Instant, millis: RangeInclusive<u64>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_thousand_batches_from_several_threads_reach_all_replicas() {
-    propose_a_thousand_batches(&Cluster::on_sockets(3).await).await;
+    propose_a_thousand_batches(&Cluster::start_with_sockets(3).await).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn many_entries_share_a_sync() {
     let cluster = Cluster::start(3).await;
     let store = &cluster.processes[cluster.leader().await].store;
-    let before = store.syncs();
+    let before = store.sync_count();
     propose_a_thousand_batches(&cluster).await;
-    let syncs = store.syncs() - before;
+    let syncs = store.sync_count() - before;
     // Most of these syncs come from creating new segments, which are tiny in this test.
     assert!(syncs < 150, "{syncs} syncs");
 }
@@ -43,7 +43,7 @@ async fn propose_a_thousand_batches(cluster: &Cluster) {
                 let waiting: Vec<_> = (0..125)
                     .map(|number| {
                         let key = format!("{task}-{number}");
-                        group.propose(batch(&key, "value"), Basis::Anything)
+                        group.propose(batch(&key, "value"), ProposalBasis::Anything)
                     })
                     .collect();
                 let mut last = None;
@@ -58,11 +58,11 @@ async fn propose_a_thousand_batches(cluster: &Cluster) {
     for task in tasks {
         task.await.unwrap();
     }
-    let records = cluster.agree().await;
+    let records = cluster.wait_for_convergence().await;
     assert_eq!(records.len(), 1000);
     let caught_up = || Some(leader.group().status()).filter(|status| status.lag() == 0);
     let status = eventually(caught_up).await.expect("all that is committed is applied");
-    assert!(status.held() >= 1000);
+    assert!(status.retained_entries() >= 1000);
     assert_eq!(status.members.len(), 3);
 }
 
@@ -79,7 +79,7 @@ async fn a_killed_leader_is_replaced_and_nothing_acknowledged_is_lost() {
     for number in 0..20 {
         tokio::time::sleep(Duration::from_millis(1)).await;
         let key = format!("flight-{number}");
-        in_flight.push((group.propose(batch(&key, "1"), Basis::Anything), key));
+        in_flight.push((group.propose(batch(&key, "1"), ProposalBasis::Anything), key));
     }
     let killed = Instant::now();
     let (config, store) = cluster.kill(leader);
@@ -87,7 +87,7 @@ async fn a_killed_leader_is_replaced_and_nothing_acknowledged_is_lost() {
     let Timing { election_min, election_max, .. } = cluster.timing;
     let lease = election_max;
     assert_took(killed, lease + election_min..=lease + election_max + TAKEOVER);
-    let records = cluster.agree().await;
+    let records = cluster.wait_for_convergence().await;
     for number in 0..50 {
         assert!(records.contains_key(format!("before-{number}").as_bytes()), "{number}");
     }
@@ -105,15 +105,19 @@ async fn a_killed_leader_is_replaced_and_nothing_acknowledged_is_lost() {
     // The old leader restarts without its unsynced writes and converges with the other replicas.
     cluster.start_node(config, store).await;
     cluster.put("again", "1").await;
-    let records = cluster.agree().await;
+    let records = cluster.wait_for_convergence().await;
     assert!(records.contains_key(&b"again"[..]));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_prompt_election_follows_the_lease_without_an_election_timeout() {
-    let slow =
-        Timing { heartbeat: 200, election_min: 2_900, election_max: 3_000, ..Timing::quick() };
-    let mut cluster = Cluster::start_with(3, slow.with_prompt_elections()).await;
+    let slow = Timing {
+        heartbeat: 200,
+        election_min: 2_900,
+        election_max: 3_000,
+        ..Timing::for_local_tests()
+    };
+    let mut cluster = Cluster::start_with(3, slow.with_fast_elections()).await;
     cluster.put("before", "1").await;
     let leader = cluster.leader().await;
     let killed = Instant::now();
@@ -137,7 +141,7 @@ async fn all_nodes_recover_from_a_simultaneous_power_failure() {
         cluster.start_node(config, store).await;
     }
     cluster.put("after", "1").await;
-    let records = cluster.agree().await;
+    let records = cluster.wait_for_convergence().await;
     assert_eq!(records.len(), 21);
 }
 
@@ -155,12 +159,12 @@ async fn a_leadership_transfer_needs_no_election_timeout() {
     eventually(|| next.group().is_leader().then_some(())).await.expect("it leads");
     assert_took(before, 0..=TAKEOVER);
     assert!(old.lease().is_none());
-    let refused = old.propose(batch("k", "2"), Basis::Anything).await;
+    let refused = old.propose(batch("k", "2"), ProposalBasis::Anything).await;
     assert!(
         matches!(refused, Err(Error::NotLeader { leader: Some(ref l) }) if l.node == next.id())
     );
     cluster.put("k", "3").await;
-    assert_eq!(cluster.agree().await[&b"k"[..]], b"3");
+    assert_eq!(cluster.wait_for_convergence().await[&b"k"[..]], b"3");
 }
 
 #[tokio::test(start_paused = true)]
@@ -171,7 +175,7 @@ async fn a_leader_continues_after_a_failed_transfer() {
     let old = &cluster.processes[leader];
     let others = [&cluster.processes[(leader + 1) % 3], &cluster.processes[(leader + 2) % 3]];
     let term = old.group().status().leadership.term;
-    cluster.cut(others[0], &[old, others[1]]);
+    cluster.cut_links(others[0], &[old, others[1]]);
     let before = Instant::now();
     let group = old.group();
     let to = others[0].id();
@@ -184,11 +188,11 @@ async fn a_leader_continues_after_a_failed_transfer() {
     assert_took(before, limit..=limit + TAKEOVER);
     let now = old.group().status().leadership.term;
     assert!(now > term, "what was asked to lead may still read the request");
-    let written = old.group().propose(batch("k", "2"), Basis::Anything).await;
+    let written = old.group().propose(batch("k", "2"), ProposalBasis::Anything).await;
     assert!(written.is_ok(), "{written:?}");
-    cluster.repair();
+    cluster.restore_links();
     cluster.put("k", "3").await;
-    assert_eq!(cluster.agree().await[&b"k"[..]], b"3");
+    assert_eq!(cluster.wait_for_convergence().await[&b"k"[..]], b"3");
 }
 
 #[tokio::test(start_paused = true)]
@@ -207,7 +211,7 @@ async fn a_graceful_shutdown_transfers_leadership() {
     assert_eq!(now.term, Term(term.0 + 1), "one election, and no lost time");
     assert_eq!(role(&stopping), Role::Stopped);
     assert!(stopping.group().leadership().has_changed().is_err(), "watchers would wait for ever");
-    let lost = stopping.group().propose(batch("k", "2"), Basis::Anything).await;
+    let lost = stopping.group().propose(batch("k", "2"), ProposalBasis::Anything).await;
     assert!(lost.is_err());
     cluster.put("k", "3").await;
 }
@@ -217,8 +221,8 @@ async fn a_proposal_of_an_earlier_term_is_refused() {
     let cluster = Cluster::start(1).await;
     let leader = cluster.processes[cluster.leader().await].group();
     let term = leader.status().leadership.term;
-    assert!(leader.propose(batch("k", "1"), Basis::Term(term)).await.is_ok());
-    let earlier = Basis::Term(Term(term.0 - 1));
+    assert!(leader.propose(batch("k", "1"), ProposalBasis::Term(term)).await.is_ok());
+    let earlier = ProposalBasis::Term(Term(term.0 - 1));
     let refused = leader.propose(batch("k", "2"), earlier).await;
     assert!(matches!(refused, Err(Error::NotLeader { .. })), "{refused:?}");
     assert_eq!(cluster.processes[0].records()[&b"k"[..]], b"1");
@@ -269,18 +273,18 @@ async fn a_restarted_leader_does_not_continue_its_old_term() {
 async fn a_follower_with_a_restored_old_disk_catches_up() {
     let mut cluster = Cluster::start(3).await;
     cluster.put("k", "before").await;
-    cluster.agree().await;
+    cluster.wait_for_convergence().await;
     let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;
-    let older = cluster.processes[follower].store.crashed(SHARD);
+    let older = cluster.processes[follower].store.after_crash(SHARD);
     for number in 0..20 {
         cluster.put("k", &number.to_string()).await;
     }
-    cluster.agree().await;
+    cluster.wait_for_convergence().await;
     let leading = cluster.processes[leader].group();
     let (config, _) = cluster.kill(follower);
     cluster.start_node(config, older).await;
-    assert_eq!(cluster.agree().await[&b"k"[..]], b"19");
+    assert_eq!(cluster.wait_for_convergence().await[&b"k"[..]], b"19");
     assert!(leading.is_leader(), "it minds nothing");
 }
 
@@ -297,7 +301,7 @@ async fn a_leader_without_a_majority_refuses_writes() {
     assert_eq!(group.lease(), None);
     let read = group.read_barrier(ReadPolicy::ReadIndex).await;
     assert!(matches!(read, Err(Error::Timeout | Error::NotLeader { .. })), "{read:?}");
-    let refused = group.propose(batch("k", "2"), Basis::Anything).await;
+    let refused = group.propose(batch("k", "2"), ProposalBasis::Anything).await;
     assert!(matches!(refused, Err(Error::QuorumLost | Error::NotLeader { .. })), "{refused:?}");
 }
 
@@ -308,7 +312,7 @@ async fn a_node_with_a_failed_sync_stops_and_the_others_continue() {
     let leader = cluster.leader().await;
     let failing = cluster.processes.remove(leader);
     failing.store.fail_syncs();
-    let outcome = failing.group().propose(batch("k", "2"), Basis::Anything);
+    let outcome = failing.group().propose(batch("k", "2"), ProposalBasis::Anything);
     // The leader's sync fails before the followers' responses arrive, but the followers do store
     // the entry.
     let error = outcome.await.unwrap_err();
@@ -316,10 +320,10 @@ async fn a_node_with_a_failed_sync_stops_and_the_others_continue() {
     eventually(|| failing.node().failure()).await.expect("the failure is known");
     eventually(|| (role(&failing) == Role::Stopped).then_some(())).await.expect("it stops");
     assert!(!failing.group().is_stopped_by_full_disk());
-    let refused = failing.group().propose(batch("k", "3"), Basis::Anything).await;
+    let refused = failing.group().propose(batch("k", "3"), ProposalBasis::Anything).await;
     assert!(refused.is_err());
     cluster.put("after", "1").await;
-    assert_eq!(cluster.agree().await[&b"k"[..]], b"2");
+    assert_eq!(cluster.wait_for_convergence().await[&b"k"[..]], b"2");
 }
 
 #[tokio::test(start_paused = true)]
@@ -331,7 +335,7 @@ async fn a_replica_reports_that_a_full_disk_stopped_it() {
     let group = process.group();
     let value = "x".repeat(200);
     for key in 0..10_000 {
-        if group.propose(batch(&key.to_string(), &value), Basis::Anything).await.is_err() {
+        if group.propose(batch(&key.to_string(), &value), ProposalBasis::Anything).await.is_err() {
             break;
         }
     }
@@ -357,18 +361,18 @@ async fn one_node_serves_several_shards_with_one_sync() {
     for group in &groups {
         eventually(|| group.is_leader().then_some(())).await.expect("it leads");
     }
-    let before = process.store.syncs();
+    let before = process.store.sync_count();
     let waiting: Vec<_> = (0..50)
         .flat_map(|number| {
-            groups
-                .iter()
-                .map(move |group| group.propose(batch(&format!("k{number}"), "1"), Basis::Anything))
+            groups.iter().map(move |group| {
+                group.propose(batch(&format!("k{number}"), "1"), ProposalBasis::Anything)
+            })
         })
         .collect();
     for outcome in waiting {
         outcome.await.unwrap();
     }
-    assert!(process.store.syncs() - before < 100, "400 entries of 8 shards share syncs");
+    assert!(process.store.sync_count() - before < 100, "400 entries of 8 shards share syncs");
     assert_eq!(process.node().groups().len(), 8);
     assert!(matches!(
         process.node().create_group(SHARD).await,

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::WriteBatch;
-use aryavarth_replication::simulation::{Entered, Host, Pace, SimNetwork};
+use aryavarth_replication::simulation::{CurrentHostGuard, Host, LatencyRanges, SimNetwork};
 use aryavarth_replication::testing::{Records, SimStore};
 use aryavarth_replication::{
-    Basis, ClusterId, EntryIndex, Error, Group, Identity, Incarnation, Node, NodeConfig, NodeId,
-    Role, Roster, Secret, ShardId, Timing, Tls,
+    ClusterId, EntryIndex, Error, Group, Identity, Incarnation, Node, NodeConfig, NodeId,
+    PeerRegistry, ProposalBasis, Role, Secret, ShardId, Timing, Tls,
 };
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
@@ -21,7 +21,7 @@ pub const SHARD: ShardId = ShardId(1);
 /// How long anything may take before a test fails.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// The latencies of the simulated disk, in milliseconds.
-pub const PACE: Pace = Pace { sync: 2..=2, work: 0..=0 };
+pub const PACE: LatencyRanges = LatencyRanges { sync: 2..=2, work: 0..=0 };
 
 /// Returns timing for tests with real connections, with timeouts so long that none expires even on
 /// a slow machine.
@@ -83,9 +83,9 @@ impl Process {
         process
     }
 
-    pub fn set_pace(&self, pace: Pace) {
+    pub fn set_latencies(&self, pace: LatencyRanges) {
         let Some(Machine::Simulated(host, _)) = &self.machine else { panic!("not simulated") };
-        host.set_pace(pace);
+        host.set_latencies(pace);
     }
 
     pub fn node(&self) -> Arc<Node> {
@@ -123,7 +123,7 @@ impl Process {
     /// Crashes the node. Unsynced writes are lost.
     pub fn kill(mut self) -> (NodeConfig, SimStore) {
         self.end_tasks();
-        (self.config.clone(), self.store.crashed(SHARD))
+        (self.config.clone(), self.store.after_crash(SHARD))
     }
 
     fn end_tasks(&mut self) {
@@ -156,10 +156,10 @@ pub fn config(number: u8, port: u16) -> NodeConfig {
         },
         secret: Secret::new("open sesame"),
         listen: SocketAddr::new(IpAddr::from([127, 0, 0, 10 + number]), port),
-        timing: Timing::quick(),
+        timing: Timing::for_local_tests(),
         tls: None,
-        roster: Roster::default(),
-        watchdog: Arc::new(aryavarth_replication::Watchdog::for_node(Timing::quick())),
+        roster: PeerRegistry::default(),
+        watchdog: Arc::new(aryavarth_replication::Watchdog::for_node(Timing::for_local_tests())),
     }
 }
 
@@ -179,17 +179,17 @@ struct Simulation {
     network: SimNetwork,
     links: Arc<Links>,
     /// Makes calls from the test itself into the groups use simulated time.
-    _host_of_test: Entered,
+    _host_of_test: CurrentHostGuard,
 }
 
 impl Cluster {
     /// Starts `size` simulated nodes that form one group. Tokio's clock must be paused.
     pub async fn start(size: u8) -> Cluster {
-        Cluster::start_with(size, Timing::quick()).await
+        Cluster::start_with(size, Timing::for_local_tests()).await
     }
 
     pub async fn start_with(size: u8, timing: Timing) -> Cluster {
-        Cluster::without_nodes(timing).found(size).await
+        Cluster::without_nodes(timing).bootstrap(size).await
     }
 
     pub fn without_nodes(timing: Timing) -> Cluster {
@@ -201,17 +201,17 @@ impl Cluster {
     }
 
     /// Starts `size` nodes that form one group over real connections.
-    pub async fn on_sockets(size: u8) -> Cluster {
+    pub async fn start_with_sockets(size: u8) -> Cluster {
         Cluster::on_sockets_with(size, None, without_timeouts()).await
     }
 
     pub async fn on_sockets_with(size: u8, tls: Option<Tls>, timing: Timing) -> Cluster {
         let cluster =
             Cluster { processes: Vec::new(), port: port(), tls, timing, simulation: None };
-        cluster.found(size).await
+        cluster.bootstrap(size).await
     }
 
-    async fn found(mut self, size: u8) -> Cluster {
+    async fn bootstrap(mut self, size: u8) -> Cluster {
         for number in 1..=size {
             self.add(number).await;
         }
@@ -237,7 +237,7 @@ impl Cluster {
     }
 
     /// Cuts the links between a node and `others`, in both directions.
-    pub fn cut(&self, one: &Process, others: &[&Process]) {
+    pub fn cut_links(&self, one: &Process, others: &[&Process]) {
         let mut cut = self.links().cut.lock();
         for other in others {
             cut.entry(one.id()).or_default().push(other.id());
@@ -246,7 +246,7 @@ impl Cluster {
     }
 
     /// Restores all links.
-    pub fn repair(&self) {
+    pub fn restore_links(&self) {
         self.links().cut.lock().clear();
     }
 
@@ -279,7 +279,7 @@ impl Cluster {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let leader = self.processes[self.leader().await].group();
-            match leader.propose(batch(key, value), Basis::Anything).await {
+            match leader.propose(batch(key, value), ProposalBasis::Anything).await {
                 Ok(index) => return index,
                 Err(error) => assert!(Instant::now() < deadline, "no write went through: {error}"),
             }
@@ -287,7 +287,7 @@ impl Cluster {
     }
 
     /// Waits until all nodes have identical records, and returns those records.
-    pub async fn agree(&self) -> Records {
+    pub async fn wait_for_convergence(&self) -> Records {
         let agreed = eventually(|| {
             let mut all = self.processes.iter().map(Process::records);
             let first = all.next()?;
@@ -337,7 +337,7 @@ pub fn role(process: &Process) -> Role {
 fn a_panic_in_a_task_fails_the_test() {
     aryavarth_testkit::assert_panic_ends_program("a_panic_in_a_task_fails_the_test", || {
         Runtime::new().unwrap().block_on(async {
-            let cluster = Cluster::on_sockets(1).await;
+            let cluster = Cluster::start_with_sockets(1).await;
             let ignore_panic = async {
                 let task: tokio::task::JoinHandle<()> = tokio::spawn(async { panic!("planted") });
                 task.await.unwrap_err();

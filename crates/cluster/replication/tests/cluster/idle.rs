@@ -57,7 +57,7 @@ async fn idle_groups_keep_their_leases_with_few_messages_and_no_steps() {
     assert!(silence <= Duration::from_millis(2 * cluster.timing.heartbeat));
     assert_eq!(periods(), before);
     cluster.put("key", "value").await;
-    assert_eq!(cluster.agree().await.len(), 1);
+    assert_eq!(cluster.wait_for_convergence().await.len(), 1);
 }
 
 /// With the network delay used here, the two followers send pre-votes simultaneously in a fifth of
@@ -90,5 +90,5 @@ async fn a_follower_that_returns_to_an_idle_group_catches_up() {
     cluster.put("key", "value").await;
     await_idle(&cluster).await;
     cluster.start_node(config, store).await;
-    assert_eq!(cluster.agree().await.len(), 1);
+    assert_eq!(cluster.wait_for_convergence().await.len(), 1);
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use aryavarth_replication::{Basis, Error, MemberRole, NodeId, Role};
+use aryavarth_replication::{Error, MemberRole, NodeId, ProposalBasis, Role};
 
 use crate::harness::{Cluster, SHARD, batch, eventually, role, wait_caught_up};
 
@@ -29,7 +29,7 @@ async fn a_fourth_node_catches_up_and_gets_a_vote() {
         cluster.put(&format!("k{number}"), "1").await;
     }
     grow(&mut cluster, 4).await;
-    assert_eq!(cluster.agree().await.len(), 100);
+    assert_eq!(cluster.wait_for_convergence().await.len(), 100);
     let status = cluster.processes[cluster.leader().await].group().status();
     assert_eq!(status.members.len(), 4);
     assert!(!status.changing);
@@ -47,7 +47,7 @@ async fn a_group_of_one_grows_to_three_and_loses_its_first_node() {
     cluster.put("k", "1").await;
     grow(&mut cluster, 2).await;
     grow(&mut cluster, 3).await;
-    assert_eq!(cluster.agree().await.len(), 1);
+    assert_eq!(cluster.wait_for_convergence().await.len(), 1);
     let leader = cluster.leader().await;
     let removed = cluster.processes[leader].id();
     let left: BTreeSet<NodeId> = cluster.voters().into_iter().filter(|id| *id != removed).collect();
@@ -59,7 +59,7 @@ async fn a_group_of_one_grows_to_three_and_loses_its_first_node() {
     // afterwards.
     eventually(|| (role(&gone) != Role::Leader).then_some(())).await.expect("it steps down");
     cluster.put("k", "2").await;
-    assert_eq!(cluster.agree().await[&b"k"[..]], b"2");
+    assert_eq!(cluster.wait_for_convergence().await[&b"k"[..]], b"2");
     assert!(gone.group().lease().is_none());
 }
 
@@ -86,12 +86,12 @@ async fn only_voters_vote_and_only_the_leader_changes_members() {
 async fn a_replica_that_returns_empty_votes_as_before() {
     let mut cluster = Cluster::start(3).await;
     cluster.put("k", "1").await;
-    cluster.agree().await;
+    cluster.wait_for_convergence().await;
     let first = cluster.leader().await;
     cluster.processes.rotate_left(first);
     cluster.add(4).await;
     let [leader, behind, back, fourth] = &cluster.processes[..] else { unreachable!() };
-    cluster.cut(behind, &[leader, fourth]);
+    cluster.cut_links(behind, &[leader, fourth]);
     let group = leader.group();
     let node = fourth.id();
     let address = fourth.address();
@@ -102,14 +102,14 @@ async fn a_replica_that_returns_empty_votes_as_before() {
         group.set_voters(&voters).await
     });
     moved.await.unwrap();
-    leader.group().propose(batch("k", "2"), Basis::Anything).await.unwrap();
+    leader.group().propose(batch("k", "2"), ProposalBasis::Anything).await.unwrap();
     let node = back.node();
     back.run(async move {
         node.remove_group(SHARD).await.unwrap();
         node.create_group(SHARD).await.unwrap();
     })
     .await;
-    cluster.cut(back, &[leader, fourth]);
+    cluster.cut_links(back, &[leader, fourth]);
     let led = async {
         while !behind.group().is_leader() {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -117,9 +117,9 @@ async fn a_replica_that_returns_empty_votes_as_before() {
     };
     let led = tokio::time::timeout(Duration::from_secs(3), led).await;
     assert!(led.is_err(), "it leads without what was committed");
-    cluster.repair();
+    cluster.restore_links();
     cluster.processes.remove(2);
-    assert_eq!(cluster.agree().await[&b"k"[..]], b"2");
+    assert_eq!(cluster.wait_for_convergence().await[&b"k"[..]], b"2");
 }
 
 #[tokio::test(start_paused = true)]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use aryavarth_replication::NodeId;
-use aryavarth_replication::simulation::{Delivery, Kind, NetworkModel, SimMessage};
+use aryavarth_replication::simulation::{DeliveryOutcome, MessageKind, NetworkModel, SimMessage};
 use parking_lot::Mutex;
 
 #[derive(Default)]
@@ -12,7 +12,7 @@ pub struct Links {
     /// For each node, the nodes that its messages do not reach.
     pub cut: Mutex<BTreeMap<NodeId, Vec<NodeId>>>,
     /// The kinds of all messages that have arrived.
-    pub arrived: Mutex<BTreeSet<Kind>>,
+    pub arrived: Mutex<BTreeSet<MessageKind>>,
     /// The number of heartbeats that have arrived.
     pub heartbeats: Mutex<u64>,
     /// Extra latency added to every message.
@@ -22,18 +22,18 @@ pub struct Links {
 }
 
 impl NetworkModel for Links {
-    fn delivery(&self, message: &SimMessage) -> Delivery {
+    fn delivery(&self, message: &SimMessage) -> DeliveryOutcome {
         let delay = Some(Duration::from_millis(1) + *self.delay.lock());
         if self.cut.lock().get(&message.from).is_some_and(|cut| cut.contains(&message.to)) {
-            return Delivery { breaks: delay, ..Delivery::default() };
+            return DeliveryOutcome { breaks: delay, ..DeliveryOutcome::default() };
         }
-        Delivery { arrives: delay, ..Delivery::default() }
+        DeliveryOutcome { arrives: delay, ..DeliveryOutcome::default() }
     }
 
     fn arrived(&self, message: &SimMessage) {
         self.arrived.lock().insert(message.kind);
-        *self.heartbeats.lock() += u64::from(message.kind == Kind::Heartbeat);
-        if message.kind == Kind::SnapshotChunk {
+        *self.heartbeats.lock() += u64::from(message.kind == MessageKind::Heartbeat);
+        if message.kind == MessageKind::SnapshotChunk {
             *self.snapshot_bytes.lock() += message.bytes as u64;
         }
     }

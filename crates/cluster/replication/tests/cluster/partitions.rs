@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aryavarth_replication::Basis;
+use aryavarth_replication::ProposalBasis;
 use tokio::time::Instant;
 
 use crate::harness::{Cluster, Process, TIMEOUT, batch, eventually};
@@ -11,14 +11,14 @@ use crate::harness::{Cluster, Process, TIMEOUT, batch, eventually};
 async fn two_of_five_are_no_majority() {
     let mut cluster = Cluster::start(5).await;
     cluster.put("k", "1").await;
-    cluster.agree().await;
+    cluster.wait_for_convergence().await;
     let leader = cluster.leader().await;
     let keep = cluster.processes.remove(leader);
     for _ in 0..3 {
         cluster.kill(0);
     }
     let committed = keep.group().status().committed;
-    let proposal = keep.group().propose(batch("k", "2"), Basis::Anything);
+    let proposal = keep.group().propose(batch("k", "2"), ProposalBasis::Anything);
     let outcome = tokio::time::timeout(Duration::from_secs(2), proposal).await;
     assert!(!matches!(outcome, Ok(Ok(_))), "acknowledged by two of five");
     assert_eq!(keep.group().status().committed, committed);
@@ -36,13 +36,13 @@ async fn a_leader_that_reaches_a_minority_is_replaced() {
     let leader = cluster.leader().await;
     let old = cluster.processes[leader].id();
     let far = [&cluster.processes[(leader + 2) % 4], &cluster.processes[(leader + 3) % 4]];
-    cluster.cut(&cluster.processes[leader], &far);
+    cluster.cut_links(&cluster.processes[leader], &far);
     let other = || {
         let leads = |process: &&Process| process.group().is_leader() && process.id() != old;
         cluster.processes.iter().find(leads)
     };
     let next = eventually(other).await.expect("another one is elected");
-    next.group().propose(batch("k", "2"), Basis::Anything).await.unwrap();
+    next.group().propose(batch("k", "2"), ProposalBasis::Anything).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -52,16 +52,16 @@ async fn an_isolated_leader_returns_without_an_election() {
     let place = cluster.leader().await;
     let old = &cluster.processes[place];
     let others = [&cluster.processes[(place + 1) % 3], &cluster.processes[(place + 2) % 3]];
-    cluster.cut(old, &others);
+    cluster.cut_links(old, &others);
     // The isolated leader may still accept a write, but can never acknowledge it.
-    let lost = old.group().propose(batch("k", "lost"), Basis::Anything);
+    let lost = old.group().propose(batch("k", "lost"), ProposalBasis::Anything);
     let next = eventually(|| others.iter().find(|other| other.group().is_leader()));
     let next = next.await.expect("the others elect a leader");
-    next.group().propose(batch("k", "2"), Basis::Anything).await.unwrap();
+    next.group().propose(batch("k", "2"), ProposalBasis::Anything).await.unwrap();
     let term = next.group().status().leadership.term;
     tokio::time::sleep(Duration::from_secs(1)).await;
-    cluster.repair();
-    assert_eq!(cluster.agree().await[&b"k"[..]], b"2");
+    cluster.restore_links();
+    assert_eq!(cluster.wait_for_convergence().await[&b"k"[..]], b"2");
     let lost = tokio::time::timeout(TIMEOUT, lost).await.expect("it is answered");
     assert!(lost.is_err(), "{lost:?}");
     assert_eq!(next.group().status().leadership.term, term);
@@ -76,7 +76,7 @@ async fn a_restarted_follower_respects_the_lease_of_its_leader() {
         let leader = cluster.leader().await;
         let first = (leader + 1) % 3;
         let second = (leader + 2) % 3;
-        cluster.cut(&cluster.processes[leader], &[&cluster.processes[first]]);
+        cluster.cut_links(&cluster.processes[leader], &[&cluster.processes[first]]);
         let lead = cluster.processes[leader].group();
         let rival = cluster.processes[first].group();
         tokio::time::sleep(Duration::from_millis(600)).await;
@@ -89,6 +89,6 @@ async fn a_restarted_follower_respects_the_lease_of_its_leader() {
             }
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
-        cluster.repair();
+        cluster.restore_links();
     }
 }

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use aryavarth_replication::testing::SimStore;
 use aryavarth_replication::{
-    Certificates, ClusterId, Error, Incarnation, NodeConfig, NodeId, Refusal, Secret, Timing, Tls,
+    Certificates, ClusterId, Error, Incarnation, NodeConfig, NodeId, PeerRejection, Secret, Timing,
+    Tls,
 };
-use aryavarth_topology::status::Cause;
+use aryavarth_topology::status::UnreachableCause;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::pki_types::PrivateKeyDer;
 
@@ -21,11 +22,11 @@ async fn start(config: NodeConfig) -> Process {
 async fn hello(from: &Process, to: &Process) -> Result<aryavarth_replication::Identity, Error> {
     let node = from.node();
     let address = to.address();
-    from.run(async move { node.hello(&address).await }).await
+    from.run(async move { node.fetch_identity(&address).await }).await
 }
 
 /// Returns why `from` cannot connect to the node `expected` at the address of `to`.
-async fn diagnose(from: &Process, expected: u64, to: &Process) -> Option<Cause> {
+async fn diagnose(from: &Process, expected: u64, to: &Process) -> Option<UnreachableCause> {
     let node = from.node();
     let address = to.address();
     from.run(async move { node.diagnose(NodeId(expected), &address, TIMEOUT).await }).await
@@ -33,17 +34,20 @@ async fn diagnose(from: &Process, expected: u64, to: &Process) -> Option<Cause> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_probe_finds_what_is_wrong_with_the_process_at_an_address() {
-    let cluster = Cluster::on_sockets(1).await;
+    let cluster = Cluster::start_with_sockets(1).await;
     let member = &cluster.processes[0];
     type Change = fn(&mut NodeConfig);
-    let cases: [(Change, Option<Cause>); 7] = [
+    let cases: [(Change, Option<UnreachableCause>); 7] = [
         (|_| {}, None),
         (|config| config.secret = Secret::parse(b"new\n---\nopen sesame").unwrap(), None),
-        (|config| config.secret = Secret::new("guess"), Some(Cause::WrongSecret)),
-        (|config| config.identity.cluster = ClusterId(2), Some(Cause::AnotherCluster)),
-        (|config| config.identity.node = NodeId(9), Some(Cause::AnotherNode)),
-        (|config| config.identity.incarnation = Incarnation(77), Some(Cause::AnotherDirectory)),
-        (|config| config.tls = Some(certificates().0), Some(Cause::TlsMismatch)),
+        (|config| config.secret = Secret::new("guess"), Some(UnreachableCause::WrongSecret)),
+        (|config| config.identity.cluster = ClusterId(2), Some(UnreachableCause::AnotherCluster)),
+        (|config| config.identity.node = NodeId(9), Some(UnreachableCause::AnotherNode)),
+        (
+            |config| config.identity.incarnation = Incarnation(77),
+            Some(UnreachableCause::AnotherDirectory),
+        ),
+        (|config| config.tls = Some(certificates().0), Some(UnreachableCause::TlsMismatch)),
     ];
     for (place, (change, expected)) in (3..).zip(cases) {
         let mut config = cluster.config(2);
@@ -52,9 +56,9 @@ async fn a_probe_finds_what_is_wrong_with_the_process_at_an_address() {
         let other = start(config).await;
         assert_eq!(diagnose(member, 2, &other).await, expected);
         let in_return = match expected {
-            Some(Cause::AnotherNode) => continue,
+            Some(UnreachableCause::AnotherNode) => continue,
             // The member must not be blamed for the directory of the other process.
-            Some(Cause::AnotherDirectory) => Some(Cause::Unknown),
+            Some(UnreachableCause::AnotherDirectory) => Some(UnreachableCause::Unknown),
             same => same,
         };
         assert_eq!(diagnose(&other, 1, member).await, in_return, "in the other direction");
@@ -67,24 +71,27 @@ async fn a_probe_finds_whose_certificate_is_rejected() {
     let cluster = Cluster::on_sockets_with(1, Some(ours), without_timeouts()).await;
     let member = &cluster.processes[0];
     let other = start(NodeConfig { tls: Some(foreign), ..cluster.config(2) }).await;
-    assert_eq!(diagnose(member, 2, &other).await, Some(Cause::CertificateRejected));
-    assert_eq!(diagnose(&other, 1, member).await, Some(Cause::ObserverCertificateRejected));
+    assert_eq!(diagnose(member, 2, &other).await, Some(UnreachableCause::CertificateRejected));
+    assert_eq!(
+        diagnose(&other, 1, member).await,
+        Some(UnreachableCause::ObserverCertificateRejected)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unknown_nodes_are_refused_with_the_cause() {
-    let cluster = Cluster::on_sockets(1).await;
+    let cluster = Cluster::start_with_sockets(1).await;
     let member = &cluster.processes[0];
     let joining = start(cluster.config(2)).await;
     assert_eq!(hello(&joining, member).await.unwrap(), member.node().identity());
     drop(joining);
 
     type Change = fn(&mut NodeConfig);
-    let cases: [(Change, Refusal); 4] = [
-        (|config| config.secret = Secret::new("guess"), Refusal::WrongSecret),
-        (|config| config.identity.cluster = ClusterId(2), Refusal::AnotherCluster),
-        (|config| config.identity.incarnation = Incarnation(77), Refusal::AnotherIncarnation),
-        (|config| config.identity.node = NodeId(1), Refusal::AnotherIncarnation),
+    let cases: [(Change, PeerRejection); 4] = [
+        (|config| config.secret = Secret::new("guess"), PeerRejection::WrongSecret),
+        (|config| config.identity.cluster = ClusterId(2), PeerRejection::AnotherCluster),
+        (|config| config.identity.incarnation = Incarnation(77), PeerRejection::AnotherIncarnation),
+        (|config| config.identity.node = NodeId(1), PeerRejection::AnotherIncarnation),
     ];
     for (place, (change, expected)) in (3..).zip(cases) {
         let mut config = cluster.config(2);
@@ -103,7 +110,7 @@ async fn unknown_nodes_are_refused_with_the_cause() {
 /// nothing.
 #[tokio::test(flavor = "multi_thread")]
 async fn silent_connections_are_limited_and_nodes_can_still_connect() {
-    let cluster = Cluster::on_sockets(1).await;
+    let cluster = Cluster::start_with_sockets(1).await;
     let member = &cluster.processes[0];
     let address = member.address();
     let silent: Vec<TcpStream> = (0..600).map(|_| TcpStream::connect(&address).unwrap()).collect();
@@ -135,7 +142,7 @@ async fn a_handshake_ends_after_five_cluster_timeouts() {
 /// A plain HTTP/2 client that skips the handshake must not be served.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_is_read_before_the_handshake() {
-    let cluster = Cluster::on_sockets(1).await;
+    let cluster = Cluster::start_with_sockets(1).await;
     let mut stream = TcpStream::connect(cluster.processes[0].address()).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").unwrap();
@@ -147,26 +154,26 @@ async fn nothing_is_read_before_the_handshake() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_unused_address_is_unreachable() {
-    let cluster = Cluster::on_sockets(1).await;
+    let cluster = Cluster::start_with_sockets(1).await;
     let member = &cluster.processes[0];
     let node = member.node();
-    let asked = member.run(async move { node.hello("127.0.0.99:1").await }).await;
+    let asked = member.run(async move { node.fetch_identity("127.0.0.99:1").await }).await;
     assert!(matches!(asked, Err(Error::Unreachable { .. })), "{asked:?}");
     let node = member.node();
-    let asked = member.run(async move { node.hello("no address").await }).await;
+    let asked = member.run(async move { node.fetch_identity("no address").await }).await;
     assert!(matches!(asked, Err(Error::Unreachable { .. })), "{asked:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_a_wrong_secret_is_excluded() {
-    let mut cluster = Cluster::on_sockets(3).await;
+    let mut cluster = Cluster::start_with_sockets(3).await;
     cluster.put("k", "1").await;
-    cluster.agree().await;
+    cluster.wait_for_convergence().await;
     let leader = cluster.leader().await;
     let (mut config, store) = cluster.kill((leader + 1) % 3);
     config.secret = Secret::new("guess");
     // Use short timeouts so that the node starts an election during the test.
-    config.timing = Timing::quick();
+    config.timing = Timing::for_local_tests();
     let stranger = Process::start_on_sockets(config, store).await;
     cluster.put("k", "2").await;
     tokio::time::sleep(Duration::from_secs(1)).await;
@@ -179,11 +186,11 @@ async fn a_member_with_a_wrong_secret_is_excluded() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_emptied_node_is_refused() {
-    let mut cluster = Cluster::on_sockets(3).await;
+    let mut cluster = Cluster::start_with_sockets(3).await;
     for number in 0..20 {
         cluster.put(&format!("k{number}"), "1").await;
     }
-    cluster.agree().await;
+    cluster.wait_for_convergence().await;
     let leader = cluster.leader().await;
     let (mut config, _) = cluster.kill((leader + 1) % 3);
     config.identity.incarnation = Incarnation(4711);
@@ -193,11 +200,11 @@ async fn an_emptied_node_is_refused() {
     let member = &cluster.processes[cluster.leader().await];
     assert!(matches!(
         hello(&wiped, member).await,
-        Err(Error::Refused(Refusal::AnotherIncarnation))
+        Err(Error::Refused(PeerRejection::AnotherIncarnation))
     ));
     cluster.put("after", "1").await;
     tokio::time::sleep(Duration::from_secs(1)).await;
-    assert_eq!(cluster.agree().await.len(), 21);
+    assert_eq!(cluster.wait_for_convergence().await.len(), 21);
     assert!(wiped.records().is_empty(), "the leader does not talk to it");
     assert!(member.group().is_leader());
 }
@@ -233,7 +240,7 @@ async fn with_certificates_only_nodes_with_a_valid_one_connect() {
     let (ours, foreign) = certificates();
     let cluster = Cluster::on_sockets_with(3, Some(ours), without_timeouts()).await;
     cluster.put("k", "1").await;
-    cluster.agree().await;
+    cluster.wait_for_convergence().await;
     let member = &cluster.processes[0];
     for (number, tls) in [(4, None), (5, Some(foreign))] {
         let stranger = start(NodeConfig { tls, ..cluster.config(number) }).await;
@@ -247,7 +254,7 @@ async fn with_certificates_only_nodes_with_a_valid_one_connect() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn connections_leave_from_the_nodes_own_address() {
-    let cluster = Cluster::on_sockets(3).await;
+    let cluster = Cluster::start_with_sockets(3).await;
     cluster.put("k", "1").await;
     let sockets = || {
         let table = String::from_utf8(

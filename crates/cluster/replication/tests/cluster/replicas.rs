@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use aryavarth::disk::sim::{CrashPlan, SimDisk};
 use aryavarth::{Durability, KvStore, Options, WriteBatch};
-use aryavarth_replication::engine::{EngineStore, Owner};
+use aryavarth_replication::engine::{EngineStore, ShardResolver};
 use aryavarth_replication::entry_log::{EntryId, EntryIndex, NewEntry, Payload, ShardId, Term};
 use aryavarth_replication::store::{NodeStore, ShardData, ShardInstall};
 use aryavarth_replication::{EntryLog, NodeId, split};
@@ -126,14 +126,14 @@ fn open(disk: SimDisk, open: Arc<Mutex<BTreeSet<ShardId>>>) -> Node {
     let options = Options::tiny().durability(Durability::Os).disk(Arc::new(disk.clone()));
     let store = KvStore::open_with("/store", options).unwrap();
     let known = Arc::clone(&open);
-    let owner: Owner = Arc::new(move |key| {
+    let owner: ShardResolver = Arc::new(move |key| {
         let owner = || owner(&known.lock(), home(number(key)));
         split::shard_of(key).unwrap_or_else(owner)
     });
     let received = Arc::clone(&open);
     let listener = Arc::new(move |into: &BTreeSet<ShardId>| received.lock().extend(into));
     let whole = Arc::clone(&owner);
-    let extent: split::Extent = Arc::new(move |shard, split_off| {
+    let extent: split::ShardExtent = Arc::new(move |shard, split_off| {
         let owner = Arc::clone(&whole);
         let end = split_off.range(shard..).find(|other| **other != shard);
         let homes = shard.0..end.map_or(SHARDS.end, |end| end.0);
@@ -191,7 +191,10 @@ impl Node {
     }
 
     fn clear_left_behind(&self) {
-        self.data.left_behind().into_iter().for_each(|shard| self.data.clear(shard).unwrap());
+        self.data
+            .shards_pending_cleanup()
+            .into_iter()
+            .for_each(|shard| self.data.clear_shard(shard).unwrap());
     }
 
     fn values(&self) -> Values {
@@ -266,7 +269,7 @@ impl World {
             return;
         }
         let voters = [(NodeId(1), "10.0.0.1:1".to_owned())];
-        let batch = split::effects(&self.leader, from, into, &voters).unwrap();
+        let batch = split::split_write_batch(&self.leader, from, into, &voters).unwrap();
         let before = self.committed[&from].last().unwrap().2.clone();
         let end = open.range(into..).next().map_or(SHARDS.end, |next| next.0);
         let (goes, stays) =
@@ -363,7 +366,7 @@ impl World {
             }
             // In production, the topology tells the node that this shard exists and belongs on it.
             node.open.lock().extend(self.committed.keys());
-            node.data.clear(shard).unwrap();
+            node.data.clear_shard(shard).unwrap();
         }
         let log = node.data.log(shard).unwrap();
         let is_here = log.state().applied.is_some_and(|applied| applied.index >= base.index);
@@ -402,7 +405,7 @@ impl World {
         if killed {
             node.kill();
         } else {
-            node.data.clear(shard).unwrap();
+            node.data.clear_shard(shard).unwrap();
         }
     }
 

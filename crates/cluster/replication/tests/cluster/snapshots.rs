@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::WriteBatch;
-use aryavarth_replication::simulation::{Kind, Pace};
-use aryavarth_replication::{Basis, EntryIndex, NodeId, Urgency};
+use aryavarth_replication::simulation::{LatencyRanges, MessageKind};
+use aryavarth_replication::{EntryIndex, NodeId, ProposalBasis, Urgency};
 
 use crate::harness::{Cluster, PACE, Process, batch, eventually, wait_caught_up};
 
 async fn purge_all(process: &Process) -> EntryIndex {
     let group = process.group();
-    let applied = group.applied().unwrap().index;
+    let applied = group.last_applied().unwrap().index;
     process.run(async move { group.purge(applied).await }).await.unwrap();
     assert!(process.group().status().purged.unwrap().index >= applied);
     applied
@@ -22,12 +22,12 @@ async fn a_new_node_catches_up_by_snapshot_during_writes() {
     let mut cluster = Cluster::start(3).await;
     for number in 0..500 {
         let leader = cluster.processes[cluster.leader().await].group();
-        leader.propose(batch(&format!("k{number}"), "1"), Basis::Anything).await.unwrap();
+        leader.propose(batch(&format!("k{number}"), "1"), ProposalBasis::Anything).await.unwrap();
     }
-    cluster.agree().await;
+    cluster.wait_for_convergence().await;
     for process in &cluster.processes {
         purge_all(process).await;
-        assert!(process.group().status().held() < 10);
+        assert!(process.group().status().retained_entries() < 10);
     }
     let joining = cluster.add(4).await;
     let node = joining.id();
@@ -40,7 +40,7 @@ async fn a_new_node_catches_up_by_snapshot_during_writes() {
             for number in 0..300 {
                 let mut batch = WriteBatch::new();
                 batch.set(format!("k{number}"), "2").remove(format!("k{}", 499 - number / 2));
-                group.propose(Arc::new(batch), Basis::Anything).await.unwrap();
+                group.propose(Arc::new(batch), ProposalBasis::Anything).await.unwrap();
             }
         })
     };
@@ -52,7 +52,7 @@ async fn a_new_node_catches_up_by_snapshot_during_writes() {
     });
     grown.await.unwrap();
     writer.await.unwrap();
-    let records = cluster.agree().await;
+    let records = cluster.wait_for_convergence().await;
     assert_eq!(records.len(), 350);
     assert_eq!(records[&b"k299"[..]], b"2");
     assert_eq!(records[&b"k300"[..]], b"1");
@@ -66,28 +66,28 @@ async fn a_snapshot_removes_keys_that_were_deleted_meanwhile() {
     for number in 0..50 {
         cluster.put(&format!("old-{number}"), "1").await;
     }
-    cluster.agree().await;
+    cluster.wait_for_convergence().await;
     let leader = cluster.leader().await;
     let (config, store) = cluster.kill((leader + 1) % 3);
     for number in 0..50 {
         let mut batch = WriteBatch::new();
         batch.remove(format!("old-{number}")).set(format!("new-{number}"), "1");
         let leader = cluster.processes[cluster.leader().await].group();
-        leader.propose(Arc::new(batch), Basis::Anything).await.unwrap();
+        leader.propose(Arc::new(batch), ProposalBasis::Anything).await.unwrap();
     }
-    cluster.agree().await;
+    cluster.wait_for_convergence().await;
     for process in &cluster.processes {
         purge_all(process).await;
     }
     cluster.start_node(config, store).await;
-    let records = cluster.agree().await;
+    let records = cluster.wait_for_convergence().await;
     assert_eq!(records.len(), 50);
     assert!(records.keys().all(|key| key.starts_with(b"new-")));
     // The follower can restart from the snapshot that it received.
     let (config, store) = cluster.kill(2);
     cluster.start_node(config, store).await;
     cluster.put("after", "1").await;
-    assert_eq!(cluster.agree().await.len(), 51);
+    assert_eq!(cluster.wait_for_convergence().await.len(), 51);
 }
 
 /// Installing a snapshot can take a while if many old keys must be removed, so the sender may fail
@@ -96,31 +96,31 @@ async fn a_snapshot_removes_keys_that_were_deleted_meanwhile() {
 async fn a_snapshot_is_installed_after_its_sender_has_failed() {
     let mut cluster = Cluster::start(3).await;
     cluster.put("removed", "1").await;
-    cluster.agree().await;
+    cluster.wait_for_convergence().await;
     let leader = cluster.leader().await;
     let (config, store) = cluster.kill((leader + 1) % 3);
     let mut batch = WriteBatch::new();
     batch.remove("removed").set("k", "2");
     let leader = cluster.processes[cluster.leader().await].group();
-    leader.propose(Arc::new(batch), Basis::Anything).await.unwrap();
-    cluster.agree().await;
+    leader.propose(Arc::new(batch), ProposalBasis::Anything).await.unwrap();
+    cluster.wait_for_convergence().await;
     for process in &cluster.processes {
         purge_all(process).await;
     }
     let slow = 3 * cluster.timing.election_max;
     let receiver = cluster.start_node(config, store).await;
-    receiver.set_pace(Pace { work: slow..=slow, ..PACE });
+    receiver.set_latencies(LatencyRanges { work: slow..=slow, ..PACE });
     let receiver = receiver.group();
-    let is_complete = || cluster.links().arrived.lock().get(&Kind::SnapshotEnd).copied();
+    let is_complete = || cluster.links().arrived.lock().get(&MessageKind::SnapshotEnd).copied();
     eventually(is_complete).await.expect("a snapshot comes");
     let sender = cluster.leader().await;
     cluster.kill(sender);
     // Wait long enough for the remaining node to start an election.
     tokio::time::sleep(Duration::from_millis(2 * cluster.timing.election_max)).await;
     assert!(receiver.status().purged.is_none(), "the installation is still under way");
-    cluster.processes[1].set_pace(PACE);
+    cluster.processes[1].set_latencies(PACE);
     cluster.put("k", "3").await;
-    let records = cluster.agree().await;
+    let records = cluster.wait_for_convergence().await;
     assert_eq!(records, [(b"k".to_vec(), b"3".to_vec())].into());
 }
 
@@ -128,7 +128,7 @@ async fn a_snapshot_is_installed_after_its_sender_has_failed() {
 async fn a_snapshot_contains_the_newest_members() {
     let mut cluster = Cluster::start(3).await;
     cluster.put("k", "1").await;
-    cluster.agree().await;
+    cluster.wait_for_convergence().await;
     let leader = cluster.leader().await;
     let (config, store) = cluster.kill((leader + 1) % 3);
     // While one follower is down, a fourth node becomes a voter, and that change is then purged
@@ -147,12 +147,12 @@ async fn a_snapshot_contains_the_newest_members() {
     });
     grown.await.unwrap();
     cluster.put("k", "2").await;
-    cluster.agree().await;
+    cluster.wait_for_convergence().await;
     for process in &cluster.processes {
         purge_all(process).await;
     }
     cluster.start_node(config, store).await;
-    cluster.agree().await;
+    cluster.wait_for_convergence().await;
     let returned = cluster.processes.last().unwrap();
     let knows = || {
         let members = returned.group().status().members;
@@ -169,7 +169,9 @@ async fn only_applied_entries_are_purged() {
     let group = process.group();
     let purged = process.run(async move { group.purge(EntryIndex(u64::MAX)).await });
     purged.await.unwrap();
-    let held = |count| eventually(move || (process.group().status().held() == count).then_some(()));
+    let held = |count| {
+        eventually(move || (process.group().status().retained_entries() == count).then_some(()))
+    };
     held(0).await.expect("all is purged");
     cluster.put("k", "2").await;
     held(1).await.expect("the log goes on");
@@ -186,7 +188,7 @@ async fn a_new_replica_does_not_need_the_corrupt_entries_of_the_only_voter() {
     }
     // Restart the node so that none of its log is cached in memory.
     let (config, store) = cluster.kill(0);
-    store.rot(b"<30>");
+    store.corrupt_records_containing(b"<30>");
     cluster.start_node(config, store).await;
     cluster.put("other", "1").await;
     let joining = cluster.add(4).await;
@@ -199,7 +201,7 @@ async fn a_new_replica_does_not_need_the_corrupt_entries_of_the_only_voter() {
         group.set_voters(&[NodeId(1), NodeId(4)].into()).await
     });
     grown.await.unwrap();
-    assert_eq!(cluster.agree().await[&b"k"[..]], b"<49>");
+    assert_eq!(cluster.wait_for_convergence().await[&b"k"[..]], b"<49>");
 }
 
 #[tokio::test(start_paused = true)]
@@ -210,7 +212,10 @@ async fn snapshots_become_more_urgent_with_each_missing_voter() {
         tokio::time::sleep(Duration::from_secs(2)).await;
         let leader = cluster.leader().await;
         let group = cluster.processes[leader].group();
-        assert_eq!(cluster.processes[leader].run(async move { group.urgency() }).await, urgency);
+        assert_eq!(
+            cluster.processes[leader].run(async move { group.snapshot_urgency() }).await,
+            urgency
+        );
         cluster.kill((leader + 1) % cluster.processes.len());
     }
 }
@@ -221,7 +226,7 @@ async fn all_members_know_what_an_absent_one_needs() {
     let needed_after_a_write = async |cluster: &Cluster| {
         cluster.put("key", "1").await;
         tokio::time::sleep(Duration::from_secs(1)).await;
-        cluster.processes.iter().map(|it| it.group().first_needed().0).collect::<Vec<_>>()
+        cluster.processes.iter().map(|it| it.group().first_needed_index().0).collect::<Vec<_>>()
     };
     let first = needed_after_a_write(&cluster).await[0];
     let leader = cluster.leader().await;
@@ -238,7 +243,7 @@ async fn nothing_is_kept_for_a_lost_leader_once_it_needs_a_snapshot() {
     cluster.kill(lost);
     cluster.put("key", "1").await;
     let leader = &cluster.processes[cluster.leader().await];
-    assert_eq!(leader.group().first_needed(), EntryIndex(0));
+    assert_eq!(leader.group().first_needed_index(), EntryIndex(0));
     purge_all(leader).await;
-    assert!(Some(leader.group().first_needed()) > leader.group().status().last);
+    assert!(Some(leader.group().first_needed_index()) > leader.group().status().last);
 }

@@ -19,20 +19,21 @@ mod model;
 use std::hint::black_box;
 use std::time::{Duration, Instant};
 
-use aryavarth_topology::{NodeState, Result, Topology, next_step, wanted};
+use aryavarth_topology::{NodeState, Result, Topology, desired_placement, next_step};
 
-use model::{Copying, LIMITS, Model, Run};
+use model::{ConvergenceStats, CopyParameters, LIMITS, Model};
 
 const FACTOR: u8 = 3;
 /// The cluster sizes to measure, as `(nodes, shards)`.
 const SIZES: [(u64, u16); 5] = [(3, 16), (9, 64), (30, 256), (100, 1024), (1000, 1024)];
 /// Models 10 TB of user data spread over 1024 shards, copied at 100 MB/s per node.
-const COPYING: Copying = Copying { shard_bytes: 10_000_000_000, node_rate: 100_000_000 };
+const COPYING: CopyParameters =
+    CopyParameters { shard_bytes: 10_000_000_000, node_rate: 100_000_000 };
 
 fn main() -> Result<()> {
-    at_rest()?;
+    print_steady_state_table()?;
     println!();
-    happenings()
+    print_convergence_table()
 }
 
 /// Runs `call` repeatedly and returns the fastest time, which is the one least affected by outside
@@ -52,14 +53,14 @@ fn ms(time: Duration) -> String {
     format!("{:.3}", time.as_secs_f64() * 1e3)
 }
 
-fn at_rest() -> Result<()> {
+fn print_steady_state_table() -> Result<()> {
     println!("At rest, replication factor {FACTOR}; times in ms.");
     println!(
         "| nodes | shards | record, bytes | encode | decode | validate | wanted | next_step |"
     );
     println!("|---:|---:|---:|---:|---:|---:|---:|---:|");
     for (nodes, shards) in SIZES {
-        let model = Model::at_rest(nodes, shards, FACTOR, COPYING)?;
+        let model = Model::converged(nodes, shards, FACTOR, COPYING)?;
         let topology = model.topology();
         let record = topology.encode();
         let observed = model.observed();
@@ -67,7 +68,7 @@ fn at_rest() -> Result<()> {
             time(|| topology.encode()),
             time(|| Topology::decode(&record)),
             time(|| topology.validate()),
-            time(|| wanted(topology)),
+            time(|| desired_placement(topology)),
             time(|| next_step(topology, &observed, LIMITS)),
         ];
         let times = times.map(ms).join(" | ");
@@ -76,7 +77,7 @@ fn at_rest() -> Result<()> {
     Ok(())
 }
 
-fn happenings() -> Result<()> {
+fn print_convergence_table() -> Result<()> {
     println!(
         "Until all is as wanted again; {} GB a shard, {} MB/s a node, {} copies a node at once.",
         COPYING.shard_bytes / 1_000_000_000,
@@ -94,10 +95,10 @@ fn happenings() -> Result<()> {
             continue;
         }
         let row = |what: &str, run| row_of(&nodes.to_string(), shards, what, run);
-        let fresh = || Model::at_rest(nodes, shards, FACTOR, COPYING);
+        let fresh = || Model::converged(nodes, shards, FACTOR, COPYING);
         let mut model = fresh()?;
-        let partners = model.partners(nodes / 2);
-        model.die(nodes / 2);
+        let partners = model.peer_count(nodes / 2);
+        model.lose_node(nodes / 2);
         row(&format!("a node is lost that had {partners} partners"), model.converge()?);
         let mut model = fresh()?;
         model.join()?;
@@ -106,13 +107,13 @@ fn happenings() -> Result<()> {
         model.set_state(nodes / 2, NodeState::Draining)?;
         row("a node is drained", model.converge()?);
     }
-    let mut model = Model::at_rest(90, 1024, FACTOR, COPYING)?;
+    let mut model = Model::converged(90, 1024, FACTOR, COPYING)?;
     (90..100).try_for_each(|_| model.join())?;
     row_of("90 to 100", 1024, "ten nodes are added at once", model.converge()?);
     Ok(())
 }
 
-fn row_of(nodes: &str, shards: u16, what: &str, run: Run) {
+fn row_of(nodes: &str, shards: u16, what: &str, run: ConvergenceStats) {
     println!(
         "| {nodes} | {shards} | {what} | {} | {} | {} | {} | {} | {} | {:.1} | {:.2} | {} |",
         run.steps,

@@ -16,13 +16,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use aryavarth_topology::{
-    Change, ClusterId, Error, Incarnation, LeaderChoice, Limits, META_GROUP, Membership, NewNode,
-    NodeId, NodeSet, NodeState, Observed, Reachability, ReplicationFactor, Result, ShardCount,
-    ShardId, ShardObservation, Step, Topology, next_step, spread_leaders, wanted,
+    ClusterId, Error, Incarnation, LeaderChoice, META_GROUP, Membership, NewNode, NodeId, NodeSet,
+    NodeState, ObservedCluster, Reachability, ReconcileLimits, ReconcileStep, ReplicationFactor,
+    Result, ShardCount, ShardId, ShardObservation, Topology, TopologyChange, balance_leaders,
+    desired_placement, next_step,
 };
 
 /// The same reconciler limits that the server uses.
-pub const LIMITS: Limits = Limits { copies_per_node: 2 };
+pub const LIMITS: ReconcileLimits = ReconcileLimits { copies_per_node: 2 };
 /// Simulated duration of one step: committing a Raft log entry and receiving the reply.
 const STEP: Duration = Duration::from_millis(10);
 /// How often the reconciler polls the cluster.
@@ -32,7 +33,7 @@ const META_COPY: Duration = Duration::from_millis(200);
 
 /// The shard size and bandwidth that determine how long a copy takes.
 #[derive(Clone, Copy, Debug)]
-pub struct Copying {
+pub struct CopyParameters {
     pub shard_bytes: u64,
     /// Bytes per second that a node can send or receive.
     pub node_rate: u64,
@@ -40,7 +41,7 @@ pub struct Copying {
 
 /// Statistics about one run of the reconciler to convergence.
 #[derive(Debug, Default)]
-pub struct Run {
+pub struct ConvergenceStats {
     pub steps: usize,
     /// Number of steps that appended a change to the meta group's log.
     pub logged: usize,
@@ -59,8 +60,8 @@ pub struct Run {
 
 pub struct Model {
     topology: Topology,
-    observed: Observed,
-    copying: Copying,
+    observed: ObservedCluster,
+    copying: CopyParameters,
     now: Duration,
     /// The simulated time at which each in-flight copy completes.
     arrivals: BTreeMap<(ShardId, NodeId), Duration>,
@@ -80,28 +81,33 @@ fn new_node(id: NodeId) -> Result<NewNode> {
 impl Model {
     /// Builds a fully converged cluster of `nodes` nodes. It is grown from a single node in at most
     /// a hundred increments, because which nodes share groups depends on the cluster's history.
-    pub fn at_rest(nodes: u64, shards: u16, factor: u8, copying: Copying) -> Result<Model> {
+    pub fn converged(
+        nodes: u64,
+        shards: u16,
+        factor: u8,
+        copying: CopyParameters,
+    ) -> Result<Model> {
         let shards = ShardCount::new(shards)?;
         let factor = ReplicationFactor::new(factor)?;
-        let mut topology = Topology::found(ClusterId(1), shards, factor, new_node(NodeId(1))?);
+        let mut topology = Topology::bootstrap(ClusterId(1), shards, factor, new_node(NodeId(1))?);
         let others: Vec<_> = (2..=nodes).map(NodeId).collect();
         for joining in others.chunks(others.len().div_ceil(100).max(1)) {
             for &node in joining {
-                topology.apply(&Change::AddNode(new_node(node)?))?;
-                topology.apply(&Change::SetNodeState { node, state: NodeState::Active })?;
+                topology.apply(&TopologyChange::AddNode(new_node(node)?))?;
+                topology.apply(&TopologyChange::SetNodeState { node, state: NodeState::Active })?;
             }
-            for (shard, voters) in wanted(&topology) {
-                topology.apply(&Change::AdoptVoters { shard, voters })?;
+            for (shard, voters) in desired_placement(&topology) {
+                topology.apply(&TopologyChange::AdoptVoters { shard, voters })?;
             }
         }
-        let placement = wanted(&topology);
+        let placement = desired_placement(&topology);
         let choice = |(shard, voters): (&ShardId, &NodeSet)| LeaderChoice {
             candidates: voters.clone(),
             weight: u64::from(*shard != META_GROUP),
             ..LeaderChoice::default()
         };
-        let leaders = spread_leaders(&placement.iter().map(choice).collect::<Vec<_>>());
-        let mut observed = Observed::default();
+        let leaders = balance_leaders(&placement.iter().map(choice).collect::<Vec<_>>());
+        let mut observed = ObservedCluster::default();
         for ((shard, voters), leader) in placement.into_iter().zip(leaders) {
             let observation = ShardObservation {
                 leader: leader.unwrap_or(NodeId(1)),
@@ -124,7 +130,7 @@ impl Model {
     }
 
     /// Returns the number of other nodes that share at least one group with `node`.
-    pub fn partners(&self, node: u64) -> usize {
+    pub fn peer_count(&self, node: u64) -> usize {
         let node = NodeId(node);
         let groups = self.topology.groups().map(|(_, group)| &group.voters);
         let shared: NodeSet =
@@ -132,12 +138,12 @@ impl Model {
         shared.len().saturating_sub(1)
     }
 
-    pub fn observed(&self) -> Observed {
+    pub fn observed(&self) -> ObservedCluster {
         self.observed.clone()
     }
 
     /// Marks a node as permanently lost, and elects new leaders for the groups that it led.
-    pub fn die(&mut self, node: u64) {
+    pub fn lose_node(&mut self, node: u64) {
         let node = NodeId(node);
         self.observed.nodes.insert(node, Reachability::Lost);
         let mut led = BTreeMap::<NodeId, usize>::new();
@@ -160,20 +166,20 @@ impl Model {
     }
 
     pub fn join(&mut self) -> Result<()> {
-        let id = self.topology.next_node();
-        self.topology.apply(&Change::AddNode(new_node(id)?))?;
+        let id = self.topology.next_node_id();
+        self.topology.apply(&TopologyChange::AddNode(new_node(id)?))?;
         self.observed.nodes.insert(id, Reachability::Reachable);
         Ok(())
     }
 
     pub fn set_state(&mut self, node: u64, state: NodeState) -> Result<()> {
-        self.topology.apply(&Change::SetNodeState { node: NodeId(node), state }).map(drop)
+        self.topology.apply(&TopologyChange::SetNodeState { node: NodeId(node), state }).map(drop)
     }
 
     /// Executes reconciler steps and advances simulated time until nothing is left to do or wait
     /// for.
-    pub fn converge(&mut self) -> Result<Run> {
-        let mut run = Run::default();
+    pub fn converge(&mut self) -> Result<ConvergenceStats> {
+        let mut run = ConvergenceStats::default();
         let begun = self.now;
         loop {
             let from = Instant::now();
@@ -202,32 +208,34 @@ impl Model {
         Ok(run)
     }
 
-    fn take(&mut self, step: Step, run: &mut Run) -> Result<()> {
+    fn take(&mut self, step: ReconcileStep, run: &mut ConvergenceStats) -> Result<()> {
         run.steps += 1;
         match step {
-            Step::Log(change) => {
+            ReconcileStep::Log(change) => {
                 run.logged += 1;
                 self.topology.apply(&change)?;
             }
-            Step::AddLearner { shard, node } => {
+            ReconcileStep::AddLearner { shard, node } => {
                 run.copies += 1;
                 self.observation(shard).learners.insert(node);
                 self.arrivals.insert((shard, node), self.now + self.copy_time(shard));
                 run.most_copies = run.most_copies.max(self.arrivals.len());
             }
-            Step::ChangeVoters { shard, voters } => {
+            ReconcileStep::ChangeVoters { shard, voters } => {
                 let observation = self.observation(shard);
                 observation.learners.retain(|node| !voters.contains(node));
                 observation.caught_up.retain(|node| voters.contains(node));
                 observation.voters = voters;
             }
-            Step::RemoveLearner { shard, node } => {
+            ReconcileStep::RemoveLearner { shard, node } => {
                 self.observation(shard).learners.remove(&node);
                 self.arrivals.remove(&(shard, node));
             }
             // The model starts with all its shards, so no split should ever be requested.
-            Step::Split { shard, into } => return Err(Error::ImpossibleSplit { shard, into }),
-            Step::TransferLeader { shard, to } => {
+            ReconcileStep::Split { shard, into } => {
+                return Err(Error::ImpossibleSplit { shard, into });
+            }
+            ReconcileStep::TransferLeader { shard, to } => {
                 run.hand_overs += 1;
                 self.observation(shard).leader = to;
             }

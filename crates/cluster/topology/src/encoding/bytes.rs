@@ -2,7 +2,7 @@
 
 use crate::error::{Error, Result};
 use crate::node::{Address, NodeId, NodeSet, NodeState, Zone};
-use crate::topology::{Move, ReplicationFactor};
+use crate::topology::{ReplicaMove, ReplicationFactor};
 
 pub(super) struct Writer(Vec<u8>);
 
@@ -57,14 +57,14 @@ impl Writer {
         self.u64(node.0);
     }
 
-    pub fn set(&mut self, nodes: &NodeSet) {
+    pub fn write_node_set(&mut self, nodes: &NodeSet) {
         self.count(nodes.len());
         nodes.iter().for_each(|&node| self.node(node));
     }
 
-    pub fn step(&mut self, step: &Move) {
-        self.set(&step.add);
-        self.set(&step.remove);
+    pub fn write_move(&mut self, step: &ReplicaMove) {
+        self.write_node_set(&step.add);
+        self.write_node_set(&step.remove);
     }
 
     pub fn address(&mut self, address: &Address) {
@@ -76,7 +76,7 @@ impl Writer {
         self.option(zone, |writer, zone| writer.text(zone.as_str()));
     }
 
-    pub fn state(&mut self, state: NodeState) {
+    pub fn write_node_state(&mut self, state: NodeState) {
         self.u8(match state {
             NodeState::Joining => 1,
             NodeState::Active => 2,
@@ -85,7 +85,7 @@ impl Writer {
         });
     }
 
-    pub fn factor(&mut self, factor: ReplicationFactor) {
+    pub fn write_replication_factor(&mut self, factor: ReplicationFactor) {
         self.u8(factor.get());
     }
 }
@@ -99,7 +99,7 @@ impl<'b> Reader<'b> {
         Error::Malformed { what: self.what, offset: self.offset, detail }
     }
 
-    pub fn end(&self) -> Result<()> {
+    pub fn expect_end(&self) -> Result<()> {
         match self.offset == self.bytes.len() {
             true => Ok(()),
             false => Err(self.malformed("trailing bytes")),
@@ -135,7 +135,10 @@ impl<'b> Reader<'b> {
 
     /// Reads a count and then calls `read` that many times. Nothing is preallocated, so a corrupt
     /// count cannot cause a large allocation.
-    pub fn each(&mut self, mut read: impl FnMut(&mut Reader<'b>) -> Result<()>) -> Result<()> {
+    pub fn read_sequence(
+        &mut self,
+        mut read: impl FnMut(&mut Reader<'b>) -> Result<()>,
+    ) -> Result<()> {
         (0..self.u32()?).try_for_each(|_| read(self))
     }
 
@@ -157,9 +160,9 @@ impl<'b> Reader<'b> {
         Ok(NodeId(self.u64()?))
     }
 
-    pub fn set(&mut self) -> Result<NodeSet> {
+    pub fn read_node_set(&mut self) -> Result<NodeSet> {
         let mut nodes = NodeSet::new();
-        self.each(|reader| {
+        self.read_sequence(|reader| {
             let node = reader.node()?;
             if nodes.last().is_some_and(|&last| last >= node) {
                 return Err(reader.malformed("nodes out of order"));
@@ -170,8 +173,8 @@ impl<'b> Reader<'b> {
         Ok(nodes)
     }
 
-    pub fn step(&mut self) -> Result<Move> {
-        Ok(Move { add: self.set()?, remove: self.set()? })
+    pub fn read_move(&mut self) -> Result<ReplicaMove> {
+        Ok(ReplicaMove { add: self.read_node_set()?, remove: self.read_node_set()? })
     }
 
     pub fn address(&mut self) -> Result<Address> {
@@ -186,7 +189,7 @@ impl<'b> Reader<'b> {
         })
     }
 
-    pub fn state(&mut self) -> Result<NodeState> {
+    pub fn read_node_state(&mut self) -> Result<NodeState> {
         match self.u8()? {
             1 => Ok(NodeState::Joining),
             2 => Ok(NodeState::Active),
@@ -196,7 +199,7 @@ impl<'b> Reader<'b> {
         }
     }
 
-    pub fn factor(&mut self) -> Result<ReplicationFactor> {
+    pub fn read_replication_factor(&mut self) -> Result<ReplicationFactor> {
         ReplicationFactor::new(self.u8()?).map_err(|_| self.malformed("invalid replication factor"))
     }
 }

@@ -54,7 +54,7 @@ impl Topology {
             return Err(Error::NewerVersion { what, found: version });
         }
         let topology = topology::read(&mut reader, version)?;
-        reader.end()?;
+        reader.expect_end()?;
         topology.validate()?;
         Ok(topology)
     }

@@ -6,13 +6,13 @@ use proptest::prelude::*;
 use super::*;
 use crate::node::{NodeId, NodeState};
 use crate::shards::ShardId;
-use crate::testing::{active, alone, any_change, put};
-use crate::topology::Change;
+use crate::testing::{active_topology, any_change, set_node_state, single_node_topology};
+use crate::topology::TopologyChange;
 
 /// Generates a topology by applying a random sequence of changes.
 fn any_topology() -> impl Strategy<Value = Topology> {
     proptest::collection::vec(any_change(), 0..40).prop_map(|changes| {
-        let mut topology = active(3, 3, &[Some("a"), None, Some("b")]);
+        let mut topology = active_topology(3, 3, &[Some("a"), None, Some("b")]);
         for change in &changes {
             let _ = topology.apply(change); // what is refused changes nothing
         }
@@ -28,12 +28,12 @@ fn hex(bytes: &[u8]) -> String {
 /// version.
 #[test]
 fn the_bytes_of_a_topology() {
-    let mut topology = alone(1, 3);
+    let mut topology = single_node_topology(1, 3);
     let leader = Some(NodeId(1));
-    topology.apply(&Change::PinLeader { shard: ShardId(1), leader }).unwrap();
+    topology.apply(&TopologyChange::PinLeader { shard: ShardId(1), leader }).unwrap();
     let name = "a".to_owned();
     let value = Some("b".to_owned());
-    topology.apply(&Change::SetSetting { name, value }).unwrap();
+    topology.apply(&TopologyChange::SetSetting { name, value }).unwrap();
     let fields = [
         "0154",                         // version, kind
         "0300000000000000",             // epoch
@@ -57,7 +57,7 @@ fn the_bytes_of_a_topology() {
 
 #[test]
 fn malformed_bytes_are_refused_with_the_cause() {
-    let bytes = alone(1, 1).encode();
+    let bytes = single_node_topology(1, 1).encode();
     let mut newer = bytes.clone();
     newer[0] = VERSION + 1;
     let what = "a topology";
@@ -76,14 +76,14 @@ fn malformed_bytes_are_refused_with_the_cause() {
 
 #[test]
 fn a_topology_that_contradicts_itself_is_refused() {
-    let mut topology = active(2, 3, &[None; 2]);
+    let mut topology = active_topology(2, 3, &[None; 2]);
     topology.groups.get_mut(&ShardId(1)).unwrap().pinned = Some(NodeId(2));
     assert!(matches!(Topology::decode(&topology.encode()), Err(Error::Invalid { .. })));
 }
 
 #[test]
-fn a_count_that_lies_is_found_out_at_the_end() {
-    let mut bytes = alone(1, 3).encode();
+fn an_oversized_count_fails_at_the_end_of_input() {
+    let mut bytes = single_node_topology(1, 3).encode();
     let end = bytes.len();
     // Corrupt the count of settings, which is the last field.
     bytes[end - 4..].copy_from_slice(&u32::MAX.to_le_bytes());
@@ -93,14 +93,14 @@ fn a_count_that_lies_is_found_out_at_the_end() {
 
 #[test]
 fn a_large_topology() {
-    let mut topology = active(1024, 5, &[Some("a"); 9]);
-    put(&mut topology, 9, NodeState::Draining);
+    let mut topology = active_topology(1024, 5, &[Some("a"); 9]);
+    set_node_state(&mut topology, 9, NodeState::Draining);
     assert_eq!(Topology::decode(&topology.encode()), Ok(topology));
 }
 
 proptest! {
     #[test]
-    fn topologies_there_and_back(topology in any_topology()) {
+    fn topologies_round_trip(topology in any_topology()) {
         prop_assert_eq!(Topology::decode(&topology.encode()), Ok(topology));
     }
 

@@ -24,12 +24,12 @@ pub(super) fn write(writer: &mut Writer, topology: &Topology) {
     writer.u64(topology.epoch.0);
     writer.u64(topology.cluster.0);
     let shards = topology.shards;
-    writer.u16(shards.most().get());
+    writer.u16(shards.max_shards().get());
     if let Sharding::Growing(_) = shards.sharding() {
         writer.count(shards.count() - 1);
         shards.shards().skip(1).for_each(|shard| writer.u16(shard.0));
     }
-    writer.factor(topology.factor);
+    writer.write_replication_factor(topology.factor);
     writer.node(topology.next_node);
     writer.count(topology.nodes.len());
     for node in topology.nodes() {
@@ -37,12 +37,12 @@ pub(super) fn write(writer: &mut Writer, topology: &Topology) {
         writer.u64(node.incarnation.0);
         writer.address(&node.client);
         writer.address(&node.peer);
-        writer.state(node.state);
+        writer.write_node_state(node.state);
         writer.zone(node.zone.as_ref());
     }
     for (_, group) in topology.groups() {
-        writer.set(&group.voters);
-        writer.option(group.running.as_ref(), Writer::step);
+        writer.write_node_set(&group.voters);
+        writer.option(group.running.as_ref(), Writer::write_move);
         writer.option(group.pinned, Writer::node);
     }
     writer.count(topology.settings.len());
@@ -68,7 +68,7 @@ pub(super) fn read(reader: &mut Reader<'_>, version: u8) -> Result<Topology> {
         1 => ShardMap::from(most),
         _ => open_shards(reader, most)?,
     };
-    let factor = reader.factor()?;
+    let factor = reader.read_replication_factor()?;
     let next_node = reader.node()?;
     let nodes = nodes(reader)?;
     let groups = shards.groups();
@@ -78,15 +78,15 @@ pub(super) fn read(reader: &mut Reader<'_>, version: u8) -> Result<Topology> {
 }
 
 fn open_shards(reader: &mut Reader<'_>, most: ShardCount) -> Result<ShardMap> {
-    let mut shards = Sharding::Growing(most).first();
+    let mut shards = Sharding::Growing(most).initial_map();
     let mut last = ShardId(1);
-    reader.each(|reader| {
+    reader.read_sequence(|reader| {
         let shard = ShardId(reader.u16()?);
         if shard <= last || shard.0 > most.get() {
             return Err(reader.malformed("a shard out of order"));
         }
         last = shard;
-        shards.open(shard);
+        shards.add_shard(shard);
         Ok(())
     })?;
     Ok(shards)
@@ -94,13 +94,13 @@ fn open_shards(reader: &mut Reader<'_>, most: ShardCount) -> Result<ShardMap> {
 
 fn nodes(reader: &mut Reader<'_>) -> Result<BTreeMap<crate::node::NodeId, Node>> {
     let mut nodes = BTreeMap::new();
-    reader.each(|reader| {
+    reader.read_sequence(|reader| {
         let node = Node {
             id: reader.node()?,
             incarnation: Incarnation(reader.u64()?),
             client: reader.address()?,
             peer: reader.address()?,
-            state: reader.state()?,
+            state: reader.read_node_state()?,
             zone: reader.zone()?,
         };
         in_order(reader, &nodes, &node.id)?;
@@ -112,15 +112,15 @@ fn nodes(reader: &mut Reader<'_>) -> Result<BTreeMap<crate::node::NodeId, Node>>
 
 fn group(reader: &mut Reader<'_>) -> Result<Replicas> {
     Ok(Replicas {
-        voters: reader.set()?,
-        running: reader.option(Reader::step)?,
+        voters: reader.read_node_set()?,
+        running: reader.option(Reader::read_move)?,
         pinned: reader.option(Reader::node)?,
     })
 }
 
 fn settings(reader: &mut Reader<'_>) -> Result<BTreeMap<String, String>> {
     let mut settings = BTreeMap::new();
-    reader.each(|reader| {
+    reader.read_sequence(|reader| {
         let name = reader.text()?.to_owned();
         let value = reader.text()?.to_owned();
         in_order(reader, &settings, &name)?;

@@ -8,11 +8,11 @@
 //! check compares each group's current live replicas with the placement that would result without
 //! the node.
 
-use super::wanted;
+use super::desired_placement;
 use crate::error::{Error, Result};
 use crate::node::{NodeId, NodeSet, NodeState};
 use crate::shards::{META_GROUP, ShardId};
-use crate::topology::{Change, Replicas, Topology};
+use crate::topology::{Replicas, Topology, TopologyChange};
 
 /// Checks that draining an active node would not leave any group with fewer replicas than it has
 /// now. Nodes that are not active always pass.
@@ -29,9 +29,9 @@ pub fn check_drain(topology: &Topology, node: NodeId) -> Result<()> {
         return Ok(());
     }
     let mut without = topology.clone();
-    without.apply(&Change::ForceDrain { node })?;
+    without.apply(&TopologyChange::ForceDrain { node })?;
     let gone = topology.nodes_in(NodeState::Gone);
-    let groups = topology.groups().zip(wanted(&without).into_values());
+    let groups = topology.groups().zip(desired_placement(&without).into_values());
     let losses = groups.filter_map(|((shard, group), wanted)| {
         let now = copies(topology, shard, group, &gone);
         let left = (&wanted - &gone).len();
@@ -46,18 +46,18 @@ pub fn check_drain(topology: &Topology, node: NodeId) -> Result<()> {
 
 /// Counts a group's live replicas, up to the number that it is required to have.
 fn copies(topology: &Topology, shard: ShardId, group: &Replicas, gone: &NodeSet) -> usize {
-    (&group.voters - gone).len().min(usize::from(topology.required_copies(shard).get()))
+    (&group.voters - gone).len().min(usize::from(topology.required_replicas(shard).get()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{active, new_node, place, put};
+    use crate::testing::{active_topology, new_node, place_replicas, set_node_state};
 
     /// Builds a topology of active nodes in which `voters` hold the replicas of every group.
     fn holding(factor: u8, nodes: usize, voters: &[u64]) -> Topology {
-        let mut topology = active(2, factor, &vec![None; nodes]);
-        (0..=2).for_each(|shard| place(&mut topology, shard, voters));
+        let mut topology = active_topology(2, factor, &vec![None; nodes]);
+        (0..=2).for_each(|shard| place_replicas(&mut topology, shard, voters));
         topology
     }
 
@@ -87,12 +87,12 @@ mod tests {
     #[test]
     fn one_of_four_nodes_can_be_drained_if_the_fourth_is_active() {
         let mut topology = holding(3, 3, &[1, 2, 3]);
-        topology.apply(&Change::AddNode(new_node(4, None))).unwrap();
+        topology.apply(&TopologyChange::AddNode(new_node(4, None))).unwrap();
         assert_eq!(loss(&topology, 3), Some((1, 3, 1)), "a joining node may never become active");
-        put(&mut topology, 4, NodeState::Active);
+        set_node_state(&mut topology, 4, NodeState::Active);
         assert_eq!(loss(&topology, 3), None);
         // Node 3 is still being drained, so no node could take the replicas of node 2.
-        put(&mut topology, 3, NodeState::Draining);
+        set_node_state(&mut topology, 3, NodeState::Draining);
         assert_eq!(loss(&topology, 2), Some((1, 3, 1)));
         assert_eq!(loss(&topology, 3), None, "it is being drained already");
     }
@@ -110,7 +110,7 @@ mod tests {
     fn the_meta_group_keeps_three_whatever_the_factor() {
         let mut topology = holding(1, 3, &[1]);
         assert_eq!(loss(&topology, 3), None);
-        place(&mut topology, 0, &[1, 2, 3]);
+        place_replicas(&mut topology, 0, &[1, 2, 3]);
         assert_eq!(loss(&topology, 3), Some((0, 3, 1)));
         let text = check_drain(&topology, NodeId(3)).unwrap_err().to_string();
         assert!(text.contains("the meta group would have 1 copy instead of 3"), "{text}");
@@ -129,13 +129,13 @@ mod tests {
     #[test]
     fn copies_on_gone_nodes_do_not_count() {
         let mut topology = holding(3, 3, &[1, 2, 3]);
-        put(&mut topology, 3, NodeState::Gone);
+        set_node_state(&mut topology, 3, NodeState::Gone);
         assert_eq!(loss(&topology, 3), None);
         assert_eq!(loss(&topology, 2), Some((1, 2, 1)));
         // Three replicas would be kept, two of them on gone nodes.
         let mut topology = holding(5, 5, &[1, 2, 3, 4, 5]);
-        put(&mut topology, 4, NodeState::Gone);
-        put(&mut topology, 5, NodeState::Gone);
+        set_node_state(&mut topology, 4, NodeState::Gone);
+        set_node_state(&mut topology, 5, NodeState::Gone);
         assert_eq!(loss(&topology, 3), Some((1, 3, 2)));
     }
 

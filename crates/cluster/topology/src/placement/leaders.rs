@@ -17,7 +17,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use crate::node::{NodeId, NodeSet};
-use crate::placement::weights::ceiling;
+use crate::placement::weights::rebalance_threshold;
 
 /// The input to leader balancing for one group: its eligible leaders, current leader and load.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,7 +34,7 @@ pub struct LeaderChoice {
 /// Computes a balanced leader for each group, or `None` for a group without candidates.
 ///
 /// Balancing never moves a pinned leader, or the leader of a group that serves no clients.
-pub fn spread_leaders(choices: &[LeaderChoice]) -> Vec<Option<NodeId>> {
+pub fn balance_leaders(choices: &[LeaderChoice]) -> Vec<Option<NodeId>> {
     let mut spread = Spread::new(choices);
     while spread.improve() {}
     spread.leaders
@@ -120,7 +120,7 @@ impl<'c> Spread<'c> {
         let mut starts: Vec<_> = self.load.iter().map(|(&node, &load)| (load, node)).collect();
         // Skip nodes whose load is too close to the minimum for any transfer to help. In a balanced
         // cluster, that is most of them.
-        starts.retain(|(load, _)| least + lightest < ceiling(*load));
+        starts.retain(|(load, _)| least + lightest < rebalance_threshold(*load));
         starts.sort_unstable_by_key(|start| Reverse(*start));
         let exits = self.exits();
         let chain = starts.into_iter().find_map(|(_, start)| self.chain(&exits, start))?;
@@ -135,7 +135,7 @@ impl<'c> Spread<'c> {
     /// Finds the shortest chain of transfers that relieves `start`, using breadth-first search.
     /// Returns `(group, new leader)` pairs, last link first.
     fn chain(&self, exits: &Exits<'_>, start: NodeId) -> Option<Vec<(usize, NodeId)>> {
-        let ceiling = ceiling(self.load[&start]);
+        let ceiling = rebalance_threshold(self.load[&start]);
         let weight = |index: usize| self.choices[index].weight;
         let mut steps = Steps::new();
         // The search frontier. Each node is paired with its excess load, and must hand off a group
@@ -231,13 +231,13 @@ mod tests {
     fn current_leaders_stay_if_the_spread_is_even() {
         let choices =
             [choice(&[1, 2], Some(2)), choice(&[1, 2], Some(1)), choice(&[1, 2], Some(2))];
-        assert_eq!(led(&spread_leaders(&choices)), [2, 1, 2]);
+        assert_eq!(led(&balance_leaders(&choices)), [2, 1, 2]);
     }
 
     #[test]
     fn a_new_node_gets_its_share() {
         let choices = vec![choice(&[1, 2, 3], Some(1)); 6];
-        let mut leaders = led(&spread_leaders(&choices));
+        let mut leaders = led(&balance_leaders(&choices));
         leaders.sort_unstable();
         assert_eq!(leaders, [1, 1, 2, 2, 3, 3]);
     }
@@ -250,7 +250,7 @@ mod tests {
             choice(&[1], Some(1)),
             choice(&[2, 3], Some(2)),
         ];
-        assert_eq!(led(&spread_leaders(&choices)), [1, 2, 1, 3]);
+        assert_eq!(led(&balance_leaders(&choices)), [1, 2, 1, 3]);
     }
 
     #[test]
@@ -258,7 +258,7 @@ mod tests {
         let pinned = LeaderChoice { pinned: Some(NodeId(1)), ..choice(&[1, 2, 3], Some(2)) };
         let free = choice(&[1, 2, 3], None);
         let choices = [pinned.clone(), pinned.clone(), pinned, free.clone(), free];
-        assert_eq!(led(&spread_leaders(&choices)), [1, 1, 1, 2, 3]);
+        assert_eq!(led(&balance_leaders(&choices)), [1, 1, 1, 2, 3]);
     }
 
     #[test]
@@ -281,9 +281,9 @@ mod tests {
     #[test]
     fn only_candidates_lead() {
         let choices = [choice(&[], Some(1)), choice(&[2], Some(1))];
-        assert_eq!(led(&spread_leaders(&choices)), [0, 2]);
+        assert_eq!(led(&balance_leaders(&choices)), [0, 2]);
         let gone = LeaderChoice { pinned: Some(NodeId(9)), ..choice(&[1, 2], Some(1)) };
-        assert_eq!(led(&spread_leaders(&[gone])), [1]);
+        assert_eq!(led(&balance_leaders(&[gone])), [1]);
     }
 
     /// Finds, by brute force, the lowest achievable number of groups led by the busiest node.
@@ -326,7 +326,7 @@ mod tests {
     fn a_busy_group_gets_a_node_to_itself() {
         let mut choices = [1, 1, 2, 2, 3, 3].map(|leader| choice(&[1, 2, 3], Some(leader)));
         choices[0].weight = 3;
-        assert_eq!(led(&spread_leaders(&choices)), [1, 2, 2, 2, 3, 3]);
+        assert_eq!(led(&balance_leaders(&choices)), [1, 2, 2, 2, 3, 3]);
     }
 
     proptest! {
@@ -348,7 +348,7 @@ mod tests {
 
         #[test]
         fn no_assignment_is_more_even(choices in proptest::collection::vec(any_choice(), 0..7)) {
-            let leaders = spread_leaders(&choices);
+            let leaders = balance_leaders(&choices);
             let mut load = BTreeMap::<NodeId, usize>::new();
             for (leader, choice) in leaders.iter().zip(&choices) {
                 prop_assert_eq!(leader.is_some(), !choice.candidates.is_empty());
@@ -363,11 +363,11 @@ mod tests {
 
         #[test]
         fn an_even_spread_is_stable(choices in proptest::collection::vec(any_choice(), 0..20)) {
-            let leaders = spread_leaders(&choices);
+            let leaders = balance_leaders(&choices);
             let balanced: Vec<_> = choices.into_iter().zip(&leaders)
                 .map(|(choice, &current)| LeaderChoice { current, ..choice })
                 .collect();
-            prop_assert_eq!(spread_leaders(&balanced), leaders);
+            prop_assert_eq!(balance_leaders(&balanced), leaders);
         }
 
         #[test]

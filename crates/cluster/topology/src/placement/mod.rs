@@ -28,7 +28,7 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `mod.rs` | [`wanted`]: the voters that each group should have |
+//! | `mod.rs` | [`desired_placement`]: the voters that each group should have |
 //! | `leaders.rs` | which node should lead each group |
 //! | `weights.rs` | each shard's share of the data and the load |
 //! | `width.rs` | how small shards must be for an even distribution |
@@ -46,20 +46,20 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::node::{NodeId, NodeSet, NodeState};
-use crate::placement::weights::{Quantity, Weights, ceiling};
+use crate::placement::weights::{BalanceMetric, Weights, rebalance_threshold};
 use crate::shards::{META_GROUP, ShardId};
 use crate::topology::{ReplicationFactor, Topology};
 
 pub use drain::check_drain;
-pub use leaders::{LeaderChoice, next_transfer, spread_leaders};
-pub use width::wanted_width;
+pub use leaders::{LeaderChoice, balance_leaders, next_transfer};
+pub use width::desired_shard_width;
 
 /// Computes the desired voters of every Raft group. Moves that are in progress are treated as
 /// complete.
-pub fn wanted(topology: &Topology) -> BTreeMap<ShardId, NodeSet> {
+pub fn desired_placement(topology: &Topology) -> BTreeMap<ShardId, NodeSet> {
     let mut plan = Plan::new(topology);
     if plan.nodes.is_empty() {
-        return topology.groups().map(|(shard, group)| (shard, group.outcome())).collect();
+        return topology.groups().map(|(shard, group)| (shard, group.target_voters())).collect();
     }
     plan.trim();
     plan.fill();
@@ -71,10 +71,12 @@ pub fn wanted(topology: &Topology) -> BTreeMap<ShardId, NodeSet> {
 
 /// Returns whether any group keeps the gone `node` as a voter because no other node can replace it.
 /// If the node returns, its existing replica is more valuable than a new one.
-pub fn keeps_place(topology: &Topology, node: NodeId) -> bool {
-    let wanted = wanted(topology);
+pub fn is_retained_as_voter(topology: &Topology, node: NodeId) -> bool {
+    let wanted = desired_placement(topology);
     let mut groups = topology.groups();
-    groups.any(|(shard, group)| group.outcome().contains(&node) && wanted[&shard].contains(&node))
+    groups.any(|(shard, group)| {
+        group.target_voters().contains(&node) && wanted[&shard].contains(&node)
+    })
 }
 
 /// Returns how many voters a group should have, given `active` eligible nodes, `kept` live
@@ -145,21 +147,21 @@ impl Plan {
             plan.nodes.push(PlannedNode { id: node.id, zone, held: BTreeSet::new(), weight: 0 });
         }
         let leader_zone = topology.leader_zone().and_then(|zone| zones.get(&zone).copied());
-        let weights = Weights::recorded(topology, Quantity::Bytes);
+        let weights = Weights::from_topology(topology, BalanceMetric::Bytes);
         let gone = topology.nodes_in(NodeState::Gone);
         let draining = topology.nodes_in(NodeState::Draining);
         let unforced = &draining - &topology.forced_drains();
         for (index, (shard, group)) in topology.groups().enumerate() {
-            let outcome = group.outcome();
-            let factor = topology.factor_of(shard);
+            let outcome = group.target_voters();
+            let factor = topology.replication_factor_of(shard);
             let find = |id| plan.nodes.binary_search_by_key(id, |node| node.id).ok();
             let before: Vec<usize> = outcome.iter().filter_map(find).collect();
             let mut gone = &outcome & &gone;
-            let required = topology.required_copies(shard);
+            let required = topology.required_replicas(shard);
             if shard == META_GROUP && before.len() >= usize::from(required.get()) {
                 // The meta group has enough voters without removed nodes, so drop them. Otherwise
                 // they would remain voters until another node joins.
-                gone.retain(|node| !topology.leaves(*node));
+                gone.retain(|node| !topology.is_leaving(*node));
             }
             // A replica on a draining node also counts as live, provided that an active node can
             // take it over.
@@ -178,7 +180,7 @@ impl Plan {
                 reserves,
                 voters: Vec::new(),
                 size,
-                weight: weights.of(shard),
+                weight: weights.weight_of(shard),
                 leader_zone: leader_zone.filter(|_| !stays),
                 balance: if stays { Balance::Leave } else { Balance::Even },
             });
@@ -214,9 +216,9 @@ impl Plan {
     fn separate_zones(&mut self) {
         for group in 0..self.groups.len() {
             while let Some(from) = self.worst_voter(group)
-                && let now @ 1.. = self.misfit(group, from, Some(from))
+                && let now @ 1.. = self.zone_penalty(group, from, Some(from))
                 && let Some(to) = self.best_addition(group, Some(from))
-                && self.misfit(group, to, Some(from)) < now
+                && self.zone_penalty(group, to, Some(from)) < now
             {
                 self.take(group, from);
                 self.give(group, to);
@@ -228,13 +230,13 @@ impl Plan {
         let voters = self.groups[group].voters.iter().copied();
         voters.max_by_key(|&node| {
             let is_spare = self.groups[group].leader_zone != Some(self.nodes[node].zone);
-            (self.misfit(group, node, Some(node)), is_spare, self.rank(node))
+            (self.zone_penalty(group, node, Some(node)), is_spare, self.rank(node))
         })
     }
 
     fn best_addition(&self, group: usize, replaced: Option<usize>) -> Option<usize> {
         let others = (0..self.nodes.len()).filter(|it| !self.groups[group].voters.contains(it));
-        others.min_by_key(|&node| (self.misfit(group, node, replaced), self.rank(node)))
+        others.min_by_key(|&node| (self.zone_penalty(group, node, replaced), self.rank(node)))
     }
 
     /// Moves replicas from heavily loaded nodes to lighter ones, and returns whether any moved.
@@ -245,7 +247,7 @@ impl Plan {
         let mut is_done = vec![false; self.nodes.len()];
         let mut has_moved = false;
         while let Some(&from) = lightest_first.iter().rfind(|&&node| !is_done[node]) {
-            let Some((group, to)) = self.relief(from, &lightest_first) else {
+            let Some((group, to)) = self.find_rebalancing_move(from, &lightest_first) else {
                 is_done[from] = true;
                 continue;
             };
@@ -261,17 +263,22 @@ impl Plan {
 
     /// Chooses a group to move off node `from`, and the lightest node that can take it while
     /// staying lighter than `from` is now.
-    fn relief(&self, from: usize, lightest_first: &[usize]) -> Option<(usize, usize)> {
+    fn find_rebalancing_move(
+        &self,
+        from: usize,
+        lightest_first: &[usize],
+    ) -> Option<(usize, usize)> {
         let held = self.nodes[from].held.iter().map(|&group| (group, &self.groups[group]));
         let held = held.filter(|(_, planned)| planned.balance == Balance::Even);
         let smallest = held.clone().map(|(_, planned)| planned.weight).min()?;
-        let ceiling = ceiling(self.nodes[from].weight);
+        let ceiling = rebalance_threshold(self.nodes[from].weight);
         let room = |to: usize| ceiling.saturating_sub(self.nodes[to].weight);
         lightest_first.iter().take_while(|&&to| smallest < room(to)).find_map(|&to| {
             let movable = held.clone().filter(|&(group, planned)| {
                 planned.weight < room(to)
                     && !planned.voters.contains(&to)
-                    && self.misfit(group, to, Some(from)) <= self.misfit(group, from, Some(from))
+                    && self.zone_penalty(group, to, Some(from))
+                        <= self.zone_penalty(group, from, Some(from))
             });
             let partners = LazyCell::new(|| self.partners(to));
             let best = movable.min_by_key(|(_, PlannedGroup { before, voters, weight, .. })| {
@@ -298,7 +305,7 @@ impl Plan {
 
     /// Returns the zone penalty for using `node` in a group in place of the voter `replaced`: 2 for
     /// each other voter in the same zone, plus 1 if no voter would be in the preferred leader zone.
-    fn misfit(&self, group: usize, node: usize, replaced: Option<usize>) -> usize {
+    fn zone_penalty(&self, group: usize, node: usize, replaced: Option<usize>) -> usize {
         let planned = &self.groups[group];
         let zone = self.nodes[node].zone;
         let others = planned.voters.iter().filter(|&&other| Some(other) != replaced);

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 
 use super::*;
-use crate::testing::{active, place, put, set};
-use crate::topology::Change;
+use crate::testing::{active_topology, node_set, place_replicas, set_node_state};
+use crate::topology::TopologyChange;
 
 fn voters_of(topology: &Topology) -> Vec<NodeSet> {
-    wanted(topology).into_values().collect()
+    desired_placement(topology).into_values().collect()
 }
 
 /// Counts the replicas on each active node, excluding those of the meta group.
@@ -26,7 +26,7 @@ fn spread_of(loads: &[usize]) -> usize {
 fn converge(topology: &mut Topology) {
     for (index, voters) in voters_of(topology).into_iter().enumerate() {
         let shard = ShardId(index as u16);
-        topology.apply(&Change::AdoptVoters { shard, voters }).unwrap();
+        topology.apply(&TopologyChange::AdoptVoters { shard, voters }).unwrap();
     }
 }
 
@@ -61,56 +61,60 @@ fn how_many_voters() {
 
 #[test]
 fn two_nodes_keep_one_replica_of_each_group() {
-    let topology = active(4, 3, &[None; 2]);
-    assert_eq!(voters_of(&topology), vec![set(&[1]); 5]);
+    let topology = active_topology(4, 3, &[None; 2]);
+    assert_eq!(voters_of(&topology), vec![node_set(&[1]); 5]);
 }
 
 #[test]
 fn three_nodes_have_replicas_of_all_groups() {
-    let topology = active(4, 3, &[None; 3]);
-    assert_eq!(voters_of(&topology), vec![set(&[1, 2, 3]); 5]);
+    let topology = active_topology(4, 3, &[None; 3]);
+    assert_eq!(voters_of(&topology), vec![node_set(&[1, 2, 3]); 5]);
 }
 
 #[test]
 fn a_factor_of_one_spreads_single_replicas() {
-    let topology = active(4, 1, &[None; 2]);
+    let topology = active_topology(4, 1, &[None; 2]);
     let voters = voters_of(&topology);
     // The meta group is not rebalanced. It stays on node 1 until there are enough nodes for it to
     // grow.
-    assert_eq!(voters[0], set(&[1]));
+    assert_eq!(voters[0], node_set(&[1]));
     assert!(spread_of(&loads(&topology, &voters)) <= 1, "{voters:?}");
 }
 
 #[test]
 fn a_fourth_node_gets_its_share_and_nothing_else_moves() {
-    let mut topology = active(16, 3, &[None; 3]);
+    let mut topology = active_topology(16, 3, &[None; 3]);
     converge(&mut topology);
-    topology.apply(&Change::AddNode(crate::testing::new_node(4, None))).unwrap();
-    assert_eq!(voters_of(&topology), vec![set(&[1, 2, 3]); 17], "who is joining has nothing yet");
-    put(&mut topology, 4, NodeState::Active);
+    topology.apply(&TopologyChange::AddNode(crate::testing::new_node(4, None))).unwrap();
+    assert_eq!(
+        voters_of(&topology),
+        vec![node_set(&[1, 2, 3]); 17],
+        "who is joining has nothing yet"
+    );
+    set_node_state(&mut topology, 4, NodeState::Active);
     let voters = voters_of(&topology);
     // 16 shards with three replicas each make 12 replicas on each of four nodes.
     assert_eq!(loads(&topology, &voters), [12; 4]);
-    let moved = voters.iter().filter(|voters| **voters != set(&[1, 2, 3])).count();
+    let moved = voters.iter().filter(|voters| **voters != node_set(&[1, 2, 3])).count();
     assert_eq!(moved, 12);
 }
 
 #[test]
 fn a_group_keeps_both_live_copies_if_it_loses_a_node_during_a_drain() {
-    let mut topology = active(1, 3, &[None; 4]);
-    (0..=1).for_each(|shard| place(&mut topology, shard, &[1, 2, 3]));
-    put(&mut topology, 3, NodeState::Draining);
-    put(&mut topology, 2, NodeState::Gone);
-    assert!(wanted(&topology).values().all(|voters| *voters == set(&[1, 3, 4])));
+    let mut topology = active_topology(1, 3, &[None; 4]);
+    (0..=1).for_each(|shard| place_replicas(&mut topology, shard, &[1, 2, 3]));
+    set_node_state(&mut topology, 3, NodeState::Draining);
+    set_node_state(&mut topology, 2, NodeState::Gone);
+    assert!(desired_placement(&topology).values().all(|voters| *voters == node_set(&[1, 3, 4])));
 }
 
 #[test]
 fn a_drained_node_loses_all_replicas() {
-    let mut topology = active(16, 3, &[None; 4]);
+    let mut topology = active_topology(16, 3, &[None; 4]);
     converge(&mut topology);
-    put(&mut topology, 2, NodeState::Draining);
-    assert_eq!(voters_of(&topology), vec![set(&[1, 3, 4]); 17]);
-    topology.apply(&Change::ForceDrain { node: NodeId(3) }).unwrap();
+    set_node_state(&mut topology, 2, NodeState::Draining);
+    assert_eq!(voters_of(&topology), vec![node_set(&[1, 3, 4]); 17]);
+    topology.apply(&TopologyChange::ForceDrain { node: NodeId(3) }).unwrap();
     let voters = voters_of(&topology);
     assert!(voters.iter().all(|voters| voters.len() == 1));
     assert!(spread_of(&loads(&topology, &voters)) <= 1, "{voters:?}");
@@ -118,53 +122,53 @@ fn a_drained_node_loses_all_replicas() {
 
 #[test]
 fn force_ends_with_its_drain() {
-    let mut topology = active(1, 3, &[None; 3]);
+    let mut topology = active_topology(1, 3, &[None; 3]);
     converge(&mut topology);
-    topology.apply(&Change::ForceDrain { node: NodeId(3) }).unwrap();
+    topology.apply(&TopologyChange::ForceDrain { node: NodeId(3) }).unwrap();
     assert_eq!(voters_of(&topology)[1].len(), 1);
-    put(&mut topology, 3, NodeState::Active);
-    put(&mut topology, 3, NodeState::Draining);
-    assert_eq!(voters_of(&topology), vec![set(&[1, 2, 3]); 2]);
+    set_node_state(&mut topology, 3, NodeState::Active);
+    set_node_state(&mut topology, 3, NodeState::Draining);
+    assert_eq!(voters_of(&topology), vec![node_set(&[1, 2, 3]); 2]);
 }
 
 #[test]
 fn the_last_node_keeps_its_replicas() {
-    let mut topology = active(4, 3, &[None; 1]);
-    put(&mut topology, 1, NodeState::Draining);
-    assert_eq!(voters_of(&topology), vec![set(&[1]); 5]);
+    let mut topology = active_topology(4, 3, &[None; 1]);
+    set_node_state(&mut topology, 1, NodeState::Draining);
+    assert_eq!(voters_of(&topology), vec![node_set(&[1]); 5]);
 }
 
 #[test]
 fn the_place_of_a_gone_node_is_kept_until_another_takes_it() {
-    let mut topology = active(4, 3, &[None; 3]);
+    let mut topology = active_topology(4, 3, &[None; 3]);
     converge(&mut topology);
-    put(&mut topology, 2, NodeState::Gone);
-    assert_eq!(voters_of(&topology), vec![set(&[1, 2, 3]); 5]);
-    topology.apply(&Change::AddNode(crate::testing::new_node(4, None))).unwrap();
-    put(&mut topology, 4, NodeState::Active);
-    assert_eq!(voters_of(&topology), vec![set(&[1, 3, 4]); 5]);
+    set_node_state(&mut topology, 2, NodeState::Gone);
+    assert_eq!(voters_of(&topology), vec![node_set(&[1, 2, 3]); 5]);
+    topology.apply(&TopologyChange::AddNode(crate::testing::new_node(4, None))).unwrap();
+    set_node_state(&mut topology, 4, NodeState::Active);
+    assert_eq!(voters_of(&topology), vec![node_set(&[1, 3, 4]); 5]);
 }
 
 #[test]
 fn the_meta_group_keeps_no_place_for_a_removed_node() {
-    let mut topology = active(4, 3, &[None; 5]);
+    let mut topology = active_topology(4, 3, &[None; 5]);
     converge(&mut topology);
-    put(&mut topology, 5, NodeState::Gone);
-    assert_eq!(voters_of(&topology)[0], set(&[1, 2, 3, 4, 5]));
-    topology.apply(&Change::note_leaving(NodeId(5))).unwrap();
+    set_node_state(&mut topology, 5, NodeState::Gone);
+    assert_eq!(voters_of(&topology)[0], node_set(&[1, 2, 3, 4, 5]));
+    topology.apply(&TopologyChange::request_removal(NodeId(5))).unwrap();
     let voters = voters_of(&topology);
     assert!(voters[0].len() == 3 && voters.iter().all(|voters| !voters.contains(&NodeId(5))));
-    put(&mut topology, 4, NodeState::Gone);
-    put(&mut topology, 3, NodeState::Gone);
-    assert_eq!(voters_of(&topology)[0], set(&[1, 2, 3]), "two would have to do");
+    set_node_state(&mut topology, 4, NodeState::Gone);
+    set_node_state(&mut topology, 3, NodeState::Gone);
+    assert_eq!(voters_of(&topology)[0], node_set(&[1, 2, 3]), "two would have to do");
 }
 
 #[test]
 fn replicas_in_one_zone_are_separated() {
     let zones = [Some("a"), Some("a"), Some("b"), Some("b"), Some("c"), Some("c")];
-    let mut topology = active(4, 3, &zones);
+    let mut topology = active_topology(4, 3, &zones);
     for shard in 1..=4 {
-        place(&mut topology, shard, &[1, 2, 3]);
+        place_replicas(&mut topology, shard, &[1, 2, 3]);
     }
     let voters = voters_of(&topology);
     for voters in &voters[1..] {
@@ -175,12 +179,12 @@ fn replicas_in_one_zone_are_separated() {
 
 #[test]
 fn running_moves_count_as_done() {
-    let mut topology = active(1, 3, &[None; 4]);
-    place(&mut topology, 1, &[1, 2, 3]);
-    place(&mut topology, 0, &[1, 2, 4]);
-    let step = crate::topology::Move { add: set(&[4]), remove: set(&[1]) };
-    topology.apply(&Change::BeginMove { shard: ShardId(1), step }).unwrap();
-    assert_eq!(voters_of(&topology)[1], set(&[2, 3, 4]));
+    let mut topology = active_topology(1, 3, &[None; 4]);
+    place_replicas(&mut topology, 1, &[1, 2, 3]);
+    place_replicas(&mut topology, 0, &[1, 2, 4]);
+    let step = crate::topology::ReplicaMove { add: node_set(&[4]), remove: node_set(&[1]) };
+    topology.apply(&TopologyChange::BeginMove { shard: ShardId(1), step }).unwrap();
+    assert_eq!(voters_of(&topology)[1], node_set(&[2, 3, 4]));
 }
 
 /// Generates a topology with arbitrary voters and node states. The first node is always active.
@@ -209,14 +213,18 @@ fn topologies(
         })
         .prop_map(move |(shards, factor, nodes, groups)| {
             let labels: Vec<_> = nodes.iter().map(|(zone, _)| zones.get(*zone).copied()).collect();
-            let mut topology = active(shards, factor, &labels);
+            let mut topology = active_topology(shards, factor, &labels);
             for (shard, voters) in groups.iter().enumerate() {
-                place(&mut topology, shard as u16, &voters.iter().copied().collect::<Vec<_>>());
+                place_replicas(
+                    &mut topology,
+                    shard as u16,
+                    &voters.iter().copied().collect::<Vec<_>>(),
+                );
             }
             for (index, (_, state)) in nodes.iter().enumerate().skip(1) {
                 match state {
-                    0 => put(&mut topology, index as u64 + 1, NodeState::Draining),
-                    1 => put(&mut topology, index as u64 + 1, NodeState::Gone),
+                    0 => set_node_state(&mut topology, index as u64 + 1, NodeState::Draining),
+                    1 => set_node_state(&mut topology, index as u64 + 1, NodeState::Gone),
                     _ => {}
                 }
             }
@@ -267,11 +275,11 @@ proptest! {
         let nodes = topology.nodes_in(NodeState::Active);
         let gone = topology.nodes_in(NodeState::Gone);
         for ((shard, group), voters) in topology.groups().zip(voters_of(&topology)) {
-            let factor = topology.factor_of(shard);
+            let factor = topology.replication_factor_of(shard);
             prop_assert!(voters.len() >= group_size(factor, nodes.len(), 0, 0));
             prop_assert!(voters.len() <= usize::from(factor.get()));
             prop_assert_eq!(voters.len() % 2, 1);
-            let required = usize::from(topology.required_copies(shard).get());
+            let required = usize::from(topology.required_replicas(shard).get());
             let sound = (&group.voters - &gone).len().min(required);
             // Groups with an even number of voters are exempt, because no real move produces them.
             prop_assert!((&voters - &gone).len() >= sound || group.voters.len() % 2 == 0);

@@ -11,28 +11,28 @@ use std::collections::BTreeMap;
 
 use crate::shard_map::ShardMap;
 use crate::shards::ShardId;
-use crate::topology::{Change, Topology};
+use crate::topology::{Topology, TopologyChange};
 
 /// The total weight of all shards, to which individual weights are scaled.
-pub(crate) const WHOLE: u64 = 1 << 20;
+pub(crate) const TOTAL_WEIGHT: u64 = 1 << 20;
 
 /// A measure by which placement balances shards over nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Quantity {
+pub enum BalanceMetric {
     /// Stored data in bytes, used to balance replicas.
     Bytes,
     /// Commands per second, used to balance leaders.
     Load,
 }
 
-impl Quantity {
-    pub const ALL: [Quantity; 2] = [Quantity::Bytes, Quantity::Load];
+impl BalanceMetric {
+    pub const ALL: [BalanceMetric; 2] = [BalanceMetric::Bytes, BalanceMetric::Load];
 
     /// Returns the name of the topology setting that stores the weights for this metric.
-    pub fn setting(self) -> &'static str {
+    pub fn setting_name(self) -> &'static str {
         match self {
-            Quantity::Bytes => "weights.bytes",
-            Quantity::Load => "weights.load",
+            BalanceMetric::Bytes => "weights.bytes",
+            BalanceMetric::Load => "weights.load",
         }
     }
 }
@@ -42,15 +42,15 @@ pub(crate) struct Weights(BTreeMap<ShardId, u64>);
 
 impl Weights {
     /// Returns the weights that result if keys are distributed uniformly over the slots.
-    pub fn even(map: ShardMap) -> Weights {
-        let of_range = WHOLE / u64::from(map.most().get());
-        Weights(map.shards().map(|it| (it, of_range * u64::from(map.width(it)))).collect())
+    pub fn uniform(map: ShardMap) -> Weights {
+        let of_range = TOTAL_WEIGHT / u64::from(map.max_shards().get());
+        Weights(map.shards().map(|it| (it, of_range * u64::from(map.range_count(it)))).collect())
     }
 
-    pub fn recorded(topology: &Topology, quantity: Quantity) -> Weights {
+    pub fn from_topology(topology: &Topology, quantity: BalanceMetric) -> Weights {
         let map = topology.shards();
-        let text = topology.settings().get(quantity.setting());
-        text.and_then(|text| Weights::parse(text, map)).unwrap_or_else(|| Weights::even(map))
+        let text = topology.settings().get(quantity.setting_name());
+        text.and_then(|text| Weights::parse(text, map)).unwrap_or_else(|| Weights::uniform(map))
     }
 
     fn parse(text: &str, map: ShardMap) -> Option<Weights> {
@@ -61,15 +61,17 @@ impl Weights {
         let record: BTreeMap<u16, u32> = text.split(' ').map(pair).collect::<Option<_>>()?;
         let weigh = |shard: ShardId| {
             let (first, weight) = record.range(..=shard.0).next_back()?;
-            let end = record.range(shard.0 + 1..).next().map_or(map.most().get() + 1, |it| *it.0);
-            let part = u64::from(*weight) * u64::from(map.width(shard)) / u64::from(end - first);
+            let end =
+                record.range(shard.0 + 1..).next().map_or(map.max_shards().get() + 1, |it| *it.0);
+            let part =
+                u64::from(*weight) * u64::from(map.range_count(shard)) / u64::from(end - first);
             Some((shard, part.max(1)))
         };
         map.shards().map(weigh).collect::<Option<_>>().map(Weights)
     }
 
     /// Returns the weight of a group, which is 0 only for the meta group.
-    pub fn of(&self, shard: ShardId) -> u64 {
+    pub fn weight_of(&self, shard: ShardId) -> u64 {
         self.0.get(&shard).copied().unwrap_or(0)
     }
 
@@ -78,16 +80,16 @@ impl Weights {
     }
 
     /// Returns the topology change that records these weights.
-    pub fn change(&self, map: ShardMap, quantity: Quantity) -> Change {
+    pub fn to_topology_change(&self, map: ShardMap, quantity: BalanceMetric) -> TopologyChange {
         let pairs = self.0.iter().map(|(shard, weight)| format!("{shard}:{weight}"));
-        let value = (*self != Weights::even(map)).then(|| pairs.collect::<Vec<_>>().join(" "));
-        Change::SetSetting { name: quantity.setting().to_owned(), value }
+        let value = (*self != Weights::uniform(map)).then(|| pairs.collect::<Vec<_>>().join(" "));
+        TopologyChange::SetSetting { name: quantity.setting_name().to_owned(), value }
     }
 }
 
 /// Returns the weight that a receiving node must stay below when it relieves a node of the given
 /// `weight`. The margin avoids moves with a negligible gain.
-pub(super) fn ceiling(weight: u64) -> u64 {
+pub(super) fn rebalance_threshold(weight: u64) -> u64 {
     weight - weight / 64
 }
 
@@ -98,11 +100,11 @@ mod tests {
 
     #[test]
     fn a_later_split_divides_the_weight() {
-        let mut map = Sharding::DEFAULT.first();
-        [129, 513, 769].into_iter().for_each(|shard| _ = map.open(ShardId(shard)));
+        let mut map = Sharding::DEFAULT.initial_map();
+        [129, 513, 769].into_iter().for_each(|shard| _ = map.add_shard(ShardId(shard)));
         let weights = Weights::parse("1:800 513:100", map).unwrap();
         assert_eq!(
-            map.groups().map(|it| weights.of(it)).collect::<Vec<_>>(),
+            map.groups().map(|it| weights.weight_of(it)).collect::<Vec<_>>(),
             [0, 200, 600, 50, 50]
         );
         for invalid in ["", "1", "2:5", "1:-1", "1:99999999999"] {

@@ -32,9 +32,9 @@ const FEWEST_SLOTS: usize = 64;
 
 /// Returns the maximum number of slot ranges that a shard should span, given the currently active
 /// nodes.
-pub fn wanted_width(topology: &Topology) -> u16 {
+pub fn desired_shard_width(topology: &Topology) -> u16 {
     let map = topology.shards();
-    let all = map.most().get();
+    let all = map.max_shards().get();
     let active: Vec<_> = topology.nodes().filter(|it| it.state == NodeState::Active).collect();
     let copies = usize::from(topology.replication_factor().get());
     // Splitting is pointless with fewer nodes than replicas, because all data stays on the first
@@ -44,14 +44,14 @@ pub fn wanted_width(topology: &Topology) -> u16 {
     }
     let zone = topology.leader_zone();
     let hosts = count_hosts(active.iter().copied());
-    let preferred = count_hosts(active.iter().copied().filter(|it| it.is_in(zone.as_ref())));
+    let preferred = count_hosts(active.iter().copied().filter(|it| it.is_in_zone(zone.as_ref())));
     let fewest = hosts.max(active.len().div_ceil(copies)).max(active.len().min(FEWEST_MASTERS));
     let suits = |width: usize, all: usize| {
         let is_narrow = width * usize::from(Slot::COUNT) < FEWEST_SLOTS * all;
         let is_even = divides(width, all, hosts) && divides(width, all, preferred);
         width <= all.div_ceil(fewest) && (is_narrow || is_even)
     };
-    let widest = map.shards().map(|shard| map.width(shard)).max().unwrap_or(all);
+    let widest = map.shards().map(|shard| map.range_count(shard)).max().unwrap_or(all);
     let mut width = widest;
     if width == all && fewest >= FEW_HOSTS {
         width = all.div_ceil(3);

@@ -5,36 +5,38 @@
 
 use crate::node::{NodeId, NodeSet, NodeState};
 use crate::reconcile::sound_copies::MoveSafety;
-use crate::reconcile::{Membership, ShardObservation, Step, View};
+use crate::reconcile::{Membership, ReconcileStep, ShardObservation, View};
 use crate::shards::ShardId;
-use crate::topology::{Change, Move, Replicas};
+use crate::topology::{ReplicaMove, Replicas, TopologyChange};
 
 impl View<'_> {
-    pub(super) fn assert_allowed(&self, step: &Step) {
+    pub(super) fn assert_allowed(&self, step: &ReconcileStep) {
         match step {
-            Step::Log(Change::BeginMove { shard, step }) => self.assert_may_begin(*shard, step),
-            Step::Log(Change::RemoveNode { node }) => {
+            ReconcileStep::Log(TopologyChange::BeginMove { shard, step }) => {
+                self.assert_may_begin(*shard, step)
+            }
+            ReconcileStep::Log(TopologyChange::RemoveNode { node }) => {
                 let is_named = self.topology.groups_of(*node).next().is_some();
                 assert!(!is_named && !self.observed.is_member(*node), "a group lists node {node}");
             }
-            Step::Log(Change::SetNodeState { node, state: NodeState::Gone }) => {
+            ReconcileStep::Log(TopologyChange::SetNodeState { node, state: NodeState::Gone }) => {
                 assert!(self.can_spare(*node), "a group has no majority without node {node}");
             }
-            Step::Log(_) => {}
-            Step::ChangeVoters { shard, voters } => self.assert_may_vote(*shard, voters),
-            Step::AddLearner { shard, node } => {
+            ReconcileStep::Log(_) => {}
+            ReconcileStep::ChangeVoters { shard, voters } => self.assert_may_vote(*shard, voters),
+            ReconcileStep::AddLearner { shard, node } => {
                 let (group, _) = self.stable_group(*shard);
                 assert!(group.learners().any(|it| it == *node), "no move needs {step:?}");
             }
-            Step::RemoveLearner { shard, node } => {
+            ReconcileStep::RemoveLearner { shard, node } => {
                 let (_, seen) = self.stable_group(*shard);
                 assert!(seen.learners.contains(node), "{step:?} names no learner");
             }
-            Step::Split { shard, .. } => {
+            ReconcileStep::Split { shard, .. } => {
                 let (group, seen) = self.stable_group(*shard);
                 assert!(group.running.is_none() && seen.learners.is_empty(), "shard {shard} moves");
             }
-            Step::TransferLeader { shard, to } => {
+            ReconcileStep::TransferLeader { shard, to } => {
                 let (_, seen) = self.stable_group(*shard);
                 let is_able = seen.voters.contains(to) && self.may_lead(seen, *to);
                 assert!(is_able, "node {to} cannot lead shard {shard}");
@@ -48,11 +50,11 @@ impl View<'_> {
         (&self.topology.groups[&shard], seen)
     }
 
-    fn assert_may_begin(&self, shard: ShardId, step: &Move) {
+    fn assert_may_begin(&self, shard: ShardId, step: &ReplicaMove) {
         let (group, seen) = self.stable_group(shard);
         assert!(group.running.is_none(), "two moves of shard {shard} at once");
-        assert_eq!(self.safety(shard, &group.voters, step), MoveSafety::Safe, "shard {shard}");
-        let busy = self.busy();
+        assert_eq!(self.move_safety(shard, &group.voters, step), MoveSafety::Safe, "shard {shard}");
+        let busy = self.copies_in_flight();
         let sender = step.add.first().map(|_| &seen.leader);
         for node in step.add.iter().chain(sender) {
             let copies = busy.get(node).copied().unwrap_or(0);
@@ -62,7 +64,7 @@ impl View<'_> {
 
     fn assert_may_vote(&self, shard: ShardId, voters: &NodeSet) {
         let (group, seen) = self.stable_group(shard);
-        let step = Move { add: voters - &seen.voters, remove: &seen.voters - voters };
+        let step = ReplicaMove { add: voters - &seen.voters, remove: &seen.voters - voters };
         assert!(step.add.is_subset(&seen.caught_up), "a new voter of shard {shard} is behind");
         assert!(!step.remove.contains(&seen.leader), "the leader of shard {shard} loses its vote");
         let answers = |node: &&NodeId| **node == seen.leader || self.observed.reaches(**node);
@@ -71,7 +73,11 @@ impl View<'_> {
         // Check safety only before the voters have changed. Once a new node has a vote, the move
         // can no longer be aborted.
         if seen.voters == group.voters {
-            assert_eq!(self.safety(shard, &seen.voters, &step), MoveSafety::Safe, "shard {shard}");
+            assert_eq!(
+                self.move_safety(shard, &seen.voters, &step),
+                MoveSafety::Safe,
+                "shard {shard}"
+            );
         }
     }
 }

@@ -12,9 +12,9 @@
 //! ```
 //!
 //! The reconciler is stateless. Each step is computed only from the [`Topology`] and the
-//! [`Observed`] state, so it can be interrupted at any point and resumed on another node. The
+//! [`ObservedCluster`] state, so it can be interrupted at any point and resumed on another node. The
 //! caller executes a step, waits for it to succeed or fail, observes the cluster again, and asks
-//! for the next one. Steps are idempotent. A shard that is absent from [`Observed::shards`], for
+//! for the next one. Steps are idempotent. A shard that is absent from [`ObservedCluster::shards`], for
 //! example after a failed step, is left alone.
 //!
 //! | file | content |
@@ -32,7 +32,7 @@
 //!   that is about to lose its vote transfers leadership first.
 //! - An under-replicated group never drops a healthy replica, unless a drain is forced.
 //! - A rebalancing move keeps the voters spread across zones.
-//! - No node sends or receives copies for more groups at once than [`Limits`] allows.
+//! - No node sends or receives copies for more groups at once than [`ReconcileLimits`] allows.
 //! - A node is removed only when neither the topology nor any Raft group still lists it as a
 //!   replica.
 //! - An unreachable node is marked as gone only if each of its groups has a quorum without it.
@@ -48,15 +48,15 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::node::{Node, NodeId, NodeSet, NodeState, Zone};
-use crate::placement::weights::{Quantity, Weights};
-use crate::placement::{LeaderChoice, next_transfer, wanted};
+use crate::placement::weights::{BalanceMetric, Weights};
+use crate::placement::{LeaderChoice, desired_placement, next_transfer};
 use crate::reconcile::running_move::RunningMove;
 use crate::shards::{META_GROUP, ShardId};
-use crate::topology::{Change, Corruption, Replicas, Topology};
+use crate::topology::{CorruptionState, Replicas, Topology, TopologyChange};
 
 /// A recent, possibly stale, observation of the cluster's nodes and Raft groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Observed {
+pub struct ObservedCluster {
     /// The reachability of each node. Nodes that are not listed count as unreachable.
     pub nodes: BTreeMap<NodeId, Reachability>,
     /// The state of each group whose leader has reported recently.
@@ -105,9 +105,9 @@ pub enum Membership {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum ReconcileStep {
     /// Commit this topology change to the meta group's log.
-    Log(Change),
+    Log(TopologyChange),
     /// Add the node to the group as a non-voting learner, so that the leader replicates all data to
     /// it.
     AddLearner {
@@ -135,19 +135,19 @@ pub enum Step {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Limits {
+pub struct ReconcileLimits {
     /// Maximum number of replica copies that a node may send or receive concurrently. Must be at
     /// least 1.
     pub copies_per_node: usize,
 }
 
-impl Default for Limits {
-    fn default() -> Limits {
-        Limits { copies_per_node: 2 }
+impl Default for ReconcileLimits {
+    fn default() -> ReconcileLimits {
+        ReconcileLimits { copies_per_node: 2 }
     }
 }
 
-impl Observed {
+impl ObservedCluster {
     /// Returns whether the node is a voter or learner in any observed group.
     fn is_member(&self, node: NodeId) -> bool {
         let mut seen = self.shards.values();
@@ -178,12 +178,16 @@ impl Observed {
 
 /// Returns the next step toward the desired placement, or `None` if the cluster has converged or
 /// must wait.
-pub fn next_step(topology: &Topology, observed: &Observed, limits: Limits) -> Option<Step> {
+pub fn next_step(
+    topology: &Topology,
+    observed: &ObservedCluster,
+    limits: ReconcileLimits,
+) -> Option<ReconcileStep> {
     let view = View { topology, observed, limits };
     view.node_state_change()
         .or_else(|| view.running_move())
         .or_else(|| view.correction())
-        .or_else(|| view.noted_split())
+        .or_else(|| view.record_committed_split())
         .or_else(|| view.new_split())
         .or_else(|| view.new_move())
         .or_else(|| view.leader())
@@ -193,13 +197,13 @@ pub fn next_step(topology: &Topology, observed: &Observed, limits: Limits) -> Op
 
 struct View<'v> {
     topology: &'v Topology,
-    observed: &'v Observed,
-    limits: Limits,
+    observed: &'v ObservedCluster,
+    limits: ReconcileLimits,
 }
 
 impl<'v> View<'v> {
     /// Iterates over the groups whose leader has reported recently.
-    fn seen(
+    fn observed_groups(
         &self,
     ) -> impl Iterator<Item = (ShardId, &'v Replicas, &'v ShardObservation)> + use<'v> {
         let observed = self.observed;
@@ -211,18 +215,19 @@ impl<'v> View<'v> {
     fn stable(
         &self,
     ) -> impl Iterator<Item = (ShardId, &'v Replicas, &'v ShardObservation)> + use<'v> {
-        self.seen().filter(|(_, _, observation)| observation.membership == Membership::Stable)
+        self.observed_groups()
+            .filter(|(_, _, observation)| observation.membership == Membership::Stable)
     }
 
     fn state(&self, node: NodeId) -> Option<NodeState> {
         self.topology.node(node).map(|node| node.state)
     }
 
-    fn node_state_change(&self) -> Option<Step> {
+    fn node_state_change(&self) -> Option<ReconcileStep> {
         self.topology.nodes().find_map(|node| {
             let state = match (node.state, self.observed.reachability(node.id)) {
                 (NodeState::Gone, Reachability::Reachable)
-                    if !self.topology.is_displaced(node.id) =>
+                    if !self.topology.is_address_reused(node.id) =>
                 {
                     NodeState::Active
                 }
@@ -233,10 +238,10 @@ impl<'v> View<'v> {
                 (NodeState::Joining, Reachability::Reachable) => NodeState::Active,
                 // The node was removed as lost but has come back. Drain it, so that it leaves once
                 // other nodes hold its replicas.
-                (NodeState::Active, _) if self.topology.leaves(node.id) => NodeState::Draining,
+                (NodeState::Active, _) if self.topology.is_leaving(node.id) => NodeState::Draining,
                 _ => return None,
             };
-            Some(Step::Log(Change::SetNodeState { node: node.id, state }))
+            Some(ReconcileStep::Log(TopologyChange::SetNodeState { node: node.id, state }))
         })
     }
 
@@ -247,7 +252,7 @@ impl<'v> View<'v> {
         node.state == NodeState::Joining
             || self.topology.groups_of(id).next().is_some()
             || self.observed.is_member(id)
-            || wanted(self.topology).values().any(|voters| voters.contains(&id))
+            || desired_placement(self.topology).values().any(|voters| voters.contains(&id))
     }
 
     /// Returns whether every group of `node` has a reachable quorum without it. Otherwise the node
@@ -257,15 +262,15 @@ impl<'v> View<'v> {
         let stays = |voter: &&NodeId| {
             **voter != node
                 && self.observed.reaches(**voter)
-                && self.topology.corruption(**voter) != Some(Corruption::Goes)
+                && self.topology.corruption(**voter) != Some(CorruptionState::Goes)
         };
-        let noted = self.topology.groups().flat_map(|(_, group)| group.electorates());
+        let noted = self.topology.groups().flat_map(|(_, group)| group.possible_voter_sets());
         let seen = self.observed.shards.values().map(|observation| observation.voters.clone());
         let mut groups = noted.chain(seen).filter(|voters| voters.contains(&node));
         groups.all(|voters| voters.iter().filter(stays).count() * 2 > voters.len())
     }
 
-    fn running_move(&self) -> Option<Step> {
+    fn running_move(&self) -> Option<ReconcileStep> {
         self.stable().find_map(|(shard, group, observation)| {
             let step = group.running.as_ref()?;
             RunningMove { view: self, shard, group, step, observation }.next()
@@ -274,25 +279,25 @@ impl<'v> View<'v> {
 
     /// Resolves a mismatch between the topology and a group that has no move in progress. The group
     /// is authoritative for voters, and the topology for learners.
-    fn correction(&self) -> Option<Step> {
+    fn correction(&self) -> Option<ReconcileStep> {
         let idle = self.stable().filter(|(_, group, _)| group.running.is_none());
         idle.into_iter().find_map(|(shard, group, observation)| {
             let known = observation.voters.iter().all(|&node| self.state(node).is_some());
             if observation.voters != group.voters && known {
                 let voters = observation.voters.clone();
-                return Some(Step::Log(Change::AdoptVoters { shard, voters }));
+                return Some(ReconcileStep::Log(TopologyChange::AdoptVoters { shard, voters }));
             }
             let stray = observation.learners.first();
-            stray.map(|&node| Step::RemoveLearner { shard, node })
+            stray.map(|&node| ReconcileStep::RemoveLearner { shard, node })
         })
     }
 
     /// Returns the next leadership transfer that improves the balance, if any.
-    fn leader(&self) -> Option<Step> {
-        let weights = Weights::recorded(self.topology, Quantity::Load);
+    fn leader(&self) -> Option<ReconcileStep> {
+        let weights = Weights::from_topology(self.topology, BalanceMetric::Load);
         let zone = self.topology.leader_zone();
-        let choices = self.seen().map(|(shard, group, observation)| {
-            let mut choice = self.choice(weights.of(shard), group, observation);
+        let choices = self.observed_groups().map(|(shard, group, observation)| {
+            let mut choice = self.choice(weights.weight_of(shard), group, observation);
             if let Some(zone) = &zone {
                 self.prefer(zone, shard, &mut choice);
             }
@@ -300,13 +305,14 @@ impl<'v> View<'v> {
         });
         let (shards, choices): (Vec<_>, Vec<_>) = choices.unzip();
         let (index, to) = next_transfer(&choices)?;
-        Some(Step::TransferLeader { shard: shards[index], to })
+        Some(ReconcileStep::TransferLeader { shard: shards[index], to })
     }
 
     /// Restricts the leader candidates to those in `zone` and any pinned leader, unless the zone
     /// has no candidates.
     fn prefer(&self, zone: &Zone, shard: ShardId, choice: &mut LeaderChoice) {
-        let is_there = |id: &NodeId| self.topology.node(*id).is_some_and(|it| it.is_in(Some(zone)));
+        let is_there =
+            |id: &NodeId| self.topology.node(*id).is_some_and(|it| it.is_in_zone(Some(zone)));
         if shard == META_GROUP {
             // Keep the meta leader in place. The preferred zone comes from that node's own
             // configuration, so nodes that disagree could otherwise trade leadership forever.
@@ -359,20 +365,20 @@ impl<'v> View<'v> {
     }
 
     /// Returns a step that removes a gone or decommissioned node once no group refers to it.
-    fn removal(&self) -> Option<Step> {
+    fn removal(&self) -> Option<ReconcileStep> {
         // Wait until every group has reported, because a silent group might still include the node.
         if self.observed.shards.len() != self.topology.groups().len() {
             return None;
         }
         let leaves = |node: &&Node| match node.state {
             NodeState::Gone => true,
-            NodeState::Draining => self.topology.leaves(node.id),
+            NodeState::Draining => self.topology.is_leaving(node.id),
             NodeState::Joining | NodeState::Active => false,
         };
         let mut nodes = self.topology.nodes().filter(leaves);
         let empty = nodes.find(|node| {
             self.topology.groups_of(node.id).next().is_none() && !self.observed.is_member(node.id)
         });
-        empty.map(|node| Step::Log(Change::RemoveNode { node: node.id }))
+        empty.map(|node| ReconcileStep::Log(TopologyChange::RemoveNode { node: node.id }))
     }
 }

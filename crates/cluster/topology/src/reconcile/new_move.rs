@@ -8,12 +8,12 @@
 use std::collections::BTreeMap;
 
 use crate::node::{NodeId, NodeSet, NodeState, Zone};
-use crate::placement::wanted;
-use crate::placement::weights::{Quantity, Weights};
+use crate::placement::desired_placement;
+use crate::placement::weights::{BalanceMetric, Weights};
 use crate::reconcile::sound_copies::MoveSafety;
-use crate::reconcile::{Step, View};
+use crate::reconcile::{ReconcileStep, View};
 use crate::shards::ShardId;
-use crate::topology::{Change, Move, Topology};
+use crate::topology::{ReplicaMove, Topology, TopologyChange};
 
 /// The data weight of each shard and each node, treating moves in progress as complete.
 struct Shares {
@@ -23,11 +23,11 @@ struct Shares {
 
 impl Shares {
     fn of(topology: &Topology) -> Shares {
-        let shards = Weights::recorded(topology, Quantity::Bytes);
+        let shards = Weights::from_topology(topology, BalanceMetric::Bytes);
         let mut nodes = BTreeMap::new();
         for (shard, group) in topology.groups() {
-            for node in group.outcome() {
-                *nodes.entry(node).or_default() += shards.of(shard);
+            for node in group.target_voters() {
+                *nodes.entry(node).or_default() += shards.weight_of(shard);
             }
         }
         Shares { shards, nodes }
@@ -35,16 +35,16 @@ impl Shares {
 
     fn get_closer(&self, shard: ShardId, from: NodeId, to: NodeId) -> bool {
         let share = |node| self.nodes.get(&node).copied().unwrap_or(0);
-        share(to) + self.shards.of(shard) < share(from)
+        share(to) + self.shards.weight_of(shard) < share(from)
     }
 }
 
 impl View<'_> {
     /// Returns a step that begins the most urgent move, favoring the group that can tolerate the
     /// fewest further failures.
-    pub(super) fn new_move(&self) -> Option<Step> {
-        let busy = self.busy();
-        let wanted = wanted(self.topology);
+    pub(super) fn new_move(&self) -> Option<ReconcileStep> {
+        let busy = self.copies_in_flight();
+        let wanted = desired_placement(self.topology);
         let idle = self.stable().filter(|(_, group, _)| group.running.is_none());
         // Postpone moving a shard that is about to be split, because afterwards only part of it may
         // need to be copied.
@@ -53,7 +53,8 @@ impl View<'_> {
         let shares = Shares::of(self.topology);
         let nothing_waits = splits.is_empty() && self.is_calm();
         let moves = idle.filter_map(|(shard, group, observation)| {
-            let is_useful = |step: &Move| self.is_useful(shard, &group.voters, step, &shares);
+            let is_useful =
+                |step: &ReplicaMove| self.is_useful(shard, &group.voters, step, &shares);
             let step =
                 self.move_towards(shard, &group.voters, wanted.get(&shard)?, &busy, &is_useful)?;
             let is_complement = !is_useful(&step);
@@ -71,7 +72,7 @@ impl View<'_> {
             Some(((is_complement, spare), shard, step))
         });
         let (_, shard, step) = moves.min_by_key(|(rank, shard, _)| (*rank, *shard))?;
-        Some(Step::Log(Change::BeginMove { shard, step }))
+        Some(ReconcileStep::Log(TopologyChange::BeginMove { shard, step }))
     }
 
     /// Returns whether nothing is blocked: every group can begin a move, and every active node can
@@ -86,19 +87,25 @@ impl View<'_> {
 
     /// Returns whether a move improves the replica count, zone spread or balance on its own,
     /// without further moves.
-    fn is_useful(&self, shard: ShardId, voters: &NodeSet, step: &Move, shares: &Shares) -> bool {
+    fn is_useful(
+        &self,
+        shard: ShardId,
+        voters: &NodeSet,
+        step: &ReplicaMove,
+        shares: &Shares,
+    ) -> bool {
         let Some((&new, &old)) = step.add.first().zip(step.remove.first()) else { return true };
         let zone = self.topology.leader_zone();
         let is_preferred =
-            |id: &NodeId| self.topology.node(*id).is_some_and(|it| it.is_in(zone.as_ref()));
+            |id: &NodeId| self.topology.node(*id).is_some_and(|it| it.is_in_zone(zone.as_ref()));
         self.state(old) != Some(NodeState::Active)
             || shares.get_closer(shard, old, new)
-            || self.crowding(&step.outcome(voters)) < self.crowding(voters)
+            || self.crowding(&step.resulting_voters(voters)) < self.crowding(voters)
             || (is_preferred(&new) && !voters.iter().any(is_preferred))
     }
 
     /// Returns the number of replica copies that each node is currently sending or receiving.
-    pub(super) fn busy(&self) -> BTreeMap<NodeId, usize> {
+    pub(super) fn copies_in_flight(&self) -> BTreeMap<NodeId, usize> {
         let mut busy = BTreeMap::new();
         for (shard, group) in self.topology.groups() {
             let Some(step) = group.running.as_ref().filter(|step| !step.add.is_empty()) else {
@@ -108,7 +115,7 @@ impl View<'_> {
             // Do not count a finished copy that is only waiting for an unreachable voter, because
             // it could hold up repairs for a long time.
             if observation.is_some_and(|observation| step.add.is_subset(&observation.caught_up))
-                && self.safety(shard, &group.voters, step) == MoveSafety::Waits
+                && self.move_safety(shard, &group.voters, step) == MoveSafety::Waits
             {
                 continue;
             }
@@ -130,8 +137,8 @@ impl View<'_> {
         voters: &NodeSet,
         wanted: &NodeSet,
         busy: &BTreeMap<NodeId, usize>,
-        is_useful: &dyn Fn(&Move) -> bool,
-    ) -> Option<Move> {
+        is_useful: &dyn Fn(&ReplicaMove) -> bool,
+    ) -> Option<ReplicaMove> {
         let load = |node: &NodeId| busy.get(node).copied().unwrap_or(0);
         let mut add: Vec<_> = wanted.difference(voters).copied().collect();
         add.sort_by_key(|node| (load(node), *node));
@@ -142,7 +149,7 @@ impl View<'_> {
         }
         let leaves = |node: &NodeId| self.state(*node) != Some(NodeState::Active);
         let is_blocked = |node: &NodeId| !self.observed.takes_copies(*node);
-        let required = usize::from(self.topology.required_copies(shard).get());
+        let required = usize::from(self.topology.required_replicas(shard).get());
         let needs_substitutes = match voters.len() < wanted.len().min(required) {
             true => add.iter().any(is_blocked),
             false => !add.is_empty() && add.iter().all(is_blocked) && remove.iter().any(leaves),
@@ -160,14 +167,14 @@ impl View<'_> {
         };
         let add: NodeSet = reachable.take(added).collect();
         let remove = remove.into_iter().take(removed).collect();
-        let step = Move { add, remove };
+        let step = ReplicaMove { add, remove };
         let complete = step.add.len() == added;
         (complete && self.may_begin(shard, voters, &step)).then_some(step)
     }
 
-    fn may_begin(&self, shard: ShardId, voters: &NodeSet, step: &Move) -> bool {
-        self.observed.reaches_majority(&step.outcome(voters))
-            && self.safety(shard, voters, step) == MoveSafety::Safe
+    fn may_begin(&self, shard: ShardId, voters: &NodeSet, step: &ReplicaMove) -> bool {
+        self.observed.reaches_majority(&step.resulting_voters(voters))
+            && self.move_safety(shard, voters, step) == MoveSafety::Safe
     }
 
     /// Chooses a move that replaces one voter. `add` and `remove` are in order of preference, but
@@ -180,13 +187,13 @@ impl View<'_> {
         wanted: &NodeSet,
         add: impl Iterator<Item = NodeId>,
         remove: &[NodeId],
-        is_useful: &dyn Fn(&Move) -> bool,
-    ) -> Option<Move> {
+        is_useful: &dyn Fn(&ReplicaMove) -> bool,
+    ) -> Option<ReplicaMove> {
         let tolerated = self.crowding(voters).max(self.crowding(wanted));
         let pairs = add.flat_map(|new| remove.iter().map(move |&old| (new, old)));
         let moves = pairs.filter_map(|(new, old)| {
-            let step = Move { add: [new].into(), remove: [old].into() };
-            let outcome = step.outcome(voters);
+            let step = ReplicaMove { add: [new].into(), remove: [old].into() };
+            let outcome = step.resulting_voters(voters);
             let crowding = self.crowding(&outcome);
             let is_allowed = crowding <= tolerated || self.state(old) != Some(NodeState::Active);
             (is_allowed && self.may_begin(shard, voters, &step))
@@ -207,7 +214,10 @@ impl View<'_> {
     /// an unreachable destination. Nodes with the fewest replicas come first.
     fn substitutes(&self, voters: &NodeSet, wanted: &NodeSet) -> Vec<NodeId> {
         let held = |node: NodeId| {
-            self.topology.groups().filter(|(_, group)| group.outcome().contains(&node)).count()
+            self.topology
+                .groups()
+                .filter(|(_, group)| group.target_voters().contains(&node))
+                .count()
         };
         let is_free = |node: &NodeId| !voters.contains(node) && !wanted.contains(node);
         let active = self.topology.nodes().filter(|node| node.state == NodeState::Active);

@@ -17,28 +17,28 @@
 
 use crate::node::{NodeId, NodeSet, NodeState};
 use crate::reconcile::sound_copies::MoveSafety;
-use crate::reconcile::{Reachability, ShardObservation, Step, View};
+use crate::reconcile::{Reachability, ReconcileStep, ShardObservation, View};
 use crate::shards::ShardId;
-use crate::topology::{Change, Move, Replicas};
+use crate::topology::{ReplicaMove, Replicas, TopologyChange};
 
 pub(super) struct RunningMove<'c> {
     pub view: &'c View<'c>,
     pub shard: ShardId,
     pub group: &'c Replicas,
-    pub step: &'c Move,
+    pub step: &'c ReplicaMove,
     pub observation: &'c ShardObservation,
 }
 
 impl RunningMove<'_> {
     /// Returns the move's next step, or `None` if it must wait.
-    pub fn next(&self) -> Option<Step> {
+    pub fn next(&self) -> Option<ReconcileStep> {
         let shard = self.shard;
-        let outcome = self.group.outcome();
+        let outcome = self.group.target_voters();
         if self.observation.voters == outcome {
             let step = self.step.clone();
             return Some(match self.observation.learners.first() {
-                Some(&node) => Step::RemoveLearner { shard, node },
-                None => Step::Log(Change::FinishMove { shard, step }),
+                Some(&node) => ReconcileStep::RemoveLearner { shard, node },
+                None => ReconcileStep::Log(TopologyChange::FinishMove { shard, step }),
             });
         }
         let before = &self.group.voters;
@@ -47,7 +47,7 @@ impl RunningMove<'_> {
         // Check safety only before the voters have changed. Once a new node has a vote, the move
         // can no longer be aborted.
         let safety = match self.observation.voters == *before {
-            true => self.view.safety(shard, before, self.step),
+            true => self.view.move_safety(shard, before, self.step),
             false => MoveSafety::Safe,
         };
         if !is_known || safety == MoveSafety::Unsafe || self.cannot_succeed(&outcome) {
@@ -59,19 +59,21 @@ impl RunningMove<'_> {
         let fresh =
             || self.step.add.iter().copied().filter(|n| !self.observation.voters.contains(n));
         if let Some(node) = fresh().find(|node| !self.observation.learners.contains(node)) {
-            return self.reaches(node).then_some(Step::AddLearner { shard, node });
+            return self.reaches(node).then_some(ReconcileStep::AddLearner { shard, node });
         }
-        let ready = fresh().all(|node| self.reaches(node) && self.has_all(node));
+        let ready = fresh().all(|node| self.reaches(node) && self.is_caught_up(node));
         if !ready || safety == MoveSafety::Waits || !self.can_commit(&outcome) {
             return None;
         }
         if outcome.contains(&self.observation.leader) {
-            return Some(Step::ChangeVoters { shard, voters: outcome });
+            return Some(ReconcileStep::ChangeVoters { shard, voters: outcome });
         }
         if outcome.is_disjoint(&self.observation.voters) {
-            return self.can_commit(&both).then_some(Step::ChangeVoters { shard, voters: both });
+            return self
+                .can_commit(&both)
+                .then_some(ReconcileStep::ChangeVoters { shard, voters: both });
         }
-        self.successor(&outcome).map(|to| Step::TransferLeader { shard, to })
+        self.successor(&outcome).map(|to| ReconcileStep::TransferLeader { shard, to })
     }
 
     /// Returns whether the move should be aborted because a new node is stalled or no longer
@@ -89,7 +91,7 @@ impl RunningMove<'_> {
         let leaves =
             |node: &NodeId| self.view.state(*node) != Some(NodeState::Active) || lost(node);
         let is_stalled =
-            |node: &NodeId| self.view.observed.stalled.contains(node) && !self.has_all(*node);
+            |node: &NodeId| self.view.observed.stalled.contains(node) && !self.is_caught_up(*node);
         let alive = outcome.iter().filter(|node| !lost(node)).count();
         self.step.add.iter().any(|node| leaves(node) || is_stalled(node))
             || alive * 2 <= outcome.len()
@@ -106,12 +108,12 @@ impl RunningMove<'_> {
 
     /// Returns the next step in aborting the move: removing any learners first, then logging the
     /// abort.
-    fn abort(&self) -> Step {
+    fn abort(&self) -> ReconcileStep {
         let shard = self.shard;
         let step = self.step.clone();
         match self.observation.learners.first() {
-            Some(&node) => Step::RemoveLearner { shard, node },
-            None => Step::Log(Change::AbortMove { shard, step }),
+            Some(&node) => ReconcileStep::RemoveLearner { shard, node },
+            None => ReconcileStep::Log(TopologyChange::AbortMove { shard, step }),
         }
     }
 
@@ -121,7 +123,7 @@ impl RunningMove<'_> {
         // Always count the leader as reachable, because it sent this observation. It may be marked
         // as lost if it was removed and has since returned.
         let able = |&&node: &&NodeId| {
-            node == self.observation.leader || self.reaches(node) && self.has_all(node)
+            node == self.observation.leader || self.reaches(node) && self.is_caught_up(node)
         };
         voters.iter().filter(able).count() * 2 > voters.len()
     }
@@ -138,7 +140,8 @@ impl RunningMove<'_> {
         let leaves = |node| !self.view.stays(node);
         let topology = self.view.topology;
         let zone = self.view.topology.leader_zone();
-        let is_preferred = |node| topology.node(node).is_some_and(|it| it.is_in(zone.as_ref()));
+        let is_preferred =
+            |node| topology.node(node).is_some_and(|it| it.is_in_zone(zone.as_ref()));
         staying.into_iter().min_by_key(|&node| (leaves(node), !is_preferred(node), led(node), node))
     }
 
@@ -146,7 +149,7 @@ impl RunningMove<'_> {
         self.view.observed.reaches(node)
     }
 
-    fn has_all(&self, node: NodeId) -> bool {
+    fn is_caught_up(&self, node: NodeId) -> bool {
         self.observation.caught_up.contains(&node)
     }
 }

@@ -7,7 +7,7 @@
 use crate::node::{NodeId, NodeSet, NodeState};
 use crate::reconcile::{Reachability, View};
 use crate::shards::ShardId;
-use crate::topology::{Corruption, Move};
+use crate::topology::{CorruptionState, ReplicaMove};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum MoveSafety {
@@ -19,14 +19,19 @@ pub(super) enum MoveSafety {
 }
 
 impl View<'_> {
-    pub(super) fn safety(&self, shard: ShardId, voters: &NodeSet, step: &Move) -> MoveSafety {
+    pub(super) fn move_safety(
+        &self,
+        shard: ShardId,
+        voters: &NodeSet,
+        step: &ReplicaMove,
+    ) -> MoveSafety {
         if !step.remove.is_disjoint(&self.topology.forced_drains()) {
             return MoveSafety::Safe;
         }
         // Require no more replicas than the group has now, so that a cluster that is too small for
         // its replication factor can still move them.
-        let needed = usize::from(self.topology.required_copies(shard).get()).min(voters.len());
-        let outcome = step.outcome(voters);
+        let needed = usize::from(self.topology.required_replicas(shard).get()).min(voters.len());
+        let outcome = step.resulting_voters(voters);
         let leaves_too_few = |counts: &dyn Fn(NodeId) -> bool| {
             step.remove.iter().any(|&node| counts(node))
                 && outcome.iter().filter(|&&node| counts(node)).count() < needed
@@ -50,6 +55,6 @@ impl View<'_> {
     fn is_sound(&self, node: NodeId) -> bool {
         self.state(node) != Some(NodeState::Gone)
             && self.observed.reachability(node) != Reachability::Lost
-            && self.topology.corruption(node) != Some(Corruption::Goes)
+            && self.topology.corruption(node) != Some(CorruptionState::Goes)
     }
 }

@@ -1,6 +1,6 @@
 //! Decides when to split a shard, and at which slot range.
 //!
-//! A shard is split if it is wider than [`wanted_width`], or has too much data or load. It is
+//! A shard is split if it is wider than [`desired_shard_width`], or has too much data or load. It is
 //! normally cut in half, because shards whose widths are multiples of each other are easy to
 //! distribute evenly. Shards are never merged, and a replicated server always has exactly one.
 
@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 
 use crate::mode::Mode;
 use crate::node::NodeState;
-use crate::placement::{group_size, wanted_width};
-use crate::reconcile::{ShardObservation, Step, View};
+use crate::placement::{desired_shard_width, group_size};
+use crate::reconcile::{ReconcileStep, ShardObservation, View};
 use crate::shards::ShardId;
-use crate::topology::{Change, Replicas};
+use crate::topology::{Replicas, TopologyChange};
 
 /// No new split starts while this many groups lack a recent report, as groups do while they are
 /// being split.
@@ -20,18 +20,18 @@ const MOST_UNREPORTED: usize = 4;
 
 impl View<'_> {
     /// Returns a step that records in the topology a split that a group has already committed.
-    pub(super) fn noted_split(&self) -> Option<Step> {
-        self.seen().find_map(|(shard, _, observation)| {
+    pub(super) fn record_committed_split(&self) -> Option<ReconcileStep> {
+        self.observed_groups().find_map(|(shard, _, observation)| {
             let is_new = |into: &&ShardId| self.topology.replicas(**into).is_none();
             // Record splits in the order in which they happened. The earliest has the highest
             // number, because each split gives away the top of the shard's remaining ranges.
             let into = *observation.split_off.iter().rfind(is_new)?;
-            Some(Step::Log(Change::Split { shard, into }))
+            Some(ReconcileStep::Log(TopologyChange::Split { shard, into }))
         })
     }
 
     /// Returns a step that splits the widest shard among those that are due.
-    pub(super) fn new_split(&self) -> Option<Step> {
+    pub(super) fn new_split(&self) -> Option<ReconcileStep> {
         // Do not count groups with a move in progress. A large cluster runs many moves at once, and
         // each such group has no report while it executes a step.
         let idle = self.topology.groups().filter(|(_, group)| group.running.is_none());
@@ -42,8 +42,8 @@ impl View<'_> {
         }
         let map = self.topology.shards();
         let due = self.due_splits().into_iter();
-        let (shard, into) = due.min_by_key(|(shard, _)| Reverse(map.width(*shard)))?;
-        Some(Step::Split { shard, into })
+        let (shard, into) = due.min_by_key(|(shard, _)| Reverse(map.range_count(*shard)))?;
+        Some(ReconcileStep::Split { shard, into })
     }
 
     /// Returns the shards that need splitting and are ready for it, each mapped to the id of the
@@ -53,17 +53,17 @@ impl View<'_> {
             return BTreeMap::new();
         }
         let map = self.topology.shards();
-        let wanted = wanted_width(self.topology);
+        let wanted = desired_shard_width(self.topology);
         let active = self.topology.nodes_in(NodeState::Active).len();
         let copies = group_size(self.topology.replication_factor(), active, 0, 0);
         let due = self.stable().filter_map(|(shard, group, observation)| {
-            let width = map.width(shard);
+            let width = map.range_count(shard);
             let is_due = width > wanted || (width > 1 && self.observed.outgrown.contains(&shard));
             // If more than two shards are needed, make the very first cut at one third instead of
             // one half.
-            let is_third = width == map.most().get() && wanted < width.div_ceil(2);
+            let is_third = width == map.max_shards().get() && wanted < width.div_ceil(2);
             let kept = if is_third { (width + 1) / 3 } else { width.div_ceil(2) };
-            (is_due && group.voters.len() == copies && self.is_whole(group, observation))
+            (is_due && group.voters.len() == copies && self.is_fully_replicated(group, observation))
                 .then_some((shard, ShardId(shard.0 + kept)))
         });
         due.collect()
@@ -71,7 +71,7 @@ impl View<'_> {
 
     /// Returns whether all voters are reachable and caught up and the group has no learners. A
     /// shard split off from such a group starts with a full set of replicas.
-    fn is_whole(&self, group: &Replicas, observation: &ShardObservation) -> bool {
+    fn is_fully_replicated(&self, group: &Replicas, observation: &ShardObservation) -> bool {
         let is_there = |node| self.observed.reaches(node) && observation.caught_up.contains(&node);
         observation.voters == group.voters
             && group.running.is_none()
@@ -86,26 +86,26 @@ mod tests {
 
     use super::*;
     use crate::node::{Address, NodeId, NodeSet};
-    use crate::reconcile::{Limits, Membership, Observed, Reachability, next_step};
+    use crate::reconcile::{Membership, ObservedCluster, Reachability, ReconcileLimits, next_step};
     use crate::shard_map::{ShardMap, Sharding};
     use crate::shards::{META_GROUP, ShardCount};
-    use crate::testing::{active, set};
+    use crate::testing::{active_topology, node_set};
     use crate::topology::Topology;
 
     /// Builds a growing cluster whose groups already have all their replicas, so that only splits
     /// remain to be done.
     fn growing(nodes: usize, most: u16) -> Topology {
-        let mut topology = active(1, 3, &vec![None; nodes]);
+        let mut topology = active_topology(1, 3, &vec![None; nodes]);
         topology.shards = ShardMap::from(Sharding::Growing(ShardCount::new(most).unwrap()));
         for group in topology.groups.values_mut() {
-            group.voters = set(&[1, 2, 3][..nodes.min(3)]);
+            group.voters = node_set(&[1, 2, 3][..nodes.min(3)]);
         }
         topology.groups.get_mut(&META_GROUP).unwrap().voters =
             (1..=nodes as u64).map(NodeId).collect();
         topology
     }
 
-    fn all_healthy(topology: &Topology) -> Observed {
+    fn all_healthy(topology: &Topology) -> ObservedCluster {
         let nodes = topology.nodes().map(|node| (node.id, Reachability::Reachable)).collect();
         let observation = |group: &Replicas| ShardObservation {
             leader: *group.voters.first().unwrap(),
@@ -117,11 +117,11 @@ mod tests {
             split_off: BTreeSet::new(),
         };
         let shards = topology.groups().map(|(shard, group)| (shard, observation(group))).collect();
-        Observed { nodes, shards, ..Observed::default() }
+        ObservedCluster { nodes, shards, ..ObservedCluster::default() }
     }
 
-    fn step(topology: &Topology, observed: &Observed) -> Option<Step> {
-        View { topology, observed, limits: Limits::default() }.new_split()
+    fn step(topology: &Topology, observed: &ObservedCluster) -> Option<ReconcileStep> {
+        View { topology, observed, limits: ReconcileLimits::default() }.new_split()
     }
 
     /// Applies all due splits with one node per host, and returns the resulting shard widths.
@@ -137,12 +137,14 @@ mod tests {
             let host = format!("10.0.0.{}", node.id.0 as usize % hosts);
             node.peer = Address::new(&host, node.peer.port() + node.id.0 as u16).unwrap();
         }
-        while let Some(Step::Split { shard, into }) = step(&topology, &all_healthy(&topology)) {
-            topology.apply(&Change::Split { shard, into }).unwrap();
+        while let Some(ReconcileStep::Split { shard, into }) =
+            step(&topology, &all_healthy(&topology))
+        {
+            topology.apply(&TopologyChange::Split { shard, into }).unwrap();
             topology.validate().unwrap();
         }
         let shards = topology.shards();
-        shards.shards().map(|shard| shards.numbers_of(shard).unwrap().len()).collect()
+        shards.shards().map(|shard| shards.range_numbers(shard).unwrap().len()).collect()
     }
 
     #[test]
@@ -165,9 +167,9 @@ mod tests {
         // After these splits, only shard 172, with 170 ranges, is still too wide. Shard 1 has 86
         // ranges.
         for shard in [87, 172, 342, 428, 513, 599, 684, 770, 855, 940] {
-            topology.shards.open(ShardId(shard));
+            topology.shards.add_shard(ShardId(shard));
         }
-        assert_eq!(wanted_width(&topology), 86);
+        assert_eq!(desired_shard_width(&topology), 86);
     }
 
     #[test]
@@ -188,13 +190,15 @@ mod tests {
     fn outgrown_shards_are_split_down_to_single_ranges_but_not_in_a_replicated_server() {
         for (mode, count) in [(Mode::Sharded, 1024), (Mode::Replicated, 1)] {
             let mut topology = growing(1, 1024);
-            topology.apply(&mode.change()).unwrap();
-            let outgrown = |it: &Topology| Observed {
+            topology.apply(&mode.to_topology_change()).unwrap();
+            let outgrown = |it: &Topology| ObservedCluster {
                 outgrown: it.shards().groups().collect(),
                 ..all_healthy(it)
             };
-            while let Some(Step::Split { shard, into }) = step(&topology, &outgrown(&topology)) {
-                topology.apply(&Change::Split { shard, into }).unwrap();
+            while let Some(ReconcileStep::Split { shard, into }) =
+                step(&topology, &outgrown(&topology))
+            {
+                topology.apply(&TopologyChange::Split { shard, into }).unwrap();
             }
             assert_eq!(topology.shards().count(), count);
         }
@@ -203,10 +207,10 @@ mod tests {
     #[test]
     fn a_shard_is_split_while_another_has_no_leader() {
         let mut topology = growing(3, 64);
-        topology.apply(&Change::Split { shard: ShardId(1), into: ShardId(22) }).unwrap();
+        topology.apply(&TopologyChange::Split { shard: ShardId(1), into: ShardId(22) }).unwrap();
         let mut observed = all_healthy(&topology);
         observed.shards.remove(&ShardId(1));
-        let expected = Step::Split { shard: ShardId(22), into: ShardId(44) };
+        let expected = ReconcileStep::Split { shard: ShardId(22), into: ShardId(44) };
         assert_eq!(step(&topology, &observed), Some(expected));
     }
 
@@ -215,14 +219,14 @@ mod tests {
         let mut topology = growing(4, 64);
         let others = [60, 59, 58, 57].map(ShardId);
         for into in others {
-            topology.apply(&Change::Split { shard: ShardId(1), into }).unwrap();
+            topology.apply(&TopologyChange::Split { shard: ShardId(1), into }).unwrap();
         }
         let mut observed = all_healthy(&topology);
         observed.shards.retain(|shard, _| !others.contains(shard));
         assert_eq!(step(&topology, &observed), None);
         for shard in others {
-            let step = crate::Move { add: set(&[4]), remove: set(&[3]) };
-            topology.apply(&Change::BeginMove { shard, step }).unwrap();
+            let step = crate::ReplicaMove { add: node_set(&[4]), remove: node_set(&[3]) };
+            topology.apply(&TopologyChange::BeginMove { shard, step }).unwrap();
         }
         assert!(step(&topology, &observed).is_some());
     }
@@ -232,7 +236,7 @@ mod tests {
         let topology = growing(3, 64);
         let whole = all_healthy(&topology);
         assert!(step(&topology, &whole).is_some());
-        type Harm = fn(&mut Observed);
+        type Harm = fn(&mut ObservedCluster);
         let harms: [Harm; 5] = [
             |o| _ = o.nodes.insert(NodeId(2), Reachability::Unreachable),
             |o| _ = o.shards.remove(&ShardId(1)),
@@ -252,11 +256,11 @@ mod tests {
         let mut topology = growing(3, 64);
         let mut observed = all_healthy(&topology);
         observed.shards.get_mut(&ShardId(1)).unwrap().split_off.insert(ShardId(22));
-        let change = Change::Split { shard: ShardId(1), into: ShardId(22) };
-        let expected = Some(Step::Log(change.clone()));
-        assert_eq!(next_step(&topology, &observed, Limits::default()), expected);
+        let change = TopologyChange::Split { shard: ShardId(1), into: ShardId(22) };
+        let expected = Some(ReconcileStep::Log(change.clone()));
+        assert_eq!(next_step(&topology, &observed, ReconcileLimits::default()), expected);
         topology.apply(&change).unwrap();
-        assert_eq!(topology.replicas(ShardId(22)).unwrap().voters, set(&[1, 2, 3]));
+        assert_eq!(topology.replicas(ShardId(22)).unwrap().voters, node_set(&[1, 2, 3]));
         // The new group has not reported yet, so the next split waits.
         assert_eq!(step(&topology, &observed), None);
     }
@@ -269,9 +273,9 @@ mod tests {
         let mut observed = all_healthy(&topology);
         observed.shards.get_mut(&ShardId(1)).unwrap().split_off.extend([ShardId(33), ShardId(27)]);
         for into in [33, 27] {
-            let change = Change::Split { shard: ShardId(1), into: ShardId(into) };
-            let expected = Some(Step::Log(change.clone()));
-            assert_eq!(next_step(&topology, &observed, Limits::default()), expected);
+            let change = TopologyChange::Split { shard: ShardId(1), into: ShardId(into) };
+            let expected = Some(ReconcileStep::Log(change.clone()));
+            assert_eq!(next_step(&topology, &observed, ReconcileLimits::default()), expected);
             topology.apply(&change).unwrap();
         }
     }

@@ -6,30 +6,32 @@ use proptest::prelude::{any, proptest};
 use super::*;
 use crate::node::Incarnation;
 use crate::shards::META_GROUP;
-use crate::testing::{active, any_change, new_node, place, put, set};
-use crate::topology::Move;
-use crate::topology::{Corruption, NewNode};
+use crate::testing::{
+    active_topology, any_change, new_node, node_set, place_replicas, set_node_state,
+};
+use crate::topology::ReplicaMove;
+use crate::topology::{CorruptionState, NewNode};
 
 const SHARD: ShardId = ShardId(1);
 
 /// Builds a four-node cluster with both groups on nodes 1, 2 and 3, and begins the given move for
 /// shard 1.
 fn moving(add: &[u64], remove: &[u64]) -> Topology {
-    let mut topology = active(1, 3, &[None; 4]);
-    place(&mut topology, 0, &[1, 2, 3]);
-    place(&mut topology, 1, &[1, 2, 3]);
-    let step = Move { add: set(add), remove: set(remove) };
-    topology.apply(&Change::BeginMove { shard: SHARD, step }).unwrap();
+    let mut topology = active_topology(1, 3, &[None; 4]);
+    place_replicas(&mut topology, 0, &[1, 2, 3]);
+    place_replicas(&mut topology, 1, &[1, 2, 3]);
+    let step = ReplicaMove { add: node_set(add), remove: node_set(remove) };
+    topology.apply(&TopologyChange::BeginMove { shard: SHARD, step }).unwrap();
     topology
 }
 
 fn observation(leader: u64, voters: &[u64], learners: &[u64], behind: &[u64]) -> ShardObservation {
-    let members = &set(voters) | &set(learners);
+    let members = &node_set(voters) | &node_set(learners);
     ShardObservation {
         leader: NodeId(leader),
-        voters: set(voters),
-        learners: set(learners),
-        caught_up: &members - &set(behind),
+        voters: node_set(voters),
+        learners: node_set(learners),
+        caught_up: &members - &node_set(behind),
         unfit: NodeSet::new(),
         membership: Membership::Stable,
         split_off: BTreeSet::new(),
@@ -38,18 +40,26 @@ fn observation(leader: u64, voters: &[u64], learners: &[u64], behind: &[u64]) ->
 
 /// Builds an observed state with the given report for shard 1, in which all nodes except
 /// `unreachable` respond.
-fn seen(topology: &Topology, observation: ShardObservation, unreachable: &[u64]) -> Observed {
+fn seen(
+    topology: &Topology,
+    observation: ShardObservation,
+    unreachable: &[u64],
+) -> ObservedCluster {
     let node = |id| match unreachable.contains(&id) {
         true => (NodeId(id), Reachability::Unreachable),
         false => (NodeId(id), Reachability::Reachable),
     };
     let nodes = topology.nodes().map(|other| node(other.id.0)).collect();
     let shards = BTreeMap::from([(SHARD, observation)]);
-    Observed { nodes, shards, ..Observed::default() }
+    ObservedCluster { nodes, shards, ..ObservedCluster::default() }
 }
 
-fn next(topology: &Topology, observation: ShardObservation, unreachable: &[u64]) -> Option<Step> {
-    next_step(topology, &seen(topology, observation, unreachable), Limits::default())
+fn next(
+    topology: &Topology,
+    observation: ShardObservation,
+    unreachable: &[u64],
+) -> Option<ReconcileStep> {
+    next_step(topology, &seen(topology, observation, unreachable), ReconcileLimits::default())
 }
 
 /// Returns the reconciler's next step when the meta group has also reported, with node 1 as its
@@ -58,25 +68,25 @@ fn next_of_all(
     topology: &Topology,
     seen_of_shard: ShardObservation,
     unreachable: &[u64],
-) -> Option<Step> {
+) -> Option<ReconcileStep> {
     let mut observed = seen(topology, seen_of_shard, unreachable);
     observed.shards.insert(META_GROUP, observation(1, &[1], &[], &[]));
-    next_step(topology, &observed, Limits::default())
+    next_step(topology, &observed, ReconcileLimits::default())
 }
 
-fn voters(ids: &[u64]) -> Option<Step> {
-    Some(Step::ChangeVoters { shard: SHARD, voters: set(ids) })
+fn voters(ids: &[u64]) -> Option<ReconcileStep> {
+    Some(ReconcileStep::ChangeVoters { shard: SHARD, voters: node_set(ids) })
 }
 
 #[test]
 fn the_steps_of_a_swap() {
     let topology = moving(&[4], &[2]);
     let node = NodeId(4);
-    let step = Move { add: set(&[4]), remove: set(&[2]) };
-    let add = Some(Step::AddLearner { shard: SHARD, node });
-    let transfer = Some(Step::TransferLeader { shard: SHARD, to: NodeId(1) });
-    let finish = Some(Step::Log(Change::FinishMove { shard: SHARD, step }));
-    let forget = Some(Step::RemoveLearner { shard: SHARD, node: NodeId(2) });
+    let step = ReplicaMove { add: node_set(&[4]), remove: node_set(&[2]) };
+    let add = Some(ReconcileStep::AddLearner { shard: SHARD, node });
+    let transfer = Some(ReconcileStep::TransferLeader { shard: SHARD, to: NodeId(1) });
+    let finish = Some(ReconcileStep::Log(TopologyChange::FinishMove { shard: SHARD, step }));
+    let forget = Some(ReconcileStep::RemoveLearner { shard: SHARD, node: NodeId(2) });
     for (observation, expected) in [
         (observation(1, &[1, 2, 3], &[], &[]), add),
         (observation(1, &[1, 2, 3], &[4], &[4]), None),
@@ -100,27 +110,27 @@ fn a_move_waits_for_unreachable_nodes() {
     assert_eq!(next(&topology, observation(1, &[1, 2, 3], &[4], &[]), &[3]), None);
     assert_eq!(next(&topology, observation(1, &[1, 2, 3], &[4], &[]), &[2]), voters(&[1, 3, 4]));
     let mut lone = moving(&[], &[2, 3]);
-    lone.apply(&Change::ForceDrain { node: NodeId(3) }).unwrap();
+    lone.apply(&TopologyChange::ForceDrain { node: NodeId(3) }).unwrap();
     assert_eq!(next(&lone, observation(2, &[1, 2, 3], &[], &[]), &[1]), None);
 }
 
 #[test]
 fn leadership_moves_to_an_up_to_date_voter() {
     let topology = moving(&[4], &[2]);
-    let to = |node| Some(Step::TransferLeader { shard: SHARD, to: NodeId(node) });
+    let to = |node| Some(ReconcileStep::TransferLeader { shard: SHARD, to: NodeId(node) });
     assert_eq!(next(&topology, observation(2, &[1, 2, 3], &[4], &[1]), &[]), to(3));
     let mut forced = topology.clone();
-    forced.apply(&Change::ForceDrain { node: NodeId(2) }).unwrap();
+    forced.apply(&TopologyChange::ForceDrain { node: NodeId(2) }).unwrap();
     assert_eq!(next(&forced, observation(2, &[1, 2, 3], &[4], &[]), &[1]), to(3));
     assert_eq!(next(&topology, observation(2, &[1, 2, 3], &[4], &[1, 3]), &[]), None);
 }
 
 #[test]
 fn a_single_voter_is_replaced() {
-    let mut topology = active(1, 1, &[None; 2]);
-    let step = Move { add: set(&[2]), remove: set(&[1]) };
-    topology.apply(&Change::BeginMove { shard: SHARD, step }).unwrap();
-    let to = Some(Step::TransferLeader { shard: SHARD, to: NodeId(2) });
+    let mut topology = active_topology(1, 1, &[None; 2]);
+    let step = ReplicaMove { add: node_set(&[2]), remove: node_set(&[1]) };
+    topology.apply(&TopologyChange::BeginMove { shard: SHARD, step }).unwrap();
+    let to = Some(ReconcileStep::TransferLeader { shard: SHARD, to: NodeId(2) });
     assert_eq!(next(&topology, observation(1, &[1], &[2], &[]), &[]), voters(&[1, 2]));
     assert_eq!(next(&topology, observation(1, &[1, 2], &[], &[]), &[]), to);
     assert_eq!(next(&topology, observation(2, &[1, 2], &[], &[]), &[]), voters(&[2]));
@@ -129,10 +139,10 @@ fn a_single_voter_is_replaced() {
 #[test]
 fn a_move_to_a_leaving_node_is_aborted() {
     let mut topology = moving(&[4], &[2]);
-    put(&mut topology, 4, NodeState::Draining);
-    let step = Move { add: set(&[4]), remove: set(&[2]) };
-    let forget = Some(Step::RemoveLearner { shard: SHARD, node: NodeId(4) });
-    let abort = Some(Step::Log(Change::AbortMove { shard: SHARD, step }));
+    set_node_state(&mut topology, 4, NodeState::Draining);
+    let step = ReplicaMove { add: node_set(&[4]), remove: node_set(&[2]) };
+    let forget = Some(ReconcileStep::RemoveLearner { shard: SHARD, node: NodeId(4) });
+    let abort = Some(ReconcileStep::Log(TopologyChange::AbortMove { shard: SHARD, step }));
     assert_eq!(next(&topology, observation(1, &[1, 2, 3], &[4], &[4]), &[]), forget);
     assert_eq!(next(&topology, observation(1, &[1, 2, 3], &[], &[]), &[]), abort);
     // If the draining node already has a vote, the move completes, and a separate move removes the
@@ -144,15 +154,19 @@ fn a_move_to_a_leaving_node_is_aborted() {
 #[test]
 fn a_copy_without_progress_makes_way_for_others() {
     let topology = moving(&[4], &[2]);
-    let observed = |learners: &[u64], behind: &[u64]| Observed {
-        stalled: set(&[4]),
+    let observed = |learners: &[u64], behind: &[u64]| ObservedCluster {
+        stalled: node_set(&[4]),
         ..seen(&topology, observation(1, &[1, 2, 3], learners, behind), &[])
     };
-    let next = |observed: Observed| next_step(&topology, &observed, Limits::default());
-    let step = Move { add: set(&[4]), remove: set(&[2]) };
-    let forget = Some(Step::RemoveLearner { shard: SHARD, node: NodeId(4) });
+    let next =
+        |observed: ObservedCluster| next_step(&topology, &observed, ReconcileLimits::default());
+    let step = ReplicaMove { add: node_set(&[4]), remove: node_set(&[2]) };
+    let forget = Some(ReconcileStep::RemoveLearner { shard: SHARD, node: NodeId(4) });
     assert_eq!(next(observed(&[4], &[4])), forget);
-    assert_eq!(next(observed(&[], &[])), Some(Step::Log(Change::AbortMove { shard: SHARD, step })));
+    assert_eq!(
+        next(observed(&[], &[])),
+        Some(ReconcileStep::Log(TopologyChange::AbortMove { shard: SHARD, step }))
+    );
     assert_eq!(next(observed(&[4], &[])), voters(&[1, 3, 4]), "it has caught up");
 }
 
@@ -161,24 +175,27 @@ fn a_copy_without_progress_makes_way_for_others() {
 #[test]
 fn a_move_with_outdated_voters_is_aborted() {
     let mut topology = moving(&[4], &[3]);
-    let step = Move { add: set(&[4]), remove: set(&[3]) };
-    let forget = Some(Step::RemoveLearner { shard: SHARD, node: NodeId(2) });
+    let step = ReplicaMove { add: node_set(&[4]), remove: node_set(&[3]) };
+    let forget = Some(ReconcileStep::RemoveLearner { shard: SHARD, node: NodeId(2) });
     assert_eq!(next(&topology, observation(1, &[1, 3, 4], &[2], &[]), &[]), forget);
-    let abort = Change::AbortMove { shard: SHARD, step };
+    let abort = TopologyChange::AbortMove { shard: SHARD, step };
     let seen = || observation(1, &[1, 3, 4], &[], &[]);
-    assert_eq!(next(&topology, seen(), &[]), Some(Step::Log(abort.clone())));
+    assert_eq!(next(&topology, seen(), &[]), Some(ReconcileStep::Log(abort.clone())));
     topology.apply(&abort).unwrap();
-    let adopt = Change::AdoptVoters { shard: SHARD, voters: set(&[1, 3, 4]) };
-    assert_eq!(next(&topology, seen(), &[]), Some(Step::Log(adopt)));
+    let adopt = TopologyChange::AdoptVoters { shard: SHARD, voters: node_set(&[1, 3, 4]) };
+    assert_eq!(next(&topology, seen(), &[]), Some(ReconcileStep::Log(adopt)));
 }
 
 #[test]
 fn the_group_is_right_about_its_voters() {
-    let mut topology = active(1, 3, &[None; 3]);
-    place(&mut topology, 1, &[1, 2, 3]);
-    let adopt = Change::AdoptVoters { shard: SHARD, voters: set(&[1]) };
-    assert_eq!(next(&topology, observation(1, &[1], &[], &[]), &[]), Some(Step::Log(adopt)));
-    let stray = Some(Step::RemoveLearner { shard: SHARD, node: NodeId(9) });
+    let mut topology = active_topology(1, 3, &[None; 3]);
+    place_replicas(&mut topology, 1, &[1, 2, 3]);
+    let adopt = TopologyChange::AdoptVoters { shard: SHARD, voters: node_set(&[1]) };
+    assert_eq!(
+        next(&topology, observation(1, &[1], &[], &[]), &[]),
+        Some(ReconcileStep::Log(adopt))
+    );
+    let stray = Some(ReconcileStep::RemoveLearner { shard: SHARD, node: NodeId(9) });
     assert_eq!(next(&topology, observation(1, &[1, 2, 3], &[9], &[]), &[]), stray);
 }
 
@@ -187,54 +204,64 @@ fn a_group_without_a_report_is_left_alone() {
     let topology = moving(&[4], &[2]);
     let mut observed = seen(&topology, observation(1, &[1, 2, 3], &[], &[]), &[]);
     observed.shards.clear();
-    assert_eq!(next_step(&topology, &observed, Limits::default()), None);
+    assert_eq!(next_step(&topology, &observed, ReconcileLimits::default()), None);
 }
 
 #[test]
 fn nodes_become_active_and_gone() {
-    let mut topology = active(1, 1, &[None; 1]);
-    topology.apply(&Change::AddNode(new_node(2, None))).unwrap();
-    let state = |state| Some(Step::Log(Change::SetNodeState { node: NodeId(2), state }));
+    let mut topology = active_topology(1, 1, &[None; 1]);
+    topology.apply(&TopologyChange::AddNode(new_node(2, None))).unwrap();
+    let state =
+        |state| Some(ReconcileStep::Log(TopologyChange::SetNodeState { node: NodeId(2), state }));
     let observation = observation(1, &[1], &[], &[]);
     assert_eq!(next(&topology, observation.clone(), &[2]), None);
     assert_eq!(next(&topology, observation.clone(), &[]), state(NodeState::Active));
     let mut observed = seen(&topology, observation.clone(), &[]);
     observed.nodes.insert(NodeId(2), Reachability::Lost);
-    assert_eq!(next_step(&topology, &observed, Limits::default()), state(NodeState::Gone));
-    put(&mut topology, 2, NodeState::Gone);
-    let remove = Some(Step::Log(Change::RemoveNode { node: NodeId(2) }));
+    assert_eq!(next_step(&topology, &observed, ReconcileLimits::default()), state(NodeState::Gone));
+    set_node_state(&mut topology, 2, NodeState::Gone);
+    let remove = Some(ReconcileStep::Log(TopologyChange::RemoveNode { node: NodeId(2) }));
     assert_eq!(next(&topology, observation.clone(), &[2]), None, "the meta group may list it");
     assert_eq!(next_of_all(&topology, observation, &[2]), remove);
 }
 
 #[test]
 fn a_lost_node_is_gone_only_if_its_groups_keep_a_majority() {
-    let mut topology = active(1, 3, &[None; 5]);
-    place(&mut topology, 0, &[1, 2, 3, 4, 5]);
-    place(&mut topology, 1, &[3, 4, 5]);
-    let gone =
-        |node| Some(Step::Log(Change::SetNodeState { node: NodeId(node), state: NodeState::Gone }));
+    let mut topology = active_topology(1, 3, &[None; 5]);
+    place_replicas(&mut topology, 0, &[1, 2, 3, 4, 5]);
+    place_replicas(&mut topology, 1, &[3, 4, 5]);
+    let gone = |node| {
+        Some(ReconcileStep::Log(TopologyChange::SetNodeState {
+            node: NodeId(node),
+            state: NodeState::Gone,
+        }))
+    };
     // Returns the next step when the given nodes are lost. `is_seen` is false if shard 1 has no
     // quorum and therefore cannot report.
     let after = |topology: &Topology, lost: &[u64], is_seen: bool| {
         let mut observed = seen(topology, observation(3, &[3, 4, 5], &[], &[]), &[]);
         observed.nodes.extend(lost.iter().map(|id| (NodeId(*id), Reachability::Lost)));
         observed.shards.retain(|_, _| is_seen);
-        next_step(topology, &observed, Limits::default())
+        next_step(topology, &observed, ReconcileLimits::default())
     };
     assert_eq!(after(&topology, &[5], true), gone(5));
     // The meta group survives losing two of five nodes, but shard 1 does not. Neither node is
     // marked as gone, because they may return with entries that only they have.
     assert_eq!(after(&topology, &[4, 5], false), None);
     assert_eq!(after(&topology, &[2, 5], true), gone(2), "shard 1 is not on it");
-    topology.apply(&Change::note_corruption(NodeId(4), Some(Corruption::Goes))).unwrap();
+    topology
+        .apply(&TopologyChange::record_corruption(NodeId(4), Some(CorruptionState::Goes)))
+        .unwrap();
     assert_eq!(after(&topology, &[5], true), None, "node 4 may leave");
-    topology.apply(&Change::note_corruption(NodeId(4), None)).unwrap();
+    topology.apply(&TopologyChange::record_corruption(NodeId(4), None)).unwrap();
     // The group's actual voters differ from those recorded in the topology.
     let mut observed = seen(&topology, observation(3, &[2, 3, 4], &[], &[]), &[4]);
     observed.nodes.insert(NodeId(2), Reachability::Lost);
-    let adopt = Change::AdoptVoters { shard: SHARD, voters: set(&[2, 3, 4]) };
-    assert_eq!(next_step(&topology, &observed, Limits::default()), Some(Step::Log(adopt)));
+    let adopt = TopologyChange::AdoptVoters { shard: SHARD, voters: node_set(&[2, 3, 4]) };
+    assert_eq!(
+        next_step(&topology, &observed, ReconcileLimits::default()),
+        Some(ReconcileStep::Log(adopt))
+    );
 }
 
 /// A group commits its new voters before the topology records them, so a node that is being added
@@ -247,48 +274,56 @@ fn a_node_that_may_vote_already_counts_as_a_voter() {
     for node in [2, 4] {
         observed.nodes.insert(NodeId(node), Reachability::Lost);
     }
-    assert_eq!(next_step(&topology, &observed, Limits::default()), None);
+    assert_eq!(next_step(&topology, &observed, ReconcileLimits::default()), None);
     observed.nodes.insert(NodeId(2), Reachability::Reachable);
-    let gone = Change::SetNodeState { node: NodeId(4), state: NodeState::Gone };
-    assert_eq!(next_step(&topology, &observed, Limits::default()), Some(Step::Log(gone)));
+    let gone = TopologyChange::SetNodeState { node: NodeId(4), state: NodeState::Gone };
+    assert_eq!(
+        next_step(&topology, &observed, ReconcileLimits::default()),
+        Some(ReconcileStep::Log(gone))
+    );
 }
 
 #[test]
 fn a_gone_node_does_not_return_to_a_used_address() {
-    let mut topology = active(1, 1, &[None; 2]);
-    put(&mut topology, 2, NodeState::Gone);
+    let mut topology = active_topology(1, 1, &[None; 2]);
+    set_node_state(&mut topology, 2, NodeState::Gone);
     let heir = NewNode { id: NodeId(3), incarnation: Incarnation(3), ..new_node(2, None) };
-    topology.apply(&Change::AddNode(heir)).unwrap();
-    put(&mut topology, 3, NodeState::Active);
-    let back = Change::SetNodeState { node: NodeId(2), state: NodeState::Active };
-    assert_ne!(next(&topology, observation(1, &[1], &[], &[]), &[]), Some(Step::Log(back)));
+    topology.apply(&TopologyChange::AddNode(heir)).unwrap();
+    set_node_state(&mut topology, 3, NodeState::Active);
+    let back = TopologyChange::SetNodeState { node: NodeId(2), state: NodeState::Active };
+    assert_ne!(
+        next(&topology, observation(1, &[1], &[], &[]), &[]),
+        Some(ReconcileStep::Log(back))
+    );
 }
 
 #[test]
 fn the_most_endangered_group_moves_first() {
-    let mut topology = active(3, 3, &[None; 5]);
-    (0..=3).for_each(|shard| place(&mut topology, shard, &[1, 2, 3]));
-    place(&mut topology, 2, &[1, 2, 5]);
-    put(&mut topology, 5, NodeState::Gone);
+    let mut topology = active_topology(3, 3, &[None; 5]);
+    (0..=3).for_each(|shard| place_replicas(&mut topology, shard, &[1, 2, 3]));
+    place_replicas(&mut topology, 2, &[1, 2, 5]);
+    set_node_state(&mut topology, 5, NodeState::Gone);
     let mut observed = seen(&topology, observation(1, &[1, 2, 3], &[], &[]), &[5]);
     for shard in 0..=3 {
         let voters = if shard == 2 { [1, 2, 5] } else { [1, 2, 3] };
         observed.shards.insert(ShardId(shard), observation(1, &voters, &[], &[]));
     }
-    let step = next_step(&topology, &observed, Limits::default());
-    let Some(Step::Log(Change::BeginMove { shard, step })) = step else { panic!("{step:?}") };
-    assert_eq!((shard, step.remove), (ShardId(2), set(&[5])));
+    let step = next_step(&topology, &observed, ReconcileLimits::default());
+    let Some(ReconcileStep::Log(TopologyChange::BeginMove { shard, step })) = step else {
+        panic!("{step:?}")
+    };
+    assert_eq!((shard, step.remove), (ShardId(2), node_set(&[5])));
 }
 
 #[test]
 fn a_leaving_node_does_not_wait_for_an_unreachable_one() {
-    let mut topology = active(1, 3, &[None; 5]);
-    (0..=1).for_each(|shard| place(&mut topology, shard, &[1, 2, 3]));
-    put(&mut topology, 3, NodeState::Draining);
+    let mut topology = active_topology(1, 3, &[None; 5]);
+    (0..=1).for_each(|shard| place_replicas(&mut topology, shard, &[1, 2, 3]));
+    set_node_state(&mut topology, 3, NodeState::Draining);
     let step = |away: &[u64]| next(&topology, observation(1, &[1, 2, 3], &[], &[]), away);
     let to = |node| {
-        let step = Move { add: set(&[node]), remove: set(&[3]) };
-        Some(Step::Log(Change::BeginMove { shard: SHARD, step }))
+        let step = ReplicaMove { add: node_set(&[node]), remove: node_set(&[3]) };
+        Some(ReconcileStep::Log(TopologyChange::BeginMove { shard: SHARD, step }))
     };
     let (first, other) = if step(&[]) == to(4) { (4, 5) } else { (5, 4) };
     assert_eq!(step(&[]), to(first));
@@ -298,20 +333,22 @@ fn a_leaving_node_does_not_wait_for_an_unreachable_one() {
 
 #[test]
 fn a_lost_copy_does_not_wait_for_a_node_without_progress() {
-    let mut topology = active(1, 3, &[None; 5]);
-    (0..=1).for_each(|shard| place(&mut topology, shard, &[1, 2, 3]));
-    put(&mut topology, 3, NodeState::Gone);
+    let mut topology = active_topology(1, 3, &[None; 5]);
+    (0..=1).for_each(|shard| place_replicas(&mut topology, shard, &[1, 2, 3]));
+    set_node_state(&mut topology, 3, NodeState::Gone);
     let begun = |stalled: &[u64]| {
         let observed = seen(&topology, observation(1, &[1, 2, 3], &[], &[]), &[3]);
-        let observed = Observed { stalled: set(stalled), ..observed };
-        match next_step(&topology, &observed, Limits::default()) {
-            Some(Step::Log(Change::BeginMove { step, .. })) => step.add.first().copied(),
+        let observed = ObservedCluster { stalled: node_set(stalled), ..observed };
+        match next_step(&topology, &observed, ReconcileLimits::default()) {
+            Some(ReconcileStep::Log(TopologyChange::BeginMove { step, .. })) => {
+                step.add.first().copied()
+            }
             _ => None,
         }
     };
     let first = begun(&[]).unwrap();
     let other = begun(&[first.0]).unwrap();
-    assert_eq!(set(&[4, 5]), [first, other].into());
+    assert_eq!(node_set(&[4, 5]), [first, other].into());
     assert_eq!(begun(&[4, 5]), None);
 }
 
@@ -323,57 +360,64 @@ fn missing_copies_do_not_wait_for_a_dead_spare_node() {
         (&[1], 2, &[4, 5]),
         (&[1], 4, &[2, 5]),
     ] {
-        let mut topology = active(1, 3, &[None; 5]);
-        place(&mut topology, 1, voters);
-        put(&mut topology, 3, NodeState::Gone);
+        let mut topology = active_topology(1, 3, &[None; 5]);
+        place_replicas(&mut topology, 1, voters);
+        set_node_state(&mut topology, 3, NodeState::Gone);
         let step = next(&topology, observation(1, voters, &[], &[]), &[3, dead]);
-        let Some(Step::Log(Change::BeginMove { step, .. })) = step else { panic!("{step:?}") };
-        assert_eq!(step.add, set(added));
+        let Some(ReconcileStep::Log(TopologyChange::BeginMove { step, .. })) = step else {
+            panic!("{step:?}")
+        };
+        assert_eq!(step.add, node_set(added));
     }
 }
 
 #[test]
 fn a_move_that_waits_for_a_voter_delays_no_repair() {
-    let mut topology = active(2, 3, &[None; 5]);
-    place(&mut topology, 1, &[1, 2, 3]);
-    place(&mut topology, 2, &[1, 2, 5]);
-    put(&mut topology, 5, NodeState::Gone);
-    let step = Move { add: set(&[4]), remove: set(&[2]) };
-    topology.apply(&Change::BeginMove { shard: SHARD, step }).unwrap();
+    let mut topology = active_topology(2, 3, &[None; 5]);
+    place_replicas(&mut topology, 1, &[1, 2, 3]);
+    place_replicas(&mut topology, 2, &[1, 2, 5]);
+    set_node_state(&mut topology, 5, NodeState::Gone);
+    let step = ReplicaMove { add: node_set(&[4]), remove: node_set(&[2]) };
+    topology.apply(&TopologyChange::BeginMove { shard: SHARD, step }).unwrap();
     let mut observed = seen(&topology, observation(1, &[1, 2, 3], &[4], &[]), &[3, 5]);
     observed.shards.insert(ShardId(2), observation(1, &[1, 2, 5], &[], &[]));
-    let step = Move { add: set(&[4]), remove: set(&[5]) };
-    let repair = Step::Log(Change::BeginMove { shard: ShardId(2), step });
-    assert_eq!(next_step(&topology, &observed, Limits { copies_per_node: 1 }), Some(repair));
+    let step = ReplicaMove { add: node_set(&[4]), remove: node_set(&[5]) };
+    let repair = ReconcileStep::Log(TopologyChange::BeginMove { shard: ShardId(2), step });
+    assert_eq!(
+        next_step(&topology, &observed, ReconcileLimits { copies_per_node: 1 }),
+        Some(repair)
+    );
 }
 
 #[test]
 fn a_node_that_a_group_still_lists_is_not_removed() {
-    let mut topology = active(1, 1, &[None; 2]);
-    put(&mut topology, 2, NodeState::Draining);
+    let mut topology = active_topology(1, 1, &[None; 2]);
+    set_node_state(&mut topology, 2, NodeState::Draining);
     assert_eq!(
         next_of_all(&topology, observation(1, &[1], &[], &[]), &[]),
         None,
         "it was only drained"
     );
-    topology.apply(&Change::note_leaving(NodeId(2))).unwrap();
+    topology.apply(&TopologyChange::request_removal(NodeId(2))).unwrap();
     let listed =
         ShardObservation { membership: Membership::Changing, ..observation(1, &[1, 2], &[], &[]) };
     assert_eq!(next_of_all(&topology, listed, &[]), None);
-    let remove = Some(Step::Log(Change::RemoveNode { node: NodeId(2) }));
+    let remove = Some(ReconcileStep::Log(TopologyChange::RemoveNode { node: NodeId(2) }));
     assert_eq!(next_of_all(&topology, observation(1, &[1], &[], &[]), &[]), remove);
 }
 
 #[test]
 fn a_corrupt_node_leads_only_if_no_other_can() {
-    let mut topology = active(1, 3, &[None; 3]);
-    (0..=1).for_each(|shard| place(&mut topology, shard, &[1, 2, 3]));
+    let mut topology = active_topology(1, 3, &[None; 3]);
+    (0..=1).for_each(|shard| place_replicas(&mut topology, shard, &[1, 2, 3]));
     let at_rest = |topology: &Topology, leader, behind: &[u64], away: &[u64]| {
         next(topology, observation(leader, &[1, 2, 3], &[], behind), away)
     };
-    let to = |node| Some(Step::TransferLeader { shard: SHARD, to: NodeId(node) });
+    let to = |node| Some(ReconcileStep::TransferLeader { shard: SHARD, to: NodeId(node) });
     assert_eq!(at_rest(&topology, 2, &[], &[]), None);
-    topology.apply(&Change::note_corruption(NodeId(2), Some(Corruption::Waits))).unwrap();
+    topology
+        .apply(&TopologyChange::record_corruption(NodeId(2), Some(CorruptionState::Waits)))
+        .unwrap();
     assert_eq!(at_rest(&topology, 2, &[], &[]), to(1));
     assert_eq!(at_rest(&topology, 2, &[1], &[]), to(3));
     assert_eq!(at_rest(&topology, 2, &[1], &[3]), None);
@@ -386,14 +430,20 @@ fn a_move_waits_for_a_broken_copy_unless_that_is_drained() {
     let next = |topology: &Topology, broken| {
         let mut observed = seen(topology, observation(1, &[1, 2, 3], &[4], &[broken]), &[]);
         observed.broken.insert((SHARD, NodeId(broken)));
-        next_step(topology, &observed, Limits::default())
+        next_step(topology, &observed, ReconcileLimits::default())
     };
     assert_eq!(next(&topology, 3), None);
     assert_eq!(next(&topology, 2), voters(&[1, 3, 4]));
-    put(&mut topology, 3, NodeState::Draining);
-    assert_eq!(next(&topology, 3), Some(Step::RemoveLearner { shard: SHARD, node: NodeId(4) }));
-    put(&mut topology, 2, NodeState::Draining);
-    assert_eq!(next(&topology, 3), Some(Step::RemoveLearner { shard: SHARD, node: NodeId(4) }));
+    set_node_state(&mut topology, 3, NodeState::Draining);
+    assert_eq!(
+        next(&topology, 3),
+        Some(ReconcileStep::RemoveLearner { shard: SHARD, node: NodeId(4) })
+    );
+    set_node_state(&mut topology, 2, NodeState::Draining);
+    assert_eq!(
+        next(&topology, 3),
+        Some(ReconcileStep::RemoveLearner { shard: SHARD, node: NodeId(4) })
+    );
 }
 
 proptest! {
@@ -418,7 +468,7 @@ proptest! {
             let mut observed = seen(&topology, report, &[(away % 16).into()]);
             observed.nodes.insert(NodeId((away / 16).into()), Reachability::Lost);
             observed.broken.extend(nodes(broken & rare).into_iter().map(|node| (SHARD, node)));
-            if let Some(Step::Log(change)) = next_step(&topology, &observed, Limits::default()) {
+            if let Some(ReconcileStep::Log(change)) = next_step(&topology, &observed, ReconcileLimits::default()) {
                 let _ = topology.apply(&change);
             }
         }

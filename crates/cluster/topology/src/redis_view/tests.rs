@@ -1,8 +1,8 @@
 //! Tests the exact `CLUSTER` replies that Redis clients receive.
 
 use super::*;
-use crate::testing::{active, place, put, set};
-use crate::topology::{Change, Move};
+use crate::testing::{active_topology, node_set, place_replicas, set_node_state};
+use crate::topology::{ReplicaMove, TopologyChange};
 
 struct Cluster {
     topology: Topology,
@@ -14,10 +14,10 @@ struct Cluster {
 /// Builds a cluster with four shards on nodes 1, 2 and 3. Shard 4 has no leader and is being copied
 /// to node 4.
 fn cluster() -> Cluster {
-    let mut topology = active(4, 3, &[None; 4]);
-    (0..=4).for_each(|shard| place(&mut topology, shard, &[1, 2, 3]));
-    let step = Move { add: set(&[4]), remove: set(&[3]) };
-    topology.apply(&Change::BeginMove { shard: ShardId(4), step }).unwrap();
+    let mut topology = active_topology(4, 3, &[None; 4]);
+    (0..=4).for_each(|shard| place_replicas(&mut topology, shard, &[1, 2, 3]));
+    let step = ReplicaMove { add: node_set(&[4]), remove: node_set(&[3]) };
+    topology.apply(&TopologyChange::BeginMove { shard: ShardId(4), step }).unwrap();
     let leaders = [(0, 3), (1, 1), (2, 1), (3, 2)];
     Cluster {
         topology,
@@ -48,7 +48,7 @@ NAME2 10.0.0.2:6379@16379 master - 0 0 13 connected 8192-12287
 NAME3 10.0.0.3:6379@16379 master,fail? - 0 0 13 disconnected
 NAME4 10.0.0.4:6379@16379 master - 0 0 13 connected
 ";
-    let name = |node| NodeName::of(cluster.topology.cluster(), NodeId(node)).to_string();
+    let name = |node| NodeName::from_ids(cluster.topology.cluster(), NodeId(node)).to_string();
     let expected = (1..=4)
         .fold(expected.to_owned(), |text, node| text.replace(&format!("NAME{node}"), &name(node)));
     assert_eq!(cluster.view().nodes_text(), expected);
@@ -60,8 +60,8 @@ fn nodes_of_every_kind() {
     let node = NodeId(2);
     let client = "node-2.example:7000".parse().unwrap();
     let peer = "node-2.example:7001".parse().unwrap();
-    cluster.topology.apply(&Change::SetAddresses { node, client, peer }).unwrap();
-    put(&mut cluster.topology, 4, NodeState::Gone);
+    cluster.topology.apply(&TopologyChange::SetAddresses { node, client, peer }).unwrap();
+    set_node_state(&mut cluster.topology, 4, NodeState::Gone);
     let epoch = cluster.topology.epoch();
     let text = cluster.view().nodes_text();
     let line = |node: usize| &text.lines().nth(node - 1).unwrap()[41..];
@@ -127,7 +127,7 @@ fn cluster_slots() {
     assert_eq!(seen, [(0..=8191, 1), (8192..=12287, 2), (12288..=16383, 1)]);
     let first = entries[0].master;
     assert_eq!((first.host, first.port), ("10.0.0.1", 6379));
-    assert_eq!(first.name, NodeName::of(cluster.topology.cluster(), NodeId(1)));
+    assert_eq!(first.name, NodeName::from_ids(cluster.topology.cluster(), NodeId(1)));
 }
 
 #[test]

@@ -19,19 +19,19 @@ use crate::node::{Address, Incarnation, Node, NodeId, NodeSet, NodeState, Zone};
 use crate::shards::ShardId;
 use crate::topology::validate::check_setting;
 use crate::topology::{
-    Epoch, LEADER_ZONE_SETTING, MAX_NODES, MAX_SETTINGS, MAX_VOTERS, Move, Replicas,
+    Epoch, LEADER_ZONE_SETTING, MAX_NODES, MAX_SETTINGS, MAX_VOTERS, ReplicaMove, Replicas,
     ReplicationFactor, Topology, departures,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Applied {
+pub enum ApplyOutcome {
     Changed,
     Unchanged,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewNode {
-    /// The new node's id, which must be at least [`Topology::next_node`].
+    /// The new node's id, which must be at least [`Topology::next_node_id`].
     pub id: NodeId,
     pub incarnation: Incarnation,
     pub client: Address,
@@ -40,7 +40,7 @@ pub struct NewNode {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum TopologyChange {
     AddNode(NewNode),
     /// Makes a removed node active again under its old id. Used during cluster recovery.
     ReadmitNode(NewNode),
@@ -69,18 +69,18 @@ pub enum Change {
     },
     BeginMove {
         shard: ShardId,
-        step: Move,
+        step: ReplicaMove,
     },
     /// Records that the group has committed the move's target voters.
     FinishMove {
         shard: ShardId,
-        step: Move,
+        step: ReplicaMove,
     },
     /// Records that a move was abandoned: the voters are unchanged and the new learners have been
     /// removed.
     AbortMove {
         shard: ShardId,
-        step: Move,
+        step: ReplicaMove,
     },
     /// Updates the topology to match the group's actual voters, for example after a manual
     /// recovery.
@@ -107,22 +107,22 @@ pub enum Change {
     },
 }
 
-impl Change {
+impl TopologyChange {
     /// Returns the group whose replicas or leader this change concerns, if it concerns only one.
     pub fn shard(&self) -> Option<ShardId> {
         match self {
-            Change::BeginMove { shard, .. }
-            | Change::FinishMove { shard, .. }
-            | Change::AbortMove { shard, .. }
-            | Change::AdoptVoters { shard, .. }
-            | Change::Split { shard, .. }
-            | Change::PinLeader { shard, .. } => Some(*shard),
+            TopologyChange::BeginMove { shard, .. }
+            | TopologyChange::FinishMove { shard, .. }
+            | TopologyChange::AbortMove { shard, .. }
+            | TopologyChange::AdoptVoters { shard, .. }
+            | TopologyChange::Split { shard, .. }
+            | TopologyChange::PinLeader { shard, .. } => Some(*shard),
             _ => None,
         }
     }
 
-    pub fn set_leader_zone(zone: Option<&Zone>) -> Change {
-        Change::SetSetting {
+    pub fn set_leader_zone(zone: Option<&Zone>) -> TopologyChange {
+        TopologyChange::SetSetting {
             name: LEADER_ZONE_SETTING.to_owned(),
             value: zone.map(Zone::to_string),
         }
@@ -130,7 +130,7 @@ impl Change {
 }
 
 impl NewNode {
-    pub(super) fn joining(self) -> Node {
+    pub(super) fn into_joining_node(self) -> Node {
         let NewNode { id, incarnation, client, peer, zone } = self;
         Node { id, incarnation, client, peer, state: NodeState::Joining, zone }
     }
@@ -142,35 +142,41 @@ impl Topology {
     /// # Errors
     /// Fails if the change is not valid in the current state, in which case the topology is left
     /// unmodified.
-    pub fn apply(&mut self, change: &Change) -> Result<Applied> {
+    pub fn apply(&mut self, change: &TopologyChange) -> Result<ApplyOutcome> {
         let applied = match change {
-            Change::AddNode(new) => self.add_node(new),
-            Change::ReadmitNode(old) => self.readmit_node(old),
-            Change::SetNodeState { node, state } => self.set_state(*node, *state),
-            Change::ForceDrain { node } => self.force_drain(*node),
-            Change::RemoveNode { node } => self.remove_node(*node),
-            Change::SetAddresses { node, client, peer } => self.set_addresses(*node, client, peer),
-            Change::SetZone { node, zone } => Ok(set(&mut self.known(*node)?.zone, zone.clone())),
-            Change::BeginMove { shard, step } => self.begin_move(*shard, step),
-            Change::FinishMove { shard, step } => self.finish_move(*shard, step),
-            Change::AbortMove { shard, step } => self.abort_move(*shard, step),
-            Change::AdoptVoters { shard, voters } => self.adopt_voters(*shard, voters),
-            Change::Split { shard, into } => self.split(*shard, *into),
-            Change::PinLeader { shard, leader } => self.pin_leader(*shard, *leader),
-            Change::SetReplicationFactor(factor) => Ok(set(&mut self.factor, *factor)),
-            Change::SetSetting { name, value } => self.set_setting(name, value.as_deref()),
+            TopologyChange::AddNode(new) => self.add_node(new),
+            TopologyChange::ReadmitNode(old) => self.readmit_node(old),
+            TopologyChange::SetNodeState { node, state } => self.set_state(*node, *state),
+            TopologyChange::ForceDrain { node } => self.force_drain(*node),
+            TopologyChange::RemoveNode { node } => self.remove_node(*node),
+            TopologyChange::SetAddresses { node, client, peer } => {
+                self.set_addresses(*node, client, peer)
+            }
+            TopologyChange::SetZone { node, zone } => {
+                Ok(set(&mut self.known(*node)?.zone, zone.clone()))
+            }
+            TopologyChange::BeginMove { shard, step } => self.begin_move(*shard, step),
+            TopologyChange::FinishMove { shard, step } => self.finish_move(*shard, step),
+            TopologyChange::AbortMove { shard, step } => self.abort_move(*shard, step),
+            TopologyChange::AdoptVoters { shard, voters } => self.adopt_voters(*shard, voters),
+            TopologyChange::Split { shard, into } => self.split(*shard, *into),
+            TopologyChange::PinLeader { shard, leader } => self.pin_leader(*shard, *leader),
+            TopologyChange::SetReplicationFactor(factor) => Ok(set(&mut self.factor, *factor)),
+            TopologyChange::SetSetting { name, value } => self.set_setting(name, value.as_deref()),
         }?;
-        if applied == Applied::Changed {
+        if applied == ApplyOutcome::Changed {
             self.epoch = Epoch(self.epoch.0.saturating_add(1));
             assert_eq!(self.validate(), Ok(()), "a change breaks the topology");
         }
         Ok(applied)
     }
 
-    fn add_node(&mut self, new: &NewNode) -> Result<Applied> {
+    fn add_node(&mut self, new: &NewNode) -> Result<ApplyOutcome> {
         let node = new.id;
         match self.nodes.get(&node) {
-            Some(known) if known.incarnation == new.incarnation => return Ok(Applied::Unchanged),
+            Some(known) if known.incarnation == new.incarnation => {
+                return Ok(ApplyOutcome::Unchanged);
+            }
             Some(_) => return Err(Error::WrongIncarnation { node }),
             None if node < self.next_node => return Err(Error::NodeRemoved { node }),
             None => {}
@@ -182,11 +188,11 @@ impl Topology {
         let next = node.0.checked_add(1).ok_or(Error::UnknownNode { node })?;
         self.check_addresses(node, &new.client, &new.peer)?;
         self.next_node = NodeId(next);
-        self.nodes.insert(node, new.clone().joining());
-        Ok(Applied::Changed)
+        self.nodes.insert(node, new.clone().into_joining_node());
+        Ok(ApplyOutcome::Changed)
     }
 
-    fn readmit_node(&mut self, old: &NewNode) -> Result<Applied> {
+    fn readmit_node(&mut self, old: &NewNode) -> Result<ApplyOutcome> {
         let node = old.id;
         match self.nodes.get(&node).map(|known| known.incarnation) {
             Some(known) if known == old.incarnation => {
@@ -200,14 +206,15 @@ impl Topology {
             return Err(Error::TooManyNodes { count: self.nodes.len() });
         }
         self.check_addresses(node, &old.client, &old.peer)?;
-        self.nodes.insert(node, Node { state: NodeState::Active, ..old.clone().joining() });
-        Ok(Applied::Changed)
+        self.nodes
+            .insert(node, Node { state: NodeState::Active, ..old.clone().into_joining_node() });
+        Ok(ApplyOutcome::Changed)
     }
 
-    fn set_state(&mut self, node: NodeId, to: NodeState) -> Result<Applied> {
+    fn set_state(&mut self, node: NodeId, to: NodeState) -> Result<ApplyOutcome> {
         let known = self.known(node)?;
         let from = known.state;
-        if from != to && !from.may_become(to) {
+        if from != to && !from.can_transition_to(to) {
             return Err(Error::ForbiddenState { node, from, to });
         }
         if from == NodeState::Gone && to != from {
@@ -222,10 +229,10 @@ impl Topology {
         Ok(set(&mut self.known(node)?.state, to))
     }
 
-    fn force_drain(&mut self, node: NodeId) -> Result<Applied> {
+    fn force_drain(&mut self, node: NodeId) -> Result<ApplyOutcome> {
         let from = self.known(node)?.state;
         let to = NodeState::Draining;
-        if from != to && !from.may_become(to) {
+        if from != to && !from.can_transition_to(to) {
             return Err(Error::ForbiddenState { node, from, to });
         }
         let mut forced = self.nodes_in(to);
@@ -237,11 +244,11 @@ impl Topology {
         Ok(applied)
     }
 
-    fn remove_node(&mut self, node: NodeId) -> Result<Applied> {
+    fn remove_node(&mut self, node: NodeId) -> Result<ApplyOutcome> {
         let Some(known) = self.nodes.get(&node) else {
             let was_there = node < self.next_node;
             return if was_there {
-                Ok(Applied::Unchanged)
+                Ok(ApplyOutcome::Unchanged)
             } else {
                 Err(Error::UnknownNode { node })
             };
@@ -256,10 +263,15 @@ impl Topology {
         self.nodes.remove(&node);
         self.settings.remove(&departures::leaving_setting(node));
         self.settings.remove(&departures::corruption_setting(node));
-        Ok(Applied::Changed)
+        Ok(ApplyOutcome::Changed)
     }
 
-    fn set_addresses(&mut self, node: NodeId, client: &Address, peer: &Address) -> Result<Applied> {
+    fn set_addresses(
+        &mut self,
+        node: NodeId,
+        client: &Address,
+        peer: &Address,
+    ) -> Result<ApplyOutcome> {
         let before = self.known(node)?.clone();
         let is_there = |other: &&Node| {
             let same_client = other.client == *client;
@@ -286,30 +298,30 @@ impl Topology {
         self.check_addresses(node, client, peer)?;
         let known = self.known(node)?;
         let changed = [set(&mut known.client, client.clone()), set(&mut known.peer, peer.clone())];
-        let same = changed == [Applied::Unchanged; 2];
-        Ok(if same { Applied::Unchanged } else { Applied::Changed })
+        let same = changed == [ApplyOutcome::Unchanged; 2];
+        Ok(if same { ApplyOutcome::Unchanged } else { ApplyOutcome::Changed })
     }
 
-    fn begin_move(&mut self, shard: ShardId, step: &Move) -> Result<Applied> {
+    fn begin_move(&mut self, shard: ShardId, step: &ReplicaMove) -> Result<ApplyOutcome> {
         let group = self.group(shard)?;
         match &group.running {
-            Some(running) if running == step => return Ok(Applied::Unchanged),
+            Some(running) if running == step => return Ok(ApplyOutcome::Unchanged),
             Some(_) => return Err(Error::MoveRunning { shard }),
             None => {}
         }
         if is_done(step, group) {
-            return Ok(Applied::Unchanged);
+            return Ok(ApplyOutcome::Unchanged);
         }
         self.check_move(shard, step)?;
         self.group(shard)?.running = Some(step.clone());
-        Ok(Applied::Changed)
+        Ok(ApplyOutcome::Changed)
     }
 
-    fn check_move(&self, shard: ShardId, step: &Move) -> Result<()> {
+    fn check_move(&self, shard: ShardId, step: &ReplicaMove) -> Result<()> {
         let refuse = |reason| Err(Error::ImpossibleMove { shard, reason });
         let voters = &self.replicas(shard).ok_or(Error::UnknownShard { shard })?.voters;
         let is_active = |id| self.node(id).is_some_and(|node| node.state == NodeState::Active);
-        let left = step.outcome(voters).len();
+        let left = step.resulting_voters(voters).len();
         if step.add.is_empty() && step.remove.is_empty() {
             refuse("it adds and removes no node")
         } else if !step.remove.is_subset(voters) {
@@ -327,31 +339,31 @@ impl Topology {
         }
     }
 
-    fn finish_move(&mut self, shard: ShardId, step: &Move) -> Result<Applied> {
+    fn finish_move(&mut self, shard: ShardId, step: &ReplicaMove) -> Result<ApplyOutcome> {
         let group = self.group(shard)?;
         match &group.running {
             Some(running) if running == step => group.running = None,
-            _ if is_done(step, group) => return Ok(Applied::Unchanged),
+            _ if is_done(step, group) => return Ok(ApplyOutcome::Unchanged),
             _ => return Err(Error::NoSuchMove { shard }),
         }
-        set_voters(group, step.outcome(&group.voters));
-        Ok(Applied::Changed)
+        set_voters(group, step.resulting_voters(&group.voters));
+        Ok(ApplyOutcome::Changed)
     }
 
-    fn abort_move(&mut self, shard: ShardId, step: &Move) -> Result<Applied> {
+    fn abort_move(&mut self, shard: ShardId, step: &ReplicaMove) -> Result<ApplyOutcome> {
         let group = self.group(shard)?;
         match &group.running {
             None if is_done(step, group) => Err(Error::NoSuchMove { shard }),
-            None => Ok(Applied::Unchanged),
+            None => Ok(ApplyOutcome::Unchanged),
             Some(running) if running == step => {
                 group.running = None;
-                Ok(Applied::Changed)
+                Ok(ApplyOutcome::Changed)
             }
             Some(_) => Err(Error::NoSuchMove { shard }),
         }
     }
 
-    fn adopt_voters(&mut self, shard: ShardId, voters: &NodeSet) -> Result<Applied> {
+    fn adopt_voters(&mut self, shard: ShardId, voters: &NodeSet) -> Result<ApplyOutcome> {
         if voters.is_empty() {
             return Err(Error::ImpossibleMove { shard, reason: "it would leave no voter" });
         }
@@ -363,28 +375,28 @@ impl Topology {
             return Err(Error::MoveRunning { shard });
         }
         if group.voters == *voters {
-            return Ok(Applied::Unchanged);
+            return Ok(ApplyOutcome::Unchanged);
         }
         set_voters(group, voters.clone());
-        Ok(Applied::Changed)
+        Ok(ApplyOutcome::Changed)
     }
 
-    fn split(&mut self, shard: ShardId, into: ShardId) -> Result<Applied> {
+    fn split(&mut self, shard: ShardId, into: ShardId) -> Result<ApplyOutcome> {
         let group = self.groups.get(&shard).ok_or(Error::UnknownShard { shard })?;
         if self.groups.contains_key(&into) {
-            return Ok(Applied::Unchanged);
+            return Ok(ApplyOutcome::Unchanged);
         }
-        let numbers = self.shards.numbers_of(shard);
+        let numbers = self.shards.range_numbers(shard);
         if !numbers.is_some_and(|mut numbers| numbers.any(|number| number == into)) {
             return Err(Error::ImpossibleSplit { shard, into });
         }
         let group = Replicas { voters: group.voters.clone(), running: None, pinned: None };
-        self.shards.open(into);
+        self.shards.add_shard(into);
         self.groups.insert(into, group);
-        Ok(Applied::Changed)
+        Ok(ApplyOutcome::Changed)
     }
 
-    fn pin_leader(&mut self, shard: ShardId, leader: Option<NodeId>) -> Result<Applied> {
+    fn pin_leader(&mut self, shard: ShardId, leader: Option<NodeId>) -> Result<ApplyOutcome> {
         let group = self.group(shard)?;
         match leader {
             Some(node) if !group.voters.contains(&node) => Err(Error::NotAVoter { shard, node }),
@@ -392,10 +404,10 @@ impl Topology {
         }
     }
 
-    pub(super) fn set_setting(&mut self, name: &str, value: Option<&str>) -> Result<Applied> {
+    pub(super) fn set_setting(&mut self, name: &str, value: Option<&str>) -> Result<ApplyOutcome> {
         check_setting(name, value.unwrap_or_default())?;
         if self.settings.get(name).map(String::as_str) == value {
-            return Ok(Applied::Unchanged);
+            return Ok(ApplyOutcome::Unchanged);
         }
         let count = self.settings.len();
         match value {
@@ -405,7 +417,7 @@ impl Topology {
             Some(value) => self.settings.insert(name.to_owned(), value.to_owned()),
             None => self.settings.remove(name),
         };
-        Ok(Applied::Changed)
+        Ok(ApplyOutcome::Changed)
     }
 
     fn known(&mut self, node: NodeId) -> Result<&mut Node> {
@@ -421,7 +433,7 @@ impl Topology {
     }
 
     /// Returns whether `node` is gone and another node has since taken one of its addresses.
-    pub fn is_displaced(&self, node: NodeId) -> bool {
+    pub fn is_address_reused(&self, node: NodeId) -> bool {
         let node = self.node(node).filter(|node| node.state == NodeState::Gone);
         node.is_some_and(|node| self.check_addresses(node.id, &node.client, &node.peer).is_err())
     }
@@ -441,7 +453,7 @@ impl Topology {
 }
 
 /// Returns whether the group's voters already reflect this move.
-fn is_done(step: &Move, group: &Replicas) -> bool {
+fn is_done(step: &ReplicaMove, group: &Replicas) -> bool {
     let moves = !(step.add.is_empty() && step.remove.is_empty());
     moves && step.add.is_subset(&group.voters) && step.remove.is_disjoint(&group.voters)
 }
@@ -451,10 +463,10 @@ fn set_voters(group: &mut Replicas, voters: NodeSet) {
     group.voters = voters;
 }
 
-fn set<T: PartialEq>(place: &mut T, value: T) -> Applied {
+fn set<T: PartialEq>(place: &mut T, value: T) -> ApplyOutcome {
     if *place == value {
-        return Applied::Unchanged;
+        return ApplyOutcome::Unchanged;
     }
     *place = value;
-    Applied::Changed
+    ApplyOutcome::Changed
 }

@@ -14,25 +14,25 @@
 
 use crate::error::Result;
 use crate::node::{NodeId, NodeSet};
-use crate::topology::{Applied, Change, Topology};
+use crate::topology::{ApplyOutcome, Topology, TopologyChange};
 
 /// The setting that stores the node ids of [`Topology::forced_drains`], separated by spaces.
 const FORCED_SETTING: &str = "forced-drains";
 
 /// How far the replacement of a corrupt node has progressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Corruption {
+pub enum CorruptionState {
     /// The node keeps serving its intact keys until the cluster can do without it.
     Waits,
     /// The node is cleared to leave, and its replicas are no longer relied on.
     Goes,
 }
 
-impl Corruption {
+impl CorruptionState {
     fn text(self) -> &'static str {
         match self {
-            Corruption::Waits => "waits",
-            Corruption::Goes => "goes",
+            CorruptionState::Waits => "waits",
+            CorruptionState::Goes => "goes",
         }
     }
 }
@@ -47,7 +47,7 @@ pub(super) fn corruption_setting(node: NodeId) -> String {
 
 impl Topology {
     /// Returns whether an operator has requested the removal of `node`.
-    pub fn leaves(&self, node: NodeId) -> bool {
+    pub fn is_leaving(&self, node: NodeId) -> bool {
         self.settings().contains_key(&leaving_setting(node))
     }
 
@@ -57,7 +57,7 @@ impl Topology {
         ids.filter_map(|id| id.parse().ok()).map(NodeId).collect()
     }
 
-    pub(super) fn set_forced_drains(&mut self, nodes: &NodeSet) -> Result<Applied> {
+    pub(super) fn set_forced_drains(&mut self, nodes: &NodeSet) -> Result<ApplyOutcome> {
         let ids: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
         let value = (!ids.is_empty()).then(|| ids.join(" "));
         self.set_setting(FORCED_SETTING, value.as_deref())
@@ -71,42 +71,46 @@ impl Topology {
     }
 
     /// Returns the replacement state of a corrupt node, or `None` if its store is intact.
-    pub fn corruption(&self, node: NodeId) -> Option<Corruption> {
+    pub fn corruption(&self, node: NodeId) -> Option<CorruptionState> {
         let text = self.settings().get(&corruption_setting(node))?;
         // Treat an unrecognized value, written by a newer release, as meaning that the node may
         // leave.
-        Some(if text == Corruption::Waits.text() { Corruption::Waits } else { Corruption::Goes })
+        Some(if text == CorruptionState::Waits.text() {
+            CorruptionState::Waits
+        } else {
+            CorruptionState::Goes
+        })
     }
 }
 
-impl Change {
+impl TopologyChange {
     /// Returns the change that requests the removal of a node.
-    pub fn note_leaving(node: NodeId) -> Change {
-        Change::SetSetting { name: leaving_setting(node), value: Some("yes".to_owned()) }
+    pub fn request_removal(node: NodeId) -> TopologyChange {
+        TopologyChange::SetSetting { name: leaving_setting(node), value: Some("yes".to_owned()) }
     }
 
     /// Returns the change that cancels the removal of a node.
-    pub fn forget_leaving(node: NodeId) -> Change {
-        Change::SetSetting { name: leaving_setting(node), value: None }
+    pub fn cancel_removal(node: NodeId) -> TopologyChange {
+        TopologyChange::SetSetting { name: leaving_setting(node), value: None }
     }
 
     /// Returns the change that records a node's corruption state. `None` marks its store as intact.
-    pub fn note_corruption(node: NodeId, corruption: Option<Corruption>) -> Change {
+    pub fn record_corruption(node: NodeId, corruption: Option<CorruptionState>) -> TopologyChange {
         let value = corruption.map(|corruption| corruption.text().to_owned());
-        Change::SetSetting { name: corruption_setting(node), value }
+        TopologyChange::SetSetting { name: corruption_setting(node), value }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::active;
+    use crate::testing::active_topology;
 
     #[test]
     fn corruption_is_stored_for_one_node() {
-        let mut topology = active(1, 3, &[None; 3]);
-        for corruption in [Some(Corruption::Waits), Some(Corruption::Goes), None] {
-            topology.apply(&Change::note_corruption(NodeId(2), corruption)).unwrap();
+        let mut topology = active_topology(1, 3, &[None; 3]);
+        for corruption in [Some(CorruptionState::Waits), Some(CorruptionState::Goes), None] {
+            topology.apply(&TopologyChange::record_corruption(NodeId(2), corruption)).unwrap();
             assert_eq!(topology.corruption(NodeId(2)), corruption);
             assert_eq!(topology.corruption(NodeId(1)), None);
         }

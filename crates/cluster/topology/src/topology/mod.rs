@@ -9,7 +9,7 @@
 //!                   2:        voters 2 3 4   pinned to 3
 //! ```
 //!
-//! The meta group's leader applies one [`Change`] at a time with [`Topology::apply`] and logs the
+//! The meta group's leader applies one [`TopologyChange`] at a time with [`Topology::apply`] and logs the
 //! complete resulting topology, so all nodes end up with identical copies. The voter lists here
 //! only mirror what each Raft group has committed. If the two disagree, the group's own membership
 //! is authoritative.
@@ -41,8 +41,8 @@ use crate::shard_map::ShardMap;
 use crate::shards::{META_GROUP, ShardId};
 use crate::version::{ClusterVersion, VERSION_SETTING};
 
-pub use change::{Applied, Change, NewNode};
-pub use departures::Corruption;
+pub use change::{ApplyOutcome, NewNode, TopologyChange};
+pub use departures::CorruptionState;
 
 pub const MAX_NODES: usize = 1024;
 pub const MAX_SETTINGS: usize = 256;
@@ -80,7 +80,7 @@ pub struct Replicas {
     /// The group's voters as last recorded by the meta group.
     pub voters: NodeSet,
     /// The replica move in progress, if any.
-    pub running: Option<Move>,
+    pub running: Option<ReplicaMove>,
     /// The leader pinned by an operator. The pin is cleared if that node stops being a voter.
     pub pinned: Option<NodeId>,
 }
@@ -91,7 +91,7 @@ pub struct Replicas {
 /// Growing from one voter to three is a single move. This avoids passing through two voters, where
 /// the failure of either would stop the group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Move {
+pub struct ReplicaMove {
     pub add: NodeSet,
     pub remove: NodeSet,
 }
@@ -136,9 +136,9 @@ impl ReplicationFactor {
     }
 }
 
-impl Move {
+impl ReplicaMove {
     /// Returns the voter set that results from applying this move to `voters`.
-    pub fn outcome(&self, voters: &NodeSet) -> NodeSet {
+    pub fn resulting_voters(&self, voters: &NodeSet) -> NodeSet {
         voters.difference(&self.remove).chain(&self.add).copied().collect()
     }
 }
@@ -150,21 +150,21 @@ impl Replicas {
     }
 
     /// Iterates over all nodes that hold a replica or are receiving one.
-    pub fn holders(&self) -> impl Iterator<Item = NodeId> + '_ {
+    pub fn replica_nodes(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.voters.iter().copied().chain(self.learners())
     }
 
     /// Iterates over the voter sets that the group may currently have: the recorded one and, during
     /// a move, the target set.
-    pub fn electorates(&self) -> impl Iterator<Item = NodeSet> + use<> {
-        let outcome = self.running.is_some().then(|| self.outcome());
+    pub fn possible_voter_sets(&self) -> impl Iterator<Item = NodeSet> + use<> {
+        let outcome = self.running.is_some().then(|| self.target_voters());
         std::iter::once(self.voters.clone()).chain(outcome)
     }
 
     /// Returns the voters that the group will have once its current move, if any, completes.
-    pub fn outcome(&self) -> NodeSet {
+    pub fn target_voters(&self) -> NodeSet {
         match &self.running {
-            Some(running) => running.outcome(&self.voters),
+            Some(running) => running.resulting_voters(&self.voters),
             None => self.voters.clone(),
         }
     }
@@ -172,14 +172,14 @@ impl Replicas {
 
 impl Topology {
     /// Creates the topology of a new cluster, with all replicas on its first node.
-    pub fn found(
+    pub fn bootstrap(
         cluster: ClusterId,
         shards: impl Into<ShardMap>,
         factor: ReplicationFactor,
         first: NewNode,
     ) -> Topology {
         let shards = shards.into();
-        let node = Node { state: NodeState::Active, ..first.joining() };
+        let node = Node { state: NodeState::Active, ..first.into_joining_node() };
         let alone = Replicas { voters: NodeSet::from([node.id]), running: None, pinned: None };
         Topology {
             epoch: Epoch(1),
@@ -216,17 +216,17 @@ impl Topology {
     }
 
     /// Returns a group's replication factor. The meta group's is independent of the configured one.
-    pub fn factor_of(&self, shard: ShardId) -> ReplicationFactor {
+    pub fn replication_factor_of(&self, shard: ShardId) -> ReplicationFactor {
         if shard == META_GROUP { ReplicationFactor::META } else { self.factor }
     }
 
     /// Returns the number of replicas that a group is required to keep. The meta group grows beyond
     /// this if there are enough nodes.
-    pub fn required_copies(&self, shard: ShardId) -> ReplicationFactor {
+    pub fn required_replicas(&self, shard: ShardId) -> ReplicationFactor {
         if shard == META_GROUP { self.factor.max(ReplicationFactor::Three) } else { self.factor }
     }
 
-    pub fn next_node(&self) -> NodeId {
+    pub fn next_node_id(&self) -> NodeId {
         self.next_node
     }
 
@@ -254,7 +254,7 @@ impl Topology {
     /// Iterates over the groups for which `node` holds or is receiving a replica.
     pub fn groups_of(&self, node: NodeId) -> impl Iterator<Item = ShardId> + '_ {
         self.groups()
-            .filter(move |(_, group)| group.holders().any(|holder| holder == node))
+            .filter(move |(_, group)| group.replica_nodes().any(|holder| holder == node))
             .map(|(shard, _)| shard)
     }
 

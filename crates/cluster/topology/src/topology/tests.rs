@@ -4,37 +4,39 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::node::{Address, Incarnation, Zone};
-use crate::testing::{active, alone, new_node, place, put, set};
+use crate::testing::{
+    active_topology, new_node, node_set, place_replicas, set_node_state, single_node_topology,
+};
 
-fn step(add: &[u64], remove: &[u64]) -> Move {
-    Move { add: set(add), remove: set(remove) }
+fn step(add: &[u64], remove: &[u64]) -> ReplicaMove {
+    ReplicaMove { add: node_set(add), remove: node_set(remove) }
 }
 
-fn begin(shard: u16, step: &Move) -> Change {
-    Change::BeginMove { shard: ShardId(shard), step: step.clone() }
+fn begin(shard: u16, step: &ReplicaMove) -> TopologyChange {
+    TopologyChange::BeginMove { shard: ShardId(shard), step: step.clone() }
 }
 
-fn finish(shard: u16, step: &Move) -> Change {
-    Change::FinishMove { shard: ShardId(shard), step: step.clone() }
+fn finish(shard: u16, step: &ReplicaMove) -> TopologyChange {
+    TopologyChange::FinishMove { shard: ShardId(shard), step: step.clone() }
 }
 
-fn abort(shard: u16, step: &Move) -> Change {
-    Change::AbortMove { shard: ShardId(shard), step: step.clone() }
+fn abort(shard: u16, step: &ReplicaMove) -> TopologyChange {
+    TopologyChange::AbortMove { shard: ShardId(shard), step: step.clone() }
 }
 
 /// Applies a change, and checks that repeating it has no effect.
-fn once(topology: &mut Topology, change: Change) {
+fn once(topology: &mut Topology, change: TopologyChange) {
     let epoch = topology.epoch().0;
-    assert_eq!(topology.apply(&change), Ok(Applied::Changed), "{change:?}");
+    assert_eq!(topology.apply(&change), Ok(ApplyOutcome::Changed), "{change:?}");
     assert_eq!(topology.epoch().0, epoch + 1);
     let changed = topology.clone();
-    assert_eq!(topology.apply(&change), Ok(Applied::Unchanged), "{change:?}");
+    assert_eq!(topology.apply(&change), Ok(ApplyOutcome::Unchanged), "{change:?}");
     assert_eq!(*topology, changed);
     assert_eq!(topology.validate(), Ok(()));
 }
 
 #[track_caller]
-fn refused(topology: &mut Topology, change: Change, error: Error) {
+fn refused(topology: &mut Topology, change: TopologyChange, error: Error) {
     let before = topology.clone();
     assert_eq!(topology.apply(&change), Err(error));
     assert_eq!(*topology, before);
@@ -42,42 +44,46 @@ fn refused(topology: &mut Topology, change: Change, error: Error) {
 
 #[test]
 fn a_founded_cluster_is_valid() {
-    let topology = alone(16, 3);
+    let topology = single_node_topology(16, 3);
     assert_eq!(topology.validate(), Ok(()));
     assert_eq!(topology.epoch(), Epoch(1));
-    assert_eq!(topology.next_node(), NodeId(2));
+    assert_eq!(topology.next_node_id(), NodeId(2));
     assert_eq!(topology.groups().len(), 17);
     assert_eq!(topology.groups_of(NodeId(1)).count(), 17);
 }
 
 #[test]
 fn nodes_join_and_leave() {
-    let mut topology = alone(2, 3);
-    once(&mut topology, Change::AddNode(new_node(2, Some("a"))));
+    let mut topology = single_node_topology(2, 3);
+    once(&mut topology, TopologyChange::AddNode(new_node(2, Some("a"))));
     assert_eq!(topology.node(NodeId(2)).unwrap().state, NodeState::Joining);
     let node = NodeId(2);
     for state in [NodeState::Active, NodeState::Draining, NodeState::Active, NodeState::Draining] {
-        once(&mut topology, Change::SetNodeState { node, state });
+        once(&mut topology, TopologyChange::SetNodeState { node, state });
     }
-    once(&mut topology, Change::RemoveNode { node });
-    refused(&mut topology, Change::AddNode(new_node(2, None)), Error::NodeRemoved { node });
+    once(&mut topology, TopologyChange::RemoveNode { node });
+    refused(&mut topology, TopologyChange::AddNode(new_node(2, None)), Error::NodeRemoved { node });
     let state = NodeState::Active;
-    refused(&mut topology, Change::SetNodeState { node, state }, Error::NodeRemoved { node });
-    once(&mut topology, Change::AddNode(new_node(7, None)));
-    assert_eq!(topology.next_node(), NodeId(8));
+    refused(
+        &mut topology,
+        TopologyChange::SetNodeState { node, state },
+        Error::NodeRemoved { node },
+    );
+    once(&mut topology, TopologyChange::AddNode(new_node(7, None)));
+    assert_eq!(topology.next_node_id(), NodeId(8));
 }
 
 #[test]
 fn another_directory_with_the_same_id_is_refused() {
-    let mut topology = active(2, 3, &[None; 2]);
+    let mut topology = active_topology(2, 3, &[None; 2]);
     let wiped = NewNode { incarnation: Incarnation(1), ..new_node(2, None) };
     let error = Error::WrongIncarnation { node: NodeId(2) };
-    refused(&mut topology, Change::AddNode(wiped), error);
+    refused(&mut topology, TopologyChange::AddNode(wiped), error);
 }
 
 #[test]
 fn two_nodes_do_not_share_an_address() {
-    let mut topology = active(2, 3, &[None; 2]);
+    let mut topology = active_topology(2, 3, &[None; 2]);
     let taken = new_node(1, None);
     let error =
         |address: &Address| Error::AddressTaken { address: address.clone(), node: NodeId(1) };
@@ -86,23 +92,23 @@ fn two_nodes_do_not_share_an_address() {
         NewNode { peer: taken.peer.clone(), ..new_node(3, None) },
     ] {
         let address = if new.client == taken.client { &taken.client } else { &taken.peer };
-        refused(&mut topology, Change::AddNode(new.clone()), error(address));
+        refused(&mut topology, TopologyChange::AddNode(new.clone()), error(address));
         let NewNode { client, peer, .. } = new.clone();
         let node = NodeId(2);
-        let change = Change::SetAddresses { node, client, peer };
+        let change = TopologyChange::SetAddresses { node, client, peer };
         refused(&mut topology, change, error(address));
     }
     // The address of a gone node may be reused.
-    put(&mut topology, 2, NodeState::Gone);
+    set_node_state(&mut topology, 2, NodeState::Gone);
     let heir = NewNode { id: NodeId(3), incarnation: Incarnation(3), ..new_node(2, None) };
-    once(&mut topology, Change::AddNode(heir));
+    once(&mut topology, TopologyChange::AddNode(heir));
     // Once its address is reused, the gone node cannot return at that address.
-    assert!(topology.is_displaced(NodeId(2)));
+    assert!(topology.is_address_reused(NodeId(2)));
     let NewNode { client: address, .. } = new_node(2, None);
-    let back = Change::SetNodeState { node: NodeId(2), state: NodeState::Active };
+    let back = TopologyChange::SetNodeState { node: NodeId(2), state: NodeState::Active };
     refused(&mut topology, back.clone(), Error::AddressTaken { address, node: NodeId(3) });
     let NewNode { client, peer, .. } = new_node(20, None);
-    once(&mut topology, Change::SetAddresses { node: NodeId(2), client, peer });
+    once(&mut topology, TopologyChange::SetAddresses { node: NodeId(2), client, peer });
     once(&mut topology, back);
 }
 
@@ -110,7 +116,7 @@ fn two_nodes_do_not_share_an_address() {
 #[test]
 fn nodes_may_swap_their_addresses() {
     for same_client in [false, true] {
-        let mut topology = active(2, 3, &[None; 3]);
+        let mut topology = active_topology(2, 3, &[None; 3]);
         let first = new_node(1, None);
         let second = new_node(2, None);
         let place = |of: &NewNode, own: &NewNode| {
@@ -118,7 +124,7 @@ fn nodes_may_swap_their_addresses() {
             (client.clone(), of.peer.clone())
         };
         let (client, peer) = place(&second, &first);
-        once(&mut topology, Change::SetAddresses { node: NodeId(1), client, peer });
+        once(&mut topology, TopologyChange::SetAddresses { node: NodeId(1), client, peer });
         for (node, of, own) in [(1, &second, &first), (2, &first, &second)] {
             let node = topology.node(NodeId(node)).unwrap();
             assert_eq!((node.client.clone(), node.peer.clone()), place(of, own));
@@ -128,13 +134,13 @@ fn nodes_may_swap_their_addresses() {
 
 #[test]
 fn addresses_zones_and_settings() {
-    let mut topology = active(2, 3, &[None; 2]);
+    let mut topology = active_topology(2, 3, &[None; 2]);
     let node = NodeId(2);
     let NewNode { client, peer, .. } = new_node(20, None);
-    once(&mut topology, Change::SetAddresses { node, client, peer });
-    once(&mut topology, Change::SetZone { node, zone: Some(Zone::new("b").unwrap()) });
-    once(&mut topology, Change::SetReplicationFactor(ReplicationFactor::Five));
-    let set = |name: &str, value: Option<&str>| Change::SetSetting {
+    once(&mut topology, TopologyChange::SetAddresses { node, client, peer });
+    once(&mut topology, TopologyChange::SetZone { node, zone: Some(Zone::new("b").unwrap()) });
+    once(&mut topology, TopologyChange::SetReplicationFactor(ReplicationFactor::Five));
+    let set = |name: &str, value: Option<&str>| TopologyChange::SetSetting {
         name: name.to_owned(),
         value: value.map(str::to_owned),
     };
@@ -156,38 +162,38 @@ fn addresses_zones_and_settings() {
 
 #[test]
 fn the_number_of_nodes_is_limited() {
-    let mut topology = alone(1, 3);
+    let mut topology = single_node_topology(1, 3);
     let node = |id: u64| NewNode {
         client: Address::new("host", id as u16).unwrap(),
         peer: Address::new("host", 10_000 + id as u16).unwrap(),
         ..new_node(id, None)
     };
     for id in 2..=MAX_NODES as u64 {
-        topology.apply(&Change::AddNode(node(id))).unwrap();
+        topology.apply(&TopologyChange::AddNode(node(id))).unwrap();
     }
     let error = Error::TooManyNodes { count: MAX_NODES };
-    refused(&mut topology, Change::AddNode(node(5000)), error);
+    refused(&mut topology, TopologyChange::AddNode(node(5000)), error);
     assert_eq!(topology.validate(), Ok(()));
 }
 
 #[test]
 fn a_move_begins_and_ends() {
-    let mut topology = active(2, 3, &[None; 4]);
+    let mut topology = active_topology(2, 3, &[None; 4]);
     let grow = step(&[2, 3], &[]);
     once(&mut topology, begin(1, &grow));
     let group = topology.replicas(ShardId(1)).unwrap();
-    assert_eq!(group.voters, set(&[1]));
-    assert_eq!(group.learners().collect::<NodeSet>(), set(&[2, 3]));
-    assert_eq!(group.outcome(), set(&[1, 2, 3]));
+    assert_eq!(group.voters, node_set(&[1]));
+    assert_eq!(group.learners().collect::<NodeSet>(), node_set(&[2, 3]));
+    assert_eq!(group.target_voters(), node_set(&[1, 2, 3]));
     let node = NodeId(2);
-    put(&mut topology, 2, NodeState::Draining);
+    set_node_state(&mut topology, 2, NodeState::Draining);
     let error = Error::NodeInUse { node, shard: ShardId(1) };
-    refused(&mut topology, Change::RemoveNode { node }, error);
-    put(&mut topology, 2, NodeState::Active);
+    refused(&mut topology, TopologyChange::RemoveNode { node }, error);
+    set_node_state(&mut topology, 2, NodeState::Active);
     once(&mut topology, finish(1, &grow));
-    assert_eq!(topology.replicas(ShardId(1)).unwrap().voters, set(&[1, 2, 3]));
+    assert_eq!(topology.replicas(ShardId(1)).unwrap().voters, node_set(&[1, 2, 3]));
     // A caller that missed the reply may try to begin or abort the finished move.
-    assert_eq!(topology.apply(&begin(1, &grow)), Ok(Applied::Unchanged));
+    assert_eq!(topology.apply(&begin(1, &grow)), Ok(ApplyOutcome::Unchanged));
     refused(&mut topology, abort(1, &grow), Error::NoSuchMove { shard: ShardId(1) });
 
     let swap = step(&[4], &[1]);
@@ -196,15 +202,15 @@ fn a_move_begins_and_ends() {
     refused(&mut topology, finish(1, &step(&[4], &[2])), Error::NoSuchMove { shard: ShardId(1) });
     refused(&mut topology, abort(1, &step(&[4], &[2])), Error::NoSuchMove { shard: ShardId(1) });
     once(&mut topology, abort(1, &swap));
-    assert_eq!(topology.replicas(ShardId(1)).unwrap().voters, set(&[1, 2, 3]));
+    assert_eq!(topology.replicas(ShardId(1)).unwrap().voters, node_set(&[1, 2, 3]));
     refused(&mut topology, finish(1, &swap), Error::NoSuchMove { shard: ShardId(1) });
 }
 
 #[test]
 fn impossible_moves_are_refused() {
-    let mut topology = active(2, 3, &[None; 7]);
-    place(&mut topology, 1, &[1, 2, 3]);
-    put(&mut topology, 7, NodeState::Draining);
+    let mut topology = active_topology(2, 3, &[None; 7]);
+    place_replicas(&mut topology, 1, &[1, 2, 3]);
+    set_node_state(&mut topology, 7, NodeState::Draining);
     for impossible in [
         step(&[], &[]),
         step(&[4], &[5]),
@@ -219,7 +225,7 @@ fn impossible_moves_are_refused() {
         let refusal = topology.apply(&begin(1, &impossible));
         let as_wanted = matches!(refusal, Err(Error::ImpossibleMove { .. }));
         // A move whose result already holds succeeds without effect.
-        let is_so = impossible == step(&[3], &[]) || refusal == Ok(Applied::Unchanged);
+        let is_so = impossible == step(&[3], &[]) || refusal == Ok(ApplyOutcome::Unchanged);
         assert!(as_wanted || is_so, "{impossible:?}: {refusal:?}");
     }
     let error = Error::UnknownShard { shard: ShardId(3) };
@@ -228,9 +234,12 @@ fn impossible_moves_are_refused() {
 
 #[test]
 fn a_pinned_leader_must_have_a_vote() {
-    let mut topology = active(2, 3, &[None; 4]);
-    place(&mut topology, 1, &[1, 2, 3]);
-    let pin = |node: Option<u64>| Change::PinLeader { shard: ShardId(1), leader: node.map(NodeId) };
+    let mut topology = active_topology(2, 3, &[None; 4]);
+    place_replicas(&mut topology, 1, &[1, 2, 3]);
+    let pin = |node: Option<u64>| TopologyChange::PinLeader {
+        shard: ShardId(1),
+        leader: node.map(NodeId),
+    };
     once(&mut topology, pin(Some(2)));
     let error = Error::NotAVoter { shard: ShardId(1), node: NodeId(4) };
     refused(&mut topology, pin(Some(4)), error);
@@ -244,8 +253,8 @@ fn a_pinned_leader_must_have_a_vote() {
 
 #[test]
 fn the_voters_of_the_group_are_adopted() {
-    let mut topology = active(2, 3, &[None; 3]);
-    let adopt = |ids| Change::AdoptVoters { shard: ShardId(2), voters: set(ids) };
+    let mut topology = active_topology(2, 3, &[None; 3]);
+    let adopt = |ids| TopologyChange::AdoptVoters { shard: ShardId(2), voters: node_set(ids) };
     once(&mut topology, adopt(&[2, 3]));
     refused(&mut topology, adopt(&[9]), Error::UnknownNode { node: NodeId(9) });
     assert!(matches!(topology.apply(&adopt(&[])), Err(Error::ImpossibleMove { .. })));
@@ -255,7 +264,7 @@ fn the_voters_of_the_group_are_adopted() {
 
 #[test]
 fn broken_invariants_are_named() {
-    let good = active(2, 3, &[None; 3]);
+    let good = active_topology(2, 3, &[None; 3]);
     type Corruption = fn(&mut Topology);
     let broken: [(&str, Corruption); 10] = [
         ("epoch", |t| t.epoch = Epoch(0)),
@@ -263,13 +272,13 @@ fn broken_invariants_are_named() {
         ("yet to be named", |t| t.next_node = NodeId(3)),
         ("a group for each shard", |t| _ = t.groups.remove(&ShardId(2))),
         ("a group for each shard", |t| {
-            t.shards = crate::Sharding::Growing(t.shards.most()).first()
+            t.shards = crate::Sharding::Growing(t.shards.max_shards()).initial_map()
         }),
         ("no voter", |t| t.groups.get_mut(&ShardId(1)).unwrap().voters.clear()),
-        ("unknown node", |t| t.groups.get_mut(&ShardId(1)).unwrap().voters = set(&[9])),
+        ("unknown node", |t| t.groups.get_mut(&ShardId(1)).unwrap().voters = node_set(&[9])),
         ("led by", |t| t.groups.get_mut(&ShardId(1)).unwrap().pinned = Some(NodeId(3))),
         ("moves nothing", |t| {
-            t.groups.get_mut(&ShardId(1)).unwrap().running = Some(Move::default())
+            t.groups.get_mut(&ShardId(1)).unwrap().running = Some(ReplicaMove::default())
         }),
         ("peer address", |t| {
             let peer = t.nodes[&NodeId(1)].peer.clone();
@@ -289,18 +298,18 @@ proptest! {
     /// effect, and the epoch counts the effective ones.
     #[test]
     fn any_changes(changes in proptest::collection::vec(crate::testing::any_change(), 0..60)) {
-        let mut topology = active(3, 3, &[None; 4]);
+        let mut topology = active_topology(3, 3, &[None; 4]);
         for change in changes {
             let before = topology.clone();
             match topology.apply(&change) {
-                Ok(Applied::Changed) => {
+                Ok(ApplyOutcome::Changed) => {
                     prop_assert_eq!(topology.epoch().0, before.epoch().0 + 1);
                     let after = topology.clone();
-                    prop_assert_eq!(topology.apply(&change), Ok(Applied::Unchanged));
+                    prop_assert_eq!(topology.apply(&change), Ok(ApplyOutcome::Unchanged));
                     prop_assert_eq!(&topology, &after);
                     prop_assert_eq!(Topology::decode(&topology.encode()), Ok(after));
                 }
-                Ok(Applied::Unchanged) | Err(_) => prop_assert_eq!(&topology, &before),
+                Ok(ApplyOutcome::Unchanged) | Err(_) => prop_assert_eq!(&topology, &before),
             }
             prop_assert_eq!(topology.validate(), Ok(()));
         }

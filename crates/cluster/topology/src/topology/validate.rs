@@ -60,7 +60,7 @@ impl Topology {
         let ensure = |holds, what: &str| require(holds, || format!("shard {shard} {what}"));
         ensure(!group.voters.is_empty(), "has no voter")?;
         ensure(
-            group.holders().all(|id| self.nodes.contains_key(&id)),
+            group.replica_nodes().all(|id| self.nodes.contains_key(&id)),
             "has a replica on an unknown node",
         )?;
         ensure(
@@ -71,7 +71,7 @@ impl Topology {
         ensure(!(running.add.is_empty() && running.remove.is_empty()), "moves nothing")?;
         ensure(running.add.is_disjoint(&group.voters), "adds a voter that it has")?;
         ensure(running.remove.is_subset(&group.voters), "removes a voter that it lacks")?;
-        ensure(!group.outcome().is_empty(), "removes all its voters")
+        ensure(!group.target_voters().is_empty(), "removes all its voters")
     }
 }
 

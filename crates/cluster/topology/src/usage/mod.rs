@@ -18,10 +18,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use crate::node::NodeState;
-use crate::placement::weights::{Quantity, WHOLE, Weights};
+use crate::placement::weights::{BalanceMetric, TOTAL_WEIGHT, Weights};
 use crate::shard_map::ShardMap;
 use crate::shards::ShardId;
-use crate::topology::{Change, Topology};
+use crate::topology::{Topology, TopologyChange};
 
 /// A shard whose load is below the mean node load divided by this number is small enough for leader
 /// balancing, and is not split for load.
@@ -29,7 +29,7 @@ const PARTS_OF_A_NODE: u64 = 4;
 
 /// A measurement of a shard, in bytes or in commands per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Measure {
+pub struct Measurement {
     pub total: u64,
     /// The portion of the total that falls in the heaviest slot range, which splitting cannot
     /// reduce.
@@ -38,7 +38,7 @@ pub struct Measure {
     pub error: u64,
 }
 
-impl Measure {
+impl Measurement {
     /// Returns whether the measurement exceeds `limit` and is spread out enough for a split to
     /// help.
     fn exceeds(self, limit: u64) -> bool {
@@ -52,8 +52,8 @@ pub struct Usage {
     /// The number of slot ranges that the shard had when it was measured. A later split invalidates
     /// the measurement.
     pub width: u16,
-    pub bytes: Option<Measure>,
-    pub load: Option<Measure>,
+    pub bytes: Option<Measurement>,
+    pub load: Option<Measurement>,
 }
 
 /// One sample of the usage of all reporting shards.
@@ -93,7 +93,7 @@ impl UsageHistory {
 
     /// Returns the shards that should be split, because they are too large in `now` or were too
     /// busy in every recent sample.
-    pub fn outgrown(
+    pub fn shards_to_split(
         &self,
         topology: &Topology,
         now: &Usages,
@@ -105,11 +105,11 @@ impl UsageHistory {
         let nodes = topology.nodes_in(NodeState::Active).len().max(1) as u64;
         let load_limit = limits.load.map(|limit| limit.max(load / nodes / PARTS_OF_A_NODE));
         let is_large = |shard| {
-            let bytes = measure(now, &map, shard, Quantity::Bytes);
+            let bytes = measure(now, &map, shard, BalanceMetric::Bytes);
             bytes.zip(limits.bytes).is_some_and(|(bytes, limit)| bytes.exceeds(limit))
         };
         let is_busy = |shard| {
-            let loads = self.series(&map, shard, Quantity::Load).zip(load_limit);
+            let loads = self.series(&map, shard, BalanceMetric::Load).zip(load_limit);
             loads.is_some_and(|(loads, limit)| loads.iter().all(|it| it.exceeds(limit)))
         };
         map.shards().filter(|&shard| is_large(shard) || is_busy(shard)).collect()
@@ -117,11 +117,15 @@ impl UsageHistory {
 
     /// Returns a change that updates the placement weights if some shard's samples are all well
     /// above, or all well below, its recorded weight.
-    pub fn revision(&self, topology: &Topology, quantity: Quantity) -> Option<Change> {
+    pub fn revised_weights(
+        &self,
+        topology: &Topology,
+        quantity: BalanceMetric,
+    ) -> Option<TopologyChange> {
         let map = topology.shards();
-        let mut weights = Weights::recorded(topology, quantity);
-        let even = Weights::even(map);
-        let mean = WHOLE / map.count() as u64;
+        let mut weights = Weights::from_topology(topology, quantity);
+        let even = Weights::uniform(map);
+        let mean = TOTAL_WEIGHT / map.count() as u64;
         let is_far = |share: &Share, weight: u64| {
             let tolerance = weight.max(mean) * tolerated_percent(quantity) / 100;
             share.weight.abs_diff(weight) > tolerance.max(share.error)
@@ -129,14 +133,14 @@ impl UsageHistory {
         let mut is_outdated = false;
         for (shard, mut shares) in self.shares(&map, &weights, quantity) {
             shares.sort_unstable();
-            let old = weights.of(shard);
+            let old = weights.weight_of(shard);
             let median = shares[Self::SAMPLES / 2];
             let agrees = |it: &Share| (it.weight > old) == (median.weight > old);
             is_outdated |= shares.iter().all(|it| is_far(it, old) && agrees(it));
-            let is_uneven = is_far(&median, even.of(shard));
-            weights.set(shard, if is_uneven { median.weight } else { even.of(shard) });
+            let is_uneven = is_far(&median, even.weight_of(shard));
+            weights.set(shard, if is_uneven { median.weight } else { even.weight_of(shard) });
         }
-        is_outdated.then(|| weights.change(map, quantity))
+        is_outdated.then(|| weights.to_topology_change(map, quantity))
     }
 
     /// Converts the samples to weights for the shards that appear in every sample. These shards
@@ -145,16 +149,17 @@ impl UsageHistory {
         &self,
         map: &ShardMap,
         recorded: &Weights,
-        quantity: Quantity,
+        quantity: BalanceMetric,
     ) -> Vec<(ShardId, Series<Share>)> {
         let mut measured = Vec::new();
-        let mut left = WHOLE;
+        let mut left = TOTAL_WEIGHT;
         for shard in map.shards() {
-            let base = base(quantity) * f64::from(map.width(shard)) / f64::from(map.most().get());
-            let amounts = |it: Measure| (it.total as f64 + base, it.error as f64);
+            let base = base(quantity) * f64::from(map.range_count(shard))
+                / f64::from(map.max_shards().get());
+            let amounts = |it: Measurement| (it.total as f64 + base, it.error as f64);
             match self.series(map, shard, quantity) {
                 Some(series) => measured.push((shard, series.map(amounts))),
-                None => left = left.saturating_sub(recorded.of(shard)),
+                None => left = left.saturating_sub(recorded.weight_of(shard)),
             }
         }
         let sums: Series<f64> =
@@ -167,7 +172,12 @@ impl UsageHistory {
         measured.into_iter().map(|(shard, series)| (shard, shares(series))).collect()
     }
 
-    fn series(&self, map: &ShardMap, shard: ShardId, of: Quantity) -> Option<Series<Measure>> {
+    fn series(
+        &self,
+        map: &ShardMap,
+        shard: ShardId,
+        of: BalanceMetric,
+    ) -> Option<Series<Measurement>> {
         let mut series = Series::default();
         for (sample, place) in series.iter_mut().enumerate() {
             *place = measure(self.0.get(sample)?, map, shard, of)?;
@@ -176,26 +186,31 @@ impl UsageHistory {
     }
 }
 
-fn measure(usages: &Usages, map: &ShardMap, shard: ShardId, of: Quantity) -> Option<Measure> {
-    let usage = usages.get(&shard).filter(|usage| usage.width == map.width(shard))?;
+fn measure(
+    usages: &Usages,
+    map: &ShardMap,
+    shard: ShardId,
+    of: BalanceMetric,
+) -> Option<Measurement> {
+    let usage = usages.get(&shard).filter(|usage| usage.width == map.range_count(shard))?;
     match of {
-        Quantity::Bytes => usage.bytes,
-        Quantity::Load => usage.load,
+        BalanceMetric::Bytes => usage.bytes,
+        BalanceMetric::Load => usage.load,
     }
 }
 
 /// Returns a baseline amount that is spread evenly over all slots, so that a nearly empty or idle
 /// cluster is balanced by slot count.
-fn base(quantity: Quantity) -> f64 {
+fn base(quantity: BalanceMetric) -> f64 {
     match quantity {
-        Quantity::Bytes => 1e6,
-        Quantity::Load => 200.0,
+        BalanceMetric::Bytes => 1e6,
+        BalanceMetric::Load => 200.0,
     }
 }
 
-fn tolerated_percent(quantity: Quantity) -> u64 {
+fn tolerated_percent(quantity: BalanceMetric) -> u64 {
     match quantity {
-        Quantity::Bytes => 10,
-        Quantity::Load => 20,
+        BalanceMetric::Bytes => 10,
+        BalanceMetric::Load => 20,
     }
 }

@@ -1,38 +1,43 @@
 //! Tests that data and load end up evenly distributed across nodes.
 
 use aryavarth_topology::{
-    Change, Measure, NodeId, NodeState, Quantity, ShardId, Step, Usage, UsageHistory, Zone,
+    BalanceMetric, Measurement, NodeId, NodeState, ReconcileStep, ShardId, TopologyChange, Usage,
+    UsageHistory, Zone,
 };
 use proptest::prelude::*;
 
-use crate::world::{Fate, World};
+use crate::world::{ClusterModel, StepDelivery};
 
 const NO_ZONE: u8 = 9;
 
 /// Returns the ratio of the busiest node's data or load to the mean.
-fn imbalance(world: &World, quantity: Quantity, amount: impl Fn(ShardId) -> u64) -> f64 {
+fn imbalance(
+    world: &ClusterModel,
+    quantity: BalanceMetric,
+    amount: impl Fn(ShardId) -> u64,
+) -> f64 {
     let topology = world.topology();
     let has = |node, shard| match quantity {
-        Quantity::Bytes => topology.replicas(shard).unwrap().voters.contains(&node),
-        Quantity::Load => world.leader(shard) == Some(node),
+        BalanceMetric::Bytes => topology.replicas(shard).unwrap().voters.contains(&node),
+        BalanceMetric::Load => world.leader(shard) == Some(node),
     };
     let sum = |node| topology.shards().shards().filter(|it| has(node, *it)).map(&amount).sum();
     let sums: Vec<u64> = topology.nodes_in(NodeState::Active).into_iter().map(sum).collect();
     (sums.iter().max().unwrap() * sums.len() as u64) as f64 / sums.iter().sum::<u64>() as f64
 }
 
-fn assert_even(world: &mut World, quantities: &[Quantity]) {
+fn assert_even(world: &mut ClusterModel, quantities: &[BalanceMetric]) {
     world.converge();
     let map = world.topology().shards();
     let nodes = world.topology().nodes().len();
     for &quantity in quantities {
-        let ratio = imbalance(world, quantity, |shard| map.width(shard).into());
+        let ratio = imbalance(world, quantity, |shard| map.range_count(shard).into());
         assert!(ratio <= 1.2, "{quantity:?} on {nodes} nodes: {ratio}, shards {map:?}");
     }
 }
 
-fn grown(zones: &[u8]) -> World {
-    let mut world = World::growing(1024, 3);
+fn grown(zones: &[u8]) -> ClusterModel {
+    let mut world = ClusterModel::with_auto_split(1024, 3);
     zones.iter().for_each(|zone| world.join(*zone));
     world.converge();
     world
@@ -42,16 +47,16 @@ fn grown(zones: &[u8]) -> World {
 fn three_to_twelve_hosts_have_even_shares_as_they_come_and_go() {
     // Older clusters have 64 ranges.
     for (ranges, factor) in [(1024, 3), (1024, 1), (64, 3)] {
-        let mut world = World::growing(ranges, factor);
+        let mut world = ClusterModel::with_auto_split(ranges, factor);
         world.join(NO_ZONE);
         world.converge();
         for _ in 3..=12 {
             world.join(NO_ZONE);
-            assert_even(&mut world, &Quantity::ALL);
+            assert_even(&mut world, &BalanceMetric::ALL);
         }
         for which in 3..12 {
-            world.put(which, NodeState::Draining);
-            assert_even(&mut world, &Quantity::ALL);
+            world.set_node_state(which, NodeState::Draining);
+            assert_even(&mut world, &BalanceMetric::ALL);
         }
     }
 }
@@ -59,29 +64,32 @@ fn three_to_twelve_hosts_have_even_shares_as_they_come_and_go() {
 #[test]
 fn hosts_in_three_zones_have_even_shares() {
     let mut world = grown(&[1]);
-    world.log(&Change::SetZone { node: NodeId(1), zone: Zone::new("a").ok() });
+    world.log(&TopologyChange::SetZone { node: NodeId(1), zone: Zone::new("a").ok() });
     for hosts in 3..=12 {
         world.join((hosts - 1) % 3);
         // Data is balanced only when the zones have equally many hosts, because each zone holds a
         // full copy.
-        assert_even(&mut world, if hosts % 3 == 0 { &Quantity::ALL } else { &[Quantity::Load] });
+        assert_even(
+            &mut world,
+            if hosts % 3 == 0 { &BalanceMetric::ALL } else { &[BalanceMetric::Load] },
+        );
     }
 }
 
 #[test]
 fn each_shard_stays_in_three_zones_while_many_hosts_come_or_go() {
     let mut world = grown(&[1, 2]);
-    world.log(&Change::SetZone { node: NodeId(1), zone: Zone::new("a").ok() });
-    let converge = |world: &mut World| {
+    world.log(&TopologyChange::SetZone { node: NodeId(1), zone: Zone::new("a").ok() });
+    let converge = |world: &mut ClusterModel| {
         for step in world.converge() {
-            if let Step::ChangeVoters { voters, .. } = &step {
+            if let ReconcileStep::ChangeVoters { voters, .. } = &step {
                 assert!((0..3).all(|zone| voters.iter().any(|it| it.0 % 3 == zone)), "{step:?}");
             }
         }
     };
     (3..12).for_each(|host| world.join(host % 3));
     converge(&mut world);
-    (0..6).for_each(|which| world.put(which, NodeState::Draining));
+    (0..6).for_each(|which| world.set_node_state(which, NodeState::Draining));
     converge(&mut world);
 }
 
@@ -93,7 +101,7 @@ fn a_new_host_gets_its_share_with_few_other_copies() {
         let steps = world.converge();
         let map = world.topology().shards();
         let copied = steps.iter().map(|step| match step {
-            Step::AddLearner { shard, .. } => map.width(*shard),
+            ReconcileStep::AddLearner { shard, .. } => map.range_count(*shard),
             _ => 0,
         });
         let copied = copied.sum::<u16>();
@@ -104,7 +112,7 @@ fn a_new_host_gets_its_share_with_few_other_copies() {
 
 #[test]
 fn replicas_follow_the_bytes_and_leaders_the_load() {
-    for quantity in Quantity::ALL {
+    for quantity in BalanceMetric::ALL {
         let mut world = grown(&[NO_ZONE; 5]);
         let map = world.topology().shards();
         let heavy: Vec<_> =
@@ -112,16 +120,16 @@ fn replicas_follow_the_bytes_and_leaders_the_load() {
         let amount = |shard| if heavy.contains(&shard) { 4 << 30 } else { 1 << 30 };
         assert!(imbalance(&world, quantity, amount) > 1.3);
         let usage = |shard| {
-            let measure = Some(Measure { total: amount(shard), ..Measure::default() });
-            (shard, Usage { width: map.width(shard), bytes: measure, load: measure })
+            let measure = Some(Measurement { total: amount(shard), ..Measurement::default() });
+            (shard, Usage { width: map.range_count(shard), bytes: measure, load: measure })
         };
         let mut history = UsageHistory::default();
         (0..UsageHistory::SAMPLES).for_each(|_| history.add(map.shards().map(usage).collect()));
-        world.log(&history.revision(world.topology(), quantity).unwrap());
+        world.log(&history.revised_weights(world.topology(), quantity).unwrap());
         world.converge();
         let ratio = imbalance(&world, quantity, amount);
         assert!(ratio <= 1.2, "{quantity:?}: {ratio}, {heavy:?} of {:?}", world.topology());
-        assert_eq!(history.revision(world.topology(), quantity), None);
+        assert_eq!(history.revised_weights(world.topology(), quantity), None);
     }
 }
 
@@ -129,8 +137,8 @@ fn replicas_follow_the_bytes_and_leaders_the_load() {
 fn the_preferred_zone_leads_while_it_can() {
     // There are more zones than replicas. Nodes 2 and 3 are in zone a.
     let mut world = grown(&[0, 0, 1, 1, 2, 2, NO_ZONE]);
-    world.log(&Change::set_leader_zone(Zone::new("a").ok().as_ref()));
-    let led = |world: &mut World| {
+    world.log(&TopologyChange::set_leader_zone(Zone::new("a").ok().as_ref()));
+    let led = |world: &mut ClusterModel| {
         world.converge();
         let shards = world.topology().shards().shards();
         [2, 3].map(|id| shards.clone().filter(|it| world.leader(*it) == Some(NodeId(id))).count())
@@ -142,10 +150,10 @@ fn the_preferred_zone_leads_while_it_can() {
     assert_eq!(led(&mut world), [12, 12]);
     let voters = &world.topology().replicas(ShardId(1)).unwrap().voters;
     let leader = voters.last().copied();
-    world.log(&Change::PinLeader { shard: ShardId(1), leader });
+    world.log(&TopologyChange::PinLeader { shard: ShardId(1), leader });
     assert_eq!(led(&mut world).iter().sum::<usize>(), 23, "a pin counts more");
-    world.log(&Change::set_leader_zone(None));
-    assert_even(&mut world, &Quantity::ALL);
+    world.log(&TopologyChange::set_leader_zone(None));
+    assert_even(&mut world, &BalanceMetric::ALL);
 }
 
 /// Simulates large shards that are blocked, for example by pending splits. A move that does not
@@ -153,23 +161,27 @@ fn the_preferred_zone_leads_while_it_can() {
 #[test]
 fn each_move_improves_the_balance_while_the_larger_shards_cannot_move() {
     for small in [6, 10, 14, 18] {
-        let mut world = World::new(24, 3);
+        let mut world = ClusterModel::new(24, 3);
         let weight = |shard: u16| shard % 2 * 100 + if shard <= small { 200 } else { 500 };
         let weigh = |shard| format!("{shard}:{}", weight(shard));
         let value = Some((1..=24).map(weigh).collect::<Vec<_>>().join(" "));
-        world.log(&Change::SetSetting { name: Quantity::Bytes.setting().to_owned(), value });
+        world.log(&TopologyChange::SetSetting {
+            name: BalanceMetric::Bytes.setting_name().to_owned(),
+            value,
+        });
         (0..6).for_each(|_| world.join(NO_ZONE));
         world.converge();
         (0..5).for_each(|_| world.join(NO_ZONE));
         world.unreported = (small + 1..=24).map(ShardId).collect();
         let mut topology = world.topology().clone();
         for step in world.converge() {
-            let Step::Log(change) = step else { continue };
+            let ReconcileStep::Log(change) = step else { continue };
             let share = |node| -> u16 {
-                let held = topology.groups().skip(1).filter(|(_, it)| it.outcome().contains(node));
+                let held =
+                    topology.groups().skip(1).filter(|(_, it)| it.target_voters().contains(node));
                 held.map(|(shard, _)| weight(shard.0)).sum()
             };
-            if let Change::BeginMove { shard, step } = &change
+            if let TopologyChange::BeginMove { shard, step } = &change
                 && let Some((new, old)) = step.add.first().zip(step.remove.first())
             {
                 assert!(share(new) + weight(shard.0) < share(old), "{small}: {change:?}");
@@ -178,7 +190,7 @@ fn each_move_improves_the_balance_while_the_larger_shards_cannot_move() {
         }
         world.unreported.clear();
         world.converge();
-        world.assert_as_wanted();
+        world.assert_converged();
     }
 }
 
@@ -190,18 +202,18 @@ proptest! {
         pauses in proptest::collection::vec(prop_oneof![0..10, 0..200], 2..12),
         elections in proptest::collection::vec(any::<(u8, u8)>(), 0..60),
     ) {
-        let mut world = World::growing(1024, 3);
+        let mut world = ClusterModel::with_auto_split(1024, 3);
         for steps in pauses {
             world.join(NO_ZONE);
             for _ in 0..steps {
-                if world.step(Fate::Done).is_none() {
+                if world.step(StepDelivery::Done).is_none() {
                     world.tick();
                 }
             }
         }
-        assert_even(&mut world, &Quantity::ALL);
+        assert_even(&mut world, &BalanceMetric::ALL);
         elections.into_iter().for_each(|(group, node)| world.elect(group, node));
-        assert_even(&mut world, &Quantity::ALL);
+        assert_even(&mut world, &BalanceMetric::ALL);
     }
 
     #[test]
@@ -209,14 +221,14 @@ proptest! {
         zones in proptest::collection::vec(0..4_u8, 3..8),
         roots in proptest::collection::vec(1..60_u32, 16),
     ) {
-        let mut world = World::new(16, 3);
+        let mut world = ClusterModel::new(16, 3);
         let pairs = (1..).zip(roots).map(|(shard, root)| format!("{shard}:{}", root.pow(3)));
         let value = Some(pairs.collect::<Vec<_>>().join(" "));
-        for name in Quantity::ALL.map(|it| it.setting().to_owned()) {
-            world.log(&Change::SetSetting { name, value: value.clone() });
+        for name in BalanceMetric::ALL.map(|it| it.setting_name().to_owned()) {
+            world.log(&TopologyChange::SetSetting { name, value: value.clone() });
         }
         zones.into_iter().for_each(|zone| world.join(zone));
         world.converge();
-        world.assert_as_wanted();
+        world.assert_converged();
     }
 }

@@ -6,10 +6,12 @@
 mod balance;
 mod world;
 
-use aryavarth_topology::{Change, NodeId, NodeState, ReplicationFactor, ShardId, Step};
+use aryavarth_topology::{
+    NodeId, NodeState, ReconcileStep, ReplicationFactor, ShardId, TopologyChange,
+};
 use proptest::prelude::*;
 
-use world::{Fate, World};
+use world::{ClusterModel, StepDelivery};
 
 /// A randomly generated event in the life of the model cluster.
 #[derive(Clone, Debug)]
@@ -26,16 +28,16 @@ enum Event {
     Pin(u8, u8),
     /// Runs one reconciler step per element, which says whether that step is executed, lost or
     /// repeated.
-    Steps(Vec<Fate>),
+    Steps(Vec<StepDelivery>),
     /// Advances time, which lets copies complete and membership changes commit.
     Tick,
 }
 
 fn any_event() -> impl Strategy<Value = Event> {
     let fate = prop_oneof![
-        6 => Just(Fate::Done),
-        1 => Just(Fate::Lost),
-        1 => Just(Fate::DoneTwice),
+        6 => Just(StepDelivery::Done),
+        1 => Just(StepDelivery::Lost),
+        1 => Just(StepDelivery::DoneTwice),
     ];
     prop_oneof![
         2 => (0..4_u8).prop_map(Event::Join),
@@ -53,19 +55,18 @@ fn any_event() -> impl Strategy<Value = Event> {
     ]
 }
 
-fn happen(world: &mut World, event: &Event) {
+fn apply_event(world: &mut ClusterModel, event: &Event) {
     match event {
         Event::Join(zone) => world.join(*zone),
-        Event::Drain(which) => world.put(*which, NodeState::Draining),
+        Event::Drain(which) => world.set_node_state(*which, NodeState::Draining),
         Event::ForceDrain(which) => world.force_drain(*which),
-        Event::Undrain(which) => world.put(*which, NodeState::Active),
-        Event::Die(which) => world.die(*which),
+        Event::Undrain(which) => world.set_node_state(*which, NodeState::Active),
+        Event::Die(which) => world.kill_node(*which),
         Event::Pause(which) => world.pause(*which),
         Event::Resume(which) => world.resume(*which),
         Event::Elect(group, node) => world.elect(*group, *node),
-        Event::Factor(factor) => {
-            world.log(&Change::SetReplicationFactor(ReplicationFactor::new(*factor).unwrap()))
-        }
+        Event::Factor(factor) => world
+            .log(&TopologyChange::SetReplicationFactor(ReplicationFactor::new(*factor).unwrap())),
         Event::Pin(group, node) => world.pin(*group, *node),
         Event::Steps(fates) => fates.iter().for_each(|fate| {
             world.step(*fate);
@@ -75,11 +76,11 @@ fn happen(world: &mut World, event: &Event) {
 }
 
 /// Applies `events`, lets the cluster converge, and asserts that it reaches the desired placement.
-fn lives_through(mut world: World, events: &[Event]) -> World {
-    events.iter().for_each(|event| happen(&mut world, event));
+fn run_to_convergence(mut world: ClusterModel, events: &[Event]) -> ClusterModel {
+    events.iter().for_each(|event| apply_event(&mut world, event));
     world.resume_all();
     world.converge();
-    world.assert_as_wanted();
+    world.assert_converged();
     world
 }
 
@@ -89,36 +90,36 @@ proptest! {
     /// Despite arbitrary interruptions and concurrent events, every reconciler step obeys the
     /// model's safety rules, and the cluster converges once the events stop.
     #[test]
-    fn any_cluster_comes_to_what_is_wanted(
+    fn any_cluster_converges(
         shards in 1..7_u16,
         factor in prop_oneof![Just(1), Just(3), Just(5)],
         events in proptest::collection::vec(any_event(), 0..60),
     ) {
-        lives_through(World::new(shards, factor), &events);
+        run_to_convergence(ClusterModel::new(shards, factor), &events);
     }
 
     /// A cluster that adds shards by splitting converges safely after any sequence of events.
     #[test]
-    fn any_cluster_that_grows_comes_to_what_is_wanted(
+    fn any_growing_cluster_converges(
         most in 1..9_u16,
         factor in prop_oneof![Just(1), Just(3), Just(5)],
         events in proptest::collection::vec(any_event(), 0..60),
     ) {
-        lives_through(World::growing(most, factor), &events).assert_grown();
+        run_to_convergence(ClusterModel::with_auto_split(most, factor), &events).assert_grown();
     }
 
     /// A cluster that starts fully replicated, and so has replicas to lose, converges safely after
     /// any sequence of events.
     #[test]
-    fn any_complete_cluster_comes_to_what_is_wanted(
+    fn any_fully_replicated_cluster_converges(
         nodes in 3..7_u8,
         factor in prop_oneof![Just(3), Just(5)],
         events in proptest::collection::vec(any_event(), 0..30),
     ) {
-        let mut world = World::new(2, factor);
+        let mut world = ClusterModel::new(2, factor);
         (1..nodes).for_each(|_| world.join(9));
         world.converge();
-        lives_through(world, &events);
+        run_to_convergence(world, &events);
     }
 
     /// Without interference, the reconciler copies little more than the placement requires, and
@@ -133,32 +134,32 @@ proptest! {
         draining in 0..3_u8,
         dying in 0..2_u8,
     ) {
-        let mut world = World::new(shards, factor);
+        let mut world = ClusterModel::new(shards, factor);
         (1..start).for_each(|_| world.join(9));
         world.converge();
         (0..joining).for_each(|_| world.join(9));
-        (0..draining).for_each(|which| world.put(which, NodeState::Draining));
-        (0..dying).for_each(|which| world.die(which + draining));
-        world.greet();
-        let copies = world.copies_wanted();
+        (0..draining).for_each(|which| world.set_node_state(which, NodeState::Draining));
+        (0..dying).for_each(|which| world.kill_node(which + draining));
+        world.apply_node_state_changes();
+        let copies = world.desired_replica_count();
         let groups = world.groups_to_change();
         let steps = world.converge();
-        world.assert_as_wanted();
-        let count = |is: fn(&Step) -> bool| steps.iter().filter(|step| is(step)).count();
-        let moves = count(|step| matches!(step, Step::Log(Change::BeginMove { .. })));
+        world.assert_converged();
+        let count = |is: fn(&ReconcileStep) -> bool| steps.iter().filter(|step| is(step)).count();
+        let moves = count(|step| matches!(step, ReconcileStep::Log(TopologyChange::BeginMove { .. })));
         // Allow a few extra copies, because the desired placement is recomputed as moves finish.
-        let copied = count(|step| matches!(step, Step::AddLearner { .. }));
+        let copied = count(|step| matches!(step, ReconcileStep::AddLearner { .. }));
         prop_assert!(copied <= copies + 1 + copies / 4, "{copied} copies for {copies}");
         prop_assert!(moves <= copied + groups, "{moves} moves for {copied} copies");
-        prop_assert_eq!(count(|step| matches!(step, Step::Log(Change::FinishMove { .. }))), moves);
-        prop_assert_eq!(count(|step| matches!(step, Step::RemoveLearner { .. })), 0);
-        prop_assert_eq!(count(|step| matches!(step, Step::Log(Change::AbortMove { .. }))), 0);
+        prop_assert_eq!(count(|step| matches!(step, ReconcileStep::Log(TopologyChange::FinishMove { .. }))), moves);
+        prop_assert_eq!(count(|step| matches!(step, ReconcileStep::RemoveLearner { .. })), 0);
+        prop_assert_eq!(count(|step| matches!(step, ReconcileStep::Log(TopologyChange::AbortMove { .. }))), 0);
         // A move needs one membership change, or two if it replaces the only voter.
-        let changes = count(|step| matches!(step, Step::ChangeVoters { .. }));
+        let changes = count(|step| matches!(step, ReconcileStep::ChangeVoters { .. }));
         prop_assert!(changes <= 2 * moves, "{changes} changes of voters for {moves} moves");
         // Leadership is transferred when a leader is moved away, plus up to twice per group for
         // balancing.
-        let transfers = count(|step| matches!(step, Step::TransferLeader { .. }));
+        let transfers = count(|step| matches!(step, ReconcileStep::TransferLeader { .. }));
         let bound = moves + 2 * (usize::from(shards) + 1);
         prop_assert!(transfers <= bound, "{transfers} transfers");
     }
@@ -166,50 +167,50 @@ proptest! {
 
 #[test]
 fn a_cluster_of_one_grows_to_nine_by_joining_alone() {
-    let mut world = World::new(16, 3);
+    let mut world = ClusterModel::new(16, 3);
     for nodes in 2..=9 {
         world.join(9);
         world.converge();
-        world.assert_as_wanted();
+        world.assert_converged();
         assert_eq!(world.topology().nodes().len(), nodes);
-        assert!(world.leaders_spread() <= 1 || nodes == 2);
+        assert!(world.leader_imbalance() <= 1 || nodes == 2);
     }
 }
 
 #[test]
 fn three_nodes_are_replaced_one_by_one() {
-    let mut world = World::new(8, 3);
+    let mut world = ClusterModel::new(8, 3);
     (0..5).for_each(|_| world.join(9));
     world.converge();
     for node in 1..=3 {
-        world.log(&Change::SetNodeState { node: NodeId(node), state: NodeState::Draining });
-        world.log(&Change::note_leaving(NodeId(node)));
+        world.log(&TopologyChange::SetNodeState { node: NodeId(node), state: NodeState::Draining });
+        world.log(&TopologyChange::request_removal(NodeId(node)));
         world.converge();
-        world.assert_as_wanted();
+        world.assert_converged();
         assert!(world.topology().node(NodeId(node)).is_none(), "it was emptied and removed");
     }
 }
 
 #[test]
 fn a_dead_node_is_replaced_by_a_spare_one() {
-    let mut world = World::new(8, 3);
+    let mut world = ClusterModel::new(8, 3);
     (0..3).for_each(|_| world.join(9));
     world.converge();
-    world.die(1);
+    world.kill_node(1);
     world.converge();
-    world.assert_as_wanted();
+    world.assert_converged();
     assert!(world.topology().node(NodeId(2)).is_none());
     assert!(world.topology().groups().all(|(_, group)| group.voters.len() == 3));
 }
 
 #[test]
 fn a_pinned_leader_leads() {
-    let mut world = World::new(4, 3);
+    let mut world = ClusterModel::new(4, 3);
     (0..2).for_each(|_| world.join(9));
     world.converge();
     for shard in 1..=4 {
         let leader = Some(NodeId(3));
-        world.log(&Change::PinLeader { shard: ShardId(shard), leader });
+        world.log(&TopologyChange::PinLeader { shard: ShardId(shard), leader });
     }
     world.converge();
     assert!((1..=4).all(|shard| world.leader(ShardId(shard)) == Some(NodeId(3))));

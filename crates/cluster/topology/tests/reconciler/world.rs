@@ -7,18 +7,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use aryavarth_topology::{
-    Applied, Change, ClusterId, Incarnation, Limits, META_GROUP, Membership, NewNode, NodeId,
-    NodeSet, NodeState, Observed, Reachability, ReplicationFactor, ShardCount, ShardId,
-    ShardObservation, Sharding, Step, Topology, Zone, next_step, wanted,
+    ApplyOutcome, ClusterId, Incarnation, META_GROUP, Membership, NewNode, NodeId, NodeSet,
+    NodeState, ObservedCluster, Reachability, ReconcileLimits, ReconcileStep, ReplicationFactor,
+    ShardCount, ShardId, ShardObservation, Sharding, Topology, TopologyChange, Zone,
+    desired_placement, next_step,
 };
 
-const LIMITS: Limits = Limits { copies_per_node: 2 };
+const LIMITS: ReconcileLimits = ReconcileLimits { copies_per_node: 2 };
 /// Number of ticks that it takes to copy a replica.
 const COPYING: u8 = 3;
 
 /// Whether a reconciler step is executed once, lost or repeated.
 #[derive(Clone, Copy, Debug)]
-pub enum Fate {
+pub enum StepDelivery {
     Done,
     /// The coordinator crashes before executing the step.
     Lost,
@@ -48,7 +49,7 @@ struct Group {
     split_off: BTreeSet<ShardId>,
 }
 
-pub struct World {
+pub struct ClusterModel {
     topology: Topology,
     lives: BTreeMap<NodeId, Life>,
     groups: BTreeMap<ShardId, Group>,
@@ -66,18 +67,18 @@ fn new_node(id: u64, zone: Option<Zone>) -> NewNode {
     }
 }
 
-impl World {
-    pub fn new(shards: u16, factor: u8) -> World {
-        World::found(Sharding::Fixed(ShardCount::new(shards).unwrap()), factor)
+impl ClusterModel {
+    pub fn new(shards: u16, factor: u8) -> ClusterModel {
+        ClusterModel::found(Sharding::Fixed(ShardCount::new(shards).unwrap()), factor)
     }
 
     /// Creates a cluster that starts with one shard and splits it as nodes join, up to `most`
     /// shards.
-    pub fn growing(most: u16, factor: u8) -> World {
-        World::found(Sharding::Growing(ShardCount::new(most).unwrap()), factor)
+    pub fn with_auto_split(most: u16, factor: u8) -> ClusterModel {
+        ClusterModel::found(Sharding::Growing(ShardCount::new(most).unwrap()), factor)
     }
 
-    fn found(shards: Sharding, factor: u8) -> World {
+    fn found(shards: Sharding, factor: u8) -> ClusterModel {
         let factor = ReplicationFactor::new(factor).unwrap();
         let group = || Group {
             voters: NodeSet::from([NodeId(1)]),
@@ -88,8 +89,8 @@ impl World {
             leader: Some(NodeId(1)),
             split_off: BTreeSet::new(),
         };
-        let topology = Topology::found(ClusterId(1), shards, factor, new_node(1, None));
-        World {
+        let topology = Topology::bootstrap(ClusterId(1), shards, factor, new_node(1, None));
+        ClusterModel {
             groups: topology.groups().map(|(shard, _)| (shard, group())).collect(),
             topology,
             unreported: BTreeSet::new(),
@@ -127,26 +128,26 @@ impl World {
         if self.lives.len() >= 12 {
             return;
         }
-        let id = self.topology.next_node();
+        let id = self.topology.next_node_id();
         let zone = ["a", "b", "c"].get(usize::from(zone)).map(|label| Zone::new(label).unwrap());
-        self.log(&Change::AddNode(new_node(id.0, zone)));
+        self.log(&TopologyChange::AddNode(new_node(id.0, zone)));
         self.lives.insert(id, Life::Up);
     }
 
-    pub fn put(&mut self, which: u8, state: NodeState) {
+    pub fn set_node_state(&mut self, which: u8, state: NodeState) {
         let node = self.pick(which);
-        let _ = self.topology.apply(&Change::SetNodeState { node, state }); // refused if it can't be
+        let _ = self.topology.apply(&TopologyChange::SetNodeState { node, state }); // refused if it can't be
         self.log(&match state {
-            NodeState::Draining => Change::note_leaving(node),
-            _ => Change::forget_leaving(node),
+            NodeState::Draining => TopologyChange::request_removal(node),
+            _ => TopologyChange::cancel_removal(node),
         });
     }
 
     pub fn force_drain(&mut self, which: u8) {
         let node = self.pick(which);
         // The forced drain is rejected if the node is gone.
-        if self.topology.apply(&Change::ForceDrain { node }).is_ok() {
-            self.log(&Change::note_leaving(node));
+        if self.topology.apply(&TopologyChange::ForceDrain { node }).is_ok() {
+            self.log(&TopologyChange::request_removal(node));
         }
     }
 
@@ -154,11 +155,11 @@ impl World {
         let shard = self.pick_group(group);
         let voters = &self.topology.replicas(shard).unwrap().voters;
         let leader = voters.iter().nth(usize::from(which) % (voters.len() + 1)).copied();
-        self.log(&Change::PinLeader { shard, leader });
+        self.log(&TopologyChange::PinLeader { shard, leader });
     }
 
     /// Kills a node permanently, unless that would cost some group its quorum.
-    pub fn die(&mut self, which: u8) {
+    pub fn kill_node(&mut self, which: u8) {
         let node = self.pick(which);
         let before = self.lives.insert(node, Life::Dead);
         if !self.groups.values().all(|group| self.is_alive(group)) {
@@ -205,7 +206,7 @@ impl World {
         self.elect_all();
     }
 
-    pub fn log(&mut self, change: &Change) {
+    pub fn log(&mut self, change: &TopologyChange) {
         self.topology.apply(change).unwrap();
     }
 
@@ -245,17 +246,17 @@ impl World {
     // --- the reconciler's work ---
 
     /// Asks the reconciler for one step, executes it according to `fate`, and returns it.
-    pub fn step(&mut self, fate: Fate) -> Option<Step> {
+    pub fn step(&mut self, fate: StepDelivery) -> Option<ReconcileStep> {
         let mut observed = self.observed();
         observed.shards.retain(|shard, _| !self.unreported.contains(shard));
         let step = next_step(&self.topology, &observed, LIMITS)?;
         match fate {
-            Fate::Lost => {}
-            Fate::Done => self.take(&step, Applied::Changed),
-            Fate::DoneTwice => {
-                self.take(&step, Applied::Changed);
-                if matches!(step, Step::Log(_)) {
-                    self.take(&step, Applied::Unchanged);
+            StepDelivery::Lost => {}
+            StepDelivery::Done => self.take(&step, ApplyOutcome::Changed),
+            StepDelivery::DoneTwice => {
+                self.take(&step, ApplyOutcome::Changed);
+                if matches!(step, ReconcileStep::Log(_)) {
+                    self.take(&step, ApplyOutcome::Unchanged);
                 }
             }
         }
@@ -265,12 +266,12 @@ impl World {
 
     /// Executes steps and advances time until the reconciler has nothing left to do. Returns all
     /// steps taken.
-    pub fn converge(&mut self) -> Vec<Step> {
+    pub fn converge(&mut self) -> Vec<ReconcileStep> {
         let mut steps = Vec::new();
         let mut quiet = 0;
-        let bound = |world: &World| 100 + 40 * world.groups.len() * (world.lives.len() + 1);
+        let bound = |world: &ClusterModel| 100 + 40 * world.groups.len() * (world.lives.len() + 1);
         while quiet <= 2 * COPYING {
-            match self.step(Fate::Done) {
+            match self.step(StepDelivery::Done) {
                 Some(step) => {
                     steps.push(step);
                     quiet = 0;
@@ -292,27 +293,27 @@ impl World {
 
     /// Executes only the pending node state changes, such as activating new nodes and marking dead
     /// ones as gone.
-    pub fn greet(&mut self) {
+    pub fn apply_node_state_changes(&mut self) {
         loop {
             match next_step(&self.topology, &self.observed(), LIMITS) {
-                Some(step @ Step::Log(Change::SetNodeState { .. })) => {
-                    self.take(&step, Applied::Changed);
+                Some(step @ ReconcileStep::Log(TopologyChange::SetNodeState { .. })) => {
+                    self.take(&step, ApplyOutcome::Changed);
                 }
                 _ => return,
             }
         }
     }
 
-    fn take(&mut self, step: &Step, expected: Applied) {
+    fn take(&mut self, step: &ReconcileStep, expected: ApplyOutcome) {
         let has_meta = self.groups[&ShardId(0)].leader.is_some();
         match step {
-            Step::Log(_) if !has_meta => {}
-            Step::Log(change) => {
+            ReconcileStep::Log(_) if !has_meta => {}
+            ReconcileStep::Log(change) => {
                 self.check_change(change);
                 assert_eq!(self.topology.apply(change), Ok(expected), "{change:?}");
                 assert_eq!(self.topology.validate(), Ok(()));
             }
-            Step::AddLearner { shard, node } => {
+            ReconcileStep::AddLearner { shard, node } => {
                 assert!(self.is_up(*node));
                 let group = self.stable_group(*shard);
                 assert!(!group.voters.contains(node), "{node} has a vote already");
@@ -321,14 +322,14 @@ impl World {
                 group.copying.insert(*node);
                 self.check_copies();
             }
-            Step::RemoveLearner { shard, node } => {
+            ReconcileStep::RemoveLearner { shard, node } => {
                 let group = self.stable_group(*shard);
                 assert!(group.learners.remove(node), "{node} does not learn");
                 group.behind.remove(node);
                 group.copying.remove(node);
             }
-            Step::ChangeVoters { shard, voters } => self.change_voters(*shard, voters),
-            Step::Split { shard, into } => {
+            ReconcileStep::ChangeVoters { shard, voters } => self.change_voters(*shard, voters),
+            ReconcileStep::Split { shard, into } => {
                 assert!(!self.groups.contains_key(into), "{into} is there already");
                 let group = self.stable_group(*shard);
                 assert!(group.learners.is_empty() && group.behind.is_empty());
@@ -336,7 +337,7 @@ impl World {
                 let group = Group { split_off: BTreeSet::new(), ..group.clone() };
                 self.groups.insert(*into, group);
             }
-            Step::TransferLeader { shard, to } => {
+            ReconcileStep::TransferLeader { shard, to } => {
                 assert!(self.is_up(*to));
                 let group = self.stable_group(*shard);
                 assert!(group.voters.contains(to) && !group.behind.contains_key(to));
@@ -375,7 +376,7 @@ impl World {
         group
     }
 
-    fn observed(&self) -> Observed {
+    fn observed(&self) -> ObservedCluster {
         let observation = |(&node, &life): (&NodeId, &Life)| {
             let observation = match life {
                 Life::Up => Reachability::Reachable,
@@ -403,18 +404,18 @@ impl World {
             };
             Some((*shard, observation))
         };
-        Observed {
+        ObservedCluster {
             nodes: self.lives.iter().map(observation).collect(),
             shards: self.groups.iter().filter_map(shard).collect(),
-            ..Observed::default()
+            ..ObservedCluster::default()
         }
     }
 
     // --- rules ---
 
-    fn check_change(&self, change: &Change) {
+    fn check_change(&self, change: &TopologyChange) {
         match change {
-            Change::RemoveNode { node } => {
+            TopologyChange::RemoveNode { node } => {
                 let lists = |group: &Group| {
                     group.voters.contains(node)
                         || group.learners.contains(node)
@@ -424,7 +425,9 @@ impl World {
                 let mut seen = self.groups.values().filter(|group| group.leader.is_some());
                 assert!(!seen.any(lists), "{node} is removed while a group lists it");
             }
-            Change::AdoptVoters { .. } => panic!("topology and group have come apart: {change:?}"),
+            TopologyChange::AdoptVoters { .. } => {
+                panic!("topology and group have come apart: {change:?}")
+            }
             _ => {}
         }
     }
@@ -444,7 +447,7 @@ impl World {
             return;
         }
         let before = self.topology.replicas(shard).unwrap().voters.len();
-        let needed = before.min(self.topology.required_copies(shard).get().into());
+        let needed = before.min(self.topology.required_replicas(shard).get().into());
         for lives in [&[Life::Up][..], &[Life::Up, Life::Paused]] {
             let sound = |nodes: &NodeSet| {
                 nodes.iter().filter(|node| lives.contains(&self.lives[node])).count()
@@ -471,12 +474,13 @@ impl World {
         let active = self.topology.nodes_in(NodeState::Active).len();
         let copies = usize::from(self.topology.replication_factor().get());
         let shards = self.topology.shards();
-        let least = if active < copies { 1 } else { active.min(usize::from(shards.most().get())) };
+        let least =
+            if active < copies { 1 } else { active.min(usize::from(shards.max_shards().get())) };
         assert!(shards.count() >= least, "{active} nodes: {shards:?}");
     }
 
-    pub fn assert_as_wanted(&self) {
-        let placement = wanted(&self.topology);
+    pub fn assert_converged(&self) {
+        let placement = desired_placement(&self.topology);
         let active = self.topology.nodes_in(NodeState::Active);
         for (shard, group) in self.topology.groups() {
             let wanted = &placement[&shard];
@@ -496,7 +500,7 @@ impl World {
                 NodeState::Joining => panic!("{node:?} was not welcomed"),
                 NodeState::Draining => {
                     let is_needed = |shard| {
-                        active.len() < usize::from(self.topology.required_copies(shard).get())
+                        active.len() < usize::from(self.topology.required_replicas(shard).get())
                     };
                     let waits = holds
                         && self.topology.groups_of(node.id).all(is_needed)
@@ -509,21 +513,21 @@ impl World {
     }
 
     /// Returns the difference between the most and the fewest shards led by any node.
-    pub fn leaders_spread(&self) -> usize {
+    pub fn leader_imbalance(&self) -> usize {
         let shards = || self.groups.iter().filter(|(shard, _)| **shard != META_GROUP);
         let led = |node| shards().filter(|(_, group)| group.leader == Some(node)).count();
         let led: Vec<_> = self.topology.nodes().map(|node| led(node.id)).collect();
         led.iter().max().unwrap() - led.iter().min().unwrap()
     }
 
-    pub fn copies_wanted(&self) -> usize {
-        let placement = wanted(&self.topology);
+    pub fn desired_replica_count(&self) -> usize {
+        let placement = desired_placement(&self.topology);
         let groups = self.topology.groups();
         groups.map(|(shard, group)| (&placement[&shard] - &group.voters).len()).sum()
     }
 
     pub fn groups_to_change(&self) -> usize {
-        let placement = wanted(&self.topology);
+        let placement = desired_placement(&self.topology);
         let groups = self.topology.groups();
         groups.filter(|(shard, group)| group.voters != placement[shard]).count()
     }

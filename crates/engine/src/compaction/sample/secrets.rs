@@ -16,7 +16,7 @@ const MIN_SHARING_VALUES: usize = 4;
 /// Concatenates the values, and replaces each byte that is not part of a common sequence with a
 /// pseudorandom pick from those bytes. This preserves the lengths and byte frequencies that
 /// training needs.
-pub(super) fn scrambled(values: &[&[u8]]) -> Vec<u8> {
+pub(super) fn scramble_rare_sequences(values: &[&[u8]]) -> Vec<u8> {
     let mut text = values.concat();
     let mut windows = Vec::with_capacity(text.len());
     let mut start = 0;

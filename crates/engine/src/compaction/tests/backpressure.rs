@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::Durability;
-use crate::compaction::backpressure::Garbage;
-use crate::log::credit::{MAX_WAIT, Pressure};
+use crate::compaction::backpressure::GarbageLevel;
+use crate::log::credit::{GarbagePressure, MAX_WAIT};
 
 const SEGMENT: u64 = 16 << 10;
 const KEYS: u32 = 1000;
@@ -21,21 +21,21 @@ fn submit(store: &KvStore, key: u32) {
 }
 
 /// Measures the garbage and updates the backpressure level, as the background threads would.
-fn measure(store: &KvStore) -> Pressure {
-    let pressure = Garbage::of(&store.core().compactor).pressure();
+fn measure(store: &KvStore) -> GarbagePressure {
+    let pressure = GarbageLevel::measure(&store.core().compactor).pressure();
     store.contents().segments.credit.set_pressure(pressure);
     pressure
 }
 
 fn compact_one(store: &KvStore) {
     measure(store);
-    store.core().compactor.run_background(Effort::Busy).unwrap();
+    store.core().compactor.run_background(CompactionGoal::Busy).unwrap();
     measure(store);
 }
 
 /// Simulates the worst case, in which compaction only runs while the writer is throttled.
 #[test]
-fn the_log_stays_below_twice_the_live_data_beside_a_writer_of_any_speed() {
+fn the_log_stays_below_twice_the_live_data_at_any_write_rate() {
     let store = filled(&SimDisk::new(), Options::tiny());
     let live = store.stats().live_bytes;
     let mut random = fastrand::Rng::with_seed(1);
@@ -72,12 +72,12 @@ fn writers_continue_after_a_mass_delete_and_beside_a_stuck_compaction() {
     let disk = SimDisk::new();
     let store = filled(&disk, Options::tiny());
     (0..KEYS).for_each(|key| assert!(store.remove(key.to_be_bytes()).unwrap()));
-    assert_eq!(measure(&store), Pressure::Behind);
+    assert_eq!(measure(&store), GarbagePressure::Behind);
     (0..100).for_each(|key| submit(&store, key));
     assert!(!store.slows_writers(), "compaction has not begun");
     for _ in 0..3 {
         compact_one(&store);
-        assert!(measure(&store) == Pressure::Behind && !store.slows_writers());
+        assert!(measure(&store) == GarbagePressure::Behind && !store.slows_writers());
         (0..20).for_each(|key| submit(&store, key));
         assert!(store.slows_writers());
     }
@@ -87,12 +87,12 @@ fn writers_continue_after_a_mass_delete_and_beside_a_stuck_compaction() {
 }
 
 #[test]
-fn garbage_that_must_be_kept_is_no_pressure() {
+fn retained_garbage_causes_no_backpressure() {
     let disk = SimDisk::new();
     let minute = Duration::from_secs(60);
     let store = filled(&disk, Options::tiny().keep_changes(minute));
     (0..KEYS).for_each(|key| submit(&store, key));
-    assert_eq!(measure(&store), Pressure::Low);
+    assert_eq!(measure(&store), GarbagePressure::Low);
     disk.advance(2 * minute);
-    assert_eq!(measure(&store), Pressure::Behind);
+    assert_eq!(measure(&store), GarbagePressure::Behind);
 }

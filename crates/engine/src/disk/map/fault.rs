@@ -120,11 +120,11 @@ impl Slot {
 
 /// Keeps an address range registered with the `SIGBUS` handler until it is dropped.
 #[derive(Debug)]
-pub(super) struct Registration {
+pub(super) struct FaultRegistration {
     index: usize,
 }
 
-impl Registration {
+impl FaultRegistration {
     /// Registers `length` bytes at `start` with the fault handler.
     ///
     /// # Errors
@@ -139,11 +139,11 @@ impl Registration {
         start: usize,
         length: usize,
         protection: Protection,
-    ) -> io::Result<Registration> {
+    ) -> io::Result<FaultRegistration> {
         install()?;
         let index = take_slot().ok_or(io::ErrorKind::OutOfMemory)?;
         TABLE[index].set(start, start + length, protection);
-        Ok(Registration { index })
+        Ok(FaultRegistration { index })
     }
 
     /// Returns whether any page in the range has been replaced with zeros.
@@ -152,7 +152,7 @@ impl Registration {
     }
 }
 
-impl Drop for Registration {
+impl Drop for FaultRegistration {
     fn drop(&mut self) {
         TABLE[self.index].set(0, 0, Protection::Read);
         FREE.lock().unwrap_or_else(PoisonError::into_inner).push(self.index);
@@ -242,7 +242,7 @@ extern "C" fn on_bus_error(signal: c_int, info: *mut libc::siginfo_t, context: *
             return;
         }
     }
-    pass_on(signal, info, context, details.si_code);
+    forward_signal(signal, info, context, details.si_code);
 }
 
 /// Returns whether the signal was caused by a memory access on the current thread.
@@ -280,7 +280,7 @@ fn map_zeros(start: usize, length: usize, protection: ProtFlags) -> bool {
 }
 
 /// Passes a signal that this module does not handle to the previous action.
-fn pass_on(signal: c_int, info: *mut libc::siginfo_t, context: *mut c_void, code: c_int) {
+fn forward_signal(signal: c_int, info: *mut libc::siginfo_t, context: *mut c_void, code: c_int) {
     let previous = PREVIOUS.get().copied().unwrap_or_else(default_action);
     match previous.sa_sigaction {
         libc::SIG_IGN if code <= 0 => {}

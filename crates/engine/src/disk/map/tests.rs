@@ -39,7 +39,7 @@ fn a_file_that_grows_is_seen_through_the_longer_mapping() {
 
 #[test]
 #[should_panic(expected = "past the end of the mapping")]
-fn a_range_past_the_end_is_a_broken_promise() {
+fn a_range_past_the_end_panics() {
     let file = file_of(&[0; PAGE]);
     Mapping::read_only(file.as_file(), PAGE).unwrap().slice(PAGE, 1);
 }

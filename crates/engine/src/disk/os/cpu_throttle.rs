@@ -23,12 +23,12 @@ const MAX_PAUSE: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub struct CpuThrottle {
     worked_since: Instant,
-    schedule: Option<Schedule>,
+    schedule: Option<SchedulerStats>,
 }
 
 /// CPU times of a thread, in nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Schedule {
+struct SchedulerStats {
     ran: u64,
     /// Nanoseconds that the thread was runnable but waiting for a CPU.
     waited: u64,
@@ -37,12 +37,12 @@ struct Schedule {
 impl CpuThrottle {
     /// Starts timing a unit of work.
     pub fn start() -> CpuThrottle {
-        CpuThrottle { worked_since: Instant::now(), schedule: Schedule::of_this_thread() }
+        CpuThrottle { worked_since: Instant::now(), schedule: SchedulerStats::of_this_thread() }
     }
 
     /// Returns how long to sleep after the current unit of work.
     pub fn delay(&self) -> Duration {
-        let waited = match (self.schedule, Schedule::of_this_thread()) {
+        let waited = match (self.schedule, SchedulerStats::of_this_thread()) {
             (Some(before), Some(now)) => now.share_waited(before),
             _ => 1.0,
         };
@@ -51,22 +51,22 @@ impl CpuThrottle {
     }
 }
 
-impl Schedule {
+impl SchedulerStats {
     /// Reads Linux's [`schedstat`](https://docs.kernel.org/scheduler/sched-stats.html).
-    fn of_this_thread() -> Option<Schedule> {
-        Schedule::parse(&std::fs::read_to_string("/proc/thread-self/schedstat").ok()?)
+    fn of_this_thread() -> Option<SchedulerStats> {
+        SchedulerStats::parse(&std::fs::read_to_string("/proc/thread-self/schedstat").ok()?)
     }
 
-    fn parse(text: &str) -> Option<Schedule> {
+    fn parse(text: &str) -> Option<SchedulerStats> {
         let mut numbers = text.split_ascii_whitespace().map(str::parse);
         let ran = numbers.next()?.ok()?;
         let waited = numbers.next()?.ok()?;
-        Some(Schedule { ran, waited })
+        Some(SchedulerStats { ran, waited })
     }
 
     /// Returns the fraction of its runnable time since `before` that the thread spent waiting for a
     /// CPU.
-    fn share_waited(self, before: Schedule) -> f64 {
+    fn share_waited(self, before: SchedulerStats) -> f64 {
         let ran = self.ran.saturating_sub(before.ran) as f64;
         let waited = self.waited.saturating_sub(before.waited) as f64;
         if waited == 0.0 { 0.0 } else { waited / (ran + waited) }
@@ -78,14 +78,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_limits_that_the_system_reports() {
-        let before = Schedule::parse("300 100 7\n").unwrap();
-        assert_eq!(before, Schedule { ran: 300, waited: 100 });
-        assert_eq!(Schedule { ran: 400, waited: 400 }.share_waited(before), 0.75);
-        assert_eq!(Schedule { ran: 900, waited: 100 }.share_waited(before), 0.0);
+    fn the_waiting_fraction_is_computed_from_schedstat() {
+        let before = SchedulerStats::parse("300 100 7\n").unwrap();
+        assert_eq!(before, SchedulerStats { ran: 300, waited: 100 });
+        assert_eq!(SchedulerStats { ran: 400, waited: 400 }.share_waited(before), 0.75);
+        assert_eq!(SchedulerStats { ran: 900, waited: 100 }.share_waited(before), 0.0);
         assert_eq!(before.share_waited(before), 0.0);
         for strange in ["", "12", "a b c", "-1 2 3"] {
-            assert_eq!(Schedule::parse(strange), None, "{strange:?}");
+            assert_eq!(SchedulerStats::parse(strange), None, "{strange:?}");
         }
     }
 }

@@ -46,14 +46,15 @@ pub(super) struct DirectAccess {
 impl DirectAccess {
     /// Returns a handle for direct reads, calling `open` with extra flags if no descriptor is
     /// cached. Returns `None` on any error, or if the file system does not support direct I/O.
-    pub(super) fn file(&self, open: impl Fn(i32) -> io::Result<File>) -> Option<DirectFile> {
+    pub(super) fn get_or_open(&self, open: impl Fn(i32) -> io::Result<File>) -> Option<DirectFile> {
         if self.block_size.get() == Some(&None) {
             return None;
         }
         let opened = self.kept.get().cloned().map_or_else(|| open(FLAG?).ok().map(Arc::new), Some);
         let file = opened?;
         let block_size = (*self.block_size.get_or_init(|| {
-            let works = |size: &usize| file.read_at(Blocks::new(0, 1, *size).buffer(), 0).is_ok();
+            let works =
+                |size: &usize| file.read_at(AlignedBlocks::new(0, 1, *size).buffer(), 0).is_ok();
             BLOCK_SIZES.into_iter().find(works)
         }))?;
         if self.kept.get().is_none()
@@ -78,7 +79,7 @@ impl Drop for DirectAccess {
 pub(super) fn read(reads: &[DirectRead<'_>]) -> Vec<Option<Vec<u8>>> {
     let request = |read: &DirectRead<'_>| {
         let DirectFile { file, block_size } = read.file.direct()?;
-        Some((file, Blocks::new(read.offset, read.length, block_size)))
+        Some((file, AlignedBlocks::new(read.offset, read.length, block_size)))
     };
     let mut requests: Vec<_> = reads.iter().map(request).collect();
     match &mut requests.iter_mut().flatten().collect::<Vec<_>>()[..] {
@@ -96,7 +97,7 @@ pub(super) fn read(reads: &[DirectRead<'_>]) -> Vec<Option<Vec<u8>>> {
 }
 
 /// A block-aligned buffer for the device blocks that cover a range of a file.
-struct Blocks {
+struct AlignedBlocks {
     /// The position of the first block in the file.
     offset: u64,
     memory: Vec<u8>,
@@ -110,14 +111,14 @@ struct Blocks {
     filled: usize,
 }
 
-impl Blocks {
-    fn new(offset: u64, length: usize, block_size: usize) -> Blocks {
+impl AlignedBlocks {
+    fn new(offset: u64, length: usize, block_size: usize) -> AlignedBlocks {
         let before = (offset % block_size as u64) as usize;
         let span = (before + length).next_multiple_of(block_size);
         let mut memory = vec![0; span + block_size];
         let start = memory.as_ptr().align_offset(block_size);
         memory.truncate(start + span);
-        Blocks { offset: offset - before as u64, memory, start, before, length, filled: 0 }
+        AlignedBlocks { offset: offset - before as u64, memory, start, before, length, filled: 0 }
     }
 
     fn buffer(&mut self) -> &mut [u8] {
@@ -126,7 +127,7 @@ impl Blocks {
 
     /// Returns the requested range, or `None` if it was not read completely.
     fn into_range(self) -> Option<Vec<u8>> {
-        let Blocks { mut memory, start, before, length, filled, .. } = self;
+        let AlignedBlocks { mut memory, start, before, length, filled, .. } = self;
         (filled >= before + length).then(|| {
             memory.truncate(start + before + length);
             memory.drain(..start + before);

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 #[derive(Debug, Default)]
-pub struct Directories(Mutex<Known>);
+pub struct DirectoryCache(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
@@ -19,7 +19,7 @@ struct Known {
     open: Vec<(PathBuf, Arc<File>)>,
 }
 
-impl Directories {
+impl DirectoryCache {
     /// Marks a directory and its subdirectories as belonging to a store.
     pub fn add_store(&self, path: &Path) {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -38,7 +38,7 @@ impl Directories {
         let place = known.open.iter().position(|(its, _)| its == path);
         if let Some(place) = place {
             let directory = Arc::clone(&known.open[place].1);
-            if is_there(&directory, path)? {
+            if is_same_directory(&directory, path)? {
                 return Ok(directory);
             }
             known.open.remove(place);
@@ -52,7 +52,7 @@ impl Directories {
 }
 
 /// Returns whether `path` still refers to the open `directory`.
-fn is_there(directory: &File, path: &Path) -> io::Result<bool> {
+fn is_same_directory(directory: &File, path: &Path) -> io::Result<bool> {
     let opened = directory.metadata()?;
     let named = fs::metadata(path)?;
     Ok((opened.dev(), opened.ino()) == (named.dev(), named.ino()))

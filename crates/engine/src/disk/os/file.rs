@@ -19,7 +19,7 @@ use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
 use super::direct::{DirectAccess, DirectFile};
-use super::{give_to_owner, name_link, own_file, own_file_with};
+use super::{explain_symlink_error, give_to_owner, store_file_options, store_file_options_with};
 use crate::disk::map::Mapping;
 use crate::disk::{Access, DiskFile};
 
@@ -28,7 +28,7 @@ static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 /// Writes of at least this many bytes use a system call instead of the mapping. The first access to
 /// each page of a mapping causes a page fault, and several faults cost more than one call.
-const WRITTEN_BY_CALL: usize = 4 << 10;
+const SYSCALL_WRITE_THRESHOLD: usize = 4 << 10;
 
 /// Number of writes after each sync that bypass the memory mapping. A sync write-protects the pages
 /// that it flushed, so the next mapped write would cause a page fault and interrupt other threads
@@ -45,7 +45,7 @@ const SMALL_SYNC: u64 = 16 << 10;
 
 /// The mechanism used to read and write file contents.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Via {
+pub(super) enum IoMethod {
     /// Use a memory mapping where possible.
     #[default]
     Mapping,
@@ -72,14 +72,14 @@ enum Handle {
         resizing: Mutex<()>,
         /// Approximate number of writes since the last sync began.
         writes: AtomicU32,
-        ahead: Ahead,
+        ahead: ZeroFill,
     },
 }
 
 /// Tracks the zero-filling ahead of appended data. Only the appender updates the offsets, and a
 /// concurrent sync that is counted late merely affects the next decision.
 #[derive(Debug, Default)]
-struct Ahead {
+struct ZeroFill {
     /// The offset up to which it has already been decided whether to zero-fill.
     end: AtomicU64,
     /// Number of syncs since the last zero-fill decision.
@@ -88,7 +88,7 @@ struct Ahead {
     from: AtomicU64,
 }
 
-impl Ahead {
+impl ZeroFill {
     /// Returns the range to zero-fill, if any, when the data ends at `end` in a file of `length`
     /// bytes.
     fn wanted(&self, end: u64, length: u64) -> Option<Range<u64>> {
@@ -122,14 +122,14 @@ impl Identity {
 }
 
 impl OsFile {
-    pub(super) fn open(path: &Path, access: Access, via: Via) -> io::Result<OsFile> {
-        let mut options = own_file();
+    pub(super) fn open(path: &Path, access: Access, via: IoMethod) -> io::Result<OsFile> {
+        let mut options = store_file_options();
         match access {
             Access::ReadOnly => {}
             Access::ReadWrite { .. } => _ = options.write(true),
             Access::CreateNew { .. } => _ = options.write(true).create_new(true),
         }
-        let file = options.read(true).open(path).map_err(name_link)?;
+        let file = options.read(true).open(path).map_err(explain_symlink_error)?;
         match access {
             Access::ReadOnly => OsFile::read_only(path, &file, via),
             Access::ReadWrite { capacity } => OsFile::writable(path, file, capacity, via),
@@ -140,7 +140,7 @@ impl OsFile {
         }
     }
 
-    fn read_only(path: &Path, file: &File, via: Via) -> io::Result<OsFile> {
+    fn read_only(path: &Path, file: &File, via: IoMethod) -> io::Result<OsFile> {
         let metadata = file_metadata(file)?;
         let length = metadata.len();
         Ok(OsFile {
@@ -152,7 +152,7 @@ impl OsFile {
         })
     }
 
-    fn writable(path: &Path, file: File, capacity: u64, via: Via) -> io::Result<OsFile> {
+    fn writable(path: &Path, file: File, capacity: u64, via: IoMethod) -> io::Result<OsFile> {
         let length = file_metadata(&file)?.len();
         if length > capacity {
             return Err(invalid(format!("the file has {length} bytes; expected up to {capacity}")));
@@ -166,7 +166,7 @@ impl OsFile {
                 capacity,
                 resizing: Mutex::new(()),
                 writes: AtomicU32::new(0),
-                ahead: Ahead::default(),
+                ahead: ZeroFill::default(),
             },
             length: AtomicU64::new(length),
         })
@@ -174,7 +174,10 @@ impl OsFile {
 
     /// Reopens the file for reading, with additional `open(2)` flags.
     fn reopen(&self, identity: Identity, flags: i32) -> io::Result<File> {
-        let file = own_file_with(flags).read(true).open(&self.path).map_err(name_link)?;
+        let file = store_file_options_with(flags)
+            .read(true)
+            .open(&self.path)
+            .map_err(explain_symlink_error)?;
         if Identity::of(&file.metadata()?) == identity {
             return Ok(file);
         }
@@ -215,7 +218,7 @@ impl DiskFile for OsFile {
     }
 
     fn direct(&self) -> Option<DirectFile> {
-        self.direct.file(|flags| match &self.handle {
+        self.direct.get_or_open(|flags| match &self.handle {
             Handle::ReadOnly { identity } => self.reopen(*identity, flags),
             Handle::Writable { file, .. } => self.reopen(Identity::of(&file.metadata()?), flags),
         })
@@ -259,7 +262,7 @@ impl DiskFile for OsFile {
             .ok_or_else(|| invalid("a write past the allocated length".to_owned()))?;
         let Some(mapping) = &self.mapping else { return file.write_all_at(bytes, offset) };
         let is_soon = writes.load(Ordering::Relaxed) < CALLS_AFTER_SYNC;
-        if !is_soon && bytes.len() < WRITTEN_BY_CALL {
+        if !is_soon && bytes.len() < SYSCALL_WRITE_THRESHOLD {
             return mapping.write(start, bytes);
         }
         // If another program has truncated the file, a system call would extend it again and hide
@@ -368,9 +371,13 @@ fn is_shorter(mut file: &File, end: u64) -> io::Result<bool> {
 }
 
 /// Tries to map `length` bytes. Returns `None` if the file has to be used without a mapping.
-fn map(via: Via, length: u64, map: impl FnOnce(usize) -> io::Result<Mapping>) -> Option<Mapping> {
+fn map(
+    via: IoMethod,
+    length: u64,
+    map: impl FnOnce(usize) -> io::Result<Mapping>,
+) -> Option<Mapping> {
     match usize::try_from(length) {
-        _ if via == Via::SystemCalls => None,
+        _ if via == IoMethod::SystemCalls => None,
         Ok(0) | Err(_) => None,
         Ok(length) => map(length).ok(),
     }

@@ -46,12 +46,12 @@ fn kind<T>(result: io::Result<T>) -> io::ErrorKind {
     result.err().expect("an error").kind()
 }
 
-fn cut_from_outside(path: &Path, length: u64) {
+fn truncate_externally(path: &Path, length: u64) {
     File::options().write(true).open(path).unwrap().set_len(length).unwrap();
 }
 
 #[test]
-fn a_file_is_written_read_cut_and_found_again() {
+fn a_file_is_written_read_truncated_and_reopened() {
     let folder = Folder::new();
     let path = folder.path("file");
     let file = folder.create("file", 3 * PAGE);
@@ -91,7 +91,7 @@ fn a_disk_without_mappings_reads_and_writes_the_same() {
 }
 
 #[test]
-fn a_range_may_be_announced_wherever_it_ends() {
+fn read_ahead_accepts_out_of_bounds_ranges() {
     let folder = Folder::new();
     folder.create("file", 3 * PAGE);
     for access in [Access::ReadOnly, Access::ReadWrite { capacity: CAPACITY }] {
@@ -104,7 +104,7 @@ fn a_range_may_be_announced_wherever_it_ends() {
 }
 
 #[test]
-fn behind_what_is_appended_there_are_zeros_and_before_it_all_stays() {
+fn appends_preserve_earlier_data_and_are_followed_by_zeros() {
     let folder = Folder::new();
     let file = open(&folder.path("file"), Access::CreateNew { capacity: CAPACITY }).unwrap();
     file.allocate(4 * PAGE).unwrap();
@@ -170,7 +170,7 @@ fn opening_says_what_is_wrong() {
 }
 
 #[test]
-fn nothing_is_done_outside_the_bounds() {
+fn out_of_bounds_operations_are_rejected() {
     let folder = Folder::new();
     let file = folder.create("file", 100);
     for (offset, length) in [(100, 1), (0, 101), (u64::MAX, 2), (99, usize::MAX)] {
@@ -242,7 +242,7 @@ fn a_file_too_large_to_map_is_read_and_written_all_the_same() {
 }
 
 #[test]
-fn an_allocation_that_cannot_be_had_leaves_the_file_as_it_was() {
+fn a_failed_allocation_leaves_the_file_unchanged() {
     let folder = Folder::new();
     let path = folder.path("file");
     let file = open(&path, Access::CreateNew { capacity: 1 << 60 }).unwrap();
@@ -256,14 +256,14 @@ fn an_allocation_that_cannot_be_had_leaves_the_file_as_it_was() {
 }
 
 #[test]
-fn a_reader_outlives_a_file_cut_from_outside() {
+fn a_reader_survives_external_truncation() {
     let folder = Folder::new();
     let path = folder.path("file");
     folder.create("file", 4 * PAGE);
     let file = open(&path, Access::ReadOnly).unwrap();
     assert!(!file.has_faulted());
     let kept = file.read(3 * PAGE, 16).unwrap();
-    cut_from_outside(&path, PAGE);
+    truncate_externally(&path, PAGE);
     assert_eq!(*kept, [0; 16], "zeros in place of what is gone");
     assert!(file.has_faulted());
     assert_eq!(kind(file.read_copy(3 * PAGE, 16)), io::ErrorKind::UnexpectedEof);
@@ -273,7 +273,7 @@ fn a_reader_outlives_a_file_cut_from_outside() {
 }
 
 #[test]
-fn a_write_to_a_file_cut_from_outside_is_an_error() {
+fn a_write_fails_after_external_truncation() {
     let small = b"from the first page to the second".to_vec();
     let large = pattern(2 * PAGE);
     // Cover both write paths: large writes and the first writes after a sync use a system call,
@@ -285,7 +285,7 @@ fn a_write_to_a_file_cut_from_outside_is_an_error() {
         for _ in 0..earlier {
             file.write_at(0, b"fine").unwrap();
         }
-        cut_from_outside(&path, PAGE);
+        truncate_externally(&path, PAGE);
         file.write_at(0, b"fine").unwrap();
         assert!(!file.has_faulted());
         assert!(file.write_at(PAGE - 2, bytes).is_err());
@@ -296,7 +296,7 @@ fn a_write_to_a_file_cut_from_outside_is_an_error() {
 }
 
 #[test]
-fn a_name_that_went_to_another_file_is_not_read() {
+fn a_different_file_at_the_same_path_is_not_read() {
     let folder = Folder::new();
     let path = folder.path("file");
     folder.create("file", 64);
@@ -422,7 +422,7 @@ fn names_are_changed_and_listed_in_order() {
 }
 
 #[test]
-fn directories_are_made_with_those_above_them() {
+fn directories_are_created_with_their_parents() {
     let folder = Folder::new();
     let disk = OsDisk::new();
     let path = folder.path("x/y/z");
@@ -435,7 +435,7 @@ fn directories_are_made_with_those_above_them() {
 }
 
 #[test]
-fn the_machine_has_space_clocks_and_chance() {
+fn free_space_clocks_and_random_numbers_are_plausible() {
     let disk = OsDisk::new();
     assert!(disk.free_space(Path::new("/")).unwrap() > 0);
     assert!(disk.free_space(Path::new("/missing")).is_err());

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::state::{FileId, overwrite};
-use super::{Machine, SimDisk, normal};
+use super::{Machine, SimDisk, normalize};
 
 const MISSING: &str = "the file to corrupt exists";
 
@@ -42,11 +42,11 @@ impl SimDisk {
 
     /// Creates or replaces a file, and creates its parent directories.
     pub fn put_file(&self, path: &Path, bytes: &[u8]) {
-        let path = normal(path);
+        let path = normalize(path);
         let mut machine = self.lock_machine();
         let directory = path.parent().expect("a file is in a directory");
         machine.state.create_directory(directory).expect("no file is in the way");
-        machine.state.put(&path, bytes.to_vec());
+        machine.state.create_durable_file(&path, bytes.to_vec());
     }
 
     /// Flips bit `bit` (0 is the lowest) of the byte at `offset`.
@@ -84,8 +84,8 @@ impl SimDisk {
         let mut machine = self.lock_machine();
         let a = machine.file(path_a);
         let b = machine.file(path_b);
-        machine.state.set_name(&normal(path_a), Some(b));
-        machine.state.set_name(&normal(path_b), Some(a));
+        machine.state.set_directory_entry(&normalize(path_a), Some(b));
+        machine.state.set_directory_entry(&normalize(path_b), Some(a));
     }
 
     /// Truncates a file, or extends it with zeros.
@@ -97,12 +97,12 @@ impl SimDisk {
     pub fn delete(&self, path: &Path) {
         let mut machine = self.lock_machine();
         machine.file(path);
-        machine.state.set_name(&normal(path), None);
+        machine.state.set_directory_entry(&normalize(path), None);
     }
 
     /// Makes `length` bytes at `offset` unreadable. In a mapping they read as zeros and mark the
     /// file as faulted. Other reads and writes of them return a device error.
-    pub fn break_media(&self, path: &Path, offset: u64, length: u64) {
+    pub fn make_unreadable(&self, path: &Path, offset: u64, length: u64) {
         let mut machine = self.lock_machine();
         let file = machine.file(path);
         machine.state.contents_mut(file).broken.push(offset..offset + length);
@@ -111,7 +111,7 @@ impl SimDisk {
 
 impl Machine {
     fn file(&self, path: &Path) -> FileId {
-        self.state.file_at(&normal(path)).expect(MISSING)
+        self.state.file_at(&normalize(path)).expect(MISSING)
     }
 
     /// Applies `change` to both the visible and the durable contents of a file.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::random::Random;
-use super::state::{Change, FileId, State, Unsynced};
+use super::state::{DiskChange, DiskState, FileId, UnsyncedChange};
 
 /// The device writes this many bytes atomically.
 const SECTOR: u64 = 512;
@@ -19,7 +19,7 @@ const TORN_EACH_BYTE: usize = 256;
 const SEEDS: u64 = 8;
 
 /// Which unsynced changes survive a crash. Changes are numbered from 0 in order; see
-/// [`SimDisk::unsynced`](super::SimDisk::unsynced).
+/// [`SimDisk::unsynced_change_count`](super::SimDisk::unsynced_change_count).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum CrashPlan {
     /// The process is killed but the system keeps running. Nothing is lost, and unsynced changes
@@ -66,11 +66,11 @@ enum Survival {
     Sectors(u64),
 }
 
-impl State {
+impl DiskState {
     /// Returns the state of the disk after the crash described by `plan`.
-    pub(super) fn after(&self, plan: CrashPlan) -> State {
+    pub(super) fn after_crash(&self, plan: CrashPlan) -> DiskState {
         if plan == CrashPlan::KillProcess {
-            return self.without_process();
+            return self.after_process_kill();
         }
         let mut names = self.durable_names.clone();
         let mut files = self.files.clone();
@@ -78,19 +78,19 @@ impl State {
             if survival == Survival::Gone {
                 continue;
             }
-            unsynced.apply_names(&mut names);
+            unsynced.apply_to_directory(&mut names);
             for (file, change) in surviving(&unsynced.change, survival) {
                 if let Some(contents) = files.get_mut(&file) {
                     change.apply(Arc::make_mut(&mut contents.durable));
                 }
             }
         }
-        self.rebooted(names, files)
+        self.after_reboot(names, files)
     }
 }
 
 /// Returns the crash scenarios worth testing for the given unsynced changes.
-pub(super) fn plans(unsynced: &[Unsynced]) -> Vec<CrashPlan> {
+pub(super) fn crash_plans_for(unsynced: &[UnsyncedChange]) -> Vec<CrashPlan> {
     let mut plans = vec![CrashPlan::KillProcess, CrashPlan::LoseUnsynced];
     if unsynced.is_empty() {
         return plans;
@@ -135,15 +135,15 @@ fn tears(offset: u64, length: usize) -> impl Iterator<Item = usize> {
     })
 }
 
-fn last_write(unsynced: &[Unsynced]) -> Option<(u64, usize)> {
+fn last_write(unsynced: &[UnsyncedChange]) -> Option<(u64, usize)> {
     unsynced.iter().rev().find_map(|unsynced| match &unsynced.change {
-        Change::Write { offset, bytes, .. } => Some((*offset, bytes.len())),
-        Change::Resize { .. } | Change::Names { .. } => None,
+        DiskChange::Write { offset, bytes, .. } => Some((*offset, bytes.len())),
+        DiskChange::Resize { .. } | DiskChange::Names { .. } => None,
     })
 }
 
 /// Determines how much of each unsynced change survives under `plan`.
-fn survivals(plan: CrashPlan, unsynced: &[Unsynced]) -> Vec<Survival> {
+fn survivals(plan: CrashPlan, unsynced: &[UnsyncedChange]) -> Vec<Survival> {
     let last_write = unsynced.iter().rposition(|unsynced| is_write(&unsynced.change));
     let mut random = Random::new(match plan {
         CrashPlan::KeepSubset(seed) | CrashPlan::TearEach(seed) | CrashPlan::TearSectors(seed) => {
@@ -151,8 +151,8 @@ fn survivals(plan: CrashPlan, unsynced: &[Unsynced]) -> Vec<Survival> {
         }
         _ => 0,
     });
-    let survival = |(index, unsynced): (usize, &Unsynced)| {
-        let is_name = matches!(unsynced.change, Change::Names { .. });
+    let survival = |(index, unsynced): (usize, &UnsyncedChange)| {
+        let is_name = matches!(unsynced.change, DiskChange::Names { .. });
         match plan {
             CrashPlan::KillProcess | CrashPlan::KeepAll => Survival::Whole,
             CrashPlan::LoseUnsynced => Survival::Gone,
@@ -160,7 +160,7 @@ fn survivals(plan: CrashPlan, unsynced: &[Unsynced]) -> Vec<Survival> {
             CrashPlan::LoseOne(lost) => keep(index != lost),
             CrashPlan::KeepOne(kept) => keep(index == kept),
             CrashPlan::KeepMask(mask) => keep(index < 64 && mask >> index & 1 == 1),
-            CrashPlan::KeepSubset(_) => keep(random.coin()),
+            CrashPlan::KeepSubset(_) => keep(random.coin_flip()),
             CrashPlan::LoseBytes => keep(is_name),
             CrashPlan::LoseNames => keep(!is_name),
             CrashPlan::TearLast(bytes) if last_write == Some(index) => Survival::Prefix(bytes),
@@ -179,37 +179,37 @@ fn keep(kept: bool) -> Survival {
     if kept { Survival::Whole } else { Survival::Gone }
 }
 
-fn is_write(change: &Change) -> bool {
-    matches!(change, Change::Write { .. })
+fn is_write(change: &DiskChange) -> bool {
+    matches!(change, DiskChange::Write { .. })
 }
 
-fn length(change: &Change) -> usize {
+fn length(change: &DiskChange) -> usize {
     match change {
-        Change::Write { bytes, .. } => bytes.len(),
-        Change::Resize { .. } | Change::Names { .. } => 0,
+        DiskChange::Write { bytes, .. } => bytes.len(),
+        DiskChange::Resize { .. } | DiskChange::Names { .. } => 0,
     }
 }
 
 /// Returns the surviving pieces of a change to a file. Only writes can survive partially.
-fn surviving(change: &Change, survival: Survival) -> Vec<(FileId, Change)> {
+fn surviving(change: &DiskChange, survival: Survival) -> Vec<(FileId, DiskChange)> {
     match (change, survival) {
-        (Change::Names { .. }, _) | (_, Survival::Gone) => Vec::new(),
-        (Change::Resize { file, .. }, _) => vec![(*file, change.clone())],
-        (Change::Write { file, .. }, Survival::Whole) => vec![(*file, change.clone())],
-        (Change::Write { file, offset, bytes }, Survival::Prefix(count)) => {
+        (DiskChange::Names { .. }, _) | (_, Survival::Gone) => Vec::new(),
+        (DiskChange::Resize { file, .. }, _) => vec![(*file, change.clone())],
+        (DiskChange::Write { file, .. }, Survival::Whole) => vec![(*file, change.clone())],
+        (DiskChange::Write { file, offset, bytes }, Survival::Prefix(count)) => {
             vec![part(*file, *offset, &bytes[..count.min(bytes.len())])]
         }
-        (Change::Write { file, offset, bytes }, Survival::Sectors(seed)) => {
+        (DiskChange::Write { file, offset, bytes }, Survival::Sectors(seed)) => {
             let mut random = Random::new(seed);
             let mut parts = sectors(*offset, bytes);
-            parts.retain(|_| random.coin());
+            parts.retain(|_| random.coin_flip());
             parts.into_iter().map(|(offset, bytes)| part(*file, offset, bytes)).collect()
         }
     }
 }
 
-fn part(file: FileId, offset: u64, bytes: &[u8]) -> (FileId, Change) {
-    (file, Change::Write { file, offset, bytes: bytes.into() })
+fn part(file: FileId, offset: u64, bytes: &[u8]) -> (FileId, DiskChange) {
+    (file, DiskChange::Write { file, offset, bytes: bytes.into() })
 }
 
 /// Splits a write at sector boundaries.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 /// A call that reached the device.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Call {
+pub struct DiskCall {
     /// The sequence number of the call, starting at 1.
     pub number: u64,
     /// The kind of call.
@@ -64,7 +64,7 @@ pub enum FailedSync {
 
 impl Fault {
     /// Returns the I/O error that the caller sees for this fault.
-    pub(super) fn error(self) -> io::Error {
+    pub(super) fn to_io_error(self) -> io::Error {
         match self {
             Fault::Error(kind) => io::Error::new(kind, "simulated failure"),
             Fault::DeviceError | Fault::SyncFails(_) => device_error(),
@@ -83,12 +83,12 @@ pub(super) fn storage_full() -> io::Error {
 }
 
 /// Returns the error with which every call fails after a crash.
-pub(super) fn crashed() -> io::Error {
+pub(super) fn crashed_error() -> io::Error {
     io::Error::other("the simulated machine has crashed")
 }
 
 /// Whether a disk call proceeds, fails, or crashes the machine.
-pub(super) enum Verdict {
+pub(super) enum CallOutcome {
     Proceed,
     Fail(Fault),
     /// The machine crashes. The call has no effect, except that a write stores its first `torn`
@@ -99,8 +99,8 @@ pub(super) enum Verdict {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Calls {
-    trace: Vec<Call>,
+pub(super) struct FaultInjector {
+    trace: Vec<DiskCall>,
     /// The number of the call at which to crash, and how many bytes it stores if it is a write.
     crash: Option<(u64, usize)>,
     is_crashed: bool,
@@ -108,12 +108,12 @@ pub(super) struct Calls {
     by_kind: BTreeMap<CallKind, VecDeque<Fault>>,
 }
 
-impl Calls {
+impl FaultInjector {
     pub(super) fn count(&self) -> u64 {
         self.trace.len() as u64
     }
 
-    pub(super) fn trace(&self) -> &[Call] {
+    pub(super) fn trace(&self) -> &[DiskCall] {
         &self.trace
     }
 
@@ -134,22 +134,22 @@ impl Calls {
     }
 
     /// Records a call in the trace and decides its outcome.
-    pub(super) fn begin(&mut self, kind: CallKind, path: &Path) -> Verdict {
+    pub(super) fn begin_call(&mut self, kind: CallKind, path: &Path) -> CallOutcome {
         let number = self.count() + 1;
-        self.trace.push(Call { number, kind, path: path.into() });
+        self.trace.push(DiskCall { number, kind, path: path.into() });
         if self.is_crashed {
-            return Verdict::Crash { torn: 0 };
+            return CallOutcome::Crash { torn: 0 };
         }
         if let Some((call, torn)) = self.crash
             && number >= call
         {
             self.is_crashed = true;
-            return Verdict::Crash { torn };
+            return CallOutcome::Crash { torn };
         }
         let planned = self.by_number.remove(&number);
         match planned.or_else(|| self.by_kind.get_mut(&kind)?.pop_front()) {
-            Some(fault) => Verdict::Fail(fault),
-            None => Verdict::Proceed,
+            Some(fault) => CallOutcome::Fail(fault),
+            None => CallOutcome::Proceed,
         }
     }
 }

@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::fault::{CallKind, FailedSync, Fault, Verdict, crashed, device_error};
-use super::state::{Contents, FileId, Opened, State};
+use super::fault::{CallKind, CallOutcome, FailedSync, Fault, crashed_error, device_error};
+use super::state::{DiskState, FileContents, FileId, OpenedFile};
 use super::{Reads, SimDisk};
 use crate::disk::{Access, DiskFile};
 
 /// Number of bytes after the append offset that are checked to be zero.
-const LOOKED_AT: usize = 4 << 10;
+const CHECKED_TAIL_BYTES: usize = 4 << 10;
 
 #[derive(Debug)]
 pub(super) struct SimFile {
@@ -37,7 +37,7 @@ enum Mode {
 }
 
 impl SimFile {
-    pub(super) fn new(disk: SimDisk, path: &Path, access: Access, opened: Opened) -> SimFile {
+    pub(super) fn new(disk: SimDisk, path: &Path, access: Access, opened: OpenedFile) -> SimFile {
         let mode = match access {
             Access::ReadOnly => Mode::ReadOnly { opened: opened.live },
             Access::ReadWrite { capacity } | Access::CreateNew { capacity } => {
@@ -51,7 +51,7 @@ impl SimFile {
     fn call<T>(
         &self,
         kind: CallKind,
-        action: impl FnOnce(&mut State) -> io::Result<T>,
+        action: impl FnOnce(&mut DiskState) -> io::Result<T>,
     ) -> io::Result<T> {
         self.disk.call(kind, &self.path, action)
     }
@@ -69,8 +69,12 @@ impl SimFile {
         let machine = self.disk.lock_machine();
         let live = &machine.state.contents(self.file).live;
         let behind = live.get(offset as usize..).unwrap_or_default();
-        let length = behind.len().min(LOOKED_AT);
-        assert!(behind[..length] == [0; LOOKED_AT][..length], "{} ends later", self.path.display());
+        let length = behind.len().min(CHECKED_TAIL_BYTES);
+        assert!(
+            behind[..length] == [0; CHECKED_TAIL_BYTES][..length],
+            "{} ends later",
+            self.path.display()
+        );
     }
 
     /// Returns the maximum length of the file, or an error if it is read-only.
@@ -81,14 +85,19 @@ impl SimFile {
         }
     }
 
-    fn length_in(&self, contents: &Contents) -> u64 {
+    fn length_in(&self, contents: &FileContents) -> u64 {
         match &self.mode {
             Mode::ReadOnly { opened } => opened.len() as u64,
             Mode::Writable { .. } => contents.live.len() as u64,
         }
     }
 
-    fn check_readable(&self, contents: &Contents, offset: u64, length: usize) -> io::Result<()> {
+    fn check_readable(
+        &self,
+        contents: &FileContents,
+        offset: u64,
+        length: usize,
+    ) -> io::Result<()> {
         let end = offset.checked_add(length as u64);
         if end.is_none_or(|end| end > self.length_in(contents)) {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -98,7 +107,7 @@ impl SimFile {
 
     /// Borrows a range of a read-only file, or returns `None` if the file has changed since it was
     /// opened.
-    fn lent(&self, contents: &Contents, offset: u64, length: usize) -> Option<&[u8]> {
+    fn lent(&self, contents: &FileContents, offset: u64, length: usize) -> Option<&[u8]> {
         match &self.mode {
             Mode::ReadOnly { opened } if Arc::ptr_eq(opened, &contents.live) => {
                 Some(&opened[offset as usize..][..length])
@@ -109,7 +118,7 @@ impl SimFile {
 
     /// Simulates a faulting read through a mapping: unreadable and truncated parts read as zeros,
     /// and the handle is flagged as faulted.
-    fn mapped(&self, contents: &Contents, offset: u64, length: usize) -> Vec<u8> {
+    fn mapped(&self, contents: &FileContents, offset: u64, length: usize) -> Vec<u8> {
         let mut bytes = vec![0; length];
         let start = (offset as usize).min(contents.live.len());
         let end = (offset as usize + length).min(contents.live.len());
@@ -124,7 +133,7 @@ impl SimFile {
     }
 
     /// Simulates a read by system call, which reports unreadable ranges as errors.
-    fn copied(&self, contents: &Contents, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+    fn copied(&self, contents: &FileContents, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         self.check_readable(contents, offset, length)?;
         if contents.is_broken(offset, length) {
             return Err(device_error());
@@ -135,7 +144,7 @@ impl SimFile {
 
     fn read_mapped(
         &self,
-        contents: &Contents,
+        contents: &FileContents,
         reads: Reads,
         offset: u64,
         length: usize,
@@ -154,7 +163,7 @@ impl SimFile {
         }
     }
 
-    fn check_writable(&self, state: &State, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    fn check_writable(&self, state: &DiskState, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.capacity()?;
         let contents = state.contents(self.file);
         let end = offset.checked_add(bytes.len() as u64);
@@ -168,7 +177,7 @@ impl SimFile {
     }
 }
 
-impl Contents {
+impl FileContents {
     /// Returns whether any part of the range is unreadable.
     fn is_broken(&self, offset: u64, length: usize) -> bool {
         let end = offset + length as u64;
@@ -203,7 +212,7 @@ impl DiskFile for SimFile {
     }
 
     fn is_resident(&self, offset: u64, length: usize) -> bool {
-        self.disk.lock_machine().page_cache.has(self.file, offset, length)
+        self.disk.lock_machine().page_cache.is_resident(self.file, offset, length)
     }
 
     fn will_need(&self, offset: u64, length: usize) {
@@ -212,13 +221,13 @@ impl DiskFile for SimFile {
 
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut machine = self.disk.lock_machine();
-        let verdict = machine.calls.begin(CallKind::Write, &self.path);
+        let verdict = machine.calls.begin_call(CallKind::Write, &self.path);
         self.check_writable(&machine.state, offset, bytes)?;
         let (done, result) = match verdict {
-            Verdict::Proceed => (bytes.len(), Ok(())),
-            Verdict::Fail(fault @ Fault::ShortWrite(done)) => (done, Err(fault.error())),
-            Verdict::Fail(fault) => (0, Err(fault.error())),
-            Verdict::Crash { torn } => (torn, Err(crashed())),
+            CallOutcome::Proceed => (bytes.len(), Ok(())),
+            CallOutcome::Fail(fault @ Fault::ShortWrite(done)) => (done, Err(fault.to_io_error())),
+            CallOutcome::Fail(fault) => (0, Err(fault.to_io_error())),
+            CallOutcome::Crash { torn } => (torn, Err(crashed_error())),
         };
         if done > 0 {
             machine.state.write(self.file, offset, &bytes[..done.min(bytes.len())]);
@@ -257,18 +266,18 @@ impl DiskFile for SimFile {
 
     fn sync(&self) -> io::Result<()> {
         let mut machine = self.disk.lock_machine();
-        match machine.calls.begin(CallKind::Sync, &self.path) {
-            Verdict::Proceed => {
+        match machine.calls.begin_call(CallKind::Sync, &self.path) {
+            CallOutcome::Proceed => {
                 machine.state.sync(self.file);
                 Ok(())
             }
-            Verdict::Fail(fault) => {
+            CallOutcome::Fail(fault) => {
                 if fault == Fault::SyncFails(FailedSync::Dropped) {
-                    machine.state.abandon_bytes(self.file);
+                    machine.state.abandon_file_changes(self.file);
                 }
-                Err(fault.error())
+                Err(fault.to_io_error())
             }
-            Verdict::Crash { .. } => Err(crashed()),
+            CallOutcome::Crash { .. } => Err(crashed_error()),
         }
     }
 }

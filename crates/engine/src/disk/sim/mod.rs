@@ -41,7 +41,7 @@
 //! still survive a crash before that sync.
 //!
 //! Disk space can be limited ([`SimDisk::set_capacity`]), and parts of a file can be made
-//! unreadable ([`SimDisk::break_media`]) or silently corrupted ([`SimDisk::flip_bit`] and similar
+//! unreadable ([`SimDisk::make_unreadable`]) or silently corrupted ([`SimDisk::flip_bit`] and similar
 //! methods).
 //!
 //! # Limits
@@ -72,14 +72,14 @@ mod random;
 mod state;
 
 pub use crash::CrashPlan;
-pub use fault::{Call, CallKind, FailedSync, Fault};
+pub use fault::{CallKind, DiskCall, FailedSync, Fault};
 pub use panicking::PanickingDisk;
 pub use random::Random;
 
-use fault::{Calls, Verdict, crashed};
+use fault::{CallOutcome, FaultInjector, crashed_error};
 use file::SimFile;
 use page_cache::PageCache;
-use state::{Change, State};
+use state::{DiskChange, DiskState};
 
 /// The process id in every simulated lock file.
 const PROCESS: u32 = 1;
@@ -103,8 +103,8 @@ pub struct SimDisk {
 
 #[derive(Debug, Default)]
 struct Machine {
-    state: State,
-    calls: Calls,
+    state: DiskState,
+    calls: FaultInjector,
     reads: Reads,
     page_cache: PageCache,
     random: Random,
@@ -141,7 +141,7 @@ impl SimDisk {
     }
 
     /// Returns all calls that have reached the device, in order.
-    pub fn trace(&self) -> Vec<Call> {
+    pub fn trace(&self) -> Vec<DiskCall> {
         self.lock_machine().calls.trace().to_vec()
     }
 
@@ -184,7 +184,7 @@ impl SimDisk {
     }
 
     /// Sets whether reads may return borrowed bytes.
-    pub fn set_reads(&self, reads: Reads) {
+    pub fn set_read_mode(&self, reads: Reads) {
         self.lock_machine().reads = reads;
     }
 
@@ -231,7 +231,7 @@ impl SimDisk {
     }
 
     /// Returns the number of changes that a power failure could currently undo.
-    pub fn unsynced(&self) -> usize {
+    pub fn unsynced_change_count(&self) -> usize {
         self.lock_machine().state.unsynced().len()
     }
 
@@ -240,12 +240,12 @@ impl SimDisk {
     pub fn unsynced_writes(&self) -> usize {
         let machine = self.lock_machine();
         let changes = machine.state.unsynced().iter().map(|unsynced| &unsynced.change);
-        changes.filter(|change| !matches!(change, Change::Resize { .. })).count()
+        changes.filter(|change| !matches!(change, DiskChange::Resize { .. })).count()
     }
 
     /// Returns the crash scenarios worth testing for the currently unsynced changes.
-    pub fn plans(&self) -> Vec<CrashPlan> {
-        crash::plans(self.lock_machine().state.unsynced())
+    pub fn crash_plans(&self) -> Vec<CrashPlan> {
+        crash::crash_plans_for(self.lock_machine().state.unsynced())
     }
 
     /// Returns a copy of the disk as it would be after the crash described by `plan`. Clocks,
@@ -254,8 +254,8 @@ impl SimDisk {
     pub fn crashed_image(&self, plan: CrashPlan) -> SimDisk {
         let machine = self.lock_machine();
         let image = Machine {
-            state: machine.state.after(plan),
-            calls: Calls::default(),
+            state: machine.state.after_crash(plan),
+            calls: FaultInjector::default(),
             reads: machine.reads,
             page_cache: PageCache::default(),
             random: machine.random.clone(),
@@ -274,20 +274,20 @@ impl SimDisk {
         &self,
         kind: CallKind,
         path: &Path,
-        action: impl FnOnce(&mut State) -> io::Result<T>,
+        action: impl FnOnce(&mut DiskState) -> io::Result<T>,
     ) -> io::Result<T> {
         let mut machine = self.lock_machine();
-        match machine.calls.begin(kind, path) {
-            Verdict::Proceed => action(&mut machine.state),
-            Verdict::Fail(fault) => Err(fault.error()),
-            Verdict::Crash { .. } => Err(crashed()),
+        match machine.calls.begin_call(kind, path) {
+            CallOutcome::Proceed => action(&mut machine.state),
+            CallOutcome::Fail(fault) => Err(fault.to_io_error()),
+            CallOutcome::Crash { .. } => Err(crashed_error()),
         }
     }
 }
 
 impl Disk for SimDisk {
     fn open(&self, path: &Path, access: Access) -> io::Result<Arc<dyn DiskFile>> {
-        let path = normal(path);
+        let path = normalize(path);
         let opened = self.call(CallKind::Open, &path, |state| state.open(&path, access))?;
         Ok(Arc::new(SimFile::new(self.clone(), &path, access, opened)))
     }
@@ -297,58 +297,58 @@ impl Disk for SimDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let from = normal(from);
-        let to = normal(to);
+        let from = normalize(from);
+        let to = normalize(to);
         self.call(CallKind::Rename, &from, |state| state.rename(&from, &to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let path = normal(path);
+        let path = normalize(path);
         self.call(CallKind::Remove, &path, |state| state.remove(&path))
     }
 
     fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
-        let from = normal(from);
-        let to = normal(to);
+        let from = normalize(from);
+        let to = normalize(to);
         self.call(CallKind::HardLink, &from, |state| state.hard_link(&from, &to))
     }
 
     fn links(&self, path: &Path) -> io::Result<u64> {
-        self.lock_machine().state.links(&normal(path))
+        self.lock_machine().state.link_count(&normalize(path))
     }
 
     fn create_directory(&self, path: &Path) -> io::Result<()> {
-        let path = normal(path);
+        let path = normalize(path);
         self.call(CallKind::CreateDirectory, &path, |state| state.create_directory(&path))
     }
 
     fn remove_directory(&self, path: &Path) -> io::Result<()> {
-        let path = normal(path);
+        let path = normalize(path);
         self.call(CallKind::Remove, &path, |state| state.remove_directory(&path))
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
-        let path = normal(path);
+        let path = normalize(path);
         self.call(CallKind::List, &path, |state| state.list(&path))
     }
 
     fn sync_directory(&self, path: &Path) -> io::Result<()> {
-        let path = normal(path);
+        let path = normalize(path);
         let mut machine = self.lock_machine();
-        match machine.calls.begin(CallKind::SyncDirectory, &path) {
-            Verdict::Proceed => machine.state.sync_directory(&path),
-            Verdict::Fail(fault) => {
+        match machine.calls.begin_call(CallKind::SyncDirectory, &path) {
+            CallOutcome::Proceed => machine.state.sync_directory(&path),
+            CallOutcome::Fail(fault) => {
                 if fault == Fault::SyncFails(FailedSync::Dropped) {
-                    machine.state.abandon_names(&path);
+                    machine.state.abandon_directory_changes(&path);
                 }
-                Err(fault.error())
+                Err(fault.to_io_error())
             }
-            Verdict::Crash { .. } => Err(crashed()),
+            CallOutcome::Crash { .. } => Err(crashed_error()),
         }
     }
 
     fn lock(&self, path: &Path) -> Result<Box<dyn DiskLock>, LockError> {
-        let path = normal(path);
+        let path = normalize(path);
         let taken = self.call(CallKind::Lock, &path, |state| state.lock(&path));
         if !taken.map_err(LockError::Io)? {
             return Err(LockError::Held(Some(PROCESS)));
@@ -357,7 +357,7 @@ impl Disk for SimDisk {
     }
 
     fn lock_shared(&self, path: &Path) -> Result<Box<dyn DiskLock>, LockError> {
-        let path = normal(path);
+        let path = normalize(path);
         let taken = self.call(CallKind::Lock, &path, |state| state.lock_shared(&path));
         if !taken.map_err(LockError::Io)? {
             return Err(LockError::Held(Some(PROCESS)));
@@ -366,7 +366,7 @@ impl Disk for SimDisk {
     }
 
     fn lock_directory_of(&self, path: &Path) -> Result<Box<dyn DiskLock>, LockError> {
-        let path = normal(path);
+        let path = normalize(path);
         let taken = self.call(CallKind::Lock, &path, |state| state.lock_directory_of(&path));
         if !taken.map_err(LockError::Io)? {
             return Err(LockError::Held(None));
@@ -406,7 +406,7 @@ impl Drop for SimLock {
 }
 
 /// Normalizes a path.
-fn normal(path: &Path) -> PathBuf {
+fn normalize(path: &Path) -> PathBuf {
     path.components().collect()
 }
 

@@ -5,11 +5,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::state::{Change, Contents, Fate, FileId, Holders, Opened, State};
+use super::state::{
+    DiskChange, DiskState, FileContents, FileId, LockHolders, OpenedFile, SyncStatus,
+};
 use crate::disk::Access;
 
-impl State {
-    pub(super) fn open(&mut self, path: &Path, access: Access) -> io::Result<Opened> {
+impl DiskState {
+    pub(super) fn open(&mut self, path: &Path, access: Access) -> io::Result<OpenedFile> {
         let file = match access {
             Access::ReadOnly | Access::ReadWrite { .. } => self.file_at(path)?,
             Access::CreateNew { .. } => {
@@ -26,7 +28,7 @@ impl State {
             return Err(io::ErrorKind::InvalidInput.into());
         }
         contents.handles += 1;
-        Ok(Opened { file, live: contents.live.clone() })
+        Ok(OpenedFile { file, live: contents.live.clone() })
     }
 
     pub(super) fn close(&mut self, file: FileId) {
@@ -86,7 +88,7 @@ impl State {
         Ok(())
     }
 
-    pub(super) fn links(&self, path: &Path) -> io::Result<u64> {
+    pub(super) fn link_count(&self, path: &Path) -> io::Result<u64> {
         let file = self.file_at(path)?;
         Ok(self.names.values().filter(|named| **named == file).count() as u64)
     }
@@ -121,15 +123,15 @@ impl State {
     pub(super) fn sync_directory(&mut self, path: &Path) -> io::Result<()> {
         self.check_directory(path)?;
         for unsynced in &mut self.unsynced {
-            let Change::Names { awaits, .. } = &mut unsynced.change else { continue };
+            let DiskChange::Names { awaits, .. } = &mut unsynced.change else { continue };
             awaits.remove(path);
-            if awaits.is_empty() && unsynced.fate == Fate::Pending {
-                unsynced.apply_names(&mut self.durable_names);
+            if awaits.is_empty() && unsynced.fate == SyncStatus::Pending {
+                unsynced.apply_to_directory(&mut self.durable_names);
             }
         }
         self.unsynced.retain(|unsynced| match &unsynced.change {
-            Change::Names { awaits, .. } => !awaits.is_empty(),
-            Change::Write { .. } | Change::Resize { .. } => true,
+            DiskChange::Names { awaits, .. } => !awaits.is_empty(),
+            DiskChange::Write { .. } | DiskChange::Resize { .. } => true,
         });
         self.forget_unreachable();
         Ok(())
@@ -137,12 +139,12 @@ impl State {
 
     /// Marks the pending changes of a directory as clean after a failed sync, so that no later sync
     /// persists them.
-    pub(super) fn abandon_names(&mut self, directory: &Path) {
+    pub(super) fn abandon_directory_changes(&mut self, directory: &Path) {
         for unsynced in &mut self.unsynced {
-            if let Change::Names { awaits, .. } = &unsynced.change
+            if let DiskChange::Names { awaits, .. } = &unsynced.change
                 && awaits.contains(directory)
             {
-                unsynced.fate = Fate::Abandoned;
+                unsynced.fate = SyncStatus::Abandoned;
             }
         }
     }
@@ -155,9 +157,9 @@ impl State {
         }
         if !self.names.contains_key(path) {
             self.check_vacant(path)?;
-            self.put(path, format!("{}\n", super::PROCESS).into_bytes());
+            self.create_durable_file(path, format!("{}\n", super::PROCESS).into_bytes());
         }
-        self.locks.insert(path.to_owned(), Holders::Writer);
+        self.locks.insert(path.to_owned(), LockHolders::Writer);
         Ok(true)
     }
 
@@ -165,11 +167,11 @@ impl State {
     pub(super) fn lock_shared(&mut self, path: &Path) -> io::Result<bool> {
         self.check_parent(path)?;
         let readers = match self.locks.get(path) {
-            Some(Holders::Writer) => return Ok(false),
-            Some(Holders::Readers(readers)) => *readers,
+            Some(LockHolders::Writer) => return Ok(false),
+            Some(LockHolders::Readers(readers)) => *readers,
             None => 0,
         };
-        self.locks.insert(path.to_owned(), Holders::Readers(readers + 1));
+        self.locks.insert(path.to_owned(), LockHolders::Readers(readers + 1));
         Ok(true)
     }
 
@@ -178,34 +180,34 @@ impl State {
         self.check_parent(path)?;
         let is_free = !self.locks.contains_key(path);
         if is_free {
-            self.locks.insert(path.to_owned(), Holders::Writer);
+            self.locks.insert(path.to_owned(), LockHolders::Writer);
         }
         Ok(is_free)
     }
 
     pub(super) fn unlock(&mut self, path: &Path) {
         match self.locks.get(path).copied() {
-            Some(Holders::Readers(readers)) if readers > 1 => {
-                self.locks.insert(path.to_owned(), Holders::Readers(readers - 1));
+            Some(LockHolders::Readers(readers)) if readers > 1 => {
+                self.locks.insert(path.to_owned(), LockHolders::Readers(readers - 1));
             }
             _ => _ = self.locks.remove(path),
         }
     }
 
     /// Creates a file with the given contents and makes it durable immediately.
-    pub(super) fn put(&mut self, path: &Path, bytes: Vec<u8>) {
+    pub(super) fn create_durable_file(&mut self, path: &Path, bytes: Vec<u8>) {
         let file = self.new_file();
         let bytes = Arc::new(bytes);
         *self.contents_mut(file) =
-            Contents { live: bytes.clone(), durable: bytes, ..Contents::default() };
-        self.set_name(path, Some(file));
+            FileContents { live: bytes.clone(), durable: bytes, ..FileContents::default() };
+        self.set_directory_entry(path, Some(file));
     }
 
     /// Points `path` at `file`, or removes it, and makes the change durable immediately.
-    pub(super) fn set_name(&mut self, path: &Path, file: Option<FileId>) {
+    pub(super) fn set_directory_entry(&mut self, path: &Path, file: Option<FileId>) {
         self.change_names([(path, file)]);
         let change = self.unsynced.pop().expect("the change just made");
-        change.apply_names(&mut self.durable_names);
+        change.apply_to_directory(&mut self.durable_names);
     }
 
     pub(super) fn file_at(&self, path: &Path) -> io::Result<FileId> {
@@ -218,7 +220,7 @@ impl State {
     fn new_file(&mut self) -> FileId {
         let file = self.next_file;
         self.next_file += 1;
-        self.files.insert(file, Contents::default());
+        self.files.insert(file, FileContents::default());
         file
     }
 
@@ -237,7 +239,7 @@ impl State {
             };
         }
         let awaits = awaits.map(Path::to_owned).into();
-        self.push(Change::Names { to, awaits });
+        self.push(DiskChange::Names { to, awaits });
     }
 
     fn check_vacant(&self, path: &Path) -> io::Result<()> {
@@ -260,15 +262,17 @@ impl State {
         let mut reachable: BTreeSet<FileId> = self.names.values().copied().collect();
         reachable.extend(self.durable_names.values().filter_map(|name| name.file));
         for unsynced in &self.unsynced {
-            if let Change::Names { to, .. } = &unsynced.change {
+            if let DiskChange::Names { to, .. } = &unsynced.change {
                 reachable.extend(to.iter().filter_map(|(_, file)| *file));
             }
         }
         self.files.retain(|file, contents| contents.handles > 0 || reachable.contains(file));
         let files = &self.files;
         self.unsynced.retain(|unsynced| match &unsynced.change {
-            Change::Write { file, .. } | Change::Resize { file, .. } => files.contains_key(file),
-            Change::Names { .. } => true,
+            DiskChange::Write { file, .. } | DiskChange::Resize { file, .. } => {
+                files.contains_key(file)
+            }
+            DiskChange::Names { .. } => true,
         });
     }
 }

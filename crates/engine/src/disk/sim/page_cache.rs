@@ -34,7 +34,7 @@ impl PageCache {
     }
 
     /// Returns whether the whole range is in memory.
-    pub(super) fn has(&self, file: FileId, offset: u64, length: usize) -> bool {
+    pub(super) fn is_resident(&self, file: FileId, offset: u64, length: usize) -> bool {
         self.evicted.range(pages(file, offset, length)).next().is_none()
     }
 
@@ -46,7 +46,7 @@ impl PageCache {
     /// Records a read. If any of its pages were evicted, counts a cache miss and loads them.
     pub(super) fn read(&mut self, file: FileId, offset: u64, length: usize) {
         self.bytes_read += length as u64;
-        if !self.has(file, offset, length) {
+        if !self.is_resident(file, offset, length) {
             let name = std::thread::current().name().unwrap_or_default().to_owned();
             *self.cold_reads.entry(name).or_default() += 1;
             self.load(file, offset, length);

@@ -48,7 +48,7 @@ impl Random {
     }
 
     /// Returns `true` with a probability of one half.
-    pub fn coin(&mut self) -> bool {
+    pub fn coin_flip(&mut self) -> bool {
         self.u64() >> 63 == 1
     }
 

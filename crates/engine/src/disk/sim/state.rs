@@ -22,21 +22,21 @@ pub(super) type FileId = u64;
 const DEFAULT_CAPACITY: u64 = 1 << 40;
 
 #[derive(Clone, Debug)]
-pub(super) struct State {
+pub(super) struct DiskState {
     pub(super) capacity: u64,
-    pub(super) files: BTreeMap<FileId, Contents>,
+    pub(super) files: BTreeMap<FileId, FileContents>,
     pub(super) names: BTreeMap<PathBuf, FileId>,
-    pub(super) durable_names: BTreeMap<PathBuf, DurableName>,
+    pub(super) durable_names: BTreeMap<PathBuf, DurableDirEntry>,
     pub(super) directories: BTreeSet<PathBuf>,
-    pub(super) unsynced: Vec<Unsynced>,
-    pub(super) locks: BTreeMap<PathBuf, Holders>,
+    pub(super) unsynced: Vec<UnsyncedChange>,
+    pub(super) locks: BTreeMap<PathBuf, LockHolders>,
     pub(super) next_file: FileId,
     next_order: u64,
 }
 
 /// Who holds a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Holders {
+pub(super) enum LockHolders {
     Writer,
     /// The lock is shared by the given number of readers.
     Readers(usize),
@@ -44,7 +44,7 @@ pub(super) enum Holders {
 
 /// The content of a file.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Contents {
+pub(super) struct FileContents {
     /// The contents that reads currently see. They are shared with borrowing readers and copied on
     /// write.
     pub(super) live: Arc<Vec<u8>>,
@@ -58,21 +58,21 @@ pub(super) struct Contents {
 /// The durable state of a directory entry: its file, or `None` if it was removed, and the number of
 /// the change that last set it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct DurableName {
+pub(super) struct DurableDirEntry {
     pub(super) file: Option<FileId>,
     order: u64,
 }
 
 /// A change that a power failure may undo.
 #[derive(Clone, Debug)]
-pub(super) struct Unsynced {
+pub(super) struct UnsyncedChange {
     order: u64,
-    pub(super) change: Change,
-    pub(super) fate: Fate,
+    pub(super) change: DiskChange,
+    pub(super) fate: SyncStatus,
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Change {
+pub(super) enum DiskChange {
     Write {
         file: FileId,
         offset: u64,
@@ -91,34 +91,34 @@ pub(super) enum Change {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum SyncStatus {
     /// The next sync will make the change durable.
     Pending,
     /// A failed sync marked the change as clean, so no later sync will persist it.
     Abandoned,
 }
 
-impl Change {
+impl DiskChange {
     fn is_of(&self, id: FileId) -> bool {
-        matches!(self, Change::Write { file, .. } | Change::Resize { file, .. } if *file == id)
+        matches!(self, DiskChange::Write { file, .. } | DiskChange::Resize { file, .. } if *file == id)
     }
 
     /// Applies a change to the content of a file. Ignores bytes past the end.
     pub(super) fn apply(&self, contents: &mut Vec<u8>) {
         match self {
-            Change::Write { offset, bytes, .. } => overwrite(contents, *offset, bytes),
-            Change::Resize { length, .. } => contents.resize(*length as usize, 0),
-            Change::Names { .. } => {}
+            DiskChange::Write { offset, bytes, .. } => overwrite(contents, *offset, bytes),
+            DiskChange::Resize { length, .. } => contents.resize(*length as usize, 0),
+            DiskChange::Names { .. } => {}
         }
     }
 }
 
-impl Unsynced {
-    pub(super) fn apply_names(&self, names: &mut BTreeMap<PathBuf, DurableName>) {
-        let Change::Names { to, .. } = &self.change else { return };
+impl UnsyncedChange {
+    pub(super) fn apply_to_directory(&self, names: &mut BTreeMap<PathBuf, DurableDirEntry>) {
+        let DiskChange::Names { to, .. } = &self.change else { return };
         for (path, file) in to {
             if names.get(path).is_none_or(|name| name.order < self.order) {
-                names.insert(path.clone(), DurableName { file: *file, order: self.order });
+                names.insert(path.clone(), DurableDirEntry { file: *file, order: self.order });
             }
         }
     }
@@ -131,15 +131,15 @@ pub(super) fn overwrite(contents: &mut [u8], offset: u64, bytes: &[u8]) {
     contents[start..end].copy_from_slice(&bytes[..end - start]);
 }
 
-/// The result of [`State::open`].
-pub(super) struct Opened {
+/// The result of [`DiskState::open`].
+pub(super) struct OpenedFile {
     pub(super) file: FileId,
     pub(super) live: Arc<Vec<u8>>,
 }
 
-impl Default for State {
-    fn default() -> State {
-        State {
+impl Default for DiskState {
+    fn default() -> DiskState {
+        DiskState {
             capacity: DEFAULT_CAPACITY,
             files: BTreeMap::new(),
             names: BTreeMap::new(),
@@ -155,17 +155,17 @@ impl Default for State {
 }
 
 /// Operations on file contents.
-impl State {
-    pub(super) fn contents(&self, file: FileId) -> &Contents {
+impl DiskState {
+    pub(super) fn contents(&self, file: FileId) -> &FileContents {
         self.files.get(&file).expect("a file with a name or a handle exists")
     }
 
-    pub(super) fn contents_mut(&mut self, file: FileId) -> &mut Contents {
+    pub(super) fn contents_mut(&mut self, file: FileId) -> &mut FileContents {
         self.files.get_mut(&file).expect("a file with a name or a handle exists")
     }
 
     pub(super) fn write(&mut self, file: FileId, offset: u64, bytes: &[u8]) {
-        self.change_bytes(file, Change::Write { file, offset, bytes: bytes.into() });
+        self.change_bytes(file, DiskChange::Write { file, offset, bytes: bytes.into() });
     }
 
     /// Extends the file. Fails if there is no space.
@@ -177,30 +177,30 @@ impl State {
         if length - current > self.free_space() {
             return Err(storage_full());
         }
-        self.change_bytes(file, Change::Resize { file, length });
+        self.change_bytes(file, DiskChange::Resize { file, length });
         Ok(())
     }
 
     pub(super) fn truncate(&mut self, file: FileId, length: u64) {
-        self.change_bytes(file, Change::Resize { file, length });
+        self.change_bytes(file, DiskChange::Resize { file, length });
     }
 
     pub(super) fn sync(&mut self, file: FileId) {
         let (synced, rest) =
             self.unsynced.drain(..).partition(|unsynced| unsynced.change.is_of(file));
         self.unsynced = rest;
-        let synced: Vec<Unsynced> = synced;
+        let synced: Vec<UnsyncedChange> = synced;
         let durable = Arc::make_mut(&mut self.contents_mut(file).durable);
-        for unsynced in synced.iter().filter(|unsynced| unsynced.fate == Fate::Pending) {
+        for unsynced in synced.iter().filter(|unsynced| unsynced.fate == SyncStatus::Pending) {
             unsynced.change.apply(durable);
         }
     }
 
     /// Marks the pending changes of a file as clean after a failed sync, so that no later sync
     /// persists them.
-    pub(super) fn abandon_bytes(&mut self, file: FileId) {
+    pub(super) fn abandon_file_changes(&mut self, file: FileId) {
         for unsynced in self.unsynced.iter_mut().filter(|unsynced| unsynced.change.is_of(file)) {
-            unsynced.fate = Fate::Abandoned;
+            unsynced.fate = SyncStatus::Abandoned;
         }
     }
 
@@ -211,25 +211,29 @@ impl State {
         self.capacity.saturating_sub(used)
     }
 
-    pub(super) fn unsynced(&self) -> &[Unsynced] {
+    pub(super) fn unsynced(&self) -> &[UnsyncedChange] {
         &self.unsynced
     }
 
-    fn change_bytes(&mut self, file: FileId, change: Change) {
+    fn change_bytes(&mut self, file: FileId, change: DiskChange) {
         change.apply(Arc::make_mut(&mut self.contents_mut(file).live));
         self.push(change);
     }
 
-    pub(super) fn push(&mut self, change: Change) {
-        self.unsynced.push(Unsynced { order: self.next_order, change, fate: Fate::Pending });
+    pub(super) fn push(&mut self, change: DiskChange) {
+        self.unsynced.push(UnsyncedChange {
+            order: self.next_order,
+            change,
+            fate: SyncStatus::Pending,
+        });
         self.next_order += 1;
     }
 }
 
 /// State transitions caused by crashes.
-impl State {
+impl DiskState {
     /// Returns the state after the process is killed, which releases its handles and locks.
-    pub(super) fn without_process(&self) -> State {
+    pub(super) fn after_process_kill(&self) -> DiskState {
         let mut state = self.clone();
         state.locks.clear();
         state.files.values_mut().for_each(|file| file.handles = 0);
@@ -239,11 +243,11 @@ impl State {
 
     /// Returns the state after a power failure that `names` and `files` survived. Everything in it
     /// is durable.
-    pub(super) fn rebooted(
+    pub(super) fn after_reboot(
         &self,
-        names: BTreeMap<PathBuf, DurableName>,
-        mut files: BTreeMap<FileId, Contents>,
-    ) -> State {
+        names: BTreeMap<PathBuf, DurableDirEntry>,
+        mut files: BTreeMap<FileId, FileContents>,
+    ) -> DiskState {
         let live: BTreeMap<PathBuf, FileId> =
             names.iter().filter_map(|(path, name)| Some((path.clone(), name.file?))).collect();
         let reachable: BTreeSet<FileId> = live.values().copied().collect();
@@ -256,7 +260,7 @@ impl State {
         // files.
         let holding = live.keys().flat_map(|path| path.ancestors().skip(1)).map(Path::to_owned);
         let directories = self.directories.iter().cloned().chain(holding).collect();
-        State {
+        DiskState {
             files,
             names: live,
             durable_names: names,

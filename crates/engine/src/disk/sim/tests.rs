@@ -43,7 +43,7 @@ fn found(disk: &SimDisk, name: &str) -> Option<Vec<u8>> {
 
 /// Returns every state in which a crash could leave the file `name`.
 fn outcomes(disk: &SimDisk, name: &str) -> BTreeSet<Option<Vec<u8>>> {
-    disk.plans().into_iter().map(|plan| found(&disk.crashed_image(plan), name)).collect()
+    disk.crash_plans().into_iter().map(|plan| found(&disk.crashed_image(plan), name)).collect()
 }
 
 fn some(bytes: &[u8]) -> Option<Vec<u8>> {
@@ -80,11 +80,11 @@ fn workload(disk: &SimDisk) -> io::Result<()> {
 fn what_was_synced_survives_every_plan() {
     let disk = new_disk();
     create_synced(&disk, "synced", b"bytes");
-    assert_eq!(disk.unsynced(), 0);
+    assert_eq!(disk.unsynced_change_count(), 0);
     create(&disk, "later", &[5; 700]);
     disk.rename(&path("later"), &path("latest")).unwrap();
-    assert_eq!(disk.unsynced(), 4);
-    assert!(disk.plans().len() > 50, "{}", disk.plans().len());
+    assert_eq!(disk.unsynced_change_count(), 4);
+    assert!(disk.crash_plans().len() > 50, "{}", disk.crash_plans().len());
     assert_eq!(outcomes(&disk, "synced"), BTreeSet::from([some(b"bytes")]));
 }
 
@@ -106,7 +106,7 @@ fn what_was_not_synced_is_lost_or_kept_as_the_plan_says() {
     assert_eq!(after(CrashPlan::LoseNames), "new1 new2");
     assert_eq!(after(CrashPlan::TearLast(2)), "new1 ned2");
     assert_eq!(disk.contents(&path("file")), b"new1 new2", "the disk itself is not changed");
-    let all: BTreeSet<String> = disk.plans().into_iter().map(after).collect();
+    let all: BTreeSet<String> = disk.crash_plans().into_iter().map(after).collect();
     for possible in ["old1 old2", "new1 new2", "old1 new2", "new1 old2", "new1 ned2", "new1 new2"] {
         assert!(all.contains(possible), "{possible}");
     }
@@ -118,7 +118,7 @@ fn a_killed_process_leaves_what_is_unsynced_unsynced() {
     create(&disk, "file", b"bytes");
     let killed = disk.crashed_image(CrashPlan::KillProcess);
     assert_eq!(found(&killed, "file"), some(b"bytes"));
-    assert_eq!(killed.unsynced(), disk.unsynced());
+    assert_eq!(killed.unsynced_change_count(), disk.unsynced_change_count());
     assert_eq!(found(&killed.crashed_image(CrashPlan::LoseUnsynced), "file"), None);
     let file = killed.open(&path("file"), Access::ReadOnly).unwrap();
     file.sync().unwrap();
@@ -131,7 +131,7 @@ fn a_power_cut_leaves_nothing_unsynced() {
     let disk = new_disk();
     create(&disk, "file", b"bytes");
     let image = disk.crashed_image(CrashPlan::KeepAll);
-    assert_eq!(image.unsynced(), 0);
+    assert_eq!(image.unsynced_change_count(), 0);
     assert_eq!(outcomes(&image, "file"), BTreeSet::from([some(b"bytes")]));
 }
 
@@ -166,7 +166,7 @@ fn a_rename_without_a_directory_sync_may_come_undone() {
 }
 
 #[test]
-fn a_rename_may_survive_the_bytes_it_was_meant_for() {
+fn a_rename_may_survive_without_the_file_contents() {
     let disk = new_disk();
     create_synced(&disk, "file", b"old");
     create(&disk, "file.tmp", b"new");
@@ -185,7 +185,7 @@ fn a_rename_between_directories_is_one_change() {
     let places =
         |disk: &SimDisk| (found(disk, "file").is_some(), found(disk, "other/file").is_some());
     let all = |disk: &SimDisk| -> BTreeSet<_> {
-        disk.plans().into_iter().map(|plan| places(&disk.crashed_image(plan))).collect()
+        disk.crash_plans().into_iter().map(|plan| places(&disk.crashed_image(plan))).collect()
     };
     assert_eq!(all(&disk), BTreeSet::from([(true, false), (false, true)]));
     disk.sync_directory(Path::new(FOLDER)).unwrap();
@@ -200,7 +200,7 @@ fn a_rename_between_directories_is_one_change() {
 }
 
 #[test]
-fn a_directory_is_renamed_with_all_in_it_or_not_at_all() {
+fn a_directory_rename_is_atomic() {
     let disk = new_disk();
     let old = path("old");
     let aside = path("aside");
@@ -219,7 +219,7 @@ fn a_directory_is_renamed_with_all_in_it_or_not_at_all() {
         ["old/a", "old/inner/b", "aside/new/a", "aside/new/inner/b"].map(there)
     };
     let all = |disk: &SimDisk| -> BTreeSet<_> {
-        disk.plans().into_iter().map(|plan| places(&disk.crashed_image(plan))).collect()
+        disk.crash_plans().into_iter().map(|plan| places(&disk.crashed_image(plan))).collect()
     };
     let undone = [true, true, false, false];
     let kept = [false, false, true, true];
@@ -279,7 +279,7 @@ fn a_write_past_the_length_that_survives_is_invisible() {
 }
 
 #[test]
-fn a_cut_without_a_sync_may_come_undone() {
+fn an_unsynced_truncation_may_be_undone() {
     let disk = new_disk();
     let file = create_synced(&disk, "file", b"abcdef");
     file.truncate(2).unwrap();
@@ -309,7 +309,7 @@ fn a_long_write_is_torn_around_its_sectors() {
     let file = create_synced(&disk, "file", &[0; 4096]);
     file.write_at(100, &[1; 2000]).unwrap();
     let lengths: BTreeSet<usize> = disk
-        .plans()
+        .crash_plans()
         .into_iter()
         .filter(|plan| matches!(plan, CrashPlan::TearLast(_)))
         .map(|plan| {
@@ -354,7 +354,7 @@ fn few_changes_survive_in_every_combination() {
 }
 
 #[test]
-fn many_changes_are_each_lost_once_and_kept_up_to_each() {
+fn plans_for_many_changes_cover_each_single_loss_and_each_prefix() {
     let disk = new_disk();
     let file = create_synced(&disk, "file", &[0; 20]);
     for place in 0..20 {
@@ -372,7 +372,7 @@ fn many_changes_are_each_lost_once_and_kept_up_to_each() {
     for place in 0..300 {
         file.write_at(place % 20, &[2]).unwrap();
     }
-    let plans = disk.plans();
+    let plans = disk.crash_plans();
     assert!(
         plans.contains(&CrashPlan::KeepPrefix(319)) && plans.contains(&CrashPlan::LoseOne(319))
     );
@@ -433,12 +433,12 @@ fn a_call_that_failed_did_nothing() {
     assert_eq!(kind(disk.rename(&path("file"), &path("b"))), io::ErrorKind::CrossesDevices);
     assert_eq!(kind(disk.remove(&path("file"))), io::ErrorKind::CrossesDevices);
     assert_eq!(disk.files(), before);
-    assert_eq!(disk.unsynced(), 0);
+    assert_eq!(disk.unsynced_change_count(), 0);
     disk.remove(&path("file")).expect("each failure is used once");
 }
 
 #[test]
-fn a_short_write_does_its_first_bytes() {
+fn a_short_write_stores_a_prefix() {
     let disk = new_disk();
     let file = create_synced(&disk, "file", b"......");
     disk.fail_next(CallKind::Write, Fault::ShortWrite(2));
@@ -539,7 +539,7 @@ fn two_identical_runs_give_identical_traces_numbers_and_images() {
         let file = create(&disk, "tail", &[3; 2000]);
         file.write_at(0, &[4; 1000]).unwrap();
         let images: Vec<_> = disk
-            .plans()
+            .crash_plans()
             .into_iter()
             .map(|plan| {
                 let image = disk.crashed_image(plan);
@@ -564,7 +564,7 @@ fn locks_are_held_by_one_and_end_with_the_process() {
     }
     drop(lock);
     disk.lock(&path("lock")).unwrap();
-    assert_eq!(disk.unsynced(), 0);
+    assert_eq!(disk.unsynced_change_count(), 0);
     assert!(matches!(disk.lock(Path::new("/missing/lock")), Err(LockError::Io(_))));
 }
 
@@ -628,9 +628,9 @@ fn reads_are_borrowed_until_the_file_changes_or_copies_are_asked_for() {
     let writer = create(&disk, "file", b"one");
     let reader = disk.open(&path("file"), Access::ReadOnly).unwrap();
     assert!(matches!(reader.read(0, 3).unwrap(), Cow::Borrowed(b"one")));
-    disk.set_reads(Reads::Copied);
+    disk.set_read_mode(Reads::Copied);
     assert!(matches!(reader.read(0, 3).unwrap(), Cow::Owned(_)));
-    disk.set_reads(Reads::Borrowed);
+    disk.set_read_mode(Reads::Borrowed);
     let kept = reader.read(0, 3).unwrap();
     writer.write_at(0, b"two").unwrap();
     assert_eq!(*reader.read(0, 3).unwrap(), *b"two", "no stale bytes");
@@ -660,7 +660,7 @@ fn reads_wait_for_evicted_pages_unless_they_were_read_ahead() {
 }
 
 #[test]
-fn a_reader_of_a_file_that_was_cut_sees_zeros_and_a_mark() {
+fn reading_a_truncated_file_returns_zeros_and_sets_the_fault_flag() {
     let disk = new_disk();
     create_synced(&disk, "file", b"0123456789");
     let reader = disk.open(&path("file"), Access::ReadOnly).unwrap();
@@ -676,7 +676,7 @@ fn a_reader_of_a_file_that_was_cut_sees_zeros_and_a_mark() {
 fn broken_media_read_as_zeros_with_a_mark_and_as_an_error_when_copied() {
     let disk = new_disk();
     create_synced(&disk, "file", b"0123456789");
-    disk.break_media(&path("file"), 4, 2);
+    disk.make_unreadable(&path("file"), 4, 2);
     for image in [disk.crashed_image(CrashPlan::LoseUnsynced), disk.clone()] {
         let file = image.open(&path("file"), Access::ReadWrite { capacity: 100 }).unwrap();
         assert_eq!(*file.read(0, 4).unwrap(), *b"0123");
@@ -740,5 +740,5 @@ fn removed_files_are_forgotten_once_nothing_can_bring_them_back() {
     }
     disk.sync_directory(Path::new(FOLDER)).unwrap();
     assert!(disk.lock_machine().state.files.is_empty());
-    assert_eq!(disk.unsynced(), 0);
+    assert_eq!(disk.unsynced_change_count(), 0);
 }

@@ -11,8 +11,8 @@ use crate::ids::{EntryId, Sequence, ShardId};
 use crate::index::HashSeed;
 use crate::options::{Durability, Options};
 use crate::replicated::{NewEntry, Payload};
-use crate::store::contents::Contents;
-use crate::store::meter::{Meter, Weighed, Weight};
+use crate::store::contents::StoreContents;
+use crate::store::meter::{MeteredRecord, RecordMeter, RecordWeight};
 use crate::{KeyspaceNumber, KvStore, ScanPosition, ScanStatus, ValueTag, WriteBatch};
 
 fn options(disk: &SimDisk) -> Options {
@@ -28,20 +28,20 @@ fn after_kill(disk: &SimDisk) -> KvStore {
 }
 
 /// Returns three distinct keys that have the same hash.
-pub(crate) fn twins() -> [String; 3] {
+pub(crate) fn colliding_keys() -> [String; 3] {
     let hash = |key: &str| KeyHash::of(HashSeed::COLLIDING, key.as_bytes());
     let mut keys = (0..).map(|n| format!("key-{n}")).filter(|key| hash(key) == hash("key-0"));
     std::array::from_fn(|_| keys.next().unwrap())
 }
 
 /// Creates a store in which `key` has the value "old", in a sealed segment that is not in memory.
-pub(crate) fn with_cold(key: &str) -> (SimDisk, KvStore) {
+pub(crate) fn store_with_cold_key(key: &str) -> (SimDisk, KvStore) {
     let disk = SimDisk::new();
     let store = open(&disk);
     store.set(key, "stale").unwrap();
     store.set(key, "old").unwrap();
     store.core().log_end.lock().retire_active_if_used();
-    store.core().syncer.seal_filled().unwrap();
+    store.core().syncer.seal_full_segments().unwrap();
     store.checkpoint().unwrap();
     disk.evict_pages();
     (disk, store)
@@ -50,9 +50,9 @@ pub(crate) fn with_cold(key: &str) -> (SimDisk, KvStore) {
 /// Creates a store in which setting the key `writer` to "new" has displaced the entry of the key
 /// `owner`.
 fn with_displaced(owner: &str, writer: &str) -> (SimDisk, KvStore) {
-    let (disk, store) = with_cold(owner);
+    let (disk, store) = store_with_cold_key(owner);
     let before = disk.cold_reads();
-    assert!(!store.reader().set_needs_disk(writer.as_bytes()));
+    assert!(!store.reader().would_set_wait_for_disk(writer.as_bytes()));
     store.set(writer, "new").unwrap();
     assert_eq!((displaced(&store), disk.cold_reads()), (1, before));
     (disk, store)
@@ -63,7 +63,7 @@ fn displaced(store: &KvStore) -> usize {
         unreachable!("the default keyspace is hashed")
     };
     let mut count = 0;
-    index.each_displaced(|_, _| count += 1);
+    index.for_each_displaced(|_, _| count += 1);
     count
 }
 
@@ -80,7 +80,7 @@ fn values(entries: impl Iterator<Item = Result<crate::Entry>>) -> String {
 
 #[test]
 fn a_displaced_key_is_read() {
-    let [a, b, c] = twins();
+    let [a, b, c] = colliding_keys();
     let (_disk, store) = with_displaced(&a, &b);
     assert_eq!(value(&store, &a).as_deref(), Some("old"));
     assert_eq!(value(&store, &b).as_deref(), Some("new"));
@@ -91,7 +91,7 @@ fn a_displaced_key_is_read() {
 
 #[test]
 fn a_removed_key_does_not_find_its_displaced_record() {
-    let [a, ..] = twins();
+    let [a, ..] = colliding_keys();
     let (_disk, store) = with_displaced(&a, &a);
     assert!(store.remove(&a).unwrap());
     assert_eq!((value(&store, &a), displaced(&store)), (None, 1));
@@ -100,10 +100,10 @@ fn a_removed_key_does_not_find_its_displaced_record() {
 
 #[test]
 fn a_displaced_key_is_set_and_removed() {
-    let [a, b, _] = twins();
+    let [a, b, _] = colliding_keys();
     let (disk, store) = with_displaced(&a, &b);
     disk.evict_pages();
-    assert!(store.reader().set_needs_disk(a.as_bytes()));
+    assert!(store.reader().would_set_wait_for_disk(a.as_bytes()));
     store.set(&a, "newer").unwrap();
     assert_eq!((values(store.iter()).as_str(), store.len()), ("new newer", 2));
 
@@ -114,7 +114,7 @@ fn a_displaced_key_is_set_and_removed() {
 
 #[test]
 fn one_of_two_entries_is_not_displaced() {
-    let [a, b, _] = twins();
+    let [a, b, _] = colliding_keys();
     for key in [&a, &b] {
         let (disk, store) = with_displaced(&a, &b);
         assert_eq!(store.len(), 2);
@@ -126,22 +126,22 @@ fn one_of_two_entries_is_not_displaced() {
 
 #[test]
 fn a_batch_displaces_only_what_its_other_keys_do_not_need() {
-    let [a, b, _] = twins();
-    let (_disk, store) = with_cold(&a);
+    let [a, b, _] = colliding_keys();
+    let (_disk, store) = store_with_cold_key(&a);
     store.write(WriteBatch::new().set(&b, "b").set(&a, "a")).unwrap();
     assert_eq!((values(store.iter()).as_str(), store.len()), ("a b", 2));
 
-    let (_disk, store) = with_cold(&a);
+    let (_disk, store) = store_with_cold_key(&a);
     store.write(WriteBatch::new().set(&b, "first").set(&b, "b")).unwrap();
     assert_eq!((displaced(&store), values(store.iter()).as_str()), (1, "b old"));
 }
 
 #[test]
 fn counts_include_a_displaced_key() {
-    let [a, b, _] = twins();
+    let [a, b, _] = colliding_keys();
     let counts: [fn(&KvStore) -> u64; 5] = [
         |store| store.len(),
-        |store| store.len_without([]).unwrap(),
+        |store| store.len_excluding([]).unwrap(),
         |store| store.keyspaces()[0].len,
         |store| u64::from(!store.is_empty()),
         |store| u64::from(store.random_key(|| 0).unwrap().is_some()),
@@ -157,7 +157,7 @@ fn counts_include_a_displaced_key() {
 
 #[test]
 fn verification_waits_for_the_disk_on_any_thread() {
-    let [a, b, _] = twins();
+    let [a, b, _] = colliding_keys();
     let (_disk, store) = with_displaced(&a, &b);
     let KeyIndex::Hashed(index) = &store.contents().keyspaces.default_keyspace().index else {
         unreachable!("the default keyspace is hashed")
@@ -165,13 +165,13 @@ fn verification_waits_for_the_disk_on_any_thread() {
     let table = store.contents().hash(a.as_bytes()).table();
     let entry = index.entries_with_displaced(table).1[0].entry;
     let verify = || verify_entry(&store.contents().segments, index, table, entry);
-    Waiting::Refused.during(verify).unwrap();
+    DiskWait::Refused.during(verify).unwrap();
     assert_eq!(store.estimated_len(), 2);
 }
 
 #[test]
 fn scans_show_a_displaced_key_and_no_stale_record() {
-    let [a, b, _] = twins();
+    let [a, b, _] = colliding_keys();
     for (writer, is_removed, expected) in
         [(&b, false, "new old"), (&b, true, "old"), (&a, false, "new"), (&a, true, "")]
     {
@@ -198,7 +198,7 @@ fn scans_show_a_displaced_key_and_no_stale_record() {
 
 #[test]
 fn a_snapshot_has_a_displaced_key() {
-    let [a, b, _] = twins();
+    let [a, b, _] = colliding_keys();
     let changes: [&dyn Fn(&KvStore); 3] =
         [&|_| (), &|store| store.set(&a, "newer").unwrap(), &|store| store.clear().unwrap()];
     for (change, read) in changes.iter().flat_map(|change| (0..3).map(move |read| (change, read))) {
@@ -217,7 +217,7 @@ fn a_snapshot_has_a_displaced_key() {
 
 #[test]
 fn clearing_removes_a_displaced_key() {
-    let [a, b, _] = twins();
+    let [a, b, _] = colliding_keys();
     let (_disk, store) = with_displaced(&a, &b);
     store.clear().unwrap();
     assert_eq!((value(&store, &a), store.len()), (None, 0));
@@ -229,17 +229,17 @@ fn clearing_removes_a_displaced_key() {
 #[derive(Debug)]
 struct NoSums;
 
-impl Meter for NoSums {
+impl RecordMeter for NoSums {
     fn covers(&self, _: KeyspaceNumber) -> bool {
         false
     }
     fn longest_needed(&self, _: ValueTag) -> usize {
         0
     }
-    fn weigh(&self, _: &Weighed<'_>) -> Weight {
+    fn weigh(&self, _: &MeteredRecord<'_>) -> RecordWeight {
         unreachable!("it covers no keyspace")
     }
-    fn count(&self, _: &[Weight], _: &[Weight]) {}
+    fn count(&self, _: &[RecordWeight], _: &[RecordWeight]) {}
     fn clear(&self, _: KeyspaceNumber) {}
     fn reset(&self) {}
 }
@@ -248,23 +248,23 @@ impl Meter for NoSums {
 /// between its lookup and its apply step.
 #[test]
 fn nothing_is_displaced_while_others_need_all_entries() {
-    let [a, b, _] = twins();
+    let [a, b, _] = colliding_keys();
     for (obstacle, is_late) in (0..5).flat_map(|obstacle| [(obstacle, false), (obstacle, true)]) {
-        let (_disk, store) = with_cold(&a);
-        let Contents { segments, keyspaces, .. } = store.contents();
+        let (_disk, store) = store_with_cold_key(&a);
+        let StoreContents { segments, keyspaces, .. } = store.contents();
         let first = segments.all().remove(0);
         let mut batch = WriteBatch::new();
         batch.set(&b, "new");
         let appended = is_late.then(|| store.append(&batch).unwrap());
         let _snapshot = (obstacle == 0).then(|| store.snapshot().unwrap());
         let _pause = (obstacle == 1).then(|| complete(segments, keyspaces.default_keyspace()));
-        let _rewrite = (obstacle == 2).then(|| Rewriting::begin(segments, keyspaces, &first));
+        let _rewrite = (obstacle == 2).then(|| RewriteGuard::begin(segments, keyspaces, &first));
         match obstacle {
             3 => store.set_meter(Some(Arc::new(NoSums))),
-            4 => first.note_deadlines(),
+            4 => first.mark_has_deadlines(),
             _ => {}
         }
-        assert!(store.reader().set_needs_disk(b.as_bytes()), "{obstacle}");
+        assert!(store.reader().would_set_wait_for_disk(b.as_bytes()), "{obstacle}");
         store.apply(&batch, appended.unwrap_or_else(|| store.append(&batch).unwrap())).unwrap();
         assert_eq!(displaced(&store), 0, "{obstacle}");
     }
@@ -272,11 +272,11 @@ fn nothing_is_displaced_while_others_need_all_entries() {
 
 #[test]
 fn nothing_is_displaced_without_need() {
-    let [a, b, _] = twins();
+    let [a, b, _] = colliding_keys();
     let obstacles: [&dyn Fn(&KvStore); 2] =
         [&|store| store.set_memory_budget(1 << 30), &|store| _ = store.get(&a)];
     for obstacle in obstacles {
-        let (_disk, store) = with_cold(&a);
+        let (_disk, store) = store_with_cold_key(&a);
         obstacle(&store);
         store.set(&b, "new").unwrap();
         assert_eq!(displaced(&store), 0);
@@ -292,24 +292,24 @@ fn the_memory_of_displaced_entries_is_limited() {
         disk.evict_pages();
         store.set(key, "").unwrap();
     }
-    assert_eq!(displaced(&store) as u64, LEAST_MEMORY.div_ceil(Displaced::bytes(&key)));
-    let Contents { segments, keyspaces, .. } = store.contents();
+    assert_eq!(displaced(&store) as u64, MIN_BACKLOG_BYTES.div_ceil(DisplacedEntry::bytes(&key)));
+    let StoreContents { segments, keyspaces, .. } = store.contents();
     verify_if_due(segments, keyspaces);
     assert!(keyspaces.backlog.is_empty());
 }
 
 #[test]
 fn an_entry_is_applied_without_reading_the_old_record() {
-    let [a, b, _] = twins();
+    let [a, b, _] = colliding_keys();
     let long = "n".repeat(crate::limits::LONG_VALUE);
     for (writer, expected) in [(&a, long.clone()), (&b, format!("{long} old"))] {
-        let (disk, store) = with_cold(&a);
+        let (disk, store) = store_with_cold_key(&a);
         let log = store.create_replica(ShardId(1)).unwrap();
         let id = EntryId::new(1, 0);
         let mut batch = WriteBatch::new();
         batch.set(writer, &long);
         log.append(&[NewEntry { id, payload: Payload::Effects(&batch) }]).unwrap();
-        assert!(!store.reader().set_needs_disk(writer.as_bytes()));
+        assert!(!store.reader().would_set_wait_for_disk(writer.as_bytes()));
         log.apply(id.index).unwrap();
         assert_eq!((store.estimated_keyspaces()[0].len, displaced(&store)), (1, 1));
         store.checkpoint().unwrap();
@@ -320,7 +320,7 @@ fn an_entry_is_applied_without_reading_the_old_record() {
 
 #[test]
 fn a_corrupt_value_that_a_set_has_skipped_hides_no_key() {
-    let [a, ..] = twins();
+    let [a, ..] = colliding_keys();
     let (disk, store) = with_displaced(&a, &a);
     let path = store.contents().segments.all()[0].path.clone();
     let place = disk.contents(&path).windows(3).position(|bytes| bytes == b"old").unwrap();

@@ -15,29 +15,29 @@ use super::Segment;
 use crate::disk::{DirectRead, DiskFile};
 use crate::error::{Error, Result};
 use crate::ids::Location;
-use crate::log::misses::{Misses, Need, Waiting};
-use crate::log::record_cache::{LONGEST, Place};
+use crate::log::misses::{CacheMisses, DiskWait, FetchScope};
+use crate::log::record_cache::{LONGEST, RecordCacheKey};
 use crate::reclaim::Guard;
 use crate::record::{self, Header};
 
 /// The smallest page size of all supported systems.
 pub const PAGE: u64 = 4 << 10;
 /// Maximum number of bytes whose page cache residency one system call checks.
-const CHECKED_AT_ONCE: u64 = 16 * PAGE;
+const RESIDENCY_CHECK_BYTES: u64 = 16 * PAGE;
 /// Minimum size of a direct read in bytes.
 const SHORTEST_READ: u64 = 512;
 /// The estimated record length decays by 1/64 with each shorter record.
 const DECAY: u64 = 64;
 
 /// A record from the record cache, whose checksum was verified when it was loaded.
-pub struct Cached {
+pub struct CachedRecord {
     pub header: Header,
     pub bytes: Arc<[u8]>,
 }
 
 /// The outcome of offering a record to the record cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Admission {
+pub enum CacheAdmission {
     Cached,
     /// The read did not cover the whole record, whose full length is given.
     NeedsBytes(usize),
@@ -53,23 +53,28 @@ impl Segment {
     /// Returns [`Error::NotInMemory`] if reading the file would block and this thread has
     /// disallowed that.
     #[inline]
-    pub(super) fn cached(&self, guard: &Guard, offset: u64, need: Need) -> Result<Option<Cached>> {
-        let bytes = self.memory.cache().and_then(|cache| cache.get(self.place(offset)));
+    pub(super) fn read_from_cache(
+        &self,
+        guard: &Guard,
+        offset: u64,
+        need: FetchScope,
+    ) -> Result<Option<CachedRecord>> {
+        let bytes = self.memory.cache().and_then(|cache| cache.get(self.cache_key(offset)));
         if let Some(bytes) = bytes {
             let header = Header::decode(&bytes).expect("cached records were checked");
-            return Ok(Some(Cached { header, bytes }));
+            return Ok(Some(CachedRecord { header, bytes }));
         }
-        if Waiting::is_refused() && !self.is_in_page_cache(guard, offset) {
-            Misses::note(self, offset, need);
+        if DiskWait::is_disk_wait_forbidden() && !self.is_in_page_cache(guard, offset) {
+            CacheMisses::record_miss(self, offset, need);
             return Err(Error::NotInMemory);
         }
         Ok(None)
     }
 
-    /// Returns whether reads must consult [`cached`](Segment::cached) before accessing the file.
+    /// Returns whether reads must consult [`read_from_cache`](Segment::read_from_cache) before accessing the file.
     #[inline]
     pub(super) fn may_be_cold(&self) -> bool {
-        self.memory.is_exceeded() || Waiting::is_refused()
+        self.memory.is_exceeded() || DiskWait::is_disk_wait_forbidden()
     }
 
     /// Returns whether the record at `offset` can be read without waiting for the device, as far as
@@ -79,7 +84,7 @@ impl Segment {
     }
 
     pub(super) fn is_cached(&self, offset: u64) -> bool {
-        self.memory.cache().is_some_and(|cache| cache.contains(self.place(offset)))
+        self.memory.cache().is_some_and(|cache| cache.contains(self.cache_key(offset)))
     }
 
     fn is_in_page_cache(&self, guard: &Guard, offset: u64) -> bool {
@@ -108,19 +113,21 @@ impl Segment {
 
     /// Returns whether all records in `run` are in the page cache, and otherwise records a miss for
     /// each of them. They must be [adjacent](Segment::are_adjacent) and in ascending order.
-    pub fn request_run(&self, guard: &Guard, run: &[Location]) -> bool {
+    pub fn check_run_resident(&self, guard: &Guard, run: &[Location]) -> bool {
         debug_assert!(run.is_sorted());
         let (Some(first), Some(last)) = (run.first(), run.last()) else { return true };
         let file = self.open_file(guard);
         let end = last.offset();
         let has_part = |start: u64| {
-            let length = (end - start).min(CHECKED_AT_ONCE - start % PAGE);
+            let length = (end - start).min(RESIDENCY_CHECK_BYTES - start % PAGE);
             file.is_resident(start, length as usize) || file.has_faulted()
         };
-        let mut starts = (first.offset()..end).step_by((CHECKED_AT_ONCE - PAGE) as usize);
+        let mut starts = (first.offset()..end).step_by((RESIDENCY_CHECK_BYTES - PAGE) as usize);
         let is_resident = starts.all(has_part) && self.is_in_page_cache(guard, end);
         if !is_resident {
-            run.iter().for_each(|place| Misses::note(self, place.offset(), Need::Range));
+            run.iter().for_each(|place| {
+                CacheMisses::record_miss(self, place.offset(), FetchScope::Range)
+            });
         }
         is_resident
     }
@@ -132,7 +139,7 @@ impl Segment {
             // a hundred surrounding pages.
             self.open_file(guard).will_need(offset, PAGE as usize);
         }
-        let _ = self.stored_record(guard, offset, |_, _| ());
+        let _ = self.read_record_uncached(guard, offset, |_, _| ());
     }
 
     /// Brings a record into the page cache, and into the record cache if there is one.
@@ -141,14 +148,16 @@ impl Segment {
         if self.memory.cache().is_some() {
             let read = |length| self.open_file(guard).read(offset, length).map(Vec::from);
             let keep = |length| read(length).map(|bytes| self.keep(offset, &bytes));
-            if let Ok(Admission::NeedsBytes(length)) = keep(self.first_read(guard, offset).length) {
+            if let Ok(CacheAdmission::NeedsBytes(length)) =
+                keep(self.speculative_read(guard, offset).length)
+            {
                 let _ = keep(length);
             }
         }
     }
 
     /// Returns a read request that is likely to cover the whole record at `offset`.
-    pub fn first_read<'g>(&'g self, guard: &'g Guard, offset: u64) -> DirectRead<'g> {
+    pub fn speculative_read<'g>(&'g self, guard: &'g Guard, offset: u64) -> DirectRead<'g> {
         let usual = self.memory.usual_length.load(Ordering::Relaxed).max(SHORTEST_READ);
         let length = usual.min(self.end().saturating_sub(offset)) as usize;
         DirectRead { file: self.open_file(guard), offset, length }
@@ -156,49 +165,51 @@ impl Segment {
 
     /// Verifies the record at `offset` and adds it to the record cache. `bytes` must have been read
     /// starting at that offset.
-    pub fn keep(&self, offset: u64, bytes: &[u8]) -> Admission {
+    pub fn keep(&self, offset: u64, bytes: &[u8]) -> CacheAdmission {
         let (Some(cache), Ok(header)) = (self.memory.cache(), Header::decode(bytes)) else {
-            return Admission::Rejected;
+            return CacheAdmission::Rejected;
         };
         let length = header.record_length();
         let usual = &self.memory.usual_length;
         if length > LONGEST.min(self.end().saturating_sub(offset)) {
-            return Admission::Rejected;
+            return CacheAdmission::Rejected;
         }
         let expected = usual.load(Ordering::Relaxed);
         usual.store(length.max(expected - expected / DECAY), Ordering::Relaxed);
         match bytes.get(..length as usize) {
-            None => Admission::NeedsBytes(length as usize),
-            Some(record) if header.check(record, self.salt, offset).is_err() => Admission::Rejected,
+            None => CacheAdmission::NeedsBytes(length as usize),
+            Some(record) if header.check(record, self.salt, offset).is_err() => {
+                CacheAdmission::Rejected
+            }
             Some(record) => {
-                cache.insert(self.place(offset), record.into());
-                Admission::Cached
+                cache.insert(self.cache_key(offset), record.into());
+                CacheAdmission::Cached
             }
         }
     }
 
     /// Removes a stale record from the record cache.
     #[inline]
-    pub fn forget(&self, offset: u64) {
+    pub fn evict_from_cache(&self, offset: u64) {
         if let Some(cache) = self.memory.cache() {
-            cache.remove(self.place(offset));
+            cache.remove(self.cache_key(offset));
         }
     }
 
     /// Transfers a cache entry from a record in `original` to its copy at offset `to` in this
     /// segment, so that compaction does not empty the cache. `written` must start with the copy.
-    pub fn inherit(&self, original: &Segment, (from, to): (u64, u64), written: &[u8]) {
+    pub fn inherit_cache_entry(&self, original: &Segment, (from, to): (u64, u64), written: &[u8]) {
         if let Some(cache) = self.memory.cache()
-            && cache.remove(original.place(from))
+            && cache.remove(original.cache_key(from))
             && let Ok(header) = Header::decode(written)
         {
-            cache.insert(self.place(to), written[..header.record_length() as usize].into());
+            cache.insert(self.cache_key(to), written[..header.record_length() as usize].into());
         }
     }
 
     #[inline]
-    fn place(&self, offset: u64) -> Place {
-        Place::new(self.id, offset)
+    fn cache_key(&self, offset: u64) -> RecordCacheKey {
+        RecordCacheKey::new(self.id, offset)
     }
 
     #[inline]

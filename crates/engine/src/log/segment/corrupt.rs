@@ -11,7 +11,7 @@ use crate::error::{Error, Result};
 
 /// Maximum number of corrupt offsets queued for processing. Any others are rediscovered by later
 /// reads.
-const MAX_NOTED: usize = 4096;
+const MAX_QUEUED_OFFSETS: usize = 4096;
 
 #[derive(Debug, Default)]
 pub struct CorruptRecords(Mutex<ByOffset>);
@@ -31,12 +31,12 @@ impl CorruptRecords {
     #[cold]
     pub fn note(&self, offset: u64, error: &Error) {
         let noted = &mut self.lock().noted;
-        if error.is_corruption() && noted.len() < MAX_NOTED {
+        if error.is_corruption() && noted.len() < MAX_QUEUED_OFFSETS {
             noted.insert(offset);
         }
     }
 
-    pub fn take_noted(&self) -> Option<u64> {
+    pub fn take_next_offset(&self) -> Option<u64> {
         self.lock().noted.pop_first()
     }
 
@@ -51,7 +51,7 @@ impl CorruptRecords {
     /// Returns the recovered key of a corrupt record. Returns `error` if the key is unknown or the
     /// error is not caused by corruption.
     #[cold]
-    pub fn key_despite(&self, offset: u64, error: Error) -> Result<Vec<u8>> {
+    pub fn recovered_key_or(&self, offset: u64, error: Error) -> Result<Vec<u8>> {
         if error.is_corruption() { self.key(offset).ok_or(error) } else { Err(error) }
     }
 }

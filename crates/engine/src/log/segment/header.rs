@@ -12,14 +12,14 @@ use std::path::Path;
 
 use crate::error::{Error, Result};
 use crate::ids::{SegmentId, Sequence};
-use crate::manifest::{Role, SegmentEntry};
+use crate::manifest::{SegmentEntry, SegmentRole};
 use crate::names::{SEGMENT_MAGIC, SEGMENT_VERSION};
 
 /// Length of the header in bytes.
 pub const HEADER_LENGTH: u64 = 64;
 
 /// Encodes the header of a segment.
-pub fn encode_header(store: u64, id: SegmentId, born: Sequence, role: Role) -> [u8; 64] {
+pub fn encode_header(store: u64, id: SegmentId, born: Sequence, role: SegmentRole) -> [u8; 64] {
     let mut out = [0; HEADER_LENGTH as usize];
     out[..8].copy_from_slice(&SEGMENT_MAGIC);
     out[8..12].copy_from_slice(&SEGMENT_VERSION.to_le_bytes());
@@ -58,12 +58,12 @@ pub fn check_header(bytes: &[u8], path: &Path, store: u64, entry: &SegmentEntry)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::manifest::State;
+    use crate::manifest::SegmentState;
 
     /// Checks that the example in `docs/format.md` matches the actual encoding.
     #[test]
-    fn the_drawing_is_the_bytes() {
-        let bytes = encode_header(1, SegmentId(1), Sequence(1), Role::Log);
+    fn the_documented_example_matches_the_encoding() {
+        let bytes = encode_header(1, SegmentId(1), Sequence(1), SegmentRole::Log);
         let text = bytes.map(|byte| format!("{byte:02x}")).join(" ");
         let page = include_str!("../../../../../docs/format.md").split_whitespace();
         let page = page.collect::<Vec<_>>().join(" ");
@@ -76,8 +76,8 @@ mod tests {
             id: SegmentId(7),
             synced: 64,
             born: Sequence(9),
-            role: Role::Log,
-            state: State::Open,
+            role: SegmentRole::Log,
+            state: SegmentState::Open,
         };
         let path = Path::new("x");
         let good = encode_header(5, entry.id, entry.born, entry.role);

@@ -11,19 +11,19 @@ use crate::disk::DiskFile;
 use crate::ids::{Location, SegmentSlot};
 use crate::log::Segments;
 use crate::reclaim::Guard;
-use crate::record::PlainSet;
+use crate::record::PlainSetRecord;
 
 /// Number of records that are loaded into the CPU cache together.
-pub const GROUP: usize = 32;
+pub const PREFETCH_GROUP: usize = 32;
 /// Number of segment mappings that a reader caches.
-const REMEMBERED: usize = 8;
+const CACHED_MAPPINGS: usize = 8;
 
 /// Reads records from the mappings of their files.
 pub struct MappedRecords<'g> {
     segments: &'g Segments,
     guard: &'g Guard,
     /// A direct-mapped cache of recently used segments, indexed by slot.
-    remembered: [Option<(SegmentSlot, Mapped<'g>)>; REMEMBERED],
+    remembered: [Option<(SegmentSlot, Mapped<'g>)>; CACHED_MAPPINGS],
 }
 
 /// A segment whose file is mapped.
@@ -37,7 +37,7 @@ struct Mapped<'g> {
 
 impl<'g> MappedRecords<'g> {
     pub fn new(segments: &'g Segments, guard: &'g Guard) -> MappedRecords<'g> {
-        MappedRecords { segments, guard, remembered: [None; REMEMBERED] }
+        MappedRecords { segments, guard, remembered: [None; CACHED_MAPPINGS] }
     }
 
     /// Starts to load a record into the CPU cache, if its file is mapped.
@@ -58,10 +58,10 @@ impl<'g> MappedRecords<'g> {
         crate::cpu_cache::prefetch_block(start.unwrap_or_default());
     }
 
-    /// Applies [`prefetch`](MappedRecords::prefetch) to up to [`GROUP`] records. All addresses are
+    /// Applies [`prefetch`](MappedRecords::prefetch) to up to [`PREFETCH_GROUP`] records. All addresses are
     /// computed first, so that the CPU can translate many of them in parallel.
     pub fn prefetch_group(&mut self, places: &[Location]) {
-        let mut starts = [&[0; PREFETCHED_BYTES]; GROUP];
+        let mut starts = [&[0; PREFETCHED_BYTES]; PREFETCH_GROUP];
         for (start, place) in starts.iter_mut().zip(places) {
             let rest = self.mapped(*place).and_then(|it| it.bytes.get(place.offset() as usize..));
             *start = rest.and_then(<[u8]>::first_chunk).unwrap_or(start);
@@ -70,20 +70,24 @@ impl<'g> MappedRecords<'g> {
     }
 
     /// Verifies a record and passes it to `take`. Returns `None` if the record is not a
-    /// [`PlainSet`] or not mapped, or if the device failed. The caller must then fall back to
+    /// [`PlainSetRecord`] or not mapped, or if the device failed. The caller must then fall back to
     /// [`Segment::record`], even though `take` may already have been called.
     #[inline]
-    pub fn read<R>(&mut self, place: Location, take: impl FnOnce(PlainSet<'_>) -> R) -> Option<R> {
+    pub fn read<R>(
+        &mut self,
+        place: Location,
+        take: impl FnOnce(PlainSetRecord<'_>) -> R,
+    ) -> Option<R> {
         let Mapped { segment, file, bytes } = self.mapped(place)?;
         let start = bytes.get(place.offset() as usize..)?;
-        let taken = take(PlainSet::check(start, segment.salt, place.offset())?);
+        let taken = take(PlainSetRecord::check(start, segment.salt, place.offset())?);
         (!file.has_faulted()).then_some(taken)
     }
 
     #[inline]
     fn mapped(&mut self, place: Location) -> Option<Mapped<'g>> {
         let slot = place.slot();
-        match self.remembered[usize::from(slot.0) % REMEMBERED] {
+        match self.remembered[usize::from(slot.0) % CACHED_MAPPINGS] {
             Some((known, mapped)) if known == slot => Some(mapped),
             _ => self.map(place),
         }
@@ -96,7 +100,7 @@ impl<'g> MappedRecords<'g> {
         let file = &**segment.file.load(self.guard)?;
         let bytes = file.mapped(segment.end() as usize)?;
         let mapped = Mapped { segment, file, bytes };
-        self.remembered[usize::from(slot.0) % REMEMBERED] = Some((slot, mapped));
+        self.remembered[usize::from(slot.0) % CACHED_MAPPINGS] = Some((slot, mapped));
         Some(mapped)
     }
 }

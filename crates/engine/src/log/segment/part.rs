@@ -62,8 +62,9 @@ impl Segment {
                     .pieces(header)
                     .into_iter()
                     .flat_map(|(_, piece)| record.value.chunks(piece));
-                fingerprints
-                    .extend((0..).zip(pieces).map(|piece| of_piece(start, piece)).chain([start]));
+                fingerprints.extend(
+                    (0..).zip(pieces).map(|piece| piece_fingerprint(start, piece)).chain([start]),
+                );
             }
             (take(header, record), fingerprints)
         })?;
@@ -93,7 +94,7 @@ impl Segment {
         }
         let header = Header::decode(&read(0, HEADER_LENGTH)?).ok().filter(is_long)?;
         let bytes = read(0, header.key_range().end + VALUE_START)?;
-        let record = header.view_start(&bytes);
+        let record = header.view_partial(&bytes);
         let start = Some(self.fingerprint(offset, &header, &record))
             .filter(|it| memory.checked_starts.contains(*it))?;
         if matches!(part, ValuePart::Start) {
@@ -107,7 +108,7 @@ impl Segment {
         let value = pieces.get(wanted.start - from..wanted.end.checked_sub(from)?)?;
         let mut numbered = (from / piece..).zip(pieces.chunks(piece));
         let are_checked =
-            numbered.all(|piece| memory.checked_pieces.contains(of_piece(start, piece)));
+            numbered.all(|piece| memory.checked_pieces.contains(piece_fingerprint(start, piece)));
         are_checked
             .then(|| take(&header, &Record { value, ..record }))
             .filter(|_| !file.has_faulted())
@@ -135,7 +136,7 @@ fn is_long(header: &Header) -> bool {
     header.value_length() as u64 > SHORT_RECORD && !header.is_compressed()
 }
 
-fn of_piece(start: u64, (number, bytes): (usize, &[u8])) -> u64 {
+fn piece_fingerprint(start: u64, (number, bytes): (usize, &[u8])) -> u64 {
     xxh3_64_with_seed(
         [start, number as u64].map(u64::to_le_bytes).as_flattened(),
         xxhash_rust::xxh3::xxh3_64(bytes),

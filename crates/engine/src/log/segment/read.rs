@@ -5,15 +5,15 @@ use std::borrow::Cow;
 use std::{cmp, io};
 
 use super::Segment;
-use super::cached::Cached;
+use super::cached::CachedRecord;
 use crate::cpu_cache::{PREFETCHED_BYTES, prefetch, prefetch_block};
 use crate::disk::DiskFile;
 use crate::error::{Error, Result};
 use crate::ids::{Sequence, UnixMillis};
-use crate::log::misses::{Need, is_too_long};
-use crate::manifest::Role;
+use crate::log::misses::{FetchScope, is_too_long};
+use crate::manifest::SegmentRole;
 use crate::reclaim::Guard;
-use crate::record::{self, Header, Kind, Malformed, Record, Stored};
+use crate::record::{self, Header, Record, RecordDecodeError, RecordKind, StoredRecord};
 
 /// Bytes of a record that are read before its length is known.
 const FIRST_FETCH: u64 = 512;
@@ -43,27 +43,27 @@ fn read_bytes(
 
 /// The metadata of the record that a key lookup found.
 #[derive(Clone, Copy, Debug)]
-pub struct Found {
+pub struct MatchedRecord {
     /// Length of the record in bytes.
     pub length: u64,
     pub sequence: Sequence,
     pub expires_at: Option<UnixMillis>,
-    pub kind: Kind,
+    pub kind: RecordKind,
 }
 
-impl Found {
+impl MatchedRecord {
     /// Creates placeholder metadata for a corrupt record of which only the key is known. The length
     /// is a lower bound.
-    fn corrupt(key: &[u8]) -> Found {
+    fn corrupt(key: &[u8]) -> MatchedRecord {
         let length = record::encoded_length(key.len(), 0, None);
-        Found { length, sequence: Sequence(0), expires_at: None, kind: Kind::Set }
+        MatchedRecord { length, sequence: Sequence(0), expires_at: None, kind: RecordKind::Set }
     }
 
     /// Returns the record's metadata, or `None` if it belongs to a different key.
-    fn of(header: &Header, record: &Record<'_>, key: &[u8]) -> Option<Found> {
+    fn of(header: &Header, record: &Record<'_>, key: &[u8]) -> Option<MatchedRecord> {
         let Record { sequence, expires_at, kind, .. } = *record;
         let length = header.record_length();
-        (record.key == key).then_some(Found { length, sequence, expires_at, kind })
+        (record.key == key).then_some(MatchedRecord { length, sequence, expires_at, kind })
     }
 }
 
@@ -110,13 +110,13 @@ impl Segment {
         if self.may_be_cold() {
             return last_result(take, |take| self.cold_record(guard, offset, take));
         }
-        self.stored_record(guard, offset, take)
+        self.read_record_uncached(guard, offset, take)
     }
 
     #[cold]
     fn cold_record(&self, guard: &Guard, offset: u64, take: Take<'_>) -> Result<()> {
-        match self.cached(guard, offset, Need::Record)? {
-            Some(Cached { header, bytes }) => self
+        match self.read_from_cache(guard, offset, FetchScope::Record)? {
+            Some(CachedRecord { header, bytes }) => self
                 .take_plain(&header, header.view(&bytes), take)
                 .map_err(|why| Error::corrupt(&self.path, offset, why.describe())),
             None => self.any_record(guard, offset, take),
@@ -126,7 +126,7 @@ impl Segment {
     /// Reads a record like [`record`](Segment::record), but bypasses the record cache and waits for
     /// the disk if necessary.
     #[inline]
-    pub fn stored_record<R>(
+    pub fn read_record_uncached<R>(
         &self,
         guard: &Guard,
         offset: u64,
@@ -167,11 +167,12 @@ impl Segment {
     fn take_plain<R>(
         &self,
         header: &Header,
-        stored: Stored<'_>,
+        stored: StoredRecord<'_>,
         take: impl FnOnce(&Header, &Record<'_>) -> R,
-    ) -> std::result::Result<R, Malformed> {
+    ) -> std::result::Result<R, RecordDecodeError> {
         let mut buffer = Vec::new();
-        let record = stored.plain(header, || self.dictionary.get().map(|it| &**it), &mut buffer)?;
+        let record =
+            stored.decompress(header, || self.dictionary.get().map(|it| &**it), &mut buffer)?;
         Ok(take(header, &record))
     }
 
@@ -193,7 +194,7 @@ impl Segment {
 
     /// Reads only the header of the record at `offset`, so the checksum is not verified.
     pub fn header(&self, guard: &Guard, offset: u64) -> Result<Header> {
-        if let Some(cached) = self.cached(guard, offset, Need::Record)? {
+        if let Some(cached) = self.read_from_cache(guard, offset, FetchScope::Record)? {
             return Ok(cached.header);
         }
         let readable = self.end().saturating_sub(offset);
@@ -227,34 +228,47 @@ impl Segment {
     /// A match needs no checksum, because the stored bytes equal the key. A mismatch is trusted
     /// only after the checksum has been verified, because corruption could otherwise make an
     /// existing key appear to be missing.
-    pub fn match_key(&self, guard: &Guard, offset: u64, key: &[u8]) -> Result<Option<Found>> {
+    pub fn match_key(
+        &self,
+        guard: &Guard,
+        offset: u64,
+        key: &[u8],
+    ) -> Result<Option<MatchedRecord>> {
         if self.may_be_cold()
-            && let Some(Cached { header, bytes }) = self.cached(guard, offset, Need::Record)?
+            && let Some(CachedRecord { header, bytes }) =
+                self.read_from_cache(guard, offset, FetchScope::Record)?
         {
-            return Ok(Found::of(&header, &header.view(&bytes).without_decompression(), key));
+            return Ok(MatchedRecord::of(
+                &header,
+                &header.view(&bytes).without_decompression(),
+                key,
+            ));
         }
         let file = self.open_file(guard);
         if !file.has_faulted()
-            && let Some(found) = self.match_key_unproven(file, offset, key)
+            && let Some(found) = self.match_key_unverified(file, offset, key)
             && !file.has_faulted()
         {
             return Ok(Some(found));
         }
         let found =
             self.stored_key(guard, offset, |own| own == key).and_then(|is_equal| match is_equal {
-                true => self
-                    .stored_record(guard, offset, |header, record| Found::of(header, record, key)),
+                true => self.read_record_uncached(guard, offset, |header, record| {
+                    MatchedRecord::of(header, record, key)
+                }),
                 false => Ok(None),
             });
         found.or_else(|error| {
-            Ok((self.corrupt.key_despite(offset, error)? == key).then(|| Found::corrupt(key)))
+            Ok((self.corrupt.recovered_key_or(offset, error)? == key)
+                .then(|| MatchedRecord::corrupt(key)))
         })
     }
 
     /// Reads a record like [`record`](Segment::record), but passes only its key to `take`.
     pub fn key<R>(&self, guard: &Guard, offset: u64, take: impl Fn(&[u8]) -> R) -> Result<R> {
         if self.may_be_cold()
-            && let Some(Cached { header, bytes }) = self.cached(guard, offset, Need::Record)?
+            && let Some(CachedRecord { header, bytes }) =
+                self.read_from_cache(guard, offset, FetchScope::Record)?
         {
             return Ok(take(&bytes[header.key_range()]));
         }
@@ -276,34 +290,44 @@ impl Segment {
     pub fn compare_key(&self, guard: &Guard, offset: u64, key: &[u8]) -> Result<cmp::Ordering> {
         // Segments written by compaction are sorted, so the search is likely to compare nearby
         // records next.
-        let need = if self.role == Role::Survivors { Need::Neighbours } else { Need::Record };
+        let need = if self.role == SegmentRole::Survivors {
+            FetchScope::Neighbours
+        } else {
+            FetchScope::Record
+        };
         if self.may_be_cold()
-            && let Some(Cached { header, bytes }) = self.cached(guard, offset, need)?
+            && let Some(CachedRecord { header, bytes }) =
+                self.read_from_cache(guard, offset, need)?
         {
             return Ok(bytes[header.key_range()].cmp(key));
         }
         let file = self.open_file(guard);
         if !file.has_faulted()
-            && self.match_key_unproven(file, offset, key).is_some()
+            && self.match_key_unverified(file, offset, key).is_some()
             && !file.has_faulted()
         {
             return Ok(cmp::Ordering::Equal);
         }
         self.stored_key(guard, offset, |own| own.cmp(key))
-            .or_else(|error| Ok(self.corrupt.key_despite(offset, error)?.as_slice().cmp(key)))
+            .or_else(|error| Ok(self.corrupt.recovered_key_or(offset, error)?.as_slice().cmp(key)))
     }
 
     /// Matches a key like [`match_key`](Segment::match_key), but always verifies the checksum.
-    pub fn match_key_proven(
+    pub fn match_key_verified(
         &self,
         guard: &Guard,
         offset: u64,
         key: &[u8],
-    ) -> Result<Option<Found>> {
-        self.record(guard, offset, |header, record| Found::of(header, record, key))
+    ) -> Result<Option<MatchedRecord>> {
+        self.record(guard, offset, |header, record| MatchedRecord::of(header, record, key))
     }
 
-    fn match_key_unproven(&self, file: &dyn DiskFile, offset: u64, key: &[u8]) -> Option<Found> {
+    fn match_key_unverified(
+        &self,
+        file: &dyn DiskFile,
+        offset: u64,
+        key: &[u8],
+    ) -> Option<MatchedRecord> {
         let readable = usize::try_from(self.end().checked_sub(offset)?).ok()?;
         let wanted = record::HEADER_LENGTH + 8 + key.len();
         let bytes = file.read(offset, wanted.min(readable)).ok()?;
@@ -312,13 +336,18 @@ impl Segment {
             return None;
         }
         let (sequence, expires_at) = header.sequence_and_expiry(&bytes);
-        Some(Found { length: header.record_length(), sequence, expires_at, kind: header.kind() })
+        Some(MatchedRecord {
+            length: header.record_length(),
+            sequence,
+            expires_at,
+            kind: header.kind(),
+        })
     }
 
     /// Returns whether the record at `offset` is intact and contains exactly `value`.
     pub fn has_value(&self, guard: &Guard, offset: u64, value: &[u8]) -> bool {
         let Ok(header) = self.header(guard, offset) else { return false };
-        if header.kind() != Kind::Set || header.value_length() != value.len() {
+        if header.kind() != RecordKind::Set || header.value_length() != value.len() {
             return false;
         }
         let file = self.open_file(guard);
@@ -339,7 +368,7 @@ impl Segment {
     ) -> Result<R> {
         let readable = self.end().saturating_sub(offset);
         let start = read_bytes(file, source, offset, readable.min(FIRST_FETCH) as usize);
-        let malformed = |why: Malformed| Error::corrupt(&self.path, offset, why.describe());
+        let malformed = |why: RecordDecodeError| Error::corrupt(&self.path, offset, why.describe());
         let start = match start.map_err(|error| self.read_error(offset, error)) {
             // The speculative read may have hit an unreadable area beyond the record, so retry with
             // just the header.
@@ -353,7 +382,7 @@ impl Segment {
         }?;
         let header = Header::decode(&start).map_err(malformed)?;
         if header.record_length() > readable {
-            return Err(malformed(Malformed::Short));
+            return Err(malformed(RecordDecodeError::Short));
         }
         let length = header.record_length() as usize;
         if length <= start.len() {

@@ -5,19 +5,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::{NEW_SEGMENT, Segments};
-use crate::disk::{Access, DiskFile, Failed};
+use crate::disk::{Access, DiskFile, UpdateFailure};
 use crate::error::{Error, Result};
 use crate::ids::Sequence;
-use crate::log::reserve::{Claim, Released, Shares, TOLERATED_TOMBSTONES};
+use crate::log::reserve::{ReleaseOutcome, ReserveShares, SpaceClaim, TOLERATED_TOMBSTONES};
 use crate::log::segment::{HEADER_LENGTH, Segment, encode_header};
-use crate::manifest::{Role, SegmentEntry, State};
-use crate::record::Salt;
+use crate::manifest::{SegmentEntry, SegmentRole, SegmentState};
+use crate::record::ChecksumSalt;
 
-/// When the segment size is [limited](Segments::fit_to_volume), it is chosen so that this many
+/// When the segment size is [limited](Segments::limit_size_for_volume), it is chosen so that this many
 /// segments fit on the volume.
 const SEGMENTS_IN_VOLUME: u64 = 32;
 /// Lower bound in bytes for the segment size limit derived from the volume size.
-const LEAST_LIMIT: u64 = 1 << 20;
+const MIN_SIZE_LIMIT: u64 = 1 << 20;
 
 impl Segments {
     /// Returns the length in bytes at which a segment counts as full, even if it has more capacity.
@@ -26,23 +26,23 @@ impl Segments {
     }
 
     /// Returns the typical length of a full segment in bytes.
-    pub fn usual_size(&self) -> u64 {
+    pub fn typical_segment_size(&self) -> u64 {
         self.segment_size.min(self.size_limit())
     }
 
     /// Limits the segment size to a small fraction of the volume, so that compaction works in small
     /// steps and needs little extra space.
-    pub fn fit_to_volume(&self) {
-        if self.segment_size <= LEAST_LIMIT {
+    pub fn limit_size_for_volume(&self) {
+        if self.segment_size <= MIN_SIZE_LIMIT {
             return;
         }
         let Ok(free) = self.disk.free_space(self.names.folder()) else { return };
         let log: u64 = self.all().iter().map(|segment| segment.records_length()).sum();
-        let limit = (log.saturating_add(free) / SEGMENTS_IN_VOLUME).max(LEAST_LIMIT);
+        let limit = (log.saturating_add(free) / SEGMENTS_IN_VOLUME).max(MIN_SIZE_LIMIT);
         self.size_limit.store(limit, Ordering::Relaxed);
     }
 
-    /// Undoes [`fit_to_volume`](Segments::fit_to_volume).
+    /// Undoes [`limit_size_for_volume`](Segments::limit_size_for_volume).
     pub fn lift_size_limit(&self) {
         self.size_limit.store(u64::MAX, Ordering::Relaxed);
     }
@@ -56,10 +56,10 @@ impl Segments {
     /// while syncing the renamed manifest.
     pub fn create(
         &self,
-        role: Role,
+        role: SegmentRole,
         capacity: u64,
         born: Sequence,
-        claim: Claim,
+        claim: SpaceClaim,
     ) -> Result<Arc<Segment>> {
         self.with_reserve(claim, NEW_SEGMENT, || self.try_to_create(role, capacity, born))
     }
@@ -68,22 +68,23 @@ impl Segments {
     /// reserved space that `claim` may use.
     fn with_reserve<T>(
         &self,
-        claim: Claim,
+        claim: SpaceClaim,
         bytes: u64,
         mut action: impl FnMut() -> Result<T>,
     ) -> Result<T> {
-        if claim == Claim::Growth {
+        if claim == SpaceClaim::Growth {
             return action();
         }
-        self.reserve.divide(self.shares(0));
-        let has_room = || self.reserve.room(claim) >= bytes;
-        if self.reserve.is_short() && !has_room() {
+        self.reserve.set_shares(self.shares(0));
+        let has_room = || self.reserve.available_bytes(claim) >= bytes;
+        if self.reserve.is_partly_used() && !has_room() {
             return Err(Error::DiskFull { path: self.names.folder().to_owned() });
         }
         loop {
             match action() {
                 Err(Error::DiskFull { .. })
-                    if has_room() && self.reserve.release(claim, bytes) == Released::Some => {}
+                    if has_room() && self.reserve.release(claim, bytes) == ReleaseOutcome::Some => {
+                }
                 outcome => return outcome,
             }
         }
@@ -99,21 +100,21 @@ impl Segments {
         segment: &Segment,
         file: &dyn DiskFile,
         length: u64,
-        claim: Claim,
+        claim: SpaceClaim,
     ) -> Result<()> {
         let growth = length.saturating_sub(segment.end());
         let grow = || {
             let allocated = file.allocate(length);
             allocated.map_err(|error| Error::io("extend", &segment.path, error))
         };
-        if claim != Claim::Growth {
+        if claim != SpaceClaim::Growth {
             return self.with_reserve(claim, growth, grow);
         }
         let grown = match self.restore_reserve(growth) {
             Err(Error::DiskFull { .. }) => Err(Error::DiskFull { path: segment.path.clone() }),
             restored => restored.and_then(|()| grow()),
         };
-        self.reserve.note_growth(growth, &grown);
+        self.reserve.record_growth(growth, &grown);
         grown
     }
 
@@ -123,12 +124,12 @@ impl Segments {
     /// Returns [`Error::DiskFull`] if the reserve could not be fully restored, and [`Error::Io`] on
     /// other failures.
     pub fn restore_reserve(&self, growth: u64) -> Result<()> {
-        self.reserve.restore(self.shares(0), self.shares(growth))
+        self.reserve.replenish(self.shares(0), self.shares(growth))
     }
 
     /// Computes the shares of the disk reserve for a log that is `growth` bytes larger than it is
     /// now.
-    pub fn shares(&self, growth: u64) -> Shares {
+    pub fn shares(&self, growth: u64) -> ReserveShares {
         let registry = self.registry();
         let mut log = 0;
         let mut stale = 0;
@@ -140,10 +141,20 @@ impl Segments {
             tombstones += usage.tombstones;
         }
         let garbage = stale + tombstones.saturating_sub(log / TOLERATED_TOMBSTONES);
-        Shares::of(log + growth, garbage, registry.by_id.len() as u64, self.usual_size())
+        ReserveShares::of(
+            log + growth,
+            garbage,
+            registry.by_id.len() as u64,
+            self.typical_segment_size(),
+        )
     }
 
-    fn try_to_create(&self, role: Role, capacity: u64, born: Sequence) -> Result<Arc<Segment>> {
+    fn try_to_create(
+        &self,
+        role: SegmentRole,
+        capacity: u64,
+        born: Sequence,
+    ) -> Result<Arc<Segment>> {
         let mut registry = self.registry();
         // Check the fence under the lock, because the store may have been closed and then opened by
         // another process.
@@ -153,12 +164,12 @@ impl Segments {
             synced: HEADER_LENGTH,
             born,
             role,
-            state: State::Open,
+            state: SegmentState::Open,
         };
         let path = self.names.segment(entry.id);
         let slot = self.take_slot()?;
         let made = self.create_file(&entry, capacity).and_then(|file| {
-            let salt = Salt::new(self.store, entry.id);
+            let salt = ChecksumSalt::new(self.store, entry.id);
             let segment =
                 Segment::new(&entry, slot, salt, path.clone(), file, capacity, &self.memory);
             let segment = Arc::new(segment);
@@ -185,31 +196,35 @@ impl Segments {
         &self,
         entry: &SegmentEntry,
         capacity: u64,
-    ) -> std::result::Result<Arc<dyn crate::disk::DiskFile>, Failed> {
+    ) -> std::result::Result<Arc<dyn crate::disk::DiskFile>, UpdateFailure> {
         let path = self.names.segment(entry.id);
-        let unchanged = |what, error| Failed::Unchanged(Error::io(what, &path, error));
+        let unchanged = |what, error| UpdateFailure::Unchanged(Error::io(what, &path, error));
         let file = self.disk.open(&path, Access::CreateNew { capacity }).map_err(|error| {
             match error.kind() {
                 // It is unknown who created the existing file, so it must not be removed.
-                ErrorKind::AlreadyExists => Failed::InDoubt(Error::io("create", &path, error)),
+                ErrorKind::AlreadyExists => {
+                    UpdateFailure::InDoubt(Error::io("create", &path, error))
+                }
                 _ => unchanged("create", error),
             }
         })?;
         let header = encode_header(self.store, entry.id, entry.born, entry.role);
         file.allocate(HEADER_LENGTH).map_err(|error| unchanged("extend", error))?;
         file.write_at(0, &header).map_err(|error| unchanged("write", error))?;
-        file.sync().map_err(|error| Failed::unless_full(Error::io("sync", &path, error)))?;
-        self.sync_directory().map_err(Failed::unless_full)?;
+        file.sync().map_err(|error| {
+            UpdateFailure::in_doubt_unless_full(Error::io("sync", &path, error))
+        })?;
+        self.sync_directory().map_err(UpdateFailure::in_doubt_unless_full)?;
         Ok(file)
     }
 
-    fn undo_create<T>(&self, entry: &SegmentEntry, failed: Failed) -> Result<T> {
+    fn undo_create<T>(&self, entry: &SegmentEntry, failed: UpdateFailure) -> Result<T> {
         let error = match failed {
-            Failed::InDoubt(error) => {
+            UpdateFailure::InDoubt(error) => {
                 self.fence.raise(&error);
                 return Err(error);
             }
-            Failed::Unchanged(error) => error,
+            UpdateFailure::Unchanged(error) => error,
         };
         let path = self.names.segment(entry.id);
         match self.disk.remove(&path) {

@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{NEW_SEGMENT, Segments};
-use crate::disk::Failed;
+use crate::disk::UpdateFailure;
 use crate::error::{Error, Result};
 use crate::ids::{SegmentId, Sequence};
 use crate::keyspaces::catalog::Catalog;
 use crate::log::Segment;
-use crate::log::reserve::{Claim, Released};
-use crate::manifest::{Manifest, Origin};
+use crate::log::reserve::{ReleaseOutcome, SpaceClaim};
+use crate::manifest::{Manifest, StoreOrigin};
 
 /// The in-memory state from which the manifest is written.
 #[derive(Debug)]
-pub(super) struct Registry {
+pub(super) struct SegmentRegistry {
     pub(super) by_id: BTreeMap<SegmentId, Arc<Segment>>,
     pub(super) next_segment: SegmentId,
-    pub(super) origin: Origin,
+    pub(super) origin: StoreOrigin,
     pub(super) has_compression: bool,
     pub(super) keyspaces: Catalog,
 }
@@ -49,11 +49,11 @@ impl Segments {
     ///
     /// # Errors
     /// Fails if `change` fails, or in the same cases as [`save_manifest`](Segments::save_manifest).
-    pub fn change_keyspaces<T>(&self, change: impl FnOnce(&mut Catalog) -> Result<T>) -> Result<T> {
+    pub fn update_catalog<T>(&self, change: impl FnOnce(&mut Catalog) -> Result<T>) -> Result<T> {
         let mut registry = self.registry();
         let keyspaces = registry.keyspaces.clone();
         let oldest = registry.by_id.values().map(|segment| segment.born).min();
-        registry.keyspaces.forget_removed(oldest.unwrap_or(Sequence(u64::MAX)));
+        registry.keyspaces.prune_removed(oldest.unwrap_or(Sequence(u64::MAX)));
         let changed = change(&mut registry.keyspaces)
             .and_then(|changed| self.save_or_fence(&registry).map(|()| changed));
         if changed.is_err() {
@@ -63,7 +63,7 @@ impl Segments {
     }
 
     /// Records the progress of a KVS1 conversion in the manifest.
-    pub fn set_origin(&self, origin: Origin) -> Result<()> {
+    pub fn set_origin(&self, origin: StoreOrigin) -> Result<()> {
         let mut registry = self.registry();
         registry.origin = origin;
         self.save_or_fence(&registry)
@@ -79,35 +79,39 @@ impl Segments {
         self.save_or_fence(&self.registry())
     }
 
-    pub(super) fn save_or_fence(&self, registry: &Registry) -> Result<()> {
+    pub(super) fn save_or_fence(&self, registry: &SegmentRegistry) -> Result<()> {
         self.fence.check()?;
         self.save(registry).map_err(|failed| {
-            if let Failed::InDoubt(error) = &failed {
+            if let UpdateFailure::InDoubt(error) = &failed {
                 self.fence.raise(error);
             }
             failed.error()
         })
     }
 
-    pub(super) fn save(&self, registry: &Registry) -> std::result::Result<(), Failed> {
+    pub(super) fn save(
+        &self,
+        registry: &SegmentRegistry,
+    ) -> std::result::Result<(), UpdateFailure> {
         let manifest = self.manifest_of(registry);
         loop {
             match manifest.try_to_save(&*self.disk, &self.names) {
-                Err(Failed::Unchanged(Error::DiskFull { .. }))
-                    if self.reserve.release(Claim::Manifest, NEW_SEGMENT) == Released::Some => {}
+                Err(UpdateFailure::Unchanged(Error::DiskFull { .. }))
+                    if self.reserve.release(SpaceClaim::Manifest, NEW_SEGMENT)
+                        == ReleaseOutcome::Some => {}
                 saved => break saved?,
             }
         }
-        self.clock.note_recorded(manifest.clock);
+        self.clock.mark_recorded(manifest.clock);
         for entry in &manifest.segments {
             if let Some(segment) = registry.by_id.get(&entry.id) {
-                segment.note_recorded(entry.synced);
+                segment.set_manifest_synced(entry.synced);
             }
         }
         Ok(())
     }
 
-    fn manifest_of(&self, registry: &Registry) -> Manifest {
+    fn manifest_of(&self, registry: &SegmentRegistry) -> Manifest {
         Manifest {
             has_compression: registry.has_compression,
             store: self.store,
@@ -115,7 +119,7 @@ impl Segments {
             next_segment: registry.next_segment,
             next_sequence: self.next_sequence(),
             origin: registry.origin,
-            clock: self.clock.to_record(),
+            clock: self.clock.state_for_manifest(),
             segments: registry.by_id.values().map(|segment| segment.entry()).collect(),
             keyspaces: registry.keyspaces.clone(),
         }

@@ -15,13 +15,15 @@ type Chunk = Box<[Published<Arc<Segment>>]>;
 /// A lock-free map from [`SegmentSlot`] to segment. It is allocated in chunks, so that a small
 /// store does not pay for the maximum size.
 #[derive(Debug)]
-pub(super) struct Table {
+pub(super) struct SegmentSlotTable {
     chunks: Box<[OnceLock<Chunk>]>,
 }
 
-impl Table {
-    pub(super) fn new() -> Table {
-        Table { chunks: (0..MAX_LIVE_SEGMENTS / CHUNK).map(|_| OnceLock::new()).collect() }
+impl SegmentSlotTable {
+    pub(super) fn new() -> SegmentSlotTable {
+        SegmentSlotTable {
+            chunks: (0..MAX_LIVE_SEGMENTS / CHUNK).map(|_| OnceLock::new()).collect(),
+        }
     }
 
     pub(super) fn get<'g>(

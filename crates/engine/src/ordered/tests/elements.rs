@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 
 use super::{KINDS, Log, check, element};
-use crate::ordered::{Content, Head, Target, Tree, pin};
+use crate::ordered::{EntryHead, RecordContent, Target, Tree, pin};
 
 fn compare(tree: &Tree, log: &Log, model: &BTreeMap<Vec<u8>, Target>, absent: &[Vec<u8>]) {
     check(tree, log);
@@ -13,7 +13,7 @@ fn compare(tree: &Tree, log: &Log, model: &BTreeMap<Vec<u8>, Target>, absent: &[
     let mut before = 0;
     let view = tree.view(&guard);
     for (key, target) in model {
-        let count = Head::new(key, target.content).elements();
+        let count = EntryHead::new(key, target.content).element_count();
         assert_eq!(view.elements_before(key, log), Ok(before));
         before += count;
         let ((location, _), number) = view.nth_element(before - 1).expect("it exists");
@@ -47,9 +47,9 @@ fn elements_are_counted_through_all_changes_and_a_checkpoint() {
                 for _ in 0..10 {
                     let key = random.choice(&keys).unwrap();
                     let content = match random.u8(..10) {
-                        number if number >= heads => Content::Plain,
-                        1 => Content::Element,
-                        _ => Content::Block(random.u8(1..)),
+                        number if number >= heads => RecordContent::Plain,
+                        1 => RecordContent::Element,
+                        _ => RecordContent::Block(random.u8(1..)),
                     };
                     let target = Target { location: log.append(key), content };
                     let (found, expected) = match random.u8(..10) < inserts {
@@ -79,7 +79,7 @@ fn the_blocks_of_small_collections_are_found_without_a_read() {
     let mut batch = tree.batch();
     for number in 0..10_000 {
         let key = element(number % 1000, number);
-        let target = Target { location: log.append(&key), content: Content::Block(9) };
+        let target = Target { location: log.append(&key), content: RecordContent::Block(9) };
         batch.insert(&key, target, &log).unwrap();
         assert!(batch.view().candidates(&key).eq([target.location]));
         batch.view().floor(&element(number % 1000, !number), &log).unwrap();

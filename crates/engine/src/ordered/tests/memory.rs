@@ -16,7 +16,7 @@ fn a_key_costs_eleven_bytes() {
 }
 
 #[test]
-fn memory_follows_the_number_of_keys() {
+fn memory_usage_shrinks_when_keys_are_removed() {
     let tree = Tree::new();
     let mut log = Log::default();
     let key = KINDS[0].1;
@@ -37,7 +37,7 @@ fn a_tree_without_memory_has_no_room_until_keys_are_removed() {
         let mut log = Log::default();
         let last = (0..1_000_000).find(|n| {
             insert(&tree, &mut log, &KINDS[0].1(*n));
-            tree.room() == 0
+            tree.remaining_capacity() == 0
         });
         assert!(last.is_some_and(|last| last > 100), "{last:?}");
         let mut batch = tree.batch();
@@ -47,7 +47,7 @@ fn a_tree_without_memory_has_no_room_until_keys_are_removed() {
         aryavarth_testkit::eventually("the tree has room", || {
             crate::reclaim::collect();
             tree.collect(100_000);
-            tree.room() > 0
+            tree.remaining_capacity() > 0
         });
     });
 }

@@ -8,7 +8,14 @@ use super::*;
 
 type Model = BTreeMap<Vec<u8>, Location>;
 
-fn compare(tree: &Tree, log: &Log, model: &Model, random: &mut Rng, key: Keys, numbers: u64) {
+fn compare(
+    tree: &Tree,
+    log: &Log,
+    model: &Model,
+    random: &mut Rng,
+    key: KeyGenerator,
+    numbers: u64,
+) {
     let guard = pin();
     let view = tree.view(&guard);
     assert_eq!(view.len(), model.len() as u64);
@@ -23,14 +30,14 @@ fn compare(tree: &Tree, log: &Log, model: &Model, random: &mut Rng, key: Keys, n
         let rank = model.range::<Vec<u8>, _>(..from).count() as u64;
         assert_eq!(view.rank(from, log), Ok(rank));
         assert_eq!(view.nth(rank), model.range::<Vec<u8>, _>(from..).next().map(|(_, at)| *at));
-        let ranks = view.ranks(&**from..=&**to, log).expect("the log can be read");
+        let ranks = view.rank_range(&**from..=&**to, log).expect("the log can be read");
         let expected = model.range::<Vec<u8>, _>(from..=to);
         assert!(
             view.cursor(ranks.start)
                 .take((ranks.end - ranks.start) as usize)
                 .eq(expected.map(|(_, at)| *at))
         );
-        let mut cursor = view.seek(Cut::Behind(to), log).expect("the log can be read");
+        let mut cursor = view.seek(SeekPosition::Behind(to), log).expect("the log can be read");
         assert_eq!(
             cursor.previous(),
             model.range::<Vec<u8>, _>(..=to).next_back().map(|(_, at)| *at)
@@ -43,18 +50,18 @@ fn compare(tree: &Tree, log: &Log, model: &Model, random: &mut Rng, key: Keys, n
 }
 
 /// Forces a defragmentation step, even though the tree is too small to trigger one.
-fn gather(tree: &Tree, random: &mut Rng) {
+fn force_defragmentation(tree: &Tree, random: &mut Rng) {
     let mut writer = tree.writer();
     if !writer.arena.is_draining() {
         let root = writer.published.1;
-        writer.arena.drain(root);
+        writer.arena.drain_sparse_chunks(root);
     }
     drop(writer);
-    tree.gather(random.usize(1..=40), 0);
+    tree.defragment(random.usize(1..=40), 0);
 }
 
 /// Applies random batches, alternating between insert-heavy and removal-heavy phases.
-fn run(key: Keys, seed: u64, numbers: u64, batches: u64) {
+fn run(key: KeyGenerator, seed: u64, numbers: u64, batches: u64) {
     let tree = Tree::new();
     let mut log = Log::default();
     let mut model = Model::new();
@@ -94,7 +101,7 @@ fn run(key: Keys, seed: u64, numbers: u64, batches: u64) {
             *old = new;
         }
         if random.u64(..3) == 0 {
-            gather(&tree, &mut random);
+            force_defragmentation(&tree, &mut random);
         }
         if random.u64(..10) == 0 {
             compare(&tree, &log, &model, &mut random, key, numbers);
@@ -111,7 +118,7 @@ fn run(key: Keys, seed: u64, numbers: u64, batches: u64) {
 }
 
 #[test]
-fn it_behaves_as_a_map_does() {
+fn the_tree_matches_a_btree_map() {
     for (kind, key) in KINDS {
         println!("{kind}");
         let numbers = if kind == "zeros" { 300 } else { 4_000 };
@@ -122,7 +129,7 @@ fn it_behaves_as_a_map_does() {
 }
 
 #[test]
-fn a_loaded_tree_is_equal() {
+fn a_bulk_loaded_tree_matches_its_source() {
     for (_, key) in KINDS {
         for count in [1, 64, 65, 129, 20_000] {
             let count = if key(0).is_empty() { count.min(500) } else { count };

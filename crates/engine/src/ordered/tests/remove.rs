@@ -44,7 +44,7 @@ fn a_small_leaf_is_merged_with_a_neighbor_that_has_room() {
 }
 
 #[test]
-fn a_merge_that_ties_forbid_is_rarely_tried() {
+fn a_merge_blocked_by_tag_collisions_is_rarely_retried() {
     let tree = Tree::new();
     let mut log = Log::default();
     let keys = |start: &[u8]| (0..30_u8).map(|n| [start, &[n]].concat()).collect::<Vec<_>>();

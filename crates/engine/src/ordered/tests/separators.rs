@@ -13,7 +13,7 @@ fn now() -> Duration {
 }
 
 /// Fills a tree and returns a closure that measures the time to look up all of its keys.
-fn searches(key: Keys) -> impl Fn() -> Duration {
+fn searches(key: KeyGenerator) -> impl Fn() -> Duration {
     let tree = Tree::new();
     let mut log = Log::default();
     let keys: Vec<Vec<u8>> = (0..40_000).map(key).collect();

@@ -7,7 +7,7 @@ use fastrand::Rng;
 
 use super::*;
 
-fn locations(view: View<'_>) -> Vec<Location> {
+fn locations(view: TreeView<'_>) -> Vec<Location> {
     view.cursor(0).collect()
 }
 
@@ -101,7 +101,7 @@ fn readers_see_whole_batches_while_nodes_are_reused() {
     let tree = Tree::new();
     // No real log is needed, because each location encodes its key.
     struct NoLog;
-    impl Records for NoLog {
+    impl KeySource for NoLog {
         type Error = ();
         fn with_key<T>(&self, at: Location, read: impl Fn(&[u8]) -> T) -> Result<T, ()> {
             let number = (at.bits() & !MOVED) >> 24;

@@ -3,18 +3,18 @@
 
 use std::sync::Arc;
 
-use super::is_of_key;
+use super::is_user_record;
 use crate::error::{Error, Result};
 use crate::log::Segment;
-use crate::manifest::Role;
+use crate::manifest::SegmentRole;
 use crate::reclaim::pin;
-use crate::record::{Kind, Record, ValuePlace};
+use crate::record::{Record, RecordKind, ValuePointer};
 use crate::recovery::Recovery;
 use crate::replicated::codec::{self, EntryHeader};
-use crate::replicated::each_effect;
-use crate::replicated::replay::Coverage;
-use crate::replicated::tables::Place;
-use crate::store::deadline::HeldValues;
+use crate::replicated::for_each_effect;
+use crate::replicated::replay::CheckpointCoverage;
+use crate::replicated::tables::EntryLocation;
+use crate::store::deadline::ReusedValues;
 
 impl Recovery<'_> {
     /// Replays a batch, given the offset and length of each record. If the batch is a replicated
@@ -26,28 +26,29 @@ impl Recovery<'_> {
         covered: u64,
     ) -> Result<()> {
         let Some((offset, length)) = batch.first().copied() else { return Ok(()) };
-        let coverage = Coverage::of(offset, covered);
+        let coverage = CheckpointCoverage::of(offset, covered);
         let mut first = None;
         // Pin for this record only, so that old index nodes can be freed while a large batch is
         // replayed.
         segment.record(&pin(), offset, |_, record| {
             first = Some((record.kind, record.shard, record.sequence, Vec::new()));
-            if !is_of_key(record) {
-                let bytes = if record.kind == Kind::Entry { record.key } else { record.value };
+            if !is_user_record(record) {
+                let bytes =
+                    if record.kind == RecordKind::Entry { record.key } else { record.value };
                 first = Some((record.kind, record.shard, record.sequence, bytes.to_vec()));
             }
         })?;
         let (kind, shard, sequence, bytes) = first.expect("the record was shown");
         let malformed = |detail| Error::corrupt(&segment.path, offset, detail);
         match kind {
-            Kind::Entry => {
+            RecordKind::Entry => {
                 let header = match EntryHeader::decode(&bytes) {
                     Ok(header) => header,
-                    Err(detail) => return self.note_corruption(malformed(detail)),
+                    Err(detail) => return self.handle_corruption(malformed(detail)),
                 };
                 let end = batch.last().map_or(offset, |(offset, length)| offset + length);
                 let values = self.count_records(segment, batch)?;
-                let place = Place {
+                let place = EntryLocation {
                     id: header.id,
                     first: sequence,
                     segment: Arc::clone(segment),
@@ -61,18 +62,20 @@ impl Recovery<'_> {
                 self.replay_entries(&due)
             }
             // The dictionary was already loaded when the segment was opened.
-            Kind::Dictionary => Ok(()),
-            Kind::State => {
+            RecordKind::Dictionary => Ok(()),
+            RecordKind::State => {
                 self.count_records(segment, batch)?;
                 for (offset, length) in batch {
                     self.replay_with_state(segment, (*offset, *length), coverage)?;
                 }
                 Ok(())
             }
-            Kind::Set | Kind::Remove | Kind::Deadline if coverage == Coverage::Reflected => {
+            RecordKind::Set | RecordKind::Remove | RecordKind::Deadline
+                if coverage == CheckpointCoverage::Reflected =>
+            {
                 self.count_records(segment, batch).map(drop)
             }
-            Kind::Set | Kind::Remove | Kind::Deadline => {
+            RecordKind::Set | RecordKind::Remove | RecordKind::Deadline => {
                 for (offset, length) in batch {
                     self.replay_again(segment, *offset, *length)?;
                 }
@@ -87,17 +90,17 @@ impl Recovery<'_> {
         &mut self,
         segment: &Arc<Segment>,
         (offset, length): (u64, u64),
-        coverage: Coverage,
+        coverage: CheckpointCoverage,
     ) -> Result<()> {
         let guard = pin();
         let mut outcome = Ok(());
         segment.record(&guard, offset, |_, record| {
-            if record.kind == Kind::State {
-                if coverage == Coverage::Unknown {
+            if record.kind == RecordKind::State {
+                if coverage == CheckpointCoverage::Unknown {
                     segment.add_stale(length);
                 }
                 outcome = self.replay_state(segment, offset, record);
-            } else if coverage == Coverage::Unknown {
+            } else if coverage == CheckpointCoverage::Unknown {
                 outcome = self.replay_record(segment, (offset, length), record, coverage);
             }
         })?;
@@ -110,20 +113,25 @@ impl Recovery<'_> {
         offset: u64,
         record: &Record<'_>,
     ) -> Result<()> {
-        match codec::State::decode(record.value) {
+        match codec::ReplicaMetadata::decode(record.value) {
             Ok(state) => {
                 let due = self.replicated.state(record.shard, state, segment.id);
                 self.replay_entries(&due)
             }
-            Err(detail) => self.note_corruption(Error::corrupt(&segment.path, offset, detail)),
+            Err(detail) => self.handle_corruption(Error::corrupt(&segment.path, offset, detail)),
         }
     }
 
     /// Applies the effects of committed entries to the index.
-    pub(in crate::recovery) fn replay_entries(&mut self, places: &[Place]) -> Result<()> {
+    pub(in crate::recovery) fn replay_entries(&mut self, places: &[EntryLocation]) -> Result<()> {
         for place in places {
-            each_effect(place, |record, offset, length| {
-                self.replay_record(&place.segment, (offset, length), record, Coverage::Unknown)
+            for_each_effect(place, |record, offset, length| {
+                self.replay_record(
+                    &place.segment,
+                    (offset, length),
+                    record,
+                    CheckpointCoverage::Unknown,
+                )
             })?;
         }
         Ok(())
@@ -135,13 +143,13 @@ impl Recovery<'_> {
         &mut self,
         segment: &Arc<Segment>,
         batch: &[(u64, u64)],
-    ) -> Result<HeldValues> {
+    ) -> Result<ReusedValues> {
         let guard = pin();
         let mut values = Vec::new();
         for (number, (offset, _)) in batch.iter().enumerate() {
             let place = segment.record(&guard, *offset, |_, record| {
                 self.count_record(segment, record);
-                ValuePlace::of(record)
+                ValuePointer::of(record)
             })?;
             if let Some(place) = place
                 && let Some(owner) = self.segments.by_id(place.segment)
@@ -155,13 +163,13 @@ impl Recovery<'_> {
     pub(super) fn count_record(&mut self, segment: &Segment, record: &Record<'_>) {
         self.report.records_replayed += 1;
         self.newest = self.newest.max(record.sequence);
-        if segment.role == Role::Log {
+        if segment.role == SegmentRole::Log {
             self.last_in_log = Some((segment.id, record.sequence));
         }
-        if let Some(place) = ValuePlace::of(record) {
-            segment.note_deadlines();
+        if let Some(place) = ValuePointer::of(record) {
+            segment.mark_has_deadlines();
             if let Some(owner) = self.segments.by_id(place.segment) {
-                self.segments.note_referenced(&owner);
+                self.segments.mark_referenced(&owner);
             }
         }
     }
@@ -171,7 +179,8 @@ impl Recovery<'_> {
         let mut outcome = Ok(());
         segment.record(&guard, offset, |_, record| {
             self.count_record(segment, record);
-            outcome = self.replay_record(segment, (offset, length), record, Coverage::Unknown);
+            outcome =
+                self.replay_record(segment, (offset, length), record, CheckpointCoverage::Unknown);
         })?;
         outcome
     }

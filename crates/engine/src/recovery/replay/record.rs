@@ -3,19 +3,19 @@
 
 use std::sync::Arc;
 
-use crate::error::{Error, Result, unless_unreadable};
+use crate::error::{Error, Result, ignore_unreadable};
 use crate::ids::{KeyspaceNumber, Location, Sequence};
-use crate::index::{Displaced, EntryChange, KeyHash};
-use crate::keyspaces::blind::{self, Backlog};
+use crate::index::{DisplacedEntry, EntryChange, KeyHash};
+use crate::keyspaces::blind::{self, DisplacedBacklog};
 use crate::keyspaces::key_index::KeyIndex;
 use crate::log::Segment;
-use crate::log::keys::LogKeys;
-use crate::manifest::Role;
-use crate::ordered::{Content, Target};
+use crate::log::keys::LogKeyReader;
+use crate::manifest::SegmentRole;
+use crate::ordered::{RecordContent, Target};
 use crate::reclaim::{Guard, pin};
-use crate::record::{Kind, Record, ValuePlace};
-use crate::recovery::{OnCorruption, Recovery};
-use crate::replicated::replay::Coverage;
+use crate::record::{Record, RecordKind, ValuePointer};
+use crate::recovery::{CorruptionPolicy, Recovery};
+use crate::replicated::replay::CheckpointCoverage;
 
 impl Recovery<'_> {
     /// Applies a record to its keyspace's index.
@@ -29,9 +29,9 @@ impl Recovery<'_> {
         segment: &Arc<Segment>,
         (offset, length): (u64, u64),
         record: &Record<'_>,
-        coverage: Coverage,
+        coverage: CheckpointCoverage,
     ) -> Result<()> {
-        let is_counted = coverage == Coverage::Reflected;
+        let is_counted = coverage == CheckpointCoverage::Reflected;
         let guard = pin();
         let keyspace = self.keyspaces.get(record.keyspace, &guard);
         if keyspace.is_none_or(|keyspace| keyspace.is_removed(record.key, record.sequence)) {
@@ -43,7 +43,7 @@ impl Recovery<'_> {
         if record.expires_at.is_some() && !is_counted {
             segment.add_expiring(1);
         }
-        if record.kind == Kind::Remove && !is_counted {
+        if record.kind == RecordKind::Remove && !is_counted {
             segment.add_tombstone(length, record.sequence);
         }
         let location = segment.location(offset);
@@ -61,22 +61,22 @@ impl Recovery<'_> {
         let old = match old {
             Ok(old) => old,
             Err(error) if error.is_corruption() => {
-                self.note_corruption(error)?;
+                self.handle_corruption(error)?;
                 None
             }
             Err(error) => return Err(error),
         };
         let Some(keyspace) = self.keyspaces.get(record.keyspace, &guard) else { return Ok(()) };
-        let target = Target { location, content: Content::of(record) };
+        let target = Target { location, content: RecordContent::of(record) };
         match old {
             Some(old) if old.location == location => return Ok(()),
             Some(old)
                 if old.sequence > record.sequence
                     || old.sequence == record.sequence
-                        && !takes_place_of(record.kind, old.kind, coverage) =>
+                        && !supersedes_duplicate(record.kind, old.kind, coverage) =>
             {
                 let is_kept = old.value.is_some_and(|value| value.is_at(segment.id, offset));
-                if record.kind.gives_value() && !is_counted && !is_kept {
+                if record.kind.has_value() && !is_counted && !is_kept {
                     segment.add_stale(length);
                 }
                 return Ok(());
@@ -88,22 +88,22 @@ impl Recovery<'_> {
                     let replaced = keyspace.index.replace(hash, record.key, old.location, target);
                     assert!(replaced, "recovery is the only writer of the index");
                 }
-                if old.kind.gives_value() {
-                    self.count_stale(&old, ValuePlace::of(record));
+                if old.kind.has_value() {
+                    self.count_stale(&old, ValuePointer::of(record));
                 }
             }
             None if keyspace.index.is_full() => {
                 self.overflow.insert(record.keyspace, record.key, target);
             }
             None => {
-                let records = LogKeys { segments: &self.segments, guard: &guard };
+                let records = LogKeyReader { segments: &self.segments, guard: &guard };
                 match keyspace.index.insert(hash, record.key, target, &records) {
-                    Err(error) if error.is_corruption() => return self.note_corruption(error),
+                    Err(error) if error.is_corruption() => return self.handle_corruption(error),
                     inserted => inserted?,
                 }
             }
         }
-        if record.kind == Kind::Remove || coverage == Coverage::Reflected {
+        if record.kind == RecordKind::Remove || coverage == CheckpointCoverage::Reflected {
             let offset = u32::try_from(offset).expect("a location has room for the offset");
             self.tombstones.entry(segment.id).or_default().push(offset);
         }
@@ -113,18 +113,19 @@ impl Recovery<'_> {
     /// Applies a `Set` without reading the record that it replaces, provided that record is known
     /// to be older. Returns whether the `Set` was applied.
     fn displace(&mut self, record: &Record<'_>, hash: KeyHash, location: Location) -> Result<bool> {
-        if record.kind != Kind::Set
-            || self.on_corruption == OnCorruption::Skip
+        if record.kind != RecordKind::Set
+            || self.on_corruption == CorruptionPolicy::Skip
             || self.checkpointed.is_none_or(|newest| record.sequence <= newest)
         {
             return Ok(false);
         }
-        if self.displaced_bytes >= Backlog::limit(&self.segments) {
+        if self.displaced_bytes >= DisplacedBacklog::limit(&self.segments) {
             self.verify_displaced()?;
         }
         let guard = pin();
         let Some(keyspace) = self.keyspaces.get(record.keyspace, &guard) else { return Ok(false) };
-        let found = blind::displaceable(&self.segments, keyspace, (hash, record.key), &guard);
+        let found =
+            blind::find_displaceable_record(&self.segments, keyspace, (hash, record.key), &guard);
         // Only displace a record from before the replay start, because a replayed record may be
         // newer or may be a tombstone.
         let found = found.filter(|(segment, old)| {
@@ -136,7 +137,7 @@ impl Recovery<'_> {
         let mut index = index.writer();
         index.displace(hash, record.key, old, &self.keyspaces.backlog.bytes);
         index.change(EntryChange { hash, old: Some(old), new: Some(location) });
-        self.displaced_bytes += Displaced::bytes(record.key);
+        self.displaced_bytes += DisplacedEntry::bytes(record.key);
         Ok(true)
     }
 
@@ -145,7 +146,7 @@ impl Recovery<'_> {
     /// acknowledged without reading them.
     pub(in crate::recovery) fn verify_displaced(&mut self) -> Result<()> {
         self.displaced_bytes = 0;
-        unless_unreadable(blind::verify_all(&self.segments, &self.keyspaces))
+        ignore_unreadable(blind::verify_all(&self.segments, &self.keyspaces))
     }
 
     /// Reports corruption if a record belongs to a keyspace that the manifest does not list.
@@ -155,17 +156,17 @@ impl Recovery<'_> {
         offset: u64,
         keyspace: KeyspaceNumber,
     ) -> Result<()> {
-        if self.segments.keyspaces(|catalog| catalog.knows(keyspace)) {
+        if self.segments.keyspaces(|catalog| catalog.is_known_number(keyspace)) {
             return Ok(());
         }
         let detail =
             format!("the record is in keyspace {keyspace}, which the manifest does not name");
-        self.note_corruption(Error::corrupt(&segment.path, offset, detail))
+        self.handle_corruption(Error::corrupt(&segment.path, offset, detail))
     }
 
     /// Counts a replaced record as stale. A separately stored value is also counted, unless the new
-    /// record still refers to it through the same [`ValuePlace`].
-    fn count_stale(&self, old: &Old, kept: Option<ValuePlace>) {
+    /// record still refers to it through the same [`ValuePointer`].
+    fn count_stale(&self, old: &IndexedRecord, kept: Option<ValuePointer>) {
         let guard = pin();
         let segment = self.segments.get(old.location, &guard).expect("it was just read");
         if !kept.is_some_and(|kept| kept.is_at(segment.id, old.location.offset())) {
@@ -180,7 +181,12 @@ impl Recovery<'_> {
     }
 
     /// Returns the record that the index currently holds for the same key as `record`.
-    fn newest_of(&self, record: &Record<'_>, hash: KeyHash, own: Location) -> Result<Option<Old>> {
+    fn newest_of(
+        &self,
+        record: &Record<'_>,
+        hash: KeyHash,
+        own: Location,
+    ) -> Result<Option<IndexedRecord>> {
         let guard = pin();
         let mut old = None;
         let Some(keyspace) = self.keyspaces.get(record.keyspace, &guard) else { return Ok(None) };
@@ -188,7 +194,7 @@ impl Recovery<'_> {
             if location == own {
                 let sequence = record.sequence;
                 let kind = record.kind;
-                old = Some(Old { location, length: 0, sequence, kind, value: None });
+                old = Some(IndexedRecord { location, length: 0, sequence, kind, value: None });
                 return Ok::<_, Error>(true);
             }
             let segment =
@@ -196,12 +202,12 @@ impl Recovery<'_> {
             let read = segment.record(&guard, location.offset(), |header, other| {
                 let same = other.key == record.key;
                 if same {
-                    old = Some(Old {
+                    old = Some(IndexedRecord {
                         location,
                         length: header.record_length(),
                         sequence: other.sequence,
                         kind: other.kind,
-                        value: ValuePlace::of(other),
+                        value: ValuePointer::of(other),
                     });
                 }
                 same
@@ -215,8 +221,14 @@ impl Recovery<'_> {
             // damaged, so match on the key alone.
             let found = segment.match_key(&guard, location.offset(), record.key)?;
             let sequence = Sequence(0);
-            let kind = Kind::Set;
-            old = found.map(|it| Old { location, length: it.length, sequence, kind, value: None });
+            let kind = RecordKind::Set;
+            old = found.map(|it| IndexedRecord {
+                location,
+                length: it.length,
+                sequence,
+                kind,
+                value: None,
+            });
             Ok(old.is_some())
         };
         match self.overflow.get(record.keyspace, record.key) {
@@ -232,29 +244,30 @@ impl Recovery<'_> {
         let segment = |location| self.segments.get(location, guard);
         let (Some(old), Some(new)) = (segment(location), segment(own)) else { return false };
         let covered = self.checkpoint.get(&old.id).map_or(0, |known| known.covered);
-        new.role == Role::Log && location.offset() < covered
+        new.role == SegmentRole::Log && location.offset() < covered
     }
 }
 
 /// The record that the index currently holds for a key being replayed.
-struct Old {
+struct IndexedRecord {
     location: Location,
     length: u64,
     sequence: Sequence,
-    kind: Kind,
+    kind: RecordKind,
     /// A pointer to the value, if it is stored in another record.
-    value: Option<ValuePlace>,
+    value: Option<ValuePointer>,
 }
 
 /// Returns whether a record should replace another with the same key and sequence number.
-fn takes_place_of(new: Kind, old: Kind, coverage: Coverage) -> bool {
+fn supersedes_duplicate(new: RecordKind, old: RecordKind, coverage: CheckpointCoverage) -> bool {
     // Prefer the later of two copies, because the earlier one may exist only to shadow older
     // records. Also prefer a `Set` to a `Deadline`: once a value has been merged with its newer
     // deadline, the `Deadline` record's pointer may dangle.
     let is_preferred = matches!(
         (new, old),
-        (Kind::Set, Kind::Set | Kind::Deadline) | (Kind::Deadline, Kind::Deadline)
+        (RecordKind::Set, RecordKind::Set | RecordKind::Deadline)
+            | (RecordKind::Deadline, RecordKind::Deadline)
     );
     // A record that was already applied and has since left the index must not be resurrected.
-    is_preferred && coverage == Coverage::Unknown
+    is_preferred && coverage == CheckpointCoverage::Unknown
 }

@@ -16,8 +16,8 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, TestError, TestRunner};
 
 use super::open;
-use crate::compaction::Effort;
-use crate::compaction::tests::copy_one;
+use crate::compaction::CompactionGoal;
+use crate::compaction::tests::copy_segment_without_removing;
 use crate::disk::Disk;
 use crate::disk::sim::{CrashPlan, SimDisk};
 use crate::{
@@ -262,10 +262,10 @@ impl World {
                 self.store.compact().unwrap();
             }
             Step::CompactOne => {
-                self.store.core().compactor.run_background(Effort::Full).unwrap();
+                self.store.core().compactor.run_background(CompactionGoal::Full).unwrap();
             }
             Step::CutCompaction => {
-                copy_one(self.store.core());
+                copy_segment_without_removing(self.store.core());
                 self.reopen(CrashPlan::KillProcess, &BTreeSet::new());
             }
             Step::Kill(behind) => self.reopen(CrashPlan::KillProcess, behind),
@@ -342,13 +342,13 @@ impl World {
 
     fn replace(&mut self, shard: u16) {
         let log = self.logs.insert(shard, Log::default()).unwrap();
-        self.store.create_replica(ShardId(shard)).unwrap().forget().unwrap();
+        self.store.create_replica(ShardId(shard)).unwrap().remove_replica().unwrap();
         let mut change = Change::default();
         log.values.into_keys().for_each(|key| change.remove(key));
         if !change.batch.is_empty() {
             self.store.write_unsynced(&change.batch).unwrap();
         }
-        self.store.note_cleared(ShardId(shard)).unwrap();
+        self.store.record_keys_cleared(ShardId(shard)).unwrap();
         drop(self.store.create_replica(ShardId(shard)).unwrap());
     }
 

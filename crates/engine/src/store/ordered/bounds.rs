@@ -41,15 +41,15 @@ key_ranges!(
 
 /// The bounds of a key range, holding owned copies of the keys.
 #[derive(Clone, Debug)]
-pub struct Owned([Bound<Vec<u8>>; 2]);
+pub struct OwnedKeyRange([Bound<Vec<u8>>; 2]);
 
-impl Owned {
-    pub fn new(range: impl KeyRange) -> Owned {
+impl OwnedKeyRange {
+    pub fn new(range: impl KeyRange) -> OwnedKeyRange {
         let (start, end) = range.bounds();
-        Owned([start, end].map(|bound| bound.map(<[u8]>::to_vec)))
+        OwnedKeyRange([start, end].map(|bound| bound.map(<[u8]>::to_vec)))
     }
 
-    pub fn of_prefix(prefix: &[u8]) -> Owned {
+    pub fn from_prefix(prefix: &[u8]) -> OwnedKeyRange {
         // Compute the smallest byte string that is greater than every key with this prefix.
         let mut end = prefix.to_vec();
         while end.pop_if(|last| *last == u8::MAX).is_some() {}
@@ -60,7 +60,7 @@ impl Owned {
             }
             None => Bound::Unbounded,
         };
-        Owned([Bound::Included(prefix.to_vec()), end])
+        OwnedKeyRange([Bound::Included(prefix.to_vec()), end])
     }
 
     /// Returns the start and end bounds as borrowed slices.
@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn a_prefix_ends_before_the_next_greater_string() {
-        let end = |prefix: &[u8]| Owned::of_prefix(prefix).bounds().1.map(<[u8]>::to_vec);
+        let end = |prefix: &[u8]| OwnedKeyRange::from_prefix(prefix).bounds().1.map(<[u8]>::to_vec);
         assert_eq!(end(b"ab"), Bound::Excluded(b"ac".to_vec()));
         assert_eq!(end(b"a\xff\xff"), Bound::Excluded(b"b".to_vec()));
         assert_eq!(end(b"\xff"), Bound::Unbounded);

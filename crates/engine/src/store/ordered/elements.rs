@@ -8,23 +8,23 @@ use super::{End, OrderedView};
 use crate::error::Result;
 use crate::ids::Location;
 use crate::log::segment::MappedRecords;
-use crate::ordered::{Content, Cut, Head, Records};
+use crate::ordered::{EntryHead, KeySource, RecordContent, SeekPosition};
 use crate::store::Keyspace;
 
 /// How many records ahead to prefetch into the CPU cache.
-const AHEAD: usize = 4;
+const PREFETCH_DISTANCE: usize = 4;
 
 /// The index entry of a record in an [`OrderedView`]. It is valid only for the view that returned
 /// it.
 #[derive(Clone, Copy, Debug)]
-pub struct Indexed {
+pub struct IndexedRecord {
     location: Location,
-    head: Head,
+    head: EntryHead,
 }
 
-impl Indexed {
-    fn new((location, head): (Location, Head)) -> Indexed {
-        Indexed { location, head }
+impl IndexedRecord {
+    fn new((location, head): (Location, EntryHead)) -> IndexedRecord {
+        IndexedRecord { location, head }
     }
 
     /// Returns whether the record is a block of elements.
@@ -35,15 +35,15 @@ impl Indexed {
 
     /// Returns the number of elements in the record.
     #[inline]
-    pub fn elements(&self) -> u64 {
-        self.head.elements()
+    pub fn element_count(&self) -> u64 {
+        self.head.element_count()
     }
 
     /// Returns whether the record is a block whose key begins with `prefix`. The prefix must be at
     /// most 22 bytes long.
     #[inline]
-    pub fn is_block_in(&self, prefix: &[u8]) -> bool {
-        self.is_block() && self.head.with_start(|start| start.starts_with(prefix))
+    pub fn is_block_with_prefix(&self, prefix: &[u8]) -> bool {
+        self.is_block() && self.head.with_key_prefix(|start| start.starts_with(prefix))
     }
 }
 
@@ -51,9 +51,9 @@ impl OrderedView<'_> {
     /// Returns the record with the greatest key less than or equal to `key`, and whether it is an
     /// exact match.
     #[inline]
-    pub fn floor(&self, key: &[u8]) -> Result<Option<(Indexed, bool)>> {
+    pub fn floor(&self, key: &[u8]) -> Result<Option<(IndexedRecord, bool)>> {
         let found = self.tree.floor(key, self.records)?;
-        Ok(found.map(|(found, is_equal)| (Indexed::new(found), is_equal)))
+        Ok(found.map(|(found, is_equal)| (IndexedRecord::new(found), is_equal)))
     }
 
     /// Returns the total number of elements in the records whose keys are less than `key`.
@@ -63,8 +63,8 @@ impl OrderedView<'_> {
 
     /// Returns the record that contains the element with the given zero-based rank, and the
     /// element's index within it.
-    pub fn nth_element(&self, rank: u64) -> Option<(Indexed, usize)> {
-        self.tree.nth_element(rank).map(|(found, number)| (Indexed::new(found), number))
+    pub fn nth_element(&self, rank: u64) -> Option<(IndexedRecord, usize)> {
+        self.tree.nth_element(rank).map(|(found, number)| (IndexedRecord::new(found), number))
     }
 
     /// Iterates over the records with keys in `from..to`, starting at the given `end` of the range.
@@ -72,10 +72,10 @@ impl OrderedView<'_> {
         &'a self,
         (from, to): (&'a [u8], &'a [u8]),
         end: End,
-    ) -> Result<impl Iterator<Item = Result<Indexed>> + 'a> {
+    ) -> Result<impl Iterator<Item = Result<IndexedRecord>> + 'a> {
         let (first, limit) = if end == End::Start { (from, to) } else { (to, from) };
-        let mut cursor = self.tree.seek(Cut::Before(first), self.records)?;
-        let wanted = Head::new(limit, Content::Plain);
+        let mut cursor = self.tree.seek(SeekPosition::Before(first), self.records)?;
+        let wanted = EntryHead::new(limit, RecordContent::Plain);
         Ok(std::iter::from_fn(move || {
             let next = if end == End::Start {
                 cursor.next_with_head()
@@ -85,27 +85,27 @@ impl OrderedView<'_> {
             let is_less = match next.1.compare(wanted) {
                 Some(order) => Ok(order.is_lt()),
                 None => cursor
-                    .distance_to(Cut::Before(limit), self.records)
+                    .distance_to(SeekPosition::Before(limit), self.records)
                     .map(|entries| entries >= isize::from(end == End::End)),
             };
             is_less
-                .map(|is_less| (is_less == (end == End::Start)).then(|| Indexed::new(next)))
+                .map(|is_less| (is_less == (end == End::Start)).then(|| IndexedRecord::new(next)))
                 .transpose()
         }))
     }
 
     /// Compares the key of a record with `key`.
     #[inline]
-    pub fn compare(&self, record: &Indexed, key: &[u8]) -> Result<Ordering> {
-        let known = record.head.compare(Head::new(key, Content::Plain));
+    pub fn compare(&self, record: &IndexedRecord, key: &[u8]) -> Result<Ordering> {
+        let known = record.head.compare(EntryHead::new(key, RecordContent::Plain));
         known.map_or_else(|| self.records.compare(record.location, key), Ok)
     }
 
     /// Passes the key of a record to `take`.
     #[inline]
-    pub fn with_key<T>(&self, record: &Indexed, take: impl Fn(&[u8]) -> T) -> Result<T> {
+    pub fn with_key<T>(&self, record: &IndexedRecord, take: impl Fn(&[u8]) -> T) -> Result<T> {
         match record.head.has_whole_key() {
-            true => Ok(record.head.with_start(take)),
+            true => Ok(record.head.with_key_prefix(take)),
             false => self.records.with_key(record.location, take),
         }
     }
@@ -113,9 +113,9 @@ impl OrderedView<'_> {
     /// Calls `take` with a record's key and value. `take` may be called twice, in which case the
     /// last result is returned.
     #[inline]
-    pub fn content<T>(
+    pub fn with_key_and_value<T>(
         &self,
-        record: &Indexed,
+        record: &IndexedRecord,
         mut take: impl FnMut(&[u8], &[u8]) -> T,
     ) -> Result<T> {
         let guard = self.records.guard;
@@ -126,20 +126,20 @@ impl OrderedView<'_> {
 
     /// Prefetches the given records, so that their disk reads and cache misses overlap, and returns
     /// a reader for them.
-    pub fn read_together<'r>(
+    pub fn read_batch<'r>(
         &self,
         keyspace: &Keyspace,
-        records: impl Iterator<Item = &'r Indexed>,
+        records: impl Iterator<Item = &'r IndexedRecord>,
     ) -> Result<RecordsReader<'_>> {
         let places: Vec<Location> = records.map(|record| record.location).collect();
         self.contents.require(&keyspace.state, &places, self.records.guard)?;
         let mut mapped = MappedRecords::new(&self.contents.segments, self.records.guard);
-        places.iter().take(AHEAD).for_each(|place| mapped.prefetch_block(*place));
+        places.iter().take(PREFETCH_DISTANCE).for_each(|place| mapped.prefetch_block(*place));
         Ok(RecordsReader { view: self, mapped, places: places.into_iter() })
     }
 }
 
-/// Reads records in the order in which they were passed to [`OrderedView::read_together`].
+/// Reads records in the order in which they were passed to [`OrderedView::read_batch`].
 pub struct RecordsReader<'v> {
     view: &'v OrderedView<'v>,
     mapped: MappedRecords<'v>,
@@ -147,18 +147,27 @@ pub struct RecordsReader<'v> {
 }
 
 impl RecordsReader<'_> {
-    /// Calls `take` with the key and value of the next record, like [`OrderedView::content`].
+    /// Calls `take` with the key and value of the next record, like [`OrderedView::with_key_and_value`].
     ///
     /// # Panics
     /// Panics if all records have already been read.
     #[inline]
     pub fn read_next<T>(&mut self, mut take: impl FnMut(&[u8], &[u8]) -> T) -> Result<T> {
-        self.places.as_slice().get(AHEAD).inspect(|later| self.mapped.prefetch_block(**later));
+        self.places
+            .as_slice()
+            .get(PREFETCH_DISTANCE)
+            .inspect(|later| self.mapped.prefetch_block(**later));
         let location = self.places.next().expect("a record is left");
         let taken = self.mapped.read(location, |set| {
             let (key, value) = set.content.split_at(set.key_length);
             take(key, value)
         });
-        taken.map_or_else(|| self.view.content(&Indexed::new((location, Head::UNKNOWN)), take), Ok)
+        taken.map_or_else(
+            || {
+                self.view
+                    .with_key_and_value(&IndexedRecord::new((location, EntryHead::UNKNOWN)), take)
+            },
+            Ok,
+        )
     }
 }

@@ -14,27 +14,27 @@
 
 use std::ops;
 
-use super::bounds::Owned;
-use super::stretch::Stretch;
+use super::bounds::OwnedKeyRange;
+use super::range_buffer::RangeBuffer;
 use crate::error::Result;
 use crate::ids::{Location, UnixMillis};
-use crate::log::keys::LogKeys;
-use crate::log::segment::{GROUP, MappedRecords};
-use crate::ordered::{Cursor, Cut, Version, View};
+use crate::log::keys::LogKeyReader;
+use crate::log::segment::{MappedRecords, PREFETCH_GROUP};
+use crate::ordered::{Cursor, SeekPosition, TreeView, Version};
 use crate::reclaim::{Guard, pin};
 use crate::record::Record;
 use crate::store::contents::retry_if_file_gone;
-use crate::store::iterate::{Keys, Values};
+use crate::store::iterate::{Keys, ValueMode};
 use crate::store::reader::EntryRef;
 use crate::store::snapshot::Snapshot;
 use crate::store::{Entry, Keyspace};
 
 /// Number of records in the first batch that a range iterator reads.
-const FIRST: usize = 16;
-const MOST: usize = 1024;
+const FIRST_BATCH_SIZE: usize = 16;
+const MAX_BATCH_SIZE: usize = 1024;
 /// Later batches are sized by dividing the number of records requested so far by this value. That
 /// limits the wasted reads when the caller stops early.
-const PART_OF_READ: usize = 3;
+const BATCH_SIZE_DIVISOR: usize = 3;
 
 /// An iterator over the entries in a key range, in order. Created by [`Keyspace::range`] and
 /// [`Keyspace::prefix`].
@@ -51,20 +51,20 @@ pub struct Range {
     /// The snapshot to read from, or `None` to read the latest state.
     snapshot: Option<Snapshot>,
     /// The part of the key range that has not been read yet.
-    rest: Owned,
+    rest: OwnedKeyRange,
     /// The cached ranks of `rest` in the most recently read version of the index.
     ranks: Option<Ranks>,
     /// Whether reading has finished, either because `rest` is empty or because of an error.
     is_read: bool,
     /// The entries buffered from the front and from the back of the range.
-    ready: [Stretch; 2],
+    ready: [RangeBuffer; 2],
     /// The buffer that holds the current entry, and the entry's index in it.
     current: (End, usize),
     /// Maximum number of records to read in the next batch.
     length: usize,
     /// Total number of records requested by earlier batches.
     requested: usize,
-    values: Values,
+    values: ValueMode,
 }
 
 /// A range of ranks, together with the index version in which it is valid.
@@ -95,7 +95,7 @@ impl End {
 }
 
 impl Range {
-    pub(super) fn new(keyspace: &Keyspace, rest: Owned) -> Range {
+    pub(super) fn new(keyspace: &Keyspace, rest: OwnedKeyRange) -> Range {
         Range {
             keyspace: keyspace.clone(),
             snapshot: None,
@@ -104,14 +104,14 @@ impl Range {
             is_read: false,
             ready: Default::default(),
             current: (End::Start, 0),
-            length: FIRST,
+            length: FIRST_BATCH_SIZE,
             requested: 0,
-            values: Values::Copied,
+            values: ValueMode::Copied,
         }
     }
 
     /// Makes the range read from `snapshot` instead of the latest state.
-    pub(in crate::store) fn of_snapshot(self, snapshot: &Snapshot) -> Range {
+    pub(in crate::store) fn in_snapshot(self, snapshot: &Snapshot) -> Range {
         Range { snapshot: Some(snapshot.clone()), ..self }
     }
 
@@ -121,7 +121,7 @@ impl Range {
     }
 
     pub(in crate::store) fn without_values(self) -> Range {
-        Range { values: Values::Omitted, ..self }
+        Range { values: ValueMode::Omitted, ..self }
     }
 
     /// Returns the next entry, borrowed from the iterator, or `None` at the end of the range.
@@ -158,7 +158,7 @@ impl Range {
     }
 
     /// Returns just the first or last entry of the range, without reading ahead.
-    pub(in crate::store) fn only(mut self, end: End) -> Result<Option<Entry>> {
+    pub(in crate::store) fn entry_at_end(mut self, end: End) -> Result<Option<Entry>> {
         self.length = 1;
         self.copy_next(end).transpose()
     }
@@ -211,7 +211,7 @@ impl Range {
             }
         }
         self.requested = self.requested.saturating_add(self.length);
-        let wanted = (self.requested / PART_OF_READ).clamp(GROUP, MOST);
+        let wanted = (self.requested / BATCH_SIZE_DIVISOR).clamp(PREFETCH_GROUP, MAX_BATCH_SIZE);
         self.length = wanted.clamp(self.length, 2 * self.length);
         if let Some(last) = stretch.last_key() {
             match end {
@@ -224,7 +224,7 @@ impl Range {
 
     /// Reads the next batch of entries into the buffer, replacing its contents. Returns the ranks
     /// of the keys that remain unread.
-    fn read(&self, end: End, stretch: &mut Stretch) -> Result<Ranks> {
+    fn read(&self, end: End, stretch: &mut RangeBuffer) -> Result<Ranks> {
         stretch.clear();
         let contents = self.keyspace.contents();
         let tree = self.keyspace.tree()?;
@@ -237,7 +237,7 @@ impl Range {
                 None => return Ok(Ranks { version: Version(0), ranks: 0..0 }),
             },
         };
-        let keys = LogKeys { segments: &contents.segments, guard: &guard };
+        let keys = LogKeyReader { segments: &contents.segments, guard: &guard };
         let (mut cursor, ranks) = self.seek(&view, &keys, end)?;
         let mut left = ranks.end - ranks.start;
         let mut records = MappedRecords::new(&contents.segments, &guard);
@@ -249,8 +249,9 @@ impl Range {
             contents.require(&self.keyspace.state, &places, &guard)?;
             stretch.reserve(places.len());
             for (number, place) in places.iter().enumerate() {
-                if number.is_multiple_of(GROUP) {
-                    records.prefetch_group(&places[number..places.len().min(number + GROUP)]);
+                if number.is_multiple_of(PREFETCH_GROUP) {
+                    records
+                        .prefetch_group(&places[number..places.len().min(number + PREFETCH_GROUP)]);
                 }
                 self.read_record(*place, &guard, &mut records, stretch)?;
                 left -= 1;
@@ -263,15 +264,15 @@ impl Range {
             End::Start => ranks.end - left..ranks.end,
             End::End => ranks.start..ranks.start + left,
         };
-        self.snapshot.as_ref().map_or(Ok(()), Snapshot::check)?;
+        self.snapshot.as_ref().map_or(Ok(()), Snapshot::check_still_valid)?;
         Ok(Ranks { version: view.version(), ranks })
     }
 
     /// Returns a cursor at the given end of the unread range, and the ranks of that range.
     fn seek<'v>(
         &self,
-        view: &View<'v>,
-        keys: &LogKeys<'_>,
+        view: &TreeView<'v>,
+        keys: &LogKeyReader<'_>,
         end: End,
     ) -> Result<(Cursor<'v>, ops::Range<u64>)> {
         if let Some(Ranks { version, ranks }) = &self.ranks
@@ -280,7 +281,7 @@ impl Range {
             let here = if end == End::Start { ranks.start } else { ranks.end };
             return Ok((view.cursor(here), ranks.clone()));
         }
-        let [from, to] = Cut::ends_of(self.rest.bounds());
+        let [from, to] = SeekPosition::from_bounds(self.rest.bounds());
         let (here, there) = if end == End::Start { (from, to) } else { (to, from) };
         let cursor = view.seek(here, keys)?;
         let here = cursor.rank();
@@ -307,10 +308,12 @@ impl Range {
         place: Location,
         guard: &Guard,
         records: &mut MappedRecords<'_>,
-        stretch: &mut Stretch,
+        stretch: &mut RangeBuffer,
     ) -> Result<()> {
         let length = stretch.length();
-        if let Some(entry) = records.read(place, |record| stretch.copy_plain(record, self.values)) {
+        if let Some(entry) =
+            records.read(place, |record| stretch.copy_plain_record(record, self.values))
+        {
             stretch.push(entry);
             return Ok(());
         }
@@ -325,7 +328,7 @@ impl Range {
         &self,
         place: Location,
         guard: &Guard,
-        stretch: &mut Stretch,
+        stretch: &mut RangeBuffer,
     ) -> Result<()> {
         let contents = self.keyspace.contents();
         let start = stretch.length();
@@ -346,7 +349,7 @@ impl Range {
         match read.and_then(Option::transpose) {
             Ok(Some(Some(entry))) => stretch.push(entry),
             Ok(_) => {}
-            Err(error) if error.is_gone() => return Err(error),
+            Err(error) if error.is_not_found() => return Err(error),
             Err(error) => stretch.push_error(error),
         }
         Ok(())

@@ -5,10 +5,10 @@
 //! version.
 
 use crate::error::Result;
-use crate::log::keys::LogKeys;
-use crate::ordered::View;
+use crate::log::keys::LogKeyReader;
+use crate::ordered::TreeView;
 use crate::record::Record;
-use crate::store::contents::Contents;
+use crate::store::contents::StoreContents;
 use crate::store::reader::EntryRef;
 
 /// A consistent view of one version of an ordered keyspace. Expired keys are counted until the
@@ -17,16 +17,16 @@ use crate::store::reader::EntryRef;
 /// # Errors
 /// Methods fail if they cannot read a record that they need.
 pub struct OrderedView<'v> {
-    pub(super) contents: &'v Contents,
-    pub(super) tree: View<'v>,
-    pub(super) records: &'v LogKeys<'v>,
+    pub(super) contents: &'v StoreContents,
+    pub(super) tree: TreeView<'v>,
+    pub(super) records: &'v LogKeyReader<'v>,
 }
 
 impl<'v> OrderedView<'v> {
     pub(in crate::store) fn new(
-        contents: &'v Contents,
-        tree: View<'v>,
-        records: &'v LogKeys<'v>,
+        contents: &'v StoreContents,
+        tree: TreeView<'v>,
+        records: &'v LogKeyReader<'v>,
     ) -> OrderedView<'v> {
         OrderedView { contents, tree, records }
     }
@@ -48,7 +48,8 @@ impl OrderedView<'_> {
     ) -> Result<Option<T>> {
         let Some(location) = self.tree.nth(rank) else { return Ok(None) };
         let is_shown = |record: &Record<'_>| !self.contents.is_expired(record.expires_at);
-        self.contents.read_if(self.records.guard, location, is_shown, |it| take(EntryRef::of(it)))
+        self.contents
+            .read_if(self.records.guard, location, is_shown, |it| take(EntryRef::from_record(it)))
     }
 }
 

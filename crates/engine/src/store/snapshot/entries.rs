@@ -11,7 +11,7 @@
 use std::collections::{BTreeSet, HashSet};
 use std::ops::Range;
 
-use super::{FormerIndex, Snapshot};
+use super::{IndexSnapshot, Snapshot};
 use crate::error::{Error, Result};
 use crate::ids::Location;
 use crate::index::{KeyHash, TableNumber};
@@ -21,16 +21,16 @@ use crate::log::{Segments, sections};
 use crate::reclaim::pin;
 use crate::record::Record;
 use crate::store::contents::retry_if_file_gone;
-use crate::store::iterate::{CHUNK, MAX_CHUNKS, Values};
+use crate::store::iterate::{CHUNK, MAX_CHUNKS, ValueMode};
 use crate::store::{Entry, Keyspace};
 
 /// An iterator over the entries that a hashed keyspace had when a snapshot was taken.
 #[derive(Debug)]
-pub struct FormerEntries {
+pub struct HashedSnapshotIter {
     snapshot: Snapshot,
     keyspace: Keyspace,
     prefix: Vec<u8>,
-    values: Values,
+    values: ValueMode,
     /// The key sections to visit, or `None` for all of them.
     sections: Option<Range<u16>>,
     /// The number of keys at which a chunk stops loading more hash tables.
@@ -54,14 +54,14 @@ enum Found {
     Changed(Vec<u8>),
 }
 
-impl FormerEntries {
-    pub fn new(snapshot: &Snapshot, keyspace: &Keyspace, prefix: &[u8]) -> FormerEntries {
+impl HashedSnapshotIter {
+    pub fn new(snapshot: &Snapshot, keyspace: &Keyspace, prefix: &[u8]) -> HashedSnapshotIter {
         let len = snapshot.find(keyspace).ok().flatten().map_or(0, |former| former.len);
-        FormerEntries {
+        HashedSnapshotIter {
             snapshot: snapshot.clone(),
             keyspace: keyspace.clone(),
             prefix: prefix.to_vec(),
-            values: Values::Copied,
+            values: ValueMode::Copied,
             sections: None,
             chunk_size: CHUNK.max(len as usize / MAX_CHUNKS),
             next_table: Some(TableNumber::FIRST),
@@ -72,14 +72,14 @@ impl FormerEntries {
         }
     }
 
-    pub fn without_values(self) -> FormerEntries {
-        FormerEntries { values: Values::Omitted, ..self }
+    pub fn without_values(self) -> HashedSnapshotIter {
+        HashedSnapshotIter { values: ValueMode::Omitted, ..self }
     }
 
     /// Restricts iteration to the given key sections, so that most other keys are skipped without
     /// being read.
-    pub fn within(self, sections: Range<u16>) -> FormerEntries {
-        FormerEntries { sections: Some(sections), ..self }
+    pub fn within(self, sections: Range<u16>) -> HashedSnapshotIter {
+        HashedSnapshotIter { sections: Some(sections), ..self }
     }
 
     fn is_at_end(&self) -> bool {
@@ -94,13 +94,13 @@ impl FormerEntries {
 
     /// Loads the index entries of one or more hash tables into the next chunk.
     fn load_chunk(&mut self) -> Result<()> {
-        self.snapshot.check()?;
+        self.snapshot.check_still_valid()?;
         let former = self.snapshot.find(&self.keyspace)?;
         if !std::mem::replace(&mut self.is_verified, true) {
             former.into_iter().try_for_each(|former| self.snapshot.verify_displaced(former))?;
         }
         let Some((index, start)) = former.and_then(|it| match (&it.state.index, &it.version) {
-            (KeyIndex::Hashed(index), FormerIndex::Hashed(start)) => Some((index, *start)),
+            (KeyIndex::Hashed(index), IndexSnapshot::Hashed(start)) => Some((index, *start)),
             _ => None,
         }) else {
             self.next_table = None;
@@ -113,7 +113,7 @@ impl FormerEntries {
         while let Some(table) = self.next_table
             && chunk.len() + records.len() < self.chunk_size
         {
-            let (entries, changes) = index.former_entries(start, table);
+            let (entries, changes) = index.entries_at_snapshot(start, table);
             chunk.extend(entries.iter().map(|entry| entry.location()));
             self.changed.extend(changes.iter().map(|(hash, _)| *hash));
             records.extend(changes.into_iter().map(|(_, record)| record));
@@ -132,17 +132,17 @@ impl FormerEntries {
         }
         // Check again, because once the snapshot is invalidated, the locations may refer to
         // different segments.
-        self.snapshot.check()
+        self.snapshot.check_still_valid()
     }
 
     /// Passes the record at `location` to `take`.
     fn read<R>(&self, location: Location, mut take: impl FnMut(&Record<'_>) -> R) -> Result<R> {
         retry_if_file_gone(|| {
             let guard = pin();
-            self.snapshot.check()?;
+            self.snapshot.check_still_valid()?;
             let segment = self.snapshot.contents().segment(location, &guard);
             let read = segment.record(&guard, location.offset(), |_, record| take(record));
-            self.snapshot.check()?;
+            self.snapshot.check_still_valid()?;
             read
         })
     }
@@ -213,7 +213,7 @@ pub(super) fn skip_other_sections(
     chunk.retain(|location| {
         if slot.replace(location.slot()) != Some(location.slot()) {
             let segment = segments.get(*location, &pin()).cloned();
-            parts = segment.map(|it| sections::parts(segments, &it, wanted));
+            parts = segment.map(|it| sections::ranges_to_scan(segments, &it, wanted));
         }
         parts.as_ref().is_none_or(|parts| {
             let next = parts.partition_point(|part| part.end <= location.offset());
@@ -222,7 +222,7 @@ pub(super) fn skip_other_sections(
     });
 }
 
-impl Iterator for FormerEntries {
+impl Iterator for HashedSnapshotIter {
     type Item = Result<Entry>;
 
     fn next(&mut self) -> Option<Result<Entry>> {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, HashSet};
 
-use super::{FormerIndex, FormerKeyspace, Snapshot};
+use super::{IndexSnapshot, KeyspaceSnapshot, Snapshot};
 use crate::error::{Error, Result};
 use crate::ids::Location;
 use crate::index::{Index, TableNumber};
@@ -22,31 +22,37 @@ impl Snapshot {
         let mut failed = Vec::new();
         failed.extend(self.verify_displaced(former).err());
         match (&former.version, &former.state.index) {
-            (FormerIndex::Ordered(kept), KeyIndex::Ordered(tree)) => {
-                locations.extend(tree.view_of(kept, &pin()).cursor(0));
+            (IndexSnapshot::Ordered(kept), KeyIndex::Ordered(tree)) => {
+                locations.extend(tree.view_retained(kept, &pin()).cursor(0));
             }
-            (FormerIndex::Hashed(start), KeyIndex::Hashed(index)) => {
+            (IndexSnapshot::Hashed(start), KeyIndex::Hashed(index)) => {
                 for table in index.tables() {
-                    self.list_table(former, (index, *start), table, &mut locations, &mut failed);
+                    self.collect_table_locations(
+                        former,
+                        (index, *start),
+                        table,
+                        &mut locations,
+                        &mut failed,
+                    );
                 }
             }
             _ => {}
         }
-        self.check()?;
+        self.check_still_valid()?;
         Ok((locations, failed))
     }
 
     /// Appends to `locations` the records that a hash table contained before the change numbered
     /// `start`.
-    pub(super) fn list_table(
+    pub(super) fn collect_table_locations(
         &self,
-        former: &FormerKeyspace,
+        former: &KeyspaceSnapshot,
         (index, start): (&Index, u64),
         table: TableNumber,
         locations: &mut Vec<Location>,
         failed: &mut Vec<Error>,
     ) {
-        let (entries, changes) = index.former_entries(start, table);
+        let (entries, changes) = index.entries_at_snapshot(start, table);
         if changes.is_empty() {
             return locations.extend(entries.iter().map(|entry| entry.location()));
         }
@@ -64,9 +70,13 @@ impl Snapshot {
 
     /// Reads the key stored at `record`, and returns the location that this key had when the
     /// snapshot was taken.
-    fn former_record(&self, former: &FormerKeyspace, record: Location) -> Result<Option<Location>> {
+    fn former_record(
+        &self,
+        former: &KeyspaceSnapshot,
+        record: Location,
+    ) -> Result<Option<Location>> {
         let guard = pin();
-        self.check()?;
+        self.check_still_valid()?;
         let segment = self.contents().segment(record, &guard);
         let key = segment.record(&guard, record.offset(), |_, record| record.key.to_vec());
         self.locate(former, &key?, &guard)

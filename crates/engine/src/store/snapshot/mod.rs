@@ -24,23 +24,23 @@ pub mod scan;
 use std::fmt;
 use std::sync::Arc;
 
-pub use self::entries::FormerEntries;
+pub use self::entries::HashedSnapshotIter;
 #[cfg(feature = "server")]
 use super::reader::EntryRef;
 use super::{Entry, Keyspace, Open};
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Location, Sequence, UnixMillis};
-use crate::index::{Former, Index};
+use crate::index::{HistoryLookup, Index};
 use crate::keyspaces::catalog::KeyspaceKind;
-use crate::keyspaces::key_index::{IndexLock, KeyIndex, find_in_order};
-use crate::keyspaces::removed_ranges::Span;
+use crate::keyspaces::key_index::{IndexLock, KeyIndex, find_in_ordered_index};
+use crate::keyspaces::removed_ranges::KeySpan;
 use crate::keyspaces::{KeyspaceState, blind};
-use crate::log::keys::LogKeys;
+use crate::log::keys::LogKeyReader;
 use crate::options::Maintenance;
-use crate::ordered::KeptVersion;
+use crate::ordered::RetainedVersion;
 use crate::reclaim::{Guard, pin};
 use crate::record::Record;
-use crate::store::contents::{Contents, retry_if_file_gone};
+use crate::store::contents::{StoreContents, retry_if_file_gone};
 use crate::store::iterate::Iter;
 
 /// A read-only transaction: a consistent point-in-time view of all keyspaces in a store.
@@ -81,19 +81,19 @@ use crate::store::iterate::Iter;
 /// Reads can fail like [`Keyspace::get`]. They also return [`Error::SnapshotEnded`] once the
 /// snapshot has been invalidated, and [`Error::OtherStore`] for a keyspace of another store.
 #[derive(Clone)]
-pub struct Snapshot(Arc<Begun>);
+pub struct Snapshot(Arc<SnapshotState>);
 
-struct Begun {
+struct SnapshotState {
     open: Arc<Open>,
     number: u64,
     /// The time at which the snapshot was taken. Keys that had not expired by then remain visible.
     now: UnixMillis,
     /// The state of each keyspace when the snapshot was taken, sorted by keyspace number.
-    keyspaces: Vec<FormerKeyspace>,
+    keyspaces: Vec<KeyspaceSnapshot>,
 }
 
 /// The state of one keyspace when a snapshot was taken.
-struct FormerKeyspace {
+struct KeyspaceSnapshot {
     state: Arc<KeyspaceState>,
     /// The number of keys in the snapshot, excluding those whose index entries were displaced by
     /// colliding writes.
@@ -101,13 +101,13 @@ struct FormerKeyspace {
     /// The index's count of restored entries when the snapshot was taken, or `None` if no displaced
     /// entries awaited verification.
     restored: Option<u64>,
-    version: FormerIndex,
+    version: IndexSnapshot,
 }
 
-enum FormerIndex {
+enum IndexSnapshot {
     /// The position in the hash index's history of the first change after the snapshot.
     Hashed(u64),
-    Ordered(KeptVersion),
+    Ordered(RetainedVersion),
 }
 
 impl fmt::Debug for Snapshot {
@@ -130,14 +130,14 @@ impl Snapshot {
         let number = snapshots.begin(contents.segments.disk.monotonic());
         let guard = pin();
         let locked = contents.keyspaces.lock_all(&guard);
-        let former = |(state, lock): &(&Arc<KeyspaceState>, IndexLock<'_>)| FormerKeyspace {
+        let former = |(state, lock): &(&Arc<KeyspaceState>, IndexLock<'_>)| KeyspaceSnapshot {
             state: Arc::clone(state),
             len: state.index.len(),
-            restored: state.index.exact_len().is_none().then(|| state.index.restored()),
+            restored: state.index.exact_len().is_none().then(|| state.index.restored_count()),
             version: match (lock, &state.index) {
-                (_, KeyIndex::Ordered(tree)) => FormerIndex::Ordered(tree.keep()),
+                (_, KeyIndex::Ordered(tree)) => IndexSnapshot::Ordered(tree.keep()),
                 (IndexLock::Hashed(index), _) => {
-                    FormerIndex::Hashed(index.begin_snapshot(number, &snapshots.limits))
+                    IndexSnapshot::Hashed(index.begin_snapshot(number, &snapshots.limits))
                 }
                 (IndexLock::Ordered(_), KeyIndex::Hashed(_)) => unreachable!("it is of this index"),
             },
@@ -146,19 +146,19 @@ impl Snapshot {
         let now = contents.segments.clock.now();
         drop(locked);
         let open = Arc::clone(open);
-        Ok(Snapshot(Arc::new(Begun { open, number, now, keyspaces })))
+        Ok(Snapshot(Arc::new(SnapshotState { open, number, now, keyspaces })))
     }
 }
 
-impl Drop for Begun {
+impl Drop for SnapshotState {
     fn drop(&mut self) {
         let contents = &self.open.core.contents;
         contents.segments.snapshots.end(self.number);
-        for FormerKeyspace { state, version, .. } in &self.keyspaces {
+        for KeyspaceSnapshot { state, version, .. } in &self.keyspaces {
             match (version, &state.index) {
-                (FormerIndex::Ordered(kept), KeyIndex::Ordered(tree)) => tree.release(kept),
+                (IndexSnapshot::Ordered(kept), KeyIndex::Ordered(tree)) => tree.release(kept),
                 (_, KeyIndex::Hashed(index)) => index.end_snapshot(self.number),
-                (FormerIndex::Hashed(_), KeyIndex::Ordered(_)) => {}
+                (IndexSnapshot::Hashed(_), KeyIndex::Ordered(_)) => {}
             }
         }
         // Cleanup can be slow, so leave it to the maintenance thread if there is one.
@@ -199,8 +199,8 @@ impl Snapshot {
         self.verify_displaced(former)?;
         // No entries are displaced while a snapshot exists, so every key restored since it was
         // taken belongs to it.
-        let restored = former.state.index.restored() - before;
-        self.check().map(|()| former.len + restored)
+        let restored = former.state.index.restored_count() - before;
+        self.check_still_valid().map(|()| former.len + restored)
     }
 
     /// Returns whether `keyspace` has no keys in this snapshot.
@@ -216,8 +216,8 @@ impl Snapshot {
     /// Iterates over the keys that begin with `prefix`.
     pub fn iter_prefix(&self, keyspace: &Keyspace, prefix: impl AsRef<[u8]>) -> Iter {
         match keyspace.kind() {
-            KeyspaceKind::Hashed => FormerEntries::new(self, keyspace, prefix.as_ref()).into(),
-            KeyspaceKind::Ordered => keyspace.prefix(prefix).of_snapshot(self).into(),
+            KeyspaceKind::Hashed => HashedSnapshotIter::new(self, keyspace, prefix.as_ref()).into(),
+            KeyspaceKind::Ordered => keyspace.prefix(prefix).in_snapshot(self).into(),
         }
     }
 }
@@ -233,14 +233,16 @@ impl Snapshot {
         key: &[u8],
         mut take: impl FnMut(EntryRef<'_>) -> R,
     ) -> Result<Option<R>> {
-        self.read(keyspace, key, &mut |record| take(EntryRef::of(record)))
+        self.read(keyspace, key, &mut |record| take(EntryRef::from_record(record)))
     }
 
     /// Iterates like [`iter`](Snapshot::iter), but may skip keys outside the given
-    /// [sections](crate::KvStore::index_sections) without reading them.
+    /// [sections](crate::KvStore::enable_section_index) without reading them.
     pub fn iter_sections(&self, keyspace: &Keyspace, sections: std::ops::Range<u16>) -> Iter {
         match keyspace.kind() {
-            KeyspaceKind::Hashed => FormerEntries::new(self, keyspace, b"").within(sections).into(),
+            KeyspaceKind::Hashed => {
+                HashedSnapshotIter::new(self, keyspace, b"").within(sections).into()
+            }
             KeyspaceKind::Ordered => self.iter(keyspace),
         }
     }
@@ -248,20 +250,20 @@ impl Snapshot {
     /// Returns whether the snapshot has been invalidated for exceeding its limits, so that its
     /// reads fail.
     pub fn has_ended(&self) -> bool {
-        matches!(self.check(), Err(Error::SnapshotEnded))
+        matches!(self.check_still_valid(), Err(Error::SnapshotEnded))
     }
 }
 
 impl Snapshot {
-    pub(super) fn contents(&self) -> &Contents {
+    pub(super) fn contents(&self) -> &StoreContents {
         &self.0.open.core.contents
     }
 
     /// Fails if the snapshot's data may have been discarded. Call this both before and after
     /// reading.
-    pub(super) fn check(&self) -> Result<()> {
+    pub(super) fn check_still_valid(&self) -> Result<()> {
         self.contents().check_open()?;
-        let has_ended = self.contents().segments.snapshots.limits.has_ended(self.0.number);
+        let has_ended = self.contents().segments.snapshots.limits.is_invalidated(self.0.number);
         if has_ended { Err(Error::SnapshotEnded) } else { Ok(()) }
     }
 
@@ -276,24 +278,24 @@ impl Snapshot {
     }
 
     /// Verifies any displaced index entries, so that the hash tables contain every key.
-    fn verify_displaced(&self, former: &FormerKeyspace) -> Result<()> {
+    fn verify_displaced(&self, former: &KeyspaceSnapshot) -> Result<()> {
         if former.restored.is_some() {
-            self.check()?;
+            self.check_still_valid()?;
             blind::verify_keyspace(&self.contents().segments, &former.state)?;
         }
         Ok(())
     }
 
     /// Returns the snapshot's state for `keyspace`, or `None` if the keyspace did not exist yet.
-    fn find(&self, keyspace: &Keyspace) -> Result<Option<&FormerKeyspace>> {
+    fn find(&self, keyspace: &Keyspace) -> Result<Option<&KeyspaceSnapshot>> {
         self.check_store(keyspace)?;
         // Compare identities too, because the keyspace number may have been reused since the
         // snapshot.
-        let is_it = |former: &&FormerKeyspace| Arc::ptr_eq(&former.state, &keyspace.state);
+        let is_it = |former: &&KeyspaceSnapshot| Arc::ptr_eq(&former.state, &keyspace.state);
         Ok(self.find_number(keyspace.number()).filter(is_it))
     }
 
-    fn find_number(&self, number: KeyspaceNumber) -> Option<&FormerKeyspace> {
+    fn find_number(&self, number: KeyspaceNumber) -> Option<&KeyspaceSnapshot> {
         let all = &self.0.keyspaces;
         let found = all.binary_search_by_key(&number, |former| former.state.number);
         found.ok().map(|place| &all[place])
@@ -310,31 +312,31 @@ impl Snapshot {
     pub(super) fn entry_at(&self, location: Location) -> Result<Option<Entry>> {
         retry_if_file_gone(|| {
             let guard = pin();
-            self.check()?;
+            self.check_still_valid()?;
             let read = self.read_at(location, &guard, &mut |record| self.contents().entry(record));
-            self.check()?;
+            self.check_still_valid()?;
             read
         })
     }
 
     /// Returns whether the index entries in `range` are unchanged since the snapshot. In a hashed
     /// keyspace, a change to any key counts.
-    pub(super) fn is_current(&self, keyspace: &Keyspace, range: &Span) -> Result<bool> {
+    pub(super) fn is_range_unchanged(&self, keyspace: &Keyspace, range: &KeySpan) -> Result<bool> {
         let Some(former) = self.find(keyspace)? else { return Ok(keyspace.is_empty()) };
         let is_current = match (&former.version, &former.state.index) {
-            (FormerIndex::Ordered(kept), KeyIndex::Ordered(tree)) => {
+            (IndexSnapshot::Ordered(kept), KeyIndex::Ordered(tree)) => {
                 let guard = pin();
-                let keys = LogKeys { segments: &self.contents().segments, guard: &guard };
-                let then = tree.view_of(kept, &guard);
+                let keys = LogKeyReader { segments: &self.contents().segments, guard: &guard };
+                let then = tree.view_retained(kept, &guard);
                 let now = tree.view(&guard);
-                then.equals_in(&now, range.bounds(), &keys)
+                then.equals_in_range(&now, range.bounds(), &keys)
             }
-            (FormerIndex::Hashed(start), KeyIndex::Hashed(index)) => {
+            (IndexSnapshot::Hashed(start), KeyIndex::Hashed(index)) => {
                 Ok(!index.has_changed_since(*start))
             }
             _ => Ok(false),
         };
-        self.check()?;
+        self.check_still_valid()?;
         is_current
     }
 
@@ -350,18 +352,18 @@ impl Snapshot {
 
     fn read_former<R>(
         &self,
-        former: &FormerKeyspace,
+        former: &KeyspaceSnapshot,
         key: &[u8],
         take: &mut impl FnMut(&Record<'_>) -> R,
     ) -> Result<Option<R>> {
         retry_if_file_gone(|| {
             let guard = pin();
-            self.check()?;
+            self.check_still_valid()?;
             let read = self.locate(former, key, &guard).and_then(|location| match location {
                 Some(location) => self.read_at(location, &guard, take),
                 None => Ok(None),
             });
-            self.check()?;
+            self.check_still_valid()?;
             read
         })
     }
@@ -374,17 +376,17 @@ impl Snapshot {
     /// Returns the location of the record that `key` had when the snapshot was taken.
     fn locate(
         &self,
-        former: &FormerKeyspace,
+        former: &KeyspaceSnapshot,
         key: &[u8],
         guard: &Guard,
     ) -> Result<Option<Location>> {
         let contents = self.contents();
         let is_of_key = |location| Ok(contents.match_key(location, key, guard)?.is_some());
         match (&former.version, &former.state.index) {
-            (FormerIndex::Ordered(kept), KeyIndex::Ordered(tree)) => {
-                find_in_order(&tree.view_of(kept, guard), key, is_of_key)
+            (IndexSnapshot::Ordered(kept), KeyIndex::Ordered(tree)) => {
+                find_in_ordered_index(&tree.view_retained(kept, guard), key, is_of_key)
             }
-            (FormerIndex::Hashed(start), KeyIndex::Hashed(index)) => {
+            (IndexSnapshot::Hashed(start), KeyIndex::Hashed(index)) => {
                 locate_hashed(contents, index, *start, key, guard, is_of_key)
             }
             _ => Ok(None),
@@ -410,7 +412,7 @@ impl Snapshot {
 }
 
 fn locate_hashed(
-    contents: &Contents,
+    contents: &StoreContents,
     index: &Index,
     mut start: u64,
     key: &[u8],
@@ -420,13 +422,13 @@ fn locate_hashed(
     let hash = contents.hash(key);
     let now = index.find_key(guard, hash, key, &is_of_key);
     loop {
-        match index.former(start, hash) {
-            Former::Unchanged => return now,
-            Former::Changed { entry, .. } if is_of_key(entry.record)? => {
+        match index.lookup_at_snapshot(start, hash) {
+            HistoryLookup::Unchanged => return now,
+            HistoryLookup::Changed { entry, .. } if is_of_key(entry.record)? => {
                 return Ok(entry.existed.then_some(entry.record));
             }
-            Former::Changed { next, .. } => start = next,
-            Former::Cleared(locations) => {
+            HistoryLookup::Changed { next, .. } => start = next,
+            HistoryLookup::Cleared(locations) => {
                 for location in locations {
                     if is_of_key(location)? {
                         return Ok(Some(location));

@@ -1,14 +1,14 @@
 //! Snapshot operations specific to ordered keyspaces: ranges, counts and ranks.
 
-use super::{FormerIndex, Snapshot};
+use super::{IndexSnapshot, Snapshot};
 #[cfg(feature = "server")]
 use crate::error::Error;
 use crate::error::Result;
 #[cfg(feature = "server")]
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::keyspaces::key_index::KeyIndex;
-use crate::log::keys::LogKeys;
-use crate::ordered::View;
+use crate::log::keys::LogKeyReader;
+use crate::ordered::TreeView;
 use crate::reclaim::{Guard, pin};
 use crate::store::contents::retry_if_file_gone;
 #[cfg(feature = "server")]
@@ -21,13 +21,13 @@ use crate::store::{Entry, Keyspace};
 impl Snapshot {
     /// Returns a double-ended iterator over the entries in `range`.
     pub fn range(&self, keyspace: &Keyspace, range: impl KeyRange) -> Range {
-        keyspace.range(range).of_snapshot(self)
+        keyspace.range(range).in_snapshot(self)
     }
 
     /// Returns the number of keys in `range`, including those that had expired but had not been
     /// removed yet. The cost does not depend on the size of the range.
     pub fn count(&self, keyspace: &Keyspace, range: impl KeyRange) -> Result<u64> {
-        let ranks = self.search(keyspace, |tree, keys| tree.ranks(range.bounds(), keys))?;
+        let ranks = self.search(keyspace, |tree, keys| tree.rank_range(range.bounds(), keys))?;
         Ok(ranks.map_or(0, |ranks| ranks.end - ranks.start))
     }
 
@@ -40,11 +40,11 @@ impl Snapshot {
     /// Returns the entry with the given zero-based [`rank`](Snapshot::rank), or the next unexpired
     /// entry if that one had expired.
     pub fn nth(&self, keyspace: &Keyspace, rank: u64) -> Result<Option<Entry>> {
-        let find = |tree: View<'_>, keys: &LogKeys<'_>| {
+        let find = |tree: TreeView<'_>, keys: &LogKeyReader<'_>| {
             key_of_rank(self.contents(), &tree, rank, keys.guard)
         };
         let key = self.search(keyspace, find)?.flatten();
-        key.map_or(Ok(None), |key| self.range(keyspace, key..).only(End::Start))
+        key.map_or(Ok(None), |key| self.range(keyspace, key..).entry_at_end(End::Start))
     }
 
     /// Calls `read` with the snapshot's view of an ordered keyspace, like [`Keyspace::in_order`].
@@ -66,14 +66,14 @@ impl Snapshot {
     fn search<T>(
         &self,
         keyspace: &Keyspace,
-        mut search: impl for<'g> FnMut(View<'g>, &'g LogKeys<'g>) -> Result<T>,
+        mut search: impl for<'g> FnMut(TreeView<'g>, &'g LogKeyReader<'g>) -> Result<T>,
     ) -> Result<Option<T>> {
         keyspace.tree()?;
         retry_if_file_gone(|| {
             let guard = pin();
-            let keys = LogKeys { segments: &self.contents().segments, guard: &guard };
+            let keys = LogKeyReader { segments: &self.contents().segments, guard: &guard };
             let found = self.view(keyspace, &guard)?.map(|tree| search(tree, &keys));
-            self.check()?;
+            self.check_still_valid()?;
             found.transpose()
         })
     }
@@ -84,11 +84,11 @@ impl Snapshot {
         &'g self,
         keyspace: &Keyspace,
         guard: &'g Guard,
-    ) -> Result<Option<View<'g>>> {
-        self.check()?;
+    ) -> Result<Option<TreeView<'g>>> {
+        self.check_still_valid()?;
         Ok(self.find(keyspace)?.and_then(|former| match (&former.version, &former.state.index) {
-            (FormerIndex::Ordered(kept), KeyIndex::Ordered(tree)) => {
-                Some(tree.view_of(kept, guard))
+            (IndexSnapshot::Ordered(kept), KeyIndex::Ordered(tree)) => {
+                Some(tree.view_retained(kept, guard))
             }
             _ => None,
         }))

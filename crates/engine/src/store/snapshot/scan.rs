@@ -4,16 +4,16 @@
 use std::ops::Range;
 
 use super::entries::skip_other_sections;
-use super::{FormerIndex, FormerKeyspace, Snapshot};
+use super::{IndexSnapshot, KeyspaceSnapshot, Snapshot};
 use crate::error::Result;
 use crate::ids::Location;
 use crate::keyspaces::key_index::KeyIndex;
-use crate::log::keys::LogKeys;
+use crate::log::keys::LogKeyReader;
 use crate::log::read_ahead::ReadQueue;
 use crate::reclaim::pin;
 use crate::record::Record;
 use crate::store::contents::retry_if_file_gone;
-use crate::store::corrupt_keys::{KeyClues, borrowed};
+use crate::store::corrupt_keys::{CandidateKeyFilter, borrow_bounds};
 use crate::store::iterate::{CHUNK, MAX_CHUNKS};
 use crate::store::reader::EntryRef;
 use crate::store::shard_scan::ScanStatus;
@@ -25,7 +25,7 @@ const MIN_COST: u64 = 1 << 10;
 const ALL: Range<u64> = 0..u64::MAX;
 
 /// An incremental scan over a snapshot. Corrupt records are skipped, and the store
-/// [tracks](crate::KvStore::take_corrupt_places) them for later reporting.
+/// [tracks](crate::KvStore::take_corruption_reports) them for later reporting.
 #[derive(Debug)]
 pub struct SnapshotScan {
     snapshot: Snapshot,
@@ -39,7 +39,7 @@ pub struct SnapshotScan {
 
 impl Snapshot {
     /// Starts a scan that visits every record in the given
-    /// [sections](crate::KvStore::index_sections) once. It may also visit some other records.
+    /// [sections](crate::KvStore::enable_section_index) once. It may also visit some other records.
     pub fn scan_sections(&self, sections: Vec<Range<u16>>) -> SnapshotScan {
         let left = (0..self.0.keyspaces.len()).map(|keyspace| (keyspace, ALL)).collect();
         let chunk = ReadQueue::new(Vec::new());
@@ -47,7 +47,7 @@ impl Snapshot {
     }
 
     /// Starts a scan of the records whose keys may match `clues`.
-    pub fn scan_for(&self, clues: &KeyClues) -> SnapshotScan {
+    pub fn scan_for(&self, clues: &CandidateKeyFilter) -> SnapshotScan {
         let mut left = Vec::new();
         for (keyspace, former) in self.0.keyspaces.iter().enumerate() {
             // The range lookup can fail if this store has corrupt records too. In that case, scan
@@ -67,42 +67,56 @@ impl Snapshot {
 
     /// Returns the rank ranges that may match `clues`, or `None` if the whole keyspace must be
     /// scanned.
-    fn ranks_for(&self, former: &FormerKeyspace, clues: &KeyClues) -> Option<Vec<Range<u64>>> {
+    fn ranks_for(
+        &self,
+        former: &KeyspaceSnapshot,
+        clues: &CandidateKeyFilter,
+    ) -> Option<Vec<Range<u64>>> {
         let number = former.state.number.0;
-        let (FormerIndex::Ordered(kept), KeyIndex::Ordered(tree)) =
+        let (IndexSnapshot::Ordered(kept), KeyIndex::Ordered(tree)) =
             (&former.version, &former.state.index)
         else {
             return (!clues.tags.contains_key(&number)).then(Vec::new);
         };
         let guard = pin();
-        self.check().ok()?;
-        let keys = LogKeys { segments: &self.contents().segments, guard: &guard };
-        let view = tree.view_of(kept, &guard);
+        self.check_still_valid().ok()?;
+        let keys = LogKeyReader { segments: &self.contents().segments, guard: &guard };
+        let view = tree.view_retained(kept, &guard);
         let ranges = clues.ranges.get(&number).into_iter().flatten();
-        ranges.map(|bounds| view.ranks(borrowed(bounds), &keys).ok()).collect()
+        ranges.map(|bounds| view.rank_range(borrow_bounds(bounds), &keys).ok()).collect()
     }
 
     /// Returns the next chunk of record locations from the tables or ranks in `left`, and advances
     /// `left` past them.
-    fn take_chunk(&self, former: &FormerKeyspace, left: &mut Range<u64>) -> Result<Vec<Location>> {
+    fn take_chunk(
+        &self,
+        former: &KeyspaceSnapshot,
+        left: &mut Range<u64>,
+    ) -> Result<Vec<Location>> {
         let size = CHUNK.max(former.len as usize / MAX_CHUNKS);
         let mut chunk = Vec::new();
         let mut failed = Vec::from_iter(self.verify_displaced(former).err());
         match (&former.version, &former.state.index) {
             _ if former.len == 0 && former.restored.is_none() => left.end = 0,
-            (FormerIndex::Ordered(kept), KeyIndex::Ordered(tree)) => {
+            (IndexSnapshot::Ordered(kept), KeyIndex::Ordered(tree)) => {
                 let guard = pin();
-                self.check()?;
-                let view = tree.view_of(kept, &guard);
+                self.check_still_valid()?;
+                let view = tree.view_retained(kept, &guard);
                 left.end = left.end.min(view.len());
                 let count = left.end.saturating_sub(left.start).min(size as u64);
                 chunk.extend(view.cursor(left.start).take(count as usize));
                 left.start += count;
             }
-            (FormerIndex::Hashed(start), KeyIndex::Hashed(index)) => {
+            (IndexSnapshot::Hashed(start), KeyIndex::Hashed(index)) => {
                 left.end = index.tables().len() as u64;
                 for table in index.tables().skip(left.start as usize) {
-                    self.list_table(former, (index, *start), table, &mut chunk, &mut failed);
+                    self.collect_table_locations(
+                        former,
+                        (index, *start),
+                        table,
+                        &mut chunk,
+                        &mut failed,
+                    );
                     left.start += 1;
                     if chunk.len() >= size {
                         break;
@@ -111,7 +125,7 @@ impl Snapshot {
             }
             _ => left.end = 0,
         }
-        self.check()?;
+        self.check_still_valid()?;
         failed.into_iter().find(|error| !error.is_corruption()).map_or(Ok(chunk), Err)
     }
 }
@@ -130,7 +144,7 @@ impl SnapshotScan {
     ) -> Result<(Vec<R>, ScanStatus)> {
         let mut taken = Vec::new();
         let mut take = |record: &Record<'_>| {
-            let entry = EntryRef::of(record);
+            let entry = EntryRef::from_record(record);
             (entry.stored_bytes(), take(entry))
         };
         while bytes > 0 {
@@ -144,9 +158,9 @@ impl SnapshotScan {
             };
             let read = retry_if_file_gone(|| {
                 let guard = pin();
-                snapshot.check()?;
+                snapshot.check_still_valid()?;
                 let read = snapshot.read_at(location, &guard, &mut take);
-                snapshot.check().and(read)
+                snapshot.check_still_valid().and(read)
             });
             let (length, item) = match read {
                 Err(error) if error.is_corruption() => (0, None),
@@ -171,6 +185,6 @@ impl SnapshotScan {
             skip_other_sections(&self.snapshot.contents().segments, sections, &mut chunk);
         }
         self.chunk = ReadQueue::new(chunk);
-        self.snapshot.check().map(|()| bytes)
+        self.snapshot.check_still_valid().map(|()| bytes)
     }
 }

@@ -3,47 +3,47 @@
 use std::cell::Cell;
 use std::sync::MutexGuard;
 
-use super::overlay::{Overlay, SharedOverlay, Write};
-use super::scan::Scan;
-use super::{Source, Transaction, empty_if_dropped};
+use super::overlay::{Overlay, OverlayWrite, SharedOverlay};
+use super::scan::TransactionScan;
+use super::{ReadMode, Transaction, empty_if_dropped};
 use crate::error::{Error, Result};
 use crate::ids::ValueTag;
-use crate::log::append::claim_of;
+use crate::log::append::batch_claim;
 use crate::log::{Appender, Effect, Operation};
 use crate::reclaim::pin;
 use crate::store::contents::retry_if_file_gone;
-use crate::store::core::Core;
-use crate::store::newest::Newest;
-use crate::store::turns::Turn;
+use crate::store::core::StoreCore;
+use crate::store::newest::LatestState;
+use crate::store::turns::ExclusiveTurn;
 
 /// A fingerprint of the log that changes whenever a key is written or removed, but not when a key
 /// expires or is moved by compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct LogState {
+pub(super) struct LogFingerprint {
     appended: u64,
     keyspace_changes: u64,
 }
 
-impl LogState {
-    pub fn of(appender: &Appender) -> LogState {
-        LogState { appended: appender.appended, keyspace_changes: appender.keyspace_changes }
+impl LogFingerprint {
+    pub fn of(appender: &Appender) -> LogFingerprint {
+        LogFingerprint { appended: appender.appended, keyspace_changes: appender.keyspace_changes }
     }
 }
 
 type Overlays<'a> = [MutexGuard<'a, Overlay>];
 
-fn operations<'a>(core: &Core, overlays: &'a Overlays<'_>) -> Vec<Operation<'a>> {
+fn operations<'a>(core: &StoreCore, overlays: &'a Overlays<'_>) -> Vec<Operation<'a>> {
     let clock = &core.contents.segments.clock;
     let mut operations = Vec::new();
     for overlay in overlays {
         for (key, write) in overlay.writes() {
             let effect = match write {
-                Write::Set { value, expires_at } => {
-                    let expires_at = expires_at.map(|at| clock.at_time_of_day(at));
+                OverlayWrite::Set { value, expires_at } => {
+                    let expires_at = expires_at.map(|at| clock.to_expiry_time(at));
                     Effect::Set { value, tag: ValueTag::PLAIN, expires_at }
                 }
-                Write::Remove => Effect::Remove,
-                Write::InFlight(_) => continue,
+                OverlayWrite::Remove => Effect::Remove,
+                OverlayWrite::InFlight(_) => continue,
             };
             operations.push(Operation { keyspace: overlay.keyspace.number(), key, effect });
         }
@@ -59,13 +59,13 @@ impl Transaction {
     /// access in `turn` is released before waiting for the sync.
     pub(super) fn commit(
         &self,
-        core: &Core,
-        turn: &mut Option<Turn<'_>>,
+        core: &StoreCore,
+        turn: &mut Option<ExclusiveTurn<'_>>,
         disk_full: &mut Option<Error>,
-    ) -> Result<Option<Source>> {
+    ) -> Result<Option<ReadMode>> {
         // The closure's error may have been caused by the snapshot being invalidated.
-        if self.has_failed || self.source == Source::Snapshot {
-            self.snapshot.check()?;
+        if self.has_failed || self.source == ReadMode::Snapshot {
+            self.snapshot.check_still_valid()?;
         }
         if self.obstacle.is_some() {
             return Ok(self.obstacle);
@@ -76,20 +76,20 @@ impl Transaction {
             *turn = None;
             let has_scanned_in_flight = overlays.iter().any(|overlay| overlay.has_read_in_flight);
             return match self.source {
-                Source::Newest => self.confirm(core),
+                ReadMode::Newest => self.confirm(core),
                 // Snapshot reads need no validation, but any in-flight writes that were read could
                 // still be lost, so wait for them.
-                Source::Snapshot if self.has_read_in_flight || has_scanned_in_flight => {
+                ReadMode::Snapshot if self.has_read_in_flight || has_scanned_in_flight => {
                     core.committer.flush()?;
                     // Check the fence, because the writes have not been synced if the commit's
                     // leader panicked.
                     core.contents.segments.fence.check().map(|()| None)
                 }
-                Source::Snapshot => Ok(None),
+                ReadMode::Snapshot => Ok(None),
             };
         }
         if turn.is_none() {
-            core.writer.turns.admit()?;
+            core.writer.turns.wait_for_admission()?;
         }
         let refusal = Cell::new(None);
         let attempt = || {
@@ -99,23 +99,23 @@ impl Transaction {
             }
             outcome
         };
-        let outcome = core.compactor.with_space(|| claim_of(&operations), attempt);
+        let outcome = core.compactor.retry_if_disk_full(|| batch_claim(&operations), attempt);
         *disk_full = refusal.take();
         if matches!(outcome, Ok(None)) {
             // Apply backpressure after committing, because waiting beforehand would cause more
             // conflicts.
-            core.compactor.await_credit(|| claim_of(&operations));
+            core.compactor.await_credit(|| batch_claim(&operations));
         }
         outcome
     }
 
     fn try_to_commit(
         &self,
-        core: &Core,
+        core: &StoreCore,
         overlays: &Overlays<'_>,
         operations: &[Operation<'_>],
-        turn: &mut Option<Turn<'_>>,
-    ) -> Result<Option<Source>> {
+        turn: &mut Option<ExclusiveTurn<'_>>,
+    ) -> Result<Option<ReadMode>> {
         core.writer.check_operations(operations)?;
         let guard = pin();
         let seen = core.writer.look_up(&guard, operations)?;
@@ -129,18 +129,18 @@ impl Transaction {
             return Ok(Some(self.source));
         }
         *turn = None;
-        core.writer.write_looked_up(appender, operations, seen, guard).map(|_| None)
+        core.writer.write_with_lookup(appender, operations, seen, guard).map(|_| None)
     }
 
     /// Returns whether this attempt has exclusive write access and nothing has been written since
     /// it began.
     fn is_undisturbed(&self, appender: &Appender) -> bool {
-        self.log_state == Some(LogState::of(appender))
+        self.log_state == Some(LogFingerprint::of(appender))
     }
 
     /// Finishes a transaction that made no writes or range reads, by checking that its reads are
     /// mutually consistent and waiting until they are durable.
-    fn confirm(&self, core: &Core) -> Result<Option<Source>> {
+    fn confirm(&self, core: &StoreCore) -> Result<Option<ReadMode>> {
         let appender = core.log_end.lock();
         core.contents.check_open()?;
         let (is_valid, may_be_lost) = self.is_valid(core, &[], &appender)?;
@@ -148,7 +148,7 @@ impl Transaction {
             return Ok(Some(self.source));
         }
         if may_be_lost {
-            core.committer.await_earlier(appender)?;
+            core.committer.await_earlier_commits(appender)?;
         }
         Ok(None)
     }
@@ -157,11 +157,11 @@ impl Transaction {
     /// writes that could still be lost.
     fn is_valid(
         &self,
-        core: &Core,
+        core: &StoreCore,
         overlays: &Overlays<'_>,
         appender: &Appender,
     ) -> Result<(bool, bool)> {
-        let newest = Newest::new(&core.contents, appender);
+        let newest = LatestState::new(&core.contents, appender);
         let check = || {
             for ((keyspace, key), version) in &self.reads {
                 let current = empty_if_dropped(newest.get(*keyspace, key))?;
@@ -181,15 +181,15 @@ impl Transaction {
             Ok(true)
         };
         let is_valid = retry_if_file_gone(check)?;
-        Ok((is_valid, newest.saw_in_flight()))
+        Ok((is_valid, newest.observed_in_flight_write()))
     }
 
     fn are_scans_unchanged(&self, overlay: &Overlay, appender: &Appender) -> Result<bool> {
         let keyspace = &overlay.keyspace;
-        let changed = self.in_flight.differences(&appender.in_flight, keyspace.number());
-        for part in Scan::all_read_parts(&overlay.scans) {
+        let changed = self.in_flight.differing_keys(&appender.in_flight, keyspace.number());
+        for part in TransactionScan::merged_read_ranges(&overlay.scans) {
             if changed.range::<[u8], _>(part.bounds()).next().is_some()
-                || !self.snapshot.is_current(keyspace, &part)?
+                || !self.snapshot.is_range_unchanged(keyspace, &part)?
             {
                 return Ok(false);
             }
@@ -201,7 +201,7 @@ impl Transaction {
         let clock = &overlay.keyspace.contents().segments.clock;
         // If the wall clock has been adjusted, the saved wall-clock expiry time is unreliable, so
         // assume that the entry has expired.
-        let is_exact = clock.time_of_day_deviation() == self.deviation;
+        let is_exact = clock.wall_time_offset() == self.deviation;
         overlay.first_expiry.is_some_and(|at| !is_exact || self.has_passed(Some(at)))
     }
 }

@@ -2,8 +2,8 @@
 
 use std::ops;
 
-use super::gaps::only;
-use super::overlay::{Overlay, SharedOverlay, Write};
+use super::gaps::single_key_range;
+use super::overlay::{Overlay, OverlayWrite, SharedOverlay};
 use crate::error::Result;
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::store::iterate::Iter;
@@ -67,7 +67,7 @@ impl<I> TransactionEntries<I> {
         };
         merge.has_failed |= next.is_err();
         if kind == KeyspaceKind::Hashed || !matches!(next, Ok(Some(_))) {
-            overlay.scans[merge.scan].depend_on_all();
+            overlay.scans[merge.scan].depend_on_whole_range();
         }
         next.transpose()
     }
@@ -78,12 +78,12 @@ impl<I> Merge<I> {
     /// keys in the overlay.
     fn next_hashed(&mut self, overlay: &mut Overlay, read: Read<I>) -> Result<Option<Pair>> {
         while let Some(entry) = read(&mut self.stored).transpose()? {
-            if overlay.get_for(self.scan, &entry.key).is_none() {
-                return Ok(Some(note_expiry(overlay, entry)));
+            if overlay.get_for_scan(self.scan, &entry.key).is_none() {
+                return Ok(Some(track_expiry(overlay, entry)));
             }
         }
-        while let Some(keys) = overlay.next_key(self.scan, End::Start).map(only) {
-            overlay.scans[self.scan].pass(End::Start, keys.clone());
+        while let Some(keys) = overlay.next_key(self.scan, End::Start).map(single_key_range) {
+            overlay.scans[self.scan].mark_read(End::Start, keys.clone());
             if let Some(pair) = self.resolve(overlay, &keys.start, None)? {
                 return Ok(Some(pair));
             }
@@ -102,13 +102,13 @@ impl<I> Merge<I> {
         let mut from_scan = 0;
         let next = loop {
             let Some((key, stored)) = self.take_key(overlay, end, read)? else { break None };
-            overlay.scans[self.scan].pass(end, only(&key));
+            overlay.scans[self.scan].mark_read(end, single_key_range(&key));
             if let Some(pair) = self.resolve(overlay, &key, stored)? {
                 break Some(pair);
             }
-            from_scan = from_scan.max(overlay.first_scan_of(&key));
+            from_scan = from_scan.max(overlay.first_scan_seeing_write(&key));
             self.skip_gap(overlay, end, &key);
-            let key = only(&key);
+            let key = single_key_range(&key);
             removed = Some(match removed {
                 Some(others) => others.start.min(key.start)..others.end.max(key.end),
                 None => key,
@@ -118,7 +118,7 @@ impl<I> Merge<I> {
         if let Some(gap) = removed.filter(|_| count >= SHORTEST_GAP && !self.has_failed)
             && from_scan <= self.scan
         {
-            overlay.add_gap(gap, from_scan);
+            overlay.add_empty_range(gap, from_scan);
         }
         Ok(next)
     }
@@ -153,25 +153,27 @@ impl<I> Merge<I> {
         key: &[u8],
         stored: Option<Entry>,
     ) -> Result<Option<Pair>> {
-        let entry = match overlay.get_for(self.scan, key) {
+        let entry = match overlay.get_for_scan(self.scan, key) {
             None => stored,
-            Some(Write::Set { value, .. }) => return Ok(Some((key.to_vec(), value.clone()))),
-            Some(Write::Remove) => None,
-            Some(&Write::InFlight(effect)) => {
+            Some(OverlayWrite::Set { value, .. }) => {
+                return Ok(Some((key.to_vec(), value.clone())));
+            }
+            Some(OverlayWrite::Remove) => None,
+            Some(&OverlayWrite::InFlight(effect)) => {
                 overlay.has_read_in_flight = true;
                 effect.location.map_or(Ok(None), |location| self.snapshot.entry_at(location))?
             }
         };
-        Ok(entry.map(|entry| note_expiry(overlay, entry)))
+        Ok(entry.map(|entry| track_expiry(overlay, entry)))
     }
 
     fn skip_gap(&mut self, overlay: &mut Overlay, end: End, key: &[u8]) {
-        let Some(gap) = overlay.gap_around(self.scan, key) else {
+        let Some(gap) = overlay.empty_range_containing(self.scan, key) else {
             return;
         };
         let scan = &mut overlay.scans[self.scan];
-        scan.pass(end, gap);
-        self.stored = (self.convert)(match scan.unread() {
+        scan.mark_read(end, gap);
+        self.stored = (self.convert)(match scan.unread_range() {
             Some(unread) => self.snapshot.range(&overlay.keyspace, unread.bounds()),
             None => self.snapshot.range(&overlay.keyspace, key..key),
         });
@@ -179,7 +181,7 @@ impl<I> Merge<I> {
     }
 }
 
-fn note_expiry(overlay: &mut Overlay, entry: Entry) -> Pair {
+fn track_expiry(overlay: &mut Overlay, entry: Entry) -> Pair {
     overlay.first_expiry = overlay.first_expiry.into_iter().chain(entry.expires_at).min();
     (entry.key, entry.value)
 }

@@ -7,32 +7,32 @@ use std::ops::Range;
 
 /// A set of disjoint key ranges, stored as a map from inclusive start to exclusive end.
 #[derive(Debug, Default)]
-pub(super) struct Gaps(BTreeMap<Vec<u8>, Vec<u8>>);
+pub(super) struct EmptyKeyRanges(BTreeMap<Vec<u8>, Vec<u8>>);
 
 /// Returns the half-open range that contains only `key`.
-pub(super) fn only(key: &[u8]) -> Range<Vec<u8>> {
+pub(super) fn single_key_range(key: &[u8]) -> Range<Vec<u8>> {
     key.to_vec()..[key, &[0]].concat()
 }
 
-impl Gaps {
-    pub fn around(&self, key: &[u8]) -> Option<Range<Vec<u8>>> {
+impl EmptyKeyRanges {
+    pub fn containing(&self, key: &[u8]) -> Option<Range<Vec<u8>>> {
         let (start, end) = self.0.range::<[u8], _>((Unbounded, Included(key))).next_back()?;
         (key < end.as_slice()).then(|| start.clone()..end.clone())
     }
 
     /// Adds a range, merging it with any ranges that it overlaps.
     pub fn add(&mut self, gap: Range<Vec<u8>>) {
-        let start = self.around(&gap.start).map_or(gap.start, |other| other.start);
-        let gap = start..self.around(&gap.end).map_or(gap.end, |other| other.end);
+        let start = self.containing(&gap.start).map_or(gap.start, |other| other.start);
+        let gap = start..self.containing(&gap.end).map_or(gap.end, |other| other.end);
         self.0.extract_if(&gap.start..&gap.end, |_, _| true).for_each(drop);
         self.0.insert(gap.start, gap.end);
     }
 
     /// Splits the range that contains `key`, if any, because the key has been given a value again.
     pub fn split(&mut self, key: &[u8]) {
-        let Some(gap) = self.around(key) else { return };
+        let Some(gap) = self.containing(key) else { return };
         self.0.remove(&gap.start);
-        let key = only(key);
+        let key = single_key_range(key);
         let parts = [(gap.start, key.start), (key.end, gap.end)];
         self.0.extend(parts.into_iter().filter(|(start, end)| start < end));
     }

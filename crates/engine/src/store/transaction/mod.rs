@@ -32,23 +32,23 @@ mod scan;
 use std::collections::{BTreeMap, HashMap};
 use std::convert::identity;
 
-use self::commit::LogState;
+use self::commit::LogFingerprint;
 pub use self::entries::TransactionEntries;
-use self::overlay::{SharedOverlay, Write};
+use self::overlay::{OverlayWrite, SharedOverlay};
 pub(super) use self::retry::run;
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Sequence, UnixMillis};
-use crate::keyspaces::removed_ranges::Span;
-use crate::log::in_flight::{AllInFlight, InFlight};
+use crate::keyspaces::removed_ranges::KeySpan;
+use crate::log::in_flight::{InFlightWrite, InFlightWrites};
 use crate::record::Record;
 use crate::store::iterate::Iter;
-use crate::store::ordered::{KeyRange, Owned, Range};
+use crate::store::ordered::{KeyRange, OwnedKeyRange, Range};
 use crate::store::snapshot::Snapshot;
-use crate::store::turns::Turn;
+use crate::store::turns::ExclusiveTurn;
 use crate::store::{Entry, Keyspace, KvStore};
 
 /// Maximum number of in-flight writes that a transaction copies while holding the appender lock.
-const MOST_IN_FLIGHT: usize = 4096;
+const MAX_IN_FLIGHT: usize = 4096;
 
 /// A group of reads and writes that take effect atomically. Created by [`KvStore::transaction`].
 ///
@@ -63,47 +63,47 @@ pub struct Transaction {
     snapshot: Snapshot,
     /// The writes that were in flight when the snapshot was taken, if the transaction overlays them
     /// on the snapshot.
-    in_flight: AllInFlight,
+    in_flight: InFlightWrites,
     has_read_in_flight: bool,
-    source: Source,
+    source: ReadMode,
     /// The sequence number of the newest write that the transaction may observe.
     last: Sequence,
     /// The read set: the version observed for each key, or `None` if the key was absent.
     reads: HashMap<(KeyspaceNumber, Vec<u8>), Option<Sequence>>,
     /// The state of the log when this attempt began, if it has exclusive write access.
-    log_state: Option<LogState>,
+    log_state: Option<LogFingerprint>,
     /// Whether the previous attempt failed although nothing was written in between, which means
     /// that only expiring keys caused the conflict.
     ignores_expiry: bool,
     /// The state of the log at `last`. Set only if the transaction reads the newest state and the
     /// snapshot may be missing some of it.
-    newer_than_snapshot: Option<LogState>,
+    newer_than_snapshot: Option<LogFingerprint>,
     /// The offset between the expiry clock and the wall clock when the transaction began.
     deviation: i64,
     overlays: BTreeMap<KeyspaceNumber, SharedOverlay>,
     /// Whether the closure has returned an error, so that nothing is written.
     has_failed: bool,
     /// The read mode in which to retry, set when a read has conflicted with a newer write.
-    obstacle: Option<Source>,
+    obstacle: Option<ReadMode>,
 }
 
 /// Whether a transaction reads the newest state or a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Source {
+enum ReadMode {
     Newest,
     Snapshot,
 }
 
 /// Takes a snapshot and returns it with the in-flight writes that it is missing. If there are too
 /// many to copy, waits for them to be applied instead.
-fn snapshot_with_in_flight(store: &KvStore) -> Result<(Snapshot, AllInFlight)> {
+fn snapshot_with_in_flight(store: &KvStore) -> Result<(Snapshot, InFlightWrites)> {
     let appender = store.core().log_end.lock();
-    if appender.in_flight.len() <= MOST_IN_FLIGHT {
+    if appender.in_flight.len() <= MAX_IN_FLIGHT {
         return Ok((store.snapshot()?, appender.in_flight.clone()));
     }
     drop(appender);
     store.flush()?;
-    Ok((store.snapshot()?, AllInFlight::default()))
+    Ok((store.snapshot()?, InFlightWrites::default()))
 }
 
 /// Treats a lookup in a dropped keyspace as finding no key.
@@ -123,14 +123,14 @@ impl Transaction {
         let key = key.as_ref();
         if let Some(overlay) = self.overlays.get(&number) {
             match overlay.lock().get(key) {
-                Some(Write::Set { value, .. }) => return Ok(Some(value.clone())),
-                Some(Write::Remove) => return Ok(None),
-                Some(Write::InFlight(_)) | None => {}
+                Some(OverlayWrite::Set { value, .. }) => return Ok(Some(value.clone())),
+                Some(OverlayWrite::Remove) => return Ok(None),
+                Some(OverlayWrite::InFlight(_)) | None => {}
             }
         }
         let found = match self.source {
-            Source::Newest => self.read_newest(keyspace, key)?,
-            Source::Snapshot => {
+            ReadMode::Newest => self.read_newest(keyspace, key)?,
+            ReadMode::Snapshot => {
                 let entry = match self.in_flight.get(number, key) {
                     Some(effect) => self.read_in_flight(effect)?,
                     None => self.snapshot.get_entry(keyspace, key)?,
@@ -163,7 +163,7 @@ impl Transaction {
         range: impl KeyRange,
     ) -> Result<TransactionEntries<Range>> {
         keyspace.tree()?;
-        let range = Span::new(range.bounds());
+        let range = KeySpan::new(range.bounds());
         let stored = self.snapshot.range(keyspace, range.bounds());
         self.scan(keyspace, range, stored, identity)
     }
@@ -176,7 +176,7 @@ impl Transaction {
         keyspace: &Keyspace,
         prefix: impl AsRef<[u8]>,
     ) -> Result<TransactionEntries> {
-        let range = Span::new(Owned::of_prefix(prefix.as_ref()).bounds());
+        let range = KeySpan::new(OwnedKeyRange::from_prefix(prefix.as_ref()).bounds());
         let stored = self.snapshot.iter_prefix(keyspace, prefix);
         self.scan(keyspace, range, stored, Iter::from)
     }
@@ -192,7 +192,7 @@ impl Transaction {
         value: impl AsRef<[u8]>,
     ) -> Result<()> {
         let value = value.as_ref().to_vec();
-        self.write(keyspace, key.as_ref(), Write::Set { value, expires_at: None })
+        self.write(keyspace, key.as_ref(), OverlayWrite::Set { value, expires_at: None })
     }
 
     /// Sets the value of `key` and makes it expire at the wall-clock time `expires_at`.
@@ -209,9 +209,9 @@ impl Transaction {
         let value = value.as_ref().to_vec();
         let expires_at = Some(expires_at.into());
         let write = if self.has_passed(expires_at) {
-            Write::Remove
+            OverlayWrite::Remove
         } else {
-            Write::Set { value, expires_at }
+            OverlayWrite::Set { value, expires_at }
         };
         self.write(keyspace, key.as_ref(), write)
     }
@@ -221,7 +221,7 @@ impl Transaction {
     /// # Errors
     /// Returns [`Error::OtherStore`] if the keyspace belongs to another store.
     pub fn remove(&mut self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<()> {
-        self.write(keyspace, key.as_ref(), Write::Remove)
+        self.write(keyspace, key.as_ref(), OverlayWrite::Remove)
     }
 
     /// Removes all keys that are currently in a range of an [ordered](Keyspace::ordered) keyspace,
@@ -230,11 +230,11 @@ impl Transaction {
     /// This writes one tombstone per key, so [`Keyspace::remove_range`] is faster for large ranges.
     pub fn remove_range(&mut self, keyspace: &Keyspace, range: impl KeyRange) -> Result<u64> {
         keyspace.tree()?;
-        let range = Span::new(range.bounds());
+        let range = KeySpan::new(range.bounds());
         let stored = self.snapshot.range(keyspace, range.bounds()).without_values();
         let mut removed = 0;
         for entry in self.scan(keyspace, range, stored, Range::without_values)? {
-            self.write(keyspace, &entry?.0, Write::Remove)?;
+            self.write(keyspace, &entry?.0, OverlayWrite::Remove)?;
             removed += 1;
         }
         Ok(removed)
@@ -242,29 +242,34 @@ impl Transaction {
 }
 
 impl Transaction {
-    fn begin(store: &KvStore, source: Source, turn: Option<&Turn<'_>>) -> Result<Transaction> {
+    fn begin(
+        store: &KvStore,
+        source: ReadMode,
+        turn: Option<&ExclusiveTurn<'_>>,
+    ) -> Result<Transaction> {
         let segments = &store.contents().segments;
-        let first_unapplied = segments.applied();
-        let deviation = segments.clock.time_of_day_deviation();
+        let first_unapplied = segments.applied_sequence();
+        let deviation = segments.clock.wall_time_offset();
         let mut log_state = None;
         let (snapshot, in_flight) = match source {
-            Source::Newest => (store.snapshot()?, AllInFlight::default()),
+            ReadMode::Newest => (store.snapshot()?, InFlightWrites::default()),
             // Copy all in-flight writes instead of waiting for them. Their commit may run a
             // callback that writes, and that write would be waiting for this transaction.
-            Source::Snapshot if turn.is_some() => {
+            ReadMode::Snapshot if turn.is_some() => {
                 let appender = store.core().log_end.lock();
-                log_state = Some(LogState::of(&appender));
+                log_state = Some(LogFingerprint::of(&appender));
                 (store.snapshot()?, appender.in_flight.clone())
             }
-            Source::Snapshot => snapshot_with_in_flight(store)?,
+            ReadMode::Snapshot => snapshot_with_in_flight(store)?,
         };
         // Read the sequence number after taking the snapshot, so that it covers everything in the
         // snapshot.
         let mut last = segments.last_sequence();
         let mut newer_than_snapshot = None;
-        if source == Source::Newest && last >= first_unapplied {
+        if source == ReadMode::Newest && last >= first_unapplied {
             let appender = store.core().log_end.lock();
-            (last, newer_than_snapshot) = (segments.last_sequence(), Some(LogState::of(&appender)));
+            (last, newer_than_snapshot) =
+                (segments.last_sequence(), Some(LogFingerprint::of(&appender)));
         }
         Ok(Transaction {
             snapshot,
@@ -284,12 +289,12 @@ impl Transaction {
     }
 
     /// Fails the current attempt with a conflict, and arranges for the retry to read from `source`.
-    fn conflict<T>(&mut self, source: Source) -> Result<T> {
+    fn conflict<T>(&mut self, source: ReadMode) -> Result<T> {
         self.obstacle = Some(source);
         Err(Error::Conflict)
     }
 
-    fn write(&mut self, keyspace: &Keyspace, key: &[u8], write: Write) -> Result<()> {
+    fn write(&mut self, keyspace: &Keyspace, key: &[u8], write: OverlayWrite) -> Result<()> {
         self.snapshot.check_store(keyspace)?;
         self.overlay(keyspace).lock().write(key, write);
         Ok(())
@@ -318,12 +323,12 @@ impl Transaction {
             // The key is in the snapshot but is now missing: it has expired or been removed, or an
             // in-flight write to it has expired.
             (None, None) if self.snapshot.contains(keyspace, key)? => {
-                return self.conflict(Source::Snapshot);
+                return self.conflict(ReadMode::Snapshot);
             }
             (None, None) => {
                 // A key that was in flight when the transaction began leaves no trace if it has
                 // since been removed, so fall back to the snapshot if the log has changed.
-                let has_changed = |then| then != LogState::of(&core.log_end.lock());
+                let has_changed = |then| then != LogFingerprint::of(&core.log_end.lock());
                 if self.newer_than_snapshot.is_some_and(has_changed) {
                     self.switch_to_snapshot()?;
                 }
@@ -341,23 +346,23 @@ impl Transaction {
     fn switch_to_snapshot(&mut self) -> Result<()> {
         for ((number, key), version) in &self.reads {
             if self.snapshot.version(*number, key)? != *version {
-                return self.conflict(Source::Snapshot);
+                return self.conflict(ReadMode::Snapshot);
             }
         }
-        self.source = Source::Snapshot;
+        self.source = ReadMode::Snapshot;
         Ok(())
     }
 
     /// Returns the entry written by an in-flight write, or `None` if it is a removal or has
     /// expired.
-    fn read_in_flight(&mut self, effect: InFlight) -> Result<Option<Entry>> {
+    fn read_in_flight(&mut self, effect: InFlightWrite) -> Result<Option<Entry>> {
         self.has_read_in_flight = true;
         effect.location.map_or(Ok(None), |location| self.snapshot.entry_at(location))
     }
 
     fn has_passed(&self, time_of_day: Option<UnixMillis>) -> bool {
         let contents = self.snapshot.contents();
-        contents.is_expired(time_of_day.map(|at| contents.segments.clock.at_time_of_day(at)))
+        contents.is_expired(time_of_day.map(|at| contents.segments.clock.to_expiry_time(at)))
     }
 
     /// Adds `range` to the read set and returns an iterator over it. `stored` must yield the
@@ -365,12 +370,12 @@ impl Transaction {
     fn scan<I>(
         &mut self,
         keyspace: &Keyspace,
-        range: Span,
+        range: KeySpan,
         stored: I,
         convert: fn(Range) -> I,
     ) -> Result<TransactionEntries<I>> {
         self.snapshot.check_store(keyspace)?;
-        if self.source == Source::Newest {
+        if self.source == ReadMode::Newest {
             self.switch_to_snapshot()?;
         }
         let overlay = self.overlay(keyspace).clone();

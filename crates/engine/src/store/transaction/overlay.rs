@@ -9,30 +9,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::gaps::Gaps;
-use super::scan::Scan;
+use super::gaps::EmptyKeyRanges;
+use super::scan::TransactionScan;
 use crate::ids::UnixMillis;
-use crate::keyspaces::removed_ranges::Span;
-use crate::log::in_flight::{AllInFlight, InFlight};
+use crate::keyspaces::removed_ranges::KeySpan;
+use crate::log::in_flight::{InFlightWrite, InFlightWrites};
 use crate::store::Keyspace;
 use crate::store::ordered::End;
 
 #[derive(Debug)]
-pub(super) enum Write {
+pub(super) enum OverlayWrite {
     Set {
         value: Vec<u8>,
         expires_at: Option<UnixMillis>,
     },
     Remove,
     /// Another thread's in-flight write, which the snapshot does not include.
-    InFlight(InFlight),
+    InFlight(InFlightWrite),
 }
 
 #[derive(Debug)]
 struct Version {
     /// The number of the first scan to which this write is visible.
     from_scan: usize,
-    write: Write,
+    write: OverlayWrite,
 }
 
 #[derive(Debug)]
@@ -40,10 +40,10 @@ pub(super) struct Overlay {
     pub keyspace: Keyspace,
     /// The buffered writes to each key, oldest first.
     writes: BTreeMap<Vec<u8>, Vec<Version>>,
-    gaps: Gaps,
+    gaps: EmptyKeyRanges,
     /// The number of the first scan to which all removals in `gaps` are visible.
     gaps_from: usize,
-    pub scans: Vec<Scan>,
+    pub scans: Vec<TransactionScan>,
     /// The numbers of the scans whose iterators have not been dropped.
     open_scans: BTreeSet<usize>,
     /// The earliest wall-clock expiry time of any entry that a scan has returned.
@@ -60,7 +60,7 @@ impl SharedOverlay {
         SharedOverlay(Arc::new(Mutex::new(Overlay {
             keyspace: keyspace.clone(),
             writes: BTreeMap::new(),
-            gaps: Gaps::default(),
+            gaps: EmptyKeyRanges::default(),
             gaps_from: 0,
             scans: Vec::new(),
             open_scans: BTreeSet::new(),
@@ -74,14 +74,14 @@ impl SharedOverlay {
     }
 }
 
-fn seen_by(versions: &[Version], scan: usize) -> Option<&Write> {
+fn seen_by(versions: &[Version], scan: usize) -> Option<&OverlayWrite> {
     let count = versions.partition_point(|version| version.from_scan <= scan);
     versions[..count].last().map(|version| &version.write)
 }
 
 impl Overlay {
-    pub fn write(&mut self, key: &[u8], write: Write) {
-        if !matches!(write, Write::Remove) {
+    pub fn write(&mut self, key: &[u8], write: OverlayWrite) {
+        if !matches!(write, OverlayWrite::Remove) {
             self.gaps.split(key);
         }
         let versions = self.writes.entry(key.to_vec()).or_insert_with(|| Vec::with_capacity(1));
@@ -91,55 +91,55 @@ impl Overlay {
     }
 
     /// Returns the most recent write to `key`.
-    pub fn get(&self, key: &[u8]) -> Option<&Write> {
-        self.get_for(self.scans.len(), key)
+    pub fn get(&self, key: &[u8]) -> Option<&OverlayWrite> {
+        self.get_for_scan(self.scans.len(), key)
     }
 
     /// Returns the most recent write to `key` that was made before the given scan began.
-    pub fn get_for(&self, scan: usize, key: &[u8]) -> Option<&Write> {
+    pub fn get_for_scan(&self, scan: usize, key: &[u8]) -> Option<&OverlayWrite> {
         seen_by(self.writes.get(key)?, scan)
     }
 
     /// Iterates over the most recent write to each key.
-    pub fn writes(&self) -> impl Iterator<Item = (&[u8], &Write)> {
+    pub fn writes(&self) -> impl Iterator<Item = (&[u8], &OverlayWrite)> {
         self.writes.iter().filter_map(|(key, versions)| Some((&**key, &versions.last()?.write)))
     }
 
     /// Returns the next unread key at the given end of a scan that has a buffered write, even if
     /// that write is too recent for the scan to see.
     pub fn next_key(&self, scan: usize, end: End) -> Option<&[u8]> {
-        let mut unread = self.writes.range::<[u8], _>(self.scans[scan].unread()?.bounds());
+        let mut unread = self.writes.range::<[u8], _>(self.scans[scan].unread_range()?.bounds());
         let next = if end == End::Start { unread.next() } else { unread.next_back() };
         next.map(|(key, _)| &**key)
     }
 
     /// Returns the number of the first scan that can see the most recent write to `key`.
-    pub fn first_scan_of(&self, key: &[u8]) -> usize {
+    pub fn first_scan_seeing_write(&self, key: &[u8]) -> usize {
         self.writes.get(key).and_then(|versions| versions.last()).map_or(0, |last| last.from_scan)
     }
 
     /// Returns the fully removed range that contains `key`, unless some of the recorded removals
     /// are too recent for the scan to see.
-    pub fn gap_around(&self, scan: usize, key: &[u8]) -> Option<Range<Vec<u8>>> {
-        self.gaps.around(key).filter(|_| scan >= self.gaps_from)
+    pub fn empty_range_containing(&self, scan: usize, key: &[u8]) -> Option<Range<Vec<u8>>> {
+        self.gaps.containing(key).filter(|_| scan >= self.gaps_from)
     }
 
     /// Records a range that is empty for `from_scan` and all later scans.
-    pub fn add_gap(&mut self, gap: Range<Vec<u8>>, from_scan: usize) {
+    pub fn add_empty_range(&mut self, gap: Range<Vec<u8>>, from_scan: usize) {
         self.gaps_from = self.gaps_from.max(from_scan);
         self.gaps.add(gap);
     }
 
     /// Registers a new scan of `range` and returns its number.
-    pub fn begin_scan(&mut self, range: Span, in_flight: &AllInFlight) -> usize {
+    pub fn begin_scan(&mut self, range: KeySpan, in_flight: &InFlightWrites) -> usize {
         let number = self.scans.len();
         if number == 0 {
             for (key, effect) in in_flight.of(self.keyspace.number()) {
-                let version = Version { from_scan: 0, write: Write::InFlight(effect) };
+                let version = Version { from_scan: 0, write: OverlayWrite::InFlight(effect) };
                 self.writes.entry(key.to_vec()).or_insert_with(|| vec![version]);
             }
         }
-        self.scans.push(Scan::new(range));
+        self.scans.push(TransactionScan::new(range));
         self.open_scans.insert(number);
         number
     }

@@ -7,30 +7,30 @@
 //! | 3 | a snapshot, so that it runs to completion and can be timed | continue |
 //! | later | a snapshot | wait until the transaction's [turn](crate::store::turns) ends |
 
-use super::commit::LogState;
-use super::{Source, Transaction};
+use super::commit::LogFingerprint;
+use super::{ReadMode, Transaction};
 use crate::error::{Error, Result};
 use crate::store::KvStore;
 use crate::store::turns::Contender;
 
-const RUNS_WITHOUT_TURN: u32 = 3;
+const OPTIMISTIC_ATTEMPTS: u32 = 3;
 /// Maximum number of attempts. It is reached only through conflicts with writes that ignore
 /// exclusive access, such as those of replicated logs.
-const MOST_RUNS: u32 = 10_000;
+const MAX_ATTEMPTS: u32 = 10_000;
 /// Maximum number of retries after the transaction's snapshot has been invalidated. Retrying is
 /// worthwhile because one snapshot that uses too much memory invalidates all of them.
-const MOST_ENDED_SNAPSHOTS: u32 = 8;
+const MAX_ENDED_SNAPSHOTS: u32 = 8;
 
 /// The retry state that a transaction carries between attempts.
-struct Runs<'a> {
+struct RetryState<'a> {
     store: &'a KvStore,
     count: u32,
-    source: Source,
+    source: ReadMode,
     ended_snapshots: u32,
     contender: Contender<'a>,
     /// The state of the log when the previous attempt began, if that attempt had exclusive write
     /// access.
-    log_state: Option<LogState>,
+    log_state: Option<LogFingerprint>,
 }
 
 /// Calls `run` repeatedly until it completes without a conflict. See [`KvStore::transaction`].
@@ -40,10 +40,10 @@ pub fn run<T, E: From<Error>>(
 ) -> std::result::Result<T, E> {
     let turns = &store.core().writer.turns;
     turns.check_outside_transaction()?;
-    let mut runs = Runs::new(store);
+    let mut runs = RetryState::new(store);
     loop {
         let mut transaction = runs.begin()?;
-        let outcome = turns.refusing_writes(|| run(&mut transaction));
+        let outcome = turns.with_writes_rejected(|| run(&mut transaction));
         transaction.has_failed = outcome.is_err();
         if runs.end(transaction)? {
             return outcome;
@@ -51,12 +51,12 @@ pub fn run<T, E: From<Error>>(
     }
 }
 
-impl Runs<'_> {
-    fn new(store: &KvStore) -> Runs<'_> {
-        Runs {
+impl RetryState<'_> {
+    fn new(store: &KvStore) -> RetryState<'_> {
+        RetryState {
             store,
             count: 0,
-            source: Source::Newest,
+            source: ReadMode::Newest,
             ended_snapshots: 0,
             contender: Contender::new(&store.core().writer.turns, &*store.core().options.disk),
             log_state: None,
@@ -65,19 +65,19 @@ impl Runs<'_> {
 
     fn begin(&mut self) -> Result<Transaction> {
         let core = self.store.core();
-        self.contender.end_run();
+        self.contender.end_attempt();
         self.count += 1;
         match self.count {
             1 => {}
             // Wait while another transaction has exclusive write access, because an attempt made
             // now would probably be wasted.
-            2..=RUNS_WITHOUT_TURN => core.writer.turns.admit()?,
-            MOST_RUNS.. => return Err(Error::Conflict),
-            _ => self.contender.keep_turn()?,
+            2..=OPTIMISTIC_ATTEMPTS => core.writer.turns.wait_for_admission()?,
+            MAX_ATTEMPTS.. => return Err(Error::Conflict),
+            _ => self.contender.ensure_turn()?,
         }
-        if self.count >= RUNS_WITHOUT_TURN {
-            self.source = Source::Snapshot;
-            self.contender.begin_run();
+        if self.count >= OPTIMISTIC_ATTEMPTS {
+            self.source = ReadMode::Snapshot;
+            self.contender.begin_attempt();
         }
         let mut run = Transaction::begin(self.store, self.source, self.contender.turn.as_ref())?;
         run.ignores_expiry = run.log_state.is_some() && run.log_state == self.log_state;
@@ -91,7 +91,7 @@ impl Runs<'_> {
         match transaction.commit(self.store.core(), &mut self.contender.turn, &mut disk_full) {
             Ok(None) => return Ok(true),
             Ok(Some(next)) => self.source = next,
-            Err(Error::SnapshotEnded) if self.ended_snapshots < MOST_ENDED_SNAPSHOTS => {
+            Err(Error::SnapshotEnded) if self.ended_snapshots < MAX_ENDED_SNAPSHOTS => {
                 self.ended_snapshots += 1;
                 drop(transaction);
                 // Free the old snapshot's history now, or the next write would exceed the memory

@@ -7,44 +7,44 @@
 
 use std::ops::Range;
 
-use crate::keyspaces::removed_ranges::Span;
+use crate::keyspaces::removed_ranges::KeySpan;
 use crate::store::ordered::End;
 
 #[derive(Debug)]
-pub(super) struct Scan {
-    range: Span,
-    unread: Span,
+pub(super) struct TransactionScan {
+    range: KeySpan,
+    unread: KeySpan,
     /// Whether the scan's results depend on the whole range, including the part in `unread`.
     depends_on_all: bool,
 }
 
-impl Scan {
-    pub fn new(range: Span) -> Scan {
-        Scan { unread: range.clone(), range, depends_on_all: false }
+impl TransactionScan {
+    pub fn new(range: KeySpan) -> TransactionScan {
+        TransactionScan { unread: range.clone(), range, depends_on_all: false }
     }
 
     /// Returns the part of the range that has not been read, or `None` if nothing remains.
-    pub fn unread(&self) -> Option<&Span> {
+    pub fn unread_range(&self) -> Option<&KeySpan> {
         Some(&self.unread).filter(|unread| !unread.is_empty())
     }
 
     /// Marks everything from the given end up to and including `keys` as read.
-    pub fn pass(&mut self, end: End, keys: Range<Vec<u8>>) {
+    pub fn mark_read(&mut self, end: End, keys: Range<Vec<u8>>) {
         match end {
             End::Start => self.unread.start = keys.end,
             End::End => self.unread.end = Some(keys.start),
         }
     }
 
-    pub fn depend_on_all(&mut self) {
+    pub fn depend_on_whole_range(&mut self) {
         self.depends_on_all = true;
     }
 
     /// Returns the non-empty, disjoint ranges that must be unchanged at commit. Overlapping ranges
     /// are merged to avoid repeated checks: when jobs are popped from a queue, for example, each
     /// scan covers all earlier ones.
-    pub fn all_read_parts(scans: &[Scan]) -> Vec<Span> {
-        let mut parts = Vec::from_iter(scans.iter().flat_map(Scan::read_parts));
+    pub fn merged_read_ranges(scans: &[TransactionScan]) -> Vec<KeySpan> {
+        let mut parts = Vec::from_iter(scans.iter().flat_map(TransactionScan::read_parts));
         parts.sort_unstable_by(|one, other| one.start.cmp(&other.start));
         parts.dedup_by(|next, kept| {
             let overlaps = kept.end.as_ref().is_none_or(|end| next.start <= *end);
@@ -56,13 +56,13 @@ impl Scan {
         parts
     }
 
-    fn read_parts(&self) -> impl Iterator<Item = Span> {
-        let Span { start, end } = self.range.clone();
-        let parts = match self.unread().filter(|_| !self.depends_on_all) {
-            None => [Some(Span { start, end }), None],
+    fn read_parts(&self) -> impl Iterator<Item = KeySpan> {
+        let KeySpan { start, end } = self.range.clone();
+        let parts = match self.unread_range().filter(|_| !self.depends_on_all) {
+            None => [Some(KeySpan { start, end }), None],
             Some(unread) => [
-                Some(Span { start, end: Some(unread.start.clone()) }),
-                unread.end.clone().map(|start| Span { start, end }),
+                Some(KeySpan { start, end: Some(unread.start.clone()) }),
+                unread.end.clone().map(|start| KeySpan { start, end }),
             ],
         };
         parts.into_iter().flatten().filter(|part| !part.is_empty())

@@ -31,20 +31,20 @@ pub use self::store::KvStore;
 pub const STORE: &str = "/db";
 
 /// Returns the folder that holds the test store's files.
-pub fn folder() -> PathBuf {
+pub fn store_folder() -> PathBuf {
     Path::new(STORE).join("segments")
 }
 
 /// Returns options with small segments and no background threads. With
 /// `ARYAVARTH_COMPRESSION=always`, compaction also compresses values.
-pub fn tiny() -> Options {
+pub fn tiny_options() -> Options {
     let is_on = std::env::var_os("ARYAVARTH_COMPRESSION").is_some_and(|value| value == "always");
     Options::tiny().compression(if is_on { Compression::Always } else { Compression::Auto })
 }
 
 /// Returns the store options that all simulated tests use.
 pub fn options(disk: &SimDisk, durability: Durability) -> Options {
-    let options = tiny().durability(durability).disk(Arc::new(disk.clone()));
+    let options = tiny_options().durability(durability).disk(Arc::new(disk.clone()));
     if IS_COLD.get() { options.memory_budget(0).colliding_hashes() } else { options }
 }
 
@@ -60,9 +60,9 @@ pub fn is_exhaustive() -> bool {
 }
 
 /// A guard that prints a description of the current test case if the test panics while it is alive.
-pub struct Context<F: Fn() -> String>(pub F);
+pub struct PanicContext<F: Fn() -> String>(pub F);
 
-impl<F: Fn() -> String> Drop for Context<F> {
+impl<F: Fn() -> String> Drop for PanicContext<F> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("while testing: {}", (self.0)());

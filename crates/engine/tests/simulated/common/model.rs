@@ -35,7 +35,7 @@ impl std::fmt::Debug for Contents {
 
 impl Contents {
     /// Returns the entries that have not expired at `now`.
-    pub fn visible(&self, now: UnixMillis) -> Contents {
+    pub fn unexpired_at(&self, now: UnixMillis) -> Contents {
         let lasts = |value: &Value| value.expires_at.is_none_or(|at| at > now);
         let entries = self.0.iter().filter(|(_, value)| lasts(value));
         Contents(entries.map(|(key, value)| (key.clone(), value.clone())).collect())
@@ -53,14 +53,14 @@ impl Contents {
     }
 
     /// Returns whether `key` exists and has not expired at `now`.
-    pub fn has(&self, key: &[u8], now: UnixMillis) -> bool {
+    pub fn contains_live_key(&self, key: &[u8], now: UnixMillis) -> bool {
         self.0.get(key).is_some_and(|value| value.expires_at.is_none_or(|at| at > now))
     }
 }
 
 /// One operation in a test workload.
 #[derive(Clone, Debug)]
-pub enum Step {
+pub enum WorkloadStep {
     Set(Bytes, Bytes),
     SetExpiring(Bytes, Bytes, Duration),
     SetIfAbsent(Bytes, Bytes),
@@ -81,45 +81,53 @@ pub enum Step {
     Reopen,
 }
 
-impl Step {
+impl WorkloadStep {
     /// Applies the step to the model at time `now`, and returns whether it wrote anything.
     pub fn apply(&self, contents: &mut Contents, now: UnixMillis) -> bool {
         match self {
-            Step::Set(key, value) => contents.put(key, Some(value)),
-            Step::SetExpiring(key, bytes, after) => {
+            WorkloadStep::Set(key, value) => contents.put(key, Some(value)),
+            WorkloadStep::SetExpiring(key, bytes, after) => {
                 let expires_at = Some(UnixMillis(now.0 + after.as_millis() as u64));
                 contents.0.insert(key.clone(), Value { bytes: bytes.clone(), expires_at });
             }
-            Step::SetIfAbsent(key, _) if contents.has(key, now) => return false,
-            Step::SetIfPresent(key, _) if !contents.has(key, now) => return false,
-            Step::SetIfAbsent(key, value) | Step::SetIfPresent(key, value) => {
+            WorkloadStep::SetIfAbsent(key, _) if contents.contains_live_key(key, now) => {
+                return false;
+            }
+            WorkloadStep::SetIfPresent(key, _) if !contents.contains_live_key(key, now) => {
+                return false;
+            }
+            WorkloadStep::SetIfAbsent(key, value) | WorkloadStep::SetIfPresent(key, value) => {
                 contents.put(key, Some(value));
             }
-            Step::Swap(key, expected, new) => {
-                if !contents.has(key, now) || contents.0[key].bytes != *expected {
+            WorkloadStep::Swap(key, expected, new) => {
+                if !contents.contains_live_key(key, now) || contents.0[key].bytes != *expected {
                     return false;
                 }
                 contents.put(key, new.as_deref());
             }
-            Step::Remove(key) | Step::Expire(key, _) if !contents.has(key, now) => return false,
-            Step::Expire(key, after) => {
+            WorkloadStep::Remove(key) | WorkloadStep::Expire(key, _)
+                if !contents.contains_live_key(key, now) =>
+            {
+                return false;
+            }
+            WorkloadStep::Expire(key, after) => {
                 let expires_at = after.map(|after| UnixMillis(now.0 + after.as_millis() as u64));
                 if let Some(value) = contents.0.get_mut(key) {
                     value.expires_at = expires_at;
                 }
             }
-            Step::Remove(key) => contents.put(key, None),
-            Step::Batch(operations) => {
+            WorkloadStep::Remove(key) => contents.put(key, None),
+            WorkloadStep::Batch(operations) => {
                 for (key, value) in operations {
                     contents.put(key, value.as_deref());
                 }
             }
-            Step::Advance(_)
-            | Step::Sync
-            | Step::Compact
-            | Step::Checkpoint
-            | Step::Backup(_)
-            | Step::Reopen => return false,
+            WorkloadStep::Advance(_)
+            | WorkloadStep::Sync
+            | WorkloadStep::Compact
+            | WorkloadStep::Checkpoint
+            | WorkloadStep::Backup(_)
+            | WorkloadStep::Reopen => return false,
         }
         true
     }
@@ -129,7 +137,11 @@ impl Step {
     pub fn syncs(&self) -> bool {
         matches!(
             self,
-            Step::Sync | Step::Compact | Step::Checkpoint | Step::Backup(_) | Step::Reopen
+            WorkloadStep::Sync
+                | WorkloadStep::Compact
+                | WorkloadStep::Checkpoint
+                | WorkloadStep::Backup(_)
+                | WorkloadStep::Reopen
         )
     }
 }
@@ -138,7 +150,7 @@ impl Step {
 #[derive(Clone, Debug)]
 pub struct History {
     /// The workload's operations, in order.
-    pub steps: Vec<Step>,
+    pub steps: Vec<WorkloadStep>,
     /// The expected contents after each number of steps. Index 0 holds the initial contents.
     pub after: Vec<Contents>,
 }
@@ -146,12 +158,12 @@ pub struct History {
 impl History {
     /// Computes the expected results of running `steps`, starting at time `now`, on a store that
     /// contains `start`.
-    pub fn new(start: Contents, steps: Vec<Step>, mut now: UnixMillis) -> History {
+    pub fn new(start: Contents, steps: Vec<WorkloadStep>, mut now: UnixMillis) -> History {
         let mut contents = start;
         let mut after = vec![contents.clone()];
         for step in &steps {
             step.apply(&mut contents, now);
-            if let Step::Advance(by) = step {
+            if let WorkloadStep::Advance(by) = step {
                 now.0 += by.as_millis() as u64;
             }
             after.push(contents.clone());

@@ -13,7 +13,7 @@ use super::{KvStore, STORE, options};
 ///
 /// # Panics
 /// Panics if a key cannot be read, or if the store's key count is impossibly low or high.
-pub fn values(store: &KvStore, keys: &[Bytes]) -> Contents {
+pub fn read_values(store: &KvStore, keys: &[Bytes]) -> Contents {
     let mut found = Contents::default();
     for key in keys {
         let entry = store.get_entry(key).expect("every key can be read");
@@ -31,7 +31,7 @@ pub fn values(store: &KvStore, keys: &[Bytes]) -> Contents {
 ///
 /// # Panics
 /// Panics if anything cannot be read, if the two methods disagree, or if a key appears twice.
-pub fn contents(store: &KvStore, keys: &[Bytes]) -> Contents {
+pub fn read_contents(store: &KvStore, keys: &[Bytes]) -> Contents {
     let mut found = Contents::default();
     for entry in store.iter() {
         let entry = entry.expect("every record can be read");
@@ -39,7 +39,7 @@ pub fn contents(store: &KvStore, keys: &[Bytes]) -> Contents {
         let twice = found.0.insert(entry.key, value);
         assert_eq!(twice, None, "a key shows twice");
     }
-    assert_eq!(found, values(store, keys), "going over the keys finds others than asking");
+    assert_eq!(found, read_values(store, keys), "going over the keys finds others than asking");
     found
 }
 
@@ -54,7 +54,7 @@ pub fn open(image: &SimDisk, durability: Durability) -> KvStore {
 
 /// How thoroughly a crash image is checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Depth {
+pub enum CheckDepth {
     /// Only open the store and read its keys.
     Brief,
     /// Additionally verify the store, reopen it after another power failure, and check that new
@@ -67,23 +67,28 @@ pub enum Depth {
 ///
 /// # Panics
 /// Panics if any invariant is violated.
-pub fn recover(image: &SimDisk, durability: Durability, keys: &[Bytes], depth: Depth) -> Contents {
+pub fn recover(
+    image: &SimDisk,
+    durability: Durability,
+    keys: &[Bytes],
+    depth: CheckDepth,
+) -> Contents {
     let store = open(image, durability);
-    if depth == Depth::Brief {
-        return values(&store, keys);
+    if depth == CheckDepth::Brief {
+        return read_values(&store, keys);
     }
-    let found = contents(&store, keys);
+    let found = read_contents(&store, keys);
     let report = store.verify(|_| {}).expect("an open store can be verified");
     assert!(report.is_intact(), "corruption after a crash: {:?}", report.corruption);
     // Data that was readable after the first recovery must survive a second crash.
     let again = image.crashed_image(CrashPlan::LoseUnsynced);
-    assert_eq!(values(&open(&again, durability), keys), found, "a second opening differs");
+    assert_eq!(read_values(&open(&again, durability), keys), found, "a second opening differs");
     let expected = write_some(&store, keys, found.clone());
     store.sync().expect("a reopened store can be synced");
-    assert_eq!(values(&store, keys), expected, "written after the crash");
+    assert_eq!(read_values(&store, keys), expected, "written after the crash");
     let third = image.crashed_image(CrashPlan::LoseUnsynced);
     let store_third = open(&third, durability);
-    assert_eq!(values(&store_third, keys), expected, "what was written after the crash");
+    assert_eq!(read_values(&store_third, keys), expected, "what was written after the crash");
     store_third.close().expect("a reopened store can be closed");
     store.close().expect("a reopened store can be closed");
     found
@@ -102,11 +107,11 @@ fn write_some(store: &KvStore, keys: &[Bytes], mut contents: Contents) -> Conten
 }
 
 /// Returns the contents of a backup, or `None` if it is incomplete.
-pub fn backup(image: &SimDisk, directory: &str, keys: &[Bytes]) -> Option<Contents> {
+pub fn read_backup(image: &SimDisk, directory: &str, keys: &[Bytes]) -> Option<Contents> {
     let options = options(image, Durability::Always).create(Create::Never);
     let store = KvStore::open_with(Path::new(directory), options).ok()?;
     assert!(store.verify(|_| {}).expect("it is open").is_intact());
-    Some(values(&store, keys))
+    Some(read_values(&store, keys))
 }
 
 /// Returns a hash of an image's file names and contents, so that identical images can be

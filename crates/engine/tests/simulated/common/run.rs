@@ -8,12 +8,12 @@ use aryavarth::disk::Disk;
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, Expected, Options, Result, SetOptions, WriteBatch};
 
-use super::model::{History, Step};
+use super::model::{History, WorkloadStep};
 use super::{IS_COLD, KvStore, STORE, options};
 
 /// How far a workload got before it finished or crashed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Progress {
+pub struct WorkloadProgress {
     /// Number of steps that the store acknowledged.
     pub acknowledged: usize,
     /// Number of steps that must survive a power failure.
@@ -24,14 +24,14 @@ pub struct Progress {
     pub backups: Vec<(&'static str, usize)>,
 }
 
-impl Progress {
+impl WorkloadProgress {
     /// Returns the allowed numbers of steps whose effects are present after a power failure.
-    pub fn after_power_cut(&self) -> std::ops::RangeInclusive<usize> {
+    pub fn steps_surviving_power_loss(&self) -> std::ops::RangeInclusive<usize> {
         self.durable..=self.acknowledged + usize::from(self.in_flight)
     }
 
     /// Returns the allowed numbers of steps whose effects are present after the process is killed.
-    pub fn after_kill(&self) -> std::ops::RangeInclusive<usize> {
+    pub fn steps_surviving_kill(&self) -> std::ops::RangeInclusive<usize> {
         self.acknowledged..=self.acknowledged + usize::from(self.in_flight)
     }
 }
@@ -45,9 +45,9 @@ pub fn run(
     history: &History,
     disk: &SimDisk,
     durability: Durability,
-) -> (Progress, Option<KvStore>) {
+) -> (WorkloadProgress, Option<KvStore>) {
     let options = options(disk, durability);
-    let mut progress = Progress::default();
+    let mut progress = WorkloadProgress::default();
     let Some(mut store) = unless_crashed(disk, "open", KvStore::open_with(STORE, options.clone()))
     else {
         return (progress, None);
@@ -63,7 +63,7 @@ pub fn run(
         let writes = step.apply(&mut contents.clone(), now);
         let may_be_unsynced = writes && durability != Durability::Always;
         let segments = may_be_unsynced.then(|| store.stats().segments);
-        if let Step::Reopen = step {
+        if let WorkloadStep::Reopen = step {
             let what = format_args!("step {index}, close");
             if unless_crashed(disk, what, store.close()).is_none() {
                 return (progress, None);
@@ -89,7 +89,7 @@ pub fn run(
         if disk.is_crashed() {
             return (progress, Some(store));
         }
-        if let Step::Advance(by) = step {
+        if let WorkloadStep::Advance(by) = step {
             rested += *by;
         }
         let interval_ended = writes && matches!(durability, Durability::Interval(i) if rested >= i);
@@ -104,7 +104,7 @@ pub fn run(
         if step.syncs() || interval_ended {
             progress.durable = index + 1;
         }
-        if let Step::Backup(directory) = step {
+        if let WorkloadStep::Backup(directory) = step {
             progress.backups.push((directory, index + 1));
         }
     }
@@ -115,24 +115,28 @@ pub fn run(
 ///
 /// # Errors
 /// Returns any error from the store.
-pub fn perform(store: &KvStore, disk: &SimDisk, step: &Step) -> Result<bool> {
+pub fn perform(store: &KvStore, disk: &SimDisk, step: &WorkloadStep) -> Result<bool> {
     let with = |key, value, options: SetOptions<'_>| {
         store.set_with(key, value, options).map(|outcome| outcome.is_written())
     };
     match step {
-        Step::Set(key, value) => store.set(key, value).map(|()| true),
-        Step::SetExpiring(key, value, after) => {
+        WorkloadStep::Set(key, value) => store.set(key, value).map(|()| true),
+        WorkloadStep::SetExpiring(key, value, after) => {
             with(key, value, SetOptions::new().expire_in(*after))
         }
-        Step::SetIfAbsent(key, value) => with(key, value, SetOptions::new().only_if_absent()),
-        Step::SetIfPresent(key, value) => with(key, value, SetOptions::new().only_if_present()),
-        Step::Swap(key, expected, new) => store
+        WorkloadStep::SetIfAbsent(key, value) => {
+            with(key, value, SetOptions::new().only_if_absent())
+        }
+        WorkloadStep::SetIfPresent(key, value) => {
+            with(key, value, SetOptions::new().only_if_present())
+        }
+        WorkloadStep::Swap(key, expected, new) => store
             .compare_and_swap(key, Expected::Value(expected), new.as_deref())
             .map(|outcome| outcome.is_written()),
-        Step::Remove(key) => store.remove(key),
-        Step::Expire(key, Some(after)) => store.expire_in(key, *after),
-        Step::Expire(key, None) => store.persist(key),
-        Step::Batch(operations) => {
+        WorkloadStep::Remove(key) => store.remove(key),
+        WorkloadStep::Expire(key, Some(after)) => store.expire_in(key, *after),
+        WorkloadStep::Expire(key, None) => store.persist(key),
+        WorkloadStep::Batch(operations) => {
             let mut batch = WriteBatch::new();
             for (key, value) in operations {
                 match value {
@@ -142,15 +146,15 @@ pub fn perform(store: &KvStore, disk: &SimDisk, step: &Step) -> Result<bool> {
             }
             store.write(&batch).map(|_| true)
         }
-        Step::Advance(by) => {
+        WorkloadStep::Advance(by) => {
             disk.advance(*by);
             Ok(false)
         }
-        Step::Sync => store.sync().map(|()| false),
-        Step::Compact => store.compact().map(|_| false),
-        Step::Checkpoint => store.checkpoint().map(|()| false),
-        Step::Backup(directory) => store.backup(Path::new(directory)).map(|_| false),
-        Step::Reopen => unreachable!("needs the store itself"),
+        WorkloadStep::Sync => store.sync().map(|()| false),
+        WorkloadStep::Compact => store.compact().map(|_| false),
+        WorkloadStep::Checkpoint => store.checkpoint().map(|()| false),
+        WorkloadStep::Backup(directory) => store.backup(Path::new(directory)).map(|_| false),
+        WorkloadStep::Reopen => unreachable!("needs the store itself"),
     }
 }
 

@@ -36,7 +36,7 @@ impl KvStore {
     }
 
     /// Returns the underlying store, for operations that are not specific to a keyspace.
-    pub fn whole(&self) -> &aryavarth::KvStore {
+    pub fn inner_store(&self) -> &aryavarth::KvStore {
         &self.whole
     }
 

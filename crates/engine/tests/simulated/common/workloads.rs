@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use super::model::{Bytes, Step};
+use super::model::{Bytes, WorkloadStep};
 
 /// Returns the key with the given number, so that different steps can refer to the same key.
 pub fn key(number: usize) -> Bytes {
@@ -19,15 +19,15 @@ pub fn value(name: &str, length: usize) -> Bytes {
 
 /// A builder for a sequence of workload steps that gives every written value unique contents.
 #[derive(Default)]
-pub struct Script {
-    steps: Vec<Step>,
+pub struct WorkloadBuilder {
+    steps: Vec<WorkloadStep>,
     values: usize,
 }
 
-impl Script {
+impl WorkloadBuilder {
     /// Creates an empty script.
-    pub fn new() -> Script {
-        Script::default()
+    pub fn new() -> WorkloadBuilder {
+        WorkloadBuilder::default()
     }
 
     fn next_value(&mut self, length: usize) -> Bytes {
@@ -36,152 +36,210 @@ impl Script {
     }
 
     /// Adds a step.
-    pub fn step(&mut self, step: Step) -> &mut Script {
+    pub fn step(&mut self, step: WorkloadStep) -> &mut WorkloadBuilder {
         self.steps.push(step);
         self
     }
 
     /// Sets key `number` to a new value of `length` bytes.
-    pub fn set(&mut self, number: usize, length: usize) -> &mut Script {
+    pub fn set(&mut self, number: usize, length: usize) -> &mut WorkloadBuilder {
         let value = self.next_value(length);
-        self.step(Step::Set(key(number), value))
+        self.step(WorkloadStep::Set(key(number), value))
     }
 
     /// Sets key `number` to a new value that expires after `millis` milliseconds.
-    pub fn set_for(&mut self, number: usize, length: usize, millis: u64) -> &mut Script {
+    pub fn set_with_ttl(
+        &mut self,
+        number: usize,
+        length: usize,
+        millis: u64,
+    ) -> &mut WorkloadBuilder {
         let value = self.next_value(length);
-        self.step(Step::SetExpiring(key(number), value, Duration::from_millis(millis)))
+        self.step(WorkloadStep::SetExpiring(key(number), value, Duration::from_millis(millis)))
     }
 
     /// Makes key `number` expire in `millis` milliseconds.
-    pub fn expire(&mut self, number: usize, millis: u64) -> &mut Script {
-        self.step(Step::Expire(key(number), Some(Duration::from_millis(millis))))
+    pub fn expire(&mut self, number: usize, millis: u64) -> &mut WorkloadBuilder {
+        self.step(WorkloadStep::Expire(key(number), Some(Duration::from_millis(millis))))
     }
 
     /// Removes the expiry deadline of key `number`.
-    pub fn persist(&mut self, number: usize) -> &mut Script {
-        self.step(Step::Expire(key(number), None))
+    pub fn persist(&mut self, number: usize) -> &mut WorkloadBuilder {
+        self.step(WorkloadStep::Expire(key(number), None))
     }
 
     /// Removes key `number`.
-    pub fn remove(&mut self, number: usize) -> &mut Script {
-        self.step(Step::Remove(key(number)))
+    pub fn remove(&mut self, number: usize) -> &mut WorkloadBuilder {
+        self.step(WorkloadStep::Remove(key(number)))
     }
 
     /// Atomically sets the keys in `set` to new values of `length` bytes and removes the keys in
     /// `remove`.
-    pub fn batch(&mut self, set: &[usize], remove: &[usize], length: usize) -> &mut Script {
+    pub fn batch(
+        &mut self,
+        set: &[usize],
+        remove: &[usize],
+        length: usize,
+    ) -> &mut WorkloadBuilder {
         let mut operations: Vec<_> =
             set.iter().map(|number| (key(*number), Some(self.next_value(length)))).collect();
         operations.extend(remove.iter().map(|number| (key(*number), None)));
-        self.step(Step::Batch(operations))
+        self.step(WorkloadStep::Batch(operations))
     }
 
     /// Sets key `number` if it has no value.
-    pub fn set_if_absent(&mut self, number: usize, length: usize) -> &mut Script {
+    pub fn set_if_absent(&mut self, number: usize, length: usize) -> &mut WorkloadBuilder {
         let value = self.next_value(length);
-        self.step(Step::SetIfAbsent(key(number), value))
+        self.step(WorkloadStep::SetIfAbsent(key(number), value))
     }
 
     /// Sets key `number` if it has a value.
-    pub fn set_if_present(&mut self, number: usize, length: usize) -> &mut Script {
+    pub fn set_if_present(&mut self, number: usize, length: usize) -> &mut WorkloadBuilder {
         let value = self.next_value(length);
-        self.step(Step::SetIfPresent(key(number), value))
+        self.step(WorkloadStep::SetIfPresent(key(number), value))
     }
 
     /// Advances the simulated clock by `millis` milliseconds.
-    pub fn advance(&mut self, millis: u64) -> &mut Script {
-        self.step(Step::Advance(Duration::from_millis(millis)))
+    pub fn advance(&mut self, millis: u64) -> &mut WorkloadBuilder {
+        self.step(WorkloadStep::Advance(Duration::from_millis(millis)))
     }
 
     /// Returns the recorded steps and leaves the script empty.
-    pub fn end(&mut self) -> Vec<Step> {
+    pub fn finish(&mut self) -> Vec<WorkloadStep> {
         std::mem::take(&mut self.steps)
     }
 }
 
 /// Returns a workload with every kind of write, spanning several segments.
-pub fn writes() -> Vec<Step> {
-    let mut script = Script::new();
+pub fn write_workload() -> Vec<WorkloadStep> {
+    let mut script = WorkloadBuilder::new();
     script.set(1, 40).set(2, 300).set(1, 7).remove(2).remove(3);
-    script.batch(&[3, 4, 5], &[1], 60).set_for(6, 30, 50).set_if_absent(6, 20);
+    script.batch(&[3, 4, 5], &[1], 60).set_with_ttl(6, 30, 50).set_if_absent(6, 20);
     script.set_if_present(7, 20).set_if_absent(7, 600).advance(60).set_if_absent(6, 10);
-    script.step(Step::Swap(key(6), b"not this".to_vec(), Some(b"no".to_vec())));
-    script.step(Step::Set(key(8), b"before".to_vec()));
-    script.step(Step::Swap(key(8), b"before".to_vec(), Some(b"after".to_vec())));
-    script.step(Step::Swap(key(8), b"after".to_vec(), None));
+    script.step(WorkloadStep::Swap(key(6), b"not this".to_vec(), Some(b"no".to_vec())));
+    script.step(WorkloadStep::Set(key(8), b"before".to_vec()));
+    script.step(WorkloadStep::Swap(key(8), b"before".to_vec(), Some(b"after".to_vec())));
+    script.step(WorkloadStep::Swap(key(8), b"after".to_vec(), None));
     for number in 0..6 {
         script.set(number, 900);
     }
-    script.batch(&[0, 1, 2, 3], &[4, 5], 1200).step(Step::Sync).set(9, 5000).set(1, 3);
-    script.step(Step::Reopen).set(2, 100).remove(9).batch(&[1], &[2], 10).set(10, 1);
-    script.end()
+    script.batch(&[0, 1, 2, 3], &[4, 5], 1200).step(WorkloadStep::Sync).set(9, 5000).set(1, 3);
+    script.step(WorkloadStep::Reopen).set(2, 100).remove(9).batch(&[1], &[2], 10).set(10, 1);
+    script.finish()
 }
 
 /// Returns a workload that interleaves writes with compactions, checkpoints, backups and reopening.
-pub fn maintenance() -> Vec<Step> {
-    let mut script = Script::new();
+pub fn maintenance_workload() -> Vec<WorkloadStep> {
+    let mut script = WorkloadBuilder::new();
     for number in 0..8 {
         script.set(number, 700);
     }
-    script.remove(0).set_for(1, 200, 20).set(2, 100).step(Step::Checkpoint);
-    script.batch(&[3, 8], &[4], 300).remove(5).step(Step::Compact).set(0, 30);
-    script.advance(30).step(Step::Compact).remove(2).step(Step::Backup("/first"));
-    script.set(2, 50).step(Step::Compact).step(Step::Checkpoint).set(6, 60).remove(7);
-    script.step(Step::Reopen).set(7, 70).batch(&[1, 5], &[0, 6], 500).step(Step::Compact);
-    script.step(Step::Checkpoint).step(Step::Backup("/second")).remove(1).set(4, 20);
-    script.step(Step::Compact).step(Step::Reopen).set(9, 9);
-    script.end()
+    script.remove(0).set_with_ttl(1, 200, 20).set(2, 100).step(WorkloadStep::Checkpoint);
+    script.batch(&[3, 8], &[4], 300).remove(5).step(WorkloadStep::Compact).set(0, 30);
+    script.advance(30).step(WorkloadStep::Compact).remove(2).step(WorkloadStep::Backup("/first"));
+    script
+        .set(2, 50)
+        .step(WorkloadStep::Compact)
+        .step(WorkloadStep::Checkpoint)
+        .set(6, 60)
+        .remove(7);
+    script
+        .step(WorkloadStep::Reopen)
+        .set(7, 70)
+        .batch(&[1, 5], &[0, 6], 500)
+        .step(WorkloadStep::Compact);
+    script
+        .step(WorkloadStep::Checkpoint)
+        .step(WorkloadStep::Backup("/second"))
+        .remove(1)
+        .set(4, 20);
+    script.step(WorkloadStep::Compact).step(WorkloadStep::Reopen).set(9, 9);
+    script.finish()
 }
 
 /// Returns a workload in which tombstones, and expired values that act as tombstones, are compacted
 /// before the older values that they shadow.
-pub fn tombstones() -> Vec<Step> {
-    let mut script = Script::new();
+pub fn tombstone_workload() -> Vec<WorkloadStep> {
+    let mut script = WorkloadBuilder::new();
     // Fill a segment that stays mostly live, so that it is compacted late.
     for number in 0..4 {
         script.set(number, 900);
     }
     // Fill a segment that becomes mostly stale, so that it is compacted first.
-    script.set(5, 900).set(5, 900).set(5, 900).remove(0).set_for(1, 100, 10).advance(20);
-    script.step(Step::Compact).set(6, 800).step(Step::Compact).set(0, 10).remove(0);
-    script.step(Step::Checkpoint).step(Step::Compact).step(Step::Reopen).set(7, 10);
-    script.end()
+    script.set(5, 900).set(5, 900).set(5, 900).remove(0).set_with_ttl(1, 100, 10).advance(20);
+    script.step(WorkloadStep::Compact).set(6, 800).step(WorkloadStep::Compact).set(0, 10).remove(0);
+    script
+        .step(WorkloadStep::Checkpoint)
+        .step(WorkloadStep::Compact)
+        .step(WorkloadStep::Reopen)
+        .set(7, 10);
+    script.finish()
 }
 
 /// Returns a workload that changes expiry deadlines without rewriting the values, interleaved with
 /// maintenance that moves those values.
-pub fn deadlines() -> Vec<Step> {
-    let mut script = Script::new();
+pub fn deadline_workload() -> Vec<WorkloadStep> {
+    let mut script = WorkloadBuilder::new();
     for number in 0..6 {
         script.set(number, 700);
     }
     // Overwrite some keys, so that the first segments contain stale records and get compacted.
     script.set(1, 20).set(4, 20).expire(0, 50).persist(0).expire(0, 40).expire(2, 30);
-    script.step(Step::Compact).expire(0, 60).step(Step::Checkpoint).expire(3, 20).persist(2);
-    script.advance(45).set(2, 10).step(Step::Compact).persist(0).expire(5, 500);
-    script.step(Step::Reopen).expire(5, 600).set_for(7, 900, 30).persist(7).set(8, 900).remove(8);
-    script.step(Step::Compact).expire(7, 10).remove(5).advance(20).step(Step::Compact);
-    script.expire(0, 90).step(Step::Backup("/deadlines")).step(Step::Reopen).persist(0).set(9, 9);
-    script.end()
+    script
+        .step(WorkloadStep::Compact)
+        .expire(0, 60)
+        .step(WorkloadStep::Checkpoint)
+        .expire(3, 20)
+        .persist(2);
+    script.advance(45).set(2, 10).step(WorkloadStep::Compact).persist(0).expire(5, 500);
+    script
+        .step(WorkloadStep::Reopen)
+        .expire(5, 600)
+        .set_with_ttl(7, 900, 30)
+        .persist(7)
+        .set(8, 900)
+        .remove(8);
+    script
+        .step(WorkloadStep::Compact)
+        .expire(7, 10)
+        .remove(5)
+        .advance(20)
+        .step(WorkloadStep::Compact);
+    script
+        .expire(0, 90)
+        .step(WorkloadStep::Backup("/deadlines"))
+        .step(WorkloadStep::Reopen)
+        .persist(0)
+        .set(9, 9);
+    script.finish()
 }
 
 /// Returns a workload for stores with colliding hashes. It sets new and existing keys, each time
 /// followed by an operation that must handle displaced index entries.
-pub fn collisions() -> Vec<Step> {
-    let mut script = Script::new();
+pub fn collision_workload() -> Vec<WorkloadStep> {
+    let mut script = WorkloadBuilder::new();
     for number in 0..5 {
         script.set(number, 800);
     }
-    script.step(Step::Checkpoint).set(5, 30).set(6, 30).set(0, 30).set(7, 30).remove(5);
-    script.step(Step::Checkpoint).set(8, 30).set_for(9, 30, 10).remove(1).batch(&[2, 10], &[6], 30);
-    script.step(Step::Reopen).set(11, 30).set(3, 30).advance(20).step(Step::Compact).set(4, 30);
-    script.end()
+    script.step(WorkloadStep::Checkpoint).set(5, 30).set(6, 30).set(0, 30).set(7, 30).remove(5);
+    script.step(WorkloadStep::Checkpoint).set(8, 30).set_with_ttl(9, 30, 10).remove(1).batch(
+        &[2, 10],
+        &[6],
+        30,
+    );
+    script
+        .step(WorkloadStep::Reopen)
+        .set(11, 30)
+        .set(3, 30)
+        .advance(20)
+        .step(WorkloadStep::Compact)
+        .set(4, 30);
+    script.finish()
 }
 
 /// Returns a random mix of `steps` operations of all kinds, determined by `seed`.
-pub fn long(steps: usize, seed: u64) -> Vec<Step> {
-    let mut script = Script::new();
+pub fn random_mix(steps: usize, seed: u64) -> Vec<WorkloadStep> {
+    let mut script = WorkloadBuilder::new();
     let mut random = fastrand::Rng::with_seed(seed);
     let mut below = |end: usize| random.usize(..end);
     for _ in 0..steps {
@@ -191,17 +249,17 @@ pub fn long(steps: usize, seed: u64) -> Vec<Step> {
             0..9 => script.set(number, length),
             9..13 => script.remove(number),
             13..15 => script.batch(&[number, below(12)], &[below(12)], length),
-            15 => script.set_for(number, length, 1 + below(40) as u64),
+            15 => script.set_with_ttl(number, length, 1 + below(40) as u64),
             16 => script.advance(1 + below(20) as u64),
             17 => script.set_if_absent(number, length),
             18 => script.set_if_present(number, length),
-            19 => script.step(Step::Sync),
-            20 | 21 => script.step(Step::Compact),
-            22 => script.step(Step::Checkpoint),
+            19 => script.step(WorkloadStep::Sync),
+            20 | 21 => script.step(WorkloadStep::Compact),
+            22 => script.step(WorkloadStep::Checkpoint),
             23 | 24 => script.expire(number, 1 + below(40) as u64),
             25 => script.persist(number),
-            _ => script.step(Step::Reopen),
+            _ => script.step(WorkloadStep::Reopen),
         };
     }
-    script.end()
+    script.finish()
 }

@@ -5,17 +5,17 @@ use std::path::Path;
 use aryavarth::disk::sim::{CallKind, CrashPlan, SimDisk};
 use aryavarth::{Durability, Error};
 
-use super::subject::{Place, Rest, Subject, Tail};
+use super::subject::{CorruptionFixture, FileRange, StopMode, TornTailTolerance};
 use crate::common::run::reopen;
-use crate::common::{Context, KvStore, STORE, folder, is_exhaustive};
+use crate::common::{KvStore, PanicContext, STORE, is_exhaustive, store_folder};
 
-fn place(path: &Path, start: u64, end: u64) -> Place {
-    Place { path: path.to_owned(), bytes: start..end }
+fn place(path: &Path, start: u64, end: u64) -> FileRange {
+    FileRange { path: path.to_owned(), bytes: start..end }
 }
 
 /// Returns a range that covers the whole file, including any offset past its end that an error may
 /// report.
-fn whole(path: &Path) -> Place {
+fn whole(path: &Path) -> FileRange {
     place(path, 0, u64::MAX)
 }
 
@@ -36,18 +36,23 @@ fn bits(path: &Path, offset: u64, length: u64) -> Vec<u8> {
 
 #[test]
 fn a_flipped_bit_in_a_closed_store() {
-    let subject = Subject::new(Rest::Closed);
+    let subject = CorruptionFixture::new(StopMode::Closed);
     assert!(subject.segments().len() > 3, "{:?}", subject.segments());
     for (path, length) in subject.files() {
         for offset in 0..length {
             for bit in bits(&path, offset, length) {
-                let _context = Context(|| format!("{} byte {offset} bit {bit}", path.display()));
+                let _context =
+                    PanicContext(|| format!("{} byte {offset} bit {bit}", path.display()));
                 let touched = [place(&path, offset, offset + 1)];
                 // Manifests and checkpoints are validated as a whole, so an error may report any
                 // offset in them.
                 let is_log = path.extension().is_some_and(|extension| extension == "seg");
                 let touched = if is_log { touched } else { [whole(&path)] };
-                subject.judge(|disk| disk.flip_bit(&path, offset, bit), &touched, Tail::Proven);
+                subject.check_corruption(
+                    |disk| disk.flip_bit(&path, offset, bit),
+                    &touched,
+                    TornTailTolerance::Proven,
+                );
             }
         }
     }
@@ -55,21 +60,24 @@ fn a_flipped_bit_in_a_closed_store() {
 
 #[test]
 fn corruption_of_a_killed_store() {
-    let subject = Subject::new(Rest::Killed);
+    let subject = CorruptionFixture::new(StopMode::Killed);
     let (last, start) = subject.last_commit();
     let mut unproven = 0_u64;
     let mut taken_back = 0_u64;
     for (path, length) in subject.segments() {
         for offset in 0..length {
-            let _context = Context(|| format!("{} byte {offset}", path.display()));
-            let tail =
-                if path == last && offset >= start { Tail::LastCommit } else { Tail::Proven };
-            if tail == Tail::LastCommit {
+            let _context = PanicContext(|| format!("{} byte {offset}", path.display()));
+            let tail = if path == last && offset >= start {
+                TornTailTolerance::LastCommit
+            } else {
+                TornTailTolerance::Proven
+            };
+            if tail == TornTailTolerance::LastCommit {
                 unproven += 1;
             }
             let flip = |disk: &SimDisk| disk.flip_bit(&path, offset, (offset % 8) as u8);
-            subject.judge(flip, &[place(&path, offset, offset + 1)], tail);
-            let corrupt = subject.copy();
+            subject.check_corruption(flip, &[place(&path, offset, offset + 1)], tail);
+            let corrupt = subject.copy_disk();
             flip(&corrupt);
             let lost = reopen(&corrupt, Durability::Always)
                 .is_ok_and(|store| store.get(b"key-10").is_ok_and(|value| value.is_none()));
@@ -84,7 +92,7 @@ fn corruption_of_a_killed_store() {
 
 #[test]
 fn swapped_blocks() {
-    let subject = Subject::new(Rest::Closed);
+    let subject = CorruptionFixture::new(StopMode::Closed);
     let files = subject.files();
     for (a, length_a) in &files {
         for (b, length_b) in &files {
@@ -98,11 +106,11 @@ fn swapped_blocks() {
                     }
                     let at_a = block * size;
                     let at_b = other * size;
-                    let _context = Context(|| format!("{size}: {a:?} {at_a}, {b:?} {at_b}"));
+                    let _context = PanicContext(|| format!("{size}: {a:?} {at_a}, {b:?} {at_b}"));
                     let swap =
                         |disk: &SimDisk| disk.swap_blocks((a, at_a), (b, at_b), size as usize);
                     let touched = [touch(a, at_a, size), touch(b, at_b, size)];
-                    subject.judge(swap, &touched, Tail::Proven);
+                    subject.check_corruption(swap, &touched, TornTailTolerance::Proven);
                 }
             }
         }
@@ -111,14 +119,14 @@ fn swapped_blocks() {
 
 /// Returns the range affected by corrupting a block: the block itself in a segment, or the entire
 /// file if it is validated as a whole.
-fn touch(path: &Path, offset: u64, length: u64) -> Place {
+fn touch(path: &Path, offset: u64, length: u64) -> FileRange {
     let is_log = path.extension().is_some_and(|extension| extension == "seg");
     if is_log { place(path, offset, offset + length) } else { whole(path) }
 }
 
 #[test]
 fn swapped_records() {
-    let subject = Subject::new(Rest::Closed);
+    let subject = CorruptionFixture::new(StopMode::Closed);
     let mut swapped = 0;
     for (number, a) in subject.records.iter().enumerate() {
         for b in &subject.records[number + 1..] {
@@ -131,7 +139,7 @@ fn swapped_records() {
                 let to = (&*b.path, b.bytes.start);
                 disk.swap_blocks(from, to, length as usize);
             };
-            subject.judge(swap, &[a.clone(), b.clone()], Tail::Proven);
+            subject.check_corruption(swap, &[a.clone(), b.clone()], TornTailTolerance::Proven);
             swapped += 1;
         }
     }
@@ -140,23 +148,31 @@ fn swapped_records() {
 
 #[test]
 fn swapped_deleted_and_emptied_files() {
-    let subject = Subject::new(Rest::Closed);
+    let subject = CorruptionFixture::new(StopMode::Closed);
     let files = subject.files();
     for (number, (a, length)) in files.iter().enumerate() {
-        let _context = Context(|| format!("{a:?}"));
+        let _context = PanicContext(|| format!("{a:?}"));
         for (b, _) in &files[number + 1..] {
             let touched = [whole(a), whole(b)];
-            subject.judge(|disk| disk.swap_files(a, b), &touched, Tail::Proven);
+            subject.check_corruption(
+                |disk| disk.swap_files(a, b),
+                &touched,
+                TornTailTolerance::Proven,
+            );
         }
         if !a.ends_with("checkpoint") {
-            subject.judge(|disk| disk.delete(a), &[whole(a)], Tail::Proven);
+            subject.check_corruption(|disk| disk.delete(a), &[whole(a)], TornTailTolerance::Proven);
         }
         let step = if *length > 5000 { 1009 } else { 7 };
         for shorter in (0..*length).step_by(step).chain([length - 1]) {
             let touched = [place(a, shorter, u64::MAX)];
             let touched = if is_segment(a) { touched } else { [whole(a)] };
-            let _context = Context(|| format!("cut to {shorter}"));
-            subject.judge(|disk| disk.truncate_file(a, shorter), &touched, Tail::Proven);
+            let _context = PanicContext(|| format!("cut to {shorter}"));
+            subject.check_corruption(
+                |disk| disk.truncate_file(a, shorter),
+                &touched,
+                TornTailTolerance::Proven,
+            );
         }
     }
 }
@@ -167,9 +183,9 @@ fn is_segment(path: &Path) -> bool {
 
 #[test]
 fn a_checkpoint_that_is_gone_costs_nothing_but_time() {
-    let subject = Subject::new(Rest::Closed);
-    let disk = subject.copy();
-    disk.delete(&folder().join("checkpoint"));
+    let subject = CorruptionFixture::new(StopMode::Closed);
+    let disk = subject.copy_disk();
+    disk.delete(&store_folder().join("checkpoint"));
     let store = reopen(&disk, Durability::Always).unwrap();
     for key in &subject.keys {
         let value = store.get(key).unwrap();
@@ -179,23 +195,27 @@ fn a_checkpoint_that_is_gone_costs_nothing_but_time() {
 
 #[test]
 fn zeroed_blocks() {
-    for rest in [Rest::Closed, Rest::Killed] {
-        let subject = Subject::new(rest);
+    for rest in [StopMode::Closed, StopMode::Killed] {
+        let subject = CorruptionFixture::new(rest);
         let (last, start) = subject.last_commit();
         for (path, length) in subject.files() {
             for size in [8, 64, 512] {
                 let step = if length > 5000 { 515 } else { size.min(64) };
                 for offset in (0..length.saturating_sub(size)).step_by(step as usize) {
-                    let _context = Context(|| format!("{rest:?} {path:?} {offset} + {size}"));
-                    let reaches = rest == Rest::Killed && path == last && offset + size > start;
+                    let _context = PanicContext(|| format!("{rest:?} {path:?} {offset} + {size}"));
+                    let reaches = rest == StopMode::Killed && path == last && offset + size > start;
                     let tail = match (reaches, offset >= start) {
-                        (false, _) => Tail::Proven,
-                        (true, true) => Tail::LastCommit,
-                        (true, false) => Tail::Reached,
+                        (false, _) => TornTailTolerance::Proven,
+                        (true, true) => TornTailTolerance::LastCommit,
+                        (true, false) => TornTailTolerance::Reached,
                     };
                     let zeros = vec![0; size as usize];
                     let touched = [touch(&path, offset, size)];
-                    subject.judge(|disk| disk.overwrite(&path, offset, &zeros), &touched, tail);
+                    subject.check_corruption(
+                        |disk| disk.overwrite(&path, offset, &zeros),
+                        &touched,
+                        tail,
+                    );
                 }
             }
         }
@@ -206,11 +226,11 @@ fn zeroed_blocks() {
 /// with the other files.
 #[test]
 fn older_versions_of_files() {
-    let subject = Subject::new(Rest::Closed);
+    let subject = CorruptionFixture::new(StopMode::Closed);
     let mut tried = 0;
     for (path, bytes) in &subject.older {
-        let _context = Context(|| format!("{path:?}, {} bytes", bytes.len()));
-        let disk = subject.copy();
+        let _context = PanicContext(|| format!("{path:?}, {} bytes", bytes.len()));
+        let disk = subject.copy_disk();
         disk.put_file(path, bytes);
         let opened = reopen(&disk.crashed_image(CrashPlan::KillProcess), Durability::Always);
         match opened {
@@ -257,7 +277,7 @@ fn a_torn_value_of_numbers_is_no_corruption() {
 /// A torn value must not be mistaken for corruption after a checkpoint either, when recovery skips
 /// the earlier records.
 #[test]
-fn nor_behind_a_checkpoint() {
+fn a_torn_value_after_a_checkpoint_is_not_corruption() {
     tear_numbers(|store| store.checkpoint().unwrap());
 }
 

@@ -11,11 +11,11 @@ use aryavarth::{Durability, Error, LogOperation, Options, Sequence, SetOptions, 
 use crate::common::model::{Bytes, Contents, Value};
 use crate::common::run::reopen;
 use crate::common::workloads::{key, value};
-use crate::common::{KvStore, STORE, folder, options};
+use crate::common::{KvStore, STORE, options, store_folder};
 
 /// A range of bytes in one of the store's files, such as the location of a record.
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct FileRange {
     /// The path of the file.
     pub path: PathBuf,
     /// The range of byte offsets within the file.
@@ -23,7 +23,7 @@ pub struct Place {
 }
 
 /// The files of a closed or killed store, together with its expected contents.
-pub struct Subject {
+pub struct CorruptionFixture {
     /// The simulated disk that holds the store's files.
     pub disk: SimDisk,
     /// The expected keys and values of the store.
@@ -33,26 +33,26 @@ pub struct Subject {
     /// Every key ever used.
     pub keys: Vec<Bytes>,
     /// The location of the newest record of each live key.
-    pub places: BTreeMap<Bytes, Place>,
+    pub places: BTreeMap<Bytes, FileRange>,
     /// The location of every record, in file order.
-    pub records: Vec<Place>,
+    pub records: Vec<FileRange>,
     /// The paths and contents of earlier versions of the store's files.
     pub older: Vec<(PathBuf, Vec<u8>)>,
 }
 
 /// How a store is stopped before its files are corrupted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Rest {
+pub enum StopMode {
     /// The store is closed cleanly.
     Closed,
     /// The store's process is killed.
     Killed,
 }
 
-impl Subject {
+impl CorruptionFixture {
     /// Builds a store with several segments, records moved by compaction, a checkpoint, tombstones
     /// and a batch.
-    pub fn new(rest: Rest) -> Subject {
+    pub fn new(rest: StopMode) -> CorruptionFixture {
         let disk = SimDisk::with_seed(1);
         let store = reopen(&disk, Durability::Always).unwrap();
         let mut contents = Contents::default();
@@ -97,11 +97,11 @@ impl Subject {
             set(&mut contents, key_number, length);
         }
         let disk = match rest {
-            Rest::Closed => {
+            StopMode::Closed => {
                 store.close().unwrap();
                 disk
             }
-            Rest::Killed => disk.crashed_image(CrashPlan::KeepAll),
+            StopMode::Killed => disk.crashed_image(CrashPlan::KeepAll),
         };
         let copies: Vec<_> = disk.files().into_iter().map(|(path, _)| path).collect();
         copies.iter().filter(|path| path.starts_with("/backup-one")).for_each(|p| disk.delete(p));
@@ -109,11 +109,11 @@ impl Subject {
         older.retain(|(path, _)| path.starts_with(STORE));
         let keys = (0..12).map(key).collect();
         let (places, records) = records(&disk);
-        Subject { disk, contents, before, keys, places, records, older }
+        CorruptionFixture { disk, contents, before, keys, places, records, older }
     }
 
     /// Returns a copy of the disk that a test can corrupt.
-    pub fn copy(&self) -> SimDisk {
+    pub fn copy_disk(&self) -> SimDisk {
         self.disk.crashed_image(CrashPlan::KillProcess)
     }
 
@@ -140,22 +140,27 @@ impl Subject {
 
     /// Applies `corruption` to a copy of the store and checks that opening, verifying and salvaging
     /// it all behave correctly. `touched` must cover every corrupted byte.
-    pub fn judge(&self, corruption: impl Fn(&SimDisk), touched: &[Place], tail: Tail) {
-        let corrupt = self.copy();
+    pub fn check_corruption(
+        &self,
+        corruption: impl Fn(&SimDisk),
+        touched: &[FileRange],
+        tail: TornTailTolerance,
+    ) {
+        let corrupt = self.copy_disk();
         corruption(&corrupt);
         if self.disk.has_same_files(&corrupt) {
             return;
         }
-        self.judge_open(&corrupt.crashed_image(CrashPlan::KillProcess), touched, tail);
-        self.judge_verify(&corrupt, touched, tail);
-        self.judge_salvage(&corrupt, touched);
+        self.check_open(&corrupt.crashed_image(CrashPlan::KillProcess), touched, tail);
+        self.check_verify(&corrupt, touched, tail);
+        self.check_salvage(&corrupt, touched);
     }
 
-    fn judge_open(&self, disk: &SimDisk, touched: &[Place], tail: Tail) {
+    fn check_open(&self, disk: &SimDisk, touched: &[FileRange], tail: TornTailTolerance) {
         match reopen(disk, Durability::Always) {
-            Ok(store) => self.judge_reads(&store, tail),
+            Ok(store) => self.check_reads(&store, tail),
             Err(error) => {
-                let (path, offset) = place_of(&error);
+                let (path, offset) = error_location(&error);
                 let named = touched.iter().filter(|place| place.path == path);
                 let furthest = named.map(|place| place.bytes.end).max();
                 let furthest = furthest.unwrap_or_else(|| panic!("another file is named: {error}"));
@@ -166,16 +171,16 @@ impl Subject {
 
     /// Checks that reading each key returns either the correct value or an error. Recent commits
     /// may be missing if `tail` allows it.
-    fn judge_reads(&self, store: &KvStore, tail: Tail) {
+    fn check_reads(&self, store: &KvStore, tail: TornTailTolerance) {
         let read = |key: &Bytes| store.get_entry(key).map(|entry| entry.map(value_of));
         let right = |contents: &Contents| {
             let fits = |key: &Bytes| read(key).map_or(true, |v| v.as_ref() == contents.0.get(key));
             self.keys.iter().all(fits)
         };
         let lost = match tail {
-            Tail::Proven => 0,
-            Tail::LastCommit => 1,
-            Tail::Reached => self.before.len(),
+            TornTailTolerance::Proven => 0,
+            TornTailTolerance::LastCommit => 1,
+            TornTailTolerance::Reached => self.before.len(),
         };
         if self.before.iter().rev().take(lost).any(right) {
             return;
@@ -199,7 +204,7 @@ impl Subject {
         }
     }
 
-    fn judge_verify(&self, corrupt: &SimDisk, touched: &[Place], tail: Tail) {
+    fn check_verify(&self, corrupt: &SimDisk, touched: &[FileRange], tail: TornTailTolerance) {
         let disk = &corrupt.crashed_image(CrashPlan::KillProcess);
         let options: Options = options(disk, Durability::Always);
         let report = match aryavarth::verify_directory(STORE, &options, |_| {}) {
@@ -208,31 +213,31 @@ impl Subject {
             Err(error) => panic!("verify gave up: {error}"),
         };
         assert!(disk.has_same_files(corrupt), "verify changed something");
-        if tail != Tail::Proven {
+        if tail != TornTailTolerance::Proven {
             return;
         }
         let hits = report.corruption.iter().filter(|error| {
-            let (path, offset) = place_of(error);
+            let (path, offset) = error_location(error);
             touched.iter().any(|place| place.path == path && offset < place.bytes.end.max(1))
         });
         assert!(hits.count() > 0, "{touched:?} is not reported: {:?}", report.corruption);
     }
 
-    fn judge_salvage(&self, corrupt: &SimDisk, touched: &[Place]) {
+    fn check_salvage(&self, corrupt: &SimDisk, touched: &[FileRange]) {
         let disk = &corrupt.crashed_image(CrashPlan::KillProcess);
         let store = match KvStore::salvage(STORE, options(disk, Durability::Always)) {
             Ok(store) => store,
             Err(error) => {
                 // Salvage may fail only if the manifest is corrupt, because it is then unknown
                 // which segments belong to the store.
-                let manifest = folder().join("manifest");
+                let manifest = store_folder().join("manifest");
                 assert!(touched.iter().any(|place| place.path == manifest), "{error}");
                 return;
             }
         };
         let is_intact = |key: &Bytes| {
             self.places.get(key).is_some_and(|place| {
-                let meets = |other: &Place| {
+                let meets = |other: &FileRange| {
                     other.path == place.path
                         && other.bytes.start < place.bytes.end
                         && place.bytes.start < other.bytes.end
@@ -252,7 +257,7 @@ impl Subject {
 
 /// Whether recovery may mistake the corruption for a torn tail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Tail {
+pub enum TornTailTolerance {
     /// The corrupt bytes are known to have been synced, so no commit may be rolled back.
     Proven,
     /// The store was killed and the corruption is in or after its last commit, which may be rolled
@@ -272,7 +277,7 @@ fn value_of(entry: aryavarth::Entry) -> Value {
 }
 
 /// Returns the file and offset reported by a corruption error.
-fn place_of(error: &Error) -> (PathBuf, u64) {
+fn error_location(error: &Error) -> (PathBuf, u64) {
     match error {
         Error::Corrupt { path, offset, .. } => (path.clone(), *offset),
         Error::NewerFormat { path, .. } => (path.clone(), 0),
@@ -281,14 +286,14 @@ fn place_of(error: &Error) -> (PathBuf, u64) {
 }
 
 /// Returns the location of the newest record of each live key, and the locations of all records.
-fn records(disk: &SimDisk) -> (BTreeMap<Bytes, Place>, Vec<Place>) {
+fn records(disk: &SimDisk) -> (BTreeMap<Bytes, FileRange>, Vec<FileRange>) {
     let copy = disk.crashed_image(CrashPlan::KillProcess);
-    let mut newest: BTreeMap<Bytes, (Sequence, Option<Place>)> = BTreeMap::new();
+    let mut newest: BTreeMap<Bytes, (Sequence, Option<FileRange>)> = BTreeMap::new();
     let mut all = Vec::new();
     read_log(STORE, &options(&copy, Durability::Always), |record| {
-        let path = folder().join(format!("{:010}.seg", record.position.segment.0));
+        let path = store_folder().join(format!("{:010}.seg", record.position.segment.0));
         let start = record.position.offset;
-        let place = Place { path, bytes: start..start + record.length };
+        let place = FileRange { path, bytes: start..start + record.length };
         all.push(place.clone());
         let (key, place) = match record.operation {
             LogOperation::Set { key, .. } => (key, Some(place)),

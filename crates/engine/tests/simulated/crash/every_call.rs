@@ -14,17 +14,17 @@ use std::collections::HashMap;
 use std::ops::RangeInclusive;
 
 use aryavarth::disk::Disk;
-use aryavarth::disk::sim::{Call, CallKind, CrashPlan, SimDisk};
+use aryavarth::disk::sim::{CallKind, CrashPlan, DiskCall, SimDisk};
 use aryavarth::{Durability, UnixMillis};
 
 use crate::common::model::{Bytes, Contents, History};
-use crate::common::observe::Depth;
-use crate::common::run::{Progress, run};
-use crate::common::{Context, is_exhaustive, observe};
+use crate::common::observe::CheckDepth;
+use crate::common::run::{WorkloadProgress, run};
+use crate::common::{PanicContext, is_exhaustive, observe};
 
 /// The contents of the store and its backups, as recovered from a crash image.
 #[derive(Clone, Debug)]
-struct Found {
+struct Recovered {
     contents: Contents,
     backups: Vec<(&'static str, Option<Contents>)>,
 }
@@ -33,7 +33,7 @@ struct Found {
 pub type MakeDisk = fn() -> SimDisk;
 
 /// Enumerates and checks all crashes of one workload.
-pub struct EveryCall<'a> {
+pub struct ExhaustiveCrashTest<'a> {
     history: &'a History,
     durability: Durability,
     make_disk: MakeDisk,
@@ -42,15 +42,19 @@ pub struct EveryCall<'a> {
     /// An additional check that runs on each raw disk image.
     inspect: fn(&SimDisk),
     keys: Vec<Bytes>,
-    found: HashMap<u128, Found>,
+    found: HashMap<u128, Recovered>,
     /// Number of crash images checked so far, including duplicates.
     pub images: u64,
 }
 
-impl<'a> EveryCall<'a> {
+impl<'a> ExhaustiveCrashTest<'a> {
     /// Prepares to test every crash of `history` on disks created by `make_disk`.
-    pub fn new(history: &'a History, durability: Durability, make_disk: MakeDisk) -> EveryCall<'a> {
-        EveryCall {
+    pub fn new(
+        history: &'a History,
+        durability: Durability,
+        make_disk: MakeDisk,
+    ) -> ExhaustiveCrashTest<'a> {
+        ExhaustiveCrashTest {
             history,
             durability,
             make_disk,
@@ -63,7 +67,7 @@ impl<'a> EveryCall<'a> {
     }
 
     /// Runs `inspect` on every crash image, both before and after it is opened.
-    pub fn inspect_with(mut self, inspect: fn(&SimDisk)) -> EveryCall<'a> {
+    pub fn inspect_with(mut self, inspect: fn(&SimDisk)) -> ExhaustiveCrashTest<'a> {
         self.inspect = inspect;
         self
     }
@@ -83,8 +87,8 @@ impl<'a> EveryCall<'a> {
                 self.kill_within(call);
             }
         }
-        let end = Call { number: disk.calls() + 1, ..trace[trace.len() - 1].clone() };
-        for plan in plans(&disk) {
+        let end = DiskCall { number: disk.calls() + 1, ..trace[trace.len() - 1].clone() };
+        for plan in sampled_crash_plans(&disk) {
             self.check(&disk, &end, plan, &progress);
         }
         let images = self.images;
@@ -94,20 +98,20 @@ impl<'a> EveryCall<'a> {
     }
 
     /// Checks a crash immediately before `call`, so that the call has no effect.
-    fn crash_before(&mut self, call: &Call) {
+    fn crash_before(&mut self, call: &DiskCall) {
         let disk = (self.make_disk)();
         disk.crash_at(call.number);
         let (progress, store) = run(self.history, &disk, self.durability);
         drop(store);
         assert!(disk.is_crashed());
-        for plan in plans(&disk) {
+        for plan in sampled_crash_plans(&disk) {
             self.check(&disk, call, plan, &progress);
         }
     }
 
     /// Checks killing the process during the write `call`, when only its first bytes have reached
     /// the operating system.
-    fn kill_within(&mut self, call: &Call) {
+    fn kill_within(&mut self, call: &DiskCall) {
         for torn in &WRITE_TEARS {
             let disk = (self.make_disk)();
             disk.crash_during_write(call.number, *torn);
@@ -119,23 +123,38 @@ impl<'a> EveryCall<'a> {
     }
 
     /// Checks that the contents recovered from one crash image are among the allowed states.
-    fn check(&mut self, disk: &SimDisk, call: &Call, plan: CrashPlan, progress: &Progress) {
-        let _context = Context(|| format!("crash at {call:?}, {plan:?}, {progress:?}"));
+    fn check(
+        &mut self,
+        disk: &SimDisk,
+        call: &DiskCall,
+        plan: CrashPlan,
+        progress: &WorkloadProgress,
+    ) {
+        let _context = PanicContext(|| format!("crash at {call:?}, {plan:?}, {progress:?}"));
         self.images += 1;
         let image = disk.crashed_image(plan);
         let is_killed = plan == CrashPlan::KillProcess;
-        let allowed = if is_killed { progress.after_kill() } else { progress.after_power_cut() };
-        let id =
-            observe::fingerprint(&image) ^ u128::from(is_killed) ^ (image.unsynced() as u128) << 1;
+        let allowed = if is_killed {
+            progress.steps_surviving_kill()
+        } else {
+            progress.steps_surviving_power_loss()
+        };
+        let id = observe::fingerprint(&image)
+            ^ u128::from(is_killed)
+            ^ (image.unsynced_change_count() as u128) << 1;
         if !self.found.contains_key(&id) {
             let is_torn = matches!(plan, CrashPlan::TearLast(_));
-            let depth =
-                if is_torn && !id.is_multiple_of(8) { Depth::Brief } else { Depth::Thorough };
+            let depth = if is_torn && !id.is_multiple_of(8) {
+                CheckDepth::Brief
+            } else {
+                CheckDepth::Thorough
+            };
             let found = self.explore(&image, depth);
             if id.is_multiple_of(self.again) {
                 // Unsynced writes that survived the kill may still be lost in a power failure,
                 // because no reader has observed them since.
-                let steps = if is_killed { progress.after_power_cut() } else { allowed.clone() };
+                let steps =
+                    if is_killed { progress.steps_surviving_power_loss() } else { allowed.clone() };
                 self.crash_again(&image, steps);
             }
             self.found.insert(id, found);
@@ -147,8 +166,8 @@ impl<'a> EveryCall<'a> {
             let completed = progress.backups.iter().find(|(name, _)| name == directory);
             match (completed, contents) {
                 (Some((_, steps)), Some(contents)) => {
-                    let expected = self.history.after[*steps].visible(now);
-                    assert_eq!(contents.visible(now), expected, "backup {directory}");
+                    let expected = self.history.after[*steps].unexpired_at(now);
+                    assert_eq!(contents.unexpired_at(now), expected, "backup {directory}");
                 }
                 (Some(_), None) => panic!("the backup {directory} does not open"),
                 (None, _) => {}
@@ -157,16 +176,16 @@ impl<'a> EveryCall<'a> {
     }
 
     /// Reopens an image that was not seen before.
-    fn explore(&self, image: &SimDisk, depth: Depth) -> Found {
+    fn explore(&self, image: &SimDisk, depth: CheckDepth) -> Recovered {
         (self.inspect)(image);
         let backups = ["/first", "/second"].map(|directory| {
             let copy = image.crashed_image(CrashPlan::KillProcess);
-            (directory, observe::backup(&copy, directory, &self.keys))
+            (directory, observe::read_backup(&copy, directory, &self.keys))
         });
         let copy = image.crashed_image(CrashPlan::KillProcess);
         let contents = observe::recover(&copy, self.durability, &self.keys, depth);
         (self.inspect)(&copy);
-        Found { contents, backups: backups.into() }
+        Recovered { contents, backups: backups.into() }
     }
 
     /// Crashes again at every disk call made while recovering `image`, and checks the recovery
@@ -178,19 +197,20 @@ impl<'a> EveryCall<'a> {
             let disk = image.crashed_image(CrashPlan::KillProcess);
             disk.crash_at(call.number);
             drop(crate::common::run::reopen(&disk, self.durability));
-            for plan in plans(&disk) {
-                let _context = Context(|| format!("again at {call:?}, {plan:?}"));
+            for plan in sampled_crash_plans(&disk) {
+                let _context = PanicContext(|| format!("again at {call:?}, {plan:?}"));
                 let image = disk.crashed_image(plan);
                 (self.inspect)(&image);
-                let found = observe::recover(&image, self.durability, &self.keys, Depth::Brief);
+                let found =
+                    observe::recover(&image, self.durability, &self.keys, CheckDepth::Brief);
                 self.assert_allowed(&found, steps.clone(), image.wall_clock());
             }
         }
     }
 
     fn assert_allowed(&self, found: &Contents, steps: RangeInclusive<usize>, now: UnixMillis) {
-        let found = found.visible(now);
-        let after = |steps: usize| self.history.after[steps].visible(now);
+        let found = found.unexpired_at(now);
+        let after = |steps: usize| self.history.after[steps].unexpired_at(now);
         assert!(
             steps.clone().any(|steps| after(steps) == found),
             "found    {found:?}\nexpected {:?}\nor       {:?}",
@@ -202,8 +222,8 @@ impl<'a> EveryCall<'a> {
 
 /// Returns every crash plan for `disk`, but only an even sample of the many ways to tear a long
 /// write.
-pub fn plans(disk: &SimDisk) -> Vec<CrashPlan> {
-    let mut plans = disk.plans();
+pub fn sampled_crash_plans(disk: &SimDisk) -> Vec<CrashPlan> {
+    let mut plans = disk.crash_plans();
     let is_tear = |plan: &CrashPlan| matches!(plan, CrashPlan::TearLast(_));
     let tears = plans.iter().filter(|plan| is_tear(plan)).count();
     let every = if tears <= FEW_TEARS || is_exhaustive() { 1 } else { tears.div_ceil(SPREAD) };
@@ -224,6 +244,6 @@ const SPREAD: usize = 100;
 const WRITE_TEARS: [usize; 9] = [1, 4, 27, 28, 36, 64, 100, 511, 1000];
 
 /// Returns whether `call` can affect the disk image that a crash leaves behind.
-pub fn changes_disk(call: &Call) -> bool {
+pub fn changes_disk(call: &DiskCall) -> bool {
     !matches!(call.kind, CallKind::Read | CallKind::ReadCopy | CallKind::List)
 }

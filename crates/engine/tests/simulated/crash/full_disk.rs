@@ -4,12 +4,12 @@
 use aryavarth::Durability;
 use aryavarth::disk::sim::{CrashPlan, SimDisk};
 
-use super::every_call::EveryCall;
+use super::every_call::ExhaustiveCrashTest;
 use super::{history, new_disk};
-use crate::common::model::Step;
+use crate::common::model::WorkloadStep;
 use crate::common::observe;
 use crate::common::run::reopen;
-use crate::common::workloads::{Script, key, value};
+use crate::common::workloads::{WorkloadBuilder, key, value};
 
 /// Capacity of the simulated disk in bytes.
 const CAPACITY: u64 = 80 << 10;
@@ -50,13 +50,13 @@ fn a_full_store_that_is_emptied() {
     let store = reopen(&small_disk(), Durability::Always).unwrap();
     let count = (0..).find(|number| store.set(key(*number), value("", LENGTH)).is_err()).unwrap();
     assert!(count >= 8, "only {count} keys fit");
-    let mut script = Script::new();
+    let mut script = WorkloadBuilder::new();
     (0..count).for_each(|number| _ = script.set(number, LENGTH));
     // Remove the keys in three passes, each taking every third key.
     for start in 0..3 {
         (start..count).step_by(3).for_each(|number| _ = script.remove(number));
     }
-    script.step(Step::Compact).set(1, LENGTH).set(2, LENGTH);
-    let history = history(script.end());
-    EveryCall::new(&history, Durability::Always, small_disk).inspect_with(empty).run();
+    script.step(WorkloadStep::Compact).set(1, LENGTH).set(2, LENGTH);
+    let history = history(script.finish());
+    ExhaustiveCrashTest::new(&history, Durability::Always, small_disk).inspect_with(empty).run();
 }

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, HashMap};
 use aryavarth::disk::sim::{CrashPlan, SimDisk};
 use aryavarth::{Durability, Keyspace, KeyspaceTypes, KvStore, Result, WriteBatch};
 
-use super::every_call::{changes_disk, plans};
+use super::every_call::{changes_disk, sampled_crash_plans};
 use super::new_disk;
-use crate::common::{Context, STORE, observe, options};
+use crate::common::{PanicContext, STORE, observe, options};
 
 /// The keys and values of each non-empty keyspace, by keyspace name.
 type Contents = BTreeMap<String, BTreeMap<String, String>>;
@@ -145,7 +145,7 @@ const SORTED_SURVIVORS: &[Step] = &[
 
 /// A workload that triggers defragmentation: compaction sorts each segment, merges them in several
 /// steps, and then removes them.
-const GATHERED: &[Step] = &[
+const DEFRAGMENTED: &[Step] = &[
     Grow("a"),
     Grow("b"),
     Grow("c"),
@@ -323,9 +323,9 @@ fn survivors_in_the_order_of_their_keys_are_recovered() {
 #[test]
 fn records_that_are_gathered_across_segments_are_recovered() {
     let store = open(&new_disk());
-    GATHERED.iter().for_each(|step| step.perform(&store).unwrap());
+    DEFRAGMENTED.iter().for_each(|step| step.perform(&store).unwrap());
     assert!(store.stats().gathered_bytes > store.stats().live_bytes * 3 / 2, "there is a merge");
-    crash_at_every_call(GATHERED);
+    crash_at_every_call(DEFRAGMENTED);
 }
 
 fn crash_at_every_call(steps: &[Step]) {
@@ -347,8 +347,9 @@ fn crash_at_every_call(steps: &[Step]) {
             CrashPlan::TearLast(bytes) => bytes.is_multiple_of(TEAR_STEP),
             _ => true,
         };
-        for plan in plans(&disk).into_iter().filter(is_tried) {
-            let _context = Context(|| format!("crash at {call:?}, {plan:?}, after {done} steps"));
+        for plan in sampled_crash_plans(&disk).into_iter().filter(is_tried) {
+            let _context =
+                PanicContext(|| format!("crash at {call:?}, {plan:?}, after {done} steps"));
             let image = disk.crashed_image(plan);
             let id = observe::fingerprint(&image);
             let found = found.entry(id).or_insert_with(|| recover(&image));

@@ -9,8 +9,8 @@ use aryavarth::disk::Disk;
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, Error, KvStore};
 
-use super::every_call::EveryCall;
-use crate::common::model::{Contents, History, Step};
+use super::every_call::ExhaustiveCrashTest;
+use crate::common::model::{Contents, History, WorkloadStep};
 use crate::common::{STORE, options};
 
 /// Legacy KVS1 logs that use every spelling of the commands. The final line of the last log was
@@ -73,24 +73,26 @@ fn converted() -> History {
         contents.put(key.as_bytes(), Some(value.as_bytes()));
     }
     let steps = vec![
-        Step::Set(b"a".to_vec(), b"new".to_vec()),
-        Step::Remove(b"e".to_vec()),
-        Step::Reopen,
-        Step::Set(b"f".to_vec(), b"newer".to_vec()),
+        WorkloadStep::Set(b"a".to_vec(), b"new".to_vec()),
+        WorkloadStep::Remove(b"e".to_vec()),
+        WorkloadStep::Reopen,
+        WorkloadStep::Set(b"f".to_vec(), b"newer".to_vec()),
     ];
     History::new(contents, steps, old_store().wall_clock())
 }
 
 #[test]
-fn conversion_of_a_store_synced_at_once() {
-    EveryCall::new(&converted(), Durability::Always, old_store)
+fn conversion_with_always_durability() {
+    ExhaustiveCrashTest::new(&converted(), Durability::Always, old_store)
         .inspect_with(originals_are_kept)
         .run();
 }
 
 #[test]
-fn conversion_of_a_store_left_to_the_system() {
-    EveryCall::new(&converted(), Durability::Os, old_store).inspect_with(originals_are_kept).run();
+fn conversion_with_os_durability() {
+    ExhaustiveCrashTest::new(&converted(), Durability::Os, old_store)
+        .inspect_with(originals_are_kept)
+        .run();
 }
 
 /// A legacy log that does not start with a valid command must be reported as an error, not mistaken

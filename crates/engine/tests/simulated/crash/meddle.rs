@@ -19,16 +19,16 @@ use aryavarth::{Durability, LogOperation, Options, SegmentId, UnixMillis, read_l
 
 use crate::common::model::{Bytes, Contents};
 use crate::common::workloads::{key, value};
-use crate::common::{Context, KvStore, STORE, folder, observe};
+use crate::common::{KvStore, PanicContext, STORE, observe, store_folder};
 
-type Meddler = Box<dyn FnOnce() + Send>;
+type InjectedWrite = Box<dyn FnOnce() + Send>;
 
 /// A disk wrapper that runs a callback before one of the calls that copy records or write a
 /// checkpoint.
 #[derive(Clone, Default)]
 struct Gate {
     disk: SimDisk,
-    waiting: Arc<Mutex<Option<(usize, Meddler)>>>,
+    waiting: Arc<Mutex<Option<(usize, InjectedWrite)>>>,
 }
 
 impl std::fmt::Debug for Gate {
@@ -39,7 +39,7 @@ impl std::fmt::Debug for Gate {
 
 impl Gate {
     /// Schedules `meddler` to run just before a disk call, after letting `count` calls pass.
-    fn let_in(&self, count: usize, meddler: impl FnOnce() + Send + 'static) {
+    fn inject_after(&self, count: usize, meddler: impl FnOnce() + Send + 'static) {
         *self.waiting.lock().unwrap() = Some((count, Box::new(meddler)));
     }
 
@@ -186,7 +186,7 @@ fn meddle(count: usize, write: &[(Bytes, Option<Bytes>)], work: fn(&KvStore)) ->
     let (store, mut contents) = stale_store(&gate);
     let inside = store.clone();
     let written = write.to_vec();
-    gate.let_in(count, move || {
+    gate.inject_after(count, move || {
         for (key, value) in &written {
             match value {
                 Some(value) => inside.set(key, value).unwrap(),
@@ -202,23 +202,23 @@ fn meddle(count: usize, write: &[(Bytes, Option<Bytes>)], work: fn(&KvStore)) ->
         contents.put(key, value.as_deref());
     }
     let keys: Vec<_> = (0..KEYS).map(key).collect();
-    let _context = Context(|| format!("meddled before call {count}: {write:?}"));
-    assert_eq!(observe::contents(&store, &keys), contents);
-    for plan in gate.disk.plans() {
+    let _context = PanicContext(|| format!("meddled before call {count}: {write:?}"));
+    assert_eq!(observe::read_contents(&store, &keys), contents);
+    for plan in gate.disk.crash_plans() {
         let image = gate.disk.crashed_image(plan);
-        let found = observe::recover(&image, Durability::Always, &keys, observe::Depth::Brief);
+        let found = observe::recover(&image, Durability::Always, &keys, observe::CheckDepth::Brief);
         assert_eq!(found, contents, "{plan:?}");
     }
     store.compact().unwrap();
-    assert_eq!(observe::contents(&store, &keys), contents, "compacted once more");
+    assert_eq!(observe::read_contents(&store, &keys), contents, "compacted once more");
     store.close().unwrap();
     let image = gate.disk.crashed_image(CrashPlan::LoseUnsynced);
-    let found = observe::recover(&image, Durability::Always, &keys, observe::Depth::Thorough);
+    let found = observe::recover(&image, Durability::Always, &keys, observe::CheckDepth::Thorough);
     assert_eq!(found, contents, "closed");
     true
 }
 
-fn meddle_everywhere(least: usize, work: fn(&KvStore)) {
+fn inject_at_every_call(least: usize, work: fn(&KvStore)) {
     let all = |value: Option<&[u8]>| -> Vec<(Bytes, Option<Bytes>)> {
         (0..KEYS).map(|number| (key(number), value.map(<[u8]>::to_vec))).collect()
     };
@@ -230,19 +230,19 @@ fn meddle_everywhere(least: usize, work: fn(&KvStore)) {
 
 #[test]
 fn writes_in_the_middle_of_compaction() {
-    meddle_everywhere(4, |store| {
+    inject_at_every_call(4, |store| {
         store.compact().unwrap();
     });
 }
 
 #[test]
 fn writes_in_the_middle_of_a_checkpoint() {
-    meddle_everywhere(1, |store| store.checkpoint().unwrap());
+    inject_at_every_call(1, |store| store.checkpoint().unwrap());
 }
 
 #[test]
 fn compaction_after_a_checkpoint_with_writes_in_its_middle() {
-    meddle_everywhere(4, |store| {
+    inject_at_every_call(4, |store| {
         store.checkpoint().unwrap();
         store.compact().unwrap();
         store.checkpoint().unwrap();
@@ -252,7 +252,7 @@ fn compaction_after_a_checkpoint_with_writes_in_its_middle() {
 /// A power failure loses writes that the manifest has already accounted for, so the log continues
 /// with a gap in its versions. A later recovery must not mistake that gap for data loss.
 #[test]
-fn a_log_with_a_gap_in_its_versions_goes_on() {
+fn a_gap_in_versions_is_not_mistaken_for_data_loss() {
     let gate = Gate::default();
     let options = Options::tiny().durability(Durability::Os).disk(Arc::new(gate.clone()));
     let (store, _) = stale_store(&gate);
@@ -262,7 +262,7 @@ fn a_log_with_a_gap_in_its_versions_goes_on() {
     let watched = gate.clone();
     let cut = Arc::<Mutex<Option<SimDisk>>>::default();
     let seen = Arc::clone(&cut);
-    gate.let_in(0, move || {
+    gate.inject_after(0, move || {
         inside.set("kept", "1").unwrap();
         inside.sync().unwrap();
         for number in 0..3 {
@@ -271,7 +271,7 @@ fn a_log_with_a_gap_in_its_versions_goes_on() {
         let disk = watched.disk.clone();
         // By the next disk call, compaction has created its output segment and recorded it in the
         // manifest.
-        watched.let_in(0, move || {
+        watched.inject_after(0, move || {
             *seen.lock().unwrap() = Some(disk.crashed_image(CrashPlan::LoseUnsynced));
         });
     });
@@ -298,7 +298,7 @@ fn a_log_with_a_gap_in_its_versions_goes_on() {
         disk.fail_at(call.number, Fault::StorageFull);
         let is_set = store.set("large", &large).is_ok();
         acknowledged += u32::from(is_set);
-        let _context = Context(|| format!("{call:?} failed"));
+        let _context = PanicContext(|| format!("{call:?} failed"));
         let again = open(&disk.crashed_image(CrashPlan::LoseUnsynced));
         assert_eq!(again.get("large").unwrap().is_some(), is_set);
         assert!(again.get("kept").unwrap().is_some());
@@ -309,12 +309,12 @@ fn a_log_with_a_gap_in_its_versions_goes_on() {
 /// Recovers a crash image without its checkpoint, which forces the whole log to be read.
 fn reread(disk: &SimDisk, plan: CrashPlan) -> Contents {
     let image = disk.crashed_image(plan);
-    let checkpoint = folder().join("checkpoint");
+    let checkpoint = store_folder().join("checkpoint");
     if image.files().iter().any(|(path, _)| *path == checkpoint) {
         image.delete(&checkpoint);
     }
     let keys: Vec<_> = (0..MANY).map(key).collect();
-    observe::recover(&image, Durability::Always, &keys, observe::Depth::Brief)
+    observe::recover(&image, Durability::Always, &keys, observe::CheckDepth::Brief)
 }
 
 /// A number of keys whose values span several segments.
@@ -340,7 +340,7 @@ fn a_synced_value_goes_only_after_its_successor_is_synced() {
         let gate = Gate::default();
         let store = large_store(&gate, Durability::Os);
         let inside = store.clone();
-        gate.let_in(*count, move || {
+        gate.inject_after(*count, move || {
             (0..MANY).for_each(|number| inside.set(key(number), "new").unwrap());
         });
         store.compact().unwrap();
@@ -360,7 +360,7 @@ fn a_synced_value_goes_only_after_its_successor_is_synced() {
 /// A value must survive if its deadline is changed during compaction by a record that refers to the
 /// value's old location.
 #[test]
-fn a_value_stays_that_gets_another_deadline_while_it_is_copied() {
+fn a_value_survives_a_deadline_change_during_compaction() {
     let calls = (0..).take_while(|count| {
         let gate = Gate::default();
         let store = large_store(&gate, Durability::Always);
@@ -369,7 +369,7 @@ fn a_value_stays_that_gets_another_deadline_while_it_is_copied() {
         // starts.
         (0..MANY / 2).for_each(|number| assert!(in_a_day(number).unwrap()));
         let inside = store.clone();
-        gate.let_in(*count, move || {
+        gate.inject_after(*count, move || {
             (0..MANY / 2).for_each(|number| assert!(inside.persist(key(number)).unwrap()));
             let soon = Duration::from_secs(3600);
             let mut others = MANY / 2..MANY;
@@ -379,7 +379,7 @@ fn a_value_stays_that_gets_another_deadline_while_it_is_copied() {
         if gate.close() {
             return false;
         }
-        let _context = Context(|| format!("meddled before call {count}"));
+        let _context = PanicContext(|| format!("meddled before call {count}"));
         let check = || {
             let found = reread(&gate.disk, CrashPlan::LoseUnsynced);
             for number in 0..MANY {
@@ -410,13 +410,13 @@ fn what_was_removed_while_it_was_copied_stays_hidden() {
         let watched = gate.clone();
         let images = Arc::<Mutex<Vec<SimDisk>>>::default();
         let seen = Arc::clone(&images);
-        gate.let_in(*count, move || {
+        gate.inject_after(*count, move || {
             (0..MANY).for_each(|number| assert!(inside.remove(key(number)).unwrap()));
             watch(&watched, seen);
         });
         store.compact().unwrap();
         gate.close();
-        let _context = Context(|| format!("meddled before call {count}"));
+        let _context = PanicContext(|| format!("meddled before call {count}"));
         let images = std::mem::take(&mut *images.lock().unwrap());
         copies += images.iter().map(check_births).sum::<usize>();
         assert_eq!(reread(&gate.disk, CrashPlan::KillProcess).0.is_empty(), !images.is_empty());
@@ -429,7 +429,7 @@ fn what_was_removed_while_it_was_copied_stays_hidden() {
 /// Saves the disk image that a process kill would leave before each of the following calls.
 fn watch(gate: &Gate, images: Arc<Mutex<Vec<SimDisk>>>) {
     let inside = gate.clone();
-    gate.let_in(0, move || {
+    gate.inject_after(0, move || {
         images.lock().unwrap().push(inside.disk.crashed_image(CrashPlan::KillProcess));
         watch(&inside, images);
     });
@@ -452,7 +452,7 @@ fn check_births(disk: &SimDisk) -> usize {
     let born = |segment: SegmentId| {
         // Read the sequence number at which the segment was created, following the layout in
         // `log/segment/header.rs`.
-        let header = disk.contents(&folder().join(format!("{:010}.seg", segment.0)));
+        let header = disk.contents(&store_folder().join(format!("{:010}.seg", segment.0)));
         u64::from_le_bytes(header[32..40].try_into().unwrap())
     };
     let hidden = sets.iter().filter_map(|(key, segment)| Some((removes.get(key)?, *segment)));

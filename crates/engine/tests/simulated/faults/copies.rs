@@ -8,7 +8,7 @@ use aryavarth::disk::Disk;
 use aryavarth::disk::sim::{CrashPlan, SimDisk};
 use aryavarth::{BackupReport, Create, Error, KvStore, Options, Result, restore, verify_directory};
 
-use crate::common::{Context, STORE};
+use crate::common::{PanicContext, STORE};
 
 const COPY: &str = "/new/copy";
 const KEYS: u64 = 20;
@@ -74,7 +74,7 @@ fn interrupt_everywhere(copy: fn(&SimDisk) -> Result<BackupReport>) {
             break;
         }
         for plan in PLANS {
-            let _context = Context(|| format!("crash at call {call}, {plan:?}"));
+            let _context = PanicContext(|| format!("crash at call {call}, {plan:?}"));
             let image = disk.crashed_image(plan);
             match open_copy(&image, Create::Never) {
                 Ok(store) => {

@@ -3,29 +3,29 @@
 use std::io::ErrorKind;
 
 use aryavarth::disk::Disk;
-use aryavarth::disk::sim::{Call, CallKind, CrashPlan, FailedSync, Fault, SimDisk};
+use aryavarth::disk::sim::{CallKind, CrashPlan, DiskCall, FailedSync, Fault, SimDisk};
 use aryavarth::{Durability, Error};
 
-use crate::common::model::{Bytes, Contents, History, Step};
-use crate::common::observe::{self, Depth};
+use crate::common::model::{Bytes, Contents, History, WorkloadStep};
+use crate::common::observe::{self, CheckDepth};
 use crate::common::run::{perform, reopen};
-use crate::common::workloads::{Script, maintenance};
-use crate::common::{Context, KvStore, STORE, folder, options};
+use crate::common::workloads::{WorkloadBuilder, maintenance_workload};
+use crate::common::{KvStore, PanicContext, STORE, options, store_folder};
 
 fn new_disk() -> SimDisk {
     SimDisk::with_seed(1)
 }
 
-fn writes() -> Vec<Step> {
-    let mut script = Script::new();
+fn writes() -> Vec<WorkloadStep> {
+    let mut script = WorkloadBuilder::new();
     script.set(1, 40).set(2, 300).set(1, 7).remove(2).batch(&[3, 4, 5], &[1], 60);
-    script.set_if_absent(6, 20).step(Step::Sync);
+    script.set_if_absent(6, 20).step(WorkloadStep::Sync);
     for number in 0..6 {
         script.set(number, 900);
     }
-    script.batch(&[0, 1, 2, 3], &[4, 5], 1200).set(9, 5000).remove(3).step(Step::Reopen);
+    script.batch(&[0, 1, 2, 3], &[4, 5], 1200).set(9, 5000).remove(3).step(WorkloadStep::Reopen);
     script.set(2, 100).remove(9).batch(&[1], &[2], 10);
-    script.end()
+    script.finish()
 }
 
 /// The contents that a store may have, given the results that it has returned.
@@ -82,7 +82,7 @@ struct Faulty<'a> {
     disk: SimDisk,
     history: &'a History,
     keys: Vec<Bytes>,
-    call: &'a Call,
+    call: &'a DiskCall,
     fault: Fault,
     allowed: Allowed,
     durability: Durability,
@@ -103,7 +103,7 @@ impl Faulty<'_> {
         let mut is_own = !self.has_failed();
         for (index, step) in self.history.steps.iter().enumerate() {
             let what = format!("step {index}, {step:?}");
-            if let Step::Reopen = step {
+            if let WorkloadStep::Reopen = step {
                 let _ = store.close();
                 store = self.open();
                 is_own = !self.has_failed();
@@ -155,7 +155,7 @@ impl Faulty<'_> {
         contents
     }
 
-    fn step(&mut self, store: &KvStore, step: &Step, what: &str) {
+    fn step(&mut self, store: &KvStore, step: &WorkloadStep, what: &str) {
         let mut after = self.allowed.certain.clone();
         let writes = step.apply(&mut after, self.disk.wall_clock());
         match perform(store, &self.disk, step) {
@@ -209,18 +209,18 @@ impl Faulty<'_> {
         // First, check recovery from a crash at this point.
         for plan in [CrashPlan::LoseUnsynced, CrashPlan::KeepAll, CrashPlan::KillProcess] {
             let image = self.disk.crashed_image(plan);
-            let found = observe::recover(&image, self.durability, &self.keys, Depth::Brief);
+            let found = observe::recover(&image, self.durability, &self.keys, CheckDepth::Brief);
             self.allowed.assert(&found, &format!("{plan:?}"));
         }
         // Then check recovery after closing the store cleanly.
         let _ = store.close();
         drop(self.open());
-        let found = observe::recover(&self.disk, self.durability, &self.keys, Depth::Thorough);
+        let found = observe::recover(&self.disk, self.durability, &self.keys, CheckDepth::Thorough);
         self.allowed.assert(&found, "reopened twice");
     }
 }
 
-fn faulty<'a>(history: &'a History, call: &'a Call, fault: Fault) -> Faulty<'a> {
+fn faulty<'a>(history: &'a History, call: &'a DiskCall, fault: Fault) -> Faulty<'a> {
     let disk = new_disk();
     disk.fail_at(call.number, fault);
     Faulty {
@@ -236,13 +236,13 @@ fn faulty<'a>(history: &'a History, call: &'a Call, fault: Fault) -> Faulty<'a> 
 }
 
 fn try_all(history: &History) {
-    let never = Call { number: u64::MAX, kind: CallKind::Lock, path: folder().into() };
+    let never = DiskCall { number: u64::MAX, kind: CallKind::Lock, path: store_folder().into() };
     let mut whole = faulty(history, &never, Fault::DeviceError);
     drop(whole.steps());
     let mut tried = 0;
     for call in whole.disk.trace() {
         for fault in faults(call.kind) {
-            let _context = Context(|| format!("{call:?} fails with {fault:?}"));
+            let _context = PanicContext(|| format!("{call:?} fails with {fault:?}"));
             faulty(history, &call, fault).run();
             tried += 1;
         }
@@ -259,12 +259,12 @@ fn each_call_of_writes_fails() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn each_call_of_maintenance_fails() {
-    let mut steps = maintenance();
+    let mut steps = maintenance_workload();
     // Remove expiry and clock changes from the workload, because other tests cover them.
-    steps.retain(|step| !matches!(step, Step::Advance(_)));
+    steps.retain(|step| !matches!(step, WorkloadStep::Advance(_)));
     for step in &mut steps {
-        if let Step::SetExpiring(key, value, _) = step {
-            *step = Step::Set(key.clone(), value.clone());
+        if let WorkloadStep::SetExpiring(key, value, _) = step {
+            *step = WorkloadStep::Set(key.clone(), value.clone());
         }
     }
     try_all(&History::new(Contents::default(), steps, new_disk().wall_clock()));

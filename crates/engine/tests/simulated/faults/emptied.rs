@@ -7,14 +7,15 @@ use std::sync::Arc;
 use aryavarth::disk::Disk;
 use aryavarth::disk::sim::{CrashPlan, SimDisk};
 use aryavarth::{
-    Claim, Durability, Error, Fullness, KvStore, Maintenance, Options, WriteBatch, verify_directory,
+    DiskFullness, Durability, Error, KvStore, Maintenance, Options, SpaceClaim, WriteBatch,
+    verify_directory,
 };
 use aryavarth_testkit::eventually;
 
-use crate::common::{Context, STORE, folder, tiny};
+use crate::common::{PanicContext, STORE, store_folder, tiny_options};
 
 /// A test fixture with a store on its own simulated disk.
-struct Bench {
+struct Fixture {
     disk: SimDisk,
     options: Options,
     store: KvStore,
@@ -31,13 +32,13 @@ fn shuffled(count: usize) -> Vec<usize> {
     numbers
 }
 
-impl Bench {
-    fn new(capacity: u64, options: Options) -> Bench {
+impl Fixture {
+    fn new(capacity: u64, options: Options) -> Fixture {
         let disk = SimDisk::with_seed(1);
         disk.set_capacity(capacity);
         let options = options.disk(Arc::new(disk.clone()));
         let store = KvStore::open_with(STORE, options.clone()).unwrap();
-        Bench { disk, options, store }
+        Fixture { disk, options, store }
     }
 
     /// Writes consecutive keys, starting at 0, until the disk is full. Returns how many were
@@ -75,7 +76,7 @@ impl Bench {
         // would free its space later.
         self.disk = self.disk.crashed_image(CrashPlan::KillProcess);
         self.options = self.options.clone().disk(Arc::new(self.disk.clone()));
-        self.disk.delete(&folder().join("reserve"));
+        self.disk.delete(&store_folder().join("reserve"));
         self.disk.put_file(Path::new("/kept"), &vec![0; free]);
         self.disk.fill();
         self.disk.delete(Path::new("/kept"));
@@ -94,9 +95,9 @@ fn a_full_store_is_emptied_key_by_key_and_filled_again() {
         for segment_size in [4 << 10, 64 << 10, 4 << 20] {
             for length in [0, 30, 900, 20_000] {
                 let _context =
-                    Context(|| format!("{durability:?}, {segment_size}, values of {length}"));
-                let options = tiny().segment_size(segment_size).durability(durability);
-                let mut bench = Bench::new(400_000, options);
+                    PanicContext(|| format!("{durability:?}, {segment_size}, values of {length}"));
+                let options = tiny_options().segment_size(segment_size).durability(durability);
+                let mut bench = Fixture::new(400_000, options);
                 let first = bench.fill(length);
                 assert!(first * (length + 40) > 200_000, "only {first} keys fit");
                 bench.empty(first);
@@ -123,7 +124,7 @@ fn a_full_store_is_emptied_key_by_key_and_filled_again() {
 
 #[test]
 fn all_keys_of_a_full_store_are_removed_in_batches() {
-    let bench = Bench::new(400_000, tiny().segment_size(64 << 10));
+    let bench = Fixture::new(400_000, tiny_options().segment_size(64 << 10));
     let count = bench.fill(100);
     for numbers in shuffled(count).chunks(50) {
         let mut batch = WriteBatch::new();
@@ -138,8 +139,8 @@ const BATCH: usize = 150;
 
 /// Fills a store with batches that are much larger than the reserve, and then removes every other
 /// key. Returns the store and the number of remaining keys.
-fn full_of_large_batches() -> (Bench, usize) {
-    let bench = Bench::new(400_000, tiny().segment_size(4 << 20));
+fn full_of_large_batches() -> (Fixture, usize) {
+    let bench = Fixture::new(400_000, tiny_options().segment_size(4 << 20));
     let mut count = 0;
     loop {
         let mut batch = WriteBatch::new();
@@ -190,7 +191,7 @@ fn a_batch_that_is_compacted_in_parts_survives_a_crash_at_any_call() {
         drop(store);
         crashes += 1;
         for plan in [CrashPlan::KillProcess, CrashPlan::LoseUnsynced, CrashPlan::KeepAll] {
-            let _context = Context(|| format!("crash at call {call}, {plan:?}"));
+            let _context = PanicContext(|| format!("crash at call {call}, {plan:?}"));
             let image = disk.crashed_image(plan);
             image.set_capacity(1 << 30);
             let report = verify_directory(STORE, &options(&image), |_| ()).unwrap();
@@ -210,7 +211,7 @@ fn a_batch_that_is_compacted_in_parts_survives_a_crash_at_any_call() {
 /// stale data before it.
 #[test]
 fn compaction_that_finds_no_space_leaves_no_segment_behind() {
-    let mut bench = Bench::new(1 << 20, tiny().segment_size(4 << 20));
+    let mut bench = Fixture::new(1 << 20, tiny_options().segment_size(4 << 20));
     bench.store.set("small", [b'x'; 5000]).unwrap();
     bench.store.set("large", vec![b'x'; 700_000]).unwrap();
     bench.store.set("small", [b'y'; 1000]).unwrap();
@@ -230,8 +231,8 @@ fn compaction_that_finds_no_space_leaves_no_segment_behind() {
 #[test]
 fn a_full_store_without_a_reserve_is_emptied() {
     for segment_size in [4 << 10, 64 << 10, 4 << 20] {
-        let _context = Context(|| format!("segments of {segment_size}"));
-        let mut bench = Bench::new(1 << 30, tiny().segment_size(segment_size));
+        let _context = PanicContext(|| format!("segments of {segment_size}"));
+        let mut bench = Fixture::new(1 << 30, tiny_options().segment_size(segment_size));
         (0..3000).for_each(|number| bench.store.set(key(number), [b'x'; 100]).unwrap());
         bench.reopen_without_reserve(64 << 10);
         bench.empty(3000);
@@ -242,7 +243,7 @@ fn a_full_store_without_a_reserve_is_emptied() {
 
 #[test]
 fn a_store_whose_reserve_was_once_incomplete_is_emptied() {
-    let mut bench = Bench::new(1 << 30, tiny().segment_size(64 << 10));
+    let mut bench = Fixture::new(1 << 30, tiny_options().segment_size(64 << 10));
     (0..3000).for_each(|number| bench.store.set(key(number), [b'x'; 100]).unwrap());
     bench.reopen_without_reserve(32 << 10);
     let count = (3000..).find(|number| bench.store.set(key(*number), "").is_err()).unwrap();
@@ -256,8 +257,8 @@ fn a_store_whose_reserve_was_once_incomplete_is_emptied() {
 /// An open reader keeps the old segments on disk, so the removes exhaust their share of the
 /// reserve. Compaction must still have room afterwards.
 #[test]
-fn removes_that_a_reader_has_stopped_leave_compaction_its_space() {
-    let bench = Bench::new(3 << 20, tiny().segment_size(4 << 20));
+fn removes_blocked_by_a_reader_leave_room_for_compaction() {
+    let bench = Fixture::new(3 << 20, tiny_options().segment_size(4 << 20));
     // Compaction must move one of the large values before it can free anything.
     let length = |number| if number % 1000 == 999 { 60_000 } else { 10 };
     let set = |number| bench.store.set(key(number), vec![b'x'; length(number)]);
@@ -277,7 +278,7 @@ fn removes_that_a_reader_has_stopped_leave_compaction_its_space() {
 
 #[test]
 fn a_value_that_compaction_cannot_move_is_removed_when_nothing_else_can_be() {
-    let bench = Bench::new(1 << 30, tiny().segment_size(4 << 20));
+    let bench = Fixture::new(1 << 30, tiny_options().segment_size(4 << 20));
     (0..4000).for_each(|number| bench.store.set(key(number), [b'x'; 50]).unwrap());
     bench.store.set("large", vec![b'x'; 200_000]).unwrap();
     bench.disk.fill();
@@ -290,7 +291,7 @@ fn a_value_that_compaction_cannot_move_is_removed_when_nothing_else_can_be() {
 
 #[test]
 fn a_batch_of_removes_may_be_larger_than_their_share() {
-    let bench = Bench::new(4 << 20, tiny().segment_size(4 << 20));
+    let bench = Fixture::new(4 << 20, tiny_options().segment_size(4 << 20));
     let count = bench.fill(400);
     bench.disk.fill();
     // The tombstones are about 4 % of the log.
@@ -306,7 +307,7 @@ fn a_batch_of_removes_may_be_larger_than_their_share() {
 /// use the excess.
 #[test]
 fn new_keys_do_not_get_the_space_that_a_remove_has_taken_from_the_reserve() {
-    let bench = Bench::new(400_000, tiny().segment_size(4 << 20));
+    let bench = Fixture::new(400_000, tiny_options().segment_size(4 << 20));
     let count = bench.fill(0);
     bench.disk.fill();
     // First use up any surplus, because the reserve may have been larger than necessary.
@@ -320,12 +321,12 @@ fn new_keys_do_not_get_the_space_that_a_remove_has_taken_from_the_reserve() {
 
 #[test]
 fn updates_work_on_a_full_disk_but_leave_the_space_for_removes() {
-    let bench = Bench::new(2 << 20, tiny().segment_size(64 << 10));
+    let bench = Fixture::new(2 << 20, tiny_options().segment_size(64 << 10));
     let count = bench.fill(100);
     bench.disk.fill();
     let update = |number| {
         let mut batch = WriteBatch::new();
-        batch.set(key(number), [b'y'; 100]).set_claim(Claim::Update);
+        batch.set(key(number), [b'y'; 100]).set_claim(SpaceClaim::Update);
         bench.store.write_unsynced(&batch)
     };
     // These updates create many times more garbage than their share of the reserve can hold.
@@ -336,8 +337,8 @@ fn updates_work_on_a_full_disk_but_leave_the_space_for_removes() {
 }
 
 #[test]
-fn a_disk_that_another_program_fills_takes_removes_all_the_same() {
-    let mut bench = Bench::new(1 << 30, tiny());
+fn removes_succeed_on_a_disk_filled_by_another_program() {
+    let mut bench = Fixture::new(1 << 30, tiny_options());
     (0..300).for_each(|number| bench.store.set(key(number), [b'x'; 300]).unwrap());
     bench.disk.fill();
     assert!(matches!(bench.store.set("more", [b'x'; 9000]), Err(Error::DiskFull { .. })));
@@ -349,10 +350,10 @@ fn a_disk_that_another_program_fills_takes_removes_all_the_same() {
 
 #[test]
 fn compaction_in_the_background_makes_space_by_itself() {
-    let options = tiny().maintenance(Maintenance::Background).segment_size(64 << 10);
-    let bench = Bench::new(2_000_000, options);
+    let options = tiny_options().maintenance(Maintenance::Background).segment_size(64 << 10);
+    let bench = Fixture::new(2_000_000, options);
     let count = bench.fill(300);
-    assert_eq!(bench.store.space().unwrap().fullness, Fullness::Full);
+    assert_eq!(bench.store.space().unwrap().fullness, DiskFullness::Full);
     for number in (0..count).step_by(4) {
         assert!(bench.store.remove(key(number)).unwrap());
     }
@@ -364,14 +365,16 @@ fn compaction_in_the_background_makes_space_by_itself() {
         });
     }
     // Poll, because the last segments may still be being compacted.
-    eventually("the disk has space", || bench.store.space().unwrap().fullness != Fullness::Full);
+    eventually("the disk has space", || {
+        bench.store.space().unwrap().fullness != DiskFullness::Full
+    });
 }
 
 /// A backup on the same disk shares its files with the store, so it would lose data if compaction
 /// truncated one of them.
 #[test]
 fn a_backup_on_the_same_disk_stays_whole() {
-    let bench = Bench::new(400_000, tiny().segment_size(4 << 20));
+    let bench = Fixture::new(400_000, tiny_options().segment_size(4 << 20));
     (0..100).for_each(|number| bench.store.set(key(number), [b'x'; 1000]).unwrap());
     bench.store.backup("/backup").unwrap();
     let count = bench.fill(1000);

@@ -6,10 +6,10 @@ use aryavarth::disk::sim::{CrashPlan, SimDisk};
 use aryavarth::{Durability, Error, Maintenance, Options, Result};
 
 use crate::common::model::{Bytes, Contents};
-use crate::common::observe::{self, Depth};
+use crate::common::observe::{self, CheckDepth};
 use crate::common::run::reopen;
 use crate::common::workloads::{key, value};
-use crate::common::{Context, KvStore, STORE};
+use crate::common::{KvStore, PanicContext, STORE};
 
 fn keys() -> Vec<Bytes> {
     (0..40).map(key).collect()
@@ -54,7 +54,7 @@ fn fill(capacity: u64, durability: Durability) {
     }
     let is_full = number < 20;
     for attempt in 0..3 {
-        assert_eq!(observe::values(&store, &keys()), model, "reads go on");
+        assert_eq!(observe::read_values(&store, &keys()), model, "reads go on");
         if is_full {
             assert!(!set(&store, &mut model, 30, 3000), "attempt {attempt}: too large by far");
         }
@@ -64,20 +64,20 @@ fn fill(capacity: u64, durability: Durability) {
         model.put(&key(removed), None);
     }
     let _ = unless_full(store.compact());
-    assert_eq!(observe::values(&store, &keys()), model, "after compaction");
+    assert_eq!(observe::read_values(&store, &keys()), model, "after compaction");
     let _ = unless_full(store.checkpoint());
     let _ = unless_full(store.backup("/backup"));
     let _ = set(&store, &mut model, 31, 10);
-    assert_eq!(observe::values(&store, &keys()), model, "after maintenance");
+    assert_eq!(observe::read_values(&store, &keys()), model, "after maintenance");
     let cut = disk.crashed_image(CrashPlan::LoseUnsynced);
     cut.set_capacity(1 << 30);
     if durability == Durability::Always {
-        let found = observe::recover(&cut, durability, &keys(), Depth::Brief);
+        let found = observe::recover(&cut, durability, &keys(), CheckDepth::Brief);
         assert_eq!(found, model, "after a power cut");
     }
     let killed = disk.crashed_image(CrashPlan::KillProcess);
     killed.set_capacity(1 << 30);
-    assert_eq!(observe::recover(&killed, durability, &keys(), Depth::Brief), model, "killed");
+    assert_eq!(observe::recover(&killed, durability, &keys(), CheckDepth::Brief), model, "killed");
     // Writes must resume once space is available, without reopening the store.
     disk.set_capacity(1 << 30);
     for number in 0..20 {
@@ -85,16 +85,20 @@ fn fill(capacity: u64, durability: Durability) {
     }
     store.compact().expect("there is space again");
     store.checkpoint().expect("there is space again");
-    assert_eq!(observe::values(&store, &keys()), model);
+    assert_eq!(observe::read_values(&store, &keys()), model);
     store.close().unwrap();
-    assert_eq!(observe::recover(&disk, durability, &keys(), Depth::Thorough), model, "reopened");
+    assert_eq!(
+        observe::recover(&disk, durability, &keys(), CheckDepth::Thorough),
+        model,
+        "reopened"
+    );
 }
 
 #[test]
 fn the_disk_fills_up_at_every_step_of_growth() {
     for durability in [Durability::Always, Durability::Os] {
         for capacity in (0..90_000).step_by(557) {
-            let _context = Context(|| format!("{capacity} bytes, {durability:?}"));
+            let _context = PanicContext(|| format!("{capacity} bytes, {durability:?}"));
             fill(capacity, durability);
         }
     }
@@ -141,7 +145,7 @@ fn a_value_longer_than_any_segment_does_not_stop_what_comes_after_it() {
 /// A checkpoint is only an optimization, so one that does not fit must give the remaining space
 /// back to writers.
 #[test]
-fn a_checkpoint_that_finds_no_room_leaves_what_there_was() {
+fn a_checkpoint_that_does_not_fit_releases_its_space() {
     let disk = SimDisk::with_seed(1);
     let options = Options::default().maintenance(Maintenance::Manual).durability(Durability::Os);
     let store = KvStore::open_with(STORE, options.disk(std::sync::Arc::new(disk.clone()))).unwrap();

@@ -27,7 +27,7 @@ fn store_on(disk: &SimDisk) -> KvStore {
 fn each_read_of_each_key_fails_once() {
     for reads in [Reads::Borrowed, Reads::Copied] {
         let disk = SimDisk::with_seed(1);
-        disk.set_reads(reads);
+        disk.set_read_mode(reads);
         let store = store_on(&disk);
         for number in 0..KEYS {
             let before = disk.calls();
@@ -52,12 +52,12 @@ fn salvage_and_verify_pass_over_a_bad_sector() {
     let disk = SimDisk::with_seed(1);
     store_on(&disk).close().unwrap();
     let (path, offset) = find(&disk, b"value 3");
-    disk.break_media(&path, offset + 100, 1);
+    disk.make_unreadable(&path, offset + 100, 1);
     let options = options(&disk, Durability::Always);
     let report = aryavarth::verify_directory(STORE, &options, |_| ()).unwrap();
     assert!(report.corruption.iter().any(Error::is_unreadable), "{:?}", report.corruption);
     let store = KvStore::salvage(STORE, options).unwrap();
-    assert!(store.whole().skipped_corruption().iter().any(Error::is_unreadable));
+    assert!(store.inner_store().skipped_corruption().iter().any(Error::is_unreadable));
     // Records in the same page as the bad sector may be lost too, because the device reads whole
     // pages.
     let page = (offset + 100) / 4096 * 4096..(offset + 100) / 4096 * 4096 + 4096;
@@ -79,11 +79,11 @@ fn broken_media_under_a_value_are_an_error_of_that_key_alone() {
         store_on(&whole).close().unwrap();
         for broken in 0..KEYS {
             let disk = whole.crashed_image(CrashPlan::KillProcess);
-            disk.set_reads(reads);
+            disk.set_read_mode(reads);
             let store = KvStore::open_with(STORE, options(&disk, Durability::Always)).unwrap();
             let start = format!("value {broken}");
             let (path, offset) = find(&disk, start.as_bytes());
-            disk.break_media(&path, offset + 100, 512);
+            disk.make_unreadable(&path, offset + 100, 512);
             for number in 0..KEYS {
                 match store.get(key(number)) {
                     Ok(value) if number != broken => assert_eq!(value, Some(expected(number))),

@@ -90,11 +90,15 @@ impl Session {
                     .collect())
             }
             ["wait", millis] => {
-                self.disk.advance(Duration::from_millis(number(millis)));
+                self.disk.advance(Duration::from_millis(parse_number(millis)));
                 Ok(String::new())
             }
             ["capacity", bytes] => {
-                self.disk.set_capacity(if bytes == "free" { u64::MAX } else { number(bytes) });
+                self.disk.set_capacity(if bytes == "free" {
+                    u64::MAX
+                } else {
+                    parse_number(bytes)
+                });
                 Ok(String::new())
             }
             ["fail", call, fault] => self.fail(call, fault),
@@ -132,7 +136,7 @@ impl Session {
             match setting.split_once('=') {
                 Some(("durability", "always")) => self.durability = Durability::Always,
                 Some(("durability", "os")) => self.durability = Durability::Os,
-                Some(("segment", bytes)) => self.segment_size = number(bytes),
+                Some(("segment", bytes)) => self.segment_size = parse_number(bytes),
                 _ => panic!("unknown setting {setting:?}"),
             }
         }
@@ -183,7 +187,7 @@ impl Session {
     /// Simulates a crash and continues on the resulting disk image, discarding the open store.
     fn crash(&mut self, plan: &str) -> Result<String> {
         let plan = match plan.split_once('=') {
-            Some(("tear-last", bytes)) => CrashPlan::TearLast(number(bytes) as usize),
+            Some(("tear-last", bytes)) => CrashPlan::TearLast(parse_number(bytes) as usize),
             _ => match plan {
                 "kill" => CrashPlan::KillProcess,
                 "lose-unsynced" => CrashPlan::LoseUnsynced,
@@ -191,7 +195,7 @@ impl Session {
                 _ => panic!("unknown crash {plan:?}"),
             },
         };
-        let unsynced = self.disk.unsynced();
+        let unsynced = self.disk.unsynced_change_count();
         self.disk = self.disk.crashed_image(plan);
         self.store = None;
         Ok(format!("{unsynced} unsynced"))
@@ -204,7 +208,7 @@ impl Session {
             ["dump"] => self.dump(),
             ["manifest"] => {
                 let folder = KvStore::folder(&self.disk, self.directory()).unwrap().unwrap();
-                show::manifest(&self.disk.contents(&folder.join("manifest")))
+                show::format_manifest(&self.disk.contents(&folder.join("manifest")))
             }
             ["files"] => {
                 let listed = |(path, length): (PathBuf, u64)| {
@@ -220,11 +224,11 @@ impl Session {
                 String::new()
             }
             ["flip", file, offset, bit] => {
-                self.disk.flip_bit(&self.file(file), number(offset), number(bit) as u8);
+                self.disk.flip_bit(&self.file(file), parse_number(offset), parse_number(bit) as u8);
                 String::new()
             }
             ["cut", file, length] => {
-                self.disk.truncate_file(&self.file(file), number(length));
+                self.disk.truncate_file(&self.file(file), parse_number(length));
                 String::new()
             }
             ["delete", file] => {
@@ -244,7 +248,7 @@ impl Session {
         let options = self.options().disk(Arc::new(image));
         let mut out = String::new();
         let read = aryavarth::read_log(self.directory(), &options, |record| {
-            out += &show::record(&record);
+            out += &show::format_record(&record);
             ControlFlow::Continue(())
         });
         if let Err(error) = read {
@@ -269,7 +273,9 @@ impl Session {
                     options = match condition.split_once('=') {
                         None if *condition == "nx" => options.only_if_absent(),
                         None if *condition == "xx" => options.only_if_present(),
-                        Some(("ttl", ms)) => options.expire_in(Duration::from_millis(number(ms))),
+                        Some(("ttl", ms)) => {
+                            options.expire_in(Duration::from_millis(parse_number(ms)))
+                        }
                         _ => panic!("unknown condition {condition:?}"),
                     };
                 }
@@ -282,7 +288,7 @@ impl Session {
                 let expected = match expected.split_once('=') {
                     None => Expected::Absent,
                     Some(("value", value)) => Expected::Value(value.as_bytes()),
-                    Some((_, version)) => Expected::Version(Sequence(number(version))),
+                    Some((_, version)) => Expected::Version(Sequence(parse_number(version))),
                 };
                 let new = (new != "-").then_some(new.as_bytes());
                 Ok(match store.compare_and_swap(key, expected, new)? {
@@ -295,8 +301,8 @@ impl Session {
                 Ok(format!("#{}", store.write(&self.batch(parts))?))
             }
             ["fill", prefix, count, size] => {
-                for key in 0..number(count) {
-                    store.set(format!("{prefix}{key}"), vec![b'x'; number(size) as usize])?;
+                for key in 0..parse_number(count) {
+                    store.set(format!("{prefix}{key}"), vec![b'x'; parse_number(size) as usize])?;
                 }
                 Ok(String::new())
             }
@@ -309,7 +315,9 @@ impl Session {
         for part in parts.split("; ") {
             match part.split(' ').collect::<Vec<_>>()[..] {
                 ["set", key, value] => batch.set(key, value),
-                ["set", key, value, at] => batch.set_expiring(key, value, UnixMillis(number(at))),
+                ["set", key, value, at] => {
+                    batch.set_expiring(key, value, UnixMillis(parse_number(at)))
+                }
                 ["rm", key] => batch.remove(key),
                 _ => panic!("unknown operation {part:?}"),
             };
@@ -324,7 +332,7 @@ impl Session {
         match *words {
             ["get", key] => {
                 let value = store.get(key)?;
-                Ok(value.map_or_else(|| "absent".to_owned(), |value| show::text(&value)))
+                Ok(value.map_or_else(|| "absent".to_owned(), |value| show::format_bytes(&value)))
             }
             ["entry", key] => {
                 let entry = store.get_entry(key)?;
@@ -381,14 +389,14 @@ fn root() -> &'static Path {
     Path::new("/")
 }
 
-pub fn number(text: &str) -> u64 {
+pub fn parse_number(text: &str) -> u64 {
     text.parse().unwrap_or_else(|_| panic!("{text:?} is no number"))
 }
 
 fn entry_line(entry: &Entry) -> String {
     let expiry = entry.expires_at.map_or_else(String::new, |at| format!(" until {}", at.0));
-    let key = show::text(&entry.key);
-    let value = show::text(&entry.value);
+    let key = show::format_bytes(&entry.key);
+    let value = show::format_bytes(&entry.value);
     format!("#{} {key} = {value}{expiry}", entry.version)
 }
 

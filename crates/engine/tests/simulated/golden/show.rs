@@ -5,7 +5,7 @@
 
 use std::fmt::Write;
 
-use aryavarth::{BatchPlace, EntryId, LogOperation, LogRecord};
+use aryavarth::{EntryId, LogOperation, LogRecord, PositionInBatch};
 
 /// The sizes in bytes of a record's fixed fields, in order: checksum, unsynced, sequence, value
 /// length, key length, shard, kind, flags and zero padding.
@@ -14,7 +14,7 @@ const FIELDS: [usize; 9] = [4, 4, 8, 4, 2, 2, 1, 1, 2];
 const SHOWN: usize = 40;
 
 /// Formats `bytes` as text if they are short and printable, and otherwise shows only their length.
-pub fn text(bytes: &[u8]) -> String {
+pub fn format_bytes(bytes: &[u8]) -> String {
     let printable = bytes.iter().all(|byte| (0x20..0x7f).contains(byte));
     if bytes.is_empty() || bytes.len() > SHOWN || !printable {
         return format!("<{} bytes>", bytes.len());
@@ -23,22 +23,25 @@ pub fn text(bytes: &[u8]) -> String {
 }
 
 /// Formats a record as a readable description followed by its raw bytes.
-pub fn record(record: &LogRecord) -> String {
+pub fn format_record(record: &LogRecord) -> String {
     let place = match record.batch {
-        BatchPlace::Single => "",
-        BatchPlace::Continues => " (batch goes on)",
-        BatchPlace::Last => " (batch ends)",
+        PositionInBatch::Single => "",
+        PositionInBatch::Continues => " (batch goes on)",
+        PositionInBatch::Last => " (batch ends)",
     };
     let operation = match &record.operation {
-        LogOperation::Set { key, value } => format!("set {} = {}", text(key), text(value)),
-        LogOperation::Remove { key } => format!("remove {}", text(key)),
+        LogOperation::Set { key, value } => {
+            format!("set {} = {}", format_bytes(key), format_bytes(value))
+        }
+        LogOperation::Remove { key } => format!("remove {}", format_bytes(key)),
         LogOperation::Deadline { key, value } => {
-            format!("deadline {}, value in {}:{}", text(key), value.segment, value.offset)
+            format!("deadline {}, value in {}:{}", format_bytes(key), value.segment, value.offset)
         }
         LogOperation::Entry { shard, id, committed, config } => {
             let committed = committed.map_or("none".to_owned(), |index| index.0.to_string());
-            let config =
-                config.as_ref().map_or_else(String::new, |c| format!(" config {}", text(c)));
+            let config = config
+                .as_ref()
+                .map_or_else(String::new, |c| format!(" config {}", format_bytes(c)));
             format!("entry {shard}/{id} committed {committed}{config}")
         }
         LogOperation::State { shard, is_here, vote, purged, committed, dead } => {
@@ -47,7 +50,7 @@ pub fn record(record: &LogRecord) -> String {
             let dead: String = dead.iter().map(|(a, b)| format!(" dead #{a}-#{b}")).collect();
             let purged = id(purged);
             let committed = id(committed);
-            let vote = text(vote);
+            let vote = format_bytes(vote);
             format!("state {shard}{gone} vote {vote} purged {purged} committed {committed}{dead}")
         }
         LogOperation::Dictionary => "dictionary".to_owned(),
@@ -83,10 +86,10 @@ pub fn hex(bytes: &[u8]) -> String {
 }
 
 /// Decodes a manifest into a readable description.
-pub fn manifest(bytes: &[u8]) -> String {
+pub fn format_manifest(bytes: &[u8]) -> String {
     let u64_at = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"));
     let u32_at = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("4 bytes"));
-    let magic = text(&bytes[..7]);
+    let magic = format_bytes(&bytes[..7]);
     let version = u32_at(8);
     let count = u32_at(12);
     let origin = ["native", "KVS1, converting", "KVS1, converted"][bytes[48] as usize];

@@ -7,14 +7,14 @@
 use std::collections::{BTreeMap, HashSet};
 
 use aryavarth::disk::Disk;
-use aryavarth::disk::sim::{Call, CallKind, CrashPlan, SimDisk};
+use aryavarth::disk::sim::{CallKind, CrashPlan, DiskCall, SimDisk};
 use aryavarth::{
     Durability, EntryIndex, Error, KvStore, LoggedPayload, NewEntry, Payload, ReplicatedLog,
     ShardId, WriteBatch,
 };
 
 use super::model::{Logs, Map, Step, workload};
-use crate::common::{Context, STORE, is_exhaustive, observe, options};
+use crate::common::{PanicContext, STORE, is_exhaustive, observe, options};
 
 const SHARDS: [u16; 2] = [1, 2];
 
@@ -76,7 +76,7 @@ fn perform(
         Step::Purge(shard, _) => handles[shard].purge(log(shard).purged.unwrap()),
         Step::Reset(shard) => {
             let base = before.0[shard].entries[before.0[shard].committed - 1].0;
-            let config = log(shard).config(usize::MAX);
+            let config = log(shard).config_after_entries(usize::MAX);
             let config = config
                 .map(|(index, config)| (log(shard).entries[index as usize].0, config.as_bytes()));
             handles[shard].reset(base, config)
@@ -113,7 +113,7 @@ fn unless_crashed<T>(disk: &SimDisk, outcome: Result<T, Error>) -> Option<T> {
 
 /// Returns whether the recovered store matches the model `states` of both logs, with no more
 /// entries committed than in `at_most`.
-fn is(store: &KvStore, handles: &Handles, states: &Logs, at_most: &Logs) -> bool {
+fn matches_model(store: &KvStore, handles: &Handles, states: &Logs, at_most: &Logs) -> bool {
     let mut expected = vec![Map::new()];
     for shard in SHARDS {
         let found = &handles[&shard];
@@ -124,7 +124,7 @@ fn is(store: &KvStore, handles: &Handles, states: &Logs, at_most: &Logs) -> bool
             return false;
         }
         let entries = found.read(EntryIndex(0)..EntryIndex(u64::MAX), u64::MAX).unwrap();
-        let kept = &log.entries[log.first_kept()..];
+        let kept = &log.entries[log.first_retained_index()..];
         if entries.len() != kept.len() {
             return false;
         }
@@ -142,17 +142,19 @@ fn is(store: &KvStore, handles: &Handles, states: &Logs, at_most: &Logs) -> bool
         // ahead of it.
         let committed = state.committed.map_or(0, |id| id.index.0 as usize + 1);
         let most = at_most.0.get(&shard).map_or(0, |log| log.committed).min(log.entries.len());
-        if committed > most || committed < log.first_kept() {
+        if committed > most || committed < log.first_retained_index() {
             return false;
         }
         let config = state.config.map(|(id, bytes)| (id.index.0, bytes));
-        let known = log.config(committed).map(|(index, text)| (index, text.as_bytes().to_vec()));
+        let known = log
+            .config_after_entries(committed)
+            .map(|(index, text)| (index, text.as_bytes().to_vec()));
         if config != known {
             return false;
         }
         expected = (committed..=most)
             .flat_map(|count| {
-                let values = log.values(count);
+                let values = log.values_after_entries(count);
                 expected.iter().map(move |map| {
                     map.iter().chain(&values).map(|(k, v)| (k.clone(), v.clone())).collect()
                 })
@@ -173,7 +175,7 @@ fn check(image: &SimDisk, states: &[Logs], progress: Progress) {
     let allowed = progress.synced..=progress.begun;
     let found = allowed
         .clone()
-        .find(|steps| is(&store, &handles, &states[*steps], &states[progress.begun]));
+        .find(|steps| matches_model(&store, &handles, &states[*steps], &states[progress.begun]));
     let Some(steps) = found else {
         let state = |shard| handles[&shard].state().unwrap();
         panic!(
@@ -201,7 +203,7 @@ fn check(image: &SimDisk, states: &[Logs], progress: Progress) {
         if let Some(count) = log.committed.checked_sub(1) {
             handles[&shard].apply(EntryIndex(count as u64)).unwrap();
         }
-        expected.extend(log.values(log.committed));
+        expected.extend(log.values_after_entries(log.committed));
     }
     let overtaken = is_overtaken(&states[steps], &states[progress.begun]);
     if !overtaken {
@@ -241,8 +243,9 @@ fn every_crash_leaves_a_prefix_of_what_was_done() {
     let disk = SimDisk::with_seed(1);
     assert_eq!(run(&disk, &states, &steps).begun, steps.len());
     let trace = disk.trace();
-    let changes =
-        |call: &&Call| !matches!(call.kind, CallKind::Read | CallKind::ReadCopy | CallKind::List);
+    let changes = |call: &&DiskCall| {
+        !matches!(call.kind, CallKind::Read | CallKind::ReadCopy | CallKind::List)
+    };
     let mut images = 0u64;
     let mut seen = HashSet::new();
     for call in trace.iter().filter(changes) {
@@ -250,7 +253,7 @@ fn every_crash_leaves_a_prefix_of_what_was_done() {
         disk.crash_at(call.number);
         let progress = run(&disk, &states, &steps);
         assert!(disk.is_crashed());
-        let plans = disk.plans();
+        let plans = disk.crash_plans();
         let tears = |plan: &CrashPlan| matches!(plan, CrashPlan::TearLast(_));
         let every = if is_exhaustive() { 1 } else { 24 };
         let chosen = plans.iter().enumerate().filter(|(n, plan)| !tears(plan) || n % every == 0);
@@ -259,7 +262,8 @@ fn every_crash_leaves_a_prefix_of_what_was_done() {
             images += 1;
             let fingerprint = (observe::fingerprint(&image), progress.synced, progress.begun);
             if seen.insert(fingerprint) {
-                let _context = Context(|| format!("crash at {call:?}, {plan:?}, {progress:?}"));
+                let _context =
+                    PanicContext(|| format!("crash at {call:?}, {plan:?}, {progress:?}"));
                 check(&image, &states, progress);
             }
         }

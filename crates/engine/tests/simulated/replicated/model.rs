@@ -50,7 +50,7 @@ impl Log {
     }
 
     /// Returns the keys and values that result from applying the first `count` entries.
-    pub fn values(&self, count: usize) -> Map {
+    pub fn values_after_entries(&self, count: usize) -> Map {
         let mut map = Map::new();
         for (key, value) in self.entries[..count].iter().flat_map(|(_, effects)| effects) {
             match value {
@@ -62,12 +62,12 @@ impl Log {
     }
 
     /// Returns the newest configuration among the first `count` entries.
-    pub fn config(&self, count: usize) -> Option<(u64, &'static str)> {
+    pub fn config_after_entries(&self, count: usize) -> Option<(u64, &'static str)> {
         self.configs.iter().copied().rfind(|(index, _)| *index < count as u64)
     }
 
     /// Returns the index of the first entry that has not been purged.
-    pub fn first_kept(&self) -> usize {
+    pub fn first_retained_index(&self) -> usize {
         self.purged.map_or(0, |purged| purged.index.0 as usize + 1)
     }
 }
@@ -82,26 +82,26 @@ impl Logs {
             Step::Append(shard, effects) => self.append(*shard, effects.clone()),
             Step::Config(shard, config) => {
                 self.append(*shard, Vec::new());
-                let log = self.of(*shard);
+                let log = self.log_mut(*shard);
                 log.configs.push((log.entries.len() as u64 - 1, config));
                 log.committed = log.entries.len();
             }
-            Step::Vote(shard) => self.of(*shard).term += 1,
+            Step::Vote(shard) => self.log_mut(*shard).term += 1,
             Step::Commit(shard, behind) => {
-                let log = self.of(*shard);
+                let log = self.log_mut(*shard);
                 log.committed = log.committed.max(log.entries.len() - *behind as usize);
             }
             Step::Truncate(shard, count) => {
-                let log = self.of(*shard);
+                let log = self.log_mut(*shard);
                 log.entries.truncate(log.entries.len() - *count as usize);
                 assert!(log.committed <= log.entries.len(), "the workload is a possible one");
             }
             Step::Purge(shard, kept) => {
-                let log = self.of(*shard);
+                let log = self.log_mut(*shard);
                 log.purged = Some(log.entries[log.committed - 1 - *kept as usize].0);
             }
             Step::Reset(shard) => {
-                let log = self.of(*shard);
+                let log = self.log_mut(*shard);
                 log.entries.truncate(log.committed);
                 log.purged = log.last();
             }
@@ -110,12 +110,12 @@ impl Logs {
     }
 
     fn append(&mut self, shard: u16, effects: Effects) {
-        let log = self.of(shard);
+        let log = self.log_mut(shard);
         let index = EntryIndex(log.entries.len() as u64);
         log.entries.push((EntryId { term: Term(log.term), index }, effects));
     }
 
-    pub fn of(&mut self, shard: u16) -> &mut Log {
+    pub fn log_mut(&mut self, shard: u16) -> &mut Log {
         self.0.entry(shard).or_default()
     }
 }

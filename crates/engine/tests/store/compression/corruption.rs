@@ -2,7 +2,7 @@
 
 use aryavarth::disk::sim::{CallKind, CrashPlan, SimDisk};
 use aryavarth::{
-    Compression, CorruptContent, Error, KvStore, Repaired, ScanStatus, verify_directory,
+    Compression, CorruptContent, Error, KvStore, RepairOutcome, ScanStatus, verify_directory,
 };
 
 use super::{KEYS, check, compressed, has_compression_flag, key, open, options, segments, value};
@@ -49,7 +49,7 @@ fn a_crash_at_any_call_of_the_first_compression_loses_nothing() {
     let calls = whole.trace().into_iter();
     for call in calls.filter(|call| call.number > first && call.kind != CallKind::Read) {
         let (disk, _) = run(Some(call.number));
-        for plan in disk.plans() {
+        for plan in disk.crash_plans() {
             let store = open(&disk.crashed_image(plan), Compression::Never);
             for number in 0..16 {
                 let found = store.get(key(number)).unwrap();
@@ -115,7 +115,10 @@ fn a_corrupt_compressed_value_is_detected_and_repaired_in_place() {
     let store = open(&disk, Compression::Always);
     assert_eq!(scrub(&store), [CorruptContent::Key(key.clone().into_bytes())]);
     let error = store.get(&key).unwrap_err();
-    assert_eq!(store.repair_record(&error, key.as_bytes(), &value(78)).unwrap(), Repaired::No);
-    assert_eq!(store.repair_record(&error, key.as_bytes(), &value(77)).unwrap(), Repaired::Yes);
+    assert_eq!(store.repair_record(&error, key.as_bytes(), &value(78)).unwrap(), RepairOutcome::No);
+    assert_eq!(
+        store.repair_record(&error, key.as_bytes(), &value(77)).unwrap(),
+        RepairOutcome::Yes
+    );
     check(&store);
 }

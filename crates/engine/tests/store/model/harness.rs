@@ -14,14 +14,14 @@ use aryavarth::{
 };
 
 use super::operation::{
-    Condition, Expiry, Guess, KEYSPACES, Key, Operation, PREFIXES, Part, Value,
+    BatchOperation, Condition, Expiry, KEYSPACES, Key, Operation, PREFIXES, SwapExpectation, Value,
 };
-use super::reference::Reference;
+use super::reference::ReferenceStore;
 use super::snapshots::Snapshots;
 
 /// The options with which a test run opens its store.
 #[derive(Clone, Copy, Debug)]
-pub struct Setup {
+pub struct StoreSetup {
     pub durability: Durability,
     pub maintenance: Maintenance,
     pub reads: Reads,
@@ -35,45 +35,45 @@ pub struct Setup {
 }
 
 /// The disk that the store runs on, either simulated or a real temporary directory.
-pub enum Machine {
+pub enum TestDisk {
     Simulated(SimDisk),
     Real(tempfile::TempDir),
 }
 
-impl Machine {
+impl TestDisk {
     /// Creates a machine with an empty simulated disk.
-    pub fn simulated(reads: Reads) -> Machine {
+    pub fn simulated(reads: Reads) -> TestDisk {
         let disk = SimDisk::with_seed(7);
-        disk.set_reads(reads);
-        Machine::Simulated(disk)
+        disk.set_read_mode(reads);
+        TestDisk::Simulated(disk)
     }
 
     /// Creates a temporary directory on the real file system.
-    pub fn real() -> Machine {
-        Machine::Real(tempfile::tempdir().expect("there is room for temporary files"))
+    pub fn real() -> TestDisk {
+        TestDisk::Real(tempfile::tempdir().expect("there is room for temporary files"))
     }
 
     fn disk(&self) -> Arc<dyn Disk> {
         match self {
-            Machine::Simulated(disk) => Arc::new(disk.clone()),
-            Machine::Real(_) => Arc::new(OsDisk::new()),
+            TestDisk::Simulated(disk) => Arc::new(disk.clone()),
+            TestDisk::Real(_) => Arc::new(OsDisk::new()),
         }
     }
 
     fn path(&self, name: &str) -> PathBuf {
         match self {
-            Machine::Simulated(_) => Path::new("/simulated").join(name),
-            Machine::Real(directory) => directory.path().join(name),
+            TestDisk::Simulated(_) => Path::new("/simulated").join(name),
+            TestDisk::Real(directory) => directory.path().join(name),
         }
     }
 }
 
 /// The store under test, together with its reference model and its disk.
 pub struct Harness {
-    machine: Machine,
-    setup: Setup,
+    machine: TestDisk,
+    setup: StoreSetup,
     store: KvStore,
-    reference: Reference,
+    reference: ReferenceStore,
     snapshots: Snapshots,
     /// How many directories were used so far.
     directories: u32,
@@ -82,10 +82,10 @@ pub struct Harness {
 
 impl Harness {
     /// Opens an empty store.
-    pub fn open(machine: Machine, setup: Setup) -> Harness {
+    pub fn open(machine: TestDisk, setup: StoreSetup) -> Harness {
         let store = open(&machine, setup, &machine.path("0"));
         let now = machine.disk().wall_clock();
-        let reference = Reference::default();
+        let reference = ReferenceStore::default();
         let snapshots = Snapshots::default();
         Harness { machine, setup, store, reference, snapshots, directories: 1, now }
     }
@@ -93,7 +93,7 @@ impl Harness {
     /// Applies an operation to the store and the model, and asserts that they agree.
     pub fn perform(&mut self, operation: &Operation) {
         self.now = self.store.now();
-        if let Machine::Simulated(disk) = &self.machine
+        if let TestDisk::Simulated(disk) = &self.machine
             && self.setup.memory_budget < u64::MAX
         {
             disk.evict_pages();
@@ -123,7 +123,7 @@ impl Harness {
             Operation::Batch(parts) => {
                 let outcome = self.keyspace().write(&self.batch(parts)).unwrap();
                 self.apply(parts);
-                assert_eq!(outcome, self.reference.newest());
+                assert_eq!(outcome, self.reference.newest_version());
                 self.compare();
             }
             Operation::Submit(parts) => {
@@ -132,15 +132,15 @@ impl Harness {
                 self.keyspace().submit(&self.batch(parts), done);
                 let outcome = receiver.recv().unwrap().unwrap();
                 self.apply(parts);
-                assert_eq!(outcome, self.reference.newest());
+                assert_eq!(outcome, self.reference.newest_version());
                 self.compare();
             }
             Operation::PopFirst => {
-                let first = self.reference.live(self.now).into_iter().next();
+                let first = self.reference.live_entries(self.now).into_iter().next();
                 self.check_popped(self.keyspace().pop_first(), first);
             }
             Operation::PopLast => {
-                let last = self.reference.live(self.now).pop();
+                let last = self.reference.live_entries(self.now).pop();
                 self.check_popped(self.keyspace().pop_last(), last);
             }
             Operation::Get(key) => self.compare_key(*key),
@@ -153,17 +153,17 @@ impl Harness {
             Operation::Checkpoint => self.store.checkpoint().unwrap(),
             Operation::Compact => {
                 self.store.compact().unwrap();
-                let live = self.reference.live(self.now).len() as u64;
+                let live = self.reference.live_entries(self.now).len() as u64;
                 assert_eq!(self.keyspace().len(), live, "compaction notices all that has expired");
                 self.compare();
-                self.snapshots.compare();
+                self.snapshots.assert_unchanged();
             }
             Operation::Backup => self.backup(),
             Operation::TakeSnapshot => {
                 let keyspaces = std::array::from_fn(|number| keyspace(&self.store, number));
                 self.snapshots.take(&self.store, keyspaces, &self.reference, self.now);
             }
-            Operation::ReadSnapshots => self.snapshots.compare(),
+            Operation::ReadSnapshots => self.snapshots.assert_unchanged(),
             Operation::Sync => self.store.sync().unwrap(),
             Operation::Verify => self.verify(),
             Operation::Wait(millis) => self.wait(*millis),
@@ -173,7 +173,7 @@ impl Harness {
             }
             Operation::Clear => {
                 self.keyspace().clear().unwrap();
-                self.reference.clear(self.reference.current());
+                self.reference.clear(self.reference.selected_keyspace());
                 self.compare();
             }
             Operation::RemovePrefix(number) => self.remove_prefix(PREFIXES[*number]),
@@ -189,7 +189,7 @@ impl Harness {
 
     /// Returns the currently selected keyspace.
     fn keyspace(&self) -> Keyspace {
-        keyspace(&self.store, self.reference.current())
+        keyspace(&self.store, self.reference.selected_keyspace())
     }
 
     fn remove_prefix(&mut self, prefix: &str) {
@@ -198,10 +198,13 @@ impl Harness {
             assert!(matches!(removed, Err(Error::WrongKind { .. })), "{removed:?}");
             return;
         }
-        let live = self.reference.live(self.now);
+        let live = self.reference.live_entries(self.now);
         let live = live.iter().filter(|entry| entry.key.starts_with(prefix.as_bytes())).count();
         let removed = removed.unwrap();
-        assert!((live as u64..=self.reference.most_keys()).contains(&removed), "{removed}, {live}");
+        assert!(
+            (live as u64..=self.reference.len_including_expired()).contains(&removed),
+            "{removed}, {live}"
+        );
         // Ask the store for its newest version, because a small range is removed key by key, which
         // uses up versions.
         let newest = self.store.write(&WriteBatch::new()).unwrap();
@@ -222,11 +225,11 @@ impl Harness {
     }
 
     fn exchange_with(&mut self, other: usize) {
-        let current = self.reference.current();
+        let current = self.reference.selected_keyspace();
         // Open both keyspaces to make sure that they exist.
         drop((keyspace(&self.store, current), keyspace(&self.store, other)));
         assert!(self.store.swap_keyspaces(KEYSPACES[current], KEYSPACES[other]).unwrap());
-        self.reference.exchange(current, other);
+        self.reference.swap_keyspaces(current, other);
         self.compare();
     }
 
@@ -235,7 +238,9 @@ impl Harness {
     fn expires_at(&self, expiry: Expiry) -> Option<UnixMillis> {
         match expiry {
             Expiry::Never => None,
-            Expiry::AfterMillis(millis) => Some(UnixMillis(self.now.0 + self.whole(millis))),
+            Expiry::AfterMillis(millis) => {
+                Some(UnixMillis(self.now.0 + self.effective_ttl(millis)))
+            }
             Expiry::AlreadyPast => Some(UnixMillis(1)),
             Expiry::InTheFarFuture => Some(UnixMillis(u64::MAX)),
         }
@@ -243,10 +248,10 @@ impl Harness {
 
     /// Returns the TTL to use for `millis`. The real clock cannot be stopped, so on the real disk
     /// any nonzero TTL becomes one hour.
-    fn whole(&self, millis: u64) -> u64 {
+    fn effective_ttl(&self, millis: u64) -> u64 {
         match self.machine {
-            Machine::Simulated(_) => millis,
-            Machine::Real(_) => millis.min(1) * 3_600_000,
+            TestDisk::Simulated(_) => millis,
+            TestDisk::Real(_) => millis.min(1) * 3_600_000,
         }
     }
 
@@ -255,7 +260,7 @@ impl Harness {
         let (options, expires_at) = match (expiry, &self.machine) {
             // Use a relative TTL only on the simulated clock, where the resulting deadline is
             // predictable.
-            (Expiry::AfterMillis(millis), Machine::Simulated(_)) => {
+            (Expiry::AfterMillis(millis), TestDisk::Simulated(_)) => {
                 (options.expire_in(Duration::from_millis(millis)), self.expires_at(expiry))
             }
             _ => match self.expires_at(expiry) {
@@ -278,18 +283,19 @@ impl Harness {
         assert_eq!(outcome, expected);
     }
 
-    fn swap(&mut self, key: Key, guess: Guess, new: Option<Value>) {
+    fn swap(&mut self, key: Key, guess: SwapExpectation, new: Option<Value>) {
         let bytes = key.bytes();
         let current = self.reference.get(&bytes, self.now).cloned();
         let value = current.as_ref().map_or_else(Vec::new, |entry| entry.value.clone());
-        let version = current.as_ref().map_or(self.reference.newest(), |entry| entry.version);
+        let version =
+            current.as_ref().map_or(self.reference.newest_version(), |entry| entry.version);
         let other = [&value[..], b"?"].concat();
         let (expected, holds) = match guess {
-            Guess::Absent => (Expected::Absent, current.is_none()),
-            Guess::CurrentValue => (Expected::Value(&value), current.is_some()),
-            Guess::OtherValue => (Expected::Value(&other), false),
-            Guess::CurrentVersion => (Expected::Version(version), current.is_some()),
-            Guess::OtherVersion => (Expected::Version(version.next()), false),
+            SwapExpectation::Absent => (Expected::Absent, current.is_none()),
+            SwapExpectation::CurrentValue => (Expected::Value(&value), current.is_some()),
+            SwapExpectation::OtherValue => (Expected::Value(&other), false),
+            SwapExpectation::CurrentVersion => (Expected::Version(version), current.is_some()),
+            SwapExpectation::OtherVersion => (Expected::Version(version.next()), false),
         };
         let new = new.map(Value::bytes);
         let outcome = self.keyspace().compare_and_swap(&bytes, expected, new.as_deref()).unwrap();
@@ -313,40 +319,42 @@ impl Harness {
         self.compare();
     }
 
-    fn batch(&self, parts: &[Part]) -> WriteBatch {
+    fn batch(&self, parts: &[BatchOperation]) -> WriteBatch {
         let mut batch = WriteBatch::new();
         for part in parts {
             match part {
-                Part::Set(key, value, expiry) => match self.expires_at(*expiry) {
+                BatchOperation::Set(key, value, expiry) => match self.expires_at(*expiry) {
                     Some(at) => batch.set_expiring(key.bytes(), value.bytes(), at),
                     None => batch.set(key.bytes(), value.bytes()),
                 },
-                Part::Remove(key) => batch.remove(key.bytes()),
-                Part::InKeyspace(number) => batch.in_keyspace(&keyspace(&self.store, *number)),
+                BatchOperation::Remove(key) => batch.remove(key.bytes()),
+                BatchOperation::InKeyspace(number) => {
+                    batch.in_keyspace(&keyspace(&self.store, *number))
+                }
             };
         }
         batch
     }
 
-    fn apply(&mut self, parts: &[Part]) {
-        let current = self.reference.current();
+    fn apply(&mut self, parts: &[BatchOperation]) {
+        let current = self.reference.selected_keyspace();
         for part in parts {
             match part {
-                Part::Set(key, value, expiry) => {
+                BatchOperation::Set(key, value, expiry) => {
                     let expires_at = self.expires_at(*expiry);
                     self.reference.set(key.bytes(), value.bytes(), expires_at);
                 }
-                Part::Remove(key) => {
+                BatchOperation::Remove(key) => {
                     self.reference.remove(&key.bytes());
                 }
-                Part::InKeyspace(number) => self.reference.select(*number),
+                BatchOperation::InKeyspace(number) => self.reference.select(*number),
             }
         }
         self.reference.select(current);
     }
 
     fn wait(&mut self, millis: u64) {
-        if let Machine::Simulated(disk) = &self.machine {
+        if let TestDisk::Simulated(disk) = &self.machine {
             disk.advance(Duration::from_millis(millis));
             self.now = self.store.now();
             self.compare();
@@ -357,16 +365,16 @@ impl Harness {
 
     fn reopen(&mut self) {
         let directory = self.store.directory().to_owned();
-        self.snapshots.compare();
+        self.snapshots.assert_unchanged();
         self.store.clone().close().unwrap();
-        self.snapshots.end();
+        self.snapshots.assert_closed();
         self.store = open(&self.machine, self.setup, &directory);
         self.compare_all();
     }
 
     /// Simulates killing the process, which preserves everything that it has written.
     fn kill(&mut self) {
-        if let Machine::Simulated(disk) = &self.machine {
+        if let TestDisk::Simulated(disk) = &self.machine {
             let image = disk.crashed_image(CrashPlan::KillProcess);
             return self.continue_on(image);
         }
@@ -390,17 +398,17 @@ impl Harness {
         if self.setup.durability != Durability::Always {
             self.store.sync().unwrap();
         }
-        if let Machine::Simulated(disk) = &self.machine {
+        if let TestDisk::Simulated(disk) = &self.machine {
             let image = disk.crashed_image(CrashPlan::LoseUnsynced);
             self.continue_on(image);
         }
     }
 
     fn continue_on(&mut self, image: SimDisk) {
-        self.snapshots.compare();
+        self.snapshots.assert_unchanged();
         self.snapshots.drop_all();
         let directory = self.store.directory().to_owned();
-        self.machine = Machine::Simulated(image);
+        self.machine = TestDisk::Simulated(image);
         self.store = open(&self.machine, self.setup, &directory);
         // Read the store's clock again, because it may restart ahead of the wall clock after a
         // crash.
@@ -418,8 +426,8 @@ impl Harness {
         self.store.backup(&directory).unwrap();
         self.compare();
         let backup = open(&self.machine, self.setup, &directory);
-        let keyspace = keyspace(&backup, self.reference.current());
-        assert_eq!(contents(&keyspace), self.reference.live(self.now));
+        let keyspace = keyspace(&backup, self.reference.selected_keyspace());
+        assert_eq!(contents(&keyspace), self.reference.live_entries(self.now));
         drop(keyspace);
         // Modifying the backup must not affect the original store.
         backup.set("only in the backup", "1").unwrap();
@@ -440,7 +448,7 @@ impl Harness {
     }
 
     fn compare(&self) {
-        let live = self.reference.live(self.now);
+        let live = self.reference.live_entries(self.now);
         assert_eq!(contents(&self.keyspace()), live);
         if self.keyspace().kind() == Keyspace::ordered() {
             self.compare_order(&live);
@@ -455,7 +463,8 @@ impl Harness {
     fn compare_counts(&self) {
         // Listing the keyspaces counts their keys, which makes the number of stale bytes exact.
         self.store.keyspaces();
-        let keys = self.reference.live(self.now).len() as u64..=self.reference.most_keys();
+        let keys = self.reference.live_entries(self.now).len() as u64
+            ..=self.reference.len_including_expired();
         assert!(
             keys.contains(&self.keyspace().len()),
             "{} is not in {keys:?}",
@@ -481,11 +490,11 @@ impl Harness {
         // Read from a copy, because the open store holds the lock.
         let mut directory = self.store.directory().to_owned();
         let copy = match &self.machine {
-            Machine::Simulated(disk) => {
-                Machine::Simulated(disk.crashed_image(CrashPlan::KillProcess))
+            TestDisk::Simulated(disk) => {
+                TestDisk::Simulated(disk.crashed_image(CrashPlan::KillProcess))
             }
-            Machine::Real(_) => {
-                let copy = Machine::real();
+            TestDisk::Real(_) => {
+                let copy = TestDisk::real();
                 directory = copy.path("copy");
                 copy_directory(self.store.directory(), &directory);
                 copy
@@ -536,7 +545,7 @@ impl Harness {
         let keys = self.keyspace().iter_prefix("even/").map(|entry| entry.unwrap().key);
         let mut keys: Vec<_> = keys.collect();
         keys.sort();
-        let expected = self.reference.live(self.now).into_iter().map(|entry| entry.key);
+        let expected = self.reference.live_entries(self.now).into_iter().map(|entry| entry.key);
         let expected: Vec<_> = expected.filter(|key| key.starts_with(b"even/")).collect();
         assert_eq!(keys, expected);
     }
@@ -544,7 +553,7 @@ impl Harness {
     fn compare_export(&self) {
         let keyspace = self.keyspace();
         let exported = keyspace.export().unwrap().map(|entry| entry.unwrap());
-        assert_eq!(exported.collect::<Vec<_>>(), self.reference.by_version(self.now));
+        assert_eq!(exported.collect::<Vec<_>>(), self.reference.entries_by_version(self.now));
     }
 
     fn verify(&self) {
@@ -570,7 +579,7 @@ fn keyspace(store: &KvStore, number: usize) -> Keyspace {
     }
 }
 
-fn open(machine: &Machine, setup: Setup, directory: &Path) -> KvStore {
+fn open(machine: &TestDisk, setup: StoreSetup, directory: &Path) -> KvStore {
     let options = Options::tiny()
         .durability(setup.durability)
         .maintenance(setup.maintenance)

@@ -59,7 +59,7 @@ pub enum Condition {
 
 /// The state that a compare-and-swap expects the key to have.
 #[derive(Clone, Copy, Debug)]
-pub enum Guess {
+pub enum SwapExpectation {
     Absent,
     CurrentValue,
     OtherValue,
@@ -69,7 +69,7 @@ pub enum Guess {
 
 /// One operation of a batch.
 #[derive(Clone, Debug)]
-pub enum Part {
+pub enum BatchOperation {
     Set(Key, Value, Expiry),
     Remove(Key),
     /// Directs the following operations of the batch to this keyspace.
@@ -82,9 +82,9 @@ pub enum Operation {
     Set(Key, Value),
     SetWith(Key, Value, Condition, Expiry),
     Remove(Key),
-    Swap(Key, Guess, Option<Value>),
-    Batch(Vec<Part>),
-    Submit(Vec<Part>),
+    Swap(Key, SwapExpectation, Option<Value>),
+    Batch(Vec<BatchOperation>),
+    Submit(Vec<BatchOperation>),
     PopFirst,
     PopLast,
     Get(Key),
@@ -143,21 +143,21 @@ fn condition() -> impl Strategy<Value = Condition> {
     prop_oneof![Just(Condition::Always), Just(Condition::IfAbsent), Just(Condition::IfPresent)]
 }
 
-fn guess() -> impl Strategy<Value = Guess> {
+fn guess() -> impl Strategy<Value = SwapExpectation> {
     prop_oneof![
-        Just(Guess::Absent),
-        Just(Guess::CurrentValue),
-        Just(Guess::OtherValue),
-        Just(Guess::CurrentVersion),
-        Just(Guess::OtherVersion),
+        Just(SwapExpectation::Absent),
+        Just(SwapExpectation::CurrentValue),
+        Just(SwapExpectation::OtherValue),
+        Just(SwapExpectation::CurrentVersion),
+        Just(SwapExpectation::OtherVersion),
     ]
 }
 
-fn parts() -> impl Strategy<Value = Vec<Part>> {
+fn parts() -> impl Strategy<Value = Vec<BatchOperation>> {
     let part = prop_oneof![
-        3 => (key(), value(), expiry()).prop_map(|(key, value, expiry)| Part::Set(key, value, expiry)),
-        1 => key().prop_map(Part::Remove),
-        1 => (0..KEYSPACES.len()).prop_map(Part::InKeyspace),
+        3 => (key(), value(), expiry()).prop_map(|(key, value, expiry)| BatchOperation::Set(key, value, expiry)),
+        1 => key().prop_map(BatchOperation::Remove),
+        1 => (0..KEYSPACES.len()).prop_map(BatchOperation::InKeyspace),
     ];
     prop::collection::vec(part, 0..6)
 }

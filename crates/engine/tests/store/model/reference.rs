@@ -8,7 +8,7 @@ use super::operation::KEYSPACES;
 
 /// An in-memory model of a store, which provides the expected result of each operation.
 #[derive(Clone, Debug, Default)]
-pub struct Reference {
+pub struct ReferenceStore {
     /// The newest entry for every key in each keyspace, including expired entries.
     keyspaces: [BTreeMap<Vec<u8>, Entry>; KEYSPACES.len()],
     /// The index of the selected keyspace, on which the methods operate.
@@ -20,9 +20,9 @@ pub struct Reference {
     is_size_unknown: bool,
 }
 
-impl Reference {
+impl ReferenceStore {
     /// Returns the index of the selected keyspace.
-    pub fn current(&self) -> usize {
+    pub fn selected_keyspace(&self) -> usize {
         self.current
     }
 
@@ -49,7 +49,7 @@ impl Reference {
     }
 
     /// Swaps the contents of two keyspaces.
-    pub fn exchange(&mut self, one: usize, other: usize) {
+    pub fn swap_keyspaces(&mut self, one: usize, other: usize) {
         self.keyspaces.swap(one, other);
     }
 
@@ -58,7 +58,7 @@ impl Reference {
     }
 
     /// Returns the version of the newest write.
-    pub fn newest(&self) -> Sequence {
+    pub fn newest_version(&self) -> Sequence {
         Sequence(self.newest)
     }
 
@@ -71,7 +71,7 @@ impl Reference {
     ) -> Sequence {
         self.newest += 1;
         self.is_size_unknown |= expires_at.is_some();
-        let version = self.newest();
+        let version = self.newest_version();
         let entry = Entry { key: key.clone(), value, tag: ValueTag::PLAIN, version, expires_at };
         self.keyspaces[self.current].insert(key, entry);
         version
@@ -81,7 +81,7 @@ impl Reference {
     pub fn remove(&mut self, key: &[u8]) -> Sequence {
         self.newest += 1;
         self.keyspaces[self.current].remove(key);
-        self.newest()
+        self.newest_version()
     }
 
     /// Returns the entry for `key`, unless it has expired by `now`.
@@ -90,19 +90,19 @@ impl Reference {
     }
 
     /// Returns all entries that are live at `now`, sorted by key.
-    pub fn live(&self, now: UnixMillis) -> Vec<Entry> {
+    pub fn live_entries(&self, now: UnixMillis) -> Vec<Entry> {
         self.entries().values().filter(|entry| is_live(entry, now)).cloned().collect()
     }
 
     /// Returns all entries that are live at `now`, in the order in which they were written.
-    pub fn by_version(&self, now: UnixMillis) -> Vec<Entry> {
-        let mut entries = self.live(now);
+    pub fn entries_by_version(&self, now: UnixMillis) -> Vec<Entry> {
+        let mut entries = self.live_entries(now);
         entries.sort_by_key(|entry| entry.version);
         entries
     }
 
     /// Returns the number of keys, including expired ones.
-    pub fn most_keys(&self) -> u64 {
+    pub fn len_including_expired(&self) -> u64 {
         self.entries().len() as u64
     }
 

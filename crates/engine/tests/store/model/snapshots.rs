@@ -4,10 +4,10 @@
 use aryavarth::{Error, Keyspace, KvStore, Snapshot, UnixMillis};
 
 use super::operation::KEYSPACES;
-use super::reference::Reference;
+use super::reference::ReferenceStore;
 
 /// Maximum number of snapshots kept at the same time.
-const MOST: usize = 3;
+const MAX_SNAPSHOTS: usize = 3;
 
 /// The open snapshots, each with its expected contents.
 #[derive(Default)]
@@ -16,7 +16,7 @@ pub struct Snapshots(Vec<Taken>);
 struct Taken {
     snapshot: Snapshot,
     keyspaces: [Keyspace; KEYSPACES.len()],
-    reference: Reference,
+    reference: ReferenceStore,
     now: UnixMillis,
 }
 
@@ -26,24 +26,24 @@ impl Snapshots {
         &mut self,
         store: &KvStore,
         keyspaces: [Keyspace; KEYSPACES.len()],
-        reference: &Reference,
+        reference: &ReferenceStore,
         now: UnixMillis,
     ) {
         let snapshot = store.snapshot().unwrap();
         self.0.push(Taken { snapshot, keyspaces, reference: reference.clone(), now });
-        if self.0.len() > MOST {
+        if self.0.len() > MAX_SNAPSHOTS {
             // Drop a snapshot from the middle, so that the remaining ones span a long period.
-            self.0.remove(MOST / 2);
+            self.0.remove(MAX_SNAPSHOTS / 2);
         }
     }
 
     /// Asserts that every snapshot still has its expected contents.
-    pub fn compare(&self) {
+    pub fn assert_unchanged(&self) {
         self.0.iter().for_each(Taken::compare);
     }
 
     /// Asserts that every snapshot reports that the store is closed, and drops them.
-    pub fn end(&mut self) {
+    pub fn assert_closed(&mut self) {
         for Taken { snapshot, keyspaces: [first, ..], .. } in self.0.drain(..) {
             assert!(matches!(snapshot.get(&first, "even/2"), Err(Error::Closed)));
             assert!(matches!(snapshot.iter(&first).next(), Some(Err(Error::Closed))));
@@ -61,7 +61,7 @@ impl Taken {
         let mut reference = self.reference.clone();
         for (number, keyspace) in self.keyspaces.iter().enumerate() {
             reference.select(number);
-            let live = reference.live(self.now);
+            let live = reference.live_entries(self.now);
             let entries = self.snapshot.iter(keyspace).map(Result::unwrap);
             let mut entries: Vec<_> = entries.collect();
             if keyspace.kind() == Keyspace::hashed() {
@@ -71,7 +71,7 @@ impl Taken {
                 assert!(range.eq(live.iter().rev().cloned()));
             }
             assert_eq!(entries, live);
-            let keys = live.len() as u64..=reference.most_keys();
+            let keys = live.len() as u64..=reference.len_including_expired();
             assert!(keys.contains(&self.snapshot.len(keyspace).unwrap()));
             for entry in &live {
                 let found = self.snapshot.get_entry(keyspace, &entry.key).unwrap();

@@ -245,7 +245,7 @@ fn a_view_lists_the_records_of_a_range() {
 
 /// While money is transferred between accounts, every scan of all accounts must see the same total.
 #[test]
-fn a_stretch_is_read_at_one_moment() {
+fn a_short_range_is_read_atomically() {
     const ACCOUNTS: usize = 12;
     let options = Options::tiny().durability(Durability::Os).disk(Arc::new(SimDisk::new()));
     let store = KvStore::open_with("/store", options).unwrap();

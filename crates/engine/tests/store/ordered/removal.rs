@@ -93,7 +93,7 @@ fn a_transaction_removes_a_range() {
 /// Each write in flight during a range removal must be ordered before or after it, in the same way
 /// in memory and on disk.
 #[test]
-fn a_removal_has_one_moment_among_other_writes() {
+fn a_range_removal_is_atomic_with_concurrent_writes() {
     let disk = SimDisk::new();
     let store = open(&disk);
     let events = ordered(&store);

@@ -160,7 +160,7 @@ fn a_lease_that_expires_during_a_turn_is_a_conflict() -> Result<()> {
 }
 
 #[test]
-fn a_transaction_that_waits_for_the_writer_in_its_way_ends() {
+fn a_transaction_that_waits_for_a_conflicting_writer_gives_up() {
     let store = simulated(&SimDisk::new());
     let mut runs = 0;
     let endless = store.transaction(|tx| {
@@ -236,7 +236,7 @@ fn an_update_writes_before_the_writers_that_have_waited_for_its_turn() {
 }
 
 #[test]
-fn an_update_that_waits_for_the_writer_in_its_way_ends() {
+fn an_update_that_waits_for_a_conflicting_writer_gives_up() {
     let store = simulated(&SimDisk::new());
     let mut runs = 0;
     let endless = store.update("a", |_| {

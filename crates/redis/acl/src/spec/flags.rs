@@ -68,7 +68,7 @@ macro_rules! named_bits {
             const fn word(text: &[u8], start: usize, end: usize) -> $name {
                 let mut index = 0;
                 while index < Self::NAMES.len() {
-                    if super::same(text, start, end, Self::NAMES[index].0.as_bytes()) {
+                    if super::range_equals(text, start, end, Self::NAMES[index].0.as_bytes()) {
                         return Self::NAMES[index].1;
                     }
                     index += 1;
@@ -80,7 +80,7 @@ macro_rules! named_bits {
 }
 
 /// Returns whether `text[start..end]` equals `word`.
-pub const fn same(text: &[u8], start: usize, end: usize, word: &[u8]) -> bool {
+pub const fn range_equals(text: &[u8], start: usize, end: usize, word: &[u8]) -> bool {
     if end - start != word.len() {
         return false;
     }

@@ -12,14 +12,14 @@ use std::fmt;
 use aryavarth_resp::{Args, Arguments};
 use aryavarth_types::integer;
 
-use super::Spec;
+use super::CommandSpec;
 use super::flags::{Flags, KeyFlags};
 
 /// A Redis key specification, which locates one group of keys among a command's arguments.
 #[derive(Clone, Copy, Debug)]
 pub struct KeySpec {
     /// The argument at which the search for keys starts.
-    pub begin: Begin,
+    pub begin: BeginSearch,
     /// How to find the keys, relative to the starting argument.
     pub find: FindKeys,
     /// How the command accesses these keys.
@@ -31,7 +31,7 @@ pub type FindKey = fn(&dyn Arguments) -> Option<usize>;
 
 /// The argument at which a key specification begins.
 #[derive(Clone, Copy, Debug)]
-pub enum Begin {
+pub enum BeginSearch {
     /// Starts at a fixed argument index, where the command name is index 0.
     Index(u8),
     /// Starts at the argument that follows a keyword.
@@ -48,14 +48,14 @@ pub enum Begin {
     Unknown(FindKey),
 }
 
-impl Begin {
+impl BeginSearch {
     /// Returns the index of the starting argument, which may be out of range, or `None` if the
     /// keyword is absent.
     #[inline(always)]
     fn number<A: Arguments + ?Sized>(self, arguments: &A) -> Option<usize> {
         match self {
-            Begin::Index(index) => Some(usize::from(index)),
-            Begin::After { find, .. } | Begin::Unknown(find) => find(&arguments),
+            BeginSearch::Index(index) => Some(usize::from(index)),
+            BeginSearch::After { find, .. } | BeginSearch::Unknown(find) => find(&arguments),
         }
     }
 }
@@ -96,7 +96,7 @@ impl KeySpecs {
     /// The empty list, for commands without keys.
     pub const NONE: KeySpecs = {
         let unused = KeySpec {
-            begin: Begin::Index(0),
+            begin: BeginSearch::Index(0),
             find: FindKeys::Range { last: 0, step: 1, limit: 0 },
             flags: KeyFlags::NONE,
         };
@@ -166,7 +166,7 @@ impl fmt::Display for KeysError {
 
 impl std::error::Error for KeysError {}
 
-impl Spec {
+impl CommandSpec {
     /// Returns the indexes of the arguments that are keys or shard channels, without allocating.
     /// For a malformed request, it yields only the keys that can be identified with certainty.
     #[inline]
@@ -191,7 +191,7 @@ impl Spec {
         })
     }
 
-    /// Like [`keys`](Spec::keys), but returns the keys themselves instead of their indexes.
+    /// Like [`keys`](CommandSpec::keys), but returns the keys themselves instead of their indexes.
     #[inline]
     pub fn key_names<'a, 'r>(&'a self, args: &'a Args<'r>) -> impl Iterator<Item = &'r [u8]> {
         self.keys(args).filter_map(|key| args.get(key))
@@ -205,7 +205,7 @@ impl Spec {
     /// Returns whether the command may access keys that are not among its arguments, as `SORT` does
     /// with `BY`.
     pub fn may_use_undeclared_keys(&self) -> bool {
-        let is_unknown = |spec: &KeySpec| matches!(spec.begin, Begin::Unknown(_));
+        let is_unknown = |spec: &KeySpec| matches!(spec.begin, BeginSearch::Unknown(_));
         self.writes_all_keys() || self.key_specs.as_slice().iter().any(is_unknown)
     }
 
@@ -219,7 +219,7 @@ impl Spec {
     pub fn key_range(&self) -> KeyRange {
         let mut whole = KeyRange::default();
         for spec in self.key_specs.as_slice() {
-            let Begin::Index(begin) = spec.begin else { continue };
+            let BeginSearch::Index(begin) = spec.begin else { continue };
             let FindKeys::Range { last, step, .. } = spec.find else { continue };
             let begin = i64::from(begin);
             let last = i64::from(last);
@@ -237,14 +237,14 @@ impl Spec {
 /// container command, pass the subcommand's spec, although `arguments` still starts with the
 /// container's name.
 pub fn key_positions<A: Arguments + ?Sized>(
-    command: &Spec,
+    command: &CommandSpec,
     arguments: &A,
 ) -> Result<Vec<KeyPosition>, KeysError> {
     let mut specs = command.key_specs.as_slice().iter();
     if specs.all(|spec| spec.flags.contains(KeyFlags::NOT_KEY)) {
         return Err(KeysError::NoKeys);
     }
-    if !command.accepts(arguments.count()) {
+    if !command.accepts_arg_count(arguments.count()) {
         return Err(KeysError::Arity);
     }
     let positions: Vec<_> = command.accessed_keys(arguments).collect();
@@ -323,6 +323,6 @@ fn counted<A: Arguments + ?Sized>(arguments: &A, index: usize) -> usize {
 }
 
 /// Returns whether any argument from index `from` onwards equals `word`, ignoring case.
-pub fn any(arguments: &dyn Arguments, from: usize, word: &[u8]) -> bool {
+pub fn contains_keyword(arguments: &dyn Arguments, from: usize, word: &[u8]) -> bool {
     (from..arguments.count()).any(|index| arguments.argument(index).eq_ignore_ascii_case(word))
 }

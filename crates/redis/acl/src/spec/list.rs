@@ -5,15 +5,15 @@ use std::fmt;
 
 use aryavarth_resp::Args;
 
-use super::Spec;
+use super::CommandSpec;
 use super::flags::Categories;
 
 /// The specs of all commands, each directly followed by those of its subcommands.
 #[derive(Clone, Copy)]
-pub struct CommandList(&'static [&'static Spec]);
+pub struct CommandList(&'static [&'static CommandSpec]);
 
 impl CommandList {
-    pub const fn new(all: &'static [&'static Spec]) -> CommandList {
+    pub const fn new(all: &'static [&'static CommandSpec]) -> CommandList {
         CommandList(all)
     }
 
@@ -23,25 +23,29 @@ impl CommandList {
     }
 
     /// Returns the command with the given [index](super::CommandId::index).
-    pub fn get(self, index: usize) -> Option<&'static Spec> {
+    pub fn get(self, index: usize) -> Option<&'static CommandSpec> {
         self.0.get(index).copied()
     }
 
     /// Looks up a command by its full name, such as `get` or `config|get`, ignoring case.
-    pub fn find(self, full_name: &[u8]) -> Option<&'static Spec> {
+    pub fn find(self, full_name: &[u8]) -> Option<&'static CommandSpec> {
         let mut all = self.0.iter().copied();
         all.find(|spec| spec.full_name.as_bytes().eq_ignore_ascii_case(full_name))
     }
 
     /// Returns the command or subcommand that a request invokes, looking it up by its original
     /// name.
-    pub fn of_request(self, args: Args<'_>) -> Option<&'static Spec> {
+    pub fn find_for_request(self, args: Args<'_>) -> Option<&'static CommandSpec> {
         let command = self.find(args.get(0)?)?;
-        Some(self.subcommands(command).find(|sub| args.is(1, sub.name)).unwrap_or(command))
+        Some(
+            self.subcommands(command)
+                .find(|sub| args.matches_keyword(1, sub.name))
+                .unwrap_or(command),
+        )
     }
 
     /// Returns the subcommands of `spec`.
-    pub fn subcommands(self, spec: &Spec) -> impl Iterator<Item = &'static Spec> {
+    pub fn subcommands(self, spec: &CommandSpec) -> impl Iterator<Item = &'static CommandSpec> {
         let following = self.0.iter().copied().skip(spec.id.index() + 1);
         let is_container = !spec.is_subcommand();
         following.take_while(move |next| is_container && next.is_subcommand())
@@ -53,7 +57,7 @@ impl CommandList {
     }
 
     /// Returns the commands and subcommands in `category`.
-    pub fn in_category(self, category: Categories) -> impl Iterator<Item = &'static Spec> {
+    pub fn in_category(self, category: Categories) -> impl Iterator<Item = &'static CommandSpec> {
         self.0.iter().copied().filter(move |spec| spec.categories.contains(category))
     }
 }

@@ -21,8 +21,8 @@ mod properties;
 mod special;
 
 pub use self::properties::{Properties, RunsOn};
-pub use self::special::Special;
-use aryavarth::Claim;
+pub use self::special::SpecialCommand;
+use aryavarth::SpaceClaim;
 use aryavarth_resp::{Args, Arguments};
 pub use id::CommandId;
 pub use list::CommandList;
@@ -32,14 +32,14 @@ use self::flags::{Categories, Flags, KeyFlags};
 use self::keys::KeySpecs;
 
 /// Computes how a command accesses its key, for commands where that depends on the options.
-pub type KeyFlagsOf = fn(&dyn Arguments) -> KeyFlags;
+pub type KeyFlagsFn = fn(&dyn Arguments) -> KeyFlags;
 
 /// The metadata of a command or subcommand, which is everything except its handler.
 #[derive(Clone, Copy, Debug)]
-pub struct Spec {
+pub struct CommandSpec {
     /// The command's id, assigned by the registry.
     pub id: CommandId,
-    pub special: Special,
+    pub special: SpecialCommand,
     pub properties: Properties,
     pub runs_on: RunsOn,
     /// Decides whether a request may take long, if that depends on its arguments.
@@ -93,13 +93,13 @@ pub struct Spec {
     /// message.
     pub subscribes: bool,
     /// Which arguments are channels that a user must have permission for.
-    pub channels: Channels,
-    pub key_flags: Option<KeyFlagsOf>,
+    pub channels: ChannelArguments,
+    pub key_flags: Option<KeyFlagsFn>,
 }
 
 /// Specifies which arguments of a command are channels, for permission checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Channels {
+pub enum ChannelArguments {
     None,
     /// Only the first argument is a channel.
     First,
@@ -109,13 +109,13 @@ pub enum Channels {
     Patterns,
 }
 
-impl Channels {
+impl ChannelArguments {
     /// Returns the indexes of the channel arguments in a request with `count` arguments.
     pub fn positions(self, count: usize) -> std::ops::Range<usize> {
         match self {
-            Channels::None => 0..0,
-            Channels::First => 1..count.min(2),
-            Channels::All | Channels::Patterns => 1..count,
+            ChannelArguments::None => 0..0,
+            ChannelArguments::First => 1..count.min(2),
+            ChannelArguments::All | ChannelArguments::Patterns => 1..count,
         }
     }
 }
@@ -137,13 +137,13 @@ pub struct Docs {
     pub arguments: &'static [Argument],
 }
 
-impl Spec {
+impl CommandSpec {
     /// Creates a spec with no arguments, keys, flags or documentation. A subcommand's name must
     /// include its container, as in `config|get`.
-    pub const fn new(full_name: &'static str) -> Spec {
-        Spec {
+    pub const fn new(full_name: &'static str) -> CommandSpec {
+        CommandSpec {
             id: CommandId::UNKNOWN,
-            special: Special::None,
+            special: SpecialCommand::None,
             properties: Properties::NONE,
             runs_on: RunsOn::LeaderByDefault,
             may_take_long_if: None,
@@ -173,13 +173,13 @@ impl Spec {
             element: None,
             leaves_keys_unused: false,
             subscribes: false,
-            channels: Channels::None,
+            channels: ChannelArguments::None,
             key_flags: None,
         }
     }
 
     /// Returns whether `count` arguments, including the command name, satisfy the arity.
-    pub const fn accepts(&self, count: usize) -> bool {
+    pub const fn accepts_arg_count(&self, count: usize) -> bool {
         let wanted = self.arity.unsigned_abs() as usize;
         if self.arity < 0 { count >= wanted } else { count == wanted }
     }
@@ -196,7 +196,7 @@ impl Spec {
     }
 
     /// Returns whether the command runs a script that may write.
-    pub const fn runs_script(&self) -> bool {
+    pub const fn runs_writing_script(&self) -> bool {
         self.is_script() && !self.flags.contains(Flags::READONLY)
     }
 
@@ -207,19 +207,19 @@ impl Spec {
 
     /// Returns whether the command may modify data.
     pub const fn may_write(&self) -> bool {
-        self.flags.contains(Flags::WRITE) || self.runs_script()
+        self.flags.contains(Flags::WRITE) || self.runs_writing_script()
     }
 
     /// Returns how much of the reserved disk space the command may use when the disk is full. Any
     /// command that Redis allows above `maxmemory` may use some of it.
     #[inline]
-    pub const fn claim(&self) -> Claim {
+    pub const fn disk_reserve_claim(&self) -> SpaceClaim {
         if self.flags.contains(Flags::DENYOOM) {
-            Claim::Growth
+            SpaceClaim::Growth
         } else if self.only_removes {
-            Claim::Remove
+            SpaceClaim::Remove
         } else {
-            Claim::Update
+            SpaceClaim::Update
         }
     }
 
@@ -238,7 +238,7 @@ impl Spec {
     pub fn needs_lock(&self) -> bool {
         self.may_write()
             || self.waits_for_keys()
-            || matches!(self.special, Special::Exec | Special::Watch)
+            || matches!(self.special, SpecialCommand::Exec | SpecialCommand::Watch)
     }
 
     /// Returns whether the command changes the client's session, and must therefore run on the node

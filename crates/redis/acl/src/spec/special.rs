@@ -4,7 +4,7 @@
 ///
 /// A rule that may apply to further commands belongs in [`Properties`](super::Properties) instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Special {
+pub enum SpecialCommand {
     /// A command that needs no special handling.
     None,
     Auth,

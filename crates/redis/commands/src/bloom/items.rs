@@ -13,7 +13,7 @@ pub(super) fn add(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let outcomes = insert_all(cx, &args[1], Some(Parameters::default()), args.from(2))?;
+    let outcomes = insert_all(cx, &args[1], Some(Parameters::default()), args.starting_at(2))?;
     reply.boolean(is_new(outcomes[0]).map_err(CommandError::text)?);
     Ok(())
 }
@@ -24,7 +24,8 @@ pub(super) fn madd(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    insert_all(cx, &args[1], Some(Parameters::default()), args.from(2)).map(|it| show(it, reply))
+    insert_all(cx, &args[1], Some(Parameters::default()), args.starting_at(2))
+        .map(|it| show(it, reply))
 }
 
 /// `BF.INSERT key [CAPACITY n] [ERROR rate] [EXPANSION n] [NOCREATE] [NONSCALING] ITEMS item [item …]`
@@ -43,7 +44,7 @@ pub(super) fn exists(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    find_all(cx, &args[1], args.from(2)).map(|found| reply.boolean(found[0]))
+    find_all(cx, &args[1], args.starting_at(2)).map(|found| reply.boolean(found[0]))
 }
 
 /// `BF.MEXISTS key item [item …]`
@@ -52,7 +53,7 @@ pub(super) fn mexists(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let found = find_all(cx, &args[1], args.from(2))?;
+    let found = find_all(cx, &args[1], args.starting_at(2))?;
     reply.array(found.len());
     found.into_iter().for_each(|it| reply.boolean(it));
     Ok(())
@@ -99,7 +100,7 @@ fn insert_all(
     }
     if outcomes.contains(&Insertion::Added) {
         let added = items.iter().zip(&outcomes).filter(|(_, it)| **it == Insertion::Added);
-        value.save_as(&filter, "bf.add", || {
+        value.save_with_description(&filter, "bf.add", || {
             vec![added.fold(addition(key, created), |command, (item, _)| command.arg(item))]
         })?;
     }
@@ -110,9 +111,9 @@ fn insert_all(
 /// are all spelled out, because a Redis replica may have different defaults.
 fn addition(key: &[u8], created: Option<Parameters>) -> Command {
     let Some(it) = created else { return cmd("BF.MADD").arg(key) };
-    let insert = cmd("BF.INSERT").arg(key).arg("CAPACITY").number(it.capacity);
+    let insert = cmd("BF.INSERT").arg(key).arg("CAPACITY").number_arg(it.capacity);
     let insert = insert.arg("ERROR").arg(format!("{:?}", it.error_rate));
-    let insert = insert.arg("EXPANSION").number(it.expansion.into());
+    let insert = insert.arg("EXPANSION").number_arg(it.expansion.into());
     if it.may_grow { insert.arg("ITEMS") } else { insert.arg("NONSCALING").arg("ITEMS") }
 }
 

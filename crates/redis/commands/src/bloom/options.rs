@@ -33,7 +33,7 @@ pub(super) fn of_reserve(args: Args<'_>) -> Result<Parameters, CommandError> {
 }
 
 fn reservation(args: Args<'_>) -> Result<Parameters, &'static str> {
-    let place_of = |name| (4..args.len()).find(|at| args.is(*at, name));
+    let place_of = |name| (4..args.len()).find(|at| args.matches_keyword(*at, name));
     let mut parameters = Parameters {
         error_rate: error_rate(score::parse(&args[2]).ok_or("ERR bad error rate")?)
             .ok_or("ERR error rate must be in the range (0.000000, 1.000000)")?,
@@ -66,7 +66,7 @@ pub(super) fn of_insert(args: Args<'_>) -> Result<(Option<Parameters>, Args<'_>)
         let bad = CommandError::text;
         match word[..word.len().min(3)].to_ascii_uppercase()[..] {
             [b'I', ..] if at + 1 == args.len() => break,
-            [b'I', ..] => return Ok((may_create.then_some(parameters), args.from(at + 1))),
+            [b'I', ..] => return Ok((may_create.then_some(parameters), args.starting_at(at + 1))),
             [b'C', ..] => {
                 parameters.capacity =
                     parse_i64(value()?).and_then(capacity).ok_or(bad("Bad capacity"))?

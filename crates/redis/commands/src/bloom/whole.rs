@@ -8,7 +8,7 @@ use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Protocol, Reply, cmd};
 use aryavarth_types::bloom::Bloom;
 use aryavarth_types::integer::parse_i64;
-use aryavarth_types::module::{Body, DataType};
+use aryavarth_types::module::{DataType, ModuleBody};
 
 use super::{NOT_FOUND, TOO_LARGE, options};
 
@@ -28,11 +28,11 @@ pub(super) fn reserve(
     let (None, value) = cx.value::<Bloom>(key)? else {
         return Err(CommandError::text("ERR item exists"));
     };
-    value.save_as(&Bloom::new(it).ok_or(TOO_LARGE)?, "bf.reserve", || {
+    value.save_with_description(&Bloom::new(it).ok_or(TOO_LARGE)?, "bf.reserve", || {
         let reserve =
-            cmd("BF.RESERVE").arg(key).arg(format!("{:?}", it.error_rate)).number(it.capacity);
+            cmd("BF.RESERVE").arg(key).arg(format!("{:?}", it.error_rate)).number_arg(it.capacity);
         match it.may_grow || it.expansion == 0 {
-            true => vec![reserve.arg("EXPANSION").number(it.expansion.into())],
+            true => vec![reserve.arg("EXPANSION").number_arg(it.expansion.into())],
             false => vec![reserve.arg("NONSCALING")],
         }
     })?;
@@ -68,7 +68,7 @@ pub(super) fn info(
         ("ITEMS", "Number of items inserted", Some(filter.items().cast_signed())),
         ("EXPANSION", "Expansion rate", filter.expansion().map(i64::from)),
     ];
-    figures.retain(|(option, ..)| args.len() == 2 || args.is(2, option));
+    figures.retain(|(option, ..)| args.len() == 2 || args.matches_keyword(2, option));
     match figures[..] {
         [] => return Err(CommandError::text("Invalid information value")),
         [(.., number)] if reply.protocol() == Protocol::Two => {
@@ -126,11 +126,15 @@ pub(super) fn loadchunk(
         (Some(filter), mut value) => {
             let at = start_of_piece(&filter, cursor, piece.len())?;
             value.write(at, piece)?;
-            value.save_as(&filter, EVENT, || vec![Bloom::fill_command(key, at, piece)])?;
+            value.save_with_description(&filter, EVENT, || {
+                vec![Bloom::fill_command(key, at, piece)]
+            })?;
         }
         (None, value) if cursor == 1 => {
             let filter = Bloom::decode(piece).ok_or(BAD_DATA)?;
-            value.save_as(&filter, EVENT, || vec![Bloom::create_command(key, piece)])?;
+            value.save_with_description(&filter, EVENT, || {
+                vec![Bloom::create_command(key, piece)]
+            })?;
         }
         (None, _) => return Err(NOT_FOUND),
     }

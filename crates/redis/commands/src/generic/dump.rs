@@ -4,9 +4,9 @@ use aryavarth::UnixMillis;
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
-use aryavarth_keyspace::handles::key::IfTaken;
+use aryavarth_keyspace::handles::key::OnExistingKey;
 use aryavarth_resp::{Args, Reply};
-use aryavarth_types::time_to_live::{self, Base};
+use aryavarth_types::time_to_live::{self, ExpiryBase};
 
 use crate::definition::Command;
 
@@ -45,13 +45,13 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 /// `DUMP key`
 fn dump(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.key(&args[1]).show_dump(reply)
+    cx.key(&args[1]).reply_with_dump(reply)
 }
 
 /// The parsed options of `RESTORE`.
 struct Options {
-    if_taken: IfTaken,
-    base: Base,
+    if_taken: OnExistingKey,
+    base: ExpiryBase,
 }
 
 /// `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]`
@@ -60,29 +60,30 @@ struct Options {
 fn restore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let options = parse(args)?;
     cx.key(&args[1]).restore(&args[3], options.if_taken, |now| {
-        let deadline = time_to_live::of_restored(parse_integer(&args[2])?, options.base, now);
-        Ok(deadline.map_err(CommandError::because)?.map(|at| UnixMillis(at.unsigned_abs())))
+        let deadline =
+            time_to_live::deadline_for_restore(parse_integer(&args[2])?, options.base, now);
+        Ok(deadline.map_err(CommandError::from_reason)?.map(|at| UnixMillis(at.unsigned_abs())))
     })?;
     reply.ok();
     Ok(())
 }
 
 fn parse(args: Args<'_>) -> Result<Options, CommandError> {
-    let mut options = Options { if_taken: IfTaken::Keep, base: Base::Now };
+    let mut options = Options { if_taken: OnExistingKey::Keep, base: ExpiryBase::Now };
     let mut idle = None;
     let mut frequency = None;
     let mut number = 4;
     while number < args.len() {
         let has_value = number + 1 < args.len();
-        if args.is(number, "REPLACE") {
-            options.if_taken = IfTaken::Replace;
-        } else if args.is(number, "ABSTTL") {
-            options.base = Base::Epoch;
-        } else if args.is(number, "IDLETIME") && has_value && frequency.is_none() {
+        if args.matches_keyword(number, "REPLACE") {
+            options.if_taken = OnExistingKey::Replace;
+        } else if args.matches_keyword(number, "ABSTTL") {
+            options.base = ExpiryBase::Epoch;
+        } else if args.matches_keyword(number, "IDLETIME") && has_value && frequency.is_none() {
             number += 1;
             idle =
                 Some(within(&args[number], i64::MAX, "ERR Invalid IDLETIME value, must be >= 0")?);
-        } else if args.is(number, "FREQ") && has_value && idle.is_none() {
+        } else if args.matches_keyword(number, "FREQ") && has_value && idle.is_none() {
             number += 1;
             let text = "ERR Invalid FREQ value, must be >= 0 and <= 255";
             frequency = Some(within(&args[number], 255, text)?);

@@ -9,7 +9,9 @@ use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
-use aryavarth_types::time_to_live::{self, Base, Condition, Expiry, Now, Unit};
+use aryavarth_types::time_to_live::{
+    self, CurrentTime, ExpireCondition, Expiry, ExpiryBase, ExpiryUnit,
+};
 
 use crate::definition::{Command, Handler};
 
@@ -60,7 +62,7 @@ const fn setting_expiry(name: &'static str, run: Handler) -> Command {
 
 const fn reading_expiry(name: &'static str, run: Handler) -> Command {
     Command::new(name, run)
-        .unused()
+        .no_touch()
         .arity(2)
         .flags("readonly fast")
         .key(1, "RO access")
@@ -71,39 +73,39 @@ const CONDITION: Argument = arg::EXPIRY_CONDITION.since("7.0.0");
 
 /// `EXPIRE key seconds [NX|XX|GT|LT …]`
 fn expire(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    set_expiry(cx, args, Unit::Seconds, Base::Now, reply)
+    set_expiry(cx, args, ExpiryUnit::Seconds, ExpiryBase::Now, reply)
 }
 
 /// `PEXPIRE key milliseconds [NX|XX|GT|LT …]`
 fn pexpire(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    set_expiry(cx, args, Unit::Milliseconds, Base::Now, reply)
+    set_expiry(cx, args, ExpiryUnit::Milliseconds, ExpiryBase::Now, reply)
 }
 
 /// `EXPIREAT key unix-time-seconds [NX|XX|GT|LT …]`
 fn expireat(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    set_expiry(cx, args, Unit::Seconds, Base::Epoch, reply)
+    set_expiry(cx, args, ExpiryUnit::Seconds, ExpiryBase::Epoch, reply)
 }
 
 /// `PEXPIREAT key unix-time-milliseconds [NX|XX|GT|LT …]`
 fn pexpireat(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    set_expiry(cx, args, Unit::Milliseconds, Base::Epoch, reply)
+    set_expiry(cx, args, ExpiryUnit::Milliseconds, ExpiryBase::Epoch, reply)
 }
 
 fn set_expiry(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
-    unit: Unit,
-    base: Base,
+    unit: ExpiryUnit,
+    base: ExpiryBase,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let options: Vec<&[u8]> = args.iter().skip(3).collect();
-    let condition = Condition::parse(&options).map_err(CommandError::because)?;
+    let condition = ExpireCondition::parse(&options).map_err(CommandError::from_reason)?;
     let amount = parse_integer(&args[2])?;
     let deadline = Expiry { amount, unit, base }
-        .of_a_key(cx.beginning())
+        .deadline_for_expire(cx.ttl_base_time())
         .ok_or(CommandError::InvalidExpiry(cx.spec.full_name))?;
     let changed = match cx.expiry(&args[1])? {
-        Some(current) if condition.holds(deadline, current.map(|at| at.0 as i64)) => {
+        Some(current) if condition.allows_update(deadline, current.map(|at| at.0 as i64)) => {
             set_deadline(cx, &args[1], deadline)?
         }
         _ => false,
@@ -126,22 +128,28 @@ fn set_deadline(cx: &mut Context<'_, '_>, key: &[u8], deadline: i64) -> Result<b
 
 /// `TTL key`
 fn ttl(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    show_expiry(cx, args, reply, |at, now| time_to_live::remaining(at, now, Unit::Seconds))
+    show_expiry(cx, args, reply, |at, now| time_to_live::remaining(at, now, ExpiryUnit::Seconds))
 }
 
 /// `PTTL key`
 fn pttl(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    show_expiry(cx, args, reply, |at, now| time_to_live::remaining(at, now, Unit::Milliseconds))
+    show_expiry(cx, args, reply, |at, now| {
+        time_to_live::remaining(at, now, ExpiryUnit::Milliseconds)
+    })
 }
 
 /// `EXPIRETIME key`
 fn expiretime(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    show_expiry(cx, args, reply, |at, now| time_to_live::time_of_day(at, now, Unit::Seconds))
+    show_expiry(cx, args, reply, |at, now| {
+        time_to_live::deadline_to_unix_time(at, now, ExpiryUnit::Seconds)
+    })
 }
 
 /// `PEXPIRETIME key`
 fn pexpiretime(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    show_expiry(cx, args, reply, |at, now| time_to_live::time_of_day(at, now, Unit::Milliseconds))
+    show_expiry(cx, args, reply, |at, now| {
+        time_to_live::deadline_to_unix_time(at, now, ExpiryUnit::Milliseconds)
+    })
 }
 
 /// Replies with a key's deadline as converted by `show`, with -1 if it never expires, or with -2 if
@@ -150,9 +158,9 @@ fn show_expiry(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
-    show: fn(i64, Now) -> i64,
+    show: fn(i64, CurrentTime) -> i64,
 ) -> CommandResult {
-    let now = cx.beginning();
+    let now = cx.ttl_base_time();
     let left = match cx.expiry(&args[1])? {
         None => -2,
         Some(None) => -1,

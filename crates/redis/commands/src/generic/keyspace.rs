@@ -1,6 +1,6 @@
 //! `DEL`, `UNLINK`, `EXISTS` and `TYPE`, which remove keys or report their existence and type.
 
-use aryavarth_acl::spec::{Special, arg};
+use aryavarth_acl::spec::{SpecialCommand, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::CommandResult;
 use aryavarth_keyspace::handles::distinct_keys::DistinctKeys;
@@ -11,7 +11,7 @@ use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("del", del)
-        .special(Special::Delete)
+        .special(SpecialCommand::Delete)
         .only_removes()
         .arity(-2)
         .flags("write")
@@ -24,7 +24,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEYS]),
     Command::new("unlink", del)
-        .special(Special::Delete)
+        .special(SpecialCommand::Delete)
         .only_removes()
         .arity(-2)
         .flags("write fast")
@@ -37,7 +37,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEYS]),
     Command::new("exists", exists)
-        .unused()
+        .no_touch()
         .arity(-2)
         .flags("readonly fast")
         .keys_in(1, -1, 1, "RO")
@@ -45,7 +45,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .docs("Counts how many of the named keys exist", "1.0.0", "O(N) for N keys")
         .arguments(&[arg::KEYS]),
     Command::new("type", kind)
-        .unused()
+        .no_touch()
         .arity(2)
         .flags("readonly fast")
         .key(1, "RO")
@@ -59,7 +59,7 @@ fn del(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
     let mut keys = vec![&args[1]];
     if args.len() > 2 {
         // Looking up every key first also verifies that all are readable before any is removed.
-        keys = DistinctKeys::of(args.iter().skip(1)).keys;
+        keys = DistinctKeys::from_keys(args.iter().skip(1)).keys;
         let mut existing = Vec::with_capacity(keys.len());
         for key in keys {
             if cx.exists(key)? {
@@ -91,8 +91,8 @@ pub(crate) fn exists(
         return Ok(());
     }
     // Read a consistent view, so that a concurrently renamed key is found under exactly one name.
-    cx.see_uncommitted();
-    let DistinctKeys { keys, places } = DistinctKeys::of(args.iter().skip(1));
+    cx.enable_uncommitted_reads();
+    let DistinctKeys { keys, places } = DistinctKeys::from_keys(args.iter().skip(1));
     let mut exist = Vec::with_capacity(keys.len());
     for key in keys {
         exist.push(cx.exists(key)?);

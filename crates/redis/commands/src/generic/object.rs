@@ -1,10 +1,10 @@
 //! `TOUCH` and `OBJECT`. A key's idle time and access frequency are available only while the
 //! eviction policy tracks them.
 
-use aryavarth_acl::spec::{Properties, Special, arg};
+use aryavarth_acl::spec::{Properties, SpecialCommand, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::eviction::Kept;
+use aryavarth_keyspace::eviction::AccessTrackingMode;
 use aryavarth_resp::{Args, Reply};
 
 use super::keyspace::exists;
@@ -42,8 +42,8 @@ const SUBCOMMANDS: &[Command] = &[
         "4.0.0",
         "O(1)",
     ),
-    Command::new("object|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
-        .special(Special::Help)
+    Command::new("object|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
+        .special(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of OBJECT", "6.2.0", "O(1)"),
@@ -61,7 +61,7 @@ const SUBCOMMANDS: &[Command] = &[
 
 const fn inspecting(name: &'static str, run: Handler) -> Command {
     Command::new(name, run)
-        .unused()
+        .no_touch()
         .arity(3)
         .flags("readonly")
         .key(2, "RO")
@@ -84,14 +84,14 @@ fn freq(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
         reply.null();
         return Ok(());
     }
-    if cx.kept_uses() != Kept::Counts {
+    if cx.access_tracking_mode() != AccessTrackingMode::Counts {
         return Err(CommandError::text(
             "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please \
              note that when switching between policies at runtime LRU and LFU data will take some \
              time to adjust.",
         ));
     }
-    reply.integer(i64::from(cx.key(&args[2]).frequency()));
+    reply.integer(i64::from(cx.key(&args[2]).lfu_counter()));
     Ok(())
 }
 
@@ -104,7 +104,7 @@ fn idle_time(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
         reply.null();
         return Ok(());
     };
-    if cx.kept_uses() == Kept::Counts {
+    if cx.access_tracking_mode() == AccessTrackingMode::Counts {
         return Err(CommandError::text(
             "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that \
              when switching between policies at runtime LRU and LFU data will take some time to \

@@ -1,6 +1,6 @@
 //! `RANDOMKEY`, which selects a key uniformly at random.
 
-use aryavarth_acl::spec::{Properties, Special};
+use aryavarth_acl::spec::{Properties, SpecialCommand};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::CommandResult;
 use aryavarth_keyspace::handles::all_keys;
@@ -9,11 +9,11 @@ use aryavarth_resp::{Args, Reply};
 use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("randomkey", random_key)
-    .special(Special::RandomKey)
+    .special(SpecialCommand::RandomKey)
     .property(Properties::REPORTS)
     .arity(1)
     .flags("readonly")
-    .about_all_keys()
+    .keyspace_wide()
     .tips(&["request_policy:all_shards", "response_policy:special", "nondeterministic_output"])
     .docs(
         "Draws one key of the database",
@@ -23,5 +23,5 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("randomkey", random_key)
 
 /// `RANDOMKEY`
 fn random_key(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    all_keys::show_random(cx, reply)
+    all_keys::reply_with_random_key(cx, reply)
 }

@@ -2,17 +2,17 @@
 //! to another key or database.
 
 use crate::database;
-use aryavarth_acl::spec::{Special, arg};
+use aryavarth_acl::spec::{SpecialCommand, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::key::IfTaken;
+use aryavarth_keyspace::handles::key::OnExistingKey;
 use aryavarth_resp::{Args, Reply};
 
 use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("rename", rename)
-        .special(Special::Rename)
+        .special(SpecialCommand::Rename)
         .arity(3)
         .flags("write")
         .key(1, "RW access delete")
@@ -35,7 +35,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::key("newkey", 1)]),
     Command::new("move", move_key)
-        .special(Special::Move)
+        .special(SpecialCommand::Move)
         .arity(3)
         .flags("write fast")
         .key(1, "RW access update")
@@ -46,12 +46,12 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::integer("db")]),
     Command::new("copy", copy)
-        .special(Special::Copy)
+        .special(SpecialCommand::Copy)
         .arity(-3)
         .flags("write denyoom")
         .key(1, "RO access")
         .key(2, "OW update")
-        .hits()
+        .counts_hits()
         .docs(
             "Duplicates a value and its deadline under another name or database",
             "6.2.0",
@@ -112,13 +112,13 @@ fn move_key(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
 fn copy(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let from = &args[1];
     let to = &args[2];
-    let mut if_taken = IfTaken::Keep;
+    let mut if_taken = OnExistingKey::Keep;
     let mut database = cx.database();
     let mut number = 3;
     while number < args.len() {
-        if args.is(number, "REPLACE") {
-            if_taken = IfTaken::Replace;
-        } else if args.is(number, "DB") && number + 1 < args.len() {
+        if args.matches_keyword(number, "REPLACE") {
+            if_taken = OnExistingKey::Replace;
+        } else if args.matches_keyword(number, "DB") && number + 1 < args.len() {
             number += 1;
             database = database::parse(cx, &args[number])?;
         } else {

@@ -3,7 +3,7 @@
 //! A `SCAN` cursor encodes a [`ScanPosition`]. A key that exists throughout a scan is returned at
 //! least once. Inside a transaction, the call with cursor 0 also returns uncommitted keys, and no
 //! call returns keys that the transaction has removed. In a cluster, a scan covers the command's
-//! [`Scope`].
+//! [`KeyScope`].
 //!
 //! Each store orders its keys differently, so a cursor also carries a tag. On a replicated server,
 //! where a client may reach another node at any time, the tag identifies the node. In a sharded
@@ -11,10 +11,12 @@
 //! them.
 
 use aryavarth::ScanPosition;
-use aryavarth_acl::spec::{Properties, Special, arg};
+use aryavarth_acl::spec::{Properties, SpecialCommand, arg};
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
-use aryavarth_keyspace::handles::all_keys::{self, OnCorruption, POSITION_BITS, Scan, Types};
-use aryavarth_keyspace::scope::Scope;
+use aryavarth_keyspace::handles::all_keys::{
+    self, KeyScanRequest, OnCorruption, POSITION_BITS, TypeFilter,
+};
+use aryavarth_keyspace::scope::KeyScope;
 use aryavarth_keyspace::{Context, ReadFrom};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::types::ValueType;
@@ -24,13 +26,13 @@ use crate::element_scan::parse_cursor;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("keys", keys)
-        .special(Special::Keys)
+        .special(SpecialCommand::Keys)
         .property(Properties::MAY_TAKE_LONG)
         .property(Properties::REPORTS)
         .arity(2)
         .flags("readonly")
         .categories("keyspace dangerous")
-        .about_all_keys()
+        .keyspace_wide()
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"])
         .docs(
             "Lists the keys of the database whose names fit a pattern",
@@ -39,12 +41,12 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::pattern("pattern")]),
     Command::new("scan", scan)
-        .special(Special::Scan)
+        .special(SpecialCommand::Scan)
         .property(Properties::MAY_TAKE_LONG)
         .property(Properties::REPORTS)
         .arity(-2)
         .flags("readonly")
-        .about_all_keys()
+        .keyspace_wide()
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"])
         .docs("Lists the next page of keys, from a cursor", "2.8.0", "O(N) for a COUNT of N")
         .arguments(&[
@@ -69,7 +71,7 @@ const CURSOR_OF_OTHER_SHARDS: CommandError = CommandError::text(
 
 /// `KEYS pattern`
 fn keys(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    all_keys::show_matching(cx, &args[1], reply)
+    all_keys::reply_with_matching_keys(cx, &args[1], reply)
 }
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type] [STRICT]`
@@ -80,16 +82,16 @@ fn scan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     let mark = mark(cx, &scope);
     asked.from = position(cx, cursor, mark)?;
     asked.cursor_base = mark << POSITION_BITS;
-    all_keys::show_page(cx, scope, asked, reply)
+    all_keys::reply_with_scan_page(cx, scope, asked, reply)
 }
 
 /// Returns the cursor tag that identifies this node or its shards, or 0 on a standalone server.
-fn mark(cx: &Context<'_, '_>, scope: &Scope) -> u64 {
-    if cx.caller.flags.part().is_some() {
+fn mark(cx: &Context<'_, '_>, scope: &KeyScope) -> u64 {
+    if cx.caller.flags.limited_scope().is_some() {
         // The node that forwarded this request adds its own tag to the cursor.
         return 0;
     }
-    let named = cx.replicated_node().map(|node| node.0).or_else(|| scope.fingerprint());
+    let named = cx.replicated_node_id().map(|node| node.0).or_else(|| scope.fingerprint());
     named.map_or(0, |number| number % MARKS + 1)
 }
 
@@ -110,33 +112,33 @@ fn position(cx: &Context<'_, '_>, cursor: u64, mark: u64) -> Result<ScanPosition
     }
 }
 
-fn parse_options(args: Args<'_>) -> Result<Scan, CommandError> {
-    let mut asked = Scan {
+fn parse_options(args: Args<'_>) -> Result<KeyScanRequest, CommandError> {
+    let mut asked = KeyScanRequest {
         from: ScanPosition::START,
         count: DEFAULT_COUNT,
         pattern: None,
-        types: Types::All,
+        types: TypeFilter::All,
         on_corruption: OnCorruption::Skip,
         cursor_base: 0,
     };
     let mut number = 2;
     while number < args.len() {
-        if args.is(number, "STRICT") {
+        if args.matches_keyword(number, "STRICT") {
             asked.on_corruption = OnCorruption::Fail;
             number += 1;
             continue;
         }
         let Some(value) = args.get(number + 1) else { return Err(CommandError::Syntax) };
-        if args.is(number, "COUNT") {
+        if args.matches_keyword(number, "COUNT") {
             let count = parse_integer(value)?;
             asked.count = usize::try_from(count).map_err(|_| CommandError::Syntax)?;
             if asked.count == 0 {
                 return Err(CommandError::Syntax);
             }
-        } else if args.is(number, "MATCH") {
+        } else if args.matches_keyword(number, "MATCH") {
             asked.pattern = Some(value.to_vec());
-        } else if args.is(number, "TYPE") {
-            asked.types = ValueType::named(value).map_or(Types::None, Types::One);
+        } else if args.matches_keyword(number, "TYPE") {
+            asked.types = ValueType::from_name(value).map_or(TypeFilter::None, TypeFilter::One);
         } else {
             return Err(CommandError::Syntax);
         }

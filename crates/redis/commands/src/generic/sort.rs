@@ -13,11 +13,11 @@ use aryavarth_acl::spec::Properties;
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
-use aryavarth_keyspace::handles::batch_limits::TOO_MUCH;
-use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::handles::batch_limits::WRITE_TOO_LARGE;
+use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_keyspace::handles::sequence;
 use aryavarth_resp::{Args, Arguments, Reply};
-use aryavarth_types::list::{End, List};
+use aryavarth_types::list::{List, ListEnd};
 use aryavarth_types::score;
 use aryavarth_types::types::ValueType;
 
@@ -31,7 +31,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .key(1, "RO access")
         .key_found_by(|_| None, "RO access")
         .key_found_by(target, "OW update")
-        .hits()
+        .counts_hits()
         .docs(
             "Orders a collection by its elements or by other keys, and can store the result",
             "1.0.0",
@@ -126,25 +126,28 @@ impl<'a> Options<'a> {
         let mut number = 2;
         while number < args.len() {
             let value = args.get(number + 1);
-            if args.is(number, "ASC") {
+            if args.matches_keyword(number, "ASC") {
                 options.order = Order::Ascending;
-            } else if args.is(number, "DESC") {
+            } else if args.matches_keyword(number, "DESC") {
                 options.order = Order::Descending;
-            } else if args.is(number, "ALPHA") {
+            } else if args.matches_keyword(number, "ALPHA") {
                 options.comparison = Comparison::Texts;
-            } else if args.is(number, "LIMIT") && number + 2 < args.len() {
+            } else if args.matches_keyword(number, "LIMIT") && number + 2 < args.len() {
                 options.offset = parse_integer(&args[number + 1])?;
                 options.count = parse_integer(&args[number + 2])?;
                 number += 2;
-            } else if args.is(number, "STORE") && value.is_some() && cx.spec.may_write() {
+            } else if args.matches_keyword(number, "STORE")
+                && value.is_some()
+                && cx.spec.may_write()
+            {
                 number += 1;
-            } else if let Some(pattern) = value.filter(|_| args.is(number, "BY")) {
+            } else if let Some(pattern) = value.filter(|_| args.matches_keyword(number, "BY")) {
                 if pattern.contains(&b'*') {
                     expect_access(cx, args, "BY")?;
                 }
                 options.by = Some(pattern);
                 number += 1;
-            } else if let Some(pattern) = value.filter(|_| args.is(number, "GET")) {
+            } else if let Some(pattern) = value.filter(|_| args.matches_keyword(number, "GET")) {
                 expect_access(cx, args, "GET")?;
                 options.get.push(pattern);
                 number += 1;
@@ -169,7 +172,8 @@ impl<'a> Options<'a> {
 fn expect_access(cx: &Context<'_, '_>, args: Args<'_>, option: &str) -> CommandResult {
     let reason = if cx.is_sharded() {
         "in Cluster mode."
-    } else if !cx.caller.login.last_seen().permits_reading_all_keys(cx.spec, &args, cx.database()) {
+    } else if !cx.caller.login.cached_user().permits_reading_all_keys(cx.spec, &args, cx.database())
+    {
         "due to insufficient ACL permissions."
     } else {
         return Ok(());
@@ -179,13 +183,13 @@ fn expect_access(cx: &Context<'_, '_>, args: Args<'_>, option: &str) -> CommandR
 
 /// Resolves a `BY` or `GET` pattern by substituting `element` for the first `*` and reading that
 /// key. A `->` suffix names a hash field, and `#` yields the element itself.
-fn follow(
+fn resolve_pattern(
     cx: &mut Context<'_, '_>,
     pattern: &[u8],
     element: &[u8],
 ) -> Result<Option<Vec<u8>>, CommandError> {
     // The number of lookups (elements × patterns) may be too large for a worker.
-    cx.work().count_element()?;
+    cx.work_budget().count_element()?;
     if pattern == b"#" {
         return Ok(Some(element.to_vec()));
     }
@@ -216,7 +220,7 @@ fn sort_elements(
     let mut weighted = Vec::with_capacity(elements.len());
     for element in elements {
         let weight = match by {
-            Some(pattern) => follow(cx, pattern, &element)?,
+            Some(pattern) => resolve_pattern(cx, pattern, &element)?,
             None => cx.check_memory().map(|()| Some(element.clone()))?,
         };
         weighted.push((weight, element));
@@ -251,17 +255,18 @@ fn select(
     options: &Options<'_>,
 ) -> Result<Vec<Vec<u8>>, CommandError> {
     let is_constant = options.by.is_some_and(|pattern| !pattern.contains(&b'*'));
-    let first = if options.order == Order::Ascending { End::Left } else { End::Right };
+    let first = if options.order == Order::Ascending { ListEnd::Left } else { ListEnd::Right };
     if is_constant
-        && let Some(found) = sequence::elements_at(cx, key, first, |length| options.places(length))?
+        && let Some(found) =
+            sequence::read_element_range(cx, key, first, |length| options.places(length))?
     {
         return Ok(found);
     }
-    let (value_type, mut elements) = sequence::elements(cx, key)?;
+    let (value_type, mut elements) = sequence::read_elements(cx, key)?;
     let is_plain_set = value_type == ValueType::Set;
     if !is_constant {
         elements = sort_elements(cx, elements, options.by, options)?;
-    } else if is_plain_set && (options.target.is_some() || cx.mode == Mode::Transaction) {
+    } else if is_plain_set && (options.target.is_some() || cx.mode == CommandMode::Transaction) {
         // A set is unordered, so sort it to make a stored result or a script's result
         // deterministic.
         elements.sort_unstable();
@@ -282,8 +287,8 @@ fn select(
 fn sort(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let options = Options::parse(cx, args)?;
     if options.by.is_some() || !options.get.is_empty() {
-        cx.see_uncommitted();
-        cx.work().read_other_keys();
+        cx.enable_uncommitted_reads();
+        cx.work_budget().declare_extra_key_reads();
     }
     let elements = select(cx, &args[1], &options)?;
     if let Some(target) = options.target {
@@ -295,9 +300,9 @@ fn sort(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
             reply.bulk(&element);
         }
         for pattern in &options.get {
-            reply.bulk_or_null(follow(cx, pattern, &element)?.as_deref());
+            reply.bulk_or_null(resolve_pattern(cx, pattern, &element)?.as_deref());
         }
-        if reply.overflows() {
+        if reply.check_overflow() {
             break;
         }
     }
@@ -317,18 +322,18 @@ fn store(
     let mut bytes = 0;
     for element in &elements {
         for pattern in patterns {
-            let value = follow(cx, pattern, element)?.unwrap_or_default();
+            let value = resolve_pattern(cx, pattern, element)?.unwrap_or_default();
             bytes += value.len();
             // Bound the total size, because many elements may resolve to the same long value.
             if bytes > MAX_VALUE_LENGTH {
-                return Err(TOO_MUCH);
+                return Err(WRITE_TOO_LARGE);
             }
             values.push(value);
         }
     }
     let values = if patterns.is_empty() { elements } else { values };
     let mut list = List::default();
-    list.push(End::Right, values.iter().map(Vec::as_slice));
+    list.push(ListEnd::Right, values.iter().map(Vec::as_slice));
     cx.list(key).replace(&list, "sortstore")?;
     reply.count(values.len());
     Ok(())

@@ -15,7 +15,7 @@ pub(super) mod search;
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_resp::Reply;
-use aryavarth_types::geo::{Point, Unit};
+use aryavarth_types::geo::{DistanceUnit, Point};
 use aryavarth_types::score;
 
 /// The distance unit argument, which several geospatial commands share.
@@ -48,9 +48,9 @@ fn parse_point(longitude: &[u8], latitude: &[u8]) -> Result<Point, CommandError>
     })
 }
 
-fn parse_unit(name: &[u8]) -> Result<Unit, CommandError> {
+fn parse_unit(name: &[u8]) -> Result<DistanceUnit, CommandError> {
     let error = CommandError::text("ERR unsupported unit provided. please use M, KM, FT, MI");
-    Unit::parse(name).ok_or(error)
+    DistanceUnit::parse(name).ok_or(error)
 }
 
 fn show_distance(distance: f64, reply: &mut Reply<'_>) {

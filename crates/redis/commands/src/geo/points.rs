@@ -3,15 +3,15 @@
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::Needed;
+use aryavarth_keyspace::handles::NeededElements;
 use aryavarth_resp::{Args, Reply};
-use aryavarth_types::geo::{Point, Unit};
-use aryavarth_types::sorted_set::{Condition, Presence};
+use aryavarth_types::geo::{DistanceUnit, Point};
+use aryavarth_types::sorted_set::{PresenceCondition, ZaddCondition};
 
 use super::{LATITUDE, LONGITUDE, UNIT, parse_point, parse_unit, show_distance, show_point};
 use crate::definition::Command;
 use crate::keywords::leading_flags;
-use crate::sorted_set::{Answer, put};
+use crate::sorted_set::{ZaddReply, add_members_and_reply};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("geoadd", geoadd)
@@ -64,12 +64,12 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 /// `GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member …]`
 fn geoadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (given, rest) = leading_flags(args.from(2), ["NX", "XX", "CH"]);
+    let (given, rest) = leading_flags(args.starting_at(2), ["NX", "XX", "CH"]);
     let presence = match given {
         [true, true, _] => return Err(CommandError::Syntax),
-        [true, ..] => Presence::Absent,
-        [_, true, _] => Presence::Present,
-        _ => Presence::Any,
+        [true, ..] => PresenceCondition::Absent,
+        [_, true, _] => PresenceCondition::Present,
+        _ => PresenceCondition::Any,
     };
     if rest.is_empty() || !rest.len().is_multiple_of(3) {
         return Err(CommandError::Syntax);
@@ -81,8 +81,15 @@ fn geoadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     {
         pairs.push((member, parse_point(longitude, latitude)?.score()));
     }
-    let answer = if given[2] { Answer::Changed } else { Answer::Added };
-    put(cx, &args[1], &pairs, Condition { presence, ..Condition::default() }, answer, reply)
+    let answer = if given[2] { ZaddReply::Changed } else { ZaddReply::Added };
+    add_members_and_reply(
+        cx,
+        &args[1],
+        &pairs,
+        ZaddCondition { presence, ..ZaddCondition::default() },
+        answer,
+        reply,
+    )
 }
 
 /// Returns the coordinates of each member, or `None` for members that do not exist.
@@ -91,14 +98,14 @@ fn points(
     key: &[u8],
     members: &[&[u8]],
 ) -> Result<Vec<Option<Point>>, CommandError> {
-    let scores = cx.sorted_set(key).view(Needed::Named(members))?.scores(members);
-    Ok(scores.into_iter().map(|score| score.map(Point::of_score)).collect())
+    let scores = cx.sorted_set(key).load_members(NeededElements::Named(members))?.scores(members);
+    Ok(scores.into_iter().map(|score| score.map(Point::from_score)).collect())
 }
 
 /// `GEODIST key member1 member2 [M | KM | FT | MI]`
 fn geodist(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let unit = match args.get(4) {
-        None => Unit::METERS,
+        None => DistanceUnit::METERS,
         Some(_) if args.len() > 5 => return Err(CommandError::Syntax),
         Some(unit) => parse_unit(unit)?,
     };

@@ -2,11 +2,11 @@
 
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
-use aryavarth_keyspace::handles::sorted_set::Points;
+use aryavarth_keyspace::handles::sorted_set::GeoSet;
 use aryavarth_resp::{Args, Arguments, Reply};
 use aryavarth_types::geo::area::{Area, Shape};
-use aryavarth_types::geo::search::{Found, search};
-use aryavarth_types::geo::{Point, Unit};
+use aryavarth_types::geo::search::{GeoMatch, search};
+use aryavarth_types::geo::{DistanceUnit, Point};
 use aryavarth_types::score;
 use aryavarth_types::sorted_set::SortedSet;
 
@@ -22,21 +22,21 @@ enum Order {
 
 /// Whether a stored search result uses coordinates or distances as its scores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stored {
+pub(super) enum StoredScores {
     Points,
     Distances,
 }
 
 /// Finds the last `STORE` or `STOREDIST` option of `GEORADIUS`, searching from argument `from`.
 /// Returns the index of its key and the kind of scores to store.
-pub(super) fn target(args: &dyn Arguments, from: usize) -> Option<(usize, Stored)> {
+pub(super) fn find_store_key(args: &dyn Arguments, from: usize) -> Option<(usize, StoredScores)> {
     let mut number = from;
     let mut found = None;
     while number + 1 < args.count() {
         let is = |option: &str| args.argument(number).eq_ignore_ascii_case(option.as_bytes());
         let stored = match number {
-            _ if is("STORE") => Some(Stored::Points),
-            _ if is("STOREDIST") => Some(Stored::Distances),
+            _ if is("STORE") => Some(StoredScores::Points),
+            _ if is("STOREDIST") => Some(StoredScores::Distances),
             _ => None,
         };
         found = stored.map(|stored| (number + 1, stored)).or(found);
@@ -47,16 +47,16 @@ pub(super) fn target(args: &dyn Arguments, from: usize) -> Option<(usize, Stored
 
 /// The geospatial command being parsed, which determines the allowed options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Taker {
+pub(super) enum GeoCommand {
     Radius,
     ReadOnlyRadius,
     Search,
     SearchStore,
 }
 
-impl Taker {
+impl GeoCommand {
     fn is_search(self) -> bool {
-        matches!(self, Taker::Search | Taker::SearchStore)
+        matches!(self, GeoCommand::Search | GeoCommand::SearchStore)
     }
 }
 
@@ -68,14 +68,14 @@ enum Origin {
 }
 
 /// The parsed options of a geospatial search.
-pub(super) struct Query<'a> {
-    taker: Taker,
+pub(super) struct GeoQuery<'a> {
+    taker: GeoCommand,
     /// The command name exactly as the client sent it, for error messages.
     name: &'a [u8],
     center: Option<(Origin, Point)>,
     shape: Option<Shape>,
     /// The unit of all distances.
-    unit: Unit,
+    unit: DistanceUnit,
     order: Option<Order>,
     count: Option<usize>,
     /// Whether `ANY` was given, which returns the first members found instead of the nearest ones.
@@ -84,18 +84,18 @@ pub(super) struct Query<'a> {
     has_hashes: bool,
     has_points: bool,
     target: Option<&'a [u8]>,
-    stored: Stored,
+    stored: StoredScores,
 }
 
-impl<'a> Query<'a> {
+impl<'a> GeoQuery<'a> {
     /// Creates a query with default options. `args` must start with the command name.
-    pub(super) fn new(taker: Taker, args: Args<'a>) -> Query<'a> {
-        Query {
+    pub(super) fn new(taker: GeoCommand, args: Args<'a>) -> GeoQuery<'a> {
+        GeoQuery {
             taker,
             name: args.get(0).unwrap_or_default(),
             center: None,
             shape: None,
-            unit: Unit::METERS,
+            unit: DistanceUnit::METERS,
             order: None,
             count: None,
             is_any: false,
@@ -103,7 +103,7 @@ impl<'a> Query<'a> {
             has_hashes: false,
             has_points: false,
             target: None,
-            stored: Stored::Points,
+            stored: StoredScores::Points,
         }
     }
 
@@ -112,24 +112,24 @@ impl<'a> Query<'a> {
         self.target = key;
     }
 
-    pub(super) fn begin_at(&mut self, longitude: &[u8], latitude: &[u8]) -> CommandResult {
+    pub(super) fn set_center(&mut self, longitude: &[u8], latitude: &[u8]) -> CommandResult {
         self.center = Some((Origin::Point, parse_point(longitude, latitude)?));
         Ok(())
     }
 
     /// Uses a member of `set` as the center. If the set does not exist, the result is empty for any
     /// center.
-    pub(super) fn begin_at_member(
+    pub(super) fn set_center_member(
         &mut self,
         set: Option<&SortedSet>,
         member: &[u8],
     ) -> CommandResult {
         let score = set.map_or(Some(0.0), |set| set.score(member));
-        self.center = Some((Origin::Member, Point::of_score(score.ok_or(UNKNOWN_MEMBER)?)));
+        self.center = Some((Origin::Member, Point::from_score(score.ok_or(UNKNOWN_MEMBER)?)));
         Ok(())
     }
 
-    pub(super) fn within_circle(&mut self, radius: &[u8], unit: &[u8]) -> CommandResult {
+    pub(super) fn set_radius(&mut self, radius: &[u8], unit: &[u8]) -> CommandResult {
         let radius = score::parse(radius).ok_or(CommandError::text("ERR need numeric radius"))?;
         if radius < 0.0 {
             return Err(CommandError::text("ERR radius cannot be negative"));
@@ -139,7 +139,7 @@ impl<'a> Query<'a> {
         Ok(())
     }
 
-    fn within_box(&mut self, width: &[u8], height: &[u8], unit: &[u8]) -> CommandResult {
+    fn set_box(&mut self, width: &[u8], height: &[u8], unit: &[u8]) -> CommandResult {
         let width = score::parse(width).ok_or(CommandError::text("ERR need numeric width"))?;
         let height = score::parse(height).ok_or(CommandError::text("ERR need numeric height"))?;
         if width < 0.0 || height < 0.0 {
@@ -154,8 +154,8 @@ impl<'a> Query<'a> {
 
     /// Parses the search options and checks that they are compatible.
     pub(super) fn parse(&mut self, args: Args<'a>, set: Option<&SortedSet>) -> CommandResult {
-        if self.taker == Taker::Radius
-            && let Some((number, stored)) = target(&args, 0)
+        if self.taker == GeoCommand::Radius
+            && let Some((number, stored)) = find_store_key(&args, 0)
         {
             (self.target, self.stored) = (args.get(number), stored);
         }
@@ -165,7 +165,7 @@ impl<'a> Query<'a> {
                 true => 1,
                 false => self.parse_option(rest, set)?,
             };
-            rest = rest.from(taken);
+            rest = rest.starting_at(taken);
         }
         self.check()
     }
@@ -173,20 +173,20 @@ impl<'a> Query<'a> {
     /// Applies the first argument if it is an option that takes no value, and returns whether it
     /// was.
     fn parse_flag(&mut self, args: Args<'a>) -> bool {
-        if args.is(0, "WITHDIST") {
+        if args.matches_keyword(0, "WITHDIST") {
             self.has_distances = true;
-        } else if args.is(0, "WITHHASH") {
+        } else if args.matches_keyword(0, "WITHHASH") {
             self.has_hashes = true;
-        } else if args.is(0, "WITHCOORD") {
+        } else if args.matches_keyword(0, "WITHCOORD") {
             self.has_points = true;
-        } else if args.is(0, "ANY") {
+        } else if args.matches_keyword(0, "ANY") {
             self.is_any = true;
-        } else if args.is(0, "ASC") {
+        } else if args.matches_keyword(0, "ASC") {
             self.order = Some(Order::Ascending);
-        } else if args.is(0, "DESC") {
+        } else if args.matches_keyword(0, "DESC") {
             self.order = Some(Order::Descending);
-        } else if args.is(0, "STOREDIST") && self.taker == Taker::SearchStore {
-            self.stored = Stored::Distances;
+        } else if args.matches_keyword(0, "STOREDIST") && self.taker == GeoCommand::SearchStore {
+            self.stored = StoredScores::Distances;
         } else {
             return false;
         }
@@ -199,7 +199,7 @@ impl<'a> Query<'a> {
         args: Args<'a>,
         set: Option<&SortedSet>,
     ) -> Result<usize, CommandError> {
-        let has = |word: &str, values: usize| args.is(0, word) && args.len() > values;
+        let has = |word: &str, values: usize| args.matches_keyword(0, word) && args.len() > values;
         let taker = self.taker;
         let origin = self.center.map(|(origin, _)| origin);
         if has("COUNT", 1) {
@@ -207,7 +207,7 @@ impl<'a> Query<'a> {
             self.count = Some(count.ok_or(CommandError::text("ERR COUNT must be > 0"))?);
             return Ok(2);
         }
-        if taker == Taker::Radius && (has("STORE", 1) || has("STOREDIST", 1)) {
+        if taker == GeoCommand::Radius && (has("STORE", 1) || has("STOREDIST", 1)) {
             // Skip the option, because `parse` has already recorded the destination key.
             return Ok(2);
         }
@@ -215,19 +215,19 @@ impl<'a> Query<'a> {
             return Err(CommandError::Syntax);
         }
         if has("FROMMEMBER", 1) && origin != Some(Origin::Point) {
-            self.begin_at_member(set, &args[1])?;
+            self.set_center_member(set, &args[1])?;
             return Ok(2);
         }
         if has("FROMLONLAT", 2) && origin != Some(Origin::Member) {
-            self.begin_at(&args[1], &args[2])?;
+            self.set_center(&args[1], &args[2])?;
             return Ok(3);
         }
         if has("BYRADIUS", 2) && !matches!(self.shape, Some(Shape::Box { .. })) {
-            self.within_circle(&args[1], &args[2])?;
+            self.set_radius(&args[1], &args[2])?;
             return Ok(3);
         }
         if has("BYBOX", 3) && !matches!(self.shape, Some(Shape::Circle { .. })) {
-            self.within_box(&args[1], &args[2], &args[3])?;
+            self.set_box(&args[1], &args[2], &args[3])?;
             return Ok(4);
         }
         Err(CommandError::Syntax)
@@ -239,7 +239,7 @@ impl<'a> Query<'a> {
         let shows_more = self.has_distances || self.has_hashes || self.has_points;
         if self.target.is_some() && shows_more {
             let what = match self.taker {
-                Taker::SearchStore => "GEOSEARCHSTORE",
+                GeoCommand::SearchStore => "GEOSEARCHSTORE",
                 _ => "STORE option in GEORADIUS",
             };
             return Err(CommandError::new(format!(
@@ -266,7 +266,7 @@ impl<'a> Query<'a> {
     pub(super) fn run(
         &self,
         cx: &mut Context<'_, '_>,
-        index: Option<&Points>,
+        index: Option<&GeoSet>,
         reply: &mut Reply<'_>,
     ) -> CommandResult {
         let set;
@@ -283,8 +283,8 @@ impl<'a> Query<'a> {
             return Ok(());
         };
         let stored = found.iter().map(|found| match self.stored {
-            Stored::Points => (found.member, found.score),
-            Stored::Distances => (found.member, self.unit.from_meters(found.distance)),
+            StoredScores::Points => (found.member, found.score),
+            StoredScores::Distances => (found.member, self.unit.from_meters(found.distance)),
         });
         let stored: SortedSet = stored.collect();
         let event = if self.taker.is_search() { "geosearchstore" } else { "georadiusstore" };
@@ -296,7 +296,7 @@ impl<'a> Query<'a> {
         self.count.filter(|_| self.is_any).unwrap_or(usize::MAX)
     }
 
-    fn find<'s>(&self, set: &'s SortedSet, area: &Area) -> Vec<Found<'s>> {
+    fn find<'s>(&self, set: &'s SortedSet, area: &Area) -> Vec<GeoMatch<'s>> {
         let count = self.count.unwrap_or(usize::MAX);
         let mut found = search(set, area, self.enough());
         // `COUNT` without `ANY` or an explicit order selects the nearest members.
@@ -314,7 +314,7 @@ impl<'a> Query<'a> {
         found
     }
 
-    fn show(&self, found: &[Found<'_>], reply: &mut Reply<'_>) {
+    fn show(&self, found: &[GeoMatch<'_>], reply: &mut Reply<'_>) {
         let details = [self.has_distances, self.has_hashes, self.has_points];
         let details = details.into_iter().filter(|is_shown| *is_shown).count();
         reply.array(found.len());

@@ -3,10 +3,10 @@
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::CommandResult;
-use aryavarth_keyspace::handles::sorted_set::Points;
+use aryavarth_keyspace::handles::sorted_set::GeoSet;
 use aryavarth_resp::{Args, Arguments, Reply};
 
-use super::query::{Query, Stored, Taker, target};
+use super::query::{GeoCommand, GeoQuery, StoredScores, find_store_key};
 use super::{COUNT, LATITUDE, LONGITUDE, UNIT, WITHCOORD, WITHDIST, WITHHASH};
 use crate::definition::Command;
 
@@ -15,9 +15,13 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(-6)
         .flags("write denyoom")
         .key(1, "RO access")
-        .key_after(("STORE", 6), |args| stored_in(args, 6, Stored::Points), "OW update")
-        .key_after(("STOREDIST", 6), |args| stored_in(args, 6, Stored::Distances), "OW update")
-        .hits()
+        .key_after(("STORE", 6), |args| stored_in(args, 6, StoredScores::Points), "OW update")
+        .key_after(
+            ("STOREDIST", 6),
+            |args| stored_in(args, 6, StoredScores::Distances),
+            "OW update",
+        )
+        .counts_hits()
         .docs(
             "Finds the points in a circle around coordinates, and can store them",
             "3.2.0",
@@ -64,9 +68,13 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(-5)
         .flags("write denyoom")
         .key(1, "RO access")
-        .key_after(("STORE", 5), |args| stored_in(args, 5, Stored::Points), "OW update")
-        .key_after(("STOREDIST", 5), |args| stored_in(args, 5, Stored::Distances), "OW update")
-        .hits()
+        .key_after(("STORE", 5), |args| stored_in(args, 5, StoredScores::Points), "OW update")
+        .key_after(
+            ("STOREDIST", 5),
+            |args| stored_in(args, 5, StoredScores::Distances),
+            "OW update",
+        )
+        .counts_hits()
         .docs(
             "Finds the points in a circle around a member, and can store them",
             "3.2.0",
@@ -117,32 +125,32 @@ const COUNT_WITH_LATER_ANY: Argument = arg::block(
 
 /// Returns the argument index of the destination key, if the effective store option writes the
 /// given kind of `scores`.
-fn stored_in(args: &dyn Arguments, from: usize, scores: Stored) -> Option<usize> {
-    target(args, from).filter(|(_, stored)| *stored == scores).map(|(number, _)| number)
+fn stored_in(args: &dyn Arguments, from: usize, scores: StoredScores) -> Option<usize> {
+    find_store_key(args, from).filter(|(_, stored)| *stored == scores).map(|(number, _)| number)
 }
 
 /// `GEORADIUS key longitude latitude radius unit [WITHCOORD] [WITHDIST] [WITHHASH] [COUNT count
 /// [ANY]] [ASC | DESC] [STORE key | STOREDIST key]`
 fn georadius(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    around_point(cx, args, Taker::Radius, reply)
+    around_point(cx, args, GeoCommand::Radius, reply)
 }
 
 /// `GEORADIUS_RO`, the read-only variant of `GEORADIUS` without `STORE` and `STOREDIST`.
 fn georadius_ro(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    around_point(cx, args, Taker::ReadOnlyRadius, reply)
+    around_point(cx, args, GeoCommand::ReadOnlyRadius, reply)
 }
 
 fn around_point(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
-    taker: Taker,
+    taker: GeoCommand,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let index = Points::of(cx, &args[1], &[])?;
-    let mut query = Query::new(taker, args);
-    query.begin_at(&args[2], &args[3])?;
-    query.within_circle(&args[4], &args[5])?;
-    query.parse(args.from(6), None)?;
+    let index = GeoSet::open(cx, &args[1], &[])?;
+    let mut query = GeoQuery::new(taker, args);
+    query.set_center(&args[2], &args[3])?;
+    query.set_radius(&args[4], &args[5])?;
+    query.parse(args.starting_at(6), None)?;
     query.run(cx, index.as_ref(), reply)
 }
 
@@ -152,7 +160,7 @@ fn georadiusbymember(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    around_member(cx, args, Taker::Radius, reply)
+    around_member(cx, args, GeoCommand::Radius, reply)
 }
 
 /// `GEORADIUSBYMEMBER_RO`, the read-only variant of `GEORADIUSBYMEMBER` without `STORE` and
@@ -162,23 +170,23 @@ fn georadiusbymember_ro(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    around_member(cx, args, Taker::ReadOnlyRadius, reply)
+    around_member(cx, args, GeoCommand::ReadOnlyRadius, reply)
 }
 
 fn around_member(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
-    taker: Taker,
+    taker: GeoCommand,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let index = Points::of(cx, &args[1], &[&args[2]])?;
-    let set = index.as_ref().map(Points::centers);
-    let mut query = Query::new(taker, args);
+    let index = GeoSet::open(cx, &args[1], &[&args[2]])?;
+    let set = index.as_ref().map(GeoSet::center_candidates);
+    let mut query = GeoQuery::new(taker, args);
     // If the key does not exist, Redis does not check the radius.
     if set.is_some() {
-        query.begin_at_member(set, &args[2])?;
-        query.within_circle(&args[3], &args[4])?;
+        query.set_center_member(set, &args[2])?;
+        query.set_radius(&args[3], &args[4])?;
     }
-    query.parse(args.from(5), set)?;
+    query.parse(args.starting_at(5), set)?;
     query.run(cx, index.as_ref(), reply)
 }

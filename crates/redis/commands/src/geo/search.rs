@@ -3,10 +3,10 @@
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::sorted_set::Points;
+use aryavarth_keyspace::handles::sorted_set::GeoSet;
 use aryavarth_resp::{Args, Reply};
 
-use super::query::{Query, Taker};
+use super::query::{GeoCommand, GeoQuery};
 use super::{COUNT, LATITUDE, LONGITUDE, UNIT, WITHCOORD, WITHDIST, WITHHASH};
 use crate::definition::Command;
 
@@ -26,7 +26,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .flags("write denyoom")
         .key(1, "OW update")
         .key(2, "RO access")
-        .hits()
+        .counts_hits()
         .docs(
             "Writes the result of GEOSEARCH to a key",
             "6.2.0",
@@ -63,18 +63,18 @@ fn open(
     cx: &mut Context<'_, '_>,
     key: &[u8],
     options: Args<'_>,
-) -> Result<Option<Points>, CommandError> {
-    let places = (1..options.len()).filter(|at| options.is(at - 1, "FROMMEMBER"));
+) -> Result<Option<GeoSet>, CommandError> {
+    let places = (1..options.len()).filter(|at| options.matches_keyword(at - 1, "FROMMEMBER"));
     let centers: Vec<&[u8]> = places.filter_map(|at| options.get(at)).collect();
-    Points::of(cx, key, &centers)
+    GeoSet::open(cx, key, &centers)
 }
 
 /// `GEOSEARCH key FROMMEMBER member | FROMLONLAT longitude latitude BYRADIUS radius unit | BYBOX
 /// width height unit [ASC | DESC] [COUNT count [ANY]] [WITHCOORD] [WITHDIST] [WITHHASH]`
 fn geosearch(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let index = open(cx, &args[1], args.from(2))?;
-    let mut query = Query::new(Taker::Search, args);
-    query.parse(args.from(2), index.as_ref().map(Points::centers))?;
+    let index = open(cx, &args[1], args.starting_at(2))?;
+    let mut query = GeoQuery::new(GeoCommand::Search, args);
+    query.parse(args.starting_at(2), index.as_ref().map(GeoSet::center_candidates))?;
     query.run(cx, index.as_ref(), reply)
 }
 
@@ -85,9 +85,9 @@ fn geosearchstore(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let index = open(cx, &args[2], args.from(3))?;
-    let mut query = Query::new(Taker::SearchStore, args);
+    let index = open(cx, &args[2], args.starting_at(3))?;
+    let mut query = GeoQuery::new(GeoCommand::SearchStore, args);
     query.store_in(args.get(1));
-    query.parse(args.from(3), index.as_ref().map(Points::centers))?;
+    query.parse(args.starting_at(3), index.as_ref().map(GeoSet::center_candidates))?;
     query.run(cx, index.as_ref(), reply)
 }

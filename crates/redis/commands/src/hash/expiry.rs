@@ -6,15 +6,15 @@ use aryavarth::UnixMillis;
 use aryavarth_acl::spec::{Properties, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::CommandResult;
-use aryavarth_keyspace::handles::Needed;
+use aryavarth_keyspace::handles::NeededElements;
 use aryavarth_keyspace::handles::hash::NamedFields;
 use aryavarth_resp::{Args, OwnedRequest, Reply};
-use aryavarth_types::time_to_live::{self, Base, Condition, Now, Unit};
+use aryavarth_types::time_to_live::{self, CurrentTime, ExpireCondition, ExpiryBase, ExpiryUnit};
 
 use super::fields::{
-    NOT_POSITIVE, NOT_POSITIVE_OF_EXPIRE, move_options, parse_deadline, parse_names,
+    NOT_POSITIVE, NOT_POSITIVE_OF_EXPIRE, move_options_before_fields, parse_deadline, parse_names,
 };
-use super::{FIELDS, after_type};
+use super::{FIELDS, with_type_error_first};
 use crate::definition::{Command, Handler};
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -106,22 +106,22 @@ const NO_DEADLINE: i64 = -1;
 
 /// `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS numfields field [field …]`
 fn hexpire(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    expire(cx, args, (Unit::Seconds, Base::Now), reply)
+    expire(cx, args, (ExpiryUnit::Seconds, ExpiryBase::Now), reply)
 }
 
 /// `HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS numfields field [field …]`
 fn hpexpire(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    expire(cx, args, (Unit::Milliseconds, Base::Now), reply)
+    expire(cx, args, (ExpiryUnit::Milliseconds, ExpiryBase::Now), reply)
 }
 
 /// `HEXPIREAT key unix-time-seconds [NX | XX | GT | LT] FIELDS numfields field [field …]`
 fn hexpireat(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    expire(cx, args, (Unit::Seconds, Base::Epoch), reply)
+    expire(cx, args, (ExpiryUnit::Seconds, ExpiryBase::Epoch), reply)
 }
 
 /// `HPEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT] FIELDS numfields field [field …]`
 fn hpexpireat(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    expire(cx, args, (Unit::Milliseconds, Base::Epoch), reply)
+    expire(cx, args, (ExpiryUnit::Milliseconds, ExpiryBase::Epoch), reply)
 }
 
 /// The result of `HEXPIRE` for one field. The discriminants are the reply codes.
@@ -137,19 +137,19 @@ enum Outcome {
 fn expire(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
-    unit: (Unit, Base),
+    unit: (ExpiryUnit, ExpiryBase),
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let moved = move_options(args, 1);
+    let moved = move_options_before_fields(args, 1);
     let args = moved.as_ref().map_or(args, OwnedRequest::args);
-    let condition = Condition::parse(&[&args[3]]).ok();
+    let condition = ExpireCondition::parse(&[&args[3]]).ok();
     let first = if condition.is_some() { 4 } else { 3 };
     let parsed = parse_deadline(cx, &args[2], unit)
         .and_then(|deadline| Ok((deadline, parse_names(args, first, NOT_POSITIVE_OF_EXPIRE)?)));
-    let (deadline, names) = after_type(cx, &args[1], parsed)?;
+    let (deadline, names) = with_type_error_first(cx, &args[1], parsed)?;
     let condition = condition.unwrap_or_default();
     let now = cx.now();
-    let outcomes = cx.hash(&args[1]).change(names.iter(), |fields| {
+    let outcomes = cx.hash(&args[1]).modify_fields(names.iter(), |fields| {
         let expire = |name| set_deadline(fields, name, deadline, condition, now);
         let outcomes: Vec<Outcome> = names.iter().map(expire).collect();
         let event = outcomes.iter().find_map(|outcome| match outcome {
@@ -168,12 +168,12 @@ fn set_deadline(
     fields: &mut NamedFields,
     name: &[u8],
     deadline: UnixMillis,
-    condition: Condition,
+    condition: ExpireCondition,
     now: UnixMillis,
 ) -> Outcome {
     let Some((_, current)) = fields.get(name) else { return Outcome::NoField };
     let current = current.map(|at| at.0.cast_signed());
-    if !condition.holds(deadline.0.cast_signed(), current) {
+    if !condition.allows_update(deadline.0.cast_signed(), current) {
         return Outcome::ConditionFailed;
     }
     if deadline <= now {
@@ -186,8 +186,8 @@ fn set_deadline(
 
 /// `HPERSIST key FIELDS numfields field [field …]`
 fn hpersist(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let names = after_type(cx, &args[1], parse_names(args, 2, NOT_POSITIVE))?;
-    cx.hash(&args[1]).change(names.iter(), |fields| {
+    let names = with_type_error_first(cx, &args[1], parse_names(args, 2, NOT_POSITIVE))?;
+    cx.hash(&args[1]).modify_fields(names.iter(), |fields| {
         let mut event = None;
         reply.array(names.len());
         for name in names.iter() {
@@ -217,20 +217,20 @@ fn hpttl(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 
 /// `HEXPIRETIME key FIELDS numfields field [field …]`
 fn hexpiretime(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    show_deadlines(cx, args, reply, |at, now| in_seconds(time_of_day(at, now)))
+    show_deadlines(cx, args, reply, |at, now| in_seconds(unix_millis(at, now)))
 }
 
 /// `HPEXPIRETIME key FIELDS numfields field [field …]`
 fn hpexpiretime(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    show_deadlines(cx, args, reply, time_of_day)
+    show_deadlines(cx, args, reply, unix_millis)
 }
 
-fn left(deadline: i64, now: Now) -> i64 {
-    time_to_live::remaining(deadline, now, Unit::Milliseconds)
+fn left(deadline: i64, now: CurrentTime) -> i64 {
+    time_to_live::remaining(deadline, now, ExpiryUnit::Milliseconds)
 }
 
-fn time_of_day(deadline: i64, now: Now) -> i64 {
-    time_to_live::time_of_day(deadline, now, Unit::Milliseconds)
+fn unix_millis(deadline: i64, now: CurrentTime) -> i64 {
+    time_to_live::deadline_to_unix_time(deadline, now, ExpiryUnit::Milliseconds)
 }
 
 /// Converts milliseconds to seconds, always rounding up, unlike `TTL` for keys.
@@ -242,16 +242,16 @@ fn show_deadlines(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
-    show: fn(i64, Now) -> i64,
+    show: fn(i64, CurrentTime) -> i64,
 ) -> CommandResult {
-    let now = cx.beginning();
+    let now = cx.ttl_base_time();
     // Defer any parse error, because `WRONGTYPE` takes precedence.
     let names = parse_names(args, 2, NOT_POSITIVE);
     let needed: Vec<&[u8]> = args.iter().skip(2).collect();
-    cx.hash(&args[1]).view(Needed::Named(&needed), reply, |fields, reply| {
+    cx.hash(&args[1]).with_fields(NeededElements::Named(&needed), reply, |fields, reply| {
         let Ok(names) = &names else { return };
         reply.array(names.len());
-        fields.get_all(names.iter(), |field| {
+        fields.lookup_each(names.iter(), |field| {
             reply.integer(match field.map(|field| field.deadline) {
                 None => NO_FIELD,
                 Some(None) => NO_DEADLINE,

@@ -6,7 +6,7 @@ use aryavarth_keyspace::error::{CommandError, parse_integer};
 use aryavarth_resp::{Args, OwnedRequest};
 use aryavarth_types::hash::LATEST_DEADLINE;
 use aryavarth_types::integer;
-use aryavarth_types::time_to_live::{Base, Expiry, Unit};
+use aryavarth_types::time_to_live::{Expiry, ExpiryBase, ExpiryUnit};
 
 /// The error for a `numfields` argument that is not positive. The `HEXPIRE` family uses a different
 /// message.
@@ -25,14 +25,14 @@ pub(super) fn parse_names(
     from: usize,
     not_positive: CommandError,
 ) -> Result<Args<'_>, CommandError> {
-    if !args.is(from, "FIELDS") {
+    if !args.matches_keyword(from, "FIELDS") {
         return Err(CommandError::text(
             "ERR Mandatory argument FIELDS is missing or not at the right position",
         ));
     }
     let count = args.get(from + 1).and_then(integer::parse_i64).filter(|count| *count > 0);
     let count = count.ok_or(not_positive)?;
-    let names = args.from(from + 2);
+    let names = args.starting_at(from + 2);
     if usize::try_from(count) != Ok(names.len()) {
         return Err(CommandError::text(
             "ERR The `numfields` parameter must match the number of arguments",
@@ -48,8 +48,8 @@ const OPTIONS: [&str; 12] =
 /// Rewrites a request so that options after the field list come before `FIELDS`, or returns `None`
 /// if there are none. Redis has accepted both orders since 8.6. Each field occupies `width`
 /// arguments.
-pub(super) fn move_options(args: Args<'_>, width: usize) -> Option<OwnedRequest> {
-    let start = (2..args.len()).find(|number| args.is(*number, "FIELDS"))?;
+pub(super) fn move_options_before_fields(args: Args<'_>, width: usize) -> Option<OwnedRequest> {
+    let start = (2..args.len()).find(|number| args.matches_keyword(*number, "FIELDS"))?;
     let count = usize::try_from(integer::parse_i64(args.get(start + 1)?)?).ok()?;
     let end = count.checked_mul(width)?.checked_add(start + 2)?;
     let next = args.get(end)?;
@@ -58,7 +58,7 @@ pub(super) fn move_options(args: Args<'_>, width: usize) -> Option<OwnedRequest>
     }
     let (first, rest) = args.split_at(start);
     let (fields, options) = rest.split_at(end - start);
-    Some(OwnedRequest::of(first.iter().chain(options.iter()).chain(fields.iter())))
+    Some(OwnedRequest::from_arguments(first.iter().chain(options.iter()).chain(fields.iter())))
 }
 
 /// Parses the expiration time of a field, which may be in the past.
@@ -68,13 +68,13 @@ pub(super) fn move_options(args: Args<'_>, width: usize) -> Option<OwnedRequest>
 pub(super) fn parse_deadline(
     cx: &Context<'_, '_>,
     amount: &[u8],
-    (unit, base): (Unit, Base),
+    (unit, base): (ExpiryUnit, ExpiryBase),
 ) -> Result<UnixMillis, CommandError> {
     let amount = parse_integer(amount)?;
     if amount < 0 {
         return Err(CommandError::text("ERR invalid expire time, must be >= 0"));
     }
-    let deadline = Expiry { amount, unit, base }.of_a_key(cx.beginning());
+    let deadline = Expiry { amount, unit, base }.deadline_for_expire(cx.ttl_base_time());
     // The expiry clock may lag behind the wall clock, so the converted deadline can be negative.
     let deadline = deadline.map(|at| at.max(0).unsigned_abs());
     // The expiry clock may also run ahead. Clamp for trusted senders, so that a backup with the

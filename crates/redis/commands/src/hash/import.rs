@@ -8,7 +8,7 @@
 //!
 //! Scripts cannot use it, because a long-running script has no access to its client's connection.
 
-use aryavarth_acl::spec::{Properties, Special, arg};
+use aryavarth_acl::spec::{Properties, SpecialCommand, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::fieldsets::Fieldset;
@@ -26,7 +26,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("himport|prepare", prepare)
         .arity(-4)
         .flags("denyoom noscript")
-        .same_everywhere()
+        .node_independent()
         .tips(&["request_policy:all_shards"])
         .docs(
             "Names the fields of the hashes that this connection will create",
@@ -35,7 +35,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("fieldset-name"), arg::string("field").multiple()]),
     Command::new("himport|set", set)
-        .special(Special::HimportSet)
+        .special(SpecialCommand::HimportSet)
         .arity(-5)
         .flags("write denyoom noscript")
         .key(2, "OW update")
@@ -44,14 +44,14 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("himport|discard", discard)
         .arity(3)
         .flags("noscript")
-        .same_everywhere()
+        .node_independent()
         .tips(&["request_policy:all_shards"])
         .docs("Forgets one list of prepared fields", "8.10.0", "O(N) for N prepared lists")
         .arguments(&[arg::string("fieldset-name")]),
     Command::new("himport|discardall", discard_all)
         .arity(2)
         .flags("noscript")
-        .same_everywhere()
+        .node_independent()
         .tips(&["request_policy:all_shards"])
         .docs(
             "Forgets all prepared fields of this connection",
@@ -81,12 +81,12 @@ fn set(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
     }
     let fieldset = cx.caller.fieldsets.get(&args[3]).ok_or(UNKNOWN)?;
     // Charge the memory explicitly, because the field names are not part of this request.
-    let fields = fieldset.with_values(args.from(4)).ok_or(WRONG_COUNT)?;
+    let fields = fieldset.with_values(args.starting_at(4)).ok_or(WRONG_COUNT)?;
     let bytes = fields.map(|(name, value)| name.len() + value.len()).sum();
     cx.charge_write(bytes)?;
     let fieldset = cx.caller.fieldsets.get(&args[3]).ok_or(UNKNOWN)?;
     let mut hash = Hash::default();
-    for (name, value) in fieldset.with_values(args.from(4)).ok_or(WRONG_COUNT)? {
+    for (name, value) in fieldset.with_values(args.starting_at(4)).ok_or(WRONG_COUNT)? {
         hash.set(name, value, None);
     }
     cx.hash(key).replace(&hash, "hset")?;

@@ -4,14 +4,14 @@
 use aryavarth::UnixMillis;
 use aryavarth_acl::spec::{Properties, arg};
 use aryavarth_keyspace::Context;
-use aryavarth_keyspace::error::{CommandError, CommandResult, clipped};
+use aryavarth_keyspace::error::{CommandError, CommandResult, truncate_for_error};
 use aryavarth_keyspace::handles::hash::NamedFields;
 use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_types::integer;
 use aryavarth_types::time_to_live::parse_unit;
 
-use super::fields::{NOT_POSITIVE, move_options, parse_deadline, parse_names};
-use super::{FIELDS, after_type};
+use super::fields::{NOT_POSITIVE, move_options_before_fields, parse_deadline, parse_names};
+use super::{FIELDS, with_type_error_first};
 use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -75,12 +75,12 @@ enum Lifetime {
 
 /// `HGETEX key [EX … | PX … | EXAT … | PXAT … | PERSIST] FIELDS numfields field [field …]`
 fn hgetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let moved = move_options(args, 1);
+    let moved = move_options_before_fields(args, 1);
     let args = moved.as_ref().map_or(args, OwnedRequest::args);
     let parsed = parse_hgetex(cx, args);
-    let (lifetime, names) = after_type(cx, &args[1], parsed)?;
+    let (lifetime, names) = with_type_error_first(cx, &args[1], parsed)?;
     let now = cx.now();
-    cx.hash(&args[1]).change(names.iter(), |fields| {
+    cx.hash(&args[1]).modify_fields(names.iter(), |fields| {
         let mut event = None;
         reply.array(names.len());
         for name in names.iter() {
@@ -101,7 +101,7 @@ fn parse_hgetex<'a>(
 ) -> Result<(Lifetime, Args<'a>), CommandError> {
     let (lifetime, first) = match parse_unit(&args[2]) {
         Some(unit) => (Lifetime::Until(parse_deadline(cx, &args[3], unit)?), 4),
-        None if args.is(2, "PERSIST") => (Lifetime::Endless, 3),
+        None if args.matches_keyword(2, "PERSIST") => (Lifetime::Endless, 3),
         None => (Lifetime::Kept, 2),
     };
     if args.len() < first + 2 {
@@ -136,8 +136,8 @@ fn change(
 
 /// `HGETDEL key FIELDS numfields field [field …]`
 fn hgetdel(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let names = after_type(cx, &args[1], parse_names(args, 2, NOT_POSITIVE))?;
-    cx.hash(&args[1]).change(names.iter(), |fields| {
+    let names = with_type_error_first(cx, &args[1], parse_names(args, 2, NOT_POSITIVE))?;
+    cx.hash(&args[1]).modify_fields(names.iter(), |fields| {
         let mut removed = 0;
         reply.array(names.len());
         for name in names.iter() {
@@ -184,7 +184,7 @@ impl<'a> SetOptions<'a> {
         let mut condition = None;
         let mut lifetime = None;
         let mut number = 2;
-        while !args.is(number, "FIELDS") {
+        while !args.matches_keyword(number, "FIELDS") {
             let option = args.get(number).ok_or(WRONG_NUMBER)?;
             let unit = parse_unit(option);
             let is_kept = option.eq_ignore_ascii_case(b"KEEPTTL");
@@ -194,13 +194,13 @@ impl<'a> SetOptions<'a> {
                         "ERR Only one of FXX or FNX arguments can be specified",
                     ));
                 }
-            } else if args.is(number, "NX") || args.is(number, "XX") {
-                let is_needed = args.is(number, "XX");
+            } else if args.matches_keyword(number, "NX") || args.matches_keyword(number, "XX") {
+                let is_needed = args.matches_keyword(number, "XX");
                 if needs_key.replace(is_needed) == Some(!is_needed) {
                     return Err(CommandError::Syntax);
                 }
             } else if unit.is_none() && !is_kept {
-                let option = clipped(option);
+                let option = truncate_for_error(option);
                 return Err(CommandError::new(format!("ERR unknown argument: {option}")));
             } else if lifetime.is_some() {
                 return Err(CommandError::text(
@@ -218,7 +218,7 @@ impl<'a> SetOptions<'a> {
         let count = integer::parse_i64(args.get(number + 1).ok_or(WRONG_NUMBER)?);
         let count = count.filter(|count| (1..=i32::MAX.into()).contains(count));
         let count = count.ok_or(CommandError::text("ERR invalid number of fields"))? as usize;
-        let fields = args.from(number + 2);
+        let fields = args.starting_at(number + 2);
         if fields.len() != 2 * count {
             return Err(WRONG_NUMBER);
         }
@@ -234,7 +234,7 @@ impl<'a> SetOptions<'a> {
 /// `HSETEX key [NX | XX] [FNX | FXX] [EX … | PX … | EXAT … | PXAT … | KEEPTTL] FIELDS numfields
 /// field value [field value …]`
 fn hsetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let moved = move_options(args, 2);
+    let moved = move_options_before_fields(args, 2);
     let args = moved.as_ref().map_or(args, OwnedRequest::args);
     let SetOptions { needs_key, condition, lifetime, fields } = SetOptions::parse(cx, args)?;
     if let Some(is_needed) = needs_key
@@ -252,8 +252,8 @@ fn hsetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
         })
     };
     let is_set = match lifetime {
-        Lifetime::Until(deadline) => hash.set_until(fields, deadline, is_met)?,
-        _ => hash.change(names, |stored| {
+        Lifetime::Until(deadline) => hash.set_with_deadline(fields, deadline, is_met)?,
+        _ => hash.modify_fields(names, |stored| {
             if !is_met(stored) {
                 return Ok((false, None));
             }

@@ -28,7 +28,7 @@ const FIELDS: Argument =
 
 /// Returns `parsed`, except that a `WRONGTYPE` error for `key` takes precedence over a parse error,
 /// as in Redis.
-fn after_type<T>(
+fn with_type_error_first<T>(
     cx: &mut Context<'_, '_>,
     key: &[u8],
     parsed: Result<T, CommandError>,

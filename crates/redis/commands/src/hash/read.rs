@@ -2,7 +2,7 @@
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::Needed;
+use aryavarth_keyspace::handles::NeededElements;
 use aryavarth_keyspace::handles::draws::OUT_OF_RANGE;
 use aryavarth_keyspace::random::generator;
 use aryavarth_resp::{Args, Protocol, Reply};
@@ -10,15 +10,15 @@ use aryavarth_types::hash::{Field, Fields};
 use aryavarth_types::picks;
 
 use crate::definition::{Command, Handler};
-use crate::element_scan::{ElementScan, Scanned, show_page};
-use crate::random_elements::Wanted;
+use crate::element_scan::{ElementScan, ScannedType, reply_with_page};
+use crate::random_elements::SampleCount;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("hget", hget)
         .arity(3)
         .flags("readonly fast")
         .key(1, "RO access")
-        .element(2)
+        .element_argument(2)
         .docs("Reads one field of a hash", "2.0.0", "O(log N) with N stored elements")
         .arguments(&[arg::KEY, arg::string("field")]),
     Command::new("hmget", hmget)
@@ -35,14 +35,14 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(3)
         .flags("readonly fast")
         .key(1, "RO")
-        .element(2)
+        .element_argument(2)
         .docs("Checks that a hash has a field", "2.0.0", "O(log N) with N stored elements")
         .arguments(&[arg::KEY, arg::string("field")]),
     Command::new("hstrlen", hstrlen)
         .arity(3)
         .flags("readonly fast")
         .key(1, "RO")
-        .element(2)
+        .element_argument(2)
         .docs("Counts the bytes in a hash field", "3.2.0", "O(log N) with N stored elements")
         .arguments(&[arg::KEY, arg::string("field")]),
     Command::new("hlen", hlen)
@@ -123,11 +123,12 @@ fn hget(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 
 /// `HMGET key field [field …]`
 fn hmget(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let names = args.from(2);
+    let names = args.starting_at(2);
     let needed: Vec<&[u8]> = names.iter().collect();
-    cx.hash(&args[1]).view(Needed::Named(&needed), reply, |fields, reply| {
+    cx.hash(&args[1]).with_fields(NeededElements::Named(&needed), reply, |fields, reply| {
         reply.array(names.len());
-        fields.get_all(names.iter(), |field| reply.bulk_or_null(field.map(|field| field.value)));
+        fields
+            .lookup_each(names.iter(), |field| reply.bulk_or_null(field.map(|field| field.value)));
     })
 }
 
@@ -154,7 +155,7 @@ fn hlen(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 /// `HGETALL key`
 fn hgetall(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let header = |reply: &mut Reply<'_>, count| reply.map(count);
-    cx.hash(&args[1]).show(reply, header, |reply, name, value| {
+    cx.hash(&args[1]).reply_with_all(reply, header, |reply, name, value| {
         reply.bulk(name);
         reply.bulk(value);
     })
@@ -163,13 +164,13 @@ fn hgetall(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
 /// `HKEYS key`
 fn hkeys(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let header = |reply: &mut Reply<'_>, count| reply.array(count);
-    cx.hash(&args[1]).show(reply, header, |reply, name, _| reply.bulk(name))
+    cx.hash(&args[1]).reply_with_all(reply, header, |reply, name, _| reply.bulk(name))
 }
 
 /// `HVALS key`
 fn hvals(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let header = |reply: &mut Reply<'_>, count| reply.array(count);
-    cx.hash(&args[1]).show(reply, header, |reply, _, value| reply.bulk(value))
+    cx.hash(&args[1]).reply_with_all(reply, header, |reply, _, value| reply.bulk(value))
 }
 
 /// Maximum number of fields that `HRANDFIELD` returns with their values, as in Redis.
@@ -177,24 +178,24 @@ const MOST_PAIRS: usize = i64::MAX as usize / 2;
 
 /// Whether `HRANDFIELD` returns only field names or also their values.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Shown {
+enum FieldFormat {
     Name,
     /// Both the name and the value, as requested by `WITHVALUES`.
     Pair,
 }
 
-impl Shown {
+impl FieldFormat {
     fn header(self, count: usize, reply: &mut Reply<'_>) {
-        let is_flat = self == Shown::Pair && reply.protocol() == Protocol::Two;
+        let is_flat = self == FieldFormat::Pair && reply.protocol() == Protocol::Two;
         reply.array(if is_flat { 2 * count } else { count });
     }
 
     fn show(self, field: Field<'_>, reply: &mut Reply<'_>) {
-        if self == Shown::Pair && reply.protocol() == Protocol::Three {
+        if self == FieldFormat::Pair && reply.protocol() == Protocol::Three {
             reply.array(2);
         }
         reply.bulk(field.name);
-        if self == Shown::Pair {
+        if self == FieldFormat::Pair {
             reply.bulk(field.value);
         }
     }
@@ -202,36 +203,42 @@ impl Shown {
 
 /// `HRANDFIELD key [count [WITHVALUES]]`
 fn hrandfield(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let pick =
-        |fields: &Fields<'_>, count| picks::distinct(count, fields.count_all(), &mut generator());
-    let Some(count) = args.get(2) else {
-        return cx.hash(&args[1]).view(Needed::Random(1), reply, |mut fields, reply| {
-            let field = pick(&fields, 1).first().and_then(|position| fields.nth(*position));
-            reply.bulk_or_null(field.map(|field| field.name));
-        });
+    let pick = |fields: &Fields<'_>, count| {
+        picks::sample_distinct(count, fields.unexpired_count(), &mut generator())
     };
-    let wanted = Wanted::parse(count)?;
+    let Some(count) = args.get(2) else {
+        return cx.hash(&args[1]).with_fields(
+            NeededElements::Random(1),
+            reply,
+            |mut fields, reply| {
+                let field = pick(&fields, 1).first().and_then(|position| fields.nth(*position));
+                reply.bulk_or_null(field.map(|field| field.name));
+            },
+        );
+    };
+    let wanted = SampleCount::parse(count)?;
     let shown = match args.len() {
-        3 => Shown::Name,
-        4 if args.is(3, "WITHVALUES") => Shown::Pair,
+        3 => FieldFormat::Name,
+        4 if args.matches_keyword(3, "WITHVALUES") => FieldFormat::Pair,
         _ => return Err(CommandError::Syntax),
     };
-    if shown == Shown::Pair && wanted.count() > MOST_PAIRS {
+    if shown == FieldFormat::Pair && wanted.count() > MOST_PAIRS {
         return Err(OUT_OF_RANGE);
     }
     match wanted {
-        Wanted::Distinct(count) => {
-            cx.hash(&args[1]).view(Needed::Random(count), reply, |fields, reply| {
+        SampleCount::Distinct(count) => {
+            cx.hash(&args[1]).with_fields(NeededElements::Random(count), reply, |fields, reply| {
                 let picked = pick(&fields, count);
                 shown.header(picked.len(), reply);
-                picks::at(&picked, fields).for_each(|field| shown.show(field, reply));
+                picks::select_at_positions(&picked, fields)
+                    .for_each(|field| shown.show(field, reply));
             })
         }
-        Wanted::Repeated(count) => {
-            let (hash, draws) = cx.hash(&args[1]).draw(count)?;
+        SampleCount::Repeated(count) => {
+            let (hash, draws) = cx.hash(&args[1]).sample_with_replacement(count)?;
             let fields: Vec<Field<'_>> = hash.fields().collect();
             shown.header(draws.count, reply);
-            draws.show(cx, fields.len(), reply, |position, reply| {
+            draws.write_reply(cx, fields.len(), reply, |position, reply| {
                 shown.show(fields[position], reply);
             })
         }
@@ -240,17 +247,18 @@ fn hrandfield(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
 fn hscan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let scan = ElementScan::parse(cx, args, Scanned::Hash)?;
-    let page = cx.hash(&args[1]).page(scan.request(), |fields, extent| {
-        let mut page = scan.page(fields.clone().map(|field| field.name), extent, reply)?;
+    let scan = ElementScan::parse(cx, args, ScannedType::Hash)?;
+    let page = cx.hash(&args[1]).with_scan_page(scan.page_request(), |fields, extent| {
+        let mut page =
+            scan.begin_reply_page(fields.clone().map(|field| field.name), extent, reply)?;
         for field in fields {
-            if page.has(field.name) {
+            if page.includes(field.name) {
                 page.add(field.name);
                 page.add_value(field.value);
             }
         }
         Ok::<_, CommandError>(page)
     })?;
-    show_page(page.transpose()?, reply);
+    reply_with_page(page.transpose()?, reply);
     Ok(())
 }

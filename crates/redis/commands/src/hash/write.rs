@@ -6,7 +6,7 @@ use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::float::{self, Float, FloatError};
-use aryavarth_types::integer::{self, Text};
+use aryavarth_types::integer::{self, IntegerText};
 
 use crate::definition::Command;
 
@@ -15,7 +15,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(-4)
         .flags("write denyoom fast")
         .key(1, "RW update")
-        .element(2)
+        .element_argument(2)
         .docs(
             "Writes hash fields, and counts the new ones",
             "2.0.0",
@@ -37,7 +37,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(4)
         .flags("write denyoom fast")
         .key(1, "RW insert")
-        .element(2)
+        .element_argument(2)
         .docs("Writes a hash field, unless it exists", "2.0.0", "O(log N) with N stored elements")
         .arguments(&[arg::KEY, arg::string("field"), arg::string("value")]),
     Command::new("hdel", hdel)
@@ -45,7 +45,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(-3)
         .flags("write fast")
         .key(1, "RW delete")
-        .element(2)
+        .element_argument(2)
         .docs(
             "Removes the named fields of a hash",
             "2.0.0",
@@ -56,7 +56,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(4)
         .flags("write denyoom fast")
         .key(1, "RW access update")
-        .element(2)
+        .element_argument(2)
         .docs(
             "Adds an integer to a hash field; a missing field counts as 0",
             "2.0.0",
@@ -67,7 +67,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(4)
         .flags("write denyoom fast")
         .key(1, "RW access update")
-        .element(2)
+        .element_argument(2)
         .docs(
             "Adds a decimal number to a hash field; a missing field counts as 0",
             "2.6.0",
@@ -94,12 +94,12 @@ fn set_fields(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result<usize, Command
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::WrongArguments(cx.spec.full_name));
     }
-    cx.hash(&args[1]).set(args.from(2))
+    cx.hash(&args[1]).set(args.starting_at(2))
 }
 
 /// `HSETNX key field value`
 fn hsetnx(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let is_set = cx.hash(&args[1]).change(iter::once(&args[2]), |fields| {
+    let is_set = cx.hash(&args[1]).modify_fields(iter::once(&args[2]), |fields| {
         if fields.get(&args[2]).is_some() {
             return Ok((false, None));
         }
@@ -112,21 +112,21 @@ fn hsetnx(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 
 /// `HDEL key field [field …]`
 fn hdel(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(cx.hash(&args[1]).remove(args.from(2))?);
+    reply.count(cx.hash(&args[1]).remove(args.starting_at(2))?);
     Ok(())
 }
 
 /// `HINCRBY key field increment`
 fn hincrby(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let by = parse_integer(&args[3])?;
-    let new = cx.hash(&args[1]).change(iter::once(&args[2]), |fields| {
+    let new = cx.hash(&args[1]).modify_fields(iter::once(&args[2]), |fields| {
         let (old, deadline) = match fields.get(&args[2]) {
             Some((value, deadline)) => (integer::parse_i64(value), deadline),
             None => (Some(0), None),
         };
         let old = old.ok_or(CommandError::text("ERR hash value is not an integer"))?;
-        let new = integer::increment(old, by).map_err(CommandError::because)?;
-        fields.set(&args[2], Text::of_i64(new).as_bytes(), deadline);
+        let new = integer::increment(old, by).map_err(CommandError::from_reason)?;
+        fields.set(&args[2], IntegerText::from_i64(new).as_bytes(), deadline);
         Ok((new, Some("hincrby")))
     })?;
     reply.integer(new);
@@ -135,16 +135,16 @@ fn hincrby(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
 
 /// `HINCRBYFLOAT key field increment`
 fn hincrbyfloat(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let by = Float::parse(&args[3]).map_err(CommandError::because)?;
+    let by = Float::parse(&args[3]).map_err(CommandError::from_reason)?;
     if by.plus(Float::ZERO).is_err() {
         return Err(CommandError::text("ERR value is NaN or Infinity"));
     }
-    let new = cx.hash(&args[1]).change(iter::once(&args[2]), |fields| {
+    let new = cx.hash(&args[1]).modify_fields(iter::once(&args[2]), |fields| {
         let (old, deadline) = fields.get(&args[2]).unzip();
         let new = float::increment(old, &args[3]);
         let new = new.map_err(|error| match error {
             FloatError::NotAFloat => CommandError::text("ERR hash value is not a float"),
-            FloatError::NotFinite => CommandError::because(error),
+            FloatError::NotFinite => CommandError::from_reason(error),
         })?;
         fields.set(&args[2], &new, deadline.flatten());
         Ok((new, Some("hincrbyfloat")))

@@ -3,16 +3,17 @@
 //! For a JSONPath, which starts with `$`, they reply with a result or null for each match. For a
 //! legacy path, they reply with the last result, or with an error if there is none.
 
-use aryavarth_jsonpath::{Arithmetic, Budget, Path, Selection, Value, array, edit};
+use aryavarth_jsonpath::{ArithmeticOperation, Path, Selection, Value, WorkBudget, array, edit};
 use aryavarth_keyspace::Context;
-use aryavarth_keyspace::error::{CommandError, CommandResult, clipped};
+use aryavarth_keyspace::error::{CommandError, CommandResult, truncate_for_error};
 use aryavarth_resp::{Args, Protocol, Reply};
 
 use super::document::{
-    Failure, NO_KEY, Steps, at_most, integer, missing_or, open, operand, unexpected,
+    JsonCommandError, NO_KEY, StepBudget, check_max_arguments, missing_path_or, open,
+    parse_integer_argument, parse_operand, wrong_type_error,
 };
-use super::inspect::show_number;
-use super::view::{Needs, View};
+use super::inspect::reply_with_number;
+use super::view::{DocumentView, NeededJsonPart};
 
 const NOT_AN_ARRAY: &str = "not an array";
 
@@ -35,8 +36,8 @@ impl<T> Results<T> {
         other: &str,
         show: fn(&T, &mut Reply<'_>),
     ) -> CommandResult {
-        if self.path.is_old() {
-            show(self.last().ok_or_else(|| missing_or(&self.path, other))?, reply);
+        if self.path.is_legacy() {
+            show(self.last().ok_or_else(|| missing_path_or(&self.path, other))?, reply);
         } else {
             self.show_all(reply, show);
         }
@@ -63,18 +64,22 @@ fn change<T>(
     cx: &mut Context<'_, '_>,
     key: &[u8],
     path: Option<&[u8]>,
-    needs: Needs<'_>,
-    edit: impl FnOnce(&mut Value, &View<'_>, &mut Budget<'_>) -> Result<Vec<Option<T>>, Failure>,
+    needs: NeededJsonPart<'_>,
+    edit: impl FnOnce(
+        &mut Value,
+        &DocumentView<'_>,
+        &mut WorkBudget<'_>,
+    ) -> Result<Vec<Option<T>>, JsonCommandError>,
 ) -> Result<Results<T>, CommandError> {
     let mut document = open(cx, key)?;
-    let mut steps = Steps::new();
+    let mut steps = StepBudget::new();
     if !document.exists() {
         return Err(NO_KEY);
     }
-    let path = steps.path(cx, path)?;
-    let view = View::load(cx, &mut document, &path, needs)?;
-    let (of_matches, new) = steps.count(cx, |budget| {
-        let mut root = aryavarth_jsonpath::parse_within(&view.text, budget)?;
+    let path = steps.parse_path(cx, path)?;
+    let view = DocumentView::load(cx, &mut document, &path, needs)?;
+    let (of_matches, new) = steps.with_budget(cx, |budget| {
+        let mut root = aryavarth_jsonpath::parse_with_budget(&view.text, budget)?;
         let results = edit(&mut root, &view, budget)?;
         let new =
             results.iter().any(Option::is_some).then(|| aryavarth_jsonpath::print(&root, budget));
@@ -88,42 +93,42 @@ fn change<T>(
 }
 
 /// `JSON.NUMINCRBY`, `JSON.NUMMULTBY` and `JSON.NUMPOWBY key path number`
-pub(super) fn compute(
+pub(super) fn apply_arithmetic(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
-    arithmetic: Arithmetic,
+    arithmetic: ArithmeticOperation,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let is_text = reply.protocol() == Protocol::Two;
     let mut text = None;
-    let results = change(cx, &args[1], args.get(2), Needs::End, |root, view, budget| {
-        let Value::Number(right) = operand(&args[3], budget)? else {
+    let results = change(cx, &args[1], args.get(2), NeededJsonPart::End, |root, view, budget| {
+        let Value::Number(right) = parse_operand(&args[3], budget)? else {
             return Err(CommandError::text("bad input number").into());
         };
-        let results = edit::each(root, &view.path, budget, |value, _, _| {
+        let results = edit::for_each_match(root, &view.path, budget, |value, _, _| {
             let Value::Number(number) = value else { return Ok(None) };
             *number = arithmetic.apply(number, &right)?;
             Ok(Some(value.clone()))
         })?;
         // Format the reply before saving, because formatting may exceed the budget.
         if is_text {
-            budget.allocate(results.len() * size_of::<&Value>())?;
+            budget.charge_allocation(results.len() * size_of::<&Value>())?;
             let all = results.iter().map(|it| it.as_ref().unwrap_or(&Value::Null));
-            let selection = match view.path.is_old() {
+            let selection = match view.path.is_legacy() {
                 true => Selection::One(
                     all.rev()
                         .find(|it| !it.is_null())
-                        .ok_or_else(|| missing_or(&view.path, "does not contains a number"))?,
+                        .ok_or_else(|| missing_path_or(&view.path, "does not contains a number"))?,
                 ),
                 false => Selection::All(all.collect()),
             };
-            text = Some(aryavarth_jsonpath::Layout::default().print(&selection, budget)?);
+            text = Some(aryavarth_jsonpath::JsonFormatting::default().print(&selection, budget)?);
         }
         Ok(results)
     })?;
     match text {
         Some(text) => reply.bulk(&text),
-        None => results.show_all(reply, show_number),
+        None => results.show_all(reply, reply_with_number),
     }
     Ok(())
 }
@@ -134,14 +139,14 @@ pub(super) fn toggle(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let results = change(cx, &args[1], args.get(2), Needs::End, |root, view, budget| {
-        Ok(edit::each(root, &view.path, budget, |value, _, _| {
+    let results = change(cx, &args[1], args.get(2), NeededJsonPart::End, |root, view, budget| {
+        Ok(edit::for_each_match(root, &view.path, budget, |value, _, _| {
             let Value::Bool(is_set) = value else { return Ok(None) };
             *is_set = !*is_set;
             Ok(Some(*is_set))
         })?)
     })?;
-    match results.path.is_old() {
+    match results.path.is_legacy() {
         true => {
             results.show(reply, "not a bool", |it, reply| reply.bulk(it.to_string().as_bytes()))
         }
@@ -155,13 +160,12 @@ pub(super) fn clear(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    at_most(cx, args, 3)?;
-    let results =
-        change(cx, &args[1], args.get(2), Needs::All, |root, view, budget| {
-            Ok(edit::each(root, &view.path, budget, |value, _, _| {
-                Ok(edit::clear(value).then_some(()))
-            })?)
-        })?;
+    check_max_arguments(cx, args, 3)?;
+    let results = change(cx, &args[1], args.get(2), NeededJsonPart::All, |root, view, budget| {
+        Ok(edit::for_each_match(root, &view.path, budget, |value, _, _| {
+            Ok(edit::clear(value).then_some(()))
+        })?)
+    })?;
     reply.count(results.of_matches.iter().flatten().count());
     Ok(())
 }
@@ -172,17 +176,17 @@ pub(super) fn strappend(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    at_most(cx, args, 4)?;
+    check_max_arguments(cx, args, 4)?;
     let path = args.get(2).filter(|_| args.len() == 4);
     let argument = &args[args.len() - 1];
-    let results = change(cx, &args[1], path, Needs::End, |root, view, budget| {
-        let Value::String(suffix) = operand(argument, budget)? else {
-            return Err(unexpected("string", &clipped(argument)).into());
+    let results = change(cx, &args[1], path, NeededJsonPart::End, |root, view, budget| {
+        let Value::String(suffix) = parse_operand(argument, budget)? else {
+            return Err(wrong_type_error("string", &truncate_for_error(argument)).into());
         };
-        Ok(edit::each(root, &view.path, budget, |value, _, budget| {
+        Ok(edit::for_each_match(root, &view.path, budget, |value, _, budget| {
             let Value::String(text) = value else { return Ok(None) };
             // Budget for twice the length, because appending may double the string's capacity.
-            budget.allocate(2 * suffix.len())?;
+            budget.charge_allocation(2 * suffix.len())?;
             text.push_str(&suffix);
             Ok(Some(view.omitted + text.len()))
         })?)
@@ -196,10 +200,10 @@ pub(super) fn arrappend(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let results = insert(cx, args, None, args.from(3))?;
+    let results = insert(cx, args, None, args.starting_at(3))?;
     // For this command, Redis quotes the path in the error exactly as the client sent it.
-    if results.path.is_old() && results.last().is_none() {
-        return Err(missing_or(results.path.as_str(), NOT_AN_ARRAY));
+    if results.path.is_legacy() && results.last().is_none() {
+        return Err(missing_path_or(results.path.as_str(), NOT_AN_ARRAY));
     }
     results.show(reply, NOT_AN_ARRAY, show_length)
 }
@@ -210,7 +214,11 @@ pub(super) fn arrinsert(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    insert(cx, args, Some(integer(&args[3])?), args.from(4))?.show(reply, NOT_AN_ARRAY, show_length)
+    insert(cx, args, Some(parse_integer_argument(&args[3])?), args.starting_at(4))?.show(
+        reply,
+        NOT_AN_ARRAY,
+        show_length,
+    )
 }
 
 fn insert(
@@ -219,18 +227,25 @@ fn insert(
     index: Option<i64>,
     texts: Args<'_>,
 ) -> Result<Results<usize>, CommandError> {
-    change(cx, &args[1], args.get(2), index.map_or(Needs::End, Needs::Gap), |root, view, budget| {
-        let new = texts.iter().map(|text| aryavarth_jsonpath::parse_within(text, budget));
-        let new = new.collect::<Result<Vec<Value>, _>>()?;
-        // A long array is loaded as an empty view that starts at the insertion point, so a valid
-        // index becomes 0.
-        let index = index.map(|at| if at.unsigned_abs() <= view.omitted as u64 { 0 } else { at });
-        Ok(edit::each(root, &view.path, budget, |value, around, budget| {
-            let Value::Array(elements) = value else { return Ok(None) };
-            array::insert((elements, around), index, &new, budget)?;
-            Ok(Some(view.omitted + elements.len()))
-        })?)
-    })
+    change(
+        cx,
+        &args[1],
+        args.get(2),
+        index.map_or(NeededJsonPart::End, NeededJsonPart::Gap),
+        |root, view, budget| {
+            let new = texts.iter().map(|text| aryavarth_jsonpath::parse_with_budget(text, budget));
+            let new = new.collect::<Result<Vec<Value>, _>>()?;
+            // A long array is loaded as an empty view that starts at the insertion point, so a valid
+            // index becomes 0.
+            let index =
+                index.map(|at| if at.unsigned_abs() <= view.omitted as u64 { 0 } else { at });
+            Ok(edit::for_each_match(root, &view.path, budget, |value, around, budget| {
+                let Value::Array(elements) = value else { return Ok(None) };
+                array::insert((elements, around), index, &new, budget)?;
+                Ok(Some(view.omitted + elements.len()))
+            })?)
+        },
+    )
 }
 
 /// `JSON.ARRPOP key [path [index]]`
@@ -239,15 +254,16 @@ pub(super) fn arrpop(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    at_most(cx, args, 4)?;
-    let index = args.get(3).map_or(Ok(-1), integer)?;
-    let results = change(cx, &args[1], args.get(2), Needs::Item(index), |root, view, budget| {
-        Ok(edit::each(root, &view.path, budget, |value, _, budget| {
-            let Value::Array(elements) = value else { return Ok(None) };
-            let element = array::pop(elements, index, budget)?;
-            element.map(|it| aryavarth_jsonpath::print(&it, budget)).transpose().map(Some)
-        })?)
-    })?;
+    check_max_arguments(cx, args, 4)?;
+    let index = args.get(3).map_or(Ok(-1), parse_integer_argument)?;
+    let results =
+        change(cx, &args[1], args.get(2), NeededJsonPart::Item(index), |root, view, budget| {
+            Ok(edit::for_each_match(root, &view.path, budget, |value, _, budget| {
+                let Value::Array(elements) = value else { return Ok(None) };
+                let element = array::pop(elements, index, budget)?;
+                element.map(|it| aryavarth_jsonpath::print(&it, budget)).transpose().map(Some)
+            })?)
+        })?;
     results.show(reply, NOT_AN_ARRAY, |text, reply| reply.bulk_or_null(text.as_deref()))
 }
 
@@ -257,15 +273,20 @@ pub(super) fn arrtrim(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let first = integer(&args[3])?;
-    let last = integer(&args[4])?;
-    let results =
-        change(cx, &args[1], args.get(2), Needs::Trim(first, last), |root, view, budget| {
-            Ok(edit::each(root, &view.path, budget, |value, _, budget| {
+    let first = parse_integer_argument(&args[3])?;
+    let last = parse_integer_argument(&args[4])?;
+    let results = change(
+        cx,
+        &args[1],
+        args.get(2),
+        NeededJsonPart::Trim(first, last),
+        |root, view, budget| {
+            Ok(edit::for_each_match(root, &view.path, budget, |value, _, budget| {
                 let Value::Array(elements) = value else { return Ok(None) };
                 array::trim(elements, first, last, budget)?;
                 Ok(Some(view.omitted + elements.len()))
             })?)
-        })?;
+        },
+    )?;
     results.show(reply, NOT_AN_ARRAY, show_length)
 }

@@ -3,14 +3,14 @@
 use std::collections::HashSet;
 use std::rc::Rc;
 
-use aryavarth_jsonpath::{Budget, Layout, Path, Selection, Value};
+use aryavarth_jsonpath::{JsonFormatting, Path, Selection, Value, WorkBudget};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::document::Document;
 use aryavarth_resp::{Args, Reply};
 
-use super::document::{self, Failure, Steps, missing, open};
-use super::view::{Needs, View};
+use super::document::{self, JsonCommandError, StepBudget, missing_path_error, open};
+use super::view::{DocumentView, NeededJsonPart};
 
 /// `JSON.GET key [INDENT text] [NEWLINE text] [SPACE text] [path …]`
 pub(super) fn get(
@@ -19,14 +19,15 @@ pub(super) fn get(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let document = open(cx, &args[1])?;
-    let mut steps = Steps::new();
-    let (layout, paths) = steps.count(cx, |budget| options(args.from(2), budget))?;
+    let mut steps = StepBudget::new();
+    let (layout, paths) = steps.with_budget(cx, |budget| options(args.starting_at(2), budget))?;
     let text = match &paths[..] {
         _ if !document.exists() => None,
-        [path] => {
-            Some(of_path(cx, document, path, layout, &mut steps)?.ok_or_else(|| missing(path))?)
-        }
-        paths => Some(of_paths(cx, document, paths, layout, &mut steps)?),
+        [path] => Some(
+            format_path(cx, document, path, layout, &mut steps)?
+                .ok_or_else(|| missing_path_error(path))?,
+        ),
+        paths => Some(format_paths(cx, document, paths, layout, &mut steps)?),
     };
     reply.bulk_or_null(text.as_deref());
     Ok(())
@@ -38,7 +39,7 @@ pub(super) fn mget(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let (keys, path) = args.from(1).split_at(args.len() - 2);
+    let (keys, path) = args.starting_at(1).split_at(args.len() - 2);
     let mut documents = Vec::new();
     let mut length = 0;
     for key in keys.iter() {
@@ -46,21 +47,22 @@ pub(super) fn mget(
             Err(CommandError::WrongType) => None,
             opened => Some(opened?).filter(Document::exists),
         };
-        length += found.as_ref().map_or(0, Document::copied);
-        cx.work().expect_bytes(length)?;
+        length += found.as_ref().map_or(0, Document::buffered_bytes);
+        cx.work_budget().expect_bytes(length)?;
         documents.push(found);
     }
-    let mut steps = Steps::new();
-    let path = steps.path(cx, path.get(0))?;
+    let mut steps = StepBudget::new();
+    let path = steps.parse_path(cx, path.get(0))?;
     // Read all documents before replying. Running out of memory here only returns an error, whereas
     // an oversized reply closes the connection.
     let mut texts = Vec::new();
     let mut length = 0;
     for found in documents {
-        let text =
-            found.map_or(Ok(None), |it| of_path(cx, it, &path, Layout::default(), &mut steps))?;
+        let text = found.map_or(Ok(None), |it| {
+            format_path(cx, it, &path, JsonFormatting::default(), &mut steps)
+        })?;
         length += text.as_ref().map_or(0, Vec::len);
-        cx.work().expect_bytes(length)?;
+        cx.work_budget().expect_bytes(length)?;
         texts.push(text);
     }
     reply.array(texts.len());
@@ -71,9 +73,9 @@ pub(super) fn mget(
 /// Parses the formatting options and paths of `JSON.GET`, defaulting to the root path.
 fn options<'a>(
     args: Args<'a>,
-    budget: &mut Budget<'_>,
-) -> Result<(Layout<'a>, Vec<Path>), Failure> {
-    let mut layout = Layout::default();
+    budget: &mut WorkBudget<'_>,
+) -> Result<(JsonFormatting<'a>, Vec<Path>), JsonCommandError> {
+    let mut layout = JsonFormatting::default();
     let mut paths = Vec::new();
     let mut words = args.iter();
     while let Some(word) = words.next() {
@@ -89,40 +91,41 @@ fn options<'a>(
             return Err(CommandError::text("ERR the option FORMAT is not supported").into());
         } else if !is("NOESCAPE") {
             // `NOESCAPE` is ignored, because non-ASCII characters are never escaped anyway.
-            paths.push(document::path(Some(word), budget)?);
+            paths.push(document::parse_path(Some(word), budget)?);
         }
     }
     if paths.is_empty() {
-        paths.push(document::path(None, budget)?);
+        paths.push(document::parse_path(None, budget)?);
     }
     Ok((layout, paths))
 }
 
 /// Formats the values that `path` matches, or returns `None` if a legacy path has no match.
-fn of_path(
+fn format_path(
     cx: &mut Context<'_, '_>,
     mut document: Document<'_>,
     path: &Path,
-    layout: Layout<'_>,
-    steps: &mut Steps,
+    layout: JsonFormatting<'_>,
+    steps: &mut StepBudget,
 ) -> Result<Option<Vec<u8>>, CommandError> {
-    let View { text, path, .. } = View::load(cx, &mut document, path, Needs::All)?;
+    let DocumentView { text, path, .. } =
+        DocumentView::load(cx, &mut document, path, NeededJsonPart::All)?;
     // Drop the document's reference to the text, so that the text can be taken without a copy.
     drop(document);
-    steps.count(cx, |budget| {
-        if path.is_whole() && layout == Layout::default() {
+    steps.with_budget(cx, |budget| {
+        if path.is_root() && layout == JsonFormatting::default() {
             let mut text = Rc::unwrap_or_clone(text);
-            if !path.is_old() {
-                budget.allocate(text.len())?;
+            if !path.is_legacy() {
+                budget.charge_allocation(text.len())?;
                 text.reserve_exact(2);
                 text.insert(0, b'[');
                 text.push(b']');
             }
             return Ok(Some(text));
         }
-        let root = aryavarth_jsonpath::parse_within(&text, budget)?;
-        let matches = path.select_within(&root, budget)?;
-        let selection = match path.is_old() {
+        let root = aryavarth_jsonpath::parse_with_budget(&text, budget)?;
+        let matches = path.select_with_budget(&root, budget)?;
+        let selection = match path.is_legacy() {
             true => matches.first().copied().map(Selection::One),
             false => Some(Selection::All(matches)),
         };
@@ -132,21 +135,21 @@ fn of_path(
 
 /// Formats an object with one member per path. If any path starts with `$`, all of them use
 /// JSONPath semantics.
-fn of_paths(
+fn format_paths(
     cx: &mut Context<'_, '_>,
     mut document: Document<'_>,
     paths: &[Path],
-    layout: Layout<'_>,
-    steps: &mut Steps,
+    layout: JsonFormatting<'_>,
+    steps: &mut StepBudget,
 ) -> Result<Vec<u8>, CommandError> {
-    let are_old = paths.iter().all(Path::is_old);
+    let are_old = paths.iter().all(Path::is_legacy);
     let mut seen = HashSet::new();
     let paths: Vec<_> = paths.iter().filter(|path| seen.insert(path.as_str())).collect();
     let mut views = Vec::new();
     let mut length = 0;
     let mut whole = Value::Null;
     for path in &paths {
-        let view = View::load(cx, &mut document, path, Needs::All)?;
+        let view = DocumentView::load(cx, &mut document, path, NeededJsonPart::All)?;
         length += view.text.len();
         // Views may overlap, so once they add up to the document's size, it is cheaper to parse the
         // whole document once.
@@ -158,14 +161,16 @@ fn of_paths(
         }
         views.push((steps.parse(cx, &view.text)?, view.path));
     }
-    steps.count(cx, |budget| {
+    steps.with_budget(cx, |budget| {
         let mut parts = Vec::new();
         for (number, path) in paths.into_iter().enumerate() {
             let (root, rest) =
                 views.get(number).map_or((&whole, path), |(root, rest)| (root, rest));
-            let matches = rest.select_within(root, budget)?;
+            let matches = rest.select_with_budget(root, budget)?;
             let selection = match (are_old, matches.first().copied()) {
-                (true, first) => Selection::One(first.ok_or_else(|| missing(path.as_str()))?),
+                (true, first) => {
+                    Selection::One(first.ok_or_else(|| missing_path_error(path.as_str()))?)
+                }
                 (false, _) => Selection::All(matches),
             };
             parts.push((path.as_str(), selection));

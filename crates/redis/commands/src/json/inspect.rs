@@ -4,20 +4,21 @@
 //! legacy path, they reply with the result for the first match. Redis handles missing keys, missing
 //! paths and wrong types differently in each command.
 
-use aryavarth_jsonpath::{Budget, JsonError, Path, Value, array};
+use aryavarth_jsonpath::{JsonError, Path, Value, WorkBudget, array};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::CommandResult;
 use aryavarth_resp::{Args, Protocol, Reply};
 
 use super::document::{
-    NO_KEY, Steps, at_most, integer, missing, missing_or, open, operand, unexpected,
+    NO_KEY, StepBudget, check_max_arguments, missing_path_error, missing_path_or, open,
+    parse_integer_argument, parse_operand, wrong_type_error,
 };
-use super::view::{Needs, View};
+use super::view::{DocumentView, NeededJsonPart};
 
 /// The reason why a JSON command has no result. For a path that starts with `$`, this can only be a
 /// missing key.
 #[derive(Clone, Copy)]
-enum Lack<'v> {
+enum NoResult<'v> {
     Key,
     Match,
     /// The matched value has the wrong type.
@@ -26,27 +27,27 @@ enum Lack<'v> {
 
 /// Runs a read-only JSON command on `target`, which holds the key and an optional path.
 ///
-/// `show` receives each match and [`View::omitted`], and either writes its reply or returns `None`
+/// `show` receives each match and [`DocumentView::omitted`], and either writes its reply or returns `None`
 /// for a wrong type. `otherwise` writes the reply when there is no result.
 fn inspect(
     cx: &mut Context<'_, '_>,
     target: Args<'_>,
-    needs: Needs<'_>,
+    needs: NeededJsonPart<'_>,
     reply: &mut Reply<'_>,
-    show: impl Fn(&Value, usize, &mut Reply<'_>, &mut Budget<'_>) -> Result<Option<()>, JsonError>,
-    otherwise: fn(Lack<'_>, &Path, &mut Reply<'_>) -> CommandResult,
+    show: impl Fn(&Value, usize, &mut Reply<'_>, &mut WorkBudget<'_>) -> Result<Option<()>, JsonError>,
+    otherwise: fn(NoResult<'_>, &Path, &mut Reply<'_>) -> CommandResult,
 ) -> CommandResult {
     let mut document = open(cx, &target[0])?;
-    let mut steps = Steps::new();
-    let path = steps.path(cx, target.get(1))?;
+    let mut steps = StepBudget::new();
+    let path = steps.parse_path(cx, target.get(1))?;
     if !document.exists() {
-        return otherwise(Lack::Key, &path, reply);
+        return otherwise(NoResult::Key, &path, reply);
     }
-    let view = View::load(cx, &mut document, &path, needs)?;
-    steps.count(cx, |budget| {
-        let root = aryavarth_jsonpath::parse_within(&view.text, budget)?;
-        let matches = view.path.select_within(&root, budget)?;
-        if !path.is_old() {
+    let view = DocumentView::load(cx, &mut document, &path, needs)?;
+    steps.with_budget(cx, |budget| {
+        let root = aryavarth_jsonpath::parse_with_budget(&view.text, budget)?;
+        let matches = view.path.select_with_budget(&root, budget)?;
+        if !path.is_legacy() {
             reply.array(matches.len());
             for value in matches {
                 show(value, view.omitted, reply, budget)?.unwrap_or_else(|| reply.null());
@@ -55,8 +56,8 @@ fn inspect(
         }
         let lack = match matches.first() {
             Some(value) if show(value, view.omitted, reply, budget)?.is_some() => return Ok(()),
-            Some(value) => Lack::Type(value),
-            None => Lack::Match,
+            Some(value) => NoResult::Type(value),
+            None => NoResult::Match,
         };
         Ok(otherwise(lack, &path, reply)?)
     })
@@ -85,15 +86,15 @@ pub(super) fn type_of(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    at_most(cx, args, 3)?;
+    check_max_arguments(cx, args, 3)?;
     if reply.protocol() == Protocol::Three {
         reply.array(1);
     }
-    let show = |value: &Value, _, reply: &mut Reply<'_>, _: &mut Budget<'_>| {
+    let show = |value: &Value, _, reply: &mut Reply<'_>, _: &mut WorkBudget<'_>| {
         reply.bulk(type_name(value).as_bytes());
         Ok(Some(()))
     };
-    inspect(cx, args.from(1), Needs::End, reply, show, |_, _, reply| null(reply))
+    inspect(cx, args.starting_at(1), NeededJsonPart::End, reply, show, |_, _, reply| null(reply))
 }
 
 /// `JSON.STRLEN key [path]`
@@ -102,18 +103,18 @@ pub(super) fn strlen(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    at_most(cx, args, 3)?;
+    check_max_arguments(cx, args, 3)?;
     inspect(
         cx,
-        args.from(1),
-        Needs::End,
+        args.starting_at(1),
+        NeededJsonPart::End,
         reply,
         |value, omitted, reply, _| Ok(value.as_str().map(|it| reply.count(omitted + it.len()))),
         |lack, path, reply| match lack {
-            Lack::Key if path.is_old() => null(reply),
-            Lack::Key => Err(NO_KEY),
-            Lack::Match => Err(missing(path)),
-            Lack::Type(found) => Err(unexpected("string", type_name(found))),
+            NoResult::Key if path.is_legacy() => null(reply),
+            NoResult::Key => Err(NO_KEY),
+            NoResult::Match => Err(missing_path_error(path)),
+            NoResult::Type(found) => Err(wrong_type_error("string", type_name(found))),
         },
     )
 }
@@ -124,18 +125,18 @@ pub(super) fn arrlen(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    at_most(cx, args, 3)?;
+    check_max_arguments(cx, args, 3)?;
     inspect(
         cx,
-        args.from(1),
-        Needs::End,
+        args.starting_at(1),
+        NeededJsonPart::End,
         reply,
         |value, omitted, reply, _| Ok(value.as_array().map(|it| reply.count(omitted + it.len()))),
         |lack, path, reply| match lack {
-            Lack::Key if path.is_old() => null(reply),
-            Lack::Key => Err(NO_KEY),
-            Lack::Match => Err(missing(path.as_str())),
-            Lack::Type(_) => Err(missing_or(path.as_str(), "not an array")),
+            NoResult::Key if path.is_legacy() => null(reply),
+            NoResult::Key => Err(NO_KEY),
+            NoResult::Match => Err(missing_path_error(path.as_str())),
+            NoResult::Type(_) => Err(missing_path_or(path.as_str(), "not an array")),
         },
     )
 }
@@ -146,17 +147,17 @@ pub(super) fn objlen(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    at_most(cx, args, 3)?;
+    check_max_arguments(cx, args, 3)?;
     inspect(
         cx,
-        args.from(1),
-        Needs::End,
+        args.starting_at(1),
+        NeededJsonPart::End,
         reply,
         |value, omitted, reply, _| Ok(value.as_object().map(|it| reply.count(omitted + it.len()))),
         |lack, path, reply| match lack {
-            Lack::Key if !path.is_old() => Err(missing_or(path, "not an object")),
-            Lack::Key | Lack::Match => null(reply),
-            Lack::Type(found) => Err(unexpected("object", type_name(found))),
+            NoResult::Key if !path.is_legacy() => Err(missing_path_or(path, "not an object")),
+            NoResult::Key | NoResult::Match => null(reply),
+            NoResult::Type(found) => Err(wrong_type_error("object", type_name(found))),
         },
     )
 }
@@ -167,16 +168,18 @@ pub(super) fn objkeys(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    at_most(cx, args, 3)?;
-    let show = |value: &Value, _, reply: &mut Reply<'_>, budget: &mut Budget<'_>| {
+    check_max_arguments(cx, args, 3)?;
+    let show = |value: &Value, _, reply: &mut Reply<'_>, budget: &mut WorkBudget<'_>| {
         let Value::Object(members) = value else { return Ok(None) };
         reply.array(members.len());
         members.keys().try_for_each(|name| show_text(name, reply, budget)).map(Some)
     };
-    inspect(cx, args.from(1), Needs::Names, reply, show, |lack, path, reply| match lack {
-        Lack::Key if !path.is_old() => Err(NO_KEY),
-        Lack::Key | Lack::Match => null(reply),
-        Lack::Type(_) => Err(missing_or(path, "not an object")),
+    inspect(cx, args.starting_at(1), NeededJsonPart::Names, reply, show, |lack, path, reply| {
+        match lack {
+            NoResult::Key if !path.is_legacy() => Err(NO_KEY),
+            NoResult::Key | NoResult::Match => null(reply),
+            NoResult::Type(_) => Err(missing_path_or(path, "not an object")),
+        }
     })
 }
 
@@ -186,19 +189,22 @@ pub(super) fn arrindex(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    at_most(cx, args, 6)?;
-    let wanted = Steps::new().count(cx, |budget| operand(&args[3], budget))?;
-    let range = (args.get(4).map_or(Ok(0), integer)?, args.get(5).map_or(Ok(0), integer)?);
-    let show = |value: &Value, _, reply: &mut Reply<'_>, budget: &mut Budget<'_>| {
+    check_max_arguments(cx, args, 6)?;
+    let wanted = StepBudget::new().with_budget(cx, |budget| parse_operand(&args[3], budget))?;
+    let range = (
+        args.get(4).map_or(Ok(0), parse_integer_argument)?,
+        args.get(5).map_or(Ok(0), parse_integer_argument)?,
+    );
+    let show = |value: &Value, _, reply: &mut Reply<'_>, budget: &mut WorkBudget<'_>| {
         let Value::Array(elements) = value else { return Ok(None) };
         reply.integer(array::find(elements, &wanted, range, budget)?.map_or(-1, |at| at as i64));
         Ok(Some(()))
     };
-    inspect(cx, args.from(1), Needs::All, reply, show, |lack, path, _| {
+    inspect(cx, args.starting_at(1), NeededJsonPart::All, reply, show, |lack, path, _| {
         Err(match lack {
-            Lack::Key => missing(path.as_str()),
-            Lack::Match => missing(path),
-            Lack::Type(found) => unexpected("array", type_name(found)),
+            NoResult::Key => missing_path_error(path.as_str()),
+            NoResult::Match => missing_path_error(path),
+            NoResult::Type(found) => wrong_type_error("array", type_name(found)),
         })
     })
 }
@@ -209,16 +215,16 @@ pub(super) fn memory(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    at_most(cx, args, 4)?;
-    let show = |value: &Value, _, reply: &mut Reply<'_>, budget: &mut Budget<'_>| {
+    check_max_arguments(cx, args, 4)?;
+    let show = |value: &Value, _, reply: &mut Reply<'_>, budget: &mut WorkBudget<'_>| {
         reply.count(aryavarth_jsonpath::print(value, budget)?.len());
         Ok(Some(()))
     };
-    inspect(cx, args.from(2), Needs::All, reply, show, |lack, path, reply| {
+    inspect(cx, args.starting_at(2), NeededJsonPart::All, reply, show, |lack, path, reply| {
         match lack {
-            Lack::Key if path.is_old() => reply.integer(0),
-            Lack::Key => reply.array(0),
-            Lack::Match | Lack::Type(_) => return Err(missing(path)),
+            NoResult::Key if path.is_legacy() => reply.integer(0),
+            NoResult::Key => reply.array(0),
+            NoResult::Match | NoResult::Type(_) => return Err(missing_path_error(path)),
         }
         Ok(())
     })
@@ -230,15 +236,15 @@ pub(super) fn resp(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    at_most(cx, args, 3)?;
+    check_max_arguments(cx, args, 3)?;
     inspect(
         cx,
-        args.from(1),
-        Needs::All,
+        args.starting_at(1),
+        NeededJsonPart::All,
         reply,
         |value, _, reply, budget| show_value(value, reply, budget).map(Some),
         |lack, path, reply| {
-            if matches!(lack, Lack::Key) { null(reply) } else { Err(missing(path)) }
+            if matches!(lack, NoResult::Key) { null(reply) } else { Err(missing_path_error(path)) }
         },
     )
 }
@@ -246,13 +252,13 @@ pub(super) fn resp(
 fn show_value(
     value: &Value,
     reply: &mut Reply<'_>,
-    budget: &mut Budget<'_>,
+    budget: &mut WorkBudget<'_>,
 ) -> Result<(), JsonError> {
     budget.spend(1)?;
     match value {
         Value::Null => reply.null(),
         Value::Bool(is_set) => reply.simple(if *is_set { "true" } else { "false" }),
-        Value::Number(_) => show_number(value, reply),
+        Value::Number(_) => reply_with_number(value, reply),
         Value::String(text) => show_text(text, reply, budget)?,
         Value::Array(elements) => {
             reply.array(1 + elements.len());
@@ -271,11 +277,15 @@ fn show_value(
     Ok(())
 }
 
-fn show_text(text: &str, reply: &mut Reply<'_>, budget: &mut Budget<'_>) -> Result<(), JsonError> {
-    budget.read(text.len()).map(|()| reply.bulk(text.as_bytes()))
+fn show_text(
+    text: &str,
+    reply: &mut Reply<'_>,
+    budget: &mut WorkBudget<'_>,
+) -> Result<(), JsonError> {
+    budget.charge_read(text.len()).map(|()| reply.bulk(text.as_bytes()))
 }
 
-pub(super) fn show_number(number: &Value, reply: &mut Reply<'_>) {
+pub(super) fn reply_with_number(number: &Value, reply: &mut Reply<'_>) {
     match number.as_i64() {
         Some(integer) => reply.integer(integer),
         None => reply.double(number.as_f64().unwrap_or_default()),

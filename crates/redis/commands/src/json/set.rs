@@ -2,14 +2,14 @@
 
 use std::collections::HashMap;
 
-use aryavarth_jsonpath::edit::{self, Write};
+use aryavarth_jsonpath::edit::{self, WriteMode};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::document::{Document, Written};
+use aryavarth_keyspace::handles::document::{Document, DocumentWriteKind};
 use aryavarth_resp::{Args, Reply};
 
-use super::document::{Steps, at_most, open};
-use super::view::{Needs, View};
+use super::document::{StepBudget, check_max_arguments, open};
+use super::view::{DocumentView, NeededJsonPart};
 
 const NOT_AT_ROOT: CommandError = CommandError::text("ERR new objects must be created at the root");
 
@@ -19,14 +19,16 @@ pub(super) fn set(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let mut how = Write::Set;
+    let mut how = WriteMode::Set;
     for at in 4..args.len() {
-        if let Some(name) = ["FPHA", "FORMAT"].into_iter().find(|name| args.is(at, name)) {
-            return Err(CommandError::because(format!("the option {name} is not supported")));
+        if let Some(name) =
+            ["FPHA", "FORMAT"].into_iter().find(|name| args.matches_keyword(at, name))
+        {
+            return Err(CommandError::from_reason(format!("the option {name} is not supported")));
         }
         how = match how {
-            Write::Set if args.is(at, "NX") => Write::OnlyAdd,
-            Write::Set if args.is(at, "XX") => Write::OnlyReplace,
+            WriteMode::Set if args.matches_keyword(at, "NX") => WriteMode::OnlyAdd,
+            WriteMode::Set if args.matches_keyword(at, "XX") => WriteMode::OnlyReplace,
             _ => return Err(CommandError::Syntax),
         };
     }
@@ -42,17 +44,17 @@ pub(super) fn merge(
     if args.len() > 4 {
         return Err(CommandError::Syntax);
     }
-    write(cx, args, Write::Merge, reply)
+    write(cx, args, WriteMode::Merge, reply)
 }
 
 fn write(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
-    how: Write,
+    how: WriteMode,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let mut document = open(cx, &args[1])?;
-    match write_at(cx, &mut document, (&args[2], &args[3]), how, &mut Steps::new())? {
+    match write_at(cx, &mut document, (&args[2], &args[3]), how, &mut StepBudget::new())? {
         true => document.save(cx, cx.spec.name).map(|()| reply.ok())?,
         false => reply.null(),
     }
@@ -64,27 +66,28 @@ fn write_at(
     cx: &mut Context<'_, '_>,
     document: &mut Document<'_>,
     (path, new): (&[u8], &[u8]),
-    how: Write,
-    steps: &mut Steps,
+    how: WriteMode,
+    steps: &mut StepBudget,
 ) -> Result<bool, CommandError> {
-    let path = steps.path(cx, Some(path))?;
+    let path = steps.parse_path(cx, Some(path))?;
     let new = steps.parse(cx, new)?;
     let needs = match (document.exists(), how) {
-        (false, Write::OnlyReplace) => return Ok(false),
-        (true, Write::OnlyAdd) if path.is_whole() => return Ok(false),
-        (false, _) | (true, Write::Set | Write::OnlyReplace) if path.is_whole() => {
-            let text = steps.count(cx, |budget| Ok(aryavarth_jsonpath::print(&new, budget)?))?;
-            document.replace(text, Written::Whole);
+        (false, WriteMode::OnlyReplace) => return Ok(false),
+        (true, WriteMode::OnlyAdd) if path.is_root() => return Ok(false),
+        (false, _) | (true, WriteMode::Set | WriteMode::OnlyReplace) if path.is_root() => {
+            let text =
+                steps.with_budget(cx, |budget| Ok(aryavarth_jsonpath::print(&new, budget)?))?;
+            document.replace(text, DocumentWriteKind::Whole);
             return Ok(true);
         }
         (false, _) => return Err(NOT_AT_ROOT),
-        (true, Write::OnlyAdd) => Needs::End,
-        (true, Write::Merge) => Needs::Patch(&new),
-        (true, Write::Set | Write::OnlyReplace) => Needs::Parent,
+        (true, WriteMode::OnlyAdd) => NeededJsonPart::End,
+        (true, WriteMode::Merge) => NeededJsonPart::Patch(&new),
+        (true, WriteMode::Set | WriteMode::OnlyReplace) => NeededJsonPart::Parent,
     };
-    let view = View::load(cx, document, &path, needs)?;
-    let text = steps.count(cx, |budget| {
-        let mut root = aryavarth_jsonpath::parse_within(&view.text, budget)?;
+    let view = DocumentView::load(cx, document, &path, needs)?;
+    let text = steps.with_budget(cx, |budget| {
+        let mut root = aryavarth_jsonpath::parse_with_budget(&view.text, budget)?;
         let has_written = edit::write(&mut root, &view.path, (how, &new), budget)?;
         Ok(has_written.then(|| aryavarth_jsonpath::print(&root, budget)).transpose()?)
     })?;
@@ -104,18 +107,18 @@ pub(super) fn mset(
     let mut documents = Vec::new();
     let mut places = HashMap::new();
     let mut length = 0;
-    for key in args.from(1).iter().step_by(3) {
+    for key in args.starting_at(1).iter().step_by(3) {
         if *places.entry(key).or_insert(documents.len()) == documents.len() {
             let document = open(cx, key)?;
-            length += document.copied();
-            cx.work().expect_bytes(length)?;
+            length += document.buffered_bytes();
+            cx.work_budget().expect_bytes(length)?;
             documents.push(document);
         }
     }
-    let mut steps = Steps::new();
+    let mut steps = StepBudget::new();
     for at in (1..args.len()).step_by(3) {
         let document = &mut documents[places[&args[at]]];
-        write_at(cx, document, (&args[at + 1], &args[at + 2]), Write::Set, &mut steps)?;
+        write_at(cx, document, (&args[at + 1], &args[at + 2]), WriteMode::Set, &mut steps)?;
     }
     Document::save_all(cx, documents, "json.mset")?;
     reply.ok();
@@ -128,22 +131,22 @@ pub(super) fn del(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    at_most(cx, args, 3)?;
+    check_max_arguments(cx, args, 3)?;
     let mut document = open(cx, &args[1])?;
-    let mut steps = Steps::new();
-    let path = steps.path(cx, args.get(2))?;
+    let mut steps = StepBudget::new();
+    let path = steps.parse_path(cx, args.get(2))?;
     let mut count = usize::from(document.exists());
-    if document.exists() && !path.is_whole() {
-        let view = View::load(cx, &mut document, &path, Needs::Parent)?;
-        let rest = steps.count(cx, |budget| {
-            let mut root = aryavarth_jsonpath::parse_within(&view.text, budget)?;
+    if document.exists() && !path.is_root() {
+        let view = DocumentView::load(cx, &mut document, &path, NeededJsonPart::Parent)?;
+        let rest = steps.with_budget(cx, |budget| {
+            let mut root = aryavarth_jsonpath::parse_with_budget(&view.text, budget)?;
             count = edit::remove(&mut root, &view.path, budget)?;
             Ok((count > 0).then(|| aryavarth_jsonpath::print(&root, budget)).transpose()?)
         })?;
         rest.map_or(Ok(()), |text| view.store(cx, &mut document, text))?;
     }
     // As in Redis 8, removing the last element of the root also deletes the key.
-    match count > 0 && (path.is_whole() || document.length() == "[]".len()) {
+    match count > 0 && (path.is_root() || document.length() == "[]".len()) {
         true => document.remove(cx, "json.del"),
         false => document.save(cx, "json.del")?,
     }

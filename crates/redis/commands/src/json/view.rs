@@ -13,18 +13,20 @@ use std::borrow::Cow;
 use std::ops::Range;
 use std::rc::Rc;
 
-use aryavarth_jsonpath::{Cover, Path, Value, array, quoted};
+use aryavarth_jsonpath::{CandidateChildren, Path, Value, array, quoted};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::document::{Document, Nodes, Written};
-use aryavarth_types::json::tree::{self, Child, Container, Excerpt, Kind, NodeNumber, Place};
+use aryavarth_keyspace::handles::document::{Document, DocumentNodes, DocumentWriteKind};
+use aryavarth_types::json::tree::{
+    self, ChildValue, Container, ContainerKind, JsonPathSegment, LoadedPortion, NodeNumber,
+};
 
-type Tree<'h, 'c, 's> = tree::Tree<Nodes<'h, 'c, 's>>;
+type Tree<'h, 'c, 's> = tree::Tree<DocumentNodes<'h, 'c, 's>>;
 
 /// Specifies how much of a large JSON value a command needs, when that value is the only match of
 /// its path.
 #[derive(Clone, Copy)]
-pub(super) enum Needs<'v> {
+pub(super) enum NeededJsonPart<'v> {
     All,
     /// The whole value inside its parent, because the command replaces or removes it.
     Parent,
@@ -42,7 +44,7 @@ pub(super) enum Needs<'v> {
     Patch(&'v Value),
 }
 
-pub(super) struct View<'p> {
+pub(super) struct DocumentView<'p> {
     pub text: Rc<Vec<u8>>,
     pub path: Cow<'p, Path>,
     /// Number of the matched value's items, members or bytes that are omitted from `text`.
@@ -54,45 +56,50 @@ pub(super) struct View<'p> {
 
 struct Origin {
     container: Container,
-    places: Vec<Place<'static>>,
-    excerpt: Excerpt,
+    places: Vec<JsonPathSegment<'static>>,
+    excerpt: LoadedPortion,
 }
 
 struct Loaded {
     text: Vec<u8>,
-    excerpt: Excerpt,
+    excerpt: LoadedPortion,
     omitted: usize,
 }
 
-impl<'p> View<'p> {
+impl<'p> DocumentView<'p> {
     pub fn load(
         cx: &mut Context<'_, '_>,
         document: &mut Document<'_>,
         path: &'p Path,
-        needs: Needs<'_>,
-    ) -> Result<View<'p>, CommandError> {
+        needs: NeededJsonPart<'_>,
+    ) -> Result<DocumentView<'p>, CommandError> {
         let Some(mut tree) = document.tree(cx) else {
             let text = document.text(cx)?;
-            return Ok(View { text, path: Cow::Borrowed(path), omitted: 0, origin: None });
+            return Ok(DocumentView { text, path: Cow::Borrowed(path), omitted: 0, origin: None });
         };
         let mut container = tree.container(NodeNumber::FIRST)?;
         let mut places = Vec::new();
         let loaded = loop {
             let length = container.length as usize;
-            let (child, place) = match (path.cover(places.len(), length), container.kind) {
-                (Some(Cover::Name(name)), Kind::Object) => {
-                    let name = quoted(name);
-                    (tree.member(&container, &name)?, Place::Member(name.into()))
-                }
-                (Some(Cover::Index(at)), Kind::Array) if at < length => {
-                    (Some(tree.item(&container, at as u64)?), Place::Item(at as u64))
-                }
-                (Some(cover), _) => break covered(&mut tree, &container, cover)?,
-                (None, _) => break needed(&mut tree, &container, needs)?,
-            };
+            let (child, place) =
+                match (path.candidate_children(places.len(), length), container.kind) {
+                    (Some(CandidateChildren::Name(name)), ContainerKind::Object) => {
+                        let name = quoted(name);
+                        (tree.member(&container, &name)?, JsonPathSegment::Member(name.into()))
+                    }
+                    (Some(CandidateChildren::Index(at)), ContainerKind::Array) if at < length => {
+                        (Some(tree.item(&container, at as u64)?), JsonPathSegment::Item(at as u64))
+                    }
+                    (Some(cover), _) => break covered(&mut tree, &container, cover)?,
+                    (None, _) => break needed(&mut tree, &container, needs)?,
+                };
             match child {
-                Some(Child::Long(inner))
-                    if keeps_kind(inner.kind, path.cover(places.len() + 1, 0), needs) =>
+                Some(ChildValue::Long(inner))
+                    if keeps_kind(
+                        inner.kind,
+                        path.candidate_children(places.len() + 1, 0),
+                        needs,
+                    ) =>
                 {
                     container = inner;
                     places.push(place);
@@ -103,15 +110,20 @@ impl<'p> View<'p> {
         };
         let (text, excerpt, omitted) = match loaded {
             Some(Loaded { text, excerpt, omitted }) => (Rc::new(text), excerpt, omitted),
-            None if places.is_empty() => (document.text(cx)?, Excerpt::Whole, 0),
+            None if places.is_empty() => (document.text(cx)?, LoadedPortion::Whole, 0),
             None => {
                 let mut text = Vec::new();
-                tree.print(&Child::Long(container), &mut text)?;
-                (Rc::new(text), Excerpt::Whole, 0)
+                tree.write_json(&ChildValue::Long(container), &mut text)?;
+                (Rc::new(text), LoadedPortion::Whole, 0)
             }
         };
-        let path = Cow::Owned(path.rest(places.len()));
-        Ok(View { text, path, omitted, origin: Some(Origin { container, places, excerpt }) })
+        let path = Cow::Owned(path.suffix_from(places.len()));
+        Ok(DocumentView {
+            text,
+            path,
+            omitted,
+            origin: Some(Origin { container, places, excerpt }),
+        })
     }
 
     /// Writes the view's modified text back into the document.
@@ -128,7 +140,7 @@ impl<'p> View<'p> {
                 document.update(cx, (it.container, it.places), &it.excerpt, (&self.text, &new))
             }
             _ => {
-                document.replace(new, Written::Part);
+                document.replace(new, DocumentWriteKind::Part);
                 Ok(())
             }
         }
@@ -137,11 +149,15 @@ impl<'p> View<'p> {
 
 /// Returns whether the command can neither remove a container nor change its JSON type. `next` is
 /// the path step that follows the container.
-fn keeps_kind(kind: Kind, next: Option<Cover<'_>>, needs: Needs<'_>) -> bool {
+fn keeps_kind(
+    kind: ContainerKind,
+    next: Option<CandidateChildren<'_>>,
+    needs: NeededJsonPart<'_>,
+) -> bool {
     match (next, needs) {
-        (Some(Cover::All), _) => kind != Kind::String,
-        (None, Needs::Parent) => false,
-        (None, Needs::Patch(patch)) => kind == Kind::Object && patch.is_object(),
+        (Some(CandidateChildren::All), _) => kind != ContainerKind::String,
+        (None, NeededJsonPart::Parent) => false,
+        (None, NeededJsonPart::Patch(patch)) => kind == ContainerKind::Object && patch.is_object(),
         _ => true,
     }
 }
@@ -150,12 +166,14 @@ fn keeps_kind(kind: Kind, next: Option<Cover<'_>>, needs: Needs<'_>) -> bool {
 fn covered(
     tree: &mut Tree<'_, '_, '_>,
     container: &Container,
-    cover: Cover<'_>,
+    cover: CandidateChildren<'_>,
 ) -> Result<Option<Loaded>, CommandError> {
     Ok(Some(match (cover, container.kind) {
-        (Cover::All, _) => return Ok(None),
-        (Cover::Slice(range), Kind::Array) => items(tree, container, range)?,
-        (Cover::Names(mut names), Kind::Object) if (names.len() as u64) < container.length => {
+        (CandidateChildren::All, _) => return Ok(None),
+        (CandidateChildren::Slice(range), ContainerKind::Array) => items(tree, container, range)?,
+        (CandidateChildren::Names(mut names), ContainerKind::Object)
+            if (names.len() as u64) < container.length =>
+        {
             names.sort_unstable();
             names.dedup();
             let mut text = Vec::new();
@@ -169,7 +187,7 @@ fn covered(
         }
         // Load the whole object, because an excerpt with every member may replace it and must
         // preserve their order.
-        (Cover::Names(_), Kind::Object) => return Ok(None),
+        (CandidateChildren::Names(_), ContainerKind::Object) => return Ok(None),
         _ => empty(container),
     }))
 }
@@ -179,28 +197,32 @@ fn covered(
 fn needed(
     tree: &mut Tree<'_, '_, '_>,
     container: &Container,
-    needs: Needs<'_>,
+    needs: NeededJsonPart<'_>,
 ) -> Result<Option<Loaded>, CommandError> {
     let length = container.length as usize;
     Ok(Some(match (needs, container.kind) {
-        (Needs::Patch(Value::Object(patch)), Kind::Object) => {
+        (NeededJsonPart::Patch(Value::Object(patch)), ContainerKind::Object) => {
             let mut text = Vec::new();
             members(tree, container, &mut patch.iter().map(|(name, it)| (&**name, it)), &mut text)?;
-            Loaded { text, excerpt: Excerpt::Sparse, omitted: 0 }
+            Loaded { text, excerpt: LoadedPortion::Sparse, omitted: 0 }
         }
-        (Needs::All | Needs::Parent | Needs::Patch(_), _) => return Ok(None),
-        (Needs::Names, Kind::Object) => Loaded { text: tree.names(container)?, ..empty(container) },
-        (Needs::Gap(index), Kind::Array) => {
-            let at = array::position(index, length);
+        (NeededJsonPart::All | NeededJsonPart::Parent | NeededJsonPart::Patch(_), _) => {
+            return Ok(None);
+        }
+        (NeededJsonPart::Names, ContainerKind::Object) => {
+            Loaded { text: tree.member_names_as_json(container)?, ..empty(container) }
+        }
+        (NeededJsonPart::Gap(index), ContainerKind::Array) => {
+            let at = array::clamp_index(index, length);
             Loaded { omitted: length, ..items(tree, container, at..at)? }
         }
-        (Needs::Item(index), Kind::Array) => {
-            let range = array::nearest(index, length).map_or(0..0, |at| at..at + 1);
+        (NeededJsonPart::Item(index), ContainerKind::Array) => {
+            let range = array::clamp_to_element(index, length).map_or(0..0, |at| at..at + 1);
             Loaded { omitted: length - range.len(), ..items(tree, container, range)? }
         }
-        (Needs::Trim(first, last), Kind::Array) => {
-            let kept = array::kept(first, last, length);
-            let excerpt = Excerpt::Trimmed(kept.start as u64..kept.end as u64);
+        (NeededJsonPart::Trim(first, last), ContainerKind::Array) => {
+            let kept = array::range_after_trim(first, last, length);
+            let excerpt = LoadedPortion::Trimmed(kept.start as u64..kept.end as u64);
             Loaded { excerpt, omitted: kept.len(), ..empty(container) }
         }
         _ => Loaded { omitted: length, ..empty(container) },
@@ -209,21 +231,21 @@ fn needed(
 
 fn empty(container: &Container) -> Loaded {
     let text = container.kind.delimiters().to_vec();
-    Loaded { text, excerpt: Excerpt::Children(container.length), omitted: 0 }
+    Loaded { text, excerpt: LoadedPortion::Children(container.length), omitted: 0 }
 }
 
 fn only_child(
     tree: &mut Tree<'_, '_, '_>,
-    place: &Place<'_>,
-    child: &Child,
+    place: &JsonPathSegment<'_>,
+    child: &ChildValue,
 ) -> Result<Loaded, CommandError> {
     let (mut text, kind, start) = match place {
-        Place::Member(name) => ([b"{", &**name, b":"].concat(), Kind::Object, 0),
-        Place::Item(index) => (vec![b'['], Kind::Array, *index),
+        JsonPathSegment::Member(name) => ([b"{", &**name, b":"].concat(), ContainerKind::Object, 0),
+        JsonPathSegment::Item(index) => (vec![b'['], ContainerKind::Array, *index),
     };
-    tree.print(child, &mut text)?;
-    kind.close(&mut text);
-    Ok(Loaded { text, excerpt: Excerpt::Children(start), omitted: 0 })
+    tree.write_json(child, &mut text)?;
+    kind.write_closing_delimiter(&mut text);
+    Ok(Loaded { text, excerpt: LoadedPortion::Children(start), omitted: 0 })
 }
 
 fn items(
@@ -231,8 +253,8 @@ fn items(
     array: &Container,
     range: Range<usize>,
 ) -> Result<Loaded, CommandError> {
-    let text = tree.items(array, range.start as u64..range.end as u64)?;
-    Ok(Loaded { text, excerpt: Excerpt::Children(range.start as u64), omitted: 0 })
+    let text = tree.items_as_json(array, range.start as u64..range.end as u64)?;
+    Ok(Loaded { text, excerpt: LoadedPortion::Children(range.start as u64), omitted: 0 })
 }
 
 /// Appends to `text` a JSON object that contains only the members named in `patch`.
@@ -248,13 +270,15 @@ fn members(
         let Some(child) = tree.member(object, &name)? else { continue };
         text.extend(name.iter().chain(b":"));
         match (child, patch) {
-            (Child::Long(inner), Value::Object(patch)) if inner.kind == Kind::Object => {
+            (ChildValue::Long(inner), Value::Object(patch))
+                if inner.kind == ContainerKind::Object =>
+            {
                 members(tree, &inner, &mut patch.iter().map(|(name, it)| (&**name, it)), text)?;
             }
-            (child, _) => tree.print(&child, text)?,
+            (child, _) => tree.write_json(&child, text)?,
         }
         text.push(b',');
     }
-    Kind::Object.close(text);
+    ContainerKind::Object.write_closing_delimiter(text);
     Ok(())
 }

@@ -3,13 +3,13 @@
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
-use aryavarth_keyspace::handles::list::Insertion;
+use aryavarth_keyspace::handles::list::ListInsertOutcome;
 use aryavarth_resp::{Args, Reply};
-use aryavarth_types::list::End;
+use aryavarth_types::list::ListEnd;
 
 use crate::counts::parse_pop_count;
 use crate::definition::{Command, Handler};
-use crate::keywords::one_of;
+use crate::keywords::parse_keyword;
 
 pub(crate) const COMMANDS: &[Command] = &[
     pushing("lpush", lpush).docs(
@@ -133,28 +133,28 @@ const PUSH_ARGUMENTS: &[arg::Argument] = &[arg::KEY, arg::string("element").mult
 
 /// `LPUSH key element [element …]`
 fn lpush(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    push(cx, args, End::Left, reply)
+    push(cx, args, ListEnd::Left, reply)
 }
 
 /// `RPUSH key element [element …]`
 fn rpush(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    push(cx, args, End::Right, reply)
+    push(cx, args, ListEnd::Right, reply)
 }
 
 /// `LPUSHX key element [element …]`
 fn lpushx(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    push_if_present(cx, args, End::Left, reply)
+    push_if_present(cx, args, ListEnd::Left, reply)
 }
 
 /// `RPUSHX key element [element …]`
 fn rpushx(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    push_if_present(cx, args, End::Right, reply)
+    push_if_present(cx, args, ListEnd::Right, reply)
 }
 
 fn push_if_present(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
-    end: End,
+    end: ListEnd,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let items: Vec<&[u8]> = args.iter().skip(2).collect();
@@ -165,7 +165,7 @@ fn push_if_present(
 fn push(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
-    end: End,
+    end: ListEnd,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let items: Vec<&[u8]> = args.iter().skip(2).collect();
@@ -175,15 +175,20 @@ fn push(
 
 /// `LPOP key [count]`
 fn lpop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    pop(cx, args, End::Left, reply)
+    pop(cx, args, ListEnd::Left, reply)
 }
 
 /// `RPOP key [count]`
 fn rpop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    pop(cx, args, End::Right, reply)
+    pop(cx, args, ListEnd::Right, reply)
 }
 
-fn pop(cx: &mut Context<'_, '_>, args: Args<'_>, end: End, reply: &mut Reply<'_>) -> CommandResult {
+fn pop(
+    cx: &mut Context<'_, '_>,
+    args: Args<'_>,
+    end: ListEnd,
+    reply: &mut Reply<'_>,
+) -> CommandResult {
     if args.len() > 3 {
         return Err(CommandError::WrongArguments(cx.spec.full_name));
     }
@@ -212,7 +217,7 @@ fn llen(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 fn lrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let start = parse_integer(&args[2])?;
     let stop = parse_integer(&args[3])?;
-    cx.list(&args[1]).show_range(start, stop, reply)
+    cx.list(&args[1]).reply_with_range(start, stop, reply)
 }
 
 /// Parses the index argument. Returns `None` if it is invalid but the list does not exist, because
@@ -230,7 +235,7 @@ fn lindex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
         reply.null();
         return Ok(());
     };
-    cx.list(&args[1]).show_item(index, reply)
+    cx.list(&args[1]).reply_with_item(index, reply)
 }
 
 /// `LSET key index element`
@@ -244,7 +249,7 @@ fn lset(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 /// `LREM key count element`. A negative count searches from the tail, and 0 removes all matches.
 fn lrem(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let count = parse_integer(&args[2])?;
-    let end = if count < 0 { End::Right } else { End::Left };
+    let end = if count < 0 { ListEnd::Right } else { ListEnd::Left };
     let most = match usize::try_from(count.unsigned_abs()) {
         Ok(most) if most > 0 => most,
         _ => usize::MAX,
@@ -262,11 +267,11 @@ fn ltrim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 
 /// `LINSERT key BEFORE|AFTER pivot element`
 fn linsert(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let side = one_of(args, 2, &[("BEFORE", End::Left), ("AFTER", End::Right)])?;
+    let side = parse_keyword(args, 2, &[("BEFORE", ListEnd::Left), ("AFTER", ListEnd::Right)])?;
     match cx.list(&args[1]).insert(side, &args[3], &args[4])? {
-        Insertion::NoList => reply.integer(0),
-        Insertion::NoPivot => reply.integer(-1),
-        Insertion::Done(length) => reply.count(length),
+        ListInsertOutcome::NoList => reply.integer(0),
+        ListInsertOutcome::NoPivot => reply.integer(-1),
+        ListInsertOutcome::Done(length) => reply.count(length),
     }
     Ok(())
 }

@@ -2,9 +2,9 @@
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{BEYOND_RANGE, CommandError, CommandResult, parse_integer};
-use aryavarth_keyspace::handles::list::Search;
+use aryavarth_keyspace::handles::list::ListSearch;
 use aryavarth_resp::{Args, Reply};
-use aryavarth_types::list::End;
+use aryavarth_types::list::ListEnd;
 
 use crate::counts::parse_limit;
 use crate::definition::Command;
@@ -27,19 +27,19 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("lpos", lpos)
     ])];
 
 /// Parses the options of `LPOS`. Also returns whether the reply is an array.
-fn parse(args: Args<'_>) -> Result<(Search, bool), CommandError> {
-    let mut search = Search { from: End::Left, skipped: 0, most: 1, compared: usize::MAX };
+fn parse(args: Args<'_>) -> Result<(ListSearch, bool), CommandError> {
+    let mut search = ListSearch { from: ListEnd::Left, skipped: 0, most: 1, compared: usize::MAX };
     let mut has_count = false;
     for number in (3..args.len()).step_by(2) {
         let value = args.get(number + 1).ok_or(CommandError::Syntax)?;
-        if args.is(number, "RANK") {
+        if args.matches_keyword(number, "RANK") {
             let rank = parse_rank(value)?;
-            search.from = if rank < 0 { End::Right } else { End::Left };
+            search.from = if rank < 0 { ListEnd::Right } else { ListEnd::Left };
             search.skipped = rank.unsigned_abs() as usize - 1;
-        } else if args.is(number, "COUNT") {
+        } else if args.matches_keyword(number, "COUNT") {
             search.most = parse_limit(value, "ERR COUNT can't be negative")?;
             has_count = true;
-        } else if args.is(number, "MAXLEN") {
+        } else if args.matches_keyword(number, "MAXLEN") {
             search.compared = parse_limit(value, "ERR MAXLEN can't be negative")?;
         } else {
             return Err(CommandError::Syntax);

@@ -4,14 +4,14 @@
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::list::{Amount, Order, Transfer};
-use aryavarth_keyspace::handles::waiting::{BlockTimeout, Nil};
+use aryavarth_keyspace::handles::list::{ListTransfer, TransferCount, TransferOrder};
+use aryavarth_keyspace::handles::waiting::{BlockTimeout, NullReplyKind};
 use aryavarth_resp::{Args, Reply};
-use aryavarth_types::list::End;
+use aryavarth_types::list::ListEnd;
 
-use crate::counts::{Pops, parse_positive};
+use crate::counts::{MultiPopArgs, parse_positive};
 use crate::definition::{Command, Handler};
-use crate::keywords::one_of;
+use crate::keywords::parse_keyword;
 
 pub(crate) const COMMANDS: &[Command] = &[
     moving("lmove", lmove)
@@ -143,12 +143,12 @@ const HOW_MANY: &[arg::Argument] = &[
     arg::one_of("ordering", &[arg::token("obo", "OBO"), arg::token("bulk", "BULK")]),
 ];
 
-fn parse_end(args: Args<'_>, number: usize) -> Result<End, CommandError> {
-    one_of(args, number, &[("LEFT", End::Left), ("RIGHT", End::Right)])
+fn parse_end(args: Args<'_>, number: usize) -> Result<ListEnd, CommandError> {
+    parse_keyword(args, number, &[("LEFT", ListEnd::Left), ("RIGHT", ListEnd::Right)])
 }
 
 /// Parses the two `LEFT|RIGHT` arguments that follow the source and destination keys.
-fn parse_ends(args: Args<'_>) -> Result<(End, End), CommandError> {
+fn parse_ends(args: Args<'_>) -> Result<(ListEnd, ListEnd), CommandError> {
     Ok((parse_end(args, 3)?, parse_end(args, 4)?))
 }
 
@@ -168,50 +168,50 @@ fn lmove(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 
 /// `RPOPLPUSH source destination`
 fn rpoplpush(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    move_now(cx, args, (End::Right, End::Left), reply)
+    move_now(cx, args, (ListEnd::Right, ListEnd::Left), reply)
 }
 
 fn move_now(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
-    ends: (End, End),
+    ends: (ListEnd, ListEnd),
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let moved = cx.list(&args[1]).move_to(&args[2], Transfer::of_one(ends))?;
+    let moved = cx.list(&args[1]).move_to(&args[2], ListTransfer::single_item(ends))?;
     reply.bulk_or_null(moved.first().map(Vec::as_slice));
     Ok(())
 }
 
 /// `BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout`
 fn blmove(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    move_or_wait(cx, args, parse_ends(args)?, BlockTimeout::seconds(&args[5])?, reply)
+    move_or_wait(cx, args, parse_ends(args)?, BlockTimeout::parse_seconds(&args[5])?, reply)
 }
 
 /// `BRPOPLPUSH source destination timeout`
 fn brpoplpush(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let timeout = BlockTimeout::seconds(&args[3])?;
-    move_or_wait(cx, args, (End::Right, End::Left), timeout, reply)
+    let timeout = BlockTimeout::parse_seconds(&args[3])?;
+    move_or_wait(cx, args, (ListEnd::Right, ListEnd::Left), timeout, reply)
 }
 
 fn move_or_wait(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
-    ends: (End, End),
+    ends: (ListEnd, ListEnd),
     timeout: BlockTimeout,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    match cx.list(&args[1]).move_to(&args[2], Transfer::of_one(ends))?.first() {
+    match cx.list(&args[1]).move_to(&args[2], ListTransfer::single_item(ends))?.first() {
         Some(item) => {
             reply.bulk(item);
             Ok(())
         }
-        None => cx.wait_for_keys(&[&args[1]], timeout, Nil::Bulk, reply),
+        None => cx.wait_for_keys(&[&args[1]], timeout, NullReplyKind::Bulk, reply),
     }
 }
 
 /// `LMOVEM source destination LEFT|RIGHT LEFT|RIGHT [COUNT|EXACTLY count OBO|BULK]`
 fn lmovem(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let transfer = parse_transfer(parse_ends(args)?, args.from(5))?;
+    let transfer = parse_transfer(parse_ends(args)?, args.starting_at(5))?;
     if move_many(cx, args, transfer, reply)? == Outcome::Nothing {
         reply.null_array();
     }
@@ -221,44 +221,52 @@ fn lmovem(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 /// `BLMOVEM source destination LEFT|RIGHT LEFT|RIGHT timeout [COUNT|EXACTLY count OBO|BULK]`
 fn blmovem(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let ends = parse_ends(args)?;
-    let timeout = BlockTimeout::seconds(&args[5])?;
-    let transfer = parse_transfer(ends, args.from(6))?;
+    let timeout = BlockTimeout::parse_seconds(&args[5])?;
+    let transfer = parse_transfer(ends, args.starting_at(6))?;
     match move_many(cx, args, transfer, reply)? {
         Outcome::Item => Ok(()),
         // With `EXACTLY`, this also blocks if the list exists but has too few items.
-        Outcome::Nothing => cx.wait_for_keys(&[&args[1]], timeout, Nil::Array, reply),
+        Outcome::Nothing => cx.wait_for_keys(&[&args[1]], timeout, NullReplyKind::Array, reply),
     }
 }
 
 /// Parses `COUNT|EXACTLY count OBO|BULK`. Without these options, one item is moved.
-fn parse_transfer(ends: (End, End), options: Args<'_>) -> Result<Transfer, CommandError> {
-    let transfer = Transfer::of_one(ends);
+fn parse_transfer(
+    ends: (ListEnd, ListEnd),
+    options: Args<'_>,
+) -> Result<ListTransfer, CommandError> {
+    let transfer = ListTransfer::single_item(ends);
     if options.is_empty() {
         return Ok(transfer);
     }
     if options.len() != 3 {
         return Err(CommandError::Syntax);
     }
-    type OfCount = fn(usize) -> Amount;
-    let amounts: [(_, OfCount); 2] = [("COUNT", Amount::UpTo), ("EXACTLY", Amount::Exactly)];
-    let amount = one_of(options, 0, &amounts)?;
+    type OfCount = fn(usize) -> TransferCount;
+    let amounts: [(_, OfCount); 2] =
+        [("COUNT", TransferCount::UpTo), ("EXACTLY", TransferCount::Exactly)];
+    let amount = parse_keyword(options, 0, &amounts)?;
     let amount = amount(parse_positive(&options[1], "ERR count should be greater than 0")?);
-    let order = one_of(options, 2, &[("OBO", Order::OneByOne), ("BULK", Order::Kept)])?;
-    Ok(Transfer { amount, order, ..transfer })
+    let order = parse_keyword(
+        options,
+        2,
+        &[("OBO", TransferOrder::OneByOne), ("BULK", TransferOrder::Kept)],
+    )?;
+    Ok(ListTransfer { amount, order, ..transfer })
 }
 
 /// Moves items, and replies with them.
 fn move_many(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
-    transfer: Transfer,
+    transfer: ListTransfer,
     reply: &mut Reply<'_>,
 ) -> Result<Outcome, CommandError> {
     let moved = cx.list(&args[1]).move_to(&args[2], transfer)?;
     if moved.is_empty() {
         return Ok(Outcome::Nothing);
     }
-    reply.bulks(&moved);
+    reply.bulk_array(&moved);
     Ok(Outcome::Item)
 }
 
@@ -266,22 +274,22 @@ fn move_many(
 
 /// `BLPOP key [key …] timeout`
 fn blpop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    pop_or_wait(cx, args, End::Left, reply)
+    pop_or_wait(cx, args, ListEnd::Left, reply)
 }
 
 /// `BRPOP key [key …] timeout`
 fn brpop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    pop_or_wait(cx, args, End::Right, reply)
+    pop_or_wait(cx, args, ListEnd::Right, reply)
 }
 
 fn pop_or_wait(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
-    end: End,
+    end: ListEnd,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let last = args.len() - 1;
-    let timeout = BlockTimeout::seconds(&args[last])?;
+    let timeout = BlockTimeout::parse_seconds(&args[last])?;
     let keys: Vec<&[u8]> = args.iter().take(last).skip(1).collect();
     for key in &keys {
         if let Some(items) = cx.list(key).pop(end, 1)? {
@@ -291,10 +299,10 @@ fn pop_or_wait(
             return Ok(());
         }
     }
-    cx.wait_for_keys(&keys, timeout, Nil::Array, reply)
+    cx.wait_for_keys(&keys, timeout, NullReplyKind::Array, reply)
 }
 
-impl Pops<'_, End> {
+impl MultiPopArgs<'_, ListEnd> {
     /// Pops from the first list that exists. Replies with its key and the items.
     fn run(
         &self,
@@ -305,7 +313,7 @@ impl Pops<'_, End> {
             if let Some(items) = cx.list(key).pop(self.end, self.count)? {
                 reply.array(2);
                 reply.bulk(key);
-                reply.bulks(&items);
+                reply.bulk_array(&items);
                 return Ok(Outcome::Item);
             }
         }
@@ -315,7 +323,7 @@ impl Pops<'_, End> {
 
 /// `LMPOP numkeys key [key …] LEFT|RIGHT [COUNT count]`
 fn lmpop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    if Pops::parse(args.from(1), parse_end)?.run(cx, reply)? == Outcome::Nothing {
+    if MultiPopArgs::parse(args.starting_at(1), parse_end)?.run(cx, reply)? == Outcome::Nothing {
         reply.null_array();
     }
     Ok(())
@@ -323,10 +331,10 @@ fn lmpop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 
 /// `BLMPOP timeout numkeys key [key …] LEFT|RIGHT [COUNT count]`
 fn blmpop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let pops = Pops::parse(args.from(2), parse_end)?;
-    let timeout = BlockTimeout::seconds(&args[1])?;
+    let pops = MultiPopArgs::parse(args.starting_at(2), parse_end)?;
+    let timeout = BlockTimeout::parse_seconds(&args[1])?;
     match pops.run(cx, reply)? {
         Outcome::Item => Ok(()),
-        Outcome::Nothing => cx.wait_for_keys(&pops.keys, timeout, Nil::Array, reply),
+        Outcome::Nothing => cx.wait_for_keys(&pops.keys, timeout, NullReplyKind::Array, reply),
     }
 }

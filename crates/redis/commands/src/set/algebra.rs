@@ -8,7 +8,7 @@ use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::distinct_keys::DistinctKeys;
-use aryavarth_keyspace::handles::operands::Operands;
+use aryavarth_keyspace::handles::operands::SetOperands;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::set::Set;
 use aryavarth_types::types::ValueType;
@@ -121,8 +121,8 @@ fn combine<'k>(
 ) -> Result<Set, CommandError> {
     let first = keys.next();
     // Deduplicate the keys after the first, because repeating them cannot change the result.
-    let keys = first.into_iter().chain(DistinctKeys::of(keys).keys);
-    let mut sets = Operands::open(cx, keys, [ValueType::Set])?;
+    let keys = first.into_iter().chain(DistinctKeys::from_keys(keys).keys);
+    let mut sets = SetOperands::open(cx, keys, [ValueType::Set])?;
     let mut combined = Set::default();
     let mut add = |member: &[u8]| {
         combined.add(member);
@@ -134,7 +134,7 @@ fn combine<'k>(
         Operation::Union => {
             for place in 0..sets.len() {
                 let mut is_full = false;
-                sets.each(cx, place, most, |member, _| {
+                sets.drain_set(cx, place, most, |member, _| {
                     let flow = add(member);
                     is_full = flow.is_break();
                     flow
@@ -188,18 +188,18 @@ fn parse_counted<'a>(
     ignored: Option<&str>,
 ) -> Result<(Args<'a>, usize), CommandError> {
     let count = parse_positive(&args[1], "ERR numkeys should be greater than 0")?;
-    let (keys, options) = args.from(2).split_at(count);
+    let (keys, options) = args.starting_at(2).split_at(count);
     if keys.len() < count {
         return Err(CommandError::text("ERR Number of keys can't be greater than number of args"));
     }
     let mut limit = usize::MAX;
     let mut number = 0;
     while number < options.len() {
-        if ignored.is_some_and(|ignored| options.is(number, ignored)) {
+        if ignored.is_some_and(|ignored| options.matches_keyword(number, ignored)) {
             number += 1;
             continue;
         }
-        let value = options.get(number + 1).filter(|_| options.is(number, "LIMIT"));
+        let value = options.get(number + 1).filter(|_| options.matches_keyword(number, "LIMIT"));
         limit = parse_limit(value.ok_or(CommandError::Syntax)?, "ERR LIMIT can't be negative")?;
         number += 2;
     }

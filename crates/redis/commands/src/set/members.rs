@@ -3,18 +3,18 @@
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::Needed;
+use aryavarth_keyspace::handles::NeededElements;
 use aryavarth_resp::{Args, Reply};
 
 use crate::definition::Command;
-use crate::element_scan::{ElementScan, Scanned, show_page};
+use crate::element_scan::{ElementScan, ScannedType, reply_with_page};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("sadd", sadd)
         .arity(-3)
         .flags("write denyoom fast")
         .key(1, "RW insert")
-        .element(2)
+        .element_argument(2)
         .docs(
             "Puts members into a set, and counts the new ones",
             "1.0.0",
@@ -26,7 +26,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(-3)
         .flags("write fast")
         .key(1, "RW delete")
-        .element(2)
+        .element_argument(2)
         .docs(
             "Takes the named members out of a set",
             "1.0.0",
@@ -44,7 +44,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(3)
         .flags("readonly fast")
         .key(1, "RO")
-        .element(2)
+        .element_argument(2)
         .docs("Checks that a set has a member", "1.0.0", "O(log N) with N stored elements")
         .arguments(&[arg::KEY, arg::string("member")]),
     Command::new("smismember", smismember)
@@ -89,19 +89,19 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 /// `SADD key member [member …]`
 fn sadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(cx.set(&args[1]).add(args.from(2))?);
+    reply.count(cx.set(&args[1]).add(args.starting_at(2))?);
     Ok(())
 }
 
 /// `SREM key member [member …]`
 fn srem(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(cx.set(&args[1]).remove(args.from(2))?);
+    reply.count(cx.set(&args[1]).remove(args.starting_at(2))?);
     Ok(())
 }
 
 /// `SMEMBERS key`
 fn smembers(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.set(&args[1]).show(reply)
+    cx.set(&args[1]).reply_with_all(reply)
 }
 
 /// `SISMEMBER key member`
@@ -112,11 +112,11 @@ fn sismember(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
 
 /// `SMISMEMBER key member [member …]`
 fn smismember(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let asked = args.from(2);
+    let asked = args.starting_at(2);
     let needed: Vec<&[u8]> = asked.iter().collect();
-    cx.set(&args[1]).view(Needed::Named(&needed), reply, |members, reply| {
+    cx.set(&args[1]).with_members(NeededElements::Named(&needed), reply, |members, reply| {
         reply.array(asked.len());
-        members.contain(asked.iter(), |is_member| reply.integer(i64::from(is_member)));
+        members.contains_each(asked.iter(), |is_member| reply.integer(i64::from(is_member)));
     })
 }
 
@@ -134,17 +134,20 @@ fn smove(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 
 /// `SSCAN key cursor [MATCH pattern] [COUNT count]`
 fn sscan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let scan = ElementScan::parse(cx, args, Scanned::Set)?;
-    let page = cx.set(&args[1]).page(scan.request(), |members, extent| {
-        let mut page =
-            scan.page(members.clone().map(|member| member.as_bytes().to_vec()), extent, reply)?;
+    let scan = ElementScan::parse(cx, args, ScannedType::Set)?;
+    let page = cx.set(&args[1]).with_scan_page(scan.page_request(), |members, extent| {
+        let mut page = scan.begin_reply_page(
+            members.clone().map(|member| member.as_bytes().to_vec()),
+            extent,
+            reply,
+        )?;
         for member in members {
-            if page.has(member.as_bytes()) {
+            if page.includes(member.as_bytes()) {
                 page.add(member.as_bytes());
             }
         }
         Ok::<_, CommandError>(page)
     })?;
-    show_page(page.transpose()?, reply);
+    reply_with_page(page.transpose()?, reply);
     Ok(())
 }

@@ -2,7 +2,7 @@
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::Needed;
+use aryavarth_keyspace::handles::NeededElements;
 use aryavarth_keyspace::random::generator;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::picks;
@@ -10,7 +10,7 @@ use aryavarth_types::set::Member;
 
 use crate::counts::parse_optional_pop_count;
 use crate::definition::Command;
-use crate::random_elements::Wanted;
+use crate::random_elements::SampleCount;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("spop", spop)
@@ -53,31 +53,36 @@ fn spop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 
 /// `SRANDMEMBER key [count]`
 fn srandmember(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let pick = |count, length| picks::distinct(count, length, &mut generator());
+    let pick = |count, length| picks::sample_distinct(count, length, &mut generator());
     let wanted = match args.get(2) {
         None => {
-            return cx.set(&args[1]).view(Needed::Random(1), reply, |members, reply| {
-                let picked = pick(1, members.len());
-                let member = picks::at(&picked, members).next();
-                reply.bulk_or_null(member.as_ref().map(Member::as_bytes));
-            });
+            return cx.set(&args[1]).with_members(
+                NeededElements::Random(1),
+                reply,
+                |members, reply| {
+                    let picked = pick(1, members.len());
+                    let member = picks::select_at_positions(&picked, members).next();
+                    reply.bulk_or_null(member.as_ref().map(Member::as_bytes));
+                },
+            );
         }
         Some(_) if args.len() > 3 => return Err(CommandError::Syntax),
-        Some(count) => Wanted::parse(count)?,
+        Some(count) => SampleCount::parse(count)?,
     };
     match wanted {
-        Wanted::Distinct(count) => {
-            cx.set(&args[1]).view(Needed::Random(count), reply, |members, reply| {
+        SampleCount::Distinct(count) => {
+            cx.set(&args[1]).with_members(NeededElements::Random(count), reply, |members, reply| {
                 let picked = pick(count, members.len());
                 reply.array(picked.len());
-                picks::at(&picked, members).for_each(|member| reply.bulk(member.as_bytes()));
+                picks::select_at_positions(&picked, members)
+                    .for_each(|member| reply.bulk(member.as_bytes()));
             })
         }
-        Wanted::Repeated(count) => {
-            let (set, draws) = cx.set(&args[1]).draw(count)?;
+        SampleCount::Repeated(count) => {
+            let (set, draws) = cx.set(&args[1]).sample_with_replacement(count)?;
             let members: Vec<Member<'_>> = set.iter().collect();
             reply.array(draws.count);
-            draws.show(cx, members.len(), reply, |position, reply| {
+            draws.write_reply(cx, members.len(), reply, |position, reply| {
                 reply.bulk(members[position].as_bytes());
             })
         }

@@ -7,18 +7,18 @@ use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_keyspace::handles::distinct_keys::DistinctKeys;
-use aryavarth_keyspace::handles::operands::{Operands, add};
+use aryavarth_keyspace::handles::operands::{SetOperands, push_member};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::score;
 use aryavarth_types::sorted_set::SortedSet;
-use aryavarth_types::sorted_set::combine::{Aggregate, number_or_zero};
-use aryavarth_types::table::Table;
+use aryavarth_types::sorted_set::combine::{Aggregate, nan_to_zero};
+use aryavarth_types::table::InsertionOrderedMap;
 use aryavarth_types::types::ValueType;
 
 use super::{Scores, WITHSCORES, replace, show};
 use crate::counts::parse_limit;
 use crate::definition::{Command, Handler};
-use crate::keywords::one_of;
+use crate::keywords::parse_keyword;
 
 const AGGREGATE: Argument = arg::one_of(
     "aggregate",
@@ -100,7 +100,7 @@ const fn storing(name: &'static str, run: Handler) -> Command {
         .flags("write denyoom")
         .key(1, "OW update")
         .counted_keys(2, 1, "RO access")
-        .hits()
+        .counts_hits()
 }
 
 const TARGET: Argument = arg::key("destination", 0);
@@ -132,7 +132,7 @@ struct Input {
 
 /// The input sets and parsed options of a union, intersection or difference.
 struct Request {
-    sets: Operands,
+    sets: SetOperands,
     inputs: Vec<Input>,
     aggregate: Aggregate,
     scores: Scores,
@@ -160,13 +160,13 @@ fn read(
     if behind > args.len() {
         return Err(CommandError::Syntax);
     }
-    let distinct = DistinctKeys::of(args.iter().take(behind).skip(at + 1));
-    let sets = Operands::open(cx, distinct.keys, [ValueType::SortedSet, ValueType::Set])?;
+    let distinct = DistinctKeys::from_keys(args.iter().take(behind).skip(at + 1));
+    let sets = SetOperands::open(cx, distinct.keys, [ValueType::SortedSet, ValueType::Set])?;
     let inputs = distinct.places.into_iter().map(|place| Input { place, weight: 1.0 }).collect();
     let aggregate = Aggregate::Sum;
     let scores = Scores::Hidden;
     let mut request = Request { sets, inputs, aggregate, scores, limit: usize::MAX };
-    request.parse_options(args.from(behind), operation, purpose)?;
+    request.parse_options(args.starting_at(behind), operation, purpose)?;
     Ok(request)
 }
 
@@ -181,19 +181,23 @@ impl Request {
         let mut number = 0;
         while number < args.len() {
             let behind = args.len() - number - 1;
-            if has_scores && behind >= self.inputs.len() && args.is(number, "WEIGHTS") {
+            if has_scores && behind >= self.inputs.len() && args.matches_keyword(number, "WEIGHTS")
+            {
                 for input in &mut self.inputs {
                     number += 1;
                     let weight = score::parse(&args[number]);
                     input.weight =
                         weight.ok_or(CommandError::text("ERR weight value is not a float"))?;
                 }
-            } else if has_scores && behind >= 1 && args.is(number, "AGGREGATE") {
+            } else if has_scores && behind >= 1 && args.matches_keyword(number, "AGGREGATE") {
                 number += 1;
-                self.aggregate = one_of(args, number, AGGREGATES)?;
-            } else if purpose == Purpose::Reply && args.is(number, "WITHSCORES") {
+                self.aggregate = parse_keyword(args, number, AGGREGATES)?;
+            } else if purpose == Purpose::Reply && args.matches_keyword(number, "WITHSCORES") {
                 self.scores = Scores::Shown;
-            } else if purpose == Purpose::Count && behind >= 1 && args.is(number, "LIMIT") {
+            } else if purpose == Purpose::Count
+                && behind >= 1
+                && args.matches_keyword(number, "LIMIT")
+            {
                 number += 1;
                 self.limit = parse_limit(&args[number], "ERR LIMIT can't be negative")?;
             } else {
@@ -214,21 +218,21 @@ impl Request {
         // Group the weights by set, because a key may be given more than once.
         let mut weights = vec![Vec::new(); sets.len()];
         inputs.iter().for_each(|input| weights[input.place].push(input.weight));
-        let places = sets.by_length();
-        let mut combined = Table::default();
+        let places = sets.indexes_by_size();
+        let mut combined = InsertionOrderedMap::default();
         match operation {
             Operation::Union => {
                 for place in places {
-                    sets.each(cx, place, usize::MAX, |member, score| {
+                    sets.drain_set(cx, place, usize::MAX, |member, score| {
                         let row = combined.find(member);
-                        let before = row.map(|row| combined.content(row));
+                        let before = row.map(|row| combined.value_at(row));
                         let score = weights[place].iter().fold(before, |before, weight| {
-                            let score = number_or_zero(aggregate.weigh(*weight, score));
+                            let score = nan_to_zero(aggregate.weighted_score(*weight, score));
                             Some(aggregate.combine(before, score))
                         });
                         match (row, score.unwrap_or_default()) {
                             (Some(row), score) => combined.replace(row, score),
-                            (None, score) => add(&mut combined, member, score),
+                            (None, score) => push_member(&mut combined, member, score),
                         }
                         ControlFlow::Continue(())
                     })?;
@@ -240,9 +244,9 @@ impl Request {
                         weights[*place].iter().map(|weight| (*weight, scores[*place]))
                     });
                     let score = inputs.fold(None, |before, (weight, score)| {
-                        Some(aggregate.combine(before, aggregate.weigh(weight, score)))
+                        Some(aggregate.combine(before, aggregate.weighted_score(weight, score)))
                     });
-                    add(&mut combined, member, score.unwrap_or_default());
+                    push_member(&mut combined, member, score.unwrap_or_default());
                     match combined.len() < limit {
                         true => ControlFlow::Continue(()),
                         false => ControlFlow::Break(()),
@@ -252,7 +256,7 @@ impl Request {
             // Nothing is left if the first set is also subtracted.
             Operation::Difference if inputs[1..].iter().any(|input| input.place == 0) => {}
             Operation::Difference => sets.subtract(cx, usize::MAX, |member, score| {
-                add(&mut combined, member, score);
+                push_member(&mut combined, member, score);
                 ControlFlow::Continue(())
             })?,
         }

@@ -3,7 +3,7 @@
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandResult, parse_integer};
-use aryavarth_keyspace::handles::sorted_set::{Members, Span};
+use aryavarth_keyspace::handles::sorted_set::{MemberRange, MembersToRemove};
 use aryavarth_resp::{Args, Reply};
 
 use super::{members_between, scores_between};
@@ -73,8 +73,8 @@ fn zremrangebyrank(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let span = Span::Ranks(parse_integer(&args[2])?, parse_integer(&args[3])?);
-    reply.count(cx.sorted_set(&args[1]).remove(Members::In(span))?);
+    let span = MemberRange::Ranks(parse_integer(&args[2])?, parse_integer(&args[3])?);
+    reply.count(cx.sorted_set(&args[1]).remove(MembersToRemove::In(span))?);
     Ok(())
 }
 
@@ -85,7 +85,7 @@ fn zremrangebyscore(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let span = scores_between(&args[2], &args[3])?;
-    reply.count(cx.sorted_set(&args[1]).remove(Members::In(span))?);
+    reply.count(cx.sorted_set(&args[1]).remove(MembersToRemove::In(span))?);
     Ok(())
 }
 
@@ -96,6 +96,6 @@ fn zremrangebylex(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let span = members_between(&args[2], &args[3])?;
-    reply.count(cx.sorted_set(&args[1]).remove(Members::In(span))?);
+    reply.count(cx.sorted_set(&args[1]).remove(MembersToRemove::In(span))?);
     Ok(())
 }

@@ -2,7 +2,7 @@
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::Needed;
+use aryavarth_keyspace::handles::NeededElements;
 use aryavarth_keyspace::handles::draws::OUT_OF_RANGE;
 use aryavarth_keyspace::random::generator;
 use aryavarth_resp::double::write_f64;
@@ -11,8 +11,8 @@ use aryavarth_types::picks;
 
 use super::{Scores, WITHSCORES, show};
 use crate::definition::Command;
-use crate::element_scan::{ElementScan, Scanned, show_page};
-use crate::random_elements::Wanted;
+use crate::element_scan::{ElementScan, ScannedType, reply_with_page};
+use crate::random_elements::SampleCount;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("zrandmember", zrandmember)
@@ -50,10 +50,10 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 /// `ZRANDMEMBER key [count [WITHSCORES]]`
 fn zrandmember(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let wanted = args.get(2).map(Wanted::parse).transpose()?;
+    let wanted = args.get(2).map(SampleCount::parse).transpose()?;
     let scores = match args.len() {
         ..4 => Scores::Hidden,
-        4 if args.is(3, "WITHSCORES") => Scores::Shown,
+        4 if args.matches_keyword(3, "WITHSCORES") => Scores::Shown,
         _ => return Err(CommandError::Syntax),
     };
     if scores == Scores::Shown && wanted.is_some_and(|wanted| wanted.count() > usize::MAX / 4) {
@@ -61,12 +61,12 @@ fn zrandmember(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
     }
     let count = match wanted {
         None => 1,
-        Some(Wanted::Distinct(count)) => count,
-        Some(Wanted::Repeated(count)) => return repeat(cx, &args[1], count, scores, reply),
+        Some(SampleCount::Distinct(count)) => count,
+        Some(SampleCount::Repeated(count)) => return repeat(cx, &args[1], count, scores, reply),
     };
-    let set = cx.sorted_set(&args[1]).view(Needed::Random(count))?;
-    let picked = picks::distinct(count, set.len(), &mut generator());
-    let entries: Vec<(&[u8], f64)> = picks::at(&picked, set.iter()).collect();
+    let set = cx.sorted_set(&args[1]).load_members(NeededElements::Random(count))?;
+    let picked = picks::sample_distinct(count, set.len(), &mut generator());
+    let entries: Vec<(&[u8], f64)> = picks::select_at_positions(&picked, set.iter()).collect();
     match (wanted, entries.first()) {
         (Some(_), _) => show(entries.into_iter(), scores, reply),
         (None, Some((member, _))) => reply.bulk(member),
@@ -83,21 +83,22 @@ fn repeat(
     scores: Scores,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let (set, draws) = cx.sorted_set(key).draw(count)?;
+    let (set, draws) = cx.sorted_set(key).sample_with_replacement(count)?;
     scores.header(draws.count, reply);
-    draws.show(cx, set.len(), reply, |place, reply| {
+    draws.write_reply(cx, set.len(), reply, |place, reply| {
         set.slice(place..place + 1).for_each(|entry| scores.show(entry, reply));
     })
 }
 
 /// `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]`
 fn zscan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let scan = ElementScan::parse(cx, args, Scanned::SortedSet)?;
-    let page = cx.sorted_set(&args[1]).page(scan.request(), |entries, extent| {
-        let mut page = scan.page(entries.clone().map(|(member, _)| member), extent, reply)?;
+    let scan = ElementScan::parse(cx, args, ScannedType::SortedSet)?;
+    let page = cx.sorted_set(&args[1]).with_scan_page(scan.page_request(), |entries, extent| {
+        let mut page =
+            scan.begin_reply_page(entries.clone().map(|(member, _)| member), extent, reply)?;
         let mut text = Vec::new();
         for (member, score) in entries {
-            if page.has(member) {
+            if page.includes(member) {
                 text.clear();
                 write_f64(&mut text, score);
                 page.add(member);
@@ -106,6 +107,6 @@ fn zscan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
         }
         Ok::<_, CommandError>(page)
     })?;
-    show_page(page.transpose()?, reply);
+    reply_with_page(page.transpose()?, reply);
     Ok(())
 }

@@ -3,11 +3,11 @@
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::Needed;
-use aryavarth_keyspace::handles::sorted_set::{Direction, Members};
+use aryavarth_keyspace::handles::NeededElements;
+use aryavarth_keyspace::handles::sorted_set::{Direction, MembersToRemove};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::score;
-use aryavarth_types::sorted_set::{Comparison, Condition};
+use aryavarth_types::sorted_set::{ScoreComparison, ZaddCondition};
 
 use super::presence;
 use crate::definition::Command;
@@ -18,7 +18,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(-4)
         .flags("write denyoom fast")
         .key(1, "RW update")
-        .element(3)
+        .element_argument(3)
         .docs(
             "Writes members and their scores into a sorted set",
             "1.2.0",
@@ -38,7 +38,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(4)
         .flags("write denyoom fast")
         .key(1, "RW access update")
-        .element(3)
+        .element_argument(3)
         .docs(
             "Adds a number to a member's score; a missing member counts as 0",
             "1.2.0",
@@ -50,7 +50,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(-3)
         .flags("write fast")
         .key(1, "RW delete")
-        .element(2)
+        .element_argument(2)
         .docs(
             "Takes the named members out of a sorted set",
             "1.2.0",
@@ -67,7 +67,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(3)
         .flags("readonly fast")
         .key(1, "RO access")
-        .element(2)
+        .element_argument(2)
         .docs("Reads one member's score", "1.2.0", "O(log N) with N stored elements")
         .arguments(&[arg::KEY, arg::string("member")]),
     Command::new("zmscore", zmscore)
@@ -84,7 +84,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(-3)
         .flags("readonly fast")
         .key(1, "RO access")
-        .element(2)
+        .element_argument(2)
         .docs(
             "Counts the members that a sorted set has below a member",
             "2.0.0",
@@ -95,7 +95,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(-3)
         .flags("readonly fast")
         .key(1, "RO access")
-        .element(2)
+        .element_argument(2)
         .docs(
             "Counts the members that a sorted set has above a member",
             "2.0.0",
@@ -109,7 +109,7 @@ const RANK_ARGUMENTS: &[Argument] =
 
 /// Selects which count `ZADD` returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum ZaddReply {
     /// Number of new members.
     Added,
     /// Number of members that are new or have a new score (`CH`).
@@ -140,7 +140,7 @@ fn add(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let ([nx, xx, gt, lt, ch, incr], rest) =
-        leading_flags(args.from(2), ["NX", "XX", "GT", "LT", "CH", "INCR"]);
+        leading_flags(args.starting_at(2), ["NX", "XX", "GT", "LT", "CH", "INCR"]);
     let meaning = if incr { Meaning::Increment } else { meaning };
     if rest.is_empty() || !rest.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
@@ -155,19 +155,19 @@ fn add(
         return Err(CommandError::text("ERR INCR option supports a single increment-element pair"));
     }
     let comparison = match (gt, lt) {
-        (true, _) => Comparison::Greater,
-        (_, true) => Comparison::Less,
-        _ => Comparison::Any,
+        (true, _) => ScoreComparison::Greater,
+        (_, true) => ScoreComparison::Less,
+        _ => ScoreComparison::Any,
     };
-    let condition = Condition { presence, comparison };
+    let condition = ZaddCondition { presence, comparison };
     let pairs = parse_pairs(rest)?;
     if meaning == Meaning::Increment {
         let (member, by) = pairs[0];
         show_score(cx.sorted_set(&args[1]).increment(member, by, condition)?, reply);
         return Ok(());
     }
-    let answer = if ch { Answer::Changed } else { Answer::Added };
-    put(cx, &args[1], &pairs, condition, answer, reply)
+    let answer = if ch { ZaddReply::Changed } else { ZaddReply::Added };
+    add_members_and_reply(cx, &args[1], &pairs, condition, answer, reply)
 }
 
 /// Parses alternating `score member` arguments into `(member, score)` pairs.
@@ -182,25 +182,25 @@ fn parse_pairs(args: Args<'_>) -> Result<Vec<(&[u8], f64)>, CommandError> {
 
 /// Adds or updates members of the sorted set at `key`, and replies with the count that `answer`
 /// selects.
-pub(crate) fn put(
+pub(crate) fn add_members_and_reply(
     cx: &mut Context<'_, '_>,
     key: &[u8],
     members: &[(&[u8], f64)],
-    condition: Condition,
-    answer: Answer,
+    condition: ZaddCondition,
+    answer: ZaddReply,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let changes = cx.sorted_set(key).add(members, condition)?;
     reply.count(match answer {
-        Answer::Added => changes.added,
-        Answer::Changed => changes.total(),
+        ZaddReply::Added => changes.added,
+        ZaddReply::Changed => changes.total(),
     });
     Ok(())
 }
 
 /// `ZREM key member [member …]`
 fn zrem(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(cx.sorted_set(&args[1]).remove(Members::Named(args.from(2)))?);
+    reply.count(cx.sorted_set(&args[1]).remove(MembersToRemove::Named(args.starting_at(2)))?);
     Ok(())
 }
 
@@ -226,7 +226,8 @@ fn show_score(score: Option<f64>, reply: &mut Reply<'_>) {
 /// `ZMSCORE key member [member …]`
 fn zmscore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let members: Vec<&[u8]> = args.iter().skip(2).collect();
-    let scores = cx.sorted_set(&args[1]).view(Needed::Named(&members))?.scores(&members);
+    let scores =
+        cx.sorted_set(&args[1]).load_members(NeededElements::Named(&members))?.scores(&members);
     reply.array(scores.len());
     scores.into_iter().for_each(|score| show_score(score, reply));
     Ok(())
@@ -250,7 +251,7 @@ fn rank(
 ) -> CommandResult {
     let has_score = match args.len() {
         3 => false,
-        4 if args.is(3, "WITHSCORE") => true,
+        4 if args.matches_keyword(3, "WITHSCORE") => true,
         4 => return Err(CommandError::Syntax),
         _ => return Err(CommandError::WrongArguments(cx.spec.full_name)),
     };

@@ -21,13 +21,13 @@ pub(super) mod ranges;
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::sorted_set::{End, Span};
+use aryavarth_keyspace::handles::sorted_set::{MemberRange, ScoreEnd};
 use aryavarth_resp::{Args, Protocol, Reply};
 use aryavarth_types::sorted_set::interval::Interval;
-use aryavarth_types::sorted_set::{Presence, SortedSet};
+use aryavarth_types::sorted_set::{PresenceCondition, SortedSet};
 
-pub(crate) use self::members::{Answer, put};
-use crate::keywords::one_of;
+pub(crate) use self::members::{ZaddReply, add_members_and_reply};
+use crate::keywords::parse_keyword;
 
 const WITHSCORES: Argument = arg::token("withscores", "WITHSCORES").optional();
 const MIN_OR_MAX: Argument =
@@ -93,28 +93,28 @@ fn show_pairs(entries: &[(Vec<u8>, f64)], reply: &mut Reply<'_>) {
 }
 
 /// Parses a range of scores.
-fn scores_between(min: &[u8], max: &[u8]) -> Result<Span<'static>, CommandError> {
-    let interval = Interval::of_scores(min, max);
-    interval.map(Span::Scores).ok_or(CommandError::text("ERR min or max is not a float"))
+fn scores_between(min: &[u8], max: &[u8]) -> Result<MemberRange<'static>, CommandError> {
+    let interval = Interval::parse_scores(min, max);
+    interval.map(MemberRange::Scores).ok_or(CommandError::text("ERR min or max is not a float"))
 }
 
 /// Parses a lexicographic range of members.
-fn members_between<'a>(min: &'a [u8], max: &'a [u8]) -> Result<Span<'a>, CommandError> {
+fn members_between<'a>(min: &'a [u8], max: &'a [u8]) -> Result<MemberRange<'a>, CommandError> {
     let error = CommandError::text("ERR min or max not valid string range item");
-    Interval::of_members(min, max).map(Span::Members).ok_or(error)
+    Interval::parse_members(min, max).map(MemberRange::Members).ok_or(error)
 }
 
 /// Parses the argument at index `number` as `MIN` or `MAX`.
-fn parse_end(args: Args<'_>, number: usize) -> Result<End, CommandError> {
-    one_of(args, number, &[("MIN", End::Min), ("MAX", End::Max)])
+fn parse_end(args: Args<'_>, number: usize) -> Result<ScoreEnd, CommandError> {
+    parse_keyword(args, number, &[("MIN", ScoreEnd::Min), ("MAX", ScoreEnd::Max)])
 }
 
 /// Converts the `NX` and `XX` options into a condition on whether a member exists.
-fn presence(nx: bool, xx: bool) -> Result<Presence, CommandError> {
+fn presence(nx: bool, xx: bool) -> Result<PresenceCondition, CommandError> {
     match (nx, xx) {
-        (false, false) => Ok(Presence::Any),
-        (true, false) => Ok(Presence::Absent),
-        (false, true) => Ok(Presence::Present),
+        (false, false) => Ok(PresenceCondition::Any),
+        (true, false) => Ok(PresenceCondition::Absent),
+        (false, true) => Ok(PresenceCondition::Present),
         (true, true) => {
             Err(CommandError::text("ERR XX and NX options at the same time are not compatible"))
         }

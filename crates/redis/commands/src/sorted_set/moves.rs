@@ -2,10 +2,10 @@
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::sorted_set::{Moved, Scored};
-use aryavarth_keyspace::handles::waiting::{BlockTimeout, Nil};
+use aryavarth_keyspace::handles::sorted_set::{MembersToMove, ScoredMember};
+use aryavarth_keyspace::handles::waiting::{BlockTimeout, NullReplyKind};
 use aryavarth_resp::{Args, Reply};
-use aryavarth_types::sorted_set::Presence;
+use aryavarth_types::sorted_set::PresenceCondition;
 
 use super::{MIN_OR_MAX, parse_end, presence, scores_between, show_pairs};
 use crate::counts::parse_positive;
@@ -72,7 +72,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ]),
 ];
 
-fn show_moved(moved: &[Scored], reply: &mut Reply<'_>) {
+fn show_moved(moved: &[ScoredMember], reply: &mut Reply<'_>) {
     if moved.is_empty() {
         reply.null_array();
     } else {
@@ -84,7 +84,7 @@ fn show_moved(moved: &[Scored], reply: &mut Reply<'_>) {
 fn parse_count(options: Args<'_>, default: usize) -> Result<usize, CommandError> {
     match options.len() {
         0 => Ok(default),
-        2 if options.is(0, "COUNT") => {
+        2 if options.matches_keyword(0, "COUNT") => {
             parse_positive(&options[1], "ERR count should be greater than 0")
         }
         _ => Err(CommandError::Syntax),
@@ -93,14 +93,14 @@ fn parse_count(options: Args<'_>, default: usize) -> Result<usize, CommandError>
 
 /// `ZMOVE source destination MIN | MAX | BYSCORE min max [COUNT count]`
 fn zmove(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let members = if args.is(3, "BYSCORE") {
+    let members = if args.matches_keyword(3, "BYSCORE") {
         if args.len() < 6 {
             return Err(CommandError::WrongArguments(cx.spec.full_name));
         }
         let span = scores_between(&args[4], &args[5])?;
-        Moved::Between(span, parse_count(args.from(6), usize::MAX)?)
+        MembersToMove::Between(span, parse_count(args.starting_at(6), usize::MAX)?)
     } else {
-        Moved::From(parse_end(args, 3)?, parse_count(args.from(4), 1)?)
+        MembersToMove::From(parse_end(args, 3)?, parse_count(args.starting_at(4), 1)?)
     };
     let moved = cx.sorted_set(&args[1]).move_to(&args[2], members)?;
     show_moved(&moved, reply);
@@ -112,11 +112,11 @@ fn bzmove(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     let source = &args[1];
     let target = &args[2];
     let end = parse_end(args, 3)?;
-    let timeout = BlockTimeout::seconds(&args[4])?;
-    let count = parse_count(args.from(5), 1)?;
-    let moved = cx.sorted_set(source).move_to(target, Moved::From(end, count))?;
+    let timeout = BlockTimeout::parse_seconds(&args[4])?;
+    let count = parse_count(args.starting_at(5), 1)?;
+    let moved = cx.sorted_set(source).move_to(target, MembersToMove::From(end, count))?;
     if moved.is_empty() && source != target {
-        return cx.wait_for_keys(&[source], timeout, Nil::Array, reply);
+        return cx.wait_for_keys(&[source], timeout, NullReplyKind::Array, reply);
     }
     show_moved(&moved, reply);
     Ok(())
@@ -124,27 +124,28 @@ fn bzmove(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 
 /// `ZMOVEMEMBER source destination [NX | XX] MEMBERS num-members member [member …]`
 fn zmovemember(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (members, presence) = parse_members(args.from(3))?;
+    let (members, presence) = parse_members(args.starting_at(3))?;
     let members: Vec<&[u8]> = members.iter().collect();
-    let moved = cx.sorted_set(&args[1]).move_to(&args[2], Moved::Named(&members, presence))?;
+    let moved =
+        cx.sorted_set(&args[1]).move_to(&args[2], MembersToMove::Named(&members, presence))?;
     show_moved(&moved, reply);
     Ok(())
 }
 
 /// Parses `MEMBERS num-members member …`, and `NX` or `XX` before or after it.
-fn parse_members(mut rest: Args<'_>) -> Result<(Args<'_>, Presence), CommandError> {
+fn parse_members(mut rest: Args<'_>) -> Result<(Args<'_>, PresenceCondition), CommandError> {
     let mut members = None;
     let mut nx = false;
     let mut xx = false;
     while !rest.is_empty() {
-        if rest.is(0, "NX") && !nx {
-            (nx, rest) = (true, rest.from(1));
-        } else if rest.is(0, "XX") && !xx {
-            (xx, rest) = (true, rest.from(1));
-        } else if rest.is(0, "MEMBERS") && members.is_none() && rest.len() > 1 {
+        if rest.matches_keyword(0, "NX") && !nx {
+            (nx, rest) = (true, rest.starting_at(1));
+        } else if rest.matches_keyword(0, "XX") && !xx {
+            (xx, rest) = (true, rest.starting_at(1));
+        } else if rest.matches_keyword(0, "MEMBERS") && members.is_none() && rest.len() > 1 {
             let count =
                 parse_positive(&rest[1], "ERR Number of members must be a positive integer")?;
-            let (given, behind) = rest.from(2).split_at(count);
+            let (given, behind) = rest.starting_at(2).split_at(count);
             if given.len() < count {
                 return Err(CommandError::text(
                     "ERR The `num-members` parameter must match the number of arguments",

@@ -3,12 +3,12 @@
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::sorted_set::{End, Scored};
-use aryavarth_keyspace::handles::waiting::{BlockTimeout, Nil};
+use aryavarth_keyspace::handles::sorted_set::{ScoreEnd, ScoredMember};
+use aryavarth_keyspace::handles::waiting::{BlockTimeout, NullReplyKind};
 use aryavarth_resp::{Args, Reply};
 
 use super::{MIN_OR_MAX, Scores, parse_end, show, show_pairs};
-use crate::counts::{Pops, parse_optional_pop_count};
+use crate::counts::{MultiPopArgs, parse_optional_pop_count};
 use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -83,7 +83,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 /// Members removed from the sorted set at `key`, in the order in which they were popped.
 struct Popped<'k> {
     key: &'k [u8],
-    entries: Vec<Scored>,
+    entries: Vec<ScoredMember>,
 }
 
 impl Popped<'_> {
@@ -96,7 +96,7 @@ impl Popped<'_> {
 fn pop<'k>(
     cx: &mut Context<'_, '_>,
     keys: &[&'k [u8]],
-    end: End,
+    end: ScoreEnd,
     count: usize,
 ) -> Result<Option<Popped<'k>>, CommandError> {
     for key in keys.iter().copied() {
@@ -109,18 +109,18 @@ fn pop<'k>(
 
 /// `ZPOPMIN key [count]`
 fn zpopmin(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    pop_from_one(cx, args, End::Min, reply)
+    pop_from_one(cx, args, ScoreEnd::Min, reply)
 }
 
 /// `ZPOPMAX key [count]`
 fn zpopmax(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    pop_from_one(cx, args, End::Max, reply)
+    pop_from_one(cx, args, ScoreEnd::Max, reply)
 }
 
 fn pop_from_one(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
-    end: End,
+    end: ScoreEnd,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let count = parse_optional_pop_count(args)?;
@@ -143,25 +143,25 @@ fn pop_from_one(
 
 /// `BZPOPMIN key [key …] timeout`
 fn bzpopmin(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    pop_or_wait(cx, args, End::Min, reply)
+    pop_or_wait(cx, args, ScoreEnd::Min, reply)
 }
 
 /// `BZPOPMAX key [key …] timeout`
 fn bzpopmax(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    pop_or_wait(cx, args, End::Max, reply)
+    pop_or_wait(cx, args, ScoreEnd::Max, reply)
 }
 
 fn pop_or_wait(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
-    end: End,
+    end: ScoreEnd,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let last = args.len() - 1;
-    let timeout = BlockTimeout::seconds(&args[last])?;
+    let timeout = BlockTimeout::parse_seconds(&args[last])?;
     let keys: Vec<&[u8]> = args.iter().take(last).skip(1).collect();
     let Some(popped) = pop(cx, &keys, end, 1)? else {
-        return cx.wait_for_keys(&keys, timeout, Nil::Array, reply);
+        return cx.wait_for_keys(&keys, timeout, NullReplyKind::Array, reply);
     };
     reply.array(1 + 2 * popped.entries.len());
     reply.bulk(popped.key);
@@ -180,7 +180,7 @@ fn show_with_key(popped: &Popped<'_>, reply: &mut Reply<'_>) {
 
 /// `ZMPOP numkeys key [key …] MIN | MAX [COUNT count]`
 fn zmpop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let Pops { keys, end, count } = Pops::parse(args.from(1), parse_end)?;
+    let MultiPopArgs { keys, end, count } = MultiPopArgs::parse(args.starting_at(1), parse_end)?;
     match pop(cx, &keys, end, count)? {
         Some(popped) => show_with_key(&popped, reply),
         None => reply.null_array(),
@@ -190,13 +190,13 @@ fn zmpop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 
 /// `BZMPOP timeout numkeys key [key …] MIN | MAX [COUNT count]`
 fn bzmpop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let Pops { keys, end, count } = Pops::parse(args.from(2), parse_end)?;
-    let timeout = BlockTimeout::seconds(&args[1])?;
+    let MultiPopArgs { keys, end, count } = MultiPopArgs::parse(args.starting_at(2), parse_end)?;
+    let timeout = BlockTimeout::parse_seconds(&args[1])?;
     match pop(cx, &keys, end, count)? {
         Some(popped) => {
             show_with_key(&popped, reply);
             Ok(())
         }
-        None => cx.wait_for_keys(&keys, timeout, Nil::Array, reply),
+        None => cx.wait_for_keys(&keys, timeout, NullReplyKind::Array, reply),
     }
 }

@@ -2,7 +2,7 @@
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
-use aryavarth_keyspace::handles::sorted_set::{Direction, Slice, Span};
+use aryavarth_keyspace::handles::sorted_set::{Direction, MemberRange, MemberSlice};
 use aryavarth_resp::{Args, Reply};
 
 use super::{Scores, WITHSCORES, members_between, replace, scores_between};
@@ -29,7 +29,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .flags("write denyoom")
         .key(1, "OW update")
         .key(2, "RO access")
-        .hits()
+        .counts_hits()
         .docs(
             "Writes the result of ZRANGE to a key",
             "6.2.0",
@@ -102,7 +102,7 @@ const SORT_BY: Argument =
 
 /// Whether the bounds of a range are ranks, scores or member names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum By {
+enum RangeBy {
     Rank,
     Score,
     Member,
@@ -118,25 +118,25 @@ enum Purpose {
 /// The range options implied by a command's name, such as reverse order for `ZREVRANGE`. A field is
 /// `None` if the client can choose it with an option.
 #[derive(Clone, Copy, Debug)]
-struct Form {
-    by: Option<By>,
+struct ImpliedOptions {
+    by: Option<RangeBy>,
     direction: Option<Direction>,
 }
 
-impl Form {
-    const OPEN: Form = Form { by: None, direction: None };
+impl ImpliedOptions {
+    const OPEN: ImpliedOptions = ImpliedOptions { by: None, direction: None };
 
-    const fn fixed(by: By, direction: Direction) -> Form {
-        Form { by: Some(by), direction: Some(direction) }
+    const fn fixed(by: RangeBy, direction: Direction) -> ImpliedOptions {
+        ImpliedOptions { by: Some(by), direction: Some(direction) }
     }
 }
 
 /// Parses the range bounds and options that follow the sorted set's key.
 fn parse(
     args: Args<'_>,
-    Form { mut by, mut direction }: Form,
+    ImpliedOptions { mut by, mut direction }: ImpliedOptions,
     purpose: Purpose,
-) -> Result<(Slice<'_>, Scores), CommandError> {
+) -> Result<(MemberSlice<'_>, Scores), CommandError> {
     let (Some(first), Some(last)) = (args.get(0), args.get(1)) else {
         return Err(CommandError::Syntax);
     };
@@ -145,32 +145,32 @@ fn parse(
     let mut scores = Scores::Hidden;
     let mut number = 2;
     while number < args.len() {
-        if purpose == Purpose::Reply && args.is(number, "WITHSCORES") {
+        if purpose == Purpose::Reply && args.matches_keyword(number, "WITHSCORES") {
             scores = Scores::Shown;
-        } else if args.is(number, "LIMIT") && number + 2 < args.len() {
+        } else if args.matches_keyword(number, "LIMIT") && number + 2 < args.len() {
             (offset, count) =
                 (parse_integer(&args[number + 1])?, parse_integer(&args[number + 2])?);
             number += 2;
-        } else if direction.is_none() && args.is(number, "REV") {
+        } else if direction.is_none() && args.matches_keyword(number, "REV") {
             direction = Some(Direction::Reverse);
-        } else if by.is_none() && args.is(number, "BYLEX") {
-            by = Some(By::Member);
-        } else if by.is_none() && args.is(number, "BYSCORE") {
-            by = Some(By::Score);
+        } else if by.is_none() && args.matches_keyword(number, "BYLEX") {
+            by = Some(RangeBy::Member);
+        } else if by.is_none() && args.matches_keyword(number, "BYSCORE") {
+            by = Some(RangeBy::Score);
         } else {
             return Err(CommandError::Syntax);
         }
         number += 1;
     }
-    let by = by.unwrap_or(By::Rank);
+    let by = by.unwrap_or(RangeBy::Rank);
     let direction = direction.unwrap_or(Direction::Forward);
-    if by == By::Rank && count != -1 {
+    if by == RangeBy::Rank && count != -1 {
         return Err(CommandError::text(
             "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or \
              BYLEX",
         ));
     }
-    if by == By::Member && scores == Scores::Shown {
+    if by == RangeBy::Member && scores == Scores::Shown {
         return Err(CommandError::text(
             "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
         ));
@@ -180,38 +180,39 @@ fn parse(
         Direction::Reverse => (last, first),
     };
     let span = match by {
-        By::Rank => Span::Ranks(parse_integer(first)?, parse_integer(last)?),
-        By::Score => scores_between(min, max)?,
-        By::Member => members_between(min, max)?,
+        RangeBy::Rank => MemberRange::Ranks(parse_integer(first)?, parse_integer(last)?),
+        RangeBy::Score => scores_between(min, max)?,
+        RangeBy::Member => members_between(min, max)?,
     };
-    Ok((Slice { span, direction, offset, count }, scores))
+    Ok((MemberSlice { span, direction, offset, count }, scores))
 }
 
 /// Replies with the members of a range.
 fn range(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
-    form: Form,
+    form: ImpliedOptions,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let (slice, scores) = parse(args.from(2), form, Purpose::Reply)?;
+    let (slice, scores) = parse(args.starting_at(2), form, Purpose::Reply)?;
     let header = |count, reply: &mut Reply<'_>| scores.header(count, reply);
-    cx.sorted_set(&args[1]).show(&slice, reply, header, |member, reply| scores.show(member, reply))
+    cx.sorted_set(&args[1])
+        .reply_with_slice(&slice, reply, header, |member, reply| scores.show(member, reply))
 }
 
 /// `ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`
 fn zrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    range(cx, args, Form::OPEN, reply)
+    range(cx, args, ImpliedOptions::OPEN, reply)
 }
 
 /// `ZREVRANGE key start stop [WITHSCORES]`
 fn zrevrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    range(cx, args, Form::fixed(By::Rank, Direction::Reverse), reply)
+    range(cx, args, ImpliedOptions::fixed(RangeBy::Rank, Direction::Reverse), reply)
 }
 
 /// `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`
 fn zrangebyscore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    range(cx, args, Form::fixed(By::Score, Direction::Forward), reply)
+    range(cx, args, ImpliedOptions::fixed(RangeBy::Score, Direction::Forward), reply)
 }
 
 /// `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`
@@ -220,12 +221,12 @@ fn zrevrangebyscore(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    range(cx, args, Form::fixed(By::Score, Direction::Reverse), reply)
+    range(cx, args, ImpliedOptions::fixed(RangeBy::Score, Direction::Reverse), reply)
 }
 
 /// `ZRANGEBYLEX key min max [LIMIT offset count]`
 fn zrangebylex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    range(cx, args, Form::fixed(By::Member, Direction::Forward), reply)
+    range(cx, args, ImpliedOptions::fixed(RangeBy::Member, Direction::Forward), reply)
 }
 
 /// `ZREVRANGEBYLEX key max min [LIMIT offset count]`
@@ -234,12 +235,12 @@ fn zrevrangebylex(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    range(cx, args, Form::fixed(By::Member, Direction::Reverse), reply)
+    range(cx, args, ImpliedOptions::fixed(RangeBy::Member, Direction::Reverse), reply)
 }
 
 /// `ZRANGESTORE dst src min max [BYSCORE | BYLEX] [REV] [LIMIT offset count]`
 fn zrangestore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (slice, _) = parse(args.from(3), Form::OPEN, Purpose::Store)?;
+    let (slice, _) = parse(args.starting_at(3), ImpliedOptions::OPEN, Purpose::Store)?;
     let selected = cx.sorted_set(&args[2]).slice(&slice)?;
     replace(cx, &args[1], &selected, "zrangestore", reply)
 }

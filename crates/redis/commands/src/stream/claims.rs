@@ -2,12 +2,12 @@
 
 use aryavarth_acl::spec::{Properties, arg};
 use aryavarth_keyspace::Context;
-use aryavarth_keyspace::error::{CommandError, CommandResult, clipped};
-use aryavarth_keyspace::handles::stream::Claim;
+use aryavarth_keyspace::error::{CommandError, CommandResult, truncate_for_error};
+use aryavarth_keyspace::handles::stream::ClaimOptions;
 use aryavarth_resp::{Args, CountedItems, Reply};
 use aryavarth_types::integer;
 use aryavarth_types::stream::{Entry, StreamId};
-use aryavarth_types::time_to_live::Now;
+use aryavarth_types::time_to_live::CurrentTime;
 
 use super::{release, write_entry, write_id};
 use crate::definition::Command;
@@ -60,41 +60,46 @@ pub(crate) const COMMANDS: &[Command] = &[
         ]),
 ];
 
-fn write_claimed(reply: &mut Reply<'_>, entry: &Entry<'_>, claim: &Claim) {
+fn write_claimed(reply: &mut Reply<'_>, entry: &Entry<'_>, claim: &ClaimOptions) {
     if claim.is_delivery { write_entry(reply, entry) } else { write_id(reply, entry.id) }
 }
 
 /// `XCLAIM key group consumer min-idle-time id … [IDLE milliseconds] [TIME milliseconds]
 /// [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]`
 fn xclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    if let Some(release) = release::of_claim(args) {
+    if let Some(release) = release::parse_from_xclaim(args) {
         let ids = cx.stream(&args[1]).group(&args[2]).release(|| Ok(release))?;
         reply.array(ids.len());
         ids.into_iter().for_each(|id| write_id(reply, id));
         return Ok(());
     }
     let ids: Vec<_> = args.iter().skip(5).map_while(|text| StreamId::parse(text, 0).ok()).collect();
-    let now = cx.beginning();
+    let now = cx.ttl_base_time();
     let mut claimed = CountedItems::new(reply);
     // Only a rewritten append-only file uses these options in this order. Such a file lists every
     // pending ID, including those of deleted entries.
-    let is_rewritten = args.len() == 12 && args.is(10, "JUSTID") && args.is(11, "FORCE");
+    let is_rewritten =
+        args.len() == 12 && args.matches_keyword(10, "JUSTID") && args.matches_keyword(11, "FORCE");
     let keeps_deleted = is_rewritten && cx.caller.sender.is_trusted();
     let claim = || {
-        let claim = parse_claim(&args[4], args.from(5 + ids.len()), now)?;
-        Ok(Claim { keeps_deleted, ..claim })
+        let claim = parse_claim(&args[4], args.starting_at(5 + ids.len()), now)?;
+        Ok(ClaimOptions { keeps_deleted, ..claim })
     };
     cx.stream(&args[1]).group(&args[2]).claim(&args[3], &ids, claim, |entry, claim| {
-        write_claimed(&mut claimed.add(), entry, claim);
+        write_claimed(&mut claimed.next_item(), entry, claim);
     })?;
     claimed.write_array(reply);
     Ok(())
 }
 
 /// Parses the arguments of `XCLAIM` that precede and follow its ids.
-fn parse_claim(min_idle: &[u8], options: Args<'_>, now: Now) -> Result<Claim, CommandError> {
+fn parse_claim(
+    min_idle: &[u8],
+    options: Args<'_>,
+    now: CurrentTime,
+) -> Result<ClaimOptions, CommandError> {
     let min_idle = parse_i64(min_idle, "ERR Invalid min-idle-time argument for XCLAIM")?;
-    let mut claim = Claim::new(min_idle, now.time);
+    let mut claim = ClaimOptions::new(min_idle, now.time);
     let mut delivered_at = now.time;
     let mut at = 0;
     while let Some(option) = options.get(at) {
@@ -117,11 +122,11 @@ fn parse_claim(min_idle: &[u8], options: Args<'_>, now: Now) -> Result<Claim, Co
                 at += 1;
             }
             (b"LASTID", Some(id)) => {
-                claim.last_id = StreamId::parse(id, 0).map_err(CommandError::because)?;
+                claim.last_id = StreamId::parse(id, 0).map_err(CommandError::from_reason)?;
                 at += 1;
             }
             _ => {
-                let option = clipped(option);
+                let option = truncate_for_error(option);
                 let text = format!("ERR Unrecognized XCLAIM option '{option}'");
                 return Err(CommandError::new(text));
             }
@@ -147,26 +152,28 @@ const INVALID_COUNT: CommandError = CommandError::text("ERR COUNT must be > 0");
 /// Replies with the ID at which to resume scanning, the claimed entries, and the IDs of pending
 /// entries that had been deleted from the stream.
 fn xautoclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let now = cx.beginning().time;
+    let now = cx.ttl_base_time().time;
     let min_idle = parse_i64(&args[4], "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
-    let start = StreamId::parse_start(&args[5]).map_err(CommandError::because)?;
-    let mut claim = Claim::new(min_idle, now);
+    let start = StreamId::parse_start(&args[5]).map_err(CommandError::from_reason)?;
+    let mut claim = ClaimOptions::new(min_idle, now);
     let mut count = DEFAULT_COUNT;
     let mut at = 6;
     while at < args.len() {
         match args.get(at + 1) {
-            Some(value) if args.is(at, "COUNT") => {
+            Some(value) if args.matches_keyword(at, "COUNT") => {
                 count = parse_count(value)?;
                 at += 1;
             }
-            _ if args.is(at, "JUSTID") => claim.is_delivery = false,
+            _ if args.matches_keyword(at, "JUSTID") => claim.is_delivery = false,
             _ => return Err(CommandError::Syntax),
         }
         at += 1;
     }
     let mut stream = cx.stream(&args[1]);
     let mut claimed = CountedItems::new(reply);
-    let take = |entry: &Entry<'_>, claim: &Claim| write_claimed(&mut claimed.add(), entry, claim);
+    let take = |entry: &Entry<'_>, claim: &ClaimOptions| {
+        write_claimed(&mut claimed.next_item(), entry, claim)
+    };
     let (next, deleted) =
         stream.group(&args[2]).claim_from(&args[3], (start, count), &claim, take)?;
     reply.array(3);

@@ -5,7 +5,7 @@ use aryavarth_acl::spec::Properties;
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::stream::Removal;
+use aryavarth_keyspace::handles::stream::EntryDeletionOutcome;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::stream::DeletionPolicy;
 
@@ -79,11 +79,11 @@ fn parse_options(options: Args<'_>) -> Result<(DeletionPolicy, Args<'_>), Comman
         {
             policy = Some(named);
             at += 1;
-        } else if options.is(at, "IDS")
+        } else if options.matches_keyword(at, "IDS")
             && let Some(count) = options.get(at + 1)
         {
             let count = parse_positive(count, "ERR Number of IDs must be a positive integer")?;
-            let (named, _) = options.from(at + 2).split_at(count);
+            let (named, _) = options.starting_at(at + 2).split_at(count);
             if named.len() < count {
                 return Err(WRONG_COUNT);
             }
@@ -98,13 +98,17 @@ fn parse_options(options: Args<'_>) -> Result<(DeletionPolicy, Args<'_>), Comman
 
 /// Replies with a status code for each of `ids`. `outcomes` is `None` if the stream or group does
 /// not exist, in which case every ID is reported as not found.
-fn write_outcomes(reply: &mut Reply<'_>, ids: Args<'_>, outcomes: Option<Vec<Removal>>) {
+fn write_outcomes(
+    reply: &mut Reply<'_>,
+    ids: Args<'_>,
+    outcomes: Option<Vec<EntryDeletionOutcome>>,
+) {
     reply.array(ids.len());
-    for outcome in outcomes.unwrap_or_else(|| vec![Removal::NotFound; ids.len()]) {
+    for outcome in outcomes.unwrap_or_else(|| vec![EntryDeletionOutcome::NotFound; ids.len()]) {
         reply.integer(match outcome {
-            Removal::NotFound => -1,
-            Removal::Removed => 1,
-            Removal::Referenced => 2,
+            EntryDeletionOutcome::NotFound => -1,
+            EntryDeletionOutcome::Removed => 1,
+            EntryDeletionOutcome::Referenced => 2,
         });
     }
 }
@@ -114,8 +118,8 @@ fn xdelex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     let mut stream = cx.stream(&args[1]);
     // As in Redis, a `WRONGTYPE` error takes precedence over an error in the options.
     let (policy, ids) =
-        parse_options(args.from(2)).or_else(|error| stream.len().and(Err(error)))?;
-    write_outcomes(reply, ids, stream.remove_with(policy, || parse_ids(ids))?);
+        parse_options(args.starting_at(2)).or_else(|error| stream.len().and(Err(error)))?;
+    write_outcomes(reply, ids, stream.remove_with_policy(policy, || parse_ids(ids))?);
     Ok(())
 }
 
@@ -123,7 +127,7 @@ fn xdelex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 fn xackdel(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let mut stream = cx.stream(&args[1]);
     let (policy, ids) =
-        parse_options(args.from(3)).or_else(|error| stream.len().and(Err(error)))?;
+        parse_options(args.starting_at(3)).or_else(|error| stream.len().and(Err(error)))?;
     let outcomes = stream.group(&args[2]).acknowledge_and_remove(policy, || parse_ids(ids))?;
     write_outcomes(reply, ids, outcomes);
     Ok(())

@@ -8,13 +8,13 @@ use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_keyspace::handles::stream::block_size;
 use aryavarth_keyspace::handles::stream::{EntryRange, NewEntry};
 use aryavarth_resp::{Args, Reply};
-use aryavarth_types::list::End;
-use aryavarth_types::stream::{NewId, StreamId};
+use aryavarth_types::list::ListEnd;
+use aryavarth_types::stream::{RequestedId, StreamId};
 
 use super::deletion::POLICY;
 use super::producers::PRODUCER;
-use super::trim_options::{Options, Trimmer};
-use super::{time_of_day, write_entries, write_id};
+use super::trim_options::{AddOrTrimOptions, TrimCommand};
+use super::{unix_millis, write_entries, write_id};
 use crate::definition::Command;
 
 const ID_OF_PRODUCER: CommandError =
@@ -122,26 +122,26 @@ const TRIM: &[Argument] = &[
 /// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMP producer message | IDMPAUTO producer]
 /// [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value …`
 fn xadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let options = Options::parse(args, Trimmer::Add, block_size(cx))?;
+    let options = AddOrTrimOptions::parse(args, TrimCommand::Add, block_size(cx))?;
     // A Redis primary replicates an idempotent producer's entry with an explicit ID, so trusted
     // senders may combine the two.
     if options.producer.is_some()
-        && options.id != NewId::Automatic
+        && options.id != RequestedId::Automatic
         && !cx.caller.sender.is_trusted()
     {
         return Err(ID_OF_PRODUCER);
     }
-    let fields: Vec<&[u8]> = args.from(options.fields).iter().collect();
+    let fields: Vec<&[u8]> = args.starting_at(options.fields).iter().collect();
     if fields.is_empty() || fields.len() % 2 == 1 {
         return Err(CommandError::WrongArguments("xadd"));
     }
-    if options.id == NewId::Given(StreamId::MIN) {
+    if options.id == RequestedId::Given(StreamId::MIN) {
         return Err(CommandError::text("ERR The ID specified in XADD must be greater than 0-0"));
     }
-    let Options { id, trim, policy, missing, producer, .. } = options;
-    let entry = NewEntry { id, now: time_of_day(cx), fields: &fields, trim, policy, missing };
+    let AddOrTrimOptions { id, trim, policy, missing, producer, .. } = options;
+    let entry = NewEntry { id, now: unix_millis(cx), fields: &fields, trim, policy, missing };
     let added = match producer.map(|it| it.message(cx, &fields)).transpose()? {
-        Some(message) => cx.stream(&args[1]).add_once(&entry, &message)?,
+        Some(message) => cx.stream(&args[1]).add_idempotent(&entry, &message)?,
         None => cx.stream(&args[1]).add(&entry)?,
     };
     match added {
@@ -153,13 +153,13 @@ fn xadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 
 /// `XDEL key id …`
 fn xdel(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(cx.stream(&args[1]).remove(|| parse_ids(args.from(2)))?);
+    reply.count(cx.stream(&args[1]).remove(|| parse_ids(args.starting_at(2)))?);
     Ok(())
 }
 
 pub(super) fn parse_ids(args: Args<'_>) -> Result<Vec<StreamId>, CommandError> {
     let ids = args.iter().map(|text| StreamId::parse(text, 0));
-    ids.collect::<Result<_, _>>().map_err(CommandError::because)
+    ids.collect::<Result<_, _>>().map_err(CommandError::from_reason)
 }
 
 /// `XLEN key`
@@ -170,31 +170,31 @@ fn xlen(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 
 /// `XRANGE key start end [COUNT count]`
 fn xrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    range(cx, args, End::Left, reply)
+    range(cx, args, ListEnd::Left, reply)
 }
 
 /// `XREVRANGE key end start [COUNT count]`
 fn xrevrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    range(cx, args, End::Right, reply)
+    range(cx, args, ListEnd::Right, reply)
 }
 
-/// Replies with a range of stream entries: oldest first for `End::Left`, and newest first for
-/// `End::Right`.
+/// Replies with a range of stream entries: oldest first for `ListEnd::Left`, and newest first for
+/// `ListEnd::Right`.
 fn range(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
-    end: End,
+    end: ListEnd,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let (from, to) = match end {
-        End::Left => (&args[2], &args[3]),
-        End::Right => (&args[3], &args[2]),
+        ListEnd::Left => (&args[2], &args[3]),
+        ListEnd::Right => (&args[3], &args[2]),
     };
-    let from = StreamId::parse_start(from).map_err(CommandError::because)?;
-    let to = StreamId::parse_end(to).map_err(CommandError::because)?;
+    let from = StreamId::parse_start(from).map_err(CommandError::from_reason)?;
+    let to = StreamId::parse_end(to).map_err(CommandError::from_reason)?;
     let mut count = usize::MAX;
     for at in (4..args.len()).step_by(2) {
-        if !args.is(at, "COUNT") || at + 1 == args.len() {
+        if !args.matches_keyword(at, "COUNT") || at + 1 == args.len() {
             return Err(CommandError::Syntax);
         }
         count = usize::try_from(parse_integer(&args[at + 1])?).unwrap_or(0);
@@ -212,7 +212,7 @@ fn range(
 
 /// `XSETID key last-id [ENTRIESADDED count] [MAXDELETEDID id]`
 fn xsetid(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let parse = |text| StreamId::parse(text, 0).map_err(CommandError::because);
+    let parse = |text| StreamId::parse(text, 0).map_err(CommandError::from_reason);
     let last_id = parse(&args[2])?;
     let mut entries_added = None;
     let mut max_deleted_id = StreamId::MIN;
@@ -221,13 +221,13 @@ fn xsetid(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     let is_replayed = cx.caller.sender.is_trusted();
     for at in (3..args.len()).step_by(2) {
         let Some(value) = args.get(at + 1) else { return Err(CommandError::Syntax) };
-        if args.is(at, "ENTRIESADDED") {
+        if args.matches_keyword(at, "ENTRIESADDED") {
             let unsigned = str::from_utf8(value).ok().and_then(|text| text.parse().ok());
             entries_added = Some(match unsigned {
                 Some(count) if is_replayed => count,
                 _ => u64::try_from(parse_integer(value)?).map_err(|_| NEGATIVE_COUNT)?,
             });
-        } else if args.is(at, "MAXDELETEDID") {
+        } else if args.matches_keyword(at, "MAXDELETEDID") {
             max_deleted_id = parse(value)?;
             if last_id < max_deleted_id && !is_replayed {
                 return Err(BELOW_GIVEN_DELETED);
@@ -248,7 +248,7 @@ const BELOW_GIVEN_DELETED: CommandError = CommandError::text(
 
 /// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]`
 fn xtrim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let options = Options::parse(args, Trimmer::Trim, block_size(cx))?;
+    let options = AddOrTrimOptions::parse(args, TrimCommand::Trim, block_size(cx))?;
     reply.count(cx.stream(&args[1]).trim(options.trim, options.policy)?);
     Ok(())
 }

@@ -1,10 +1,10 @@
 //! `XGROUP`, which manages consumer groups, and `XACK`, which acknowledges delivered entries.
 
 use aryavarth_acl::spec::arg::{self, Argument};
-use aryavarth_acl::spec::{Properties, Special};
+use aryavarth_acl::spec::{Properties, SpecialCommand};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
-use aryavarth_keyspace::handles::stream::Missing;
+use aryavarth_keyspace::handles::stream::OnMissingStream;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::stream::StreamId;
 
@@ -84,8 +84,8 @@ const SUBCOMMANDS: &[Command] = &[
             "O(log N) with N stored elements; pending entries are freed in the background",
         )
         .arguments(&[arg::KEY, arg::string("groupname")]),
-    Command::new("xgroup|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
-        .special(Special::Help)
+    Command::new("xgroup|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
+        .special(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of XGROUP", "5.0.0", "O(1)"),
@@ -110,18 +110,18 @@ const NEGATIVE_COUNT: CommandError =
 
 /// The options of `XGROUP CREATE` and `XGROUP SETID`.
 struct Options {
-    missing: Missing,
+    missing: OnMissingStream,
     entries_read: Option<u64>,
 }
 
 impl Options {
     fn parse(args: Args<'_>) -> Result<Options, CommandError> {
-        let mut options = Options { missing: Missing::Leave, entries_read: None };
+        let mut options = Options { missing: OnMissingStream::Leave, entries_read: None };
         let mut at = 5;
         while at < args.len() {
-            if args.is(at, "MKSTREAM") && args.is(1, "CREATE") {
-                options.missing = Missing::Create;
-            } else if args.is(at, "ENTRIESREAD") && at + 1 < args.len() {
+            if args.matches_keyword(at, "MKSTREAM") && args.matches_keyword(1, "CREATE") {
+                options.missing = OnMissingStream::Create;
+            } else if args.matches_keyword(at, "ENTRIESREAD") && at + 1 < args.len() {
                 at += 1;
                 options.entries_read = match parse_integer(&args[at])? {
                     -1 => None,
@@ -141,7 +141,7 @@ fn create(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     let Options { missing, entries_read } = Options::parse(args)?;
     let last_id = |of_stream| match &args[4] {
         b"$" => Ok(of_stream),
-        id => StreamId::parse(id, 0).map_err(CommandError::because),
+        id => StreamId::parse(id, 0).map_err(CommandError::from_reason),
     };
     cx.stream(&args[2]).group(&args[3]).create(last_id, entries_read, missing)?;
     reply.ok();
@@ -153,7 +153,7 @@ fn set_id(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     let options = Options::parse(args)?;
     let last_id = |of_stream| match &args[4] {
         b"$" => Ok(of_stream),
-        id => StreamId::parse_bound(id, 0).map_err(CommandError::because),
+        id => StreamId::parse_bound(id, 0).map_err(CommandError::from_reason),
     };
     cx.stream(&args[2]).group(&args[3]).set_last_id(last_id, options.entries_read)?;
     reply.ok();
@@ -189,6 +189,7 @@ fn delete_consumer(
 
 /// `XACK key group id …`
 fn xack(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(cx.stream(&args[1]).group(&args[2]).acknowledge(|| parse_ids(args.from(3)))?);
+    reply
+        .count(cx.stream(&args[1]).group(&args[2]).acknowledge(|| parse_ids(args.starting_at(3)))?);
     Ok(())
 }

@@ -1,14 +1,16 @@
 //! `XINFO`, which describes a stream, its consumer groups and their consumers.
 
-use aryavarth_acl::spec::{Special, arg};
+use aryavarth_acl::spec::{SpecialCommand, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
-use aryavarth_keyspace::handles::stream::{EntryRange, Needed, decode_groups, no_such_group};
+use aryavarth_keyspace::handles::stream::{
+    EntryRange, NeededStreamPart, decode_groups, no_such_group_error,
+};
 use aryavarth_resp::{Args, Reply};
-use aryavarth_types::stream::{Extent, Group, Groups, Stream, StreamId};
-use aryavarth_types::time_to_live::Now;
+use aryavarth_types::stream::{Group, Groups, Stream, StreamBounds, StreamId};
+use aryavarth_types::time_to_live::CurrentTime;
 
-use super::{time_of_day, write_entries, write_entry, write_id};
+use super::{unix_millis, write_entries, write_entry, write_id};
 use crate::definition::Command;
 use crate::help;
 
@@ -40,8 +42,8 @@ const SUBCOMMANDS: &[Command] = &[
             "O(log N) per group, with N stored elements",
         )
         .arguments(&[arg::KEY]),
-    Command::new("xinfo|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
-        .special(Special::Help)
+    Command::new("xinfo|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
+        .special(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of XINFO", "5.0.0", "O(1)"),
@@ -59,12 +61,12 @@ const SUBCOMMANDS: &[Command] = &[
 
 /// `XINFO CONSUMERS key group`
 fn consumers(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let now = cx.beginning().time;
-    let (_, mut groups) = open(cx, &args[2], &[Needed::Consumers(&args[3])])?;
-    let group = groups.remove(&args[3]).ok_or_else(|| no_such_group(&args[2], &args[3]))?;
+    let now = cx.ttl_base_time().time;
+    let (_, mut groups) = open(cx, &args[2], &[NeededStreamPart::Consumers(&args[3])])?;
+    let group = groups.remove(&args[3]).ok_or_else(|| no_such_group_error(&args[2], &args[3]))?;
     reply.array(group.consumer_count());
     let consumers = group.consumers.iter().zip(group.pending_counts());
-    for (consumer, pending) in consumers.filter(|(it, _)| !it.is_holder()) {
+    for (consumer, pending) in consumers.filter(|(it, _)| !it.holds_released_entries()) {
         reply.map(4);
         reply.field("name").bulk(&consumer.name);
         reply.field("pending").count(pending);
@@ -78,7 +80,8 @@ fn consumers(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
 
 /// `XINFO GROUPS key`
 fn groups(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (extent, groups) = open(cx, &args[2], &[Needed::FirstEntry, Needed::GroupTotals])?;
+    let (extent, groups) =
+        open(cx, &args[2], &[NeededStreamPart::FirstEntry, NeededStreamPart::GroupTotals])?;
     reply.array(groups.len());
     for (name, group) in &groups {
         reply.map(6);
@@ -93,17 +96,18 @@ fn groups(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 fn open(
     cx: &mut Context<'_, '_>,
     key: &[u8],
-    needed: &[Needed<'_>],
-) -> Result<(Extent, Groups), CommandError> {
-    let found =
-        cx.stream(key).view(needed, |stream| (Extent::of(stream), decode_groups(stream)))?;
+    needed: &[NeededStreamPart<'_>],
+) -> Result<(StreamBounds, Groups), CommandError> {
+    let found = cx.stream(key).with_loaded_parts(needed, |stream| {
+        (StreamBounds::from_stream(stream), decode_groups(stream))
+    })?;
     let (extent, groups) = found.ok_or(CommandError::NoSuchKey)?;
     Ok((extent, groups?))
 }
 
 /// Writes the three fields that describe a group's progress: `last-delivered-id`, `entries-read`
 /// and `lag` (the number of unread entries).
-fn write_progress(extent: &Extent, group: &Group, reply: &mut Reply<'_>) {
+fn write_progress(extent: &StreamBounds, group: &Group, reply: &mut Reply<'_>) {
     write_id(reply.field("last-delivered-id"), group.last_id);
     reply.field("entries-read").integer_or_null(group.entries_read.map(|read| read as i64));
     reply.field("lag").integer_or_null(extent.lag(group));
@@ -114,21 +118,31 @@ const DEFAULT_COUNT: usize = 10;
 
 /// `XINFO STREAM key [FULL [COUNT count]]`
 fn stream(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let now = cx.beginning();
+    let now = cx.ttl_base_time();
     let start = reply.buffer().len();
-    let time = time_of_day(cx);
-    let totals = Needed::MessageTotals(time);
+    let time = unix_millis(cx);
+    let totals = NeededStreamPart::MessageTotals(time);
     // Errors about the key take precedence over invalid options, so a parse error is only reported
     // after the stream has been opened.
-    let needed: &[Needed<'_>] = match parse_full(args) {
-        Ok(None) => &[Needed::FirstEntry, Needed::Groups, Needed::LastEntry, totals],
+    let needed: &[NeededStreamPart<'_>] = match parse_full(args) {
+        Ok(None) => &[
+            NeededStreamPart::FirstEntry,
+            NeededStreamPart::Groups,
+            NeededStreamPart::LastEntry,
+            totals,
+        ],
         Ok(Some(count)) => {
             let entries = EntryRange::starting_at(StreamId::MIN, count);
-            &[Needed::LastEntry, Needed::Range(entries), Needed::FirstPending(count), totals]
+            &[
+                NeededStreamPart::LastEntry,
+                NeededStreamPart::Range(entries),
+                NeededStreamPart::FirstPending(count),
+                totals,
+            ]
         }
         Err(_) => &[],
     };
-    let found = cx.stream(&args[2]).view(needed, |stream| -> CommandResult {
+    let found = cx.stream(&args[2]).with_loaded_parts(needed, |stream| -> CommandResult {
         reply.buffer().truncate(start);
         match parse_full(args)? {
             None => {
@@ -148,7 +162,7 @@ fn stream(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 /// Parses `FULL [COUNT count]`. Returns the maximum number of entries to show, or `None` if `FULL`
 /// is absent.
 fn parse_full(args: Args<'_>) -> Result<Option<usize>, CommandError> {
-    match (args.len(), args.is(3, "FULL"), args.is(4, "COUNT")) {
+    match (args.len(), args.matches_keyword(3, "FULL"), args.matches_keyword(4, "COUNT")) {
         (3, ..) => Ok(None),
         (4, true, _) => Ok(Some(DEFAULT_COUNT)),
         (6, true, true) => Ok(Some(match usize::try_from(parse_integer(&args[5])?) {
@@ -175,7 +189,7 @@ fn write_summary(reply: &mut Reply<'_>, stream: &Stream<'_>, fields: usize, time
         stream.first().map_or(StreamId::MIN, |entry| entry.id),
     );
     if let Some(producers) = &stream.producers {
-        let tracked = producers.tracked(time);
+        let tracked = producers.tracked_counts(time);
         reply.field("idmp-duration").integer(producers.retention.seconds as i64);
         reply.field("idmp-maxsize").integer(producers.retention.max_size as i64);
         reply.field("pids-tracked").count(tracked.producers);
@@ -202,13 +216,13 @@ fn write_all(
     reply: &mut Reply<'_>,
     stream: &Stream<'_>,
     groups: &Groups,
-    (count, now): (usize, Now),
+    (count, now): (usize, CurrentTime),
 ) {
     reply.bulk(b"entries");
     let entries: Vec<_> = stream.range(StreamId::MIN, StreamId::MAX).take(count).collect();
     write_entries(reply, &entries);
     reply.field("groups").array(groups.len());
-    let extent = Extent::of(stream);
+    let extent = StreamBounds::from_stream(stream);
     for (name, group) in groups {
         let released = group.released_count();
         reply.map(7 + usize::from(released > 0));
@@ -231,13 +245,15 @@ fn write_all(
     }
 }
 
-fn write_consumers(reply: &mut Reply<'_>, group: &Group, (count, now): (usize, Now)) {
+fn write_consumers(reply: &mut Reply<'_>, group: &Group, (count, now): (usize, CurrentTime)) {
     reply.field("consumers").array(group.consumer_count());
     let counts = group.pending_counts();
     let mut loaded = vec![Vec::new(); group.consumers.len()];
     group.pending.iter().for_each(|(id, pending)| loaded[pending.consumer].push((id, pending)));
     let consumers = group.consumers.iter().zip(loaded).enumerate();
-    for (place, (consumer, pending)) in consumers.filter(|(_, (it, _))| !it.is_holder()) {
+    for (place, (consumer, pending)) in
+        consumers.filter(|(_, (it, _))| !it.holds_released_entries())
+    {
         reply.map(5);
         reply.field("name").bulk(&consumer.name);
         reply.field("seen-time").integer(consumer.seen_at.saturating_sub(now.deviation));

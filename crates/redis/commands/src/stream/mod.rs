@@ -34,13 +34,13 @@ use aryavarth_types::listpack::Item;
 use aryavarth_types::stream::{Entry, StreamId};
 
 /// Returns the command's start time in milliseconds since the Unix epoch, for generating entry IDs.
-fn time_of_day(cx: &Context<'_, '_>) -> u64 {
-    let now = cx.beginning();
+fn unix_millis(cx: &Context<'_, '_>) -> u64 {
+    let now = cx.ttl_base_time();
     u64::try_from(now.time.saturating_sub(now.deviation)).unwrap_or(0)
 }
 
 fn write_id(reply: &mut Reply<'_>, id: StreamId) {
-    let [millis, sequence] = [id.millis, id.sequence].map(integer::Text::of_u64);
+    let [millis, sequence] = [id.millis, id.sequence].map(integer::IntegerText::from_u64);
     let millis = millis.as_bytes();
     let sequence = sequence.as_bytes();
     // The buffer fits two numbers of up to 20 digits each, separated by a hyphen.
@@ -62,7 +62,7 @@ fn write_content(reply: &mut Reply<'_>, entry: &Entry<'_>) {
     reply.array(2 * entry.count);
     for item in entry.fields() {
         match item {
-            Item::Integer(number) => reply.bulk(integer::Text::of_i64(number).as_bytes()),
+            Item::Integer(number) => reply.bulk(integer::IntegerText::from_i64(number).as_bytes()),
             Item::Text(text) => reply.bulk(text),
         }
     }

@@ -4,7 +4,9 @@
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
-use aryavarth_keyspace::handles::stream::{Needed, PendingRange, decode_groups, no_group};
+use aryavarth_keyspace::handles::stream::{
+    NeededStreamPart, PendingRange, decode_groups, no_group_error,
+};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::integer;
 use aryavarth_types::stream::{Group, StreamId};
@@ -40,15 +42,15 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("xpending", xpending)
 
 /// `XPENDING key group [[IDLE milliseconds] start end count [consumer]]`
 fn xpending(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let now = cx.beginning().time;
+    let now = cx.ttl_base_time().time;
     let range = parse_range(args, now)?;
     let needed = match &range {
-        None => Needed::PendingEnds(&args[2]),
-        Some(range) => Needed::PendingRange(&args[2], range),
+        None => NeededStreamPart::PendingEnds(&args[2]),
+        Some(range) => NeededStreamPart::PendingRange(&args[2], range),
     };
-    let groups = cx.stream(&args[1]).view(&[needed], decode_groups)?;
+    let groups = cx.stream(&args[1]).with_loaded_parts(&[needed], decode_groups)?;
     let mut groups = groups.transpose()?.unwrap_or_default();
-    let group = groups.remove(&args[2]).ok_or_else(|| no_group(&args[1], &args[2]))?;
+    let group = groups.remove(&args[2]).ok_or_else(|| no_group_error(&args[1], &args[2]))?;
     match range {
         None => summarize(&group, reply),
         Some(range) => list(&group, &range, now, reply),
@@ -70,14 +72,17 @@ fn summarize(group: &Group, reply: &mut Reply<'_>) {
     write_id(reply, *first);
     write_id(reply, *last);
     let counts = group.pending_counts();
-    let owners =
-        group.consumers.iter().zip(counts).filter(|(it, count)| *count > 0 && !it.is_holder());
+    let owners = group
+        .consumers
+        .iter()
+        .zip(counts)
+        .filter(|(it, count)| *count > 0 && !it.holds_released_entries());
     let owners: Vec<_> = owners.collect();
     reply.array(owners.len());
     for (consumer, count) in owners {
         reply.array(2);
         reply.bulk(&consumer.name);
-        reply.bulk(integer::Text::of_u64(count as u64).as_bytes());
+        reply.bulk(integer::IntegerText::from_u64(count as u64).as_bytes());
     }
 }
 
@@ -108,7 +113,7 @@ fn parse_range<'a>(args: Args<'a>, now: i64) -> Result<Option<PendingRange<'a>>,
     }
     let mut min_idle = 0;
     let mut first = 3;
-    if args.is(3, "IDLE") {
+    if args.matches_keyword(3, "IDLE") {
         min_idle = parse_integer(&args[4])?;
         first = 5;
     }
@@ -116,8 +121,8 @@ fn parse_range<'a>(args: Args<'a>, now: i64) -> Result<Option<PendingRange<'a>>,
         return Err(CommandError::Syntax);
     };
     let count = usize::try_from(parse_integer(count)?).unwrap_or(0);
-    let from = StreamId::parse_start(from).map_err(CommandError::because)?;
-    let to = StreamId::parse_end(to).map_err(CommandError::because)?;
+    let from = StreamId::parse_start(from).map_err(CommandError::from_reason)?;
+    let to = StreamId::parse_end(to).map_err(CommandError::from_reason)?;
     let consumer = args.get(first + 3);
     Ok(Some(PendingRange { from, to, count, consumer, except: None, min_idle, now }))
 }

@@ -6,9 +6,9 @@ use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
-use aryavarth_types::stream::{Message, Retention, StreamId};
+use aryavarth_types::stream::{IdempotentMessage, Retention, StreamId};
 
-use super::time_of_day;
+use super::unix_millis;
 use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -49,53 +49,55 @@ pub(super) const PRODUCER: Argument = arg::one_of(
 /// The parsed `IDMP producer message` or `IDMPAUTO producer` option, which makes an `XADD`
 /// idempotent.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Producer<'a> {
+pub(super) struct ProducerOption<'a> {
     name: &'a [u8],
     /// The message's idempotency ID, or `None` if it is derived from the entry's fields
     /// (`IDMPAUTO`).
     message: Option<&'a [u8]>,
 }
 
-impl<'a> Producer<'a> {
+impl<'a> ProducerOption<'a> {
     /// Parses an `IDMP` or `IDMPAUTO` option at the start of `args`, if one is present.
-    pub fn parse(args: Args<'a>) -> Option<Producer<'a>> {
-        let message = match args.is(0, "IDMPAUTO") {
+    pub fn parse(args: Args<'a>) -> Option<ProducerOption<'a>> {
+        let message = match args.matches_keyword(0, "IDMPAUTO") {
             true => None,
-            false => Some(args.get(2).filter(|_| args.is(0, "IDMP"))?),
+            false => Some(args.get(2).filter(|_| args.matches_keyword(0, "IDMP"))?),
         };
-        Some(Producer { name: args.get(1)?, message })
+        Some(ProducerOption { name: args.get(1)?, message })
     }
 
     /// Checks that neither the producer ID nor the message ID is empty, and returns the number of
     /// arguments that follow the option's keyword.
-    pub fn check(self) -> Result<usize, CommandError> {
+    pub fn validate_and_count_args(self) -> Result<usize, CommandError> {
         let (option, what) = match (self.name, self.message) {
             ([], None) => ("IDMPAUTO", "producer"),
             ([], Some(_)) => ("IDMP", "producer"),
             (_, Some([])) => ("IDMP", "idempotent"),
             (_, message) => return Ok(1 + usize::from(message.is_some())),
         };
-        Err(CommandError::because(format!("syntax error, {option} requires a non-empty {what} ID")))
+        Err(CommandError::from_reason(format!(
+            "syntax error, {option} requires a non-empty {what} ID"
+        )))
     }
 
     pub fn message(
         self,
         cx: &mut Context<'_, '_>,
         fields: &[&[u8]],
-    ) -> Result<Message, CommandError> {
+    ) -> Result<IdempotentMessage, CommandError> {
         let Some(name) = self.message else {
-            cx.work().expect_bytes(fields.iter().map(|field| field.len()).sum())?;
-            cx.reserve(self.name.len())?;
-            return Ok(Message::of_content(self.name, fields));
+            cx.work_budget().expect_bytes(fields.iter().map(|field| field.len()).sum())?;
+            cx.reserve_memory(self.name.len())?;
+            return Ok(IdempotentMessage::from_content(self.name, fields));
         };
-        cx.reserve(self.name.len() + name.len())?;
-        Ok(Message { producer: self.name.to_vec(), name: name.to_vec() })
+        cx.reserve_memory(self.name.len() + name.len())?;
+        Ok(IdempotentMessage { producer: self.name.to_vec(), name: name.to_vec() })
     }
 }
 
 /// `XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]`
 fn xcfgset(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.stream(&args[1]).set_retention(|old| parse_retention(args.from(2), old))?;
+    cx.stream(&args[1]).set_retention(|old| parse_retention(args.starting_at(2), old))?;
     reply.ok();
     Ok(())
 }
@@ -107,17 +109,17 @@ fn parse_retention(options: Args<'_>, old: Retention) -> Result<Retention, Comma
     ];
     let mut given = [None; 2];
     for at in (0..options.len()).step_by(2) {
-        let place = SETTINGS.iter().position(|(name, ..)| options.is(at, name));
+        let place = SETTINGS.iter().position(|(name, ..)| options.matches_keyword(at, name));
         let (place, value) = place.zip(options.get(at + 1)).ok_or(CommandError::Syntax)?;
         let (name, range, unit) = SETTINGS[place].clone();
         if given[place].is_some() {
-            return Err(CommandError::because(format!("{name} specified multiple times")));
+            return Err(CommandError::from_reason(format!("{name} specified multiple times")));
         }
         given[place] = u64::try_from(parse_integer(value)?).ok().filter(|it| range.contains(it));
         if given[place].is_none() {
             let (least, most) = range.into_inner();
             let text = format!("{name} must be between {least} and {most} {unit}");
-            return Err(CommandError::because(text));
+            return Err(CommandError::from_reason(text));
         }
     }
     match given {
@@ -131,14 +133,16 @@ fn parse_retention(options: Args<'_>, old: Retention) -> Result<Retention, Comma
 
 /// `XIDMPRECORD key producer message id`
 fn xidmprecord(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let id = StreamId::parse(&args[4], 0).map_err(CommandError::because)?;
-    cx.reserve(args[2].len() + args[3].len())?;
+    let id = StreamId::parse(&args[4], 0).map_err(CommandError::from_reason)?;
+    cx.reserve_memory(args[2].len() + args[3].len())?;
     let message = || match (&args[2], &args[3]) {
         ([], _) => Err(CommandError::text("ERR producer ID must be non-empty")),
         (_, []) => Err(CommandError::text("ERR idempotent ID must be non-empty")),
-        (producer, name) => Ok(Message { producer: producer.to_vec(), name: name.to_vec() }),
+        (producer, name) => {
+            Ok(IdempotentMessage { producer: producer.to_vec(), name: name.to_vec() })
+        }
     };
-    let now = time_of_day(cx);
+    let now = unix_millis(cx);
     cx.stream(&args[1]).record_message(message, id, now)?;
     reply.ok();
     Ok(())

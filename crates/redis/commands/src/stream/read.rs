@@ -13,12 +13,14 @@ use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::stream::EntryRange;
-use aryavarth_keyspace::handles::waiting::Nil;
+use aryavarth_keyspace::handles::waiting::NullReplyKind;
 use aryavarth_resp::{Args, CountedItems, OwnedRequest, Reply};
 use aryavarth_types::stream::StreamId;
 
 use super::read_group::xreadgroup;
-use super::read_request::{Reader, Request, begin_part, first_key, write_parts};
+use super::read_request::{
+    ReadCommand, StreamReadRequest, begin_stream_reply, first_key_index, write_stream_replies,
+};
 use super::write_entries;
 use crate::definition::Command;
 
@@ -27,7 +29,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .property(Properties::BLOCKS_ONLY_ON_REQUEST)
         .arity(-4)
         .flags("readonly blocking")
-        .keys_after(("STREAMS", 1), first_key, 2, "RO access")
+        .keys_after(("STREAMS", 1), first_key_index, 2, "RO access")
         .docs(
             "Reads the entries after an id in each stream, and can wait for new ones",
             "5.0.0",
@@ -40,7 +42,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .property(Properties::BLOCKS_ONLY_ON_REQUEST)
         .arity(-7)
         .flags("write blocking")
-        .keys_after(("STREAMS", 4), first_key, 2, "RO access")
+        .keys_after(("STREAMS", 4), first_key_index, 2, "RO access")
         .docs(
             "Delivers entries to a consumer of a group, and can wait for new ones",
             "5.0.0",
@@ -75,13 +77,13 @@ struct Read<'a> {
 
 /// `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key … id …`
 fn xread(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let request = Request::parse(args, Reader::Client)?;
+    let request = StreamReadRequest::parse(args, ReadCommand::Client)?;
     if request.timeout.is_none() {
-        cx.work().never_wait();
+        cx.work_budget().mark_non_blocking();
     }
     if request.keys.len() > 1 || request.timeout.is_some() {
         // The command must not block if an entry already exists, even an uncommitted one.
-        cx.see_uncommitted();
+        cx.enable_uncommitted_reads();
     }
     let mut reads = Vec::with_capacity(request.keys.len());
     for (key, id) in request.keys.iter().copied().zip(&request.ids) {
@@ -89,27 +91,27 @@ fn xread(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
             // With several keys, a key's type error takes precedence over a later invalid ID, so
             // only a single-key read can skip the lookup.
             Ok(after) if request.keys.len() == 1 && after != StreamId::MAX => after,
-            _ => known_id(cx, key, id)?,
+            _ => resolve_last_seen_id(cx, key, id)?,
         };
         reads.push(Read { key, after });
     }
     let mut parts = CountedItems::new(reply);
     for read in &reads {
         let Some(from) = read.after.next() else { continue };
-        let end = parts.end();
+        let end = parts.savepoint();
         cx.stream(read.key).range(EntryRange::starting_at(from, request.count), |entries| {
             parts.truncate(end);
             if !entries.is_empty() {
-                write_entries(&mut begin_part(&mut parts, read.key), entries);
+                write_entries(&mut begin_stream_reply(&mut parts, read.key), entries);
             }
         })?;
     }
     match request.timeout {
-        _ if parts.count() > 0 => write_parts(&parts, reply),
+        _ if parts.count() > 0 => write_stream_replies(&parts, reply),
         None => reply.null_array(),
         Some(timeout) => {
-            cx.wait_for_keys(&request.keys, timeout, Nil::Array, reply)?;
-            cx.run_again_as(with_known_ids(args, &reads));
+            cx.wait_for_keys(&request.keys, timeout, NullReplyKind::Array, reply)?;
+            cx.run_again_as(with_resolved_ids(args, &reads));
         }
     }
     Ok(())
@@ -117,22 +119,28 @@ fn xread(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 
 /// Resolves an `XREAD` ID argument, including `$` and `+`, to the ID after which reading starts. A
 /// key of the wrong type is reported before an invalid ID.
-fn known_id(cx: &mut Context<'_, '_>, key: &[u8], id: &[u8]) -> Result<StreamId, CommandError> {
+fn resolve_last_seen_id(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    id: &[u8],
+) -> Result<StreamId, CommandError> {
     let last_id = cx.stream(key).last_id()?;
     match id {
         b"$" => Ok(last_id),
-        b"+" => Ok(cx.stream(key).newest()?.and_then(StreamId::previous).unwrap_or_default()),
+        b"+" => {
+            Ok(cx.stream(key).last_entry_id()?.and_then(StreamId::previous).unwrap_or_default())
+        }
         b">" => Err(NEW_OUTSIDE_GROUP),
-        id => StreamId::parse(id, 0).map_err(CommandError::because),
+        id => StreamId::parse(id, 0).map_err(CommandError::from_reason),
     }
 }
 
 /// Returns a copy of the request with each `$` replaced by the stream's current last ID, so that a
 /// blocked command resumes from the same position.
-fn with_known_ids(args: Args<'_>, reads: &[Read<'_>]) -> OwnedRequest {
+fn with_resolved_ids(args: Args<'_>, reads: &[Read<'_>]) -> OwnedRequest {
     let first = args.len() - reads.len();
     let ids: Vec<String> = reads.iter().map(|read| read.after.to_string()).collect();
-    OwnedRequest::of(args.iter().enumerate().map(|(at, word)| match word {
+    OwnedRequest::from_arguments(args.iter().enumerate().map(|(at, word)| match word {
         b"$" if at >= first => ids[at - first].as_bytes(),
         word => word,
     }))

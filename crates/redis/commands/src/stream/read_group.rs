@@ -3,14 +3,16 @@
 use std::time::Duration;
 
 use aryavarth_keyspace::Context;
-use aryavarth_keyspace::error::{CommandError, CommandResult, clipped};
-use aryavarth_keyspace::handles::stream::{Delivered, GroupReader, Wanted};
-use aryavarth_keyspace::handles::waiting::Awaited;
-use aryavarth_keyspace::handles::waiting::Nil;
+use aryavarth_keyspace::error::{CommandError, CommandResult, truncate_for_error};
+use aryavarth_keyspace::handles::stream::{DeliveredEntry, GroupReader, RequestedEntries};
+use aryavarth_keyspace::handles::waiting::NullReplyKind;
+use aryavarth_keyspace::handles::waiting::WaitCondition;
 use aryavarth_resp::{Args, CountedItems, Reply};
 use aryavarth_types::stream::StreamId;
 
-use super::read_request::{Reader, Request, begin_part, write_parts};
+use super::read_request::{
+    ReadCommand, StreamReadRequest, begin_stream_reply, write_stream_replies,
+};
 use super::{write_content, write_entry, write_id};
 
 const NO_GROUP_OPTION: CommandError = CommandError::text("ERR Missing GROUP option for XREADGROUP");
@@ -25,22 +27,22 @@ pub(super) fn xreadgroup(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let request = Request::parse(args, Reader::Group)?;
-    let Request { delivery, count, min_idle, .. } = request;
+    let request = StreamReadRequest::parse(args, ReadCommand::Group)?;
+    let StreamReadRequest { delivery, count, min_idle, .. } = request;
     let (group, consumer) = request.group.ok_or(NO_GROUP_OPTION)?;
     let reader = GroupReader { group, consumer, delivery, count, min_idle };
     let wanted = request.ids.iter().map(|id| parse_wanted(id));
     let mut parts = CountedItems::new(reply);
     let pause =
         reader.read(cx, request.keys.iter().copied(), wanted, |key, wanted, delivered| {
-            if wanted == Wanted::New && delivered.is_empty() {
+            if wanted == RequestedEntries::New && delivered.is_empty() {
                 return;
             }
-            let reply = &mut begin_part(&mut parts, key);
+            let reply = &mut begin_stream_reply(&mut parts, key);
             reply.array(delivered.len());
-            for Delivered { id, entry, claimed } in delivered {
+            for DeliveredEntry { id, entry, claimed } in delivered {
                 match entry {
-                    Some(entry) if wanted == Wanted::New && min_idle.is_some() => {
+                    Some(entry) if wanted == RequestedEntries::New && min_idle.is_some() => {
                         let (idle, deliveries) = claimed.unwrap_or_default();
                         reply.array(4);
                         write_content(reply, entry);
@@ -57,13 +59,13 @@ pub(super) fn xreadgroup(
             }
         })?;
     match request.timeout {
-        _ if parts.count() > 0 => write_parts(&parts, reply),
+        _ if parts.count() > 0 => write_stream_replies(&parts, reply),
         None => reply.null_array(),
         Some(timeout) => {
-            cx.wait_for_keys(&request.keys, timeout, Nil::Array, reply)?;
+            cx.wait_for_keys(&request.keys, timeout, NullReplyKind::Array, reply)?;
             cx.await_group(match min_idle {
-                Some(0) => Awaited::Pending(group.into()),
-                _ => Awaited::Group(group.into()),
+                Some(0) => WaitCondition::Pending(group.into()),
+                _ => WaitCondition::Group(group.into()),
             });
             // A timer is only needed with a minimum idle time. Otherwise an entry is claimable as
             // soon as it becomes pending, and that write wakes the client.
@@ -76,17 +78,19 @@ pub(super) fn xreadgroup(
     Ok(())
 }
 
-fn parse_wanted(id: &[u8]) -> Result<Wanted, CommandError> {
+fn parse_wanted(id: &[u8]) -> Result<RequestedEntries, CommandError> {
     match id {
-        b">" => Ok(Wanted::New),
+        b">" => Ok(RequestedEntries::New),
         b"$" | b"+" => {
-            let id = clipped(id);
+            let id = truncate_for_error(id);
             Err(CommandError::new(format!(
                 "ERR The {id} ID is meaningless in the context of XREADGROUP: you want to read the \
                  history of this consumer by specifying a proper ID, or use the > ID to get new \
                  messages. The {id} ID would just return an empty result set."
             )))
         }
-        id => StreamId::parse(id, 0).map(Wanted::Pending).map_err(CommandError::because),
+        id => {
+            StreamId::parse(id, 0).map(RequestedEntries::Pending).map_err(CommandError::from_reason)
+        }
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aryavarth_keyspace::error::{CommandError, parse_integer};
-use aryavarth_keyspace::handles::stream::Delivery;
+use aryavarth_keyspace::handles::stream::DeliveryMode;
 use aryavarth_keyspace::handles::waiting::BlockTimeout;
 use aryavarth_resp::{Args, Arguments, CountedItems, OwnedRequest, Protocol, Reply};
 use aryavarth_types::integer;
@@ -23,17 +23,17 @@ const NEGATIVE_IDLE: CommandError =
     CommandError::text("ERR min-idle-time must be a positive integer");
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reader {
+pub(super) enum ReadCommand {
     /// `XREAD`, where a client reads without a consumer group.
     Client,
     /// `XREADGROUP`, where a consumer reads on behalf of a group.
     Group,
 }
 
-pub(super) struct Request<'a> {
+pub(super) struct StreamReadRequest<'a> {
     /// The names of the group and of the consumer.
     pub group: Option<(&'a [u8], &'a [u8])>,
-    pub delivery: Delivery,
+    pub delivery: DeliveryMode,
     /// Maximum number of entries to return per stream.
     pub count: usize,
     pub timeout: Option<BlockTimeout>,
@@ -49,7 +49,7 @@ pub(super) struct Request<'a> {
 
 /// Returns how many arguments an option occupies, including its keyword, or `None` if `option` is
 /// not a known keyword.
-fn length(option: &[u8]) -> Option<usize> {
+fn option_length(option: &[u8]) -> Option<usize> {
     const OPTIONS: [(&str, usize); 5] =
         [("BLOCK", 2), ("CLAIM", 2), ("COUNT", 2), ("GROUP", 3), ("NOACK", 1)];
     let mut options = OPTIONS.iter();
@@ -59,10 +59,10 @@ fn length(option: &[u8]) -> Option<usize> {
 
 /// Returns the index of the first key, which follows the `STREAMS` keyword. Options are skipped one
 /// by one because an option's value could also be `STREAMS`.
-pub(super) fn first_key(args: &dyn Arguments) -> Option<usize> {
+pub(super) fn first_key_index(args: &dyn Arguments) -> Option<usize> {
     let mut at = 1;
     while at + 1 < args.count() {
-        match length(args.argument(at)) {
+        match option_length(args.argument(at)) {
             Some(length) => at += length,
             None => return args.argument(at).eq_ignore_ascii_case(b"STREAMS").then_some(at + 1),
         }
@@ -70,11 +70,14 @@ pub(super) fn first_key(args: &dyn Arguments) -> Option<usize> {
     None
 }
 
-impl<'a> Request<'a> {
-    pub fn parse(args: Args<'a>, reader: Reader) -> Result<Request<'a>, CommandError> {
-        let mut request = Request {
+impl<'a> StreamReadRequest<'a> {
+    pub fn parse(
+        args: Args<'a>,
+        reader: ReadCommand,
+    ) -> Result<StreamReadRequest<'a>, CommandError> {
+        let mut request = StreamReadRequest {
             group: None,
-            delivery: Delivery::UntilAcknowledged,
+            delivery: DeliveryMode::UntilAcknowledged,
             count: usize::MAX,
             timeout: None,
             timeout_place: 0,
@@ -83,9 +86,9 @@ impl<'a> Request<'a> {
             ids: Vec::new(),
         };
         let mut at = 1;
-        let first_key = first_key(&args);
+        let first_key = first_key_index(&args);
         while let Some(option) = args.get(at) {
-            let rest = args.from(at + 1);
+            let rest = args.starting_at(at + 1);
             if first_key == Some(at + 1) {
                 if rest.len() % 2 == 1 {
                     return Err(unbalanced(reader));
@@ -94,13 +97,15 @@ impl<'a> Request<'a> {
                 request.ids = rest.iter().skip(rest.len() / 2).collect();
                 return Ok(request);
             }
-            let length = length(option).ok_or(CommandError::Syntax)?;
+            let length = option_length(option).ok_or(CommandError::Syntax)?;
             match (option.to_ascii_uppercase().as_slice(), rest.get(0), rest.get(1)) {
                 (b"BLOCK", Some(timeout), _) => {
-                    request.timeout = Some(BlockTimeout::millis(timeout)?);
+                    request.timeout = Some(BlockTimeout::parse_millis(timeout)?);
                     request.timeout_place = at + 1;
                 }
-                (b"CLAIM", Some(_), _) if reader == Reader::Client => return Err(CLAIM_OPTION),
+                (b"CLAIM", Some(_), _) if reader == ReadCommand::Client => {
+                    return Err(CLAIM_OPTION);
+                }
                 (b"CLAIM", Some(min_idle), _) => {
                     let min_idle = integer::parse_i64(min_idle).ok_or(INVALID_IDLE)?;
                     if min_idle < 0 {
@@ -113,14 +118,14 @@ impl<'a> Request<'a> {
                     let count = usize::try_from(parse_integer(count)?).unwrap_or(0);
                     request.count = if count == 0 { usize::MAX } else { count };
                 }
-                (b"GROUP", Some(_), Some(_)) if reader == Reader::Client => {
+                (b"GROUP", Some(_), Some(_)) if reader == ReadCommand::Client => {
                     return Err(GROUP_OPTION);
                 }
                 (b"GROUP", Some(group), Some(consumer)) => {
                     request.group = Some((group, consumer));
                 }
-                (b"NOACK", ..) if reader == Reader::Client => return Err(NOACK_OPTION),
-                (b"NOACK", ..) => request.delivery = Delivery::Once,
+                (b"NOACK", ..) if reader == ReadCommand::Client => return Err(NOACK_OPTION),
+                (b"NOACK", ..) => request.delivery = DeliveryMode::Once,
                 _ => return Err(CommandError::Syntax),
             }
             at += length;
@@ -135,14 +140,14 @@ impl<'a> Request<'a> {
         let millis = timeout.as_millis().max(1).to_string();
         let mut words: Vec<&[u8]> = args.iter().collect();
         words[self.timeout_place] = millis.as_bytes();
-        OwnedRequest::of(words)
+        OwnedRequest::from_arguments(words)
     }
 }
 
-fn unbalanced(reader: Reader) -> CommandError {
+fn unbalanced(reader: ReadCommand) -> CommandError {
     let (command, id) = match reader {
-        Reader::Client => ("xread", "ID, '+', or '$'"),
-        Reader::Group => ("xreadgroup", "ID or '>'"),
+        ReadCommand::Client => ("xread", "ID, '+', or '$'"),
+        ReadCommand::Group => ("xreadgroup", "ID or '>'"),
     };
     CommandError::new(format!(
         "ERR Unbalanced '{command}' list of streams: for each stream key an {id} must be \
@@ -152,8 +157,8 @@ fn unbalanced(reader: Reader) -> CommandError {
 
 /// Starts one stream's section of a multi-stream reply. The caller must write an array of entries
 /// next.
-pub(super) fn begin_part<'p>(parts: &'p mut CountedItems<'_>, key: &[u8]) -> Reply<'p> {
-    let mut reply = parts.add();
+pub(super) fn begin_stream_reply<'p>(parts: &'p mut CountedItems<'_>, key: &[u8]) -> Reply<'p> {
+    let mut reply = parts.next_item();
     if reply.protocol() == Protocol::Two {
         reply.array(2);
     }
@@ -162,7 +167,7 @@ pub(super) fn begin_part<'p>(parts: &'p mut CountedItems<'_>, key: &[u8]) -> Rep
 }
 
 /// Writes the collected per-stream replies, as an array in RESP2 or a map in RESP3.
-pub(super) fn write_parts(parts: &CountedItems<'_>, reply: &mut Reply<'_>) {
+pub(super) fn write_stream_replies(parts: &CountedItems<'_>, reply: &mut Reply<'_>) {
     match reply.protocol() {
         Protocol::Two => parts.write_array(reply),
         Protocol::Three => parts.write_map(reply),

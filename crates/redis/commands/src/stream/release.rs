@@ -2,11 +2,11 @@
 
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
-use aryavarth_keyspace::error::{CommandError, CommandResult, clipped, parse_integer};
-use aryavarth_keyspace::handles::stream::{Deliveries, Release};
+use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer, truncate_for_error};
+use aryavarth_keyspace::handles::stream::{DeliveryCountUpdate, ReleaseRequest};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::integer::parse_i64;
-use aryavarth_types::stream::{RELEASES, StreamId};
+use aryavarth_types::stream::{RELEASE_COUNTER_LIMIT, StreamId};
 
 use super::entries::parse_ids;
 use crate::definition::Command;
@@ -49,50 +49,55 @@ fn xnack(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     Ok(())
 }
 
-fn parse(args: Args<'_>) -> Result<Release, CommandError> {
+fn parse(args: Args<'_>) -> Result<ReleaseRequest, CommandError> {
     let modes = [
-        ("SILENT", Deliveries::OneLess),
-        ("FAIL", Deliveries::Unchanged),
-        ("FATAL", Deliveries::Exactly(i64::MAX)),
+        ("SILENT", DeliveryCountUpdate::OneLess),
+        ("FAIL", DeliveryCountUpdate::Unchanged),
+        ("FATAL", DeliveryCountUpdate::Exactly(i64::MAX)),
     ];
-    let (_, mut deliveries) = modes.into_iter().find(|(it, _)| args.is(3, it)).ok_or(NO_MODE)?;
+    let (_, mut deliveries) =
+        modes.into_iter().find(|(it, _)| args.matches_keyword(3, it)).ok_or(NO_MODE)?;
     let mut ids = None;
     let mut is_forced = false;
     let mut at = 4;
     while at < args.len() {
         match args.get(at + 1) {
-            _ if args.is(at, "FORCE") => is_forced = true,
-            Some(count) if args.is(at, "IDS") => {
+            _ if args.matches_keyword(at, "FORCE") => is_forced = true,
+            Some(count) if args.matches_keyword(at, "IDS") => {
                 let count = parse_i64(count).and_then(|count| usize::try_from(count).ok());
                 let count = count.filter(|count| *count > 0).ok_or(INVALID_COUNT)?;
-                let rest = Some(args.from(at + 2)).filter(|rest| rest.len() >= count);
+                let rest = Some(args.starting_at(at + 2)).filter(|rest| rest.len() >= count);
                 ids = Some(rest.ok_or(TOO_FEW_IDS)?.split_at(count).0);
                 at += 1 + count;
             }
-            Some(count) if args.is(at, "RETRYCOUNT") => {
+            Some(count) if args.matches_keyword(at, "RETRYCOUNT") => {
                 let count = Some(parse_integer(count)?).filter(|count| *count >= 0);
-                deliveries = Deliveries::Exactly(count.ok_or(NEGATIVE_RETRIES)?);
+                deliveries = DeliveryCountUpdate::Exactly(count.ok_or(NEGATIVE_RETRIES)?);
                 at += 1;
             }
             _ => {
-                let option = clipped(&args[at]);
+                let option = truncate_for_error(&args[at]);
                 return Err(CommandError::new(format!("ERR Unrecognized XNACK option '{option}'")));
             }
         }
         at += 1;
     }
-    Ok(Release { ids: parse_ids(ids.ok_or(NO_IDS)?)?, deliveries, is_forced })
+    Ok(ReleaseRequest { ids: parse_ids(ids.ok_or(NO_IDS)?)?, deliveries, is_forced })
 }
 
 /// Recognizes the `XCLAIM` form that represents an `XNACK` in replication streams and backups:
 /// `XCLAIM key group "" 0 id TIME release RETRYCOUNT count FORCE JUSTID`. Returns `None` for any
 /// other `XCLAIM`.
-pub(super) fn of_claim(args: Args<'_>) -> Option<Release> {
+pub(super) fn parse_from_xclaim(args: Args<'_>) -> Option<ReleaseRequest> {
     let words = [(3, ""), (6, "TIME"), (8, "RETRYCOUNT"), (10, "FORCE"), (11, "JUSTID")];
-    if args.len() != 12 || !words.iter().all(|(at, word)| args.is(*at, word)) {
+    if args.len() != 12 || !words.iter().all(|(at, word)| args.matches_keyword(*at, word)) {
         return None;
     }
-    parse_i64(&args[7]).filter(|time| (0..RELEASES).contains(time))?;
-    let deliveries = Deliveries::Exactly(parse_i64(&args[9]).filter(|count| *count >= 0)?);
-    Some(Release { ids: vec![StreamId::parse(&args[5], 0).ok()?], deliveries, is_forced: true })
+    parse_i64(&args[7]).filter(|time| (0..RELEASE_COUNTER_LIMIT).contains(time))?;
+    let deliveries = DeliveryCountUpdate::Exactly(parse_i64(&args[9]).filter(|count| *count >= 0)?);
+    Some(ReleaseRequest {
+        ids: vec![StreamId::parse(&args[5], 0).ok()?],
+        deliveries,
+        is_forced: true,
+    })
 }

@@ -1,14 +1,14 @@
 //! The options of `XADD` and `XTRIM` that trim a stream.
 
 use aryavarth_keyspace::error::{CommandError, parse_integer};
-use aryavarth_keyspace::handles::stream::Missing;
+use aryavarth_keyspace::handles::stream::OnMissingStream;
 use aryavarth_resp::Args;
 use aryavarth_types::stream::{
-    BlockSize, DeletionPolicy, NewId, Precision, StreamId, Threshold, Trim,
+    BlockSize, DeletionPolicy, RequestedId, StreamId, TrimOptions, TrimPrecision, TrimThreshold,
 };
 
 use super::deletion::parse_policy;
-use super::producers::Producer;
+use super::producers::ProducerOption;
 
 const TWO_THRESHOLDS: CommandError = CommandError::text(
     "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
@@ -27,35 +27,35 @@ const TWO_PRODUCERS: CommandError =
 
 /// The command whose trim options are being parsed: `XADD` or `XTRIM`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Trimmer {
+pub(super) enum TrimCommand {
     Add,
     Trim,
 }
 
 /// The options of `XADD` or `XTRIM`, which follow the key and precede any field-value pairs.
 #[derive(Debug)]
-pub(super) struct Options<'a> {
-    pub trim: Option<Trim>,
+pub(super) struct AddOrTrimOptions<'a> {
+    pub trim: Option<TrimOptions>,
     pub policy: DeletionPolicy,
-    pub missing: Missing,
-    pub producer: Option<Producer<'a>>,
+    pub missing: OnMissingStream,
+    pub producer: Option<ProducerOption<'a>>,
     /// The ID requested for the new entry. Only `XADD` uses it.
-    pub id: NewId,
+    pub id: RequestedId,
     /// Index of the argument at which the field-value pairs start.
     pub fields: usize,
 }
 
-impl<'a> Options<'a> {
+impl<'a> AddOrTrimOptions<'a> {
     pub fn parse(
         args: Args<'a>,
-        trimmer: Trimmer,
+        trimmer: TrimCommand,
         blocks: BlockSize,
-    ) -> Result<Options<'a>, CommandError> {
+    ) -> Result<AddOrTrimOptions<'a>, CommandError> {
         let mut threshold = None;
         let mut limit = None;
         let mut is_exact = true;
         let mut policy = None;
-        let mut missing = Missing::Create;
+        let mut missing = OnMissingStream::Create;
         let mut id = None;
         let mut producer = None;
         let mut at = 2;
@@ -63,9 +63,9 @@ impl<'a> Options<'a> {
             let following = args.len() - at - 1;
             let parse: Option<ParseThreshold> = if following == 0 {
                 None
-            } else if args.is(at, "MAXLEN") {
+            } else if args.matches_keyword(at, "MAXLEN") {
                 Some(parse_length)
-            } else if args.is(at, "MINID") {
+            } else if args.matches_keyword(at, "MINID") {
                 Some(parse_id)
             } else {
                 None
@@ -79,7 +79,7 @@ impl<'a> Options<'a> {
                 let skipped = usize::from(matches!(operator, Some(b"~" | b"=")));
                 at += 1 + skipped;
                 threshold = Some(parse(&args[at])?);
-            } else if following > 0 && args.is(at, "LIMIT") {
+            } else if following > 0 && args.matches_keyword(at, "LIMIT") {
                 at += 1;
                 let entries =
                     usize::try_from(parse_integer(&args[at])?).map_err(|_| NEGATIVE_LIMIT)?;
@@ -88,45 +88,54 @@ impl<'a> Options<'a> {
                 && let Some(named) = parse_policy(&args[at])
             {
                 policy = Some(named);
-            } else if trimmer == Trimmer::Trim {
+            } else if trimmer == TrimCommand::Trim {
                 return Err(CommandError::Syntax);
-            } else if args.is(at, "NOMKSTREAM") {
-                missing = Missing::Leave;
-            } else if let Some(named) = Producer::parse(args.from(at)) {
+            } else if args.matches_keyword(at, "NOMKSTREAM") {
+                missing = OnMissingStream::Leave;
+            } else if let Some(named) = ProducerOption::parse(args.starting_at(at)) {
                 if producer.replace(named).is_some() {
                     return Err(TWO_PRODUCERS);
                 }
-                at += named.check()?;
+                at += named.validate_and_count_args()?;
             } else {
-                id = Some(NewId::parse(&args[at]).map_err(CommandError::because)?);
+                id = Some(RequestedId::parse(&args[at]).map_err(CommandError::from_reason)?);
             }
             at += 1;
         }
         let trim = match threshold {
             None if limit.is_some_and(|limit| limit > 0) => return Err(LIMIT_WITHOUT_THRESHOLD),
-            None if trimmer == Trimmer::Trim => return Err(NO_THRESHOLD),
+            None if trimmer == TrimCommand::Trim => return Err(NO_THRESHOLD),
             _ if is_exact && limit.is_some() => return Err(LIMIT_OF_EXACT),
             None => None,
-            Some(threshold) if is_exact => Some(Trim { threshold, precision: Precision::Exact }),
+            Some(threshold) if is_exact => {
+                Some(TrimOptions { threshold, precision: TrimPrecision::Exact })
+            }
             Some(threshold) => {
                 // `LIMIT 0` removes the limit on the number of trimmed entries.
                 let limit = Some(limit.unwrap_or(blocks.trim_limit())).filter(|limit| *limit > 0);
-                Some(Trim { threshold, precision: Precision::Blocks { limit } })
+                Some(TrimOptions { threshold, precision: TrimPrecision::Blocks { limit } })
             }
         };
         // If the ID is missing, the fields are missing too, and `XADD` rejects the request for that
         // reason.
-        let id = id.unwrap_or(NewId::Automatic);
-        Ok(Options { trim, policy: policy.unwrap_or_default(), missing, producer, id, fields: at })
+        let id = id.unwrap_or(RequestedId::Automatic);
+        Ok(AddOrTrimOptions {
+            trim,
+            policy: policy.unwrap_or_default(),
+            missing,
+            producer,
+            id,
+            fields: at,
+        })
     }
 }
 
-type ParseThreshold = fn(&[u8]) -> Result<Threshold, CommandError>;
+type ParseThreshold = fn(&[u8]) -> Result<TrimThreshold, CommandError>;
 
-fn parse_length(text: &[u8]) -> Result<Threshold, CommandError> {
-    usize::try_from(parse_integer(text)?).map(Threshold::Length).map_err(|_| NEGATIVE_LENGTH)
+fn parse_length(text: &[u8]) -> Result<TrimThreshold, CommandError> {
+    usize::try_from(parse_integer(text)?).map(TrimThreshold::Length).map_err(|_| NEGATIVE_LENGTH)
 }
 
-fn parse_id(text: &[u8]) -> Result<Threshold, CommandError> {
-    StreamId::parse(text, 0).map(Threshold::Id).map_err(CommandError::because)
+fn parse_id(text: &[u8]) -> Result<TrimThreshold, CommandError> {
+    StreamId::parse(text, 0).map(TrimThreshold::Id).map_err(CommandError::from_reason)
 }

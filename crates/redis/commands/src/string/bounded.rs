@@ -6,10 +6,10 @@ use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::float::{Float, FloatError};
-use aryavarth_types::integer::{Text, parse_i64};
+use aryavarth_types::integer::{IntegerText, parse_i64};
 use aryavarth_types::time_to_live::parse_unit;
 
-use super::options::Lifetime;
+use super::options::ExpiryOption;
 use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("increx", increx)
@@ -76,7 +76,7 @@ impl Number for i64 {
     }
 
     fn text(self) -> Vec<u8> {
-        Text::of_i64(self).as_bytes().to_vec()
+        IntegerText::from_i64(self).as_bytes().to_vec()
     }
 
     fn show(self, reply: &mut Reply<'_>) {
@@ -102,7 +102,7 @@ impl Number for Float {
         match Float::parse(text) {
             Ok(value) if value.is_finite() => Ok(value),
             Ok(_) => Err(CommandError::text("ERR value cannot be Infinity")),
-            Err(_) => Err(CommandError::because(FloatError::NotAFloat)),
+            Err(_) => Err(CommandError::from_reason(FloatError::NotAFloat)),
         }
     }
 
@@ -139,7 +139,7 @@ struct Options<'a> {
     /// Whether `SATURATE` was given, which clamps the result to the bounds. Without it, an
     /// out-of-bounds increment changes nothing.
     saturates: bool,
-    lifetime: Lifetime<'a>,
+    lifetime: ExpiryOption<'a>,
     /// Whether `ENX` was given, which preserves the key's expiration time if it already has one.
     keeps_deadline: bool,
 }
@@ -152,7 +152,7 @@ impl<'a> Options<'a> {
         while let Some(word) = words.next() {
             let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
             let mut value = || words.next().ok_or(CommandError::Syntax);
-            let lacks_lifetime = options.lifetime == Lifetime::Unsaid;
+            let lacks_lifetime = options.lifetime == ExpiryOption::Unsaid;
             if is("BYINT") && options.increment.is_none() {
                 options.increment = Some(Increment::Integer(parse("Increment", value()?)?));
             } else if is("BYFLOAT") && options.increment.is_none() {
@@ -165,13 +165,15 @@ impl<'a> Options<'a> {
                 options.upper = Some(value()?);
             } else if is("SATURATE") && !options.saturates {
                 options.saturates = true;
-            } else if is("ENX") && !options.keeps_deadline && options.lifetime != Lifetime::Endless
+            } else if is("ENX")
+                && !options.keeps_deadline
+                && options.lifetime != ExpiryOption::Endless
             {
                 options.keeps_deadline = true;
             } else if is("PERSIST") && lacks_lifetime && !options.keeps_deadline {
-                options.lifetime = Lifetime::Endless;
+                options.lifetime = ExpiryOption::Endless;
             } else if let Some((unit, base)) = parse_unit(word).filter(|_| lacks_lifetime) {
-                options.lifetime = Lifetime::Until { amount: value()?, unit, base };
+                options.lifetime = ExpiryOption::Until { amount: value()?, unit, base };
             } else {
                 return Err(CommandError::Syntax);
             }
@@ -191,13 +193,13 @@ impl<'a> Options<'a> {
 }
 
 fn parse<N: Number>(what: &str, text: &[u8]) -> Result<N, CommandError> {
-    N::parse(text).ok_or_else(|| CommandError::because(format!("{what} is not {}", N::NAME)))
+    N::parse(text).ok_or_else(|| CommandError::from_reason(format!("{what} is not {}", N::NAME)))
 }
 
 /// `INCREX key [BYINT n | BYFLOAT n] [LBOUND n] [UBOUND n] [SATURATE] [EX … | PX … | EXAT … | PXAT …
 /// | PERSIST] [ENX]`: replies with the new value, and with the amount by which it has changed.
 fn increx(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let options = Options::parse(args.from(2))?;
+    let options = Options::parse(args.starting_at(2))?;
     match options.increment.unwrap_or(Increment::Integer(1)) {
         Increment::Integer(by) => add(cx, &args[1], by, &options, reply),
         Increment::Float(by) => add(cx, &args[1], by, &options, reply),
@@ -212,11 +214,12 @@ fn add<N: Number>(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let (lower, upper) = options.bounds::<N>()?;
-    if options.keeps_deadline && options.lifetime == Lifetime::Unsaid {
+    if options.keeps_deadline && options.lifetime == ExpiryOption::Unsaid {
         return Err(CommandError::text("ERR ENX flag requires an expiration"));
     }
-    let deadline = options.lifetime.deadline(cx.beginning(), "increx")?;
-    let (old, expires_at) = cx.string(key).number(N::parse_value)?.unwrap_or((Ok(N::ZERO), None));
+    let deadline = options.lifetime.deadline(cx.ttl_base_time(), "increx")?;
+    let (old, expires_at) =
+        cx.string(key).parse_number(N::parse_value)?.unwrap_or((Ok(N::ZERO), None));
     let old = old?;
     let sum = match old.checked_add(by) {
         Some(sum) if sum > upper => Err(upper),
@@ -228,9 +231,9 @@ fn add<N: Number>(
     let change = new.unwrap_or(old).checked_sub(old).ok_or(CommandError::text(N::OVERFLOW))?;
     if let Some(new) = new {
         let keeps_deadline = match options.lifetime {
-            Lifetime::Until { .. } => options.keeps_deadline && expires_at.is_some(),
-            Lifetime::Endless => expires_at.is_none(),
-            Lifetime::Unsaid | Lifetime::Kept => true,
+            ExpiryOption::Until { .. } => options.keeps_deadline && expires_at.is_some(),
+            ExpiryOption::Endless => expires_at.is_none(),
+            ExpiryOption::Unsaid | ExpiryOption::Kept => true,
         };
         match keeps_deadline {
             true => cx.string(key).set(&new.text(), expires_at, N::EVENT)?,

@@ -18,7 +18,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(-2)
         .flags("write fast")
         .key(1, "RW access delete variable_flags")
-        .key_flags_by(delex_flags)
+        .dynamic_key_flags(delex_flags)
         .docs(
             "Deletes a key, optionally only if its string or digest passes a comparison",
             "8.4.0",
@@ -74,7 +74,8 @@ fn delex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
             let comparison = Comparison::parse(name, with);
             let unknown =
                 CommandError::text("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE");
-            cx.string(key).read(|value, _| comparison.ok_or(unknown.clone())?.holds(value))?
+            cx.string(key)
+                .read(|value, _| comparison.ok_or(unknown.clone())?.is_satisfied_by(value))?
         }
         _ => return Err(CommandError::WrongArguments("delex")),
     };
@@ -107,8 +108,8 @@ fn delifeq(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
 
 /// `DIGEST key`
 fn digest(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.work().expect_value(&args[1])?;
-    match cx.string(&args[1]).read(|value, _| Digest::of(value))? {
+    cx.work_budget().expect_value(&args[1])?;
+    match cx.string(&args[1]).read(|value, _| Digest::from_value(value))? {
         Some(digest) => reply.bulk(&digest.to_hex()),
         None => reply.null(),
     }

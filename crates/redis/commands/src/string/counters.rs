@@ -5,7 +5,7 @@ use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::float;
-use aryavarth_types::integer::{self, Overflow, Text};
+use aryavarth_types::integer::{self, IntegerText, Overflow};
 
 use crate::definition::{Command, Handler};
 
@@ -57,7 +57,7 @@ fn decrby(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     let by = parse_integer(&args[2])?;
     // `i64::MIN` cannot be negated, so it is rejected regardless of the stored value.
     if by == i64::MIN {
-        return Err(CommandError::because(Overflow::Decrement));
+        return Err(CommandError::from_reason(Overflow::Decrement));
     }
     count(cx, &args[1], reply, |old| integer::decrement(old, by))
 }
@@ -69,10 +69,10 @@ fn count(
     reply: &mut Reply<'_>,
     change: impl FnOnce(i64) -> Result<i64, Overflow>,
 ) -> CommandResult {
-    let found = cx.string(key).number(integer::parse_i64)?;
+    let found = cx.string(key).parse_number(integer::parse_i64)?;
     let (old, expires_at) = found.unwrap_or((Some(0), None));
-    let new = change(old.ok_or(CommandError::NotAnInteger)?).map_err(CommandError::because)?;
-    cx.string(key).set(Text::of_i64(new).as_bytes(), expires_at, "incrby")?;
+    let new = change(old.ok_or(CommandError::NotAnInteger)?).map_err(CommandError::from_reason)?;
+    cx.string(key).set(IntegerText::from_i64(new).as_bytes(), expires_at, "incrby")?;
     reply.integer(new);
     Ok(())
 }
@@ -80,9 +80,9 @@ fn count(
 /// `INCRBYFLOAT key increment`
 fn incrbyfloat(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let by = &args[2];
-    let found = cx.string(&args[1]).number(|old| float::increment(Some(old), by))?;
+    let found = cx.string(&args[1]).parse_number(|old| float::increment(Some(old), by))?;
     let (new, expires_at) = found.unwrap_or_else(|| (float::increment(None, by), None));
-    let new = new.map_err(CommandError::because)?;
+    let new = new.map_err(CommandError::from_reason)?;
     cx.string(&args[1]).set(&new, expires_at, "incrbyfloat")?;
     reply.bulk(&new);
     Ok(())

@@ -4,7 +4,7 @@ use aryavarth_acl::spec::{Properties, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
-use aryavarth_types::lcs::{self, Proceed};
+use aryavarth_types::lcs::{self, CancellationCheck};
 
 use crate::definition::Command;
 
@@ -29,7 +29,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("lcs", lcs)
 
 /// Maximum product of the two string lengths that is processed on the worker thread, where it takes
 /// a few milliseconds. Larger inputs move to another thread.
-const FEW_PAIRS: usize = 1 << 20;
+const MAX_INLINE_BYTE_PAIRS: usize = 1 << 20;
 
 /// The form of the `LCS` reply: the subsequence itself, its length, or the matching ranges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -57,20 +57,20 @@ struct LcsOptions {
 
 /// `LCS key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]`
 fn lcs(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let limit = cx.config().hot().max_argument_length() as u64;
-    cx.see_uncommitted();
+    let limit = cx.config().hot_settings().max_argument_length() as u64;
+    cx.enable_uncommitted_reads();
     let lengths = (length(cx, &args[1])?, length(cx, &args[2])?);
     let options = parse_lcs(args)?;
-    lcs::check(lengths.0, lengths.1, limit).map_err(CommandError::because)?;
-    if lengths.0.saturating_mul(lengths.1) > FEW_PAIRS {
-        cx.work().expect_much()?;
+    lcs::check_table_size(lengths.0, lengths.1, limit).map_err(CommandError::from_reason)?;
+    if lengths.0.saturating_mul(lengths.1) > MAX_INLINE_BYTE_PAIRS {
+        cx.work_budget().expect_long_work()?;
     }
     let first = cx.string(&args[1]).value()?.map_or_else(Vec::new, |value| value.bytes);
     let second = cx.string(&args[2]).value()?.map_or_else(Vec::new, |value| value.bytes);
-    lcs::check(first.len(), second.len(), limit).map_err(CommandError::because)?;
+    lcs::check_table_size(first.len(), second.len(), limit).map_err(CommandError::from_reason)?;
     let table = if options.wanted == Wanted::Length { 0 } else { first.len() * second.len() / 8 };
-    cx.reserve(table + second.len() * size_of::<u32>())?;
-    answer_lcs(&first, &second, options, &mut || cx.work().check_client(), reply)
+    cx.reserve_memory(table + second.len() * size_of::<u32>())?;
+    answer_lcs(&first, &second, options, &mut || cx.work_budget().check_client_alive(), reply)
 }
 
 fn length(cx: &mut Context<'_, '_>, key: &[u8]) -> Result<usize, CommandError> {
@@ -82,7 +82,7 @@ fn parse_lcs(args: Args<'_>) -> Result<LcsOptions, CommandError> {
     let mut options = LcsOptions::default();
     let mut length = None;
     let mut ranges = None;
-    let mut words = args.from(3).iter();
+    let mut words = args.starting_at(3).iter();
     while let Some(word) = words.next() {
         match word.to_ascii_lowercase().as_slice() {
             b"len" => length = Some(Wanted::Length),
@@ -108,7 +108,7 @@ fn answer_lcs(
     first: &[u8],
     second: &[u8],
     options: LcsOptions,
-    proceed: Proceed<'_, CommandError>,
+    proceed: CancellationCheck<'_, CommandError>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     match options.wanted {

@@ -19,11 +19,11 @@ use aryavarth::UnixMillis;
 use aryavarth_keyspace::error::{CommandError, parse_integer};
 use aryavarth_resp::Args;
 use aryavarth_types::digest::{DIGEST_LENGTH, Digest};
-use aryavarth_types::time_to_live::{Base, Expiry, Now, Unit, parse_unit};
+use aryavarth_types::time_to_live::{CurrentTime, Expiry, ExpiryBase, ExpiryUnit, parse_unit};
 
 /// The command being parsed, which determines the options that are allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Taker {
+pub(crate) enum StringCommand {
     Set,
     GetEx,
     MSetEx,
@@ -40,7 +40,7 @@ pub(crate) enum Comparison<'a> {
 
 /// The condition that must hold for the value to be written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Condition<'a> {
+pub(crate) enum WriteCondition<'a> {
     #[default]
     Always,
     Absent,
@@ -50,7 +50,7 @@ pub(crate) enum Condition<'a> {
 
 /// How a command changes the key's expiration time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Lifetime<'a> {
+pub(crate) enum ExpiryOption<'a> {
     /// No expiration option was given.
     #[default]
     Unsaid,
@@ -59,12 +59,12 @@ pub(crate) enum Lifetime<'a> {
     /// The key no longer expires (`PERSIST`).
     Endless,
     /// Sets a new expiration time (`EX`, `PX`, `EXAT` or `PXAT`).
-    Until { amount: &'a [u8], unit: Unit, base: Base },
+    Until { amount: &'a [u8], unit: ExpiryUnit, base: ExpiryBase },
 }
 
 /// Whether `SET` replies with its status or, given the `GET` option, with the previous value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Answer {
+pub(crate) enum SetReplyMode {
     #[default]
     Outcome,
     OldValue,
@@ -72,57 +72,57 @@ pub(crate) enum Answer {
 
 /// The parsed options of `SET`, `GETEX` or `MSETEX`.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Options<'a> {
-    pub(crate) condition: Condition<'a>,
-    pub(crate) lifetime: Lifetime<'a>,
-    pub(crate) answer: Answer,
+pub(crate) struct StringOptions<'a> {
+    pub(crate) condition: WriteCondition<'a>,
+    pub(crate) lifetime: ExpiryOption<'a>,
+    pub(crate) answer: SetReplyMode,
 }
 
 #[derive(Clone, Copy)]
-enum Word {
+enum Keyword {
     Absent,
     Present,
     Compared(fn(&[u8]) -> Comparison<'_>),
     Get,
     Keep,
     Persist,
-    Until(Unit, Base),
+    Until(ExpiryUnit, ExpiryBase),
 }
 
 /// All option keywords except the expiration units, which are parsed separately into
-/// [`Word::Until`].
-const WORDS: [(&str, Word); 9] = [
-    ("NX", Word::Absent),
-    ("XX", Word::Present),
-    ("GET", Word::Get),
-    ("KEEPTTL", Word::Keep),
-    ("PERSIST", Word::Persist),
-    ("IFEQ", Word::Compared(|value| Comparison::Equal(value))),
-    ("IFNE", Word::Compared(|value| Comparison::Unequal(value))),
-    ("IFDEQ", Word::Compared(|digest| Comparison::DigestEqual(digest))),
-    ("IFDNE", Word::Compared(|digest| Comparison::DigestUnequal(digest))),
+/// [`Keyword::Until`].
+const KEYWORDS: [(&str, Keyword); 9] = [
+    ("NX", Keyword::Absent),
+    ("XX", Keyword::Present),
+    ("GET", Keyword::Get),
+    ("KEEPTTL", Keyword::Keep),
+    ("PERSIST", Keyword::Persist),
+    ("IFEQ", Keyword::Compared(|value| Comparison::Equal(value))),
+    ("IFNE", Keyword::Compared(|value| Comparison::Unequal(value))),
+    ("IFDEQ", Keyword::Compared(|digest| Comparison::DigestEqual(digest))),
+    ("IFDNE", Keyword::Compared(|digest| Comparison::DigestUnequal(digest))),
 ];
 
-impl Word {
-    fn of(text: &[u8]) -> Option<Word> {
+impl Keyword {
+    fn of(text: &[u8]) -> Option<Keyword> {
         if let Some((unit, base)) = parse_unit(text) {
-            return Some(Word::Until(unit, base));
+            return Some(Keyword::Until(unit, base));
         }
-        let named = WORDS.iter().find(|(name, _)| text.eq_ignore_ascii_case(name.as_bytes()));
+        let named = KEYWORDS.iter().find(|(name, _)| text.eq_ignore_ascii_case(name.as_bytes()));
         named.map(|(_, word)| *word)
     }
 
-    fn is_for(self, taker: Taker) -> bool {
+    fn is_for(self, taker: StringCommand) -> bool {
         match self {
-            Word::Until(..) => true,
-            Word::Absent | Word::Present | Word::Keep => taker != Taker::GetEx,
-            Word::Persist => taker == Taker::GetEx,
-            Word::Get | Word::Compared(_) => taker == Taker::Set,
+            Keyword::Until(..) => true,
+            Keyword::Absent | Keyword::Present | Keyword::Keep => taker != StringCommand::GetEx,
+            Keyword::Persist => taker == StringCommand::GetEx,
+            Keyword::Get | Keyword::Compared(_) => taker == StringCommand::Set,
         }
     }
 }
 
-impl<'a> Options<'a> {
+impl<'a> StringOptions<'a> {
     /// Parses the options starting at argument index `from`.
     ///
     /// # Errors
@@ -131,12 +131,12 @@ impl<'a> Options<'a> {
     pub(crate) fn parse(
         args: Args<'a>,
         from: usize,
-        taker: Taker,
-    ) -> Result<Options<'a>, CommandError> {
-        let mut options = Options::default();
-        let mut words = args.from(from).iter();
+        taker: StringCommand,
+    ) -> Result<StringOptions<'a>, CommandError> {
+        let mut options = StringOptions::default();
+        let mut words = args.starting_at(from).iter();
         while let Some(text) = words.next() {
-            let word = Word::of(text).filter(|word| word.is_for(taker));
+            let word = Keyword::of(text).filter(|word| word.is_for(taker));
             options.take(word.ok_or(CommandError::Syntax)?, || words.next())?;
         }
         Ok(options)
@@ -144,32 +144,32 @@ impl<'a> Options<'a> {
 
     fn take(
         &mut self,
-        word: Word,
+        word: Keyword,
         next: impl FnOnce() -> Option<&'a [u8]>,
     ) -> Result<(), CommandError> {
         match word {
-            Word::Absent => self.only_if(Condition::Absent),
-            Word::Present => self.only_if(Condition::Present),
-            Word::Compared(with) => {
-                self.only_if(Condition::Compared(with(next().ok_or(CommandError::Syntax)?)))
+            Keyword::Absent => self.only_if(WriteCondition::Absent),
+            Keyword::Present => self.only_if(WriteCondition::Present),
+            Keyword::Compared(with) => {
+                self.only_if(WriteCondition::Compared(with(next().ok_or(CommandError::Syntax)?)))
             }
-            Word::Get => {
-                self.answer = Answer::OldValue;
+            Keyword::Get => {
+                self.answer = SetReplyMode::OldValue;
                 Ok(())
             }
-            Word::Keep => self.lives(Lifetime::Kept),
-            Word::Persist => self.lives(Lifetime::Endless),
-            Word::Until(unit, base) => {
+            Keyword::Keep => self.set_expiry(ExpiryOption::Kept),
+            Keyword::Persist => self.set_expiry(ExpiryOption::Endless),
+            Keyword::Until(unit, base) => {
                 let amount = next().ok_or(CommandError::Syntax)?;
-                self.lives(Lifetime::Until { amount, unit, base })
+                self.set_expiry(ExpiryOption::Until { amount, unit, base })
             }
         }
     }
 
-    fn only_if(&mut self, condition: Condition<'a>) -> Result<(), CommandError> {
+    fn only_if(&mut self, condition: WriteCondition<'a>) -> Result<(), CommandError> {
         let compatible = match (self.condition, condition) {
-            (Condition::Always, _) => true,
-            (Condition::Compared(old), Condition::Compared(new)) => {
+            (WriteCondition::Always, _) => true,
+            (WriteCondition::Compared(old), WriteCondition::Compared(new)) => {
                 discriminant(&old) == discriminant(&new)
             }
             (old, new) => discriminant(&old) == discriminant(&new),
@@ -178,12 +178,12 @@ impl<'a> Options<'a> {
         if compatible { Ok(()) } else { Err(CommandError::Syntax) }
     }
 
-    fn lives(&mut self, lifetime: Lifetime<'a>) -> Result<(), CommandError> {
+    fn set_expiry(&mut self, lifetime: ExpiryOption<'a>) -> Result<(), CommandError> {
         let compatible = match (self.lifetime, lifetime) {
-            (Lifetime::Unsaid, _) => true,
+            (ExpiryOption::Unsaid, _) => true,
             (
-                Lifetime::Until { unit, base, .. },
-                Lifetime::Until { unit: new_unit, base: new_base, .. },
+                ExpiryOption::Until { unit, base, .. },
+                ExpiryOption::Until { unit: new_unit, base: new_base, .. },
             ) => unit == new_unit && base == new_base,
             (old, new) => old == new,
         };
@@ -192,25 +192,27 @@ impl<'a> Options<'a> {
     }
 
     /// Returns whether these options require reading the key's current value or expiration time.
-    pub(crate) fn look_at_the_key(&self) -> bool {
-        self.condition != Condition::Always
-            || self.lifetime == Lifetime::Kept
-            || self.answer == Answer::OldValue
+    pub(crate) fn needs_key_lookup(&self) -> bool {
+        self.condition != WriteCondition::Always
+            || self.lifetime == ExpiryOption::Kept
+            || self.answer == SetReplyMode::OldValue
     }
 }
 
-impl Condition<'_> {
+impl WriteCondition<'_> {
     /// Returns whether the condition holds for `value`, which is `None` if the key does not exist.
     ///
     /// # Errors
     /// Fails if the client's digest is malformed. The digest is only validated if the key exists.
-    pub(crate) fn holds(self, value: Option<&[u8]>) -> Result<bool, CommandError> {
+    pub(crate) fn is_satisfied_by(self, value: Option<&[u8]>) -> Result<bool, CommandError> {
         match (self, value) {
-            (Condition::Always, _) => Ok(true),
-            (Condition::Absent, value) => Ok(value.is_none()),
-            (Condition::Present, value) => Ok(value.is_some()),
-            (Condition::Compared(comparison), Some(value)) => comparison.holds(value),
-            (Condition::Compared(comparison), None) => {
+            (WriteCondition::Always, _) => Ok(true),
+            (WriteCondition::Absent, value) => Ok(value.is_none()),
+            (WriteCondition::Present, value) => Ok(value.is_some()),
+            (WriteCondition::Compared(comparison), Some(value)) => {
+                comparison.is_satisfied_by(value)
+            }
+            (WriteCondition::Compared(comparison), None) => {
                 Ok(matches!(comparison, Comparison::Unequal(_) | Comparison::DigestUnequal(_)))
             }
         }
@@ -220,8 +222,8 @@ impl Condition<'_> {
 impl<'a> Comparison<'a> {
     /// Parses the condition of `DELEX`.
     pub(crate) fn parse(name: &[u8], with: &'a [u8]) -> Option<Comparison<'a>> {
-        match Word::of(name) {
-            Some(Word::Compared(make)) => Some(make(with)),
+        match Keyword::of(name) {
+            Some(Keyword::Compared(make)) => Some(make(with)),
             _ => None,
         }
     }
@@ -230,25 +232,25 @@ impl<'a> Comparison<'a> {
     ///
     /// # Errors
     /// Fails if the client's digest is malformed.
-    pub(crate) fn holds(self, value: &[u8]) -> Result<bool, CommandError> {
+    pub(crate) fn is_satisfied_by(self, value: &[u8]) -> Result<bool, CommandError> {
         let is = |digest: &[u8]| match Digest::parse(digest) {
             // As in Redis, only the digest's length is validated. Invalid hex digits simply do not
             // match.
             Err(_) if digest.len() == DIGEST_LENGTH => Ok(false),
-            parsed => parsed.map(|digest| digest == Digest::of(value)),
+            parsed => parsed.map(|digest| digest == Digest::from_value(value)),
         };
         match self {
             Comparison::Equal(other) => Ok(value == other),
             Comparison::Unequal(other) => Ok(value != other),
-            Comparison::DigestEqual(digest) => is(digest).map_err(CommandError::because),
+            Comparison::DigestEqual(digest) => is(digest).map_err(CommandError::from_reason),
             Comparison::DigestUnequal(digest) => {
-                is(digest).map(|same| !same).map_err(CommandError::because)
+                is(digest).map(|same| !same).map_err(CommandError::from_reason)
             }
         }
     }
 }
 
-impl Lifetime<'_> {
+impl ExpiryOption<'_> {
     /// Returns the absolute expiration time that this option sets, if any. `command` is used in
     /// error messages.
     ///
@@ -256,11 +258,11 @@ impl Lifetime<'_> {
     /// Fails if the argument is not a valid expiration time.
     pub(crate) fn deadline(
         self,
-        now: Now,
+        now: CurrentTime,
         command: &'static str,
     ) -> Result<Option<UnixMillis>, CommandError> {
-        let Lifetime::Until { amount, unit, base } = self else { return Ok(None) };
-        deadline(amount, unit, base, now, command).map(Some)
+        let ExpiryOption::Until { amount, unit, base } = self else { return Ok(None) };
+        parse_expiry_deadline(amount, unit, base, now, command).map(Some)
     }
 }
 
@@ -268,15 +270,15 @@ impl Lifetime<'_> {
 ///
 /// # Errors
 /// Fails if `amount` is not an integer or does not yield a valid expiration time.
-pub(crate) fn deadline(
+pub(crate) fn parse_expiry_deadline(
     amount: &[u8],
-    unit: Unit,
-    base: Base,
-    now: Now,
+    unit: ExpiryUnit,
+    base: ExpiryBase,
+    now: CurrentTime,
     command: &'static str,
 ) -> Result<UnixMillis, CommandError> {
     let amount = parse_integer(amount)?;
-    let deadline = Expiry { amount, unit, base }.of_a_value(now);
+    let deadline = Expiry { amount, unit, base }.deadline_for_set(now);
     let deadline = deadline.and_then(|deadline| u64::try_from(deadline).ok());
     deadline.map(UnixMillis).ok_or(CommandError::InvalidExpiry(command))
 }

@@ -63,8 +63,8 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 /// Returns the maximum length, in bytes, of a string that the current command may create.
-pub(crate) fn longest(cx: &Context<'_, '_>) -> usize {
-    let hot = cx.config().hot();
+pub(crate) fn max_string_length(cx: &Context<'_, '_>) -> usize {
+    let hot = cx.config().hot_settings();
     // Replaying a backup or file builds long strings piece by piece, so trusted senders are exempt
     // from the argument length limit for clients.
     match cx.caller.sender.is_trusted() {
@@ -75,14 +75,14 @@ pub(crate) fn longest(cx: &Context<'_, '_>) -> usize {
 
 /// Returns a function that converts a `RangeError` into a command error. If the string is too long,
 /// the message names the setting that imposes the limit.
-fn refusal(cx: &Context<'_, '_>) -> impl Fn(RangeError) -> CommandError + use<> {
-    let hot = cx.config().hot();
+fn range_error_mapper(cx: &Context<'_, '_>) -> impl Fn(RangeError) -> CommandError + use<> {
+    let hot = cx.config().hot_settings();
     let is_own_limit = hot.max_value_length() < hot.max_argument_length();
     move |error| match error {
         RangeError::TooLong if is_own_limit => {
             CommandError::limit("ERR string exceeds maximum allowed size (max-value-length)")
         }
-        error => CommandError::because(error),
+        error => CommandError::from_reason(error),
     }
 }
 
@@ -95,9 +95,9 @@ fn strlen(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 /// `APPEND key value`
 fn append(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let more = &args[2];
-    let longest = longest(cx);
-    let refusal = refusal(cx);
-    reply.count(cx.string(&args[1]).change(|string| {
+    let longest = max_string_length(cx);
+    let refusal = range_error_mapper(cx);
+    reply.count(cx.string(&args[1]).modify(|string| {
         range::check_growth(string.len(), more.len(), longest).map_err(refusal)?;
         string.write(string.len(), more)?;
         Ok((string.len(), Some("append")))
@@ -111,7 +111,7 @@ fn getrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
     let last = parse_integer(&args[3])?;
     let start = reply.buffer().len();
     let part = |length| range::resolve(first, last, length);
-    let found = cx.string(&args[1]).part(part, |part| {
+    let found = cx.string(&args[1]).read_range(part, |part| {
         reply.buffer().truncate(start);
         reply.bulk(part);
     })?;
@@ -125,12 +125,12 @@ fn getrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
 fn setrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let offset = parse_integer(&args[2])?;
     let bytes = &args[3];
-    let longest = longest(cx);
-    let refusal = refusal(cx);
+    let longest = max_string_length(cx);
+    let refusal = range_error_mapper(cx);
     if offset < 0 {
         return Err(refusal(RangeError::Offset));
     }
-    reply.count(cx.string(&args[1]).change(|string| {
+    reply.count(cx.string(&args[1]).modify(|string| {
         if bytes.is_empty() {
             // Writing zero bytes does not create a missing key.
             return Ok((string.len(), None));

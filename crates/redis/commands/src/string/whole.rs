@@ -2,16 +2,18 @@
 //! `GETDEL`, `GETEX`, `MGET`, `MSET`, `MSETNX` and `MSETEX`.
 
 use aryavarth_acl::spec::flags::KeyFlags;
-use aryavarth_acl::spec::{Special, arg, keys};
+use aryavarth_acl::spec::{SpecialCommand, arg, keys};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::distinct_keys::DistinctKeys;
-use aryavarth_keyspace::handles::string::Shown;
+use aryavarth_keyspace::handles::string::StringReplyOutcome;
 use aryavarth_resp::{Args, Arguments, Reply};
 use aryavarth_types::integer;
-use aryavarth_types::time_to_live::{Base, Unit};
+use aryavarth_types::time_to_live::{ExpiryBase, ExpiryUnit};
 
-use super::options::{self, Answer, Condition, Lifetime, Options, Taker};
+use super::options::{
+    self, ExpiryOption, SetReplyMode, StringCommand, StringOptions, WriteCondition,
+};
 use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -26,7 +28,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .flags("write denyoom")
         .overwrites()
         .key(1, "RW access update variable_flags")
-        .key_flags_by(set_flags)
+        .dynamic_key_flags(set_flags)
         .docs(
             "Writes a string, optionally with a condition and a deadline",
             "1.0.0",
@@ -93,7 +95,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(3)
         .flags("write denyoom fast")
         .key(1, "RW access update")
-        .hits()
+        .counts_hits()
         .docs(
             "Writes a string, and returns the one that it replaces",
             "1.0.0",
@@ -106,14 +108,14 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(2)
         .flags("write fast")
         .key(1, "RW access delete")
-        .hits()
+        .counts_hits()
         .docs("Reads a string and deletes it in one step", "6.2.0", "O(N) for a string of N bytes")
         .arguments(&[arg::KEY]),
     Command::new("getex", getex)
         .arity(-2)
         .flags("write fast")
         .key(1, "RW access update")
-        .hits()
+        .counts_hits()
         .docs(
             "Reads a string, and can set or clear its deadline",
             "6.2.0",
@@ -128,7 +130,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .docs("Reads several strings at one moment", "1.0.0", "O(N) for N bytes of all strings")
         .arguments(&[arg::KEYS]),
     Command::new("mset", mset)
-        .special(Special::SetMany)
+        .special(SpecialCommand::SetMany)
         .arity(-3)
         .flags("write denyoom")
         .overwrites()
@@ -137,7 +139,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .docs("Writes several strings in one step", "1.0.1", "O(N) for N bytes of all strings")
         .arguments(&[arg::block("key_value", &[arg::KEY, arg::string("value")]).multiple()]),
     Command::new("msetnx", msetnx)
-        .special(Special::SetMany)
+        .special(SpecialCommand::SetMany)
         .arity(-3)
         .flags("write denyoom")
         .keys_in(1, -1, 2, "OW insert")
@@ -175,12 +177,12 @@ fn answer_value(
     cx: &mut Context<'_, '_>,
     key: &[u8],
     reply: &mut Reply<'_>,
-) -> Result<Shown, CommandError> {
-    let shown = cx.string(key).show(reply)?;
+) -> Result<StringReplyOutcome, CommandError> {
+    let shown = cx.string(key).reply_with_value(reply)?;
     match shown {
-        Shown::String { .. } => {}
-        Shown::OtherType => return Err(CommandError::WrongType),
-        Shown::Missing => reply.null(),
+        StringReplyOutcome::String { .. } => {}
+        StringReplyOutcome::OtherType => return Err(CommandError::WrongType),
+        StringReplyOutcome::Missing => reply.null(),
     }
     Ok(shown)
 }
@@ -200,7 +202,7 @@ fn set(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
 /// permission because they reveal something about the old value.
 fn set_flags(args: &dyn Arguments) -> KeyFlags {
     const READS: [&[u8]; 5] = [b"get", b"ifeq", b"ifne", b"ifdeq", b"ifdne"];
-    match READS.iter().any(|word| keys::any(args, 3, word)) {
+    match READS.iter().any(|word| keys::contains_keyword(args, 3, word)) {
         true => const { KeyFlags::parse("RW access update") },
         false => const { KeyFlags::parse("OW update") },
     }
@@ -211,40 +213,41 @@ fn set_with_options(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let options = Options::parse(args, 3, Taker::Set)?;
-    let deadline = options.lifetime.deadline(cx.beginning(), "set")?;
+    let options = StringOptions::parse(args, 3, StringCommand::Set)?;
+    let deadline = options.lifetime.deadline(cx.ttl_base_time(), "set")?;
     let key = &args[1];
     let mut found = None;
-    if options.look_at_the_key() {
-        let needs_string = options.answer == Answer::OldValue
-            || matches!(options.condition, Condition::Compared(_));
+    if options.needs_key_lookup() {
+        let needs_string = options.answer == SetReplyMode::OldValue
+            || matches!(options.condition, WriteCondition::Compared(_));
         let start = reply.buffer().len();
         let look = |value: &[u8], expires_at| {
             reply.buffer().truncate(start);
-            if options.answer == Answer::OldValue {
+            if options.answer == SetReplyMode::OldValue {
                 reply.bulk(value);
             }
-            (options.condition.holds(Some(value)), expires_at)
+            (options.condition.is_satisfied_by(Some(value)), expires_at)
         };
         found = match needs_string {
             true => cx.string(key).read(look)?,
-            false => cx.expiry(key)?.map(|at| (options.condition.holds(Some(b"")), at)),
+            false => cx.expiry(key)?.map(|at| (options.condition.is_satisfied_by(Some(b"")), at)),
         };
     }
-    if found.is_none() && options.answer == Answer::OldValue {
+    if found.is_none() && options.answer == SetReplyMode::OldValue {
         reply.null();
     }
-    let (holds, expires_at) = found.unwrap_or_else(|| (options.condition.holds(None), None));
+    let (holds, expires_at) =
+        found.unwrap_or_else(|| (options.condition.is_satisfied_by(None), None));
     if holds? {
-        let kept = expires_at.filter(|_| options.lifetime == Lifetime::Kept);
+        let kept = expires_at.filter(|_| options.lifetime == ExpiryOption::Kept);
         match deadline {
-            Some(deadline) => cx.string(key).set_until(&args[2], deadline)?,
+            Some(deadline) => cx.string(key).set_expiring(&args[2], deadline)?,
             None => cx.string(key).set(&args[2], kept, "set")?,
         }
-        if options.answer == Answer::Outcome {
+        if options.answer == SetReplyMode::Outcome {
             reply.ok();
         }
-    } else if options.answer == Answer::Outcome {
+    } else if options.answer == SetReplyMode::Outcome {
         reply.null();
     }
     Ok(())
@@ -263,23 +266,29 @@ fn setnx(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 
 /// `SETEX key seconds value`
 fn setex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    set_for(cx, args, Unit::Seconds, "setex", reply)
+    set_for(cx, args, ExpiryUnit::Seconds, "setex", reply)
 }
 
 /// `PSETEX key milliseconds value`
 fn psetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    set_for(cx, args, Unit::Milliseconds, "psetex", reply)
+    set_for(cx, args, ExpiryUnit::Milliseconds, "psetex", reply)
 }
 
 fn set_for(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
-    unit: Unit,
+    unit: ExpiryUnit,
     command: &'static str,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let deadline = options::deadline(&args[2], unit, Base::Now, cx.beginning(), command)?;
-    cx.string(&args[1]).set_until(&args[3], deadline)?;
+    let deadline = options::parse_expiry_deadline(
+        &args[2],
+        unit,
+        ExpiryBase::Now,
+        cx.ttl_base_time(),
+        command,
+    )?;
+    cx.string(&args[1]).set_expiring(&args[3], deadline)?;
     reply.ok();
     Ok(())
 }
@@ -292,7 +301,7 @@ fn getset(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 
 /// `GETDEL key`
 fn getdel(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    if answer_value(cx, &args[1], reply)? != Shown::Missing {
+    if answer_value(cx, &args[1], reply)? != StringReplyOutcome::Missing {
         cx.remove(&args[1]);
     }
     Ok(())
@@ -300,13 +309,15 @@ fn getdel(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 
 /// `GETEX key [EX … | PX … | EXAT … | PXAT … | PERSIST]`
 fn getex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let options = Options::parse(args, 2, Taker::GetEx)?;
-    let Shown::String { expires_at } = answer_value(cx, &args[1], reply)? else { return Ok(()) };
-    if options.lifetime == Lifetime::Unsaid {
+    let options = StringOptions::parse(args, 2, StringCommand::GetEx)?;
+    let StringReplyOutcome::String { expires_at } = answer_value(cx, &args[1], reply)? else {
+        return Ok(());
+    };
+    if options.lifetime == ExpiryOption::Unsaid {
         return Ok(());
     }
     // Redis validates the expiration time only if the key exists, so parse it after the lookup.
-    let deadline = options.lifetime.deadline(cx.beginning(), "getex")?;
+    let deadline = options.lifetime.deadline(cx.ttl_base_time(), "getex")?;
     if deadline != expires_at {
         cx.set_deadline(&args[1], deadline)?;
     }
@@ -316,18 +327,18 @@ fn getex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 /// `MGET key [key …]`: replies with null for each key that is missing or does not hold a string.
 fn mget(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     if args.len() > 2 {
-        cx.see_uncommitted();
+        cx.enable_uncommitted_reads();
     }
     let start = reply.buffer().len();
     reply.array(args.len() - 1);
     for key in args.iter().skip(1) {
-        if !matches!(cx.string(key).show(reply)?, Shown::String { .. }) {
+        if !matches!(cx.string(key).reply_with_value(reply)?, StringReplyOutcome::String { .. }) {
             reply.null();
         }
-        if reply.overflows() {
+        if reply.check_overflow() {
             break;
         }
-        cx.work().expect_bytes(reply.buffer().len() - start)?;
+        cx.work_budget().expect_bytes(reply.buffer().len() - start)?;
     }
     Ok(())
 }
@@ -343,7 +354,7 @@ fn mset(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     if args.len().is_multiple_of(2) {
         return Err(CommandError::WrongArguments("mset"));
     }
-    set_all(cx, args.from(1))?;
+    set_all(cx, args.starting_at(1))?;
     reply.ok();
     Ok(())
 }
@@ -353,13 +364,13 @@ fn msetnx(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     if args.len().is_multiple_of(2) {
         return Err(CommandError::WrongArguments("msetnx"));
     }
-    for key in DistinctKeys::of(args.from(1).pairs().map(|(key, _)| key)).keys {
+    for key in DistinctKeys::from_keys(args.starting_at(1).pairs().map(|(key, _)| key)).keys {
         if cx.exists(key)? {
             reply.integer(0);
             return Ok(());
         }
     }
-    set_all(cx, args.from(1))?;
+    set_all(cx, args.starting_at(1))?;
     reply.integer(1);
     Ok(())
 }
@@ -372,20 +383,20 @@ fn msetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     if behind > args.len() {
         return Err(CommandError::text("ERR wrong number of key-value pairs"));
     }
-    let options = Options::parse(args, behind, Taker::MSetEx)?;
-    let deadline = options.lifetime.deadline(cx.beginning(), "msetex")?;
-    let each = || args.from(2).pairs().take(count);
-    for key in DistinctKeys::of(each().map(|(key, _)| key)).keys {
-        if !options.condition.holds(cx.exists(key)?.then_some(b""))? {
+    let options = StringOptions::parse(args, behind, StringCommand::MSetEx)?;
+    let deadline = options.lifetime.deadline(cx.ttl_base_time(), "msetex")?;
+    let each = || args.starting_at(2).pairs().take(count);
+    for key in DistinctKeys::from_keys(each().map(|(key, _)| key)).keys {
+        if !options.condition.is_satisfied_by(cx.exists(key)?.then_some(b""))? {
             reply.integer(0);
             return Ok(());
         }
     }
     cx.limits().check_all(each().map(|(key, value)| (key, value.len())))?;
     for (key, value) in each() {
-        let kept = if options.lifetime == Lifetime::Kept { cx.expiry(key)? } else { None };
+        let kept = if options.lifetime == ExpiryOption::Kept { cx.expiry(key)? } else { None };
         match deadline {
-            Some(deadline) => cx.string(key).set_until(value, deadline)?,
+            Some(deadline) => cx.string(key).set_expiring(value, deadline)?,
             None => cx.string(key).set(value, kept.flatten(), "set")?,
         }
     }

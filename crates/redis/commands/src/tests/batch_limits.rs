@@ -8,8 +8,8 @@ use aryavarth_keyspace::error::CommandError;
 use aryavarth_keyspace::handles::batch_limits::{
     ELEMENT_OVERHEAD, MAX_BEFORE_LAST, RECORD_OVERHEAD,
 };
-use aryavarth_keyspace::handles::context::Mode;
-use aryavarth_keyspace::handles::probe::Probe;
+use aryavarth_keyspace::handles::context::CommandMode;
+use aryavarth_keyspace::handles::probe::TestProbe;
 use aryavarth_write_path::BatchError;
 
 use super::client::{Client, run, try_run, with_client};
@@ -20,16 +20,16 @@ const FULL: usize = (MAX_BEFORE_LAST - ELEMENT_OVERHEAD) as usize;
 /// Fills the open batch until only `room` bytes remain, and switches to transaction mode so that no
 /// new batch can be started.
 fn leave_room(cx: &mut Context<'_, '_>, room: u64) {
-    cx.mode = Mode::Transaction;
-    let (records, bytes) = Probe(cx).queue().gathered();
+    cx.mode = CommandMode::Transaction;
+    let (records, bytes) = TestProbe(cx).queue().open_batch_size();
     let used = bytes + (records as u64 + 1) * RECORD_OVERHEAD;
     let filler = vec![0u8; (MAX_BEFORE_LAST - used - room) as usize];
-    Probe(cx).queue().stage_element(b"filler", Some(&filler));
+    TestProbe(cx).queue().stage_element(b"filler", Some(&filler));
 }
 
 /// Runs a command like [`Client::run`], but with only `room` bytes left in the open batch.
 fn run_within(client: &mut Client<'_>, room: u64, words: &[&str]) -> String {
-    client.during(words, |cx, args| {
+    client.with_context(words, |cx, args| {
         leave_room(cx, room);
         run(cx, args)
     })
@@ -40,7 +40,7 @@ fn a_command_fails_if_writes_that_it_has_seen_are_refused() {
     with_client(|client, refuses| {
         client.run(&["SET", "a", "1"]);
         refuses.store(true, Ordering::SeqCst);
-        let checked = client.during(&["APPEND", "a", "2"], |cx, _| {
+        let checked = client.with_context(&["APPEND", "a", "2"], |cx, _| {
             assert!(cx.exists(b"a").unwrap());
             cx.limits().check_elements(1, FULL)
         });
@@ -56,7 +56,7 @@ fn a_command_that_has_not_seen_refused_writes_continues() {
         client.run(&["SET", "a", "1"]);
         refuses.store(true, Ordering::SeqCst);
         let checked =
-            client.during(&["SET", "b", "2"], |cx, _| cx.limits().check_elements(1, FULL));
+            client.with_context(&["SET", "b", "2"], |cx, _| cx.limits().check_elements(1, FULL));
         assert!(checked.is_ok(), "{checked:?}");
     });
 }
@@ -64,9 +64,9 @@ fn a_command_that_has_not_seen_refused_writes_continues() {
 #[test]
 fn the_effects_of_a_command_are_not_proposed_before_its_end() {
     with_client(|client, _| {
-        let (checked, gathered) = client.during(&["SET", "a", "1"], |cx, _| {
+        let (checked, gathered) = client.with_context(&["SET", "a", "1"], |cx, _| {
             cx.string(b"a").set(b"1", None, "set").unwrap();
-            (cx.limits().check_elements(1, FULL), Probe(cx).queue().gathered().0)
+            (cx.limits().check_elements(1, FULL), TestProbe(cx).queue().open_batch_size().0)
         });
         assert!(checked.is_err());
         assert_eq!(gathered, 1);
@@ -77,13 +77,16 @@ fn the_effects_of_a_command_are_not_proposed_before_its_end() {
 fn a_command_writes_all_of_its_keys_or_none() {
     with_client(|client, _| {
         client.run(&["SET", "a", "1"]);
-        client.during(&["RENAME", "a", "b"], |cx, _| {
-            let written = Probe(cx).write_together(|cx| {
+        client.with_context(&["RENAME", "a", "b"], |cx, _| {
+            let written = TestProbe(cx).write_together(|cx| {
                 cx.remove(b"a");
                 cx.limits().check_elements(1, FULL)
             });
             assert!(written.is_err());
-            assert_eq!((Probe(cx).queue().gathered().0, Probe(cx).call().depends), (1, None));
+            assert_eq!(
+                (TestProbe(cx).queue().open_batch_size().0, TestProbe(cx).call_state().depends),
+                (1, None)
+            );
         });
         assert_eq!(client.run(&["GET", "a"]), "$1\r\n1\r\n");
     });
@@ -96,10 +99,10 @@ fn a_command_that_changes_nothing_needs_no_room() {
         client.run(&["RPUSH", "list", &long, "1", "2"]);
         client.run(&["HSET", "hash", "a", &long]);
         client.run(&["SETRANGE", "string", "100000", "x"]);
-        client.during(&["EXISTS"], |cx, _| leave_room(cx, 0));
+        client.with_context(&["EXISTS"], |cx, _| leave_room(cx, 0));
         let mut reply_to = |words: &[&str]| {
-            client.during(words, |cx, args| {
-                cx.mode = Mode::Transaction;
+            client.with_context(words, |cx, args| {
+                cx.mode = CommandMode::Transaction;
                 try_run(cx, args).unwrap_or_else(|error| error.to_string())
             })
         };
@@ -168,7 +171,7 @@ fn a_consumer_with_most_of_the_pending_entries_is_removed() {
 }
 
 #[test]
-fn a_field_that_lacks_room_is_written_with_its_hash() {
+fn a_hash_is_stored_as_one_record_if_separate_records_do_not_fit() {
     with_client(|client, _| {
         client.run(&["HSET", "hash", "a", &"x".repeat(9000), "b", "2"]);
         let value = "y".repeat(9000);
@@ -178,8 +181,8 @@ fn a_field_that_lacks_room_is_written_with_its_hash() {
         assert_eq!(run_within(client, room, &["HSET", "hash", "a", &value]), ":0\r\n");
         assert_eq!(client.run(&["HGET", "hash", "a"]), format!("$9000\r\n{value}\r\n"));
         assert_eq!(client.run(&["HGET", "hash", "b"]), "$1\r\n2\r\n");
-        let is_large =
-            client.during(&["HLEN", "hash"], |cx, _| Probe(cx).collection(b"hash").is_ok());
+        let is_large = client
+            .with_context(&["HLEN", "hash"], |cx, _| TestProbe(cx).collection(b"hash").is_ok());
         assert!(!is_large);
     });
 }

@@ -1,20 +1,23 @@
 //! Tests that commands read only the chunks they need from a long string.
 
-use aryavarth_keyspace::handles::probe::Probe;
-use aryavarth_types::elements::{Part, position_suffix};
+use aryavarth_keyspace::handles::probe::TestProbe;
+use aryavarth_types::elements::{CollectionPart, position_suffix};
 
 use super::client::{Client, try_run, with_client};
 
 /// Replaces a chunk of the string `s` by a malformed one.
 fn break_chunk(client: &mut Client<'_>, first: u64) {
-    client.during(&["STRLEN", "s"], |cx, _| {
-        let key = Probe(cx).collection(b"s").unwrap().key(Part::Chunks, &position_suffix(first));
-        Probe(cx).queue().stage_element(&key, Some(b""));
+    client.with_context(&["STRLEN", "s"], |cx, _| {
+        let key = TestProbe(cx)
+            .collection(b"s")
+            .unwrap()
+            .element_key(CollectionPart::Chunks, &position_suffix(first));
+        TestProbe(cx).queue().stage_element(&key, Some(b""));
     });
 }
 
 fn fails(client: &mut Client<'_>, words: &[&str]) -> bool {
-    client.during(words, |cx, args| try_run(cx, args).is_err())
+    client.with_context(words, |cx, args| try_run(cx, args).is_err())
 }
 
 #[test]

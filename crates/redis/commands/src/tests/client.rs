@@ -9,12 +9,12 @@ use aryavarth_acl::{AclStore, Login};
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_keyspace::fieldsets::Fieldsets;
 use aryavarth_keyspace::handles::access::{DataAccess, ReadClock};
-use aryavarth_keyspace::handles::context::{CallState, Mode, Visibility};
-use aryavarth_keyspace::handles::probe::Probe;
+use aryavarth_keyspace::handles::context::{CallState, CommandMode, Visibility};
+use aryavarth_keyspace::handles::probe::TestProbe;
 use aryavarth_keyspace::testing::{RefusingLog, data_with_log};
-use aryavarth_keyspace::{Caller, Context, Lookups, ReadFrom, Sender};
+use aryavarth_keyspace::{Caller, Context, LookupCounters, ReadFrom, RequestOrigin};
 use aryavarth_resp::{Args, OwnedRequest, Protocol, Reply};
-use aryavarth_write_path::{Log, QueueId, State};
+use aryavarth_write_path::{Log, QueueId, QueueState};
 
 use crate::FAMILIES;
 use crate::definition::Command;
@@ -28,15 +28,15 @@ pub struct Client<'s> {
 impl Client<'_> {
     /// Sets up the execution context for the request `words`, and calls `run` instead of the
     /// command's handler.
-    pub fn during<R>(
+    pub fn with_context<R>(
         &mut self,
         words: &[&str],
         run: impl FnOnce(&mut Context<'_, '_>, Args<'_>) -> R,
     ) -> R {
-        let request = OwnedRequest::of(words.iter().map(|word| word.as_bytes()));
+        let request = OwnedRequest::from_arguments(words.iter().map(|word| word.as_bytes()));
         let caller = Caller {
             login: &self.login,
-            sender: Sender::Client,
+            sender: RequestOrigin::Client,
             reads: &ReadFrom::Leader,
             flags: &Arc::default(),
             author: None,
@@ -45,30 +45,37 @@ impl Client<'_> {
         let args = request.args();
         let mut call = CallState::new(QueueId::FIRST, Visibility::Uncommitted);
         self.access.allow_making_room();
-        run(&mut Context::new(&mut self.access, &mut call, caller, find(args), Mode::Single), args)
+        run(
+            &mut Context::new(&mut self.access, &mut call, caller, find(args), CommandMode::Single),
+            args,
+        )
     }
 
     /// Runs a command and returns its RESP-encoded reply. Panics if the command fails.
     pub fn run(&mut self, words: &[&str]) -> String {
-        self.during(words, run)
+        self.with_context(words, run)
     }
 
-    pub fn queue(&mut self) -> &mut State {
+    pub fn queue(&mut self) -> &mut QueueState {
         self.access.queue(QueueId::FIRST)
     }
 }
 
 fn find(args: Args<'_>) -> &'static Command {
     let mut all = FAMILIES.iter().flat_map(|family| family.commands);
-    let command = all.find(|command| args.is(0, command.name)).unwrap();
-    command.declared_subcommands.iter().find(|sub| args.is(1, sub.name)).unwrap_or(command)
+    let command = all.find(|command| args.matches_keyword(0, command.name)).unwrap();
+    command
+        .declared_subcommands
+        .iter()
+        .find(|sub| args.matches_keyword(1, sub.name))
+        .unwrap_or(command)
 }
 
 /// Runs a command the way a worker thread would, and returns its RESP-encoded reply.
 pub fn try_run(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result<String, CommandError> {
     let mode = cx.mode;
     let mut bytes = Vec::new();
-    Probe(cx).access().begin_command(mode);
+    TestProbe(cx).access().begin_command(mode);
     cx.begin(args)?;
     let result = find(args).run.unwrap()(cx, args, &mut Reply::new(&mut bytes, Protocol::Two));
     cx.finish(result).map(|()| String::from_utf8(bytes).unwrap())
@@ -90,8 +97,8 @@ pub fn with_log<L: Log + 'static>(
     test: impl FnOnce(&mut Client<'_>, &L),
 ) {
     let (data, log) = data_with_log(create);
-    let lookups = Lookups::default();
-    let access = DataAccess::new(&data, Sender::Client, ReadClock::Expiry, &lookups);
+    let lookups = LookupCounters::default();
+    let access = DataAccess::new(&data, RequestOrigin::Client, ReadClock::Expiry, &lookups);
     let login = AclStore::new(CommandList::new(&[])).default_login();
     test(&mut Client { access, login, fieldsets: Fieldsets::default() }, &log);
 }

@@ -1,10 +1,10 @@
 //! Tests for commands that commit batches partway through copying a collection that has uncommitted
 //! changes.
 
-use aryavarth_keyspace::handles::probe::Probe;
+use aryavarth_keyspace::handles::probe::TestProbe;
 
 use super::client::{Client, with_log};
-use super::stepped_log::{Commit, SteppedLog};
+use super::stepped_log::{CommitTiming, SteppedLog};
 
 /// Number of elements in the source collection. Copying it commits a batch about a third of the way
 /// through.
@@ -72,17 +72,17 @@ fn run_each(client: &mut Client<'_>, line: &str, numbers: impl Iterator<Item = u
 
 /// Pads the open batch until it contains [`FILLED`] writes.
 fn fill(client: &mut Client<'_>) {
-    client.during(&["EXISTS"], |cx, _| {
-        let state = Probe(cx).queue();
-        for number in state.gathered().0..FILLED {
+    client.with_context(&["EXISTS"], |cx, _| {
+        let state = TestProbe(cx).queue();
+        for number in state.open_batch_size().0..FILLED {
             state.stage_element(format!("filler {number}").as_bytes(), None);
         }
     });
 }
 
 #[test]
-fn a_copy_has_the_changes_that_it_commits() {
-    for commit in [Commit::AtOnce, Commit::Later] {
+fn a_copy_includes_source_changes_committed_during_the_copy() {
+    for commit in [CommitTiming::AtOnce, CommitTiming::Later] {
         with_log(
             |store| SteppedLog::new(store, commit),
             |client, log| {

@@ -4,12 +4,12 @@
 mod generator;
 
 use aryavarth::Effect;
-use aryavarth_keyspace::handles::context::Mode;
-use aryavarth_keyspace::handles::probe::Probe;
-use aryavarth_types::elements::contradiction;
+use aryavarth_keyspace::handles::context::CommandMode;
+use aryavarth_keyspace::handles::probe::TestProbe;
+use aryavarth_types::elements::find_inconsistency;
 use aryavarth_types::json::Json;
 use aryavarth_types::types::{ModuleType, ValueType};
-use aryavarth_write_path::{Commands, Note};
+use aryavarth_write_path::{BatchNote, EncodedCommands};
 
 use self::generator::Generator;
 use super::client::{Client, try_run, with_client};
@@ -24,9 +24,9 @@ fn call(client: &mut Client<'_>, key: &str, words: &[impl AsRef<str>]) -> String
     let mut words: Vec<_> =
         words.iter().map(|it| if it.as_ref() == "KEY" { key } else { it.as_ref() }).collect();
     words.insert(1, key);
-    let outcome = client.during(&words, |cx, args| {
+    let outcome = client.with_context(&words, |cx, args| {
         // Transaction mode keeps long-running work on this thread.
-        cx.mode = Mode::Transaction;
+        cx.mode = CommandMode::Transaction;
         try_run(cx, args)
     });
     outcome.unwrap_or_else(|error| format!("-{error}"))
@@ -39,11 +39,14 @@ fn text(client: &mut Client<'_>, key: &str) -> Option<String> {
 }
 
 /// Stores a JSON document as a single record regardless of its length, as earlier builds did.
-fn store_undivided(client: &mut Client<'_>, key: &str, text: &str) {
+fn store_as_single_record(client: &mut Client<'_>, key: &str, text: &str) {
     let tag = ValueType::Module(ModuleType::of::<Json>()).tag();
-    let effect = Effect::Set { value: &Json::record(text.as_bytes()), tag, expires_at: None };
+    let effect =
+        Effect::Set { value: &Json::encode_record(text.as_bytes()), tag, expires_at: None };
     client
-        .during(&["JSON.SET", key], |cx, _| Probe(cx).write_record(key.as_bytes(), effect))
+        .with_context(&["JSON.SET", key], |cx, _| {
+            TestProbe(cx).write_record(key.as_bytes(), effect)
+        })
         .unwrap();
 }
 
@@ -51,15 +54,16 @@ fn store_undivided(client: &mut Client<'_>, key: &str, text: &str) {
 /// consistent.
 fn verify(client: &mut Client<'_>, key: &str) -> bool {
     propose(client);
-    let found = client.during(&["JSON.GET", key], |cx, _| {
-        Probe(cx).collection(key.as_bytes()).map(|_| cx.database())
+    let found = client.with_context(&["JSON.GET", key], |cx, _| {
+        TestProbe(cx).collection(key.as_bytes()).map(|_| cx.database())
     });
     let (Ok(database), data) = (found, client.access.data()) else { return false };
     let keyspace = data.databases().keyspace(database);
     let now = data.store_for_tests().now();
     let root = keyspace.get_entry(key).unwrap().unwrap();
     assert_eq!(
-        contradiction(data.databases().elements(), keyspace.number(), &root, now).unwrap(),
+        find_inconsistency(data.databases().elements_keyspace(), keyspace.number(), &root, now)
+            .unwrap(),
         None
     );
     true
@@ -67,11 +71,11 @@ fn verify(client: &mut Client<'_>, key: &str) -> bool {
 
 /// Returns the replication commands recorded in the open batch, starting at the note with index
 /// `first`.
-fn described(client: &mut Client<'_>, first: usize) -> Vec<u8> {
+fn replicated_commands(client: &mut Client<'_>, first: usize) -> Vec<u8> {
     let notes = client.queue().notes()[first..].iter();
     let packed = notes.flat_map(|note| match note {
-        Note::Described { commands, .. } => &commands.packed[..],
-        Note::Undescribed => panic!("a change has no description"),
+        BatchNote::Described { commands, .. } => &commands.packed[..],
+        BatchNote::Undescribed => panic!("a change has no description"),
         _ => &[],
     });
     packed.copied().collect()
@@ -79,7 +83,7 @@ fn described(client: &mut Client<'_>, first: usize) -> Vec<u8> {
 
 fn with_feed(test: impl FnOnce(&mut Client<'_>)) {
     with_client(|client, _| {
-        client.access.data().queues_for_tests().observed().switch_feed(true);
+        client.access.data().queues_for_tests().observers().set_feed_enabled(true);
         test(client);
     });
 }
@@ -92,11 +96,11 @@ fn compare(
     before: &str,
     words: &[impl AsRef<str> + std::fmt::Debug],
 ) -> Option<String> {
-    store_undivided(client, "text", before);
+    store_as_single_record(client, "text", before);
     let expected = call(client, "text", words);
     let first = client.queue().notes().len();
     assert_eq!(call(client, "tree", words), expected, "{words:?}");
-    Commands::each(&described(client, first), |args, _| {
+    EncodedCommands::for_each_command(&replicated_commands(client, first), |args, _| {
         let mut words: Vec<_> = args.iter().map(|it| std::str::from_utf8(it).unwrap()).collect();
         words.remove(1);
         assert!(!call(client, "replica", &words).starts_with('-'), "{words:?}");
@@ -114,7 +118,7 @@ fn create(client: &mut Client<'_>, text: &str) {
 }
 
 #[test]
-fn trees_and_their_replicas_equal_undivided_documents() {
+fn trees_and_their_replicas_match_single_record_documents() {
     let mut trees = 0;
     for seed in 0..120 {
         with_feed(|client| {
@@ -194,9 +198,9 @@ fn check_costs(document: &str, count: usize, lines: &[&str]) {
                 let line = line.replace('#', &(round * 7919 % count).to_string());
                 let reply = call(client, "tree", &line.split(' ').collect::<Vec<_>>());
                 assert!(!reply.starts_with('-'), "{line}: {reply}");
-                let (records, bytes) = client.queue().gathered();
+                let (records, bytes) = client.queue().open_batch_size();
                 logged += records * RECORD_HEADER + bytes as usize;
-                sent += described(client, 0).len();
+                sent += replicated_commands(client, 0).len();
                 read += client.access.element_reads().count();
             }
             let costs = [logged, sent, read].map(|it| it / ROUNDS);

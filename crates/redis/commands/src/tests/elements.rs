@@ -3,18 +3,20 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use aryavarth_keyspace::error::{CommandError, Needs};
+use aryavarth_keyspace::error::{CommandError, RestartReason};
 use aryavarth_keyspace::handles::context::Visibility;
-use aryavarth_keyspace::handles::probe::Probe;
-use aryavarth_types::list::End;
+use aryavarth_keyspace::handles::probe::TestProbe;
+use aryavarth_types::list::ListEnd;
 
 use super::client::{Client, run, try_run, with_client, with_log};
-use super::stepped_log::{Commit, SteppedLog, propose};
+use super::stepped_log::{CommitTiming, SteppedLog, propose};
 
 /// Returns the items in the index range `places` of the large list stored at `list`.
-fn items(client: &mut Client<'_>, places: Range<usize>, first: End) -> Vec<String> {
+fn items(client: &mut Client<'_>, places: Range<usize>, first: ListEnd) -> Vec<String> {
     texts(
-        client.during(&["LLEN", "list"], |cx, _| Probe(cx).items(b"list", places, first)).unwrap(),
+        client
+            .with_context(&["LLEN", "list"], |cx, _| TestProbe(cx).items(b"list", places, first))
+            .unwrap(),
     )
 }
 
@@ -27,14 +29,14 @@ fn check(client: &mut Client<'_>, expected: &[String]) {
     let length = expected.len();
     for places in [0..length, 0..3, 0..80, 1..length, 30..35, 10..90, length - 3..length] {
         let mut part = expected[places.clone()].to_vec();
-        assert_eq!(items(client, places.clone(), End::Left), part);
+        assert_eq!(items(client, places.clone(), ListEnd::Left), part);
         part.reverse();
-        assert_eq!(items(client, places, End::Right), part);
+        assert_eq!(items(client, places, ListEnd::Right), part);
     }
 }
 
 fn commit(client: &mut Client<'_>) {
-    client.queue().propose_gathered();
+    client.queue().propose_now();
 }
 
 #[test]
@@ -72,10 +74,12 @@ fn uncommitted_changes_are_merged_with_committed_elements() {
 
 /// Walks the list one item at a time from each end, and asserts that the items match `expected`.
 fn check_neighbors(client: &mut Client<'_>, expected: &[String]) {
-    for first in [End::Left, End::Right] {
-        let items = client.during(&["LLEN", "list"], |cx, _| Probe(cx).neighbors(b"list", first));
+    for first in [ListEnd::Left, ListEnd::Right] {
+        let items = client.with_context(&["LLEN", "list"], |cx, _| {
+            TestProbe(cx).items_by_stepping(b"list", first)
+        });
         let mut items = texts(items.unwrap());
-        if first == End::Right {
+        if first == ListEnd::Right {
             items.reverse();
         }
         assert_eq!(items, expected);
@@ -99,7 +103,7 @@ const CHANGES: [Change; 8] = [
 
 #[test]
 fn single_elements_are_found_next_to_uncommitted_changes() {
-    let create = |store| SteppedLog::new(store, Commit::Later);
+    let create = |store| SteppedLog::new(store, CommitTiming::Later);
     with_log(create, |client, log| {
         let mut expected = vec!["x".repeat(9000)];
         expected.extend((1..20).map(|number| number.to_string()));
@@ -134,7 +138,7 @@ fn single_elements_are_found_next_to_uncommitted_changes() {
 
 #[test]
 fn single_items_are_popped_next_to_uncommitted_changes() {
-    let create = |store| SteppedLog::new(store, Commit::Later);
+    let create = |store| SteppedLog::new(store, CommitTiming::Later);
     with_log(create, |client, log| {
         let mut expected = vec!["x".repeat(9000)];
         expected.extend((1..200).map(|number| number.to_string()));
@@ -166,7 +170,7 @@ fn single_items_are_popped_next_to_uncommitted_changes() {
             }
         }
         log.commit_all(client);
-        assert_eq!(items(client, 0..expected.len(), End::Left), expected);
+        assert_eq!(items(client, 0..expected.len(), ListEnd::Left), expected);
     });
 }
 
@@ -174,15 +178,15 @@ fn single_items_are_popped_next_to_uncommitted_changes() {
 fn a_missing_element_is_an_error() {
     with_client(|client, _| {
         client.run(&["RPUSH", "list", &"x".repeat(9000), "1", "2"]);
-        client.during(&["LRANGE", "list", "0", "-1"], |cx, _| {
-            assert!(Probe(cx).items(b"list", 0..3, End::Left).is_ok());
-            assert!(Probe(cx).items(b"list", 0..4, End::Left).is_err());
-            assert!(Probe(cx).read_names(b"list", 4).is_err());
+        client.with_context(&["LRANGE", "list", "0", "-1"], |cx, _| {
+            assert!(TestProbe(cx).items(b"list", 0..3, ListEnd::Left).is_ok());
+            assert!(TestProbe(cx).items(b"list", 0..4, ListEnd::Left).is_err());
+            assert!(TestProbe(cx).read_names(b"list", 4).is_err());
         });
         client.run(&["ZADD", "set", "0", &"x".repeat(9000), "1", "a", "2", "b"]);
-        client.during(&["ZPOPMIN", "set", "4"], |cx, _| {
-            assert_eq!(Probe(cx).count_members(b"set", 0..3).unwrap(), 3);
-            assert!(Probe(cx).count_members(b"set", 0..4).is_err());
+        client.with_context(&["ZPOPMIN", "set", "4"], |cx, _| {
+            assert_eq!(TestProbe(cx).count_members(b"set", 0..3).unwrap(), 3);
+            assert!(TestProbe(cx).count_members(b"set", 0..4).is_err());
         });
     });
 }
@@ -226,11 +230,11 @@ fn many_random_elements_are_read_on_another_thread() {
         // The counts cover both strategies: random sampling for up to half of the members, and
         // lookup by rank for more.
         for (count, is_long) in [("10000", false), ("10001", true), ("20000", true)] {
-            let has_moved = client.during(&["SRANDMEMBER", "set", count], |cx, args| {
+            let has_moved = client.with_context(&["SRANDMEMBER", "set", count], |cx, args| {
                 let result = try_run(cx, args);
                 let reply = result.clone().unwrap_or_default();
                 assert_eq!(reply.starts_with(&format!("*{count}\r\n")), !is_long);
-                matches!(result, Err(CommandError::Again(Needs::OtherThread)))
+                matches!(result, Err(CommandError::Again(RestartReason::OtherThread)))
             });
             assert_eq!(has_moved, is_long);
         }
@@ -242,8 +246,8 @@ fn the_root_is_read_again_if_it_has_uncommitted_changes() {
     with_client(|client, _| {
         // This command sees only committed values until it finds the root of a large collection.
         let is_member = |client: &mut Client<'_>| {
-            client.during(&["SISMEMBER", "set", "a"], |cx, args| {
-                Probe(cx).call().visibility = Visibility::Committed;
+            client.with_context(&["SISMEMBER", "set", "a"], |cx, args| {
+                TestProbe(cx).call_state().visibility = Visibility::Committed;
                 run(cx, args)
             })
         };

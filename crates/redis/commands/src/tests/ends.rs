@@ -4,10 +4,12 @@
 use std::collections::VecDeque;
 
 use super::client::Client;
-use aryavarth_types::stream::{BlockSize, Precision, Stream, StreamId, Threshold, Trim};
+use aryavarth_types::stream::{
+    BlockSize, Stream, StreamId, TrimOptions, TrimPrecision, TrimThreshold,
+};
 use fastrand::Rng;
 
-use super::stepped_log::{Modeled, compare};
+use super::stepped_log::{CollectionModel, check_against_model};
 
 fn bulk(text: &str) -> String {
     format!("${}\r\n{text}\r\n", text.len())
@@ -50,7 +52,7 @@ impl Queue {
     }
 }
 
-impl Modeled for Queue {
+impl CollectionModel for Queue {
     fn create(client: &mut Client<'_>) -> Queue {
         let long = "x".repeat(9000);
         client.run(&["RPUSH", "l", &long, "a", "b"]);
@@ -73,7 +75,7 @@ impl Modeled for Queue {
 
 #[test]
 fn the_outermost_item_is_popped_beside_inserted_ones() {
-    compare::<Queue>();
+    check_against_model::<Queue>();
 }
 
 /// A model of the capped stream `s`, held in memory as a single value.
@@ -81,14 +83,14 @@ fn the_outermost_item_is_popped_beside_inserted_ones() {
 struct Capped(Stream<'static>);
 
 impl Capped {
-    fn add(&mut self, client: &mut Client<'_>, length: usize, trim: Trim) {
+    fn add(&mut self, client: &mut Client<'_>, length: usize, trim: TrimOptions) {
         let id = StreamId::new(self.0.last_id.millis + 1, 0);
         let value = "x".repeat(length);
         let (name, threshold) = match trim.threshold {
-            Threshold::Length(length) => ("MAXLEN", length.to_string()),
-            Threshold::Id(id) => ("MINID", id.to_string()),
+            TrimThreshold::Length(length) => ("MAXLEN", length.to_string()),
+            TrimThreshold::Id(id) => ("MINID", id.to_string()),
         };
-        let sign = if trim.precision == Precision::Exact { "=" } else { "~" };
+        let sign = if trim.precision == TrimPrecision::Exact { "=" } else { "~" };
         let added =
             client.run(&["XADD", "s", name, sign, &threshold, &id.to_string(), "f", &value]);
         assert_eq!(added, bulk(&id.to_string()));
@@ -102,11 +104,12 @@ impl Capped {
     }
 }
 
-impl Modeled for Capped {
+impl CollectionModel for Capped {
     fn create(client: &mut Client<'_>) -> Capped {
         let mut stream = Capped::default();
         // The first entry is long enough to force the stream into the large representation.
-        let trim = Trim { threshold: Threshold::Length(1), precision: Precision::Exact };
+        let trim =
+            TrimOptions { threshold: TrimThreshold::Length(1), precision: TrimPrecision::Exact };
         stream.add(client, 5000, trim);
         stream
     }
@@ -119,15 +122,17 @@ impl Modeled for Capped {
         }
         let kept = random.u64(6..14);
         let threshold = match random.bool() {
-            true => Threshold::Length(kept as usize),
-            false => Threshold::Id(StreamId::new(self.0.last_id.millis.saturating_sub(kept), 0)),
+            true => TrimThreshold::Length(kept as usize),
+            false => {
+                TrimThreshold::Id(StreamId::new(self.0.last_id.millis.saturating_sub(kept), 0))
+            }
         };
         let precision = match random.u8(..5) {
-            0 => Precision::Exact,
-            _ => Precision::Blocks { limit: Some(BlockSize::LARGEST.trim_limit()) },
+            0 => TrimPrecision::Exact,
+            _ => TrimPrecision::Blocks { limit: Some(BlockSize::LARGEST.trim_limit()) },
         };
         // At 600 bytes each, about six entries fit in a block.
-        self.add(client, 600, Trim { threshold, precision });
+        self.add(client, 600, TrimOptions { threshold, precision });
     }
 
     fn check(&self, client: &mut Client<'_>) {
@@ -140,5 +145,5 @@ impl Modeled for Capped {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_large_stream_is_trimmed_as_a_small_one() {
-    compare::<Capped>();
+    check_against_model::<Capped>();
 }

@@ -2,10 +2,10 @@
 
 use aryavarth::WriteBatch;
 use aryavarth_keyspace::Data;
-use aryavarth_keyspace::handles::probe::Probe;
+use aryavarth_keyspace::handles::probe::TestProbe;
 use aryavarth_resp::{Protocol, Reply};
 use aryavarth_topology::ELEMENTS;
-use aryavarth_types::elements::{ElementRef, Part};
+use aryavarth_types::elements::{CollectionPart, ElementRef};
 
 use super::client::with_client;
 
@@ -13,10 +13,10 @@ use super::client::with_client;
 /// while a command is reading on another thread.
 fn remove_expiring(data: &Data) {
     let mut batch = WriteBatch::new();
-    for key in data.databases().elements().range(..).keys() {
+    for key in data.databases().elements_keyspace().range(..).keys() {
         let key = key.unwrap();
         let element = ElementRef { key: &key, value: &[] };
-        if element.is_in(Part::Expiring) || element.is_in(Part::Deadlines) {
+        if element.is_in(CollectionPart::Expiring) || element.is_in(CollectionPart::Deadlines) {
             batch.in_keyspace(ELEMENTS.number).remove(&key);
         }
     }
@@ -29,17 +29,17 @@ fn fields_may_be_removed_while_a_hash_is_read() {
     with_client(|client, _| {
         client.run(&["HSET", "hash", "a", &"x".repeat(9000)]);
         client.run(&["HSETEX", "hash", "EX", "1000", "FIELDS", "1", "b", "1"]);
-        client.during(&["HKEYS", "hash"], |cx, args| {
-            Probe(cx).queue().propose_gathered();
+        client.with_context(&["HKEYS", "hash"], |cx, args| {
+            TestProbe(cx).queue().propose_now();
             let mut bytes = Vec::new();
-            let data = Probe(cx).access().data();
+            let data = TestProbe(cx).access().data();
             let header = |reply: &mut Reply<'_>, count| {
                 remove_expiring(data);
                 reply.array(count);
             };
             let show = |reply: &mut Reply<'_>, name: &[u8], _: &[u8]| reply.bulk(name);
             let mut reply = Reply::new(&mut bytes, Protocol::Two);
-            cx.hash(&args[1]).show(&mut reply, header, show).unwrap();
+            cx.hash(&args[1]).reply_with_all(&mut reply, header, show).unwrap();
             assert_eq!(bytes, b"*2\r\n$1\r\na\r\n$1\r\nb\r\n");
         });
     });

@@ -1,25 +1,25 @@
 //! Tests for how large lists assign storage positions to their items.
 
-use aryavarth_keyspace::handles::probe::Probe;
-use aryavarth_types::list::End;
+use aryavarth_keyspace::handles::probe::TestProbe;
+use aryavarth_types::list::ListEnd;
 
 use super::client::{Client, try_run, with_client};
 
 /// Returns the storage positions of the first and last items of the large list stored at `list`.
 fn positions(client: &mut Client<'_>) -> [u64; 2] {
-    client.during(&["LRANGE", "list", "0", "-1"], |cx, _| {
-        [End::Left, End::Right].map(|end| Probe(cx).position(b"list", end).unwrap())
+    client.with_context(&["LRANGE", "list", "0", "-1"], |cx, _| {
+        [ListEnd::Left, ListEnd::Right].map(|end| TestProbe(cx).position(b"list", end).unwrap())
     })
 }
 
 #[test]
-fn a_list_whose_items_are_missing_stays() {
+fn a_list_with_missing_items_is_not_deleted() {
     with_client(|client, _| {
         client.run(&["RPUSH", "list", &"x".repeat(9000), "1"]);
-        client.during(&["LTRIM", "list", "0", "-1"], |cx, _| {
-            Probe(cx).lose_items(b"list", 2).unwrap();
+        client.with_context(&["LTRIM", "list", "0", "-1"], |cx, _| {
+            TestProbe(cx).simulate_item_loss(b"list", 2).unwrap();
         });
-        let popped = client.during(&["LPOP", "list"], try_run);
+        let popped = client.with_context(&["LPOP", "list"], try_run);
         assert!(popped.is_err());
         assert_eq!(client.run(&["EXISTS", "list"]), ":1\r\n");
     });

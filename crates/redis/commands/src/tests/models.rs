@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use fastrand::Rng;
 
 use super::client::{Client, with_log};
-use super::stepped_log::{Commit, Modeled, SteppedLog, compare, propose};
+use super::stepped_log::{CollectionModel, CommitTiming, SteppedLog, check_against_model, propose};
 
 /// Returns a member that is long enough to force a collection into the large representation.
 fn long_member() -> String {
@@ -90,7 +90,7 @@ fn roll_back(client: &mut Client<'_>, model: &Model, random: &mut Rng) {
     client.queue().roll_back(savepoint);
 }
 
-fn run(seed: u64, commit: Commit) {
+fn run(seed: u64, commit: CommitTiming) {
     with_log(
         |store| SteppedLog::new(store, commit),
         |client, log| {
@@ -111,7 +111,7 @@ fn run(seed: u64, commit: Commit) {
                     9 | 10 => log.apply(),
                     11 | 12 => log.complete(client),
                     13 => {
-                        log.refuse(client);
+                        log.reject_open_batch(client);
                         model.clone_from(&proposed);
                     }
                     14 => roll_back(client, &model, &mut random),
@@ -125,7 +125,7 @@ fn run(seed: u64, commit: Commit) {
                 .access
                 .data()
                 .databases()
-                .elements()
+                .elements_keyspace()
                 .in_order(|view| view.elements_before(b"|"))
                 .unwrap();
             assert_eq!(elements, 1 + 2 * model.len() as u64);
@@ -135,8 +135,8 @@ fn run(seed: u64, commit: Commit) {
 
 #[test]
 fn ranks_are_those_of_a_map_while_batches_are_applied() {
-    (0..8).for_each(|seed| run(seed, Commit::Later));
-    (8..10).for_each(|seed| run(seed, Commit::AtOnce));
+    (0..8).for_each(|seed| run(seed, CommitTiming::Later));
+    (8..10).for_each(|seed| run(seed, CommitTiming::AtOnce));
 }
 
 /// Asserts that `command` returns each of 11 elements with roughly equal frequency.
@@ -152,7 +152,7 @@ fn check_chances(client: &mut Client<'_>, command: &[&str]) {
 #[test]
 fn all_elements_have_the_same_chance() {
     with_log(
-        |store| SteppedLog::new(store, Commit::Later),
+        |store| SteppedLog::new(store, CommitTiming::Later),
         |client, log| {
             let mut model = Model::new();
             add(client, &mut model, &long_member(), 0);
@@ -180,7 +180,7 @@ fn all_elements_have_the_same_chance() {
 #[test]
 fn fields_that_expire_have_the_same_chance() {
     with_log(
-        |store| SteppedLog::new(store, Commit::Later),
+        |store| SteppedLog::new(store, CommitTiming::Later),
         |client, log| {
             client.run(&["HSET", "h", &long_member(), ""]);
             (0..10).for_each(|number| _ = client.run(&["HSET", "h", &number.to_string(), ""]));
@@ -212,7 +212,7 @@ impl Entries {
     }
 }
 
-impl Modeled for Entries {
+impl CollectionModel for Entries {
     fn create(client: &mut Client<'_>) -> Entries {
         let mut entries = Entries::default();
         // This entry is long enough to force the stream into the large representation.
@@ -248,6 +248,6 @@ impl Modeled for Entries {
 /// The write queue caches the last block of a stream. If a rollback left that cache stale, entries
 /// would be stored out of order.
 #[test]
-fn entries_are_added_to_the_last_block_after_changes_are_taken_back() {
-    compare::<Entries>();
+fn entries_are_added_to_the_last_block_after_a_rollback() {
+    check_against_model::<Entries>();
 }

@@ -1,7 +1,7 @@
 //! Tests that single-element commands write the same records as the multi-element code path, which
 //! diffs two collections. Naming the same element twice forces the latter path.
 
-use aryavarth_keyspace::handles::probe::Probe;
+use aryavarth_keyspace::handles::probe::TestProbe;
 
 use super::client::{Client, with_client};
 
@@ -32,20 +32,20 @@ const CHANGES: &[(&[&str], usize)] = &[
 /// wrote.
 fn run(client: &mut Client<'_>, words: &[&str]) -> (String, Vec<(Vec<u8>, String)>) {
     let reply = client.run(words);
-    let changes = client.during(&["EXISTS"], |cx, _| {
+    let changes = client.with_context(&["EXISTS"], |cx, _| {
         let mut changes = Vec::new();
-        Probe(cx).queue().each_uncommitted(|operation| {
+        TestProbe(cx).queue().for_each_uncommitted(|operation| {
             let key = operation.key.get(ID..).unwrap_or_default().to_vec();
             changes.push((key, format!("{:?}", operation.effect)));
         });
-        Probe(cx).queue().propose_gathered();
+        TestProbe(cx).queue().propose_now();
         changes
     });
     (reply, changes)
 }
 
 #[test]
-fn one_name_changes_the_same_records_as_several() {
+fn single_and_multi_element_commands_write_the_same_records() {
     with_client(|client, _| {
         let long = "x".repeat(9000);
         for number in 1..=2 {

@@ -7,13 +7,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::client::{Client, with_log};
 use aryavarth::KvStore;
-use aryavarth_write_path::{Accepted, BatchError, BatchNumber, Log, Proposed, QueueId};
+use aryavarth_write_path::{BatchError, BatchNumber, Log, ProposalStatus, ProposedBatch, QueueId};
 use fastrand::Rng;
 use parking_lot::Mutex;
 
 /// Controls whether the test log commits a batch as soon as it is proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Commit {
+pub enum CommitTiming {
     AtOnce,
     /// The batch stays in flight until the test explicitly applies and completes it.
     Later,
@@ -22,7 +22,7 @@ pub enum Commit {
 /// A log whose batches are applied and completed step by step under the control of a test.
 pub struct SteppedLog {
     store: KvStore,
-    commit: Commit,
+    commit: CommitTiming,
     refuses: AtomicBool,
     in_flight: Mutex<VecDeque<InFlight>>,
 }
@@ -30,22 +30,22 @@ pub struct SteppedLog {
 struct InFlight {
     number: BatchNumber,
     /// The batch waiting to be applied, or `None` if it was already applied or was rejected.
-    pending: Option<Arc<Proposed>>,
+    pending: Option<Arc<ProposedBatch>>,
 }
 
 impl Log for SteppedLog {
-    fn propose(&self, proposed: &Arc<Proposed>) -> Result<Accepted, BatchError> {
+    fn propose(&self, proposed: &Arc<ProposedBatch>) -> Result<ProposalStatus, BatchError> {
         if self.refuses.load(Ordering::Relaxed) {
             return Err(BatchError::NotLed);
         }
-        if self.commit == Commit::AtOnce {
+        if self.commit == CommitTiming::AtOnce {
             self.store.write_unsynced(&proposed.batch)?;
-            return Ok(Accepted::Committed);
+            return Ok(ProposalStatus::Committed);
         }
         let number = proposed.number;
         let pending = Some(Arc::clone(proposed));
         self.in_flight.lock().push_back(InFlight { number, pending });
-        Ok(Accepted::InFlight)
+        Ok(ProposalStatus::InFlight)
     }
 
     fn complete_after(&self, number: BatchNumber) {
@@ -54,7 +54,7 @@ impl Log for SteppedLog {
 }
 
 impl SteppedLog {
-    pub fn new(store: KvStore, commit: Commit) -> SteppedLog {
+    pub fn new(store: KvStore, commit: CommitTiming) -> SteppedLog {
         let refuses = AtomicBool::new(false);
         let in_flight = Mutex::default();
         SteppedLog { store, commit, refuses, in_flight }
@@ -75,11 +75,11 @@ impl SteppedLog {
         let number = *number;
         in_flight.pop_front();
         client.access.release_queue();
-        client.access.data().queues_for_tests().of(QueueId::FIRST).completed(number);
+        client.access.data().queues_for_tests().get(QueueId::FIRST).on_batches_completed(number);
     }
 
     /// Proposes the open batch and makes the log reject it.
-    pub fn refuse(&self, client: &mut Client<'_>) {
+    pub fn reject_open_batch(&self, client: &mut Client<'_>) {
         self.refuses.store(true, Ordering::Relaxed);
         propose(client);
         self.refuses.store(false, Ordering::Relaxed);
@@ -99,7 +99,7 @@ pub fn propose(client: &mut Client<'_>) {
 }
 
 /// A model of a large collection.
-pub trait Modeled: Clone {
+pub trait CollectionModel: Clone {
     fn create(client: &mut Client<'_>) -> Self;
 
     /// Makes a random change to the collection and to the model, and checks the reply.
@@ -111,12 +111,12 @@ pub trait Modeled: Clone {
 
 /// Checks a collection against its model while batches are proposed, rejected, applied and
 /// completed at random points, and some changes are rolled back.
-pub fn compare<M: Modeled>() {
-    (0..8).for_each(|seed| compare_with_seed::<M>(seed, Commit::Later));
-    (8..10).for_each(|seed| compare_with_seed::<M>(seed, Commit::AtOnce));
+pub fn check_against_model<M: CollectionModel>() {
+    (0..8).for_each(|seed| compare_with_seed::<M>(seed, CommitTiming::Later));
+    (8..10).for_each(|seed| compare_with_seed::<M>(seed, CommitTiming::AtOnce));
 }
 
-fn compare_with_seed<M: Modeled>(seed: u64, commit: Commit) {
+fn compare_with_seed<M: CollectionModel>(seed: u64, commit: CommitTiming) {
     with_log(
         |store| SteppedLog::new(store, commit),
         |client, log| {
@@ -134,7 +134,7 @@ fn compare_with_seed<M: Modeled>(seed: u64, commit: Commit) {
                     9 => log.apply(),
                     10 => log.complete(client),
                     11 => {
-                        log.refuse(client);
+                        log.reject_open_batch(client);
                         model.clone_from(&proposed);
                     }
                     12 | 13 => {

@@ -1,13 +1,13 @@
 //! Tests for large streams, whose blocks are stored in pieces. Joining the pieces must produce the
 //! same blocks as the small representation, and each command must write only a few pieces.
 
-use aryavarth_keyspace::handles::stream::{EntryRange, Needed};
-use aryavarth_types::stream::{Precision, Stream, StreamId, Threshold, Trim};
+use aryavarth_keyspace::handles::stream::{EntryRange, NeededStreamPart};
+use aryavarth_types::stream::{Stream, StreamId, TrimOptions, TrimPrecision, TrimThreshold};
 use aryavarth_types::types::Collection;
 use fastrand::Rng;
 
 use super::client::{Client, with_client};
-use super::stepped_log::{Modeled, compare, propose};
+use super::stepped_log::{CollectionModel, check_against_model, propose};
 
 fn run(client: &mut Client<'_>, command: &str) -> String {
     client.run(&command.split(' ').collect::<Vec<_>>())
@@ -44,23 +44,25 @@ impl Whole {
         id(self.0.last_id.millis.saturating_sub(age))
     }
 
-    fn random_trim(&self, random: &mut Rng) -> (Trim, String) {
+    fn random_trim(&self, random: &mut Rng) -> (TrimOptions, String) {
         let kept = if random.u8(..20) == 0 { random.u64(..4) } else { random.u64(30..50) };
         let (precision, sign, policy) = match random.u8(..5) {
-            0 => (Precision::Exact, "=", " DELREF"),
-            1 | 2 => (Precision::Exact, "=", ""),
-            _ => (Precision::Blocks { limit: None }, "~", ""),
+            0 => (TrimPrecision::Exact, "=", " DELREF"),
+            1 | 2 => (TrimPrecision::Exact, "=", ""),
+            _ => (TrimPrecision::Blocks { limit: None }, "~", ""),
         };
         let first = id((self.0.last_id.millis + 2).saturating_sub(kept));
         let (threshold, options) = match random.bool() {
-            true => (Threshold::Length(kept as usize), format!(" MAXLEN {sign} {kept}{policy}")),
-            false => (Threshold::Id(first), format!(" MINID {sign} {first}{policy}")),
+            true => {
+                (TrimThreshold::Length(kept as usize), format!(" MAXLEN {sign} {kept}{policy}"))
+            }
+            false => (TrimThreshold::Id(first), format!(" MINID {sign} {first}{policy}")),
         };
-        (Trim { threshold, precision }, options)
+        (TrimOptions { threshold, precision }, options)
     }
 }
 
-impl Modeled for Whole {
+impl CollectionModel for Whole {
     fn create(client: &mut Client<'_>) -> Whole {
         let mut stream = Whole::default();
         (0..50).for_each(|_| stream.add(client, "", "f", 100));
@@ -96,20 +98,21 @@ impl Modeled for Whole {
         let count = random.usize(1..6);
         let (name, expected): (_, Vec<_>) = match one <= other {
             true => ("XRANGE", self.0.range(one, other).take(count).collect()),
-            false => ("XREVRANGE", self.0.range_back(other, one).take(count).collect()),
+            false => ("XREVRANGE", self.0.range_rev(other, one).take(count).collect()),
         };
         let found = ids(&run(client, &format!("{name} s {one} {other} COUNT {count}")));
         assert_eq!(found, expected.iter().map(|entry| entry.id).collect::<Vec<_>>());
     }
 
     fn check(&self, client: &mut Client<'_>) {
-        let all = [Needed::Range(EntryRange::starting_at(StreamId::MIN, usize::MAX))];
+        let all = [NeededStreamPart::Range(EntryRange::starting_at(StreamId::MIN, usize::MAX))];
         let joined = |stream: &Stream<'_>| {
             let mut stream = stream.clone().into_owned();
             stream.join_pieces().unwrap();
             (stream.count(), stream.block_count(), encoded(&stream))
         };
-        let found = client.during(&["XLEN", "s"], |cx, _| cx.stream(b"s").view(&all, joined));
+        let found = client
+            .with_context(&["XLEN", "s"], |cx, _| cx.stream(b"s").with_loaded_parts(&all, joined));
         assert_eq!(found.unwrap(), Some((self.0.count(), self.0.block_count(), encoded(&self.0))));
     }
 }
@@ -130,7 +133,7 @@ fn pieces_add_up_to_the_blocks_of_a_small_stream() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn pieces_add_up_while_batches_fail() {
-    compare::<Whole>();
+    check_against_model::<Whole>();
 }
 
 #[test]
@@ -170,7 +173,7 @@ fn a_change_of_one_entry_writes_at_most_a_kibibyte() {
                 let written = (1..=ROUNDS).map(|round| {
                     propose(client);
                     run(client, &command(round));
-                    client.queue().gathered().1
+                    client.queue().open_batch_size().1
                 });
                 let mean = written.sum::<u64>() / ROUNDS;
                 assert!((1..=1024).contains(&mean), "{mean} bytes for {}", command(1));

@@ -1,12 +1,12 @@
 //! Tests that check long strings against a model and measure how many bytes each change writes.
 
-use aryavarth_keyspace::handles::probe::Probe;
+use aryavarth_keyspace::handles::probe::TestProbe;
 use aryavarth_types::hyperloglog::HyperLogLog;
 use aryavarth_types::range::overwrite;
 use fastrand::Rng;
 
 use super::client::{Client, with_client};
-use super::stepped_log::{Modeled, compare, propose};
+use super::stepped_log::{CollectionModel, check_against_model, propose};
 
 /// Overhead of a log record in bytes, excluding its key and value, rounded up.
 const RECORD_OVERHEAD: u64 = 32;
@@ -16,7 +16,7 @@ fn run(client: &mut Client<'_>, line: &str) -> String {
 }
 
 fn stored(client: &mut Client<'_>) -> Vec<u8> {
-    client.during(&["GET", "s"], |cx, _| cx.string(b"s").value().unwrap().unwrap().bytes)
+    client.with_context(&["GET", "s"], |cx, _| cx.string(b"s").value().unwrap().unwrap().bytes)
 }
 
 fn bulk(bytes: &[u8]) -> String {
@@ -28,7 +28,7 @@ fn mean_bytes(client: &mut Client<'_>, count: u64, line: impl Fn(u64) -> String)
     let written = (0..count).map(|number| {
         propose(client);
         run(client, &line(number));
-        let (records, bytes) = client.queue().gathered();
+        let (records, bytes) = client.queue().open_batch_size();
         bytes + records as u64 * RECORD_OVERHEAD
     });
     written.sum::<u64>() / count
@@ -37,7 +37,7 @@ fn mean_bytes(client: &mut Client<'_>, count: u64, line: impl Fn(u64) -> String)
 #[derive(Clone)]
 struct Text(Vec<u8>);
 
-impl Modeled for Text {
+impl CollectionModel for Text {
     fn create(client: &mut Client<'_>) -> Text {
         run(client, "SET s a");
         Text(b"a".to_vec())
@@ -79,11 +79,11 @@ impl Modeled for Text {
 
 #[test]
 fn a_string_equals_its_model() {
-    compare::<Text>();
+    check_against_model::<Text>();
 }
 
 #[test]
-fn small_changes_write_little_including_the_division() {
+fn small_changes_write_little_including_the_initial_split() {
     for length in [900, 1000, 3000, 30_000, 300_000] {
         let at = |number: u64| number * 7919 % length;
         let lines: [&dyn Fn(u64) -> String; 5] = [
@@ -103,12 +103,14 @@ fn small_changes_write_little_including_the_division() {
 }
 
 #[test]
-fn renewed_deadlines_move_a_long_value_behind_a_root() {
+fn repeated_ttl_updates_give_a_long_value_a_separate_root_record() {
     with_client(|client, _| {
         let number = format!("1.{}", "0".repeat(5000));
         client.run(&["SET", "s", &number]);
         run(client, "EXPIRE s 999");
-        assert!(client.during(&["GET", "s"], |cx, _| Probe(cx).collection(b"s").is_err()));
+        assert!(
+            client.with_context(&["GET", "s"], |cx, _| TestProbe(cx).collection(b"s").is_err())
+        );
         for seconds in 800..832 {
             assert_eq!(run(client, &format!("GETEX s EX {seconds}")), bulk(number.as_bytes()));
         }
@@ -123,7 +125,7 @@ fn renewed_deadlines_move_a_long_value_behind_a_root() {
 fn a_hyperloglog_keeps_its_bytes_and_writes_little_at_each_size() {
     with_client(|client, _| {
         let mut model = HyperLogLog::default();
-        model.outdate();
+        model.invalidate_estimate();
         for round in 0..25 {
             let bytes = mean_bytes(client, 100, |number| format!("PFADD s {round}-{number}"));
             assert!(bytes <= 1024, "{bytes} in round {round}");

@@ -9,7 +9,7 @@ const MANY: usize = 3000;
 const FEW: usize = 60;
 
 fn commit(client: &mut Client<'_>) {
-    client.queue().propose_gathered();
+    client.queue().propose_now();
 }
 
 /// Runs the command `words` once for each chunk of the arguments in `rest`. A single call with too
@@ -162,7 +162,7 @@ fn a_few_random_elements_may_repeat() {
 fn check_written(client: &mut Client<'_>, command: &str, most: u64) -> String {
     let words: Vec<&str> = command.split(' ').collect();
     let reply = client.run(&words);
-    let (effects, bytes) = client.queue().gathered();
+    let (effects, bytes) = client.queue().open_batch_size();
     assert!(effects <= 8 && bytes <= most, "{command} writes {effects} records, {bytes} bytes");
     commit(client);
     reply

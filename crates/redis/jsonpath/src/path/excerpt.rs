@@ -3,12 +3,12 @@
 
 use std::ops::Range;
 
-use super::{Path, Step};
-use crate::array::position;
+use super::{Path, PathStep};
+use crate::array::clamp_index;
 
 /// The subset of a value's children that one step of a path can match.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Cover<'p> {
+pub enum CandidateChildren<'p> {
     Name(&'p str),
     /// A single array element. The index equals the array's length if it is out of range.
     Index(usize),
@@ -21,33 +21,35 @@ pub enum Cover<'p> {
 impl Path {
     /// Returns which children the step at index `step` can match in a value with `length` children,
     /// or `None` if the path has no such step.
-    pub fn cover(&self, step: usize, length: usize) -> Option<Cover<'_>> {
-        let place = |index| position(index, length);
+    pub fn candidate_children(&self, step: usize, length: usize) -> Option<CandidateChildren<'_>> {
+        let place = |index| clamp_index(index, length);
         Some(match self.steps.get(step)? {
-            _ if step == 0 && uses_root(&self.steps) => Cover::All,
-            Step::Name(name) => Cover::Name(name),
-            Step::Index(index) => Cover::Index(place(*index)),
-            Step::Slice { start, end, .. } => {
-                Cover::Slice(start.map_or(0, place)..end.map_or(length, place))
+            _ if step == 0 && uses_root(&self.steps) => CandidateChildren::All,
+            PathStep::Name(name) => CandidateChildren::Name(name),
+            PathStep::Index(index) => CandidateChildren::Index(place(*index)),
+            PathStep::Slice { start, end, .. } => {
+                CandidateChildren::Slice(start.map_or(0, place)..end.map_or(length, place))
             }
-            Step::Union(parts) => {
+            PathStep::Union(parts) => {
                 let names = parts
                     .iter()
-                    .map(|it| if let Step::Name(name) = it { Some(&**name) } else { None });
-                names.collect::<Option<_>>().map_or(Cover::All, Cover::Names)
+                    .map(|it| if let PathStep::Name(name) = it { Some(&**name) } else { None });
+                names
+                    .collect::<Option<_>>()
+                    .map_or(CandidateChildren::All, CandidateChildren::Names)
             }
-            _ => Cover::All,
+            _ => CandidateChildren::All,
         })
     }
 
     /// Returns the remainder of the path from `step` onwards, adjusted for an excerpt that contains
-    /// only the [children that this step can match](Path::cover). The original text is kept for
+    /// only the [children that this step can match](Path::candidate_children). The original text is kept for
     /// error messages.
-    pub fn rest(&self, step: usize) -> Path {
+    pub fn suffix_from(&self, step: usize) -> Path {
         let mut steps = self.steps[step..].to_vec();
         match steps.first_mut().filter(|_| !uses_root(&self.steps)) {
-            Some(Step::Index(index)) => *index = 0,
-            Some(Step::Slice { start, end, .. }) => (*start, *end) = (None, None),
+            Some(PathStep::Index(index)) => *index = 0,
+            Some(PathStep::Slice { start, end, .. }) => (*start, *end) = (None, None),
             _ => {}
         }
         Path { text: self.text.clone(), steps, around: step }
@@ -55,6 +57,6 @@ impl Path {
 }
 
 /// Returns whether any filter in `steps` refers to the document root, `$`.
-pub(super) fn uses_root(steps: &[Step]) -> bool {
-    steps.iter().any(|step| matches!(step, Step::Filter(filter) if filter.uses_root()))
+pub(super) fn uses_root(steps: &[PathStep]) -> bool {
+    steps.iter().any(|step| matches!(step, PathStep::Filter(filter) if filter.uses_root()))
 }

@@ -5,28 +5,28 @@ use std::collections::HashMap;
 
 use regex::{Regex, RegexBuilder};
 
-use super::select::Search;
-use super::{Step, excerpt, long_match};
-use crate::size::{Size, is_container};
-use crate::{Budget, JsonError, Value, number};
+use super::select::PathEvaluator;
+use super::{PathStep, excerpt, long_match};
+use crate::size::{JsonSize, is_container};
+use crate::{JsonError, Value, WorkBudget, number};
 
 #[derive(Clone, Debug)]
 pub(crate) enum Filter {
     Any(Vec<Filter>),
     All(Vec<Filter>),
     Not(Box<Filter>),
-    Exists(Term),
+    Exists(FilterOperand),
     /// A comparison, which is true if it holds for any pair of values matched by the left and right
     /// terms.
-    Comparison(Term, Operator, Term),
+    Comparison(FilterOperand, Operator, FilterOperand),
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Term {
+pub(crate) enum FilterOperand {
     /// A path relative to the current value, `@`.
-    Current(Vec<Step>),
+    Current(Vec<PathStep>),
     /// A path relative to the document root, `$`.
-    Root(Vec<Step>),
+    Root(Vec<PathStep>),
     Literal(Value),
 }
 
@@ -64,7 +64,7 @@ impl Filter {
     pub(super) fn accepts<'v>(
         &self,
         value: &'v Value,
-        search: &mut Search<'v, '_, '_>,
+        search: &mut PathEvaluator<'v, '_, '_>,
     ) -> Result<bool, JsonError> {
         search.budget.spend(1)?;
         match self {
@@ -82,12 +82,12 @@ impl Filter {
     }
 }
 
-impl Term {
+impl FilterOperand {
     fn uses_root(&self) -> bool {
         match self {
-            Term::Current(steps) => excerpt::uses_root(steps),
-            Term::Root(_) => true,
-            Term::Literal(_) => false,
+            FilterOperand::Current(steps) => excerpt::uses_root(steps),
+            FilterOperand::Root(_) => true,
+            FilterOperand::Literal(_) => false,
         }
     }
 
@@ -95,16 +95,16 @@ impl Term {
     fn any<'v, 'b, 'g>(
         &self,
         current: &'v Value,
-        search: &mut Search<'v, 'b, 'g>,
-        mut test: impl FnMut(&Value, &mut Search<'v, 'b, 'g>) -> Result<bool, JsonError>,
+        search: &mut PathEvaluator<'v, 'b, 'g>,
+        mut test: impl FnMut(&Value, &mut PathEvaluator<'v, 'b, 'g>) -> Result<bool, JsonError>,
     ) -> Result<bool, JsonError> {
         let matches = match self {
-            Term::Literal(value) => return test(value, search),
-            Term::Current(steps) => search.follow(steps, current)?,
-            Term::Root(steps) => search.follow(steps, search.root)?,
+            FilterOperand::Literal(value) => return test(value, search),
+            FilterOperand::Current(steps) => search.evaluate(steps, current)?,
+            FilterOperand::Root(steps) => search.evaluate(steps, search.root)?,
         };
         let is_accepted = any(&matches, |value| test(value, search));
-        search.recycle(matches);
+        search.recycle_buffer(matches);
         is_accepted
     }
 }
@@ -123,7 +123,7 @@ impl Operator {
         self,
         left: &Value,
         right: &Value,
-        search: &mut Search<'_, '_, '_>,
+        search: &mut PathEvaluator<'_, '_, '_>,
     ) -> Result<bool, JsonError> {
         let accepts = match (self, left, right) {
             (Operator::Matches, Value::String(text), Value::String(pattern)) => {
@@ -142,18 +142,18 @@ impl Operator {
 fn compare(
     left: &Value,
     right: &Value,
-    budget: &mut Budget<'_>,
+    budget: &mut WorkBudget<'_>,
 ) -> Result<Option<Ordering>, JsonError> {
     Ok(match (left, right) {
         (Value::Null, Value::Null) => Some(Ordering::Equal),
         (Value::Bool(left), Value::Bool(right)) => Some(left.cmp(right)),
         (Value::Number(left), Value::Number(right)) => number::compare(left, right),
         (Value::String(left), Value::String(right)) => {
-            budget.read(left.len().min(right.len()))?;
+            budget.charge_read(left.len().min(right.len()))?;
             Some(left.cmp(right))
         }
         _ if is_container(left) && is_container(right) => {
-            Size::of(left, budget)?;
+            JsonSize::measure(left, budget)?;
             (left == right).then_some(Ordering::Equal)
         }
         _ => None,
@@ -166,35 +166,35 @@ fn compare(
 const PROGRAM_SIZES: [usize; 3] = [4 << 10, 64 << 10, 1 << 20];
 /// Matching one byte of text costs one step for every this many bytes of compiled regular
 /// expression.
-const PROGRAM_BYTES_OF_STEP: usize = 2 << 10;
+const PROGRAM_BYTES_PER_STEP: usize = 2 << 10;
 /// A regex match that costs more steps than this runs incrementally, so that the caller can
 /// interrupt it.
 const UNINTERRUPTED_STEPS: usize = 1 << 20;
 /// Steps charged for compiling each byte of a regular expression. The cost is high because Unicode
 /// character classes compile slowly.
-const STEPS_OF_PATTERN_BYTE: usize = 20_000;
+const STEPS_PER_PATTERN_BYTE: usize = 20_000;
 /// Maximum size of a regular expression's DFA state cache, in bytes.
 const CACHE_SIZE: usize = 256 << 10;
 
 /// Caches the regular expressions compiled while evaluating a path, each with its size class. A
 /// malformed pattern is stored as `None` and matches nothing, as in Redis.
 #[derive(Default)]
-pub(super) struct Patterns(HashMap<String, Option<(Regex, usize)>>);
+pub(super) struct RegexCache(HashMap<String, Option<(Regex, usize)>>);
 
-impl Patterns {
+impl RegexCache {
     fn is_match(
         &mut self,
         pattern: &str,
         text: &str,
-        budget: &mut Budget<'_>,
+        budget: &mut WorkBudget<'_>,
     ) -> Result<bool, JsonError> {
-        budget.read(pattern.len())?;
+        budget.charge_read(pattern.len())?;
         if !self.0.contains_key(pattern) {
             let compiled = compile(pattern, budget)?;
             self.0.insert(pattern.to_owned(), compiled);
         }
         let Some((expression, size)) = &self.0[pattern] else { return Ok(false) };
-        let steps = (1 + text.len()).saturating_mul(size / PROGRAM_BYTES_OF_STEP);
+        let steps = (1 + text.len()).saturating_mul(size / PROGRAM_BYTES_PER_STEP);
         budget.spend(steps)?;
         if steps > UNINTERRUPTED_STEPS
             && let Some(is_match) = long_match::is_match(pattern, text, budget)?
@@ -205,12 +205,15 @@ impl Patterns {
     }
 }
 
-fn compile(pattern: &str, budget: &mut Budget<'_>) -> Result<Option<(Regex, usize)>, JsonError> {
+fn compile(
+    pattern: &str,
+    budget: &mut WorkBudget<'_>,
+) -> Result<Option<(Regex, usize)>, JsonError> {
     for size in PROGRAM_SIZES {
-        budget.spend(pattern.len().saturating_mul(STEPS_OF_PATTERN_BYTE))?;
+        budget.spend(pattern.len().saturating_mul(STEPS_PER_PATTERN_BYTE))?;
         // The regex is compiled for both forward and reverse matching, and each direction has its
         // own cache.
-        budget.allocate(2 * (size + CACHE_SIZE))?;
+        budget.charge_allocation(2 * (size + CACHE_SIZE))?;
         let mut builder = RegexBuilder::new(pattern);
         match builder.size_limit(size).dfa_size_limit(CACHE_SIZE).build() {
             Ok(expression) => return Ok(Some((expression, size))),

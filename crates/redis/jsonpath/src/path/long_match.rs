@@ -7,11 +7,11 @@
 use regex_automata::Input;
 use regex_automata::hybrid::dfa::DFA;
 
-use crate::{Budget, JsonError};
+use crate::{JsonError, WorkBudget};
 
 /// Number of bytes matched between checks for interruption. In the worst case, every byte builds a
 /// new DFA state.
-const PART: usize = 256;
+const CHUNK_SIZE: usize = 256;
 /// Maximum size of the DFA state cache, in bytes. It is exceeded only if the expression needs more
 /// to hold even a few states.
 const CACHE_SIZE: usize = 256 << 10;
@@ -21,7 +21,7 @@ const CACHE_SIZE: usize = 256 << 10;
 pub(super) fn is_match(
     pattern: &str,
     text: &str,
-    budget: &mut Budget<'_>,
+    budget: &mut WorkBudget<'_>,
 ) -> Result<Option<bool>, JsonError> {
     let config = DFA::config().cache_capacity(CACHE_SIZE).skip_cache_capacity_check(true);
     let built = DFA::builder().configure(config.unicode_word_boundary(true)).build(pattern);
@@ -30,8 +30,8 @@ pub(super) fn is_match(
     let Ok(mut state) = dfa.start_state_forward(&mut cache, &Input::new(text)) else {
         return Ok(None);
     };
-    for part in text.as_bytes().chunks(PART) {
-        budget.pause()?;
+    for part in text.as_bytes().chunks(CHUNK_SIZE) {
+        budget.check_interrupt()?;
         for byte in part {
             state = match dfa.next_state(&mut cache, state, *byte) {
                 Ok(next) if next.is_match() || next.is_dead() => return Ok(Some(next.is_match())),
@@ -50,11 +50,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn agrees_with_a_match_in_one_step() {
+    fn incremental_matching_agrees_with_regex_is_match() {
         let long = "ab ".repeat(300) + "c";
         for pattern in ["", "^$", "^ab", "^b", "c$", "b$", "(?i)AB C", r"\bc\b", "é.", "x|b c"] {
             for text in ["", "c", "café!", &long] {
-                let found = is_match(pattern, text, &mut Budget::default()).unwrap();
+                let found = is_match(pattern, text, &mut WorkBudget::default()).unwrap();
                 let expected = Regex::new(pattern).unwrap().is_match(text);
                 let is_decidable = text.is_ascii() || !pattern.contains(r"\b");
                 assert_eq!(found, is_decidable.then_some(expected), "{pattern} in {text}");
@@ -63,13 +63,13 @@ mod tests {
     }
 
     #[test]
-    fn the_caller_can_stop_it() {
+    fn the_caller_can_interrupt_a_match() {
         let mut pauses = 0;
         let mut grant = |_| {
             pauses += 1;
             pauses < 3
         };
-        let found = is_match("b", &"a".repeat(10 * PART), &mut Budget::new(&mut grant));
+        let found = is_match("b", &"a".repeat(10 * CHUNK_SIZE), &mut WorkBudget::new(&mut grant));
         assert_eq!(found, Err(JsonError::Refused));
     }
 }

@@ -9,32 +9,32 @@ mod select;
 
 use std::fmt;
 
-pub use self::excerpt::Cover;
+pub use self::excerpt::CandidateChildren;
 use self::filter::Filter;
 pub(crate) use self::select::MAX_MATCHES;
-use self::select::Search;
-use crate::{Budget, JsonError, Value};
+use self::select::PathEvaluator;
+use crate::{JsonError, Value, WorkBudget};
 
 pub(crate) const MAX_PATH_LENGTH: usize = 64 << 10;
 /// Upper estimate of the memory that a parsed path uses, in bytes per byte of path text.
-const MEMORY_OF_BYTE: usize = 128;
+const MEMORY_PER_PATH_BYTE: usize = 128;
 
 #[derive(Clone, Debug)]
 pub struct Path {
     text: String,
-    steps: Vec<Step>,
+    steps: Vec<PathStep>,
     /// Nesting depth, within the whole document, of the value that the first step applies to.
     pub(crate) around: usize,
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Step {
+pub(crate) enum PathStep {
     /// Selects an object member by name: `.a` or `["a"]`.
     Name(String),
     /// Selects an array element by index: `[0]` or `[-1]`.
     Index(i64),
     /// Selects several elements or members: `[0,2]` or `["a","b"]`.
-    Union(Vec<Step>),
+    Union(Vec<PathStep>),
     /// Selects a slice of an array: `[1:5:2]`.
     Slice { start: Option<i64>, end: Option<i64>, stride: usize },
     /// Selects all children: `.*` or `[*]`.
@@ -53,11 +53,11 @@ impl Path {
         Ok(Path { text: text.to_owned(), steps: parser::parse(text)?, around: 0 })
     }
 
-    pub fn parse_within(text: &[u8], budget: &mut Budget<'_>) -> Result<Path, JsonError> {
+    pub fn parse_with_budget(text: &[u8], budget: &mut WorkBudget<'_>) -> Result<Path, JsonError> {
         if text.len() > MAX_PATH_LENGTH {
             return Err(JsonError::LongPath);
         }
-        budget.allocate(text.len() * MEMORY_OF_BYTE)?;
+        budget.charge_allocation(text.len() * MEMORY_PER_PATH_BYTE)?;
         let malformed = |error: std::str::Utf8Error| JsonError::Path {
             position: error.valid_up_to(),
             expected: "UTF-8",
@@ -83,30 +83,30 @@ impl Path {
 
     /// Returns whether the path uses the legacy syntax, for which commands reply with a single
     /// result or an error instead of an array.
-    pub fn is_old(&self) -> bool {
-        is_old(&self.text)
+    pub fn is_legacy(&self) -> bool {
+        is_legacy_syntax(&self.text)
     }
 
     /// Returns whether this is the root path, `$` or `.`.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_root(&self) -> bool {
         self.steps.is_empty()
     }
 
     /// Returns all values in `root` that the path matches. The work is bounded, but can take
     /// seconds.
     pub fn select<'v>(&self, root: &'v Value) -> Result<Vec<&'v Value>, JsonError> {
-        self.select_within(root, &mut Budget::default())
+        self.select_with_budget(root, &mut WorkBudget::default())
     }
 
-    pub fn select_within<'v>(
+    pub fn select_with_budget<'v>(
         &self,
         root: &'v Value,
-        budget: &mut Budget<'_>,
+        budget: &mut WorkBudget<'_>,
     ) -> Result<Vec<&'v Value>, JsonError> {
         select(&self.steps, root, budget)
     }
 
-    pub(crate) fn steps(&self) -> &[Step] {
+    pub(crate) fn steps(&self) -> &[PathStep] {
         &self.steps
     }
 }
@@ -116,7 +116,7 @@ impl fmt::Display for Path {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.text.as_str() {
             "." => f.write_str("$"),
-            text if !self.is_old() => f.write_str(text),
+            text if !self.is_legacy() => f.write_str(text),
             text if text.starts_with('.') => write!(f, "${text}"),
             text => write!(f, "$.{text}"),
         }
@@ -125,14 +125,14 @@ impl fmt::Display for Path {
 
 /// Returns whether `text` uses the legacy path syntax. Note that `$a` is a legacy path, which
 /// selects the member named `$a`.
-fn is_old(text: &str) -> bool {
+fn is_legacy_syntax(text: &str) -> bool {
     !matches!(text.as_bytes(), [b'$'] | [b'$', b'.' | b'[', ..])
 }
 
 pub(crate) fn select<'v>(
-    steps: &[Step],
+    steps: &[PathStep],
     root: &'v Value,
-    budget: &mut Budget<'_>,
+    budget: &mut WorkBudget<'_>,
 ) -> Result<Vec<&'v Value>, JsonError> {
-    Search::new(root, budget).follow(steps, root)
+    PathEvaluator::new(root, budget).evaluate(steps, root)
 }

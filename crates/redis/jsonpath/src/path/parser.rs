@@ -9,8 +9,8 @@
 //!  term        @ step …   $ step …   "string"   number   true   false   null
 //! ```
 
-use super::filter::{Filter, OPERATORS, Term};
-use super::{Step, is_old};
+use super::filter::{Filter, FilterOperand, OPERATORS};
+use super::{PathStep, is_legacy_syntax};
 use crate::{JsonError, Value};
 
 /// Maximum nesting depth of filter expressions, which bounds stack usage during parsing and
@@ -21,12 +21,12 @@ const DELIMITERS: &str = ".[]()*,'\"=!<>&|?@\\";
 
 type Parsed<T> = Result<T, JsonError>;
 
-pub(super) fn parse(text: &str) -> Parsed<Vec<Step>> {
+pub(super) fn parse(text: &str) -> Parsed<Vec<PathStep>> {
     let mut parser = Parser { text, rest: text, nested_tests: 0 };
     let mut steps = Vec::new();
     if text == "." {
         return Ok(steps);
-    } else if !is_old(text) {
+    } else if !is_legacy_syntax(text) {
         parser.expect("$")?;
     } else if !text.starts_with(['.', '[']) {
         steps.push(parser.after_dot()?);
@@ -42,11 +42,11 @@ struct Parser<'t> {
 }
 
 impl<'t> Parser<'t> {
-    fn steps(&mut self) -> Parsed<Vec<Step>> {
+    fn steps(&mut self) -> Parsed<Vec<PathStep>> {
         let mut steps = Vec::new();
         loop {
             if self.take("..") {
-                steps.extend([Step::Descendants, self.after_dot()?]);
+                steps.extend([PathStep::Descendants, self.after_dot()?]);
             } else if self.take(".") || self.rest.starts_with('[') {
                 steps.push(self.after_dot()?);
             } else {
@@ -55,9 +55,9 @@ impl<'t> Parser<'t> {
         }
     }
 
-    fn after_dot(&mut self) -> Parsed<Step> {
+    fn after_dot(&mut self) -> Parsed<PathStep> {
         if self.take("*") {
-            return Ok(Step::Children);
+            return Ok(PathStep::Children);
         }
         if self.take("[") {
             let step = self.selector()?;
@@ -65,16 +65,16 @@ impl<'t> Parser<'t> {
         }
         match self.take_while(|it| !it.is_ascii_whitespace() && !DELIMITERS.contains(it)) {
             "" => Err(self.error("a name, `*` or `[`")),
-            name => Ok(Step::Name(name.to_owned())),
+            name => Ok(PathStep::Name(name.to_owned())),
         }
     }
 
-    fn selector(&mut self) -> Parsed<Step> {
+    fn selector(&mut self) -> Parsed<PathStep> {
         if self.take("*") {
-            return Ok(Step::Children);
+            return Ok(PathStep::Children);
         }
         if self.take("?") {
-            return Ok(Step::Filter(Box::new(self.any()?)));
+            return Ok(PathStep::Filter(Box::new(self.any()?)));
         }
         let before = self.rest;
         let start = self.integer()?;
@@ -83,20 +83,20 @@ impl<'t> Parser<'t> {
         }
         self.rest = before;
         let parts = self.list(",", |parser| match parser.string()? {
-            Some(name) => Ok(Step::Name(name)),
+            Some(name) => Ok(PathStep::Name(name)),
             None => parser
                 .integer()?
-                .map(Step::Index)
+                .map(PathStep::Index)
                 .ok_or_else(|| parser.error("a name in quotes, an index, a slice, `*` or `?`")),
         })?;
-        Ok(only(parts).unwrap_or_else(Step::Union))
+        Ok(only(parts).unwrap_or_else(PathStep::Union))
     }
 
-    fn slice(&mut self, start: Option<i64>) -> Parsed<Step> {
+    fn slice(&mut self, start: Option<i64>) -> Parsed<PathStep> {
         let end = self.integer()?;
         let stride = if self.take(":") { self.integer()? } else { None };
         match usize::try_from(stride.unwrap_or(1)) {
-            Ok(stride @ 1..) => Ok(Step::Slice { start, end, stride }),
+            Ok(stride @ 1..) => Ok(PathStep::Slice { start, end, stride }),
             _ => Err(self.error("a positive step")),
         }
     }
@@ -130,19 +130,21 @@ impl<'t> Parser<'t> {
         Ok(filter)
     }
 
-    fn term(&mut self) -> Parsed<Term> {
+    fn term(&mut self) -> Parsed<FilterOperand> {
         if self.take("@") {
-            return self.steps().map(Term::Current);
+            return self.steps().map(FilterOperand::Current);
         }
         if self.take("$") {
-            return self.steps().map(Term::Root);
+            return self.steps().map(FilterOperand::Root);
         }
         if let Some(text) = self.string()? {
-            return Ok(Term::Literal(Value::String(text)));
+            return Ok(FilterOperand::Literal(Value::String(text)));
         }
         let malformed = self.error("`@`, `$`, a string, a number, `true`, `false` or `null`");
         let word = self.take_while(|it| it.is_ascii_alphanumeric() || "+-.".contains(it));
-        crate::parse(word.to_ascii_lowercase().as_bytes()).map(Term::Literal).map_err(|_| malformed)
+        crate::parse(word.to_ascii_lowercase().as_bytes())
+            .map(FilterOperand::Literal)
+            .map_err(|_| malformed)
     }
 
     /// Parses a quoted string, or returns `None` if the next token is not a quote. Unknown escapes

@@ -3,40 +3,43 @@
 
 use std::cell::RefCell;
 
-use aryavarth::{Effect, RangeEnd, Waiting};
-use aryavarth_types::blocks::{self, Arrival, Block, Edit, Filling, Item};
+use aryavarth::{DiskWait, Effect, RangeEnd};
+use aryavarth_types::blocks::{self, Block, BlockEdit, BlockItem, FillLevel, InsertionOrder};
 use aryavarth_types::elements::{CollectionId, part_prefix, suffix};
-use aryavarth_write_path::State;
+use aryavarth_write_path::QueueState;
 
-use super::{Blocks, Committed, Home, Recent, Record, Result, Unreadable, parse};
+use super::{
+    BlockReadError, Blocks, CachedBlock, CommittedElements, ElementLocation, Record, Result, parse,
+};
 
 /// A modification of a single collection element.
 #[derive(Clone, Copy, Debug)]
-pub enum Change<'v> {
-    Add(&'v [u8], Arrival),
+pub enum ElementUpdate<'v> {
+    Add(&'v [u8], InsertionOrder),
     Replace(&'v [u8]),
     Remove,
 }
 
-impl<'v> Change<'v> {
+impl<'v> ElementUpdate<'v> {
     pub fn value(self) -> Option<&'v [u8]> {
         match self {
-            Change::Add(value, _) | Change::Replace(value) => Some(value),
-            Change::Remove => None,
+            ElementUpdate::Add(value, _) | ElementUpdate::Replace(value) => Some(value),
+            ElementUpdate::Remove => None,
         }
     }
 
     /// Returns the item to store in a block, or `None` if the element is being removed or cannot be
     /// stored in a block.
-    fn item(self, key: &'v [u8]) -> Option<Item<'v>> {
-        let arrival = if let Change::Add(_, arrival) = self { arrival } else { Arrival::NONE };
-        let short = self.value().filter(|value| blocks::accept(key, value));
-        short.map(|value| Item { suffix: suffix(key), value, arrival })
+    fn item(self, key: &'v [u8]) -> Option<BlockItem<'v>> {
+        let arrival =
+            if let ElementUpdate::Add(_, arrival) = self { arrival } else { InsertionOrder::NONE };
+        let short = self.value().filter(|value| blocks::belongs_in_block(key, value));
+        short.map(|value| BlockItem { suffix: suffix(key), value, arrival })
     }
 }
 
-/// The work that remains after the records of an [`Edit`] have been staged.
-enum Rest {
+/// The work that remains after the records of an [`BlockEdit`] have been staged.
+enum RemainingWork {
     Nothing,
     /// The element must be written or removed as a record of its own.
     Single,
@@ -45,20 +48,20 @@ enum Rest {
 
 /// The edit buffer and cached block that a command reuses across its element changes.
 #[derive(Default)]
-pub struct Editor {
-    edit: Edit,
-    pub(super) recent: RefCell<Recent>,
+pub struct BlockEditor {
+    edit: BlockEdit,
+    pub(super) recent: RefCell<CachedBlock>,
 }
 
-impl Editor {
+impl BlockEditor {
     /// Invalidates the cached block. Called before each command and after a rollback.
     #[inline]
-    pub fn forget(&self) {
+    pub fn invalidate_cache(&self) {
         self.recent.borrow_mut().clear();
     }
 
     /// Stages the records produced by editing the element with `key`, and updates the cached block.
-    fn stage(&mut self, state: &mut State, key: &[u8]) {
+    fn stage(&mut self, state: &mut QueueState, key: &[u8]) {
         let records = self.edit.records();
         let recent = self.recent.get_mut();
         records.operations().for_each(|it| state.stage_record(it.key, it.effect));
@@ -71,35 +74,35 @@ impl Editor {
     }
 }
 
-impl Committed<'_> {
+impl CommittedElements<'_> {
     /// Stages a change to the element with `key` in the open batch.
     pub fn stage(
         &self,
-        state: &mut State,
+        state: &mut QueueState,
         (id, key): (CollectionId, &[u8]),
-        change: Change<'_>,
-        editor: &mut Editor,
+        change: ElementUpdate<'_>,
+        editor: &mut BlockEditor,
     ) -> Result<()> {
         // Even an element that gets a record of its own may split an existing block when it is
         // added.
         let may_meet_block = match change {
-            Change::Add(..) => blocks::are_in_part_of(key),
-            Change::Replace(_) | Change::Remove => blocks::may_contain(key),
+            ElementUpdate::Add(..) => blocks::part_uses_blocks(key),
+            ElementUpdate::Replace(_) | ElementUpdate::Remove => blocks::may_be_in_block(key),
         };
-        let mut rest = Rest::Single;
+        let mut rest = RemainingWork::Single;
         if may_meet_block {
             let edit = &mut editor.edit;
-            rest = match editor.recent.get_mut().home_of(key) {
+            rest = match editor.recent.get_mut().block_for(key) {
                 Some(block) => change_block(block, key, change, edit)?,
                 None => self.read(state.changed_records(id), |it| it.change(key, change, edit))?.0,
             };
             editor.stage(state, key);
         }
         match rest {
-            Rest::Nothing => {}
+            RemainingWork::Nothing => {}
             // Merging is best-effort: an unreadable neighbouring block must not prevent the
             // removal.
-            Rest::Merge => {
+            RemainingWork::Merge => {
                 if self
                     .read(state.changed_records(id), |it| it.merge(key, &mut editor.edit))
                     .is_ok()
@@ -107,11 +110,11 @@ impl Committed<'_> {
                     editor.stage(state, key);
                 }
             }
-            Rest::Single => {
-                if self.waiting == Waiting::Refused {
+            RemainingWork::Single => {
+                if self.waiting == DiskWait::Refused {
                     // Prefetch the records that the store will compare with this key when it
                     // applies the change.
-                    self.keyspace.reader().request(key);
+                    self.keyspace.reader().request_if_cold(key);
                 }
                 state.stage_element(key, change.value());
             }
@@ -123,51 +126,56 @@ impl Committed<'_> {
 fn change_block(
     block: (&[u8], Block<'_>),
     key: &[u8],
-    change: Change<'_>,
-    edit: &mut Edit,
-) -> Result<Rest> {
+    change: ElementUpdate<'_>,
+    edit: &mut BlockEdit,
+) -> Result<RemainingWork> {
     edit.clear();
     let rest = match (change, change.item(key)) {
-        (Change::Remove, _) => edit
-            .remove(block, suffix(key))
-            .map(|left| if left == Filling::Low { Rest::Merge } else { Rest::Nothing }),
-        (_, Some(item)) => edit.set(block, item).map(|()| Rest::Nothing),
-        (_, None) => edit.divide(block, suffix(key)).map(|()| Rest::Single),
+        (ElementUpdate::Remove, _) => edit.remove(block, suffix(key)).map(|left| {
+            if left == FillLevel::Low { RemainingWork::Merge } else { RemainingWork::Nothing }
+        }),
+        (_, Some(item)) => edit.set(block, item).map(|()| RemainingWork::Nothing),
+        (_, None) => edit.split_around(block, suffix(key)).map(|()| RemainingWork::Single),
     };
-    rest.ok_or(Unreadable::Malformed)
+    rest.ok_or(BlockReadError::Malformed)
 }
 
 impl<'b> Blocks<'b> {
-    fn change(&self, key: &[u8], change: Change<'_>, edit: &mut Edit) -> Result<Rest> {
+    fn change(
+        &self,
+        key: &[u8],
+        change: ElementUpdate<'_>,
+        edit: &mut BlockEdit,
+    ) -> Result<RemainingWork> {
         edit.clear();
         match (self.locate(key)?, change.item(key)) {
-            (Home::Block(record), _) => {
+            (ElementLocation::Block(record), _) => {
                 return self.content(&record, |own, bytes| {
                     change_block((own, parse(bytes)?), key, change, edit)
                 });
             }
-            (Home::Single(_), _) => return Ok(Rest::Single),
-            (_, None) if change.value().is_some() => return Ok(Rest::Single),
+            (ElementLocation::Single(_), _) => return Ok(RemainingWork::Single),
+            (_, None) if change.value().is_some() => return Ok(RemainingWork::Single),
             (_, None) => {}
             // Give the new block the smallest possible key, so that smaller elements added later
             // also go into it.
-            (Home::Removed(old), Some(item)) => {
+            (ElementLocation::Removed(old), Some(item)) => {
                 edit.create(&self.view.with_key(&old, <[u8]>::to_vec)?, item)
             }
-            (Home::Behind(before), Some(item)) => {
+            (ElementLocation::Behind(before), Some(item)) => {
                 let part = part_prefix(key);
                 let is_first = before.map_or(Ok(true), |record| self.is_before(&record, part))?;
                 edit.create(if is_first { part } else { key }, item);
             }
         }
-        Ok(Rest::Nothing)
+        Ok(RemainingWork::Nothing)
     }
 
     /// Merges the block from which `key` was just removed with a neighbouring block, if both are
     /// small.
-    fn merge(&self, key: &[u8], edit: &mut Edit) -> Result<()> {
+    fn merge(&self, key: &[u8], edit: &mut BlockEdit) -> Result<()> {
         edit.clear();
-        let Home::Block(Record::Changed(own)) = self.locate(key)? else { return Ok(()) };
+        let ElementLocation::Block(Record::Changed(own)) = self.locate(key)? else { return Ok(()) };
         let part = part_prefix(key);
         let block = (own.key, parse(own.value)?);
         let behind = [own.key, &[0]].concat();
@@ -184,7 +192,7 @@ impl<'b> Blocks<'b> {
                     edit.clear();
                     let other = (key, parse(bytes)?);
                     let (left, right) = if key < own.key { (other, block) } else { (block, other) };
-                    edit.merge(left, right).ok_or(Unreadable::Malformed)
+                    edit.merge(left, right).ok_or(BlockReadError::Malformed)
                 })?;
             }
         }
@@ -193,7 +201,11 @@ impl<'b> Blocks<'b> {
 
     /// Returns the record nearest to one end of a range. Returns `None` if the range is empty or
     /// too many removed records would have to be skipped.
-    fn nearest(&self, keys: super::Keys<'_>, from: RangeEnd) -> Result<Option<Record<'b>>> {
+    fn nearest(
+        &self,
+        keys: super::ElementKeyRange<'_>,
+        from: RangeEnd,
+    ) -> Result<Option<Record<'b>>> {
         const MAX_PASSED: usize = 8;
         self.records(keys, from)?.take(MAX_PASSED).find_map(Result::transpose).transpose()
     }

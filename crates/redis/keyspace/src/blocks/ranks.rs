@@ -14,13 +14,13 @@ use std::ops::Range;
 use aryavarth_types::elements::{part_prefix, suffix};
 use aryavarth_write_path::ChangedRecord;
 
-use super::{Blocks, Keys, Record, Result, Unreadable, parse};
+use super::{BlockReadError, Blocks, ElementKeyRange, Record, Result, parse};
 
 /// Numbered lottery tickets (lots) for choosing a random element of a range by rejection sampling.
 /// Each element has exactly one ticket. Tickets for outdated records or for elements outside the
 /// range are blank.
-pub struct Lots<'k> {
-    keys: Keys<'k>,
+pub struct SamplingTickets<'k> {
+    keys: ElementKeyRange<'k>,
     /// The ranks of the committed elements in the store, which map to the first sampling tickets.
     stored: Range<u64>,
     pub count: u64,
@@ -28,7 +28,7 @@ pub struct Lots<'k> {
 
 impl<'b> Blocks<'b> {
     /// Returns the number of elements in a key range.
-    pub fn count(&self, (from, to): Keys<'_>) -> Result<u64> {
+    pub fn count(&self, (from, to): ElementKeyRange<'_>) -> Result<u64> {
         if from >= to {
             return Ok(0);
         }
@@ -40,28 +40,30 @@ impl<'b> Blocks<'b> {
 
     /// Returns the block that spans `key`, and the indexes of its elements at or after `key`.
     fn cut(&self, key: &[u8]) -> Result<Option<(Record<'b>, Range<usize>)>> {
-        let Some(record) = self.block_across(key)? else { return Ok(None) };
+        let Some(record) = self.block_spanning(key)? else { return Ok(None) };
         let rest = self
             .content(&record, |_, bytes| parse(bytes).map(|it| it.rank(suffix(key))..it.count()))?;
         Ok(Some((record, rest)))
     }
 
-    fn changes(&self, keys: Keys<'_>) -> impl Iterator<Item = ChangedRecord<'b>> {
-        self.changed.into_iter().flat_map(move |it| it.set_in(keys).chain(it.removed_in(keys)))
+    fn changes(&self, keys: ElementKeyRange<'_>) -> impl Iterator<Item = ChangedRecord<'b>> {
+        self.changed
+            .into_iter()
+            .flat_map(move |it| it.written_in_range(keys).chain(it.removed_in_range(keys)))
     }
 
     /// Returns the element count of an uncommitted record minus that of its stored version.
     fn growth(&self, record: &ChangedRecord<'_>) -> Result<i64> {
-        let stored = record.stored(self.view.version(), || {
+        let stored = record.stored_element_count(self.view.version(), || {
             let found = self.view.floor(record.key)?.filter(|(_, is_equal)| *is_equal);
-            Ok::<_, Unreadable>(found.map_or(0, |(stored, _)| stored.elements()))
+            Ok::<_, BlockReadError>(found.map_or(0, |(stored, _)| stored.element_count()))
         })?;
         Ok(record.elements as i64 - stored as i64)
     }
 
     /// Returns the keys of the elements at the given ranks within a non-empty range. Ranks past the
     /// end are skipped.
-    pub fn keys_at(&self, keys: Keys<'_>, ranks: &[u64]) -> Result<Vec<Vec<u8>>> {
+    pub fn keys_at_ranks(&self, keys: ElementKeyRange<'_>, ranks: &[u64]) -> Result<Vec<Vec<u8>>> {
         let mut changes: Vec<_> = self.changes(keys).collect();
         changes.sort_by_key(|record| record.key);
         // `growth[i]` is the net number of elements added by the first `i` changed records.
@@ -119,28 +121,32 @@ impl<'b> Blocks<'b> {
             _ => self.content(&record, |own, bytes| {
                 let block = parse(bytes)?;
                 let mut key = part_prefix(own).to_vec();
-                let element = block.all().nth(number).ok_or(Unreadable::Malformed)?;
+                let element = block.all_elements().nth(number).ok_or(BlockReadError::Malformed)?;
                 block.write_suffix(&element, &mut key);
                 Ok(key)
             }),
         }
     }
 
-    pub fn lots<'k>(&self, keys: Keys<'k>) -> Result<Lots<'k>> {
-        let across = self.block_across(keys.0)?.filter(|it| matches!(it, Record::Stored(_)));
+    pub fn sampling_tickets<'k>(&self, keys: ElementKeyRange<'k>) -> Result<SamplingTickets<'k>> {
+        let across = self.block_spanning(keys.0)?.filter(|it| matches!(it, Record::Stored(_)));
         let first = self.view.elements_before(keys.0)? - across.map_or(0, |it| it.elements());
         let stored = first..self.view.elements_before(keys.1)?;
-        let changed = self.changed.map_or(0, aryavarth_write_path::ChangedRecords::lots);
-        Ok(Lots { keys, count: stored.end - first + changed, stored })
+        let changed = self.changed.map_or(0, aryavarth_write_path::ChangedRecords::sample_space);
+        Ok(SamplingTickets { keys, count: stored.end - first + changed, stored })
     }
 
     /// Returns the key of the element that sampling ticket `lot` maps to, or `None` if it maps to
     /// no element.
-    pub fn draw(&self, Lots { keys, stored, .. }: &Lots<'_>, lot: u64) -> Result<Option<Vec<u8>>> {
+    pub fn key_for_ticket(
+        &self,
+        SamplingTickets { keys, stored, .. }: &SamplingTickets<'_>,
+        lot: u64,
+    ) -> Result<Option<Vec<u8>>> {
         let place = match (stored.start + lot).checked_sub(stored.end) {
             Some(lot) => self
                 .changed
-                .and_then(|it| it.with_lot(lot))
+                .and_then(|it| it.sample_at(lot))
                 .map(|(it, number)| (Record::Changed(it), number)),
             None => match self.view.nth_element(stored.start + lot) {
                 Some((it, number)) if !self.is_outdated(&it)? => Some((Record::Stored(it), number)),

@@ -9,14 +9,14 @@ use aryavarth_types::blocks::{self, Block};
 use aryavarth_types::elements::{part_prefix, suffix};
 
 #[derive(Debug, Default)]
-pub struct Recent {
+pub struct CachedBlock {
     /// The concatenation of the block's key, its contents, and the key of an element known to
     /// belong in it.
     bytes: Vec<u8>,
     ends: (usize, usize),
 }
 
-impl Recent {
+impl CachedBlock {
     #[inline]
     pub fn clear(&mut self) {
         self.bytes.clear();
@@ -24,7 +24,7 @@ impl Recent {
 
     pub(super) fn set(&mut self, key: &[u8], block: &[u8], sought: &[u8]) {
         self.clear();
-        self.bytes.reserve(blocks::LONGEST + 256);
+        self.bytes.reserve(blocks::MAX_BLOCK_LENGTH + 256);
         [key, block, sought].iter().for_each(|part| self.bytes.extend_from_slice(part));
         self.ends = (key.len(), key.len() + block.len());
     }
@@ -34,7 +34,7 @@ impl Recent {
     }
 
     /// Returns the cached block and its key, if the element with `key` is known to belong in it.
-    pub(super) fn home_of(&self, key: &[u8]) -> Option<(&[u8], Block<'_>)> {
+    pub(super) fn block_for(&self, key: &[u8]) -> Option<(&[u8], Block<'_>)> {
         let (record, sought) =
             self.bytes.split_at_checked(self.ends.1).filter(|_| self.is_in_part_of(key))?;
         let (own, bytes) = record.split_at(self.ends.0);

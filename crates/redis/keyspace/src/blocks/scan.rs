@@ -5,16 +5,16 @@
 //!  changed         c'    f         replaces c
 //! ```
 
-use aryavarth::{Indexed, RangeEnd};
+use aryavarth::{IndexedRecord, RangeEnd};
 use aryavarth_types::elements::{part_prefix, suffix};
 
-use super::{Blocks, Keys, Record, Result, Stretch, parse};
+use super::{Blocks, ElementBuffer, ElementKeyRange, Record, Result, parse};
 
 struct Scan<'s> {
-    keys: Keys<'s>,
+    keys: ElementKeyRange<'s>,
     from: RangeEnd,
     wanted: usize,
-    stretch: &'s mut Stretch,
+    stretch: &'s mut ElementBuffer,
 }
 
 impl Scan<'_> {
@@ -52,10 +52,10 @@ impl<'b> Blocks<'b> {
     /// empty. Returns whether more elements may follow.
     pub fn scan(
         &self,
-        keys: Keys<'_>,
+        keys: ElementKeyRange<'_>,
         from: RangeEnd,
         wanted: usize,
-        stretch: &mut Stretch,
+        stretch: &mut ElementBuffer,
     ) -> Result<bool> {
         stretch.reset(wanted);
         if keys.0 >= keys.1 {
@@ -64,7 +64,7 @@ impl<'b> Blocks<'b> {
 
         let mut scan = Scan { keys, from, wanted, stretch };
         let copy_across = |scan: &mut Scan<'_>| {
-            self.block_across(keys.0)?.map_or(Ok(()), |it| self.copy(&it, scan))
+            self.block_spanning(keys.0)?.map_or(Ok(()), |it| self.copy(&it, scan))
         };
         if from == RangeEnd::Start {
             copy_across(&mut scan)?;
@@ -84,7 +84,7 @@ impl<'b> Blocks<'b> {
             if record.is_block() {
                 self.remember(key, value, &[]);
             }
-            scan.stretch.return_to(before);
+            scan.stretch.truncate_to(before);
             scan.add(record, key, value)
         })
     }
@@ -118,14 +118,14 @@ impl<'b> Blocks<'b> {
             Record::Stored(record) => Some(record),
             Record::Changed(_) => None,
         });
-        let mut reader = self.view.read_together(self.keyspace, stored)?;
+        let mut reader = self.view.read_batch(self.keyspace, stored)?;
         for record in records {
             let before = scan.stretch.mark();
             match record {
                 _ if scan.room() == 0 => break,
                 Record::Changed(changed) => scan.add(record, changed.key, changed.value)?,
                 Record::Stored(_) => reader.read_next(|key, value| {
-                    scan.stretch.return_to(before);
+                    scan.stretch.truncate_to(before);
                     scan.add(record, key, value)
                 })??,
             }
@@ -137,12 +137,12 @@ impl<'b> Blocks<'b> {
     /// that an uncommitted write has replaced or removed.
     pub(super) fn records<'r>(
         &'r self,
-        keys: Keys<'r>,
+        keys: ElementKeyRange<'r>,
         from: RangeEnd,
     ) -> Result<impl Iterator<Item = Result<Option<Record<'b>>>> + 'r> {
         let mut stored = self.view.between(keys, from)?.fuse();
-        let mut set = self.changed.map(|it| it.set_in(keys));
-        let mut next_stored = None::<Indexed>;
+        let mut set = self.changed.map(|it| it.written_in_range(keys));
+        let mut next_stored = None::<IndexedRecord>;
         let mut next_set = None;
         let mut step = move || {
             if next_set.is_none()

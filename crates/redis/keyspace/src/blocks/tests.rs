@@ -6,23 +6,28 @@ use std::sync::Arc;
 
 use aryavarth::{Keyspace, KvStore, RangeEnd};
 use aryavarth_topology::{ELEMENTS, Slot};
-use aryavarth_types::blocks::Arrival;
-use aryavarth_types::elements::{CollectionId, Part};
-use aryavarth_write_path::{Accepted, BatchError, BatchNumber, Log, Proposed, QueueId, WriteQueue};
+use aryavarth_types::blocks::InsertionOrder;
+use aryavarth_types::elements::{CollectionId, CollectionPart};
+use aryavarth_write_path::{
+    BatchError, BatchNumber, Log, ProposalStatus, ProposedBatch, QueueId, WriteQueue,
+};
 use fastrand::Rng;
 use parking_lot::Mutex;
 
-use super::{Blocks, Change, Committed, Editor, Result, Stretch};
+use super::{BlockEditor, Blocks, CommittedElements, ElementBuffer, ElementUpdate, Result};
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
 #[derive(Default)]
-struct Unapplied(Mutex<VecDeque<Arc<Proposed>>>);
+struct Unapplied(Mutex<VecDeque<Arc<ProposedBatch>>>);
 
 impl Log for Unapplied {
-    fn propose(&self, proposed: &Arc<Proposed>) -> std::result::Result<Accepted, BatchError> {
+    fn propose(
+        &self,
+        proposed: &Arc<ProposedBatch>,
+    ) -> std::result::Result<ProposalStatus, BatchError> {
         self.0.lock().push_back(Arc::clone(proposed));
-        Ok(Accepted::InFlight)
+        Ok(ProposalStatus::InFlight)
     }
 
     fn complete_after(&self, _: BatchNumber) {}
@@ -35,7 +40,7 @@ struct Subject {
     queue: WriteQueue,
     id: CollectionId,
     model: Model,
-    editor: Editor,
+    editor: BlockEditor,
 }
 
 impl Subject {
@@ -50,23 +55,23 @@ impl Subject {
             elements,
             log,
             queue,
-            id: CollectionId::new(Slot::of(b"key"), 1),
+            id: CollectionId::new(Slot::for_key(b"key"), 1),
             model: Model::new(),
-            editor: Editor::default(),
+            editor: BlockEditor::default(),
         }
     }
 
     fn change(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
         let change = match (&value, self.model.remove(&key)) {
-            (None, _) => Change::Remove,
-            (Some(value), None) => Change::Add(value, Arrival::NONE),
-            (Some(value), Some(_)) => Change::Replace(value),
+            (None, _) => ElementUpdate::Remove,
+            (Some(value), None) => ElementUpdate::Add(value, InsertionOrder::NONE),
+            (Some(value), Some(_)) => ElementUpdate::Replace(value),
         };
-        let committed = Committed::of(&self.elements);
+        let committed = CommittedElements::latest(&self.elements);
         let mut state = self.queue.lock();
         if self.model.len().is_multiple_of(3) {
             committed
-                .read_for(Some(&self.editor), state.changed_records(self.id), |it| {
+                .read_with_editor(Some(&self.editor), state.changed_records(self.id), |it| {
                     it.get(&key, &mut |_| ())
                 })
                 .unwrap();
@@ -83,7 +88,7 @@ impl Subject {
 
     fn commit(&self) {
         self.queue.flush();
-        self.apply().map(|number| self.queue.completed(number));
+        self.apply().map(|number| self.queue.on_batches_completed(number));
     }
 }
 
@@ -100,9 +105,12 @@ fn check(
     assert_eq!(found.as_ref(), model.get(from));
     assert_eq!(blocks.count(keys)?, expected.len() as u64);
     let rank = random.usize(..=expected.len());
-    assert_eq!(blocks.keys_at(keys, &[rank as u64])?.first(), expected.get(rank).map(|it| it.0));
+    assert_eq!(
+        blocks.keys_at_ranks(keys, &[rank as u64])?.first(),
+        expected.get(rank).map(|it| it.0)
+    );
     for end in [RangeEnd::Start, RangeEnd::End] {
-        let mut stretch = Stretch::default();
+        let mut stretch = ElementBuffer::default();
         let wanted = random.usize(1..40);
         assert_eq!(blocks.scan(keys, end, wanted, &mut stretch)?, wanted <= expected.len());
         assert_eq!(stretch.len(), wanted.min(expected.len()));
@@ -116,9 +124,9 @@ fn check(
         }
     }
     if random.u8(..16) == 0 {
-        let lots = blocks.lots(keys)?;
+        let lots = blocks.sampling_tickets(keys)?;
         let mut drawn: Vec<_> =
-            (0..lots.count).filter_map(|lot| blocks.draw(&lots, lot).unwrap()).collect();
+            (0..lots.count).filter_map(|lot| blocks.key_for_ticket(&lots, lot).unwrap()).collect();
         drawn.sort();
         assert!(drawn.iter().eq(expected.iter().map(|it| it.0)));
     }
@@ -134,9 +142,9 @@ fn run(seed: u64) {
     let start = vec![7; [0, 6, 20][seed as usize % 3]];
     let numbers = 20 << (seed % 4);
     let key = |random: &mut Rng| {
-        let part = [Part::Names, Part::Items][random.usize(..2)];
+        let part = [CollectionPart::Names, CollectionPart::Items][random.usize(..2)];
         let number = random.u16(..numbers);
-        id.key(part, &[&start[..], &number.to_be_bytes(), &[0; 6]].concat())
+        id.element_key(part, &[&start[..], &number.to_be_bytes(), &[0; 6]].concat())
     };
     for step in 0..4000 {
         let change = |subject: &mut Subject, random: &mut Rng| {
@@ -147,14 +155,14 @@ fn run(seed: u64) {
         match random.u64(..20 + 10 * (seed % 7)) {
             0 => subject.queue.flush(),
             1 | 2 => applied = subject.apply().or(applied),
-            3 => _ = applied.take().map(|number| subject.queue.completed(number)),
+            3 => _ = applied.take().map(|number| subject.queue.on_batches_completed(number)),
             4 => {
                 let model = subject.model.clone();
                 let start = subject.queue.lock().begin_request();
                 (0..5).for_each(|_| change(&mut subject, &mut random));
                 subject.queue.lock().undo_request(start);
                 subject.model = model;
-                subject.editor.forget();
+                subject.editor.invalidate_cache();
             }
             number if number % 3 > 0 => change(&mut subject, &mut random),
             _ => {
@@ -162,7 +170,9 @@ fn run(seed: u64) {
                 let mut state = subject.queue.lock();
                 keys.sort();
                 let check = |blocks: &Blocks<'_>| check(blocks, &subject.model, &keys, &mut random);
-                Committed::of(&subject.elements).read(state.changed_records(id), check).unwrap();
+                CommittedElements::latest(&subject.elements)
+                    .read(state.changed_records(id), check)
+                    .unwrap();
             }
         }
     }
@@ -176,7 +186,9 @@ fn blocks_behave_as_a_map_does() {
 #[test]
 fn a_list_fills_its_blocks_at_both_ends_and_a_thinned_one_merges_them() {
     let mut subject = Subject::new();
-    let key = |subject: &Subject, number: u64| subject.id.key(Part::Items, &number.to_be_bytes());
+    let key = |subject: &Subject, number: u64| {
+        subject.id.element_key(CollectionPart::Items, &number.to_be_bytes())
+    };
     for number in (0..1000).rev().chain(1000..2000) {
         subject.change(key(&subject, number), Some(vec![0; 20]));
         subject.commit();

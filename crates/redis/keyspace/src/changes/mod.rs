@@ -39,8 +39,8 @@ use aryavarth_topology::CHANGES;
 pub use aryavarth_topology::Position;
 use parking_lot::{Condvar, Mutex};
 
-pub use self::read::{Change, Page, Query, ReadError, Start};
-use self::spans::Writer;
+pub use self::read::{ChangePage, ChangeQuery, ChangeQueryStart, ReadError, RecordedChange};
+use self::spans::ReplicationIdGenerator;
 use crate::databases::Databases;
 
 pub struct ChangeStream {
@@ -53,13 +53,13 @@ pub struct ChangeStream {
     /// Whether the whole dataset is being replaced. Records written during that time are marked,
     /// because a backup must not be restored to a partially loaded state.
     is_loading: Arc<AtomicBool>,
-    writer: Writer,
-    pub news: News,
+    writer: ReplicationIdGenerator,
+    pub news: CommitNotifier,
 }
 
 /// Wakes the thread that serves change stream consumers when a batch commits.
 #[derive(Default)]
-pub struct News {
+pub struct CommitNotifier {
     /// Whether a consumer is waiting for the next commit.
     are_awaited: AtomicBool,
     has_any: Mutex<bool>,
@@ -88,8 +88,8 @@ impl ChangeStream {
             keyspace,
             keep,
             is_loading,
-            writer: Writer::new(random),
-            news: News::default(),
+            writer: ReplicationIdGenerator::new(random),
+            news: CommitNotifier::default(),
         })
     }
 
@@ -116,18 +116,18 @@ impl ChangeStream {
     }
 
     /// Returns whether this server records its writes in the change stream.
-    pub fn is_on(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         !self.keep.is_zero()
     }
 }
 
-impl News {
-    /// Requests that the next commit wake the thread blocked in [`wait`](News::wait).
-    pub fn expect_commit(&self) {
+impl CommitNotifier {
+    /// Requests that the next commit wake the thread blocked in [`wait`](CommitNotifier::wait).
+    pub fn wake_on_next_commit(&self) {
         self.are_awaited.store(true, Ordering::SeqCst);
     }
 
-    fn note_commit(&self) {
+    fn notify_commit(&self) {
         if self.are_awaited.swap(false, Ordering::SeqCst) {
             self.wake();
         }
@@ -146,7 +146,7 @@ impl News {
 }
 
 /// Returns the key arguments of a command recorded in the change stream.
-pub fn keys_of<'a>(command: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
+pub fn command_keys<'a>(command: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
     let (first, count) = match command.get(0) {
         Some(b"SWAPDB") => (0, 0),
         Some(b"XGROUP") => (2, 1),

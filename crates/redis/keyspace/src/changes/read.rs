@@ -2,17 +2,17 @@
 
 use aryavarth_resp::OwnedRequest;
 use aryavarth_topology::{Database, ShardId};
-use aryavarth_write_path::Commands;
+use aryavarth_write_path::EncodedCommands;
 
-use super::record::{self, Record};
-use super::{ChangeStream, Position, keys_of};
+use super::record::{self, ChangeRecord};
+use super::{ChangeStream, Position, command_keys};
 
 /// Soft limit on the record bytes that are read for one page of changes.
 const PAGE_BYTES: usize = 1 << 20;
 
 /// The point in the change stream at which a read starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Start {
+pub enum ChangeQueryStart {
     /// Start at the oldest retained change.
     Oldest,
     /// Start after the newest change.
@@ -20,9 +20,9 @@ pub enum Start {
     After(Position),
 }
 
-pub struct Query {
+pub struct ChangeQuery {
     pub shard: ShardId,
-    pub start: Start,
+    pub start: ChangeQueryStart,
     /// Restricts the result to keys with this prefix. Changes to whole databases are always
     /// included.
     pub prefix: Vec<u8>,
@@ -30,8 +30,8 @@ pub struct Query {
     pub count: usize,
 }
 
-pub struct Page {
-    pub changes: Vec<Change>,
+pub struct ChangePage {
+    pub changes: Vec<RecordedChange>,
     /// The position at which the next page starts. It also advances past changes that the prefix
     /// filtered out.
     pub position: Position,
@@ -39,7 +39,7 @@ pub struct Page {
     pub has_more: bool,
 }
 
-pub struct Change {
+pub struct RecordedChange {
     pub position: Position,
     /// The position of the last change that was committed in the same batch.
     pub batch: Position,
@@ -69,43 +69,46 @@ impl ChangeStream {
     /// # Errors
     /// Returns a [`ReadError`] if changes are missing or unreadable. A gap is reported only after
     /// the changes before it have been returned.
-    pub fn read(&self, query: &Query) -> Result<Option<Page>, ReadError> {
+    pub fn read(&self, query: &ChangeQuery) -> Result<Option<ChangePage>, ReadError> {
         // Read the head before the records, so that a concurrent commit is not mistaken for a gap.
         let head = self.head(query.shard)?.filter(|head| !head.is_in_doubt);
         head.map(|head| self.read_until(query, head.last)).transpose()
     }
 
-    fn read_until(&self, query: &Query, end: Position) -> Result<Page, ReadError> {
-        let mut page = Page { changes: Vec::new(), position: end, has_more: false };
+    fn read_until(&self, query: &ChangeQuery, end: Position) -> Result<ChangePage, ReadError> {
+        let mut page = ChangePage { changes: Vec::new(), position: end, has_more: false };
         let start = match query.start {
-            Start::Newest => return Ok(page),
-            Start::After(position) if position == end => return Ok(page),
-            Start::After(position) => position,
-            Start::Oldest => Position::ZERO,
+            ChangeQueryStart::Newest => return Ok(page),
+            ChangeQueryStart::After(position) if position == end => return Ok(page),
+            ChangeQueryStart::After(position) => position,
+            ChangeQueryStart::Oldest => Position::ZERO,
         };
         let mut position = start;
         let mut bytes = 0;
         for entry in self.keyspace.range(record::keys_after(query.shard, start)) {
             let entry = entry?;
-            let record = Record::decode(&entry.key, &entry.value).ok_or(ReadError::Malformed)?;
+            let record =
+                ChangeRecord::decode(&entry.key, &entry.value).ok_or(ReadError::Malformed)?;
             let follows = position == Position::ZERO || record.follows(position);
             if !follows && bytes == 0 {
                 return Err(ReadError::Lost { after: start, resumes_after: record.previous });
             }
             if !follows || bytes >= PAGE_BYTES || page.changes.len() == query.count {
-                return Ok(Page { position, has_more: true, ..page });
+                return Ok(ChangePage { position, has_more: true, ..page });
             }
             position = add_changes(&record, position, query, &mut page.changes);
             if position < record.last {
-                return Ok(Page { position, has_more: true, ..page });
+                return Ok(ChangePage { position, has_more: true, ..page });
             }
             bytes += entry.value.len();
         }
         match position {
             Position::ZERO => Ok(page),
             // If the records end before the head, the read of the next page will report the gap.
-            _ if bytes > 0 => Ok(Page { position, has_more: position < end, ..page }),
-            _ if position.is_moment() && end < position => Ok(Page { position, ..page }),
+            _ if bytes > 0 => Ok(ChangePage { position, has_more: position < end, ..page }),
+            _ if position.is_timestamp_only() && end < position => {
+                Ok(ChangePage { position, ..page })
+            }
             _ => Err(ReadError::Lost { after: start, resumes_after: end }),
         }
     }
@@ -114,21 +117,21 @@ impl ChangeStream {
 /// Appends the record's changes that follow `after` and match the query. Returns the last position
 /// examined.
 fn add_changes(
-    record: &Record<'_>,
+    record: &ChangeRecord<'_>,
     after: Position,
-    query: &Query,
-    changes: &mut Vec<Change>,
+    query: &ChangeQuery,
+    changes: &mut Vec<RecordedChange>,
 ) -> Position {
     let mut database = Database::FIRST;
     let mut passed = after;
     let mut is_of_load = false;
     let mut position = Position { number: record.first.saturating_sub(1), ..record.last };
     let batch = Position { number: record.batch_end, ..record.last };
-    Commands::each(record.commands, |command, _| {
-        if command.is(0, "SELECT") {
+    EncodedCommands::for_each_command(record.commands, |command, _| {
+        if command.matches_keyword(0, "SELECT") {
             let number = command.get(1).and_then(|it| str::from_utf8(it).ok()?.parse().ok());
             database = Database(number.unwrap_or(0));
-            is_of_load = command.is(2, record::OF_LOAD);
+            is_of_load = command.matches_keyword(2, record::LOADING_MARKER);
             return;
         }
         position.number += 1;
@@ -136,13 +139,13 @@ fn add_changes(
             return;
         }
         passed = position;
-        let mut keys = keys_of(command).peekable();
+        let mut keys = command_keys(command).peekable();
         if keys.peek().is_none() || keys.any(|key| key.starts_with(&query.prefix)) {
-            changes.push(Change {
+            changes.push(RecordedChange {
                 position,
                 batch,
                 database,
-                command: OwnedRequest::copy(command),
+                command: OwnedRequest::from_args(command),
                 is_of_load,
             });
         }

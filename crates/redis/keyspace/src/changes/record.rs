@@ -16,13 +16,13 @@
 //!
 //! A record's commands are encoded in the Redis protocol and begin with `SELECT`. Its offset is the
 //! total size of all earlier records. While the dataset is being replaced, `SELECT` carries the
-//! extra argument [`OF_LOAD`].
+//! extra argument [`LOADING_MARKER`].
 
 use std::ops::{Bound, Range};
 
 use aryavarth::UnixMillis;
 use aryavarth_topology::ShardId;
-use aryavarth_topology::reserved::changes_head;
+use aryavarth_topology::reserved::change_stream_head_key;
 
 use super::Position;
 
@@ -33,11 +33,11 @@ const OVERHEAD: u64 = 36 + 37 + 40;
 /// A sentinel position greater than that of any record. Span keys sort after it.
 pub(super) const END: Position = Position { time: u64::MAX, number: u64::MAX };
 
-pub(super) const OF_LOAD: &str = "LOADING";
+pub(super) const LOADING_MARKER: &str = "LOADING";
 
 /// The current end of a change stream, at which the next record is appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct ChangeStreamHead {
     /// The position of the last change. In a new stream, this is an initial position that belongs
     /// to no change.
     pub last: Position,
@@ -46,7 +46,7 @@ pub(super) struct Head {
     /// record starts a new stream.
     pub is_in_doubt: bool,
     /// The replication ID and offset, or `None` if replicas cannot resume from this stream.
-    pub cursor: Option<Cursor>,
+    pub cursor: Option<ReplicationCursor>,
 }
 
 /// A Redis replication ID, which consists of 40 hexadecimal digits.
@@ -54,7 +54,7 @@ pub type ReplicationId = [u8; 40];
 
 /// The end of a change stream, expressed as the replication ID and offset that Redis replicas use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cursor {
+pub struct ReplicationCursor {
     pub id: ReplicationId,
     pub offset: u64,
     /// The time after which spans are no longer recorded for new batches. Each message to replicas
@@ -64,7 +64,7 @@ pub struct Cursor {
 
 /// The section of the replication stream that one batch produces: the replica-only commands in
 /// `own`, followed by the commands of the batch's change records.
-pub struct Span<'s> {
+pub struct ReplicationSpan<'s> {
     pub id: ReplicationId,
     pub offsets: Range<u64>,
     /// The position of the stream's head before the batch. `last` is its position afterwards.
@@ -80,7 +80,7 @@ pub struct Span<'s> {
 }
 
 /// A stored record that holds consecutive changes from one batch.
-pub(super) struct Record<'r> {
+pub(super) struct ChangeRecord<'r> {
     /// The position of the stream's head before this record was appended.
     pub previous: Position,
     /// The number of the record's first change. All changes in the record share the timestamp of
@@ -93,20 +93,20 @@ pub(super) struct Record<'r> {
     pub commands: &'r [u8],
 }
 
-impl Head {
+impl ChangeStreamHead {
     pub fn encode(self) -> Vec<u8> {
         let is_in_doubt = [u8::from(self.is_in_doubt)];
         let mut value =
             [&self.last.encode()[..], &self.offset.to_be_bytes(), &is_in_doubt].concat();
-        if let Some(Cursor { id, offset, deadline }) = self.cursor {
+        if let Some(ReplicationCursor { id, offset, deadline }) = self.cursor {
             value.extend([&id[..], &offset.to_be_bytes(), &deadline.0.to_be_bytes()].concat());
         }
         value
     }
 
-    pub fn decode(value: &[u8]) -> Option<Head> {
+    pub fn decode(value: &[u8]) -> Option<ChangeStreamHead> {
         if value.is_empty() {
-            return Some(Head {
+            return Some(ChangeStreamHead {
                 last: Position { time: 0, number: 1 },
                 offset: 0,
                 is_in_doubt: false,
@@ -117,21 +117,21 @@ impl Head {
         let (offset, rest) = rest.split_first_chunk()?;
         let last = Position::decode(*last);
         let offset = u64::from_be_bytes(*offset);
-        let cursor = rest.get(1..).and_then(Cursor::decode);
-        Some(Head { last, offset, is_in_doubt: rest.first() != Some(&0), cursor })
+        let cursor = rest.get(1..).and_then(ReplicationCursor::decode);
+        Some(ChangeStreamHead { last, offset, is_in_doubt: rest.first() != Some(&0), cursor })
     }
 }
 
-impl Cursor {
-    fn decode(bytes: &[u8]) -> Option<Cursor> {
+impl ReplicationCursor {
+    fn decode(bytes: &[u8]) -> Option<ReplicationCursor> {
         let (id, rest) = bytes.split_first_chunk()?;
         let (offset, deadline) = rest.split_first_chunk()?;
         let deadline = UnixMillis(u64::from_be_bytes(deadline.try_into().ok()?));
-        Some(Cursor { id: *id, offset: u64::from_be_bytes(*offset), deadline })
+        Some(ReplicationCursor { id: *id, offset: u64::from_be_bytes(*offset), deadline })
     }
 }
 
-impl<'s> Span<'s> {
+impl<'s> ReplicationSpan<'s> {
     pub(super) fn encode(&self) -> Vec<u8> {
         let flags = u8::from(self.is_transaction)
             + 2 * u8::from(self.has_changes)
@@ -142,13 +142,13 @@ impl<'s> Span<'s> {
             .concat()
     }
 
-    pub(super) fn decode(key: &[u8], value: &'s [u8]) -> Option<Span<'s>> {
+    pub(super) fn decode(key: &[u8], value: &'s [u8]) -> Option<ReplicationSpan<'s>> {
         let (id, rest) = value.split_first_chunk()?;
         let (start, rest) = rest.split_first_chunk()?;
         let (previous, rest) = rest.split_first_chunk()?;
         let (last, rest) = rest.split_first_chunk()?;
         let (flags, own) = rest.split_first()?;
-        Some(Span {
+        Some(ReplicationSpan {
             id: *id,
             offsets: u64::from_be_bytes(*start)..u64::from_be_bytes(*key.last_chunk()?),
             previous: Position::decode(*previous),
@@ -161,13 +161,13 @@ impl<'s> Span<'s> {
     }
 }
 
-impl<'r> Record<'r> {
+impl<'r> ChangeRecord<'r> {
     pub fn encode(&self) -> Vec<u8> {
         let [first, end, offset] = [self.first, self.batch_end, self.offset].map(u64::to_be_bytes);
         [&self.previous.encode()[..], &first, &end, &offset, self.commands].concat()
     }
 
-    pub fn decode(key: &[u8], value: &'r [u8]) -> Option<Record<'r>> {
+    pub fn decode(key: &[u8], value: &'r [u8]) -> Option<ChangeRecord<'r>> {
         let (previous, rest) = value.split_first_chunk()?;
         let (first, rest) = rest.split_first_chunk()?;
         let (end, rest) = rest.split_first_chunk()?;
@@ -177,7 +177,7 @@ impl<'r> Record<'r> {
         let last = *key.last_chunk()?;
         let previous = Position::decode(previous);
         let last = Position::decode(last);
-        Some(Record { previous, first, last, batch_end, offset, commands })
+        Some(ChangeRecord { previous, first, last, batch_end, offset, commands })
     }
 
     pub fn end_offset(&self) -> u64 {
@@ -187,7 +187,7 @@ impl<'r> Record<'r> {
     /// Returns whether this record continues from `position` without a gap. The record must contain
     /// changes after `position`.
     pub fn follows(&self, position: Position) -> bool {
-        match position.is_moment() {
+        match position.is_timestamp_only() {
             true => self.previous < position,
             false if position.time == self.last.time && position.number >= self.first => true,
             false => self.previous == position,
@@ -196,7 +196,7 @@ impl<'r> Record<'r> {
 }
 
 pub(super) fn key(shard: ShardId, last: Position) -> Vec<u8> {
-    [&changes_head(shard)[..], &last.encode()].concat()
+    [&change_stream_head_key(shard)[..], &last.encode()].concat()
 }
 
 /// Returns the key range of the records that contain changes after `position`.
@@ -215,10 +215,11 @@ mod tests {
     #[test]
     fn a_head_without_a_cursor_ends_after_its_flag() {
         let last = Position { time: 1, number: 2 };
-        let mut head = Head { last, offset: 8, is_in_doubt: false, cursor: None };
+        let mut head = ChangeStreamHead { last, offset: 8, is_in_doubt: false, cursor: None };
         let bytes = [&[1, 2, 8].map(u64::to_be_bytes).concat()[..], &[0]].concat();
-        assert_eq!((Head::decode(&bytes), head.encode()), (Some(head), bytes));
-        head.cursor = Some(Cursor { id: [b'a'; 40], offset: 3, deadline: UnixMillis(4) });
-        assert_eq!(Head::decode(&head.encode()), Some(head));
+        assert_eq!((ChangeStreamHead::decode(&bytes), head.encode()), (Some(head), bytes));
+        head.cursor =
+            Some(ReplicationCursor { id: [b'a'; 40], offset: 3, deadline: UnixMillis(4) });
+        assert_eq!(ChangeStreamHead::decode(&head.encode()), Some(head));
     }
 }

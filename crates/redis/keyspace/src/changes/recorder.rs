@@ -6,31 +6,31 @@ use std::sync::atomic::Ordering;
 use aryavarth::limits::MAX_SEGMENT_SIZE;
 use aryavarth::{Effect, Operation, UnixMillis, ValueTag, WriteBatch};
 use aryavarth_resp::cmd;
-use aryavarth_topology::reserved::changes_head;
+use aryavarth_topology::reserved::change_stream_head_key;
 use aryavarth_topology::{CHANGES, Database, ShardId, log_group};
-use aryavarth_write_path::{Commands, Note, Recorder};
+use aryavarth_write_path::{BatchNote, ChangeRecorder, EncodedCommands};
 
-use super::record::{self, Head, Record};
-use super::{ChangeStream, Position, keys_of};
+use super::record::{self, ChangeRecord, ChangeStreamHead};
+use super::{ChangeStream, Position, command_keys};
 use crate::changes::translate;
 
 /// Size in bytes at which a change record is closed and a new one is started.
 const RECORD_LENGTH: usize = 64 << 10;
 /// Total size in bytes to which change descriptions may grow a batch.
-const ROOM: u64 = 64 << 20;
+const MAX_DESCRIBED_BATCH_BYTES: u64 = 64 << 20;
 /// Bytes that are always available for change descriptions, because commands leave this much of the
 /// store's batch size limit unused.
-const LEAST_ROOM: u64 = 512 << 10;
+const RESERVED_DESCRIPTION_BYTES: u64 = 512 << 10;
 /// Maximum overhead of a batch operation in addition to its key and value, in bytes.
-const OPERATION: u64 = 48;
+const OPERATION_OVERHEAD: u64 = 48;
 /// Length thresholds in bytes for shortening change descriptions. They are applied in order until
 /// the descriptions fit into the batch.
 const SHORTENED_ABOVE: [usize; 3] = [1 << 20, 1 << 10, 0];
 
-type Change<'n> = (Database, Cow<'n, Commands>);
+type Change<'n> = (Database, Cow<'n, EncodedCommands>);
 
 /// The writes of one batch, described as Redis commands.
-pub(super) struct Changes<'n> {
+pub(super) struct BatchChanges<'n> {
     pub of_keys: Vec<Change<'n>>,
     /// Encoded commands that change function libraries. They are sent only to replicas.
     pub of_functions: Vec<u8>,
@@ -40,29 +40,29 @@ pub(super) struct Changes<'n> {
     is_of_load: bool,
 }
 
-impl Changes<'_> {
+impl BatchChanges<'_> {
     pub fn is_empty(&self) -> bool {
         self.of_keys.is_empty() && self.of_functions.is_empty()
     }
 }
 
-impl Recorder for ChangeStream {
+impl ChangeRecorder for ChangeStream {
     fn record(
         &self,
         shard: ShardId,
         in_flight: Option<Effect<'_>>,
         batch: &mut WriteBatch,
-        notes: &[Note],
+        notes: &[BatchNote],
     ) {
-        if !self.is_on() && self.keyspace.is_empty() {
+        if !self.is_enabled() && self.keyspace.is_empty() {
             return;
         }
         let head = || match restored_head(batch, shard).or(in_flight) {
-            Some(Effect::Set { value, .. }) => Head::decode(value),
+            Some(Effect::Set { value, .. }) => ChangeStreamHead::decode(value),
             Some(Effect::Remove) => None,
             None => self.head(shard).ok().flatten(),
         };
-        let changes = match self.is_on() {
+        let changes = match self.is_enabled() {
             true => self.changes(batch, notes),
             false if head().is_none() => return,
             false => None,
@@ -75,24 +75,28 @@ impl Recorder for ChangeStream {
                 let before = self.head_or_start(shard, head());
                 let mut head = self.add_records(shard, before, &changes, &mut added);
                 head.cursor = self.add_span(before, head.last, &changes, notes, &mut added);
-                added.set(changes_head(shard), head.encode());
+                added.set(change_stream_head_key(shard), head.encode());
             }
             None => {
                 log_group!(WARN, shard, "change stream interrupted: a write is not recorded");
-                added.remove(changes_head(shard));
+                added.remove(change_stream_head_key(shard));
             }
         }
         append(batch, &added);
     }
 
     fn committed(&self) {
-        self.news.note_commit();
+        self.news.notify_commit();
     }
 }
 
 impl ChangeStream {
-    pub(super) fn head(&self, shard: ShardId) -> aryavarth::Result<Option<Head>> {
-        Ok(self.keyspace.get(changes_head(shard))?.as_deref().and_then(Head::decode))
+    pub(super) fn head(&self, shard: ShardId) -> aryavarth::Result<Option<ChangeStreamHead>> {
+        Ok(self
+            .keyspace
+            .get(change_stream_head_key(shard))?
+            .as_deref()
+            .and_then(ChangeStreamHead::decode))
     }
 
     /// Returns two batches that bracket a change made outside of any batch. Commit the first before
@@ -101,28 +105,31 @@ impl ChangeStream {
     ///
     /// # Errors
     /// Fails if the stream's head cannot be read.
-    pub fn brackets(&self, shard: ShardId) -> aryavarth::Result<[WriteBatch; 2]> {
+    pub fn bracketing_batches(&self, shard: ShardId) -> aryavarth::Result<[WriteBatch; 2]> {
         let head = self.head_or_start(shard, self.head(shard)?);
-        Ok([Head { is_in_doubt: true, ..head }, head].map(|head| {
+        Ok([ChangeStreamHead { is_in_doubt: true, ..head }, head].map(|head| {
             let mut batch = WriteBatch::new();
-            batch.in_keyspace(CHANGES.number).set(changes_head(shard), head.encode());
-            batch.set_claim(aryavarth::Claim::Update);
+            batch.in_keyspace(CHANGES.number).set(change_stream_head_key(shard), head.encode());
+            batch.set_claim(aryavarth::SpaceClaim::Update);
             batch
         }))
     }
 
     /// Describes the writes of a batch as commands. Returns `None` if a write cannot be described
     /// or the descriptions do not fit into the batch.
-    fn changes<'n>(&self, batch: &WriteBatch, notes: &'n [Note]) -> Option<Changes<'n>> {
+    fn changes<'n>(&self, batch: &WriteBatch, notes: &'n [BatchNote]) -> Option<BatchChanges<'n>> {
         let mut changes = Vec::new();
         let mut of_functions = Vec::new();
-        for (keyspace, commands) in translate::changes(&self.store, batch, notes)? {
+        for (keyspace, commands) in translate::batch_to_commands(&self.store, batch, notes)? {
             match keyspace {
-                Some(keyspace) => changes.push((self.databases.of_keyspace(keyspace)?, commands)),
+                Some(keyspace) => {
+                    changes.push((self.databases.database_of_keyspace(keyspace)?, commands))
+                }
                 None => of_functions.extend_from_slice(&commands.packed),
             }
         }
-        let room = ROOM.saturating_sub(length(batch)).max(LEAST_ROOM);
+        let room =
+            MAX_DESCRIBED_BATCH_BYTES.saturating_sub(length(batch)).max(RESERVED_DESCRIPTION_BYTES);
         let fits = |changes: &[Change<'_>]| {
             changes.iter().map(|(_, it)| it.packed.len() as u64).sum::<u64>() <= room
         };
@@ -137,7 +144,7 @@ impl ChangeStream {
                 *commands = Cow::Owned(shortened(commands));
             }
         }
-        fits(&changes).then_some(Changes {
+        fits(&changes).then_some(BatchChanges {
             of_keys: changes,
             of_functions,
             are_inexact,
@@ -149,14 +156,14 @@ impl ChangeStream {
     fn add_records(
         &self,
         shard: ShardId,
-        mut head: Head,
-        changes: &Changes<'_>,
+        mut head: ChangeStreamHead,
+        changes: &BatchChanges<'_>,
         batch: &mut WriteBatch,
-    ) -> Head {
-        let Changes { of_keys: changes, is_of_load, .. } = changes;
-        let now = self.store.clock().running();
-        let expires_at = Some(self.kept_until(now));
-        let time = self.store.clock().time_of_day(now).0;
+    ) -> ChangeStreamHead {
+        let BatchChanges { of_keys: changes, is_of_load, .. } = changes;
+        let now = self.store.clock().free_running_time();
+        let expires_at = Some(self.retention_deadline(now));
+        let time = self.store.clock().to_wall_time(now).0;
         let mut last = Position { time, number: 0 }.max(head.last);
         let batch_end = last.number + changes.iter().map(|(_, it)| it.count as u64).sum::<u64>();
         let mut commands = Vec::new();
@@ -164,8 +171,8 @@ impl ChangeStream {
         let mut first = last.number + 1;
         for (database, change) in changes {
             if selected.replace(*database) != Some(*database) {
-                let select = cmd("SELECT").number(database.0.into());
-                if *is_of_load { select.arg(record::OF_LOAD) } else { select }
+                let select = cmd("SELECT").number_arg(database.0.into());
+                if *is_of_load { select.arg(record::LOADING_MARKER) } else { select }
                     .pack_into(&mut commands);
             }
             commands.extend_from_slice(&change.packed);
@@ -175,35 +182,36 @@ impl ChangeStream {
             }
             let previous = head.last;
             let offset = head.offset;
-            let record = Record { previous, first, last, batch_end, offset, commands: &commands };
+            let record =
+                ChangeRecord { previous, first, last, batch_end, offset, commands: &commands };
             let value = &record.encode();
             let tag = ValueTag::PLAIN;
             batch.push(&record::key(shard, last), Effect::Set { value, tag, expires_at });
-            head = Head { last, offset: record.end_offset(), ..head };
+            head = ChangeStreamHead { last, offset: record.end_offset(), ..head };
             (selected, first) = (None, last.number + 1);
             commands.clear();
         }
         head
     }
 
-    pub(super) fn kept_until(&self, now: UnixMillis) -> UnixMillis {
+    pub(super) fn retention_deadline(&self, now: UnixMillis) -> UnixMillis {
         UnixMillis(now.0.saturating_add(self.keep.as_millis() as u64))
     }
 
     /// Returns `head` if the stream can continue from it, or otherwise the head of a new stream
     /// that starts after all existing records.
-    fn head_or_start(&self, shard: ShardId, head: Option<Head>) -> Head {
+    fn head_or_start(&self, shard: ShardId, head: Option<ChangeStreamHead>) -> ChangeStreamHead {
         head.filter(|head| !head.is_in_doubt).unwrap_or_else(|| {
             let entry = self.keyspace.last_in(record::keys_after(shard, Position::ZERO));
             let record = entry.as_ref().ok().and_then(Option::as_ref);
-            let record = record.and_then(|it| Record::decode(&it.key, &it.value));
+            let record = record.and_then(|it| ChangeRecord::decode(&it.key, &it.value));
             let (time, offset) = record.map_or((0, 0), |it| (it.last.time, it.end_offset()));
             let time = head.map_or(time, |head| head.last.time.max(time));
-            let now = self.store.clock().time_of_day(self.store.clock().running());
+            let now = self.store.clock().to_wall_time(self.store.clock().free_running_time());
             // The sequence number distinguishes this stream from an earlier one that started at the
             // same timestamp.
             let number = self.store.last_change().0 + 1;
-            Head {
+            ChangeStreamHead {
                 last: Position { time: now.0.max(time + 1), number },
                 offset,
                 is_in_doubt: false,
@@ -214,13 +222,13 @@ impl ChangeStream {
 }
 
 /// Returns whether a batch begins with the placeholder written by
-/// [`State::stage_head`](aryavarth_write_path::State::stage_head).
+/// [`State::stage_change_stream_head`](aryavarth_write_path::State::stage_change_stream_head).
 fn asks_for_head(batch: &WriteBatch, shard: ShardId) -> bool {
     leading_head(batch, shard) == Some(Effect::Remove)
 }
 
 /// Returns the write that restores the stream's head, if `batch` is the second of the
-/// [bracketing batches](ChangeStream::brackets).
+/// [bracketing batches](ChangeStream::bracketing_batches).
 fn restored_head(batch: &WriteBatch, shard: ShardId) -> Option<Effect<'_>> {
     leading_head(batch, shard).filter(|effect| *effect != Effect::Remove)
 }
@@ -230,27 +238,27 @@ fn restored_head(batch: &WriteBatch, shard: ShardId) -> Option<Effect<'_>> {
 fn leading_head(batch: &WriteBatch, shard: ShardId) -> Option<Effect<'_>> {
     let first = batch.operations().next();
     first
-        .filter(|it| it.keyspace == CHANGES.number && it.key == changes_head(shard))
+        .filter(|it| it.keyspace == CHANGES.number && it.key == change_stream_head_key(shard))
         .map(|it| it.effect)
 }
 
 /// Replaces the commands with a `CHANGED key` notice for each key that they affect.
-fn shortened(commands: &Commands) -> Commands {
+fn shortened(commands: &EncodedCommands) -> EncodedCommands {
     let mut keys: Vec<Vec<u8>> = Vec::new();
-    Commands::each(&commands.packed, |command, _| {
-        keys.extend(keys_of(command).map(<[u8]>::to_vec));
+    EncodedCommands::for_each_command(&commands.packed, |command, _| {
+        keys.extend(command_keys(command).map(<[u8]>::to_vec));
         keys.dedup();
     });
     if keys.is_empty() {
         return commands.clone();
     }
-    let mut notices = Commands::default();
+    let mut notices = EncodedCommands::default();
     keys.iter().for_each(|key| notices.add(&cmd("CHANGED").arg(key)));
     notices
 }
 
 fn length(batch: &WriteBatch) -> u64 {
-    batch.bytes() + batch.len() as u64 * OPERATION
+    batch.bytes() + batch.len() as u64 * OPERATION_OVERHEAD
 }
 
 /// Appends the operations of `added` to `batch`. The store accepts a very long value only as the

@@ -24,33 +24,33 @@ use std::ops::{Bound, Range};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use aryavarth::{Effect, ValueTag, WriteBatch};
-use aryavarth_topology::reserved::changes_head;
+use aryavarth_topology::reserved::change_stream_head_key;
 use aryavarth_topology::{CHANGES, ShardId};
-use aryavarth_write_path::{Note, Signal};
+use aryavarth_write_path::{BatchNote, ReplicaSignal};
 
 use super::backlog::Backlog;
-use super::record::{self, Head, Record, ReplicationId, span_key};
-pub use super::record::{Cursor, Span};
-use super::recorder::Changes;
+use super::record::{self, ChangeRecord, ChangeStreamHead, ReplicationId, span_key};
+pub use super::record::{ReplicationCursor, ReplicationSpan};
+use super::recorder::BatchChanges;
 use super::translate::{EXEC, MULTI};
 use super::{ChangeStream, Position, records};
 
 /// The shard whose changes are replicated. Only single-shard servers can have Redis replicas.
 const SHARD: ShardId = ShardId(1);
 /// Maximum size of the replica-only commands stored directly in a span, in bytes.
-const MAX_OWN: usize = 16 << 20;
+const MAX_INLINE_BYTES: usize = 16 << 20;
 /// Number of leading digits shared by all replication IDs that one process generates.
 const SHARED_DIGITS: usize = 24;
 
 /// Creates the replication ids of this process.
-pub(super) struct Writer {
+pub(super) struct ReplicationIdGenerator {
     prefix: String,
     count: AtomicU64,
 }
 
-impl Writer {
-    pub fn new(random: &str) -> Writer {
-        Writer {
+impl ReplicationIdGenerator {
+    pub fn new(random: &str) -> ReplicationIdGenerator {
+        ReplicationIdGenerator {
             prefix: format!("{random:0<SHARED_DIGITS$.SHARED_DIGITS$}"),
             count: AtomicU64::new(0),
         }
@@ -67,7 +67,7 @@ impl Writer {
 }
 
 /// Information about the commands that [`ChangeStream::replay`] wrote.
-pub struct Replayed {
+pub struct ReplaySummary {
     pub has_field_deadlines: bool,
 }
 
@@ -76,38 +76,38 @@ impl ChangeStream {
     /// `last`. Returns the new replication cursor.
     pub(super) fn add_span(
         &self,
-        before: Head,
+        before: ChangeStreamHead,
         last: Position,
-        changes: &Changes<'_>,
-        notes: &[Note],
+        changes: &BatchChanges<'_>,
+        notes: &[BatchNote],
         added: &mut WriteBatch,
-    ) -> Option<Cursor> {
+    ) -> Option<ReplicationCursor> {
         let (signal, own) = match notes.last() {
-            Some(Note::Signal { kind, commands }) => (Some(*kind), commands),
+            Some(BatchNote::Signal { kind, commands }) => (Some(*kind), commands),
             _ if before.cursor.is_none() || changes.is_empty() => return before.cursor,
             _ => (None, &changes.of_functions),
         };
-        if changes.are_inexact || own.len() > MAX_OWN {
+        if changes.are_inexact || own.len() > MAX_INLINE_BYTES {
             return None;
         }
-        let now = self.store.clock().running();
-        let kept_until = self.kept_until(now);
+        let now = self.store.clock().free_running_time();
+        let kept_until = self.retention_deadline(now);
         let (id, start, deadline) = match (before.cursor.filter(|it| now < it.deadline), signal) {
             (Some(it), None) => (self.writer.own_or_next(it.id), it.offset, it.deadline),
             (Some(it), Some(_)) => (self.writer.own_or_next(it.id), it.offset, kept_until),
-            (None, Some(Signal::Start { offset })) => {
+            (None, Some(ReplicaSignal::Start { offset })) => {
                 (self.writer.next_id(), self.end_of_spans().ok()?.max(offset) + 1, kept_until)
             }
             (None, _) => return None,
         };
         let commands = || changes.of_keys.iter().map(|(_, commands)| &**commands);
-        let mut span = Span {
+        let mut span = ReplicationSpan {
             id,
             offsets: start..start,
             previous: before.last,
             last,
             is_transaction: commands().map(|it| it.count).sum::<usize>() > 1,
-            has_changes: signal != Some(Signal::Message),
+            has_changes: signal != Some(ReplicaSignal::Message),
             has_field_deadlines: commands().any(records::has_field_deadlines),
             own,
         };
@@ -119,7 +119,7 @@ impl ChangeStream {
             &span_key(SHARD, offset),
             Effect::Set { value, tag, expires_at: Some(kept_until) },
         );
-        Some(Cursor { id, offset, deadline })
+        Some(ReplicationCursor { id, offset, deadline })
     }
 
     fn end_of_spans(&self) -> aryavarth::Result<u64> {
@@ -132,7 +132,7 @@ impl ChangeStream {
     ///
     /// # Errors
     /// Fails if the stream's head cannot be read.
-    pub fn cursor(&self) -> aryavarth::Result<Option<Cursor>> {
+    pub fn cursor(&self) -> aryavarth::Result<Option<ReplicationCursor>> {
         Ok(self.head(SHARD)?.filter(|head| !head.is_in_doubt).and_then(|head| head.cursor))
     }
 
@@ -148,7 +148,7 @@ impl ChangeStream {
         id: &[u8],
         offsets: Range<u64>,
         to: &mut impl Write,
-    ) -> io::Result<Replayed> {
+    ) -> io::Result<ReplaySummary> {
         if offsets.start > offsets.end {
             return Err(other_history());
         }
@@ -157,7 +157,7 @@ impl ChangeStream {
         let mut has_field_deadlines = false;
         for entry in self.keyspace.range(spans_ending_in(offsets.start, offsets.end)) {
             let entry = entry.map_err(io::Error::other)?;
-            let span = Span::decode(&entry.key, &entry.value).ok_or_else(missing)?;
+            let span = ReplicationSpan::decode(&entry.key, &entry.value).ok_or_else(missing)?;
             let follows = match reached.replace((span.offsets.end, span.last)) {
                 Some(before) => before == (span.offsets.start, span.previous),
                 None => span.offsets.start <= offsets.start,
@@ -175,11 +175,16 @@ impl ChangeStream {
         if reached.is_none_or(|(end, _)| end != offsets.end) {
             return Err(missing());
         }
-        is_known.then_some(Replayed { has_field_deadlines }).ok_or_else(other_history)
+        is_known.then_some(ReplaySummary { has_field_deadlines }).ok_or_else(other_history)
     }
 
     /// Writes the bytes of a span that follow the offset `from`.
-    fn replay_span(&self, span: &Span<'_>, from: u64, to: &mut impl Write) -> io::Result<()> {
+    fn replay_span(
+        &self,
+        span: &ReplicationSpan<'_>,
+        from: u64,
+        to: &mut impl Write,
+    ) -> io::Result<()> {
         let mut offset = span.offsets.start;
         let mut position = span.previous;
         let mut write = |part: &[u8]| {
@@ -193,7 +198,7 @@ impl ChangeStream {
         while position != span.last {
             let entry = self.keyspace.first_in(record::keys_after(SHARD, position));
             let entry = entry.map_err(io::Error::other)?.ok_or_else(missing)?;
-            let record = Record::decode(&entry.key, &entry.value);
+            let record = ChangeRecord::decode(&entry.key, &entry.value);
             let record = record.filter(|it| it.previous == position).ok_or_else(missing)?;
             write(record.commands)?;
             position = record.last;
@@ -203,12 +208,12 @@ impl ChangeStream {
     }
 }
 
-impl<'s> Span<'s> {
+impl<'s> ReplicationSpan<'s> {
     /// Returns the replication span stored in `batch`, if there is one.
-    pub fn of(batch: &'s WriteBatch) -> Option<Span<'s>> {
+    pub fn from_batch(batch: &'s WriteBatch) -> Option<ReplicationSpan<'s>> {
         let prefix = record::key(SHARD, record::END);
         let (key, value) = written(batch).find(|(key, _)| key.starts_with(&prefix))?;
-        Span::decode(key, value)
+        ReplicationSpan::decode(key, value)
     }
 
     /// Appends the span's commands to `backlog`. `batch` must be the batch that the span came from.
@@ -217,11 +222,11 @@ impl<'s> Span<'s> {
     }
 
     fn parts<'p>(&'p self, batch: &'p WriteBatch) -> impl Iterator<Item = &'p [u8]> {
-        let head = changes_head(SHARD);
+        let head = change_stream_head_key(SHARD);
         let end = record::key(SHARD, record::END);
         let records = written(batch).filter(move |(key, _)| head[..] < **key && **key < end[..]);
         let commands =
-            records.filter_map(|(key, value)| Some(Record::decode(key, value)?.commands));
+            records.filter_map(|(key, value)| Some(ChangeRecord::decode(key, value)?.commands));
         let [open, close] = self.enclosure();
         [self.own, open].into_iter().chain(commands).chain([close])
     }

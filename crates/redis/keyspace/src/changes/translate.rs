@@ -17,7 +17,7 @@ use aryavarth_resp::cmd;
 use aryavarth_topology::reserved::{FUNCTIONS, is_reserved};
 use aryavarth_topology::{ELEMENTS, is_staged};
 use aryavarth_types::catalog;
-use aryavarth_write_path::{Commands, Note};
+use aryavarth_write_path::{BatchNote, EncodedCommands};
 
 use super::backlog::Backlog;
 use super::records;
@@ -27,13 +27,13 @@ pub(super) const MULTI: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 pub(super) const EXEC: &[u8] = b"*1\r\n$4\r\nEXEC\r\n";
 
 /// A group of commands, with the keyspace they apply to, or `None` if they take no keys.
-type Change<'n> = (Option<KeyspaceNumber>, Cow<'n, Commands>);
+type Change<'n> = (Option<KeyspaceNumber>, Cow<'n, EncodedCommands>);
 
 /// Translates a batch into commands, in order. Returns `None` if any change cannot be described.
-pub fn changes<'n>(
+pub fn batch_to_commands<'n>(
     store: &KvStore,
     batch: &WriteBatch,
-    notes: &'n [Note],
+    notes: &'n [BatchNote],
 ) -> Option<Vec<Change<'n>>> {
     let mut changes = Vec::new();
     let mut next = 0;
@@ -43,20 +43,20 @@ pub fn changes<'n>(
     };
     for note in notes {
         match note {
-            Note::Described { keyspace, commands, operations } => {
+            BatchNote::Described { keyspace, commands, operations } => {
                 add_records(&mut changes, next..*operations)?;
                 next = next.max(*operations);
                 changes.push((Some(*keyspace), Cow::Borrowed(commands)));
             }
-            Note::Covered { operation } => {
+            BatchNote::Covered { operation } => {
                 add_records(&mut changes, next..*operation)?;
                 next = operation + 1;
             }
-            Note::Changed { keyspace, .. } if is_staged(*keyspace) => {}
-            Note::Changed { .. } => uncovered_collections += 1,
-            Note::CoveredElements => uncovered_collections -= 1,
-            Note::Undescribed => return None,
-            Note::Event { .. } | Note::Author { .. } | Note::Signal { .. } => {}
+            BatchNote::Changed { keyspace, .. } if is_staged(*keyspace) => {}
+            BatchNote::Changed { .. } => uncovered_collections += 1,
+            BatchNote::CoveredElements => uncovered_collections -= 1,
+            BatchNote::Undescribed => return None,
+            BatchNote::Event { .. } | BatchNote::Author { .. } | BatchNote::Signal { .. } => {}
         }
     }
     add_records(&mut changes, next..batch.len())?;
@@ -70,7 +70,7 @@ fn add_record(
     Operation { keyspace, key, effect }: Operation<'_>,
 ) -> Option<()> {
     // Skip records that are not visible on their own. Elements become visible through a root or
-    // `Note::Changed`, and are garbage otherwise. Staged keys become visible when they are moved
+    // `BatchNote::Changed`, and are garbage otherwise. Staged keys become visible when they are moved
     // into their database.
     if keyspace == ELEMENTS.number || is_staged(keyspace) {
         return Some(());
@@ -80,9 +80,12 @@ fn add_record(
             Effect::Set { value, .. } => catalog::decode(value).ok()?,
             Effect::Remove => Vec::new(),
         };
-        changes.push((None, Cow::Owned(Commands::of(&records::functions(&entries)))));
+        changes.push((
+            None,
+            Cow::Owned(EncodedCommands::from_command(&records::restore_catalog_command(&entries))),
+        ));
     } else if !is_reserved(key) {
-        let commands = records::whole(store, key, effect)?;
+        let commands = records::overwrite_commands(store, key, effect)?;
         changes.push((Some(keyspace), Cow::Owned(commands)));
     }
     Some(())
@@ -90,7 +93,7 @@ fn add_record(
 
 /// Appends `changes` to the backlog as one unit. `selected` tracks the keyspace of the last
 /// `SELECT`. Returns `None` if a keyspace belongs to no database.
-pub fn append(
+pub fn append_to_backlog(
     changes: &[Change<'_>],
     databases: &Databases,
     selected: &mut Option<KeyspaceNumber>,
@@ -105,8 +108,8 @@ pub fn append(
     let are_several = of_keys().map(|(_, commands)| commands.count).sum::<usize>() > 1;
     for (number, (keyspace, commands)) in of_keys().enumerate() {
         if let Some(keyspace) = keyspace.filter(|keyspace| Some(*keyspace) != *selected) {
-            let database = databases.of_keyspace(keyspace)?;
-            backlog.append(&cmd("SELECT").number(database.0.into()).packed());
+            let database = databases.database_of_keyspace(keyspace)?;
+            backlog.append(&cmd("SELECT").number_arg(database.0.into()).packed());
             *selected = Some(keyspace);
         }
         if are_several && number == 0 {

@@ -7,35 +7,41 @@ use std::time::Duration;
 use aryavarth_settings::{Bytes, EvictionPolicy};
 
 use super::Data;
-use crate::caller::Sender;
+use crate::caller::RequestOrigin;
 use crate::error::{CommandError, FILES_FILL_MEMORY, INDEX_FULL, OUT_OF_MEMORY};
-use crate::eviction::limit::Storing;
-use crate::eviction::room::{ENTRIES_OF_ELEMENT, INDEX_ENTRY, Room};
+use crate::eviction::limit::WriteAdmission;
+use crate::eviction::machine_limits::{
+    BYTES_PER_INDEX_ENTRY, INDEX_ENTRIES_PER_ELEMENT, MachineLimits,
+};
 use crate::handles::copies::COPIES;
 
 impl Data {
     pub fn set_limit(&self, limit: Bytes, policy: EvictionPolicy) {
-        self.eviction.follow(limit, policy, &self.store);
+        self.eviction.apply_settings(limit, policy, &self.store);
         self.limit.apply(self, limit, policy);
     }
 
     /// Updates the limits derived from the machine's available memory and disk space.
-    pub fn set_room(&self, room: Room) {
-        self.limit.set_room(self, room);
+    pub fn set_machine_limits(&self, room: MachineLimits) {
+        self.limit.set_machine_limits(self, room);
     }
 
     /// Returns the number of index entries, counting each record of a large collection as several.
     pub fn indexed_records(&self) -> u64 {
-        self.store.indexed_records() + (ENTRIES_OF_ELEMENT - 1) * self.databases.elements().len()
+        self.store.indexed_records()
+            + (INDEX_ENTRIES_PER_ELEMENT - 1) * self.databases.elements_keyspace().len()
     }
 
     /// Returns the estimated memory usage of the index and its limit, both in bytes.
     pub fn index_memory(&self) -> (u64, u64) {
-        (self.indexed_records() * INDEX_ENTRY, self.limit.index_room().saturating_mul(INDEX_ENTRY))
+        (
+            self.indexed_records() * BYTES_PER_INDEX_ENTRY,
+            self.limit.index_entry_limit().saturating_mul(BYTES_PER_INDEX_ENTRY),
+        )
     }
 
     pub fn is_index_full(&self) -> bool {
-        self.indexed_records() > self.limit.index_room()
+        self.indexed_records() > self.limit.index_entry_limit()
     }
 
     /// Returns whether the index is so far above its limit that even data from a load or a
@@ -49,10 +55,10 @@ impl Data {
         self.limit.index_capacity()
     }
 
-    /// Returns the `OOM` error for a [rejected](Storing::Refused) write, naming the limit that was
+    /// Returns the `OOM` error for a [rejected](WriteAdmission::Refused) write, naming the limit that was
     /// exceeded.
     #[cold]
-    pub fn refusal(&self) -> CommandError {
+    pub fn oom_error(&self) -> CommandError {
         if self.is_index_full() {
             INDEX_FULL
         } else if self.limit.files_fill_memory() {
@@ -64,82 +70,83 @@ impl Data {
 
     /// Returns whether commands that add data should wait because compaction has fallen behind.
     #[inline]
-    pub fn slows_writers(&self) -> bool {
+    pub fn should_throttle_writes(&self) -> bool {
         self.store.slows_writers()
     }
 
     /// Requests that in-memory files release memory if a write of `bytes` needs it. Returns whether
     /// the write should wait for this, because it would be rejected now.
     #[cold]
-    pub fn request_room_for_write(&self, bytes: usize) -> bool {
-        let copies = COPIES + usize::from(self.write_queues.observed().wants_descriptions());
-        self.config.hot().clients_memory().is_none()
-            && self.memory.request_room(bytes, bytes.saturating_mul(copies))
+    pub fn request_memory_for_write(&self, bytes: usize) -> bool {
+        let copies = COPIES + usize::from(self.write_queues.observers().wants_descriptions());
+        self.config.hot_settings().max_client_memory().is_none()
+            && self.memory.request_memory(bytes, bytes.saturating_mul(copies))
     }
 
     /// Returns a counter of the eviction's progress, or `None` unless writes are waiting for it.
     pub fn awaited_eviction_steps(&self) -> Option<u64> {
         let steps = self.eviction.steps.get()?.load(std::sync::atomic::Ordering::Relaxed);
         // Without `maxmemory`, the eviction is idle, and writes can only be waiting for compaction.
-        (self.storing() == Storing::Waiting && self.eviction.is_needed()).then_some(steps)
+        (self.write_admission() == WriteAdmission::Waiting && self.eviction.is_needed())
+            .then_some(steps)
     }
 
     /// Rechecks the free disk space before a command runs, if necessary. `stores` returns whether
     /// the command may add data.
     #[inline]
-    pub fn watch_volume(&self, stores: impl FnOnce() -> bool) {
-        if self.limit.watches_volume() && stores() {
-            self.limit.check_volume(self);
+    pub fn recheck_disk_space(&self, stores: impl FnOnce() -> bool) {
+        if self.limit.monitors_disk_space() && stores() {
+            self.limit.check_disk_space(self);
         }
     }
 
     /// Returns the dataset size that is compared with `maxmemory`, or `None` if no limit is set, in
     /// which case the size is not tracked.
-    pub fn counted_bytes(&self) -> Option<u64> {
-        self.limit.used()
+    pub fn dataset_bytes(&self) -> Option<u64> {
+        self.limit.used_bytes()
     }
 
-    /// Returns the highest value that [`counted_bytes`](Data::counted_bytes) has had.
-    pub fn peak_counted_bytes(&self) -> u64 {
-        self.limit.size.peak()
+    /// Returns the highest value that [`dataset_bytes`](Data::dataset_bytes) has had.
+    pub fn peak_dataset_bytes(&self) -> u64 {
+        self.limit.size.peak_bytes()
     }
 
     /// Returns whether the initial count of the dataset is still running, so that the reported size
     /// is too low.
-    pub fn is_counting(&self) -> bool {
-        self.store.is_counting()
+    pub fn is_initial_count_running(&self) -> bool {
+        self.store.is_meter_scan_running()
     }
 
     /// Returns whether new commands that add data are allowed, delayed or rejected.
     #[inline]
-    pub fn storing(&self) -> Storing {
-        self.limit.storing()
+    pub fn write_admission(&self) -> WriteAdmission {
+        self.limit.write_admission()
     }
 
     /// Returns whether a command that adds data is allowed, delayed or rejected, given its arrival
     /// time on the monotonic clock.
     #[inline]
-    pub fn storing_since(&self, arrived: Duration) -> Storing {
-        self.limit.verdict(self, arrived)
+    pub fn write_admission_at(&self, arrived: Duration) -> WriteAdmission {
+        self.limit.write_admission_at(self, arrived)
     }
 
     /// Returns whether commands that add data are currently rejected.
     #[inline]
     pub fn exceeds_limit(&self) -> bool {
-        self.storing() == Storing::Refused
+        self.write_admission() == WriteAdmission::Refused
     }
 
     /// Returns whether scripts from `sender` are barred from adding data because a memory limit is
     /// exceeded.
     #[inline]
-    pub fn refuses_scripts_of(&self, sender: Sender) -> bool {
+    pub fn rejects_script_writes_from(&self, sender: RequestOrigin) -> bool {
         self.exceeds_limit() && !sender.is_trusted()
     }
 
     /// Returns how long the dataset has exceeded `maxmemory`, both in the current period and in
     /// total.
-    pub fn limit_exceeded_for(&self) -> (Duration, Duration) {
-        self.limit.exceeded_for()
+    pub fn time_over_limit(&self) -> (Duration, Duration) {
+        self.limit.time_over_limit()
     }
 
     pub fn evicted_keys(&self) -> u64 {

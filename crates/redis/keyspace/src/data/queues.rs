@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use aryavarth::WriteBatch;
 use aryavarth_write_path::{
-    BatchError, BatchId, Committer, DurabilityPolicy, Note, Outcomes, QueueGuard, QueueId,
-    QueueIds, State, SyncQueue, TouchedQueues, Waiter,
+    BatchError, BatchId, BatchNote, BatchOutcomes, Committer, DurabilityPolicy, QueueGuard,
+    QueueId, QueueIds, QueueState, SyncQueue, TouchedQueues, Waiter,
 };
 use parking_lot::MutexGuard;
 
 use super::Data;
-use crate::bookkeeping::Bookkeeping;
+use crate::bookkeeping::BookkeepingBatch;
 use crate::error::{CommandError, CommandResult};
 
 impl Data {
@@ -34,21 +34,21 @@ impl Data {
     /// Returns the write queue for the key that the closure yields, or the first queue if it yields
     /// none. The closure is not called if there is only one queue.
     #[inline]
-    pub fn queue_by<'k>(&self, key: impl FnOnce() -> Option<&'k [u8]>) -> QueueId {
-        self.write_queues.queue_by(key)
+    pub fn queue_for_lazy_key<'k>(&self, key: impl FnOnce() -> Option<&'k [u8]>) -> QueueId {
+        self.write_queues.queue_for_lazy_key(key)
     }
 
     /// Returns whether there are several write queues, so that a shard split may move a key between
     /// them.
     #[inline]
     pub fn has_several_queues(&self) -> bool {
-        self.write_queues.are_several()
+        self.write_queues.has_multiple_queues()
     }
 
     /// Returns the record of which batches in a queue have completed and which have failed.
     #[inline]
-    pub fn outcomes(&self, queue_id: QueueId) -> &Outcomes {
-        self.write_queues.of(queue_id).outcomes()
+    pub fn batch_outcomes(&self, queue_id: QueueId) -> &BatchOutcomes {
+        self.write_queues.get(queue_id).outcomes()
     }
 
     /// Returns whether a batch has either committed or failed.
@@ -61,8 +61,8 @@ impl Data {
     }
 
     /// Waits until a batch [is complete](Data::is_complete).
-    pub async fn completion(&self, batch: BatchId) {
-        self.write_queues.completion(batch).await;
+    pub async fn wait_for_completion(&self, batch: BatchId) {
+        self.write_queues.wait_for_completion(batch).await;
     }
 
     /// Creates the committer of a standalone server, which calls `wake` after committing batches.
@@ -85,15 +85,15 @@ impl Data {
     // --- Operations that lock a queue ---
 
     /// Locks a write queue, so that the caller can inspect it and propose a batch atomically.
-    pub fn lock_queue(&self, queue_id: QueueId) -> MutexGuard<'_, State> {
-        self.write_queues.of(queue_id).lock()
+    pub fn lock_queue(&self, queue_id: QueueId) -> MutexGuard<'_, QueueState> {
+        self.write_queues.get(queue_id).lock()
     }
 
     /// Returns whether a background job is holding a queue's lock for a long time. The job
     /// [announces](Data::announce_lock_change) when it is done.
     #[inline]
     pub fn has_long_proposal(&self, queue_id: QueueId) -> bool {
-        self.write_queues.of(queue_id).has_long_proposal()
+        self.write_queues.get(queue_id).has_long_proposal()
     }
 
     /// Returns a guard that locks one queue at a time, for visiting the queues of many keys.
@@ -116,14 +116,14 @@ impl Data {
     /// Blocks until all writes currently in the given queues have completed.
     ///
     /// # Errors
-    /// Fails under the same conditions as [`await_all`](Data::await_all).
+    /// Fails under the same conditions as [`await_batches`](Data::await_batches).
     pub fn await_earlier_writes(&self, queue_ids: QueueIds) -> Result<(), CommandError> {
         let earlier = queue_ids.filter_map(|queue_id| {
             let mut state = self.lock_queue(queue_id);
             state.flush();
             state.newest_uncommitted()
         });
-        self.await_all(&earlier.collect::<Vec<BatchId>>())
+        self.await_batches(&earlier.collect::<Vec<BatchId>>())
     }
 
     /// Blocks until `is_done` returns `true`. The closure is called with the queue locked.
@@ -132,8 +132,12 @@ impl Data {
     }
 
     /// Commits a batch on a standalone server. The caller must have locked all keys.
-    pub fn commit_locked(&self, batch: WriteBatch, notes: Vec<Note>) -> Result<(), BatchError> {
-        let proposed = self.lock_queue(QueueId::FIRST).propose_noted(batch, notes);
+    pub fn commit_locked(
+        &self,
+        batch: WriteBatch,
+        notes: Vec<BatchNote>,
+    ) -> Result<(), BatchError> {
+        let proposed = self.lock_queue(QueueId::FIRST).propose_with_notes(batch, notes);
         self.await_commit(proposed)
     }
 
@@ -147,28 +151,30 @@ impl Data {
     /// Commits a batch of internal records on a standalone server, without counting it as a change
     /// to the dataset.
     pub fn commit_bookkeeping(&self, batch: WriteBatch) -> CommandResult {
-        Bookkeeping::propose(self, self.await_first_queue(), |state| state.propose(batch))
+        BookkeepingBatch::propose(self, self.await_first_queue(), |state| state.propose(batch))
             .commit(self)
     }
 
-    fn await_first_queue(&self) -> MutexGuard<'_, State> {
-        self.write_queues.of(QueueId::FIRST).lock_when(|state| !state.locks().cover_all())
+    fn await_first_queue(&self) -> MutexGuard<'_, QueueState> {
+        self.write_queues
+            .get(QueueId::FIRST)
+            .lock_when(|state| !state.locks().are_all_keys_locked())
     }
 
     /// Returns whether a queue has no uncommitted writes.
-    pub fn is_quiet(&self, queue_id: QueueId) -> bool {
-        self.lock_queue(queue_id).is_quiet()
+    pub fn is_queue_idle(&self, queue_id: QueueId) -> bool {
+        self.lock_queue(queue_id).is_quiescent()
     }
 
     /// Notifies a queue that its shard's keys have changed without going through it, for example in
     /// a shard split.
-    pub fn renew_queue(&self, queue_id: QueueId) {
-        self.lock_queue(queue_id).renew();
+    pub fn invalidate_queue_state(&self, queue_id: QueueId) {
+        self.lock_queue(queue_id).break_chain();
     }
 
     /// Returns the reason why writes are being rejected, if any queue is rejecting them.
-    pub fn write_trouble(&self) -> Option<BatchError> {
-        self.queue_ids().find_map(|queue_id| self.lock_queue(queue_id).trouble())
+    pub fn write_rejection_reason(&self) -> Option<BatchError> {
+        self.queue_ids().find_map(|queue_id| self.lock_queue(queue_id).last_write_error())
     }
 
     /// Unregisters a blocked command from the keys that it is waiting for.
@@ -179,7 +185,7 @@ impl Data {
     /// Returns whether a key that a command waits for in this queue has expired or was written.
     /// Returns false if the queue is locked, so the caller must ask again later.
     pub fn has_due_waiters(&self, queue_id: QueueId) -> bool {
-        let state = self.write_queues.of(queue_id).try_lock();
-        state.is_some_and(|mut state| state.waiters().touch_expired(self.now()))
+        let state = self.write_queues.get(queue_id).try_lock();
+        state.is_some_and(|mut state| state.waiters().mark_expired_keys(self.now()))
     }
 }

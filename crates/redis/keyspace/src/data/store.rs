@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use aryavarth::{
-    BackupReport, EntryRef, ExpiryClock, Misses, Removal, Result, Sequence, Snapshot, Space, Stats,
-    UnixMillis,
+    BackupReport, CacheMisses, DiskSpaceStats, EntryRef, ExpiryClock, ExpiryRemoval, Result,
+    Sequence, Snapshot, Stats, UnixMillis,
 };
 use aryavarth_topology::Database;
 use aryavarth_types::dump;
@@ -30,19 +30,19 @@ impl Data {
     }
 
     /// Returns the current Unix time according to the clock that all nodes share.
-    pub fn time_of_day(&self) -> UnixMillis {
+    pub fn unix_millis(&self) -> UnixMillis {
         let clock = self.store.clock();
-        clock.time_of_day(clock.running())
+        clock.to_wall_time(clock.free_running_time())
     }
 
     /// Returns whether any key may have an expiration time.
     pub fn may_expire(&self) -> bool {
-        self.store.may_expire()
+        self.store.may_have_expiring_keys()
     }
 
     /// Sets whether expired keys are removed in the background.
-    pub fn set_removal(&self, removal: Removal) {
-        self.store.set_removal(removal);
+    pub fn set_expired_key_removal(&self, removal: ExpiryRemoval) {
+        self.store.set_expired_key_removal(removal);
     }
 
     // --- Statistics ---
@@ -51,7 +51,7 @@ impl Data {
         self.store.stats()
     }
 
-    pub fn disk_space(&self) -> Result<Space> {
+    pub fn disk_space(&self) -> Result<DiskSpaceStats> {
         self.store.space()
     }
 
@@ -73,24 +73,24 @@ impl Data {
     /// Returns whether the data exceeds the available memory, so that a read may block on the disk.
     #[inline]
     pub fn exceeds_memory(&self) -> bool {
-        self.store.exceeds_memory()
+        self.store.exceeds_memory_budget()
     }
 
     /// Returns whether reads use direct I/O and bypass the page cache.
     #[inline]
-    pub fn reads_directly(&self) -> bool {
-        self.store.reads_directly()
+    pub fn uses_direct_io(&self) -> bool {
+        self.store.uses_direct_io()
     }
 
     /// Loads the records that a command did not find in memory, blocking until they have been read.
-    pub fn fetch(&self, misses: Misses) {
+    pub fn fetch(&self, misses: CacheMisses) {
         // Do not charge this memory to the request, because the record cache has its own budget.
-        aryavarth_base::heap::exempt(|| self.store.fetch(misses));
+        aryavarth_base::heap::run_unmetered(|| self.store.fetch(misses));
     }
 
     /// Loads the missed records of several commands using direct I/O. Any that remain must be
     /// loaded with [`Data::fetch`].
-    pub fn fetch_directly<'m>(&self, misses: impl IntoIterator<Item = &'m mut Misses>) {
+    pub fn fetch_with_direct_io<'m>(&self, misses: impl IntoIterator<Item = &'m mut CacheMisses>) {
         self.store.fetch_directly(misses);
     }
 
@@ -132,16 +132,16 @@ impl Data {
     }
 
     /// Creates a reader that dumps complete values from a snapshot taken now.
-    pub fn begin_dump(&self) -> Result<dump::Reader> {
-        dump::Reader::new(&self.store)
+    pub fn begin_dump(&self) -> Result<dump::DumpReader> {
+        dump::DumpReader::new(&self.store)
     }
 
     // --- databases ---
 
     /// Creates the staging keyspace that collects a database's new keys while the dataset is being
     /// replaced.
-    pub fn open_staged(&self, database: Database) -> Result<()> {
-        self.databases.open_staged(&self.store, database)
+    pub fn open_staging_keyspace(&self, database: Database) -> Result<()> {
+        self.databases.open_staging_keyspace(&self.store, database)
     }
 
     /// Swaps two databases on a standalone server, and notifies the clients that watch their keys.

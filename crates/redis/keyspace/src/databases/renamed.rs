@@ -12,10 +12,10 @@
 //! the next startup.
 
 use aryavarth::{Effect, Entry, Keyspace, KvStore, Result, WriteBatch};
-use aryavarth_types::elements::{CollectionId, Part, owner, read_owner};
+use aryavarth_types::elements::{CollectionId, CollectionPart, decode_owner, encode_owner};
 
 /// Number of element bytes to copy per batch.
-const AT_ONCE: u64 = 4 << 20;
+const BATCH_BYTES: u64 = 4 << 20;
 
 /// Copies the elements of each collection in `keyspaces` into the hash slot of its key, unless they
 /// are already there.
@@ -25,22 +25,23 @@ const AT_ONCE: u64 = 4 << 20;
 pub fn copy_to_slots(store: &KvStore, elements: &Keyspace, keyspaces: &[Keyspace]) -> Result<()> {
     let mut from = Vec::new();
     while let Some(Entry { key: element, value, .. }) = elements.first_in(from..)? {
-        let Some(id) = CollectionId::of_element(&element) else {
+        let Some(id) = CollectionId::from_element_key(&element) else {
             from = [&element[..], &[0]].concat();
             continue;
         };
-        from = id.end_of_all();
+        from = id.collection_end_key();
         // A collection's first record names the key that owns it. If that record is missing, the
         // collection has been deleted.
-        let owner = read_owner(&value).filter(|_| element == id.key(Part::Owner, &[]));
+        let owner =
+            decode_owner(&value).filter(|_| element == id.element_key(CollectionPart::Owner, &[]));
         let Some((number, key)) = owner.filter(|(_, key)| !id.shares_slot_with(key)) else {
             continue;
         };
         let Some(keyspace) = keyspaces.iter().find(|it| it.number() == number) else { continue };
         let root = keyspace.get_entry(key)?;
-        let is_owned = |root: &Entry| CollectionId::of_record(root.tag, &root.value) == Some(id);
+        let is_owned = |root: &Entry| CollectionId::from_record(root.tag, &root.value) == Some(id);
         if let Some(root) = root.filter(is_owned) {
-            copy(store, elements, (id, id.moved_beside(key)), (keyspace, &root))?;
+            copy(store, elements, (id, id.in_slot_of(key)), (keyspace, &root))?;
         }
     }
     Ok(())
@@ -55,19 +56,22 @@ fn copy(
     (keyspace, root): (&Keyspace, &Entry),
 ) -> Result<()> {
     let mut batch = WriteBatch::new();
-    for element in elements.range(old.key(Part::Names, &[])..old.end_of_all()) {
+    for element in
+        elements.range(old.element_key(CollectionPart::Names, &[])..old.collection_end_key())
+    {
         let Entry { key, value, tag, expires_at, .. } = element?;
-        batch
-            .in_keyspace(elements.number())
-            .push(&new.key_of_copy(&key), Effect::Set { value: &value, tag, expires_at });
-        if batch.bytes() >= AT_ONCE {
+        batch.in_keyspace(elements.number()).push(
+            &new.key_for_copied_element(&key),
+            Effect::Set { value: &value, tag, expires_at },
+        );
+        if batch.bytes() >= BATCH_BYTES {
             store.write(&batch)?;
             batch.clear();
         }
     }
-    let owner = owner(keyspace.number(), &root.key);
-    batch.in_keyspace(elements.number()).set(new.key(Part::Owner, &[]), owner);
-    let value = &new.root_like(&root.value);
+    let owner = encode_owner(keyspace.number(), &root.key);
+    batch.in_keyspace(elements.number()).set(new.element_key(CollectionPart::Owner, &[]), owner);
+    let value = &new.root_copied_from(&root.value);
     let effect = Effect::Set { value, tag: root.tag, expires_at: root.expires_at };
     batch.in_keyspace(keyspace.number()).push(&root.key, effect);
     store.write(&batch).map(drop)
@@ -89,11 +93,13 @@ mod tests {
         let tag = ValueType::Set.root_tag();
         let mut batch = WriteBatch::new();
         let ids = [("old", "new", 1), ("same", "same", 2)].map(|(slot, key, number)| {
-            let id = CollectionId::new(Slot::of(slot.as_bytes()), number);
-            let owner = owner(store.number(), key.as_bytes());
+            let id = CollectionId::new(Slot::for_key(slot.as_bytes()), number);
+            let owner = encode_owner(store.number(), key.as_bytes());
             let owned = batch.in_keyspace(elements.number());
-            owned.set(id.key(Part::Owner, &[]), owner).set(id.key(Part::Names, b"member"), "");
-            let root = Effect::Set { value: &id.root(), tag, expires_at: None };
+            owned
+                .set(id.element_key(CollectionPart::Owner, &[]), owner)
+                .set(id.element_key(CollectionPart::Names, b"member"), "");
+            let root = Effect::Set { value: &id.encode_plain_root(), tag, expires_at: None };
             batch.in_keyspace(store.number()).push(key.as_bytes(), root);
             id
         });
@@ -101,11 +107,14 @@ mod tests {
 
         for _ in 0..2 {
             copy_to_slots(&store, &elements, &[Keyspace::clone(&store)]).unwrap();
-            let moved = ids[0].moved_beside(b"new");
-            assert_eq!(store.get("new").unwrap(), Some(moved.root().to_vec()));
-            assert_eq!(store.get("same").unwrap(), Some(ids[1].root().to_vec()));
-            let member = moved.key(Part::Names, b"member");
-            assert!(Slot::of(&member) == Slot::of(b"new") && elements.contains(member).unwrap());
+            let moved = ids[0].in_slot_of(b"new");
+            assert_eq!(store.get("new").unwrap(), Some(moved.encode_plain_root().to_vec()));
+            assert_eq!(store.get("same").unwrap(), Some(ids[1].encode_plain_root().to_vec()));
+            let member = moved.element_key(CollectionPart::Names, b"member");
+            assert!(
+                Slot::for_key(&member) == Slot::for_key(b"new")
+                    && elements.contains(member).unwrap()
+            );
             assert_eq!(elements.len(), 6);
         }
     }

@@ -29,7 +29,7 @@ const MOVING: &str = "moving-";
 /// Number of keys to read per scan step.
 const STEP: usize = 256;
 /// Number of bytes to move per batch.
-const AT_ONCE: u64 = 4 << 20;
+const BATCH_BYTES: u64 = 4 << 20;
 
 /// Moves each database that a cluster uses into the keyspace with its own number. Numbers taken by
 /// an application's keyspaces are left alone.
@@ -122,7 +122,7 @@ fn move_keys(store: &KvStore, name: &str) -> Result<()> {
             batch.in_keyspace(operation.keyspace).push(operation.key, operation.effect);
         }
         of_key.clear();
-        if batch.bytes() >= AT_ONCE {
+        if batch.bytes() >= BATCH_BYTES {
             store.write(&std::mem::take(&mut batch))?;
         }
         Ok(())
@@ -152,7 +152,7 @@ mod tests {
     use aryavarth::{Effect, Maintenance, Options};
     use aryavarth_topology::Slot;
     use aryavarth_topology::reserved::FUNCTIONS;
-    use aryavarth_types::elements::{CollectionId, Part, owner};
+    use aryavarth_types::elements::{CollectionId, CollectionPart, encode_owner};
     use aryavarth_types::types::ValueType;
 
     use super::*;
@@ -171,7 +171,7 @@ mod tests {
     }
 
     fn collection(origin: u16) -> CollectionId {
-        CollectionId::new(Slot::of(b"large"), origin.into())
+        CollectionId::new(Slot::for_key(b"large"), origin.into())
     }
 
     fn swapped_disk() -> SimDisk {
@@ -184,11 +184,16 @@ mod tests {
             let id = collection(origin);
             keyspace.set(format!("of {origin}"), "value").unwrap();
             let mut batch = WriteBatch::new();
-            let root =
-                Effect::Set { value: &id.root(), tag: ValueType::Set.root_tag(), expires_at: None };
+            let root = Effect::Set {
+                value: &id.encode_plain_root(),
+                tag: ValueType::Set.root_tag(),
+                expires_at: None,
+            };
             batch.in_keyspace(keyspace.number()).push(b"large", root);
-            let owner = owner(keyspace.number(), b"large");
-            batch.in_keyspace(databases.elements().number()).set(id.key(Part::Owner, &[]), owner);
+            let owner = encode_owner(keyspace.number(), b"large");
+            batch
+                .in_keyspace(databases.elements_keyspace().number())
+                .set(id.element_key(CollectionPart::Owner, &[]), owner);
             store.write(&batch).unwrap();
         }
         for (one, other) in SWAPS {
@@ -204,9 +209,12 @@ mod tests {
             let keyspace = databases.keyspace(Database(database));
             let id = collection(origin);
             assert!(keyspace.contains(format!("of {origin}")).unwrap(), "database {database}");
-            assert_eq!(keyspace.get("large").unwrap(), Some(id.root().to_vec()));
-            let stored = databases.elements().get(id.key(Part::Owner, &[])).unwrap();
-            assert_eq!(stored, Some(owner(keyspace.number(), b"large")));
+            assert_eq!(keyspace.get("large").unwrap(), Some(id.encode_plain_root().to_vec()));
+            let stored = databases
+                .elements_keyspace()
+                .get(id.element_key(CollectionPart::Owner, &[]))
+                .unwrap();
+            assert_eq!(stored, Some(encode_owner(keyspace.number(), b"large")));
         }
         assert!(store.contains(FUNCTIONS).unwrap());
         // Expect two keys and one element record per database, plus the function catalog.
@@ -215,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_with_swapped_databases_becomes_that_of_a_node_despite_a_crash_at_any_call() {
+    fn converting_swapped_databases_for_a_cluster_survives_a_crash_at_any_call() {
         let swapped = swapped_disk();
         for call in 0.. {
             let disk = swapped.crashed_image(CrashPlan::KeepAll);

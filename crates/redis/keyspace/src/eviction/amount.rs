@@ -2,10 +2,10 @@
 //! and log bytes.
 
 /// Approximate overhead of a log record beyond the bytes that count towards `maxmemory`.
-const RECORD: u64 = 48;
+const RECORD_OVERHEAD: u64 = 48;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Amount {
+pub struct DataAmount {
     /// Bytes that count towards `maxmemory`.
     pub counted: u64,
     /// Number of index entries.
@@ -14,32 +14,32 @@ pub struct Amount {
     pub logged: u64,
 }
 
-impl Amount {
+impl DataAmount {
     /// Estimates the amount for a value of `counted` bytes that is stored in `records` records.
-    pub fn of(counted: u64, records: u64) -> Amount {
-        Amount { counted, records, logged: counted + records * RECORD }
+    pub fn estimate(counted: u64, records: u64) -> DataAmount {
+        DataAmount { counted, records, logged: counted + records * RECORD_OVERHEAD }
     }
 
     pub fn is_zero(self) -> bool {
-        self == Amount::default()
+        self == DataAmount::default()
     }
 
-    pub fn plus(self, other: Amount) -> Amount {
+    pub fn plus(self, other: DataAmount) -> DataAmount {
         self.with(other, u64::saturating_add)
     }
 
     /// Returns by how much this amount exceeds `other` in each dimension, saturating at zero.
-    pub fn above(self, other: Amount) -> Amount {
+    pub fn excess_over(self, other: DataAmount) -> DataAmount {
         self.with(other, u64::saturating_sub)
     }
 
     /// Returns the fraction `part / whole` of this amount, rounded up.
-    pub fn share(self, part: u64, whole: u64) -> Amount {
+    pub fn fraction(self, part: u64, whole: u64) -> DataAmount {
         self.with(self, |all, _| all.saturating_mul(part).div_ceil(whole))
     }
 
-    fn with(self, other: Amount, combine: impl Fn(u64, u64) -> u64) -> Amount {
-        Amount {
+    fn with(self, other: DataAmount, combine: impl Fn(u64, u64) -> u64) -> DataAmount {
+        DataAmount {
             counted: combine(self.counted, other.counted),
             records: combine(self.records, other.records),
             logged: combine(self.logged, other.logged),

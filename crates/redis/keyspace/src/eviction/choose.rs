@@ -15,19 +15,19 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use crate::Data;
-use aryavarth::{CurrentRecord, KeyspaceNumber, LogPosition, Sequence, Visited, WalkStep};
+use aryavarth::{CurrentRecord, KeyspaceNumber, LogPosition, Sequence, WalkFilter, WalkStep};
 use aryavarth_base::clock;
 use aryavarth_topology::reserved::is_reserved;
 use aryavarth_types::elements::CollectionId;
 use aryavarth_types::types::{self, ValueType, is_root};
 
-use super::rank::{Rank, Ranking};
-use crate::scope::Scope;
+use super::rank::{EvictionRank, Ranking};
+use crate::scope::KeyScope;
 
 /// Maximum number of records to read per step of the victim search.
 const RECORDS: usize = 4096;
 /// Maximum number of eviction candidates, and of sampled ranks, that one pass over the log retains.
-const KEPT: usize = 4096;
+const MAX_CANDIDATES: usize = 4096;
 /// Each pass over the log selects one in this many keys as victims.
 const SHARE: usize = 8;
 /// How long selected victims stay valid, as a multiple of the duration of the pass that found them.
@@ -37,27 +37,27 @@ const LIFETIME: u32 = 4;
 /// A candidate for eviction. Candidates are ordered by rank.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Victim {
-    rank: Rank,
+    rank: EvictionRank,
     pub keyspace: KeyspaceNumber,
     pub key: Box<[u8]>,
     pub version: Sequence,
-    /// The key's [usage](Ranking::usage) at the time it was selected.
+    /// The key's [usage](Ranking::access_score) at the time it was selected.
     pub usage: u64,
 }
 
 /// Whether a step of the victim search stopped within the log or reached its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum VictimScanStep {
     Within,
     /// The search reached the end of the log, and will restart at the oldest record.
     AtEnd {
-        met: Met,
+        met: EncounteredKeys,
     },
 }
 
 /// The kinds of evictable keys that a pass over the log has encountered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Met {
+pub struct EncounteredKeys {
     /// Whether the pass found keys that this node can evict.
     pub own: bool,
     /// Whether the pass found keys in shards that another node leads.
@@ -66,14 +66,14 @@ pub struct Met {
 
 /// An incremental scan of the log that searches for keys to evict.
 #[derive(Default)]
-pub struct Walk {
+pub struct VictimScan {
     victims: VecDeque<Victim>,
     /// The monotonic time at which the queued victims become stale.
     outdated_at: Duration,
     /// Total time spent on the previous pass over the log.
     round_time: Duration,
     /// The rank threshold below which a key becomes a victim as soon as it is found.
-    bound: Option<Rank>,
+    bound: Option<EvictionRank>,
     round: Round,
 }
 
@@ -81,23 +81,23 @@ pub struct Walk {
 #[derive(Default)]
 struct Round {
     position: LogPosition,
-    met: Met,
+    met: EncounteredKeys,
     keys: usize,
     lowest: BinaryHeap<Victim>,
     /// A uniform reservoir sample of the ranks seen in this pass.
-    sample: Vec<Rank>,
+    sample: Vec<EvictionRank>,
     time: Duration,
 }
 
 impl Round {
-    fn note(&mut self, rank: Rank, victim: impl FnOnce() -> Victim) {
+    fn consider(&mut self, rank: EvictionRank, victim: impl FnOnce() -> Victim) {
         self.keys += 1;
-        if self.sample.len() < KEPT {
+        if self.sample.len() < MAX_CANDIDATES {
             self.sample.push(rank);
         } else if let Some(replaced) = self.sample.get_mut(fastrand::usize(..self.keys)) {
             *replaced = rank;
         }
-        if self.lowest.len() < KEPT {
+        if self.lowest.len() < MAX_CANDIDATES {
             self.lowest.push(victim());
         } else if let Some(mut highest) = self.lowest.peek_mut().filter(|it| rank < it.rank) {
             *highest = victim();
@@ -107,16 +107,17 @@ impl Round {
     /// Finishes the pass, and returns the rank threshold for the next one and the victims. The
     /// number of victims doubles with each preceding fruitless pass, because the lowest-ranked keys
     /// may be constantly locked or rewritten.
-    fn end(mut self, barren_rounds: u32) -> (Option<Rank>, Vec<Victim>) {
+    fn end(mut self, barren_rounds: u32) -> (Option<EvictionRank>, Vec<Victim>) {
         let wanted = self.keys.div_ceil(SHARE);
-        let bound = (wanted > KEPT).then(|| *self.sample.select_nth_unstable(KEPT / SHARE).1);
+        let bound = (wanted > MAX_CANDIDATES)
+            .then(|| *self.sample.select_nth_unstable(MAX_CANDIDATES / SHARE).1);
         let mut victims = self.lowest.into_sorted_vec();
         victims.truncate(wanted << barren_rounds);
         (bound, victims)
     }
 }
 
-impl Walk {
+impl VictimScan {
     /// Removes and returns the next queued victim.
     pub fn next_victim(&mut self) -> Option<Victim> {
         self.victims.pop_front()
@@ -127,7 +128,7 @@ impl Walk {
     }
 
     /// Returns victims that cannot be evicted right now to the front of the queue.
-    pub fn put_back(&mut self, victims: impl DoubleEndedIterator<Item = Victim>) {
+    pub fn requeue_victims(&mut self, victims: impl DoubleEndedIterator<Item = Victim>) {
         victims.rev().for_each(|victim| self.victims.push_front(victim));
     }
 
@@ -151,10 +152,10 @@ impl Walk {
         data: &Data,
         ranking: &Ranking,
         barren_rounds: u32,
-    ) -> aryavarth::Result<Step> {
-        let visited = if ranking.is_volatile() { Visited::Expiring } else { Visited::All };
+    ) -> aryavarth::Result<VictimScanStep> {
+        let visited = if ranking.is_volatile() { WalkFilter::Expiring } else { WalkFilter::All };
         let began = clock::monotonic();
-        let led = Scope::led(data);
+        let led = KeyScope::led_shards(data);
         let walked = self.round.position.walk(&data.store, visited, RECORDS, |record| {
             self.visit(data, ranking, &led, &record);
             ControlFlow::Continue(())
@@ -164,7 +165,7 @@ impl Walk {
         let step = match walked {
             WalkStep::At(position) => {
                 self.round.position = position;
-                Step::Within
+                VictimScanStep::Within
             }
             WalkStep::End => {
                 let round = std::mem::take(&mut self.round);
@@ -173,53 +174,59 @@ impl Walk {
                 let (bound, victims) = round.end(barren_rounds);
                 (self.bound, self.round_time) = (bound, time);
                 self.victims.extend(victims);
-                Step::AtEnd { met }
+                VictimScanStep::AtEnd { met }
             }
         };
         self.outdated_at = now + self.round_time * LIFETIME;
         Ok(step)
     }
 
-    fn visit(&mut self, data: &Data, ranking: &Ranking, led: &Scope, record: &CurrentRecord) {
+    fn visit(&mut self, data: &Data, ranking: &Ranking, led: &KeyScope, record: &CurrentRecord) {
         let CurrentRecord { keyspace, key, version, mark, .. } = *record;
-        if is_reserved(key) || data.databases.of_keyspace(keyspace).is_none() {
+        if is_reserved(key) || data.databases.database_of_keyspace(keyspace).is_none() {
             return;
         }
         // Only the shard's leader has access statistics for the key.
-        if !led.has(key) {
+        if !led.contains(key) {
             self.round.met.foreign = true;
             return;
         }
         let Some(rank) = rank(data, ranking, record) else { return };
         self.round.met.own = true;
-        let victim =
-            || Victim { rank, keyspace, key: key.into(), version, usage: ranking.usage(mark) };
+        let victim = || Victim {
+            rank,
+            keyspace,
+            key: key.into(),
+            version,
+            usage: ranking.access_score(mark),
+        };
         if self.bound.is_some_and(|bound| rank < bound) {
             self.victims.push_back(victim());
         } else {
-            self.round.note(rank, victim);
+            self.round.consider(rank, victim);
         }
     }
 }
 
 /// Returns the eviction rank of a key, or `None` if the policy does not cover it or it no longer
 /// exists.
-fn rank(data: &Data, ranking: &Ranking, record: &CurrentRecord) -> Option<Rank> {
+fn rank(data: &Data, ranking: &Ranking, record: &CurrentRecord) -> Option<EvictionRank> {
     let mut written = record.version;
     let mut deadline = record.expires_at;
     // A hash's record also has a deadline when all its fields expire, so read the deadline of the
     // key itself.
     if is_root(record.tag) || (ranking.is_volatile() && record.tag == ValueType::Hash.tag()) {
-        let keyspace = data.databases.keyspace(data.databases.of_keyspace(record.keyspace)?);
+        let keyspace =
+            data.databases.keyspace(data.databases.database_of_keyspace(record.keyspace)?);
         let read = keyspace.reader().read(record.key, |entry| {
             let deadline = types::key_deadline(entry.tag, entry.value, entry.expires_at);
-            (deadline, CollectionId::of_record(entry.tag, entry.value))
+            (deadline, CollectionId::from_record(entry.tag, entry.value))
         });
         let id;
         (deadline, id) = read.ok()??;
         // Writing an element does not rewrite the root record, so take the newest element's version
         // into account.
-        if let Some(collection) = id.and_then(|id| data.limit.size.collection(id)) {
+        if let Some(collection) = id.and_then(|id| data.limit.size.collection_usage(id)) {
             written = written.max(collection.version);
         }
     }
@@ -237,7 +244,13 @@ mod tests {
         for rank in (0..keys).rev().map(|number| [number, 0, 0]) {
             let keyspace = KeyspaceNumber::DEFAULT;
             let version = Sequence(1);
-            round.note(rank, || Victim { rank, keyspace, key: Box::new([]), version, usage: 0 });
+            round.consider(rank, || Victim {
+                rank,
+                keyspace,
+                key: Box::new([]),
+                version,
+                usage: 0,
+            });
         }
         round
     }
@@ -250,6 +263,6 @@ mod tests {
         assert_eq!(ranks(round(3).end(1).1), [0, 1]);
         let (bound, victims) = round(80_000).end(0);
         assert!((7000..13_000).contains(&bound.unwrap()[0]), "{bound:?}");
-        assert_eq!(ranks(victims), Vec::from_iter(0..KEPT as u64));
+        assert_eq!(ranks(victims), Vec::from_iter(0..MAX_CANDIDATES as u64));
     }
 }

@@ -1,6 +1,6 @@
 //! Admission control for commands that add data. Every 10 ms, the eviction thread compares the
 //! [size](crate::eviction::size) of the dataset with `maxmemory` and the
-//! [machine's limits](crate::eviction::room), and decides whether these commands run, wait or fail.
+//! [machine's limits](crate::eviction::machine_limits), and decides whether these commands run, wait or fail.
 //!
 //! The decision depends on whether the server is a cache, meaning that it has both a limit and an
 //! eviction policy:
@@ -21,16 +21,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
-use aryavarth::{KvStore, Meter, Sequence};
+use aryavarth::{KvStore, RecordMeter, Sequence};
 use aryavarth_base::clock;
 use aryavarth_settings::{Bytes, EvictionPolicy};
 use parking_lot::Mutex;
 
 use crate::Data;
-use crate::eviction::amount::Amount;
-use crate::eviction::room::Room;
+use crate::eviction::amount::DataAmount;
+use crate::eviction::machine_limits::MachineLimits;
 use crate::eviction::size::DataSize;
-use crate::eviction::volume::{self, Shortage};
+use crate::eviction::volume::{self, DiskSpaceShortage};
 
 /// Commands that add data wait while the dataset exceeds its limit by more than `1 / MARGIN` of
 /// that limit.
@@ -43,7 +43,7 @@ const FIRST_COUNT: Duration = Duration::from_secs(1);
 /// Whether commands that add data are allowed, delayed or rejected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Storing {
+pub enum WriteAdmission {
     #[default]
     Allowed,
     /// Writes wait until keys have been evicted or their disk space has been reclaimed.
@@ -60,14 +60,14 @@ pub struct DataLimit {
     /// settings cannot overwrite a newer result.
     limit: Mutex<Limit>,
     storing: AtomicU8,
-    /// A copy of [`Room::records`] that can be read without waiting for the lock on the limits.
+    /// A copy of [`MachineLimits::records`] that can be read without waiting for the lock on the limits.
     index_room: AtomicU64,
     watches_volume: AtomicBool,
     /// Whether the live records exceeded the memory for files, but not `maxmemory`, when they were
     /// last compared.
     files_fill_memory: AtomicBool,
     /// The most recent search that found nothing to evict, if it still applies.
-    searched: Mutex<Option<Search>>,
+    searched: Mutex<Option<FruitlessSearch>>,
     /// The monotonic time in microseconds, plus 1, at which the dataset exceeded its limit. Zero
     /// while it is within the limit.
     exceeded_since: AtomicU64,
@@ -82,8 +82,8 @@ struct Limit {
     policy: EvictionPolicy,
     /// The monotonic time at which the limit was enabled.
     since: Duration,
-    room: Room,
-    shortage: Shortage,
+    room: MachineLimits,
+    shortage: DiskSpaceShortage,
 }
 
 impl Limit {
@@ -100,7 +100,7 @@ impl Limit {
 
 /// A search of all keys that found nothing to evict.
 #[derive(Clone, Copy, Debug)]
-pub struct Search {
+pub struct FruitlessSearch {
     /// The monotonic time at which the search began.
     pub began: Duration,
     /// The sequence number of the last write before the search began.
@@ -115,8 +115,8 @@ impl DataLimit {
                 bytes: 0,
                 policy,
                 since: Duration::ZERO,
-                room: Room::default(),
-                shortage: Shortage::default(),
+                room: MachineLimits::default(),
+                shortage: DiskSpaceShortage::default(),
             }),
             index_room: AtomicU64::new(u64::MAX),
             watches_volume: AtomicBool::default(),
@@ -135,59 +135,59 @@ impl DataLimit {
     fn set(&self, bytes: Bytes, policy: EvictionPolicy, store: &KvStore) {
         let mut limit = self.limit.lock();
         if (limit.bytes > 0) != (bytes.0 > 0) {
-            store.set_meter((bytes.0 > 0).then(|| Arc::clone(&self.size) as Arc<dyn Meter>));
+            store.set_meter((bytes.0 > 0).then(|| Arc::clone(&self.size) as Arc<dyn RecordMeter>));
             limit.since = clock::monotonic();
         }
         (limit.bytes, limit.policy) = (bytes.0, policy);
-        store.save_space(limit.saves_space());
+        store.set_space_saving(limit.saves_space());
         *self.searched.lock() = None;
     }
 
     /// Returns the dataset size that is compared with `maxmemory`, or `None` if no limit is set, in
     /// which case the size is not tracked.
-    pub fn used(&self) -> Option<u64> {
+    pub fn used_bytes(&self) -> Option<u64> {
         let is_counted = self.limit.lock().bytes > 0;
-        is_counted.then(|| self.size.total())
+        is_counted.then(|| self.size.total_bytes())
     }
 
     #[inline]
-    pub fn storing(&self) -> Storing {
+    pub fn write_admission(&self) -> WriteAdmission {
         match self.storing.load(Ordering::Relaxed) {
-            0 => Storing::Allowed,
-            1 => Storing::Waiting,
-            _ => Storing::Refused,
+            0 => WriteAdmission::Allowed,
+            1 => WriteAdmission::Waiting,
+            _ => WriteAdmission::Refused,
         }
     }
 
     /// Publishes the admission decision, and wakes waiting commands if it has changed. The caller
     /// must hold the `limit` lock.
-    fn set_storing(&self, data: &Data, storing: Storing) {
-        let before = self.storing();
+    fn set_write_admission(&self, data: &Data, storing: WriteAdmission) {
+        let before = self.write_admission();
         self.storing.store(storing as u8, Ordering::Relaxed);
-        if before != Storing::Allowed && before != storing {
+        if before != WriteAdmission::Allowed && before != storing {
             data.host.wake_workers();
         }
     }
 
     /// Starts rejecting commands that add data, because `search` found nothing to evict.
-    pub(crate) fn refuse_after(&self, data: &Data, search: Search) {
+    pub(crate) fn record_fruitless_search(&self, data: &Data, search: FruitlessSearch) {
         *self.searched.lock() = Some(search);
-        self.compare(data);
+        self.check_limits(data);
         data.host.wake_workers();
     }
 
     /// Clears the record of a fruitless search once keys have been evicted, so that writes are no
     /// longer rejected.
-    pub(crate) fn forget_search(&self) {
+    pub(crate) fn clear_fruitless_search(&self) {
         *self.searched.lock() = None;
     }
 
-    pub(crate) fn last_search(&self) -> Option<Search> {
+    pub(crate) fn last_search(&self) -> Option<FruitlessSearch> {
         *self.searched.lock()
     }
 
     /// Updates the statistics on how long the dataset has exceeded its limit.
-    fn note_excess(&self, is_exceeded: bool, now: Duration) {
+    fn record_excess(&self, is_exceeded: bool, now: Duration) {
         let now = now.as_micros() as u64 + 1;
         if !is_exceeded {
             let since = self.exceeded_since.swap(0, Ordering::Relaxed);
@@ -201,7 +201,7 @@ impl DataLimit {
 
     /// Returns how long the dataset has exceeded its limit, both in the current period and in
     /// total.
-    pub fn exceeded_for(&self) -> (Duration, Duration) {
+    pub fn time_over_limit(&self) -> (Duration, Duration) {
         let since = self.exceeded_since.load(Ordering::Relaxed);
         let now = clock::monotonic().as_micros() as u64 + 1;
         let current = if since > 0 { now.saturating_sub(since) } else { 0 };
@@ -217,22 +217,22 @@ impl DataLimit {
     /// Applies a new limit and policy, and immediately checks the dataset against them.
     pub fn apply(&self, data: &Data, limit: Bytes, policy: EvictionPolicy) {
         self.set(limit, policy, &data.store);
-        self.compare(data);
+        self.check_limits(data);
     }
 
     /// Updates the limits derived from the machine's available memory and disk space.
-    pub fn set_room(&self, data: &Data, room: Room) {
+    pub fn set_machine_limits(&self, data: &Data, room: MachineLimits) {
         let mut limit = self.limit.lock();
         if std::mem::replace(&mut limit.room, room).is_in_memory() != room.is_in_memory() {
-            data.store.save_space(limit.saves_space());
+            data.store.set_space_saving(limit.saves_space());
         }
         drop(limit);
         self.index_room.store(room.records.unwrap_or(u64::MAX), Ordering::Relaxed);
-        self.compare(data);
+        self.check_limits(data);
     }
 
     /// Returns the limit on the number of index entries.
-    pub fn index_room(&self) -> u64 {
+    pub fn index_entry_limit(&self) -> u64 {
         self.index_room.load(Ordering::Relaxed)
     }
 
@@ -242,7 +242,7 @@ impl DataLimit {
     }
 
     pub fn index_capacity(&self) -> u64 {
-        let room = self.index_room();
+        let room = self.index_entry_limit();
         room.saturating_add(room / OVERFLOW)
     }
 
@@ -252,51 +252,52 @@ impl DataLimit {
         self.files_fill_memory.load(Ordering::Relaxed)
     }
 
-    /// Returns whether commands that add data must call [`check_volume`](DataLimit::check_volume)
+    /// Returns whether commands that add data must call [`check_disk_space`](DataLimit::check_disk_space)
     /// first.
     #[inline]
-    pub fn watches_volume(&self) -> bool {
+    pub fn monitors_disk_space(&self) -> bool {
         self.watches_volume.load(Ordering::Relaxed)
     }
 
     /// Applies backpressure if the volume is nearly full. Writers check this themselves because
     /// they could fill a small volume before the eviction thread's next check.
-    pub fn check_volume(&self, data: &Data) {
-        if volume::is_short_here(data) {
-            self.compare(data);
+    pub fn check_disk_space(&self, data: &Data) {
+        if volume::is_local_disk_low(data) {
+            self.check_limits(data);
         }
     }
 
     /// Compares the dataset with its limits and updates the admission decision. Returns the amount
     /// to evict and the eviction policy.
-    pub(super) fn compare(&self, data: &Data) -> (Amount, EvictionPolicy) {
+    pub(super) fn check_limits(&self, data: &Data) -> (DataAmount, EvictionPolicy) {
         let mut limit = self.limit.lock();
         let now = clock::monotonic();
-        let is_counting = data.store.is_counting();
+        let is_counting = data.store.is_meter_scan_running();
         let is_suspended = data.host.suspends_eviction();
         let is_in_force = limit.bytes > 0 && !is_suspended;
         let evicts = is_in_force && limit.is_cache();
-        let volume = limit.room.live_bytes(evicts).filter(|_| !is_suspended);
-        let size = Amount {
-            counted: if is_in_force { self.size.total() } else { 0 },
+        let volume = limit.room.max_live_bytes(evicts).filter(|_| !is_suspended);
+        let size = DataAmount {
+            counted: if is_in_force { self.size.total_bytes() } else { 0 },
             records: if is_suspended { 0 } else { data.indexed_records() },
             logged: volume.map_or(0, |_| data.store.live_bytes()),
         };
         let counted = limit.bytes;
-        let records = self.index_room();
-        let allowed = Amount { counted, records, logged: volume.unwrap_or(0) };
-        let mut excess = size.above(allowed);
+        let records = self.index_entry_limit();
+        let allowed = DataAmount { counted, records, logged: volume.unwrap_or(0) };
+        let mut excess = size.excess_over(allowed);
         let is_index_full = excess.records > 0;
         if evicts && data.may_have_change_stream() {
             // Eviction cannot shrink the change stream, so keys give up at most half of the
             // capacity to make room for it.
-            let spare = Amount::of(size.counted, records_of_keys(data)).above(allowed.share(1, 2));
+            let spare = DataAmount::estimate(size.counted, records_of_keys(data))
+                .excess_over(allowed.fraction(1, 2));
             excess.records = excess.records.min(spare.records);
             excess.logged = excess.logged.min(spare.logged);
         }
-        self.note_excess(excess.counted > 0, now);
+        self.record_excess(excess.counted > 0, now);
         if excess.is_zero() {
-            self.forget_search();
+            self.clear_fruitless_search();
         }
         let can_evict = evicts && self.last_search().is_none();
         // On a volume, writes continue until the disk itself refuses them.
@@ -304,38 +305,38 @@ impl DataLimit {
         self.files_fill_memory.store(files_fill_memory && excess.counted == 0, Ordering::Relaxed);
         let is_refused = !can_evict && (excess.counted > 0 || files_fill_memory)
             || is_index_full && (!can_evict || excess.records == 0);
-        let is_far_above = can_evict && !excess.above(allowed.share(1, MARGIN)).is_zero();
+        let is_far_above = can_evict && !excess.excess_over(allowed.fraction(1, MARGIN)).is_zero();
         let is_in_doubt = || {
             let is_early = is_in_force && is_counting && now < limit.since + FIRST_COUNT;
             is_early && data.store.live_bytes() > limit.bytes
         };
         let awaits_eviction = is_far_above || is_in_doubt();
         if volume.is_none() {
-            limit.shortage = Shortage::default();
+            limit.shortage = DiskSpaceShortage::default();
         }
-        let awaits_space = volume.is_some() && limit.shortage.delays_writers(data, now);
-        let is_watched = volume.is_some() && !limit.shortage.has_begun();
+        let awaits_space = volume.is_some() && limit.shortage.should_delay_writes(data, now);
+        let is_watched = volume.is_some() && !limit.shortage.is_active();
         self.watches_volume.store(is_watched, Ordering::Relaxed);
-        self.set_storing(
+        self.set_write_admission(
             data,
             if is_refused || (is_suspended && self.index_overflows(data)) {
-                Storing::Refused
+                WriteAdmission::Refused
             } else if awaits_eviction || awaits_space {
-                Storing::Waiting
+                WriteAdmission::Waiting
             } else {
-                Storing::Allowed
+                WriteAdmission::Allowed
             },
         );
         // Evict nothing during the initial count, because the sizes of large collections are still
         // underestimated.
-        (if evicts && !is_counting { excess } else { Amount::default() }, limit.policy)
+        (if evicts && !is_counting { excess } else { DataAmount::default() }, limit.policy)
     }
 
     /// Returns whether a command that adds data is allowed, delayed or rejected, given its arrival
     /// time on the monotonic clock.
-    pub fn verdict(&self, data: &Data, arrived: Duration) -> Storing {
-        match self.storing() {
-            Storing::Refused if !self.refuses(data, arrived) => Storing::Waiting,
+    pub fn write_admission_at(&self, data: &Data, arrived: Duration) -> WriteAdmission {
+        match self.write_admission() {
+            WriteAdmission::Refused if !self.refuses(data, arrived) => WriteAdmission::Waiting,
             storing => storing,
         }
     }
@@ -344,18 +345,19 @@ impl DataLimit {
     /// nothing can be evicted. If keys have changed since the last search, the command waits for a
     /// new search instead.
     fn refuses(&self, data: &Data, arrived: Duration) -> bool {
-        let is_cache = data.config.current().is_cache();
+        let is_cache = data.config.snapshot().is_cache();
         let is_stream_too_long =
-            data.is_index_full() && records_of_keys(data) <= self.index_room().div_ceil(2);
+            data.is_index_full() && records_of_keys(data) <= self.index_entry_limit().div_ceil(2);
         if !is_cache || is_stream_too_long || data.host.suspends_eviction() {
             return true;
         }
-        let is_valid = |it: Search| it.began >= arrived || it.version == data.store.last_version();
+        let is_valid =
+            |it: FruitlessSearch| it.began >= arrived || it.version == data.store.last_version();
         self.last_search().is_some_and(is_valid)
     }
 }
 
 /// Returns the number of index entries, excluding those of the change stream.
 fn records_of_keys(data: &Data) -> u64 {
-    data.indexed_records().saturating_sub(data.records_of_changes())
+    data.indexed_records().saturating_sub(data.change_stream_entries())
 }

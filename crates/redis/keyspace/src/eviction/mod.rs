@@ -1,5 +1,5 @@
 //! Evicts keys according to `maxmemory-policy` while the dataset exceeds `maxmemory` or the
-//! machine's limits (see [`room`]).
+//! machine's limits (see [`machine_limits`]).
 //!
 //! Commands record each key access in a small per-key mark. A background thread scans the log,
 //! ranks the keys by these marks, and removes those with the lowest ranks. The same thread measures
@@ -21,15 +21,15 @@
 //! If clients write faster than the thread can evict, their commands are delayed. See
 //! [`data_limit`](crate::eviction::limit).
 
+mod access_tracking;
 mod amount;
 mod choose;
 pub mod limit;
+pub mod machine_limits;
 mod rank;
 mod remove;
-pub mod room;
 pub mod size;
 mod timeline;
-mod uses;
 mod volume;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -40,17 +40,17 @@ use std::time::Duration;
 use crate::Data;
 use aryavarth_base::clock;
 use aryavarth_settings::{Bytes, EvictionPolicy};
-use aryavarth_types::elements::{CollectionId, Part};
+use aryavarth_types::elements::{CollectionId, CollectionPart};
 use aryavarth_write_path::BatchId;
 use parking_lot::{Condvar, Mutex};
 
-use self::amount::Amount;
-use self::choose::{Step, Walk};
+pub use self::access_tracking::{AccessTracker, AccessTrackingMode, lfu_counter};
+use self::amount::DataAmount;
+use self::choose::{VictimScan, VictimScanStep};
 use self::rank::Ranking;
-use self::remove::{Removed, remove_some};
-pub use self::uses::{Kept, Uses, frequency};
-use super::scope::Scope;
-use crate::eviction::limit::{Search, Storing};
+use self::remove::{EvictedKeys, evict_victims};
+use super::scope::KeyScope;
+use crate::eviction::limit::{FruitlessSearch, WriteAdmission};
 use crate::sweep;
 
 /// How often the size of the data is compared with the limit.
@@ -62,13 +62,13 @@ const COUNTED_AT_ONCE: usize = 4096;
 const BATCHES: usize = 16;
 /// Number of fruitless passes over the log after which the evictor concludes that nothing can be
 /// evicted. One is not enough, because victims may be modified before they are removed.
-const BARREN_ROUNDS: u32 = 10;
+const MAX_FRUITLESS_ROUNDS: u32 = 10;
 /// Number of fruitless passes over the log after which the next pass is delayed, to let in-flight
 /// writes complete.
 const QUICK_ROUNDS: u32 = 2;
 /// How long commands wait for other nodes to evict, when all evictable keys are in shards that
 /// those nodes lead.
-const OTHER_LEADERS: Duration = Duration::from_secs(1);
+const OTHER_LEADERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of deleted collections to examine per eviction step.
 const DELETED_AT_ONCE: usize = 64;
 /// How long key eviction is postponed while a lock prevents the elements of deleted collections
@@ -79,7 +79,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub struct Eviction {
     /// Tracks how recently or how frequently keys are accessed.
-    pub uses: Uses,
+    pub uses: AccessTracker,
     /// Number of keys evicted since startup or the last `CONFIG RESETSTAT`.
     pub evicted: AtomicU64,
     /// Counts, for the watchdog, how often the thread has compared the data with its limits or has
@@ -97,14 +97,21 @@ struct Signal {
 
 impl Eviction {
     /// Records progress for the watchdog. Only the eviction thread may call this.
-    fn note_step(&self) {
+    fn record_progress(&self) {
         self.steps.get_or_init(Data::commit_polls_of_this_thread).fetch_add(1, Ordering::Relaxed);
     }
 
     /// Applies the `maxmemory` and `maxmemory-policy` settings.
-    pub fn follow(&self, limit: Bytes, policy: EvictionPolicy, store: &aryavarth::KvStore) {
+    pub fn apply_settings(&self, limit: Bytes, policy: EvictionPolicy, store: &aryavarth::KvStore) {
         let evicts = limit.0 > 0 && policy != EvictionPolicy::NoEviction;
-        self.uses.keep(if evicts { Kept::of(policy) } else { Kept::Nothing }, store);
+        self.uses.set_tracking_mode(
+            if evicts {
+                AccessTrackingMode::for_policy(policy)
+            } else {
+                AccessTrackingMode::Nothing
+            },
+            store,
+        );
         self.set_needed(limit.0 > 0);
     }
 
@@ -171,7 +178,7 @@ pub async fn run_simulated(data: Weak<Data>) {
         while let Some(batches) = evictor.step(&data) {
             let mut are_committed = true;
             for batch in batches {
-                data.write_queues.completion(batch).await;
+                data.write_queues.wait_for_completion(batch).await;
                 are_committed &= !data.write_queues.has_failed(batch);
             }
             evictor.completed(&data, are_committed);
@@ -183,7 +190,7 @@ pub async fn run_simulated(data: Weak<Data>) {
 #[derive(Default)]
 struct Evictor {
     policy: Option<EvictionPolicy>,
-    walk: Walk,
+    walk: VictimScan,
     /// Evicted large collections whose elements are not removed yet.
     collections: Vec<CollectionId>,
     /// Number of keys being evicted by the batches in flight.
@@ -193,7 +200,7 @@ struct Evictor {
     /// Whether the current step has already searched for victims.
     has_searched: bool,
     /// The time and store version at which the current pass over the log began.
-    round: Option<Search>,
+    round: Option<FruitlessSearch>,
     /// The monotonic time since which a lock has prevented the cleanup of deleted collections.
     locked_since: Option<Duration>,
     /// The monotonic time at which writes started waiting for eviction.
@@ -208,11 +215,11 @@ impl Evictor {
         if data.shutdown.is_requested() {
             return None;
         }
-        data.eviction.uses.age(&data.store);
-        if data.store.is_counting() {
-            data.store.count_some(COUNTED_AT_ONCE);
-            data.eviction.note_step();
-            data.limit.compare(data);
+        data.eviction.uses.age_marks(&data.store);
+        if data.store.is_meter_scan_running() {
+            data.store.advance_meter_scan(COUNTED_AT_ONCE);
+            data.eviction.record_progress();
+            data.limit.check_limits(data);
             return Some(Vec::new());
         }
         self.walk.drop_outdated_victims();
@@ -233,9 +240,9 @@ impl Evictor {
     /// Removes some elements of deleted collections. Returns `None` if a command has locked them
     /// and eviction should wait for the lock.
     fn remove_deleted(&mut self, data: &Data) -> Option<Vec<BatchId>> {
-        let led = Scope::led(data);
-        self.collections = data.limit.size.rootless(DELETED_AT_ONCE);
-        self.collections.retain(|id| led.has(&id.key(Part::Owner, &[])));
+        let led = KeyScope::led_shards(data);
+        self.collections = data.limit.size.rootless_collections(DELETED_AT_ONCE);
+        self.collections.retain(|id| led.contains(&id.element_key(CollectionPart::Owner, &[])));
         let has_deleted = !self.collections.is_empty();
         let batches = self.remove_elements(data);
         let now = clock::monotonic();
@@ -254,7 +261,7 @@ impl Evictor {
             && !data.shutdown.is_requested()
         {
             // Errors are ignored here, because the background sweep will find these elements again.
-            let removal = sweep::deleted::remove_some(data, &mut self.collections);
+            let removal = sweep::deleted::sweep_deleted_collections(data, &mut self.collections);
             batches.extend(removal.batch.map(|it| it.batch));
             unfinished.extend(removal.unfinished);
         }
@@ -263,41 +270,41 @@ impl Evictor {
     }
 
     /// Returns how much this node must evict now, and applies backpressure to writes if necessary.
-    fn excess(&mut self, data: &Data) -> Amount {
-        data.eviction.note_step();
-        let (excess, policy) = data.limit.compare(data);
+    fn excess(&mut self, data: &Data) -> DataAmount {
+        data.eviction.record_progress();
+        let (excess, policy) = data.limit.check_limits(data);
         if self.policy.replace(policy) != Some(policy) {
-            (self.walk, self.round, self.barren_rounds) = (Walk::default(), None, 0);
+            (self.walk, self.round, self.barren_rounds) = (VictimScan::default(), None, 0);
         }
-        let storing = data.limit.storing();
-        self.waiting_since = (storing == Storing::Waiting)
+        let storing = data.limit.write_admission();
+        self.waiting_since = (storing == WriteAdmission::Waiting)
             .then(|| self.waiting_since.unwrap_or_else(clock::monotonic));
         // If the last search found nothing to evict, there is no point in searching again until
         // something is written.
         let last = data.limit.last_search().map(|search| search.version);
         if excess.is_zero() || (self.round.is_none() && last == Some(data.store.last_version())) {
             self.round = None;
-            return Amount::default();
+            return DataAmount::default();
         }
         // The leaders of the other shards see the same excess, and evict their part of it.
-        let led = Scope::led(data).shard_count();
-        let held = Scope::held(data).shard_count();
-        excess.share(led.max(1), held.max(1))
+        let led = KeyScope::led_shards(data).shard_count();
+        let held = KeyScope::local_shards(data).shard_count();
+        excess.fraction(led.max(1), held.max(1))
     }
 
     /// Evicts keys until the dataset is within its limit or the maximum number of batches is in
     /// flight.
     fn remove(&mut self, data: &Data) -> Vec<BatchId> {
         let mut proposed = Vec::new();
-        let mut proposed_size = Amount::default();
+        let mut proposed_size = DataAmount::default();
         while proposed.len() < BATCHES && !data.shutdown.is_requested() {
             // Recompute the excess on every iteration, because clients write and delete keys
             // concurrently.
-            let excess = self.excess(data).above(proposed_size);
+            let excess = self.excess(data).excess_over(proposed_size);
             let Some(policy) = self.policy.filter(|_| !excess.is_zero()) else { break };
             let ranking = Ranking::new(&data.eviction.uses, &data.store, policy);
-            let Ok(removed) = remove_some(data, &mut self.walk, &ranking, excess) else { break };
-            let Removed { batches, keys, size, collections } = removed;
+            let Ok(removed) = evict_victims(data, &mut self.walk, &ranking, excess) else { break };
+            let EvictedKeys { batches, keys, size, collections } = removed;
             // Some victims may be stale. Try all of them before searching again, or the pass would
             // be counted as fruitless.
             if keys == 0 && !self.walk.has_victims() && !self.search(data, &ranking) {
@@ -317,13 +324,13 @@ impl Evictor {
         if is_committed && removed > 0 {
             data.eviction.evicted.fetch_add(removed, Ordering::Relaxed);
             self.barren_rounds = 0;
-            data.limit.forget_search();
+            data.limit.clear_fruitless_search();
         }
     }
 
     /// Returns whether the leaders of other shards have had enough time to evict keys.
     fn has_waited_in_vain(&self, data: &Data) -> bool {
-        let is_over = |since| clock::monotonic().saturating_sub(since) >= OTHER_LEADERS;
+        let is_over = |since| clock::monotonic().saturating_sub(since) >= OTHER_LEADERS_TIMEOUT;
         data.exceeds_limit() || self.waiting_since.is_some_and(is_over)
     }
 
@@ -337,22 +344,22 @@ impl Evictor {
             return false;
         }
         self.has_searched = true;
-        let round = *self.round.get_or_insert_with(|| Search {
+        let round = *self.round.get_or_insert_with(|| FruitlessSearch {
             began: clock::monotonic(),
             version: data.store.last_version(),
         });
         match self.walk.step(data, ranking, self.barren_rounds) {
-            Ok(Step::Within) => true,
-            Ok(Step::AtEnd { met }) => {
+            Ok(VictimScanStep::Within) => true,
+            Ok(VictimScanStep::AtEnd { met }) => {
                 self.round = None;
                 if self.removed > 0 {
                     return true;
                 }
                 self.barren_rounds += 1;
-                if !met.own || self.barren_rounds >= BARREN_ROUNDS {
+                if !met.own || self.barren_rounds >= MAX_FRUITLESS_ROUNDS {
                     self.barren_rounds = 0;
                     if !met.foreign || self.has_waited_in_vain(data) {
-                        data.limit.refuse_after(data, round);
+                        data.limit.record_fruitless_search(data, round);
                     }
                     return false;
                 }

@@ -13,21 +13,21 @@
 use aryavarth::{KvStore, MARKS, Sequence, UnixMillis};
 use aryavarth_settings::EvictionPolicy;
 
-use super::uses::{Moment, Uses};
+use super::access_tracking::{AccessPeriod, AccessTracker};
 
 /// A key's eviction priority. Keys with lower ranks are evicted first.
-pub type Rank = [u64; 3];
+pub type EvictionRank = [u64; 3];
 
 /// Computes eviction ranks from the keys' access marks. A ranking is valid only until the marks are
 /// next aged.
 pub struct Ranking {
     policy: EvictionPolicy,
-    moments: [Moment; MARKS],
+    moments: [AccessPeriod; MARKS],
 }
 
 impl Ranking {
-    pub fn new(uses: &Uses, store: &KvStore, policy: EvictionPolicy) -> Ranking {
-        Ranking { policy, moments: uses.moments(store) }
+    pub fn new(uses: &AccessTracker, store: &KvStore, policy: EvictionPolicy) -> Ranking {
+        Ranking { policy, moments: uses.access_periods(store) }
     }
 
     /// Returns whether the policy evicts only keys that have an expiration time.
@@ -36,7 +36,7 @@ impl Ranking {
         matches!(self.policy, VolatileLfu | VolatileLru | VolatileRandom | VolatileTtl)
     }
 
-    pub fn rank(&self, mark: u8, written: Sequence, deadline: Option<UnixMillis>) -> Rank {
+    pub fn rank(&self, mark: u8, written: Sequence, deadline: Option<UnixMillis>) -> EvictionRank {
         use EvictionPolicy::{
             AllKeysLfu, AllKeysLru, AllKeysRandom, NoEviction, VolatileLfu, VolatileLru,
             VolatileRandom, VolatileTtl,
@@ -57,7 +57,7 @@ impl Ranking {
 
     /// Returns a number that increases only when the key is accessed, or 0 if the policy ignores
     /// accesses.
-    pub fn usage(&self, mark: u8) -> u64 {
+    pub fn access_score(&self, mark: u8) -> u64 {
         use EvictionPolicy::{AllKeysLfu, AllKeysLru, VolatileLfu, VolatileLru};
         match self.policy {
             AllKeysLru | VolatileLru => self.moments[usize::from(mark)].began,

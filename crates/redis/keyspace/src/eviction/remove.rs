@@ -5,72 +5,72 @@ use std::collections::BTreeMap;
 use aryavarth::Effect;
 use aryavarth_settings::KeyEvents;
 use aryavarth_types::elements::CollectionId;
-use aryavarth_types::footprint::{self, Measured};
-use aryavarth_write_path::{BatchId, QueueId, State, planted};
+use aryavarth_types::footprint::{self, MeasuredValue};
+use aryavarth_write_path::{BatchId, QueueId, QueueState, planted};
 
-use super::amount::Amount;
-use super::choose::{Victim, Walk};
+use super::amount::DataAmount;
+use super::choose::{Victim, VictimScan};
+use super::machine_limits::INDEX_ENTRIES_PER_ELEMENT;
 use super::rank::Ranking;
-use super::room::ENTRIES_OF_ELEMENT;
 use crate::Data;
 
 /// Maximum number of keys to evict per step, which bounds the work done while a write queue is
 /// locked.
-const AT_ONCE: usize = 256;
+const KEYS_PER_STEP: usize = 256;
 
 /// The result of one eviction step.
 #[derive(Default)]
-pub struct Removed {
+pub struct EvictedKeys {
     /// The proposed batches that contain the removals.
     pub batches: Vec<BatchId>,
     /// Number of keys evicted.
     pub keys: u64,
     /// Total size of the evicted keys, including their elements.
-    pub size: Amount,
+    pub size: DataAmount,
     /// The evicted large collections, whose elements still have to be removed.
     pub collections: Vec<CollectionId>,
 }
 
 /// The error returned when eviction is temporarily suspended or all keys are locked.
 #[derive(Debug)]
-pub struct Busy;
+pub struct EvictionBlocked;
 
 /// Evicts victims from `walk` until their total size reaches `wanted` or the per-step limit is hit.
 ///
 /// # Errors
 /// Fails if a command has locked all keys, or the server has started loading data or replicating
 /// from a source.
-pub fn remove_some(
+pub fn evict_victims(
     data: &Data,
-    walk: &mut Walk,
+    walk: &mut VictimScan,
     ranking: &Ranking,
-    wanted: Amount,
-) -> Result<Removed, Busy> {
-    let mut by_queue = BTreeMap::<QueueId, Vec<(Victim, Amount)>>::new();
+    wanted: DataAmount,
+) -> Result<EvictedKeys, EvictionBlocked> {
+    let mut by_queue = BTreeMap::<QueueId, Vec<(Victim, DataAmount)>>::new();
     let mut left = wanted;
-    for _ in 0..AT_ONCE {
+    for _ in 0..KEYS_PER_STEP {
         let next = (!left.is_zero()).then(|| walk.next_victim()).flatten();
         let Some(victim) = next else { break };
         let Some(size) = size(data, &victim) else { continue };
-        left = left.above(size);
+        left = left.excess_over(size);
         by_queue.entry(data.write_queues.queue_of(&victim.key)).or_default().push((victim, size));
     }
-    let mut removed = Removed::default();
+    let mut removed = EvictedKeys::default();
     let mut is_busy = false;
     for (queue_id, victims) in by_queue {
         let is_suspended = data.host.suspends_eviction();
-        let mut state = data.write_queues.of(queue_id).lock();
-        if is_suspended || state.locks().cover_all() {
+        let mut state = data.write_queues.get(queue_id).lock();
+        if is_suspended || state.locks().are_all_keys_locked() {
             is_busy = true;
-            walk.put_back(victims.into_iter().map(|(victim, _)| victim));
+            walk.requeue_victims(victims.into_iter().map(|(victim, _)| victim));
             continue;
         }
         // Only the leader of a shard evicts its keys.
-        if !data.leads(&mut state) {
+        if !data.prepare_write_if_leader(&mut state) {
             continue;
         }
-        if state.has_much_gathered() {
-            state.propose_gathered();
+        if state.is_open_batch_full() {
+            state.propose_now();
         }
         let before = removed.keys;
         for (victim, size) in victims {
@@ -82,29 +82,30 @@ pub fn remove_some(
             removed.batches.push(state.open_batch());
             state.flush();
         }
-        data.unlock_written(state);
+        data.unlock_and_wake_blocked(state);
     }
-    if is_busy && removed.keys == 0 { Err(Busy) } else { Ok(removed) }
+    if is_busy && removed.keys == 0 { Err(EvictionBlocked) } else { Ok(removed) }
 }
 
 /// Returns the size of a victim including its elements, or `None` if the key no longer exists.
-fn size(data: &Data, Victim { keyspace, key, .. }: &Victim) -> Option<Amount> {
-    let keyspace = data.databases.keyspace(data.databases.of_keyspace(*keyspace)?);
+fn size(data: &Data, Victim { keyspace, key, .. }: &Victim) -> Option<DataAmount> {
+    let keyspace = data.databases.keyspace(data.databases.database_of_keyspace(*keyspace)?);
     let read = keyspace.reader().read(key, |entry| {
-        let bytes = footprint::key(key, entry.tag, Measured::of(entry.value));
-        let id = CollectionId::of_record(entry.tag, entry.value);
-        (bytes + footprint::deadline(entry.expires_at), id)
+        let bytes =
+            footprint::key_footprint(key, entry.tag, MeasuredValue::from_bytes(entry.value));
+        let id = CollectionId::from_record(entry.tag, entry.value);
+        (bytes + footprint::deadline_footprint(entry.expires_at), id)
     });
     let (bytes, id) = read.ok()??;
-    let collection = id.and_then(|id| data.limit.size.collection(id)).unwrap_or_default();
-    let amount = Amount::of(bytes + collection.bytes, 1 + collection.records);
-    Some(Amount { records: 1 + ENTRIES_OF_ELEMENT * collection.records, ..amount })
+    let collection = id.and_then(|id| data.limit.size.collection_usage(id)).unwrap_or_default();
+    let amount = DataAmount::estimate(bytes + collection.bytes, 1 + collection.records);
+    Some(DataAmount { records: 1 + INDEX_ENTRIES_PER_ELEMENT * collection.records, ..amount })
 }
 
 /// Returns whether a key has been accessed since it was selected for eviction.
 fn was_used(data: &Data, ranking: &Ranking, victim: &Victim) -> bool {
-    data.databases.of_keyspace(victim.keyspace).is_some_and(|database| {
-        ranking.usage(data.databases.keyspace(database).mark(&victim.key)) > victim.usage
+    data.databases.database_of_keyspace(victim.keyspace).is_some_and(|database| {
+        ranking.access_score(data.databases.keyspace(database).mark(&victim.key)) > victim.usage
     })
 }
 
@@ -112,17 +113,17 @@ fn was_used(data: &Data, ranking: &Ranking, victim: &Victim) -> bool {
 /// chosen.
 fn remove(
     data: &Data,
-    state: &mut State,
-    (victim, size): (&Victim, Amount),
-    removed: &mut Removed,
+    state: &mut QueueState,
+    (victim, size): (&Victim, DataAmount),
+    removed: &mut EvictedKeys,
 ) {
     let Victim { keyspace, key, version, .. } = victim;
-    let Some(database) = data.databases.of_keyspace(*keyspace) else { return };
-    if state.find(*keyspace, key).is_some() || state.locks().cover(key) {
+    let Some(database) = data.databases.database_of_keyspace(*keyspace) else { return };
+    if state.find_uncommitted(*keyspace, key).is_some() || state.locks().is_key_locked(key) {
         return;
     }
     let collection = data.databases.keyspace(database).reader().read(key, |entry| {
-        let id = CollectionId::of_record(entry.tag, entry.value);
+        let id = CollectionId::from_record(entry.tag, entry.value);
         (entry.version == *version).then_some(id)
     });
     // Skip keys that have changed or are unreadable. An unreadable record is left for repair to
@@ -135,7 +136,7 @@ fn remove(
     }
     state.stage(*keyspace, key, Effect::Remove);
     let mut notes = Vec::new();
-    data.write_queues.observed().note_event(
+    data.write_queues.observers().record_event(
         &mut notes,
         KeyEvents::EVICTED,
         "evicted",

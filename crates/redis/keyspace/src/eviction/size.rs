@@ -12,11 +12,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aryavarth::{KeyspaceKind, KeyspaceNumber, Meter, Sequence, ValueTag, Weighed, Weight};
+use aryavarth::{
+    KeyspaceKind, KeyspaceNumber, MeteredRecord, RecordMeter, RecordWeight, Sequence, ValueTag,
+};
 use aryavarth_topology::CHANGES;
 use aryavarth_topology::reserved::is_reserved;
 use aryavarth_types::elements::CollectionId;
-use aryavarth_types::footprint::{self, Measured};
+use aryavarth_types::footprint::{self, MeasuredValue};
 use parking_lot::Mutex;
 
 use crate::databases::Databases;
@@ -35,14 +37,14 @@ struct Sums {
     peak: u64,
     /// The size of each large collection, by ID. A hash table would stall writers whenever it
     /// resized.
-    collections: BTreeMap<u128, Collection>,
+    collections: BTreeMap<u128, CollectionUsage>,
     /// The IDs of collections that have elements but no root record.
     rootless: BTreeSet<u128>,
 }
 
 /// Size accounting for one large collection.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Collection {
+pub struct CollectionUsage {
     /// Total size of the collection's elements, in bytes.
     pub bytes: u64,
     /// Number of records that hold the collection's elements.
@@ -65,30 +67,30 @@ impl DataSize {
     }
 
     /// Returns the size of all databases in bytes. This is an underestimate while the store is
-    /// still [counting](aryavarth::KvStore::is_counting).
-    pub fn total(&self) -> u64 {
+    /// still [counting](aryavarth::KvStore::is_meter_scan_running).
+    pub fn total_bytes(&self) -> u64 {
         self.0.lock().total
     }
 
-    /// Returns the highest [`total`](DataSize::total) since the start of the server.
-    pub fn peak(&self) -> u64 {
+    /// Returns the highest [`total_bytes`](DataSize::total_bytes) since the start of the server.
+    pub fn peak_bytes(&self) -> u64 {
         self.0.lock().peak
     }
 
-    pub fn collection(&self, id: CollectionId) -> Option<Collection> {
+    pub fn collection_usage(&self, id: CollectionId) -> Option<CollectionUsage> {
         self.0.lock().collections.get(&id.to_bits()).copied()
     }
 
     /// Returns up to `most` collections that are deleted or still being built. Their elements do
     /// not count towards `maxmemory`, but still occupy the index and the disk.
-    pub fn rootless(&self, most: usize) -> Vec<CollectionId> {
+    pub fn rootless_collections(&self, most: usize) -> Vec<CollectionId> {
         self.0.lock().rootless.iter().take(most).map(|id| CollectionId::from_bits(*id)).collect()
     }
 }
 
 impl Sums {
     /// Adds a record to the totals if `sign` is 1, or subtracts it if `sign` is -1.
-    fn count(&mut self, weight: &Weight, sign: i16) {
+    fn count(&mut self, weight: &RecordWeight, sign: i16) {
         let bytes = weight.bytes as i64 * i64::from(sign);
         if weight.kind == KeyspaceKind::Hashed {
             self.add(weight.keyspace, bytes);
@@ -119,7 +121,7 @@ impl Sums {
 
     /// Applies `change` to a collection, and updates the total of the keyspace that contains its
     /// root.
-    fn change_collection(&mut self, id: u128, change: impl FnOnce(&mut Collection)) {
+    fn change_collection(&mut self, id: u128, change: impl FnOnce(&mut CollectionUsage)) {
         let collection = self.collections.entry(id).or_default();
         let before = *collection;
         change(collection);
@@ -140,30 +142,40 @@ impl Sums {
     }
 }
 
-impl Meter for DataSize {
+impl RecordMeter for DataSize {
     fn covers(&self, keyspace: KeyspaceNumber) -> bool {
         keyspace != CHANGES.number
     }
 
     fn longest_needed(&self, tag: ValueTag) -> usize {
-        footprint::longest_needed(tag)
+        footprint::max_inspected_length(tag)
     }
 
-    fn weigh(&self, record: &Weighed<'_>) -> Weight {
-        let Weighed { keyspace, kind, key, tag, version, expires, length, value } = *record;
-        let measured = Measured { length, bytes: value };
+    fn weigh(&self, record: &MeteredRecord<'_>) -> RecordWeight {
+        let MeteredRecord { keyspace, kind, key, tag, version, expires, length, value } = *record;
+        let measured = MeasuredValue { length, bytes: value };
         let (bytes, collection) = match kind {
             _ if is_reserved(key) => (0, None),
             KeyspaceKind::Hashed => (
-                footprint::key(key, tag, measured) + footprint::deadline(expires.then_some(())),
-                CollectionId::of_record(tag, value),
+                footprint::key_footprint(key, tag, measured)
+                    + footprint::deadline_footprint(expires.then_some(())),
+                CollectionId::from_record(tag, value),
             ),
-            _ => (footprint::record(key, tag, measured), CollectionId::of_element(key)),
+            _ => (
+                footprint::record_footprint(key, tag, measured),
+                CollectionId::from_element_key(key),
+            ),
         };
-        Weight { keyspace, kind, version, bytes, group: collection.map(CollectionId::to_bits) }
+        RecordWeight {
+            keyspace,
+            kind,
+            version,
+            bytes,
+            group: collection.map(CollectionId::to_bits),
+        }
     }
 
-    fn count(&self, removed: &[Weight], added: &[Weight]) {
+    fn count(&self, removed: &[RecordWeight], added: &[RecordWeight]) {
         let mut sums = self.0.lock();
         removed.iter().for_each(|weight| sums.count(weight, -1));
         added.iter().for_each(|weight| sums.count(weight, 1));
@@ -172,7 +184,8 @@ impl Meter for DataSize {
 
     fn clear(&self, keyspace: KeyspaceNumber) {
         let mut sums = self.0.lock();
-        let is_cleared = |it: &Collection| [it.keyspace, it.elements].contains(&Some(keyspace));
+        let is_cleared =
+            |it: &CollectionUsage| [it.keyspace, it.elements].contains(&Some(keyspace));
         let cleared = sums.collections.iter().filter(|(_, it)| is_cleared(it)).map(|(id, _)| *id);
         for id in cleared.collect::<Vec<u128>>() {
             sums.change_collection(id, |collection| match collection.elements == Some(keyspace) {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 /// A timestamp and the value observed at that time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Point<T> {
+pub struct TimelinePoint<T> {
     pub at: Duration,
     pub value: T,
 }
@@ -17,7 +17,7 @@ pub struct Point<T> {
 /// A history of at most `capacity` timestamped values, oldest first.
 #[derive(Debug)]
 pub struct Timeline<T> {
-    points: Vec<Point<T>>,
+    points: Vec<TimelinePoint<T>>,
     capacity: usize,
 }
 
@@ -27,24 +27,24 @@ impl<T> Timeline<T> {
         Timeline { points: Vec::new(), capacity }
     }
 
-    pub fn points(&self) -> &[Point<T>] {
+    pub fn points(&self) -> &[TimelinePoint<T>] {
         &self.points
     }
 
     /// Appends a point for the current time. If the timeline is full, drops the point whose loss
     /// costs the least precision and returns its index.
     pub fn add(&mut self, at: Duration, value: T) -> Option<usize> {
-        let dropped = (self.points.len() == self.capacity).then(|| self.least_missed(at));
+        let dropped = (self.points.len() == self.capacity).then(|| self.most_redundant_point(at));
         if let Some(dropped) = dropped {
             self.points.remove(dropped);
         }
-        self.points.push(Point { at, value });
+        self.points.push(TimelinePoint { at, value });
         dropped
     }
 
     /// Returns the index of the point whose neighbors are closest together relative to their age.
     /// The oldest point is never chosen, so that the whole period stays covered.
-    fn least_missed(&self, now: Duration) -> usize {
+    fn most_redundant_point(&self, now: Duration) -> usize {
         let gap = |index: usize| {
             let before = self.points[index - 1].at;
             let after = self.points.get(index + 1).map_or(now, |point| point.at);

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use aryavarth::Fullness;
+use aryavarth::DiskFullness;
 
 use crate::Data;
 
@@ -13,38 +13,39 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Records the monotonic time at which disk space became scarce, if it currently is.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Shortage(Option<Duration>);
+pub struct DiskSpaceShortage(Option<Duration>);
 
-impl Shortage {
+impl DiskSpaceShortage {
     /// Checks the free disk space, and returns whether writers must wait for compaction.
-    pub fn delays_writers(&mut self, data: &Data, now: Duration) -> bool {
+    pub fn should_delay_writes(&mut self, data: &Data, now: Duration) -> bool {
         self.0 = is_short(data).then(|| self.0.unwrap_or(now));
         let must_wait = self.0.is_some_and(|since| now < since + TIMEOUT);
         if must_wait {
-            data.store.hurry_compaction();
+            data.store.wake_compaction();
         }
         must_wait
     }
 
-    pub fn has_begun(self) -> bool {
+    pub fn is_active(self) -> bool {
         self.0.is_some()
     }
 }
 
 /// Returns whether this node's disk is about to reject writes. The check is cheap while there is
 /// ample space.
-pub fn is_short_here(data: &Data) -> bool {
+pub fn is_local_disk_low(data: &Data) -> bool {
     // A cluster uses a lower threshold, because a shard's leader rejects writes before the disk
     // does.
-    data.store.fullness() >= if data.cluster.is_some() { Fullness::Nearly } else { Fullness::Tight }
+    data.store.fullness()
+        >= if data.cluster.is_some() { DiskFullness::Nearly } else { DiskFullness::Tight }
 }
 
 /// Returns whether disk space is low. In a cluster, this considers only a quorum of each shard that
 /// this node leads.
 fn is_short(data: &Data) -> bool {
-    let Some(cluster) = &data.cluster else { return is_short_here(data) };
+    let Some(cluster) = &data.cluster else { return is_local_disk_low(data) };
     data.write_queues
-        .in_use()
+        .active_queue_ids()
         .into_iter()
         .any(|queue_id| cluster.is_short_of_space(queue_id.shard()))
 }

@@ -1,25 +1,25 @@
 //! State shared by consecutive commands from one client, such as the store reader and the write
 //! queue lock.
 
-use aryavarth::{Claim, Keyspace, Reader, Snapshot, Term, UnixMillis};
-use aryavarth_base::containment::uncontained;
+use aryavarth::{Keyspace, Reader, Snapshot, SpaceClaim, Term, UnixMillis};
+use aryavarth_base::containment::without_containment;
 use aryavarth_topology::Database;
-use aryavarth_write_path::{QueueGuard, QueueId, RequestStart, State, WriteQueue};
+use aryavarth_write_path::{QueueGuard, QueueId, QueueState, RequestStart, WriteQueue};
 
-use super::attempt::Attempt;
+use super::attempt::NonBlockingAttempt;
 use super::changes::OpenChange;
-use super::context::Mode;
-use super::tally::Tally;
-use super::work::{ElementReads, Thread};
-use crate::blocks::Editor;
+use super::context::CommandMode;
+use super::tally::RequestEventTally;
+use super::work::{ElementReads, ExecutionThread};
+use crate::blocks::BlockEditor;
 use crate::cluster::RecordsLock;
 use crate::error::CommandError;
-use crate::memory::Metered;
-use crate::{Data, Lookups, Sender};
+use crate::memory::MeteredMemory;
+use crate::{Data, LookupCounters, RequestOrigin};
 
 /// The replica from which a command reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source {
+pub enum ReadSource {
     /// The only copy of the data, on a standalone server.
     Single,
     /// This node is the shard's leader in the given term.
@@ -60,7 +60,7 @@ pub struct DataAccess<'s> {
     pub(super) data: &'s Data,
     pub(super) reader: Reader<'s>,
     pub(super) clock: ReadClock,
-    pub(super) attempt: Attempt,
+    pub(super) attempt: NonBlockingAttempt,
     /// The rollback point set by the current request's first write. The write queue stays locked
     /// from then on.
     first_write: Option<RequestStart>,
@@ -75,13 +75,13 @@ pub struct DataAccess<'s> {
     /// Holds the write queue lock. This is private because `reader` must be suspended while waiting
     /// for the lock.
     guard: QueueGuard<'s>,
-    pub(super) lookups: &'s Lookups,
+    pub(super) lookups: &'s LookupCounters,
     /// Whether a command has encountered a large collection, which suggests that the following
     /// commands will too.
     pub(super) has_found_collection: bool,
-    pub(super) tally: Tally,
+    pub(super) tally: RequestEventTally,
     /// The replica that the current request reads.
-    pub(super) source: Source,
+    pub(super) source: ReadSource,
     /// The lock held while a request reads several records on a follower.
     pub(super) records_lock: Option<RecordsLock>,
     /// Bytes that `check_all` has approved but the current command has not written yet.
@@ -94,29 +94,29 @@ pub struct DataAccess<'s> {
     pub(super) has_written: bool,
     /// The minimum claim on disk space that the current command's writes declare. A script raises
     /// it where Redis would let the script continue above `maxmemory`.
-    pub(super) least_claim: Claim,
+    pub(super) least_claim: SpaceClaim,
     /// Whether the current command has looked up a key. Only set while eviction tracks uses of keys.
     pub(super) has_looked_up: bool,
     /// Tracks and limits how many elements of large collections the current command reads.
     pub(super) element_reads: ElementReads,
-    pub(super) thread: Thread,
+    pub(super) thread: ExecutionThread,
     /// Whether this thread's job keeps running after its client is killed.
     pub(super) outlives_client: bool,
-    pub(super) editor: Editor,
+    pub(super) editor: BlockEditor,
     /// Whether an element update has failed, leaving the command's writes incomplete.
     pub(super) is_torn: bool,
     /// Measures the memory that the current command allocates.
-    pub(super) memory: Metered<'s>,
+    pub(super) memory: MeteredMemory<'s>,
     /// The error that caused one of the current command's writes to be skipped.
     pub(super) refused_write: Option<CommandError>,
     /// The change that the current command is writing, if it is being described for replicas.
     pub(super) change: Option<OpenChange>,
     /// The keys that commands have opened, recorded only when a test asks for them.
     #[cfg(any(test, feature = "simulation"))]
-    pub(super) opened: Option<Vec<(Vec<u8>, aryavarth_acl::Opening)>>,
+    pub(super) opened: Option<Vec<(Vec<u8>, aryavarth_acl::KeyOpenMode)>>,
 }
 
-/// Returns whether a record that expires at `expires_at` is [hidden](DataAccess::hidden_until) from
+/// Returns whether a record that expires at `expires_at` is [hidden](DataAccess::expiry_cutoff) from
 /// the client.
 #[inline]
 pub(super) fn is_hidden(expires_at: Option<UnixMillis>, until: Option<UnixMillis>) -> bool {
@@ -128,37 +128,37 @@ impl<'s> DataAccess<'s> {
     #[inline]
     pub fn new(
         data: &'s Data,
-        sender: Sender,
+        sender: RequestOrigin,
         clock: ReadClock,
-        lookups: &'s Lookups,
+        lookups: &'s LookupCounters,
     ) -> DataAccess<'s> {
         DataAccess {
             data,
             reader: data.store.reader(),
             clock,
-            attempt: Attempt::NONE,
+            attempt: NonBlockingAttempt::NONE,
             first_write: None,
             lookups,
             has_found_collection: false,
-            tally: Tally::default(),
+            tally: RequestEventTally::default(),
             snapshot: None,
             database: Database::FIRST,
             keyspace: &data.store,
             view: KeyView::Database,
             guard: QueueGuard::new(&data.write_queues),
-            source: Source::Single,
+            source: ReadSource::Single,
             records_lock: None,
             unwritten: 0,
             may_make_room: false,
             has_written: false,
-            least_claim: Claim::Growth,
+            least_claim: SpaceClaim::Growth,
             has_looked_up: false,
             element_reads: ElementReads::UNLIMITED,
-            thread: Thread::Worker,
+            thread: ExecutionThread::Worker,
             outlives_client: false,
-            editor: Editor::default(),
+            editor: BlockEditor::default(),
             is_torn: false,
-            memory: data.metered(sender),
+            memory: data.start_memory_meter(sender),
             refused_write: None,
             change: None,
             #[cfg(any(test, feature = "simulation"))]
@@ -168,10 +168,10 @@ impl<'s> DataAccess<'s> {
 
     /// Resets the per-command state. Called before each command that runs on a worker.
     #[inline]
-    pub fn begin_command(&mut self, mode: Mode) {
+    pub fn begin_command(&mut self, mode: CommandMode) {
         self.unwritten = 0;
-        self.may_make_room = mode == Mode::Single;
-        if mode == Mode::Single {
+        self.may_make_room = mode == CommandMode::Single;
+        if mode == CommandMode::Single {
             self.first_write = None;
         }
         self.has_written = false;
@@ -182,22 +182,22 @@ impl<'s> DataAccess<'s> {
     /// Releases the current replica after a request, because the next request may target a
     /// different shard.
     #[inline]
-    pub fn leave_replica(&mut self) {
-        self.source = Source::Single;
+    pub fn release_replica(&mut self) {
+        self.source = ReadSource::Single;
         self.records_lock = None;
     }
 
     /// Returns the timestamp against which the current command checks for expiration.
     #[inline]
     pub fn now(&self) -> UnixMillis {
-        self.hidden_until().unwrap_or_else(|| self.reader.now())
+        self.expiry_cutoff().unwrap_or_else(|| self.reader.now())
     }
 
     /// Returns the time up to which expired keys must be hidden even though the store still has
     /// them, or `None` if the store's own expiry check is sufficient.
     #[inline]
-    pub(crate) fn hidden_until(&self) -> Option<UnixMillis> {
-        (self.clock == ReadClock::Running).then(|| self.reader.beginning())
+    pub(crate) fn expiry_cutoff(&self) -> Option<UnixMillis> {
+        (self.clock == ReadClock::Running).then(|| self.reader.ttl_start())
     }
 
     /// Selects the database for the next command. A write command must lock its queue first, so
@@ -213,43 +213,51 @@ impl<'s> DataAccess<'s> {
     /// Locks a write queue. The lock is held until `self` is dropped or a different queue is
     /// requested.
     #[inline]
-    pub fn queue(&mut self, queue_id: QueueId) -> &mut State {
+    pub fn queue(&mut self, queue_id: QueueId) -> &mut QueueState {
         self.guard.lock_as_reader(queue_id, &mut self.reader)
     }
 
     /// Like [`queue`](DataAccess::queue), but also returns the block editor.
     #[inline]
-    pub(super) fn queue_and_editor(&mut self, queue_id: QueueId) -> (&mut State, &mut Editor) {
+    pub(super) fn queue_and_editor(
+        &mut self,
+        queue_id: QueueId,
+    ) -> (&mut QueueState, &mut BlockEditor) {
         (self.guard.lock_as_reader(queue_id, &mut self.reader), &mut self.editor)
     }
 
     /// Like [`queue`](DataAccess::queue), but also returns the store reader.
     #[inline]
-    pub(super) fn queue_and_reader(&mut self, queue_id: QueueId) -> (&mut State, &Reader<'s>) {
+    pub(super) fn queue_and_reader(&mut self, queue_id: QueueId) -> (&mut QueueState, &Reader<'s>) {
         (self.guard.lock_as_reader(queue_id, &mut self.reader), &self.reader)
     }
 
     /// Locks a queue and runs `work`, which may propose a batch. The store reader is suspended,
     /// because proposing on a full disk first reclaims space, which waits for all readers.
-    pub fn proposing<R>(&mut self, queue_id: QueueId, work: impl FnOnce(&mut State) -> R) -> R {
+    pub fn with_queue_for_proposal<R>(
+        &mut self,
+        queue_id: QueueId,
+        work: impl FnOnce(&mut QueueState) -> R,
+    ) -> R {
         let state = self.guard.lock_as_reader(queue_id, &mut self.reader);
-        uncontained(|| self.reader.interrupted(|| work(state)))
+        without_containment(|| self.reader.interrupted(|| work(state)))
     }
 
     /// Proposes the open batch of the locked queue if it is large. Returns whether it did. Call it only
     /// between requests.
     #[inline]
     pub fn propose_if_large(&mut self) -> bool {
-        let Some(state) = self.guard.locked().filter(|state| state.has_much_gathered()) else {
+        let Some(state) = self.guard.locked_queue().filter(|state| state.is_open_batch_full())
+        else {
             return false;
         };
-        self.reader.interrupted(|| state.propose_gathered());
+        self.reader.interrupted(|| state.propose_now());
         true
     }
 
     #[inline]
-    pub fn locked_queue(&mut self) -> Option<&mut State> {
-        self.guard.locked()
+    pub fn locked_queue(&mut self) -> Option<&mut QueueState> {
+        self.guard.locked_queue()
     }
 
     pub fn release_queue(&mut self) {
@@ -259,17 +267,17 @@ impl<'s> DataAccess<'s> {
     /// Records the request's rollback point and its claim on disk space. Must be called before
     /// adding anything to a queue's open batch.
     #[inline]
-    pub(super) fn note_write(&mut self, queue_id: QueueId, claim: Claim) {
+    pub(super) fn begin_write(&mut self, queue_id: QueueId, claim: SpaceClaim) {
         if self.first_write.is_none() {
             self.first_write = Some(self.queue(queue_id).begin_request());
         }
         let claim = claim.max(self.least_claim);
-        self.queue(queue_id).declare(claim);
+        self.queue(queue_id).declare_disk_claim(claim);
     }
 
     /// Clears the rollback point when the open batch is proposed. The request must not have made
     /// any visible writes yet.
-    pub(super) fn note_proposed(&mut self) {
+    pub(super) fn clear_rollback_point(&mut self) {
         self.first_write = None;
     }
 
@@ -281,10 +289,10 @@ impl<'s> DataAccess<'s> {
         true
     }
 
-    /// Finishes the current [`Attempt`], rolling back its writes if it needed a record that was not
+    /// Finishes the current [`NonBlockingAttempt`], rolling back its writes if it needed a record that was not
     /// in memory.
     pub fn end_attempt(&mut self) {
-        if std::mem::replace(&mut self.attempt, Attempt::NONE).has_missed() {
+        if std::mem::replace(&mut self.attempt, NonBlockingAttempt::NONE).had_cache_miss() {
             self.undo_writes();
         }
     }
@@ -293,7 +301,7 @@ impl<'s> DataAccess<'s> {
 /// The replica that a request reads, set aside while blocked commands run in the middle of it.
 #[must_use = "the request must be resumed"]
 pub struct SuspendedRequest {
-    source: Source,
+    source: ReadSource,
     records_lock: Option<RecordsLock>,
 }
 
@@ -305,9 +313,9 @@ impl<'s> DataAccess<'s> {
         self.view = view;
     }
 
-    /// Chooses the replica that the current request reads, until [`leave_replica`](Self::leave_replica).
+    /// Chooses the replica that the current request reads, until [`release_replica`](Self::release_replica).
     #[inline(always)]
-    pub fn read_from(&mut self, source: Source) {
+    pub fn read_from(&mut self, source: ReadSource) {
         self.source = source;
     }
 
@@ -320,7 +328,7 @@ impl<'s> DataAccess<'s> {
     /// Begins a run of a request on its worker, at the current time. `tally` has what earlier runs have
     /// counted. A write must have locked its queue already.
     #[inline(always)]
-    pub fn begin_run(&mut self, database: Database, tally: Tally) {
+    pub fn begin_run(&mut self, database: Database, tally: RequestEventTally) {
         self.reader.refresh_time();
         self.select(database);
         self.tally = tally;
@@ -333,10 +341,10 @@ impl<'s> DataAccess<'s> {
         private: &'s WriteQueue,
         snapshot: Option<Snapshot>,
         database: Database,
-        tally: Tally,
+        tally: RequestEventTally,
     ) {
-        self.guard = QueueGuard::holding(&self.data.write_queues, private);
-        self.thread = Thread::Own;
+        self.guard = QueueGuard::with_private_queue(&self.data.write_queues, private);
+        self.thread = ExecutionThread::Own;
         self.tally = tally;
         self.snapshot = snapshot;
         self.select(database);
@@ -344,7 +352,7 @@ impl<'s> DataAccess<'s> {
         self.reader.now();
     }
 
-    /// Begins an [`Attempt`], during which reads fail instead of waiting for the disk.
+    /// Begins an [`NonBlockingAttempt`], during which reads fail instead of waiting for the disk.
     #[inline(always)]
     pub fn begin_attempt(&mut self) {
         self.attempt.begin();
@@ -353,13 +361,13 @@ impl<'s> DataAccess<'s> {
     /// Begins a script or a transaction that long work may move off its worker. Returns the value to
     /// pass to [`end_movable_unit`](Self::end_movable_unit).
     #[inline(always)]
-    pub fn begin_movable_unit(&mut self) -> Thread {
-        std::mem::replace(&mut self.thread, Thread::WorkerInMovableUnit)
+    pub fn begin_movable_unit(&mut self) -> ExecutionThread {
+        std::mem::replace(&mut self.thread, ExecutionThread::WorkerInMovableUnit)
     }
 
     /// Ends the unit for which [`begin_movable_unit`](Self::begin_movable_unit) has returned `outer`.
     #[inline(always)]
-    pub fn end_movable_unit(&mut self, outer: Thread) {
+    pub fn end_movable_unit(&mut self, outer: ExecutionThread) {
         self.thread = outer;
     }
 
@@ -367,7 +375,7 @@ impl<'s> DataAccess<'s> {
     /// so they must see its uncommitted effects even if the request reads a follower of another shard.
     pub fn suspend_request(&mut self) -> SuspendedRequest {
         SuspendedRequest {
-            source: std::mem::replace(&mut self.source, Source::Single),
+            source: std::mem::replace(&mut self.source, ReadSource::Single),
             records_lock: self.records_lock.take(),
         }
     }
@@ -380,7 +388,7 @@ impl<'s> DataAccess<'s> {
 
     /// Gives the following writes at least this claim on the reserve of a full disk.
     #[inline(always)]
-    pub fn claim_at_least(&mut self, claim: Claim) {
+    pub fn claim_at_least(&mut self, claim: SpaceClaim) {
         self.least_claim = claim;
     }
 
@@ -393,7 +401,7 @@ impl<'s> DataAccess<'s> {
     /// Counts an event for the statistics. Returns `false` if an earlier run of the request recorded it.
     #[inline(always)]
     pub fn is_new_event(&mut self) -> bool {
-        self.tally.is_new()
+        self.tally.count_and_check_new()
     }
 
     /// Returns whether a command has found a large collection since the last call.
@@ -420,7 +428,7 @@ impl<'s> DataAccess<'s> {
 
     /// Stops recording, and returns the keys that commands have opened.
     #[cfg(any(test, feature = "simulation"))]
-    pub fn take_opened_keys(&mut self) -> Vec<(Vec<u8>, aryavarth_acl::Opening)> {
+    pub fn take_opened_keys(&mut self) -> Vec<(Vec<u8>, aryavarth_acl::KeyOpenMode)> {
         self.opened.take().unwrap_or_default()
     }
 
@@ -471,7 +479,7 @@ impl<'s> DataAccess<'s> {
 
     /// Returns the replica that the current request reads.
     #[inline(always)]
-    pub fn source(&self) -> Source {
+    pub fn source(&self) -> ReadSource {
         self.source
     }
 
@@ -483,19 +491,19 @@ impl<'s> DataAccess<'s> {
 
     /// Returns the kind of thread on which the request runs.
     #[inline(always)]
-    pub fn thread(&self) -> Thread {
+    pub fn thread(&self) -> ExecutionThread {
         self.thread
     }
 
     /// Returns the state of the attempt to run without waiting for the disk.
     #[inline(always)]
-    pub fn attempt(&self) -> &Attempt {
+    pub fn attempt(&self) -> &NonBlockingAttempt {
         &self.attempt
     }
 
     /// Returns the events that the runs of this request have counted.
     #[inline(always)]
-    pub fn tally(&self) -> Tally {
+    pub fn tally(&self) -> RequestEventTally {
         self.tally
     }
 
@@ -508,6 +516,6 @@ impl<'s> DataAccess<'s> {
     /// Returns the number of bytes that the current command was charged.
     #[inline(always)]
     pub fn memory_taken(&self) -> usize {
-        self.memory.taken()
+        self.memory.charged_bytes()
     }
 }

@@ -17,19 +17,22 @@ use aryavarth::{EntryRef, Error, Keyspace, ScanPosition, UnixMillis};
 use aryavarth_resp::Reply;
 
 pub use self::count::{
-    Accuracy, KeyCounts, has_unverified_writes, key_count, key_counts, samples_deadlines,
-    show_count, show_key_counts,
+    CountAccuracy, KeyCounts, has_unverified_writes, key_count, key_counts, reply_with_key_count,
+    reply_with_keyspace_stats, samples_deadlines,
 };
-pub use self::random::show_random;
-pub use self::remove::{remove_all, remove_in_transaction, remove_led};
-pub use self::rewrite::{Led, all_shards};
-pub use self::scan::{Matches, OnCorruption, POSITION_BITS, Scan, Types, show_matching, show_page};
-pub use self::slot::{show_count_in_slot, show_keys_in_slot};
+pub use self::random::reply_with_random_key;
+pub use self::remove::{remove_all, remove_from_led_shards, remove_in_transaction};
+pub use self::rewrite::{LedShards, all_shards};
+pub use self::scan::{
+    KeyScanRequest, OnCorruption, POSITION_BITS, PatternFilter, TypeFilter,
+    reply_with_matching_keys, reply_with_scan_page,
+};
+pub use self::slot::{reply_with_slot_key_count, reply_with_slot_keys};
 use crate::ClientFlags;
 use crate::Context;
 use crate::error::{CommandError, CommandResult, DISCONNECTED};
 use crate::handles::access::is_hidden;
-use crate::handles::context::Mode;
+use crate::handles::context::CommandMode;
 
 /// Number of keys in the first step of a scan, which is enough when the caller needs just any one
 /// key.
@@ -41,8 +44,8 @@ const ENDING: CommandError = CommandError::retry("TRYAGAIN This node is shutting
 
 /// The command and client on whose behalf a database is being scanned.
 #[derive(Clone)]
-struct Asker {
-    mode: Mode,
+struct ScanRequester {
+    mode: CommandMode,
     /// Whether the command is part of a transaction or script that is cancelled when its connection
     /// closes.
     is_in_stoppable_unit: bool,
@@ -51,13 +54,13 @@ struct Asker {
     hidden_until: Option<UnixMillis>,
 }
 
-impl Asker {
-    fn of(cx: &mut Context<'_, '_>) -> Asker {
+impl ScanRequester {
+    fn from_context(cx: &mut Context<'_, '_>) -> ScanRequester {
         let client = Arc::clone(cx.caller.flags);
-        let hidden_until = cx.access.hidden_until();
-        let is_in_stoppable_unit = cx.work().may_stop();
+        let hidden_until = cx.access.expiry_cutoff();
+        let is_in_stoppable_unit = cx.work_budget().is_cancellable();
         let keyspace = cx.keyspace().clone();
-        Asker { mode: cx.mode, is_in_stoppable_unit, keyspace, client, hidden_until }
+        ScanRequester { mode: cx.mode, is_in_stoppable_unit, keyspace, client, hidden_until }
     }
 
     fn sees(&self, entry: &EntryRef<'_>) -> bool {
@@ -69,8 +72,8 @@ impl Asker {
     /// done.
     fn check(&self, data: &Data) -> CommandResult {
         match self.mode {
-            Mode::Transaction if !self.is_in_stoppable_unit => Ok(()),
-            Mode::Single if data.shutdown.is_closing() => Err(ENDING),
+            CommandMode::Transaction if !self.is_in_stoppable_unit => Ok(()),
+            CommandMode::Single if data.shutdown.is_closing() => Err(ENDING),
             _ if self.client.killed.load(Ordering::Relaxed) => Err(DISCONNECTED),
             _ => Ok(()),
         }
@@ -84,8 +87,8 @@ fn offload(
     reply: &mut Reply<'_>,
     job: impl FnOnce(&Data, &mut Reply<'_>) -> CommandResult + Send + 'static,
 ) -> CommandResult {
-    if cx.mode == Mode::Transaction {
-        cx.access.attempt.abandon()?;
+    if cx.mode == CommandMode::Transaction {
+        cx.access.attempt.require_blocking_reads()?;
     }
     cx.offload(reply, job)
 }
@@ -97,7 +100,7 @@ fn offload(
 /// after all other keys have been visited.
 fn each_entry(
     data: &Data,
-    asker: &Asker,
+    asker: &ScanRequester,
     mut show: impl FnMut(EntryRef<'_>) -> ControlFlow<()>,
 ) -> CommandResult {
     let mut position = Some(ScanPosition::START);
@@ -125,7 +128,7 @@ fn each_entry(
 /// snapshot is invalidated early, for example on a full disk. Fails like [`each_entry`].
 fn each_key_of_snapshot(
     data: &Data,
-    asker: &Asker,
+    asker: &ScanRequester,
     mut show: impl FnMut(&[u8]),
 ) -> Result<bool, CommandError> {
     let mut corruption = None;

@@ -12,39 +12,39 @@
 //! Misses are checked when the attempt ends, regardless of how the command handled the failed read.
 //! Commands therefore need no code for this, and cannot hide a miss by ignoring an error.
 
-use aryavarth::{Misses, Waiting};
+use aryavarth::{CacheMisses, DiskWait};
 
-use crate::error::{CommandResult, Needs};
+use crate::error::{CommandResult, RestartReason};
 
 /// Tracks whether the current request is a non-blocking attempt, whose reads fail instead of
 /// waiting for the disk.
 #[derive(Debug)]
-pub struct Attempt {
-    waiting: Waiting,
+pub struct NonBlockingAttempt {
+    waiting: DiskWait,
 }
 
-impl Attempt {
+impl NonBlockingAttempt {
     /// The state outside of an attempt, in which reads may block on the disk.
-    pub(super) const NONE: Attempt = Attempt { waiting: Waiting::Allowed };
+    pub(super) const NONE: NonBlockingAttempt = NonBlockingAttempt { waiting: DiskWait::Allowed };
 
     pub fn begin(&mut self) {
-        self.waiting = Waiting::Refused;
+        self.waiting = DiskWait::Refused;
     }
 
     #[inline]
-    pub(super) fn waiting(&self) -> Waiting {
+    pub(super) fn disk_wait_policy(&self) -> DiskWait {
         self.waiting
     }
 
     #[inline]
     pub fn is_running(&self) -> bool {
-        self.waiting == Waiting::Refused
+        self.waiting == DiskWait::Refused
     }
 
     /// Returns whether the attempt has had a cache miss, so that any further work on it is wasted.
     #[inline]
-    pub fn has_missed(&self) -> bool {
-        self.is_running() && Misses::exist()
+    pub fn had_cache_miss(&self) -> bool {
+        self.is_running() && CacheMisses::any_recorded()
     }
 
     /// Ensures that the request may block on the disk. Called before reads that are too numerous to
@@ -53,7 +53,7 @@ impl Attempt {
     /// # Errors
     /// Fails during an attempt. The request is then restarted with blocking reads, on another
     /// thread if possible.
-    pub(super) fn abandon(&self) -> CommandResult {
-        if self.is_running() { Err(Needs::BlockingReads.into()) } else { Ok(()) }
+    pub(super) fn require_blocking_reads(&self) -> CommandResult {
+        if self.is_running() { Err(RestartReason::BlockingReads.into()) } else { Ok(()) }
     }
 }

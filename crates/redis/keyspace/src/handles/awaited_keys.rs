@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use aryavarth_acl::spec::{Properties, Spec};
+use aryavarth_acl::spec::{CommandSpec, Properties};
 use aryavarth_resp::OwnedRequest;
-use aryavarth_write_path::{Awaited, Change};
+use aryavarth_write_path::{WaitCondition, WakeReason};
 
 /// The keys and conditions that a blocked command is waiting for.
 pub struct AwaitedKeys {
@@ -15,12 +15,12 @@ pub struct AwaitedKeys {
     pub runs_again: bool,
     /// The request to run when the client is unblocked, if it differs from the original one.
     pub request: Option<OwnedRequest>,
-    pub awaited: Awaited,
+    pub awaited: WaitCondition,
 }
 
 /// Classifies a command's writes, other than key removals, by which blocked clients they could
 /// unblock.
 #[inline]
-pub(crate) fn change_of(spec: &Spec) -> Change {
-    if spec.has(Properties::ADDS_NO_STREAM_ENTRIES) { Change::Pending } else { Change::Any }
+pub(crate) fn wakeup_kind(spec: &CommandSpec) -> WakeReason {
+    if spec.has(Properties::ADDS_NO_STREAM_ENTRIES) { WakeReason::Pending } else { WakeReason::Any }
 }

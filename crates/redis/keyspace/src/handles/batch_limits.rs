@@ -1,12 +1,12 @@
 //! Checks that writes fit into a batch, before a command writes anything.
 
 use aryavarth::limits::{MAX_BATCH_BYTES, MAX_SEGMENT_SIZE};
-use aryavarth_acl::Opening;
+use aryavarth_acl::KeyOpenMode;
 use aryavarth_settings::MAX_CLUSTERED_VALUE;
 use aryavarth_types::elements;
 use aryavarth_write_path::BatchError;
 
-use super::context::Mode;
+use super::context::CommandMode;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
@@ -35,12 +35,12 @@ impl BatchLimits<'_, '_, '_> {
     /// batch would fail, including the commands of other clients.
     #[inline]
     pub fn check(&mut self, key: &[u8], length: usize) -> CommandResult {
-        super::opening::open(self.cx, key, Opening::Write)?;
-        self.cx.work().expect_bytes(length)?;
-        let hot = self.cx.access.data.config.hot();
+        super::opening::check_key_access(self.cx, key, KeyOpenMode::Write)?;
+        self.cx.work_budget().expect_bytes(length)?;
+        let hot = self.cx.access.data.config.hot_settings();
         let longest_key = hot.max_key_length();
         let longest_value = hot.max_value_length();
-        let is_long = length > longest_value && !self.has_as_long(key, length)?;
+        let is_long = length > longest_value && !self.has_value_at_least(key, length)?;
         if key.len() > longest_key || is_long {
             return Err(refused_length(key.len(), longest_key, length, longest_value));
         }
@@ -50,14 +50,14 @@ impl BatchLimits<'_, '_, '_> {
         }
         let first = self.cx.call.first_own;
         let keyspace = self.cx.access.keyspace.number();
-        let freed = self.cx.queue().freed_by(first, keyspace, key, length);
-        if self.has_room(record, record, freed) { Ok(()) } else { Err(TOO_MUCH) }
+        let freed = self.cx.queue().bytes_replaced_by(first, keyspace, key, length);
+        if self.has_room(record, record, freed) { Ok(()) } else { Err(WRITE_TOO_LARGE) }
     }
 
     /// Returns whether `key` already holds a value of at least `length` bytes. An oversized value
     /// from before the store joined a cluster can still be repaired or given a new deadline.
     #[cold]
-    fn has_as_long(&mut self, key: &[u8], length: usize) -> Result<bool, CommandError> {
+    fn has_value_at_least(&mut self, key: &[u8], length: usize) -> Result<bool, CommandError> {
         if self.cx.access.data.cluster.is_none() {
             return Ok(false);
         }
@@ -76,7 +76,7 @@ impl BatchLimits<'_, '_, '_> {
             last = record(key, length);
             total += last;
         }
-        self.cx.work().expect_bytes(total as usize)?;
+        self.cx.work_budget().expect_bytes(total as usize)?;
         self.cx.access.unwritten = total;
         self.check_room(total, last)
     }
@@ -106,14 +106,14 @@ impl BatchLimits<'_, '_, '_> {
     /// Checks that `changes` element updates fit into one batch. `bytes` is the total length of
     /// their names and values.
     pub fn check_elements(&mut self, changes: usize, bytes: usize) -> CommandResult {
-        self.cx.work().expect_bytes(bytes)?;
-        if self.has_room_for_elements(changes, bytes)? { Ok(()) } else { Err(TOO_MUCH) }
+        self.cx.work_budget().expect_bytes(bytes)?;
+        if self.has_room_for_elements(changes, bytes)? { Ok(()) } else { Err(WRITE_TOO_LARGE) }
     }
 
     /// Checks that an element of `length` bytes fits into an otherwise empty batch.
     pub(crate) fn check_element(&self, length: usize) -> CommandResult {
         let is_clustered = self.cx.access.data.cluster.is_some();
-        if is_clustered && length as u64 > MAX_CLUSTERED { Err(TOO_MUCH) } else { Ok(()) }
+        if is_clustered && length as u64 > MAX_CLUSTERED { Err(WRITE_TOO_LARGE) } else { Ok(()) }
     }
 
     /// Like [`check_elements`](BatchLimits::check_elements), but returns `false` if the changes do
@@ -127,7 +127,7 @@ impl BatchLimits<'_, '_, '_> {
     }
 
     fn check_room(&mut self, total: u64, last: u64) -> CommandResult {
-        if self.find_room(total, last)? { Ok(()) } else { Err(TOO_MUCH) }
+        if self.find_room(total, last)? { Ok(()) } else { Err(WRITE_TOO_LARGE) }
     }
 
     /// Returns whether records totalling `total` bytes, the last of which has `last` bytes, fit
@@ -147,7 +147,7 @@ impl BatchLimits<'_, '_, '_> {
         if self.has_room(total, last, 0) {
             return Ok(true);
         }
-        if !is_first || self.cx.mode == Mode::Transaction {
+        if !is_first || self.cx.mode == CommandMode::Transaction {
             return Ok(false);
         }
         let batch = self.cx.queue().open_batch();
@@ -160,7 +160,7 @@ impl BatchLimits<'_, '_, '_> {
     /// Proposes earlier writes if a transaction or script of `bytes` might not fit into the same
     /// batch. Must be called before anything is read, because the log may reject those writes.
     pub fn make_room_for(&mut self, bytes: usize) {
-        let (records, gathered) = self.cx.queue().gathered();
+        let (records, gathered) = self.cx.queue().open_batch_size();
         if gathered + records as u64 * RECORD_OVERHEAD + bytes as u64 > MAX_BEFORE_LAST / 2 {
             // A failure can be ignored here, because it is reported to the clients that made the
             // earlier writes.
@@ -170,9 +170,9 @@ impl BatchLimits<'_, '_, '_> {
 
     /// Proposes the open batch to make room. The command must not have made any visible writes yet.
     pub fn make_room(&mut self) -> Result<(), BatchError> {
-        self.cx.access.note_proposed();
-        self.cx.access.editor.forget();
-        self.cx.access.proposing(self.cx.call.queue_id, |state| state.make_room())
+        self.cx.access.clear_rollback_point();
+        self.cx.access.editor.invalidate_cache();
+        self.cx.access.with_queue_for_proposal(self.cx.call.queue_id, |state| state.make_room())
     }
 
     /// Returns whether records totalling `total` bytes fit into the open batch once `freed` bytes
@@ -180,11 +180,11 @@ impl BatchLimits<'_, '_, '_> {
     /// except in a transaction, where more may follow.
     #[inline(always)]
     pub fn has_room(&mut self, total: u64, last: u64, freed: u64) -> bool {
-        let (records, bytes) = self.cx.queue().gathered();
+        let (records, bytes) = self.cx.queue().open_batch_size();
         let all = bytes + records as u64 * RECORD_OVERHEAD + total - freed;
         let before_last = match self.cx.mode {
-            Mode::Single => all - last,
-            Mode::Transaction => all,
+            CommandMode::Single => all - last,
+            CommandMode::Transaction => all,
         };
         // Only values written before the store joined a cluster can be this long.
         let is_old = last > MAX_CLUSTERED_VALUE + (1 << 20);
@@ -195,7 +195,7 @@ impl BatchLimits<'_, '_, '_> {
     }
 }
 
-pub const TOO_MUCH: CommandError = CommandError::limit(
+pub const WRITE_TOO_LARGE: CommandError = CommandError::limit(
     "ERR too much is written at once: a command or a transaction that writes several values \
      writes 127 MiB at most, in a cluster 64 MiB",
 );

@@ -15,7 +15,7 @@
 //! The commands are deterministic: they name any randomly chosen members, and give deadlines as
 //! absolute timestamps. Only idempotent stream producers need commands from Redis 8.6.
 //!
-//! Every write passes through `note_record` or `note_elements`, which fall back to sending the
+//! Every write passes through `describe_record_write` or `describe_element_write`, which fall back to sending the
 //! whole value. A new command is therefore replicated correctly without a description, which is
 //! only an optimization. The whole value is also sent for a small hash that is renamed, moved or
 //! copied, for a new stream without entries, and for a stream whose counters `XSETID` cannot
@@ -31,11 +31,11 @@ use aryavarth::Effect;
 use aryavarth_resp::{Command, cmd};
 use aryavarth_topology::Database;
 use aryavarth_types::elements::CollectionId;
-use aryavarth_types::module::{CHUNKS, Header};
+use aryavarth_types::module::{CHUNKS, ModuleValueHeader};
 use aryavarth_types::types::{self, ValueType, is_module, is_root};
-use aryavarth_write_path::Commands;
+use aryavarth_write_path::EncodedCommands;
 
-pub(super) use self::commands::Description;
+pub(super) use self::commands::ChangeDescription;
 use super::context::Value;
 use super::elements::Elements;
 use crate::Context;
@@ -44,7 +44,7 @@ use crate::error::CommandError;
 
 /// How the commands that describe a change depend on a replica's existing data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Reach {
+enum ChangeExtent {
     /// The commands modify part of one key's value.
     Part,
     /// The commands replace one key's entire value.
@@ -56,12 +56,12 @@ enum Reach {
 /// The Redis commands that describe the writes about to be made. If there are none, the writes are
 /// replicated as whole values.
 #[must_use]
-pub struct Change(Result<Option<(Reach, Commands)>, CommandError>);
+pub struct DescribedChange(Result<Option<(ChangeExtent, EncodedCommands)>, CommandError>);
 
 /// The state of a described change while its writes are being staged.
 #[derive(Debug)]
 pub struct OpenChange {
-    reach: Reach,
+    reach: ChangeExtent,
     /// Number of notes in the open batch before this change's first write, or `None` if it has not
     /// written yet.
     first_note: Option<usize>,
@@ -71,37 +71,51 @@ pub struct OpenChange {
 
 /// Returns whether writes must be described as commands, for replicas or the change stream.
 #[inline]
-pub(super) fn are_wanted(cx: &Context<'_, '_>) -> bool {
-    cx.data().write_queues.observed().wants_descriptions() && !cx.access.database.is_staged()
+pub(super) fn descriptions_enabled(cx: &Context<'_, '_>) -> bool {
+    cx.data().write_queues.observers().wants_descriptions() && !cx.access.database.is_staged()
 }
 
-impl Change {
-    pub(super) const UNDESCRIBED: Change = Change(Ok(None));
+impl DescribedChange {
+    pub(super) const UNDESCRIBED: DescribedChange = DescribedChange(Ok(None));
 
     /// Describes a change to part of the value at `key`.
     #[inline]
-    pub(super) fn partial(
+    pub(super) fn partial_update(
         cx: &mut Context<'_, '_>,
         key: &[u8],
-        describe: impl FnOnce(&mut Description<'_>),
-    ) -> Change {
-        Change::of(cx, Reach::Part, key, describe)
+        describe: impl FnOnce(&mut ChangeDescription<'_>),
+    ) -> DescribedChange {
+        DescribedChange::of(cx, ChangeExtent::Part, key, describe)
     }
 
     /// Describes replacing the value at `key` with one that is stored as separate elements.
     #[inline]
-    pub(super) fn whole(cx: &mut Context<'_, '_>, key: &[u8], packed: Effect<'_>) -> Change {
-        Change::of(cx, Reach::Whole, key, |it| it.replace(packed))
+    pub(super) fn full_replacement(
+        cx: &mut Context<'_, '_>,
+        key: &[u8],
+        packed: Effect<'_>,
+    ) -> DescribedChange {
+        DescribedChange::of(cx, ChangeExtent::Whole, key, |it| it.replace(packed))
     }
 
     /// Describes renaming the key `from`, which holds `value`, to `to`.
-    pub fn rename(cx: &mut Context<'_, '_>, from: &[u8], to: &[u8], value: &Value) -> Change {
-        Change::of_keys(cx, from, value, |it| it.rename(to))
+    pub fn rename(
+        cx: &mut Context<'_, '_>,
+        from: &[u8],
+        to: &[u8],
+        value: &Value,
+    ) -> DescribedChange {
+        DescribedChange::of_keys(cx, from, value, |it| it.rename(to))
     }
 
     /// Describes moving `key`, which holds `value`, to another database.
-    pub fn move_to(cx: &mut Context<'_, '_>, key: &[u8], to: Database, value: &Value) -> Change {
-        Change::of_keys(cx, key, value, |it| it.move_to(to))
+    pub fn move_to(
+        cx: &mut Context<'_, '_>,
+        key: &[u8],
+        to: Database,
+        value: &Value,
+    ) -> DescribedChange {
+        DescribedChange::of_keys(cx, key, value, |it| it.move_to(to))
     }
 
     /// Describes copying `value` from the key `from` to a key in any database.
@@ -110,44 +124,44 @@ impl Change {
         from: &[u8],
         to: (Database, &[u8]),
         value: &Value,
-    ) -> Change {
+    ) -> DescribedChange {
         // Redis rejects `COPY` for most module types, so send the whole value instead.
         if is_module(value.tag) {
-            return Change::UNDESCRIBED;
+            return DescribedChange::UNDESCRIBED;
         }
-        Change::of_keys(cx, from, value, |it| it.copy(to))
+        DescribedChange::of_keys(cx, from, value, |it| it.copy(to))
     }
 
     fn of_keys(
         cx: &mut Context<'_, '_>,
         from: &[u8],
         value: &Value,
-        describe: impl FnOnce(&mut Description<'_>),
-    ) -> Change {
+        describe: impl FnOnce(&mut ChangeDescription<'_>),
+    ) -> DescribedChange {
         // Send a small hash whole. The replica's copy may still contain expired fields, and their
         // `HDEL` would name the old key.
         match value.tag == ValueType::Hash.tag() {
-            true => Change::UNDESCRIBED,
-            false => Change::of(cx, Reach::Keys, from, describe),
+            true => DescribedChange::UNDESCRIBED,
+            false => DescribedChange::of(cx, ChangeExtent::Keys, from, describe),
         }
     }
 
     #[inline]
     fn of(
         cx: &mut Context<'_, '_>,
-        reach: Reach,
+        reach: ChangeExtent,
         key: &[u8],
-        describe: impl FnOnce(&mut Description<'_>),
-    ) -> Change {
+        describe: impl FnOnce(&mut ChangeDescription<'_>),
+    ) -> DescribedChange {
         // A nested change is already covered by the description of the enclosing one.
-        if !are_wanted(cx) || cx.access.change.is_some() {
-            return Change::UNDESCRIBED;
+        if !descriptions_enabled(cx) || cx.access.change.is_some() {
+            return DescribedChange::UNDESCRIBED;
         }
-        match Description::of(cx, key, describe) {
+        match ChangeDescription::build(cx, key, describe) {
             // A command that has already written must not fail, so fall back to sending the whole
             // value.
-            Err(_) if cx.access.has_written => Change::UNDESCRIBED,
-            described => Change(described.map(|it| it.map(|commands| (reach, commands)))),
+            Err(_) if cx.access.has_written => DescribedChange::UNDESCRIBED,
+            described => DescribedChange(described.map(|it| it.map(|commands| (reach, commands)))),
         }
     }
 
@@ -174,7 +188,7 @@ impl Change {
 
 /// Finishes the open change and attaches its description to the batch. `commands` is `None` if the
 /// change failed.
-fn end(cx: &mut Context<'_, '_>, commands: Option<Commands>) {
+fn end(cx: &mut Context<'_, '_>, commands: Option<EncodedCommands>) {
     let Some(OpenChange { first_note: Some(first), is_removal, .. }) = cx.access.change.take()
     else {
         return;
@@ -183,16 +197,16 @@ fn end(cx: &mut Context<'_, '_>, commands: Option<Commands>) {
     let state = cx.queue();
     match commands {
         Some(_) if is_removal => {}
-        Some(commands) => state.describe(keyspace, Some(commands)),
+        Some(commands) => state.attach_replication_commands(keyspace, Some(commands)),
         // The change failed but its writes were not rolled back, so mark them as undescribed.
-        None if state.notes().len() > first => state.describe(keyspace, None),
+        None if state.notes().len() > first => state.attach_replication_commands(keyspace, None),
         None => {}
     }
 }
 
 /// Records that the open change has started writing, and returns its extent. Returns `None` if no
 /// change is open.
-fn begin_write(cx: &mut Context<'_, '_>) -> Option<Reach> {
+fn begin_write(cx: &mut Context<'_, '_>) -> Option<ChangeExtent> {
     let notes = cx.queue().notes().len();
     let change = cx.access.change.as_mut()?;
     change.first_note.get_or_insert(notes);
@@ -200,12 +214,13 @@ fn begin_write(cx: &mut Context<'_, '_>) -> Option<Reach> {
 }
 
 /// Describes a write to `key` unless the open change covers it. Called before the record is staged,
-/// if descriptions are [wanted](are_wanted).
-pub(super) fn note_record(cx: &mut Context<'_, '_>, key: &[u8], effect: Effect<'_>) {
-    let removal = || Some(Commands::of(&cmd("DEL").arg(key)));
+/// if descriptions are [wanted](descriptions_enabled).
+pub(super) fn describe_record_write(cx: &mut Context<'_, '_>, key: &[u8], effect: Effect<'_>) {
+    let removal = || Some(EncodedCommands::from_command(&cmd("DEL").arg(key)));
     let commands = match (begin_write(cx), effect) {
         (None, effect) => whole(cx, key, effect),
-        (Some(Reach::Keys), Effect::Remove) | (Some(Reach::Whole), Effect::Set { .. }) => return,
+        (Some(ChangeExtent::Keys), Effect::Remove)
+        | (Some(ChangeExtent::Whole), Effect::Set { .. }) => return,
         (Some(_), Effect::Remove) => {
             cx.access.change.iter_mut().for_each(|change| change.is_removal = true);
             removal()
@@ -217,39 +232,43 @@ pub(super) fn note_record(cx: &mut Context<'_, '_>, key: &[u8], effect: Effect<'
         },
     };
     let keyspace = cx.keyspace().number();
-    cx.queue().describe(keyspace, commands);
+    cx.queue().attach_replication_commands(keyspace, commands);
 }
 
 /// Describes an update to the large collection at `key` unless the open change covers it. Called
-/// after its elements have changed, if descriptions are [wanted](are_wanted).
-pub(super) fn note_elements(cx: &mut Context<'_, '_>, key: &[u8]) {
+/// after its elements have changed, if descriptions are [wanted](descriptions_enabled).
+pub(super) fn describe_element_write(cx: &mut Context<'_, '_>, key: &[u8]) {
     if begin_write(cx).is_none() {
-        let root = cx.find(key, Value::of).ok().flatten();
-        let commands = root.and_then(|root| gathered(cx, key, &root));
+        let root = cx.find(key, Value::from_entry).ok().flatten();
+        let commands = root.and_then(|root| large_value_commands(cx, key, &root));
         let keyspace = cx.keyspace().number();
-        cx.queue().describe(keyspace, commands);
+        cx.queue().attach_replication_commands(keyspace, commands);
     }
-    cx.queue().cover_elements();
+    cx.queue().mark_elements_described();
 }
 
 /// Returns the commands that recreate a whole value, or `None` if the value cannot be read.
-fn whole(cx: &mut Context<'_, '_>, key: &[u8], effect: Effect<'_>) -> Option<Commands> {
+fn whole(cx: &mut Context<'_, '_>, key: &[u8], effect: Effect<'_>) -> Option<EncodedCommands> {
     match effect {
         Effect::Set { value, tag, expires_at } if is_root(tag) => {
             let expires_at = types::key_deadline(tag, value, expires_at);
-            gathered(cx, key, &Value { bytes: value.to_vec(), tag, expires_at })
+            large_value_commands(cx, key, &Value { bytes: value.to_vec(), tag, expires_at })
         }
         Effect::Set { tag, .. } if tag == ValueType::Hash.tag() => {
-            Description::of(cx, key, |it| it.replace_record(effect)).ok()?
+            ChangeDescription::build(cx, key, |it| it.replace_record(effect)).ok()?
         }
-        effect => records::whole(&cx.data().store, key, effect),
+        effect => records::overwrite_commands(&cx.data().store, key, effect),
     }
 }
 
 /// Like [`whole`], but assembles the value from the large collection that `root` points to.
-fn gathered(cx: &mut Context<'_, '_>, key: &[u8], root: &Value) -> Option<Commands> {
+fn large_value_commands(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    root: &Value,
+) -> Option<EncodedCommands> {
     if let Some(commands) = sparse(cx, key, root) {
-        let described = Description::of(cx, key, |it| {
+        let described = ChangeDescription::build(cx, key, |it| {
             commands.into_iter().for_each(|command| it.add(command));
             if root.expires_at.is_some() {
                 it.set_deadline(root.expires_at);
@@ -257,8 +276,8 @@ fn gathered(cx: &mut Context<'_, '_>, key: &[u8], root: &Value) -> Option<Comman
         });
         return described.ok()?;
     }
-    let packed = cx.collections().packed(root).ok()?;
-    Description::of(cx, key, |it| it.replace(packed.effect())).ok()?
+    let packed = cx.collections().pack_large_value(root).ok()?;
+    ChangeDescription::build(cx, key, |it| it.replace(packed.effect())).ok()?
 }
 
 /// Returns commands that load only the stored chunks of a module value, if they are shorter than
@@ -267,10 +286,10 @@ fn sparse(cx: &mut Context<'_, '_>, key: &[u8], root: &Value) -> Option<Vec<Comm
     if !is_module(root.tag) {
         return None;
     }
-    let header = Header::of_root(&root.bytes)?;
-    let mut chunks = Elements::in_parts(cx, CollectionId::of_root(&root.bytes)?, CHUNKS);
-    if !header.has_short_commands(key, chunks.len().ok()?) {
+    let header = ModuleValueHeader::from_root(&root.bytes)?;
+    let mut chunks = Elements::open_parts(cx, CollectionId::from_root(&root.bytes)?, CHUNKS);
+    if !header.prefers_chunk_commands(key, chunks.len().ok()?) {
         return None;
     }
-    header.commands(key, &chunks.all().ok()?)
+    header.restore_commands(key, &chunks.read_all().ok()?)
 }

@@ -1,64 +1,74 @@
 //! Supports collections that are split into elements here, but for which Redis would use a compact
 //! encoding. This module reads them in Redis's order and keeps track of their encoding. See
-//! [`Compact`].
+//! [`CompactState`].
 
 use aryavarth::EntryRef;
-use aryavarth_types::blocks::Arrival;
-use aryavarth_types::elements::{Compact, Element, Part, split_deadline};
+use aryavarth_types::blocks::InsertionOrder;
+use aryavarth_types::elements::{CollectionPart, CompactState, Element, split_deadline};
 use aryavarth_types::list::{List, MAX_LISTPACK};
-use aryavarth_types::types::{Collection, Named, ValueType, is_root};
+use aryavarth_types::types::{Collection, NamedCollection, ValueType, is_root};
 
 use super::collections::{Collections, MALFORMED};
 use super::context::Value;
-use super::difference::Difference;
-use super::elements::{Elements, Root};
-use crate::blocks::Stretch;
+use super::difference::ElementDiff;
+use super::elements::{CollectionRoot, Elements};
+use crate::blocks::ElementBuffer;
 use crate::error::CommandError;
 
 /// Upper bound on the ratio between a number's length as text and its length in a listpack.
 const MAX_SAVING: usize = 3;
 
 /// Copies the buffered elements, together with their insertion order.
-pub(super) fn copies(stretch: &Stretch) -> Vec<(Element, Arrival)> {
-    stretch.iter().map(|it| (it.to_element(), it.arrival())).collect()
+pub(super) fn copy_with_insertion_order(stretch: &ElementBuffer) -> Vec<(Element, InsertionOrder)> {
+    stretch.iter().map(|it| (it.to_element(), it.insertion_order())).collect()
 }
 
 impl Collections<'_, '_, '_> {
     /// Loads all elements of a large collection into memory.
-    pub(super) fn gather<C: Collection>(&mut self, root: Root) -> Result<C, CommandError> {
-        let mut elements = Elements::of::<C>(self.cx, root.id);
-        let Some(compact) = root.compact else { return elements.gather() };
-        let value = C::gather(&mut Compact::sorted(copies(&elements.stretch()?)));
+    pub(super) fn load_all<C: Collection>(
+        &mut self,
+        root: CollectionRoot,
+    ) -> Result<C, CommandError> {
+        let mut elements = Elements::open::<C>(self.cx, root.id);
+        let Some(compact) = root.compact else { return elements.load_all() };
+        let value = C::gather(&mut CompactState::sorted(copy_with_insertion_order(
+            &elements.read_into_buffer()?,
+        )));
         Ok(value.ok_or(MALFORMED)?.into_compact(compact.encoding))
     }
 
     /// Calls `take` with the unexpired names and values of a compact hash or set, in the order that
     /// Redis would return them.
-    pub(super) fn in_order<C: Named, R>(
+    pub(super) fn with_elements_in_redis_order<C: NamedCollection, R>(
         &mut self,
-        root: Root,
+        root: CollectionRoot,
         take: impl FnOnce(&[(&[u8], &[u8])]) -> R,
     ) -> Result<R, CommandError> {
-        let stretch = Elements::of::<C>(self.cx, root.id).stretch()?;
+        let stretch = Elements::open::<C>(self.cx, root.id).read_into_buffer()?;
         let now = self.cx.now();
         let mut first = Vec::new();
         let mut arrived = Vec::with_capacity(stretch.len());
         let mut key = Vec::new();
         for (number, copied) in (0_u32..).zip(stretch.iter()) {
-            if copied.arrival() != Arrival::NONE {
+            if copied.insertion_order() != InsertionOrder::NONE {
                 // Pack the insertion order and the index into one integer, which sorts faster than
                 // a tuple.
-                arrived.push(u32::from(copied.arrival().0) << 16 | number);
+                arrived.push(u32::from(copied.insertion_order().0) << 16 | number);
                 continue;
             }
             let element = copied.with_key(&mut key);
-            let value = match element.is_in(Part::Expiring).then(|| split_deadline(copied.value()))
+            let value = match element
+                .is_in(CollectionPart::Expiring)
+                .then(|| split_deadline(copied.value()))
             {
                 None => copied.value(),
                 Some(Some((deadline, value))) if deadline > now => value,
                 Some(_) => continue,
             };
-            first.push((Compact::order(element, Arrival::NONE), (copied.name(), value)));
+            first.push((
+                CompactState::sort_key(element, InsertionOrder::NONE),
+                (copied.name(), value),
+            ));
         }
         first.sort_by_key(|(order, _)| *order);
         arrived.sort_unstable();
@@ -73,21 +83,22 @@ impl Collections<'_, '_, '_> {
         Ok(take(&all))
     }
 
-    /// Like `Context::read`, but passes `take` the packed value instead of the root if Redis might
+    /// Like `Context::open_for_read`, but passes `take` the packed value instead of the root if Redis might
     /// use a compact encoding for it.
     pub(super) fn read_compact<R>(
         &mut self,
         key: &[u8],
         mut take: impl FnMut(EntryRef<'_>) -> R,
     ) -> Result<Option<R>, CommandError> {
-        let found = self
-            .cx
-            .read(key, |it| if is_root(it.tag) { Err(Value::of(it)) } else { Ok(take(it)) })?;
+        let found = self.cx.read(key, |it| {
+            if is_root(it.tag) { Err(Value::from_entry(it)) } else { Ok(take(it)) }
+        })?;
         let mut value = match found.transpose() {
             Ok(taken) => return Ok(taken),
             Err(root) => self.lock_root(key, root)?,
         };
-        if let Some(root) = value.as_ref().filter(|it| is_root(it.tag)).and_then(Root::of)
+        if let Some(root) =
+            value.as_ref().filter(|it| is_root(it.tag)).and_then(CollectionRoot::from_value)
             && (root.compact.is_some() || self.is_short_list(root)?)
         {
             value = Some(self.packed_by_root(root)?);
@@ -95,8 +106,8 @@ impl Collections<'_, '_, '_> {
         Ok(value.map(|value| take(value.entry(self.cx.keyspace().number(), key))))
     }
 
-    fn is_short_list(&mut self, root: Root) -> Result<bool, CommandError> {
-        let mut list = Elements::of::<List>(self.cx, root.id);
+    fn is_short_list(&mut self, root: CollectionRoot) -> Result<bool, CommandError> {
+        let mut list = Elements::open::<List>(self.cx, root.id);
         if root.value_type != ValueType::List || list.len()? > MAX_LISTPACK as u64 / 2 {
             return Ok(false);
         }
@@ -112,26 +123,27 @@ impl Collections<'_, '_, '_> {
 
     /// Returns the compact encoding state that the root must record after `difference` is applied,
     /// and assigns an insertion order to the new elements.
-    pub(super) fn compact_after<C: Named>(
+    pub(super) fn compact_state_after<C: NamedCollection>(
         &mut self,
-        root: Root,
-        difference: &mut Difference<'_>,
-    ) -> Result<Option<Compact>, CommandError> {
-        let set = difference.set().filter(|((part, _), _)| [C::MAIN, C::LAST].contains(part));
-        let mut compact =
-            set.fold(root.compact, |it, ((part, suffix), value)| it?.with(part, suffix, value));
-        let growth = difference.growth(&[C::MAIN, C::LAST]);
-        if let Some(Compact { encoding, .. }) = compact.filter(|_| growth > 0) {
-            let mut elements = Elements::of::<C>(self.cx, root.id);
-            let most = Compact::capacity(C::TYPE, encoding) as i64;
+        root: CollectionRoot,
+        difference: &mut ElementDiff<'_>,
+    ) -> Result<Option<CompactState>, CommandError> {
+        let set = difference.upserts().filter(|((part, _), _)| [C::MAIN, C::LAST].contains(part));
+        let mut compact = set.fold(root.compact, |it, ((part, suffix), value)| {
+            it?.after_setting(part, suffix, value)
+        });
+        let growth = difference.element_count_delta(&[C::MAIN, C::LAST]);
+        if let Some(CompactState { encoding, .. }) = compact.filter(|_| growth > 0) {
+            let mut elements = Elements::open::<C>(self.cx, root.id);
+            let most = CompactState::capacity(C::TYPE, encoding) as i64;
             // Expired fields stay in the store until they are swept, and must not let a compact
             // hash grow without bound.
             if elements.len()? as i64 + growth > most || elements.stored_len()? as i64 > 4 * most {
                 compact = None;
             }
         }
-        if let Some(compact) = compact.as_mut().filter(|it| it.has_arrivals(C::TYPE)) {
-            compact.last = difference.number_arrivals(compact.last);
+        if let Some(compact) = compact.as_mut().filter(|it| it.tracks_insertion_order(C::TYPE)) {
+            compact.last = difference.assign_insertion_order(compact.last);
         }
         Ok(compact)
     }

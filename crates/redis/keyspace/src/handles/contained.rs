@@ -1,8 +1,8 @@
 //! Turns a panic in a command into an error, and rolls back the command's writes.
 
-use aryavarth_base::containment::{Panicked, contain};
+use aryavarth_base::containment::{Panicked, contain_panic};
 
-use super::context::Mode;
+use super::context::CommandMode;
 use crate::Context;
 use crate::error::CommandResult;
 
@@ -13,13 +13,16 @@ impl Context<'_, '_> {
     /// Returns the handler's error, or an error if it panicked. After a panic, the caller must roll
     /// back the enclosing script or transaction.
     #[inline(always)]
-    pub fn contained(&mut self, handler: impl FnOnce(&mut Self) -> CommandResult) -> CommandResult {
+    pub fn run_catching_panics(
+        &mut self,
+        handler: impl FnOnce(&mut Self) -> CommandResult,
+    ) -> CommandResult {
         // Commands that operate on all keys modify the store and the cluster directly, so their
         // panics cannot be contained.
         if self.spec.is_about_all_keys {
             return handler(self);
         }
-        contain(self.spec.full_name, || handler(self))
+        contain_panic(self.spec.full_name, || handler(self))
             .unwrap_or_else(|Panicked| self.recover(Panicked.into()))
     }
 
@@ -27,7 +30,7 @@ impl Context<'_, '_> {
     /// script or transaction.
     #[cold]
     pub(super) fn recover(&mut self, error: crate::error::CommandError) -> CommandResult {
-        if self.mode == Mode::Single {
+        if self.mode == CommandMode::Single {
             self.access.undo_writes();
         }
         // The reply must not wait for the open batch, which may now be empty and would then never
@@ -35,6 +38,6 @@ impl Context<'_, '_> {
         (self.call.depends, self.call.deferred) = (None, None);
         (self.access.change, self.access.refused_write) = (None, None);
         self.access.is_torn = false;
-        Err(if error.undoes_unit() { error } else { error.into_limit() })
+        Err(if error.rolls_back_request() { error } else { error.into_limit() })
     }
 }

@@ -15,36 +15,36 @@ use std::time::Duration;
 use aryavarth::{
     Effect, EntryRef, Keyspace, KeyspaceNumber, Operation, Sequence, UnixMillis, ValueTag,
 };
-use aryavarth_acl::spec::Spec;
+use aryavarth_acl::spec::CommandSpec;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_settings::LiveConfig;
 use aryavarth_topology::{Database, NodeId};
 use aryavarth_types::module::DataType;
-use aryavarth_types::time_to_live::Now;
-use aryavarth_write_path::{BatchError, BatchId, QueueId, QueueIds, State};
+use aryavarth_types::time_to_live::CurrentTime;
+use aryavarth_write_path::{BatchError, BatchId, QueueId, QueueIds, QueueState};
 
 use super::awaited_keys::AwaitedKeys;
 use super::batch_limits::BatchLimits;
 use super::collections::Collections;
 use super::copies::SHORT_REQUEST;
-use super::hash::HashAt;
-use super::key::KeyAt;
-use super::list::ListAt;
+use super::hash::HashHandle;
+use super::key::KeyHandle;
+use super::list::ListHandle;
 use super::selection::Selections;
-use super::set::SetAt;
-use super::sorted_set::SortedSetAt;
-use super::stream::StreamAt;
-use super::string::StringAt;
-use super::value::ValueAt;
-use super::work::Work;
-use crate::error::{CommandError, CommandResult, LOST, Needs};
-use crate::eviction::Kept;
-use crate::handles::access::{DataAccess, Source};
-use crate::scope::{NEEDS_ALL_SHARDS, ReadFrom, Scope, key_with_slot_of};
+use super::set::SetHandle;
+use super::sorted_set::SortedSetHandle;
+use super::stream::StreamHandle;
+use super::string::StringHandle;
+use super::value::ModuleValueHandle;
+use super::work::WorkBudget;
+use crate::error::{CommandError, CommandResult, LEADERSHIP_LOST, RestartReason};
+use crate::eviction::AccessTrackingMode;
+use crate::handles::access::{DataAccess, ReadSource};
+use crate::scope::{KeyScope, NEEDS_ALL_SHARDS, ReadFrom, key_with_slot_of};
 use crate::{Caller, Data};
 
 /// Minimum size in bytes at which a value is processed off the worker thread.
-pub(crate) const LARGE: usize = 4 << 20;
+pub(crate) const LARGE_VALUE_BYTES: usize = 4 << 20;
 
 /// A copy of a value of any type.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ pub struct Value {
 }
 
 impl Value {
-    pub fn of(entry: EntryRef<'_>) -> Value {
+    pub fn from_entry(entry: EntryRef<'_>) -> Value {
         Value { bytes: entry.value.to_vec(), tag: entry.tag, expires_at: entry.expires_at }
     }
 
@@ -75,7 +75,7 @@ impl Value {
 
 /// Whether a command is part of a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mode {
+pub enum CommandMode {
     Single,
     /// The command runs inside a transaction, so it must not block.
     Transaction,
@@ -91,7 +91,7 @@ pub enum Visibility {
 
 /// Whether the root of a large collection may have changed since it was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FoundRoot {
+pub(crate) enum RootFreshness {
     Current,
     /// The root may have changed and must be read again.
     Outdated,
@@ -107,7 +107,7 @@ pub type Job = Box<dyn FnOnce(&Data, &mut Reply<'_>) -> CommandResult + Send>;
 /// The work that a command leaves unfinished when its handler returns. Its connection waits for it.
 ///
 /// `J` is the type of a job. The server has its own, whose jobs can reach more than the data.
-pub enum Deferred<J = Job> {
+pub enum DeferredWork<J = Job> {
     /// A job has to run on another thread, and writes the reply.
     Job(J),
     /// An asynchronous task is running already, and writes the reply.
@@ -118,15 +118,15 @@ pub enum Deferred<J = Job> {
     Keys(Box<AwaitedKeys>),
 }
 
-impl<J> Deferred<J> {
+impl<J> DeferredWork<J> {
     /// Converts the job, if the deferred work is one.
     #[cold]
-    pub fn map_job<T>(self, convert: impl FnOnce(J) -> T) -> Deferred<T> {
+    pub fn map_job<T>(self, convert: impl FnOnce(J) -> T) -> DeferredWork<T> {
         match self {
-            Deferred::Job(job) => Deferred::Job(convert(job)),
-            Deferred::Task => Deferred::Task,
-            Deferred::Until(until) => Deferred::Until(until),
-            Deferred::Keys(keys) => Deferred::Keys(keys),
+            DeferredWork::Job(job) => DeferredWork::Job(convert(job)),
+            DeferredWork::Task => DeferredWork::Task,
+            DeferredWork::Until(until) => DeferredWork::Until(until),
+            DeferredWork::Keys(keys) => DeferredWork::Keys(keys),
         }
     }
 }
@@ -140,7 +140,7 @@ pub struct CallState {
     pub first_own: usize,
     /// The batch that must be committed before the reply is sent.
     pub depends: Option<BatchId>,
-    pub deferred: Option<Deferred>,
+    pub deferred: Option<DeferredWork>,
 }
 
 impl CallState {
@@ -163,39 +163,39 @@ pub struct Context<'c, 's> {
     pub(crate) access: &'c mut DataAccess<'s>,
     pub(crate) call: &'c mut CallState,
     pub caller: Caller<'c>,
-    pub spec: &'static Spec,
-    pub mode: Mode,
+    pub spec: &'static CommandSpec,
+    pub mode: CommandMode,
 }
 
 /// Constructors for the handle of each data type.
 impl<'c, 's> Context<'c, 's> {
-    pub fn string<'h>(&'h mut self, key: &'h [u8]) -> StringAt<'h, 'c, 's> {
-        StringAt { cx: self, key }
+    pub fn string<'h>(&'h mut self, key: &'h [u8]) -> StringHandle<'h, 'c, 's> {
+        StringHandle { cx: self, key }
     }
 
-    pub fn list<'h>(&'h mut self, key: &'h [u8]) -> ListAt<'h, 'c, 's> {
-        ListAt { cx: self, key }
+    pub fn list<'h>(&'h mut self, key: &'h [u8]) -> ListHandle<'h, 'c, 's> {
+        ListHandle { cx: self, key }
     }
 
-    pub fn hash<'h>(&'h mut self, key: &'h [u8]) -> HashAt<'h, 'c, 's> {
-        HashAt { cx: self, key }
+    pub fn hash<'h>(&'h mut self, key: &'h [u8]) -> HashHandle<'h, 'c, 's> {
+        HashHandle { cx: self, key }
     }
 
-    /// Returns a handle to the set at `key`. To write a string, see [`StringAt::set`].
-    pub fn set<'h>(&'h mut self, key: &'h [u8]) -> SetAt<'h, 'c, 's> {
-        SetAt { cx: self, key }
+    /// Returns a handle to the set at `key`. To write a string, see [`StringHandle::set`].
+    pub fn set<'h>(&'h mut self, key: &'h [u8]) -> SetHandle<'h, 'c, 's> {
+        SetHandle { cx: self, key }
     }
 
-    pub fn sorted_set<'h>(&'h mut self, key: &'h [u8]) -> SortedSetAt<'h, 'c, 's> {
-        SortedSetAt { cx: self, key }
+    pub fn sorted_set<'h>(&'h mut self, key: &'h [u8]) -> SortedSetHandle<'h, 'c, 's> {
+        SortedSetHandle { cx: self, key }
     }
 
-    pub fn key<'h>(&'h mut self, key: &'h [u8]) -> KeyAt<'h, 'c, 's> {
-        KeyAt { cx: self, key }
+    pub fn key<'h>(&'h mut self, key: &'h [u8]) -> KeyHandle<'h, 'c, 's> {
+        KeyHandle { cx: self, key }
     }
 
-    pub fn stream<'h>(&'h mut self, key: &'h [u8]) -> StreamAt<'h, 'c, 's> {
-        StreamAt { cx: self, key }
+    pub fn stream<'h>(&'h mut self, key: &'h [u8]) -> StreamHandle<'h, 'c, 's> {
+        StreamHandle { cx: self, key }
     }
 
     /// Opens a value of a module type. Returns its state, or `None` if the key does not exist, and
@@ -203,8 +203,8 @@ impl<'c, 's> Context<'c, 's> {
     pub fn value<'h, T: DataType>(
         &'h mut self,
         key: &'h [u8],
-    ) -> Result<(Option<T>, ValueAt<'h, 'c, 's, T>), CommandError> {
-        ValueAt::open(self, key)
+    ) -> Result<(Option<T>, ModuleValueHandle<'h, 'c, 's, T>), CommandError> {
+        ModuleValueHandle::open(self, key)
     }
 
     #[inline]
@@ -213,8 +213,8 @@ impl<'c, 's> Context<'c, 's> {
     }
 
     #[inline]
-    pub fn work(&mut self) -> Work<'_, 'c, 's> {
-        Work { cx: self }
+    pub fn work_budget(&mut self) -> WorkBudget<'_, 'c, 's> {
+        WorkBudget { cx: self }
     }
 
     #[inline]
@@ -234,10 +234,10 @@ impl<'c, 's> Context<'c, 's> {
         access: &'c mut DataAccess<'s>,
         call: &'c mut CallState,
         caller: Caller<'c>,
-        spec: &'static Spec,
-        mode: Mode,
+        spec: &'static CommandSpec,
+        mode: CommandMode,
     ) -> Context<'c, 's> {
-        access.editor.forget();
+        access.editor.invalidate_cache();
         Context { access, call, caller, spec, mode }
     }
 
@@ -248,9 +248,9 @@ impl<'c, 's> Context<'c, 's> {
     #[inline]
     pub fn begin(&mut self, args: Args<'_>) -> CommandResult {
         self.access.refused_write = None;
-        self.access.editor.forget();
+        self.access.editor.invalidate_cache();
         self.access.memory.restart();
-        match self.spec.may_write() && args.bytes() > SHORT_REQUEST {
+        match self.spec.may_write() && args.total_bytes() > SHORT_REQUEST {
             true => self.charge_request(args),
             false => Ok(()),
         }
@@ -282,28 +282,30 @@ impl<'c, 's> Context<'c, 's> {
     }
 
     /// Returns this node's ID if it is part of a replicated, unsharded server.
-    pub fn replicated_node(&self) -> Option<NodeId> {
-        self.data().replicated_node()
+    pub fn replicated_node_id(&self) -> Option<NodeId> {
+        self.data().replicated_node_id()
     }
 
     /// Returns the set of keys that a keyspace-wide command, such as `SCAN`, covers on this node.
     ///
     /// # Errors
     /// Fails inside a transaction or script if the client expects to see the keys of all shards.
-    pub fn scope(&self) -> Result<Scope, CommandError> {
+    pub fn key_scope(&self) -> Result<KeyScope, CommandError> {
         self.scope_of_pattern(b"*")
     }
 
-    /// Like [`scope`](Context::scope), but for the keys that match `pattern`. A script may list
+    /// Like [`key_scope`](Context::key_scope), but for the keys that match `pattern`. A script may list
     /// keys if the pattern is confined to its own shard, such as `{queue}:*`.
-    pub fn scope_of_pattern(&self, pattern: &[u8]) -> Result<Scope, CommandError> {
+    pub fn scope_of_pattern(&self, pattern: &[u8]) -> Result<KeyScope, CommandError> {
         let flags = self.caller.flags;
-        let scope =
-            flags.part().cloned().unwrap_or_else(|| Scope::of(self.data(), *self.caller.reads));
+        let scope = flags
+            .limited_scope()
+            .cloned()
+            .unwrap_or_else(|| KeyScope::for_reads(self.data(), *self.caller.reads));
         let is_here = |key: &[u8]| {
-            scope.has(key) && self.data().write_queues.queue_of(key) == self.call.queue_id
+            scope.contains(key) && self.data().write_queues.queue_of(key) == self.call.queue_id
         };
-        if self.mode == Mode::Transaction
+        if self.mode == CommandMode::Transaction
             && !self.caller.sender.is_trusted()
             && flags.expects_all_shards(self.data())
             && !key_with_slot_of(pattern).is_some_and(is_here)
@@ -312,21 +314,22 @@ impl<'c, 's> Context<'c, 's> {
         }
         // A lease may have lapsed since the command was routed. The scope then lacks that shard, and
         // the command would silently miss its keys.
-        let covers_led_shards = flags.part().is_none()
+        let covers_led_shards = flags.limited_scope().is_none()
             && *self.caller.reads == ReadFrom::Leader
             && !self.caller.sender.is_trusted()
             && !key_with_slot_of(pattern).is_some_and(is_here);
         if covers_led_shards
-            && (Scope::is_hindered(self.data()) || Scope::led(self.data()) != scope)
+            && (KeyScope::leads_unavailable_shard(self.data())
+                || KeyScope::led_shards(self.data()) != scope)
         {
-            return Err(LOST);
+            return Err(LEADERSHIP_LOST);
         }
         Ok(scope)
     }
 
     /// Returns the kind of key access statistics that the eviction policy tracks.
-    pub fn kept_uses(&self) -> Kept {
-        self.data().eviction.uses.kept()
+    pub fn access_tracking_mode(&self) -> AccessTrackingMode {
+        self.data().eviction.uses.tracking_mode()
     }
 
     /// Returns the command's selected database.
@@ -360,15 +363,15 @@ impl<'c, 's> Context<'c, 's> {
     }
 
     /// Returns the timestamp from which relative expiration times are measured.
-    pub fn beginning(&self) -> Now {
-        let time = i64::try_from(self.access.reader.beginning().0).unwrap_or(i64::MAX);
-        Now { time, deviation: self.data().store.clock().time_of_day_deviation() }
+    pub fn ttl_base_time(&self) -> CurrentTime {
+        let time = i64::try_from(self.access.reader.ttl_start().0).unwrap_or(i64::MAX);
+        CurrentTime { time, deviation: self.data().store.clock().wall_time_offset() }
     }
 
     /// Locks the command's write queue. The lock is held until the connection's turn on the worker
     /// ends, or the command locks another queue.
     #[inline]
-    pub(crate) fn queue(&mut self) -> &mut State {
+    pub(crate) fn queue(&mut self) -> &mut QueueState {
         self.access.queue(self.call.queue_id)
     }
 
@@ -380,8 +383,8 @@ impl<'c, 's> Context<'c, 's> {
 
     /// Switches to the write queue of a key that the command's key specifications do not declare. A
     /// transaction keeps its own queue, and sees only committed writes in the others.
-    pub fn turn_to(&mut self, key: &[u8]) {
-        if self.mode == Mode::Single {
+    pub fn switch_to_queue_of(&mut self, key: &[u8]) {
+        if self.mode == CommandMode::Single {
             self.call.queue_id = self.access.data.write_queues.queue_of(key);
         }
     }
@@ -390,25 +393,25 @@ impl<'c, 's> Context<'c, 's> {
     /// own queue locked, so it sees only committed writes in the others.
     fn queue_ids(&self) -> QueueIds {
         match self.mode {
-            Mode::Single => self.access.data.write_queues.queue_ids(),
-            Mode::Transaction => QueueIds::only(self.call.queue_id),
+            CommandMode::Single => self.access.data.write_queues.queue_ids(),
+            CommandMode::Transaction => QueueIds::only(self.call.queue_id),
         }
     }
 
     /// Returns whether the uncommitted writes that this command must see may span several queues.
-    pub fn is_spread(&self) -> bool {
-        self.mode == Mode::Single
+    pub fn spans_several_queues(&self) -> bool {
+        self.mode == CommandMode::Single
             && self.sees_uncommitted()
-            && self.access.data.write_queues.are_several()
+            && self.access.data.write_queues.has_multiple_queues()
     }
 
     /// Returns whether all writes in the command's queues have been committed.
-    pub fn is_quiet(&mut self) -> bool {
-        self.queue_ids().all(|queue_id| self.access.queue(queue_id).is_quiet())
+    pub fn all_writes_committed(&mut self) -> bool {
+        self.queue_ids().all(|queue_id| self.access.queue(queue_id).is_quiescent())
     }
 
     /// Returns the number of keys on which clients are blocked.
-    pub fn awaited_keys(&mut self) -> usize {
+    pub fn awaited_key_count(&mut self) -> usize {
         self.queue_ids().map(|queue_id| self.access.queue(queue_id).waiters().key_count()).sum()
     }
 
@@ -420,13 +423,13 @@ impl<'c, 's> Context<'c, 's> {
     }
 
     /// Returns the error that a command adding data would currently get, if any.
-    pub fn refusal(&mut self) -> Option<BatchError> {
-        self.queue_ids().find_map(|queue_id| self.access.queue(queue_id).refusal())
+    pub fn write_rejection(&mut self) -> Option<BatchError> {
+        self.queue_ids().find_map(|queue_id| self.access.queue(queue_id).growth_error())
     }
 
     /// Makes the command see uncommitted writes from now on, so that it gets a consistent view of
     /// several keys. The reply is held until those writes commit.
-    pub fn see_uncommitted(&mut self) {
+    pub fn enable_uncommitted_reads(&mut self) {
         self.call.visibility = Visibility::Uncommitted;
     }
 
@@ -437,17 +440,17 @@ impl<'c, 's> Context<'c, 's> {
     /// # Errors
     /// Fails on a follower if the records lock is not held yet. The command is then restarted with
     /// the lock.
-    pub(crate) fn lock_collection(&mut self, key: &[u8]) -> Result<FoundRoot, CommandError> {
+    pub(crate) fn lock_collection(&mut self, key: &[u8]) -> Result<RootFreshness, CommandError> {
         if self.access.records_lock.is_some() {
-            return Ok(FoundRoot::Current);
+            return Ok(RootFreshness::Current);
         }
-        if self.access.source == Source::Follower && self.access.snapshot.is_none() {
-            return Err(Needs::RecordsLock.into());
+        if self.access.source == ReadSource::Follower && self.access.snapshot.is_none() {
+            return Err(RestartReason::RecordsLock.into());
         }
         let is_current = self.sees_uncommitted() || self.was_locked_and_unchanged(key);
-        let root = if is_current { FoundRoot::Current } else { FoundRoot::Outdated };
-        self.see_uncommitted();
-        if let Source::Leader(term) = self.access.source
+        let root = if is_current { RootFreshness::Current } else { RootFreshness::Outdated };
+        self.enable_uncommitted_reads();
+        if let ReadSource::Leader(term) = self.access.source
             && !self.queue().is_in_term(term)
         {
             self.queue().clear_summaries();
@@ -461,7 +464,7 @@ impl<'c, 's> Context<'c, 's> {
         let queue_id = self.call.queue_id;
         let keyspace = self.access.keyspace.number();
         let locked = self.access.locked_queue().filter(|state| state.queue_id() == queue_id);
-        locked.is_some_and(|state| state.find(keyspace, key).is_none())
+        locked.is_some_and(|state| state.find_uncommitted(keyspace, key).is_none())
     }
 
     // --- Uncommitted writes ---
@@ -474,14 +477,14 @@ impl<'c, 's> Context<'c, 's> {
     }
 
     /// Calls `show` for each uncommitted operation on the command's database, oldest first, and
-    /// holds the reply until the queue's writes commit. With [several queues](Context::is_spread),
+    /// holds the reply until the queue's writes commit. With [several queues](Context::spans_several_queues),
     /// wait for the commits instead of calling this.
-    pub fn each_uncommitted(&mut self, mut show: impl FnMut(Operation<'_>)) {
-        debug_assert!(!self.is_spread(), "a reply depends on batches of one queue");
+    pub fn for_each_uncommitted(&mut self, mut show: impl FnMut(Operation<'_>)) {
+        debug_assert!(!self.spans_several_queues(), "a reply depends on batches of one queue");
         let keyspace = self.access.keyspace.number();
         let state = self.queue();
         let newest = state.newest_uncommitted();
-        state.each_uncommitted(|operation| {
+        state.for_each_uncommitted(|operation| {
             if operation.keyspace == keyspace {
                 show(operation);
             }
@@ -493,14 +496,16 @@ impl<'c, 's> Context<'c, 's> {
 
     /// Proposes all open batches, and returns the newest uncommitted batch of each queue. Only
     /// read-only commands outside of transactions may call this.
-    pub fn propose_gathered(&mut self) -> Vec<BatchId> {
-        debug_assert_eq!(self.mode, Mode::Single);
+    pub fn propose_open_batches(&mut self) -> Vec<BatchId> {
+        debug_assert_eq!(self.mode, CommandMode::Single);
         let queue_ids = self.queue_ids();
-        let flush = |state: &mut State| {
+        let flush = |state: &mut QueueState| {
             state.flush();
             state.newest_uncommitted()
         };
-        queue_ids.filter_map(|queue_id| self.access.proposing(queue_id, flush)).collect()
+        queue_ids
+            .filter_map(|queue_id| self.access.with_queue_for_proposal(queue_id, flush))
+            .collect()
     }
 
     // --- Long-running work ---
@@ -516,17 +521,17 @@ impl<'c, 's> Context<'c, 's> {
         job: impl FnOnce(&Data, &mut Reply<'_>) -> CommandResult + Send + 'static,
     ) -> CommandResult {
         match self.mode {
-            Mode::Single => {
-                self.call.deferred = Some(Deferred::Job(Box::new(job)));
+            CommandMode::Single => {
+                self.call.deferred = Some(DeferredWork::Job(Box::new(job)));
                 Ok(())
             }
-            Mode::Transaction => job(self.data(), reply),
+            CommandMode::Transaction => job(self.data(), reply),
         }
     }
 
     /// Runs a long computation that accesses no keys on another thread, or inline inside a
     /// transaction.
-    pub fn compute(
+    pub fn offload_computation(
         &mut self,
         reply: &mut Reply<'_>,
         job: impl FnOnce(&mut Reply<'_>) -> CommandResult + Send + 'static,

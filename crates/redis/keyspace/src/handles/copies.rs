@@ -19,7 +19,7 @@ use super::changes;
 use super::context::Value;
 use crate::Context;
 use crate::error::{CommandError, CommandResult, NO_MEMORY};
-use crate::memory::Metered;
+use crate::memory::MeteredMemory;
 
 /// Size in bytes above which the copies of a write are charged to the client memory budget.
 pub const LONG_WRITE: usize = 1 << 20;
@@ -27,7 +27,7 @@ pub const LONG_WRITE: usize = 1 << 20;
 /// command.
 pub(super) const SHORT_REQUEST: usize = 64 << 10;
 /// Memory overhead of an element or argument in addition to its contents, in bytes.
-pub const OVERHEAD: usize = 64;
+pub const ITEM_MEMORY_OVERHEAD: usize = 64;
 /// Number of copies of a write that are charged to the memory budget. Further copies exist for only
 /// one batch at a time.
 pub(crate) const COPIES: usize = 2;
@@ -36,15 +36,15 @@ impl<'s> Context<'_, 's> {
     /// Fails if the command has allocated more than the remaining client memory budget.
     #[inline]
     pub fn check_memory(&mut self) -> CommandResult {
-        self.reserve(0)
+        self.reserve_memory(0)
     }
 
     /// Like [`check_memory`](Context::check_memory), for elements that the command may write back.
     /// Their future copies are charged now, because a command cannot be rejected once it has
     /// started writing.
     #[inline]
-    pub(super) fn check_elements(&mut self) -> CommandResult {
-        let used = self.access.memory.used();
+    pub(super) fn check_element_memory(&mut self) -> CommandResult {
+        let used = self.access.memory.used_bytes();
         if used > SHORT_REQUEST && self.spec.may_write() && !self.access.has_written {
             return self.charge_write(used);
         }
@@ -53,7 +53,7 @@ impl<'s> Context<'_, 's> {
 
     /// Checks the client memory budget before the command makes a single allocation of `bytes`.
     #[inline]
-    pub fn reserve(&mut self, bytes: usize) -> CommandResult {
+    pub fn reserve_memory(&mut self, bytes: usize) -> CommandResult {
         self.admit(|memory| memory.reserve(bytes))
     }
 
@@ -61,11 +61,11 @@ impl<'s> Context<'_, 's> {
     /// already allocated counts towards it.
     pub fn charge_write(&mut self, bytes: usize) -> CommandResult {
         let total = bytes.saturating_mul(self.copies_of_write());
-        self.admit(|memory| memory.cover(total) && memory.reserve(0))
+        self.admit(|memory| memory.reserve_total(total) && memory.reserve(0))
     }
 
     #[inline]
-    fn admit(&mut self, take: impl FnOnce(&mut Metered<'s>) -> bool) -> CommandResult {
+    fn admit(&mut self, take: impl FnOnce(&mut MeteredMemory<'s>) -> bool) -> CommandResult {
         let memory = &mut self.access.memory;
         let fits = if self.access.has_written { memory.without_limit(take) } else { take(memory) };
         if fits { Ok(()) } else { Err(NO_MEMORY) }
@@ -73,25 +73,25 @@ impl<'s> Context<'_, 's> {
 
     /// Runs `work` with the command's memory meter, borrowed separately from the context.
     #[inline]
-    pub(super) fn with_memory<R>(
+    pub(super) fn with_memory_meter<R>(
         &mut self,
-        work: impl FnOnce(&mut Self, &mut Metered<'s>) -> R,
+        work: impl FnOnce(&mut Self, &mut MeteredMemory<'s>) -> R,
     ) -> R {
         let mut memory = self.access.memory.split_off();
         let done = match self.access.has_written {
             true => memory.without_limit(|memory| work(self, memory)),
             false => work(self, &mut memory),
         };
-        self.access.memory.absorb(memory);
+        self.access.memory.merge(memory);
         done
     }
 
     fn copies_of_write(&self) -> usize {
-        match self.data().config.hot().clients_memory() {
+        match self.data().config.hot_settings().max_client_memory() {
             // With an explicit limit, charge only one copy, so that any value a client could send
             // can also be renamed or given a deadline.
             Some(_) => 1,
-            None => COPIES + usize::from(changes::are_wanted(self)),
+            None => COPIES + usize::from(changes::descriptions_enabled(self)),
         }
     }
 
@@ -100,20 +100,23 @@ impl<'s> Context<'_, 's> {
     /// free.
     #[cold]
     pub(crate) fn charge_request(&mut self, args: Args<'_>) -> CommandResult {
-        if self.data().config.hot().clients_memory().is_some() {
+        if self.data().config.hot_settings().max_client_memory().is_some() {
             // Allow twice the size, because the measured buffers may be only half full.
-            self.access.memory.allow(2 * own_copies(args));
+            self.access.memory.raise_allowance(2 * argument_copy_bytes(args));
         }
-        if args.bytes() > LONG_WRITE { self.charge_write(args.bytes()) } else { Ok(()) }
+        if args.total_bytes() > LONG_WRITE { self.charge_write(args.total_bytes()) } else { Ok(()) }
     }
 }
 
 /// Returns how many bytes a request may add to a batch if it writes only its own arguments.
-pub fn own_copies(args: Args<'_>) -> usize {
-    4 * (args.bytes() + args.len() * OVERHEAD)
+pub fn argument_copy_bytes(args: Args<'_>) -> usize {
+    4 * (args.total_bytes() + args.len() * ITEM_MEMORY_OVERHEAD)
 }
 
 /// Copies a value, or fails if that would exceed the command's memory budget.
-pub(super) fn copy(entry: EntryRef<'_>, memory: &mut Metered<'_>) -> Result<Value, CommandError> {
-    memory.reserve(entry.value.len()).then(|| Value::of(entry)).ok_or(NO_MEMORY)
+pub(super) fn copy(
+    entry: EntryRef<'_>,
+    memory: &mut MeteredMemory<'_>,
+) -> Result<Value, CommandError> {
+    memory.reserve(entry.value.len()).then(|| Value::from_entry(entry)).ok_or(NO_MEMORY)
 }

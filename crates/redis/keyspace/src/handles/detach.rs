@@ -8,13 +8,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use aryavarth::limits::MAX_KEY_LENGTH;
 use aryavarth::{UnixMillis, ValueTag};
 use aryavarth_types::chunks::EXTENT;
-use aryavarth_types::elements::{LONGEST_REWRITTEN, Put, Scattered};
-use aryavarth_types::types::{self, Division, ValueType, is_root};
+use aryavarth_types::elements::{ElementSink, ElementSplitStatus, MAX_REWRITTEN_LENGTH};
+use aryavarth_types::types::{self, ScatterOutcome, ValueType, is_root};
 
 use super::collections::Collections;
 use super::context::Value;
-use super::division::Occasion;
 use super::open_string::stage_string;
+use super::split::WriteReason;
 use crate::error::CommandError;
 
 /// A value smaller than an extent is detached on only one in this many copies. A root costs index
@@ -24,12 +24,16 @@ const COPIES_PER_DETACHMENT: u32 = 32;
 impl Collections<'_, '_, '_> {
     /// Moves a long value into element records if that is worthwhile. Returns the record that the
     /// caller must write to `key` next: either a new root or `value` itself.
-    pub(super) fn detach(&mut self, key: &[u8], value: Value) -> Result<Value, CommandError> {
+    pub(super) fn move_to_element_records(
+        &mut self,
+        key: &[u8],
+        value: Value,
+    ) -> Result<Value, CommandError> {
         let Value { ref bytes, tag, expires_at } = value;
         // Keep a small hash with expiring fields intact, because its record is used to tell
         // replicas which fields have expired.
         let has_field_deadlines = || !types::field_deadlines(tag, bytes, UnixMillis(0)).is_empty();
-        if bytes.len() <= LONGEST_REWRITTEN || is_root(tag) || has_field_deadlines() {
+        if bytes.len() <= MAX_REWRITTEN_LENGTH || is_root(tag) || has_field_deadlines() {
             return Ok(value);
         }
         let data = self.cx.data();
@@ -64,10 +68,11 @@ impl Collections<'_, '_, '_> {
         tag: ValueTag,
         bytes: &[u8],
     ) -> Result<Option<Value>, CommandError> {
-        let Some(value_type) = ValueType::of(tag, bytes) else { return Ok(None) };
-        let mut scatter = |put: &mut Put<'_>| {
-            types::scatter(tag, bytes, put).unwrap_or(Division::new(Scattered::No, None))
+        let Some(value_type) = ValueType::from_record(tag, bytes) else { return Ok(None) };
+        let mut scatter = |put: &mut ElementSink<'_>| {
+            types::split_into_elements(tag, bytes, put)
+                .unwrap_or(ScatterOutcome::new(ElementSplitStatus::No, None))
         };
-        self.divide(key, value_type, (bytes.len(), Occasion::Change), &mut scatter)
+        self.split_value(key, value_type, (bytes.len(), WriteReason::Change), &mut scatter)
     }
 }

@@ -15,7 +15,7 @@ pub struct DistinctKeys<'k> {
 }
 
 impl<'k> DistinctKeys<'k> {
-    pub fn of(all: impl Iterator<Item = &'k [u8]>) -> DistinctKeys<'k> {
+    pub fn from_keys(all: impl Iterator<Item = &'k [u8]>) -> DistinctKeys<'k> {
         let mut keys = Vec::new();
         let mut places = Vec::new();
         let mut known = HashMap::new();
@@ -35,8 +35,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn repeated_keys_share_a_place() {
-        let distinct = DistinctKeys::of([&b"a"[..], b"b", b"a", b"a", b"c"].into_iter());
+    fn repeated_keys_share_an_index() {
+        let distinct = DistinctKeys::from_keys([&b"a"[..], b"b", b"a", b"a", b"c"].into_iter());
         assert_eq!(distinct.keys, [b"a", b"b", b"c"]);
         assert_eq!(distinct.places, [0, 1, 0, 0, 2]);
     }

@@ -11,19 +11,21 @@ use aryavarth::UnixMillis;
 use aryavarth_resp::cmd;
 use aryavarth_settings::KeyEvents;
 use aryavarth_topology::Slot;
-use aryavarth_types::elements::{CollectionId, LONGEST_REWRITTEN, SHORTEST_DIVIDED};
-use aryavarth_types::json::tree::{self, Container, Description, Excerpt, Place, Totals, Tree};
+use aryavarth_types::elements::{CollectionId, MAX_REWRITTEN_LENGTH, MIN_SPLIT_LENGTH};
+use aryavarth_types::json::tree::{
+    self, Container, DocumentTotals, JsonChangeCommands, JsonPathSegment, LoadedPortion, Tree,
+};
 use aryavarth_types::json::{self, Json};
 use aryavarth_types::module::MAX_BODY;
 use aryavarth_types::types::{ModuleType, ValueType};
 
-pub use self::nodes::Nodes;
-use self::nodes::OpenNodes;
-pub(super) use self::nodes::gather;
-use super::changes::{self, Change};
+pub use self::nodes::DocumentNodes;
+use self::nodes::LoadedJsonNodes;
+pub(super) use self::nodes::assemble_text;
+use super::changes::{self, DescribedChange};
 use super::collections::MALFORMED;
 use super::context::Value;
-use super::division::Occasion;
+use super::split::WriteReason;
 use super::value::find;
 use super::write::Event;
 use crate::Context;
@@ -39,7 +41,7 @@ const NOT_LOADABLE: CommandError = CommandError::limit(
 /// Refuses a client's document with `length` bytes of text if this server could not load it again.
 /// A document can grow by small changes, but RDB files and backups contain it as one value.
 pub(super) fn check_loadable(cx: &Context<'_, '_>, length: usize) -> CommandResult {
-    let fits = length as u64 <= Json::longest_loadable(cx.data().memory.for_input());
+    let fits = length as u64 <= Json::longest_loadable(cx.data().memory.input_limit());
     if fits || cx.caller.sender.is_trusted() { Ok(()) } else { Err(NOT_LOADABLE) }
 }
 
@@ -47,7 +49,7 @@ pub struct Document<'k> {
     key: &'k [u8],
     expires_at: Option<UnixMillis>,
     content: Content<'k>,
-    written: Option<Written>,
+    written: Option<DocumentWriteKind>,
     /// The length of the text when the document was opened, in bytes.
     stored_length: usize,
 }
@@ -59,15 +61,15 @@ enum Content<'k> {
 }
 
 struct OpenTree<'k> {
-    nodes: OpenNodes,
-    totals: Totals,
-    description: Description<'k>,
+    nodes: LoadedJsonNodes,
+    totals: DocumentTotals,
+    description: JsonChangeCommands<'k>,
 }
 
 /// Whether a client wrote a whole document or only part of it. A partial update suggests that more
 /// will follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Written {
+pub enum DocumentWriteKind {
     Whole,
     Part,
 }
@@ -83,14 +85,15 @@ impl<'k> Document<'k> {
                 stored_length: 0,
             });
         };
-        cx.work().expect_bytes(bytes.len())?;
-        let content = if let Some((id, totals)) = Totals::of_record(tag, &bytes) {
-            let room = if changes::are_wanted(cx) { key.len() + totals.length } else { 0 };
-            let nodes = OpenNodes::of(id);
-            let description = Description::new(key, room);
+        cx.work_budget().expect_bytes(bytes.len())?;
+        let content = if let Some((id, totals)) = DocumentTotals::from_record(tag, &bytes) {
+            let room =
+                if changes::descriptions_enabled(cx) { key.len() + totals.length } else { 0 };
+            let nodes = LoadedJsonNodes::new(id);
+            let description = JsonChangeCommands::new(key, room);
             Content::Tree(OpenTree { nodes, totals, description })
         } else {
-            let length = json::text_of(tag, &bytes).ok_or(MALFORMED)?.len();
+            let length = json::document_text(tag, &bytes).ok_or(MALFORMED)?.len();
             bytes.drain(..bytes.len() - length);
             Content::Text(Rc::new(bytes))
         };
@@ -113,7 +116,7 @@ impl<'k> Document<'k> {
 
     /// Returns the bytes of JSON text that this handle holds in memory, which is 0 for a document
     /// stored as a tree.
-    pub fn copied(&self) -> usize {
+    pub fn buffered_bytes(&self) -> usize {
         if let Content::Text(text) = &self.content { text.len() } else { 0 }
     }
 
@@ -122,7 +125,7 @@ impl<'k> Document<'k> {
             Content::Missing => Err(CommandError::NoSuchKey),
             Content::Text(text) => Ok(Rc::clone(text)),
             Content::Tree(open) if self.written.is_some() => open.tree(cx).text().map(Rc::new),
-            Content::Tree(open) => gather(cx, open.nodes.id, open.totals).map(Rc::new),
+            Content::Tree(open) => assemble_text(cx, open.nodes.id, open.totals).map(Rc::new),
         }
     }
 
@@ -130,34 +133,34 @@ impl<'k> Document<'k> {
     pub fn tree<'h, 'c, 's>(
         &'h mut self,
         cx: &'h mut Context<'c, 's>,
-    ) -> Option<Tree<Nodes<'h, 'c, 's>>> {
+    ) -> Option<Tree<DocumentNodes<'h, 'c, 's>>> {
         if let Content::Tree(open) = &mut self.content { Some(open.tree(cx)) } else { None }
     }
 
-    /// Applies a partial update to a document that is stored as a tree. See [`Tree::update`].
+    /// Applies a partial update to a document that is stored as a tree. See [`Tree::apply_diff`].
     pub fn update<'t>(
         &mut self,
         cx: &mut Context<'_, '_>,
-        target: (Container, Vec<Place<'t>>),
-        excerpt: &Excerpt,
+        target: (Container, Vec<JsonPathSegment<'t>>),
+        excerpt: &LoadedPortion,
         texts: (&'t [u8], &'t [u8]),
     ) -> CommandResult {
         let Content::Tree(open) = &mut self.content else { return Err(MALFORMED) };
-        let mut tree = Tree { nodes: open.nodes.with(cx), totals: open.totals };
-        tree.update(target, excerpt, texts, &mut open.description)?;
-        (open.totals, self.written) = (tree.totals, Some(Written::Part));
+        let mut tree = Tree { nodes: open.nodes.bind_context(cx), totals: open.totals };
+        tree.apply_diff(target, excerpt, texts, &mut open.description)?;
+        (open.totals, self.written) = (tree.totals, Some(DocumentWriteKind::Part));
         Ok(())
     }
 
     /// Replaces the whole document with `text`, which must be compact JSON without duplicate member
     /// names.
-    pub fn replace(&mut self, text: Vec<u8>, written: Written) {
+    pub fn replace(&mut self, text: Vec<u8>, written: DocumentWriteKind) {
         (self.content, self.written) = (Content::Text(Rc::new(text)), Some(written));
     }
 
     /// Removes the key, and publishes `event` if it existed.
     pub fn remove(self, cx: &mut Context<'_, '_>, event: &'static str) {
-        cx.remove_noting(self.key, &[(KeyEvents::MODULE, event)]);
+        cx.remove_with_events(self.key, &[(KeyEvents::MODULE, event)]);
     }
 
     /// Saves all modified documents atomically.
@@ -173,13 +176,16 @@ impl<'k> Document<'k> {
         for document in &all {
             document.check_growth(cx)?;
             bytes += match &document.content {
-                Content::Tree(open) if !open.lacks_description(cx) => open.nodes.changes().1,
+                Content::Tree(open) if !open.lacks_description(cx) => {
+                    open.nodes.changed_count_and_bytes().1
+                }
                 _ => document.length(),
             };
         }
-        cx.work().expect_bytes(bytes)?;
-        cx.limits().check_all(all.iter().map(|it| (it.key, Json::record_length(it.copied()))))?;
-        cx.write_together(|cx| all.into_iter().try_for_each(|it| it.save(cx, event)))
+        cx.work_budget().expect_bytes(bytes)?;
+        cx.limits()
+            .check_all(all.iter().map(|it| (it.key, Json::record_length(it.buffered_bytes()))))?;
+        cx.write_atomically(|cx| all.into_iter().try_for_each(|it| it.save(cx, event)))
     }
 
     /// Stores the document and publishes `event`, if it was modified. The key keeps its expiration
@@ -202,12 +208,15 @@ impl<'k> Document<'k> {
 }
 
 impl OpenTree<'_> {
-    fn tree<'h, 'c, 's>(&'h mut self, cx: &'h mut Context<'c, 's>) -> Tree<Nodes<'h, 'c, 's>> {
-        Tree { nodes: self.nodes.with(cx), totals: self.totals }
+    fn tree<'h, 'c, 's>(
+        &'h mut self,
+        cx: &'h mut Context<'c, 's>,
+    ) -> Tree<DocumentNodes<'h, 'c, 's>> {
+        Tree { nodes: self.nodes.bind_context(cx), totals: self.totals }
     }
 
     fn lacks_description(&self, cx: &Context<'_, '_>) -> bool {
-        self.description.commands.is_none() && changes::are_wanted(cx)
+        self.description.commands.is_none() && changes::descriptions_enabled(cx)
     }
 }
 
@@ -219,20 +228,22 @@ struct Writer<'h, 'c, 's> {
 }
 
 impl Writer<'_, '_, '_> {
-    fn text(&mut self, text: &[u8], written: Written) -> CommandResult {
+    fn text(&mut self, text: &[u8], written: DocumentWriteKind) -> CommandResult {
         let key = self.key;
         let length = Json::record_length(text.len());
         self.cx.limits().check(key, length)?;
         let change = self.whole_change(text);
         let mut root = None;
-        if length >= SHORTEST_DIVIDED {
-            root =
-                self.cx.collections().divide(key, TYPE, (length, Occasion::Whole), &mut |put| {
-                    tree::scatter(text, put)
-                })?;
-        } else if written == Written::Part && length > LONGEST_REWRITTEN {
-            let mut nodes = OpenNodes::of(CollectionId::new(Slot::of(key), random()));
-            let totals = Tree::build(nodes.with(self.cx), text)?;
+        if length >= MIN_SPLIT_LENGTH {
+            root = self.cx.collections().split_value(
+                key,
+                TYPE,
+                (length, WriteReason::Whole),
+                &mut |put| tree::split_into_nodes(text, put),
+            )?;
+        } else if written == DocumentWriteKind::Part && length > MAX_REWRITTEN_LENGTH {
+            let mut nodes = LoadedJsonNodes::new(CollectionId::new(Slot::for_key(key), random()));
+            let totals = Tree::build(nodes.bind_context(self.cx), text)?;
             if self.has_room(&nodes)? {
                 return self.put_nodes((&nodes, totals), change, |cx, key, root, event| {
                     cx.put(key, &root, &[event])
@@ -240,7 +251,7 @@ impl Writer<'_, '_, '_> {
             }
         }
         let (bytes, tag) =
-            root.map_or_else(|| (Json::record(text), TYPE.tag()), |it| (it.bytes, it.tag));
+            root.map_or_else(|| (Json::encode_record(text), TYPE.tag()), |it| (it.bytes, it.tag));
         let value = Value { bytes, tag, expires_at: self.expires_at };
         change.write(self.cx, |cx| cx.put(key, &value, &[self.event]))
     }
@@ -250,15 +261,15 @@ impl Writer<'_, '_, '_> {
         // A document written before the store joined a cluster may exceed the length limit, as long
         // as it does not grow.
         let is_exempt = self.cx.data().cluster.is_some() && open.totals.length <= stored_length;
-        if length > self.cx.config().hot().max_value_length() && !is_exempt {
+        if length > self.cx.config().hot_settings().max_value_length() && !is_exempt {
             self.cx.limits().check(self.key, length)?;
         }
         if open.totals.length > MAX_BODY || !self.has_room(&open.nodes)? {
             let text = open.tree(self.cx).text()?;
-            return self.text(&text, Written::Whole);
+            return self.text(&text, DocumentWriteKind::Whole);
         }
         let change = match open.description.commands.take() {
-            Some(commands) => Change::partial(self.cx, self.key, |it| {
+            Some(commands) => DescribedChange::partial_update(self.cx, self.key, |it| {
                 // The root is rewritten even if no value changed, so emit a harmless command to
                 // describe that write.
                 if commands.is_empty() {
@@ -266,38 +277,38 @@ impl Writer<'_, '_, '_> {
                 }
                 commands.into_iter().for_each(|command| it.add(command));
             }),
-            None if changes::are_wanted(self.cx) => {
+            None if changes::descriptions_enabled(self.cx) => {
                 let text = open.tree(self.cx).text()?;
                 self.whole_change(&text)
             }
-            None => Change::UNDESCRIBED,
+            None => DescribedChange::UNDESCRIBED,
         };
         self.put_nodes((&open.nodes, open.totals), change, |cx, key, root, event| {
-            cx.renew_root(key, root, event)
+            cx.rewrite_root_record(key, root, event)
         })
     }
 
-    fn whole_change(&mut self, text: &[u8]) -> Change {
-        Change::partial(self.cx, self.key, |it| {
+    fn whole_change(&mut self, text: &[u8]) -> DescribedChange {
+        DescribedChange::partial_update(self.cx, self.key, |it| {
             it.add(cmd("JSON.SET").arg(self.key).arg("$").arg(text))
         })
     }
 
     /// Returns whether the changed nodes, the root and the owner record fit into one batch.
-    fn has_room(&mut self, nodes: &OpenNodes) -> Result<bool, CommandError> {
-        let (count, bytes) = nodes.changes();
-        self.cx.work().expect_bytes(bytes)?;
+    fn has_room(&mut self, nodes: &LoadedJsonNodes) -> Result<bool, CommandError> {
+        let (count, bytes) = nodes.changed_count_and_bytes();
+        self.cx.work_budget().expect_bytes(bytes)?;
         self.cx.limits().has_room_for_elements(count + 3, bytes + 2 * self.key.len())
     }
 
     fn put_nodes(
         &mut self,
-        (nodes, totals): (&OpenNodes, Totals),
-        change: Change,
+        (nodes, totals): (&LoadedJsonNodes, DocumentTotals),
+        change: DescribedChange,
         put_root: fn(&mut Context<'_, '_>, &[u8], Value, Event) -> CommandResult,
     ) -> CommandResult {
         let root = Value {
-            bytes: totals.root(nodes.id),
+            bytes: totals.encode_root(nodes.id),
             tag: TYPE.root_tag(),
             expires_at: self.expires_at,
         };

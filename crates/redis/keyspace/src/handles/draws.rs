@@ -2,11 +2,11 @@
 //! repeatedly.
 
 use aryavarth_resp::Reply;
-use aryavarth_types::types::Named;
+use aryavarth_types::types::NamedCollection;
 
-use super::collections::Found;
+use super::collections::FoundCollection;
 use super::elements::Elements;
-use super::selection::Needed;
+use super::selection::NeededElements;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::random::generator;
@@ -17,32 +17,34 @@ const LONGEST_REPLY: usize = 1 << 30;
 pub const OUT_OF_RANGE: CommandError = CommandError::text("ERR value is out of range");
 
 /// A random sample, drawn with replacement, from the loaded elements of a collection.
-pub struct Draws {
+pub struct SampleWithReplacement {
     pub count: usize,
     /// The position of each draw among the loaded elements, or `None` if the whole collection is
     /// loaded and positions are drawn on demand.
     positions: Option<Vec<usize>>,
 }
 
-impl Draws {
+impl SampleWithReplacement {
     /// Samples `count` elements from the collection at `key`. Also returns the loaded elements that
     /// the sample refers to, which are empty if the key does not exist.
-    pub(super) fn of<C: Named>(
+    pub(super) fn sample<C: NamedCollection>(
         cx: &mut Context<'_, '_>,
         key: &[u8],
         count: usize,
-    ) -> Result<(C, Draws), CommandError> {
+    ) -> Result<(C, SampleWithReplacement), CommandError> {
         // The reply has `count` elements, however small the collection is.
-        cx.work().expect_elements(count as u64)?;
-        let all = Draws { count, positions: None };
+        cx.work_budget().expect_elements(count as u64)?;
+        let all = SampleWithReplacement { count, positions: None };
         let root = match cx.collections().find_decoded::<C>(key)? {
-            Found::Missing => return Ok((C::default(), Draws { count: 0, ..all })),
-            Found::Small(stored) => return Ok((stored.value, all)),
-            Found::Large(root) => root,
+            FoundCollection::Missing => {
+                return Ok((C::default(), SampleWithReplacement { count: 0, ..all }));
+            }
+            FoundCollection::Small(stored) => return Ok((stored.value, all)),
+            FoundCollection::Large(root) => root,
         };
-        let length = Elements::of::<C>(cx, root.id).len()? as usize;
+        let length = Elements::open::<C>(cx, root.id).len()? as usize;
         if count >= length {
-            return Ok((cx.selections().gather(root, Needed::All)?, all));
+            return Ok((cx.selections().load_needed(root, NeededElements::All)?, all));
         }
         // These ranks only determine which draws repeat. The elements themselves are sampled
         // separately, with the same uniform probability.
@@ -54,8 +56,8 @@ impl Draws {
         let positions = ranks.iter().map(|rank| different.partition_point(|other| other < rank));
         let positions = Some(positions.collect());
         Ok((
-            cx.selections().gather(root, Needed::Random(different.len()))?,
-            Draws { count, positions },
+            cx.selections().load_needed(root, NeededElements::Random(different.len()))?,
+            SampleWithReplacement { count, positions },
         ))
     }
 
@@ -64,7 +66,7 @@ impl Draws {
     ///
     /// # Errors
     /// Fails if the reply grows too long or the client disconnects.
-    pub fn show(
+    pub fn write_reply(
         &self,
         cx: &mut Context<'_, '_>,
         length: usize,
@@ -82,8 +84,8 @@ impl Draws {
                 None => random.usize(..=last),
             };
             show(position, reply);
-            cx.work().check_client()?;
-            if reply.overflows() {
+            cx.work_budget().check_client_alive()?;
+            if reply.check_overflow() {
                 break;
             }
             if reply.buffer().len() - start > LONGEST_REPLY {

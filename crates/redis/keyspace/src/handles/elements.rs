@@ -11,7 +11,7 @@
 //!
 //! The key's write queue stays locked, so no other command can modify the collection. The store may
 //! apply uncommitted changes concurrently, but that does not alter the elements that a command
-//! sees. The same holds for a [`Walk`] whose own command commits those changes.
+//! sees. The same holds for a [`ElementCursor`] whose own command commits those changes.
 //!
 //! A follower has only committed elements, and applies no log entries while a command is reading.
 
@@ -26,52 +26,58 @@ mod walk;
 
 use aryavarth::UnixMillis;
 use aryavarth_base::containment::uncontained_read;
-use aryavarth_types::elements::{CollectionId, Compact, Element, MainParts, Part, root};
-use aryavarth_types::list::End;
+use aryavarth_types::elements::{
+    CollectionId, CollectionPart, CompactState, Element, PrimaryPartRange, root,
+};
+use aryavarth_types::list::ListEnd;
 use aryavarth_types::stream::Stream;
 use aryavarth_types::types::{Collection, ValueType};
-use aryavarth_write_path::{BatchId, ChangedRecords, State, Summary};
+use aryavarth_write_path::{BatchId, ChangedRecords, CollectionSummary, QueueState};
 
-use self::walk::Walk;
+use self::walk::ElementCursor;
 use super::collections::MALFORMED;
-use super::context::{LARGE, Value};
+use super::context::{LARGE_VALUE_BYTES, Value};
 use crate::Context;
-use crate::blocks::{self, Blocks, Committed, Unreadable};
+use crate::blocks::{self, BlockReadError, Blocks, CommittedElements};
 use crate::error::CommandError;
 
 /// The root of a large collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Root {
+pub struct CollectionRoot {
     pub value_type: ValueType,
     pub id: CollectionId,
     /// The deadline of the key.
     pub expires_at: Option<UnixMillis>,
     /// The time at which the last field of a hash expires, if all its fields have deadlines.
     pub end: Option<UnixMillis>,
-    pub compact: Option<Compact>,
+    pub compact: Option<CompactState>,
 }
 
-impl Root {
+impl CollectionRoot {
     /// Decodes a root record. Returns `None` if it is malformed or was written by a later release.
     pub fn read(
         value_type: ValueType,
         bytes: &[u8],
         expires_at: Option<UnixMillis>,
-    ) -> Option<Root> {
-        let id = CollectionId::of_root(bytes)?;
-        Some(Root {
+    ) -> Option<CollectionRoot> {
+        let id = CollectionId::from_root(bytes)?;
+        Some(CollectionRoot {
             value_type,
             id,
             expires_at,
-            end: root::end(bytes),
-            compact: root::compact(bytes),
+            end: root::last_field_deadline(bytes),
+            compact: root::compact_state_from_root(bytes),
         })
     }
 
-    /// Like [`read`](Root::read), but takes the type and deadline from `value`, which must be
+    /// Like [`read`](CollectionRoot::read), but takes the type and deadline from `value`, which must be
     /// tagged as a root.
-    pub(super) fn of(value: &Value) -> Option<Root> {
-        Root::read(ValueType::of(value.tag, &value.bytes)?, &value.bytes, value.expires_at)
+    pub(super) fn from_value(value: &Value) -> Option<CollectionRoot> {
+        CollectionRoot::read(
+            ValueType::from_record(value.tag, &value.bytes)?,
+            &value.bytes,
+            value.expires_at,
+        )
     }
 }
 
@@ -83,28 +89,28 @@ impl Root {
 pub struct Elements<'e, 'c, 's> {
     cx: &'e mut Context<'c, 's>,
     id: CollectionId,
-    parts: MainParts,
+    parts: PrimaryPartRange,
 }
 
 impl<'e, 'c, 's> Elements<'e, 'c, 's> {
     /// Opens the elements of a large collection of type `C`. The command must already have looked
     /// up its root.
-    pub(in crate::handles) fn of<C: Collection>(
+    pub(in crate::handles) fn open<C: Collection>(
         cx: &'e mut Context<'c, 's>,
         id: CollectionId,
     ) -> Self {
-        Elements::in_parts(cx, id, MainParts { main: C::MAIN, last: C::LAST })
+        Elements::open_parts(cx, id, PrimaryPartRange { main: C::MAIN, last: C::LAST })
     }
 
-    pub(in crate::handles) fn of_stream(cx: &'e mut Context<'c, 's>, id: CollectionId) -> Self {
-        Elements::of::<Stream<'static>>(cx, id)
+    pub(in crate::handles) fn open_stream(cx: &'e mut Context<'c, 's>, id: CollectionId) -> Self {
+        Elements::open::<Stream<'static>>(cx, id)
     }
 
     /// Opens a large collection whose elements are stored in the given main parts.
-    pub(in crate::handles) fn in_parts(
+    pub(in crate::handles) fn open_parts(
         cx: &'e mut Context<'c, 's>,
         id: CollectionId,
-        parts: MainParts,
+        parts: PrimaryPartRange,
     ) -> Self {
         debug_assert!(
             cx.sees_uncommitted() || cx.access.records_lock.is_some(),
@@ -114,21 +120,33 @@ impl<'e, 'c, 's> Elements<'e, 'c, 's> {
     }
 
     /// Opens a large collection of any type, covering the records in all its parts.
-    pub(in crate::handles) fn in_all_parts(cx: &'e mut Context<'c, 's>, id: CollectionId) -> Self {
-        Elements::in_parts(cx, id, MainParts { main: Part::Names, last: Part::Body })
+    pub(in crate::handles) fn open_all_parts(
+        cx: &'e mut Context<'c, 's>,
+        id: CollectionId,
+    ) -> Self {
+        Elements::open_parts(
+            cx,
+            id,
+            PrimaryPartRange { main: CollectionPart::Names, last: CollectionPart::Body },
+        )
     }
 }
 
 impl<'s> Elements<'_, '_, 's> {
-    fn stored(&mut self) -> Committed<'s> {
+    fn stored(&mut self) -> CommittedElements<'s> {
         // Only read-only commands may leave the worker because of a long record. Range scans read
         // ahead, so a writer could get that error after its first write, when it is too late to
         // move.
-        let may_move = !self.cx.spec.may_write() && self.cx.work().may_leave_worker();
-        let longest = if may_move { LARGE } else { usize::MAX };
+        let may_move = !self.cx.spec.may_write() && self.cx.work_budget().can_be_offloaded();
+        let longest = if may_move { LARGE_VALUE_BYTES } else { usize::MAX };
         let snapshot = self.cx.access.snapshot.clone();
-        let waiting = self.cx.access.attempt.waiting();
-        Committed { keyspace: self.cx.data().databases.elements(), snapshot, waiting, longest }
+        let waiting = self.cx.access.attempt.disk_wait_policy();
+        CommittedElements {
+            keyspace: self.cx.data().databases.elements_keyspace(),
+            snapshot,
+            waiting,
+            longest,
+        }
     }
 
     /// Calls `read` with the collection's blocks, possibly more than once. The reply is held until
@@ -147,39 +165,44 @@ impl<'s> Elements<'_, '_, 's> {
             (changed, editor) =
                 (state.changed_records(id), self.cx.spec.may_write().then_some(&*own));
         }
-        let (result, batch) =
-            stored.read_for(editor, changed, read).map_err(|error| self.unreadable(error))?;
+        let (result, batch) = stored
+            .read_with_editor(editor, changed, read)
+            .map_err(|error| self.unreadable(error))?;
         batch.inspect(|batch| self.cx.depend_on(*batch));
         Ok(result)
     }
 
     #[cold]
-    fn unreadable(&mut self, error: Unreadable) -> CommandError {
+    fn unreadable(&mut self, error: BlockReadError) -> CommandError {
         let error = match error {
-            Unreadable::Store(error) => self.cx.unreadable(*error),
-            Unreadable::Malformed => MALFORMED,
+            BlockReadError::Store(error) => self.cx.report_read_error(*error),
+            BlockReadError::Malformed => MALFORMED,
         };
-        if self.cx.access.has_written { self.tear(error) } else { error }
+        if self.cx.access.has_written { self.abort_command(error) } else { error }
     }
 
     /// Returns the write queue that holds the uncommitted changes, or `None` on a follower.
-    fn queue(&mut self) -> Option<&mut State> {
+    fn queue(&mut self) -> Option<&mut QueueState> {
         if self.cx.sees_uncommitted() { Some(self.cx.queue()) } else { None }
     }
 
     /// Returns the half-open key range that `part` occupies.
-    fn bounds(&self, part: Part) -> (Vec<u8>, Vec<u8>) {
-        (self.id.key(part, &[]), self.id.end(part))
+    fn bounds(&self, part: CollectionPart) -> (Vec<u8>, Vec<u8>) {
+        (self.id.element_key(part, &[]), self.id.part_end_key(part))
     }
 
     /// Returns the full storage key of the element with `suffix` in `part`.
-    pub fn key(&self, part: Part, suffix: &[u8]) -> Vec<u8> {
-        self.id.key(part, suffix)
+    pub fn key(&self, part: CollectionPart, suffix: &[u8]) -> Vec<u8> {
+        self.id.element_key(part, suffix)
     }
 
     /// Returns a copy of an element's value, or `None` if the element does not exist.
-    pub fn get(&mut self, part: Part, suffix: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
-        let key = self.id.key(part, suffix);
+    pub fn get(
+        &mut self,
+        part: CollectionPart,
+        suffix: &[u8],
+    ) -> Result<Option<Vec<u8>>, CommandError> {
+        let key = self.id.element_key(part, suffix);
         self.value(&key)
     }
 
@@ -198,7 +221,7 @@ impl<'s> Elements<'_, '_, 's> {
     ) -> Result<Option<R>, CommandError> {
         let mut taken = None;
         let exists = uncontained_read(|caller| {
-            let take = &mut |value: &[u8]| taken = Some(caller.resume(|| take(value)));
+            let take = &mut |value: &[u8]| taken = Some(caller.run_in_caller_state(|| take(value)));
             self.in_blocks(|blocks| blocks.get(key, take))
         })?;
         Ok(taken.filter(|_| exists))
@@ -206,28 +229,28 @@ impl<'s> Elements<'_, '_, 's> {
 
     /// Returns the number of elements, excluding expired ones.
     pub fn len(&mut self) -> Result<u64, CommandError> {
-        Ok(self.main_len()? + self.expiring_len()?)
+        Ok(self.main_part_len()? + self.expiring_len()?)
     }
 
     pub fn is_empty(&mut self) -> Result<bool, CommandError> {
-        Ok(self.main_len()? == 0 && self.expiring_len()? == 0)
+        Ok(self.main_part_len()? == 0 && self.expiring_len()? == 0)
     }
 
     /// Returns the collection's summary: the length of its main part and, if cached, its first and
     /// last positions.
-    pub fn summary(&mut self) -> Result<Summary, CommandError> {
+    pub fn summary(&mut self) -> Result<CollectionSummary, CommandError> {
         let (summary, batch) = self.read_summary(|summary| *summary)?;
-        Ok(Summary { batch, ..summary })
+        Ok(CollectionSummary { batch, ..summary })
     }
 
     /// Returns the number of elements in the main part, which excludes hash fields that have
     /// deadlines.
-    pub fn main_len(&mut self) -> Result<u64, CommandError> {
+    pub fn main_part_len(&mut self) -> Result<u64, CommandError> {
         Ok(self.read_summary(|summary| summary.count)?.0)
     }
 
-    /// Returns the collection's first and last positions, if known. See [`Summary::ends`].
-    pub fn ends(&mut self) -> Result<Option<(u64, u64)>, CommandError> {
+    /// Returns the collection's first and last positions, if known. See [`CollectionSummary::ends`].
+    pub fn end_positions(&mut self) -> Result<Option<(u64, u64)>, CommandError> {
         Ok(self.read_summary(|summary| summary.ends)?.0)
     }
 
@@ -236,7 +259,7 @@ impl<'s> Elements<'_, '_, 's> {
     #[inline]
     fn read_summary<R>(
         &mut self,
-        read: impl Fn(&Summary) -> R,
+        read: impl Fn(&CollectionSummary) -> R,
     ) -> Result<(R, Option<BatchId>), CommandError> {
         let id = self.id;
         let (part, batch) = match self.queue().and_then(|state| state.read_summary(id, &read)) {
@@ -251,15 +274,15 @@ impl<'s> Elements<'_, '_, 's> {
 
     /// Computes the collection's summary and caches it in the write queue.
     #[cold]
-    fn summarize(&mut self) -> Result<Summary, CommandError> {
+    fn summarize(&mut self) -> Result<CollectionSummary, CommandError> {
         let id = self.id;
         let (from, to) = self.bounds(self.parts.main);
         let count = self.count((&from, &to))?;
-        let has_expiring = self.finds_expiring()?;
-        let mut summary = Summary { count, has_expiring, ..Summary::default() };
+        let has_expiring = self.check_for_expiring_fields()?;
+        let mut summary = CollectionSummary { count, has_expiring, ..CollectionSummary::default() };
         if let Some(state) = self.queue() {
             // Later commands that use the cached count depend on the same uncommitted changes.
-            summary.batch = state.changed_records(id).and_then(ChangedRecords::newest);
+            summary.batch = state.changed_records(id).and_then(ChangedRecords::newest_batch);
             state.cache_summary(id, summary);
         }
         Ok(summary)
@@ -268,7 +291,7 @@ impl<'s> Elements<'_, '_, 's> {
     /// Applies `update` to the collection's cached summary.
     pub fn update_summary(
         &mut self,
-        update: impl FnOnce(&mut Summary),
+        update: impl FnOnce(&mut CollectionSummary),
     ) -> Result<(), CommandError> {
         let id = self.id;
         let mut summary = self.summary()?;
@@ -280,7 +303,7 @@ impl<'s> Elements<'_, '_, 's> {
     }
 
     /// Returns the collection's first and last positions if they are cached, without computing a
-    /// summary. See [`Summary::ends`].
+    /// summary. See [`CollectionSummary::ends`].
     pub fn cached_ends(&mut self) -> Option<(u64, u64)> {
         let id = self.id;
         let (ends, batch) = self.queue()?.read_summary(id, |summary| summary.ends)?;
@@ -288,80 +311,90 @@ impl<'s> Elements<'_, '_, 's> {
         ends
     }
 
-    /// Caches the first and last positions of a list or sorted set (see [`Summary::ends`]). Pass
+    /// Caches the first and last positions of a list or sorted set (see [`CollectionSummary::ends`]). Pass
     /// `None` after adding or removing list items at arbitrary positions.
     pub fn cache_ends(&mut self, ends: Option<(u64, u64)>) -> Result<(), CommandError> {
         self.update_summary(|summary| summary.ends = ends)
     }
 
-    /// Returns the first element of `part` after `suffix`, or with [`End::Right`] the last one
+    /// Returns the first element of `part` after `suffix`, or with [`ListEnd::Right`] the last one
     /// before it. No element needs to exist at `suffix` itself.
     pub fn neighbor(
         &mut self,
-        part: Part,
+        part: CollectionPart,
         suffix: &[u8],
-        end: End,
+        end: ListEnd,
     ) -> Result<Option<Element>, CommandError> {
         let (from, to) = self.bounds(part);
-        let key = self.id.key(part, suffix);
-        let keys = if end == End::Left { [&key[..], &[0]].concat()..to } else { from..key };
-        Walk::new(keys, end).first(self)
+        let key = self.id.element_key(part, suffix);
+        let keys = if end == ListEnd::Left { [&key[..], &[0]].concat()..to } else { from..key };
+        ElementCursor::new(keys, end).first(self)
     }
 
     /// Returns the first or last element of `part`, depending on `end`.
-    pub fn outermost(&mut self, part: Part, end: End) -> Result<Option<Element>, CommandError> {
+    pub fn first_or_last(
+        &mut self,
+        part: CollectionPart,
+        end: ListEnd,
+    ) -> Result<Option<Element>, CommandError> {
         let (from, to) = self.bounds(part);
-        Walk::new(from..to, end).first(self)
+        ElementCursor::new(from..to, end).first(self)
     }
 
-    /// Iterates over the elements of `part` whose suffixes are in `from..to`. [`End::Right`]
+    /// Iterates over the elements of `part` whose suffixes are in `from..to`. [`ListEnd::Right`]
     /// reverses the order.
-    pub fn walk(&self, part: Part, from: &[u8], to: Option<&[u8]>, end: End) -> Walk {
-        let to = to.map_or_else(|| self.id.end(part), |to| self.id.key(part, to));
-        let from = self.id.key(part, from);
-        Walk::new(from..to, end)
+    pub fn walk(
+        &self,
+        part: CollectionPart,
+        from: &[u8],
+        to: Option<&[u8]>,
+        end: ListEnd,
+    ) -> ElementCursor {
+        let to = to.map_or_else(|| self.id.part_end_key(part), |to| self.id.element_key(part, to));
+        let from = self.id.element_key(part, from);
+        ElementCursor::new(from..to, end)
     }
 
     /// Returns the elements of `part` whose suffixes are in `from..to`.
-    pub fn between(
+    pub fn elements_in_range(
         &mut self,
-        part: Part,
+        part: CollectionPart,
         from: &[u8],
         to: Option<&[u8]>,
     ) -> Result<Vec<Element>, CommandError> {
-        let walk = self.walk(part, from, to, End::Left);
+        let walk = self.walk(part, from, to, ListEnd::Left);
         self.collect(walk)
     }
 
-    fn collect(&mut self, mut walk: Walk) -> Result<Vec<Element>, CommandError> {
+    fn collect(&mut self, mut walk: ElementCursor) -> Result<Vec<Element>, CommandError> {
         let mut found = Vec::new();
-        while let Some(element) = walk.take(self)? {
+        while let Some(element) = walk.next_owned(self)? {
             found.push(element);
         }
         Ok(found)
     }
 
     /// Iterates over the collection's main parts, visiting each element exactly once.
-    pub fn walk_all(&self) -> Walk {
-        Walk::new(self.id.range(self.parts), End::Left)
+    pub fn walk_all(&self) -> ElementCursor {
+        ElementCursor::new(self.id.key_range(self.parts), ListEnd::Left)
     }
 
     /// Returns copies of all elements in the collection's main parts.
-    pub fn all(&mut self) -> Result<Vec<Element>, CommandError> {
+    pub fn read_all(&mut self) -> Result<Vec<Element>, CommandError> {
         let length = self.len()?;
-        self.cx.work().expect_elements(length)?;
-        let walk = self.walk_all().expecting(length as usize);
+        self.cx.work_budget().expect_elements(length)?;
+        let walk = self.walk_all().with_size_hint(length as usize);
         self.collect(walk)
     }
 
     /// Loads the whole collection into memory.
-    pub fn gather<C: Collection>(&mut self) -> Result<C, CommandError> {
-        C::gather(&mut self.all()?.into_iter()).ok_or(MALFORMED)
+    pub fn load_all<C: Collection>(&mut self) -> Result<C, CommandError> {
+        C::gather(&mut self.read_all()?.into_iter()).ok_or(MALFORMED)
     }
 
     /// Loads a partial collection that contains only the elements with the given suffixes, in
     /// suffix order.
-    pub fn with_suffixes<C: Collection>(
+    pub fn load_by_suffixes<C: Collection>(
         &mut self,
         suffixes: impl IntoIterator<Item = Vec<u8>>,
     ) -> Result<C, CommandError> {
@@ -370,7 +403,7 @@ impl<'s> Elements<'_, '_, 's> {
         suffixes.dedup();
         let mut found = Vec::with_capacity(suffixes.len());
         for suffix in suffixes {
-            found.extend(self.with_suffix(&suffix)?);
+            found.extend(self.find_by_suffix(&suffix)?);
         }
         C::gather(&mut found.into_iter()).ok_or(MALFORMED)
     }

@@ -38,7 +38,7 @@ impl Limits {
 
 impl Listpack {
     fn holds(&self, count: usize, longest: Option<usize>) -> bool {
-        count <= self.0 && longest.unwrap_or_default() <= self.1.length()
+        count <= self.0 && longest.unwrap_or_default() <= self.1.to_usize()
     }
 }
 
@@ -50,11 +50,11 @@ pub(super) fn are_default(config: &Config) -> bool {
 
 /// Returns whether raised limits would make Redis preserve insertion order in larger collections
 /// than by default. A single record can preserve that order, but blocks cannot.
-pub(super) fn keep_order_longer(config: &Config, value_type: ValueType) -> bool {
+pub(super) fn extends_insertion_order(config: &Config, value_type: ValueType) -> bool {
     let limits = Limits::of(config);
     let default = &*DEFAULTS;
     let is_raised =
-        |own: &Listpack, default: &Listpack| !default.holds(own.0, Some(own.1.length()));
+        |own: &Listpack, default: &Listpack| !default.holds(own.0, Some(own.1.to_usize()));
     match value_type {
         ValueType::Hash => is_raised(&limits.hash, &default.hash),
         ValueType::Set => is_raised(&limits.set, &default.set),

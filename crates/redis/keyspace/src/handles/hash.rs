@@ -8,36 +8,38 @@ use aryavarth_settings::KeyEvents;
 use aryavarth_types::hash::{Field, Fields, Hash};
 use aryavarth_types::types::ValueType;
 
-use super::changes::{self, Change, Description};
-use super::collections::Found;
-use super::draws::Draws;
+use super::changes::{self, ChangeDescription, DescribedChange};
+use super::collections::FoundCollection;
+use super::draws::SampleWithReplacement;
 use super::elements::Elements;
-use super::page::{Extent, PageRequest};
-use super::selection::{NamedElements, Needed};
+use super::page::{PageRequest, ScanPaging};
+use super::selection::{NamedElements, NeededElements};
 use super::write::DEL;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
-/// The hash fields loaded for a command to [change](HashAt::change), using `get`, `set`,
+/// The hash fields loaded for a command to [change](HashHandle::modify_fields), using `get`, `set`,
 /// `set_deadline` and `remove`. Empty if the hash does not exist.
 pub type NamedFields = NamedElements<Hash>;
 
 /// A handle to the hash at a key, which may not exist. Expired fields are invisible.
 ///
 /// All methods fail if the store cannot be read, or with `WRONGTYPE` if the key holds another type.
-/// A failed write has no effect; use [`write_together`](Context::write_together) to make several
+/// A failed write has no effect; use [`write_atomically`](Context::write_atomically) to make several
 /// writes atomic. Removing the last field removes the key and its deadline. Methods without an
 /// `event` parameter publish the keyspace event of the equivalent Redis command.
-pub struct HashAt<'h, 'c, 's> {
+pub struct HashHandle<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
     pub(super) key: &'h [u8],
 }
 
-impl HashAt<'_, '_, '_> {
+impl HashHandle<'_, '_, '_> {
     /// Returns the number of fields, or 0 if the hash does not exist.
     pub fn len(&mut self) -> Result<usize, CommandError> {
         let now = self.cx.now();
-        self.cx.collections().length::<Hash>(self.key, |packed| Fields::of(packed, now).count_all())
+        self.cx
+            .collections()
+            .length::<Hash>(self.key, |packed| Fields::from_packed(packed, now).unexpired_count())
     }
 
     /// Calls `take` with the value of `field`. If `take` is called twice, its last result is
@@ -47,32 +49,32 @@ impl HashAt<'_, '_, '_> {
         field: &[u8],
         take: impl FnMut(Option<&[u8]>) -> R,
     ) -> Result<R, CommandError> {
-        self.cx.selections().named_element::<Hash, R>(self.key, field, take)
+        self.cx.selections().with_element::<Hash, R>(self.key, field, take)
     }
 
     /// Calls `show` with a subset of the hash that includes every existing field in `needed`.
-    pub fn view(
+    pub fn with_fields(
         &mut self,
-        needed: Needed<'_>,
+        needed: NeededElements<'_>,
         reply: &mut Reply<'_>,
         mut show: impl FnMut(Fields<'_>, &mut Reply<'_>),
     ) -> CommandResult {
         let now = self.cx.now();
         let start = reply.buffer().len();
         let found =
-            self.cx.selections().packed_selection::<Hash, _>(self.key, needed, |packed| {
+            self.cx.selections().with_packed_selection::<Hash, _>(self.key, needed, |packed| {
                 reply.buffer().truncate(start);
-                show(Fields::of(packed, now), reply);
+                show(Fields::from_packed(packed, now), reply);
             })?;
         if found.is_none() {
-            show(Fields::of(&[], now), reply);
+            show(Fields::from_packed(&[], now), reply);
         }
         Ok(())
     }
 
     /// Replies with all fields. `header` starts the reply given the field count, and `show` writes
     /// each name and value.
-    pub fn show(
+    pub fn reply_with_all(
         &mut self,
         reply: &mut Reply<'_>,
         header: impl Fn(&mut Reply<'_>, usize),
@@ -81,32 +83,32 @@ impl HashAt<'_, '_, '_> {
         let now = self.cx.now();
         let start = reply.buffer().len();
         let found = self.cx.collections().find_collection(self.key, ValueType::Hash, |entry| {
-            let fields = Fields::of(entry.value, now);
+            let fields = Fields::from_packed(entry.value, now);
             reply.buffer().truncate(start);
-            header(reply, fields.count_all());
+            header(reply, fields.unexpired_count());
             fields.for_each(|field| show(reply, field.name, field.value));
         })?;
         match found {
-            Found::Missing => header(reply, 0),
-            Found::Small(()) => {}
-            Found::Large(root) if root.compact.is_some() => {
-                self.cx.collections().in_order::<Hash, _>(root, |fields| {
+            FoundCollection::Missing => header(reply, 0),
+            FoundCollection::Small(()) => {}
+            FoundCollection::Large(root) if root.compact.is_some() => {
+                self.cx.collections().with_elements_in_redis_order::<Hash, _>(root, |fields| {
                     header(reply, fields.len());
                     fields.iter().for_each(|(name, value)| show(reply, name, value));
                 })?
             }
-            Found::Large(root) => {
-                let mut hash = Elements::of::<Hash>(self.cx, root.id);
+            FoundCollection::Large(root) => {
+                let mut hash = Elements::open::<Hash>(self.cx, root.id);
                 // Read the expiring fields first, because the reply header needs their count.
                 let mut last = reply.fragment();
                 let mut expiring = 0;
-                hash.each_expiring(|name, value| {
+                hash.for_each_expiring_field(|name, value| {
                     show(&mut last.reply(), name, value);
                     expiring += 1;
                 })?;
-                let lasting = hash.main_len()?;
+                let lasting = hash.main_part_len()?;
                 header(reply, lasting as usize + expiring);
-                hash.each_named(lasting, |name, value| show(reply, name, value))?;
+                hash.for_each_name_and_value(lasting, |name, value| show(reply, name, value))?;
                 reply.append(&last);
             }
         }
@@ -115,24 +117,28 @@ impl HashAt<'_, '_, '_> {
 
     /// Calls `take` with at least the fields needed for one `HSCAN` page, or returns `None` if the
     /// key does not exist. If `take` is called twice, its last result is returned.
-    pub fn page<R>(
+    pub fn with_scan_page<R>(
         &mut self,
         request: PageRequest,
-        mut take: impl FnMut(Fields<'_>, Extent) -> R,
+        mut take: impl FnMut(Fields<'_>, ScanPaging) -> R,
     ) -> Result<Option<R>, CommandError> {
         let now = self.cx.now();
-        let take = |packed: &[u8], extent: Extent| {
-            let fields = Fields::of(packed, now);
-            let extent = if fields.is_compact() { extent } else { Extent::Pages };
+        let take = |packed: &[u8], extent: ScanPaging| {
+            let fields = Fields::from_packed(packed, now);
+            let extent = if fields.is_compact() { extent } else { ScanPaging::Pages };
             take(fields, extent)
         };
-        self.cx.selections().packed_page::<Hash, _>(self.key, request, take)
+        self.cx.selections().with_packed_scan_page::<Hash, _>(self.key, request, take)
     }
 
     /// Samples `count` random fields with replacement.
-    pub fn draw(&mut self, count: usize) -> Result<(Hash, Draws), CommandError> {
+    pub fn sample_with_replacement(
+        &mut self,
+        count: usize,
+    ) -> Result<(Hash, SampleWithReplacement), CommandError> {
         let now = self.cx.now();
-        let (mut hash, mut draws) = Draws::of::<Hash>(self.cx, self.key, count)?;
+        let (mut hash, mut draws) =
+            SampleWithReplacement::sample::<Hash>(self.cx, self.key, count)?;
         hash.remove_expired(now);
         if hash.fields().next().is_none() {
             draws.count = 0;
@@ -143,7 +149,7 @@ impl HashAt<'_, '_, '_> {
     /// Sets fields from alternating names and values, clearing their deadlines. Returns the number
     /// of new fields.
     pub fn set(&mut self, fields: Args<'_>) -> Result<usize, CommandError> {
-        self.change(fields.iter().step_by(2), |hash| {
+        self.modify_fields(fields.iter().step_by(2), |hash| {
             let are_new = fields.pairs().map(|(name, value)| hash.set(name, value, None));
             Ok((are_new.filter(|is_new| *is_new).count(), Some("hset")))
         })
@@ -151,7 +157,7 @@ impl HashAt<'_, '_, '_> {
 
     /// Removes the named fields, and returns how many of them existed.
     pub fn remove(&mut self, names: Args<'_>) -> Result<usize, CommandError> {
-        self.change(names.iter(), |hash| {
+        self.modify_fields(names.iter(), |hash| {
             let removed = hash.remove(names.iter());
             Ok((removed, (removed > 0).then_some("hdel")))
         })
@@ -160,21 +166,22 @@ impl HashAt<'_, '_, '_> {
     /// Loads the fields in `names` and passes them to `change`, which may access only those fields
     /// and their deadlines. The closure returns `(result, event)`, and nothing is written if the
     /// event is `None`.
-    pub fn change<'n, R>(
+    pub fn modify_fields<'n, R>(
         &mut self,
         names: impl ExactSizeIterator<Item = &'n [u8]> + Clone,
         change: impl FnOnce(&mut NamedFields) -> Result<(R, Option<&'static str>), CommandError>,
     ) -> Result<R, CommandError> {
         let mut fields = self.cx.selections().select_named::<Hash>(self.key, names.clone())?;
         let now = self.cx.now();
-        let expired = changes::are_wanted(self.cx).then(|| fields.expired(now));
+        let expired =
+            changes::descriptions_enabled(self.cx).then(|| fields.expired_field_names(now));
         fields.remove_expired(now);
         let before = expired.map(|expired| FormerFields::of(&mut fields, names, expired));
         let (result, event) = change(&mut fields)?;
         if let Some(event) = event {
-            let change = Change::partial(self.cx, self.key, |it| match before {
+            let change = DescribedChange::partial_update(self.cx, self.key, |it| match before {
                 Some(before) => before.describe(&mut fields, it),
-                None => it.give_up(),
+                None => it.abandon(),
             });
             fields.select_if_expiring()?;
             self.cx.selections().save_named(self.key, &fields, change, (KeyEvents::HASH, event))?;
@@ -182,12 +189,12 @@ impl HashAt<'_, '_, '_> {
         Ok(result)
     }
 
-    /// Like [`set`](HashAt::set), but only if `is_met` holds, and the fields expire at `deadline`.
+    /// Like [`set`](HashHandle::set), but only if `is_met` holds, and the fields expire at `deadline`.
     /// Also publishes `hexpire`, and returns whether the condition held.
     ///
     /// If the deadline has already passed, the fields are removed instead, and `hset` and `hdel`
     /// are published as in Redis.
-    pub fn set_until(
+    pub fn set_with_deadline(
         &mut self,
         fields: Args<'_>,
         deadline: UnixMillis,
@@ -196,7 +203,7 @@ impl HashAt<'_, '_, '_> {
         let key = self.key;
         let names = fields.iter().step_by(2);
         if deadline > self.cx.now() {
-            let is_set = self.change(names, |hash| {
+            let is_set = self.modify_fields(names, |hash| {
                 if !is_met(hash) {
                     return Ok((false, None));
                 }
@@ -204,20 +211,20 @@ impl HashAt<'_, '_, '_> {
                 Ok((true, Some("hset")))
             })?;
             if is_set {
-                self.cx.note_event(key, (KeyEvents::HASH, "hexpire"));
+                self.cx.add_event(key, (KeyEvents::HASH, "hexpire"));
             }
             return Ok(is_set);
         }
         let count =
             |hash: &mut NamedFields| Ok((is_met(hash).then(|| hash.remove(names.clone())), None));
-        let Some(count) = self.change(names.clone(), count)? else { return Ok(false) };
+        let Some(count) = self.modify_fields(names.clone(), count)? else { return Ok(false) };
         let set = (KeyEvents::HASH, "hset");
         let removed = (KeyEvents::HASH, "hdel");
         if count > 0 {
-            return self.cx.write_together(|cx| {
-                cx.note_event(key, set);
+            return self.cx.write_atomically(|cx| {
+                cx.add_event(key, set);
                 cx.hash(key)
-                    .change(names.clone(), |hash| Ok((hash.remove(names) > 0, Some("hdel"))))
+                    .modify_fields(names.clone(), |hash| Ok((hash.remove(names) > 0, Some("hdel"))))
             });
         }
         // Nothing is written, so publish the events directly instead of attaching them to a batch.
@@ -261,7 +268,7 @@ impl<'n> FormerFields<'n> {
         former
     }
 
-    fn describe(self, fields: &mut NamedFields, it: &mut Description<'_>) {
+    fn describe(self, fields: &mut NamedFields, it: &mut ChangeDescription<'_>) {
         let mut present = Vec::new();
         let mut absent = self.expired;
         absent.retain(|name| fields.get(name).is_none());

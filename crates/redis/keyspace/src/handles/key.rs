@@ -7,16 +7,16 @@ use aryavarth::{EntryRef, UnixMillis, ValueTag};
 use aryavarth_resp::Reply;
 use aryavarth_settings::{KeyEvents, RdbFormat};
 use aryavarth_topology::{Database, Slot};
-use aryavarth_types::module::Header;
+use aryavarth_types::module::ModuleValueHeader;
 use aryavarth_types::rdb;
-use aryavarth_types::time_to_live::Now;
+use aryavarth_types::time_to_live::CurrentTime;
 use aryavarth_types::types::{self, ValueType, is_module, is_root};
 
-use super::changes::{self, Change};
+use super::changes::{self, DescribedChange};
 use super::collections::MALFORMED;
 use super::{encoding_limits, restore};
 use crate::error::{CommandError, CommandResult};
-use crate::eviction::{Kept, frequency};
+use crate::eviction::{AccessTrackingMode, lfu_counter};
 use crate::{Context, Data};
 
 /// Framing overhead of a `DUMP` payload in bytes: the type, the version and the checksum.
@@ -26,27 +26,27 @@ const DUMP_FRAME: usize = 1 + 2 + 8;
 /// `set_deadline` and `remove`.
 ///
 /// All methods fail if the store cannot be read. A failed write has no effect.
-pub struct KeyAt<'h, 'c, 's> {
+pub struct KeyHandle<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
     pub(super) key: &'h [u8],
 }
 
 /// What to do if the destination key of a copy or restore already exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum IfTaken {
+pub enum OnExistingKey {
     Keep,
     Replace,
 }
 
-impl KeyAt<'_, '_, '_> {
+impl KeyHandle<'_, '_, '_> {
     /// Returns the type of the key's value, or `None` if the key does not exist.
     ///
     /// # Errors
     /// Fails if the value is unreadable or was written by a later release.
     pub fn value_type(&mut self) -> Result<Option<ValueType>, CommandError> {
         self.cx
-            .read_start(self.key, |entry, _| {
-                ValueType::of(entry.tag, entry.value).ok_or(MALFORMED)
+            .read_value_prefix(self.key, |entry, _| {
+                ValueType::from_record(entry.tag, entry.value).ok_or(MALFORMED)
             })?
             .transpose()
     }
@@ -54,20 +54,21 @@ impl KeyAt<'_, '_, '_> {
     /// Returns whether the key holds a type other than `expected`. The lookup does not count as a
     /// keyspace hit or miss.
     pub fn has_other_type(&mut self, expected: ValueType) -> Result<bool, CommandError> {
-        let found =
-            self.cx.look_up_start(self.key, |entry, _| ValueType::of(entry.tag, entry.value))?;
+        let found = self.cx.look_up_value_prefix(self.key, |entry, _| {
+            ValueType::from_record(entry.tag, entry.value)
+        })?;
         Ok(found.is_some_and(|found| found != Some(expected)))
     }
 
     /// Replies with the value in `DUMP` format, or with null if the key does not exist.
-    pub fn show_dump(&mut self, reply: &mut Reply<'_>) -> CommandResult {
-        self.cx.work().expect_value(self.key)?;
+    pub fn reply_with_dump(&mut self, reply: &mut Reply<'_>) -> CommandResult {
+        self.cx.work_budget().expect_value(self.key)?;
         let start = reply.buffer().len();
         let data = self.cx.data();
         let dumped =
             self.cx.collections().read_whole(self.key, |EntryRef { tag, value, .. }| {
                 reply.buffer().truncate(start);
-                if reply.allows(value.len()) {
+                if reply.check_room_for(value.len()) {
                     reply.bulk(&dump(data, tag, value)?);
                 }
                 Ok(())
@@ -87,8 +88,8 @@ impl KeyAt<'_, '_, '_> {
     pub fn restore(
         &mut self,
         payload: &[u8],
-        if_taken: IfTaken,
-        deadline: impl FnOnce(Now) -> Result<Option<UnixMillis>, CommandError>,
+        if_taken: OnExistingKey,
+        deadline: impl FnOnce(CurrentTime) -> Result<Option<UnixMillis>, CommandError>,
     ) -> CommandResult {
         restore::restore(self.cx, self.key, payload, if_taken, deadline)
     }
@@ -100,7 +101,7 @@ impl KeyAt<'_, '_, '_> {
         if let Some(value) = &value {
             self.cx.put(self.key, value, &[])?;
         } else if self.key.len() <= MAX_KEY_LENGTH {
-            self.cx.remove_noting(self.key, &[]);
+            self.cx.remove_with_events(self.key, &[]);
         }
         Ok(value.is_some())
     }
@@ -115,23 +116,29 @@ impl KeyAt<'_, '_, '_> {
         // A large collection's elements are stored in the hash slot of its key. Renaming across
         // slots must copy them, because a later split could put the two slots into different
         // shards.
-        let has_other_slot = cx.data().cluster.is_some() && Slot::of(from) != Slot::of(to);
+        let has_other_slot =
+            cx.data().cluster.is_some() && Slot::for_key(from) != Slot::for_key(to);
         let value = cx.stored_value(from)?.ok_or(CommandError::NoSuchKey)?;
         let is_large = super::write::is_long(&value) || (has_other_slot && is_root(value.tag));
         cx.replacing_by_copy(is_large, |cx| {
             let value = match has_other_slot {
-                true => {
-                    cx.collections().copy_of(from, value, to)?.ok_or(CommandError::NoSuchKey)?
-                }
+                true => cx
+                    .collections()
+                    .prepare_copy(from, value, to)?
+                    .ok_or(CommandError::NoSuchKey)?,
                 false => value,
             };
             // Check the limits before writing anything. Only the last record of a batch may be very
             // large.
             cx.limits().check_move(from, to, value.bytes.len())?;
-            let value = if has_other_slot { value } else { cx.collections().detach(to, value)? };
-            Change::rename(cx, from, to, &value).write(cx, |cx| {
-                cx.write_together(|cx| {
-                    cx.remove_noting(from, &[(KeyEvents::GENERIC, "rename_from")]);
+            let value = if has_other_slot {
+                value
+            } else {
+                cx.collections().move_to_element_records(to, value)?
+            };
+            DescribedChange::rename(cx, from, to, &value).write(cx, |cx| {
+                cx.write_atomically(|cx| {
+                    cx.remove_with_events(from, &[(KeyEvents::GENERIC, "rename_from")]);
                     cx.put(to, &value, &[(KeyEvents::GENERIC, "rename_to")])
                 })
             })
@@ -150,10 +157,10 @@ impl KeyAt<'_, '_, '_> {
         // Check the batch limits before writing anything, because the check may fail.
         cx.in_database(database, |cx| cx.limits().check_move(key, key, value.bytes.len()))?;
         cx.replacing_by_copy(super::write::is_long(&value), |cx| {
-            let value = cx.collections().detach(key, value)?;
-            Change::move_to(cx, key, database, &value).write(cx, |cx| {
-                cx.write_together(|cx| {
-                    cx.remove_noting(key, &[(KeyEvents::GENERIC, "move_from")]);
+            let value = cx.collections().move_to_element_records(key, value)?;
+            DescribedChange::move_to(cx, key, database, &value).write(cx, |cx| {
+                cx.write_atomically(|cx| {
+                    cx.remove_with_events(key, &[(KeyEvents::GENERIC, "move_from")]);
                     cx.in_database(database, |cx| {
                         cx.put(key, &value, &[(KeyEvents::GENERIC, "move_to")])
                     })
@@ -169,23 +176,25 @@ impl KeyAt<'_, '_, '_> {
         &mut self,
         database: Database,
         to: &[u8],
-        if_taken: IfTaken,
+        if_taken: OnExistingKey,
     ) -> Result<bool, CommandError> {
         let cx = &mut *self.cx;
         let from = self.key;
         let Some(value) = cx.stored_value(from)? else { return Ok(false) };
-        if if_taken == IfTaken::Keep && cx.in_database(database, |cx| cx.exists(to))? {
+        if if_taken == OnExistingKey::Keep && cx.in_database(database, |cx| cx.exists(to))? {
             return Ok(false);
         }
-        if is_module(value.tag) && is_root(value.tag) && changes::are_wanted(cx) {
+        if is_module(value.tag) && is_root(value.tag) && changes::descriptions_enabled(cx) {
             // Replicas may need the whole value, so declare its size now, while the command can
             // still move to another thread.
-            cx.work().expect_bytes(Header::of_root(&value.bytes).ok_or(MALFORMED)?.body_length)?;
+            cx.work_budget().expect_bytes(
+                ModuleValueHeader::from_root(&value.bytes).ok_or(MALFORMED)?.body_length,
+            )?;
         }
-        let Some(value) = cx.collections().copy_of(from, value, to)? else { return Ok(false) };
+        let Some(value) = cx.collections().prepare_copy(from, value, to)? else { return Ok(false) };
         let event = (KeyEvents::GENERIC, "copy_to");
-        Change::copy(cx, from, (database, to), &value).write(cx, |cx| {
-            cx.in_database(database, |cx| cx.collections().put_whole(to, &value, event))
+        DescribedChange::copy(cx, from, (database, to), &value).write(cx, |cx| {
+            cx.in_database(database, |cx| cx.collections().put_whole_value(to, &value, event))
         })?;
         Ok(true)
     }
@@ -195,10 +204,10 @@ impl KeyAt<'_, '_, '_> {
         let is_raw = |entry: EntryRef<'_>, length| {
             entry.tag == ValueTag::PLAIN && length > types::LONGEST_EMBEDDED
         };
-        if self.cx.look_up_start(self.key, is_raw)? == Some(true) {
-            return Ok(self.cx.counted(self.key, Some(ValueType::String.info().encoding)));
+        if self.cx.look_up_value_prefix(self.key, is_raw)? == Some(true) {
+            return Ok(self.cx.count_lookup(self.key, Some(ValueType::String.info().encoding)));
         }
-        let config = self.cx.data().config.current();
+        let config = self.cx.data().config.snapshot();
         let has_default_limits = encoding_limits::are_default(&config);
         let name = self.cx.collections().read_compact(self.key, |entry| {
             let stored = types::encoding(entry.tag, entry.value)?;
@@ -213,7 +222,7 @@ impl KeyAt<'_, '_, '_> {
 
     /// Returns the length that the value would have in an RDB file, excluding its type byte.
     pub fn serialized_length(&mut self) -> Result<Option<usize>, CommandError> {
-        self.cx.work().expect_value(self.key)?;
+        self.cx.work_budget().expect_value(self.key)?;
         let data = self.cx.data();
         let length = |entry: EntryRef<'_>| -> Result<usize, CommandError> {
             Ok(dump(data, entry.tag, entry.value)?.len() - DUMP_FRAME)
@@ -222,8 +231,8 @@ impl KeyAt<'_, '_, '_> {
     }
 
     /// Returns the key's logarithmic access counter, which is meaningful only under an LFU policy.
-    pub fn frequency(&mut self) -> u8 {
-        frequency(self.cx.keyspace().mark(self.key))
+    pub fn lfu_counter(&mut self) -> u8 {
+        lfu_counter(self.cx.keyspace().mark(self.key))
     }
 
     /// Returns the time since the key was last accessed, or zero if the eviction policy does not
@@ -231,10 +240,10 @@ impl KeyAt<'_, '_, '_> {
     pub fn idle_time(&mut self) -> Result<Option<Duration>, CommandError> {
         let uses = &self.cx.data().eviction.uses;
         let keyspace = self.cx.keyspace();
-        let version = self.cx.read_start(self.key, |entry, _| entry.version)?;
-        Ok(version.map(|version| match uses.kept() {
-            Kept::Times => uses.idle_time(keyspace.mark(self.key), version),
-            Kept::Nothing | Kept::Counts => Duration::ZERO,
+        let version = self.cx.read_value_prefix(self.key, |entry, _| entry.version)?;
+        Ok(version.map(|version| match uses.tracking_mode() {
+            AccessTrackingMode::Times => uses.idle_time(keyspace.mark(self.key), version),
+            AccessTrackingMode::Nothing | AccessTrackingMode::Counts => Duration::ZERO,
         }))
     }
 }
@@ -246,9 +255,9 @@ fn dump(data: &Data, tag: ValueTag, value: &[u8]) -> Result<Vec<u8>, CommandErro
     }
     let mut object = types::unpack(tag, value).ok_or(MALFORMED)?;
     let clock = data.store.clock();
-    object.convert_field_deadlines(|at| clock.time_of_day(UnixMillis(at)).0);
-    object.remove_expired_messages(clock.time_of_day(data.store.now()).0);
-    Ok(match data.config.current().rdb_format {
+    object.convert_field_deadlines(|at| clock.to_wall_time(UnixMillis(at)).0);
+    object.remove_expired_messages(clock.to_wall_time(data.store.now()).0);
+    Ok(match data.config.snapshot().rdb_format {
         RdbFormat::Valkey9 => rdb::encode_for_valkey(&object),
         _ => rdb::encode(&object),
     })

@@ -6,9 +6,11 @@
 
 use std::ops::Range;
 
-use aryavarth_types::chunks::{self, Changed, EXTENT, UNIT, fragments, suffix, unit_of};
-use aryavarth_types::elements::{CollectionId, ElementRef, MainParts, Part};
-use aryavarth_types::list::End;
+use aryavarth_types::chunks::{
+    self, ChangedChunk, EXTENT, UNIT, align_to_unit, chunk_key_suffix, fragments,
+};
+use aryavarth_types::elements::{CollectionId, CollectionPart, ElementRef, PrimaryPartRange};
+use aryavarth_types::list::ListEnd;
 
 use super::collections::MALFORMED;
 use super::elements::Elements;
@@ -17,7 +19,7 @@ use crate::error::{CommandError, CommandResult};
 
 /// Maximum number of chunks to read by individual zero-copy lookups. Longer ranges are fetched with
 /// a scan.
-const FEW: usize = 4;
+const MAX_POINT_LOOKUPS: usize = 4;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LongString {
@@ -29,7 +31,7 @@ pub(super) struct LongString {
 }
 
 fn elements<'e, 'c, 's>(cx: &'e mut Context<'c, 's>, id: CollectionId) -> Elements<'e, 'c, 's> {
-    Elements::in_parts(cx, id, MainParts::only(Part::Chunks))
+    Elements::open_parts(cx, id, PrimaryPartRange::only(CollectionPart::Chunks))
 }
 
 impl LongString {
@@ -38,9 +40,12 @@ impl LongString {
         if let Some((last, length)) = elements(cx, id).cached_ends() {
             return Ok(LongString { id, length: length as usize, last: last as usize });
         }
-        let chunk = elements(cx, id).outermost(Part::Chunks, End::Right)?.ok_or(MALFORMED)?;
+        let chunk = elements(cx, id)
+            .first_or_last(CollectionPart::Chunks, ListEnd::Right)?
+            .ok_or(MALFORMED)?;
         let last = chunks::position_of(chunk.borrowed()).ok_or(MALFORMED)?;
-        let length = chunks::first(chunk.borrowed(), 0).ok_or(MALFORMED)? + chunk.value.len();
+        let length =
+            chunks::chunk_start_offset(chunk.borrowed(), 0).ok_or(MALFORMED)? + chunk.value.len();
         let mut string = LongString { id, length, last };
         if string.has_fragments() {
             string.length = string.fragments(cx)?.0.len();
@@ -89,10 +94,10 @@ impl LongString {
         position: usize,
         mut take: impl FnMut(&[u8]),
     ) -> Result<Option<usize>, CommandError> {
-        cx.work().count_element()?;
-        let key = &self.id.key(Part::Chunks, &suffix(position));
+        cx.work_budget().count_element()?;
+        let key = &self.id.element_key(CollectionPart::Chunks, &chunk_key_suffix(position));
         let read = |value: &[u8]| {
-            chunks::first(ElementRef { key, value }, 0).ok_or(MALFORMED)?;
+            chunks::chunk_start_offset(ElementRef { key, value }, 0).ok_or(MALFORMED)?;
             take(value);
             Ok(value.len())
         };
@@ -114,14 +119,17 @@ impl LongString {
         if self.has_fragments() {
             return Ok(take(&self.fragments(cx)?.0, 0));
         }
-        let mut at = unit_of(bytes.start);
+        let mut at = align_to_unit(bytes.start);
         // An earlier chunk in the same extent may overlap the start of the range.
         if !at.is_multiple_of(EXTENT)
-            && let Some(chunk) =
-                elements(cx, self.id).neighbor(Part::Chunks, &suffix(at), End::Right)?
+            && let Some(chunk) = elements(cx, self.id).neighbor(
+                CollectionPart::Chunks,
+                &chunk_key_suffix(at),
+                ListEnd::Right,
+            )?
             && chunks::position_of(chunk.borrowed()).ok_or(MALFORMED)? + chunk.value.len() > at
         {
-            let first = chunks::first(chunk.borrowed(), 0).ok_or(MALFORMED)?;
+            let first = chunks::chunk_start_offset(chunk.borrowed(), 0).ok_or(MALFORMED)?;
             if let Some(result) = take(&chunk.value, first) {
                 return Ok(Some(result));
             }
@@ -140,15 +148,16 @@ impl LongString {
         if bytes.is_empty() {
             return Ok(None);
         }
-        let from = suffix(bytes.start);
-        let to = suffix(bytes.end);
-        let mut walk = elements(cx, self.id).walk(Part::Chunks, &from, Some(&to), End::Left);
+        let from = chunk_key_suffix(bytes.start);
+        let to = chunk_key_suffix(bytes.end);
+        let mut walk =
+            elements(cx, self.id).walk(CollectionPart::Chunks, &from, Some(&to), ListEnd::Left);
         let mut end = 0;
         let mut total = 0;
         while let Some(chunk) = walk.next(&mut elements(cx, self.id))? {
-            let first = chunks::first(chunk, end).ok_or(MALFORMED)?;
+            let first = chunks::chunk_start_offset(chunk, end).ok_or(MALFORMED)?;
             (end, total) = (first + chunk.value.len(), total + chunk.value.len());
-            cx.work().expect_bytes(total)?;
+            cx.work_budget().expect_bytes(total)?;
             if let Some(result) = take(chunk.value, first) {
                 return Ok(Some(result));
             }
@@ -158,18 +167,18 @@ impl LongString {
 
     /// Like [`search`](LongString::search), but visits every chunk and is faster for short ranges.
     /// If `take` is called twice for a chunk, the second call supersedes the first.
-    pub fn each(
+    pub fn for_each_chunk(
         self,
         cx: &mut Context<'_, '_>,
         bytes: &Range<usize>,
         mut take: impl FnMut(&[u8], usize),
     ) -> CommandResult {
-        let start = unit_of(bytes.start);
+        let start = align_to_unit(bytes.start);
         let end = bytes.end.min(self.length);
         let mut at = start;
         let mut step = EXTENT;
         while at < end
-            && end - at <= FEW * step
+            && end - at <= MAX_POINT_LOOKUPS * step
             && let Some(length) = self.read_chunk(cx, at, |chunk| take(chunk, at))?
         {
             step = length.next_multiple_of(UNIT);
@@ -193,7 +202,7 @@ impl LongString {
         into: &mut Vec<u8>,
     ) -> CommandResult {
         let before = into.len();
-        self.each(cx, bytes, |chunk, first| {
+        self.for_each_chunk(cx, bytes, |chunk, first| {
             let from = first.max(bytes.start);
             let to = bytes.end.min(first + chunk.len());
             if from < to {
@@ -212,8 +221,8 @@ impl LongString {
         bytes: &Range<usize>,
     ) -> Result<Vec<u8>, CommandError> {
         let bytes = bytes.start.min(self.length)..bytes.end.min(self.length);
-        cx.work().expect_bytes(bytes.len())?;
-        cx.reserve(bytes.len())?;
+        cx.work_budget().expect_bytes(bytes.len())?;
+        cx.reserve_memory(bytes.len())?;
         let mut read = Vec::with_capacity(bytes.len());
         self.copy(cx, &bytes, &mut read).map(|()| read)
     }
@@ -223,15 +232,19 @@ impl LongString {
     pub fn write<'a>(
         self,
         cx: &mut Context<'_, '_>,
-        changed: impl Iterator<Item = Changed<'a>>,
+        changed: impl Iterator<Item = ChangedChunk<'a>>,
         length: usize,
     ) -> CommandResult {
         let mut elements = elements(cx, self.id);
         let mut last = self.last;
-        for Changed { position, bytes, is_stored } in changed {
+        for ChangedChunk { position, bytes, is_stored } in changed {
             match is_stored {
-                true => elements.replace(Part::Chunks, &suffix(position), bytes)?,
-                false => elements.add(Part::Chunks, &suffix(position), bytes)?,
+                true => {
+                    elements.replace(CollectionPart::Chunks, &chunk_key_suffix(position), bytes)?
+                }
+                false => {
+                    elements.add(CollectionPart::Chunks, &chunk_key_suffix(position), bytes)?
+                }
             }
             last = last.max(position);
         }

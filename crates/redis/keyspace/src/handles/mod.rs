@@ -59,13 +59,13 @@ pub mod copies;
 mod detach;
 mod difference;
 pub mod distinct_keys;
-mod division;
 pub mod document;
 pub mod draws;
 mod elements;
 mod encoding_limits;
 pub mod hash;
 pub mod key;
+mod split;
 
 pub mod list;
 mod long_string;
@@ -94,4 +94,4 @@ pub mod waiting;
 pub mod work;
 pub mod write;
 
-pub use self::selection::Needed;
+pub use self::selection::NeededElements;

@@ -14,13 +14,13 @@ use std::ops::Range;
 use aryavarth::{Effect, UnixMillis, ValueTag};
 use aryavarth_settings::KeyEvents;
 use aryavarth_topology::Slot;
-use aryavarth_types::chunks::{self, Changed, Chunks, EXTENT, UNIT, fragments};
-use aryavarth_types::elements::{CollectionId, LONGEST_REWRITTEN, Part};
+use aryavarth_types::chunks::{self, ChangedChunk, EXTENT, PartiallyLoadedString, UNIT, fragments};
+use aryavarth_types::elements::{CollectionId, CollectionPart, MAX_REWRITTEN_LENGTH};
 use aryavarth_types::range::overwrite;
 use aryavarth_types::types::ValueType;
 
-use super::changes::{self, Change};
-use super::collections::Found;
+use super::changes::{self, DescribedChange};
+use super::collections::FoundCollection;
 use super::context::Value;
 use super::copies::copy;
 use super::long_string::LongString;
@@ -39,7 +39,7 @@ const LONGEST_IN_UNITS: usize = 1 << 20;
 const CHUNKS_ON_WORKER: usize = 1024;
 
 #[derive(Debug)]
-pub(super) struct OpenString {
+pub(super) struct StringEditor {
     content: Content,
     /// The stored chunks or fragments that this change updates, or `None` if it replaces the key's
     /// record.
@@ -57,7 +57,7 @@ pub(super) struct OpenString {
 #[derive(Debug)]
 enum Content {
     Whole(Vec<u8>),
-    Divided(Chunks),
+    Divided(PartiallyLoadedString),
     /// Bytes were inserted or removed, shifting the rest. `old` holds the contents of the stored
     /// fragments.
     Shifted {
@@ -66,24 +66,26 @@ enum Content {
     },
 }
 
-impl OpenString {
+impl StringEditor {
     /// Opens the string at `key` for modification. A missing key is treated as an empty string.
-    pub fn find(cx: &mut Context<'_, '_>, key: &[u8]) -> Result<OpenString, CommandError> {
-        let found = cx.with_memory(|cx, memory| {
+    pub fn find(cx: &mut Context<'_, '_>, key: &[u8]) -> Result<StringEditor, CommandError> {
+        let found = cx.with_memory_meter(|cx, memory| {
             cx.collections().find_collection(key, ValueType::String, |entry| copy(entry, memory))
         })?;
-        let mut string = OpenString {
+        let mut string = StringEditor {
             content: Content::Whole(Vec::new()),
             stored: None,
             stored_length: None,
             fragments: Vec::new(),
             expires_at: None,
-            written: changes::are_wanted(cx).then(Vec::new),
+            written: changes::descriptions_enabled(cx).then(Vec::new),
         };
         (string.content, string.expires_at) = match found {
-            Found::Missing => return Ok(string),
-            Found::Small(value) => value.map(|it| (Content::Whole(it.bytes), it.expires_at))?,
-            Found::Large(root) => (string.open(cx, root.id)?, root.expires_at),
+            FoundCollection::Missing => return Ok(string),
+            FoundCollection::Small(value) => {
+                value.map(|it| (Content::Whole(it.bytes), it.expires_at))?
+            }
+            FoundCollection::Large(root) => (string.open(cx, root.id)?, root.expires_at),
         };
         string.stored_length = Some(string.length());
         Ok(string)
@@ -96,7 +98,7 @@ impl OpenString {
     ) -> Result<Content, CommandError> {
         let stored = self.stored.insert(LongString::open(cx, id)?);
         if !stored.has_fragments() {
-            return Ok(Content::Divided(Chunks::stored(stored.length)));
+            return Ok(Content::Divided(PartiallyLoadedString::new_unloaded(stored.length)));
         }
         let (bytes, fragments) = stored.fragments(cx)?;
         self.fragments = fragments;
@@ -119,7 +121,9 @@ impl OpenString {
         let (Content::Divided(chunks), Some(stored)) = (&mut self.content, self.stored) else {
             return Ok(());
         };
-        stored.each(cx, &chunks.missing(bytes), |chunk, first| chunks.insert(first, chunk))
+        stored.for_each_chunk(cx, &chunks.unloaded_range(bytes), |chunk, first| {
+            chunks.insert(first, chunk)
+        })
     }
 
     /// Returns the given byte range, truncated to the length of the string. The range must have
@@ -140,12 +144,13 @@ impl OpenString {
             written.push(at..at + bytes.len());
         }
         if let Content::Whole(value) = &self.content {
-            // Only `shift_to` preserves the fragment layout. Any other write replaces it.
+            // Only `replace_with_shifted` preserves the fragment layout. Any other write replaces it.
             (self.stored, self.fragments) = (None, Vec::new());
-            if self.stored_length > Some(LONGEST_REWRITTEN) || at + bytes.len() > LONGEST_CREATED {
+            if self.stored_length > Some(MAX_REWRITTEN_LENGTH) || at + bytes.len() > LONGEST_CREATED
+            {
                 let needs_units = at < value.len() && value.len() <= LONGEST_IN_UNITS;
                 let length = if needs_units { UNIT } else { EXTENT };
-                self.content = Content::Divided(Chunks::of(value, length));
+                self.content = Content::Divided(PartiallyLoadedString::from_bytes(value, length));
             }
         }
         match &mut self.content {
@@ -158,7 +163,7 @@ impl OpenString {
 
     /// Replaces the contents with a similar string in which many bytes have shifted to other
     /// offsets.
-    pub fn shift_to(&mut self, new: Vec<u8>) {
+    pub fn replace_with_shifted(&mut self, new: Vec<u8>) {
         let old = match &mut self.content {
             Content::Whole(old) | Content::Shifted { old, .. } => std::mem::take(old),
             Content::Divided(_) => Vec::new(),
@@ -182,9 +187,9 @@ impl OpenString {
             Content::Shifted { new: value, .. } => {
                 let tag = ValueTag::PLAIN;
                 let expires_at = self.expires_at;
-                Change::whole(cx, key, Effect::Set { value, tag, expires_at })
+                DescribedChange::full_replacement(cx, key, Effect::Set { value, tag, expires_at })
             }
-            _ => Change::partial(cx, key, |it| match &self.written {
+            _ => DescribedChange::partial_update(cx, key, |it| match &self.written {
                 // `SETRANGE` cannot create an empty string, so that case is replicated as a whole
                 // value.
                 Some(written) if self.length() > 0 => {
@@ -192,7 +197,7 @@ impl OpenString {
                         it.set_range(bytes.start, &self.read(bytes.clone()));
                     }
                 }
-                _ => it.give_up(),
+                _ => it.abandon(),
             }),
         };
         change.write(cx, |cx| self.store(cx, key, event))
@@ -202,16 +207,16 @@ impl OpenString {
         match &self.content {
             Content::Whole(value) => cx.string(key).set(value, self.expires_at, event),
             Content::Shifted { old, new } => {
-                if self.stored_length > Some(LONGEST_REWRITTEN)
-                    && let Some(changed) = fragments::changed(old, &self.fragments, new)
+                if self.stored_length > Some(MAX_REWRITTEN_LENGTH)
+                    && let Some(changed) = fragments::changed_fragments(old, &self.fragments, new)
                     && self.has_room(cx, key, changed.iter().copied())?
                 {
                     return self.store_chunks(cx, key, changed.into_iter(), event);
                 }
                 cx.string(key).set(new, self.expires_at, event)
             }
-            Content::Divided(chunks) if self.has_room(cx, key, chunks.changed())? => {
-                self.store_chunks(cx, key, chunks.changed(), event)
+            Content::Divided(chunks) if self.has_room(cx, key, chunks.changed_chunks())? => {
+                self.store_chunks(cx, key, chunks.changed_chunks(), event)
             }
             Content::Divided(chunks) => {
                 // The string may still fit as a single record, because the last record of a batch
@@ -229,7 +234,7 @@ impl OpenString {
         &self,
         cx: &mut Context<'_, '_>,
         key: &[u8],
-        changed: impl Iterator<Item = Changed<'a>>,
+        changed: impl Iterator<Item = ChangedChunk<'a>>,
     ) -> Result<bool, CommandError> {
         let sizes = changed.map(|chunk| chunk.bytes.len());
         let (count, bytes) = sizes.fold((0, 0), |(count, bytes), size| (count + 1, bytes + size));
@@ -237,16 +242,16 @@ impl OpenString {
             return Ok(true);
         }
         let length = self.length();
-        let longest = cx.data().config.hot().max_value_length();
+        let longest = cx.data().config.hot_settings().max_value_length();
         // A string that was written before the store joined a cluster may exceed the limit. It can
         // still change, but not grow.
         let keeps_length = cx.data().cluster.is_some() && Some(length) <= self.stored_length;
         // Only the changed chunks need room in the batch, so pass the full length only when it
         // should be rejected.
         cx.limits().check(key, if length > longest && !keeps_length { length } else { 0 })?;
-        cx.work().expect_bytes(bytes)?;
+        cx.work_budget().expect_bytes(bytes)?;
         if count > CHUNKS_ON_WORKER {
-            cx.work().expect_much()?;
+            cx.work_budget().expect_long_work()?;
         }
         // Allow for two more records: the root and the owner record.
         cx.limits().has_room_for_elements(count + 2, bytes + 2 * key.len())
@@ -256,7 +261,7 @@ impl OpenString {
         &self,
         cx: &mut Context<'_, '_>,
         key: &[u8],
-        changed: impl Iterator<Item = Changed<'a>>,
+        changed: impl Iterator<Item = ChangedChunk<'a>>,
         event: &'static str,
     ) -> CommandResult {
         let event = (KeyEvents::STRING, event);
@@ -265,7 +270,7 @@ impl OpenString {
             return cx.put(key, &Value { expires_at: self.expires_at, ..root }, &[event]);
         };
         stored.write(cx, changed, self.length())?;
-        cx.note_change(key, stored.id, event);
+        cx.publish_element_change(key, stored.id, event);
         Ok(())
     }
 }
@@ -276,21 +281,29 @@ pub(super) fn stage_string<'a>(
     key: &[u8],
     chunks: impl Iterator<Item = (usize, &'a [u8])>,
 ) -> Value {
-    let id = CollectionId::new(Slot::of(key), random());
-    stage_chunks(cx, (id, Part::Chunks), chunks.map(|(at, bytes)| (chunks::suffix(at), bytes)));
-    Value { bytes: id.root().to_vec(), tag: ValueType::String.root_tag(), expires_at: None }
+    let id = CollectionId::new(Slot::for_key(key), random());
+    stage_chunks(
+        cx,
+        (id, CollectionPart::Chunks),
+        chunks.map(|(at, bytes)| (chunks::chunk_key_suffix(at), bytes)),
+    );
+    Value {
+        bytes: id.encode_plain_root().to_vec(),
+        tag: ValueType::String.root_tag(),
+        expires_at: None,
+    }
 }
 
 /// Stages chunks in the open batch, each under the given key suffix.
 pub(super) fn stage_chunks<'a>(
     cx: &mut Context<'_, '_>,
-    (id, part): (CollectionId, Part),
+    (id, part): (CollectionId, CollectionPart),
     chunks: impl Iterator<Item = ([u8; 8], &'a [u8])>,
 ) {
-    cx.work().stay_on_thread();
+    cx.work_budget().stay_on_thread();
     let state = cx.queue();
     for (suffix, value) in chunks {
-        state.stage_element(&id.key(part, &suffix), Some(value));
+        state.stage_element(&id.element_key(part, &suffix), Some(value));
     }
     // Invalidate the cached summary, because the number of chunks may have changed.
     state.drop_summary(id);

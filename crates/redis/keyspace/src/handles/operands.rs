@@ -13,14 +13,14 @@
 use std::cmp::Reverse;
 use std::ops::ControlFlow;
 
-use aryavarth_types::elements::{MAX_NAME, MainParts, Part, unpack_score};
+use aryavarth_types::elements::{CollectionPart, MAX_NAME, PrimaryPartRange, unpack_score};
 use aryavarth_types::set::Set;
 use aryavarth_types::sorted_set::SortedSet;
-use aryavarth_types::table::Table;
+use aryavarth_types::table::InsertionOrderedMap;
 use aryavarth_types::types::{Collection, ValueType};
 
-use super::collections::{Found, MALFORMED};
-use super::elements::{Elements, Root};
+use super::collections::{FoundCollection, MALFORMED};
+use super::elements::{CollectionRoot, Elements};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
@@ -28,8 +28,8 @@ use crate::error::{CommandError, CommandResult};
 /// passed to `visit` counts towards the command's memory, because the caller keeps it.
 ///
 /// All methods fail if the store cannot be read, possibly after `visit` has been called.
-/// [`open`](Operands::open) fails with `WRONGTYPE` if a value has none of the accepted types.
-pub struct Operands(Vec<Operand>);
+/// [`open`](SetOperands::open) fails with `WRONGTYPE` if a value has none of the accepted types.
+pub struct SetOperands(Vec<Operand>);
 
 struct Operand {
     members: Members,
@@ -40,28 +40,28 @@ struct Operand {
 enum Members {
     Plain(Set),
     /// A sorted set, or a large set that was loaded.
-    Scored(Table<f64>),
+    Scored(InsertionOrderedMap<f64>),
     Large {
-        root: Root,
+        root: CollectionRoot,
         /// Number of lookups made in this set so far.
         searches: usize,
     },
 }
 
-impl Operands {
+impl SetOperands {
     /// Opens a consistent view of the sets at `keys`. A missing key is treated as an empty set.
     pub fn open<'k, const N: usize>(
         cx: &mut Context<'_, '_>,
         keys: impl IntoIterator<Item = &'k [u8]>,
         value_types: [ValueType; N],
-    ) -> Result<Operands, CommandError> {
-        cx.see_uncommitted();
+    ) -> Result<SetOperands, CommandError> {
+        cx.enable_uncommitted_reads();
         let operands = keys.into_iter().map(|key| Operand::open(cx, key, value_types));
-        operands.collect::<Result<Vec<Operand>, CommandError>>().map(Operands)
+        operands.collect::<Result<Vec<Operand>, CommandError>>().map(SetOperands)
     }
 
     /// Returns the indexes of the sets, ordered from smallest to largest.
-    pub fn by_length(&self) -> Vec<usize> {
+    pub fn indexes_by_size(&self) -> Vec<usize> {
         let mut places: Vec<usize> = (0..self.0.len()).collect();
         places.sort_by_key(|place| self.0[*place].length);
         places
@@ -75,7 +75,7 @@ impl Operands {
         most: usize,
         mut visit: impl FnMut(&[u8], &[f64]) -> ControlFlow<()>,
     ) -> CommandResult {
-        let places = self.by_length();
+        let places = self.indexes_by_size();
         let Some((first, others)) = places.split_first() else { return Ok(()) };
         let smallest = std::mem::take(&mut self.0[*first]);
         let mut scores = vec![0.0; places.len()];
@@ -92,7 +92,7 @@ impl Operands {
     }
 
     /// Calls `visit` with each member, and its score, that is in the first set but in no other.
-    /// `most` is the same hint as in [`intersect`](Operands::intersect).
+    /// `most` is the same hint as in [`intersect`](SetOperands::intersect).
     pub fn subtract(
         mut self,
         cx: &mut Context<'_, '_>,
@@ -114,8 +114,8 @@ impl Operands {
     }
 
     /// Calls `visit` with each member of the set at index `place`, consuming that set. `most` is
-    /// the same hint as in [`intersect`](Operands::intersect).
-    pub fn each(
+    /// the same hint as in [`intersect`](SetOperands::intersect).
+    pub fn drain_set(
         &mut self,
         cx: &mut Context<'_, '_>,
         place: usize,
@@ -143,18 +143,18 @@ impl Operand {
         key: &[u8],
         value_types: [ValueType; N],
     ) -> Result<Operand, CommandError> {
-        let found = cx.collections().find_any_of(key, value_types, |entry| {
+        let found = cx.collections().find_collection_of_types(key, value_types, |entry| {
             if entry.tag == ValueType::Set.tag() {
                 return Set::decode(entry.value).map(Members::Plain);
             }
             let set = SortedSet::decode(entry.value)?;
-            let mut members = Table::default();
-            set.iter().for_each(|(member, score)| add(&mut members, member, score));
+            let mut members = InsertionOrderedMap::default();
+            set.iter().for_each(|(member, score)| push_member(&mut members, member, score));
             Some(Members::Scored(members))
         })?;
         Ok(match found {
-            Found::Missing => Operand::default(),
-            Found::Small(members) => {
+            FoundCollection::Missing => Operand::default(),
+            FoundCollection::Small(members) => {
                 let members = members.ok_or(MALFORMED)?;
                 let length = match &members {
                     Members::Plain(set) => set.len(),
@@ -164,8 +164,8 @@ impl Operand {
                 cx.check_memory()?;
                 Operand { members, length }
             }
-            Found::Large(root) => {
-                let length = Elements::in_parts(cx, root.id, NAMES).len()? as usize;
+            FoundCollection::Large(root) => {
+                let length = Elements::open_parts(cx, root.id, NAMES).len()? as usize;
                 Operand { members: Members::Large { root, searches: 0 }, length }
             }
         })
@@ -179,24 +179,24 @@ impl Operand {
     ) -> Result<Option<f64>, CommandError> {
         match &mut self.members {
             Members::Plain(set) => Ok(set.contains(member).then_some(1.0)),
-            Members::Scored(members) => Ok(members.find(member).map(|row| members.content(row))),
+            Members::Scored(members) => Ok(members.find(member).map(|row| members.value_at(row))),
             Members::Large { root, searches } if *searches < self.length => {
                 *searches += 1;
-                cx.work().count_element()?;
+                cx.work_budget().count_element()?;
                 if member.len() > MAX_NAME {
                     return Ok(None);
                 }
-                let key = root.id.named_key(Part::Names, member);
-                let score = Elements::in_parts(cx, root.id, NAMES).read(&key, read_score)?;
+                let key = root.id.named_element_key(CollectionPart::Names, member);
+                let score = Elements::open_parts(cx, root.id, NAMES).read(&key, read_score)?;
                 score.map(|score| score.ok_or(MALFORMED)).transpose()
             }
             Members::Large { .. } => {
-                let mut members = Table::default();
+                let mut members = InsertionOrderedMap::default();
                 std::mem::take(self).each(cx, usize::MAX, |_, member, score| {
-                    add(&mut members, member, score);
+                    push_member(&mut members, member, score);
                     Ok(ControlFlow::Continue(()))
                 })?;
-                let score = members.find(member).map(|row| members.content(row));
+                let score = members.find(member).map(|row| members.value_at(row));
                 *self = Operand { length: members.len(), members: Members::Scored(members) };
                 Ok(score)
             }
@@ -204,7 +204,7 @@ impl Operand {
     }
 
     /// Calls `visit` with each member and its score. `most` is the same hint as in
-    /// [`Operands::intersect`].
+    /// [`SetOperands::intersect`].
     fn each<'c, 's>(
         self,
         cx: &mut Context<'c, 's>,
@@ -230,14 +230,17 @@ impl Operand {
                 if root.compact.is_some() && root.value_type == ValueType::Set =>
             {
                 // Load a compact set completely, so that the result preserves its member order.
-                let members = Members::Plain(cx.collections().gather(root)?);
+                let members = Members::Plain(cx.collections().load_all(root)?);
                 return Operand { members, length: self.length }.each(cx, most, visit);
             }
             Members::Large { root, .. } => {
                 let count = self.length.min(most);
-                cx.work().expect_elements(count as u64)?;
-                let mut walk = Elements::in_parts(cx, root.id, NAMES).walk_all().expecting(count);
-                while let Some(element) = walk.step(&mut Elements::in_parts(cx, root.id, NAMES))? {
+                cx.work_budget().expect_elements(count as u64)?;
+                let mut walk =
+                    Elements::open_parts(cx, root.id, NAMES).walk_all().with_size_hint(count);
+                while let Some(element) =
+                    walk.next_buffered(&mut Elements::open_parts(cx, root.id, NAMES))?
+                {
                     let score = read_score(element.value()).ok_or(MALFORMED)?;
                     if visit(cx, element.name(), score)?.is_break() {
                         break;
@@ -245,12 +248,12 @@ impl Operand {
                 }
             }
         }
-        cx.check_elements()
+        cx.check_element_memory()
     }
 }
 
 /// The part in which large sets and sorted sets store their members by name.
-const NAMES: MainParts = MainParts::only(Part::Names);
+const NAMES: PrimaryPartRange = PrimaryPartRange::only(CollectionPart::Names);
 
 /// Decodes a member's score from its stored value. Members of plain sets have an empty value and a
 /// score of 1.
@@ -259,7 +262,7 @@ fn read_score(value: &[u8]) -> Option<f64> {
 }
 
 /// Adds a member to the table, which must not contain it yet.
-pub fn add(members: &mut Table<f64>, member: &[u8], score: f64) {
+pub fn push_member(members: &mut InsertionOrderedMap<f64>, member: &[u8], score: f64) {
     let text = members.add_text(member);
     members.push(text, score);
 }

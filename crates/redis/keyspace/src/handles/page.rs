@@ -14,7 +14,7 @@ pub fn scan_position(name: &[u8]) -> u64 {
 
 /// Whether a scan command returns a collection in one reply or in pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Extent {
+pub enum ScanPaging {
     /// The whole collection is returned at once, because Redis would use a compact encoding for it.
     Whole,
     Pages,

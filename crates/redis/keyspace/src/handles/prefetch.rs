@@ -5,7 +5,7 @@
 //! affects a reply.
 
 use aryavarth::{EntryRef, Reader};
-use aryavarth_types::elements::{CollectionId, Part};
+use aryavarth_types::elements::{CollectionId, CollectionPart};
 
 use crate::handles::access::DataAccess;
 
@@ -21,11 +21,11 @@ const LONGEST_ROOT: u64 = 512;
 const FEWEST_RECORDS: u64 = 1 << 16;
 
 /// Prefetches elements, given as pairs of a collection's key and an element name.
-pub fn elements<'a>(
+pub fn prefetch_elements<'a>(
     access: &mut DataAccess<'_>,
     named: impl Iterator<Item = (&'a [u8], &'a [u8])>,
 ) {
-    if access.data.databases.elements().len() < FEWEST_RECORDS {
+    if access.data.databases.elements_keyspace().len() < FEWEST_RECORDS {
         return;
     }
     let mut last: Option<(&[u8], Option<CollectionId>)> = None;
@@ -34,21 +34,21 @@ pub fn elements<'a>(
     for (key, name) in named.filter(|(_, name)| name.len() <= LONGEST_NAME).take(starts.len()) {
         let id = match last {
             Some((known, id)) if known == key => id,
-            _ if !access.reader.is_short(key, LONGEST_ROOT) => None,
+            _ if !access.reader.has_inline_value_within(key, LONGEST_ROOT) => None,
             _ => access.reader.read(key, collection_of).ok().flatten().flatten(),
         };
         last = Some((key, id));
         let Some(id) = id else { continue };
-        starts[count] = id.start_of_named_key(Part::Names, name);
+        starts[count] = id.named_element_key_prefix(CollectionPart::Names, name);
         count += 1;
     }
     if count > 1 {
-        access.reader.select(access.data.databases.elements());
+        access.reader.select(access.data.databases.elements_keyspace());
         access.reader.prefetch(starts[..count].iter().map(|start| &start[..]));
         access.reader.select(access.keyspace);
     }
 }
 
 fn collection_of(entry: EntryRef<'_>) -> Option<CollectionId> {
-    CollectionId::of_record(entry.tag, entry.value)
+    CollectionId::from_record(entry.tag, entry.value)
 }

@@ -2,13 +2,13 @@
 
 use std::ops::Range;
 
-use aryavarth_types::elements::{CollectionId, Part};
-use aryavarth_types::list::{End, List};
+use aryavarth_types::elements::{CollectionId, CollectionPart};
+use aryavarth_types::list::{List, ListEnd};
 use aryavarth_types::sorted_set::SortedSet;
-use aryavarth_write_path::State;
+use aryavarth_write_path::QueueState;
 
 use super::access::DataAccess;
-use super::collections::Found;
+use super::collections::FoundCollection;
 use super::context::{CallState, Context};
 use super::elements::Elements;
 use super::list::large::{LargeList, position_of};
@@ -19,18 +19,18 @@ type Result<T> = std::result::Result<T, CommandError>;
 
 const SMALL: CommandError = CommandError::text("ERR the value has no records for its elements");
 
-pub struct Probe<'h, 'c, 's>(pub &'h mut Context<'c, 's>);
+pub struct TestProbe<'h, 'c, 's>(pub &'h mut Context<'c, 's>);
 
-impl<'h, 'c, 's> Probe<'h, 'c, 's> {
+impl<'h, 'c, 's> TestProbe<'h, 'c, 's> {
     pub fn access(self) -> &'h mut DataAccess<'s> {
         self.0.access
     }
 
-    pub fn call(self) -> &'h mut CallState {
+    pub fn call_state(self) -> &'h mut CallState {
         self.0.call
     }
 
-    pub fn queue(self) -> &'h mut State {
+    pub fn queue(self) -> &'h mut QueueState {
         self.0.queue()
     }
 
@@ -38,7 +38,7 @@ impl<'h, 'c, 's> Probe<'h, 'c, 's> {
         self,
         work: impl FnOnce(&mut Context<'c, 's>) -> CommandResult,
     ) -> CommandResult {
-        self.0.write_together(work)
+        self.0.write_atomically(work)
     }
 
     /// Writes a value of any length as one record.
@@ -49,30 +49,40 @@ impl<'h, 'c, 's> Probe<'h, 'c, 's> {
     /// Returns the ID of the large collection at `key`.
     pub fn collection(&mut self, key: &[u8]) -> Result<CollectionId> {
         self.0
-            .find(key, |entry| CollectionId::of_record(entry.tag, entry.value))?
+            .find(key, |entry| CollectionId::from_record(entry.tag, entry.value))?
             .flatten()
             .ok_or(SMALL)
     }
 
     /// Returns a range of items from a large list, read in one pass.
-    pub fn items(mut self, key: &[u8], places: Range<usize>, first: End) -> Result<Vec<Vec<u8>>> {
+    pub fn items(
+        mut self,
+        key: &[u8],
+        places: Range<usize>,
+        first: ListEnd,
+    ) -> Result<Vec<Vec<u8>>> {
         let id = self.collection(key)?;
         let mut items = Vec::new();
-        Elements::of::<List>(self.0, id).each_at(Part::Items, places, first, |item| {
-            items.push(item.value().to_vec());
-            Ok(())
-        })?;
+        Elements::open::<List>(self.0, id).for_each_in_range(
+            CollectionPart::Items,
+            places,
+            first,
+            |item| {
+                items.push(item.value().to_vec());
+                Ok(())
+            },
+        )?;
         Ok(items)
     }
 
     /// Returns the items of a large list by stepping from each item to its neighbor.
-    pub fn neighbors(mut self, key: &[u8], first: End) -> Result<Vec<Vec<u8>>> {
+    pub fn items_by_stepping(mut self, key: &[u8], first: ListEnd) -> Result<Vec<Vec<u8>>> {
         let id = self.collection(key)?;
-        let mut list = Elements::of::<List>(self.0, id);
+        let mut list = Elements::open::<List>(self.0, id);
         let mut items = Vec::new();
-        let mut next = list.outermost(Part::Items, first)?;
+        let mut next = list.first_or_last(CollectionPart::Items, first)?;
         while let Some(item) = next {
-            next = list.neighbor(Part::Items, item.suffix(), first)?;
+            next = list.neighbor(CollectionPart::Items, item.suffix(), first)?;
             items.push(item.value);
         }
         Ok(items)
@@ -82,33 +92,34 @@ impl<'h, 'c, 's> Probe<'h, 'c, 's> {
     /// error path.
     pub fn read_names(mut self, key: &[u8], count: u64) -> CommandResult {
         let id = self.collection(key)?;
-        Elements::of::<List>(self.0, id).each_named(count, |_, _| ())
+        Elements::open::<List>(self.0, id).for_each_name_and_value(count, |_, _| ())
     }
 
     /// Returns the number of members that a large sorted set yields for a range of ranks.
     pub fn count_members(self, key: &[u8], ranks: Range<usize>) -> Result<usize> {
-        let Found::Large(root) = self.0.collections().find_decoded::<SortedSet>(key)? else {
+        let FoundCollection::Large(root) = self.0.collections().find_decoded::<SortedSet>(key)?
+        else {
             return Err(SMALL);
         };
-        Ok(LargeSortedSet::of(self.0, root).members_at(ranks)?.len())
+        Ok(LargeSortedSet::open(self.0, root).members_at(ranks)?.len())
     }
 
     /// Returns the stored position of the item at one end of a large list.
-    pub fn position(self, key: &[u8], end: End) -> Result<u64> {
-        position_of(&self.list(key)?.outer(end, 1)?[0])
+    pub fn position(self, key: &[u8], end: ListEnd) -> Result<u64> {
+        position_of(&self.list(key)?.peek_end(end, 1)?[0])
     }
 
     /// Simulates data loss by removing the first items of a large list without updating its root.
-    pub fn lose_items(self, key: &[u8], count: usize) -> CommandResult {
+    pub fn simulate_item_loss(self, key: &[u8], count: usize) -> CommandResult {
         let mut list = self.list(key)?;
-        let items = list.items(0..count, End::Left)?;
-        list.remove_outer(End::Left, &items)
+        let items = list.items(0..count, ListEnd::Left)?;
+        list.remove_from_end(ListEnd::Left, &items)
     }
 
     fn list(self, key: &[u8]) -> Result<LargeList<'h, 'c, 's>> {
-        let Found::Large(root) = self.0.collections().find_decoded::<List>(key)? else {
+        let FoundCollection::Large(root) = self.0.collections().find_decoded::<List>(key)? else {
             return Err(SMALL);
         };
-        Ok(LargeList::of(self.0, root))
+        Ok(LargeList::open(self.0, root))
     }
 }

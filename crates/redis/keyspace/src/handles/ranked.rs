@@ -3,20 +3,20 @@
 use std::ops::Range;
 
 use aryavarth_types::elements::{
-    Element, Part, name_suffix, pack_score, score_and_member, score_suffix, unpack_score,
+    CollectionPart, Element, name_suffix, pack_score, score_and_member, score_suffix, unpack_score,
 };
-use aryavarth_types::list::End;
+use aryavarth_types::list::ListEnd;
 use aryavarth_types::sorted_set::SortedSet;
 use aryavarth_types::sorted_set::interval::{Bound, Interval};
 
 use super::collections::MALFORMED;
-use super::elements::{Elements, Root};
+use super::elements::{CollectionRoot, Elements};
 use crate::Context;
 use crate::error::CommandError;
 
 /// A sorted set that can translate score and member ranges into ranks. All methods fail if the
 /// store cannot be read.
-pub trait Ranked {
+pub trait RankLookup {
     /// Returns the number of members.
     fn count(&mut self) -> Result<usize, CommandError>;
 
@@ -31,20 +31,20 @@ pub trait Ranked {
     ) -> Result<Range<usize>, CommandError>;
 }
 
-impl Ranked for SortedSet {
+impl RankLookup for SortedSet {
     fn count(&mut self) -> Result<usize, CommandError> {
         Ok(self.len())
     }
 
     fn places_of_scores(&mut self, interval: &Interval<f64>) -> Result<Range<usize>, CommandError> {
-        Ok(SortedSet::places_of_scores(self, interval))
+        Ok(SortedSet::ranks_by_score(self, interval))
     }
 
     fn places_of_members(
         &mut self,
         interval: &Interval<&[u8]>,
     ) -> Result<Range<usize>, CommandError> {
-        Ok(SortedSet::places_of_members(self, interval))
+        Ok(SortedSet::ranks_by_member(self, interval))
     }
 }
 
@@ -54,28 +54,28 @@ pub(super) struct LargeSortedSet<'e, 'c, 's> {
 }
 
 impl<'e, 'c, 's> LargeSortedSet<'e, 'c, 's> {
-    pub fn of(cx: &'e mut Context<'c, 's>, root: Root) -> Self {
-        LargeSortedSet { elements: Elements::of::<SortedSet>(cx, root.id) }
+    pub fn open(cx: &'e mut Context<'c, 's>, root: CollectionRoot) -> Self {
+        LargeSortedSet { elements: Elements::open::<SortedSet>(cx, root.id) }
     }
 
     /// Returns the rank range of the members within a range of key suffixes.
-    fn places(&mut self, suffixes: Option<Suffixes>) -> Result<Range<usize>, CommandError> {
+    fn places(&mut self, suffixes: Option<SuffixRange>) -> Result<Range<usize>, CommandError> {
         let Some((from, to)) = suffixes else { return Ok(0..0) };
-        let start = self.elements.rank(Part::Scores, &from)? as usize;
+        let start = self.elements.rank(CollectionPart::Scores, &from)? as usize;
         let end = match to {
-            Some(to) => self.elements.rank(Part::Scores, &to)? as usize,
+            Some(to) => self.elements.rank(CollectionPart::Scores, &to)? as usize,
             None => self.count()?,
         };
         Ok(start..end.max(start))
     }
 
     /// Returns the rank and score of `member`, if it exists.
-    pub fn place_of(&mut self, member: &[u8]) -> Result<Option<(usize, f64)>, CommandError> {
-        let Some(score) = self.elements.get(Part::Names, &name_suffix(member))? else {
+    pub fn rank_and_score(&mut self, member: &[u8]) -> Result<Option<(usize, f64)>, CommandError> {
+        let Some(score) = self.elements.get(CollectionPart::Names, &name_suffix(member))? else {
             return Ok(None);
         };
         let score = unpack_score(score.as_slice().try_into().map_err(|_| MALFORMED)?);
-        let place = self.elements.rank(Part::Scores, &score_suffix(score, member))?;
+        let place = self.elements.rank(CollectionPart::Scores, &score_suffix(score, member))?;
         Ok(Some((place as usize, score)))
     }
 
@@ -85,42 +85,48 @@ impl<'e, 'c, 's> LargeSortedSet<'e, 'c, 's> {
             return Ok(SortedSet::default());
         }
         let end = self.nearer_end(&places)?;
-        let found = self.elements.copies_at(Part::Scores, places.clone(), end)?;
-        self.note_outermost(&found[0], places.start, end)?;
+        let found = self.elements.copy_range(CollectionPart::Scores, places.clone(), end)?;
+        self.cache_extreme_score(&found[0], places.start, end)?;
         let members = found
             .iter()
             .map(|it| score_and_member(it.suffix()).map(|(score, member)| (member, score)));
         members.collect::<Option<_>>().ok_or(MALFORMED)
     }
 
-    /// Returns the [`Part::Scores`] element at the given rank, which must be within bounds.
+    /// Returns the [`CollectionPart::Scores`] element at the given rank, which must be within bounds.
     pub fn member_at(&mut self, place: usize) -> Result<Element, CommandError> {
         let places = place..place + 1;
         let end = self.nearer_end(&(place..place + 1))?;
-        let found =
-            self.elements.walk_places(Part::Scores, &places, end)?.first(&mut self.elements)?;
+        let found = self
+            .elements
+            .walk_index_range(CollectionPart::Scores, &places, end)?
+            .first(&mut self.elements)?;
         let found = found.ok_or(MALFORMED)?;
-        self.note_outermost(&found, place, end).map(|()| found)
+        self.cache_extreme_score(&found, place, end).map(|()| found)
     }
 
-    fn nearer_end(&mut self, places: &Range<usize>) -> Result<End, CommandError> {
-        Ok(if places.start > 0 && places.end == self.count()? { End::Right } else { End::Left })
+    fn nearer_end(&mut self, places: &Range<usize>) -> Result<ListEnd, CommandError> {
+        Ok(if places.start > 0 && places.end == self.count()? {
+            ListEnd::Right
+        } else {
+            ListEnd::Left
+        })
     }
 
     /// Caches the score of `element`, the first one read from `end`, if it is the set's minimum or
     /// maximum.
-    fn note_outermost(
+    fn cache_extreme_score(
         &mut self,
         element: &Element,
         start: usize,
-        end: End,
+        end: ListEnd,
     ) -> Result<(), CommandError> {
         let score = u64::from_be_bytes(*element.suffix().first_chunk().ok_or(MALFORMED)?);
-        let (first, last) = self.elements.ends()?.unwrap_or((0, u64::MAX));
+        let (first, last) = self.elements.end_positions()?.unwrap_or((0, u64::MAX));
         match end {
-            End::Right => self.elements.cache_ends(Some((first, score))),
-            End::Left if start == 0 => self.elements.cache_ends(Some((score, last))),
-            End::Left => Ok(()),
+            ListEnd::Right => self.elements.cache_ends(Some((first, score))),
+            ListEnd::Left if start == 0 => self.elements.cache_ends(Some((score, last))),
+            ListEnd::Left => Ok(()),
         }
     }
 }
@@ -132,10 +138,10 @@ fn above(score: f64) -> Vec<u8> {
 }
 
 /// A half-open range of key suffixes. The end is `None` if the range is unbounded.
-pub(crate) type Suffixes = (Vec<u8>, Option<Vec<u8>>);
+pub(crate) type SuffixRange = (Vec<u8>, Option<Vec<u8>>);
 
 /// Returns the range of key suffixes for the scores in `interval`, or `None` if it is empty.
-pub(crate) fn score_suffixes(interval: &Interval<f64>) -> Option<Suffixes> {
+pub(crate) fn score_suffixes(interval: &Interval<f64>) -> Option<SuffixRange> {
     suffixes(interval, |score| pack_score(score).to_vec(), above)
 }
 
@@ -144,7 +150,7 @@ fn suffixes<T: Copy>(
     interval: &Interval<T>,
     at: impl Fn(T) -> Vec<u8>,
     behind: impl Fn(T) -> Vec<u8>,
-) -> Option<Suffixes> {
+) -> Option<SuffixRange> {
     let from = match interval.min {
         Bound::Lowest => Vec::new(),
         Bound::Included(value) => at(value),
@@ -160,7 +166,7 @@ fn suffixes<T: Copy>(
     Some((from, to))
 }
 
-impl Ranked for LargeSortedSet<'_, '_, '_> {
+impl RankLookup for LargeSortedSet<'_, '_, '_> {
     fn count(&mut self) -> Result<usize, CommandError> {
         Ok(self.elements.len()? as usize)
     }
@@ -173,7 +179,8 @@ impl Ranked for LargeSortedSet<'_, '_, '_> {
         &mut self,
         interval: &Interval<&[u8]>,
     ) -> Result<Range<usize>, CommandError> {
-        let Some(first) = self.elements.outermost(Part::Scores, End::Left)? else {
+        let Some(first) = self.elements.first_or_last(CollectionPart::Scores, ListEnd::Left)?
+        else {
             return Ok(0..0);
         };
         let (score, _) = score_and_member(first.suffix()).ok_or(MALFORMED)?;

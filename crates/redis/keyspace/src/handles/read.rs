@@ -3,19 +3,19 @@
 
 use std::sync::atomic::Ordering;
 
-use aryavarth::{Effect, EntryRef, Sequence, UnixMillis, ValuePart, with_longest_record};
-use aryavarth_acl::Opening;
+use aryavarth::{Effect, EntryRef, Sequence, UnixMillis, ValuePart, with_max_record_length};
+use aryavarth_acl::KeyOpenMode;
 use aryavarth_acl::spec::Properties;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_base::containment::uncontained_read;
-use aryavarth_base::heap::Exemption;
+use aryavarth_base::heap::UnmeteredGuard;
 use aryavarth_settings::KeyEvents;
 use aryavarth_types::types;
 
-use super::context::{Context, LARGE, Mode, Value};
+use super::context::{CommandMode, Context, LARGE_VALUE_BYTES, Value};
 use super::copies::copy;
-use crate::error::{CommandError, CommandResult, Needs};
-use crate::eviction::Kept;
+use crate::error::{CommandError, CommandResult, RestartReason};
+use crate::eviction::AccessTrackingMode;
 use crate::handles::access::{DataAccess, KeyView, is_hidden};
 
 impl Context<'_, '_> {
@@ -31,23 +31,23 @@ impl Context<'_, '_> {
         take: impl FnMut(EntryRef<'_>) -> R,
     ) -> Result<Option<R>, CommandError> {
         let answer = self.look_up(key, take)?;
-        Ok(self.counted(key, answer))
+        Ok(self.count_lookup(key, answer))
     }
 
-    /// Like [`read`](Context::read), but `take` may receive only the first 32 bytes of the value,
+    /// Like [`read`](Context::open_for_read), but `take` may receive only the first 32 bytes of the value,
     /// along with its full length.
-    pub(super) fn read_start<R>(
+    pub(super) fn read_value_prefix<R>(
         &mut self,
         key: &[u8],
         take: impl FnMut(EntryRef<'_>, usize) -> R,
     ) -> Result<Option<R>, CommandError> {
-        let answer = self.look_up_start(key, take)?;
-        Ok(self.counted(key, answer))
+        let answer = self.look_up_value_prefix(key, take)?;
+        Ok(self.count_lookup(key, answer))
     }
 
-    /// Like [`look_up_start`](Context::look_up_start), but for any part of the value. The key
+    /// Like [`look_up_value_prefix`](Context::look_up_value_prefix), but for any part of the value. The key
     /// counts as accessed only if `take` returns `Some`.
-    pub(super) fn look_up_part<R>(
+    pub(super) fn look_up_value_part<R>(
         &mut self,
         key: &[u8],
         part: ValuePart<'_>,
@@ -58,18 +58,18 @@ impl Context<'_, '_> {
 
     /// Records a keyspace hit or miss, and returns `answer` unchanged.
     #[inline]
-    pub(super) fn counted<R>(&mut self, key: &[u8], answer: Option<R>) -> Option<R> {
+    pub(super) fn count_lookup<R>(&mut self, key: &[u8], answer: Option<R>) -> Option<R> {
         let is_counted = self.spec.flags.contains(Flags::READONLY) || self.spec.counts_hits;
         if is_counted {
-            let is_new = self.access.tally.is_new();
+            let is_new = self.access.tally.count_and_check_new();
             if is_new {
-                self.access.lookups.count(&answer);
+                self.access.lookups.record_lookup(&answer);
             }
             // A restarted script or transaction must publish the miss again, because its earlier
             // events were discarded.
             if answer.is_none()
-                && self.access.data.events().wants(KeyEvents::MISS)
-                && (is_new || self.mode == Mode::Transaction)
+                && self.access.data.enabled_key_events().publishes(KeyEvents::MISS)
+                && (is_new || self.mode == CommandMode::Transaction)
             {
                 self.access.data.publish_miss(self.access.database, key);
             }
@@ -77,7 +77,7 @@ impl Context<'_, '_> {
         answer
     }
 
-    /// Like [`read`](Context::read), but does not count a keyspace hit or miss.
+    /// Like [`read`](Context::open_for_read), but does not count a keyspace hit or miss.
     #[inline]
     pub(super) fn look_up<R>(
         &mut self,
@@ -87,13 +87,13 @@ impl Context<'_, '_> {
         self.opened(key, |cx| cx.find(key, take))
     }
 
-    /// Like [`read_start`](Context::read_start), but does not count a keyspace hit or miss.
-    pub(super) fn look_up_start<R>(
+    /// Like [`read_value_prefix`](Context::read_value_prefix), but does not count a keyspace hit or miss.
+    pub(super) fn look_up_value_prefix<R>(
         &mut self,
         key: &[u8],
         take: impl FnMut(EntryRef<'_>, usize) -> R,
     ) -> Result<Option<R>, CommandError> {
-        self.opened(key, |cx| cx.find_start(key, take))
+        self.opened(key, |cx| cx.find_value_prefix(key, take))
     }
 
     /// Checks the permissions for `key`, runs `find`, and records the access for eviction.
@@ -105,24 +105,24 @@ impl Context<'_, '_> {
     ) -> Result<Option<R>, CommandError> {
         // Check for a disconnect on every key, because a command can name many keys and spend a
         // long time on each.
-        self.work().check_client()?;
-        super::opening::open(self, key, Opening::Read)?;
+        self.work_budget().check_client_alive()?;
+        super::opening::check_key_access(self, key, KeyOpenMode::Read)?;
         let answer = find(self)?;
-        if self.data().eviction.uses.kept() != Kept::Nothing {
+        if self.data().eviction.uses.tracking_mode() != AccessTrackingMode::Nothing {
             self.access.has_looked_up = true;
             if answer.is_some() {
-                self.note_use(key);
+                self.record_key_access(key);
             }
         }
         Ok(answer)
     }
 
     /// Records an access to `key`, so that other keys are evicted before it.
-    pub(super) fn note_use(&self, key: &[u8]) {
+    pub(super) fn record_key_access(&self, key: &[u8]) {
         let is_touch = self.spec.has(Properties::ALWAYS_TOUCHES);
         let is_silent = self.caller.flags.no_touch.load(Ordering::Relaxed) && !is_touch;
         if !self.spec.leaves_keys_unused && !is_silent {
-            self.data().eviction.uses.note(self.keyspace(), key);
+            self.data().eviction.uses.record_access(self.keyspace(), key);
         }
     }
 
@@ -135,7 +135,7 @@ impl Context<'_, '_> {
         self.find_part(key, None, |entry, _| take(entry))
     }
 
-    pub(super) fn find_start<R>(
+    pub(super) fn find_value_prefix<R>(
         &mut self,
         key: &[u8],
         take: impl FnMut(EntryRef<'_>, usize) -> R,
@@ -157,8 +157,8 @@ impl Context<'_, '_> {
     ) -> Result<Option<R>, CommandError> {
         let database = self.access.database;
         let view = self.access.view;
-        let mut reads_staged =
-            view != KeyView::Database && self.access.data.databases.staged(database).is_some();
+        let mut reads_staged = view != KeyView::Database
+            && self.access.data.databases.staging_keyspace(database).is_some();
         if reads_staged {
             self.access.select(database.staged());
         } else if view == KeyView::Staged {
@@ -184,7 +184,7 @@ impl Context<'_, '_> {
         part: Option<ValuePart<'_>>,
         mut take: impl FnMut(EntryRef<'_>, usize) -> R,
     ) -> Result<Option<R>, CommandError> {
-        let hidden_until = self.access.hidden_until();
+        let hidden_until = self.access.expiry_cutoff();
         let mut take = |mut entry: EntryRef<'_>, length| {
             if is_hidden(entry.expires_at, hidden_until) {
                 return None;
@@ -195,7 +195,7 @@ impl Context<'_, '_> {
         if self.sees_uncommitted() {
             let keyspace = self.access.keyspace.number();
             let (state, reader) = self.access.queue_and_reader(self.call.queue_id);
-            if let Some(uncommitted) = state.find(keyspace, key) {
+            if let Some(uncommitted) = state.find_uncommitted(keyspace, key) {
                 let batch = uncommitted.batch;
                 let answer = match uncommitted.effect {
                     Effect::Set { value, tag, expires_at }
@@ -213,19 +213,19 @@ impl Context<'_, '_> {
                 return Ok(answer);
             }
         }
-        let mut longest = LARGE;
+        let mut longest = LARGE_VALUE_BYTES;
         loop {
             // A lookup may fill the record cache, which has its own budget, so do not charge that
             // memory to the command.
-            let exemption = Exemption::begin();
+            let exemption = UnmeteredGuard::begin();
             let found = uncontained_read(|caller| {
                 let mut take = |entry: EntryRef<'_>, length| {
-                    caller.resume(|| exemption.except(|| take(entry, length)))
+                    caller.run_in_caller_state(|| exemption.run_metered(|| take(entry, length)))
                 };
                 let DataAccess { snapshot, attempt, reader, keyspace, .. } = &*self.access;
                 match snapshot {
-                    None => with_longest_record(longest, || {
-                        attempt.waiting().during(|| match part {
+                    None => with_max_record_length(longest, || {
+                        attempt.disk_wait_policy().during(|| match part {
                             None => reader.read(key, |it| take(it, it.value.len())),
                             Some(part) => reader.read_part(key, part, take),
                         })
@@ -241,10 +241,10 @@ impl Context<'_, '_> {
             drop(exemption);
             match found {
                 Ok(found) => return Ok(found.flatten()),
-                Err(aryavarth::Error::LongRecord) if !self.work().may_leave_worker() => {
+                Err(aryavarth::Error::LongRecord) if !self.work_budget().can_be_offloaded() => {
                     longest = usize::MAX;
                 }
-                Err(error) => return Err(self.unreadable(error)),
+                Err(error) => return Err(self.report_read_error(error)),
             }
         }
     }
@@ -252,9 +252,9 @@ impl Context<'_, '_> {
     /// Converts a failed read into a command error, and reports it to the cluster node. A record
     /// that is merely too long for this thread restarts the request on another one.
     #[cold]
-    pub(crate) fn unreadable(&self, error: aryavarth::Error) -> CommandError {
+    pub(crate) fn report_read_error(&self, error: aryavarth::Error) -> CommandError {
         if matches!(error, aryavarth::Error::LongRecord) {
-            return Needs::OtherThread.into();
+            return RestartReason::OtherThread.into();
         }
         if let Some(cluster) = &self.access.data.cluster {
             cluster.note_failed_read(&error);
@@ -268,24 +268,27 @@ impl Context<'_, '_> {
     ///
     /// # Errors
     /// Fails if a record cannot be read.
-    pub fn probe<'k>(&mut self, keys: impl IntoIterator<Item = &'k [u8]>) -> CommandResult {
-        keys.into_iter().try_for_each(|key| self.find_start(key, |_, _| ()).map(drop))
+    pub fn check_readable<'k>(
+        &mut self,
+        keys: impl IntoIterator<Item = &'k [u8]>,
+    ) -> CommandResult {
+        keys.into_iter().try_for_each(|key| self.find_value_prefix(key, |_, _| ()).map(drop))
     }
 
     /// Returns a copy of the record stored at `key`, whatever its type. For a large collection this
     /// is only the root, which may be moved to another key but not duplicated. See also
     /// [`whole_value`](crate::handles::collections::Collections::whole_value).
     pub(super) fn stored_value(&mut self, key: &[u8]) -> Result<Option<Value>, CommandError> {
-        self.with_memory(|cx, memory| cx.read(key, |entry| copy(entry, memory)))?.transpose()
+        self.with_memory_meter(|cx, memory| cx.read(key, |entry| copy(entry, memory)))?.transpose()
     }
 
     pub fn exists(&mut self, key: &[u8]) -> Result<bool, CommandError> {
-        Ok(self.read_start(key, |_, _| ())?.is_some())
+        Ok(self.read_value_prefix(key, |_, _| ())?.is_some())
     }
 
     /// Returns the expiration time of `key`: `None` if the key does not exist, and `Some(None)` if
     /// it never expires.
     pub fn expiry(&mut self, key: &[u8]) -> Result<Option<Option<UnixMillis>>, CommandError> {
-        self.read_start(key, |entry, _| entry.expires_at)
+        self.read_value_prefix(key, |entry, _| entry.expires_at)
     }
 }

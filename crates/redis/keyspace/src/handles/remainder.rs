@@ -19,15 +19,15 @@ pub(super) const TOMBSTONE: usize = 56;
 const IN_BLOCK: usize = 8;
 
 /// Returns whether the free disk space might be too small for a copy of a collection.
-pub(super) fn is_space_short(data: &Data) -> bool {
+pub(super) fn is_disk_space_low(data: &Data) -> bool {
     data.store.space().is_ok_and(|space| space.free / 2 < data.store.live_bytes())
 }
 
 /// Returns whether rewriting `kept` elements takes less space than tombstones for `removed`
 /// elements, given a typical element `size` in bytes.
-pub(super) fn is_smaller(kept: usize, removed: usize, size: usize) -> bool {
+pub(super) fn is_rewrite_smaller(kept: usize, removed: usize, size: usize) -> bool {
     let in_record = match size {
-        ..=blocks::LONGEST_ITEM => blocks::LONGEST / (size + IN_BLOCK),
+        ..=blocks::MAX_BLOCK_ITEM_LENGTH => blocks::MAX_BLOCK_LENGTH / (size + IN_BLOCK),
         _ => 1,
     };
     let tombstones = |elements: usize| elements.div_ceil(in_record) * TOMBSTONE;

@@ -17,18 +17,18 @@ use std::ops::Range;
 
 use aryavarth::{EntryRef, UnixMillis};
 use aryavarth_types::elements::{
-    Compact, ElementList, MAX_NAME, name, name_suffix, split_deadline, suffix,
+    CompactState, ElementList, MAX_NAME, name_from_suffix, name_suffix, split_deadline, suffix,
 };
 use aryavarth_types::sorted_set::SortedSet;
-use aryavarth_types::types::{Named, Stored};
+use aryavarth_types::types::{NamedCollection, StoredCollection};
 
 pub use self::named::NamedElements;
-use super::changes::Change;
-use super::collections::{Found, MALFORMED};
-use super::difference::{Difference, scatter};
-use super::elements::{Elements, Root, random};
-use super::page::{Extent, PageRequest};
-use super::ranked::{LargeSortedSet, Ranked};
+use super::changes::DescribedChange;
+use super::collections::{FoundCollection, MALFORMED};
+use super::difference::{ElementDiff, split_into_elements};
+use super::elements::{CollectionRoot, Elements, random};
+use super::page::{PageRequest, ScanPaging};
+use super::ranked::{LargeSortedSet, RankLookup};
 use super::remainder::{self, MANY_REMOVALS};
 use super::write::{DEL, Event};
 use crate::Context;
@@ -36,7 +36,7 @@ use crate::error::{CommandError, CommandResult};
 
 /// Specifies which elements a command needs loaded. It may receive others as well.
 #[derive(Clone, Copy, Debug)]
-pub enum Needed<'n> {
+pub enum NeededElements<'n> {
     All,
     /// The elements with these names.
     Named(&'n [&'n [u8]]),
@@ -52,29 +52,29 @@ pub struct Selection<C> {
     pub expires_at: Option<UnixMillis>,
     /// The original state of the selected elements, or `None` if the collection is small or
     /// missing.
-    large: Option<Before>,
+    large: Option<OriginalElements>,
 }
 
 /// The selected elements of a large collection before the command changes them.
 #[derive(Debug)]
-struct Before {
-    root: Root,
+struct OriginalElements {
+    root: CollectionRoot,
     elements: ElementList,
 }
 
-impl Before {
+impl OriginalElements {
     /// Returns the names of the selected elements.
-    fn names<C: Named>(&self) -> Vec<&[u8]> {
+    fn names<C: NamedCollection>(&self) -> Vec<&[u8]> {
         let main = self.elements.iter().filter(|((part, _), _)| [C::MAIN, C::LAST].contains(part));
-        main.map(|((_, suffix), _)| name(suffix)).collect()
+        main.map(|((_, suffix), _)| name_from_suffix(suffix)).collect()
     }
 }
 
-impl<C: Named> Selection<C> {
+impl<C: NamedCollection> Selection<C> {
     /// Wraps elements loaded from a large collection, remembering their original state.
-    fn of_large(root: Root, value: C) -> Result<Selection<C>, CommandError> {
-        let elements = scatter(&value).ok_or(MALFORMED)?;
-        let large = Some(Before { root, elements });
+    fn of_large(root: CollectionRoot, value: C) -> Result<Selection<C>, CommandError> {
+        let elements = split_into_elements(&value).ok_or(MALFORMED)?;
+        let large = Some(OriginalElements { root, elements });
         Ok(Selection { value, expires_at: root.expires_at, large })
     }
 
@@ -87,9 +87,9 @@ impl<C: Named> Selection<C> {
     /// changes.
     pub fn written_length(&self) -> usize {
         if let Some(before) = &self.large
-            && let Some(new) = scatter(&self.value)
+            && let Some(new) = split_into_elements(&self.value)
         {
-            return Difference::between(before.elements.iter(), new.iter()).length();
+            return ElementDiff::between(before.elements.iter(), new.iter()).equivalent_value_len();
         }
         let mut bytes = Vec::new();
         self.value.encode(&mut bytes);
@@ -107,22 +107,22 @@ pub(crate) struct Selections<'h, 'c, 's> {
 
 impl Selections<'_, '_, '_> {
     /// Loads the needed elements of a large collection.
-    pub(in crate::handles) fn gather<C: Named>(
+    pub(in crate::handles) fn load_needed<C: NamedCollection>(
         &mut self,
-        root: Root,
-        needed: Needed<'_>,
+        root: CollectionRoot,
+        needed: NeededElements<'_>,
     ) -> Result<C, CommandError> {
-        let mut elements = Elements::of::<C>(self.cx, root.id);
+        let mut elements = Elements::open::<C>(self.cx, root.id);
         match needed {
-            Needed::All => self.cx.collections().gather(root),
-            Needed::Random(count) if count as u64 >= elements.len()? => {
-                self.cx.collections().gather(root)
+            NeededElements::All => self.cx.collections().load_all(root),
+            NeededElements::Random(count) if count as u64 >= elements.len()? => {
+                self.cx.collections().load_all(root)
             }
-            Needed::Named(names) => {
+            NeededElements::Named(names) => {
                 let possible = names.iter().filter(|name| name.len() <= MAX_NAME);
-                elements.with_suffixes(possible.map(|name| name_suffix(name)))
+                elements.load_by_suffixes(possible.map(|name| name_suffix(name)))
             }
-            Needed::Random(count) => {
+            NeededElements::Random(count) => {
                 C::gather(&mut random::sample(&mut elements, count)?.into_iter()).ok_or(MALFORMED)
             }
         }
@@ -130,36 +130,38 @@ impl Selections<'_, '_, '_> {
 
     /// Loads the needed elements of the collection at `key`. The selection is empty if the key does
     /// not exist.
-    pub(in crate::handles) fn select<C: Named>(
+    pub(in crate::handles) fn select<C: NamedCollection>(
         &mut self,
         key: &[u8],
-        needed: Needed<'_>,
+        needed: NeededElements<'_>,
     ) -> Result<Selection<C>, CommandError> {
         match self.cx.collections().find_decoded::<C>(key)? {
-            Found::Missing => Ok(Selection::default()),
-            Found::Small(Stored { value, expires_at }) => {
+            FoundCollection::Missing => Ok(Selection::default()),
+            FoundCollection::Small(StoredCollection { value, expires_at }) => {
                 Ok(Selection { value, expires_at, large: None })
             }
-            Found::Large(root) => Selection::of_large(root, self.gather(root, needed)?),
+            FoundCollection::Large(root) => {
+                Selection::of_large(root, self.load_needed(root, needed)?)
+            }
         }
     }
 
     /// Like [`select`](Selections::select), but for read-only commands.
-    pub(in crate::handles) fn read_selection<C: Named>(
+    pub(in crate::handles) fn read_selection<C: NamedCollection>(
         &mut self,
         key: &[u8],
-        needed: Needed<'_>,
+        needed: NeededElements<'_>,
     ) -> Result<C, CommandError> {
         match self.cx.collections().find_decoded::<C>(key)? {
-            Found::Missing => Ok(C::default()),
-            Found::Small(stored) => Ok(stored.value),
-            Found::Large(root) => self.gather(root, needed),
+            FoundCollection::Missing => Ok(C::default()),
+            FoundCollection::Small(stored) => Ok(stored.value),
+            FoundCollection::Large(root) => self.load_needed(root, needed),
         }
     }
 
     /// Calls `take` with the content of the element `name`, or with `None` if it does not exist
-    /// (see [`Named::find_packed`]). If `take` is called twice, its last result is returned.
-    pub(in crate::handles) fn named_element<C: Named, R>(
+    /// (see [`NamedCollection::find_packed`]). If `take` is called twice, its last result is returned.
+    pub(in crate::handles) fn with_element<C: NamedCollection, R>(
         &mut self,
         key: &[u8],
         name: &[u8],
@@ -170,12 +172,12 @@ impl Selections<'_, '_, '_> {
             C::find_packed(entry.value, name, now, &mut take)
         })?;
         let root = match found {
-            Found::Small(taken) => return Ok(taken),
-            Found::Large(root) if name.len() <= MAX_NAME => root,
-            Found::Large(_) | Found::Missing => return Ok(take(None)),
+            FoundCollection::Small(taken) => return Ok(taken),
+            FoundCollection::Large(root) if name.len() <= MAX_NAME => root,
+            FoundCollection::Large(_) | FoundCollection::Missing => return Ok(take(None)),
         };
-        let mut elements = Elements::of::<C>(self.cx, root.id);
-        let key = root.id.named_key(C::MAIN, name);
+        let mut elements = Elements::open::<C>(self.cx, root.id);
+        let key = root.id.named_element_key(C::MAIN, name);
         if let Some(taken) = elements.read(&key, |content| take(Some(content)))? {
             return Ok(taken);
         }
@@ -186,18 +188,18 @@ impl Selections<'_, '_, '_> {
 
     /// Calls `take` with the needed elements in packed form, or returns `None` if `key` does not
     /// exist. If `take` is called twice, its last result is returned.
-    pub(in crate::handles) fn packed_selection<C: Named, R>(
+    pub(in crate::handles) fn with_packed_selection<C: NamedCollection, R>(
         &mut self,
         key: &[u8],
-        needed: Needed<'_>,
+        needed: NeededElements<'_>,
         mut take: impl FnMut(&[u8]) -> R,
     ) -> Result<Option<R>, CommandError> {
         match self.cx.collections().find_collection(key, C::TYPE, |entry| take(entry.value))? {
-            Found::Missing => Ok(None),
-            Found::Small(taken) => Ok(Some(taken)),
-            Found::Large(root) => {
+            FoundCollection::Missing => Ok(None),
+            FoundCollection::Small(taken) => Ok(Some(taken)),
+            FoundCollection::Large(root) => {
                 let mut bytes = Vec::new();
-                self.gather::<C>(root, needed)?.encode(&mut bytes);
+                self.load_needed::<C>(root, needed)?.encode(&mut bytes);
                 Ok(Some(take(&bytes)))
             }
         }
@@ -205,70 +207,71 @@ impl Selections<'_, '_, '_> {
 
     /// Calls `take` with the packed elements for one page of `HSCAN`, `SSCAN` or `ZSCAN`. Only the
     /// elements that the page needs are loaded from a large collection.
-    pub(in crate::handles) fn packed_page<C: Named, R>(
+    pub(in crate::handles) fn with_packed_scan_page<C: NamedCollection, R>(
         &mut self,
         key: &[u8],
         request: PageRequest,
-        mut take: impl FnMut(&[u8], Extent) -> R,
+        mut take: impl FnMut(&[u8], ScanPaging) -> R,
     ) -> Result<Option<R>, CommandError> {
-        let whole = |entry: EntryRef<'_>| take(entry.value, Extent::Whole);
+        let whole = |entry: EntryRef<'_>| take(entry.value, ScanPaging::Whole);
         match self.cx.collections().find_collection(key, C::TYPE, whole)? {
-            Found::Missing => Ok(None),
-            Found::Small(taken) => Ok(Some(taken)),
-            Found::Large(root) if root.compact.is_some() => {
-                Ok(Some(take(&self.cx.collections().packed_by_root(root)?.bytes, Extent::Whole)))
-            }
-            Found::Large(Root { id, .. }) => {
-                let found = Elements::of::<C>(self.cx, id).page(request)?;
+            FoundCollection::Missing => Ok(None),
+            FoundCollection::Small(taken) => Ok(Some(taken)),
+            FoundCollection::Large(root) if root.compact.is_some() => Ok(Some(take(
+                &self.cx.collections().packed_by_root(root)?.bytes,
+                ScanPaging::Whole,
+            ))),
+            FoundCollection::Large(CollectionRoot { id, .. }) => {
+                let found = Elements::open::<C>(self.cx, id).scan_page(request)?;
                 let found = C::gather(&mut found.into_iter()).ok_or(MALFORMED)?;
                 let mut bytes = Vec::new();
                 found.encode(&mut bytes);
-                Ok(Some(take(&bytes, Extent::Pages)))
+                Ok(Some(take(&bytes, ScanPaging::Pages)))
             }
         }
     }
 
     /// Loads the members of a sorted set in the rank range that the closure computes. Also returns
     /// their index range within the selection.
-    pub(in crate::handles) fn select_places(
+    pub(in crate::handles) fn select_rank_range(
         &mut self,
         key: &[u8],
-        places: impl FnOnce(&mut dyn Ranked) -> Result<Range<usize>, CommandError>,
+        places: impl FnOnce(&mut dyn RankLookup) -> Result<Range<usize>, CommandError>,
     ) -> Result<(Selection<SortedSet>, Range<usize>), CommandError> {
-        let (found, places) = self.find_places(key, places)?;
-        self.select_found(found, places)
+        let (found, places) = self.find_rank_range(key, places)?;
+        self.load_rank_range(found, places)
     }
 
     /// Looks up a sorted set and computes a rank range, without loading the members of a large set.
-    /// This is the first half of [`select_places`](Selections::select_places).
-    pub(in crate::handles) fn find_places(
+    /// This is the first half of [`select_rank_range`](Selections::select_rank_range).
+    pub(in crate::handles) fn find_rank_range(
         &mut self,
         key: &[u8],
-        places: impl FnOnce(&mut dyn Ranked) -> Result<Range<usize>, CommandError>,
-    ) -> Result<(Found<Stored<SortedSet>>, Range<usize>), CommandError> {
+        places: impl FnOnce(&mut dyn RankLookup) -> Result<Range<usize>, CommandError>,
+    ) -> Result<(FoundCollection<StoredCollection<SortedSet>>, Range<usize>), CommandError> {
         let mut found = self.cx.collections().find_decoded::<SortedSet>(key)?;
         let places = match &mut found {
-            Found::Missing => places(&mut SortedSet::default()),
-            Found::Small(stored) => places(&mut stored.value),
-            Found::Large(root) => places(&mut LargeSortedSet::of(self.cx, *root)),
+            FoundCollection::Missing => places(&mut SortedSet::default()),
+            FoundCollection::Small(stored) => places(&mut stored.value),
+            FoundCollection::Large(root) => places(&mut LargeSortedSet::open(self.cx, *root)),
         };
         Ok((found, places?))
     }
 
     /// Loads a rank range from a sorted set that has already been looked up. Also returns the
     /// range's indexes within the selection.
-    pub(in crate::handles) fn select_found(
+    pub(in crate::handles) fn load_rank_range(
         &mut self,
-        found: Found<Stored<SortedSet>>,
+        found: FoundCollection<StoredCollection<SortedSet>>,
         places: Range<usize>,
     ) -> Result<(Selection<SortedSet>, Range<usize>), CommandError> {
         Ok(match found {
-            Found::Missing => (Selection::default(), places),
-            Found::Small(Stored { value, expires_at }) => {
+            FoundCollection::Missing => (Selection::default(), places),
+            FoundCollection::Small(StoredCollection { value, expires_at }) => {
                 (Selection { value, expires_at, large: None }, places)
             }
-            Found::Large(root) => {
-                let value = LargeSortedSet::of(self.cx, root).members_at(places.clone())?;
+            FoundCollection::Large(root) => {
+                let value = LargeSortedSet::open(self.cx, root).members_at(places.clone())?;
                 (Selection::of_large(root, value)?, 0..places.len())
             }
         })
@@ -276,17 +279,17 @@ impl Selections<'_, '_, '_> {
 
     /// Writes a modified selection, replicates it as `change`, and publishes `event`. If the
     /// collection becomes empty, the key is removed and `del` is published as well.
-    pub(in crate::handles) fn save<C: Named>(
+    pub(in crate::handles) fn save<C: NamedCollection>(
         &mut self,
         key: &[u8],
         selection: &Selection<C>,
-        change: Change,
+        change: DescribedChange,
         event: Event,
     ) -> CommandResult {
         change.write(self.cx, |cx| cx.selections().write_selection(key, selection, event))
     }
 
-    fn write_selection<C: Named>(
+    fn write_selection<C: NamedCollection>(
         &mut self,
         key: &[u8],
         selection: &Selection<C>,
@@ -300,26 +303,26 @@ impl Selections<'_, '_, '_> {
         let old = &before.elements;
         let id = root.id;
         let rewrite = |cx: &mut Context<'_, '_>| {
-            let mut whole: C = cx.collections().gather(root)?;
+            let mut whole: C = cx.collections().load_all(root)?;
             whole.replace(&before.names::<C>(), value);
             cx.collections().store(key, &whole, *expires_at, event)
         };
-        let Some(new) = scatter(value) else {
+        let Some(new) = split_into_elements(value) else {
             // The collection must now be stored as a single record, for example because a name is
             // too long.
             return rewrite(self.cx);
         };
-        let difference = Difference::of_lists(old, &new);
+        let difference = ElementDiff::between_lists(old, &new);
         if new.is_empty() && old.len() > MANY_REMOVALS {
             let selected = before.names::<C>().len() as u64;
-            if selected == Elements::of::<C>(self.cx, id).stored_len()? {
+            if selected == Elements::open::<C>(self.cx, id).stored_len()? {
                 // Remove only the key, and leave its elements to the background sweep.
-                self.cx.remove_noting(key, &[event, DEL]);
+                self.cx.remove_with_events(key, &[event, DEL]);
                 return Ok(());
             }
         }
         if !self.can_save(key, root, &difference)?
-            || self.prefers_remainder::<C>(before, &difference)?
+            || self.should_rewrite_remainder::<C>(before, &difference)?
         {
             return rewrite(self.cx);
         }
@@ -328,21 +331,25 @@ impl Selections<'_, '_, '_> {
 
     /// Returns whether disk space is low and rewriting the remaining elements takes less of it than
     /// writing the many removals in `difference`.
-    fn prefers_remainder<C: Named>(
+    fn should_rewrite_remainder<C: NamedCollection>(
         &mut self,
-        Before { root, elements }: &Before,
-        difference: &Difference<'_>,
+        OriginalElements { root, elements }: &OriginalElements,
+        difference: &ElementDiff<'_>,
     ) -> Result<bool, CommandError> {
         if elements.len() < MANY_REMOVALS {
             return Ok(false);
         }
-        let removed = usize::try_from(-difference.growth(&[C::MAIN])).unwrap_or(0);
-        if removed < MANY_REMOVALS || !remainder::is_space_short(self.cx.data()) {
+        let removed = usize::try_from(-difference.element_count_delta(&[C::MAIN])).unwrap_or(0);
+        if removed < MANY_REMOVALS || !remainder::is_disk_space_low(self.cx.data()) {
             return Ok(false);
         }
-        let length = Elements::of::<C>(self.cx, root.id).stored_len()? as usize;
+        let length = Elements::open::<C>(self.cx, root.id).stored_len()? as usize;
         let bytes: usize = elements.iter().map(|((_, suffix), it)| suffix.len() + it.len()).sum();
-        Ok(remainder::is_smaller(length.saturating_sub(removed), removed, bytes / elements.len()))
+        Ok(remainder::is_rewrite_smaller(
+            length.saturating_sub(removed),
+            removed,
+            bytes / elements.len(),
+        ))
     }
 
     /// Returns whether `difference` can be written incrementally, instead of rewriting the whole
@@ -350,32 +357,35 @@ impl Selections<'_, '_, '_> {
     fn can_save(
         &mut self,
         key: &[u8],
-        root: Root,
-        difference: &Difference<'_>,
+        root: CollectionRoot,
+        difference: &ElementDiff<'_>,
     ) -> Result<bool, CommandError> {
-        Ok(!root.compact.is_some_and(Compact::lacks_arrivals)
+        Ok(!root.compact.is_some_and(CompactState::needs_renumbering)
             && self.has_room_for_difference(key, root.id, difference)?)
     }
 
     /// Writes the changed elements, updates the root record if necessary, and publishes `event`.
-    fn save_difference<C: Named>(
+    fn save_difference<C: NamedCollection>(
         &mut self,
         key: &[u8],
-        root: Root,
-        mut difference: Difference<'_>,
+        root: CollectionRoot,
+        mut difference: ElementDiff<'_>,
         event: Event,
     ) -> CommandResult {
-        let compact = self.cx.collections().compact_after::<C>(root, &mut difference)?;
+        let compact = self.cx.collections().compact_state_after::<C>(root, &mut difference)?;
         self.write_difference::<C>(key, root.id, &difference)?;
-        let mut elements = Elements::of::<C>(self.cx, root.id);
-        let has_lasting = difference.set().any(|((part, _), _)| part == C::MAIN);
+        let mut elements = Elements::open::<C>(self.cx, root.id);
+        let has_lasting = difference.upserts().any(|((part, _), _)| part == C::MAIN);
         if !has_lasting && elements.is_empty()? {
-            return self.cx.collections().changed::<C>(key, root.id, event);
+            return self.cx.collections().finish_update::<C>(key, root.id, event);
         }
-        let changed =
-            Root { end: if has_lasting { None } else { elements.end()? }, compact, ..root };
+        let changed = CollectionRoot {
+            end: if has_lasting { None } else { elements.final_deadline()? },
+            compact,
+            ..root
+        };
         if changed == root {
-            self.cx.note_change(key, root.id, event);
+            self.cx.publish_element_change(key, root.id, event);
         } else {
             self.cx.replace_root(key, C::TYPE, changed, event);
         }

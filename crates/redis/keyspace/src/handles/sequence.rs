@@ -3,13 +3,13 @@
 use std::ops::Range;
 
 use aryavarth::EntryRef;
-use aryavarth_types::elements::{MainParts, Part, score_and_member};
-use aryavarth_types::list::{End, Items};
+use aryavarth_types::elements::{CollectionPart, PrimaryPartRange, score_and_member};
+use aryavarth_types::list::{Items, ListEnd};
 use aryavarth_types::set::Members;
 use aryavarth_types::sorted_set::Entries;
 use aryavarth_types::types::ValueType;
 
-use super::collections::{Found, MALFORMED};
+use super::collections::{FoundCollection, MALFORMED};
 use super::elements::Elements;
 use crate::Context;
 use crate::error::CommandError;
@@ -19,19 +19,19 @@ use crate::error::CommandError;
 ///
 /// # Errors
 /// Fails if the store cannot be read, or with `WRONGTYPE` if the key holds another type.
-pub fn elements(
+pub fn read_elements(
     cx: &mut Context<'_, '_>,
     key: &[u8],
 ) -> Result<(ValueType, Vec<Vec<u8>>), CommandError> {
     let found = cx.collections().read_whole(key, |entry| {
-        let value_type = ValueType::of(entry.tag, entry.value).ok_or(MALFORMED)?;
+        let value_type = ValueType::from_record(entry.tag, entry.value).ok_or(MALFORMED)?;
         let elements: Vec<Vec<u8>> = match value_type {
-            ValueType::List => Items::of(entry.value).map(<[u8]>::to_vec).collect(),
+            ValueType::List => Items::from_packed(entry.value).map(<[u8]>::to_vec).collect(),
             ValueType::Set => {
-                Members::of(entry.value).map(|member| member.as_bytes().to_vec()).collect()
+                Members::from_packed(entry.value).map(|member| member.as_bytes().to_vec()).collect()
             }
             ValueType::SortedSet => {
-                Entries::of(entry.value).map(|(member, _)| member.to_vec()).collect()
+                Entries::from_packed(entry.value).map(|(member, _)| member.to_vec()).collect()
             }
             _ => return Err(CommandError::WrongType),
         };
@@ -43,10 +43,10 @@ pub fn elements(
 /// Reads only a range of a large list or sorted set. `places` maps the collection's length to the
 /// wanted indexes, counted from the end `first`. Returns `None` if the key holds no such
 /// collection.
-pub fn elements_at(
+pub fn read_element_range(
     cx: &mut Context<'_, '_>,
     key: &[u8],
-    first: End,
+    first: ListEnd,
     places: impl FnOnce(usize) -> Range<usize>,
 ) -> Result<Option<Vec<Vec<u8>>>, CommandError> {
     let ordered = [ValueType::List, ValueType::SortedSet];
@@ -54,22 +54,26 @@ pub fn elements_at(
     if cx.look_up(key, is_ordered)? != Some(true) {
         return Ok(None);
     }
-    let Found::Large(root) = cx.collections().find_any_of(key, ordered, |_| ())? else {
+    let FoundCollection::Large(root) =
+        cx.collections().find_collection_of_types(key, ordered, |_| ())?
+    else {
         return Ok(None);
     };
     let (parts, part) = match root.value_type {
-        ValueType::List => (MainParts::only(Part::Items), Part::Items),
-        _ => (MainParts::only(Part::Names), Part::Scores),
+        ValueType::List => (PrimaryPartRange::only(CollectionPart::Items), CollectionPart::Items),
+        _ => (PrimaryPartRange::only(CollectionPart::Names), CollectionPart::Scores),
     };
-    let mut elements = Elements::in_parts(cx, root.id, parts);
+    let mut elements = Elements::open_parts(cx, root.id, parts);
     let length = elements.len()? as usize;
     let places = places(length);
     let places = match first {
-        End::Left => places,
-        End::Right => length - places.end..length - places.start,
+        ListEnd::Left => places,
+        ListEnd::Right => length - places.end..length - places.start,
     };
-    let found = elements.copies_at(part, places, first)?.into_iter().map(|element| match part {
-        Part::Scores => Ok(score_and_member(element.suffix()).ok_or(MALFORMED)?.1.to_vec()),
+    let found = elements.copy_range(part, places, first)?.into_iter().map(|element| match part {
+        CollectionPart::Scores => {
+            Ok(score_and_member(element.suffix()).ok_or(MALFORMED)?.1.to_vec())
+        }
         _ => Ok(element.value),
     });
     found.collect::<Result<_, _>>().map(Some)

@@ -6,12 +6,12 @@ use aryavarth_types::picks;
 use aryavarth_types::set::{Members, Set};
 use aryavarth_types::types::ValueType;
 
-use super::changes::Change;
-use super::collections::Found;
-use super::draws::Draws;
+use super::changes::DescribedChange;
+use super::collections::FoundCollection;
+use super::draws::SampleWithReplacement;
 use super::elements::Elements;
-use super::page::{Extent, PageRequest};
-use super::selection::Needed;
+use super::page::{PageRequest, ScanPaging};
+use super::selection::NeededElements;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::random::generator;
@@ -19,89 +19,92 @@ use crate::random::generator;
 /// A handle to the set at a key, which may not exist.
 ///
 /// All methods fail if the store cannot be read, or with `WRONGTYPE` if the key holds another type.
-/// A failed write has no effect; use [`write_together`](Context::write_together) to make several
+/// A failed write has no effect; use [`write_atomically`](Context::write_atomically) to make several
 /// writes atomic. Removing the last member removes the key and its deadline. Methods without an
 /// `event` parameter publish the keyspace event of the equivalent Redis command.
-pub struct SetAt<'h, 'c, 's> {
+pub struct SetHandle<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
     pub(super) key: &'h [u8],
 }
 
-impl SetAt<'_, '_, '_> {
+impl SetHandle<'_, '_, '_> {
     /// Returns the number of members, or 0 if the set does not exist.
     pub fn len(&mut self) -> Result<usize, CommandError> {
-        self.cx.collections().length::<Set>(self.key, |packed| Members::of(packed).len())
+        self.cx.collections().length::<Set>(self.key, |packed| Members::from_packed(packed).len())
     }
 
     pub fn contains(&mut self, member: &[u8]) -> Result<bool, CommandError> {
-        self.cx.selections().named_element::<Set, _>(self.key, member, |member| member.is_some())
+        self.cx.selections().with_element::<Set, _>(self.key, member, |member| member.is_some())
     }
 
     /// Replies with all members.
-    pub fn show(&mut self, reply: &mut Reply<'_>) -> CommandResult {
+    pub fn reply_with_all(&mut self, reply: &mut Reply<'_>) -> CommandResult {
         let start = reply.buffer().len();
         let found = self.cx.collections().find_collection(self.key, ValueType::Set, |entry| {
-            let members = Members::of(entry.value);
+            let members = Members::from_packed(entry.value);
             reply.buffer().truncate(start);
             reply.set(members.len());
             members.for_each(|member| reply.bulk(member.as_bytes()));
         })?;
         match found {
-            Found::Missing => reply.set(0),
-            Found::Small(()) => {}
-            Found::Large(root) if root.compact.is_some() => {
-                self.cx.collections().in_order::<Set, _>(root, |members| {
+            FoundCollection::Missing => reply.set(0),
+            FoundCollection::Small(()) => {}
+            FoundCollection::Large(root) if root.compact.is_some() => {
+                self.cx.collections().with_elements_in_redis_order::<Set, _>(root, |members| {
                     reply.set(members.len());
                     members.iter().for_each(|(member, _)| reply.bulk(member));
                 })?
             }
-            Found::Large(root) => {
-                let mut set = Elements::of::<Set>(self.cx, root.id);
+            FoundCollection::Large(root) => {
+                let mut set = Elements::open::<Set>(self.cx, root.id);
                 let length = set.len()?;
                 reply.set(length as usize);
-                set.each_named(length, |member, _| reply.bulk(member))?;
+                set.for_each_name_and_value(length, |member, _| reply.bulk(member))?;
             }
         }
         Ok(())
     }
 
     /// Calls `show` with a subset of the set that includes every existing member in `needed`.
-    pub fn view(
+    pub fn with_members(
         &mut self,
-        needed: Needed<'_>,
+        needed: NeededElements<'_>,
         reply: &mut Reply<'_>,
         mut show: impl FnMut(Members<'_>, &mut Reply<'_>),
     ) -> CommandResult {
         let start = reply.buffer().len();
         let found =
-            self.cx.selections().packed_selection::<Set, _>(self.key, needed, |packed| {
+            self.cx.selections().with_packed_selection::<Set, _>(self.key, needed, |packed| {
                 reply.buffer().truncate(start);
-                show(Members::of(packed), reply);
+                show(Members::from_packed(packed), reply);
             })?;
         if found.is_none() {
-            show(Members::of(&[]), reply);
+            show(Members::from_packed(&[]), reply);
         }
         Ok(())
     }
 
     /// Calls `take` with at least the members needed for one `SSCAN` page, or returns `None` if the
     /// key does not exist. If `take` is called twice, its last result is returned.
-    pub fn page<R>(
+    pub fn with_scan_page<R>(
         &mut self,
         request: PageRequest,
-        mut take: impl FnMut(Members<'_>, Extent) -> R,
+        mut take: impl FnMut(Members<'_>, ScanPaging) -> R,
     ) -> Result<Option<R>, CommandError> {
-        let take = |packed: &[u8], extent: Extent| {
-            let members = Members::of(packed);
-            let extent = if members.is_compact() { extent } else { Extent::Pages };
+        let take = |packed: &[u8], extent: ScanPaging| {
+            let members = Members::from_packed(packed);
+            let extent = if members.is_compact() { extent } else { ScanPaging::Pages };
             take(members, extent)
         };
-        self.cx.selections().packed_page::<Set, _>(self.key, request, take)
+        self.cx.selections().with_packed_scan_page::<Set, _>(self.key, request, take)
     }
 
     /// Samples `count` random members with replacement.
-    pub fn draw(&mut self, count: usize) -> Result<(Set, Draws), CommandError> {
-        Draws::of(self.cx, self.key, count)
+    pub fn sample_with_replacement(
+        &mut self,
+        count: usize,
+    ) -> Result<(Set, SampleWithReplacement), CommandError> {
+        SampleWithReplacement::sample(self.cx, self.key, count)
     }
 
     /// Adds `members` to the set, and returns how many of them are new.
@@ -109,7 +112,9 @@ impl SetAt<'_, '_, '_> {
         let mut stored = self.cx.selections().select_named::<Set>(self.key, members.iter())?;
         let added = members.iter().filter(|member| stored.add(member)).count();
         if added > 0 {
-            let change = Change::partial(self.cx, self.key, |it| it.add_members(members.iter()));
+            let change = DescribedChange::partial_update(self.cx, self.key, |it| {
+                it.add_members(members.iter())
+            });
             self.cx.selections().save_named(self.key, &stored, change, (KeyEvents::SET, "sadd"))?;
         }
         Ok(added)
@@ -120,7 +125,9 @@ impl SetAt<'_, '_, '_> {
         let mut stored = self.cx.selections().select_named::<Set>(self.key, members.iter())?;
         let removed = stored.remove(members.iter());
         if removed > 0 {
-            let change = Change::partial(self.cx, self.key, |it| it.remove_members(members.iter()));
+            let change = DescribedChange::partial_update(self.cx, self.key, |it| {
+                it.remove_members(members.iter())
+            });
             self.cx.selections().save_named(self.key, &stored, change, (KeyEvents::SET, "srem"))?;
         }
         Ok(removed)
@@ -128,15 +135,17 @@ impl SetAt<'_, '_, '_> {
 
     /// Removes up to `count` random members, and returns them.
     pub fn pop(&mut self, count: usize) -> Result<Vec<Vec<u8>>, CommandError> {
-        let mut stored = self.cx.selections().select::<Set>(self.key, Needed::Random(count))?;
-        let picked = picks::distinct(count, stored.value.len(), &mut generator());
+        let mut stored =
+            self.cx.selections().select::<Set>(self.key, NeededElements::Random(count))?;
+        let picked = picks::sample_distinct(count, stored.value.len(), &mut generator());
         if picked.is_empty() {
             return Ok(Vec::new());
         }
-        let members = picks::at(&picked, stored.value.iter());
+        let members = picks::select_at_positions(&picked, stored.value.iter());
         let members: Vec<Vec<u8>> = members.map(|member| member.as_bytes().to_vec()).collect();
         stored.value.remove_at(&picked);
-        let change = Change::partial(self.cx, self.key, |it| it.remove_members(&members));
+        let change =
+            DescribedChange::partial_update(self.cx, self.key, |it| it.remove_members(&members));
         self.cx.selections().save(self.key, &stored, change, (KeyEvents::SET, "spop"))?;
         Ok(members)
     }
@@ -145,11 +154,11 @@ impl SetAt<'_, '_, '_> {
     pub fn move_to(&mut self, target: &[u8], member: &[u8]) -> Result<bool, CommandError> {
         let cx = &mut *self.cx;
         let source = self.key;
-        let mut from = cx.selections().select::<Set>(source, Needed::Named(&[member]))?;
+        let mut from = cx.selections().select::<Set>(source, NeededElements::Named(&[member]))?;
         if from.is_missing() {
             return Ok(false);
         }
-        let mut to = cx.selections().select::<Set>(target, Needed::Named(&[member]))?;
+        let mut to = cx.selections().select::<Set>(target, NeededElements::Named(&[member]))?;
         if source == target {
             return Ok(from.value.contains(member));
         }
@@ -159,13 +168,14 @@ impl SetAt<'_, '_, '_> {
         let is_new = to.value.add(member);
         let lengths = [(source, from.written_length()), (target, to.written_length())];
         cx.limits().check_all(lengths.into_iter())?;
-        cx.write_together(|cx| {
-            let change = Change::partial(cx, source, |it| it.remove_members([member]));
+        cx.write_atomically(|cx| {
+            let change =
+                DescribedChange::partial_update(cx, source, |it| it.remove_members([member]));
             cx.selections().save(source, &from, change, (KeyEvents::SET, "srem"))?;
             if !is_new {
                 return Ok(());
             }
-            let change = Change::partial(cx, target, |it| it.add_members([member]));
+            let change = DescribedChange::partial_update(cx, target, |it| it.add_members([member]));
             cx.selections().save(target, &to, change, (KeyEvents::SET, "sadd"))
         })?;
         Ok(true)

@@ -1,4 +1,4 @@
-//! The handle through which commands read and modify a sorted set. [`Points`] reads a set whose
+//! The handle through which commands read and modify a sorted set. [`GeoSet`] reads a set whose
 //! scores encode geographic coordinates.
 
 mod area;
@@ -9,87 +9,89 @@ use std::ops::Range;
 
 use aryavarth_resp::{Args, Reply};
 use aryavarth_settings::KeyEvents;
-use aryavarth_types::elements::{Part, name_suffix, score_and_member, unpack_score};
+use aryavarth_types::elements::{CollectionPart, name_suffix, score_and_member, unpack_score};
 use aryavarth_types::list;
-use aryavarth_types::sorted_set::{Changes, Condition, Entries, SortedSet};
+use aryavarth_types::sorted_set::{Entries, ScoreChangeCounts, SortedSet, ZaddCondition};
 use aryavarth_types::types::ValueType;
 
-pub use self::area::Points;
-pub use self::moves::Moved;
-pub use self::span::{Direction, Slice, Span};
-use super::changes::Change;
-use super::collections::{Found, MALFORMED};
-use super::draws::Draws;
-use super::page::{Extent, PageRequest};
-use super::ranked::{LargeSortedSet, Ranked};
-use super::selection::Needed;
+pub use self::area::GeoSet;
+pub use self::moves::MembersToMove;
+pub use self::span::{Direction, MemberRange, MemberSlice};
+use super::changes::DescribedChange;
+use super::collections::{FoundCollection, MALFORMED};
+use super::draws::SampleWithReplacement;
+use super::page::{PageRequest, ScanPaging};
+use super::ranked::{LargeSortedSet, RankLookup};
+use super::selection::NeededElements;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
 /// A handle to the sorted set at a key, which may not exist.
 ///
 /// All methods fail if the store cannot be read, or with `WRONGTYPE` if the key holds another type.
-/// A failed write has no effect; use [`write_together`](Context::write_together) to make several
+/// A failed write has no effect; use [`write_together`](Context::write_atomically) to make several
 /// writes atomic. Removing the last member removes the key and its deadline. Methods without an
 /// `event` parameter publish the keyspace event of the equivalent Redis command.
-pub struct SortedSetAt<'h, 'c, 's> {
+pub struct SortedSetHandle<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
     pub(super) key: &'h [u8],
 }
 
 /// A member with its score.
-pub type Scored = (Vec<u8>, f64);
+pub type ScoredMember = (Vec<u8>, f64);
 
 /// Selects the members to remove from a sorted set, either by name or by range.
 #[derive(Clone, Copy)]
-pub enum Members<'a> {
+pub enum MembersToRemove<'a> {
     Named(Args<'a>),
-    In(Span<'a>),
+    In(MemberRange<'a>),
 }
 
 /// One end of a sorted set: either the lowest or the highest scores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum ScoreEnd {
     Min,
     Max,
 }
 
-impl End {
+impl ScoreEnd {
     /// Returns the rank range of up to `count` members at this end of a set of `length` members.
-    fn places(self, count: usize, length: usize) -> Range<usize> {
+    fn rank_range(self, count: usize, length: usize) -> Range<usize> {
         let count = count.min(length);
         match self {
-            End::Min => 0..count,
-            End::Max => length - count..length,
+            ScoreEnd::Min => 0..count,
+            ScoreEnd::Max => length - count..length,
         }
     }
 
     /// Returns the keyspace event for popping members from this end.
     fn event(self) -> &'static str {
         match self {
-            End::Min => "zpopmin",
-            End::Max => "zpopmax",
+            ScoreEnd::Min => "zpopmin",
+            ScoreEnd::Max => "zpopmax",
         }
     }
 }
 
 /// Methods that read a sorted set.
-impl SortedSetAt<'_, '_, '_> {
+impl SortedSetHandle<'_, '_, '_> {
     /// Returns the number of members, or 0 if the set does not exist.
     pub fn len(&mut self) -> Result<usize, CommandError> {
-        self.cx.collections().length::<SortedSet>(self.key, |packed| Entries::of(packed).len())
+        self.cx
+            .collections()
+            .length::<SortedSet>(self.key, |packed| Entries::from_packed(packed).len())
     }
 
     pub fn score(&mut self, member: &[u8]) -> Result<Option<f64>, CommandError> {
         let score =
-            self.cx.selections().named_element::<SortedSet, _>(self.key, member, |score| {
+            self.cx.selections().with_element::<SortedSet, _>(self.key, member, |score| {
                 score.map(|score| score.try_into().map(unpack_score)).transpose()
             })?;
         score.map_err(|_| MALFORMED)
     }
 
     /// Returns a copy of part of the set that includes every existing member in `needed`.
-    pub fn view(&mut self, needed: Needed<'_>) -> Result<SortedSet, CommandError> {
+    pub fn load_members(&mut self, needed: NeededElements<'_>) -> Result<SortedSet, CommandError> {
         self.cx.selections().read_selection(self.key, needed)
     }
 
@@ -101,17 +103,17 @@ impl SortedSetAt<'_, '_, '_> {
     ) -> Result<Option<(usize, f64)>, CommandError> {
         let found =
             self.cx.collections().find_collection(self.key, ValueType::SortedSet, |entry| {
-                let entries = Entries::of(entry.value);
+                let entries = Entries::from_packed(entry.value);
                 let length = entries.len();
                 let found = entries.enumerate().find(|(_, (other, _))| *other == member);
                 (length, found.map(|(rank, (_, score))| (rank, score)))
             })?;
         let (length, found) = match found {
-            Found::Missing => return Ok(None),
-            Found::Small(found) => found,
-            Found::Large(root) => {
-                let mut set = LargeSortedSet::of(self.cx, root);
-                (set.count()?, set.place_of(member)?)
+            FoundCollection::Missing => return Ok(None),
+            FoundCollection::Small(found) => found,
+            FoundCollection::Large(root) => {
+                let mut set = LargeSortedSet::open(self.cx, root);
+                (set.count()?, set.rank_and_score(member)?)
             }
         };
         Ok(found.map(|(rank, score)| match direction {
@@ -122,57 +124,66 @@ impl SortedSetAt<'_, '_, '_> {
     }
 
     /// Returns the number of members within `span`.
-    pub fn count(&mut self, span: &Span<'_>) -> Result<usize, CommandError> {
+    pub fn count(&mut self, span: &MemberRange<'_>) -> Result<usize, CommandError> {
         let found =
             self.cx.collections().find_collection(self.key, ValueType::SortedSet, |entry| {
-                let entries = Entries::of(entry.value);
+                let entries = Entries::from_packed(entry.value);
                 match span {
-                    Span::Ranks(start, stop) => list::resolve(*start, *stop, entries.len()).len(),
-                    Span::Scores(scores) => {
+                    MemberRange::Ranks(start, stop) => {
+                        list::resolve_range(*start, *stop, entries.len()).len()
+                    }
+                    MemberRange::Scores(scores) => {
                         entries.filter(|(_, score)| scores.contains(score)).count()
                     }
-                    Span::Members(names) => {
+                    MemberRange::Members(names) => {
                         entries.filter(|(name, _)| names.contains(name)).count()
                     }
                 }
             })?;
         match found {
-            Found::Missing => Ok(0),
-            Found::Small(count) => Ok(count),
-            Found::Large(root) => Ok(span.places(&mut LargeSortedSet::of(self.cx, root))?.len()),
+            FoundCollection::Missing => Ok(0),
+            FoundCollection::Small(count) => Ok(count),
+            FoundCollection::Large(root) => {
+                Ok(span.rank_range(&mut LargeSortedSet::open(self.cx, root))?.len())
+            }
         }
     }
 
     /// Replies with the members in `slice`. `header` starts the reply given the member count, and
     /// `show` writes each member.
-    pub fn show(
+    pub fn reply_with_slice(
         &mut self,
-        slice: &Slice<'_>,
+        slice: &MemberSlice<'_>,
         reply: &mut Reply<'_>,
         header: impl Fn(usize, &mut Reply<'_>),
         show: impl Fn((&[u8], f64), &mut Reply<'_>),
     ) -> CommandResult {
         let mut set = match self.cx.collections().find_decoded::<SortedSet>(self.key)? {
-            Found::Missing => SortedSet::default(),
-            Found::Small(stored) => stored.value,
-            Found::Large(root) => {
-                let mut set = LargeSortedSet::of(self.cx, root);
-                let places = slice.places(&mut set)?;
+            FoundCollection::Missing => SortedSet::default(),
+            FoundCollection::Small(stored) => stored.value,
+            FoundCollection::Large(root) => {
+                let mut set = LargeSortedSet::open(self.cx, root);
+                let places = slice.rank_range(&mut set)?;
                 header(places.len(), reply);
                 let first = match slice.direction {
-                    Direction::Forward => list::End::Left,
-                    Direction::Reverse => list::End::Right,
+                    Direction::Forward => list::ListEnd::Left,
+                    Direction::Reverse => list::ListEnd::Right,
                 };
                 let mut key = Vec::new();
-                return set.elements.each_at(Part::Scores, places, first, |element| {
-                    let (score, member) =
-                        score_and_member(element.with_key(&mut key).suffix()).ok_or(MALFORMED)?;
-                    show((member, score), reply);
-                    Ok(())
-                });
+                return set.elements.for_each_in_range(
+                    CollectionPart::Scores,
+                    places,
+                    first,
+                    |element| {
+                        let (score, member) = score_and_member(element.with_key(&mut key).suffix())
+                            .ok_or(MALFORMED)?;
+                        show((member, score), reply);
+                        Ok(())
+                    },
+                );
             }
         };
-        let places = slice.places(&mut set)?;
+        let places = slice.rank_range(&mut set)?;
         header(places.len(), reply);
         let members = set.slice(places);
         match slice.direction {
@@ -183,46 +194,49 @@ impl SortedSetAt<'_, '_, '_> {
     }
 
     /// Returns a copy of the members selected by `slice`.
-    pub fn slice(&mut self, slice: &Slice<'_>) -> Result<SortedSet, CommandError> {
+    pub fn slice(&mut self, slice: &MemberSlice<'_>) -> Result<SortedSet, CommandError> {
         let (set, places) =
-            self.cx.selections().select_places(self.key, |set| slice.places(set))?;
+            self.cx.selections().select_rank_range(self.key, |set| slice.rank_range(set))?;
         Ok(set.value.slice(places).collect())
     }
 
     /// Samples `count` random members with replacement.
-    pub fn draw(&mut self, count: usize) -> Result<(SortedSet, Draws), CommandError> {
-        Draws::of(self.cx, self.key, count)
+    pub fn sample_with_replacement(
+        &mut self,
+        count: usize,
+    ) -> Result<(SortedSet, SampleWithReplacement), CommandError> {
+        SampleWithReplacement::sample(self.cx, self.key, count)
     }
 
     /// Calls `take` with at least the members needed for one `ZSCAN` page, or returns `None` if the
     /// key does not exist. If `take` is called twice, its last result is returned.
-    pub fn page<R>(
+    pub fn with_scan_page<R>(
         &mut self,
         request: PageRequest,
-        mut take: impl FnMut(Entries<'_>, Extent) -> R,
+        mut take: impl FnMut(Entries<'_>, ScanPaging) -> R,
     ) -> Result<Option<R>, CommandError> {
-        let take = |packed: &[u8], extent: Extent| {
-            let entries = Entries::of(packed);
-            let extent = if entries.is_compact() { extent } else { Extent::Pages };
+        let take = |packed: &[u8], extent: ScanPaging| {
+            let entries = Entries::from_packed(packed);
+            let extent = if entries.is_compact() { extent } else { ScanPaging::Pages };
             take(entries, extent)
         };
-        self.cx.selections().packed_page::<SortedSet, _>(self.key, request, take)
+        self.cx.selections().with_packed_scan_page::<SortedSet, _>(self.key, request, take)
     }
 }
 
 /// Methods that modify a sorted set.
-impl SortedSetAt<'_, '_, '_> {
+impl SortedSetHandle<'_, '_, '_> {
     /// Adds members or updates their scores, subject to `condition`.
     pub fn add(
         &mut self,
         members: &[(&[u8], f64)],
-        condition: Condition,
-    ) -> Result<Changes, CommandError> {
+        condition: ZaddCondition,
+    ) -> Result<ScoreChangeCounts, CommandError> {
         let names = members.iter().map(|(member, _)| *member);
         let mut stored = self.cx.selections().select_named::<SortedSet>(self.key, names)?;
         let changes = stored.add(members, condition);
         if changes.total() > 0 {
-            let change = Change::partial(self.cx, self.key, |it| {
+            let change = DescribedChange::partial_update(self.cx, self.key, |it| {
                 let names: Vec<&[u8]> = members.iter().map(|(member, _)| *member).collect();
                 it.set_scores(stored.scores(&names));
             });
@@ -245,25 +259,27 @@ impl SortedSetAt<'_, '_, '_> {
         &mut self,
         member: &[u8],
         by: f64,
-        condition: Condition,
+        condition: ZaddCondition,
     ) -> Result<Option<f64>, CommandError> {
         let mut stored =
             self.cx.selections().select_named::<SortedSet>(self.key, std::iter::once(member))?;
-        let done = stored.increment(member, by, condition).map_err(CommandError::because)?;
+        let done = stored.increment(member, by, condition).map_err(CommandError::from_reason)?;
         let Some((score, changes)) = done else { return Ok(None) };
         if changes.total() > 0 {
             let event = (KeyEvents::SORTED_SET, "zincr");
-            let change = Change::partial(self.cx, self.key, |it| it.set_scores([(member, score)]));
+            let change = DescribedChange::partial_update(self.cx, self.key, |it| {
+                it.set_scores([(member, score)])
+            });
             self.cx.selections().save_named(self.key, &stored, change, event)?;
         }
         Ok(Some(score))
     }
 
     /// Removes the selected members, and returns how many were removed.
-    pub fn remove(&mut self, members: Members<'_>) -> Result<usize, CommandError> {
+    pub fn remove(&mut self, members: MembersToRemove<'_>) -> Result<usize, CommandError> {
         match members {
-            Members::Named(names) => self.remove_named(names),
-            Members::In(span) => self.remove_span(&span),
+            MembersToRemove::Named(names) => self.remove_named(names),
+            MembersToRemove::In(span) => self.remove_span(&span),
         }
     }
 
@@ -273,34 +289,40 @@ impl SortedSetAt<'_, '_, '_> {
         let removed = stored.remove(members.iter());
         if removed > 0 {
             let event = (KeyEvents::SORTED_SET, "zrem");
-            let change = Change::partial(self.cx, self.key, |it| it.remove_scores(members.iter()));
+            let change = DescribedChange::partial_update(self.cx, self.key, |it| {
+                it.remove_scores(members.iter())
+            });
             self.cx.selections().save_named(self.key, &stored, change, event)?;
         }
         Ok(removed)
     }
 
-    fn remove_span(&mut self, span: &Span<'_>) -> Result<usize, CommandError> {
+    fn remove_span(&mut self, span: &MemberRange<'_>) -> Result<usize, CommandError> {
         let event = match span {
-            Span::Ranks(..) => "zremrangebyrank",
-            Span::Scores(_) => "zremrangebyscore",
-            Span::Members(_) => "zremrangebylex",
+            MemberRange::Ranks(..) => "zremrangebyrank",
+            MemberRange::Scores(_) => "zremrangebyscore",
+            MemberRange::Members(_) => "zremrangebylex",
         };
-        self.remove_places(|set| span.places(set), event, |_, _| ())
+        self.remove_rank_range(|set| span.rank_range(set), event, |_, _| ())
     }
 
     /// Pops up to `count` members from the given end and returns them, outermost first. Returns
     /// `None` if the set does not exist.
-    pub fn pop(&mut self, end: End, count: usize) -> Result<Option<Vec<Scored>>, CommandError> {
+    pub fn pop(
+        &mut self,
+        end: ScoreEnd,
+        count: usize,
+    ) -> Result<Option<Vec<ScoredMember>>, CommandError> {
         let mut length = 0;
         let mut members = Vec::new();
-        let places = |set: &mut dyn Ranked| {
+        let places = |set: &mut dyn RankLookup| {
             length = set.count()?;
-            Ok(end.places(count, length))
+            Ok(end.rank_range(count, length))
         };
-        self.remove_places(places, end.event(), |member, score| {
+        self.remove_rank_range(places, end.event(), |member, score| {
             members.push((member.to_vec(), score))
         })?;
-        if end == End::Max {
+        if end == ScoreEnd::Max {
             members.reverse();
         }
         Ok((length > 0).then_some(members))
@@ -308,40 +330,44 @@ impl SortedSetAt<'_, '_, '_> {
 
     /// Removes the members in a rank range, passing them to `show` in ascending order. Returns the
     /// number removed.
-    fn remove_places(
+    fn remove_rank_range(
         &mut self,
-        places: impl FnOnce(&mut dyn Ranked) -> Result<Range<usize>, CommandError>,
+        places: impl FnOnce(&mut dyn RankLookup) -> Result<Range<usize>, CommandError>,
         event: &'static str,
         mut show: impl FnMut(&[u8], f64),
     ) -> Result<usize, CommandError> {
         let cx = &mut *self.cx;
         let key = self.key;
         let event = (KeyEvents::SORTED_SET, event);
-        let (found, places) = cx.selections().find_places(key, places)?;
+        let (found, places) = cx.selections().find_rank_range(key, places)?;
         if places.is_empty() {
             return Ok(0);
         }
-        if let (&Found::Large(root), 1) = (&found, places.len()) {
+        if let (&FoundCollection::Large(root), 1) = (&found, places.len()) {
             // Fast path for popping a single member, which is common when the set is used as a
             // queue.
-            let element = LargeSortedSet::of(cx, root).member_at(places.start)?;
+            let element = LargeSortedSet::open(cx, root).member_at(places.start)?;
             let (score, member) = score_and_member(element.suffix()).ok_or(MALFORMED)?;
             show(member, score);
             cx.limits().check_elements(4, 2 * (member.len() + key.len()))?;
-            Change::partial(cx, key, |it| it.remove_scores([member])).write(cx, |cx| {
-                let mut elements = LargeSortedSet::of(cx, root).elements;
-                elements.remove(Part::Scores, element.suffix())?;
-                elements.remove(Part::Names, &name_suffix(member))?;
-                cx.collections().changed::<SortedSet>(key, root.id, event)
-            })?;
+            DescribedChange::partial_update(cx, key, |it| it.remove_scores([member])).write(
+                cx,
+                |cx| {
+                    let mut elements = LargeSortedSet::open(cx, root).elements;
+                    elements.remove(CollectionPart::Scores, element.suffix())?;
+                    elements.remove(CollectionPart::Names, &name_suffix(member))?;
+                    cx.collections().finish_update::<SortedSet>(key, root.id, event)
+                },
+            )?;
             return Ok(1);
         }
-        let (mut stored, places) = cx.selections().select_found(found, places)?;
+        let (mut stored, places) = cx.selections().load_rank_range(found, places)?;
         let members = || stored.value.slice(places.clone());
         members().for_each(|(member, score)| show(member, score));
-        let change =
-            Change::partial(cx, key, |it| it.remove_scores(members().map(|(member, _)| member)));
-        stored.value.remove_places(places.clone());
+        let change = DescribedChange::partial_update(cx, key, |it| {
+            it.remove_scores(members().map(|(member, _)| member))
+        });
+        stored.value.remove_rank_range(places.clone());
         cx.selections().save(key, &stored, change, event).map(|()| places.len())
     }
 

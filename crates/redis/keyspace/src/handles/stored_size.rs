@@ -1,7 +1,7 @@
 //! Computes the size of a key as it counts towards `maxmemory`.
 
 use aryavarth_types::elements::CollectionId;
-use aryavarth_types::footprint::{self, Measured};
+use aryavarth_types::footprint::{self, MeasuredValue};
 use aryavarth_types::types::{self, ValueType, is_root};
 
 use super::context::Value;
@@ -17,10 +17,11 @@ pub fn stored_size(
     samples: u64,
 ) -> Result<Option<u64>, CommandError> {
     let found = cx.read(key, |entry| {
-        let bytes = footprint::key(key, entry.tag, Measured::of(entry.value));
+        let bytes =
+            footprint::key_footprint(key, entry.tag, MeasuredValue::from_bytes(entry.value));
         // The footprint of a module value's root already includes its chunks.
         (
-            bytes + footprint::deadline(entry.expires_at),
+            bytes + footprint::deadline_footprint(entry.expires_at),
             is_root(entry.tag) && !types::is_module(entry.tag),
         )
     })?;
@@ -35,29 +36,33 @@ fn elements_size(cx: &mut Context<'_, '_>, key: &[u8], samples: u64) -> Result<u
     // Read the root again after locking, because the key may have changed before its queue was
     // locked.
     cx.lock_collection(key)?;
-    let root = cx.look_up(key, Value::of)?.filter(|value| is_root(value.tag));
+    let root = cx.look_up(key, Value::from_entry)?.filter(|value| is_root(value.tag));
     let Some((value_type, id)) = root.and_then(|root| {
-        Some((ValueType::of(root.tag, &root.bytes)?, CollectionId::of_root(&root.bytes)?))
+        Some((
+            ValueType::from_record(root.tag, &root.bytes)?,
+            CollectionId::from_root(&root.bytes)?,
+        ))
     }) else {
         return Ok(0);
     };
     // When `maxmemory` is set, the size of the committed elements is already tracked.
     let data = cx.data();
-    let is_known = samples > 0 && !data.store.is_counting();
-    if let Some(collection) = data.limit.size.collection(id).filter(|_| is_known) {
+    let is_known = samples > 0 && !data.store.is_meter_scan_running();
+    if let Some(collection) = data.limit.size.collection_usage(id).filter(|_| is_known) {
         return Ok(collection.bytes);
     }
     let Some(parts) = types::main_parts(value_type) else { return Ok(0) };
-    let mut elements = Elements::in_parts(cx, id, parts);
+    let mut elements = Elements::open_parts(cx, id, parts);
     let length = elements.stored_len()?;
     let samples = if samples == 0 { length } else { samples.min(length) };
     let mut walk = elements.walk_all();
     let mut bytes = 0;
     for _ in 0..samples {
         let Some(element) = walk.next(&mut elements)? else { break };
-        bytes += footprint::element(element.key, Measured::of(element.value));
+        bytes +=
+            footprint::element_footprint(element.key, MeasuredValue::from_bytes(element.value));
         if value_type == ValueType::SortedSet {
-            bytes += footprint::rest_of_score(element.value);
+            bytes += footprint::score_index_footprint(element.value);
         }
     }
     Ok((u128::from(bytes) * u128::from(length) / u128::from(samples.max(1))) as u64)

@@ -9,7 +9,7 @@
 //!
 //! A small stream is stored as one record. A large stream groups its entries into blocks, each
 //! stored as several pieces, and has a separate element for each piece, group, consumer and pending
-//! entry. A write therefore opens the stream, loads only the parts that it needs (see [`Needed`]),
+//! entry. A write therefore opens the stream, loads only the parts that it needs (see [`NeededStreamPart`]),
 //! modifies them and saves them.
 
 mod append;
@@ -29,23 +29,23 @@ mod stored_pieces;
 mod trim;
 
 use aryavarth_settings::KeyEvents;
-use aryavarth_types::list::End;
-use aryavarth_types::stream::{DeletionPolicy, Entry, Groups, Stream, StreamId, Trim};
+use aryavarth_types::list::ListEnd;
+use aryavarth_types::stream::{DeletionPolicy, Entry, Groups, Stream, StreamId, TrimOptions};
 use aryavarth_types::types::ValueType;
 use aryavarth_write_path::planted;
 
-pub use self::append::{Missing, NewEntry, block_size};
-pub use self::claim::Claim;
-pub use self::group::{GroupAt, no_group, no_such_group};
-pub use self::needed::{EntryRange, Needed};
-pub(super) use self::open::Loaded;
+pub use self::append::{NewEntry, OnMissingStream, block_size};
+pub use self::claim::ClaimOptions;
+pub use self::group::{ConsumerGroupHandle, no_group_error, no_such_group_error};
+pub use self::needed::{EntryRange, NeededStreamPart};
+pub(super) use self::open::OriginalStream;
 use self::open::{OpenStream, read_state};
 pub use self::pending_range::PendingRange;
 use self::pending_range::is_idle;
-pub use self::read::{Delivered, Delivery, GroupReader, Wanted};
-pub use self::release::{Deliveries, Release};
-pub use self::removal::Removal;
-use super::collections::{Found, MALFORMED};
+pub use self::read::{DeliveredEntry, DeliveryMode, GroupReader, RequestedEntries};
+pub use self::release::{DeliveryCountUpdate, ReleaseRequest};
+pub use self::removal::EntryDeletionOutcome;
+use super::collections::{FoundCollection, MALFORMED};
 use super::elements::Elements;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
@@ -65,25 +65,29 @@ const BELOW_LENGTH: CommandError = CommandError::text(
 /// All methods fail if the store cannot be read, or with `WRONGTYPE` if the key holds another type.
 /// A failed write has no effect. If a `take` callback is called twice, its last result is used.
 /// Each method publishes the keyspace event of the equivalent Redis command.
-pub struct StreamAt<'h, 'c, 's> {
+pub struct StreamHandle<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
     pub(super) key: &'h [u8],
 }
 
-impl<'c, 's> StreamAt<'_, 'c, 's> {
+impl<'c, 's> StreamHandle<'_, 'c, 's> {
     /// Returns the number of entries, or 0 if the stream does not exist.
     pub fn len(&mut self) -> Result<usize, CommandError> {
-        Ok(self.view(&[], |stream| stream.count())?.unwrap_or(0))
+        Ok(self.with_loaded_parts(&[], |stream| stream.count())?.unwrap_or(0))
     }
 
     /// Returns the highest ID that the stream has ever used, or `0-0`.
     pub fn last_id(&mut self) -> Result<StreamId, CommandError> {
-        Ok(self.view(&[], |stream| stream.last_id)?.unwrap_or_default())
+        Ok(self.with_loaded_parts(&[], |stream| stream.last_id)?.unwrap_or_default())
     }
 
     /// Returns the ID of the last entry, if there is one.
-    pub fn newest(&mut self) -> Result<Option<StreamId>, CommandError> {
-        Ok(self.view(&[Needed::LastEntry], |stream| stream.last().map(|entry| entry.id))?.flatten())
+    pub fn last_entry_id(&mut self) -> Result<Option<StreamId>, CommandError> {
+        Ok(self
+            .with_loaded_parts(&[NeededStreamPart::LastEntry], |stream| {
+                stream.last().map(|entry| entry.id)
+            })?
+            .flatten())
     }
 
     /// Calls `take` with the entries in `range`, or returns `None` if the stream does not exist.
@@ -93,29 +97,29 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
         mut take: impl FnMut(&[Entry<'_>]),
     ) -> Result<Option<()>, CommandError> {
         let EntryRange { from, to, count, end } = range;
-        self.view(&[Needed::Range(range)], |stream| match end {
-            End::Left => take(&stream.range(from, to).take(count).collect::<Vec<_>>()),
-            End::Right => take(&stream.range_back(from, to).take(count).collect::<Vec<_>>()),
+        self.with_loaded_parts(&[NeededStreamPart::Range(range)], |stream| match end {
+            ListEnd::Left => take(&stream.range(from, to).take(count).collect::<Vec<_>>()),
+            ListEnd::Right => take(&stream.range_rev(from, to).take(count).collect::<Vec<_>>()),
         })
     }
 
     /// Appends an entry, trims the stream, and returns the entry's ID. Returns `None` if the stream
-    /// does not exist and [`Missing::Leave`] was requested. Fails if the ID is too low.
+    /// does not exist and [`OnMissingStream::Leave`] was requested. Fails if the ID is too low.
     pub fn add(&mut self, entry: &NewEntry<'_>) -> Result<Option<StreamId>, CommandError> {
         let cx = &mut *self.cx;
         let key = self.key;
         let found = match cx.collections().find_decoded::<Stream<'static>>(key)? {
-            Found::Large(root) => {
+            FoundCollection::Large(root) => {
                 let state = read_state(cx, root.id)?;
                 if let Some(last) = append::last_piece(cx, root.id, state.count(), entry)? {
                     return append::append(cx, (key, root.id), state, last, entry).map(Some);
                 }
-                Some(OpenStream::of_state(root, state).for_change(cx))
+                Some(OpenStream::from_state(root, state).into_writable(cx))
             }
-            found => OpenStream::of_found(cx, found)?,
+            found => OpenStream::from_lookup(cx, found)?,
         };
         let mut found = match found {
-            None if entry.missing == Missing::Leave => return Ok(None),
+            None if entry.missing == OnMissingStream::Leave => return Ok(None),
             found => found.unwrap_or_default(),
         };
         let id = next_id(cx, &mut found, entry)?;
@@ -131,14 +135,14 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
     ) -> Result<StreamId, CommandError> {
         let cx = &mut *self.cx;
         let key = self.key;
-        found.value.append_within(block_size(cx), id, entry.fields);
+        found.value.append_with_block_size(block_size(cx), id, entry.fields);
         let trimmed = found.trim(cx, entry.trim, entry.policy)?;
         if !(planted::stream_entry_is_lost() && found.is_large()) {
-            found.cache_last(cx)?;
+            found.cache_last_piece(cx)?;
             found.save(cx, key, Some("xadd"))?;
         }
         if trimmed > 0 {
-            cx.note_event(key, (KeyEvents::STREAM, "xtrim"));
+            cx.add_event(key, (KeyEvents::STREAM, "xtrim"));
         }
         Ok(id)
     }
@@ -151,7 +155,7 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
     ) -> Result<usize, CommandError> {
         let Some(mut found) = self.open()? else { return Ok(0) };
         let ids = ids()?;
-        found.load(self.cx, Needed::Deleted(&ids))?;
+        found.load(self.cx, NeededStreamPart::Deleted(&ids))?;
         let removed = ids.into_iter().filter(|id| found.value.delete(*id)).count();
         if removed > 0 {
             found.save(self.cx, self.key, Some("xdel"))?;
@@ -162,19 +166,19 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
     /// Removes the oldest entries, and returns how many were removed.
     pub fn trim(
         &mut self,
-        trim: Option<Trim>,
+        trim: Option<TrimOptions>,
         policy: DeletionPolicy,
     ) -> Result<usize, CommandError> {
         let found = match self.cx.collections().find_decoded::<Stream<'static>>(self.key)? {
-            Found::Large(root) => {
+            FoundCollection::Large(root) => {
                 let state = read_state(self.cx, root.id)?;
-                let mut elements = Elements::of_stream(self.cx, root.id);
+                let mut elements = Elements::open_stream(self.cx, root.id);
                 // Check cheaply first, because job queues trim after every job and usually remove
                 // nothing.
                 trim::may_trim(&mut elements, trim, policy, state.count())?
-                    .then(|| OpenStream::of_state(root, state).for_change(self.cx))
+                    .then(|| OpenStream::from_state(root, state).into_writable(self.cx))
             }
-            found => OpenStream::of_found(self.cx, found)?,
+            found => OpenStream::from_lookup(self.cx, found)?,
         };
         let Some(mut found) = found else { return Ok(0) };
         let trimmed = found.trim(self.cx, trim, policy)?;
@@ -215,22 +219,22 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
         }
         if let Some(id) = found.id() {
             // Invalidate the cached first IDs, because new entries may now precede them.
-            Elements::of_stream(self.cx, id)
+            Elements::open_stream(self.cx, id)
                 .update_summary(|it| (it.first_piece, it.first_block) = (None, None))?;
         }
         found.save(self.cx, self.key, Some("xsetid"))
     }
 
     /// Returns a handle to the consumer group with the given name.
-    pub fn group<'g>(&'g mut self, name: &'g [u8]) -> GroupAt<'g, 'c, 's> {
-        GroupAt { cx: self.cx, key: self.key, name }
+    pub fn group<'g>(&'g mut self, name: &'g [u8]) -> ConsumerGroupHandle<'g, 'c, 's> {
+        ConsumerGroupHandle { cx: self.cx, key: self.key, name }
     }
 
     /// Calls `take` with the stream after loading at least the `needed` parts, or returns `None` if
     /// it does not exist.
-    pub fn view<R>(
+    pub fn with_loaded_parts<R>(
         &mut self,
-        needed: &[Needed<'_>],
+        needed: &[NeededStreamPart<'_>],
         mut take: impl FnMut(&Stream<'_>) -> R,
     ) -> Result<Option<R>, CommandError> {
         let found =
@@ -238,21 +242,21 @@ impl<'c, 's> StreamAt<'_, 'c, 's> {
                 Stream::parse(entry.value).map(|stream| take(&stream))
             })?;
         match found {
-            Found::Missing => Ok(None),
-            Found::Small(taken) => taken.map(Some).ok_or(MALFORMED),
-            Found::Large(root) => {
-                let mut stream = OpenStream::of_state(root, read_state(self.cx, root.id)?);
+            FoundCollection::Missing => Ok(None),
+            FoundCollection::Small(taken) => taken.map(Some).ok_or(MALFORMED),
+            FoundCollection::Large(root) => {
+                let mut stream = OpenStream::from_state(root, read_state(self.cx, root.id)?);
                 needed.iter().try_for_each(|needed| stream.load(self.cx, *needed))?;
                 Ok(Some(take(&stream.value)))
             }
         }
     }
 
-    /// Opens the stream for modification, without [loading](Needed) any parts yet. Returns `None`
+    /// Opens the stream for modification, without [loading](NeededStreamPart) any parts yet. Returns `None`
     /// if it does not exist.
     fn open(&mut self) -> Result<Option<OpenStream>, CommandError> {
         let found = self.cx.collections().find_decoded::<Stream<'static>>(self.key)?;
-        OpenStream::of_found(self.cx, found)
+        OpenStream::from_lookup(self.cx, found)
     }
 }
 
@@ -263,10 +267,10 @@ fn next_id(
     entry: &NewEntry<'_>,
 ) -> Result<StreamId, CommandError> {
     found.load_piece_at(cx, StreamId::MAX)?;
-    found.value.next_id(entry.id, entry.now).map_err(CommandError::because)
+    found.value.next_id(entry.id, entry.now).map_err(CommandError::from_reason)
 }
 
-/// Decodes the consumer groups of a stream that was passed to a [view](StreamAt::view) callback.
+/// Decodes the consumer groups of a stream that was passed to a [view](StreamHandle::with_loaded_parts) callback.
 pub fn decode_groups(stream: &Stream<'_>) -> Result<Groups, CommandError> {
     stream.groups().ok_or(MALFORMED)
 }

@@ -5,15 +5,15 @@ use std::ops::Range;
 use aryavarth::{Effect, EntryRef, UnixMillis, ValuePart, ValueTag};
 use aryavarth_resp::Reply;
 use aryavarth_settings::KeyEvents;
-use aryavarth_types::bits::{self, Bit, Search, Span};
+use aryavarth_types::bits::{self, Bit, BitSearch, Span};
 use aryavarth_types::elements::CollectionId;
 use aryavarth_types::float::LONGEST_NUMBER;
 use aryavarth_types::types::ValueType;
 
-use super::collections::{Found, MALFORMED};
-use super::context::{FoundRoot, LARGE, Value};
+use super::collections::{FoundCollection, MALFORMED};
+use super::context::{LARGE_VALUE_BYTES, RootFreshness, Value};
 use super::long_string::LongString;
-use super::open_string::OpenString;
+use super::open_string::StringEditor;
 use super::write::{EXPIRE, Event, PERSIST};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
@@ -26,14 +26,14 @@ const SHORT_RANGE: usize = 1024;
 ///
 /// All methods fail if the store cannot be read, or with `WRONGTYPE` if the key holds another type.
 /// If a `take` callback is called twice, its last result is used.
-pub struct StringAt<'h, 'c, 's> {
+pub struct StringHandle<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
     pub(super) key: &'h [u8],
 }
 
-/// The kind of value that [`StringAt::show`] found at the key.
+/// The kind of value that [`StringHandle::reply_with_value`] found at the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Shown {
+pub enum StringReplyOutcome {
     String { expires_at: Option<UnixMillis> },
     OtherType,
     Missing,
@@ -41,7 +41,7 @@ pub enum Shown {
 
 /// The result of the initial lookup when replying with a string.
 enum Record {
-    Shown(Shown),
+    Shown(StringReplyOutcome),
     /// A chunked string with its collection ID and deadline. The ID is `None` if the root is
     /// malformed.
     Chunks(Option<CollectionId>, Option<UnixMillis>),
@@ -50,26 +50,26 @@ enum Record {
     Long(usize),
 }
 
-impl StringAt<'_, '_, '_> {
+impl StringHandle<'_, '_, '_> {
     /// Returns the length in bytes, or 0 if the string does not exist.
     pub fn len(&mut self) -> Result<usize, CommandError> {
         let plain = |entry: EntryRef<'_>, length| (entry.tag == ValueTag::PLAIN).then_some(length);
-        if let Some(length) = self.cx.look_up_part(self.key, ValuePart::Start, plain)? {
-            self.cx.counted(self.key, Some(()));
+        if let Some(length) = self.cx.look_up_value_part(self.key, ValuePart::Start, plain)? {
+            self.cx.count_lookup(self.key, Some(()));
             return Ok(length);
         }
         let length = |entry: EntryRef<'_>| entry.value.len();
         match self.cx.collections().find_collection(self.key, ValueType::String, length)? {
-            Found::Missing => Ok(0),
-            Found::Small(length) => Ok(length),
-            Found::Large(root) => Ok(LongString::open(self.cx, root.id)?.length),
+            FoundCollection::Missing => Ok(0),
+            FoundCollection::Small(length) => Ok(length),
+            FoundCollection::Large(root) => Ok(LongString::open(self.cx, root.id)?.length),
         }
     }
 
-    /// Like [`len`](StringAt::len), but does not count a keyspace hit or miss, and returns `None`
+    /// Like [`len`](StringHandle::len), but does not count a keyspace hit or miss, and returns `None`
     /// if the key holds another type.
     pub fn peek_len(&mut self) -> Result<Option<usize>, CommandError> {
-        match self.cx.look_up_start(self.key, |entry, length| (entry.tag, length))? {
+        match self.cx.look_up_value_prefix(self.key, |entry, length| (entry.tag, length))? {
             None => Ok(Some(0)),
             Some((ValueTag::PLAIN, length)) => Ok(Some(length)),
             Some((tag, _)) if tag == ValueType::String.root_tag() => self.len().map(Some),
@@ -85,9 +85,9 @@ impl StringAt<'_, '_, '_> {
     ) -> Result<Option<R>, CommandError> {
         let small = |entry: EntryRef<'_>| take(entry.value, entry.expires_at);
         match self.cx.collections().find_collection(self.key, ValueType::String, small)? {
-            Found::Missing => Ok(None),
-            Found::Small(taken) => Ok(Some(taken)),
-            Found::Large(root) => {
+            FoundCollection::Missing => Ok(None),
+            FoundCollection::Small(taken) => Ok(Some(taken)),
+            FoundCollection::Large(root) => {
                 let value = self.cx.collections().packed_by_root(root)?;
                 Ok(Some(take(&value.bytes, value.expires_at)))
             }
@@ -106,15 +106,15 @@ impl StringAt<'_, '_, '_> {
     /// Calls `parse` on a string that is expected to hold a number. Returns the result and the
     /// key's deadline.
     #[inline]
-    pub fn number<R>(
+    pub fn parse_number<R>(
         &mut self,
         mut parse: impl FnMut(&[u8]) -> R,
     ) -> Result<Option<(R, Option<UnixMillis>)>, CommandError> {
         let take = |entry: EntryRef<'_>| (parse(entry.value), entry.expires_at);
         Ok(match self.cx.collections().find_collection(self.key, ValueType::String, take)? {
-            Found::Missing => None,
-            Found::Small(found) => Some(found),
-            Found::Large(root) => {
+            FoundCollection::Missing => None,
+            FoundCollection::Small(found) => Some(found),
+            FoundCollection::Large(root) => {
                 // Reading one byte more than the longest valid number is enough to reject a longer
                 // string.
                 let start =
@@ -126,7 +126,7 @@ impl StringAt<'_, '_, '_> {
 
     /// Calls `take` with a substring. `part` maps the string's length to the byte range to read.
     #[inline]
-    pub fn part<R>(
+    pub fn read_range<R>(
         &mut self,
         part: impl Fn(usize) -> Range<usize>,
         mut take: impl FnMut(&[u8]) -> R,
@@ -136,16 +136,16 @@ impl StringAt<'_, '_, '_> {
         }
         let small = |entry: EntryRef<'_>| take(&entry.value[part(entry.value.len())]);
         match self.cx.collections().find_collection(self.key, ValueType::String, small)? {
-            Found::Missing => Ok(None),
-            Found::Small(taken) => Ok(Some(taken)),
-            Found::Large(root) => {
+            FoundCollection::Missing => Ok(None),
+            FoundCollection::Small(taken) => Ok(Some(taken)),
+            FoundCollection::Large(root) => {
                 let string = LongString::open(self.cx, root.id)?;
                 Ok(Some(take(&string.read(self.cx, &part(string.length))?)))
             }
         }
     }
 
-    /// Like [`part`](StringAt::part), but only for a single-record string, which the store may read
+    /// Like [`read_range`](StringHandle::read_range), but only for a single-record string, which the store may read
     /// partially. `take` also receives the full length, and a hit is counted only if it returns
     /// `Some`.
     #[inline]
@@ -159,20 +159,20 @@ impl StringAt<'_, '_, '_> {
                 take(if value.len() == length { &value[part(length)] } else { value }, length)
             })?
         };
-        let taken = self.cx.look_up_part(self.key, ValuePart::Range(part), plain)?;
-        Ok(taken.and_then(|taken| self.cx.counted(self.key, Some(taken))))
+        let taken = self.cx.look_up_value_part(self.key, ValuePart::Range(part), plain)?;
+        Ok(taken.and_then(|taken| self.cx.count_lookup(self.key, Some(taken))))
     }
 
     /// Calls `take` with the index and contents of each byte range in `parts`, truncated to the
     /// string's length.
-    pub fn parts<R>(
+    pub fn read_ranges<R>(
         &mut self,
         parts: &[Range<usize>],
         mut take: impl FnMut(usize, &[u8]) -> R,
     ) -> Result<Vec<R>, CommandError> {
         if let [only] = parts {
             let clipped = |length| only.start.min(length)..only.end.min(length);
-            let taken = self.part(clipped, |bytes| take(0, bytes))?;
+            let taken = self.read_range(clipped, |bytes| take(0, bytes))?;
             return Ok(vec![taken.unwrap_or_else(|| take(0, &[]))]);
         }
         let mut read = |string: &[u8]| {
@@ -187,9 +187,9 @@ impl StringAt<'_, '_, '_> {
             .collections()
             .find_collection(self.key, ValueType::String, |entry| read(entry.value))?
         {
-            Found::Missing => Ok(read(&[])),
-            Found::Small(taken) => Ok(taken),
-            Found::Large(root) => {
+            FoundCollection::Missing => Ok(read(&[])),
+            FoundCollection::Small(taken) => Ok(taken),
+            FoundCollection::Large(root) => {
                 let string = LongString::open(self.cx, root.id)?;
                 let mut taken = Vec::with_capacity(parts.len());
                 for (number, part) in parts.iter().enumerate() {
@@ -203,10 +203,11 @@ impl StringAt<'_, '_, '_> {
     /// Returns the number of set bits in `span`.
     pub fn count_bits(&mut self, span: Span) -> Result<u64, CommandError> {
         let short = |length| {
-            Some(bits::bytes_with(&span.counted_bits(length))).filter(|it| it.len() <= SHORT_RANGE)
+            Some(bits::covering_byte_range(&span.bitcount_range(length)))
+                .filter(|it| it.len() <= SHORT_RANGE)
         };
         let count = |bytes: &[u8], length| {
-            Some(bits::count_in(bytes, short(length)?.start, &span.counted_bits(length)))
+            Some(bits::count_in_part(bytes, short(length)?.start, &span.bitcount_range(length)))
         };
         if span != Span::ALL
             && let Some(count) =
@@ -214,18 +215,18 @@ impl StringAt<'_, '_, '_> {
         {
             return Ok(count);
         }
-        self.cx.work().expect_value(self.key)?;
+        self.cx.work_budget().expect_value(self.key)?;
         let count = |entry: EntryRef<'_>| bits::count(entry.value, span);
         let string =
             match self.cx.collections().find_collection(self.key, ValueType::String, count)? {
-                Found::Missing => return Ok(0),
-                Found::Small(count) => return Ok(count),
-                Found::Large(root) => LongString::open(self.cx, root.id)?,
+                FoundCollection::Missing => return Ok(0),
+                FoundCollection::Small(count) => return Ok(count),
+                FoundCollection::Large(root) => LongString::open(self.cx, root.id)?,
             };
-        let counted = span.counted_bits(string.length);
+        let counted = span.bitcount_range(string.length);
         let mut count = 0;
-        string.search(self.cx, &bits::bytes_with(&counted), |part, at| {
-            count += bits::count_in(part, at, &counted);
+        string.search(self.cx, &bits::covering_byte_range(&counted), |part, at| {
+            count += bits::count_in_part(part, at, &counted);
             None::<()>
         })?;
         Ok(count)
@@ -233,27 +234,27 @@ impl StringAt<'_, '_, '_> {
 
     /// Returns the position of the first bit in `span` that equals `sought`.
     pub fn find_bit(&mut self, sought: Bit, span: Span) -> Result<Option<u64>, CommandError> {
-        let search = |length| Search::new(length, sought, span);
+        let search = |length| BitSearch::new(length, sought, span);
         let near = |length| {
-            let Range { start, end } = search(length).bytes();
+            let Range { start, end } = search(length).remaining_byte_range();
             start..end.min(start + SHORT_RANGE)
         };
         let find = |bytes: &[u8], length| search(length).find_in(bytes, near(length).start);
         if let Some(position) = self.part_of_record(&near, find)? {
             return Ok(Some(position));
         }
-        self.cx.work().expect_value(self.key)?;
+        self.cx.work_budget().expect_value(self.key)?;
         let find = |entry: EntryRef<'_>| bits::position(Some(entry.value), sought, span);
         let string =
             match self.cx.collections().find_collection(self.key, ValueType::String, find)? {
-                Found::Missing => return Ok(bits::position(None, sought, span)),
-                Found::Small(position) => return Ok(position),
-                Found::Large(root) => LongString::open(self.cx, root.id)?,
+                FoundCollection::Missing => return Ok(bits::position(None, sought, span)),
+                FoundCollection::Small(position) => return Ok(position),
+                FoundCollection::Large(root) => LongString::open(self.cx, root.id)?,
             };
-        let mut search = Search::new(string.length, sought, span);
-        let bytes = search.bytes();
+        let mut search = BitSearch::new(string.length, sought, span);
+        let bytes = search.remaining_byte_range();
         let found = string.search(self.cx, &bytes, |part, at| search.find_in(part, at))?;
-        Ok(found.or_else(|| search.behind_parts()))
+        Ok(found.or_else(|| search.result_after_last_part()))
     }
 
     /// Overwrites the key with a string, regardless of its previous type, and publishes `event`. A
@@ -273,13 +274,13 @@ impl StringAt<'_, '_, '_> {
         self.cx.write(self.key, effect, &[(KeyEvents::STRING, event)])
     }
 
-    /// Like [`set`](StringAt::set), but with a new deadline. Publishes `set` and `expire`, or only
+    /// Like [`set`](StringHandle::set), but with a new deadline. Publishes `set` and `expire`, or only
     /// `del` if the deadline has passed.
-    pub fn set_until(&mut self, value: &[u8], deadline: UnixMillis) -> CommandResult {
+    pub fn set_expiring(&mut self, value: &[u8], deadline: UnixMillis) -> CommandResult {
         self.set_with_deadline(value, Some(deadline), SET.1)
     }
 
-    /// Like [`set_until`](StringAt::set_until), but publishes `event` instead of `set`, followed by
+    /// Like [`set_expiring`](StringHandle::set_expiring), but publishes `event` instead of `set`, followed by
     /// `persist` if there is no deadline.
     pub fn set_with_deadline(
         &mut self,
@@ -292,23 +293,23 @@ impl StringAt<'_, '_, '_> {
         self.cx.write(self.key, effect, &[(KeyEvents::STRING, event), second])
     }
 
-    /// Like [`set`](StringAt::set), but for a string that may be too long for one batch. Clears any
+    /// Like [`set`](StringHandle::set), but for a string that may be too long for one batch. Clears any
     /// deadline and publishes `set`.
     pub fn replace(&mut self, bytes: Vec<u8>) -> CommandResult {
         let value = Value { bytes, tag: ValueTag::PLAIN, expires_at: None };
-        self.cx.collections().put_whole(self.key, &value, SET)
+        self.cx.collections().put_whole_value(self.key, &value, SET)
     }
 
     /// Calls `change` to read and overwrite parts of the string, treating a missing key as empty.
     /// The closure returns `(result, event)`. Nothing is written if the event is `None` or an error
     /// occurs. The key keeps its deadline.
-    pub fn change<R>(
+    pub fn modify<R>(
         &mut self,
         change: impl FnOnce(
             &mut StringBytes<'_, '_, '_>,
         ) -> Result<(R, Option<&'static str>), CommandError>,
     ) -> Result<R, CommandError> {
-        let string = OpenString::find(self.cx, self.key)?;
+        let string = StringEditor::find(self.cx, self.key)?;
         let mut bytes = StringBytes { cx: self.cx, string };
         let (result, event) = change(&mut bytes)?;
         if let Some(event) = event {
@@ -323,7 +324,7 @@ impl StringAt<'_, '_, '_> {
         &mut self,
         look: impl FnOnce(&mut StringBytes<'_, '_, '_>) -> Result<R, CommandError>,
     ) -> Result<R, CommandError> {
-        self.change(|string| Ok((look(string)?, None)))
+        self.modify(|string| Ok((look(string)?, None)))
     }
 
     /// Replies with the string. No reply is written if the key is missing or holds another type.
@@ -331,50 +332,58 @@ impl StringAt<'_, '_, '_> {
     /// # Errors
     /// Fails if the store cannot be read.
     #[inline]
-    pub fn show(&mut self, reply: &mut Reply<'_>) -> Result<Shown, CommandError> {
+    pub fn reply_with_value(
+        &mut self,
+        reply: &mut Reply<'_>,
+    ) -> Result<StringReplyOutcome, CommandError> {
         let start = reply.buffer().len();
         let found = self.cx.read(self.key, |entry| {
             reply.buffer().truncate(start);
             match entry.tag {
-                ValueTag::PLAIN if entry.value.len() >= LARGE => Record::Long(entry.value.len()),
+                ValueTag::PLAIN if entry.value.len() >= LARGE_VALUE_BYTES => {
+                    Record::Long(entry.value.len())
+                }
                 ValueTag::PLAIN => {
                     reply.bulk(entry.value);
-                    Record::Shown(Shown::String { expires_at: entry.expires_at })
+                    Record::Shown(StringReplyOutcome::String { expires_at: entry.expires_at })
                 }
                 tag if tag == ValueType::String.root_tag() => {
-                    Record::Chunks(CollectionId::of_root(entry.value), entry.expires_at)
+                    Record::Chunks(CollectionId::from_root(entry.value), entry.expires_at)
                 }
-                _ => Record::Shown(Shown::OtherType),
+                _ => Record::Shown(StringReplyOutcome::OtherType),
             }
         })?;
         match found {
-            None => Ok(Shown::Missing),
+            None => Ok(StringReplyOutcome::Missing),
             Some(Record::Shown(shown)) => Ok(shown),
             Some(Record::Long(length)) => {
-                self.cx.work().expect_bytes(length)?;
-                self.show_long(reply)
+                self.cx.work_budget().expect_bytes(length)?;
+                self.reply_with_long_value(reply)
             }
             Some(Record::Chunks(id, expires_at)) => match self.cx.lock_collection(self.key)? {
-                FoundRoot::Current => {
-                    self.show_chunks(id, reply).map(|()| Shown::String { expires_at })
-                }
-                FoundRoot::Outdated => self.show_long(reply),
+                RootFreshness::Current => self
+                    .reply_with_chunks(id, reply)
+                    .map(|()| StringReplyOutcome::String { expires_at }),
+                RootFreshness::Outdated => self.reply_with_long_value(reply),
             },
         }
     }
 
-    /// Like [`show`](StringAt::show), but rereads a long string, which may have changed since the
+    /// Like [`reply_with_value`](StringHandle::reply_with_value), but rereads a long string, which may have changed since the
     /// first lookup.
     #[cold]
-    fn show_long(&mut self, reply: &mut Reply<'_>) -> Result<Shown, CommandError> {
+    fn reply_with_long_value(
+        &mut self,
+        reply: &mut Reply<'_>,
+    ) -> Result<StringReplyOutcome, CommandError> {
         let start = reply.buffer().len();
         let found = self.cx.look_up(self.key, |entry| {
             reply.buffer().truncate(start);
             if entry.tag != ValueTag::PLAIN {
-                return Err(Value::of(entry));
+                return Err(Value::from_entry(entry));
             }
             reply.bulk(entry.value);
-            Ok(Shown::String { expires_at: entry.expires_at })
+            Ok(StringReplyOutcome::String { expires_at: entry.expires_at })
         })?;
         let value = match found {
             None => None,
@@ -385,32 +394,36 @@ impl StringAt<'_, '_, '_> {
             Some(Err(value)) => Some(value),
         };
         match value {
-            None => Ok(Shown::Missing),
+            None => Ok(StringReplyOutcome::Missing),
             Some(value) if value.tag == ValueTag::PLAIN => {
                 reply.bulk(&value.bytes);
-                Ok(Shown::String { expires_at: value.expires_at })
+                Ok(StringReplyOutcome::String { expires_at: value.expires_at })
             }
             Some(root) if root.tag == ValueType::String.root_tag() => {
-                self.show_chunks(CollectionId::of_root(&root.bytes), reply)?;
-                Ok(Shown::String { expires_at: root.expires_at })
+                self.reply_with_chunks(CollectionId::from_root(&root.bytes), reply)?;
+                Ok(StringReplyOutcome::String { expires_at: root.expires_at })
             }
-            Some(_) => Ok(Shown::OtherType),
+            Some(_) => Ok(StringReplyOutcome::OtherType),
         }
     }
 
     /// Copies the chunks of a locked string into the reply.
     #[inline(never)]
-    fn show_chunks(&mut self, id: Option<CollectionId>, reply: &mut Reply<'_>) -> CommandResult {
+    fn reply_with_chunks(
+        &mut self,
+        id: Option<CollectionId>,
+        reply: &mut Reply<'_>,
+    ) -> CommandResult {
         let string = LongString::open(self.cx, id.ok_or(MALFORMED)?)?;
-        self.cx.work().expect_bytes(string.length)?;
+        self.cx.work_budget().expect_bytes(string.length)?;
         reply.bulk_with(string.length, |into| string.copy(self.cx, &(0..string.length), into))
     }
 }
 
-/// Random access to the bytes of a string that a command is [modifying](StringAt::change).
+/// Random access to the bytes of a string that a command is [modifying](StringHandle::modify).
 pub struct StringBytes<'h, 'c, 's> {
     cx: &'h mut Context<'c, 's>,
-    string: OpenString,
+    string: StringEditor,
 }
 
 impl StringBytes<'_, '_, '_> {
@@ -420,8 +433,8 @@ impl StringBytes<'_, '_, '_> {
     }
 
     /// Replaces the string by one that differs by a few inserted or removed bytes.
-    pub fn shift_to(&mut self, bytes: Vec<u8>) {
-        self.string.shift_to(bytes);
+    pub fn replace_with_shifted(&mut self, bytes: Vec<u8>) {
+        self.string.replace_with_shifted(bytes);
     }
 
     pub fn len(&self) -> usize {
@@ -430,8 +443,8 @@ impl StringBytes<'_, '_, '_> {
 
     /// Returns the given byte range, truncated to the length of the string.
     pub fn read(&mut self, bytes: Range<usize>) -> Result<Vec<u8>, CommandError> {
-        self.cx.work().expect_bytes(bytes.len())?;
-        self.cx.reserve(bytes.len())?;
+        self.cx.work_budget().expect_bytes(bytes.len())?;
+        self.cx.reserve_memory(bytes.len())?;
         self.string.load(self.cx, &bytes)?;
         Ok(self.string.read(bytes))
     }

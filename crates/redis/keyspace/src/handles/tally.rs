@@ -4,22 +4,22 @@
 /// transaction. A restarted request repeats the events of its earlier runs, so that many are
 /// skipped.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Tally {
+pub struct RequestEventTally {
     events: u32,
     earlier: u32,
 }
 
-impl Tally {
+impl RequestEventTally {
     /// Counts an event, and returns whether it should be recorded because no earlier run has done
     /// so.
     #[inline]
-    pub fn is_new(&mut self) -> bool {
+    pub fn count_and_check_new(&mut self) -> bool {
         self.events = self.events.wrapping_add(1);
         self.events > self.earlier
     }
 
     /// Returns the state with which the next run of the same request starts.
-    pub fn for_next_run(self) -> Tally {
-        Tally { events: 0, earlier: self.events.max(self.earlier) }
+    pub fn for_next_run(self) -> RequestEventTally {
+        RequestEventTally { events: 0, earlier: self.events.max(self.earlier) }
     }
 }

@@ -14,13 +14,13 @@ use aryavarth::{Effect, UnixMillis};
 use aryavarth_types::types::ValueType;
 use aryavarth_write_path::BatchId;
 
-use super::context::Mode;
+use super::context::CommandMode;
 use crate::Context;
 use crate::error::CommandResult;
 
 /// The state of a key after its uncommitted writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum UncommittedKeyState {
     /// The key has a value, possibly with an expiration time.
     Set {
         value_type: Option<ValueType>,
@@ -29,40 +29,41 @@ pub enum Fate {
     Removed,
 }
 
-impl Fate {
-    fn of(effect: Effect<'_>) -> Fate {
+impl UncommittedKeyState {
+    fn of(effect: Effect<'_>) -> UncommittedKeyState {
         match effect {
-            Effect::Set { value, tag, expires_at } => {
-                Fate::Set { value_type: ValueType::of(tag, value), expires_at }
-            }
-            Effect::Remove => Fate::Removed,
+            Effect::Set { value, tag, expires_at } => UncommittedKeyState::Set {
+                value_type: ValueType::from_record(tag, value),
+                expires_at,
+            },
+            Effect::Remove => UncommittedKeyState::Removed,
         }
     }
 
     fn exists(self, now: UnixMillis) -> bool {
-        matches!(self, Fate::Set { expires_at, .. } if expires_at.is_none_or(|at| at > now))
+        matches!(self, UncommittedKeyState::Set { expires_at, .. } if expires_at.is_none_or(|at| at > now))
     }
 }
 
 /// The uncommitted writes that a keyspace-wide command must wait for or overlay on the store. It
 /// can be sent to another thread.
 #[derive(Debug, Default)]
-pub(crate) struct View {
+pub(crate) struct UncommittedView {
     /// The batches to wait for, at most one for each queue.
     after: Vec<BatchId>,
-    uncommitted: HashMap<Vec<u8>, Fate>,
+    uncommitted: HashMap<Vec<u8>, UncommittedKeyState>,
 }
 
-impl View {
+impl UncommittedView {
     /// Captures the uncommitted writes that the command must see. In a transaction, the reply is
     /// then held until they commit.
-    pub fn of(cx: &mut Context<'_, '_>) -> View {
-        let mut view = View::default();
+    pub fn capture(cx: &mut Context<'_, '_>) -> UncommittedView {
+        let mut view = UncommittedView::default();
         match cx.mode {
             _ if !cx.sees_uncommitted() => {}
-            Mode::Single => view.after = cx.propose_gathered(),
-            Mode::Transaction => cx.each_uncommitted(|operation| {
-                let fate = Fate::of(operation.effect);
+            CommandMode::Single => view.after = cx.propose_open_batches(),
+            CommandMode::Transaction => cx.for_each_uncommitted(|operation| {
+                let fate = UncommittedKeyState::of(operation.effect);
                 match view.uncommitted.get_mut(operation.key) {
                     Some(older) => *older = fate,
                     None => _ = view.uncommitted.insert(operation.key.to_vec(), fate),
@@ -73,13 +74,13 @@ impl View {
     }
 
     /// Returns whether there are no uncommitted writes to overlay on the store.
-    pub(crate) fn is_bare(&self) -> bool {
+    pub(crate) fn has_no_overlay(&self) -> bool {
         self.uncommitted.is_empty()
     }
 
     /// Returns whether the caller must first wait for earlier batches, which a worker thread must
     /// not do.
-    pub(crate) fn has_to_wait(&self) -> bool {
+    pub(crate) fn must_wait_for_commit(&self) -> bool {
         !self.after.is_empty()
     }
 
@@ -88,12 +89,12 @@ impl View {
     /// # Errors
     /// Fails if they do not complete in time.
     pub fn await_commit(&self, data: &Data) -> CommandResult {
-        data.await_all(&self.after)
+        data.await_batches(&self.after)
     }
 
     /// Returns whether `key` exists after the uncommitted writes, or `None` if none of them affects
     /// it.
-    pub fn fate(&self, key: &[u8], now: UnixMillis) -> Option<bool> {
+    pub fn exists_in_overlay(&self, key: &[u8], now: UnixMillis) -> Option<bool> {
         if self.uncommitted.is_empty() {
             return None;
         }
@@ -101,18 +102,20 @@ impl View {
     }
 
     /// Iterates over the unexpired keys that uncommitted writes have set.
-    pub fn uncommitted(&self, now: UnixMillis) -> impl Iterator<Item = &[u8]> {
-        self.typed(now).map(|(key, _)| key)
+    pub fn uncommitted_keys(&self, now: UnixMillis) -> impl Iterator<Item = &[u8]> {
+        self.keys_with_types(now).map(|(key, _)| key)
     }
 
     /// Iterates over the unexpired keys that uncommitted writes have set, with their value types.
-    pub(crate) fn typed(
+    pub(crate) fn keys_with_types(
         &self,
         now: UnixMillis,
     ) -> impl Iterator<Item = (&[u8], Option<ValueType>)> {
         let found = self.uncommitted.iter();
         found.filter_map(move |(key, fate)| match fate {
-            Fate::Set { value_type, .. } if fate.exists(now) => Some((key.as_slice(), *value_type)),
+            UncommittedKeyState::Set { value_type, .. } if fate.exists(now) => {
+                Some((key.as_slice(), *value_type))
+            }
             _ => None,
         })
     }

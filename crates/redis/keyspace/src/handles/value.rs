@@ -15,15 +15,15 @@ use aryavarth_acl::spec::Properties;
 use aryavarth_resp::Command;
 use aryavarth_settings::KeyEvents;
 use aryavarth_topology::Slot;
-use aryavarth_types::elements::{CollectionId, Part, position_suffix};
+use aryavarth_types::elements::{CollectionId, CollectionPart, position_suffix};
 use aryavarth_types::module::{
-    Body, CHUNK, CHUNKS, Chunk, DataType, Header, LONGEST_INLINE, MAX_BODY, OpenBody, PATCH_OFFSET,
-    Patch,
+    BodyChunkCache, CHUNK, CHUNKS, Chunk, ChunkPatch, DataType, LONGEST_INLINE, MAX_BODY,
+    ModuleBody, ModuleValueHeader, PATCH_OFFSET,
 };
 use aryavarth_types::types::{ModuleType, ValueType, is_root};
 
-use super::batch_limits::TOO_MUCH;
-use super::changes::Change;
+use super::batch_limits::WRITE_TOO_LARGE;
+use super::changes::DescribedChange;
 use super::collections::MALFORMED;
 use super::context::Value;
 use super::copies::copy;
@@ -48,11 +48,11 @@ const ABOVE_MAXMEMORY: CommandError =
     CommandError::limit("OOM command not allowed when the value alone would exceed 'maxmemory'.");
 
 /// A handle to a key that either holds a value of the module type `T` or does not exist.
-pub struct ValueAt<'h, 'c, 's, T> {
+pub struct ModuleValueHandle<'h, 'c, 's, T> {
     cx: &'h mut Context<'c, 's>,
     key: &'h [u8],
     expires_at: Option<UnixMillis>,
-    body: OpenBody,
+    body: BodyChunkCache,
     /// The collection ID of the value's body, or `None` if it is not stored in chunks.
     id: Option<CollectionId>,
     /// The length of the body in the store.
@@ -61,7 +61,7 @@ pub struct ValueAt<'h, 'c, 's, T> {
     state: PhantomData<T>,
 }
 
-impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
+impl<'h, 'c, 's, T: DataType> ModuleValueHandle<'h, 'c, 's, T> {
     const TYPE: ValueType = ValueType::Module(ModuleType::of::<T>());
 
     pub(super) fn open(
@@ -70,29 +70,30 @@ impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
     ) -> Result<(Option<T>, Self), CommandError> {
         let found = find(cx, key, Self::TYPE)?;
         let (expires_at, body, id, stored_length, accesses, state) = Default::default();
-        let mut value = ValueAt { cx, key, expires_at, body, id, stored_length, accesses, state };
+        let mut value =
+            ModuleValueHandle { cx, key, expires_at, body, id, stored_length, accesses, state };
         let Some(Value { bytes, tag, expires_at }) = found else { return Ok((None, value)) };
-        value.cx.work().expect_bytes(bytes.len())?;
+        value.cx.work_budget().expect_bytes(bytes.len())?;
         // Reserve memory for the decoded copy of the record.
-        value.cx.reserve(bytes.len())?;
+        value.cx.reserve_memory(bytes.len())?;
         let header = if is_root(tag) {
-            value.id = CollectionId::of_root(&bytes);
-            Header::of_root(&bytes).ok_or(MALFORMED)?
+            value.id = CollectionId::from_root(&bytes);
+            ModuleValueHeader::from_root(&bytes).ok_or(MALFORMED)?
         } else {
-            let (header, body) = Header::of_packed(&bytes).ok_or(MALFORMED)?;
-            value.body = OpenBody::of(body);
+            let (header, body) = ModuleValueHeader::from_packed(&bytes).ok_or(MALFORMED)?;
+            value.body = BodyChunkCache::from_packed_body(body);
             header
         };
         let state = T::decode_stored(header.state);
         let state = state.filter(|it| it.body_length() == header.body_length);
-        let value = ValueAt { expires_at, stored_length: header.body_length, ..value };
+        let value = ModuleValueHandle { expires_at, stored_length: header.body_length, ..value };
         Ok((Some(state.ok_or(MALFORMED)?), value))
     }
 
     /// Returns a copy of `length` bytes of the body, charging it to the client memory budget.
     pub fn bytes(&mut self, at: usize, length: usize) -> Result<Vec<u8>, CommandError> {
-        self.cx.work().expect_bytes(length)?;
-        self.cx.reserve(length)?;
+        self.cx.work_budget().expect_bytes(length)?;
+        self.cx.reserve_memory(length)?;
         let mut bytes = vec![0; length];
         self.read(at, &mut bytes).map(|()| bytes)
     }
@@ -107,12 +108,12 @@ impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
     /// deadline, and replicas and the change stream receive the whole value. Nothing is written on
     /// failure.
     pub fn save(self, state: &T, event: &'static str) -> CommandResult {
-        self.store(state, event, Change::UNDESCRIBED)
+        self.store(state, event, DescribedChange::UNDESCRIBED)
     }
 
-    /// Like [`save`](ValueAt::save), but sends the commands from `describe` to replicas and the
+    /// Like [`save`](ModuleValueHandle::save), but sends the commands from `describe` to replicas and the
     /// change stream. They must be deterministic and must not fail.
-    pub fn save_as(
+    pub fn save_with_description(
         self,
         state: &T,
         event: &'static str,
@@ -123,14 +124,14 @@ impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
         if !self.cx.spec.has(Properties::REPLICATES_AS_MODULE) {
             return self.save(state, event);
         }
-        let change = Change::partial(self.cx, self.key, |it| {
+        let change = DescribedChange::partial_update(self.cx, self.key, |it| {
             describe().into_iter().for_each(|command| it.add(command));
         });
         self.store(state, event, change)
     }
 
-    fn store(self, state: &T, event: &'static str, change: Change) -> CommandResult {
-        let ValueAt { cx, key, expires_at, mut body, id, stored_length, .. } = self;
+    fn store(self, state: &T, event: &'static str, change: DescribedChange) -> CommandResult {
+        let ModuleValueHandle { cx, key, expires_at, mut body, id, stored_length, .. } = self;
         let body_length = state.body_length();
         let state = &state.encode();
         if !(stored_length..=MAX_BODY).contains(&body_length) {
@@ -139,34 +140,36 @@ impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
         if body_length > stored_length && !cx.caller.sender.is_trusted() {
             // Reject a value larger than `maxmemory`, because eviction would remove all other keys
             // and then this one.
-            let limit = cx.data().config.current().maxmemory.0;
+            let limit = cx.data().config.snapshot().maxmemory.0;
             if limit > 0 && body_length as u64 > limit {
                 return Err(ABOVE_MAXMEMORY);
             }
         }
-        let header = Header { module_type: ModuleType::of::<T>(), body_length, state };
+        let header = ModuleValueHeader { module_type: ModuleType::of::<T>(), body_length, state };
         let events = [(KeyEvents::MODULE, event)];
         if id.is_some() || body_length > LONGEST_INLINE {
             // `RESTORE` in a transaction may have left a long value in one record.
             let may_stay_packed = id.is_none() && stored_length > LONGEST_INLINE;
             let has_root = id.is_some();
-            let id = id.unwrap_or_else(|| CollectionId::new(Slot::of(key), random()));
-            let root = Value { bytes: header.root(id), tag: Self::TYPE.root_tag(), expires_at };
-            if has_room(cx, key, &root, body.changed(body_length))? {
+            let id = id.unwrap_or_else(|| CollectionId::new(Slot::for_key(key), random()));
+            let root =
+                Value { bytes: header.encode_root(id), tag: Self::TYPE.root_tag(), expires_at };
+            if has_room(cx, key, &root, body.changed_chunks(body_length))? {
                 cx.limits().check(key, root.bytes.len())?;
-                let chunks =
-                    body.changed(body_length).map(|(at, it)| (position_suffix(at as u64), it));
+                let chunks = body
+                    .changed_chunks(body_length)
+                    .map(|(at, it)| (position_suffix(at as u64), it));
                 return change.write(cx, |cx| {
-                    stage_chunks(cx, (id, Part::Body), chunks);
+                    stage_chunks(cx, (id, CollectionPart::Body), chunks);
                     if has_root {
-                        cx.renew_root(key, root, events[0])
+                        cx.rewrite_root_record(key, root, events[0])
                     } else {
                         cx.put(key, &root, &events)
                     }
                 });
             }
             if !may_stay_packed {
-                return Err(TOO_MUCH);
+                return Err(WRITE_TOO_LARGE);
             }
         }
         cx.limits().check(key, state.len() + body_length)?;
@@ -180,14 +183,14 @@ impl<'h, 'c, 's, T: DataType> ValueAt<'h, 'c, 's, T> {
         self.accesses += 1;
         match self.accesses {
             _ if at.saturating_add(length) > MAX_BODY => Err(BAD_LENGTH),
-            ACCESSES_ON_WORKER => self.cx.work().expect_much(),
+            ACCESSES_ON_WORKER => self.cx.work_budget().expect_long_work(),
             MAX_ACCESSES.. => Err(TOO_MANY_ACCESSES),
             _ => Ok(()),
         }
     }
 }
 
-impl<T: DataType> Body for ValueAt<'_, '_, '_, T> {
+impl<T: DataType> ModuleBody for ModuleValueHandle<'_, '_, '_, T> {
     type Error = CommandError;
 
     fn read(&mut self, at: usize, into: &mut [u8]) -> CommandResult {
@@ -207,11 +210,11 @@ pub(super) fn find(
     key: &[u8],
     value_type: ValueType,
 ) -> Result<Option<Value>, CommandError> {
-    let check = |tag, bytes: &[u8]| match ValueType::of(tag, bytes) == Some(value_type) {
+    let check = |tag, bytes: &[u8]| match ValueType::from_record(tag, bytes) == Some(value_type) {
         true => Ok(()),
         false => Err(CommandError::WrongType),
     };
-    let found = cx.with_memory(|cx, memory| {
+    let found = cx.with_memory_meter(|cx, memory| {
         cx.read(key, |entry| check(entry.tag, entry.value).and_then(|()| copy(entry, memory)))
     })?;
     match found.transpose()? {
@@ -229,14 +232,14 @@ fn load_chunk(
     id: Option<CollectionId>,
     start: usize,
 ) -> Result<Chunk, CommandError> {
-    cx.work().count_element()?;
+    cx.work_budget().count_element()?;
     let Some(id) = id else { return Ok(Chunk::MISSING) };
-    let key = id.key(Part::Body, &position_suffix(start as u64));
-    let found = Elements::in_parts(cx, id, CHUNKS).read(&key, |chunk| chunk.try_into().ok())?;
+    let key = id.element_key(CollectionPart::Body, &position_suffix(start as u64));
+    let found = Elements::open_parts(cx, id, CHUNKS).read(&key, |chunk| chunk.try_into().ok())?;
     let bytes = found.unwrap_or(Some([0; CHUNK])).ok_or(MALFORMED)?;
-    let key = id.key(Part::Body, &position_suffix((start + PATCH_OFFSET) as u64));
-    let patch = Elements::in_parts(cx, id, CHUNKS).read(&key, Patch::decode)?;
-    Ok(Chunk::stored(bytes, patch.unwrap_or(Some(Patch::EMPTY)).ok_or(MALFORMED)?))
+    let key = id.element_key(CollectionPart::Body, &position_suffix((start + PATCH_OFFSET) as u64));
+    let patch = Elements::open_parts(cx, id, CHUNKS).read(&key, ChunkPatch::decode)?;
+    Ok(Chunk::from_stored(bytes, patch.unwrap_or(Some(ChunkPatch::EMPTY)).ok_or(MALFORMED)?))
 }
 
 /// Returns whether a root, its owner record and the given chunks fit into one batch.
@@ -249,6 +252,6 @@ fn has_room<'a>(
     let (chunks, bytes) =
         chunks.fold((0, 0), |(count, bytes), (_, it)| (count + 1, bytes + it.len()));
     let bytes = bytes + root.bytes.len() + 2 * key.len();
-    cx.work().expect_bytes(bytes)?;
+    cx.work_budget().expect_bytes(bytes)?;
     cx.limits().has_room_for_elements(chunks + 2, bytes)
 }

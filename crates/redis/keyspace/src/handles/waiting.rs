@@ -13,18 +13,18 @@
 
 use std::time::Duration;
 
-use aryavarth_acl::spec::Spec;
+use aryavarth_acl::spec::CommandSpec;
 use aryavarth_acl::spec::flags::Categories;
 use aryavarth_base::clock;
 use aryavarth_resp::{OwnedRequest, Reply};
 use aryavarth_types::float::Float;
 use aryavarth_types::integer;
-pub use aryavarth_write_path::Awaited;
+pub use aryavarth_write_path::WaitCondition;
 
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::handles::awaited_keys::AwaitedKeys;
-use crate::handles::context::{Deferred, Mode};
+use crate::handles::context::{CommandMode, DeferredWork};
 
 /// How long a command may block, where `None` means indefinitely.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,28 +35,28 @@ impl BlockTimeout {
     ///
     /// # Errors
     /// Fails if the argument is not a number, or is negative or out of range.
-    pub fn seconds(arg: &[u8]) -> Result<BlockTimeout, CommandError> {
+    pub fn parse_seconds(arg: &[u8]) -> Result<BlockTimeout, CommandError> {
         // Most clients send whole seconds, which can be parsed without `long double` arithmetic.
         if let Some(seconds) = integer::parse_i64(arg).and_then(|it| u32::try_from(it).ok()) {
-            return BlockTimeout::of(i64::from(seconds) * 1000);
+            return BlockTimeout::from_millis(i64::from(seconds) * 1000);
         }
         let number = Float::parse(arg);
         let number =
             number.map_err(|_| CommandError::text("ERR timeout is not a float or out of range"))?;
-        BlockTimeout::of(number.seconds_to_millis())
+        BlockTimeout::from_millis(number.seconds_to_millis())
     }
 
     /// Parses a timeout in milliseconds, where 0 means no timeout.
     ///
     /// # Errors
     /// Fails if the argument is not an integer, or is negative or out of range.
-    pub fn millis(arg: &[u8]) -> Result<BlockTimeout, CommandError> {
+    pub fn parse_millis(arg: &[u8]) -> Result<BlockTimeout, CommandError> {
         let millis = integer::parse_i64(arg);
         let wrong = CommandError::text("ERR timeout is not an integer or out of range");
-        BlockTimeout::of(millis.ok_or(wrong)?)
+        BlockTimeout::from_millis(millis.ok_or(wrong)?)
     }
 
-    fn of(millis: i64) -> Result<BlockTimeout, CommandError> {
+    fn from_millis(millis: i64) -> Result<BlockTimeout, CommandError> {
         let millis =
             u64::try_from(millis).map_err(|_| CommandError::text("ERR timeout is negative"))?;
         if millis.saturating_add(clock::unix_millis()) > i64::MAX as u64 {
@@ -65,7 +65,7 @@ impl BlockTimeout {
         Ok(BlockTimeout((millis > 0).then(|| Duration::from_millis(millis))))
     }
 
-    pub fn span(self) -> Option<Duration> {
+    pub fn duration(self) -> Option<Duration> {
         self.0
     }
 }
@@ -73,19 +73,19 @@ impl BlockTimeout {
 /// The kind of null reply that a blocking command sends inside a transaction, where it cannot
 /// block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Nil {
+pub enum NullReplyKind {
     Array,
     Bulk,
 }
 
 /// Returns the kind of data that a blocking command waits for. Consumer group reads override this.
-fn awaited_by(spec: &Spec) -> Awaited {
+fn awaited_by(spec: &CommandSpec) -> WaitCondition {
     if spec.categories.contains(Categories::LIST) {
-        Awaited::List
+        WaitCondition::List
     } else if spec.categories.contains(Categories::SORTEDSET) {
-        Awaited::SortedSet
+        WaitCondition::SortedSet
     } else {
-        Awaited::Entries
+        WaitCondition::Entries
     }
 }
 
@@ -97,26 +97,26 @@ impl Context<'_, '_> {
         &mut self,
         keys: &[&[u8]],
         timeout: BlockTimeout,
-        nil: Nil,
+        nil: NullReplyKind,
         reply: &mut Reply<'_>,
     ) -> CommandResult {
         match (self.mode, nil) {
-            (Mode::Single, _) => {}
-            (Mode::Transaction, Nil::Array) => reply.null_array(),
-            (Mode::Transaction, Nil::Bulk) => reply.null(),
+            (CommandMode::Single, _) => {}
+            (CommandMode::Transaction, NullReplyKind::Array) => reply.null_array(),
+            (CommandMode::Transaction, NullReplyKind::Bulk) => reply.null(),
         }
         let keys = keys.iter().map(|key| (*key).into()).collect();
-        let until = timeout.span().map(|span| clock::monotonic() + span);
+        let until = timeout.duration().map(|span| clock::monotonic() + span);
         let awaited = awaited_by(self.spec);
         let awaited = AwaitedKeys { keys, until, runs_again: false, request: None, awaited };
-        self.call.deferred = Some(Deferred::Keys(Box::new(awaited)));
+        self.call.deferred = Some(DeferredWork::Keys(Box::new(awaited)));
         Ok(())
     }
 
     /// Restricts a blocked command's wakeups to stream changes that affect a consumer group. Call
     /// this after [`wait_for_keys`](Context::wait_for_keys).
-    pub fn await_group(&mut self, awaited: Awaited) {
-        if let Some(Deferred::Keys(keys)) = &mut self.call.deferred {
+    pub fn await_group(&mut self, awaited: WaitCondition) {
+        if let Some(DeferredWork::Keys(keys)) = &mut self.call.deferred {
             keys.awaited = awaited;
         }
     }
@@ -125,7 +125,7 @@ impl Context<'_, '_> {
     /// [`wait_for_keys`](Context::wait_for_keys) if the original would mean something different by
     /// then, as `XREAD … $` does.
     pub fn run_again_as(&mut self, request: OwnedRequest) {
-        if let Some(Deferred::Keys(awaited)) = &mut self.call.deferred {
+        if let Some(DeferredWork::Keys(awaited)) = &mut self.call.deferred {
             awaited.request = Some(request);
         }
     }
@@ -138,7 +138,7 @@ impl Context<'_, '_> {
         pause: Duration,
         request: impl FnOnce(Duration) -> OwnedRequest,
     ) {
-        let Some(Deferred::Keys(awaited)) = &mut self.call.deferred else { return };
+        let Some(DeferredWork::Keys(awaited)) = &mut self.call.deferred else { return };
         let moment = clock::monotonic() + pause;
         if awaited.until.is_some_and(|until| until <= moment) {
             return;
@@ -153,9 +153,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timeouts_are_those_of_redis() {
-        let seconds = |text: &str| match BlockTimeout::seconds(text.as_bytes()) {
-            Ok(timeout) => format!("{:?}", timeout.span().map(|span| span.as_millis())),
+    fn timeouts_are_parsed_as_in_redis() {
+        let seconds = |text: &str| match BlockTimeout::parse_seconds(text.as_bytes()) {
+            Ok(timeout) => format!("{:?}", timeout.duration().map(|span| span.as_millis())),
             Err(error) => error.to_string(),
         };
         for (text, expected) in [
@@ -181,9 +181,15 @@ mod tests {
         ] {
             assert_eq!(seconds(text), expected, "{text}");
         }
-        assert_eq!(BlockTimeout::millis(b"0").unwrap().span(), None);
-        assert_eq!(BlockTimeout::millis(b"7").unwrap().span(), Some(Duration::from_millis(7)));
-        assert!(BlockTimeout::millis(b"9223372036854775807").is_err());
-        assert!(BlockTimeout::millis(b"-1").is_err() && BlockTimeout::millis(b"1.5").is_err());
+        assert_eq!(BlockTimeout::parse_millis(b"0").unwrap().duration(), None);
+        assert_eq!(
+            BlockTimeout::parse_millis(b"7").unwrap().duration(),
+            Some(Duration::from_millis(7))
+        );
+        assert!(BlockTimeout::parse_millis(b"9223372036854775807").is_err());
+        assert!(
+            BlockTimeout::parse_millis(b"-1").is_err()
+                && BlockTimeout::parse_millis(b"1.5").is_err()
+        );
     }
 }

@@ -7,13 +7,13 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use aryavarth_acl::spec::Spec;
+use aryavarth_acl::spec::CommandSpec;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_resp::Args;
 
-use super::context::{LARGE, Mode};
+use super::context::{CommandMode, LARGE_VALUE_BYTES};
 use super::copies::LONG_WRITE;
-use crate::error::{CommandResult, DISCONNECTED, Needs};
+use crate::error::{CommandResult, DISCONNECTED, RestartReason};
 use crate::{ClientFlags, Context};
 
 /// Maximum number of elements that a command or a transaction reads on its worker.
@@ -26,7 +26,7 @@ const REPIN_INTERVAL: usize = 1024;
 
 /// The thread on which a command runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Thread {
+pub enum ExecutionThread {
     /// The worker thread that serves the command's connection.
     Worker,
     /// The worker thread, inside a script or transaction that can be rolled back and restarted on
@@ -63,22 +63,24 @@ impl ElementReads {
 
 /// Returns whether the requests together have too many arguments or bytes to run on a worker.
 #[inline]
-pub fn are_long<'a>(requests: impl IntoIterator<Item = Args<'a>>) -> bool {
-    let add = |(words, bytes), args: Args<'_>| (words + args.len(), bytes + args.bytes());
+pub fn exceed_worker_limits<'a>(requests: impl IntoIterator<Item = Args<'a>>) -> bool {
+    let add = |(words, bytes), args: Args<'_>| (words + args.len(), bytes + args.total_bytes());
     let (words, bytes) = requests.into_iter().fold((0, 0), add);
-    words > MAX_ARGUMENTS_ON_WORKER || bytes >= LARGE
+    words > MAX_ARGUMENTS_ON_WORKER || bytes >= LARGE_VALUE_BYTES
 }
 
 /// Returns whether a request outside a transaction is large enough to go straight to another
 /// thread. This excludes scripts, which have their own thread, and commands that change the
 /// connection's state.
 #[inline]
-pub fn moves_at_once(spec: &Spec, args: Args<'_>) -> bool {
-    are_long([args]) && !spec.waits_for_keys() && (spec.is_about_server || needs_only_keys(spec))
+pub fn is_offloaded_immediately(spec: &CommandSpec, args: Args<'_>) -> bool {
+    exceed_worker_limits([args])
+        && !spec.waits_for_keys()
+        && (spec.is_about_server || needs_only_keys(spec))
 }
 
 #[inline]
-fn needs_only_keys(spec: &Spec) -> bool {
+fn needs_only_keys(spec: &CommandSpec) -> bool {
     !spec.key_specs.is_empty() && !spec.flags.intersects(Flags::NOSCRIPT.with(Flags::NO_MULTI))
 }
 
@@ -87,11 +89,11 @@ fn check_connected(client: &ClientFlags) -> CommandResult {
 }
 
 /// Counts the work of a command, and decides whether it stays on its worker.
-pub struct Work<'h, 'c, 's> {
+pub struct WorkBudget<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
 }
 
-impl Work<'_, '_, '_> {
+impl WorkBudget<'_, '_, '_> {
     /// Declares that the command is about to read `count` elements.
     ///
     /// # Errors
@@ -103,10 +105,10 @@ impl Work<'_, '_, '_> {
         if reads.count.saturating_add(count as usize) <= reads.most {
             return Ok(());
         }
-        if !self.is_movable() && self.cx.access.thread != Thread::WorkerInMovableUnit {
+        if !self.is_movable() && self.cx.access.thread != ExecutionThread::WorkerInMovableUnit {
             return Ok(());
         }
-        Err(Needs::OtherThread.into())
+        Err(RestartReason::OtherThread.into())
     }
 
     /// Declares that the command is about to copy `bytes` bytes. Must be called before it writes.
@@ -121,8 +123,8 @@ impl Work<'_, '_, '_> {
 
     #[cold]
     fn expect_many_bytes(&mut self, bytes: usize) -> CommandResult {
-        if bytes >= LARGE {
-            self.expect_much()?;
+        if bytes >= LARGE_VALUE_BYTES {
+            self.expect_long_work()?;
         }
         if self.cx.spec.may_write() { self.cx.charge_write(bytes) } else { self.cx.check_memory() }
     }
@@ -132,21 +134,21 @@ impl Work<'_, '_, '_> {
     /// # Errors
     /// Fails if the record is too long for a worker or cannot be read.
     pub fn expect_value(&mut self, key: &[u8]) -> CommandResult {
-        let length = self.cx.find_start(key, |_, length| length)?;
+        let length = self.cx.find_value_prefix(key, |_, length| length)?;
         self.expect_bytes(length.unwrap_or(0))
     }
 
     /// Returns whether the command is running on a worker and can still be restarted on another
     /// thread.
     #[inline]
-    pub(super) fn may_leave_worker(&self) -> bool {
+    pub(super) fn can_be_offloaded(&self) -> bool {
         self.cx.access.element_reads.most != usize::MAX
-            && (self.cx.access.thread == Thread::WorkerInMovableUnit
+            && (self.cx.access.thread == ExecutionThread::WorkerInMovableUnit
                 || self.is_movable() && needs_only_keys(self.cx.spec))
     }
 
     /// Declares that a potentially blocking command will not block with its current arguments.
-    pub fn never_wait(&mut self) {
+    pub fn mark_non_blocking(&mut self) {
         self.cx.access.element_reads.may_wait = false;
     }
 
@@ -157,42 +159,46 @@ impl Work<'_, '_, '_> {
     /// On a worker, fails if the command can be restarted on another thread. On that thread, fails
     /// if the client has disconnected.
     #[cold]
-    pub fn expect_much(&mut self) -> CommandResult {
-        self.check_client()?;
+    pub fn expect_long_work(&mut self) -> CommandResult {
+        self.check_client_alive()?;
         self.expect_elements(u64::MAX)
     }
 
     /// Fails if the command is running on a dedicated thread and its client has been killed or its
     /// user revoked.
     #[inline]
-    pub fn check_client(&self) -> CommandResult {
-        if self.may_stop() { check_connected(self.cx.caller.flags) } else { Ok(()) }
+    pub fn check_client_alive(&self) -> CommandResult {
+        if self.is_cancellable() { check_connected(self.cx.caller.flags) } else { Ok(()) }
     }
 
-    /// Returns a closure that performs [`check_client`](Work::check_client) between the steps of a
+    /// Returns a closure that performs [`check_client_alive`](WorkBudget::check_client_alive) between the steps of a
     /// job. A standalone command's job has a dedicated thread, whereas a transaction's job runs
     /// inline.
-    pub fn client_check(&self) -> impl Fn() -> CommandResult + Send + use<> {
-        let thread = if self.cx.mode == Mode::Single { Thread::Own } else { self.cx.access.thread };
+    pub fn disconnect_checker(&self) -> impl Fn() -> CommandResult + Send + use<> {
+        let thread = if self.cx.mode == CommandMode::Single {
+            ExecutionThread::Own
+        } else {
+            self.cx.access.thread
+        };
         let client = self.may_stop_on(thread).then(|| Arc::clone(self.cx.caller.flags));
         move || client.as_deref().map_or(Ok(()), check_connected)
     }
 
     /// Lets the request keep running after its client is killed, as a request on a worker always
     /// does.
-    pub fn outlive_client(&mut self) {
-        self.cx.access.outlives_client = self.cx.access.thread == Thread::Own;
+    pub fn ignore_client_kill(&mut self) {
+        self.cx.access.outlives_client = self.cx.access.thread == ExecutionThread::Own;
     }
 
     /// Returns whether the work may be cancelled when its connection closes. Replayed writes may
     /// not, because they have already been acknowledged.
     #[inline]
-    pub(crate) fn may_stop(&self) -> bool {
+    pub(crate) fn is_cancellable(&self) -> bool {
         self.may_stop_on(self.cx.access.thread)
     }
 
-    fn may_stop_on(&self, thread: Thread) -> bool {
-        thread == Thread::Own
+    fn may_stop_on(&self, thread: ExecutionThread) -> bool {
+        thread == ExecutionThread::Own
             && !self.cx.access.outlives_client
             && !self.cx.caller.sender.is_trusted()
     }
@@ -200,14 +206,14 @@ impl Work<'_, '_, '_> {
     /// Returns whether the command can move to another thread on its own. A transaction moves only
     /// as a whole, and a command can block on keys only while it holds their queue.
     pub fn is_movable(&self) -> bool {
-        self.cx.mode == Mode::Single
+        self.cx.mode == CommandMode::Single
             && !(self.cx.spec.waits_for_keys() && self.cx.access.element_reads.may_wait)
     }
 
     /// Returns whether the request is so large that the command must leave its worker.
     #[inline]
     pub fn has_long_request(&self, args: Args<'_>) -> bool {
-        moves_at_once(self.cx.spec, args) && self.is_movable()
+        is_offloaded_immediately(self.cx.spec, args) && self.is_movable()
     }
 
     /// Counts one element read by the command, and checks its memory usage.
@@ -216,7 +222,7 @@ impl Work<'_, '_, '_> {
         self.count_elements(1)
     }
 
-    /// Like [`count_element`](Work::count_element), but for `count` elements that were read
+    /// Like [`count_element`](WorkBudget::count_element), but for `count` elements that were read
     /// together.
     pub(super) fn count_elements(&mut self, count: usize) -> CommandResult {
         self.expect_elements(count as u64)?;
@@ -224,9 +230,9 @@ impl Work<'_, '_, '_> {
         self.cx.access.element_reads.count += count;
         if before % REPIN_INTERVAL + count >= REPIN_INTERVAL {
             self.cx.access.reader.interrupted(|| ());
-            self.check_client()?;
+            self.check_client_alive()?;
         }
-        self.cx.check_elements()
+        self.cx.check_element_memory()
     }
 
     /// Pins the command to its thread before it writes elements in separate batches, because a
@@ -241,26 +247,26 @@ impl Work<'_, '_, '_> {
     pub(crate) fn stay_on_thread(&mut self) {
         self.cx.access.element_reads.most = usize::MAX;
         self.cx.access.has_written = true;
-        self.note_write();
+        self.begin_write();
     }
 
     /// Records a rollback point and the command's claim on disk space. Must precede any addition to
     /// the open batch, even of elements that belong to no key yet.
     #[inline]
-    pub(crate) fn note_write(&mut self) {
-        self.cx.access.note_write(self.cx.call.queue_id, self.cx.spec.claim());
+    pub(crate) fn begin_write(&mut self) {
+        self.cx.access.begin_write(self.cx.call.queue_id, self.cx.spec.disk_reserve_claim());
     }
 
-    /// Like [`note_write`](Self::note_write), but for the elements of a new collection. Even for a
+    /// Like [`begin_write`](Self::begin_write), but for the elements of a new collection. Even for a
     /// command that only removes data, these take extra space until the old collection is swept.
-    pub(crate) fn note_new_elements(&mut self) {
-        let claim = self.cx.spec.claim().min(aryavarth::Claim::Remainder);
-        self.cx.access.note_write(self.cx.call.queue_id, claim);
+    pub(crate) fn begin_new_elements(&mut self) {
+        let claim = self.cx.spec.disk_reserve_claim().min(aryavarth::SpaceClaim::Remainder);
+        self.cx.access.begin_write(self.cx.call.queue_id, claim);
     }
 
     /// Declares that the command reads keys beyond its key specification. If it writes on another
     /// thread, it then locks all keys.
-    pub fn read_other_keys(&mut self) {
+    pub fn declare_extra_key_reads(&mut self) {
         self.cx.access.element_reads.has_other_keys = true;
     }
 }

@@ -8,20 +8,20 @@
 //! an argument.
 
 use aryavarth::{Effect, KeyspaceNumber, UnixMillis};
-use aryavarth_acl::Opening;
+use aryavarth_acl::KeyOpenMode;
 use aryavarth_settings::KeyEvents;
 use aryavarth_types::elements::{self, CollectionId};
 use aryavarth_types::types::{self, ValueType};
-use aryavarth_write_path::{Change, Note, Staged, State};
+use aryavarth_write_path::{BatchNote, QueueState, StageOutcome, WakeReason};
 
-use super::awaited_keys::change_of;
+use super::awaited_keys::wakeup_kind;
 use super::changes;
 use super::context::Value;
 use super::copies::copy;
-use super::elements::Root;
+use super::elements::CollectionRoot;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
-use crate::eviction::Kept;
+use crate::eviction::AccessTrackingMode;
 
 /// A keyspace event, with its class.
 pub(super) type Event = (KeyEvents, &'static str);
@@ -50,9 +50,11 @@ impl Context<'_, '_> {
         deadline: Option<UnixMillis>,
     ) -> Result<bool, CommandError> {
         // For a large collection, this copies only the root record.
-        let found = self.with_memory(|cx, memory| cx.look_up(key, |entry| copy(entry, memory)))?;
+        let found =
+            self.with_memory_meter(|cx, memory| cx.look_up(key, |entry| copy(entry, memory)))?;
         let Some(value) = found.transpose()? else { return Ok(false) };
-        let change = changes::Change::partial(self, key, |it| it.set_deadline(deadline));
+        let change =
+            changes::DescribedChange::partial_update(self, key, |it| it.set_deadline(deadline));
         let event = if deadline.is_some() { EXPIRE } else { PERSIST };
         let earlier = value.expires_at;
         let value = Value { expires_at: deadline, ..value };
@@ -61,13 +63,16 @@ impl Context<'_, '_> {
                 return cx.put(key, &value, &[event]);
             }
             if types::is_root(value.tag) {
-                return cx.renew_root(key, value, event);
+                return cx.rewrite_root_record(key, value, event);
             }
             cx.replacing_by_copy(is_long(&value), |cx| {
                 // Most keys get a deadline only once. A second one suggests that more will follow,
                 // so detach the value to make them cheap.
-                let value =
-                    if earlier.is_some() { cx.collections().detach(key, value)? } else { value };
+                let value = if earlier.is_some() {
+                    cx.collections().move_to_element_records(key, value)?
+                } else {
+                    value
+                };
                 cx.put(key, &value, &[event])
             })
         })?;
@@ -84,7 +89,7 @@ impl Context<'_, '_> {
     ) -> R {
         let before = self.access.least_claim;
         if is_large {
-            self.access.least_claim = before.max(aryavarth::Claim::Remainder);
+            self.access.least_claim = before.max(aryavarth::SpaceClaim::Remainder);
         }
         let result = work(self);
         self.access.least_claim = before;
@@ -93,9 +98,14 @@ impl Context<'_, '_> {
 
     /// Rewrites the existing root record of `key` with a new deadline or state. The owner record
     /// stays valid.
-    pub(super) fn renew_root(&mut self, key: &[u8], root: Value, event: Event) -> CommandResult {
+    pub(super) fn rewrite_root_record(
+        &mut self,
+        key: &[u8],
+        root: Value,
+        event: Event,
+    ) -> CommandResult {
         self.limits().check(key, root.bytes.len())?;
-        let (value, expires_at) = types::record(root.tag, root.bytes, root.expires_at);
+        let (value, expires_at) = types::encode_record(root.tag, root.bytes, root.expires_at);
         if expires_at.is_some_and(|at| at <= self.now()) {
             self.remove(key);
         } else {
@@ -107,7 +117,7 @@ impl Context<'_, '_> {
     /// Runs `work` atomically, rolling back all its writes if it fails. The open batch cannot be
     /// proposed in between, so call [`check_all`](super::batch_limits::BatchLimits::check_all)
     /// first when writing long values.
-    pub fn write_together<R>(
+    pub fn write_atomically<R>(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<R, CommandError>,
     ) -> Result<R, CommandError> {
@@ -124,9 +134,9 @@ impl Context<'_, '_> {
         if written.is_err() {
             self.queue().roll_back(savepoint);
             self.call.depends = earlier;
-            self.access.editor.forget();
+            self.access.editor.invalidate_cache();
         }
-        self.queue().release(savepoint);
+        self.queue().release_savepoint(savepoint);
         written
     }
 
@@ -138,7 +148,7 @@ impl Context<'_, '_> {
         events: &[Event],
     ) -> CommandResult {
         if let Effect::Set { value, tag, expires_at } = effect
-            && let Some((value, end)) = types::expiring_hash(tag, value, expires_at)
+            && let Some((value, end)) = types::expiring_hash_record(tag, value, expires_at)
         {
             // All fields of this hash have deadlines, so its record expires with the last of them.
             let effect = Effect::Set { value: &value, tag, expires_at: Some(end) };
@@ -158,7 +168,7 @@ impl Context<'_, '_> {
         }
         self.stage(key, effect, events);
         if let Effect::Set { value, tag, .. } = effect
-            && let Some(id) = CollectionId::of_record(tag, value)
+            && let Some(id) = CollectionId::from_record(tag, value)
         {
             let keyspace = self.access.keyspace.number();
             stage_owner(self.queue(), id, (keyspace, key));
@@ -173,28 +183,28 @@ impl Context<'_, '_> {
         &mut self,
         key: &[u8],
         value_type: ValueType,
-        root: Root,
+        root: CollectionRoot,
         event: Event,
     ) {
-        let Root { id, expires_at, end, compact, .. } = root;
-        let bytes = id.root_until(end, compact);
+        let CollectionRoot { id, expires_at, end, compact, .. } = root;
+        let bytes = id.encode_root(end, compact);
         let tag = value_type.root_tag();
-        let (value, expires_at) = types::record(tag, bytes, expires_at);
+        let (value, expires_at) = types::encode_record(tag, bytes, expires_at);
         self.stage(key, Effect::Set { value: &value, tag, expires_at }, &[event]);
     }
 
     /// Removes the key, and publishes `del` if it existed.
     pub fn remove(&mut self, key: &[u8]) {
-        self.remove_noting(key, &[DEL]);
+        self.remove_with_events(key, &[DEL]);
     }
 
     /// Removes the key, and publishes `events` if it existed.
-    pub(super) fn remove_noting(&mut self, key: &[u8], events: &[Event]) {
+    pub(super) fn remove_with_events(&mut self, key: &[u8], events: &[Event]) {
         self.stage(key, Effect::Remove, events);
     }
 
     fn stage(&mut self, key: &[u8], effect: Effect<'_>, events: &[Event]) {
-        if let Err(error) = super::opening::open(self, key, Opening::Write) {
+        if let Err(error) = super::opening::check_key_access(self, key, KeyOpenMode::Write) {
             // Save the error, which is reported when the command finishes.
             self.access.refused_write = Some(error);
             return;
@@ -207,32 +217,35 @@ impl Context<'_, '_> {
                 || self.data().write_queues.queue_of(key) == self.call.queue_id,
             "the key belongs to the queue of the command"
         );
-        debug_assert!(!self.queue().locks().cover(key), "a command waits for locked keys");
-        self.work().stay_on_thread();
-        if self.data().eviction.uses.kept() == Kept::Counts && !self.access.has_looked_up {
+        debug_assert!(!self.queue().locks().is_key_locked(key), "a command waits for locked keys");
+        self.work_budget().stay_on_thread();
+        if self.data().eviction.uses.tracking_mode() == AccessTrackingMode::Counts
+            && !self.access.has_looked_up
+        {
             // Under LFU, overwriting a key without reading it counts as an access. Other policies
             // already treat a newly written key as recent.
-            self.note_use(key);
+            self.record_key_access(key);
         }
-        let notes = self.is_noted().then(|| self.notes_of_record(key, effect, events));
+        let notes = self.has_notifications().then(|| self.notes_of_record(key, effect, events));
         self.access.may_make_room = false;
-        let is_described = changes::are_wanted(self);
+        let is_described = changes::descriptions_enabled(self);
         if is_described {
-            changes::note_record(self, key, effect);
+            changes::describe_record_write(self, key, effect);
         }
-        let change = if effect == Effect::Remove { Change::Any } else { change_of(self.spec) };
+        let change =
+            if effect == Effect::Remove { WakeReason::Any } else { wakeup_kind(self.spec) };
         let first = self.call.first_own;
         let keyspace = self.access.keyspace.number();
         let state = self.queue();
-        let staged = state.stage_together(first, keyspace, key, effect, change);
-        if staged == Staged::Added && is_described {
-            state.cover_last();
+        let staged = state.stage_in_transaction(first, keyspace, key, effect, change);
+        if staged == StageOutcome::Added && is_described {
+            state.mark_last_described();
         }
         if let Some(mut notes) = notes {
-            if staged == Staged::Replaced {
+            if staged == StageOutcome::Replaced {
                 // An operation has only one author, which was recorded with the operation being
                 // replaced.
-                notes.retain(|note| !matches!(note, Note::Author { .. }));
+                notes.retain(|note| !matches!(note, BatchNote::Author { .. }));
             }
             state.annotate(notes);
         }
@@ -242,33 +255,33 @@ impl Context<'_, '_> {
 
     /// Notifies watchers, subscribers and replicas of a change to the large collection at `key`
     /// that did not rewrite its root.
-    pub(super) fn note_change(
+    pub(super) fn publish_element_change(
         &mut self,
         key: &[u8],
         id: CollectionId,
         event: impl Into<Option<Event>>,
     ) {
-        let mut notes = match self.is_noted() {
+        let mut notes = match self.has_notifications() {
             true => self.notes_of(key, event.into().as_slice()),
             false => Vec::new(),
         };
-        self.work().note_write();
-        let is_described = changes::are_wanted(self);
+        self.work_budget().begin_write();
+        let is_described = changes::descriptions_enabled(self);
         if is_described {
-            self.work().stay_on_thread();
-            changes::note_elements(self, key);
+            self.work_budget().stay_on_thread();
+            changes::describe_element_write(self, key);
         }
         let keyspace = self.access.keyspace.number();
-        let change = change_of(self.spec);
+        let change = wakeup_kind(self.spec);
         let state = self.queue();
-        state.touched(keyspace, key, change);
-        if state.notes_changes() {
-            notes.push(Note::Changed { keyspace, key: key.into() });
+        state.notify_key_written(keyspace, key, change);
+        if state.observes_all_changes() {
+            notes.push(BatchNote::Changed { keyspace, key: key.into() });
         }
         if notes.is_empty() && !is_described {
             return;
         }
-        if state.gathered().0 == 0 {
+        if state.open_batch_size().0 == 0 {
             // The command changed nothing, like `HSET` with the same value, but notifications need
             // a batch to carry them, so rewrite the owner record.
             stage_owner(state, id, (keyspace, key));
@@ -280,17 +293,22 @@ impl Context<'_, '_> {
 
     /// Returns whether the command's writes may need to notify clients.
     #[inline]
-    fn is_noted(&self) -> bool {
-        self.access.data.events() != KeyEvents::NONE || self.caller.author.is_some()
+    fn has_notifications(&self) -> bool {
+        self.access.data.enabled_key_events() != KeyEvents::NONE || self.caller.author.is_some()
     }
 
     /// Builds the notifications for a write to `key`. Adds the `new` event if the key is created,
     /// and omits all events if a missing key is removed.
     #[cold]
-    fn notes_of_record(&mut self, key: &[u8], effect: Effect<'_>, events: &[Event]) -> Vec<Note> {
+    fn notes_of_record(
+        &mut self,
+        key: &[u8],
+        effect: Effect<'_>,
+        events: &[Event],
+    ) -> Vec<BatchNote> {
         let is_removed = effect == Effect::Remove;
-        let is_absent = (is_removed || self.data().events().wants(KeyEvents::NEW))
-            && self.look_up_start(key, |_, _| ()).is_ok_and(|found| found.is_none());
+        let is_absent = (is_removed || self.data().enabled_key_events().publishes(KeyEvents::NEW))
+            && self.look_up_value_prefix(key, |_, _| ()).is_ok_and(|found| found.is_none());
         match (is_absent, is_removed) {
             (false, _) => self.notes_of(key, events),
             (true, false) => self.notes_of(key, &[&[NEW], events].concat()),
@@ -301,26 +319,26 @@ impl Context<'_, '_> {
 
     /// Builds the notifications that clients receive once a write is committed.
     #[cold]
-    fn notes_of(&self, key: &[u8], events: &[Event]) -> Vec<Note> {
+    fn notes_of(&self, key: &[u8], events: &[Event]) -> Vec<BatchNote> {
         let mut notes = Vec::new();
-        let observed = self.data().write_queues.observed();
+        let observed = self.data().write_queues.observers();
         for (class, event) in events {
-            observed.note_event(&mut notes, *class, event, self.access.database, key);
+            observed.record_event(&mut notes, *class, event, self.access.database, key);
         }
         if let Some(&client) = self.caller.author {
             self.data().host.note_own_write(client, key);
-            notes.push(Note::Author { client, key: key.into() });
+            notes.push(BatchNote::Author { client, key: key.into() });
         }
         notes
     }
 
     /// Attaches an additional keyspace event to the most recently staged write.
-    pub(super) fn note_event(&mut self, key: &[u8], (class, event): Event) {
-        if self.is_noted() {
+    pub(super) fn add_event(&mut self, key: &[u8], (class, event): Event) {
+        if self.has_notifications() {
             let mut notes = Vec::new();
-            let observed = self.data().write_queues.observed();
+            let observed = self.data().write_queues.observers();
             let database = self.access.database;
-            observed.note_event(&mut notes, class, event, database, key);
+            observed.record_event(&mut notes, class, event, database, key);
             self.queue().annotate(notes);
         }
     }
@@ -328,13 +346,13 @@ impl Context<'_, '_> {
 
 /// Returns whether a value is a single record of at least several kilobytes.
 pub(super) fn is_long(value: &Value) -> bool {
-    value.bytes.len() >= elements::SHORTEST_DIVIDED
+    value.bytes.len() >= elements::MIN_SPLIT_LENGTH
 }
 
 /// Stages the owner record that links a large collection to its key. The sweep uses it to detect
 /// that the collection has been deleted.
 pub(crate) fn stage_owner(
-    state: &mut State,
+    state: &mut QueueState,
     id: CollectionId,
     (keyspace, key): (KeyspaceNumber, &[u8]),
 ) {

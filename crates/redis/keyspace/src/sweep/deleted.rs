@@ -1,12 +1,12 @@
 //! Removes the records of deleted collections. One batch covers either many small collections or
 //! part of a large one.
 
-use aryavarth_types::elements::{CollectionId, Part, read_owner};
+use aryavarth_types::elements::{CollectionId, CollectionPart, decode_owner};
 use aryavarth_types::types::{ValueType, is_root};
-use aryavarth_write_path::{State, planted};
+use aryavarth_write_path::{QueueState, planted};
 
 use crate::Data;
-use crate::bookkeeping::Bookkeeping;
+use crate::bookkeeping::BookkeepingBatch;
 use crate::error::CommandError;
 use crate::sweep::{REMOVAL_BYTES, batch_limit, queue_of};
 
@@ -16,7 +16,7 @@ pub(super) const COLLECTIONS_AT_ONCE: usize = 128;
 
 /// Whether a collection's key still holds its root record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Root {
+pub(super) enum RootStatus {
     /// The key is gone or holds a different value. An expired root counts as missing only once its
     /// record has been removed.
     Missing,
@@ -26,27 +26,35 @@ pub(super) enum Root {
     Unknown,
 }
 
-impl Root {
-    /// Looks up a collection's root. `owner` is the value of its [`Part::Owner`] record, or empty
+impl RootStatus {
+    /// Looks up a collection's root. `owner` is the value of its [`CollectionPart::Owner`] record, or empty
     /// if it has none.
-    pub(super) fn read(data: &Data, id: CollectionId, owner: &[u8]) -> Result<Root, CommandError> {
-        let Some((keyspace, key)) = read_owner(owner) else { return Ok(Root::Missing) };
-        let Some(of_key) = data.databases.numbered(keyspace) else { return Ok(Root::Unknown) };
-        let root = of_key.reader().read_expired(key, |entry| {
-            match is_root(entry.tag) && CollectionId::of_root(entry.value).is_none_or(|it| it == id)
+    pub(super) fn read(
+        data: &Data,
+        id: CollectionId,
+        owner: &[u8],
+    ) -> Result<RootStatus, CommandError> {
+        let Some((keyspace, key)) = decode_owner(owner) else { return Ok(RootStatus::Missing) };
+        let Some(of_key) = data.databases.keyspace_by_number(keyspace) else {
+            return Ok(RootStatus::Unknown);
+        };
+        let root = of_key.reader().read_including_expired(key, |entry| {
+            match is_root(entry.tag)
+                && CollectionId::from_root(entry.value).is_none_or(|it| it == id)
             {
-                true => ValueType::of(entry.tag, entry.value).map_or(Root::Unknown, Root::Of),
-                false => Root::Missing,
+                true => ValueType::from_record(entry.tag, entry.value)
+                    .map_or(RootStatus::Unknown, RootStatus::Of),
+                false => RootStatus::Missing,
             }
         })?;
-        Ok(root.unwrap_or(Root::Missing))
+        Ok(root.unwrap_or(RootStatus::Missing))
     }
 }
 
-/// The result of [`remove_some`].
+/// The result of [`sweep_deleted_collections`].
 #[derive(Default)]
-pub(crate) struct Removal {
-    pub batch: Option<Bookkeeping>,
+pub(crate) struct CollectionRemoval {
+    pub batch: Option<BookkeepingBatch>,
     /// Number of records that the batch removes.
     pub records: usize,
     /// The collection that was cut off by the batch limit and may have more records.
@@ -55,7 +63,7 @@ pub(crate) struct Removal {
     pub failure: Option<CommandError>,
 }
 
-impl Removal {
+impl CollectionRemoval {
     fn unless_failed<T: Default>(&mut self, result: Result<T, CommandError>) -> T {
         result.map_err(|error| self.failure = Some(error)).unwrap_or_default()
     }
@@ -63,8 +71,11 @@ impl Removal {
 
 /// Pops one or more collections that share a write queue from `candidates`, and removes the records
 /// of those that are deleted and not in use by another writer.
-pub(crate) fn remove_some(data: &Data, candidates: &mut Vec<CollectionId>) -> Removal {
-    let mut removal = Removal::default();
+pub(crate) fn sweep_deleted_collections(
+    data: &Data,
+    candidates: &mut Vec<CollectionId>,
+) -> CollectionRemoval {
+    let mut removal = CollectionRemoval::default();
     let Some(&last) = candidates.last() else { return removal };
     let queue_id = queue_of(data, last);
     let mut room = batch_limit(data, last);
@@ -78,20 +89,23 @@ pub(crate) fn remove_some(data: &Data, candidates: &mut Vec<CollectionId>) -> Re
         found.extend((!keys.is_empty()).then_some((id, keys)));
     }
     let unfinished = found.last().map(|(id, _)| *id).filter(|_| room == 0);
-    let mut state = data.write_queues.of(queue_id).lock();
-    if found.is_empty() || planted::elements_are_not_removed() || !data.leads(&mut state) {
+    let mut state = data.write_queues.get(queue_id).lock();
+    if found.is_empty()
+        || planted::elements_are_not_removed()
+        || !data.prepare_write_if_leader(&mut state)
+    {
         return removal;
     }
     let term = state.term();
     found.retain(|(id, _)| removal.unless_failed(is_removable(data, &mut state, *id)));
     // Recheck leadership, because another leader could have moved a root between the reads.
-    if found.is_empty() || !data.leads(&mut state) || state.term() != term {
+    if found.is_empty() || !data.prepare_write_if_leader(&mut state) || state.term() != term {
         return removal;
     }
-    if state.has_much_gathered() {
-        state.propose_gathered();
+    if state.is_open_batch_full() {
+        state.propose_now();
     }
-    let batch = Bookkeeping::stage(data, state, |state| {
+    let batch = BookkeepingBatch::stage(data, state, |state| {
         for (id, keys) in &found {
             keys.iter().for_each(|key| state.stage_element(key, None));
             // Invalidate the cached length, because restoring a backup may bring this collection
@@ -99,7 +113,7 @@ pub(crate) fn remove_some(data: &Data, candidates: &mut Vec<CollectionId>) -> Re
             state.drop_summary(*id);
         }
     });
-    Removal {
+    CollectionRemoval {
         batch: Some(batch),
         records: found.iter().map(|(_, keys)| keys.len()).sum(),
         unfinished: found.last().map(|(id, _)| *id).filter(|id| Some(*id) == unfinished),
@@ -114,13 +128,13 @@ fn keys_without_root(
     id: CollectionId,
     most: usize,
 ) -> Result<Vec<Vec<u8>>, CommandError> {
-    let first = id.key(Part::Owner, &[]);
-    if Root::read(data, id, &value_or_empty(data, &first)?)? != Root::Missing {
+    let first = id.element_key(CollectionPart::Owner, &[]);
+    if RootStatus::read(data, id, &value_or_empty(data, &first)?)? != RootStatus::Missing {
         return Ok(Vec::new());
     }
     let mut keys = Vec::new();
     let mut total = 0;
-    for key in data.databases.elements().range(first..id.end_of_all()).keys() {
+    for key in data.databases.elements_keyspace().range(first..id.collection_end_key()).keys() {
         let key = key?;
         total += weight(&key);
         keys.push(key);
@@ -139,20 +153,27 @@ fn weight(key: &[u8]) -> usize {
 
 /// Returns whether a collection is deleted and not in use. An uncommitted deletion does not count,
 /// because it may fail. The root is read again because a restore may have brought it back.
-fn is_removable(data: &Data, state: &mut State, id: CollectionId) -> Result<bool, CommandError> {
-    let key = id.key(Part::Owner, &[]);
+fn is_removable(
+    data: &Data,
+    state: &mut QueueState,
+    id: CollectionId,
+) -> Result<bool, CommandError> {
+    let key = id.element_key(CollectionPart::Owner, &[]);
     let has_moved = data.write_queues.queue_of(&key) != state.queue_id();
-    if has_moved || state.locks().cover_collection(id) || state.find_element(&key).is_some() {
+    if has_moved || state.locks().is_collection_locked(id) || state.find_element(&key).is_some() {
         return Ok(false);
     }
     let owner = value_or_empty(data, &key)?;
-    if read_owner(&owner).is_some_and(|(keyspace, key)| state.find(keyspace, key).is_some()) {
+    if decode_owner(&owner)
+        .is_some_and(|(keyspace, key)| state.find_uncommitted(keyspace, key).is_some())
+    {
         return Ok(false);
     }
-    Ok(Root::read(data, id, &owner)? == Root::Missing)
+    Ok(RootStatus::read(data, id, &owner)? == RootStatus::Missing)
 }
 
 fn value_or_empty(data: &Data, key: &[u8]) -> Result<Vec<u8>, CommandError> {
-    let value = data.databases.elements().reader().read(key, |entry| entry.value.to_vec())?;
+    let value =
+        data.databases.elements_keyspace().reader().read(key, |entry| entry.value.to_vec())?;
     Ok(value.unwrap_or_default())
 }

@@ -4,26 +4,29 @@ use std::ops::Range;
 
 use aryavarth::RangeEnd;
 use aryavarth_types::elements::CollectionId;
-use aryavarth_write_path::{ChangedRecords, State};
+use aryavarth_write_path::{ChangedRecords, QueueState};
 
 use crate::Data;
-use crate::blocks::{Change, Committed, Copied, Editor, Stretch};
-use crate::bookkeeping::Bookkeeping;
+use crate::blocks::{
+    BlockEditor, BufferedElement, CommittedElements, ElementBuffer, ElementUpdate,
+};
+use crate::bookkeeping::BookkeepingBatch;
 use crate::error::CommandError;
 
 /// Returns the keys of up to `most` committed elements in a range, and whether more may follow.
-pub(super) fn keys_in(
+pub(super) fn keys_in_range(
     data: &Data,
     keys: &Range<Vec<u8>>,
     most: usize,
 ) -> Result<(Vec<Vec<u8>>, bool), CommandError> {
-    let mut stretch = Stretch::default();
-    let (has_more, _) = Committed::of(data.databases.elements()).read(None, |blocks| {
-        // Count first, because most ranges are empty and counting does not allocate.
-        let keys = (&keys.start[..], &keys.end[..]);
-        Ok(blocks.count(keys)? > 0 && blocks.scan(keys, RangeEnd::Start, most, &mut stretch)?)
-    })?;
-    Ok((stretch.iter().map(Copied::key).collect(), has_more))
+    let mut stretch = ElementBuffer::default();
+    let (has_more, _) =
+        CommittedElements::latest(data.databases.elements_keyspace()).read(None, |blocks| {
+            // Count first, because most ranges are empty and counting does not allocate.
+            let keys = (&keys.start[..], &keys.end[..]);
+            Ok(blocks.count(keys)? > 0 && blocks.scan(keys, RangeEnd::Start, most, &mut stretch)?)
+        })?;
+    Ok((stretch.iter().map(BufferedElement::key).collect(), has_more))
 }
 
 /// Passes the value of an element to `take`. If `take` is called twice, its last result is
@@ -35,7 +38,7 @@ pub(super) fn read<R>(
     take: impl Fn(&[u8]) -> R,
 ) -> Result<Option<R>, CommandError> {
     let mut taken = None;
-    let (exists, _) = Committed::of(data.databases.elements())
+    let (exists, _) = CommittedElements::latest(data.databases.elements_keyspace())
         .read(changed, |it| it.get(key, &mut |value| taken = Some(take(value))))?;
     Ok(taken.filter(|_| exists))
 }
@@ -44,25 +47,25 @@ pub(super) fn read<R>(
 /// they have all been removed already.
 pub(super) fn remove(
     data: &Data,
-    mut state: impl std::ops::DerefMut<Target = State>,
+    mut state: impl std::ops::DerefMut<Target = QueueState>,
     (id, keys): (CollectionId, &[Vec<u8>]),
-    annotate: impl FnOnce(&mut State) -> Result<(), CommandError>,
-) -> Result<Option<Bookkeeping>, CommandError> {
-    if state.has_much_gathered() {
-        state.propose_gathered();
+    annotate: impl FnOnce(&mut QueueState) -> Result<(), CommandError>,
+) -> Result<Option<BookkeepingBatch>, CommandError> {
+    if state.is_open_batch_full() {
+        state.propose_now();
     }
-    let committed = Committed::of(data.databases.elements());
-    let mut edit = Editor::default();
+    let committed = CommittedElements::latest(data.databases.elements_keyspace());
+    let mut edit = BlockEditor::default();
     let mut outcome = Ok(false);
-    let batch = Bookkeeping::stage(data, state, |state| {
+    let batch = BookkeepingBatch::stage(data, state, |state| {
         let savepoint = state.savepoint();
-        let staged = keys
-            .iter()
-            .try_for_each(|key| committed.stage(state, (id, key), Change::Remove, &mut edit));
+        let staged = keys.iter().try_for_each(|key| {
+            committed.stage(state, (id, key), ElementUpdate::Remove, &mut edit)
+        });
         outcome = staged
             .map_err(CommandError::from)
             .and_then(|()| annotate(state))
-            .map(|()| state.gathered().0 > savepoint.operations);
+            .map(|()| state.open_batch_size().0 > savepoint.operations);
         if !matches!(outcome, Ok(true)) {
             state.roll_back(savepoint);
         }

@@ -13,35 +13,40 @@
 use aryavarth_resp::{Command, cmd};
 use aryavarth_settings::KeyEvents;
 use aryavarth_types::elements::{
-    CollectionId, ElementRef, Part, name, name_suffix, read_owner, split_deadline, suffix,
+    CollectionId, CollectionPart, ElementRef, decode_owner, name_from_suffix, name_suffix,
+    split_deadline, suffix,
 };
-use aryavarth_write_path::{ChangedRecords, Commands, Note, State};
+use aryavarth_write_path::{BatchNote, ChangedRecords, EncodedCommands, QueueState};
 
 use super::elements;
 use crate::Data;
-use crate::bookkeeping::Bookkeeping;
+use crate::bookkeeping::BookkeepingBatch;
 use crate::changes::records;
 use crate::error::CommandError;
-use crate::sweep::{batch_limit, lock};
+use crate::sweep::{batch_limit, lock_collection_queue};
 
 /// Maximum number of fields per batch, which bounds the checks made while the write queue is
 /// locked.
-const AT_ONCE: usize = 128;
+const MAX_FIELDS_PER_BATCH: usize = 128;
 
-pub(super) struct Removal {
-    pub batch: Bookkeeping,
+pub(super) struct FieldRemoval {
+    pub batch: BookkeepingBatch,
     pub fields: usize,
     /// Whether the hash may have further expired fields.
     pub has_more: bool,
 }
 
 /// Removes some expired fields of a collection, if there are any.
-pub(super) fn remove_some(data: &Data, id: CollectionId) -> Result<Option<Removal>, CommandError> {
+pub(super) fn sweep_expired_fields(
+    data: &Data,
+    id: CollectionId,
+) -> Result<Option<FieldRemoval>, CommandError> {
     // Halve the limit, because each expiring field is stored as two elements.
-    let limit = batch_limit(data, id).div_ceil(2).min(AT_ONCE);
+    let limit = batch_limit(data, id).div_ceil(2).min(MAX_FIELDS_PER_BATCH);
     let next = data.store.now().0.saturating_add(1).to_be_bytes();
-    let range = id.key(Part::Deadlines, &[])..id.key(Part::Deadlines, &next);
-    let (expired, has_more) = elements::keys_in(data, &range, limit)?;
+    let range = id.element_key(CollectionPart::Deadlines, &[])
+        ..id.element_key(CollectionPart::Deadlines, &next);
+    let (expired, has_more) = elements::keys_in_range(data, &range, limit)?;
     if expired.is_empty() {
         return Ok(None);
     }
@@ -50,7 +55,7 @@ pub(super) fn remove_some(data: &Data, id: CollectionId) -> Result<Option<Remova
         elements_of_field(data, None, id, key)?;
     }
     let notes = notes(data, id)?;
-    let Some(mut state) = lock(data, id) else { return Ok(None) };
+    let Some(mut state) = lock_collection_queue(data, id) else { return Ok(None) };
     let mut removed = Vec::new();
     let term = state.term();
     for key in &expired {
@@ -58,75 +63,87 @@ pub(super) fn remove_some(data: &Data, id: CollectionId) -> Result<Option<Remova
     }
     // Recheck leadership, because another leader could have changed the hash while it was being
     // read.
-    if removed.is_empty() || !data.leads(&mut state) || state.term() != term {
+    if removed.is_empty() || !data.prepare_write_if_leader(&mut state) || state.term() != term {
         return Ok(None);
     }
     let batch = elements::remove(data, state, (id, &removed), |state| {
         // Notify only if a field is removed, rather than just a stale deadline record of a field
         // that still exists.
-        if removed.iter().any(|key| ElementRef { key, value: &[] }.is_in(Part::Expiring)) {
+        if removed.iter().any(|key| ElementRef { key, value: &[] }.is_in(CollectionPart::Expiring))
+        {
             state.annotate(notes);
         }
-        if data.write_queues.observed().wants_descriptions() {
+        if data.write_queues.observers().wants_descriptions() {
             describe(data, state, id, &removed)
         } else {
             Ok(())
         }
     })?;
-    Ok(batch.map(|batch| Removal { batch, fields: expired.len(), has_more }))
+    Ok(batch.map(|batch| FieldRemoval { batch, fields: expired.len(), has_more }))
 }
 
 /// Describes the removed fields to replicas as an `HDEL`, if the collection still belongs to a key.
 fn describe(
     data: &Data,
-    state: &mut State,
+    state: &mut QueueState,
     id: CollectionId,
     removed: &[Vec<u8>],
 ) -> Result<(), CommandError> {
     let databases = &data.databases;
     let now = data.store.now();
-    let owner = id.key(Part::Owner, &[]);
-    let owner = records::newest(state, (databases.elements(), &owner), now, |_, it| it.to_vec())?;
-    let Some((keyspace, key)) = owner.as_deref().and_then(read_owner) else { return Ok(()) };
-    let Some(database) = databases.of_keyspace(keyspace) else { return Ok(()) };
+    let owner = id.element_key(CollectionPart::Owner, &[]);
+    let owner = records::with_latest_record(
+        state,
+        (databases.elements_keyspace(), &owner),
+        now,
+        |_, it| it.to_vec(),
+    )?;
+    let Some((keyspace, key)) = owner.as_deref().and_then(decode_owner) else { return Ok(()) };
+    let Some(database) = databases.database_of_keyspace(keyspace) else { return Ok(()) };
     let place = (databases.keyspace(database), key);
-    let root = records::newest(state, place, now, |_, root| CollectionId::of_root(root))?;
-    let fields = removed.iter().filter(|key| ElementRef { key, value: &[] }.is_in(Part::Expiring));
-    let mut names = fields.map(|key| name(suffix(key))).peekable();
+    let root =
+        records::with_latest_record(state, place, now, |_, root| CollectionId::from_root(root))?;
+    let fields =
+        removed.iter().filter(|key| ElementRef { key, value: &[] }.is_in(CollectionPart::Expiring));
+    let mut names = fields.map(|key| name_from_suffix(suffix(key))).peekable();
     if root.flatten() == Some(id) && names.peek().is_some() {
         let removal = names.fold(cmd("HDEL").arg(key), Command::arg);
-        state.describe(keyspace, Some(Commands::of(&removal)));
+        state.attach_replication_commands(keyspace, Some(EncodedCommands::from_command(&removal)));
     }
     Ok(())
 }
 
 /// Returns the notifications for a hash whose fields have expired. There are none if the whole hash
 /// has expired, because its key then gets its own events.
-fn notes(data: &Data, id: CollectionId) -> Result<Vec<Note>, CommandError> {
+fn notes(data: &Data, id: CollectionId) -> Result<Vec<BatchNote>, CommandError> {
     let mut notes = Vec::new();
-    let observed = data.write_queues.observed();
-    if !data.events().wants(KeyEvents::HASH) && !observed.wants_all() {
+    let observed = data.write_queues.observers();
+    if !data.enabled_key_events().publishes(KeyEvents::HASH) && !observed.observes_all_batches() {
         return Ok(notes);
     }
     let databases = &data.databases;
-    let owner = id.key(Part::Owner, &[]);
-    let owner = databases.elements().reader().read(&owner, |entry| entry.value.to_vec())?;
-    let Some((keyspace, key)) = owner.as_deref().and_then(read_owner) else { return Ok(notes) };
-    let Some(database) = databases.of_keyspace(keyspace) else { return Ok(notes) };
+    let owner = id.element_key(CollectionPart::Owner, &[]);
+    let owner =
+        databases.elements_keyspace().reader().read(&owner, |entry| entry.value.to_vec())?;
+    let Some((keyspace, key)) = owner.as_deref().and_then(decode_owner) else { return Ok(notes) };
+    let Some(database) = databases.database_of_keyspace(keyspace) else { return Ok(notes) };
     let reader = databases.keyspace(database).reader();
-    let root = reader.read(key, |entry| CollectionId::of_root(entry.value))?;
+    let root = reader.read(key, |entry| CollectionId::from_root(entry.value))?;
     if root.flatten() == Some(id) {
-        if observed.wants_all() {
+        if observed.observes_all_batches() {
             // Invalidate the key for tracking clients, and mark the change as covered by
             // `describe`.
-            notes.extend([Note::Changed { keyspace, key: key.into() }, Note::CoveredElements]);
+            notes.extend([
+                BatchNote::Changed { keyspace, key: key.into() },
+                BatchNote::CoveredElements,
+            ]);
         }
-        observed.note_event(&mut notes, KeyEvents::HASH, "hexpired", database, key);
+        observed.record_event(&mut notes, KeyEvents::HASH, "hexpired", database, key);
     }
     Ok(notes)
 }
 
-/// Returns the element keys to remove for an expired field, given its key in [`Part::Deadlines`].
+/// Returns the element keys to remove for an expired field, given its key in [`CollectionPart::Deadlines`].
 /// The result is empty if the field has changed since that key was read.
 fn elements_of_field(
     data: &Data,
@@ -135,7 +152,7 @@ fn elements_of_field(
     expired: &[u8],
 ) -> Result<Vec<Vec<u8>>, CommandError> {
     let Some((deadline, name)) = split_deadline(suffix(expired)) else { return Ok(Vec::new()) };
-    let field = id.key(Part::Expiring, &name_suffix(name));
+    let field = id.element_key(CollectionPart::Expiring, &name_suffix(name));
     let current = elements::read(data, changed, &field, |it| split_deadline(it).map(|(at, _)| at))?;
     let own = elements::read(data, changed, expired, |_| expired.to_vec())?;
     Ok(own.into_iter().chain((current.flatten() == Some(deadline)).then_some(field)).collect())

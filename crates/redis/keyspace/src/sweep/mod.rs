@@ -31,16 +31,16 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use aryavarth::{Claim, Entry, Fullness};
+use aryavarth::{DiskFullness, Entry, SpaceClaim};
 use aryavarth_base::clock;
-use aryavarth_types::elements::{CollectionId, Part};
+use aryavarth_types::elements::{CollectionId, CollectionPart};
 use aryavarth_types::types::ValueType;
-use aryavarth_write_path::{BatchError, QueueId, State};
+use aryavarth_write_path::{BatchError, QueueId, QueueState};
 use parking_lot::MutexGuard;
 
-use self::deleted::{COLLECTIONS_AT_ONCE, Root};
+use self::deleted::{COLLECTIONS_AT_ONCE, RootStatus};
 use crate::Data;
-use crate::bookkeeping::Bookkeeping;
+use crate::bookkeeping::BookkeepingBatch;
 use crate::error::CommandError;
 
 /// Minimum time between two sweeps.
@@ -54,7 +54,7 @@ const PAUSE_FACTOR_ON_FULL_DISK: u32 = 4;
 /// delete elements faster than sweeps remove them.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// Maximum number of elements that one batch removes.
-pub const AT_ONCE: usize = 512;
+pub const MAX_REMOVALS_PER_BATCH: usize = 512;
 /// Upper bound on the bytes written to remove one element, unless its name alone is longer.
 const REMOVAL_BYTES: usize = 1 << 10;
 
@@ -77,7 +77,7 @@ pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
             let is_full = data.is_index_full() || data.limit.files_fill_memory();
             let is_refusing = data.exceeds_limit() && is_full;
             let is_urgent = is_refusing && version != Some(data.last_version());
-            let records = data.databases.elements().len();
+            let records = data.databases.elements_keyspace().len();
             let is_disk_full = lacks_disk_space(&data);
             let next = if is_disk_full { due_on_full_disk.min(due) } else { due };
             if clock::monotonic() < next && !is_urgent && records <= kept + kept / 2 {
@@ -90,9 +90,13 @@ pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
             let mut sweep = Sweep::begin(&data);
             while let Some(batch) = sweep.remove_next(&data) {
                 let proposed = clock::monotonic();
-                let queue = data.write_queues.of(batch.batch.queue_id);
-                sweep.note(batch.commit(&data));
-                drop(queue.lock_when(|it| !it.awaits_compaction() || data.shutdown.is_closing()));
+                let queue = data.write_queues.get(batch.batch.queue_id);
+                sweep.record_outcome(batch.commit(&data));
+                drop(
+                    queue.lock_when(|it| {
+                        !it.must_wait_for_compaction() || data.shutdown.is_closing()
+                    }),
+                );
                 waited += clock::monotonic().saturating_sub(proposed);
                 batches += 1;
             }
@@ -112,8 +116,10 @@ pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
 /// not full, because a write is large or a follower has less room.
 fn lacks_disk_space(data: &Data) -> bool {
     let queues = &data.write_queues;
-    let has_refused = |id: QueueId| queues.of(id).lock().trouble() == Some(BatchError::DiskFull);
-    data.store.fullness() >= Fullness::Tight || queues.in_use().into_iter().any(has_refused)
+    let has_refused =
+        |id: QueueId| queues.get(id).lock().last_write_error() == Some(BatchError::DiskFull);
+    data.store.fullness() >= DiskFullness::Tight
+        || queues.active_queue_ids().into_iter().any(has_refused)
 }
 
 /// Returns the delay before the next sweep, given how many `batches` the last one proposed and how
@@ -130,11 +136,11 @@ pub async fn run_simulated(data: Weak<Data>) {
         tokio::time::sleep(PAUSE).await;
         let Some(data) = data.upgrade() else { return };
         let mut sweep = Sweep::begin(&data);
-        while let Some(Bookkeeping { batch, .. }) = sweep.remove_next(&data) {
-            let outcomes = data.write_queues.of(batch.queue_id).outcomes();
+        while let Some(BookkeepingBatch { batch, .. }) = sweep.remove_next(&data) {
+            let outcomes = data.write_queues.get(batch.queue_id).outcomes();
             outcomes.wait_for(batch.number).await;
             let failure = outcomes.failure(batch.number);
-            sweep.note(failure.map_or(Ok(()), |error| Err(error.into())));
+            sweep.record_outcome(failure.map_or(Ok(()), |error| Err(error.into())));
         }
     }
 }
@@ -184,11 +190,11 @@ impl Sweep {
 
     /// Proposes the next batch of garbage removals, which the caller must wait for. Returns `None`
     /// when the sweep is finished.
-    fn remove_next(&mut self, data: &Data) -> Option<Bookkeeping> {
+    fn remove_next(&mut self, data: &Data) -> Option<BookkeepingBatch> {
         while !data.shutdown.is_requested() {
             let outcome = match self.unfinished {
                 Some(Unfinished::Hash(id)) => self.remove_fields(data, id),
-                Some(Unfinished::Stream(id)) => removed_groups::remove_some(data, id),
+                Some(Unfinished::Stream(id)) => removed_groups::sweep_pending_entries(data, id),
                 Some(Unfinished::Deleted(id)) => {
                     self.due.push(id);
                     Ok(self.remove_due(data))
@@ -197,7 +203,7 @@ impl Sweep {
                 None => {
                     if let Some(from) = self.from.take() {
                         let visited = self.visit(data, from);
-                        self.note(visited);
+                        self.record_outcome(visited);
                     } else {
                         self.due = self.rootless.pop_first()?.1;
                     }
@@ -207,7 +213,7 @@ impl Sweep {
             match outcome {
                 Ok(Some(batch)) => return Some(batch),
                 Ok(None) => self.unfinished = None,
-                Err(error) => self.note(Err(error)),
+                Err(error) => self.record_outcome(Err(error)),
             }
         }
         None
@@ -219,8 +225,10 @@ impl Sweep {
         &mut self,
         data: &Data,
         id: CollectionId,
-    ) -> Result<Option<Bookkeeping>, CommandError> {
-        let Some(removal) = expired_fields::remove_some(data, id)? else { return Ok(None) };
+    ) -> Result<Option<BookkeepingBatch>, CommandError> {
+        let Some(removal) = expired_fields::sweep_expired_fields(data, id)? else {
+            return Ok(None);
+        };
         if !removal.has_more
             && let Some(left) = self.unawaited_fields.checked_sub(removal.fields)
         {
@@ -231,9 +239,9 @@ impl Sweep {
         Ok(Some(removal.batch))
     }
 
-    fn remove_due(&mut self, data: &Data) -> Option<Bookkeeping> {
-        let removal = deleted::remove_some(data, &mut self.due);
-        self.note(removal.failure.map_or(Ok(()), Err));
+    fn remove_due(&mut self, data: &Data) -> Option<BookkeepingBatch> {
+        let removal = deleted::sweep_deleted_collections(data, &mut self.due);
+        self.record_outcome(removal.failure.map_or(Ok(()), Err));
         self.unfinished = removal.unfinished.map(Unfinished::Deleted);
         self.removed += removal.records as u64;
         removal.batch
@@ -241,13 +249,15 @@ impl Sweep {
 
     /// Finds the next collection and schedules any cleanup that it may need.
     fn visit(&mut self, data: &Data, from: Bound<Vec<u8>>) -> Result<(), CommandError> {
-        let first = data.databases.elements().first_in((from, Bound::Unbounded))?;
+        let first = data.databases.elements_keyspace().first_in((from, Bound::Unbounded))?;
         let Some(Entry { key, value, .. }) = first else { return Ok(()) };
-        let Some(id) = CollectionId::of_element(&key).filter(|id| key < id.end_of_all()) else {
+        let Some(id) =
+            CollectionId::from_element_key(&key).filter(|id| key < id.collection_end_key())
+        else {
             self.from = Some(Bound::Excluded(key));
             return Ok(());
         };
-        self.from = Some(Bound::Included(id.end_of_all()));
+        self.from = Some(Bound::Included(id.collection_end_key()));
         if self.hash.take() == Some(id) {
             self.unfinished = Some(Unfinished::Hash(id));
             return Ok(());
@@ -255,30 +265,31 @@ impl Sweep {
         let queue_id = queue_of(data, id);
         if is_followed(data, queue_id) {
             let last_of_slot = CollectionId::from_bits(id.to_bits() | u128::from(u64::MAX));
-            self.from = Some(Bound::Included(last_of_slot.end_of_all()));
+            self.from = Some(Bound::Included(last_of_slot.collection_end_key()));
             return Ok(());
         }
-        let owner = if key == id.key(Part::Owner, &[]) { value.as_slice() } else { &[] };
-        match Root::read(data, id, owner)? {
-            Root::Missing => {
+        let owner =
+            if key == id.element_key(CollectionPart::Owner, &[]) { value.as_slice() } else { &[] };
+        match RootStatus::read(data, id, owner)? {
+            RootStatus::Missing => {
                 let rootless = self.rootless.entry(queue_id).or_default();
                 rootless.push(id);
                 if rootless.len() == COLLECTIONS_AT_ONCE {
                     self.due.append(rootless);
                 }
             }
-            Root::Of(ValueType::Hash) => {
+            RootStatus::Of(ValueType::Hash) => {
                 self.hash = Some(id);
-                self.from = Some(Bound::Included(id.key(Part::Deadlines, &[])));
+                self.from = Some(Bound::Included(id.element_key(CollectionPart::Deadlines, &[])));
             }
-            Root::Of(ValueType::Stream) => self.unfinished = Some(Unfinished::Stream(id)),
-            Root::Of(_) | Root::Unknown => {}
+            RootStatus::Of(ValueType::Stream) => self.unfinished = Some(Unfinished::Stream(id)),
+            RootStatus::Of(_) | RootStatus::Unknown => {}
         }
         Ok(())
     }
 
     /// Records the first failure. The sweep then continues with the next collection.
-    fn note(&mut self, outcome: Result<(), CommandError>) {
+    fn record_outcome(&mut self, outcome: Result<(), CommandError>) {
         let Err(error) = outcome else { return };
         self.failure.get_or_insert(error);
         self.unfinished = None;
@@ -293,19 +304,20 @@ impl Sweep {
 
 /// Frees the cached summaries of collections whose shards this node does not lead.
 fn clear_summaries_of_followed_shards(data: &Data) {
-    for queue_id in data.write_queues.in_use() {
+    for queue_id in data.write_queues.active_queue_ids() {
         if is_followed(data, queue_id) {
-            data.write_queues.of(queue_id).lock().clear_summaries();
+            data.write_queues.get(queue_id).lock().clear_summaries();
         }
     }
 }
 
 /// Locks a collection's write queue for a removal. Returns `None` if another writer may be using
 /// the collection or another node leads its shard, leaving the work to a later sweep.
-pub fn lock(data: &Data, id: CollectionId) -> Option<MutexGuard<'_, State>> {
+pub fn lock_collection_queue(data: &Data, id: CollectionId) -> Option<MutexGuard<'_, QueueState>> {
     let queue_id = queue_of(data, id);
-    let mut state = data.write_queues.of(queue_id).lock();
-    let is_free = !state.locks().cover_collection(id) && data.leads(&mut state);
+    let mut state = data.write_queues.get(queue_id).lock();
+    let is_free =
+        !state.locks().is_collection_locked(id) && data.prepare_write_if_leader(&mut state);
     is_free.then_some(state)
 }
 
@@ -314,16 +326,18 @@ pub fn lock(data: &Data, id: CollectionId) -> Option<MutexGuard<'_, State>> {
 /// reserved for removals.
 fn batch_limit(data: &Data, id: CollectionId) -> usize {
     let queue_id = queue_of(data, id);
-    let limit = data.write_queues.of(queue_id).lock().max_background_effects().min(AT_ONCE);
-    if data.store.fullness() == Fullness::Ample {
+    let limit =
+        data.write_queues.get(queue_id).lock().max_background_effects().min(MAX_REMOVALS_PER_BATCH);
+    if data.store.fullness() == DiskFullness::Ample {
         return limit;
     }
-    let room = usize::try_from(data.store.reserved_room(Claim::Remove)).unwrap_or(usize::MAX);
+    let room = usize::try_from(data.store.available_reserved_bytes(SpaceClaim::Remove))
+        .unwrap_or(usize::MAX);
     limit.min((room / 2 / REMOVAL_BYTES).max(1))
 }
 
 pub(crate) fn queue_of(data: &Data, id: CollectionId) -> QueueId {
-    data.write_queues.queue_of(&id.key(Part::Owner, &[]))
+    data.write_queues.queue_of(&id.element_key(CollectionPart::Owner, &[]))
 }
 
 fn is_followed(data: &Data, queue_id: QueueId) -> bool {
@@ -349,10 +363,15 @@ mod tests {
     #[test]
     fn elements_without_an_owner_are_removed() {
         let (data, _) = data_with_log(RefusingLog::new);
-        let id = CollectionId::new(aryavarth_topology::Slot::of(b"key"), 1);
-        let elements = data.databases.elements();
-        for part in [Part::Items, Part::Stream, Part::Expiring, Part::Deadlines] {
-            elements.set(id.key(part, b"suffix"), "").unwrap();
+        let id = CollectionId::new(aryavarth_topology::Slot::for_key(b"key"), 1);
+        let elements = data.databases.elements_keyspace();
+        for part in [
+            CollectionPart::Items,
+            CollectionPart::Stream,
+            CollectionPart::Expiring,
+            CollectionPart::Deadlines,
+        ] {
+            elements.set(id.element_key(part, b"suffix"), "").unwrap();
         }
         let mut sweep = Sweep::begin(&data);
         assert!(sweep.remove_next(&data).is_some());
@@ -364,29 +383,34 @@ mod tests {
     /// its key.
     fn add_hash(data: &Data, number: u64, records: usize) -> CollectionId {
         let key = number.to_be_bytes();
-        let elements = data.databases.elements();
-        let id = CollectionId::new(aryavarth_topology::Slot::of(&key), number);
+        let elements = data.databases.elements_keyspace();
+        let id = CollectionId::new(aryavarth_topology::Slot::for_key(&key), number);
         let tag = aryavarth::SetOptions::new().tag(ValueType::Hash.root_tag());
-        data.store.set_with(key, id.root(), tag).unwrap();
-        let owner = aryavarth_types::elements::owner(data.store.number(), &key);
-        elements.set(id.key(Part::Owner, &[]), owner).unwrap();
-        (0..records)
-            .for_each(|it| elements.set(id.key(Part::Names, &it.to_be_bytes()), "").unwrap());
+        data.store.set_with(key, id.encode_plain_root(), tag).unwrap();
+        let owner = aryavarth_types::elements::encode_owner(data.store.number(), &key);
+        elements.set(id.element_key(CollectionPart::Owner, &[]), owner).unwrap();
+        (0..records).for_each(|it| {
+            elements.set(id.element_key(CollectionPart::Names, &it.to_be_bytes()), "").unwrap()
+        });
         id
     }
 
     #[test]
     fn a_batch_removes_many_small_collections_or_a_part_of_a_large_one() {
-        for (collections, records, batches) in [(300, 2, 3), (2, AT_ONCE - 1, 2), (2, AT_ONCE, 3)] {
+        for (collections, records, batches) in
+            [(300, 2, 3), (2, MAX_REMOVALS_PER_BATCH - 1, 2), (2, MAX_REMOVALS_PER_BATCH, 3)]
+        {
             let (data, _) = data_with_log(RefusingLog::new);
             let ids: Vec<_> = (0..2 * collections).map(|it| add_hash(&data, it, records)).collect();
             (0..collections).for_each(|it| assert!(data.store.remove(it.to_be_bytes()).unwrap()));
             let mut sweep = Sweep::begin(&data);
             assert_eq!(std::iter::from_fn(|| sweep.remove_next(&data)).count(), batches);
-            assert_eq!(sweep.removed, data.databases.elements().len());
+            assert_eq!(sweep.removed, data.databases.elements_keyspace().len());
             for (number, id) in (0..).zip(ids) {
-                let left =
-                    data.databases.elements().range(id.key(Part::Owner, &[])..id.end_of_all());
+                let left = data
+                    .databases
+                    .elements_keyspace()
+                    .range(id.element_key(CollectionPart::Owner, &[])..id.collection_end_key());
                 assert_eq!(left.count(), if number < collections { 0 } else { records + 1 });
             }
         }
@@ -396,7 +420,10 @@ mod tests {
     fn a_live_hash_costs_one_search_unless_it_has_deadlines() {
         let (data, _) = data_with_log(RefusingLog::new);
         let ids: Vec<_> = (0..10).map(|number| add_hash(&data, number, 3)).collect();
-        data.databases.elements().set(ids[4].key(Part::Deadlines, b"field"), "").unwrap();
+        data.databases
+            .elements_keyspace()
+            .set(ids[4].element_key(CollectionPart::Deadlines, b"field"), "")
+            .unwrap();
         let mut sweep = Sweep::begin(&data);
         let mut searches = 0;
         let mut found = Vec::new();
@@ -411,17 +438,17 @@ mod tests {
 
     #[test]
     fn elements_remain_if_a_later_release_wrote_their_root() {
-        let id = CollectionId::new(aryavarth_topology::Slot::of(b"key"), 1);
+        let id = CollectionId::new(aryavarth_topology::Slot::for_key(b"key"), 1);
         // Try an unknown module type, an unknown root format and an unknown value tag.
         for (tag, first_byte) in [(15, 200), (12, 3), (14, 0)] {
             let (data, _) = data_with_log(RefusingLog::new);
-            let root = [&[first_byte][..], &id.root()[1..], b"state"].concat();
+            let root = [&[first_byte][..], &id.encode_plain_root()[1..], b"state"].concat();
             let tag = aryavarth::SetOptions::new().tag(aryavarth::ValueTag::new(tag));
             data.store.set_with("key", root, tag).unwrap();
-            let elements = data.databases.elements();
-            let owner = aryavarth_types::elements::owner(data.store.number(), b"key");
-            elements.set(id.key(Part::Owner, &[]), owner).unwrap();
-            elements.set(id.key(Part::Body, b"chunk"), "").unwrap();
+            let elements = data.databases.elements_keyspace();
+            let owner = aryavarth_types::elements::encode_owner(data.store.number(), b"key");
+            elements.set(id.element_key(CollectionPart::Owner, &[]), owner).unwrap();
+            elements.set(id.element_key(CollectionPart::Body, b"chunk"), "").unwrap();
             assert!(Sweep::begin(&data).remove_next(&data).is_none(), "{first_byte}");
             data.store.remove("key").unwrap();
             assert!(Sweep::begin(&data).remove_next(&data).is_some());
@@ -434,9 +461,9 @@ mod tests {
     #[test]
     fn elements_remain_while_a_command_writes_the_collection() {
         let (data, _) = data_with_log(RefusingLog::new);
-        let ids = [1, 2].map(|it| CollectionId::new(aryavarth_topology::Slot::of(b"key"), it));
-        let keys = ids.map(|id| id.key(Part::Names, b"member"));
-        let elements = data.databases.elements();
+        let ids = [1, 2].map(|it| CollectionId::new(aryavarth_topology::Slot::for_key(b"key"), it));
+        let keys = ids.map(|id| id.element_key(CollectionPart::Names, b"member"));
+        let elements = data.databases.elements_keyspace();
         keys.iter().for_each(|key| elements.set(key, "").unwrap());
         let remaining = || {
             let mut sweep = Sweep::begin(&data);
@@ -444,7 +471,7 @@ mod tests {
             keys.each_ref().map(|key| elements.contains(key).unwrap())
         };
         let locked = Locked::keys([&b"key"[..]]);
-        let lock = WriteLock::take(&data, QueueIds::only(QueueId::FIRST), locked).unwrap();
+        let lock = WriteLock::acquire(&data, QueueIds::only(QueueId::FIRST), locked).unwrap();
         assert_eq!(remaining(), [true, true], "the command may use any collection");
         lock.set_collections(QueueId::FIRST, Vec::new());
         lock.add_collection(QueueId::FIRST, ids[0]);

@@ -9,30 +9,30 @@
 
 use std::ops::Range;
 
-use aryavarth_types::elements::{CollectionId, Part, suffix};
+use aryavarth_types::elements::{CollectionId, CollectionPart, suffix};
 use aryavarth_types::stream::{ElementKey, REMOVED_LIST_KEYS};
 
 use super::elements;
 use crate::Data;
-use crate::bookkeeping::Bookkeeping;
+use crate::bookkeeping::BookkeepingBatch;
 use crate::error::CommandError;
-use crate::sweep::{batch_limit, lock};
+use crate::sweep::{batch_limit, lock_collection_queue};
 
 /// Removes a batch of entries from a stream's discarded pending lists, if it has any. One batch
 /// covers many short lists, because clients could otherwise discard lists faster than batches
 /// complete, and the sweep would never reach the next collection.
-pub(super) fn remove_some(
+pub(super) fn sweep_pending_entries(
     data: &Data,
     id: CollectionId,
-) -> Result<Option<Bookkeeping>, CommandError> {
+) -> Result<Option<BookkeepingBatch>, CommandError> {
     let (from, to) = REMOVED_LIST_KEYS;
     let limit = batch_limit(data, id);
     let mut keys = Vec::new();
-    for removed in elements::keys_in(data, &keys_between(id, from, to), limit)?.0 {
+    for removed in elements::keys_in_range(data, &keys_between(id, from, to), limit)?.0 {
         let Some(ElementKey::Removed(list)) = ElementKey::parse(suffix(&removed)) else { break };
-        let (from, to) = list.keys();
+        let (from, to) = list.key_range();
         let (entries, has_more) =
-            elements::keys_in(data, &keys_between(id, &from, &to), limit - keys.len())?;
+            elements::keys_in_range(data, &keys_between(id, &from, &to), limit - keys.len())?;
         // Keep the list's removal marker until all its entries are gone.
         keys.extend(entries.into_iter().chain((!has_more).then_some(removed)));
         if keys.len() >= limit {
@@ -42,7 +42,7 @@ pub(super) fn remove_some(
     if keys.is_empty() {
         return Ok(None);
     }
-    let Some(state) = lock(data, id) else { return Ok(None) };
+    let Some(state) = lock_collection_queue(data, id) else { return Ok(None) };
     elements::remove(data, state, (id, &keys), |state| {
         // Invalidate the cached element count.
         state.drop_summary(id);
@@ -52,7 +52,7 @@ pub(super) fn remove_some(
 
 /// Returns the range of a stream's element keys whose suffixes are in `from..to`.
 fn keys_between(id: CollectionId, from: &[u8], to: &[u8]) -> Range<Vec<u8>> {
-    id.key(Part::Stream, from)..id.key(Part::Stream, to)
+    id.element_key(CollectionPart::Stream, from)..id.element_key(CollectionPart::Stream, to)
 }
 
 #[cfg(test)]
@@ -62,7 +62,7 @@ mod tests {
     use aryavarth_types::stream::{PendingList, StreamId};
 
     use super::*;
-    use crate::sweep::AT_ONCE;
+    use crate::sweep::MAX_REMOVALS_PER_BATCH;
     use crate::testing::{RefusingLog, data_with_log};
 
     /// Number of single-entry pending lists in the test.
@@ -71,14 +71,14 @@ mod tests {
     #[test]
     fn a_batch_removes_many_short_lists_or_a_part_of_a_long_one() {
         let data = data_with_log(RefusingLog::new).0;
-        let id = CollectionId::new(Slot::of(b"s"), 1);
-        let elements = data.databases.elements();
+        let id = CollectionId::new(Slot::for_key(b"s"), 1);
+        let elements = data.databases.elements_keyspace();
         let add = |key: ElementKey<'_>| {
-            elements.set(id.key(Part::Stream, &key.suffix()), "").unwrap();
+            elements.set(id.element_key(CollectionPart::Stream, &key.suffix()), "").unwrap();
         };
         for generation in 0..=SHORT {
             let list = PendingList { group: b"g", generation };
-            let entries = if generation < SHORT { 1 } else { AT_ONCE as u64 };
+            let entries = if generation < SHORT { 1 } else { MAX_REMOVALS_PER_BATCH as u64 };
             (0..entries).for_each(|n| add(ElementKey::Pending(list, StreamId::new(n, 0))));
             add(ElementKey::Removed(list));
         }
@@ -87,9 +87,9 @@ mod tests {
         // The first batch spends part of its limit on the short lists, so that many entries of the
         // long list remain.
         for remaining in [2 * SHORT + 2, 1] {
-            assert!(remove_some(&data, id).unwrap().is_some());
+            assert!(sweep_pending_entries(&data, id).unwrap().is_some());
             assert_eq!(elements.len(), remaining);
         }
-        assert_eq!(remove_some(&data, id).unwrap(), None);
+        assert_eq!(sweep_pending_entries(&data, id).unwrap(), None);
     }
 }

@@ -51,11 +51,11 @@ impl Token {
 }
 
 /// A token and its byte offset in the input.
-type Placed = (Token, usize);
+type PositionedToken = (Token, usize);
 
 impl Parser<'_> {
     /// Parses the whole input and pushes the resulting value onto the Lua stack.
-    pub(super) fn document(mut self) {
+    pub(super) fn parse_document(mut self) {
         let first = self.next();
         self.value(first);
         match self.next() {
@@ -69,7 +69,7 @@ impl Parser<'_> {
         self.text.get(self.position).copied().unwrap_or(0)
     }
 
-    fn next(&mut self) -> Placed {
+    fn next(&mut self) -> PositionedToken {
         while matches!(self.peek(), b' ' | b'\t' | b'\n' | b'\r') {
             self.position += 1;
         }
@@ -179,8 +179,8 @@ impl Parser<'_> {
         Some((char::from_u32(letter)?, 12))
     }
 
-    fn value(&mut self, first: Placed) {
-        self.stack.count_decoded();
+    fn value(&mut self, first: PositionedToken) {
+        self.stack.charge_decoded_value();
         match first.0 {
             Token::String => self.stack.push(Scalar::Text(self.string)),
             Token::Number(number) => self.stack.push(Scalar::Number(number)),
@@ -197,7 +197,7 @@ impl Parser<'_> {
         if self.depth > self.max_depth {
             let depth = self.depth;
             let position = self.position;
-            self.stack.fail(format_args!(
+            self.stack.raise_error(format_args!(
                 "Found too many nested data structures ({depth}) at character {position}"
             ));
         }
@@ -221,7 +221,7 @@ impl Parser<'_> {
             }
             let first = self.next();
             self.value(first);
-            table.set_pushed();
+            table.set_field_from_stack();
             match self.next() {
                 (Token::ObjectEnd, _) => return,
                 (Token::Comma, _) => next = self.next(),
@@ -238,7 +238,7 @@ impl Parser<'_> {
         for index in 1_usize.. {
             self.stack.push(Scalar::Number(index as f64));
             self.value(next);
-            table.set_pushed();
+            table.set_field_from_stack();
             match self.next() {
                 (Token::ArrayEnd, _) => break,
                 (Token::Comma, _) => next = self.next(),
@@ -247,9 +247,10 @@ impl Parser<'_> {
         }
     }
 
-    fn unexpected(&self, expected: &str, (token, place): Placed) -> ! {
+    fn unexpected(&self, expected: &str, (token, place): PositionedToken) -> ! {
         let found = token.name();
         let place = place + 1;
-        self.stack.fail(format_args!("Expected {expected} but found {found} at character {place}"))
+        self.stack
+            .raise_error(format_args!("Expected {expected} but found {found} at character {place}"))
     }
 }

@@ -3,8 +3,8 @@
 use std::ops::ControlFlow;
 
 use super::{InvalidNumbers, Options};
-use crate::number::general;
-use crate::stack::{Scalar, Slot, Stack, TableSlot};
+use crate::number::format_general;
+use crate::stack::{Scalar, Stack, StackSlot, TableSlot};
 
 pub(super) struct Writer<'w> {
     pub(super) stack: Stack<'w>,
@@ -14,8 +14,8 @@ pub(super) struct Writer<'w> {
 
 impl Writer<'_> {
     /// Encodes a value that is nested inside `depth` tables.
-    pub(super) fn write(&mut self, value: Slot<'_>, depth: usize) {
-        self.stack.count(self.out.len(), 0);
+    pub(super) fn write(&mut self, value: StackSlot<'_>, depth: usize) {
+        self.stack.charge(self.out.len(), 0);
         match value.scalar() {
             Some(Scalar::Nil | Scalar::Null) => self.out.extend_from_slice(b"null"),
             Some(Scalar::Boolean(true)) => self.out.extend_from_slice(b"true"),
@@ -33,7 +33,7 @@ impl Writer<'_> {
         // Escaping can expand one byte to six, so check the memory limit first.
         let escapes = |byte: &&u8| matches!(byte, 0..=0x1f | 0x7f | b'"' | b'\\' | b'/');
         let escaped = text.iter().filter(escapes).count();
-        self.stack.count(self.out.len(), text.len() + 5 * escaped);
+        self.stack.charge(self.out.len(), text.len() + 5 * escaped);
         self.out.push(b'"');
         match escaped {
             0 => self.out.extend_from_slice(text),
@@ -44,7 +44,7 @@ impl Writer<'_> {
 
     fn write_number(&mut self, number: f64) {
         let text = match self.options.invalid_numbers {
-            _ if number.is_finite() => general(number, self.options.precision),
+            _ if number.is_finite() => format_general(number, self.options.precision),
             InvalidNumbers::Refuse => self.refuse("number", "must not be NaN or Inf"),
             InvalidNumbers::Write if number.is_nan() => "nan".to_owned(),
             InvalidNumbers::Write => number.to_string(),
@@ -59,9 +59,9 @@ impl Writer<'_> {
         let mut count = 0.0_f64;
         let mut largest = Some(0.0_f64);
         table.for_each(|key, _| {
-            self.stack.count(self.out.len(), 0);
+            self.stack.charge(self.out.len(), 0);
             count += 1.0;
-            largest = largest.zip(key.position()).map(|(largest, key)| largest.max(key));
+            largest = largest.zip(key.as_array_index()).map(|(largest, key)| largest.max(key));
             if largest.is_some() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         });
         let largest = largest?;
@@ -77,7 +77,7 @@ impl Writer<'_> {
 
     fn write_table(&mut self, table: TableSlot<'_>, depth: usize) {
         if depth > self.options.written_depth {
-            self.stack.fail(format_args!("Cannot serialise, excessive nesting ({depth})"));
+            self.stack.raise_error(format_args!("Cannot serialise, excessive nesting ({depth})"));
         }
         if let Some(length) = self.array_length(table) {
             for index in 1..=length {
@@ -98,11 +98,11 @@ impl Writer<'_> {
         self.out.push(b'}');
     }
 
-    fn write_key(&mut self, key: Slot<'_>) {
+    fn write_key(&mut self, key: StackSlot<'_>) {
         match key.scalar() {
             Some(Scalar::Text(text)) => self.write_string(text),
             Some(Scalar::Number(number)) => {
-                let number = general(number, self.options.precision);
+                let number = format_general(number, self.options.precision);
                 self.out.extend_from_slice(format!("\"{number}\"").as_bytes());
             }
             _ => self.refuse(key.type_name(), "table key must be a number or string"),
@@ -110,7 +110,7 @@ impl Writer<'_> {
     }
 
     fn refuse(&self, what: &str, why: &str) -> ! {
-        self.stack.fail(format_args!("Cannot serialise {what}: {why}"))
+        self.stack.raise_error(format_args!("Cannot serialise {what}: {why}"))
     }
 }
 

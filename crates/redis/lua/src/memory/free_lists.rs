@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unused_size_loses_its_room() {
+    fn blocks_of_an_unused_size_are_evicted() {
         let lists = FreeLists::new(400);
         free_new_blocks(&lists, 40, 10);
         free_new_blocks(&lists, 64, 11 * LONGEST);

@@ -28,7 +28,7 @@ fn on_stack(bytes: usize, work: impl FnOnce() + Send + 'static) {
 }
 
 #[test]
-fn the_old_name_of_gmatch_has_its_limits() {
+fn gfind_has_the_same_limits_as_gmatch() {
     check(&[
         (
             "return select(2, pcall(string.gfind(('a'):rep(3e5), ('a?'):rep(3e5))))",
@@ -109,7 +109,7 @@ fn decoders_and_encoders_stay_within_the_stack_of_lua() {
 }
 
 #[test]
-fn memory_may_end_at_any_point_of_a_function() {
+fn memory_can_run_out_at_any_point_in_a_function() {
     for work in [
         "cjson.decode(cjson.encode({i, {a = 'b' .. i}}))",
         "cmsgpack.unpack(cmsgpack.pack({i, {a = 'b' .. i}}))",
@@ -174,7 +174,7 @@ fn recursion_through_c_fits_the_stack_of_a_thread_for_scripts() {
 fn loading_a_library_needs_little_stack() {
     on_stack(3 << 19, || {
         let code = b"#!lua name=deep\nlocal function f() ('x'):gsub('.', f) end f()";
-        let loaded = interpreter().load(&Library::new(code).unwrap(), &mut Echo::new(100));
+        let loaded = interpreter().load_library(&Library::new(code).unwrap(), &mut Echo::new(100));
         assert!(loaded.unwrap_err().contains("C stack overflow"));
     });
 }
@@ -210,11 +210,11 @@ fn scripts_have_no_finalizers_and_cannot_tune_the_collector() {
 }
 
 #[test]
-fn any_function_takes_any_arguments() {
+fn no_library_function_panics_on_unexpected_arguments() {
     let mut interpreter = interpreter();
     let libraries = "string table math coroutine bit struct cjson cmsgpack redis";
     for library in libraries.split(' ') {
-        let front: mlua::Table = interpreter.sandbox.visible().raw_get(library).unwrap();
+        let front: mlua::Table = interpreter.sandbox.visible_globals().raw_get(library).unwrap();
         let table: mlua::Table = front.metatable().unwrap().raw_get("__index").unwrap();
         let names: Vec<String> = table.pairs::<_, mlua::Value>().map(|it| it.unwrap().0).collect();
         // Skip `rep`, which would only exhaust memory with these arguments.
@@ -239,5 +239,5 @@ fn an_error_outside_of_a_protected_call_is_a_panic_with_its_message() {
     let interpreter = interpreter();
     let thread = interpreter.lua.current_thread();
     // SAFETY: a Lua thread's pointer is its `lua_State`, and the error unwinds as a Rust panic.
-    unsafe { crate::guards::raise(thread.to_pointer().cast_mut().cast(), c"lost") };
+    unsafe { crate::guards::raise_lua_error(thread.to_pointer().cast_mut().cast(), c"lost") };
 }

@@ -90,7 +90,8 @@ fn scripts_reach_only_the_listed_functions() {
         lua.type_metatable::<mlua::Thread>(),
         lua.type_metatable::<mlua::LightUserData>(),
     ];
-    let roots = of_types.into_iter().flatten().chain([lua.globals(), sandbox.functions().clone()]);
+    let roots =
+        of_types.into_iter().flatten().chain([lua.globals(), sandbox.function_globals().clone()]);
     let mut unguarded = BTreeSet::new();
     let mut ours = BTreeSet::new();
     for (name, code) in functions(lua, roots.collect()) {

@@ -6,9 +6,9 @@ use proptest::prelude::*;
 
 const LONGEST: usize = 512 << 20;
 
-fn steps(text: &str) -> Result<Vec<Step>, BitfieldError> {
+fn steps(text: &str) -> Result<Vec<BitfieldOperation>, BitfieldError> {
     let arguments: Vec<&str> = text.split_whitespace().collect();
-    parse(&arguments, LONGEST, Access::ReadWrite)
+    parse(&arguments, LONGEST, BitfieldAccess::ReadWrite)
 }
 
 #[track_caller]
@@ -79,20 +79,20 @@ fn overflows_of_unsigned_integers() {
 }
 
 #[test]
-fn what_changes() {
+fn only_modifications_are_reported_as_changes() {
     let change = |value: &mut Vec<u8>, text| apply(value, &steps(text).expect("right")).change;
     let mut value = Vec::new();
-    assert_eq!(change(&mut value, "GET u8 100"), Change::None);
+    assert_eq!(change(&mut value, "GET u8 100"), BitfieldChange::None);
     assert!(value.is_empty());
-    assert_eq!(change(&mut value, "OVERFLOW FAIL SET u8 9 300"), Change::Changed);
+    assert_eq!(change(&mut value, "OVERFLOW FAIL SET u8 9 300"), BitfieldChange::Changed);
     assert_eq!(value, [0, 0, 0]);
-    assert_eq!(change(&mut value, "OVERFLOW FAIL SET u8 9 300 SET u8 0 0"), Change::None);
-    assert_eq!(change(&mut value, "INCRBY u8 16 1"), Change::Changed);
+    assert_eq!(change(&mut value, "OVERFLOW FAIL SET u8 9 300 SET u8 0 0"), BitfieldChange::None);
+    assert_eq!(change(&mut value, "INCRBY u8 16 1"), BitfieldChange::Changed);
     assert_eq!(read(&value, &steps("GET i8 16 GET i8 17").expect("right")), [Some(1), Some(2)]);
 }
 
 #[test]
-fn refusals() {
+fn invalid_arguments_are_rejected() {
     for (text, error) in [
         ("GET u8", BitfieldError::Syntax),
         ("SET u8 0", BitfieldError::Syntax),
@@ -117,7 +117,7 @@ fn refusals() {
     assert!(steps("GET u8 #536870911 GET i64 4294967295 OVERFLOW sat").is_ok());
     let read_only = |text: &str| {
         let arguments: Vec<&str> = text.split_whitespace().collect();
-        parse(&arguments, LONGEST, Access::ReadOnly).map(|steps| steps.len())
+        parse(&arguments, LONGEST, BitfieldAccess::ReadOnly).map(|steps| steps.len())
     };
     assert_eq!(read_only("GET u8 0"), Ok(1));
     assert_eq!(read_only("SET u8 0 1"), Err(BitfieldError::ReadOnly));
@@ -131,19 +131,19 @@ proptest! {
         width in 1u32..=64, offset in 0u64..200, number: i64,
     ) {
         let name = if width == 64 { "i64".to_owned() } else { format!("u{width}") };
-        let kind = Type::parse(name.as_bytes()).expect("it is one");
+        let kind = BitfieldType::parse(name.as_bytes()).expect("it is one");
         let computed = (0..u64::from(width)).fold(0u64, |sum, bit| {
             sum << 1 | bits::get(&before, offset + bit).to_i64() as u64
         });
         prop_assert_eq!(kind.load(&before, offset), computed.cast_signed());
 
-        let step = Step { action: Action::Set(number, Overflow::Wrap), kind, offset };
+        let step = BitfieldOperation { action: BitfieldAction::Set(number, Overflow::Wrap), kind, offset };
         let mut value = before.clone();
         apply(&mut value, &[step]);
-        let needed = step.bytes();
+        let needed = step.byte_range();
         let known = needed.start.min(before.len())..needed.end.min(before.len());
         let mut part = before[known].to_vec();
-        apply(&mut part, &[step.on_its_bytes()]);
+        apply(&mut part, &[step.relative_to_first_byte()]);
         prop_assert_eq!(&value[needed], &part[..]);
 
         let mut expected = before;

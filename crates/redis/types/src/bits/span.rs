@@ -12,7 +12,7 @@
 use std::ops::Range;
 
 use super::Bit;
-use crate::range::from_the_front;
+use crate::range::absolute_index;
 
 /// Whether the bounds of a range are in bytes or bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,13 +36,13 @@ impl Span {
     pub const ALL: Span = Span { start: 0, end: None, unit: RangeUnit::Byte };
 
     /// Resolves this span to a range of bit offsets in a value of `length` bytes.
-    pub(super) fn bits(self, length: usize) -> Range<u64> {
+    pub(super) fn bit_range(self, length: usize) -> Range<u64> {
         let total = match self.unit {
             RangeUnit::Byte => length as i64,
             RangeUnit::Bit => length as i64 * 8,
         };
-        let start = from_the_front(self.start, total);
-        let end = from_the_front(self.end.unwrap_or(total - 1), total).min(total - 1);
+        let start = absolute_index(self.start, total);
+        let end = absolute_index(self.end.unwrap_or(total - 1), total).min(total - 1);
         if start > end {
             return 0..0;
         }
@@ -55,29 +55,29 @@ impl Span {
     }
 
     /// Returns the range of bit offsets that `BITCOUNT` examines in a value of `length` bytes.
-    pub fn counted_bits(self, length: usize) -> Range<u64> {
+    pub fn bitcount_range(self, length: usize) -> Range<u64> {
         // As in Redis, `BITCOUNT` always treats two negative bounds in reverse order as an empty
         // range, whereas `BITPOS` may clamp both to 0.
         match (self.start, self.end) {
             (start @ ..0, Some(end @ ..0)) if start > end => 0..0,
-            _ => self.bits(length),
+            _ => self.bit_range(length),
         }
     }
 }
 
 /// Returns the byte range that covers the given bit range.
-pub fn bytes_with(bits: &Range<u64>) -> Range<usize> {
+pub fn covering_byte_range(bits: &Range<u64>) -> Range<usize> {
     (bits.start / 8) as usize..bits.end.div_ceil(8) as usize
 }
 
 /// Returns the number of set bits in `span`.
 pub fn count(value: &[u8], span: Span) -> u64 {
-    count_in(value, 0, &span.counted_bits(value.len()))
+    count_in_part(value, 0, &span.bitcount_range(value.len()))
 }
 
 /// Counts the set bits of `part` that fall within `bits`. The part starts at byte offset `at` of
 /// the value, and `bits` is relative to the whole value.
-pub fn count_in(part: &[u8], at: usize, bits: &Range<u64>) -> u64 {
+pub fn count_in_part(part: &[u8], at: usize, bits: &Range<u64>) -> u64 {
     let Some(Range { start, end }) = bits_of_part(part, at, bits) else { return 0 };
     let first = (start / 8) as usize;
     let last = ((end - 1) / 8) as usize;
@@ -113,14 +113,14 @@ fn ones(count: u32) -> u64 {
 /// value. A missing key has a clear bit at offset 0, whereas an empty value has none.
 pub fn position(value: Option<&[u8]>, sought: Bit, span: Span) -> Option<u64> {
     let Some(value) = value else { return (sought == Bit::Clear).then_some(0) };
-    let mut search = Search::new(value.len(), sought, span);
-    search.find_in(value, 0).or_else(|| search.behind_parts())
+    let mut search = BitSearch::new(value.len(), sought, span);
+    search.find_in(value, 0).or_else(|| search.result_after_last_part())
 }
 
 /// An incremental search for the [`position`] of a bit in a value that is stored in parts. The
 /// parts are supplied in order.
 #[derive(Clone, Debug)]
-pub struct Search {
+pub struct BitSearch {
     sought: Bit,
     /// The range of bits that remains to be searched.
     rest: Range<u64>,
@@ -128,17 +128,17 @@ pub struct Search {
     otherwise: Option<u64>,
 }
 
-impl Search {
+impl BitSearch {
     /// Starts a search in a value of `length` bytes.
-    pub fn new(length: usize, sought: Bit, span: Span) -> Search {
-        let rest = span.bits(length);
+    pub fn new(length: usize, sought: Bit, span: Span) -> BitSearch {
+        let rest = span.bit_range(length);
         let finds_end = sought == Bit::Clear && span.end.is_none() && !rest.is_empty();
-        Search { sought, rest, otherwise: finds_end.then_some(length as u64 * 8) }
+        BitSearch { sought, rest, otherwise: finds_end.then_some(length as u64 * 8) }
     }
 
     /// Returns the byte range that remains to be searched.
-    pub fn bytes(&self) -> Range<usize> {
-        bytes_with(&self.rest)
+    pub fn remaining_byte_range(&self) -> Range<usize> {
+        covering_byte_range(&self.rest)
     }
 
     /// Searches the next part, which starts at byte offset `at`. Any gap since the previous part
@@ -155,8 +155,8 @@ impl Search {
         found.map(|found| first + found)
     }
 
-    /// Returns the final result once [`find_in`](Search::find_in) has found no match in any part.
-    pub fn behind_parts(&self) -> Option<u64> {
+    /// Returns the final result once [`find_in`](BitSearch::find_in) has found no match in any part.
+    pub fn result_after_last_part(&self) -> Option<u64> {
         match self.sought {
             Bit::Clear if !self.rest.is_empty() => Some(self.rest.start),
             _ => self.otherwise,

@@ -22,9 +22,9 @@ fn offsets() {
 fn arguments() {
     assert_eq!(parse_bit(b"1"), Ok(Bit::Set));
     assert_eq!(parse_bit(b"2"), Err(BitError::Value));
-    assert_eq!(parse_sought(b"0"), Ok(Bit::Clear));
-    assert_eq!(parse_sought(b"2"), Err(BitError::Sought));
-    assert_eq!(parse_sought(b"x"), Err(BitError::NotAnInteger));
+    assert_eq!(parse_bitpos_bit(b"0"), Ok(Bit::Clear));
+    assert_eq!(parse_bitpos_bit(b"2"), Err(BitError::Sought));
+    assert_eq!(parse_bitpos_bit(b"x"), Err(BitError::NotAnInteger));
     assert_eq!(Operation::parse(b"AndOr", 2), Ok(Operation::AndOr));
     assert_eq!(Operation::parse(b"NOT", 2), Err(OperationError::NotTakesOne));
     assert_eq!(Operation::parse(b"diff", 1), Err(OperationError::TakesTwo("DIFF")));
@@ -94,11 +94,11 @@ fn repeated_operands_change_nothing() {
                 let sources: Vec<&[u8]> = operands.iter().map(|place| strings[*place]).collect();
                 combine(operation, &sources)
             };
-            let left = operation.without_repetitions(&operands);
+            let left = operation.deduplicate_operands(&operands);
             assert_eq!(result(&left), result(&operands), "{operation:?} {operands:?}");
         }
     }
-    assert_eq!(Operation::And.without_repetitions(&[7; 1_000_000]), [7, 7]);
+    assert_eq!(Operation::And.deduplicate_operands(&[7; 1_000_000]), [7, 7]);
 }
 
 #[test]
@@ -158,7 +158,7 @@ fn any_value() -> impl Strategy<Value = Vec<u8>> {
 proptest! {
     #[test]
     fn counts_and_positions_bit_by_bit(value in any_value(), span in any_span()) {
-        let inside = span.bits(value.len());
+        let inside = span.bit_range(value.len());
         let set = inside.clone().filter(|offset| get(&value, *offset) == Bit::Set).count();
         let reversed = span.end.is_some_and(|end| end < 0 && span.start > end) && span.start < 0;
         prop_assert_eq!(count(&value, span), if reversed { 0 } else { set as u64 });
@@ -183,13 +183,13 @@ proptest! {
         let needed = |bytes: std::ops::Range<usize>| {
             parts.iter().filter(move |(_, at)| *at < bytes.end && bytes.start < at + length)
         };
-        let bits = span.counted_bits(value.len());
-        let counted = needed(bytes_with(&bits)).map(|(part, at)| count_in(part, *at, &bits));
+        let bits = span.bitcount_range(value.len());
+        let counted = needed(covering_byte_range(&bits)).map(|(part, at)| count_in_part(part, *at, &bits));
         prop_assert_eq!(counted.sum::<u64>(), count(&value, span));
         for sought in [Bit::Set, Bit::Clear] {
-            let mut search = Search::new(value.len(), sought, span);
-            let found = needed(search.bytes()).find_map(|(part, at)| search.find_in(part, *at));
-            let found = found.or_else(|| search.behind_parts());
+            let mut search = BitSearch::new(value.len(), sought, span);
+            let found = needed(search.remaining_byte_range()).find_map(|(part, at)| search.find_in(part, *at));
+            let found = found.or_else(|| search.result_after_last_part());
             prop_assert_eq!(found, position(Some(&value), sought, span));
         }
     }

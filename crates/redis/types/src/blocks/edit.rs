@@ -12,32 +12,32 @@
 
 use aryavarth::WriteBatch;
 
-use super::format::{self, Block, Item};
-use super::pack::{self, key_between};
-use super::{LONGEST_ITEM, block, capacity, is_hashed};
+use super::format::{self, Block, BlockItem};
+use super::pack::{self, separator_key};
+use super::{MAX_BLOCK_ITEM_LENGTH, block, block_capacity_for, is_hashed};
 
 /// Collects the records to write for one change to a block. Its buffers are reused across changes.
 ///
 /// The editing methods take a block together with its key, and return `None` if the block is
 /// malformed.
 #[derive(Debug, Default)]
-pub struct Edit {
+pub struct BlockEdit {
     records: WriteBatch,
     bytes: Vec<u8>,
 }
 
 /// How full a block is after an element has been removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Filling {
+pub enum FillLevel {
     Enough,
     /// The block has just dropped below a quarter of its capacity, so it should be
-    /// [merged](Edit::merge) with a neighbour.
+    /// [merged](BlockEdit::merge) with a neighbour.
     Low,
 }
 
 type Keyed<'k> = (&'k [u8], Block<'k>);
 
-impl Edit {
+impl BlockEdit {
     pub fn clear(&mut self) {
         self.records.clear();
     }
@@ -47,17 +47,17 @@ impl Edit {
     }
 
     /// Creates a block at `key` that contains only `item`.
-    pub fn create(&mut self, key: &[u8], item: Item<'_>) {
+    pub fn create(&mut self, key: &[u8], item: BlockItem<'_>) {
         self.write(key, &[item], usize::MAX);
     }
 
     /// Inserts an element or replaces its value, splitting the block if it overflows. A replaced
     /// element keeps its insertion order.
-    pub fn set(&mut self, (key, old): Keyed<'_>, mut item: Item<'_>) -> Option<()> {
+    pub fn set(&mut self, (key, old): Keyed<'_>, mut item: BlockItem<'_>) -> Option<()> {
         let found = old.search(item.suffix);
         let place = found.map_or_else(|at| at..at, |at| at..at + 1);
         item.arrival = found.map_or(item.arrival, |at| old.get(at).arrival);
-        let capacity = capacity(key, item.value).max(old.length());
+        let capacity = block_capacity_for(key, item.value).max(old.length());
         if old.splice(place.clone(), Some(&item), &mut self.bytes).is_some()
             && self.bytes.len() <= capacity
         {
@@ -79,27 +79,27 @@ impl Edit {
         if cut < old.count() || found != Err(cut) {
             self.write(key, left, capacity);
         }
-        self.write(&key_between(key, left[cut - 1].suffix, right[0].suffix), right, capacity);
+        self.write(&separator_key(key, left[cut - 1].suffix, right[0].suffix), right, capacity);
         Some(())
     }
 
     /// Removes an element from the block, if present.
-    pub fn remove(&mut self, (key, old): Keyed<'_>, removed: &[u8]) -> Option<Filling> {
-        let Ok(at) = old.search(removed) else { return Some(Filling::Enough) };
+    pub fn remove(&mut self, (key, old): Keyed<'_>, removed: &[u8]) -> Option<FillLevel> {
+        let Ok(at) = old.search(removed) else { return Some(FillLevel::Enough) };
         if old.count() == 1 {
             self.records.remove(key);
-            return Some(Filling::Enough);
+            return Some(FillLevel::Enough);
         }
         old.splice(at..at + 1, None, &mut self.bytes)?;
         self.records.push(key, block(&self.bytes));
-        let low = capacity(key, old.get(at).value) / 4;
+        let low = block_capacity_for(key, old.get(at).value) / 4;
         let has_fallen = self.bytes.len() < low && old.length() >= low;
-        Some(if has_fallen { Filling::Low } else { Filling::Enough })
+        Some(if has_fallen { FillLevel::Low } else { FillLevel::Enough })
     }
 
     /// Splits the block to make room for a standalone element with the suffix `single`. That
     /// element is removed from the block, and all later elements move to a new block.
-    pub fn divide(&mut self, (key, old): Keyed<'_>, single: &[u8]) -> Option<()> {
+    pub fn split_around(&mut self, (key, old): Keyed<'_>, single: &[u8]) -> Option<()> {
         let place = old.search(single).map_or_else(|at| at..at, |at| at..at + 1);
         if place.start == old.count() {
             return Some(());
@@ -111,14 +111,14 @@ impl Edit {
         }
         self.write(key, &items[..place.start], usize::MAX);
         if let right @ [first, ..] = &items[place.end..] {
-            self.write(&key_between(key, single, first.suffix), right, usize::MAX);
+            self.write(&separator_key(key, single, first.suffix), right, usize::MAX);
         }
         Some(())
     }
 
     /// Merges two adjacent blocks if the result still has room to grow.
     pub fn merge(&mut self, (key, left): Keyed<'_>, (next, right): Keyed<'_>) -> Option<()> {
-        let capacity = capacity(key, left.get(0).value) * 3 / 4;
+        let capacity = block_capacity_for(key, left.get(0).value) * 3 / 4;
         if left.length() + right.length() <= capacity {
             let mut suffixes = Vec::new();
             let items = decode(&[left, right], &mut suffixes)?;
@@ -130,7 +130,7 @@ impl Edit {
         Some(())
     }
 
-    fn write(&mut self, key: &[u8], items: &[Item<'_>], capacity: usize) {
+    fn write(&mut self, key: &[u8], items: &[BlockItem<'_>], capacity: usize) {
         pack::write(key, items, (capacity, &mut self.bytes), &mut |key, it| {
             _ = self.records.push(key, it)
         });
@@ -139,19 +139,19 @@ impl Edit {
 
 /// Decodes all elements of the given blocks. Returns `None` if an element is too long to be
 /// re-encoded.
-fn decode<'i>(blocks: &[Block<'i>], suffixes: &'i mut Vec<u8>) -> Option<Vec<Item<'i>>> {
+fn decode<'i>(blocks: &[Block<'i>], suffixes: &'i mut Vec<u8>) -> Option<Vec<BlockItem<'i>>> {
     let mut found = Vec::with_capacity(blocks.iter().map(Block::count).sum::<usize>() + 1);
-    suffixes.reserve(super::LONGEST);
+    suffixes.reserve(super::MAX_BLOCK_LENGTH);
     for block in blocks {
-        for element in block.all() {
+        for element in block.all_elements() {
             let start = suffixes.len();
             block.write_suffix(&element, suffixes);
             found.push((start..suffixes.len(), element.value, element.arrival));
         }
     }
-    let are_short = found.iter().all(|(suffix, ..)| suffix.len() <= LONGEST_ITEM);
+    let are_short = found.iter().all(|(suffix, ..)| suffix.len() <= MAX_BLOCK_ITEM_LENGTH);
     let suffixes = &*suffixes;
-    let items = found.into_iter().map(|(at, value, arrival)| Item {
+    let items = found.into_iter().map(|(at, value, arrival)| BlockItem {
         suffix: &suffixes[at],
         value,
         arrival,

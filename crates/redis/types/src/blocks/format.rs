@@ -15,7 +15,7 @@
 use std::cmp::Ordering;
 use std::ops::Range;
 
-const WITH_ARRIVALS: u8 = 0x80;
+const WITH_INSERTION_ORDER: u8 = 0x80;
 const ZEROS: [u8; 0x3f] = [0; 0x3f];
 const HEADER: usize = 3;
 /// Binary search switches to a linear scan once no more than this many elements remain.
@@ -25,31 +25,31 @@ const MAX_COUNT: usize = u8::MAX as usize;
 /// An element's position in insertion order, which is tracked only while its collection is
 /// [compact](crate::elements::Compact).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Arrival(pub u16);
+pub struct InsertionOrder(pub u16);
 
-impl Arrival {
-    pub const NONE: Arrival = Arrival(0);
+impl InsertionOrder {
+    pub const NONE: InsertionOrder = InsertionOrder(0);
 
     fn width(self) -> usize {
-        if self == Arrival::NONE { 0 } else { size_of::<u16>() }
+        if self == InsertionOrder::NONE { 0 } else { size_of::<u16>() }
     }
 }
 
 /// An element to be written into a block, with its full key suffix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Item<'i> {
+pub struct BlockItem<'i> {
     pub suffix: &'i [u8],
     pub value: &'i [u8],
-    pub arrival: Arrival,
+    pub arrival: InsertionOrder,
 }
 
 /// An element as stored in a block, whose key suffix lacks the block's shared prefix and trailing
 /// zeros.
 #[derive(Clone, Copy, Debug)]
-pub struct Stored<'b> {
+pub struct StoredBlockItem<'b> {
     pub middle: &'b [u8],
     pub value: &'b [u8],
-    pub arrival: Arrival,
+    pub arrival: InsertionOrder,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -70,22 +70,22 @@ struct Shape<'s> {
 
 impl Shape<'_> {
     fn write(self, count: usize, into: &mut Vec<u8>) {
-        let flags = self.zeros as u8 | if self.width > 0 { WITH_ARRIVALS } else { 0 };
+        let flags = self.zeros as u8 | if self.width > 0 { WITH_INSERTION_ORDER } else { 0 };
         into.clear();
-        into.reserve(super::LONGEST + super::LONGEST_ITEM);
+        into.reserve(super::MAX_BLOCK_LENGTH + super::MAX_BLOCK_ITEM_LENGTH);
         into.extend_from_slice(&[count as u8, flags, self.prefix.len() as u8]);
         into.extend_from_slice(self.prefix);
     }
 
-    fn middle<'i>(self, item: &Item<'i>) -> &'i [u8] {
+    fn middle<'i>(self, item: &BlockItem<'i>) -> &'i [u8] {
         &item.suffix[self.prefix.len()..item.suffix.len() - self.zeros]
     }
 
-    fn write_lengths(self, item: &Item<'_>, into: &mut Vec<u8>) {
+    fn write_lengths(self, item: &BlockItem<'_>, into: &mut Vec<u8>) {
         into.extend_from_slice(&[self.middle(item).len() as u8, item.value.len() as u8]);
     }
 
-    fn write_element(self, item: &Item<'_>, into: &mut Vec<u8>) {
+    fn write_element(self, item: &BlockItem<'_>, into: &mut Vec<u8>) {
         into.extend_from_slice(&item.arrival.0.to_le_bytes()[..self.width]);
         into.extend_from_slice(self.middle(item));
         into.extend_from_slice(item.value);
@@ -99,7 +99,7 @@ impl<'b> Block<'b> {
         let (&[count, flags, prefix], rest) = bytes.split_first_chunk()?;
         let (prefix, rest) = rest.split_at_checked(prefix.into())?;
         let (lengths, elements) = rest.split_at_checked(2 * usize::from(count))?;
-        let width = if flags & WITH_ARRIVALS == 0 { 0 } else { size_of::<u16>() };
+        let width = if flags & WITH_INSERTION_ORDER == 0 { 0 } else { size_of::<u16>() };
         let shape = Shape { prefix, zeros: usize::from(flags) & ZEROS.len(), width };
         let block = Block { shape, lengths: lengths.as_chunks().0, elements };
         (count > 0 && block.offset(count.into()) == elements.len()).then_some(block)
@@ -131,23 +131,27 @@ impl<'b> Block<'b> {
 
     /// Decodes the first element of `rest` and advances past it.
     #[inline]
-    fn take(&self, rest: &mut &'b [u8], [middle, value]: [u8; 2]) -> Stored<'b> {
+    fn take(&self, rest: &mut &'b [u8], [middle, value]: [u8; 2]) -> StoredBlockItem<'b> {
         let (arrival, bytes) = rest.split_at(self.shape.width);
         let (middle, bytes) = bytes.split_at(middle.into());
         let (value, behind) = bytes.split_at(value.into());
         *rest = behind;
-        Stored { middle, value, arrival: Arrival(arrival.try_into().map_or(0, u16::from_le_bytes)) }
+        StoredBlockItem {
+            middle,
+            value,
+            arrival: InsertionOrder(arrival.try_into().map_or(0, u16::from_le_bytes)),
+        }
     }
 
     /// Returns the element at index `number`, which must be in bounds.
     #[inline]
-    pub fn get(&self, number: usize) -> Stored<'b> {
+    pub fn get(&self, number: usize) -> StoredBlockItem<'b> {
         self.take(&mut &self.elements[self.offset(number)..], self.lengths[number])
     }
 
     /// Iterates over the elements in an index range, which must be in bounds.
     #[inline]
-    pub fn slice(&self, numbers: Range<usize>) -> impl Iterator<Item = Stored<'b>> {
+    pub fn slice(&self, numbers: Range<usize>) -> impl Iterator<Item = StoredBlockItem<'b>> {
         let mut rest = &self.elements[self.offset(numbers.start)..];
         self.lengths[numbers].iter().map(move |lengths| self.take(&mut rest, *lengths))
     }
@@ -155,24 +159,24 @@ impl<'b> Block<'b> {
     /// Returns the encoded bytes of a range of elements. Each element ends with the unshared part
     /// of its key suffix, followed by its value.
     #[inline]
-    pub fn bytes(&self, numbers: Range<usize>) -> &'b [u8] {
+    pub fn encoded_range(&self, numbers: Range<usize>) -> &'b [u8] {
         &self.elements[self.offset(numbers.start)..][..self.bytes_of(numbers)]
     }
 
     /// Returns the prefix shared by all key suffixes, the number of trailing zeros they share, and
     /// the byte width of the insertion order field.
     #[inline]
-    pub fn shared(&self) -> (&'b [u8], usize, usize) {
+    pub fn shared_encoding(&self) -> (&'b [u8], usize, usize) {
         (self.shape.prefix, self.shape.zeros, self.shape.width)
     }
 
-    pub fn all(&self) -> impl Iterator<Item = Stored<'b>> {
+    pub fn all_elements(&self) -> impl Iterator<Item = StoredBlockItem<'b>> {
         self.slice(0..self.count())
     }
 
     /// Reconstructs the full key suffix of an element of this block and appends it to `into`.
     #[inline]
-    pub fn write_suffix(&self, element: &Stored<'_>, into: &mut Vec<u8>) {
+    pub fn write_suffix(&self, element: &StoredBlockItem<'_>, into: &mut Vec<u8>) {
         for part in [self.shape.prefix, element.middle, &ZEROS[..self.shape.zeros]] {
             if !part.is_empty() {
                 into.extend_from_slice(part);
@@ -187,7 +191,7 @@ impl<'b> Block<'b> {
     #[inline]
     pub fn search(&self, suffix: &[u8]) -> Result<usize, usize> {
         let Shape { prefix, zeros, width } = self.shape;
-        let (shared, wanted) = suffix.split_at(common(prefix, suffix));
+        let (shared, wanted) = suffix.split_at(common_prefix_length(prefix, suffix));
         if let Some(byte) = prefix.get(shared.len()) {
             return Err(if wanted.first() < Some(byte) { 0 } else { self.count() });
         }
@@ -221,7 +225,7 @@ impl<'b> Block<'b> {
     pub(super) fn splice(
         &self,
         numbers: Range<usize>,
-        item: Option<&Item<'_>>,
+        item: Option<&BlockItem<'_>>,
         into: &mut Vec<u8>,
     ) -> Option<()> {
         let shape = self.shape;
@@ -229,7 +233,7 @@ impl<'b> Block<'b> {
         if let Some(item) = item {
             let zeros =
                 item.suffix.get(shape.prefix.len()..)?.iter().rev().take_while(|byte| **byte == 0);
-            (common(shape.prefix, item.suffix) == shape.prefix.len()
+            (common_prefix_length(shape.prefix, item.suffix) == shape.prefix.len()
                 && zeros.count() >= shape.zeros)
                 .then_some(())?;
             (item.arrival.width() <= shape.width && count <= MAX_COUNT).then_some(())?;
@@ -261,21 +265,21 @@ fn compare(middle: &[u8], zeros: usize, wanted: &[u8]) -> Ordering {
 
 /// Returns the length of the common prefix of two byte strings.
 #[inline]
-pub(super) fn common(one: &[u8], other: &[u8]) -> usize {
+pub(super) fn common_prefix_length(one: &[u8], other: &[u8]) -> usize {
     one.iter().zip(other).take_while(|(one, other)| one == other).count()
 }
 
 /// Encodes a block with as many of the sorted `items` as fit in `capacity` bytes, but at least one.
 /// Returns the number of items written.
-pub(super) fn write(items: &[Item<'_>], capacity: usize, into: &mut Vec<u8>) -> usize {
+pub(super) fn write(items: &[BlockItem<'_>], capacity: usize, into: &mut Vec<u8>) -> usize {
     let Some(first) = items.first() else { return 0 };
     let mut shape = Shape { prefix: first.suffix, zeros: 0, width: 0 };
     let mut count = 0;
     let mut bytes = 0;
     let mut shortest = usize::MAX;
     let mut zeros = ZEROS.len();
-    for Item { suffix, value, arrival } in items.iter().take(MAX_COUNT) {
-        let prefix = &shape.prefix[..common(shape.prefix, suffix)];
+    for BlockItem { suffix, value, arrival } in items.iter().take(MAX_COUNT) {
+        let prefix = &shape.prefix[..common_prefix_length(shape.prefix, suffix)];
         zeros = suffix.iter().rev().take(zeros).take_while(|byte| **byte == 0).count();
         shortest = shortest.min(suffix.len());
         bytes += suffix.len() + value.len();

@@ -4,20 +4,25 @@ use std::ops::Range;
 
 use aryavarth::Effect;
 
-use super::format::{self, Arrival, Item, common};
-use super::{LONGEST, accept, are_in_part_of, block, capacity, is_in, single};
-use crate::elements::{CollectionId, Compact, ElementList, Part, part_prefix, suffix};
+use super::format::{self, BlockItem, InsertionOrder, common_prefix_length};
+use super::{
+    MAX_BLOCK_LENGTH, belongs_in_block, block, block_capacity_for, is_in, part_uses_blocks,
+    standalone_effect,
+};
+use crate::elements::{
+    CollectionId, CollectionPart, CompactState, ElementList, part_prefix, suffix,
+};
 
 /// Number of element bytes to buffer before packing them into blocks.
-const COLLECTED: usize = 64 * LONGEST;
+const COLLECTED: usize = 64 * MAX_BLOCK_LENGTH;
 
 /// A callback that receives the key and effect of each record to write.
 pub type Emit<'e> = dyn FnMut(&[u8], Effect<'_>) + 'e;
 
 /// Returns the shortest separator key for a block that starts with the suffix `next` and follows
 /// the suffix `before`. `key` identifies the collection part.
-pub(super) fn key_between(key: &[u8], before: &[u8], next: &[u8]) -> Vec<u8> {
-    [part_prefix(key), &next[..next.len().min(common(before, next) + 1)]].concat()
+pub(super) fn separator_key(key: &[u8], before: &[u8], next: &[u8]) -> Vec<u8> {
+    [part_prefix(key), &next[..next.len().min(common_prefix_length(before, next) + 1)]].concat()
 }
 
 /// Packs elements that are supplied in key order into blocks.
@@ -30,13 +35,19 @@ pub struct SortedPacker {
     bytes: Vec<u8>,
     /// For each buffered element, the ranges of its suffix and value in `bytes`, and its insertion
     /// order.
-    collected: Vec<(Range<usize>, Range<usize>, Arrival)>,
+    collected: Vec<(Range<usize>, Range<usize>, InsertionOrder)>,
 }
 
 impl SortedPacker {
-    pub fn add(&mut self, key: Vec<u8>, value: &[u8], arrival: Arrival, emit: &mut Emit<'_>) {
-        if !accept(&key, value) {
-            emit(&key, single(&key, Some(value)));
+    pub fn add(
+        &mut self,
+        key: Vec<u8>,
+        value: &[u8],
+        arrival: InsertionOrder,
+        emit: &mut Emit<'_>,
+    ) {
+        if !belongs_in_block(&key, value) {
+            emit(&key, standalone_effect(&key, Some(value)));
             return self.pass(key, emit);
         }
         let is_first = part_prefix(&self.last) != part_prefix(&key);
@@ -45,7 +56,7 @@ impl SortedPacker {
         }
         if self.collected.is_empty() {
             self.key =
-                key_between(&key, suffix(&self.last), if is_first { &[] } else { suffix(&key) });
+                separator_key(&key, suffix(&self.last), if is_first { &[] } else { suffix(&key) });
         }
         let [suffix, value] = [suffix(&key), value].map(|bytes| {
             self.bytes.extend_from_slice(bytes);
@@ -64,7 +75,7 @@ impl SortedPacker {
     /// Emits the buffered elements as blocks. Must be called after the last element has been added.
     pub fn flush(&mut self, emit: &mut Emit<'_>) {
         let all = &self.bytes;
-        let items = self.collected.drain(..).map(|(suffix, value, arrival)| Item {
+        let items = self.collected.drain(..).map(|(suffix, value, arrival)| BlockItem {
             suffix: &all[suffix],
             value: &all[value],
             arrival,
@@ -72,8 +83,9 @@ impl SortedPacker {
         let items: Vec<_> = items.collect();
         // Fill list blocks completely, because lists grow at their ends. Leave slack in other
         // blocks so that the first insertion does not split them.
-        let quarters = if is_in(&self.key, &[Part::Items]) { 4 } else { 3 };
-        let capacity = items.first().map_or(0, |it| capacity(&self.key, it.value) * quarters / 4);
+        let quarters = if is_in(&self.key, &[CollectionPart::Items]) { 4 } else { 3 };
+        let capacity =
+            items.first().map_or(0, |it| block_capacity_for(&self.key, it.value) * quarters / 4);
         write(&self.key, &items, (capacity, &mut Vec::new()), emit);
         self.bytes.clear();
     }
@@ -82,7 +94,7 @@ impl SortedPacker {
 /// Emits as many blocks as the sorted items need, storing the first under `key`.
 pub(super) fn write(
     key: &[u8],
-    mut items: &[Item<'_>],
+    mut items: &[BlockItem<'_>],
     (capacity, buffer): (usize, &mut Vec<u8>),
     emit: &mut Emit<'_>,
 ) {
@@ -90,49 +102,54 @@ pub(super) fn write(
     while !items.is_empty() {
         let count = format::write(items, capacity, buffer);
         emit(later.as_deref().unwrap_or(key), block(buffer));
-        later = items.get(count).map(|next| key_between(key, items[count - 1].suffix, next.suffix));
+        later =
+            items.get(count).map(|next| separator_key(key, items[count - 1].suffix, next.suffix));
         items = &items[count..];
     }
 }
 
 /// Packs elements that are supplied in arbitrary order into blocks.
-pub(super) struct Packer {
+pub(super) struct BlockPacker {
     id: CollectionId,
     short: ElementList,
     /// The keys of the standalone elements, which blocks must not span.
     singles: ElementList,
 }
 
-impl Packer {
-    pub fn new(id: CollectionId) -> Packer {
-        Packer { id, short: ElementList::default(), singles: ElementList::default() }
+impl BlockPacker {
+    pub fn new(id: CollectionId) -> BlockPacker {
+        BlockPacker { id, short: ElementList::default(), singles: ElementList::default() }
     }
 
     /// Adds an element. It is buffered if it belongs in a block, and emitted immediately otherwise.
-    pub fn add(&mut self, part: Part, suffix: &[u8], value: &[u8], emit: &mut Emit<'_>) {
-        let key = self.id.key(part, suffix);
-        if accept(&key, value) {
+    pub fn add(&mut self, part: CollectionPart, suffix: &[u8], value: &[u8], emit: &mut Emit<'_>) {
+        let key = self.id.element_key(part, suffix);
+        if belongs_in_block(&key, value) {
             return self.short.push(part, suffix, value);
         }
-        if are_in_part_of(&key) {
+        if part_uses_blocks(&key) {
             self.singles.push(part, suffix, &[]);
         }
-        emit(&key, single(&key, Some(value)));
+        emit(&key, standalone_effect(&key, Some(value)));
     }
 
     /// Sorts the buffered elements and emits them as blocks.
-    pub fn finish(mut self, compact: Option<Compact>, emit: &mut Emit<'_>) {
+    pub fn finish(mut self, compact: Option<CompactState>, emit: &mut Emit<'_>) {
         self.short.sort();
         self.singles.sort();
-        let has_arrivals = compact.is_some_and(|it| it.last != Arrival::NONE);
+        let has_arrivals = compact.is_some_and(|it| it.last != InsertionOrder::NONE);
         let mut singles = self.singles.iter().map(|(place, _)| place).peekable();
         let mut sorted = SortedPacker::default();
-        for (part, Item { suffix, value, arrival }) in self.short.items() {
+        for (part, BlockItem { suffix, value, arrival }) in self.short.items() {
             while let Some((part, suffix)) = singles.next_if(|single| *single < (part, suffix)) {
-                sorted.pass(self.id.key(part, suffix), emit);
+                sorted.pass(self.id.element_key(part, suffix), emit);
             }
-            let arrival = if has_arrivals && part == Part::Names { arrival } else { Arrival::NONE };
-            sorted.add(self.id.key(part, suffix), value, arrival, emit);
+            let arrival = if has_arrivals && part == CollectionPart::Names {
+                arrival
+            } else {
+                InsertionOrder::NONE
+            };
+            sorted.add(self.id.element_key(part, suffix), value, arrival, emit);
         }
         sorted.flush(emit);
     }

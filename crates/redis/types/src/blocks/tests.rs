@@ -6,30 +6,33 @@ use aryavarth_topology::Slot;
 use proptest::collection::{btree_map, vec};
 use proptest::prelude::*;
 
-use super::pack::Packer;
+use super::pack::BlockPacker;
 use super::*;
-use crate::elements::{CollectionId, MIDDLE, SPACING, position_suffix};
+use crate::elements::{CollectionId, INITIAL_LIST_POSITION, LIST_POSITION_GAP, position_suffix};
 
 type Records = BTreeMap<Vec<u8>, (ValueTag, Vec<u8>)>;
 
 fn pack(elements: impl Iterator<Item = (Vec<u8>, Vec<u8>)>) -> Records {
-    let mut packer = Packer::new(CollectionId::new(Slot::of(b"key"), 1));
+    let mut packer = BlockPacker::new(CollectionId::new(Slot::for_key(b"key"), 1));
     let mut records = Records::new();
     let mut emit = |key: &[u8], effect: Effect<'_>| {
         let Effect::Set { value, tag, .. } = effect else { panic!("nothing is removed") };
         assert_eq!(records.insert(key.to_vec(), (tag, value.to_vec())), None);
     };
-    elements.for_each(|(suffix, value)| packer.add(Part::Items, &suffix, &value, &mut emit));
+    elements
+        .for_each(|(suffix, value)| packer.add(CollectionPart::Items, &suffix, &value, &mut emit));
     packer.finish(None, &mut emit);
     records
 }
 
 fn items(count: u64) -> Records {
-    pack((0..count).map(|at| (position_suffix(MIDDLE + at * SPACING).to_vec(), b"42".to_vec())))
+    pack((0..count).map(|at| {
+        (position_suffix(INITIAL_LIST_POSITION + at * LIST_POSITION_GAP).to_vec(), b"42".to_vec())
+    }))
 }
 
 #[test]
-fn the_bytes_are_those_of_the_drawing() {
+fn encoding_matches_the_documented_layout() {
     let (tag, bytes) = items(2).into_values().next().unwrap();
     assert_eq!(tag, ValueTag::BLOCK);
     assert_eq!(bytes, [2, 2, 5, 0x80, 0, 0, 0, 0, 1, 2, 1, 2, 0, b'4', b'2', 0x10, b'4', b'2']);
@@ -49,8 +52,8 @@ proptest! {
         let records = pack(elements().rev());
         let mut found = Vec::new();
         for (key, (tag, value)) in &records {
-            prop_assert!(value.len() <= LONGEST);
-            each_element(ElementRef { key, value }, *tag, |element, _| {
+            prop_assert!(value.len() <= MAX_BLOCK_LENGTH);
+            for_each_element(ElementRef { key, value }, *tag, |element, _| {
                 assert_eq!(records.range(..=element.key.to_vec()).next_back().unwrap().0, key);
                 found.push((element.suffix().to_vec(), element.value.to_vec()));
             });
@@ -63,10 +66,10 @@ proptest! {
         let (key, (_, mut bytes)) = items(20).pop_first().unwrap();
         bytes[at] = byte;
         if let Some(block) = Block::parse(&bytes) {
-            let mut edit = Edit::default();
-            edit.set((&key, block), Item { suffix: &suffix, value: &[0; 200], arrival: Arrival(1) });
+            let mut edit = BlockEdit::default();
+            edit.set((&key, block), BlockItem { suffix: &suffix, value: &[0; 200], arrival: InsertionOrder(1) });
             edit.remove((&key, block), &suffix);
-            edit.divide((&key, block), &suffix);
+            edit.split_around((&key, block), &suffix);
             edit.merge((&key, block), (&key, block));
         }
     }

@@ -4,23 +4,23 @@ use std::ops::Range;
 
 use aryavarth::{Entry, Keyspace, Result, Snapshot, ValueTag};
 
-use super::{Arrival, Block};
+use super::{Block, InsertionOrder};
 use crate::elements::{Element, ElementRef, part_prefix, suffix};
 
 /// Calls `show` for each element in a record. Returns `None` if the record is a malformed block.
-pub fn each_element(
+pub fn for_each_element(
     record: ElementRef<'_>,
     tag: ValueTag,
-    mut show: impl FnMut(ElementRef<'_>, Arrival),
+    mut show: impl FnMut(ElementRef<'_>, InsertionOrder),
 ) -> Option<()> {
     if tag != ValueTag::BLOCK {
-        show(record, Arrival::NONE);
+        show(record, InsertionOrder::NONE);
         return Some(());
     }
     let block = Block::parse(record.value)?;
     let part = part_prefix(record.key);
     let mut key = part.to_vec();
-    for element in block.all() {
+    for element in block.all_elements() {
         key.truncate(part.len());
         block.write_suffix(&element, &mut key);
         show(ElementRef { key: &key, value: element.value }, element.arrival);
@@ -30,12 +30,16 @@ pub fn each_element(
 
 /// Returns the key of the record that would hold the element `key`: either the enclosing block's
 /// key or `key` itself.
-pub fn find(snapshot: &Snapshot, elements: &Keyspace, key: &[u8]) -> Result<Vec<u8>> {
+pub fn containing_record_key(
+    snapshot: &Snapshot,
+    elements: &Keyspace,
+    key: &[u8],
+) -> Result<Vec<u8>> {
     if suffix(key).is_empty() {
         return Ok(key.to_vec());
     }
     snapshot.in_order(elements, |view| match view.floor(key)? {
-        Some((record, _)) if record.is_block_in(part_prefix(key)) => {
+        Some((record, _)) if record.is_block_with_prefix(part_prefix(key)) => {
             view.with_key(&record, <[u8]>::to_vec)
         }
         _ => Ok(key.to_vec()),
@@ -48,8 +52,8 @@ pub fn elements_in(
     snapshot: &Snapshot,
     elements: &Keyspace,
     range: Range<Vec<u8>>,
-) -> impl Iterator<Item = Result<Option<(Element, Arrival)>>> + use<> {
-    let start = find(snapshot, elements, &range.start);
+) -> impl Iterator<Item = Result<Option<(Element, InsertionOrder)>>> + use<> {
+    let start = containing_record_key(snapshot, elements, &range.start);
     let first = start.as_ref().unwrap_or(&range.start).clone();
     let records =
         start.err().map(Err).into_iter().chain(snapshot.range(elements, first..range.end.clone()));
@@ -64,18 +68,23 @@ pub fn elements_in(
     bounded.flat_map(move |(record, next)| match record {
         Ok(Entry { key, value, tag: tag @ ValueTag::BLOCK, .. }) => {
             let mut found = Vec::new();
-            let shown =
-                each_element(ElementRef { key: &key, value: &value }, tag, |element, arrival| {
+            let shown = for_each_element(
+                ElementRef { key: &key, value: &value },
+                tag,
+                |element, arrival| {
                     if (&range.start[..]..next.as_deref().unwrap_or(&range.end))
                         .contains(&element.key)
                     {
                         found.push(Ok(Some((element.to_element(), arrival))));
                     }
-                });
+                },
+            );
             shown.map_or_else(|| vec![Ok(None)], |()| found)
         }
-        other => vec![
-            other.map(|Entry { key, value, .. }| Some((Element { key, value }, Arrival::NONE))),
-        ],
+        other => {
+            vec![other.map(|Entry { key, value, .. }| {
+                Some((Element { key, value }, InsertionOrder::NONE))
+            })]
+        }
     })
 }

@@ -10,9 +10,9 @@
 
 use aryavarth::Effect;
 
-use super::pack::{Emit, Packer};
-use crate::elements::{CollectionId, Put, Scattered};
-use crate::types::Division;
+use super::pack::{BlockPacker, Emit};
+use crate::elements::{CollectionId, ElementSink, ElementSplitStatus};
+use crate::types::ScatterOutcome;
 
 /// The destination of the records of a new collection. It is not called again after an error.
 pub trait RecordSink {
@@ -34,10 +34,10 @@ pub trait RecordSink {
 /// Returns the first error of `sink`, after which the collection is incomplete.
 pub fn write_collection<S: RecordSink>(
     id: CollectionId,
-    scatter: &mut dyn FnMut(&mut Put<'_>) -> Division,
+    scatter: &mut dyn FnMut(&mut ElementSink<'_>) -> ScatterOutcome,
     sink: &mut S,
 ) -> Result<Option<Vec<u8>>, S::Error> {
-    let mut packer = Packer::new(id);
+    let mut packer = BlockPacker::new(id);
     let mut outcome = Ok(());
     let division = scatter(&mut |part, suffix, value| {
         if outcome.is_ok() {
@@ -48,7 +48,7 @@ pub fn write_collection<S: RecordSink>(
     });
     outcome?;
     emit_into(sink, |emit| packer.finish(division.compact, emit))?;
-    Ok((division.scattered == Scattered::Yes).then(|| division.root(id)))
+    Ok((division.scattered == ElementSplitStatus::Yes).then(|| division.encode_root(id)))
 }
 
 /// Passes the records that `produce` emits to `sink`.

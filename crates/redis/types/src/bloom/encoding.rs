@@ -13,7 +13,7 @@ use aryavarth_resp::{Command, cmd};
 
 use super::Bloom;
 use super::layer::Layer;
-use crate::module::{DataType, Loader};
+use crate::module::{ChunkLoader, DataType};
 use crate::rdb::ModuleField::{Body, Double, Unsigned};
 use crate::rdb::{ModuleField, ModuleReader};
 use crate::types::TypeInfo;
@@ -25,13 +25,13 @@ const FIXED: u32 = GROWING | 0b1000;
 impl Bloom {
     /// Returns the command that creates a filter with this state and all bits clear.
     pub fn create_command(key: &[u8], state: &[u8]) -> Command {
-        cmd("BF.LOADCHUNK").arg(key).number(1).arg(state)
+        cmd("BF.LOADCHUNK").arg(key).number_arg(1).arg(state)
     }
 
     /// Returns the command that writes `bytes` at offset `at`, within a single layer. Its cursor
     /// argument is the end offset plus one.
     pub fn fill_command(key: &[u8], at: usize, bytes: &[u8]) -> Command {
-        cmd("BF.LOADCHUNK").arg(key).number((at + bytes.len() + 1) as u64).arg(bytes)
+        cmd("BF.LOADCHUNK").arg(key).number_arg((at + bytes.len() + 1) as u64).arg(bytes)
     }
 
     fn flags(&self) -> u32 {
@@ -45,11 +45,12 @@ impl Bloom {
 }
 
 impl DataType for Bloom {
-    const INFO: TypeInfo =
-        TypeInfo::new(8, "MBbloom--").length("BF.CARD", "items").summary("BF.INFO");
+    const INFO: TypeInfo = TypeInfo::new(8, "MBbloom--")
+        .with_length_command("BF.CARD", "items")
+        .with_summary_command("BF.INFO");
     const RDB_VERSION: u16 = 4;
-    const LOADER: Option<Loader> =
-        Some(Loader { create: Bloom::create_command, fill: Bloom::fill_command });
+    const LOADER: Option<ChunkLoader> =
+        Some(ChunkLoader { create: Bloom::create_command, fill: Bloom::fill_command });
 
     fn decode(state: &[u8]) -> Option<Bloom> {
         let (header, layers) = state.split_at_checked(20)?;
@@ -92,19 +93,19 @@ impl DataType for Bloom {
     }
 
     fn read_rdb(from: &mut ModuleReader<'_, '_>) -> Option<Bloom> {
-        let items = from.unsigned()?;
-        let layers = from.unsigned()?;
-        let mut word = || u32::try_from(from.unsigned()?).ok();
+        let items = from.read_unsigned()?;
+        let layers = from.read_unsigned()?;
+        let mut word = || u32::try_from(from.read_unsigned()?).ok();
         let mut filter = Bloom::without_layers(word()?, word()?)?;
         for _ in 0..layers {
-            let capacity = from.unsigned()?;
-            let error_rate = from.double()?;
-            let hashes = from.unsigned()?;
-            let bits_per_item = from.double()?;
-            let bits = from.unsigned()?;
-            let power_of_two = from.unsigned()?;
-            let length = from.body()?;
-            let items = from.unsigned()?;
+            let capacity = from.read_unsigned()?;
+            let error_rate = from.read_double()?;
+            let hashes = from.read_unsigned()?;
+            let bits_per_item = from.read_double()?;
+            let bits = from.read_unsigned()?;
+            let power_of_two = from.read_unsigned()?;
+            let length = from.read_into_body()?;
+            let items = from.read_unsigned()?;
             let layer = Layer { start: 0, length, items, capacity, error_rate, bits_per_item };
             if (hashes, bits, power_of_two) != (layer.hashes().into(), layer.bits(), 0) {
                 return None;

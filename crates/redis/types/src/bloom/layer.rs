@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use super::MAX_HALVINGS;
-use crate::module::Body;
+use crate::module::ModuleBody;
 use crate::murmur;
 
 const SEED: u64 = 0xc6a4_a793_5bd1_e995;
@@ -69,7 +69,11 @@ impl Layer {
         (self.bits_per_item * LN_2).ceil() as u32
     }
 
-    pub fn contains<B: Body>(&self, body: &mut B, item: Fingerprint) -> Result<bool, B::Error> {
+    pub fn contains<B: ModuleBody>(
+        &self,
+        body: &mut B,
+        item: Fingerprint,
+    ) -> Result<bool, B::Error> {
         let mut byte = [0];
         for (at, mask) in self.places(item) {
             body.read(at, &mut byte)?;
@@ -80,7 +84,11 @@ impl Layer {
         Ok(true)
     }
 
-    pub fn insert<B: Body>(&mut self, body: &mut B, item: Fingerprint) -> Result<(), B::Error> {
+    pub fn insert<B: ModuleBody>(
+        &mut self,
+        body: &mut B,
+        item: Fingerprint,
+    ) -> Result<(), B::Error> {
         let mut byte = [0];
         for (at, mask) in self.places(item) {
             body.read(at, &mut byte)?;

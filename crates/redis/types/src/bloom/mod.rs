@@ -15,7 +15,7 @@ mod tests;
 use std::ops::Range;
 
 use self::layer::{Fingerprint, Layer};
-use crate::module::{Body, MAX_BODY};
+use crate::module::{MAX_BODY, ModuleBody};
 
 /// Upper bound on both the number of layers and the number of bits an item sets in one layer. An
 /// `f64` error rate cannot be halved more often than this.
@@ -67,11 +67,15 @@ impl Bloom {
         Some(filter)
     }
 
-    pub fn contains<B: Body>(&self, body: &mut B, item: &[u8]) -> Result<bool, B::Error> {
+    pub fn contains<B: ModuleBody>(&self, body: &mut B, item: &[u8]) -> Result<bool, B::Error> {
         self.has(body, Fingerprint::of(item))
     }
 
-    pub fn insert<B: Body>(&mut self, body: &mut B, item: &[u8]) -> Result<Insertion, B::Error> {
+    pub fn insert<B: ModuleBody>(
+        &mut self,
+        body: &mut B,
+        item: &[u8],
+    ) -> Result<Insertion, B::Error> {
         let fingerprint = Fingerprint::of(item);
         let last = self.layers[self.layers.len() - 1];
         if self.has(body, fingerprint)? {
@@ -120,7 +124,7 @@ impl Bloom {
         self.layers.iter().map(|layer| at..layer.range().end).find(|rest| !rest.is_empty())
     }
 
-    fn has<B: Body>(&self, body: &mut B, fingerprint: Fingerprint) -> Result<bool, B::Error> {
+    fn has<B: ModuleBody>(&self, body: &mut B, fingerprint: Fingerprint) -> Result<bool, B::Error> {
         // Check the newest layers first, because they hold more items.
         for layer in self.layers.iter().rev() {
             if layer.contains(body, fingerprint)? {

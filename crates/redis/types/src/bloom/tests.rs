@@ -16,7 +16,7 @@ fn filter(error_rate: f64, capacity: u64, expansion: u32) -> Option<Bloom> {
 }
 
 #[test]
-fn a_filter_has_the_bytes_of_redis() {
+fn encoding_matches_redis() {
     let mut filter = filter(0.01, 10, 2).unwrap();
     let mut body = vec![0; 16];
     assert_eq!(filter.insert(&mut body, b"x"), Ok(Insertion::Added));

@@ -6,7 +6,7 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use super::Changed;
+use super::ChangedChunk;
 
 /// The range of positions used in fragment keys. It is above all chunk offsets, so the two cannot
 /// be confused.
@@ -19,7 +19,11 @@ const LONGEST_STRING: usize = 8 << 10;
 /// Returns the fragments to write in order to turn `old` into `new`, or `None` if a string of that
 /// length cannot be stored as fragments. `stored` gives the range of each fragment in `old`, and is
 /// empty if `old` is not fragmented.
-pub fn changed<'n>(old: &[u8], stored: &[Range<usize>], new: &'n [u8]) -> Option<Vec<Changed<'n>>> {
+pub fn changed_fragments<'n>(
+    old: &[u8],
+    stored: &[Range<usize>],
+    new: &'n [u8],
+) -> Option<Vec<ChangedChunk<'n>>> {
     if !(stored.len().max(1)..=LONGEST_STRING).contains(&new.len()) {
         return None;
     }
@@ -40,7 +44,7 @@ pub fn changed<'n>(old: &[u8], stored: &[Range<usize>], new: &'n [u8]) -> Option
         (numbers, rest) = (0..new.len().div_ceil(INITIAL).max(stored.len()), new);
     }
     let start = |number: usize| (number - numbers.start) * rest.len() / numbers.len();
-    let changed = numbers.clone().map(|number| Changed {
+    let changed = numbers.clone().map(|number| ChangedChunk {
         position: POSITIONS.start + number,
         bytes: &rest[start(number)..start(number + 1)],
         is_stored: number < stored.len(),

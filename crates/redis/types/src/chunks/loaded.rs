@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::{Changed, EXTENT, UNIT, cut, extent_of, unit_of};
+use super::{ChangedChunk, EXTENT, UNIT, align_to_extent, align_to_unit, split_into_chunks};
 use crate::range::overwrite;
 
 /// A long string of which only some chunks are loaded. Modifications never remove a chunk.
 #[derive(Debug, Default)]
-pub struct Chunks {
+pub struct PartiallyLoadedString {
     /// The length of the whole string.
     length: usize,
     /// The loaded chunks, keyed by their starting offset.
@@ -23,17 +23,17 @@ struct Chunk {
     is_changed: bool,
 }
 
-impl Chunks {
-    /// [Splits](cut) a string into chunks of `length` bytes and marks them all as changed.
-    pub fn of(string: &[u8], length: usize) -> Chunks {
-        let mut chunks = Chunks::stored(string.len());
+impl PartiallyLoadedString {
+    /// [Splits](split_into_chunks) a string into chunks of `length` bytes and marks them all as changed.
+    pub fn from_bytes(string: &[u8], length: usize) -> PartiallyLoadedString {
+        let mut chunks = PartiallyLoadedString::new_unloaded(string.len());
         chunks.add(0, string, length);
         chunks
     }
 
     /// Creates a view of a stored string of `length` bytes, with no chunks loaded yet.
-    pub fn stored(length: usize) -> Chunks {
-        Chunks { length, ..Chunks::default() }
+    pub fn new_unloaded(length: usize) -> PartiallyLoadedString {
+        PartiallyLoadedString { length, ..PartiallyLoadedString::default() }
     }
 
     /// Returns the length of the whole string in bytes.
@@ -45,13 +45,13 @@ impl Chunks {
     /// last unit as fully covered.
     fn around(&self, byte: usize) -> Option<Range<usize>> {
         let (first, chunk) = self.loaded.range(..=byte).next_back()?;
-        Some(*first..first + chunk.bytes.len()).filter(|bytes| bytes.end > unit_of(byte))
+        Some(*first..first + chunk.bytes.len()).filter(|bytes| bytes.end > align_to_unit(byte))
     }
 
     /// Returns the range that must still be loaded, from the first unloaded unit to the end of
     /// `bytes`.
-    pub fn missing(&self, bytes: &Range<usize>) -> Range<usize> {
-        let mut at = unit_of(bytes.start);
+    pub fn unloaded_range(&self, bytes: &Range<usize>) -> Range<usize> {
+        let mut at = align_to_unit(bytes.start);
         while at < bytes.end
             && let Some(chunk) = self.around(at)
         {
@@ -77,7 +77,7 @@ impl Chunks {
         let from = bytes.start.min(self.length);
         let to = bytes.end.min(self.length);
         let mut read = vec![0; to - from];
-        for (first, Chunk { bytes, .. }) in self.loaded.range(extent_of(from)..to) {
+        for (first, Chunk { bytes, .. }) in self.loaded.range(align_to_extent(from)..to) {
             let start = from.max(*first);
             let end = to.min(first + bytes.len());
             if start < end {
@@ -114,7 +114,7 @@ impl Chunks {
         }
         // For an append, split off only the last unit, because further appends will not touch the
         // earlier ones.
-        let kept = if at >= chunk.end { unit_of(offset) } else { UNIT };
+        let kept = if at >= chunk.end { align_to_unit(offset) } else { UNIT };
         let rest = self.change(chunk.start, |old| old.split_off(kept));
         self.add(chunk.start + kept, &rest, UNIT);
         0
@@ -123,16 +123,16 @@ impl Chunks {
     /// Creates one chunk in a gap and returns how many of `bytes` were written to it.
     fn write_in_gap(&mut self, at: usize, bytes: &[u8]) -> usize {
         let next = self.loaded.range(at..).next().map_or(usize::MAX, |(first, _)| *first);
-        let end = (at + bytes.len()).min(next).min(extent_of(at) + EXTENT);
+        let end = (at + bytes.len()).min(next).min(align_to_extent(at) + EXTENT);
         // A partial last unit gets its own chunk, which the next append can fill.
-        let end = if unit_of(end) > at { unit_of(end) } else { end };
-        self.change(unit_of(at), |new| overwrite(new, at % UNIT, &bytes[..end - at]));
+        let end = if align_to_unit(end) > at { align_to_unit(end) } else { end };
+        self.change(align_to_unit(at), |new| overwrite(new, at % UNIT, &bytes[..end - at]));
         end - at
     }
 
     /// Stores `bytes` at offset `at` as new chunks of `length` bytes each.
     fn add(&mut self, at: usize, bytes: &[u8], length: usize) {
-        for (offset, chunk) in cut(bytes, length) {
+        for (offset, chunk) in split_into_chunks(bytes, length) {
             self.change(at + offset, |new| *new = chunk.to_vec());
         }
     }
@@ -147,14 +147,18 @@ impl Chunks {
         result
     }
 
-    /// Returns the total length in bytes of all [changed](Chunks::changed) chunks.
+    /// Returns the total length in bytes of all [changed](PartiallyLoadedString::changed_chunks) chunks.
     pub fn changed_bytes(&self) -> usize {
         self.changed_bytes
     }
 
     /// Iterates in offset order over the chunks that must be written back.
-    pub fn changed(&self) -> impl Iterator<Item = Changed<'_>> {
+    pub fn changed_chunks(&self) -> impl Iterator<Item = ChangedChunk<'_>> {
         let changed = self.loaded.iter().filter(|(_, chunk)| chunk.is_changed);
-        changed.map(|(at, it)| Changed { position: *at, bytes: &it.bytes, is_stored: it.is_stored })
+        changed.map(|(at, it)| ChangedChunk {
+            position: *at,
+            bytes: &it.bytes,
+            is_stored: it.is_stored,
+        })
     }
 }

@@ -7,19 +7,22 @@ use aryavarth_topology::Slot;
 use proptest::prelude::*;
 
 use super::*;
-use crate::elements::{CollectionId, Part};
+use crate::elements::{CollectionId, CollectionPart};
 use crate::range::overwrite;
 
 /// The chunks in a store, by position.
 type Stored = BTreeMap<usize, Vec<u8>>;
 
 fn element(position: usize, value: &[u8]) -> Element {
-    let id = CollectionId::new(Slot::of(b"key"), 1);
-    Element { key: id.key(Part::Chunks, &suffix(position)), value: value.to_vec() }
+    let id = CollectionId::new(Slot::for_key(b"key"), 1);
+    Element {
+        key: id.element_key(CollectionPart::Chunks, &chunk_key_suffix(position)),
+        value: value.to_vec(),
+    }
 }
 
-fn save<'a>(changed: impl IntoIterator<Item = Changed<'a>>, stored: &mut Stored) {
-    for Changed { position, bytes, is_stored } in changed {
+fn save<'a>(changed: impl IntoIterator<Item = ChangedChunk<'a>>, stored: &mut Stored) {
+    for ChangedChunk { position, bytes, is_stored } in changed {
         assert_eq!(stored.insert(position, bytes.to_vec()).is_some(), is_stored);
     }
 }
@@ -28,8 +31,8 @@ fn join_all(stored: &Stored) -> Option<Vec<u8>> {
     join(&mut stored.iter().map(|(position, chunk)| element(*position, chunk)))
 }
 
-fn load(chunks: &mut Chunks, stored: &Stored, bytes: &Range<usize>) {
-    let Range { start, end } = chunks.missing(bytes);
+fn load(chunks: &mut PartiallyLoadedString, stored: &Stored, bytes: &Range<usize>) {
+    let Range { start, end } = chunks.unloaded_range(bytes);
     let needed = stored.range(..end).filter(|(first, chunk)| *first + chunk.len() > start);
     needed.for_each(|(first, chunk)| chunks.insert(*first, chunk));
 }
@@ -38,15 +41,15 @@ fn load(chunks: &mut Chunks, stored: &Stored, bytes: &Range<usize>) {
 fn a_change_writes_one_unit_after_its_extent_was_split() {
     let mut stored = Stored::new();
     let mut length = 2 * EXTENT + 1100;
-    save(Chunks::of(&vec![7; length], EXTENT).changed(), &mut stored);
+    save(PartiallyLoadedString::from_bytes(&vec![7; length], EXTENT).changed_chunks(), &mut stored);
     for (at, records, bytes) in
         [(5000, 32, EXTENT), (9000, 1, UNIT), (9000, 0, 0), (length, 2, 1101), (length + 1, 1, 78)]
     {
-        let mut chunks = Chunks::stored(length);
+        let mut chunks = PartiallyLoadedString::new_unloaded(length);
         load(&mut chunks, &stored, &(at..at + 1));
         chunks.write(at, b"x");
-        assert_eq!((chunks.changed().count(), chunks.changed_bytes()), (records, bytes));
-        save(chunks.changed(), &mut stored);
+        assert_eq!((chunks.changed_chunks().count(), chunks.changed_bytes()), (records, bytes));
+        save(chunks.changed_chunks(), &mut stored);
         length = chunks.length();
     }
 }
@@ -54,11 +57,11 @@ fn a_change_writes_one_unit_after_its_extent_was_split() {
 #[test]
 fn zeros_take_no_chunks() {
     let mut string = vec![0; 100 * PAGE];
-    assert_eq!(cut(&string, PAGE).count(), 1);
+    assert_eq!(split_into_chunks(&string, PAGE).count(), 1);
     string[PAGE] = 1;
-    let mut chunks = Chunks::of(&string, PAGE);
+    let mut chunks = PartiallyLoadedString::from_bytes(&string, PAGE);
     chunks.write(10_000 * PAGE, b"x");
-    assert_eq!(chunks.changed().count(), 3);
+    assert_eq!(chunks.changed_chunks().count(), 3);
     assert_eq!(chunks.read(PAGE..PAGE + 2), [1, 0]);
 }
 
@@ -91,9 +94,9 @@ proptest! {
     ) {
         let mut expected = vec![1; length];
         let mut stored = Stored::new();
-        save(Chunks::of(&expected, cut_into).changed(), &mut stored);
+        save(PartiallyLoadedString::from_bytes(&expected, cut_into).changed_chunks(), &mut stored);
         for command in writes.chunks(3) {
-            let mut chunks = Chunks::stored(expected.len());
+            let mut chunks = PartiallyLoadedString::new_unloaded(expected.len());
             for &(at, length, byte) in command {
                 let range = at..at + length;
                 let bytes = vec![byte; length];
@@ -104,7 +107,7 @@ proptest! {
                 overwrite(&mut expected, at, &bytes);
                 prop_assert_eq!((chunks.length(), chunks.read(range)), (expected.len(), bytes));
             }
-            save(chunks.changed(), &mut stored);
+            save(chunks.changed_chunks(), &mut stored);
             prop_assert_eq!(&join_all(&stored).unwrap(), &expected);
         }
     }
@@ -124,7 +127,7 @@ proptest! {
                 Some(*end - fragment.len()..*end)
             });
             let ranges: Vec<_> = ranges.collect();
-            save(fragments::changed(&old, &ranges, &new).unwrap(), &mut stored);
+            save(fragments::changed_fragments(&old, &ranges, &new).unwrap(), &mut stored);
             prop_assert_eq!(&join_all(&stored).unwrap(), &new);
             old = new;
         }

@@ -4,42 +4,45 @@ use std::io;
 
 use aryavarth_resp::{Command, cmd};
 
-use super::{Chunked, Key, Large, PIECE, Value, malformed, with_key};
+use super::{
+    ChunkedModuleValue, DumpedKey, DumpedValue, LargeValueReader, PIECE, add_key_to_error,
+    malformed,
+};
 use crate::hash::LATEST_DEADLINE;
 use crate::rdb::{self, EntryId, ModuleField, Object, Stream};
 
 /// A callback that receives each generated command.
 type Add<'a> = dyn FnMut(Command) -> io::Result<()> + 'a;
 
-impl Key<'_> {
+impl DumpedKey<'_> {
     /// Calls `add` with the commands that recreate this key, replacing any existing value. The key
     /// is the first argument of every command, and deadlines are absolute.
     ///
     /// # Errors
     /// Returns any error from reading the value or from `add`.
-    pub fn commands(&self, add: &mut Add<'_>) -> io::Result<()> {
+    pub fn emit_restore_commands(&self, add: &mut Add<'_>) -> io::Result<()> {
         let added = match &self.value {
-            Value::Whole(object) => return add(self.restore(object, self.expires_at)),
-            Value::Large(large) => self.add_pieces(large, add),
-            Value::Chunked(chunked) => self.add_chunks(chunked, add),
+            DumpedValue::Whole(object) => return add(self.restore(object, self.expires_at)),
+            DumpedValue::Large(large) => self.add_pieces(large, add),
+            DumpedValue::Chunked(chunked) => self.add_chunks(chunked, add),
         };
-        added.map_err(|error| with_key(&self.name, error))?;
+        added.map_err(|error| add_key_to_error(&self.name, error))?;
         // Set the expiration last. Otherwise the key could expire midway and be recreated by the
         // next piece.
-        self.expires_at.map_or(Ok(()), |at| add(self.begin("PEXPIREAT").number(at)))
+        self.expires_at.map_or(Ok(()), |at| add(self.begin("PEXPIREAT").number_arg(at)))
     }
 
-    fn add_chunks(&self, chunked: &Chunked<'_>, add: &mut Add<'_>) -> io::Result<()> {
+    fn add_chunks(&self, chunked: &ChunkedModuleValue<'_>, add: &mut Add<'_>) -> io::Result<()> {
         let header = chunked.header();
         let Some(loader) = header.module_type.functions().loader else {
-            return add(self.restore(&chunked.whole()?, None));
+            return add(self.restore(&chunked.read_whole()?, None));
         };
         add(self.begin("DEL"))?;
         add((loader.create)(&self.name, header.state))?;
         let zeros = vec![0; PIECE];
         for field in rdb::module::fields(header) {
             let ModuleField::Body(range) = field else { continue };
-            chunked.each_piece(range, |at, piece| match zeros.starts_with(piece) {
+            chunked.for_each_piece(range, |at, piece| match zeros.starts_with(piece) {
                 true => Ok(()),
                 false => add((loader.fill)(&self.name, at, piece)),
             })?;
@@ -47,14 +50,14 @@ impl Key<'_> {
         Ok(())
     }
 
-    fn add_pieces(&self, large: &Large<'_>, add: &mut Add<'_>) -> io::Result<()> {
+    fn add_pieces(&self, large: &LargeValueReader<'_>, add: &mut Add<'_>) -> io::Result<()> {
         let Some(state) = large.stream_state()? else {
             let mut offset = 0;
             for (number, piece) in large.pieces().enumerate() {
                 let piece = piece?;
                 match number {
                     0 => add(self.restore(&piece, None))?,
-                    _ => append(&self.name, &piece, offset, add)?,
+                    _ => emit_append_commands(&self.name, &piece, offset, add)?,
                 }
                 if let Object::String(bytes) = piece {
                     offset += bytes.len() as u64;
@@ -62,18 +65,18 @@ impl Key<'_> {
             }
             return Ok(());
         };
-        let counters = set_counters(&self.name, &state);
+        let counters = xsetid_command(&self.name, &state);
         let Stream { groups, producers, .. } = state;
         // Restore consumer groups and producers first, because only `RESTORE` preserves their full
         // state.
         add(self.restore(&Object::Stream(Stream { groups, producers, ..Stream::default() }), None))?;
-        large.pieces().try_for_each(|piece| append(&self.name, &piece?, 0, add))?;
+        large.pieces().try_for_each(|piece| emit_append_commands(&self.name, &piece?, 0, add))?;
         add(counters)
     }
 
     fn restore(&self, object: &Object, expires_at: Option<u64>) -> Command {
-        let restore = self.begin("RESTORE").number(expires_at.unwrap_or(0));
-        restore.arg(rdb::encode_exactly(object)).arg("REPLACE").arg("ABSTTL")
+        let restore = self.begin("RESTORE").number_arg(expires_at.unwrap_or(0));
+        restore.arg(rdb::encode_lossless(object)).arg("REPLACE").arg("ABSTTL")
     }
 
     fn begin(&self, name: &str) -> Command {
@@ -86,14 +89,19 @@ impl Key<'_> {
 ///
 /// # Errors
 /// Fails if `add` fails or the piece belongs to a module type.
-pub fn append(key: &[u8], piece: &Object, offset: u64, add: &mut Add<'_>) -> io::Result<()> {
+pub fn emit_append_commands(
+    key: &[u8],
+    piece: &Object,
+    offset: u64,
+    add: &mut Add<'_>,
+) -> io::Result<()> {
     let begin = |name: &str| cmd(name).arg(key);
     match piece {
         Object::String(bytes) => {
             // Skip leading zeros, which `SETRANGE` fills in, but keep the last byte because it
             // determines the length.
             let zeros = bytes.iter().take(bytes.len() - 1).take_while(|it| **it == 0).count();
-            add(begin("SETRANGE").number(offset + zeros as u64).arg(&bytes[zeros..]))
+            add(begin("SETRANGE").number_arg(offset + zeros as u64).arg(&bytes[zeros..]))
         }
         Object::List(items) => add(items.iter().fold(begin("RPUSH"), Command::arg)),
         Object::Set(members) => add(members.iter().fold(begin("SADD"), Command::arg)),
@@ -107,8 +115,8 @@ pub fn append(key: &[u8], piece: &Object, offset: u64, add: &mut Add<'_>) -> io:
             add(fields.iter().fold(set, |set, field| set.arg(&field.name).arg(&field.value)))?;
             fields.iter().try_for_each(|field| {
                 let Some(at) = field.expires_at else { return Ok(()) };
-                let expire = begin("HPEXPIREAT").number(at.min(LATEST_DEADLINE));
-                add(expire.arg("FIELDS").number(1).arg(&field.name))
+                let expire = begin("HPEXPIREAT").number_arg(at.min(LATEST_DEADLINE));
+                add(expire.arg("FIELDS").number_arg(1).arg(&field.name))
             })
         }
         Object::Stream(stream) => stream.entries.iter().try_for_each(|entry| {
@@ -121,9 +129,9 @@ pub fn append(key: &[u8], piece: &Object, offset: u64, add: &mut Add<'_>) -> io:
 
 /// Returns the `XSETID` command that restores the counters of `stream` at `key`. It must run after
 /// the last entry has been added.
-pub fn set_counters(key: &[u8], stream: &Stream) -> Command {
+pub fn xsetid_command(key: &[u8], stream: &Stream) -> Command {
     let command = cmd("XSETID").arg(key).arg(text(stream.last_id)).arg("ENTRIESADDED");
-    command.number(stream.entries_added).arg("MAXDELETEDID").arg(text(stream.max_deleted_id))
+    command.number_arg(stream.entries_added).arg("MAXDELETEDID").arg(text(stream.max_deleted_id))
 }
 
 fn text(id: EntryId) -> String {

@@ -6,35 +6,41 @@ use std::ops::Range;
 
 use aryavarth::ValueTag;
 
-use super::{PIECE, Reader, Value, invalid, malformed, too_long};
+use super::{DumpReader, DumpedValue, PIECE, invalid, malformed, too_long};
 use crate::chunks;
-use crate::elements::{CollectionId, Compact, Element, MainParts, Part, root};
+use crate::elements::{
+    CollectionId, CollectionPart, CompactState, Element, PrimaryPartRange, root,
+};
 use crate::rdb::{self, Object};
-use crate::stream::{Block, ElementKey, Sent, Stream, StreamId, piece_of};
-use crate::types::{self, Collection, Exchange, ValueType};
+use crate::stream::{Block, ElementKey, SentMessage, Stream, StreamId, decode_block_piece};
+use crate::types::{self, Collection, RedisConvertible, ValueType};
 use crate::validity;
 
 /// A collection or long string whose elements are stored in separate records and are read from the
 /// snapshot on demand.
-pub struct Large<'r> {
-    reader: &'r Reader,
+pub struct LargeValueReader<'r> {
+    reader: &'r DumpReader,
     pub value_type: ValueType,
     id: CollectionId,
-    parts: MainParts,
-    compact: Option<Compact>,
+    parts: PrimaryPartRange,
+    compact: Option<CompactState>,
 }
 
-impl<'r> Large<'r> {
-    pub(super) fn of(reader: &'r Reader, tag: ValueTag, root: &[u8]) -> io::Result<Large<'r>> {
+impl<'r> LargeValueReader<'r> {
+    pub(super) fn from_root(
+        reader: &'r DumpReader,
+        tag: ValueTag,
+        root: &[u8],
+    ) -> io::Result<LargeValueReader<'r>> {
         let large = || {
-            let value_type = ValueType::of(tag, root)?;
-            let id = CollectionId::of_root(root)?;
-            Some(Large {
+            let value_type = ValueType::from_record(tag, root)?;
+            let id = CollectionId::from_root(root)?;
+            Some(LargeValueReader {
                 reader,
                 value_type,
                 id,
                 parts: types::main_parts(value_type)?,
-                compact: root::compact(root),
+                compact: root::compact_state_from_root(root),
             })
         };
         large().ok_or_else(malformed)
@@ -42,15 +48,15 @@ impl<'r> Large<'r> {
 
     /// Loads the value immediately if it fits in one piece, and otherwise leaves it to be read
     /// lazily. Returns `None` if it has no elements.
-    pub(super) fn into_value(self) -> io::Result<Option<Value<'r>>> {
+    pub(super) fn into_value(self) -> io::Result<Option<DumpedValue<'r>>> {
         if let Some(compact) = self.compact {
             let Some(packed) = self.pack_compact(compact)? else { return Ok(None) };
             let object = types::unpack(self.value_type.tag(), &packed).ok_or_else(malformed)?;
-            return Ok(self.reader.alive(object).map(Value::Whole));
+            return Ok(self.reader.without_expired(object).map(DumpedValue::Whole));
         }
         let mut first = self.pieces().take(2).collect::<io::Result<Vec<_>>>()?;
         if first.len() > 1 {
-            return Ok(Some(Value::Large(self)));
+            return Ok(Some(DumpedValue::Large(self)));
         }
         let whole = match (self.stream_state()?, first.pop()) {
             (Some(state), Some(Object::Stream(rdb::Stream { entries, .. }))) => {
@@ -59,24 +65,24 @@ impl<'r> Large<'r> {
             (Some(state), _) => Some(Object::Stream(state)),
             (None, piece) => piece,
         };
-        Ok(whole.map(Value::Whole))
+        Ok(whole.map(DumpedValue::Whole))
     }
 
     /// Iterates over the collection's elements or the string's bytes in non-empty pieces, in order.
     /// For a stream, the pieces contain only entries, and the rest comes from
-    /// [`stream_state`](Large::stream_state).
+    /// [`stream_state`](LargeValueReader::stream_state).
     pub fn pieces(&self) -> Box<dyn Iterator<Item = io::Result<Object>> + '_> {
         let range = match self.value_type {
             ValueType::String => return Box::new(self.bytes()),
             ValueType::Stream => self.blocks(),
-            _ => self.id.range(self.parts),
+            _ => self.id.key_range(self.parts),
         };
         let mut elements = self.reader.elements(range).peekable();
         let mut next = move || loop {
             let mut piece = Vec::new();
             let mut length = 0;
             let continues = |next: &io::Result<Element>| {
-                next.as_ref().map_or(true, |it| later_piece(it).is_some())
+                next.as_ref().map_or(true, |it| block_continuation(it).is_some())
             };
             while (length < PIECE || elements.peek().is_some_and(continues))
                 && let Some(element) = elements.next().transpose()?
@@ -87,7 +93,9 @@ impl<'r> Large<'r> {
             if piece.is_empty() {
                 return Ok(None);
             }
-            if let Some(object) = self.reader.alive(self.object(piece).ok_or_else(malformed)?) {
+            if let Some(object) =
+                self.reader.without_expired(self.object(piece).ok_or_else(malformed)?)
+            {
                 // Only streams need checking here. For other types, the storage layout already
                 // guarantees valid elements.
                 if let Object::Stream(stream) = &object {
@@ -105,13 +113,13 @@ impl<'r> Large<'r> {
         if self.value_type != ValueType::Stream {
             return Ok(None);
         }
-        let all = self.id.range(self.parts);
+        let all = self.id.key_range(self.parts);
         let blocks = self.blocks();
         let before = self.reader.elements(all.start..blocks.start);
         let elements = before.chain(self.reader.elements(blocks.end..all.end));
         let state = self.object(elements.collect::<io::Result<_>>()?).ok_or_else(malformed)?;
         validity::check(&state).map_err(invalid)?;
-        match self.reader.alive(state) {
+        match self.reader.without_expired(state) {
             Some(Object::Stream(state)) => Ok(Some(state)),
             _ => Err(malformed()),
         }
@@ -120,24 +128,30 @@ impl<'r> Large<'r> {
     /// Returns whether the stream has idempotent producers, reading at most two elements.
     pub(super) fn has_producers(&self) -> io::Result<bool> {
         let first = |(from, to): (Vec<u8>, Vec<u8>)| {
-            let range = self.id.key(Part::Stream, &from)..self.id.key(Part::Stream, &to);
+            let range = self.id.element_key(CollectionPart::Stream, &from)
+                ..self.id.element_key(CollectionPart::Stream, &to);
             self.reader.elements(range).next().transpose()
         };
-        let state = first((ElementKey::State.suffix(), ElementKey::State.behind()))?;
-        let state = state.and_then(|state| Stream::of_state(&state.value));
+        let state = first((ElementKey::State.suffix(), ElementKey::State.exclusive_end_suffix()))?;
+        let state = state.and_then(|state| Stream::from_state(&state.value));
         let Some(producers) = state.and_then(|state| state.producers) else { return Ok(false) };
-        let oldest = producers.retention.oldest(self.reader.time_of_day(self.reader.now.0));
-        Ok(producers.is_used() || first(Sent::current(producers.epoch, oldest))?.is_some())
+        let oldest =
+            producers.retention.oldest_retained_id(self.reader.to_wall_clock(self.reader.now.0));
+        Ok(producers.has_non_default_state()
+            || first(SentMessage::unexpired_range(producers.epoch, oldest))?.is_some())
     }
 
-    fn pack_compact(&self, compact: Compact) -> io::Result<Option<Vec<u8>>> {
-        let all =
-            self.reader.with_arrivals(self.id.range(self.parts)).collect::<io::Result<Vec<_>>>()?;
-        let pack = |all| types::gather_compact(self.value_type, compact, all).ok_or_else(malformed);
+    fn pack_compact(&self, compact: CompactState) -> io::Result<Option<Vec<u8>>> {
+        let all = self
+            .reader
+            .elements_with_insertion_order(self.id.key_range(self.parts))
+            .collect::<io::Result<Vec<_>>>()?;
+        let pack =
+            |all| types::pack_compact_elements(self.value_type, compact, all).ok_or_else(malformed);
         Some(all).filter(|all| !all.is_empty()).map(pack).transpose()
     }
 
-    /// Packs all elements into one value of at most `limit` bytes. See [`Reader::pack`].
+    /// Packs all elements into one value of at most `limit` bytes. See [`DumpReader::pack`].
     pub(super) fn pack(&self, limit: usize) -> io::Result<Option<Vec<u8>>> {
         let too_long = || too_long(self.value_type, limit);
         if let Some(compact) = self.compact {
@@ -150,9 +164,9 @@ impl<'r> Large<'r> {
         }
         let mut found = Vec::new();
         let mut length = 0;
-        for element in self.reader.elements(self.id.range(self.parts)) {
+        for element in self.reader.elements(self.id.key_range(self.parts)) {
             let element = element?;
-            length += match later_piece(&element) {
+            length += match block_continuation(&element) {
                 Some(piece) => piece.entries_length(),
                 // Each key suffix includes 8 bytes that do not appear in the packed value.
                 None => (element.suffix().len() + element.value.len()).saturating_sub(8),
@@ -166,13 +180,16 @@ impl<'r> Large<'r> {
             return Ok(None);
         }
         let packed =
-            types::gather(self.value_type, &mut found.into_iter()).ok_or_else(malformed)?;
+            types::pack_elements(self.value_type, &mut found.into_iter()).ok_or_else(malformed)?;
         if packed.len() > limit { Err(too_long()) } else { Ok(Some(packed)) }
     }
 
     /// Returns the key range that holds the stream's entry blocks.
     fn blocks(&self) -> Range<Vec<u8>> {
-        let end = self.id.key(Part::Stream, &ElementKey::Block(StreamId::MAX).behind());
+        let end = self.id.element_key(
+            CollectionPart::Stream,
+            &ElementKey::Block(StreamId::MAX).exclusive_end_suffix(),
+        );
         ElementKey::Block(StreamId::MIN).key_in(self.id)..end
     }
 
@@ -180,20 +197,20 @@ impl<'r> Large<'r> {
         let elements = &mut elements.into_iter();
         match self.value_type {
             // A partial stream has no packed representation, so convert it directly.
-            ValueType::Stream => Stream::gather(elements).map(Exchange::into_object),
-            other => types::unpack(other.tag(), &types::gather(other, elements)?),
+            ValueType::Stream => Stream::gather(elements).map(RedisConvertible::into_object),
+            other => types::unpack(other.tag(), &types::pack_elements(other, elements)?),
         }
     }
 
     /// Iterates over a long string in pieces, filling in zeros for chunks that are not stored.
     fn bytes(&self) -> impl Iterator<Item = io::Result<Object>> {
-        let mut chunks = self.reader.elements(self.id.range(self.parts));
+        let mut chunks = self.reader.elements(self.id.key_range(self.parts));
         let mut start = 0;
         let mut later = None::<Element>;
         let mut next = move || {
             let mut piece = Vec::new();
             while let Some(chunk) = later.take().map(Ok).or_else(|| chunks.next()).transpose()? {
-                let first = chunks::first(chunk.borrowed(), start + piece.len());
+                let first = chunks::chunk_start_offset(chunk.borrowed(), start + piece.len());
                 let at = first.ok_or_else(malformed)? - start;
                 piece.resize(at.min(PIECE), 0);
                 if at >= PIECE {
@@ -211,9 +228,9 @@ impl<'r> Large<'r> {
 
 /// Parses the element if it continues a stream block that started in an earlier element, and
 /// returns `None` otherwise.
-fn later_piece(element: &Element) -> Option<Block<'_>> {
-    if !element.borrowed().is_in(Part::Stream) {
+fn block_continuation(element: &Element) -> Option<Block<'_>> {
+    if !element.borrowed().is_in(CollectionPart::Stream) {
         return None;
     }
-    piece_of(element.suffix(), &element.value).filter(|piece| !piece.begins_block())
+    decode_block_piece(element.suffix(), &element.value).filter(|piece| !piece.is_first_piece())
 }

@@ -29,18 +29,18 @@ use aryavarth::{Entry, Error, Keyspace, KvStore, Snapshot, UnixMillis, ValueTag}
 use aryavarth_topology::reserved::is_reserved;
 use aryavarth_topology::{ELEMENTS, Slot};
 
-pub use self::chunked::Chunked;
-pub use self::commands::{append, set_counters};
-pub use self::large::Large;
-use crate::blocks::{self, Arrival};
-use crate::elements::{self, CollectionId, Element, MainParts, Part};
+pub use self::chunked::ChunkedModuleValue;
+pub use self::commands::{emit_append_commands, xsetid_command};
+pub use self::large::LargeValueReader;
+use crate::blocks::{self, InsertionOrder};
+use crate::elements::{self, CollectionId, CollectionPart, Element, PrimaryPartRange};
 use crate::json::Json;
-use crate::json::tree::{Gathered, Totals};
+use crate::json::tree::{DocumentAssembler, DocumentTotals};
 use crate::module::ModuleValue;
 use crate::rdb::Object;
 use crate::stream::Stream;
 use crate::types::{self, ModuleType, ValueType, is_module, is_root};
-use crate::validity::{self, Defect, InvalidKey};
+use crate::validity::{self, InvalidKey, ValueDefect};
 
 pub const ALL_SLOTS: RangeInclusive<u16> = 0..=Slot::COUNT - 1;
 
@@ -49,23 +49,23 @@ pub const ALL_SLOTS: RangeInclusive<u16> = 0..=Slot::COUNT - 1;
 const PIECE: usize = 1 << 20;
 
 /// A client-visible key read from the snapshot, with its value and expiration time.
-pub struct Key<'r> {
+pub struct DumpedKey<'r> {
     pub name: Vec<u8>,
     /// The key's expiration time in Unix milliseconds, if it has one.
     pub expires_at: Option<u64>,
-    pub value: Value<'r>,
+    pub value: DumpedValue<'r>,
 }
 
-pub enum Value<'r> {
+pub enum DumpedValue<'r> {
     /// A fully loaded value: either a single record or a collection that fits in one piece.
     Whole(Object),
-    Large(Large<'r>),
-    Chunked(Chunked<'r>),
+    Large(LargeValueReader<'r>),
+    Chunked(ChunkedModuleValue<'r>),
 }
 
 /// Reads keys and values from a snapshot of a store. Failures are returned as [`io::Error`]s that
 /// wrap either the store's error or, for an invalid value, an [`InvalidKey`].
-pub struct Reader {
+pub struct DumpReader {
     snapshot: Snapshot,
     /// The keyspace that holds the elements of large collections, or `None` if no server has used
     /// the store.
@@ -83,7 +83,7 @@ pub struct Reader {
 ///
 /// # Errors
 /// Fails if the store is closed.
-pub fn elements_of(store: &KvStore) -> aryavarth::Result<Option<Keyspace>> {
+pub fn open_elements_keyspace(store: &KvStore) -> aryavarth::Result<Option<Keyspace>> {
     let name = ELEMENTS.name;
     let kind = Keyspace::ordered();
     if !store.keyspaces().iter().any(|known| known.name == name && known.kind == kind) {
@@ -93,25 +93,25 @@ pub fn elements_of(store: &KvStore) -> aryavarth::Result<Option<Keyspace>> {
     Ok(Some(store.keyspace(name, kind)?).filter(|it| it.number() == ELEMENTS.number))
 }
 
-impl Reader {
+impl DumpReader {
     /// Creates a reader over a new snapshot of `store`.
     ///
     /// # Errors
     /// Fails if the store is closed.
-    pub fn new(store: &KvStore) -> aryavarth::Result<Reader> {
-        Ok(Reader {
-            elements: elements_of(store)?,
+    pub fn new(store: &KvStore) -> aryavarth::Result<DumpReader> {
+        Ok(DumpReader {
+            elements: open_elements_keyspace(store)?,
             snapshot: store.snapshot()?,
             now: store.now(),
-            deviation: store.clock().time_of_day_deviation(),
+            deviation: store.clock().wall_time_offset(),
             unreadable: None,
         })
     }
 
     /// Makes the reader skip unreadable elements instead of failing. Their errors are available
-    /// from [`take_unreadable`](Reader::take_unreadable).
-    pub fn salvaging(self) -> Reader {
-        Reader { unreadable: Some(RefCell::default()), ..self }
+    /// from [`take_unreadable`](DumpReader::take_unreadable).
+    pub fn skipping_unreadable(self) -> DumpReader {
+        DumpReader { unreadable: Some(RefCell::default()), ..self }
     }
 
     /// Returns the errors for the elements skipped since the previous call.
@@ -129,7 +129,7 @@ impl Reader {
         &'r self,
         keyspace: &Keyspace,
         slots: RangeInclusive<u16>,
-    ) -> impl Iterator<Item = io::Result<Key<'r>>> + use<'r> {
+    ) -> impl Iterator<Item = io::Result<DumpedKey<'r>>> + use<'r> {
         let entries = match slots == ALL_SLOTS {
             true => self.snapshot.iter(keyspace),
             // On a cluster node, a client key's section number is its hash slot.
@@ -139,18 +139,18 @@ impl Reader {
         let keyspace = keyspace.clone();
         let read = move |name: aryavarth::Result<Vec<u8>>| {
             let name = name.map_err(io::Error::other)?;
-            if !slots.contains(&Slot::of(&name).number()) {
+            if !slots.contains(&Slot::for_key(&name).number()) {
                 return Ok(None);
             }
             let entry = self.snapshot.get_entry(&keyspace, name).map_err(io::Error::other)?;
-            entry.map_or(Ok(None), |entry| self.key(entry))
+            entry.map_or(Ok(None), |entry| self.decode_key(entry))
         };
         names.map(read).filter_map(Result::transpose)
     }
 
     /// Decodes a stored record into a key and its value. Returns `None` if the key is not visible
     /// to clients.
-    pub fn key(&self, entry: Entry) -> io::Result<Option<Key<'_>>> {
+    pub fn decode_key(&self, entry: Entry) -> io::Result<Option<DumpedKey<'_>>> {
         let Entry { key: name, value: bytes, tag, expires_at, .. } = entry;
         if is_reserved(&name) {
             return Ok(None);
@@ -158,52 +158,61 @@ impl Reader {
         // The entry's expiration is in wall-clock time, whereas a deadline stored inside a hash
         // uses the store's clock.
         let stored = expires_at.map(|at| UnixMillis(at.0.saturating_add_signed(self.deviation)));
-        let expires_at = types::key_deadline(tag, &bytes, stored).map(|at| self.time_of_day(at.0));
-        let value = self.value(tag, bytes).map_err(|error| with_key(&name, error))?;
-        Ok(value.map(|value| Key { name, expires_at, value }))
+        let expires_at =
+            types::key_deadline(tag, &bytes, stored).map(|at| self.to_wall_clock(at.0));
+        let value = self.value(tag, bytes).map_err(|error| add_key_to_error(&name, error))?;
+        Ok(value.map(|value| DumpedKey { name, expires_at, value }))
     }
 
     /// Reads the value of a record. A large value is validated later, piece by piece, as it is
     /// read.
-    fn value(&self, tag: ValueTag, bytes: Vec<u8>) -> io::Result<Option<Value<'_>>> {
-        if let Some((id, totals)) = Totals::of_record(tag, &bytes) {
+    fn value(&self, tag: ValueTag, bytes: Vec<u8>) -> io::Result<Option<DumpedValue<'_>>> {
+        if let Some((id, totals)) = DocumentTotals::from_record(tag, &bytes) {
             let Some(text) = self.document(id, totals)? else { return Ok(None) };
             let document = ModuleValue::new(ModuleType::of::<Json>(), text, Vec::new());
-            return Ok(Some(Value::Whole(Object::Module(document.ok_or_else(malformed)?))));
+            return Ok(Some(DumpedValue::Whole(Object::Module(document.ok_or_else(malformed)?))));
         }
         let value = match tag {
-            ValueTag::PLAIN => Some(Value::Whole(Object::String(bytes))),
-            tag if is_root(tag) && is_module(tag) => Some(Chunked::of(self, bytes)?.into_value()?),
-            tag if is_root(tag) => Large::of(self, tag, &bytes)?.into_value()?,
-            tag => self.alive(types::unpack(tag, &bytes).ok_or_else(malformed)?).map(Value::Whole),
+            ValueTag::PLAIN => Some(DumpedValue::Whole(Object::String(bytes))),
+            tag if is_root(tag) && is_module(tag) => {
+                Some(ChunkedModuleValue::from_root(self, bytes)?.into_value()?)
+            }
+            tag if is_root(tag) => LargeValueReader::from_root(self, tag, &bytes)?.into_value()?,
+            tag => self
+                .without_expired(types::unpack(tag, &bytes).ok_or_else(malformed)?)
+                .map(DumpedValue::Whole),
         };
-        if let Some(Value::Whole(object)) = &value {
+        if let Some(DumpedValue::Whole(object)) = &value {
             validity::check(object).map_err(invalid)?;
         }
         Ok(value)
     }
 
     /// Returns the number of hash fields in this record's value that have an expiration time.
-    pub fn field_deadlines(&self, entry: &Entry) -> io::Result<u64> {
+    pub fn count_field_deadlines(&self, entry: &Entry) -> io::Result<u64> {
         if entry.tag != ValueType::Hash.root_tag() {
             return Ok(types::field_deadlines(entry.tag, &entry.value, self.now).len() as u64);
         }
-        let id = CollectionId::of_root(&entry.value).ok_or_else(malformed)?;
-        self.elements(id.range(MainParts::only(Part::Expiring))).try_fold(0, |count, field| {
-            let (deadline, _) = elements::split_deadline(&field?.value).ok_or_else(malformed)?;
-            Ok(count + u64::from(deadline > self.now))
-        })
+        let id = CollectionId::from_root(&entry.value).ok_or_else(malformed)?;
+        self.elements(id.key_range(PrimaryPartRange::only(CollectionPart::Expiring))).try_fold(
+            0,
+            |count, field| {
+                let (deadline, _) =
+                    elements::split_deadline(&field?.value).ok_or_else(malformed)?;
+                Ok(count + u64::from(deadline > self.now))
+            },
+        )
     }
 
     /// Returns whether `entry` is a stream with idempotent producers.
     pub fn has_producers(&self, entry: &Entry) -> io::Result<bool> {
         if entry.tag == ValueType::Stream.root_tag() {
-            return Large::of(self, entry.tag, &entry.value)?.has_producers();
+            return LargeValueReader::from_root(self, entry.tag, &entry.value)?.has_producers();
         }
         let stream = (entry.tag == ValueType::Stream.tag()).then(|| Stream::parse(&entry.value));
         Ok(stream.flatten().and_then(|stream| stream.producers).is_some_and(|mut producers| {
-            producers.remove_expired(self.time_of_day(self.now.0));
-            producers.is_used()
+            producers.remove_expired(self.to_wall_clock(self.now.0));
+            producers.has_non_default_state()
         }))
     }
 
@@ -219,15 +228,15 @@ impl Reader {
     /// Fails with [`ErrorKind::FileTooLarge`] if the value would exceed `limit` bytes.
     pub fn pack(&self, tag: ValueTag, root: &[u8], limit: usize) -> io::Result<Option<Vec<u8>>> {
         if !is_module(tag) {
-            return Large::of(self, tag, root)?.pack(limit);
+            return LargeValueReader::from_root(self, tag, root)?.pack(limit);
         }
-        if let Some((id, totals)) = Totals::of_record(tag, root) {
+        if let Some((id, totals)) = DocumentTotals::from_record(tag, root) {
             if Json::record_length(totals.length) > limit {
                 return Err(too_long(ValueType::Module(ModuleType::of::<Json>()), limit));
             }
-            return Ok(self.document(id, totals)?.map(|text| Json::record(&text)));
+            return Ok(self.document(id, totals)?.map(|text| Json::encode_record(&text)));
         }
-        let chunked = Chunked::of(self, root.to_vec())?;
+        let chunked = ChunkedModuleValue::from_root(self, root.to_vec())?;
         match chunked.header() {
             it if root.len() + it.body_length <= limit => chunked.pack().map(Some),
             it => Err(too_long(ValueType::Module(it.module_type), limit)),
@@ -236,9 +245,9 @@ impl Reader {
 
     /// Reassembles the text of a JSON document from its nodes. Returns `None` if an unreadable node
     /// was skipped, because the rest do not form a document.
-    fn document(&self, id: CollectionId, totals: Totals) -> io::Result<Option<Vec<u8>>> {
-        let mut nodes = Gathered::new(totals);
-        for node in self.elements(Gathered::keys(id)) {
+    fn document(&self, id: CollectionId, totals: DocumentTotals) -> io::Result<Option<Vec<u8>>> {
+        let mut nodes = DocumentAssembler::new(totals);
+        for node in self.elements(DocumentAssembler::text_key_range(id)) {
             nodes.add(node?.borrowed());
         }
         match nodes.text() {
@@ -250,13 +259,13 @@ impl Reader {
     }
 
     fn elements(&self, range: Range<Vec<u8>>) -> impl Iterator<Item = io::Result<Element>> {
-        self.with_arrivals(range).map(|found| found.map(|(element, _)| element))
+        self.elements_with_insertion_order(range).map(|found| found.map(|(element, _)| element))
     }
 
-    fn with_arrivals(
+    fn elements_with_insertion_order(
         &self,
         range: Range<Vec<u8>>,
-    ) -> impl Iterator<Item = io::Result<(Element, Arrival)>> {
+    ) -> impl Iterator<Item = io::Result<(Element, InsertionOrder)>> {
         let entries =
             self.elements.as_ref().map(|it| blocks::elements_in(&self.snapshot, it, range));
         entries.into_iter().flatten().filter_map(|entry| match (entry, &self.unreadable) {
@@ -273,19 +282,19 @@ impl Reader {
 
     /// Removes expired fields and messages, and converts field deadlines to wall-clock time.
     /// Returns `None` if a hash has no fields left.
-    fn alive(&self, mut object: Object) -> Option<Object> {
+    fn without_expired(&self, mut object: Object) -> Option<Object> {
         if let Object::Hash(fields) = &mut object {
             fields.retain(|field| field.expires_at.is_none_or(|at| at > self.now.0));
             if fields.is_empty() {
                 return None;
             }
         }
-        object.remove_expired_messages(self.time_of_day(self.now.0));
-        object.convert_field_deadlines(|at| self.time_of_day(at));
+        object.remove_expired_messages(self.to_wall_clock(self.now.0));
+        object.convert_field_deadlines(|at| self.to_wall_clock(at));
         Some(object)
     }
 
-    fn time_of_day(&self, deadline: u64) -> u64 {
+    fn to_wall_clock(&self, deadline: u64) -> u64 {
         deadline.saturating_add_signed(-self.deviation).clamp(1, i64::MAX.unsigned_abs())
     }
 }
@@ -297,18 +306,18 @@ fn too_long(value_type: ValueType, limit: usize) -> io::Error {
     io::Error::new(ErrorKind::FileTooLarge, text)
 }
 
-fn invalid(defect: Defect) -> io::Error {
+fn invalid(defect: ValueDefect) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, defect)
 }
 
 fn malformed() -> io::Error {
-    invalid(Defect::Malformed)
+    invalid(ValueDefect::Malformed)
 }
 
-/// Attaches the key name to a [`Defect`] error, turning it into an [`InvalidKey`]. Other errors are
+/// Attaches the key name to a [`ValueDefect`] error, turning it into an [`InvalidKey`]. Other errors are
 /// returned unchanged.
-pub fn with_key(key: &[u8], error: io::Error) -> io::Error {
-    match error.downcast::<Defect>() {
+pub fn add_key_to_error(key: &[u8], error: io::Error) -> io::Error {
+    match error.downcast::<ValueDefect>() {
         Ok(defect) => {
             io::Error::new(ErrorKind::InvalidData, InvalidKey { key: key.into(), defect })
         }

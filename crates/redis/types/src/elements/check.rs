@@ -1,8 +1,8 @@
 //! Checks elements of unknown origin, such as those of a backup, before they are stored.
 
 use super::{
-    ElementRef, HASH_LENGTH, Part, name, name_suffix, position, read_owner, score_and_member,
-    split_deadline,
+    CollectionPart, ElementRef, HASH_LENGTH, decode_owner, name_from_suffix, name_suffix,
+    position_from_suffix, score_and_member, split_deadline,
 };
 use crate::{chunks, json, module, stream};
 
@@ -12,30 +12,31 @@ impl ElementRef<'_> {
     pub fn is_valid(self) -> bool {
         let suffix = self.suffix();
         let value = self.value;
-        let has_name =
-            |suffix: &[u8]| suffix.len() >= HASH_LENGTH && name_suffix(name(suffix)) == suffix;
+        let has_name = |suffix: &[u8]| {
+            suffix.len() >= HASH_LENGTH && name_suffix(name_from_suffix(suffix)) == suffix
+        };
         let is_in = |part| self.is_in(part);
-        if is_in(Part::Names) {
+        if is_in(CollectionPart::Names) {
             has_name(suffix)
-        } else if is_in(Part::Expiring) {
+        } else if is_in(CollectionPart::Expiring) {
             has_name(suffix) && split_deadline(value).is_some()
-        } else if is_in(Part::Deadlines) {
+        } else if is_in(CollectionPart::Deadlines) {
             split_deadline(suffix).is_some() && value.is_empty()
-        } else if is_in(Part::Scores) {
+        } else if is_in(CollectionPart::Scores) {
             let score = score_and_member(suffix).map(|(score, _)| score);
             score.is_some_and(|score| !score.is_nan()) && value.is_empty()
-        } else if is_in(Part::Items) {
-            position(suffix).is_some()
-        } else if is_in(Part::Chunks) {
-            chunks::first(self, 0).is_some()
-        } else if is_in(Part::Body) {
+        } else if is_in(CollectionPart::Items) {
+            position_from_suffix(suffix).is_some()
+        } else if is_in(CollectionPart::Chunks) {
+            chunks::chunk_start_offset(self, 0).is_some()
+        } else if is_in(CollectionPart::Body) {
             module::chunk_start(self).is_some()
-        } else if is_in(Part::Nodes) {
+        } else if is_in(CollectionPart::Nodes) {
             json::tree::is_valid_element(suffix, value)
-        } else if is_in(Part::Stream) {
+        } else if is_in(CollectionPart::Stream) {
             stream::is_valid_element(suffix, value)
         } else {
-            is_in(Part::Owner) && suffix.is_empty() && read_owner(value).is_some()
+            is_in(CollectionPart::Owner) && suffix.is_empty() && decode_owner(value).is_some()
         }
     }
 }
@@ -45,15 +46,15 @@ mod tests {
     use aryavarth_topology::Slot;
 
     use super::*;
-    use crate::elements::{CollectionId, position_suffix, score_suffix, with_deadline};
+    use crate::elements::{CollectionId, position_suffix, prefix_with_deadline, score_suffix};
     use crate::hash::Hash;
-    use crate::list::{End, List};
+    use crate::list::{List, ListEnd};
     use crate::sorted_set::SortedSet;
     use crate::stream::{Group, Groups, Stream, StreamId};
     use crate::types::Collection;
 
-    fn is_valid(part: Part, suffix: &[u8], value: &[u8]) -> bool {
-        let key = CollectionId::new(Slot::of(b"key"), 1).key(part, suffix);
+    fn is_valid(part: CollectionPart, suffix: &[u8], value: &[u8]) -> bool {
+        let key = CollectionId::new(Slot::for_key(b"key"), 1).element_key(part, suffix);
         ElementRef { key: &key, value }.is_valid()
     }
 
@@ -76,7 +77,7 @@ mod tests {
         let sorted = [(&long[..], -1.5), (b"b", f64::INFINITY)];
         assert_eq!(elements(&sorted.into_iter().collect::<SortedSet>()), 4);
         let mut list = List::default();
-        list.push(End::Right, [&[b'x'; 9000][..], b""].into_iter());
+        list.push(ListEnd::Right, [&[b'x'; 9000][..], b""].into_iter());
         assert_eq!(elements(&list), 2);
         let mut stream = Stream::default();
         (1..=150).for_each(|id| stream.append(StreamId::new(id, 0), &[b"f", b"v"]));
@@ -90,19 +91,23 @@ mod tests {
     #[test]
     fn malformed_elements_are_found() {
         for (part, suffix, value) in [
-            (Part::Names, &b"short"[..], &b""[..]),
-            (Part::Names, b"12345678name", b""),
-            (Part::Expiring, &name_suffix(b"name"), b"short"),
-            (Part::Deadlines, &with_deadline(aryavarth::UnixMillis(1), b"name"), b"x"),
-            (Part::Scores, &score_suffix(f64::NAN, b"a"), b""),
-            (Part::Scores, &score_suffix(1.0, b"a"), b"x"),
-            (Part::Items, b"short", b""),
-            (Part::Chunks, &position_suffix(1), b"x"),
-            (Part::Chunks, &position_suffix(4096), b""),
-            (Part::Stream, &[0], b"short"),
-            (Part::Stream, &[1; 17], b"\x07\0\0\0\0\0\xff"),
-            (Part::Stream, &[9], b""),
-            (Part::Owner, b"x", b"\0\0key"),
+            (CollectionPart::Names, &b"short"[..], &b""[..]),
+            (CollectionPart::Names, b"12345678name", b""),
+            (CollectionPart::Expiring, &name_suffix(b"name"), b"short"),
+            (
+                CollectionPart::Deadlines,
+                &prefix_with_deadline(aryavarth::UnixMillis(1), b"name"),
+                b"x",
+            ),
+            (CollectionPart::Scores, &score_suffix(f64::NAN, b"a"), b""),
+            (CollectionPart::Scores, &score_suffix(1.0, b"a"), b"x"),
+            (CollectionPart::Items, b"short", b""),
+            (CollectionPart::Chunks, &position_suffix(1), b"x"),
+            (CollectionPart::Chunks, &position_suffix(4096), b""),
+            (CollectionPart::Stream, &[0], b"short"),
+            (CollectionPart::Stream, &[1; 17], b"\x07\0\0\0\0\0\xff"),
+            (CollectionPart::Stream, &[9], b""),
+            (CollectionPart::Owner, b"x", b"\0\0key"),
         ] {
             assert!(!is_valid(part, suffix, value), "{part:?} {}", suffix.escape_ascii());
         }

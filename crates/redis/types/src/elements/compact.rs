@@ -6,8 +6,8 @@
 //! the root records the encoding that Redis would use, and the blocks record each element's
 //! insertion order.
 
-use super::{Element, ElementRef, Part, name};
-use crate::blocks::Arrival;
+use super::{CollectionPart, Element, ElementRef, name_from_suffix};
+use crate::blocks::InsertionOrder;
 use crate::integer;
 use crate::types::ValueType;
 
@@ -15,7 +15,7 @@ use crate::types::ValueType;
 pub(crate) const MAX_LISTPACK_TEXT: usize = 64;
 /// Elements are renumbered once their insertion counter exceeds this value. No single command can
 /// use up the remaining range.
-const LATEST: Arrival = Arrival(60_000);
+const RENUMBER_THRESHOLD: InsertionOrder = InsertionOrder(60_000);
 
 /// The compact encoding that Redis would use for a collection. The discriminants are persisted in
 /// the log.
@@ -28,52 +28,59 @@ pub enum CompactEncoding {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Compact {
+pub struct CompactState {
     pub encoding: CompactEncoding,
     /// An upper bound on the insertion numbers of all elements in the collection.
-    pub last: Arrival,
+    pub last: InsertionOrder,
 }
 
-impl Compact {
+impl CompactState {
     pub(super) const LENGTH: usize = 3;
 
     /// Creates the state for a collection in which `arrivals` elements have been numbered in
     /// insertion order.
-    pub(crate) fn new(encoding: CompactEncoding, arrivals: usize) -> Option<Compact> {
-        Some(Compact { encoding, last: Arrival(arrivals.try_into().ok()?) })
+    pub(crate) fn new(encoding: CompactEncoding, arrivals: usize) -> Option<CompactState> {
+        Some(CompactState { encoding, last: InsertionOrder(arrivals.try_into().ok()?) })
     }
 
-    pub(super) fn encode(self) -> [u8; Compact::LENGTH] {
+    pub(super) fn encode(self) -> [u8; CompactState::LENGTH] {
         let [high, low] = self.last.0.to_be_bytes();
         [self.encoding as u8, high, low]
     }
 
-    pub(super) fn decode([number, high, low]: [u8; Compact::LENGTH]) -> Option<Compact> {
+    pub(super) fn decode([number, high, low]: [u8; CompactState::LENGTH]) -> Option<CompactState> {
         let all =
             [CompactEncoding::Listpack, CompactEncoding::ExpiringListpack, CompactEncoding::Intset];
-        Compact::new(*all.get(usize::from(number))?, u16::from_be_bytes([high, low]).into())
+        CompactState::new(*all.get(usize::from(number))?, u16::from_be_bytes([high, low]).into())
     }
 
     /// Returns whether insertion numbers are running out, so that the collection must be rewritten
     /// before its next change.
-    pub fn lacks_arrivals(self) -> bool {
-        self.last > LATEST
+    pub fn needs_renumbering(self) -> bool {
+        self.last > RENUMBER_THRESHOLD
     }
 
     /// Returns the encoding state after setting an element, or `None` if the element is too long
     /// for a compact encoding.
-    pub fn with(self, part: Part, suffix: &[u8], value: &[u8]) -> Option<Compact> {
+    pub fn after_setting(
+        self,
+        part: CollectionPart,
+        suffix: &[u8],
+        value: &[u8],
+    ) -> Option<CompactState> {
         let (encoding, length) = match (part, self.encoding) {
-            (Part::Expiring, _) => {
+            (CollectionPart::Expiring, _) => {
                 (CompactEncoding::ExpiringListpack, value.len().saturating_sub(8))
             }
-            (_, CompactEncoding::Intset) if integer::parse_i64(name(suffix)).is_none() => {
+            (_, CompactEncoding::Intset)
+                if integer::parse_i64(name_from_suffix(suffix)).is_none() =>
+            {
                 (CompactEncoding::Listpack, 0)
             }
             (_, encoding) => (encoding, value.len()),
         };
-        (name(suffix).len().max(length) <= MAX_LISTPACK_TEXT)
-            .then_some(Compact { encoding, ..self })
+        (name_from_suffix(suffix).len().max(length) <= MAX_LISTPACK_TEXT)
+            .then_some(CompactState { encoding, ..self })
     }
 
     /// Returns Redis's default limit on the number of elements for this type and encoding.
@@ -86,27 +93,29 @@ impl Compact {
 
     /// Returns whether new elements record their insertion order. Sorted sets and intsets do not,
     /// because they are inherently ordered.
-    pub fn has_arrivals(self, value_type: ValueType) -> bool {
+    pub fn tracks_insertion_order(self, value_type: ValueType) -> bool {
         value_type != ValueType::SortedSet && self.encoding != CompactEncoding::Intset
     }
 
     /// Returns a sort key that reproduces Redis's order: expiring fields by deadline or integers by
     /// value, followed by the other elements in insertion order.
     #[inline]
-    pub fn order(element: ElementRef<'_>, arrival: Arrival) -> (Arrival, i64) {
+    pub fn sort_key(element: ElementRef<'_>, arrival: InsertionOrder) -> (InsertionOrder, i64) {
         let number = match arrival {
-            Arrival::NONE if element.is_in(Part::Expiring) => {
+            InsertionOrder::NONE if element.is_in(CollectionPart::Expiring) => {
                 element.value.first_chunk().copied().map(i64::from_be_bytes)
             }
-            Arrival::NONE => integer::parse_i64(name(element.suffix())),
+            InsertionOrder::NONE => integer::parse_i64(name_from_suffix(element.suffix())),
             _ => None,
         };
         (arrival, number.unwrap_or(0))
     }
 
-    /// Sorts the elements into the [order](Compact::order) in which Redis would return them.
-    pub fn sorted(mut all: Vec<(Element, Arrival)>) -> impl Iterator<Item = Element> {
-        all.sort_by_cached_key(|(element, arrival)| Compact::order(element.borrowed(), *arrival));
+    /// Sorts the elements into the [order](CompactState::sort_key) in which Redis would return them.
+    pub fn sorted(mut all: Vec<(Element, InsertionOrder)>) -> impl Iterator<Item = Element> {
+        all.sort_by_cached_key(|(element, arrival)| {
+            CompactState::sort_key(element.borrowed(), *arrival)
+        });
         all.into_iter().map(|(element, _)| element)
     }
 }

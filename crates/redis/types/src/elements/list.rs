@@ -1,8 +1,8 @@
 //! A list of elements that share one buffer. Most commands change only a few short elements, so
 //! allocating each separately would dominate their cost.
 
-use super::Part;
-use crate::blocks::{Arrival, Item};
+use super::CollectionPart;
+use crate::blocks::{BlockItem, InsertionOrder};
 
 #[derive(Debug, Default)]
 pub struct ElementList {
@@ -15,8 +15,8 @@ pub struct ElementList {
 /// value at `middle..end`.
 #[derive(Clone, Copy, Debug)]
 struct Span {
-    part: Part,
-    arrival: Arrival,
+    part: CollectionPart,
+    arrival: InsertionOrder,
     start: usize,
     middle: usize,
     end: usize,
@@ -24,8 +24,8 @@ struct Span {
 
 impl ElementList {
     /// Appends an element, recording its 1-based index as its insertion order.
-    pub fn push(&mut self, part: Part, suffix: &[u8], value: &[u8]) {
-        let arrival = Arrival(u16::try_from(self.len() + 1).unwrap_or(u16::MAX));
+    pub fn push(&mut self, part: CollectionPart, suffix: &[u8], value: &[u8]) {
+        let arrival = InsertionOrder(u16::try_from(self.len() + 1).unwrap_or(u16::MAX));
         let start = self.bytes.len();
         self.bytes.reserve(suffix.len() + value.len());
         self.bytes.extend_from_slice(suffix);
@@ -48,16 +48,16 @@ impl ElementList {
         self.spans.is_empty()
     }
 
-    pub fn items(&self) -> impl Iterator<Item = (Part, Item<'_>)> {
+    pub fn items(&self) -> impl Iterator<Item = (CollectionPart, BlockItem<'_>)> {
         self.spans.iter().map(|&Span { part, arrival, start, middle, end }| {
             let suffix = &self.bytes[start..middle];
             let value = &self.bytes[middle..end];
-            (part, Item { suffix, value, arrival })
+            (part, BlockItem { suffix, value, arrival })
         })
     }
 
     /// Iterates over the elements as `((part, suffix), value)`.
-    pub fn iter(&self) -> impl Iterator<Item = ((Part, &[u8]), &[u8])> {
+    pub fn iter(&self) -> impl Iterator<Item = ((CollectionPart, &[u8]), &[u8])> {
         self.items().map(|(part, item)| ((part, item.suffix), item.value))
     }
 }

@@ -13,7 +13,7 @@
 
 use aryavarth::{UnixMillis, ValueTag};
 
-use super::{CollectionId, Compact};
+use super::{CollectionId, CompactState};
 use crate::types::{ModuleType, is_root};
 
 const FORM: u8 = 1;
@@ -27,7 +27,7 @@ const EXPIRING_LENGTH: usize = LENGTH + 8 + 8;
 
 impl CollectionId {
     /// Encodes the plain root record, which is stored as the value of the client's key.
-    pub fn root(self) -> [u8; LENGTH] {
+    pub fn encode_plain_root(self) -> [u8; LENGTH] {
         let mut root = [FORM; LENGTH];
         root[1..3].copy_from_slice(&self.slot_tag);
         root[3..].copy_from_slice(&self.number.to_be_bytes());
@@ -36,16 +36,19 @@ impl CollectionId {
 
     /// Encodes the root record of a hash whose last field expires at `end` and whose key has no
     /// deadline.
-    pub fn expiring_root(self, end: UnixMillis) -> Vec<u8> {
-        let mut root = [&self.root()[..], &end.0.to_be_bytes(), &[0; 8]].concat();
+    pub fn encode_expiring_root(self, end: UnixMillis) -> Vec<u8> {
+        let mut root = [&self.encode_plain_root()[..], &end.0.to_be_bytes(), &[0; 8]].concat();
         root[0] = EXPIRING_FORM;
         root
     }
 
-    /// Encodes an [expiring root](CollectionId::expiring_root) if `end` is given and a plain root
+    /// Encodes an [expiring root](CollectionId::encode_expiring_root) if `end` is given and a plain root
     /// otherwise, followed by any compact encoding state.
-    pub fn root_until(self, end: Option<UnixMillis>, compact: Option<Compact>) -> Vec<u8> {
-        let mut root = end.map_or_else(|| self.root().to_vec(), |end| self.expiring_root(end));
+    pub fn encode_root(self, end: Option<UnixMillis>, compact: Option<CompactState>) -> Vec<u8> {
+        let mut root = end.map_or_else(
+            || self.encode_plain_root().to_vec(),
+            |end| self.encode_expiring_root(end),
+        );
         if let Some(compact) = compact {
             root[0] = if end.is_some() { COMPACT_EXPIRING_FORM } else { COMPACT_FORM };
             root.extend(compact.encode());
@@ -54,30 +57,32 @@ impl CollectionId {
     }
 
     /// Encodes the root record of a [module-type](crate::module) value from its encoded header.
-    pub(crate) fn module_root(self, header: &[u8]) -> Vec<u8> {
-        [&header[..1], &self.root()[1..], &header[1..]].concat()
+    pub(crate) fn encode_module_root(self, header: &[u8]) -> Vec<u8> {
+        [&header[..1], &self.encode_plain_root()[1..], &header[1..]].concat()
     }
 
     /// Copies the root record `other` with this collection's ID substituted, preserving its
     /// deadlines and state.
-    pub fn root_like(self, other: &[u8]) -> Vec<u8> {
+    pub fn root_copied_from(self, other: &[u8]) -> Vec<u8> {
         let mut root = other.to_vec();
         if let Some(id) = root.get_mut(1..LENGTH) {
-            id.copy_from_slice(&self.root()[1..]);
+            id.copy_from_slice(&self.encode_plain_root()[1..]);
         }
         root
     }
 
     /// Extracts the collection ID from a root record. Returns `None` if the record is malformed or
     /// was written by a newer release.
-    pub fn of_root(root: &[u8]) -> Option<CollectionId> {
+    pub fn from_root(root: &[u8]) -> Option<CollectionId> {
         let (id, _) = root.split_first_chunk::<LENGTH>()?;
         let [form, first, second, number @ ..] = *id;
         let length = match form {
             FORM => LENGTH,
             EXPIRING_FORM => EXPIRING_LENGTH,
-            COMPACT_FORM => compact(root).map(|_| LENGTH + Compact::LENGTH)?,
-            COMPACT_EXPIRING_FORM => compact(root).map(|_| EXPIRING_LENGTH + Compact::LENGTH)?,
+            COMPACT_FORM => compact_state_from_root(root).map(|_| LENGTH + CompactState::LENGTH)?,
+            COMPACT_EXPIRING_FORM => {
+                compact_state_from_root(root).map(|_| EXPIRING_LENGTH + CompactState::LENGTH)?
+            }
             ModuleType::FIRST_NUMBER.. => root.len(),
             _ => return None,
         };
@@ -88,8 +93,8 @@ impl CollectionId {
     /// Returns the collection ID if the record is the root of a large collection, and `None`
     /// otherwise.
     #[inline]
-    pub fn of_record(tag: ValueTag, value: &[u8]) -> Option<CollectionId> {
-        if is_root(tag) { CollectionId::of_root(value) } else { None }
+    pub fn from_record(tag: ValueTag, value: &[u8]) -> Option<CollectionId> {
+        if is_root(tag) { CollectionId::from_root(value) } else { None }
     }
 }
 
@@ -105,16 +110,16 @@ fn deadlines(root: &[u8]) -> Option<(UnixMillis, Option<UnixMillis>)> {
 }
 
 /// Returns the expiration time of a hash's last field, or `None` unless all of its fields expire.
-pub fn end(root: &[u8]) -> Option<UnixMillis> {
+pub fn last_field_deadline(root: &[u8]) -> Option<UnixMillis> {
     deadlines(root).map(|(end, _)| end)
 }
 
 /// Returns the compact encoding state in a root, or `None` if Redis would not encode this
 /// collection compactly.
 #[inline]
-pub fn compact(root: &[u8]) -> Option<Compact> {
+pub fn compact_state_from_root(root: &[u8]) -> Option<CompactState> {
     root.first().filter(|form| matches!(**form, COMPACT_FORM | COMPACT_EXPIRING_FORM))?;
-    Compact::decode(*root.last_chunk()?)
+    CompactState::decode(*root.last_chunk()?)
 }
 
 /// Returns the key's own deadline, given its root and the expiration time of the root record.
@@ -129,7 +134,7 @@ pub fn with_key_deadline(
     root: &[u8],
     key_deadline: Option<UnixMillis>,
 ) -> Option<(Vec<u8>, UnixMillis)> {
-    let end = end(root)?;
+    let end = last_field_deadline(root)?;
     let number = key_deadline.map_or(0, |at| at.0);
     let bytes = [&root[..LENGTH + 8], &number.to_be_bytes(), &root[EXPIRING_LENGTH..]].concat();
     Some((bytes, key_deadline.map_or(end, |at| at.min(end))))
@@ -143,36 +148,45 @@ mod tests {
 
     #[test]
     fn a_root_contains_the_deadlines_of_a_hash() {
-        let id = CollectionId::new(Slot::of(b"key"), 7);
-        let lasting = id.root();
-        let expiring = id.expiring_root(UnixMillis(5));
+        let id = CollectionId::new(Slot::for_key(b"key"), 7);
+        let lasting = id.encode_plain_root();
+        let expiring = id.encode_expiring_root(UnixMillis(5));
         assert_eq!(with_key_deadline(&lasting, Some(UnixMillis(3))), None);
-        assert_eq!((end(&lasting), end(&expiring)), (None, Some(UnixMillis(5))));
+        assert_eq!(
+            (last_field_deadline(&lasting), last_field_deadline(&expiring)),
+            (None, Some(UnixMillis(5)))
+        );
         assert_eq!(key_deadline(&lasting, Some(UnixMillis(3))), Some(UnixMillis(3)));
         for (deadline, expires_at) in [(None, 5), (Some(7), 5), (Some(3), 3)] {
             let deadline = deadline.map(UnixMillis);
             let (root, at) = with_key_deadline(&expiring, deadline).unwrap();
             assert_eq!((at, key_deadline(&root, Some(at))), (UnixMillis(expires_at), deadline));
-            let other = id.moved_beside(b"other");
-            let copy = other.root_like(&root);
-            assert_eq!(CollectionId::of_root(&root), Some(id));
-            assert_eq!(CollectionId::of_root(&copy), Some(other));
-            assert_eq!((end(&copy), key_deadline(&copy, None)), (end(&root), deadline));
+            let other = id.in_slot_of(b"other");
+            let copy = other.root_copied_from(&root);
+            assert_eq!(CollectionId::from_root(&root), Some(id));
+            assert_eq!(CollectionId::from_root(&copy), Some(other));
+            assert_eq!(
+                (last_field_deadline(&copy), key_deadline(&copy, None)),
+                (last_field_deadline(&root), deadline)
+            );
         }
-        assert_eq!(id.moved_beside(b"other").root_like(&lasting), id.moved_beside(b"other").root());
+        assert_eq!(
+            id.in_slot_of(b"other").root_copied_from(&lasting),
+            id.in_slot_of(b"other").encode_plain_root()
+        );
     }
 
     #[test]
-    fn other_bytes_are_no_root() {
-        let id = CollectionId::new(Slot::of(b"key"), 7);
-        let lasting = id.root().to_vec();
-        let expiring = id.expiring_root(UnixMillis(5));
+    fn malformed_roots_are_rejected() {
+        let id = CollectionId::new(Slot::for_key(b"key"), 7);
+        let lasting = id.encode_plain_root().to_vec();
+        let expiring = id.encode_expiring_root(UnixMillis(5));
         for root in [lasting, expiring] {
-            assert_eq!(CollectionId::of_root(&root[..root.len() - 1]), None);
-            assert_eq!(CollectionId::of_root(&[&root[..], &[0]].concat()), None);
+            assert_eq!(CollectionId::from_root(&root[..root.len() - 1]), None);
+            assert_eq!(CollectionId::from_root(&[&root[..], &[0]].concat()), None);
             let later = [&[3][..], &root[1..]].concat();
-            assert_eq!(CollectionId::of_root(&later), None);
+            assert_eq!(CollectionId::from_root(&later), None);
         }
-        assert_eq!(CollectionId::of_root(b""), None);
+        assert_eq!(CollectionId::from_root(b""), None);
     }
 }

@@ -128,7 +128,7 @@ proptest! {
     }
 
     #[test]
-    fn any_text_has_an_answer(one in "[-+0-9.exp]{0,12}", other: Vec<u8>) {
+    fn arbitrary_input_does_not_panic(one in "[-+0-9.exp]{0,12}", other: Vec<u8>) {
         let _ = increment(Some(one.as_bytes()), &other);
         let _ = increment(None, one.as_bytes());
     }

@@ -43,9 +43,9 @@ impl Area {
     }
 
     /// Returns non-overlapping score ranges, one per grid cell, that together cover the area.
-    pub fn scores(&self) -> impl Iterator<Item = Interval<f64>> {
+    pub fn score_ranges(&self) -> impl Iterator<Item = Interval<f64>> {
         self.cells().into_iter().map(|cell| {
-            let (min, max) = cell.scores();
+            let (min, max) = cell.score_range();
             Interval { min: Bound::Included(min), max: Bound::Excluded(max) }
         })
     }

@@ -18,7 +18,7 @@ pub(super) struct Grid {
 
 /// The edges of a cell, in degrees.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Edges {
+pub(super) struct CellBounds {
     pub(super) west: f64,
     pub(super) east: f64,
     pub(super) south: f64,
@@ -40,13 +40,13 @@ impl Grid {
         Cell { bits: longitude << 1 | spread(place(point.latitude, self.latitude)), steps }
     }
 
-    pub(super) fn edges(&self, cell: Cell) -> Edges {
+    pub(super) fn edges(&self, cell: Cell) -> CellBounds {
         let count = f64::from(1u32 << cell.steps);
         let degrees = |place: f64, most: f64| -most + place / count * (most + most);
-        let (longitude, latitude) = cell.place();
+        let (longitude, latitude) = cell.column_and_row();
         let longitude = f64::from(longitude);
         let latitude = f64::from(latitude);
-        Edges {
+        CellBounds {
             west: degrees(longitude, self.longitude),
             east: degrees(longitude + 1.0, self.longitude),
             south: degrees(latitude, self.latitude),
@@ -67,7 +67,7 @@ impl Grid {
 
 impl Cell {
     /// Returns the cell's column and row, counted from the south-west corner.
-    fn place(self) -> (u32, u32) {
+    fn column_and_row(self) -> (u32, u32) {
         (gather(self.bits >> 1), gather(self.bits))
     }
 
@@ -78,13 +78,13 @@ impl Cell {
             0 => place,
             by => place.wrapping_add_signed(by) & ((1 << self.steps) - 1),
         };
-        let (longitude, latitude) = self.place();
+        let (longitude, latitude) = self.column_and_row();
         let bits = spread(moved(longitude, east)) << 1 | spread(moved(latitude, north));
         Cell { bits, ..self }
     }
 
     /// Returns the half-open range of scores of the points in this cell.
-    pub(super) fn scores(self) -> (f64, f64) {
+    pub(super) fn score_range(self) -> (f64, f64) {
         let shift = 2 * (super::STEPS - self.steps);
         ((self.bits << shift) as f64, ((self.bits + 1) << shift) as f64)
     }

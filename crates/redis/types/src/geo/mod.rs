@@ -46,7 +46,7 @@ impl Point {
 
     /// Decodes a score into the center of its grid cell. As in Redis, negative scores map to the
     /// north-east corner.
-    pub fn of_score(score: f64) -> Point {
+    pub fn from_score(score: f64) -> Point {
         let bits = if score < 0.0 { score as i64 as u64 } else { score as u64 };
         Grid::SCORES.center(Cell { bits, steps: STEPS })
     }
@@ -83,19 +83,19 @@ impl Point {
 
 /// A unit of length.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Unit {
+pub struct DistanceUnit {
     meters: f64,
 }
 
-impl Unit {
-    pub const METERS: Unit = Unit { meters: 1.0 };
+impl DistanceUnit {
+    pub const METERS: DistanceUnit = DistanceUnit { meters: 1.0 };
 
-    pub fn parse(name: &[u8]) -> Option<Unit> {
+    pub fn parse(name: &[u8]) -> Option<DistanceUnit> {
         let units: [(&[u8], f64); 4] =
             [(b"m", 1.0), (b"km", 1000.0), (b"ft", 0.3048), (b"mi", 1609.34)];
         let mut units = units.into_iter();
         let found = units.find(|(unit, _)| name.eq_ignore_ascii_case(unit));
-        found.map(|(_, meters)| Unit { meters })
+        found.map(|(_, meters)| DistanceUnit { meters })
     }
 
     pub fn to_meters(self, length: f64) -> f64 {

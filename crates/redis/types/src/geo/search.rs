@@ -6,7 +6,7 @@ use crate::sorted_set::SortedSet;
 
 /// A member found within the search area.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub struct Found<'s> {
+pub struct GeoMatch<'s> {
     pub member: &'s [u8],
     pub score: f64,
     pub point: Point,
@@ -16,13 +16,13 @@ pub struct Found<'s> {
 
 /// Returns the members within `area` in no particular order, stopping once `enough` have been
 /// found.
-pub fn search<'s>(set: &'s SortedSet, area: &Area, enough: usize) -> Vec<Found<'s>> {
+pub fn search<'s>(set: &'s SortedSet, area: &Area, enough: usize) -> Vec<GeoMatch<'s>> {
     let mut found = Vec::new();
-    for interval in area.scores() {
-        for (member, score) in set.slice(set.places_of_scores(&interval)) {
-            let point = Point::of_score(score);
+    for interval in area.score_ranges() {
+        for (member, score) in set.slice(set.ranks_by_score(&interval)) {
+            let point = Point::from_score(score);
             if let Some(distance) = area.distance(point) {
-                found.push(Found { member, score, point, distance });
+                found.push(GeoMatch { member, score, point, distance });
                 if found.len() >= enough {
                     return found;
                 }

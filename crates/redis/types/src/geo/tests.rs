@@ -24,7 +24,7 @@ fn scores_are_those_of_redis() {
     assert_eq!(palermo().score(), 3_479_099_956_230_698.0);
     assert_eq!(catania().score(), 3_479_447_370_796_909.0);
     assert_eq!(point(-180.0, -MAX_LATITUDE).score(), 0.0);
-    let center = Point::of_score(palermo().score());
+    let center = Point::from_score(palermo().score());
     assert_eq!(center, point(13.361_389_338_970_184, 38.115_556_395_496_3));
 }
 
@@ -32,8 +32,8 @@ fn scores_are_those_of_redis() {
 fn points_at_the_edge_stay_there() {
     let corner = point(180.0, MAX_LATITUDE);
     assert_eq!(corner.score(), 13_510_798_882_111_488.0);
-    assert_eq!(Point::of_score(corner.score()), corner);
-    assert_eq!(Point::of_score(-110.0), corner);
+    assert_eq!(Point::from_score(corner.score()), corner);
+    assert_eq!(Point::from_score(-110.0), corner);
 }
 
 #[test]
@@ -45,20 +45,23 @@ fn points_out_of_range() {
 
 #[test]
 fn distances() {
-    let [from, to] = [palermo(), catania()].map(|point| Point::of_score(point.score()));
+    let [from, to] = [palermo(), catania()].map(|point| Point::from_score(point.score()));
     assert_eq!(format!("{:.4}", from.distance(to)), "166274.1516");
-    assert_eq!(format!("{:.4}", Unit::parse(b"KM").unwrap().from_meters(1_500.0)), "1.5000");
-    assert_eq!(Unit::parse(b"yd"), None);
+    assert_eq!(
+        format!("{:.4}", DistanceUnit::parse(b"KM").unwrap().from_meters(1_500.0)),
+        "1.5000"
+    );
+    assert_eq!(DistanceUnit::parse(b"yd"), None);
 }
 
 #[test]
 fn geohashes() {
-    assert_eq!(&Point::of_score(palermo().score()).geohash(), b"sqc8b49rny0");
-    assert_eq!(&Point::of_score(catania().score()).geohash(), b"sqdtr74hyu0");
+    assert_eq!(&Point::from_score(palermo().score()).geohash(), b"sqc8b49rny0");
+    assert_eq!(&Point::from_score(catania().score()).geohash(), b"sqdtr74hyu0");
 }
 
 #[test]
-fn the_edges_of_the_grid_meet() {
+fn search_wraps_around_the_antimeridian() {
     let near_the_edge = point(179.999, 10.0);
     let set: SortedSet = [(&b"a"[..], point(-179.999, 10.0).score())].into_iter().collect();
     let area = Area { center: near_the_edge, shape: Shape::Circle { radius: 1_000.0 } };
@@ -89,7 +92,7 @@ proptest! {
         let names: Vec<String> = (0..scores.len()).map(|number| number.to_string()).collect();
         let pairs = names.iter().map(String::as_bytes).zip(scores.iter().copied());
         let set: SortedSet = pairs.collect();
-        let inside = scores.iter().filter(|score| area.distance(Point::of_score(**score)).is_some());
+        let inside = scores.iter().filter(|score| area.distance(Point::from_score(**score)).is_some());
         prop_assert_eq!(search(&set, &area, usize::MAX).len(), inside.count());
     }
 }

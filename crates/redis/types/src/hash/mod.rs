@@ -13,19 +13,22 @@ use aryavarth::UnixMillis;
 
 pub use self::packed::{Field, Fields, field_deadlines, key_deadline, with_key_deadline};
 use self::packed::{Header, read_field};
-use super::elements::{self, Element, MAX_NAME, Part, Put, Scattered, with_deadline};
+use super::elements::{
+    self, CollectionPart, Element, ElementSink, ElementSplitStatus, MAX_NAME, prefix_with_deadline,
+};
 use super::rdb::{self, Object};
-use super::table::{Span, Table};
-use super::types::{Collection, Exchange, Named, ValueType};
-use super::validity::{self, Defect};
-use crate::elements::{Compact, CompactEncoding, MAX_LISTPACK_TEXT};
+use super::table::{InsertionOrderedMap, TextSpan};
+use super::types::{Collection, NamedCollection, RedisConvertible, ValueType};
+use super::validity::{self, ValueDefect};
+use crate::elements::{CompactEncoding, CompactState, MAX_LISTPACK_TEXT};
 
 /// The latest field expiration time that Redis supports, in Unix milliseconds.
 pub const LATEST_DEADLINE: u64 = (1 << 46) - 1;
 
 /// Maximum number of fields in a listpack-encoded hash, corresponding to Redis's
 /// `hash-max-listpack-entries`.
-const MAX_LISTPACK_FIELDS: usize = Compact::capacity(ValueType::Hash, CompactEncoding::Listpack);
+const MAX_LISTPACK_FIELDS: usize =
+    CompactState::capacity(ValueType::Hash, CompactEncoding::Listpack);
 
 /// The encoding that Redis would use for a hash, which never reverts to a more compact one. The
 /// discriminants are persisted in the log.
@@ -48,14 +51,14 @@ impl Encoding {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Content {
-    value: Span,
+    value: TextSpan,
     deadline: Option<UnixMillis>,
 }
 
 /// A decoded hash.
 #[derive(Clone, Debug, Default)]
 pub struct Hash {
-    fields: Table<Content>,
+    fields: InsertionOrderedMap<Content>,
     encoding: Encoding,
 }
 
@@ -63,7 +66,7 @@ impl Hash {
     /// Returns the field named `name`, if it exists.
     pub fn get(&mut self, name: &[u8]) -> Option<Field<'_>> {
         let row = self.fields.find(name)?;
-        let Content { value, deadline } = self.fields.content(row);
+        let Content { value, deadline } = self.fields.value_at(row);
         Some(Field { name: self.fields.name(row), value: self.fields.text(value), deadline })
     }
 
@@ -83,20 +86,20 @@ impl Hash {
         {
             self.encoding = Encoding::Hashtable;
         }
-        self.note_deadline(deadline);
+        self.upgrade_encoding_for_deadline(deadline);
         known.is_none()
     }
 
     /// Changes the deadline of a field, if there is such a field.
     pub fn set_deadline(&mut self, name: &[u8], deadline: Option<UnixMillis>) {
         if let Some(row) = self.fields.find(name) {
-            let content = Content { deadline, ..self.fields.content(row) };
+            let content = Content { deadline, ..self.fields.value_at(row) };
             self.fields.replace(row, content);
-            self.note_deadline(deadline);
+            self.upgrade_encoding_for_deadline(deadline);
         }
     }
 
-    fn note_deadline(&mut self, deadline: Option<UnixMillis>) {
+    fn upgrade_encoding_for_deadline(&mut self, deadline: Option<UnixMillis>) {
         if deadline.is_some() && self.encoding == Encoding::Listpack {
             self.encoding = Encoding::ExpiringListpack;
         }
@@ -125,17 +128,17 @@ impl Hash {
 
 impl Collection for Hash {
     const TYPE: ValueType = ValueType::Hash;
-    const LAST: Part = Part::Expiring;
+    const LAST: CollectionPart = CollectionPart::Expiring;
 
     fn decode(bytes: &[u8]) -> Option<Hash> {
         let mut rest = bytes;
         let header = Header::read(&mut rest)?;
-        let mut fields = Table::over(bytes, header.count);
+        let mut fields = InsertionOrderedMap::with_buffer(bytes, header.count);
         for _ in 0..header.count {
             let Field { name, value, deadline } = read_field(&mut rest, &header)?;
             let end = bytes.len() - rest.len();
-            let content = Content { value: Span::before(end, value.len()), deadline };
-            fields.push(Span::before(end - value.len(), name.len()), content);
+            let content = Content { value: TextSpan::ending_at(end, value.len()), deadline };
+            fields.push(TextSpan::ending_at(end - value.len(), name.len()), content);
         }
         rest.is_empty().then_some(Hash { fields, encoding: header.encoding })
     }
@@ -154,13 +157,13 @@ impl Collection for Hash {
         last.filter(|at| at.0 > 0)
     }
 
-    fn compact(&self) -> Option<Compact> {
+    fn compact(&self) -> Option<CompactState> {
         match self.encoding {
-            Encoding::Listpack => Compact::new(CompactEncoding::Listpack, self.fields.len()),
+            Encoding::Listpack => CompactState::new(CompactEncoding::Listpack, self.fields.len()),
             // Reserve two insertion numbers per field, because an expiring field is stored as two
             // elements.
             Encoding::ExpiringListpack => {
-                Compact::new(CompactEncoding::ExpiringListpack, 2 * self.fields.len())
+                CompactState::new(CompactEncoding::ExpiringListpack, 2 * self.fields.len())
             }
             Encoding::Hashtable => None,
         }
@@ -175,28 +178,28 @@ impl Collection for Hash {
         }
     }
 
-    fn scatter(&self, put: &mut Put<'_>) -> Scattered {
+    fn scatter(&self, put: &mut ElementSink<'_>) -> ElementSplitStatus {
         let is_possible = |field: Field<'_>| field.name.len() <= MAX_NAME;
         if !self.fields().all(is_possible) {
-            return Scattered::No;
+            return ElementSplitStatus::No;
         }
         for Field { name, value, deadline } in self.fields() {
             let suffix = elements::name_suffix(name);
             match deadline {
-                None => put(Part::Names, &suffix, value),
+                None => put(CollectionPart::Names, &suffix, value),
                 Some(at) => {
-                    put(Part::Expiring, &suffix, &with_deadline(at, value));
-                    put(Part::Deadlines, &with_deadline(at, name), &[]);
+                    put(CollectionPart::Expiring, &suffix, &prefix_with_deadline(at, value));
+                    put(CollectionPart::Deadlines, &prefix_with_deadline(at, name), &[]);
                 }
             }
         }
-        Scattered::Yes
+        ElementSplitStatus::Yes
     }
 
     fn gather(elements: &mut dyn Iterator<Item = Element>) -> Option<Hash> {
-        let mut fields = Table::default();
+        let mut fields = InsertionOrderedMap::default();
         for element in elements {
-            let (deadline, value) = match element.is_in(Part::Expiring) {
+            let (deadline, value) = match element.is_in(CollectionPart::Expiring) {
                 true => {
                     let (deadline, value) = elements::split_deadline(&element.value)?;
                     (Some(deadline), value)
@@ -204,14 +207,14 @@ impl Collection for Hash {
                 false => (None, &element.value[..]),
             };
             let value = fields.add_text(value);
-            let name = fields.add_text(elements::name(element.suffix()));
+            let name = fields.add_text(elements::name_from_suffix(element.suffix()));
             fields.push(name, Content { value, deadline });
         }
         Some(Hash { fields, encoding: Encoding::Hashtable })
     }
 }
 
-impl Named for Hash {
+impl NamedCollection for Hash {
     type Content = Vec<u8>;
 
     fn content(value: &[u8]) -> Option<Vec<u8>> {
@@ -224,7 +227,7 @@ impl Named for Hash {
         now: UnixMillis,
         take: impl FnOnce(Option<&[u8]>) -> R,
     ) -> R {
-        take(Fields::of(packed, now).get(name).map(|field| field.value))
+        take(Fields::from_packed(packed, now).get(name).map(|field| field.value))
     }
 
     fn remove_named(&mut self, names: &[&[u8]]) -> usize {
@@ -239,7 +242,7 @@ impl Named for Hash {
     }
 }
 
-impl Exchange for Hash {
+impl RedisConvertible for Hash {
     fn encoding(&self) -> &'static str {
         match self.encoding {
             Encoding::Listpack => "listpack",
@@ -249,7 +252,7 @@ impl Exchange for Hash {
     }
 
     fn into_object(self) -> Object {
-        let fields = self.fields().map(|field| rdb::Field {
+        let fields = self.fields().map(|field| rdb::HashField {
             name: field.name.to_vec(),
             value: field.value.to_vec(),
             expires_at: field.deadline.map(|at| at.0),
@@ -260,7 +263,7 @@ impl Exchange for Hash {
     fn from_object(object: Object) -> Option<Hash> {
         let Object::Hash(fields) = object else { return None };
         let mut hash = Hash::default();
-        for rdb::Field { name, value, expires_at } in &fields {
+        for rdb::HashField { name, value, expires_at } in &fields {
             // Clamp the deadline, because Valkey allows later ones than Redis and the storage
             // format treats 0 as no deadline.
             hash.set(name, value, expires_at.map(|at| UnixMillis(at.clamp(1, LATEST_DEADLINE))));
@@ -268,9 +271,9 @@ impl Exchange for Hash {
         Some(hash)
     }
 
-    fn admit(self) -> Result<Hash, Defect> {
+    fn admit(self) -> Result<Hash, ValueDefect> {
         let latest = self.fields().filter_map(|field| field.deadline).max();
-        validity::require(latest <= Some(UnixMillis(LATEST_DEADLINE)), Defect::Malformed)?;
+        validity::require(latest <= Some(UnixMillis(LATEST_DEADLINE)), ValueDefect::Malformed)?;
         validity::check_names(self.fields().map(|field| field.name))?;
         Ok(self)
     }

@@ -15,7 +15,7 @@
 use aryavarth::UnixMillis;
 
 use super::{Encoding, Hash};
-use crate::packing::{read_bytes, read_length, write_number};
+use crate::packing::{read_bytes, read_length, write_varint};
 use crate::types::Collection;
 
 /// The flag in the format byte that is set if fields carry deadlines.
@@ -24,7 +24,7 @@ const MAY_EXPIRE: u8 = 1 << 7;
 const KEY_DEADLINE: std::ops::Range<usize> = 9..17;
 /// Up to this many names are looked up by scanning the packed bytes. For more, the hash is decoded
 /// first.
-const FEW: usize = 8;
+const MAX_LINEAR_LOOKUPS: usize = 8;
 
 /// A field of a hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,10 +104,10 @@ pub(super) fn write<'f>(
         write_deadline(into, last.filter(|_| expiring == count));
         write_deadline(into, None);
     }
-    write_number(into, count);
+    write_varint(into, count);
     for field in fields {
-        write_number(into, field.name.len() as u64);
-        write_number(into, field.value.len() as u64);
+        write_varint(into, field.name.len() as u64);
+        write_varint(into, field.value.len() as u64);
         if expiring > 0 {
             write_deadline(into, field.deadline);
         }
@@ -128,7 +128,7 @@ pub struct Fields<'a> {
 impl<'a> Fields<'a> {
     /// Creates an iterator over the fields that have not expired at `now`. Malformed input yields
     /// no fields.
-    pub fn of(packed: &'a [u8], now: UnixMillis) -> Fields<'a> {
+    pub fn from_packed(packed: &'a [u8], now: UnixMillis) -> Fields<'a> {
         let mut rest = packed;
         Fields { packed, header: Header::read(&mut rest), rest, now }
     }
@@ -140,12 +140,12 @@ impl<'a> Fields<'a> {
     }
 
     /// Looks up each name and calls `show` with the field, or with `None` if it is absent.
-    pub fn get_all<'n>(
+    pub fn lookup_each<'n>(
         &self,
         names: impl ExactSizeIterator<Item = &'n [u8]>,
         mut show: impl FnMut(Option<Field<'_>>),
     ) {
-        if names.len() <= FEW {
+        if names.len() <= MAX_LINEAR_LOOKUPS {
             return names.for_each(|name| show(self.get(name)));
         }
         let mut hash = Hash::decode(self.packed).unwrap_or_default();
@@ -154,7 +154,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Returns the number of unexpired fields.
-    pub fn count_all(&self) -> usize {
+    pub fn unexpired_count(&self) -> usize {
         match &self.header {
             Some(header) if !header.may_expire => header.count,
             _ => self.clone().count(),
@@ -185,7 +185,7 @@ impl<'a> Iterator for Fields<'a> {
 
 /// Returns the field deadlines that are later than `now`, in insertion order.
 pub fn field_deadlines(packed: &[u8], now: UnixMillis) -> Vec<UnixMillis> {
-    let fields = Fields::of(packed, now);
+    let fields = Fields::from_packed(packed, now);
     match fields.header {
         Some(Header { may_expire: true, .. }) => fields.filter_map(|it| it.deadline).collect(),
         _ => Vec::new(),

@@ -4,7 +4,7 @@ use aryavarth_topology::Slot;
 use proptest::prelude::*;
 
 use super::*;
-use crate::elements::{CollectionId, MainParts};
+use crate::elements::{CollectionId, PrimaryPartRange};
 
 const NOW: UnixMillis = UnixMillis(1_000);
 
@@ -15,7 +15,9 @@ fn encoded(hash: &Hash) -> Vec<u8> {
 }
 
 fn names(packed: &[u8], now: UnixMillis) -> Vec<String> {
-    Fields::of(packed, now).map(|field| String::from_utf8(field.name.to_vec()).unwrap()).collect()
+    Fields::from_packed(packed, now)
+        .map(|field| String::from_utf8(field.name.to_vec()).unwrap())
+        .collect()
 }
 
 #[test]
@@ -28,8 +30,8 @@ fn fields_keep_their_order() {
     let packed = encoded(&hash);
     assert_eq!(packed, b"\0\x03\x01\x01b4\x01\x01c3\x01\x01a5");
     assert_eq!(names(&packed, NOW), ["b", "c", "a"]);
-    assert_eq!(Fields::of(&packed, NOW).get(b"a").unwrap().value, b"5");
-    assert_eq!(Fields::of(&packed, NOW).get(b"d"), None);
+    assert_eq!(Fields::from_packed(&packed, NOW).get(b"a").unwrap().value, b"5");
+    assert_eq!(Fields::from_packed(&packed, NOW).get(b"d"), None);
 }
 
 #[test]
@@ -40,7 +42,7 @@ fn expired_fields_are_invisible() {
     hash.set(b"always", b"", None);
     let packed = encoded(&hash);
     assert_eq!(names(&packed, NOW), ["future", "always"]);
-    assert_eq!(Fields::of(&packed, NOW).count_all(), 2);
+    assert_eq!(Fields::from_packed(&packed, NOW).unexpired_count(), 2);
     hash.remove_expired(UnixMillis(NOW.0 + 1));
     assert_eq!(names(&encoded(&hash), UnixMillis(0)), ["always"]);
 }
@@ -64,13 +66,13 @@ fn a_record_expires_with_its_last_field() {
 
 /// Splits a hash into the elements of a large collection and reassembles it.
 fn gathered(hash: &Hash) -> Hash {
-    let id = CollectionId::new(Slot::of(b"key"), 1);
+    let id = CollectionId::new(Slot::for_key(b"key"), 1);
     let mut found = Vec::new();
     let scattered = hash.scatter(&mut |part, suffix, value| {
-        found.push(Element { key: id.key(part, suffix), value: value.to_vec() });
+        found.push(Element { key: id.element_key(part, suffix), value: value.to_vec() });
     });
-    assert_eq!(scattered, Scattered::Yes);
-    let range = id.range(MainParts { main: Hash::MAIN, last: Hash::LAST });
+    assert_eq!(scattered, ElementSplitStatus::Yes);
+    let range = id.key_range(PrimaryPartRange { main: Hash::MAIN, last: Hash::LAST });
     found.retain(|element| range.contains(&element.key));
     found.sort_by(|one, other| one.key.cmp(&other.key));
     Hash::gather(&mut found.into_iter()).unwrap()
@@ -189,15 +191,15 @@ proptest! {
                 apply(&mut model, &step);
             }
             packed = encoded(&hash);
-            let fields = Fields::of(&packed, UnixMillis(0));
+            let fields = Fields::from_packed(&packed, UnixMillis(0));
             let found: Model = fields
                 .map(|field| (field.name[0], field.value.to_vec(), field.deadline.map(|at| at.0)))
                 .collect();
             prop_assert_eq!(&found, &model);
             let all: Vec<[u8; 1]> = (0..=u8::MAX).map(|name| [name]).collect();
             let mut known = Vec::new();
-            let fields = Fields::of(&packed, UnixMillis(0));
-            fields.get_all(all.iter().map(|name| &name[..]), |field| {
+            let fields = Fields::from_packed(&packed, UnixMillis(0));
+            fields.lookup_each(all.iter().map(|name| &name[..]), |field| {
                 known.extend(field.map(|field| field.name[0]));
             });
             prop_assert_eq!(known.len(), model.len());

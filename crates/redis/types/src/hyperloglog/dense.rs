@@ -30,7 +30,7 @@ pub(super) fn get(bytes: &[u8], index: usize) -> u8 {
 }
 
 /// Raises a register to at least `value` and returns whether it changed.
-pub(super) fn raise(bytes: &mut [u8], index: usize, value: u8) -> bool {
+pub(super) fn raise_register(bytes: &mut [u8], index: usize, value: u8) -> bool {
     if get(bytes, index) >= value {
         return false;
     }
@@ -73,6 +73,6 @@ pub(super) fn write(into: &mut Vec<u8>, registers: &[u8; REGISTERS]) {
     let start = into.len();
     into.resize(start + SIZE, 0);
     for (index, value) in registers.iter().enumerate() {
-        raise(&mut into[start..], index, *value);
+        raise_register(&mut into[start..], index, *value);
     }
 }

@@ -104,7 +104,7 @@ impl HyperLogLog {
     }
 
     /// Sets the size in bytes above which an update converts the sparse encoding to the dense one.
-    pub fn limit_sparse_form(&mut self, longest: usize) {
+    pub fn set_max_sparse_bytes(&mut self, longest: usize) {
         self.longest = longest;
     }
 
@@ -126,20 +126,20 @@ impl HyperLogLog {
     /// # Errors
     /// Returns [`HyperLogLogError::Corrupt`] if the registers are malformed.
     pub fn add(&mut self, element: &[u8]) -> Result<bool, HyperLogLogError> {
-        let (index, value) = hash::register(element);
+        let (index, value) = hash::register_for_element(element);
         self.raise(index, value)
     }
 
     /// Raises a register to at least `value` and returns whether it changed.
     fn raise(&mut self, index: usize, value: u8) -> Result<bool, HyperLogLogError> {
         if !self.is_dense() {
-            match sparse::raise(&mut self.bytes, index, value, self.longest)? {
-                sparse::Raised::Yes => return Ok(true),
-                sparse::Raised::No => return Ok(false),
-                sparse::Raised::TooLarge => self.make_dense()?,
+            match sparse::raise_register(&mut self.bytes, index, value, self.longest)? {
+                sparse::RaiseOutcome::Yes => return Ok(true),
+                sparse::RaiseOutcome::No => return Ok(false),
+                sparse::RaiseOutcome::TooLarge => self.make_dense()?,
             }
         }
-        Ok(dense::raise(&mut self.bytes[HEADER..], index, value))
+        Ok(dense::raise_register(&mut self.bytes[HEADER..], index, value))
     }
 
     /// Converts the registers to the dense encoding.
@@ -158,8 +158,8 @@ impl HyperLogLog {
     }
 
     /// Marks the cached estimate as outdated.
-    pub fn outdate(&mut self) {
-        outdate(&mut self.bytes);
+    pub fn invalidate_estimate(&mut self) {
+        mark_estimate_stale(&mut self.bytes);
     }
 
     /// Returns the estimated cardinality, using the cached value if it is current.
@@ -235,6 +235,6 @@ impl HyperLogLog {
     }
 }
 
-fn outdate(header: &mut [u8]) {
+fn mark_estimate_stale(header: &mut [u8]) {
     header[ESTIMATE.end - 1] |= (OUTDATED >> 56) as u8;
 }

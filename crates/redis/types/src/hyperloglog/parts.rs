@@ -36,8 +36,8 @@ impl Header {
     }
 
     /// Returns the header bytes with the cached estimate marked as stale.
-    pub fn outdated(mut self) -> [u8; HEADER] {
-        super::outdate(&mut self.0);
+    pub fn with_stale_estimate(mut self) -> [u8; HEADER] {
+        super::mark_estimate_stale(&mut self.0);
         self.0
     }
 }
@@ -50,20 +50,20 @@ pub struct DenseUpdate {
 }
 
 impl DenseUpdate {
-    pub fn of(element: &[u8]) -> DenseUpdate {
-        let (index, value) = hash::register(element);
+    pub fn for_element(element: &[u8]) -> DenseUpdate {
+        let (index, value) = hash::register_for_element(element);
         DenseUpdate { index, value }
     }
 
     /// Returns the byte range of the string that contains the affected register.
-    pub fn bytes(self) -> Range<usize> {
+    pub fn byte_range(self) -> Range<usize> {
         let start = HEADER + self.index / GROUP * GROUP_BYTES;
         start..start + GROUP_BYTES
     }
 
-    /// Applies the update to the slice identified by [`bytes`](DenseUpdate::bytes). Returns whether
+    /// Applies the update to the slice identified by [`byte_range`](DenseUpdate::byte_range). Returns whether
     /// the register changed.
     pub fn apply(self, bytes: &mut [u8]) -> bool {
-        dense::raise(bytes, self.index % GROUP, self.value)
+        dense::raise_register(bytes, self.index % GROUP, self.value)
     }
 }

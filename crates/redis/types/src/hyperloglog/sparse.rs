@@ -38,9 +38,9 @@ impl fmt::Display for Run {
     }
 }
 
-/// The outcome of [`raise`].
+/// The outcome of [`raise_register`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Raised {
+pub(super) enum RaiseOutcome {
     Yes,
     /// The register already held at least the requested value.
     No,
@@ -104,14 +104,14 @@ pub(super) fn write(into: &mut Vec<u8>, Run { value, length }: Run) {
 
 /// Raises a register to at least `value`. `bytes` is the whole sparse HyperLogLog, including its
 /// header.
-pub(super) fn raise(
+pub(super) fn raise_register(
     bytes: &mut Vec<u8>,
     index: usize,
     value: u8,
     longest: usize,
-) -> Result<Raised, HyperLogLogError> {
+) -> Result<RaiseOutcome, HyperLogLogError> {
     if value > HIGHEST_VALUE {
-        return Ok(Raised::TooLarge);
+        return Ok(RaiseOutcome::TooLarge);
     }
     // Find the run that contains the register, tracking its offset, the previous run's offset, and
     // its first register index.
@@ -126,18 +126,18 @@ pub(super) fn raise(
         (previous, place, start) = (place, place + size, start + run.length);
     };
     if run.value >= value {
-        return Ok(Raised::No);
+        return Ok(RaiseOutcome::No);
     }
     let mut split = Vec::with_capacity(5);
     write(&mut split, Run { value: run.value, length: index - start });
     write(&mut split, Run { value, length: 1 });
     write(&mut split, Run { value: run.value, length: start + run.length - 1 - index });
     if split.len() > size && bytes.len() + split.len() - size > longest {
-        return Ok(Raised::TooLarge);
+        return Ok(RaiseOutcome::TooLarge);
     }
     drop(bytes.splice(place..place + size, split));
     join(bytes, previous);
-    Ok(Raised::Yes)
+    Ok(RaiseOutcome::Yes)
 }
 
 /// Merges adjacent runs of equal value, examining only the few runs from offset `place` that an

@@ -10,7 +10,7 @@ fn hexadecimal(value: &HyperLogLog) -> String {
 fn add(value: &mut HyperLogLog, elements: impl IntoIterator<Item = impl AsRef<[u8]>>) {
     for element in elements {
         if value.add(element.as_ref()).unwrap() {
-            value.outdate();
+            value.invalidate_estimate();
         }
     }
 }
@@ -82,7 +82,7 @@ fn merging() {
     assert_eq!(registers.estimate(), 3);
     let mut merged = HyperLogLog::default();
     merged.merge(&registers).unwrap();
-    merged.outdate();
+    merged.invalidate_estimate();
     assert_eq!(hexadecimal(&merged), "48594c4c01000000000000000000008061848058cd8845a08408");
 }
 
@@ -92,7 +92,7 @@ fn a_cached_estimate_is_used_until_it_is_outdated() {
     bytes[8..16].copy_from_slice(&77u64.to_le_bytes());
     let mut value = HyperLogLog::new(bytes).unwrap();
     assert_eq!(value.estimate(), Ok(77));
-    value.outdate();
+    value.invalidate_estimate();
     assert_eq!(value.estimate(), Ok(5));
 }
 

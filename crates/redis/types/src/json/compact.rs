@@ -12,7 +12,7 @@ use super::typed_array::TypedArray;
 pub(super) fn from_text(text: &[u8]) -> Option<Vec<u8>> {
     let mut compact = Vec::with_capacity(text.len());
     let mut parser = serde_json::Deserializer::from_slice(text);
-    Append(&mut compact).deserialize(&mut parser).ok()?;
+    CompactJsonWriter(&mut compact).deserialize(&mut parser).ok()?;
     parser.end().ok().map(|()| compact)
 }
 
@@ -28,22 +28,22 @@ struct Compact(Vec<u8>);
 impl<'de> Deserialize<'de> for Compact {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Compact, D::Error> {
         let mut text = Vec::new();
-        Append(&mut text).deserialize(from).map(|()| Compact(text))
+        CompactJsonWriter(&mut text).deserialize(from).map(|()| Compact(text))
     }
 }
 
 /// A serde visitor that appends one value to a buffer as compact JSON.
-pub(super) struct Append<'t>(pub &'t mut Vec<u8>);
+pub(super) struct CompactJsonWriter<'t>(pub &'t mut Vec<u8>);
 
-impl Append<'_> {
-    pub fn scalar<E: de::Error>(self, value: impl Serialize) -> Result<(), E> {
+impl CompactJsonWriter<'_> {
+    pub fn write_scalar<E: de::Error>(self, value: impl Serialize) -> Result<(), E> {
         serde_json::to_writer(self.0, &value).map_err(E::custom)
     }
 
     /// Appends a float, omitting the `+` from its exponent as Redis does.
-    pub fn float<E: de::Error>(self, number: f64) -> Result<(), E> {
+    pub fn write_float<E: de::Error>(self, number: f64) -> Result<(), E> {
         let start = self.0.len();
-        Append(self.0).scalar(number)?;
+        CompactJsonWriter(self.0).write_scalar(number)?;
         if let Some(at) = self.0[start..].iter().position(|byte| *byte == b'+') {
             self.0.remove(start + at);
         }
@@ -51,13 +51,13 @@ impl Append<'_> {
     }
 
     /// Closes an array or object, removing the trailing comma after its last element.
-    pub fn close(self, bracket: u8) {
+    pub fn close_container(self, bracket: u8) {
         self.0.pop_if(|last| *last == b',');
         self.0.push(bracket);
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Append<'_> {
+impl<'de> DeserializeSeed<'de> for CompactJsonWriter<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<(), D::Error> {
@@ -65,7 +65,7 @@ impl<'de> DeserializeSeed<'de> for Append<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Append<'_> {
+impl<'de> Visitor<'de> for CompactJsonWriter<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -73,50 +73,50 @@ impl<'de> Visitor<'de> for Append<'_> {
     }
 
     fn visit_unit<E: de::Error>(self) -> Result<(), E> {
-        self.scalar(())
+        self.write_scalar(())
     }
 
     fn visit_none<E: de::Error>(self) -> Result<(), E> {
-        self.scalar(())
+        self.write_scalar(())
     }
 
     fn visit_bool<E: de::Error>(self, value: bool) -> Result<(), E> {
-        self.scalar(value)
+        self.write_scalar(value)
     }
 
     fn visit_i64<E: de::Error>(self, number: i64) -> Result<(), E> {
-        self.scalar(number)
+        self.write_scalar(number)
     }
 
     fn visit_u64<E: de::Error>(self, number: u64) -> Result<(), E> {
-        self.scalar(number)
+        self.write_scalar(number)
     }
 
     fn visit_f64<E: de::Error>(self, number: f64) -> Result<(), E> {
-        self.float(number)
+        self.write_float(number)
     }
 
     fn visit_str<E: de::Error>(self, text: &str) -> Result<(), E> {
-        self.scalar(text)
+        self.write_scalar(text)
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<(), A::Error> {
         self.0.push(b'[');
-        while elements.next_element_seed(Append(self.0))?.is_some() {
+        while elements.next_element_seed(CompactJsonWriter(self.0))?.is_some() {
             self.0.push(b',');
         }
-        self.close(b']');
+        self.close_container(b']');
         Ok(())
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<(), A::Error> {
         self.0.push(b'{');
-        while members.next_key_seed(Append(self.0))?.is_some() {
+        while members.next_key_seed(CompactJsonWriter(self.0))?.is_some() {
             self.0.push(b':');
-            members.next_value_seed(Append(self.0))?;
+            members.next_value_seed(CompactJsonWriter(self.0))?;
             self.0.push(b',');
         }
-        self.close(b'}');
+        self.close_container(b'}');
         Ok(())
     }
 

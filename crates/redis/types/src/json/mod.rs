@@ -12,7 +12,7 @@ mod typed_array;
 
 use aryavarth::ValueTag;
 
-use crate::module::{DataType, Header};
+use crate::module::{DataType, ModuleValueHeader};
 use crate::rdb::{ModuleField, ModuleReader};
 use crate::types::{TypeInfo, is_module, is_root};
 
@@ -30,7 +30,7 @@ pub struct Json(pub Vec<u8>);
 impl Json {
     /// Encodes a document's text as a stored record. The header consists of the type number and a
     /// body length of 0.
-    pub fn record(text: &[u8]) -> Vec<u8> {
+    pub fn encode_record(text: &[u8]) -> Vec<u8> {
         [&[Json::INFO.number, 0], text].concat()
     }
 
@@ -48,7 +48,7 @@ impl Json {
 }
 
 impl DataType for Json {
-    const INFO: TypeInfo = TypeInfo::new(9, "ReJSON-RL").summary("JSON.GET");
+    const INFO: TypeInfo = TypeInfo::new(9, "ReJSON-RL").with_summary_command("JSON.GET");
     const RDB_VERSION: u16 = 3;
 
     fn decode(state: &[u8]) -> Option<Json> {
@@ -66,21 +66,21 @@ impl DataType for Json {
     }
 
     fn read_rdb(from: &mut ModuleReader<'_, '_>) -> Option<Json> {
-        let bytes = from.string()?;
+        let bytes = from.read_string()?;
         let text = match from.version() {
             // Normalizing can expand the text. The worst case is `1e15`, which becomes
             // `1000000000000000.0`.
             Json::RDB_VERSION => from
-                .charge(TEXT_OF_JSON_BYTE * bytes.len())
+                .reserve_memory(TEXT_OF_JSON_BYTE * bytes.len())
                 .and_then(|()| compact::from_text(&bytes)),
             CBOR_VERSION => {
-                from.charge(TEXT_OF_CBOR_BYTE * bytes.len())?;
+                from.reserve_memory(TEXT_OF_CBOR_BYTE * bytes.len())?;
                 compact::from_cbor(&bytes)
             }
             _ => None,
         }?;
         // Also charge for the memory needed to encode and validate the state.
-        from.charge(text.len()).map(|()| Json(text))
+        from.reserve_memory(text.len()).map(|()| Json(text))
     }
 
     fn write_rdb(&self) -> Vec<ModuleField> {
@@ -89,9 +89,9 @@ impl DataType for Json {
 }
 
 /// Returns the compact JSON text if this record holds an entire document.
-pub fn text_of(tag: ValueTag, value: &[u8]) -> Option<&[u8]> {
+pub fn document_text(tag: ValueTag, value: &[u8]) -> Option<&[u8]> {
     if !is_module(tag) || is_root(tag) || value.first() != Some(&Json::INFO.number) {
         return None;
     }
-    Header::of_packed(value).map(|(header, _)| header.state)
+    ModuleValueHeader::from_packed(value).map(|(header, _)| header.state)
 }

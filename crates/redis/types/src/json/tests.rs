@@ -26,11 +26,11 @@ fn only_valid_text_is_a_state() {
 fn a_record_shows_its_text() {
     let value = ModuleValue::new(ModuleType::of::<Json>(), b"[1]".to_vec(), Vec::new()).unwrap();
     let (tag, packed) = types::pack(Object::Module(value)).unwrap();
-    assert_eq!(text_of(tag, &packed), Some(&b"[1]"[..]));
+    assert_eq!(document_text(tag, &packed), Some(&b"[1]"[..]));
     assert_eq!(packed.len(), Json::record_length(3));
-    assert_eq!(packed, Json::record(b"[1]"));
-    assert_eq!(text_of(ValueTag::PLAIN, &packed), None);
-    assert_eq!(text_of(tag, b"\x08\x00[1]"), None);
+    assert_eq!(packed, Json::encode_record(b"[1]"));
+    assert_eq!(document_text(ValueTag::PLAIN, &packed), None);
+    assert_eq!(document_text(tag, b"\x08\x00[1]"), None);
 }
 
 #[test]
@@ -82,6 +82,9 @@ fn the_longest_loadable_document_is_read_within_its_memory() {
             taken += bytes as u64;
             taken <= memory
         };
-        assert!(crate::rdb::decode_charged(&payload, usize::MAX, &mut take).is_ok(), "{memory}");
+        assert!(
+            crate::rdb::decode_with_memory_accounting(&payload, usize::MAX, &mut take).is_ok(),
+            "{memory}"
+        );
     }
 }

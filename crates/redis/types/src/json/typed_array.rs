@@ -7,7 +7,7 @@ use half::{bf16, f16};
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
-use super::compact::Append;
+use super::compact::CompactJsonWriter;
 
 /// The Redis-specific CBOR tag for an array of bfloat16 values.
 const BFLOAT16: u64 = 0x10000;
@@ -19,15 +19,15 @@ impl TypedArray<'_> {
     fn append<const N: usize, E: de::Error>(
         self,
         bytes: &[u8],
-        element: impl Fn(Append<'_>, [u8; N]) -> Result<(), E>,
+        element: impl Fn(CompactJsonWriter<'_>, [u8; N]) -> Result<(), E>,
     ) -> Result<(), E> {
         let (elements, []) = bytes.as_chunks() else { return Err(E::custom("partial element")) };
         self.0.push(b'[');
         for bytes in elements {
-            element(Append(self.0), *bytes)?;
+            element(CompactJsonWriter(self.0), *bytes)?;
             self.0.push(b',');
         }
-        Append(self.0).close(b']');
+        CompactJsonWriter(self.0).close_container(b']');
         Ok(())
     }
 }
@@ -45,20 +45,20 @@ impl<'de> Visitor<'de> for TypedArray<'_> {
             return Err(de::Error::custom("missing field"));
         };
         match tag {
-            64 => self.append(&bytes, |to, it| to.scalar(u8::from_le_bytes(it))),
-            69 => self.append(&bytes, |to, it| to.scalar(u16::from_le_bytes(it))),
-            70 => self.append(&bytes, |to, it| to.scalar(u32::from_le_bytes(it))),
-            71 => self.append(&bytes, |to, it| to.scalar(u64::from_le_bytes(it))),
-            72 => self.append(&bytes, |to, it| to.scalar(i8::from_le_bytes(it))),
-            77 => self.append(&bytes, |to, it| to.scalar(i16::from_le_bytes(it))),
-            78 => self.append(&bytes, |to, it| to.scalar(i32::from_le_bytes(it))),
-            79 => self.append(&bytes, |to, it| to.scalar(i64::from_le_bytes(it))),
-            84 => self.append(&bytes, |to, it| to.float(shortest(f16::from_le_bytes(it).into()))),
-            85 => self.append(&bytes, |to, it| to.float(shortest(f32::from_le_bytes(it)))),
-            86 => self.append(&bytes, |to, it| to.float(f64::from_le_bytes(it))),
-            BFLOAT16 => {
-                self.append(&bytes, |to, it| to.float(shortest(bf16::from_le_bytes(it).into())))
-            }
+            64 => self.append(&bytes, |to, it| to.write_scalar(u8::from_le_bytes(it))),
+            69 => self.append(&bytes, |to, it| to.write_scalar(u16::from_le_bytes(it))),
+            70 => self.append(&bytes, |to, it| to.write_scalar(u32::from_le_bytes(it))),
+            71 => self.append(&bytes, |to, it| to.write_scalar(u64::from_le_bytes(it))),
+            72 => self.append(&bytes, |to, it| to.write_scalar(i8::from_le_bytes(it))),
+            77 => self.append(&bytes, |to, it| to.write_scalar(i16::from_le_bytes(it))),
+            78 => self.append(&bytes, |to, it| to.write_scalar(i32::from_le_bytes(it))),
+            79 => self.append(&bytes, |to, it| to.write_scalar(i64::from_le_bytes(it))),
+            84 => self
+                .append(&bytes, |to, it| to.write_float(shortest(f16::from_le_bytes(it).into()))),
+            85 => self.append(&bytes, |to, it| to.write_float(shortest(f32::from_le_bytes(it)))),
+            86 => self.append(&bytes, |to, it| to.write_float(f64::from_le_bytes(it))),
+            BFLOAT16 => self
+                .append(&bytes, |to, it| to.write_float(shortest(bf16::from_le_bytes(it).into()))),
             _ => Err(de::Error::custom("unknown tag")),
         }
     }

@@ -9,10 +9,10 @@ use super::*;
 
 #[derive(Clone, Debug)]
 enum Step {
-    Push(End, Vec<Vec<u8>>),
-    Trim(End, usize),
+    Push(ListEnd, Vec<Vec<u8>>),
+    Trim(ListEnd, usize),
     Splice(usize, usize, Vec<Vec<u8>>),
-    RemoveEqual(Vec<u8>, End, usize),
+    RemoveEqual(Vec<u8>, ListEnd, usize),
 }
 
 /// Generates items from a small set, including some whose length needs two bytes to encode.
@@ -21,8 +21,8 @@ fn item() -> impl Strategy<Value = Vec<u8>> {
         .prop_map(|(byte, length)| vec![byte; length])
 }
 
-fn end() -> impl Strategy<Value = End> {
-    prop::sample::select(vec![End::Left, End::Right])
+fn end() -> impl Strategy<Value = ListEnd> {
+    prop::sample::select(vec![ListEnd::Left, ListEnd::Right])
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -37,11 +37,11 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn remove_equal(model: &mut VecDeque<Vec<u8>>, item: &[u8], end: End, most: usize) -> usize {
+fn remove_equal(model: &mut VecDeque<Vec<u8>>, item: &[u8], end: ListEnd, most: usize) -> usize {
     for removed in 0..most {
         let found = match end {
-            End::Left => model.iter().position(|other| other == item),
-            End::Right => model.iter().rposition(|other| other == item),
+            ListEnd::Left => model.iter().position(|other| other == item),
+            ListEnd::Right => model.iter().rposition(|other| other == item),
         };
         let Some(found) = found else { return removed };
         model.remove(found);
@@ -51,7 +51,7 @@ fn remove_equal(model: &mut VecDeque<Vec<u8>>, item: &[u8], end: End, most: usiz
 
 proptest! {
     #[test]
-    fn it_does_what_a_deque_does(steps in prop::collection::vec(step(), 0..40)) {
+    fn a_list_behaves_like_a_deque(steps in prop::collection::vec(step(), 0..40)) {
         let mut list = List::default();
         let mut model = VecDeque::new();
         for step in steps {
@@ -60,8 +60,8 @@ proptest! {
                     list.push(end, items.iter().map(Vec::as_slice));
                     for item in items {
                         match end {
-                            End::Left => model.push_front(item),
-                            End::Right => model.push_back(item),
+                            ListEnd::Left => model.push_front(item),
+                            ListEnd::Right => model.push_back(item),
                         }
                     }
                 }
@@ -69,8 +69,8 @@ proptest! {
                     list.trim(end, count);
                     for _ in 0..count {
                         match end {
-                            End::Left => model.pop_front(),
-                            End::Right => model.pop_back(),
+                            ListEnd::Left => model.pop_front(),
+                            ListEnd::Right => model.pop_back(),
                         };
                     }
                 }
@@ -85,7 +85,7 @@ proptest! {
                 }
                 Step::RemoveEqual(item, end, most) => {
                     let removed = remove_equal(&mut model, &item, end, most);
-                    prop_assert_eq!(list.remove_equal(&item, end, most), removed);
+                    prop_assert_eq!(list.remove_occurrences(&item, end, most), removed);
                 }
             }
             let mut bytes = Vec::new();
@@ -93,7 +93,7 @@ proptest! {
             prop_assert_eq!(bytes.len(), list.stored_len());
             prop_assert_eq!(List::decode(&bytes), Some(list.clone()));
             prop_assert_eq!((list.count(), list.is_empty()), (model.len(), model.is_empty()));
-            prop_assert!(Items::of(&bytes).eq(model.iter().map(Vec::as_slice)));
+            prop_assert!(Items::from_packed(&bytes).eq(model.iter().map(Vec::as_slice)));
             prop_assert!(list.items().rev().eq(model.iter().rev().map(Vec::as_slice)));
             for (index, item) in model.iter().enumerate() {
                 prop_assert_eq!(list.items().range(index..index + 1).next(), Some(item.as_slice()));
@@ -104,7 +104,7 @@ proptest! {
 
     #[test]
     fn any_bytes_can_be_read(bytes in prop::collection::vec(any::<u8>(), 0..64)) {
-        let items = Items::of(&bytes);
+        let items = Items::from_packed(&bytes);
         prop_assert!(items.clone().count() <= bytes.len());
         prop_assert!(items.rev().count() <= bytes.len());
     }
@@ -114,10 +114,10 @@ proptest! {
 fn indexes_count_from_either_end() {
     let resolved =
         [(0, -1), (1, 2), (-2, 9), (-9, 0), (2, 1), (3, 9), (-9, -4), (i64::MIN, i64::MAX)];
-    let ranges = resolved.map(|(start, stop)| resolve(start, stop, 3));
+    let ranges = resolved.map(|(start, stop)| resolve_range(start, stop, 3));
     assert_eq!(ranges, [0..3, 1..3, 1..3, 0..1, 0..0, 0..0, 0..0, 0..3]);
-    assert_eq!(resolve(0, -1, 0), 0..0);
-    let indexes = [0, 2, 3, -1, -3, -4, i64::MIN, i64::MAX].map(|it| index(it, 3));
+    assert_eq!(resolve_range(0, -1, 0), 0..0);
+    let indexes = [0, 2, 3, -1, -3, -4, i64::MIN, i64::MAX].map(|it| resolve_index(it, 3));
     assert_eq!(indexes, [Some(0), Some(2), None, Some(2), Some(0), None, None, None]);
 }
 
@@ -125,7 +125,7 @@ fn indexes_count_from_either_end() {
 fn the_encoding_depends_on_the_size_in_redis() {
     let list = |count: usize, item: &str| {
         let mut list = List::default();
-        list.push(End::Right, std::iter::repeat_n(item.as_bytes(), count));
+        list.push(ListEnd::Right, std::iter::repeat_n(item.as_bytes(), count));
         list.encoding()
     };
     // In a listpack, a one-letter item takes 3 bytes and a small integer takes 2.

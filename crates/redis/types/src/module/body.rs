@@ -4,11 +4,11 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::patch::{PATCH_OFFSET, Patch};
-use super::stored::{CHUNK, used_chunks};
+use super::patch::{ChunkPatch, PATCH_OFFSET};
+use super::stored::{CHUNK, nonzero_chunks};
 
 /// Random access to the body of a module-type value. Bytes that were never written read as zeros.
-pub trait Body {
+pub trait ModuleBody {
     type Error;
 
     /// Fills `into` with the bytes starting at offset `at`.
@@ -23,16 +23,16 @@ pub struct Chunk {
     bytes: [u8; CHUNK],
     /// The bits in which this chunk differs from its stored record, or `None` if the whole record
     /// must be rewritten.
-    patch: Option<Patch>,
+    patch: Option<ChunkPatch>,
     has_stored_patch: bool,
 }
 
 impl Chunk {
     pub const MISSING: Chunk =
-        Chunk { bytes: [0; CHUNK], patch: Some(Patch::EMPTY), has_stored_patch: false };
+        Chunk { bytes: [0; CHUNK], patch: Some(ChunkPatch::EMPTY), has_stored_patch: false };
 
-    pub fn stored(mut bytes: [u8; CHUNK], patch: Patch) -> Chunk {
-        patch.bits().for_each(|(at, mask)| bytes[at] ^= mask);
+    pub fn from_stored(mut bytes: [u8; CHUNK], patch: ChunkPatch) -> Chunk {
+        patch.flipped_bits().for_each(|(at, mask)| bytes[at] ^= mask);
         Chunk { bytes, patch: Some(patch), has_stored_patch: !patch.as_bytes().is_empty() }
     }
 
@@ -41,7 +41,7 @@ impl Chunk {
     fn elements(&self, start: usize) -> impl Iterator<Item = (usize, &[u8])> {
         let whole = self.patch.is_none().then_some((start, &self.bytes[..]));
         let patch =
-            self.patch.as_ref().map(Patch::as_bytes).or(self.has_stored_patch.then_some(&[]));
+            self.patch.as_ref().map(ChunkPatch::as_bytes).or(self.has_stored_patch.then_some(&[]));
         whole.into_iter().chain(patch.map(|patch| (start + PATCH_OFFSET, patch)))
     }
 }
@@ -49,18 +49,19 @@ impl Chunk {
 /// A cache of the body chunks that a command has accessed, keyed by offset. Its methods call `load`
 /// once for each chunk that is not cached yet.
 #[derive(Debug, Default)]
-pub struct OpenBody {
+pub struct BodyChunkCache {
     loaded: BTreeMap<usize, Box<Chunk>>,
     changed: BTreeSet<usize>,
 }
 
-impl OpenBody {
+impl BodyChunkCache {
     /// Opens the body of a packed value. None of its chunks are stored separately yet, so all
     /// non-zero chunks are marked as changed.
-    pub fn of(body: &[u8]) -> OpenBody {
+    pub fn from_packed_body(body: &[u8]) -> BodyChunkCache {
         let unstored = |bytes| Box::new(Chunk { bytes, patch: None, has_stored_patch: false });
-        let loaded: BTreeMap<_, _> = used_chunks(body).map(|(at, it)| (at, unstored(it))).collect();
-        OpenBody { changed: loaded.keys().copied().collect(), loaded }
+        let loaded: BTreeMap<_, _> =
+            nonzero_chunks(body).map(|(at, it)| (at, unstored(it))).collect();
+        BodyChunkCache { changed: loaded.keys().copied().collect(), loaded }
     }
 
     pub fn read<E>(
@@ -97,7 +98,7 @@ impl OpenBody {
 
     /// Iterates over the positions and contents of the chunks and patches to write for a body of
     /// `length` bytes.
-    pub fn changed(&self, length: usize) -> impl Iterator<Item = (usize, &[u8])> {
+    pub fn changed_chunks(&self, length: usize) -> impl Iterator<Item = (usize, &[u8])> {
         self.changed.range(..length).flat_map(|start| self.loaded[start].elements(*start))
     }
 

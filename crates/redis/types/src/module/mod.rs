@@ -21,10 +21,10 @@ pub(crate) mod tests;
 
 use aryavarth_resp::Command;
 
-pub use self::body::{Body, Chunk, OpenBody};
-pub use self::patch::{PATCH_OFFSET, Patch};
-pub use self::stored::{CHUNK, CHUNKS, Header, LONGEST_INLINE, MAX_BODY, ModuleValue};
-pub(crate) use self::stored::{chunk_start, copy_chunk, scatter};
+pub use self::body::{BodyChunkCache, Chunk, ModuleBody};
+pub use self::patch::{ChunkPatch, PATCH_OFFSET};
+pub use self::stored::{CHUNK, CHUNKS, LONGEST_INLINE, MAX_BODY, ModuleValue, ModuleValueHeader};
+pub(crate) use self::stored::{chunk_start, copy_chunk, split_body_into_chunks};
 use crate::rdb::{ModuleField, ModuleReader};
 use crate::types::TypeInfo;
 
@@ -37,7 +37,7 @@ pub trait DataType: Sized {
     const RDB_VERSION: u16 = 0;
     /// Commands for recreating a value in pieces. Without them, a backup stores each value as a
     /// single `RESTORE`, which must fit in one request.
-    const LOADER: Option<Loader> = None;
+    const LOADER: Option<ChunkLoader> = None;
 
     /// Decodes and validates a state from untrusted bytes. Returns `None` unless commands could
     /// have produced this state.
@@ -61,8 +61,8 @@ pub trait DataType: Sized {
     /// [`decode`](DataType::decode). The default implementation suits types that do not exist in
     /// Redis.
     fn read_rdb(reader: &mut ModuleReader<'_, '_>) -> Option<Self> {
-        let value = Self::decode(&reader.string()?)?;
-        reader.body()?;
+        let value = Self::decode(&reader.read_string()?)?;
+        reader.read_into_body()?;
         (reader.version() == Self::RDB_VERSION).then_some(value)
     }
 
@@ -79,7 +79,7 @@ pub trait DataType: Sized {
 /// restore into a running server rejects commands that may return data. The commands are also sent
 /// to replicas, so their names must contain the dot by which the server recognizes module commands.
 #[derive(Clone, Copy, Debug)]
-pub struct Loader {
+pub struct ChunkLoader {
     /// Builds the command that creates a key with the given state and an all-zero body.
     pub create: fn(key: &[u8], state: &[u8]) -> Command,
     /// Builds the command that writes `bytes` at offset `at` of the body. The bytes fall within a

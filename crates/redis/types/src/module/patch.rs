@@ -17,19 +17,20 @@ pub const PATCH_OFFSET: usize = 1;
 const LONGEST: usize = 48;
 
 #[derive(Clone, Copy, Debug)]
-pub struct Patch {
+pub struct ChunkPatch {
     bytes: [u8; LONGEST],
     length: usize,
 }
 
-impl Patch {
-    pub const EMPTY: Patch = Patch { bytes: [0; LONGEST], length: 0 };
+impl ChunkPatch {
+    pub const EMPTY: ChunkPatch = ChunkPatch { bytes: [0; LONGEST], length: 0 };
 
     /// Decodes a stored patch. Returns `None` if it is malformed.
-    pub fn decode(bytes: &[u8]) -> Option<Patch> {
-        let mut patch = Patch::EMPTY;
+    pub fn decode(bytes: &[u8]) -> Option<ChunkPatch> {
+        let mut patch = ChunkPatch::EMPTY;
         patch.push(bytes)?;
-        (bytes.len().is_multiple_of(2) && patch.bits().all(|(at, _)| at < CHUNK)).then_some(patch)
+        (bytes.len().is_multiple_of(2) && patch.flipped_bits().all(|(at, _)| at < CHUNK))
+            .then_some(patch)
     }
 
     pub(super) fn as_bytes(&self) -> &[u8] {
@@ -38,14 +39,14 @@ impl Patch {
 
     /// Iterates over the flipped bits, yielding the byte offset in the chunk and the bit mask for
     /// each.
-    pub(super) fn bits(&self) -> impl Iterator<Item = (usize, u8)> {
+    pub(super) fn flipped_bits(&self) -> impl Iterator<Item = (usize, u8)> {
         let numbers = self.as_bytes().as_chunks().0.iter().map(|it| u16::from_le_bytes(*it));
         numbers.map(|number| (usize::from(number / 8), 1 << (number % 8)))
     }
 
     /// Records the bits that differ between `old` and `new` at offset `at`. Returns `None` if the
     /// patch would overflow.
-    pub(super) fn with_change(mut self, at: usize, old: &[u8], new: &[u8]) -> Option<Patch> {
+    pub(super) fn with_change(mut self, at: usize, old: &[u8], new: &[u8]) -> Option<ChunkPatch> {
         for (at, (old, new)) in (at..).zip(old.iter().zip(new)) {
             let mut inverted = old ^ new;
             while inverted != 0 {

@@ -11,18 +11,18 @@
 
 use aryavarth_resp::{Command, cmd};
 
-use super::patch::{PATCH_OFFSET, Patch};
+use super::patch::{ChunkPatch, PATCH_OFFSET};
 use crate::elements::{
-    CollectionId, Element, ElementRef, MainParts, Part, Put, Scattered, position, position_suffix,
-    root,
+    CollectionId, CollectionPart, Element, ElementRef, ElementSink, ElementSplitStatus,
+    PrimaryPartRange, position_from_suffix, position_suffix, root,
 };
-use crate::packing::{read_length, write_number};
+use crate::packing::{read_length, write_varint};
 use crate::rdb::{self, ModuleField};
 use crate::types::ModuleType;
 
 /// Length of a chunk, in bytes.
 pub const CHUNK: usize = 512;
-pub const CHUNKS: MainParts = MainParts::only(Part::Body);
+pub const CHUNKS: PrimaryPartRange = PrimaryPartRange::only(CollectionPart::Body);
 /// A body of up to this many bytes is always stored inline in its key's record.
 pub const LONGEST_INLINE: usize = 700;
 /// Maximum body length in bytes, chosen so that a packed value and its `DUMP` payload stay below
@@ -34,28 +34,32 @@ const COMMAND_OVERHEAD: usize = 64;
 
 /// The type, state and body length of a module-type value, without the body itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Header<'a> {
+pub struct ModuleValueHeader<'a> {
     pub module_type: ModuleType,
     pub body_length: usize,
     pub state: &'a [u8],
 }
 
-impl<'a> Header<'a> {
+impl<'a> ModuleValueHeader<'a> {
     /// Splits a packed value into its header and body. Returns `None` if it is malformed or its
     /// type is unknown.
-    pub fn of_packed(packed: &'a [u8]) -> Option<(Header<'a>, &'a [u8])> {
-        let all = Header::read(*packed.first()?, &packed[1..])?;
+    pub fn from_packed(packed: &'a [u8]) -> Option<(ModuleValueHeader<'a>, &'a [u8])> {
+        let all = ModuleValueHeader::read(*packed.first()?, &packed[1..])?;
         let (state, body) = all.state.split_at(all.state.len().checked_sub(all.body_length)?);
-        Some((Header { state, ..all }, body))
+        Some((ModuleValueHeader { state, ..all }, body))
     }
 
-    pub fn of_root(root: &'a [u8]) -> Option<Header<'a>> {
-        Header::read(*root.first()?, root.get(root::LENGTH..)?)
+    pub fn from_root(root: &'a [u8]) -> Option<ModuleValueHeader<'a>> {
+        ModuleValueHeader::read(*root.first()?, root.get(root::LENGTH..)?)
     }
 
-    fn read(number: u8, mut rest: &'a [u8]) -> Option<Header<'a>> {
+    fn read(number: u8, mut rest: &'a [u8]) -> Option<ModuleValueHeader<'a>> {
         let body_length = read_length(&mut rest).filter(|length| *length <= MAX_BODY)?;
-        Some(Header { module_type: ModuleType::numbered(number)?, body_length, state: rest })
+        Some(ModuleValueHeader {
+            module_type: ModuleType::from_number(number)?,
+            body_length,
+            state: rest,
+        })
     }
 
     /// Returns whether the state is valid for its type and consistent with the body length.
@@ -67,13 +71,13 @@ impl<'a> Header<'a> {
     /// Encodes the part of the packed value that precedes the body.
     pub(crate) fn encode(self) -> Vec<u8> {
         let mut bytes = vec![self.module_type.info().number];
-        write_number(&mut bytes, self.body_length as u64);
+        write_varint(&mut bytes, self.body_length as u64);
         bytes.extend_from_slice(self.state);
         bytes
     }
 
-    pub fn root(self, id: CollectionId) -> Vec<u8> {
-        id.module_root(&self.encode())
+    pub fn encode_root(self, id: CollectionId) -> Vec<u8> {
+        id.encode_module_root(&self.encode())
     }
 
     /// Builds the packed value, calling `fill` to populate its zero-initialized body.
@@ -85,21 +89,21 @@ impl<'a> Header<'a> {
     }
 
     /// Assembles the packed value from its body chunks. Returns `None` if a chunk is malformed.
-    pub fn gather(self, mut chunks: impl Iterator<Item = Element>) -> Option<Vec<u8>> {
+    pub fn pack_from_chunks(self, mut chunks: impl Iterator<Item = Element>) -> Option<Vec<u8>> {
         self.pack(|body| chunks.try_for_each(|it| copy_chunk(it.borrowed(), 0, body)).ok_or(()))
             .ok()
     }
 
-    /// Returns whether the type supports chunk-loading [commands](Header::commands), and sending
+    /// Returns whether the type supports chunk-loading [commands](ModuleValueHeader::restore_commands), and sending
     /// `chunks` of them takes fewer bytes than the whole body.
-    pub fn has_short_commands(self, key: &[u8], chunks: u64) -> bool {
+    pub fn prefers_chunk_commands(self, key: &[u8], chunks: u64) -> bool {
         let length = chunks.saturating_mul((CHUNK + key.len() + COMMAND_OVERHEAD) as u64);
         self.module_type.functions().loader.is_some() && length < self.body_length as u64
     }
 
     /// Returns the commands that recreate the value at `key` from its chunks, which must be in
     /// order. Returns `None` if the type has no loader or the value is malformed.
-    pub fn commands(self, key: &[u8], chunks: &[Element]) -> Option<Vec<Command>> {
+    pub fn restore_commands(self, key: &[u8], chunks: &[Element]) -> Option<Vec<Command>> {
         let loader = self.module_type.functions().loader.filter(|_| self.is_valid())?;
         let starts = chunks.iter().map(|it| chunk_start(it.borrowed()));
         let starts = starts.collect::<Option<Vec<usize>>>()?;
@@ -124,7 +128,7 @@ impl<'a> Header<'a> {
     }
 }
 
-/// A complete module-type value in memory, which is guaranteed to be [valid](Header::is_valid).
+/// A complete module-type value in memory, which is guaranteed to be [valid](ModuleValueHeader::is_valid).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ModuleValue {
     module_type: ModuleType,
@@ -137,8 +141,12 @@ impl ModuleValue {
         Some(ModuleValue { module_type, state, body }).filter(|value| value.header().is_valid())
     }
 
-    pub fn header(&self) -> Header<'_> {
-        Header { module_type: self.module_type, body_length: self.body.len(), state: &self.state }
+    pub fn header(&self) -> ModuleValueHeader<'_> {
+        ModuleValueHeader {
+            module_type: self.module_type,
+            body_length: self.body.len(),
+            state: &self.state,
+        }
     }
 
     pub fn body(&self) -> &[u8] {
@@ -146,7 +154,7 @@ impl ModuleValue {
     }
 
     pub(crate) fn unpack(packed: &[u8]) -> Option<ModuleValue> {
-        let (header, body) = Header::of_packed(packed)?;
+        let (header, body) = ModuleValueHeader::from_packed(packed)?;
         ModuleValue::new(header.module_type, header.state.to_vec(), body.to_vec())
     }
 
@@ -156,16 +164,17 @@ impl ModuleValue {
 }
 
 /// Calls `put` for each non-zero chunk of `body`, unless the body is short enough to stay inline.
-pub(crate) fn scatter(body: &[u8], put: &mut Put<'_>) -> Scattered {
+pub(crate) fn split_body_into_chunks(body: &[u8], put: &mut ElementSink<'_>) -> ElementSplitStatus {
     if body.len() <= LONGEST_INLINE {
-        return Scattered::No;
+        return ElementSplitStatus::No;
     }
-    used_chunks(body).for_each(|(at, chunk)| put(Part::Body, &position_suffix(at as u64), &chunk));
-    Scattered::Yes
+    nonzero_chunks(body)
+        .for_each(|(at, chunk)| put(CollectionPart::Body, &position_suffix(at as u64), &chunk));
+    ElementSplitStatus::Yes
 }
 
 /// Iterates over the non-zero chunks of `body`, together with their offsets.
-pub(super) fn used_chunks(body: &[u8]) -> impl Iterator<Item = (usize, [u8; CHUNK])> {
+pub(super) fn nonzero_chunks(body: &[u8]) -> impl Iterator<Item = (usize, [u8; CHUNK])> {
     let chunks = body.chunks(CHUNK).map(|bytes| {
         let mut chunk = [0; CHUNK];
         chunk[..bytes.len()].copy_from_slice(bytes);
@@ -177,10 +186,10 @@ pub(super) fn used_chunks(body: &[u8]) -> impl Iterator<Item = (usize, [u8; CHUN
 /// Returns the body offset of the chunk that this element stores or patches, or `None` if the
 /// element is malformed.
 pub(crate) fn chunk_start(chunk: ElementRef<'_>) -> Option<usize> {
-    let start = usize::try_from(position(chunk.suffix())?).ok()?;
+    let start = usize::try_from(position_from_suffix(chunk.suffix())?).ok()?;
     let is_valid = match start % CHUNK {
         0 => chunk.value.len() == CHUNK,
-        PATCH_OFFSET => Patch::decode(chunk.value).is_some(),
+        PATCH_OFFSET => ChunkPatch::decode(chunk.value).is_some(),
         _ => false,
     };
     (is_valid && start < MAX_BODY).then_some(start - start % CHUNK)
@@ -193,9 +202,10 @@ pub(crate) fn copy_chunk(chunk: ElementRef<'_>, at: usize, part: &mut [u8]) -> O
     let start = chunk_start(chunk)?;
     let from = start.max(at);
     let to = (start + CHUNK).min(at + part.len());
-    (from < to).then(|| match Patch::decode(chunk.value) {
+    (from < to).then(|| match ChunkPatch::decode(chunk.value) {
         Some(patch) => {
-            let bits = patch.bits().filter(|(byte, _)| (from..to).contains(&(start + byte)));
+            let bits =
+                patch.flipped_bits().filter(|(byte, _)| (from..to).contains(&(start + byte)));
             bits.for_each(|(byte, mask)| part[start + byte - at] ^= mask);
         }
         None => part[from - at..to - at].copy_from_slice(&chunk.value[from - start..to - start]),

@@ -1,9 +1,9 @@
 //! Serializes function libraries for `FUNCTION DUMP` and `FUNCTION RESTORE`.
 
-use super::library::{entry_of_library, library_of};
+use super::library::{catalog_entry_from_library, encode_as_library};
 use super::string::{Reader, write_length};
 use super::{DumpError, seal, verify};
-use crate::catalog::Entry;
+use crate::catalog::CatalogEntry;
 
 /// The RDB opcode that introduces a function library.
 const FUNCTION: u8 = 245;
@@ -11,9 +11,9 @@ const FUNCTION: u8 = 245;
 const VERSION: u16 = 10;
 
 /// Serializes catalog entries as function libraries in a `FUNCTION DUMP` payload.
-pub fn encode_functions(entries: &[Entry]) -> Vec<u8> {
+pub fn encode_functions(entries: &[CatalogEntry]) -> Vec<u8> {
     let mut out = Vec::new();
-    for code in entries.iter().map(library_of) {
+    for code in entries.iter().map(encode_as_library) {
         out.push(FUNCTION);
         write_length(&mut out, code.len() as u64);
         out.extend_from_slice(&code);
@@ -26,7 +26,7 @@ pub fn encode_functions(entries: &[Entry]) -> Vec<u8> {
 ///
 /// # Errors
 /// Fails if the payload is malformed or contains anything other than libraries.
-pub fn decode_functions(payload: &[u8], longest: usize) -> Result<Vec<Entry>, DumpError> {
+pub fn decode_functions(payload: &[u8], longest: usize) -> Result<Vec<CatalogEntry>, DumpError> {
     let (mut rest, _) = verify(payload)?;
     let mut entries = Vec::new();
     while let Some((kind, body)) = rest.split_first() {
@@ -34,8 +34,10 @@ pub fn decode_functions(payload: &[u8], longest: usize) -> Result<Vec<Entry>, Du
             return Err(DumpError::NotAFunction);
         }
         let mut reader = Reader::new(body, longest);
-        entries.push(entry_of_library(reader.string().ok_or(DumpError::Format)?.into_owned()));
-        rest = reader.rest();
+        entries.push(catalog_entry_from_library(
+            reader.read_string().ok_or(DumpError::Format)?.into_owned(),
+        ));
+        rest = reader.remaining_bytes();
     }
     Ok(entries)
 }

@@ -15,7 +15,7 @@ use std::fmt::Write;
 use aryavarth_topology::reserved::INDEX_LIBRARY;
 use xxhash_rust::xxh3::xxh3_128;
 
-use crate::catalog::{Entry, IndexEntry};
+use crate::catalog::{CatalogEntry, IndexEntry};
 
 const HEADER: &str = "#!lua name=";
 const ALIASES: &str = "local aliases = ";
@@ -26,14 +26,14 @@ const LONGEST: usize = 4 << 20;
 
 /// Converts library code into a catalog entry, recognizing libraries that encode an index
 /// definition.
-pub fn entry_of_library(code: Vec<u8>) -> Entry {
-    read_index(&code).map_or(Entry::Library(code), Entry::Index)
+pub fn catalog_entry_from_library(code: Vec<u8>) -> CatalogEntry {
+    read_index(&code).map_or(CatalogEntry::Library(code), CatalogEntry::Index)
 }
 
-pub(super) fn library_of(entry: &Entry) -> Cow<'_, [u8]> {
+pub(super) fn encode_as_library(entry: &CatalogEntry) -> Cow<'_, [u8]> {
     let index = match entry {
-        Entry::Library(code) => return Cow::Borrowed(code),
-        Entry::Index(index) => index,
+        CatalogEntry::Library(code) => return Cow::Borrowed(code),
+        CatalogEntry::Index(index) => index,
     };
     let hash = format!("{:032x}", xxh3_128(&index.name));
     let aliases = list(index.aliases.iter().map(Vec::as_slice));

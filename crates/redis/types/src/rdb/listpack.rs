@@ -1,12 +1,12 @@
 //! Reads the listpacks in RDB payloads, which Redis has used to pack small collections since
 //! version 5. See [`listpack`](crate::listpack) for the format.
 
-use super::read::Take;
+use super::read::PackedItemSink;
 use crate::listpack::{self, Items};
 
 /// Calls `take` for each item of a listpack. Returns `None` if the listpack is malformed or `take`
 /// returns `None`.
-pub(super) fn items(bytes: &[u8], take: &mut Take<'_>) -> Option<()> {
+pub(super) fn for_each_item(bytes: &[u8], take: &mut PackedItemSink<'_>) -> Option<()> {
     if !listpack::is_valid(bytes) {
         return None;
     }
@@ -19,13 +19,13 @@ mod tests {
 
     use super::*;
     use crate::listpack::Item;
-    use crate::rdb::read::all;
+    use crate::rdb::read::unpack_all;
 
     /// The count stored in a listpack header when the number of items does not fit in 16 bits.
     const UNCOUNTED: u16 = u16::MAX;
 
     #[test]
-    fn every_width_comes_back() {
+    fn items_of_every_width_round_trip() {
         let numbers = (0..63).flat_map(|bits| {
             let power = 1_i64 << bits;
             [power - 1, power, power + 1, -power - 1, -power, 1 - power]
@@ -37,16 +37,16 @@ mod tests {
         let expected = numbers.chain(strings.iter().map(|value| Item::Text(value)));
         let mut packed = listpack::empty();
         listpack::append(&mut packed, expected.clone());
-        assert_eq!(all(&packed, items), Some(expected.map(Item::to_vec).collect()));
+        assert_eq!(unpack_all(&packed, for_each_item), Some(expected.map(Item::to_vec).collect()));
     }
 
     proptest! {
         #[test]
-        fn no_bytes_make_it_panic(mut bytes in prop::collection::vec(any::<u8>(), 6..60)) {
+        fn arbitrary_input_does_not_panic(mut bytes in prop::collection::vec(any::<u8>(), 6..60)) {
             let length = bytes.len() as u32;
             bytes[..4].copy_from_slice(&length.to_le_bytes());
             bytes[4..6].copy_from_slice(&UNCOUNTED.to_le_bytes());
-            let _ = all(&bytes, items);
+            let _ = unpack_all(&bytes, for_each_item);
         }
     }
 }

@@ -10,14 +10,14 @@
 const MAX_EXPANSION: usize = 88;
 
 /// Returns an upper bound on the decompressed length of `packed`.
-pub(super) fn longest(packed: &[u8]) -> usize {
+pub(super) fn max_decompressed_length(packed: &[u8]) -> usize {
     packed.len().saturating_mul(MAX_EXPANSION)
 }
 
 /// Decompresses `packed`. Returns `None` if it is malformed or the output would exceed `longest`
 /// bytes.
-pub(super) fn unpack(packed: &[u8], longest: usize) -> Option<Vec<u8>> {
-    let mut out = Vec::with_capacity(longest.min(self::longest(packed)));
+pub(super) fn decompress(packed: &[u8], longest: usize) -> Option<Vec<u8>> {
+    let mut out = Vec::with_capacity(longest.min(self::max_decompressed_length(packed)));
     let mut rest = packed;
     while let Some((control, behind)) = rest.split_first() {
         rest = match control >> 5 {
@@ -67,21 +67,21 @@ mod tests {
 
     #[test]
     fn unpacking() {
-        assert_eq!(unpack(b"", 9).unwrap(), b"");
-        assert_eq!(unpack(b"\x02abc", 9).unwrap(), b"abc");
-        assert_eq!(unpack(b"\x02abc\x20\x02", 9).unwrap(), b"abcabc");
-        assert_eq!(unpack(b"\x00a\xe0\x03\x00", 13).unwrap(), b"aaaaaaaaaaaaa");
-        assert_eq!(unpack(b"\x01ab\x60\x01\x00c", 9).unwrap(), b"abababac"[..].to_vec());
+        assert_eq!(decompress(b"", 9).unwrap(), b"");
+        assert_eq!(decompress(b"\x02abc", 9).unwrap(), b"abc");
+        assert_eq!(decompress(b"\x02abc\x20\x02", 9).unwrap(), b"abcabc");
+        assert_eq!(decompress(b"\x00a\xe0\x03\x00", 13).unwrap(), b"aaaaaaaaaaaaa");
+        assert_eq!(decompress(b"\x01ab\x60\x01\x00c", 9).unwrap(), b"abababac"[..].to_vec());
     }
 
     #[test]
-    fn refusals() {
+    fn invalid_input_is_rejected() {
         for packed in
             [&b"\x02ab"[..], b"\x20", b"\x20\x00", b"\x00a\x20\x01", b"\xe0", b"\x00a\xe0\x01"]
         {
-            assert_eq!(unpack(packed, 99), None, "{}", packed.escape_ascii());
+            assert_eq!(decompress(packed, 99), None, "{}", packed.escape_ascii());
         }
-        assert_eq!(unpack(b"\x02abc", 2), None);
-        assert_eq!(unpack(b"\x00a\xe0\xff\x00", 264), None);
+        assert_eq!(decompress(b"\x02abc", 2), None);
+        assert_eq!(decompress(b"\x00a\xe0\xff\x00", 264), None);
     }
 }

@@ -36,17 +36,19 @@ mod write;
 mod ziplist;
 
 pub use file::{
-    Entry, Item, RdbError, RdbReader, RdbWriter, Spool, Unsupported, Value, is_rdb_file,
+    RdbEntry, RdbError, RdbItem, RdbReader, RdbValue, RdbWriter, SpoolFile, UnsupportedRdbData,
+    is_rdb_file,
 };
 pub use functions::{decode_functions, encode_functions};
-pub use library::entry_of_library;
+pub use library::catalog_entry_from_library;
 pub use module::{ModuleField, ModuleReader};
 pub use object::{
-    Consumer, EntryId, Field, Group, Object, Pending, Stream, StreamEntries, StreamEntry,
+    Consumer, ConsumerGroup, EntryId, HashField, Object, PendingEntry, Stream, StreamEntries,
+    StreamEntry,
 };
 pub use string::TakeMemory;
 pub use write::{
-    Format, encode, encode_exactly, encode_for, encode_for_valkey, encode_string,
+    Format, encode, encode_for, encode_for_valkey, encode_lossless, encode_string,
     stream_for_redis_6,
 };
 
@@ -91,12 +93,12 @@ pub fn decode(payload: &[u8], longest: usize) -> Result<Object, DumpError> {
 ///
 /// # Errors
 /// Returns a [`DumpError`] if the payload is invalid or a reservation is denied.
-pub fn decode_charged<'a>(
+pub fn decode_with_memory_accounting<'a>(
     payload: &'a [u8],
     longest: usize,
     take_memory: &'a mut TakeMemory<'a>,
 ) -> Result<Object, DumpError> {
-    value(verify(payload)?, |value| Reader::charged(value, longest, take_memory))
+    value(verify(payload)?, |value| Reader::with_memory_accounting(value, longest, take_memory))
 }
 
 /// Like [`decode`], but also accepts newer RDB versions if the value's type is known.
@@ -108,7 +110,7 @@ pub fn decode_any_version(payload: &[u8], longest: usize) -> Result<Object, Dump
 }
 
 /// Returns whether a `DUMP` payload contains a module-type value.
-pub fn is_of_module(payload: &[u8]) -> bool {
+pub fn is_module_payload(payload: &[u8]) -> bool {
     payload.first() == Some(&read::kind::MODULE)
 }
 
@@ -123,17 +125,19 @@ fn value<'a>(
     reader: impl FnOnce(&'a [u8]) -> Reader<'a>,
 ) -> Result<Object, DumpError> {
     let (number, value) = body.split_first().ok_or(DumpError::Format)?;
-    let kind = Dialect::of_version(version).kind(*number).ok_or(DumpError::Format)?;
+    let kind =
+        Dialect::from_version(version).internal_type_code(*number).ok_or(DumpError::Format)?;
     let mut reader = reader(value);
     // Report an unparsable module value as unsupported, because only the module that wrote it can
     // tell whether it is malformed.
     let may_be_unknown =
         kind == read::kind::MODULE || (*number > read::kind::STREAM_5 && version >= NEWEST_VERSION);
-    let object = read::object(kind, &mut reader).ok_or_else(|| match reader.lacks_memory() {
-        true => DumpError::Memory,
-        false if may_be_unknown || reader.is_too_long() => DumpError::Unsupported,
-        false => DumpError::Format,
-    })?;
+    let object =
+        read::read_object(kind, &mut reader).ok_or_else(|| match reader.ran_out_of_memory() {
+            true => DumpError::Memory,
+            false if may_be_unknown || reader.is_too_long() => DumpError::Unsupported,
+            false => DumpError::Format,
+        })?;
     validity::check(&object).map_or(Err(DumpError::Format), |()| Ok(object))
 }
 

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use super::string::{Reader, write_length, write_string};
-use crate::module::{Header, ModuleValue};
+use crate::module::{ModuleValue, ModuleValueHeader};
 use crate::types::ModuleType;
 
 /// The field type code that terminates a module value.
@@ -58,30 +58,30 @@ impl<'r, 'a> ModuleReader<'r, 'a> {
         self.version
     }
 
-    pub fn unsigned(&mut self) -> Option<u64> {
-        self.field(UNSIGNED)?.length()
+    pub fn read_unsigned(&mut self) -> Option<u64> {
+        self.field(UNSIGNED)?.read_length()
     }
 
-    pub fn double(&mut self) -> Option<f64> {
-        self.field(DOUBLE)?.array().map(f64::from_le_bytes)
+    pub fn read_double(&mut self) -> Option<f64> {
+        self.field(DOUBLE)?.read_array().map(f64::from_le_bytes)
     }
 
-    pub fn string(&mut self) -> Option<Cow<'a, [u8]>> {
-        self.field(STRING)?.string()
+    pub fn read_string(&mut self) -> Option<Cow<'a, [u8]>> {
+        self.field(STRING)?.read_string()
     }
 
     /// Reserves memory for an allocation other than the strings being read. Call this before
     /// allocating.
-    pub fn charge(&mut self, bytes: usize) -> Option<()> {
-        self.reader.charge(bytes)
+    pub fn reserve_memory(&mut self, bytes: usize) -> Option<()> {
+        self.reader.reserve_memory(bytes)
     }
 
     /// Reads a string field, appends it to the value's body, and returns its length.
-    pub fn body(&mut self) -> Option<usize> {
-        let bytes = match (self.reader.length()?, &mut self.spooled) {
-            (STRING, _) => self.reader.string()?,
+    pub fn read_into_body(&mut self) -> Option<usize> {
+        let bytes = match (self.reader.read_length()?, &mut self.spooled) {
+            (STRING, _) => self.reader.read_string()?,
             (SPOOLED, Some(total)) => {
-                let length = usize::try_from(self.reader.length()?).ok()?;
+                let length = usize::try_from(self.reader.read_length()?).ok()?;
                 *total += length;
                 return Some(length);
             }
@@ -89,22 +89,22 @@ impl<'r, 'a> ModuleReader<'r, 'a> {
         };
         // Charge again for the copy in the body, because the reader accounted only for the string
         // itself.
-        self.reader.charge(bytes.len())?;
+        self.reader.reserve_memory(bytes.len())?;
         self.body.reserve_exact(bytes.len());
         self.body.extend_from_slice(&bytes);
         Some(bytes.len())
     }
 
-    pub(super) fn end(&mut self) -> Option<()> {
+    pub(super) fn read_end_marker(&mut self) -> Option<()> {
         self.field(END).map(drop)
     }
 
     fn field(&mut self, kind: u64) -> Option<&mut Reader<'a>> {
-        (self.reader.length()? == kind).then_some(self.reader)
+        (self.reader.read_length()? == kind).then_some(self.reader)
     }
 }
 
-pub(crate) const fn id(name: &str, version: u16) -> u64 {
+pub(crate) const fn module_type_id(name: &str, version: u16) -> u64 {
     assert!(name.len() == NAME_LENGTH, "the name of a module type has 9 characters: add `-`");
     assert!(version >> VERSION_BITS == 0, "the version is too high");
     let mut id = 0;
@@ -121,7 +121,7 @@ pub(crate) const fn id(name: &str, version: u16) -> u64 {
 }
 
 /// Extracts the type name, such as `ReJSON-RL`, from a module type ID.
-pub(super) fn name(id: u64) -> String {
+pub(super) fn module_type_name(id: u64) -> String {
     let letter = |place| LETTERS[(id >> (VERSION_BITS + 6 * place)) as usize & 63];
     (0..NAME_LENGTH).rev().map(|place| char::from(letter(place))).collect()
 }
@@ -131,41 +131,41 @@ pub(super) fn version(id: u64) -> u16 {
 }
 
 /// Returns the supported module type named by `id`, ignoring its version.
-pub(super) fn known(id: u64) -> Option<ModuleType> {
+pub(super) fn find_module_type(id: u64) -> Option<ModuleType> {
     ModuleType::all().find(|it| (it.functions().rdb_id ^ id) >> VERSION_BITS == 0)
 }
 
 /// Reads the module value that follows its type ID. Returns `None` if it is malformed or its type
 /// or version is unknown.
 pub(super) fn read(id: u64, reader: &mut Reader<'_>) -> Option<ModuleValue> {
-    let module_type = known(id)?;
+    let module_type = find_module_type(id)?;
     let mut fields = ModuleReader::new(id, reader);
     let state = (module_type.functions().read_rdb)(&mut fields)?;
-    fields.end()?;
+    fields.read_end_marker()?;
     ModuleValue::new(module_type, state, fields.body)
 }
 
 /// Reads a value whose last strings are [`SPOOLED`]. Returns its validated state, the part of its body
 /// that precedes those strings, and the length of the whole body.
 pub(super) fn read_spooled(id: u64, reader: &mut Reader<'_>) -> Option<(Vec<u8>, Vec<u8>, usize)> {
-    let module_type = known(id)?;
+    let module_type = find_module_type(id)?;
     let mut fields = ModuleReader { spooled: Some(0), ..ModuleReader::new(id, reader) };
     let state = (module_type.functions().read_rdb)(&mut fields)?;
-    fields.end()?;
+    fields.read_end_marker()?;
     let body_length = fields.body.len() + fields.spooled?;
-    let is_valid = Header { module_type, body_length, state: &state }.is_valid();
+    let is_valid = ModuleValueHeader { module_type, body_length, state: &state }.is_valid();
     is_valid.then_some((state, fields.body, body_length))
 }
 
-/// Returns the RDB fields of a module value, whose header must be [valid](Header::is_valid).
-pub(crate) fn fields(header: Header<'_>) -> Vec<ModuleField> {
+/// Returns the RDB fields of a module value, whose header must be [valid](ModuleValueHeader::is_valid).
+pub(crate) fn fields(header: ModuleValueHeader<'_>) -> Vec<ModuleField> {
     (header.module_type.functions().write_rdb)(header.state).expect("the state is valid")
 }
 
 /// Writes a module value, whose header must be valid. `append` adds a range of the body to `out`
 /// and may also drain that buffer.
 pub(super) fn write<E>(
-    header: Header<'_>,
+    header: ModuleValueHeader<'_>,
     out: &mut Vec<u8>,
     mut append: impl FnMut(Range<usize>, &mut Vec<u8>) -> Result<(), E>,
 ) -> Result<(), E> {

@@ -1,7 +1,7 @@
 //! Values of all types as plain data, independent of how this server packs them.
 
 use crate::module::ModuleValue;
-use crate::stream::Producers;
+use crate::stream::IdempotentProducers;
 pub use crate::stream::StreamEntries;
 use crate::types::ValueType;
 
@@ -13,7 +13,7 @@ pub enum Object {
     Set(Vec<Vec<u8>>),
     /// Members with their scores.
     SortedSet(Vec<(Vec<u8>, f64)>),
-    Hash(Vec<Field>),
+    Hash(Vec<HashField>),
     Stream(Stream),
     Module(ModuleValue),
 }
@@ -54,7 +54,7 @@ impl Object {
 
 /// A field of a hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Field {
+pub struct HashField {
     pub name: Vec<u8>,
     pub value: Vec<u8>,
     /// The field's expiration time in Unix milliseconds, if it has one.
@@ -83,14 +83,14 @@ pub struct Stream {
     pub max_deleted_id: EntryId,
     /// Number of entries that were ever added.
     pub entries_added: u64,
-    pub groups: Vec<Group>,
-    pub producers: Option<Box<Producers>>,
+    pub groups: Vec<ConsumerGroup>,
+    pub producers: Option<Box<IdempotentProducers>>,
 }
 
 impl Stream {
     /// Returns whether the stream has idempotent producers. See [`Object::has_producers`].
     pub fn has_producers(&self) -> bool {
-        self.producers.as_ref().is_some_and(|producers| producers.is_used())
+        self.producers.as_ref().is_some_and(|producers| producers.has_non_default_state())
     }
 }
 
@@ -103,14 +103,14 @@ pub struct StreamEntry {
 
 /// A consumer group of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Group {
+pub struct ConsumerGroup {
     pub name: Vec<u8>,
     pub last_id: EntryId,
     /// Number of entries that the group has read, if it is known.
     pub entries_read: Option<u64>,
     pub consumers: Vec<Consumer>,
     /// Entries that have been delivered but not acknowledged, sorted by ID.
-    pub pending: Vec<Pending>,
+    pub pending: Vec<PendingEntry>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -123,7 +123,7 @@ pub struct Consumer {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pending {
+pub struct PendingEntry {
     pub id: EntryId,
     /// The index of the owning consumer in the group's consumer list.
     pub consumer: usize,

@@ -1,7 +1,7 @@
 //! Decodes RDB values of every type written by Redis 2.6 through 8.
 
-use super::object::{Field, Object};
-use super::stream::{self, Layout};
+use super::object::{HashField, Object};
+use super::stream::{self, StreamLayout};
 use super::string::Reader;
 use super::ziplist;
 use super::{listpack, module};
@@ -58,13 +58,13 @@ impl Dialect {
     /// The first Valkey-specific RDB version.
     pub(super) const VALKEY_9: u16 = 80;
 
-    pub(super) fn of_version(version: u16) -> Dialect {
+    pub(super) fn from_version(version: u16) -> Dialect {
         if version < Dialect::VALKEY_9 { Dialect::Redis } else { Dialect::Valkey }
     }
 
     /// Maps a type byte in this dialect to the internal type code, or returns `None` if the dialect
     /// does not use it.
-    pub(super) fn kind(self, number: u8) -> Option<u8> {
+    pub(super) fn internal_type_code(self, number: u8) -> Option<u8> {
         match (self, number) {
             (Dialect::Redis, kind::HASH_OF_VALKEY) => None,
             (Dialect::Valkey, kind::EXPIRING_HASH_OLD) => Some(kind::HASH_OF_VALKEY),
@@ -80,34 +80,38 @@ const PACKED: u64 = 2;
 
 /// Decodes a value of RDB type `number`, which the caller must then [validate](crate::validity).
 /// Returns `None` if it is malformed or the type is unknown.
-pub(super) fn object(number: u8, reader: &mut Reader<'_>) -> Option<Object> {
+pub(super) fn read_object(number: u8, reader: &mut Reader<'_>) -> Option<Object> {
     Some(match number {
-        kind::STRING => Object::String(reader.string()?.into_owned()),
+        kind::STRING => Object::String(reader.read_string()?.into_owned()),
         kind::LIST => Object::List(strings(reader)?),
-        kind::LIST_ZIPLIST => Object::List(packed(reader, ziplist::elements)?),
+        kind::LIST_ZIPLIST => Object::List(packed(reader, ziplist::for_each_ziplist_element)?),
         kind::LIST_OF_ZIPLISTS => {
             let mut items = Vec::new();
-            for _ in 0..reader.count()? {
-                items.extend(packed(reader, ziplist::elements)?);
+            for _ in 0..reader.read_count()? {
+                items.extend(packed(reader, ziplist::for_each_ziplist_element)?);
             }
             Object::List(items)
         }
         kind::LIST_OF_LISTPACKS => Object::List(list_of_listpacks(reader)?),
         kind::SET => Object::Set(strings(reader)?),
-        kind::SET_INTSET => Object::Set(packed(reader, ziplist::integers)?),
-        kind::SET_LISTPACK => Object::Set(packed(reader, listpack::items)?),
-        kind::SORTED_SET => sorted_set(reader, |reader| reader.array().map(f64::from_le_bytes))?,
+        kind::SET_INTSET => Object::Set(packed(reader, ziplist::for_each_intset_integer)?),
+        kind::SET_LISTPACK => Object::Set(packed(reader, listpack::for_each_item)?),
+        kind::SORTED_SET => {
+            sorted_set(reader, |reader| reader.read_array().map(f64::from_le_bytes))?
+        }
         kind::SORTED_SET_OF_TEXT => sorted_set(reader, score_of_text)?,
-        kind::SORTED_SET_ZIPLIST => packed_sorted_set(packed(reader, ziplist::elements)?)?,
-        kind::SORTED_SET_LISTPACK => packed_sorted_set(packed(reader, listpack::items)?)?,
+        kind::SORTED_SET_ZIPLIST => {
+            packed_sorted_set(packed(reader, ziplist::for_each_ziplist_element)?)?
+        }
+        kind::SORTED_SET_LISTPACK => packed_sorted_set(packed(reader, listpack::for_each_item)?)?,
         kind::HASH => hash(reader, |_| Some(None))?,
-        kind::HASH_ZIPMAP => packed_hash(packed(reader, ziplist::pairs)?)?,
-        kind::HASH_ZIPLIST => packed_hash(packed(reader, ziplist::elements)?)?,
-        kind::HASH_LISTPACK => packed_hash(packed(reader, listpack::items)?)?,
-        kind::EXPIRING_HASH_OLD => hash(reader, |reader| Some(deadline(reader.length()?)))?,
+        kind::HASH_ZIPMAP => packed_hash(packed(reader, ziplist::for_each_zipmap_item)?)?,
+        kind::HASH_ZIPLIST => packed_hash(packed(reader, ziplist::for_each_ziplist_element)?)?,
+        kind::HASH_LISTPACK => packed_hash(packed(reader, listpack::for_each_item)?)?,
+        kind::EXPIRING_HASH_OLD => hash(reader, |reader| Some(deadline(reader.read_length()?)))?,
         kind::EXPIRING_HASH => {
-            let first = reader.u64()?;
-            hash(reader, |reader| match reader.length()? {
+            let first = reader.read_u64()?;
+            hash(reader, |reader| match reader.read_length()? {
                 0 => Some(None),
                 // A deadline is stored as its offset from the earliest deadline, plus one.
                 distance => Some(Some(first.checked_add(distance - 1)?)),
@@ -116,12 +120,12 @@ pub(super) fn object(number: u8, reader: &mut Reader<'_>) -> Option<Object> {
         kind::EXPIRING_HASH_LISTPACK_OLD => expiring_hash(reader)?,
         kind::EXPIRING_HASH_LISTPACK => {
             // Skip the earliest deadline, which is redundant because each field stores its own.
-            reader.u64()?;
+            reader.read_u64()?;
             expiring_hash(reader)?
         }
-        kind::MODULE => Object::Module(module::read(reader.length()?, reader)?),
+        kind::MODULE => Object::Module(module::read(reader.read_length()?, reader)?),
         kind::HASH_OF_VALKEY => hash_of_valkey(reader)?,
-        other => Object::Stream(stream::read(reader, Layout::of(other)?)?),
+        other => Object::Stream(stream::read(reader, StreamLayout::from_rdb_type(other)?)?),
     })
 }
 
@@ -131,23 +135,23 @@ fn deadline(millis: u64) -> Option<u64> {
 }
 
 fn strings(reader: &mut Reader<'_>) -> Option<Vec<Vec<u8>>> {
-    (0..reader.count()?).map(|_| Some(reader.string()?.into_owned())).collect()
+    (0..reader.read_count()?).map(|_| Some(reader.read_string()?.into_owned())).collect()
 }
 
 /// A callback that receives each item of a packed string. It returns `None` if there is not enough
 /// memory for the item.
-pub(super) type Take<'t> = dyn FnMut(Item<'_>) -> Option<()> + 't;
+pub(super) type PackedItemSink<'t> = dyn FnMut(Item<'_>) -> Option<()> + 't;
 /// A decoder that passes each item of a packed string to a callback. It returns `None` if the
 /// string is malformed.
-type Unpack = fn(&[u8], &mut Take<'_>) -> Option<()>;
+type Unpack = fn(&[u8], &mut PackedItemSink<'_>) -> Option<()>;
 
 /// Reads a string with packed items.
 fn packed(reader: &mut Reader<'_>, unpack: Unpack) -> Option<Vec<Vec<u8>>> {
-    let bytes = reader.string()?;
+    let bytes = reader.read_string()?;
     let mut found = Vec::new();
     unpack(&bytes, &mut |item| {
         let item = item.to_vec();
-        reader.charge(item.len())?;
+        reader.reserve_memory(item.len())?;
         found.push(item);
         Some(())
     })?;
@@ -155,7 +159,7 @@ fn packed(reader: &mut Reader<'_>, unpack: Unpack) -> Option<Vec<Vec<u8>>> {
 }
 
 #[cfg(test)]
-pub(super) fn all(bytes: &[u8], unpack: Unpack) -> Option<Vec<Vec<u8>>> {
+pub(super) fn unpack_all(bytes: &[u8], unpack: Unpack) -> Option<Vec<Vec<u8>>> {
     let mut found = Vec::new();
     unpack(bytes, &mut |item| {
         found.push(item.to_vec());
@@ -166,10 +170,10 @@ pub(super) fn all(bytes: &[u8], unpack: Unpack) -> Option<Vec<Vec<u8>>> {
 
 fn list_of_listpacks(reader: &mut Reader<'_>) -> Option<Vec<Vec<u8>>> {
     let mut items = Vec::new();
-    for _ in 0..reader.count()? {
-        match reader.length()? {
-            PLAIN => items.push(reader.string()?.into_owned()),
-            PACKED => items.extend(packed(reader, listpack::items)?),
+    for _ in 0..reader.read_count()? {
+        match reader.read_length()? {
+            PLAIN => items.push(reader.read_string()?.into_owned()),
+            PACKED => items.extend(packed(reader, listpack::for_each_item)?),
             _ => return None,
         }
     }
@@ -181,8 +185,8 @@ fn sorted_set(
     mut score: impl FnMut(&mut Reader<'_>) -> Option<f64>,
 ) -> Option<Object> {
     let mut members = Vec::new();
-    for _ in 0..reader.count()? {
-        members.push((reader.string()?.into_owned(), score(reader)?));
+    for _ in 0..reader.read_count()? {
+        members.push((reader.read_string()?.into_owned(), score(reader)?));
     }
     Some(Object::SortedSet(members))
 }
@@ -190,7 +194,7 @@ fn sorted_set(
 /// Reads a score stored as length-prefixed text. Three reserved lengths stand for NaN and the
 /// infinities.
 fn score_of_text(reader: &mut Reader<'_>) -> Option<f64> {
-    match reader.byte()? {
+    match reader.read_byte()? {
         255 => Some(f64::NEG_INFINITY),
         254 => Some(f64::INFINITY),
         253 => Some(f64::NAN),
@@ -214,11 +218,11 @@ fn hash(
     mut expires_at: impl FnMut(&mut Reader<'_>) -> Option<Option<u64>>,
 ) -> Option<Object> {
     let mut fields = Vec::new();
-    for _ in 0..reader.count()? {
+    for _ in 0..reader.read_count()? {
         let expires_at = expires_at(reader)?;
-        let name = reader.string()?.into_owned();
-        let value = reader.string()?.into_owned();
-        fields.push(Field { name, value, expires_at });
+        let name = reader.read_string()?.into_owned();
+        let value = reader.read_string()?.into_owned();
+        fields.push(HashField { name, value, expires_at });
     }
     Some(Object::Hash(fields))
 }
@@ -227,11 +231,11 @@ fn hash(
 /// does not expire.
 fn hash_of_valkey(reader: &mut Reader<'_>) -> Option<Object> {
     let mut fields = Vec::new();
-    for _ in 0..reader.count()? {
-        let name = reader.string()?.into_owned();
-        let value = reader.string()?.into_owned();
-        let expires_at = Some(reader.u64()?).filter(|at| *at != u64::MAX);
-        fields.push(Field { name, value, expires_at });
+    for _ in 0..reader.read_count()? {
+        let name = reader.read_string()?.into_owned();
+        let value = reader.read_string()?.into_owned();
+        let expires_at = Some(reader.read_u64()?).filter(|at| *at != u64::MAX);
+        fields.push(HashField { name, value, expires_at });
     }
     Some(Object::Hash(fields))
 }
@@ -239,20 +243,20 @@ fn hash_of_valkey(reader: &mut Reader<'_>) -> Option<Object> {
 /// Builds a hash from alternating field names and values.
 fn packed_hash(elements: Vec<Vec<u8>>) -> Option<Object> {
     let fields = pairs(elements)?.into_iter();
-    let fields = fields.map(|(name, value)| Field { name, value, expires_at: None });
+    let fields = fields.map(|(name, value)| HashField { name, value, expires_at: None });
     Some(Object::Hash(fields.collect()))
 }
 
 /// Reads a hash stored as a listpack of name, value and deadline triples.
 fn expiring_hash(reader: &mut Reader<'_>) -> Option<Object> {
-    let elements = packed(reader, listpack::items)?;
+    let elements = packed(reader, listpack::for_each_item)?;
     let mut elements = elements.into_iter();
     let mut fields = Vec::with_capacity(elements.len() / 3);
     while let Some(name) = elements.next() {
         let value = elements.next()?;
         let millis = elements.next()?;
         let expires_at = deadline(u64::try_from(integer::parse_i64(&millis)?).ok()?);
-        fields.push(Field { name, value, expires_at });
+        fields.push(HashField { name, value, expires_at });
     }
     Some(Object::Hash(fields))
 }

@@ -16,14 +16,14 @@
 //!  producer: name │ messages: name, id
 //! ```
 
-use super::object::{Consumer, EntryId, Group, Pending, Stream, StreamEntries};
+use super::object::{Consumer, ConsumerGroup, EntryId, PendingEntry, Stream, StreamEntries};
 use super::read::kind;
 use super::string::{Reader, write_length, write_string};
-use crate::stream::{Message, Producers, Retention, StreamId};
+use crate::stream::{IdempotentMessage, IdempotentProducers, Retention, StreamId};
 
 /// The version of the RDB stream encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Layout {
+pub(super) enum StreamLayout {
     /// The original stream encoding, introduced in Redis 5.
     First,
     /// The Redis 7.0 encoding, which adds counters for added and read entries.
@@ -36,15 +36,15 @@ pub(super) enum Layout {
     Fifth,
 }
 
-impl Layout {
+impl StreamLayout {
     /// Returns the layout for an RDB type number, or `None` if it is not a stream type.
-    pub fn of(number: u8) -> Option<Layout> {
+    pub fn from_rdb_type(number: u8) -> Option<StreamLayout> {
         Some(match number {
-            kind::STREAM_1 => Layout::First,
-            kind::STREAM_2 => Layout::Second,
-            kind::STREAM_3 => Layout::Third,
-            kind::STREAM_4 => Layout::Fourth,
-            kind::STREAM_5 => Layout::Fifth,
+            kind::STREAM_1 => StreamLayout::First,
+            kind::STREAM_2 => StreamLayout::Second,
+            kind::STREAM_3 => StreamLayout::Third,
+            kind::STREAM_4 => StreamLayout::Fourth,
+            kind::STREAM_5 => StreamLayout::Fifth,
             _ => return None,
         })
     }
@@ -57,7 +57,7 @@ enum List {
     Released,
 }
 
-pub(super) fn read(reader: &mut Reader<'_>, layout: Layout) -> Option<Stream> {
+pub(super) fn read(reader: &mut Reader<'_>, layout: StreamLayout) -> Option<Stream> {
     let entries = read_nodes(reader)?;
     let (stream, length) = read_state(reader, layout, entries)?;
     (stream.entries.len() as u64 == length).then_some(stream)
@@ -65,10 +65,10 @@ pub(super) fn read(reader: &mut Reader<'_>, layout: Layout) -> Option<Stream> {
 
 pub(super) fn read_nodes(reader: &mut Reader<'_>) -> Option<StreamEntries> {
     let mut entries = StreamEntries::default();
-    for _ in 0..reader.count()? {
-        let id = node_id(&reader.string()?)?;
-        let node = reader.string()?.into_owned();
-        entries.add_node(id, node, |length| reader.charge(length))?;
+    for _ in 0..reader.read_count()? {
+        let id = node_id(&reader.read_string()?)?;
+        let node = reader.read_string()?.into_owned();
+        entries.add_node(id, node, |length| reader.reserve_memory(length))?;
     }
     Some(entries)
 }
@@ -77,47 +77,51 @@ pub(super) fn read_nodes(reader: &mut Reader<'_>) -> Option<StreamEntries> {
 /// count. `entries` must contain at least the stream's first entries.
 pub(super) fn read_state(
     reader: &mut Reader<'_>,
-    layout: Layout,
+    layout: StreamLayout,
     entries: StreamEntries,
 ) -> Option<(Stream, u64)> {
-    let length = reader.length()?;
+    let length = reader.read_length()?;
     let last_id = read_id(reader)?;
     let mut stream = Stream { entries, last_id, entries_added: length, ..Stream::default() };
-    if layout >= Layout::Second {
+    if layout >= StreamLayout::Second {
         // Discard the stored first ID, which can be derived from the first entry.
         read_id(reader)?;
         stream.max_deleted_id = read_id(reader)?;
-        stream.entries_added = reader.length()?;
+        stream.entries_added = reader.read_length()?;
     }
-    for _ in 0..reader.count()? {
+    for _ in 0..reader.read_count()? {
         let group = group(reader, &stream, layout)?;
         stream.groups.push(group);
     }
-    if layout >= Layout::Fourth {
-        stream.producers = Some(read_producers(reader)?).filter(Producers::is_used).map(Box::new);
+    if layout >= StreamLayout::Fourth {
+        stream.producers = Some(read_producers(reader)?)
+            .filter(IdempotentProducers::has_non_default_state)
+            .map(Box::new);
     }
     Some((stream, length))
 }
 
-fn read_producers(reader: &mut Reader<'_>) -> Option<Producers> {
-    let retention = Retention::new(reader.length()?, reader.length()?)?;
-    let mut producers = Producers { retention, ..Producers::default() };
-    for _ in 0..reader.count()? {
-        let producer = reader.string()?.into_owned();
-        for _ in 0..reader.count()? {
+fn read_producers(reader: &mut Reader<'_>) -> Option<IdempotentProducers> {
+    let retention = Retention::new(reader.read_length()?, reader.read_length()?)?;
+    let mut producers = IdempotentProducers { retention, ..IdempotentProducers::default() };
+    for _ in 0..reader.read_count()? {
+        let producer = reader.read_string()?.into_owned();
+        for _ in 0..reader.read_count()? {
             // Charge for the producer name each time, because every message holds a copy of it.
-            reader.charge(producer.len() + size_of::<(Message, StreamId)>())?;
-            let message =
-                Message { producer: producer.clone(), name: reader.string()?.into_owned() };
+            reader.reserve_memory(producer.len() + size_of::<(IdempotentMessage, StreamId)>())?;
+            let message = IdempotentMessage {
+                producer: producer.clone(),
+                name: reader.read_string()?.into_owned(),
+            };
             let id = read_id(reader)?;
             producers.ids.insert(message, StreamId::new(id.millis, id.number));
         }
     }
-    (producers.added, producers.duplicates) = (reader.length()?, reader.length()?);
+    (producers.added, producers.duplicates) = (reader.read_length()?, reader.read_length()?);
     Some(producers)
 }
 
-fn write_producers(producers: &Producers, out: &mut Vec<u8>) {
+fn write_producers(producers: &IdempotentProducers, out: &mut Vec<u8>) {
     write_length(out, producers.retention.seconds);
     write_length(out, producers.retention.max_size);
     // Sort each producer's messages by ID, because Redis evicts them in the order written.
@@ -146,28 +150,28 @@ fn node_id(bytes: &[u8]) -> Option<EntryId> {
 }
 
 fn read_id(reader: &mut Reader<'_>) -> Option<EntryId> {
-    Some(EntryId { millis: reader.length()?, number: reader.length()? })
+    Some(EntryId { millis: reader.read_length()?, number: reader.read_length()? })
 }
 
-fn group(reader: &mut Reader<'_>, stream: &Stream, layout: Layout) -> Option<Group> {
-    let name = reader.string()?.into_owned();
+fn group(reader: &mut Reader<'_>, stream: &Stream, layout: StreamLayout) -> Option<ConsumerGroup> {
+    let name = reader.read_string()?.into_owned();
     let last_id = read_id(reader)?;
     let entries_read = match layout {
-        Layout::First => entries_up_to(stream, last_id),
-        _ => Some(reader.length()?).filter(|count| *count != u64::MAX),
+        StreamLayout::First => entries_up_to(stream, last_id),
+        _ => Some(reader.read_length()?).filter(|count| *count != u64::MAX),
     };
     let mut pending = Vec::new();
-    for _ in 0..reader.count()? {
+    for _ in 0..reader.read_count()? {
         let id = node_id(reader.take(16)?)?;
-        let delivered_at = reader.u64()?;
-        let deliveries = reader.length()?;
+        let delivered_at = reader.read_u64()?;
+        let deliveries = reader.read_length()?;
         pending.push((id, delivered_at, deliveries, None));
     }
     if !pending.is_sorted_by(|one, next| one.0 < next.0) {
         return None;
     }
     let mut assign = |reader: &mut Reader<'_>, consumer: usize, list: List| {
-        let count = reader.count()?;
+        let count = reader.read_count()?;
         for number in 0..count {
             let id = node_id(reader.take(16)?)?;
             let place = pending.binary_search_by_key(&id, |entry| entry.0).ok()?;
@@ -182,12 +186,12 @@ fn group(reader: &mut Reader<'_>, stream: &Stream, layout: Layout) -> Option<Gro
         Some(count)
     };
     let mut consumers = Vec::new();
-    for number in 0..reader.count()? {
-        let name = reader.string()?.into_owned();
-        let seen_at = reader.u64()?;
+    for number in 0..reader.read_count()? {
+        let name = reader.read_string()?.into_owned();
+        let seen_at = reader.read_u64()?;
         let active_at = match layout {
-            Layout::Third | Layout::Fourth | Layout::Fifth => {
-                Some(reader.u64()?).filter(|at| *at != u64::MAX)
+            StreamLayout::Third | StreamLayout::Fourth | StreamLayout::Fifth => {
+                Some(reader.read_u64()?).filter(|at| *at != u64::MAX)
             }
             _ => Some(seen_at),
         };
@@ -196,7 +200,7 @@ fn group(reader: &mut Reader<'_>, stream: &Stream, layout: Layout) -> Option<Gro
     }
     // Entries released by `XNACK` are assigned to a consumer with an empty name, and their release
     // order is stored as the delivery time. See `stream::released`.
-    if layout == Layout::Fifth {
+    if layout == StreamLayout::Fifth {
         let place = consumers.iter().position(|consumer| consumer.name.is_empty());
         if assign(reader, place.unwrap_or(consumers.len()), List::Released)? > 0 && place.is_none()
         {
@@ -205,10 +209,10 @@ fn group(reader: &mut Reader<'_>, stream: &Stream, layout: Layout) -> Option<Gro
     }
     let pending = pending.into_iter().map(|(id, delivered_at, deliveries, consumer)| {
         // Reject a pending entry that no consumer owns.
-        Some(Pending { id, consumer: consumer?, delivered_at, deliveries })
+        Some(PendingEntry { id, consumer: consumer?, delivered_at, deliveries })
     });
     let pending = pending.collect::<Option<_>>()?;
-    Some(Group { name, last_id, entries_read, consumers, pending })
+    Some(ConsumerGroup { name, last_id, entries_read, consumers, pending })
 }
 
 /// Returns the number of entries up to `id` if it can be inferred, for old streams that do not
@@ -238,20 +242,23 @@ pub(super) fn write_nodes(entries: &StreamEntries, out: &mut Vec<u8>) {
 pub(super) fn write_state(
     stream: &Stream,
     (length, first_id): (u64, Option<EntryId>),
-    layout: Layout,
+    layout: StreamLayout,
     out: &mut Vec<u8>,
 ) {
     write_length(out, length);
     write_id(out, stream.last_id);
-    if layout > Layout::First {
+    if layout > StreamLayout::First {
         write_id(out, first_id.unwrap_or_default());
         write_id(out, stream.max_deleted_id);
         write_length(out, stream.entries_added);
     }
     write_length(out, stream.groups.len() as u64);
     stream.groups.iter().for_each(|group| write_group(group, layout, out));
-    if layout == Layout::Fourth {
-        write_producers(stream.producers.as_deref().unwrap_or(&Producers::default()), out);
+    if layout == StreamLayout::Fourth {
+        write_producers(
+            stream.producers.as_deref().unwrap_or(&IdempotentProducers::default()),
+            out,
+        );
     }
 }
 
@@ -264,10 +271,10 @@ fn write_id(out: &mut Vec<u8>, id: EntryId) {
     write_length(out, id.number);
 }
 
-fn write_group(group: &Group, layout: Layout, out: &mut Vec<u8>) {
+fn write_group(group: &ConsumerGroup, layout: StreamLayout, out: &mut Vec<u8>) {
     write_string(out, &group.name);
     write_id(out, group.last_id);
-    if layout > Layout::First {
+    if layout > StreamLayout::First {
         write_length(out, group.entries_read.unwrap_or(u64::MAX));
     }
     write_length(out, group.pending.len() as u64);
@@ -280,7 +287,7 @@ fn write_group(group: &Group, layout: Layout, out: &mut Vec<u8>) {
     for (number, consumer) in group.consumers.iter().enumerate() {
         write_string(out, &consumer.name);
         out.extend_from_slice(&consumer.seen_at.to_le_bytes());
-        if layout > Layout::Second {
+        if layout > StreamLayout::Second {
             out.extend_from_slice(&consumer.active_at.unwrap_or(u64::MAX).to_le_bytes());
         }
         let own = || group.pending.iter().filter(|entry| entry.consumer == number);

@@ -14,7 +14,7 @@
 use std::borrow::Cow;
 
 use super::lzf;
-use crate::integer::{self, Text};
+use crate::integer::{self, IntegerText};
 
 const LENGTH_14: u8 = 0b0100_0000;
 const LENGTH_32: u8 = 0b1000_0000;
@@ -30,7 +30,7 @@ const LONGEST_INTEGER: usize = 11;
 
 /// The encoding of an RDB string, as indicated by its first byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Opening {
+pub(super) enum StringEncoding {
     /// A raw string whose length prefix continues for this many more bytes.
     Length(usize),
     /// An integer with this number of bytes follows.
@@ -39,18 +39,18 @@ pub(super) enum Opening {
     Compressed,
 }
 
-impl Opening {
+impl StringEncoding {
     /// Classifies the first byte of a string. Returns `None` if it is not a valid encoding.
-    pub(super) fn of(first: u8) -> Option<Opening> {
+    pub(super) fn from_first_byte(first: u8) -> Option<StringEncoding> {
         Some(match first {
-            ..LENGTH_14 => Opening::Length(0),
-            LENGTH_14..LENGTH_32 => Opening::Length(1),
-            LENGTH_32 => Opening::Length(4),
-            LENGTH_64 => Opening::Length(8),
-            INTEGER_8 => Opening::Integer(1),
-            INTEGER_16 => Opening::Integer(2),
-            INTEGER_32 => Opening::Integer(4),
-            COMPRESSED => Opening::Compressed,
+            ..LENGTH_14 => StringEncoding::Length(0),
+            LENGTH_14..LENGTH_32 => StringEncoding::Length(1),
+            LENGTH_32 => StringEncoding::Length(4),
+            LENGTH_64 => StringEncoding::Length(8),
+            INTEGER_8 => StringEncoding::Integer(1),
+            INTEGER_16 => StringEncoding::Integer(2),
+            INTEGER_32 => StringEncoding::Integer(4),
+            COMPRESSED => StringEncoding::Compressed,
             _ => return None,
         })
     }
@@ -95,7 +95,7 @@ impl<'a> Reader<'a> {
 
     /// Like [`new`](Reader::new), but reserves memory through `take_memory`, because a short,
     /// highly compressed payload can expand enormously.
-    pub(super) fn charged(
+    pub(super) fn with_memory_accounting(
         bytes: &'a [u8],
         longest: usize,
         take_memory: &'a mut TakeMemory<'a>,
@@ -106,7 +106,7 @@ impl<'a> Reader<'a> {
 
     /// Reserves memory for an element of `length` bytes before it is allocated. Returns `None` if
     /// the memory is unavailable.
-    pub(super) fn charge(&mut self, length: usize) -> Option<()> {
+    pub(super) fn reserve_memory(&mut self, length: usize) -> Option<()> {
         let needed = length.saturating_add(OVERHEAD);
         if needed > self.memory
             && let Some(take) = &mut self.take_memory
@@ -123,7 +123,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns whether decoding failed for lack of memory.
-    pub(super) fn lacks_memory(&self) -> bool {
+    pub(super) fn ran_out_of_memory(&self) -> bool {
         self.lacks_memory
     }
 
@@ -132,7 +132,7 @@ impl<'a> Reader<'a> {
         self.is_too_long
     }
 
-    pub(super) fn rest(&self) -> &'a [u8] {
+    pub(super) fn remaining_bytes(&self) -> &'a [u8] {
         self.rest
     }
 
@@ -142,74 +142,75 @@ impl<'a> Reader<'a> {
         Some(taken)
     }
 
-    pub(super) fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
+    pub(super) fn read_array<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (taken, rest) = self.rest.split_first_chunk()?;
         self.rest = rest;
         Some(*taken)
     }
 
-    pub(super) fn byte(&mut self) -> Option<u8> {
-        self.array::<1>().map(|[byte]| byte)
+    pub(super) fn read_byte(&mut self) -> Option<u8> {
+        self.read_array::<1>().map(|[byte]| byte)
     }
 
     /// Reads a little-endian 64-bit integer, such as a timestamp.
-    pub(super) fn u64(&mut self) -> Option<u64> {
-        self.array().map(u64::from_le_bytes)
+    pub(super) fn read_u64(&mut self) -> Option<u64> {
+        self.read_array().map(u64::from_le_bytes)
     }
 
-    pub(super) fn length(&mut self) -> Option<u64> {
-        match self.byte()? {
-            LENGTH_32 => Some(u32::from_be_bytes(self.array()?).into()),
-            LENGTH_64 => Some(u64::from_be_bytes(self.array()?)),
+    pub(super) fn read_length(&mut self) -> Option<u64> {
+        match self.read_byte()? {
+            LENGTH_32 => Some(u32::from_be_bytes(self.read_array()?).into()),
+            LENGTH_64 => Some(u64::from_be_bytes(self.read_array()?)),
             short @ ..LENGTH_14 => Some(short.into()),
             high @ LENGTH_14..LENGTH_32 => {
-                Some(u64::from(high - LENGTH_14) << 8 | u64::from(self.byte()?))
+                Some(u64::from(high - LENGTH_14) << 8 | u64::from(self.read_byte()?))
             }
             _ => None,
         }
     }
 
     /// Reads an element count, rejecting it if fewer bytes remain than there are elements.
-    pub(super) fn count(&mut self) -> Option<usize> {
-        let count = usize::try_from(self.length()?).ok()?;
+    pub(super) fn read_count(&mut self) -> Option<usize> {
+        let count = usize::try_from(self.read_length()?).ok()?;
         (count <= self.rest.len()).then_some(count)
     }
 
-    pub(super) fn string(&mut self) -> Option<Cow<'a, [u8]>> {
-        let text = |number: i32| Cow::Owned(Text::of_i64(number.into()).as_bytes().to_vec());
+    pub(super) fn read_string(&mut self) -> Option<Cow<'a, [u8]>> {
+        let text =
+            |number: i32| Cow::Owned(IntegerText::from_i64(number.into()).as_bytes().to_vec());
         let value: Cow<'a, [u8]> = match *self.rest.first()? {
             INTEGER_8 => text(i8::from_le_bytes(self.integer()?).into()),
             INTEGER_16 => text(i16::from_le_bytes(self.integer()?).into()),
             INTEGER_32 => text(i32::from_le_bytes(self.integer()?)),
             COMPRESSED => {
-                self.byte()?;
-                let packed = usize::try_from(self.length()?).ok()?;
-                let length = usize::try_from(self.length()?).ok()?;
+                self.read_byte()?;
+                let packed = usize::try_from(self.read_length()?).ok()?;
+                let length = usize::try_from(self.read_length()?).ok()?;
                 let packed = self.take(packed)?;
                 if length > self.left {
-                    self.is_too_long = length <= lzf::longest(packed);
+                    self.is_too_long = length <= lzf::max_decompressed_length(packed);
                     return None;
                 }
-                self.charge(length.min(lzf::longest(packed)))?;
-                let value = lzf::unpack(packed, length)?;
+                self.reserve_memory(length.min(lzf::max_decompressed_length(packed)))?;
+                let value = lzf::decompress(packed, length)?;
                 self.left -= length;
                 return (value.len() == length).then_some(Cow::Owned(value));
             }
             _ => {
-                let length = usize::try_from(self.length()?).ok()?;
+                let length = usize::try_from(self.read_length()?).ok()?;
                 Cow::Borrowed(self.take(length)?)
             }
         };
         self.is_too_long = value.len() > self.left;
         self.left = self.left.checked_sub(value.len())?;
-        self.charge(value.len())?;
+        self.reserve_memory(value.len())?;
         Some(value)
     }
 
     /// Skips the encoding byte of an integer-encoded string and reads its `N` data bytes.
     fn integer<const N: usize>(&mut self) -> Option<[u8; N]> {
-        self.byte()?;
-        self.array()
+        self.read_byte()?;
+        self.read_array()
     }
 }
 

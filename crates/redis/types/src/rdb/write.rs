@@ -2,9 +2,9 @@
 
 use std::convert::Infallible;
 
-use super::object::{EntryId, Field, Object, Stream};
+use super::object::{EntryId, HashField, Object, Stream};
 use super::read::{Dialect, kind};
-use super::stream::Layout;
+use super::stream::StreamLayout;
 use super::string::{write_length, write_string};
 use super::{decode, module, seal, stream};
 use crate::hash::LATEST_DEADLINE;
@@ -72,8 +72,8 @@ pub fn encode_for_valkey(object: &Object) -> Vec<u8> {
 
 /// Serializes a value in `format`, dropping anything that the format cannot represent.
 pub fn encode_for(object: &Object, format: Format) -> Vec<u8> {
-    let outline = Outline::of(object, format);
-    let (kind, version) = outline.kind();
+    let outline = RdbValueSummary::from_object(object, format);
+    let (kind, version) = outline.rdb_type_and_version();
     let mut out = vec![kind];
     outline.write_whole(object, &mut out);
     seal(out, version)
@@ -81,7 +81,7 @@ pub fn encode_for(object: &Object, format: Format) -> Vec<u8> {
 
 /// Like [`encode`], but uses at least the Redis 7.2 stream encoding, which preserves each
 /// consumer's last active time.
-pub fn encode_exactly(object: &Object) -> Vec<u8> {
+pub fn encode_lossless(object: &Object) -> Vec<u8> {
     let stream = match object {
         Object::Stream(stream) if !stream.has_producers() => stream,
         _ => return encode(object),
@@ -93,7 +93,7 @@ pub fn encode_exactly(object: &Object) -> Vec<u8> {
     stream::write_state(
         stream,
         (entries.len() as u64, entries.first_id()),
-        Layout::Third,
+        StreamLayout::Third,
         &mut out,
     );
     seal(out, VERSION_7_2)
@@ -108,7 +108,7 @@ pub fn stream_for_redis_6(payload: &[u8]) -> Option<Vec<u8>> {
 
 /// The counts and other properties of a value that must be known before its elements can be
 /// written.
-pub(super) struct Outline {
+pub(super) struct RdbValueSummary {
     format: Format,
     value_type: ValueType,
     /// The number of elements in a collection, bytes in a string, or nodes in a stream.
@@ -122,15 +122,15 @@ pub(super) struct Outline {
     pub has_producers: bool,
 }
 
-impl Outline {
-    pub fn new(value_type: ValueType, format: Format) -> Outline {
+impl RdbValueSummary {
+    pub fn new(value_type: ValueType, format: Format) -> RdbValueSummary {
         let first_deadline = None;
         let first_id = None;
         let count = 0;
         let field_deadlines = 0;
         let entries = 0;
         let has_producers = false;
-        Outline {
+        RdbValueSummary {
             format,
             value_type,
             count,
@@ -142,8 +142,8 @@ impl Outline {
         }
     }
 
-    pub fn of(object: &Object, format: Format) -> Outline {
-        let mut outline = Outline::new(object.value_type(), format);
+    pub fn from_object(object: &Object, format: Format) -> RdbValueSummary {
+        let mut outline = RdbValueSummary::new(object.value_type(), format);
         outline.add(object);
         outline
     }
@@ -171,7 +171,7 @@ impl Outline {
     }
 
     /// Returns the value's RDB type number and the first RDB version that supports it.
-    pub fn kind(&self) -> (u8, u16) {
+    pub fn rdb_type_and_version(&self) -> (u8, u16) {
         match (self.value_type, self.format, self.first_deadline) {
             (ValueType::String, ..) => (kind::STRING, VERSION_2_6),
             (ValueType::List, ..) => (kind::LIST, VERSION_2_6),
@@ -244,15 +244,15 @@ impl Outline {
 
     /// Writes the counters, groups and producers that follow a stream's entries.
     pub fn write_stream_state(&self, state: &Stream, out: &mut Vec<u8>) {
-        let layout = match self.kind().0 {
-            kind::STREAM_1 => Layout::First,
-            kind::STREAM_4 => Layout::Fourth,
-            _ => Layout::Second,
+        let layout = match self.rdb_type_and_version().0 {
+            kind::STREAM_1 => StreamLayout::First,
+            kind::STREAM_4 => StreamLayout::Fourth,
+            _ => StreamLayout::Second,
         };
         stream::write_state(state, (self.entries, self.first_id), layout, out);
     }
 
-    fn write_field(&self, field: &Field, out: &mut Vec<u8>) {
+    fn write_field(&self, field: &HashField, out: &mut Vec<u8>) {
         if let (Format::Redis7_4 | Format::Redis8_6, Some(first)) =
             (self.format, self.first_deadline)
         {

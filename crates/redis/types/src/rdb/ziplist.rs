@@ -10,8 +10,8 @@
 //!  zipmap   count u8 │ length │ name │ length │ unused u8 │ value, unused bytes │ … │ ff
 //! ```
 
-use super::read::Take;
-use crate::listpack::{Item, signed};
+use super::read::PackedItemSink;
+use crate::listpack::{Item, decode_signed_le};
 
 const HEADER_LENGTH: usize = 10;
 const END: u8 = 0xff;
@@ -20,7 +20,7 @@ const LONG: u8 = 0xfe;
 
 /// Calls `take` for each element of a ziplist. Returns `None` if the ziplist is malformed or `take`
 /// returns `None`.
-pub(super) fn elements(bytes: &[u8], take: &mut Take<'_>) -> Option<()> {
+pub(super) fn for_each_ziplist_element(bytes: &[u8], take: &mut PackedItemSink<'_>) -> Option<()> {
     let (header, mut rest) = bytes.split_at_checked(HEADER_LENGTH)?;
     if header[..4] != u32::try_from(bytes.len()).ok()?.to_le_bytes() {
         return None;
@@ -52,7 +52,7 @@ pub(super) fn elements(bytes: &[u8], take: &mut Take<'_>) -> Option<()> {
 /// Decodes one ziplist element and returns it with its encoded length.
 fn element(bytes: &[u8]) -> Option<(Item<'_>, usize)> {
     let number = |length: usize| {
-        let number = signed(bytes.get(1..1 + length)?);
+        let number = decode_signed_le(bytes.get(1..1 + length)?);
         Some((Item::Integer(number), 1 + length))
     };
     let string = |start: usize, length: usize| {
@@ -77,9 +77,9 @@ fn element(bytes: &[u8]) -> Option<(Item<'_>, usize)> {
     }
 }
 
-/// Calls `take` for each integer of an intset. Fails in the same way as [`elements`], and also if
+/// Calls `take` for each integer of an intset. Fails in the same way as [`for_each_ziplist_element`], and also if
 /// the integers are not strictly ascending.
-pub(super) fn integers(bytes: &[u8], take: &mut Take<'_>) -> Option<()> {
+pub(super) fn for_each_intset_integer(bytes: &[u8], take: &mut PackedItemSink<'_>) -> Option<()> {
     let (width, rest) = bytes.split_first_chunk()?;
     let (count, rest) = rest.split_first_chunk()?;
     let width = usize::try_from(u32::from_le_bytes(*width)).ok()?;
@@ -87,16 +87,16 @@ pub(super) fn integers(bytes: &[u8], take: &mut Take<'_>) -> Option<()> {
     if !matches!(width, 2 | 4 | 8) || width.checked_mul(count) != Some(rest.len()) {
         return None;
     }
-    let numbers = rest.chunks_exact(width).map(signed);
+    let numbers = rest.chunks_exact(width).map(decode_signed_le);
     if !numbers.clone().is_sorted_by(|one, next| one < next) {
         return None;
     }
     numbers.map(Item::Integer).try_for_each(take)
 }
 
-/// Calls `take` alternately with the names and values of a zipmap. Like [`elements`], returns
+/// Calls `take` alternately with the names and values of a zipmap. Like [`for_each_ziplist_element`], returns
 /// `None` if the data is malformed or `take` fails.
-pub(super) fn pairs(bytes: &[u8], take: &mut Take<'_>) -> Option<()> {
+pub(super) fn for_each_zipmap_item(bytes: &[u8], take: &mut PackedItemSink<'_>) -> Option<()> {
     let (stated, mut rest) = bytes.split_first()?;
     let mut count = 0_usize;
     while *rest.first()? != END {
@@ -131,7 +131,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::rdb::read::all;
+    use crate::rdb::read::unpack_all;
 
     #[test]
     fn all_elements_of_a_ziplist() {
@@ -153,15 +153,15 @@ mod tests {
         let numbers = [-32_768, -2_147_483_648, 1, -1, -128, 0, 12].map(Item::Integer);
         let strings = [&b"a"[..], &long, b"ab"].map(Item::Text);
         let expected = strings.into_iter().chain(numbers).map(Item::to_vec);
-        assert_eq!(all(&packed, elements), Some(expected.collect()));
+        assert_eq!(unpack_all(&packed, for_each_ziplist_element), Some(expected.collect()));
         for cut in 0..packed.len() {
-            assert_eq!(all(&packed[..cut], elements), None, "{cut} bytes");
+            assert_eq!(unpack_all(&packed[..cut], for_each_ziplist_element), None, "{cut} bytes");
         }
         // Corrupt the total length, the tail offset, the count, and the previous-element lengths.
         for place in [0, 4, 8, 10, 13, packed.len() - 3] {
             let mut changed = packed.clone();
             changed[place] ^= 1;
-            assert_eq!(all(&changed, elements), None, "byte {place}");
+            assert_eq!(unpack_all(&changed, for_each_ziplist_element), None, "byte {place}");
         }
     }
 
@@ -169,11 +169,11 @@ mod tests {
     fn a_zipmap_may_have_unused_bytes() {
         let packed = b"\x02\x03foo\x03\x02bar..\xfe\x05\x00\x00\x00hello\x05\x00world\xff";
         let expected = [&b"foo"[..], b"bar", b"hello", b"world"].map(<[u8]>::to_vec);
-        assert_eq!(all(packed, pairs).as_deref(), Some(&expected[..]));
+        assert_eq!(unpack_all(packed, for_each_zipmap_item).as_deref(), Some(&expected[..]));
         for cut in 0..packed.len() {
-            assert_eq!(all(&packed[..cut], pairs), None, "{cut} bytes");
+            assert_eq!(unpack_all(&packed[..cut], for_each_zipmap_item), None, "{cut} bytes");
         }
-        assert_eq!(all(&[b"\x03", &packed[1..]].concat(), pairs), None);
+        assert_eq!(unpack_all(&[b"\x03", &packed[1..]].concat(), for_each_zipmap_item), None);
     }
 
     #[test]
@@ -183,18 +183,21 @@ mod tests {
             [&[2, 0, 0, 0, 3, 0, 0, 0][..], numbers.as_flattened()].concat()
         };
         let expected = ["-5", "0", "7"].map(|number| number.as_bytes().to_vec());
-        assert_eq!(all(&packed([-5, 0, 7]), integers).as_deref(), Some(&expected[..]));
-        assert_eq!(all(&packed([-5, 7, 7]), integers), None);
-        assert_eq!(all(&packed([-5, 7, 0]), integers), None);
+        assert_eq!(
+            unpack_all(&packed([-5, 0, 7]), for_each_intset_integer).as_deref(),
+            Some(&expected[..])
+        );
+        assert_eq!(unpack_all(&packed([-5, 7, 7]), for_each_intset_integer), None);
+        assert_eq!(unpack_all(&packed([-5, 7, 0]), for_each_intset_integer), None);
     }
 
     proptest! {
         #[test]
-        fn no_bytes_make_it_panic(mut bytes in prop::collection::vec(any::<u8>(), 10..60)) {
-            let _ = (all(&bytes, pairs), all(&bytes, integers));
+        fn arbitrary_input_does_not_panic(mut bytes in prop::collection::vec(any::<u8>(), 10..60)) {
+            let _ = (unpack_all(&bytes, for_each_zipmap_item), unpack_all(&bytes, for_each_intset_integer));
             let length = bytes.len() as u32;
             bytes[..4].copy_from_slice(&length.to_le_bytes());
-            let _ = all(&bytes, elements);
+            let _ = unpack_all(&bytes, for_each_ziplist_element);
         }
     }
 }

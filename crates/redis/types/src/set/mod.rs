@@ -16,20 +16,21 @@ mod tests;
 use aryavarth::UnixMillis;
 
 pub use self::packed::{Member, Members};
-use super::elements::{self, Element, MAX_NAME, Part, Put, Scattered};
-use super::integer::{self, Text};
-use super::packing::write_number;
+use super::elements::{self, CollectionPart, Element, ElementSink, ElementSplitStatus, MAX_NAME};
+use super::integer::{self, IntegerText};
+use super::packing::write_varint;
 use super::rdb::Object;
-use super::table::{Span, Table};
-use super::types::{Collection, Exchange, Named, ValueType};
-use super::validity::{self, Defect};
-use crate::elements::{Compact, CompactEncoding, MAX_LISTPACK_TEXT};
+use super::table::{InsertionOrderedMap, TextSpan};
+use super::types::{Collection, NamedCollection, RedisConvertible, ValueType};
+use super::validity::{self, ValueDefect};
+use crate::elements::{CompactEncoding, CompactState, MAX_LISTPACK_TEXT};
 
 /// Maximum number of members in an intset, corresponding to Redis's `set-max-intset-entries`.
-const MAX_INTSET_MEMBERS: usize = Compact::capacity(ValueType::Set, CompactEncoding::Intset);
+const MAX_INTSET_MEMBERS: usize = CompactState::capacity(ValueType::Set, CompactEncoding::Intset);
 /// Maximum number of members in a listpack-encoded set, corresponding to Redis's
 /// `set-max-listpack-entries`.
-const MAX_LISTPACK_MEMBERS: usize = Compact::capacity(ValueType::Set, CompactEncoding::Listpack);
+const MAX_LISTPACK_MEMBERS: usize =
+    CompactState::capacity(ValueType::Set, CompactEncoding::Listpack);
 
 /// The encoding that Redis would use for a set, which never reverts to a more compact one. The
 /// discriminants are persisted in the log.
@@ -56,7 +57,7 @@ pub struct Set {
     /// The members in ascending order, if the set is an intset.
     integers: Vec<i64>,
     /// The members in insertion order, if the set is not an intset.
-    strings: Table<()>,
+    strings: InsertionOrderedMap<()>,
 }
 
 impl Set {
@@ -71,7 +72,8 @@ impl Set {
     /// Iterates over the members, in ascending order for an intset and in insertion order
     /// otherwise.
     pub fn iter(&self) -> impl Iterator<Item = Member<'_>> {
-        let integers = self.integers.iter().map(|number| Member::Integer(Text::of_i64(*number)));
+        let integers =
+            self.integers.iter().map(|number| Member::Integer(IntegerText::from_i64(*number)));
         integers.chain(self.strings.iter().map(|(text, ())| Member::Text(text)))
     }
 
@@ -116,7 +118,7 @@ impl Set {
         let is_short = self.integers.len() <= MAX_LISTPACK_MEMBERS;
         self.encoding = if is_short { Encoding::Listpack } else { Encoding::Hashtable };
         for number in std::mem::take(&mut self.integers) {
-            let text = self.strings.add_text(Text::of_i64(number).as_bytes());
+            let text = self.strings.add_text(IntegerText::from_i64(number).as_bytes());
             self.strings.push(text, ());
         }
     }
@@ -156,9 +158,9 @@ impl Collection for Set {
             let is_whole = integers.len() == count && members.rest.is_empty();
             return is_whole.then(|| Set { integers, ..Set::default() });
         }
-        let mut strings = Table::over(bytes, count);
+        let mut strings = InsertionOrderedMap::with_buffer(bytes, count);
         while let Some(member) = members.next_text() {
-            strings.push(Span::before(bytes.len() - members.rest.len(), member.len()), ());
+            strings.push(TextSpan::ending_at(bytes.len() - members.rest.len(), member.len()), ());
         }
         let is_whole = strings.len() == count && members.rest.is_empty();
         is_whole.then(|| Set { encoding, strings, ..Set::default() })
@@ -166,10 +168,10 @@ impl Collection for Set {
 
     fn encode(&self, into: &mut Vec<u8>) {
         into.push(self.encoding as u8);
-        write_number(into, self.len() as u64);
+        write_varint(into, self.len() as u64);
         packed::write_integers(into, &self.integers);
         for (member, ()) in self.strings.iter() {
-            write_number(into, member.len() as u64);
+            write_varint(into, member.len() as u64);
             into.extend_from_slice(member);
         }
     }
@@ -178,10 +180,10 @@ impl Collection for Set {
         Set::is_empty(self)
     }
 
-    fn compact(&self) -> Option<Compact> {
+    fn compact(&self) -> Option<CompactState> {
         match self.encoding {
-            Encoding::Intset => Compact::new(CompactEncoding::Intset, 0),
-            Encoding::Listpack => Compact::new(CompactEncoding::Listpack, self.len()),
+            Encoding::Intset => CompactState::new(CompactEncoding::Intset, 0),
+            Encoding::Listpack => CompactState::new(CompactEncoding::Listpack, self.len()),
             Encoding::Hashtable => None,
         }
     }
@@ -195,27 +197,27 @@ impl Collection for Set {
         integers
     }
 
-    fn scatter(&self, put: &mut Put<'_>) -> Scattered {
+    fn scatter(&self, put: &mut ElementSink<'_>) -> ElementSplitStatus {
         let is_short = |(member, ()): (&[u8], ())| member.len() <= MAX_NAME;
         if !self.strings.iter().all(is_short) {
-            return Scattered::No;
+            return ElementSplitStatus::No;
         }
         let members = self.iter().map(|member| elements::name_suffix(member.as_bytes()));
-        members.for_each(|member| put(Part::Names, &member, &[]));
-        Scattered::Yes
+        members.for_each(|member| put(CollectionPart::Names, &member, &[]));
+        ElementSplitStatus::Yes
     }
 
     fn gather(elements: &mut dyn Iterator<Item = Element>) -> Option<Set> {
-        let mut strings = Table::default();
+        let mut strings = InsertionOrderedMap::default();
         for element in elements {
-            let member = strings.add_text(elements::name(element.suffix()));
+            let member = strings.add_text(elements::name_from_suffix(element.suffix()));
             strings.push(member, ());
         }
         Some(Set { encoding: Encoding::Hashtable, strings, ..Set::default() })
     }
 }
 
-impl Named for Set {
+impl NamedCollection for Set {
     type Content = [u8; 0];
 
     fn content(_: &[u8]) -> Option<[u8; 0]> {
@@ -228,7 +230,7 @@ impl Named for Set {
         _: UnixMillis,
         take: impl FnOnce(Option<&[u8]>) -> R,
     ) -> R {
-        take(Members::of(packed).contains(name).then_some(b"".as_slice()))
+        take(Members::from_packed(packed).contains(name).then_some(b"".as_slice()))
     }
 
     fn remove_named(&mut self, names: &[&[u8]]) -> usize {
@@ -243,7 +245,7 @@ impl Named for Set {
     }
 }
 
-impl Exchange for Set {
+impl RedisConvertible for Set {
     fn encoding(&self) -> &'static str {
         match self.encoding {
             Encoding::Intset => "intset",
@@ -263,10 +265,10 @@ impl Exchange for Set {
         Some(set)
     }
 
-    fn admit(self) -> Result<Set, Defect> {
+    fn admit(self) -> Result<Set, ValueDefect> {
         if self.encoding == Encoding::Intset {
             let ascend = self.integers.is_sorted_by(|one, next| one < next);
-            validity::require(ascend, Defect::Malformed)?;
+            validity::require(ascend, ValueDefect::Malformed)?;
             validity::check_length(self.integers.len())?;
         } else {
             validity::check_names(self.strings.iter().map(|(member, ())| member))?;

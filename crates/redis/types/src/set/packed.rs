@@ -1,18 +1,20 @@
 //! Reads the members of a packed set without decoding all of them.
 
-use super::{Encoding, Set, Text};
+use super::{Encoding, IntegerText, Set};
 use crate::integer;
-use crate::packing::{fold_sign, read_bytes, read_length, read_number, unfold_sign, write_number};
+use crate::packing::{
+    read_bytes, read_length, read_varint, write_varint, zigzag_decode, zigzag_encode,
+};
 use crate::types::Collection;
 
 /// Up to this many members are looked up by scanning the packed bytes. For more, the set is decoded
 /// first.
-const FEW: usize = 8;
+const MAX_LINEAR_LOOKUPS: usize = 8;
 
 /// A member of a set.
 #[derive(Clone, Copy, Debug)]
 pub enum Member<'a> {
-    Integer(Text),
+    Integer(IntegerText),
     Text(&'a [u8]),
 }
 
@@ -39,7 +41,7 @@ pub struct Members<'a> {
 
 impl<'a> Members<'a> {
     /// Creates an iterator over a packed set. Malformed input yields no members.
-    pub fn of(packed: &'a [u8]) -> Members<'a> {
+    pub fn from_packed(packed: &'a [u8]) -> Members<'a> {
         let none = Members { packed, encoding: Encoding::Intset, rest: &[], left: 0, last: None };
         Members::read(packed).unwrap_or(none)
     }
@@ -78,12 +80,12 @@ impl<'a> Members<'a> {
     }
 
     /// Tests each of `members` for membership and passes the result to `show`.
-    pub fn contain<'m>(
+    pub fn contains_each<'m>(
         &self,
         members: impl ExactSizeIterator<Item = &'m [u8]>,
         mut show: impl FnMut(bool),
     ) {
-        if members.len() <= FEW {
+        if members.len() <= MAX_LINEAR_LOOKUPS {
             return members.for_each(|member| show(self.contains(member)));
         }
         let mut set = Set::decode(self.packed).unwrap_or_default();
@@ -94,9 +96,9 @@ impl<'a> Members<'a> {
     #[inline]
     pub(super) fn next_integer(&mut self) -> Option<i64> {
         self.left = self.left.checked_sub(1)?;
-        let number = read_number(&mut self.rest)?;
+        let number = read_varint(&mut self.rest)?;
         self.last = Some(match self.last {
-            None => unfold_sign(number),
+            None => zigzag_decode(number),
             Some(last) => last.wrapping_add_unsigned(number),
         });
         self.last
@@ -117,7 +119,9 @@ impl<'a> Iterator for Members<'a> {
     #[inline]
     fn next(&mut self) -> Option<Member<'a>> {
         if self.encoding == Encoding::Intset {
-            return self.next_integer().map(|number| Member::Integer(Text::of_i64(number)));
+            return self
+                .next_integer()
+                .map(|number| Member::Integer(IntegerText::from_i64(number)));
         }
         self.next_text().map(Member::Text)
     }
@@ -126,9 +130,9 @@ impl<'a> Iterator for Members<'a> {
 /// Delta-encodes a sorted list of integers.
 pub(super) fn write_integers(into: &mut Vec<u8>, numbers: &[i64]) {
     if let Some(first) = numbers.first() {
-        write_number(into, fold_sign(*first));
+        write_varint(into, zigzag_encode(*first));
     }
     for pair in numbers.windows(2) {
-        write_number(into, pair[1].wrapping_sub(pair[0]).cast_unsigned());
+        write_varint(into, pair[1].wrapping_sub(pair[0]).cast_unsigned());
     }
 }

@@ -25,7 +25,7 @@ fn texts(set: &Set) -> Vec<String> {
         members.iter().map(text).collect()
     };
     let shown = texts(set.iter().collect());
-    assert_eq!(texts(Members::of(&packed).collect()), shown);
+    assert_eq!(texts(Members::from_packed(&packed).collect()), shown);
     assert_eq!(texts(Set::decode(&packed).unwrap().iter().collect()), shown);
     shown
 }
@@ -114,7 +114,7 @@ proptest! {
             prop_assert_eq!(set.len(), model.len());
             if pause == 0 {
                 let packed = encoded(&set);
-                prop_assert_eq!(Members::of(&packed).contains(bytes), is_added);
+                prop_assert_eq!(Members::from_packed(&packed).contains(bytes), is_added);
                 set = Set::decode(&packed).unwrap();
             }
         }

@@ -17,7 +17,7 @@ pub enum Aggregate {
 impl Aggregate {
     /// Returns the weighted contribution of a score. The result is NaN if infinity is multiplied
     /// by 0.
-    pub fn weigh(self, weight: f64, score: f64) -> f64 {
+    pub fn weighted_score(self, weight: f64, score: f64) -> f64 {
         match self {
             Aggregate::Count => weight,
             Aggregate::Sum | Aggregate::Min | Aggregate::Max => weight * score,
@@ -27,9 +27,9 @@ impl Aggregate {
     /// Combines the score accumulated so far, which is `None` for the first set, with the next
     /// set's contribution.
     pub fn combine(self, one: Option<f64>, other: f64) -> f64 {
-        let Some(one) = one else { return number_or_zero(other) };
+        let Some(one) = one else { return nan_to_zero(other) };
         match self {
-            Aggregate::Sum | Aggregate::Count => number_or_zero(one + other),
+            Aggregate::Sum | Aggregate::Count => nan_to_zero(one + other),
             Aggregate::Min if other < one => other,
             Aggregate::Max if other > one => other,
             Aggregate::Min | Aggregate::Max => one,
@@ -38,7 +38,7 @@ impl Aggregate {
 }
 
 /// Maps NaN to 0. NaN results from adding opposite infinities or multiplying infinity by 0.
-pub fn number_or_zero(number: f64) -> f64 {
+pub fn nan_to_zero(number: f64) -> f64 {
     if number.is_nan() { 0.0 } else { number }
 }
 
@@ -49,8 +49,8 @@ mod tests {
     #[test]
     fn scores_are_weighed_and_combined() {
         let combine = |aggregate: Aggregate| {
-            let first = aggregate.combine(None, aggregate.weigh(1.0, 7.0));
-            aggregate.combine(Some(first), aggregate.weigh(2.0, 5.0))
+            let first = aggregate.combine(None, aggregate.weighted_score(1.0, 7.0));
+            aggregate.combine(Some(first), aggregate.weighted_score(2.0, 5.0))
         };
         let aggregates = [Aggregate::Sum, Aggregate::Min, Aggregate::Max, Aggregate::Count];
         assert_eq!(aggregates.map(combine), [17.0, 7.0, 10.0, 3.0]);
@@ -61,7 +61,7 @@ mod tests {
         let high = f64::INFINITY;
         let low = f64::NEG_INFINITY;
         assert_eq!(Aggregate::Sum.combine(Some(high), low), 0.0);
-        assert_eq!(Aggregate::Sum.combine(None, Aggregate::Sum.weigh(0.0, high)), 0.0);
+        assert_eq!(Aggregate::Sum.combine(None, Aggregate::Sum.weighted_score(0.0, high)), 0.0);
         assert_eq!(Aggregate::Min.combine(Some(1.0), f64::NAN), 1.0);
     }
 }

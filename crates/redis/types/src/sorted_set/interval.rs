@@ -24,7 +24,7 @@ pub struct Interval<T> {
 
 impl<T: PartialOrd> Interval<T> {
     /// Returns whether the interval starts after `value`.
-    pub fn is_above(&self, value: &T) -> bool {
+    pub fn starts_after(&self, value: &T) -> bool {
         match &self.min {
             Bound::Lowest => false,
             Bound::Highest => true,
@@ -34,7 +34,7 @@ impl<T: PartialOrd> Interval<T> {
     }
 
     /// Returns whether the interval ends before `value`.
-    pub fn is_below(&self, value: &T) -> bool {
+    pub fn ends_before(&self, value: &T) -> bool {
         match &self.max {
             Bound::Lowest => true,
             Bound::Highest => false,
@@ -44,13 +44,13 @@ impl<T: PartialOrd> Interval<T> {
     }
 
     pub fn contains(&self, value: &T) -> bool {
-        !self.is_above(value) && !self.is_below(value)
+        !self.starts_after(value) && !self.ends_before(value)
     }
 }
 
 impl Interval<f64> {
     /// Parses score bounds such as `5`, `(5` and `-inf`. Returns `None` if either is not a number.
-    pub fn of_scores(min: &[u8], max: &[u8]) -> Option<Interval<f64>> {
+    pub fn parse_scores(min: &[u8], max: &[u8]) -> Option<Interval<f64>> {
         let bound = |text: &[u8]| match text {
             [b'(', score @ ..] => score::parse_bound(score).map(Bound::Excluded),
             score => score::parse_bound(score).map(Bound::Included),
@@ -62,7 +62,7 @@ impl Interval<f64> {
 impl<'a> Interval<&'a [u8]> {
     /// Parses lexicographic bounds such as `[a`, `(a`, `-` and `+`. Returns `None` if either is
     /// malformed.
-    pub fn of_members(min: &'a [u8], max: &'a [u8]) -> Option<Interval<&'a [u8]>> {
+    pub fn parse_members(min: &'a [u8], max: &'a [u8]) -> Option<Interval<&'a [u8]>> {
         Some(Interval { min: member_bound(min)?, max: member_bound(max)? })
     }
 }
@@ -84,7 +84,8 @@ mod tests {
     #[test]
     fn intervals_of_scores() {
         let has = |min: &str, max: &str, score: f64| {
-            Interval::of_scores(min.as_bytes(), max.as_bytes()).map(|range| range.contains(&score))
+            Interval::parse_scores(min.as_bytes(), max.as_bytes())
+                .map(|range| range.contains(&score))
         };
         assert_eq!(has("1", "2", 1.0), Some(true));
         assert_eq!(has("(1", "2", 1.0), Some(false));
@@ -99,7 +100,7 @@ mod tests {
     #[test]
     fn intervals_of_members() {
         let has = |min: &'static str, max: &'static str, member: &'static str| {
-            Interval::of_members(min.as_bytes(), max.as_bytes())
+            Interval::parse_members(min.as_bytes(), max.as_bytes())
                 .map(|range| range.contains(&member.as_bytes()))
         };
         assert_eq!(has("-", "+", ""), Some(true));

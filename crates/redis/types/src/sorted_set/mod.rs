@@ -22,16 +22,19 @@ use aryavarth::UnixMillis;
 
 use self::interval::Interval;
 pub use self::packed::Entries;
-use super::elements::{self, Element, MAX_NAME, Part, Put, Scattered, pack_score, score_suffix};
+use super::elements::{
+    self, CollectionPart, Element, ElementSink, ElementSplitStatus, MAX_NAME, pack_score,
+    score_suffix,
+};
 use super::rdb::Object;
-use super::types::{Collection, Exchange, Named, ValueType};
-use super::validity::{self, Defect};
-use crate::elements::{Compact, CompactEncoding, MAX_LISTPACK_TEXT};
+use super::types::{Collection, NamedCollection, RedisConvertible, ValueType};
+use super::validity::{self, ValueDefect};
+use crate::elements::{CompactEncoding, CompactState, MAX_LISTPACK_TEXT};
 
 /// Maximum number of members in a listpack-encoded sorted set, corresponding to Redis's
 /// `zset-max-listpack-entries`.
 const MAX_LISTPACK_MEMBERS: usize =
-    Compact::capacity(ValueType::SortedSet, CompactEncoding::Listpack);
+    CompactState::capacity(ValueType::SortedSet, CompactEncoding::Listpack);
 
 /// A fully decoded sorted set.
 #[derive(Clone, Debug, Default)]
@@ -64,7 +67,7 @@ impl Entry {
 
 /// The `NX` or `XX` option of `ZADD`, which requires the member to be absent or present.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Presence {
+pub enum PresenceCondition {
     #[default]
     Any,
     Absent,
@@ -73,7 +76,7 @@ pub enum Presence {
 
 /// The `GT` or `LT` option of `ZADD`, which restricts how an existing member's score may change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Comparison {
+pub enum ScoreComparison {
     #[default]
     Any,
     Greater,
@@ -82,15 +85,15 @@ pub enum Comparison {
 
 /// The conditions under which `ZADD` sets a member's score.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Condition {
-    pub presence: Presence,
-    pub comparison: Comparison,
+pub struct ZaddCondition {
+    pub presence: PresenceCondition,
+    pub comparison: ScoreComparison,
 }
 
-impl Condition {
+impl ZaddCondition {
     /// Returns whether setting the score `new` is allowed and would change anything. `old` is the
     /// current score, or `None` for a new member.
-    pub fn changes(self, old: Option<f64>, new: f64) -> bool {
+    pub fn would_change(self, old: Option<f64>, new: f64) -> bool {
         old != Some(new) && self.admits(old, new)
     }
 
@@ -101,7 +104,7 @@ impl Condition {
     /// Returns [`NotANumber`] if the sum is NaN.
     pub fn increment(self, old: Option<f64>, by: f64) -> Result<Option<f64>, NotANumber> {
         let score = old.map_or(by, |old| old + by);
-        if score.is_nan() && self.presence != Presence::Absent {
+        if score.is_nan() && self.presence != PresenceCondition::Absent {
             return Err(NotANumber);
         }
         Ok(self.admits(old, score).then_some(score))
@@ -109,27 +112,27 @@ impl Condition {
 
     fn admits(self, old: Option<f64>, new: f64) -> bool {
         let is_present = match self.presence {
-            Presence::Any => true,
-            Presence::Absent => old.is_none(),
-            Presence::Present => old.is_some(),
+            PresenceCondition::Any => true,
+            PresenceCondition::Absent => old.is_none(),
+            PresenceCondition::Present => old.is_some(),
         };
         is_present
             && old.is_none_or(|old| match self.comparison {
-                Comparison::Any => true,
-                Comparison::Greater => new > old,
-                Comparison::Less => new < old,
+                ScoreComparison::Any => true,
+                ScoreComparison::Greater => new > old,
+                ScoreComparison::Less => new < old,
             })
     }
 }
 
 /// The numbers of members that were added and whose scores were updated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Changes {
+pub struct ScoreChangeCounts {
     pub added: usize,
     pub updated: usize,
 }
 
-impl Changes {
+impl ScoreChangeCounts {
     pub fn total(self) -> usize {
         self.added + self.updated
     }
@@ -169,7 +172,7 @@ impl SortedSet {
     }
 
     /// Returns the rank of each of `members`, or `None` for any that is absent.
-    pub fn find(&self, members: &[&[u8]]) -> Vec<Option<usize>> {
+    pub fn find_ranks(&self, members: &[&[u8]]) -> Vec<Option<usize>> {
         let mut order: Vec<usize> = (0..members.len()).collect();
         order.sort_unstable_by_key(|index| members[*index]);
         let mut places = vec![None; members.len()];
@@ -185,7 +188,7 @@ impl SortedSet {
 
     /// Returns the score of each of `members`, or `None` for any that is absent.
     pub fn scores(&self, members: &[&[u8]]) -> Vec<Option<f64>> {
-        let places = self.find(members).into_iter();
+        let places = self.find_ranks(members).into_iter();
         places.map(|place| place.map(|place| self.score_at(place))).collect()
     }
 
@@ -195,32 +198,33 @@ impl SortedSet {
     }
 
     /// Returns the range of ranks whose scores fall within `interval`.
-    pub fn places_of_scores(&self, interval: &Interval<f64>) -> Range<usize> {
-        let start = self.entries.partition_point(|entry| interval.is_above(&entry.score));
-        let end = self.entries.partition_point(|entry| !interval.is_below(&entry.score));
+    pub fn ranks_by_score(&self, interval: &Interval<f64>) -> Range<usize> {
+        let start = self.entries.partition_point(|entry| interval.starts_after(&entry.score));
+        let end = self.entries.partition_point(|entry| !interval.ends_before(&entry.score));
         start..end.max(start)
     }
 
     /// Returns the range of ranks whose members fall within a lexicographic `interval`. As in
     /// Redis, the result is unspecified unless all members have the same score.
-    pub fn places_of_members(&self, interval: &Interval<&[u8]>) -> Range<usize> {
+    pub fn ranks_by_member(&self, interval: &Interval<&[u8]>) -> Range<usize> {
         let mut members = self.iter().map(|(member, _)| member);
-        let start = members.position(|member| !interval.is_above(&member)).unwrap_or(self.len());
+        let start =
+            members.position(|member| !interval.starts_after(&member)).unwrap_or(self.len());
         let rest = self.slice(start..self.len());
-        start..start + rest.take_while(|(member, _)| !interval.is_below(member)).count()
+        start..start + rest.take_while(|(member, _)| !interval.ends_before(member)).count()
     }
 
     /// Adds or updates each member in turn, skipping those that `condition` rejects.
-    pub fn add(&mut self, pairs: &[(&[u8], f64)], condition: Condition) -> Changes {
+    pub fn add(&mut self, pairs: &[(&[u8], f64)], condition: ZaddCondition) -> ScoreChangeCounts {
         let members: Vec<&[u8]> = pairs.iter().map(|(member, _)| *member).collect();
-        let places = self.find(&members);
+        let places = self.find_ranks(&members);
         let mut new: HashMap<&[u8], usize> = HashMap::new();
-        let mut changes = Changes::default();
+        let mut changes = ScoreChangeCounts::default();
         for ((member, score), place) in pairs.iter().copied().zip(places) {
             let score = without_sign_of_zero(score);
             let place = place.or_else(|| new.get(member).copied());
             let old = place.map(|place| self.entries[place].score);
-            if !condition.changes(old, score) {
+            if !condition.would_change(old, score) {
                 continue;
             }
             if let Some(place) = place {
@@ -251,15 +255,15 @@ impl SortedSet {
         &mut self,
         member: &[u8],
         by: f64,
-        condition: Condition,
-    ) -> Result<Option<(f64, Changes)>, NotANumber> {
+        condition: ZaddCondition,
+    ) -> Result<Option<(f64, ScoreChangeCounts)>, NotANumber> {
         let Some(score) = condition.increment(self.score(member), by)? else { return Ok(None) };
-        Ok(Some((score, self.add(&[(member, score)], Condition::default()))))
+        Ok(Some((score, self.add(&[(member, score)], ZaddCondition::default()))))
     }
 
     /// Removes the given members and returns how many were present.
     pub fn remove(&mut self, members: &[&[u8]]) -> usize {
-        let mut places: Vec<usize> = self.find(members).into_iter().flatten().collect();
+        let mut places: Vec<usize> = self.find_ranks(members).into_iter().flatten().collect();
         places.sort_unstable();
         places.dedup();
         let mut place = 0;
@@ -273,7 +277,7 @@ impl SortedSet {
     }
 
     /// Removes the members in a range of ranks, which must be in bounds.
-    pub fn remove_places(&mut self, places: Range<usize>) {
+    pub fn remove_rank_range(&mut self, places: Range<usize>) {
         self.entries.drain(places);
     }
 
@@ -334,40 +338,40 @@ impl Collection for SortedSet {
         self.entries.is_empty()
     }
 
-    fn compact(&self) -> Option<Compact> {
-        Compact::new(CompactEncoding::Listpack, 0).filter(|_| !self.is_skiplist)
+    fn compact(&self) -> Option<CompactState> {
+        CompactState::new(CompactEncoding::Listpack, 0).filter(|_| !self.is_skiplist)
     }
 
     fn into_compact(self, _: CompactEncoding) -> SortedSet {
         SortedSet { is_skiplist: false, ..self }
     }
 
-    fn scatter(&self, put: &mut Put<'_>) -> Scattered {
+    fn scatter(&self, put: &mut ElementSink<'_>) -> ElementSplitStatus {
         if !self.iter().all(|(member, _)| member.len() <= MAX_NAME) {
-            return Scattered::No;
+            return ElementSplitStatus::No;
         }
         for (member, score) in self.iter() {
-            put(Part::Names, &elements::name_suffix(member), &pack_score(score));
-            put(Part::Scores, &score_suffix(score, member), &[]);
+            put(CollectionPart::Names, &elements::name_suffix(member), &pack_score(score));
+            put(CollectionPart::Scores, &score_suffix(score, member), &[]);
         }
-        Scattered::Yes
+        ElementSplitStatus::Yes
     }
 
     fn gather(elements: &mut dyn Iterator<Item = Element>) -> Option<SortedSet> {
         let mut set = SortedSet { is_skiplist: true, ..SortedSet::default() };
         for element in elements {
             let score = elements::unpack_score(element.value.as_slice().try_into().ok()?);
-            set.push(elements::name(element.suffix()), score);
+            set.push(elements::name_from_suffix(element.suffix()), score);
         }
         set.sort();
         Some(set)
     }
 }
 
-impl Named for SortedSet {
+impl NamedCollection for SortedSet {
     type Content = [u8; 8];
 
-    const BY_CONTENT: Option<Part> = Some(Part::Scores);
+    const BY_CONTENT: Option<CollectionPart> = Some(CollectionPart::Scores);
 
     fn content(value: &[u8]) -> Option<[u8; 8]> {
         value.try_into().ok()
@@ -379,7 +383,7 @@ impl Named for SortedSet {
         _: UnixMillis,
         take: impl FnOnce(Option<&[u8]>) -> R,
     ) -> R {
-        let score = Entries::of(packed).score(name).map(pack_score);
+        let score = Entries::from_packed(packed).score(name).map(pack_score);
         take(score.as_ref().map(<[u8; 8]>::as_slice))
     }
 
@@ -390,11 +394,11 @@ impl Named for SortedSet {
     fn replace(&mut self, names: &[&[u8]], new: &SortedSet) {
         self.remove(names);
         let pairs: Vec<(&[u8], f64)> = new.iter().collect();
-        self.add(&pairs, Condition::default());
+        self.add(&pairs, ZaddCondition::default());
     }
 }
 
-impl Exchange for SortedSet {
+impl RedisConvertible for SortedSet {
     fn encoding(&self) -> &'static str {
         if self.is_skiplist { "skiplist" } else { "listpack" }
     }
@@ -408,17 +412,17 @@ impl Exchange for SortedSet {
         let pairs: Vec<(&[u8], f64)> =
             entries.iter().map(|(member, score)| (member.as_slice(), *score)).collect();
         let mut set = SortedSet::default();
-        set.add(&pairs, Condition::default());
+        set.add(&pairs, ZaddCondition::default());
         Some(set)
     }
 
-    fn admit(self) -> Result<SortedSet, Defect> {
+    fn admit(self) -> Result<SortedSet, ValueDefect> {
         validity::check_scores(self.iter().map(|(_, score)| score))?;
         validity::check_names(self.iter().map(|(member, _)| member))?;
         let has_order = self.entries.is_sorted_by(|one, next| {
             let members = (one.member(&self.bytes), next.member(&self.bytes));
             one.score < next.score || (one.score == next.score && members.0 < members.1)
         });
-        validity::require(has_order, Defect::Malformed).map(|()| self)
+        validity::require(has_order, ValueDefect::Malformed).map(|()| self)
     }
 }

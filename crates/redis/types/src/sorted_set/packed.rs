@@ -1,6 +1,6 @@
 //! Reads the entries of a packed sorted set without decoding all of them.
 
-use crate::packing::{read_bytes, read_length, write_number};
+use crate::packing::{read_bytes, read_length, write_varint};
 
 /// An iterator over the members and scores of a packed sorted set, in ascending order.
 #[derive(Clone, Debug)]
@@ -13,7 +13,7 @@ pub struct Entries<'a> {
 
 impl<'a> Entries<'a> {
     /// Creates an iterator over a packed sorted set. Malformed input yields no entries.
-    pub fn of(packed: &'a [u8]) -> Entries<'a> {
+    pub fn from_packed(packed: &'a [u8]) -> Entries<'a> {
         Entries::read(packed).unwrap_or(Entries { is_compact: true, left: 0, rest: &[] })
     }
 
@@ -61,11 +61,11 @@ impl<'a> Iterator for Entries<'a> {
 /// Writes the encoding byte and entry count that start a packed sorted set.
 pub(super) fn write_header(into: &mut Vec<u8>, is_compact: bool, count: usize) {
     into.push(u8::from(!is_compact));
-    write_number(into, count as u64);
+    write_varint(into, count as u64);
 }
 
 pub(super) fn write_entry(into: &mut Vec<u8>, member: &[u8], score: f64) {
     into.extend_from_slice(&score.to_le_bytes());
-    write_number(into, member.len() as u64);
+    write_varint(into, member.len() as u64);
     into.extend_from_slice(member);
 }

@@ -4,7 +4,8 @@ use proptest::prelude::*;
 
 use super::*;
 
-const UNCONDITIONAL: Condition = Condition { presence: Presence::Any, comparison: Comparison::Any };
+const UNCONDITIONAL: ZaddCondition =
+    ZaddCondition { presence: PresenceCondition::Any, comparison: ScoreComparison::Any };
 
 fn set(pairs: &[(&str, f64)]) -> SortedSet {
     pairs.iter().map(|(member, score)| (member.as_bytes(), *score)).collect()
@@ -18,14 +19,14 @@ fn members(set: &SortedSet) -> Vec<String> {
 fn scores_order_members_and_members_break_ties() {
     let set = set(&[("b", 1.0), ("z", -1.0), ("a", 1.0), ("", f64::INFINITY)]);
     assert_eq!(members(&set), ["z", "a", "b", ""]);
-    assert_eq!(set.find(&[b"b", b"x", b"z", b"b"]), [Some(2), None, Some(0), Some(2)]);
+    assert_eq!(set.find_ranks(&[b"b", b"x", b"z", b"b"]), [Some(2), None, Some(0), Some(2)]);
 }
 
 #[test]
 fn zero_has_no_sign() {
     let mut set = set(&[("b", 0.0), ("a", -0.0)]);
     assert_eq!(members(&set), ["a", "b"]);
-    assert_eq!(set.add(&[(b"b", -0.0)], UNCONDITIONAL), Changes::default());
+    assert_eq!(set.add(&[(b"b", -0.0)], UNCONDITIONAL), ScoreChangeCounts::default());
     assert!(set.iter().all(|(_, score)| score.is_sign_positive()));
 }
 
@@ -33,45 +34,51 @@ fn zero_has_no_sign() {
 fn conditions() {
     let mut set = set(&[("a", 5.0)]);
     let mut add = |presence, comparison, score| {
-        let changes = set.add(&[(b"a", score)], Condition { presence, comparison });
+        let changes = set.add(&[(b"a", score)], ZaddCondition { presence, comparison });
         (changes.total(), set.score(b"a"))
     };
-    assert_eq!(add(Presence::Absent, Comparison::Any, 6.0), (0, Some(5.0)));
-    assert_eq!(add(Presence::Present, Comparison::Any, 6.0), (1, Some(6.0)));
-    assert_eq!(add(Presence::Any, Comparison::Greater, 5.0), (0, Some(6.0)));
-    assert_eq!(add(Presence::Any, Comparison::Less, 5.0), (1, Some(5.0)));
-    assert_eq!(add(Presence::Any, Comparison::Any, 5.0), (0, Some(5.0)));
-    let present = Condition { presence: Presence::Present, comparison: Comparison::Any };
-    assert_eq!(set.add(&[(b"b", 1.0)], present), Changes::default());
-    let greater = Condition { presence: Presence::Any, comparison: Comparison::Greater };
-    assert_eq!(set.add(&[(b"b", 1.0)], greater), Changes { added: 1, updated: 0 });
+    assert_eq!(add(PresenceCondition::Absent, ScoreComparison::Any, 6.0), (0, Some(5.0)));
+    assert_eq!(add(PresenceCondition::Present, ScoreComparison::Any, 6.0), (1, Some(6.0)));
+    assert_eq!(add(PresenceCondition::Any, ScoreComparison::Greater, 5.0), (0, Some(6.0)));
+    assert_eq!(add(PresenceCondition::Any, ScoreComparison::Less, 5.0), (1, Some(5.0)));
+    assert_eq!(add(PresenceCondition::Any, ScoreComparison::Any, 5.0), (0, Some(5.0)));
+    let present =
+        ZaddCondition { presence: PresenceCondition::Present, comparison: ScoreComparison::Any };
+    assert_eq!(set.add(&[(b"b", 1.0)], present), ScoreChangeCounts::default());
+    let greater =
+        ZaddCondition { presence: PresenceCondition::Any, comparison: ScoreComparison::Greater };
+    assert_eq!(set.add(&[(b"b", 1.0)], greater), ScoreChangeCounts { added: 1, updated: 0 });
 }
 
 #[test]
 fn a_new_member_that_is_given_twice_is_added_once() {
     let mut set = SortedSet::default();
     let changes = set.add(&[(b"a", 1.0), (b"a", 2.0), (b"a", 2.0)], UNCONDITIONAL);
-    assert_eq!(changes, Changes { added: 1, updated: 1 });
+    assert_eq!(changes, ScoreChangeCounts { added: 1, updated: 1 });
     assert_eq!(set.iter().collect::<Vec<_>>(), [(&b"a"[..], 2.0)]);
 }
 
 #[test]
 fn increments() {
     let mut set = set(&[("a", f64::INFINITY)]);
-    let absent = Condition { presence: Presence::Absent, comparison: Comparison::Any };
+    let absent =
+        ZaddCondition { presence: PresenceCondition::Absent, comparison: ScoreComparison::Any };
     assert_eq!(set.increment(b"a", f64::NEG_INFINITY, UNCONDITIONAL), Err(NotANumber));
     assert_eq!(set.increment(b"a", f64::NEG_INFINITY, absent), Ok(None));
     assert_eq!(set.score(b"a"), Some(f64::INFINITY));
-    let added = Changes { added: 1, updated: 0 };
+    let added = ScoreChangeCounts { added: 1, updated: 0 };
     assert_eq!(set.increment(b"b", 2.5, UNCONDITIONAL), Ok(Some((2.5, added))));
-    assert_eq!(set.increment(b"b", 0.0, UNCONDITIONAL), Ok(Some((2.5, Changes::default()))));
+    assert_eq!(
+        set.increment(b"b", 0.0, UNCONDITIONAL),
+        Ok(Some((2.5, ScoreChangeCounts::default())))
+    );
 }
 
 #[test]
 fn places() {
     let set = set(&[("a", 0.0), ("b", 1.0), ("c", 1.0), ("d", 2.0)]);
     let scores = |min: &str, max: &str| {
-        set.places_of_scores(&Interval::of_scores(min.as_bytes(), max.as_bytes()).unwrap())
+        set.ranks_by_score(&Interval::parse_scores(min.as_bytes(), max.as_bytes()).unwrap())
     };
     assert_eq!(scores("1", "1"), 1..3);
     assert_eq!(scores("(0", "(2"), 1..3);
@@ -81,10 +88,10 @@ fn places() {
 }
 
 #[test]
-fn places_between_members() {
+fn member_intervals_map_to_ranks() {
     let set = set(&[("a", 0.0), ("b", 0.0), ("c", 0.0)]);
     let found = |min: &'static [u8], max: &'static [u8]| {
-        set.places_of_members(&Interval::of_members(min, max).unwrap())
+        set.ranks_by_member(&Interval::parse_members(min, max).unwrap())
     };
     assert_eq!(found(b"-", b"+"), 0..3);
     assert_eq!(found(b"(a", b"[b"), 1..2);
@@ -129,8 +136,8 @@ fn exchanged_sets_have_each_member_once() {
     };
     let sorted = vec![(b"b".to_vec(), 1.0), (b"a".to_vec(), 2.0)];
     assert_eq!(restored(&[("a", 2.0), ("b", 1.0)]), Ok(Object::SortedSet(sorted)));
-    assert_eq!(restored(&[("a", 1.0), ("a", 2.0)]), Err(Defect::RepeatedName));
-    assert_eq!(restored(&[("a", f64::NAN)]), Err(Defect::NotANumber));
+    assert_eq!(restored(&[("a", 1.0), ("a", 2.0)]), Err(ValueDefect::RepeatedName));
+    assert_eq!(restored(&[("a", f64::NAN)]), Err(ValueDefect::NotANumber));
 }
 
 #[derive(Clone, Debug)]
@@ -152,7 +159,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 
 proptest! {
     #[test]
-    fn as_a_map_that_is_sorted(steps in steps()) {
+    fn a_sorted_set_behaves_like_a_sorted_map(steps in steps()) {
         let mut set = SortedSet::default();
         let mut model = HashMap::new();
         for step in steps {

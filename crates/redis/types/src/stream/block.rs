@@ -16,14 +16,14 @@ mod pieces;
 
 use std::borrow::Cow;
 
-use self::pieces::Origin;
+use self::pieces::PiecePosition;
 use super::id::StreamId;
 use crate::listpack::{self, Item, Items};
 
 /// The block size limit in bytes. An entry that would reach it starts a new block.
-const FULL: usize = 4096;
+const MAX_BLOCK_BYTES: usize = 4096;
 /// Maximum number of entries of a block, including deleted ones.
-const MOST_ENTRIES: usize = 100;
+const MAX_BLOCK_ENTRIES: usize = 100;
 
 const DELETED: i64 = 1;
 const SAME_NAMES: i64 = 2;
@@ -33,7 +33,7 @@ const SAME_NAMES: i64 = 2;
 pub struct Block<'a> {
     /// A lower bound on the entry IDs in this block or piece. All earlier entries have smaller IDs.
     pub first_id: StreamId,
-    origin: Origin,
+    origin: PiecePosition,
     items: Cow<'a, [u8]>,
     /// Whether the block is new, or entries were added or deleted since it was read.
     is_changed: bool,
@@ -47,7 +47,7 @@ pub struct BlockSize {
 }
 
 impl BlockSize {
-    pub const LARGEST: BlockSize = BlockSize { entries: MOST_ENTRIES, bytes: FULL };
+    pub const LARGEST: BlockSize = BlockSize { entries: MAX_BLOCK_ENTRIES, bytes: MAX_BLOCK_BYTES };
 
     /// Returns the default limit on the number of entries that approximate trimming removes.
     pub const fn trim_limit(self) -> usize {
@@ -65,7 +65,7 @@ pub struct BlockSummary {
     pub count: usize,
 }
 
-/// Properties of the entry IDs in a well-formed block, as determined by [`Block::check`].
+/// Properties of the entry IDs in a well-formed block, as determined by [`Block::validate`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct BlockIds {
     /// The id of the last entry that is not deleted.
@@ -78,7 +78,7 @@ pub struct BlockIds {
 impl BlockSummary {
     /// Extends this summary to include the next piece of the same block.
     #[must_use]
-    pub fn followed_by(self, next: BlockSummary) -> BlockSummary {
+    pub fn extended_with(self, next: BlockSummary) -> BlockSummary {
         BlockSummary { count: self.count.saturating_add(next.count), ..next }
     }
 }
@@ -88,9 +88,9 @@ impl<'a> Block<'a> {
     pub fn new(id: StreamId, fields: &[&[u8]]) -> Block<'a> {
         let mut items = listpack::empty();
         let counts = [1, 0, fields.len() as i64 / 2].map(Item::Integer);
-        let names = fields.iter().step_by(2).map(|name| Item::of(name));
+        let names = fields.iter().step_by(2).map(|name| Item::from_bytes(name));
         listpack::append(&mut items, counts.into_iter().chain(names).chain([Item::Integer(0)]));
-        let origin = Origin::first(id);
+        let origin = PiecePosition::first(id);
         let mut block = Block { first_id: id, origin, items: Cow::Owned(items), is_changed: true };
         block.write(id, fields, SAME_NAMES);
         block
@@ -100,17 +100,17 @@ impl<'a> Block<'a> {
     pub fn decode(bytes: &'a [u8]) -> Option<(Block<'a>, &'a [u8])> {
         let (first_id, rest) = StreamId::decode(bytes)?;
         let (items, rest) = listpack::split(rest)?;
-        Some((Block::of(first_id, items)?, rest))
+        Some((Block::from_listpack(first_id, items)?, rest))
     }
 
-    /// Creates a block from its [listpack](Block::items). Returns `None` if that is malformed.
-    pub fn of(first_id: StreamId, items: impl Into<Cow<'a, [u8]>>) -> Option<Block<'a>> {
-        Block::of_element(first_id, items).filter(Block::begins_block)
+    /// Creates a block from its [listpack](Block::listpack_bytes). Returns `None` if that is malformed.
+    pub fn from_listpack(first_id: StreamId, items: impl Into<Cow<'a, [u8]>>) -> Option<Block<'a>> {
+        Block::from_element(first_id, items).filter(Block::is_first_piece)
     }
 
     /// Validates the block's structure. Returns `None` if a count, flag or length is wrong, or if
     /// an ID is not greater than those of all earlier live entries.
-    pub fn check(&self) -> Option<BlockIds> {
+    pub fn validate(&self) -> Option<BlockIds> {
         if !listpack::is_valid(&self.items) {
             return None;
         }
@@ -122,7 +122,7 @@ impl<'a> Block<'a> {
         let live = usize::try_from(live).ok()?;
         let deleted = number(&mut items)?;
         let names = number(&mut items)?;
-        items.pass(names)?;
+        items.skip_items(names)?;
         if items.integer()? != 0 {
             return None;
         }
@@ -138,11 +138,11 @@ impl<'a> Block<'a> {
             let length = match flags & SAME_NAMES {
                 0 => {
                     let fields = number(&mut items)?;
-                    items.pass(fields.checked_mul(2)?)?;
+                    items.skip_items(fields.checked_mul(2)?)?;
                     4 + 2 * fields
                 }
                 _ => {
-                    items.pass(names)?;
+                    items.skip_items(names)?;
                     3 + names
                 }
             };
@@ -170,11 +170,11 @@ impl<'a> Block<'a> {
     /// Returns whether the block holds more entries, including deleted ones, than commands would
     /// ever put in one block.
     pub(super) fn is_oversized(&self) -> bool {
-        self.entries().nth(MOST_ENTRIES).is_some()
+        self.entries().nth(MAX_BLOCK_ENTRIES).is_some()
     }
 
     /// Returns the block's encoded listpack.
-    pub fn items(&self) -> &[u8] {
+    pub fn listpack_bytes(&self) -> &[u8] {
         &self.items
     }
 
@@ -183,7 +183,7 @@ impl<'a> Block<'a> {
     }
 
     pub fn encode(&self, into: &mut Vec<u8>) {
-        debug_assert!(self.begins_block(), "pieces are joined first");
+        debug_assert!(self.is_first_piece(), "pieces are joined first");
         self.first_id.encode(into);
         into.extend_from_slice(&self.items);
     }
@@ -200,18 +200,18 @@ impl<'a> Block<'a> {
 
     /// Returns the number of live (not deleted) entries.
     pub fn count(&self) -> usize {
-        Items::of(&self.items).number()
+        Items::of(&self.items).next_count()
     }
 
     /// Returns the numbers of live and deleted entries.
     fn counts(&self) -> (usize, usize) {
         let mut counts = Items::of(&self.items);
-        (counts.number(), counts.number())
+        (counts.next_count(), counts.next_count())
     }
 
     fn set_counts(&mut self, live: usize, deleted: usize) {
         let mut counts = Items::of(&self.items);
-        counts.pass(1);
+        counts.skip_items(1);
         let position = counts.position();
         listpack::replace(self.items.to_mut(), position, deleted as i64);
         listpack::replace(self.items.to_mut(), listpack::HEADER, live as i64);
@@ -247,9 +247,9 @@ impl<'a> Block<'a> {
 
     fn has_names(&self, fields: &[&[u8]]) -> bool {
         let mut items = Items::of(&self.items);
-        items.pass(2);
-        items.number() == fields.len() / 2
-            && fields.iter().step_by(2).all(|name| items.next() == Some(Item::of(name)))
+        items.skip_items(2);
+        items.next_count() == fields.len() / 2
+            && fields.iter().step_by(2).all(|name| items.next() == Some(Item::from_bytes(name)))
     }
 
     fn write(&mut self, id: StreamId, fields: &[&[u8]], flags: i64) {
@@ -264,7 +264,7 @@ impl<'a> Block<'a> {
             _ => (Some(Item::Integer(pairs as i64)), fields, 1),
         };
         let length = head.len() + usize::from(number.is_some()) + texts.len().div_ceil(step);
-        let texts = texts.iter().step_by(step).map(|text| Item::of(text));
+        let texts = texts.iter().step_by(step).map(|text| Item::from_bytes(text));
         let head = head.map(Item::Integer).into_iter().chain(number);
         let items = head.chain(texts).chain([Item::Integer(length as i64)]);
         listpack::append(self.items.to_mut(), items);
@@ -273,10 +273,10 @@ impl<'a> Block<'a> {
     /// Iterates over all entries in order, including deleted ones.
     pub fn entries(&self) -> Entries<'_> {
         let mut rest = Items::of(&self.items);
-        rest.pass(2);
-        let count = rest.number();
+        rest.skip_items(2);
+        let count = rest.next_count();
         let names = rest.clone();
-        rest.pass(count + 1);
+        rest.skip_items(count + 1);
         Entries { first_id: self.origin.id, count, names, rest }
     }
 
@@ -365,12 +365,12 @@ impl<'a> Iterator for Entries<'a> {
         let (count, items) = match names {
             Some(_) => (self.count, self.count),
             None => {
-                let count = self.rest.number();
+                let count = self.rest.next_count();
                 (count, count.saturating_mul(2))
             }
         };
         let values = self.rest.clone();
-        self.rest.pass(items.saturating_add(1))?;
+        self.rest.skip_items(items.saturating_add(1))?;
         Some(Entry { id, count, flags, position, names, values })
     }
 }

@@ -8,7 +8,7 @@
 //!             each group has read and acknowledged these: `ACKED` deletes only them
 //! ```
 
-use super::{BlockSummary, Groups, Precision, Stream, StreamId, Threshold, Trim};
+use super::{BlockSummary, Groups, Stream, StreamId, TrimOptions, TrimPrecision, TrimThreshold};
 
 /// How to handle consumer group references when deleting a stream entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub enum DeletionPolicy {
 impl DeletionPolicy {
     /// Applies this policy before deleting an entry. Returns the number of pending references
     /// removed, or `None` if the entry must be kept.
-    pub fn release(self, groups: &mut Groups, id: StreamId) -> Option<usize> {
+    pub fn release_references(self, groups: &mut Groups, id: StreamId) -> Option<usize> {
         match self {
             DeletionPolicy::KeepReferences => Some(0),
             DeletionPolicy::RemoveReferences => {
@@ -44,31 +44,31 @@ impl DeletionPolicy {
 /// Trims a stream one entry at a time, for policies under which consumer groups can veto or must
 /// reflect each deletion.
 ///
-/// As in Redis, [`Precision::Blocks`] only caps the number of deleted entries in this mode.
+/// As in Redis, [`TrimPrecision::Blocks`] only caps the number of deleted entries in this mode.
 #[derive(Clone, Copy, Debug)]
-pub struct EntryTrimming {
-    trim: Trim,
+pub struct PerEntryTrimmer {
+    trim: TrimOptions,
     policy: DeletionPolicy,
     deleted: usize,
     /// Number of entries in the stream.
     remaining: usize,
 }
 
-impl EntryTrimming {
-    pub fn new(trim: Trim, policy: DeletionPolicy, stream: &Stream<'_>) -> EntryTrimming {
-        EntryTrimming { trim, policy, deleted: 0, remaining: stream.count() }
+impl PerEntryTrimmer {
+    pub fn new(trim: TrimOptions, policy: DeletionPolicy, stream: &Stream<'_>) -> PerEntryTrimmer {
+        PerEntryTrimmer { trim, policy, deleted: 0, remaining: stream.count() }
     }
 
     /// Returns the number of entries deleted so far.
-    pub fn deleted(&self) -> usize {
+    pub fn deleted_count(&self) -> usize {
         self.deleted
     }
 
     /// Returns an upper bound on how many more entries may be deleted.
     fn excess(&self) -> usize {
         match self.trim.threshold {
-            Threshold::Length(length) => self.remaining.saturating_sub(length),
-            Threshold::Id(_) => self.remaining,
+            TrimThreshold::Length(length) => self.remaining.saturating_sub(length),
+            TrimThreshold::Id(_) => self.remaining,
         }
     }
 
@@ -78,15 +78,15 @@ impl EntryTrimming {
 
     fn is_old(&self, id: StreamId) -> bool {
         match self.trim.threshold {
-            Threshold::Length(_) => true,
-            Threshold::Id(first) => id < first,
+            TrimThreshold::Length(_) => true,
+            TrimThreshold::Id(first) => id < first,
         }
     }
 
     /// Returns whether `block` may contain entries that this trim should delete.
-    pub fn concerns(&self, block: &BlockSummary) -> bool {
+    pub fn may_trim(&self, block: &BlockSummary) -> bool {
         let is_over = match self.trim.precision {
-            Precision::Blocks { limit: Some(limit) } => self.deleted + block.count > limit,
+            TrimPrecision::Blocks { limit: Some(limit) } => self.deleted + block.count > limit,
             _ => false,
         };
         !is_over && self.is_old(block.first_id)
@@ -100,7 +100,7 @@ impl Stream<'_> {
     pub fn trim_block(
         &mut self,
         block: BlockSummary,
-        trimming: &mut EntryTrimming,
+        trimming: &mut PerEntryTrimmer,
     ) -> Option<bool> {
         let mut groups = self.take_groups()?;
         let last_id = block.last_id;
@@ -113,7 +113,7 @@ impl Stream<'_> {
         let deleted = self.delete_in_block(block.first_id, |id| {
             let is_deleted = excess > 0
                 && trimming.is_old(id)
-                && trimming.policy.release(&mut groups, id).is_some();
+                && trimming.policy.release_references(&mut groups, id).is_some();
             excess -= usize::from(is_deleted);
             is_deleted
         });
@@ -127,7 +127,7 @@ impl Stream<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::stream::{Group, Pending};
+    use crate::stream::{Group, PendingEntry};
 
     const fn id(millis: u64) -> StreamId {
         StreamId::new(millis, 0)
@@ -141,7 +141,7 @@ mod tests {
         let group = |last, pending: &[u64]| {
             let mut group = Group { last_id: id(last), ..Group::default() };
             group.insert(0, b"one", 50);
-            let delivery = Pending { consumer: 0, delivered_at: 70, deliveries: 1 };
+            let delivery = PendingEntry { consumer: 0, delivered_at: 70, deliveries: 1 };
             group.pending.extend(pending.iter().map(|millis| (id(*millis), delivery)));
             group
         };
@@ -153,11 +153,15 @@ mod tests {
 
     /// Trims a fully loaded stream. Returns the numbers of deleted entries and remaining pending
     /// references.
-    fn trim(stream: &mut Stream<'static>, trim: Trim, policy: DeletionPolicy) -> (usize, usize) {
-        let mut trimming = EntryTrimming::new(trim, policy, stream);
+    fn trim(
+        stream: &mut Stream<'static>,
+        trim: TrimOptions,
+        policy: DeletionPolicy,
+    ) -> (usize, usize) {
+        let mut trimming = PerEntryTrimmer::new(trim, policy, stream);
         let mut previous = StreamId::MIN;
         while !trimming.is_finished()
-            && let Some(block) = stream.block_after(previous).filter(|it| trimming.concerns(it))
+            && let Some(block) = stream.block_after(previous).filter(|it| trimming.may_trim(it))
         {
             previous = block.first_id;
             if !stream.trim_block(block, &mut trimming).unwrap() {
@@ -165,39 +169,39 @@ mod tests {
             }
         }
         let groups = stream.groups().unwrap();
-        (trimming.deleted(), groups.values().map(|group| group.pending.len()).sum())
+        (trimming.deleted_count(), groups.values().map(|group| group.pending.len()).sum())
     }
 
-    const fn exact(threshold: Threshold) -> Trim {
-        Trim { threshold, precision: Precision::Exact }
+    const fn exact(threshold: TrimThreshold) -> TrimOptions {
+        TrimOptions { threshold, precision: TrimPrecision::Exact }
     }
 
     #[test]
     fn only_acknowledged_entries_are_trimmed() {
         let policy = DeletionPolicy::Acknowledged;
         let mut whole = stream();
-        assert_eq!(trim(&mut whole, exact(Threshold::Length(0)), policy), (198, 3));
+        assert_eq!(trim(&mut whole, exact(TrimThreshold::Length(0)), policy), (198, 3));
         assert_eq!(whole.first().unwrap().id, id(2));
         assert_eq!(whole.range(id(3), StreamId::MAX).next().unwrap().id, id(150));
-        assert_eq!(trim(&mut stream(), exact(Threshold::Length(250)), policy), (50, 3));
-        assert_eq!(trim(&mut stream(), exact(Threshold::Id(id(100))), policy), (98, 3));
-        assert_eq!(trim(&mut stream(), exact(Threshold::Id(id(1))), policy), (0, 3));
+        assert_eq!(trim(&mut stream(), exact(TrimThreshold::Length(250)), policy), (50, 3));
+        assert_eq!(trim(&mut stream(), exact(TrimThreshold::Id(id(100))), policy), (98, 3));
+        assert_eq!(trim(&mut stream(), exact(TrimThreshold::Id(id(1))), policy), (0, 3));
     }
 
     #[test]
     fn trimmed_entries_are_no_longer_pending() {
         let policy = DeletionPolicy::RemoveReferences;
-        assert_eq!(trim(&mut stream(), exact(Threshold::Length(270)), policy), (30, 2));
-        assert_eq!(trim(&mut stream(), exact(Threshold::Id(id(151))), policy), (150, 0));
+        assert_eq!(trim(&mut stream(), exact(TrimThreshold::Length(270)), policy), (30, 2));
+        assert_eq!(trim(&mut stream(), exact(TrimThreshold::Id(id(151))), policy), (150, 0));
         let mut whole = stream();
-        assert_eq!(trim(&mut whole, exact(Threshold::Length(0)), policy), (300, 0));
+        assert_eq!(trim(&mut whole, exact(TrimThreshold::Length(0)), policy), (300, 0));
         assert_eq!((whole.count(), whole.block_count()), (0, 0));
     }
 
     #[test]
     fn a_limit_ends_trimming_between_blocks() {
-        let precision = Precision::Blocks { limit: Some(250) };
-        let limited = Trim { threshold: Threshold::Length(10), precision };
+        let precision = TrimPrecision::Blocks { limit: Some(250) };
+        let limited = TrimOptions { threshold: TrimThreshold::Length(10), precision };
         let policy = DeletionPolicy::RemoveReferences;
         assert_eq!(trim(&mut stream(), limited, policy), (200, 0));
     }
@@ -206,12 +210,18 @@ mod tests {
     fn a_policy_decides_about_references() {
         let mut groups = stream().groups().unwrap();
         let acknowledged = DeletionPolicy::Acknowledged;
-        assert_eq!(acknowledged.release(&mut groups, id(1)), Some(0));
-        assert_eq!(acknowledged.release(&mut groups, id(2)), None);
-        assert_eq!(acknowledged.release(&mut groups, id(201)), None);
-        assert_eq!(DeletionPolicy::KeepReferences.release(&mut groups, id(150)), Some(0));
-        assert_eq!(DeletionPolicy::RemoveReferences.release(&mut groups, id(150)), Some(2));
-        assert_eq!(acknowledged.release(&mut groups, id(150)), Some(0));
-        assert_eq!(acknowledged.release(&mut Groups::new(), id(9)), Some(0));
+        assert_eq!(acknowledged.release_references(&mut groups, id(1)), Some(0));
+        assert_eq!(acknowledged.release_references(&mut groups, id(2)), None);
+        assert_eq!(acknowledged.release_references(&mut groups, id(201)), None);
+        assert_eq!(
+            DeletionPolicy::KeepReferences.release_references(&mut groups, id(150)),
+            Some(0)
+        );
+        assert_eq!(
+            DeletionPolicy::RemoveReferences.release_references(&mut groups, id(150)),
+            Some(2)
+        );
+        assert_eq!(acknowledged.release_references(&mut groups, id(150)), Some(0));
+        assert_eq!(acknowledged.release_references(&mut Groups::new(), id(9)), Some(0));
     }
 }

@@ -36,11 +36,14 @@
 use std::borrow::Cow;
 use std::collections::VecDeque;
 
-use super::group::{self, Consumer, Group, Groups, Pending};
-use super::{Block, NotLoaded, Producers, Sent, SentBy, StoredGroups, Stream, StreamId};
-use crate::elements::{CollectionId, MAX_NAME, Part, Put, Scattered};
+use super::group::{self, Consumer, Group, Groups, PendingEntry};
+use super::{
+    Block, IdempotentProducers, MessageIndex, NotLoaded, SentMessage, StoredGroups, Stream,
+    StreamId,
+};
+use crate::elements::{CollectionId, CollectionPart, ElementSink, ElementSplitStatus, MAX_NAME};
 use crate::listpack;
-use crate::packing::{fold_sign, read_number, unfold_sign, write_number};
+use crate::packing::{read_varint, write_varint, zigzag_decode, zigzag_encode};
 
 const STATE: u8 = 0;
 const BLOCK: u8 = 1;
@@ -81,25 +84,25 @@ pub struct PendingList<'k> {
 impl<'k> PendingList<'k> {
     /// Returns the half-open range of key suffixes that covers all of the group's consumers and
     /// pending entries.
-    pub fn keys(self) -> (Vec<u8>, Vec<u8>) {
+    pub fn key_range(self) -> (Vec<u8>, Vec<u8>) {
         let last = ElementKey::Pending(self, StreamId::MAX);
-        (ElementKey::Pending(self, StreamId::MIN).suffix(), last.behind())
+        (ElementKey::Pending(self, StreamId::MIN).suffix(), last.exclusive_end_suffix())
     }
 
     /// Returns the half-open range of key suffixes for the pending entries with IDs in `from..=to`.
-    pub fn entry_keys(self, from: StreamId, to: StreamId) -> (Vec<u8>, Vec<u8>) {
+    pub fn entry_key_range(self, from: StreamId, to: StreamId) -> (Vec<u8>, Vec<u8>) {
         let from = ElementKey::Pending(self, from.max(FIRST_PENDING));
-        (from.suffix(), ElementKey::Pending(self, to).behind())
+        (from.suffix(), ElementKey::Pending(self, to).exclusive_end_suffix())
     }
 
     /// Returns the half-open range of key suffixes that covers the group's consumers.
-    pub fn consumer_keys(self) -> (Vec<u8>, Vec<u8>) {
+    pub fn consumer_key_range(self) -> (Vec<u8>, Vec<u8>) {
         let from = ElementKey::Consumer(self, &[]).suffix();
         (from, ElementKey::Delivery(self, i64::MIN, StreamId::MIN).suffix())
     }
 
     /// Returns the half-open range of key suffixes that covers the group's delivery time index.
-    pub fn delivery_keys(self) -> (Vec<u8>, Vec<u8>) {
+    pub fn delivery_key_range(self) -> (Vec<u8>, Vec<u8>) {
         let from = ElementKey::Delivery(self, i64::MIN, StreamId::MIN).suffix();
         (from, ElementKey::Pending(self, FIRST_PENDING).suffix())
     }
@@ -139,45 +142,49 @@ pub enum ElementKey<'k> {
     Delivery(PendingList<'k>, i64, StreamId),
     /// A tombstone for a removed pending list whose elements may not have been cleaned up yet.
     Removed(PendingList<'k>),
-    Sent(SentBy, Sent<'k>),
+    Sent(MessageIndex, SentMessage<'k>),
 }
 
 impl<'k> ElementKey<'k> {
     pub fn suffix(self) -> Vec<u8> {
         match self {
             ElementKey::State => vec![STATE],
-            ElementKey::Block(first_id) => [&[BLOCK][..], &ordered(first_id)[..]].concat(),
+            ElementKey::Block(first_id) => {
+                [&[BLOCK][..], &sortable_id_bytes(first_id)[..]].concat()
+            }
             ElementKey::Group(name) => [&[GROUP][..], name].concat(),
-            ElementKey::Pending(list, id) => list.suffix(PENDING, [&ordered(id), &[], &[], &[]]),
+            ElementKey::Pending(list, id) => {
+                list.suffix(PENDING, [&sortable_id_bytes(id), &[], &[], &[]])
+            }
             ElementKey::Consumer(list, name) => {
-                list.suffix(PENDING, [&ordered(StreamId::MIN), &[CONSUMER], name, &[]])
+                list.suffix(PENDING, [&sortable_id_bytes(StreamId::MIN), &[CONSUMER], name, &[]])
             }
             ElementKey::Delivery(list, time, id) => {
-                let zero = ordered(StreamId::MIN);
+                let zero = sortable_id_bytes(StreamId::MIN);
                 let time = (time ^ i64::MIN).to_be_bytes();
-                list.suffix(PENDING, [&zero, &[DELIVERY], &time, &ordered(id)])
+                list.suffix(PENDING, [&zero, &[DELIVERY], &time, &sortable_id_bytes(id)])
             }
             ElementKey::Removed(list) => list.suffix(REMOVED, [&[]; 4]),
-            ElementKey::Sent(by, sent) => sent.suffix(by),
+            ElementKey::Sent(by, sent) => sent.key_suffix(by),
         }
     }
 
     /// Returns the element's full key within `collection`.
     pub fn key_in(self, collection: CollectionId) -> Vec<u8> {
         match self {
-            ElementKey::State => collection.key(Part::Stream, &[STATE]),
+            ElementKey::State => collection.element_key(CollectionPart::Stream, &[STATE]),
             ElementKey::Block(first_id) => {
                 let mut suffix = [BLOCK; 1 + StreamId::LENGTH];
-                suffix[1..].copy_from_slice(&ordered(first_id));
-                collection.key(Part::Stream, &suffix)
+                suffix[1..].copy_from_slice(&sortable_id_bytes(first_id));
+                collection.element_key(CollectionPart::Stream, &suffix)
             }
-            other => collection.key(Part::Stream, &other.suffix()),
+            other => collection.element_key(CollectionPart::Stream, &other.suffix()),
         }
     }
 
     /// Returns the smallest key suffix that sorts after this element, for use as an exclusive upper
     /// bound.
-    pub fn behind(self) -> Vec<u8> {
+    pub fn exclusive_end_suffix(self) -> Vec<u8> {
         let mut suffix = self.suffix();
         suffix.push(0);
         suffix
@@ -189,12 +196,12 @@ impl<'k> ElementKey<'k> {
         let (kind, rest) = suffix.split_first()?;
         match *kind {
             STATE if rest.is_empty() => Some(ElementKey::State),
-            BLOCK => Some(ElementKey::Block(read_ordered(rest)?)),
+            BLOCK => Some(ElementKey::Block(parse_sortable_id(rest)?)),
             GROUP => Some(ElementKey::Group(rest)),
             PENDING => {
                 let (list, rest) = PendingList::decode(rest)?;
                 let (id, rest) = rest.split_first_chunk::<{ StreamId::LENGTH }>()?;
-                match (read_ordered(id)?, rest) {
+                match (parse_sortable_id(id)?, rest) {
                     (id, []) => Some(ElementKey::Pending(list, id)),
                     (StreamId::MIN, [CONSUMER, name @ ..]) => {
                         Some(ElementKey::Consumer(list, name))
@@ -202,7 +209,7 @@ impl<'k> ElementKey<'k> {
                     (StreamId::MIN, [DELIVERY, rest @ ..]) => {
                         let (time, id) = rest.split_first_chunk()?;
                         let time = i64::from_be_bytes(*time) ^ i64::MIN;
-                        Some(ElementKey::Delivery(list, time, read_ordered(id)?))
+                        Some(ElementKey::Delivery(list, time, parse_sortable_id(id)?))
                     }
                     _ => None,
                 }
@@ -211,17 +218,17 @@ impl<'k> ElementKey<'k> {
                 let (list, rest) = PendingList::decode(rest)?;
                 rest.is_empty().then_some(ElementKey::Removed(list))
             }
-            _ => Sent::parse(suffix).map(|(by, sent)| ElementKey::Sent(by, sent)),
+            _ => SentMessage::parse(suffix).map(|(by, sent)| ElementKey::Sent(by, sent)),
         }
     }
 }
 
 /// Encodes a stream ID so that byte order matches ID order.
-pub(super) fn ordered(id: StreamId) -> [u8; 16] {
+pub(super) fn sortable_id_bytes(id: StreamId) -> [u8; 16] {
     ((u128::from(id.millis) << 64) | u128::from(id.sequence)).to_be_bytes()
 }
 
-pub(super) fn read_ordered(bytes: &[u8]) -> Option<StreamId> {
+pub(super) fn parse_sortable_id(bytes: &[u8]) -> Option<StreamId> {
     let id = u128::from_be_bytes(bytes.try_into().ok()?);
     Some(StreamId::new((id >> 64) as u64, id as u64))
 }
@@ -238,16 +245,16 @@ pub struct PendingElement<'p> {
 impl<'p> PendingElement<'p> {
     fn encode(self) -> Vec<u8> {
         let mut value = Vec::with_capacity(2 * size_of::<u64>() + self.consumer.len());
-        write_number(&mut value, fold_sign(self.delivered_at));
-        write_number(&mut value, fold_sign(self.deliveries));
+        write_varint(&mut value, zigzag_encode(self.delivered_at));
+        write_varint(&mut value, zigzag_encode(self.deliveries));
         value.extend_from_slice(self.consumer);
         value
     }
 
     /// Decodes a stored pending entry. Returns `None` if it is malformed.
     pub fn decode(mut value: &'p [u8]) -> Option<PendingElement<'p>> {
-        let delivered_at = unfold_sign(read_number(&mut value)?);
-        let deliveries = unfold_sign(read_number(&mut value)?);
+        let delivered_at = zigzag_decode(read_varint(&mut value)?);
+        let deliveries = zigzag_decode(read_varint(&mut value)?);
         Some(PendingElement { consumer: value, delivered_at, deliveries })
     }
 }
@@ -260,10 +267,10 @@ fn encode_consumer(consumer: &Consumer, pending: usize, first: Option<StreamId>)
         (first, _) => first.map_or(consumer.first, |first| first.min(consumer.first)),
     };
     let mut value = Vec::with_capacity(5 * size_of::<u64>());
-    write_number(&mut value, fold_sign(consumer.seen_at));
-    write_number(&mut value, fold_sign(consumer.active_at.unwrap_or(-1)));
+    write_varint(&mut value, zigzag_encode(consumer.seen_at));
+    write_varint(&mut value, zigzag_encode(consumer.active_at.unwrap_or(-1)));
     for number in [pending as u64, first.millis, first.sequence] {
-        write_number(&mut value, number);
+        write_varint(&mut value, number);
     }
     value
 }
@@ -272,10 +279,10 @@ fn encode_consumer(consumer: &Consumer, pending: usize, first: Option<StreamId>)
 pub(super) fn decode_consumer(name: &[u8], mut value: &[u8]) -> Option<Consumer> {
     Some(Consumer {
         name: name.to_vec(),
-        seen_at: unfold_sign(read_number(&mut value)?),
-        active_at: Some(unfold_sign(read_number(&mut value)?)).filter(|time| *time >= 0),
-        not_loaded: usize::try_from(read_number(&mut value)?).ok()?,
-        first: StreamId::new(read_number(&mut value)?, read_number(&mut value)?),
+        seen_at: zigzag_decode(read_varint(&mut value)?),
+        active_at: Some(zigzag_decode(read_varint(&mut value)?)).filter(|time| *time >= 0),
+        not_loaded: usize::try_from(read_varint(&mut value)?).ok()?,
+        first: StreamId::new(read_varint(&mut value)?, read_varint(&mut value)?),
     })
 }
 
@@ -284,10 +291,10 @@ pub fn is_valid_element(suffix: &[u8], value: &[u8]) -> bool {
     match ElementKey::parse(suffix) {
         Some(ElementKey::State) => Stream::default().read_state(value).is_some(),
         Some(ElementKey::Block(first_id)) => {
-            Block::of_element(first_id, value).is_some_and(|piece| piece.check().is_some())
+            Block::from_element(first_id, value).is_some_and(|piece| piece.validate().is_some())
         }
         Some(ElementKey::Group(_)) => {
-            listpack::is_valid(value) && group::decode_alone(value).is_some()
+            listpack::is_valid(value) && group::decode_group_record(value).is_some()
         }
         Some(ElementKey::Pending(..)) => PendingElement::decode(value).is_some(),
         Some(ElementKey::Consumer(_, name)) => decode_consumer(name, value).is_some(),
@@ -306,9 +313,9 @@ pub fn is_packable(suffix: &[u8]) -> bool {
 
 /// Decodes an element as a piece of an entry block. Returns `None` if it is malformed or is another
 /// kind of element.
-pub fn piece_of<'v>(suffix: &[u8], value: &'v [u8]) -> Option<Block<'v>> {
+pub fn decode_block_piece<'v>(suffix: &[u8], value: &'v [u8]) -> Option<Block<'v>> {
     let ElementKey::Block(first_id) = ElementKey::parse(suffix)? else { return None };
-    Block::of_element(first_id, value)
+    Block::from_element(first_id, value)
 }
 
 /// The suffix and the value of an element.
@@ -325,29 +332,29 @@ impl Stream<'static> {
         match ElementKey::parse(suffix)? {
             ElementKey::State => self.read_state(value)?,
             ElementKey::Block(first_id) => {
-                self.insert_piece(Block::of_element(first_id, std::mem::take(value))?);
+                self.insert_piece(Block::from_element(first_id, std::mem::take(value))?);
             }
             ElementKey::Group(name) => {
-                let group = group::decode_alone(value)?;
+                let group = group::decode_group_record(value)?;
                 self.separate_groups()?.insert(name.to_vec(), group);
             }
             ElementKey::Consumer(list, name) => {
                 let Some(group) = self.group_of(list) else { return Some(()) };
                 let consumer = decode_consumer(name, value)?;
-                let place = group.find(name).err()?;
-                group.enter(place, consumer);
+                let place = group.find_consumer(name).err()?;
+                group.insert_loaded(place, consumer);
             }
             ElementKey::Pending(list, id) => {
                 let PendingElement { consumer, delivered_at, deliveries } =
                     PendingElement::decode(value)?;
                 let Some(group) = self.group_of(list) else { return Some(()) };
-                let consumer = group.find(consumer).ok()?;
+                let consumer = group.find_consumer(consumer).ok()?;
                 let owner = &mut group.consumers[consumer];
                 owner.not_loaded = owner.not_loaded.saturating_sub(1);
-                group.pending.insert(id, Pending { consumer, delivered_at, deliveries });
+                group.pending.insert(id, PendingEntry { consumer, delivered_at, deliveries });
             }
-            ElementKey::Sent(SentBy::Name, sent) => {
-                let sent = sent.with_value(SentBy::Name, value)?;
+            ElementKey::Sent(MessageIndex::Name, sent) => {
+                let sent = sent.with_value(MessageIndex::Name, value)?;
                 if let Some(producers) = self.producers.as_mut().filter(|it| it.epoch == sent.epoch)
                 {
                     producers.ids.insert(sent.message(), sent.id);
@@ -360,7 +367,7 @@ impl Stream<'static> {
 
     /// Creates a large stream with only its [state](ElementKey::State) loaded. Returns `None` if
     /// `value` is malformed.
-    pub fn of_state(value: &[u8]) -> Option<Stream<'static>> {
+    pub fn from_state(value: &[u8]) -> Option<Stream<'static>> {
         let mut stream = Stream::default();
         stream.read_state(value)?;
         Some(stream)
@@ -415,7 +422,7 @@ impl Stream<'static> {
 
     /// Marks a group in a large stream as having its pending entries
     /// [indexed by delivery time](Group::is_ordered).
-    pub fn set_ordered(&mut self, group: &[u8]) {
+    pub fn enable_delivery_index(&mut self, group: &[u8]) {
         if let Some(group) = self.separate_groups().and_then(|groups| groups.get_mut(group)) {
             group.is_ordered = true;
         }
@@ -423,7 +430,7 @@ impl Stream<'static> {
 
     /// Returns the key suffix of the [delivery index record](ElementKey::Delivery) for a loaded
     /// pending entry. Returns `None` for other elements, or if the group has no such index.
-    pub fn delivery_of(&self, suffix: &[u8], value: &[u8]) -> Option<Vec<u8>> {
+    pub fn delivery_index_suffix(&self, suffix: &[u8], value: &[u8]) -> Option<Vec<u8>> {
         let ElementKey::Pending(list, id) = ElementKey::parse(suffix)? else { return None };
         let group = self.group(list.group).filter(|group| group.generation == list.generation)?;
         let delivered_at = PendingElement::decode(value)?.delivered_at;
@@ -432,9 +439,9 @@ impl Stream<'static> {
 
     /// Returns a consumer's number of pending entries in a large stream, and a lower bound on their
     /// IDs. The count is 0 if the consumer is not loaded.
-    pub fn pending_of(&self, group: &[u8], consumer: &[u8]) -> (usize, StreamId) {
+    pub fn consumer_pending_summary(&self, group: &[u8], consumer: &[u8]) -> (usize, StreamId) {
         let Some(group) = self.group(group) else { return Default::default() };
-        let Ok(place) = group.find(consumer) else { return Default::default() };
+        let Ok(place) = group.find_consumer(consumer) else { return Default::default() };
         let loaded = group.first_pending()[place];
         let first = group.consumers[place].first;
         (group.pending_counts()[place], loaded.map_or(first, |loaded| loaded.min(first)))
@@ -457,7 +464,8 @@ impl Stream<'static> {
         let (entries_added, rest) = read_u64(rest)?;
         let (entries, rest) = read_u64(rest)?;
         let (blocks, rest) = read_u64(rest)?;
-        let producers = if rest.is_empty() { None } else { Some(Producers::read_state(rest)?) };
+        let producers =
+            if rest.is_empty() { None } else { Some(IdempotentProducers::read_state(rest)?) };
         let entries = usize::try_from(entries).ok()?;
         let blocks = usize::try_from(blocks).ok()?;
         *self = Stream {
@@ -473,7 +481,7 @@ impl Stream<'static> {
     }
 
     /// Encodes the value of the stream's [state](ElementKey::State) element.
-    pub fn state(&self) -> Vec<u8> {
+    pub fn encode_state(&self) -> Vec<u8> {
         let mut value = Vec::with_capacity(2 * StreamId::LENGTH + 3 * size_of::<u64>());
         self.last_id.encode(&mut value);
         self.max_deleted_id.encode(&mut value);
@@ -485,10 +493,10 @@ impl Stream<'static> {
     }
 
     /// Calls `put` with all loaded elements.
-    pub(super) fn scatter_elements(&self, put: &mut Put<'_>) -> Scattered {
-        let Some(elements) = self.elements_with(|_| true) else { return Scattered::No };
-        elements.iter().for_each(|(suffix, value)| put(Part::Stream, suffix, value));
-        Scattered::Yes
+    pub(super) fn emit_elements(&self, put: &mut ElementSink<'_>) -> ElementSplitStatus {
+        let Some(elements) = self.elements_with(|_| true) else { return ElementSplitStatus::No };
+        elements.iter().for_each(|(suffix, value)| put(CollectionPart::Stream, suffix, value));
+        ElementSplitStatus::Yes
     }
 
     /// Encodes all loaded elements, leaving the values of unmodified blocks empty. Returns `None`
@@ -512,7 +520,7 @@ impl Stream<'static> {
         let mut elements = Vec::with_capacity(1 + self.blocks.len() + 3 * groups.len());
         let mut put =
             |key: ElementKey<'_>, value: Cow<'s, [u8]>| elements.push((key.suffix(), value));
-        put(ElementKey::State, self.state().into());
+        put(ElementKey::State, self.encode_state().into());
         for block in &self.blocks {
             match is_written(block) {
                 true => block.split(|it| put(ElementKey::Block(it.first_id), it.into_element())),
@@ -520,7 +528,7 @@ impl Stream<'static> {
             }
         }
         for (name, group) in groups.iter() {
-            put(ElementKey::Group(name), group::encode_alone(group).into());
+            put(ElementKey::Group(name), group::encode_group_record(group).into());
             let list = PendingList { group: name, generation: group.generation };
             let counts = group.pending_counts().into_iter().zip(group.first_pending());
             for (consumer, (pending, first)) in group.consumers.iter().zip(counts) {
@@ -528,7 +536,7 @@ impl Stream<'static> {
                 put(ElementKey::Consumer(list, &consumer.name), value.into());
             }
             for (id, pending) in &group.pending {
-                let Pending { consumer, delivered_at, deliveries } = *pending;
+                let PendingEntry { consumer, delivered_at, deliveries } = *pending;
                 let consumer = &group.consumers[consumer].name;
                 let pending = PendingElement { consumer, delivered_at, deliveries };
                 put(ElementKey::Pending(list, *id), pending.encode().into());
@@ -537,10 +545,10 @@ impl Stream<'static> {
                 }
             }
         }
-        for sent in self.producers.iter().flat_map(|producers| producers.sent()) {
-            sent.fits().then_some(())?;
-            for by in SentBy::ALL {
-                put(ElementKey::Sent(by, sent), sent.value(by).into());
+        for sent in self.producers.iter().flat_map(|producers| producers.sent_messages()) {
+            sent.fits_in_element_key().then_some(())?;
+            for by in MessageIndex::ALL {
+                put(ElementKey::Sent(by, sent), sent.element_value(by).into());
             }
         }
         Some(elements)

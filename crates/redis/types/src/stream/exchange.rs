@@ -1,12 +1,14 @@
 //! Converts streams to and from the plain representation used by `DUMP`, `RESTORE` and exports.
 
-use super::{Block, Group, Groups, Pending, Producers, Stream, StreamEntries, StreamId, group};
+use super::{
+    Block, Group, Groups, IdempotentProducers, PendingEntry, Stream, StreamEntries, StreamId, group,
+};
 use crate::listpack;
 use crate::rdb::{self, EntryId, Object};
-use crate::types::Exchange;
-use crate::validity::{self, Defect};
+use crate::types::RedisConvertible;
+use crate::validity::{self, ValueDefect};
 
-impl Exchange for Stream<'static> {
+impl RedisConvertible for Stream<'static> {
     fn encoding(&self) -> &'static str {
         "stream"
     }
@@ -14,23 +16,24 @@ impl Exchange for Stream<'static> {
     fn into_object(self) -> Object {
         let groups = self.groups().unwrap_or_default();
         Object::Stream(rdb::Stream {
-            entries: StreamEntries::of(self.blocks),
-            last_id: outer(self.last_id),
-            max_deleted_id: outer(self.max_deleted_id),
+            entries: StreamEntries::from_blocks(self.blocks),
+            last_id: to_rdb_id(self.last_id),
+            max_deleted_id: to_rdb_id(self.max_deleted_id),
             entries_added: self.entries_added,
-            producers: self.producers.map(|it| Box::new(Producers { epoch: 0, ..*it })),
-            groups: groups.into_iter().map(|(name, group)| outer_group(name, group)).collect(),
+            producers: self.producers.map(|it| Box::new(IdempotentProducers { epoch: 0, ..*it })),
+            groups: groups.into_iter().map(|(name, group)| to_rdb_group(name, group)).collect(),
         })
     }
 
     fn from_object(object: Object) -> Option<Self> {
         let Object::Stream(object) = object else { return None };
         let mut stream = object.entries.stream;
-        stream.last_id = inner(object.last_id);
-        stream.max_deleted_id = inner(object.max_deleted_id);
+        stream.last_id = from_rdb_id(object.last_id);
+        stream.max_deleted_id = from_rdb_id(object.max_deleted_id);
         stream.entries_added = object.entries_added;
         stream.producers = object.producers;
-        let groups: Groups = object.groups.into_iter().map(inner_group).collect::<Option<_>>()?;
+        let groups: Groups =
+            object.groups.into_iter().map(from_rdb_group).collect::<Option<_>>()?;
         stream.set_groups(&groups);
         Some(stream)
     }
@@ -38,7 +41,7 @@ impl Exchange for Stream<'static> {
     /// Validates and normalizes the stream by converting it to an object and back, without copying
     /// its entries. The result matches an import from any other format, so it has no negative
     /// timestamps, for example.
-    fn admit(self) -> Result<Self, Defect> {
+    fn admit(self) -> Result<Self, ValueDefect> {
         let groups = self.packed_groups();
         // Re-encoding detects duplicate names or IDs, because decoding drops them.
         let are_same = |decoded: Groups| group::encode(&decoded) == *groups;
@@ -48,22 +51,22 @@ impl Exchange for Stream<'static> {
             && group::decode(&groups).is_some_and(|decoded| {
                 decoded.values().all(Group::has_sorted_consumers) && are_same(decoded)
             });
-        validity::require(is_well_formed, Defect::Malformed)?;
+        validity::require(is_well_formed, ValueDefect::Malformed)?;
         let object = self.into_object();
         validity::check(&object)?;
-        Stream::from_object(object).ok_or(Defect::Malformed)
+        Stream::from_object(object).ok_or(ValueDefect::Malformed)
     }
 }
 
-pub(super) fn outer(id: StreamId) -> EntryId {
+pub(super) fn to_rdb_id(id: StreamId) -> EntryId {
     EntryId::new(id.millis, id.sequence)
 }
 
-pub(super) fn inner(id: EntryId) -> StreamId {
+pub(super) fn from_rdb_id(id: EntryId) -> StreamId {
     StreamId::new(id.millis, id.number)
 }
 
-fn outer_group(name: Vec<u8>, mut group: Group) -> rdb::Group {
+fn to_rdb_group(name: Vec<u8>, mut group: Group) -> rdb::ConsumerGroup {
     group.export_released();
     let time = |time: i64| u64::try_from(time).unwrap_or(0);
     let consumers = group.consumers.into_iter().map(|consumer| rdb::Consumer {
@@ -71,15 +74,15 @@ fn outer_group(name: Vec<u8>, mut group: Group) -> rdb::Group {
         seen_at: time(consumer.seen_at),
         active_at: consumer.active_at.map(time),
     });
-    let pending = group.pending.into_iter().map(|(id, pending)| rdb::Pending {
-        id: outer(id),
+    let pending = group.pending.into_iter().map(|(id, pending)| rdb::PendingEntry {
+        id: to_rdb_id(id),
         consumer: pending.consumer,
         delivered_at: time(pending.delivered_at),
         deliveries: time(pending.deliveries),
     });
-    rdb::Group {
+    rdb::ConsumerGroup {
         name,
-        last_id: outer(group.last_id),
+        last_id: to_rdb_id(group.last_id),
         entries_read: group.entries_read,
         consumers: consumers.collect(),
         pending: pending.collect(),
@@ -88,23 +91,25 @@ fn outer_group(name: Vec<u8>, mut group: Group) -> rdb::Group {
 
 /// Converts an RDB consumer group to the internal form. Returns `None` if a consumer name is
 /// duplicated or a pending entry has no consumer.
-fn inner_group(object: rdb::Group) -> Option<(Vec<u8>, Group)> {
+fn from_rdb_group(object: rdb::ConsumerGroup) -> Option<(Vec<u8>, Group)> {
     let time = |time: u64| i64::try_from(time).unwrap_or(i64::MAX);
     let mut group = Group {
-        last_id: inner(object.last_id),
+        last_id: from_rdb_id(object.last_id),
         entries_read: object.entries_read,
         ..Group::default()
     };
     for consumer in &object.consumers {
-        let place = group.find(&consumer.name).err()?;
+        let place = group.find_consumer(&consumer.name).err()?;
         group.insert(place, &consumer.name, time(consumer.seen_at));
         group.consumers[place].active_at = consumer.active_at.map(time);
     }
     for pending in &object.pending {
-        let consumer = group.find(&object.consumers.get(pending.consumer)?.name).ok()?;
+        let consumer = group.find_consumer(&object.consumers.get(pending.consumer)?.name).ok()?;
         let delivered_at = time(pending.delivered_at);
         let deliveries = time(pending.deliveries);
-        group.pending.insert(inner(pending.id), Pending { consumer, delivered_at, deliveries });
+        group
+            .pending
+            .insert(from_rdb_id(pending.id), PendingEntry { consumer, delivered_at, deliveries });
     }
     group.import_released();
     Some((object.name, group))

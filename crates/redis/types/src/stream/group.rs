@@ -28,7 +28,7 @@ pub struct Group {
     pub entries_read: Option<u64>,
     /// The group's consumers, sorted by name.
     pub consumers: Vec<Consumer>,
-    pub pending: BTreeMap<StreamId, Pending>,
+    pub pending: BTreeMap<StreamId, PendingEntry>,
     /// A random number included in the keys of pending entries, so that a new group never inherits
     /// those of an earlier group with the same name. Only large streams store it.
     pub generation: u64,
@@ -59,7 +59,7 @@ pub struct Consumer {
 
 /// An entry that has been delivered but not yet acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Pending {
+pub struct PendingEntry {
     /// The index of the owning consumer in [`Group::consumers`].
     pub consumer: usize,
     pub delivered_at: i64,
@@ -68,27 +68,27 @@ pub struct Pending {
 
 impl Group {
     /// Returns the index of the named consumer, or `Err` with the index at which to insert it.
-    pub fn find(&self, name: &[u8]) -> Result<usize, usize> {
+    pub fn find_consumer(&self, name: &[u8]) -> Result<usize, usize> {
         self.consumers.binary_search_by(|consumer| consumer.name.as_slice().cmp(name))
     }
 
-    /// Returns whether the consumers are strictly sorted by name, as [`find`](Group::find)
+    /// Returns whether the consumers are strictly sorted by name, as [`find_consumer`](Group::find_consumer)
     /// requires.
     pub(super) fn has_sorted_consumers(&self) -> bool {
         self.consumers.is_sorted_by(|one, next| one.name < next.name)
     }
 
-    /// Creates a consumer at the insertion index returned by [`find`](Group::find).
+    /// Creates a consumer at the insertion index returned by [`find_consumer`](Group::find_consumer).
     pub fn insert(&mut self, place: usize, name: &[u8], now: i64) {
         let name = name.to_vec();
         let active_at = None;
         let not_loaded = 0;
         let first = StreamId::MIN;
-        self.enter(place, Consumer { name, seen_at: now, active_at, not_loaded, first });
+        self.insert_loaded(place, Consumer { name, seen_at: now, active_at, not_loaded, first });
     }
 
     /// Like [`insert`](Group::insert), but for an existing consumer loaded from the store.
-    pub fn enter(&mut self, place: usize, consumer: Consumer) {
+    pub fn insert_loaded(&mut self, place: usize, consumer: Consumer) {
         self.consumers.insert(place, consumer);
         for pending in self.pending.values_mut().filter(|pending| pending.consumer >= place) {
             pending.consumer += 1;
@@ -131,9 +131,10 @@ impl Group {
     }
 
     /// Returns the number of consumers visible to clients. In a large stream, the hidden
-    /// [holder of released entries](super::HOLDER) must be loaded so that it can be excluded.
+    /// [holder of released entries](super::RELEASED_ENTRY_HOLDER) must be loaded so that it can be excluded.
     pub fn consumer_count(&self) -> usize {
-        self.consumers.iter().filter(|it| !it.is_holder()).count() + self.other_consumers
+        self.consumers.iter().filter(|it| !it.holds_released_entries()).count()
+            + self.other_consumers
     }
 }
 
@@ -172,7 +173,7 @@ fn decode_group(items: &mut Items<'_>) -> Option<Group> {
             return None;
         }
         delivered_at = delivered_at.wrapping_add(items.integer()?);
-        let pending = Pending { consumer, delivered_at, deliveries: items.integer()? };
+        let pending = PendingEntry { consumer, delivered_at, deliveries: items.integer()? };
         group.pending.insert(id, pending);
     }
     Some(group)
@@ -182,7 +183,7 @@ fn decode_group(items: &mut Items<'_>) -> Option<Group> {
 pub fn encode(groups: &Groups) -> Vec<u8> {
     let mut pack = listpack::empty();
     for (name, group) in groups {
-        listpack::append(&mut pack, [Item::of(name)]);
+        listpack::append(&mut pack, [Item::from_bytes(name)]);
         append(&mut pack, group, &group.consumers, &group.pending);
     }
     pack
@@ -193,7 +194,7 @@ fn append(
     pack: &mut Vec<u8>,
     group: &Group,
     consumers: &[Consumer],
-    pending: &BTreeMap<StreamId, Pending>,
+    pending: &BTreeMap<StreamId, PendingEntry>,
 ) {
     let numbers = [
         group.last_id.millis as i64,
@@ -203,7 +204,11 @@ fn append(
     ];
     let consumers = consumers.iter().flat_map(|consumer| {
         let active_at = consumer.active_at.unwrap_or(-1);
-        [Item::of(&consumer.name), Item::Integer(consumer.seen_at), Item::Integer(active_at)]
+        [
+            Item::from_bytes(&consumer.name),
+            Item::Integer(consumer.seen_at),
+            Item::Integer(active_at),
+        ]
     });
     let count = Item::Integer(pending.len() as i64);
     let items = numbers.map(Item::Integer).into_iter().chain(consumers).chain([count]);
@@ -212,7 +217,7 @@ fn append(
 
 /// Encodes a group's record for a large stream. It includes the generation, but not the consumers
 /// or pending entries.
-pub fn encode_alone(group: &Group) -> Vec<u8> {
+pub fn encode_group_record(group: &Group) -> Vec<u8> {
     // Reserve space for seven numbers of up to 10 bytes each.
     let mut pack = Vec::with_capacity(listpack::EMPTY.len() + 70);
     pack.extend_from_slice(listpack::EMPTY);
@@ -222,9 +227,9 @@ pub fn encode_alone(group: &Group) -> Vec<u8> {
     pack
 }
 
-/// Decodes a group record written by [`encode_alone`]. Returns `None` if it is malformed or
+/// Decodes a group record written by [`encode_group_record`]. Returns `None` if it is malformed or
 /// contains consumers.
-pub fn decode_alone(pack: &[u8]) -> Option<Group> {
+pub fn decode_group_record(pack: &[u8]) -> Option<Group> {
     let mut items = Items::of(pack);
     let mut group = decode_group(&mut items).filter(|group| group.consumers.is_empty())?;
     group.generation = items.integer()? as u64;
@@ -232,7 +237,7 @@ pub fn decode_alone(pack: &[u8]) -> Option<Group> {
     Some(group)
 }
 
-fn encode_pending(pending: &BTreeMap<StreamId, Pending>) -> impl Iterator<Item = Item<'_>> {
+fn encode_pending(pending: &BTreeMap<StreamId, PendingEntry>) -> impl Iterator<Item = Item<'_>> {
     let mut millis = 0;
     let mut delivered_at = 0;
     pending.iter().flat_map(move |(id, pending)| {

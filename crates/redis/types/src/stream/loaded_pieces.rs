@@ -10,17 +10,17 @@ impl<'a> Stream<'a> {
     pub fn insert_piece(&mut self, piece: Block<'a>) {
         let NotLoaded { entries, blocks } = &mut self.not_loaded;
         *entries = entries.saturating_sub(piece.count());
-        *blocks = blocks.saturating_sub(usize::from(piece.begins_block()));
+        *blocks = blocks.saturating_sub(usize::from(piece.is_first_piece()));
         let place = self.blocks.partition_point(|other| other.first_id < piece.first_id);
         self.blocks.insert(place, piece);
     }
 
     /// Returns the last loaded piece that starts at or before `id`.
     pub fn piece_at(&self, id: StreamId) -> Option<&Block<'a>> {
-        self.blocks.get(self.place_at(id)?)
+        self.blocks.get(self.piece_index_at(id)?)
     }
 
-    pub(super) fn place_at(&self, id: StreamId) -> Option<usize> {
+    pub(super) fn piece_index_at(&self, id: StreamId) -> Option<usize> {
         self.blocks.partition_point(|piece| piece.first_id <= id).checked_sub(1)
     }
 
@@ -29,7 +29,7 @@ impl<'a> Stream<'a> {
     }
 
     /// Returns the index range of the loaded pieces that belong to a block.
-    fn places(&self, block_id: StreamId) -> Range<usize> {
+    fn piece_indexes(&self, block_id: StreamId) -> Range<usize> {
         let start = self.blocks.partition_point(|piece| piece.block_id() < block_id);
         let pieces = self.blocks.range(start..).take_while(|piece| piece.block_id() == block_id);
         start..start + pieces.count()
@@ -38,8 +38,8 @@ impl<'a> Stream<'a> {
     /// Summarizes the loaded pieces of the first block whose ID is greater than `id`.
     pub fn block_after(&self, id: StreamId) -> Option<BlockSummary> {
         let next = self.blocks.get(self.blocks.partition_point(|piece| piece.block_id() <= id))?;
-        let pieces = self.blocks.range(self.places(next.block_id()));
-        pieces.map(Block::summary).reduce(BlockSummary::followed_by)
+        let pieces = self.blocks.range(self.piece_indexes(next.block_id()));
+        pieces.map(Block::summary).reduce(BlockSummary::extended_with)
     }
 
     /// Deletes the entries of a block for which `is_gone` is true, and returns their number.
@@ -48,7 +48,7 @@ impl<'a> Stream<'a> {
         block_id: StreamId,
         mut is_gone: impl FnMut(StreamId) -> bool,
     ) -> usize {
-        let pieces = self.blocks.range_mut(self.places(block_id));
+        let pieces = self.blocks.range_mut(self.piece_indexes(block_id));
         let deleted = pieces.map(|piece| piece.delete(&mut is_gone)).sum();
         self.remove_if_empty(block_id);
         deleted
@@ -57,13 +57,13 @@ impl<'a> Stream<'a> {
     /// Removes a block if it has no live entries. Either a non-empty piece or all of the block's
     /// pieces must be loaded.
     pub(super) fn remove_if_empty(&mut self, block_id: StreamId) {
-        if self.blocks.range(self.places(block_id)).all(|piece| piece.count() == 0) {
+        if self.blocks.range(self.piece_indexes(block_id)).all(|piece| piece.count() == 0) {
             self.remove_block(block_id);
         }
     }
 
     pub(super) fn remove_block(&mut self, block_id: StreamId) {
-        self.blocks.drain(self.places(block_id));
+        self.blocks.drain(self.piece_indexes(block_id));
     }
 
     /// Sets the stream's last ID, which must not be below that of the last live entry. Any later
@@ -77,7 +77,7 @@ impl<'a> Stream<'a> {
     /// Merges the loaded pieces into whole blocks. Returns `None` if a piece is missing.
     pub fn join_pieces(&mut self) -> Option<()> {
         for piece in std::mem::take(&mut self.blocks) {
-            match piece.begins_block() {
+            match piece.is_first_piece() {
                 true => self.blocks.push_back(piece),
                 false => self.blocks.back_mut()?.join(&piece)?,
             }

@@ -8,7 +8,7 @@
 //!  └─────────┴─────────────────┴───────────────┴──────────┴─────────┴─────────┴───┘
 //! ```
 //!
-//! Any idempotent [`Producers`] are stored after the groups.
+//! Any idempotent [`IdempotentProducers`] are stored after the groups.
 //!
 //! Decoding is lazy. Parsing a [`Stream`] locates its blocks without decoding them, so an entry can
 //! be appended without reading the others, and the groups are decoded only by commands that use
@@ -41,23 +41,23 @@ use std::borrow::Cow;
 use std::collections::VecDeque;
 
 pub use self::block::{Block, BlockIds, BlockSize, BlockSummary, Entry};
-pub use self::deletion::{DeletionPolicy, EntryTrimming};
+pub use self::deletion::{DeletionPolicy, PerEntryTrimmer};
 pub use self::elements::{
     ElementKey, GROUP_KEYS, LONGEST_GROUP_NAME, LONGEST_ORDERED_GROUP_NAME, LoadedElement,
-    PIECE_KEYS, PendingElement, PendingList, REMOVED_LIST_KEYS, is_packable, is_valid_element,
-    piece_of,
+    PIECE_KEYS, PendingElement, PendingList, REMOVED_LIST_KEYS, decode_block_piece, is_packable,
+    is_valid_element,
 };
-pub use self::group::{Consumer, Group, Groups, Pending};
+pub use self::group::{Consumer, Group, Groups, PendingEntry};
 pub use self::id::{IdError, StreamId};
 pub use self::packed_entries::StreamEntries;
-pub use self::producers::{Message, Producers, Retention, Tracked};
-pub use self::progress::Extent;
-pub use self::released::{HOLDER, RELEASES};
-pub use self::sent::{LONGEST_MESSAGE, Sent, SentBy};
-pub(crate) use self::tally::StreamTally;
-pub use self::trim::{Precision, Threshold, Trim, Trimming};
+pub use self::producers::{IdempotentMessage, IdempotentProducers, ProducerCounts, Retention};
+pub use self::progress::StreamBounds;
+pub use self::released::{RELEASE_COUNTER_LIMIT, RELEASED_ENTRY_HOLDER};
+pub use self::sent::{LONGEST_MESSAGE, MessageIndex, SentMessage};
+pub(crate) use self::tally::StreamConsistencyCheck;
+pub use self::trim::{TrimOptions, TrimPrecision, TrimProgress, TrimThreshold};
 
-use super::elements::{Element, Part, Put, Scattered, suffix};
+use super::elements::{CollectionPart, Element, ElementSink, ElementSplitStatus, suffix};
 use super::listpack;
 use super::types::{Collection, ValueType};
 
@@ -71,7 +71,7 @@ pub struct Stream<'a> {
     pub entries_added: u64,
     /// The state of idempotent producers, which is `None` until one is used or its settings are
     /// changed.
-    pub producers: Option<Box<Producers>>,
+    pub producers: Option<Box<IdempotentProducers>>,
     groups: StoredGroups<'a>,
     /// The stream's blocks or, for a large stream, the loaded pieces of its blocks. A block always
     /// has live entries, but a piece may have none.
@@ -97,7 +97,7 @@ struct NotLoaded {
 
 /// The ID that a client requests for a new entry in `XADD`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NewId {
+pub enum RequestedId {
     /// `*`: the server generates the whole ID.
     Automatic,
     /// `millis-*`: the client gives the timestamp, and the server generates the sequence number.
@@ -114,20 +114,20 @@ pub enum AddError {
     NotHigher,
 }
 
-impl NewId {
+impl RequestedId {
     /// Parses the ID argument of `XADD`.
     ///
     /// # Errors
     /// Returns [`IdError::Invalid`] if it is malformed.
-    pub fn parse(text: &[u8]) -> Result<NewId, IdError> {
+    pub fn parse(text: &[u8]) -> Result<RequestedId, IdError> {
         if text == b"*" {
-            return Ok(NewId::Automatic);
+            return Ok(RequestedId::Automatic);
         }
         match text.strip_suffix(b"-*") {
             Some(millis) => {
-                id::parse_number(millis).map(NewId::InMillisecond).ok_or(IdError::Invalid)
+                id::parse_number(millis).map(RequestedId::InMillisecond).ok_or(IdError::Invalid)
             }
-            None => StreamId::parse(text, 0).map(NewId::Given),
+            None => StreamId::parse(text, 0).map(RequestedId::Given),
         }
     }
 }
@@ -139,7 +139,7 @@ impl<'a> Stream<'a> {
         let (max_deleted_id, rest) = StreamId::decode(rest)?;
         let (added, rest) = rest.split_first_chunk()?;
         let (groups, mut rest) = listpack::split(rest)?;
-        let producers = Producers::unpack(&mut rest)?;
+        let producers = IdempotentProducers::unpack(&mut rest)?;
         let mut blocks = VecDeque::new();
         while !rest.is_empty() {
             let (block, after) = Block::decode(rest)?;
@@ -179,17 +179,17 @@ impl<'a> Stream<'a> {
     ///
     /// # Errors
     /// Fails if the resulting ID would not be greater than the stream's last ID.
-    pub fn next_id(&self, wanted: NewId, now: u64) -> Result<StreamId, AddError> {
+    pub fn next_id(&self, wanted: RequestedId, now: u64) -> Result<StreamId, AddError> {
         let following = self.last_id.next().ok_or(AddError::Exhausted)?;
         let id = match wanted {
-            NewId::Automatic if now > self.last_id.millis => StreamId::new(now, 0),
-            NewId::Automatic => following,
-            NewId::InMillisecond(millis) if millis != self.last_id.millis => {
+            RequestedId::Automatic if now > self.last_id.millis => StreamId::new(now, 0),
+            RequestedId::Automatic => following,
+            RequestedId::InMillisecond(millis) if millis != self.last_id.millis => {
                 StreamId::new(millis, 0)
             }
-            NewId::InMillisecond(millis) if millis == following.millis => following,
-            NewId::InMillisecond(_) => return Err(AddError::NotHigher),
-            NewId::Given(id) => id,
+            RequestedId::InMillisecond(millis) if millis == following.millis => following,
+            RequestedId::InMillisecond(_) => return Err(AddError::NotHigher),
+            RequestedId::Given(id) => id,
         };
         if id > self.last_id { Ok(id) } else { Err(AddError::NotHigher) }
     }
@@ -197,11 +197,11 @@ impl<'a> Stream<'a> {
     /// Appends an entry whose `id` was obtained from [`next_id`](Stream::next_id). `fields`
     /// alternates between names and values.
     pub fn append(&mut self, id: StreamId, fields: &[&[u8]]) {
-        self.append_within(BlockSize::LARGEST, id, fields);
+        self.append_with_block_size(BlockSize::LARGEST, id, fields);
     }
 
     /// Like [`append`](Stream::append), but limits blocks to the given `size`.
-    pub fn append_within(&mut self, size: BlockSize, id: StreamId, fields: &[&[u8]]) {
+    pub fn append_with_block_size(&mut self, size: BlockSize, id: StreamId, fields: &[&[u8]]) {
         let is_large = matches!(self.groups, StoredGroups::Separate(_));
         match self.blocks.back_mut().filter(|block| block.has_room(fields, size)) {
             Some(last) if is_large && !last.piece_has_room(fields) => {
@@ -218,14 +218,14 @@ impl<'a> Stream<'a> {
 
     /// Iterates over the entries with IDs from `from` to `to`, inclusive.
     pub fn range(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = Entry<'_>> {
-        let first = self.place_at(from).unwrap_or(0);
+        let first = self.piece_index_at(from).unwrap_or(0);
         let entries = self.blocks.range(first..).flat_map(Block::live_entries);
         let entries = entries.skip_while(move |entry| entry.id < from);
         entries.take_while(move |entry| entry.id <= to)
     }
 
     /// Like [`range`](Stream::range), but iterates in descending ID order.
-    pub fn range_back(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = Entry<'_>> {
+    pub fn range_rev(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = Entry<'_>> {
         let end = self.blocks.partition_point(|block| block.first_id <= to);
         let entries = self.blocks.range(..end).rev().flat_map(|block| {
             let mut entries: Vec<_> = block.live_entries().collect();
@@ -246,13 +246,13 @@ impl<'a> Stream<'a> {
     }
 
     pub fn last(&self) -> Option<Entry<'_>> {
-        self.range_back(StreamId::MIN, StreamId::MAX).next()
+        self.range_rev(StreamId::MIN, StreamId::MAX).next()
     }
 
     /// Deletes an entry and returns whether it existed. If it is the only live entry in its piece,
     /// the whole block must be loaded.
     pub fn delete(&mut self, id: StreamId) -> bool {
-        let Some(place) = self.place_at(id) else { return false };
+        let Some(place) = self.piece_index_at(id) else { return false };
         let is_deleted = self.blocks[place].delete(|other| other == id) > 0;
         if is_deleted {
             self.max_deleted_id = self.max_deleted_id.max(id);
@@ -311,7 +311,7 @@ impl<'a> Stream<'a> {
 
     /// Returns the number of blocks, which corresponds to the number of keys in Redis's radix tree.
     pub fn block_count(&self) -> usize {
-        self.blocks.iter().filter(|piece| piece.begins_block()).count() + self.not_loaded.blocks
+        self.blocks.iter().filter(|piece| piece.is_first_piece()).count() + self.not_loaded.blocks
     }
 
     /// Returns the number of nodes that Redis's radix tree would have. This is an estimate if some
@@ -319,7 +319,7 @@ impl<'a> Stream<'a> {
     pub fn node_count(&self) -> usize {
         let mut ids: Vec<StreamId> = self.blocks.iter().map(Block::block_id).collect();
         ids.dedup();
-        let nodes = nodes::count(ids.iter().copied());
+        let nodes = nodes::count_radix_nodes(ids.iter().copied());
         nodes + nodes * self.block_count().saturating_sub(ids.len()) / ids.len().max(1)
     }
 
@@ -355,7 +355,7 @@ impl Default for Stream<'_> {
 
 impl Collection for Stream<'static> {
     const TYPE: ValueType = ValueType::Stream;
-    const MAIN: Part = Part::Stream;
+    const MAIN: CollectionPart = CollectionPart::Stream;
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         Stream::parse(bytes).map(Stream::into_owned)
@@ -375,8 +375,8 @@ impl Collection for Stream<'static> {
         self.blocks.is_empty()
     }
 
-    fn scatter(&self, put: &mut Put<'_>) -> Scattered {
-        self.scatter_elements(put)
+    fn scatter(&self, put: &mut ElementSink<'_>) -> ElementSplitStatus {
+        self.emit_elements(put)
     }
 
     fn gather(elements: &mut dyn Iterator<Item = Element>) -> Option<Self> {

@@ -11,7 +11,7 @@ use super::id::StreamId;
 const LENGTH: usize = StreamId::LENGTH;
 
 /// Returns the number of nodes in a radix tree of `ids`, which must be sorted.
-pub fn count(ids: impl Iterator<Item = StreamId>) -> usize {
+pub fn count_radix_nodes(ids: impl Iterator<Item = StreamId>) -> usize {
     let keys: Vec<u128> =
         ids.map(|id| (u128::from(id.millis) << 64) | u128::from(id.sequence)).collect();
     if keys.is_empty() { 1 } else { below(&keys, 0) }
@@ -38,9 +38,11 @@ mod tests {
 
     /// The expected counts come from Redis's `XINFO STREAM`, on streams with one entry per block.
     #[test]
-    fn as_many_as_redis_has() {
+    fn node_counts_match_redis() {
         let nodes = |ids: &[(u64, u64)]| {
-            count(ids.iter().map(|(millis, sequence)| StreamId::new(*millis, *sequence)))
+            count_radix_nodes(
+                ids.iter().map(|(millis, sequence)| StreamId::new(*millis, *sequence)),
+            )
         };
         assert_eq!(nodes(&[]), 1);
         assert_eq!(nodes(&[(5, 0)]), 2);

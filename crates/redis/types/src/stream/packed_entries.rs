@@ -4,10 +4,10 @@
 use std::collections::VecDeque;
 use std::fmt;
 
-use super::exchange::{inner, outer};
+use super::exchange::{from_rdb_id, to_rdb_id};
 use super::{Block, Entry, Stream, StreamId};
 use crate::rdb::{EntryId, StreamEntry};
-use crate::validity::{Defect, require};
+use crate::validity::{ValueDefect, require};
 
 /// A stream's entries in ID order, packed into blocks.
 #[derive(Clone, Default)]
@@ -17,13 +17,13 @@ pub struct StreamEntries {
     pub(super) stream: Stream<'static>,
     /// The first defect found in any entry. It is recorded as entries are added, so repeated
     /// validation does not reparse the blocks.
-    defect: Option<Defect>,
+    defect: Option<ValueDefect>,
 }
 
 impl StreamEntries {
     /// Wraps the blocks of a stored stream. Invalid blocks are kept so that they can still be
     /// displayed.
-    pub(super) fn of(blocks: VecDeque<Block<'static>>) -> StreamEntries {
+    pub(super) fn from_blocks(blocks: VecDeque<Block<'static>>) -> StreamEntries {
         let mut entries = StreamEntries::default();
         for mut block in blocks {
             match entries.check_next(&block) {
@@ -39,25 +39,25 @@ impl StreamEntries {
     }
 
     /// Validates a block that is about to be appended, and returns the resulting last ID.
-    fn check_next(&self, block: &Block<'_>) -> Result<StreamId, Defect> {
-        let ids = block.check().ok_or(Defect::Malformed)?;
+    fn check_next(&self, block: &Block<'_>) -> Result<StreamId, ValueDefect> {
+        let ids = block.validate().ok_or(ValueDefect::Malformed)?;
         let Some(last_id) = ids.last_live else { return Ok(self.stream.last_id) };
         let fewest_fields = block.live_entries().map(|entry| entry.count).min();
         self.check_entry(block.first_id, fewest_fields.unwrap_or(0)).map(|()| last_id)
     }
 
     /// Validates the ID and field count of an entry that is about to be appended.
-    fn check_entry(&self, id: StreamId, fields: usize) -> Result<(), Defect> {
-        require(id > self.stream.last_id, Defect::UnorderedIds)?;
-        require(fields > 0, Defect::EntryWithoutFields)
+    fn check_entry(&self, id: StreamId, fields: usize) -> Result<(), ValueDefect> {
+        require(id > self.stream.last_id, ValueDefect::UnorderedIds)?;
+        require(fields > 0, ValueDefect::EntryWithoutFields)
     }
 
     /// Returns the ID of the last entry, or `0-0` if there is none.
     ///
     /// # Errors
     /// Returns the first defect found in any entry.
-    pub(crate) fn checked_last_id(&self) -> Result<EntryId, Defect> {
-        self.defect.map_or(Ok(outer(self.stream.last_id)), Err)
+    pub(crate) fn checked_last_id(&self) -> Result<EntryId, ValueDefect> {
+        self.defect.map_or(Ok(to_rdb_id(self.stream.last_id)), Err)
     }
 
     pub fn len(&self) -> usize {
@@ -74,12 +74,12 @@ impl StreamEntries {
 
     /// Returns the ID of the first entry, if any.
     pub fn first_id(&self) -> Option<EntryId> {
-        self.stream.first().map(|entry| outer(entry.id))
+        self.stream.first().map(|entry| to_rdb_id(entry.id))
     }
 
     /// Iterates over the blocks as Redis stream nodes, yielding each node's ID and listpack.
     pub(crate) fn nodes(&self) -> impl ExactSizeIterator<Item = (EntryId, &[u8])> {
-        self.stream.blocks.iter().map(|block| (outer(block.first_id), block.items()))
+        self.stream.blocks.iter().map(|block| (to_rdb_id(block.first_id), block.listpack_bytes()))
     }
 
     /// Appends the entries of a Redis stream node, calling `charge` before allocating memory beyond
@@ -90,7 +90,7 @@ impl StreamEntries {
         items: Vec<u8>,
         mut charge: impl FnMut(usize) -> Option<()>,
     ) -> Option<()> {
-        let mut block = Block::of(inner(id), items)?;
+        let mut block = Block::from_listpack(from_rdb_id(id), items)?;
         let last_id = self.check_next(&block).ok()?;
         if !block.is_oversized() {
             self.stream.last_id = last_id;
@@ -127,7 +127,7 @@ fn unpack(entry: &Entry<'_>) -> StreamEntry {
     while let (Some(name), Some(value)) = (texts.next(), texts.next()) {
         fields.push((name, value));
     }
-    StreamEntry { id: outer(entry.id), fields }
+    StreamEntry { id: to_rdb_id(entry.id), fields }
 }
 
 /// Collects entries into blocks. An invalid entry is not reported here, but makes
@@ -137,7 +137,7 @@ impl FromIterator<StreamEntry> for StreamEntries {
         let mut all = StreamEntries::default();
         for StreamEntry { id, fields } in entries {
             let pairs = fields.iter().flat_map(|(name, value)| [&name[..], &value[..]]);
-            all.add(inner(id), &pairs.collect::<Vec<_>>());
+            all.add(from_rdb_id(id), &pairs.collect::<Vec<_>>());
         }
         all
     }

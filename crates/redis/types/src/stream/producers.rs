@@ -7,7 +7,7 @@
 //!  a large stream   settings │ epoch                                              behind its state
 //! ```
 //!
-//! A large stream stores [three elements](super::sent) per message. Expiration is based on the
+//! A large stream stores [three elements](super::sent_messages) per message. Expiration is based on the
 //! timestamp in the ID of the message's entry, so all nodes and replicas agree on it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,8 +15,8 @@ use std::ops::RangeInclusive;
 
 use xxhash_rust::xxh3::Xxh3Default;
 
-use super::{Sent, StreamId};
-use crate::packing::{read_bytes, read_length, read_number, write_number};
+use super::{SentMessage, StreamId};
+use crate::packing::{read_bytes, read_length, read_varint, write_varint};
 
 /// Marks the start of the producer section in a packed stream. It is unambiguous because no block
 /// has the ID 0-0.
@@ -24,15 +24,15 @@ const MARK: [u8; StreamId::LENGTH] = [0; StreamId::LENGTH];
 
 /// Identifies an idempotent message by the producer name and message name that the client chose.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Message {
+pub struct IdempotentMessage {
     pub producer: Vec<u8>,
     pub name: Vec<u8>,
 }
 
-impl Message {
+impl IdempotentMessage {
     /// Derives a message name by hashing the fields, regardless of their order. Redis computes the
     /// same name, so duplicates are still detected after migrating to or from Redis.
-    pub fn of_content(producer: &[u8], fields: &[&[u8]]) -> Message {
+    pub fn from_content(producer: &[u8], fields: &[&[u8]]) -> IdempotentMessage {
         let mut sums = [0u64; 2];
         let mut bits = [0u64; 2];
         for pair in fields.chunks_exact(2) {
@@ -47,7 +47,10 @@ impl Message {
             }
         }
         let halves = [sums[0] ^ bits[1].rotate_left(1), sums[1] ^ bits[0].rotate_left(1)];
-        Message { producer: producer.to_vec(), name: halves.map(u64::to_le_bytes).concat() }
+        IdempotentMessage {
+            producer: producer.to_vec(),
+            name: halves.map(u64::to_le_bytes).concat(),
+        }
     }
 }
 
@@ -70,7 +73,7 @@ impl Retention {
     }
 
     /// Returns the lowest entry ID whose message has not expired at the wall-clock time `now`.
-    pub fn oldest(self, now: u64) -> StreamId {
+    pub fn oldest_retained_id(self, now: u64) -> StreamId {
         StreamId::new(now.saturating_sub(self.seconds.saturating_mul(1000)), 0)
     }
 }
@@ -83,13 +86,13 @@ impl Default for Retention {
 
 /// Numbers of producers and messages that have not expired.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tracked {
+pub struct ProducerCounts {
     pub producers: usize,
     pub messages: usize,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Producers {
+pub struct IdempotentProducers {
     pub retention: Retention,
     /// Number of messages that were ever added.
     pub added: u64,
@@ -97,19 +100,19 @@ pub struct Producers {
     pub duplicates: u64,
     /// Maps each remembered message to its entry ID. For a large stream, it contains only the
     /// loaded messages.
-    pub ids: BTreeMap<Message, StreamId>,
+    pub ids: BTreeMap<IdempotentMessage, StreamId>,
     /// A counter included in a large stream's message keys. Incrementing it invalidates all
     /// remembered messages in one step.
     pub epoch: u64,
     /// The numbers of producers and messages stored for a large stream, if the command has counted
     /// them.
-    pub stored: Option<Tracked>,
+    pub stored: Option<ProducerCounts>,
 }
 
-impl Producers {
+impl IdempotentProducers {
     /// Returns whether there are remembered messages or non-default settings, which releases before
     /// Redis 8.6 cannot store.
-    pub fn is_used(&self) -> bool {
+    pub fn has_non_default_state(&self) -> bool {
         !self.ids.is_empty() || self.retention != Retention::default()
     }
 
@@ -120,13 +123,16 @@ impl Producers {
     }
 
     pub fn remove_expired(&mut self, now: u64) {
-        let oldest = self.retention.oldest(now);
+        let oldest = self.retention.oldest_retained_id(now);
         self.ids.retain(|_, id| *id >= oldest);
     }
 
     /// Iterates over a producer's loaded messages in name order.
-    pub fn of<'p>(&'p self, producer: &'p [u8]) -> impl Iterator<Item = (&'p Message, StreamId)> {
-        let first = Message { producer: producer.to_vec(), name: Vec::new() };
+    pub fn messages_of<'p>(
+        &'p self,
+        producer: &'p [u8],
+    ) -> impl Iterator<Item = (&'p IdempotentMessage, StreamId)> {
+        let first = IdempotentMessage { producer: producer.to_vec(), name: Vec::new() };
         let later = self.ids.range(first..).map(|(message, id)| (message, *id));
         later.take_while(move |(message, _)| message.producer == producer)
     }
@@ -134,50 +140,57 @@ impl Producers {
     /// Removes the `count` oldest loaded messages of a producer.
     pub fn remove_oldest(&mut self, producer: &[u8], count: usize) {
         for _ in 0..count {
-            let oldest = self.of(producer).min_by_key(|(_, id)| *id).map(|(it, _)| it.clone());
+            let oldest =
+                self.messages_of(producer).min_by_key(|(_, id)| *id).map(|(it, _)| it.clone());
             let Some(oldest) = oldest else { return };
             self.ids.remove(&oldest);
         }
     }
 
     /// Iterates over the loaded messages of all producers.
-    pub(super) fn sent(&self) -> impl Iterator<Item = Sent<'_>> {
-        self.ids.iter().map(|(message, id)| Sent::new(self.epoch, message, *id))
+    pub(super) fn sent_messages(&self) -> impl Iterator<Item = SentMessage<'_>> {
+        self.ids.iter().map(|(message, id)| SentMessage::new(self.epoch, message, *id))
     }
 
-    pub fn tracked(&self, now: u64) -> Tracked {
+    pub fn tracked_counts(&self, now: u64) -> ProducerCounts {
         self.stored.unwrap_or_else(|| {
-            let live = self.ids.iter().filter(|(_, id)| **id >= self.retention.oldest(now));
+            let live =
+                self.ids.iter().filter(|(_, id)| **id >= self.retention.oldest_retained_id(now));
             let producers: BTreeSet<_> = live.clone().map(|(it, _)| &it.producer).collect();
-            Tracked { producers: producers.len(), messages: live.count() }
+            ProducerCounts { producers: producers.len(), messages: live.count() }
         })
     }
 
     fn write_settings(&self, into: &mut Vec<u8>) {
         let Retention { seconds, max_size } = self.retention;
         for number in [seconds, max_size, self.added, self.duplicates] {
-            write_number(into, number);
+            write_varint(into, number);
         }
     }
 
-    fn read_settings(from: &mut &[u8]) -> Option<Box<Producers>> {
-        let retention = Retention::new(read_number(from)?, read_number(from)?)?;
-        let added = read_number(from)?;
-        let duplicates = read_number(from)?;
-        Some(Box::new(Producers { retention, added, duplicates, ..Producers::default() }))
+    fn read_settings(from: &mut &[u8]) -> Option<Box<IdempotentProducers>> {
+        let retention = Retention::new(read_varint(from)?, read_varint(from)?)?;
+        let added = read_varint(from)?;
+        let duplicates = read_varint(from)?;
+        Some(Box::new(IdempotentProducers {
+            retention,
+            added,
+            duplicates,
+            ..IdempotentProducers::default()
+        }))
     }
 
     /// Appends the producer settings and epoch to a large stream's state record.
     pub(super) fn write_state(&self, into: &mut Vec<u8>) {
         self.write_settings(into);
-        write_number(into, self.epoch);
+        write_varint(into, self.epoch);
     }
 
     /// Decodes the producer section of a large stream's state record. Returns `None` if it is
     /// malformed.
-    pub(super) fn read_state(mut from: &[u8]) -> Option<Box<Producers>> {
-        let mut producers = Producers::read_settings(&mut from)?;
-        producers.epoch = read_number(&mut from)?;
+    pub(super) fn read_state(mut from: &[u8]) -> Option<Box<IdempotentProducers>> {
+        let mut producers = IdempotentProducers::read_settings(&mut from)?;
+        producers.epoch = read_varint(&mut from)?;
         Some(producers)
     }
 
@@ -185,27 +198,27 @@ impl Producers {
     pub(super) fn packed(&self) -> Vec<u8> {
         let mut packed = MARK.to_vec();
         self.write_settings(&mut packed);
-        write_number(&mut packed, self.ids.len() as u64);
+        write_varint(&mut packed, self.ids.len() as u64);
         for (message, id) in &self.ids {
             for text in [&message.producer, &message.name] {
-                write_number(&mut packed, text.len() as u64);
+                write_varint(&mut packed, text.len() as u64);
                 packed.extend_from_slice(text);
             }
-            write_number(&mut packed, id.millis);
-            write_number(&mut packed, id.sequence);
+            write_varint(&mut packed, id.millis);
+            write_varint(&mut packed, id.sequence);
         }
         packed
     }
 
     /// Consumes the producer section of a packed stream from `from`. Returns `Some(None)` if there
     /// is none, and `None` if it is malformed.
-    pub(super) fn unpack(from: &mut &[u8]) -> Option<Option<Box<Producers>>> {
+    pub(super) fn unpack(from: &mut &[u8]) -> Option<Option<Box<IdempotentProducers>>> {
         let Some(rest) = from.strip_prefix(&MARK) else { return Some(None) };
         *from = rest;
-        let mut producers = Producers::read_settings(from)?;
-        for _ in 0..read_number(from)? {
-            let message = Message { producer: read_text(from)?, name: read_text(from)? };
-            producers.ids.insert(message, StreamId::new(read_number(from)?, read_number(from)?));
+        let mut producers = IdempotentProducers::read_settings(from)?;
+        for _ in 0..read_varint(from)? {
+            let message = IdempotentMessage { producer: read_text(from)?, name: read_text(from)? };
+            producers.ids.insert(message, StreamId::new(read_varint(from)?, read_varint(from)?));
         }
         Some(Some(producers))
     }
@@ -222,7 +235,7 @@ mod tests {
 
     #[test]
     fn content_has_the_name_that_redis_gives_it() {
-        let name = |fields: &[&[u8]]| Message::of_content(b"p", fields).name;
+        let name = |fields: &[&[u8]]| IdempotentMessage::from_content(b"p", fields).name;
         let of_redis = 0xa8fc_dc3e_a815_764e_a287_00a5_2e01_3c5f_u128.to_le_bytes();
         assert_eq!(name(&[b"a", b"bc", b"d", b"e"]), of_redis);
         assert_eq!(name(&[b"d", b"e", b"a", b"bc"]), of_redis);

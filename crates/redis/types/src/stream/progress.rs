@@ -17,7 +17,7 @@ use super::id::StreamId;
 
 /// The ID bounds and counters of a stream from which a consumer group's lag is computed.
 #[derive(Clone, Copy, Debug)]
-pub struct Extent {
+pub struct StreamBounds {
     count: u64,
     first_id: StreamId,
     last_id: StreamId,
@@ -25,9 +25,9 @@ pub struct Extent {
     entries_added: u64,
 }
 
-impl Extent {
-    pub fn of(stream: &Stream<'_>) -> Extent {
-        Extent {
+impl StreamBounds {
+    pub fn from_stream(stream: &Stream<'_>) -> StreamBounds {
+        StreamBounds {
             count: stream.count() as u64,
             first_id: stream.first().map_or(StreamId::MIN, |entry| entry.id),
             last_id: stream.last_id,

@@ -7,63 +7,66 @@
 //! `DUMP` payloads and replicas receive them in the same form, but under a consumer with an empty
 //! name, which every Redis version understands.
 
-use super::group::{Consumer, Group, Pending};
+use super::group::{Consumer, Group, PendingEntry};
 use super::id::StreamId;
 
 /// The reserved name of the hidden consumer that owns released entries. Its `seen_at` field stores
 /// the next value of the release counter.
-pub const HOLDER: &[u8] = b"\0aryavarth\0";
+pub const RELEASED_ENTRY_HOLDER: &[u8] = b"\0aryavarth\0";
 
 /// Exclusive upper bound of the counter that orders released entries. Read as Unix milliseconds, it
 /// falls in 1987.
-pub const RELEASES: i64 = 1 << 39;
+pub const RELEASE_COUNTER_LIMIT: i64 = 1 << 39;
 
 impl Consumer {
-    pub fn is_holder(&self) -> bool {
-        self.name == HOLDER
+    pub fn holds_released_entries(&self) -> bool {
+        self.name == RELEASED_ENTRY_HOLDER
     }
 }
 
 impl Group {
     /// Returns the name of the consumer that owns a pending entry, or `None` if the entry has been
     /// released.
-    pub fn owner(&self, pending: &Pending) -> Option<&[u8]> {
-        self.consumers.get(pending.consumer).filter(|it| !it.is_holder()).map(|it| &it.name[..])
+    pub fn owner(&self, pending: &PendingEntry) -> Option<&[u8]> {
+        self.consumers
+            .get(pending.consumer)
+            .filter(|it| !it.holds_released_entries())
+            .map(|it| &it.name[..])
     }
 
     /// Returns the number of entries released by `XNACK`. In a large stream, the hidden `HOLDER`
     /// consumer must be loaded.
     pub fn released_count(&self) -> usize {
-        self.find(HOLDER).map_or(0, |holder| self.pending_counts()[holder])
+        self.find_consumer(RELEASED_ENTRY_HOLDER).map_or(0, |holder| self.pending_counts()[holder])
     }
 
     /// Marks an entry as pending without an owner. In a large stream, the hidden `HOLDER` consumer
     /// must be loaded.
     pub fn release(&mut self, id: StreamId, deliveries: i64) {
-        let consumer = self.find(HOLDER).unwrap_or_else(|place| {
-            self.insert(place, HOLDER, 0);
+        let consumer = self.find_consumer(RELEASED_ENTRY_HOLDER).unwrap_or_else(|place| {
+            self.insert(place, RELEASED_ENTRY_HOLDER, 0);
             place
         });
-        let delivered_at = self.consumers[consumer].seen_at.rem_euclid(RELEASES);
+        let delivered_at = self.consumers[consumer].seen_at.rem_euclid(RELEASE_COUNTER_LIMIT);
         self.consumers[consumer].seen_at = delivered_at + 1;
-        self.pending.insert(id, Pending { consumer, delivered_at, deliveries });
+        self.pending.insert(id, PendingEntry { consumer, delivered_at, deliveries });
     }
 
     /// Prepares the group for export by moving released entries from the hidden holder to a
     /// consumer with an empty name.
     pub(super) fn export_released(&mut self) {
-        let Ok(holder) = self.find(HOLDER) else { return };
+        let Ok(holder) = self.find_consumer(RELEASED_ENTRY_HOLDER) else { return };
         let released = self.pending.iter().filter(|(_, pending)| pending.consumer == holder);
         // Clamp the delivery time, because a client that reads under the holder's name would give
         // entries real timestamps.
-        let exported = |pending: &Pending| Pending {
+        let exported = |pending: &PendingEntry| PendingEntry {
             consumer: 0,
-            delivered_at: pending.delivered_at.min(RELEASES - 1),
+            delivered_at: pending.delivered_at.min(RELEASE_COUNTER_LIMIT - 1),
             ..*pending
         };
         let released: Vec<_> = released.map(|(id, pending)| (*id, exported(pending))).collect();
         self.remove(holder);
-        if !released.is_empty() && self.find(b"").is_err() {
+        if !released.is_empty() && self.find_consumer(b"").is_err() {
             self.insert(0, b"", 0);
         }
         self.pending.extend(released);
@@ -71,10 +74,11 @@ impl Group {
 
     /// Undoes [`export_released`](Group::export_released).
     pub(super) fn import_released(&mut self) {
-        let Ok(nameless) = self.find(b"") else { return };
+        let Ok(nameless) = self.find_consumer(b"") else { return };
         let own = self.pending.iter().filter(|(_, pending)| pending.consumer == nameless);
         let own = own.map(|(id, pending)| (pending.delivered_at, *id, pending.deliveries));
-        let (mut released, others): (Vec<_>, Vec<_>) = own.partition(|it| it.0 < RELEASES);
+        let (mut released, others): (Vec<_>, Vec<_>) =
+            own.partition(|it| it.0 < RELEASE_COUNTER_LIMIT);
         if !released.is_empty() && others.is_empty() && self.consumers[nameless].seen_at == 0 {
             self.remove(nameless);
         }

@@ -9,8 +9,8 @@
 //! ```
 
 use super::StreamId;
-use super::elements::{ordered, read_ordered};
-use super::producers::Message;
+use super::elements::{parse_sortable_id, sortable_id_bytes};
+use super::producers::IdempotentMessage;
 use crate::elements::MAX_NAME;
 
 /// Maximum combined length of a producer name and a message name, in bytes.
@@ -21,14 +21,15 @@ type Suffixes = (Vec<u8>, Vec<u8>);
 
 /// One of the three indexes in which an idempotent message is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SentBy {
+pub enum MessageIndex {
     Name = 5,
     Producer = 6,
     Age = 7,
 }
 
-impl SentBy {
-    pub const ALL: [SentBy; 3] = [SentBy::Name, SentBy::Producer, SentBy::Age];
+impl MessageIndex {
+    pub const ALL: [MessageIndex; 3] =
+        [MessageIndex::Name, MessageIndex::Producer, MessageIndex::Age];
 
     fn prefix(self, epoch: u64) -> Vec<u8> {
         [&[self as u8][..], &epoch.to_be_bytes()].concat()
@@ -37,89 +38,89 @@ impl SentBy {
 
 /// An idempotent producer's message, together with the ID of the entry that it created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Sent<'k> {
+pub struct SentMessage<'k> {
     pub epoch: u64,
     pub producer: &'k [u8],
     pub name: &'k [u8],
-    /// The ID of the message's stream entry. The [name index](SentBy::Name) stores it in the value
+    /// The ID of the message's stream entry. The [name index](MessageIndex::Name) stores it in the value
     /// instead of the key.
     pub id: StreamId,
 }
 
-impl<'k> Sent<'k> {
-    pub fn new(epoch: u64, message: &'k Message, id: StreamId) -> Sent<'k> {
-        Sent { epoch, producer: &message.producer, name: &message.name, id }
+impl<'k> SentMessage<'k> {
+    pub fn new(epoch: u64, message: &'k IdempotentMessage, id: StreamId) -> SentMessage<'k> {
+        SentMessage { epoch, producer: &message.producer, name: &message.name, id }
     }
 
-    pub fn message(self) -> Message {
-        Message { producer: self.producer.to_vec(), name: self.name.to_vec() }
+    pub fn message(self) -> IdempotentMessage {
+        IdempotentMessage { producer: self.producer.to_vec(), name: self.name.to_vec() }
     }
 
     /// Returns whether the producer and message names are short enough to fit in an element key.
-    pub fn fits(self) -> bool {
+    pub fn fits_in_element_key(self) -> bool {
         self.producer.len() + self.name.len() <= LONGEST_MESSAGE
     }
 
-    pub fn suffix(self, by: SentBy) -> Vec<u8> {
+    pub fn key_suffix(self, by: MessageIndex) -> Vec<u8> {
         let prefix = by.prefix(self.epoch);
         let producer = sized(self.producer);
-        let id = ordered(self.id);
+        let id = sortable_id_bytes(self.id);
         match by {
-            SentBy::Name => [&prefix[..], &producer, self.name].concat(),
-            SentBy::Producer => [&prefix[..], &producer, &id, self.name].concat(),
-            SentBy::Age => [&prefix[..], &id, &producer, self.name].concat(),
+            MessageIndex::Name => [&prefix[..], &producer, self.name].concat(),
+            MessageIndex::Producer => [&prefix[..], &producer, &id, self.name].concat(),
+            MessageIndex::Age => [&prefix[..], &id, &producer, self.name].concat(),
         }
     }
 
-    pub fn value(self, by: SentBy) -> Vec<u8> {
-        if by == SentBy::Name { ordered(self.id).to_vec() } else { Vec::new() }
+    pub fn element_value(self, by: MessageIndex) -> Vec<u8> {
+        if by == MessageIndex::Name { sortable_id_bytes(self.id).to_vec() } else { Vec::new() }
     }
 
     /// Completes a message parsed from a key suffix using the element's value. Returns `None` if
     /// the value is malformed.
-    pub fn with_value(self, by: SentBy, value: &[u8]) -> Option<Sent<'k>> {
+    pub fn with_value(self, by: MessageIndex, value: &[u8]) -> Option<SentMessage<'k>> {
         match by {
-            SentBy::Name => Some(Sent { id: read_ordered(value)?, ..self }),
+            MessageIndex::Name => Some(SentMessage { id: parse_sortable_id(value)?, ..self }),
             _ => value.is_empty().then_some(self),
         }
     }
 
     /// Parses a key suffix from one of the message indexes. Returns `None` for any other suffix.
-    pub fn parse(suffix: &'k [u8]) -> Option<(SentBy, Sent<'k>)> {
+    pub fn parse(suffix: &'k [u8]) -> Option<(MessageIndex, SentMessage<'k>)> {
         let (kind, rest) = suffix.split_first()?;
-        let by = SentBy::ALL.into_iter().find(|by| *by as u8 == *kind)?;
+        let by = MessageIndex::ALL.into_iter().find(|by| *by as u8 == *kind)?;
         let (epoch, mut rest) = rest.split_first_chunk()?;
         let mut id = StreamId::MIN;
-        if by == SentBy::Age {
-            id = read_ordered(rest.split_off(..StreamId::LENGTH)?)?;
+        if by == MessageIndex::Age {
+            id = parse_sortable_id(rest.split_off(..StreamId::LENGTH)?)?;
         }
         let (length, mut rest) = rest.split_first_chunk()?;
         let producer = rest.split_off(..usize::from(u16::from_be_bytes(*length)))?;
-        if by == SentBy::Producer {
-            id = read_ordered(rest.split_off(..StreamId::LENGTH)?)?;
+        if by == MessageIndex::Producer {
+            id = parse_sortable_id(rest.split_off(..StreamId::LENGTH)?)?;
         }
-        Some((by, Sent { epoch: u64::from_be_bytes(*epoch), producer, name: rest, id }))
+        Some((by, SentMessage { epoch: u64::from_be_bytes(*epoch), producer, name: rest, id }))
     }
 
     /// Returns the key range of expired messages: those from earlier epochs and those with IDs
     /// below `oldest`.
-    pub fn outdated(epoch: u64, oldest: StreamId) -> Suffixes {
-        (SentBy::Age.prefix(0), Sent::current(epoch, oldest).0)
+    pub fn expired_range(epoch: u64, oldest: StreamId) -> Suffixes {
+        (MessageIndex::Age.prefix(0), SentMessage::unexpired_range(epoch, oldest).0)
     }
 
     /// Returns the key range of unexpired messages: those in `epoch` with IDs of at least `oldest`.
-    pub fn current(epoch: u64, oldest: StreamId) -> Suffixes {
-        from_id(SentBy::Age.prefix(epoch), oldest)
+    pub fn unexpired_range(epoch: u64, oldest: StreamId) -> Suffixes {
+        from_id(MessageIndex::Age.prefix(epoch), oldest)
     }
 
     /// Returns the key range of one producer's messages with IDs of at least `oldest`.
-    pub fn of_producer(epoch: u64, producer: &[u8], oldest: StreamId) -> Suffixes {
-        from_id([SentBy::Producer.prefix(epoch), sized(producer)].concat(), oldest)
+    pub fn producer_range(epoch: u64, producer: &[u8], oldest: StreamId) -> Suffixes {
+        from_id([MessageIndex::Producer.prefix(epoch), sized(producer)].concat(), oldest)
     }
 
     /// Returns the key range of all messages in `epoch`, grouped by producer.
-    pub fn of_all_producers(epoch: u64) -> Suffixes {
-        (SentBy::Producer.prefix(epoch), behind(SentBy::Producer.prefix(epoch)))
+    pub fn all_producers_range(epoch: u64) -> Suffixes {
+        (MessageIndex::Producer.prefix(epoch), prefix_end(MessageIndex::Producer.prefix(epoch)))
     }
 }
 
@@ -128,11 +129,11 @@ fn sized(producer: &[u8]) -> Vec<u8> {
 }
 
 fn from_id(prefix: Vec<u8>, id: StreamId) -> Suffixes {
-    ([&prefix[..], &ordered(id)].concat(), behind(prefix))
+    ([&prefix[..], &sortable_id_bytes(id)].concat(), prefix_end(prefix))
 }
 
 /// Returns the smallest key suffix that sorts after everything starting with `prefix`.
-fn behind(mut prefix: Vec<u8>) -> Vec<u8> {
+fn prefix_end(mut prefix: Vec<u8>) -> Vec<u8> {
     while let Some(last) = prefix.pop() {
         if let Some(next) = last.checked_add(1) {
             prefix.push(next);

@@ -3,14 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::elements::decode_consumer;
-use super::{Block, ElementKey, PendingElement, PendingList, SentBy, Stream, StreamId, group};
-use crate::elements::{Balance, Contradiction, require};
+use super::{
+    Block, ElementKey, MessageIndex, PendingElement, PendingList, Stream, StreamId, group,
+};
+use crate::elements::{CollectionInconsistency, MultisetChecksum, require};
 
-const MALFORMED: Contradiction = "it has a malformed element";
+const MALFORMED: CollectionInconsistency = "it has a malformed element";
 
 /// Running totals for checking a large stream's consistency. Elements must be added in key order.
 #[derive(Default)]
-pub(crate) struct StreamTally {
+pub(crate) struct StreamConsistencyCheck {
     /// The entry and block counts recorded in the stream's state element.
     state: Option<(usize, usize)>,
     entries: usize,
@@ -21,28 +23,32 @@ pub(crate) struct StreamTally {
     /// Each group's generation, and whether it indexes its pending entries by delivery time.
     groups: BTreeMap<Vec<u8>, (u64, bool)>,
     /// Compares each consumer's pending count with its actual pending entries.
-    owners: Balance,
+    owners: MultisetChecksum,
     /// Compares the pending entries with the delivery time index.
-    deliveries: Balance,
+    deliveries: MultisetChecksum,
     /// Compares the idempotent producers' messages with their two secondary indexes.
-    messages: Balance,
+    messages: MultisetChecksum,
     /// The names and generations of orphaned pending lists, which have neither a group nor a
     /// tombstone.
     unowned: BTreeSet<(Vec<u8>, u64)>,
 }
 
-impl StreamTally {
-    pub(crate) fn add(&mut self, suffix: &[u8], value: &[u8]) -> Result<(), Contradiction> {
+impl StreamConsistencyCheck {
+    pub(crate) fn add(
+        &mut self,
+        suffix: &[u8],
+        value: &[u8],
+    ) -> Result<(), CollectionInconsistency> {
         match ElementKey::parse(suffix).ok_or(MALFORMED)? {
             ElementKey::State => {
-                let state = Stream::of_state(value).ok_or(MALFORMED)?;
+                let state = Stream::from_state(value).ok_or(MALFORMED)?;
                 self.state = Some((state.count(), state.block_count()));
             }
             ElementKey::Block(first_id) => {
-                self.add_piece(Block::of_element(first_id, value).ok_or(MALFORMED)?)?;
+                self.add_piece(Block::from_element(first_id, value).ok_or(MALFORMED)?)?;
             }
             ElementKey::Group(name) => {
-                let group = group::decode_alone(value).ok_or(MALFORMED)?;
+                let group = group::decode_group_record(value).ok_or(MALFORMED)?;
                 self.groups.insert(name.to_vec(), (group.generation, group.is_ordered));
             }
             ElementKey::Consumer(list, name) if self.is_current(list) => {
@@ -65,10 +71,10 @@ impl StreamTally {
             | ElementKey::Delivery(list, ..) => {
                 self.unowned.insert((list.group.to_vec(), list.generation));
             }
-            ElementKey::Sent(SentBy::Name, sent) => {
-                let sent = sent.with_value(SentBy::Name, value).ok_or(MALFORMED)?;
-                for by in [SentBy::Producer, SentBy::Age] {
-                    self.messages.add(&[&sent.suffix(by)], 1);
+            ElementKey::Sent(MessageIndex::Name, sent) => {
+                let sent = sent.with_value(MessageIndex::Name, value).ok_or(MALFORMED)?;
+                for by in [MessageIndex::Producer, MessageIndex::Age] {
+                    self.messages.add(&[&sent.key_suffix(by)], 1);
                 }
             }
             ElementKey::Sent(..) => self.messages.subtract(&[suffix]),
@@ -79,11 +85,11 @@ impl StreamTally {
         Ok(())
     }
 
-    fn add_piece(&mut self, piece: Block<'_>) -> Result<(), Contradiction> {
+    fn add_piece(&mut self, piece: Block<'_>) -> Result<(), CollectionInconsistency> {
         require(self.last_id < Some(piece.first_id), "its blocks of entries overlap")?;
         self.last_id = piece.live_entries().last().map(|entry| entry.id).or(self.last_id);
         self.entries += piece.count();
-        if !piece.begins_block() {
+        if !piece.is_first_piece() {
             let joined = self.block.as_mut().and_then(|block| block.join(&piece));
             return joined.ok_or("a piece of a block of entries is missing");
         }
@@ -92,7 +98,7 @@ impl StreamTally {
         Ok(())
     }
 
-    fn check_block(&self) -> Result<(), Contradiction> {
+    fn check_block(&self) -> Result<(), CollectionInconsistency> {
         require(self.block.as_ref().is_none_or(|block| block.count() > 0), "it has an empty block")
     }
 
@@ -101,13 +107,16 @@ impl StreamTally {
         self.groups.get(list.group).is_some_and(|(generation, _)| *generation == list.generation)
     }
 
-    pub(crate) fn finish(self) -> Result<(), Contradiction> {
+    pub(crate) fn finish(self) -> Result<(), CollectionInconsistency> {
         let has_all = self.state.ok_or("its counters are missing")? == (self.entries, self.blocks);
         require(has_all, "its length differs from the number of its entries")?;
         self.check_block()?;
         require(self.unowned.is_empty(), "it has pending entries of no group")?;
-        require(self.messages.is_even(), "the messages of its producers and their indexes differ")?;
-        require(self.owners.is_even(), "its consumers and its pending entries differ")?;
-        require(self.deliveries.is_even(), "its pending entries and their index by time differ")
+        require(
+            self.messages.is_balanced(),
+            "the messages of its producers and their indexes differ",
+        )?;
+        require(self.owners.is_balanced(), "its consumers and its pending entries differ")?;
+        require(self.deliveries.is_balanced(), "its pending entries and their index by time differ")
     }
 }

@@ -4,7 +4,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::types::Exchange;
+use crate::types::RedisConvertible;
 
 const fn id(millis: u64, sequence: u64) -> StreamId {
     StreamId::new(millis, sequence)
@@ -23,7 +23,7 @@ fn stored(stream: &Stream<'static>) -> Vec<u8> {
 
 /// The expected listpack is taken from Redis's `DUMP` output after the same commands.
 #[test]
-fn blocks_have_the_bytes_of_redis() {
+fn block_encoding_matches_redis() {
     let mut stream = Stream::default();
     stream.append(id(5, 3), &[b"name", b"john", b"age", b"30"]);
     stream.append(id(5, 4), &[b"name", b"jane", b"age", b"3000000"]);
@@ -52,8 +52,11 @@ fn blocks_end_where_redis_ends_them() {
         let value = vec![b'x'; length];
         (1..=300).for_each(|millis| stream.append(id(millis, 0), &[b"f", &value]));
         assert_eq!(stream.block_count(), blocks, "{length}");
-        let precision = Precision::Blocks { limit: Some(BlockSize::LARGEST.trim_limit()) };
-        assert_eq!(stream.trim(Trim { threshold: Threshold::Length(100), precision }), trimmed);
+        let precision = TrimPrecision::Blocks { limit: Some(BlockSize::LARGEST.trim_limit()) };
+        assert_eq!(
+            stream.trim(TrimOptions { threshold: TrimThreshold::Length(100), precision }),
+            trimmed
+        );
         assert_eq!(stream.count(), 300 - trimmed);
     }
 }
@@ -62,45 +65,47 @@ fn blocks_end_where_redis_ends_them() {
 fn approximate_trimming_has_a_limit() {
     let mut stream = Stream::default();
     (1..=1000).for_each(|millis| stream.append(id(millis, 0), &[b"f", b"v"]));
-    let mut trim =
-        |threshold, limit| stream.trim(Trim { threshold, precision: Precision::Blocks { limit } });
-    assert_eq!(trim(Threshold::Length(555), Some(30)), 0);
-    assert_eq!(trim(Threshold::Length(555), Some(250)), 200);
-    assert_eq!(trim(Threshold::Length(555), None), 200);
-    assert_eq!(trim(Threshold::Id(id(501, 0)), None), 100);
-    assert_eq!(trim(Threshold::Id(id(700, 0)), None), 100);
+    let mut trim = |threshold, limit| {
+        stream.trim(TrimOptions { threshold, precision: TrimPrecision::Blocks { limit } })
+    };
+    assert_eq!(trim(TrimThreshold::Length(555), Some(30)), 0);
+    assert_eq!(trim(TrimThreshold::Length(555), Some(250)), 200);
+    assert_eq!(trim(TrimThreshold::Length(555), None), 200);
+    assert_eq!(trim(TrimThreshold::Id(id(501, 0)), None), 100);
+    assert_eq!(trim(TrimThreshold::Id(id(700, 0)), None), 100);
 }
 
 #[test]
 fn ids_of_new_entries() {
     let mut stream = Stream::default();
-    assert_eq!(stream.next_id(NewId::InMillisecond(0), 9), Ok(id(0, 1)));
-    assert_eq!(stream.next_id(NewId::Given(id(0, 0)), 9), Err(AddError::NotHigher));
+    assert_eq!(stream.next_id(RequestedId::InMillisecond(0), 9), Ok(id(0, 1)));
+    assert_eq!(stream.next_id(RequestedId::Given(id(0, 0)), 9), Err(AddError::NotHigher));
     stream.last_id = id(5, u64::MAX);
-    assert_eq!(stream.next_id(NewId::Automatic, 9), Ok(id(9, 0)));
-    assert_eq!(stream.next_id(NewId::Automatic, 5), Ok(id(6, 0)));
-    assert_eq!(stream.next_id(NewId::InMillisecond(5), 9), Err(AddError::NotHigher));
-    assert_eq!(stream.next_id(NewId::InMillisecond(4), 9), Err(AddError::NotHigher));
-    assert_eq!(stream.next_id(NewId::InMillisecond(7), 9), Ok(id(7, 0)));
+    assert_eq!(stream.next_id(RequestedId::Automatic, 9), Ok(id(9, 0)));
+    assert_eq!(stream.next_id(RequestedId::Automatic, 5), Ok(id(6, 0)));
+    assert_eq!(stream.next_id(RequestedId::InMillisecond(5), 9), Err(AddError::NotHigher));
+    assert_eq!(stream.next_id(RequestedId::InMillisecond(4), 9), Err(AddError::NotHigher));
+    assert_eq!(stream.next_id(RequestedId::InMillisecond(7), 9), Ok(id(7, 0)));
     stream.last_id = StreamId::MAX;
-    assert_eq!(stream.next_id(NewId::Automatic, 9), Err(AddError::Exhausted));
-    assert_eq!(NewId::parse(b"7-*"), Ok(NewId::InMillisecond(7)));
-    assert_eq!(NewId::parse(b"-*"), Err(IdError::Invalid));
+    assert_eq!(stream.next_id(RequestedId::Automatic, 9), Err(AddError::Exhausted));
+    assert_eq!(RequestedId::parse(b"7-*"), Ok(RequestedId::InMillisecond(7)));
+    assert_eq!(RequestedId::parse(b"-*"), Err(IdError::Invalid));
 }
 
 #[test]
 fn consumers_keep_their_pending_entries() {
     let mut group = Group { entries_read: Some(3), last_id: id(9, 9), ..Group::default() };
     for name in [b"m", b"z", b"a"] {
-        let place = group.find(name).unwrap_err();
+        let place = group.find_consumer(name).unwrap_err();
         group.insert(place, name, 50);
         let millis = u64::from(name[0]);
-        let pending = Pending { consumer: place, delivered_at: 600 - millis as i64, deliveries: 1 };
+        let pending =
+            PendingEntry { consumer: place, delivered_at: 600 - millis as i64, deliveries: 1 };
         group.pending.insert(id(millis, millis), pending);
     }
     group.consumers[0].active_at = Some(70);
     let owners = |group: &Group| -> Vec<(u64, Vec<u8>)> {
-        let name = |pending: &Pending| group.consumers[pending.consumer].name.clone();
+        let name = |pending: &PendingEntry| group.consumers[pending.consumer].name.clone();
         group.pending.iter().map(|(id, pending)| (id.millis, name(pending))).collect()
     };
     let expected = [b"a", b"m", b"z"].map(|name| (u64::from(name[0]), name.to_vec()));
@@ -126,16 +131,22 @@ fn a_group_knows_its_lag_unless_entries_ahead_are_deleted() {
     let mut stream = Stream::default();
     (1..=5).for_each(|millis| stream.append(id(millis, 0), &[b"f", b"v"]));
     let mut group = Group::default();
-    assert_eq!(Extent::of(&stream).lag(&group), Some(5));
-    Extent::of(&stream).advance(&mut group, id(1, 0));
-    Extent::of(&stream).advance(&mut group, id(2, 0));
-    assert_eq!((group.entries_read, Extent::of(&stream).lag(&group)), (Some(2), Some(3)));
+    assert_eq!(StreamBounds::from_stream(&stream).lag(&group), Some(5));
+    StreamBounds::from_stream(&stream).advance(&mut group, id(1, 0));
+    StreamBounds::from_stream(&stream).advance(&mut group, id(2, 0));
+    assert_eq!(
+        (group.entries_read, StreamBounds::from_stream(&stream).lag(&group)),
+        (Some(2), Some(3))
+    );
     stream.delete(id(4, 0));
-    assert_eq!(Extent::of(&stream).lag(&group), None);
-    Extent::of(&stream).advance(&mut group, id(3, 0));
+    assert_eq!(StreamBounds::from_stream(&stream).lag(&group), None);
+    StreamBounds::from_stream(&stream).advance(&mut group, id(3, 0));
     assert_eq!(group.entries_read, None);
-    Extent::of(&stream).advance(&mut group, id(5, 0));
-    assert_eq!((group.entries_read, Extent::of(&stream).lag(&group)), (Some(5), Some(0)));
+    StreamBounds::from_stream(&stream).advance(&mut group, id(5, 0));
+    assert_eq!(
+        (group.entries_read, StreamBounds::from_stream(&stream).lag(&group)),
+        (Some(5), Some(0))
+    );
 }
 
 #[test]
@@ -144,7 +155,7 @@ fn a_group_before_all_entries_lags_by_their_number() {
     (2..=5).for_each(|millis| stream.append(id(millis, 0), &[b"f", b"v"]));
     stream.delete(id(2, 0));
     let group = Group { last_id: id(1, 0), ..Group::default() };
-    assert_eq!(Extent::of(&stream).lag(&group), Some(3));
+    assert_eq!(StreamBounds::from_stream(&stream).lag(&group), Some(3));
 }
 
 #[test]
@@ -152,10 +163,10 @@ fn trimmed_entries_do_not_count_as_lag() {
     let mut stream = Stream::default();
     (1..=5).for_each(|millis| stream.append(id(millis, 0), &[b"f", b"v"]));
     let mut group = Group::default();
-    Extent::of(&stream).advance(&mut group, id(1, 0));
+    StreamBounds::from_stream(&stream).advance(&mut group, id(1, 0));
     for (length, lag) in [(4, 4), (1, 1), (0, 0)] {
-        stream.trim(exact(Threshold::Length(length)));
-        assert_eq!(Extent::of(&stream).lag(&group), Some(lag));
+        stream.trim(exact(TrimThreshold::Length(length)));
+        assert_eq!(StreamBounds::from_stream(&stream).lag(&group), Some(lag));
     }
 }
 
@@ -179,8 +190,8 @@ fn change() -> impl Strategy<Value = Change> {
     ]
 }
 
-fn exact(threshold: Threshold) -> Trim {
-    Trim { threshold, precision: Precision::Exact }
+fn exact(threshold: TrimThreshold) -> TrimOptions {
+    TrimOptions { threshold, precision: TrimPrecision::Exact }
 }
 
 type Model = Vec<(StreamId, Vec<Vec<u8>>)>;
@@ -191,7 +202,7 @@ fn shown<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Model {
 
 proptest! {
     #[test]
-    fn as_a_plain_list(changes in prop::collection::vec(change(), 0..200), ends: (usize, usize)) {
+    fn a_stream_behaves_like_a_plain_list(changes in prop::collection::vec(change(), 0..200), ends: (usize, usize)) {
         let mut stream = Stream::default();
         let mut model = Model::new();
         let pick = |model: &Model, number: usize| {
@@ -224,12 +235,12 @@ proptest! {
                 Change::TrimLength(length) => {
                     let excess = model.len().saturating_sub(length);
                     model.drain(..excess);
-                    prop_assert_eq!(stream.trim(exact(Threshold::Length(length))), excess);
+                    prop_assert_eq!(stream.trim(exact(TrimThreshold::Length(length))), excess);
                 }
                 Change::TrimId(number) => {
                     let first = pick(&model, number);
                     model.retain(|entry| entry.0 >= first);
-                    stream.trim(exact(Threshold::Id(first)));
+                    stream.trim(exact(TrimThreshold::Id(first)));
                 }
                 Change::Reload => stream = Stream::decode(&stored(&stream)).unwrap(),
             }
@@ -241,7 +252,7 @@ proptest! {
         model.retain(|entry| entry.0 >= from && entry.0 <= to);
         prop_assert_eq!(shown(stream.range(from, to)), model.clone());
         model.reverse();
-        prop_assert_eq!(shown(stream.range_back(from, to)), model);
+        prop_assert_eq!(shown(stream.range_rev(from, to)), model);
     }
 
     #[test]

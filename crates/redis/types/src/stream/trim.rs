@@ -9,40 +9,40 @@ use super::id::StreamId;
 use super::{Block, BlockSummary, Stream};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Trim {
-    pub threshold: Threshold,
-    pub precision: Precision,
+pub struct TrimOptions {
+    pub threshold: TrimThreshold,
+    pub precision: TrimPrecision,
 }
 
-impl Trim {
+impl TrimOptions {
     /// Returns whether this trim is guaranteed to remove nothing from a stream of `count` entries.
-    pub fn keeps_all_of(self, count: usize) -> bool {
-        matches!(self.threshold, Threshold::Length(length) if count <= length)
+    pub fn keeps_all_entries(self, count: usize) -> bool {
+        matches!(self.threshold, TrimThreshold::Length(length) if count <= length)
     }
 
     /// Returns whether this trim is guaranteed to keep part of the first block of a stream with
     /// `count` entries. This holds even if the block has grown since `first` was computed.
     pub fn keeps_block(self, first: BlockSummary, count: usize) -> bool {
         match self.threshold {
-            Threshold::Length(length) => count.saturating_sub(first.count) < length,
-            Threshold::Id(id) => first.last_id >= id,
+            TrimThreshold::Length(length) => count.saturating_sub(first.count) < length,
+            TrimThreshold::Id(id) => first.last_id >= id,
         }
     }
 
     /// Returns whether exact trimming keeps any entry of `piece`. `remaining` is the number of
     /// entries in this and all later pieces, and is reduced by this piece's count.
-    pub fn keeps_entry_of(self, piece: &Block<'_>, remaining: &mut usize) -> bool {
+    pub fn keeps_any_entry_in(self, piece: &Block<'_>, remaining: &mut usize) -> bool {
         *remaining = remaining.saturating_sub(piece.count());
         match self.threshold {
-            Threshold::Length(length) => *remaining < length,
-            Threshold::Id(id) => piece.live_entries().any(|entry| entry.id >= id),
+            TrimThreshold::Length(length) => *remaining < length,
+            TrimThreshold::Id(id) => piece.live_entries().any(|entry| entry.id >= id),
         }
     }
 }
 
 /// Specifies which entries survive when a stream is trimmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Threshold {
+pub enum TrimThreshold {
     /// `MAXLEN`: keeps this many of the newest entries.
     Length(usize),
     /// `MINID`: keeps the entries with this ID or a higher one.
@@ -50,7 +50,7 @@ pub enum Threshold {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Precision {
+pub enum TrimPrecision {
     /// `=`: trims exactly to the threshold.
     Exact,
     /// `~`: removes only whole blocks, and at most `limit` entries in total.
@@ -59,16 +59,16 @@ pub enum Precision {
 
 /// A trim in progress, which decides for each block, oldest first, whether to remove it entirely.
 #[derive(Clone, Copy, Debug)]
-pub struct Trimming {
-    trim: Trim,
+pub struct TrimProgress {
+    trim: TrimOptions,
     /// Number of entries in the blocks removed so far.
     removed: usize,
     remaining: usize,
 }
 
-impl Trimming {
-    pub fn new(trim: Trim, stream: &Stream<'_>) -> Trimming {
-        Trimming { trim, removed: 0, remaining: stream.count() }
+impl TrimProgress {
+    pub fn new(trim: TrimOptions, stream: &Stream<'_>) -> TrimProgress {
+        TrimProgress { trim, removed: 0, remaining: stream.count() }
     }
 
     /// Returns whether the next block should be removed entirely, and updates the counts if so.
@@ -76,11 +76,11 @@ impl Trimming {
         let entries = block.count;
         let rest = self.remaining.saturating_sub(entries);
         let is_gone = match self.trim.threshold {
-            Threshold::Length(length) => self.remaining > length && rest >= length,
-            Threshold::Id(id) => block.last_id < id,
+            TrimThreshold::Length(length) => self.remaining > length && rest >= length,
+            TrimThreshold::Id(id) => block.last_id < id,
         };
         let is_over = match self.trim.precision {
-            Precision::Blocks { limit: Some(limit) } => self.removed + entries > limit,
+            TrimPrecision::Blocks { limit: Some(limit) } => self.removed + entries > limit,
             _ => false,
         };
         if !is_gone || is_over {
@@ -94,35 +94,35 @@ impl Trimming {
 
 impl Stream<'_> {
     /// Trims the stream and returns the number of entries removed.
-    pub fn trim(&mut self, trim: Trim) -> usize {
-        let trimming = Trimming::new(trim, self);
+    pub fn trim(&mut self, trim: TrimOptions) -> usize {
+        let trimming = TrimProgress::new(trim, self);
         self.continue_trimming(trimming)
     }
 
     /// Completes a trim that may already have removed some leading blocks. Returns the total number
     /// of entries removed.
-    pub fn continue_trimming(&mut self, mut trimming: Trimming) -> usize {
+    pub fn continue_trimming(&mut self, mut trimming: TrimProgress) -> usize {
         while self.trim_whole_block(&mut trimming) {}
-        let Trimming { trim, mut removed, remaining } = trimming;
-        if trim.precision == Precision::Exact {
+        let TrimProgress { trim, mut removed, remaining } = trimming;
+        if trim.precision == TrimPrecision::Exact {
             removed += self.trim_first_block(trim.threshold, remaining);
         }
         removed
     }
 
     /// Removes the first block if the trim covers all of it, and returns whether it was removed.
-    pub fn trim_whole_block(&mut self, trimming: &mut Trimming) -> bool {
+    pub fn trim_whole_block(&mut self, trimming: &mut TrimProgress) -> bool {
         let removed = self.block_after(StreamId::MIN).filter(|block| trimming.removes(block));
         let Some(block) = removed else { return false };
         self.remove_block(block.first_id);
         true
     }
 
-    fn trim_first_block(&mut self, threshold: Threshold, mut remaining: usize) -> usize {
+    fn trim_first_block(&mut self, threshold: TrimThreshold, mut remaining: usize) -> usize {
         let Some(block_id) = self.blocks.front().map(Block::block_id) else { return 0 };
         self.delete_in_block(block_id, |id| match threshold {
-            Threshold::Id(first) => id < first,
-            Threshold::Length(length) => {
+            TrimThreshold::Id(first) => id < first,
+            TrimThreshold::Length(length) => {
                 let is_gone = remaining > length;
                 remaining -= usize::from(is_gone);
                 is_gone

@@ -2,11 +2,11 @@
 //! bytes.
 
 use super::value_type::{ModuleType, ValueType};
-use super::{Collection, Division, Exchange, expiring_hash};
-use crate::elements::{CompactEncoding, Element, MainParts, Put};
-use crate::module::{DataType, Loader};
+use super::{Collection, RedisConvertible, ScatterOutcome, expiring_hash_record};
+use crate::elements::{CompactEncoding, Element, ElementSink, PrimaryPartRange};
+use crate::module::{ChunkLoader, DataType};
 use crate::rdb::{self, ModuleField, ModuleReader, Object};
-use crate::validity::{Defect, require};
+use crate::validity::{ValueDefect, require};
 
 /// Descriptive metadata about a value type, for use by commands and tools.
 #[derive(Clone, Copy, Debug)]
@@ -15,7 +15,7 @@ pub struct TypeInfo {
     /// The name that `TYPE` returns. A module type's name also identifies it in RDB files, so it
     /// must be exactly 9 characters from letters, digits, `-` and `_`.
     pub name: &'static str,
-    pub length: Option<Length>,
+    pub length: Option<LengthCommand>,
     /// A command that takes only the key and whose reply the console displays as the summary of a
     /// module-type value.
     pub summary_command: Option<&'static str>,
@@ -25,7 +25,7 @@ pub struct TypeInfo {
 
 /// The command with which clients query the length of a value of this type.
 #[derive(Clone, Copy, Debug)]
-pub struct Length {
+pub struct LengthCommand {
     /// The name of a command that takes only the key and returns the length, such as `LLEN`.
     pub command: &'static str,
     /// The plural noun for what the length counts, such as "items" or "bytes".
@@ -37,39 +37,39 @@ impl TypeInfo {
         TypeInfo { number, name, length: None, summary_command: None, encoding: "raw" }
     }
 
-    pub const fn length(self, command: &'static str, unit: &'static str) -> TypeInfo {
-        TypeInfo { length: Some(Length { command, unit }), ..self }
+    pub const fn with_length_command(self, command: &'static str, unit: &'static str) -> TypeInfo {
+        TypeInfo { length: Some(LengthCommand { command, unit }), ..self }
     }
 
-    pub const fn summary(self, command: &'static str) -> TypeInfo {
+    pub const fn with_summary_command(self, command: &'static str) -> TypeInfo {
         TypeInfo { summary_command: Some(command), ..self }
     }
 
-    pub const fn encoding(self, encoding: &'static str) -> TypeInfo {
+    pub const fn with_encoding(self, encoding: &'static str) -> TypeInfo {
         TypeInfo { encoding, ..self }
     }
 }
 
-pub struct Row {
+pub struct TypeDescriptor {
     pub value_type: ValueType,
     pub info: TypeInfo,
-    pub(super) functions: Functions,
+    pub(super) functions: TypeFunctions,
 }
 
-pub(super) enum Functions {
+pub(super) enum TypeFunctions {
     String,
     Collection(CollectionFunctions),
     Module(ModuleFunctions),
 }
 
-/// Type-erased versions of the [`Exchange`] methods, which operate on packed bytes.
+/// Type-erased versions of the [`RedisConvertible`] methods, which operate on packed bytes.
 pub(super) struct CollectionFunctions {
     pub encoding: fn(&[u8]) -> Option<&'static str>,
-    pub admit: fn(Vec<u8>) -> Result<Vec<u8>, Defect>,
-    pub scatter: fn(&[u8], &mut Put<'_>) -> Option<Division>,
+    pub admit: fn(Vec<u8>) -> Result<Vec<u8>, ValueDefect>,
+    pub scatter: fn(&[u8], &mut ElementSink<'_>) -> Option<ScatterOutcome>,
     pub unpack: fn(&[u8]) -> Option<Object>,
     pub pack: fn(Object) -> Option<Vec<u8>>,
-    pub parts: MainParts,
+    pub parts: PrimaryPartRange,
     pub gather: Gather,
 }
 
@@ -86,53 +86,57 @@ pub(crate) struct ModuleFunctions {
     pub normalize: Normalize,
     pub read_rdb: fn(&mut ModuleReader<'_, '_>) -> Option<Vec<u8>>,
     pub write_rdb: fn(&[u8]) -> Option<Vec<ModuleField>>,
-    pub loader: Option<Loader>,
+    pub loader: Option<ChunkLoader>,
 }
 
-impl Row {
-    pub const fn string(info: TypeInfo) -> Row {
-        Row { value_type: ValueType::String, info, functions: Functions::String }
+impl TypeDescriptor {
+    pub const fn string(info: TypeInfo) -> TypeDescriptor {
+        TypeDescriptor { value_type: ValueType::String, info, functions: TypeFunctions::String }
     }
 
-    pub const fn collection<C: Exchange>(info: TypeInfo) -> Row {
+    pub const fn collection<C: RedisConvertible>(info: TypeInfo) -> TypeDescriptor {
         assert!(C::TYPE.number() == info.number);
-        let functions = Functions::Collection(CollectionFunctions {
+        let functions = TypeFunctions::Collection(CollectionFunctions {
             encoding: |bytes| C::decode(bytes).map(|value| value.encoding()),
             admit: |mut bytes| {
-                let value = C::decode(&bytes).ok_or(Defect::Malformed)?;
-                require(is_canonical(&value, &bytes), Defect::Malformed)?;
+                let value = C::decode(&bytes).ok_or(ValueDefect::Malformed)?;
+                require(is_canonical(&value, &bytes), ValueDefect::Malformed)?;
                 bytes.clear();
                 value.admit()?.encode(&mut bytes);
                 Ok(bytes)
             },
-            scatter: |bytes, put| Some(Division::of(&C::decode(bytes)?, put)),
+            scatter: |bytes, put| Some(ScatterOutcome::from_collection(&C::decode(bytes)?, put)),
             unpack: |bytes| C::decode(bytes).map(C::into_object),
             pack: |object| {
                 let mut bytes = Vec::new();
                 C::from_object(object)?.encode(&mut bytes);
                 Some(bytes)
             },
-            parts: MainParts { main: C::MAIN, last: C::LAST },
+            parts: PrimaryPartRange { main: C::MAIN, last: C::LAST },
             gather: |elements, encoding| {
                 let mut bytes = Vec::new();
                 encoding.into_iter().fold(C::gather(elements)?, C::into_compact).encode(&mut bytes);
                 Some(bytes)
             },
         });
-        Row { value_type: C::TYPE, info, functions }
+        TypeDescriptor { value_type: C::TYPE, info, functions }
     }
 
-    pub const fn module<T: DataType>() -> Row {
+    pub const fn module<T: DataType>() -> TypeDescriptor {
         assert!(T::INFO.number >= ModuleType::FIRST_NUMBER, "numbers of module types begin at 8");
-        let functions = Functions::Module(ModuleFunctions {
-            rdb_id: rdb::module::id(T::INFO.name, T::RDB_VERSION),
+        let functions = TypeFunctions::Module(ModuleFunctions {
+            rdb_id: rdb::module::module_type_id(T::INFO.name, T::RDB_VERSION),
             body_length: |state| T::decode(state).map(|value| value.body_length()),
             normalize: |state| T::decode(state).map(|value| (value.encode(), value.body_length())),
             read_rdb: |reader| T::read_rdb(reader).map(|value| value.encode()),
             write_rdb: |state| T::decode_stored(state).map(|value| value.write_rdb()),
             loader: T::LOADER,
         });
-        Row { value_type: ValueType::Module(ModuleType(T::INFO.number)), info: T::INFO, functions }
+        TypeDescriptor {
+            value_type: ValueType::Module(ModuleType(T::INFO.number)),
+            info: T::INFO,
+            functions,
+        }
     }
 }
 
@@ -141,7 +145,7 @@ impl Row {
 fn is_canonical<C: Collection>(value: &C, bytes: &[u8]) -> bool {
     let mut again = Vec::with_capacity(bytes.len());
     value.encode(&mut again);
-    match expiring_hash(C::TYPE.tag(), bytes, None) {
+    match expiring_hash_record(C::TYPE.tag(), bytes, None) {
         Some((bytes, _)) => bytes == again,
         None => bytes == again,
     }

@@ -1,6 +1,6 @@
 //! The table of types. `docs/adding-a-type.md` says how to add a row.
 
-use super::row::{Row, TypeInfo};
+use super::row::{TypeDescriptor, TypeInfo};
 use crate::hash::Hash;
 use crate::list::List;
 use crate::set::Set;
@@ -9,23 +9,25 @@ use crate::stream::Stream;
 
 /// All value types, in the order in which `redis-cli --bigkeys` prints them. Type numbers are
 /// persisted in the log and must never change. Module types are numbered from 8.
-pub(super) const TYPES: &[Row] = &[
-    Row::collection::<List>(TypeInfo::new(1, "list").length("LLEN", "items").encoding("quicklist")),
-    Row::collection::<Hash>(
-        TypeInfo::new(4, "hash").length("HLEN", "fields").encoding("hashtable"),
+pub(super) const TYPES: &[TypeDescriptor] = &[
+    TypeDescriptor::collection::<List>(
+        TypeInfo::new(1, "list").with_length_command("LLEN", "items").with_encoding("quicklist"),
     ),
-    Row::string(TypeInfo::new(0, "string").length("STRLEN", "bytes")),
-    Row::collection::<Stream<'static>>(
-        TypeInfo::new(5, "stream").length("XLEN", "entries").encoding("stream"),
+    TypeDescriptor::collection::<Hash>(
+        TypeInfo::new(4, "hash").with_length_command("HLEN", "fields").with_encoding("hashtable"),
     ),
-    Row::collection::<Set>(
-        TypeInfo::new(2, "set").length("SCARD", "members").encoding("hashtable"),
+    TypeDescriptor::string(TypeInfo::new(0, "string").with_length_command("STRLEN", "bytes")),
+    TypeDescriptor::collection::<Stream<'static>>(
+        TypeInfo::new(5, "stream").with_length_command("XLEN", "entries").with_encoding("stream"),
     ),
-    Row::collection::<SortedSet>(
-        TypeInfo::new(3, "zset").length("ZCARD", "members").encoding("skiplist"),
+    TypeDescriptor::collection::<Set>(
+        TypeInfo::new(2, "set").with_length_command("SCARD", "members").with_encoding("hashtable"),
     ),
-    Row::module::<crate::bloom::Bloom>(),
-    Row::module::<crate::json::Json>(),
+    TypeDescriptor::collection::<SortedSet>(
+        TypeInfo::new(3, "zset").with_length_command("ZCARD", "members").with_encoding("skiplist"),
+    ),
+    TypeDescriptor::module::<crate::bloom::Bloom>(),
+    TypeDescriptor::module::<crate::json::Json>(),
     #[cfg(test)]
-    Row::module::<crate::module::tests::Canvas>(),
+    TypeDescriptor::module::<crate::module::tests::TestModuleType>(),
 ];

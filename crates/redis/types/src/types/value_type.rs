@@ -11,7 +11,7 @@
 
 use aryavarth::ValueTag;
 
-use super::row::{Functions, ModuleFunctions, Row, TypeInfo};
+use super::row::{ModuleFunctions, TypeDescriptor, TypeFunctions, TypeInfo};
 use super::table::TYPES;
 use crate::module::DataType;
 
@@ -21,7 +21,7 @@ const ROOT: u8 = 8;
 const ESCAPE: u8 = 7;
 
 /// Maps each type number to its index in the table of types.
-const PLACES: [Option<u8>; 256] = {
+const INDEX_BY_NUMBER: [Option<u8>; 256] = {
     let mut places = [None; 256];
     let mut place = 0;
     while place < TYPES.len() {
@@ -69,15 +69,15 @@ impl ValueType {
 
     /// Returns the type of a record, or `None` for an unknown type written by a newer release. At
     /// most the first byte of `value` is needed.
-    pub fn of(tag: ValueTag, value: &[u8]) -> Option<ValueType> {
+    pub fn from_record(tag: ValueTag, value: &[u8]) -> Option<ValueType> {
         match is_module(tag) {
-            true => ModuleType::numbered(*value.first()?).map(ValueType::Module),
+            true => ModuleType::from_number(*value.first()?).map(ValueType::Module),
             false => row(tag.number() & !ROOT).map(|row| row.value_type),
         }
     }
 
     /// Looks up a type by name, ignoring case.
-    pub fn named(name: &[u8]) -> Option<ValueType> {
+    pub fn from_name(name: &[u8]) -> Option<ValueType> {
         ValueType::all().find(|known| known.name().as_bytes().eq_ignore_ascii_case(name))
     }
 
@@ -105,9 +105,9 @@ impl ValueType {
         ValueTag::new(self.tag().number() | ROOT)
     }
 
-    /// Returns the leading value bytes that [`of`](ValueType::of) needs, in addition to the tag, to
+    /// Returns the leading value bytes that [`of`](ValueType::from_record) needs, in addition to the tag, to
     /// identify this type.
-    pub fn prefix(self) -> Vec<u8> {
+    pub fn identifying_prefix(self) -> Vec<u8> {
         Vec::from_iter(is_module(self.tag()).then_some(self.number()))
     }
 
@@ -117,10 +117,10 @@ impl ValueType {
     }
 
     pub fn info(self) -> &'static TypeInfo {
-        &self.row().info
+        &self.descriptor().info
     }
 
-    pub(super) fn row(self) -> &'static Row {
+    pub(super) fn descriptor(self) -> &'static TypeDescriptor {
         row(self.number()).expect("each type has a row")
     }
 }
@@ -130,15 +130,20 @@ impl ModuleType {
 
     /// Returns the module type for `T`. Fails to compile if `T` is not in the table of types.
     pub const fn of<T: DataType>() -> ModuleType {
-        const { assert!(PLACES[T::INFO.number as usize].is_some(), "add a row to types/table.rs") };
+        const {
+            assert!(
+                INDEX_BY_NUMBER[T::INFO.number as usize].is_some(),
+                "add a row to types/table.rs"
+            )
+        };
         ModuleType(T::INFO.number)
     }
 
     pub fn all() -> impl Iterator<Item = ModuleType> {
-        TYPES.iter().filter_map(|row| ModuleType::numbered(row.info.number))
+        TYPES.iter().filter_map(|row| ModuleType::from_number(row.info.number))
     }
 
-    pub(crate) fn numbered(number: u8) -> Option<ModuleType> {
+    pub(crate) fn from_number(number: u8) -> Option<ModuleType> {
         (number >= ModuleType::FIRST_NUMBER && row(number).is_some()).then_some(ModuleType(number))
     }
 
@@ -147,15 +152,15 @@ impl ModuleType {
     }
 
     pub(crate) fn functions(self) -> &'static ModuleFunctions {
-        match &ValueType::Module(self).row().functions {
-            Functions::Module(functions) => functions,
+        match &ValueType::Module(self).descriptor().functions {
+            TypeFunctions::Module(functions) => functions,
             _ => unreachable!("only module types have such numbers"),
         }
     }
 }
 
-fn row(number: u8) -> Option<&'static Row> {
-    PLACES[usize::from(number)].map(|place| &TYPES[usize::from(place)])
+fn row(number: u8) -> Option<&'static TypeDescriptor> {
+    INDEX_BY_NUMBER[usize::from(number)].map(|place| &TYPES[usize::from(place)])
 }
 
 #[cfg(test)]
@@ -166,18 +171,21 @@ mod tests {
     fn types_are_known_by_their_records_and_by_their_names() {
         for value_type in ValueType::all() {
             for tag in [value_type.tag(), value_type.root_tag()] {
-                assert_eq!(ValueType::of(tag, &value_type.prefix()), Some(value_type));
+                assert_eq!(
+                    ValueType::from_record(tag, &value_type.identifying_prefix()),
+                    Some(value_type)
+                );
             }
             assert!(is_root(value_type.root_tag()) && !is_root(value_type.tag()));
             let upper = value_type.name().to_ascii_uppercase();
-            assert_eq!(ValueType::named(upper.as_bytes()), Some(value_type));
+            assert_eq!(ValueType::from_name(upper.as_bytes()), Some(value_type));
         }
-        assert_eq!(ValueType::named(b"sortedset"), None);
+        assert_eq!(ValueType::from_name(b"sortedset"), None);
     }
 
     #[test]
     fn the_tags_of_existing_stores_keep_their_meaning() {
-        let name = |tag| ValueType::of(ValueTag::new(tag), b"\xff").map(ValueType::name);
+        let name = |tag| ValueType::from_record(ValueTag::new(tag), b"\xff").map(ValueType::name);
         let names = ["string", "list", "set", "zset", "hash", "stream"].map(Some);
         assert_eq!([0, 1, 2, 3, 4, 5].map(name), names);
         assert_eq!([8, 9, 10, 11, 12, 13].map(name), names);
@@ -187,7 +195,7 @@ mod tests {
     #[test]
     fn the_escape_names_only_known_module_types() {
         for value in [&[][..], &[0], &[4], &[ESCAPE], &[254]] {
-            assert_eq!(ValueType::of(ValueTag::new(ESCAPE), value), None);
+            assert_eq!(ValueType::from_record(ValueTag::new(ESCAPE), value), None);
         }
     }
 }

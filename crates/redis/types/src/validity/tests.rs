@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::listpack::{self, Item};
-use crate::rdb::{self, EntryId, Field};
+use crate::rdb::{self, EntryId, HashField};
 use crate::stream::{self, StreamId};
 use crate::types::{self, Collection, ValueType};
 
@@ -19,7 +19,7 @@ fn block(items: &str) -> Vec<u8> {
     let mut pack = listpack::empty();
     let items = items.split(' ').map(|word| match word.strip_prefix('\'') {
         Some(text) => Item::Text(text.as_bytes()),
-        None => Item::of(word.as_bytes()),
+        None => Item::from_bytes(word.as_bytes()),
     });
     listpack::append(&mut pack, items);
     pack
@@ -29,7 +29,7 @@ fn block(items: &str) -> Vec<u8> {
 fn read_back(value_type: ValueType, stored: &[u8]) -> Object {
     let object = types::unpack(value_type.tag(), stored).unwrap();
     assert_eq!(check(&object), Ok(()));
-    let admitted = types::admit(value_type.tag(), stored.to_vec()).unwrap();
+    let admitted = types::validate_stored(value_type.tag(), stored.to_vec()).unwrap();
     assert_eq!(types::unpack(value_type.tag(), &admitted).as_ref(), Some(&object));
     let decoded = rdb::decode(&rdb::encode(&object), usize::MAX).unwrap();
     assert_eq!(decoded, object);
@@ -44,22 +44,22 @@ fn all_formats_refuse_the_same_values() {
     // The group `g` has the consumer `c`, and a pending entry with the id 0-0.
     let zero_is_pending = [&[0; 40][..], &block("g 0 0 -1 1 c 5 5 1 0 0 0 5 1")].concat();
     for (value_type, stored, defect) in [
-        (Stream, zero_is_pending, Defect::UnorderedIds),
-        (List, b"\0\0\0\0".to_vec(), Defect::Empty),
-        (Set, b"\x01\x02\x01a\x01a".to_vec(), Defect::RepeatedName),
-        (SortedSet, b"\0\x01\0\0\0\0\0\0\xf8\x7f\x01a".to_vec(), Defect::NotANumber),
-        (Hash, b"\0\x02\x01\x01ab\x01\x01ac".to_vec(), Defect::RepeatedName),
-        (Stream, stream(5, "1 0 0 0 2 0 0 3"), Defect::EntryWithoutFields),
-        (Stream, stream(5, "1 0 1 f 0 0 0 0 0 4"), Defect::EntryWithoutFields),
-        (Stream, stream(4, "1 0 1 f 0 2 0 0 v 4"), Defect::UnorderedIds),
-        (Stream, stream(6, "2 0 1 f 0 2 1 0 v 4 2 0 0 v 4"), Defect::Malformed),
+        (Stream, zero_is_pending, ValueDefect::UnorderedIds),
+        (List, b"\0\0\0\0".to_vec(), ValueDefect::Empty),
+        (Set, b"\x01\x02\x01a\x01a".to_vec(), ValueDefect::RepeatedName),
+        (SortedSet, b"\0\x01\0\0\0\0\0\0\xf8\x7f\x01a".to_vec(), ValueDefect::NotANumber),
+        (Hash, b"\0\x02\x01\x01ab\x01\x01ac".to_vec(), ValueDefect::RepeatedName),
+        (Stream, stream(5, "1 0 0 0 2 0 0 3"), ValueDefect::EntryWithoutFields),
+        (Stream, stream(5, "1 0 1 f 0 0 0 0 0 4"), ValueDefect::EntryWithoutFields),
+        (Stream, stream(4, "1 0 1 f 0 2 0 0 v 4"), ValueDefect::UnorderedIds),
+        (Stream, stream(6, "2 0 1 f 0 2 1 0 v 4 2 0 0 v 4"), ValueDefect::Malformed),
         // Redis 8.8 rejects an entry count that is encoded as a string.
-        (Stream, stream(5, "'1 0 1 f 0 2 0 0 v 4"), Defect::Malformed),
+        (Stream, stream(5, "'1 0 1 f 0 2 0 0 v 4"), ValueDefect::Malformed),
     ] {
         let tag = value_type.tag();
         let shown = stored.escape_ascii().to_string();
         let object = types::unpack(tag, &stored).unwrap();
-        assert_eq!(types::admit(tag, stored), Err(defect), "{shown}");
+        assert_eq!(types::validate_stored(tag, stored), Err(defect), "{shown}");
         assert_eq!(check(&object), Err(defect), "{shown}");
         assert!(rdb::decode(&rdb::encode(&object), usize::MAX).is_err(), "{shown}");
         assert_eq!(types::pack(object), Err(defect), "{shown}");
@@ -93,7 +93,7 @@ fn the_ids_of_deleted_entries_can_be_used_again() {
         let Object::Stream(copy) = read_back(ValueType::Stream, &stored) else { panic!() };
         assert!(copy.entries.iter().map(|it| it.id).eq((1..=last).map(|it| EntryId::new(it, 0))));
         assert_eq!(stream.range(id(1), id(last)).count() as u64, last);
-        assert_eq!(stream.range_back(id(1), id(last)).count() as u64, last);
+        assert_eq!(stream.range_rev(id(1), id(last)).count() as u64, last);
         stream.append(id(last + 1), &[b"f", b"v"]);
     }
 }
@@ -114,7 +114,11 @@ fn a_padded_length_in_a_stream_is_read_but_not_written() {
 #[test]
 fn deadlines_of_fields_are_stored_within_the_range_of_all_formats() {
     let hash = |at| {
-        Object::Hash(vec![Field { name: b"a".into(), value: b"b".into(), expires_at: Some(at) }])
+        Object::Hash(vec![HashField {
+            name: b"a".into(),
+            value: b"b".into(),
+            expires_at: Some(at),
+        }])
     };
     for (given, stored) in [(0, 1), (u64::MAX, crate::hash::LATEST_DEADLINE)] {
         let (_, packed) = types::pack(hash(given)).unwrap();
@@ -124,7 +128,7 @@ fn deadlines_of_fields_are_stored_within_the_range_of_all_formats() {
 
 #[test]
 fn keys_are_named_so_that_they_can_be_typed() {
-    assert_eq!(named("clé".as_bytes()), "key \"clé\"");
-    assert_eq!(named(b"a\xff"), "key \"a\\xff\"");
-    assert!(named(&[b'k'; 101]).ends_with("k\"…"));
+    assert_eq!(format_key_for_message("clé".as_bytes()), "key \"clé\"");
+    assert_eq!(format_key_for_message(b"a\xff"), "key \"a\\xff\"");
+    assert!(format_key_for_message(&[b'k'; 101]).ends_with("k\"…"));
 }

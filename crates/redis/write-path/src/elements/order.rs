@@ -12,13 +12,13 @@ use aryavarth::{Effect, Operation, ValueTag, WriteBatch};
 use aryavarth_types::elements::CollectionId;
 
 use super::{ById, KEYSPACE};
-use crate::{BatchId, BatchNumber, InFlight, State};
+use crate::{BatchId, BatchNumber, InFlight, QueueState};
 
 /// Number of collections for which the index retains capacity when it is cleared.
 const KEPT: usize = 56;
 
 /// Identifies an operation by its batch number and its index within that batch.
-type Place = (BatchNumber, usize);
+type OperationPosition = (BatchNumber, usize);
 type Keys = BTreeMap<Box<[u8]>, Change>;
 
 #[derive(Debug, Default)]
@@ -31,7 +31,7 @@ struct Collection {
     /// everything that was popped from a queue.
     removed: Keys,
     /// The positions of all uncommitted operations on the collection, oldest first.
-    places: VecDeque<Place>,
+    places: VecDeque<OperationPosition>,
     /// Number of leading entries of `places` that have been merged into `set` and `removed`.
     sorted: usize,
     /// Upper bound on the number of elements in any record in `set`.
@@ -40,7 +40,7 @@ struct Collection {
 
 #[derive(Debug)]
 struct Change {
-    place: Place,
+    place: OperationPosition,
     /// Caches a store version and the number of elements that the record contains in that version.
     stored: Cell<Option<(u64, u8)>>,
 }
@@ -53,7 +53,7 @@ fn elements(effect: Effect<'_>) -> u64 {
 }
 
 impl Collection {
-    fn insert(&mut self, place: Place, key: &[u8], effect: Effect<'_>) {
+    fn insert(&mut self, place: OperationPosition, key: &[u8], effect: Effect<'_>) {
         let Collection { set, removed, .. } = self;
         let (to, from) = if effect == Effect::Remove { (removed, set) } else { (set, removed) };
         from.remove(key);
@@ -63,12 +63,12 @@ impl Collection {
 
 /// A view of the batches in flight and the open batch, for looking up operations.
 #[derive(Clone, Copy)]
-pub(super) struct Batches<'b>(pub &'b VecDeque<InFlight>, pub &'b WriteBatch);
+pub(super) struct UncommittedBatches<'b>(pub &'b VecDeque<InFlight>, pub &'b WriteBatch);
 
-impl<'b> Batches<'b> {
+impl<'b> UncommittedBatches<'b> {
     #[inline]
-    fn operation(self, (number, at): Place) -> Operation<'b> {
-        let Batches(in_flight, open) = self;
+    fn operation(self, (number, at): OperationPosition) -> Operation<'b> {
+        let UncommittedBatches(in_flight, open) = self;
         let batch = in_flight.get(in_flight.partition_point(|it| it.proposed.number < number));
         batch.map_or(open, |it| &it.proposed.batch).operation(at)
     }
@@ -77,8 +77,8 @@ impl<'b> Batches<'b> {
 impl RecordOrder {
     /// Adds a change from the newest batch, which may have replaced an earlier operation at the
     /// same position.
-    pub fn add(&mut self, place: Place, key: &[u8], effect: Effect<'_>) {
-        let Some(id) = CollectionId::of_element(key) else { return };
+    pub fn add(&mut self, place: OperationPosition, key: &[u8], effect: Effect<'_>) {
+        let Some(id) = CollectionId::from_element_key(key) else { return };
         let collection = self.0.entry(id).or_default();
         collection.widest = elements(effect).max(collection.widest);
         if collection.places.back().is_none_or(|last| *last < place) {
@@ -94,7 +94,7 @@ impl RecordOrder {
     /// Merges a collection's latest changes into its sorted maps, and returns whether it has any
     /// changes. This is done lazily because most collections are not read again before their
     /// changes commit.
-    pub fn sort(&mut self, id: CollectionId, batches: Batches<'_>) -> bool {
+    pub fn sort(&mut self, id: CollectionId, batches: UncommittedBatches<'_>) -> bool {
         let Some(collection) = self.0.get_mut(&id) else { return false };
         while let Some(&place) = collection.places.get(collection.sorted) {
             let Operation { key, effect, .. } = batches.operation(place);
@@ -120,7 +120,7 @@ impl RecordOrder {
     /// Removes the changes of the oldest batch.
     pub fn retire(&mut self, number: BatchNumber, batch: &WriteBatch) {
         for Operation { key, .. } in batch.operations().filter(|it| it.keyspace == KEYSPACE) {
-            let Some(id) = CollectionId::of_element(key) else { continue };
+            let Some(id) = CollectionId::from_element_key(key) else { continue };
             let Some(Collection { set, removed, places, sorted, .. }) = self.0.get_mut(&id) else {
                 continue;
             };
@@ -139,7 +139,11 @@ impl RecordOrder {
         }
     }
 
-    pub fn of<'s>(&'s self, state: &'s State, id: CollectionId) -> Option<ChangedRecords<'s>> {
+    pub fn changes_of<'s>(
+        &'s self,
+        state: &'s QueueState,
+        id: CollectionId,
+    ) -> Option<ChangedRecords<'s>> {
         self.0.get(&id).map(|collection| ChangedRecords { state, collection })
     }
 }
@@ -148,7 +152,7 @@ impl RecordOrder {
 /// be less than their start.
 #[derive(Clone, Copy)]
 pub struct ChangedRecords<'s> {
-    state: &'s State,
+    state: &'s QueueState,
     collection: &'s Collection,
 }
 
@@ -170,7 +174,7 @@ impl ChangedRecord<'_> {
     ///
     /// # Errors
     /// Returns any error from `count`.
-    pub fn stored<E>(
+    pub fn stored_element_count<E>(
         &self,
         version: u64,
         count: impl FnOnce() -> Result<u64, E>,
@@ -184,8 +188,8 @@ impl ChangedRecord<'_> {
 
 impl<'s> ChangedRecords<'s> {
     #[inline]
-    fn operation(self, place: Place) -> Operation<'s> {
-        Batches(&self.state.in_flight, &self.state.open.batch).operation(place)
+    fn operation(self, place: OperationPosition) -> Operation<'s> {
+        UncommittedBatches(&self.state.in_flight, &self.state.open.batch).operation(place)
     }
 
     #[inline]
@@ -199,7 +203,7 @@ impl<'s> ChangedRecords<'s> {
     }
 
     /// Returns the newest batch that changes the collection.
-    pub fn newest(self) -> Option<BatchId> {
+    pub fn newest_batch(self) -> Option<BatchId> {
         self.collection.places.back().map(|(number, _)| self.state.id(*number))
     }
 
@@ -222,14 +226,14 @@ impl<'s> ChangedRecords<'s> {
         last.map(|(_, change)| self.record(change))
     }
 
-    pub fn set_in(
+    pub fn written_in_range(
         self,
         range: (&[u8], &[u8]),
     ) -> impl DoubleEndedIterator<Item = ChangedRecord<'s>> + use<'s> {
         self.between(&self.collection.set, range)
     }
 
-    pub fn removed_in(
+    pub fn removed_in_range(
         self,
         range: (&[u8], &[u8]),
     ) -> impl Iterator<Item = ChangedRecord<'s>> + use<'s> {
@@ -246,13 +250,13 @@ impl<'s> ChangedRecords<'s> {
 
     /// Returns the number of indexes to draw from when sampling an element at random. Each
     /// uncommitted element has exactly one index, and some indexes are unused.
-    pub fn lots(self) -> u64 {
+    pub fn sample_space(self) -> u64 {
         self.collection.places.len() as u64 * self.collection.widest
     }
 
     /// Returns the record and the element position for the sample index `lot`, or `None` if that
     /// index is unused.
-    pub fn with_lot(self, lot: u64) -> Option<(ChangedRecord<'s>, usize)> {
+    pub fn sample_at(self, lot: u64) -> Option<(ChangedRecord<'s>, usize)> {
         let Collection { set, places, widest, .. } = self.collection;
         let place = *places.get(lot.checked_div(*widest)? as usize)?;
         let number = lot % widest;

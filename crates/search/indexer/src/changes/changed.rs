@@ -4,41 +4,42 @@ use aryavarth::KeyspaceNumber;
 use aryavarth_query::Schema;
 use aryavarth_topology::ELEMENTS;
 use aryavarth_topology::reserved::is_reserved;
-use aryavarth_types::elements::{CollectionId, ElementRef, Part};
+use aryavarth_types::elements::{CollectionId, CollectionPart, ElementRef};
 
 /// The kinds of element records that make up hashes and JSON documents. JSON nodes are included
 /// because, although every command writes the root, a snapshot or repair may write the nodes later.
-const PARTS: [Part; 4] = [Part::Owner, Part::Names, Part::Expiring, Part::Nodes];
+const PARTS: [CollectionPart; 4] =
+    [CollectionPart::Owner, CollectionPart::Names, CollectionPart::Expiring, CollectionPart::Nodes];
 /// Memory overhead of a key in a set, in bytes, excluding the key itself.
 pub(super) const OVERHEAD: usize = 64;
 
 pub(crate) type Key = Box<[u8]>;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Changed {
+pub(crate) enum ChangedItem {
     Key(KeyspaceNumber, Key),
     /// An element of a collection has changed. The collection's key must be looked up in its owner
     /// record.
     Collection(CollectionId),
 }
 
-impl Changed {
+impl ChangedItem {
     /// Returns the key or collection that a write affects, or `None` if it cannot change a
     /// document.
-    pub fn of((keyspace, key): (KeyspaceNumber, &[u8])) -> Option<Changed> {
+    pub fn from_write((keyspace, key): (KeyspaceNumber, &[u8])) -> Option<ChangedItem> {
         if keyspace != ELEMENTS.number {
-            return Some(Changed::Key(keyspace, key.into()));
+            return Some(ChangedItem::Key(keyspace, key.into()));
         }
         let is_of_document =
             PARTS.into_iter().any(|part| ElementRef { key, value: &[] }.is_in(part));
-        CollectionId::of_element(key).filter(|_| is_of_document).map(Changed::Collection)
+        CollectionId::from_element_key(key).filter(|_| is_of_document).map(ChangedItem::Collection)
     }
 
-    pub(super) fn memory(&self) -> usize {
-        OVERHEAD + if let Changed::Key(_, key) = self { OVERHEAD + key.len() } else { 0 }
+    pub(super) fn memory_usage(&self) -> usize {
+        OVERHEAD + if let ChangedItem::Key(_, key) = self { OVERHEAD + key.len() } else { 0 }
     }
 }
 
 pub(crate) fn covers(schema: &Schema, key: &[u8]) -> bool {
-    schema.covers(key) && !is_reserved(key)
+    schema.covers_key(key) && !is_reserved(key)
 }

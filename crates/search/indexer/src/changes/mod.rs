@@ -21,43 +21,47 @@ use std::fmt;
 use aryavarth::{KeyspaceNumber, Watcher};
 use aryavarth_keyspace::Data;
 use aryavarth_topology::ELEMENTS;
-use aryavarth_types::elements::{Part, read_owner};
+use aryavarth_types::elements::{CollectionPart, decode_owner};
 use parking_lot::{Mutex, RwLock};
 
-pub(crate) use self::changed::{Changed, Key, covers};
-pub(crate) use self::pending::{Inbox, Pending, PendingMemory};
+pub(crate) use self::changed::{ChangedItem, Key, covers};
+pub(crate) use self::pending::{IndexInbox, PendingKeys, PendingMemory};
 use self::routes::Routes;
-pub(crate) use self::scan::{STEP, Scan, scan_step};
-use self::undelivered::Undelivered;
+pub(crate) use self::scan::{KEYS_PER_STEP, ScanProgress, scan_step};
+use self::undelivered::UndeliveredChanges;
 use crate::error::Result;
 
 /// Maximum number of indexes that a writer notifies directly. A key covered by more is queued for
 /// later delivery.
-const FEW: usize = 4;
+const MAX_DIRECT_DELIVERIES: usize = 4;
 
 #[derive(Default)]
-pub(crate) struct Changes {
+pub(crate) struct ChangeRouter {
     routes: RwLock<Routes>,
-    undelivered: Mutex<Undelivered>,
+    undelivered: Mutex<UndeliveredChanges>,
     /// Held during each step of the shared key scan, and while an index joins that scan.
     scanning: Mutex<()>,
 }
 
-impl fmt::Debug for Changes {
+impl fmt::Debug for ChangeRouter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Changes")
     }
 }
 
-impl Watcher for Changes {
+impl Watcher for ChangeRouter {
     fn changing(&self, keys: &mut dyn Iterator<Item = (KeyspaceNumber, &[u8])>) {
         let routes = self.routes.read();
         for write in keys {
-            if write.0 != ELEMENTS.number && routes.covering(write.1).nth(FEW).is_none() {
+            if write.0 != ELEMENTS.number
+                && routes.inboxes_for_key(write.1).nth(MAX_DIRECT_DELIVERIES).is_none()
+            {
                 routes.deliver(write);
-            } else if Changed::of(write).is_some_and(|it| !self.undelivered.lock().add(it)) {
+            } else if ChangedItem::from_write(write)
+                .is_some_and(|it| !self.undelivered.lock().add(it))
+            {
                 match write.0 == ELEMENTS.number {
-                    true => routes.note_gap(),
+                    true => routes.invalidate_all(),
                     false => routes.deliver(write),
                 }
             }
@@ -71,14 +75,14 @@ impl Watcher for Changes {
     }
 }
 
-impl Changes {
-    pub fn subscribe(&self, inbox: &Inbox) {
+impl ChangeRouter {
+    pub fn subscribe(&self, inbox: &IndexInbox) {
         // Take the lock separately for each prefix, because it blocks writers and an index may have
         // many prefixes.
         inbox.prefixes().for_each(|prefix| self.routes.write().add(prefix, inbox));
     }
 
-    pub fn unsubscribe(&self, inbox: &Inbox) {
+    pub fn unsubscribe(&self, inbox: &IndexInbox) {
         inbox.prefixes().for_each(|prefix| self.routes.write().remove(prefix, inbox));
     }
 
@@ -93,18 +97,20 @@ impl Changes {
             let snapshot = data.snapshot()?;
             for changed in batch {
                 match &changed {
-                    Changed::Key(keyspace, key) => self.routes.read().deliver((*keyspace, key)),
-                    Changed::Collection(id) => {
-                        let owner =
-                            snapshot.get(data.databases().elements(), id.key(Part::Owner, &[]));
+                    ChangedItem::Key(keyspace, key) => self.routes.read().deliver((*keyspace, key)),
+                    ChangedItem::Collection(id) => {
+                        let owner = snapshot.get(
+                            data.databases().elements_keyspace(),
+                            id.element_key(CollectionPart::Owner, &[]),
+                        );
                         let routes = self.routes.read();
                         match owner {
                             // With a corrupt owner record, the changed key is unknown, so the
                             // indexes must assume that any key has changed.
-                            Err(aryavarth::Error::Corrupt { .. }) => routes.note_gap(),
+                            Err(aryavarth::Error::Corrupt { .. }) => routes.invalidate_all(),
                             owner => owner?
                                 .as_deref()
-                                .and_then(read_owner)
+                                .and_then(decode_owner)
                                 .into_iter()
                                 .for_each(|it| routes.deliver(it)),
                         }

@@ -9,18 +9,18 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use aryavarth::KeyspaceNumber;
-use aryavarth_query::{Schema, Source};
+use aryavarth_query::{DocumentType, Schema};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::changed::OVERHEAD;
-use super::{Key, STEP, Scan};
+use super::{KEYS_PER_STEP, Key, ScanProgress};
 
 /// Maximum memory for one index's pending keys, in bytes. If it is exceeded, the index is rebuilt
 /// from a full scan.
 const MAX_BYTES: usize = 64 << 20;
 /// Maximum memory for the pending keys of all indexes combined, in bytes. Each index stores its own
 /// copy of a key.
-const MAX_OF_ALL: usize = 128 << 20;
+const MAX_TOTAL_BYTES: usize = 128 << 20;
 /// Bytes of pending keys that each index may always use, so that a flood of writes to other indexes
 /// does not force a small one to be rebuilt.
 const GUARANTEED: usize = 64 << 10;
@@ -30,20 +30,24 @@ pub(crate) type PendingMemory = Arc<AtomicUsize>;
 
 /// A shared handle to the keys that one index has yet to read. Handles are compared by identity.
 #[derive(Clone)]
-pub(crate) struct Inbox(Arc<Unread>);
+pub(crate) struct IndexInbox(Arc<Unread>);
 
 struct Unread {
     schema: Arc<Schema>,
-    pending: Mutex<Pending>,
-    scan: Mutex<Scan>,
+    pending: Mutex<PendingKeys>,
+    scan: Mutex<ScanProgress>,
 }
 
-impl Inbox {
-    pub fn new(schema: Arc<Schema>, pending: Pending) -> Inbox {
-        Inbox(Arc::new(Unread { schema, pending: Mutex::new(pending), scan: Mutex::default() }))
+impl IndexInbox {
+    pub fn new(schema: Arc<Schema>, pending: PendingKeys) -> IndexInbox {
+        IndexInbox(Arc::new(Unread {
+            schema,
+            pending: Mutex::new(pending),
+            scan: Mutex::default(),
+        }))
     }
 
-    pub fn source(&self) -> Source {
+    pub fn source(&self) -> DocumentType {
         self.0.schema.source
     }
 
@@ -52,22 +56,23 @@ impl Inbox {
     }
 
     /// Locks the pending keys. Hold the lock only briefly, because it blocks writers.
-    pub fn lock(&self) -> MutexGuard<'_, Pending> {
+    pub fn lock(&self) -> MutexGuard<'_, PendingKeys> {
         self.0.pending.lock()
     }
 
-    pub fn scan(&self) -> MutexGuard<'_, Scan> {
+    pub fn scan(&self) -> MutexGuard<'_, ScanProgress> {
         self.0.scan.lock()
     }
 
     /// Returns a copy of the pending keys. Keys that are added concurrently may or may not be
     /// included.
-    pub fn copy(&self) -> Vec<Key> {
+    pub fn pending_keys(&self) -> Vec<Key> {
         let mut keys = Vec::new();
         loop {
             let rest = (keys.last().map_or(Unbounded, Excluded), Unbounded);
-            let next = Vec::from_iter(self.lock().keys.range::<Key, _>(rest).take(STEP).cloned());
-            let is_last = next.len() < STEP;
+            let next =
+                Vec::from_iter(self.lock().keys.range::<Key, _>(rest).take(KEYS_PER_STEP).cloned());
+            let is_last = next.len() < KEYS_PER_STEP;
             keys.extend(next);
             if is_last {
                 return keys;
@@ -76,27 +81,27 @@ impl Inbox {
     }
 }
 
-impl Ord for Inbox {
-    fn cmp(&self, other: &Inbox) -> Ordering {
+impl Ord for IndexInbox {
+    fn cmp(&self, other: &IndexInbox) -> Ordering {
         Arc::as_ptr(&self.0).cmp(&Arc::as_ptr(&other.0))
     }
 }
 
-impl PartialOrd for Inbox {
-    fn partial_cmp(&self, other: &Inbox) -> Option<Ordering> {
+impl PartialOrd for IndexInbox {
+    fn partial_cmp(&self, other: &IndexInbox) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Inbox {
-    fn eq(&self, other: &Inbox) -> bool {
+impl PartialEq for IndexInbox {
+    fn eq(&self, other: &IndexInbox) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 }
 
-impl Eq for Inbox {}
+impl Eq for IndexInbox {}
 
-pub(crate) struct Pending {
+pub(crate) struct PendingKeys {
     /// The keyspace whose changes are tracked.
     pub keyspace: KeyspaceNumber,
     /// The changed keys. A B-tree is used because resizing a hash table would stall writers.
@@ -110,9 +115,9 @@ pub(crate) struct Pending {
     pub exceeded_key_limit: Option<usize>,
 }
 
-impl Pending {
-    pub fn new(keyspace: KeyspaceNumber, total: PendingMemory) -> Pending {
-        Pending {
+impl PendingKeys {
+    pub fn new(keyspace: KeyspaceNumber, total: PendingMemory) -> PendingKeys {
+        PendingKeys {
             keyspace,
             keys: BTreeSet::new(),
             bytes: 0,
@@ -126,7 +131,7 @@ impl Pending {
         let bytes = key.len() + OVERHEAD;
         let own = self.bytes + bytes;
         let all = self.total.load(Relaxed) + bytes;
-        self.has_gap |= own > MAX_BYTES || own > GUARANTEED && all > MAX_OF_ALL;
+        self.has_gap |= own > MAX_BYTES || own > GUARANTEED && all > MAX_TOTAL_BYTES;
         if !self.has_gap && self.keys.insert(key) {
             self.bytes += bytes;
             self.total.fetch_add(bytes, Relaxed);
@@ -154,7 +159,7 @@ impl Pending {
     }
 }
 
-impl Drop for Pending {
+impl Drop for PendingKeys {
     fn drop(&mut self) {
         self.release(self.bytes);
     }

@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use aryavarth::KeyspaceNumber;
 use aryavarth_topology::reserved::is_reserved;
 
-use super::{Inbox, Key};
+use super::{IndexInbox, Key};
 
 #[derive(Default)]
 pub(super) struct Routes {
-    all: Vec<Inbox>,
-    by_length: BTreeMap<usize, BTreeMap<Key, Vec<Inbox>>>,
+    all: Vec<IndexInbox>,
+    by_length: BTreeMap<usize, BTreeMap<Key, Vec<IndexInbox>>>,
 }
 
 impl Routes {
-    pub fn add(&mut self, prefix: &[u8], inbox: &Inbox) {
+    pub fn add(&mut self, prefix: &[u8], inbox: &IndexInbox) {
         let prefixes = self.by_length.entry(prefix.len()).or_default();
         for list in [prefixes.entry(prefix.into()).or_default(), &mut self.all] {
             if !list.contains(inbox) {
@@ -23,7 +23,7 @@ impl Routes {
         }
     }
 
-    pub fn remove(&mut self, prefix: &[u8], inbox: &Inbox) {
+    pub fn remove(&mut self, prefix: &[u8], inbox: &IndexInbox) {
         self.all.retain(|other| other != inbox);
         let prefixes = self.by_length.entry(prefix.len()).or_default();
         let mut list = prefixes.remove(prefix).unwrap_or_default();
@@ -35,18 +35,18 @@ impl Routes {
         }
     }
 
-    pub fn all(&self) -> impl Iterator<Item = &Inbox> {
+    pub fn all(&self) -> impl Iterator<Item = &IndexInbox> {
         self.all.iter()
     }
 
     /// Marks every index as having missed changes, which forces it to be rebuilt.
-    pub fn note_gap(&self) {
+    pub fn invalidate_all(&self) {
         self.all().for_each(|inbox| inbox.lock().has_gap = true);
     }
 
     /// Returns the indexes that cover `key`. An index appears once for each of its prefixes that
     /// matches.
-    pub fn covering(&self, key: &[u8]) -> impl Iterator<Item = &Inbox> {
+    pub fn inboxes_for_key(&self, key: &[u8]) -> impl Iterator<Item = &IndexInbox> {
         let lengths = self.by_length.range(..=key.len());
         lengths
             .filter_map(|(length, all)| all.get(&key[..*length]))
@@ -55,7 +55,7 @@ impl Routes {
     }
 
     pub fn deliver(&self, (keyspace, key): (KeyspaceNumber, &[u8])) {
-        for mut pending in self.covering(key).map(Inbox::lock) {
+        for mut pending in self.inboxes_for_key(key).map(IndexInbox::lock) {
             if pending.keyspace == keyspace {
                 pending.add(key.into());
             }

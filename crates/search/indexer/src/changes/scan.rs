@@ -2,21 +2,21 @@
 //! joins at the current position, and is finished when the scan wraps around to it.
 
 use aryavarth::{Keyspace, ScanPosition};
-use aryavarth_query::Source;
+use aryavarth_query::DocumentType;
 
-use super::{Changes, Inbox, Key, Pending};
+use super::{ChangeRouter, IndexInbox, Key, PendingKeys};
+use crate::document_snapshot::is_document;
 use crate::error::Result;
-use crate::moment::is_document;
 
 /// Number of keys that one step reads. Searches run between steps.
-pub(crate) const STEP: usize = 256;
+pub(crate) const KEYS_PER_STEP: usize = 256;
 /// Maximum backlog of scanned keys per index. An index that reaches it drops out of the shared scan
 /// and continues at its own pace.
-const MAX_FOUND: usize = 4 * STEP;
+const MAX_FOUND: usize = 4 * KEYS_PER_STEP;
 
 /// The progress of an index's initial scan, including keys that were found but not yet indexed.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Scan {
+pub(crate) struct ScanProgress {
     #[prost(uint64, tag = 1)]
     position: u64,
     /// The number of scan positions that remain to be visited.
@@ -30,7 +30,7 @@ fn positions() -> u64 {
     ScanPosition::LAST.number() + 1
 }
 
-impl Scan {
+impl ScanProgress {
     /// Returns the progress of the scan as a percentage, which reaches 100 only when all found keys
     /// have been taken.
     pub fn percent(&self) -> usize {
@@ -52,13 +52,13 @@ impl Scan {
     }
 }
 
-impl Changes {
+impl ChangeRouter {
     /// Resets an index's pending keys and starts a full scan for it. `barrier` must wait until all
     /// previously reported writes have been applied.
     pub fn begin_scan(
         &self,
-        inbox: &Inbox,
-        new: Pending,
+        inbox: &IndexInbox,
+        new: PendingKeys,
         barrier: impl FnOnce() -> Result<()>,
     ) -> Result<()> {
         let _scanning = self.scanning.lock();
@@ -67,15 +67,15 @@ impl Changes {
         drop(old);
         barrier().inspect_err(|_| inbox.lock().has_gap = true)?;
         let running =
-            |other: &Inbox| Some(other.scan()).filter(|it| it.left > 0).map(|it| it.position);
+            |other: &IndexInbox| Some(other.scan()).filter(|it| it.left > 0).map(|it| it.position);
         let position = self.inboxes().iter().find_map(running).unwrap_or(0);
-        *inbox.scan() = Scan { position, left: positions(), found: Vec::new() };
+        *inbox.scan() = ScanProgress { position, left: positions(), found: Vec::new() };
         Ok(())
     }
 
     /// Advances the scan by one step if this index has run out of keys. All other indexes at the
     /// same position receive their keys too.
-    pub fn scan_for(&self, inbox: &Inbox, keyspace: &Keyspace) -> Result<()> {
+    pub fn scan_for(&self, inbox: &IndexInbox, keyspace: &Keyspace) -> Result<()> {
         let _scanning = self.scanning.lock();
         let due = Some(inbox.scan()).filter(|it| it.left > 0 && it.found.is_empty());
         let Some(start) = due.map(|scan| scan.position) else { return Ok(()) };
@@ -83,7 +83,7 @@ impl Changes {
         let next =
             scan_step(keyspace, ScanPosition::from_number(start).unwrap_or_default(), &mut found)?;
         let end = next.map_or(positions(), ScanPosition::number);
-        let is_here = |other: &&Inbox| {
+        let is_here = |other: &&IndexInbox| {
             let is_of_keyspace = other.lock().keyspace == keyspace.number();
             let scan = other.scan();
             is_of_keyspace && scan.left > 0 && scan.position == start
@@ -94,7 +94,7 @@ impl Changes {
         // Deliver the keys before advancing the position, because a checkpoint may copy the scan
         // state at any time.
         for (key, source) in found {
-            let covering = Vec::from_iter(self.routes.read().covering(&key).cloned());
+            let covering = Vec::from_iter(self.routes.read().inboxes_for_key(&key).cloned());
             for rider in covering
                 .iter()
                 .filter(|it| it.source() == source && riders.binary_search(it).is_ok())
@@ -102,13 +102,13 @@ impl Changes {
                 rider.scan().add([&*key]);
             }
         }
-        for mut scan in riders.iter().map(Inbox::scan) {
+        for mut scan in riders.iter().map(IndexInbox::scan) {
             (scan.position, scan.left) = (end % positions(), scan.left.saturating_sub(end - start));
         }
         Ok(())
     }
 
-    fn inboxes(&self) -> Vec<Inbox> {
+    fn inboxes(&self) -> Vec<IndexInbox> {
         self.routes.read().all().cloned().collect()
     }
 }
@@ -118,10 +118,12 @@ impl Changes {
 pub(crate) fn scan_step(
     keyspace: &Keyspace,
     position: ScanPosition,
-    found: &mut Vec<(Key, Source)>,
+    found: &mut Vec<(Key, DocumentType)>,
 ) -> Result<Option<ScanPosition>> {
-    let scanned = keyspace.scan(position, STEP, |entry| {
-        let source = [Source::Hash, Source::Json].into_iter().find(|it| is_document(*it, &entry));
+    let scanned = keyspace.scan(position, KEYS_PER_STEP, |entry| {
+        let source = [DocumentType::Hash, DocumentType::Json]
+            .into_iter()
+            .find(|it| is_document(*it, &entry));
         found.extend(source.map(|source| (entry.key.into(), source)));
     })?;
     scanned.corruption.map_or(Ok(scanned.next), |error| Err(error.into()))

@@ -5,16 +5,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use aryavarth_base::clock;
-use aryavarth_base::containment::contain;
-use aryavarth_query::Wanted;
-use aryavarth_search_index::{Index, Outcome, SavedGraphs};
+use aryavarth_base::containment::contain_panic;
+use aryavarth_query::FieldSelection;
+use aryavarth_search_index::{Index, IndexingOutcome, SavedGraphs};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{LiveIndex, Phase, State};
-use crate::changes::{Key, Pending, STEP};
+use crate::changes::{KEYS_PER_STEP, Key, PendingKeys};
+use crate::document_snapshot::DocumentSnapshot;
 use crate::error::{IndexerError, Result};
 use crate::key_memory::KeyMemory;
-use crate::moment::Moment;
 use crate::supervisor::Supervisor;
 
 /// Maximum number of failed keys that are logged for each kind of failure, until the index is next
@@ -29,7 +29,7 @@ impl LiveIndex {
         state: &mut State,
         supervisor: &dyn Supervisor<'m>,
         most: usize,
-    ) -> Result<Option<Moment<'m>>> {
+    ) -> Result<Option<DocumentSnapshot<'m>>> {
         let keyspace = supervisor.keyspace();
         let limit = supervisor.memory_limit();
         if matches!(state.phase, Phase::TooLarge(exceeded) if exceeded == limit) {
@@ -42,30 +42,31 @@ impl LiveIndex {
             tracing::warn!(index = %self.name.escape_ascii(), %error, "search index corrupt; rebuilding it");
             self.rebuild();
         }
-        if self.has_gap(keyspace, limit) {
+        if self.needs_rebuild(keyspace, limit) {
             self.begin_scan(state, supervisor)?;
         }
         if matches!(state.phase, Phase::Following) {
             let moment = self.read_pending(state, supervisor, BTreeSet::new(), most)?;
-            return Ok(
-                Some(moment).filter(|it| most == usize::MAX && !self.has_gap(it.keyspace, limit))
-            );
+            return Ok(Some(moment)
+                .filter(|it| most == usize::MAX && !self.needs_rebuild(it.keyspace, limit)));
         }
-        if contain("saved vectors", || state.index.load_vectors())?? {
+        if contain_panic("saved vectors", || state.index.load_vectors())?? {
             return self.count_memory(state, limit).map(|()| None);
         }
         self.changes.scan_for(&self.inbox, keyspace)?;
-        let found = self.inbox.scan().take(STEP);
-        self.read_pending(state, supervisor, found.collect(), STEP)?;
+        let found = self.inbox.scan().take(KEYS_PER_STEP);
+        self.read_pending(state, supervisor, found.collect(), KEYS_PER_STEP)?;
         let percent = self.inbox.scan().percent();
         if percent == 100 {
-            state.recovery.on_graphs(("loading", &self.name), || state.index.end_loading())?;
+            state
+                .recovery
+                .run_graph_operation(("loading", &self.name), || state.index.end_loading())?;
             state.phase = Phase::Following;
-            tracing::info!(index = %self.name.escape_ascii(), documents = state.index.documents(), "search index ready");
+            tracing::info!(index = %self.name.escape_ascii(), documents = state.index.document_count(), "search index ready");
             // Mark the index as idle, so that it is flushed and merged immediately unless more
             // writes arrive.
             state.activity = Default::default();
-            self.storage.note_change();
+            self.storage.record_change();
         }
         self.percent.store(percent, Ordering::Relaxed);
         Ok(None)
@@ -79,12 +80,12 @@ impl LiveIndex {
         self.percent.store(0, Ordering::Relaxed);
         self.is_too_large.store(false, Ordering::Relaxed);
         self.has_failed.store(false, Ordering::Relaxed);
-        let new = Pending::new(supervisor.keyspace().number(), self.usage.pending_bytes());
+        let new = PendingKeys::new(supervisor.keyspace().number(), self.usage.pending_bytes());
         // A write that is not in the new pending set may still be in progress. Taking a snapshot
         // waits until it has been applied.
         self.changes
             .begin_scan(&self.inbox, new, || Ok(supervisor.data().snapshot().map(drop)?))?;
-        let index = state.recovery.on_graphs(("loading", &self.name), || {
+        let index = state.recovery.run_graph_operation(("loading", &self.name), || {
             let graphs = match phase {
                 Phase::New(graphs) => graphs,
                 Phase::Loading | Phase::Following => state.index.save_graphs(),
@@ -93,9 +94,9 @@ impl LiveIndex {
             Index::new(Arc::clone(&self.schema), &graphs)
         })?;
         state.index = if self.storage.is_stopped() { index.transient() } else { index };
-        state.recovery.annotate(&mut state.index);
+        state.recovery.report_disabled_graphs(&mut state.index);
         state.logged = Default::default();
-        self.storage.note_change();
+        self.storage.record_change();
         Ok(())
     }
 
@@ -107,7 +108,7 @@ impl LiveIndex {
         supervisor: &dyn Supervisor<'m>,
         mut keys: BTreeSet<Key>,
         most: usize,
-    ) -> Result<Moment<'m>> {
+    ) -> Result<DocumentSnapshot<'m>> {
         let mut taken = self.inbox.lock().take(most);
         keys.append(&mut taken);
         let outcome = self.read_changes(state, supervisor, &mut keys, most);
@@ -124,7 +125,7 @@ impl LiveIndex {
         supervisor: &dyn Supervisor<'m>,
         keys: &mut BTreeSet<Key>,
         most: usize,
-    ) -> Result<Moment<'m>> {
+    ) -> Result<DocumentSnapshot<'m>> {
         let moment = supervisor.moment()?;
         let mut pending = self.inbox.lock();
         // After `SWAPDB`, this reads keys from a different keyspace. Force a rebuild now, because a
@@ -133,13 +134,13 @@ impl LiveIndex {
         drop(pending);
         if most == usize::MAX {
             self.changes.deliver(supervisor.data())?;
-            keys.extend(self.inbox.copy());
+            keys.extend(self.inbox.pending_keys());
             keys.extend(moment.uncommitted_keys(&self.schema)?);
         }
         let names = self.schema.needed_fields();
         loop {
-            let expired = contain("expired keys", || {
-                state.index.expired(moment.now.0, most.min(16 * STEP))
+            let expired = contain_panic("expired keys", || {
+                state.index.expired_keys(moment.now.0, most.min(16 * KEYS_PER_STEP))
             })??;
             let is_last = expired.is_empty() || most != usize::MAX;
             keys.extend(expired.into_iter().map(Key::from));
@@ -147,20 +148,20 @@ impl LiveIndex {
                 supervisor.check()?;
                 let start = clock::monotonic();
                 if matches!(state.phase, Phase::Following) {
-                    self.usage.note_backlog(keys.len().max(self.inbox.lock().len()), start);
+                    self.usage.record_backlog(keys.len().max(self.inbox.lock().len()), start);
                 }
                 // Reclaim deleted vectors first. Otherwise, replacing vectors faster than the graph
                 // is repaired would double its memory.
                 if state.recovery.builds_graphs()
-                    && state
-                        .recovery
-                        .on_graphs(("repairing", &self.name), || state.index.make_room())?
+                    && state.recovery.run_graph_operation(("repairing", &self.name), || {
+                        state.index.reclaim_vector_memory()
+                    })?
                 {
                     continue;
                 }
                 self.read_key(state, &moment, (key, &names), supervisor.memory_limit())?;
                 self.limit_memory(state, supervisor)?;
-                self.usage.note_key(clock::monotonic() - start);
+                self.usage.record_key_time(clock::monotonic() - start);
                 keys.pop_first();
             }
             if is_last {
@@ -174,36 +175,37 @@ impl LiveIndex {
     fn read_key(
         &self,
         state: &mut State,
-        moment: &Moment<'_>,
+        moment: &DocumentSnapshot<'_>,
         (key, names): (&[u8], &[&[u8]]),
         limit: usize,
     ) -> Result<()> {
         let memory = self.usage.begin_key(limit);
         let source = self.schema.source;
-        let read =
-            || moment.document(key, source, Wanted::Fields(names), &mut memory.admit_copies());
+        let read = || {
+            moment.document(key, source, FieldSelection::Fields(names), &mut memory.copy_limiter())
+        };
         if !moment.uncommitted.is_empty() {
             self.inbox.lock().add(key.into());
         }
-        let buffered = state.index.buffered();
-        if state.recovery.set((&self.name, &mut state.index), key, read, &memory)?
-            == Outcome::Failed
+        let buffered = state.index.buffered_document_count();
+        if state.recovery.reindex_key((&self.name, &mut state.index), key, read, &memory)?
+            == IndexingOutcome::Failed
         {
-            self.note_failed(
+            self.record_failed_key(
                 state,
                 key,
-                memory.is_refused().then(|| KeyMemory::limit_under(limit)),
+                memory.exceeded_limit().then(|| KeyMemory::per_key_limit(limit)),
             );
         }
-        if state.index.buffered() != buffered {
-            state.activity.note_change();
+        if state.index.buffered_document_count() != buffered {
+            state.activity.record_change();
         }
         Ok(())
     }
 
     /// Logs a key that could not be indexed, at most once per rebuild. `exceeded` is the per-key
     /// memory limit, if that was the cause.
-    fn note_failed(&self, state: &mut State, key: &[u8], exceeded: Option<usize>) {
+    fn record_failed_key(&self, state: &mut State, key: &[u8], exceeded: Option<usize>) {
         let logged = &mut state.logged[usize::from(exceeded.is_some())];
         let is_new = logged.len() < MAX_LOGGED && logged.insert(xxh3_64(key));
         let index = self.name.escape_ascii();

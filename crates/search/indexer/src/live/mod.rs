@@ -23,19 +23,19 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use aryavarth::{Error, Keyspace, KeyspaceNumber};
-use aryavarth_base::containment::contain;
+use aryavarth_base::containment::contain_panic;
 use aryavarth_query::{Definition, Schema, SearchError};
 use aryavarth_resp::OwnedRequest;
 use aryavarth_search_index::{Index, SavedGraphs};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockUpgradableReadGuard, RwLockWriteGuard};
 
-use self::recovery::Recovery;
-pub(crate) use self::saved::{Captured, SavedLiveIndex};
+use self::recovery::PanicRecovery;
+pub(crate) use self::saved::{CaptureOutcome, SavedLiveIndex};
 use self::segments::Activity;
-use crate::changes::{Changes, Inbox, Pending, STEP, Scan};
+use crate::changes::{ChangeRouter, IndexInbox, KEYS_PER_STEP, PendingKeys, ScanProgress};
+use crate::document_snapshot::DocumentSnapshot;
 use crate::error::{IndexerError, Result};
 use crate::key_memory::KeyMemory;
-use crate::moment::Moment;
 use crate::storage::Storage;
 use crate::supervisor::Supervisor;
 use crate::usage::Usage;
@@ -55,8 +55,8 @@ pub struct LiveIndex {
     pub(crate) usage: Usage,
     /// The `FT.CREATE` arguments that define the index.
     words: OwnedRequest,
-    inbox: Inbox,
-    changes: Arc<Changes>,
+    inbox: IndexInbox,
+    changes: Arc<ChangeRouter>,
     storage: Arc<Storage>,
     state: RwLock<State>,
     /// The number of searches that are waiting to lock `state`.
@@ -70,7 +70,7 @@ pub struct LiveIndex {
 struct State {
     index: Index,
     phase: Phase,
-    recovery: Recovery,
+    recovery: PanicRecovery,
     activity: Activity,
     /// Hashes of the keys whose indexing failure has been logged: one set for invalid or oversized
     /// values, and one for keys that exceeded the memory limit.
@@ -91,12 +91,12 @@ enum Phase {
 }
 
 /// A read lock on an index, together with the store snapshot that the index matches.
-pub struct Reading<'l, 'm> {
+pub struct IndexReadGuard<'l, 'm> {
     state: RwLockReadGuard<'l, State>,
-    pub moment: Moment<'m>,
+    pub moment: DocumentSnapshot<'m>,
 }
 
-impl Reading<'_, '_> {
+impl IndexReadGuard<'_, '_> {
     pub fn index(&self) -> &Index {
         &self.state.index
     }
@@ -131,14 +131,14 @@ impl LiveIndex {
         definition: &Definition,
         graphs: SavedGraphs,
         usage: Usage,
-        changes: Arc<Changes>,
+        changes: Arc<ChangeRouter>,
         storage: Arc<Storage>,
     ) -> LiveIndex {
         let Definition { name, schema, words, .. } = definition.clone();
         let index = Index::new(Arc::clone(&schema), &SavedGraphs::new());
-        let mut pending = Pending::new(KeyspaceNumber::DEFAULT, usage.pending_bytes());
+        let mut pending = PendingKeys::new(KeyspaceNumber::DEFAULT, usage.pending_bytes());
         pending.has_gap = true;
-        let inbox = Inbox::new(Arc::clone(&schema), pending);
+        let inbox = IndexInbox::new(Arc::clone(&schema), pending);
         changes.subscribe(&inbox);
         LiveIndex {
             name,
@@ -150,7 +150,7 @@ impl LiveIndex {
             state: RwLock::new(State {
                 index,
                 phase: Phase::New(graphs),
-                recovery: Recovery::default(),
+                recovery: PanicRecovery::default(),
                 activity: Activity::default(),
                 logged: Default::default(),
             }),
@@ -163,24 +163,24 @@ impl LiveIndex {
     }
 
     pub fn status(&self) -> Status {
-        let memory = self.usage.memory();
+        let memory = self.usage.memory_usage();
         let percent = self.percent.load(Ordering::Relaxed);
         let is_too_large = self.is_too_large.load(Ordering::Relaxed);
         let has_failed = self.has_failed.load(Ordering::Relaxed);
         let pending = self.inbox.lock().len();
         Status {
             memory,
-            files: self.usage.files(),
+            files: self.usage.file_bytes(),
             percent,
             pending,
-            lag: self.usage.time_for(pending),
+            lag: self.usage.estimate_indexing_time(pending),
             is_too_large,
             has_failed,
         }
     }
 
     /// Returns whether any search is waiting for the index lock.
-    pub(crate) fn is_awaited(&self) -> bool {
+    pub(crate) fn has_waiting_searches(&self) -> bool {
         self.waiting.load(Ordering::Relaxed) > 0
     }
 
@@ -193,7 +193,7 @@ impl LiveIndex {
     ///
     /// # Errors
     /// Fails if `supervisor` aborts the work, a key cannot be read, or the index is too large.
-    pub fn read<'m>(&self, supervisor: &dyn Supervisor<'m>) -> Result<Reading<'_, 'm>> {
+    pub fn read<'m>(&self, supervisor: &dyn Supervisor<'m>) -> Result<IndexReadGuard<'_, 'm>> {
         self.catch_up(supervisor).map_err(|error| match (error, self.status().percent as u64) {
             (IndexerError::Search(SearchError::Timeout), percent @ ..100) => {
                 IndexerError::Building { percent }
@@ -202,7 +202,7 @@ impl LiveIndex {
         })
     }
 
-    fn catch_up<'m>(&self, supervisor: &dyn Supervisor<'m>) -> Result<Reading<'_, 'm>> {
+    fn catch_up<'m>(&self, supervisor: &dyn Supervisor<'m>) -> Result<IndexReadGuard<'_, 'm>> {
         let state = self.wait_for(supervisor, || self.state.try_read_for(CHECK_INTERVAL))?;
         if matches!(state.phase, Phase::Following) {
             let moment = supervisor.moment()?;
@@ -217,7 +217,7 @@ impl LiveIndex {
                 )
                 && moment.uncommitted_keys(&self.schema).is_ok_and(|keys| keys.is_empty());
             if is_current {
-                return Ok(Reading { state, moment });
+                return Ok(IndexReadGuard { state, moment });
             }
         }
         drop(state);
@@ -228,7 +228,10 @@ impl LiveIndex {
                 supervisor.check().and_then(|()| self.advance(&mut state, supervisor, usize::MAX));
             match caught_up {
                 Ok(Some(moment)) => {
-                    return Ok(Reading { state: RwLockWriteGuard::downgrade(state), moment });
+                    return Ok(IndexReadGuard {
+                        state: RwLockWriteGuard::downgrade(state),
+                        moment,
+                    });
                 }
                 Ok(None) | Err(IndexerError::Store(Error::SnapshotEnded)) => {}
                 // The index is corrupt, and the next iteration starts rebuilding it.
@@ -260,7 +263,7 @@ impl LiveIndex {
     }
 
     /// Performs one step of background indexing. Returns whether there was any work to do.
-    pub(crate) fn work(&self, supervisor: &dyn Supervisor<'_>) -> Result<bool> {
+    pub(crate) fn run_indexing_step(&self, supervisor: &dyn Supervisor<'_>) -> Result<bool> {
         let Some(state) = self.state.try_read_for(LOCK_TIMEOUT) else { return Ok(true) };
         let now = || supervisor.data().now().0;
         let is_behind = match state.phase {
@@ -283,7 +286,7 @@ impl LiveIndex {
         drop(state);
         let Some(mut state) = self.state.try_write_for(LOCK_TIMEOUT) else { return Ok(true) };
         let advanced =
-            if is_behind { self.advance(&mut state, supervisor, STEP) } else { Ok(None) };
+            if is_behind { self.advance(&mut state, supervisor, KEYS_PER_STEP) } else { Ok(None) };
         // Maintain the graphs even when keys are still pending, because under constant writes they
         // would otherwise never be built.
         match advanced.and_then(|_| self.work_on_graphs(&mut state)) {
@@ -296,7 +299,7 @@ impl LiveIndex {
 
     fn work_on_graphs(&self, State { index, phase, recovery, .. }: &mut State) -> Result<()> {
         if matches!(phase, Phase::Following) && recovery.builds_graphs() && index.has_work() {
-            recovery.on_graphs(("linking", &self.name), || index.work())?;
+            recovery.run_graph_operation(("linking", &self.name), || index.maintain_graphs())?;
         }
         Ok(())
     }
@@ -338,27 +341,28 @@ impl LiveIndex {
 
     /// Calls `take` with the index if it is fully built. Returns `None` if it is not, if the lock
     /// times out, or if `take` panics.
-    pub(crate) fn if_complete<R>(&self, take: impl FnOnce(&Index) -> R) -> Option<R> {
+    pub(crate) fn with_complete_index<R>(&self, take: impl FnOnce(&Index) -> R) -> Option<R> {
         let state = self.state.try_read_for(SAVE_TIMEOUT)?;
         let name = self.name.escape_ascii();
-        let take = || contain(format_args!("saved graphs of {name}"), || take(&state.index)).ok();
+        let take =
+            || contain_panic(format_args!("saved graphs of {name}"), || take(&state.index)).ok();
         matches!(state.phase, Phase::Following).then(take)?
     }
 
     /// Returns whether the index must be rebuilt from a full scan. `limit` is the memory limit for
     /// all indexes.
-    fn has_gap(&self, keyspace: &Keyspace, limit: usize) -> bool {
+    fn needs_rebuild(&self, keyspace: &Keyspace, limit: usize) -> bool {
         let pending = self.inbox.lock();
         pending.has_gap
             || pending.keyspace != keyspace.number()
-            || pending.exceeded_key_limit.is_some_and(|it| it < KeyMemory::limit_under(limit))
+            || pending.exceeded_key_limit.is_some_and(|it| it < KeyMemory::per_key_limit(limit))
     }
 
     /// Returns whether a fully built index must read more keys to match the store at time `now`.
     fn is_behind(&self, index: &Index, keyspace: &Keyspace, now: u64, limit: usize) -> bool {
         let has_pending = self.inbox.lock().len() > 0;
         has_pending
-            || self.has_gap(keyspace, limit)
+            || self.needs_rebuild(keyspace, limit)
             || index.may_have_expired(now)
             || index.corruption().is_some()
     }
@@ -367,11 +371,12 @@ impl LiveIndex {
     /// `limit`. A fully built index within its equal share of the limit is spared, and the
     /// background thread empties the largest index instead.
     fn count_memory(&self, state: &mut State, limit: usize) -> Result<()> {
-        let before = self.usage.memory();
-        self.usage.count(Some(&state.index));
+        let before = self.usage.memory_usage();
+        self.usage.update_sizes(Some(&state.index));
         let is_protected = matches!(state.phase, Phase::Following)
-            && self.usage.memory() <= self.usage.share(limit);
-        if self.usage.memory() <= before || self.usage.total_memory() <= limit || is_protected {
+            && self.usage.memory_usage() <= self.usage.per_index_share(limit);
+        if self.usage.memory_usage() <= before || self.usage.total_memory() <= limit || is_protected
+        {
             return Ok(());
         }
         self.evict(state, limit);
@@ -381,9 +386,9 @@ impl LiveIndex {
     fn empty(&self, state: &mut State, phase: Phase) {
         // Update the memory total first. Freeing the index is slow, and another index could
         // otherwise be evicted needlessly.
-        self.usage.count(None);
-        self.storage.note_change();
-        *self.inbox.scan() = Scan::default();
+        self.usage.update_sizes(None);
+        self.storage.record_change();
+        *self.inbox.scan() = ScanProgress::default();
         state.index = Index::new(Arc::clone(&self.schema), &SavedGraphs::new());
         state.phase = phase;
         self.inbox.lock().has_gap = true;
@@ -403,6 +408,6 @@ impl LiveIndex {
 impl Drop for LiveIndex {
     fn drop(&mut self) {
         self.changes.unsubscribe(&self.inbox);
-        self.storage.note_change();
+        self.storage.record_change();
     }
 }

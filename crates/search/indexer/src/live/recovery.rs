@@ -12,9 +12,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use aryavarth_base::containment::{Panicked, contain};
-use aryavarth_query::{Content, Memory, Stored};
-use aryavarth_search_index::{Index, Outcome, SavedGraphs};
+use aryavarth_base::containment::{Panicked, contain_panic};
+use aryavarth_query::{KeyContent, SearchBudget, StoredDocument};
+use aryavarth_search_index::{Index, IndexingOutcome, SavedGraphs};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::error::Result;
@@ -32,7 +32,7 @@ const GRAPH_FAILURE: &str = "internal error: building a graph panicked; see the 
 
 /// The panic history of one index, which is kept across rebuilds.
 #[derive(Default)]
-pub(crate) struct Recovery {
+pub(crate) struct PanicRecovery {
     rebuilds: usize,
     graph_panics: usize,
     tries_first: bool,
@@ -41,19 +41,19 @@ pub(crate) struct Recovery {
     excluded: BTreeSet<u128>,
 }
 
-impl Recovery {
+impl PanicRecovery {
     /// Replaces the document for `key` with the result of `read`, catching any panic. `name` is the
     /// name of the index.
     ///
     /// # Errors
     /// Fails if `read` fails or the update panics. After [`Panicked`], the index must be discarded.
-    pub fn set(
+    pub fn reindex_key(
         &mut self,
         (name, index): (&[u8], &mut Index),
         key: &[u8],
-        read: impl Fn() -> Result<Option<Stored>>,
-        memory: &dyn Memory,
-    ) -> Result<Outcome> {
+        read: impl Fn() -> Result<Option<StoredDocument>>,
+        memory: &dyn SearchBudget,
+    ) -> Result<IndexingOutcome> {
         let key_name = key.escape_ascii();
         let name = name.escape_ascii();
         let mut stored = read()?;
@@ -64,16 +64,17 @@ impl Recovery {
                 empty.set(key, Some(document.clone()), memory)
             };
             has_failed = self.excluded.contains(&fingerprint(key, document))
-                || contain(format_args!("key {key_name}, on trial for {name}"), trial).is_err();
+                || contain_panic(format_args!("key {key_name}, on trial for {name}"), trial)
+                    .is_err();
             if has_failed {
                 document.content = None;
             }
         }
         let outcome = match has_failed {
-            true => contain(format_args!("failed key {key_name} of {name}"), || {
-                index.set(key, stored, memory).inspect(|_| index.note_failure(key, KEY_FAILURE))
+            true => contain_panic(format_args!("failed key {key_name} of {name}"), || {
+                index.set(key, stored, memory).inspect(|_| index.record_failure(key, KEY_FAILURE))
             }),
-            false => contain(format_args!("key {key_name}, for the index {name}"), || {
+            false => contain_panic(format_args!("key {key_name}, for the index {name}"), || {
                 index.set(key, stored, memory)
             }),
         };
@@ -101,19 +102,19 @@ impl Recovery {
 
     /// Runs an operation on the graphs of the index `name`, catching and counting any panic. After
     /// an error, the index must be discarded.
-    pub fn on_graphs<R>(
+    pub fn run_graph_operation<R>(
         &mut self,
         (step, name): (&str, &[u8]),
         work: impl FnOnce() -> R,
     ) -> std::result::Result<R, Panicked> {
-        contain(format_args!("{step} graphs of {}", name.escape_ascii()), work)
+        contain_panic(format_args!("{step} graphs of {}", name.escape_ascii()), work)
             .inspect_err(|_| self.graph_panics += 1)
     }
 
     /// If graph maintenance is disabled, records that in a new index so that `FT.INFO` reports it.
-    pub fn annotate(&self, index: &mut Index) {
+    pub fn report_disabled_graphs(&self, index: &mut Index) {
         if !self.builds_graphs() {
-            index.note_failure(b"N/A", GRAPH_FAILURE);
+            index.record_failure(b"N/A", GRAPH_FAILURE);
         }
     }
 
@@ -133,7 +134,7 @@ impl Recovery {
 
 /// Returns a hash of a key and its content. The record version cannot be used instead, because that
 /// of a large hash does not change when its fields do.
-fn fingerprint(key: &[u8], stored: &Stored) -> u128 {
+fn fingerprint(key: &[u8], stored: &StoredDocument) -> u128 {
     let mut hasher = Xxh3::new();
     let mut add = |bytes: &[u8]| {
         hasher.update(&bytes.len().to_le_bytes());
@@ -141,8 +142,8 @@ fn fingerprint(key: &[u8], stored: &Stored) -> u128 {
     };
     add(key);
     match &stored.content {
-        Some(Content::Json(text)) => add(text),
-        Some(Content::Hash(fields)) => {
+        Some(KeyContent::Json(text)) => add(text),
+        Some(KeyContent::Hash(fields)) => {
             fields.iter().flat_map(|(name, value)| [name, value]).for_each(|bytes| add(bytes));
         }
         None => {}

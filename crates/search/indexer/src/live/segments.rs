@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use aryavarth::disk::return_free_memory;
 use aryavarth_base::clock;
-use aryavarth_base::containment::contain;
+use aryavarth_base::containment::contain_panic;
 use aryavarth_postings::{Destination, Segment};
-use aryavarth_search_index::Effort;
+use aryavarth_search_index::MergeMode;
 
 use super::{LOCK_TIMEOUT, LiveIndex, SAVE_TIMEOUT, State};
 use crate::error::Result;
@@ -19,7 +19,7 @@ const MAX_BUFFERED: usize = 8192;
 /// A write buffer or an in-memory segment may use 1/n of `search-max-memory`.
 const SHARE: usize = 16;
 /// Lower bound on the memory limit for a write buffer or an in-memory segment, in bytes.
-const LEAST: usize = 64 << 10;
+const MIN_MEMORY_SHARE: usize = 64 << 10;
 /// The combined memory limit for the write buffers of all indexes, as a multiple of one full
 /// buffer.
 const FULL_BUFFERS: usize = 4;
@@ -32,7 +32,7 @@ const IDLE_TIME: Duration = Duration::from_secs(2);
 const SLOW_FLUSHES: Duration = Duration::from_secs(30);
 /// After a flush or merge of more than this many bytes, an idle index asks the allocator to release
 /// its free memory.
-const MUCH: usize = 1 << 20;
+const RELEASE_MEMORY_THRESHOLD: usize = 1 << 20;
 
 /// The monotonic timestamps of an index's last change and last flush.
 #[derive(Default)]
@@ -42,7 +42,7 @@ pub(super) struct Activity {
 }
 
 impl Activity {
-    pub fn note_change(&mut self) {
+    pub fn record_change(&mut self) {
         self.last_change = Some(clock::monotonic());
     }
 
@@ -50,29 +50,31 @@ impl Activity {
         self.last_change.is_none_or(|last| clock::monotonic() > last + IDLE_TIME)
     }
 
-    fn effort(&self) -> Effort {
+    fn effort(&self) -> MergeMode {
         let is_calm = self.is_idle() || clock::monotonic() > self.last_flush + SLOW_FLUSHES;
-        if is_calm { Effort::Idle } else { Effort::Busy }
+        if is_calm { MergeMode::Idle } else { MergeMode::Busy }
     }
 }
 
 fn memory_share(supervisor: &dyn Supervisor<'_>) -> usize {
-    LEAST.max(supervisor.memory_limit() / SHARE)
+    MIN_MEMORY_SHARE.max(supervisor.memory_limit() / SHARE)
 }
 
 impl LiveIndex {
     pub(super) fn is_flush_due(&self, state: &State, supervisor: &dyn Supervisor<'_>) -> bool {
-        let full = supervisor.data().config().current().search_buffer_size.0 as usize;
+        let full = supervisor.data().config().snapshot().search_buffer_size.0 as usize;
         let full = full.min(memory_share(supervisor));
-        let share = self.usage.share(FULL_BUFFERS * full);
+        let share = self.usage.per_index_share(FULL_BUFFERS * full);
         let most = match state.activity.is_idle() {
             // Flush early when over the memory limit, which is preferable to emptying an index.
-            _ if self.usage.total_memory() > supervisor.memory_limit() => full.min(LEAST / 4),
+            _ if self.usage.total_memory() > supervisor.memory_limit() => {
+                full.min(MIN_MEMORY_SHARE / 4)
+            }
             true => (full / IDLE_SHARE).min(share / 2),
-            false if self.usage.total_buffers() > FULL_BUFFERS * full => full.min(share),
+            false if self.usage.total_buffer_bytes() > FULL_BUFFERS * full => full.min(share),
             false => full,
         };
-        state.index.buffer_memory() > most || state.index.buffered() >= MAX_BUFFERED
+        state.index.buffer_memory() > most || state.index.buffered_document_count() >= MAX_BUFFERED
     }
 
     /// Flushes the buffer if that is due, and then [counts](LiveIndex::count_memory) the memory.
@@ -84,9 +86,11 @@ impl LiveIndex {
         if self.is_flush_due(state, supervisor) {
             let name = self.name.escape_ascii();
             let freed = state.index.buffer_memory();
-            contain(format_args!("flush of {name}"), || self.storage.flush(&mut state.index))??;
+            contain_panic(format_args!("flush of {name}"), || {
+                self.storage.flush(&mut state.index)
+            })??;
             state.activity.last_flush = clock::monotonic();
-            if freed > MUCH && state.activity.is_idle() {
+            if freed > RELEASE_MEMORY_THRESHOLD && state.activity.is_idle() {
                 return_free_memory();
             }
         }
@@ -116,7 +120,7 @@ impl LiveIndex {
             let plan = match to {
                 // Query the free disk space only if a merge is actually due.
                 Destination::Folder(folder) => {
-                    plan(usize::MAX).and_then(|_| plan(folder.room() as usize))
+                    plan(usize::MAX).and_then(|_| plan(folder.available_bytes() as usize))
                 }
                 Destination::Memory => plan(memory_share(supervisor)),
             };
@@ -125,7 +129,7 @@ impl LiveIndex {
             return Ok(false);
         };
         let name = self.name.escape_ascii();
-        let written = contain(format_args!("merge of {name}"), || {
+        let written = contain_panic(format_args!("merge of {name}"), || {
             let merged = plan.write(to, &|| supervisor.data().shutdown().is_requested())?;
             merged.iter().try_for_each(Segment::sync).map(|()| merged)
         });
@@ -140,15 +144,15 @@ impl LiveIndex {
             timeout = SAVE_TIMEOUT.min(2 * timeout);
         };
         let finished = written.and_then(|merged| {
-            contain(format_args!("end of a merge of {name}"), || {
+            contain_panic(format_args!("end of a merge of {name}"), || {
                 merged.map(|it| state.index.finish_merge(&plan, it))
             })
         });
         finished.inspect_err(|_| self.discard(&mut state))??;
-        self.usage.count(Some(&state.index));
+        self.usage.update_sizes(Some(&state.index));
         drop(state);
-        self.storage.note_change();
-        if plan.bytes() > MUCH && effort == Effort::Idle {
+        self.storage.record_change();
+        if plan.input_bytes() > RELEASE_MEMORY_THRESHOLD && effort == MergeMode::Idle {
             return_free_memory();
         }
         Ok(true)

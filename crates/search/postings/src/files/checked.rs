@@ -66,8 +66,10 @@ impl CheckedFile {
     }
 
     pub fn read(&self, range: Range<usize>) -> Result<&[u8]> {
-        let bytes =
-            self.blocks.get(range.clone()).ok_or_else(|| self.fail("a read past the end"))?;
+        let bytes = self
+            .blocks
+            .get(range.clone())
+            .ok_or_else(|| self.mark_corrupt("a read past the end"))?;
         let mut next = range.start / BLOCK;
         let end = range.end.div_ceil(BLOCK);
         while next < end {
@@ -92,7 +94,9 @@ impl CheckedFile {
         self.read_ahead(start..self.length().min(blocks.end * BLOCK));
         for (number, block) in blocks.zip(self.blocks[start..].chunks(BLOCK)) {
             if checksum(&self.path, number, block) != self.checksums[4 * number..][..4] {
-                return Err(self.fail(format_args!("wrong checksum at offset {}", number * BLOCK)));
+                return Err(
+                    self.mark_corrupt(format_args!("wrong checksum at offset {}", number * BLOCK))
+                );
             }
             self.checked[number / 64].fetch_or(1 << (number % 64), Relaxed);
         }
@@ -108,7 +112,7 @@ impl CheckedFile {
     }
 
     /// Marks the file as corrupt.
-    pub fn fail(&self, detail: impl Display) -> PostingsError {
+    pub fn mark_corrupt(&self, detail: impl Display) -> PostingsError {
         let error =
             || PostingsError::Corrupt { path: self.path.clone(), detail: detail.to_string() };
         self.corruption.get_or_init(error).clone()
@@ -118,14 +122,14 @@ impl CheckedFile {
     /// and is reported only by this method.
     pub fn corruption(&self) -> Option<PostingsError> {
         if self.file.as_ref().is_some_and(|file| file.has_faulted()) {
-            self.fail("a page is unreadable");
+            self.mark_corrupt("a page is unreadable");
         }
         self.corruption.get().cloned()
     }
 
     pub fn sync(&self) -> Result<()> {
         // Treat a failed sync as corruption, because the file's on-disk content is then unknown.
-        self.file.iter().try_for_each(|file| file.sync()).map_err(|error| self.fail(error))
+        self.file.iter().try_for_each(|file| file.sync()).map_err(|error| self.mark_corrupt(error))
     }
 }
 

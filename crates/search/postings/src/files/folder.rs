@@ -21,51 +21,62 @@ const LEFT_FREE: u64 = 64 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SegmentName(pub u64);
 
-pub struct Folder {
+pub struct SegmentDirectory {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     in_use: Mutex<BTreeSet<SegmentName>>,
     may_have_unused: AtomicBool,
 }
 
-impl Folder {
+impl SegmentDirectory {
     /// Creates a handle for the segment directory. The directory itself is created when the first
     /// segment is written.
-    pub fn new(disk: Arc<dyn Disk>, path: PathBuf) -> Arc<Folder> {
-        Arc::new(Folder { disk, path, in_use: Mutex::default(), may_have_unused: true.into() })
+    pub fn new(disk: Arc<dyn Disk>, path: PathBuf) -> Arc<SegmentDirectory> {
+        Arc::new(SegmentDirectory {
+            disk,
+            path,
+            in_use: Mutex::default(),
+            may_have_unused: true.into(),
+        })
     }
 
     pub fn path(&self) -> &Path {
         &self.path
     }
 
-    pub(crate) fn claim(self: &Arc<Folder>, name: SegmentName) -> Claim {
+    pub(crate) fn reserve_segment(
+        self: &Arc<SegmentDirectory>,
+        name: SegmentName,
+    ) -> SegmentFilesGuard {
         self.in_use.lock().insert(name);
-        Claim { folder: Arc::clone(self), name }
+        SegmentFilesGuard { folder: Arc::clone(self), name }
     }
 
     /// Reserves a name for a new segment, after checking that the disk has room for about `bytes`
     /// bytes.
-    pub(crate) fn claim_new(self: &Arc<Folder>, bytes: u64) -> io::Result<Claim> {
+    pub(crate) fn reserve_new_segment(
+        self: &Arc<SegmentDirectory>,
+        bytes: u64,
+    ) -> io::Result<SegmentFilesGuard> {
         self.disk.create_directory(&self.path)?;
-        if self.room() <= bytes {
+        if self.available_bytes() <= bytes {
             return Err(io::Error::new(io::ErrorKind::StorageFull, "disk full"));
         }
         loop {
             let name = SegmentName(self.disk.random());
             if self.in_use.lock().insert(name) {
-                return Ok(self.claim(name));
+                return Ok(self.reserve_segment(name));
             }
         }
     }
 
     /// Returns whether the volume is too full for a typical buffer flush.
     pub fn is_full(&self) -> bool {
-        self.room() < LEFT_FREE
+        self.available_bytes() < LEFT_FREE
     }
 
     /// Returns the disk space available for new segments, in bytes.
-    pub fn room(&self) -> u64 {
+    pub fn available_bytes(&self) -> u64 {
         self.disk.free_space(&self.path).map_or(0, |free| free.saturating_sub(LEFT_FREE))
     }
 
@@ -90,12 +101,12 @@ fn segment_of(file: &str) -> Option<SegmentName> {
 }
 
 /// A guard that protects a segment's files from deletion while it exists.
-pub(crate) struct Claim {
-    folder: Arc<Folder>,
+pub(crate) struct SegmentFilesGuard {
+    folder: Arc<SegmentDirectory>,
     pub name: SegmentName,
 }
 
-impl Claim {
+impl SegmentFilesGuard {
     pub fn disk(&self) -> &dyn Disk {
         &*self.folder.disk
     }
@@ -111,7 +122,7 @@ impl Claim {
     }
 }
 
-impl Drop for Claim {
+impl Drop for SegmentFilesGuard {
     fn drop(&mut self) {
         self.folder.in_use.lock().remove(&self.name);
         self.folder.may_have_unused.store(true, Relaxed);

@@ -15,8 +15,8 @@ mod writer;
 use std::path::Path;
 
 pub(crate) use self::checked::CheckedFile;
-pub(crate) use self::folder::Claim;
-pub use self::folder::{Folder, SegmentName};
+pub(crate) use self::folder::SegmentFilesGuard;
+pub use self::folder::{SegmentDirectory, SegmentName};
 pub(crate) use self::writer::FileWriter;
 
 /// Size of a checksummed block, in bytes.

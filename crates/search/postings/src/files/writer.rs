@@ -7,11 +7,11 @@ use std::sync::Arc;
 use aryavarth::disk::{Access, DiskFile};
 use tantivy::directory::{AntiCallToken, OwnedBytes, TerminatingWrite};
 
-use super::{BLOCK, CheckedFile, Claim, checksum};
+use super::{BLOCK, CheckedFile, SegmentFilesGuard, checksum};
 use crate::error::Result;
 
 /// Number of bytes that are buffered before each write to the disk.
-const WRITTEN_AT_ONCE: usize = 16 * BLOCK;
+const WRITE_BUFFER_BYTES: usize = 16 * BLOCK;
 const MAX_LENGTH: u64 = u32::MAX as u64;
 
 pub(crate) struct FileWriter {
@@ -26,7 +26,7 @@ pub(crate) struct FileWriter {
 impl FileWriter {
     /// Creates one file of the segment reserved by `claim`, or an in-memory file if `claim` is
     /// `None`.
-    pub fn create(claim: Option<&Claim>, extension: &str) -> io::Result<FileWriter> {
+    pub fn create(claim: Option<&SegmentFilesGuard>, extension: &str) -> io::Result<FileWriter> {
         let path = claim.map_or_else(|| extension.into(), |claim| claim.path(extension));
         let file =
             claim.map(|it| it.disk().open(&path, Access::CreateNew { capacity: MAX_LENGTH }));
@@ -66,11 +66,11 @@ impl FileWriter {
 impl Write for FileWriter {
     fn write(&mut self, mut bytes: &[u8]) -> io::Result<usize> {
         if self.file.is_some() {
-            if self.unwritten.len() == WRITTEN_AT_ONCE {
+            if self.unwritten.len() == WRITE_BUFFER_BYTES {
                 self.add_checksums();
                 self.write_out()?;
             }
-            bytes = &bytes[..bytes.len().min(WRITTEN_AT_ONCE - self.unwritten.len())];
+            bytes = &bytes[..bytes.len().min(WRITE_BUFFER_BYTES - self.unwritten.len())];
         }
         self.unwritten.extend_from_slice(bytes);
         self.length += bytes.len() as u64;

@@ -4,8 +4,8 @@
 use std::borrow::Cow;
 
 use super::functions::Function;
-use crate::budget::{BYTES_OF_UNIT, Memory};
-use crate::error::{Result, SearchError, invalid, limit};
+use crate::budget::{BYTES_PER_WORK_UNIT, SearchBudget};
+use crate::error::{Result, SearchError, check_limit, invalid};
 use crate::row::{Row, Value};
 use crate::text::is_word_byte;
 use crate::words::parse_number;
@@ -35,7 +35,7 @@ pub enum Expression {
 
 impl Expression {
     pub fn parse(text: &[u8]) -> Result<Expression> {
-        limit(text.len(), MAX_BYTES, "bytes in an expression")?;
+        check_limit(text.len(), MAX_BYTES, "bytes in an expression")?;
         let mut parser = Parser { text, at: 0, depth: 0 };
         let expression = parser.level(0)?;
         if parser.rest().is_empty() { Ok(expression) } else { Err(parser.error()) }
@@ -65,40 +65,48 @@ impl Expression {
     }
 
     /// Fails if evaluating the expression for `row` would read more than `MAX_INPUT` bytes.
-    pub fn check_input(&self, row: &Row, memory: &dyn Memory) -> Result<()> {
+    pub fn check_input(&self, row: &Row, memory: &dyn SearchBudget) -> Result<()> {
         let mut parts = 0;
         let mut bytes = 0;
         self.each_part(&mut |part| {
             parts += 1;
             if let (Expression::Property(name), ..=MAX_INPUT) = (part, bytes) {
                 // Include the number of fields, because looking up a property is a linear scan.
-                bytes += row.get(name).memory() + row.fields.len();
+                bytes += row.get(name).memory_usage() + row.fields.len();
             }
         });
-        limit(bytes, MAX_INPUT, "bytes that an expression reads")?;
-        memory.spend(parts / 16 + bytes / BYTES_OF_UNIT)
+        check_limit(bytes, MAX_INPUT, "bytes that an expression reads")?;
+        memory.spend(parts / 16 + bytes / BYTES_PER_WORK_UNIT)
     }
 
-    pub fn evaluate(&self, row: &Row, memory: &dyn Memory) -> Result<Value> {
+    pub fn evaluate(&self, row: &Row, memory: &dyn SearchBudget) -> Result<Value> {
         self.value(row, memory).map(Cow::into_owned)
     }
 
-    pub(super) fn value<'v>(&'v self, row: &'v Row, memory: &dyn Memory) -> Result<Cow<'v, Value>> {
+    pub(super) fn value<'v>(
+        &'v self,
+        row: &'v Row,
+        memory: &dyn SearchBudget,
+    ) -> Result<Cow<'v, Value>> {
         let value = match self {
             Expression::Constant(value) => {
                 return memory
-                    .spend(1 + value.memory() / BYTES_OF_UNIT)
+                    .spend(1 + value.memory_usage() / BYTES_PER_WORK_UNIT)
                     .map(|()| Cow::Borrowed(value));
             }
             Expression::Property(name) => return row.read(name, memory).map(Cow::Borrowed),
-            Expression::Not(operand) => truth(!operand.value(row, memory)?.is_true()),
+            Expression::Not(operand) => bool_to_value(!operand.value(row, memory)?.is_true()),
             Expression::Call(function, arguments) => function.call(arguments, row, memory)?,
             Expression::Chain(first, others) => {
                 let mut left = first.value(row, memory)?;
                 for (sign, right) in others {
                     left = Cow::Owned(match *sign {
-                        "||" => truth(left.is_true() || right.value(row, memory)?.is_true()),
-                        "&&" => truth(left.is_true() && right.value(row, memory)?.is_true()),
+                        "||" => {
+                            bool_to_value(left.is_true() || right.value(row, memory)?.is_true())
+                        }
+                        "&&" => {
+                            bool_to_value(left.is_true() && right.value(row, memory)?.is_true())
+                        }
                         _ => apply(sign, left.operand(), right.value(row, memory)?.operand())?,
                     });
                 }
@@ -109,7 +117,7 @@ impl Expression {
     }
 }
 
-pub(super) fn truth(yes: bool) -> Value {
+pub(super) fn bool_to_value(yes: bool) -> Value {
     Value::Number(u8::from(yes).into())
 }
 
@@ -122,7 +130,7 @@ fn apply(sign: &str, left: &Value, right: &Value) -> Result<Value> {
             None if is_null(left) != is_null(right) || has_number => None,
             None => Some(left.compare(right)),
         };
-        return Ok(truth(ordering.map_or(sign == "!=", |ordering| match sign {
+        return Ok(bool_to_value(ordering.map_or(sign == "!=", |ordering| match sign {
             "==" => ordering.is_eq(),
             "!=" => ordering.is_ne(),
             "<=" => ordering.is_le(),
@@ -199,7 +207,7 @@ impl<'t> Parser<'t> {
 
     fn operand(&mut self) -> Result<Expression> {
         self.depth += 1;
-        limit(self.depth, MAX_DEPTH, "nested parts of an expression")?;
+        check_limit(self.depth, MAX_DEPTH, "nested parts of an expression")?;
         let expression = if self.take("!") {
             Expression::Not(self.level(COMPARISONS)?.into())
         } else if self.take("-") {
@@ -226,7 +234,7 @@ impl<'t> Parser<'t> {
     }
 
     fn escaped(&mut self, is_part: impl Fn(u8) -> bool) -> Vec<u8> {
-        let (word, length) = crate::text::escaped(&self.text[self.at..], is_part);
+        let (word, length) = crate::text::read_escaped(&self.text[self.at..], is_part);
         self.at += length;
         word
     }

@@ -6,11 +6,11 @@ use std::ops::RangeInclusive;
 
 use aryavarth_types::geo::Point;
 
-use super::expression::{Expression, truth};
+use super::expression::{Expression, bool_to_value};
 use super::time;
-use crate::budget::Memory;
-use crate::document::point;
-use crate::error::{Result, invalid, limit, quoted};
+use crate::budget::SearchBudget;
+use crate::document::parse_point;
+use crate::error::{Result, check_limit, invalid, sanitize_for_error};
 use crate::row::{Row, Value};
 use crate::text::lower_case;
 
@@ -29,7 +29,7 @@ pub struct Function(Body);
 /// The table of built-in functions, each with its name, allowed number of arguments and
 /// implementation.
 const FUNCTIONS: &[(&str, RangeInclusive<usize>, Body)] = &[
-    ("exists", 1..=1, |it| Some(truth(*it[0].operand() != Value::Null))),
+    ("exists", 1..=1, |it| Some(bool_to_value(*it[0].operand() != Value::Null))),
     ("case", 3..=3, |it| Some(it[if it[0].is_true() { 1 } else { 2 }].clone().into_owned())),
     ("abs", 1..=1, |it| math(it, f64::abs)),
     ("ceil", 1..=1, |it| math(it, f64::ceil)),
@@ -45,7 +45,7 @@ const FUNCTIONS: &[(&str, RangeInclusive<usize>, Body)] = &[
         Some(Value::Text(String::from_utf8_lossy(&it[0].text()?).to_uppercase().into()))
     }),
     ("strlen", 1..=1, |it| Some(Value::Number(it[0].text()?.len() as f64))),
-    ("startswith", 2..=2, |it| Some(truth(it[0].text()?.starts_with(&it[1].text()?)))),
+    ("startswith", 2..=2, |it| Some(bool_to_value(it[0].text()?.starts_with(&it[1].text()?)))),
     ("contains", 2..=2, contains),
     ("substr", 3..=3, substring),
     ("format", 1..=usize::MAX, format),
@@ -53,10 +53,10 @@ const FUNCTIONS: &[(&str, RangeInclusive<usize>, Body)] = &[
     ("geodistance", 2..=4, geo_distance),
     ("timefmt", 1..=2, time::format),
     ("parsetime", 2..=2, time::parse),
-    ("minute", 1..=1, |it| time::rounded(it, 60)),
-    ("hour", 1..=1, |it| time::rounded(it, 3600)),
-    ("day", 1..=1, |it| time::rounded(it, 86_400)),
-    ("month", 1..=1, time::month),
+    ("minute", 1..=1, |it| time::round_down(it, 60)),
+    ("hour", 1..=1, |it| time::round_down(it, 3600)),
+    ("day", 1..=1, |it| time::round_down(it, 86_400)),
+    ("month", 1..=1, time::start_of_month),
     ("dayofweek", 1..=1, time::day_of_week),
     ("dayofmonth", 1..=1, time::day_of_month),
     ("dayofyear", 1..=1, time::day_of_year),
@@ -73,16 +73,21 @@ impl Function {
             Some(_) => "Invalid number of arguments for",
             None => "Unknown function name",
         };
-        Err(invalid(format!("{why} '{}' at offset {offset}", quoted(name))))
+        Err(invalid(format!("{why} '{}' at offset {offset}", sanitize_for_error(name))))
     }
 
-    pub fn call(self, arguments: &[Expression], row: &Row, memory: &dyn Memory) -> Result<Value> {
+    pub fn call(
+        self,
+        arguments: &[Expression],
+        row: &Row,
+        memory: &dyn SearchBudget,
+    ) -> Result<Value> {
         let mut values = Vec::new();
         let mut bytes = 0;
         for argument in arguments {
             let value = argument.value(row, memory)?;
-            bytes += value.memory();
-            limit(bytes, MAX_BYTES, "bytes in the arguments of a function")?;
+            bytes += value.memory_usage();
+            check_limit(bytes, MAX_BYTES, "bytes in the arguments of a function")?;
             values.push(value);
         }
         // Charge in proportion to the argument size, because some functions examine every
@@ -160,7 +165,7 @@ fn geo_distance(arguments: Arguments<'_>) -> Option<Value> {
     let mut values = arguments.iter();
     let mut place = || match values.next()?.operand() {
         Value::Number(longitude) => Point::new(*longitude, values.next()?.number()?),
-        other => point(&other.text()?).ok(),
+        other => parse_point(&other.text()?).ok(),
     };
     let meters = place().zip(place()).map_or(f64::NAN, |(one, other)| one.distance(other));
     Some(Value::Number((meters * 100.0).round() / 100.0))

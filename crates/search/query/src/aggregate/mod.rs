@@ -12,19 +12,19 @@ use std::ops::Range;
 
 pub use self::expression::Expression;
 pub use self::reducer::{Accumulator, Reducer};
-use crate::budget::{BYTES_OF_UNIT, Host, sort, weight};
+use crate::budget::{BYTES_PER_WORK_UNIT, Host, comparison_weight, sort};
 use crate::error::Result;
-use crate::request::Cursor;
-use crate::row::{Direction, Found, Row, Value, lookup_cost};
+use crate::request::CursorOptions;
+use crate::row::{Direction, Row, SearchResults, Value, lookup_cost};
 
 #[derive(Debug)]
 pub struct Aggregation {
-    pub steps: Vec<Step>,
-    pub cursor: Option<Cursor>,
+    pub steps: Vec<AggregationStep>,
+    pub cursor: Option<CursorOptions>,
 }
 
 #[derive(Debug)]
-pub enum Step {
+pub enum AggregationStep {
     Apply(Expression, Vec<u8>),
     Filter(Expression),
     Group(Vec<Vec<u8>>, Vec<Reducer>),
@@ -34,15 +34,15 @@ pub enum Step {
 }
 
 /// Returns a property name without its leading `@`.
-pub(crate) fn property(word: &[u8]) -> Vec<u8> {
+pub(crate) fn strip_property_prefix(word: &[u8]) -> Vec<u8> {
     word.strip_prefix(b"@").unwrap_or(word).to_vec()
 }
 
 impl Aggregation {
     /// Returns how many input documents can affect the result, or `usize::MAX` if all of them can.
     pub fn needed_rows(&self) -> usize {
-        match self.steps.iter().find(|step| !matches!(step, Step::Apply(..))) {
-            Some(Step::Limit(window)) => window.end,
+        match self.steps.iter().find(|step| !matches!(step, AggregationStep::Apply(..))) {
+            Some(AggregationStep::Limit(window)) => window.end,
             _ => usize::MAX,
         }
     }
@@ -50,23 +50,25 @@ impl Aggregation {
     /// Returns the keys and reducers of the first step, if it is a `GROUPBY` whose result does not
     /// depend on row order.
     pub fn unordered_grouping(&self) -> Option<(&[Vec<u8>], &[Reducer])> {
-        let Step::Group(keys, reducers) = self.steps.first()? else { return None };
+        let AggregationStep::Group(keys, reducers) = self.steps.first()? else { return None };
         reducers.iter().all(Reducer::ignores_order).then_some((keys, reducers))
     }
 }
 
-impl Step {
+impl AggregationStep {
     /// Returns the names of the properties that this step reads.
-    pub fn inputs(&self) -> Vec<&[u8]> {
+    pub fn input_properties(&self) -> Vec<&[u8]> {
         match self {
-            Step::Apply(expression, _) | Step::Filter(expression) => expression.properties(),
-            Step::Group(keys, reducers) => keys
+            AggregationStep::Apply(expression, _) | AggregationStep::Filter(expression) => {
+                expression.properties()
+            }
+            AggregationStep::Group(keys, reducers) => keys
                 .iter()
                 .map(Vec::as_slice)
                 .chain(reducers.iter().flat_map(Reducer::inputs))
                 .collect(),
-            Step::Sort(keys, _) => keys.iter().map(|(name, _)| &**name).collect(),
-            Step::Limit(_) => Vec::new(),
+            AggregationStep::Sort(keys, _) => keys.iter().map(|(name, _)| &**name).collect(),
+            AggregationStep::Limit(_) => Vec::new(),
         }
     }
 }
@@ -97,7 +99,7 @@ impl Eq for Ordered {}
 
 /// The execution state of one pipeline step.
 #[derive(Default)]
-struct State {
+struct StepState {
     /// The number of rows that this step has passed to the next one.
     passed: u64,
     seen: usize,
@@ -109,15 +111,15 @@ struct State {
 }
 
 pub struct Pipeline<'p> {
-    steps: &'p [Step],
-    states: Vec<State>,
+    steps: &'p [AggregationStep],
+    states: Vec<StepState>,
     results: Vec<Row>,
     host: &'p dyn Host,
 }
 
 impl<'p> Pipeline<'p> {
-    pub fn new(steps: &'p [Step], host: &'p dyn Host) -> Pipeline<'p> {
-        let states = steps.iter().map(|_| State::default()).collect();
+    pub fn new(steps: &'p [AggregationStep], host: &'p dyn Host) -> Pipeline<'p> {
+        let states = steps.iter().map(|_| StepState::default()).collect();
         Pipeline { steps, states, results: Vec::new(), host }
     }
 
@@ -140,21 +142,23 @@ impl<'p> Pipeline<'p> {
             host.spend(1)?;
             state.seen += 1;
             match step {
-                Step::Apply(expression, name) => {
+                AggregationStep::Apply(expression, name) => {
                     expression.check_input(&row, host)?;
                     host.spend(lookup_cost(row.fields.len(), name))?;
                     row.set(name, expression.evaluate(&row, host)?);
                 }
-                Step::Filter(expression) => {
+                AggregationStep::Filter(expression) => {
                     expression.check_input(&row, host)?;
                     if !expression.evaluate(&row, host)?.is_true() {
                         return Ok(());
                     }
                 }
-                Step::Limit(window) if window.contains(&(state.seen - 1)) => {}
-                Step::Limit(_) => return Ok(()),
-                Step::Group(keys, reducers) => return state.group(keys, reducers, &row, host),
-                Step::Sort(keys, most) => {
+                AggregationStep::Limit(window) if window.contains(&(state.seen - 1)) => {}
+                AggregationStep::Limit(_) => return Ok(()),
+                AggregationStep::Group(keys, reducers) => {
+                    return state.group(keys, reducers, &row, host);
+                }
+                AggregationStep::Sort(keys, most) => {
                     state.rows.push(row);
                     if state.rows.len() / 2 > *most {
                         state.sort(keys, *most, host)?;
@@ -170,32 +174,32 @@ impl<'p> Pipeline<'p> {
 
     /// Flushes the grouping and sorting steps and returns the results. `total` is the number of
     /// documents that match the query.
-    pub fn finish(mut self, mut total: u64) -> Result<Found> {
+    pub fn finish(mut self, mut total: u64) -> Result<SearchResults> {
         for (number, step) in self.steps.iter().enumerate() {
             let mut state = std::mem::take(&mut self.states[number]);
             match step {
-                Step::Filter(_) => total = state.passed,
-                Step::Group(keys, reducers) => {
+                AggregationStep::Filter(_) => total = state.passed,
+                AggregationStep::Group(keys, reducers) => {
                     total = state.groups.len() as u64;
                     state.end_groups(keys, reducers, self.host)?;
                 }
-                Step::Sort(keys, most) => state.sort(keys, *most, self.host)?,
-                Step::Apply(..) | Step::Limit(_) => {}
+                AggregationStep::Sort(keys, most) => state.sort(keys, *most, self.host)?,
+                AggregationStep::Apply(..) | AggregationStep::Limit(_) => {}
             }
             for row in state.rows {
                 self.push_from(number + 1, row)?;
             }
         }
-        Ok(Found { total, rows: self.results })
+        Ok(SearchResults { total, rows: self.results })
     }
 }
 
-impl State {
+impl StepState {
     fn sort(&mut self, keys: &[(Vec<u8>, Direction)], most: usize, host: &dyn Host) -> Result<()> {
-        let weight = keys.len().max(1) * weight(self.rows.iter().map(Row::memory));
+        let weight = keys.len().max(1) * comparison_weight(self.rows.iter().map(Row::memory_usage));
         sort(&mut self.rows, weight, host, &|one, other| {
             let mut by_key =
-                keys.iter().map(|(name, it)| it.compare_present(one.find(name), other.find(name)));
+                keys.iter().map(|(name, it)| it.compare_optional(one.find(name), other.find(name)));
             by_key.find(|ordering| ordering.is_ne()).unwrap_or(Ordering::Equal)
         })?;
         self.rows.truncate(most);
@@ -222,7 +226,7 @@ impl State {
             let mut key = Vec::new();
             for items in &choices {
                 let item = &items[combination % items.len()];
-                host.spend(1 + item.memory() / BYTES_OF_UNIT)?;
+                host.spend(1 + item.memory_usage() / BYTES_PER_WORK_UNIT)?;
                 key.push(Ordered(item.clone()));
                 combination /= items.len();
             }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::{Ordered, property};
-use crate::budget::Memory;
-use crate::error::{Result, SearchError, invalid, quoted};
+use super::{Ordered, strip_property_prefix};
+use crate::budget::SearchBudget;
+use crate::error::{Result, SearchError, invalid, sanitize_for_error};
 use crate::row::{Direction, Row, Value};
-use crate::words::{Words, bad};
+use crate::words::{ArgumentReader, bad_arguments};
 
 #[derive(Debug)]
 pub struct Reducer {
@@ -53,11 +53,13 @@ impl Accumulator {
 
 impl Reducer {
     /// Parses `function count argument … [AS name]`.
-    pub(crate) fn parse(words: &mut Words<'_>) -> Result<Reducer> {
-        let name = quoted(words.value("REDUCE")?).to_ascii_uppercase();
-        let all = words.list(&name)?;
+    pub(crate) fn parse(words: &mut ArgumentReader<'_>) -> Result<Reducer> {
+        let name = sanitize_for_error(words.next_value("REDUCE")?).to_ascii_uppercase();
+        let all = words.next_counted_list(&name)?;
         let mut list = all;
-        let input = (name != "COUNT").then(|| list.value(&name).map(property)).transpose()?;
+        let input = (name != "COUNT")
+            .then(|| list.next_value(&name).map(strip_property_prefix))
+            .transpose()?;
         let function = match name.as_str() {
             "COUNT" => Function::Count,
             "COUNT_DISTINCT" | "COUNT_DISTINCTISH" => Function::CountDistinct,
@@ -67,29 +69,30 @@ impl Reducer {
             "AVG" => Function::Average,
             "STDDEV" => Function::Deviation,
             "TOLIST" => Function::ToList,
-            "QUANTILE" => match list.number(&name)? {
+            "QUANTILE" => match list.next_number(&name)? {
                 part @ 0.0..=1.0 => Function::Quantile(part),
                 _ => return Err(invalid("Percentage must be between 0.0 and 1.0")),
             },
-            "FIRST_VALUE" if list.take("BY") => {
-                let by = property(list.value("BY")?);
-                let is_ascending = list.take("ASC") || !list.take("DESC");
+            "FIRST_VALUE" if list.consume_keyword("BY") => {
+                let by = strip_property_prefix(list.next_value("BY")?);
+                let is_ascending = list.consume_keyword("ASC") || !list.consume_keyword("DESC");
                 let direction =
                     if is_ascending { Direction::Ascending } else { Direction::Descending };
                 Function::FirstValue(Some((by, direction)))
             }
             "FIRST_VALUE" => Function::FirstValue(None),
-            "RANDOM_SAMPLE" => Function::RandomSample(list.number(&name)?),
+            "RANDOM_SAMPLE" => Function::RandomSample(list.next_number(&name)?),
             "COLLECT" => return Err(SearchError::Unsupported(name)),
             _ => return Err(invalid(format!("No such reducer: {name}"))),
         };
         if list.peek().is_some() {
-            return Err(bad(&name, "Too many arguments"));
+            return Err(bad_arguments(&name, "Too many arguments"));
         }
-        let name = match words.take("AS") {
-            true => words.value("AS")?.to_vec(),
+        let name = match words.consume_keyword("AS") {
+            true => words.next_value("AS")?.to_vec(),
             false => {
-                let arguments = all.0.iter().map(property).collect::<Vec<_>>().join(&b',');
+                let arguments =
+                    all.0.iter().map(strip_property_prefix).collect::<Vec<_>>().join(&b',');
                 [b"__generated_alias", name.as_bytes(), &arguments].concat().to_ascii_lowercase()
             }
         };
@@ -109,7 +112,7 @@ impl Reducer {
         )
     }
 
-    pub fn add(&self, all: &mut Accumulator, row: &Row, memory: &dyn Memory) -> Result<()> {
+    pub fn add(&self, all: &mut Accumulator, row: &Row, memory: &dyn SearchBudget) -> Result<()> {
         let value = self.input.as_ref().map_or(Ok(&Value::Null), |name| row.read(name, memory))?;
         match (&self.function, value.number()) {
             (Function::Count, _) => {}

@@ -36,12 +36,12 @@ pub(super) fn parse(arguments: Arguments<'_>) -> Option<Value> {
 }
 
 /// Rounds a timestamp down to a multiple of `span` seconds.
-pub(super) fn rounded(arguments: Arguments<'_>, span: i64) -> Option<Value> {
+pub(super) fn round_down(arguments: Arguments<'_>, span: i64) -> Option<Value> {
     Some(Value::Number((time(arguments)?.timestamp() / span * span) as f64))
 }
 
 /// Rounds a timestamp down to the start of its month.
-pub(super) fn month(arguments: Arguments<'_>) -> Option<Value> {
+pub(super) fn start_of_month(arguments: Arguments<'_>) -> Option<Value> {
     Some(seconds(time(arguments)?.date_naive().with_day(1)?.and_time(NaiveTime::MIN)))
 }
 

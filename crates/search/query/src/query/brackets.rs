@@ -2,7 +2,7 @@
 
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
-use aryavarth_types::geo::{Point, Unit};
+use aryavarth_types::geo::{DistanceUnit, Point};
 
 use super::parse::Parser;
 use super::scanner::Scanner;
@@ -17,35 +17,36 @@ pub(super) fn parse(
     field: Option<FieldNumber>,
     offset: usize,
 ) -> Result<Node> {
-    if !parser.is_first_dialect() && parser.input.take("VECTOR_RANGE") {
-        return vectors::range(parser, field, offset);
+    if !parser.is_first_dialect() && parser.input.consume_token("VECTOR_RANGE") {
+        return vectors::parse_vector_range(parser, field, offset);
     }
     let shapes = ["WITHIN", "CONTAINS", "INTERSECTS", "DISJOINT"];
-    if shapes.into_iter().any(|word| parser.input.take(word)) {
+    if shapes.into_iter().any(|word| parser.input.consume_token(word)) {
         return Err(SearchError::unsupported(b"GEOSHAPE"));
     }
     let input = &mut parser.input;
     let low = next_bound(input)?;
     let high = if input.peek() == Some(b']') { low } else { next_bound(input)? };
-    if input.take("]") {
+    if input.consume_token("]") {
         let field = parser.expect_kind(field, "NUMERIC", offset)?;
         return Ok(field.map_or(Node::NOTHING, |field| Node::Range(field, (low, high))));
     }
     let (Included(longitude), Included(latitude)) = (low, high) else { return Err(input.error()) };
-    let radius = input.parsed(parse_number)?;
-    let unit = input.argument()?;
+    let radius = input.parse_argument(parse_number)?;
+    let unit = input.read_argument()?;
     input.expect("]")?;
-    circle(parser.expect_kind(field, "GEO", offset)?, [longitude, latitude, radius], unit)
+    parse_geo_radius(parser.expect_kind(field, "GEO", offset)?, [longitude, latitude, radius], unit)
 }
 
 /// Parses what follows `@field` in `@field >= 5`.
-pub(super) fn comparison(
+pub(super) fn parse_comparison(
     parser: &mut Parser<'_>,
     field: Option<FieldNumber>,
     offset: usize,
 ) -> Result<Node> {
     let signs = ["==", "!=", ">=", "<=", ">", "<"].into_iter();
-    let sign = signs.filter(|_| parser.options.dialect > 1).find(|sign| parser.input.take(sign));
+    let sign =
+        signs.filter(|_| parser.options.dialect > 1).find(|sign| parser.input.consume_token(sign));
     let sign = sign.ok_or_else(|| parser.input.error())?;
     let value = number(&mut parser.input)?;
     let range = match sign {
@@ -61,37 +62,41 @@ pub(super) fn comparison(
 }
 
 fn next_bound(input: &mut Scanner<'_>) -> Result<Bound<f64>> {
-    input.take(",");
-    if input.take("(") {
+    input.consume_token(",");
+    if input.consume_token("(") {
         return number(input).map(Excluded);
     }
     // The `(` that marks an exclusive bound may also be part of a parameter's value.
-    if input.peek() == Some(b'$') { input.parsed(bound) } else { number(input).map(Included) }
+    if input.peek() == Some(b'$') {
+        input.parse_argument(parse_bound)
+    } else {
+        number(input).map(Included)
+    }
 }
 
 fn number(input: &mut Scanner<'_>) -> Result<f64> {
     input.peek();
     let sign = if input.rest().starts_with(b"-$") { -1.0 } else { 1.0 };
     input.at += usize::from(matches!(input.rest(), [b'-' | b'+', b'$', ..]));
-    Ok(sign * input.parsed(parse_number)? + 0.0)
+    Ok(sign * input.parse_argument(parse_number)? + 0.0)
 }
 
 /// Parses a range bound, which is either inclusive (`5`) or exclusive (`(5`).
-pub(crate) fn bound(word: &[u8]) -> Option<Bound<f64>> {
+pub(crate) fn parse_bound(word: &[u8]) -> Option<Bound<f64>> {
     match word.strip_prefix(b"(") {
         Some(number) => parse_number(number).map(Excluded),
         None => parse_number(word).map(Included),
     }
 }
 
-pub(crate) fn circle(
+pub(crate) fn parse_geo_radius(
     field: Option<FieldNumber>,
     [longitude, latitude, radius]: [f64; 3],
     unit: &[u8],
 ) -> Result<Node> {
     let center =
         Point::new(longitude, latitude).ok_or_else(|| invalid("Invalid GeoFilter lat/lon"))?;
-    let unit = Unit::parse(unit).ok_or_else(|| invalid("Invalid GeoFilter unit"))?;
+    let unit = DistanceUnit::parse(unit).ok_or_else(|| invalid("Invalid GeoFilter unit"))?;
     if radius <= 0.0 {
         return Err(invalid("Invalid GeoFilter radius"));
     }

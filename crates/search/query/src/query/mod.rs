@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use aryavarth_types::geo::Point;
 
-pub(crate) use self::brackets::{bound, circle};
+pub(crate) use self::brackets::{parse_bound, parse_geo_radius};
 use crate::budget::Host;
 use crate::error::Result;
 use crate::schema::FieldNumber;
@@ -22,7 +22,7 @@ use crate::text::Language;
 #[derive(Debug)]
 pub struct Query {
     pub filter: Node,
-    pub nearest: Option<Nearest>,
+    pub nearest: Option<KnnQuery>,
     /// The `VECTOR_RANGE` conditions whose distance is included in the results, each with its
     /// property name.
     pub ranges: Vec<(Vec<u8>, Arc<Similarity>)>,
@@ -82,7 +82,7 @@ pub struct Similarity {
 }
 
 #[derive(Debug)]
-pub struct Nearest {
+pub struct KnnQuery {
     pub count: usize,
     pub to: Similarity,
     /// The property name under which results report their distance.
@@ -122,7 +122,7 @@ impl Proximity {
     /// Returns whether one position can be chosen from each sorted list such that the slop and
     /// ordering constraints are satisfied.
     #[inline]
-    pub fn is_met(self, lists: &[&[u32]], host: &dyn Host) -> Result<bool> {
+    pub fn is_satisfied_by(self, lists: &[&[u32]], host: &dyn Host) -> Result<bool> {
         let longest = self.slop.map_or(usize::MAX, |slop| slop.saturating_add(lists.len() - 1));
         let from = |list: &[u32], at: u32| list.get(list.partition_point(|it| *it < at)).copied();
         let may_be_first = if self.is_ordered { &lists[..1] } else { lists };

@@ -14,10 +14,10 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use super::scanner::Scanner;
-use super::terms::Start;
+use super::terms::LeadingToken;
 use super::{Node, Proximity, Query, QueryOptions, Similarity, brackets, terms, vectors};
-use crate::budget::Memory;
-use crate::error::{Result, SearchError, invalid, limit, quoted};
+use crate::budget::SearchBudget;
+use crate::error::{Result, SearchError, check_limit, invalid, sanitize_for_error};
 use crate::schema::{FieldNumber, Flag, Schema};
 use crate::words::{parse, parse_number};
 
@@ -29,16 +29,16 @@ const MAX_TERMS: usize = 100_000;
 const IGNORED: &[u8] = b"!#&+,./;<>?^`";
 
 /// The text fields in which words are searched.
-pub(super) type Scope = Arc<[FieldNumber]>;
+pub(super) type TextFieldScope = Arc<[FieldNumber]>;
 /// The result of parsing a subexpression, which is `None` if it contains only stop words.
-pub(super) type Parsed = Result<Option<Node>>;
+pub(super) type ParsedNode = Result<Option<Node>>;
 
 pub(super) struct Parser<'a> {
     pub input: Scanner<'a>,
     pub schema: &'a Schema,
     pub options: &'a QueryOptions<'a>,
     pub ranges: Vec<(Vec<u8>, Arc<Similarity>)>,
-    memory: &'a dyn Memory,
+    memory: &'a dyn SearchBudget,
     depth: usize,
     terms: usize,
     bytes: usize,
@@ -49,9 +49,9 @@ impl Query {
         text: &[u8],
         schema: &Schema,
         options: &QueryOptions<'_>,
-        memory: &dyn Memory,
+        memory: &dyn SearchBudget,
     ) -> Result<Query> {
-        limit(text.len(), MAX_BYTES, "bytes in a query")?;
+        check_limit(text.len(), MAX_BYTES, "bytes in a query")?;
         let input = Scanner { text, at: 0, parameters: &options.parameters };
         let mut parser = Parser {
             input,
@@ -67,8 +67,8 @@ impl Query {
         let filter = if parser.peek().is_some() { parser.expression(&scope)? } else { None };
         // Redis rejects a `KNN` clause in dialect 1, but it is accepted here because Valkey clients
         // send it without specifying a dialect.
-        let is_nearest = parser.input.take_all(["=>", "["]);
-        let nearest = is_nearest.then(|| vectors::nearest(&mut parser)).transpose()?;
+        let is_nearest = parser.input.consume_token_pair(["=>", "["]);
+        let nearest = is_nearest.then(|| vectors::parse_knn(&mut parser)).transpose()?;
         if parser.peek().is_some() {
             return Err(parser.input.error());
         }
@@ -87,8 +87,8 @@ impl Parser<'_> {
         (self.terms, self.bytes) = (self.terms + 1, self.bytes + bytes);
         // Charge for the linear scan that finds the term's field, and for stemming the word.
         self.memory.spend(1 + self.schema.fields.len() / 64 + bytes / 32)?;
-        limit(self.terms, MAX_TERMS, "terms in a query")?;
-        limit(self.bytes, MAX_BYTES, "bytes in a query")
+        check_limit(self.terms, MAX_TERMS, "terms in a query")?;
+        check_limit(self.bytes, MAX_BYTES, "bytes in a query")
     }
 
     /// Skips whitespace and ignored punctuation, and returns the next byte without consuming it.
@@ -118,10 +118,10 @@ impl Parser<'_> {
     /// `join` if there is more than one.
     fn several(
         &mut self,
-        mut part: impl FnMut(&mut Self) -> Parsed,
+        mut part: impl FnMut(&mut Self) -> ParsedNode,
         is_more: impl Fn(&mut Self) -> bool,
         join: impl FnOnce(Vec<Node>) -> Node,
-    ) -> Parsed {
+    ) -> ParsedNode {
         let mut nodes = Vec::from_iter(part(self)?);
         while is_more(self) {
             nodes.extend(part(self)?);
@@ -129,13 +129,17 @@ impl Parser<'_> {
         Ok(if nodes.len() > 1 { Some(join(nodes)) } else { nodes.pop() })
     }
 
-    fn union(&mut self, part: impl FnMut(&mut Self) -> Parsed) -> Parsed {
+    fn union(&mut self, part: impl FnMut(&mut Self) -> ParsedNode) -> ParsedNode {
         self.several(part, |parser| parser.take(b'|'), Node::Or)
     }
 
     /// Parses an intersection of adjacent subexpressions. Besides the usual terminators, it stops
     /// at any character in `ends`.
-    fn intersection(&mut self, ends: &[u8], part: impl FnMut(&mut Self) -> Parsed) -> Parsed {
+    fn intersection(
+        &mut self,
+        ends: &[u8],
+        part: impl FnMut(&mut Self) -> ParsedNode,
+    ) -> ParsedNode {
         let proximity = self.options.proximity;
         let is_end = |sign| b"|)=".contains(&sign) || ends.contains(&sign);
         let is_more = |parser: &mut Self| {
@@ -144,7 +148,7 @@ impl Parser<'_> {
         self.several(part, is_more, |nodes| Node::And(nodes, proximity))
     }
 
-    fn expression(&mut self, scope: &Scope) -> Parsed {
+    fn expression(&mut self, scope: &TextFieldScope) -> ParsedNode {
         match self.is_first_dialect() {
             true => self.intersection(b"", |parser| parser.alternatives(scope)),
             false => self.union(|parser| parser.intersection(b"", |parser| parser.unary(scope))),
@@ -152,38 +156,40 @@ impl Parser<'_> {
     }
 
     /// Parses a union in dialect 1, where `|` binds more tightly than intersection.
-    fn alternatives(&mut self, scope: &Scope) -> Parsed {
+    fn alternatives(&mut self, scope: &TextFieldScope) -> ParsedNode {
         self.union(|parser| parser.unary(scope))
     }
 
-    fn start(&mut self) -> Start {
+    fn start(&mut self) -> LeadingToken {
         self.peek();
-        terms::start(self)
+        terms::leading_token(self)
     }
 
     /// Parses a run of adjacent plain words, which dialect 1 treats as one operand. Only the first
     /// two may be numbers.
-    fn plain_words(&mut self, scope: &Scope) -> Parsed {
+    fn plain_words(&mut self, scope: &TextFieldScope) -> ParsedNode {
         let proximity = self.options.proximity;
         let count = Cell::new(0);
         let is_more = |parser: &mut Self| match (parser.start(), count.replace(count.get() + 1)) {
-            (Start::Word, _) | (Start::Number, 0) => true,
-            (Start::Number | Start::Pattern | Start::Other, _) => false,
+            (LeadingToken::Word, _) | (LeadingToken::Number, 0) => true,
+            (LeadingToken::Number | LeadingToken::Pattern | LeadingToken::Other, _) => false,
         };
-        self.several(|it| terms::text(it, scope), is_more, |it| Node::And(it, proximity))
+        self.several(|it| terms::parse_text_term(it, scope), is_more, |it| Node::And(it, proximity))
     }
 
     /// Parses the operand of `-`, `~` or a field prefix in dialect 2 and later: one subexpression
     /// and any numbers and patterns that follow it.
-    fn with_patterns(&mut self, scope: &Scope) -> Parsed {
+    fn with_patterns(&mut self, scope: &TextFieldScope) -> ParsedNode {
         let proximity = self.options.proximity;
-        let is_more = |parser: &mut Self| matches!(parser.start(), Start::Number | Start::Pattern);
+        let is_more = |parser: &mut Self| {
+            matches!(parser.start(), LeadingToken::Number | LeadingToken::Pattern)
+        };
         self.several(|it| it.unary(scope), is_more, |it| Node::And(it, proximity))
     }
 
-    fn unary(&mut self, scope: &Scope) -> Parsed {
+    fn unary(&mut self, scope: &TextFieldScope) -> ParsedNode {
         self.depth += 1;
-        limit(self.depth, MAX_DEPTH, "nested parts of a query")?;
+        check_limit(self.depth, MAX_DEPTH, "nested parts of a query")?;
         self.count_term(0)?;
         let node = if !self.is_at_negative_number() && self.take(b'-') {
             self.operand(scope, b"-~\"")?.map(|node| Node::Not(node.into()))
@@ -203,53 +209,55 @@ impl Parser<'_> {
 
     /// Parses the operand of `-` or `~`. In dialect 1, it extends up to one of the characters in
     /// `ends`.
-    fn operand(&mut self, scope: &Scope, ends: &[u8]) -> Parsed {
+    fn operand(&mut self, scope: &TextFieldScope, ends: &[u8]) -> ParsedNode {
         match self.is_first_dialect() {
             true => self.intersection(ends, |parser| parser.alternatives(scope)),
             false => self.with_patterns(scope),
         }
     }
 
-    fn primary(&mut self, scope: &Scope) -> Parsed {
+    fn primary(&mut self, scope: &TextFieldScope) -> ParsedNode {
         if self.take(b'(') {
             let node = self.expression(scope)?;
             return if self.take(b')') { Ok(node) } else { Err(self.input.error()) };
         }
         if self.take(b'@') {
-            return self.of_fields(scope);
+            return self.field_condition(scope);
         }
-        if !self.is_first_dialect() && self.input.take_all(["ismissing", "("]) {
+        if !self.is_first_dialect() && self.input.consume_token_pair(["ismissing", "("]) {
             self.input.expect("@")?;
-            let number = self.known_field()?;
+            let number = self.parse_known_field()?;
             self.input.expect(")")?;
-            if !self.schema.fields[number].has(Flag::IndexMissing) {
+            if !self.schema.fields[number].has_flag(Flag::IndexMissing) {
                 return Err(invalid("'ismissing' requires a field with 'INDEXMISSING'"));
             }
             return Ok(Some(Node::Missing(number)));
         }
-        match self.is_first_dialect() && matches!(self.start(), Start::Word | Start::Number) {
+        match self.is_first_dialect()
+            && matches!(self.start(), LeadingToken::Word | LeadingToken::Number)
+        {
             true => self.plain_words(scope),
-            false => terms::text(self, scope),
+            false => terms::parse_text_term(self, scope),
         }
     }
 
     /// Parses the field names after `@` and the condition that applies to them.
-    fn of_fields(&mut self, outer: &Scope) -> Parsed {
+    fn field_condition(&mut self, outer: &TextFieldScope) -> ParsedNode {
         let start = self.input.at - 1;
         let mut fields = vec![self.field()?];
-        while self.input.take_here("|") {
-            self.input.take_here("@");
+        while self.input.take_adjacent("|") {
+            self.input.take_adjacent("@");
             fields.push(self.field()?);
             self.count_term(0)?;
         }
         let single = if let [field] = fields[..] { field } else { None };
-        if !self.input.take(":") {
-            return brackets::comparison(self, single, start).map(Some);
+        if !self.input.consume_token(":") {
+            return brackets::parse_comparison(self, single, start).map(Some);
         }
-        if self.input.take("{") {
-            return terms::tags(self, single, start).map(Some);
+        if self.input.consume_token("{") {
+            return terms::parse_tag_list(self, single, start).map(Some);
         }
-        if self.input.take("[") {
+        if self.input.consume_token("[") {
             return brackets::parse(self, single, start).map(Some);
         }
         for field in &fields {
@@ -264,17 +272,18 @@ impl Parser<'_> {
     /// dialects.
     fn field(&mut self) -> Result<Option<FieldNumber>> {
         let offset = self.input.at.saturating_sub(1);
-        let name = self.input.word();
+        let name = self.input.read_word();
         match self.schema.find(&name) {
             None if name.is_empty() => Err(self.input.error()),
-            None if !self.is_first_dialect() => {
-                Err(invalid(format!("Unknown field at offset {offset} near {}", quoted(&name))))
-            }
+            None if !self.is_first_dialect() => Err(invalid(format!(
+                "Unknown field at offset {offset} near {}",
+                sanitize_for_error(&name)
+            ))),
             found => Ok(found),
         }
     }
 
-    pub fn known_field(&mut self) -> Result<FieldNumber> {
+    pub fn parse_known_field(&mut self) -> Result<FieldNumber> {
         self.field()?.ok_or_else(|| self.input.error())
     }
 
@@ -290,11 +299,13 @@ impl Parser<'_> {
             None if !self.is_first_dialect() => {
                 Err(invalid(format!("Expected a {kind} field at offset {offset}")))
             }
-            found => Ok(found.filter(|number| !self.schema.fields[*number].has(Flag::NoIndex))),
+            found => {
+                Ok(found.filter(|number| !self.schema.fields[*number].has_flag(Flag::NoIndex)))
+            }
         }
     }
 
-    fn scope(&self, fields: impl Iterator<Item = FieldNumber>) -> Scope {
+    fn scope(&self, fields: impl Iterator<Item = FieldNumber>) -> TextFieldScope {
         let is_chosen = |number| self.options.fields.as_ref().is_none_or(|it| it.contains(&number));
         let mut fields: Vec<_> =
             fields.filter(|it| self.schema.fields[*it].is_text() && is_chosen(*it)).collect();
@@ -303,10 +314,11 @@ impl Parser<'_> {
         fields.into()
     }
 
-    fn with_attributes(&mut self, mut node: Option<Node>) -> Parsed {
+    fn with_attributes(&mut self, mut node: Option<Node>) -> ParsedNode {
         let mut weight = None;
-        for (name, value) in self.input.attributes()? {
-            let wrong = || invalid(format!("Invalid value ({}) for `{name}`", quoted(value)));
+        for (name, value) in self.input.parse_attributes()? {
+            let wrong =
+                || invalid(format!("Invalid value ({}) for `{name}`", sanitize_for_error(value)));
             let mut unused = Proximity::ANY;
             let proximity = if let Some(Node::And(_, it)) = &mut node { it } else { &mut unused };
             match name.as_str() {

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use crate::error::{Result, SearchError, invalid, limit, quoted};
+use crate::error::{Result, SearchError, check_limit, invalid, sanitize_for_error};
 use crate::text::{self, is_word_byte};
 
 /// Maximum length in bytes of a parameter used as a number or name inside brackets. It is limited
@@ -24,7 +24,7 @@ impl<'a> Scanner<'a> {
         SearchError::syntax(self.text, self.at)
     }
 
-    pub fn pass_while(&mut self, is_passed: impl Fn(u8) -> bool) -> &'a [u8] {
+    pub fn consume_while(&mut self, is_passed: impl Fn(u8) -> bool) -> &'a [u8] {
         let rest = self.rest();
         let length = rest.iter().take_while(|byte| is_passed(**byte)).count();
         self.at += length;
@@ -33,44 +33,44 @@ impl<'a> Scanner<'a> {
 
     /// Skips whitespace and returns the next byte without consuming it.
     pub fn peek(&mut self) -> Option<u8> {
-        self.pass_while(|byte| byte.is_ascii_whitespace());
+        self.consume_while(|byte| byte.is_ascii_whitespace());
         self.rest().first().copied()
     }
 
     /// Consumes the token `sign` if it comes next, without skipping whitespace. The comparison is
     /// case-insensitive.
-    pub fn take_here(&mut self, sign: &str) -> bool {
+    pub fn take_adjacent(&mut self, sign: &str) -> bool {
         let start = self.rest().get(..sign.len());
         let is_next = start.is_some_and(|start| start.eq_ignore_ascii_case(sign.as_bytes()));
         self.at += if is_next { sign.len() } else { 0 };
         is_next
     }
 
-    pub fn take(&mut self, sign: &str) -> bool {
+    pub fn consume_token(&mut self, sign: &str) -> bool {
         self.peek();
-        self.take_here(sign)
+        self.take_adjacent(sign)
     }
 
     /// Consumes both tokens if they come next, and otherwise consumes nothing.
-    pub fn take_all(&mut self, signs: [&str; 2]) -> bool {
+    pub fn consume_token_pair(&mut self, signs: [&str; 2]) -> bool {
         let start = self.at;
-        let are_next = signs.iter().all(|sign| self.take(sign));
+        let are_next = signs.iter().all(|sign| self.consume_token(sign));
         self.at = if are_next { self.at } else { start };
         are_next
     }
 
     pub fn expect(&mut self, sign: &str) -> Result<()> {
-        if self.take(sign) { Ok(()) } else { Err(self.error()) }
+        if self.consume_token(sign) { Ok(()) } else { Err(self.error()) }
     }
 
-    pub fn escaped(&mut self, is_part: impl Fn(u8) -> bool) -> Vec<u8> {
-        let (word, length) = text::escaped(self.rest(), is_part);
+    pub fn read_escaped_while(&mut self, is_part: impl Fn(u8) -> bool) -> Vec<u8> {
+        let (word, length) = text::read_escaped(self.rest(), is_part);
         self.at += length;
         word
     }
 
-    pub fn word(&mut self) -> Vec<u8> {
-        self.escaped(is_word_byte)
+    pub fn read_word(&mut self) -> Vec<u8> {
+        self.read_escaped_while(is_word_byte)
     }
 
     pub fn is_at_word(&self) -> bool {
@@ -83,7 +83,7 @@ impl<'a> Scanner<'a> {
 
     /// Reads up to the closing quote and returns the enclosed text, with its backslash escapes
     /// intact.
-    pub fn until_quote(&mut self, quote: u8) -> Result<&'a [u8]> {
+    pub fn read_until_quote(&mut self, quote: u8) -> Result<&'a [u8]> {
         let rest = self.rest();
         let mut length = 0;
         while *rest.get(length).ok_or_else(|| self.error())? != quote {
@@ -94,47 +94,48 @@ impl<'a> Scanner<'a> {
     }
 
     /// Reads the parameter name after a `$` and returns the parameter's value.
-    pub fn parameter(&mut self) -> Result<&'a [u8]> {
-        let name = self.pass_while(is_word_byte);
+    pub fn read_parameter(&mut self) -> Result<&'a [u8]> {
+        let name = self.consume_while(is_word_byte);
         self.parameter_named(name)
     }
 
     pub fn parameter_named(&self, name: &[u8]) -> Result<&'a [u8]> {
         let value = self.parameters.get(name).copied();
-        value.ok_or_else(|| invalid(format!("No such parameter `{}`", quoted(name))))
+        value.ok_or_else(|| invalid(format!("No such parameter `{}`", sanitize_for_error(name))))
     }
 
     /// Reads one argument inside brackets, which is a number, a keyword or a parameter.
-    pub fn argument(&mut self) -> Result<&'a [u8]> {
-        self.pass_while(|byte| byte.is_ascii_whitespace() || byte == b',');
-        if self.take_here("$") {
-            let value = self.parameter()?;
-            return limit(value.len(), LONGEST_ARGUMENT, "bytes in a number or a name")
+    pub fn read_argument(&mut self) -> Result<&'a [u8]> {
+        self.consume_while(|byte| byte.is_ascii_whitespace() || byte == b',');
+        if self.take_adjacent("$") {
+            let value = self.read_parameter()?;
+            return check_limit(value.len(), LONGEST_ARGUMENT, "bytes in a number or a name")
                 .map(|()| value);
         }
-        let word = self.pass_while(|byte| is_word_byte(byte) || b"+-.".contains(&byte));
+        let word = self.consume_while(|byte| is_word_byte(byte) || b"+-.".contains(&byte));
         if word.is_empty() { Err(self.error()) } else { Ok(word) }
     }
 
-    /// Reads an [argument](Scanner::argument) and converts it with `parse`, reporting a syntax
+    /// Reads an [argument](Scanner::read_argument) and converts it with `parse`, reporting a syntax
     /// error if that fails.
-    pub fn parsed<T>(&mut self, parse: impl FnOnce(&[u8]) -> Option<T>) -> Result<T> {
+    pub fn parse_argument<T>(&mut self, parse: impl FnOnce(&[u8]) -> Option<T>) -> Result<T> {
         self.peek();
         let start = self.at;
-        parse(self.argument()?).ok_or_else(|| SearchError::syntax(self.text, start))
+        parse(self.read_argument()?).ok_or_else(|| SearchError::syntax(self.text, start))
     }
 
     /// Parses an optional attribute list, `=>{$name: value; …}`. The returned names are in
     /// lowercase.
-    pub fn attributes(&mut self) -> Result<Vec<(String, &'a [u8])>> {
+    pub fn parse_attributes(&mut self) -> Result<Vec<(String, &'a [u8])>> {
         let mut attributes = Vec::new();
-        if self.take_all(["=>", "{"]) {
-            while !self.take("}") {
+        if self.consume_token_pair(["=>", "{"]) {
+            while !self.consume_token("}") {
                 self.expect("$")?;
-                let name = quoted(self.pass_while(is_word_byte)).to_ascii_lowercase();
+                let name =
+                    sanitize_for_error(self.consume_while(is_word_byte)).to_ascii_lowercase();
                 self.expect(":")?;
-                attributes.push((name, self.argument()?));
-                self.take(";");
+                attributes.push((name, self.read_argument()?));
+                self.consume_token(";");
             }
         }
         Ok(attributes)
@@ -143,5 +144,5 @@ impl<'a> Scanner<'a> {
 
 /// Removes the backslashes that escape non-alphanumeric characters.
 pub(super) fn unescape(text: &[u8]) -> Vec<u8> {
-    text::escaped(text, |_| true).0
+    text::read_escaped(text, |_| true).0
 }

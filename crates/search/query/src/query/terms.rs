@@ -1,10 +1,10 @@
 //! Parses words, phrases and tags.
 
-use super::parse::{Parsed, Parser, Scope};
+use super::parse::{ParsedNode, Parser, TextFieldScope};
 use super::scanner::{Scanner, unescape};
 use super::{Node, Pattern, Proximity};
-use crate::document::tag_of;
-use crate::error::{Result, SearchError, invalid, limit};
+use crate::document::normalize_tag;
+use crate::error::{Result, SearchError, check_limit, invalid};
 use crate::schema::{FieldNumber, Flag};
 use crate::text::{self, is_word_byte, lower_case};
 use crate::words::parse_number;
@@ -16,7 +16,7 @@ const MAX_FUZZINESS: usize = 3;
 
 /// The kind of token that starts the next subexpression, which determines the operator that it
 /// binds to.
-pub(super) enum Start {
+pub(super) enum LeadingToken {
     /// A plain word that is not a stop word.
     Word,
     Number,
@@ -25,16 +25,16 @@ pub(super) enum Start {
     Other,
 }
 
-pub(super) fn start(parser: &Parser<'_>) -> Start {
+pub(super) fn leading_token(parser: &Parser<'_>) -> LeadingToken {
     let rest = parser.input.rest();
     let (word, length) = literal(rest);
     match rest {
-        [b'%' | b'$', ..] => Start::Pattern,
-        [b'w', b'\'', ..] if !parser.is_first_dialect() => Start::Pattern,
-        _ if rest.get(length) == Some(&b'*') => Start::Pattern,
-        [b'-' | b'0'..=b'9', ..] if parse_number(&rest[..length]).is_some() => Start::Number,
-        _ if length == 0 || is_stop_word(parser, &lower_case(word)) => Start::Other,
-        _ => Start::Word,
+        [b'%' | b'$', ..] => LeadingToken::Pattern,
+        [b'w', b'\'', ..] if !parser.is_first_dialect() => LeadingToken::Pattern,
+        _ if rest.get(length) == Some(&b'*') => LeadingToken::Pattern,
+        [b'-' | b'0'..=b'9', ..] if parse_number(&rest[..length]).is_some() => LeadingToken::Number,
+        _ if length == 0 || is_stop_word(parser, &lower_case(word)) => LeadingToken::Other,
+        _ => LeadingToken::Word,
     }
 }
 
@@ -48,11 +48,15 @@ pub(super) fn is_at_quote(parser: &Parser<'_>) -> bool {
 }
 
 /// Parses one word or phrase, or `*`.
-pub(super) fn text(parser: &mut Parser<'_>, scope: &Scope) -> Parsed {
+pub(super) fn parse_text_term(parser: &mut Parser<'_>, scope: &TextFieldScope) -> ParsedNode {
     let language = parser.options.language;
     let term = |pattern| match &pattern {
-        Pattern::Prefix(text) | Pattern::Glob(text) if language.splits(text) => Err(in_pattern()),
-        Pattern::Fuzzy(text, _) if language.splits(text.as_bytes()) => Err(in_pattern()),
+        Pattern::Prefix(text) | Pattern::Glob(text) if language.splits_into_ideographs(text) => {
+            Err(in_pattern())
+        }
+        Pattern::Fuzzy(text, _) if language.splits_into_ideographs(text.as_bytes()) => {
+            Err(in_pattern())
+        }
         _ => Ok(Some(Node::Term(scope.clone(), pattern))),
     };
     if let Some(pattern) = wildcard(parser)? {
@@ -60,32 +64,36 @@ pub(super) fn text(parser: &mut Parser<'_>, scope: &Scope) -> Parsed {
     }
     if let [quote @ (b'"' | b'\''), ..] = *parser.input.rest() {
         parser.input.at += 1;
-        let text = parser.input.until_quote(quote)?;
-        if !text.is_empty() && parser.input.take_here("*") {
+        let text = parser.input.read_until_quote(quote)?;
+        if !text.is_empty() && parser.input.take_adjacent("*") {
             let prefix = pattern(parser, End::Closed, lower_case(unescape(text)), End::Open)?;
             return prefix.map_or(Ok(Some(Node::NOTHING)), term);
         }
         return phrase(parser, scope, text);
     }
-    let fuzziness = parser.input.pass_while(|byte| byte == b'%').len();
-    let left = if fuzziness == 0 && parser.input.take_here("*") { End::Open } else { End::Closed };
+    let fuzziness = parser.input.consume_while(|byte| byte == b'%').len();
+    let left =
+        if fuzziness == 0 && parser.input.take_adjacent("*") { End::Open } else { End::Closed };
     let word = lower_case(word(parser)?);
     parser.count_term(word.len())?;
     if word.is_empty() {
         return if left == End::Open { Ok(Some(Node::All)) } else { Err(parser.input.error()) };
     }
     if fuzziness > 0 {
-        if fuzziness > MAX_FUZZINESS || !parser.input.take_here(&"%".repeat(fuzziness)) {
+        if fuzziness > MAX_FUZZINESS || !parser.input.take_adjacent(&"%".repeat(fuzziness)) {
             return Err(parser.input.error());
         }
-        limit(word.len(), LONGEST_PATTERN, "bytes in a pattern")?;
+        check_limit(word.len(), LONGEST_PATTERN, "bytes in a pattern")?;
         return term(Pattern::Fuzzy(String::from_utf8_lossy(&word).into_owned(), fuzziness));
     }
-    let right = if parser.input.take_here("*") { End::Open } else { End::Closed };
+    let right = if parser.input.take_adjacent("*") { End::Open } else { End::Closed };
     // Ideographs are searched as a phrase that can match anywhere in a text, so a `*` next to one
     // has no effect.
     let is_bounded = |end, byte: Option<&u8>| end == End::Closed || !byte.is_some_and(u8::is_ascii);
-    if language.splits(&word) && is_bounded(left, word.first()) && is_bounded(right, word.last()) {
+    if language.splits_into_ideographs(&word)
+        && is_bounded(left, word.first())
+        && is_bounded(right, word.last())
+    {
         return if is_stop_word(parser, &word) { Ok(None) } else { phrase(parser, scope, &word) };
     }
     let Some(pattern) = pattern(parser, left, word, right)? else { return Ok(Some(Node::NOTHING)) };
@@ -104,8 +112,8 @@ fn in_pattern() -> SearchError {
 
 /// Reads a word, number or parameter value. Returns an empty vector if none follows.
 fn word(parser: &mut Parser<'_>) -> Result<Vec<u8>> {
-    if !parser.is_first_dialect() && parser.input.take_here("$") {
-        return Ok(unescape(parser.input.parameter()?));
+    if !parser.is_first_dialect() && parser.input.take_adjacent("$") {
+        return Ok(unescape(parser.input.read_parameter()?));
     }
     let (word, length) = literal(parser.input.rest());
     parser.input.at += length;
@@ -116,7 +124,7 @@ fn word(parser: &mut Parser<'_>) -> Result<Vec<u8>> {
 /// it occupies.
 fn literal(text: &[u8]) -> (Vec<u8>, usize) {
     let sign = usize::from(matches!(text, [b'-', b'0'..=b'9', ..]));
-    let end_from = |at: usize| at + text::escaped(&text[at..], is_word_byte).1;
+    let end_from = |at: usize| at + text::read_escaped(&text[at..], is_word_byte).1;
     let mut end = end_from(sign);
     let is_integer =
         end > 0 && text[..end].iter().all(|it| matches!(it, b'0'..=b'9' | b'-' | b'\\'));
@@ -128,10 +136,10 @@ fn literal(text: &[u8]) -> (Vec<u8>, usize) {
 
 /// Builds the query node for a stemmed word. If any field in `scope` uses stemming, the stem is
 /// also searched literally in the `NOSTEM` fields.
-fn stemmed(parser: &Parser<'_>, scope: &Scope, word: Vec<u8>) -> Node {
+fn stemmed(parser: &Parser<'_>, scope: &TextFieldScope, word: Vec<u8>) -> Node {
     let stem = parser.options.language.stem(&word);
-    let lacks_stems = |field: &FieldNumber| parser.schema.fields[*field].has(Flag::NoStem);
-    let plain: Scope = scope.iter().copied().filter(lacks_stems).collect();
+    let lacks_stems = |field: &FieldNumber| parser.schema.fields[*field].has_flag(Flag::NoStem);
+    let plain: TextFieldScope = scope.iter().copied().filter(lacks_stems).collect();
     if stem == word || plain.is_empty() || plain.len() == scope.len() {
         return Node::Term(scope.clone(), Pattern::Stemmed { word, stem });
     }
@@ -143,7 +151,7 @@ fn is_stop_word(parser: &Parser<'_>, word: &[u8]) -> bool {
     !parser.options.keeps_stop_words && parser.schema.stop_words.contains(word)
 }
 
-fn phrase(parser: &mut Parser<'_>, scope: &Scope, text: &[u8]) -> Parsed {
+fn phrase(parser: &mut Parser<'_>, scope: &TextFieldScope, text: &[u8]) -> ParsedNode {
     let term = |word| Node::Term(scope.clone(), Pattern::Exact(word));
     if text.is_empty() {
         check_empty(parser, scope)?;
@@ -164,7 +172,7 @@ fn phrase(parser: &mut Parser<'_>, scope: &Scope, text: &[u8]) -> Parsed {
 
 fn check_empty(parser: &Parser<'_>, fields: &[FieldNumber]) -> Result<()> {
     match fields {
-        [field] if !parser.schema.fields[*field].has(Flag::IndexEmpty) => Err(invalid(
+        [field] if !parser.schema.fields[*field].has_flag(Flag::IndexEmpty) => Err(invalid(
             "Use `INDEXEMPTY` in field creation in order to index and query for empty strings",
         )),
         _ => Ok(()),
@@ -172,38 +180,38 @@ fn check_empty(parser: &Parser<'_>, fields: &[FieldNumber]) -> Result<()> {
 }
 
 /// Parses what follows `@field:{`.
-pub(super) fn tags(
+pub(super) fn parse_tag_list(
     parser: &mut Parser<'_>,
     field: Option<FieldNumber>,
     offset: usize,
 ) -> Result<Node> {
-    let scope: Scope = parser.expect_kind(field, "TAG", offset)?.into_iter().collect();
+    let scope: TextFieldScope = parser.expect_kind(field, "TAG", offset)?.into_iter().collect();
     let mut nodes = Vec::new();
     loop {
         nodes.extend(tag(parser, &scope)?.map(|pattern| Node::Term(scope.clone(), pattern)));
-        if !parser.input.take("|") {
+        if !parser.input.consume_token("|") {
             return parser.input.expect("}").map(|()| Node::Or(nodes));
         }
     }
 }
 
-fn tag(parser: &mut Parser<'_>, scope: &Scope) -> Result<Option<Pattern>> {
+fn tag(parser: &mut Parser<'_>, scope: &TextFieldScope) -> Result<Option<Pattern>> {
     let field = scope.first().map(|number| &parser.schema.fields[*number]);
-    let normalized = |tag| if let Some(field) = field { tag_of(field, tag) } else { tag };
+    let normalized = |tag| if let Some(field) = field { normalize_tag(field, tag) } else { tag };
     parser.input.peek();
     if let Some(pattern) = wildcard(parser)? {
         return Ok(Some(Pattern::Glob(normalized(pattern))));
     }
-    let left = if parser.input.take_here("*") { End::Open } else { End::Closed };
+    let left = if parser.input.take_adjacent("*") { End::Open } else { End::Closed };
     let input = &mut parser.input;
     let tag = match *input.rest() {
         [quote @ (b'"' | b'\''), ..] => {
             input.at += 1;
-            unescape(input.until_quote(quote)?)
+            unescape(input.read_until_quote(quote)?)
         }
         [b'$', ..] if parser.options.dialect > 1 => {
             input.at += 1;
-            unescape(input.parameter()?)
+            unescape(input.read_parameter()?)
         }
         _ => {
             let tag = unquoted_tag(input);
@@ -213,7 +221,7 @@ fn tag(parser: &mut Parser<'_>, scope: &Scope) -> Result<Option<Pattern>> {
             tag
         }
     };
-    let right = if input.take_here("*") { End::Open } else { End::Closed };
+    let right = if input.take_adjacent("*") { End::Open } else { End::Closed };
     parser.count_term(tag.len())?;
     if tag.is_empty() {
         check_empty(parser, scope)?;
@@ -227,8 +235,11 @@ fn tag(parser: &mut Parser<'_>, scope: &Scope) -> Result<Option<Pattern>> {
 fn unquoted_tag(input: &mut Scanner<'_>) -> Vec<u8> {
     let mut tag = Vec::new();
     loop {
-        tag.extend(input.escaped(|byte| !b"|{}*".contains(&byte) && !byte.is_ascii_whitespace()));
-        if input.pass_while(|byte| byte.is_ascii_whitespace()).is_empty() {
+        tag.extend(
+            input
+                .read_escaped_while(|byte| !b"|{}*".contains(&byte) && !byte.is_ascii_whitespace()),
+        );
+        if input.consume_while(|byte| byte.is_ascii_whitespace()).is_empty() {
             return tag;
         }
         tag.push(b' ');
@@ -251,7 +262,7 @@ fn pattern(parser: &Parser<'_>, left: End, term: Vec<u8>, right: End) -> Result<
         (End::Closed, End::Open) => return Ok(Some(Pattern::Prefix(term))),
         (End::Open, _) => {}
     }
-    limit(term.len(), LONGEST_PATTERN, "bytes in a pattern")?;
+    check_limit(term.len(), LONGEST_PATTERN, "bytes in a pattern")?;
     let mut glob = vec![b'*'];
     term.into_iter().for_each(|byte| glob.extend([b'\\', byte]));
     glob.extend((right == End::Open).then_some(b'*'));
@@ -260,12 +271,12 @@ fn pattern(parser: &Parser<'_>, left: End, term: Vec<u8>, right: End) -> Result<
 
 /// Parses an optional wildcard pattern, `w'pattern'`, in which `*` and `?` are the only wildcards.
 fn wildcard(parser: &mut Parser<'_>) -> Result<Option<Vec<u8>>> {
-    if parser.is_first_dialect() || !parser.input.take_here("w'") {
+    if parser.is_first_dialect() || !parser.input.take_adjacent("w'") {
         return Ok(None);
     }
-    let text = parser.input.until_quote(b'\'')?;
+    let text = parser.input.read_until_quote(b'\'')?;
     let text = text.strip_prefix(b"$").map_or(Ok(text), |it| parser.input.parameter_named(it))?;
-    limit(text.len(), LONGEST_PATTERN, "bytes in a pattern")?;
+    check_limit(text.len(), LONGEST_PATTERN, "bytes in a pattern")?;
     parser.count_term(text.len())?;
     let mut glob = Vec::new();
     let mut bytes = text.iter().copied();

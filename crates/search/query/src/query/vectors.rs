@@ -3,28 +3,28 @@
 use std::sync::Arc;
 
 use super::parse::Parser;
-use super::{Nearest, Node, Similarity};
-use crate::error::{Result, invalid, limit, quoted};
+use super::{KnnQuery, Node, Similarity};
+use crate::error::{Result, check_limit, invalid, sanitize_for_error};
 use crate::request::MAX_RESULTS;
 use crate::schema::{FieldKind, FieldNumber};
 use crate::words::{parse, parse_number};
 
 /// Parses what follows `=>[`.
-pub(super) fn nearest(parser: &mut Parser<'_>) -> Result<Nearest> {
+pub(super) fn parse_knn(parser: &mut Parser<'_>) -> Result<KnnQuery> {
     parser.input.expect("KNN")?;
-    let count = parser.input.parsed(parse)?;
-    limit(count, MAX_RESULTS, "results")?;
+    let count = parser.input.parse_argument(parse)?;
+    check_limit(count, MAX_RESULTS, "results")?;
     parser.input.expect("@")?;
     let offset = parser.input.at - 1;
-    let field = parser.known_field()?;
+    let field = parser.parse_known_field()?;
     let mut to = similarity(parser, Some(field), offset)?;
     let mut name = [b"__", &*parser.schema.fields[field].name, b"_score"].concat();
     let mut options = Vec::new();
-    while !parser.input.take("]") {
-        let option = quoted(parser.input.argument()?).to_ascii_lowercase();
-        options.push((option, parser.input.argument()?));
+    while !parser.input.consume_token("]") {
+        let option = sanitize_for_error(parser.input.read_argument()?).to_ascii_lowercase();
+        options.push((option, parser.input.read_argument()?));
     }
-    for (option, value) in options.into_iter().chain(parser.input.attributes()?) {
+    for (option, value) in options.into_iter().chain(parser.input.parse_attributes()?) {
         match option.as_str() {
             "as" | "yield_distance_as" => name = value.to_vec(),
             "ef_runtime" => {
@@ -38,23 +38,23 @@ pub(super) fn nearest(parser: &mut Parser<'_>) -> Result<Nearest> {
         }
     }
     check_name(parser, &name)?;
-    Ok(Nearest { count, to, name })
+    Ok(KnnQuery { count, to, name })
 }
 
 /// Parses what follows `[VECTOR_RANGE`.
-pub(super) fn range(
+pub(super) fn parse_vector_range(
     parser: &mut Parser<'_>,
     field: Option<FieldNumber>,
     offset: usize,
 ) -> Result<Node> {
-    let radius = parser.input.parsed(parse_number)? as f32;
+    let radius = parser.input.parse_argument(parse_number)? as f32;
     if radius < 0.0 {
         return Err(invalid("Error parsing vector similarity query: negative radius"));
     }
     let mut to = Similarity { radius, ..similarity(parser, field, offset)? };
     let mut name = None;
     parser.input.expect("]")?;
-    for (option, value) in parser.input.attributes()? {
+    for (option, value) in parser.input.parse_attributes()? {
         match option.as_str() {
             "yield_distance_as" => name = Some(value),
             "epsilon" => {
@@ -84,7 +84,7 @@ fn similarity(
         return Err(invalid(format!("Expected a VECTOR field at offset {offset}")));
     };
     parser.input.expect("$")?;
-    let bytes = parser.input.parameter()?;
+    let bytes = parser.input.read_parameter()?;
     parser.count_term(bytes.len())?;
     let vector = kind
         .decode(bytes)
@@ -96,7 +96,10 @@ fn similarity(
 
 fn check_name(parser: &Parser<'_>, name: &[u8]) -> Result<()> {
     match parser.schema.find(name) {
-        Some(_) => Err(invalid(format!("Property `{}` already exists in schema", quoted(name)))),
+        Some(_) => Err(invalid(format!(
+            "Property `{}` already exists in schema",
+            sanitize_for_error(name)
+        ))),
         None => Ok(()),
     }
 }

@@ -6,48 +6,54 @@ use std::sync::Arc;
 
 use aryavarth_resp::Args;
 
-use super::common::{Common, check_name, distances, named, not_loaded, window};
-use super::defaults::check_window;
-use super::search::direction;
-use super::{Cursor, Defaults, Kind, MAX_OUTPUTS, Origin, PARSING_COST, Request, Scorer};
-use crate::aggregate::{Aggregation, Expression, Reducer, Step, property};
-use crate::budget::Memory;
-use crate::document::JsonForm;
-use crate::error::{Result, invalid, limit};
+use super::common::{
+    CommonOptions, check_name, distance_properties, parse_field_aliases, parse_limit,
+    property_not_loaded,
+};
+use super::defaults::check_result_limit;
+use super::search::parse_sort_direction;
+use super::{
+    CursorOptions, Defaults, MAX_OUTPUTS, PARSING_COST, ParsedSearch, Scorer, SearchKind,
+    ValueOrigin,
+};
+use crate::aggregate::{Aggregation, AggregationStep, Expression, Reducer, strip_property_prefix};
+use crate::budget::SearchBudget;
+use crate::document::JsonReplyFormat;
+use crate::error::{Result, check_limit, invalid};
 use crate::query::Query;
 use crate::schema::{FieldKind, Schema};
-use crate::words::Words;
+use crate::words::ArgumentReader;
 
 const MAX_STEPS: usize = 256;
 const MAX_SORT_KEYS: usize = 16;
 
-impl Request {
+impl ParsedSearch {
     /// Parses the arguments of `FT.AGGREGATE`, starting with the query.
     ///
     /// # Errors
     /// Fails if an argument is malformed or unsupported, or if the budget in `memory` is exhausted.
-    pub fn aggregate(
+    pub fn parse_aggregate(
         schema: &Arc<Schema>,
         args: Args<'_>,
         defaults: Defaults,
-        memory: &dyn Memory,
-    ) -> Result<Request> {
-        let mut words = Words(args);
-        let mut common = Common::new(schema, defaults, Scorer::TfIdf);
-        let text = words.value("the query")?;
+        memory: &dyn SearchBudget,
+    ) -> Result<ParsedSearch> {
+        let mut words = ArgumentReader(args);
+        let mut common = CommonOptions::new(schema, defaults, Scorer::TfIdf);
+        let text = words.next_value("the query")?;
         let mut steps = Vec::new();
         let mut loaded = Vec::new();
         let mut cursor = None;
         let mut shows_all_fields = false;
         let mut adds_scores = false;
-        while let Some(option) = words.keyword() {
+        while let Some(option) = words.next_keyword() {
             memory.spend(PARSING_COST)?;
             match option.as_str() {
-                "LOAD" if steps.iter().any(|step| matches!(step, Step::Group(..))) => {
+                "LOAD" if steps.iter().any(|step| matches!(step, AggregationStep::Group(..))) => {
                     return Err(invalid("LOAD cannot be applied after projectors or reducers"));
                 }
-                "LOAD" if words.take("*") => shows_all_fields = true,
-                "LOAD" => loaded.extend(named(&mut words, &option)?),
+                "LOAD" if words.consume_keyword("*") => shows_all_fields = true,
+                "LOAD" => loaded.extend(parse_field_aliases(&mut words, &option)?),
                 "ADDSCORES" => adds_scores = true,
                 "WITHCURSOR" => cursor = Some(parse_cursor(&mut words, defaults.cursor_max_idle)?),
                 "APPLY" | "FILTER" | "GROUPBY" | "SORTBY" | "LIMIT" => {
@@ -55,13 +61,13 @@ impl Request {
                 }
                 _ => common.parse(&option, &mut words, schema)?,
             }
-            limit(steps.len(), MAX_STEPS, "steps")?;
-            limit(loaded.len(), MAX_OUTPUTS, "fields")?;
+            check_limit(steps.len(), MAX_STEPS, "steps")?;
+            check_limit(loaded.len(), MAX_OUTPUTS, "fields")?;
         }
         limit_results(&mut steps, defaults.max_aggregate_results)?;
         let query = Query::parse(text, schema, &common.query, memory)?;
-        let mut outputs = distances(&query)?;
-        outputs.extend(adds_scores.then(|| (b"__score".to_vec(), Origin::Score)));
+        let mut outputs = distance_properties(&query)?;
+        outputs.extend(adds_scores.then(|| (b"__score".to_vec(), ValueOrigin::Score)));
         let json_form = common.json_form();
         for (name, alias) in loaded {
             memory.spend(PARSING_COST)?;
@@ -81,11 +87,11 @@ impl Request {
                     outputs.push((name.to_vec(), origin));
                 }
                 _ if shows_all_fields => {}
-                _ => return Err(not_loaded(name)),
+                _ => return Err(property_not_loaded(name)),
             }
         }
-        Ok(Request {
-            kind: Kind::Aggregate(Aggregation { steps, cursor }),
+        Ok(ParsedSearch {
+            kind: SearchKind::Aggregate(Aggregation { steps, cursor }),
             timeout: common.timeout,
             dialect: common.query.dialect,
             expansion: common.expansion(),
@@ -100,98 +106,105 @@ impl Request {
     }
 }
 
-fn origin(schema: &Schema, name: &[u8], form: JsonForm) -> Option<Origin> {
+fn origin(schema: &Schema, name: &[u8], form: JsonReplyFormat) -> Option<ValueOrigin> {
     let is_numeric = |number: &usize| matches!(schema.fields[*number].kind, FieldKind::Numeric);
-    let is_list = form == JsonForm::All && schema.source == crate::Source::Json;
+    let is_list = form == JsonReplyFormat::All && schema.source == crate::DocumentType::Json;
     match schema.find(name).filter(|number| is_numeric(number) && !is_list) {
-        _ if name == b"__key" => Some(Origin::Key),
-        Some(number) => Some(Origin::Column(number)),
-        None => schema.selector(name).map(Origin::Stored),
+        _ if name == b"__key" => Some(ValueOrigin::Key),
+        Some(number) => Some(ValueOrigin::Column(number)),
+        None => schema.selector(name).map(ValueOrigin::Stored),
     }
 }
 
 /// Returns the index column of a sortable text or tag field of a hash. Unless the field is
 /// explicitly loaded, its value is this sort key, which is usually in lowercase.
-fn sort_key(schema: &Schema, name: &[u8]) -> Option<Origin> {
+fn sort_key(schema: &Schema, name: &[u8]) -> Option<ValueOrigin> {
     let field = &schema.fields[schema.find(name)?];
     let has_words = field.is_text() || matches!(field.kind, FieldKind::Tag { .. });
-    super::search::column(schema, name)
-        .filter(|_| has_words && schema.source != crate::Source::Json)
+    super::search::sort_column(schema, name)
+        .filter(|_| has_words && schema.source != crate::DocumentType::Json)
 }
 
 /// Returns the document properties that `steps` read but that `outputs` does not provide.
 ///
 /// # Errors
 /// Fails if a step reads a property that an earlier `GROUPBY` has dropped.
-fn undefined<'s>(steps: &'s [Step], outputs: &[(Vec<u8>, Origin)]) -> Result<Vec<&'s [u8]>> {
+fn undefined<'s>(
+    steps: &'s [AggregationStep],
+    outputs: &[(Vec<u8>, ValueOrigin)],
+) -> Result<Vec<&'s [u8]>> {
     let mut known: HashSet<&[u8]> = outputs.iter().map(|(name, _)| &**name).collect();
     let mut undefined = Vec::new();
     let mut is_grouped = false;
     for step in steps {
-        for name in step.inputs() {
+        for name in step.input_properties() {
             match known.insert(name) {
-                true if is_grouped => return Err(not_loaded(name)),
+                true if is_grouped => return Err(property_not_loaded(name)),
                 true => undefined.push(name),
                 false => {}
             }
         }
         match step {
-            Step::Apply(_, name) => _ = known.insert(name),
-            Step::Group(keys, reducers) => {
+            AggregationStep::Apply(_, name) => _ = known.insert(name),
+            AggregationStep::Group(keys, reducers) => {
                 known =
                     keys.iter().chain(reducers.iter().map(|it| &it.name)).map(|it| &**it).collect();
                 is_grouped = true;
             }
-            Step::Filter(_) | Step::Sort(..) | Step::Limit(_) => {}
+            AggregationStep::Filter(_) | AggregationStep::Sort(..) | AggregationStep::Limit(_) => {}
         }
     }
     Ok(undefined)
 }
 
-fn parse_step(option: &str, words: &mut Words<'_>, steps: &mut Vec<Step>) -> Result<()> {
+fn parse_step(
+    option: &str,
+    words: &mut ArgumentReader<'_>,
+    steps: &mut Vec<AggregationStep>,
+) -> Result<()> {
     let step = match option {
         "APPLY" => {
-            let text = words.value(option)?;
-            let name = if words.take("AS") { words.value("AS")? } else { text };
-            Step::Apply(Expression::parse(text)?, check_name(name)?.to_vec())
+            let text = words.next_value(option)?;
+            let name = if words.consume_keyword("AS") { words.next_value("AS")? } else { text };
+            AggregationStep::Apply(Expression::parse(text)?, check_name(name)?.to_vec())
         }
-        "FILTER" => Step::Filter(Expression::parse(words.value(option)?)?),
+        "FILTER" => AggregationStep::Filter(Expression::parse(words.next_value(option)?)?),
         "GROUPBY" => {
-            let names = words.list(option)?.0;
+            let names = words.next_counted_list(option)?.0;
             let mut reducers = Vec::new();
-            limit(names.len(), MAX_OUTPUTS, "fields")?;
-            while words.take("REDUCE") {
+            check_limit(names.len(), MAX_OUTPUTS, "fields")?;
+            while words.consume_keyword("REDUCE") {
                 reducers.push(Reducer::parse(words)?);
                 check_name(&reducers[reducers.len() - 1].name)?;
-                limit(reducers.len(), MAX_OUTPUTS, "reducers")?;
+                check_limit(reducers.len(), MAX_OUTPUTS, "reducers")?;
             }
-            let keys = names.iter().map(|name| check_name(name).map(property));
-            Step::Group(keys.collect::<Result<_>>()?, reducers)
+            let keys = names.iter().map(|name| check_name(name).map(strip_property_prefix));
+            AggregationStep::Group(keys.collect::<Result<_>>()?, reducers)
         }
         "SORTBY" => {
-            let mut list = words.list(option)?;
+            let mut list = words.next_counted_list(option)?;
             let mut keys = Vec::new();
             while let Some(name) = list.next() {
-                keys.push((property(name), direction(&mut list)));
-                limit(keys.len(), MAX_SORT_KEYS, "fields of SORTBY")?;
+                keys.push((strip_property_prefix(name), parse_sort_direction(&mut list)));
+                check_limit(keys.len(), MAX_SORT_KEYS, "fields of SORTBY")?;
             }
-            let most = if words.take("MAX") { words.number("MAX")? } else { 0 };
+            let most = if words.consume_keyword("MAX") { words.next_number("MAX")? } else { 0 };
             // Redis rejects a second `SORTBY`. This server accepts it and applies it to the output
             // of the first.
             let mut since_group =
-                steps.iter().rev().take_while(|it| !matches!(it, Step::Group(..)));
-            let is_first = !since_group.any(|step| matches!(step, Step::Sort(..)));
+                steps.iter().rev().take_while(|it| !matches!(it, AggregationStep::Group(..)));
+            let is_first = !since_group.any(|step| matches!(step, AggregationStep::Sort(..)));
             let mut window = is_first.then(|| take_window(steps)).flatten();
             if let Some(window) = window.as_mut().filter(|_| most > 0) {
                 window.end = window.start.saturating_add(most);
             }
-            steps.push(Step::Sort(keys, if most == 0 { usize::MAX } else { most }));
+            steps.push(AggregationStep::Sort(keys, if most == 0 { usize::MAX } else { most }));
             let Some(window) = window else { return Ok(()) };
             limit_step(steps, window)
         }
         _ => {
             take_window(steps);
-            limit_step(steps, window(words)?)
+            limit_step(steps, parse_limit(words)?)
         }
     };
     steps.push(step);
@@ -200,39 +213,41 @@ fn parse_step(option: &str, words: &mut Words<'_>, steps: &mut Vec<Step>) -> Res
 
 /// Removes and returns a `LIMIT` step that is followed only by `APPLY` steps. As in Redis, a later
 /// `SORTBY` is applied before such a limit, and a later `LIMIT` replaces it.
-fn take_window(steps: &mut Vec<Step>) -> Option<Range<usize>> {
-    let place = steps.iter().rposition(|step| !matches!(step, Step::Apply(..)))?;
-    let Step::Limit(window) = &steps[place] else { return None };
+fn take_window(steps: &mut Vec<AggregationStep>) -> Option<Range<usize>> {
+    let place = steps.iter().rposition(|step| !matches!(step, AggregationStep::Apply(..)))?;
+    let AggregationStep::Limit(window) = &steps[place] else { return None };
     let window = window.clone();
     steps.remove(place);
     Some(window)
 }
 
 /// Builds a `LIMIT` step. As in Redis, it overrides the `MAX` of the preceding `SORTBY`.
-fn limit_step(steps: &mut [Step], window: Range<usize>) -> Step {
-    if let Some(Step::Sort(_, most)) = steps.iter_mut().rfind(|it| !matches!(it, Step::Apply(..))) {
+fn limit_step(steps: &mut [AggregationStep], window: Range<usize>) -> AggregationStep {
+    if let Some(AggregationStep::Sort(_, most)) =
+        steps.iter_mut().rfind(|it| !matches!(it, AggregationStep::Apply(..)))
+    {
         *most = window.end;
     }
-    Step::Limit(window)
+    AggregationStep::Limit(window)
 }
 
-fn limit_results(steps: &mut Vec<Step>, most: usize) -> Result<()> {
+fn limit_results(steps: &mut Vec<AggregationStep>, most: usize) -> Result<()> {
     for step in &*steps {
-        if let Step::Limit(window) = step {
-            check_window(&(0..window.len()), most)?;
+        if let AggregationStep::Limit(window) = step {
+            check_result_limit(&(0..window.len()), most)?;
         }
     }
-    steps.extend((most < usize::MAX).then_some(Step::Limit(0..most)));
+    steps.extend((most < usize::MAX).then_some(AggregationStep::Limit(0..most)));
     Ok(())
 }
 
-fn parse_cursor(words: &mut Words<'_>, max_idle: u64) -> Result<Cursor> {
-    let mut cursor = Cursor { count: 1000, max_idle };
+fn parse_cursor(words: &mut ArgumentReader<'_>, max_idle: u64) -> Result<CursorOptions> {
+    let mut cursor = CursorOptions { count: 1000, max_idle };
     loop {
-        if words.take("COUNT") {
-            cursor.count = words.number::<std::num::NonZeroUsize>("COUNT")?.get();
-        } else if words.take("MAXIDLE") {
-            cursor.max_idle = words.number::<u64>("MAXIDLE")?.min(max_idle).max(1);
+        if words.consume_keyword("COUNT") {
+            cursor.count = words.next_number::<std::num::NonZeroUsize>("COUNT")?.get();
+        } else if words.consume_keyword("MAXIDLE") {
+            cursor.max_idle = words.next_number::<u64>("MAXIDLE")?.min(max_idle).max(1);
         } else {
             return Ok(cursor);
         }

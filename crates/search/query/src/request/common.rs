@@ -2,73 +2,81 @@
 
 use std::ops::Range;
 
-use super::{Defaults, Expansion, MAX_OUTPUTS, Origin, Scorer};
-use crate::document::JsonForm;
-use crate::error::{Result, SearchError, invalid, limit, quoted};
+use super::{Defaults, MAX_OUTPUTS, Scorer, TermExpansionLimits, ValueOrigin};
+use crate::document::JsonReplyFormat;
+use crate::error::{Result, SearchError, check_limit, invalid, sanitize_for_error};
 use crate::query::{Query, QueryOptions};
 use crate::schema::Schema;
 use crate::text::Language;
-use crate::words::{Words, bad};
+use crate::words::{ArgumentReader, bad_arguments};
 
 /// Maximum length of a result field's name, in bytes. It is limited because every row stores a
 /// copy, and a parsed JSON path is far larger than its text.
 const LONGEST_NAME: usize = 4096;
 
-pub(super) struct Common<'a> {
+pub(super) struct CommonOptions<'a> {
     pub query: QueryOptions<'a>,
     pub scorer: Scorer,
     pub timeout: u64,
     max_terms: usize,
 }
 
-impl<'a> Common<'a> {
-    pub fn new(schema: &Schema, defaults: Defaults, scorer: Scorer) -> Common<'a> {
+impl<'a> CommonOptions<'a> {
+    pub fn new(schema: &Schema, defaults: Defaults, scorer: Scorer) -> CommonOptions<'a> {
         let dialect = defaults.dialect;
         let language = schema.language;
-        let Expansion { min_prefix, max_terms } = defaults.expansion;
+        let TermExpansionLimits { min_prefix, max_terms } = defaults.expansion;
         let query = QueryOptions { dialect, min_prefix, language, ..QueryOptions::default() };
-        Common { query, scorer, timeout: defaults.timeout, max_terms }
+        CommonOptions { query, scorer, timeout: defaults.timeout, max_terms }
     }
 
-    pub fn parse(&mut self, option: &str, words: &mut Words<'a>, schema: &Schema) -> Result<()> {
+    pub fn parse(
+        &mut self,
+        option: &str,
+        words: &mut ArgumentReader<'a>,
+        schema: &Schema,
+    ) -> Result<()> {
         let query = &mut self.query;
         match option {
             "VERBATIM" => query.is_verbatim = true,
             "NOSTOPWORDS" => query.keeps_stop_words = true,
             "INORDER" => query.proximity.is_ordered = true,
-            "SLOP" => query.proximity.slop = words.number::<i64>(option)?.try_into().ok(),
-            "LANGUAGE" => query.language = Language::parse(words.value(option)?)?,
+            "SLOP" => query.proximity.slop = words.next_number::<i64>(option)?.try_into().ok(),
+            "LANGUAGE" => query.language = Language::parse(words.next_value(option)?)?,
             "INFIELDS" => {
-                let names = words.list(option)?.0;
-                limit(names.len(), MAX_OUTPUTS, "fields")?;
+                let names = words.next_counted_list(option)?.0;
+                check_limit(names.len(), MAX_OUTPUTS, "fields")?;
                 query.fields = Some(names.iter().filter_map(|name| schema.find(name)).collect());
             }
             "PARAMS" => {
-                let pairs = words.list(option)?.0;
+                let pairs = words.next_counted_list(option)?.0;
                 if pairs.len() % 2 == 1 {
                     return Err(invalid("Parameters must be specified in PARAM VALUE pairs"));
                 }
                 for (name, value) in pairs.pairs() {
                     if query.parameters.insert(name, value).is_some() {
-                        return Err(invalid(format!("Duplicate parameter `{}`", quoted(name))));
+                        return Err(invalid(format!(
+                            "Duplicate parameter `{}`",
+                            sanitize_for_error(name)
+                        )));
                     }
                 }
             }
             "DIALECT" => {
-                query.dialect = words.number(option)?;
+                query.dialect = words.next_number(option)?;
                 if !(1..=4).contains(&query.dialect) {
-                    return Err(bad(option, "Expected a number from 1 to 4"));
+                    return Err(bad_arguments(option, "Expected a number from 1 to 4"));
                 }
             }
-            "SCORER" => self.scorer = Scorer::parse(words.value(option)?)?,
-            "TIMEOUT" => self.timeout = words.number(option)?,
+            "SCORER" => self.scorer = Scorer::parse(words.next_value(option)?)?,
+            "TIMEOUT" => self.timeout = words.next_number(option)?,
             // These internal options are added by the node that forwards a request. They can only
             // tighten a limit, so clients cannot use them to bypass a setting.
-            "_MINPREFIX" => query.min_prefix = query.min_prefix.max(words.number(option)?),
-            "_MAXEXPANSIONS" => self.max_terms = self.max_terms.min(words.number(option)?),
+            "_MINPREFIX" => query.min_prefix = query.min_prefix.max(words.next_number(option)?),
+            "_MAXEXPANSIONS" => self.max_terms = self.max_terms.min(words.next_number(option)?),
             // These options have no effect, because the result count is always exact.
             "WITHCOUNT" | "WITHOUTCOUNT" => {}
-            "FORMAT" if words.take("STRING") => {}
+            "FORMAT" if words.consume_keyword("STRING") => {}
             "FORMAT" => return Err(SearchError::unsupported(b"FORMAT EXPAND")),
             "HIGHLIGHT" | "SUMMARIZE" | "EXPLAINSCORE" | "EXPANDER" | "PAYLOAD" => {
                 return Err(SearchError::Unsupported(option.to_owned()));
@@ -78,19 +86,19 @@ impl<'a> Common<'a> {
         Ok(())
     }
 
-    pub fn expansion(&self) -> Expansion {
-        Expansion { min_prefix: self.query.min_prefix, max_terms: self.max_terms }
+    pub fn expansion(&self) -> TermExpansionLimits {
+        TermExpansionLimits { min_prefix: self.query.min_prefix, max_terms: self.max_terms }
     }
 
-    pub fn json_form(&self) -> JsonForm {
-        if self.query.dialect >= 3 { JsonForm::All } else { JsonForm::First }
+    pub fn json_form(&self) -> JsonReplyFormat {
+        if self.query.dialect >= 3 { JsonReplyFormat::All } else { JsonReplyFormat::First }
     }
 }
 
 /// Parses the arguments of `LIMIT`.
-pub(super) fn window(words: &mut Words<'_>) -> Result<Range<usize>> {
-    let offset: usize = words.number("LIMIT")?;
-    let count: usize = words.number("LIMIT")?;
+pub(super) fn parse_limit(words: &mut ArgumentReader<'_>) -> Result<Range<usize>> {
+    let offset: usize = words.next_number("LIMIT")?;
+    let count: usize = words.next_number("LIMIT")?;
     if count == 0 && offset > 0 {
         return Err(invalid("The `offset` of the LIMIT must be 0 when `num` is 0"));
     }
@@ -99,30 +107,33 @@ pub(super) fn window(words: &mut Words<'_>) -> Result<Range<usize>> {
 
 /// Parses `count name [AS alias] …`, and returns each field name together with its name in the
 /// results.
-pub(super) fn named<'a>(words: &mut Words<'a>, option: &str) -> Result<Vec<(&'a [u8], &'a [u8])>> {
-    let mut list = words.list(option)?;
+pub(super) fn parse_field_aliases<'a>(
+    words: &mut ArgumentReader<'a>,
+    option: &str,
+) -> Result<Vec<(&'a [u8], &'a [u8])>> {
+    let mut list = words.next_counted_list(option)?;
     let mut names = Vec::new();
     while let Some(name) = list.next() {
         let name = if option == "LOAD" { name.strip_prefix(b"@").unwrap_or(name) } else { name };
-        let alias = if list.take("AS") { list.value("AS")? } else { name };
+        let alias = if list.consume_keyword("AS") { list.next_value("AS")? } else { name };
         names.push((check_name(name)?, check_name(alias)?));
-        limit(names.len(), MAX_OUTPUTS, "fields")?;
+        check_limit(names.len(), MAX_OUTPUTS, "fields")?;
     }
     Ok(names)
 }
 
 pub(super) fn check_name(name: &[u8]) -> Result<&[u8]> {
-    limit(name.len(), LONGEST_NAME, "bytes in the name of a field").map(|()| name)
+    check_limit(name.len(), LONGEST_NAME, "bytes in the name of a field").map(|()| name)
 }
 
 /// Returns the vector distances that a query adds to each result, with their property names.
-pub(super) fn distances(query: &Query) -> Result<Vec<(Vec<u8>, Origin)>> {
-    limit(query.ranges.len(), MAX_OUTPUTS, "fields")?;
-    let nearest = query.nearest.iter().map(|nearest| (&nearest.name, Origin::Nearest));
-    let ranges = query.ranges.iter().map(|(name, to)| (name, Origin::Range(to.clone())));
+pub(super) fn distance_properties(query: &Query) -> Result<Vec<(Vec<u8>, ValueOrigin)>> {
+    check_limit(query.ranges.len(), MAX_OUTPUTS, "fields")?;
+    let nearest = query.nearest.iter().map(|nearest| (&nearest.name, ValueOrigin::Nearest));
+    let ranges = query.ranges.iter().map(|(name, to)| (name, ValueOrigin::Range(to.clone())));
     nearest.chain(ranges).map(|(name, origin)| Ok((check_name(name)?.to_vec(), origin))).collect()
 }
 
-pub(super) fn not_loaded(name: &[u8]) -> SearchError {
-    invalid(format!("Property `{}` not loaded nor in schema", quoted(name)))
+pub(super) fn property_not_loaded(name: &[u8]) -> SearchError {
+    invalid(format!("Property `{}` not loaded nor in schema", sanitize_for_error(name)))
 }

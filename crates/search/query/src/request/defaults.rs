@@ -10,7 +10,7 @@ pub struct Defaults {
     pub dialect: u32,
     /// The default request timeout in milliseconds, or 0 for no limit.
     pub timeout: u64,
-    pub expansion: Expansion,
+    pub expansion: TermExpansionLimits,
     pub max_search_results: usize,
     pub max_aggregate_results: usize,
     /// The default and maximum value of a cursor's `MAXIDLE` option, in milliseconds.
@@ -19,7 +19,7 @@ pub struct Defaults {
 
 /// Limits on how a pattern is expanded into matching terms.
 #[derive(Clone, Copy, Debug)]
-pub struct Expansion {
+pub struct TermExpansionLimits {
     /// Minimum length in bytes of a prefix, suffix or infix pattern. Shorter patterns match
     /// nothing.
     pub min_prefix: usize,
@@ -32,14 +32,14 @@ impl Defaults {
     pub const UNLIMITED: Defaults = Defaults {
         dialect: 2,
         timeout: 0,
-        expansion: Expansion { min_prefix: 0, max_terms: usize::MAX },
+        expansion: TermExpansionLimits { min_prefix: 0, max_terms: usize::MAX },
         max_search_results: usize::MAX,
         max_aggregate_results: usize::MAX,
         cursor_max_idle: u64::MAX,
     };
 }
 
-pub(super) fn check_window(window: &Range<usize>, most: usize) -> Result<()> {
+pub(super) fn check_result_limit(window: &Range<usize>, most: usize) -> Result<()> {
     match [("LIMIT", window.len()), ("OFFSET", window.start)].iter().find(|it| it.1 > most) {
         Some((name, _)) => Err(invalid(format!("{name} exceeds maximum of {most}"))),
         None => Ok(()),

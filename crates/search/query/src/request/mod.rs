@@ -10,14 +10,14 @@ use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
 
-pub use self::defaults::{Defaults, Expansion};
+pub use self::defaults::{Defaults, TermExpansionLimits};
 pub use self::scorer::Scorer;
 use crate::aggregate::{Aggregation, Pipeline};
-use crate::budget::{Host, sort, weight};
-use crate::document::JsonForm;
+use crate::budget::{Host, comparison_weight, sort};
+use crate::document::JsonReplyFormat;
 use crate::error::Result;
 use crate::query::{Query, Similarity};
-use crate::row::{Direction, Found, Rank, Row};
+use crate::row::{Direction, Rank, Row, SearchResults};
 use crate::schema::{FieldNumber, Schema, Selector};
 
 /// Maximum number of neighbors that a `KNN` query may request.
@@ -29,45 +29,45 @@ const MAX_OUTPUTS: usize = 1024;
 const PARSING_COST: usize = 50;
 
 #[derive(Debug)]
-pub struct Request {
-    pub kind: Kind,
+pub struct ParsedSearch {
+    pub kind: SearchKind,
     /// The request timeout in milliseconds, or 0 for no limit.
     pub timeout: u64,
     dialect: u32,
-    pub expansion: Expansion,
+    pub expansion: TermExpansionLimits,
     pub schema: Arc<Schema>,
     pub query: Query,
     pub scorer: Scorer,
-    pub json_form: JsonForm,
+    pub json_form: JsonReplyFormat,
     /// The keys to which `INKEYS` restricts the search.
     pub keys: Option<Vec<Vec<u8>>>,
     /// The fields of each result row, as pairs of name and source.
-    pub outputs: Vec<(Vec<u8>, Origin)>,
+    pub outputs: Vec<(Vec<u8>, ValueOrigin)>,
     /// Whether each row also contains the whole document, after the fields in `outputs`.
     pub shows_all_fields: bool,
 }
 
 #[derive(Debug)]
-pub enum Kind {
-    Search(Listing),
+pub enum SearchKind {
+    Search(ResultOptions),
     Aggregate(Aggregation),
 }
 
 /// Which documents of an index a request covers.
 #[derive(Clone, Copy)]
-pub enum Part<'a> {
+pub enum SlotCoverage<'a> {
     /// The request covers all documents, so its results are final.
     Whole,
     /// The request covers only documents whose hash slot satisfies the predicate, so its results
-    /// must be [merged](Request::merge).
+    /// must be [merged](ParsedSearch::merge).
     Slots(&'a dyn Fn(u16) -> bool),
 }
 
 /// The `FT.SEARCH` options that control paging, sorting and the content of each result.
 #[derive(Debug)]
-pub struct Listing {
+pub struct ResultOptions {
     pub window: Range<usize>,
-    pub sort: Option<(Origin, Direction)>,
+    pub sort: Option<(ValueOrigin, Direction)>,
     pub(crate) shows_content: bool,
     pub shows_scores: bool,
     pub(crate) shows_payloads: bool,
@@ -76,7 +76,7 @@ pub struct Listing {
 
 /// The options of `WITHCURSOR`.
 #[derive(Clone, Copy, Debug)]
-pub struct Cursor {
+pub struct CursorOptions {
     /// Number of rows in each reply.
     pub count: usize,
     /// How long the cursor may be idle before it is closed, in milliseconds.
@@ -85,7 +85,7 @@ pub struct Cursor {
 
 /// The source of a value in a result row.
 #[derive(Clone, Debug)]
-pub enum Origin {
+pub enum ValueOrigin {
     Key,
     Score,
     /// The document's distance from the `KNN` query vector.
@@ -97,19 +97,22 @@ pub enum Origin {
     Stored(Arc<Selector>),
 }
 
-impl Origin {
+impl ValueOrigin {
     /// Returns the hash field or JSON path that must be read from the store to produce this value,
     /// if any.
     pub fn field<'a>(&'a self, schema: &'a Schema) -> Option<&'a [u8]> {
         match self {
-            Origin::Range(to) => Some(&schema.fields[to.field].selector.text),
-            Origin::Stored(selector) => Some(&selector.text),
-            Origin::Key | Origin::Score | Origin::Nearest | Origin::Column(_) => None,
+            ValueOrigin::Range(to) => Some(&schema.fields[to.field].selector.text),
+            ValueOrigin::Stored(selector) => Some(&selector.text),
+            ValueOrigin::Key
+            | ValueOrigin::Score
+            | ValueOrigin::Nearest
+            | ValueOrigin::Column(_) => None,
         }
     }
 }
 
-impl Listing {
+impl ResultOptions {
     /// Compares two results by the `SORTBY` key if there is one, and otherwise by descending score.
     pub fn compare(&self, one: &Rank, other: &Rank) -> Ordering {
         match &self.sort {
@@ -125,10 +128,10 @@ fn by_distance(one: &Rank, other: &Rank) -> Ordering {
     one.distance.total_cmp(&other.distance).then(one.order.cmp(&other.order))
 }
 
-impl Request {
+impl ParsedSearch {
     /// Returns the options to send with a forwarded request, so that a node with different settings
     /// interprets it the same way.
-    pub fn settings(&self) -> [(&'static str, u64); 4] {
+    pub fn forwarded_options(&self) -> [(&'static str, u64); 4] {
         [
             ("DIALECT", self.dialect.into()),
             ("TIMEOUT", self.timeout),
@@ -137,13 +140,14 @@ impl Request {
         ]
     }
 
-    pub fn cursor(&self) -> Option<Cursor> {
-        if let Kind::Aggregate(aggregation) = &self.kind { aggregation.cursor } else { None }
+    pub fn cursor(&self) -> Option<CursorOptions> {
+        if let SearchKind::Aggregate(aggregation) = &self.kind { aggregation.cursor } else { None }
     }
 
     /// Returns the hash fields that must be read to build a result row.
     pub fn needed_fields(&self) -> Vec<&[u8]> {
-        let is_shown = matches!(self.kind, Kind::Search(Listing { shows_payloads: true, .. }));
+        let is_shown =
+            matches!(self.kind, SearchKind::Search(ResultOptions { shows_payloads: true, .. }));
         let payload = self.schema.payload_field.iter().filter(|_| is_shown).map(|it| &*it.text);
         let named = self.outputs.iter().filter_map(|(_, it)| it.field(&self.schema));
         let mut names: Vec<_> = named.chain(payload).collect();
@@ -152,12 +156,12 @@ impl Request {
         names
     }
 
-    /// Merges [partial results](Part::Slots), which together must cover each slot exactly once,
+    /// Merges [partial results](SlotCoverage::Slots), which together must cover each slot exactly once,
     /// into the final results.
     ///
     /// # Errors
     /// Fails if `host` aborts the work, or if an aggregation expression cannot be evaluated.
-    pub fn merge(&self, parts: Vec<Found>, host: &dyn Host) -> Result<Found> {
+    pub fn merge(&self, parts: Vec<SearchResults>, host: &dyn Host) -> Result<SearchResults> {
         let mut total = parts.iter().fold(0, |sum: u64, part| sum.saturating_add(part.total));
         let mut rows: Vec<Row> = parts.into_iter().flat_map(|part| part.rows).collect();
         sort(&mut rows, 1, host, &|one, other| by_distance(&one.rank, &other.rank))?;
@@ -166,16 +170,17 @@ impl Request {
             total = rows.len() as u64;
         }
         match &self.kind {
-            Kind::Search(listing) => {
-                let weight = weight(rows.iter().map(|row| row.rank.sort_key.memory()));
+            SearchKind::Search(listing) => {
+                let weight =
+                    comparison_weight(rows.iter().map(|row| row.rank.sort_key.memory_usage()));
                 sort(&mut rows, weight, host, &|one, other| {
                     listing.compare(&one.rank, &other.rank)
                 })?;
                 rows.truncate(listing.window.end);
                 rows.drain(..listing.window.start.min(rows.len()));
-                Ok(Found { total, rows })
+                Ok(SearchResults { total, rows })
             }
-            Kind::Aggregate(aggregation) => {
+            SearchKind::Aggregate(aggregation) => {
                 let mut pipeline = Pipeline::new(&aggregation.steps, host);
                 rows.into_iter().try_for_each(|row| pipeline.push(row))?;
                 pipeline.finish(total)

@@ -4,35 +4,40 @@ use std::sync::Arc;
 
 use aryavarth_resp::Args;
 
-use super::common::{Common, distances, named, not_loaded, window};
-use super::defaults::check_window;
-use super::{Defaults, Kind, Listing, MAX_OUTPUTS, Origin, PARSING_COST, Request, Scorer};
-use crate::budget::Memory;
-use crate::error::{Result, limit};
+use super::common::{
+    CommonOptions, distance_properties, parse_field_aliases, parse_limit, property_not_loaded,
+};
+use super::defaults::check_result_limit;
+use super::{
+    Defaults, MAX_OUTPUTS, PARSING_COST, ParsedSearch, ResultOptions, Scorer, SearchKind,
+    ValueOrigin,
+};
+use crate::budget::SearchBudget;
+use crate::error::{Result, check_limit};
 use crate::query::{self, Node, Proximity, Query};
 use crate::row::Direction;
 use crate::schema::{FieldKind, Flag, Schema};
-use crate::words::{Words, bad, parse_number};
+use crate::words::{ArgumentReader, bad_arguments, parse_number};
 
-impl Request {
+impl ParsedSearch {
     /// Parses the arguments of `FT.SEARCH`, starting with the query.
     ///
     /// # Errors
     /// Fails if an argument is malformed or unsupported, or if the budget in `memory` is exhausted.
-    pub fn search(
+    pub fn parse_search(
         schema: &Arc<Schema>,
         args: Args<'_>,
         defaults: Defaults,
-        memory: &dyn Memory,
-    ) -> Result<Request> {
-        let mut words = Words(args);
-        let mut common = Common::new(schema, defaults, Scorer::Bm25);
-        let text = words.value("the query")?;
+        memory: &dyn SearchBudget,
+    ) -> Result<ParsedSearch> {
+        let mut words = ArgumentReader(args);
+        let mut common = CommonOptions::new(schema, defaults, Scorer::Bm25);
+        let text = words.next_value("the query")?;
         let mut returned = None;
         let mut sort = None;
         let mut keys = None;
         let mut filters = Vec::new();
-        let mut listing = Listing {
+        let mut listing = ResultOptions {
             window: 0..defaults.max_search_results.min(10),
             sort: None,
             shows_content: true,
@@ -40,41 +45,45 @@ impl Request {
             shows_payloads: false,
             shows_sort_keys: false,
         };
-        while let Some(option) = words.keyword() {
+        while let Some(option) = words.next_keyword() {
             memory.spend(PARSING_COST)?;
             match option.as_str() {
                 "NOCONTENT" => listing.shows_content = false,
                 "WITHSCORES" => listing.shows_scores = true,
                 "WITHPAYLOADS" => listing.shows_payloads = true,
                 "WITHSORTKEYS" => listing.shows_sort_keys = true,
-                "LIMIT" => listing.window = window(&mut words)?,
-                "RETURN" => returned = Some(named(&mut words, &option)?),
-                "INKEYS" => keys = Some(words.list(&option)?.0.iter().map(Vec::from).collect()),
-                "SORTBY" => sort = Some((words.value(&option)?, direction(&mut words))),
+                "LIMIT" => listing.window = parse_limit(&mut words)?,
+                "RETURN" => returned = Some(parse_field_aliases(&mut words, &option)?),
+                "INKEYS" => {
+                    keys = Some(words.next_counted_list(&option)?.0.iter().map(Vec::from).collect())
+                }
+                "SORTBY" => {
+                    sort = Some((words.next_value(&option)?, parse_sort_direction(&mut words)))
+                }
                 "FILTER" => filters.push(numeric_filter(&mut words, schema)?),
                 "GEOFILTER" => filters.push(geo_filter(&mut words, schema)?),
                 _ => common.parse(&option, &mut words, schema)?,
             }
-            limit(filters.len(), MAX_OUTPUTS, "filters")?;
+            check_limit(filters.len(), MAX_OUTPUTS, "filters")?;
         }
-        check_window(&listing.window, defaults.max_search_results)?;
+        check_result_limit(&listing.window, defaults.max_search_results)?;
         listing.window.end = listing.window.end.min(defaults.max_search_results);
         let mut query = Query::parse(text, schema, &common.query, memory)?;
         if !filters.is_empty() {
             filters.push(query.filter);
             query.filter = Node::And(filters, Proximity::ANY);
         }
-        let distances = distances(&query)?;
+        let distances = distance_properties(&query)?;
         let origin = |name: &[u8]| match distances.iter().find(|(known, _)| known == name) {
             Some((_, origin)) => Some(origin.clone()),
-            None if name == b"__key" => Some(Origin::Key),
-            None => schema.selector(name).map(Origin::Stored),
+            None if name == b"__key" => Some(ValueOrigin::Key),
+            None => schema.selector(name).map(ValueOrigin::Stored),
         };
         let sort = sort.map(|(name, it)| (name.strip_prefix(b"@").unwrap_or(name), it));
         if let Some((name, direction)) = sort {
             let is_known = schema.find(name).is_some() || distances.iter().any(|it| it.0 == name);
-            let origin = column(schema, name).or_else(|| origin(name).filter(|_| is_known));
-            listing.sort = Some((origin.ok_or_else(|| not_loaded(name))?, direction));
+            let origin = sort_column(schema, name).or_else(|| origin(name).filter(|_| is_known));
+            listing.sort = Some((origin.ok_or_else(|| property_not_loaded(name))?, direction));
         }
         listing.shows_content &= returned.as_ref().is_none_or(|names| !names.is_empty());
         let names = match &returned {
@@ -85,15 +94,15 @@ impl Request {
                 names.map(|name| (name, name)).collect()
             }
         };
-        let mut outputs: Vec<(Vec<u8>, Origin)> = Vec::new();
+        let mut outputs: Vec<(Vec<u8>, ValueOrigin)> = Vec::new();
         for (name, alias) in names {
             memory.spend(PARSING_COST)?;
             let is_new = outputs.iter().all(|(known, _)| known != alias);
             outputs.extend(origin(name).filter(|_| is_new).map(|origin| (alias.to_vec(), origin)));
         }
-        Ok(Request {
+        Ok(ParsedSearch {
             shows_all_fields: listing.shows_content && returned.is_none(),
-            kind: Kind::Search(listing),
+            kind: SearchKind::Search(listing),
             timeout: common.timeout,
             dialect: common.query.dialect,
             expansion: common.expansion(),
@@ -108,8 +117,8 @@ impl Request {
 }
 
 /// Parses `ASC` or `DESC` if one follows.
-pub(super) fn direction(words: &mut Words<'_>) -> Direction {
-    if words.take("ASC") || !words.take("DESC") {
+pub(super) fn parse_sort_direction(words: &mut ArgumentReader<'_>) -> Direction {
+    if words.consume_keyword("ASC") || !words.consume_keyword("DESC") {
         Direction::Ascending
     } else {
         Direction::Descending
@@ -117,25 +126,29 @@ pub(super) fn direction(words: &mut Words<'_>) -> Direction {
 }
 
 /// Returns the index column of the named field, if the index stores its sort values.
-pub(super) fn column(schema: &Schema, name: &[u8]) -> Option<Origin> {
+pub(super) fn sort_column(schema: &Schema, name: &[u8]) -> Option<ValueOrigin> {
     let number = schema.find(name)?;
     let field = &schema.fields[number];
-    (field.has(Flag::Sortable) || matches!(field.kind, FieldKind::Numeric))
-        .then_some(Origin::Column(number))
+    (field.has_flag(Flag::Sortable) || matches!(field.kind, FieldKind::Numeric))
+        .then_some(ValueOrigin::Column(number))
 }
 
-fn numeric_filter(words: &mut Words<'_>, schema: &Schema) -> Result<Node> {
-    let field = schema.find(words.value("FILTER")?);
-    let mut bound =
-        || query::bound(words.value("FILTER")?).ok_or_else(|| bad("FILTER", "Bad range"));
+fn numeric_filter(words: &mut ArgumentReader<'_>, schema: &Schema) -> Result<Node> {
+    let field = schema.find(words.next_value("FILTER")?);
+    let mut bound = || {
+        query::parse_bound(words.next_value("FILTER")?)
+            .ok_or_else(|| bad_arguments("FILTER", "Bad range"))
+    };
     let range = (bound()?, bound()?);
     Ok(field.map_or(Node::NOTHING, |field| Node::Range(field, range)))
 }
 
-fn geo_filter(words: &mut Words<'_>, schema: &Schema) -> Result<Node> {
+fn geo_filter(words: &mut ArgumentReader<'_>, schema: &Schema) -> Result<Node> {
     const OPTION: &str = "GEOFILTER";
-    let field = schema.find(words.value(OPTION)?);
-    let mut number = || parse_number(words.value(OPTION)?).ok_or_else(|| bad(OPTION, "Bad number"));
+    let field = schema.find(words.next_value(OPTION)?);
+    let mut number = || {
+        parse_number(words.next_value(OPTION)?).ok_or_else(|| bad_arguments(OPTION, "Bad number"))
+    };
     let numbers = [number()?, number()?, number()?];
-    query::circle(field, numbers, words.value(OPTION)?)
+    query::parse_geo_radius(field, numbers, words.next_value(OPTION)?)
 }

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::Flag::*;
-use super::{Field, FieldKind, Flag, Selector, Source, VectorField};
-use crate::error::{Result, SearchError, invalid, limit, quoted};
-use crate::words::{Words, bad};
+use super::{DocumentType, Field, FieldKind, Flag, Selector, VectorField};
+use crate::error::{Result, SearchError, check_limit, invalid, sanitize_for_error};
+use crate::words::{ArgumentReader, bad_arguments};
 
 const MAX_FIELDS: usize = 1024;
 /// Arguments that terminate a field's options. They cannot be mistaken for a field definition,
@@ -21,36 +21,44 @@ pub fn separator_before(identifier: &[u8]) -> &'static [&'static str] {
     if options.any(|it| it.as_bytes().eq_ignore_ascii_case(identifier)) { &SEPARATOR } else { &[] }
 }
 
-pub(super) fn parse_all(source: Source, mut words: Words<'_>) -> Result<Vec<Field>> {
+pub(super) fn parse_all(source: DocumentType, mut words: ArgumentReader<'_>) -> Result<Vec<Field>> {
     let mut fields: Vec<Field> = Vec::new();
     while let Some(identifier) = words.next() {
         let field = parse(source, identifier, &mut words)?;
         if fields.iter().any(|other| other.name == field.name) {
-            return Err(SearchError::DuplicateField(quoted(&field.name)));
+            return Err(SearchError::DuplicateField(sanitize_for_error(&field.name)));
         }
         fields.push(field);
-        limit(fields.len(), MAX_FIELDS, "fields")?;
-        if words.0.is(0, SEPARATOR[0]) && words.0.is(1, SEPARATOR[1]) && words.0.len() > 2 {
-            words.0 = words.0.from(SEPARATOR.len());
+        check_limit(fields.len(), MAX_FIELDS, "fields")?;
+        if words.0.matches_keyword(0, SEPARATOR[0])
+            && words.0.matches_keyword(1, SEPARATOR[1])
+            && words.0.len() > 2
+        {
+            words.0 = words.0.starting_at(SEPARATOR.len());
         }
     }
     if fields.is_empty() { Err(invalid("Fields arguments are missing")) } else { Ok(fields) }
 }
 
-fn parse(source: Source, identifier: &[u8], words: &mut Words<'_>) -> Result<Field> {
-    let name = if words.take("AS") { words.value("AS")? } else { identifier };
-    let mut kind = match words.keyword().as_deref() {
+fn parse(source: DocumentType, identifier: &[u8], words: &mut ArgumentReader<'_>) -> Result<Field> {
+    let name = if words.consume_keyword("AS") { words.next_value("AS")? } else { identifier };
+    let mut kind = match words.next_keyword().as_deref() {
         Some("TEXT") => FieldKind::Text { weight: 1.0 },
-        Some("TAG") => FieldKind::Tag { separator: (source == Source::Hash).then_some(b',') },
+        Some("TAG") => FieldKind::Tag { separator: (source == DocumentType::Hash).then_some(b',') },
         Some("NUMERIC") => FieldKind::Numeric,
         Some("GEO") => FieldKind::Geo,
         Some("VECTOR") => FieldKind::Vector(VectorField::parse(words)?),
         Some("GEOSHAPE") => return Err(SearchError::unsupported(b"GEOSHAPE")),
-        _ => return Err(invalid(format!("Invalid field type for field `{}`", quoted(name)))),
+        _ => {
+            return Err(invalid(format!(
+                "Invalid field type for field `{}`",
+                sanitize_for_error(name)
+            )));
+        }
     };
     let mut flags = BTreeSet::new();
     loop {
-        if let Some(flag) = flags_of(kind).iter().find(|flag| words.take(flag.name())) {
+        if let Some(flag) = flags_of(kind).iter().find(|flag| words.consume_keyword(flag.name())) {
             flags.insert(*flag);
         } else if !parse_option(&mut kind, words)? {
             break;
@@ -91,19 +99,19 @@ fn flags_of(kind: FieldKind) -> &'static [Flag] {
 }
 
 /// Parses a field option that takes a value, and returns whether one was present.
-fn parse_option(kind: &mut FieldKind, words: &mut Words<'_>) -> Result<bool> {
+fn parse_option(kind: &mut FieldKind, words: &mut ArgumentReader<'_>) -> Result<bool> {
     match kind {
-        FieldKind::Text { .. } if words.take("PHONETIC") => {
+        FieldKind::Text { .. } if words.consume_keyword("PHONETIC") => {
             return Err(SearchError::unsupported(b"PHONETIC"));
         }
-        FieldKind::Text { weight } if words.take("WEIGHT") => {
-            *weight = words.number("WEIGHT")?;
+        FieldKind::Text { weight } if words.consume_keyword("WEIGHT") => {
+            *weight = words.next_number("WEIGHT")?;
             if !(0.0..=1e9).contains(weight) {
-                return Err(bad("WEIGHT", "Expected a number from 0 to 1e9"));
+                return Err(bad_arguments("WEIGHT", "Expected a number from 0 to 1e9"));
             }
         }
-        FieldKind::Tag { separator } if words.take("SEPARATOR") => {
-            *separator = match words.value("SEPARATOR")? {
+        FieldKind::Tag { separator } if words.consume_keyword("SEPARATOR") => {
+            *separator = match words.next_value("SEPARATOR")? {
                 [] | [0] => None,
                 [byte] => Some(*byte),
                 _ => return Err(invalid("Tag separator must be a single character")),

@@ -17,14 +17,14 @@ use crate::text::Language;
 
 /// The type of the keys that an index covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source {
+pub enum DocumentType {
     Hash,
     Json,
 }
 
 #[derive(Debug)]
 pub struct Schema {
-    pub source: Source,
+    pub source: DocumentType,
     /// The key prefixes that the index covers. There is always at least one, which may be the empty
     /// prefix.
     pub prefixes: Vec<Vec<u8>>,
@@ -119,7 +119,7 @@ impl FieldKind {
 }
 
 impl Field {
-    pub fn has(&self, flag: Flag) -> bool {
+    pub fn has_flag(&self, flag: Flag) -> bool {
         self.flags.contains(&flag)
     }
 
@@ -133,17 +133,17 @@ impl Field {
     }
 
     pub fn has_stems(&self) -> bool {
-        self.is_text() && !self.has(Flag::NoStem)
+        self.is_text() && !self.has_flag(Flag::NoStem)
     }
 
     pub fn is_sorted_by_text(&self) -> bool {
-        self.has(Flag::Sortable) && !matches!(self.kind, FieldKind::Numeric)
+        self.has_flag(Flag::Sortable) && !matches!(self.kind, FieldKind::Numeric)
     }
 }
 
 impl Selector {
-    pub fn new(source: Source, text: &[u8]) -> Result<Selector> {
-        let path = (source == Source::Json).then(|| {
+    pub fn new(source: DocumentType, text: &[u8]) -> Result<Selector> {
+        let path = (source == DocumentType::Json).then(|| {
             let text = str::from_utf8(text).map_err(|_| invalid("Invalid JSONPath: not UTF-8"))?;
             Path::parse(text).map_err(|error| invalid(format!("Invalid JSONPath: {error}")))
         });
@@ -152,7 +152,7 @@ impl Selector {
 }
 
 impl Schema {
-    pub fn covers(&self, key: &[u8]) -> bool {
+    pub fn covers_key(&self, key: &[u8]) -> bool {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))
     }
 

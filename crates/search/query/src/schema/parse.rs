@@ -2,11 +2,11 @@
 
 use aryavarth_resp::Args;
 
-use super::{Schema, Selector, Source, fields};
+use super::{DocumentType, Schema, Selector, fields};
 use crate::aggregate::Expression;
-use crate::error::{Result, SearchError, invalid, limit};
+use crate::error::{Result, SearchError, check_limit, invalid};
 use crate::text::{Language, STOP_WORDS, lower_case};
-use crate::words::{Words, bad};
+use crate::words::{ArgumentReader, bad_arguments};
 
 /// Maximum number of key prefixes per index. Every written key is compared against all of them.
 const MAX_PREFIXES: usize = 128;
@@ -17,9 +17,9 @@ impl Schema {
     /// # Errors
     /// Fails if an argument is malformed or requests an unsupported feature.
     pub fn parse(args: Args<'_>) -> Result<Schema> {
-        let mut words = Words(args);
+        let mut words = ArgumentReader(args);
         let mut schema = Schema {
-            source: Source::Hash,
+            source: DocumentType::Hash,
             prefixes: Vec::new(),
             filter: None,
             language: Language::default(),
@@ -37,12 +37,12 @@ impl Schema {
         let mut score_field = None;
         let mut payload_field = None;
         loop {
-            let option = words.keyword().ok_or_else(|| invalid("No schema found"))?;
+            let option = words.next_keyword().ok_or_else(|| invalid("No schema found"))?;
             match option.as_str() {
                 "SCHEMA" => break,
-                "LANGUAGE_FIELD" => language_field = Some(words.value(&option)?),
-                "SCORE_FIELD" => score_field = Some(words.value(&option)?),
-                "PAYLOAD_FIELD" => payload_field = Some(words.value(&option)?),
+                "LANGUAGE_FIELD" => language_field = Some(words.next_value(&option)?),
+                "SCORE_FIELD" => score_field = Some(words.next_value(&option)?),
+                "PAYLOAD_FIELD" => payload_field = Some(words.next_value(&option)?),
                 _ => schema.parse_option(option, &mut words)?,
             }
         }
@@ -58,32 +58,32 @@ impl Schema {
         Ok(schema)
     }
 
-    fn parse_option(&mut self, option: String, words: &mut Words<'_>) -> Result<()> {
+    fn parse_option(&mut self, option: String, words: &mut ArgumentReader<'_>) -> Result<()> {
         match option.as_str() {
             "ON" => {
-                self.source = match words.keyword().as_deref() {
-                    Some("HASH") => Source::Hash,
-                    Some("JSON") => Source::Json,
+                self.source = match words.next_keyword().as_deref() {
+                    Some("HASH") => DocumentType::Hash,
+                    Some("JSON") => DocumentType::Json,
                     _ => return Err(invalid("Invalid rule type: ON takes HASH or JSON")),
                 };
             }
             "PREFIX" => {
-                self.prefixes = words.list(&option)?.0.iter().map(Vec::from).collect();
-                limit(self.prefixes.len(), MAX_PREFIXES, "prefixes")?;
+                self.prefixes = words.next_counted_list(&option)?.0.iter().map(Vec::from).collect();
+                check_limit(self.prefixes.len(), MAX_PREFIXES, "prefixes")?;
             }
             "FILTER" => {
-                let text = words.value(&option)?;
+                let text = words.next_value(&option)?;
                 self.filter = Some((text.to_vec(), Expression::parse(text)?));
             }
-            "LANGUAGE" => self.language = Language::parse(words.value(&option)?)?,
+            "LANGUAGE" => self.language = Language::parse(words.next_value(&option)?)?,
             "SCORE" => {
-                self.score = words.number(&option)?;
+                self.score = words.next_number(&option)?;
                 if !(0.0..=1.0).contains(&self.score) {
-                    return Err(bad(&option, "Expected a number from 0 to 1"));
+                    return Err(bad_arguments(&option, "Expected a number from 0 to 1"));
                 }
             }
             "STOPWORDS" => {
-                let list = words.list(&option)?.0;
+                let list = words.next_counted_list(&option)?.0;
                 self.stop_words = list.iter().map(|word| lower_case(word.to_vec())).collect();
                 self.has_own_stop_words = true;
             }

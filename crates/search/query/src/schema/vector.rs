@@ -1,10 +1,10 @@
 //! Vector field definitions, and the decoding of binary vectors.
 
-use aryavarth_vectors::{GraphOptions, Metric, Shape};
+use aryavarth_vectors::{GraphOptions, Metric, VectorIndexConfig};
 use half::{bf16, f16};
 
-use crate::error::{Result, SearchError, invalid, limit};
-use crate::words::{Words, bad};
+use crate::error::{Result, SearchError, check_limit, invalid};
+use crate::words::{ArgumentReader, bad_arguments};
 
 const MAX_DIMENSIONS: usize = 32_768;
 const METRICS: [(&str, Metric); 3] =
@@ -12,7 +12,7 @@ const METRICS: [(&str, Metric); 3] =
 
 #[derive(Clone, Copy, Debug)]
 pub struct VectorField {
-    pub shape: Shape,
+    pub shape: VectorIndexConfig,
     pub number_type: NumberType,
     /// The `EF_RUNTIME` option: the number of candidates that an HNSW search keeps.
     pub effort: Option<usize>,
@@ -55,53 +55,59 @@ fn each<const N: usize>(bytes: &[u8], decode: impl Fn([u8; N]) -> f32) -> Vec<f3
 
 impl VectorField {
     /// Parses `FLAT|HNSW count name value …`.
-    pub(crate) fn parse(words: &mut Words<'_>) -> Result<VectorField> {
-        let mut graph = match words.keyword().as_deref() {
+    pub(crate) fn parse(words: &mut ArgumentReader<'_>) -> Result<VectorField> {
+        let mut graph = match words.next_keyword().as_deref() {
             Some("FLAT") => None,
             Some("HNSW") => Some(GraphOptions { m: 16, ef_construction: 200 }),
             Some(name @ "SVS-VAMANA") => return Err(SearchError::Unsupported(name.to_owned())),
-            _ => return Err(bad("vector similarity algorithm", "Unknown argument")),
+            _ => return Err(bad_arguments("vector similarity algorithm", "Unknown argument")),
         };
-        let mut options = words.list("vector similarity number of parameters")?;
+        let mut options = words.next_counted_list("vector similarity number of parameters")?;
         let mut number_type = None;
         let mut dimensions = None;
         let mut metric = None;
         let mut effort = None;
         let mut epsilon = 0.01;
-        while let Some(option) = options.keyword() {
-            let unknown = || bad(&option, "Unknown argument");
+        while let Some(option) = options.next_keyword() {
+            let unknown = || bad_arguments(&option, "Unknown argument");
             match (option.as_str(), &mut graph) {
                 ("TYPE", _) => {
-                    let found = NUMBER_TYPES.into_iter().find(|it| options.take(it.name));
+                    let found =
+                        NUMBER_TYPES.into_iter().find(|it| options.consume_keyword(it.name));
                     number_type = Some(found.ok_or_else(unknown)?);
                 }
                 ("DISTANCE_METRIC", _) => {
-                    let found = METRICS.into_iter().find(|(name, _)| options.take(name));
+                    let found = METRICS.into_iter().find(|(name, _)| options.consume_keyword(name));
                     metric = Some(found.ok_or_else(unknown)?.1);
                 }
                 ("DIM", _) => dimensions = Some(positive(&mut options, &option)?),
                 // These options only control memory allocation in Redis, so they are validated and
                 // ignored.
-                ("INITIAL_CAP" | "BLOCK_SIZE", _) => _ = options.number::<u64>(&option)?,
+                ("INITIAL_CAP" | "BLOCK_SIZE", _) => _ = options.next_number::<u64>(&option)?,
                 ("M", Some(graph)) => graph.m = positive(&mut options, &option)?,
                 ("EF_CONSTRUCTION", Some(graph)) => {
                     graph.ef_construction = positive(&mut options, &option)?;
                 }
                 ("EF_RUNTIME", Some(_)) => effort = Some(positive(&mut options, &option)?),
-                ("EPSILON", Some(_)) => epsilon = options.number(&option)?,
+                ("EPSILON", Some(_)) => epsilon = options.next_number(&option)?,
                 ("COMPRESSION" | "RERANK", _) => return Err(SearchError::Unsupported(option)),
                 _ => return Err(unknown()),
             }
         }
         let missing = |name| invalid(format!("Missing mandatory parameter of a vector: {name}"));
         let dimensions = dimensions.ok_or_else(|| missing("DIM"))?;
-        limit(dimensions, MAX_DIMENSIONS, "dimensions")?;
+        check_limit(dimensions, MAX_DIMENSIONS, "dimensions")?;
         if !(0.0..f32::INFINITY).contains(&epsilon) {
-            return Err(bad("EPSILON", "Expected a number from 0 on"));
+            return Err(bad_arguments("EPSILON", "Expected a number from 0 on"));
         }
         let metric = metric.ok_or_else(|| missing("DISTANCE_METRIC"))?;
         let number_type = number_type.ok_or_else(|| missing("TYPE"))?;
-        Ok(VectorField { shape: Shape { dimensions, metric, graph }, number_type, effort, epsilon })
+        Ok(VectorField {
+            shape: VectorIndexConfig { dimensions, metric, graph },
+            number_type,
+            effort,
+            epsilon,
+        })
     }
 
     pub fn metric_name(&self) -> &'static str {
@@ -132,6 +138,6 @@ impl VectorField {
     }
 }
 
-fn positive(words: &mut Words<'_>, option: &str) -> Result<usize> {
-    Ok(words.number::<std::num::NonZeroU32>(option)?.get() as usize)
+fn positive(words: &mut ArgumentReader<'_>, option: &str) -> Result<usize> {
+    Ok(words.next_number::<std::num::NonZeroU32>(option)?.get() as usize)
 }

@@ -2,7 +2,7 @@
 
 use super::Index;
 use crate::error::Result;
-use crate::terms::{Space, integer_of};
+use crate::terms::{TermNamespace, decode_integer_term};
 
 impl Index {
     pub fn may_have_expired(&self, now: u64) -> bool {
@@ -11,22 +11,22 @@ impl Index {
 
     /// Returns up to `most` keys whose expiry time is at or before `now`. A key keeps being
     /// returned until it is reindexed.
-    pub fn expired(&mut self, now: u64, most: usize) -> Result<Vec<Vec<u8>>> {
+    pub fn expired_keys(&mut self, now: u64, most: usize) -> Result<Vec<Vec<u8>>> {
         if !self.may_have_expired(now) {
             return Ok(Vec::new());
         }
         let mut expired = Vec::new();
         let mut first = u64::MAX;
-        for layer in self.layers.all() {
-            let mut terms =
-                layer.terms_from(&Space::DEADLINES.term(&self.first_deadline.to_be_bytes()))?;
-            while let Some((term, postings)) = terms.next_with(&Space::DEADLINES.0) {
-                let deadline = integer_of(term);
+        for layer in self.layers.oldest_first() {
+            let mut terms = layer
+                .terms_from(&TermNamespace::DEADLINES.term(&self.first_deadline.to_be_bytes()))?;
+            while let Some((term, postings)) = terms.next_with_prefix(&TermNamespace::DEADLINES.0) {
+                let deadline = decode_integer_term(term);
                 if deadline > now || expired.len() >= most {
                     first = first.min(deadline);
                     break;
                 }
-                postings.each(|document| {
+                postings.for_each_document(|document| {
                     if expired.len() < most && self.current.contains(document) {
                         expired.push(document);
                         first = first.min(deadline);

@@ -23,19 +23,23 @@ impl Index {
     }
 
     /// Performs about a millisecond of pending maintenance on one vector graph.
-    pub fn work(&mut self) {
-        self.vectors.values_mut().find(|it| it.has_work()).map(VectorIndex::work);
+    pub fn maintain_graphs(&mut self) {
+        self.vectors.values_mut().find(|it| it.has_work()).map(VectorIndex::run_maintenance_step);
     }
 
     /// Performs about a millisecond of maintenance on a graph in which deleted vectors use a lot of
     /// memory. Returns whether there was such a graph.
-    pub fn make_room(&mut self) -> bool {
-        self.vectors.values_mut().find(|it| it.is_crowded()).map(VectorIndex::work).is_some()
+    pub fn reclaim_vector_memory(&mut self) -> bool {
+        self.vectors
+            .values_mut()
+            .find(|it| it.needs_reclaim())
+            .map(VectorIndex::run_maintenance_step)
+            .is_some()
     }
 
     /// Returns a counter that increases whenever a vector graph changes.
     pub fn graph_changes(&self) -> u64 {
-        self.vectors.values().map(VectorIndex::changes).sum()
+        self.vectors.values().map(VectorIndex::change_count).sum()
     }
 
     pub fn save_graphs(&self) -> SavedGraphs {

@@ -3,23 +3,23 @@
 use std::collections::HashMap;
 
 use aryavarth_postings::Buffer;
-use aryavarth_query::document::{Document, Values};
+use aryavarth_query::document::{Document, FieldValues};
 use aryavarth_query::schema::{Field, FieldKind, FieldNumber, Flag};
 use aryavarth_query::term_list::TermList;
 use aryavarth_query::text::{Language, SHORTEST_STEMMED};
-use aryavarth_query::{Content, Memory, Result, Schema, Stored};
+use aryavarth_query::{KeyContent, Result, Schema, SearchBudget, StoredDocument};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Index;
-use crate::columns::{self, ENTRIES, Entry, KEYS, LONG_TERMS};
-use crate::terms::{self, LONGEST_TEXT, STEM_END, Space, TermKind};
+use crate::columns::{self, DocumentMetadata, ENTRIES, KEYS, LONG_TERMS};
+use crate::terms::{self, LONGEST_TEXT, STEM_END, TermKind, TermNamespace};
 
 /// The position gap inserted between the values of a multi-valued text field, so that no phrase can
 /// match across them.
-const WORDS_IN_A_GAP: u32 = 101;
+const POSITION_GAP: u32 = 101;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum IndexingOutcome {
     Done,
     /// The key contains a value that cannot be indexed.
     Failed,
@@ -34,26 +34,26 @@ impl Index {
     pub fn set(
         &mut self,
         key: &[u8],
-        stored: Option<Stored>,
-        memory: &dyn Memory,
-    ) -> crate::Result<Outcome> {
+        stored: Option<StoredDocument>,
+        memory: &dyn SearchBudget,
+    ) -> crate::Result<IndexingOutcome> {
         assert!(self.unloaded.is_empty(), "the vectors are loaded before a change");
         let old = self.find(key)?;
         old.map_or(Ok(()), |old| self.retire(old))?;
         let failed = self.failed.len();
-        let fits = |content: &Content| content.source() == self.schema.source;
+        let fits = |content: &KeyContent| content.source() == self.schema.source;
         if let Some(stored) = stored.filter(|stored| stored.content.as_ref().is_none_or(fits)) {
             self.insert(key, stored, old, memory);
         }
         old.into_iter().for_each(|old| self.remove_vectors(old));
-        if self.current.range_cardinality(self.layers.buffer().documents()) == 0 {
+        if self.current.range_cardinality(self.layers.buffer().document_range()) == 0 {
             self.layers.replace_buffer(None);
         }
-        Ok(if self.failed.len() > failed { Outcome::Failed } else { Outcome::Done })
+        Ok(if self.failed.len() > failed { IndexingOutcome::Failed } else { IndexingOutcome::Done })
     }
 
     fn retire(&mut self, document: u32) -> crate::Result<()> {
-        let entry = self.entry(document)?;
+        let entry = self.document_metadata(document)?;
         self.current.remove(document);
         self.failed.remove(document);
         if self.indexed.remove(document) {
@@ -63,18 +63,25 @@ impl Index {
         Ok(())
     }
 
-    fn insert(&mut self, key: &[u8], stored: Stored, old: Option<u32>, memory: &dyn Memory) {
-        let Stored { content, order, deadline, slot } = stored;
-        let bare = Entry { order, slot, ..Entry::default() };
-        let added = Document::of_content(&self.schema, key, content, memory).and_then(|document| {
-            let Some(document) = document else { return Ok(None) };
-            let entry = weigh(&self.schema, &document, bare, memory)?;
-            let number = self.begin_document(key, &entry, deadline);
-            self.add_fields(&document, memory)?;
-            self.add_vectors((key, old, number), &document, memory)
-                .inspect_err(|_| self.remove_vectors(number))?;
-            Ok(Some((number, entry)))
-        });
+    fn insert(
+        &mut self,
+        key: &[u8],
+        stored: StoredDocument,
+        old: Option<u32>,
+        memory: &dyn SearchBudget,
+    ) {
+        let StoredDocument { content, order, deadline, slot } = stored;
+        let bare = DocumentMetadata { order, slot, ..DocumentMetadata::default() };
+        let added =
+            Document::from_content(&self.schema, key, content, memory).and_then(|document| {
+                let Some(document) = document else { return Ok(None) };
+                let entry = add_scoring_stats(&self.schema, &document, bare, memory)?;
+                let number = self.begin_document(key, &entry, deadline);
+                self.add_fields(&document, memory)?;
+                self.add_vectors((key, old, number), &document, memory)
+                    .inspect_err(|_| self.remove_vectors(number))?;
+                Ok(Some((number, entry)))
+            });
         let number = match added {
             Ok(Some((number, entry))) => {
                 self.indexed.insert(number);
@@ -89,29 +96,34 @@ impl Index {
                 // partially added document.
                 let number = self.begin_document(key, &bare, deadline);
                 self.failed.insert(number);
-                self.note_failure(key, &why);
+                self.record_failure(key, &why);
                 number
             }
         };
         self.current.insert(number);
     }
 
-    fn begin_document(&mut self, key: &[u8], entry: &Entry, deadline: Option<u64>) -> u32 {
-        let number = self.layers.buffer().documents().end;
+    fn begin_document(
+        &mut self,
+        key: &[u8],
+        entry: &DocumentMetadata,
+        deadline: Option<u64>,
+    ) -> u32 {
+        let number = self.layers.buffer().document_range().end;
         self.first_deadline = self.first_deadline.min(deadline.unwrap_or(u64::MAX));
         self.layers.change_buffer(|buffer| {
             buffer.begin_document();
             buffer.add_value(ENTRIES, &entry.encode());
             buffer.add_value(KEYS, key);
-            buffer.add_term(&Space::KEYS.term(key), 0);
+            buffer.add_term(&TermNamespace::KEYS.term(key), 0);
             if let Some(deadline) = deadline {
-                buffer.add_term(&Space::DEADLINES.term(&deadline.to_be_bytes()), 0);
+                buffer.add_term(&TermNamespace::DEADLINES.term(&deadline.to_be_bytes()), 0);
             }
         });
         number
     }
 
-    fn add_fields(&mut self, document: &Document, memory: &dyn Memory) -> Result<()> {
+    fn add_fields(&mut self, document: &Document, memory: &dyn SearchBudget) -> Result<()> {
         let language = document.language;
         self.summary.languages |= 1 << language.number();
         for field in document.inexact.iter().map(|field| *field as u32) {
@@ -138,16 +150,17 @@ impl Index {
         &mut self,
         (key, old, new): (&[u8], Option<u32>, u32),
         document: &Document,
-        memory: &dyn Memory,
+        memory: &dyn SearchBudget,
     ) -> Result<()> {
         for (&field, all) in &mut self.vectors {
-            let Values::Vectors(vectors) = &document.fields[field].0 else { continue };
+            let FieldValues::Vectors(vectors) = &document.fields[field].0 else { continue };
             memory.reserve(vectors.len() * vector_size(&self.schema.fields[field]))?;
             old.into_iter().for_each(|old| all.renumber(old, new));
             all.set(new, xxh3_64(key), vectors);
             if self.is_savable {
-                self.layers
-                    .change_buffer(|it| it.add_value(columns::values(field), &all.codes(new)));
+                self.layers.change_buffer(|it| {
+                    it.add_value(columns::value_column(field), &all.codes(new))
+                });
             }
         }
         memory.reserve(0)
@@ -161,7 +174,7 @@ impl Index {
 /// Adds the fields of one document to the buffer.
 struct FieldWriter<'w> {
     buffer: &'w mut Buffer,
-    memory: &'w dyn Memory,
+    memory: &'w dyn SearchBudget,
     language: Language,
     /// The position of the next word. As in Redis, positions continue from one text field to the
     /// next.
@@ -173,24 +186,27 @@ impl FieldWriter<'_> {
     fn add(
         &mut self,
         (number, field): (FieldNumber, &Field),
-        values: &Values,
+        values: &FieldValues,
         sort_key: Option<&[u8]>,
     ) -> Result<()> {
         if let Some(text) = sort_key {
             for part in [&[0], text] {
-                self.buffer.add_value(columns::sort_keys(number, field), part);
+                self.buffer.add_value(columns::sort_key_column(number, field), part);
             }
         }
         match values {
-            Values::Missing if field.has(Flag::IndexMissing) => {
-                self.add_term(Space::of(TermKind::Missing, number), b"", 0);
+            FieldValues::Missing if field.has_flag(Flag::IndexMissing) => {
+                self.add_term(TermNamespace::new(TermKind::Missing, number), b"", 0);
             }
-            Values::Missing | Values::Vectors(_) => {}
-            Values::Terms(texts) => self.add_texts((number, field), texts)?,
-            Values::Numbers(all) => all.iter().try_for_each(|it| self.add_number(number, *it))?,
-            Values::Points(points) => {
+            FieldValues::Missing | FieldValues::Vectors(_) => {}
+            FieldValues::Terms(texts) => self.add_texts((number, field), texts)?,
+            FieldValues::Numbers(all) => {
+                all.iter().try_for_each(|it| self.add_number(number, *it))?
+            }
+            FieldValues::Points(points) => {
                 for point in points {
-                    self.buffer.add_value(columns::values(number), &point.longitude.to_le_bytes());
+                    self.buffer
+                        .add_value(columns::value_column(number), &point.longitude.to_le_bytes());
                     self.add_number(number, point.latitude)?;
                 }
             }
@@ -198,15 +214,19 @@ impl FieldWriter<'_> {
         self.memory.reserve(0)
     }
 
-    fn add_term(&mut self, space: Space, text: &[u8], position: u32) -> bool {
+    fn add_term(&mut self, space: TermNamespace, text: &[u8], position: u32) -> bool {
         space.write(text, &mut self.term);
         self.buffer.add_term(&self.term, position)
     }
 
     fn add_number(&mut self, field: FieldNumber, number: f64) -> Result<()> {
         // Adding 0.0 turns negative zero into zero, so that equal numbers have identical bytes.
-        self.buffer.add_value(columns::values(field), &(number + 0.0).to_le_bytes());
-        self.add_term(Space::of(TermKind::Number, field), &terms::ordered(number).to_be_bytes(), 0);
+        self.buffer.add_value(columns::value_column(field), &(number + 0.0).to_le_bytes());
+        self.add_term(
+            TermNamespace::new(TermKind::Number, field),
+            &terms::to_sortable_bits(number).to_be_bytes(),
+            0,
+        );
         self.memory.reserve(0)
     }
 
@@ -218,10 +238,10 @@ impl FieldWriter<'_> {
         let has_stems = field.has_stems();
         let start = self.position;
         let language = if has_stems { self.language.number() } else { 0 };
-        let [words, forms] =
-            [TermKind::Word, TermKind::Form].map(|it| Space::of(it, number).in_language(language));
+        let [words, forms] = [TermKind::Word, TermKind::Form]
+            .map(|it| TermNamespace::new(it, number).in_language(language));
         for text in texts {
-            self.position += if self.position > start { WORDS_IN_A_GAP } else { 0 };
+            self.position += if self.position > start { POSITION_GAP } else { 0 };
             for word in text.iter() {
                 let is_new =
                     self.add_term(words, word, if field.is_text() { self.position } else { 0 });
@@ -246,16 +266,16 @@ impl FieldWriter<'_> {
 }
 
 /// Computes the document's scoring statistics and stores them in `entry`.
-fn weigh(
+fn add_scoring_stats(
     schema: &Schema,
     document: &Document,
-    mut entry: Entry,
-    memory: &dyn Memory,
-) -> Result<Entry> {
+    mut entry: DocumentMetadata,
+    memory: &dyn SearchBudget,
+) -> Result<DocumentMetadata> {
     let mut frequencies: HashMap<&[u8], f64> = HashMap::new();
     let mut length = 0.0;
     for (field, (values, _)) in schema.fields.iter().zip(&document.fields) {
-        let Values::Terms(texts) = values else { continue };
+        let FieldValues::Terms(texts) = values else { continue };
         let words = || texts.iter().flat_map(TermList::iter);
         entry.records += words().count() as u32;
         if field.is_text() {
@@ -268,7 +288,12 @@ fn weigh(
         }
     }
     let top_frequency = frequencies.into_values().fold(0.0, f64::max) as f32;
-    Ok(Entry { score: document.score as f32, length: length as f32, top_frequency, ..entry })
+    Ok(DocumentMetadata {
+        score: document.score as f32,
+        length: length as f32,
+        top_frequency,
+        ..entry
+    })
 }
 
 /// Returns an upper estimate of the memory for one vector of `field`, in bytes: two copies of its

@@ -28,30 +28,30 @@ impl Layers {
     }
 
     /// Returns the layer at index `place`. The buffer comes after the last segment.
-    pub fn at(&self, place: usize) -> Layer<'_> {
+    pub fn layer_at(&self, place: usize) -> Layer<'_> {
         let base = self.ends[..place].last().map_or(0, |end| *end);
         match self.segments.get(place) {
-            Some(segment) => Layer::of_segment(segment, base),
-            None => Layer::of_buffer(&self.buffer, base),
+            Some(segment) => Layer::from_segment(segment, base),
+            None => Layer::from_buffer(&self.buffer, base),
         }
     }
 
     /// Iterates over all layers from oldest to newest, ending with the buffer.
-    pub fn all(&self) -> impl DoubleEndedIterator<Item = Layer<'_>> {
-        (0..=self.segments.len()).map(|place| self.at(place))
+    pub fn oldest_first(&self) -> impl DoubleEndedIterator<Item = Layer<'_>> {
+        (0..=self.segments.len()).map(|place| self.layer_at(place))
     }
 
     pub fn buffer(&self) -> Layer<'_> {
-        self.at(self.segments.len())
+        self.layer_at(self.segments.len())
     }
 
     /// Returns the index of the layer that contains `document`.
-    pub fn place_of(&self, document: u32) -> usize {
+    pub fn layer_index_of(&self, document: u32) -> usize {
         self.ends.partition_point(|end| *end <= document)
     }
 
     pub fn value(&self, column: usize, document: u32) -> Result<&[u8]> {
-        Ok(self.at(self.place_of(document)).column(column)?.get(document))
+        Ok(self.layer_at(self.layer_index_of(document)).column(column)?.get(document))
     }
 
     /// Splits `documents` into sorted, non-empty batches that each belong to a single layer.
@@ -59,8 +59,8 @@ impl Layers {
         &self,
         documents: &RoaringBitmap,
     ) -> impl Iterator<Item = (Layer<'_>, Vec<u32>)> {
-        self.all().flat_map(move |layer| {
-            let mut rest = documents.range(layer.documents());
+        self.oldest_first().flat_map(move |layer| {
+            let mut rest = documents.range(layer.document_range());
             std::iter::from_fn(move || {
                 let mut batch = Vec::with_capacity(rest.size_hint().0.min(BATCH));
                 batch.extend(rest.by_ref().take(BATCH));
@@ -96,7 +96,7 @@ impl Layers {
         self.segments.splice(places, new.into_iter().map(Arc::new));
         self.ends.clear();
         for segment in &self.segments {
-            self.ends.push(self.ends.last().unwrap_or(&0) + segment.documents());
+            self.ends.push(self.ends.last().unwrap_or(&0) + segment.document_count());
         }
     }
 }

@@ -8,7 +8,7 @@ use aryavarth_postings::{Destination, Layer, Merge, Result, Segment};
 use roaring::RoaringBitmap;
 
 use super::Index;
-use super::merge_policy::{self, Effort, Size};
+use super::merge_policy::{self, MergeMode, SegmentSize};
 use crate::terms::word_of_form;
 
 /// A run of adjacent segments that has been selected for merging.
@@ -28,13 +28,14 @@ impl PlannedMerge {
         to: Destination<'_>,
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<Option<Segment>> {
-        let layers = self.segments.iter().map(|(segment, base)| Layer::of_segment(segment, *base));
+        let layers =
+            self.segments.iter().map(|(segment, base)| Layer::from_segment(segment, *base));
         write(&Vec::from_iter(layers), &self.dropped, to, is_cancelled)
     }
 
     /// Returns the total size of the input segments, in bytes.
-    pub fn bytes(&self) -> usize {
-        self.segments.iter().map(|(segment, _)| segment.bytes()).sum()
+    pub fn input_bytes(&self) -> usize {
+        self.segments.iter().map(|(segment, _)| segment.file_bytes()).sum()
     }
 }
 
@@ -50,13 +51,13 @@ fn write(
 
 impl Index {
     /// Returns the number of documents in the buffer, including obsolete ones.
-    pub fn buffered(&self) -> usize {
-        self.layers.buffer().documents().len()
+    pub fn buffered_document_count(&self) -> usize {
+        self.layers.buffer().document_range().len()
     }
 
     /// Turns the buffer into a segment. After an error, the index is unchanged.
     pub fn flush(&mut self, to: Destination<'_>) -> Result<()> {
-        let dropped = self.outdated(self.layers.buffer().documents());
+        let dropped = self.outdated(self.layers.buffer().document_range());
         let segment = write(&[self.layers.buffer()], &dropped, to, &|| false)?;
         self.layers.replace_buffer(segment);
         self.renumber(&dropped);
@@ -67,23 +68,24 @@ impl Index {
     /// segments may be moved to disk, but never the reverse.
     pub fn plan_merge(
         &self,
-        effort: Effort,
+        effort: MergeMode,
         to: Destination<'_>,
         most_bytes: usize,
     ) -> Option<PlannedMerge> {
         let segments = self.segments();
         let in_memory = |it: &Arc<Segment>| it.name().is_none();
-        let sizes = segments.iter().zip(self.layers.all()).map(|(segment, layer)| {
+        let sizes = segments.iter().zip(self.layers.oldest_first()).map(|(segment, layer)| {
             let is_movable = in_memory(segment) || matches!(to, Destination::Folder(_));
-            let current = self.current.range_cardinality(layer.documents());
-            (is_movable || current == 0).then(|| Size::of(segment, current, most_bytes))
+            let current = self.current.range_cardinality(layer.document_range());
+            (is_movable || current == 0)
+                .then(|| SegmentSize::from_segment(segment, current, most_bytes))
         });
         let places = match (segments.iter().position(in_memory), to) {
             _ if !self.unloaded.is_empty() => return None,
             (Some(place), Destination::Folder(_)) => place..place + 1,
             _ => merge_policy::choose(&Vec::from_iter(sizes), effort)?,
         };
-        let base = |place| self.layers.at(place).documents().start;
+        let base = |place| self.layers.layer_at(place).document_range().start;
         Some(PlannedMerge {
             first: places.start,
             dropped: self.outdated(base(places.start)..base(places.end)),
@@ -97,7 +99,7 @@ impl Index {
         let places = plan.first..plan.first + plan.segments.len();
         let is_unchanged = places.clone().zip(&plan.segments).all(|(place, (segment, base))| {
             self.segments().get(place).is_some_and(|it| Arc::ptr_eq(it, segment))
-                && self.layers.at(place).documents().start == *base
+                && self.layers.layer_at(place).document_range().start == *base
         });
         if is_unchanged {
             self.layers.replace_segments(places, merged);

@@ -16,36 +16,36 @@ const MAX_MERGED: usize = 32;
 const MIN_CURRENT: f64 = 0.6;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Effort {
+pub enum MergeMode {
     /// Keys are still being written, so only merges that combine many segments are worthwhile.
     Busy,
     Idle,
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Size {
+pub(super) struct SegmentSize {
     /// The fraction of the segment's documents that are still live.
     current: f64,
     /// The size of the live documents, as a fraction of the maximum segment size.
     fill: f64,
 }
 
-impl Size {
-    pub fn of(segment: &Segment, current: u64, most_bytes: usize) -> Size {
-        let documents = f64::from(segment.documents());
-        let fill = (segment.terms() as f64 / MAX_TERMS)
-            .max(segment.bytes() as f64 / most_bytes.clamp(1, MAX_BYTES) as f64);
+impl SegmentSize {
+    pub fn from_segment(segment: &Segment, current: u64, most_bytes: usize) -> SegmentSize {
+        let documents = f64::from(segment.document_count());
+        let fill = (segment.term_count() as f64 / MAX_TERMS)
+            .max(segment.file_bytes() as f64 / most_bytes.clamp(1, MAX_BYTES) as f64);
         let current = current as f64 / documents;
-        Size { current, fill: current * fill.max(documents / MAX_DOCUMENTS) }
+        SegmentSize { current, fill: current * fill.max(documents / MAX_DOCUMENTS) }
     }
 }
 
 /// Chooses the longest run of segments in which none dominates in size, or else a single segment
 /// with many obsolete documents. Segments whose size is `None` are never chosen.
-pub(super) fn choose(sizes: &[Option<Size>], effort: Effort) -> Option<Range<usize>> {
+pub(super) fn choose(sizes: &[Option<SegmentSize>], effort: MergeMode) -> Option<Range<usize>> {
     let (fewest, largest_share) = match effort {
-        Effort::Busy => (8, 0.3),
-        Effort::Idle => (2, 0.8),
+        MergeMode::Busy => (8, 0.3),
+        MergeMode::Idle => (2, 0.8),
     };
     let mut best = 0..0;
     for start in 0..sizes.len() {
@@ -71,11 +71,11 @@ mod tests {
         let mut sizes = Vec::new();
         let mut rewritten = 0.0;
         for _ in 0..1000 {
-            sizes.push(Some(Size { current: 1.0, fill: 0.003 }));
-            while let Some(places) = choose(&sizes, Effort::Busy) {
+            sizes.push(Some(SegmentSize { current: 1.0, fill: 0.003 }));
+            while let Some(places) = choose(&sizes, MergeMode::Busy) {
                 let fill = sizes[places.clone()].iter().flatten().map(|it| it.fill).sum();
                 rewritten += fill;
-                sizes.splice(places, [Some(Size { current: 1.0, fill })]);
+                sizes.splice(places, [Some(SegmentSize { current: 1.0, fill })]);
             }
             assert!(sizes.len() <= 20, "{}", sizes.len());
         }

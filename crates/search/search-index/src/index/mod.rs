@@ -28,19 +28,19 @@ use std::sync::Arc;
 
 use aryavarth_postings::{PostingsError, Segment};
 use aryavarth_query::schema::{FieldKind, FieldNumber};
-use aryavarth_query::{Memory, Part, Schema};
+use aryavarth_query::{Schema, SearchBudget, SlotCoverage};
 use aryavarth_vectors::VectorIndex;
 use roaring::RoaringBitmap;
 
 pub use self::graphs::SavedGraphs;
-pub use self::insert::Outcome;
+pub use self::insert::IndexingOutcome;
 use self::layers::Layers;
 pub use self::merge::PlannedMerge;
-pub use self::merge_policy::Effort;
+pub use self::merge_policy::MergeMode;
 pub use self::saved::SavedIndex;
-use crate::columns::{ENTRIES, Entry, KEYS};
+use crate::columns::{DocumentMetadata, ENTRIES, KEYS};
 use crate::error::Result;
-use crate::terms::Space;
+use crate::terms::TermNamespace;
 
 pub struct Index {
     schema: Arc<Schema>,
@@ -53,7 +53,7 @@ pub struct Index {
     /// The documents that could not be indexed, for example because a value does not match its
     /// field's type.
     failed: RoaringBitmap,
-    summary: Summary,
+    summary: IndexSummary,
     vectors: BTreeMap<FieldNumber, VectorIndex>,
     /// The documents whose vectors have not been loaded from the segment files yet.
     unloaded: Range<u32>,
@@ -66,11 +66,11 @@ pub struct Index {
 
 /// Aggregate statistics and metadata about all documents in an index.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Summary {
-    /// The sum of [`Entry::length`] over all indexed documents.
+pub(crate) struct IndexSummary {
+    /// The sum of [`DocumentMetadata::length`] over all indexed documents.
     #[prost(double, tag = 1)]
     pub length: f64,
-    /// The sum of [`Entry::records`] over all indexed documents.
+    /// The sum of [`DocumentMetadata::records`] over all indexed documents.
     #[prost(uint64, tag = 2)]
     pub records: u64,
     /// A bitmask of the languages in which terms may have been indexed.
@@ -89,7 +89,7 @@ pub(crate) struct Summary {
 
 /// The numbers of documents that were indexed and that failed to be indexed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct DocumentCounts {
     pub indexed: u64,
     pub failed: u64,
 }
@@ -100,7 +100,8 @@ impl Index {
     pub fn new(schema: Arc<Schema>, graphs: &SavedGraphs) -> Index {
         let vectors = schema.fields.iter().enumerate().filter_map(|(number, field)| {
             let FieldKind::Vector(vector) = field.kind else { return None };
-            let resumed = graphs.get(&field.name).map(|it| VectorIndex::resume(vector.shape, it));
+            let resumed =
+                graphs.get(&field.name).map(|it| VectorIndex::from_saved(vector.shape, it));
             Some((number, resumed.unwrap_or_else(|| VectorIndex::new(vector.shape))))
         });
         Index {
@@ -110,7 +111,7 @@ impl Index {
             current: RoaringBitmap::new(),
             indexed: RoaringBitmap::new(),
             failed: RoaringBitmap::new(),
-            summary: Summary::default(),
+            summary: IndexSummary::default(),
             unloaded: 0..0,
             first_deadline: u64::MAX,
             is_savable: true,
@@ -131,11 +132,11 @@ impl Index {
         &self.layers
     }
 
-    pub(crate) fn indexed(&self) -> &RoaringBitmap {
+    pub(crate) fn indexed_documents(&self) -> &RoaringBitmap {
         &self.indexed
     }
 
-    pub(crate) fn summary(&self) -> &Summary {
+    pub(crate) fn summary(&self) -> &IndexSummary {
         &self.summary
     }
 
@@ -157,8 +158,8 @@ impl Index {
 
     /// Returns the number of the current document for `key`, if there is one.
     pub(crate) fn find(&self, key: &[u8]) -> Result<Option<u32>> {
-        let term = Space::KEYS.term(key);
-        for layer in self.layers.all().rev() {
+        let term = TermNamespace::KEYS.term(key);
+        for layer in self.layers.oldest_first().rev() {
             if let Some(postings) = layer.find(&term)? {
                 return Ok(postings.last()?.filter(|document| self.current.contains(*document)));
             }
@@ -166,8 +167,8 @@ impl Index {
         Ok(None)
     }
 
-    pub(crate) fn entry(&self, document: u32) -> Result<Entry> {
-        self.layers.value(ENTRIES, document).map(Entry::decode)
+    pub(crate) fn document_metadata(&self, document: u32) -> Result<DocumentMetadata> {
+        self.layers.value(ENTRIES, document).map(DocumentMetadata::decode)
     }
 
     pub(crate) fn key(&self, document: u32) -> Result<&[u8]> {
@@ -175,16 +176,16 @@ impl Index {
     }
 
     /// Records the most recent indexing failure, which `FT.INFO` reports.
-    pub fn note_failure(&mut self, key: &[u8], why: &str) {
+    pub fn record_failure(&mut self, key: &[u8], why: &str) {
         (self.summary.failed_key, self.summary.failure) =
             (Some(key.to_vec()), Some(why.to_owned()));
     }
 
     /// Returns the heap memory used by the index, in bytes.
-    pub fn memory(&self) -> usize {
-        let segments = self.segments().iter().map(|segment| segment.memory());
-        let vectors = self.vectors.values().map(VectorIndex::memory);
-        self.buffer_memory() + self.set_memory() + segments.chain(vectors).sum::<usize>()
+    pub fn memory_usage(&self) -> usize {
+        let segments = self.segments().iter().map(|segment| segment.memory_usage());
+        let vectors = self.vectors.values().map(VectorIndex::memory_usage);
+        self.buffer_memory() + self.bitmap_memory() + segments.chain(vectors).sum::<usize>()
     }
 
     /// Returns the memory used by the write buffer, in bytes, which a [flush](Index::flush)
@@ -194,7 +195,7 @@ impl Index {
     }
 
     /// Returns the memory used by the document bitmaps, in bytes.
-    pub(crate) fn set_memory(&self) -> usize {
+    pub(crate) fn bitmap_memory(&self) -> usize {
         [&self.current, &self.indexed, &self.failed]
             .map(RoaringBitmap::serialized_size)
             .iter()
@@ -203,16 +204,16 @@ impl Index {
 
     /// Returns the total size of the segment files on disk, in bytes.
     pub fn file_bytes(&self) -> usize {
-        self.segments().iter().filter(|it| it.name().is_some()).map(|it| it.bytes()).sum()
+        self.segments().iter().filter(|it| it.name().is_some()).map(|it| it.file_bytes()).sum()
     }
 
     /// Returns the number of searchable documents.
-    pub fn documents(&self) -> u64 {
+    pub fn document_count(&self) -> u64 {
         self.indexed.len()
     }
 
     /// Returns the keys of all searchable documents in `part`.
-    pub fn keys(&self, part: Part<'_>, memory: &dyn Memory) -> Result<Vec<Vec<u8>>> {
+    pub fn keys(&self, part: SlotCoverage<'_>, memory: &dyn SearchBudget) -> Result<Vec<Vec<u8>>> {
         // Verify the files first, because the caller may delete the returned keys.
         self.verify()?;
         let copy = |document| {
@@ -220,27 +221,28 @@ impl Index {
             memory.reserve(key.len())?;
             Ok(key.to_vec())
         };
-        self.restrict(self.indexed.clone(), part)?.iter().map(copy).collect()
+        self.filter_by_slots(self.indexed.clone(), part)?.iter().map(copy).collect()
     }
 
-    pub fn counts(&self, part: Part<'_>) -> Result<Counts> {
+    pub fn counts(&self, part: SlotCoverage<'_>) -> Result<DocumentCounts> {
         let [indexed, failed] =
-            [&self.indexed, &self.failed].map(|it| self.restrict(it.clone(), part));
-        Ok(Counts { indexed: indexed?.len(), failed: failed?.len() })
+            [&self.indexed, &self.failed].map(|it| self.filter_by_slots(it.clone(), part));
+        Ok(DocumentCounts { indexed: indexed?.len(), failed: failed?.len() })
     }
 
     /// Returns the subset of `documents` whose hash slots belong to `part`.
-    pub(crate) fn restrict(
+    pub(crate) fn filter_by_slots(
         &self,
         documents: RoaringBitmap,
-        part: Part<'_>,
+        part: SlotCoverage<'_>,
     ) -> Result<RoaringBitmap> {
-        let Part::Slots(accepts) = part else { return Ok(documents) };
+        let SlotCoverage::Slots(accepts) = part else { return Ok(documents) };
         let mut accepted = RoaringBitmap::new();
         for (layer, batch) in self.layers.batches(&documents) {
             let entries = layer.column(ENTRIES)?;
-            accepted
-                .extend(batch.iter().filter(|it| accepts(Entry::decode(entries.get(**it)).slot)));
+            accepted.extend(
+                batch.iter().filter(|it| accepts(DocumentMetadata::decode(entries.get(**it)).slot)),
+            );
         }
         Ok(accepted)
     }

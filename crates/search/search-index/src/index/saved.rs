@@ -3,15 +3,15 @@
 
 use std::sync::Arc;
 
-use aryavarth_postings::{Folder, PostingsError, Segment, SegmentName};
+use aryavarth_postings::{PostingsError, Segment, SegmentDirectory, SegmentName};
 use roaring::RoaringBitmap;
 
-use super::{Index, Summary};
+use super::{Index, IndexSummary};
 use crate::columns;
 use crate::error::Result;
 
 /// Number of documents whose vectors are loaded in one step.
-const LOADED_AT_ONCE: u32 = 1024;
+const VECTOR_LOAD_BATCH: u32 = 1024;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct SavedIndex {
@@ -21,7 +21,7 @@ pub struct SavedIndex {
     #[prost(bytes = "vec", tag = 2)]
     sets: Vec<u8>,
     #[prost(message, required, tag = 3)]
-    summary: Summary,
+    summary: IndexSummary,
     #[prost(uint64, tag = 4)]
     first_deadline: u64,
 }
@@ -34,11 +34,11 @@ impl Index {
         let Some(segments) = names.collect::<Option<_>>().filter(|_| self.is_savable) else {
             return Ok(None);
         };
-        let buffered = self.layers.buffer().documents();
+        let buffered = self.layers.buffer().document_range();
         let mut summary = self.summary.clone();
         let mut sets = Vec::new();
         for document in self.indexed.range(buffered.clone()) {
-            let entry = self.entry(document)?;
+            let entry = self.document_metadata(document)?;
             summary.length -= f64::from(entry.length);
             summary.records -= u64::from(entry.records);
         }
@@ -54,12 +54,12 @@ impl Index {
 
     /// Restores a saved index into this empty one, which must have the same schema. Call
     /// [`load_vectors`](Index::load_vectors) afterwards.
-    pub fn resume(mut self, saved: SavedIndex, folder: &Arc<Folder>) -> Result<Index> {
+    pub fn restore(mut self, saved: SavedIndex, folder: &Arc<SegmentDirectory>) -> Result<Index> {
         let segments = saved.segments.iter().map(|name| Segment::open(folder, SegmentName(*name)));
         self.layers
             .replace_segments(0..0, segments.collect::<aryavarth_postings::Result<Vec<_>>>()?);
         let mut sets = &saved.sets[..];
-        let end = self.layers.buffer().documents().start;
+        let end = self.layers.buffer().document_range().start;
         for set in [&mut self.current, &mut self.indexed, &mut self.failed] {
             let read = RoaringBitmap::deserialize_from(&mut sets).ok();
             *set =
@@ -76,10 +76,14 @@ impl Index {
     /// Loads the next batch of vector codes from the segment files. Returns false if all were
     /// already loaded.
     pub fn load_vectors(&mut self) -> Result<bool> {
-        let step = self.unloaded.start..self.unloaded.end.min(self.unloaded.start + LOADED_AT_ONCE);
+        let step =
+            self.unloaded.start..self.unloaded.end.min(self.unloaded.start + VECTOR_LOAD_BATCH);
         for document in self.indexed.range(step.clone()) {
             for (field, vectors) in &mut self.vectors {
-                vectors.set_codes(document, self.layers.value(columns::values(*field), document)?);
+                vectors.set_codes(
+                    document,
+                    self.layers.value(columns::value_column(*field), document)?,
+                );
             }
         }
         self.unloaded.start = step.end;

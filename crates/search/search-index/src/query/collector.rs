@@ -7,7 +7,7 @@ use aryavarth_postings::{Layer, Postings};
 use aryavarth_query::Host;
 use roaring::RoaringBitmap;
 
-use super::ITEMS_OF_UNIT;
+use super::ITEMS_PER_WORK_UNIT;
 use crate::error::Result;
 
 /// While fewer than 1/n of a layer's documents have been collected, sorting a list is faster than
@@ -24,20 +24,21 @@ pub(super) struct Collector {
 
 impl Collector {
     pub fn new(layer: Layer<'_>) -> Collector {
-        let Range { start, end } = layer.documents();
+        let Range { start, end } = layer.document_range();
         Collector { range: start / 8 * 8..end, few: Vec::new(), bits: Vec::new() }
     }
 
     pub fn add(&mut self, postings: &Postings<'_>, host: &dyn Host) -> Result<()> {
-        host.spend(1 + postings.count() / ITEMS_OF_UNIT)?;
+        host.spend(1 + postings.count() / ITEMS_PER_WORK_UNIT)?;
         if self.bits.is_empty() && (self.few.len() + postings.count()) * SPARSE < self.range.len() {
-            return Ok(postings.each(|document| self.few.push(document))?);
+            return Ok(postings.for_each_document(|document| self.few.push(document))?);
         }
         self.bits.resize(self.range.len().div_ceil(8), 0);
         let bits = &mut self.bits[..];
         let start = self.range.start;
-        Ok(postings
-            .each(|document| bits[(document - start) as usize / 8] |= 1 << (document % 8))?)
+        Ok(postings.for_each_document(|document| {
+            bits[(document - start) as usize / 8] |= 1 << (document % 8)
+        })?)
     }
 
     pub fn finish(mut self) -> RoaringBitmap {

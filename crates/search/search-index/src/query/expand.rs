@@ -2,25 +2,25 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aryavarth_postings::{Fuzzy, Layer, Postings};
+use aryavarth_postings::{FuzzyAutomaton, Layer, Postings};
 use aryavarth_query::error::invalid;
 use aryavarth_query::query::Pattern;
 use aryavarth_query::schema::{FieldKind, FieldNumber};
-use aryavarth_query::{Host, Part};
+use aryavarth_query::{Host, SlotCoverage};
 use roaring::RoaringBitmap;
 
-use super::{ITEMS_OF_UNIT, Reader};
+use super::{ITEMS_PER_WORK_UNIT, Reader};
 use crate::columns::{LONG_TERMS, long_terms};
 use crate::error::Result;
 use crate::index::Index;
-use crate::terms::{HEADER, LONGEST_TEXT, STEM_END, Space, TermKind, word_of_form};
+use crate::terms::{HEADER, LONGEST_TEXT, STEM_END, TermKind, TermNamespace, word_of_form};
 
 /// An expansion limit of at least this value, which is the default, is treated as unlimited, so
 /// terms are not counted.
 const UNLIMITED: usize = i32::MAX as usize;
 
 /// A callback that receives the text and postings of a term.
-type Show<'s, 'r> = &'s mut dyn FnMut(&[u8], Postings<'r>) -> Result<()>;
+type TermVisitor<'s, 'r> = &'s mut dyn FnMut(&[u8], Postings<'r>) -> Result<()>;
 
 /// The words of one field and language in one layer.
 #[derive(Clone, Copy)]
@@ -28,10 +28,10 @@ struct Vocabulary<'r> {
     layer: Layer<'r>,
     /// The position of `layer` in the index's list of layers.
     place: usize,
-    words: Space,
+    words: TermNamespace,
     /// The namespace of the links from stems to words, or `None` if the field does not use
     /// stemming.
-    forms: Option<Space>,
+    forms: Option<TermNamespace>,
     host: &'r dyn Host,
 }
 
@@ -44,10 +44,10 @@ impl Index {
         let has_stems = self.schema().fields[field].has_stems();
         let languages = if has_stems { self.summary().languages } else { 1 };
         (0..32).filter(move |it| languages >> it & 1 == 1).flat_map(move |language| {
-            let space = |kind| Space::of(kind, field).in_language(language);
+            let space = |kind| TermNamespace::new(kind, field).in_language(language);
             let words = space(TermKind::Word);
             let forms = has_stems.then(|| space(TermKind::Form));
-            self.layers().all().enumerate().map(move |(place, layer)| Vocabulary {
+            self.layers().oldest_first().enumerate().map(move |(place, layer)| Vocabulary {
                 layer,
                 place,
                 words,
@@ -61,12 +61,17 @@ impl Index {
     ///
     /// # Errors
     /// Fails if the schema has no tag field with this name, or if `host` aborts the work.
-    pub fn tags(&self, name: &[u8], part: Part<'_>, host: &dyn Host) -> Result<Vec<Vec<u8>>> {
+    pub fn tags(
+        &self,
+        name: &[u8],
+        part: SlotCoverage<'_>,
+        host: &dyn Host,
+    ) -> Result<Vec<Vec<u8>>> {
         let field = self.schema().find(name).ok_or_else(|| invalid("No such field"))?;
         if !matches!(self.schema().fields[field].kind, FieldKind::Tag { .. }) {
             return Err(invalid("Not a tag field").into());
         }
-        let among = self.restrict(self.indexed().clone(), part)?;
+        let among = self.filter_by_slots(self.indexed_documents().clone(), part)?;
         let mut tags = BTreeSet::new();
         for vocabulary in self.vocabularies(field, host) {
             vocabulary.each_with_prefix(b"", &mut |tag, postings| {
@@ -91,8 +96,11 @@ impl<'r> Reader<'r> {
     ) -> Result<()> {
         let Reader { index, host, .. } = self;
 
-        let fuzzy =
-            if let Pattern::Fuzzy(word, most) = pattern { Fuzzy::new(word, *most) } else { None };
+        let fuzzy = if let Pattern::Fuzzy(word, most) = pattern {
+            FuzzyAutomaton::new(word, *most)
+        } else {
+            None
+        };
         // Check the timeout, because building a Levenshtein automaton can take up to a millisecond.
         fuzzy.iter().try_for_each(|_| host.check())?;
         let is_word = matches!(pattern, Pattern::Exact(_) | Pattern::Stemmed { .. });
@@ -110,7 +118,7 @@ impl<'r> Reader<'r> {
                     }
                     if is_word || self.max_terms >= UNLIMITED {
                         found(vocabulary.place, postings, weight)?;
-                    } else if has_any(&postings, index.indexed(), host)? {
+                    } else if has_any(&postings, index.indexed_documents(), host)? {
                         first.entry(text.to_vec()).or_default().push((vocabulary.place, postings));
                         (first.len() > self.max_terms).then(|| first.pop_last());
                     }
@@ -129,8 +137,8 @@ impl<'r> Vocabulary<'r> {
     fn each_candidate(
         self,
         pattern: &Pattern,
-        fuzzy: Option<&Fuzzy>,
-        show: Show<'_, 'r>,
+        fuzzy: Option<&FuzzyAutomaton>,
+        show: TermVisitor<'_, 'r>,
     ) -> Result<()> {
         self.host.spend(1)?;
         match (pattern, self.forms, fuzzy) {
@@ -138,7 +146,7 @@ impl<'r> Vocabulary<'r> {
                 let mut terms = BTreeSet::from([word, stem].map(|text| self.words.term(text)));
                 let prefix = [&forms.prefix(stem)[..], &[STEM_END]].concat();
                 let mut links = self.layer.terms_from(&prefix)?;
-                while let Some((form, _)) = links.next_with(&prefix) {
+                while let Some((form, _)) = links.next_with_prefix(&prefix) {
                     self.host.spend(1)?;
                     terms.insert(word_of_form(form));
                 }
@@ -150,7 +158,7 @@ impl<'r> Vocabulary<'r> {
             (Pattern::Prefix(prefix), ..) => self.each_with_prefix(prefix, show),
             (.., Some(fuzzy)) => {
                 let mut outcome = Ok(self.host.check()?);
-                self.layer.each_similar(&self.words.0, fuzzy, &mut |term, postings| {
+                self.layer.for_each_fuzzy_match(&self.words.0, fuzzy, &mut |term, postings| {
                     outcome = show(&term[HEADER..], postings);
                     outcome.is_ok()
                 })?;
@@ -160,14 +168,14 @@ impl<'r> Vocabulary<'r> {
         }
     }
 
-    fn look_up(self, term: &[u8], show: Show<'_, 'r>) -> Result<()> {
+    fn look_up(self, term: &[u8], show: TermVisitor<'_, 'r>) -> Result<()> {
         self.layer.find(term)?.map_or(Ok(()), |postings| show(&term[HEADER..], postings))
     }
 
-    fn each_with_prefix(self, prefix: &[u8], show: Show<'_, 'r>) -> Result<()> {
+    fn each_with_prefix(self, prefix: &[u8], show: TermVisitor<'_, 'r>) -> Result<()> {
         let prefix = self.words.prefix(prefix);
         let mut terms = self.layer.terms_from(&prefix)?;
-        while let Some((term, postings)) = terms.next_with(&prefix) {
+        while let Some((term, postings)) = terms.next_with_prefix(&prefix) {
             let mut text = &term[HEADER..];
             if text.len() > LONGEST_TEXT
                 && let Some(document) = postings.last()?
@@ -176,7 +184,7 @@ impl<'r> Vocabulary<'r> {
                 if let Some((passed, (_, whole))) =
                     all.enumerate().find(|(_, it)| term.ends_with(it.0))
                 {
-                    self.host.spend((passed + postings.count()) / ITEMS_OF_UNIT)?;
+                    self.host.spend((passed + postings.count()) / ITEMS_PER_WORK_UNIT)?;
                     text = whole;
                 }
             }
@@ -187,8 +195,8 @@ impl<'r> Vocabulary<'r> {
 }
 
 fn has_any(postings: &Postings<'_>, documents: &RoaringBitmap, host: &dyn Host) -> Result<bool> {
-    host.spend(postings.count() / ITEMS_OF_UNIT)?;
+    host.spend(postings.count() / ITEMS_PER_WORK_UNIT)?;
     let mut is_found = false;
-    postings.each(|document| is_found = is_found || documents.contains(document))?;
+    postings.for_each_document(|document| is_found = is_found || documents.contains(document))?;
     Ok(is_found)
 }

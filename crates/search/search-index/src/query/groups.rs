@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use aryavarth_postings::{Column, Layer};
 use aryavarth_query::aggregate::{Accumulator, Aggregation, Pipeline, Reducer};
-use aryavarth_query::budget::{BYTES_OF_UNIT, sort};
-use aryavarth_query::request::Origin;
+use aryavarth_query::budget::{BYTES_PER_WORK_UNIT, sort};
+use aryavarth_query::request::ValueOrigin;
 use aryavarth_query::schema::{Field, FieldKind};
-use aryavarth_query::{Request, Row, Value};
+use aryavarth_query::{ParsedSearch, Row, Value};
 use roaring::RoaringBitmap;
 
 use super::Reader;
-use crate::columns::{self, ENTRIES, Entry};
+use crate::columns::{self, DocumentMetadata, ENTRIES};
 use crate::error::Result;
 use crate::index::Index;
 
@@ -39,16 +39,16 @@ struct Group {
 }
 
 impl<'r> Grouping<'r> {
-    pub fn of(
+    pub fn plan(
         index: &Index,
-        request: &'r Request,
+        request: &'r ParsedSearch,
         aggregation: &'r Aggregation,
     ) -> Option<Grouping<'r>> {
         let (keys, reducers) = aggregation.unordered_grouping()?;
         let property = |name: &'r [u8]| {
             let number = match &request.outputs.iter().find(|it| it.0 == name)?.1 {
-                Origin::Column(number) => *number,
-                Origin::Stored(selector) => {
+                ValueOrigin::Column(number) => *number,
+                ValueOrigin::Stored(selector) => {
                     let is_it =
                         |it: &Field| Arc::ptr_eq(&it.selector, selector) && it.is_sorted_by_text();
                     let number = request.schema.fields.iter().position(is_it);
@@ -57,7 +57,7 @@ impl<'r> Grouping<'r> {
                 _ => return None,
             };
             let field = &request.schema.fields[number];
-            Some(Property { name, field, column: columns::sort_keys(number, field) })
+            Some(Property { name, field, column: columns::sort_key_column(number, field) })
         };
         let mut inputs = Vec::from_iter(reducers.iter().flat_map(Reducer::inputs));
         inputs.sort_unstable();
@@ -88,7 +88,7 @@ impl<'r> Grouping<'r> {
             let entries = layer.column(ENTRIES)?;
             for document in batch {
                 let value = |(field, column): &(&Field, Column<'_>)| {
-                    columns::sort_key(field, column.get(document))
+                    columns::decode_sort_key(field, column.get(document))
                 };
                 key.clear();
                 for (field, column) in &keys {
@@ -97,7 +97,7 @@ impl<'r> Grouping<'r> {
                         // A multi-valued numeric field is grouped by its first value only.
                         bytes = bytes.get(..8).unwrap_or_default();
                     }
-                    host.spend(bytes.len() / BYTES_OF_UNIT)?;
+                    host.spend(bytes.len() / BYTES_PER_WORK_UNIT)?;
                     key.extend((bytes.len() as u32).to_le_bytes());
                     key.extend(bytes);
                 }
@@ -114,7 +114,8 @@ impl<'r> Grouping<'r> {
                     });
                 }
                 let group = &mut groups[place];
-                group.order = group.order.min(Entry::decode(entries.get(document)).order);
+                group.order =
+                    group.order.min(DocumentMetadata::decode(entries.get(document)).order);
                 row.fields
                     .iter_mut()
                     .zip(&inputs)

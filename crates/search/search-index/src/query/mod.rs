@@ -11,7 +11,7 @@ mod rows;
 mod score;
 mod select;
 
-use aryavarth_query::{Host, Part};
+use aryavarth_query::{Host, SlotCoverage};
 
 use crate::index::Index;
 
@@ -22,10 +22,10 @@ struct Reader<'r> {
     host: &'r dyn Host,
     /// The slots that this search covers. Documents in other slots may match, but their keys must
     /// not be read.
-    part: Part<'r>,
+    part: SlotCoverage<'r>,
     /// Maximum number of terms that a pattern expands to in each field.
     max_terms: usize,
 }
 
 /// Number of postings or column values that count as one unit of work.
-const ITEMS_OF_UNIT: usize = 32;
+const ITEMS_PER_WORK_UNIT: usize = 32;

@@ -3,12 +3,12 @@
 
 use std::collections::BinaryHeap;
 
-use aryavarth_query::document::Opened;
+use aryavarth_query::document::ContentReader;
 use aryavarth_query::query::Similarity;
 use aryavarth_query::schema::FieldKind;
-use aryavarth_query::{Schema, SearchError, Wanted};
+use aryavarth_query::{FieldSelection, Schema, SearchError};
 use aryavarth_types::elements::{pack_score, unpack_score};
-use aryavarth_vectors::{Candidate, Probe, VectorIndex};
+use aryavarth_vectors::{Candidate, VectorIndex, VectorQuery};
 use roaring::RoaringBitmap;
 
 use super::Reader;
@@ -35,13 +35,13 @@ pub(super) fn nearest(
     let first: Vec<u32> = candidates.iter().take(count).map(|it| it.document).collect();
     let name = [&*reader.index.schema().fields[to.field].selector.text];
     for (place, Candidate { document, at_least, .. }) in candidates.into_iter().enumerate() {
-        reader.fetch_ahead(&first, place, Some(Wanted::Fields(&name)))?;
+        reader.prefetch_documents(&first, place, Some(FieldSelection::Fields(&name)))?;
         let farthest = best.peek().map_or(f64::NEG_INFINITY, |it| unpack_score(it.0));
         if best.len() == count && farthest <= at_least.into() {
             break;
         }
         if let Some(distance) = read_distance(reader, to, document)? {
-            let order = reader.index.entry(document)?.order;
+            let order = reader.index.document_metadata(document)?.order;
             best.push((pack_score(distance), order, document));
         }
         if best.len() > count {
@@ -52,13 +52,14 @@ pub(super) fn nearest(
 }
 
 /// Returns the documents in `among` that are within the radius of the query vector.
-pub(super) fn within(
+pub(super) fn within_radius(
     reader: Reader<'_>,
     to: &Similarity,
     among: &RoaringBitmap,
 ) -> Result<RoaringBitmap> {
     let mut inside = RoaringBitmap::new();
-    for it in candidates(reader, to, among, |all, probe| all.within(probe, to.radius, to.epsilon))?
+    for it in
+        candidates(reader, to, among, |all, probe| all.within_radius(probe, to.radius, to.epsilon))?
     {
         if it.at_most <= to.radius
             || read_distance(reader, to, it.document)?.is_some_and(|it| it <= to.radius.into())
@@ -73,13 +74,16 @@ fn candidates<E>(
     reader: Reader<'_>,
     to: &Similarity,
     among: &RoaringBitmap,
-    search: impl FnOnce(&VectorIndex, &Probe<'_>) -> std::result::Result<Vec<Candidate>, E>,
+    search: impl FnOnce(&VectorIndex, &VectorQuery<'_>) -> std::result::Result<Vec<Candidate>, E>,
 ) -> Result<Vec<Candidate>> {
     let Reader { index, host, .. } = reader;
     let Some(vectors) = index.vectors_of(to.field) else { return Ok(Vec::new()) };
-    let among = Some(among).filter(|among| among.len() < index.documents());
+    let among = Some(among).filter(|among| among.len() < index.document_count());
     let is_cancelled = &|| host.check().is_err();
-    match search(vectors, &Probe { vector: &to.vector, among, effort: to.effort, is_cancelled }) {
+    match search(
+        vectors,
+        &VectorQuery { vector: &to.vector, among, effort: to.effort, is_cancelled },
+    ) {
         Ok(found) => Ok(host.spend(1).map(|()| found)?),
         Err(_) => Ok(host.check().and(Err(SearchError::Timeout))?),
     }
@@ -105,13 +109,17 @@ fn narrow(candidates: &mut [Candidate], dimensions: usize) {
 
 fn read_distance(reader: Reader<'_>, to: &Similarity, document: u32) -> Result<Option<f64>> {
     let field = &reader.index.schema().fields[to.field];
-    let opened = reader.open(document, Wanted::Fields(&[&field.selector.text]))?;
+    let opened = reader.read_document(document, FieldSelection::Fields(&[&field.selector.text]))?;
     Ok(opened.and_then(|opened| distance(reader.index.schema(), to, &opened)))
 }
 
 /// Returns the exact distance from the query to the document's nearest vector, or `None` if it has
 /// no vectors.
-pub(super) fn distance(schema: &Schema, to: &Similarity, opened: &Opened<'_>) -> Option<f64> {
+pub(super) fn distance(
+    schema: &Schema,
+    to: &Similarity,
+    opened: &ContentReader<'_>,
+) -> Option<f64> {
     let field = &schema.fields[to.field];
     let FieldKind::Vector(kind) = &field.kind else { return None };
     let vectors = opened.vectors(&field.selector, kind).ok()??;

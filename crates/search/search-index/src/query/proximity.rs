@@ -5,19 +5,19 @@ use aryavarth_postings::Positions;
 use aryavarth_query::query::Proximity;
 use roaring::RoaringBitmap;
 
-use super::select::{Matches, Scoring, Words};
-use super::{ITEMS_OF_UNIT, Reader};
-use crate::columns::{ENTRIES, Entry};
+use super::select::{ExpandedWord, Matches, Scoring};
+use super::{ITEMS_PER_WORK_UNIT, Reader};
+use crate::columns::{DocumentMetadata, ENTRIES};
 use crate::error::Result;
 
 /// Approximate number of words in the documents that are checked in one batch, which bounds the
 /// memory used for positions.
-const WORDS_AT_ONCE: usize = 1 << 20;
+const WORDS_PER_BATCH: usize = 1 << 20;
 
 impl Reader<'_> {
     /// Returns the subset of `documents` in which the words of `parts` satisfy the proximity
     /// constraint.
-    pub(super) fn keep_close(
+    pub(super) fn filter_by_proximity(
         self,
         documents: RoaringBitmap,
         parts: &[Matches<'_>],
@@ -32,8 +32,9 @@ impl Reader<'_> {
             let entries = layer.column(ENTRIES)?;
             let mut words = 0;
             let has_room = |document: &u32, _: &u32| {
-                words += Entry::decode(entries.get(*document)).records as usize * sequence.len();
-                let has_room = words < WORDS_AT_ONCE;
+                words += DocumentMetadata::decode(entries.get(*document)).records as usize
+                    * sequence.len();
+                let has_room = words < WORDS_PER_BATCH;
                 words *= usize::from(has_room);
                 has_room
             };
@@ -55,7 +56,7 @@ impl Reader<'_> {
                 {
                     lists.clear();
                     lists.extend(found.iter().map(|it| it.nth(place)));
-                    if proximity.is_met(&lists, self.host)? {
+                    if proximity.is_satisfied_by(&lists, self.host)? {
                         close.insert(*document);
                     }
                 }
@@ -66,23 +67,23 @@ impl Reader<'_> {
 
     /// Reads the positions of the alternative words in `part`. Every document must contain at least
     /// one of them.
-    fn positions(self, part: &[&Words<'_>], documents: &[u32]) -> Result<Positions> {
+    fn positions(self, part: &[&ExpandedWord<'_>], documents: &[u32]) -> Result<Positions> {
         let mut found = Positions::default();
         for words in part {
             for (postings, _) in self.terms_in(words, documents)? {
                 let before = found.count();
                 postings.positions(documents, &mut found)?;
-                self.host.spend(1 + (found.count() - before) / ITEMS_OF_UNIT)?;
+                self.host.spend(1 + (found.count() - before) / ITEMS_PER_WORK_UNIT)?;
             }
         }
-        found.unite();
+        found.merge_by_document();
         Ok(found)
     }
 }
 
 /// Flattens a subquery into a sequence of [word alternatives](words_of), with one element per
 /// operand of a phrase or other intersection.
-fn sequence_of<'m, 'r>(part: &'m Matches<'r>) -> Vec<Vec<&'m Words<'r>>> {
+fn sequence_of<'m, 'r>(part: &'m Matches<'r>) -> Vec<Vec<&'m ExpandedWord<'r>>> {
     match &part.scoring {
         Scoring::And(parts) => parts.iter().flat_map(sequence_of).collect(),
         Scoring::Weighted(_, inner) => sequence_of(inner),
@@ -92,7 +93,7 @@ fn sequence_of<'m, 'r>(part: &'m Matches<'r>) -> Vec<Vec<&'m Words<'r>>> {
 
 /// Returns the alternative words that satisfy a subquery, or `None` unless it is a word or a union
 /// of words.
-fn words_of<'m, 'r>(part: &'m Matches<'r>) -> Option<Vec<&'m Words<'r>>> {
+fn words_of<'m, 'r>(part: &'m Matches<'r>) -> Option<Vec<&'m ExpandedWord<'r>>> {
     match &part.scoring {
         Scoring::Words(words) => Some(vec![words]),
         Scoring::Or(parts) => {

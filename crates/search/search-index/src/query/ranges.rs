@@ -9,19 +9,19 @@ use aryavarth_types::geo::Point;
 use roaring::RoaringBitmap;
 
 use super::collector::Collector;
-use super::{ITEMS_OF_UNIT, Reader};
-use crate::columns::{self, numbers};
+use super::{ITEMS_PER_WORK_UNIT, Reader};
+use crate::columns::{self, decode_numbers};
 use crate::error::Result;
-use crate::terms::{Space, TermKind, integer_of, ordered};
+use crate::terms::{TermKind, TermNamespace, decode_integer_term, to_sortable_bits};
 
 /// The length of one degree of latitude in meters, rounded down.
 const METERS_IN_A_DEGREE: f64 = 111_000.0;
 /// The cost of reading one term, expressed as the number of column values that can be checked in
 /// the same time.
-const VALUES_OF_TERM: usize = 32;
+const TERM_COST_IN_VALUES: usize = 32;
 
 impl Reader<'_> {
-    pub(super) fn range(
+    pub(super) fn match_numeric_range(
         self,
         field: FieldNumber,
         (low, high): (Bound<f64>, Bound<f64>),
@@ -31,17 +31,17 @@ impl Reader<'_> {
             return Ok(RoaringBitmap::new());
         }
         let bound = |bound, step: i64, unbounded| match bound {
-            Bound::Included(number) => ordered(number),
-            Bound::Excluded(number) => ordered(number).saturating_add_signed(step),
+            Bound::Included(number) => to_sortable_bits(number),
+            Bound::Excluded(number) => to_sortable_bits(number).saturating_add_signed(step),
             Bound::Unbounded => unbounded,
         };
         let range = bound(low, 1, 0)..=bound(high, -1, u64::MAX);
         self.filter(field, &range, among, |value| {
-            numbers(value).any(|it| range.contains(&ordered(it)))
+            decode_numbers(value).any(|it| range.contains(&to_sortable_bits(it)))
         })
     }
 
-    pub(super) fn circle(
+    pub(super) fn match_geo_radius(
         self,
         field: FieldNumber,
         center: Point,
@@ -52,10 +52,11 @@ impl Reader<'_> {
             return Ok(RoaringBitmap::new());
         }
         let degrees = radius / METERS_IN_A_DEGREE;
-        let band = ordered(center.latitude - degrees)..=ordered(center.latitude + degrees);
+        let band = to_sortable_bits(center.latitude - degrees)
+            ..=to_sortable_bits(center.latitude + degrees);
         let is_inside = |point: &[[u8; 8]; 2]| {
             let [longitude, latitude] = point.map(f64::from_le_bytes);
-            band.contains(&ordered(latitude))
+            band.contains(&to_sortable_bits(latitude))
                 && center.distance(Point { longitude, latitude }) <= radius
         };
         self.filter(field, &band, among, |value| {
@@ -73,23 +74,23 @@ impl Reader<'_> {
         accepts: impl Fn(&[u8]) -> bool,
     ) -> Result<RoaringBitmap> {
         let mut accepted = RoaringBitmap::new();
-        for layer in self.index.layers().all() {
-            let count = among.range_cardinality(layer.documents()) as usize;
+        for layer in self.index.layers().oldest_first() {
+            let count = among.range_cardinality(layer.document_range()) as usize;
             if count == 0 || range.is_empty() {
                 continue;
             }
             let narrowed = self.by_terms(layer, field, range, count)?.map(|it| it & among);
-            let column = layer.column(columns::values(field))?;
+            let column = layer.column(columns::value_column(field))?;
             let mut bytes = 0;
             let mut candidates =
-                narrowed.as_ref().unwrap_or(among).range(layer.documents()).peekable();
+                narrowed.as_ref().unwrap_or(among).range(layer.document_range()).peekable();
             while candidates.peek().is_some() {
                 accepted.extend(candidates.by_ref().take(256).filter(|document| {
                     let value = column.get(*document);
                     bytes += 8 + value.len();
                     accepts(value)
                 }));
-                self.host.spend(1 + std::mem::take(&mut bytes) / 8 / ITEMS_OF_UNIT)?;
+                self.host.spend(1 + std::mem::take(&mut bytes) / 8 / ITEMS_PER_WORK_UNIT)?;
             }
         }
         Ok(accepted)
@@ -104,17 +105,17 @@ impl Reader<'_> {
         range: &RangeInclusive<u64>,
         candidates: usize,
     ) -> Result<Option<RoaringBitmap>> {
-        let space = Space::of(TermKind::Number, field);
+        let space = TermNamespace::new(TermKind::Number, field);
         let [first, last] = [range.start(), range.end()].map(|it| space.term(&it.to_be_bytes()));
-        let most = candidates / VALUES_OF_TERM;
+        let most = candidates / TERM_COST_IN_VALUES;
         let mut left = candidates;
         if most == 0 || layer.count_between(&first, &last, most)? == most {
             return Ok(None);
         }
         let mut terms = layer.terms_from(&first)?;
         let mut found = Collector::new(layer);
-        while let Some((term, postings)) = terms.next_with(&space.0)
-            && range.contains(&integer_of(term))
+        while let Some((term, postings)) = terms.next_with_prefix(&space.0)
+            && range.contains(&decode_integer_term(term))
         {
             let Some(rest) = left.checked_sub(postings.count()) else { return Ok(None) };
             left = rest;

@@ -4,21 +4,22 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use aryavarth_query::aggregate::{Aggregation, Pipeline};
-use aryavarth_query::budget::{BYTES_OF_UNIT, sort, weight};
-use aryavarth_query::document::{JsonForm, Opened};
+use aryavarth_query::budget::{BYTES_PER_WORK_UNIT, comparison_weight, sort};
+use aryavarth_query::document::{ContentReader, JsonReplyFormat};
 use aryavarth_query::error::invalid;
-use aryavarth_query::request::Origin;
+use aryavarth_query::request::ValueOrigin;
 use aryavarth_query::row::lookup_cost;
 use aryavarth_query::{
-    Content, Found, Host, Kind, Listing, Part, Rank, Request, Row, Value, Wanted,
+    FieldSelection, Host, KeyContent, ParsedSearch, Rank, ResultOptions, Row, SearchKind,
+    SearchResults, SlotCoverage, Value,
 };
 use roaring::RoaringBitmap;
 
 use super::groups::Grouping;
 use super::score::Scores;
 use super::select::Matches;
-use super::{ITEMS_OF_UNIT, Reader, nearest};
-use crate::columns::{self, ENTRIES, Entry};
+use super::{ITEMS_PER_WORK_UNIT, Reader, nearest};
+use crate::columns::{self, DocumentMetadata, ENTRIES};
 use crate::error::Result;
 use crate::index::Index;
 
@@ -35,7 +36,7 @@ struct Hit<'r> {
 /// The state of one request while it executes against an index.
 struct Run<'r> {
     reader: Reader<'r>,
-    request: &'r Request,
+    request: &'r ParsedSearch,
     matches: Matches<'r>,
     scores: Scores<'r>,
     /// The distance of each nearest neighbor. Empty unless the query has a `KNN` clause.
@@ -48,23 +49,28 @@ impl Index {
     /// # Errors
     /// Fails if `host` aborts the search, an aggregation expression cannot be evaluated, or a
     /// segment file is corrupt.
-    pub fn search(&self, request: &Request, part: Part<'_>, host: &dyn Host) -> Result<Found> {
+    pub fn search(
+        &self,
+        request: &ParsedSearch,
+        part: SlotCoverage<'_>,
+        host: &dyn Host,
+    ) -> Result<SearchResults> {
         // Always check once, because a script can loop over searches that are too short to reach
         // any other check.
         host.check()?;
         let reader = Reader { index: self, host, part, max_terms: request.expansion.max_terms };
-        let mut among = Cow::Borrowed(self.indexed());
+        let mut among = Cow::Borrowed(self.indexed_documents());
         if let Some(keys) = &request.keys {
             let mut named = RoaringBitmap::new();
             for key in keys {
-                host.spend(1 + self.segments().len() + key.len() / BYTES_OF_UNIT)?;
+                host.spend(1 + self.segments().len() + key.len() / BYTES_PER_WORK_UNIT)?;
                 named.extend(self.find(key)?);
             }
-            among = Cow::Owned(named & self.indexed());
+            among = Cow::Owned(named & self.indexed_documents());
         }
         let mut matches = reader.select(&request.query.filter, &among)?;
         // Filter by slot last, because doing so visits every document.
-        matches.documents = self.restrict(matches.documents, part)?;
+        matches.documents = self.filter_by_slots(matches.documents, part)?;
         let mut distances = BTreeMap::new();
         if let Some(it) = &request.query.nearest {
             distances.extend(nearest::nearest(reader, &it.to, it.count, &matches.documents)?);
@@ -74,22 +80,28 @@ impl Index {
         let scores = Scores::new(reader, request.scorer);
         let run = Run { reader, request, matches, scores, distances };
         match &request.kind {
-            Kind::Search(listing) => Ok(Found { total, rows: run.list(listing)? }),
-            Kind::Aggregate(aggregation) => run.aggregate(aggregation),
+            SearchKind::Search(listing) => Ok(SearchResults { total, rows: run.list(listing)? }),
+            SearchKind::Aggregate(aggregation) => run.aggregate(aggregation),
         }
     }
 }
 
 /// Number of documents that are prefetched from disk concurrently.
-const FETCHED: usize = 32;
+const PREFETCH_BATCH: usize = 32;
 
 impl<'r> Reader<'r> {
     /// Prefetches the next batch of documents when one is due. Call it before reading each
     /// document, passing its index in `all` as `place`.
-    pub fn fetch_ahead(self, all: &[u32], place: usize, wanted: Option<Wanted<'_>>) -> Result<()> {
-        if let Some(wanted) = wanted.filter(|_| place.is_multiple_of(FETCHED) && place < all.len())
+    pub fn prefetch_documents(
+        self,
+        all: &[u32],
+        place: usize,
+        wanted: Option<FieldSelection<'_>>,
+    ) -> Result<()> {
+        if let Some(wanted) =
+            wanted.filter(|_| place.is_multiple_of(PREFETCH_BATCH) && place < all.len())
         {
-            let next = all[place..].iter().take(FETCHED);
+            let next = all[place..].iter().take(PREFETCH_BATCH);
             let keys: Vec<_> = next.map(|it| self.index.key(*it)).collect::<Result<_>>()?;
             self.host.fetch(&keys, wanted);
         }
@@ -98,11 +110,15 @@ impl<'r> Reader<'r> {
 
     /// Reads the content of a document from the store. Returns `None` only if all keys are being
     /// deleted concurrently.
-    pub fn open(self, document: u32, wanted: Wanted<'_>) -> Result<Option<Opened<'r>>> {
+    pub fn read_document(
+        self,
+        document: u32,
+        wanted: FieldSelection<'_>,
+    ) -> Result<Option<ContentReader<'r>>> {
         let host = self.host;
         host.check()?;
         let content = host.read(self.index.key(document)?, wanted)?;
-        Ok(content.map(|content| Opened::new(content, host)))
+        Ok(content.map(|content| ContentReader::new(content, host)))
     }
 }
 
@@ -119,14 +135,15 @@ impl<'r> Run<'r> {
         let query = &self.request.query;
         let scores = scores.filter(|_| query.nearest.is_none() || !query.has_no_filter());
         for (layer, batch) in self.reader.index.layers().batches(&self.matches.documents) {
-            self.reader.host.spend(1 + batch.len() / ITEMS_OF_UNIT)?;
+            self.reader.host.spend(1 + batch.len() / ITEMS_PER_WORK_UNIT)?;
             let entries = layer.column(ENTRIES)?;
             let values = column.map(|number| layer.column(number)).transpose()?;
-            let scores = scores.map(|it| it.of(&self.matches, &batch, entries)).transpose()?;
+            let scores =
+                scores.map(|it| it.score_batch(&self.matches, &batch, entries)).transpose()?;
             for (&document, score) in
                 batch.iter().zip(scores.unwrap_or_else(|| vec![0.0; batch.len()]))
             {
-                let order = Entry::decode(entries.get(document)).order;
+                let order = DocumentMetadata::decode(entries.get(document)).order;
                 show(Hit {
                     document,
                     order,
@@ -148,19 +165,20 @@ impl<'r> Run<'r> {
         Rank { score, distance: self.distance(document), order, sort_key: Value::Null }
     }
 
-    fn list(&self, listing: &Listing) -> Result<Vec<Row>> {
+    fn list(&self, listing: &ResultOptions) -> Result<Vec<Row>> {
         let window = match self.reader.part {
-            Part::Whole => listing.window.clone(),
+            SlotCoverage::Whole => listing.window.clone(),
             // Return all local neighbors, because only the merge can tell which are the nearest
             // across all shards.
-            Part::Slots(_) if self.request.query.nearest.is_some() => 0..usize::MAX,
-            Part::Slots(_) => 0..listing.window.end,
+            SlotCoverage::Slots(_) if self.request.query.nearest.is_some() => 0..usize::MAX,
+            SlotCoverage::Slots(_) => 0..listing.window.end,
         };
         if window.is_empty() {
             return Ok(Vec::new());
         }
         let keep_best = |ranked: &mut Vec<(u32, Rank)>| {
-            let weight = weight(ranked.iter().map(|(_, rank)| rank.sort_key.memory()));
+            let weight =
+                comparison_weight(ranked.iter().map(|(_, rank)| rank.sort_key.memory_usage()));
             sort(ranked, weight, self.reader.host, &|one, other| listing.compare(&one.1, &other.1))
                 .map(|()| ranked.truncate(window.end))
         };
@@ -168,8 +186,8 @@ impl<'r> Run<'r> {
         let mut worst_kept = None::<Rank>;
         let origin = listing.sort.as_ref().map(|(origin, _)| origin);
         let column = match origin {
-            Some(&Origin::Column(field)) => {
-                Some(columns::sort_keys(field, &self.request.schema.fields[field]))
+            Some(&ValueOrigin::Column(field)) => {
+                Some(columns::sort_key_column(field, &self.request.schema.fields[field]))
             }
             _ => None,
         };
@@ -199,21 +217,21 @@ impl<'r> Run<'r> {
         let documents: Vec<u32> = ranked.iter().map(|(document, _)| *document).collect();
         let wanted = self.wanted(&names);
         for (place, (document, rank)) in ranked.into_iter().enumerate() {
-            self.reader.fetch_ahead(&documents, place, wanted)?;
+            self.reader.prefetch_documents(&documents, place, wanted)?;
             rows.extend(self.row(document, rank, wanted)?);
             self.reader.host.spend(1)?;
         }
         Ok(rows)
     }
 
-    fn aggregate(&self, aggregation: &Aggregation) -> Result<Found> {
+    fn aggregate(&self, aggregation: &Aggregation) -> Result<SearchResults> {
         let Reader { host, part, .. } = self.reader;
-        let is_whole = matches!(part, Part::Whole);
+        let is_whole = matches!(part, SlotCoverage::Whole);
         let has_nearest = self.request.query.nearest.is_some();
         let mut pipeline = Pipeline::new(if is_whole { &aggregation.steps } else { &[] }, host);
         if is_whole
             && !has_nearest
-            && let Some(grouping) = Grouping::of(self.reader.index, self.request, aggregation)
+            && let Some(grouping) = Grouping::plan(self.reader.index, self.request, aggregation)
         {
             grouping.run(self.reader, &self.matches.documents, &mut pipeline)?;
         } else {
@@ -238,7 +256,7 @@ impl<'r> Run<'r> {
         let capacity = (self.matches.documents.len() as usize).min(most.saturating_mul(2).max(64));
         host.reserve(capacity * size_of::<Ranked>())?;
         let mut hits = Vec::with_capacity(capacity);
-        let is_scored = self.request.outputs.iter().any(|(_, it)| matches!(it, Origin::Score));
+        let is_scored = self.request.outputs.iter().any(|(_, it)| matches!(it, ValueOrigin::Score));
         self.each_hit(is_scored.then_some(&self.scores), None, |hit| {
             if hits.len() == capacity {
                 keep_first(&mut hits)?;
@@ -249,8 +267,12 @@ impl<'r> Run<'r> {
         keep_first(&mut hits)?;
         let names = self.request.needed_fields();
         let wanted = self.wanted(&names);
-        for hits in hits.chunks(FETCHED) {
-            self.reader.fetch_ahead(&Vec::from_iter(hits.iter().map(|hit| hit.0)), 0, wanted)?;
+        for hits in hits.chunks(PREFETCH_BATCH) {
+            self.reader.prefetch_documents(
+                &Vec::from_iter(hits.iter().map(|hit| hit.0)),
+                0,
+                wanted,
+            )?;
             for &(document, order, score) in hits {
                 let row = self.row(document, self.rank(document, order, score), wanted)?;
                 row.map_or(Ok(()), |row| pipeline.push(row))?;
@@ -260,55 +282,62 @@ impl<'r> Run<'r> {
     }
 
     #[inline]
-    fn sort_key(&self, hit: Hit<'_>, rank: &Rank, origin: &Origin) -> Result<Value> {
+    fn sort_key(&self, hit: Hit<'_>, rank: &Rank, origin: &ValueOrigin) -> Result<Value> {
         let key = match (origin, origin.field(&self.request.schema)) {
-            (Origin::Column(field), _) => {
-                columns::sort_key(&self.request.schema.fields[*field], hit.value)
+            (ValueOrigin::Column(field), _) => {
+                columns::decode_sort_key(&self.request.schema.fields[*field], hit.value)
             }
             (_, name) => {
-                let opened =
-                    name.map(|name| self.reader.open(hit.document, Wanted::Fields(&[name])));
+                let opened = name.map(|name| {
+                    self.reader.read_document(hit.document, FieldSelection::Fields(&[name]))
+                });
                 self.value(hit.document, rank, origin, opened.transpose()?.flatten().as_ref())?
                     .unwrap_or_default()
             }
         };
         if let Value::Text(text) = &key
-            && text.len() >= BYTES_OF_UNIT
+            && text.len() >= BYTES_PER_WORK_UNIT
         {
-            self.reader.host.spend(text.len() / BYTES_OF_UNIT)?;
+            self.reader.host.spend(text.len() / BYTES_PER_WORK_UNIT)?;
         }
         Ok(key)
     }
 
     /// Returns which fields must be read from the store to build a row, if any. `names` are the
     /// hash fields that the request refers to.
-    fn wanted<'n>(&self, names: &'n [&'n [u8]]) -> Option<Wanted<'n>> {
+    fn wanted<'n>(&self, names: &'n [&'n [u8]]) -> Option<FieldSelection<'n>> {
         match self.request.shows_all_fields {
-            true => Some(Wanted::All),
-            false => (!names.is_empty()).then_some(Wanted::Fields(names)),
+            true => Some(FieldSelection::All),
+            false => (!names.is_empty()).then_some(FieldSelection::Fields(names)),
         }
     }
 
-    fn row(&self, document: u32, rank: Rank, wanted: Option<Wanted<'_>>) -> Result<Option<Row>> {
-        let Request { outputs, shows_all_fields, schema, .. } = self.request;
+    fn row(
+        &self,
+        document: u32,
+        rank: Rank,
+        wanted: Option<FieldSelection<'_>>,
+    ) -> Result<Option<Row>> {
+        let ParsedSearch { outputs, shows_all_fields, schema, .. } = self.request;
         let mut opened = None;
         if let Some(wanted) = wanted {
-            let Some(found) = self.reader.open(document, wanted)? else { return Ok(None) };
+            let Some(found) = self.reader.read_document(document, wanted)? else { return Ok(None) };
             opened = Some(found);
         }
         let mut fields = Vec::new();
         for (name, origin) in outputs {
             let value = self.value(document, &rank, origin, opened.as_ref())?;
             // Charge for every copy, because a request can return the same long field many times.
-            let bytes = name.len() + value.as_ref().map_or(0, Value::memory);
-            self.reader.host.spend(1 + bytes / BYTES_OF_UNIT)?;
+            let bytes = name.len() + value.as_ref().map_or(0, Value::memory_usage);
+            self.reader.host.spend(1 + bytes / BYTES_PER_WORK_UNIT)?;
             fields.extend(value.map(|value| (name.clone(), value)));
         }
         if let Some(why) = opened.as_ref().and_then(|opened| opened.failure.get()) {
             return Err(invalid(format!("ERR a path cannot be followed: {why}")).into());
         }
         let payload = schema.payload_field.as_ref().zip(opened.as_ref());
-        let payload = payload.and_then(|(field, opened)| opened.value(field, JsonForm::First));
+        let payload =
+            payload.and_then(|(field, opened)| opened.value(field, JsonReplyFormat::First));
         if let Some(opened) = opened.filter(|_| *shows_all_fields) {
             let is_new = |name: &[u8]| outputs.iter().all(|(known, _)| known != name);
             for (name, text) in all_fields(opened.content, self.request.json_form) {
@@ -326,36 +355,37 @@ impl<'r> Run<'r> {
         &self,
         document: u32,
         rank: &Rank,
-        origin: &Origin,
-        opened: Option<&Opened<'_>>,
+        origin: &ValueOrigin,
+        opened: Option<&ContentReader<'_>>,
     ) -> Result<Option<Value>> {
         let index = self.reader.index;
         let schema = &self.request.schema;
         Ok(match origin {
-            Origin::Key => Some(Value::Text(index.key(document)?.to_vec())),
-            Origin::Score => Some(Value::Number(rank.score)),
-            Origin::Nearest => Some(Value::Number(rank.distance)),
-            Origin::Range(to) => {
+            ValueOrigin::Key => Some(Value::Text(index.key(document)?.to_vec())),
+            ValueOrigin::Score => Some(Value::Number(rank.score)),
+            ValueOrigin::Nearest => Some(Value::Number(rank.distance)),
+            ValueOrigin::Range(to) => {
                 let distance = opened.and_then(|opened| nearest::distance(schema, to, opened));
                 distance.filter(|distance| *distance <= to.radius.into()).map(Value::Number)
             }
-            Origin::Column(number) => {
+            ValueOrigin::Column(number) => {
                 let field = &schema.fields[*number];
-                let bytes = index.layers().value(columns::sort_keys(*number, field), document)?;
-                Some(columns::sort_key(field, bytes)).filter(|it| *it != Value::Null)
+                let bytes =
+                    index.layers().value(columns::sort_key_column(*number, field), document)?;
+                Some(columns::decode_sort_key(field, bytes)).filter(|it| *it != Value::Null)
             }
-            Origin::Stored(selector) => {
+            ValueOrigin::Stored(selector) => {
                 opened.and_then(|it| it.value(selector, self.request.json_form))
             }
         })
     }
 }
 
-fn all_fields(content: Content, form: JsonForm) -> Vec<(Vec<u8>, Vec<u8>)> {
+fn all_fields(content: KeyContent, form: JsonReplyFormat) -> Vec<(Vec<u8>, Vec<u8>)> {
     match (content, form) {
-        (Content::Hash(fields), _) => fields,
-        (Content::Json(text), JsonForm::First) => vec![(b"$".to_vec(), text)],
-        (Content::Json(text), JsonForm::All) => {
+        (KeyContent::Hash(fields), _) => fields,
+        (KeyContent::Json(text), JsonReplyFormat::First) => vec![(b"$".to_vec(), text)],
+        (KeyContent::Json(text), JsonReplyFormat::All) => {
             vec![(b"$".to_vec(), [b"[", &*text, b"]"].concat())]
         }
     }

@@ -3,9 +3,9 @@
 use aryavarth_postings::Column;
 use aryavarth_query::request::Scorer;
 
-use super::select::{Matches, Scoring, Words};
-use super::{ITEMS_OF_UNIT, Reader};
-use crate::columns::Entry;
+use super::select::{ExpandedWord, Matches, Scoring};
+use super::{ITEMS_PER_WORK_UNIT, Reader};
+use crate::columns::DocumentMetadata;
 use crate::error::Result;
 
 /// The `k1` parameter of BM25 (Robertson and Zaragoza, "The Probabilistic Relevance Framework",
@@ -24,7 +24,7 @@ pub(super) struct Scores<'r> {
 
 impl<'r> Scores<'r> {
     pub fn new(reader: Reader<'r>, scorer: Scorer) -> Scores<'r> {
-        let count = reader.index.documents() as f64;
+        let count = reader.index.document_count() as f64;
         Scores {
             reader,
             scorer,
@@ -35,7 +35,7 @@ impl<'r> Scores<'r> {
 
     /// Returns the scores for a batch of matching documents. `entries` is the metadata column of
     /// their layer.
-    pub fn of(
+    pub fn score_batch(
         &self,
         matches: &Matches<'_>,
         documents: &[u32],
@@ -43,7 +43,7 @@ impl<'r> Scores<'r> {
     ) -> Result<Vec<f64>> {
         let mut scores = self.sums(matches, documents, entries)?;
         for (sum, document) in scores.iter_mut().zip(documents) {
-            let entry = Entry::decode(entries.get(*document));
+            let entry = DocumentMetadata::decode(entries.get(*document));
             let own = f64::from(entry.score);
             *sum = match self.scorer {
                 Scorer::Bm25 | Scorer::OldBm25 => own * *sum,
@@ -64,13 +64,13 @@ impl<'r> Scores<'r> {
         documents: &[u32],
         entries: Column<'_>,
     ) -> Result<Vec<f64>> {
-        self.reader.host.spend(1 + documents.len() / ITEMS_OF_UNIT)?;
+        self.reader.host.spend(1 + documents.len() / ITEMS_PER_WORK_UNIT)?;
         let (parts, weight) = match &matches.scoring {
             Scoring::Nothing => return Ok(vec![0.0; documents.len()]),
             // Do not normalize by document length, so that the results of pure filters stay in
             // write order.
             Scoring::Constant => return Ok(vec![1.0; documents.len()]),
-            Scoring::Words(words) => return self.of_words(words, documents, entries),
+            Scoring::Words(words) => return self.word_scores(words, documents, entries),
             Scoring::And(parts) | Scoring::Or(parts) => (&parts[..], 1.0),
             Scoring::Optional(part) => (std::slice::from_ref(&**part), 1.0),
             Scoring::Weighted(weight, part) => (std::slice::from_ref(&**part), *weight),
@@ -83,7 +83,7 @@ impl<'r> Scores<'r> {
                 sums.iter_mut().zip(of_part).for_each(|(sum, score)| *sum += weight * score);
                 continue;
             }
-            self.reader.host.spend(documents.len() / ITEMS_OF_UNIT)?;
+            self.reader.host.spend(documents.len() / ITEMS_PER_WORK_UNIT)?;
             let matching =
                 sums.iter_mut().zip(documents).filter(|(_, it)| part.documents.contains(**it));
             let (sums, matching): (Vec<_>, Vec<u32>) = matching.unzip();
@@ -94,30 +94,33 @@ impl<'r> Scores<'r> {
         Ok(sums)
     }
 
-    fn of_words(
+    fn word_scores(
         &self,
-        words: &Words<'_>,
+        words: &ExpandedWord<'_>,
         documents: &[u32],
         entries: Column<'_>,
     ) -> Result<Vec<f64>> {
         let mut scores = vec![0.0; documents.len()];
 
         for (postings, weight) in self.reader.terms_in(words, documents)? {
-            self.reader.host.spend(1 + postings.count().min(documents.len()) / ITEMS_OF_UNIT)?;
-            postings.frequencies(documents, |place, count| {
+            self.reader
+                .host
+                .spend(1 + postings.count().min(documents.len()) / ITEMS_PER_WORK_UNIT)?;
+            postings.for_each_frequency(documents, |place, count| {
                 scores[place] += f64::from(count) * weight
             })?;
         }
-        let rarity = self.rarity(words.documents as f64);
+        let rarity = self.inverse_document_frequency(words.documents as f64);
         for (score, document) in scores.iter_mut().zip(documents) {
-            *score = rarity * self.saturated(*score, &Entry::decode(entries.get(*document)));
+            *score =
+                rarity * self.saturated(*score, &DocumentMetadata::decode(entries.get(*document)));
         }
         Ok(scores)
     }
 
     /// Returns the inverse document frequency of a word that occurs in the given number of
     /// documents.
-    fn rarity(&self, documents: f64) -> f64 {
+    fn inverse_document_frequency(&self, documents: f64) -> f64 {
         match self.scorer {
             Scorer::Bm25 | Scorer::Bm25Tanh => {
                 ((self.count - documents + 0.5) / (documents + 0.5)).ln_1p()
@@ -129,7 +132,7 @@ impl<'r> Scores<'r> {
 
     /// Returns the term frequency component of the score, which BM25 saturates and normalizes.
     #[inline]
-    fn saturated(&self, frequency: f64, entry: &Entry) -> f64 {
+    fn saturated(&self, frequency: f64, entry: &DocumentMetadata) -> f64 {
         match self.scorer {
             Scorer::Bm25 | Scorer::Bm25Tanh => {
                 let length = ratio(entry.length.into(), self.average_length);

@@ -1,15 +1,15 @@
 //! Finds the documents that match a query.
 
 use aryavarth_postings::Postings;
-use aryavarth_query::budget::BYTES_OF_UNIT;
+use aryavarth_query::budget::BYTES_PER_WORK_UNIT;
 use aryavarth_query::query::{Node, Pattern, Proximity};
 use aryavarth_query::schema::FieldNumber;
 use roaring::{MultiOps, RoaringBitmap};
 
 use super::collector::Collector;
-use super::{ITEMS_OF_UNIT, Reader, nearest};
+use super::{ITEMS_PER_WORK_UNIT, Reader, nearest};
 use crate::error::Result;
-use crate::terms::{Space, TermKind};
+use crate::terms::{TermKind, TermNamespace};
 
 /// The documents that match a subquery, and how that subquery contributes to their scores.
 pub(super) struct Matches<'r> {
@@ -21,7 +21,7 @@ pub(super) enum Scoring<'r> {
     Nothing,
     /// A non-text condition, such as a tag or a range, which gives every match the same score.
     Constant,
-    Words(Words<'r>),
+    Words(ExpandedWord<'r>),
     And(Vec<Matches<'r>>),
     Or(Vec<Matches<'r>>),
     Optional(Box<Matches<'r>>),
@@ -29,7 +29,7 @@ pub(super) enum Scoring<'r> {
 }
 
 /// The index terms that one word of the query expands to.
-pub(super) struct Words<'r> {
+pub(super) struct ExpandedWord<'r> {
     /// The postings of the terms in each layer, together with the weight of each term's field.
     pub terms: Vec<Vec<(Postings<'r>, f64)>>,
     /// The number of documents in the whole index that contain at least one of the terms.
@@ -40,13 +40,14 @@ impl<'r> Reader<'r> {
     /// Returns the terms of `words` that may occur in a batch of documents from one layer.
     pub fn terms_in<'w>(
         self,
-        words: &'w Words<'r>,
+        words: &'w ExpandedWord<'r>,
         documents: &[u32],
     ) -> Result<impl Iterator<Item = &'w (Postings<'r>, f64)>> {
-        let terms =
-            documents.first().map_or(&[][..], |it| &words.terms[self.index.layers().place_of(*it)]);
-        self.host.spend(terms.len() / ITEMS_OF_UNIT)?;
-        Ok(terms.iter().filter(|(postings, _)| postings.may_have(documents)))
+        let terms = documents
+            .first()
+            .map_or(&[][..], |it| &words.terms[self.index.layers().layer_index_of(*it)]);
+        self.host.spend(terms.len() / ITEMS_PER_WORK_UNIT)?;
+        Ok(terms.iter().filter(|(postings, _)| postings.may_contain_any(documents)))
     }
 
     /// Returns the documents in `among` that match `node`.
@@ -80,22 +81,22 @@ impl<'r> Reader<'r> {
                 Matches { documents, scoring: Scoring::Weighted(*weight, part.into()) }
             }
             Node::Term(fields, pattern) => self.term(fields, pattern, among)?,
-            Node::Range(field, range) => constant(self.range(*field, *range, among)?),
+            Node::Range(field, range) => constant(self.match_numeric_range(*field, *range, among)?),
             Node::Circle(field, center, radius) => {
-                constant(self.circle(*field, *center, *radius, among)?)
+                constant(self.match_geo_radius(*field, *center, *radius, among)?)
             }
             Node::Missing(field) => constant(self.lacking(*field)? & among),
             Node::Similar(to) => Matches {
-                documents: nearest::within(
+                documents: nearest::within_radius(
                     self,
                     to,
-                    &self.index.restrict(among.clone(), self.part)?,
+                    &self.index.filter_by_slots(among.clone(), self.part)?,
                 )?,
                 scoring: Scoring::Nothing,
             },
         };
         let bytes = matches.documents.serialized_size();
-        self.host.spend(1 + among.len() as usize / 4096 + bytes / BYTES_OF_UNIT)?;
+        self.host.spend(1 + among.len() as usize / 4096 + bytes / BYTES_PER_WORK_UNIT)?;
         Ok(matches)
     }
 
@@ -123,7 +124,7 @@ impl<'r> Reader<'r> {
         parts.sort_by_key(|(place, _)| *place);
         let parts = Vec::from_iter(parts.into_iter().map(|(_, part)| part));
         if proximity != Proximity::ANY {
-            documents = self.keep_close(documents, &parts, proximity)?;
+            documents = self.filter_by_proximity(documents, &parts, proximity)?;
         }
         Ok(Matches { documents, scoring: Scoring::And(parts) })
     }
@@ -135,7 +136,7 @@ impl<'r> Reader<'r> {
         among: &RoaringBitmap,
     ) -> Result<Matches<'r>> {
         let is_text = fields.iter().any(|field| self.index.schema().fields[*field].is_text());
-        let mut found = Vec::from_iter(self.index.layers().all().map(Collector::new));
+        let mut found = Vec::from_iter(self.index.layers().oldest_first().map(Collector::new));
         let mut terms = vec![Vec::new(); found.len()];
         self.expand(fields, pattern, |layer, postings, weight| {
             found[layer].add(&postings, self.host)?;
@@ -144,9 +145,9 @@ impl<'r> Reader<'r> {
         })?;
         let documents = found.into_iter().fold(RoaringBitmap::new(), |all, it| all | it.finish());
         let scoring = match is_text {
-            true => Scoring::Words(Words {
+            true => Scoring::Words(ExpandedWord {
                 terms,
-                documents: documents.intersection_len(self.index.indexed()),
+                documents: documents.intersection_len(self.index.indexed_documents()),
             }),
             false => Scoring::Constant,
         };
@@ -155,8 +156,9 @@ impl<'r> Reader<'r> {
 
     fn lacking(self, field: FieldNumber) -> Result<RoaringBitmap> {
         let mut documents = RoaringBitmap::new();
-        for layer in self.index.layers().all() {
-            let Some(postings) = layer.find(&Space::of(TermKind::Missing, field).0)? else {
+        for layer in self.index.layers().oldest_first() {
+            let Some(postings) = layer.find(&TermNamespace::new(TermKind::Missing, field).0)?
+            else {
                 continue;
             };
             let mut found = Collector::new(layer);

@@ -34,22 +34,22 @@ impl Edges {
         self.incoming.grow_to(slots);
     }
 
-    pub fn memory(&self) -> usize {
-        self.lists.memory() + self.incoming.memory()
+    pub fn memory_usage(&self) -> usize {
+        self.lists.memory_usage() + self.incoming.memory_usage()
     }
 
     #[inline]
-    pub fn of(&self, node: u32) -> impl ExactSizeIterator<Item = u32> {
+    pub fn targets_of(&self, node: u32) -> impl ExactSizeIterator<Item = u32> {
         let row = self.lists.row(node);
         row[1..][..row[0].load(Relaxed) as usize].iter().map(|target| target.load(Relaxed))
     }
 
-    pub fn incoming(&self, node: u32) -> u32 {
+    pub fn in_degree(&self, node: u32) -> u32 {
         self.incoming[node].load(Relaxed)
     }
 
     pub fn replace(&self, node: u32, targets: &[u32]) {
-        for target in self.of(node) {
+        for target in self.targets_of(node) {
             self.count(target, -1);
         }
         self.lists[node].store(0, Relaxed);
@@ -68,12 +68,12 @@ impl Edges {
         row[0].store(length, Relaxed);
     }
 
-    pub fn take_weak(&self) -> Vec<u32> {
+    pub fn take_weakly_linked(&self) -> Vec<u32> {
         std::mem::take(&mut self.weak.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     fn count(&self, target: u32, change: i32) {
-        let count = self.incoming(target).wrapping_add_signed(change);
+        let count = self.in_degree(target).wrapping_add_signed(change);
         self.incoming[target].store(count, Relaxed);
         if count < MIN_INCOMING {
             self.weak.lock().unwrap_or_else(PoisonError::into_inner).push(target);

@@ -38,7 +38,7 @@ pub(super) fn run<T>(
 
 /// Runs a `diskann` operation that modifies the graph. It cannot fail, because `diskann` only
 /// propagates errors from the infallible accessors in this file.
-pub(super) fn change<T>(future: impl Future<Output = ANNResult<T>>) {
+pub(super) fn run_graph_update<T>(future: impl Future<Output = ANNResult<T>>) {
     let outcome = run(future, &|| false);
     debug_assert!(matches!(outcome, Some(Ok(_))));
 }
@@ -92,7 +92,7 @@ impl Delete for Store {
         _: &DefaultContext,
         node: u32,
     ) -> ANNResult<ElementStatus> {
-        Ok(if self.is_passable(node) { ElementStatus::Valid } else { ElementStatus::Deleted })
+        Ok(if self.is_traversable(node) { ElementStatus::Valid } else { ElementStatus::Deleted })
     }
 
     async fn status_by_external_id(
@@ -114,30 +114,30 @@ impl Target for u32 {
     fn distance(self, store: &Store, node: u32) -> f32 {
         // Charge extra for a cache miss. This code is loaded from main memory, unlike the ones that
         // pruning compares repeatedly.
-        store.spend(1);
-        store.separation(self, node)
+        store.record_comparisons(1);
+        store.construction_distance(self, node)
     }
 }
 
 impl Target for &Query {
     #[inline]
     fn distance(self, store: &Store, node: u32) -> f32 {
-        self.estimate(store.nodes.code(node))
+        self.estimate_distance(store.nodes.code(node))
     }
 }
 
 /// The state of one search.
-pub(super) struct Walk<'a, T> {
+pub(super) struct GraphTraversal<'a, T> {
     store: &'a Store,
     target: T,
     unvisited: Vec<u32>,
     until_pause: usize,
 }
 
-impl<'a, T> Walk<'a, T> {
+impl<'a, T> GraphTraversal<'a, T> {
     fn new(store: &'a Store, target: T) -> Self {
         let unvisited = Vec::with_capacity(store.edges.max_degree);
-        Walk { store, target, unvisited, until_pause: Self::pause_interval(store) }
+        GraphTraversal { store, target, unvisited, until_pause: Self::pause_interval(store) }
     }
 
     fn pause_interval(store: &Store) -> usize {
@@ -145,11 +145,11 @@ impl<'a, T> Walk<'a, T> {
     }
 }
 
-impl<T> HasId for Walk<'_, T> {
+impl<T> HasId for GraphTraversal<'_, T> {
     type Id = u32;
 }
 
-impl<T: Target> SearchAccessor for Walk<'_, T> {
+impl<T: Target> SearchAccessor for GraphTraversal<'_, T> {
     async fn starting_points(&self) -> ANNResult<Vec<u32>> {
         Ok(self.store.entries.clone())
     }
@@ -179,9 +179,9 @@ impl<T: Target> SearchAccessor for Walk<'_, T> {
         let store = self.store;
         self.unvisited.clear();
         for node in beam {
-            let targets = store.edges.of(node);
+            let targets = store.edges.targets_of(node);
             self.unvisited
-                .extend(targets.filter(|to| is_new.eval_mut(to) && store.is_passable(*to)));
+                .extend(targets.filter(|to| is_new.eval_mut(to) && store.is_traversable(*to)));
         }
         store.nodes.preload(&self.unvisited);
         for &node in &self.unvisited {
@@ -198,16 +198,16 @@ impl<T: Target> SearchAccessor for Walk<'_, T> {
 
 /// Gives `diskann` access to the edges and distances for pruning and repairing the graph.
 #[derive(Clone, Copy)]
-pub(super) struct Editor<'a>(pub &'a Store);
+pub(super) struct GraphEditor<'a>(pub &'a Store);
 
-impl HasId for Editor<'_> {
+impl HasId for GraphEditor<'_> {
     type Id = u32;
 }
 
-impl NeighborAccessor for Editor<'_> {
+impl NeighborAccessor for GraphEditor<'_> {
     async fn get_neighbors(&mut self, node: u32, list: &mut AdjacencyList<u32>) -> ANNResult<()> {
-        self.0.spend(3);
-        let targets = self.0.edges.of(node);
+        self.0.record_comparisons(3);
+        let targets = self.0.edges.targets_of(node);
         let length = targets.len();
         let mut slots = list.resize(length);
         slots.iter_mut().zip(targets).for_each(|(slot, target)| *slot = target);
@@ -216,7 +216,7 @@ impl NeighborAccessor for Editor<'_> {
     }
 }
 
-impl NeighborAccessorMut for Editor<'_> {
+impl NeighborAccessorMut for GraphEditor<'_> {
     async fn set_neighbors(&mut self, node: u32, targets: &[u32]) -> ANNResult<()> {
         self.0.edges.replace(node, targets);
         Ok(())
@@ -228,7 +228,7 @@ impl NeighborAccessorMut for Editor<'_> {
     }
 }
 
-impl workingset::View<u32> for Editor<'_> {
+impl workingset::View<u32> for GraphEditor<'_> {
     type ElementRef<'a> = u32;
     type Element<'a>
         = u32
@@ -236,18 +236,18 @@ impl workingset::View<u32> for Editor<'_> {
         Self: 'a;
 
     fn get(&self, node: u32) -> Option<u32> {
-        self.0.is_passable(node).then_some(node)
+        self.0.is_traversable(node).then_some(node)
     }
 }
 
-impl DistanceFunction<u32, u32> for Editor<'_> {
+impl DistanceFunction<u32, u32> for GraphEditor<'_> {
     #[inline]
     fn evaluate_similarity(&self, a: u32, b: u32) -> f32 {
-        self.0.separation(a, b)
+        self.0.construction_distance(a, b)
     }
 }
 
-impl PruneAccessor for Editor<'_> {
+impl PruneAccessor for GraphEditor<'_> {
     type ElementRef<'a> = u32;
     type Neighbors<'a>
         = Self
@@ -279,7 +279,7 @@ impl PruneAccessor for Editor<'_> {
 pub(super) struct Strategy;
 
 impl<'a, T: Target> SearchStrategy<'a, Store, T> for Strategy {
-    type SearchAccessor = Walk<'a, T>;
+    type SearchAccessor = GraphTraversal<'a, T>;
     type SearchAccessorError = Infallible;
 
     fn search_accessor(
@@ -287,13 +287,13 @@ impl<'a, T: Target> SearchStrategy<'a, Store, T> for Strategy {
         store: &'a Store,
         _: &'a DefaultContext,
         target: T,
-    ) -> Result<Walk<'a, T>, Infallible> {
-        Ok(Walk::new(store, target))
+    ) -> Result<GraphTraversal<'a, T>, Infallible> {
+        Ok(GraphTraversal::new(store, target))
     }
 }
 
 impl PruneStrategy<Store> for Strategy {
-    type PruneAccessor<'a> = Editor<'a>;
+    type PruneAccessor<'a> = GraphEditor<'a>;
     type PruneAccessorError = Infallible;
 
     fn prune_accessor<'a>(
@@ -301,13 +301,13 @@ impl PruneStrategy<Store> for Strategy {
         store: &'a Store,
         _: &'a DefaultContext,
         _: usize,
-    ) -> Result<Editor<'a>, Infallible> {
-        Ok(Editor(store))
+    ) -> Result<GraphEditor<'a>, Infallible> {
+        Ok(GraphEditor(store))
     }
 }
 
 impl<'a> InsertStrategy<'a, Store, u32> for Strategy {
-    type SearchAccessor = Walk<'a, u32>;
+    type SearchAccessor = GraphTraversal<'a, u32>;
     type SearchAccessorError = Infallible;
     type PruneStrategy = Strategy;
 
@@ -316,8 +316,8 @@ impl<'a> InsertStrategy<'a, Store, u32> for Strategy {
         store: &'a Store,
         _: &'a DefaultContext,
         node: u32,
-    ) -> Result<Walk<'a, u32>, Infallible> {
-        Ok(Walk::new(store, node))
+    ) -> Result<GraphTraversal<'a, u32>, Infallible> {
+        Ok(GraphTraversal::new(store, node))
     }
 
     fn prune_strategy(&self) -> Strategy {
@@ -330,7 +330,7 @@ impl InplaceDeleteStrategy<Store> for Strategy {
     type DeleteElementGuard = u32;
     type DeleteElementError = Infallible;
     type PruneStrategy = Strategy;
-    type DeleteSearchAccessor<'a> = Walk<'a, u32>;
+    type DeleteSearchAccessor<'a> = GraphTraversal<'a, u32>;
     type SearchPostProcessor = CopyIds;
     type SearchStrategy = Strategy;
 

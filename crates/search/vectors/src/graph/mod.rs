@@ -1,7 +1,7 @@
 //! A Vamana proximity graph over the quantized vectors. The `diskann` crate provides the algorithms
 //! for searching, linking, pruning and repairing it.
 //!
-//! This file manages the lifecycle of a node, which [`State`] describes. Changing edges is slow, so
+//! This file manages the lifecycle of a node, which [`GraphNodeState`] describes. Changing edges is slow, so
 //! adding or removing a vector only queues background work. A new node starts unlinked, and
 //! searches scan it directly until it has edges. A removed node remains traversable until the graph
 //! has been repaired around it, and its slot is reused only when no edge points to it.
@@ -18,9 +18,9 @@ use diskann::graph::config::{Builder, MaxDegree, PruneKind};
 use roaring::RoaringBitmap;
 
 use crate::GraphOptions;
-use crate::code::Coder;
+use crate::code::Quantizer;
 use crate::nodes::Nodes;
-use store::{State, Store};
+use store::{GraphNodeState, Store};
 use work::Sweep;
 
 pub(crate) struct Graph {
@@ -45,7 +45,7 @@ pub(crate) struct Graph {
 }
 
 impl Graph {
-    pub fn new(coder: Coder, options: GraphOptions) -> Graph {
+    pub fn new(coder: Quantizer, options: GraphOptions) -> Graph {
         // HNSW allows 2 * M edges. Here an adjacency list may grow slightly beyond that, and is
         // then pruned to below it.
         let m = options.m.clamp(8, 64);
@@ -81,31 +81,31 @@ impl Graph {
         &mut self.store_mut().nodes
     }
 
-    pub fn unlinked(&self) -> usize {
+    pub fn unlinked_count(&self) -> usize {
         self.unlinked.len() as usize
     }
 
-    pub fn changes(&self) -> u64 {
+    pub fn change_count(&self) -> u64 {
         self.changes
     }
 
     /// Returns the memory used by the graph structure in bytes, excluding the nodes' codes.
-    pub fn memory(&self) -> usize {
+    pub fn memory_usage(&self) -> usize {
         let store = self.store();
         let claims = self.claims.as_deref().map_or(0, size_of_val);
-        let bitmaps = store.nodes.slots() as usize / 2;
-        store.edges.memory() + store.states.memory() + claims + bitmaps
+        let bitmaps = store.nodes.slot_count() as usize / 2;
+        store.edges.memory_usage() + store.states.memory_usage() + claims + bitmaps
     }
 
     /// Returns the node for a new vector, reusing the saved node with the same fingerprint if there
     /// is one. The caller must store the code.
     pub fn add(&mut self, fingerprint: u64) -> u32 {
         if let Some(node) = self.saved_node(fingerprint) {
-            self.store_mut().states[node] = State::Linked;
+            self.store_mut().states[node] = GraphNodeState::Linked;
             self.passable.insert(node);
             return node;
         }
-        let node = self.store_mut().allocate(State::Unlinked);
+        let node = self.store_mut().allocate(GraphNodeState::Unlinked);
         self.unlinked.insert(node);
         node
     }
@@ -114,7 +114,7 @@ impl Graph {
         if self.unlinked.remove(node) {
             self.store_mut().release(node);
         } else {
-            self.store_mut().states[node] = State::Removed;
+            self.store_mut().states[node] = GraphNodeState::Removed;
             self.removed.insert(node);
             self.orphans.remove(node);
         }
@@ -134,37 +134,43 @@ impl Graph {
     /// Asserts that the node states, bitmaps and incoming edge counts are consistent.
     pub fn check(&self) {
         let store = self.store();
-        let mut incoming = vec![0; store.nodes.slots() as usize];
-        for node in 0..store.nodes.slots() {
-            let targets: RoaringBitmap = store.edges.of(node).collect();
-            assert_eq!(targets.len() as usize, store.edges.of(node).len());
+        let mut incoming = vec![0; store.nodes.slot_count() as usize];
+        for node in 0..store.nodes.slot_count() {
+            let targets: RoaringBitmap = store.edges.targets_of(node).collect();
+            assert_eq!(targets.len() as usize, store.edges.targets_of(node).len());
             assert!(!targets.contains(node));
             targets.iter().for_each(|target| incoming[target as usize] += 1);
         }
-        for node in 0..store.nodes.slots() {
+        for node in 0..store.nodes.slot_count() {
             let state = store.states[node];
             let incoming = incoming[node as usize];
-            assert_eq!(store.edges.incoming(node), incoming);
-            assert_eq!(self.passable.contains(node), store.is_passable(node));
-            assert_eq!(self.unlinked.contains(node), state == State::Unlinked);
-            assert_eq!(self.removed.contains(node), state == State::Removed);
-            assert_eq!(self.orphans.contains(node), state == State::Linked && incoming == 0);
+            assert_eq!(store.edges.in_degree(node), incoming);
+            assert_eq!(self.passable.contains(node), store.is_traversable(node));
+            assert_eq!(self.unlinked.contains(node), state == GraphNodeState::Unlinked);
+            assert_eq!(self.removed.contains(node), state == GraphNodeState::Removed);
+            assert_eq!(
+                self.orphans.contains(node),
+                state == GraphNodeState::Linked && incoming == 0
+            );
             let has_document = store.nodes.document(node).is_some();
-            assert_eq!(has_document, matches!(state, State::Linked | State::Unlinked));
-            if matches!(state, State::Free | State::Unlinked) {
-                assert_eq!((incoming, store.edges.of(node).len()), (0, 0));
+            assert_eq!(
+                has_document,
+                matches!(state, GraphNodeState::Linked | GraphNodeState::Unlinked)
+            );
+            if matches!(state, GraphNodeState::Free | GraphNodeState::Unlinked) {
+                assert_eq!((incoming, store.edges.targets_of(node).len()), (0, 0));
             }
         }
-        assert!(store.entries.iter().all(|&node| store.is_passable(node)));
+        assert!(store.entries.iter().all(|&node| store.is_traversable(node)));
     }
 
     /// Returns the number of linked nodes that cannot be reached from the first entry point.
-    pub fn unreachable(&self) -> u64 {
+    pub fn unreachable_count(&self) -> u64 {
         let mut unseen = self.passable.clone();
         let mut stack = self.store().entries[..1].to_vec();
         while let Some(node) = stack.pop() {
             if unseen.remove(node) {
-                stack.extend(self.store().edges.of(node));
+                stack.extend(self.store().edges.targets_of(node));
             }
         }
         (unseen - &self.removed).len()

@@ -10,7 +10,7 @@ use roaring::RoaringBitmap;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_64_with_seed};
 
 use super::Graph;
-use super::store::State;
+use super::store::GraphNodeState;
 use super::work::Sweep;
 
 const VERSION: usize = 1;
@@ -27,12 +27,13 @@ impl Graph {
         let store = self.store();
         let mut count = 0u32;
         // Renumber the nodes that are saved, so that their numbers are contiguous.
-        let numbers: Vec<Option<u32>> = (0..store.nodes.slots())
+        let numbers: Vec<Option<u32>> = (0..store.nodes.slot_count())
             .map(|node| {
-                (store.is_passable(node) || store.states[node] == State::Unclaimed).then(|| {
-                    count += 1;
-                    count - 1
-                })
+                (store.is_traversable(node) || store.states[node] == GraphNodeState::Unclaimed)
+                    .then(|| {
+                        count += 1;
+                        count - 1
+                    })
             })
             .collect();
         let mut checksum = Xxh3::with_seed(self.seed());
@@ -42,8 +43,8 @@ impl Graph {
         };
         write(&count.to_le_bytes())?;
         let mut targets = Vec::new();
-        for node in (0..store.nodes.slots()).filter(|&node| numbers[node as usize].is_some()) {
-            let saved = store.edges.of(node).filter_map(|target| numbers[target as usize]);
+        for node in (0..store.nodes.slot_count()).filter(|&node| numbers[node as usize].is_some()) {
+            let saved = store.edges.targets_of(node).filter_map(|target| numbers[target as usize]);
             targets.splice(.., saved.map(u32::to_le_bytes));
             write(&store.nodes.fingerprints[node].to_le_bytes())?;
             write(&[targets.len() as u8])?;
@@ -68,7 +69,7 @@ impl Graph {
         let mut claims = Vec::with_capacity(count as usize);
         let mut last_source = vec![u32::MAX; count as usize];
         for _ in 0..count {
-            let node = store.allocate(State::Unclaimed);
+            let node = store.allocate(GraphNodeState::Unclaimed);
             let fingerprint = u64::from_le_bytes(take(&mut bytes)?);
             store.nodes.fingerprints[node] = fingerprint;
             claims.push((fingerprint, node));
@@ -85,7 +86,7 @@ impl Graph {
                 store.edges.append(node, &[target]);
             }
         }
-        store.edges.take_weak();
+        store.edges.take_weakly_linked();
         claims.sort_unstable();
         self.claims = Some(claims);
         bytes.is_empty().then_some(())
@@ -95,7 +96,9 @@ impl Graph {
         let claims = self.claims.as_ref()?;
         let start = claims.partition_point(|claim| claim.0 < fingerprint);
         let equal = claims[start..].iter().take_while(|claim| claim.0 == fingerprint);
-        equal.map(|claim| claim.1).find(|&node| self.store().states[node] == State::Unclaimed)
+        equal
+            .map(|claim| claim.1)
+            .find(|&node| self.store().states[node] == GraphNodeState::Unclaimed)
     }
 
     pub fn end_loading(&mut self) {
@@ -103,15 +106,15 @@ impl Graph {
         let saved = 0..claims.len() as u32;
         let store = &self.library.data_provider;
         let unclaimed: RoaringBitmap =
-            saved.clone().filter(|&node| store.states[node] == State::Unclaimed).collect();
+            saved.clone().filter(|&node| store.states[node] == GraphNodeState::Unclaimed).collect();
         if unclaimed.len() > self.passable.len() {
             return self.forget_edges(saved);
         }
-        let is_linked = |&node: &u32| store.states[node] == State::Linked;
+        let is_linked = |&node: &u32| store.states[node] == GraphNodeState::Linked;
         self.orphans =
-            saved.filter(is_linked).filter(|&node| store.edges.incoming(node) == 0).collect();
-        self.sweep = (!unclaimed.is_empty()).then(|| Sweep::of_unclaimed(unclaimed));
-        self.choose_entries();
+            saved.filter(is_linked).filter(|&node| store.edges.in_degree(node) == 0).collect();
+        self.sweep = (!unclaimed.is_empty()).then(|| Sweep::for_unclaimed_nodes(unclaimed));
+        self.choose_entry_points();
     }
 
     /// Discards all saved edges. When most saved nodes are gone, relinking the rest costs no more
@@ -119,10 +122,10 @@ impl Graph {
     fn forget_edges(&mut self, saved: std::ops::Range<u32>) {
         let store = &mut self.library.data_provider;
         store.edges = super::edges::Edges::new(store.edges.max_degree);
-        store.edges.grow_to(store.nodes.slots());
+        store.edges.grow_to(store.nodes.slot_count());
         for node in saved {
-            if store.states[node] == State::Linked {
-                store.states[node] = State::Unlinked;
+            if store.states[node] == GraphNodeState::Linked {
+                store.states[node] = GraphNodeState::Unlinked;
                 self.unlinked.insert(node);
             } else {
                 store.release(node);

@@ -9,7 +9,7 @@ use diskann::provider::DefaultContext;
 use super::Graph;
 use super::library::{Strategy, run};
 use crate::VectorError;
-use crate::shortlist::{Goal, Shortlist};
+use crate::shortlist::{CandidateSet, SearchGoal};
 
 /// By default, the candidate list holds twice the requested number of neighbors plus this margin.
 const DEFAULT_MARGIN: f64 = 44.0;
@@ -24,18 +24,18 @@ const MAX_LIST: usize = 8192;
 const HOLE_RATIO: u64 = 20;
 
 impl Graph {
-    pub fn search(&self, shortlist: &mut Shortlist<'_>) -> Result<(), VectorError> {
+    pub fn search(&self, shortlist: &mut CandidateSet<'_>) -> Result<(), VectorError> {
         let Some(found) = self.explore(shortlist)? else { return shortlist.scan() };
         let found = found.iter().map(|found| *found.id());
-        shortlist.consider(found.filter(|&node| !self.orphans.contains(node)))?;
-        shortlist.consider(self.orphans.iter().chain(&self.unlinked))
+        shortlist.compare_nodes(found.filter(|&node| !self.orphans.contains(node)))?;
+        shortlist.compare_nodes(self.orphans.iter().chain(&self.unlinked))
     }
 
     /// Searches the graph for the nearest nodes, including those that the filter rejects. Returns
     /// `None` if a scan is cheaper or necessary.
     fn explore(
         &self,
-        shortlist: &Shortlist<'_>,
+        shortlist: &CandidateSet<'_>,
     ) -> Result<Option<Vec<Neighbor<u32>>>, VectorError> {
         let probe = shortlist.probe;
         let passable = self.passable.len();
@@ -44,7 +44,7 @@ impl Graph {
         if linked == 0 || holes * HOLE_RATIO > passable || self.claims.is_some() {
             return Ok(None);
         }
-        let documents = self.nodes().documents() as f64;
+        let documents = self.nodes().document_count() as f64;
         let selectivity =
             probe.among.map_or(1.0, |among| (among.len() as f64 / documents).min(1.0));
         let accepted = linked as f64 * selectivity;
@@ -52,8 +52,8 @@ impl Graph {
         // too.
         let dilution = passable as f64 / accepted.max(1.0);
         let wanted = match shortlist.goal {
-            Goal::Nearest(k) => k,
-            Goal::Within { .. } => 1,
+            SearchGoal::Nearest(k) => k,
+            SearchGoal::Within { .. } => 1,
         };
         let degree = self.store().edges.max_degree;
         let margin = DEFAULT_MARGIN * (USUAL_DEGREE / degree as f64).max(1.0);
@@ -76,8 +76,8 @@ impl Graph {
                 break;
             }
             let is_enough = match shortlist.goal {
-                Goal::Nearest(k) => self.has_nearest(shortlist, &found, k),
-                Goal::Within { radius, epsilon } => {
+                SearchGoal::Nearest(k) => self.has_nearest(shortlist, &found, k),
+                SearchGoal::Within { radius, epsilon } => {
                     // The farther half of the list must be outside the radius, or the search may
                     // have missed nodes inside it.
                     let middle = self.nodes().code(*found[length / 2].id());
@@ -92,10 +92,12 @@ impl Graph {
         Ok(None)
     }
 
-    fn has_nearest(&self, shortlist: &Shortlist<'_>, found: &[Neighbor<u32>], k: usize) -> bool {
+    fn has_nearest(&self, shortlist: &CandidateSet<'_>, found: &[Neighbor<u32>], k: usize) -> bool {
         let mut documents = roaring::RoaringBitmap::new();
         let mut firsts = found.iter().enumerate().filter(|(_, found)| {
-            shortlist.accepted(*found.id()).is_some_and(|document| documents.insert(document))
+            shortlist
+                .filtered_document(*found.id())
+                .is_some_and(|document| documents.insert(document))
         });
         let Some((place, kth)) = firsts.nth(k - 1) else { return false };
         if 2 * place >= found.len() {

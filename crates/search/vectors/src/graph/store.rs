@@ -4,12 +4,12 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::edges::Edges;
-use crate::code::Coder;
+use crate::code::Quantizer;
 use crate::nodes::Nodes;
 use crate::rows::Rows;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum State {
+pub(super) enum GraphNodeState {
     #[default]
     Free,
     /// The node belongs to a document, but has no edges yet.
@@ -26,7 +26,7 @@ pub(super) enum State {
 pub(super) struct Store {
     pub nodes: Nodes,
     pub edges: Edges,
-    pub states: Rows<State>,
+    pub states: Rows<GraphNodeState>,
     /// The nodes at which each search starts.
     pub entries: Vec<u32>,
     /// The cost of the current maintenance step so far, measured in vector comparisons.
@@ -34,7 +34,7 @@ pub(super) struct Store {
 }
 
 impl Store {
-    pub fn new(coder: Coder, max_degree: usize) -> Store {
+    pub fn new(coder: Quantizer, max_degree: usize) -> Store {
         Store {
             nodes: Nodes::new(coder),
             edges: Edges::new(max_degree),
@@ -44,7 +44,7 @@ impl Store {
         }
     }
 
-    pub fn allocate(&mut self, state: State) -> u32 {
+    pub fn allocate(&mut self, state: GraphNodeState) -> u32 {
         let node = self.nodes.allocate();
         self.edges.grow_to(node + 1);
         self.states.grow_to(node + 1);
@@ -53,30 +53,31 @@ impl Store {
     }
 
     pub fn release(&mut self, node: u32) {
-        self.states[node] = State::Free;
+        self.states[node] = GraphNodeState::Free;
         self.nodes.release(node);
     }
 
     #[inline]
-    pub fn is_passable(&self, node: u32) -> bool {
-        matches!(self.states[node], State::Linked | State::Removed)
+    pub fn is_traversable(&self, node: u32) -> bool {
+        matches!(self.states[node], GraphNodeState::Linked | GraphNodeState::Removed)
     }
 
     #[inline]
-    pub fn separation(&self, a: u32, b: u32) -> f32 {
-        self.spend(1);
-        let separation = self.nodes.coder.separation(self.nodes.code(a), self.nodes.code(b));
+    pub fn construction_distance(&self, a: u32, b: u32) -> f32 {
+        self.record_comparisons(1);
+        let separation =
+            self.nodes.coder.construction_distance(self.nodes.code(a), self.nodes.code(b));
         // Treat identical codes as points on a very short line. Otherwise pruning would keep only
         // one of them and disconnect the rest.
         separation.unwrap_or_else(|| (a.abs_diff(b) as f32).powi(2) * f32::MIN_POSITIVE)
     }
 
     #[inline]
-    pub fn spend(&self, comparisons: usize) {
+    pub fn record_comparisons(&self, comparisons: usize) {
         self.spent.store(self.spent.load(Relaxed) + comparisons, Relaxed);
     }
 
-    pub fn take_spent(&mut self) -> usize {
+    pub fn take_comparison_count(&mut self) -> usize {
         std::mem::take(self.spent.get_mut())
     }
 }

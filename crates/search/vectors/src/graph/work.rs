@@ -7,8 +7,8 @@ use roaring::RoaringBitmap;
 
 use super::Graph;
 use super::edges::MIN_INCOMING;
-use super::library::{Strategy, change};
-use super::store::State;
+use super::library::{Strategy, run_graph_update};
+use super::store::GraphNodeState;
 
 /// Number of entry points at which searches start. They are ordinary nodes, sampled evenly from the
 /// whole graph.
@@ -36,7 +36,7 @@ pub(super) struct Sweep {
 }
 
 impl Sweep {
-    pub fn of_unclaimed(doomed: RoaringBitmap) -> Sweep {
+    pub fn for_unclaimed_nodes(doomed: RoaringBitmap) -> Sweep {
         Sweep { holes: doomed.len(), doomed, next: 0 }
     }
 }
@@ -48,15 +48,15 @@ impl Graph {
             && (has_nodes || self.sweep.is_some() || self.is_sweep_due() || self.is_abandoned())
     }
 
-    pub fn is_crowded(&self) -> bool {
+    pub fn needs_reclaim(&self) -> bool {
         let nodes = self.nodes();
-        let dead = nodes.slots() as usize - nodes.vectors();
+        let dead = nodes.slot_count() as usize - nodes.vector_count();
         nodes.free_slots() == 0
-            && dead >= FEWEST_DEAD.max(nodes.vectors() / DEAD_RATIO)
+            && dead >= FEWEST_DEAD.max(nodes.vector_count() / DEAD_RATIO)
             && self.has_work()
     }
 
-    pub fn work(&mut self) {
+    pub fn run_maintenance_step(&mut self) {
         if !self.has_work() {
             return;
         }
@@ -71,16 +71,16 @@ impl Graph {
         let mut budget = self.nodes().coder.comparisons_per_millisecond();
         for step in steps.into_iter().cycle().skip(self.turn).take(steps.len()) {
             while budget > 0 && step(self) {
-                for node in self.store().edges.take_weak() {
+                for node in self.store().edges.take_weakly_linked() {
                     self.strengthen(node);
                 }
-                budget = budget.saturating_sub(4 + self.store_mut().take_spent());
+                budget = budget.saturating_sub(4 + self.store_mut().take_comparison_count());
             }
         }
-        self.choose_entries();
+        self.choose_entry_points();
     }
 
-    pub(super) fn choose_entries(&mut self) {
+    pub(super) fn choose_entry_points(&mut self) {
         let count = self.passable.len();
         let wanted = ENTRIES.min(count);
         let entries = (0..wanted).filter_map(|i| self.passable.select((i * count / wanted) as u32));
@@ -88,7 +88,7 @@ impl Graph {
     }
 
     fn is_abandoned(&self) -> bool {
-        self.nodes().vectors() == 0 && self.nodes().slots() > 0
+        self.nodes().vector_count() == 0 && self.nodes().slot_count() > 0
     }
 
     fn is_sweep_due(&self) -> bool {
@@ -111,10 +111,10 @@ impl Graph {
 
     fn link(&mut self, node: u32) {
         if (self.store().entries.len() as u64) < ENTRIES {
-            self.choose_entries();
+            self.choose_entry_points();
         }
-        self.store_mut().states[node] = State::Linked;
-        change(self.library.insert(&Strategy, &DefaultContext, &node, node));
+        self.store_mut().states[node] = GraphNodeState::Linked;
+        run_graph_update(self.library.insert(&Strategy, &DefaultContext, &node, node));
         self.strengthen(node);
         self.changes += 1;
     }
@@ -122,14 +122,14 @@ impl Graph {
     fn detach_next(&mut self) -> bool {
         let Some(node) = self.removed.min() else { return false };
         let store = &mut self.library.data_provider;
-        store.states[node] = State::Detached;
+        store.states[node] = GraphNodeState::Detached;
         store.entries.retain(|&entry| entry != node);
         if self.is_obsolete() {
             self.store().edges.replace(node, &[]);
-            self.store().spend(16);
+            self.store().record_comparisons(16);
         } else {
             let method = InplaceDeleteMethod::TwoHopAndOneHop;
-            change(self.library.inplace_delete(
+            run_graph_update(self.library.inplace_delete(
                 Strategy,
                 &DefaultContext,
                 &node,
@@ -151,7 +151,7 @@ impl Graph {
         }
         let Some(sweep) = &mut self.sweep else { return false };
         let store = &mut self.library.data_provider;
-        if sweep.next < store.nodes.slots() {
+        if sweep.next < store.nodes.slot_count() {
             let node = sweep.next;
             sweep.next += 1;
             self.drop_dead_edges(node);
@@ -160,13 +160,13 @@ impl Graph {
             // wait for the next sweep.
             sweep.doomed.remove(node);
             store.edges.replace(node, &[]);
-            if store.edges.incoming(node) == 0 {
+            if store.edges.in_degree(node) == 0 {
                 store.release(node);
             } else {
-                store.states[node] = State::Detached;
+                store.states[node] = GraphNodeState::Detached;
                 self.detached.insert(node);
             }
-            store.spend(16);
+            store.record_comparisons(16);
         } else {
             self.sweep = None;
         }
@@ -175,20 +175,23 @@ impl Graph {
 
     fn drop_dead_edges(&mut self, node: u32) {
         let store = self.store();
-        let targets = || store.edges.of(node);
-        if !store.is_passable(node) || targets().all(|target| store.is_passable(target)) {
+        let targets = || store.edges.targets_of(node);
+        if !store.is_traversable(node) || targets().all(|target| store.is_traversable(target)) {
             return;
         }
-        if targets().any(|target| store.states[target] == State::Unclaimed) {
-            change(self.library.consolidate_vector(&Strategy, &DefaultContext, node));
+        if targets().any(|target| store.states[target] == GraphNodeState::Unclaimed) {
+            run_graph_update(self.library.consolidate_vector(&Strategy, &DefaultContext, node));
         } else {
-            let alive: Vec<u32> = targets().filter(|&target| store.is_passable(target)).collect();
+            let alive: Vec<u32> =
+                targets().filter(|&target| store.is_traversable(target)).collect();
             store.edges.replace(node, &alive);
-            store.spend(16);
+            store.record_comparisons(16);
         }
         self.changes += 1;
         let store = self.store();
-        if store.states[node] == State::Linked && store.edges.of(node).len() < MIN_OUTGOING {
+        if store.states[node] == GraphNodeState::Linked
+            && store.edges.targets_of(node).len() < MIN_OUTGOING
+        {
             self.link(node);
         }
     }
@@ -197,18 +200,21 @@ impl Graph {
     /// of a node's incoming edges.
     fn strengthen(&mut self, node: u32) {
         let store = &self.library.data_provider;
-        if store.states[node] != State::Linked {
+        if store.states[node] != GraphNodeState::Linked {
             return;
         }
         let edges = &store.edges;
-        for source in edges.of(node).take_while(|_| edges.incoming(node) < MIN_INCOMING) {
-            store.spend(2);
-            let has_room = edges.of(source).len() < edges.max_degree;
-            if has_room && store.is_passable(source) && edges.of(source).all(|to| to != node) {
+        for source in edges.targets_of(node).take_while(|_| edges.in_degree(node) < MIN_INCOMING) {
+            store.record_comparisons(2);
+            let has_room = edges.targets_of(source).len() < edges.max_degree;
+            if has_room
+                && store.is_traversable(source)
+                && edges.targets_of(source).all(|to| to != node)
+            {
                 edges.append(source, &[node]);
             }
         }
-        if edges.incoming(node) == 0 {
+        if edges.in_degree(node) == 0 {
             self.orphans.insert(node);
         } else {
             self.orphans.remove(node);

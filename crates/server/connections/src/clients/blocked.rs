@@ -11,18 +11,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 pub struct BlockedFlag(AtomicBool);
 
 impl BlockedFlag {
-    pub fn begin(&self) {
+    pub fn set_blocked(&self) {
         self.0.store(true, Ordering::Release);
     }
 
     #[inline]
-    pub fn is_on(&self) -> bool {
+    pub fn is_set(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 
     /// Clears the blocked flag. Returns `true` if this call unblocked the client, in which case the
     /// caller must send the reply, or `false` if it was no longer blocked.
-    pub fn end(&self) -> bool {
+    pub fn clear_blocked(&self) -> bool {
         self.0.swap(false, Ordering::AcqRel)
     }
 }

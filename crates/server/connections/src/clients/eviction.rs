@@ -12,7 +12,7 @@ use super::{Client, Clients, ConnectionEvent};
 
 /// How long to back off after an attempt that evicted nobody, which happens when the memory belongs
 /// to clients that are exempt or already disconnecting.
-const RESPITE: Duration = Duration::from_millis(5);
+const EVICTION_BACKOFF: Duration = Duration::from_millis(5);
 
 #[derive(Debug, Default)]
 pub struct ClientEviction {
@@ -24,7 +24,7 @@ pub struct ClientEviction {
 impl ClientEviction {
     /// Marks the clients with the largest buffers as killed until the rest fit within `limit`
     /// bytes, and returns them. Returns an empty list if another thread is already evicting.
-    pub fn choose(&self, clients: &Clients, limit: usize) -> Vec<Arc<Client>> {
+    pub fn choose_victims(&self, clients: &Clients, limit: usize) -> Vec<Arc<Client>> {
         let Some(mut resting_until) = self.resting_until.try_lock() else { return Vec::new() };
         let now = clock::monotonic();
         if now < *resting_until {
@@ -32,11 +32,11 @@ impl ClientEviction {
         }
         let chosen = heaviest(clients.all(), limit);
         if chosen.is_empty() {
-            *resting_until = now + RESPITE;
+            *resting_until = now + EVICTION_BACKOFF;
         }
         for client in &chosen {
             client.mark_killed();
-            clients.note(ConnectionEvent::Evicted);
+            clients.record_event(ConnectionEvent::Evicted);
         }
         chosen
     }
@@ -66,12 +66,12 @@ fn heaviest(clients: Vec<Arc<Client>>, limit: usize) -> Vec<Arc<Client>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clients::Origin;
+    use crate::clients::ConnectionOrigin;
 
     fn clients(memory: &[usize]) -> (Clients, Vec<Arc<Client>>) {
         let clients = Clients::default();
         let all = memory.iter().map(|bytes| {
-            let client = clients.add(Origin::File("s".into()), 0, 0);
+            let client = clients.add(ConnectionOrigin::File("s".into()), 0, 0);
             client.memory.store(*bytes, Ordering::Relaxed);
             client
         });
@@ -84,22 +84,22 @@ mod tests {
     }
 
     #[test]
-    fn the_heaviest_go_and_no_more_than_have_to() {
+    fn largest_clients_are_evicted_only_until_the_limit_is_met() {
         let eviction = ClientEviction::default();
         let (clients, _) = clients(&[10, 50, 40, 5]);
-        assert_eq!(numbers(&eviction.choose(&clients, 60)), [2]);
+        assert_eq!(numbers(&eviction.choose_victims(&clients, 60)), [2]);
         // The evicted client is still disconnecting. It must not be chosen again, and no other
         // client may be evicted instead.
-        assert!(eviction.choose(&clients, 60).is_empty());
-        assert_eq!(clients.total(ConnectionEvent::Evicted), 1);
+        assert!(eviction.choose_victims(&clients, 60).is_empty());
+        assert_eq!(clients.event_count(ConnectionEvent::Evicted), 1);
     }
 
     #[test]
-    fn who_may_not_be_evicted_stays() {
+    fn no_evict_clients_are_skipped() {
         let eviction = ClientEviction::default();
         let (clients, all) = clients(&[10, 50, 40, 0]);
         all[1].no_evict.store(true, Ordering::Relaxed);
-        assert_eq!(numbers(&eviction.choose(&clients, 20)), [3, 1]);
-        assert!(eviction.choose(&clients, 20).is_empty());
+        assert_eq!(numbers(&eviction.choose_victims(&clients, 20)), [3, 1]);
+        assert!(eviction.choose_victims(&clients, 20).is_empty());
     }
 }

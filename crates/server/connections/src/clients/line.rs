@@ -5,12 +5,12 @@ use std::sync::atomic::Ordering;
 
 use aryavarth_acl::spec::CommandList;
 
-use super::{Client, Origin};
+use super::{Client, ConnectionOrigin};
 
 impl Client {
     /// Formats the client's `CLIENT LIST` line, without a trailing newline. The fields and their
     /// order match Redis 7.2, and those that do not apply to this server are 0.
-    pub fn line(&self, commands: CommandList) -> String {
+    pub fn info_line(&self, commands: CommandList) -> String {
         let names = self.names().clone();
         let count = |number: &std::sync::atomic::AtomicUsize| number.load(Ordering::Relaxed);
         let input = count(&self.input);
@@ -26,12 +26,12 @@ impl Client {
          user={} redir={} resp={} \
          lib-name={} lib-ver={}",
             self.id.0,
-            self.origin.peer(),
-            self.origin.local(),
+            self.origin.peer_address(),
+            self.origin.local_address(),
             self.fd,
             names.name,
             self.age().as_secs(),
-            self.idle().as_secs(),
+            self.idle_time().as_secs(),
             flags(self),
             self.database.load(Ordering::Relaxed),
             self.queued.load(Ordering::Relaxed),
@@ -69,7 +69,7 @@ fn flags(client: &Client) -> String {
         ('R', is(&client.has_broken_redirection)),
         ('B', is(&client.tracks_prefixes)),
         ('A', is(&client.flags.killed)),
-        ('U', matches!(client.origin, Origin::File(_))),
+        ('U', matches!(client.origin, ConnectionOrigin::File(_))),
         ('e', is(&client.no_evict)),
         ('T', is(&client.flags.no_touch)),
     ];

@@ -4,24 +4,24 @@ use std::sync::Arc;
 
 use aryavarth_resp::{OwnedRequest, Protocol, Reply};
 
-use super::{ClientId, Kind, Receiver};
+use super::{ClientId, PushState, SubscriptionKind};
 
 /// Memory overhead of a delivery in bytes, excluding its payload.
 const OVERHEAD: usize = 64;
 
 /// A push message addressed to one or more clients of the same worker.
 #[derive(Clone, Debug)]
-pub struct Delivery {
+pub struct PushDelivery {
     pub to: Arc<[ClientId]>,
-    pub content: Content,
+    pub content: PushContent,
 }
 
 #[derive(Clone, Debug)]
-pub enum Content {
+pub enum PushContent {
     /// A Pub/Sub message for the subscribers of `name`. `rest` holds the encoded channel and
     /// payload, and is shared by all deliveries of the publication, so only the first delivery is
     /// `charged` for its memory.
-    Message { kind: Kind, name: Arc<[u8]>, rest: Arc<[u8]>, charged: bool },
+    Message { kind: SubscriptionKind, name: Arc<[u8]>, rest: Arc<[u8]>, charged: bool },
     /// An encoded array of keys that the client must drop from its cache, or `None` to invalidate
     /// all keys.
     Invalidation(Option<Arc<[u8]>>),
@@ -31,14 +31,14 @@ pub enum Content {
     /// A line of `MONITOR` output, without the leading `+`.
     Line(Arc<[u8]>),
     /// Messages whose recipients the worker has to find.
-    Unaddressed(Arc<Unaddressed>),
+    Unaddressed(Arc<UnaddressedMessages>),
 }
 
 /// Pub/Sub messages that are broadcast to all workers without a recipient list. Each worker
 /// resolves the recipients one message at a time, so memory use does not grow with the number of
 /// subscriptions.
 #[derive(Debug)]
-pub struct Unaddressed {
+pub struct UnaddressedMessages {
     /// Alternating channel names and payloads.
     pub words: OwnedRequest,
     /// Sequence number of the newest subscription that should receive these messages.
@@ -47,51 +47,51 @@ pub struct Unaddressed {
     pub share: usize,
 }
 
-impl Delivery {
+impl PushDelivery {
     /// Returns the memory charged for this delivery, in bytes.
     pub fn size(&self) -> usize {
         let bytes = match &self.content {
-            Content::Message { charged: false, .. } => 0,
-            Content::Unaddressed(messages) => messages.share,
+            PushContent::Message { charged: false, .. } => 0,
+            PushContent::Unaddressed(messages) => messages.share,
             content => content.length(),
         };
         OVERHEAD + bytes
     }
 }
 
-impl Content {
+impl PushContent {
     /// Returns how many bytes the message adds to a client's output, excluding subscription names
     /// and headers.
     pub fn length(&self) -> usize {
         match self {
-            Content::Message { rest: bytes, .. } | Content::Line(bytes) => bytes.len(),
-            Content::Invalidation(keys) => keys.as_ref().map_or(0, |keys| keys.len()),
-            Content::BrokenRedirection(_) | Content::Unaddressed(_) => 0,
+            PushContent::Message { rest: bytes, .. } | PushContent::Line(bytes) => bytes.len(),
+            PushContent::Invalidation(keys) => keys.as_ref().map_or(0, |keys| keys.len()),
+            PushContent::BrokenRedirection(_) | PushContent::Unaddressed(_) => 0,
         }
     }
 
     /// Returns whether a client with this subscription state and protocol should still receive the
     /// message.
-    pub fn concerns(&self, receiver: Option<&Receiver>, protocol: Protocol) -> bool {
+    pub fn is_wanted_by(&self, receiver: Option<&PushState>, protocol: Protocol) -> bool {
         match self {
-            Content::Message { kind, name, .. } => {
+            PushContent::Message { kind, name, .. } => {
                 receiver.is_some_and(|it| it.subscriptions.contains(*kind, name))
             }
             // RESP2 has no push type, so invalidations can only be sent to a client in subscriber
             // mode.
-            Content::Invalidation(_) => {
+            PushContent::Invalidation(_) => {
                 protocol == Protocol::Three
                     || receiver.is_some_and(|it| !it.subscriptions.is_empty())
             }
-            Content::BrokenRedirection(_) => protocol == Protocol::Three,
-            Content::Unaddressed(_) => false,
-            Content::Line(_) => receiver.is_some_and(|it| it.is_monitor),
+            PushContent::BrokenRedirection(_) => protocol == Protocol::Three,
+            PushContent::Unaddressed(_) => false,
+            PushContent::Line(_) => receiver.is_some_and(|it| it.is_monitor),
         }
     }
 }
 
 /// Encodes `words` as consecutive RESP2 bulk strings, without an array header.
-pub fn words(words: &[&[u8]]) -> Arc<[u8]> {
+pub fn encode_bulk_strings(words: &[&[u8]]) -> Arc<[u8]> {
     let mut bytes = Vec::new();
     let mut reply = Reply::new(&mut bytes, Protocol::Two);
     words.iter().for_each(|word| reply.bulk(word));
@@ -99,7 +99,7 @@ pub fn words(words: &[&[u8]]) -> Arc<[u8]> {
 }
 
 /// Encodes `words` as a RESP2 array of bulk strings.
-pub fn array(words: &[&[u8]]) -> Arc<[u8]> {
+pub fn encode_bulk_array(words: &[&[u8]]) -> Arc<[u8]> {
     let mut bytes = Vec::new();
     let mut reply = Reply::new(&mut bytes, Protocol::Two);
     reply.array(words.len());
@@ -113,7 +113,7 @@ pub struct Publication {
     /// Number of recipients on this node. A client is counted once per matching subscription.
     pub receivers: usize,
     /// The deliveries, grouped by worker index.
-    pub deliveries: Vec<(usize, Vec<Delivery>)>,
+    pub deliveries: Vec<(usize, Vec<PushDelivery>)>,
     /// The encoded request that relays the publication to other nodes or to replicas.
     pub relayed: Option<Vec<u8>>,
 }
@@ -123,11 +123,11 @@ impl Publication {
     pub fn size(&self) -> usize {
         let deliveries = self.deliveries.iter().flat_map(|(_, deliveries)| deliveries);
         let relayed = self.relayed.as_ref().map_or(0, Vec::len);
-        deliveries.map(Delivery::size).sum::<usize>() + relayed
+        deliveries.map(PushDelivery::size).sum::<usize>() + relayed
     }
 
     /// Adds a delivery for clients served by `worker`.
-    pub fn add(&mut self, worker: usize, delivery: Delivery) {
+    pub fn add(&mut self, worker: usize, delivery: PushDelivery) {
         self.receivers += delivery.to.len();
         match self.deliveries.iter_mut().find(|(other, _)| *other == worker) {
             Some((_, deliveries)) => deliveries.push(delivery),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use aryavarth_base::clock;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Paused {
+pub enum PauseMode {
     /// Pauses all commands except those that could lift the pause.
     All,
     Writes,
@@ -15,7 +15,7 @@ pub enum Paused {
 /// The deadlines until which commands are paused, in milliseconds of monotonic time. A deadline of
 /// 0 means no pause.
 #[derive(Debug, Default)]
-pub struct Pause {
+pub struct ClientPause {
     all: AtomicU64,
     writes: AtomicU64,
     /// Whether writes are paused for shutdown. `CLIENT UNPAUSE` does not lift this pause.
@@ -25,13 +25,13 @@ pub struct Pause {
 /// Interval, in milliseconds, at which a paused write checks whether the shutdown was aborted.
 const SHUTDOWN_CHECK: u64 = 20;
 
-impl Pause {
+impl ClientPause {
     /// Begins a pause, or extends the current one.
-    pub fn begin(&self, which: Paused, span: Duration) {
+    pub fn begin(&self, which: PauseMode, span: Duration) {
         let until = (clock::monotonic() + span).as_millis() as u64;
         match which {
-            Paused::All => self.all.fetch_max(until, Ordering::AcqRel),
-            Paused::Writes => self.writes.fetch_max(until, Ordering::AcqRel),
+            PauseMode::All => self.all.fetch_max(until, Ordering::AcqRel),
+            PauseMode::Writes => self.writes.fetch_max(until, Ordering::AcqRel),
         };
     }
 
@@ -51,7 +51,7 @@ impl Pause {
     /// Returns whether a pause may be in effect. This fast check does not consider whether its
     /// deadline has passed.
     #[inline(always)]
-    pub fn is_on(&self) -> bool {
+    pub fn may_be_active(&self) -> bool {
         self.all.load(Ordering::Acquire) != 0
             || self.writes.load(Ordering::Acquire) != 0
             || self.is_stopping.load(Ordering::Acquire)
@@ -60,8 +60,8 @@ impl Pause {
     /// Returns the monotonic time until which a command must wait, or `None` if it can run now.
     /// `may_write` reports whether the command could write.
     #[inline(always)]
-    pub fn until(&self, may_write: impl FnOnce() -> bool) -> Option<Duration> {
-        if self.is_on() { self.end_for(may_write) } else { None }
+    pub fn paused_until(&self, may_write: impl FnOnce() -> bool) -> Option<Duration> {
+        if self.may_be_active() { self.end_for(may_write) } else { None }
     }
 
     #[cold]

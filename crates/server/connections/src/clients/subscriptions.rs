@@ -12,7 +12,7 @@ const OVERHEAD: usize = 512;
 
 /// The kind of a Pub/Sub subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum SubscriptionKind {
     /// A channel subscribed to with `SUBSCRIBE`.
     Channel,
     /// A pattern subscribed to with `PSUBSCRIBE`.
@@ -21,13 +21,16 @@ pub enum Kind {
     Shard,
 }
 
-impl Kind {
+impl SubscriptionKind {
     pub const COUNT: usize = 3;
-    pub const ALL: [Kind; Kind::COUNT] = [Kind::Channel, Kind::Pattern, Kind::Shard];
+    pub const ALL: [SubscriptionKind; SubscriptionKind::COUNT] =
+        [SubscriptionKind::Channel, SubscriptionKind::Pattern, SubscriptionKind::Shard];
 
     /// Returns the memory, in bytes, used by a subscription to `name`.
-    pub fn memory(self, name: &[u8]) -> usize {
-        name.len() + OVERHEAD + if self == Kind::Pattern { glob::memory(name) } else { 0 }
+    pub fn memory_usage(self, name: &[u8]) -> usize {
+        name.len()
+            + OVERHEAD
+            + if self == SubscriptionKind::Pattern { glob::estimated_memory(name) } else { 0 }
     }
 
     pub const fn index(self) -> usize {
@@ -38,7 +41,7 @@ impl Kind {
 /// Describes which push messages a connection receives. It is only allocated for connections that
 /// receive any.
 #[derive(Debug, Default)]
-pub struct Receiver {
+pub struct PushState {
     pub(crate) subscriptions: Subscriptions,
     /// The `CLIENT TRACKING` mode, or `None` if tracking is off.
     pub(crate) tracking: Option<TrackingMode>,
@@ -48,11 +51,11 @@ pub struct Receiver {
     pub(crate) is_monitor: bool,
 }
 
-impl Receiver {
+impl PushState {
     /// Returns whether the client is a subscriber or monitor, and so may listen without ever
     /// sending a request.
     #[inline]
-    pub fn is_listener(&self) -> bool {
+    pub fn is_subscriber_or_monitor(&self) -> bool {
         self.is_monitor || !self.subscriptions.is_empty()
     }
 
@@ -62,64 +65,64 @@ impl Receiver {
     }
 
     /// Returns the memory, in bytes, used by the subscriptions and tracked prefixes.
-    pub fn memory(&self) -> usize {
+    pub fn memory_usage(&self) -> usize {
         self.subscriptions.memory + self.prefixes
     }
 
     /// Creates the state for a session that reads on behalf of a client with key tracking enabled.
-    pub(crate) fn only_tracking(mode: TrackingMode) -> Box<Receiver> {
-        Box::new(Receiver { tracking: Some(mode), ..Receiver::default() })
+    pub(crate) fn only_tracking(mode: TrackingMode) -> Box<PushState> {
+        Box::new(PushState { tracking: Some(mode), ..PushState::default() })
     }
 }
 
 /// A channel or pattern with its kind.
-pub type Subscription = (Kind, Arc<[u8]>);
+pub type Subscription = (SubscriptionKind, Arc<[u8]>);
 
 /// The channels and patterns to which a connection is subscribed.
 #[derive(Debug, Default)]
 pub struct Subscriptions {
-    names: [BTreeSet<Arc<[u8]>>; Kind::COUNT],
+    names: [BTreeSet<Arc<[u8]>>; SubscriptionKind::COUNT],
     memory: usize,
 }
 
 impl Subscriptions {
     /// Adds a subscription and returns its shared name, or `None` if it already exists.
-    pub fn add(&mut self, kind: Kind, name: &[u8]) -> Option<Arc<[u8]>> {
+    pub fn add(&mut self, kind: SubscriptionKind, name: &[u8]) -> Option<Arc<[u8]>> {
         if self.contains(kind, name) {
             return None;
         }
         let name: Arc<[u8]> = name.into();
-        self.memory += kind.memory(&name);
+        self.memory += kind.memory_usage(&name);
         self.names[kind.index()].insert(Arc::clone(&name));
         Some(name)
     }
 
     /// Removes a subscription and returns whether it existed.
-    pub fn remove(&mut self, kind: Kind, name: &[u8]) -> bool {
+    pub fn remove(&mut self, kind: SubscriptionKind, name: &[u8]) -> bool {
         let removed = self.names[kind.index()].remove(name);
         if removed {
-            self.memory -= kind.memory(name);
+            self.memory -= kind.memory_usage(name);
         }
         removed
     }
 
-    pub fn contains(&self, kind: Kind, name: &[u8]) -> bool {
+    pub fn contains(&self, kind: SubscriptionKind, name: &[u8]) -> bool {
         self.names[kind.index()].contains(name)
     }
 
     /// Returns the names of all subscriptions of the given kind, in sorted order.
-    pub fn names(&self, kind: Kind) -> impl Iterator<Item = &Arc<[u8]>> {
+    pub fn names(&self, kind: SubscriptionKind) -> impl Iterator<Item = &Arc<[u8]>> {
         self.names[kind.index()].iter()
     }
 
     /// Iterates over the subscriptions that sort after `last`, or over all of them if `last` is
     /// `None`. This works even if `last` has since been removed.
-    pub fn after<'s>(
+    pub fn iter_after<'s>(
         &'s self,
         last: Option<&'s Subscription>,
     ) -> impl Iterator<Item = Subscription> + 's {
         let first = last.map_or(0, |(kind, _)| kind.index());
-        Kind::ALL.into_iter().skip(first).flat_map(move |kind| {
+        SubscriptionKind::ALL.into_iter().skip(first).flat_map(move |kind| {
             let last = last.filter(|(of, _)| *of == kind).map(|(_, name)| name);
             let from = last.map_or(Bound::Unbounded, Bound::Excluded);
             let names = self.names[kind.index()].range::<Arc<[u8]>, _>((from, Bound::Unbounded));
@@ -127,16 +130,18 @@ impl Subscriptions {
         })
     }
 
-    pub fn len(&self, kind: Kind) -> usize {
+    pub fn len(&self, kind: SubscriptionKind) -> usize {
         self.names[kind.index()].len()
     }
 
     /// Returns the subscription count to report in a subscribe or unsubscribe confirmation.
     /// Channels and patterns are counted together, and shard channels separately.
-    pub fn reported(&self, kind: Kind) -> usize {
+    pub fn confirmation_count(&self, kind: SubscriptionKind) -> usize {
         match kind {
-            Kind::Channel | Kind::Pattern => self.len(Kind::Channel) + self.len(Kind::Pattern),
-            Kind::Shard => self.len(Kind::Shard),
+            SubscriptionKind::Channel | SubscriptionKind::Pattern => {
+                self.len(SubscriptionKind::Channel) + self.len(SubscriptionKind::Pattern)
+            }
+            SubscriptionKind::Shard => self.len(SubscriptionKind::Shard),
         }
     }
 
@@ -147,7 +152,7 @@ impl Subscriptions {
 
 /// Selects which reads are tracked for client-side caching.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Caching {
+pub enum CachingPolicy {
     #[default]
     All,
     /// Tracks only reads that follow `CLIENT CACHING yes`.
@@ -159,7 +164,7 @@ pub enum Caching {
 /// A connection's `CLIENT TRACKING` options.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TrackingMode {
-    pub caching: Caching,
+    pub caching: CachingPolicy,
     /// Whether `CLIENT CACHING` has overridden the default for the next command.
     pub is_exception: bool,
     pub is_broadcast: bool,
@@ -169,12 +174,12 @@ pub struct TrackingMode {
 
 impl TrackingMode {
     /// Returns whether the keys of the next read should be recorded for invalidation.
-    pub fn remembers(&self) -> bool {
+    pub fn tracks_next_read(&self) -> bool {
         !self.is_broadcast
             && match self.caching {
-                Caching::All => true,
-                Caching::OptIn => self.is_exception,
-                Caching::OptOut => !self.is_exception,
+                CachingPolicy::All => true,
+                CachingPolicy::OptIn => self.is_exception,
+                CachingPolicy::OptOut => !self.is_exception,
             }
     }
 }
@@ -186,13 +191,16 @@ mod tests {
     #[test]
     fn each_kind_has_names_of_its_own() {
         let mut subscriptions = Subscriptions::default();
-        for kind in Kind::ALL {
+        for kind in SubscriptionKind::ALL {
             assert!(subscriptions.add(kind, b"a").is_some());
             assert!(subscriptions.add(kind, b"a").is_none());
         }
-        assert_eq!(Kind::ALL.map(|kind| subscriptions.reported(kind)), [2, 2, 1]);
-        assert_eq!(subscriptions.memory, 3 * (1 + OVERHEAD) + glob::memory(b"a"));
-        for kind in Kind::ALL {
+        assert_eq!(
+            SubscriptionKind::ALL.map(|kind| subscriptions.confirmation_count(kind)),
+            [2, 2, 1]
+        );
+        assert_eq!(subscriptions.memory, 3 * (1 + OVERHEAD) + glob::estimated_memory(b"a"));
+        for kind in SubscriptionKind::ALL {
             assert!(subscriptions.remove(kind, b"a"));
             assert!(!subscriptions.remove(kind, b"a"));
         }
@@ -202,18 +210,22 @@ mod tests {
     #[test]
     fn a_search_continues_after_any_subscription() {
         let mut subscriptions = Subscriptions::default();
-        let names =
-            [(Kind::Channel, "a"), (Kind::Channel, "b"), (Kind::Pattern, "b"), (Kind::Shard, "a")];
+        let names = [
+            (SubscriptionKind::Channel, "a"),
+            (SubscriptionKind::Channel, "b"),
+            (SubscriptionKind::Pattern, "b"),
+            (SubscriptionKind::Shard, "a"),
+        ];
         for (kind, name) in names {
             subscriptions.add(kind, name.as_bytes());
         }
-        let all: Vec<Subscription> = subscriptions.after(None).collect();
+        let all: Vec<Subscription> = subscriptions.iter_after(None).collect();
         let expected = names.map(|(kind, name)| (kind, Arc::from(name.as_bytes())));
         assert_eq!(all, expected);
         for (place, last) in all.iter().enumerate() {
-            assert!(subscriptions.after(Some(last)).eq(all[place + 1..].iter().cloned()));
+            assert!(subscriptions.iter_after(Some(last)).eq(all[place + 1..].iter().cloned()));
         }
-        let removed = (Kind::Channel, Arc::from(&b"aa"[..]));
-        assert!(subscriptions.after(Some(&removed)).eq(all[1..].iter().cloned()));
+        let removed = (SubscriptionKind::Channel, Arc::from(&b"aa"[..]));
+        assert!(subscriptions.iter_after(Some(&removed)).eq(all[1..].iter().cloned()));
     }
 }

@@ -16,9 +16,9 @@ use std::time::Duration;
 use aryavarth_os::process::thread_blocks_read;
 
 /// Commands that take at least this long are suspected of having blocked on the disk.
-const SUSPICIOUS: Duration = Duration::from_micros(100);
+const SLOW_COMMAND_THRESHOLD: Duration = Duration::from_micros(100);
 /// How long a worker keeps checking that records are in memory after it has blocked on the disk.
-const CAREFUL: Duration = Duration::from_secs(2);
+const RESIDENCY_CHECK_PERIOD: Duration = Duration::from_secs(2);
 /// Number of consecutive requests served entirely from memory after which a worker stops its
 /// residency checks early.
 const MAX_RESIDENT: u32 = 10_000;
@@ -29,7 +29,7 @@ const WINDOW: Duration = Duration::from_secs(1);
 
 /// Per-worker state that decides whether to check that records are in memory before reading them.
 #[derive(Debug, Default)]
-pub struct ColdReads {
+pub struct ColdReadDetector {
     until: Cell<Duration>,
     /// Number of consecutive requests that were served entirely from memory.
     resident: Cell<u32>,
@@ -38,7 +38,7 @@ pub struct ColdReads {
     first_strike: Cell<Duration>,
 }
 
-impl ColdReads {
+impl ColdReadDetector {
     /// Returns whether the worker should check that a record is in memory before reading it.
     #[inline]
     pub fn is_active(&self, now: Duration) -> bool {
@@ -48,13 +48,18 @@ impl ColdReads {
     /// Records the duration of a command that this thread has run. Does nothing if the worker
     /// already checks that records are in memory.
     #[inline]
-    pub fn note(&self, now: Duration, took: Duration, checks_anyway: impl FnOnce() -> bool) {
-        if took >= SUSPICIOUS && !checks_anyway() {
-            self.look(now);
+    pub fn record_duration(
+        &self,
+        now: Duration,
+        took: Duration,
+        checks_anyway: impl FnOnce() -> bool,
+    ) {
+        if took >= SLOW_COMMAND_THRESHOLD && !checks_anyway() {
+            self.check_disk_reads(now);
         }
     }
 
-    fn look(&self, now: Duration) {
+    fn check_disk_reads(&self, now: Duration) {
         let Some(fetched) = thread_blocks_read() else { return };
         // The first call only establishes a baseline for the number of blocks read.
         if self.fetched.replace(Some(fetched)).is_some_and(|before| fetched > before) {
@@ -69,19 +74,19 @@ impl ColdReads {
         }
         self.strikes.set(self.strikes.get().saturating_add(1));
         if self.strikes.get() >= STRIKES {
-            self.missed(now);
+            self.record_miss(now);
         }
     }
 
     /// Records that a read needed the disk, which starts or extends the period of residency checks.
-    pub fn missed(&self, now: Duration) {
-        self.until.set(now + CAREFUL);
+    pub fn record_miss(&self, now: Duration) {
+        self.until.set(now + RESIDENCY_CHECK_PERIOD);
         self.resident.set(0);
     }
 
     /// Records that all records of a request were in memory.
     #[inline]
-    pub fn found(&self) {
+    pub fn record_hit(&self) {
         self.resident.set(self.resident.get().saturating_add(1));
         if self.resident.get() >= MAX_RESIDENT {
             self.until.set(Duration::ZERO);
@@ -96,7 +101,7 @@ mod tests {
     #[test]
     fn the_system_reports_what_a_thread_fetched() {
         assert!(thread_blocks_read().is_some());
-        let cold_reads = ColdReads::default();
+        let cold_reads = ColdReadDetector::default();
         cold_reads.strike(Duration::from_millis(100));
         cold_reads.strike(Duration::from_millis(200));
         cold_reads.strike(Duration::from_millis(1200));
@@ -104,26 +109,26 @@ mod tests {
         assert!(!cold_reads.is_active(Duration::from_millis(1300)));
         cold_reads.strike(Duration::from_millis(1400));
         assert!(cold_reads.is_active(Duration::from_millis(1400)));
-        let cold_reads = ColdReads::default();
+        let cold_reads = ColdReadDetector::default();
         assert!(!cold_reads.is_active(Duration::from_secs(1)));
-        cold_reads.missed(Duration::from_secs(1));
+        cold_reads.record_miss(Duration::from_secs(1));
         assert!(cold_reads.is_active(Duration::from_millis(2500)));
         assert!(!cold_reads.is_active(Duration::from_secs(12)));
     }
 
     #[test]
     fn the_checks_end_early_when_all_keys_are_in_memory() {
-        let cold_reads = ColdReads::default();
+        let cold_reads = ColdReadDetector::default();
         let now = Duration::from_secs(1);
-        let find_all_but_one = || (1..MAX_RESIDENT).for_each(|_| cold_reads.found());
-        cold_reads.missed(now);
+        let find_all_but_one = || (1..MAX_RESIDENT).for_each(|_| cold_reads.record_hit());
+        cold_reads.record_miss(now);
         find_all_but_one();
-        cold_reads.missed(now);
+        cold_reads.record_miss(now);
         find_all_but_one();
         assert!(cold_reads.is_active(now));
-        cold_reads.found();
+        cold_reads.record_hit();
         assert!(!cold_reads.is_active(now));
-        cold_reads.missed(now);
+        cold_reads.record_miss(now);
         assert!(cold_reads.is_active(now));
     }
 }

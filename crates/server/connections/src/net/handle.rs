@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
 
 use aryavarth_acl::Login;
-use aryavarth_keyspace::scope::Scope;
+use aryavarth_keyspace::scope::KeyScope;
 use aryavarth_resp::Protocol;
 use aryavarth_topology::{Database, NodeId};
 use aryavarth_write_path::{BatchId, QueueId};
@@ -15,25 +15,25 @@ use parking_lot::Mutex;
 use super::peer_requests::PeerRequests;
 use super::socket::Socket;
 use super::tunnel::Tunnel;
-use crate::clients::{ClientId, Delivery, Origin, UnblockReply};
-use crate::stats::Unfinished;
+use crate::clients::{ClientId, ConnectionOrigin, PushDelivery, UnblockReply};
+use crate::stats::PendingCommandStats;
 
 /// The initial state of a session that executes requests from another node.
 #[derive(Default)]
-pub struct CallState {
+pub struct PeerCallState {
     /// Restricts which keys are visible to commands that operate on the whole keyspace.
-    pub scope: Option<Box<Scope>>,
+    pub scope: Option<Box<KeyScope>>,
     /// ID of the `WATCH` state, parked by an earlier call, that this session resumes.
     pub resumed_watch: Option<u64>,
     /// ID under which the session's `WATCH` state is parked when the call finishes.
     pub parking: Option<u64>,
 }
 
-pub enum Message {
+pub enum WorkerMessage {
     /// Hands a newly accepted connection to the worker.
-    Connection(Socket, Origin),
+    Connection(Socket, ConnectionOrigin),
     /// Hands over a console connection, optionally with its user and selected database.
-    Console(Socket, Origin, Option<(Login, Database)>),
+    Console(Socket, ConnectionOrigin, Option<(Login, Database)>),
     /// Hands over requests from another node. If `login` is set, they are forwarded on behalf of a
     /// client with that user. Otherwise they come from the node itself.
     PeerRequests {
@@ -42,7 +42,7 @@ pub enum Message {
         login: Option<Login>,
         protocol: Protocol,
         database: Database,
-        state: CallState,
+        state: PeerCallState,
     },
     /// Hands over a connection tunneled by a follower, along with its encoded session state.
     Tunnel(Tunnel, Vec<u8>),
@@ -63,7 +63,7 @@ pub enum Message {
     /// The cluster-wide users have changed.
     CheckLogins,
     /// Messages for subscribers.
-    Deliver(Vec<Delivery>),
+    Deliver(Vec<PushDelivery>),
     /// Asks the worker to retry its waiting commands.
     Resume,
     /// Asks the worker to finish the requests that it has accepted and then stop.
@@ -77,7 +77,7 @@ pub struct JobDone {
     /// The batch that must be committed before the reply is sent.
     pub depends: Option<BatchId>,
     /// Command statistics that still have to be recorded.
-    pub unfinished: Option<Unfinished>,
+    pub unfinished: Option<PendingCommandStats>,
     /// Whether the command had no effect and may be sent again.
     pub may_retry: bool,
 }
@@ -94,7 +94,7 @@ pub enum Waker {
 pub struct WorkerHandle {
     waker: Waker,
     /// The worker's pending messages, or `None` once it has stopped.
-    inbox: Mutex<Option<Vec<Message>>>,
+    inbox: Mutex<Option<Vec<WorkerMessage>>>,
     /// Whether to wake the worker when batches complete.
     wakes_on_completion: AtomicBool,
     connections: AtomicUsize,
@@ -112,13 +112,13 @@ impl WorkerHandle {
 
     /// Returns the running worker with the fewest connections.
     pub fn least_busy(workers: &[Arc<WorkerHandle>]) -> Option<&Arc<WorkerHandle>> {
-        let running = workers.iter().filter(|worker| !worker.has_ended());
+        let running = workers.iter().filter(|worker| !worker.has_stopped());
         running.min_by_key(|worker| worker.connections.load(Ordering::Relaxed))
     }
 
     /// Queues a message and wakes the worker. If the worker has stopped, the message is dropped,
     /// which closes any new connection in it and lets a peer node resend its requests.
-    pub fn send(&self, message: Message) {
+    pub fn send(&self, message: WorkerMessage) {
         if let Some(inbox) = &mut *self.inbox.lock() {
             inbox.push(message);
         }
@@ -127,7 +127,7 @@ impl WorkerHandle {
 
     /// Signals that batches have completed, waking the worker if it is waiting for any.
     #[inline]
-    pub fn completed(&self) {
+    pub fn notify_batches_completed(&self) {
         // This pairs with the fence in `wake_on_completion`: either the worker sees the completed
         // batches, or this thread sees that the worker is waiting.
         fence(Ordering::SeqCst);
@@ -146,28 +146,28 @@ impl WorkerHandle {
 
     /// Cancels the request to wake the worker when a batch completes.
     #[inline]
-    pub fn ignore_completion(&self) {
+    pub fn cancel_completion_wakeup(&self) {
         self.wakes_on_completion.store(false, Ordering::Release);
     }
 
-    pub fn take(&self) -> Vec<Message> {
+    pub fn take_messages(&self) -> Vec<WorkerMessage> {
         let mut inbox = self.inbox.lock();
         inbox.as_mut().map(std::mem::take).unwrap_or_default()
     }
 
     /// Marks the worker as stopped and drops its pending messages.
-    pub fn end(&self) {
+    pub fn mark_stopped(&self) {
         *self.inbox.lock() = None;
     }
 
-    pub fn has_ended(&self) -> bool {
+    pub fn has_stopped(&self) -> bool {
         self.inbox.lock().is_none()
     }
 
     /// Returns the worker's connection counter, which includes connections still waiting in its
     /// inbox.
     #[inline]
-    pub fn connections(&self) -> &AtomicUsize {
+    pub fn connection_count(&self) -> &AtomicUsize {
         &self.connections
     }
 

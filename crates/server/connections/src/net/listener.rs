@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_settings::{Absence, Config};
+use aryavarth_settings::{Config, OnUnavailable};
 use mio::event::Source;
 use mio::net::{TcpListener, TcpStream, UnixListener};
 use mio::{Interest, Registry, Token};
@@ -18,7 +18,7 @@ use socket2::{Domain, Protocol, SockAddr, SockRef, Socket as RawSocket, TcpKeepa
 
 use super::socket::Socket;
 use super::tls_socket::TlsSocket;
-use crate::clients::Origin;
+use crate::clients::ConnectionOrigin;
 
 /// The TLS configuration for new connections, which is replaced atomically when the certificates
 /// change.
@@ -43,7 +43,7 @@ enum Inner {
 }
 
 /// Returns whether `path` is a stale Unix socket left by a process that has exited.
-fn is_left_behind(path: &Path) -> bool {
+fn is_stale_socket(path: &Path) -> bool {
     let is_socket = rustix::fs::lstat(path)
         .is_ok_and(|found| FileType::from_raw_mode(found.st_mode) == FileType::Socket);
     let asked = std::os::unix::net::UnixStream::connect(path);
@@ -60,7 +60,7 @@ pub struct ListenError {
 impl Listener {
     /// Listens on `port` at every address in the `bind` setting. Returns no listeners if `port`
     /// is 0.
-    pub fn on_all(
+    pub fn bind_all(
         config: &Config,
         port: u16,
         encryption: &Encryption,
@@ -71,7 +71,7 @@ impl Listener {
             match Listener::tcp(address, config.tcp_backlog, encryption.clone()) {
                 Ok(listener) => listeners.push(listener),
                 Err(error)
-                    if bind.absence == Absence::Skipped
+                    if bind.absence == OnUnavailable::Skipped
                         && error.kind() == io::ErrorKind::AddrNotAvailable => {}
                 Err(source) => return Err(ListenError { address, source }),
             }
@@ -104,7 +104,7 @@ impl Listener {
         let address = SockAddr::unix(path)?;
         match socket.bind(&address) {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-                if !is_left_behind(path) {
+                if !is_stale_socket(path) {
                     return Err(error);
                 }
                 rustix::fs::unlink(path)?;
@@ -117,7 +117,7 @@ impl Listener {
         let inner = Inner::Unix(UnixListener::from_std(StdUnixListener::from(socket)), path.into());
         let listener = Listener { inner };
         if let Some(group) = group {
-            aryavarth_os::files::give_to_group(path, group)?;
+            aryavarth_os::files::change_group(path, group)?;
         }
         if let Some(mode) = mode {
             rustix::fs::chmod(path, Mode::from_raw_mode(mode))?;
@@ -145,16 +145,19 @@ impl Listener {
 
     /// Accepts a connection, or returns `None` if none is pending. `keepalive` is the idle time
     /// before the first TCP keepalive probe.
-    pub fn accept(&mut self, keepalive: Option<Duration>) -> io::Result<Option<(Socket, Origin)>> {
+    pub fn accept(
+        &mut self,
+        keepalive: Option<Duration>,
+    ) -> io::Result<Option<(Socket, ConnectionOrigin)>> {
         loop {
             let accepted = match &self.inner {
                 Inner::Tcp(listener, encryption) => match listener.accept() {
                     Ok((stream, peer)) => prepare(stream, peer, keepalive, encryption),
                     Err(error) => Err(error),
                 },
-                Inner::Unix(listener, path) => listener
-                    .accept()
-                    .map(|(stream, _)| (Socket::Unix(stream), Origin::File(path.clone()))),
+                Inner::Unix(listener, path) => listener.accept().map(|(stream, _)| {
+                    (Socket::Unix(stream), ConnectionOrigin::File(path.clone()))
+                }),
             };
             match accepted {
                 Ok(accepted) => return Ok(Some(accepted)),
@@ -198,7 +201,7 @@ fn prepare(
     peer: SocketAddr,
     keepalive: Option<Duration>,
     encryption: &Encryption,
-) -> io::Result<(Socket, Origin)> {
+) -> io::Result<(Socket, ConnectionOrigin)> {
     stream.set_nodelay(true)?;
     if let Some(time) = keepalive {
         // Use the same probe interval as Redis. The operating system only accepts whole seconds.
@@ -207,7 +210,7 @@ fn prepare(
             TcpKeepalive::new().with_time(time).with_interval(interval).with_retries(PROBES);
         SockRef::from(&stream).set_tcp_keepalive(&probes)?;
     }
-    let origin = Origin::Network { peer, local: stream.local_addr()? };
+    let origin = ConnectionOrigin::Network { peer, local: stream.local_addr()? };
     let socket = match encryption {
         Encryption::None => Socket::Tcp(stream),
         Encryption::Tls(config) => {
@@ -248,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn silent_connections_are_probed_if_they_are_to_be() {
+    fn accepted_sockets_use_the_configured_keepalive() {
         assert_eq!(probed_after(None), None);
         for seconds in [1, 300] {
             let time = Some(Duration::from_secs(seconds));

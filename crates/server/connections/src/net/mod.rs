@@ -24,12 +24,12 @@ mod waits;
 mod wire;
 pub(crate) mod workers;
 
-pub use cold_reads::ColdReads;
-pub use handle::{JobDone, Message, WorkerHandle};
-pub use output::Output;
+pub use cold_reads::ColdReadDetector;
+pub use handle::{JobDone, WorkerHandle, WorkerMessage};
+pub use output::OutputBuffer;
 pub use peer_requests::{PeerReplies, PeerRequests};
-pub use socket::has_peer_left;
-pub use transfer::{Next, Transfer};
+pub use socket::has_peer_closed;
+pub use transfer::{ChunkReceiver, NextChunk};
 pub use workers::Workers;
 #[cfg(feature = "simulated-cluster")]
-pub use {socket::Socket, wire::ClientEnd, wire::Wire};
+pub use {socket::Socket, wire::SimulatedClientSocket, wire::SimulatedSocket};

@@ -26,23 +26,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_resp::{OwnedRequest, Protocol, Reply};
-use aryavarth_write_path::{BatchError, BatchId, BatchNumber, Outcomes, QueueId};
+use aryavarth_write_path::{BatchError, BatchId, BatchNumber, BatchOutcomes, QueueId};
 
-use super::shared_parts::SharedParts;
-use super::waits::{Answered, KeptWrite, Waits};
+use super::shared_parts::SharedOutputChunks;
+use super::waits::{ReplyLatencyTracker, RequestGroup, SlowlogCandidate};
 use crate::clients::Publication;
-use crate::stats::Awaited;
+use crate::stats::TimedRequest;
 
 /// Maximum buffer capacity, in bytes, that an idle connection retains.
-const KEPT: usize = 512;
+const IDLE_CAPACITY: usize = 512;
 /// Maximum buffer capacity, in bytes, that an active connection retains after sending all its
 /// output.
-const MAX_KEPT: usize = 256 << 10;
+const MAX_RETAINED_CAPACITY: usize = 256 << 10;
 /// Minimum number of sent bytes before they are removed from the front of the buffer.
-const DROPPED_AT: usize = 256 << 10;
+const DRAIN_THRESHOLD: usize = 256 << 10;
 
 /// Message parts of at least this many bytes are shared between recipients instead of copied.
-const SHARED_FROM: usize = 16 << 10;
+const SHARING_THRESHOLD: usize = 16 << 10;
 
 /// Placeholder batch ID for replies that depend on no batch and only have to wait for earlier
 /// replies.
@@ -50,16 +50,16 @@ const INDEPENDENT: BatchId = BatchId { queue_id: QueueId::FIRST, number: BatchNu
 
 /// A region of replies that depend on the same batch.
 #[derive(Clone, Copy, Debug)]
-struct Held {
+struct HeldRegion {
     start: usize,
     number: BatchNumber,
     replies: u32,
     queue_id: QueueId,
 }
 
-impl Held {
-    fn new(start: usize, batch: BatchId, replies: u32) -> Held {
-        Held { start, number: batch.number, replies, queue_id: batch.queue_id }
+impl HeldRegion {
+    fn new(start: usize, batch: BatchId, replies: u32) -> HeldRegion {
+        HeldRegion { start, number: batch.number, replies, queue_id: batch.queue_id }
     }
 
     #[inline]
@@ -82,19 +82,19 @@ struct PendingPublication {
 
 /// A connection's buffer of unsent replies.
 #[derive(Debug, Default)]
-pub struct Output {
+pub struct OutputBuffer {
     bytes: Vec<u8>,
     written: usize,
     /// Length of the newest reply, in bytes.
     newest: usize,
     /// Large message payloads that are shared with other connections and interleaved with `bytes`
     /// when sent.
-    shared: SharedParts,
-    held: VecDeque<Held>,
+    shared: SharedOutputChunks,
+    held: VecDeque<HeldRegion>,
     /// Total number of reply regions released so far.
     released: u64,
     /// The requests whose replies are still held, tracked to measure their latency.
-    waits: Waits,
+    waits: ReplyLatencyTracker,
     lost: Vec<String>,
     /// Whether a request failed without taking effect, so that it is safe to retry.
     may_retry: bool,
@@ -106,13 +106,13 @@ pub struct Output {
     used: bool,
 }
 
-impl Output {
+impl OutputBuffer {
     /// Frees the buffer if nothing was sent since the last call.
     pub fn shrink_if_idle(&mut self) {
         if std::mem::take(&mut self.used) || !self.bytes.is_empty() {
             return;
         }
-        if self.bytes.capacity() > KEPT {
+        if self.bytes.capacity() > IDLE_CAPACITY {
             self.bytes = Vec::new();
         }
         self.waits.shrink();
@@ -126,26 +126,26 @@ impl Output {
 
     /// Returns the buffer offset at which the next reply will start.
     #[inline]
-    pub fn end(&self) -> usize {
+    pub fn end_offset(&self) -> usize {
         self.bytes.len()
     }
 
     /// Returns the number of bytes that have not been sent yet.
     #[inline]
-    pub fn pending(&self) -> usize {
-        self.bytes.len() - self.written + self.shared.unsent()
+    pub fn pending_bytes(&self) -> usize {
+        self.bytes.len() - self.written + self.shared.unsent_bytes()
     }
 
-    /// Returns the number of [`pending`](Output::pending) bytes, excluding the most recent reply.
+    /// Returns the number of [`pending_bytes`](OutputBuffer::pending_bytes) bytes, excluding the most recent reply.
     #[inline]
-    pub fn backlog(&self) -> usize {
-        self.pending().saturating_sub(self.newest)
+    pub fn backlog_bytes(&self) -> usize {
+        self.pending_bytes().saturating_sub(self.newest)
     }
 
     /// Appends `part` to the message being written, sharing it instead of copying if it is large.
     /// `receivers` is the number of connections that receive it.
     pub fn append_shared(&mut self, part: &Arc<[u8]>, receivers: usize) {
-        if part.len() < SHARED_FROM {
+        if part.len() < SHARING_THRESHOLD {
             self.bytes.extend_from_slice(part);
         } else {
             self.shared.push(self.bytes.len(), part, receivers);
@@ -164,27 +164,27 @@ impl Output {
     /// Returns the total size of unsent replies and pending publications, which is used to apply
     /// backpressure to the client's requests.
     #[inline]
-    pub fn waiting(&self) -> usize {
-        self.pending() + self.published
+    pub fn queued_bytes(&self) -> usize {
+        self.pending_bytes() + self.published
     }
 
     #[inline]
-    pub fn memory(&self) -> usize {
-        let held = self.held.capacity() * size_of::<Held>();
-        let bytes = self.bytes.capacity() + self.shared.memory();
-        bytes + held + self.waits.memory() + self.published
+    pub fn memory_usage(&self) -> usize {
+        let held = self.held.capacity() * size_of::<HeldRegion>();
+        let bytes = self.bytes.capacity() + self.shared.memory_usage();
+        bytes + held + self.waits.memory_usage() + self.published
     }
 
     /// Returns whether any output is being held until a batch completes.
     #[inline]
-    pub fn is_held(&self) -> bool {
+    pub fn is_awaiting_commit(&self) -> bool {
         !self.held.is_empty()
     }
 
     /// Returns whether any reply is waiting for a batch or any of the client's messages is waiting
     /// to be published.
     pub fn has_unreleased(&self) -> bool {
-        self.is_held() || !self.publications.is_empty()
+        self.is_awaiting_commit() || !self.publications.is_empty()
     }
 
     /// Discards all output from offset `start` onward.
@@ -196,28 +196,28 @@ impl Output {
     /// Finishes the reply that begins at offset `start`. If `batch` is given, the reply is held
     /// until that batch completes.
     #[inline]
-    pub fn replied(&mut self, start: usize, batch: Option<BatchId>) {
+    pub fn finish_reply(&mut self, start: usize, batch: Option<BatchId>) {
         self.newest = self.bytes.len().saturating_sub(start);
         let batch = batch.unwrap_or(INDEPENDENT);
         match self.held.back_mut() {
             None if batch == INDEPENDENT => {}
             Some(last) if last.batch() == batch => last.replies += 1,
-            _ => self.held.push_back(Held::new(start, batch, 1)),
+            _ => self.held.push_back(HeldRegion::new(start, batch, 1)),
         }
     }
 
     /// Records that a command without a reply depends on `batch`. Later replies must wait for it,
     /// too.
     #[inline]
-    pub fn depends_silently(&mut self, batch: BatchId) {
+    pub fn add_batch_dependency(&mut self, batch: BatchId) {
         if self.held.back().is_none_or(|last| last.batch() != batch) {
-            self.held.push_back(Held::new(self.bytes.len(), batch, 0));
+            self.held.push_back(HeldRegion::new(self.bytes.len(), batch, 0));
         }
     }
 
     /// Records that a request failed without taking effect, so that it is safe to retry.
     #[inline]
-    pub fn note_retry(&mut self) {
+    pub fn mark_retryable(&mut self) {
         self.may_retry = true;
     }
 
@@ -231,7 +231,7 @@ impl Output {
     /// Registers the request for the most recent reply, so that its latency can be measured when
     /// the reply is released.
     #[inline]
-    pub fn note_wait(&mut self, request: Awaited) {
+    pub fn track_latency(&mut self, request: TimedRequest) {
         self.waits.add(request, self.due());
     }
 
@@ -239,13 +239,13 @@ impl Output {
     /// log if its reply is delayed. `was_slow` indicates that its execution alone exceeded the
     /// threshold.
     #[inline(always)]
-    pub fn keep_write(
+    pub fn keep_for_slowlog(
         &mut self,
         read_at: Duration,
         was_slow: bool,
         words: impl FnOnce() -> OwnedRequest,
     ) {
-        self.waits.keep(read_at, self.due(), was_slow, words);
+        self.waits.keep_for_slowlog(read_at, self.due(), was_slow, words);
     }
 
     /// Queues a message to be published once the most recent reply is released. `is_in_batch`
@@ -277,17 +277,17 @@ impl Output {
 
     /// Removes and returns the next group of requests whose replies have been released.
     #[inline]
-    pub fn next_answered(&mut self) -> Option<Answered> {
-        self.waits.next_answered(self.released)
+    pub fn pop_answered_requests(&mut self) -> Option<RequestGroup> {
+        self.waits.pop_answered_requests(self.released)
     }
 
     /// Removes and returns the next slow log candidate whose reply has been released.
     #[inline]
-    pub fn next_write(&mut self) -> Option<KeptWrite> {
-        self.waits.next_write(self.released)
+    pub fn next_slowlog_candidate(&mut self) -> Option<SlowlogCandidate> {
+        self.waits.next_slowlog_candidate(self.released)
     }
 
-    /// [Releases](Output::release) the replies of completed batches, and returns the bytes that can
+    /// [Releases](OutputBuffer::release_completed_replies) the replies of completed batches, and returns the bytes that can
     /// be sent now.
     #[cfg(test)]
     pub fn sendable(
@@ -295,15 +295,15 @@ impl Output {
         write_queues: &aryavarth_write_path::WriteQueues,
         protocol: Protocol,
     ) -> &[u8] {
-        self.release(|queue_id| write_queues.of(queue_id).outcomes(), protocol);
-        self.ready()
+        self.release_completed_replies(|queue_id| write_queues.get(queue_id).outcomes(), protocol);
+        self.ready_bytes()
     }
 
     /// Returns the next contiguous slice that can be sent. More output may be ready after it.
     #[inline]
-    pub fn ready(&self) -> &[u8] {
+    pub fn ready_bytes(&self) -> &[u8] {
         let end = self.held.front().map_or(self.bytes.len(), |held| held.start);
-        match self.shared.first() {
+        match self.shared.first_offset() {
             Some(at) if at == self.written => self.shared.front(),
             Some(at) => &self.bytes[self.written..end.min(at)],
             None => &self.bytes[self.written..end],
@@ -311,9 +311,9 @@ impl Output {
     }
 
     /// Advances past `bytes` bytes of ready output that were written to the socket.
-    pub fn sent(&mut self, bytes: usize) {
-        if self.shared.first() == Some(self.written) {
-            self.shared.sent(bytes);
+    pub fn mark_sent(&mut self, bytes: usize) {
+        if self.shared.first_offset() == Some(self.written) {
+            self.shared.mark_sent(bytes);
         } else {
             self.written += bytes;
         }
@@ -323,10 +323,10 @@ impl Output {
             self.written = 0;
             self.bytes.clear();
             self.used = true;
-            if self.bytes.capacity() > MAX_KEPT {
+            if self.bytes.capacity() > MAX_RETAINED_CAPACITY {
                 self.bytes = Vec::new();
             }
-        } else if self.written >= DROPPED_AT && self.written >= self.bytes.len() / 2 {
+        } else if self.written >= DRAIN_THRESHOLD && self.written >= self.bytes.len() / 2 {
             self.bytes.drain(..self.written);
             let written = self.written;
             self.held.iter_mut().for_each(|held| held.start -= written);
@@ -337,14 +337,14 @@ impl Output {
 
     /// Releases the replies whose batches have completed. Call this promptly, because batch
     /// failures are not retained indefinitely.
-    pub fn release<'o>(
+    pub fn release_completed_replies<'o>(
         &mut self,
-        outcomes_of: impl Fn(QueueId) -> &'o Outcomes,
+        outcomes_of: impl Fn(QueueId) -> &'o BatchOutcomes,
         protocol: Protocol,
     ) {
         while let Some(held) = self.held.front().copied() {
             let outcomes = outcomes_of(held.queue_id);
-            if held.number > outcomes.completed() {
+            if held.number > outcomes.last_completed() {
                 return;
             }
             self.held.pop_front();
@@ -367,12 +367,12 @@ impl Output {
     /// Takes the error messages that have replaced the replies of failed batches since the last
     /// call.
     #[inline]
-    pub fn take_lost(&mut self) -> Vec<String> {
+    pub fn take_batch_errors(&mut self) -> Vec<String> {
         std::mem::take(&mut self.lost)
     }
 
     /// Replaces each reply of a failed batch with an error.
-    fn replace(&mut self, held: Held, error: &str, protocol: Protocol) {
+    fn replace(&mut self, held: HeldRegion, error: &str, protocol: Protocol) {
         let end = self.held.front().map_or(self.bytes.len(), |next| next.start);
         let mut errors = Vec::new();
         for _ in 0..held.replies {
@@ -383,7 +383,7 @@ impl Output {
         self.bytes.splice(held.start..end, errors);
         let moved = |start: usize| start - end + held.start + length;
         self.held.iter_mut().for_each(|later| later.start = moved(later.start));
-        self.shared.shift(held.start, moved);
+        self.shared.remap_offsets(held.start, moved);
     }
 }
 
@@ -392,28 +392,31 @@ mod tests {
     use aryavarth_write_path::fake::write_queues;
 
     use super::*;
-    use crate::stats::Kind;
+    use crate::stats::TimedRequestKind;
 
-    fn reply(output: &mut Output, text: &str, batch: Option<u64>) {
-        let start = output.end();
+    fn reply(output: &mut OutputBuffer, text: &str, batch: Option<u64>) {
+        let start = output.end_offset();
         Reply::new(output.buffer(), Protocol::Two).simple(text);
-        output.replied(start, batch.map(first));
+        output.finish_reply(start, batch.map(first));
     }
 
     fn first(number: u64) -> BatchId {
         BatchId { queue_id: QueueId::FIRST, number: BatchNumber(number) }
     }
 
-    fn sendable(output: &mut Output, write_queues: &aryavarth_write_path::WriteQueues) -> String {
+    fn sendable(
+        output: &mut OutputBuffer,
+        write_queues: &aryavarth_write_path::WriteQueues,
+    ) -> String {
         let text = output.sendable(write_queues, Protocol::Two).escape_ascii().to_string();
         text.replace("\\r\\n", " ")
     }
 
     #[test]
     fn replies_wait_for_their_batch_and_for_each_other() {
-        let mut output = Output::default();
+        let mut output = OutputBuffer::default();
         let write_queues = write_queues(1);
-        let outcomes = write_queues.of(QueueId::FIRST).outcomes();
+        let outcomes = write_queues.get(QueueId::FIRST).outcomes();
         reply(&mut output, "a", None);
         reply(&mut output, "b", Some(1));
         reply(&mut output, "c", None);
@@ -421,25 +424,25 @@ mod tests {
         assert_eq!(sendable(&mut output, &write_queues), "+a ");
         outcomes.complete(BatchNumber(1));
         assert_eq!(sendable(&mut output, &write_queues), "+a +b +c ");
-        output.sent(12);
+        output.mark_sent(12);
         outcomes.complete(BatchNumber(2));
         assert_eq!(sendable(&mut output, &write_queues), "+d ");
-        assert!(!output.is_held());
+        assert!(!output.is_awaiting_commit());
     }
 
     #[test]
-    fn what_is_not_answered_holds_what_follows() {
-        let mut output = Output::default();
+    fn a_write_without_a_reply_holds_back_later_replies() {
+        let mut output = OutputBuffer::default();
         let write_queues = write_queues(1);
-        let outcomes = write_queues.of(QueueId::FIRST).outcomes();
+        let outcomes = write_queues.get(QueueId::FIRST).outcomes();
         reply(&mut output, "a", None);
-        output.depends_silently(first(1));
-        output.depends_silently(first(1));
+        output.add_batch_dependency(first(1));
+        output.add_batch_dependency(first(1));
         assert_eq!(sendable(&mut output, &write_queues), "+a ");
-        output.sent(4);
-        assert!(output.is_held());
+        output.mark_sent(4);
+        assert!(output.is_awaiting_commit());
         reply(&mut output, "b", Some(1));
-        output.depends_silently(first(2));
+        output.add_batch_dependency(first(2));
         reply(&mut output, "c", None);
         assert_eq!(sendable(&mut output, &write_queues), "");
         outcomes.fail(
@@ -448,24 +451,24 @@ mod tests {
         );
         outcomes.complete(BatchNumber(2));
         assert_eq!(sendable(&mut output, &write_queues), "+b +c ");
-        assert!(!output.is_held());
+        assert!(!output.is_awaiting_commit());
     }
 
     #[test]
     fn a_client_waits_until_the_batch_has_completed() {
-        let mut output = Output::default();
+        let mut output = OutputBuffer::default();
         let write_queues = write_queues(1);
-        let outcomes = write_queues.of(QueueId::FIRST).outcomes();
-        let request = |kind, milli| Awaited { kind, read_at: Duration::from_millis(milli) };
+        let outcomes = write_queues.get(QueueId::FIRST).outcomes();
+        let request = |kind, milli| TimedRequest { kind, read_at: Duration::from_millis(milli) };
         reply(&mut output, "read", None);
-        output.note_wait(request(Kind::Read, 1));
+        output.track_latency(request(TimedRequestKind::Read, 1));
         reply(&mut output, "write", Some(1));
-        output.note_wait(request(Kind::Write, 1));
+        output.track_latency(request(TimedRequestKind::Write, 1));
         reply(&mut output, "read behind it", None);
-        output.note_wait(request(Kind::Read, 1));
+        output.track_latency(request(TimedRequestKind::Read, 1));
         let mut counts = || {
             output.sendable(&write_queues, Protocol::Two);
-            let answered = std::iter::from_fn(|| output.next_answered());
+            let answered = std::iter::from_fn(|| output.pop_answered_requests());
             answered.map(|answered| (answered.reads, answered.writes)).collect::<Vec<_>>()
         };
         assert_eq!(counts(), [(1, 0)]);
@@ -476,9 +479,9 @@ mod tests {
 
     #[test]
     fn what_depends_on_a_failed_batch_becomes_an_error() {
-        let mut output = Output::default();
+        let mut output = OutputBuffer::default();
         let write_queues = write_queues(1);
-        let outcomes = write_queues.of(QueueId::FIRST).outcomes();
+        let outcomes = write_queues.get(QueueId::FIRST).outcomes();
         reply(&mut output, "a", None);
         reply(&mut output, "b", Some(1));
         reply(&mut output, "c", None);
@@ -493,9 +496,9 @@ mod tests {
 
     #[test]
     fn a_request_may_be_sent_again_if_its_batch_was_not_logged() {
-        let mut output = Output::default();
+        let mut output = OutputBuffer::default();
         let write_queues = write_queues(1);
-        let outcomes = write_queues.of(QueueId::FIRST).outcomes();
+        let outcomes = write_queues.get(QueueId::FIRST).outcomes();
         let errors = [BatchError::Undecided("no majority".to_owned()), BatchError::NotLed];
         for (number, error) in (1..).zip(errors) {
             reply(&mut output, "a", Some(number));
@@ -508,9 +511,9 @@ mod tests {
 
     #[test]
     fn messages_follow_the_writes_before_them() {
-        let mut output = Output::default();
+        let mut output = OutputBuffer::default();
         let write_queues = write_queues(1);
-        let outcomes = write_queues.of(QueueId::FIRST).outcomes();
+        let outcomes = write_queues.get(QueueId::FIRST).outcomes();
         let message = |receivers| Publication { receivers, ..Publication::default() };
         output.publish(message(1), false);
         reply(&mut output, "write", Some(1));

@@ -24,7 +24,7 @@ pub struct PeerReplies {
 
 impl PeerReplies {
     /// Returns the retryable error reply for requests that no worker has read.
-    pub fn unread() -> PeerReplies {
+    pub fn unprocessed_error() -> PeerReplies {
         PeerReplies { bytes: b"-TRYAGAIN The node is stopping\r\n".to_vec(), may_retry: true }
     }
 }
@@ -46,7 +46,7 @@ impl PeerRequests {
     }
 
     /// Replies with `error` instead of running the requests.
-    pub fn refuse(mut self, error: &[u8]) {
+    pub fn reject_with_error(mut self, error: &[u8]) {
         self.replies = error.to_vec();
         self.finish(false);
     }
@@ -67,7 +67,7 @@ impl PeerRequests {
     }
 
     /// Returns the memory used by the request and reply buffers, in bytes.
-    pub(super) fn memory(&self) -> usize {
+    pub(super) fn memory_usage(&self) -> usize {
         self.requests.capacity() + self.replies.capacity()
     }
 
@@ -93,7 +93,7 @@ impl Drop for PeerRequests {
             && let Some(answer) = self.answer.take()
         {
             // The receiver may have stopped waiting.
-            let _ = answer.send(PeerReplies::unread());
+            let _ = answer.send(PeerReplies::unprocessed_error());
         }
     }
 }

@@ -5,21 +5,21 @@ use aryavarth_resp::{Protocol, Reply};
 use aryavarth_settings::KeyEvents;
 use aryavarth_topology::Database;
 use aryavarth_write_path::fake::write_queues;
-use aryavarth_write_path::{BatchError, Note};
+use aryavarth_write_path::{BatchError, BatchNote};
 use aryavarth_write_path::{BatchId, QueueGuard, QueueId, TouchedQueues, WriteQueues};
 
-use crate::net::Output;
+use crate::net::OutputBuffer;
 
 const KEYSPACE: KeyspaceNumber = KeyspaceNumber::DEFAULT;
 /// One key for each of the two write queues.
 const KEYS: [&[u8]; 2] = [b"0", b"1"];
 
 /// A test connection that stages writes and buffers their replies.
-struct Client<'p>(Output, &'p WriteQueues);
+struct Client<'p>(OutputBuffer, &'p WriteQueues);
 
 impl<'p> Client<'p> {
     fn new(write_queues: &'p WriteQueues) -> Client<'p> {
-        Client(Output::default(), write_queues)
+        Client(OutputBuffer::default(), write_queues)
     }
 
     /// Stages a write on the given queue, and appends `text` as a reply that depends on it.
@@ -28,10 +28,10 @@ impl<'p> Client<'p> {
         let state = guard.lock(self.1.queue_of(KEYS[queue_id]));
         state.stage(KEYSPACE, KEYS[queue_id], Effect::Remove);
         let batch = state.open_batch();
-        let start = self.0.end();
+        let start = self.0.end_offset();
         assert_eq!(batch.queue_id.index(), queue_id);
         Reply::new(self.0.buffer(), Protocol::Two).simple(text);
-        self.0.replied(start, Some(batch));
+        self.0.finish_reply(start, Some(batch));
         batch
     }
 
@@ -42,7 +42,7 @@ impl<'p> Client<'p> {
 }
 
 fn complete(write_queues: &WriteQueues, batch: BatchId) {
-    write_queues.of(batch.queue_id).completed(batch.number);
+    write_queues.get(batch.queue_id).on_batches_completed(batch.number);
 }
 
 #[test]
@@ -79,13 +79,13 @@ fn replies_of_one_connection_keep_their_order_across_queues() {
 }
 
 #[test]
-fn a_failure_is_that_of_its_queue_alone() {
+fn a_failure_affects_only_its_own_queue() {
     let write_queues = write_queues(2);
     let mut client = Client::new(&write_queues);
     client.write(0, "a");
     let b = client.write(1, "b");
     write_queues.flush();
-    write_queues.of(QueueId::FIRST).failed(&BatchError::Refused("no".to_owned()));
+    write_queues.get(QueueId::FIRST).fail_in_flight(&BatchError::Refused("no".to_owned()));
     complete(&write_queues, b);
     assert_eq!(client.sendable(), "-ERR no +b ");
 }
@@ -97,12 +97,12 @@ fn locking_another_queue_releases_the_first() {
     for queue_id in write_queues.queue_ids().chain(write_queues.queue_ids()) {
         assert_eq!(guard.lock(queue_id).queue_id(), queue_id);
         for other in write_queues.queue_ids() {
-            assert_eq!(write_queues.of(other).is_held(), other == queue_id);
+            assert_eq!(write_queues.get(other).is_held(), other == queue_id);
         }
     }
     guard.release();
-    assert!(guard.locked().is_none());
-    assert!(write_queues.queue_ids().all(|queue_id| !write_queues.of(queue_id).is_held()));
+    assert!(guard.locked_queue().is_none());
+    assert!(write_queues.queue_ids().all(|queue_id| !write_queues.get(queue_id).is_held()));
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn only_touched_queues_are_flushed() {
     });
     let gathered = || {
         let gathered = |key: &u8| {
-            QueueGuard::new(&write_queues).lock(write_queues.queue_of(&[*key])).gathered().0
+            QueueGuard::new(&write_queues).lock(write_queues.queue_of(&[*key])).open_batch_size().0
         };
         keys.iter().map(gathered).collect::<Vec<_>>()
     };
@@ -138,11 +138,11 @@ fn only_touched_queues_are_flushed() {
 }
 
 #[test]
-fn a_write_that_is_taken_back_is_not_reported() {
+fn a_rolled_back_write_is_not_reported() {
     let write_queues = write_queues(1);
     let mut guard = QueueGuard::new(&write_queues);
     let state = guard.lock(QueueId::FIRST);
-    let note = |event| Note::Event {
+    let note = |event| BatchNote::Event {
         class: KeyEvents::STRING,
         event,
         database: Database::FIRST,
@@ -154,7 +154,7 @@ fn a_write_that_is_taken_back_is_not_reported() {
     state.stage(KEYSPACE, KEYS[1], Effect::Remove);
     state.annotate([note("second")]);
     state.roll_back(savepoint);
-    let (batch, notes) = state.take_open();
+    let (batch, notes) = state.take_open_batch();
     assert_eq!((batch.len(), notes), (1, vec![note("first")]));
 }
 
@@ -167,10 +167,10 @@ fn a_change_of_an_element_replaces_an_earlier_one_unless_that_could_not_be_taken
         state.stage_element(b"state", Some(number.as_bytes()));
         state.stage_element(b"block", Some(block.as_bytes()));
     }
-    assert_eq!(state.gathered().0, 2);
+    assert_eq!(state.open_batch_size().0, 2);
     let savepoint = state.savepoint();
     state.stage_element(b"block", Some(b"a b c d"));
-    assert_eq!(state.gathered().0, 3);
+    assert_eq!(state.open_batch_size().0, 3);
     state.roll_back(savepoint);
     let mut value = |key: &[u8]| state.find_element(key)?.value.map(<[u8]>::to_vec);
     assert_eq!(value(b"state"), Some(b"3".to_vec()));

@@ -25,14 +25,14 @@ struct Part {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct SharedParts {
+pub(super) struct SharedOutputChunks {
     parts: VecDeque<Part>,
     /// Total number of unsent bytes across all parts.
     unsent: usize,
     memory: usize,
 }
 
-impl SharedParts {
+impl SharedOutputChunks {
     /// Appends a part to be sent at buffer offset `at`. Its memory is charged in equal shares to
     /// `receivers` connections.
     pub fn push(&mut self, at: usize, bytes: &Arc<[u8]>, receivers: usize) {
@@ -44,7 +44,7 @@ impl SharedParts {
 
     /// Returns the output buffer offset of the first part.
     #[inline]
-    pub fn first(&self) -> Option<usize> {
+    pub fn first_offset(&self) -> Option<usize> {
         self.parts.front().map(|part| part.at)
     }
 
@@ -55,7 +55,7 @@ impl SharedParts {
     }
 
     /// Marks `bytes` bytes of the first part as sent, and removes the part once it is fully sent.
-    pub fn sent(&mut self, bytes: usize) {
+    pub fn mark_sent(&mut self, bytes: usize) {
         let Some(part) = self.parts.front_mut() else { return };
         part.sent += bytes;
         self.unsent -= bytes;
@@ -75,7 +75,7 @@ impl SharedParts {
     }
 
     /// Remaps the offset of each part located after `behind`, using the function `new`.
-    pub fn shift(&mut self, behind: usize, new: impl Fn(usize) -> usize) {
+    pub fn remap_offsets(&mut self, behind: usize, new: impl Fn(usize) -> usize) {
         for part in self.parts.iter_mut().filter(|part| part.at > behind) {
             part.at = new(part.at);
         }
@@ -92,12 +92,12 @@ impl SharedParts {
     }
 
     /// Returns the total number of unsent bytes across all parts.
-    pub fn unsent(&self) -> usize {
+    pub fn unsent_bytes(&self) -> usize {
         self.unsent
     }
 
     #[inline]
-    pub fn memory(&self) -> usize {
+    pub fn memory_usage(&self) -> usize {
         self.memory + self.parts.capacity() * size_of::<Part>()
     }
 }

@@ -11,7 +11,7 @@ use super::peer_requests::PeerRequests;
 use super::tls_socket::TlsSocket;
 use super::tunnel::Tunnel;
 #[cfg(feature = "simulated-cluster")]
-use super::wire::Wire;
+use super::wire::SimulatedSocket;
 
 /// The non-blocking transport of a connection.
 pub enum Socket {
@@ -24,7 +24,7 @@ pub enum Socket {
     Tunnel(Tunnel),
     /// A client in a simulation.
     #[cfg(feature = "simulated-cluster")]
-    Wire(Wire),
+    Wire(SimulatedSocket),
 }
 
 /// Whether a read that does not fill its buffer means that the socket has been drained.
@@ -43,7 +43,7 @@ const PEER_LEFT: libc::c_short = libc::POLLHUP;
 
 /// Returns whether the peer has closed its end of the socket `fd`, or `false` if `fd` is -1. This
 /// works from any thread, even before the owning worker has seen the event.
-pub fn has_peer_left(fd: RawFd) -> bool {
+pub fn has_peer_closed(fd: RawFd) -> bool {
     let mut socket = libc::pollfd { fd, events: PEER_LEFT, revents: 0 };
     // SAFETY: The pointer is valid for one `pollfd`, and `poll` tolerates descriptors that are not
     // open.
@@ -70,7 +70,7 @@ impl Socket {
     }
 
     #[inline]
-    pub fn short_read(&self) -> ShortRead {
+    pub fn short_read_behavior(&self) -> ShortRead {
         match self {
             Socket::Tcp(_) | Socket::Unix(_) | Socket::Tunnel(_) => ShortRead::Drained,
             Socket::Tls(_) | Socket::PeerRequests(_) => ShortRead::MayHaveMore,
@@ -117,12 +117,12 @@ impl Socket {
     /// Returns whether the socket has internally buffered output, or `None` for transports that
     /// never buffer.
     #[inline]
-    pub fn holds_back(&self) -> Option<bool> {
+    pub fn has_buffered_output(&self) -> Option<bool> {
         match self {
             Socket::Tcp(_) | Socket::Unix(_) | Socket::PeerRequests(_) | Socket::Tunnel(_) => None,
             #[cfg(feature = "simulated-cluster")]
             Socket::Wire(_) => None,
-            Socket::Tls(stream) => Some(stream.holds_back()),
+            Socket::Tls(stream) => Some(stream.has_buffered_output()),
         }
     }
 
@@ -149,10 +149,10 @@ impl Socket {
     /// Returns the memory, in bytes, that forwarded requests or a tunnel hold in this process.
     /// Network sockets report 0.
     #[inline]
-    pub fn memory(&self) -> usize {
+    pub fn memory_usage(&self) -> usize {
         match self {
-            Socket::PeerRequests(peer_requests) => peer_requests.memory(),
-            Socket::Tunnel(tunnel) => tunnel.memory(),
+            Socket::PeerRequests(peer_requests) => peer_requests.memory_usage(),
+            Socket::Tunnel(tunnel) => tunnel.memory_usage(),
             _ => 0,
         }
     }

@@ -50,7 +50,7 @@ impl TlsSocket {
     }
 
     /// Returns whether encrypted bytes are waiting to be written to the TCP socket.
-    pub fn holds_back(&self) -> bool {
+    pub fn has_buffered_output(&self) -> bool {
         self.session.wants_write()
     }
 
@@ -76,18 +76,18 @@ impl TlsSocket {
                 // because requests are length-prefixed, so truncation is still detected.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(have),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Err(error) => return self.later(have, error),
+                Err(error) => return self.defer_error(have, error),
             }
             if let Err(error) = self.receive() {
-                return self.later(have, error);
+                return self.defer_error(have, error);
             }
         }
-        self.later(have, io::ErrorKind::Interrupted.into())
+        self.defer_error(have, io::ErrorKind::Interrupted.into())
     }
 
     /// Returns the count of bytes already read and defers `error` to the next call. If nothing was
     /// read, returns the error immediately.
-    fn later(&mut self, have: usize, error: io::Error) -> io::Result<usize> {
+    fn defer_error(&mut self, have: usize, error: io::Error) -> io::Result<usize> {
         if have == 0 {
             return Err(error);
         }

@@ -4,26 +4,26 @@ use std::sync::mpsc::{Receiver, TryRecvError};
 
 /// Receives the chunks that a background thread produces. Dropping the transfer makes that thread
 /// exit.
-pub struct Transfer(Receiver<Vec<u8>>);
+pub struct ChunkReceiver(Receiver<Vec<u8>>);
 
 /// The result of polling a transfer for its next chunk.
-pub enum Next {
+pub enum NextChunk {
     Piece(Vec<u8>),
     /// No chunk is ready yet. The worker is notified when one is.
     Later,
     End,
 }
 
-impl Transfer {
-    pub fn new(pieces: Receiver<Vec<u8>>) -> Transfer {
-        Transfer(pieces)
+impl ChunkReceiver {
+    pub fn new(pieces: Receiver<Vec<u8>>) -> ChunkReceiver {
+        ChunkReceiver(pieces)
     }
 
-    pub fn next(&self) -> Next {
+    pub fn next(&self) -> NextChunk {
         match self.0.try_recv() {
-            Ok(piece) => Next::Piece(piece),
-            Err(TryRecvError::Empty) => Next::Later,
-            Err(TryRecvError::Disconnected) => Next::End,
+            Ok(piece) => NextChunk::Piece(piece),
+            Err(TryRecvError::Empty) => NextChunk::Later,
+            Err(TryRecvError::Disconnected) => NextChunk::End,
         }
     }
 }

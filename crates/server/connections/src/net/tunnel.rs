@@ -32,20 +32,20 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use self::frames::{Frame, TunnelId};
-use super::transfer::Next;
+use super::transfer::NextChunk;
 use crate::clients::{Client, ClientId};
 
 /// The flow control window: the maximum number of bytes written to a tunnel but not yet read at its
 /// other end.
 const WINDOW: usize = 256 << 10;
 /// Number of bytes that a reader consumes before it returns flow control credit to the writer.
-const CREDITED_FROM: usize = WINDOW / 4;
+const CREDIT_THRESHOLD: usize = WINDOW / 4;
 /// Size in bytes at which an outgoing message is full, so that further frames start a new one.
-const MESSAGE: usize = 1 << 20;
+const TARGET_MESSAGE_SIZE: usize = 1 << 20;
 
 /// One end of the link that multiplexes all tunnels between two nodes.
 #[derive(Debug, Default)]
-pub struct Link {
+pub struct TunnelLink {
     state: Mutex<LinkState>,
     has_frames: Notify,
 }
@@ -62,7 +62,7 @@ struct LinkState {
 #[derive(Debug, Default)]
 struct TunnelState {
     /// The connection that uses the tunnel, or `None` until a worker has adopted it.
-    owner: Option<Owner>,
+    owner: Option<TunnelOwner>,
     received: VecDeque<u8>,
     /// Number of bytes read locally for which no credit has been sent to the other end yet.
     uncredited: usize,
@@ -82,38 +82,38 @@ enum OtherEnd {
 
 /// The connection that uses a tunnel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Owner {
+pub struct TunnelOwner {
     pub worker: usize,
     pub client: ClientId,
 }
 
-impl Owner {
-    pub fn of(client: &Client) -> Owner {
-        Owner { worker: client.worker, client: client.id }
+impl TunnelOwner {
+    pub fn for_client(client: &Client) -> TunnelOwner {
+        TunnelOwner { worker: client.worker, client: client.id }
     }
 }
 
 /// The work that results from processing an incoming link message.
 #[derive(Debug, Default)]
-pub struct Received {
+pub struct LinkEvents {
     /// New tunnels, each with the state of its client's session.
     pub opened: Vec<(Tunnel, Vec<u8>)>,
     /// The connections to wake because their tunnels received a frame.
-    pub ready: Vec<Owner>,
+    pub ready: Vec<TunnelOwner>,
 }
 
 /// One end of a tunnel. Dropping it closes the tunnel.
 #[derive(Debug)]
 pub struct Tunnel {
-    link: Arc<Link>,
+    link: Arc<TunnelLink>,
     id: TunnelId,
     is_finished: bool,
 }
 
-impl Link {
+impl TunnelLink {
     /// Opens a tunnel for a client and sends its encoded `session` state to the other node. Returns
     /// `None` if the link is closed.
-    pub fn open(self: &Arc<Link>, owner: Owner, session: &[u8]) -> Option<Tunnel> {
+    pub fn open(self: &Arc<TunnelLink>, owner: TunnelOwner, session: &[u8]) -> Option<Tunnel> {
         let mut state = self.state.lock();
         if state.is_closed {
             return None;
@@ -139,16 +139,16 @@ impl Link {
 
     /// Processes a message from the other node. Returns `None` if the message is malformed or the
     /// link is closed.
-    pub fn receive(self: &Arc<Link>, mut message: &[u8]) -> Option<Received> {
+    pub fn receive(self: &Arc<TunnelLink>, mut message: &[u8]) -> Option<LinkEvents> {
         // Declare this before the lock guard so that it is dropped after it, because dropping a
         // tunnel takes the same lock.
-        let mut received = Received::default();
+        let mut received = LinkEvents::default();
         let mut state = self.state.lock();
         if state.is_closed {
             return None;
         }
         while !message.is_empty() {
-            let (id, frame) = Frame::take(&mut message)?;
+            let (id, frame) = Frame::decode_next(&mut message)?;
             if let Frame::Open(session) = frame {
                 (id > state.newest).then_some(())?;
                 state.newest = id;
@@ -165,7 +165,7 @@ impl Link {
 
     /// Closes the link and all its tunnels. Returns the tunnels' connections, which the caller must
     /// wake.
-    pub fn close(&self) -> Vec<Owner> {
+    pub fn close(&self) -> Vec<TunnelOwner> {
         let mut state = self.state.lock();
         state.is_closed = true;
         state.outgoing.clear();
@@ -187,7 +187,7 @@ impl Link {
         if state.is_closed {
             return;
         }
-        match state.outgoing.back_mut().filter(|message| message.len() < MESSAGE) {
+        match state.outgoing.back_mut().filter(|message| message.len() < TARGET_MESSAGE_SIZE) {
             Some(message) => frame.encode(id, message),
             None => {
                 let mut message = Vec::new();
@@ -222,7 +222,7 @@ impl Tunnel {
         let mut state = self.link.state.lock();
         let tunnel = state.tunnels.get_mut(&self.id).expect("only `drop` removes the state");
         let (result, mut frame) = change(tunnel);
-        if frame.is_none() && tunnel.uncredited >= CREDITED_FROM {
+        if frame.is_none() && tunnel.uncredited >= CREDIT_THRESHOLD {
             frame = Some(Frame::Credit(std::mem::take(&mut tunnel.uncredited) as u32));
         }
         if let Some(frame) = frame {
@@ -232,7 +232,7 @@ impl Tunnel {
     }
 
     /// Sets the connection to wake when the tunnel becomes readable or writable.
-    pub fn set_owner(&self, owner: Owner) {
+    pub fn set_owner(&self, owner: TunnelOwner) {
         self.with(|tunnel| (tunnel.owner = Some(owner), None));
     }
 
@@ -256,20 +256,20 @@ impl Tunnel {
     }
 
     /// Takes all available bytes.
-    pub fn take(&self) -> Next {
+    pub fn take_available(&self) -> NextChunk {
         self.with(|tunnel| {
             tunnel.uncredited += tunnel.received.len();
             let next = match (tunnel.received.is_empty(), tunnel.other_end) {
-                (false, _) => Next::Piece(std::mem::take(&mut tunnel.received).into()),
-                (true, OtherEnd::Open) => Next::Later,
-                (true, OtherEnd::Finished | OtherEnd::Closed) => Next::End,
+                (false, _) => NextChunk::Piece(std::mem::take(&mut tunnel.received).into()),
+                (true, OtherEnd::Open) => NextChunk::Later,
+                (true, OtherEnd::Finished | OtherEnd::Closed) => NextChunk::End,
             };
             (next, None)
         })
     }
 
     /// Returns the number of bytes that can be written without exceeding the flow control window.
-    pub fn room(&self) -> usize {
+    pub fn available_window(&self) -> usize {
         self.with(|tunnel| (WINDOW - tunnel.in_flight, None))
     }
 
@@ -305,9 +305,9 @@ impl Tunnel {
 
     /// Returns an upper estimate of the memory, in bytes, used by the tunnel's buffered data on
     /// this node.
-    pub fn memory(&self) -> usize {
+    pub fn memory_usage(&self) -> usize {
         self.with(|tunnel| {
-            (tunnel.received.capacity() + tunnel.in_flight.saturating_sub(CREDITED_FROM), None)
+            (tunnel.received.capacity() + tunnel.in_flight.saturating_sub(CREDIT_THRESHOLD), None)
         })
     }
 }

@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use aryavarth_resp::OwnedRequest;
 
-use crate::stats::{Awaited, Kind};
+use crate::stats::{TimedRequest, TimedRequestKind};
 
 /// Maximum number of uncommitted writes per connection that are kept as `SLOWLOG` candidates.
 const MAX_KEPT: usize = 128;
 
 /// A group of requests that were read together and whose replies are released together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Answered {
+pub struct RequestGroup {
     /// The number of regions that must be released before the replies may be sent.
     due: u64,
     /// The monotonic time at which the requests were read from the socket.
@@ -29,7 +29,7 @@ pub struct Answered {
 
 /// A write that is added to `SLOWLOG` if its reply takes too long.
 #[derive(Debug)]
-pub struct KeptWrite {
+pub struct SlowlogCandidate {
     due: u64,
     /// The monotonic time at which the request was read from the socket.
     pub read_at: Duration,
@@ -39,49 +39,49 @@ pub struct KeptWrite {
 
 /// The requests whose replies have not been released yet, oldest first.
 #[derive(Debug, Default)]
-pub struct Waits {
-    requests: VecDeque<Answered>,
-    writes: VecDeque<KeptWrite>,
+pub struct ReplyLatencyTracker {
+    requests: VecDeque<RequestGroup>,
+    writes: VecDeque<SlowlogCandidate>,
 }
 
-impl Waits {
+impl ReplyLatencyTracker {
     /// Adds a request whose reply can be sent once `due` output regions have been released.
     #[inline]
-    pub fn add(&mut self, Awaited { kind, read_at }: Awaited, due: u64) {
+    pub fn add(&mut self, TimedRequest { kind, read_at }: TimedRequest, due: u64) {
         let (reads, writes) = match kind {
-            Kind::Read => (1, 0),
-            Kind::Write => (0, 1),
+            TimedRequestKind::Read => (1, 0),
+            TimedRequestKind::Write => (0, 1),
         };
         match self.requests.back_mut() {
             Some(last) if last.due == due && last.read_at == read_at => {
                 last.reads += reads;
                 last.writes += writes;
             }
-            _ => self.requests.push_back(Answered { due, read_at, reads, writes }),
+            _ => self.requests.push_back(RequestGroup { due, read_at, reads, writes }),
         }
     }
 
     /// Saves a write's arguments for the slow log. Among writes that wait together, only the first
     /// and those that were slow to execute are saved.
     #[inline(always)]
-    pub fn keep(
+    pub fn keep_for_slowlog(
         &mut self,
         read_at: Duration,
         due: u64,
         was_slow: bool,
         words: impl FnOnce() -> OwnedRequest,
     ) {
-        let is_with = |last: &KeptWrite| last.due == due && last.read_at == read_at;
+        let is_with = |last: &SlowlogCandidate| last.due == due && last.read_at == read_at;
         let is_first = !self.writes.back().is_some_and(is_with);
         if (is_first || was_slow) && self.writes.len() < MAX_KEPT {
-            self.writes.push_back(KeptWrite { due, read_at, words: words() });
+            self.writes.push_back(SlowlogCandidate { due, read_at, words: words() });
         }
     }
 
     /// Removes and returns the oldest group of requests if its replies can be sent, given that
     /// `released` output regions have been released.
     #[inline]
-    pub fn next_answered(&mut self, released: u64) -> Option<Answered> {
+    pub fn pop_answered_requests(&mut self, released: u64) -> Option<RequestGroup> {
         let is_due = self.requests.front()?.due <= released;
         if is_due { self.requests.pop_front() } else { None }
     }
@@ -89,24 +89,24 @@ impl Waits {
     /// Removes and returns the oldest slow log candidate if its reply can be sent, given that
     /// `released` output regions have been released.
     #[inline]
-    pub fn next_write(&mut self, released: u64) -> Option<KeptWrite> {
+    pub fn next_slowlog_candidate(&mut self, released: u64) -> Option<SlowlogCandidate> {
         let is_due = self.writes.front()?.due <= released;
         if is_due { self.writes.pop_front() } else { None }
     }
 
     /// Returns the heap memory used to track the requests, in bytes.
     #[inline]
-    pub fn memory(&self) -> usize {
-        let words: usize = self.writes.iter().map(|write| write.words.memory()).sum();
-        self.requests.capacity() * size_of::<Answered>()
-            + self.writes.capacity() * size_of::<KeptWrite>()
+    pub fn memory_usage(&self) -> usize {
+        let words: usize = self.writes.iter().map(|write| write.words.allocated_bytes()).sum();
+        self.requests.capacity() * size_of::<RequestGroup>()
+            + self.writes.capacity() * size_of::<SlowlogCandidate>()
             + words
     }
 
     /// Frees the queues of an idle client if they are empty.
     pub fn shrink(&mut self) {
         if self.requests.is_empty() && self.writes.is_empty() {
-            *self = Waits::default();
+            *self = ReplyLatencyTracker::default();
         }
     }
 }
@@ -117,36 +117,36 @@ mod tests {
 
     const MILLI: Duration = Duration::from_millis(1);
 
-    fn request(kind: Kind, read_at: Duration) -> Awaited {
-        Awaited { kind, read_at }
+    fn request(kind: TimedRequestKind, read_at: Duration) -> TimedRequest {
+        TimedRequest { kind, read_at }
     }
 
     #[test]
     fn requests_that_wait_together_are_one_entry() {
-        let mut waits = Waits::default();
-        for kind in [Kind::Write, Kind::Read, Kind::Write] {
+        let mut waits = ReplyLatencyTracker::default();
+        for kind in [TimedRequestKind::Write, TimedRequestKind::Read, TimedRequestKind::Write] {
             waits.add(request(kind, MILLI), 1);
         }
-        waits.add(request(Kind::Read, 2 * MILLI), 1);
-        waits.add(request(Kind::Write, 2 * MILLI), 2);
-        assert_eq!(waits.next_answered(0), None);
-        let first = waits.next_answered(1).unwrap();
+        waits.add(request(TimedRequestKind::Read, 2 * MILLI), 1);
+        waits.add(request(TimedRequestKind::Write, 2 * MILLI), 2);
+        assert_eq!(waits.pop_answered_requests(0), None);
+        let first = waits.pop_answered_requests(1).unwrap();
         assert_eq!((first.read_at, first.reads, first.writes), (MILLI, 1, 2));
-        let second = waits.next_answered(1).unwrap();
+        let second = waits.pop_answered_requests(1).unwrap();
         assert_eq!((second.read_at, second.reads, second.writes), (2 * MILLI, 1, 0));
-        assert_eq!(waits.next_answered(1), None);
-        assert_eq!(waits.next_answered(2).unwrap().writes, 1);
+        assert_eq!(waits.pop_answered_requests(1), None);
+        assert_eq!(waits.pop_answered_requests(2).unwrap().writes, 1);
     }
 
     #[test]
     fn the_first_write_is_kept_and_each_slow_one() {
-        let mut waits = Waits::default();
-        let words = |word: &'static str| move || OwnedRequest::of([word.as_bytes()]);
-        waits.keep(MILLI, 1, false, words("first"));
-        waits.keep(MILLI, 1, false, words("fast"));
-        waits.keep(MILLI, 1, true, words("slow"));
-        assert!(waits.next_write(0).is_none());
-        let kept: Vec<Vec<u8>> = std::iter::from_fn(|| waits.next_write(1))
+        let mut waits = ReplyLatencyTracker::default();
+        let words = |word: &'static str| move || OwnedRequest::from_arguments([word.as_bytes()]);
+        waits.keep_for_slowlog(MILLI, 1, false, words("first"));
+        waits.keep_for_slowlog(MILLI, 1, false, words("fast"));
+        waits.keep_for_slowlog(MILLI, 1, true, words("slow"));
+        assert!(waits.next_slowlog_candidate(0).is_none());
+        let kept: Vec<Vec<u8>> = std::iter::from_fn(|| waits.next_slowlog_candidate(1))
             .map(|write| write.words.args()[0].to_vec())
             .collect();
         assert_eq!(kept, [b"first".to_vec(), b"slow".to_vec()]);

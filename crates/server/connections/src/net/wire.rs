@@ -15,11 +15,11 @@ use tokio::sync::Notify;
 
 /// The worker's end of a simulated connection.
 #[derive(Debug)]
-pub struct Wire(Arc<Shared>);
+pub struct SimulatedSocket(Arc<Shared>);
 
 /// The client's end of a simulated connection.
 #[derive(Debug)]
-pub struct ClientEnd(Arc<Shared>);
+pub struct SimulatedClientSocket(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
@@ -42,14 +42,14 @@ impl Shared {
     }
 }
 
-impl Wire {
+impl SimulatedSocket {
     /// Creates both ends of a connection. `worker` is notified when the client sends data or
     /// disconnects.
-    pub fn new(worker: Arc<Notify>) -> (Wire, ClientEnd) {
+    pub fn new(worker: Arc<Notify>) -> (SimulatedSocket, SimulatedClientSocket) {
         let state = Mutex::default();
         let client = Notify::new();
         let shared = Arc::new(Shared { state, worker, client });
-        (Wire(Arc::clone(&shared)), ClientEnd(shared))
+        (SimulatedSocket(Arc::clone(&shared)), SimulatedClientSocket(shared))
     }
 
     /// Returns whether a read would return data or end of stream rather than `WouldBlock`.
@@ -58,7 +58,7 @@ impl Wire {
         !state.requests.is_empty() || state.client_left
     }
 
-    pub fn has_client_left(&self) -> bool {
+    pub fn is_client_disconnected(&self) -> bool {
         self.0.state().client_left
     }
 
@@ -80,14 +80,14 @@ impl Wire {
     }
 }
 
-impl Drop for Wire {
+impl Drop for SimulatedSocket {
     fn drop(&mut self) {
         self.0.state().worker_left = true;
         self.0.client.notify_one();
     }
 }
 
-impl ClientEnd {
+impl SimulatedClientSocket {
     /// Returns whether the worker has closed the connection.
     pub fn is_closed(&self) -> bool {
         self.0.state().worker_left
@@ -116,7 +116,7 @@ impl ClientEnd {
     }
 }
 
-impl Drop for ClientEnd {
+impl Drop for SimulatedClientSocket {
     fn drop(&mut self) {
         self.0.state().client_left = true;
         self.0.worker.notify_one();

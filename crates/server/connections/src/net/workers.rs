@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use super::{Message, WorkerHandle};
+use super::{WorkerHandle, WorkerMessage};
 use crate::clients::{Client, UnblockReply};
 
 #[derive(Default)]
@@ -25,22 +25,22 @@ impl Workers {
 
     /// Wakes all workers so that they retry waiting commands.
     pub fn wake(&self) {
-        self.all().iter().for_each(|worker| worker.send(Message::Resume));
+        self.all().iter().for_each(|worker| worker.send(WorkerMessage::Resume));
     }
 
     /// Closes the connection of a client.
     pub fn kill(&self, client: &Client) {
         client.mark_killed();
         if let Some(worker) = self.all().get(client.worker) {
-            worker.send(Message::Kill(client.id));
+            worker.send(WorkerMessage::Kill(client.id));
         }
     }
 
     /// Unblocks a client that is blocked on keys, and returns whether it was blocked.
     pub fn unblock(&self, client: &Client, reply: UnblockReply) -> bool {
-        let was_blocked = client.blocked.end();
+        let was_blocked = client.blocked.clear_blocked();
         if was_blocked && let Some(worker) = self.all().get(client.worker) {
-            worker.send(Message::Unblock(client.id, reply));
+            worker.send(WorkerMessage::Unblock(client.id, reply));
         }
         was_blocked
     }

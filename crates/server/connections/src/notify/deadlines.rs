@@ -28,19 +28,19 @@ use aryavarth_topology::CHANGES;
 use aryavarth_types::types::ValueType;
 use parking_lot::Mutex;
 
-use super::expiry::{Expired, Expiry, has_expired_fields};
+use super::expiry::{ExpirationKind, ExpirySchedule, has_expired_fields};
 
 /// How far into the future a scan collects expiration times, in milliseconds.
 const HORIZON: u64 = 600_000;
 /// A new scan starts when the table covers fewer than this many milliseconds into the future.
-const LEAST_KNOWN: u64 = 60_000;
+const MIN_HORIZON: u64 = 60_000;
 /// Maximum number of keys in the table. Those that expire last are left to the next scan.
 const MAX_KEYS: usize = 1 << 20;
 /// Number of keys examined in each step of a scan.
 const STEP: usize = 1 << 12;
 
 #[derive(Default)]
-pub struct Deadlines {
+pub struct ExpiryTracker {
     is_on: AtomicBool,
     /// Whether the table also tracks the expiring fields of small hashes.
     has_fields: AtomicBool,
@@ -48,13 +48,13 @@ pub struct Deadlines {
 }
 
 /// A key with its keyspace.
-pub type KeyOfKeyspace = (KeyspaceNumber, Box<[u8]>);
+pub type QualifiedKey = (KeyspaceNumber, Box<[u8]>);
 /// A key, together with whether the key itself or some of its fields expired.
-pub type ExpiredKey = (KeyOfKeyspace, Expired);
+pub type ExpiredKey = (QualifiedKey, ExpirationKind);
 
 #[derive(Default)]
 struct Table {
-    by_key: BTreeMap<KeyspaceNumber, HashMap<Arc<[u8]>, Expiry>>,
+    by_key: BTreeMap<KeyspaceNumber, HashMap<Arc<[u8]>, ExpirySchedule>>,
     /// The tracked keys, ordered by their next expiration time.
     by_time: BTreeSet<(UnixMillis, KeyspaceNumber, Arc<[u8]>)>,
     /// The time up to which the table is complete. Keys that expire later are omitted, except for
@@ -70,12 +70,12 @@ struct Table {
     restarts: u64,
     /// The keys written while the current scan step is running, for which the step's results may be
     /// stale. `None` between steps.
-    written: Option<HashSet<KeyOfKeyspace>>,
+    written: Option<HashSet<QualifiedKey>>,
 }
 
 /// The parameters of a scan for upcoming expirations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ScanOrder {
+pub struct ExpiryScanPlan {
     /// The latest expiration time that the scan collects.
     until: UnixMillis,
     restarts: u64,
@@ -84,18 +84,18 @@ pub struct ScanOrder {
 }
 
 impl Table {
-    fn insert(&mut self, keyspace: KeyspaceNumber, key: &[u8], expiry: Expiry) {
-        if expiry.next() > self.known_until && expiry.is_of_record() {
+    fn insert(&mut self, keyspace: KeyspaceNumber, key: &[u8], expiry: ExpirySchedule) {
+        if expiry.next_deadline() > self.known_until && expiry.is_record_deadline() {
             return;
         }
         let key: Arc<[u8]> = key.into();
-        self.by_time.insert((expiry.next(), keyspace, Arc::clone(&key)));
+        self.by_time.insert((expiry.next_deadline(), keyspace, Arc::clone(&key)));
         self.by_key.entry(keyspace).or_default().insert(key, expiry);
         if self.by_time.len() > MAX_KEYS
             && let Some((last, keyspace, key)) = self.by_time.pop_last()
         {
             let removed = self.by_key.entry(keyspace).or_default().remove(&key);
-            self.misses_fields |= removed.is_some_and(|expiry| !expiry.is_of_record());
+            self.misses_fields |= removed.is_some_and(|expiry| !expiry.is_record_deadline());
             self.known_until = self.known_until.min(last);
         }
     }
@@ -104,22 +104,22 @@ impl Table {
         self.by_key.get(&keyspace).is_some_and(|by_key| by_key.contains_key(key))
     }
 
-    fn remove(&mut self, keyspace: KeyspaceNumber, key: &[u8]) -> Option<Expiry> {
+    fn remove(&mut self, keyspace: KeyspaceNumber, key: &[u8]) -> Option<ExpirySchedule> {
         let (key, expiry) = self.by_key.get_mut(&keyspace)?.remove_entry(key)?;
-        self.by_time.remove(&(expiry.next(), keyspace, key));
+        self.by_time.remove(&(expiry.next_deadline(), keyspace, key));
         Some(expiry)
     }
 }
 
-impl Deadlines {
+impl ExpiryTracker {
     #[inline]
-    pub fn is_on(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         self.is_on.load(Ordering::Relaxed)
     }
 
     /// Turns expiration tracking on or off. `fields` selects whether the fields of small hashes are
     /// tracked as well.
-    pub fn switch(&self, on: bool, fields: bool, now: UnixMillis) {
+    pub fn set_enabled(&self, on: bool, fields: bool, now: UnixMillis) {
         let has_other_fields = self.has_fields.swap(fields, Ordering::Relaxed) != fields;
         if self.is_on.swap(on, Ordering::Relaxed) != on || has_other_fields {
             self.restart(now);
@@ -147,17 +147,19 @@ impl Deadlines {
 
     /// Updates the table from a committed batch. Returns the written keys whose previous expiration
     /// time had passed without being reported.
-    pub fn note(&self, batch: &WriteBatch, now: UnixMillis) -> Vec<ExpiredKey> {
+    pub fn record_batch(&self, batch: &WriteBatch, now: UnixMillis) -> Vec<ExpiredKey> {
         let fields_after = self.fields_after(now);
         let mut table = self.table.lock();
         let mut expired = Vec::new();
         let operations = batch.operations().filter(|it| it.keyspace != CHANGES.number);
         for Operation { keyspace, key, effect } in operations {
-            if let Some(expiry) = table.remove(keyspace, key).filter(|it| it.next() <= now) {
+            if let Some(expiry) = table.remove(keyspace, key).filter(|it| it.next_deadline() <= now)
+            {
                 expired.push(((keyspace, key.into()), expiry.advance(now).0));
             }
             if let Effect::Set { value, tag, expires_at } = effect
-                && let Some(expiry) = Expiry::of(tag, value, expires_at, fields_after)
+                && let Some(expiry) =
+                    ExpirySchedule::for_record(tag, value, expires_at, fields_after)
             {
                 table.insert(keyspace, key, expiry);
             }
@@ -188,15 +190,15 @@ impl Deadlines {
     }
 
     /// Returns whether the table may be incomplete because a scan is pending or running.
-    pub fn awaits_scan(&self) -> bool {
+    pub fn is_scan_pending(&self) -> bool {
         let table = self.table.lock();
-        self.is_on() && (table.needs_scan || table.is_scanning)
+        self.is_enabled() && (table.needs_scan || table.is_scanning)
     }
 
     /// Begins a scan if one is due.
-    pub fn begin_scan(&self, now: UnixMillis) -> Option<ScanOrder> {
+    pub fn begin_scan(&self, now: UnixMillis) -> Option<ExpiryScanPlan> {
         let mut table = self.table.lock();
-        let is_due = table.needs_scan || table.known_until.0 < now.0 + LEAST_KNOWN;
+        let is_due = table.needs_scan || table.known_until.0 < now.0 + MIN_HORIZON;
         if table.is_scanning || !is_due {
             return None;
         }
@@ -204,7 +206,7 @@ impl Deadlines {
         table.known_until = UnixMillis(now.0 + HORIZON);
         let misses_fields = std::mem::take(&mut table.misses_fields);
         let reads_hashes = misses_fields && self.has_fields.load(Ordering::Relaxed);
-        Some(ScanOrder { until: table.known_until, restarts: table.restarts, reads_hashes })
+        Some(ExpiryScanPlan { until: table.known_until, restarts: table.restarts, reads_hashes })
     }
 
     fn begin_step(&self) {
@@ -212,7 +214,7 @@ impl Deadlines {
     }
 
     /// Adds the results of a scan step to the table, skipping keys that were written concurrently.
-    fn end_step(&self, order: ScanOrder, found: Vec<(KeyOfKeyspace, Expiry)>) {
+    fn end_step(&self, order: ExpiryScanPlan, found: Vec<(QualifiedKey, ExpirySchedule)>) {
         let mut table = self.table.lock();
         let written = table.written.take().unwrap_or_default();
         if table.restarts != order.restarts {
@@ -234,14 +236,14 @@ impl Deadlines {
     pub fn scan(
         &self,
         (store, databases): (&KvStore, &Databases),
-        order: ScanOrder,
+        order: ExpiryScanPlan,
         is_covered: impl Fn(&[u8]) -> bool,
         late: impl Fn(KeyspaceNumber, &[u8]),
     ) {
         for keyspace in databases.all().map(|database| databases.keyspace(database)) {
-            let may_find = order.reads_hashes || store.may_expire();
+            let may_find = order.reads_hashes || store.may_have_expiring_keys();
             let mut position = may_find.then_some(ScanPosition::START);
-            while let Some(at) = position.filter(|_| self.is_on()) {
+            while let Some(at) = position.filter(|_| self.is_enabled()) {
                 self.begin_step();
                 // Use the current time for each step, because events for fields that expired
                 // earlier may already have been published.
@@ -259,25 +261,25 @@ impl Deadlines {
 /// which is `None` at the end.
 fn find(
     keyspace: &Keyspace,
-    (at, order): (ScanPosition, ScanOrder),
+    (at, order): (ScanPosition, ExpiryScanPlan),
     fields_after: Option<UnixMillis>,
     is_covered: impl Fn(&[u8]) -> bool,
     late: impl Fn(KeyspaceNumber, &[u8]),
-) -> (Vec<(KeyOfKeyspace, Expiry)>, Option<ScanPosition>) {
+) -> (Vec<(QualifiedKey, ExpirySchedule)>, Option<ScanPosition>) {
     let mut found = Vec::new();
     let mut add = |entry: EntryRef<'_>| {
         let EntryRef { key, value, tag, expires_at, .. } = entry;
         if fields_after.is_some_and(|now| has_expired_fields(tag, value, now)) {
             late(keyspace.number(), key);
         }
-        if let Some(expiry) = Expiry::of(tag, value, expires_at, fields_after) {
+        if let Some(expiry) = ExpirySchedule::for_record(tag, value, expires_at, fields_after) {
             found.push(((keyspace.number(), key.into()), expiry));
         }
     };
     // A scan fails only when the store is closed.
     if order.reads_hashes {
         let is_small_hash = |tag| tag == ValueType::Hash.tag();
-        let next = keyspace.scan_expiring_or(at, STEP, is_small_hash, |entry| {
+        let next = keyspace.scan_expiring_or_tagged(at, STEP, is_small_hash, |entry| {
             if is_covered(entry.key) {
                 add(entry);
             }
@@ -311,30 +313,30 @@ mod tests {
         UnixMillis(NOW.0 + millis)
     }
 
-    fn write(deadlines: &Deadlines, key: &str, effect: Effect<'_>, now: UnixMillis) -> usize {
+    fn write(deadlines: &ExpiryTracker, key: &str, effect: Effect<'_>, now: UnixMillis) -> usize {
         let mut batch = WriteBatch::new();
         batch.push(key.as_bytes(), effect);
-        deadlines.note(&batch, now).len()
+        deadlines.record_batch(&batch, now).len()
     }
 
     fn set(deadline: Option<UnixMillis>) -> Effect<'static> {
         Effect::Set { value: b"", tag: ValueTag::PLAIN, expires_at: deadline }
     }
 
-    fn found(key: &str, deadline: UnixMillis) -> (KeyOfKeyspace, Expiry) {
-        let expiry = Expiry::of(ValueTag::PLAIN, b"", Some(deadline), None);
+    fn found(key: &str, deadline: UnixMillis) -> (QualifiedKey, ExpirySchedule) {
+        let expiry = ExpirySchedule::for_record(ValueTag::PLAIN, b"", Some(deadline), None);
         ((KeyspaceNumber::DEFAULT, key.as_bytes().into()), expiry.unwrap())
     }
 
-    fn expired(deadlines: &Deadlines, now: UnixMillis) -> Vec<String> {
+    fn expired(deadlines: &ExpiryTracker, now: UnixMillis) -> Vec<String> {
         let keys = deadlines.take_expired(now, usize::MAX);
         keys.iter().map(|((_, key), _)| String::from_utf8_lossy(key).into_owned()).collect()
     }
 
     #[test]
     fn each_expired_key_is_reported_once() {
-        let deadlines = Deadlines::default();
-        deadlines.switch(true, false, NOW);
+        let deadlines = ExpiryTracker::default();
+        deadlines.set_enabled(true, false, NOW);
         assert_eq!(deadlines.begin_scan(NOW).unwrap().until, at(HORIZON));
         assert_eq!(deadlines.begin_scan(NOW), None, "one is running");
         deadlines.end_scan();
@@ -352,9 +354,9 @@ mod tests {
     }
 
     #[test]
-    fn a_scan_does_not_bring_back_what_was_written_meanwhile() {
-        let deadlines = Deadlines::default();
-        deadlines.switch(true, false, NOW);
+    fn a_scan_does_not_override_concurrent_writes() {
+        let deadlines = ExpiryTracker::default();
+        deadlines.set_enabled(true, false, NOW);
         let order = deadlines.begin_scan(NOW).unwrap();
         deadlines.begin_step();
         write(&deadlines, "removed", Effect::Remove, NOW);
@@ -378,12 +380,12 @@ mod tests {
         hash.set(b"latest", b"x", Some(at(HORIZON * 2)));
         hash.encode(&mut value);
         let set = Effect::Set { value: &value, tag: ValueType::Hash.tag(), expires_at: None };
-        let deadlines = Deadlines::default();
-        deadlines.switch(true, false, NOW);
+        let deadlines = ExpiryTracker::default();
+        deadlines.set_enabled(true, false, NOW);
         assert!(!deadlines.begin_scan(NOW).unwrap().reads_hashes);
         write(&deadlines, "h", set, NOW);
         assert!(expired(&deadlines, at(HORIZON * 2)).is_empty(), "fields do not matter");
-        deadlines.switch(true, true, NOW);
+        deadlines.set_enabled(true, true, NOW);
         deadlines.end_scan();
         assert!(deadlines.begin_scan(NOW).unwrap().reads_hashes);
         write(&deadlines, "h", set, NOW);

@@ -12,22 +12,22 @@ use aryavarth_keyspace::changes::records;
 use aryavarth_resp::{Command, cmd};
 use aryavarth_types::rdb::Object;
 use aryavarth_types::types::{self, ValueType};
-use aryavarth_write_path::{Commands, TouchedQueues};
+use aryavarth_write_path::{EncodedCommands, TouchedQueues};
 
 use super::Notifier;
 
 /// Maximum number of keys checked per call, which bounds how long a write queue stays locked.
-const AT_ONCE: usize = 256;
+const MAX_KEYS_PER_CALL: usize = 256;
 
 /// Emits `DEL` or `HDEL` commands for a limited number of expired keys, and returns whether more
 /// may remain.
-pub fn describe_some(data: &Data, notifier: &Notifier) -> bool {
+pub fn propagate_expirations(data: &Data, notifier: &Notifier) -> bool {
     if !notifier.has_expired_keys() {
         return false;
     }
-    let mut keys = notifier.take_expired_keys(AT_ONCE);
+    let mut keys = notifier.take_expired_keys(MAX_KEYS_PER_CALL);
     let now = data.now();
-    let mut has_more = keys.len() == AT_ONCE;
+    let mut has_more = keys.len() == MAX_KEYS_PER_CALL;
     keys.sort_by_cached_key(|(_, key)| data.queue_of(key));
     let mut guard = data.queue_guard();
     let touched = TouchedQueues::default();
@@ -35,24 +35,24 @@ pub fn describe_some(data: &Data, notifier: &Notifier) -> bool {
         let state = guard.lock(data.queue_of(key));
         // Retry locked keys later, because the lock holder may still modify a key that it read
         // before the key expired.
-        if state.locks().cover(key) {
-            notifier.note_expired(*number, key);
+        if state.locks().is_key_locked(key) {
+            notifier.record_expired(*number, key);
             has_more = false;
             continue;
         }
-        if !data.leads(state) {
+        if !data.prepare_write_if_leader(state) {
             continue;
         }
-        let Some(database) = data.databases().of_keyspace(*number) else { continue };
+        let Some(database) = data.databases().database_of_keyspace(*number) else { continue };
         let place = (data.databases().keyspace(database), &key[..]);
         let of_fields = |tag, value: &[u8]| removal_of_fields(key, (tag, value), now);
         // Check the newest version of the key, which may have been rewritten since it expired.
-        let removal = match records::newest(state, place, now, of_fields) {
+        let removal = match records::with_latest_record(state, place, now, of_fields) {
             Ok(None) => cmd("DEL").arg(key),
             Ok(Some(Some(removal))) => removal,
             Ok(Some(None)) | Err(_) => continue,
         };
-        state.describe_unwritten(*number, Commands::of(&removal));
+        state.describe_unwritten(*number, EncodedCommands::from_command(&removal));
         touched.add(state.queue_id());
     }
     guard.release();

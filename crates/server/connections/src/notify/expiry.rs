@@ -14,7 +14,7 @@ use aryavarth_types::types;
 
 /// What has expired: an entire key, or fields of a hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Expired {
+pub enum ExpirationKind {
     /// The key reached its own expiration time.
     Key,
     /// Some fields expired, but the hash still exists.
@@ -23,13 +23,13 @@ pub enum Expired {
     Hash,
 }
 
-impl Expired {
+impl ExpirationKind {
     /// Returns the class and name of each keyspace event that this expiration raises.
     pub fn events(self) -> &'static [(KeyEvents, &'static str)] {
         match self {
-            Expired::Key => &[(KeyEvents::EXPIRED, "expired")],
-            Expired::Fields => &[(KeyEvents::HASH, "hexpired")],
-            Expired::Hash => &[(KeyEvents::HASH, "hexpired"), (KeyEvents::GENERIC, "del")],
+            ExpirationKind::Key => &[(KeyEvents::EXPIRED, "expired")],
+            ExpirationKind::Fields => &[(KeyEvents::HASH, "hexpired")],
+            ExpirationKind::Hash => &[(KeyEvents::HASH, "hexpired"), (KeyEvents::GENERIC, "del")],
         }
     }
 }
@@ -41,60 +41,60 @@ pub fn has_expired_fields(tag: ValueTag, value: &[u8], now: UnixMillis) -> bool 
 
 /// The times at which a key or its hash fields will expire.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Expiry {
+pub struct ExpirySchedule {
     next: UnixMillis,
     /// The expiration times after `next`, in descending order.
     later: Vec<UnixMillis>,
     /// What expires at the final timestamp. All earlier timestamps are field expirations.
-    last: Expired,
+    last: ExpirationKind,
 }
 
-impl Expiry {
+impl ExpirySchedule {
     /// Returns the expiration schedule of a record, or `None` if nothing in it expires. If
     /// `fields_after` is given, the schedule includes the fields of a small hash that expire after
     /// that time.
-    pub fn of(
+    pub fn for_record(
         tag: ValueTag,
         value: &[u8],
         expires_at: Option<UnixMillis>,
         fields_after: Option<UnixMillis>,
-    ) -> Option<Expiry> {
+    ) -> Option<ExpirySchedule> {
         let mut later = match fields_after {
             Some(now) => types::field_deadlines(tag, value, now),
             None => Vec::new(),
         };
-        let mut last = Expired::Fields;
+        let mut last = ExpirationKind::Fields;
         if let Some(end) = expires_at {
             let is_own = types::key_deadline(tag, value, expires_at) == expires_at;
-            last = if is_own { Expired::Key } else { Expired::Hash };
+            last = if is_own { ExpirationKind::Key } else { ExpirationKind::Hash };
             later.retain(|at| *at < end);
             if later.is_empty() {
-                return Some(Expiry { next: end, later, last });
+                return Some(ExpirySchedule { next: end, later, last });
             }
             later.push(end);
         }
         later.sort_unstable_by_key(|at| Reverse(*at));
         later.dedup();
         let next = later.pop()?;
-        Some(Expiry { next, later, last })
+        Some(ExpirySchedule { next, later, last })
     }
 
-    pub fn next(&self) -> UnixMillis {
+    pub fn next_deadline(&self) -> UnixMillis {
         self.next
     }
 
     /// Returns whether the next timestamp is the record's own expiration time, which a scan of
     /// record deadlines can find.
-    pub fn is_of_record(&self) -> bool {
-        self.later.is_empty() && self.last != Expired::Fields
+    pub fn is_record_deadline(&self) -> bool {
+        self.later.is_empty() && self.last != ExpirationKind::Fields
     }
 
     /// Returns what has expired by `now`, along with the remaining schedule, if any. `now` must not
-    /// be earlier than [`next`](Expiry::next).
-    pub fn advance(mut self, now: UnixMillis) -> (Expired, Option<Expiry>) {
+    /// be earlier than [`next_deadline`](ExpirySchedule::next_deadline).
+    pub fn advance(mut self, now: UnixMillis) -> (ExpirationKind, Option<ExpirySchedule>) {
         while let Some(next) = self.later.pop() {
             if next > now {
-                return (Expired::Fields, Some(Expiry { next, ..self }));
+                return (ExpirationKind::Fields, Some(ExpirySchedule { next, ..self }));
             }
         }
         (self.last, None)
@@ -111,7 +111,7 @@ mod tests {
     const START: Option<UnixMillis> = Some(UnixMillis(0));
 
     /// Returns the expiration schedule of a hash with the given field deadlines and key deadline.
-    fn expiry(fields: &[Option<u64>], deadline: Option<u64>) -> Option<Expiry> {
+    fn expiry(fields: &[Option<u64>], deadline: Option<u64>) -> Option<ExpirySchedule> {
         let mut hash = Hash::default();
         let mut bytes = Vec::new();
         let tag = ValueType::Hash.tag();
@@ -119,13 +119,13 @@ mod tests {
             hash.set(&[name], b"x", at.map(UnixMillis));
         }
         hash.encode(&mut bytes);
-        let (bytes, expires_at) = types::record(tag, bytes, deadline.map(UnixMillis));
-        Expiry::of(tag, &bytes, expires_at, START)
+        let (bytes, expires_at) = types::encode_record(tag, bytes, deadline.map(UnixMillis));
+        ExpirySchedule::for_record(tag, &bytes, expires_at, START)
     }
 
     #[test]
     fn fields_expire_before_their_hash() {
-        use Expired::{Fields, Hash, Key};
+        use ExpirationKind::{Fields, Hash, Key};
         let cases: [(&[Option<u64>], _, &[_]); 8] = [
             (&[None], None, &[]),
             (&[None], Some(6), &[(6, Key)]),
@@ -140,7 +140,7 @@ mod tests {
             let mut left = expiry(fields, deadline);
             let mut found = Vec::new();
             while let Some(expiry) = left {
-                let at = expiry.next();
+                let at = expiry.next_deadline();
                 let (what, rest) = expiry.advance(at);
                 found.push((at.0, what));
                 left = rest;
@@ -150,11 +150,14 @@ mod tests {
     }
 
     #[test]
-    fn moments_that_have_passed_count_once() {
+    fn multiple_elapsed_deadlines_are_reported_once() {
         let fields = [Some(5), Some(6), Some(7), Some(9)];
         let (what, rest) = expiry(&fields, None).unwrap().advance(UnixMillis(7));
-        assert_eq!((what, rest.map(|rest| rest.next().0)), (Expired::Fields, Some(9)));
+        assert_eq!(
+            (what, rest.map(|rest| rest.next_deadline().0)),
+            (ExpirationKind::Fields, Some(9))
+        );
         let (what, rest) = expiry(&fields, None).unwrap().advance(UnixMillis(9));
-        assert_eq!((what, rest), (Expired::Hash, None));
+        assert_eq!((what, rest), (ExpirationKind::Hash, None));
     }
 }

@@ -17,12 +17,12 @@ use std::sync::Arc;
 use aryavarth_resp::OwnedRequest;
 use aryavarth_settings::KeyEvents;
 use aryavarth_topology::Database;
-use aryavarth_types::glob::SHORT_STEPS;
+use aryavarth_types::glob::STEPS_PER_MILLISECOND;
 
-use super::registry::{Audience, Matching};
+use super::registry::{PatternSearch, SubscriberFilter};
 use super::{Notifier, SHORT_BACKLOG};
-use crate::clients::message::{Content, Unaddressed};
-use crate::clients::{Delivery, Kind, Publication};
+use crate::clients::message::{PushContent, UnaddressedMessages};
+use crate::clients::{Publication, PushDelivery, SubscriptionKind};
 
 /// Number of recipients after which resolving the recipients of further events is left to the
 /// workers.
@@ -32,16 +32,16 @@ const DEFERRED_TOGETHER: usize = 256 << 10;
 
 /// A worker's progress in resolving the recipients of a list of messages.
 #[derive(Debug, Default)]
-pub struct Addressing {
+pub struct RecipientSearch {
     /// Number of messages whose recipients have been resolved.
     done: usize,
-    next: Matching,
+    next: PatternSearch,
 }
 
 impl Notifier {
     /// Publishes an event to the clients of this node.
     pub fn notify(&self, class: KeyEvents, event: &str, database: Database, key: &[u8]) {
-        let mut events = Events::new(self);
+        let mut events = KeyEventBatch::new(self);
         events.add((class, event), database, key);
         events.send();
     }
@@ -49,21 +49,27 @@ impl Notifier {
     /// Performs one bounded step of resolving the next message's recipients on `worker`. Returns
     /// its deliveries once matching is complete, an empty list if more steps are needed, or `None`
     /// if no messages remain.
-    pub fn address(
+    pub fn resolve_next_recipients(
         &self,
-        messages: &Unaddressed,
-        progress: &mut Addressing,
+        messages: &UnaddressedMessages,
+        progress: &mut RecipientSearch,
         worker: usize,
-    ) -> Option<Vec<Delivery>> {
-        let words = messages.words.args().from(2 * progress.done).pairs().next()?;
-        if self.registry.match_further(words.0, &mut progress.next).is_continue() {
+    ) -> Option<Vec<PushDelivery>> {
+        let words = messages.words.args().starting_at(2 * progress.done).pairs().next()?;
+        if self.registry.continue_matching(words.0, &mut progress.next).is_continue() {
             return Some(Vec::new());
         }
         let matching = std::mem::take(&mut progress.next);
         progress.done += 1;
-        let audience = Audience { worker: Some(worker), newest: messages.newest };
+        let audience = SubscriberFilter { worker: Some(worker), newest: messages.newest };
         let mut publication = Publication::default();
-        self.registry.add_message(&mut publication, audience, Kind::Channel, words, &matching);
+        self.registry.add_message(
+            &mut publication,
+            audience,
+            SubscriptionKind::Channel,
+            words,
+            &matching,
+        );
         let (_, deliveries) = publication.deliveries.pop().unwrap_or_default();
         self.add_backlog(&deliveries);
         Some(deliveries)
@@ -71,7 +77,7 @@ impl Notifier {
 }
 
 /// Collects keyspace events so that they can be published together.
-pub(super) struct Events<'n> {
+pub(super) struct KeyEventBatch<'n> {
     notifier: &'n Notifier,
     publication: Publication,
     /// The total pattern-matching cost so far, in steps.
@@ -82,17 +88,17 @@ pub(super) struct Events<'n> {
     deferred: OwnedRequest,
 }
 
-impl<'n> Events<'n> {
-    pub fn new(notifier: &'n Notifier) -> Events<'n> {
+impl<'n> KeyEventBatch<'n> {
+    pub fn new(notifier: &'n Notifier) -> KeyEventBatch<'n> {
         let (publication, deferred) = Default::default();
-        let is_deferring = notifier.backlog() > SHORT_BACKLOG;
-        Events { notifier, publication, steps: 0, is_deferring, deferred }
+        let is_deferring = notifier.backlog_bytes() > SHORT_BACKLOG;
+        KeyEventBatch { notifier, publication, steps: 0, is_deferring, deferred }
     }
 
     /// Adds an event if its class is enabled.
     pub fn add(&mut self, (class, event): (KeyEvents, &str), database: Database, key: &[u8]) {
         let events = self.notifier.events();
-        if !events.wants(class) {
+        if !events.publishes(class) {
             return;
         }
         if events.contains(KeyEvents::BY_KEY) {
@@ -108,19 +114,25 @@ impl<'n> Events<'n> {
         let registry = &self.notifier.registry;
         let publication = &mut self.publication;
         if !self.is_deferring
-            && let Some(matching) = registry.match_at_once(channel)
+            && let Some(matching) = registry.try_match_inline(channel)
         {
             let words = (channel, payload);
-            registry.add_message(publication, Audience::ALL, Kind::Channel, words, &matching);
+            registry.add_message(
+                publication,
+                SubscriberFilter::ALL,
+                SubscriptionKind::Channel,
+                words,
+                &matching,
+            );
             self.steps += matching.steps();
             self.is_deferring =
-                self.steps > SHORT_STEPS / 4 || publication.receivers > ADDRESSED_AT_ONCE;
+                self.steps > STEPS_PER_MILLISECOND / 4 || publication.receivers > ADDRESSED_AT_ONCE;
             return;
         }
         self.is_deferring = true;
         self.deferred.push([channel, &[]]);
         self.deferred.push([payload, &[]]);
-        if self.deferred.memory() > DEFERRED_TOGETHER {
+        if self.deferred.allocated_bytes() > DEFERRED_TOGETHER {
             self.send();
         }
     }
@@ -131,12 +143,16 @@ impl<'n> Events<'n> {
             let workers = self.notifier.workers.all().len().max(1);
             // Clone the buffer rather than moving it, to shed its spare capacity.
             let words = self.deferred.clone();
-            let newest = self.notifier.registry.newest();
+            let newest = self.notifier.registry.newest_subscription();
             self.deferred = OwnedRequest::default();
-            let messages = Arc::new(Unaddressed { share: words.memory() / workers, words, newest });
+            let messages = Arc::new(UnaddressedMessages {
+                share: words.allocated_bytes() / workers,
+                words,
+                newest,
+            });
             for worker in 0..workers {
-                let content = Content::Unaddressed(Arc::clone(&messages));
-                self.publication.add(worker, Delivery { to: Arc::default(), content });
+                let content = PushContent::Unaddressed(Arc::clone(&messages));
+                self.publication.add(worker, PushDelivery { to: Arc::default(), content });
             }
         }
         self.notifier.send(std::mem::take(&mut self.publication));

@@ -42,22 +42,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use aryavarth::{Effect, KeyspaceNumber, KvStore, Operation, Term, WriteBatch};
-use aryavarth_keyspace::Parts;
+use aryavarth_keyspace::DataComponents;
 use aryavarth_keyspace::databases::Databases;
 use aryavarth_keyspace::memory::ClientMemory;
 use aryavarth_settings::{KeyEvents, LiveConfig};
 use aryavarth_topology::{CHANGES, ELEMENTS, ShardId, is_staged};
-use aryavarth_write_path::{Note, Observed, Observer};
+use aryavarth_write_path::{BatchNote, Observer, WriteObservers};
 use parking_lot::Mutex;
 
-use self::deadlines::{Deadlines, ExpiredKey, KeyOfKeyspace, ScanOrder};
-pub use self::key_events::Addressing;
-use self::key_events::Events;
+use self::deadlines::{ExpiredKey, ExpiryScanPlan, ExpiryTracker, QualifiedKey};
+use self::key_events::KeyEventBatch;
+pub use self::key_events::RecipientSearch;
 use self::monitors::Monitors;
-use self::registry::Registry;
-use self::tracking::Tracking;
-use crate::clients::{Delivery, Publication};
-use crate::net::{Message, Workers};
+use self::registry::SubscriberRegistry;
+use self::tracking::KeyTracking;
+use crate::clients::{Publication, PushDelivery};
+use crate::net::{WorkerMessage, Workers};
 
 /// Size in bytes up to which a backlog of undelivered messages is harmless and never causes
 /// backpressure.
@@ -73,13 +73,13 @@ const EXPIRED_AT_ONCE: usize = 128;
 /// Routes push messages to clients, and observes committed writes to generate keyspace events and
 /// invalidations.
 pub struct Notifier {
-    registry: Registry,
-    tracking: Tracking,
+    registry: SubscriberRegistry,
+    tracking: KeyTracking,
     monitors: Monitors,
-    deadlines: Deadlines,
+    deadlines: ExpiryTracker,
     store: KvStore,
     databases: Arc<Databases>,
-    observed: Arc<Observed>,
+    observed: Arc<WriteObservers>,
     workers: Arc<Workers>,
     config: Arc<LiveConfig>,
     /// Total size in bytes of the messages sent to workers but not yet delivered.
@@ -92,18 +92,18 @@ pub struct Notifier {
     led: Mutex<Option<Vec<(ShardId, Term)>>>,
     /// Keys whose expiration, or that of their fields, has yet to be described as a change. Only
     /// collected while change descriptions are enabled.
-    expired_keys: Mutex<Vec<KeyOfKeyspace>>,
+    expired_keys: Mutex<Vec<QualifiedKey>>,
 }
 
 impl Notifier {
     /// Creates a notifier and registers it as the observer of writes to `data`.
-    pub fn new(data: &Parts, workers: Arc<Workers>) -> Arc<Notifier> {
-        let observed = data.write_queues.observed();
+    pub fn new(data: &DataComponents, workers: Arc<Workers>) -> Arc<Notifier> {
+        let observed = data.write_queues.observers();
         let notifier = Arc::new(Notifier {
-            registry: Registry::default(),
-            tracking: Tracking::default(),
+            registry: SubscriberRegistry::default(),
+            tracking: KeyTracking::default(),
             monitors: Monitors::default(),
-            deadlines: Deadlines::default(),
+            deadlines: ExpiryTracker::default(),
             store: data.store.clone(),
             databases: Arc::clone(&data.databases),
             observed: Arc::clone(observed),
@@ -121,12 +121,12 @@ impl Notifier {
     }
 
     #[inline]
-    pub fn registry(&self) -> &Registry {
+    pub fn registry(&self) -> &SubscriberRegistry {
         &self.registry
     }
 
     #[inline]
-    pub fn tracking(&self) -> &Tracking {
+    pub fn tracking(&self) -> &KeyTracking {
         &self.tracking
     }
 
@@ -138,7 +138,7 @@ impl Notifier {
     /// Applies a new value of the `notify-keyspace-events` setting.
     pub fn set_events(&self, events: KeyEvents) {
         self.observed.set_events(events);
-        self.switch();
+        self.update_write_observation();
     }
 
     /// Returns the enabled classes of keyspace events.
@@ -149,7 +149,7 @@ impl Notifier {
 
     /// Turns observation of all writes on or off, depending on whether keyspace events, key
     /// tracking or change descriptions need it. Call this whenever one of them changes.
-    pub fn switch(&self) {
+    pub fn update_write_observation(&self) {
         // Without the lock, an outdated decision could be applied last.
         let _switching = self.switching.lock();
         let events = self.events();
@@ -157,15 +157,20 @@ impl Notifier {
         // so those classes need expiration tracking too.
         let classes = [KeyEvents::EXPIRED, KeyEvents::HASH, KeyEvents::GENERIC];
         let describes = self.observed.wants_descriptions();
-        let is_on =
-            describes || self.tracking.is_on() || classes.iter().any(|class| events.wants(*class));
-        self.deadlines.switch(is_on, describes || events.wants(KeyEvents::HASH), self.store.now());
-        self.observed.want_all(is_on);
+        let is_on = describes
+            || self.tracking.is_active()
+            || classes.iter().any(|class| events.publishes(*class));
+        self.deadlines.set_enabled(
+            is_on,
+            describes || events.publishes(KeyEvents::HASH),
+            self.store.now(),
+        );
+        self.observed.set_wants_all(is_on);
     }
 
     /// Returns the size in bytes of the messages that workers have not delivered yet.
     #[inline]
-    pub(crate) fn backlog(&self) -> usize {
+    pub(crate) fn backlog_bytes(&self) -> usize {
         self.backlog.load(Ordering::Relaxed)
     }
 
@@ -173,58 +178,58 @@ impl Notifier {
     /// writers must wait.
     #[inline]
     pub fn is_congested(&self) -> bool {
-        self.is_too_much(self.backlog())
+        self.is_too_much(self.backlog_bytes())
     }
 
     #[inline]
     fn is_too_much(&self, backlog: usize) -> bool {
-        let limit = || self.memory.budget(self.config.hot().clients_memory()).limit;
+        let limit = || self.memory.budget(self.config.hot_settings().max_client_memory()).limit;
         backlog > SHORT_BACKLOG && backlog > MAX_BACKLOG.min(limit() / BACKLOG_PART)
     }
 
-    fn add_backlog(&self, deliveries: &[Delivery]) {
-        let bytes = deliveries.iter().map(Delivery::size).sum();
+    fn add_backlog(&self, deliveries: &[PushDelivery]) {
+        let bytes = deliveries.iter().map(PushDelivery::size).sum();
         self.backlog.fetch_add(bytes, Ordering::Relaxed);
-        self.memory.change(0, bytes);
+        self.memory.update_usage(0, bytes);
     }
 
     /// Sends messages to the clients of this node.
     pub fn send(&self, publication: Publication) {
         for (worker, deliveries) in publication.deliveries {
             let worker = self.workers.all().get(worker);
-            let Some(worker) = worker.filter(|worker| !worker.has_ended()) else { continue };
+            let Some(worker) = worker.filter(|worker| !worker.has_stopped()) else { continue };
             self.add_backlog(&deliveries);
-            worker.send(Message::Deliver(deliveries));
+            worker.send(WorkerMessage::Deliver(deliveries));
         }
     }
 
     /// Removes a delivered message from the backlog, and wakes all workers if that relieves the
     /// backpressure.
-    pub fn delivered(&self, delivery: &Delivery) {
+    pub fn mark_delivered(&self, delivery: &PushDelivery) {
         let size = delivery.size();
         let before = self.backlog.fetch_sub(size, Ordering::Relaxed);
-        self.memory.change(size, 0);
+        self.memory.update_usage(size, 0);
         if self.is_too_much(before) && !self.is_too_much(before.saturating_sub(size)) {
             self.workers.wake();
         }
     }
 
     /// Runs `work`, which removes all keys. Clients that cache keys are notified once, at the end.
-    pub fn flush<R>(&self, work: impl FnOnce() -> R) -> R {
+    pub fn with_flush_invalidation<R>(&self, work: impl FnOnce() -> R) -> R {
         let (done, publication) = self.tracking.flush(work);
         self.send(publication);
         done
     }
 
     /// Returns whether upcoming key expirations need to be tracked.
-    pub fn needs_deadlines(&self) -> bool {
-        self.deadlines.is_on()
+    pub fn needs_expiry_tracking(&self) -> bool {
+        self.deadlines.is_enabled()
     }
 
     /// Returns whether a scan for existing expiration times is pending or running. Until it
     /// finishes, keys may expire without an event.
-    pub fn awaits_scan(&self) -> bool {
-        self.deadlines.awaits_scan()
+    pub fn is_expiry_scan_pending(&self) -> bool {
+        self.deadlines.is_scan_pending()
     }
 
     /// Publishes the events for a limited number of expired keys, and returns whether more may
@@ -234,10 +239,10 @@ impl Notifier {
         if expired.is_empty() {
             return false;
         }
-        let mut events = Events::new(self);
+        let mut events = KeyEventBatch::new(self);
         expired.iter().for_each(|key| self.add_expired(&mut events, key));
         events.send();
-        if self.tracking.is_on() {
+        if self.tracking.is_active() {
             let keys = expired.iter().map(|((_, key), _)| &**key).collect();
             self.send(self.tracking.invalidate(keys, &[]));
         }
@@ -250,7 +255,7 @@ impl Notifier {
 
     /// Takes up to `most` keys whose expiration, or that of their fields, has yet to be described
     /// as a change.
-    pub(crate) fn take_expired_keys(&self, most: usize) -> Vec<KeyOfKeyspace> {
+    pub(crate) fn take_expired_keys(&self, most: usize) -> Vec<QualifiedKey> {
         let mut keys = self.expired_keys.lock();
         match keys.len().checked_sub(most) {
             Some(rest) => keys.split_off(rest),
@@ -260,18 +265,18 @@ impl Notifier {
 
     /// Starts a scan for upcoming expirations if one is due, and returns the parameters to pass to
     /// [`scan_deadlines`](Notifier::scan_deadlines). Called several times per second.
-    pub fn check_deadlines(&self) -> Option<ScanOrder> {
+    pub fn begin_expiry_scan_if_due(&self) -> Option<ExpiryScanPlan> {
         self.deadlines.begin_scan(self.store.now())
     }
 
     /// Scans for keys that expire soon, considering only those accepted by `is_covered`.
-    pub fn scan_deadlines(&self, order: ScanOrder, is_covered: impl Fn(&[u8]) -> bool) {
-        let late = |keyspace, key: &[u8]| self.note_expired(keyspace, key);
+    pub fn scan_deadlines(&self, order: ExpiryScanPlan, is_covered: impl Fn(&[u8]) -> bool) {
+        let late = |keyspace, key: &[u8]| self.record_expired(keyspace, key);
         self.deadlines.scan((&self.store, &self.databases), order, is_covered, late);
     }
 
     /// Records that a key or some of its fields have expired, if change descriptions are enabled.
-    pub fn note_expired(&self, keyspace: KeyspaceNumber, key: &[u8]) {
+    pub fn record_expired(&self, keyspace: KeyspaceNumber, key: &[u8]) {
         if self.observed.wants_descriptions() {
             self.expired_keys.lock().push((keyspace, key.into()));
         }
@@ -280,7 +285,7 @@ impl Notifier {
     /// Invalidates all client-side caches if shard leadership has changed, because this node does
     /// not know what another leader has written. `led` lists the shards that this node currently
     /// leads.
-    pub fn check_leaderships(&self, led: Vec<(ShardId, Term)>) {
+    pub fn invalidate_on_leader_change(&self, led: Vec<(ShardId, Term)>) {
         let mut known = self.led.lock();
         if known.as_ref().is_some_and(|known| *known != led) {
             self.deadlines.restart(self.store.now());
@@ -290,10 +295,10 @@ impl Notifier {
     }
 
     /// Adds the keyspace events for an expired key or its expired fields.
-    fn add_expired(&self, events: &mut Events<'_>, ((keyspace, key), what): &ExpiredKey) {
-        self.note_expired(*keyspace, key);
+    fn add_expired(&self, events: &mut KeyEventBatch<'_>, ((keyspace, key), what): &ExpiredKey) {
+        self.record_expired(*keyspace, key);
         // Internal keyspaces contain no client keys, so only databases produce events.
-        if let Some(database) = self.databases.of_keyspace(*keyspace) {
+        if let Some(database) = self.databases.database_of_keyspace(*keyspace) {
             for (class, event) in what.events() {
                 events.add((*class, event), database, key);
             }
@@ -302,11 +307,11 @@ impl Notifier {
 }
 
 impl Observer for Notifier {
-    fn committed(&self, batch: &WriteBatch, notes: &[Note]) {
-        let mut events = Events::new(self);
-        if self.deadlines.is_on() {
+    fn committed(&self, batch: &WriteBatch, notes: &[BatchNote]) {
+        let mut events = KeyEventBatch::new(self);
+        if self.deadlines.is_enabled() {
             let now = self.store.now();
-            let expired = self.deadlines.note(batch, now);
+            let expired = self.deadlines.record_batch(batch, now);
             // Fields that expired before their write committed never enter the expiration table, so
             // record them here.
             for Operation { keyspace, key, effect } in batch.operations() {
@@ -314,23 +319,23 @@ impl Observer for Notifier {
                     && let Effect::Set { value, tag, .. } = effect
                     && expiry::has_expired_fields(tag, value, now)
                 {
-                    self.note_expired(keyspace, key);
+                    self.record_expired(keyspace, key);
                 }
             }
             expired.iter().for_each(|key| self.add_expired(&mut events, key));
         }
         for note in notes {
-            if let Note::Event { class, event, database, key } = note {
+            if let BatchNote::Event { class, event, database, key } = note {
                 events.add((*class, event), *database, key);
             }
         }
         events.send();
-        if self.tracking.is_on() {
+        if self.tracking.is_active() {
             let internal = [ELEMENTS.number, CHANGES.number];
             let is_of_clients = |keyspace| !internal.contains(&keyspace) && !is_staged(keyspace);
             let of_clients = batch.operations().filter(|it| is_of_clients(it.keyspace));
             let changed = notes.iter().filter_map(|note| match note {
-                Note::Changed { keyspace, key } if is_of_clients(*keyspace) => Some(&**key),
+                BatchNote::Changed { keyspace, key } if is_of_clients(*keyspace) => Some(&**key),
                 _ => None,
             });
             let keys = of_clients.map(|operation| operation.key).chain(changed).collect();
@@ -344,27 +349,28 @@ mod tests {
     use aryavarth_keyspace::testing::{RefusingLog, parts_with_log};
 
     use super::*;
-    use crate::clients::{Clients, Origin};
+    use crate::clients::{Clients, ConnectionOrigin};
 
     #[test]
-    fn a_client_that_stops_to_track_does_not_switch_off_another() {
+    fn disabling_tracking_does_not_race_with_another_client_enabling_it() {
         let notifier = Notifier::new(&parts_with_log(RefusingLog::new).0, Arc::default());
         let clients = Clients::default();
-        let [one, other] = [0, 0].map(|worker| clients.add(Origin::File("x".into()), 0, worker));
+        let [one, other] =
+            [0, 0].map(|worker| clients.add(ConnectionOrigin::File("x".into()), 0, worker));
         for round in 0..20_000 {
             notifier.tracking.start(&one, None);
-            notifier.switch();
+            notifier.update_write_observation();
             std::thread::scope(|scope| {
                 scope.spawn(|| {
                     notifier.tracking.stop(&one);
-                    notifier.switch();
+                    notifier.update_write_observation();
                 });
                 notifier.tracking.start(&other, None);
-                notifier.switch();
+                notifier.update_write_observation();
             });
-            assert!(notifier.deadlines.is_on(), "round {round}");
+            assert!(notifier.deadlines.is_enabled(), "round {round}");
             notifier.tracking.stop(&other);
-            notifier.switch();
+            notifier.update_write_observation();
         }
     }
 }

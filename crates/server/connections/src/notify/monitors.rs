@@ -5,13 +5,13 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use aryavarth_acl::spec::Spec;
+use aryavarth_acl::spec::CommandSpec;
 use aryavarth_base::clock;
 use aryavarth_resp::Args;
 use parking_lot::RwLock;
 
-use crate::clients::message::Content;
-use crate::clients::{Client, ClientId, Delivery, Origin, Publication};
+use crate::clients::message::PushContent;
+use crate::clients::{Client, ClientId, ConnectionOrigin, Publication, PushDelivery};
 use crate::stats::redacted;
 
 /// Length in bytes at which a `MONITOR` line is truncated. Escaping can still expand each byte of
@@ -20,7 +20,7 @@ const MAX_LINE: usize = 1 << 20;
 
 /// Whether a command was issued directly by a client or by a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Caller {
+pub enum CommandIssuer {
     Client,
     /// A script run by the client.
     Script,
@@ -35,7 +35,7 @@ pub struct Monitors {
 
 impl Monitors {
     #[inline]
-    pub fn are_any(&self) -> bool {
+    pub fn has_clients(&self) -> bool {
         self.are_any.load(Ordering::Relaxed)
     }
 
@@ -59,19 +59,19 @@ impl Monitors {
     }
 
     /// Addresses a command of `client` to all monitors.
-    pub fn show(
+    pub fn build_publication(
         &self,
         client: &Client,
-        caller: Caller,
-        command: &Spec,
+        caller: CommandIssuer,
+        command: &CommandSpec,
         args: Args<'_>,
     ) -> Publication {
         let line: Arc<[u8]> = line(client, caller, command, args).into_bytes().into();
         let mut publication = Publication::default();
         for (worker, clients) in &*self.by_worker.read() {
             let to = Arc::clone(clients);
-            let content = Content::Line(Arc::clone(&line));
-            publication.add(*worker, Delivery { to, content });
+            let content = PushContent::Line(Arc::clone(&line));
+            publication.add(*worker, PushDelivery { to, content });
         }
         publication
     }
@@ -79,12 +79,12 @@ impl Monitors {
 
 /// Formats a `MONITOR` line as Redis does: `1339518083.107412 [0 127.0.0.1:60866] "keys" "*"`. Very
 /// long commands are truncated.
-fn line(client: &Client, caller: Caller, command: &Spec, args: Args<'_>) -> String {
+fn line(client: &Client, caller: CommandIssuer, command: &CommandSpec, args: Args<'_>) -> String {
     let now = clock::wall();
     let address = match &client.origin {
-        _ if caller == Caller::Script => "lua".to_owned(),
-        Origin::File(path) => format!("unix:{}", path.display()),
-        other => other.peer(),
+        _ if caller == CommandIssuer::Script => "lua".to_owned(),
+        ConnectionOrigin::File(path) => format!("unix:{}", path.display()),
+        other => other.peer_address(),
     };
     let seconds = now.as_secs();
     let micros = now.subsec_micros();
@@ -124,7 +124,7 @@ fn quote(word: &[u8], line: &mut String) {
 
 #[cfg(test)]
 mod tests {
-    use aryavarth_acl::spec::Special;
+    use aryavarth_acl::spec::SpecialCommand;
     use aryavarth_resp::OwnedRequest;
 
     use super::*;
@@ -132,17 +132,17 @@ mod tests {
 
     #[test]
     fn commands_are_shown_as_redis_does() {
-        let client = Clients::default().add(Origin::File("/s".into()), 0, 0);
-        let shown = |command: &Spec, words: &[&[u8]]| {
-            let request = OwnedRequest::of(words.iter().copied());
-            let line = line(&client, Caller::Client, command, request.args());
+        let client = Clients::default().add(ConnectionOrigin::File("/s".into()), 0, 0);
+        let shown = |command: &CommandSpec, words: &[&[u8]]| {
+            let request = OwnedRequest::from_arguments(words.iter().copied());
+            let line = line(&client, CommandIssuer::Client, command, request.args());
             line.split_once(' ').unwrap().1.to_owned()
         };
         assert_eq!(
-            shown(&Spec::new("set"), &[b"SET", b"a", b"\"\x01\n\xff"]),
+            shown(&CommandSpec::new("set"), &[b"SET", b"a", b"\"\x01\n\xff"]),
             "[0 unix:/s] \"SET\" \"a\" \"\\\"\\x01\\n\\xff\"\r\n"
         );
-        let auth = Spec { special: Special::Auth, ..Spec::new("auth") };
+        let auth = CommandSpec { special: SpecialCommand::Auth, ..CommandSpec::new("auth") };
         assert_eq!(shown(&auth, &[b"AUTH", b"pw"]), "[0 unix:/s] \"AUTH\" \"(redacted)\"\r\n");
     }
 
@@ -150,19 +150,24 @@ mod tests {
     fn each_worker_gets_a_command_once() {
         let monitors = Monitors::default();
         let clients = Clients::default();
-        let add = |worker| clients.add(Origin::File("x".into()), 0, worker);
+        let add = |worker| clients.add(ConnectionOrigin::File("x".into()), 0, worker);
         let all = [add(0), add(1), add(0)];
-        assert!(!monitors.are_any());
+        assert!(!monitors.has_clients());
         all.iter().for_each(|client| monitors.add(client));
-        let request = OwnedRequest::of([&b"PING"[..]]);
+        let request = OwnedRequest::from_arguments([&b"PING"[..]]);
         assert_eq!(
             monitors
-                .show(&all[0], Caller::Client, &Spec::new("ping"), request.args())
+                .build_publication(
+                    &all[0],
+                    CommandIssuer::Client,
+                    &CommandSpec::new("ping"),
+                    request.args()
+                )
                 .deliveries
                 .len(),
             2
         );
         all.iter().for_each(|client| monitors.remove(client));
-        assert!(!monitors.are_any());
+        assert!(!monitors.has_clients());
     }
 }

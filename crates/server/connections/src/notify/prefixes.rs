@@ -17,13 +17,13 @@ const LONGEST: usize = 31;
 
 /// Pub/Sub patterns, indexed by their literal prefix.
 #[derive(Debug, Default)]
-pub(super) struct Prefixes {
+pub(super) struct PatternPrefixIndex {
     patterns: HashMap<Box<[u8]>, BTreeSet<Arc<[u8]>>>,
     /// Number of distinct prefixes of each length.
     lengths: [usize; LONGEST + 1],
 }
 
-impl Prefixes {
+impl PatternPrefixIndex {
     pub(super) fn add(&mut self, pattern: &Arc<[u8]>) {
         let start = start(pattern);
         if let Some(patterns) = self.patterns.get_mut(start) {
@@ -76,13 +76,13 @@ mod tests {
 
     #[test]
     fn only_patterns_that_begin_like_the_channel_are_compared() {
-        let mut prefixes = Prefixes::default();
+        let mut prefixes = PatternPrefixIndex::default();
         let long = "x".repeat(LONGEST + 5) + "*";
         let all = ["*", "*s", "n*", "news", "new[st]", "old*", &long, "a\\*", "?"];
         let patterns: Vec<Arc<[u8]>> =
             all.iter().map(|pattern| pattern.as_bytes().into()).collect();
         patterns.iter().for_each(|pattern| prefixes.add(pattern));
-        let found = |prefixes: &Prefixes, channel: &str| {
+        let found = |prefixes: &PatternPrefixIndex, channel: &str| {
             let found = prefixes.candidates(channel.as_bytes(), None);
             found.map(|name| String::from_utf8(name.to_vec()).unwrap()).collect::<Vec<_>>()
         };

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::Notifier;
-use super::tracking::Table;
-use crate::clients::{Client, Kind, Receiver, TrackingMode};
+use super::tracking::TrackingTable;
+use crate::clients::{Client, PushState, SubscriptionKind, TrackingMode};
 use crate::session::Session;
 
 /// Memory overhead of a tracked prefix in bytes, excluding the prefix itself.
@@ -15,31 +15,31 @@ const MEMORY_OF_PREFIX: usize = 200;
 impl Notifier {
     /// Subscribes the session to `name`, and returns the subscription count to report in the
     /// confirmation.
-    pub fn subscribe(&self, session: &mut Session, kind: Kind, name: &[u8]) -> usize {
+    pub fn subscribe(&self, session: &mut Session, kind: SubscriptionKind, name: &[u8]) -> usize {
         if !session.is_subscribed(kind, name) {
-            session.note_toggled(kind, name);
+            session.record_subscription_change(kind, name);
         }
-        session.change_receiver(|client, Receiver { subscriptions, .. }| {
+        session.update_push_state(|client, PushState { subscriptions, .. }| {
             if let Some(name) = subscriptions.add(kind, name) {
                 self.registry.add(kind, &name, client);
             }
             client.subscriptions[kind.index()].store(subscriptions.len(kind), Ordering::Relaxed);
-            subscriptions.reported(kind)
+            subscriptions.confirmation_count(kind)
         })
     }
 
     /// Unsubscribes the session from `name`, and returns the subscription count to report in the
     /// confirmation.
-    pub fn unsubscribe(&self, session: &mut Session, kind: Kind, name: &[u8]) -> usize {
+    pub fn unsubscribe(&self, session: &mut Session, kind: SubscriptionKind, name: &[u8]) -> usize {
         if session.is_subscribed(kind, name) {
-            session.note_toggled(kind, name);
+            session.record_subscription_change(kind, name);
         }
-        session.change_receiver(|client, Receiver { subscriptions, .. }| {
+        session.update_push_state(|client, PushState { subscriptions, .. }| {
             if subscriptions.remove(kind, name) {
                 self.registry.remove(kind, name, client);
             }
             client.subscriptions[kind.index()].store(subscriptions.len(kind), Ordering::Relaxed);
-            subscriptions.reported(kind)
+            subscriptions.confirmation_count(kind)
         })
     }
 
@@ -57,7 +57,7 @@ impl Notifier {
 
     /// Puts a session into `MONITOR` mode. It must not already be a monitor.
     pub fn start_monitor(&self, session: &mut Session) {
-        session.change_receiver(|client, receiver| {
+        session.update_push_state(|client, receiver| {
             receiver.is_monitor = true;
             client.is_monitor.store(true, Ordering::Relaxed);
             self.monitors.add(client);
@@ -74,7 +74,7 @@ impl Notifier {
         prefixes: &[&[u8]],
     ) {
         self.tracking.start(session.client(), target);
-        session.change_receiver(|client, receiver| {
+        session.update_push_state(|client, receiver| {
             for prefix in prefixes {
                 if self.tracking.add_prefix(client.id, prefix) {
                     receiver.prefixes += prefix.len() + MEMORY_OF_PREFIX;
@@ -83,39 +83,39 @@ impl Notifier {
             client.tracks_prefixes.store(mode.is_broadcast, Ordering::Relaxed);
             receiver.tracking = Some(mode);
         });
-        self.switch();
+        self.update_write_observation();
     }
 
     /// Disables key tracking for a session. If it was the last tracking client, returns the
     /// tracking table, which may be expensive to drop.
-    pub fn stop_tracking(&self, session: &mut Session) -> Option<Table> {
-        session.change_receiver(|_, receiver| {
+    pub fn stop_tracking(&self, session: &mut Session) -> Option<TrackingTable> {
+        session.update_push_state(|_, receiver| {
             receiver.prefixes = 0;
             receiver.tracking.take()
         })?;
         let table = self.tracking.stop(session.client());
-        self.switch();
+        self.update_write_observation();
         table
     }
 
     /// Returns an upper bound on the number of table entries that
-    /// [`end_receiver`](Self::end_receiver) has to remove.
-    pub fn entries_of(&self, receiver: &Receiver) -> usize {
-        let subscriptions = Kind::ALL.map(|kind| receiver.subscriptions.len(kind));
+    /// [`unregister_receiver`](Self::unregister_receiver) has to remove.
+    pub fn cleanup_cost(&self, receiver: &PushState) -> usize {
+        let subscriptions = SubscriptionKind::ALL.map(|kind| receiver.subscriptions.len(kind));
         let tracked = receiver.tracking.map_or(0, |_| self.tracking.key_count());
         subscriptions.iter().sum::<usize>() + tracked
     }
 
     /// Stops all push messages for a session.
-    pub fn leave(&self, session: &mut Session) {
-        if let Some(receiver) = session.take_receiver() {
-            self.end_receiver(session.client(), &receiver);
+    pub fn stop_push_messages(&self, session: &mut Session) {
+        if let Some(receiver) = session.take_push_state() {
+            self.unregister_receiver(session.client(), &receiver);
         }
     }
 
     /// Removes a client's subscriptions, key tracking and monitoring from the notifier.
-    pub fn end_receiver(&self, client: &Client, receiver: &Receiver) {
-        for kind in Kind::ALL {
+    pub fn unregister_receiver(&self, client: &Client, receiver: &PushState) {
+        for kind in SubscriptionKind::ALL {
             for name in receiver.subscriptions.names(kind) {
                 self.registry.remove(kind, name, client);
             }
@@ -123,7 +123,7 @@ impl Notifier {
         }
         if receiver.tracking.is_some() {
             self.tracking.stop(client);
-            self.switch();
+            self.update_write_observation();
         }
         if receiver.is_monitor {
             self.monitors.remove(client);

@@ -10,18 +10,18 @@ use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use aryavarth_types::glob::{Pattern, SHORT_STEPS};
+use aryavarth_types::glob::{Pattern, STEPS_PER_MILLISECOND};
 use parking_lot::RwLock;
 
-use super::prefixes::Prefixes;
-use crate::clients::message::{Content, words};
-use crate::clients::{Client, ClientId, Delivery, Kind, Publication};
+use super::prefixes::PatternPrefixIndex;
+use crate::clients::message::{PushContent, encode_bulk_strings};
+use crate::clients::{Client, ClientId, Publication, PushDelivery, SubscriptionKind};
 
 #[derive(Default)]
-pub struct Registry {
-    tables: [RwLock<HashMap<Arc<[u8]>, Subscribers>>; Kind::COUNT],
+pub struct SubscriberRegistry {
+    tables: [RwLock<HashMap<Arc<[u8]>, Subscribers>>; SubscriptionKind::COUNT],
     /// The prefix index of subscribed patterns. Acquire this lock after that of the pattern table.
-    prefixes: RwLock<Prefixes>,
+    prefixes: RwLock<PatternPrefixIndex>,
     /// Sequence number of the most recent subscription.
     newest: AtomicU64,
 }
@@ -54,44 +54,44 @@ impl WorkerSubscribers {
 
 /// Restricts which subscriptions receive a message.
 #[derive(Clone, Copy, Debug)]
-pub struct Audience {
+pub struct SubscriberFilter {
     /// The only worker whose clients receive the message, or `None` for all workers.
     pub worker: Option<usize>,
     /// Sequence number of the newest subscription that receives the message.
     pub newest: u64,
 }
 
-impl Audience {
-    pub const ALL: Audience = Audience { worker: None, newest: u64::MAX };
+impl SubscriberFilter {
+    pub const ALL: SubscriberFilter = SubscriberFilter { worker: None, newest: u64::MAX };
 }
 
 /// An incremental search for the patterns that match a channel. It runs in bounded steps because
 /// clients control both inputs and can make matching expensive.
 #[derive(Debug, Default)]
-pub struct Matching {
+pub struct PatternSearch {
     matched: Vec<Arc<Pattern>>,
     /// The last pattern compared in the previous step, after which the search resumes.
     last: Option<Arc<Pattern>>,
-    /// The matching cost so far, in [steps](Pattern::steps).
+    /// The matching cost so far, in [steps](Pattern::estimated_steps).
     steps: usize,
 }
 
-impl Matching {
+impl PatternSearch {
     pub fn steps(&self) -> usize {
         self.steps
     }
 }
 
-impl Registry {
+impl SubscriberRegistry {
     /// Returns the sequence number of the most recent subscription.
-    pub fn newest(&self) -> u64 {
+    pub fn newest_subscription(&self) -> u64 {
         self.newest.load(Ordering::Relaxed)
     }
 
-    pub(super) fn add(&self, kind: Kind, name: &Arc<[u8]>, client: &Client) {
+    pub(super) fn add(&self, kind: SubscriptionKind, name: &Arc<[u8]>, client: &Client) {
         let mut table = self.tables[kind.index()].write();
         let subscribers = table.entry(Arc::clone(name)).or_insert_with(|| {
-            let is_pattern = kind == Kind::Pattern;
+            let is_pattern = kind == SubscriptionKind::Pattern;
             if is_pattern {
                 self.prefixes.write().add(name);
             }
@@ -115,7 +115,7 @@ impl Registry {
         }
     }
 
-    pub(super) fn remove(&self, kind: Kind, name: &[u8], client: &Client) {
+    pub(super) fn remove(&self, kind: SubscriptionKind, name: &[u8], client: &Client) {
         let mut table = self.tables[kind.index()].write();
         let Some(subscribers) = table.get_mut(name) else { return };
         let by_worker = &mut subscribers.by_worker;
@@ -126,39 +126,43 @@ impl Registry {
         by_worker.retain(|known| !known.clients.is_empty());
         if by_worker.is_empty() {
             table.remove(name);
-            if kind == Kind::Pattern {
+            if kind == SubscriptionKind::Pattern {
                 self.prefixes.write().remove(name);
             }
         }
     }
 
     /// Returns the number of channels or patterns that have subscribers.
-    pub fn len(&self, kind: Kind) -> usize {
+    pub fn len(&self, kind: SubscriptionKind) -> usize {
         self.tables[kind.index()].read().len()
     }
 
     /// Returns the number of clients subscribed to a channel, excluding pattern subscriptions.
-    pub fn subscribers(&self, kind: Kind, name: &[u8]) -> usize {
+    pub fn subscriber_count(&self, kind: SubscriptionKind, name: &[u8]) -> usize {
         let table = self.tables[kind.index()].read();
         let by_worker = table.get(name).into_iter().flat_map(|found| &found.by_worker);
         by_worker.map(|known| known.clients.len()).sum()
     }
 
     /// Returns the names that have subscribers of the given kind, in arbitrary order.
-    pub fn names(&self, kind: Kind) -> Vec<Arc<[u8]>> {
+    pub fn names(&self, kind: SubscriptionKind) -> Vec<Arc<[u8]>> {
         self.tables[kind.index()].read().keys().cloned().collect()
     }
 
     /// Finds all patterns that match `channel`, or returns `None` if that would stall the worker
     /// for too long.
-    pub fn match_at_once(&self, channel: &[u8]) -> Option<Matching> {
-        let mut matching = Matching::default();
+    pub fn try_match_inline(&self, channel: &[u8]) -> Option<PatternSearch> {
+        let mut matching = PatternSearch::default();
         self.match_briefly(channel, &mut matching).is_none().then_some(matching)
     }
 
     /// Continues a pattern search for about a millisecond, plus one more pattern of any cost.
     /// Returns `Break` when the search is complete.
-    pub fn match_further(&self, channel: &[u8], matching: &mut Matching) -> ControlFlow<()> {
+    pub fn continue_matching(
+        &self,
+        channel: &[u8],
+        matching: &mut PatternSearch,
+    ) -> ControlFlow<()> {
         let Some(next) = self.match_briefly(channel, matching) else {
             return ControlFlow::Break(());
         };
@@ -172,14 +176,14 @@ impl Registry {
 
     /// Compares patterns with `channel` for at most a millisecond. Returns the first pattern that
     /// did not fit in that budget, if any.
-    fn match_briefly(&self, channel: &[u8], matching: &mut Matching) -> Option<Arc<Pattern>> {
-        let Matching { matched, last, steps } = matching;
-        let most = *steps + SHORT_STEPS;
-        let table = self.tables[Kind::Pattern.index()].read();
+    fn match_briefly(&self, channel: &[u8], matching: &mut PatternSearch) -> Option<Arc<Pattern>> {
+        let PatternSearch { matched, last, steps } = matching;
+        let most = *steps + STEPS_PER_MILLISECOND;
+        let table = self.tables[SubscriptionKind::Pattern.index()].read();
         let prefixes = self.prefixes.read();
         let names = prefixes.candidates(channel, last.as_deref().map(Pattern::text));
         for pattern in names.filter_map(|name| table.get(name)?.pattern.as_ref()) {
-            *steps += pattern.steps(channel.len());
+            *steps += pattern.estimated_steps(channel.len());
             if *steps > most {
                 return Some(Arc::clone(pattern));
             }
@@ -192,24 +196,30 @@ impl Registry {
 
     /// Builds a publication of `(channel, payload)` for the subscribers of the channel and of the
     /// patterns in `matching`. All recipients share the encoded message.
-    pub fn address(&self, kind: Kind, words: (&[u8], &[u8]), matching: &Matching) -> Publication {
+    pub fn build_publication(
+        &self,
+        kind: SubscriptionKind,
+        words: (&[u8], &[u8]),
+        matching: &PatternSearch,
+    ) -> Publication {
         let mut publication = Publication::default();
-        self.add_message(&mut publication, Audience::ALL, kind, words, matching);
+        self.add_message(&mut publication, SubscriberFilter::ALL, kind, words, matching);
         publication
     }
 
-    /// Resolves a message's recipients like [`address`](Registry::address), but adds the deliveries
+    /// Resolves a message's recipients like [`build_publication`](SubscriberRegistry::build_publication), but adds the deliveries
     /// to an existing publication.
     pub fn add_message(
         &self,
         publication: &mut Publication,
-        audience: Audience,
-        kind: Kind,
+        audience: SubscriberFilter,
+        kind: SubscriptionKind,
         (channel, payload): (&[u8], &[u8]),
-        matching: &Matching,
+        matching: &PatternSearch,
     ) {
         let mut message = Addressed { audience, channel, payload, rest: None, publication };
-        let patterns = matching.matched.iter().map(|pattern| (Kind::Pattern, pattern.text()));
+        let patterns =
+            matching.matched.iter().map(|pattern| (SubscriptionKind::Pattern, pattern.text()));
         for (kind, name) in [(kind, channel)].into_iter().chain(patterns) {
             if let Some((name, subscribers)) = self.tables[kind.index()].read().get_key_value(name)
             {
@@ -221,7 +231,7 @@ impl Registry {
 
 /// A message whose recipients are being added to a publication.
 struct Addressed<'m> {
-    audience: Audience,
+    audience: SubscriberFilter,
     channel: &'m [u8],
     payload: &'m [u8],
     /// The encoded channel and payload, created lazily for the first recipient.
@@ -230,18 +240,19 @@ struct Addressed<'m> {
 }
 
 impl Addressed<'_> {
-    fn add(&mut self, kind: Kind, name: &Arc<[u8]>, subscribers: &Subscribers) {
-        let Audience { worker, newest } = self.audience;
+    fn add(&mut self, kind: SubscriptionKind, name: &Arc<[u8]>, subscribers: &Subscribers) {
+        let SubscriberFilter { worker, newest } = self.audience;
         for known in
             subscribers.by_worker.iter().filter(|known| worker.is_none_or(|it| it == known.worker))
         {
             let charged = self.rest.is_none();
-            let rest = self.rest.get_or_insert_with(|| words(&[self.channel, self.payload]));
+            let rest =
+                self.rest.get_or_insert_with(|| encode_bulk_strings(&[self.channel, self.payload]));
             let name = Arc::clone(name);
             let rest = Arc::clone(rest);
-            let content = Content::Message { kind, name, rest, charged };
+            let content = PushContent::Message { kind, name, rest, charged };
             let to = known.list(newest);
-            self.publication.add(known.worker, Delivery { to, content });
+            self.publication.add(known.worker, PushDelivery { to, content });
         }
     }
 }
@@ -249,21 +260,28 @@ impl Addressed<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clients::{Clients, Origin};
+    use crate::clients::{Clients, ConnectionOrigin};
 
     fn clients(workers: &[usize]) -> Vec<Arc<Client>> {
         let clients = Clients::default();
-        workers.iter().map(|worker| clients.add(Origin::File("x".into()), 0, *worker)).collect()
+        workers
+            .iter()
+            .map(|worker| clients.add(ConnectionOrigin::File("x".into()), 0, *worker))
+            .collect()
     }
 
     /// Returns the recipients of a message on `channel` as `(worker, client IDs)` pairs, in
     /// delivery order.
-    fn recipients(registry: &Registry, kind: Kind, channel: &str) -> Vec<(usize, Vec<u64>)> {
+    fn recipients(
+        registry: &SubscriberRegistry,
+        kind: SubscriptionKind,
+        channel: &str,
+    ) -> Vec<(usize, Vec<u64>)> {
         let matching = match kind {
-            Kind::Channel => registry.match_at_once(channel.as_bytes()).unwrap(),
-            _ => Matching::default(),
+            SubscriptionKind::Channel => registry.try_match_inline(channel.as_bytes()).unwrap(),
+            _ => PatternSearch::default(),
         };
-        let publication = registry.address(kind, (channel.as_bytes(), b"x"), &matching);
+        let publication = registry.build_publication(kind, (channel.as_bytes(), b"x"), &matching);
         let mut found = Vec::new();
         for (worker, deliveries) in &publication.deliveries {
             for delivery in deliveries {
@@ -277,50 +295,68 @@ mod tests {
 
     #[test]
     fn a_message_goes_to_the_subscribers_of_each_worker() {
-        let registry = Registry::default();
+        let registry = SubscriberRegistry::default();
         let clients = clients(&[0, 1, 0]);
         let name: Arc<[u8]> = b"news"[..].into();
-        clients.iter().for_each(|client| registry.add(Kind::Channel, &name, client));
-        assert_eq!(recipients(&registry, Kind::Channel, "news"), [(0, vec![1, 3]), (1, vec![2])]);
-        assert!(recipients(&registry, Kind::Channel, "other").is_empty());
-        assert!(recipients(&registry, Kind::Shard, "news").is_empty());
-        registry.remove(Kind::Channel, &name, &clients[0]);
-        assert_eq!(recipients(&registry, Kind::Channel, "news"), [(0, vec![3]), (1, vec![2])]);
-        assert_eq!(registry.subscribers(Kind::Channel, &name), 2);
-        registry.remove(Kind::Channel, &name, &clients[1]);
-        registry.remove(Kind::Channel, &name, &clients[2]);
-        assert_eq!(registry.len(Kind::Channel), 0, "a channel without subscribers is forgotten");
+        clients.iter().for_each(|client| registry.add(SubscriptionKind::Channel, &name, client));
+        assert_eq!(
+            recipients(&registry, SubscriptionKind::Channel, "news"),
+            [(0, vec![1, 3]), (1, vec![2])]
+        );
+        assert!(recipients(&registry, SubscriptionKind::Channel, "other").is_empty());
+        assert!(recipients(&registry, SubscriptionKind::Shard, "news").is_empty());
+        registry.remove(SubscriptionKind::Channel, &name, &clients[0]);
+        assert_eq!(
+            recipients(&registry, SubscriptionKind::Channel, "news"),
+            [(0, vec![3]), (1, vec![2])]
+        );
+        assert_eq!(registry.subscriber_count(SubscriptionKind::Channel, &name), 2);
+        registry.remove(SubscriptionKind::Channel, &name, &clients[1]);
+        registry.remove(SubscriptionKind::Channel, &name, &clients[2]);
+        assert_eq!(
+            registry.len(SubscriptionKind::Channel),
+            0,
+            "a channel without subscribers is forgotten"
+        );
     }
 
     #[test]
     fn patterns_match_channels_and_no_shard_channels() {
-        let registry = Registry::default();
+        let registry = SubscriberRegistry::default();
         let clients = clients(&[0]);
-        registry.add(Kind::Pattern, &b"n*"[..].into(), &clients[0]);
-        registry.add(Kind::Channel, &b"news"[..].into(), &clients[0]);
-        assert_eq!(recipients(&registry, Kind::Channel, "news"), [(0, vec![1]), (0, vec![1])]);
-        assert_eq!(recipients(&registry, Kind::Channel, "now"), [(0, vec![1])]);
-        assert!(recipients(&registry, Kind::Shard, "now").is_empty());
-        assert_eq!(registry.names(Kind::Channel).len(), 1);
+        registry.add(SubscriptionKind::Pattern, &b"n*"[..].into(), &clients[0]);
+        registry.add(SubscriptionKind::Channel, &b"news"[..].into(), &clients[0]);
+        assert_eq!(
+            recipients(&registry, SubscriptionKind::Channel, "news"),
+            [(0, vec![1]), (0, vec![1])]
+        );
+        assert_eq!(recipients(&registry, SubscriptionKind::Channel, "now"), [(0, vec![1])]);
+        assert!(recipients(&registry, SubscriptionKind::Shard, "now").is_empty());
+        assert_eq!(registry.names(SubscriptionKind::Channel).len(), 1);
     }
 
     #[test]
     fn costly_comparisons_take_several_steps_and_miss_no_pattern() {
-        let registry = Registry::default();
+        let registry = SubscriberRegistry::default();
         let clients = clients(&[0]);
         for number in 0..10 {
             for pattern in [format!("*a?{number}*"), format!("a*a?{number}*")] {
-                registry.add(Kind::Pattern, &pattern.as_bytes().into(), &clients[0]);
+                registry.add(SubscriptionKind::Pattern, &pattern.as_bytes().into(), &clients[0]);
             }
         }
         let channel = ("a".repeat(60_000) + "1aa7").into_bytes();
-        assert!(registry.match_at_once(&channel).is_none());
-        let mut matching = Matching::default();
+        assert!(registry.try_match_inline(&channel).is_none());
+        let mut matching = PatternSearch::default();
         let mut steps = 1;
-        while registry.match_further(&channel, &mut matching).is_continue() {
+        while registry.continue_matching(&channel, &mut matching).is_continue() {
             steps += 1;
         }
         assert!(steps >= 5, "{steps}");
-        assert_eq!(registry.address(Kind::Channel, (&channel, b"x"), &matching).receivers, 4);
+        assert_eq!(
+            registry
+                .build_publication(SubscriptionKind::Channel, (&channel, b"x"), &matching)
+                .receivers,
+            4
+        );
     }
 }

@@ -24,11 +24,11 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use aryavarth_write_path::Note;
+use aryavarth_write_path::BatchNote;
 use parking_lot::Mutex;
 
-use crate::clients::message::{Content, array};
-use crate::clients::{Client, ClientId, Delivery, Publication};
+use crate::clients::message::{PushContent, encode_bulk_array};
+use crate::clients::{Client, ClientId, Publication, PushDelivery};
 
 /// Maximum number of keys per invalidation message. Longer lists are split across several messages.
 const MAX_KEYS: usize = 4096;
@@ -45,17 +45,17 @@ const MAX_COPIES: usize = 4;
 type Within<'k> = (Bound<&'k [u8]>, Bound<&'k [u8]>);
 
 #[derive(Default)]
-pub struct Tracking {
+pub struct KeyTracking {
     clients: AtomicUsize,
     /// Whether a flush is in progress, which suppresses individual invalidations in favor of a
     /// single one at the end.
     is_flushing: AtomicBool,
-    table: Mutex<Table>,
+    table: Mutex<TrackingTable>,
 }
 
 /// The keys and prefixes tracked by all clients. The table can be large and slow to drop.
 #[derive(Default)]
-pub struct Table {
+pub struct TrackingTable {
     trackers: HashMap<ClientId, Tracker>,
     /// Maps each tracked key to the clients that may have cached it.
     keys: HashMap<Arc<[u8]>, Cachers>,
@@ -73,7 +73,7 @@ pub struct Table {
 /// The clients that may have cached a key, with how each one last accessed it.
 type Cachers = BTreeMap<ClientId, LastAccess>;
 
-/// Returns the number of bytes that a tracked key contributes to [`Table::memory`].
+/// Returns the number of bytes that a tracked key contributes to [`TrackingTable::memory`].
 fn memory_of(key: &[u8], clients: &Cachers) -> usize {
     key.len() + clients.len() * size_of::<ClientId>()
 }
@@ -103,9 +103,9 @@ pub struct TrackingSize {
     pub prefixes: usize,
 }
 
-impl Tracking {
+impl KeyTracking {
     #[inline]
-    pub fn is_on(&self) -> bool {
+    pub fn is_active(&self) -> bool {
         self.clients.load(Ordering::Relaxed) > 0
     }
 
@@ -115,7 +115,7 @@ impl Tracking {
     }
 
     /// Returns the number of clients that have tracking enabled.
-    pub fn clients(&self) -> usize {
+    pub fn client_count(&self) -> usize {
         self.clients.load(Ordering::Relaxed)
     }
 
@@ -140,7 +140,7 @@ impl Tracking {
 
     /// Disables tracking for a client. Its key entries are removed lazily, when those keys change.
     /// If it was the last tracking client, returns the table for the caller to drop.
-    pub(super) fn stop(&self, client: &Client) -> Option<Table> {
+    pub(super) fn stop(&self, client: &Client) -> Option<TrackingTable> {
         client.redirection.store(-1, Ordering::Relaxed);
         client.has_broken_redirection.store(false, Ordering::Relaxed);
         client.tracks_prefixes.store(false, Ordering::Relaxed);
@@ -178,7 +178,7 @@ impl Tracking {
 
     /// Records that `client` may cache `keys`. If the table then exceeds `most` keys, evicts the
     /// oldest and returns invalidations for their clients.
-    pub fn remember<'k>(
+    pub fn track_reads<'k>(
         &self,
         client: ClientId,
         keys: impl Iterator<Item = &'k [u8]>,
@@ -207,7 +207,7 @@ impl Tracking {
         {
             if let Some((_, clients)) = table.forget(&oldest) {
                 let clients: Vec<ClientId> = clients.into_keys().collect();
-                table.notify(&clients, Some(array(&[&*oldest])), &mut publication);
+                table.notify(&clients, Some(encode_bulk_array(&[&*oldest])), &mut publication);
             }
         }
         if table.ages.len() > 2 * table.keys.len() + MAX_KEYS {
@@ -221,7 +221,7 @@ impl Tracking {
     }
 
     /// Records that a `NOLOOP` client has written a key that it tracks.
-    pub fn note_own_write(&self, client: ClientId, key: &[u8]) {
+    pub fn record_own_write(&self, client: ClientId, key: &[u8]) {
         let mut table = self.table.lock();
         let clients = table.keys.get_mut(key);
         if let Some(last) = clients.and_then(|clients| clients.get_mut(&client)) {
@@ -231,7 +231,7 @@ impl Tracking {
 
     /// Builds the invalidations for a committed write to `keys`. `notes` identifies the writes made
     /// by `NOLOOP` clients, which are not notified of their own changes.
-    pub fn invalidate(&self, mut keys: Vec<&[u8]>, notes: &[Note]) -> Publication {
+    pub fn invalidate(&self, mut keys: Vec<&[u8]>, notes: &[BatchNote]) -> Publication {
         let mut publication = Publication::default();
         if self.is_flushing.load(Ordering::Relaxed) {
             return publication;
@@ -242,7 +242,7 @@ impl Tracking {
             let Some((name, mut own)) = table.forget(key) else { continue };
             let others: Vec<ClientId> =
                 own.keys().copied().filter(|client| !writes.are_own(*client, key)).collect();
-            table.notify(&others, Some(array(&[*key])), &mut publication);
+            table.notify(&others, Some(encode_bulk_array(&[*key])), &mut publication);
             own.retain(|client, last| {
                 *last == LastAccess::Read && others.binary_search(client).is_err()
             });
@@ -319,12 +319,12 @@ struct Writes<'k> {
 }
 
 impl<'k> Writes<'k> {
-    fn count(keys: &[&'k [u8]], notes: &'k [Note]) -> Writes<'k> {
+    fn count(keys: &[&'k [u8]], notes: &'k [BatchNote]) -> Writes<'k> {
         let mut by_key = HashMap::new();
         let mut by_author = HashMap::new();
         let mut authors = HashSet::new();
         for note in notes {
-            if let Note::Author { client, key } = note {
+            if let BatchNote::Author { client, key } = note {
                 *by_author.entry((*client, &**key)).or_insert(0) += 1;
                 authors.insert(*client);
             }
@@ -358,7 +358,7 @@ impl Encoder {
         }
         let keys: Vec<&[u8]> = keys.collect();
         self.room = self.room.saturating_sub(encoded_length(&keys));
-        keys.chunks(MAX_KEYS).map(|keys| Some(array(keys))).collect()
+        keys.chunks(MAX_KEYS).map(|keys| Some(encode_bulk_array(keys))).collect()
     }
 }
 
@@ -366,7 +366,7 @@ fn encoded_length(keys: &[&[u8]]) -> usize {
     keys.iter().map(|key| key.len() + "$9\r\n\r\n".len()).sum()
 }
 
-impl Table {
+impl TrackingTable {
     /// Returns whether the table holds more than `most` keys, or exceeds the memory budget for that
     /// many.
     fn exceeds(&self, most: usize) -> bool {
@@ -413,16 +413,16 @@ impl Table {
             if let Some(gone) = target.as_ref().filter(is_gone) {
                 client.has_broken_redirection.store(true, Ordering::Relaxed);
                 let to = [client.id].into();
-                let content = Content::BrokenRedirection(gone.id);
-                publication.add(client.worker, Delivery { to, content });
+                let content = PushContent::BrokenRedirection(gone.id);
+                publication.add(client.worker, PushDelivery { to, content });
                 continue;
             }
             let target = target.as_ref().unwrap_or(client);
             by_worker.entry(target.worker).or_default().push(target.id);
         }
         for (worker, clients) in by_worker {
-            let content = Content::Invalidation(keys.clone());
-            publication.add(worker, Delivery { to: clients.into(), content });
+            let content = PushContent::Invalidation(keys.clone());
+            publication.add(worker, PushDelivery { to: clients.into(), content });
         }
     }
 }
@@ -430,25 +430,27 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clients::{Clients, Origin};
+    use crate::clients::{Clients, ConnectionOrigin};
 
     fn clients(count: usize) -> Vec<Arc<Client>> {
         let clients = Clients::default();
-        (0..count).map(|worker| clients.add(Origin::File("x".into()), 0, worker)).collect()
+        (0..count)
+            .map(|worker| clients.add(ConnectionOrigin::File("x".into()), 0, worker))
+            .collect()
     }
 
     /// Returns the recipient and the keys of each invalidation in `publication`.
     fn reported(publication: &Publication) -> Vec<(u64, String)> {
         let mut reported = Vec::new();
         for (_, deliveries) in &publication.deliveries {
-            for Delivery { to, content } in deliveries {
+            for PushDelivery { to, content } in deliveries {
                 let text = match content {
-                    Content::Invalidation(Some(keys)) => {
+                    PushContent::Invalidation(Some(keys)) => {
                         let text = String::from_utf8_lossy(keys);
                         let words = text.split("\r\n").filter(|word| !word.starts_with(['*', '$']));
                         words.collect::<Vec<_>>().join(" ").trim_end().to_owned()
                     }
-                    Content::Invalidation(None) => "all".to_owned(),
+                    PushContent::Invalidation(None) => "all".to_owned(),
                     other => format!("{other:?}"),
                 };
                 reported.extend(to.iter().map(|client| (client.0, text.clone())));
@@ -458,13 +460,13 @@ mod tests {
         reported
     }
 
-    fn read(tracking: &Tracking, client: &Client, key: &str) -> Publication {
-        tracking.remember(client.id, [key.as_bytes()].into_iter(), Some(2))
+    fn read(tracking: &KeyTracking, client: &Client, key: &str) -> Publication {
+        tracking.track_reads(client.id, [key.as_bytes()].into_iter(), Some(2))
     }
 
     #[test]
     fn a_client_is_notified_once_of_a_key_that_it_has_read() {
-        let tracking = Tracking::default();
+        let tracking = KeyTracking::default();
         let clients = clients(2);
         clients.iter().for_each(|client| tracking.start(client, None));
         read(&tracking, &clients[0], "a");
@@ -477,13 +479,13 @@ mod tests {
         assert!(write(&["a"]).is_empty());
         tracking.stop(&clients[1]);
         assert!(write(&["b"]).is_empty());
-        assert!(tracking.is_on());
+        assert!(tracking.is_active());
         assert_eq!(reported(&tracking.invalidate_all()), [(1, "all".to_owned())]);
     }
 
     #[test]
     fn the_oldest_keys_are_forgotten_with_an_invalidation() {
-        let tracking = Tracking::default();
+        let tracking = KeyTracking::default();
         let clients = clients(1);
         tracking.start(&clients[0], None);
         for (key, forgotten) in [("a", None), ("b", None), ("a", None), ("c", Some("a"))] {
@@ -494,14 +496,14 @@ mod tests {
     }
 
     #[test]
-    fn broadcasts_have_the_keys_of_others() {
-        let tracking = Tracking::default();
+    fn noloop_broadcasts_contain_only_keys_written_by_others() {
+        let tracking = KeyTracking::default();
         let clients = clients(2);
         for client in &clients {
             tracking.start(client, None);
             tracking.add_prefix(client.id, b"user:");
         }
-        let note = Note::Author { client: clients[0].id, key: b"user:1"[..].into() };
+        let note = BatchNote::Author { client: clients[0].id, key: b"user:1"[..].into() };
         let keys: Vec<&[u8]> = vec![b"user:2", b"user:1", b"x"];
         let publication = tracking.invalidate(keys, std::slice::from_ref(&note));
         assert_eq!(
@@ -515,7 +517,7 @@ mod tests {
 
     #[test]
     fn many_prefixes_do_not_slow_down_writes() {
-        let tracking = Tracking::default();
+        let tracking = KeyTracking::default();
         let clients = clients(2);
         clients.iter().for_each(|client| tracking.start(client, None));
         for number in 0..200_000 {
@@ -535,12 +537,12 @@ mod tests {
 
     #[test]
     fn long_keys_are_limited_by_their_memory() {
-        let tracking = Tracking::default();
+        let tracking = KeyTracking::default();
         let clients = clients(1);
         tracking.start(&clients[0], None);
         for number in 0..1000 {
             let key = format!("{number:010000}");
-            tracking.remember(clients[0].id, [key.as_bytes()].into_iter(), Some(1000));
+            tracking.track_reads(clients[0].id, [key.as_bytes()].into_iter(), Some(1000));
         }
         assert_eq!(tracking.size().keys, 1000 * MEMORY_OF_KEY / 10_008);
     }
@@ -549,40 +551,42 @@ mod tests {
     /// with every note would make this test take minutes.
     #[test]
     fn many_writes_of_one_client_are_reported_quickly() {
-        let tracking = Tracking::default();
+        let tracking = KeyTracking::default();
         let clients = clients(2);
         clients.iter().for_each(|client| tracking.start(client, None));
         tracking.add_prefix(clients[0].id, b"");
         let names: Vec<String> = (0..200_000).map(|number| number.to_string()).collect();
         let keys: Vec<&[u8]> = names.iter().map(String::as_bytes).collect();
-        tracking.remember(clients[0].id, keys.iter().copied(), None);
+        tracking.track_reads(clients[0].id, keys.iter().copied(), None);
         let author = clients[0].id;
-        let notes: Vec<Note> =
-            keys.iter().map(|key| Note::Author { client: author, key: (*key).into() }).collect();
+        let notes: Vec<BatchNote> = keys
+            .iter()
+            .map(|key| BatchNote::Author { client: author, key: (*key).into() })
+            .collect();
         assert!(reported(&tracking.invalidate(keys, &notes)).is_empty());
     }
 
     #[test]
     fn a_client_that_reads_its_own_uncommitted_write_still_tracks_the_key() {
-        let tracking = Tracking::default();
+        let tracking = KeyTracking::default();
         let clients = clients(2);
         tracking.start(&clients[0], None);
         let author = clients[0].id;
-        let commit = |notes: &[Note]| reported(&tracking.invalidate(vec![b"a"], notes));
-        let own = [Note::Author { client: author, key: b"a"[..].into() }];
-        tracking.note_own_write(author, b"a");
+        let commit = |notes: &[BatchNote]| reported(&tracking.invalidate(vec![b"a"], notes));
+        let own = [BatchNote::Author { client: author, key: b"a"[..].into() }];
+        tracking.record_own_write(author, b"a");
         read(&tracking, &clients[0], "a");
         assert!(commit(&own).is_empty());
         assert_eq!(commit(&[]), [(1, "a".to_owned())], "another client has written the key");
         read(&tracking, &clients[0], "a");
-        tracking.note_own_write(author, b"a");
+        tracking.record_own_write(author, b"a");
         assert!(commit(&own).is_empty());
         assert!(commit(&[]).is_empty(), "the client has not read the key since its own write");
     }
 
     #[test]
     fn a_redirection_can_break() {
-        let tracking = Tracking::default();
+        let tracking = KeyTracking::default();
         let clients = clients(2);
         tracking.start(&clients[0], Some(Arc::clone(&clients[1])));
         read(&tracking, &clients[0], "a");

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use aryavarth_acl::Login;
-use aryavarth_keyspace::{ReadFrom, Sender};
+use aryavarth_keyspace::{ReadFrom, RequestOrigin};
 use aryavarth_topology::Database;
 
 use super::{ReplyMode, Session};
-use crate::clients::{Client, Receiver, TrackingMode};
+use crate::clients::{Client, PushState, TrackingMode};
 
 pub struct DetachedSession {
     client: Arc<Client>,
     login: Login,
-    sender: Sender,
+    sender: RequestOrigin,
     database: Database,
     reads: ReadFrom,
     replies: ReplyMode,
@@ -32,7 +32,7 @@ impl DetachedSession {
         }
     }
 
-    pub fn sender(&self) -> Sender {
+    pub fn sender(&self) -> RequestOrigin {
         self.sender
     }
 
@@ -42,7 +42,7 @@ impl DetachedSession {
         let mut session = Session::new(Arc::clone(&self.client), self.login.clone());
         session.sender = self.sender;
         (session.reads, session.replies) = (self.reads, self.replies);
-        session.receiver = self.tracking.map(Receiver::only_tracking);
+        session.receiver = self.tracking.map(PushState::only_tracking);
         session.select(self.database);
         let result = work(&mut session);
         session.select(self.database);

@@ -19,11 +19,11 @@ pub type SharedDump = Arc<Mutex<Option<ShardDump>>>;
 /// it has paused.
 pub struct ShardDump {
     release: Option<Sender<()>>,
-    parts: Receiver<io::Result<Next>>,
+    parts: Receiver<io::Result<ShardDumpPart>>,
     shards_left: usize,
 }
 
-pub enum Next {
+pub enum ShardDumpPart {
     Commands(Vec<(Database, Vec<u8>)>),
     /// The end of a shard.
     End {
@@ -32,13 +32,17 @@ pub enum Next {
 }
 
 impl ShardDump {
-    pub fn new(shards: usize, release: Sender<()>, parts: Receiver<io::Result<Next>>) -> ShardDump {
+    pub fn new(
+        shards: usize,
+        release: Sender<()>,
+        parts: Receiver<io::Result<ShardDumpPart>>,
+    ) -> ShardDump {
         ShardDump { release: Some(release), parts, shards_left: shards }
     }
 
     /// Resumes the writes that the dump has paused. If they had already resumed,
     /// [`next_part`](Self::next_part) will fail.
-    pub fn release(&mut self) {
+    pub fn resume_writes(&mut self) {
         if let Some(release) = self.release.take() {
             let _ = release.send(());
         }
@@ -46,12 +50,12 @@ impl ShardDump {
 
     /// Blocks until the next part of the dump is ready, or returns an empty command list after
     /// `timeout`. After an error, all earlier parts must be discarded.
-    pub fn next_part(&mut self, timeout: Duration) -> io::Result<Next> {
+    pub fn next_part(&mut self, timeout: Duration) -> io::Result<ShardDumpPart> {
         let next = match self.parts.recv_timeout(timeout) {
-            Err(RecvTimeoutError::Timeout) => Next::Commands(Vec::new()),
+            Err(RecvTimeoutError::Timeout) => ShardDumpPart::Commands(Vec::new()),
             received => received.map_err(io::Error::other)??,
         };
-        self.shards_left -= usize::from(matches!(next, Next::End { .. }));
+        self.shards_left -= usize::from(matches!(next, ShardDumpPart::End { .. }));
         Ok(next)
     }
 

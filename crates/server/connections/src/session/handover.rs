@@ -8,17 +8,17 @@ use aryavarth_topology::Database;
 use serde_json::{Value, json};
 
 use super::{LoginState, Session};
-use crate::clients::{ClientId, Names, Origin};
+use crate::clients::{ClientId, ClientNames, ConnectionOrigin};
 
 /// The session state that a client set up on a follower before sending its first command that needs
 /// the leader.
-pub struct Handover {
+pub struct SessionHandover {
     /// The client ID, which is preserved because `HELLO` may already have reported it.
     pub id: ClientId,
-    pub origin: Origin,
+    pub origin: ConnectionOrigin,
     pub database: Database,
     protocol: Protocol,
-    names: Names,
+    names: ClientNames,
     /// The user name and password digest with which the client authenticated. The leader verifies
     /// them again.
     login: Option<(Vec<u8>, PasswordDigest)>,
@@ -30,12 +30,14 @@ pub struct Handover {
 
 const LOGIN_REFUSED: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 
-impl Handover {
+impl SessionHandover {
     pub fn encode(session: &Session) -> Vec<u8> {
         let origin = match &session.client.origin {
-            Origin::Network { peer, local } => json!([peer.to_string(), local.to_string()]),
-            Origin::File(path) => json!(path.to_string_lossy()),
-            Origin::Node(_) | Origin::Server(_) => Value::Null,
+            ConnectionOrigin::Network { peer, local } => {
+                json!([peer.to_string(), local.to_string()])
+            }
+            ConnectionOrigin::File(path) => json!(path.to_string_lossy()),
+            ConnectionOrigin::Node(_) | ConnectionOrigin::Server(_) => Value::Null,
         };
         let names = session.client.names();
         let state = json!({
@@ -44,7 +46,7 @@ impl Handover {
             "database": session.database.0,
             "protocol": session.protocol.number(),
             "names": [names.name, names.library, names.library_version],
-            "user": session.login.last_seen().name(),
+            "user": session.login.cached_user().name(),
             "password": session.login.password().map(ToString::to_string),
             "anonymous": session.login_state == LoginState::Done && session.login.password().is_none(),
             "forward_port": session.client.flags().is_at_forward_port(),
@@ -53,24 +55,26 @@ impl Handover {
     }
 
     /// Decodes the session state from JSON. Returns `None` if it is malformed.
-    pub fn decode(bytes: &[u8]) -> Option<Handover> {
+    pub fn decode(bytes: &[u8]) -> Option<SessionHandover> {
         let mut state: Value = serde_json::from_slice(bytes).ok()?;
         let address = |value: &Value| value.as_str()?.parse().ok();
         let origin = match state.get("origin")? {
-            Value::String(path) => Origin::File(path.into()),
-            ends => Origin::Network { peer: address(&ends[0])?, local: address(&ends[1])? },
+            Value::String(path) => ConnectionOrigin::File(path.into()),
+            ends => {
+                ConnectionOrigin::Network { peer: address(&ends[0])?, local: address(&ends[1])? }
+            }
         };
         let [name, library, library_version] =
             serde_json::from_value(state["names"].take()).ok()?;
         let user = serde_json::from_value(state["user"].take()).ok()?;
         let password = state["password"].as_str();
         let password = password.and_then(|digits| PasswordDigest::from_hex(digits.as_bytes()));
-        Some(Handover {
+        Some(SessionHandover {
             id: ClientId(state["id"].as_u64()?),
             origin,
             database: Database(state["database"].as_u64()?.try_into().ok()?),
             protocol: if state["protocol"] == 3 { Protocol::Three } else { Protocol::Two },
-            names: Names { name, library, library_version, user: String::new() },
+            names: ClientNames { name, library, library_version, user: String::new() },
             login: password.map(|password| (user, password)),
             is_anonymous: state["anonymous"] == true,
             is_at_forward_port: state["forward_port"] == true,
@@ -84,24 +88,26 @@ impl Handover {
     /// Fails if that would escalate the client's privileges, because it has no valid login and the
     /// leader does not require one.
     pub fn log_in(&self, acl: &AclStore) -> Result<Option<Login>, &'static str> {
-        let login =
-            self.login.as_ref().and_then(|(user, digest)| acl.log_in(user, digest.clone()).ok());
+        let login = self
+            .login
+            .as_ref()
+            .and_then(|(user, digest)| acl.authenticate_digest(user, digest.clone()).ok());
         let gains_rights = !self.is_anonymous && acl.default_login().needs_no_authentication();
         if login.is_none() && gains_rights { Err(LOGIN_REFUSED) } else { Ok(login) }
     }
 
     /// Applies the transferred state to a new session on the leader of `term`.
     pub fn apply(self, session: &mut Session, login: Option<Login>, term: Term) {
-        session.use_leader(term);
-        session.read_from(ReadFrom::Leader);
+        session.bind_to_leader_term(term);
+        session.set_read_preference(ReadFrom::Leader);
         session.is_tunnelled = true;
         if self.is_at_forward_port {
-            session.client.flags().note_forward_port();
+            session.client.flags().mark_at_forward_port();
         }
         session.select(self.database);
-        session.speak(self.protocol);
+        session.set_protocol(self.protocol);
         session.client.set_names(|names| {
-            *names = Names { user: std::mem::take(&mut names.user), ..self.names };
+            *names = ClientNames { user: std::mem::take(&mut names.user), ..self.names };
         });
         if let Some(login) = login {
             session.log_in(login);

@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use aryavarth_acl::Login;
-use aryavarth_keyspace::Sender;
+use aryavarth_keyspace::RequestOrigin;
 use aryavarth_resp::Protocol;
 use aryavarth_topology::Database;
 use aryavarth_write_path::{QueueId, Waiter};
 
 use super::Session;
 use super::waiting::NeededLeadership;
-use crate::clients::{Client, Receiver, TrackingMode};
+use crate::clients::{Client, PushState, TrackingMode};
 
-pub struct KeyWait {
+pub struct BlockedOnKeys {
     /// The write queue that owns the awaited keys.
     pub queue_id: QueueId,
     pub waiter: Arc<Waiter>,
@@ -44,18 +44,18 @@ impl WaitingSession {
         }
     }
 
-    pub fn of(waiter: &Waiter) -> &WaitingSession {
+    pub fn from_waiter(waiter: &Waiter) -> &WaitingSession {
         waiter.session.downcast_ref().expect("each waiter of a server has a session")
     }
 
     /// Creates a temporary session in which to run the blocked command, since the client's real
     /// session belongs to another worker.
-    pub fn stand_in(&self) -> Session {
+    pub fn to_temporary_session(&self) -> Session {
         let mut session = Session::new(Arc::clone(&self.client), self.login.clone());
         // Act as a forwarding node so that the reply is produced in full.
-        session.sender = Sender::ForwardingNode;
+        session.sender = RequestOrigin::ForwardingNode;
         (session.protocol, session.database) = (self.protocol, self.database);
-        session.receiver = self.tracking.map(Receiver::only_tracking);
+        session.receiver = self.tracking.map(PushState::only_tracking);
         session
     }
 
@@ -73,17 +73,17 @@ impl Session {
         needed: NeededLeadership,
     ) {
         self.client.wait_has_timeout.store(waiter.until.is_some(), Ordering::Relaxed);
-        self.client.blocked.begin();
-        let memory = waiter.memory();
-        self.key_wait = Some(KeyWait { queue_id, waiter, needed, memory });
+        self.client.blocked.set_blocked();
+        let memory = waiter.memory_usage();
+        self.key_wait = Some(BlockedOnKeys { queue_id, waiter, needed, memory });
     }
 
-    pub fn key_wait(&self) -> Option<&KeyWait> {
+    pub fn key_wait(&self) -> Option<&BlockedOnKeys> {
         self.key_wait.as_ref()
     }
 
     #[inline]
-    pub fn end_key_wait(&mut self) -> Option<KeyWait> {
+    pub fn end_key_wait(&mut self) -> Option<BlockedOnKeys> {
         self.key_wait.take()
     }
 }

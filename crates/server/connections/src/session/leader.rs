@@ -4,13 +4,13 @@
 use aryavarth::Term;
 
 use super::Session;
-use crate::net::Next;
+use crate::net::NextChunk;
 use crate::net::tunnel::Tunnel;
 
 /// How a client is bound to a term of this node's leadership, which determines whether it is
 /// disconnected on failover.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Tie {
+pub(super) enum LeaderBinding {
     #[default]
     None,
     /// The client has only sent commands that any node can answer, but may have learned that this
@@ -26,45 +26,46 @@ impl Session {
     /// Returns the leadership term to which the connection is bound, if any. The connection is
     /// closed when that term ends.
     #[inline]
-    pub fn tied_term(&self) -> Option<Term> {
+    pub fn bound_term(&self) -> Option<Term> {
         match self.tie {
-            Tie::Greeted(term) | Tie::Served(term) => Some(term),
-            Tie::None | Tie::Operator => None,
+            LeaderBinding::Greeted(term) | LeaderBinding::Served(term) => Some(term),
+            LeaderBinding::None | LeaderBinding::Operator => None,
         }
     }
 
     #[inline]
     pub fn has_used_leader(&self) -> bool {
-        matches!(self.tie, Tie::Served(_))
+        matches!(self.tie, LeaderBinding::Served(_))
     }
 
     /// Binds the session to `term` after a command that requires this node to be the leader.
     #[inline]
-    pub fn use_leader(&mut self, term: Term) {
-        self.tie = Tie::Served(term);
+    pub fn bind_to_leader_term(&mut self, term: Term) {
+        self.tie = LeaderBinding::Served(term);
     }
 
     /// Records a command that any node can answer, binding a new session to the current term if
     /// this node is the leader. `led_term` returns `None` on a follower.
-    pub fn greet(&mut self, led_term: impl FnOnce() -> Option<Term>) {
-        if self.tie == Tie::None {
-            self.tie = led_term().map_or(Tie::None, Tie::Greeted);
+    pub fn record_any_node_command(&mut self, led_term: impl FnOnce() -> Option<Term>) {
+        if self.tie == LeaderBinding::None {
+            self.tie = led_term().map_or(LeaderBinding::None, LeaderBinding::Greeted);
         }
     }
 
     /// Marks the client as an operator, whose connection survives a leader change. Has no effect if
     /// it has already run a command that requires the leader.
-    pub fn operate_cluster(&mut self) {
+    pub fn mark_as_operator(&mut self) {
         if !self.has_used_leader() {
-            self.tie = Tie::Operator;
+            self.tie = LeaderBinding::Operator;
         }
     }
 
     /// Returns whether the session can move to the leader, which requires that it is not bound to
     /// this node and has no state that a handover would lose.
     pub fn can_be_handed_over(&self) -> bool {
-        let has_state = self.is_receiver() || self.is_in_transaction() || !self.watched.is_empty();
-        !has_state && self.tied_term().is_none()
+        let has_state =
+            self.receives_push_messages() || self.is_in_transaction() || !self.watched.is_empty();
+        !has_state && self.bound_term().is_none()
     }
 
     /// Returns whether the client reaches this leader through a follower's tunnel.
@@ -86,11 +87,11 @@ impl Session {
 
     /// Takes any reply bytes that have arrived from the leader. Closes the session if the tunnel
     /// has ended.
-    pub fn next_from_tunnel(&mut self) -> Option<Vec<u8>> {
-        match self.tunnel.as_ref()?.take() {
-            Next::Piece(piece) => Some(piece),
-            Next::Later => None,
-            Next::End => {
+    pub fn take_tunnel_replies(&mut self) -> Option<Vec<u8>> {
+        match self.tunnel.as_ref()?.take_available() {
+            NextChunk::Piece(piece) => Some(piece),
+            NextChunk::Later => None,
+            NextChunk::End => {
                 self.tunnel = None;
                 self.close();
                 None

@@ -14,13 +14,13 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::Session;
 
-pub struct Loan {
+pub struct SessionLoan {
     session: Arc<Mutex<Session>>,
     /// Memory used by the session state when it was lent, in bytes.
     pub(super) memory: usize,
 }
 
-impl Loan {
+impl SessionLoan {
     pub fn session(&self) -> MutexGuard<'_, Session> {
         self.session.lock()
     }
@@ -33,14 +33,14 @@ impl Loan {
 }
 
 impl Session {
-    pub fn lend(&mut self) -> Loan {
+    pub fn lend(&mut self) -> SessionLoan {
         let mut lent = Session::new(Arc::clone(&self.client), self.login.clone());
         (lent.sender, lent.is_tunnelled) = (self.sender, self.is_tunnelled);
         lent.take_state(self);
-        let memory = lent.memory();
+        let memory = lent.memory_usage();
         let session = Arc::new(Mutex::new(lent));
-        self.loan = Some(Loan { session: Arc::clone(&session), memory });
-        Loan { session, memory }
+        self.loan = Some(SessionLoan { session: Arc::clone(&session), memory });
+        SessionLoan { session, memory }
     }
 
     #[inline]
@@ -51,7 +51,7 @@ impl Session {
     /// Takes back the state that was lent to a transaction, and returns whether there was any to
     /// take back.
     pub fn end_loan(&mut self) -> bool {
-        let Some(mut lent) = self.loan.take().and_then(Loan::end) else { return false };
+        let Some(mut lent) = self.loan.take().and_then(SessionLoan::end) else { return false };
         self.take_state(&mut lent);
         // `CLIENT CACHING` applies to a single transaction only.
         self.end_caching_exception();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_acl::{AclStore, Attempt, Login, User};
+use aryavarth_acl::{AclStore, Login, LoginAttempt, User};
 use aryavarth_base::clock;
 
 use super::{LoginState, Session, user_name};
@@ -54,9 +54,9 @@ impl Session {
         password: &[u8],
         now: Duration,
     ) -> Option<Duration> {
-        let attempt = Attempt { address: self.client.origin.address(), user, password };
+        let attempt = LoginAttempt { address: self.client.origin.address(), user, password };
         let is_right = || acl.authenticate(user, password).is_ok();
-        acl.failed_logins.wait(&attempt, now, &mut self.login_error, is_right)
+        acl.failed_logins.throttle(&attempt, now, &mut self.login_error, is_right)
     }
 
     #[inline]
@@ -67,7 +67,7 @@ impl Session {
     /// Returns the session's user, with its ACL rules as of the last refresh.
     #[inline]
     pub fn user(&self) -> &Arc<User> {
-        self.login.last_seen()
+        self.login.cached_user()
     }
 
     /// Returns the session's user with its current ACL rules, or `None` if the user was deleted.

@@ -2,39 +2,39 @@
 //! own tables.
 
 use super::Session;
-use crate::clients::{Client, Receiver, Subscriptions, TrackingMode};
+use crate::clients::{Client, PushState, Subscriptions, TrackingMode};
 
 impl Session {
     /// Returns whether the client has subscriptions, tracks keys, or is a monitor.
     #[inline]
-    pub fn is_receiver(&self) -> bool {
+    pub fn receives_push_messages(&self) -> bool {
         self.receiver.is_some()
     }
 
     /// Returns whether the client is a subscriber or monitor, and so may listen without ever
     /// sending a request.
     #[inline]
-    pub fn is_listener(&self) -> bool {
-        self.receiver().is_some_and(Receiver::is_listener)
+    pub fn is_subscriber_or_monitor(&self) -> bool {
+        self.push_state().is_some_and(PushState::is_subscriber_or_monitor)
     }
 
     pub fn is_monitor(&self) -> bool {
-        self.receiver().is_some_and(|receiver| receiver.is_monitor)
+        self.push_state().is_some_and(|receiver| receiver.is_monitor)
     }
 
     #[inline]
-    pub fn receiver(&self) -> Option<&Receiver> {
+    pub fn push_state(&self) -> Option<&PushState> {
         self.receiver.as_deref()
     }
 
     pub fn subscriptions(&self) -> Option<&Subscriptions> {
-        self.receiver().map(|receiver| &receiver.subscriptions)
+        self.push_state().map(|receiver| &receiver.subscriptions)
     }
 
     /// Returns the `CLIENT TRACKING` mode, or `None` if tracking is off.
     #[inline]
     pub fn tracking(&self) -> Option<TrackingMode> {
-        self.receiver()?.tracking
+        self.push_state()?.tracking
     }
 
     /// `CLIENT CACHING`: inverts whether the reads of the next command or transaction are tracked.
@@ -52,15 +52,15 @@ impl Session {
 
     /// Takes the session's push message state. The caller must then unregister it from the
     /// notifier.
-    pub fn take_receiver(&mut self) -> Option<Box<Receiver>> {
+    pub fn take_push_state(&mut self) -> Option<Box<PushState>> {
         self.receiver.take()
     }
 
     /// Applies `change` to the push message state. The state is allocated on demand and freed when
     /// empty, so that ordinary sessions pay nothing for it.
-    pub(crate) fn change_receiver<R>(
+    pub(crate) fn update_push_state<R>(
         &mut self,
-        change: impl FnOnce(&Client, &mut Receiver) -> R,
+        change: impl FnOnce(&Client, &mut PushState) -> R,
     ) -> R {
         let result = change(&self.client, self.receiver.get_or_insert_default());
         self.receiver.take_if(|receiver| receiver.is_idle());

@@ -2,11 +2,11 @@
 //! that it is receiving.
 
 use super::{ReplyMode, Session};
-use crate::net::{Next, Transfer};
+use crate::net::{ChunkReceiver, NextChunk};
 
 /// The options that a replica announces with `REPLCONF` before requesting a snapshot.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Announced {
+pub struct ReplconfOptions {
     /// Whether the replica wants only a snapshot, without the subsequent stream of writes.
     pub only_snapshot: bool,
     /// Whether the replica wants only the function libraries.
@@ -24,12 +24,12 @@ pub struct Announced {
 }
 
 impl Session {
-    pub fn announced(&self) -> Announced {
+    pub fn replconf_options(&self) -> ReplconfOptions {
         self.announced
     }
 
     /// Records the options that the replica sent with `REPLCONF`.
-    pub fn announce(&mut self, announced: Announced) {
+    pub fn set_replconf_options(&mut self, announced: ReplconfOptions) {
         self.announced = announced;
     }
 
@@ -43,14 +43,14 @@ impl Session {
     }
 
     /// Starts sending a snapshot, after which the connection is closed.
-    pub fn send_snapshot(&mut self, snapshot: Transfer) {
+    pub fn send_snapshot(&mut self, snapshot: ChunkReceiver) {
         self.transfer = Some(snapshot);
         self.close();
     }
 
     /// Starts sending the replication stream. Replies are turned off because they would corrupt the
     /// stream.
-    pub fn send_stream(&mut self, stream: Transfer) {
+    pub fn send_stream(&mut self, stream: ChunkReceiver) {
         self.transfer = Some(stream);
         self.replies = ReplyMode::Off;
     }
@@ -62,11 +62,11 @@ impl Session {
     }
 
     /// Returns the next chunk of the snapshot or replication stream, if one is ready.
-    pub fn next_of_transfer(&mut self) -> Option<Vec<u8>> {
+    pub fn next_transfer_chunk(&mut self) -> Option<Vec<u8>> {
         match self.transfer.as_ref()?.next() {
-            Next::Piece(piece) => Some(piece),
-            Next::Later => None,
-            Next::End => {
+            NextChunk::Piece(piece) => Some(piece),
+            NextChunk::Later => None,
+            NextChunk::End => {
                 self.end_transfer();
                 None
             }

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use aryavarth_keyspace::Sender;
+use aryavarth_keyspace::RequestOrigin;
 use aryavarth_keyspace::error::{CommandResult, LONG_REPLY};
 
 use super::Session;
-use super::waiting::Waiting;
-use crate::stats::Awaited;
+use super::waiting::CommandWaitState;
+use crate::stats::TimedRequest;
 
 /// Whether replies are sent to the client, as set by `CLIENT REPLY`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,17 +23,17 @@ pub enum ReplyMode {
 }
 
 /// The reply mode saved at the start of a request, which [`Session::repeat_request`] restores.
-pub struct BegunRequest(ReplyMode);
+pub struct SavedReplyMode(ReplyMode);
 
 /// The sender saved before a script calls a command, which [`Session::end_script_call`] restores.
 #[must_use]
-pub struct ScriptCall(Sender);
+pub struct ScriptCall(RequestOrigin);
 
 impl Session {
     /// Starts processing a request. If it is a retry, resets `read_at` to the time at which it was
     /// first read.
     #[inline]
-    pub fn begin_request(&mut self, read_at: &mut Duration) -> BegunRequest {
+    pub fn begin_request(&mut self, read_at: &mut Duration) -> SavedReplyMode {
         if let Some(first) = self.read_at.take() {
             *read_at = first;
         }
@@ -43,13 +43,13 @@ impl Session {
             ReplyMode::Skip => ReplyMode::On,
             other => other,
         };
-        BegunRequest(before)
+        SavedReplyMode(before)
     }
 
     /// Prepares to retry a request, restoring the reply mode and read time so that it only counts
     /// once.
     #[inline]
-    pub fn repeat_request(&mut self, request: BegunRequest, read_at: Duration) {
+    pub fn repeat_request(&mut self, request: SavedReplyMode, read_at: Duration) {
         self.replies = request.0;
         self.read_at = Some(read_at);
     }
@@ -57,16 +57,16 @@ impl Session {
     /// Clears the wait state of the finished request.
     #[inline]
     pub fn end_request(&mut self) {
-        self.waiting.end();
+        self.waiting.reset();
     }
 
     #[inline]
-    pub fn waiting(&self) -> &Waiting {
+    pub fn wait_state(&self) -> &CommandWaitState {
         &self.waiting
     }
 
     #[inline]
-    pub fn waiting_mut(&mut self) -> &mut Waiting {
+    pub fn wait_state_mut(&mut self) -> &mut CommandWaitState {
         &mut self.waiting
     }
 
@@ -75,8 +75,8 @@ impl Session {
     #[inline]
     pub fn begin_script_call(&mut self) -> ScriptCall {
         let sender = self.sender;
-        if sender == Sender::Client {
-            self.sender = Sender::ForwardingNode;
+        if sender == RequestOrigin::Client {
+            self.sender = RequestOrigin::ForwardingNode;
         }
         ScriptCall(sender)
     }
@@ -88,26 +88,26 @@ impl Session {
 
     /// Records that the request is being forwarded to another node. `awaited` is `None` if its
     /// latency is not measured.
-    pub fn begin_forwarding(&mut self, awaited: Option<Awaited>) {
+    pub fn begin_forwarding(&mut self, awaited: Option<TimedRequest>) {
         self.forwarded = awaited;
     }
 
     /// Finishes a forwarded request, and returns its timing information if its latency is being
     /// measured.
     #[inline]
-    pub fn end_forwarding(&mut self) -> Option<Awaited> {
+    pub fn end_forwarding(&mut self) -> Option<TimedRequest> {
         self.forwarded.take()
     }
 
     /// Records that a request accessed a large collection, as a hint that the next ones will too.
     #[inline]
-    pub fn expect_elements(&mut self) {
+    pub fn set_large_collection_hint(&mut self) {
         self.uses_elements = true;
     }
 
     /// Returns whether a request has accessed a large collection since the last call.
     #[inline]
-    pub fn take_expects_elements(&mut self) -> bool {
+    pub fn take_large_collection_hint(&mut self) -> bool {
         std::mem::take(&mut self.uses_elements)
     }
 
@@ -118,7 +118,7 @@ impl Session {
     }
 
     /// Sets the `CLIENT REPLY` mode. `SKIP` has no effect while replies are off.
-    pub fn switch_replies(&mut self, mode: ReplyMode) {
+    pub fn set_reply_mode(&mut self, mode: ReplyMode) {
         if mode != ReplyMode::SkipNext || self.replies != ReplyMode::Off {
             self.replies = mode;
         }
@@ -129,8 +129,8 @@ impl Session {
     ///
     /// # Errors
     /// Fails instead of disconnecting if the reply is awaited by another node.
-    pub fn end_with_long_reply(&mut self) -> CommandResult {
-        if self.sender != Sender::Client {
+    pub fn handle_oversized_reply(&mut self) -> CommandResult {
+        if self.sender != RequestOrigin::Client {
             return Err(LONG_REPLY);
         }
         // With `CLIENT REPLY OFF`, the reply would never have been sent, so the connection can stay
@@ -144,7 +144,7 @@ impl Session {
     /// Returns whether a reply exceeded the output limit, in which case the connection closes after
     /// the earlier replies are sent.
     #[inline]
-    pub fn has_overflowed(&self) -> bool {
+    pub fn exceeded_output_limit(&self) -> bool {
         self.overflows
     }
 }

@@ -10,7 +10,7 @@ use aryavarth_resp::Protocol;
 use aryavarth_topology::Database;
 
 use super::{ReplyMode, Session};
-use crate::clients::{Kind, Names, Subscription};
+use crate::clients::{ClientNames, Subscription, SubscriptionKind};
 
 pub(super) struct Savepoint {
     login: Login,
@@ -18,7 +18,7 @@ pub(super) struct Savepoint {
     database: Database,
     replies: ReplyMode,
     reads: ReadFrom,
-    names: Names,
+    names: ClientNames,
     no_evict: bool,
     no_touch: bool,
     /// The subscriptions added or removed since the savepoint. Only changes are recorded, because a
@@ -30,7 +30,7 @@ impl Session {
     /// Saves the session's current state. The caller must later
     /// [release](Session::release_savepoint) the savepoint or roll back to it through the notifier.
     pub fn set_savepoint(&mut self) {
-        let names = Names::clone(&self.client.names());
+        let names = ClientNames::clone(&self.client.names());
         self.savepoint = Some(Box::new(Savepoint {
             login: self.login.clone(),
             protocol: self.protocol,
@@ -49,12 +49,12 @@ impl Session {
         self.savepoint = None;
     }
 
-    pub(crate) fn is_subscribed(&self, kind: Kind, name: &[u8]) -> bool {
+    pub(crate) fn is_subscribed(&self, kind: SubscriptionKind, name: &[u8]) -> bool {
         self.subscriptions().is_some_and(|all| all.contains(kind, name))
     }
 
     /// Records that a subscription was added or removed, so that a rollback can undo it.
-    pub(crate) fn note_toggled(&mut self, kind: Kind, name: &[u8]) {
+    pub(crate) fn record_subscription_change(&mut self, kind: SubscriptionKind, name: &[u8]) {
         if let Some(savepoint) = &mut self.savepoint {
             savepoint.toggled.push((kind, name.into()));
         }
@@ -76,7 +76,7 @@ impl Session {
             toggled,
         } = *saved;
         (self.login, self.replies, self.reads) = (login, replies, reads);
-        self.speak(protocol);
+        self.set_protocol(protocol);
         self.select(database);
         self.client.set_names(|current| *current = names);
         self.client.no_evict.store(no_evict, Relaxed);

@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use aryavarth_keyspace::error::CommandResult;
-use aryavarth_keyspace::memory::{ClientMemory, Held};
+use aryavarth_keyspace::memory::{ClientMemory, HeldMemory};
 use aryavarth_topology::Database;
-use aryavarth_types::catalog::Entry;
+use aryavarth_types::catalog::CatalogEntry;
 use parking_lot::Mutex;
 
 use super::Session;
@@ -17,11 +17,11 @@ use super::Session;
 /// A new dataset that is being loaded alongside the current one. Dropping this value discards the
 /// staged data.
 #[derive(Debug)]
-pub struct Staging {
+pub struct StagedDataset {
     /// A random ID that identifies this replacement in its stored marker.
     id: u64,
     /// The entries of the new catalog.
-    catalog: Mutex<Vec<Entry>>,
+    catalog: Mutex<Vec<CatalogEntry>>,
     /// The database that is selected at the start of the next `REPLACEDATA ADD`.
     database: Mutex<Database>,
     /// Data buffered by `REPLACEDATA PART`, to be prepended to the payload of the next `ADD`.
@@ -40,16 +40,16 @@ pub struct Staging {
 struct Parts {
     bytes: Vec<u8>,
     /// The reservation that charges the buffered bytes to client memory.
-    memory: Option<Held>,
+    memory: Option<HeldMemory>,
 }
 
-impl Staging {
-    pub fn new(id: u64) -> Staging {
+impl StagedDataset {
+    pub fn new(id: u64) -> StagedDataset {
         let (catalog, database, parts, idle_since, bytes, longest, has_ended) = Default::default();
-        Staging { id, catalog, database, parts, idle_since, bytes, longest, has_ended }
+        StagedDataset { id, catalog, database, parts, idle_since, bytes, longest, has_ended }
     }
 
-    pub fn note_command(&self, bytes: usize) {
+    pub fn record_command_size(&self, bytes: usize) {
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.longest.fetch_max(bytes as u64, Ordering::Relaxed);
     }
@@ -70,8 +70,8 @@ impl Staging {
     /// Duplicates are ignored because every master of a Redis Cluster sends all function libraries.
     pub fn add_entry(
         &self,
-        entry: Entry,
-        check: impl FnOnce(&[Entry], &Entry) -> CommandResult,
+        entry: CatalogEntry,
+        check: impl FnOnce(&[CatalogEntry], &CatalogEntry) -> CommandResult,
     ) -> CommandResult {
         let mut entries = self.catalog.lock();
         if !entries.contains(&entry) {
@@ -81,17 +81,17 @@ impl Staging {
         Ok(())
     }
 
-    pub fn entries(&self) -> impl Deref<Target = Vec<Entry>> {
+    pub fn catalog_entries(&self) -> impl Deref<Target = Vec<CatalogEntry>> {
         self.catalog.lock()
     }
 
     /// Returns the number of bytes buffered for the next `REPLACEDATA ADD`.
-    pub fn parts_length(&self) -> usize {
+    pub fn buffered_bytes(&self) -> usize {
         self.parts.lock().bytes.len()
     }
 
     /// Buffers the payload of a `REPLACEDATA PART` and charges it to client memory.
-    pub fn keep_part(&self, bytes: &[u8], memory: &Arc<ClientMemory>) {
+    pub fn buffer_part(&self, bytes: &[u8], memory: &Arc<ClientMemory>) {
         let mut parts = self.parts.lock();
         parts.memory = None;
         parts.memory = Some(memory.hold(parts.bytes.len() + bytes.len()));
@@ -108,11 +108,11 @@ impl Staging {
     }
 
     /// Starts the idle timer while the server waits for the client's next `REPLACEDATA`.
-    pub fn begin_idle(&self, now: Duration) {
+    pub fn start_idle_timer(&self, now: Duration) {
         *self.idle_since.lock() = Some(now);
     }
 
-    pub fn end_idle(&self) {
+    pub fn stop_idle_timer(&self) {
         *self.idle_since.lock() = None;
     }
 
@@ -134,16 +134,16 @@ impl Staging {
 impl Session {
     /// Attaches a replacement to the session, which holds it until it is taken or the session is
     /// reset or dropped.
-    pub fn begin_staging(&mut self, staging: Arc<Staging>) {
+    pub fn begin_staging(&mut self, staging: Arc<StagedDataset>) {
         self.staging = Some(staging);
     }
 
-    pub fn staging(&self) -> Option<&Arc<Staging>> {
+    pub fn staging(&self) -> Option<&Arc<StagedDataset>> {
         self.staging.as_ref()
     }
 
     /// Detaches the replacement so that it can be committed or aborted, and stops its idle timer.
-    pub fn take_staging(&mut self) -> Option<Arc<Staging>> {
-        self.staging.take().inspect(|staging| staging.end_idle())
+    pub fn take_staging(&mut self) -> Option<Arc<StagedDataset>> {
+        self.staging.take().inspect(|staging| staging.stop_idle_timer())
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use aryavarth_acl::spec::flags::Flags;
-use aryavarth_acl::spec::{Spec, Special};
+use aryavarth_acl::spec::{CommandSpec, SpecialCommand};
 use aryavarth_keyspace::error::CommandResult;
 use aryavarth_resp::{Args, OwnedRequest};
 use aryavarth_topology::Database;
@@ -12,7 +12,7 @@ use super::Session;
 
 #[derive(Default)]
 pub struct Transaction {
-    queue: Vec<(&'static Spec, OwnedRequest)>,
+    queue: Vec<(&'static CommandSpec, OwnedRequest)>,
     /// Whether a command was rejected while being queued, which makes `EXEC` fail.
     has_errors: bool,
     /// The database chosen by the last queued `SELECT`, used to check the permissions of later
@@ -23,13 +23,13 @@ pub struct Transaction {
 }
 
 impl Transaction {
-    pub fn push(&mut self, spec: &'static Spec, args: Args<'_>) {
-        let queued = (spec, OwnedRequest::copy(args));
-        self.charge(queued.1.memory() + size_of_val(&queued));
+    pub fn push(&mut self, spec: &'static CommandSpec, args: Args<'_>) {
+        let queued = (spec, OwnedRequest::from_args(args));
+        self.charge_memory(queued.1.allocated_bytes() + size_of_val(&queued));
         self.queue.push(queued);
     }
 
-    pub fn commands(&self) -> impl ExactSizeIterator<Item = (&'static Spec, Args<'_>)> {
+    pub fn commands(&self) -> impl ExactSizeIterator<Item = (&'static CommandSpec, Args<'_>)> {
         self.queue.iter().map(|(spec, request)| (*spec, request.args()))
     }
 
@@ -48,7 +48,7 @@ impl Transaction {
     }
 
     /// Returns whether any queued command has `flag`.
-    pub fn has(&self, flag: Flags) -> bool {
+    pub fn any_has_flag(&self, flag: Flags) -> bool {
         self.commands().any(|(spec, _)| spec.flags.contains(flag))
     }
 
@@ -58,12 +58,12 @@ impl Transaction {
     }
 
     #[inline]
-    pub fn memory(&self) -> usize {
+    pub fn memory_usage(&self) -> usize {
         self.memory
     }
 
     /// Adds `bytes` to the memory charged to the transaction.
-    pub fn charge(&mut self, bytes: usize) {
+    pub fn charge_memory(&mut self, bytes: usize) {
         self.memory += bytes;
     }
 }
@@ -98,7 +98,7 @@ impl Session {
     }
 
     /// Adds a command to the transaction, if there is one.
-    pub fn enqueue(&mut self, spec: &'static Spec, args: Args<'_>) {
+    pub fn enqueue(&mut self, spec: &'static CommandSpec, args: Args<'_>) {
         if let Some(transaction) = &mut self.transaction {
             transaction.push(spec, args);
             self.client.queued.store(transaction.queue.len() as i64, Ordering::Relaxed);
@@ -130,7 +130,7 @@ impl Session {
     /// Passes the queued commands to `check`, as if they were being queued in a new transaction.
     pub fn check_queued(
         &mut self,
-        mut check: impl FnMut(&mut Session, &'static Spec, Args<'_>) -> CommandResult,
+        mut check: impl FnMut(&mut Session, &'static CommandSpec, Args<'_>) -> CommandResult,
     ) -> CommandResult {
         let Some(queued) = self.transaction.as_mut().map(std::mem::take) else { return Ok(()) };
         let outcome = queued.commands().try_for_each(|(spec, args)| check(self, spec, args));
@@ -139,7 +139,7 @@ impl Session {
     }
 
     /// Returns the commands queued since `MULTI`.
-    pub fn queued(&self) -> impl Iterator<Item = (&'static Spec, Args<'_>)> {
+    pub fn queued_commands(&self) -> impl Iterator<Item = (&'static CommandSpec, Args<'_>)> {
         self.transaction.iter().flat_map(Transaction::commands)
     }
 
@@ -150,8 +150,9 @@ impl Session {
 
     /// Returns whether a command may modify data. For `EXEC`, this depends on the queued commands.
     #[inline]
-    pub fn may_write(&self, spec: &Spec) -> bool {
+    pub fn may_write(&self, spec: &CommandSpec) -> bool {
         spec.may_write()
-            || spec.special == Special::Exec && self.queued().any(|(it, _)| it.may_write())
+            || spec.special == SpecialCommand::Exec
+                && self.queued_commands().any(|(it, _)| it.may_write())
     }
 }

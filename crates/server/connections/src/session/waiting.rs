@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aryavarth::Term;
-use aryavarth_keyspace::handles::tally::Tally;
+use aryavarth_keyspace::handles::tally::RequestEventTally;
 use aryavarth_topology::ShardId;
 
 /// Maximum number of disk fetch rounds per request. Several may be needed, because each attempt
@@ -19,12 +19,12 @@ pub enum NeededLeadership {
     /// No leadership is needed, because the command has no keys or the server is standalone.
     None,
     /// This node must still lead the given shard in the given term.
-    Of(Leading),
+    Of(ShardLeadershipTerm),
 }
 
 /// Identifies one term of a shard's leadership, together with the version of the slot map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Leading {
+pub struct ShardLeadershipTerm {
     pub shard: ShardId,
     pub term: Term,
     /// Number of shard splits when the leadership was checked, which serves as the slot map's
@@ -34,14 +34,14 @@ pub struct Leading {
 
 /// Records what a session's current command has waited for, across all its attempts to run.
 #[derive(Debug, Default)]
-pub struct Waiting {
+pub struct CommandWaitState {
     /// The time at which the command started waiting for a leader.
     since: Option<Duration>,
     /// The route change counter as of the session's last wait for a leader, which may belong to an
     /// earlier command.
     route_changes: u32,
     /// The leadership confirmation that the command has requested, if any.
-    confirmation: Option<Arc<Confirmation>>,
+    confirmation: Option<Arc<LeadershipConfirmation>>,
     /// Whether the command encountered a large collection on a follower. If so, it is retried with
     /// the records locked so that it reads a consistent snapshot.
     reads_elements: bool,
@@ -52,27 +52,27 @@ pub struct Waiting {
     /// Number of times that the command has waited for a corrupt record to be repaired.
     repairs: u8,
     /// The statistics already recorded by earlier attempts of the command.
-    tally: Tally,
+    tally: RequestEventTally,
     /// Set if the simulation delayed the command after admitting it.
     #[cfg(feature = "simulated-cluster")]
     delayed: Option<NeededLeadership>,
 }
 
-impl Waiting {
+impl CommandWaitState {
     /// Resets the state after each command. This discards even an unused leadership confirmation,
     /// because it is only valid for the command that requested it.
     #[inline]
-    pub(super) fn end(&mut self) {
+    pub(super) fn reset(&mut self) {
         self.confirmation = None;
         self.reads_elements = false;
         self.watched = 0;
         self.fetches = 0;
         self.repairs = 0;
-        self.tally = Tally::default();
+        self.tally = RequestEventTally::default();
     }
 
     /// Records a wait for a corrupt record's repair, and returns the number of earlier such waits.
-    pub fn count_repair(&mut self) -> u8 {
+    pub fn record_repair_wait(&mut self) -> u8 {
         let earlier = self.repairs;
         self.repairs = earlier.saturating_add(1);
         earlier
@@ -115,24 +115,24 @@ impl Waiting {
         self.watched = passed;
     }
 
-    pub fn passed_by_watch(&self) -> usize {
+    pub fn watch_progress(&self) -> usize {
         self.watched
     }
 
     /// Saves the statistics recorded by a rolled-back attempt, so that the retry does not count
     /// them twice.
     #[inline]
-    pub fn note_undone_run(&mut self, tally: Tally) {
+    pub fn record_rolled_back_run(&mut self, tally: RequestEventTally) {
         self.tally = tally.for_next_run();
     }
 
     #[inline]
-    pub fn tally(&self) -> Tally {
+    pub fn event_tally(&self) -> RequestEventTally {
         self.tally
     }
 
     /// Counts one round of fetching records from disk for the command.
-    pub fn note_fetch(&mut self) {
+    pub fn record_fetch(&mut self) {
         self.fetches += 1;
     }
 
@@ -142,20 +142,21 @@ impl Waiting {
     }
 
     /// Uses up the fetch attempts, so that the command's next run is allowed to block on the disk.
-    pub fn end_attempts(&mut self) {
+    pub fn allow_blocking_reads(&mut self) {
         self.fetches = MAX_FETCHES;
     }
 
     /// Returns whether the fetch attempts are exhausted, so that the command must run where it can
     /// block on the disk.
     #[inline]
-    pub fn has_fetched_enough(&self) -> bool {
+    pub fn has_reached_fetch_limit(&self) -> bool {
         self.fetches >= MAX_FETCHES
     }
 
     /// Starts waiting for confirmation that this node may serve `shard`.
-    pub fn request_confirmation(&mut self, shard: ShardId) -> Arc<Confirmation> {
-        let confirmation = Arc::new(Confirmation { shard, is_given: AtomicBool::new(false) });
+    pub fn request_confirmation(&mut self, shard: ShardId) -> Arc<LeadershipConfirmation> {
+        let confirmation =
+            Arc::new(LeadershipConfirmation { shard, is_given: AtomicBool::new(false) });
         self.confirmation = Some(Arc::clone(&confirmation));
         confirmation
     }
@@ -170,21 +171,21 @@ impl Waiting {
 
 /// A shared flag that is set once this node is confirmed as allowed to serve a shard.
 #[derive(Debug)]
-pub struct Confirmation {
+pub struct LeadershipConfirmation {
     shard: ShardId,
     is_given: AtomicBool,
 }
 
-impl Confirmation {
-    pub fn give(&self) {
+impl LeadershipConfirmation {
+    pub fn grant(&self) {
         self.is_given.store(true, Ordering::Release);
     }
 }
 
 #[cfg(feature = "simulated-cluster")]
-impl Waiting {
+impl CommandWaitState {
     /// Marks an admitted command as delayed, saving the leadership under which it was admitted.
-    pub fn delay(&mut self, needed: NeededLeadership) {
+    pub fn mark_delayed(&mut self, needed: NeededLeadership) {
         self.delayed = Some(needed);
     }
 

@@ -18,7 +18,7 @@ const OVERHEAD: usize = 160;
 
 /// A watched key.
 #[derive(Clone, Copy, Debug)]
-pub struct Watched {
+pub struct WatchedKey {
     /// The shard queue that detects writes to the key.
     pub queue_id: QueueId,
     /// The key's expiration time when it was watched, or `None` if it had none.
@@ -27,7 +27,7 @@ pub struct Watched {
 
 /// Identifies `WATCH` state that is held on another node.
 #[derive(Clone, Copy, Debug)]
-pub struct Ticket {
+pub struct WatchTicket {
     pub node: NodeId,
     pub number: u64,
 }
@@ -35,17 +35,17 @@ pub struct Ticket {
 /// A client's ticket for a remote watch, shared with the task that forwards its `WATCH`. It is
 /// empty if the watch has been lost.
 #[derive(Clone, Debug, Default)]
-pub struct RemoteWatch(Arc<Mutex<Option<Ticket>>>);
+pub struct RemoteWatch(Arc<Mutex<Option<WatchTicket>>>);
 
 impl RemoteWatch {
-    pub fn set(&self, ticket: Ticket) {
+    pub fn set(&self, ticket: WatchTicket) {
         *self.0.lock() = Some(ticket);
     }
 }
 
 #[derive(Debug, Default)]
 pub struct WatchedKeys {
-    by_key: HashMap<(Database, Box<[u8]>), Watched>,
+    by_key: HashMap<(Database, Box<[u8]>), WatchedKey>,
     memory: usize,
     /// The earliest expiration time among the watched keys.
     first_end: Option<UnixMillis>,
@@ -66,9 +66,9 @@ impl WatchedKeys {
         queue_id: QueueId,
     ) -> RemoteWatch {
         if !self.contains(database, &keys[0]) {
-            self.insert(database, &keys[0], Watched { queue_id, expires_at: None });
+            self.insert(database, &keys[0], WatchedKey { queue_id, expires_at: None });
         }
-        self.memory += keys.from(1).bytes() + (keys.len() - 1) * OVERHEAD;
+        self.memory += keys.starting_at(1).total_bytes() + (keys.len() - 1) * OVERHEAD;
         self.remote.get_or_insert_default().clone()
     }
 
@@ -78,11 +78,11 @@ impl WatchedKeys {
     }
 
     /// Takes the ticket for the remote watch, if any. The caller must either use or release it.
-    pub fn take_ticket(&self) -> Option<Ticket> {
+    pub fn take_ticket(&self) -> Option<WatchTicket> {
         self.remote.as_ref()?.0.lock().take()
     }
 
-    pub fn parking(&self) -> Option<u64> {
+    pub fn parking_id(&self) -> Option<u64> {
         self.parking
     }
 
@@ -91,7 +91,7 @@ impl WatchedKeys {
     }
 
     /// Adds a key, which must not be watched already.
-    fn insert(&mut self, database: Database, key: &[u8], watched: Watched) {
+    fn insert(&mut self, database: Database, key: &[u8], watched: WatchedKey) {
         self.memory += key.len() + OVERHEAD;
         self.first_end = self.first_end.into_iter().chain(watched.expires_at).min();
         self.by_key.insert((database, key.into()), watched);
@@ -103,12 +103,12 @@ impl WatchedKeys {
     }
 
     /// Iterates over the watched keys in arbitrary order.
-    pub fn iter(&self) -> impl Iterator<Item = (Database, &[u8], Watched)> {
+    pub fn iter(&self) -> impl Iterator<Item = (Database, &[u8], WatchedKey)> {
         self.by_key.iter().map(|((database, key), watched)| (*database, &**key, *watched))
     }
 
     /// Returns the earliest expiration time that any of the keys had when it was watched.
-    pub fn first_end(&self) -> Option<UnixMillis> {
+    pub fn earliest_expiry(&self) -> Option<UnixMillis> {
         self.first_end
     }
 
@@ -124,14 +124,14 @@ impl WatchedKeys {
     /// Returns the memory, in bytes, that the watched keys use in the session and in the write
     /// path.
     #[inline]
-    pub fn memory(&self) -> usize {
+    pub fn memory_usage(&self) -> usize {
         self.memory
     }
 }
 
 impl Session {
     #[inline]
-    pub fn watched(&self) -> &WatchedKeys {
+    pub fn watched_keys(&self) -> &WatchedKeys {
         &self.watched
     }
 
@@ -142,7 +142,7 @@ impl Session {
     }
 
     /// Adds a key that is not watched yet.
-    pub fn watch(&mut self, database: Database, key: &[u8], watched: Watched) {
+    pub fn watch(&mut self, database: Database, key: &[u8], watched: WatchedKey) {
         self.watched.insert(database, key, watched);
         self.client.watched.store(self.watched.len(), Ordering::Relaxed);
     }

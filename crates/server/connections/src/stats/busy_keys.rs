@@ -22,7 +22,7 @@ pub fn is_sampled(number: u64) -> bool {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BusyKey {
+pub struct HotKey {
     /// A hash of the database number and the full key.
     pub hash: u64,
     pub database: Database,
@@ -35,12 +35,12 @@ pub struct BusyKey {
 }
 
 #[derive(Debug, Default)]
-pub struct KeyCounters(Vec<BusyKey>);
+pub struct KeyCounters(Vec<HotKey>);
 
 impl KeyCounters {
     pub fn add(&mut self, database: Database, key: &[u8]) {
         if self.0.is_empty() {
-            let unused = BusyKey { hash: 0, database, name: Vec::new(), length: 0, samples: 0 };
+            let unused = HotKey { hash: 0, database, name: Vec::new(), length: 0, samples: 0 };
             self.0.resize(COUNTERS, unused);
         }
         let hash = xxh3_64_with_seed(key, database.0.into());
@@ -54,15 +54,15 @@ impl KeyCounters {
             if counter.hash == hash { counter.samples + 1 } else { counter.samples - 1 };
     }
 
-    pub fn into_keys(self) -> impl Iterator<Item = BusyKey> {
+    pub fn into_keys(self) -> impl Iterator<Item = HotKey> {
         self.0.into_iter().filter(|key| key.samples > 0)
     }
 }
 
 /// Merges the samples of identical keys, and returns the `count` most accessed keys in descending
 /// order.
-pub fn busiest(keys: impl Iterator<Item = BusyKey>, count: usize) -> Vec<BusyKey> {
-    let mut keys: Vec<BusyKey> = keys.collect();
+pub fn hottest_keys(keys: impl Iterator<Item = HotKey>, count: usize) -> Vec<HotKey> {
+    let mut keys: Vec<HotKey> = keys.collect();
     keys.sort_unstable_by_key(|key| key.hash);
     keys.dedup_by(|next, kept| {
         let is_same = next.hash == kept.hash;
@@ -91,7 +91,7 @@ mod tests {
             };
             workers[number as usize / 640_000].add(Database(database), key.as_bytes());
         }
-        let found = busiest(workers.into_iter().flat_map(KeyCounters::into_keys), 3);
+        let found = hottest_keys(workers.into_iter().flat_map(KeyCounters::into_keys), 3);
         let uses = |place: usize| found[place].samples * SAMPLE_INTERVAL;
         assert_eq!((found[0].database, &found[0].name[..]), (Database(0), &b"first"[..]));
         assert_eq!((found[1].database, &found[1].name[..]), (Database(1), &b"first"[..]));

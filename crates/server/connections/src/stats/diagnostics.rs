@@ -9,13 +9,13 @@ use aryavarth_resp::OwnedRequest;
 use aryavarth_settings::LiveConfig;
 
 use super::event_log::EventLog;
-use super::latency::{Latency, SlowCommand, SlowLog};
+use super::latency::{LatencyMonitor, SlowCommand, SlowLog};
 use crate::clients::Client;
 
 pub struct Diagnostics {
     config: Arc<LiveConfig>,
     commands: CommandList,
-    latency: Latency,
+    latency: LatencyMonitor,
     slow_log: SlowLog,
     event_log: EventLog,
 }
@@ -26,7 +26,7 @@ impl Diagnostics {
         Diagnostics { config, commands, latency, slow_log, event_log }
     }
 
-    pub fn latency(&self) -> &Latency {
+    pub fn latency(&self) -> &LatencyMonitor {
         &self.latency
     }
 
@@ -41,47 +41,47 @@ impl Diagnostics {
     /// Records the duration of a command if it exceeds a threshold. `command` returns the entry for
     /// `SLOWLOG`, if any.
     #[inline(always)]
-    pub fn note_time(&self, took: Duration, command: impl FnOnce() -> Option<SlowCommand>) {
-        let hot = self.config.hot();
-        if hot.slow_from().is_some_and(|from| took >= from)
+    pub fn record_duration(&self, took: Duration, command: impl FnOnce() -> Option<SlowCommand>) {
+        let hot = self.config.hot_settings();
+        if hot.slowlog_threshold().is_some_and(|from| took >= from)
             && let Some(command) = command()
         {
-            self.note_slow(took, command);
+            self.record_slow_command(took, command);
         }
-        if hot.delay_from().is_some_and(|from| took >= from) {
-            self.note_spike("command", took);
+        if hot.latency_monitor_threshold().is_some_and(|from| took >= from) {
+            self.record_spike("command", took);
         }
     }
 
     /// Records how long clients waited for replies to writes, if that exceeds the threshold.
     #[inline]
-    pub fn note_write_delay(&self, wait: Duration) {
-        if self.config.hot().delay_from().is_some_and(|from| wait >= from) {
-            self.note_spike("write-wait", wait);
+    pub fn record_write_latency(&self, wait: Duration) {
+        if self.config.hot_settings().latency_monitor_threshold().is_some_and(|from| wait >= from) {
+            self.record_spike("write-wait", wait);
         }
     }
 
     /// Adds a write to the slow log if its reply latency exceeds the threshold. `words` holds the
     /// arguments as `SLOWLOG` shows them.
-    pub fn note_slow_write(&self, wait: Duration, client: &Client, words: OwnedRequest) {
-        if self.config.hot().slow_from().is_some_and(|from| wait >= from) {
-            self.note_slow(wait, slow_command(client, words));
+    pub fn record_slow_write(&self, wait: Duration, client: &Client, words: OwnedRequest) {
+        if self.config.hot_settings().slowlog_threshold().is_some_and(|from| wait >= from) {
+            self.record_slow_command(wait, slow_command(client, words));
         }
     }
 
     #[cold]
-    fn note_slow(&self, took: Duration, slow: SlowCommand) {
-        let spec = self.commands.of_request(slow.args.args());
+    fn record_slow_command(&self, took: Duration, slow: SlowCommand) {
+        let spec = self.commands.find_for_request(slow.args.args());
         let command = spec.map_or("(unknown)", |spec| spec.full_name);
         let slow = SlowCommand { id: self.slow_log.next_id(), took, command, ..slow };
-        self.event_log.slow_command(&slow);
-        self.slow_log.note(slow, self.config.hot().slow_commands());
+        self.event_log.log_slow_command(&slow);
+        self.slow_log.record(slow, self.config.hot_settings().slowlog_max_len());
     }
 
     #[cold]
-    fn note_spike(&self, event: &'static str, took: Duration) {
-        self.event_log.latency_spike(event, took);
-        self.latency.note(event, took);
+    fn record_spike(&self, event: &'static str, took: Duration) {
+        self.event_log.log_latency_spike(event, took);
+        self.latency.record(event, took);
     }
 }
 
@@ -95,7 +95,7 @@ pub fn slow_command(client: &Client, words: OwnedRequest) -> SlowCommand {
         took: Duration::ZERO,
         command: "",
         args: words,
-        peer: client.origin.peer(),
+        peer: client.origin.peer_address(),
         name: names.name.clone(),
         user: names.user.clone(),
     }

@@ -14,7 +14,7 @@ use aryavarth_os::logging::AUDIT;
 use aryavarth_os::logging::rate_limit::{Permit, RateLimit};
 
 use crate::clients::ClientId;
-use crate::stats::Outcome;
+use crate::stats::CommandOutcome;
 use crate::stats::latency::SlowCommand;
 
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub struct EventLog {
 
 /// A command that changes settings, users or the topology.
 #[derive(Debug)]
-pub struct Change {
+pub struct AuditedCommand {
     pub command: &'static str,
     /// The command's arguments, with secrets redacted.
     pub arguments: String,
@@ -52,7 +52,7 @@ impl Default for EventLog {
 impl EventLog {
     /// Logs a slow command. The line omits the arguments but includes the ID of the `SLOWLOG` entry
     /// that contains them.
-    pub fn slow_command(&self, slow: &SlowCommand) {
+    pub fn log_slow_command(&self, slow: &SlowCommand) {
         let Some(Permit { suppressed }) = permit(&self.slow_commands) else { return };
         tracing::info!(
             command = slow.command,
@@ -66,18 +66,18 @@ impl EventLog {
     }
 
     /// Logs a latency spike. `event` is the event name used by the `LATENCY` command.
-    pub fn latency_spike(&self, event: &'static str, took: Duration) {
+    pub fn log_latency_spike(&self, event: &'static str, took: Duration) {
         let Some(Permit { suppressed }) = permit(&self.latency_spikes) else { return };
         tracing::info!(event, milliseconds = took.as_millis() as u64, suppressed, "latency spike");
     }
 
-    pub fn change(&self, change: &Change, outcome: Outcome) {
+    pub fn log_admin_command(&self, change: &AuditedCommand, outcome: CommandOutcome) {
         let Some(Permit { suppressed }) = permit(&self.changes) else { return };
         let (outcome, arguments) = match outcome {
-            Outcome::Succeeded => ("ok", Some(change.arguments.as_str())),
+            CommandOutcome::Succeeded => ("ok", Some(change.arguments.as_str())),
             // Omit the arguments of a failed command, because a typo could put a password in any
             // position.
-            Outcome::Failed => ("failed", None),
+            CommandOutcome::Failed => ("failed", None),
         };
         tracing::info!(
             target: AUDIT,
@@ -92,7 +92,7 @@ impl EventLog {
         );
     }
 
-    pub fn console_login(&self, user: &str, address: SocketAddr) {
+    pub fn log_console_login(&self, user: &str, address: SocketAddr) {
         let Some(Permit { suppressed }) = permit(&self.logins) else { return };
         tracing::info!(target: AUDIT, user, address = address.to_string(), suppressed, "console login");
     }

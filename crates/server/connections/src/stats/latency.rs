@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use aryavarth_acl::spec::Spec;
+use aryavarth_acl::spec::CommandSpec;
 use aryavarth_base::clock;
 use aryavarth_resp::{Args, OwnedRequest};
-use aryavarth_settings::Hot;
+use aryavarth_settings::HotSettings;
 use parking_lot::Mutex;
 
 use crate::stats::redact::redacted;
@@ -25,7 +25,7 @@ pub struct Sample {
 
 /// The latency history of one event type.
 #[derive(Clone, Debug, Default)]
-pub struct Series {
+pub struct LatencyHistory {
     /// The most recent samples, oldest first, with at most one per second.
     pub samples: VecDeque<Sample>,
     /// The highest latency ever recorded for the event, in milliseconds.
@@ -33,13 +33,13 @@ pub struct Series {
 }
 
 #[derive(Debug, Default)]
-pub struct Latency {
-    events: Mutex<BTreeMap<&'static str, Series>>,
+pub struct LatencyMonitor {
+    events: Mutex<BTreeMap<&'static str, LatencyHistory>>,
 }
 
-impl Latency {
+impl LatencyMonitor {
     /// Records a slow event. Only the longest delay of each second is kept.
-    pub fn note(&self, event: &'static str, took: Duration) {
+    pub fn record(&self, event: &'static str, took: Duration) {
         let sample = Sample { at: clock::wall().as_secs(), millis: took.as_millis() as u64 };
         let mut events = self.events.lock();
         let series = events.entry(event).or_default();
@@ -53,7 +53,7 @@ impl Latency {
         }
     }
 
-    pub fn all(&self) -> BTreeMap<&'static str, Series> {
+    pub fn histories(&self) -> BTreeMap<&'static str, LatencyHistory> {
         self.events.lock().clone()
     }
 
@@ -89,16 +89,20 @@ impl SlowCommand {
     /// Redacts all arguments, leaving only the command's name.
     pub fn hide_arguments(&mut self) {
         let words = self.command.split('|').chain(["(redacted)"]);
-        self.args = OwnedRequest::of(words.map(str::as_bytes));
+        self.args = OwnedRequest::from_arguments(words.map(str::as_bytes));
     }
 }
 
 /// The words of a command as `SLOWLOG` shows them: shortened, and without secrets.
-pub fn slow_words(command: &Spec, args: Args<'_>, limits: &Hot) -> OwnedRequest {
-    let most = limits.slow_words();
-    let longest = limits.slow_word_length();
+pub fn slowlog_arguments(
+    command: &CommandSpec,
+    args: Args<'_>,
+    limits: &HotSettings,
+) -> OwnedRequest {
+    let most = limits.slowlog_max_args();
+    let longest = limits.slowlog_max_arg_len();
     let shown = if args.len() > most { most - 1 } else { args.len() };
-    let bytes = args.bytes().min(most.saturating_mul(longest));
+    let bytes = args.total_bytes().min(most.saturating_mul(longest));
     let mut words = OwnedRequest::with_capacity(shown + 1, bytes);
     for (at, word) in args.iter().take(shown).enumerate() {
         let word = redacted(command, args, at).unwrap_or(word);
@@ -128,7 +132,7 @@ impl SlowLog {
     }
 
     /// Adds a command to the slow log, keeping only the newest `most` entries.
-    pub fn note(&self, command: SlowCommand, most: usize) {
+    pub fn record(&self, command: SlowCommand, most: usize) {
         let mut commands = self.commands.lock();
         commands.push_front(command);
         commands.truncate(most);

@@ -7,11 +7,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::Counts;
+use super::ServerTotals;
 
 /// Number of samples kept. At ten samples per second, rates cover roughly the last second and a
 /// half.
-const LOOKS: usize = 17;
+const WINDOW_SAMPLES: usize = 17;
 
 /// Recent command and network throughput, per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -31,13 +31,13 @@ pub struct Rates {
 /// A sliding window of recent totals, from which rates are computed.
 #[derive(Debug, Default)]
 pub struct Sampler {
-    looks: VecDeque<(Duration, Counts)>,
+    looks: VecDeque<(Duration, ServerTotals)>,
 }
 
 impl Sampler {
     /// Records a sample of the totals at the monotonic time `now`.
-    pub fn add(&mut self, now: Duration, counts: Counts) {
-        if self.looks.len() == LOOKS {
+    pub fn add(&mut self, now: Duration, counts: ServerTotals) {
+        if self.looks.len() == WINDOW_SAMPLES {
             self.looks.pop_front();
         }
         self.looks.push_back((now, counts));
@@ -69,12 +69,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rates_are_those_of_the_last_looks() {
+    fn rates_cover_only_the_most_recent_samples() {
         let mut sampler = Sampler::default();
         assert_eq!(sampler.rates(), Rates::default());
         for look in 0..100 {
             let commands = if look < 50 { 0 } else { (look - 50) * 30 };
-            let counts = Counts { commands, sent: look * 10, ..Counts::default() };
+            let counts = ServerTotals { commands, sent: look * 10, ..ServerTotals::default() };
             sampler.add(Duration::from_millis(100 * look), counts);
         }
         let rates = sampler.rates();

@@ -1,13 +1,13 @@
 //! Redacts passwords, ACL rules and `rename-command` aliases from requests before they are logged.
 
-use aryavarth_acl::spec::{Properties, Spec, Special};
+use aryavarth_acl::spec::{CommandSpec, Properties, SpecialCommand};
 use aryavarth_resp::Args;
 use aryavarth_settings::is_secret;
 
 const REDACTED: &[u8] = b"(redacted)";
 
 /// The replacement for word `number` of a request; `None` if the word may be shown.
-pub fn redacted(command: &Spec, args: Args<'_>, number: usize) -> Option<&'static [u8]> {
+pub fn redacted(command: &CommandSpec, args: Args<'_>, number: usize) -> Option<&'static [u8]> {
     if number > 0 {
         return is_hidden(command, args, number).then_some(REDACTED);
     }
@@ -15,12 +15,12 @@ pub fn redacted(command: &Spec, args: Args<'_>, number: usize) -> Option<&'stati
     (!args[0].eq_ignore_ascii_case(name.as_bytes())).then_some(name.as_bytes())
 }
 
-fn is_hidden(command: &Spec, args: Args<'_>, number: usize) -> bool {
+fn is_hidden(command: &CommandSpec, args: Args<'_>, number: usize) -> bool {
     match command.special {
-        Special::Auth => true,
-        Special::Hello => is_login_of_hello(args, number),
+        SpecialCommand::Auth => true,
+        SpecialCommand::Hello => is_login_of_hello(args, number),
         // In `CONFIG SET name value name value`, the values are at the odd indexes.
-        Special::ConfigSet => number >= 3 && number % 2 == 1 && is_secret(&args[number - 1]),
+        SpecialCommand::ConfigSet => number >= 3 && number % 2 == 1 && is_secret(&args[number - 1]),
         _ => {
             number >= 2
                 && command.has(Properties::MANAGES_USERS)
@@ -34,13 +34,13 @@ fn is_hidden(command: &Spec, args: Args<'_>, number: usize) -> bool {
 fn is_login_of_hello(args: Args<'_>, number: usize) -> bool {
     let mut at = 2;
     while at < args.len() {
-        if args.is(at, "AUTH") {
+        if args.matches_keyword(at, "AUTH") {
             if (at + 1..=at + 2).contains(&number) {
                 return true;
             }
             at += 3;
         } else {
-            at += if args.is(at, "SETNAME") { 2 } else { 1 };
+            at += if args.matches_keyword(at, "SETNAME") { 2 } else { 1 };
         }
     }
     false

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum TimedRequestKind {
     Read,
     /// A request that may modify data.
     Write,
@@ -11,8 +11,8 @@ pub enum Kind {
 
 /// The kind and arrival time of a request whose reply latency is being measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Awaited {
-    pub kind: Kind,
+pub struct TimedRequest {
+    pub kind: TimedRequestKind,
     /// The monotonic time at which the request was read from the socket.
     pub read_at: Duration,
 }

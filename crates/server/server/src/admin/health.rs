@@ -3,14 +3,14 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aryavarth::Fullness;
-use aryavarth_node::{Clustered, LOST_MAJORITY_ADVICE, NodeError};
+use aryavarth::DiskFullness;
+use aryavarth_node::{ClusterHandle, LOST_MAJORITY_ADVICE, NodeError};
 use aryavarth_replication::{Group, Role, Stall};
 use aryavarth_topology::{META_GROUP, Mode};
 use aryavarth_write_path::BatchError;
 
 use super::ServerSlot;
-use crate::search::status::unfinished_start;
+use crate::search::status::startup_readiness_problem;
 use crate::server::Server;
 
 /// Maximum number of shards listed individually in a health message.
@@ -19,7 +19,7 @@ const MAX_NAMED: usize = 16;
 const RESTART_AFTER_STALL: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Phase {
+pub enum LifecyclePhase {
     /// The store is being opened, or Redis data is being loaded.
     Starting,
     /// The server is accepting client requests.
@@ -28,19 +28,19 @@ pub enum Phase {
     Ending,
 }
 
-impl Phase {
-    pub fn word(self) -> &'static str {
+impl LifecyclePhase {
+    pub fn as_str(self) -> &'static str {
         match self {
-            Phase::Starting => "starting",
-            Phase::Serving => "serving",
-            Phase::Ending => "ending",
+            LifecyclePhase::Starting => "starting",
+            LifecyclePhase::Serving => "serving",
+            LifecyclePhase::Ending => "ending",
         }
     }
 }
 
 /// A condition that makes writes fail or puts their durability at risk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Trouble {
+pub enum HealthIssue {
     /// The disk is full. Writes resume automatically once space is available.
     DiskFull(String),
     /// The store accepts no writes until it is opened again.
@@ -55,92 +55,103 @@ pub enum Trouble {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Health {
-    pub phase: Phase,
-    pub trouble: Option<Trouble>,
+    pub phase: LifecyclePhase,
+    pub trouble: Option<HealthIssue>,
     /// Why the server cannot serve all its shards or indexes, or why it is shutting down.
     pub problem: Option<String>,
 }
 
 /// The result of a health check: a status text on success, or the reason for failure.
-pub type Verdict = Result<&'static str, String>;
+pub type ProbeResult = Result<&'static str, String>;
 
 impl Health {
-    pub fn of(slot: &ServerSlot) -> Health {
+    pub fn check(slot: &ServerSlot) -> Health {
         Health::with(slot, |server| {
-            server.cluster.as_deref().and_then(cluster_problem).or_else(|| unfinished_start(server))
+            server
+                .cluster
+                .as_deref()
+                .and_then(cluster_problem)
+                .or_else(|| startup_readiness_problem(server))
         })
     }
 
-    /// Returns only the current write problem, if any. This is cheaper than [`Health::of`], which
+    /// Returns only the current write problem, if any. This is cheaper than [`Health::check`], which
     /// visits every replica several times.
-    pub fn trouble_of(slot: &ServerSlot) -> Option<Trouble> {
+    pub fn current_issue(slot: &ServerSlot) -> Option<HealthIssue> {
         Health::with(slot, |_| None).trouble
     }
 
     fn with(slot: &ServerSlot, find_problem: fn(&Server) -> Option<String>) -> Health {
         let Some(server) = slot.0.get() else {
-            return Health { phase: Phase::Starting, trouble: None, problem: None };
+            return Health { phase: LifecyclePhase::Starting, trouble: None, problem: None };
         };
         let Some(server) = server.upgrade() else {
-            return Health { phase: Phase::Ending, trouble: None, problem: None };
+            return Health { phase: LifecyclePhase::Ending, trouble: None, problem: None };
         };
         if server.data.shutdown().is_requested() {
             let problem = server.shutdown_reason().map(ToString::to_string);
-            return Health { phase: Phase::Ending, trouble: None, problem };
+            return Health { phase: LifecyclePhase::Ending, trouble: None, problem };
         }
         // This comes before all checks that take locks, because the stuck thread may hold one of them.
         if let Some(stall) = server.watchdog.stall() {
-            let trouble = Some(Trouble::Stalled(stall));
-            return Health { phase: Phase::Serving, trouble, problem: Some(stall.to_string()) };
+            let trouble = Some(HealthIssue::Stalled(stall));
+            return Health {
+                phase: LifecyclePhase::Serving,
+                trouble,
+                problem: Some(stall.to_string()),
+            };
         }
         if server.loading.refuses_clients() {
-            return Health { phase: Phase::Starting, trouble: None, problem: None };
+            return Health { phase: LifecyclePhase::Starting, trouble: None, problem: None };
         }
         let problem = find_problem(&server);
-        let of_backup = || server.backups.problem(&server.config.current()).map(Trouble::Backup);
-        let of_save = || save_problem(&server).map(Trouble::Save);
-        let trouble = trouble(&server).or_else(of_backup).or_else(of_save);
-        Health { phase: Phase::Serving, trouble, problem }
+        let of_backup =
+            || server.backups.problem(&server.config.snapshot()).map(HealthIssue::Backup);
+        let of_save = || save_problem(&server).map(HealthIssue::Save);
+        let trouble = storage_issue(&server).or_else(of_backup).or_else(of_save);
+        Health { phase: LifecyclePhase::Serving, trouble, problem }
     }
 
     /// Checks liveness, which passes if the server can accept writes now or will recover without a
     /// restart.
-    pub fn is_well(&self) -> Verdict {
+    pub fn liveness(&self) -> ProbeResult {
         match &self.trouble {
-            Some(Trouble::Fenced(reason)) => Err(reason.clone()),
-            Some(Trouble::Stalled(stall)) if stall.duration >= RESTART_AFTER_STALL => {
+            Some(HealthIssue::Fenced(reason)) => Err(reason.clone()),
+            Some(HealthIssue::Stalled(stall)) if stall.duration >= RESTART_AFTER_STALL => {
                 Err(stall.to_string())
             }
-            Some(Trouble::Stalled(_)) => Ok("stalled; see /readyz"),
+            Some(HealthIssue::Stalled(_)) => Ok("stalled; see /readyz"),
             // Backup and save failures pass the liveness check, because clients are still served
             // and a restart would not help.
-            Some(Trouble::Backup(_)) => Ok("serving; backup failing or stale"),
-            Some(Trouble::Save(_)) => Ok("serving; save failing"),
-            _ => Ok(self.phase.word()),
+            Some(HealthIssue::Backup(_)) => Ok("serving; backup failing or stale"),
+            Some(HealthIssue::Save(_)) => Ok("serving; save failing"),
+            _ => Ok(self.phase.as_str()),
         }
     }
 
     /// Checks readiness, which passes if clients should be sent to this server.
-    pub fn is_ready(&self) -> Verdict {
-        let is_full = matches!(self.trouble, Some(Trouble::DiskFull(_)));
+    pub fn readiness(&self) -> ProbeResult {
+        let is_full = matches!(self.trouble, Some(HealthIssue::DiskFull(_)));
         match (self.phase, &self.problem) {
             (_, Some(reason)) if is_full => Err(format!("disk full: {reason}")),
             (_, Some(reason)) => Err(reason.clone()),
-            (Phase::Serving, None) if is_full => Ok("serving; disk full: only reads and deletes"),
-            (Phase::Serving, None) => self.is_well(),
-            (phase, None) => Err(phase.word().to_owned()),
+            (LifecyclePhase::Serving, None) if is_full => {
+                Ok("serving; disk full: only reads and deletes")
+            }
+            (LifecyclePhase::Serving, None) => self.liveness(),
+            (phase, None) => Err(phase.as_str().to_owned()),
         }
     }
 }
 
 /// Returns the reason why clients should avoid this node, if any: it has not joined a cluster, some
 /// of its replicas are stopped or leaderless, or it is still catching up.
-pub(crate) fn cluster_problem(cluster: &Clustered) -> Option<String> {
-    let view = cluster.views.newest();
+pub(crate) fn cluster_problem(cluster: &ClusterHandle) -> Option<String> {
+    let view = cluster.views.latest_view();
     if cluster.awaits_init() {
         return Some(NodeError::AwaitsInit.to_string());
     }
-    if view.for_clients().is_none() {
+    if view.redis_view().is_none() {
         return Some("node belongs to no cluster yet".to_owned());
     }
     let mode = view.topology.as_ref().map_or(Mode::Sharded, |topology| topology.mode());
@@ -159,13 +170,13 @@ pub(crate) fn cluster_problem(cluster: &Clustered) -> Option<String> {
         .groups()
         // Ignore the meta group while it can have a leader, because clients are unaffected by its
         // elections or by a broken link to its leader.
-        .filter(|(shard, _)| *shard != META_GROUP || !view.may_be_led(META_GROUP))
-        .filter(|(_, group)| !cluster.is_led(group))
+        .filter(|(shard, _)| *shard != META_GROUP || !view.has_reachable_quorum(META_GROUP))
+        .filter(|(_, group)| !cluster.has_live_leader(group))
         .map(|(shard, _)| shard.to_string())
         .collect();
     let behind = cluster.member().map_or(0, |member| member.replicas_behind());
     let are_few = leaderless.len() <= MAX_NAMED;
-    let has_majorities = cluster.shards.groups().all(|(shard, _)| view.may_be_led(shard));
+    let has_majorities = cluster.shards.groups().all(|(shard, _)| view.has_reachable_quorum(shard));
     let is_misconfigured = view.summary.unreachable.iter().any(|it| it.cause.is_misconfiguration());
     let advice = match (has_majorities, is_misconfigured) {
         (true, _) => String::new(),
@@ -198,58 +209,63 @@ pub(super) fn save_problem(server: &Server) -> Option<String> {
         let text = "save failing: append-only files not written; the log has the cause";
         server.primary.rewrites.status().has_failed.then(|| text.to_owned())
     };
-    server.checkpoints.failure().map(|why| format!("save failing: {why}")).or_else(of_rewrite)
+    server
+        .checkpoints
+        .last_save_error()
+        .map(|why| format!("save failing: {why}"))
+        .or_else(of_rewrite)
 }
 
-pub fn trouble(server: &Server) -> Option<Trouble> {
+pub fn storage_issue(server: &Server) -> Option<HealthIssue> {
     let Server { data, log, .. } = server;
-    let member = server.cluster.as_deref().and_then(Clustered::member);
+    let member = server.cluster.as_deref().and_then(ClusterHandle::member);
     if member.is_some_and(|member| member.is_disk_full()) {
-        return Some(Trouble::DiskFull(BatchError::DiskFull.to_string()));
+        return Some(HealthIssue::DiskFull(BatchError::DiskFull.to_string()));
     }
-    if data.disk_space().is_ok_and(|space| space.fullness >= Fullness::Full) {
-        return Some(Trouble::DiskFull(BatchError::DiskFull.to_string()));
+    if data.disk_space().is_ok_and(|space| space.fullness >= DiskFullness::Full) {
+        return Some(HealthIssue::DiskFull(BatchError::DiskFull.to_string()));
     }
-    match data.write_trouble() {
+    match data.write_rejection_reason() {
         Some(BatchError::DiskFull) => {
-            return Some(Trouble::DiskFull(BatchError::DiskFull.to_string()));
+            return Some(HealthIssue::DiskFull(BatchError::DiskFull.to_string()));
         }
-        Some(error) => return Some(Trouble::Fenced(error.to_string())),
+        Some(error) => return Some(HealthIssue::Fenced(error.to_string())),
         None => {}
     }
     // Check for failed syncs directly. If writes do not wait for syncs, the failure would otherwise
     // only surface at the next write.
     let failed = log.metrics.failed_syncs.load(Ordering::Relaxed);
     (failed > 0)
-        .then(|| Trouble::Fenced(BatchError::Fenced("a sync failed".to_owned()).to_string()))
+        .then(|| HealthIssue::Fenced(BatchError::Fenced("a sync failed".to_owned()).to_string()))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn health(phase: Phase, trouble: Option<Trouble>) -> (bool, bool) {
+    fn health(phase: LifecyclePhase, trouble: Option<HealthIssue>) -> (bool, bool) {
         let health = Health { phase, trouble, problem: None };
-        (health.is_well().is_ok(), health.is_ready().is_ok())
+        (health.liveness().is_ok(), health.readiness().is_ok())
     }
 
     #[test]
-    fn what_ails_a_server_decides_who_hears_of_it() {
-        let full = || Some(Trouble::DiskFull("full".to_owned()));
-        let fenced = || Some(Trouble::Fenced("fenced".to_owned()));
-        assert_eq!(health(Phase::Starting, None), (true, false));
-        assert_eq!(health(Phase::Serving, None), (true, true));
-        assert_eq!(health(Phase::Serving, full()), (true, true));
-        assert_eq!(health(Phase::Serving, fenced()), (false, false));
-        assert_eq!(health(Phase::Ending, None), (true, false));
+    fn each_issue_fails_the_appropriate_probes() {
+        let full = || Some(HealthIssue::DiskFull("full".to_owned()));
+        let fenced = || Some(HealthIssue::Fenced("fenced".to_owned()));
+        assert_eq!(health(LifecyclePhase::Starting, None), (true, false));
+        assert_eq!(health(LifecyclePhase::Serving, None), (true, true));
+        assert_eq!(health(LifecyclePhase::Serving, full()), (true, true));
+        assert_eq!(health(LifecyclePhase::Serving, fenced()), (false, false));
+        assert_eq!(health(LifecyclePhase::Ending, None), (true, false));
         let problem = Some("alone".to_owned());
-        let lonely = Health { phase: Phase::Serving, trouble: None, problem: problem.clone() };
-        assert!(lonely.is_well().is_ok());
-        assert_eq!(lonely.is_ready(), Err("alone".to_owned()));
-        let full = Health { phase: Phase::Serving, trouble: full(), problem };
-        assert_eq!(full.is_ready(), Err("disk full: alone".to_owned()));
+        let lonely =
+            Health { phase: LifecyclePhase::Serving, trouble: None, problem: problem.clone() };
+        assert!(lonely.liveness().is_ok());
+        assert_eq!(lonely.readiness(), Err("alone".to_owned()));
+        let full = Health { phase: LifecyclePhase::Serving, trouble: full(), problem };
+        assert_eq!(full.readiness(), Err("disk full: alone".to_owned()));
         let full = Health { problem: None, ..full };
-        assert_eq!(full.is_ready(), Ok("serving; disk full: only reads and deletes"));
+        assert_eq!(full.readiness(), Ok("serving; disk full: only reads and deletes"));
     }
 
     #[test]
@@ -257,7 +273,7 @@ mod tests {
         let is_well = |seconds| {
             let activity = aryavarth_replication::Activity::Worker;
             let stall = Stall { activity, duration: Duration::from_secs(seconds) };
-            health(Phase::Serving, Some(Trouble::Stalled(stall))).0
+            health(LifecyclePhase::Serving, Some(HealthIssue::Stalled(stall))).0
         };
         assert!(is_well(59) && !is_well(60));
     }

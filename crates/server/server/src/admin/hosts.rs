@@ -21,13 +21,17 @@ const PRIVATE_DOMAINS: [&str; 7] =
     [".local", ".localhost", ".internal", ".lan", ".home.arpa", ".svc", ".test"];
 
 /// Middleware that rejects requests whose `Host` header is not an accepted name.
-pub async fn check(State(slot): State<ServerSlot>, request: Request, next: Next) -> Response {
+pub async fn check_host_header(
+    State(slot): State<ServerSlot>,
+    request: Request,
+    next: Next,
+) -> Response {
     // A request without a `Host` header cannot come from a browser, so it is allowed.
     let host = request.headers().get(HOST).map(|host| host.to_str().unwrap_or("?").to_owned());
     let is_known = |name: &str| {
         let server = slot.server();
         server.is_some_and(|server| {
-            server.config.current().admin_hosts.iter().any(|known| known.as_str() == name)
+            server.config.snapshot().admin_hosts.iter().any(|known| known.as_str() == name)
         })
     };
     match host {

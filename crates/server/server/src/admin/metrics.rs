@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  Histogram: counts of values below 1, 2, 4, 8, …, 2^39     for example nanoseconds
-//!  shown:     a cumulative count at every power of two from `Shape::first` to `Shape::last`, in the
+//!  shown:     a cumulative count at every power of two from `BucketLayout::first` to `BucketLayout::last`, in the
 //!             unit of the metric; larger values count for +Inf alone
 //! ```
 //!
@@ -26,7 +26,7 @@ use aryavarth_base::clock;
 use aryavarth_connections::clients::ConnectionEvent;
 use aryavarth_connections::stats::{CommandTotals, Stats};
 use aryavarth_keyspace::Data;
-use aryavarth_keyspace::handles::all_keys::{self, Accuracy};
+use aryavarth_keyspace::handles::all_keys::{self, CountAccuracy};
 use aryavarth_os::{logging, process};
 use aryavarth_replication::{Activity, Watchdog};
 use aryavarth_settings::LiveConfig;
@@ -39,7 +39,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::{Registry, Unit};
-pub(super) use shards::behind;
+pub(super) use shards::follower_lag;
 
 use super::ServerSlot;
 use super::health::{Health, save_problem};
@@ -52,31 +52,31 @@ use crate::server::{LogState, Server};
 use crate::tls::expiry::Expiry;
 
 /// Renders all metrics in the OpenMetrics format. This may block on the disk.
-pub fn text(slot: &ServerSlot) -> Result<String, fmt::Error> {
+pub fn render_open_metrics(slot: &ServerSlot) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
-    registry.register_collector(Box::new(Figures { slot: slot.clone() }));
+    registry.register_collector(Box::new(ServerCollector { slot: slot.clone() }));
     let mut text = String::new();
     encode(&mut text, &registry)?;
     Ok(text)
 }
 
 #[derive(Debug)]
-struct Figures {
+struct ServerCollector {
     slot: ServerSlot,
 }
 
-impl Collector for Figures {
+impl Collector for ServerCollector {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut page = Page { encoder };
-        of_process(&mut page)?;
-        of_health(&mut page, &Health::of(&self.slot))?;
+        write_process_metrics(&mut page)?;
+        write_health_metrics(&mut page, &Health::check(&self.slot))?;
         let Some(server) = self.slot.server() else { return Ok(()) };
-        of_watchdog(&mut page, &server.watchdog)?;
-        of_commands(&mut page, &server.stats)?;
-        waits::of_waits(&mut page, &server.stats)?;
-        of_log(&mut page, &server.log)?;
+        write_watchdog_metrics(&mut page, &server.watchdog)?;
+        write_command_metrics(&mut page, &server.stats)?;
+        waits::write_latency_metrics(&mut page, &server.stats)?;
+        write_log_metrics(&mut page, &server.log)?;
         let store = server.data.store_stats();
-        of_store(&mut page, &store, &server.data, &server.checkpoints)?;
+        write_store_metrics(&mut page, &store, &server.data, &server.checkpoints)?;
         let help = "1 if the last save of the RDB file or of the append-only files has failed";
         page.gauge(
             "aryavarth_save_failed",
@@ -84,19 +84,19 @@ impl Collector for Figures {
             None,
             u64::from(save_problem(&server).is_some()),
         )?;
-        of_cache(&mut page, &store, &server.stats)?;
-        of_clients(&mut page, &server)?;
-        indexes::of_indexes(&mut page, &server)?;
-        redis_names::of_info(&mut page, &info::everything(&server))?;
+        write_cache_metrics(&mut page, &store, &server.stats)?;
+        write_client_metrics(&mut page, &server)?;
+        indexes::write_index_metrics(&mut page, &server)?;
+        redis_names::write_exporter_metrics(&mut page, &info::render_all_sections(&server))?;
         match &server.cluster {
-            Some(cluster) => shards::of_cluster(&mut page, cluster),
+            Some(cluster) => shards::write_cluster_metrics(&mut page, cluster),
             None => Ok(()),
         }
     }
 }
 
 /// Describes how the buckets of a [`Histogram`] map to the buckets of an exported metric.
-struct Shape {
+struct BucketLayout {
     /// The exponents of the powers of two that are exported as bucket bounds.
     powers: RangeInclusive<usize>,
     /// The factor that converts the recorded unit to the exported unit.
@@ -104,15 +104,15 @@ struct Shape {
 }
 
 /// Buckets for durations recorded in nanoseconds, from 1 microsecond to 17 seconds.
-const NANOSECONDS: Shape = Shape { powers: 10..=34, scale: 1e-9 };
+const NANOSECONDS: BucketLayout = BucketLayout { powers: 10..=34, scale: 1e-9 };
 /// Buckets for durations recorded in microseconds, from 16 microseconds to 17 seconds.
-const MICROSECONDS: Shape = Shape { powers: 4..=24, scale: 1e-6 };
+const MICROSECONDS: BucketLayout = BucketLayout { powers: 4..=24, scale: 1e-6 };
 /// Buckets for operation counts, from 1 to 65536.
-const OPERATIONS: Shape = Shape { powers: 0..=16, scale: 1.0 };
+const OPERATIONS: BucketLayout = BucketLayout { powers: 0..=16, scale: 1.0 };
 /// Buckets for sizes, from 64 bytes to 1 GiB.
-const BYTES: Shape = Shape { powers: 6..=30, scale: 1.0 };
+const BYTES: BucketLayout = BucketLayout { powers: 6..=30, scale: 1.0 };
 
-impl Shape {
+impl BucketLayout {
     /// Returns each bucket's upper bound and non-cumulative count. The last bound represents
     /// infinity.
     fn buckets(&self, counts: &[u64]) -> Vec<(f64, u64)> {
@@ -197,7 +197,7 @@ impl Page<'_> {
         name: &'static str,
         help: &'static str,
         unit: Option<&'static Unit>,
-        shape: &Shape,
+        shape: &BucketLayout,
         histogram: &Histogram,
     ) -> fmt::Result {
         let counts = histogram.counts();
@@ -208,7 +208,7 @@ impl Page<'_> {
     }
 }
 
-fn of_process(page: &mut Page<'_>) -> fmt::Result {
+fn write_process_metrics(page: &mut Page<'_>) -> fmt::Result {
     let usage = process::usage();
     let build = [("version", env!("CARGO_PKG_VERSION")), ("architecture", std::env::consts::ARCH)];
     page.describe("aryavarth_build", "Version and architecture", None, MetricType::Info)?
@@ -241,20 +241,20 @@ fn of_process(page: &mut Page<'_>) -> fmt::Result {
     page.gauge("process_max_fds", "Most files that may be open", None, usage.most_files)
 }
 
-fn of_health(page: &mut Page<'_>, health: &Health) -> fmt::Result {
+fn write_health_metrics(page: &mut Page<'_>, health: &Health) -> fmt::Result {
     let flag = |yes: bool| u64::from(yes);
-    let full = matches!(health.trouble, Some(super::health::Trouble::DiskFull(_)));
+    let full = matches!(health.trouble, Some(super::health::HealthIssue::DiskFull(_)));
     page.gauge(
         "aryavarth_healthy",
         "1 while /healthz says 200",
         None,
-        flag(health.is_well().is_ok()),
+        flag(health.liveness().is_ok()),
     )?;
     page.gauge(
         "aryavarth_ready",
         "1 while /readyz says 200",
         None,
-        flag(health.is_ready().is_ok()),
+        flag(health.readiness().is_ok()),
     )?;
     page.gauge(
         "aryavarth_disk_full",
@@ -264,7 +264,7 @@ fn of_health(page: &mut Page<'_>, health: &Health) -> fmt::Result {
     )
 }
 
-fn of_watchdog(page: &mut Page<'_>, watchdog: &Watchdog) -> fmt::Result {
+fn write_watchdog_metrics(page: &mut Page<'_>, watchdog: &Watchdog) -> fmt::Result {
     let help = "Times that a thread or the disk stopped completing work";
     page.counter("aryavarth_stalls", help, None, watchdog.stall_count())?;
     let cause = watchdog.stall().map(|stall| stall.activity);
@@ -277,7 +277,7 @@ fn of_watchdog(page: &mut Page<'_>, watchdog: &Watchdog) -> fmt::Result {
     Ok(())
 }
 
-fn of_commands(page: &mut Page<'_>, stats: &Stats) -> fmt::Result {
+fn write_command_metrics(page: &mut Page<'_>, stats: &Stats) -> fmt::Result {
     let totals = registry::all().map(|spec| (spec.full_name, stats.totals(spec.id)));
     let asked: Vec<(&str, CommandTotals)> =
         totals.filter(|(_, totals)| totals.calls + totals.rejected > 0).collect();
@@ -304,7 +304,7 @@ fn of_commands(page: &mut Page<'_>, stats: &Stats) -> fmt::Result {
         "aryavarth_commands_unknown",
         "Requests for unknown commands",
         None,
-        stats.unknown(),
+        stats.unknown_command_count(),
     )?;
     let errors = stats.errors();
     page.counters(
@@ -334,7 +334,7 @@ fn is_plain(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }
 
-fn of_log(page: &mut Page<'_>, log: &LogState) -> fmt::Result {
+fn write_log_metrics(page: &mut Page<'_>, log: &LogState) -> fmt::Result {
     let log = &log.metrics;
     page.histogram(
         "aryavarth_sync_duration",
@@ -365,9 +365,13 @@ fn of_log(page: &mut Page<'_>, log: &LogState) -> fmt::Result {
     )
 }
 
-fn of_cache(page: &mut Page<'_>, store: &aryavarth::Stats, stats: &Stats) -> fmt::Result {
+fn write_cache_metrics(
+    page: &mut Page<'_>,
+    store: &aryavarth::Stats,
+    stats: &Stats,
+) -> fmt::Result {
     let bytes = Some(&Unit::Bytes);
-    let budget = memory_budget::shown(store);
+    let budget = memory_budget::reported_cache_budget(store);
     page.gauge("aryavarth_memory_budget", "Memory for records; 0 for no limit", bytes, budget)?;
     page.gauge("aryavarth_cache", "Memory of the record cache", bytes, store.cache_bytes)?;
     page.gauge("aryavarth_cache_records", "Records in the cache", None, store.cached_records)?;
@@ -379,12 +383,12 @@ fn of_cache(page: &mut Page<'_>, store: &aryavarth::Stats, stats: &Stats) -> fmt
     )?;
     page.counter("aryavarth_disk_reads", "Disk reads for requests", None, store.disk_reads)?;
     let requests = stats.data_requests();
-    let waits = stats.counts().disk_waits;
+    let waits = stats.server_totals().disk_waits;
     page.counter("aryavarth_data_requests", "Requests that read or write data", None, requests)?;
     page.counter("aryavarth_disk_waits", "Requests that waited for a disk read", None, waits)
 }
 
-fn of_store(
+fn write_store_metrics(
     page: &mut Page<'_>,
     stats: &aryavarth::Stats,
     data: &Data,
@@ -401,7 +405,7 @@ fn of_store(
         "Stale records beyond what is allowed: what compaction has yet to do",
         stats.compaction_debt,
     )?;
-    let limit = data.config().current().maxmemory.0;
+    let limit = data.config().snapshot().maxmemory.0;
     bytes_of("aryavarth_maxmemory", "Limit of current records; 0 for none", limit)?;
     bytes_of("aryavarth_index_limit", "Limit of the memory of the index", data.index_memory().1)?;
     page.gauge(
@@ -439,7 +443,7 @@ fn of_store(
     let help = "Keys of a database, counting expired ones not yet noticed";
     let mut family = page.describe("aryavarth_keys", help, None, MetricType::Gauge)?;
     for database in data.databases().all() {
-        let keys = all_keys::key_count(data, database, Accuracy::Estimated);
+        let keys = all_keys::key_count(data, database, CountAccuracy::Estimated);
         if keys > 0 || database == Database::FIRST {
             let labels = [("db", database.to_string())];
             ConstGauge::new(keys).encode(family.encode_family(&labels)?)?;
@@ -468,7 +472,7 @@ fn of_store(
     )
 }
 
-fn of_clients(page: &mut Page<'_>, server: &Arc<Server>) -> fmt::Result {
+fn write_client_metrics(page: &mut Page<'_>, server: &Arc<Server>) -> fmt::Result {
     let clients = &server.clients;
     let seconds = Some(&Unit::Seconds);
     let bytes = Some(&Unit::Bytes);
@@ -478,50 +482,54 @@ fn of_clients(page: &mut Page<'_>, server: &Arc<Server>) -> fmt::Result {
         "aryavarth_connections_most",
         "Most clients that may be connected",
         None,
-        server.config.hot().max_clients() as u64,
+        server.config.hot_settings().max_clients() as u64,
     )?;
     page.counter(
         "aryavarth_connections_accepted",
         "Connections accepted",
         None,
-        clients.total(ConnectionEvent::Accepted),
+        clients.event_count(ConnectionEvent::Accepted),
     )?;
     page.counter(
         "aryavarth_connections_refused",
         "Connections refused",
         None,
-        clients.total(ConnectionEvent::Refused),
+        clients.event_count(ConnectionEvent::Refused),
     )?;
     page.counter(
         "aryavarth_connections_evicted",
         "Clients disconnected because of maxmemory-clients",
         None,
-        server.clients.total(ConnectionEvent::Evicted),
+        server.clients.event_count(ConnectionEvent::Evicted),
     )?;
     page.counter(
         "aryavarth_connections_over_output_limit",
         "Clients disconnected because of client-output-buffer-limit",
         None,
-        clients.total(ConnectionEvent::OverOutputLimit),
+        clients.event_count(ConnectionEvent::OverOutputLimit),
     )?;
     page.counter(
         "aryavarth_connections_over_query_limit",
         "Clients disconnected because of client-query-buffer-limit",
         None,
-        clients.total(ConnectionEvent::OverQueryLimit),
+        clients.event_count(ConnectionEvent::OverQueryLimit),
     )?;
-    let buffers = server.data.memory().total() as u64;
+    let buffers = server.data.client_memory().total_bytes() as u64;
     page.gauge("aryavarth_client_buffers", "Buffers of all clients", bytes, buffers)?;
     page.counter("aryavarth_network_received", "From clients", bytes, traffic.received)?;
     page.counter("aryavarth_network_sent", "To clients", bytes, traffic.sent)?;
     let uptime = clock::monotonic().saturating_sub(server.instance.started);
     page.gauge("aryavarth_uptime", "Time since the start", seconds, uptime.as_secs_f64())?;
-    of_backups(page, &server.backups, &server.config)?;
-    of_certificates(page, &server.tls.expiries().all())
+    write_backup_metrics(page, &server.backups, &server.config)?;
+    write_certificate_metrics(page, &server.tls.expiries().all())
 }
 
-fn of_backups(page: &mut Page<'_>, backups: &BackupProgress, config: &LiveConfig) -> fmt::Result {
-    let config = config.current();
+fn write_backup_metrics(
+    page: &mut Page<'_>,
+    backups: &BackupProgress,
+    config: &LiveConfig,
+) -> fmt::Result {
+    let config = config.snapshot();
     let seconds = Some(&Unit::Seconds);
     if config.backup_to.reveal().is_none() {
         return Ok(());
@@ -530,7 +538,7 @@ fn of_backups(page: &mut Page<'_>, backups: &BackupProgress, config: &LiveConfig
         "aryavarth_backup_age",
         "Age of the newest restorable point in time, for the data that this node leads",
         seconds,
-        backups.age().as_secs_f64(),
+        backups.backup_lag().as_secs_f64(),
     )?;
     let lag = config.backup_lag.0.as_secs_f64();
     page.gauge("aryavarth_backup_lag", "The setting backup-lag", seconds, lag)?;
@@ -538,7 +546,7 @@ fn of_backups(page: &mut Page<'_>, backups: &BackupProgress, config: &LiveConfig
     page.counter("aryavarth_backup_failures", "Steps of backups that failed", None, failures)
 }
 
-fn of_certificates(page: &mut Page<'_>, files: &[(&str, Expiry)]) -> fmt::Result {
+fn write_certificate_metrics(page: &mut Page<'_>, files: &[(&str, Expiry)]) -> fmt::Result {
     let seconds = Some(&Unit::Seconds);
     if let Some((_, own)) = files.iter().find(|(setting, _)| *setting == "tls-cert-file") {
         page.gauge(

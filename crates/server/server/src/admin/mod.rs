@@ -26,7 +26,7 @@
 //! # Invariants
 //! - Threads that serve clients never wait for this module. It modifies the server only through
 //!   commands issued by a user who has logged in to the console.
-//! - Every connection is closed within [`LONGEST`]. If there are too many, the oldest is closed
+//! - Every connection is closed within [`CONNECTION_TIMEOUT`]. If there are too many, the oldest is closed
 //!   early.
 
 mod console;
@@ -41,7 +41,7 @@ mod status;
 
 #[cfg(feature = "simulated-cluster")]
 pub(crate) use health::cluster_problem;
-pub use probe::{ask_addresses, ask_health};
+pub use probe::{fetch_client_addresses, probe_health};
 
 use std::collections::VecDeque;
 use std::io;
@@ -62,14 +62,14 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
-use self::console::{Console, Ends};
+use self::console::{ConnectionAddresses, Console};
 use crate::error::{Error, Result};
 use crate::server::Server;
 
 /// Maximum lifetime of an HTTP connection.
-const LONGEST: Duration = Duration::from_secs(10);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time limit for receiving the request line and headers.
-const HEADERS_WITHIN: Duration = Duration::from_secs(5);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum combined size of the request line and headers, in bytes.
 const MAX_HEAD: usize = 16 << 10;
 const MAX_HEADERS: usize = 64;
@@ -78,7 +78,7 @@ const MAX_CONNECTIONS: usize = 64;
 /// Number of consecutive ports to try if the default port is in use.
 const PORTS: u16 = 64;
 /// Delay before retrying a failed `accept`, such as one caused by too many open files.
-const RESPITE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A weak reference to the server, which is set once the server has started.
 #[derive(Clone, Debug, Default)]
@@ -108,7 +108,7 @@ impl Admin {
 
     /// Starts the endpoint like [`start`](Admin::start), but tries the following ports if the given
     /// one is in use. This is meant for the default address.
-    pub fn start_near(address: SocketAddr) -> Result<Admin> {
+    pub fn start_on_free_port(address: SocketAddr) -> Result<Admin> {
         let next = |above| Some(SocketAddr::new(address.ip(), address.port().checked_add(above)?));
         let is_taken = |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse;
         let mut tried = (0..PORTS).filter_map(next).map(listen);
@@ -200,7 +200,7 @@ async fn run(
     };
     tokio::select! {
         () = accept(&listener, &router) => {}
-        () = console.record() => {}
+        () = console.record_history() => {}
         _ = stopped => {}
     }
 }
@@ -223,7 +223,7 @@ async fn accept(listener: &TcpListener, router: &Router) {
             }
             Err(error) => {
                 tracing::debug!(%error, "admin endpoint cannot accept a connection");
-                tokio::time::sleep(RESPITE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
@@ -233,18 +233,18 @@ async fn answer(stream: TcpStream, router: Router) {
     let (Ok(peer), Ok(local)) = (stream.peer_addr(), stream.local_addr()) else { return };
     let router = TowerToHyperService::new(router);
     let service = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(Ends { peer, local });
+        request.extensions_mut().insert(ConnectionAddresses { peer, local });
         router.call(request)
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEADERS_WITHIN)
+        .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(MAX_HEAD)
         .max_headers(MAX_HEADERS)
         // Serve one request per connection, so that idle clients cannot tie up connection slots.
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service);
-    match tokio::time::timeout(LONGEST, connection).await {
+    match tokio::time::timeout(CONNECTION_TIMEOUT, connection).await {
         Ok(Ok(())) => {}
         Ok(Err(error)) => tracing::debug!(%error, "request to the admin endpoint failed"),
         Err(_) => tracing::debug!("request to the admin endpoint timed out"),
@@ -258,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_is_an_answer_before_there_is_a_server() {
+    fn the_endpoint_responds_before_the_server_has_started() {
         let admin = Admin::start("127.0.0.1:0".parse().unwrap()).unwrap();
         let get = |path: &str| {
             let mut stream = std::net::TcpStream::connect(admin.address()).unwrap();
@@ -270,24 +270,24 @@ mod tests {
         assert!(
             get("/healthz").starts_with("HTTP/1.1 200 ") && get("/healthz").ends_with("starting\n")
         );
-        ask_health(admin.address()).unwrap();
+        probe_health(admin.address()).unwrap();
         assert!(get("/readyz").starts_with("HTTP/1.1 503 "));
         assert!(get("/status").contains("\"phase\":\"starting\""));
         assert!(get("/metrics").contains("\naryavarth_ready 0\n"));
         let address = admin.address();
         drop(admin);
-        ask_health(address).unwrap_err();
+        probe_health(address).unwrap_err();
     }
 
     #[test]
     fn a_server_beside_another_takes_the_next_port() {
         let first = Admin::start("127.0.0.1:0".parse().unwrap()).unwrap();
-        let second = Admin::start_near(first.address()).unwrap();
+        let second = Admin::start_on_free_port(first.address()).unwrap();
         assert!(first.address().port() < second.address().port());
-        ask_health(second.address()).unwrap();
+        probe_health(second.address()).unwrap();
         let asked_for = Admin::start(first.address());
         assert!(matches!(asked_for, Err(Error::Listen { .. })));
-        let nowhere = Admin::start_near("192.0.2.1:9121".parse().unwrap());
+        let nowhere = Admin::start_on_free_port("192.0.2.1:9121".parse().unwrap());
         assert!(matches!(nowhere, Err(Error::Listen { .. })));
     }
 }

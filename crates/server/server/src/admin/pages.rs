@@ -21,7 +21,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 
 use super::console::Console;
-use super::health::{Health, Verdict};
+use super::health::{Health, ProbeResult};
 use super::{ServerSlot, hosts, metrics, plain_text, status};
 
 /// The content type of `/metrics`.
@@ -40,7 +40,7 @@ pub fn router(slot: ServerSlot, console: &Arc<Console>) -> Router {
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
         .route("/status", get(status_page))
-        .layer(from_fn_with_state(slot.clone(), hosts::check))
+        .layer(from_fn_with_state(slot.clone(), hosts::check_host_header))
         .layer(map_response(with_headers))
         .with_state(slot)
 }
@@ -55,14 +55,14 @@ async fn with_headers(mut response: Response) -> Response {
 }
 
 async fn healthz(State(slot): State<ServerSlot>) -> Response {
-    answer(Health::of(&slot).is_well())
+    answer(Health::check(&slot).liveness())
 }
 
 async fn readyz(State(slot): State<ServerSlot>) -> Response {
-    answer(Health::of(&slot).is_ready())
+    answer(Health::check(&slot).readiness())
 }
 
-fn answer(verdict: Verdict) -> Response {
+fn answer(verdict: ProbeResult) -> Response {
     match verdict {
         Ok(word) => (StatusCode::OK, format!("{word}\n")).into_response(),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")).into_response(),
@@ -80,11 +80,11 @@ async fn metrics(State(slot): State<ServerSlot>, headers: HeaderMap) -> Response
     let turn = RENDERING.lock().await;
     let render = move || {
         let _turn = turn;
-        metrics::text(&slot)
+        metrics::render_open_metrics(&slot)
     };
     let text = tokio::task::spawn_blocking(render).await;
     match text.unwrap_or(Err(std::fmt::Error)) {
-        Ok(text) if accepted.is_some_and(plain_text::is_wanted) => {
+        Ok(text) if accepted.is_some_and(plain_text::prefers_plain_text) => {
             let text = plain_text::from_open_metrics(&text);
             ([(CONTENT_TYPE, plain_text::CONTENT_TYPE)], text).into_response()
         }
@@ -94,6 +94,6 @@ async fn metrics(State(slot): State<ServerSlot>, headers: HeaderMap) -> Response
 }
 
 async fn status_page(State(slot): State<ServerSlot>) -> Response {
-    let object = status::object(&slot).to_string();
+    let object = status::status_json(&slot).to_string();
     ([(CONTENT_TYPE, "application/json")], object).into_response()
 }

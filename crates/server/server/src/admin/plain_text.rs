@@ -6,7 +6,7 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Returns whether an `Accept` header asks for the legacy format, by listing plain text but not
 /// OpenMetrics.
-pub fn is_wanted(accept: &str) -> bool {
+pub fn prefers_plain_text(accept: &str) -> bool {
     accept.contains("text/plain") && !accept.contains("openmetrics")
 }
 
@@ -59,9 +59,9 @@ mod tests {
     }
 
     #[test]
-    fn only_collectors_without_open_metrics_want_it() {
-        assert!(is_wanted("text/plain;version=0.0.4;q=1,*/*;q=0.1"));
-        assert!(!is_wanted("application/openmetrics-text;version=1.0.0,text/plain;q=0.5"));
-        assert!(!is_wanted("*/*"));
+    fn legacy_format_is_used_only_without_open_metrics_support() {
+        assert!(prefers_plain_text("text/plain;version=0.0.4;q=1,*/*;q=0.1"));
+        assert!(!prefers_plain_text("application/openmetrics-text;version=1.0.0,text/plain;q=0.5"));
+        assert!(!prefers_plain_text("*/*"));
     }
 }

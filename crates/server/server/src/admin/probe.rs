@@ -16,12 +16,12 @@ const MAX_ANSWER: u64 = 16 << 20;
 /// # Errors
 /// Returns an error of kind `Other` with the server's reason if it is unhealthy, or the I/O error
 /// if it cannot be reached.
-pub fn ask_health(address: SocketAddr) -> io::Result<()> {
+pub fn probe_health(address: SocketAddr) -> io::Result<()> {
     get(address, "/healthz").map(drop)
 }
 
 /// Fetches the addresses on which the server listens for clients. The list is empty during startup.
-pub fn ask_addresses(address: SocketAddr) -> io::Result<Vec<String>> {
+pub fn fetch_client_addresses(address: SocketAddr) -> io::Result<Vec<String>> {
     let status: Value = serde_json::from_str(&get(address, "/status")?)?;
     let addresses = status["addresses"].as_array().into_iter().flatten();
     Ok(addresses.filter_map(Value::as_str).map(str::to_owned).collect())

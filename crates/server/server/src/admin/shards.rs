@@ -3,15 +3,15 @@
 
 use std::collections::BTreeMap;
 
-use aryavarth_node::Clustered;
+use aryavarth_node::ClusterHandle;
 use aryavarth_replication::{GroupStatus, Role};
 use serde_json::{Value, json};
 
-use super::metrics::behind;
-use crate::one_server;
+use super::metrics::follower_lag;
+use crate::replicated_status;
 
-pub(super) fn object(cluster: &Clustered, is_sharded: bool) -> Value {
-    let view = cluster.views.newest();
+pub(super) fn replica_status_json(cluster: &ClusterHandle, is_sharded: bool) -> Value {
+    let view = cluster.views.latest_view();
     let topology = view.topology.as_deref();
     let replicas: Vec<GroupStatus> =
         cluster.shards.groups().map(|(_, group)| group.status()).collect();
@@ -25,7 +25,7 @@ pub(super) fn object(cluster: &Clustered, is_sharded: bool) -> Value {
         "led": led,
         "replicas": replicas.iter().map(replica).collect::<Vec<Value>>(),
     });
-    if is_sharded { object } else { one_server::node_status(object) }
+    if is_sharded { object } else { replicated_status::node_status(object) }
 }
 
 fn replica(status: &GroupStatus) -> Value {
@@ -35,7 +35,7 @@ fn replica(status: &GroupStatus) -> Value {
     let others = || status.members.iter().filter(|member| Some(member.node) != leader);
     let lag: BTreeMap<String, u64> = others()
         .filter(|_| is_leader)
-        .map(|member| (member.node.to_string(), behind(status.last, member.matched)))
+        .map(|member| (member.node.to_string(), follower_lag(status.last, member.matched)))
         .collect();
     let sent = |member: &aryavarth_replication::MemberStatus| {
         Some((member.node.to_string(), member.snapshot?.bytes))
@@ -50,7 +50,7 @@ fn replica(status: &GroupStatus) -> Value {
         "committed": status.committed.map(|id| id.index.0),
         "applied": status.applied.map(|id| id.index.0),
         "unapplied": status.lag(),
-        "log_entries": status.held(),
+        "log_entries": status.retained_entries(),
         "follower_lag": lag,
         "snapshot_bytes": snapshots,
     })

@@ -13,7 +13,7 @@ use aryavarth_settings::LiveConfig;
 use aryavarth_write_path::metrics::Histogram;
 use serde_json::{Map, Value, json};
 
-use super::health::{Health, Trouble};
+use super::health::{Health, HealthIssue};
 use super::{ServerSlot, shards};
 use crate::backup::state::BackupProgress;
 use crate::command::registry;
@@ -24,11 +24,11 @@ use crate::tls::expiry::Expiry;
 
 /// Builds the `/status` response. While the server is not running, it only describes the lifecycle
 /// phase and the process.
-pub fn object(slot: &ServerSlot) -> Value {
-    let health = Health::of(slot);
+pub fn status_json(slot: &ServerSlot) -> Value {
+    let health = Health::check(slot);
     let mut object = json!({
         "version": env!("CARGO_PKG_VERSION"),
-        "phase": health.phase.word(),
+        "phase": health.phase.as_str(),
         "trouble": health.trouble.as_ref().map(trouble),
         "process": process_object(),
     });
@@ -38,13 +38,13 @@ pub fn object(slot: &ServerSlot) -> Value {
     object
 }
 
-fn trouble(trouble: &Trouble) -> Value {
+fn trouble(trouble: &HealthIssue) -> Value {
     let (kind, detail) = match trouble {
-        Trouble::DiskFull(detail) => ("disk-full", detail.clone()),
-        Trouble::Fenced(detail) => ("fenced", detail.clone()),
-        Trouble::Backup(detail) => ("backup", detail.clone()),
-        Trouble::Save(detail) => ("save", detail.clone()),
-        Trouble::Stalled(stall) => ("stalled", stall.to_string()),
+        HealthIssue::DiskFull(detail) => ("disk-full", detail.clone()),
+        HealthIssue::Fenced(detail) => ("fenced", detail.clone()),
+        HealthIssue::Backup(detail) => ("backup", detail.clone()),
+        HealthIssue::Save(detail) => ("save", detail.clone()),
+        HealthIssue::Stalled(stall) => ("stalled", stall.to_string()),
     };
     json!({ "kind": kind, "detail": detail })
 }
@@ -55,15 +55,15 @@ fn process_object() -> Value {
         "id": std::process::id(),
         "processor_seconds": usage.cpu.total().as_secs_f64(),
         "resident_bytes": usage.resident,
-        "needed_bytes": process::needed_memory(),
-        "page_cache_bytes": process::mapped_files(),
+        "needed_bytes": process::unreclaimable_memory(),
+        "page_cache_bytes": process::mapped_file_bytes(),
         "open_files": usage.open_files,
         "most_files": usage.most_files,
     })
 }
 
 fn server_object(server: &Server) -> Map<String, Value> {
-    let config = server.config.current();
+    let config = server.config.snapshot();
     let uptime = clock::monotonic().saturating_sub(server.instance.started);
     let object = json!({
         "run_id": server.instance.run_id,
@@ -85,16 +85,19 @@ fn server_object(server: &Server) -> Map<String, Value> {
         _ => Map::new(),
     };
     if let Some(cluster) = &server.cluster {
-        object.insert("cluster".to_owned(), shards::object(cluster, server.data.is_sharded()));
+        object.insert(
+            "cluster".to_owned(),
+            shards::replica_status_json(cluster, server.data.is_sharded()),
+        );
     }
     object
 }
 
 fn backup(backups: &BackupProgress, config: &LiveConfig) -> Value {
     json!({
-        "problem": backups.problem(&config.current()),
-        "history": backups.history(),
-        "age_seconds": backups.age().as_secs_f64(),
+        "problem": backups.problem(&config.snapshot()),
+        "history": backups.history_id(),
+        "age_seconds": backups.backup_lag().as_secs_f64(),
         "failures": backups.failures.load(Ordering::Relaxed),
     })
 }
@@ -127,7 +130,7 @@ fn store(data: &Data, checkpoints: &Checkpoints) -> Value {
         "disk_free_bytes": space.map(|space| space.free),
         "disk_reserved_bytes": space.map(|space| space.reserved),
         "index_bytes": stats.index_bytes,
-        "memory_budget_bytes": crate::memory_budget::shown(&stats),
+        "memory_budget_bytes": crate::memory_budget::reported_cache_budget(&stats),
         "cache_bytes": stats.cache_bytes,
         "cached_records": stats.cached_records,
         "disk_reads": stats.disk_reads,
@@ -159,13 +162,13 @@ fn clients(data: &Data, clients: &Clients) -> Value {
     let traffic = clients.traffic();
     json!({
         "connected": clients.count(),
-        "most": data.config().hot().max_clients(),
-        "accepted": clients.total(ConnectionEvent::Accepted),
-        "refused": clients.total(ConnectionEvent::Refused),
-        "evicted": clients.total(ConnectionEvent::Evicted),
-        "over_output_limit": clients.total(ConnectionEvent::OverOutputLimit),
-        "over_query_limit": clients.total(ConnectionEvent::OverQueryLimit),
-        "buffer_bytes": data.memory().total(),
+        "most": data.config().hot_settings().max_clients(),
+        "accepted": clients.event_count(ConnectionEvent::Accepted),
+        "refused": clients.event_count(ConnectionEvent::Refused),
+        "evicted": clients.event_count(ConnectionEvent::Evicted),
+        "over_output_limit": clients.event_count(ConnectionEvent::OverOutputLimit),
+        "over_query_limit": clients.event_count(ConnectionEvent::OverQueryLimit),
+        "buffer_bytes": data.client_memory().total_bytes(),
         "received_bytes": traffic.received,
         "sent_bytes": traffic.sent,
     })

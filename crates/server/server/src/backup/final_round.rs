@@ -7,23 +7,23 @@
 
 use std::time::Duration;
 
-use aryavarth_backup::{Error, Result, Schedule, upkeep};
+use aryavarth_backup::{BackupSchedule, Error, Result, maintain_backups};
 use aryavarth_topology::ShardId;
 
 use super::led_shard::LedShard;
 use super::shipping::Logs;
 use super::state::ShardProgress;
-use super::{Destination, now};
-use crate::rdb_files::AtShutdown;
+use super::{BackupDestination, now};
+use crate::rdb_files::ShutdownBehavior;
 use crate::server::Server;
 
 const ONLY_SHARD: ShardId = ShardId(1);
 const FOREVER: Duration = Duration::from_secs(u32::MAX as u64);
 /// A schedule that leaves periodic full backups and the removal of old ones to the next start.
-const ONLY_IF_MISSING: Schedule = Schedule { every: FOREVER, keep: FOREVER };
+const ONLY_IF_MISSING: BackupSchedule = BackupSchedule { every: FOREVER, keep: FOREVER };
 
 /// Uploads the remaining changes, and a full backup if they could not be restored without one.
-pub(super) fn run(destination: &Destination, server: &Server, mut logs: Logs) -> Result<()> {
+pub(super) fn run(destination: &BackupDestination, server: &Server, mut logs: Logs) -> Result<()> {
     if server.loading.is_active() {
         return Err(Error::Server("the replacement of the data is incomplete".to_owned()));
     }
@@ -37,15 +37,19 @@ pub(super) fn run(destination: &Destination, server: &Server, mut logs: Logs) ->
     }
     let history = progress.history.ok_or_else(not_started)?;
     let archive = destination.archive.history(&history);
-    let shard = LedShard::all(server).pop().ok_or_else(not_started)?;
-    let shard = LedShard { at_shutdown: AtShutdown::Continue, ..shard };
-    upkeep(&archive, &archive.catalog()?, &shard, ONLY_IF_MISSING, now())?;
+    let shard = LedShard::currently_led(server).pop().ok_or_else(not_started)?;
+    let shard = LedShard { at_shutdown: ShutdownBehavior::Continue, ..shard };
+    maintain_backups(&archive, &archive.catalog()?, &shard, ONLY_IF_MISSING, now())?;
     // A full backup can be restored only once the log has reached its timestamp.
     ship(destination, server, &mut logs).map(drop)
 }
 
 /// Writes one part of the log, and returns the resulting progress.
-fn ship(destination: &Destination, server: &Server, logs: &mut Logs) -> Result<ShardProgress> {
+fn ship(
+    destination: &BackupDestination,
+    server: &Server,
+    logs: &mut Logs,
+) -> Result<ShardProgress> {
     // A part covers only the milliseconds that have ended.
     std::thread::sleep(Duration::from_millis(2));
     logs.make_due(ONLY_SHARD);

@@ -27,20 +27,23 @@ fn new_id() -> Result<String> {
 }
 
 /// Returns the ID of the current backup history, or `None` if none has been started.
-pub(super) fn current(server: &Server) -> Result<Option<String>> {
+pub(super) fn current_history_id(server: &Server) -> Result<Option<String>> {
     let Some(cluster) = &server.cluster else { return Ok(stored(&server.data)?.map(|(id, _)| id)) };
-    let own = || Some(format!("{:016x}", cluster.views.newest().topology.as_ref()?.cluster().0));
+    let own =
+        || Some(format!("{:016x}", cluster.views.latest_view().topology.as_ref()?.cluster().0));
     Ok(topology_settings::get(cluster, SETTING).or_else(own))
 }
 
 /// Starts a new backup history, unless another shard leader has already replaced `old`.
-pub(super) fn replace(server: &Server, old: Option<&str>) -> Result<()> {
-    let Some(cluster) = &server.cluster else { return store(&server.data, &new_id()?, 0) };
+pub(super) fn start_new_history(server: &Server, old: Option<&str>) -> Result<()> {
+    let Some(cluster) = &server.cluster else {
+        return save_history_id(&server.data, &new_id()?, 0);
+    };
     let setting = topology_settings::get(cluster, SETTING);
-    if old.is_none() || current(server)?.as_deref() != old {
+    if old.is_none() || current_history_id(server)?.as_deref() != old {
         return Ok(());
     }
-    topology_settings::replace(cluster, SETTING, setting, Some(new_id()?)).map_err(failed)
+    topology_settings::compare_and_swap(cluster, SETTING, setting, Some(new_id()?)).map_err(failed)
 }
 
 /// Returns the writer generation for a standalone server's next log upload.
@@ -49,7 +52,7 @@ pub(super) fn next_generation(data: &Data) -> Result<u64> {
 }
 
 /// Durably stores a standalone server's history ID and writer generation.
-pub(super) fn store(data: &Data, id: &str, generation: u64) -> Result<()> {
+pub(super) fn save_history_id(data: &Data, id: &str, generation: u64) -> Result<()> {
     let mut batch = WriteBatch::new();
     batch.in_keyspace(CHANGES.number).set(KEY, format!("{id} {generation}"));
     data.commit_bookkeeping(batch).map_err(failed)?;

@@ -5,16 +5,21 @@ use std::io;
 use std::time::Duration;
 
 use aryavarth::Term;
-use aryavarth_backup::{Copied, Entry, Error, Mark, Pieces, Read, Result, Shard, Slots};
-use aryavarth_keyspace::changes::{Change, Page, Position, Query, ReadError, Start};
+use aryavarth_backup::{
+    BackupEntry, BackupSlotRange, BackupSource, Error, PieceWriter, Result, ShardSnapshotInfo,
+    StreamRead, Watermark,
+};
+use aryavarth_keyspace::changes::{
+    ChangePage, ChangeQuery, ChangeQueryStart, Position, ReadError, RecordedChange,
+};
 use aryavarth_resp::Command;
 use aryavarth_topology::{Database, ShardId, group_name, log_group};
 use aryavarth_types::catalog;
 use aryavarth_write_path::{QueueId, QueueIds};
 
-use super::{history, settings_of_data};
+use super::{format_restore_settings, history};
 use crate::consumers;
-use crate::rdb_files::{AtShutdown, Basis, Dump, has_snapshot_ended};
+use crate::rdb_files::{Dump, DumpBasis, ShutdownBehavior, is_snapshot_limit_error};
 use crate::server::Server;
 
 /// Maximum number of changes per read of the change stream.
@@ -30,23 +35,23 @@ pub(super) struct LedShard<'s> {
     /// The ID of the backup history, or `None` if there is none yet or it could not be read.
     pub history: Option<String>,
     /// Whether a shutdown interrupts a full backup of the shard.
-    pub at_shutdown: AtShutdown,
+    pub at_shutdown: ShutdownBehavior,
 }
 
 impl<'s> LedShard<'s> {
     /// Returns the shards that this server currently leads, or an empty list while its data is
     /// being replaced.
-    pub fn all(server: &'s Server) -> Vec<LedShard<'s>> {
+    pub fn currently_led(server: &'s Server) -> Vec<LedShard<'s>> {
         if server.loading.is_active() {
             return Vec::new();
         }
-        let history = history::current(server).ok().flatten();
-        let at_shutdown = AtShutdown::Abort;
+        let history = history::current_history_id(server).ok().flatten();
+        let at_shutdown = ShutdownBehavior::Abort;
         let Some(cluster) = &server.cluster else {
             return vec![LedShard { server, id: ShardId(1), term: None, history, at_shutdown }];
         };
         let led = |id| {
-            let term = Some(cluster.shards.of(id).lease()?.term);
+            let term = Some(cluster.shards.get(id).lease()?.term);
             Some(LedShard { server, id, term, history: history.clone(), at_shutdown })
         };
         cluster
@@ -61,27 +66,27 @@ impl<'s> LedShard<'s> {
 
     /// Fails if the backup history has changed or this node has lost its leadership, since a
     /// follower may be missing changes.
-    pub fn check(&self) -> Result<()> {
-        if history::current(self.server)? != self.history {
+    pub fn check_still_leader(&self) -> Result<()> {
+        if history::current_history_id(self.server)? != self.history {
             return Err(self.failed("a new history has begun"));
         }
         let lease =
-            self.server.cluster.as_deref().and_then(|cluster| cluster.shards.of(self.id).lease());
+            self.server.cluster.as_deref().and_then(|cluster| cluster.shards.get(self.id).lease());
         match lease.map(|lease| lease.term) == self.term {
             true => Ok(()),
             false => Err(self.failed("leadership changed")),
         }
     }
 
-    fn slots(&self) -> Result<Slots> {
-        let Some(cluster) = &self.server.cluster else { return Ok(Slots::ALL) };
+    fn slots(&self) -> Result<BackupSlotRange> {
+        let Some(cluster) = &self.server.cluster else { return Ok(BackupSlotRange::ALL) };
         let slots = cluster.shards.slots().map().and_then(|map| map.slots_of(self.id));
         let slots = slots.ok_or_else(|| self.failed("slots unknown"))?;
-        Ok(Slots { first: *slots.start(), last: *slots.end() })
+        Ok(BackupSlotRange { first: *slots.start(), last: *slots.end() })
     }
 
-    fn page(&self, start: Start) -> std::result::Result<Option<Page>, ReadError> {
-        let query = Query { shard: self.id, start, prefix: Vec::new(), count: PAGE };
+    fn page(&self, start: ChangeQueryStart) -> std::result::Result<Option<ChangePage>, ReadError> {
+        let query = ChangeQuery { shard: self.id, start, prefix: Vec::new(), count: PAGE };
         self.server.data.change_stream().map_or(Ok(None), |stream| stream.read(&query))
     }
 
@@ -91,16 +96,20 @@ impl<'s> LedShard<'s> {
         if self.server.cluster.is_none() {
             self.server.data.sync().map_err(|error| self.failed(error))?;
         }
-        self.check()
+        self.check_still_leader()
     }
 
     /// Copies the shard's keys into `pieces` for a full backup. Returns `None` if the snapshot was
     /// aborted for exceeding a limit.
-    fn copy_on(&self, basis: Basis, pieces: &mut Pieces<'_>) -> Result<Option<Copied>> {
+    fn copy_on(
+        &self,
+        basis: DumpBasis,
+        pieces: &mut PieceWriter<'_>,
+    ) -> Result<Option<ShardSnapshotInfo>> {
         let slots = self.mark()?.slots;
-        let observe = || (self.page(Start::Newest), self.server.data.time_of_day().0);
-        let queue = QueueIds::only(QueueId::of(self.id));
-        let taken = Dump::begin_on(self.server, queue, basis, observe);
+        let observe = || (self.page(ChangeQueryStart::Newest), self.server.data.unix_millis().0);
+        let queue = QueueIds::only(QueueId::from_shard(self.id));
+        let taken = Dump::begin_with_basis(self.server, queue, basis, observe);
         let (dump, (page, time)) = taken.map_err(|error| self.failed(error))?;
         let page = page.map_err(|error| self.failed(error))?;
         let position = page.ok_or_else(|| self.failed("change stream interrupted"))?.position;
@@ -108,21 +117,27 @@ impl<'s> LedShard<'s> {
             return Err(self.failed("it was split"));
         }
         self.make_durable()?;
-        pieces.add(0, catalog::replacing_command(&dump.catalog).packed())?;
-        let is_aborted =
-            || self.at_shutdown == AtShutdown::Abort && self.server.data.shutdown().is_closing();
+        pieces.add(0, catalog::replace_catalog_command(&dump.catalog).packed())?;
+        let is_aborted = || {
+            self.at_shutdown == ShutdownBehavior::Abort && self.server.data.shutdown().is_closing()
+        };
         let mut add = |database: Database, command: Command| match is_aborted() {
             true => Err(io::Error::other("the server stops")),
             false => pieces.add(database.0, command.packed()).map_err(io::Error::other),
         };
-        let keys = match dump.commands(slots.first..=slots.last, &mut add) {
-            Err(error) if has_snapshot_ended(&error) => return Ok(None),
+        let keys = match dump.for_each_command(slots.first..=slots.last, &mut add) {
+            Err(error) if is_snapshot_limit_error(&error) => return Ok(None),
             keys => keys.map_err(|error| error.downcast().unwrap_or_else(|it| self.failed(it)))?,
         };
         // Check the leadership again, because the replica may have been removed during the copy.
-        self.check()?;
+        self.check_still_leader()?;
         log_group!(INFO, self.id, keys, %position, "keys copied for a full backup");
-        Ok(Some(Copied { position, time, slots, settings: settings_of_data(&self.server.config) }))
+        Ok(Some(ShardSnapshotInfo {
+            position,
+            time,
+            slots,
+            settings: format_restore_settings(&self.server.config),
+        }))
     }
 
     fn failed(&self, error: impl Display) -> Error {
@@ -130,16 +145,16 @@ impl<'s> LedShard<'s> {
     }
 }
 
-impl Shard for LedShard<'_> {
+impl BackupSource for LedShard<'_> {
     fn number(&self) -> u16 {
         self.id.0
     }
 
     /// Commits an empty batch as a barrier, which guarantees that all earlier batches and shard
     /// splits have been applied.
-    fn mark(&self) -> Result<Mark> {
-        let time = self.server.data.time_of_day().0.saturating_sub(1);
-        while !consumers::begin_stream(&self.server.data, self.id)
+    fn mark(&self) -> Result<Watermark> {
+        let time = self.server.data.unix_millis().0.saturating_sub(1);
+        while !consumers::commit_stream_head(&self.server.data, self.id)
             .map_err(|error| self.failed(error))?
         {
             if self.server.data.shutdown().is_requested_within(RETRY_DELAY) {
@@ -147,23 +162,27 @@ impl Shard for LedShard<'_> {
             }
         }
         let slots = self.slots()?;
-        self.check().map(|()| Mark { time, slots })
+        self.check_still_leader().map(|()| Watermark { time, slots })
     }
 
-    fn read(&self, after: Position) -> Result<Read> {
-        let page = self.page(Start::After(after));
+    fn read(&self, after: Position) -> Result<StreamRead> {
+        let page = self.page(ChangeQueryStart::After(after));
         self.make_durable()?;
         let changes = match page {
             Ok(page) => page.ok_or_else(|| self.failed("change stream interrupted"))?.changes,
-            Err(ReadError::Lost { resumes_after, .. }) => return Ok(Read::Lost { resumes_after }),
+            Err(ReadError::Lost { resumes_after, .. }) => {
+                return Ok(StreamRead::Lost { resumes_after });
+            }
             Err(error) => return Err(self.failed(error)),
         };
         // `CHANGED` is a placeholder for a write too large to record, so it is a gap in the log. A
         // bulk load is also treated as a gap, so that a partially loaded state cannot be restored.
-        let is_gap = |change: &&Change| change.is_of_load || change.command.args().is(0, "CHANGED");
+        let is_gap = |change: &&RecordedChange| {
+            change.is_of_load || change.command.args().matches_keyword(0, "CHANGED")
+        };
         let recorded = changes.iter().take_while(|change| !is_gap(change));
-        let entries: Vec<Entry> = recorded
-            .map(|change| Entry {
+        let entries: Vec<BackupEntry> = recorded
+            .map(|change| BackupEntry {
                 position: change.position,
                 batch_end: change.batch.number,
                 database: change.database.0,
@@ -176,23 +195,23 @@ impl Shard for LedShard<'_> {
             })
             .collect();
         Ok(match changes.iter().take_while(is_gap).last() {
-            Some(unrecorded) => Read::Lost { resumes_after: unrecorded.position },
-            None => Read::Changes(entries),
+            Some(unrecorded) => StreamRead::Lost { resumes_after: unrecorded.position },
+            None => StreamRead::Changes(entries),
         })
     }
 
     fn functions(&self) -> Result<Vec<u8>> {
-        let current = self.server.catalog.current(&self.server.data);
+        let current = self.server.catalog.current_catalog(&self.server.data);
         let entries = current.map_err(|error| self.failed(error))?.usable_entries();
-        Ok(catalog::replacing_command(&entries).packed())
+        Ok(catalog::replace_catalog_command(&entries).packed())
     }
 
-    fn copy(&self, pieces: &mut Pieces<'_>) -> Result<Copied> {
-        if let Some(copied) = self.copy_on(Basis::Snapshot, pieces)? {
+    fn copy(&self, pieces: &mut PieceWriter<'_>) -> Result<ShardSnapshotInfo> {
+        if let Some(copied) = self.copy_on(DumpBasis::Snapshot, pieces)? {
             return Ok(copied);
         }
         log_group!(WARN, self.id, "snapshot ended; the full backup reads a copy of the store");
         pieces.restart();
-        self.copy_on(Basis::Copy, pieces)?.ok_or_else(|| self.failed("its snapshot ended"))
+        self.copy_on(DumpBasis::Copy, pieces)?.ok_or_else(|| self.failed("its snapshot ended"))
     }
 }

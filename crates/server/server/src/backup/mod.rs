@@ -25,7 +25,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
-use aryavarth_backup::{Archive, Error, History, Result, Schedule, upkeep};
+use aryavarth_backup::{Archive, BackupSchedule, Error, History, Result, maintain_backups};
 use aryavarth_base::clock;
 use aryavarth_object_storage::ObjectStorage;
 use aryavarth_settings::{Config, LiveConfig};
@@ -36,7 +36,7 @@ use crate::server::Server;
 
 /// The settings stored with a backup, because a restore needs the same values in order to accept
 /// all its keys.
-pub(crate) const SETTINGS_OF_DATA: [&str; 3] =
+pub(crate) const RESTORE_SETTINGS: [&str; 3] =
     ["databases", "max-key-length", "script-memory-limit"];
 /// Interval at which the backup threads poll for new work.
 const TICK: Duration = Duration::from_millis(100);
@@ -46,19 +46,19 @@ const GRACE: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: u64 = 3_600_000;
 
 /// The object storage location and schedule for this server's backups.
-pub(crate) struct Destination {
+pub(crate) struct BackupDestination {
     archive: Archive,
     server: Arc<OnceLock<Weak<Server>>>,
     is_final_round: Arc<AtomicBool>,
     /// Interval between uploads of a shard's change log.
     interval: Duration,
-    schedule: Schedule,
+    schedule: BackupSchedule,
 }
 
-impl Destination {
+impl BackupDestination {
     /// Opens the destination named by `backup-to`, or returns `None` if it is not set. No request
     /// is sent, so the server can start even if the storage is unreachable.
-    pub fn open(config: &Config) -> Result<Option<Destination>> {
+    pub fn open(config: &Config) -> Result<Option<BackupDestination>> {
         let Some(url) = config.backup_to.reveal() else { return Ok(None) };
         let server = Arc::<OnceLock<Weak<Server>>>::default();
         let known = Arc::clone(&server);
@@ -75,12 +75,12 @@ impl Destination {
                 .is_some_and(|server| server.data.shutdown().is_requested())
                 && clock::monotonic() >= *ending_since.get_or_init(clock::monotonic) + GRACE
         };
-        Ok(Some(Destination {
+        Ok(Some(BackupDestination {
             archive: Archive::new(ObjectStorage::open(url, is_cancelled)?),
             server,
             is_final_round,
             interval: config.backup_lag.0 / 3,
-            schedule: Schedule { every: config.backup_every.0, keep: config.backup_keep.0 },
+            schedule: BackupSchedule { every: config.backup_every.0, keep: config.backup_keep.0 },
         }))
     }
 
@@ -99,7 +99,7 @@ impl Destination {
         self: &Arc<Self>,
         name: &str,
         server: &Arc<Server>,
-        run: fn(&Destination, &Server) -> T,
+        run: fn(&BackupDestination, &Server) -> T,
     ) -> std::io::Result<JoinHandle<T>> {
         let destination = Arc::clone(self);
         let server = Arc::clone(server);
@@ -110,14 +110,14 @@ impl Destination {
     /// on object storage requests.
     pub fn histories(&self) -> Result<(Option<String>, Vec<History>)> {
         let server = self.server.get().and_then(Weak::upgrade);
-        let own = server.map(|server| history::current(&server)).transpose()?.flatten();
+        let own = server.map(|server| history::current_history_id(&server)).transpose()?.flatten();
         Ok((own, self.archive.histories()?))
     }
 }
 
 /// The threads that write the backups of a running server.
 pub(crate) struct Threads {
-    destination: Arc<Destination>,
+    destination: Arc<BackupDestination>,
     logs: JoinHandle<Logs>,
     fulls: JoinHandle<()>,
 }
@@ -146,15 +146,15 @@ fn now() -> u64 {
     clock::unix_millis()
 }
 
-/// Formats the current values of [`SETTINGS_OF_DATA`], with one `name value` pair per line.
-pub(crate) fn settings_of_data(config: &LiveConfig) -> String {
-    let config = config.current();
+/// Formats the current values of [`RESTORE_SETTINGS`], with one `name value` pair per line.
+pub(crate) fn format_restore_settings(config: &LiveConfig) -> String {
+    let config = config.snapshot();
     let values =
         [u64::from(config.databases), config.max_key_length.0, config.script_memory_limit.0];
-    SETTINGS_OF_DATA.iter().zip(values).map(|(name, value)| format!("{name} {value}\n")).collect()
+    RESTORE_SETTINGS.iter().zip(values).map(|(name, value)| format!("{name} {value}\n")).collect()
 }
 
-fn write_fulls(destination: &Destination, server: &Server) {
+fn write_fulls(destination: &BackupDestination, server: &Server) {
     let mut pause = TICK;
     while !server.data.shutdown().is_requested_within(pause) {
         let began = clock::monotonic();
@@ -176,13 +176,13 @@ fn write_fulls(destination: &Destination, server: &Server) {
 
 /// Runs full backup maintenance for each shard that is due. A failure in one shard does not stop
 /// the others, and the last error is returned.
-fn check_due_shards(destination: &Destination, server: &Server) -> Result<()> {
+fn check_due_shards(destination: &BackupDestination, server: &Server) -> Result<()> {
     let round_if_due = |shard: &LedShard<'_>| {
         let shards = server.backups.shards.lock();
         let progress = shards.get(&shard.id).filter(|it| it.history == shard.history)?;
         progress.check_at.filter(|at| *at <= now()).map(|_| progress.round)
     };
-    let led = LedShard::all(server).into_iter();
+    let led = LedShard::currently_led(server).into_iter();
     let due: Vec<_> = led.filter_map(|shard| Some((round_if_due(&shard)?, shard))).collect();
     let Some(history) = due.first().and_then(|(_, shard)| shard.history.as_ref()) else {
         return Ok(());
@@ -190,8 +190,8 @@ fn check_due_shards(destination: &Destination, server: &Server) -> Result<()> {
     let archive = destination.archive.history(history);
     let catalog = archive.catalog()?;
     let mut outcome = Ok::<(), Error>(());
-    for (round, shard) in due.iter().filter(|(_, shard)| shard.check().is_ok()) {
-        match upkeep(&archive, &catalog, shard, destination.schedule, now()) {
+    for (round, shard) in due.iter().filter(|(_, shard)| shard.check_still_leader().is_ok()) {
+        match maintain_backups(&archive, &catalog, shard, destination.schedule, now()) {
             Ok(full) => {
                 let mut shards = server.backups.shards.lock();
                 let Some(progress) = shards.get_mut(&shard.id).filter(|it| it.round == *round)

@@ -20,13 +20,13 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::time::Duration;
 
-use aryavarth_connections::session::dump::{Next, ShardDump};
-use aryavarth_node::{NoBackup, ShardBackup};
+use aryavarth_connections::session::dump::{ShardDump, ShardDumpPart};
+use aryavarth_node::{ShardBackup, ShardBackupError};
 use aryavarth_resp::Command;
 use aryavarth_topology::{Database, Mode};
 use aryavarth_types::validity::InvalidKey;
 
-use crate::rdb_files::{Basis, Dump, has_snapshot_ended};
+use crate::rdb_files::{Dump, DumpBasis, is_snapshot_limit_error};
 use crate::server::Server;
 
 /// Size in bytes at which a part of the dump is complete and is sent.
@@ -38,32 +38,32 @@ pub(crate) const HEARTBEAT: Duration = Duration::from_millis(500);
 const LONGEST_HOLD: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Stopped {
+pub(crate) enum ShardDumpError {
     #[error("the writes have exceeded the limits of a snapshot")]
     SnapshotEnded,
     #[error(transparent)]
-    Shard(#[from] NoBackup),
+    Shard(#[from] ShardBackupError),
     #[error(transparent)]
     InvalidKey(InvalidKey),
     #[error(transparent)]
     Read(io::Error),
 }
 
-impl From<io::Error> for Stopped {
-    fn from(error: io::Error) -> Stopped {
-        if has_snapshot_ended(&error) {
-            return Stopped::SnapshotEnded;
+impl From<io::Error> for ShardDumpError {
+    fn from(error: io::Error) -> ShardDumpError {
+        if is_snapshot_limit_error(&error) {
+            return ShardDumpError::SnapshotEnded;
         }
-        error.downcast().map_or_else(Stopped::Read, Stopped::InvalidKey)
+        error.downcast().map_or_else(ShardDumpError::Read, ShardDumpError::InvalidKey)
     }
 }
 
 /// Starts a dump, blocking until all earlier writes have committed. New writes stay paused until
-/// [`ShardDump::release`] is called. Returns the dump and its Unix timestamp in milliseconds.
-pub(crate) fn hold(
+/// [`ShardDump::resume_writes`] is called. Returns the dump and its Unix timestamp in milliseconds.
+pub(crate) fn pause_writes_and_dump(
     server: &Arc<Server>,
     shards: Vec<ShardBackup>,
-    basis: Basis,
+    basis: DumpBasis,
 ) -> io::Result<(ShardDump, u64)> {
     let (held, time) = channel();
     let (release, released) = channel();
@@ -92,14 +92,14 @@ pub(crate) fn hold(
 fn take(
     server: &Server,
     shards: &[ShardBackup],
-    basis: Basis,
+    basis: DumpBasis,
     (held, released): (&Sender<io::Result<u64>>, &Receiver<()>),
 ) -> io::Result<Dump> {
     let wait = || {
-        held.send(Ok(server.data.time_of_day().0)).is_ok()
+        held.send(Ok(server.data.unix_millis().0)).is_ok()
             && released.recv_timeout(LONGEST_HOLD).is_ok()
     };
-    let (dump, is_released) = Dump::begin_on(server, server.data.queue_ids(), basis, wait)?;
+    let (dump, is_released) = Dump::begin_with_basis(server, server.data.queue_ids(), basis, wait)?;
     if !is_released {
         return Err(io::Error::other("the writes have continued before DUMPDATA RELEASE"));
     }
@@ -109,7 +109,7 @@ fn take(
     // Sync first, so that the backup never contains changes that a power failure could remove from
     // the store.
     server.data.sync().map_err(io::Error::other)?;
-    match Mode::of_process() {
+    match Mode::for_current_process() {
         Mode::Sharded => tracing::info!(shards = shards.len(), ?basis, "backup of shards started"),
         Mode::Replicated => tracing::info!(?basis, "backup started"),
     }
@@ -120,9 +120,10 @@ fn take(
 fn read(
     dump: &Dump,
     slots: RangeInclusive<u16>,
-    parts: &SyncSender<io::Result<Next>>,
-) -> io::Result<Next> {
-    let send = |part| parts.send(Ok(Next::Commands(part))).map_err(|_| io::ErrorKind::BrokenPipe);
+    parts: &SyncSender<io::Result<ShardDumpPart>>,
+) -> io::Result<ShardDumpPart> {
+    let send =
+        |part| parts.send(Ok(ShardDumpPart::Commands(part))).map_err(|_| io::ErrorKind::BrokenPipe);
     let mut part = Vec::new();
     let mut length = 0;
     let mut add = |database, command: Command| {
@@ -139,7 +140,7 @@ fn read(
     if slots.contains(&0) {
         dump.catalog.iter().try_for_each(|entry| add(Database::FIRST, entry.command()))?;
     }
-    let keys = dump.commands(slots, &mut add)?;
+    let keys = dump.for_each_command(slots, &mut add)?;
     send(part)?;
-    Ok(Next::End { keys })
+    Ok(ShardDumpPart::End { keys })
 }

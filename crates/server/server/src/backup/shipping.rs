@@ -6,13 +6,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth::Term;
-use aryavarth_backup::{Archive, Error, Log, Result, Shipped, Writer};
+use aryavarth_backup::{Archive, Error, LogShipper, LogWriterId, Result, ShipOutcome};
 use aryavarth_base::clock;
-use aryavarth_node::{Authority, Clustered};
+use aryavarth_node::{ClusterHandle, ServingAuthority};
 use aryavarth_topology::{ShardId, log_group};
 
 use super::led_shard::LedShard;
-use super::{Destination, TICK, history, now};
+use super::{BackupDestination, TICK, history, now};
 use crate::backup::state::{BackupProgress, ShardProgress};
 use crate::server::Server;
 
@@ -22,9 +22,9 @@ struct Shipping {
     term: Option<Term>,
     history: Option<String>,
     /// This process's writer identity and initial generation, set on the first upload attempt.
-    writer: Option<Writer>,
+    writer: Option<LogWriterId>,
     /// The open backup log, or `None` before the first upload and after a failure.
-    log: Option<Log>,
+    log: Option<LogShipper>,
     /// The monotonic time at which the next upload is due.
     due: Duration,
     is_failing: bool,
@@ -44,8 +44,8 @@ impl Logs {
     }
 
     /// Writes the parts that are due. Failures are recorded in the progress of their shards.
-    pub fn ship_due(&mut self, destination: &Destination, server: &Server) {
-        for shard in LedShard::all(server) {
+    pub fn ship_due(&mut self, destination: &BackupDestination, server: &Server) {
+        for shard in LedShard::currently_led(server) {
             let shipping = self.shards.entry(shard.id).or_default();
             if (shipping.term, &shipping.history) != (shard.term, &shard.history) {
                 let history = shard.history.clone();
@@ -61,21 +61,21 @@ impl Logs {
 }
 
 /// Writes the logs until a shutdown is requested, and returns their state for the final round.
-pub(super) fn write_logs(destination: &Destination, server: &Server) -> Logs {
+pub(super) fn write_logs(destination: &BackupDestination, server: &Server) -> Logs {
     let mut logs = Logs::default();
     let mut known_catalog = None;
     while !server.data.shutdown().is_requested_within(TICK) {
         forget_lost_shards(&server.backups, server.cluster.as_deref());
         // Function libraries are timestamped with the log part that carries them, so upload
         // immediately when the catalog changes.
-        let catalog = server.catalog.current(&server.data).ok();
+        let catalog = server.catalog.current_catalog(&server.data).ok();
         if catalog.as_ref().map(Arc::as_ptr) != known_catalog.as_ref().map(Arc::as_ptr) {
             logs.make_due(ShardId(1));
         }
         known_catalog = catalog;
         logs.ship_due(destination, server);
         if let Some(member) = server.cluster.as_deref().and_then(|cluster| cluster.member()) {
-            member.report_backup_problem(server.backups.problem(&server.config.current()));
+            member.report_backup_problem(server.backups.problem(&server.config.snapshot()));
         }
     }
     logs
@@ -83,10 +83,14 @@ pub(super) fn write_logs(destination: &Destination, server: &Server) -> Logs {
 
 /// Drops the backup progress of shards that other nodes now lead. Leaderless shards are kept, so
 /// that they still count toward the backup's age.
-fn forget_lost_shards(backups: &BackupProgress, cluster: Option<&Clustered>) {
+fn forget_lost_shards(backups: &BackupProgress, cluster: Option<&ClusterHandle>) {
     let Some(cluster) = cluster else { return };
-    let is_kept =
-        |id| matches!(cluster.shards.of(id).authority(), Authority::Leads(_) | Authority::Unsure);
+    let is_kept = |id| {
+        matches!(
+            cluster.shards.get(id).authority(),
+            ServingAuthority::Leads(_) | ServingAuthority::Unsure
+        )
+    };
     backups.shards.lock().retain(|id, _| is_kept(*id));
 }
 
@@ -113,7 +117,7 @@ impl Shipping {
         }
         let shipped = shipped.ok().flatten();
         match shipped {
-            Some(Shipped { until, needs_full: false })
+            Some(ShipOutcome { until, needs_full: false })
                 if continues && progress.check_at.is_some() =>
             {
                 progress.safe_until = if progress.has_full { until } else { progress.safe_until };
@@ -133,40 +137,41 @@ impl Shipping {
         &mut self,
         root: &Archive,
         shard: &LedShard<'_>,
-    ) -> Result<Option<Shipped>> {
+    ) -> Result<Option<ShipOutcome>> {
         // Reread the history ID, so that a failed read is not mistaken for a missing ID.
-        shard.check()?;
+        shard.check_still_leader()?;
         if let Some(id) = &shard.history {
             match self.ship(&root.history(id), shard, id) {
                 Err(error @ Error::Diverged(_)) => {
                     // A deposed leader would see its successor's uploads as divergence, so confirm
                     // the leadership first.
-                    shard.check()?;
+                    shard.check_still_leader()?;
                     tracing::warn!(old = id, %error, "backups continue in a new history");
                 }
                 shipped => return shipped.map(Some),
             }
         }
-        history::replace(shard.server, shard.history.as_deref()).map(|()| None)
+        history::start_new_history(shard.server, shard.history.as_deref()).map(|()| None)
     }
 
-    fn ship(&mut self, archive: &Archive, shard: &LedShard<'_>, id: &str) -> Result<Shipped> {
+    fn ship(&mut self, archive: &Archive, shard: &LedShard<'_>, id: &str) -> Result<ShipOutcome> {
         let log = self.log.take();
         let number = shard.id.0;
         let generation = match shard.term {
             Some(term) => term.0,
             None => history::next_generation(&shard.server.data)?,
         };
-        let first = *self.writer.get_or_insert(Writer { generation, process: fastrand::u64(..) });
+        let first =
+            *self.writer.get_or_insert(LogWriterId { generation, process: fastrand::u64(..) });
         archive.check_writer(number, first)?;
         let is_new = log.is_none();
-        let mut log = log.map_or_else(|| Log::resume(archive, number), Ok)?;
+        let mut log = log.map_or_else(|| LogShipper::resume(archive, number), Ok)?;
         let shipped = log.ship(archive, shard)?;
         if shard.term.is_none() {
-            history::store(&shard.server.data, id, generation)?;
+            history::save_history_id(&shard.server.data, id, generation)?;
         }
         if shard.term.is_none() || is_new {
-            archive.set_writer(number, Writer { generation, ..first })?;
+            archive.set_writer(number, LogWriterId { generation, ..first })?;
         }
         if is_new {
             log_group!(INFO, shard.id, history = id, "backup of the log started");

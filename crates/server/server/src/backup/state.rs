@@ -11,14 +11,14 @@ use aryavarth_settings::Config;
 use aryavarth_topology::ShardId;
 use parking_lot::Mutex;
 
-use super::Destination;
+use super::BackupDestination;
 
 #[derive(Default)]
 pub(crate) struct BackupProgress {
     pub shards: Mutex<BTreeMap<ShardId, ShardProgress>>,
     pub failures: AtomicU64,
     /// The backup destination, which is only set if backups are enabled.
-    pub destination: OnceLock<Arc<Destination>>,
+    pub destination: OnceLock<Arc<BackupDestination>>,
     /// The error from the last check of the full backups, if it failed.
     pub full_error: Mutex<Option<String>>,
 }
@@ -55,19 +55,19 @@ impl BackupProgress {
         if let Some(error) = of_log.or_else(|| self.full_error.lock().clone()) {
             return Some(format!("backup failing: {}", error.replace(char::is_control, " ")));
         }
-        let age = self.age();
+        let age = self.backup_lag();
         (age > config.backup_lag.0)
             .then(|| format!("backup stale: the last {} s cannot be restored", age.as_secs()))
     }
 
     /// Returns the ID of the backup history that this server writes to, if it leads any shard.
-    pub fn history(&self) -> Option<String> {
+    pub fn history_id(&self) -> Option<String> {
         self.shards.lock().values().find_map(|shard| shard.history.clone())
     }
 
     /// Returns the age of the latest restorable point for the shard that lags most, or zero if this
     /// server leads no shard.
-    pub fn age(&self) -> Duration {
+    pub fn backup_lag(&self) -> Duration {
         let oldest = self.shards.lock().values().map(|shard| shard.safe_until).min();
         oldest.map_or(Duration::ZERO, |time| {
             clock::wall().saturating_sub(Duration::from_millis(time))

@@ -12,10 +12,10 @@ use aryavarth_indexer::{Definition, command_error};
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::Args;
 use aryavarth_settings::LiveConfig;
-use aryavarth_types::catalog::{Entry, IfExists, IndexEntry, MAX_BYTES, decode, encode};
+use aryavarth_types::catalog::{CatalogEntry, IfExists, IndexEntry, MAX_BYTES, decode, encode};
 
 pub(crate) use self::store::{CatalogLock, CatalogStore, check_cluster_size};
-use crate::scripting::functions::{Libraries, Origin};
+use crate::scripting::functions::{Libraries, LibraryOrigin};
 
 /// Maximum number of indexes and aliases. The limit exists because every write is matched against
 /// the prefixes of all indexes.
@@ -46,35 +46,38 @@ impl Catalog {
     ///
     /// # Errors
     /// Fails if the stored bytes are corrupt.
-    pub fn of_stored(config: &LiveConfig, stored: &[u8]) -> Result<Catalog, CommandError> {
-        let entries = decode(stored).map_err(CommandError::because)?;
+    pub fn from_stored(config: &LiveConfig, stored: &[u8]) -> Result<Catalog, CommandError> {
+        let entries = decode(stored).map_err(CommandError::from_reason)?;
         Ok(Catalog::default().successor(config, entries))
     }
 
     /// Returns whether `entries` contains any library that this catalog has not loaded.
-    fn lacks_libraries(&self, entries: &[Entry]) -> bool {
-        let known = self.libraries.by_code();
-        entries.iter().any(|it| matches!(it, Entry::Library(code) if !known.contains_key(&**code)))
+    fn lacks_libraries(&self, entries: &[CatalogEntry]) -> bool {
+        let known = self.libraries.by_source_code();
+        entries
+            .iter()
+            .any(|it| matches!(it, CatalogEntry::Library(code) if !known.contains_key(&**code)))
     }
 
     /// Builds a new catalog from stored entries, reusing the libraries that this catalog has
     /// already loaded.
-    fn successor(&self, config: &LiveConfig, entries: Vec<Entry>) -> Catalog {
+    fn successor(&self, config: &LiveConfig, entries: Vec<CatalogEntry>) -> Catalog {
         let mut catalog = Catalog::default();
-        let known = self.libraries.by_code();
+        let known = self.libraries.by_source_code();
         for entry in entries {
-            if let Entry::Library(code) = &entry
+            if let CatalogEntry::Library(code) = &entry
                 && let Some(loaded) = known.get(&**code)
             {
                 catalog.libraries.reuse(loaded);
                 continue;
             }
-            let Err(error) = catalog.add(config, &entry, IfExists::Replace, Origin::Stored) else {
+            let Err(error) = catalog.add(config, &entry, IfExists::Replace, LibraryOrigin::Stored)
+            else {
                 continue;
             };
             let name = entry.name().escape_ascii();
             tracing::error!(%error, %name, "failed to load a function library or search index");
-            if let Entry::Library(code) = &entry {
+            if let CatalogEntry::Library(code) = &entry {
                 catalog.libraries.keep_unloaded(code);
             }
         }
@@ -93,8 +96,8 @@ impl Catalog {
     }
 
     /// Returns all entries except the libraries that failed to load.
-    pub fn usable_entries(&self) -> Vec<Entry> {
-        let indexes = self.indexes.values().map(|it| Entry::Index(it.to_entry()));
+    pub fn usable_entries(&self) -> Vec<CatalogEntry> {
+        let indexes = self.indexes.values().map(|it| CatalogEntry::Index(it.to_entry()));
         self.libraries.loaded_entries().chain(indexes).collect()
     }
 
@@ -105,14 +108,14 @@ impl Catalog {
     pub fn add(
         &mut self,
         config: &LiveConfig,
-        entry: &Entry,
+        entry: &CatalogEntry,
         if_exists: IfExists,
-        origin: Origin,
+        origin: LibraryOrigin,
     ) -> CommandResult {
         match entry {
-            Entry::Library(code) => self.libraries.add(config, code, if_exists, origin),
-            Entry::Index(index) => {
-                let mut definition = Definition::of_entry(index).map_err(command_error)?;
+            CatalogEntry::Library(code) => self.libraries.add(config, code, if_exists, origin),
+            CatalogEntry::Index(index) => {
+                let mut definition = Definition::from_entry(index).map_err(command_error)?;
                 match (self.indexes.get(&definition.name), if_exists) {
                     (None, _) | (_, IfExists::Replace) => {}
                     (Some(known), _) if known.id != definition.id => return Err(INDEX_EXISTS),
@@ -142,7 +145,7 @@ impl Catalog {
             return Err(TOO_MANY_INDEXES);
         }
         let words = self.indexes.values().map(|it| it.words.args());
-        let bytes: usize = words.map(|words| words.bytes() + words.len()).sum();
+        let bytes: usize = words.map(|words| words.total_bytes() + words.len()).sum();
         if bytes > MAX_DEFINITION_BYTES { Err(LONG_DEFINITIONS) } else { Ok(()) }
     }
 
@@ -155,19 +158,23 @@ impl Catalog {
 }
 
 /// Parses an index entry from the arguments of `FT._RESTORE` that follow the policy.
-pub(crate) fn index_of_arguments(args: Args<'_>) -> Result<Entry, CommandError> {
+pub(crate) fn parse_index_entry(args: Args<'_>) -> Result<CatalogEntry, CommandError> {
     // Check the size limits before copying the arguments.
     if args.len() > MAX_INDEXES + 2 {
-        Definition::check_length(args.from(MAX_INDEXES + 2)).map_err(command_error)?;
+        Definition::check_length(args.starting_at(MAX_INDEXES + 2)).map_err(command_error)?;
     }
-    if args.bytes() > LONGEST_INDEX {
+    if args.total_bytes() > LONGEST_INDEX {
         return Err(CommandError::text("ERR the definition of the index is too long"));
     }
-    IndexEntry::of_arguments(args.iter()).map(Entry::Index).ok_or(CommandError::Syntax)
+    IndexEntry::from_arguments(args.iter()).map(CatalogEntry::Index).ok_or(CommandError::Syntax)
 }
 
 /// Checks the catalog's total size. Changes and restores share this limit, so that every backup can
 /// be restored.
-pub(crate) fn check_size<'e>(entries: impl Iterator<Item = &'e Entry>) -> CommandResult {
-    if entries.map(Entry::size).sum::<usize>() > MAX_BYTES { Err(TOO_LARGE) } else { Ok(()) }
+pub(crate) fn check_size<'e>(entries: impl Iterator<Item = &'e CatalogEntry>) -> CommandResult {
+    if entries.map(CatalogEntry::max_encoded_length).sum::<usize>() > MAX_BYTES {
+        Err(TOO_LARGE)
+    } else {
+        Ok(())
+    }
 }

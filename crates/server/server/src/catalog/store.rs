@@ -19,10 +19,10 @@ use aryavarth_indexer::Definition;
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::changes::records;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_node::{Clustered, reserved};
+use aryavarth_node::{ClusterHandle, reserved};
 use aryavarth_topology::reserved::{FUNCTIONS, FUNCTIONS_SETTING};
 use aryavarth_topology::{MAX_SETTING_VALUE, Topology};
-use aryavarth_types::catalog::{Entry, decode, encode};
+use aryavarth_types::catalog::{CatalogEntry, decode, encode};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use parking_lot::{Mutex, RwLock};
@@ -46,8 +46,8 @@ const DECODED_ON_WORKER: usize = 512 << 10;
 #[derive(Default)]
 pub(crate) struct CatalogStore {
     /// The cluster whose topology stores the catalog, or `None` on a standalone server.
-    cluster: Option<Arc<Clustered>>,
-    known: RwLock<Option<Known>>,
+    cluster: Option<Arc<ClusterHandle>>,
+    known: RwLock<Option<CachedCatalog>>,
     /// Ensures that only one thread loads libraries at a time. Workers never take this lock.
     loading: Mutex<()>,
     load: Mutex<Load>,
@@ -68,7 +68,7 @@ enum Load {
     Failed(CommandError),
 }
 
-enum Found {
+enum CacheLookup {
     Known(Arc<Catalog>),
     /// The stored catalog has changed and must be loaded from this epoch and payload.
     Changed(u64, Option<Vec<u8>>),
@@ -81,18 +81,18 @@ struct Described {
     is_in_doubt: bool,
 }
 
-struct Known {
+struct CachedCatalog {
     /// The topology epoch for which this catalog is current, or 0 on a standalone server.
     epoch: u64,
     payload: Option<Vec<u8>>,
     catalog: Arc<Catalog>,
     /// The catalog written by a transaction whose batch is still in flight.
-    proposed: Option<Box<Known>>,
+    proposed: Option<Box<CachedCatalog>>,
 }
 
-impl Known {
-    fn new(epoch: u64, payload: Option<Vec<u8>>, catalog: Arc<Catalog>) -> Known {
-        Known { epoch, payload, catalog, proposed: None }
+impl CachedCatalog {
+    fn new(epoch: u64, payload: Option<Vec<u8>>, catalog: Arc<Catalog>) -> CachedCatalog {
+        CachedCatalog { epoch, payload, catalog, proposed: None }
     }
 
     /// Returns the proposed catalog if its batch has been applied, and the committed one otherwise.
@@ -106,7 +106,7 @@ impl Known {
 }
 
 impl CatalogStore {
-    pub(crate) fn new(cluster: Option<Arc<Clustered>>) -> CatalogStore {
+    pub(crate) fn new(cluster: Option<Arc<ClusterHandle>>) -> CatalogStore {
         CatalogStore { cluster, ..CatalogStore::default() }
     }
 
@@ -114,14 +114,14 @@ impl CatalogStore {
     ///
     /// # Errors
     /// Fails if the stored catalog cannot be read.
-    pub(crate) fn current(&self, data: &Data) -> Result<Arc<Catalog>, CommandError> {
+    pub(crate) fn current_catalog(&self, data: &Data) -> Result<Arc<Catalog>, CommandError> {
         if let Some(catalog) = self.up_to_date(data) {
             return Ok(catalog);
         }
         let _loading = self.loading.lock();
         match self.look_up(data)? {
-            Found::Known(catalog) => Ok(catalog),
-            Found::Changed(epoch, payload) => {
+            CacheLookup::Known(catalog) => Ok(catalog),
+            CacheLookup::Changed(epoch, payload) => {
                 let entries = decoded(payload.as_deref())?;
                 Ok(self.install(data, (epoch, payload), entries))
             }
@@ -134,7 +134,7 @@ impl CatalogStore {
     ///
     /// # Errors
     /// Fails if the stored catalog cannot be read.
-    pub(crate) fn loaded(
+    pub(crate) fn try_current(
         &self,
         data: &Data,
         start_load: impl FnOnce(),
@@ -152,8 +152,8 @@ impl CatalogStore {
             }
         }
         let (epoch, payload) = match self.look_up(data)? {
-            Found::Known(catalog) => return Ok(Some(catalog)),
-            Found::Changed(epoch, payload) => (epoch, payload),
+            CacheLookup::Known(catalog) => return Ok(Some(catalog)),
+            CacheLookup::Changed(epoch, payload) => (epoch, payload),
         };
         if payload.as_ref().is_none_or(|payload| payload.len() <= DECODED_ON_WORKER) {
             let entries = decoded(payload.as_deref())?;
@@ -168,7 +168,7 @@ impl CatalogStore {
 
     /// Loads the catalog on behalf of the workers that are waiting for it.
     pub(crate) fn load(&self, data: &Data) {
-        let outcome = self.current(data);
+        let outcome = self.current_catalog(data);
         *self.load.lock() = outcome.map_or_else(Load::Failed, |_| Load::Idle);
     }
 
@@ -190,7 +190,7 @@ impl CatalogStore {
     }
 
     /// Reads the stored catalog and checks whether the cached one still matches it.
-    fn look_up(&self, data: &Data) -> Result<Found, CommandError> {
+    fn look_up(&self, data: &Data) -> Result<CacheLookup, CommandError> {
         let epoch = self.cluster.as_deref().map_or(0, epoch_of);
         let payload = match self.cluster.as_deref() {
             None => stored(data)?,
@@ -200,9 +200,9 @@ impl CatalogStore {
             && (known.epoch == epoch || known.payload == payload)
         {
             known.epoch = epoch;
-            return Ok(Found::Known(Arc::clone(&known.catalog)));
+            return Ok(CacheLookup::Known(Arc::clone(&known.catalog)));
         }
-        Ok(Found::Changed(epoch, payload))
+        Ok(CacheLookup::Changed(epoch, payload))
     }
 
     /// Builds a catalog from `entries` and caches it. Libraries are loaded before the lock is
@@ -211,7 +211,7 @@ impl CatalogStore {
         &self,
         data: &Data,
         (epoch, payload): (u64, Option<Vec<u8>>),
-        entries: Vec<Entry>,
+        entries: Vec<CatalogEntry>,
     ) -> Arc<Catalog> {
         let catalog = Arc::new(self.last_known().successor(data.config(), entries));
         let mut known = self.known.write();
@@ -219,7 +219,7 @@ impl CatalogStore {
         if let Some(known) = known.as_ref().filter(|known| known.epoch == epoch) {
             return Arc::clone(&known.catalog);
         }
-        *known = Some(Known::new(epoch, payload, Arc::clone(&catalog)));
+        *known = Some(CachedCatalog::new(epoch, payload, Arc::clone(&catalog)));
         catalog
     }
 
@@ -228,7 +228,7 @@ impl CatalogStore {
     ///
     /// # Errors
     /// Fails if `change` fails or the result cannot be stored.
-    pub(crate) fn change(
+    pub(crate) fn apply_change(
         &self,
         data: &Data,
         primary: &Primary,
@@ -238,8 +238,8 @@ impl CatalogStore {
         let Some(cluster) = self.cluster.as_deref() else {
             let catalog = self.changed(data, &change)?;
             let payload = catalog.to_stored()?;
-            store_alone(data, &payload)?;
-            *self.known.write() = Some(Known::new(0, Some(payload), Arc::new(catalog)));
+            store_standalone(data, &payload)?;
+            *self.known.write() = Some(CachedCatalog::new(0, Some(payload), Arc::new(catalog)));
             return Ok(());
         };
         let outcome = topology_settings::update(cluster, FUNCTIONS_SETTING, || {
@@ -255,10 +255,10 @@ impl CatalogStore {
         &self,
         data: &Data,
         primary: &Primary,
-        cluster: &Clustered,
+        cluster: &ClusterHandle,
         outcome: CommandResult,
     ) -> CommandResult {
-        self.describe(data, primary);
+        self.publish_to_feed(data, primary);
         // Push the change to all nodes now, because the client's next command may go to any of
         // them.
         outcome.inspect(|()| topology_settings::broadcast(cluster))
@@ -270,7 +270,7 @@ impl CatalogStore {
         data: &Data,
         change: impl Fn(&mut Catalog) -> CommandResult,
     ) -> Result<Catalog, CommandError> {
-        let mut catalog = match self.current(data) {
+        let mut catalog = match self.current_catalog(data) {
             // If the stored catalog is invalid, start from an empty one so that it can be replaced.
             Err(CommandError::Text(_)) => Catalog::default(),
             catalog => Catalog::clone(&*catalog?),
@@ -282,56 +282,59 @@ impl CatalogStore {
     /// Sends a replicated server's catalog to the replication feed if it has changed since the last
     /// call. This is needed because catalog changes are not part of any write batch, and this node
     /// may learn of them late.
-    pub(crate) fn describe(&self, data: &Data, primary: &Primary) {
-        let Some(cluster) = self.cluster.as_deref().filter(|_| primary.feed.is_on()) else {
+    pub(crate) fn publish_to_feed(&self, data: &Data, primary: &Primary) {
+        let Some(cluster) = self.cluster.as_deref().filter(|_| primary.feed.is_enabled()) else {
             return;
         };
         let mut described = self.described.lock();
-        let view = cluster.views.newest();
+        let view = cluster.views.latest_view();
         let setting = view.topology.as_ref().and_then(|it| it.settings().get(FUNCTIONS_SETTING));
         if described.is_in_doubt || described.setting.as_ref() != setting {
-            let added = entries_of_setting(setting.map(String::as_str))
-                .and_then(|entries| primary.feed.add_change(data, &[records::functions(&entries)]));
+            let added = entries_of_setting(setting.map(String::as_str)).and_then(|entries| {
+                primary.feed.add_change(data, &[records::restore_catalog_command(&entries)])
+            });
             *described = Described { setting: setting.cloned(), is_in_doubt: added.is_err() };
         }
     }
 
     /// Resends the catalog unconditionally, for a replication feed that takes over from an earlier
     /// leader.
-    pub(crate) fn describe_again(&self, data: &Data, primary: &Primary) {
+    pub(crate) fn republish_to_feed(&self, data: &Data, primary: &Primary) {
         self.described.lock().is_in_doubt = true;
-        self.describe(data, primary);
+        self.publish_to_feed(data, primary);
     }
 
     /// Returns the catalog entries to include in a dump. If the replication feed is active, it is
     /// guaranteed to receive all later changes.
-    pub(crate) fn for_snapshot(
+    pub(crate) fn snapshot_entries(
         &self,
         data: &Data,
         primary: &Primary,
-    ) -> Result<Vec<Entry>, CommandError> {
+    ) -> Result<Vec<CatalogEntry>, CommandError> {
         let Some(cluster) = self.cluster.as_deref() else { return entries_of(stored(data)?) };
-        if !primary.feed.is_on() {
+        if !primary.feed.is_enabled() {
             return entries_of_setting(setting(cluster).as_deref());
         }
-        self.describe(data, primary);
+        self.publish_to_feed(data, primary);
         entries_of_setting(self.described.lock().setting.as_deref())
     }
 }
 
-fn decoded(stored: Option<&[u8]>) -> Result<Vec<Entry>, CommandError> {
-    stored.map_or(Ok(Vec::new()), decode).map_err(|error| invalid(CommandError::because(error)))
+fn decoded(stored: Option<&[u8]>) -> Result<Vec<CatalogEntry>, CommandError> {
+    stored.map_or(Ok(Vec::new()), decode).map_err(|error| invalid(CommandError::from_reason(error)))
 }
 
-fn entries_of(stored: Option<Vec<u8>>) -> Result<Vec<Entry>, CommandError> {
+fn entries_of(stored: Option<Vec<u8>>) -> Result<Vec<CatalogEntry>, CommandError> {
     let mut entries = decoded(stored.as_deref())?;
     // Drop invalid index definitions, which an offline import does not check for and which would
     // make every restore fail.
-    entries.retain(|entry| !matches!(entry, Entry::Index(it) if Definition::of_entry(it).is_err()));
+    entries.retain(
+        |entry| !matches!(entry, CatalogEntry::Index(it) if Definition::from_entry(it).is_err()),
+    );
     Ok(entries)
 }
 
-fn entries_of_setting(setting: Option<&str>) -> Result<Vec<Entry>, CommandError> {
+fn entries_of_setting(setting: Option<&str>) -> Result<Vec<CatalogEntry>, CommandError> {
     entries_of(setting.and_then(|text| BASE64.decode(text).ok()))
 }
 
@@ -367,21 +370,25 @@ fn stored(data: &Data) -> Result<Option<Vec<u8>>, CommandError> {
     Ok(setting.and_then(|text| BASE64.decode(text).ok()))
 }
 
-fn epoch_of(cluster: &Clustered) -> u64 {
-    cluster.views.newest().topology.as_ref().map_or(0, |topology| topology.epoch().0)
+fn epoch_of(cluster: &ClusterHandle) -> u64 {
+    cluster.views.latest_view().topology.as_ref().map_or(0, |topology| topology.epoch().0)
 }
 
-fn setting(cluster: &Clustered) -> Option<String> {
+fn setting(cluster: &ClusterHandle) -> Option<String> {
     topology_settings::get(cluster, FUNCTIONS_SETTING)
 }
 
 /// Writes the serialized catalog to a standalone server's store.
-fn store_alone(data: &Data, payload: &[u8]) -> CommandResult {
+fn store_standalone(data: &Data, payload: &[u8]) -> CommandResult {
     let mut batch = WriteBatch::new();
     batch.set(FUNCTIONS, payload);
     // The catalog's size is bounded, so any change to it may use the reserved space when the disk
     // is full.
     let shrinks = data.reserved_value(FUNCTIONS)?.is_some_and(|old| payload.len() <= old.len());
-    batch.set_claim(if shrinks { aryavarth::Claim::Remove } else { aryavarth::Claim::Update });
+    batch.set_claim(if shrinks {
+        aryavarth::SpaceClaim::Remove
+    } else {
+        aryavarth::SpaceClaim::Update
+    });
     Ok(data.commit_reserved(batch)?)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aryavarth::Term;
 use aryavarth_keyspace::{Cluster, RecordsLock};
-use aryavarth_node::Clustered;
+use aryavarth_node::ClusterHandle;
 use aryavarth_replication::Timeout;
 use aryavarth_topology::{NodeId, ShardId, ShardMap};
 
@@ -13,11 +13,11 @@ use aryavarth_topology::{NodeId, ShardId, ShardMap};
 const COMMIT_TIMEOUT: Timeout = Timeout::from_secs(2);
 
 /// Implements the keyspace's [`Cluster`] trait for the node of this server.
-pub(crate) struct NodeAdapter(pub Arc<Clustered>);
+pub(crate) struct NodeAdapter(pub Arc<ClusterHandle>);
 
 impl Cluster for NodeAdapter {
     fn node_id(&self) -> Option<NodeId> {
-        self.0.views.newest().myself
+        self.0.views.latest_view().myself
     }
 
     fn shard_map(&self) -> Option<ShardMap> {
@@ -25,35 +25,35 @@ impl Cluster for NodeAdapter {
     }
 
     fn has_replica(&self, shard: ShardId) -> bool {
-        self.0.shards.of(shard).group().is_some()
+        self.0.shards.get(shard).group().is_some()
     }
 
     fn leased_term(&self, shard: ShardId) -> Option<Term> {
-        self.0.shards.of(shard).lease().map(|lease| lease.term)
+        self.0.shards.get(shard).lease().map(|lease| lease.term)
     }
 
     fn is_closed(&self, shard: ShardId) -> bool {
-        self.0.shards.of(shard).is_closed()
+        self.0.shards.get(shard).are_writes_paused()
     }
 
     fn is_hindered(&self, shard: ShardId) -> bool {
-        self.0.shards.of(shard).is_hindered()
+        self.0.shards.get(shard).is_unavailable_leader()
     }
 
     fn is_short_of_space(&self, shard: ShardId) -> bool {
-        let local = self.0.shards.of(shard);
+        let local = self.0.shards.get(shard);
         local.lease().is_some() && local.group().is_some_and(|group| !group.has_ample_space())
     }
 
     fn try_lock_records(&self, shard: ShardId) -> Option<RecordsLock> {
-        self.0.shards.of(shard).lock_records()
+        self.0.shards.get(shard).lock_records()
     }
 
     fn commit_timeout(&self) -> Duration {
-        self.0.timing.of(COMMIT_TIMEOUT)
+        self.0.timing.scale(COMMIT_TIMEOUT)
     }
 
     fn note_failed_read(&self, error: &aryavarth::Error) {
-        self.0.note_failed_read(error);
+        self.0.report_failed_read(error);
     }
 }

@@ -22,6 +22,6 @@ pub(crate) fn command_error(error: NodeError) -> CommandError {
             CommandError::new(format!("CLUSTERDOWN {error}"))
         }
         NodeError::Later(_) => CommandError::new(format!("TRYAGAIN {error}")),
-        error => CommandError::because(error),
+        error => CommandError::from_reason(error),
     }
 }

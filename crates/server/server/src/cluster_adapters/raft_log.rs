@@ -17,15 +17,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::{Fullness, WriteBatch};
+use aryavarth::{DiskFullness, WriteBatch};
 use aryavarth_base::blocking::in_place;
 use aryavarth_base::clock;
 use aryavarth_node::LocalShards;
-use aryavarth_replication::Basis;
+use aryavarth_replication::ProposalBasis;
 use aryavarth_topology::{Backpressure, CHANGES, Slot};
 use aryavarth_write_path::metrics::LogMetrics;
 use aryavarth_write_path::{
-    Accepted, BatchError, BatchId, BatchNumber, Log, Order, Proposed, QueueId, WriteQueues,
+    BatchError, BatchId, BatchNumber, BatchNumbering, Log, ProposalStatus, ProposedBatch, QueueId,
+    WriteQueues,
 };
 use tokio::sync::mpsc;
 
@@ -86,7 +87,7 @@ impl RaftLog {
         let slots = self.shards.slots();
         let of_slots = batch.operations().filter(|it| it.keyspace != CHANGES.number);
         let mut keys = of_slots.map(|operation| operation.key);
-        keys.all(|key| slots.shard_of(Slot::of(key)) == Some(self.queue_id.shard()))
+        keys.all(|key| slots.shard_of(Slot::for_key(key)) == Some(self.queue_id.shard()))
     }
 }
 
@@ -107,18 +108,18 @@ fn batch_error(error: aryavarth_replication::Error) -> BatchError {
 }
 
 impl Log for RaftLog {
-    fn propose(&self, proposed: &Arc<Proposed>) -> Result<Accepted, BatchError> {
-        let local = self.shards.of(self.queue_id.shard());
+    fn propose(&self, proposed: &Arc<ProposedBatch>) -> Result<ProposalStatus, BatchError> {
+        let local = self.shards.get(self.queue_id.shard());
         // The shard may have been split since the command was evaluated.
-        if local.is_barred() || !self.has_own_keys(&proposed.batch) {
+        if local.is_suspended() || !self.has_own_keys(&proposed.batch) {
             return Err(BatchError::NotLed);
         }
         aryavarth::check_effects(&proposed.batch)?;
         let group = local.group().ok_or(BatchError::NotLed)?;
         let reservation =
             group.reserve_space(&proposed.batch, proposed.fullness).ok_or(BatchError::DiskFull)?;
-        group.check(&proposed.batch)?;
-        self.metrics.batch(&proposed.batch);
+        group.check_index_capacity(&proposed.batch)?;
+        self.metrics.record_batch(&proposed.batch);
         let id = self.id(proposed.number);
         let completions = self.completions.clone();
         let effects = proposed.batch.len();
@@ -126,25 +127,29 @@ impl Log for RaftLog {
             drop(reservation);
             completions.send(id, effects, outcome.map(drop).map_err(batch_error));
         };
-        group.propose_then(Arc::clone(&proposed.batch), Basis::Chain(proposed.chain), done);
-        Ok(Accepted::InFlight)
+        group.propose_with_callback(
+            Arc::clone(&proposed.batch),
+            ProposalBasis::Chain(proposed.chain),
+            done,
+        );
+        Ok(ProposalStatus::InFlight)
     }
 
     fn complete_after(&self, number: BatchNumber) {
         self.completions.send(self.id(number), 0, Ok(()));
     }
 
-    fn fullness(&self) -> Fullness {
-        let group = self.shards.of(self.queue_id.shard()).group();
-        group.map_or(Fullness::Ample, |group| group.fullness())
+    fn fullness(&self) -> DiskFullness {
+        let group = self.shards.get(self.queue_id.shard()).group();
+        group.map_or(DiskFullness::Ample, |group| group.fullness())
     }
 
-    fn order(&self) -> Order {
-        Order::WithoutGaps
+    fn order(&self) -> BatchNumbering {
+        BatchNumbering::WithoutGaps
     }
 
     fn backpressure(&self) -> Option<Backpressure> {
-        self.shards.of(self.queue_id.shard()).group()?.backpressure()
+        self.shards.get(self.queue_id.shard()).group()?.backpressure()
     }
 
     fn window(&self) -> Option<usize> {
@@ -174,7 +179,7 @@ impl PendingResults {
         let mut last = None;
         while let Some(outcome) = self.early.remove(&self.next) {
             if let Err(error) = outcome {
-                write_queues.of(self.queue_id).refused(self.next, error);
+                write_queues.get(self.queue_id).on_batch_rejected(self.next, error);
             }
             last = Some(self.next);
             self.next = self.next.next();
@@ -227,7 +232,7 @@ impl CompletionTask {
         }
         for pending in self.queues.values_mut().filter(|pending| !pending.early.is_empty()) {
             let Some(last) = pending.advance(write_queues) else { continue };
-            pending.gathers_until = write_queues.of(pending.queue_id).completed(last);
+            pending.gathers_until = write_queues.get(pending.queue_id).on_batches_completed(last);
         }
     }
 
@@ -236,7 +241,7 @@ impl CompletionTask {
         let now = clock::monotonic();
         for pending in self.queues.values_mut() {
             if pending.gathers_until.take_if(|until| *until <= now).is_some() {
-                write_queues.of(pending.queue_id).flush();
+                write_queues.get(pending.queue_id).flush();
             }
         }
     }
@@ -252,7 +257,7 @@ mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use aryavarth::{Effect, KeyspaceNumber};
-    use aryavarth_write_path::Routing;
+    use aryavarth_write_path::QueueRouting;
 
     use super::*;
 
@@ -263,21 +268,21 @@ mod tests {
     }
 
     impl Log for Fickle {
-        fn propose(&self, proposed: &Arc<Proposed>) -> Result<Accepted, BatchError> {
+        fn propose(&self, proposed: &Arc<ProposedBatch>) -> Result<ProposalStatus, BatchError> {
             if self.refuses.load(Ordering::SeqCst) {
                 return Err(BatchError::NotLed);
             }
             let batch = BatchId { queue_id: QueueId::FIRST, number: proposed.number };
             self.completions.send(batch, 1, Ok(()));
-            Ok(Accepted::InFlight)
+            Ok(ProposalStatus::InFlight)
         }
 
         fn complete_after(&self, number: BatchNumber) {
             self.completions.send(BatchId { queue_id: QueueId::FIRST, number }, 0, Ok(()));
         }
 
-        fn order(&self) -> Order {
-            Order::WithoutGaps
+        fn order(&self) -> BatchNumbering {
+            BatchNumbering::WithoutGaps
         }
     }
 
@@ -286,8 +291,8 @@ mod tests {
         let (completion_task, completions) = CompletionTask::new();
         let refuses = Arc::new(AtomicBool::new(true));
         let log = Fickle { completions, refuses: Arc::clone(&refuses) };
-        let write_queues = WriteQueues::new(Routing::One, [Arc::new(log) as Arc<dyn Log>]);
-        let queue = write_queues.of(QueueId::FIRST);
+        let write_queues = WriteQueues::new(QueueRouting::One, [Arc::new(log) as Arc<dyn Log>]);
+        let queue = write_queues.get(QueueId::FIRST);
         for refused in [true, false] {
             refuses.store(refused, Ordering::SeqCst);
             let mut state = queue.lock();
@@ -300,20 +305,20 @@ mod tests {
         // Use a timeout, because the task keeps running as long as the log can send more results.
         let ended = runtime.block_on(async { tokio::time::timeout(timeout, completing).await });
         assert!(ended.is_err());
-        assert_eq!(queue.outcomes().completed(), BatchNumber(2));
+        assert_eq!(queue.outcomes().last_completed(), BatchNumber(2));
         assert_eq!(queue.outcomes().failure(BatchNumber(1)), Some(BatchError::NotLed));
         assert_eq!(queue.outcomes().failure(BatchNumber(2)), None);
-        assert!(queue.lock().is_quiet());
+        assert!(queue.lock().is_quiescent());
     }
 
     #[test]
     fn other_tasks_continue_while_a_completion_waits_for_a_locked_queue() {
         let (completion_task, completions) = CompletionTask::new();
         let log = Fickle { completions, refuses: Arc::default() };
-        let write_queues = WriteQueues::new(Routing::One, [Arc::new(log) as Arc<dyn Log>]);
+        let write_queues = WriteQueues::new(QueueRouting::One, [Arc::new(log) as Arc<dyn Log>]);
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime = builder.worker_threads(1).enable_time().build().unwrap();
-        let mut transaction = write_queues.of(QueueId::FIRST).lock();
+        let mut transaction = write_queues.get(QueueId::FIRST).lock();
         transaction.stage(KeyspaceNumber::DEFAULT, b"key", Effect::Remove);
         transaction.flush();
 
@@ -325,6 +330,6 @@ mod tests {
 
         drop(transaction);
         let batch = BatchId { queue_id: QueueId::FIRST, number: BatchNumber::FIRST };
-        runtime.block_on(write_queues.completion(batch));
+        runtime.block_on(write_queues.wait_for_completion(batch));
     }
 }

@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use aryavarth_acl::AclStore;
-use aryavarth_node::Clustered;
+use aryavarth_node::ClusterHandle;
 use aryavarth_settings::{Config, LiveConfig};
-use aryavarth_topology::shared::{Profile, ProfileGroup, Shared, SharedStatus, Variant};
+use aryavarth_topology::shared::{
+    ConfigProfile, ConfigVariant, ProfileGroup, SharedConfig, SharedStatus,
+};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::redacted;
-use crate::cluster_wide::SharedState;
+use crate::cluster_wide::ClusterWideState;
 
 /// A cached digest of this node's settings and users, with the configuration and ACL generation
 /// from which it was computed.
@@ -20,24 +22,26 @@ pub(super) struct CachedDigest {
     digest: u64,
 }
 
-pub(crate) fn profile(acl: &AclStore, config: &LiveConfig) -> Profile {
-    let config = config.current();
-    let settings = config.shareable().map(|(name, value)| (name.to_owned(), value));
-    let users = acl.all().into_iter();
-    let users = users
-        .map(|user| (String::from_utf8_lossy(user.name()).into_owned(), xxh3_64(&user.line())));
-    Profile { settings: settings.collect(), users: users.collect() }
+pub(crate) fn local_config_profile(acl: &AclStore, config: &LiveConfig) -> ConfigProfile {
+    let config = config.snapshot();
+    let settings = config.cluster_wide_values().map(|(name, value)| (name.to_owned(), value));
+    let users = acl.all_users().into_iter();
+    let users = users.map(|user| {
+        (String::from_utf8_lossy(user.name()).into_owned(), xxh3_64(&user.to_acl_line()))
+    });
+    ConfigProfile { settings: settings.collect(), users: users.collect() }
 }
 
 /// Returns the digest of this node's settings and users. It is sent in every heartbeat, so it is
 /// cached until they change.
-pub(crate) fn digest(shared: &SharedState, acl: &AclStore, live: &LiveConfig) -> u64 {
-    let config = live.current();
+pub(crate) fn config_digest(shared: &ClusterWideState, acl: &AclStore, live: &LiveConfig) -> u64 {
+    let config = live.snapshot();
     let generation = acl.generation();
     let mut cached = shared.digest.lock();
     cached.take_if(|it| !Arc::ptr_eq(&it.config, &config) || it.generation != generation);
     let compute = || {
-        let digest = xxh3_64(&serde_json::to_vec(&profile(acl, live)).unwrap_or_default());
+        let digest =
+            xxh3_64(&serde_json::to_vec(&local_config_profile(acl, live)).unwrap_or_default());
         CachedDigest { config, generation, digest }
     };
     cached.get_or_insert_with(compute).digest
@@ -45,8 +49,8 @@ pub(crate) fn digest(shared: &SharedState, acl: &AclStore, live: &LiveConfig) ->
 
 /// Returns the cluster-wide entries known to this node, and the differences between the node
 /// profiles in `groups`.
-pub(crate) fn status(cluster: Option<&Clustered>, groups: &[ProfileGroup]) -> SharedStatus {
-    let topology = cluster.and_then(|it| it.views.newest().topology.clone());
+pub(crate) fn status(cluster: Option<&ClusterHandle>, groups: &[ProfileGroup]) -> SharedStatus {
+    let topology = cluster.and_then(|it| it.views.latest_view().topology.clone());
     let shared = topology.and_then(|topology| super::stored(&topology).ok()).unwrap_or_default();
     let (users, deleted_users) =
         shared.users.keys().cloned().partition(|name| shared.users[name].value.is_some());
@@ -62,7 +66,10 @@ pub(crate) fn status(cluster: Option<&Clustered>, groups: &[ProfileGroup]) -> Sh
     }
 }
 
-fn differing_settings(shared: &Shared, groups: &[ProfileGroup]) -> BTreeMap<String, Vec<Variant>> {
+fn differing_settings(
+    shared: &SharedConfig,
+    groups: &[ProfileGroup],
+) -> BTreeMap<String, Vec<ConfigVariant>> {
     let names: BTreeSet<&String> =
         groups.iter().flat_map(|it| it.profile.settings.keys()).collect();
     let differing = names.into_iter().filter_map(|name| {
@@ -73,7 +80,10 @@ fn differing_settings(shared: &Shared, groups: &[ProfileGroup]) -> BTreeMap<Stri
     differing.collect()
 }
 
-fn differing_users(shared: &Shared, groups: &[ProfileGroup]) -> BTreeMap<String, Vec<Variant>> {
+fn differing_users(
+    shared: &SharedConfig,
+    groups: &[ProfileGroup],
+) -> BTreeMap<String, Vec<ConfigVariant>> {
     let names = groups.iter().flat_map(|it| it.profile.users.keys()).chain(shared.users.keys());
     let differing = names.collect::<BTreeSet<_>>().into_iter().filter_map(|name| {
         let line = shared.users.get(name).map(|entry| entry.value.as_ref());
@@ -93,9 +103,9 @@ fn differing_users(shared: &Shared, groups: &[ProfileGroup]) -> BTreeMap<String,
 fn variants<'g, T: Ord>(
     groups: &'g [ProfileGroup],
     wanted: Option<T>,
-    value_of: impl Fn(&'g Profile) -> T,
+    value_of: impl Fn(&'g ConfigProfile) -> T,
     show: impl Fn(T) -> String,
-) -> Option<Vec<Variant>> {
+) -> Option<Vec<ConfigVariant>> {
     let mut by_value: BTreeMap<T, BTreeSet<u64>> = BTreeMap::new();
     for group in groups {
         by_value.entry(value_of(&group.profile)).or_default().extend(&group.nodes);
@@ -104,8 +114,9 @@ fn variants<'g, T: Ord>(
     if by_value.keys().all(|value| Some(value) == expected) {
         return None;
     }
-    let variant = |(value, nodes)| Variant { value: show(value), nodes: Vec::from_iter(nodes) };
-    let mut variants: Vec<Variant> = by_value.into_iter().map(variant).collect();
+    let variant =
+        |(value, nodes)| ConfigVariant { value: show(value), nodes: Vec::from_iter(nodes) };
+    let mut variants: Vec<ConfigVariant> = by_value.into_iter().map(variant).collect();
     // Sort by node, because ordering by hash would make the output depend on passwords.
     variants.sort_by(|one, other| one.nodes.cmp(&other.nodes));
     Some(variants)

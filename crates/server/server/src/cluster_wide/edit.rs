@@ -3,18 +3,18 @@
 
 use std::sync::Arc;
 
-use aryavarth_acl::spec::Spec;
+use aryavarth_acl::spec::CommandSpec;
 use aryavarth_acl::{AclStore, Login};
 use aryavarth_connections::clients::Client;
 use aryavarth_connections::session::Session;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_topology::Database;
 use aryavarth_topology::reserved::SHARED_SETTING;
-use aryavarth_topology::shared::Shared;
+use aryavarth_topology::shared::SharedConfig;
 
 use super::revocation;
 use crate::cluster_adapters::command_error;
-use crate::proxy::replicated::Replicated;
+use crate::proxy::replicated::ReplicatedServerState;
 use crate::server::Server;
 use crate::topology_settings;
 
@@ -39,35 +39,39 @@ const REVOKED: CommandError =
     CommandError::text("NOPERM The login or its permission was revoked: log in again");
 
 /// The client that requested a cluster-wide change, and the command that it used.
-pub(crate) struct Author {
+pub(crate) struct ChangeAuthor {
     client: Arc<Client>,
     login: Login,
     database: Database,
-    command: &'static Spec,
+    command: &'static CommandSpec,
 }
 
-impl Author {
-    pub fn new(session: &Session, command: &'static Spec) -> Author {
+impl ChangeAuthor {
+    pub fn new(session: &Session, command: &'static CommandSpec) -> ChangeAuthor {
         let client = Arc::clone(session.client());
         let login = session.login().clone();
-        Author { client, login, database: session.database(), command }
+        ChangeAuthor { client, login, database: session.database(), command }
     }
 
     /// Rechecks the author's permission, because a partitioned node may have admitted the command
     /// based on stale users.
-    fn check(&self, acl: &AclStore, replicated: Option<&Replicated>) -> CommandResult {
+    fn check(&self, acl: &AclStore, replicated: Option<&ReplicatedServerState>) -> CommandResult {
         let mut login = self.login.clone();
         if revocation::is_revoked(acl, replicated, &self.client, &mut login) {
             return Err(REVOKED);
         }
         let words: Vec<&str> = self.command.full_name.split('|').collect();
-        login.last_seen().permits(self.command, &words[..], self.database).map_err(|_| REVOKED)
+        login.cached_user().permits(self.command, &words[..], self.database).map_err(|_| REVOKED)
     }
 
     /// Runs `store`, ensuring that the author stays connected to receive the reply even if the
     /// change affects its own user.
-    fn spared(&self, new: &Shared, store: impl FnOnce() -> CommandResult) -> CommandResult {
-        let name = String::from_utf8_lossy(self.login.last_seen().name());
+    fn store_keeping_connection(
+        &self,
+        new: &SharedConfig,
+        store: impl FnOnce() -> CommandResult,
+    ) -> CommandResult {
+        let name = String::from_utf8_lossy(self.login.cached_user().name());
         let line = match new.users.get(&*name) {
             Some(entry) => entry.value.as_deref(),
             None if new.own_users.as_ref().is_none_or(|own| own.contains(&*name)) => {
@@ -75,7 +79,7 @@ impl Author {
             }
             None => None,
         };
-        self.client.author_own_rules(revocation::hash(line.map(str::as_bytes)), store)
+        self.client.update_own_acl_rules(revocation::hash_acl_line(line.map(str::as_bytes)), store)
     }
 }
 
@@ -84,8 +88,8 @@ impl Author {
 /// reachable nodes have applied the result.
 pub(super) fn update<T>(
     server: &Server,
-    author: &Author,
-    edit: impl Fn(&mut Shared, u64) -> Result<T, CommandError>,
+    author: &ChangeAuthor,
+    edit: impl Fn(&mut SharedConfig, u64) -> Result<T, CommandError>,
 ) -> Result<T, CommandError> {
     let cluster = server.cluster.as_deref().ok_or(NO_CLUSTER)?;
     let node = cluster.node.get().ok_or(NO_CLUSTER)?;
@@ -101,9 +105,15 @@ pub(super) fn update<T>(
         let users = shared.users.len();
         let outcome = edit(&mut shared, topology.epoch().0)?;
         let new = encode(&server.acl, server.replicated.as_ref(), &mut shared, users)?;
-        let store =
-            || topology_settings::replace(cluster, SHARED_SETTING, old.cloned(), Some(new.clone()));
-        let Err(error) = author.spared(&shared, store) else { break outcome };
+        let store = || {
+            topology_settings::compare_and_swap(
+                cluster,
+                SHARED_SETTING,
+                old.cloned(),
+                Some(new.clone()),
+            )
+        };
+        let Err(error) = author.store_keeping_connection(&shared, store) else { break outcome };
         let now = node.newest_topology().map_err(command_error)?;
         match now.settings().get(SHARED_SETTING) {
             // The change was committed, but the response was lost.
@@ -117,7 +127,7 @@ pub(super) fn update<T>(
     // ignored since the change is already committed.
     let _ = node.newest_topology();
     if let Some(member) = node.member() {
-        node.handle().block_on(member.broadcast_topology());
+        node.runtime_handle().block_on(member.broadcast_topology());
     }
     Ok(outcome)
 }
@@ -126,25 +136,25 @@ pub(super) fn update<T>(
 /// entries before the change.
 fn encode(
     acl: &AclStore,
-    replicated: Option<&Replicated>,
-    shared: &mut Shared,
+    replicated: Option<&ReplicatedServerState>,
+    shared: &mut SharedConfig,
     users: usize,
 ) -> Result<String, CommandError> {
-    let mut text = serde_json::to_string(shared).map_err(CommandError::because)?;
+    let mut text = serde_json::to_string(shared).map_err(CommandError::from_reason)?;
     // Tombstones of deleted users can accumulate indefinitely, so compact them. This is not
     // possible in a sharded cluster, where no node knows the local users of all the others.
     if text.len() > MAX_BYTES && replicated.is_some() {
         forget_deleted_users(acl, shared);
-        text = serde_json::to_string(shared).map_err(CommandError::because)?;
+        text = serde_json::to_string(shared).map_err(CommandError::from_reason)?;
     }
     let limit = if shared.users.len() > users { MAX_BYTES } else { MAX_BYTES + RESERVE };
     if text.len() > limit { Err(TOO_LARGE) } else { Ok(text) }
 }
 
 /// Replaces the tombstones of deleted users with an allowlist of the local users that remain.
-fn forget_deleted_users(acl: &AclStore, shared: &mut Shared) {
+fn forget_deleted_users(acl: &AclStore, shared: &mut SharedConfig) {
     let own = shared.own_users.get_or_insert_with(|| {
-        acl.names().iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect()
+        acl.usernames().iter().map(|name| String::from_utf8_lossy(name).into_owned()).collect()
     });
     own.retain(|name| !shared.users.contains_key(name));
     shared.users.retain(|_, entry| entry.value.is_some());

@@ -32,13 +32,13 @@ use std::sync::atomic::AtomicBool;
 use aryavarth_settings::is_secret;
 use aryavarth_topology::Topology;
 use aryavarth_topology::reserved::SHARED_SETTING;
-use aryavarth_topology::shared::Shared;
+use aryavarth_topology::shared::SharedConfig;
 use parking_lot::Mutex;
 
 /// This node's state for applying and editing cluster-wide settings and users.
 #[derive(Default)]
-pub(crate) struct SharedState {
-    adopted: Mutex<adopt::Adopted>,
+pub(crate) struct ClusterWideState {
+    adopted: Mutex<adopt::AppliedClusterConfig>,
     digest: Mutex<Option<compare::CachedDigest>>,
     /// Serializes the edits of this node, so that they do not force each other to retry.
     editing: Mutex<()>,
@@ -47,9 +47,9 @@ pub(crate) struct SharedState {
     is_peer_port_open: bool,
 }
 
-fn stored(topology: &Topology) -> serde_json::Result<Shared> {
+fn stored(topology: &Topology) -> serde_json::Result<SharedConfig> {
     let text = topology.settings().get(SHARED_SETTING);
-    text.map_or_else(|| Ok(Shared::default()), |text| serde_json::from_str(text))
+    text.map_or_else(|| Ok(SharedConfig::default()), |text| serde_json::from_str(text))
 }
 
 /// Returns a setting's value for display in logs and `CLUSTER STATUS`, redacting it if it is a

@@ -4,34 +4,34 @@
 use aryavarth_acl::User;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_node::NodeError;
-use aryavarth_settings::{Config, Declined, LiveConfig, Switch};
+use aryavarth_settings::{ChangeRejected, Config, LiveConfig, Switch};
 
-use super::SharedState;
+use super::ClusterWideState;
 
 const NO_SECRET: &str = "the cluster has no secret, so any process could read all data through \
                          the peer port: restart all nodes with the same `cluster-secret-file`";
 
-impl SharedState {
+impl ClusterWideState {
     /// Creates the state from the configuration in effect at startup.
-    pub(crate) fn new(config: &Config) -> SharedState {
+    pub(crate) fn new(config: &Config) -> ClusterWideState {
         let is_peer_port_open = config.cluster == Switch::Yes
             && config.cluster_secret_file.is_none()
             && config.peer_tls_cert_file.is_none()
             // If clients are restricted at startup, either `masterauth` serves as the cluster
             // secret or the node refuses to start.
             && config.client_protection().is_none();
-        SharedState { is_peer_port_open, ..SharedState::default() }
+        ClusterWideState { is_peer_port_open, ..ClusterWideState::default() }
     }
 }
 
 /// Rejects a new setting value that would restrict clients while the peer port is unauthenticated.
 pub(crate) fn check_setting(
     config: &LiveConfig,
-    shared: &SharedState,
+    shared: &ClusterWideState,
     name: &str,
     value: &str,
-) -> Result<(), Declined> {
-    let is_remote = || config.current().peer_address.is_some_and(|it| !it.ip().is_loopback());
+) -> Result<(), ChangeRejected> {
+    let is_remote = || config.snapshot().peer_address.is_some_and(|it| !it.ip().is_loopback());
     let setting = match name {
         _ if !shared.is_peer_port_open || value.is_empty() => return Ok(()),
         "requirepass" => "requirepass",
@@ -39,22 +39,25 @@ pub(crate) fn check_setting(
         "protected-mode" if value == "yes" && is_remote() => "protected-mode",
         _ => return Ok(()),
     };
-    Err(Declined { setting, why: NO_SECRET.to_owned() })
+    Err(ChangeRejected { setting, why: NO_SECRET.to_owned() })
 }
 
 /// Rejects restrictions on the `default` user while the peer port is unauthenticated. Other users
 /// do not matter, because any client can act as an unrestricted `default`.
-pub(crate) fn check_user(shared: &SharedState, user: &User) -> CommandResult {
+pub(crate) fn check_user(shared: &ClusterWideState, user: &User) -> CommandResult {
     let is_open = user.is_enabled() && user.needs_no_password() && user.is_unrestricted();
     match shared.is_peer_port_open && user.name() == b"default" && !is_open {
-        true => Err(CommandError::because(NO_SECRET)),
+        true => Err(CommandError::from_reason(NO_SECRET)),
         false => Ok(()),
     }
 }
 
 /// Fails if this node was restarted without the cluster secret although the cluster-wide `default`
 /// user is restricted.
-pub(super) fn check_adopted_user(shared: &SharedState, default: &User) -> Result<(), NodeError> {
+pub(super) fn check_adopted_user(
+    shared: &ClusterWideState,
+    default: &User,
+) -> Result<(), NodeError> {
     check_user(shared, default).map_err(|_| {
         let detail = format!("the user `default` is restricted, but {NO_SECRET}");
         NodeError::Setting { setting: "cluster-secret-file", detail }

@@ -12,22 +12,22 @@ use aryavarth_acl::{AclStore, Login};
 use aryavarth_connections::clients::Client;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::proxy::replicated::Replicated;
+use crate::proxy::replicated::ReplicatedServerState;
 
-/// Hashes a user's ACL line for [`Client::is_author_of`]. `line` is `None` for a deleted user.
-pub(super) fn hash(line: Option<&[u8]>) -> u64 {
+/// Hashes a user's ACL line for [`Client::authored_acl_rules`]. `line` is `None` for a deleted user.
+pub(super) fn hash_acl_line(line: Option<&[u8]>) -> u64 {
     xxh3_64(line.unwrap_or_default())
 }
 
 pub(crate) fn has_deleted_own_user(client: &Client) -> bool {
-    client.is_author_of(hash(None))
+    client.authored_acl_rules(hash_acl_line(None))
 }
 
 /// Returns whether an authenticated client's login has been revoked, so that it must be
 /// disconnected.
 pub(crate) fn is_revoked(
     acl: &AclStore,
-    replicated: Option<&Replicated>,
+    replicated: Option<&ReplicatedServerState>,
     client: &Client,
     login: &mut Login,
 ) -> bool {
@@ -36,6 +36,6 @@ pub(crate) fn is_revoked(
     // Like Redis, the leader keeps connections whose password was removed, so that applications can
     // switch to a new password one at a time.
     let is_accepted = login.has_valid_password() || replicated.leadership.term().is_some();
-    let is_author = || client.is_author_of(hash(Some(&user.line())));
+    let is_author = || client.authored_acl_rules(hash_acl_line(Some(&user.to_acl_line())));
     !(user.is_enabled() && is_accepted || is_author())
 }

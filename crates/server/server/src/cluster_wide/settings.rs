@@ -1,17 +1,21 @@
 //! Implements the commands that change cluster-wide settings.
 
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_settings::{Assignments, Changes, LiveConfig, SetError};
-use aryavarth_topology::shared::{Entry, Shared};
+use aryavarth_settings::{Assignments, ConfigChanges, LiveConfig, SetError};
+use aryavarth_topology::shared::{SharedConfig, SharedEntry};
 
-use super::edit::{Author, update};
+use super::edit::{ChangeAuthor, update};
 use super::{peer_port, users};
-use crate::cluster_wide::SharedState;
+use crate::cluster_wide::ClusterWideState;
 use crate::server::Server;
-use crate::server::reconfigure::room_for_clients;
+use crate::server::reconfigure::raise_open_file_limit;
 
 /// Implements `CONFIG CLUSTER-SET`. Every node reapplies each value, even if it is unchanged.
-pub(crate) fn set(server: &Server, author: &Author, values: &[(&str, String)]) -> CommandResult {
+pub(crate) fn set(
+    server: &Server,
+    author: &ChangeAuthor,
+    values: &[(&str, String)],
+) -> CommandResult {
     check_protections(&server.config, &server.shared, values)?;
     update(server, author, |shared, epoch| {
         values.iter().for_each(|(name, value)| put(shared, epoch, name, value));
@@ -22,7 +26,7 @@ pub(crate) fn set(server: &Server, author: &Author, values: &[(&str, String)]) -
 /// Removes the named cluster-wide settings, and returns how many of them existed.
 pub(crate) fn unset(
     server: &Server,
-    author: &Author,
+    author: &ChangeAuthor,
     names: &[&str],
 ) -> Result<usize, CommandError> {
     update(server, author, |shared, _| {
@@ -31,7 +35,11 @@ pub(crate) fn unset(
 }
 
 /// Implements `CONFIG SET` on a replicated server, applying either all values or none.
-pub(crate) fn assign(server: &Server, author: &Author, values: &Assignments) -> CommandResult {
+pub(crate) fn assign(
+    server: &Server,
+    author: &ChangeAuthor,
+    values: &Assignments,
+) -> CommandResult {
     check_max_clients(&server.config, &values.shared)?;
     check_protections(&server.config, &server.shared, &values.shared)?;
     // Apply the local values first, because they can be rolled back and the cluster-wide values may
@@ -40,7 +48,7 @@ pub(crate) fn assign(server: &Server, author: &Author, values: &Assignments) -> 
     if let Err(error) = update(server, author, |shared, epoch| edit(server, shared, epoch, values))
     {
         let old: Vec<_> =
-            values.local.iter().map(|(name, _)| (*name, before.shown(name))).collect();
+            values.local.iter().map(|(name, _)| (*name, before.display_value(name))).collect();
         if let Err(error) = set_local(server, &old) {
             tracing::warn!(%error, "failed to roll back the settings of a failed CONFIG SET on this node");
         }
@@ -54,13 +62,18 @@ pub(crate) fn assign(server: &Server, author: &Author, values: &Assignments) -> 
     Ok(())
 }
 
-fn edit(server: &Server, shared: &mut Shared, epoch: u64, values: &Assignments) -> CommandResult {
-    let config = server.config.current();
+fn edit(
+    server: &Server,
+    shared: &mut SharedConfig,
+    epoch: u64,
+    values: &Assignments,
+) -> CommandResult {
+    let config = server.config.snapshot();
     for (name, value) in &values.shared {
         // Skip unchanged values, because some client libraries set the same value on every new
         // connection.
         let is_stored = shared.settings.get(*name).is_some_and(|entry| entry.value == *value);
-        if !is_stored || config.shown(name) != *value {
+        if !is_stored || config.display_value(name) != *value {
             put(shared, epoch, name, value);
         }
     }
@@ -69,14 +82,14 @@ fn edit(server: &Server, shared: &mut Shared, epoch: u64, values: &Assignments) 
     users::apply_rules(server, shared, epoch, "default", &["resetpass", &rule])
 }
 
-fn put(shared: &mut Shared, epoch: u64, name: &str, value: &str) {
-    shared.settings.insert(name.into(), Entry { value: value.into(), epoch, deleted: None });
+fn put(shared: &mut SharedConfig, epoch: u64, name: &str, value: &str) {
+    shared.settings.insert(name.into(), SharedEntry { value: value.into(), epoch, deleted: None });
 }
 
 /// Rejects security settings that could be bypassed through an unauthenticated peer port.
 fn check_protections(
     config: &LiveConfig,
-    shared: &SharedState,
+    shared: &ClusterWideState,
     values: &[(&str, String)],
 ) -> Result<(), SetError> {
     let checked =
@@ -88,11 +101,11 @@ fn check_protections(
 fn check_max_clients(config: &LiveConfig, values: &[(&str, String)]) -> Result<(), SetError> {
     let wanted = values.iter().find(|(name, _)| *name == "maxclients");
     let Some(wanted) = wanted.and_then(|(_, value)| value.parse().ok()) else { return Ok(()) };
-    room_for_clients(&config.current(), wanted)
+    raise_open_file_limit(&config.snapshot(), wanted)
         .map_err(|it| SetError::Failed { name: it.setting.to_owned(), why: it.why })
 }
 
-fn set_local(server: &Server, values: &[(&str, String)]) -> Result<Changes, SetError> {
+fn set_local(server: &Server, values: &[(&str, String)]) -> Result<ConfigChanges, SetError> {
     let pairs: Vec<_> = values.iter().map(|it| (it.0.as_bytes(), it.1.as_bytes())).collect();
     server.config.set(&pairs, |changes| server.reconfigure(changes))
 }

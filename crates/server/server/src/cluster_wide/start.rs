@@ -7,11 +7,11 @@ use std::time::Duration;
 use aryavarth_base::clock;
 use aryavarth_connections::net::Workers;
 use aryavarth_keyspace::Shutdown;
-use aryavarth_node::Clustered;
+use aryavarth_node::ClusterHandle;
 use aryavarth_replication::Timeout;
 use aryavarth_topology::reserved::SHARED_SETTING;
 
-use super::SharedState;
+use super::ClusterWideState;
 use crate::topology_settings;
 
 /// How long to wait for the meta group's leader if the node knows of cluster-wide entries. The wait
@@ -22,23 +22,23 @@ const TIMEOUT: Timeout = Timeout::from_secs(5);
 const TIMEOUT_WITHOUT_ENTRIES: Timeout = Timeout::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-impl SharedState {
+impl ClusterWideState {
     /// Returns whether new connections are being left in the listen backlog instead of accepted.
-    pub(crate) fn holds_clients(&self) -> bool {
+    pub(crate) fn is_deferring_clients(&self) -> bool {
         self.holds_clients.load(Ordering::Acquire)
     }
 }
 
 /// Makes a cluster node defer accepting connections. Must be called before the workers start.
-pub(crate) fn hold_clients(cluster: Option<&Clustered>, shared: &SharedState) {
+pub(crate) fn defer_accepting_clients(cluster: Option<&ClusterHandle>, shared: &ClusterWideState) {
     shared.holds_clients.store(cluster.is_some(), Ordering::Release);
 }
 
 /// Blocks until the newly started node's topology is current or the timeout expires, and then
 /// starts accepting connections.
 pub(crate) fn admit_clients(
-    cluster: &Clustered,
-    shared: &SharedState,
+    cluster: &ClusterHandle,
+    shared: &ClusterWideState,
     workers: &Workers,
     shutdown: &Shutdown,
 ) {
@@ -46,7 +46,7 @@ pub(crate) fn admit_clients(
     while cluster.member().is_some_and(|member| !member.confirm_topology()) {
         let has_entries = topology_settings::get(cluster, SHARED_SETTING).is_some();
         let timeout = if has_entries { TIMEOUT } else { TIMEOUT_WITHOUT_ENTRIES };
-        if clock::monotonic().saturating_sub(begun) >= cluster.timing.of(timeout)
+        if clock::monotonic().saturating_sub(begun) >= cluster.timing.scale(timeout)
             || shutdown.is_requested_within(POLL_INTERVAL)
         {
             if has_entries {

@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use aryavarth_acl::{AclStore, Basis, DeleteDefaultError, FileError, User};
+use aryavarth_acl::{AclStore, BaseUser, DeleteDefaultError, FileError, User};
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_topology::shared::{Entry, Shared};
+use aryavarth_topology::shared::{SharedConfig, SharedEntry};
 
-use super::edit::{Author, UNREADABLE, update};
+use super::edit::{ChangeAuthor, UNREADABLE, update};
 use super::peer_port;
 use crate::server::Server;
 
@@ -19,7 +19,7 @@ pub(crate) const AMBIGUOUS: CommandError =
 
 pub(crate) fn set(
     server: &Server,
-    author: &Author,
+    author: &ChangeAuthor,
     name: &str,
     rules: &[Vec<u8>],
 ) -> CommandResult {
@@ -30,28 +30,28 @@ pub(crate) fn set(
 /// name is the starting point.
 pub(super) fn apply_rules<R: AsRef<[u8]>>(
     server: &Server,
-    shared: &mut Shared,
+    shared: &mut SharedConfig,
     epoch: u64,
     name: &str,
     rules: &[R],
 ) -> CommandResult {
     let acl = &server.acl;
     let basis = match shared.users.get(name).map(|entry| &entry.value) {
-        Some(Some(line)) => {
-            Basis::Existing(Arc::new(acl.parse_shared(name, line).map_err(|_| UNREADABLE)?))
-        }
-        Some(None) => Basis::New,
-        None => acl.get(name.as_bytes()).map_or(Basis::New, Basis::Existing),
+        Some(Some(line)) => BaseUser::Existing(Arc::new(
+            acl.parse_cluster_user(name, line).map_err(|_| UNREADABLE)?,
+        )),
+        Some(None) => BaseUser::New,
+        None => acl.get(name.as_bytes()).map_or(BaseUser::New, BaseUser::Existing),
     };
-    let user = acl.draft(name.as_bytes(), basis, rules).map_err(CommandError::because)?;
+    let user = acl.draft_user(name.as_bytes(), basis, rules).map_err(CommandError::from_reason)?;
     peer_port::check_user(&server.shared, &user)?;
     put(acl, shared, epoch, &user)
 }
 
-fn put(acl: &AclStore, shared: &mut Shared, epoch: u64, user: &User) -> CommandResult {
-    let name = text(user.name())?;
-    let line = text(&user.line())?;
-    if !acl.reads_back(user) {
+fn put(acl: &AclStore, shared: &mut SharedConfig, epoch: u64, user: &User) -> CommandResult {
+    let name = to_utf8_string(user.name())?;
+    let line = to_utf8_string(&user.to_acl_line())?;
+    if !acl.user_round_trips(user) {
         return Err(AMBIGUOUS);
     }
     let deleted = match shared.users.get(&name) {
@@ -59,7 +59,7 @@ fn put(acl: &AclStore, shared: &mut Shared, epoch: u64, user: &User) -> CommandR
         // An earlier user of this name may have been deleted without leaving a tombstone.
         None => (shared.own_users.is_some() && acl.get(user.name()).is_none()).then_some(epoch),
     };
-    shared.users.insert(name, Entry { value: Some(line), epoch, deleted });
+    shared.users.insert(name, SharedEntry { value: Some(line), epoch, deleted });
     Ok(())
 }
 
@@ -67,16 +67,16 @@ fn put(acl: &AclStore, shared: &mut Shared, epoch: u64, user: &User) -> CommandR
 /// names also get a tombstone, because another node may define them locally.
 pub(crate) fn delete(
     server: &Server,
-    author: &Author,
+    author: &ChangeAuthor,
     names: &[String],
 ) -> Result<usize, CommandError> {
     if names.iter().any(|name| name == "default") {
-        return Err(CommandError::because(DeleteDefaultError));
+        return Err(CommandError::from_reason(DeleteDefaultError));
     }
     update(server, author, |shared, epoch| {
         let existed = |name: &&String| {
             let is_local = server.acl.get(name.as_bytes()).is_some();
-            let entry = Entry { value: None, epoch, deleted: Some(epoch) };
+            let entry = SharedEntry { value: None, epoch, deleted: Some(epoch) };
             let old = shared.users.insert((*name).clone(), entry);
             old.map_or(is_local, |old| old.value.is_some())
         };
@@ -87,7 +87,7 @@ pub(crate) fn delete(
 /// Removes the cluster-wide entries of the named users, and returns how many existed.
 pub(crate) fn unset(
     server: &Server,
-    author: &Author,
+    author: &ChangeAuthor,
     names: &[String],
 ) -> Result<usize, CommandError> {
     update(server, author, |shared, _| {
@@ -99,18 +99,18 @@ pub(crate) fn unset(
 }
 
 /// Implements `ACL LOAD`, replacing the users on all nodes with those in this node's ACL file.
-pub(crate) fn load(server: &Server, author: &Author, path: &Path) -> CommandResult {
+pub(crate) fn load(server: &Server, author: &ChangeAuthor, path: &Path) -> CommandResult {
     let acl = &server.acl;
-    let file = acl.read_file(path).map_err(CommandError::because)?;
-    if file.is_open() && server.config.current().requirepass.reveal().is_some() {
-        return Err(CommandError::because(FileError::OpenDefault(path.to_owned())));
+    let file = acl.read_file(path).map_err(CommandError::from_reason)?;
+    if file.allows_anonymous_access() && server.config.snapshot().requirepass.reveal().is_some() {
+        return Err(CommandError::from_reason(FileError::OpenDefault(path.to_owned())));
     }
     let names: BTreeSet<&[u8]> = file.users().map(User::name).collect();
     update(server, author, |shared, epoch| {
         // If the file omits `default`, keep the current user rather than reverting to this node's
         // `requirepass`, which may be a revoked password.
         if !names.contains(&b"default"[..]) && acl.default_login().needs_no_authentication() {
-            return Err(CommandError::because(FileError::NoDefault(path.to_owned())));
+            return Err(CommandError::from_reason(FileError::NoDefault(path.to_owned())));
         }
         shared.own_users = Some(["default".to_owned()].into());
         shared.users.retain(|name, _| name == "default" || names.contains(name.as_bytes()));
@@ -120,13 +120,13 @@ pub(crate) fn load(server: &Server, author: &Author, path: &Path) -> CommandResu
 
 /// Implements `ACL SAVE` by making every node write its ACL file. Otherwise, `ACL LOAD` after a
 /// failover would restore stale users.
-pub(crate) fn save(server: &Server, author: &Author) -> CommandResult {
+pub(crate) fn save(server: &Server, author: &ChangeAuthor) -> CommandResult {
     update(server, author, |shared, epoch| {
         shared.users_saved = Some(epoch);
         Ok(())
     })
 }
 
-pub(crate) fn text(bytes: &[u8]) -> Result<String, CommandError> {
+pub(crate) fn to_utf8_string(bytes: &[u8]) -> Result<String, CommandError> {
     String::from_utf8(bytes.to_vec()).map_err(|_| NO_TEXT)
 }

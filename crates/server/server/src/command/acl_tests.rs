@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use aryavarth_acl::shared::{Basis, Saved, Update};
+use aryavarth_acl::shared::{BaseUser, SharedUserUpdate, UsersToSave};
 use aryavarth_acl::*;
 use aryavarth_topology::Database;
 
@@ -21,7 +21,7 @@ fn set(store: &AclStore, rules: &str) -> Result<(), SetUserError> {
 }
 
 fn line(store: &AclStore) -> String {
-    let line = String::from_utf8(store.get(b"alice").unwrap().line()).unwrap();
+    let line = String::from_utf8(store.get(b"alice").unwrap().to_acl_line()).unwrap();
     line.strip_prefix("user alice ").unwrap().to_owned()
 }
 
@@ -32,7 +32,9 @@ fn run(store: &AclStore, request: &str) -> String {
     let spec = registry::resolve(words.as_slice()).unwrap();
     match store.get(b"alice").unwrap().permits(spec, words.as_slice(), Database::FIRST) {
         Ok(()) => "ok".to_owned(),
-        Err(denial) => String::from_utf8(denial.object(spec, words.as_slice()).to_vec()).unwrap(),
+        Err(denial) => {
+            String::from_utf8(denial.denied_object(spec, words.as_slice()).to_vec()).unwrap()
+        }
     }
 }
 
@@ -41,9 +43,10 @@ fn a_stored_user_may_have_more_patterns_than_a_client_can_add() {
     let patterns: String = (0..1500).map(|number| format!(" ~*:{number}:*")).collect();
     let line = format!("user alice on nopass{patterns}");
     let acl = AclStore::new(registry::specs());
-    acl.parse_shared("alice", &line).unwrap();
+    acl.parse_cluster_user("alice", &line).unwrap();
     acl.replace(file::parse(line.as_bytes(), acl.commands).unwrap());
-    let draft = |rule| acl.draft(b"alice", Basis::Existing(acl.get(b"alice").unwrap()), &[rule]);
+    let draft =
+        |rule| acl.draft_user(b"alice", BaseUser::Existing(acl.get(b"alice").unwrap()), &[rule]);
     assert!(!draft("off").unwrap().is_enabled());
     assert!(matches!(draft("~more*"), Err(SetUserError::Rule(_, RuleError::Cost))));
 }
@@ -71,12 +74,12 @@ fn only_a_lost_permission_that_a_command_may_use_revokes_it() {
         set(&store, change).unwrap();
         let user = store.get(b"alice").unwrap();
         let spec = registry::resolve(&[command][..]);
-        assert_eq!(user.permits_as_before(&earlier, spec.unwrap()), is_kept, "{change}");
+        assert_eq!(user.retains_permissions_of(&earlier, spec.unwrap()), is_kept, "{change}");
     }
 }
 
 #[test]
-fn lines_are_those_of_redis() {
+fn acl_lines_match_redis() {
     let cases = [
         ("", "off sanitize-payload resetchannels -@all"),
         ("on nopass +@all allkeys allchannels", "on nopass sanitize-payload ~* &* +@all"),
@@ -108,7 +111,7 @@ fn lines_are_those_of_redis() {
 #[test]
 fn the_default_user_is_as_in_redis() {
     let store = AclStore::new(registry::specs());
-    assert_eq!(store.lines(), [b"user default on nopass sanitize-payload ~* &* +@all"]);
+    assert_eq!(store.acl_lines(), [b"user default on nopass sanitize-payload ~* &* +@all"]);
     assert!(store.get(b"default").unwrap().is_unrestricted());
     assert!(store.default_login().needs_no_authentication());
     store.set_default_password(Some(b"secret"));
@@ -119,7 +122,7 @@ fn the_default_user_is_as_in_redis() {
 }
 
 #[test]
-fn a_line_gives_the_same_user_again() {
+fn acl_lines_round_trip() {
     let rules = "on >p1 >p2 ~a %R~b &c +@all -@write +set -config|set (~x +get) (%W~y &z +@write)";
     let first = line(&alice(rules));
     assert_eq!(line(&alice(&first)), first);
@@ -245,7 +248,7 @@ fn one_selector_must_allow_all_of_a_request() {
 }
 
 #[test]
-fn denials_are_put_as_redis_does() {
+fn denial_messages_match_redis() {
     let store = alice("+get ~a");
     let user = store.get(b"alice").unwrap();
     let message = |request: &str| {
@@ -326,7 +329,7 @@ fn a_description_has_the_fields_of_getuser() {
     let store = alice("on >p ~a %R~b &c +get (+set ~d)");
     let description = store.get(b"alice").unwrap().description();
     assert_eq!(description.flags, ["on", "sanitize-payload"]);
-    assert_eq!(description.passwords, [PasswordDigest::of(b"p").to_string()]);
+    assert_eq!(description.passwords, [PasswordDigest::from_password(b"p").to_string()]);
     assert_eq!(description.root.commands, b"-@all +get");
     assert_eq!(description.root.keys, b"~a %R~b");
     assert_eq!(description.root.channels, b"&c");
@@ -337,11 +340,11 @@ fn a_description_has_the_fields_of_getuser() {
 
 #[test]
 fn categories_list_their_commands() {
-    let transaction = commands_in(registry::specs(), b"TRANSACTION").unwrap();
+    let transaction = commands_in_category(registry::specs(), b"TRANSACTION").unwrap();
     assert_eq!(transaction, ["multi", "exec", "discard", "watch", "unwatch"]);
-    assert!(commands_in(registry::specs(), b"read").unwrap().contains(&"object|encoding"));
-    assert!(commands_in(registry::specs(), b"hash").unwrap().contains(&"hget"));
-    assert!(commands_in(registry::specs(), b"nothing").is_none());
+    assert!(commands_in_category(registry::specs(), b"read").unwrap().contains(&"object|encoding"));
+    assert!(commands_in_category(registry::specs(), b"hash").unwrap().contains(&"hget"));
+    assert!(commands_in_category(registry::specs(), b"nothing").is_none());
 }
 
 #[test]
@@ -349,14 +352,14 @@ fn a_file_keeps_the_users() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("users.acl");
     let store = alice("on >p ~a +get (+set ~b)");
-    store.save(&path, aryavarth_acl::Saved::Own).unwrap();
+    store.save(&path, aryavarth_acl::UsersToSave::Own).unwrap();
     let other = AclStore::new(registry::specs());
     other.load(&path).unwrap();
-    assert_eq!(other.lines(), store.lines());
+    assert_eq!(other.acl_lines(), store.acl_lines());
     store.set_user(b"bob", &["on"]).unwrap();
-    store.save(&path, aryavarth_acl::Saved::Own).unwrap();
+    store.save(&path, aryavarth_acl::UsersToSave::Own).unwrap();
     other.load(&path).unwrap();
-    assert_eq!(other.lines(), store.lines());
+    assert_eq!(other.acl_lines(), store.acl_lines());
     assert_eq!(directory.path().read_dir().unwrap().count(), 1, "no temporary file stays");
     let missing = directory.path().join("missing");
     assert!(matches!(other.load(&missing), Err(FileError::Io(..))));
@@ -372,7 +375,7 @@ fn a_file_keeps_the_connections_of_users_it_names() {
     store.replace(file::parse(b"user alice on +ping\n\n", registry::specs()).unwrap());
     assert!(alice.user(&store).is_some() && default.user(&store).is_some());
     assert!(bob.user(&store).is_none());
-    assert_eq!(store.lines().len(), 2);
+    assert_eq!(store.acl_lines().len(), 2);
 }
 
 #[test]
@@ -400,19 +403,20 @@ fn load(acl: &AclStore) {
 fn cluster_wide_users_hide_those_of_the_file_until_they_are_unset() {
     let acl = AclStore::new(registry::specs());
     load(&acl);
-    let own = acl.lines();
+    let own = acl.acl_lines();
     let mut login = acl.authenticate(b"alice", b"own").unwrap();
-    let alice = acl.draft(b"alice", Basis::New, &["on", ">shared"]).unwrap();
-    let entries = [(&b"alice"[..], Update::Changed(alice)), (b"bob", Update::Deleted)];
-    acl.set_shared(entries.into(), None);
+    let alice = acl.draft_user(b"alice", BaseUser::New, &["on", ">shared"]).unwrap();
+    let entries =
+        [(&b"alice"[..], SharedUserUpdate::Changed(alice)), (b"bob", SharedUserUpdate::Deleted)];
+    acl.set_cluster_users(entries.into(), None);
     for _ in 0..2 {
         assert!(login.user(&acl).is_some());
         assert!(acl.authenticate(b"alice", b"shared").is_ok());
         assert!(acl.authenticate(b"alice", b"own").is_err());
         assert!(acl.get(b"bob").is_none());
-        assert_eq!(acl.saved_lines(Saved::Own), own);
+        assert_eq!(acl.saved_lines(UsersToSave::Own), own);
         load(&acl);
     }
-    acl.set_shared(BTreeMap::new(), None);
-    assert_eq!(acl.lines(), own);
+    acl.set_cluster_users(BTreeMap::new(), None);
+    assert_eq!(acl.acl_lines(), own);
 }

@@ -12,21 +12,21 @@
 pub(crate) mod client;
 
 use aryavarth::UnixMillis;
-use aryavarth_acl::spec::{Properties, RunsOn, Special, arg};
-use aryavarth_acl::{AclStore, LogContext, LogEvent, Reason};
+use aryavarth_acl::spec::{Properties, RunsOn, SpecialCommand, arg};
+use aryavarth_acl::{AclStore, DenialReason, LogContext, LogEvent};
 use aryavarth_base::clock;
-use aryavarth_keyspace::error::{CommandError, CommandResult, clipped};
-use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::error::{CommandError, CommandResult, truncate_for_error};
+use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_resp::{Args, Protocol, Reply};
 use aryavarth_types::integer;
 
-use crate::command::{Command, Registered};
+use crate::command::{Command, RegisteredCommand};
 use crate::run::{ServerContext, transaction};
 use crate::version::REDIS_VERSION;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("ping", ping)
-        .special(Special::Ping)
+        .special(SpecialCommand::Ping)
         .runs_on(RunsOn::Node)
         .property(Properties::REPORTS)
         .property(Properties::NEEDS_NO_KEY_LOCK)
@@ -34,7 +34,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .property(Properties::RUNS_WHILE_SUBSCRIBED)
         .arity(-1)
         .flags("fast")
-        .same_everywhere()
+        .node_independent()
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .docs("Replies PONG, or with its argument", "1.0.0", "O(1)")
         .arguments(&[arg::string("message").optional()]),
@@ -43,11 +43,11 @@ pub(super) const COMMANDS: &[Command] = &[
         .property(Properties::REPORTS)
         .arity(2)
         .flags("fast loading stale")
-        .same_everywhere()
+        .node_independent()
         .docs("Replies with its argument", "1.0.0", "O(N) for N bytes")
         .arguments(&[arg::string("message")]),
     Command::new("auth", auth)
-        .special(Special::Auth)
+        .special(SpecialCommand::Auth)
         .runs_on(RunsOn::Node)
         .property(Properties::CHANGES_SESSION)
         .arity(-2)
@@ -59,7 +59,7 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("username").optional().since("6.0.0"), arg::string("password")]),
     Command::new("hello", hello)
-        .special(Special::Hello)
+        .special(SpecialCommand::Hello)
         .runs_on(RunsOn::Node)
         .property(Properties::CHANGES_SESSION)
         .arity(-1)
@@ -84,7 +84,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .property(Properties::RUNS_WHILE_SUBSCRIBED)
         .arity(1)
         .flags("fast noscript loading stale no_auth allow_busy")
-        .in_multi()
+        .runs_in_multi()
         .docs(
             "Returns this connection to the state of a new one",
             "6.2.0",
@@ -95,10 +95,10 @@ pub(super) const COMMANDS: &[Command] = &[
         .property(Properties::RUNS_WHILE_SUBSCRIBED)
         .arity(-1)
         .flags("fast noscript loading stale no_auth allow_busy")
-        .in_multi()
+        .runs_in_multi()
         .docs("Replies OK, and then disconnects", "1.0.0", "O(1)"),
     Command::new("select", select)
-        .special(Special::Select)
+        .special(SpecialCommand::Select)
         .runs_on(RunsOn::Node)
         .property(Properties::REPLAYABLE)
         .property(Properties::CHANGES_SESSION)
@@ -137,7 +137,7 @@ fn auth(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     let (name, password): (&[u8], &[u8]) = match args.len() {
         2 => {
             let default = cx.server().acl.default_login();
-            if default.last_seen().needs_no_password() {
+            if default.cached_user().needs_no_password() {
                 return Err(CommandError::text(
                     "ERR AUTH <password> called without any password configured for the default \
                      user. Are you sure your configuration is correct?",
@@ -174,12 +174,12 @@ fn log_in(
         Err(wrong) => {
             tracing::debug!(client = cx.session.client().id().0, %address, "login failed");
             let context = match cx.mode {
-                Mode::Single => LogContext::TopLevel,
-                Mode::Transaction => LogContext::Multi,
+                CommandMode::Single => LogContext::TopLevel,
+                CommandMode::Transaction => LogContext::Multi,
             };
-            let line = cx.session.client().line(server.acl.commands);
+            let line = cx.session.client().info_line(server.acl.commands);
             let event = LogEvent {
-                reason: Reason::Auth,
+                reason: DenialReason::Auth,
                 context,
                 object: asked_by,
                 username: name,
@@ -192,10 +192,14 @@ fn log_in(
 }
 
 /// Returns whether an `AUTH` or `HELLO` request carries credentials that this server would reject.
-pub(crate) fn is_wrong_login(acl: &AclStore, spec: &Registered, args: Args<'_>) -> bool {
-    if spec.special == Special::Auth
+pub(crate) fn has_invalid_credentials(
+    acl: &AclStore,
+    spec: &RegisteredCommand,
+    args: Args<'_>,
+) -> bool {
+    if spec.special == SpecialCommand::Auth
         && args.len() == 2
-        && acl.default_login().last_seen().needs_no_password()
+        && acl.default_login().cached_user().needs_no_password()
     {
         return true;
     }
@@ -204,25 +208,28 @@ pub(crate) fn is_wrong_login(acl: &AclStore, spec: &Registered, args: Args<'_>) 
 }
 
 /// Returns the user name and password if the request is a login attempt.
-pub(crate) fn credentials<'a>(spec: &Registered, args: Args<'a>) -> Option<(&'a [u8], &'a [u8])> {
+pub(crate) fn credentials<'a>(
+    spec: &RegisteredCommand,
+    args: Args<'a>,
+) -> Option<(&'a [u8], &'a [u8])> {
     match (spec.special, args.len()) {
-        (Special::Hello, _) => parse_greeting(args).ok()?.login,
-        (Special::Auth, 2) => Some((b"default", args.get(1)?)),
-        (Special::Auth, _) => args.get(1).zip(args.get(2)),
+        (SpecialCommand::Hello, _) => parse_hello(args).ok()?.login,
+        (SpecialCommand::Auth, 2) => Some((b"default", args.get(1)?)),
+        (SpecialCommand::Auth, _) => args.get(1).zip(args.get(2)),
         _ => None,
     }
 }
 
 /// The parsed options of `HELLO`.
 #[derive(Default)]
-struct Greeting<'a> {
+struct HelloOptions<'a> {
     protocol: Option<Protocol>,
     login: Option<(&'a [u8], &'a [u8])>,
     name: Option<&'a str>,
 }
 
-fn parse_greeting(args: Args<'_>) -> Result<Greeting<'_>, CommandError> {
-    let mut greeting = Greeting::default();
+fn parse_hello(args: Args<'_>) -> Result<HelloOptions<'_>, CommandError> {
+    let mut greeting = HelloOptions::default();
     if let Some(version) = args.get(1) {
         greeting.protocol = Some(match integer::parse_i64(version) {
             Some(2) => Protocol::Two,
@@ -238,16 +245,16 @@ fn parse_greeting(args: Args<'_>) -> Result<Greeting<'_>, CommandError> {
     let mut at = 2;
     while let Some(option) = args.get(at) {
         match (args.get(at + 1), args.get(at + 2)) {
-            (Some(name), Some(password)) if args.is(at, "AUTH") => {
+            (Some(name), Some(password)) if args.matches_keyword(at, "AUTH") => {
                 greeting.login = Some((name, password));
                 at += 3;
             }
-            (Some(name), _) if args.is(at, "SETNAME") => {
+            (Some(name), _) if args.matches_keyword(at, "SETNAME") => {
                 greeting.name = Some(client::checked_name(name)?);
                 at += 2;
             }
             _ => {
-                let option = clipped(option);
+                let option = truncate_for_error(option);
                 return Err(CommandError::new(format!(
                     "ERR Syntax error in HELLO option '{option}'"
                 )));
@@ -259,7 +266,7 @@ fn parse_greeting(args: Args<'_>) -> Result<Greeting<'_>, CommandError> {
 
 /// `HELLO [protover [AUTH username password] [SETNAME clientname]]`
 fn hello(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let greeting = parse_greeting(args)?;
+    let greeting = parse_hello(args)?;
     if let Some((name, password)) = greeting.login {
         log_in(cx, &args[0], name, password)?;
     }
@@ -274,10 +281,10 @@ fn hello(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
         cx.session.client().set_names(|names| names.name = name.to_owned());
     }
     if let Some(protocol) = greeting.protocol {
-        cx.session.speak(protocol);
+        cx.session.set_protocol(protocol);
         reply.set_protocol(protocol);
     }
-    let config = cx.server().config.current();
+    let config = cx.server().config.snapshot();
     let zone = Some(&config.availability_zone).filter(|zone| !zone.is_empty());
     reply.map(7 + usize::from(zone.is_some()));
     reply.field("server").bulk(b"redis");
@@ -302,8 +309,8 @@ fn hello(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
 
 /// `RESET`
 fn reset(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    transaction::abandon(cx);
-    cx.server().notifier.leave(cx.session);
+    transaction::discard_and_unwatch(cx);
+    cx.server().notifier.stop_push_messages(cx.session);
     let login = cx.server().acl.default_login();
     cx.session.reset(login);
     reply.set_protocol(Protocol::Two);
@@ -320,7 +327,7 @@ fn quit(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
 
 /// `SELECT index`
 fn select(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let database = aryavarth_commands::database::parse(&cx.data(), &args[1])?;
+    let database = aryavarth_commands::database::parse(&cx.data_context(), &args[1])?;
     cx.session.select(cx.session.database().select(database));
     reply.ok();
     Ok(())

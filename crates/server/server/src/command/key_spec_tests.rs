@@ -1,7 +1,7 @@
 //! Tests that each command's key specifications find the right keys.
 
-use crate::command::Registered;
-use crate::command::registry::{find, find_full};
+use crate::command::RegisteredCommand;
+use crate::command::registry::{find, find_by_full_name};
 use aryavarth_acl::spec::keys::*;
 
 /// Returns the keys of a command line, each formatted as `index:flags`.
@@ -10,12 +10,12 @@ fn keys(line: &str) -> String {
     let spec = find(words[0].as_bytes()).unwrap();
     let spec = match spec.has_subcommands() {
         false => spec,
-        true => find_full(format!("{}|{}", words[0], words[1]).as_bytes()).unwrap(),
+        true => find_by_full_name(format!("{}|{}", words[0], words[1]).as_bytes()).unwrap(),
     };
     show(spec, &words)
 }
 
-fn show(spec: &Registered, words: &[&str]) -> String {
+fn show(spec: &RegisteredCommand, words: &[&str]) -> String {
     match key_positions(spec, words) {
         Ok(keys) => {
             let text = keys.iter().map(|key| {
@@ -28,7 +28,7 @@ fn show(spec: &Registered, words: &[&str]) -> String {
 }
 
 #[test]
-fn keys_and_what_is_done_with_them() {
+fn key_positions_and_access_flags_are_found() {
     let expected = [
         ("get k", "1:RO+access"),
         ("set k v", "1:OW+update"),
@@ -73,7 +73,7 @@ fn keys_and_what_is_done_with_them() {
 }
 
 #[test]
-fn no_keys_says_why() {
+fn failed_key_extraction_reports_the_reason() {
     assert_eq!(keys("ping"), "The command has no key arguments");
     assert_eq!(keys("get"), "Invalid number of arguments specified for command");
     for line in ["msetex 0 a 1", "msetex x a 1", "msetex 3 a 1", "msetex -1 a 1", "msetex +1 a 1"] {
@@ -94,7 +94,7 @@ fn too_few_arguments_yield_what_is_there() {
 #[test]
 fn ranges_are_those_of_redis() {
     let range = |name: &str| {
-        let range = find_full(name.as_bytes()).unwrap().key_range();
+        let range = find_by_full_name(name.as_bytes()).unwrap().key_range();
         (range.first, range.last, range.step)
     };
     assert_eq!(range("get"), (1, 1, 1));

@@ -1,23 +1,23 @@
 //! Looks up the command for a request, and builds the errors for unknown commands.
 
 use aryavarth_acl::spec::{Properties, absent};
-use aryavarth_keyspace::Sender;
-use aryavarth_keyspace::error::{CommandError, clipped};
+use aryavarth_keyspace::RequestOrigin;
+use aryavarth_keyspace::error::{CommandError, truncate_for_error};
 use aryavarth_resp::Args;
 
 use super::{cluster, registry};
-use crate::command::Registered;
+use crate::command::RegisteredCommand;
 
 /// Resolves a request to its command or subcommand, and checks the number of arguments.
 #[inline]
 pub(crate) fn resolve(
     name: &[u8],
     args: Args<'_>,
-    sender: Sender,
-) -> Result<&'static Registered, CommandError> {
+    sender: RequestOrigin,
+) -> Result<&'static RegisteredCommand, CommandError> {
     // Files and replication sources may refer to a renamed command by either its original or its
     // new name.
-    let original = || registry::find_original(name).filter(|_| sender.is_trusted());
+    let original = || registry::find_by_original_name(name).filter(|_| sender.is_trusted());
     let Some(spec) = registry::find(name).or_else(original) else {
         return Err(unknown(name, args));
     };
@@ -28,7 +28,7 @@ pub(crate) fn resolve(
         },
         _ => spec,
     };
-    if spec.accepts(args.len()) {
+    if spec.accepts_arg_count(args.len()) {
         Ok(spec)
     } else {
         Err(CommandError::WrongArguments(spec.full_name))
@@ -38,10 +38,14 @@ pub(crate) fn resolve(
 /// Builds the error for an unknown subcommand. It matches Redis's message unless the subcommand
 /// exists in Redis, in which case it explains why it is unsupported.
 #[cold]
-fn unknown_subcommand(spec: &Registered, name: &[u8]) -> CommandError {
+fn unknown_subcommand(spec: &RegisteredCommand, name: &[u8]) -> CommandError {
     let container = spec.name.to_uppercase();
-    let shown = clipped(name);
-    let reason = if spec.has(Properties::MANAGES_CLUSTER) { cluster::refusal(name) } else { None };
+    let shown = truncate_for_error(name);
+    let reason = if spec.has(Properties::MANAGES_CLUSTER) {
+        cluster::unsupported_reason(name)
+    } else {
+        None
+    };
     CommandError::new(match reason {
         Some(reason) => format!("ERR {container} {} is not here: {reason}", shown.to_uppercase()),
         None => format!("ERR unknown subcommand '{shown}'. Try {container} HELP."),
@@ -52,18 +56,19 @@ fn unknown_subcommand(spec: &Registered, name: &[u8]) -> CommandError {
 /// to a known unsupported feature, which is then named.
 #[cold]
 fn unknown(name: &[u8], args: Args<'_>) -> CommandError {
-    if let Some(kind) = absent::absent(name) {
+    if let Some(kind) = absent::missing_feature(name) {
         return CommandError::new(format!(
             "ERR unknown command '{}': this server does not support {kind}",
             String::from_utf8_lossy(name)
         ));
     }
-    let mut text = format!("ERR unknown command '{}', with args beginning with: ", clipped(name));
+    let mut text =
+        format!("ERR unknown command '{}', with args beginning with: ", truncate_for_error(name));
     for arg in args.iter().skip(1) {
         if text.len() >= 128 {
             break;
         }
-        text.push_str(&format!("'{}' ", clipped(arg)));
+        text.push_str(&format!("'{}' ", truncate_for_error(arg)));
     }
     CommandError::new(text)
 }

@@ -30,6 +30,6 @@ pub(crate) mod wait;
 
 pub use renamed::rename as rename_commands;
 
-pub use registry::Registered;
+pub use registry::RegisteredCommand;
 
 type Command = aryavarth_commands::definition::Definition<crate::run::ServerHandler>;

@@ -6,18 +6,18 @@
 //!      keys, names, groups and patterns are also called STORE, STREAMS, COUNT, …
 //! ```
 
-use aryavarth_acl::Opening;
+use aryavarth_acl::KeyOpenMode;
 use aryavarth_acl::spec::arg::{Argument, ArgumentKind};
 use aryavarth_acl::spec::flags::KeyFlags;
 use aryavarth_acl::spec::keys::key_positions;
-use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_resp::{Args, Protocol, Reply};
 use aryavarth_topology::reserved::FUNCTIONS;
 use fastrand::Rng;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::command::client_for_tests::{Client, with_client};
-use crate::command::{Registered, registry};
+use crate::command::{RegisteredCommand, registry};
 
 /// Number of requests generated for each command.
 const ROUNDS: usize = 400;
@@ -177,7 +177,7 @@ impl Generator {
         }
     }
 
-    fn request(&mut self, command: &Registered) -> Vec<String> {
+    fn request(&mut self, command: &RegisteredCommand) -> Vec<String> {
         self.words = command.full_name.split('|').map(str::to_owned).collect();
         self.count = None;
         let is_optional = |argument: &Argument| argument.flags.names().any(|it| it == "optional");
@@ -203,13 +203,17 @@ impl Generator {
 }
 
 /// Returns the keys that a command opened without declaring them.
-fn unnamed(command: &Registered, args: Args<'_>, opened: Vec<(Vec<u8>, Opening)>) -> Vec<String> {
+fn unnamed(
+    command: &RegisteredCommand,
+    args: Args<'_>,
+    opened: Vec<(Vec<u8>, KeyOpenMode)>,
+) -> Vec<String> {
     let named = key_positions(&command.spec, &args).unwrap_or_default();
     let only_reads = named.iter().all(|key| key.flags.contains(KeyFlags::RO));
     let is_named = |key: &[u8], opening| {
         let mut places = named.iter().filter(|place| &args[place.index] == key);
         places.any(|place| {
-            opening == Opening::Read || only_reads || !place.flags.contains(KeyFlags::RO)
+            opening == KeyOpenMode::Read || only_reads || !place.flags.contains(KeyFlags::RO)
         })
     };
     let is_pattern = |key: &[u8]| {
@@ -217,16 +221,16 @@ fn unnamed(command: &Registered, args: Args<'_>, opened: Vec<(Vec<u8>, Opening)>
         command.name.starts_with("sort") && prefixes.iter().any(|prefix| key.starts_with(prefix))
     };
     let opened = opened.into_iter().filter(|(key, opening)| {
-        !(is_named(key, *opening) || is_pattern(key) && *opening == Opening::Read)
+        !(is_named(key, *opening) || is_pattern(key) && *opening == KeyOpenMode::Read)
     });
     opened.map(|(key, opening)| format!("{opening:?} {}", key.escape_ascii())).collect()
 }
 
 /// Runs a request in transaction mode, so that it stays on this thread, and checks its reply and
 /// the keys that it opens. Returns whether it opened any key.
-fn opens_keys(client: &mut Client<'_>, command: &Registered, words: &[&str]) -> bool {
-    client.during(words, |cx, args| {
-        cx.mode = Mode::Transaction;
+fn opens_keys(client: &mut Client<'_>, command: &RegisteredCommand, words: &[&str]) -> bool {
+    client.with_context(words, |cx, args| {
+        cx.mode = CommandMode::Transaction;
         cx.turn.access.record_opened_keys();
         let mut bytes = Vec::new();
         // Ignore the result. Most generated requests fail, but some open keys before they do.
@@ -245,7 +249,8 @@ fn opens_keys(client: &mut Client<'_>, command: &Registered, words: &[&str]) -> 
 #[test]
 fn commands_open_only_keys_that_they_name() {
     with_client(|client, _| {
-        let store = client.during(&["PING"], |cx, _| cx.server().data.store_for_tests().clone());
+        let store =
+            client.with_context(&["PING"], |cx, _| cx.server().data.store_for_tests().clone());
         store.set(FUNCTIONS, HIDDEN).unwrap();
         let commands =
             registry::all().filter(|command| !command.key_specs.is_empty() && !command.subscribes);
@@ -261,7 +266,8 @@ fn commands_open_only_keys_that_they_name() {
                 }
                 let request = generator.request(command);
                 let words: Vec<&str> = request.iter().map(String::as_str).collect();
-                has_opened |= command.accepts(words.len()) && opens_keys(client, command, &words);
+                has_opened |=
+                    command.accepts_arg_count(words.len()) && opens_keys(client, command, &words);
             }
             let name = command.full_name;
             assert_eq!(has_opened, !WITHOUT_KEYS.contains(&name), "whether {name} opens keys");

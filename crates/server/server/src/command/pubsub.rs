@@ -10,21 +10,21 @@
 use std::sync::Arc;
 
 use aryavarth_acl::spec::flags::Flags;
-use aryavarth_acl::spec::{Channels, Properties, Special, arg};
+use aryavarth_acl::spec::{ChannelArguments, Properties, SpecialCommand, arg};
 use aryavarth_commands::help;
-use aryavarth_connections::clients::{Kind, Publication};
-use aryavarth_connections::notify::registry::{Matching, Registry};
+use aryavarth_connections::clients::{Publication, SubscriptionKind};
+use aryavarth_connections::notify::registry::{PatternSearch, SubscriberRegistry};
 use aryavarth_connections::session::Session;
-use aryavarth_keyspace::Sender;
+use aryavarth_keyspace::RequestOrigin;
 use aryavarth_keyspace::error::{CommandError, CommandResult, NO_MEMORY};
-use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_resp::{Args, Command as Request, OwnedRequest, Protocol, Reply};
-use aryavarth_types::glob::{self, Pattern, SHORT_STEPS};
+use aryavarth_types::glob::{self, Pattern, STEPS_PER_MILLISECOND};
 
-use crate::command::{Command, Registered};
+use crate::command::{Command, RegisteredCommand};
 use crate::psync::replica::sentinels;
 use crate::run::ServerContext;
-use crate::run::unit::Effect;
+use crate::run::unit::DeferredEffect;
 use crate::server::Server;
 
 /// Maximum length in bytes of a channel name for which pattern matching is assumed to be fast.
@@ -35,7 +35,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .arity(-2)
         .flags("pubsub noscript loading stale")
         .subscribes()
-        .channels(Channels::All)
+        .channels(ChannelArguments::All)
         .docs("Starts to receive the messages of channels", "2.0.0", "O(N) for N channels")
         .arguments(&[arg::string("channel").multiple()]),
     Command::new("unsubscribe", unsubscribe)
@@ -48,7 +48,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .arity(-2)
         .flags("pubsub noscript loading stale")
         .subscribes()
-        .channels(Channels::Patterns)
+        .channels(ChannelArguments::Patterns)
         .docs(
             "Starts to receive the messages of channels whose names fit patterns",
             "2.0.0",
@@ -66,7 +66,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .flags("pubsub noscript loading stale")
         .keys_in(1, -1, 1, "not_key")
         .subscribes()
-        .channels(Channels::All)
+        .channels(ChannelArguments::All)
         .docs("Starts to receive the messages of shard channels", "7.0.0", "O(N) for N channels")
         .arguments(&[arg::string("shardchannel").multiple()]),
     Command::new("sunsubscribe", sunsubscribe)
@@ -86,8 +86,8 @@ pub(super) const COMMANDS: &[Command] = &[
         .property(Properties::PUBLISHES)
         .arity(3)
         .flags("fast pubsub loading stale")
-        .channels(Channels::First)
-        .same_everywhere()
+        .channels(ChannelArguments::First)
+        .node_independent()
         .docs(
             "Sends a message to a channel's subscribers, on all nodes",
             "2.0.0",
@@ -100,7 +100,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .arity(3)
         .flags("fast pubsub loading stale")
         .key(1, "not_key")
-        .channels(Channels::First)
+        .channels(ChannelArguments::First)
         .docs("Sends a message to a shard channel's subscribers", "7.0.0", "O(N) for N receivers")
         .arguments(&[arg::string("shardchannel"), arg::string("message")]),
     Command::container("pubsub", SUBCOMMANDS).docs(
@@ -130,7 +130,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("pubsub|numsub", count_subscribers)
         .property(Properties::REPORTS)
         .arity(-2)
-        .about_server()
+        .server_scoped()
         .flags("pubsub loading stale")
         .docs(
             "Counts each channel's subscribers, without those of patterns",
@@ -152,12 +152,12 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("pubsub|shardnumsub", count_shard_subscribers)
         .property(Properties::REPORTS)
         .arity(-2)
-        .about_server()
+        .server_scoped()
         .flags("pubsub loading stale")
         .docs("Counts each shard channel's subscribers", "7.0.0", "O(N) for N named channels")
         .arguments(&[arg::string("shardchannel").optional().multiple()]),
-    Command::new("pubsub|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
-        .special(Special::Help)
+    Command::new("pubsub|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
+        .special(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of PUBSUB", "6.2.0", "O(1)"),
@@ -166,7 +166,10 @@ const SUBCOMMANDS: &[Command] = &[
 /// Returns an error if a subscriber or monitor may not run this command. RESP2 subscribers are
 /// restricted because they could not distinguish a reply from a message.
 #[cold]
-pub(crate) fn refusal(session: &Session, spec: &Registered) -> Option<CommandError> {
+pub(crate) fn subscriber_mode_error(
+    session: &Session,
+    spec: &RegisteredCommand,
+) -> Option<CommandError> {
     let is_monitor = session.is_monitor();
     let is_of_keys = spec.flags.intersects(Flags::READONLY.with(Flags::WRITE));
     if is_monitor && (is_of_keys || spec.has(Properties::PUBLISHES)) {
@@ -191,9 +194,9 @@ fn subscribe(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     if args[1] == *sentinels::HELLO_CHANNEL {
-        sentinels::note_connected(cx.server().cluster.as_deref(), &cx.server().replica);
+        sentinels::warn_on_first_sentinel(cx.server().cluster.as_deref(), &cx.server().replica);
     }
-    begin(cx, args, Kind::Channel, reply)
+    begin(cx, args, SubscriptionKind::Channel, reply)
 }
 
 /// `PSUBSCRIBE pattern [pattern …]`
@@ -202,8 +205,8 @@ fn psubscribe(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    args.iter().skip(1).try_for_each(glob::check)?;
-    begin(cx, args, Kind::Pattern, reply)
+    args.iter().skip(1).try_for_each(glob::check_complexity)?;
+    begin(cx, args, SubscriptionKind::Pattern, reply)
 }
 
 /// `SSUBSCRIBE shardchannel [shardchannel …]`
@@ -212,10 +215,10 @@ fn ssubscribe(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    if cx.mode == Mode::Transaction {
+    if cx.mode == CommandMode::Transaction {
         return Err(CommandError::text("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client"));
     }
-    begin(cx, args, Kind::Shard, reply)
+    begin(cx, args, SubscriptionKind::Shard, reply)
 }
 
 /// `UNSUBSCRIBE [channel …]`
@@ -224,7 +227,7 @@ fn unsubscribe(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    end(cx, args, Kind::Channel, reply);
+    end(cx, args, SubscriptionKind::Channel, reply);
     Ok(())
 }
 
@@ -234,7 +237,7 @@ fn punsubscribe(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    end(cx, args, Kind::Pattern, reply);
+    end(cx, args, SubscriptionKind::Pattern, reply);
     Ok(())
 }
 
@@ -244,7 +247,7 @@ fn sunsubscribe(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    end(cx, args, Kind::Shard, reply);
+    end(cx, args, SubscriptionKind::Shard, reply);
     Ok(())
 }
 
@@ -252,7 +255,7 @@ fn sunsubscribe(
 fn begin(
     cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
-    kind: Kind,
+    kind: SubscriptionKind,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     // Reserve the memory now, because the connection only accounts for new subscriptions after its
@@ -260,37 +263,52 @@ fn begin(
     if !cx
         .turn
         .unit
-        .memory()
-        .take(args.iter().skip(1).map(|name| kind.memory(name) - name.len()).sum())
+        .memory_charge()
+        .try_charge(args.iter().skip(1).map(|name| kind.memory_usage(name) - name.len()).sum())
     {
         return Err(NO_MEMORY);
     }
     for name in args.iter().skip(1) {
         let count = cx.server().notifier.subscribe(cx.session, kind, name);
-        confirm(reply, cx.spec.full_name, Some(name), count);
+        write_confirmation(reply, cx.spec.full_name, Some(name), count);
     }
     Ok(())
 }
 
 /// Unsubscribes from each name in `args`, or from everything of this kind if there are none, and
 /// writes a confirmation for each.
-fn end(cx: &mut ServerContext<'_, '_>, args: Args<'_>, kind: Kind, reply: &mut Reply<'_>) {
+fn end(
+    cx: &mut ServerContext<'_, '_>,
+    args: Args<'_>,
+    kind: SubscriptionKind,
+    reply: &mut Reply<'_>,
+) {
     let subscriptions = cx.session.subscriptions();
     let names: Vec<Arc<[u8]>> = match args.len() {
         1 => subscriptions.into_iter().flat_map(|it| it.names(kind)).cloned().collect(),
         _ => args.iter().skip(1).map(Arc::from).collect(),
     };
     if names.is_empty() {
-        confirm(reply, cx.spec.full_name, None, subscriptions.map_or(0, |it| it.reported(kind)));
+        write_confirmation(
+            reply,
+            cx.spec.full_name,
+            None,
+            subscriptions.map_or(0, |it| it.confirmation_count(kind)),
+        );
     }
     for name in &names {
         let count = cx.server().notifier.unsubscribe(cx.session, kind, name);
-        confirm(reply, cx.spec.full_name, Some(name), count);
+        write_confirmation(reply, cx.spec.full_name, Some(name), count);
     }
 }
 
 /// Writes a subscribe or unsubscribe confirmation with the client's current subscription count.
-pub(crate) fn confirm(reply: &mut Reply<'_>, word: &str, name: Option<&[u8]>, count: usize) {
+pub(crate) fn write_confirmation(
+    reply: &mut Reply<'_>,
+    word: &str,
+    name: Option<&[u8]>,
+    count: usize,
+) {
     reply.push(3);
     reply.bulk(word.as_bytes());
     reply.bulk_or_null(name);
@@ -300,21 +318,21 @@ pub(crate) fn confirm(reply: &mut Reply<'_>, word: &str, name: Option<&[u8]>, co
 /// `PUBLISH channel message`
 fn publish(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let server = cx.server();
-    let sender = cx.session.sender();
+    let sender = cx.session.request_origin();
     let registry = server.notifier.registry();
-    if let Some(matching) = registry.match_at_once(&args[1]) {
-        return send(cx, message_of(server, sender, args, &matching), reply);
+    if let Some(matching) = registry.try_match_inline(&args[1]) {
+        return send(cx, build_message(server, sender, args, &matching), reply);
     }
     let check = expect_comparisons(cx)?;
-    if cx.mode == Mode::Transaction {
+    if cx.mode == CommandMode::Transaction {
         let matching = match_all(registry, &args[1], check)?;
-        return send(cx, message_of(server, sender, args, &matching), reply);
+        return send(cx, build_message(server, sender, args, &matching), reply);
     }
-    let request = OwnedRequest::copy(args);
+    let request = OwnedRequest::from_args(args);
     cx.offload(reply, move |server, reply| {
         let args = request.args();
         let matching = match_all(server.notifier.registry(), &args[1], check)?;
-        let message = message_of(server, sender, args, &matching);
+        let message = build_message(server, sender, args, &matching);
         reply.count(message.receivers);
         server.publish(message);
         Ok(())
@@ -322,12 +340,19 @@ fn publish(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
 }
 
 /// Builds the publication for a `PUBLISH` request.
-fn message_of(server: &Server, sender: Sender, args: Args<'_>, matching: &Matching) -> Publication {
+fn build_message(
+    server: &Server,
+    sender: RequestOrigin,
+    args: Args<'_>,
+    matching: &PatternSearch,
+) -> Publication {
     let words = (&args[1], &args[2]);
-    let mut message = server.notifier.registry().address(Kind::Channel, words, matching);
+    let mut message =
+        server.notifier.registry().build_publication(SubscriptionKind::Channel, words, matching);
     // Do not relay a message from another node to the cluster, because that node sends it to every
     // node itself.
-    if server.data.is_sharded() && sender != Sender::Node || server.primary.feed.is_on() {
+    if server.data.is_sharded() && sender != RequestOrigin::Node || server.primary.feed.is_enabled()
+    {
         message.relayed = Some(args.iter().collect::<Request>().packed());
     }
     message
@@ -339,19 +364,19 @@ fn message_of(server: &Server, sender: Sender, args: Args<'_>, matching: &Matchi
 fn expect_comparisons(
     cx: &mut ServerContext<'_, '_>,
 ) -> Result<impl Fn() -> CommandResult + use<>, CommandError> {
-    if cx.mode == Mode::Transaction {
-        cx.data().work().expect_much()?;
+    if cx.mode == CommandMode::Transaction {
+        cx.data_context().work_budget().expect_long_work()?;
     }
-    Ok(cx.data().work().client_check())
+    Ok(cx.data_context().work_budget().disconnect_checker())
 }
 
 fn match_all(
-    registry: &Registry,
+    registry: &SubscriberRegistry,
     channel: &[u8],
     check: impl Fn() -> CommandResult,
-) -> Result<Matching, CommandError> {
-    let mut matching = Matching::default();
-    while registry.match_further(channel, &mut matching).is_continue() {
+) -> Result<PatternSearch, CommandError> {
+    let mut matching = PatternSearch::default();
+    while registry.continue_matching(channel, &mut matching).is_continue() {
         check()?;
     }
     Ok(matching)
@@ -364,8 +389,12 @@ fn spublish(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let registry = cx.server().notifier.registry();
-    let mut message = registry.address(Kind::Shard, (&args[1], &args[2]), &Matching::default());
-    if cx.server().primary.feed.is_on() {
+    let mut message = registry.build_publication(
+        SubscriptionKind::Shard,
+        (&args[1], &args[2]),
+        &PatternSearch::default(),
+    );
+    if cx.server().primary.feed.is_enabled() {
         message.relayed = Some(args.iter().collect::<Request>().packed());
     }
     send(cx, message, reply)
@@ -379,10 +408,10 @@ fn send(
     let receivers = message.receivers;
     if receivers > 0 || message.relayed.is_some() {
         let bytes = size_of::<Publication>() + message.size();
-        if cx.mode == Mode::Transaction && !cx.turn.unit.memory().take(bytes) {
+        if cx.mode == CommandMode::Transaction && !cx.turn.unit.memory_charge().try_charge(bytes) {
             return Err(NO_MEMORY);
         }
-        cx.turn.unit.defer(Effect::Message(message));
+        cx.turn.unit.defer(DeferredEffect::Message(message));
     }
     reply.count(receivers);
     Ok(())
@@ -394,7 +423,7 @@ fn channels(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    list(cx, args, Kind::Channel, reply)
+    list(cx, args, SubscriptionKind::Channel, reply)
 }
 
 /// `PUBSUB SHARDCHANNELS [pattern]`
@@ -403,22 +432,23 @@ fn shard_channels(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    list(cx, args, Kind::Shard, reply)
+    list(cx, args, SubscriptionKind::Shard, reply)
 }
 
 fn list(
     cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
-    kind: Kind,
+    kind: SubscriptionKind,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     if args.len() > 3 {
         return Err(CommandError::wrong_subcommand("PUBSUB", &args[1]));
     }
-    let pattern = args.get(2).map(Pattern::of_client).transpose()?;
+    let pattern = args.get(2).map(Pattern::new_checked).transpose()?;
     let names = cx.server().notifier.registry().names(kind);
-    let steps = |it: &Pattern| names.iter().map(|name| it.steps(name.len())).sum::<usize>();
-    let is_long = pattern.as_ref().is_some_and(|it| steps(it) > SHORT_STEPS);
+    let steps =
+        |it: &Pattern| names.iter().map(|name| it.estimated_steps(name.len())).sum::<usize>();
+    let is_long = pattern.as_ref().is_some_and(|it| steps(it) > STEPS_PER_MILLISECOND);
     let write = move |check: &dyn Fn() -> CommandResult, reply: &mut Reply<'_>| {
         let mut shown = Vec::new();
         for name in names {
@@ -426,7 +456,7 @@ fn list(
             shown.extend(pattern.as_ref().is_none_or(|it| it.matches(&name)).then_some(name));
         }
         shown.sort_unstable();
-        reply.bulks(&shown);
+        reply.bulk_array(&shown);
         Ok(())
     };
     if !is_long {
@@ -442,7 +472,7 @@ fn count_patterns(
     _: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    reply.count(cx.server().notifier.registry().len(Kind::Pattern));
+    reply.count(cx.server().notifier.registry().len(SubscriptionKind::Pattern));
     Ok(())
 }
 
@@ -452,7 +482,7 @@ fn count_subscribers(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    count(cx, args, Kind::Channel, reply);
+    count(cx, args, SubscriptionKind::Channel, reply);
     Ok(())
 }
 
@@ -462,15 +492,20 @@ fn count_shard_subscribers(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    count(cx, args, Kind::Shard, reply);
+    count(cx, args, SubscriptionKind::Shard, reply);
     Ok(())
 }
 
-fn count(cx: &ServerContext<'_, '_>, args: Args<'_>, kind: Kind, reply: &mut Reply<'_>) {
+fn count(
+    cx: &ServerContext<'_, '_>,
+    args: Args<'_>,
+    kind: SubscriptionKind,
+    reply: &mut Reply<'_>,
+) {
     let registry = cx.server().notifier.registry();
     reply.array(2 * (args.len() - 2));
     for name in args.iter().skip(2) {
         reply.bulk(name);
-        reply.count(registry.subscribers(kind, name));
+        reply.count(registry.subscriber_count(kind, name));
     }
 }

@@ -6,7 +6,7 @@ use aryavarth_resp::OwnedRequest;
 use super::registry;
 
 fn shown(line: &str) -> String {
-    let request = OwnedRequest::of(line.split(' ').map(str::as_bytes));
+    let request = OwnedRequest::from_arguments(line.split(' ').map(str::as_bytes));
     let args = request.args();
     let command = registry::resolve(&args).unwrap();
     let word = |number| match redacted(command, args, number) {

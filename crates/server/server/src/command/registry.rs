@@ -19,10 +19,10 @@
 use std::ops::Deref;
 use std::sync::LazyLock;
 
-use aryavarth_acl::spec::flags::{Categories, Flags, same};
-use aryavarth_acl::spec::{CommandId, CommandList, Spec};
+use aryavarth_acl::spec::flags::{Categories, Flags, range_equals};
+use aryavarth_acl::spec::{CommandId, CommandList, CommandSpec};
 use aryavarth_commands::FAMILIES as DATA_FAMILIES;
-use aryavarth_commands::definition::{Definition, Family, family};
+use aryavarth_commands::definition::{CommandFamily, Definition, family};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Arguments, Reply};
@@ -35,11 +35,11 @@ use super::server::{
 };
 use super::{cluster, pubsub, renamed, search, transactions};
 use crate::command::wait;
-use crate::run::{Entry, Handler, Resolver, ServerHandler};
+use crate::run::{Handler, ResolvedCommand, Resolver, ServerHandler};
 
 /// The command families that need access to the session or the server. They are listed after the
 /// data type commands.
-const FAMILIES: &[Family<ServerHandler>] = &[
+const FAMILIES: &[CommandFamily<ServerHandler>] = &[
     family("generic", "connection", wait::COMMANDS),
     family("transactions", "transaction", transactions::COMMANDS),
     family("scripting", "scripting", scripting::COMMANDS),
@@ -82,19 +82,19 @@ pub const COMMAND_COUNT: usize = count(DATA_FAMILIES).1 + count(FAMILIES).1;
 /// A command or subcommand in the registry, with its assigned ID and complete set of ACL
 /// categories.
 #[derive(Clone, Copy, Debug)]
-pub struct Registered {
-    pub spec: Spec,
+pub struct RegisteredCommand {
+    pub spec: CommandSpec,
     handler: Handler,
     subcommand_count: usize,
 }
 
 #[expect(clippy::large_const_arrays, reason = "read by constants, which cannot read a static item")]
-const ROWS: [Registered; COUNT] = {
-    let spec = Spec::new("");
+const ROWS: [RegisteredCommand; COUNT] = {
+    let spec = CommandSpec::new("");
     let handler = Handler::Data(without_subcommand);
-    let mut all = [Registered { spec, handler, subcommand_count: 0 }; COUNT];
-    let of_data = gather(&mut all, 0, DATA_FAMILIES);
-    let of_server = gather(&mut all, count(DATA_FAMILIES).0, FAMILIES);
+    let mut all = [RegisteredCommand { spec, handler, subcommand_count: 0 }; COUNT];
+    let of_data = register_families(&mut all, 0, DATA_FAMILIES);
+    let of_server = register_families(&mut all, count(DATA_FAMILIES).0, FAMILIES);
     let mut number = 0;
     while number < COUNT {
         all[number].handler = match (of_data[number], of_server[number]) {
@@ -108,14 +108,14 @@ const ROWS: [Registered; COUNT] = {
 };
 
 /// Every command, each followed by its subcommands. A command's ID is its index in this array.
-static ALL: [Registered; COUNT] = ROWS;
+static ALL: [RegisteredCommand; COUNT] = ROWS;
 
 fn without_subcommand(cx: &mut Context<'_, '_>, _: Args<'_>, _: &mut Reply<'_>) -> CommandResult {
     Err(CommandError::WrongArguments(cx.spec.full_name))
 }
 
 /// Returns the number of commands in `families`, first including and then excluding subcommands.
-const fn count<H>(mut families: &[Family<H>]) -> (usize, usize) {
+const fn count<H>(mut families: &[CommandFamily<H>]) -> (usize, usize) {
     let mut all = 0;
     let mut commands = 0;
     while let [family, later_families @ ..] = families {
@@ -131,10 +131,10 @@ const fn count<H>(mut families: &[Family<H>]) -> (usize, usize) {
 
 /// Fills `all` with the commands of `families`, starting at index `number`. Returns their handlers
 /// at the same indexes.
-const fn gather<H: Copy>(
-    all: &mut [Registered; COUNT],
+const fn register_families<H: Copy>(
+    all: &mut [RegisteredCommand; COUNT],
     mut number: usize,
-    mut families: &[Family<H>],
+    mut families: &[CommandFamily<H>],
 ) -> [Option<H>; COUNT] {
     let mut functions = [None; COUNT];
     while let [family, later_families @ ..] = families {
@@ -158,7 +158,11 @@ const fn gather<H: Copy>(
 
 /// Completes a command's specification with its ID and the properties implied by its family and
 /// flags.
-const fn complete<H: Copy>(command: &Definition<H>, family: &Family<H>, number: usize) -> Spec {
+const fn complete<H: Copy>(
+    command: &Definition<H>,
+    family: &CommandFamily<H>,
+    number: usize,
+) -> CommandSpec {
     assert!(number < CommandId::LIMIT, "there are too many commands");
     let own = match command.own_categories {
         Some(own) => own,
@@ -194,13 +198,13 @@ const fn if_any(flags: Flags, flag: Flags, then: Categories) -> Categories {
 
 /// Returns the specifications of all commands.
 pub fn specs() -> CommandList {
-    static SPECS: LazyLock<Vec<&'static Spec>> =
+    static SPECS: LazyLock<Vec<&'static CommandSpec>> =
         LazyLock::new(|| ALL.iter().map(|command| &command.spec).collect());
     CommandList::new(&SPECS)
 }
 
 /// Iterates over all commands, each followed by its subcommands.
-pub fn all() -> std::slice::Iter<'static, Registered> {
+pub fn all() -> std::slice::Iter<'static, RegisteredCommand> {
     ALL.iter()
 }
 
@@ -213,7 +217,7 @@ pub(crate) const fn id_of(full_name: &str) -> CommandId {
     let mut number = 0;
     while number < COUNT {
         let spec = &rows[number].spec;
-        if same(full_name.as_bytes(), 0, full_name.len(), spec.full_name.as_bytes()) {
+        if range_equals(full_name.as_bytes(), 0, full_name.len(), spec.full_name.as_bytes()) {
             return spec.id;
         }
         number += 1;
@@ -222,36 +226,36 @@ pub(crate) const fn id_of(full_name: &str) -> CommandId {
 }
 
 /// Returns the command with an ID that [`id_of`] has returned.
-pub(crate) fn get(id: CommandId) -> &'static Registered {
+pub(crate) fn get(id: CommandId) -> &'static RegisteredCommand {
     &ALL[id.index()]
 }
 
 /// Iterates over the top-level commands, skipping subcommands.
-pub fn commands() -> impl Iterator<Item = &'static Registered> {
+pub fn commands() -> impl Iterator<Item = &'static RegisteredCommand> {
     all().filter(|command| !command.is_subcommand())
 }
 
-impl Deref for Registered {
-    type Target = Spec;
+impl Deref for RegisteredCommand {
+    type Target = CommandSpec;
 
     #[inline]
-    fn deref(&self) -> &Spec {
+    fn deref(&self) -> &CommandSpec {
         &self.spec
     }
 }
 
-impl Registered {
+impl RegisteredCommand {
     #[inline]
     pub fn has_subcommands(&self) -> bool {
         self.subcommand_count > 0
     }
 
     /// Returns the command's specification and handler.
-    pub(crate) fn entry(&'static self) -> Entry {
+    pub(crate) fn entry(&'static self) -> ResolvedCommand {
         (&self.spec, self.handler)
     }
 
-    pub fn subcommands(&self) -> &'static [Registered] {
+    pub fn subcommands(&self) -> &'static [RegisteredCommand] {
         let first = self.id.index() + 1;
         &ALL[first..first + self.subcommand_count]
     }
@@ -259,13 +263,13 @@ impl Registered {
 
 /// Looks up a command by name, ignoring case and honoring `rename-command`.
 #[inline]
-pub fn find(name: &[u8]) -> Option<&'static Registered> {
-    renamed::meaning(name).unwrap_or_else(|| find_original(name))
+pub fn find(name: &[u8]) -> Option<&'static RegisteredCommand> {
+    renamed::lookup_override(name).unwrap_or_else(|| find_by_original_name(name))
 }
 
 /// Looks up a command by its original name, ignoring `rename-command`.
 #[inline]
-pub(super) fn find_original(name: &[u8]) -> Option<&'static Registered> {
+pub(super) fn find_by_original_name(name: &[u8]) -> Option<&'static RegisteredCommand> {
     let head = head_of(name);
     let mut slot = slot_of(head);
     loop {
@@ -284,13 +288,16 @@ pub(super) fn find_original(name: &[u8]) -> Option<&'static Registered> {
 }
 
 /// Looks up a subcommand of `command` by name, ignoring case.
-pub fn find_subcommand(command: &Registered, name: &[u8]) -> Option<&'static Registered> {
+pub fn find_subcommand(
+    command: &RegisteredCommand,
+    name: &[u8],
+) -> Option<&'static RegisteredCommand> {
     command.subcommands().iter().find(|sub| sub.name.as_bytes().eq_ignore_ascii_case(name))
 }
 
 /// Looks up a command by its full name as used in ACL rules and `COMMAND INFO`, such as `get` or
 /// `config|get`.
-pub fn find_full(name: &[u8]) -> Option<&'static Registered> {
+pub fn find_by_full_name(name: &[u8]) -> Option<&'static RegisteredCommand> {
     match name.iter().position(|byte| *byte == b'|') {
         None => find(name),
         Some(bar) => find_subcommand(find(&name[..bar])?, &name[bar + 1..]),
@@ -299,15 +306,15 @@ pub fn find_full(name: &[u8]) -> Option<&'static Registered> {
 
 /// Resolves a request to its command, or to its subcommand if it names one. Returns `None` if
 /// either name is unknown.
-pub fn resolve<A: Arguments + ?Sized>(arguments: &A) -> Option<&'static Registered> {
+pub fn resolve<A: Arguments + ?Sized>(arguments: &A) -> Option<&'static RegisteredCommand> {
     let command = (arguments.count() > 0).then(|| find(arguments.argument(0))).flatten()?;
     with_subcommand(command, arguments)
 }
 
 fn with_subcommand<A: Arguments + ?Sized>(
-    command: &'static Registered,
+    command: &'static RegisteredCommand,
     arguments: &A,
-) -> Option<&'static Registered> {
+) -> Option<&'static RegisteredCommand> {
     if !command.has_subcommands() || arguments.count() == 1 {
         return Some(command);
     }
@@ -318,11 +325,12 @@ fn with_subcommand<A: Arguments + ?Sized>(
 /// of a renamed command, which a file or replication source may have used.
 pub(super) const QUEUED_RESOLVER: Resolver = |args| {
     let name = args.get(0)?;
-    with_subcommand(find(name).or_else(|| find_original(name))?, &args).map(Registered::entry)
+    with_subcommand(find(name).or_else(|| find_by_original_name(name))?, &args)
+        .map(RegisteredCommand::entry)
 };
 
 /// Resolves the commands that scripts call, using [`resolve`].
-pub(super) const RESOLVER: Resolver = |args| resolve(&args).map(Registered::entry);
+pub(super) const RESOLVER: Resolver = |args| resolve(&args).map(RegisteredCommand::entry);
 
 /// Number of leading bytes of a command name that are compared as a single integer.
 const HEAD: usize = 16;
@@ -353,7 +361,7 @@ const fn fill() -> [Slot; SLOT_COUNT] {
             let mut slot = slot_of(head);
             while slots[slot].length != 0 {
                 let other = rows[slots[slot].place as usize].spec.name.as_bytes();
-                assert!(!same(name, 0, name.len(), other), "two commands of one name");
+                assert!(!range_equals(name, 0, name.len(), other), "two commands of one name");
                 slot = (slot + 1) % SLOT_COUNT;
             }
             slots[slot] = Slot { head, length: name.len() as u8, place: number as u16 };
@@ -384,9 +392,9 @@ const fn head_of(name: &[u8]) -> u128 {
 
 #[cfg(test)]
 mod tests {
-    use aryavarth_acl::spec::absent::absent;
+    use aryavarth_acl::spec::absent::missing_feature;
     use aryavarth_acl::spec::arg::{Argument, ArgumentKind};
-    use aryavarth_acl::spec::{Properties, Special};
+    use aryavarth_acl::spec::{Properties, SpecialCommand};
 
     use super::*;
 
@@ -397,7 +405,7 @@ mod tests {
             assert_eq!(find(command.name.as_bytes()).map(|found| found.id), Some(command.id));
             assert_eq!(find(upper.as_bytes()).map(|found| found.id), Some(command.id));
             for sub in command.subcommands() {
-                let found = find_full(sub.full_name.to_uppercase().as_bytes());
+                let found = find_by_full_name(sub.full_name.to_uppercase().as_bytes());
                 assert_eq!(found.map(|found| found.id), Some(sub.id));
                 assert_eq!(sub.full_name, format!("{}|{}", command.name, sub.name));
             }
@@ -405,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_command_is_not_found() {
+    fn unknown_names_are_not_found() {
         let names: [&[u8]; 9] = [
             b"",
             b"ge",
@@ -420,25 +428,23 @@ mod tests {
         for name in names {
             assert!(find(name).is_none(), "{name:?}");
         }
-        assert!(find_full(b"config|nothing").is_none());
-        assert!(find_full(b"get|nothing").is_none());
+        assert!(find_by_full_name(b"config|nothing").is_none());
+        assert!(find_by_full_name(b"get|nothing").is_none());
     }
 
     #[test]
     fn no_command_is_absent() {
-        assert!(commands().all(|command| absent(command.name.as_bytes()).is_none()));
+        assert!(commands().all(|command| missing_feature(command.name.as_bytes()).is_none()));
         // An ACL rule that denies a command would have no effect if that command were also listed
         // as absent.
-        assert!(
-            all().all(|it| !aryavarth_acl::spec::absent::is_named_by(
-                it.full_name.as_bytes(),
-                specs()
-            ))
-        );
+        assert!(all().all(|it| !aryavarth_acl::spec::absent::names_unsupported_command(
+            it.full_name.as_bytes(),
+            specs()
+        )));
     }
 
     #[test]
-    fn both_heads_of_a_name_are_the_same() {
+    fn name_heads_are_case_insensitive() {
         for name in ["get", "zrevrangebyscore", "georadiusbymember", "georadiusbymember_ro"] {
             let upper = name.to_uppercase();
             assert_eq!(head_of(upper.as_bytes()), head_of(name.as_bytes()), "{name}");
@@ -446,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_is_a_place() {
+    fn command_ids_are_registry_indexes() {
         assert!(all().enumerate().all(|(place, command)| command.id.index() == place));
         assert_eq!(all().len(), COUNT);
         assert_eq!(commands().count(), COMMAND_COUNT);
@@ -457,7 +463,7 @@ mod tests {
         for command in commands() {
             assert!(command.subcommands().iter().all(|sub| sub.has(command.properties)));
         }
-        assert!(find_full(b"client|setname").unwrap().changes_session());
+        assert!(find_by_full_name(b"client|setname").unwrap().changes_session());
     }
 
     #[test]
@@ -473,19 +479,19 @@ mod tests {
             if command.has(Properties::REPORTS) || command.has(Properties::NEEDS_NO_KEY_LOCK) {
                 assert!(command.key_specs.is_empty() && !command.may_write(), "{name}");
             }
-            assert_eq!(command.special == Special::Help, command.name == "help", "{name}");
+            assert_eq!(command.special == SpecialCommand::Help, command.name == "help", "{name}");
         }
     }
 
     #[test]
     fn arity_is_a_number_or_a_minimum() {
-        let accepts = |name: &str, count| find(name.as_bytes()).unwrap().accepts(count);
+        let accepts = |name: &str, count| find(name.as_bytes()).unwrap().accepts_arg_count(count);
         assert!(accepts("get", 2) && !accepts("get", 1) && !accepts("get", 3));
         assert!(accepts("set", 3) && accepts("set", 9) && !accepts("set", 2));
     }
 
     #[test]
-    fn commands_say_what_redis_says() {
+    fn command_metadata_matches_redis() {
         let expected = [
             ("get", 2, "readonly fast", "read string fast"),
             ("set", -3, "write denyoom", "write string slow"),
@@ -510,7 +516,7 @@ mod tests {
             ),
         ];
         for (name, arity, flags, categories) in expected {
-            let command = find_full(name.as_bytes()).unwrap();
+            let command = find_by_full_name(name.as_bytes()).unwrap();
             let words = command.categories.names().collect::<Vec<_>>().join(" ");
             assert_eq!(command.arity, arity, "{name}");
             assert_eq!(command.flags.names().collect::<Vec<_>>().join(" "), flags, "{name}");

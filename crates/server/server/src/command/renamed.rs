@@ -4,11 +4,11 @@
 use std::sync::OnceLock;
 
 use super::registry::find;
-use crate::command::Registered;
+use crate::command::RegisteredCommand;
 
 /// The process-wide name overrides. A new name maps to its command, and a removed name maps to
 /// `None`.
-static RENAMED: OnceLock<Vec<(String, Option<&'static Registered>)>> = OnceLock::new();
+static RENAMED: OnceLock<Vec<(String, Option<&'static RegisteredCommand>)>> = OnceLock::new();
 
 /// Renames commands according to `(old, new)` pairs, where an empty new name disables the command.
 /// Commands that this server does not implement are ignored.
@@ -19,8 +19,8 @@ pub fn rename(pairs: &[(String, String)]) -> Result<(), String> {
     if pairs.is_empty() {
         return Ok(());
     }
-    let mut renamed: Vec<(String, Option<&'static Registered>)> = Vec::new();
-    let now = |renamed: &[(String, Option<&'static Registered>)], name: &str| {
+    let mut renamed: Vec<(String, Option<&'static RegisteredCommand>)> = Vec::new();
+    let now = |renamed: &[(String, Option<&'static RegisteredCommand>)], name: &str| {
         let known = renamed.iter().rfind(|(known, _)| known.eq_ignore_ascii_case(name));
         known.map_or_else(|| find(name.as_bytes()), |(_, command)| *command)
     };
@@ -43,7 +43,7 @@ pub fn rename(pairs: &[(String, String)]) -> Result<(), String> {
 /// Looks up `name` among the renamed commands. Returns `Some(None)` if the name was removed, and
 /// `None` if renaming does not affect it.
 #[inline]
-pub(super) fn meaning(name: &[u8]) -> Option<Option<&'static Registered>> {
+pub(super) fn lookup_override(name: &[u8]) -> Option<Option<&'static RegisteredCommand>> {
     let renamed = RENAMED.get()?;
     let known = renamed.iter().rfind(|(known, _)| known.as_bytes().eq_ignore_ascii_case(name));
     known.map(|(_, command)| *command)

@@ -3,7 +3,7 @@
 
 pub(super) mod functions;
 
-use aryavarth_acl::spec::{Properties, RunsOn, Special, arg};
+use aryavarth_acl::spec::{Properties, RunsOn, SpecialCommand, arg};
 use aryavarth_commands::help;
 use aryavarth_commands::keywords::is_flush_mode;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
@@ -13,9 +13,9 @@ use super::registry::RESOLVER;
 use crate::command::Command;
 use crate::run::ServerContext;
 use crate::run::script::{Program, run};
-use crate::scripting::COMPILED_ON_WORKER;
-use crate::scripting::cache::Reason;
-use crate::scripting::running::Kind;
+use crate::scripting::MAX_COMPILED_ON_WORKER;
+use crate::scripting::cache::CacheReason;
+use crate::scripting::running::ScriptKind;
 use crate::server::Server;
 
 /// Flags of all commands that run a script.
@@ -23,7 +23,7 @@ pub(crate) const FLAGS: &str = "noscript stale skip_monitor no_mandatory_keys";
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("eval", eval)
-        .special(Special::Eval)
+        .special(SpecialCommand::Eval)
         .property(Properties::REPLAYABLE)
         .arity(-3)
         .flags(FLAGS)
@@ -35,7 +35,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(SCRIPT_ARGUMENTS),
     Command::new("evalsha", eval_sha)
-        .special(Special::EvalSha)
+        .special(SpecialCommand::EvalSha)
         .property(Properties::REPLAYABLE)
         .arity(-3)
         .flags(FLAGS)
@@ -47,7 +47,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(SHA_ARGUMENTS),
     Command::new("eval_ro", eval)
-        .special(Special::Eval)
+        .special(SpecialCommand::Eval)
         .arity(-3)
         .flags("readonly")
         .flags(FLAGS)
@@ -59,7 +59,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(SCRIPT_ARGUMENTS),
     Command::new("evalsha_ro", eval_sha)
-        .special(Special::EvalSha)
+        .special(SpecialCommand::EvalSha)
         .arity(-3)
         .flags("readonly")
         .flags(FLAGS)
@@ -105,7 +105,7 @@ const SUBCOMMANDS: &[Command] = &[
         .arguments(&[arg::string("script")]),
     Command::new("script|exists", exists)
         .arity(-3)
-        .about_server()
+        .server_scoped()
         .flags("noscript")
         .tips(&["request_policy:all_shards", "response_policy:agg_logical_and"])
         .docs(
@@ -132,8 +132,8 @@ const SUBCOMMANDS: &[Command] = &[
         .flags("noscript allow_busy")
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
         .docs("Stops a running script that has not written yet", "2.6.0", "O(1)"),
-    Command::new("script|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
-        .special(Special::Help)
+    Command::new("script|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
+        .special(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of SCRIPT", "5.0.0", "O(1)"),
@@ -144,10 +144,10 @@ const NO_SCRIPT: CommandError = CommandError::text("NOSCRIPT No matching script.
 
 /// Parses and validates a script's `numkeys` argument.
 fn count_keys(args: Args<'_>) -> Result<usize, CommandError> {
-    check_count(parse_integer(&args[2])?, args)
+    validate_key_count(parse_integer(&args[2])?, args)
 }
 
-pub(crate) fn check_count(keys: i64, args: Args<'_>) -> Result<usize, CommandError> {
+pub(crate) fn validate_key_count(keys: i64, args: Args<'_>) -> Result<usize, CommandError> {
     match usize::try_from(keys) {
         Err(_) => Err(CommandError::text("ERR Number of keys can't be negative")),
         Ok(keys) if keys > args.len() - 3 => {
@@ -161,7 +161,7 @@ pub(crate) fn check_count(keys: i64, args: Args<'_>) -> Result<usize, CommandErr
 fn eval(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let keys = count_keys(args)?;
     let server = cx.server();
-    let script = server.scripting.add(&server.config, &args[1], Reason::Evaluated)?;
+    let script = server.scripting.add(&server.config, &args[1], CacheReason::Evaluated)?;
     run(cx, Program::Script(script), (args, keys), RESOLVER, reply)
 }
 
@@ -183,11 +183,11 @@ fn eval_sha(
 /// `SCRIPT LOAD script`
 fn load(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let add = |server: &Server, body: &[u8], reply: &mut Reply<'_>| {
-        let script = server.scripting.add(&server.config, body, Reason::Loaded)?;
+        let script = server.scripting.add(&server.config, body, CacheReason::Loaded)?;
         reply.bulk(script.sha().as_bytes());
         Ok(())
     };
-    if args[2].len() <= COMPILED_ON_WORKER {
+    if args[2].len() <= MAX_COMPILED_ON_WORKER {
         return add(cx.server(), &args[2], reply);
     }
     let body = args[2].to_vec();
@@ -205,7 +205,7 @@ fn exists(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
 
 /// `SCRIPT FLUSH [ASYNC|SYNC]`
 fn flush(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    if !is_flush_mode(args.from(2)) {
+    if !is_flush_mode(args.starting_at(2)) {
         return Err(CommandError::text("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
     }
     cx.server().scripting.flush();
@@ -215,7 +215,7 @@ fn flush(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
 
 /// `SCRIPT KILL`
 fn kill(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.server().scripting.running.kill(Kind::Script)?;
+    cx.server().scripting.running.kill(ScriptKind::Script)?;
     reply.ok();
     Ok(())
 }

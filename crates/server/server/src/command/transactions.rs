@@ -2,29 +2,29 @@
 //! [`crate::run::transaction`] executes the queued commands atomically and writes them to disk as
 //! one batch.
 
-use aryavarth_acl::spec::{Properties, Special, arg};
+use aryavarth_acl::spec::{Properties, SpecialCommand, arg};
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Reply};
 
 use super::registry::QUEUED_RESOLVER;
 use crate::command::Command;
 use crate::run::ServerContext;
-use crate::run::transaction::{self, forget_watched};
+use crate::run::transaction::{self, unwatch_all};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("multi", multi)
-        .special(Special::Multi)
+        .special(SpecialCommand::Multi)
         .property(Properties::REPLAYABLE)
         .arity(1)
         .flags("fast noscript loading stale allow_busy")
-        .in_multi()
+        .runs_in_multi()
         .docs("Begins to queue commands for a transaction", "1.2.0", "O(1)"),
     Command::new("exec", exec)
-        .special(Special::Exec)
+        .special(SpecialCommand::Exec)
         .property(Properties::REPLAYABLE)
         .arity(1)
         .flags("noscript loading stale skip_slowlog")
-        .in_multi()
+        .runs_in_multi()
         .docs(
             "Runs the queued commands as one step, unless a watched key has changed",
             "1.2.0",
@@ -33,18 +33,18 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("discard", discard)
         .arity(1)
         .flags("fast noscript loading stale allow_busy")
-        .in_multi()
+        .runs_in_multi()
         .docs(
             "Drops the queued commands, and stops watching keys",
             "2.0.0",
             "O(N) for N queued commands and watched keys",
         ),
     Command::new("watch", watch)
-        .special(Special::Watch)
+        .special(SpecialCommand::Watch)
         .arity(-2)
         .flags("fast noscript loading stale allow_busy")
         .keys_in(1, -1, 1, "RO")
-        .in_multi()
+        .runs_in_multi()
         .docs(
             "Lets the next EXEC run only if these keys stay unchanged",
             "2.2.0",
@@ -73,8 +73,8 @@ fn discard(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -
     let Some(transaction) = cx.session.end_transaction() else {
         return Err(CommandError::text("ERR DISCARD without MULTI"));
     };
-    cx.server().discard(transaction);
-    forget_watched(cx);
+    cx.server().drop_transaction(transaction);
+    unwatch_all(cx);
     reply.ok();
     Ok(())
 }
@@ -84,12 +84,12 @@ fn watch(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
     if cx.session.is_in_transaction() {
         return Err(CommandError::text("ERR WATCH inside MULTI is not allowed"));
     }
-    transaction::watch(cx, args.from(1), reply)
+    transaction::watch(cx, args.starting_at(1), reply)
 }
 
 /// `UNWATCH`
 fn unwatch(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    forget_watched(cx);
+    unwatch_all(cx);
     reply.ok();
     Ok(())
 }
@@ -120,9 +120,9 @@ mod tests {
             client.run(&["WATCH", "a"]);
             refuses.store(true, Ordering::SeqCst);
             let mut transaction = Transaction::default();
-            let request = OwnedRequest::of([&b"SET"[..], b"b", b"1"]);
+            let request = OwnedRequest::from_arguments([&b"SET"[..], b"b", b"1"]);
             transaction.push(registry::find(b"set").unwrap(), request.args());
-            transaction.charge(MAX_BEFORE_LAST as usize);
+            transaction.charge_memory(MAX_BEFORE_LAST as usize);
             client.session.resume_transaction(transaction);
             assert_eq!(client.run(&["EXEC"]), "*-1\r\n");
         });

@@ -15,22 +15,22 @@ use std::time::Duration;
 use aryavarth_acl::spec::arg;
 use aryavarth_base::clock;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
-use aryavarth_keyspace::handles::context::{Deferred, Mode};
+use aryavarth_keyspace::handles::context::{CommandMode, DeferredWork};
 use aryavarth_keyspace::handles::waiting::BlockTimeout;
-use aryavarth_node::Clustered;
+use aryavarth_node::ClusterHandle;
 use aryavarth_resp::{Args, Reply};
 
 use crate::command::Command;
-use crate::psync::primary::feed::Wait;
+use crate::psync::primary::feed::PendingWait;
 use crate::psync::primary::upkeep;
 use crate::run::ServerContext;
-use crate::run::earlier_writes::{Copies, EarlierWrites, Mark};
+use crate::run::earlier_writes::{CountedCopies, PriorWritesBarrier, ShardLogPositions};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("wait", wait)
         .arity(3)
         .flags("blocking")
-        .same_everywhere()
+        .node_independent()
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .docs(
             "Waits until enough replicas have this connection's writes, and counts them",
@@ -41,7 +41,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command::new("waitaof", wait_aof)
         .arity(4)
         .flags("noscript blocking")
-        .same_everywhere()
+        .node_independent()
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .docs(
             "Waits until this connection's writes are on disk, here and on replicas",
@@ -58,19 +58,21 @@ pub(crate) const COMMANDS: &[Command] = &[
 /// `WAIT numreplicas timeout`: replies with the number of followers that have all earlier writes.
 fn wait(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let replicas = parse_integer(&args[1])?;
-    let longest = BlockTimeout::millis(&args[2])?.span();
+    let longest = BlockTimeout::parse_millis(&args[2])?.duration();
     let Some(cluster) = &cx.server().cluster else {
         return wait_for_replicas(cx, replicas, longest, reply);
     };
-    if cx.mode == Mode::Transaction {
-        reply.count(Mark::now(cluster).reached(cluster) + current_replicas(cx));
+    if cx.mode == CommandMode::Transaction {
+        reply.count(
+            ShardLogPositions::capture(cluster).caught_up_followers(cluster) + current_replicas(cx),
+        );
         return Ok(());
     }
-    let awaited = EarlierWrites::of(cx, replicas, longest);
+    let awaited = PriorWritesBarrier::from_context(cx, replicas, longest);
     let protocol = cx.session.protocol();
     answer_later(cx, cluster, longest, async move {
         let mut bytes = Vec::new();
-        let reached = awaited.reached(Copies::Anywhere).await;
+        let reached = awaited.wait_for_replicas(CountedCopies::Anywhere).await;
         Reply::new(&mut bytes, protocol).integer(reached);
         bytes
     });
@@ -88,16 +90,16 @@ fn wait_for_replicas(
         return Err(CommandError::text("ERR WAIT cannot be used with replica instances"));
     }
     let feed = &cx.server().primary.feed;
-    if cx.mode == Mode::Transaction || replicas <= 0 && !feed.is_on() {
+    if cx.mode == CommandMode::Transaction || replicas <= 0 && !feed.is_enabled() {
         reply.count(current_replicas(cx));
         return Ok(());
     }
-    upkeep::start(cx.server()).map_err(CommandError::because)?;
-    cx.after = Some(Deferred::Task);
+    upkeep::start(cx.server()).map_err(CommandError::from_reason)?;
+    cx.after = Some(DeferredWork::Task);
     cx.session.client().begin_replica_wait(longest);
-    feed.add_wait(Wait {
+    feed.add_wait(PendingWait {
         client: Arc::clone(cx.session.client()),
-        written: cx.data().propose_gathered(),
+        written: cx.data_context().propose_open_batches(),
         offset: None,
         wanted: usize::try_from(replicas).unwrap_or(0),
         until: longest.map(|longest| clock::monotonic() + longest),
@@ -109,7 +111,11 @@ fn wait_for_replicas(
 /// still uncommitted.
 fn current_replicas(cx: &mut ServerContext<'_, '_>) -> usize {
     let feed = &cx.server().primary.feed;
-    if feed.is_on() && cx.data().is_quiet() { feed.count_having(feed.changed_until()) } else { 0 }
+    if feed.is_enabled() && cx.data_context().all_writes_committed() {
+        feed.count_acknowledged(feed.last_change_offset())
+    } else {
+        0
+    }
 }
 
 /// `WAITAOF numlocal numreplicas timeout`: replies with whether all earlier writes are synced
@@ -128,7 +134,7 @@ fn wait_aof(
     if replicas < 0 {
         return Err(CommandError::text("ERR value is out of range, must be positive"));
     }
-    let longest = BlockTimeout::millis(&args[3])?.span();
+    let longest = BlockTimeout::parse_millis(&args[3])?.duration();
     if let Some(cluster) = &cx.server().cluster {
         return wait_for_disks(cx, cluster, (replicas, longest), reply);
     }
@@ -137,12 +143,12 @@ fn wait_aof(
             "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.",
         ));
     }
-    if local == 0 || cx.mode == Mode::Transaction {
+    if local == 0 || cx.mode == CommandMode::Transaction {
         let synced = is_synced(cx);
         answer(reply, synced, 0);
         return Ok(());
     }
-    let awaited = EarlierWrites::of(cx, 0, longest);
+    let awaited = PriorWritesBarrier::from_context(cx, 0, longest);
     cx.offload(reply, move |_, reply| {
         answer(reply, awaited.sync_now(), 0);
         Ok(())
@@ -153,22 +159,26 @@ fn wait_aof(
 /// also syncs them on the local node.
 fn wait_for_disks(
     cx: &mut ServerContext<'_, '_>,
-    cluster: &Clustered,
+    cluster: &ClusterHandle,
     (replicas, longest): (i64, Option<Duration>),
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    if cx.mode == Mode::Transaction {
+    if cx.mode == CommandMode::Transaction {
         // Report the local copy as not synced. Only a sync could confirm that this node is part of
         // the quorum that synced the writes, and a transaction cannot wait for one.
-        answer(reply, false, Mark::now(cluster).reached(cluster) as i64);
+        answer(
+            reply,
+            false,
+            ShardLogPositions::capture(cluster).caught_up_followers(cluster) as i64,
+        );
         return Ok(());
     }
-    let awaited = EarlierWrites::of(cx, replicas, longest);
+    let awaited = PriorWritesBarrier::from_context(cx, replicas, longest);
     let protocol = cx.session.protocol();
     answer_later(cx, cluster, longest, async move {
         let synced = awaited.sync().await;
         let mut bytes = Vec::new();
-        let reached = awaited.reached(Copies::Synced).await;
+        let reached = awaited.wait_for_replicas(CountedCopies::Synced).await;
         answer(&mut Reply::new(&mut bytes, protocol), synced, reached);
         bytes
     });
@@ -178,11 +188,11 @@ fn wait_for_disks(
 /// Blocks the client until the `reply` future has produced its reply.
 fn answer_later(
     cx: &mut ServerContext<'_, '_>,
-    cluster: &Clustered,
+    cluster: &ClusterHandle,
     timeout: Option<Duration>,
     reply: impl Future<Output = Vec<u8>> + Send + 'static,
 ) {
-    cx.after = Some(Deferred::Task);
+    cx.after = Some(DeferredWork::Task);
     cx.session.client().begin_replica_wait(timeout);
     let worker = cx.turn.worker();
     let jobs = &cx.server().jobs;
@@ -191,7 +201,7 @@ fn answer_later(
 
 /// Returns whether all writes are known to be synced, without waiting.
 fn is_synced(cx: &mut ServerContext<'_, '_>) -> bool {
-    let is_quiet = cx.data().is_quiet();
+    let is_quiet = cx.data_context().all_writes_committed();
     let server = cx.server();
     is_quiet && server.log.sync_queue.is_synced() && !server.transience.is_active()
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use aryavarth_connections::notify::Notifier;
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::CommandResult;
-use aryavarth_keyspace::handles::all_keys::{Led, remove_all};
+use aryavarth_keyspace::handles::all_keys::{LedShards, remove_all};
 use aryavarth_resp::cmd;
 use aryavarth_topology::Database;
 
@@ -14,16 +14,18 @@ use crate::server::Server;
 /// Removes all keys from `databases`. This blocks, so it must not be called on a worker thread.
 pub(crate) fn remove(server: &Arc<Server>, databases: &[Database]) -> CommandResult {
     let commands = match databases {
-        [only] => vec![cmd("SELECT").number(only.0.into()), cmd("FLUSHDB")],
+        [only] => vec![cmd("SELECT").number_arg(only.0.into()), cmd("FLUSHDB")],
         _ => vec![cmd("FLUSHALL")],
     };
-    server.data.exclusively(|| {
+    server.data.with_all_keys_locked(|| {
         let remove = || {
-            server.notifier.flush(|| remove_all(&server.data, &Led::now(&server.data)?, databases))
+            server.notifier.with_flush_invalidation(|| {
+                remove_all(&server.data, &LedShards::current(&server.data)?, databases)
+            })
         };
-        server.checkpoints.note_unlogged_change();
+        server.checkpoints.record_unlogged_change();
         let feed = &server.primary.feed;
-        feed.described_as(&commands, remove)?;
+        feed.replicate_as(&commands, remove)?;
         if feed.is_stored() {
             // Replicas have already received a `DEL` for every live key. This command only frees
             // their expired keys, so a failure is harmless.
@@ -35,14 +37,14 @@ pub(crate) fn remove(server: &Arc<Server>, databases: &[Database]) -> CommandRes
 
 /// Flushes `databases` like [`remove`], but fails unless this node leads `shards` for the whole
 /// operation.
-pub(crate) fn remove_of_shards(
+pub(crate) fn flush_led_shards(
     data: &Data,
     notifier: &Notifier,
     databases: &[Database],
     shards: &[Vec<u8>],
 ) -> CommandResult {
-    data.exclusively(|| {
-        let led = Led::with(data, shards)?;
-        notifier.flush(|| remove_all(data, &led, databases))
+    data.with_all_keys_locked(|| {
+        let led = LedShards::requiring(data, shards)?;
+        notifier.with_flush_invalidation(|| remove_all(data, &led, databases))
     })
 }

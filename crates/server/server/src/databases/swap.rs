@@ -11,13 +11,13 @@ use std::sync::Arc;
 use aryavarth::{Keyspace, KeyspaceNumber, ScanPosition, WriteBatch};
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::databases::copy_entry;
-use aryavarth_keyspace::error::{CommandError, CommandResult, LOST};
+use aryavarth_keyspace::error::{CommandError, CommandResult, LEADERSHIP_LOST};
 use aryavarth_keyspace::handles::batch_limits::RECORD_OVERHEAD;
-use aryavarth_keyspace::scope::Scope;
+use aryavarth_keyspace::scope::KeyScope;
 use aryavarth_resp::{Command, cmd};
 use aryavarth_settings::MAX_CLUSTERED_VALUE;
 use aryavarth_topology::Database;
-use aryavarth_write_path::{Commands, Note, QueueId, State};
+use aryavarth_write_path::{BatchNote, EncodedCommands, QueueId, QueueState};
 
 use crate::psync::primary::state::Primary;
 use crate::server::Server;
@@ -32,12 +32,12 @@ const TOO_LARGE: CommandError = CommandError::text(
 
 /// Exchanges the keys of two databases. This blocks, so it must not be called on a worker thread.
 pub(crate) fn swap_databases(server: &Arc<Server>, databases: [Database; 2]) -> CommandResult {
-    let command = cmd("SWAPDB").number(databases[0].0.into()).number(databases[1].0.into());
+    let command = cmd("SWAPDB").number_arg(databases[0].0.into()).number_arg(databases[1].0.into());
     // Run the swap as a flush, so that client-side caches are invalidated.
-    server.data.exclusively(|| {
+    server.data.with_all_keys_locked(|| {
         server.replica.ledger.prepare_unlogged_change(&server.data)?;
-        server.checkpoints.note_unlogged_change();
-        server.notifier.flush(|| match server.replicated {
+        server.checkpoints.record_unlogged_change();
+        server.notifier.with_flush_invalidation(|| match server.replicated {
             Some(_) => swap_keys(&server.data, &server.primary, databases, &command),
             None => swap_keyspaces(&server.data, &server.primary, databases, &command),
         })
@@ -56,8 +56,8 @@ fn swap_keys(
     databases: [Database; 2],
     description: &Command,
 ) -> CommandResult {
-    let led_in = |state: &mut State| data.leads(state).then(|| state.term());
-    let term = led_in(&mut data.lock_queue(QueueId::FIRST)).ok_or(LOST)?;
+    let led_in = |state: &mut QueueState| data.prepare_write_if_leader(state).then(|| state.term());
+    let term = led_in(&mut data.lock_queue(QueueId::FIRST)).ok_or(LEADERSHIP_LOST)?;
     let [one, other] = databases.map(|database| data.databases().keyspace(database));
     let mut batch = WriteBatch::new();
     let of_one = copy_all(one, other.number(), &mut batch)?;
@@ -68,19 +68,19 @@ fn swap_keys(
         }
     }
     check_size(&batch)?;
-    batch.set_claim(aryavarth::Claim::Update);
+    batch.set_claim(aryavarth::SpaceClaim::Update);
     let mut state = data.lock_queue(QueueId::FIRST);
     // Another leader may have written since the scan began.
     if led_in(&mut state) != Some(term) {
-        return Err(LOST);
+        return Err(LEADERSHIP_LOST);
     }
     if batch.is_empty() {
         return Ok(());
     }
-    primary.feed.described_as(std::slice::from_ref(description), || {
+    primary.feed.replicate_as(std::slice::from_ref(description), || {
         let notes =
             if data.change_stream().is_some() { notes(description, &batch) } else { Vec::new() };
-        let proposed = state.propose_noted(batch, notes);
+        let proposed = state.propose_with_notes(batch, notes);
         drop(state);
         Ok(data.await_commit(proposed)?)
     })
@@ -97,17 +97,18 @@ fn swap_keyspaces(
     [one, other]: [Database; 2],
     description: &Command,
 ) -> CommandResult {
-    primary.feed.described_as(std::slice::from_ref(description), || {
+    primary.feed.replicate_as(std::slice::from_ref(description), || {
         let Some(stream) = data.change_stream() else {
             if data.may_have_change_stream() {
                 // Remove the change stream's head, so that a later run with `changes-keep` enabled
                 // reports a gap.
-                let proposed = data.lock_queue(QueueId::FIRST).propose_head(Vec::new());
+                let proposed =
+                    data.lock_queue(QueueId::FIRST).propose_change_stream_head(Vec::new());
                 data.await_commit(proposed)?;
             }
             return Ok(data.swap_databases(one, other)?);
         };
-        let [before, after] = stream.brackets(QueueId::FIRST.shard())?;
+        let [before, after] = stream.bracketing_batches(QueueId::FIRST.shard())?;
         data.commit_locked(before, Vec::new())?;
         data.swap_databases(one, other)?;
         let notes = notes(description, &after);
@@ -121,11 +122,14 @@ fn swap_keyspaces(
 
 /// Builds the batch annotations that let the single command `description` represent all writes in
 /// `batch`.
-fn notes(description: &Command, batch: &WriteBatch) -> Vec<Note> {
+fn notes(description: &Command, batch: &WriteBatch) -> Vec<BatchNote> {
     let keyspace = KeyspaceNumber::DEFAULT;
-    let commands = Commands::of(description);
-    let covered = (0..batch.len()).map(|operation| Note::Covered { operation });
-    [Note::Described { keyspace, commands, operations: 0 }].into_iter().chain(covered).collect()
+    let commands = EncodedCommands::from_command(description);
+    let covered = (0..batch.len()).map(|operation| BatchNote::Covered { operation });
+    [BatchNote::Described { keyspace, commands, operations: 0 }]
+        .into_iter()
+        .chain(covered)
+        .collect()
 }
 
 /// Adds writes to `batch` that copy every key in `from` to the keyspace `to`, and returns those
@@ -139,7 +143,7 @@ fn copy_all(
     let mut position = Some(ScanPosition::START);
     while let Some(at) = position {
         let scanned = from.scan(at, STEP, |entry| {
-            if Scope::All.has(entry.key)
+            if KeyScope::All.contains(entry.key)
                 && check_size(batch).is_ok()
                 && keys.insert(entry.key.to_vec())
             {

@@ -3,22 +3,22 @@
 use std::time::Duration;
 
 use aryavarth_acl::spec::flags::Flags;
-use aryavarth_acl::spec::{Properties, Spec, Special};
+use aryavarth_acl::spec::{CommandSpec, Properties, SpecialCommand};
 use aryavarth_base::clock;
-use aryavarth_connections::net::Output;
+use aryavarth_connections::net::OutputBuffer;
 use aryavarth_connections::session::Session;
 use aryavarth_keyspace::error::{
     CommandError, CommandResult, IN_TRANSACTION, LOADING, MASTER_DOWN, NO_REPLICAS,
 };
-use aryavarth_keyspace::eviction::limit::Storing;
+use aryavarth_keyspace::eviction::limit::WriteAdmission;
 use aryavarth_keyspace::handles::copies::LONG_WRITE;
 use aryavarth_lua::Script;
 use aryavarth_resp::{Args, Reply};
 
-use super::evaluate::Halt;
+use super::evaluate::HaltReason;
 use super::wait::Wait;
-use crate::command::{Registered, pubsub};
-use crate::run::Turn;
+use crate::command::{RegisteredCommand, pubsub};
+use crate::run::RequestExecutor;
 
 /// Maximum time that a request is delayed by compaction backpressure, kept short because clients
 /// have timeouts.
@@ -30,27 +30,27 @@ const MAX_ROOM_WAIT: Duration = Duration::from_secs(5);
 /// Interval at which a waiting large write checks whether enough memory has been freed.
 const ROOM_RETRY_DELAY: Duration = Duration::from_millis(25);
 
-impl Turn<'_> {
+impl RequestExecutor<'_> {
     /// Checks whether the request may run now. The order of the checks determines which error the
     /// client receives.
     #[inline(always)]
     pub(super) fn admit(
         &mut self,
         session: &mut Session,
-        spec: &'static Registered,
+        spec: &'static RegisteredCommand,
         args: Args<'_>,
-    ) -> Result<(), Halt> {
+    ) -> Result<(), HaltReason> {
         let server = self.server;
-        if let Some(until) = self.paused(session, spec) {
+        if let Some(until) = self.paused_until(session, spec) {
             return Err(Wait::Pause(until).into());
         }
-        self.permit(session, spec, args)?;
-        if matches!(spec.special, Special::Auth | Special::Hello)
+        self.authorize(session, spec, args)?;
+        if matches!(spec.special, SpecialCommand::Auth | SpecialCommand::Hello)
             && let Some(until) = self.delay_login(session, spec, args)
         {
             return Err(Wait::Until(until).into());
         }
-        if server.hides_stale_data(session.sender())
+        if server.rejects_stale_reads(session.request_origin())
             && !spec.flags.intersects(Flags::STALE.with(Flags::WRITE))
         {
             return Err(MASTER_DOWN.into());
@@ -60,7 +60,7 @@ impl Turn<'_> {
         if server.loading.is_active()
             && (server.loading.refuses_clients() || spec.flags.contains(Flags::ADMIN))
             && !runs_while_loading(spec)
-            && !session.sender().is_trusted()
+            && !session.request_origin().is_trusted()
         {
             return Err(LOADING.into());
         }
@@ -68,16 +68,16 @@ impl Turn<'_> {
         // node learns that a restore has finished.
         self.choose_view(session, spec)?;
         if spec.flags.contains(Flags::WRITE) {
-            server.check_writable(session.sender())?;
-            if server.lacks_replicas() && !session.sender().is_trusted() {
+            server.check_writable(session.request_origin())?;
+            if server.lacks_replicas() && !session.request_origin().is_trusted() {
                 return Err(NO_REPLICAS.into());
             }
         }
         if spec.flags.contains(Flags::PUBSUB) && server.notifier.is_congested() {
             return Err(Wait::Messages.into());
         }
-        if session.is_receiver()
-            && let Some(error) = pubsub::refusal(session, spec)
+        if session.receives_push_messages()
+            && let Some(error) = pubsub::subscriber_mode_error(session, spec)
         {
             return Err(error.into());
         }
@@ -87,37 +87,40 @@ impl Turn<'_> {
     /// Delays or rejects the request if it would exceed `maxmemory` or the machine's resource
     /// limits.
     #[inline(always)]
-    pub(super) fn admit_to_memory(
+    pub(super) fn check_memory_limits(
         &self,
         session: &Session,
-        spec: &Registered,
+        spec: &RegisteredCommand,
         args: Args<'_>,
-    ) -> Result<(), Halt> {
+    ) -> Result<(), HaltReason> {
         let data = &self.server.data;
-        data.watch_volume(|| spec.may_write() || spec.special == Special::Exec);
-        if data.slows_writers() {
+        data.recheck_disk_space(|| spec.may_write() || spec.special == SpecialCommand::Exec);
+        if data.should_throttle_writes() {
             self.wait_for_compaction(session, spec)?;
         }
         // A replication stream has no memory limit, and its primary would disconnect a replica that lags.
-        if spec.may_write() && args.bytes() > LONG_WRITE && !session.sender().is_trusted() {
-            self.wait_for_room(args.bytes())?;
+        if spec.may_write()
+            && args.total_bytes() > LONG_WRITE
+            && !session.request_origin().is_trusted()
+        {
+            self.wait_for_room(args.total_bytes())?;
         }
-        if data.storing() == Storing::Allowed {
+        if data.write_admission() == WriteAdmission::Allowed {
             return Ok(());
         }
         let is_refusable = any_command(session, (spec, args), |it| self.is_refusable(it));
         // A script without flags also waits for eviction, but its commands are rejected
         // individually rather than up front.
         let may_store =
-            is_refusable || any_command(session, (spec, args), |(it, _)| it.runs_script());
+            is_refusable || any_command(session, (spec, args), |(it, _)| it.runs_writing_script());
         if !may_store {
             let is_refused = adds_records(spec) && data.index_overflows();
-            return if is_refused { Err(data.refusal().into()) } else { Ok(()) };
+            return if is_refused { Err(data.oom_error().into()) } else { Ok(()) };
         }
-        match data.storing_since(self.read_at) {
-            Storing::Waiting => Err(Wait::Eviction { arrived: self.read_at }.into()),
-            Storing::Refused if is_refusable => Err(data.refusal().into()),
-            Storing::Refused | Storing::Allowed => Ok(()),
+        match data.write_admission_at(self.read_at) {
+            WriteAdmission::Waiting => Err(Wait::Eviction { arrived: self.read_at }.into()),
+            WriteAdmission::Refused if is_refusable => Err(data.oom_error().into()),
+            WriteAdmission::Refused | WriteAdmission::Allowed => Ok(()),
         }
     }
 
@@ -125,32 +128,39 @@ impl Turn<'_> {
     /// That applies to `denyoom` commands, and to scripts and functions whose flags allow writes
     /// but lack `allow-oom`.
     #[cold]
-    fn is_refusable(&self, (spec, args): (&Spec, Args<'_>)) -> bool {
+    fn is_refusable(&self, (spec, args): (&CommandSpec, Args<'_>)) -> bool {
         let flags = match spec.special {
-            Special::Eval => Script::flags_of(&args[1]),
-            Special::EvalSha => self.server.scripting.find(&args[1]).and_then(|it| it.flags()),
-            Special::Fcall => {
+            SpecialCommand::Eval => Script::flags_of(&args[1]),
+            SpecialCommand::EvalSha => {
+                self.server.scripting.find(&args[1]).and_then(|it| it.flags())
+            }
+            SpecialCommand::Fcall => {
                 let catalog = self.server.catalog.last_known();
                 let found = catalog.libraries.find(&args[1]);
                 found.map(|(library, number)| library.functions[number].flags)
             }
             _ => return spec.flags.contains(Flags::DENYOOM),
         };
-        flags.is_some_and(|flags| !flags.runs_above_limit())
+        flags.is_some_and(|flags| !flags.may_run_above_maxmemory())
     }
 
     /// Applies compaction backpressure by delaying a request that may store data. The `REPLICAOF`
     /// stream is exempt because a primary disconnects a lagging replica.
     #[cold]
-    fn wait_for_compaction(&self, session: &Session, spec: &Registered) -> Result<(), Halt> {
-        let stores = |spec: &Spec| {
-            spec.runs_script()
+    fn wait_for_compaction(
+        &self,
+        session: &Session,
+        spec: &RegisteredCommand,
+    ) -> Result<(), HaltReason> {
+        let stores = |spec: &CommandSpec| {
+            spec.runs_writing_script()
                 || spec.flags.contains(Flags::WRITE) && spec.flags.contains(Flags::DENYOOM)
         };
         let is_slowed = match session.transaction() {
-            _ if session.sender().is_trusted() => false,
+            _ if session.request_origin().is_trusted() => false,
             Some(queued) => {
-                spec.special == Special::Exec && queued.commands().any(|(spec, _)| stores(spec))
+                spec.special == SpecialCommand::Exec
+                    && queued.commands().any(|(spec, _)| stores(spec))
             }
             None => stores(spec),
         };
@@ -164,39 +174,42 @@ impl Turn<'_> {
     /// Delays a large write until memory-backed files have shrunk enough to make room for its
     /// copies.
     #[cold]
-    fn wait_for_room(&self, bytes: usize) -> Result<(), Halt> {
+    fn wait_for_room(&self, bytes: usize) -> Result<(), HaltReason> {
         let data = &self.server.data;
         let now = clock::monotonic();
         let may_wait = now < self.read_at + MAX_ROOM_WAIT && !data.exceeds_limit();
-        if may_wait && data.request_room_for_write(bytes) {
+        if may_wait && data.request_memory_for_write(bytes) {
             return Err(Wait::Until(now + ROOM_RETRY_DELAY).into());
         }
         Ok(())
     }
 
     /// Queues a command for `EXEC`.
-    pub(super) fn admit_to_transaction(
+    pub(super) fn queue_in_transaction(
         &self,
         session: &mut Session,
-        output: &mut Output,
-        spec: &'static Registered,
+        output: &mut OutputBuffer,
+        spec: &'static RegisteredCommand,
         args: Args<'_>,
     ) -> CommandResult {
-        let limit = self.server.config.hot().max_queued_commands();
+        let limit = self.server.config.hot_settings().max_queued_commands();
         let Some(transaction) = session.transaction() else { return Ok(()) };
         if spec.flags.contains(Flags::NO_MULTI) {
             return Err(IN_TRANSACTION);
         }
-        if limit != 0 && transaction.commands().len() >= limit && !session.sender().is_trusted() {
+        if limit != 0
+            && transaction.commands().len() >= limit
+            && !session.request_origin().is_trusted()
+        {
             return Err(CommandError::new(format!(
                 "ERR a transaction has at most {limit} commands (max-multi-commands)"
             )));
         }
         session.enqueue(spec, args);
         if session.wants_reply() {
-            let start = output.end();
+            let start = output.end_offset();
             Reply::new(output.buffer(), session.protocol()).simple("QUEUED");
-            output.replied(start, None);
+            output.finish_reply(start, None);
         }
         Ok(())
     }
@@ -205,7 +218,7 @@ impl Turn<'_> {
 /// Returns whether a command is allowed while a snapshot is loading. This includes cluster
 /// management commands.
 #[cold]
-fn runs_while_loading(spec: &Registered) -> bool {
+fn runs_while_loading(spec: &RegisteredCommand) -> bool {
     let is_about_keys = spec.is_about_all_keys || spec.may_write();
     spec.flags.contains(Flags::LOADING) || spec.has(Properties::MANAGES_CLUSTER) && !is_about_keys
 }
@@ -215,12 +228,12 @@ fn runs_while_loading(spec: &Registered) -> bool {
 #[cold]
 fn any_command(
     session: &Session,
-    (spec, args): (&Spec, Args<'_>),
-    is_wanted: impl Fn((&Spec, Args<'_>)) -> bool,
+    (spec, args): (&CommandSpec, Args<'_>),
+    is_wanted: impl Fn((&CommandSpec, Args<'_>)) -> bool,
 ) -> bool {
     match session.transaction() {
-        _ if session.sender().is_trusted() => false,
-        Some(queued) if spec.special == Special::Exec => queued.commands().any(is_wanted),
+        _ if session.request_origin().is_trusted() => false,
+        Some(queued) if spec.special == SpecialCommand::Exec => queued.commands().any(is_wanted),
         _ => is_wanted((spec, args)),
     }
 }
@@ -228,6 +241,6 @@ fn any_command(
 /// Returns whether a command may add entries to the index. This includes some commands that Redis
 /// allows above `maxmemory`.
 #[cold]
-fn adds_records(spec: &Registered) -> bool {
+fn adds_records(spec: &RegisteredCommand) -> bool {
     spec.flags.contains(Flags::DENYOOM) || spec.has(Properties::ADDS_RECORDS)
 }

@@ -1,24 +1,24 @@
 //! Verifies, after a command has run, that this node still leads the shard of its keys. Only then
 //! may the reply be sent.
 
-use aryavarth_acl::spec::Special;
+use aryavarth_acl::spec::SpecialCommand;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_connections::session::Session;
-use aryavarth_connections::session::waiting::{Leading, NeededLeadership};
-use aryavarth_keyspace::error::LOST;
-use aryavarth_keyspace::handles::context::Deferred;
-use aryavarth_node::Clustered;
+use aryavarth_connections::session::waiting::{NeededLeadership, ShardLeadershipTerm};
+use aryavarth_keyspace::error::LEADERSHIP_LOST;
+use aryavarth_keyspace::handles::context::DeferredWork;
+use aryavarth_node::ClusterHandle;
 use aryavarth_settings::Reads;
 use aryavarth_write_path::{BatchId, QueueId};
 
-use super::lock::Place;
+use super::lock::ExecutionPlan;
 use super::route::{Route, RoutedRequest, retry_soon};
 use super::wait::Wait;
 use crate::jobs::Job;
 use crate::server::Server;
 
 /// The result of the leadership check, which decides whether a command's reply may be sent.
-pub(crate) enum Confirmed {
+pub(crate) enum LeadershipCheck {
     Yes,
     /// Retry the command after a wait.
     Later(Wait),
@@ -31,17 +31,19 @@ impl RoutedRequest<'_, '_> {
     #[inline]
     pub(super) fn confirm_run(
         &mut self,
-        place: Place,
+        place: ExecutionPlan,
         depends: Option<BatchId>,
-        after: Option<&Deferred<Job>>,
-    ) -> Confirmed {
+        after: Option<&DeferredWork<Job>>,
+    ) -> LeadershipCheck {
         match depends {
             // A subscription cannot be rolled back here. It is cancelled later if another node has
             // become the leader.
-            None if self.spec.subscribes => Confirmed::Yes,
+            None if self.spec.subscribes => LeadershipCheck::Yes,
             // The transaction has moved to a background job, which checks the leadership itself.
-            _ if self.spec.special == Special::Exec && matches!(after, Some(Deferred::Job(_))) => {
-                Confirmed::Yes
+            _ if self.spec.special == SpecialCommand::Exec
+                && matches!(after, Some(DeferredWork::Job(_))) =>
+            {
+                LeadershipCheck::Yes
             }
             None => self.confirm(place.needed),
             Some(_) => self.confirm_uncommitted(place.needed, place.queue_id),
@@ -49,31 +51,35 @@ impl RoutedRequest<'_, '_> {
     }
 
     /// Decides whether the reply to a command that wrote nothing may be sent.
-    fn confirm(&mut self, needed: NeededLeadership) -> Confirmed {
-        let NeededLeadership::Of(leading @ Leading { shard, .. }) = needed else {
-            return Confirmed::Yes;
+    fn confirm(&mut self, needed: NeededLeadership) -> LeadershipCheck {
+        let NeededLeadership::Of(leading @ ShardLeadershipTerm { shard, .. }) = needed else {
+            return LeadershipCheck::Yes;
         };
         // `EXEC` and `WATCH` modify the session, so they cannot be retried.
-        let once = matches!(self.spec.special, Special::Exec | Special::Watch);
+        let once = matches!(self.spec.special, SpecialCommand::Exec | SpecialCommand::Watch);
         if !leads(self.server.cluster.as_deref(), leading) {
-            return if once { Confirmed::No } else { again(self.server, self.session) };
+            return if once { LeadershipCheck::No } else { again(self.server, self.session) };
         }
         // A read-only command has already confirmed the leadership with a quorum before running.
         let asks = self.spec.needs_lock()
             && !self.spec.flags.contains(Flags::READONLY)
-            && self.server.config.hot().reads() == Reads::ReadIndex;
-        if !asks || once || self.session.waiting_mut().take_confirmation(shard) {
-            return Confirmed::Yes;
+            && self.server.config.hot_settings().read_confirmation() == Reads::ReadIndex;
+        if !asks || once || self.session.wait_state_mut().take_confirmation(shard) {
+            return LeadershipCheck::Yes;
         }
-        match self.ask_majority(shard) {
-            Route::Later(wait) => Confirmed::Later(wait),
-            _ => Confirmed::No,
+        match self.confirm_with_quorum(shard) {
+            Route::Later(wait) => LeadershipCheck::Later(wait),
+            _ => LeadershipCheck::No,
         }
     }
 
     /// Decides whether a reply based on uncommitted writes may be sent. Writes from an earlier term
     /// may be stale, because another leader may have written since.
-    fn confirm_uncommitted(&mut self, needed: NeededLeadership, queue_id: QueueId) -> Confirmed {
+    fn confirm_uncommitted(
+        &mut self,
+        needed: NeededLeadership,
+        queue_id: QueueId,
+    ) -> LeadershipCheck {
         match needed {
             NeededLeadership::Of(leading)
                 if !self.spec.needs_lock()
@@ -83,7 +89,7 @@ impl RoutedRequest<'_, '_> {
                 self.turn.access.release_queue();
                 again(self.server, self.session)
             }
-            _ => Confirmed::Yes,
+            _ => LeadershipCheck::Yes,
         }
     }
 }
@@ -91,19 +97,19 @@ impl RoutedRequest<'_, '_> {
 /// Wraps a read-only job so that its reply is sent only if this node is still the leader when it
 /// finishes. Jobs that write check before proposing instead, because a commit stays valid after a
 /// failover.
-pub(crate) fn still_leading(needed: NeededLeadership, job: Job) -> Job {
+pub(crate) fn with_leadership_check(needed: NeededLeadership, job: Job) -> Job {
     let NeededLeadership::Of(leading) = needed else { return job };
     Box::new(move |server, reply| {
         job(server, reply)?;
-        if leads(server.cluster.as_deref(), leading) { Ok(()) } else { Err(LOST) }
+        if leads(server.cluster.as_deref(), leading) { Ok(()) } else { Err(LEADERSHIP_LOST) }
     })
 }
 
 /// Returns whether this node still leads the shard in the same term, with a valid lease and no
 /// intervening split.
-fn leads(cluster: Option<&Clustered>, leading: Leading) -> bool {
+fn leads(cluster: Option<&ClusterHandle>, leading: ShardLeadershipTerm) -> bool {
     cluster.is_some_and(|cluster| {
-        let lease = cluster.shards.of(leading.shard).lease();
+        let lease = cluster.shards.get(leading.shard).lease();
         lease.is_some_and(|lease| lease.term == leading.term)
             && cluster.shards.slots().splits() == leading.splits
     })
@@ -111,18 +117,18 @@ fn leads(cluster: Option<&Clustered>, leading: Leading) -> bool {
 
 /// Returns whether a blocked command can no longer wait on this node, because its shard has since
 /// had another leader or has been split.
-pub(crate) fn has_lost_keys(cluster: Option<&Clustered>, needed: NeededLeadership) -> bool {
+pub(crate) fn has_lost_shard(cluster: Option<&ClusterHandle>, needed: NeededLeadership) -> bool {
     let (NeededLeadership::Of(leading), Some(cluster)) = (needed, cluster) else {
         return false;
     };
-    cluster.shards.of(leading.shard).has_lost(leading.term)
+    cluster.shards.get(leading.shard).has_lost_leadership(leading.term)
         || cluster.shards.slots().splits() != leading.splits
 }
 
 /// Schedules a prompt retry, through `retry_soon`, of a command that ran without changing anything.
-fn again(server: &Server, session: &mut Session) -> Confirmed {
+fn again(server: &Server, session: &mut Session) -> LeadershipCheck {
     match retry_soon(server, session) {
-        Route::Later(wait) => Confirmed::Later(wait),
-        _ => Confirmed::No,
+        Route::Later(wait) => LeadershipCheck::Later(wait),
+        _ => LeadershipCheck::No,
     }
 }

@@ -1,7 +1,7 @@
 //! The stages that every request passes through, implemented in this order by
-//! [`Turn::pass_stages`].
+//! [`RequestExecutor::pass_stages`].
 //!
-//! In each *round*, a worker serves all its ready connections, giving each one a [`Turn`]. After
+//! In each *round*, a worker serves all its ready connections, giving each one a [`RequestExecutor`]. After
 //! parsing a request, looking up its command and checking the number of arguments, it runs five
 //! stages:
 //!
@@ -15,7 +15,7 @@
 //!    locked its keys. The queue stays locked for the following requests of the same turn.
 //! 4. [**Run**](super::execute) executes the command, transaction or script as one
 //!    [unit](crate::run::unit), adding its writes to the queue's open batch. The unit is rolled
-//!    back if it hits a limit specific to this server or [needs](aryavarth_keyspace::error::Needs)
+//!    back if it hits a limit specific to this server or [needs](aryavarth_keyspace::error::RestartReason)
 //!    to be retried. Long-running work is also rolled back, and becomes a *job* for another thread.
 //!    After an error that Redis would also return, the unit's earlier writes are kept. In a
 //!    cluster, a read then [confirms](super::confirm) that this node is still the leader.
@@ -30,37 +30,42 @@
 //!
 //! A new feature should extend one of the stages rather than change this file.
 
-use aryavarth_connections::net::Output;
+use aryavarth_connections::net::OutputBuffer;
 use aryavarth_connections::session::Session;
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_resp::Args;
 
 use super::wait::Wait;
-use crate::command::Registered;
+use crate::command::RegisteredCommand;
 use crate::command::lookup::resolve;
-use crate::run::Turn;
+use crate::run::RequestExecutor;
 
-impl Turn<'_> {
+impl RequestExecutor<'_> {
     /// Evaluates a request and writes its reply.
-    pub fn evaluate(&mut self, session: &mut Session, output: &mut Output, args: Args<'_>) -> Flow {
-        let Some(name) = args.get(0) else { return self.pass_empty(session) };
+    pub fn evaluate(
+        &mut self,
+        session: &mut Session,
+        output: &mut OutputBuffer,
+        args: Args<'_>,
+    ) -> ConnectionFlow {
+        let Some(name) = args.get(0) else { return self.handle_empty_request(session) };
         let request = session.begin_request(&mut self.read_at);
-        let flow = match resolve(name, args, session.sender()) {
+        let flow = match resolve(name, args, session.request_origin()) {
             Err(error) => self.reject_unknown(session, output, name, &error),
             Ok(spec) => match self.pass_stages(session, output, spec, args) {
-                Ok(flow) | Err(Halt::Flow(flow)) => flow,
-                Err(Halt::Refused(error)) => {
+                Ok(flow) | Err(HaltReason::Flow(flow)) => flow,
+                Err(HaltReason::Refused(error)) => {
                     self.reject(session, output, Some(spec), &error);
-                    Flow::Next
+                    ConnectionFlow::Next
                 }
             },
         };
-        self.access.leave_replica();
+        self.access.release_replica();
         match flow {
             // The request will be retried, so restore the session's state to make it count only
             // once.
-            Flow::Retry(_) => session.repeat_request(request, self.read_at),
-            Flow::Next | Flow::Blocked(_) => session.end_request(),
+            ConnectionFlow::Retry(_) => session.repeat_request(request, self.read_at),
+            ConnectionFlow::Next | ConnectionFlow::Blocked(_) => session.end_request(),
         }
         flow
     }
@@ -71,17 +76,17 @@ impl Turn<'_> {
     fn pass_stages(
         &mut self,
         session: &mut Session,
-        output: &mut Output,
-        spec: &'static Registered,
+        output: &mut OutputBuffer,
+        spec: &'static RegisteredCommand,
         args: Args<'_>,
-    ) -> Result<Flow, Halt> {
+    ) -> Result<ConnectionFlow, HaltReason> {
         self.admit(session, spec, args)?;
         let leadership = self.route(session, output, spec, args)?;
         // Check memory after routing, because only the limits of the serving node matter.
-        self.admit_to_memory(session, spec, args)?;
+        self.check_memory_limits(session, spec, args)?;
         if session.is_in_transaction() && !spec.runs_in_multi {
-            self.admit_to_transaction(session, output, spec, args)?;
-            return Ok(Flow::Next);
+            self.queue_in_transaction(session, output, spec, args)?;
+            return Ok(ConnectionFlow::Next);
         }
         let place = self.lock(session, output, spec, args, leadership)?;
         let ran = self.run(session, output, spec, args, place)?;
@@ -91,7 +96,7 @@ impl Turn<'_> {
 
 /// How a connection continues after a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Flow {
+pub enum ConnectionFlow {
     /// Continue immediately with the next request.
     Next,
     /// Retry the same request after the wait.
@@ -101,22 +106,22 @@ pub enum Flow {
 }
 
 /// Why a request does not reach the next stage.
-pub(super) enum Halt {
+pub(super) enum HaltReason {
     /// The request must wait, or the stage has already answered or forwarded it.
-    Flow(Flow),
+    Flow(ConnectionFlow),
     /// The request was rejected. The error is boxed to keep each stage's result small.
     Refused(Box<CommandError>),
 }
 
-impl From<Wait> for Halt {
-    fn from(wait: Wait) -> Halt {
-        Halt::Flow(Flow::Retry(wait))
+impl From<Wait> for HaltReason {
+    fn from(wait: Wait) -> HaltReason {
+        HaltReason::Flow(ConnectionFlow::Retry(wait))
     }
 }
 
-impl From<CommandError> for Halt {
+impl From<CommandError> for HaltReason {
     #[inline(always)]
-    fn from(error: CommandError) -> Halt {
-        Halt::Refused(Box::new(error))
+    fn from(error: CommandError) -> HaltReason {
+        HaltReason::Refused(Box::new(error))
     }
 }

@@ -1,95 +1,95 @@
 //! The fourth stage of dispatch: runs a request as a [unit](crate::run::unit), then decides whether
 //! to keep the result or to discard it and retry.
 
-use aryavarth_acl::spec::Special;
+use aryavarth_acl::spec::SpecialCommand;
 use aryavarth_base::clock;
-use aryavarth_connections::net::Output;
+use aryavarth_connections::net::OutputBuffer;
 use aryavarth_connections::session::Session;
 use aryavarth_connections::session::waiting::NeededLeadership;
-use aryavarth_connections::stats::{Kind, Outcome};
-use aryavarth_keyspace::error::{CommandError, LOST, Needs};
-use aryavarth_keyspace::handles::access::Source;
-use aryavarth_keyspace::handles::context::{Deferred, Mode};
+use aryavarth_connections::stats::{CommandOutcome, TimedRequestKind};
+use aryavarth_keyspace::error::{CommandError, LEADERSHIP_LOST, RestartReason};
+use aryavarth_keyspace::handles::access::ReadSource;
+use aryavarth_keyspace::handles::context::{CommandMode, DeferredWork};
 use aryavarth_resp::{Args, Protocol, Reply};
 use aryavarth_write_path::BatchId;
 
-use super::confirm::Confirmed;
-use super::evaluate::Halt;
-use super::lock::Place;
+use super::confirm::LeadershipCheck;
+use super::evaluate::HaltReason;
+use super::lock::ExecutionPlan;
 use super::route::RoutedRequest;
 use super::wait::Wait;
-use crate::command::Registered;
-use crate::jobs::{Class, Job};
-use crate::run::{Handler, ServerContext, Turn, corruption, timing, transaction};
+use crate::command::RegisteredCommand;
+use crate::jobs::{Job, JobClass};
+use crate::run::{Handler, RequestExecutor, ServerContext, corruption, timing, transaction};
 
 /// The result of a request's final run on its worker, which is passed on to the reply stage.
-pub(super) struct Ran {
-    pub place: Place,
+pub(super) struct ExecutedRequest {
+    pub place: ExecutionPlan,
     /// Offset in the connection's output at which the reply begins.
     pub start: usize,
     /// The batch that must be committed before the reply is sent.
     pub depends: Option<BatchId>,
-    pub after: Option<Deferred<Job>>,
-    pub outcome: Outcome,
-    pub kind: Option<Kind>,
+    pub after: Option<DeferredWork<Job>>,
+    pub outcome: CommandOutcome,
+    pub kind: Option<TimedRequestKind>,
     /// The job class to use if the request is a transaction, or `None` for any other request.
-    pub class: Option<Class>,
+    pub class: Option<JobClass>,
     /// Total size in bytes of the transaction's queued commands, or 0 if the request is not a
     /// transaction.
     pub queued_bytes: usize,
 }
 
-impl Turn<'_> {
+impl RequestExecutor<'_> {
     /// Runs a request, and writes its result or its error to `output`.
     #[inline(always)]
     pub(super) fn run(
         &mut self,
         session: &mut Session,
-        output: &mut Output,
-        spec: &'static Registered,
+        output: &mut OutputBuffer,
+        spec: &'static RegisteredCommand,
         args: Args<'_>,
-        place: Place,
-    ) -> Result<Ran, Halt> {
+        place: ExecutionPlan,
+    ) -> Result<ExecutedRequest, HaltReason> {
         if self.has_outdated_view(session, spec) {
             return Err(Wait::Until(clock::monotonic()).into());
         }
         let data = self.access.data();
-        let start = output.end();
+        let start = output.end_offset();
         let protocol = session.protocol();
-        let sender = session.sender();
-        let kind = timing::kind_of(session, spec);
+        let sender = session.request_origin();
+        let kind = timing::classify_request(session, spec);
         let (class, queued_bytes) = match session.transaction() {
-            Some(it) if spec.special == Special::Exec => {
-                (Some(transaction::class_of(it)), it.memory())
+            Some(it) if spec.special == SpecialCommand::Exec => {
+                (Some(transaction::job_class(it)), it.memory_usage())
             }
             _ => (None, 0),
         };
         self.begin_run(session, spec, place);
-        let how = (Mode::Single, place.visibility);
+        let how = (CommandMode::Single, place.visibility);
         let mut context = ServerContext::new(self, session, spec.entry(), place.queue_id, how);
-        let most = start.saturating_add(data.longest_reply(sender));
-        let mut reply = data.reply(output.buffer(), protocol, sender).up_to(most);
+        let most = start.saturating_add(data.max_reply_len(sender));
+        let mut reply = data.reply(output.buffer(), protocol, sender).with_max_length(most);
         let mut result = context.run(args, &mut reply);
-        let is_cut = reply.is_cut();
-        data.memory().hand_over(&reply);
+        let is_cut = reply.is_truncated();
+        data.client_memory().release_reply_charge(&reply);
         let depends = context.call.depends;
         let after = match context.after {
             // An administrative transaction must not pin the key view, because it may itself wait
             // for a dataset replacement to finish.
-            Some(Deferred::Job(job)) if !matches!(class, Some(Class::Administration)) => {
-                Some(Deferred::Job(self.pin_view(session, spec, job)))
+            Some(DeferredWork::Job(job)) if !matches!(class, Some(JobClass::Administration)) => {
+                Some(DeferredWork::Job(self.pin_view(session, spec, job)))
             }
             after => after,
         };
         self.end_run(session, place);
         if let Err(CommandError::Again(needs)) = result {
             self.discard_run(session, output, start);
-            return Err(provide(needs, session).into());
+            return Err(prepare_retry(needs, session).into());
         }
         // Only readers need to recheck their key view, because a dataset replacement cannot advance
         // while a writer holds its queue lock.
         if !place.is_writer
-            && !matches!(after, Some(Deferred::Task))
+            && !matches!(after, Some(DeferredWork::Task))
             && self.has_outdated_view(session, spec)
         {
             self.discard_run(session, output, start);
@@ -97,7 +97,7 @@ impl Turn<'_> {
         }
         if is_cut && result.is_ok() {
             output.truncate(start);
-            result = session.end_with_long_reply();
+            result = session.handle_oversized_reply();
         }
         if place.needed != NeededLeadership::None {
             match RoutedRequest::new(self, session, spec, args).confirm_run(
@@ -105,18 +105,18 @@ impl Turn<'_> {
                 depends,
                 after.as_ref(),
             ) {
-                Confirmed::Yes => {}
-                Confirmed::Later(wait) => {
+                LeadershipCheck::Yes => {}
+                LeadershipCheck::Later(wait) => {
                     self.discard_run(session, output, start);
                     return Err(wait.into());
                 }
-                Confirmed::No => {
+                LeadershipCheck::No => {
                     self.unit.discard();
-                    result = Err(LOST);
+                    result = Err(LEADERSHIP_LOST);
                 }
             }
         }
-        let outcome = Outcome::from(&result);
+        let outcome = CommandOutcome::from(&result);
         if let Err(error) = result {
             let may_have_written = place.is_writer && depends.is_some() && !spec.is_script();
             if !may_have_written && self.awaits_repair(session, spec, &error) {
@@ -124,37 +124,37 @@ impl Turn<'_> {
                 return Err(Wait::Job.into());
             }
             output.truncate(start);
-            self.server.note_error(sender, &error);
+            self.server.record_error(sender, &error);
             self.write_error(output, protocol, &error);
         }
-        Ok(Ran { place, start, depends, after, outcome, kind, class, queued_bytes })
+        Ok(ExecutedRequest { place, start, depends, after, outcome, kind, class, queued_bytes })
     }
 
     #[inline(always)]
-    fn begin_run(&mut self, session: &Session, spec: &Registered, place: Place) {
+    fn begin_run(&mut self, session: &Session, spec: &RegisteredCommand, place: ExecutionPlan) {
         if let NeededLeadership::Of(leading) = place.needed {
-            self.access.read_from(Source::Leader(leading.term));
+            self.access.read_from(ReadSource::Leader(leading.term));
         }
         self.serve_waiters();
         // The time and the database are read under the lock of the queue, because other writes or
         // `SWAPDB` may have run while this command waited for it.
-        self.access.begin_run(session.database(), session.waiting().tally());
-        session.client().note_command(spec.id);
+        self.access.begin_run(session.database(), session.wait_state().event_tally());
+        session.client().record_command(spec.id);
         if place.is_attempt {
             self.access.begin_attempt();
         }
     }
 
     #[inline(always)]
-    fn end_run(&mut self, session: &mut Session, place: Place) {
+    fn end_run(&mut self, session: &mut Session, place: ExecutionPlan) {
         if place.is_attempt {
-            if !self.access.attempt().has_missed() {
-                self.cold_reads.found();
+            if !self.access.attempt().had_cache_miss() {
+                self.cold_reads.record_hit();
             }
             self.access.end_attempt();
         }
         if self.access.take_found_collection() {
-            session.expect_elements();
+            session.set_large_collection_hint();
         }
     }
 
@@ -164,13 +164,16 @@ impl Turn<'_> {
     fn awaits_repair(
         &self,
         session: &mut Session,
-        spec: &'static Registered,
+        spec: &'static RegisteredCommand,
         error: &CommandError,
     ) -> bool {
         if let Some(cluster) = &self.server.cluster
             && (spec.is_script() || matches!(spec.entry().1, Handler::Data(_)))
-            && let Some(repair) =
-                corruption::repair(self.server, error, session.waiting_mut().count_repair())
+            && let Some(repair) = corruption::repair(
+                self.server,
+                error,
+                session.wait_state_mut().record_repair_wait(),
+            )
         {
             self.server.jobs.retry_after_task(&cluster.runtime, self.worker(), session, repair);
             return true;
@@ -181,34 +184,36 @@ impl Turn<'_> {
     /// Discards the reply and side effects of a request that will be retried. Its writes have
     /// already been rolled back.
     #[cold]
-    fn discard_run(&mut self, session: &mut Session, output: &mut Output, start: usize) {
+    fn discard_run(&mut self, session: &mut Session, output: &mut OutputBuffer, start: usize) {
         output.truncate(start);
         self.unit.discard();
-        session.waiting_mut().note_undone_run(self.access.tally());
+        session.wait_state_mut().record_rolled_back_run(self.access.tally());
     }
 
     #[cold]
-    fn write_error(&self, output: &mut Output, protocol: Protocol, error: &CommandError) {
+    fn write_error(&self, output: &mut OutputBuffer, protocol: Protocol, error: &CommandError) {
         if error.may_retry() {
-            output.note_retry();
+            output.mark_retryable();
         }
         let text = error.to_string();
-        self.stats.error(&text);
+        self.stats.record_error(&text);
         Reply::new(output.buffer(), protocol).error(&text);
     }
 }
 
 /// Prepares the session for retrying a request, and returns what the retry must wait for.
 #[cold]
-fn provide(needs: Needs, session: &mut Session) -> Wait {
+fn prepare_retry(needs: RestartReason, session: &mut Session) -> Wait {
     match needs {
-        Needs::Records => return Wait::Disk,
+        RestartReason::Records => return Wait::Disk,
         // Once its non-blocking attempts are used up, the request moves from the worker to another
         // thread if possible.
-        Needs::BlockingReads | Needs::OtherThread => session.waiting_mut().end_attempts(),
-        Needs::RecordsLock => session.waiting_mut().require_records_lock(),
-        Needs::NextTurn => {}
-        Needs::Catalog => return Wait::Catalog,
+        RestartReason::BlockingReads | RestartReason::OtherThread => {
+            session.wait_state_mut().allow_blocking_reads()
+        }
+        RestartReason::RecordsLock => session.wait_state_mut().require_records_lock(),
+        RestartReason::NextTurn => {}
+        RestartReason::Catalog => return Wait::Catalog,
     }
     Wait::Until(clock::monotonic())
 }

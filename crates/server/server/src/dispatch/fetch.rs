@@ -13,13 +13,13 @@
 //! This mechanism is active while the store is larger than its memory, and for a while after a read
 //! has blocked. A request that keeps missing moves to a thread for long-running work if possible.
 
-use aryavarth::{Misses, Reader};
-use aryavarth_acl::spec::{Spec, Special};
+use aryavarth::{CacheMisses, Reader};
+use aryavarth_acl::spec::{CommandSpec, SpecialCommand};
 use aryavarth_connections::session::Session;
 use aryavarth_keyspace::handles::access::DataAccess;
 use aryavarth_resp::Args;
 
-use crate::command::{Registered, registry};
+use crate::command::{RegisteredCommand, registry};
 use crate::run::{Handler, transaction};
 
 /// Maximum number of keys to prefetch for one request. Each lookup may cost a system call.
@@ -31,32 +31,32 @@ const MAX_REQUESTED: usize = 1024;
 /// A single fetch then reads all the missing records concurrently. Even a write that does not read
 /// its key may need a fetch, because the store compares the key with the one in the old record.
 #[cold]
-pub(super) fn lacks_keys(
+pub(super) fn has_uncached_keys(
     access: &mut DataAccess<'_>,
     session: &Session,
-    spec: &'static Registered,
+    spec: &'static RegisteredCommand,
     args: Args<'_>,
 ) -> bool {
     let is_found_by_attempt =
         !spec.needs_lock() && is_repeatable_command(spec) && spec.keys(&args).nth(1).is_none();
-    if is_found_by_attempt || session.waiting().has_fetched_enough() {
+    if is_found_by_attempt || session.wait_state().has_reached_fetch_limit() {
         return false;
     }
     access.select(session.database());
     let mut left = MAX_REQUESTED;
     request_keys(access.reader(), spec, args, &mut left);
-    if spec.special == Special::Exec {
+    if spec.special == SpecialCommand::Exec {
         session
-            .queued()
+            .queued_commands()
             .for_each(|(spec, args)| request_keys(access.reader(), spec, args, &mut left));
     }
-    Misses::exist()
+    CacheMisses::any_recorded()
 }
 
-fn request_keys(reader: &Reader<'_>, spec: &Spec, args: Args<'_>, left: &mut usize) {
+fn request_keys(reader: &Reader<'_>, spec: &CommandSpec, args: Args<'_>, left: &mut usize) {
     for key in spec.key_names(&args).take(*left) {
-        if !spec.overwrites || reader.set_needs_disk(key) {
-            reader.request(key);
+        if !spec.overwrites || reader.would_set_wait_for_disk(key) {
+            reader.request_if_cold(key);
         }
         *left -= 1;
     }
@@ -65,27 +65,32 @@ fn request_keys(reader: &Reader<'_>, spec: &Spec, args: Args<'_>, left: &mut usi
 /// Returns whether a request can be rolled back after a cache miss and has not yet reached its
 /// limit of fetches.
 #[cold]
-pub(super) fn may_attempt(session: &Session, spec: &'static Registered) -> bool {
+pub(super) fn may_try_without_blocking(
+    session: &Session,
+    spec: &'static RegisteredCommand,
+) -> bool {
     let is_repeatable = match spec.special {
-        Special::Exec => session.transaction().is_some_and(transaction::is_repeatable),
+        SpecialCommand::Exec => session.transaction().is_some_and(transaction::is_repeatable),
         _ => spec.is_script() || is_repeatable_command(spec),
     };
-    is_repeatable && !session.waiting().has_fetched_enough()
+    is_repeatable && !session.wait_state().has_reached_fetch_limit()
 }
 
 /// Returns whether a command is safe to retry because it has no side effects other than its reply
 /// and its writes.
-fn is_repeatable_command(spec: &'static Registered) -> bool {
+fn is_repeatable_command(spec: &'static RegisteredCommand) -> bool {
     matches!(spec.entry().1, Handler::Data(_))
 }
 
 /// Records the cache misses of the next requests in a pipeline, so that their records are read by
 /// the same fetch.
 #[cold]
-pub(crate) fn request_next<'a>(reader: &Reader<'_>, next: impl Iterator<Item = Args<'a>>) {
+pub(crate) fn prefetch_pipeline<'a>(reader: &Reader<'_>, next: impl Iterator<Item = Args<'a>>) {
     let mut left = MAX_REQUESTED;
     for args in next {
-        if let Some(spec) = registry::resolve(&args).filter(|spec| spec.accepts(args.len())) {
+        if let Some(spec) =
+            registry::resolve(&args).filter(|spec| spec.accepts_arg_count(args.len()))
+        {
             request_keys(reader, spec, args, &mut left);
         }
     }

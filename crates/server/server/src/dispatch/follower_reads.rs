@@ -1,11 +1,11 @@
 //! Serves reads from the local replica when another node leads the shard and the client has sent
 //! `READONLY`.
 
-use aryavarth_acl::spec::Special;
+use aryavarth_acl::spec::SpecialCommand;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_connections::session::waiting::NeededLeadership;
 use aryavarth_keyspace::ReadFrom;
-use aryavarth_node::Authority;
+use aryavarth_node::ServingAuthority;
 use aryavarth_topology::{ShardId, Slot};
 
 use super::route::{RETRY_DELAY, Route, RoutedRequest, retry_soon};
@@ -13,56 +13,56 @@ use super::wait::Wait;
 
 impl RoutedRequest<'_, '_> {
     /// Returns whether a follower may answer this request.
-    pub(super) fn may_follow(&self) -> bool {
-        self.session.reads() != ReadFrom::Leader
+    pub(super) fn may_read_from_follower(&self) -> bool {
+        self.session.read_preference() != ReadFrom::Leader
             // A `SCAN` cursor is valid only on the node that issued it, and the next call may reach
             // a different node.
-            && (self.session.reads() != ReadFrom::Local || self.spec.special != Special::Scan)
+            && (self.session.read_preference() != ReadFrom::Local || self.spec.special != SpecialCommand::Scan)
             && !self.session.is_in_transaction()
             // The local replica may be missing a write that was committed before the `WATCH`.
-            && !self.session.watched().is_remote()
+            && !self.session.watched_keys().is_remote()
             && !self.spec.waits_for_keys()
             && self.spec.flags.contains(Flags::READONLY)
             // When replicating from Redis, only the leader knows whether the replication link is
             // up.
-            && (!self.server.replica.refuses_writes() || self.server.config.hot().serves_stale_data())
+            && (!self.server.replica.refuses_writes() || self.server.config.hot_settings().serves_stale_data())
     }
 
     /// Routes the read to the local replica, first waiting for the replica to catch up if it is too
     /// stale.
-    pub(super) fn admit_at_replica(&mut self, (shard, slot): (ShardId, Slot)) -> Route {
+    pub(super) fn route_to_local_replica(&mut self, (shard, slot): (ShardId, Slot)) -> Route {
         let Some(cluster) = &self.server.cluster else {
             return Route::Here(NeededLeadership::None);
         };
-        let most = match self.session.reads() {
+        let most = match self.session.read_preference() {
             ReadFrom::Replicas { max_staleness: Some(most) } => most,
-            _ => self.server.config.current().replica_max_staleness.0,
+            _ => self.server.config.snapshot().replica_max_staleness.0,
         };
-        let local = cluster.shards.of(shard);
+        let local = cluster.shards.get(shard);
         // While the dataset is being replaced, the key view is correct only if the replica has
         // caught up since that view took effect.
         let view_age = self.server.loading.views.age();
-        let age = local.age();
+        let age = local.staleness();
         let is_fresh = age.is_some_and(|age| age <= most.min(view_age));
         if is_fresh
-            || self.session.waiting_mut().take_confirmation(shard)
+            || self.session.wait_state_mut().take_confirmation(shard)
                 && age.is_none_or(|age| age <= view_age)
         {
             return Route::Here(NeededLeadership::None);
         }
         let waited = retry_soon(self.server, self.session);
-        let is_hopeless = local.is_receiving() || matches!(waited, Route::Refused(_));
-        if let (true, Authority::Elsewhere(node)) = (is_hopeless, local.authority()) {
-            return self.moved((shard, slot), node);
+        let is_hopeless = local.is_receiving_snapshot() || matches!(waited, Route::Refused(_));
+        if let (true, ServingAuthority::Elsewhere(node)) = (is_hopeless, local.authority()) {
+            return self.redirect_or_forward((shard, slot), node);
         }
         if let Route::Refused(error) = waited {
             return Route::Refused(error);
         }
         let catching_up = cluster.catch_up(shard);
-        let confirmation = self.session.waiting_mut().request_confirmation(shard);
+        let confirmation = self.session.wait_state_mut().request_confirmation(shard);
         let work = async move {
             match catching_up.await {
-                true => confirmation.give(),
+                true => confirmation.grant(),
                 // The replica failed to catch up, so back off before the next attempt.
                 false => tokio::time::sleep(RETRY_DELAY).await,
             }
@@ -78,13 +78,15 @@ impl RoutedRequest<'_, '_> {
         let Some(cluster) = &self.server.cluster else {
             return Route::Here(NeededLeadership::None);
         };
-        let local = cluster.shards.of(shard);
+        let local = cluster.shards.get(shard);
         self.turn.access.hold_records_lock(local.lock_records());
         if self.turn.access.holds_records_lock() {
             return Route::Here(NeededLeadership::None);
         }
         match (retry_soon(self.server, self.session), local.authority()) {
-            (Route::Refused(_), Authority::Elsewhere(node)) => self.moved((shard, slot), node),
+            (Route::Refused(_), ServingAuthority::Elsewhere(node)) => {
+                self.redirect_or_forward((shard, slot), node)
+            }
             (route, _) => route,
         }
     }

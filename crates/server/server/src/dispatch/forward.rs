@@ -11,49 +11,53 @@
 
 use std::sync::Arc;
 
-use aryavarth_acl::spec::Special;
+use aryavarth_acl::spec::SpecialCommand;
 use aryavarth_acl::spec::flags::Flags;
-use aryavarth_connections::stats::Kind;
+use aryavarth_connections::stats::TimedRequestKind;
 use aryavarth_resp::{Args, Command as Words, OwnedRequest};
 use aryavarth_topology::{ShardId, Slot, Slots};
 use aryavarth_write_path::QueueId;
 
-use super::evaluate::Flow;
+use super::evaluate::ConnectionFlow;
 use super::route::RoutedRequest;
 use super::wait::Wait;
-use crate::command::Registered;
+use crate::command::RegisteredCommand;
 use crate::proxy::keyspace::{KeyspaceCommand, KeyspaceRequest};
-use crate::proxy::scatter::{Joining, Part, gather};
-use crate::proxy::watch::{EarlierWatch, forward_watch, forward_watched};
-use crate::proxy::{ForwardedRequests, Harm, forward, forward_waiting};
-use crate::run::timing::kind_of;
+use crate::proxy::scatter::{ReplyAggregation, ShardKeyGroup, scatter_gather};
+use crate::proxy::watch::{EarlierWatch, forward_watch, forward_watched_transaction};
+use crate::proxy::{ForwardedRequests, RetryRisk, forward, forward_blocking};
+use crate::run::timing::classify_request;
 use crate::scripting::Scripting;
 
 /// Describes how a command is distributed across several shards.
 pub(crate) enum Fanout {
-    Keys(Vec<Part>),
+    Keys(Vec<ShardKeyGroup>),
     AllShards(KeyspaceCommand),
 }
 
 /// Returns how to combine the per-shard replies, based on the command's Redis Cluster tips, or
 /// `None` if the command cannot be split.
-fn joining(spec: &Registered) -> Option<Joining> {
+fn joining(spec: &RegisteredCommand) -> Option<ReplyAggregation> {
     match spec.tips {
-        ["request_policy:multi_shard"] => Some(Joining::List),
-        ["request_policy:multi_shard", "response_policy:agg_sum"] => Some(Joining::Sum),
+        ["request_policy:multi_shard"] => Some(ReplyAggregation::List),
+        ["request_policy:multi_shard", "response_policy:agg_sum"] => Some(ReplyAggregation::Sum),
         _ => None,
     }
 }
 
 /// Groups a command's keys by shard. Returns `None` if the command cannot be split.
-pub(crate) fn parts(spec: &'static Registered, args: Args<'_>, slots: &Slots) -> Option<Vec<Part>> {
+pub(crate) fn split_by_shard(
+    spec: &'static RegisteredCommand,
+    args: Args<'_>,
+    slots: &Slots,
+) -> Option<Vec<ShardKeyGroup>> {
     joining(spec)?;
-    let mut parts: Vec<Part> = Vec::new();
+    let mut parts: Vec<ShardKeyGroup> = Vec::new();
     for (place, key) in spec.keys(&args).enumerate() {
-        let shard = slots.owner_of(Slot::of(&args[key]));
+        let shard = slots.owner_of(Slot::for_key(&args[key]));
         match parts.iter_mut().find(|part| part.shard == shard) {
             Some(part) => part.places.push(place),
-            None => parts.push(Part { shard, places: vec![place] }),
+            None => parts.push(ShardKeyGroup { shard, places: vec![place] }),
         }
     }
     Some(parts)
@@ -62,48 +66,54 @@ pub(crate) fn parts(spec: &'static Registered, args: Args<'_>, slots: &Slots) ->
 impl RoutedRequest<'_, '_> {
     /// Forwards a command to the leader of a shard. The client gets the reply once the leader has
     /// answered.
-    pub(crate) fn forward(&mut self, shard: ShardId) -> Flow {
-        let kind = kind_of(self.session, self.spec);
-        let mut forwarded = self.of_client(&portable(&self.server.scripting, self.args));
-        if self.spec.special == Special::Exec {
+    pub(crate) fn forward(&mut self, shard: ShardId) -> ConnectionFlow {
+        let kind = classify_request(self.session, self.spec);
+        let mut forwarded = self.on_behalf_of_client(&portable(&self.server.scripting, self.args));
+        if self.spec.special == SpecialCommand::Exec {
             let queue = self.session.end_transaction().unwrap_or_default();
             let queued = queue
                 .commands()
                 .map(|(_, queued)| portable(&self.server.scripting, queued).packed());
-            forwarded = forwarded.after_queueing(queued);
+            forwarded = forwarded.with_queued_commands(queued);
         }
-        if self.spec.special == Special::HimportSet
+        if self.spec.special == SpecialCommand::HimportSet
             && let Some(fieldset) = self.args.get(3).and_then(|name| self.session.fieldset(name))
         {
             // Send the fieldset along with the command, because only this node knows the fieldsets
             // that the client has prepared.
-            forwarded = forwarded.after([fieldset.request().iter().collect::<Words>().packed()]);
+            forwarded = forwarded.preceded_by([fieldset
+                .prepare_request()
+                .iter()
+                .collect::<Words>()
+                .packed()]);
         }
         if self.spec.waits_for_keys() {
             return self.forward_waiting(shard, forwarded);
         }
-        let awaited = self.turn.awaited(self.session, kind);
+        let awaited = self.turn.awaited_request(self.session, kind);
         self.session.begin_forwarding(awaited);
         let server = Arc::clone(self.server);
         match self.spec.special {
-            Special::Watch => {
-                let earlier = match self.session.watched().take_ticket() {
+            SpecialCommand::Watch => {
+                let earlier = match self.session.watched_keys().take_ticket() {
                     Some(ticket) => EarlierWatch::Parked(ticket),
-                    None if self.session.watched().is_empty() => EarlierWatch::Nothing,
+                    None if self.session.watched_keys().is_empty() => EarlierWatch::Nothing,
                     None => EarlierWatch::Lost,
                 };
-                let remote = self.session.watch_remotely(self.args.from(1), QueueId::of(shard));
+                let remote = self
+                    .session
+                    .watch_remotely(self.args.starting_at(1), QueueId::from_shard(shard));
                 self.reply_later(forward_watch(server, shard, forwarded, (earlier, remote)))
             }
-            Special::Exec if !self.session.watched().is_empty() => {
-                let ticket = self.session.watched().take_ticket();
+            SpecialCommand::Exec if !self.session.watched_keys().is_empty() => {
+                let ticket = self.session.watched_keys().take_ticket();
                 self.turn.unwatch(self.session);
-                self.reply_later(forward_watched(server, shard, forwarded, ticket))
+                self.reply_later(forward_watched_transaction(server, shard, forwarded, ticket))
             }
             // Abandon the read if the client disconnects. The leader cancels a long read once this
             // node stops waiting for it.
-            _ if kind == Some(Kind::Read) => {
-                self.reply_unless_left(forward(server, shard, forwarded))
+            _ if kind == Some(TimedRequestKind::Read) => {
+                self.reply_unless_disconnected(forward(server, shard, forwarded))
             }
             _ => self.reply_later(forward(server, shard, forwarded)),
         }
@@ -111,61 +121,70 @@ impl RoutedRequest<'_, '_> {
 
     /// Forwards a blocking command, which may wait until one of its keys is written or its client
     /// disconnects.
-    fn forward_waiting(&self, shard: ShardId, forwarded: ForwardedRequests) -> Flow {
-        self.reply_unless_left(forward_waiting(Arc::clone(self.server), shard, forwarded));
-        Flow::Blocked(Wait::Leader)
+    fn forward_waiting(&self, shard: ShardId, forwarded: ForwardedRequests) -> ConnectionFlow {
+        self.reply_unless_disconnected(forward_blocking(Arc::clone(self.server), shard, forwarded));
+        ConnectionFlow::Blocked(Wait::Leader)
     }
 
-    fn reply_unless_left(&self, answer: impl Future<Output = Vec<u8>> + Send + 'static) -> Flow {
+    fn reply_unless_disconnected(
+        &self,
+        answer: impl Future<Output = Vec<u8>> + Send + 'static,
+    ) -> ConnectionFlow {
         let client = Arc::clone(self.session.client());
         self.reply_later(async move {
             tokio::select! {
                 reply = answer => reply,
-                () = client.has_left() => Vec::new(),
+                () = client.wait_until_closed() => Vec::new(),
             }
         })
     }
 
-    fn ask_all_shards(&mut self, command: KeyspaceCommand) -> Flow {
-        let forwarded = self.of_client(&self.args.iter().collect());
-        let words = OwnedRequest::copy(self.args);
+    fn ask_all_shards(&mut self, command: KeyspaceCommand) -> ConnectionFlow {
+        let forwarded = self.on_behalf_of_client(&self.args.iter().collect());
+        let words = OwnedRequest::from_args(self.args);
         let answer = KeyspaceRequest::run(Arc::clone(self.server), command, words, forwarded);
-        let awaited = self.turn.awaited(self.session, kind_of(self.session, self.spec));
+        let awaited =
+            self.turn.awaited_request(self.session, classify_request(self.session, self.spec));
         self.session.begin_forwarding(awaited);
         match command {
             // A flush must run to completion on all shards even if the client disconnects.
             KeyspaceCommand::Flush => self.reply_later(answer),
-            _ => self.reply_unless_left(answer),
+            _ => self.reply_unless_disconnected(answer),
         }
     }
 
     /// Sends each part of a command to the leader of its shard, and combines the replies.
-    pub(crate) fn scatter(&mut self, fanout: Fanout) -> Flow {
+    pub(crate) fn scatter(&mut self, fanout: Fanout) -> ConnectionFlow {
         let parts = match fanout {
             Fanout::Keys(parts) => parts,
             Fanout::AllShards(command) => return self.ask_all_shards(command),
         };
         let keys: Vec<usize> = self.spec.keys(&self.args).collect();
-        let request = |part: Part| {
+        let request = |part: ShardKeyGroup| {
             let own = part.places.iter().filter_map(|place| self.args.get(keys[*place]));
-            (self.of_client(&self.args.iter().take(1).chain(own).collect()), part)
+            (self.on_behalf_of_client(&self.args.iter().take(1).chain(own).collect()), part)
         };
         let forwarded = parts.into_iter().map(request).collect();
         let protocol = self.session.protocol();
         let server = Arc::clone(self.server);
-        let joining = joining(self.spec).unwrap_or(Joining::Sum);
-        let awaited = self.turn.awaited(self.session, kind_of(self.session, self.spec));
+        let joining = joining(self.spec).unwrap_or(ReplyAggregation::Sum);
+        let awaited =
+            self.turn.awaited_request(self.session, classify_request(self.session, self.spec));
         self.session.begin_forwarding(awaited);
-        self.reply_later(gather(server, forwarded, joining, protocol))
+        self.reply_later(scatter_gather(server, forwarded, joining, protocol))
     }
 
     /// Wraps `request` for forwarding, together with this client's user, protocol version and
     /// selected database.
-    fn of_client(&self, request: &Words) -> ForwardedRequests {
-        let harm = if self.spec.flags.contains(Flags::READONLY) { Harm::None } else { Harm::Twice };
+    fn on_behalf_of_client(&self, request: &Words) -> ForwardedRequests {
+        let harm = if self.spec.flags.contains(Flags::READONLY) {
+            RetryRisk::None
+        } else {
+            RetryRisk::Twice
+        };
         let user = self.session.user();
         let session = &*self.session;
-        ForwardedRequests::of_client(
+        ForwardedRequests::from_client(
             user.name(),
             session.protocol(),
             session.database(),
@@ -174,7 +193,7 @@ impl RoutedRequest<'_, '_> {
         )
     }
 
-    fn reply_later(&self, reply: impl Future<Output = Vec<u8>> + Send + 'static) -> Flow {
+    fn reply_later(&self, reply: impl Future<Output = Vec<u8>> + Send + 'static) -> ConnectionFlow {
         if let Some(cluster) = &self.server.cluster {
             self.server.jobs.reply_from_task(
                 &cluster.runtime,
@@ -183,7 +202,7 @@ impl RoutedRequest<'_, '_> {
                 reply,
             );
         }
-        Flow::Blocked(Wait::Job)
+        ConnectionFlow::Blocked(Wait::Job)
     }
 }
 

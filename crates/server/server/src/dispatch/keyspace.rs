@@ -1,13 +1,13 @@
 //! Decides whether a keyspace-wide command, such as `KEYS`, covers the whole cluster or only this
 //! node's shards.
 
-use aryavarth_acl::spec::Special;
+use aryavarth_acl::spec::SpecialCommand;
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_keyspace::scope::NEEDS_ALL_SHARDS;
 
 use super::forward::Fanout;
 use super::route::{Route, RoutedRequest};
-use crate::proxy::keyspace::{KeyspaceCommand, is_cursor_of_cluster};
+use crate::proxy::keyspace::{KeyspaceCommand, is_cluster_cursor};
 
 const AMBIGUOUS: CommandError = CommandError::text(
     "ERR this connection has sent a command of cluster clients, so it may mean the keys of this node \
@@ -20,17 +20,19 @@ impl RoutedRequest<'_, '_> {
     /// alone.
     pub(super) fn route_to_all_shards(&self) -> Option<Route> {
         let command = match self.spec.special {
-            Special::DbSize => KeyspaceCommand::Count,
-            Special::Keys => KeyspaceCommand::Keys,
-            Special::Scan => KeyspaceCommand::Scan,
-            Special::RandomKey => KeyspaceCommand::Random,
-            Special::FlushAll | Special::FlushDb => KeyspaceCommand::Flush,
-            Special::Info if self.args.len() == 2 && self.args.is(1, "KEYSPACE") => {
+            SpecialCommand::DbSize => KeyspaceCommand::Count,
+            SpecialCommand::Keys => KeyspaceCommand::Keys,
+            SpecialCommand::Scan => KeyspaceCommand::Scan,
+            SpecialCommand::RandomKey => KeyspaceCommand::Random,
+            SpecialCommand::FlushAll | SpecialCommand::FlushDb => KeyspaceCommand::Flush,
+            SpecialCommand::Info
+                if self.args.len() == 2 && self.args.matches_keyword(1, "KEYSPACE") =>
+            {
                 KeyspaceCommand::Info
             }
             _ => return None,
         };
-        if !self.forwards() {
+        if !self.is_forwarding_enabled() {
             return None;
         }
         // The cursor determines whether a scan is local or cluster-wide, so a scan keeps its scope
@@ -40,11 +42,11 @@ impl RoutedRequest<'_, '_> {
         // These commands give an equivalent result whether the client sends them once or to every
         // node.
         let is_repeatable = matches!(command, KeyspaceCommand::Flush | KeyspaceCommand::Random);
-        match cursor.and_then(is_cursor_of_cluster) {
+        match cursor.and_then(is_cluster_cursor) {
             Some(true) => {}
             Some(false) => return None,
             None if !flags.expects_all_shards(&self.server.data) => return None,
-            None if flags.may_ask_each_node() && !is_repeatable => {
+            None if flags.may_be_cluster_aware() && !is_repeatable => {
                 return Some(Route::Refused(AMBIGUOUS));
             }
             None => {}

@@ -3,25 +3,25 @@
 
 use std::time::Duration;
 
-use aryavarth_acl::spec::Special;
+use aryavarth_acl::spec::SpecialCommand;
 use aryavarth_acl::spec::flags::{Categories, Flags};
 use aryavarth_base::clock;
-use aryavarth_connections::net::Output;
+use aryavarth_connections::net::OutputBuffer;
 use aryavarth_connections::session::Session;
-use aryavarth_connections::session::waiting::{Leading, NeededLeadership};
-use aryavarth_keyspace::Sender;
+use aryavarth_connections::session::waiting::{NeededLeadership, ShardLeadershipTerm};
+use aryavarth_keyspace::RequestOrigin;
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_keyspace::handles::context::Visibility;
 use aryavarth_resp::Args;
 use aryavarth_write_path::{QueueId, QueueIds};
 
-use super::evaluate::Halt;
+use super::evaluate::HaltReason;
 use super::fetch;
 use super::locked_keys::is_locked_out;
 use super::wait::Wait;
-use crate::command::Registered;
-use crate::run::{Turn, transaction};
-use crate::scripting::running::{Kind, busy};
+use crate::command::RegisteredCommand;
+use crate::run::{RequestExecutor, transaction};
+use crate::scripting::running::{ScriptKind, busy_error};
 use crate::search::backpressure;
 
 /// Retry interval while an empty write queue is paused because its followers are slow. Such a pause
@@ -31,7 +31,7 @@ const PAUSED_QUEUE_DELAY: Duration = Duration::from_millis(50);
 /// Describes how a request will run: its write queue, the leadership it relies on, and which writes
 /// it can see.
 #[derive(Clone, Copy)]
-pub(super) struct Place {
+pub(super) struct ExecutionPlan {
     pub needed: NeededLeadership,
     pub queue_id: QueueId,
     /// Whether the request has locked its queue in order to write.
@@ -41,25 +41,27 @@ pub(super) struct Place {
     pub visibility: Visibility,
 }
 
-impl Turn<'_> {
+impl RequestExecutor<'_> {
     #[inline(always)]
     pub(super) fn lock(
         &mut self,
         session: &Session,
-        output: &Output,
-        spec: &'static Registered,
+        output: &OutputBuffer,
+        spec: &'static RegisteredCommand,
         args: Args<'_>,
         needed: NeededLeadership,
-    ) -> Result<Place, Halt> {
-        let is_cold = self.is_cold();
-        if is_cold && fetch::lacks_keys(&mut self.access, session, spec, args) {
+    ) -> Result<ExecutionPlan, HaltReason> {
+        let is_cold = self.expects_disk_reads();
+        if is_cold && fetch::has_uncached_keys(&mut self.access, session, spec, args) {
             return Err(Wait::Disk.into());
         }
         let queue_id = self.queue_of(needed, session, spec, args);
         let is_writer = spec.needs_lock();
         // Forwarded requests must see uncommitted data too, because an earlier write from the same
         // client may not have committed here yet.
-        let sees_uncommitted = is_writer || output.is_held() || session.sender() != Sender::Client;
+        let sees_uncommitted = is_writer
+            || output.is_awaiting_commit()
+            || session.request_origin() != RequestOrigin::Client;
         if (sees_uncommitted || may_read_collection(spec))
             && self.server.data.has_long_proposal(queue_id)
         {
@@ -68,19 +70,19 @@ impl Turn<'_> {
         if is_writer {
             self.lock_for_write(queue_id, session, spec, args)?;
         }
-        let is_attempt = is_cold && fetch::may_attempt(session, spec);
+        let is_attempt = is_cold && fetch::may_try_without_blocking(session, spec);
         let visibility =
             if sees_uncommitted { Visibility::Uncommitted } else { Visibility::Committed };
-        Ok(Place { needed, queue_id, is_writer, is_attempt, visibility })
+        Ok(ExecutionPlan { needed, queue_id, is_writer, is_attempt, visibility })
     }
 
     /// Postpones a request if the queue is busy proposing a large batch, because waiting for its
     /// lock would block the worker.
     #[cold]
-    fn avoid_long_proposal(&self, queue_id: QueueId) -> Result<(), Halt> {
+    fn avoid_long_proposal(&self, queue_id: QueueId) -> Result<(), HaltReason> {
         // Read the change counter before checking again, so that the end of the proposal cannot be
         // missed.
-        let changes = self.server.data.lock_changes();
+        let changes = self.server.data.lock_change_count();
         match self.server.data.has_long_proposal(queue_id) {
             true => Err(Wait::Lock { changes }.into()),
             false => Ok(()),
@@ -92,19 +94,23 @@ impl Turn<'_> {
         &mut self,
         queue_id: QueueId,
         session: &Session,
-        spec: &'static Registered,
+        spec: &'static RegisteredCommand,
         args: Args<'_>,
-    ) -> Result<(), Halt> {
+    ) -> Result<(), HaltReason> {
         let server = self.server;
-        if spec.special == Special::Exec
-            && session.transaction().is_some_and(transaction::only_administers)
-            && session.watched().is_empty()
+        if spec.special == SpecialCommand::Exec
+            && session.transaction().is_some_and(transaction::is_admin_only)
+            && session.watched_keys().is_empty()
         {
             return Ok(());
         }
-        if server.search.may_slow_writers()
-            && let Some(until) =
-                backpressure::delays_until(&server.search, session, (spec, args), self.read_at)
+        if server.search.may_throttle_writes()
+            && let Some(until) = backpressure::write_delay_deadline(
+                &server.search,
+                session,
+                (spec, args),
+                self.read_at,
+            )
         {
             return Err(Wait::Until(until).into());
         }
@@ -120,13 +126,13 @@ impl Turn<'_> {
         }
         // Check again for a client pause, which may have begun while this request waited for the
         // queue lock.
-        if let Some(until) = self.paused(session, spec) {
+        if let Some(until) = self.paused_until(session, spec) {
             return Err(Wait::Pause(until).into());
         }
         // Reject the write if `REPLICAOF` has run since admission. The server may keep its dataset,
         // which must still match its replication offset.
         if spec.flags.contains(Flags::WRITE) {
-            server.check_writable(session.sender())?;
+            server.check_writable(session.request_origin())?;
         }
         Ok(())
     }
@@ -138,35 +144,40 @@ impl Turn<'_> {
         &mut self,
         queue_id: QueueId,
         session: &Session,
-        spec: &'static Registered,
+        spec: &'static RegisteredCommand,
         args: Args<'_>,
-    ) -> Result<(), Halt> {
+    ) -> Result<(), HaltReason> {
         let data = self.access.data();
         let state = self.access.queue(queue_id);
         let locks = state.locks();
-        if locks.are_held() && is_locked_out(locks, session, spec, args) {
-            if !locks.are_busy() || session.sender().is_trusted() {
-                return Err(Wait::Lock { changes: data.lock_changes() }.into());
+        if locks.any_held() && is_locked_out(locks, session, spec, args) {
+            if !locks.are_busy() || session.request_origin().is_trusted() {
+                return Err(Wait::Lock { changes: data.lock_change_count() }.into());
             }
             self.access.release_queue();
             let running = self.server.scripting.running.oldest();
-            return Err(busy(running.map_or(Kind::Script, |running| running.kind)).into());
+            return Err(
+                busy_error(running.map_or(ScriptKind::Script, |running| running.kind)).into()
+            );
         }
         if state.is_full(|| data.memory_for_writes() / data.queue_ids().count()) {
-            return Err(match state.is_quiet() {
+            return Err(match state.is_quiescent() {
                 true => Wait::Until(clock::monotonic() + PAUSED_QUEUE_DELAY).into(),
                 false => Wait::full_queue(data, queue_id).into(),
             });
         }
         if spec.flags.contains(Flags::WRITE) {
-            let refusal =
-                if spec.flags.contains(Flags::DENYOOM) { state.refusal() } else { state.fence() };
+            let refusal = if spec.flags.contains(Flags::DENYOOM) {
+                state.growth_error()
+            } else {
+                state.fence_error()
+            };
             if let Some(error) = refusal {
                 return Err(CommandError::from(error).into());
             }
         }
-        if state.waiters().are_interrupted() && self.follows_waiters(session, spec, args) {
-            return Err(Wait::Lock { changes: data.lock_changes() }.into());
+        if state.waiters().are_interrupted() && self.must_yield_to_waiters(session, spec, args) {
+            return Err(Wait::Lock { changes: data.lock_change_count() }.into());
         }
         Ok(())
     }
@@ -178,17 +189,17 @@ impl Turn<'_> {
         &self,
         needed: NeededLeadership,
         session: &Session,
-        spec: &'static Registered,
+        spec: &'static RegisteredCommand,
         args: Args<'_>,
     ) -> QueueId {
-        if let NeededLeadership::Of(Leading { shard, .. }) = needed {
-            return QueueId::of(shard);
+        if let NeededLeadership::Of(ShardLeadershipTerm { shard, .. }) = needed {
+            return QueueId::from_shard(shard);
         }
         let data = &*self.server.data;
-        if spec.special == Special::Exec {
+        if spec.special == SpecialCommand::Exec {
             return self.queue_of_transaction(session);
         }
-        let queue_id = data.queue_by(|| args.get(spec.keys(&args).next()?));
+        let queue_id = data.queue_for_lazy_key(|| args.get(spec.keys(&args).next()?));
         debug_assert!(
             // In a cluster, a shard may be split between the two lookups.
             self.server.cluster.is_some()
@@ -202,8 +213,9 @@ impl Turn<'_> {
     /// watched keys.
     fn queue_of_transaction(&self, session: &Session) -> QueueId {
         let data = &*self.server.data;
-        let watched = || session.watched().iter().next().map(|(_, key, _)| key);
-        let queue_id = data.queue_by(|| session.queued_keys().first().copied().or_else(watched));
+        let watched = || session.watched_keys().iter().next().map(|(_, key, _)| key);
+        let queue_id =
+            data.queue_for_lazy_key(|| session.queued_keys().first().copied().or_else(watched));
         debug_assert!(
             // A transaction that will be rejected may have keys in several queues.
             session.transaction().is_none_or(|transaction| transaction.has_errors())
@@ -217,6 +229,6 @@ impl Turn<'_> {
 /// Returns whether the command might read a collection. Reading a large collection locks the queue,
 /// just as a write does.
 #[inline(always)]
-fn may_read_collection(spec: &Registered) -> bool {
+fn may_read_collection(spec: &RegisteredCommand) -> bool {
     !spec.categories.contains(Categories::STRING) && !spec.key_specs.is_empty()
 }

@@ -1,35 +1,42 @@
-//! Decides whether a request waits for a [write lock](Locks) before its worker evaluates it.
+//! Decides whether a request waits for a [write lock](KeyLocks) before its worker evaluates it.
 
-use aryavarth_acl::spec::Special;
+use aryavarth_acl::spec::SpecialCommand;
 use aryavarth_connections::session::Session;
-use aryavarth_keyspace::handles::work::moves_at_once;
+use aryavarth_keyspace::handles::work::is_offloaded_immediately;
 use aryavarth_resp::Args;
-use aryavarth_write_path::Locks;
+use aryavarth_write_path::KeyLocks;
 
-use crate::command::Registered;
+use crate::command::RegisteredCommand;
 use crate::run::transaction::is_long;
 
 /// Returns whether a request must wait for one of the currently held write locks.
 #[cold]
 pub(super) fn is_locked_out(
-    locks: &mut Locks,
+    locks: &mut KeyLocks,
     session: &Session,
-    spec: &'static Registered,
+    spec: &'static RegisteredCommand,
     args: Args<'_>,
 ) -> bool {
     // Long-running requests and `FLUSHALL` acquire their own locks on another thread, so here they
     // wait only for a lock that covers all keys.
-    let transaction = session.transaction().filter(|_| spec.special == Special::Exec);
+    let transaction = session.transaction().filter(|_| spec.special == SpecialCommand::Exec);
     let Some(transaction) = transaction else {
-        let keys = if moves_at_once(spec, args) { Vec::new() } else { spec.keys_to_write(args) };
-        return locks.delay(keys);
+        let keys = if is_offloaded_immediately(spec, args) {
+            Vec::new()
+        } else {
+            spec.keys_to_write(args)
+        };
+        return locks.must_wait_for_keys(keys);
     };
     if is_long(transaction) {
-        return locks.delay([]);
+        return locks.must_wait_for_keys([]);
     }
     // In a transaction, a script cannot stop to wait for a key that it has not declared.
-    if transaction.commands().any(|(spec, _)| spec.runs_script() || spec.writes_all_keys()) {
-        return locks.delay_for_any_key();
+    if transaction.commands().any(|(spec, _)| spec.runs_writing_script() || spec.writes_all_keys())
+    {
+        return locks.must_wait_for_any_key();
     }
-    locks.delay(transaction.commands().flat_map(|(spec, args)| spec.keys_to_write(args)))
+    locks.must_wait_for_keys(
+        transaction.commands().flat_map(|(spec, args)| spec.keys_to_write(args)),
+    )
 }

@@ -34,6 +34,6 @@ mod route;
 mod wait;
 mod waiters;
 
-pub(crate) use confirm::has_lost_keys;
-pub use evaluate::Flow;
+pub(crate) use confirm::has_lost_shard;
+pub use evaluate::ConnectionFlow;
 pub use wait::Wait;

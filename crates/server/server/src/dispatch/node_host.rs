@@ -3,10 +3,12 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use aryavarth_node::{ExpiringCertificate, Host, Later, NodeError, Policy, SearchState};
-use aryavarth_replication::{Messages, Timing, Watchdog};
+use aryavarth_node::{
+    BoxedFuture, ClusterPolicy, ExpiringCertificate, Host, NodeError, SearchState,
+};
+use aryavarth_replication::{MessageStream, Timing, Watchdog};
 use aryavarth_settings::Config;
-use aryavarth_topology::shared::Profile;
+use aryavarth_topology::shared::ConfigProfile;
 use aryavarth_topology::{META_GROUP, NodeId, ShardId, Topology};
 use aryavarth_write_path::QueueId;
 use bytes::Bytes;
@@ -21,16 +23,16 @@ pub(crate) struct ServerHost(pub Weak<Server>);
 impl Host for ServerHost {
     fn is_quiet(&self, shard: ShardId) -> bool {
         let Some(server) = self.0.upgrade().filter(|_| shard != META_GROUP) else { return true };
-        server.data.is_quiet(QueueId::of(shard))
+        server.data.is_queue_idle(QueueId::from_shard(shard))
     }
 
     fn renew(&self, shard: ShardId) {
         if let Some(server) = self.0.upgrade() {
-            server.data.renew_queue(QueueId::of(shard));
+            server.data.invalidate_queue_state(QueueId::from_shard(shard));
         }
     }
 
-    fn answer(&self, from: NodeId, requests: Bytes) -> Later<Bytes> {
+    fn answer(&self, from: NodeId, requests: Bytes) -> BoxedFuture<Bytes> {
         let server = self.0.upgrade();
         Box::pin(async move {
             let Some(server) = server else { return Bytes::new() };
@@ -38,7 +40,7 @@ impl Host for ServerHost {
         })
     }
 
-    fn accept_pipe(&self, incoming: Messages) -> Option<Messages> {
+    fn accept_pipe(&self, incoming: MessageStream) -> Option<MessageStream> {
         let server = self.0.upgrade()?;
         let cluster = server.cluster.as_deref()?;
         let replicated = server.replicated.as_ref()?;
@@ -46,7 +48,7 @@ impl Host for ServerHost {
     }
 
     fn search_state(&self) -> SearchState {
-        self.0.upgrade().map(|server| status::of_node(&server)).unwrap_or_default()
+        self.0.upgrade().map(|server| status::node_search_state(&server)).unwrap_or_default()
     }
 
     fn watchdog(&self) -> Arc<Watchdog> {
@@ -60,31 +62,35 @@ impl Host for ServerHost {
         self.0.upgrade().map(|server| server.tls.expiries().expiring()).unwrap_or_default()
     }
 
-    fn policy(&self) -> Policy {
-        let Some(server) = self.0.upgrade() else { return Policy::of(&Config::default()) };
-        Policy::of(&server.config.current())
+    fn policy(&self) -> ClusterPolicy {
+        let Some(server) = self.0.upgrade() else {
+            return ClusterPolicy::from_config(&Config::default());
+        };
+        ClusterPolicy::from_config(&server.config.snapshot())
     }
 
     fn restricts_clients(&self) -> bool {
         let login = self.0.upgrade().map(|server| server.acl.default_login());
-        !login.is_some_and(|it| it.needs_no_authentication() && it.last_seen().is_unrestricted())
+        !login.is_some_and(|it| it.needs_no_authentication() && it.cached_user().is_unrestricted())
     }
 
     fn adopt(&self, topology: &Topology) {
         if let Some(server) = self.0.upgrade() {
-            adopt::adopt(&server, topology);
+            adopt::apply_cluster_config(&server, topology);
         }
     }
 
-    fn profile(&self) -> Profile {
+    fn profile(&self) -> ConfigProfile {
         self.0
             .upgrade()
-            .map(|server| compare::profile(&server.acl, &server.config))
+            .map(|server| compare::local_config_profile(&server.acl, &server.config))
             .unwrap_or_default()
     }
 
     fn profile_digest(&self) -> Option<u64> {
-        self.0.upgrade().map(|server| compare::digest(&server.shared, &server.acl, &server.config))
+        self.0
+            .upgrade()
+            .map(|server| compare::config_digest(&server.shared, &server.acl, &server.config))
     }
 
     fn measurements(&self, since: u64) -> Option<String> {
@@ -93,13 +99,13 @@ impl Host for ServerHost {
 
     fn shutdown(&self, why: NodeError) {
         if let Some(server) = self.0.upgrade() {
-            server.shutdown_because(why);
+            server.shutdown_with_error(why);
         }
     }
 
     fn note_sync(&self, took: Duration, outcome: &aryavarth::Result<()>) {
         if let Some(server) = self.0.upgrade() {
-            server.log.metrics.sync(took, outcome);
+            server.log.metrics.record_sync(took, outcome);
         }
     }
 }

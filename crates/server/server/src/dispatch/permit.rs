@@ -5,40 +5,44 @@ use std::time::Duration;
 
 use aryavarth_acl::LogContext;
 use aryavarth_acl::spec::flags::Flags;
-use aryavarth_acl::spec::{Properties, Spec, Special};
-use aryavarth_connections::net::Output;
+use aryavarth_acl::spec::{CommandSpec, Properties, SpecialCommand};
+use aryavarth_connections::net::OutputBuffer;
 use aryavarth_connections::session::Session;
-use aryavarth_keyspace::Sender;
+use aryavarth_keyspace::RequestOrigin;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_settings::Switch;
 use aryavarth_types::integer;
 
-use super::evaluate::Flow;
+use super::evaluate::ConnectionFlow;
 use crate::command::connection::credentials;
-use crate::command::{Registered, registry};
-use crate::run::{Turn, denial, transaction};
+use crate::command::{RegisteredCommand, registry};
+use crate::run::{RequestExecutor, denial, transaction};
 
-impl Turn<'_> {
+impl RequestExecutor<'_> {
     /// Returns the time until which `CLIENT PAUSE` delays this command, or `None` if it may run
     /// now.
     #[inline(always)]
-    pub(super) fn paused(&self, session: &Session, spec: &Registered) -> Option<Duration> {
-        let until = self.server.clients.pause().until(|| session.may_write(spec))?;
-        let is_exempt = session.sender().is_trusted()
-            || matches!(spec.special, Special::ClientUnpause | Special::ClientPause);
+    pub(super) fn paused_until(
+        &self,
+        session: &Session,
+        spec: &RegisteredCommand,
+    ) -> Option<Duration> {
+        let until = self.server.clients.pause().paused_until(|| session.may_write(spec))?;
+        let is_exempt = session.request_origin().is_trusted()
+            || matches!(spec.special, SpecialCommand::ClientUnpause | SpecialCommand::ClientPause);
         (!is_exempt).then_some(until)
     }
 
     /// Checks that the client is authenticated and has permission to run the command.
     #[inline(always)]
-    pub(super) fn permit(
+    pub(super) fn authorize(
         &self,
         session: &mut Session,
-        spec: &Spec,
+        spec: &CommandSpec,
         args: Args<'_>,
     ) -> CommandResult {
-        let may_run_anything = session.sender() == Sender::Client
+        let may_run_anything = session.request_origin() == RequestOrigin::Client
             && !session.needs_login()
             && !session.is_in_transaction()
             && session.refresh_user(&self.server.acl).is_some_and(|user| user.is_unrestricted());
@@ -48,20 +52,23 @@ impl Turn<'_> {
     fn check_permission(
         &self,
         session: &mut Session,
-        spec: &Spec,
+        spec: &CommandSpec,
         args: Args<'_>,
     ) -> CommandResult {
         let is_step = || {
-            session.sender() == Sender::Node && spec.has(Properties::SENT_BY_NODES)
-                || spec.special == Special::Info && session.client().flags().part().is_some()
+            session.request_origin() == RequestOrigin::Node && spec.has(Properties::SENT_BY_NODES)
+                || spec.special == SpecialCommand::Info
+                    && session.client().flags().limited_scope().is_some()
         };
-        if matches!(session.sender(), Sender::ForwardingNode | Sender::Node) && !is_step() {
+        if matches!(session.request_origin(), RequestOrigin::ForwardingNode | RequestOrigin::Node)
+            && !is_step()
+        {
             check_forwardable(spec)?;
         }
-        if session.sender() == Sender::Server {
+        if session.request_origin() == RequestOrigin::Server {
             spec.check_replayable().map_err(CommandError::new)?;
         }
-        if session.sender().is_trusted() {
+        if session.request_origin().is_trusted() {
             return Ok(());
         }
         if session.needs_login() {
@@ -81,7 +88,7 @@ impl Turn<'_> {
             let context = if is_queued { LogContext::Multi } else { LogContext::TopLevel };
             denial::record(&self.server.acl, session, (spec, args), denial, context)
         })?;
-        if session.is_in_transaction() && spec.special == Special::Select {
+        if session.is_in_transaction() && spec.special == SpecialCommand::Select {
             let number = args.get(1).and_then(integer::parse_i64);
             if let Some(database) = number.and_then(|it| self.server.data.databases().find(it)) {
                 session.select_in_transaction(database);
@@ -96,7 +103,7 @@ impl Turn<'_> {
     pub(super) fn delay_login(
         &self,
         session: &mut Session,
-        spec: &'static Registered,
+        spec: &'static RegisteredCommand,
         args: Args<'_>,
     ) -> Option<Duration> {
         let (user, password) = credentials(spec, args)?;
@@ -105,20 +112,20 @@ impl Turn<'_> {
 
     /// Checks that all queued commands are permitted and forwardable before a transaction is
     /// forwarded.
-    pub(super) fn permit_queued(&self, session: &mut Session) -> CommandResult {
+    pub(super) fn authorize_queued_commands(&self, session: &mut Session) -> CommandResult {
         session.check_queued(|session, spec, args| {
             check_forwardable(spec)?;
-            self.permit(session, spec, args)
+            self.authorize(session, spec, args)
         })
     }
 
     /// Handles an empty request, which gets no reply. When the server replays a replication stream,
     /// an empty request marks the start of each command or transaction.
-    pub(super) fn pass_empty(&self, session: &Session) -> Flow {
-        if session.sender() == Sender::Server {
-            self.server.replica.ledger.begin_unit();
+    pub(super) fn handle_empty_request(&self, session: &Session) -> ConnectionFlow {
+        if session.request_origin() == RequestOrigin::Server {
+            self.server.replica.ledger.begin_next_command();
         }
-        Flow::Next
+        ConnectionFlow::Next
     }
 
     /// Replies with an error to an unknown or invalid request. A client that sends HTTP is
@@ -126,10 +133,10 @@ impl Turn<'_> {
     pub(super) fn reject_unknown(
         &mut self,
         session: &mut Session,
-        output: &mut Output,
+        output: &mut OutputBuffer,
         name: &[u8],
         error: &CommandError,
-    ) -> Flow {
+    ) -> ConnectionFlow {
         if [&b"post"[..], b"host:"].iter().any(|word| name.eq_ignore_ascii_case(word)) {
             let client = session.client().id().0;
             tracing::warn!(
@@ -137,41 +144,41 @@ impl Turn<'_> {
                 "connection closed: received an HTTP request, possibly an attack by a web page"
             );
             session.close();
-            return Flow::Next;
+            return ConnectionFlow::Next;
         }
         let spec = match error {
-            CommandError::WrongArguments(name) => registry::find_full(name.as_bytes()),
+            CommandError::WrongArguments(name) => registry::find_by_full_name(name.as_bytes()),
             _ => registry::find(name),
         };
         if spec.is_none() {
-            self.stats.unknown();
+            self.stats.record_unknown_command();
         }
         // When loading with `skip-unreadable`, skipping this command must not abort the other
         // writes in its transaction.
-        let is_skipped = session.sender() == Sender::Server
-            && self.server.config.current().skip_unreadable == Switch::Yes;
+        let is_skipped = session.request_origin() == RequestOrigin::Server
+            && self.server.config.snapshot().skip_unreadable == Switch::Yes;
         let unharmed = if is_skipped { session.end_transaction() } else { None };
         self.reject(session, output, spec, error);
         if let Some(transaction) = unharmed {
             session.resume_transaction(transaction);
         }
-        Flow::Next
+        ConnectionFlow::Next
     }
 
     /// Rejects a request that another node must serve, with the redirection or error that Redis
     /// Cluster clients expect. Rejecting `EXEC` discards the transaction.
-    pub(super) fn reject_misplaced(
+    pub(super) fn reject_misrouted(
         &mut self,
         session: &mut Session,
-        output: &mut Output,
-        spec: &'static Registered,
+        output: &mut OutputBuffer,
+        spec: &'static RegisteredCommand,
         error: &CommandError,
     ) {
-        if spec.special != Special::Exec {
+        if spec.special != SpecialCommand::Exec {
             return self.reject(session, output, Some(spec), error);
         }
         transaction::abort(session, self);
-        self.stats.command(spec.id).reject();
+        self.stats.command(spec.id).record_rejection();
         self.reject(session, output, None, error);
     }
 
@@ -180,44 +187,44 @@ impl Turn<'_> {
     pub(super) fn reject(
         &mut self,
         session: &mut Session,
-        output: &mut Output,
-        spec: Option<&'static Registered>,
+        output: &mut OutputBuffer,
+        spec: Option<&'static RegisteredCommand>,
         error: &CommandError,
     ) {
         let aborted = match spec {
-            Some(spec) if spec.special == Special::Exec => {
+            Some(spec) if spec.special == SpecialCommand::Exec => {
                 transaction::abort(session, self);
                 Some(transaction::aborted(&error.to_string()))
             }
             _ => None,
         };
         let error = aborted.as_ref().unwrap_or(error);
-        let is_multi = spec.is_some_and(|spec| spec.special == Special::Multi);
-        if is_multi && session.sender() != Sender::Client {
+        let is_multi = spec.is_some_and(|spec| spec.special == SpecialCommand::Multi);
+        if is_multi && session.request_origin() != RequestOrigin::Client {
             // The transaction was forwarded as a whole, so its commands follow the rejected
             // `MULTI`. Open a transaction anyway to keep them from running individually.
             session.begin_transaction();
         }
         session.fail_transaction();
         if let Some(spec) = spec {
-            self.stats.command(spec.id).reject();
+            self.stats.command(spec.id).record_rejection();
         }
-        self.stats.error(&error.to_string());
-        self.server.note_error(session.sender(), error);
+        self.stats.record_error(&error.to_string());
+        self.server.record_error(session.request_origin(), error);
         if error.may_retry() {
-            output.note_retry();
+            output.mark_retryable();
         }
         if session.wants_reply() {
-            let start = output.end();
+            let start = output.end_offset();
             Reply::new(output.buffer(), session.protocol()).error(&error.to_string());
-            output.replied(start, None);
+            output.finish_reply(start, None);
         }
     }
 }
 
 /// Refuses to run a command on another node if it concerns only the node that the client is
 /// connected to.
-fn check_forwardable(spec: &Spec) -> CommandResult {
+fn check_forwardable(spec: &CommandSpec) -> CommandResult {
     if spec.is_forwardable() {
         return Ok(());
     }

@@ -15,12 +15,12 @@ use aryavarth_connections::session::Session;
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_keyspace::handles::access::KeyView;
 
-use super::evaluate::Halt;
+use super::evaluate::HaltReason;
 use super::wait::Wait;
-use crate::command::Registered;
+use crate::command::RegisteredCommand;
 use crate::jobs::Job;
 use crate::replacement::PROPAGATION_DELAY;
-use crate::run::Turn;
+use crate::run::RequestExecutor;
 
 /// Maximum time that a request waits for a dataset replacement, which can stall indefinitely, for
 /// example while a node's disk is full.
@@ -45,11 +45,11 @@ enum Dependency {
     Everything,
 }
 
-fn dependency(session: &Session, spec: &Registered) -> Dependency {
+fn dependency(session: &Session, spec: &RegisteredCommand) -> Dependency {
     let uses_catalog = spec.categories.intersects(Categories::SEARCH)
         // `SCRIPT KILL` must be able to stop a script that is holding up the replacement.
         || spec.categories.intersects(Categories::SCRIPTING) && !spec.flags.contains(Flags::ALLOW_BUSY);
-    if session.sender().is_trusted() || spec.flags.contains(Flags::ADMIN) {
+    if session.request_origin().is_trusted() || spec.flags.contains(Flags::ADMIN) {
         Dependency::None
     } else if spec.needs_lock() {
         Dependency::Everything
@@ -64,13 +64,17 @@ fn dependency(session: &Session, spec: &Registered) -> Dependency {
     }
 }
 
-impl Turn<'_> {
+impl RequestExecutor<'_> {
     /// Selects the key view through which a request reads, or postpones the request if the current
     /// view cannot serve it.
     #[inline(always)]
-    pub(super) fn choose_view(&mut self, session: &Session, spec: &Registered) -> Result<(), Halt> {
+    pub(super) fn choose_view(
+        &mut self,
+        session: &Session,
+        spec: &RegisteredCommand,
+    ) -> Result<(), HaltReason> {
         self.access.use_view(KeyView::Database);
-        match self.server.loading.views.current() {
+        match self.server.loading.views.current_view() {
             KeyView::Database => Ok(()),
             view => self.choose_new_data(session, spec, view),
         }
@@ -80,9 +84,9 @@ impl Turn<'_> {
     fn choose_new_data(
         &mut self,
         session: &Session,
-        spec: &Registered,
+        spec: &RegisteredCommand,
         view: KeyView,
-    ) -> Result<(), Halt> {
+    ) -> Result<(), HaltReason> {
         // The nodes learn of the commit at different times. None of them may show the new data while the leader of another
         // shard, or the next leader of this one, could still show the old data.
         let is_unannounced = view == KeyView::Staged
@@ -103,14 +107,14 @@ impl Turn<'_> {
 
     /// Returns whether the view has changed since the request was admitted, so that the request must start again.
     #[inline(always)]
-    pub(super) fn has_outdated_view(&self, session: &Session, spec: &Registered) -> bool {
-        self.server.loading.views.current() != self.access.view()
+    pub(super) fn has_outdated_view(&self, session: &Session, spec: &RegisteredCommand) -> bool {
+        self.server.loading.views.current_view() != self.access.view()
             && dependency(session, spec) != Dependency::None
     }
 
     /// Wraps the job of a request, so that the view of the request stays valid until the job has ended.
     #[cold]
-    pub(super) fn pin_view(&self, session: &Session, spec: &Registered, job: Job) -> Job {
+    pub(super) fn pin_view(&self, session: &Session, spec: &RegisteredCommand, job: Job) -> Job {
         if dependency(session, spec) == Dependency::None {
             return job;
         }

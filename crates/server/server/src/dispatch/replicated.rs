@@ -12,24 +12,24 @@
 //!   its watched keys, subscriptions and cached values would be invalid under the next leader.
 
 use aryavarth_acl::spec::flags::Flags;
-use aryavarth_acl::spec::{Properties, RunsOn, Special};
+use aryavarth_acl::spec::{Properties, RunsOn, SpecialCommand};
 use aryavarth_base::clock;
-use aryavarth_connections::net::tunnel::Owner;
+use aryavarth_connections::net::tunnel::TunnelOwner;
 use aryavarth_connections::session::Session;
-use aryavarth_connections::session::handover::Handover;
+use aryavarth_connections::session::handover::SessionHandover;
 use aryavarth_keyspace::ReadFrom;
 use aryavarth_keyspace::error::CommandError;
-use aryavarth_node::Clustered;
+use aryavarth_node::ClusterHandle;
 use aryavarth_replication::Timeout;
 use aryavarth_resp::Args;
 use aryavarth_topology::{Mode, NodeId, Slot};
 
-use super::route::{KeyLocation, Route, await_change, wait};
+use super::route::{KeyLocation, Route, await_route_change, wait_for_route};
 use super::wait::Wait;
-use crate::command::Registered;
-use crate::command::cluster::without_cluster;
-use crate::command::connection::is_wrong_login;
-use crate::proxy::replicated::{Replicated, SHARD};
+use crate::command::RegisteredCommand;
+use crate::command::cluster::no_cluster_error;
+use crate::command::connection::has_invalid_credentials;
+use crate::proxy::replicated::{ReplicatedServerState, SHARD};
 use crate::scripting::Scripting;
 use crate::server::Server;
 
@@ -58,17 +58,19 @@ enum Need {
     Data,
 }
 
-fn need(scripting: &Scripting, session: &Session, spec: &Registered) -> Need {
+fn need(scripting: &Scripting, session: &Session, spec: &RegisteredCommand) -> Need {
     if !spec.key_specs.is_empty() || spec.is_about_all_keys {
         return Need::Data;
     }
-    if spec.special == Special::Exec && session.transaction().is_some_and(|it| !it.has_errors()) {
+    if spec.special == SpecialCommand::Exec
+        && session.transaction().is_some_and(|it| !it.has_errors())
+    {
         return Need::Data;
     }
     if spec.has(Properties::MANAGES_CLUSTER) {
         return Need::Operation;
     }
-    let has_chosen_node = matches!(session.reads(), ReadFrom::Replicas { .. });
+    let has_chosen_node = matches!(session.read_preference(), ReadFrom::Replicas { .. });
     match spec.runs_on {
         RunsOn::LeaderOfKeys => Need::Data,
         RunsOn::Leader => Need::Leader,
@@ -84,23 +86,28 @@ fn need(scripting: &Scripting, session: &Session, spec: &Registered) -> Need {
 /// Routes a single command on a node of a replicated server.
 pub(super) struct Router<'s> {
     pub server: &'s Server,
-    pub cluster: &'s Clustered,
-    pub replicated: &'s Replicated,
+    pub cluster: &'s ClusterHandle,
+    pub replicated: &'s ReplicatedServerState,
 }
 
 impl<'s> Router<'s> {
     /// Returns a router for `server`, or `None` if the server is not replicated.
     #[inline]
-    pub fn of(server: &'s Server) -> Option<Router<'s>> {
+    pub fn for_server(server: &'s Server) -> Option<Router<'s>> {
         let replicated = server.replicated.as_ref()?;
         let cluster = server.cluster.as_deref()?;
         Some(Router { server, cluster, replicated })
     }
 
     /// Determines where a command runs. All keys are treated as belonging to the same slot.
-    pub fn locate(&self, session: &mut Session, spec: &Registered, args: Args<'_>) -> KeyLocation {
+    pub fn locate(
+        &self,
+        session: &mut Session,
+        spec: &RegisteredCommand,
+        args: Args<'_>,
+    ) -> KeyLocation {
         let leadership = &self.replicated.leadership;
-        if session.tied_term().is_some_and(|term| !leadership.continues(term)) {
+        if session.bound_term().is_some_and(|term| !leadership.still_leads(term)) {
             return KeyLocation::Decided(close(session));
         }
         let need = need(&self.server.scripting, session, spec);
@@ -113,14 +120,14 @@ impl<'s> Router<'s> {
         if !session.has_used_leader()
             && let Some(term) = leadership.term()
         {
-            session.use_leader(term);
+            session.bind_to_leader_term(term);
         }
         match need {
-            Need::Data => KeyLocation::Slot(SHARD, Slot::of(b"")),
+            Need::Data => KeyLocation::Slot(SHARD, Slot::for_key(b"")),
             _ if session.has_used_leader() => KeyLocation::Nowhere,
-            _ => KeyLocation::Decided(match leadership.other_leader() {
-                Some(leader) => self.pass_on(session, leader),
-                None => wait(self.server, session),
+            _ => KeyLocation::Decided(match leadership.remote_leader() {
+                Some(leader) => self.tunnel_to_leader(session, leader),
+                None => wait_for_route(self.server, session),
             }),
         }
     }
@@ -128,25 +135,25 @@ impl<'s> Router<'s> {
     fn locate_on_node(
         &self,
         session: &mut Session,
-        spec: &Registered,
+        spec: &RegisteredCommand,
         args: Args<'_>,
         need: Need,
     ) -> KeyLocation {
         let leadership = &self.replicated.leadership;
-        if session.is_tunnelled() && spec.special == Special::Shutdown {
+        if session.is_tunnelled() && spec.special == SpecialCommand::Shutdown {
             return KeyLocation::Decided(Route::Refused(SHUTDOWN_IN_TUNNEL));
         }
         match need {
-            Need::Operation => session.operate_cluster(),
-            _ => session.greet(|| leadership.term()),
+            Need::Operation => session.mark_as_operator(),
+            _ => session.record_any_node_command(|| leadership.term()),
         }
         // Retry a failed login on the leader, which may know users that this node lacks because
         // they are newer or come from its own ACL file.
-        if matches!(spec.special, Special::Auth | Special::Hello)
-            && let Some(leader) = leadership.other_leader()
-            && is_wrong_login(&self.server.acl, spec, args)
+        if matches!(spec.special, SpecialCommand::Auth | SpecialCommand::Hello)
+            && let Some(leader) = leadership.remote_leader()
+            && has_invalid_credentials(&self.server.acl, spec, args)
         {
-            return KeyLocation::Decided(self.pass_on(session, leader));
+            return KeyLocation::Decided(self.tunnel_to_leader(session, leader));
         }
         KeyLocation::Nowhere
     }
@@ -157,38 +164,40 @@ impl<'s> Router<'s> {
         if session.has_used_leader() && self.cluster.shards.slots().splits() == 0 {
             return Ok(());
         }
-        match self.cluster.views.newest().topology.as_ref().map(|topology| topology.mode()) {
+        match self.cluster.views.latest_view().topology.as_ref().map(|topology| topology.mode()) {
             Some(Mode::Replicated) if self.cluster.shards.slots().splits() == 0 => Ok(()),
             Some(_) => Err(NOT_REPLICATED),
-            None => Err(without_cluster(self.server.cluster.as_deref())),
+            None => Err(no_cluster_error(self.server.cluster.as_deref())),
         }
     }
 
     /// Tunnels the connection to the leader, starting with the current request.
-    pub fn pass_on(&self, session: &mut Session, leader: NodeId) -> Route {
+    pub fn tunnel_to_leader(&self, session: &mut Session, leader: NodeId) -> Route {
         if !session.can_be_handed_over() {
             return close(session);
         }
         let Router { server, cluster, replicated } = self;
         let link = replicated.to_leader.link(cluster, replicated, &server.workers, leader);
-        let owner = Owner::of(session.client());
-        if let Some(tunnel) = link.and_then(|link| link.open(owner, &Handover::encode(session))) {
+        let owner = TunnelOwner::for_client(session.client());
+        if let Some(tunnel) =
+            link.and_then(|link| link.open(owner, &SessionHandover::encode(session)))
+        {
             session.enter_tunnel(tunnel);
             Route::Later(Wait::Tunnel)
         } else {
-            wait(self.server, session)
+            wait_for_route(self.server, session)
         }
     }
 }
 
 /// Routes a command for which no leader has been found yet. After a timeout, the command is
 /// rejected and the connection is closed, so that the client tries another node.
-pub(super) fn without_leader(server: &Server, session: &mut Session) -> Route {
+pub(super) fn route_without_leader(server: &Server, session: &mut Session) -> Route {
     let now = clock::monotonic();
-    let waited = session.waiting().time_without_leader(now);
-    let timeout = server.timing().of(LEADER_TIMEOUT);
+    let waited = session.wait_state().time_without_leader(now);
+    let timeout = server.timing().scale(LEADER_TIMEOUT);
     if let Some(waited) = waited.filter(|waited| *waited < timeout) {
-        return await_change(server, session, timeout - waited);
+        return await_route_change(server, session, timeout - waited);
     }
     session.close();
     Route::Refused(NO_LEADER)

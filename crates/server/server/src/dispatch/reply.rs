@@ -1,100 +1,100 @@
 //! The last stage of dispatch: commits the request's effects, holds its reply until its batch is in
 //! the log, and starts any deferred work.
 
-use aryavarth_acl::spec::Special;
+use aryavarth_acl::spec::SpecialCommand;
 use aryavarth_acl::spec::flags::{Categories, Flags};
-use aryavarth_connections::net::Output;
+use aryavarth_connections::net::OutputBuffer;
 use aryavarth_connections::session::Session;
-use aryavarth_connections::stats::{Kind, Outcome};
-use aryavarth_keyspace::Sender;
-use aryavarth_keyspace::handles::context::Deferred;
+use aryavarth_connections::stats::{CommandOutcome, TimedRequestKind};
+use aryavarth_keyspace::RequestOrigin;
+use aryavarth_keyspace::handles::context::DeferredWork;
 use aryavarth_resp::Args;
 use aryavarth_write_path::BatchId;
 
-use super::confirm::still_leading;
-use super::evaluate::Flow;
-use super::execute::Ran;
+use super::confirm::with_leadership_check;
+use super::evaluate::ConnectionFlow;
+use super::execute::ExecutedRequest;
 use super::wait::Wait;
-use crate::command::Registered;
+use crate::command::RegisteredCommand;
 use crate::command::server::debug;
-use crate::jobs::{Class, Purpose};
-use crate::run::Turn;
+use crate::jobs::{JobClass, JobDescription};
+use crate::run::RequestExecutor;
 
 /// Returns the job class of a command, which selects the thread pool that runs it.
-fn class_of(spec: &Registered) -> Class {
+fn class_of(spec: &RegisteredCommand) -> JobClass {
     // `INFO` uses the administration pool so that monitoring keeps working when the other pools are
     // saturated.
-    if spec.flags.contains(Flags::ADMIN) || spec.special == Special::Info {
-        Class::Administration
+    if spec.flags.contains(Flags::ADMIN) || spec.special == SpecialCommand::Info {
+        JobClass::Administration
     } else if spec.is_script() {
-        Class::Script
+        JobClass::Script
     } else if spec.categories.contains(Categories::SEARCH) {
-        Class::Search
+        JobClass::Search
     } else {
-        Class::Long
+        JobClass::Long
     }
 }
 
-fn may_publish(spec: &Registered) -> bool {
-    spec.flags.contains(Flags::PUBSUB) || spec.is_script() || spec.special == Special::Exec
+fn may_publish(spec: &RegisteredCommand) -> bool {
+    spec.flags.contains(Flags::PUBSUB) || spec.is_script() || spec.special == SpecialCommand::Exec
 }
 
-impl Turn<'_> {
+impl RequestExecutor<'_> {
     #[inline(always)]
     pub(super) fn reply(
         &mut self,
         session: &mut Session,
-        output: &mut Output,
-        spec: &'static Registered,
+        output: &mut OutputBuffer,
+        spec: &'static RegisteredCommand,
         args: Args<'_>,
-        ran: Ran,
-    ) -> Flow {
-        let Ran { start, depends, outcome, kind, .. } = ran;
+        ran: ExecutedRequest,
+    ) -> ConnectionFlow {
+        let ExecutedRequest { start, depends, outcome, kind, .. } = ran;
         if !session.wants_reply() && !spec.subscribes {
             output.truncate(start);
         }
-        if session.sender() == Sender::Server
+        if session.request_origin() == RequestOrigin::Server
             && ran.place.is_writer
             && ran.after.is_none()
             // A transaction that fails as a whole has no effects.
-            && !(outcome == Outcome::Failed && spec.special == Special::Exec)
+            && !(outcome == CommandOutcome::Failed && spec.special == SpecialCommand::Exec)
         {
-            self.server.replica.ledger.note_run(self.access.queue(ran.place.queue_id));
+            self.server.replica.ledger.record_run(self.access.queue(ran.place.queue_id));
         }
         self.hold_reply(output, start, depends);
         self.unit.commit(self.server, output, depends);
         match &ran.after {
-            Some(Deferred::Job(_)) => {}
-            Some(Deferred::Keys(_)) if outcome != Outcome::Failed => {
-                self.note_waiting(spec, outcome);
+            Some(DeferredWork::Job(_)) => {}
+            Some(DeferredWork::Keys(_)) if outcome != CommandOutcome::Failed => {
+                self.record_waiting_command(spec, outcome);
             }
-            _ if depends.is_some() && kind == Some(Kind::Write) => {
-                self.note_write(output, spec, args, outcome);
+            _ if depends.is_some() && kind == Some(TimedRequestKind::Write) => {
+                self.record_write(output, spec, args, outcome);
             }
-            _ => self.note(session, spec, args, outcome),
+            _ => self.record_command(session, spec, args, outcome),
         }
         if ran.after.is_none()
-            && let Some(request) = self.awaited(session, kind)
+            && let Some(request) = self.awaited_request(session, kind)
         {
-            output.note_wait(request);
+            output.track_latency(request);
         }
         self.serve_waiters();
         if self.access.propose_if_large() {
-            self.unit.memory().end();
+            self.unit.memory_charge().release_all();
         }
         self.continue_after(session, output, spec, args, ran)
     }
 
     /// Holds back the reply that begins at offset `start` until the batch it depends on has
     /// completed.
-    fn hold_reply(&self, output: &mut Output, start: usize, depends: Option<BatchId>) {
+    fn hold_reply(&self, output: &mut OutputBuffer, start: usize, depends: Option<BatchId>) {
         if let Some(batch) = depends {
             self.touched.add(batch.queue_id);
         }
-        if output.end() > start {
-            output.replied(start, depends);
+        if output.end_offset() > start {
+            output.finish_reply(start, depends);
         } else if let Some(batch) = depends {
-            output.depends_silently(batch);
+            output.add_batch_dependency(batch);
         }
     }
 
@@ -104,32 +104,34 @@ impl Turn<'_> {
     fn continue_after(
         &mut self,
         session: &mut Session,
-        output: &Output,
-        spec: &'static Registered,
+        output: &OutputBuffer,
+        spec: &'static RegisteredCommand,
         args: Args<'_>,
-        Ran { place, after, outcome, kind, class, queued_bytes, .. }: Ran,
-    ) -> Flow {
+        ExecutedRequest { place, after, outcome, kind, class, queued_bytes, .. }: ExecutedRequest,
+    ) -> ConnectionFlow {
         match after {
-            None => Flow::Next,
-            Some(Deferred::Until(moment)) => Flow::Blocked(Wait::Until(moment)),
+            None => ConnectionFlow::Next,
+            Some(DeferredWork::Until(moment)) => ConnectionFlow::Blocked(Wait::Until(moment)),
             // The client has already received an error reply, so it must not block.
-            Some(Deferred::Keys(_)) if outcome == Outcome::Failed => Flow::Next,
-            Some(Deferred::Keys(awaited)) => {
+            Some(DeferredWork::Keys(_)) if outcome == CommandOutcome::Failed => {
+                ConnectionFlow::Next
+            }
+            Some(DeferredWork::Keys(awaited)) => {
                 let until =
                     self.begin_key_wait(session, args, (place.queue_id, place.needed), *awaited);
-                Flow::Blocked(Wait::Keys(until))
+                ConnectionFlow::Blocked(Wait::Keys(until))
             }
-            Some(Deferred::Task) => Flow::Blocked(Wait::Job),
-            Some(Deferred::Job(job)) => {
-                let unfinished = self.unfinished(session, spec, args, outcome, kind);
-                let may_write = class == Some(Class::Script)
-                    || kind == Some(Kind::Write)
+            Some(DeferredWork::Task) => ConnectionFlow::Blocked(Wait::Job),
+            Some(DeferredWork::Job(job)) => {
+                let unfinished = self.deferred_stats(session, spec, args, outcome, kind);
+                let may_write = class == Some(JobClass::Script)
+                    || kind == Some(TimedRequestKind::Write)
                     || debug::writes_keys(spec, args);
-                let job = if may_write { job } else { still_leading(place.needed, job) };
+                let job = if may_write { job } else { with_leadership_check(place.needed, job) };
                 let class = class.unwrap_or_else(|| class_of(spec));
-                let purpose = Purpose { command: spec, class, may_write };
+                let purpose = JobDescription { command: spec, class, may_write };
                 let server = self.server;
-                let job = (job, args.bytes() + queued_bytes);
+                let job = (job, args.total_bytes() + queued_bytes);
                 let client = (self.worker, &*session);
                 let job = server.jobs.prepare(&server.data, client, purpose, job, unfinished);
                 // Messages published by the job must not overtake the client's earlier writes and
@@ -139,7 +141,7 @@ impl Turn<'_> {
                 } else {
                     server.jobs.submit(job);
                 }
-                Flow::Blocked(Wait::Job)
+                ConnectionFlow::Blocked(Wait::Job)
             }
         }
     }

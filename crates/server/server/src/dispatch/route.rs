@@ -14,31 +14,31 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_acl::spec::Special;
+use aryavarth_acl::spec::SpecialCommand;
 use aryavarth_acl::spec::flags::{Categories, Flags};
 use aryavarth_base::clock;
-use aryavarth_connections::net::Output;
+use aryavarth_connections::net::OutputBuffer;
 use aryavarth_connections::session::Session;
-use aryavarth_connections::session::waiting::{Leading, NeededLeadership};
-use aryavarth_keyspace::error::{CommandError, LOADING, RESERVED};
-use aryavarth_keyspace::handles::access::Source;
-use aryavarth_keyspace::scope::Scope;
-use aryavarth_keyspace::{ReadFrom, Sender};
-use aryavarth_node::{Authority, reserved};
+use aryavarth_connections::session::waiting::{NeededLeadership, ShardLeadershipTerm};
+use aryavarth_keyspace::error::{CommandError, LOADING, RESERVED_KEY_ERROR};
+use aryavarth_keyspace::handles::access::ReadSource;
+use aryavarth_keyspace::scope::KeyScope;
+use aryavarth_keyspace::{ReadFrom, RequestOrigin};
+use aryavarth_node::{ServingAuthority, reserved};
 use aryavarth_replication::{ReadPolicy, Timeout};
 use aryavarth_resp::Args;
 use aryavarth_settings::{Reads, Routing};
 use aryavarth_topology::{NodeId, ShardId, Slot};
-use aryavarth_write_path::{QueueId, Readiness};
+use aryavarth_write_path::{QueueId, TermReadiness};
 
-use super::evaluate::{Flow, Halt};
-use super::forward::{Fanout, parts};
+use super::evaluate::{ConnectionFlow, HaltReason};
+use super::forward::{Fanout, split_by_shard};
 use super::replicated::{self, Router};
 use super::wait::Wait;
-use crate::command::Registered;
-use crate::command::cluster::without_cluster;
-use crate::proxy::scatter::Part;
-use crate::run::Turn;
+use crate::command::RegisteredCommand;
+use crate::command::cluster::no_cluster_error;
+use crate::proxy::scatter::ShardKeyGroup;
+use crate::run::RequestExecutor;
 use crate::search::status;
 use crate::server::Server;
 
@@ -69,60 +69,60 @@ pub(super) enum KeyLocation {
     /// All keys are in this slot, or at least in this shard.
     Slot(ShardId, Slot),
     /// The keys are in several shards, and the command can be split.
-    Shards(Vec<Part>),
+    Shards(Vec<ShardKeyGroup>),
     /// The route does not depend on the keys.
     Decided(Route),
 }
 
-impl Turn<'_> {
+impl RequestExecutor<'_> {
     /// Returns the leadership that a request relies on, if it runs on this node.
     #[inline(always)]
     pub(super) fn route(
         &mut self,
         session: &mut Session,
-        output: &mut Output,
-        spec: &'static Registered,
+        output: &mut OutputBuffer,
+        spec: &'static RegisteredCommand,
         args: Args<'_>,
-    ) -> Result<NeededLeadership, Halt> {
+    ) -> Result<NeededLeadership, HaltReason> {
         if self.server.cluster.is_none() {
             return match spec.keys(&args).any(|key| reserved::is_reserved(&args[key])) {
-                true => Err(RESERVED.into()),
+                true => Err(RESERVED_KEY_ERROR.into()),
                 false => Ok(NeededLeadership::None),
             };
         }
         let flow = match RoutedRequest::new(self, session, spec, args).route() {
             Route::Here(needed) => return Ok(needed),
-            Route::Later(wait) => Flow::Retry(wait),
+            Route::Later(wait) => ConnectionFlow::Retry(wait),
             Route::Forward(shard) => {
-                self.permit_queued(session)?;
+                self.authorize_queued_commands(session)?;
                 RoutedRequest::new(self, session, spec, args).forward(shard)
             }
             Route::Scatter(parts) => RoutedRequest::new(self, session, spec, args).scatter(parts),
             Route::Refused(error) => {
-                self.reject_misplaced(session, output, spec, &error);
-                Flow::Next
+                self.reject_misrouted(session, output, spec, &error);
+                ConnectionFlow::Next
             }
         };
-        Err(Halt::Flow(flow))
+        Err(HaltReason::Flow(flow))
     }
 }
 
 /// A request for a known command. Its methods decide which node answers it, forward it, and confirm the
 /// leadership after its evaluation.
 pub(super) struct RoutedRequest<'r, 's> {
-    pub turn: &'r mut Turn<'s>,
+    pub turn: &'r mut RequestExecutor<'s>,
     pub server: &'s Arc<Server>,
     pub session: &'r mut Session,
-    pub spec: &'static Registered,
+    pub spec: &'static RegisteredCommand,
     pub args: Args<'r>,
 }
 
 impl<'r, 's> RoutedRequest<'r, 's> {
     #[inline]
     pub fn new(
-        turn: &'r mut Turn<'s>,
+        turn: &'r mut RequestExecutor<'s>,
         session: &'r mut Session,
-        spec: &'static Registered,
+        spec: &'static RegisteredCommand,
         args: Args<'r>,
     ) -> Self {
         RoutedRequest { server: turn.server, turn, session, spec, args }
@@ -131,11 +131,11 @@ impl<'r, 's> RoutedRequest<'r, 's> {
     /// Decides where a command runs in a cluster.
     fn route(&mut self) -> Route {
         #[cfg(feature = "simulated-cluster")]
-        if let Some(needed) = self.session.waiting_mut().end_delay() {
+        if let Some(needed) = self.session.wait_state_mut().end_delay() {
             return Route::Here(needed);
         }
         if self.server.is_starting()
-            && self.session.sender() == Sender::Client
+            && self.session.request_origin() == RequestOrigin::Client
             && !self.spec.flags.contains(Flags::LOADING)
         {
             return Route::Refused(LOADING);
@@ -145,16 +145,20 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         let route = match self.slot_of() {
             Err(error) => Route::Refused(error),
             Ok(KeyLocation::Decided(route)) => route,
-            Ok(KeyLocation::Nowhere) if self.misses_keys() => wait(self.server, self.session),
+            Ok(KeyLocation::Nowhere) if self.misses_keys() => {
+                wait_for_route(self.server, self.session)
+            }
             Ok(KeyLocation::Nowhere) => Route::Here(NeededLeadership::None),
             Ok(KeyLocation::Shards(parts)) => Route::Scatter(Fanout::Keys(parts)),
-            Ok(KeyLocation::Slot(..)) if self.is_for_later() => Route::Here(NeededLeadership::None),
+            Ok(KeyLocation::Slot(..)) if self.is_queued_for_forwarding() => {
+                Route::Here(NeededLeadership::None)
+            }
             Ok(KeyLocation::Slot(shard, slot)) => match self.admit((shard, slot), splits) {
                 Route::Here(NeededLeadership::None) => {
-                    self.turn.access.read_from(Source::Follower);
+                    self.turn.access.read_from(ReadSource::Follower);
                     let reads_several = self.spec.keys(&self.args).nth(1).is_some()
-                        || reads_often(self.spec)
-                        || self.session.waiting().needs_records_lock();
+                        || may_read_repeatedly(self.spec)
+                        || self.session.wait_state().needs_records_lock();
                     match reads_several {
                         true => self.lock_replica((shard, slot)),
                         false => Route::Here(NeededLeadership::None),
@@ -165,12 +169,12 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         };
         let route = match route {
             Route::Refused(CommandError::NoLeader) if self.router().is_some() => {
-                replicated::without_leader(self.server, self.session)
+                replicated::route_without_leader(self.server, self.session)
             }
             route => route,
         };
         if !matches!(route, Route::Later(_)) {
-            self.session.waiting_mut().end_wait_for_leader();
+            self.session.wait_state_mut().end_wait_for_leader();
         }
         #[cfg(feature = "simulated-cluster")]
         let route = self.delay_read(route);
@@ -181,7 +185,8 @@ impl<'r, 's> RoutedRequest<'r, 's> {
     /// ordinary cluster routing.
     #[inline]
     fn router(&self) -> Option<Router<'s>> {
-        Router::of(self.server).filter(|_| self.session.sender() == Sender::Client)
+        Router::for_server(self.server)
+            .filter(|_| self.session.request_origin() == RequestOrigin::Client)
     }
 
     /// Returns the number of shard splits that this node knows about.
@@ -200,7 +205,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         {
             return route;
         }
-        self.session.waiting_mut().delay(needed);
+        self.session.wait_state_mut().mark_delayed(needed);
         let longest = if host.random().is_multiple_of(4) { 600 } else { 5 };
         let span = Duration::from_millis(host.random() % longest);
         Route::Later(Wait::Until(clock::monotonic() + span))
@@ -209,35 +214,36 @@ impl<'r, 's> RoutedRequest<'r, 's> {
     fn slot_of(&mut self) -> Result<KeyLocation, CommandError> {
         let Some(cluster) = &self.server.cluster else { return Ok(KeyLocation::Nowhere) };
         if self.spec.keys(&self.args).any(|key| reserved::is_reserved(&self.args[key])) {
-            return Err(RESERVED);
+            return Err(RESERVED_KEY_ERROR);
         }
         if let Some(router) = self.router() {
             return Ok(router.locate(self.session, self.spec, self.args));
         }
         let map = cluster.shards.slots();
         if map.most().is_none() {
-            let has_keys =
-                self.spec.special != Special::Exec && self.spec.keys(&self.args).next().is_some();
+            let has_keys = self.spec.special != SpecialCommand::Exec
+                && self.spec.keys(&self.args).next().is_some();
             return if has_keys {
-                Err(without_cluster(self.server.cluster.as_deref()))
+                Err(no_cluster_error(self.server.cluster.as_deref()))
             } else {
                 Ok(KeyLocation::Nowhere)
             };
         }
-        if self.spec.special == Special::Exec
+        if self.spec.special == SpecialCommand::Exec
             && self.session.transaction().is_none_or(|it| it.has_errors())
         {
             // This `EXEC` will be rejected anyway, so it does not need to be routed.
             return Ok(KeyLocation::Nowhere);
         }
         let (queued, watched) = match self.spec.special {
-            Special::Exec => (self.session.queued_keys(), Some(self.session.watched())),
+            SpecialCommand::Exec => (self.session.queued_keys(), Some(self.session.watched_keys())),
             _ => (Vec::new(), None),
         };
         let keys = self.spec.key_names(&self.args).chain(queued);
-        let watched =
-            || watched.into_iter().flat_map(|keys| keys.iter()).map(|(_, key, _)| Slot::of(key));
-        let mut slots = keys.map(Slot::of);
+        let watched = || {
+            watched.into_iter().flat_map(|keys| keys.iter()).map(|(_, key, _)| Slot::for_key(key))
+        };
+        let mut slots = keys.map(Slot::for_key);
         let Some(first) = slots.next().or_else(|| watched().next()) else {
             return Ok(self
                 .route_to_all_shards()
@@ -249,48 +255,52 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         if watched().any(|slot| map.owner_of(slot) != shard) {
             return Err(CROSS_SLOT);
         }
-        let by_shard = self.forwards() || self.session.sender() != Sender::Client;
+        let by_shard =
+            self.is_forwarding_enabled() || self.session.request_origin() != RequestOrigin::Client;
         if slots.all(|slot| slot == first || (by_shard && map.owner_of(slot) == shard)) {
             return Ok(KeyLocation::Slot(shard, first));
         }
         let alone = !self.session.is_in_transaction();
-        let parts = (by_shard && alone).then(|| parts(self.spec, self.args, map)).flatten();
+        let parts =
+            (by_shard && alone).then(|| split_by_shard(self.spec, self.args, map)).flatten();
         parts.map(KeyLocation::Shards).ok_or(CROSS_SLOT)
     }
 
     /// Returns whether a keyspace-wide command would omit the keys of a shard that this node leads
     /// but cannot currently serve.
     fn misses_keys(&self) -> bool {
-        let is_of_leaders =
-            self.session.reads() == ReadFrom::Leader || self.spec.flags.contains(Flags::WRITE);
+        let is_of_leaders = self.session.read_preference() == ReadFrom::Leader
+            || self.spec.flags.contains(Flags::WRITE);
         let is_about_all = match self.spec.special {
-            Special::Exec => self.session.queued().any(|(it, _)| it.is_about_all_keys),
+            SpecialCommand::Exec => {
+                self.session.queued_commands().any(|(it, _)| it.is_about_all_keys)
+            }
             _ => !self.session.is_in_transaction() && self.spec.is_about_all_keys,
         };
         is_about_all
             // For one part of a cluster-wide command, the requesting node checks which shards were
             // covered.
-            && self.session.client().flags().part().is_none()
+            && self.session.client().flags().limited_scope().is_none()
             && is_of_leaders
-            && (Scope::is_hindered(&self.server.data)
+            && (KeyScope::leads_unavailable_shard(&self.server.data)
                 || self.server.sharded_cluster().is_some_and(|it| it.is_advertised_wrongly()))
     }
 
     /// Returns whether this session's commands are forwarded to the leader rather than redirected.
-    pub(super) fn forwards(&self) -> bool {
+    pub(super) fn is_forwarding_enabled(&self) -> bool {
         let routing = self.session.client().flags().routing(&self.server.data);
         (routing == Routing::Forward || self.session.is_console())
-            && self.session.sender() == Sender::Client
+            && self.session.request_origin() == RequestOrigin::Client
             && self.server.replicated.is_none()
     }
 
     /// Returns whether a command is only queued here because its transaction will be forwarded as a
     /// whole. A `WATCH` inside the transaction is also handled (and rejected) locally, because the
     /// leader does not know about the transaction yet.
-    fn is_for_later(&self) -> bool {
+    fn is_queued_for_forwarding(&self) -> bool {
         self.session.is_in_transaction()
-            && (!self.spec.runs_in_multi || self.spec.special == Special::Watch)
-            && self.forwards()
+            && (!self.spec.runs_in_multi || self.spec.special == SpecialCommand::Watch)
+            && self.is_forwarding_enabled()
     }
 
     /// Decides whether this node may serve the shard, or whether the request must wait or go to
@@ -302,30 +312,33 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         if cluster.shards.slots().owner_of(slot) != shard {
             return retry_soon(self.server, self.session);
         }
-        let local = cluster.shards.of(shard);
+        let local = cluster.shards.get(shard);
         match local.authority() {
-            Authority::Leads(_) if self.misses_keys() => wait(self.server, self.session),
-            Authority::Leads(lease) => {
-                let needed = NeededLeadership::Of(Leading { shard, term: lease.term, splits });
+            ServingAuthority::Leads(_) if self.misses_keys() => {
+                wait_for_route(self.server, self.session)
+            }
+            ServingAuthority::Leads(lease) => {
+                let needed =
+                    NeededLeadership::Of(ShardLeadershipTerm { shard, term: lease.term, splits });
                 // `EXEC` cannot be rerun, so leadership is confirmed with a quorum before it reads.
-                let reads =
-                    self.spec.special == Special::Exec || self.spec.flags.contains(Flags::READONLY);
+                let reads = self.spec.special == SpecialCommand::Exec
+                    || self.spec.flags.contains(Flags::READONLY);
                 if reads
-                    && self.server.config.hot().reads() == Reads::ReadIndex
-                    && !self.session.waiting_mut().take_confirmation(shard)
+                    && self.server.config.hot_settings().read_confirmation() == Reads::ReadIndex
+                    && !self.session.wait_state_mut().take_confirmation(shard)
                 {
-                    return self.ask_majority(shard);
+                    return self.confirm_with_quorum(shard);
                 }
                 if self.spec.needs_lock() {
-                    let queue_id = QueueId::of(shard);
+                    let queue_id = QueueId::from_shard(shard);
                     // Lock the queue before checking whether the shard is closed, so that a
                     // leadership transfer cannot find the queue idle just before this write.
                     let state = self.turn.access.queue(queue_id);
-                    if local.is_closed() {
+                    if local.are_writes_paused() {
                         self.turn.access.release_queue();
-                        return wait(self.server, self.session);
+                        return wait_for_route(self.server, self.session);
                     }
-                    if state.lead(lease.term) == Readiness::Pending {
+                    if state.begin_term(lease.term) == TermReadiness::Pending {
                         self.turn.access.release_queue();
                         return retry_soon(self.server, self.session);
                     }
@@ -335,25 +348,27 @@ impl<'r, 's> RoutedRequest<'r, 's> {
                 }
                 Route::Here(needed)
             }
-            Authority::Elsewhere(_) | Authority::Unsure
-                if self.may_follow() && !self.awaits_index() =>
+            ServingAuthority::Elsewhere(_) | ServingAuthority::Unsure
+                if self.may_read_from_follower() && !self.awaits_index() =>
             {
-                self.admit_at_replica((shard, slot))
+                self.route_to_local_replica((shard, slot))
             }
             // Wait instead of redirecting, because the last known leader may be down with no quorum
             // to elect another.
-            Authority::Elsewhere(_) | Authority::Absent
-                if !cluster.views.newest().may_be_led(shard) =>
+            ServingAuthority::Elsewhere(_) | ServingAuthority::Absent
+                if !cluster.views.latest_view().has_reachable_quorum(shard) =>
             {
-                wait(self.server, self.session)
+                wait_for_route(self.server, self.session)
             }
-            Authority::Elsewhere(node) => self.moved((shard, slot), node),
-            Authority::Unsure => wait(self.server, self.session),
-            Authority::Absent => {
-                let view = cluster.views.newest();
+            ServingAuthority::Elsewhere(node) => self.redirect_or_forward((shard, slot), node),
+            ServingAuthority::Unsure => wait_for_route(self.server, self.session),
+            ServingAuthority::Absent => {
+                let view = cluster.views.latest_view();
                 match view.leaders.get(&shard) {
-                    Some(node) if view.myself != Some(*node) => self.moved((shard, slot), *node),
-                    _ => wait(self.server, self.session),
+                    Some(node) if view.myself != Some(*node) => {
+                        self.redirect_or_forward((shard, slot), *node)
+                    }
+                    _ => wait_for_route(self.server, self.session),
                 }
             }
         }
@@ -369,27 +384,31 @@ impl<'r, 's> RoutedRequest<'r, 's> {
     }
 
     /// Redirects the client to another node, or forwards the command.
-    pub(super) fn moved(&mut self, (shard, slot): (ShardId, Slot), node: NodeId) -> Route {
+    pub(super) fn redirect_or_forward(
+        &mut self,
+        (shard, slot): (ShardId, Slot),
+        node: NodeId,
+    ) -> Route {
         if let Some(router) = self.router() {
-            return router.pass_on(self.session, node);
+            return router.tunnel_to_leader(self.session, node);
         }
         let Some(cluster) = &self.server.cluster else {
-            return wait(self.server, self.session);
+            return wait_for_route(self.server, self.session);
         };
-        let view = cluster.views.newest();
+        let view = cluster.views.latest_view();
         let Some(address) = view.client_address(node) else {
-            return wait(self.server, self.session);
+            return wait_for_route(self.server, self.session);
         };
         let host = address.host();
         let port = address.port();
         // Subscriptions cannot be forwarded, because messages are delivered on the connection that
         // subscribed.
-        if !self.forwards() || self.spec.subscribes {
+        if !self.is_forwarding_enabled() || self.spec.subscribes {
             let moved = format!("MOVED {slot} {host}:{port}");
             return Route::Refused(CommandError::Retry(moved.into()));
         }
-        if self.spec.special == Special::Exec
-            && self.session.queued().any(|(it, _)| it.changes_session())
+        if self.spec.special == SpecialCommand::Exec
+            && self.session.queued_commands().any(|(it, _)| it.changes_session())
         {
             return Route::Refused(CommandError::text(
                 "ERR a transaction with AUTH, HELLO, CLIENT, HIMPORT, READONLY, READWRITE or SELECT is not passed on: \
@@ -401,17 +420,17 @@ impl<'r, 's> RoutedRequest<'r, 's> {
 
     /// Asks a quorum to confirm that this node is still the leader, and schedules a retry of the
     /// command.
-    pub(super) fn ask_majority(&mut self, shard: ShardId) -> Route {
+    pub(super) fn confirm_with_quorum(&mut self, shard: ShardId) -> Route {
         let Some(cluster) = &self.server.cluster else {
-            return wait(self.server, self.session);
+            return wait_for_route(self.server, self.session);
         };
-        let Some(group) = cluster.shards.of(shard).group() else {
-            return wait(self.server, self.session);
+        let Some(group) = cluster.shards.get(shard).group() else {
+            return wait_for_route(self.server, self.session);
         };
-        let confirmation = self.session.waiting_mut().request_confirmation(shard);
+        let confirmation = self.session.wait_state_mut().request_confirmation(shard);
         let work = async move {
             if group.read_barrier(ReadPolicy::ReadIndex).await.is_ok() {
-                confirmation.give();
+                confirmation.grant();
             }
         };
         self.server.jobs.retry_after_task(&cluster.runtime, self.turn.worker(), self.session, work);
@@ -420,20 +439,20 @@ impl<'r, 's> RoutedRequest<'r, 's> {
 }
 
 /// Returns whether the command may read a key several times, as a script can.
-fn reads_often(spec: &Registered) -> bool {
+fn may_read_repeatedly(spec: &RegisteredCommand) -> bool {
     spec.categories.contains(Categories::SCRIPTING)
 }
 
 /// Retries the command when a route changes, or refuses it if it has no [time left](time_left).
 #[cold]
-pub(super) fn wait(server: &Server, session: &mut Session) -> Route {
+pub(super) fn wait_for_route(server: &Server, session: &mut Session) -> Route {
     match time_left(server, session) {
-        Some(left) => await_change(server, session, left),
+        Some(left) => await_route_change(server, session, left),
         None => Route::Refused(CommandError::NoLeader),
     }
 }
 
-/// Retries the command after [`RETRY_DELAY`], or rejects it if it has timed out. Unlike [`wait`],
+/// Retries the command after [`RETRY_DELAY`], or rejects it if it has timed out. Unlike [`wait_for_route`],
 /// this does not wait for a route change.
 pub(super) fn retry_soon(server: &Server, session: &mut Session) -> Route {
     match time_left(server, session) {
@@ -449,16 +468,17 @@ fn time_left(server: &Server, session: &mut Session) -> Option<Duration> {
     if session.transaction().is_some_and(|transaction| transaction.has_errors()) {
         return None;
     }
-    let waited = session.waiting_mut().wait_for_leader(clock::monotonic());
-    server.timing().of(LEADER_TIMEOUT).checked_sub(waited).filter(|left| !left.is_zero())
+    let waited = session.wait_state_mut().wait_for_leader(clock::monotonic());
+    server.timing().scale(LEADER_TIMEOUT).checked_sub(waited).filter(|left| !left.is_zero())
 }
 
 /// Waits until the routes differ from those seen at the session's previous wait. Using that older
 /// baseline may cost one extra attempt, but requests that never wait do not have to read the change
 /// counter.
-pub(super) fn await_change(server: &Server, session: &mut Session, left: Duration) -> Route {
-    let count = server.cluster.as_ref().map_or(0, |cluster| cluster.shards.route_changes().count());
-    let changes = session.waiting_mut().replace_route_changes(count);
+pub(super) fn await_route_change(server: &Server, session: &mut Session, left: Duration) -> Route {
+    let count =
+        server.cluster.as_ref().map_or(0, |cluster| cluster.shards.route_changes().change_count());
+    let changes = session.wait_state_mut().replace_route_changes(count);
     let until = clock::monotonic() + left.min(LONGEST_SLEEP);
     Route::Later(Wait::NoRoute { changes, until })
 }

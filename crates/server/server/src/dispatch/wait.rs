@@ -6,15 +6,15 @@
 //! [deadline](Wait::deadline) needs a timer.
 //!
 //! Commands do not choose a [`Wait`] themselves. A command either fails with what it
-//! [`Needs`](aryavarth_keyspace::error::Needs), and is rolled back and retried, or succeeds and hands over
-//! [`Deferred`](aryavarth_keyspace::handles::context::Deferred) work. Dispatch derives the wait from that.
+//! [`Needs`](aryavarth_keyspace::error::RestartReason), and is rolled back and retried, or succeeds and hands over
+//! [`Deferred`](aryavarth_keyspace::handles::context::DeferredWork) work. Dispatch derives the wait from that.
 
 use std::time::Duration;
 
 use aryavarth_base::clock;
 use aryavarth_connections::net::WorkerHandle;
 use aryavarth_keyspace::Data;
-use aryavarth_keyspace::eviction::limit::Storing;
+use aryavarth_keyspace::eviction::limit::WriteAdmission;
 use aryavarth_write_path::{BatchNumber, QueueId};
 
 use crate::server::Server;
@@ -24,7 +24,7 @@ use crate::server::Server;
 pub enum Wait {
     /// The end of its job.
     Job,
-    /// The records that its request has missed. The caller [takes](crate::run::Turn::take_misses) and fetches them.
+    /// The records that its request has missed. The caller [takes](crate::run::Turn::take_cache_misses) and fetches them.
     Disk,
     /// Waits until the given monotonic time.
     Until(Duration),
@@ -65,7 +65,7 @@ pub enum Wait {
 impl Wait {
     #[cold]
     pub(super) fn full_queue(data: &Data, queue_id: QueueId) -> Wait {
-        let completed = data.outcomes(queue_id).completed();
+        let completed = data.batch_outcomes(queue_id).last_completed();
         let lease = data.cluster().and_then(|it| it.leased_term(queue_id.shard()));
         Wait::FullQueue { queue_id, completed, has_lease: lease.is_some() }
     }
@@ -94,14 +94,16 @@ impl Wait {
                 false
             }
             Wait::Until(until) => until <= now,
-            Wait::Pause(until) => until <= now || !server.clients.pause().is_on(),
-            Wait::Lock { changes } => data.lock_changes() != changes,
+            Wait::Pause(until) => until <= now || !server.clients.pause().may_be_active(),
+            Wait::Lock { changes } => data.lock_change_count() != changes,
             Wait::FullQueue { queue_id, .. } => {
                 worker.wake_on_completion();
                 Wait::full_queue(data, queue_id) != self
             }
             Wait::Messages => !server.notifier.is_congested(),
-            Wait::Eviction { arrived } => data.storing_since(arrived) != Storing::Waiting,
+            Wait::Eviction { arrived } => {
+                data.write_admission_at(arrived) != WriteAdmission::Waiting
+            }
             Wait::Catalog => !server.catalog.is_loading(),
             Wait::NoRoute { changes, until } => {
                 until <= clock::monotonic()

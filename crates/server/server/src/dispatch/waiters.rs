@@ -14,20 +14,20 @@ use std::time::Duration;
 
 use aryavarth::{Effect, KeyspaceNumber, UnixMillis};
 use aryavarth_base::clock;
-use aryavarth_connections::net::{JobDone, Message, has_peer_left};
+use aryavarth_connections::net::{JobDone, WorkerMessage, has_peer_closed};
 use aryavarth_connections::session::Session;
 use aryavarth_connections::session::key_wait::WaitingSession;
 use aryavarth_connections::session::waiting::NeededLeadership;
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_keyspace::handles::awaited_keys::AwaitedKeys;
-use aryavarth_keyspace::handles::context::{Mode, Visibility};
+use aryavarth_keyspace::handles::context::{CommandMode, Visibility};
 use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_types::types::ValueType;
-use aryavarth_write_path::{QueueId, State, Waiter, WrittenKey};
+use aryavarth_write_path::{QueueId, QueueState, Waiter, WrittenKey};
 
-use crate::command::{Registered, registry};
+use crate::command::{RegisteredCommand, registry};
 use crate::run::resumed::Resumed;
-use crate::run::{ServerContext, Turn};
+use crate::run::{RequestExecutor, ServerContext};
 
 /// Maximum time that a thread spends serving blocked commands before it yields to other requests.
 const SERVING_TIME: Duration = Duration::from_millis(1);
@@ -40,14 +40,14 @@ const SERVED_TOGETHER: usize = 16;
 const SHORT_REPLY: usize = 1024;
 
 /// The deadline and progress of one time slice spent serving blocked clients.
-struct Step {
+struct TimeSlice {
     /// The end of the time slice, on the monotonic clock.
     until: Duration,
     /// Number of short commands and keys processed in this time slice.
     work: usize,
 }
 
-impl Step {
+impl TimeSlice {
     fn is_over(&self, now: Duration) -> bool {
         self.work >= SERVED_TOGETHER && now >= self.until
     }
@@ -69,7 +69,7 @@ struct AwaitedValue {
     expires_at: Option<UnixMillis>,
 }
 
-impl Turn<'_> {
+impl RequestExecutor<'_> {
     /// Blocks a command on its keys and returns its deadline, if any. The keys' queue must have
     /// been locked since the command began.
     pub(crate) fn begin_key_wait(
@@ -83,19 +83,19 @@ impl Turn<'_> {
         let keyspace = self.access.keyspace().number();
         let waiters = self.access.queue(queue_id).waiters();
         let waiter = Arc::new(Waiter {
-            arrival: waiters.arrive(),
+            arrival: waiters.next_sequence(),
             session: Box::new(WaitingSession::new(session)),
-            sent: request.is_some().then(|| OwnedRequest::copy(args)),
-            request: request.unwrap_or_else(|| OwnedRequest::copy(args)),
+            sent: request.is_some().then(|| OwnedRequest::from_args(args)),
+            request: request.unwrap_or_else(|| OwnedRequest::from_args(args)),
             keys,
             awaited,
             until,
             runs_again,
         });
         waiters.add(keyspace, &waiter);
-        if waiter.awaited.is_of_group() {
+        if waiter.awaited.is_group_read() {
             for key in &waiter.keys {
-                self.note_deadline(queue_id, keyspace, key);
+                self.record_key_expiry(queue_id, keyspace, key);
             }
         }
         session.begin_key_wait(queue_id, waiter, needed);
@@ -107,7 +107,7 @@ impl Turn<'_> {
     #[inline]
     pub(crate) fn serve_waiters(&mut self) {
         if let Some(state) = self.access.locked_queue()
-            && state.waiters().has_written()
+            && state.waiters().has_ready_keys()
         {
             let queue_id = state.queue_id();
             self.serve_written(queue_id);
@@ -117,10 +117,10 @@ impl Turn<'_> {
     /// Returns whether a command must wait because clients blocked on its keys are still being
     /// served.
     #[cold]
-    pub(crate) fn follows_waiters(
+    pub(crate) fn must_yield_to_waiters(
         &mut self,
         session: &Session,
-        spec: &'static Registered,
+        spec: &'static RegisteredCommand,
         args: Args<'_>,
     ) -> bool {
         let keyspace = self.server.data.databases().keyspace(session.database()).number();
@@ -128,15 +128,15 @@ impl Turn<'_> {
         let waiters = state.waiters();
         if spec.key_specs.is_empty() {
             // A command without key arguments, such as `EXEC`, may touch any key.
-            return waiters.precede(keyspace, None);
+            return waiters.have_priority_on(keyspace, None);
         }
-        spec.keys(&args).any(|key| waiters.precede(keyspace, Some(&args[key])))
+        spec.keys(&args).any(|key| waiters.have_priority_on(keyspace, Some(&args[key])))
     }
 
     #[cold]
     fn serve_written(&mut self, queue_id: QueueId) {
         // Nothing can be served while all keys are locked. Releasing the lock notifies a worker.
-        if self.access.queue(queue_id).locks().cover_all() {
+        if self.access.queue(queue_id).locks().are_all_keys_locked() {
             return;
         }
         // Do not serve during a leadership transfer, which would leave the outcome of a pop
@@ -145,21 +145,21 @@ impl Turn<'_> {
             .server
             .cluster
             .as_deref()
-            .is_some_and(|it| it.shards.of(queue_id.shard()).is_closed())
+            .is_some_and(|it| it.shards.get(queue_id.shard()).are_writes_paused())
         {
             return;
         }
         let suspended = self.access.suspend_request();
-        let interrupted = self.begin_part();
+        let interrupted = self.begin_nested_timing();
         let begun = self.began;
-        let mut step = Step { until: begun + SERVING_TIME, work: 0 };
-        while let Some(mut written) = self.access.queue(queue_id).waiters().take_written() {
+        let mut step = TimeSlice { until: begun + SERVING_TIME, work: 0 };
+        while let Some(mut written) = self.access.queue(queue_id).waiters().pop_written_key() {
             let is_finished = self.serve_line(queue_id, &mut written, &mut step);
             if !is_finished || step.is_over(clock::monotonic()) {
                 let waiters = self.access.queue(queue_id).waiters();
                 waiters.interrupt((!is_finished).then_some(written));
                 if waiters.are_interrupted() {
-                    self.worker().send(Message::ServeWaiters(queue_id));
+                    self.worker().send(WorkerMessage::ServeWaiters(queue_id));
                 }
                 break;
             }
@@ -171,31 +171,38 @@ impl Turn<'_> {
 
     /// Serves the clients blocked on a key in arrival order, until its value is exhausted. Returns
     /// `false` if the time slice `step` runs out first.
-    fn serve_line(&mut self, queue_id: QueueId, written: &mut WrittenKey, step: &mut Step) -> bool {
-        let Some(database) = self.server.data.databases().of_keyspace(written.keyspace) else {
+    fn serve_line(
+        &mut self,
+        queue_id: QueueId,
+        written: &mut WrittenKey,
+        step: &mut TimeSlice,
+    ) -> bool {
+        let Some(database) = self.server.data.databases().database_of_keyspace(written.keyspace)
+        else {
             return true;
         };
         loop {
             step.work += 1;
             self.access.select(database);
-            let found = self.note_deadline(queue_id, written.keyspace, &written.key);
-            let Some(waiter) = self.access.queue(queue_id).waiters().next(written, found) else {
+            let found = self.record_key_expiry(queue_id, written.keyspace, &written.key);
+            let Some(waiter) = self.access.queue(queue_id).waiters().next_waiter(written, found)
+            else {
                 return true;
             };
             // Skip disconnected clients, because anything popped for them would be lost. The
             // client's worker will remove it from the wait queue soon, but may not have noticed the
             // closed connection yet.
-            let client = WaitingSession::of(&waiter).client();
+            let client = WaitingSession::from_waiter(&waiter).client();
             let may_answer = client.is_blocked()
                 && !client.flags().killed.load(Ordering::Relaxed)
-                && !has_peer_left(client.fd());
+                && !has_peer_closed(client.fd());
             if may_answer && is_locked_out(self.access.queue(queue_id), &waiter) {
                 self.access.queue(queue_id).waiters().postpone(written);
             } else if may_answer
                 && self.serve(queue_id, &waiter, step) == Served::No
-                && waiter.awaited.is_of_group()
+                && waiter.awaited.is_group_read()
             {
-                written.skip_alike();
+                written.skip_same_condition();
             }
             if step.is_over(clock::monotonic()) {
                 return false;
@@ -205,7 +212,7 @@ impl Turn<'_> {
 
     /// Returns the type of a key's value and records its expiry time, at which blocked stream
     /// consumers must be woken.
-    fn note_deadline(
+    fn record_key_expiry(
         &mut self,
         queue_id: QueueId,
         keyspace: KeyspaceNumber,
@@ -224,19 +231,17 @@ impl Turn<'_> {
         key: &[u8],
     ) -> AwaitedValue {
         let now = self.access.reader().now();
-        let uncommitted = self.access.queue(queue_id).find(keyspace, key);
+        let uncommitted = self.access.queue(queue_id).find_uncommitted(keyspace, key);
         let (found, expires_at) = match uncommitted.map(|uncommitted| uncommitted.effect) {
             Some(Effect::Set { value, tag, expires_at })
                 if expires_at.is_none_or(|at| at > now) =>
             {
-                (ValueType::of(tag, value), expires_at)
+                (ValueType::from_record(tag, value), expires_at)
             }
             Some(_) => return AwaitedValue::default(),
-            None => match self
-                .access
-                .reader()
-                .read(key, |entry| (ValueType::of(entry.tag, entry.value), entry.expires_at))
-            {
+            None => match self.access.reader().read(key, |entry| {
+                (ValueType::from_record(entry.tag, entry.value), entry.expires_at)
+            }) {
                 Ok(Some(found)) => found,
                 // Treat an unreadable record as a missing key.
                 Ok(None) | Err(_) => return AwaitedValue::default(),
@@ -247,20 +252,21 @@ impl Turn<'_> {
 
     /// Reruns a blocked command and sends the reply to its client, unless the command remains
     /// blocked.
-    fn serve(&mut self, queue_id: QueueId, waiter: &Waiter, step: &mut Step) -> Served {
+    fn serve(&mut self, queue_id: QueueId, waiter: &Waiter, step: &mut TimeSlice) -> Served {
         self.access.propose_if_large();
         let args = waiter.request.args();
         let Some(spec) = registry::resolve(&args) else { return Served::No };
-        let mut session = WaitingSession::of(waiter).stand_in();
+        let mut session = WaitingSession::from_waiter(waiter).to_temporary_session();
         let mut bytes = Vec::new();
         // Use transaction mode, in which commands never wait.
-        let how = (Mode::Transaction, Visibility::Uncommitted);
+        let how = (CommandMode::Transaction, Visibility::Uncommitted);
         let mut cx = ServerContext::new(&mut *self, &mut session, spec.entry(), queue_id, how);
         let server = cx.server();
-        let mut reply = server.data.reply(&mut bytes, cx.session.protocol(), cx.session.sender());
+        let mut reply =
+            server.data.reply(&mut bytes, cx.session.protocol(), cx.session.request_origin());
         let (resumed, reply_bytes) = cx.resume(args, &mut reply);
         let depends = cx.call.depends;
-        server.data.memory().hand_over(&reply);
+        server.data.client_memory().release_reply_charge(&reply);
         step.work += reply_bytes / SHORT_REPLY;
         let result = match resumed {
             Resumed::StillBlocked => return Served::No,
@@ -270,34 +276,35 @@ impl Turn<'_> {
         let may_retry = result.as_ref().is_err_and(CommandError::may_retry);
         if let Err(error) = result {
             let text = error.to_string();
-            self.stats.error(&text);
+            self.stats.record_error(&text);
             bytes = Vec::new();
             Reply::new(&mut bytes, session.protocol()).error(&text);
         }
         self.access.queue(queue_id).waiters().remove(waiter);
         let sent = waiter.sent.as_ref().map_or(args, OwnedRequest::args);
-        self.note_served(&session, registry::resolve(&sent).unwrap_or(spec), sent);
+        self.record_served_command(&session, registry::resolve(&sent).unwrap_or(spec), sent);
         if let Some(batch) = depends {
             self.touched.add(batch.queue_id);
         }
         let client = session.client();
-        if let Some(worker) = self.server.workers.all().get(client.worker()) {
+        if let Some(worker) = self.server.workers.all().get(client.worker_index()) {
             let client = client.id();
             let reply = bytes;
             let unfinished = None;
             let done = JobDone { client, reply, depends, unfinished, may_retry };
-            worker.send(Message::Done(done));
+            worker.send(WorkerMessage::Done(done));
         }
         Served::Yes
     }
 }
 
 /// Whether a waiting command may write a locked key, such as the destination of `BLMOVE`.
-fn is_locked_out(state: &mut State, waiter: &Waiter) -> bool {
+fn is_locked_out(state: &mut QueueState, waiter: &Waiter) -> bool {
     let args = waiter.request.args();
     let locks = state.locks();
-    locks.are_held()
-        && registry::resolve(&args).is_some_and(|it| locks.delay(it.keys_to_write(args)))
+    locks.any_held()
+        && registry::resolve(&args)
+            .is_some_and(|it| locks.must_wait_for_keys(it.keys_to_write(args)))
 }
 
 #[cfg(test)]
@@ -305,11 +312,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pause_of_the_thread_interrupts_no_short_line() {
+    fn a_slow_thread_still_serves_a_few_blocked_clients_together() {
         let until = SERVING_TIME;
         let much_later = Duration::from_secs(60);
-        assert!(!Step { until, work: SERVED_TOGETHER - 1 }.is_over(much_later));
-        assert!(Step { until, work: SERVED_TOGETHER }.is_over(much_later));
-        assert!(!Step { until, work: SERVED_TOGETHER }.is_over(Duration::ZERO));
+        assert!(!TimeSlice { until, work: SERVED_TOGETHER - 1 }.is_over(much_later));
+        assert!(TimeSlice { until, work: SERVED_TOGETHER }.is_over(much_later));
+        assert!(!TimeSlice { until, work: SERVED_TOGETHER }.is_over(Duration::ZERO));
     }
 }

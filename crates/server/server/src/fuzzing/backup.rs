@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use aryavarth_backup::{Archive, Error, History, Plan, Result, Storage, Until};
+use aryavarth_backup::{Archive, BackupStorage, Error, History, RestorePlan, RestorePoint, Result};
 use aryavarth_resp::Decoder;
 use aryavarth_topology::Position;
 use parking_lot::Mutex;
@@ -18,7 +18,7 @@ use crate::restore::check_command;
 #[derive(Default)]
 struct Objects(Mutex<BTreeMap<String, Vec<u8>>>);
 
-impl Storage for Objects {
+impl BackupStorage for Objects {
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<()> {
         self.0.lock().insert(name.to_owned(), bytes);
         Ok(())
@@ -46,13 +46,19 @@ pub fn backup(bytes: &[u8]) -> usize {
         let name = String::from_utf8_lossy(parts.next().unwrap_or_default());
         root.put(&name, parts.next().unwrap_or_default().to_vec()).expect("it is in memory");
     }
-    let Ok(History { archive, catalog, .. }) = root.select(None) else { return 0 };
+    let Ok(History { archive, catalog, .. }) = root.select_history(None) else { return 0 };
     archive.verify(&catalog).expect("it is in memory");
-    let moments = Plan::windows(&catalog).into_iter().flat_map(|window| {
-        [Until::Time(*window.start()), Until::Position(Position { time: *window.end(), number: 1 })]
+    let moments = RestorePlan::restorable_windows(&catalog).into_iter().flat_map(|window| {
+        [
+            RestorePoint::Time(*window.start()),
+            RestorePoint::Position(Position { time: *window.end(), number: 1 }),
+        ]
     });
     let mut commands = 0;
-    for plan in moments.chain([Until::End]).filter_map(|until| Plan::new(&catalog, until).ok()) {
+    for plan in moments
+        .chain([RestorePoint::End])
+        .filter_map(|until| RestorePlan::new(&catalog, until).ok())
+    {
         // Any error is a valid outcome.
         let _ = plan.settings(&archive);
         let _ = plan.replay(&archive, &mut |entry| {

@@ -12,11 +12,11 @@ use std::thread::JoinHandle;
 
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_resp::{Command, cmd};
-use aryavarth_types::append_only::{Commands, files_of_manifest};
-use aryavarth_types::rdb::{Entry, Item, RdbReader, Value};
+use aryavarth_types::append_only::{AofCommandReader, manifest_file_names};
+use aryavarth_types::rdb::{RdbEntry, RdbItem, RdbReader, RdbValue};
 use aryavarth_types::types::ValueType;
 
-use super::parse::{self, End};
+use super::parse::{self, OutputEnding};
 use crate::psync::replica::fuzzing::{discover, follow};
 use crate::rdb_files::commands_for;
 use crate::server::Server;
@@ -32,14 +32,15 @@ const INPUTS_PER_SERVER: usize = 500;
 /// Loads an RDB file and returns the number of values. A wrong checksum does not hinder the fuzzer,
 /// because it is verified last.
 pub fn rdb(bytes: &[u8]) -> usize {
-    let Ok(mut snapshot) = RdbReader::open_base(bytes, LONGEST) else { return 0 };
+    let Ok(mut snapshot) = RdbReader::open_aof_base(bytes, LONGEST) else { return 0 };
     let mut packed = Vec::new();
     let mut values = 0;
     while let Ok(Some(item)) = snapshot.read() {
-        let Item::Entry(entry) = item else { continue };
-        let Value::Object(object) = &entry.value else { continue };
+        let RdbItem::Entry(entry) = item else { continue };
+        let RdbValue::Object(object) = &entry.value else { continue };
         let uses = uses_of(object.value_type());
-        let restore = commands_for(Item::Entry(Box::new(Entry { key: b"k".to_vec(), ..*entry })));
+        let restore =
+            commands_for(RdbItem::Entry(Box::new(RdbEntry { key: b"k".to_vec(), ..*entry })));
         restore.expect("it has a value")[0].pack_into(&mut packed);
         for line in uses.split(", ").chain(["PTTL k", "DUMP k", "DEL k"]) {
             line.split(' ').collect::<Command>().pack_into(&mut packed);
@@ -71,9 +72,9 @@ fn uses_of(value_type: ValueType) -> &'static str {
 
 /// Reads an append-only file, or a manifest. Returns the number of commands or files.
 pub fn aof(bytes: &[u8]) -> usize {
-    let files = files_of_manifest(&String::from_utf8_lossy(bytes)).unwrap_or_default();
+    let files = manifest_file_names(&String::from_utf8_lossy(bytes)).unwrap_or_default();
     assert!(files.iter().all(|name| !name.contains('/')));
-    let mut commands = Commands::new(bytes, 0);
+    let mut commands = AofCommandReader::new(bytes, 0);
     let mut packed = Vec::new();
     let mut count = 0;
     while let Ok(read @ 1..) = commands.read(&mut packed) {
@@ -98,7 +99,7 @@ pub fn replication(bytes: &[u8]) -> usize {
 /// command, so the counts must agree.
 pub(super) fn check_count(packed: &[u8], count: u64) {
     let mut found = (0, 0);
-    aryavarth_write_path::Commands::each(packed, |words, packed| {
+    aryavarth_write_path::EncodedCommands::for_each_command(packed, |words, packed| {
         found = (found.0 + u64::from(!words.is_empty()), found.1 + packed.len());
     });
     assert_eq!(found, (count, packed.len()), "{}", packed.escape_ascii());
@@ -146,8 +147,8 @@ impl Destination {
     fn writes_among(&self, packed: &[u8]) -> Vec<u8> {
         let mut writes = Vec::new();
         let mut keys = BTreeSet::new();
-        aryavarth_write_path::Commands::each(packed, |words, packed| {
-            let Some(spec) = self.server.acl.commands.of_request(words) else { return };
+        aryavarth_write_path::EncodedCommands::for_each_command(packed, |words, packed| {
+            let Some(spec) = self.server.acl.commands.find_for_request(words) else { return };
             if spec.flags.contains(Flags::WRITE) && spec.accessed_keys(&words).next().is_some() {
                 writes.extend_from_slice(packed);
                 keys.extend(words.iter().skip(1).take(2).map(<[u8]>::to_vec));
@@ -166,7 +167,12 @@ impl Destination {
         }
         let is_listening = self.connection.send(packed) == IdleState::Listening;
         let output = self.connection.take_output();
-        assert_ne!(parse::replies(&output).1, End::Malformed, "{}", output.escape_ascii());
+        assert_ne!(
+            parse::count_replies(&output).1,
+            OutputEnding::Malformed,
+            "{}",
+            output.escape_ascii()
+        );
         let is_as_new = is_listening && self.server.data.databases().key_count() == 0;
         self.inputs_left = if is_as_new { self.inputs_left - 1 } else { 0 };
     }

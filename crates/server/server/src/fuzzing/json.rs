@@ -1,7 +1,7 @@
 //! Fuzz target for JSON paths. The input is three lines: a path, a document and a new value.
 
-use aryavarth_jsonpath::edit::{self, Write};
-use aryavarth_jsonpath::{Budget, Need, Path, Value, parse, to_text};
+use aryavarth_jsonpath::edit::{self, WriteMode};
+use aryavarth_jsonpath::{BudgetRequest, Path, Value, WorkBudget, parse, to_text};
 use aryavarth_types::json::Json;
 use aryavarth_types::module::DataType;
 
@@ -13,17 +13,19 @@ const MEMORY: usize = 16 << 20;
 pub fn json(bytes: &[u8]) -> usize {
     let mut lines = bytes.splitn(3, |byte| *byte == b'\n');
     let [path, document, new] = [(); 3].map(|()| lines.next().unwrap_or_default());
-    let path = within_limit(|budget| Path::parse_within(path, budget));
+    let path = within_limit(|budget| Path::parse_with_budget(path, budget));
     let root = parse(document);
     assert_eq!(root.is_ok(), Json::decode(document).is_some(), "both parsers agree");
     let (Ok(path), Ok(root)) = (path, root) else { return 0 };
-    let Ok(matches) = within_limit(|budget| path.select_within(&root, budget)) else { return 0 };
+    let Ok(matches) = within_limit(|budget| path.select_with_budget(&root, budget)) else {
+        return 0;
+    };
     let new = parse(new).unwrap_or_default();
-    for how in [Write::Set, Write::OnlyAdd, Write::OnlyReplace, Write::Merge] {
+    for how in [WriteMode::Set, WriteMode::OnlyAdd, WriteMode::OnlyReplace, WriteMode::Merge] {
         let mut root = root.clone();
         let written = within_limit(|budget| edit::write(&mut root, &path, (how, &new), budget));
         if let Ok(is_written) = written {
-            assert!(how != Write::OnlyReplace || is_written != matches.is_empty());
+            assert!(how != WriteMode::OnlyReplace || is_written != matches.is_empty());
             check(&root);
         }
     }
@@ -35,10 +37,10 @@ pub fn json(bytes: &[u8]) -> usize {
     matches.len()
 }
 
-fn within_limit<R>(work: impl FnOnce(&mut Budget<'_>) -> R) -> R {
+fn within_limit<R>(work: impl FnOnce(&mut WorkBudget<'_>) -> R) -> R {
     let mut used = 0;
-    work(&mut Budget::new(&mut |need| {
-        used += if let Need::Memory(bytes) = need { bytes } else { 0 };
+    work(&mut WorkBudget::new(&mut |need| {
+        used += if let BudgetRequest::Memory(bytes) = need { bytes } else { 0 };
         used <= MEMORY
     }))
 }

@@ -4,7 +4,7 @@
 //!  script │ 0xFE │ ARGV[1] │ 0xFE │ ARGV[2] …      a script of one byte chooses one of CALLS
 //! ```
 
-use aryavarth_lua::{Host, Interpreter, LogLevel, Random, Script, Verdict};
+use aryavarth_lua::{Host, Interpreter, LogLevel, Random, Script, ScriptControl};
 use aryavarth_resp::{OwnedRequest, Protocol, Reply, is_one_reply};
 
 /// Fixed scripts that pass fuzzed arguments to the library functions that parse input. Mutating a
@@ -35,7 +35,7 @@ pub fn lua(bytes: &[u8]) -> usize {
         code => code,
     };
     let Ok(script) = Script::new(code) else { return 0 };
-    let words = OwnedRequest::of(parts);
+    let words = OwnedRequest::from_arguments(parts);
     let mut output = Vec::new();
     let mut interpreter = Interpreter::new(MEMORY).expect("the memory is enough");
     let mut reply = Reply::new(&mut output, [Protocol::Two, Protocol::Three][bytes.len() % 2]);
@@ -64,12 +64,12 @@ impl Host for Echo {
 
     fn log(&mut self, _: LogLevel, _: &str) {}
 
-    fn check(&mut self) -> Verdict {
+    fn check(&mut self) -> ScriptControl {
         self.checks += 1;
-        if self.checks < CHECKS { Verdict::Continue } else { Verdict::Stop }
+        if self.checks < CHECKS { ScriptControl::Continue } else { ScriptControl::Stop }
     }
 
-    fn check_time(&mut self) -> Verdict {
+    fn check_time(&mut self) -> ScriptControl {
         self.check()
     }
 

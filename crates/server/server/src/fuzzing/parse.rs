@@ -7,7 +7,7 @@ const DEEPEST: usize = 16;
 
 /// What follows the last complete reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum End {
+pub(super) enum OutputEnding {
     /// The output ends with a complete reply.
     Whole,
     /// The output ends with an incomplete reply.
@@ -17,7 +17,7 @@ pub(super) enum End {
 }
 
 /// Counts the replies in `bytes`.
-pub(super) fn replies(bytes: &[u8]) -> (usize, End) {
+pub(super) fn count_replies(bytes: &[u8]) -> (usize, OutputEnding) {
     let mut rest = bytes;
     let mut count = 0;
     while !rest.is_empty() {
@@ -27,17 +27,18 @@ pub(super) fn replies(bytes: &[u8]) -> (usize, End) {
         };
         count += 1;
     }
-    (count, End::Whole)
+    (count, OutputEnding::Whole)
 }
 
 /// Parses one reply at the start of `bytes` and returns the remaining bytes.
-fn reply(bytes: &[u8], depth: usize) -> Result<&[u8], End> {
-    let end = memmem::find(bytes, b"\r\n").ok_or(End::Cut)?;
+fn reply(bytes: &[u8], depth: usize) -> Result<&[u8], OutputEnding> {
+    let end = memmem::find(bytes, b"\r\n").ok_or(OutputEnding::Cut)?;
     let line = &bytes[..end];
     let rest = &bytes[end + 2..];
     let text = std::str::from_utf8(line.get(1..).unwrap_or_default());
-    let number = || text.ok().and_then(|text| text.parse::<i64>().ok()).ok_or(End::Malformed);
-    let is = |right: bool| if right { Ok(rest) } else { Err(End::Malformed) };
+    let number =
+        || text.ok().and_then(|text| text.parse::<i64>().ok()).ok_or(OutputEnding::Malformed);
+    let is = |right: bool| if right { Ok(rest) } else { Err(OutputEnding::Malformed) };
     match line.first() {
         Some(b'+' | b'-') => is(!line.contains(&b'\r') && !line.contains(&b'\n')),
         Some(b':') => number().map(|_| rest),
@@ -48,12 +49,12 @@ fn reply(bytes: &[u8], depth: usize) -> Result<&[u8], End> {
         Some(b'$' | b'=') => match number()? {
             -1 => Ok(rest),
             length => {
-                let length = usize::try_from(length).map_err(|_| End::Malformed)?;
-                let end = rest.get(length..).ok_or(End::Cut)?;
+                let length = usize::try_from(length).map_err(|_| OutputEnding::Malformed)?;
+                let end = rest.get(length..).ok_or(OutputEnding::Cut)?;
                 match end {
                     [b'\r', b'\n', rest @ ..] => Ok(rest),
-                    [] | [b'\r'] => Err(End::Cut),
-                    _ => Err(End::Malformed),
+                    [] | [b'\r'] => Err(OutputEnding::Cut),
+                    _ => Err(OutputEnding::Malformed),
                 }
             }
         },
@@ -62,10 +63,10 @@ fn reply(bytes: &[u8], depth: usize) -> Result<&[u8], End> {
             if count == -1 {
                 return Ok(rest);
             }
-            let count = u64::try_from(count).map_err(|_| End::Malformed)?;
+            let count = u64::try_from(count).map_err(|_| OutputEnding::Malformed)?;
             let count = if *kind == b'%' { 2 * count } else { count };
             (0..count).try_fold(rest, |rest, _| reply(rest, depth + 1))
         }
-        _ => Err(End::Malformed),
+        _ => Err(OutputEnding::Malformed),
     }
 }

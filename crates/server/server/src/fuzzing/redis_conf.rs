@@ -1,7 +1,7 @@
 //! Fuzz target for the `redis-server` configuration file.
 
 use aryavarth_resp::split_inline;
-use aryavarth_settings::{Config, LiveConfig, RedisArguments, Sources};
+use aryavarth_settings::{Config, ConfigSources, LiveConfig, RedisArguments};
 
 /// Loads the settings and formats them as `CONFIG GET *` does. Returns the number of settings.
 pub fn redis_conf(bytes: &[u8]) -> usize {
@@ -10,7 +10,7 @@ pub fn redis_conf(bytes: &[u8]) -> usize {
         return 0;
     }
     let redis = Some(RedisArguments { input, ..RedisArguments::default() });
-    let sources = Sources { redis, ..Sources::default() };
+    let sources = ConfigSources { redis, ..ConfigSources::default() };
     match Config::load(&sources) {
         Ok(config) => LiveConfig::new(config, &sources).get(&[b"*"], |_, _| true).len(),
         Err(error) => {

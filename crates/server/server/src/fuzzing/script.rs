@@ -66,13 +66,13 @@ pub(super) fn random(bytes: &[u8]) -> fastrand::Rng {
 }
 
 /// The bytes that a fuzzed client sends, and the offsets at which they are split into chunks.
-pub(super) struct Script {
+pub(super) struct ClientTraffic {
     pub bytes: Vec<u8>,
     cuts: Vec<usize>,
 }
 
-impl Script {
-    pub(super) fn of(source: &[u8]) -> Script {
+impl ClientTraffic {
+    pub(super) fn from_fuzz_input(source: &[u8]) -> ClientTraffic {
         let bytes = match source {
             [kind, rest @ ..] if kind % 8 == 0 => rest.to_vec(),
             [kind, rest @ ..] => {
@@ -90,7 +90,7 @@ impl Script {
             at += 1 + random.usize(..longest) + bytes.len() / 200;
             cuts.push(at.min(bytes.len()));
         }
-        Script { bytes, cuts }
+        ClientTraffic { bytes, cuts }
     }
 
     pub(super) fn chunks(&self) -> impl Iterator<Item = &[u8]> {
@@ -99,7 +99,7 @@ impl Script {
     }
 
     /// Returns whether the number of replies may differ from the number of requests.
-    pub(super) fn is_uncounted(&self) -> bool {
+    pub(super) fn has_unpredictable_reply_count(&self) -> bool {
         is_uncounted(&self.bytes)
     }
 }

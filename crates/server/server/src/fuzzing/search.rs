@@ -5,7 +5,8 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use aryavarth_query::{
-    Content, Defaults, Host, Memory, Part, Request, Result, Schema, SearchError, Stored, Wanted,
+    Defaults, FieldSelection, Host, KeyContent, ParsedSearch, Result, Schema, SearchBudget,
+    SearchError, SlotCoverage, StoredDocument,
 };
 use aryavarth_resp::OwnedRequest;
 use aryavarth_search_index::{Index, SavedGraphs};
@@ -17,11 +18,11 @@ const MOST: usize = 16 << 20;
 const CALL: usize = 64;
 
 struct OneDocument {
-    content: Content,
+    content: KeyContent,
     used: Cell<usize>,
 }
 
-impl Memory for OneDocument {
+impl SearchBudget for OneDocument {
     fn reserve(&self, bytes: usize) -> Result<()> {
         self.used.set(self.used.get() + bytes.max(CALL));
         if self.used.get() > MOST { Err(SearchError::Timeout) } else { Ok(()) }
@@ -29,7 +30,7 @@ impl Memory for OneDocument {
 }
 
 impl Host for OneDocument {
-    fn read(&self, _: &[u8], _: Wanted<'_>) -> Result<Option<Content>> {
+    fn read(&self, _: &[u8], _: FieldSelection<'_>) -> Result<Option<KeyContent>> {
         Ok(Some(self.content.clone()))
     }
 
@@ -43,21 +44,29 @@ pub fn search(bytes: &[u8]) -> usize {
     let mut lines = bytes.trim_ascii_end().split(|byte| *byte == b'\n');
     let [fields, document] = [(); 2].map(|()| lines.next().unwrap_or_default());
     let words = [&b"ON"[..], b"JSON"].into_iter().chain(fields.split(|byte| *byte == b' '));
-    let Ok(schema) = Schema::parse(OwnedRequest::of(words).args()).map(Arc::new) else { return 0 };
-    let host = OneDocument { content: Content::Json(document.to_vec()), used: Cell::new(0) };
+    let Ok(schema) = Schema::parse(OwnedRequest::from_arguments(words).args()).map(Arc::new) else {
+        return 0;
+    };
+    let host = OneDocument { content: KeyContent::Json(document.to_vec()), used: Cell::new(0) };
     let mut index = Index::new(Arc::clone(&schema), &SavedGraphs::new());
     index
         .set(
             b"key",
-            Some(Stored { content: Some(host.content.clone()), order: 0, deadline: None, slot: 0 }),
+            Some(StoredDocument {
+                content: Some(host.content.clone()),
+                order: 0,
+                deadline: None,
+                slot: 0,
+            }),
             &host,
         )
         .expect("the index has no files");
     index.end_loading();
-    let words = OwnedRequest::of(lines);
+    let words = OwnedRequest::from_arguments(lines);
     let defaults = Defaults::UNLIMITED;
-    let requests = [Request::search, Request::aggregate]
+    let requests = [ParsedSearch::parse_search, ParsedSearch::parse_aggregate]
         .map(|parse| parse(&schema, words.args(), defaults, &host));
-    let found = requests.iter().flatten().flat_map(|it| index.search(it, Part::Whole, &host));
+    let found =
+        requests.iter().flatten().flat_map(|it| index.search(it, SlotCoverage::Whole, &host));
     found.map(|found| found.rows.len()).sum()
 }

@@ -3,15 +3,15 @@
 use std::sync::Arc;
 
 use aryavarth_connections::clients::ClientId;
-use aryavarth_connections::net::tunnel::{Link, Owner};
-use aryavarth_connections::session::handover::Handover;
+use aryavarth_connections::net::tunnel::{TunnelLink, TunnelOwner};
+use aryavarth_connections::session::handover::SessionHandover;
 use futures_util::FutureExt;
 
 /// Feeds a link with messages separated by 0xFE, and echoes the data of each tunnel. Returns the
 /// number of sessions decoded.
 pub fn tunnel(bytes: &[u8]) -> usize {
-    let link = Arc::<Link>::default();
-    let owner = Owner { worker: 0, client: ClientId(1) };
+    let link = Arc::<TunnelLink>::default();
+    let owner = TunnelOwner { worker: 0, client: ClientId(1) };
     let mut tunnels = Vec::new();
     let mut sessions = 0;
     for message in bytes.split(|byte| *byte == 0xFE) {
@@ -21,7 +21,7 @@ pub fn tunnel(bytes: &[u8]) -> usize {
         }
         let Some(received) = link.receive(message) else { break };
         for (tunnel, session) in received.opened {
-            sessions += usize::from(Handover::decode(&session).is_some());
+            sessions += usize::from(SessionHandover::decode(&session).is_some());
             tunnel.set_owner(owner);
             tunnels.push(tunnel);
         }

@@ -8,9 +8,9 @@
 
 use std::sync::Arc;
 
-use aryavarth::Misses;
+use aryavarth::CacheMisses;
 use aryavarth_connections::clients::ClientId;
-use aryavarth_connections::net::{Message, WorkerHandle};
+use aryavarth_connections::net::{WorkerHandle, WorkerMessage};
 
 use crate::server::Server;
 
@@ -19,10 +19,10 @@ const MAX_SHARED: usize = 16;
 
 /// One worker's requests whose disk fetches have not been started yet.
 #[derive(Default)]
-pub(crate) struct Fetches(Vec<(ClientId, Misses)>);
+pub(crate) struct PendingFetches(Vec<(ClientId, CacheMisses)>);
 
-impl Fetches {
-    pub fn add(&mut self, client: ClientId, misses: Misses) {
+impl PendingFetches {
+    pub fn add(&mut self, client: ClientId, misses: CacheMisses) {
         self.0.push((client, misses));
     }
 
@@ -32,9 +32,9 @@ impl Fetches {
         if self.0.is_empty() {
             return;
         }
-        let reads_directly = server.data.reads_directly();
+        let reads_directly = server.data.uses_direct_io();
         let needs_own_thread =
-            |(_, misses): &mut (_, Misses)| !reads_directly || !misses.is_single_record();
+            |(_, misses): &mut (_, CacheMisses)| !reads_directly || !misses.is_single_record();
         self.0
             .extract_if(.., needs_own_thread)
             .for_each(|request| start_alone(server, worker, request));
@@ -47,12 +47,12 @@ impl Fetches {
 fn start_alone(
     server: &Arc<Server>,
     worker: &Arc<WorkerHandle>,
-    (client, misses): (ClientId, Misses),
+    (client, misses): (ClientId, CacheMisses),
 ) {
     let worker = Arc::clone(worker);
     let fetch = move |server: &Arc<Server>| {
         server.data.fetch(misses);
-        worker.send(Message::Fetched(vec![client]));
+        worker.send(WorkerMessage::Fetched(vec![client]));
     };
     server.jobs.fetch(Box::new(fetch));
 }
@@ -60,13 +60,13 @@ fn start_alone(
 fn start_shared(
     server: &Arc<Server>,
     worker: &Arc<WorkerHandle>,
-    mut requests: Vec<(ClientId, Misses)>,
+    mut requests: Vec<(ClientId, CacheMisses)>,
 ) {
     let worker = Arc::clone(worker);
     let fetch = move |server: &Arc<Server>| {
-        server.data.fetch_directly(requests.iter_mut().map(|(_, misses)| misses));
+        server.data.fetch_with_direct_io(requests.iter_mut().map(|(_, misses)| misses));
         let done = requests.extract_if(.., |(_, misses)| misses.is_empty());
-        worker.send(Message::Fetched(done.map(|(client, _)| client).collect()));
+        worker.send(WorkerMessage::Fetched(done.map(|(client, _)| client).collect()));
         requests.into_iter().for_each(|request| start_alone(server, &worker, request));
     };
     server.jobs.fetch(Box::new(fetch));

@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use aryavarth_acl::spec::Spec;
+use aryavarth_acl::spec::CommandSpec;
 use aryavarth_connections::clients::ClientId;
 use parking_lot::Mutex;
 
 /// The category of a job, which determines the thread pool that runs it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Class {
+pub enum JobClass {
     /// Administrative commands. They never wait for jobs of other classes, and are never cancelled.
     Administration,
     Long,
@@ -22,27 +22,27 @@ pub enum Class {
 
 /// Describes a job: its command, its class, and whether it may write.
 #[derive(Clone, Copy, Debug)]
-pub struct Purpose {
-    pub command: &'static Spec,
-    pub class: Class,
+pub struct JobDescription {
+    pub command: &'static CommandSpec,
+    pub class: JobClass,
     pub may_write: bool,
 }
 
 /// A flag that is set when a job finishes, and that other threads can wait on.
 type End = Arc<OnceLock<()>>;
-type OpenJob = (Purpose, End);
+type OpenJob = (JobDescription, End);
 
 #[derive(Clone, Default)]
-pub(super) struct OpenJobs(Arc<Mutex<BTreeMap<ClientId, Vec<OpenJob>>>>);
+pub(super) struct ActiveJobs(Arc<Mutex<BTreeMap<ClientId, Vec<OpenJob>>>>);
 
 /// A guard that unregisters its job on drop, even if the job never ran.
-pub(super) struct Entry {
-    jobs: OpenJobs,
+pub(super) struct OpenJobGuard {
+    jobs: ActiveJobs,
     client: ClientId,
     end: End,
 }
 
-impl Drop for Entry {
+impl Drop for OpenJobGuard {
     fn drop(&mut self) {
         let mut jobs = self.jobs.0.lock();
         let own = jobs.entry(self.client).or_default();
@@ -54,35 +54,35 @@ impl Drop for Entry {
     }
 }
 
-impl OpenJobs {
-    pub fn add(&self, client: ClientId, purpose: Purpose) -> Entry {
+impl ActiveJobs {
+    pub fn add(&self, client: ClientId, purpose: JobDescription) -> OpenJobGuard {
         let end = End::default();
         self.0.lock().entry(client).or_default().push((purpose, Arc::clone(&end)));
-        Entry { jobs: self.clone(), client, end }
+        OpenJobGuard { jobs: self.clone(), client, end }
     }
 
-    pub fn of(&self, client: ClientId) -> Option<Purpose> {
+    pub fn latest_for_client(&self, client: ClientId) -> Option<JobDescription> {
         self.0.lock().get(&client)?.last().map(|(purpose, _)| *purpose)
     }
 
-    pub fn writers(&self) -> Writers {
+    pub fn writing_jobs(&self) -> WritingJobs {
         let jobs = self.0.lock();
         let writing = jobs.values().flatten().filter(|(purpose, _)| purpose.may_write);
-        Writers(writing.map(|(_, end)| Arc::clone(end)).collect())
+        WritingJobs(writing.map(|(_, end)| Arc::clone(end)).collect())
     }
 }
 
 /// A snapshot of the unfinished jobs that may write, used to wait for their completion.
-pub struct Writers(Vec<End>);
+pub struct WritingJobs(Vec<End>);
 
-impl Writers {
-    pub fn have_ended(&self) -> bool {
+impl WritingJobs {
+    pub fn all_finished(&self) -> bool {
         self.0.iter().all(|end| end.get().is_some())
     }
 
     /// Blocks until all these jobs have finished. User jobs must not call this, because one of the
     /// writers may need the caller's thread.
-    pub fn await_end(&self) {
+    pub fn wait_until_finished(&self) {
         for end in &self.0 {
             end.wait();
         }
@@ -94,18 +94,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_job_of_a_reused_client_id_has_its_own_end() {
-        static COMMAND: Spec = Spec::new("");
-        let purpose = |may_write| Purpose { command: &COMMAND, class: Class::Long, may_write };
-        let jobs = OpenJobs::default();
+    fn jobs_with_a_reused_client_id_finish_independently() {
+        static COMMAND: CommandSpec = CommandSpec::new("");
+        let purpose =
+            |may_write| JobDescription { command: &COMMAND, class: JobClass::Long, may_write };
+        let jobs = ActiveJobs::default();
         let client = ClientId(1);
         let old = jobs.add(client, purpose(true));
-        let before_reuse = jobs.writers();
+        let before_reuse = jobs.writing_jobs();
         let new = jobs.add(client, purpose(false));
-        assert!(!jobs.writers().have_ended());
+        assert!(!jobs.writing_jobs().all_finished());
         drop(old);
-        assert!(before_reuse.have_ended());
-        assert!(jobs.of(client).is_some_and(|it| !it.may_write));
+        assert!(before_reuse.all_finished());
+        assert!(jobs.latest_for_client(client).is_some_and(|it| !it.may_write));
         drop(new);
         assert!(jobs.0.lock().is_empty());
     }

@@ -18,7 +18,7 @@ use std::thread::{Builder, JoinHandle};
 use parking_lot::{Condvar, Mutex};
 
 /// The thread configuration of a [`Pool`].
-pub(super) struct PoolKind {
+pub(super) struct PoolConfig {
     /// The prefix of the thread names, to which each thread's number is appended.
     pub name: &'static str,
     /// Number of threads that one owner can occupy.
@@ -31,7 +31,7 @@ pub(super) struct PoolKind {
 
 /// The party on whose behalf a task runs. A pool shares its threads fairly among owners.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Owner {
+pub(super) enum TaskOwner {
     Server,
     /// Internal requests from the other nodes of the cluster.
     Nodes,
@@ -49,20 +49,20 @@ struct Share<T> {
 
 /// Decides the order in which a pool's tasks run.
 struct Schedule<T> {
-    kind: &'static PoolKind,
-    shares: BTreeMap<Owner, Share<T>>,
-    ready: VecDeque<(Owner, T)>,
+    kind: &'static PoolConfig,
+    shares: BTreeMap<TaskOwner, Share<T>>,
+    ready: VecDeque<(TaskOwner, T)>,
     /// Number of ready or running tasks across all owners.
     admitted: usize,
     turns: u64,
 }
 
 impl<T> Schedule<T> {
-    fn new(kind: &'static PoolKind) -> Schedule<T> {
+    fn new(kind: &'static PoolConfig) -> Schedule<T> {
         Schedule { kind, shares: BTreeMap::new(), ready: VecDeque::new(), admitted: 0, turns: 0 }
     }
 
-    fn add(&mut self, owner: Owner, work: T) {
+    fn add(&mut self, owner: TaskOwner, work: T) {
         self.turns += 1;
         let new = || Share { admitted: 0, waiting: VecDeque::new(), last_turn: self.turns };
         self.shares.entry(owner).or_insert_with(new).waiting.push_back(work);
@@ -70,7 +70,7 @@ impl<T> Schedule<T> {
     }
 
     /// Records that one of `owner`'s tasks has finished, and admits the next task.
-    fn finish(&mut self, owner: &Owner) {
+    fn finish(&mut self, owner: &TaskOwner) {
         self.admitted -= 1;
         let share = self.shares.get_mut(owner).expect("admitted work keeps its share");
         share.admitted -= 1;
@@ -129,7 +129,7 @@ struct State<T> {
 }
 
 impl<T: Send + 'static> Pool<T> {
-    pub fn new(kind: &'static PoolKind) -> Pool<T> {
+    pub fn new(kind: &'static PoolConfig) -> Pool<T> {
         let state = State { schedule: Schedule::new(kind), threads: None, is_closed: false };
         Pool(Arc::new(Shared {
             state: Mutex::new(state),
@@ -139,7 +139,7 @@ impl<T: Send + 'static> Pool<T> {
     }
 
     /// Lets [`send`](Pool::send) start threads.
-    pub fn allow_threads(&self) {
+    pub fn enable_thread_spawning(&self) {
         self.0.state.lock().threads.get_or_insert_default();
     }
 
@@ -157,7 +157,7 @@ impl<T: Send + 'static> Pool<T> {
 
     /// Submits a task, starting a thread if necessary. A closed pool drops the task, because all
     /// connections have closed by then.
-    pub fn send<P>(&self, owner: Owner, work: T, perform: impl FnOnce() -> P)
+    pub fn send<P>(&self, owner: TaskOwner, work: T, perform: impl FnOnce() -> P)
     where
         P: Fn(T) + Send + 'static,
     {
@@ -214,7 +214,7 @@ impl<T: Send + 'static> Pool<T> {
     ///
     /// If a task is ready, the function also wakes another thread, in case the one that was woken
     /// first is stuck.
-    pub fn sampler(&self) -> impl FnMut() -> Option<u64> + Send + use<T> {
+    pub fn progress_sampler(&self) -> impl FnMut() -> Option<u64> + Send + use<T> {
         let shared = Arc::clone(&self.0);
         move || {
             if shared.state.try_lock().is_some_and(|state| state.schedule.ready.is_empty()) {
@@ -280,10 +280,10 @@ impl<T> Shared<T> {
 mod tests {
     use super::*;
 
-    const KIND: PoolKind = PoolKind { name: "test", shared: 2, most: 3, stack_size: 0 };
+    const KIND: PoolConfig = PoolConfig { name: "test", shared: 2, most: 3, stack_size: 0 };
 
-    fn user(work: &str) -> Owner {
-        Owner::User(work.as_bytes()[..1].into())
+    fn user(work: &str) -> TaskOwner {
+        TaskOwner::User(work.as_bytes()[..1].into())
     }
 
     /// Builds a schedule from space-separated task names. The first letter of each name identifies

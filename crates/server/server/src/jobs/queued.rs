@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use aryavarth_keyspace::Data;
-use aryavarth_keyspace::memory::Held;
+use aryavarth_keyspace::memory::HeldMemory;
 
 /// Requests of up to this many bytes are always queued and are not counted. Each connection can
 /// have at most one queued request.
@@ -20,7 +20,7 @@ pub(super) struct QueuedRequests {
 /// A guard that accounts for a queued request's memory until it is dropped.
 pub(super) struct QueuedRequest {
     _share: Share,
-    held: Held,
+    held: HeldMemory,
 }
 
 /// One request's contribution to the total size of the waiting requests.
@@ -33,7 +33,8 @@ impl QueuedRequests {
     /// Returns whether a request of this size may be queued. Half of the client memory budget is
     /// reserved for replies and commands.
     pub fn admit(&self, data: &Data, bytes: usize) -> bool {
-        let limit = data.memory().budget(data.config().hot().clients_memory()).limit;
+        let limit =
+            data.client_memory().budget(data.config().hot_settings().max_client_memory()).limit;
         bytes <= SHORT || self.total.load(Ordering::Relaxed) <= limit / 2
     }
 
@@ -41,7 +42,7 @@ impl QueuedRequests {
         (bytes > SHORT).then(|| {
             self.total.fetch_add(bytes, Ordering::Relaxed);
             let total = Arc::clone(&self.total);
-            QueuedRequest { _share: Share { total, bytes }, held: data.memory().hold(bytes) }
+            QueuedRequest { _share: Share { total, bytes }, held: data.client_memory().hold(bytes) }
         })
     }
 }
@@ -49,7 +50,7 @@ impl QueuedRequests {
 impl QueuedRequest {
     /// Marks the request as no longer queued. It still counts as client memory until the returned
     /// guard is dropped.
-    pub fn start(self) -> Held {
+    pub fn start(self) -> HeldMemory {
         self.held
     }
 }

@@ -29,13 +29,13 @@ pub(crate) struct PinnedView(Arc<AtomicUsize>);
 
 impl KeyViews {
     #[inline]
-    pub fn current(&self) -> KeyView {
+    pub fn current_view(&self) -> KeyView {
         VIEWS[self.current.load(SeqCst)]
     }
 
     /// Makes `view` the view of new requests. Calls must not overlap.
     pub(super) fn set(&self, view: KeyView) {
-        if self.current() != view {
+        if self.current_view() != view {
             self.changed_at.store(clock::monotonic().as_micros() as u64, SeqCst);
             self.current.store(view as usize, SeqCst);
         }
@@ -55,7 +55,7 @@ impl KeyViews {
 
     /// Returns whether a job still uses a view other than the current one.
     pub fn is_earlier_view_pinned(&self) -> bool {
-        let current = self.current();
+        let current = self.current_view();
         VIEWS.iter().zip(&self.pins).any(|(view, pins)| *view != current && pins.load(SeqCst) > 0)
     }
 }

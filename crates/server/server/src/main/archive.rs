@@ -10,20 +10,22 @@ use std::ffi::{OsStr, OsString};
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use aryavarth_backup::{Archive, Directory, Error, History, Plan, Result, Timestamp, Until, serve};
+use aryavarth_backup::{
+    Archive, Directory, Error, History, RestorePlan, RestorePoint, Result, Timestamp, serve,
+};
 use aryavarth_diagnostics::exit::Exit;
 use aryavarth_object_storage::ObjectStorage;
-use aryavarth_os::panics::end_process_on_panic;
-use aryavarth_server::restore::{OnRefusal, Restored, restore};
+use aryavarth_os::panics::exit_on_panic;
+use aryavarth_server::restore::{OnRejectedKey, RestoreSummary, restore};
 use aryavarth_settings::is_url;
 use serde_json::{Value, json};
 
 /// The first command-line argument, which selects archive mode.
-pub const WORD: &str = "--archive";
+pub const MODE_FLAG: &str = "--archive";
 
 pub fn main() -> ExitCode {
-    end_process_on_panic(Exit::Panicked.code().into());
-    let ended = match &aryavarth_diagnostics::arguments::given()[2..] {
+    exit_on_panic(Exit::Panicked.code().into());
+    let ended = match &aryavarth_diagnostics::arguments::original_arguments()[2..] {
         [task, url] if task == "storage" => {
             let storage = ObjectStorage::open(&url.to_string_lossy(), |_| false);
             serve(&storage, io::stdin().lock(), io::stdout().lock()).map(|()| Exit::Done)
@@ -31,7 +33,7 @@ pub fn main() -> ExitCode {
         words => {
             let (answer, exit) = match run_restore(words) {
                 Ok(answer) => (answer, Exit::Done),
-                Err(error) => (json!({ "error": error.to_string() }), error.exit()),
+                Err(error) => (json!({ "error": error.to_string() }), error.exit_code()),
             };
             writeln!(io::stdout(), "{answer}").map(|()| exit)
         }
@@ -41,8 +43,8 @@ pub fn main() -> ExitCode {
 
 fn run_restore(words: &[OsString]) -> Result<Value> {
     let (words, on_refusal) = match words {
-        [others @ .., last] if words.len() == 7 && last == "skip" => (others, OnRefusal::Skip),
-        _ => (words, OnRefusal::Fail),
+        [others @ .., last] if words.len() == 7 && last == "skip" => (others, OnRejectedKey::Skip),
+        _ => (words, OnRejectedKey::Fail),
     };
     let (source, history, directory, until, prefix) = match words {
         [task, source, history, directory, until, prefix] if task == "restore" => {
@@ -50,11 +52,11 @@ fn run_restore(words: &[OsString]) -> Result<Value> {
         }
         _ => return Err(Error::Server("use `aryavarth restore`".to_owned())),
     };
-    let until = if until == "end" { Until::End } else { Until::parse(&until)? };
+    let until = if until == "end" { RestorePoint::End } else { RestorePoint::parse(&until)? };
     let History { id, archive, catalog } =
-        open(source)?.select(Some(&*history).filter(|id| !id.is_empty()))?;
-    let plan = Plan::new(&catalog, until)?;
-    let Restored { keys, skipped } =
+        open(source)?.select_history(Some(&*history).filter(|id| !id.is_empty()))?;
+    let plan = RestorePlan::new(&catalog, until)?;
+    let RestoreSummary { keys, skipped } =
         restore(&archive, &plan, directory.as_ref(), prefix.as_encoded_bytes(), on_refusal)?;
     let time = Timestamp(plan.end.time).to_string();
     Ok(json!({ "keys": keys, "skipped": skipped, "time": time, "history": id }))

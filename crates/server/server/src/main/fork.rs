@@ -10,28 +10,29 @@ use std::io::{self, Write as _};
 use std::process::ExitCode;
 
 use aryavarth_diagnostics::exit::Exit;
-use aryavarth_diagnostics::failure::{Failure, Style};
-use aryavarth_node::{DataDir, Fork, ForkedNode, NodeError, fork};
-use aryavarth_os::panics::end_process_on_panic;
+use aryavarth_diagnostics::failure::{Failure, OutputStyle};
+use aryavarth_node::{DataDir, ForkedCluster, ForkedNode, NodeError, fork};
+use aryavarth_os::panics::exit_on_panic;
 use aryavarth_server::Error;
 use aryavarth_settings::Config;
 use aryavarth_topology::Mode;
 use serde_json::json;
 
 /// The first command-line argument, which selects fork mode.
-pub const WORD: &str = "--fork";
+pub const MODE_FLAG: &str = "--fork";
 
 pub fn main() -> ExitCode {
-    end_process_on_panic(Exit::Panicked.code().into());
-    let arguments = aryavarth_diagnostics::arguments::given();
+    exit_on_panic(Exit::Panicked.code().into());
+    let arguments = aryavarth_diagnostics::arguments::original_arguments();
     let [_, _, style, directories @ ..] = arguments else {
-        return Failure::new(Exit::Usage, "use `aryavarth cluster fork`").report(Style::of(false));
+        return Failure::new(Exit::Usage, "use `aryavarth cluster fork`")
+            .report(OutputStyle::from_json_flag(false));
     };
-    let style = Style::of(style == "json");
+    let style = OutputStyle::from_json_flag(style == "json");
     let data_dirs: Vec<DataDir> = directories.iter().map(DataDir::new).collect();
     match fork(&data_dirs, &Config::default().store_options()) {
         Ok(forked) => {
-            let text = if style == Style::Json { to_json(&forked) } else { to_text(&forked) };
+            let text = if style == OutputStyle::Json { to_json(&forked) } else { to_text(&forked) };
             // The fork is complete even if the reader has closed the pipe.
             let _ = writeln!(io::stdout(), "{text}");
             ExitCode::SUCCESS
@@ -41,7 +42,7 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn to_json(forked: &Fork) -> String {
+fn to_json(forked: &ForkedCluster) -> String {
     let node = |it: &ForkedNode| {
         let shards: Vec<u16> = it.shards.iter().map(|shard| shard.0).collect();
         json!({"node": it.node.0, "directory": it.directory.to_string_lossy(), "shards": shards})
@@ -51,7 +52,7 @@ fn to_json(forked: &Fork) -> String {
     json!({"cluster": cluster, "origin": forked.origin.to_string(), "nodes": nodes}).to_string()
 }
 
-fn to_text(forked: &Fork) -> String {
+fn to_text(forked: &ForkedCluster) -> String {
     let cluster = forked.topology.cluster();
     let mut text = format!("Created cluster {cluster} from copies of cluster {}.\n", forked.origin);
     for ForkedNode { node, directory, shards } in &forked.nodes {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use aryavarth::disk::{Disk, OsDisk};
 use aryavarth_server::Server;
 
-pub fn arm(server: &Server) {
+pub fn install_panic_trigger(server: &Server) {
     let Some(file) = std::env::var_os("PLANTED_PANIC").map(PathBuf::from) else { return };
     let store = server.data.store_for_tests().clone();
     std::thread::spawn(move || {

@@ -7,12 +7,14 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitCode, Stdio};
 
-use aryavarth_diagnostics::arguments::given;
+use aryavarth_diagnostics::arguments::original_arguments;
 use aryavarth_diagnostics::exit::Exit;
-use aryavarth_diagnostics::failure::{Failure, Result, Style};
-use aryavarth_node::Start;
-use aryavarth_os::logging::Console;
-use aryavarth_settings::{Config, NO_SENTINEL, RedisArguments, RedisCall, Sources, Switch};
+use aryavarth_diagnostics::failure::{Failure, OutputStyle, Result};
+use aryavarth_node::StartupMode;
+use aryavarth_os::logging::ConsoleStream;
+use aryavarth_settings::{
+    Config, ConfigSources, NO_SENTINEL, RedisArguments, RedisInvocation, Switch,
+};
 use aryavarth_topology::Address;
 
 /// The program names that select Redis compatibility mode.
@@ -45,7 +47,7 @@ Examples:
 This is Aryavarth, which stores data durably and in its own format. All settings: docs/configuration.md";
 
 /// Returns whether the program was invoked under one of the Redis or Valkey program names.
-pub fn is_called() -> bool {
+pub fn is_invoked_as_redis() -> bool {
     has_name_in(&NAMES) || has_name_in(&SENTINEL_NAMES)
 }
 
@@ -56,24 +58,24 @@ fn has_name_in(names: &[&str]) -> bool {
 
 pub fn main() -> ExitCode {
     if has_name_in(&SENTINEL_NAMES) {
-        return Failure::new(Exit::Usage, NO_SENTINEL).report(Style::Text);
+        return Failure::new(Exit::Usage, NO_SENTINEL).report(OutputStyle::Text);
     }
-    let call = match RedisCall::parse(given().iter().skip(1).cloned()) {
+    let call = match RedisInvocation::parse(original_arguments().iter().skip(1).cloned()) {
         Ok(call) => call,
-        Err(text) => return Failure::new(Exit::Usage, text).report(Style::Text),
+        Err(text) => return Failure::new(Exit::Usage, text).report(OutputStyle::Text),
     };
     let outcome = match call {
-        RedisCall::Version => print(&format!(
+        RedisInvocation::Version => print(&format!(
             // Programs that start Redis for their tests read the version from this line.
             "Redis server v={} sha=00000000:0 malloc=libc bits={} build=aryavarth-{}",
             aryavarth_server::REDIS_VERSION,
             usize::BITS,
             env!("CARGO_PKG_VERSION"),
         )),
-        RedisCall::Help => print(USAGE),
-        RedisCall::Serve(arguments) => serve(arguments),
+        RedisInvocation::Help => print(USAGE),
+        RedisInvocation::Serve(arguments) => serve(arguments),
     };
-    super::finish(outcome, Style::Text)
+    super::finish(outcome, OutputStyle::Text)
 }
 
 /// Fills in a cluster node's peer and announce addresses, which Redis would detect automatically.
@@ -113,7 +115,9 @@ fn print(text: &str) -> Result<()> {
 fn serve(mut arguments: RedisArguments) -> Result<()> {
     if arguments.reads_input {
         let read = io::stdin().read_to_string(&mut arguments.input);
-        read.map_err(|error| Failure::file("read", Path::new("standard input"), &error))?;
+        read.map_err(|error| {
+            Failure::from_file_error("read", Path::new("standard input"), &error)
+        })?;
     }
     // Make the path absolute, because the server changes its working directory and `CONFIG REWRITE`
     // must still find the file.
@@ -121,7 +125,7 @@ fn serve(mut arguments: RedisArguments) -> Result<()> {
     arguments.directory = std::env::current_dir().unwrap_or_default();
     let input = arguments.input.clone();
     let environment = std::env::vars_os().collect();
-    let sources = Sources { environment, redis: Some(arguments), ..Sources::default() };
+    let sources = ConfigSources { environment, redis: Some(arguments), ..ConfigSources::default() };
     let mut config = Config::load(&sources).map_err(|error| super::failure(error.into()))?;
     let is_in_background = std::env::var_os(IN_BACKGROUND).is_some();
     if config.daemonize == Switch::Yes && !is_in_background {
@@ -136,14 +140,14 @@ fn serve(mut arguments: RedisArguments) -> Result<()> {
     let usual_pid_file = is_in_background.then(|| PathBuf::from("/var/run/redis.pid"));
     let pid_file = config.pidfile.clone().or(usual_pid_file);
     // In the background, standard output only notifies the parent that the server is ready.
-    let console = if is_in_background { Console::Stderr } else { Console::Stdout };
+    let console = if is_in_background { ConsoleStream::Stderr } else { ConsoleStream::Stdout };
     let log_ready = ready_message(&config);
     let has_logfile = config.logfile.is_some();
-    let outcome = super::serve(config, &sources, Start::Resume, console, |running| {
+    let outcome = super::serve(config, &sources, StartupMode::Resume, console, |running| {
         if let Some(path) = &pid_file {
             write_pid(path);
         }
-        running.server().loading.after(log_ready);
+        running.server().loading.on_finished(log_ready);
         if is_in_background {
             // Scripts read the log file as soon as the parent has exited.
             aryavarth_os::logging::flush();
@@ -183,7 +187,7 @@ fn is_output_merged() -> bool {
 /// Redis.
 fn enter_directory(config: &mut Config) -> Result<()> {
     let entered = std::env::set_current_dir(&config.dir).and_then(|()| std::env::current_dir());
-    config.dir = entered.map_err(|error| Failure::file("enter", &config.dir, &error))?;
+    config.dir = entered.map_err(|error| Failure::from_file_error("enter", &config.dir, &error))?;
     Ok(())
 }
 
@@ -205,7 +209,7 @@ fn start_in_background(input: &str) -> Result<()> {
 }
 
 fn spawn(input: &str) -> io::Result<Child> {
-    let words = given();
+    let words = original_arguments();
     let mut command = Command::new(std::env::current_exe()?);
     command.arg0(&words[0]).args(&words[1..]).env(IN_BACKGROUND, "yes");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());

@@ -1,37 +1,37 @@
 //! Tests of the memory budget for typical containers. The helper functions take and return
 //! megabytes.
 
-use aryavarth::Fullness;
+use aryavarth::DiskFullness;
 
 use super::*;
 
 const MB: u64 = 1 << 20;
 
-fn plan(measured: &Measurement) -> Budget {
-    Planner::default().plan(measured, &Config::default())
+fn plan(measured: &MemoryMeasurement) -> MemoryBudget {
+    BudgetPlanner::default().plan(measured, &Config::default())
 }
 
-fn space(free: u64) -> Space {
-    Space { free: free * MB, reserved: 5 * MB, fullness: Fullness::Ample }
+fn space(free: u64) -> DiskSpaceStats {
+    DiskSpaceStats { free: free * MB, reserved: 5 * MB, fullness: DiskFullness::Ample }
 }
 
-fn index_limit(planner: &mut Planner, usable: u64, left: u64, index: u64) -> u64 {
-    let measured = Measurement {
+fn index_limit(planner: &mut BudgetPlanner, usable: u64, left: u64, index: u64) -> u64 {
+    let measured = MemoryMeasurement {
         usable: usable * MB,
         left: Some(left * MB),
-        stats: Stats { keys: index * MB / INDEX_ENTRY, ..Stats::default() },
-        ..Measurement::default()
+        stats: Stats { keys: index * MB / BYTES_PER_INDEX_ENTRY, ..Stats::default() },
+        ..MemoryMeasurement::default()
     };
-    (planner.for_index(&measured) * INDEX_ENTRY).div_ceil(MB)
+    (planner.index_entry_limit(&measured) * BYTES_PER_INDEX_ENTRY).div_ceil(MB)
 }
 
 /// Describes a container of 128 MB with a log and a reserve of 5 MB on a large tmpfs, after the files
 /// have been limited to what the process leaves.
-fn on_tmpfs(log: u64, process: u64) -> Measurement {
+fn on_tmpfs(log: u64, process: u64) -> MemoryMeasurement {
     let files = log + 5;
     let limit = 128 - 12 - process;
     let excess = files.saturating_sub(limit) * MB;
-    Measurement {
+    MemoryMeasurement {
         usable: 128 * MB,
         left: Some((128 - process - files) * MB),
         anonymous: process * MB,
@@ -43,21 +43,21 @@ fn on_tmpfs(log: u64, process: u64) -> Measurement {
     }
 }
 
-fn live_limit(measured: &Measurement) -> u64 {
+fn live_limit(measured: &MemoryMeasurement) -> u64 {
     let room = plan(measured).room;
     assert!(room.is_in_memory());
-    room.live_bytes(false).unwrap().div_ceil(MB)
+    room.max_live_bytes(false).unwrap().div_ceil(MB)
 }
 
 #[test]
 fn the_index_gets_a_share_of_the_memory() {
-    let of = |usable| index_limit(&mut Planner::default(), usable, usable, 0);
+    let of = |usable| index_limit(&mut BudgetPlanner::default(), usable, usable, 0);
     assert_eq!([16, 64, 1024].map(of), [1, 28, 700]);
 }
 
 #[test]
 fn other_uses_of_memory_stop_the_index_but_do_not_shrink_it() {
-    let planner = &mut Planner::default();
+    let planner = &mut BudgetPlanner::default();
     assert_eq!(index_limit(planner, 256, 46, 50), 80);
     assert_eq!(index_limit(planner, 256, 10, 70), 70);
     assert_eq!(index_limit(planner, 256, 2, 71), 70, "writes in flight are evicted again");
@@ -71,14 +71,20 @@ fn a_cache_gets_four_fifths_of_a_small_volume() {
     let stats = Stats { log_bytes: 90 * MB, ..Stats::default() };
     let log_room = |free, files| {
         let space = Some(space(free));
-        plan(&Measurement { usable: 1 << 40, stats, space, files, ..Measurement::default() })
-            .room
-            .log
+        plan(&MemoryMeasurement {
+            usable: 1 << 40,
+            stats,
+            space,
+            files,
+            ..MemoryMeasurement::default()
+        })
+        .room
+        .log
     };
-    assert_eq!(log_room(30, None), Some(LogRoom::Volume(100 * MB)));
+    assert_eq!(log_room(30, None), Some(LogSizeLimit::Volume(100 * MB)));
     assert_eq!(log_room(2000, None), None);
     let tmpfs = FileUsage { on_tmpfs: Some(95 * MB), ..FileUsage::default() };
-    assert_eq!(log_room(30, Some(tmpfs)), Some(LogRoom::Volume(100 * MB)));
+    assert_eq!(log_room(30, Some(tmpfs)), Some(LogSizeLimit::Volume(100 * MB)));
 }
 
 #[test]
@@ -104,7 +110,8 @@ fn clients_get_only_the_memory_that_files_have_left() {
 
 #[test]
 fn files_make_room_for_large_commands() {
-    let files = |demand| plan(&Measurement { demand: demand * MB, ..on_tmpfs(100, 11) }).files / MB;
+    let files =
+        |demand| plan(&MemoryMeasurement { demand: demand * MB, ..on_tmpfs(100, 11) }).files / MB;
     assert_eq!([8, 18].map(files), [105, 78]);
     assert_eq!(plan(&on_tmpfs(78 - 5, 11)).clients / MB, 18);
 }
@@ -112,7 +119,7 @@ fn files_make_room_for_large_commands() {
 #[test]
 fn a_server_without_eviction_keeps_room_for_its_live_records() {
     let files = |live| {
-        let mut measured = Measurement { demand: 18 * MB, ..on_tmpfs(100, 11) };
+        let mut measured = MemoryMeasurement { demand: 18 * MB, ..on_tmpfs(100, 11) };
         measured.stats.live_bytes = live * MB;
         plan(&measured).files / MB
     };
@@ -121,12 +128,12 @@ fn a_server_without_eviction_keeps_room_for_its_live_records() {
 
 #[test]
 fn files_count_even_if_they_were_charged_to_an_earlier_container() {
-    let measured = Measurement { left: Some(117 * MB), ..on_tmpfs(100, 11) };
+    let measured = MemoryMeasurement { left: Some(117 * MB), ..on_tmpfs(100, 11) };
     assert_eq!(plan(&measured).files / MB, 110);
 }
 
 #[test]
 fn other_programs_cannot_take_all_memory_from_the_files() {
-    let measured = Measurement { left: Some(0), ..on_tmpfs(1, 11) };
+    let measured = MemoryMeasurement { left: Some(0), ..on_tmpfs(1, 11) };
     assert_eq!(plan(&measured).files / MB, 5 + 8);
 }

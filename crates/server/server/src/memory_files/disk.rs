@@ -36,7 +36,7 @@ impl Disk for TmpfsDisk {
 
     fn free_space(&self, path: &Path) -> io::Result<u64> {
         let free = self.real.free_space(path)?;
-        Ok(if path.starts_with(&self.directory) { free.min(self.files.free()) } else { free })
+        Ok(if path.starts_with(&self.directory) { free.min(self.files.free_bytes()) } else { free })
     }
 
     fn read_directly(&self, reads: &[DirectRead<'_>]) -> Vec<Option<Vec<u8>>> {

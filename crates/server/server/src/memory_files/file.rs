@@ -85,14 +85,14 @@ impl DiskFile for LimitedFile {
             self.files.check_growth(growth)?;
         }
         // The memory belongs to the store, not to the command that happens to extend the file.
-        aryavarth_base::heap::exempt(|| self.file.allocate(length))?;
+        aryavarth_base::heap::run_unmetered(|| self.file.allocate(length))?;
         self.count_growth(growth);
         Ok(())
     }
 
     fn truncate(&self, length: u64) -> io::Result<()> {
         let released = self.length().saturating_sub(length);
-        aryavarth_base::heap::exempt(|| self.file.truncate(length))?;
+        aryavarth_base::heap::run_unmetered(|| self.file.truncate(length))?;
         self.count_release(released);
         Ok(())
     }

@@ -19,14 +19,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use aryavarth::Fullness;
+use aryavarth::DiskFullness;
 use aryavarth::disk::Disk;
 use aryavarth_os::files::Tmpfs;
 use parking_lot::Mutex;
 
 use self::disk::TmpfsDisk;
 pub(crate) use self::file::LimitedFile;
-use crate::memory_budget::{FileUsage, Measurement};
+use crate::memory_budget::{FileUsage, MemoryMeasurement};
 
 /// A store's space reserve is smaller than 1/n of the total size of its other files.
 const RESERVE_PART: u64 = 8;
@@ -53,26 +53,29 @@ struct Limits {
 
 /// The disk of a store, with the accounting for those of its files that take memory.
 #[derive(Clone, Debug)]
-pub(crate) struct Storage {
+pub(crate) struct BudgetedStorage {
     pub disk: Arc<dyn Disk>,
     pub files: Arc<MemoryFiles>,
 }
 
-impl Storage {
+impl BudgetedStorage {
     /// Returns the storage for a disk whose files take no memory.
-    pub fn unlimited(disk: Arc<dyn Disk>) -> Storage {
-        Storage { disk, files: Arc::default() }
+    pub fn unlimited(disk: Arc<dyn Disk>) -> BudgetedStorage {
+        BudgetedStorage { disk, files: Arc::default() }
     }
 
     /// Returns the storage for a store in `directory`, which is an absolute path that need not exist
     /// yet. If it is on a tmpfs, the files below it are limited.
-    pub fn in_directory(real: Arc<dyn Disk>, directory: &Path) -> Storage {
-        let Some(tmpfs) = Tmpfs::at(&directory.join(aryavarth::SEGMENTS)) else {
-            return Storage::unlimited(real);
+    pub fn in_directory(real: Arc<dyn Disk>, directory: &Path) -> BudgetedStorage {
+        let Some(tmpfs) = Tmpfs::containing(&directory.join(aryavarth::SEGMENTS)) else {
+            return BudgetedStorage::unlimited(real);
         };
         let files = Arc::new(MemoryFiles { tmpfs: Some(tmpfs), ..MemoryFiles::default() });
         files.set_first_budget();
-        Storage { disk: Arc::new(TmpfsDisk::new(real, directory, Arc::clone(&files))), files }
+        BudgetedStorage {
+            disk: Arc::new(TmpfsDisk::new(real, directory, Arc::clone(&files))),
+            files,
+        }
     }
 }
 
@@ -104,40 +107,41 @@ impl MemoryFiles {
         })
     }
 
-    /// Applies a new [`Budget::files`](crate::memory_budget::Budget::files) to a store with this
+    /// Applies a new [`Budget::files`](crate::memory_budget::MemoryBudget::files) to a store with this
     /// `fullness`.
-    pub fn set_budget(&self, budget: u64, fullness: Fullness) {
+    pub fn set_budget(&self, budget: u64, fullness: DiskFullness) {
         let used = self.current().total();
         let mut limits = self.limits.lock();
         let needed = match fullness {
-            Fullness::Full => limits.enforced.clamp(used, used + used / RESERVE_PART),
+            DiskFullness::Full => limits.enforced.clamp(used, used + used / RESERVE_PART),
             _ => used,
         };
         *limits = Limits { budget, enforced: budget.max(needed) };
     }
 
     /// Returns the bytes by which the files may still grow.
-    pub fn free(&self) -> u64 {
+    pub fn free_bytes(&self) -> u64 {
         let used = self.current().total();
         self.limits.lock().enforced.saturating_sub(used)
     }
 
     fn set_first_budget(&self) {
-        let measured = Measurement { files: self.usage(), ..Measurement::of_process() };
-        self.set_budget(measured.for_files(), Fullness::Ample);
+        let measured =
+            MemoryMeasurement { files: self.usage(), ..MemoryMeasurement::measure_process() };
+        self.set_budget(measured.file_limit(), DiskFullness::Ample);
     }
 
     fn current(&self) -> FileUsage {
         FileUsage {
             on_heap: self.on_heap.load(Ordering::Relaxed),
-            on_tmpfs: self.tmpfs.as_ref().map(Tmpfs::used),
+            on_tmpfs: self.tmpfs.as_ref().map(Tmpfs::used_bytes),
             excess: 0,
         }
     }
 
     /// Fails with `StorageFull` unless the files may grow by `bytes`.
     fn check_growth(&self, bytes: u64) -> io::Result<()> {
-        if bytes <= self.free() { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
+        if bytes <= self.free_bytes() { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
     }
 }
 
@@ -149,7 +153,7 @@ mod tests {
 
     fn with_budget(bytes: u64) -> Arc<MemoryFiles> {
         let files = Arc::<MemoryFiles>::default();
-        files.set_budget(bytes, Fullness::Ample);
+        files.set_budget(bytes, DiskFullness::Ample);
         files
     }
 
@@ -159,11 +163,11 @@ mod tests {
         let [first, second] = [(); 2].map(|()| LimitedFile::on_heap(&files, 5000).unwrap());
         first.allocate(600).unwrap();
         assert_eq!(second.allocate(500).unwrap_err().kind(), io::ErrorKind::StorageFull);
-        assert_eq!((second.length(), files.free()), (0, 400));
+        assert_eq!((second.length(), files.free_bytes()), (0, 400));
         first.truncate(500).unwrap();
         second.allocate(500).unwrap();
         drop(first);
-        assert_eq!(files.free(), 500);
+        assert_eq!(files.free_bytes(), 500);
     }
 
     #[test]
@@ -171,16 +175,16 @@ mod tests {
         let files = with_budget(1000);
         let [reserve, copy] = [(); 2].map(|()| LimitedFile::on_heap(&files, 5000).unwrap());
         reserve.allocate(900).unwrap();
-        let state = || (files.free(), files.usage().unwrap().excess);
-        files.set_budget(500, Fullness::Ample);
+        let state = || (files.free_bytes(), files.usage().unwrap().excess);
+        files.set_budget(500, DiskFullness::Ample);
         assert_eq!(state(), (0, 400));
         reserve.truncate(800).unwrap();
-        files.set_budget(500, Fullness::Full);
+        files.set_budget(500, DiskFullness::Full);
         assert_eq!(state(), (100, 400));
         copy.allocate(100).unwrap();
         assert!(copy.allocate(101).is_err());
         reserve.truncate(600).unwrap();
-        files.set_budget(500, Fullness::Tight);
+        files.set_budget(500, DiskFullness::Tight);
         assert_eq!(state(), (0, 200));
     }
 }

@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use aryavarth_connections::clients::{Origin, UnblockReply};
-use aryavarth_connections::net::handle::CallState;
-use aryavarth_connections::net::{Message, PeerReplies, PeerRequests, WorkerHandle};
+use aryavarth_connections::clients::{ConnectionOrigin, UnblockReply};
+use aryavarth_connections::net::handle::PeerCallState;
+use aryavarth_connections::net::{PeerReplies, PeerRequests, WorkerHandle, WorkerMessage};
 use aryavarth_connections::session::Session;
-use aryavarth_connections::session::watched_keys::Ticket;
+use aryavarth_connections::session::watched_keys::WatchTicket;
 use aryavarth_node::retry_later;
 use aryavarth_topology::NodeId;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use super::keyspace::shards::leadership;
+use super::keyspace::shards::verify_leadership;
 use super::peer_replies;
-use super::requests::{Condition, RECALL, Received, decode};
+use super::requests::{CallPrecondition, RECALL, ReceivedRequests, decode};
 use super::watch::{self, ParkedWatch, ParkedWatches};
 use crate::server::Server;
 
@@ -23,14 +23,14 @@ use crate::server::Server;
 pub(crate) async fn answer_peer_requests(server: &Arc<Server>, from: NodeId, body: &[u8]) -> Bytes {
     if body == RECALL {
         for client in server.clients.all() {
-            if matches!(*client.origin(), Origin::Node(node) if node == from) {
+            if matches!(*client.origin(), ConnectionOrigin::Node(node) if node == from) {
                 server.workers.unblock(&client, UnblockReply::Stopping);
             }
         }
         return Bytes::new();
     }
     let Some(received) = decode(body) else { return Bytes::new() };
-    let Received { protocol, database, user, condition, requests } = received;
+    let ReceivedRequests { protocol, database, user, condition, requests } = received;
     let selected = if user.is_none() { database.unstaged() } else { database };
     if server.data.databases().find(i64::from(selected.0)).is_none() {
         return Bytes::from_static(
@@ -48,43 +48,53 @@ pub(crate) async fn answer_peer_requests(server: &Arc<Server>, from: NodeId, bod
         let (requests, replies) = PeerRequests::new(requests.to_vec());
         // If there is no worker, dropping the requests reports that they were never read.
         if let Some(worker) = WorkerHandle::least_busy(server.workers.all()) {
-            worker.send(Message::PeerRequests { requests, from, login, protocol, database, state });
+            worker.send(WorkerMessage::PeerRequests {
+                requests,
+                from,
+                login,
+                protocol,
+                database,
+                state,
+            });
         }
         replies
     };
     let response = run_under(server, condition, run).await;
-    peer_replies::count(server.data.memory(), response.unwrap_or_default())
+    peer_replies::track_memory(server.data.client_memory(), response.unwrap_or_default())
 }
 
 /// Runs forwarded requests if their precondition holds. Returns `None` if they were interrupted.
 async fn run_under(
     server: &Server,
-    condition: Option<Condition>,
-    run: impl FnOnce(CallState) -> oneshot::Receiver<PeerReplies>,
+    condition: Option<CallPrecondition>,
+    run: impl FnOnce(PeerCallState) -> oneshot::Receiver<PeerReplies>,
 ) -> Option<Bytes> {
-    let plain = CallState::default();
+    let plain = PeerCallState::default();
     let replies = match condition {
         None => run(plain).await.ok()?,
-        Some(Condition::Unchanged(number)) => {
-            run(CallState { resumed_watch: Some(number), ..plain }).await.ok()?
+        Some(CallPrecondition::Unchanged(number)) => {
+            run(PeerCallState { resumed_watch: Some(number), ..plain }).await.ok()?
         }
-        Some(Condition::Watches(resumed_watch)) => {
+        Some(CallPrecondition::Watches(resumed_watch)) => {
             let node = server.cluster.as_deref()?.member()?.id();
-            let number = server.parked_watches.issue();
+            let number = server.parked_watches.issue_ticket_number();
             let replies =
-                run(CallState { resumed_watch, parking: Some(number), ..plain }).await.ok()?;
+                run(PeerCallState { resumed_watch, parking: Some(number), ..plain }).await.ok()?;
             if replies.bytes == watch::OK {
-                return Some(watch::ticket_reply(Ticket { node, number }).into());
+                return Some(watch::ticket_reply(WatchTicket { node, number }).into());
             }
             drop(server.parked_watches.take(number));
             replies
         }
-        Some(Condition::Leads(shards)) => {
+        Some(CallPrecondition::Leads(shards)) => {
             let cluster = server.cluster.as_deref()?;
             let not_led = || Some(retry_later("this node does not lead all these shards"));
-            let Some((scope, terms)) = leadership(cluster, &shards) else { return not_led() };
-            let replies = run(CallState { scope: Some(Box::new(scope)), ..plain }).await.ok()?;
-            if leadership(cluster, &shards).is_none_or(|(_, now)| now != terms) {
+            let Some((scope, terms)) = verify_leadership(cluster, &shards) else {
+                return not_led();
+            };
+            let replies =
+                run(PeerCallState { scope: Some(Box::new(scope)), ..plain }).await.ok()?;
+            if verify_leadership(cluster, &shards).is_none_or(|(_, now)| now != terms) {
                 return not_led();
             }
             replies
@@ -95,14 +105,14 @@ async fn run_under(
 
 /// The state of an incoming forwarded call, including the `WATCH` that it resumes, if any.
 pub(crate) struct AcceptedCall {
-    state: CallState,
+    state: PeerCallState,
     watch: Option<ParkedWatch>,
 }
 
 impl AcceptedCall {
     /// Accepts a call, taking over the parked watch that it resumes. Returns `None` if that watch
     /// has been lost.
-    pub fn of(parked: &ParkedWatches, state: CallState) -> Option<AcceptedCall> {
+    pub fn accept(parked: &ParkedWatches, state: PeerCallState) -> Option<AcceptedCall> {
         let watch = match state.resumed_watch {
             Some(number) => Some(parked.take(number)?),
             None => None,
@@ -112,7 +122,7 @@ impl AcceptedCall {
 
     pub fn prepare(self, session: &mut Session) {
         if let Some(scope) = self.state.scope {
-            session.client().flags().limit_to(*scope);
+            session.client().flags().restrict_scope(*scope);
         }
         if let Some(watch) = self.watch {
             watch.resume(session);

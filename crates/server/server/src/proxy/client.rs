@@ -21,8 +21,8 @@ use tokio::time::Instant;
 
 use super::answer::answer_peer_requests;
 use super::peer_replies;
-use super::replies::{last_reply, with_reason};
-use super::requests::{ForwardedRequests, Harm, RECALL, encode};
+use super::replies::{last_reply, with_abort_reason};
+use super::requests::{ForwardedRequests, RECALL, RetryRisk, encode};
 use crate::server::Server;
 
 /// How long to look for a leader.
@@ -47,7 +47,7 @@ pub(crate) async fn forward(
 
 /// Like [`forward`], but for a blocking command that may wait until one of its keys is written.
 /// Drop the future if the client disconnects, which makes the leader cancel the wait.
-pub(crate) async fn forward_waiting(
+pub(crate) async fn forward_blocking(
     server: Arc<Server>,
     shard: ShardId,
     forwarded: ForwardedRequests,
@@ -67,17 +67,17 @@ async fn forward_within(
         return b"-CLUSTERDOWN This node belongs to no cluster yet: start it with --join, or use CLUSTER MEET\r\n".to_vec();
     };
     let body = Bytes::from(encode(&forwarded));
-    let mut deadline = Instant::now() + member.timing().of(LEADER_TIMEOUT);
+    let mut deadline = Instant::now() + member.timing().scale(LEADER_TIMEOUT);
     let mut hint = None;
     while Instant::now() < deadline {
         if let Some(leader) = hint.take().or_else(|| member.leader_of(shard)) {
             let asked = Instant::now();
             let answer = tokio::select! {
                 biased;
-                answer = ask(&server, &member, leader, &body, longest) => answer,
+                answer = send_to_leader(&server, &member, leader, &body, longest) => answer,
                 () = await_successor(&member, shard, leader), if longest != Timeout::NEVER => {
                     deadline += asked.elapsed();
-                    Answer::Missing
+                    ForwardOutcome::Missing
                 }
             };
             if longest == Timeout::NEVER {
@@ -86,18 +86,20 @@ async fn forward_within(
                 deadline += asked.elapsed();
             }
             match answer {
-                Answer::Replies(replies) => match last_reply(&replies, forwarded.skipped) {
-                    Some(reply) => return with_reason(reply, &replies, forwarded.skipped),
+                ForwardOutcome::Replies(replies) => match last_reply(&replies, forwarded.skipped) {
+                    Some(reply) => return with_abort_reason(reply, &replies, forwarded.skipped),
                     // The leader was stopped in the middle of a transaction.
-                    None if forwarded.harm == Harm::Twice => return UNANSWERED.to_vec(),
+                    None if forwarded.harm == RetryRisk::Twice => return UNANSWERED.to_vec(),
                     None => {}
                 },
-                Answer::Retry(_) if server.data.shutdown().is_closing() => {
-                    return PeerReplies::unread().bytes;
+                ForwardOutcome::Retry(_) if server.data.shutdown().is_closing() => {
+                    return PeerReplies::unprocessed_error().bytes;
                 }
-                Answer::Retry(why) => hint = named(&member, &why),
-                Answer::Missing if forwarded.harm == Harm::Twice => return UNANSWERED.to_vec(),
-                Answer::Missing | Answer::NotReached => {}
+                ForwardOutcome::Retry(why) => hint = redirect_target(&member, &why),
+                ForwardOutcome::Missing if forwarded.harm == RetryRisk::Twice => {
+                    return UNANSWERED.to_vec();
+                }
+                ForwardOutcome::Missing | ForwardOutcome::NotReached => {}
             }
         }
         tokio::time::sleep(RETRY_DELAY).await;
@@ -112,7 +114,7 @@ async fn await_successor(member: &Member, shard: ShardId, leader: NodeId) {
     // `leader`'s election yet.
     let earlier = member.leader_of(shard);
     let mut unreplaced = Instant::now();
-    while unreplaced.elapsed() < member.timing().of(FORMER_LEADER_TIMEOUT) {
+    while unreplaced.elapsed() < member.timing().scale(FORMER_LEADER_TIMEOUT) {
         tokio::time::sleep(LEADER_CHECK_INTERVAL).await;
         if member.leader_of(shard).is_none_or(|known| known == leader || Some(known) == earlier) {
             unreplaced = Instant::now();
@@ -121,17 +123,21 @@ async fn await_successor(member: &Member, shard: ShardId, leader: NodeId) {
 }
 
 /// Sends this node's own internal requests to another node, and returns whether that node answered.
-pub(super) async fn send_own(member: &Member, node: NodeId, requests: Vec<u8>) -> bool {
-    let own = ForwardedRequests::of_node(Database::FIRST, Harm::Twice, requests);
-    member.pass_on(node, Bytes::from(encode(&own)), ANSWER_TIMEOUT).await.is_ok()
+pub(super) async fn send_internal_requests(
+    member: &Member,
+    node: NodeId,
+    requests: Vec<u8>,
+) -> bool {
+    let own = ForwardedRequests::from_node(Database::FIRST, RetryRisk::Twice, requests);
+    member.forward_to(node, Bytes::from(encode(&own)), ANSWER_TIMEOUT).await.is_ok()
 }
 
 /// Asks a node to unblock all commands that this node has forwarded to it. Each command still gets
 /// its reply, whereas dropping the request could lose an element that was just popped.
-pub(crate) async fn recall_waiting(member: &Member, node: NodeId) {
+pub(crate) async fn unblock_forwarded_commands(member: &Member, node: NodeId) {
     // Failures are ignored because the caller retries.
     let _ =
-        member.pass_on(node, [&[CLIENT_REQUESTS], RECALL].concat().into(), ANSWER_TIMEOUT).await;
+        member.forward_to(node, [&[CLIENT_REQUESTS], RECALL].concat().into(), ANSWER_TIMEOUT).await;
 }
 
 /// Runs a keyless read on the given node on behalf of a user. Returns `None` if the node does not
@@ -144,10 +150,11 @@ pub(crate) async fn read_at_node(
 ) -> Option<Bytes> {
     let member = server.cluster.as_deref()?.member()?;
     member.topology()?.nodes().find(|known| known.id == node)?;
-    let read = ForwardedRequests::of_client(&user, Protocol::Two, database, Harm::None, requests);
-    match ask(&server, member, node, &encode(&read).into(), ANSWER_TIMEOUT).await {
-        Answer::Replies(replies) => Some(replies),
-        Answer::Retry(_) | Answer::Missing | Answer::NotReached => None,
+    let read =
+        ForwardedRequests::from_client(&user, Protocol::Two, database, RetryRisk::None, requests);
+    match send_to_leader(&server, member, node, &encode(&read).into(), ANSWER_TIMEOUT).await {
+        ForwardOutcome::Replies(replies) => Some(replies),
+        ForwardOutcome::Retry(_) | ForwardOutcome::Missing | ForwardOutcome::NotReached => None,
     }
 }
 
@@ -156,7 +163,7 @@ const UNANSWERED: &[u8] =
                             before doing it again\r\n";
 
 /// The outcome of sending requests to a leader.
-pub(super) enum Answer {
+pub(super) enum ForwardOutcome {
     Replies(Bytes),
     /// The requests had no effect and can be retried, because another node leads the shard or it
     /// has no leader. The receiving node signals this explicitly: the reply text cannot be trusted,
@@ -168,33 +175,33 @@ pub(super) enum Answer {
     NotReached,
 }
 
-pub(super) async fn ask(
+pub(super) async fn send_to_leader(
     server: &Arc<Server>,
     member: &Arc<Member>,
     leader: NodeId,
     body: &Bytes,
     longest: Timeout,
-) -> Answer {
+) -> ForwardOutcome {
     let replies = if leader == member.id() {
         Ok(answer_peer_requests(server, leader, &body[1..]).await)
     } else {
         member
-            .pass_on(leader, body.clone(), longest)
+            .forward_to(leader, body.clone(), longest)
             .await
-            .map(|it| peer_replies::count(server.data.memory(), it))
+            .map(|it| peer_replies::track_memory(server.data.client_memory(), it))
     };
     match replies {
         Ok(replies) if !replies.is_empty() => match reason_to_retry(&replies) {
-            Some(why) => Answer::Retry(why),
-            None => Answer::Replies(replies),
+            Some(why) => ForwardOutcome::Retry(why),
+            None => ForwardOutcome::Replies(replies),
         },
-        Err(NodeError::Replication(Error::Unreachable { .. })) => Answer::NotReached,
-        _ => Answer::Missing,
+        Err(NodeError::Replication(Error::Unreachable { .. })) => ForwardOutcome::NotReached,
+        _ => ForwardOutcome::Missing,
     }
 }
 
 /// Returns the node that a `MOVED` error in `replies` redirects to.
-fn named(member: &Member, replies: &str) -> Option<NodeId> {
+fn redirect_target(member: &Member, replies: &str) -> Option<NodeId> {
     let moved = replies
         .lines()
         .find(|line| ErrorKind::of_reply(line.as_bytes()) == Some(ErrorKind::Moved))?;

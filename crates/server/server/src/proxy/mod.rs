@@ -27,5 +27,7 @@ pub(crate) mod scatter;
 pub(crate) mod watch;
 
 pub(crate) use self::answer::{AcceptedCall, answer_peer_requests};
-pub(crate) use self::client::{forward, forward_waiting, read_at_node, recall_waiting};
-pub(crate) use self::requests::{ForwardedRequests, Harm};
+pub(crate) use self::client::{
+    forward, forward_blocking, read_at_node, unblock_forwarded_commands,
+};
+pub(crate) use self::requests::{ForwardedRequests, RetryRisk};

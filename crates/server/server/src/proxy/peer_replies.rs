@@ -25,16 +25,16 @@ impl AsRef<[u8]> for Counted {
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        self.memory.change(self.reply.len(), 0);
+        self.memory.update_usage(self.reply.len(), 0);
     }
 }
 
 /// Charges a reply that is sent to or received from another node to the client memory budget.
-pub(super) fn count(memory: &Arc<ClientMemory>, reply: Bytes) -> Bytes {
+pub(super) fn track_memory(memory: &Arc<ClientMemory>, reply: Bytes) -> Bytes {
     if reply.len() < COUNTED_FROM {
         return reply;
     }
-    memory.change(0, reply.len());
+    memory.update_usage(0, reply.len());
     Bytes::from_owner(Counted { memory: Arc::clone(memory), reply })
 }
 
@@ -45,11 +45,11 @@ mod tests {
     #[test]
     fn a_reply_counts_until_its_last_copy_is_dropped() {
         let memory = Arc::new(ClientMemory::new(1 << 30));
-        let reply = count(&memory, Bytes::from(vec![0; COUNTED_FROM]));
+        let reply = track_memory(&memory, Bytes::from(vec![0; COUNTED_FROM]));
         let copy = reply.clone();
         drop(reply);
-        assert_eq!(memory.total(), COUNTED_FROM);
+        assert_eq!(memory.total_bytes(), COUNTED_FROM);
         drop(copy);
-        assert_eq!(memory.total(), 0);
+        assert_eq!(memory.total_bytes(), 0);
     }
 }

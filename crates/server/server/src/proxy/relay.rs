@@ -10,11 +10,11 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use aryavarth_node::{Clustered, Member, tasks};
+use aryavarth_node::{ClusterHandle, Member, tasks};
 use aryavarth_topology::NodeId;
 use parking_lot::Mutex;
 
-use super::client::send_own;
+use super::client::send_internal_requests;
 
 /// Maximum bytes of messages queued for one node. Further messages are dropped.
 const MAX_WAITING: usize = 32 << 20;
@@ -36,7 +36,7 @@ struct Queue {
 
 impl Relay {
     /// Sends a request to all other nodes.
-    pub fn send(self: &Arc<Self>, cluster: &Clustered, request: &[u8]) {
+    pub fn send(self: &Arc<Self>, cluster: &ClusterHandle, request: &[u8]) {
         let Some(member) = cluster.member() else { return };
         let Some(topology) = member.topology() else { return };
         let mut queues = self.queues.lock();
@@ -52,7 +52,7 @@ impl Relay {
             queue.waiting.extend_from_slice(request);
             if !std::mem::replace(&mut queue.is_served, true) {
                 let serve = serve(Arc::clone(self), Arc::clone(member), node);
-                tasks::begin(&cluster.runtime, serve);
+                tasks::spawn_on(&cluster.runtime, serve);
             }
         }
     }
@@ -73,7 +73,7 @@ impl Relay {
 
 async fn serve(relay: Arc<Relay>, member: Arc<Member>, node: NodeId) {
     while let Some(requests) = relay.take(node) {
-        if !send_own(&member, node, requests).await {
+        if !send_internal_requests(&member, node, requests).await {
             tracing::debug!(%node, "messages lost: the node does not answer");
         }
     }

@@ -26,16 +26,16 @@ use std::time::Duration;
 
 use aryavarth::Term;
 use aryavarth_base::clock;
-use aryavarth_connections::net::tunnel::Owner;
-use aryavarth_connections::net::{Message, WorkerHandle};
+use aryavarth_connections::net::tunnel::TunnelOwner;
+use aryavarth_connections::net::{WorkerHandle, WorkerMessage};
 use aryavarth_connections::session::Session;
-use aryavarth_node::{Authority, Clustered, LocalShards, Views};
+use aryavarth_node::{ClusterHandle, LocalShards, ServingAuthority, ViewPublisher};
 use aryavarth_replication::{Role, Timeout, Timing};
 use aryavarth_topology::{Address, NodeId, ShardId};
 use parking_lot::Mutex;
 
 pub(crate) use self::from_followers::accept_link;
-use self::to_leader::ToLeader;
+use self::to_leader::LeaderLink;
 
 /// The single shard that holds all keys of a replicated server.
 pub(crate) const SHARD: ShardId = ShardId(1);
@@ -46,9 +46,9 @@ const ISOLATED_AFTER: Timeout = Timeout::from_secs(1);
 const LINKS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state of a node of a replicated server.
-pub(crate) struct Replicated {
+pub(crate) struct ReplicatedServerState {
     pub leadership: Arc<Leadership>,
-    pub to_leader: ToLeader,
+    pub to_leader: LeaderLink,
     /// Counts the open links from followers, each of which holds a clone of this `Arc`.
     links: Arc<()>,
 }
@@ -56,14 +56,14 @@ pub(crate) struct Replicated {
 /// This node's view of which node leads the first shard.
 pub(crate) struct Leadership {
     shards: Arc<LocalShards>,
-    views: Arc<Views>,
+    views: Arc<ViewPublisher>,
     timing: Timing,
     /// The term of the last lease that was seen, and when it was seen on the monotonic clock.
     last_lease: Mutex<Option<(Term, Duration)>>,
 }
 
 /// The replication status that a follower reports in `ROLE` and `INFO`.
-pub(crate) struct Followed {
+pub(crate) struct FollowerStatus {
     /// Whether this node is replacing its data with a snapshot from the leader.
     pub is_receiving_snapshot: bool,
     /// The leader's client address, or `None` if no leader is known.
@@ -72,18 +72,18 @@ pub(crate) struct Followed {
     pub offset: u64,
 }
 
-impl Replicated {
-    pub fn new(cluster: &Clustered) -> Replicated {
-        Replicated {
+impl ReplicatedServerState {
+    pub fn new(cluster: &ClusterHandle) -> ReplicatedServerState {
+        ReplicatedServerState {
             leadership: Arc::new(Leadership::new(cluster)),
-            to_leader: ToLeader::default(),
+            to_leader: LeaderLink::default(),
             links: Arc::default(),
         }
     }
 
     /// Blocks until no follower has a link to this node, or until a timeout. A follower closes its
     /// link once it knows the next leader and has received its outstanding replies.
-    pub fn await_end_of_links(&self) {
+    pub fn wait_for_links_to_close(&self) {
         let until = clock::monotonic() + LINKS_TIMEOUT;
         while Arc::strong_count(&self.links) > 1 && clock::monotonic() < until {
             std::thread::sleep(LINKS_TIMEOUT / 200);
@@ -91,31 +91,33 @@ impl Replicated {
     }
 
     /// Returns the number of voting nodes, excluding the leader.
-    pub fn other_voters(&self) -> usize {
-        let view = self.leadership.views.newest();
+    pub fn other_voter_count(&self) -> usize {
+        let view = self.leadership.views.latest_view();
         let replicas = view.topology.as_ref().and_then(|topology| topology.replicas(SHARD));
         replicas.map_or(0, |replicas| replicas.voters.len().saturating_sub(1))
     }
 
     /// Returns the follower status to report to this session's client, or `None` if the client is
     /// connected directly to the leader.
-    pub fn followed(&self, session: &Session) -> Option<Followed> {
-        self.followed_by_node().or_else(|| {
-            session.is_tunnelled().then(|| self.following(self.leadership.views.newest().myself))
+    pub fn follower_status_for(&self, session: &Session) -> Option<FollowerStatus> {
+        self.local_follower_status().or_else(|| {
+            session
+                .is_tunnelled()
+                .then(|| self.following(self.leadership.views.latest_view().myself))
         })
     }
 
     /// Returns this node's follower status, or `None` if it is the leader.
-    pub fn followed_by_node(&self) -> Option<Followed> {
-        self.leadership.term().is_none().then(|| self.following(self.leadership.other_leader()))
+    pub fn local_follower_status(&self) -> Option<FollowerStatus> {
+        self.leadership.term().is_none().then(|| self.following(self.leadership.remote_leader()))
     }
 
-    fn following(&self, leader: Option<NodeId>) -> Followed {
+    fn following(&self, leader: Option<NodeId>) -> FollowerStatus {
         let Leadership { shards, views, .. } = &*self.leadership;
-        let view = views.newest();
-        let group = shards.of(SHARD).group();
-        let applied = group.as_ref().and_then(|group| group.applied());
-        Followed {
+        let view = views.latest_view();
+        let group = shards.get(SHARD).group();
+        let applied = group.as_ref().and_then(|group| group.last_applied());
+        FollowerStatus {
             is_receiving_snapshot: group.is_some_and(|group| group.is_receiving_snapshot()),
             leader: leader.and_then(|node| view.client_address(node).cloned()),
             offset: applied.map_or(0, |applied| applied.index.0),
@@ -123,7 +125,7 @@ impl Replicated {
     }
 }
 
-impl Followed {
+impl FollowerStatus {
     /// Returns the leader's address, or the placeholder used by Redis Sentinel if it is unknown.
     pub fn host_and_port(&self) -> (&str, u16) {
         self.leader.as_ref().map_or(("?", 0), |leader| (leader.host(), leader.port()))
@@ -131,7 +133,7 @@ impl Followed {
 }
 
 impl Leadership {
-    pub fn new(cluster: &Clustered) -> Leadership {
+    pub fn new(cluster: &ClusterHandle) -> Leadership {
         let shards = Arc::clone(&cluster.shards);
         let views = Arc::clone(&cluster.views);
         Leadership { shards, views, timing: cluster.timing, last_lease: Mutex::default() }
@@ -140,7 +142,7 @@ impl Leadership {
     /// Returns the term in which this node is serving clients as the leader, if any. A brief lapse
     /// of the lease, for example during a slow sync, is tolerated.
     pub fn term(&self) -> Option<Term> {
-        let local = self.shards.of(SHARD);
+        let local = self.shards.get(SHARD);
         let now = clock::monotonic();
         if let Some(lease) = local.lease() {
             *self.last_lease.lock() = Some((lease.term, now));
@@ -150,34 +152,34 @@ impl Leadership {
         let leadership = local.group()?.leadership();
         let leadership = leadership.borrow();
         let leads = leadership.role == Role::Leader && leadership.term == term;
-        (leads && now.saturating_sub(seen) < self.timing.of(ISOLATED_AFTER)).then_some(term)
+        (leads && now.saturating_sub(seen) < self.timing.scale(ISOLATED_AFTER)).then_some(term)
     }
 
     /// Returns whether this node is still serving clients as the leader of `term`.
     #[inline]
-    pub fn continues(&self, term: Term) -> bool {
-        let lease = self.shards.of(SHARD).lease();
+    pub fn still_leads(&self, term: Term) -> bool {
+        let lease = self.shards.get(SHARD).lease();
         lease.map(|lease| lease.term).or_else(|| self.term()) == Some(term)
     }
 
     /// Returns the current leader, if it is known and is not this node.
-    pub fn other_leader(&self) -> Option<NodeId> {
-        let view = self.views.newest();
-        let leader = match self.shards.of(SHARD).authority() {
-            Authority::Leads(_) | Authority::Unsure => None,
-            Authority::Elsewhere(node) => Some(node),
-            Authority::Absent => view.leaders.get(&SHARD).copied(),
+    pub fn remote_leader(&self) -> Option<NodeId> {
+        let view = self.views.latest_view();
+        let leader = match self.shards.get(SHARD).authority() {
+            ServingAuthority::Leads(_) | ServingAuthority::Unsure => None,
+            ServingAuthority::Elsewhere(node) => Some(node),
+            ServingAuthority::Absent => view.leaders.get(&SHARD).copied(),
         };
-        leader.filter(|node| Some(*node) != view.myself && view.may_be_led(SHARD))
+        leader.filter(|node| Some(*node) != view.myself && view.has_reachable_quorum(SHARD))
     }
 }
 
 /// Wakes the connections that own the given tunnels, sending one message per worker.
-fn wake(workers: &[Arc<WorkerHandle>], mut owners: Vec<Owner>) {
+fn wake(workers: &[Arc<WorkerHandle>], mut owners: Vec<TunnelOwner>) {
     owners.sort_unstable();
     owners.dedup();
     for same in owners.chunk_by(|one, other| one.worker == other.worker) {
         let clients = same.iter().map(|owner| owner.client).collect();
-        workers[same[0].worker].send(Message::TunnelsReady(clients));
+        workers[same[0].worker].send(WorkerMessage::TunnelsReady(clients));
     }
 }

@@ -14,7 +14,7 @@ pub(super) fn last_reply(replies: &[u8], skipped: usize) -> Option<&[u8]> {
 
 /// Returns the reply to send to the client. If the leader rejected a queued command, its error is
 /// included in the reply to `EXEC`, because the client has not seen it.
-pub(super) fn with_reason(reply: &[u8], replies: &[u8], skipped: usize) -> Vec<u8> {
+pub(super) fn with_abort_reason(reply: &[u8], replies: &[u8], skipped: usize) -> Vec<u8> {
     let mut lines = replies.split_inclusive(|byte| *byte == b'\n').take(skipped);
     match lines.find_map(|line| line.strip_prefix(b"-")) {
         Some(error) if ErrorReason::of_reply(reply) == Some(ErrorReason::QueueingFailed) => {
@@ -31,7 +31,7 @@ pub(super) fn after_line(bytes: &[u8]) -> Option<&[u8]> {
 }
 
 /// Parses the integer in a RESP line that begins with `tag`.
-pub(super) fn number(reply: &[u8], tag: u8) -> Option<i64> {
+pub(super) fn parse_tagged_integer(reply: &[u8], tag: u8) -> Option<i64> {
     let line = reply.strip_prefix(&[tag])?;
     let end = line.iter().position(|byte| *byte == b'\r')?;
     std::str::from_utf8(&line[..end]).ok()?.parse().ok()
@@ -39,13 +39,13 @@ pub(super) fn number(reply: &[u8], tag: u8) -> Option<i64> {
 
 /// Splits a RESP array of strings and nulls into its elements, leaving them encoded.
 pub(super) fn elements(reply: &[u8]) -> Option<Vec<&[u8]>> {
-    let count = number(reply, b'*')?;
+    let count = parse_tagged_integer(reply, b'*')?;
     let mut rest = after_line(reply)?;
     let mut found = Vec::new();
     for _ in 0..count {
         let length = match rest.first()? {
             b'_' => None,
-            _ => usize::try_from(number(rest, b'$')?).ok(),
+            _ => usize::try_from(parse_tagged_integer(rest, b'$')?).ok(),
         };
         let line = rest.len() - after_line(rest)?.len();
         let whole = line + length.map_or(0, |length| length + 2);
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_reply_of_a_transaction_stands_behind_those_of_its_commands() {
+    fn the_exec_reply_follows_the_replies_to_queued_commands() {
         let replies = b"+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:1\r\n:2\r\n";
         assert_eq!(last_reply(replies, 3), Some(&b"*2\r\n:1\r\n:2\r\n"[..]));
         assert_eq!(last_reply(b"+OK\r\n", 0), Some(&b"+OK\r\n"[..]));
@@ -75,12 +75,12 @@ mod tests {
         let aborted = b"-EXECABORT Transaction discarded because of previous errors.\r\n";
         let replies = [&b"+OK\r\n-OOM no memory\r\n"[..], aborted].concat();
         let expected = b"-EXECABORT Transaction discarded because of: OOM no memory\r\n";
-        assert_eq!(with_reason(aborted, &replies, 2), expected);
-        assert_eq!(with_reason(b"*0\r\n", b"+OK\r\n*0\r\n", 1), b"*0\r\n");
+        assert_eq!(with_abort_reason(aborted, &replies, 2), expected);
+        assert_eq!(with_abort_reason(b"*0\r\n", b"+OK\r\n*0\r\n", 1), b"*0\r\n");
     }
 
     #[test]
-    fn lists_are_taken_apart_and_nothing_else_is() {
+    fn only_well_formed_arrays_are_split() {
         let reply = b"*3\r\n$1\r\na\r\n$-1\r\n$2\r\n\r\n\r\n";
         assert_eq!(elements(reply).unwrap(), [&b"$1\r\na\r\n"[..], b"$-1\r\n", b"$2\r\n\r\n\r\n"]);
         assert_eq!(elements(b"*2\r\n_\r\n$0\r\n\r\n").unwrap(), [&b"_\r\n"[..], b"$0\r\n\r\n"]);

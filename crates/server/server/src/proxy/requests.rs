@@ -4,18 +4,18 @@ use aryavarth_node::CLIENT_REQUESTS;
 use aryavarth_resp::{Protocol, cmd};
 use aryavarth_topology::Database;
 
-use super::keyspace::shards::NamedShard;
+use super::keyspace::shards::ShardWithSlots;
 
 const HAS_USER: u8 = 1;
 const HAS_DATABASE: u8 = 2;
 const HAS_CONDITION: u8 = 4;
-/// The message sent by [`recall_waiting`]: a protocol version and a dedicated flag, with no
+/// The message sent by [`unblock_forwarded_commands`]: a protocol version and a dedicated flag, with no
 /// requests.
 pub(super) const RECALL: &[u8] = &[2, 8];
 
 /// Whether it would be harmful to execute a request twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Harm {
+pub(crate) enum RetryRisk {
     /// The request only reads, so it is safe to retry.
     None,
     /// The request may write, so it must not be executed twice.
@@ -25,10 +25,10 @@ pub(crate) enum Harm {
 /// A precondition that the receiving node checks before it runs forwarded requests. The numbers
 /// identify [tickets](super::watch).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Condition {
+pub(super) enum CallPrecondition {
     /// The receiver must lead these shards until the requests finish, and answers only for them.
     /// The list is sorted.
-    Leads(Vec<NamedShard>),
+    Leads(Vec<ShardWithSlots>),
     /// For `WATCH`: the receiver must hold the given parked watch, if any, and parks it again with
     /// the new keys added.
     Watches(Option<u64>),
@@ -36,16 +36,18 @@ pub(super) enum Condition {
     Unchanged(u64),
 }
 
-impl Condition {
+impl CallPrecondition {
     /// Appends the condition to `body` as
     /// `[kind u8][length u16 LE][shards, or a number u64 LE, or nothing]`.
     fn encode(&self, body: &mut Vec<u8>) {
         let (kind, bytes): (u8, Vec<u8>) = match self {
-            Condition::Leads(shards) => (0, shards.iter().flat_map(NamedShard::encode).collect()),
-            Condition::Watches(number) => {
+            CallPrecondition::Leads(shards) => {
+                (0, shards.iter().flat_map(ShardWithSlots::encode).collect())
+            }
+            CallPrecondition::Watches(number) => {
                 (1, number.iter().flat_map(|it| it.to_le_bytes()).collect())
             }
-            Condition::Unchanged(number) => (2, number.to_le_bytes().into()),
+            CallPrecondition::Unchanged(number) => (2, number.to_le_bytes().into()),
         };
         body.push(kind);
         body.extend((bytes.len() as u16).to_le_bytes());
@@ -53,17 +55,17 @@ impl Condition {
     }
 
     /// Reads a condition from the start of `rest`.
-    fn decode(rest: &mut &[u8]) -> Option<Condition> {
+    fn decode(rest: &mut &[u8]) -> Option<CallPrecondition> {
         let (&[kind, low, high], after) = rest.split_first_chunk()?;
         let (bytes, after) = after.split_at_checked(u16::from_le_bytes([low, high]).into())?;
         *rest = after;
         let number = bytes.try_into().ok().map(u64::from_le_bytes);
         match kind {
-            0 => {
-                Some(Condition::Leads(bytes.as_chunks().0.iter().map(NamedShard::decode).collect()))
-            }
-            1 => Some(Condition::Watches(number)),
-            2 => number.map(Condition::Unchanged),
+            0 => Some(CallPrecondition::Leads(
+                bytes.as_chunks().0.iter().map(ShardWithSlots::decode).collect(),
+            )),
+            1 => Some(CallPrecondition::Watches(number)),
+            2 => number.map(CallPrecondition::Unchanged),
             _ => None,
         }
     }
@@ -79,15 +81,15 @@ pub(crate) struct ForwardedRequests {
     database: Database,
     /// The client's user name, or `None` for this node's internal requests.
     user: Option<Box<[u8]>>,
-    pub(super) harm: Harm,
+    pub(super) harm: RetryRisk,
     /// Number of reply lines to skip to reach the reply that the sender receives.
     pub(super) skipped: usize,
-    condition: Option<Condition>,
+    condition: Option<CallPrecondition>,
 }
 
 impl ForwardedRequests {
     /// Creates an internal request from this node, which runs with full permissions.
-    pub fn of_node(database: Database, harm: Harm, requests: Vec<u8>) -> Self {
+    pub fn from_node(database: Database, harm: RetryRisk, requests: Vec<u8>) -> Self {
         ForwardedRequests {
             requests,
             protocol: Protocol::Two,
@@ -100,11 +102,11 @@ impl ForwardedRequests {
     }
 
     /// Creates a request on behalf of a client. The receiving node checks the user's permissions.
-    pub fn of_client(
+    pub fn from_client(
         user: &[u8],
         protocol: Protocol,
         database: Database,
-        harm: Harm,
+        harm: RetryRisk,
         requests: Vec<u8>,
     ) -> Self {
         ForwardedRequests {
@@ -118,7 +120,7 @@ impl ForwardedRequests {
         }
     }
 
-    pub(super) fn under(self, condition: Condition) -> Self {
+    pub(super) fn with_precondition(self, condition: CallPrecondition) -> Self {
         ForwardedRequests { condition: Some(condition), ..self }
     }
 
@@ -128,7 +130,7 @@ impl ForwardedRequests {
     }
 
     /// Prepends the `earlier` requests, each of which must have a single-line reply.
-    pub fn after(mut self, earlier: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Self {
+    pub fn preceded_by(mut self, earlier: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Self {
         let last = std::mem::take(&mut self.requests);
         for request in earlier {
             self.requests.extend_from_slice(request.as_ref());
@@ -139,8 +141,11 @@ impl ForwardedRequests {
     }
 
     /// Puts `MULTI` and the commands of a transaction before the request, which is `EXEC`.
-    pub fn after_queueing(self, commands: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Self {
-        let mut all = self.after(commands);
+    pub fn with_queued_commands(
+        self,
+        commands: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> Self {
+        let mut all = self.preceded_by(commands);
         all.requests.splice(..0, cmd("MULTI").packed());
         all.skipped += 1;
         all
@@ -176,16 +181,16 @@ pub(super) fn encode(forwarded: &ForwardedRequests) -> Vec<u8> {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Received<'b> {
+pub(super) struct ReceivedRequests<'b> {
     pub protocol: Protocol,
     pub database: Database,
     pub user: Option<&'b [u8]>,
-    pub condition: Option<Condition>,
+    pub condition: Option<CallPrecondition>,
     pub requests: &'b [u8],
 }
 
 /// Decodes the output of [`encode`] without its first byte.
-pub(super) fn decode(body: &[u8]) -> Option<Received<'_>> {
+pub(super) fn decode(body: &[u8]) -> Option<ReceivedRequests<'_>> {
     let (&[version, flags], mut rest) = body.split_first_chunk()?;
     let protocol = if version == 3 { Protocol::Three } else { Protocol::Two };
     let mut database = Database::FIRST;
@@ -201,9 +206,9 @@ pub(super) fn decode(body: &[u8]) -> Option<Received<'_>> {
     }
     let condition = match flags & HAS_CONDITION {
         0 => None,
-        _ => Some(Condition::decode(&mut rest)?),
+        _ => Some(CallPrecondition::decode(&mut rest)?),
     };
-    Some(Received { protocol, database, user, condition, requests: rest })
+    Some(ReceivedRequests { protocol, database, user, condition, requests: rest })
 }
 
 #[cfg(test)]
@@ -217,7 +222,7 @@ mod tests {
             protocol: Protocol::Three,
             database: Database::FIRST,
             user: Some(b"ann"[..].into()),
-            harm: Harm::Twice,
+            harm: RetryRisk::Twice,
             skipped: 0,
             condition: None,
         };
@@ -225,7 +230,7 @@ mod tests {
         let received = |database, user| {
             let protocol = Protocol::Three;
             let requests = &b"PING\r\n"[..];
-            Some(Received { protocol, database, user, condition: None, requests })
+            Some(ReceivedRequests { protocol, database, user, condition: None, requests })
         };
         assert_eq!(decode(&body[1..]), received(Database::FIRST, Some(b"ann")));
         assert_eq!(decode(&body[1..9]), None, "the user's name is cut off");

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use aryavarth_keyspace::Sender;
+use aryavarth_keyspace::RequestOrigin;
 use aryavarth_keyspace::error::LONG_REPLY;
 use aryavarth_resp::{ErrorKind, Protocol};
 use aryavarth_topology::ShardId;
 
 use super::client::forward;
-use super::replies::{elements, number};
-use super::requests::{ForwardedRequests, Harm};
+use super::replies::{elements, parse_tagged_integer};
+use super::requests::{ForwardedRequests, RetryRisk};
 use crate::server::Server;
 
 const HALF: &[u8] =
@@ -19,7 +19,7 @@ const GARBLED: &[u8] =
 
 /// The keys of a command that belong to one shard.
 #[derive(Debug)]
-pub(crate) struct Part {
+pub(crate) struct ShardKeyGroup {
     pub shard: ShardId,
     /// The positions of this shard's keys among all keys of the command.
     pub places: Vec<usize>,
@@ -27,7 +27,7 @@ pub(crate) struct Part {
 
 /// How the replies of several shards are combined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Joining {
+pub(crate) enum ReplyAggregation {
     /// Add up the integer replies.
     Sum,
     /// Merge the array replies into one array with a value per key, in the original key order.
@@ -35,16 +35,16 @@ pub(crate) enum Joining {
 }
 
 /// Sends each part of a command to its leader concurrently, and combines the replies.
-pub(crate) async fn gather(
+pub(crate) async fn scatter_gather(
     server: Arc<Server>,
-    forwarded: Vec<(ForwardedRequests, Part)>,
-    joining: Joining,
+    forwarded: Vec<(ForwardedRequests, ShardKeyGroup)>,
+    joining: ReplyAggregation,
     protocol: Protocol,
 ) -> Vec<u8> {
     let keys = forwarded.iter().map(|(_, part)| part.places.len()).sum();
-    let writes = forwarded.iter().any(|(forwarded, _)| forwarded.harm == Harm::Twice);
+    let writes = forwarded.iter().any(|(forwarded, _)| forwarded.harm == RetryRisk::Twice);
     let mut asked = tokio::task::JoinSet::new();
-    for (forwarded, Part { shard, places }) in forwarded {
+    for (forwarded, ShardKeyGroup { shard, places }) in forwarded {
         let server = Arc::clone(&server);
         asked.spawn(async move { (forward(server, shard, forwarded).await, places) });
     }
@@ -52,7 +52,7 @@ pub(crate) async fn gather(
     let mut values: Vec<Vec<u8>> = vec![null(protocol).to_vec(); keys];
     let mut refused = None;
     let mut done = 0;
-    let mut charge = server.data.charge(Sender::Client);
+    let mut charge = server.data.start_memory_charge(RequestOrigin::Client);
     while let Some(answer) = asked.join_next().await {
         let Ok((reply, places)) = answer else { return GARBLED.to_vec() };
         if reply.first() == Some(&b'-') {
@@ -67,12 +67,12 @@ pub(crate) async fn gather(
             continue;
         }
         done += 1;
-        if !charge.take(reply.len()) {
+        if !charge.try_charge(reply.len()) {
             return format!("-{LONG_REPLY}\r\n").into_bytes();
         }
         let understood = match joining {
-            Joining::Sum => number(&reply, b':').map(|count| total += count),
-            Joining::List => elements(&reply).map(|found| {
+            ReplyAggregation::Sum => parse_tagged_integer(&reply, b':').map(|count| total += count),
+            ReplyAggregation::List => elements(&reply).map(|found| {
                 for (place, value) in places.iter().zip(found) {
                     if let Some(slot) = values.get_mut(*place) {
                         *slot = value.to_vec();
@@ -87,8 +87,8 @@ pub(crate) async fn gather(
     match joining {
         _ if refused.is_some() && done > 0 => HALF.to_vec(),
         _ if refused.is_some() => refused.unwrap_or_default(),
-        Joining::Sum => format!(":{total}\r\n").into_bytes(),
-        Joining::List => {
+        ReplyAggregation::Sum => format!(":{total}\r\n").into_bytes(),
+        ReplyAggregation::List => {
             let mut reply = format!("*{keys}\r\n").into_bytes();
             values.iter().for_each(|value| reply.extend_from_slice(value));
             reply

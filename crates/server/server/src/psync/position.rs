@@ -23,7 +23,7 @@ use aryavarth_topology::CHANGES;
 use aryavarth_topology::reserved::REPLICATION_POSITION as KEY;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Position {
+pub(crate) struct ReplicationPosition {
     pub id: Arc<str>,
     /// Number of bytes of the replication stream that have been applied to the dataset.
     pub offset: u64,
@@ -31,12 +31,12 @@ pub(crate) struct Position {
     pub database: u64,
     /// Whether the source has had a search index.
     pub has_search: bool,
-    pub fit: Fit,
+    pub fit: OffsetAccuracy,
 }
 
 /// How closely the dataset matches the replication stream at an offset, ordered from best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Fit {
+pub(crate) enum OffsetAccuracy {
     Exact,
     /// The dataset also contains part of a change that spans several batches and is safe to repeat,
     /// such as `FLUSHALL`.
@@ -47,36 +47,42 @@ pub(crate) enum Fit {
     Emptied,
 }
 
-const FITS: [(Fit, &str); 4] = [
-    (Fit::Exact, "exact"),
-    (Fit::Begun, "begun"),
-    (Fit::Diverged, "diverged"),
-    (Fit::Emptied, "emptied"),
+const FITS: [(OffsetAccuracy, &str); 4] = [
+    (OffsetAccuracy::Exact, "exact"),
+    (OffsetAccuracy::Begun, "begun"),
+    (OffsetAccuracy::Diverged, "diverged"),
+    (OffsetAccuracy::Emptied, "emptied"),
 ];
 
-impl Position {
+impl ReplicationPosition {
     /// Creates a position at which the stream has not selected a database yet.
-    pub fn new(id: &str, offset: u64) -> Position {
-        Position { id: id.into(), offset, database: 0, has_search: false, fit: Fit::Exact }
+    pub fn new(id: &str, offset: u64) -> ReplicationPosition {
+        ReplicationPosition {
+            id: id.into(),
+            offset,
+            database: 0,
+            has_search: false,
+            fit: OffsetAccuracy::Exact,
+        }
     }
 
     /// Returns the position of a replica that has deleted its dataset.
-    pub fn emptied() -> Position {
-        Position::new(&"0".repeat(40), 0).at_best(Fit::Emptied)
+    pub fn for_empty_dataset() -> ReplicationPosition {
+        ReplicationPosition::new(&"0".repeat(40), 0).downgraded_to(OffsetAccuracy::Emptied)
     }
 
     /// Returns this position with the worse of `fit` and its current fit.
-    pub fn at_best(self, fit: Fit) -> Position {
-        Position { fit: self.fit.max(fit), ..self }
+    pub fn downgraded_to(self, fit: OffsetAccuracy) -> ReplicationPosition {
+        ReplicationPosition { fit: self.fit.max(fit), ..self }
     }
 
     /// Reads the persisted replication position, if there is one.
-    pub fn stored(data: &Data) -> Option<Position> {
+    pub fn read_stored(data: &Data) -> Option<ReplicationPosition> {
         let (version, position) = data.read_bookkeeping(KEY, |entry| {
-            (entry.version, str::from_utf8(entry.value).ok().and_then(Position::parse))
+            (entry.version, str::from_utf8(entry.value).ok().and_then(ReplicationPosition::parse))
         })?;
         let is_newest = version == data.last_version();
-        position.map(|it| if is_newest { it } else { it.at_best(Fit::Diverged) })
+        position.map(|it| if is_newest { it } else { it.downgraded_to(OffsetAccuracy::Diverged) })
     }
 
     /// Returns whether `store` contains a replication position.
@@ -87,14 +93,14 @@ impl Position {
 
     /// Adds the position record to a batch. The [bookkeeping keyspace](Data::open_bookkeeping) must
     /// already exist.
-    pub fn add_to(&self, batch: &mut WriteBatch) {
+    pub fn add_to_batch(&self, batch: &mut WriteBatch) {
         batch.in_keyspace(CHANGES.number).set(KEY, self.text());
     }
 
     /// Returns a batch that contains only the position record.
-    pub fn batch(&self) -> WriteBatch {
+    pub fn to_batch(&self) -> WriteBatch {
         let mut batch = WriteBatch::new();
-        self.add_to(&mut batch);
+        self.add_to_batch(&mut batch);
         batch
     }
 
@@ -105,7 +111,7 @@ impl Position {
     /// Fails if the store is not accepting writes.
     pub fn remove(data: &Data) -> CommandResult {
         let mut batch = WriteBatch::new();
-        Position::add_removal(&mut batch);
+        ReplicationPosition::add_removal(&mut batch);
         data.commit_bookkeeping(batch)
     }
 
@@ -114,17 +120,17 @@ impl Position {
     }
 
     fn text(&self) -> String {
-        let Position { id, offset, database, has_search, fit } = self;
+        let ReplicationPosition { id, offset, database, has_search, fit } = self;
         let source = if *has_search { "search" } else { "plain" };
         let fit = FITS.iter().find(|(known, _)| known == fit).map_or("", |(_, word)| word);
         format!("{id} {offset} {database} {source} {fit}")
     }
 
-    fn parse(text: &str) -> Option<Position> {
+    fn parse(text: &str) -> Option<ReplicationPosition> {
         let [id, offset, database, source, fit] = *text.split(' ').collect::<Vec<_>>() else {
             return None;
         };
-        Some(Position {
+        Some(ReplicationPosition {
             id: id.into(),
             offset: offset.parse().ok()?,
             database: database.parse().ok()?,
@@ -141,12 +147,17 @@ mod tests {
     #[test]
     fn a_position_is_read_as_it_was_written() {
         for ((fit, _), has_search) in FITS.into_iter().zip([true, false, true, false]) {
-            let position = Position { database: 3, has_search, fit, ..Position::new("ab", 1207) };
-            assert_eq!(Position::parse(&position.text()), Some(position));
+            let position = ReplicationPosition {
+                database: 3,
+                has_search,
+                fit,
+                ..ReplicationPosition::new("ab", 1207)
+            };
+            assert_eq!(ReplicationPosition::parse(&position.text()), Some(position));
         }
-        assert_eq!(Position::new("ab", 7).text(), "ab 7 0 plain exact");
+        assert_eq!(ReplicationPosition::new("ab", 7).text(), "ab 7 0 plain exact");
         for text in ["", "ab 7 0 plain", "ab -1 0 plain exact", "ab 7 0 plain later"] {
-            assert_eq!(Position::parse(text), None, "{text:?}");
+            assert_eq!(ReplicationPosition::parse(text), None, "{text:?}");
         }
     }
 }

@@ -24,11 +24,11 @@ use aryavarth_os::files::create_private;
 use aryavarth_settings::{Config, Switch};
 
 use super::found::sync_directory;
-use super::own_files::{self, has_data, keep};
+use super::own_files::{self, has_data, preserve_originals};
 
 const ANNOTATION: &str = "#aryavarth:";
 
-pub(crate) struct AppendOnly<'c> {
+pub(crate) struct AppendOnlyFiles<'c> {
     config: &'c Config,
     folder: PathBuf,
     manifest: PathBuf,
@@ -36,12 +36,12 @@ pub(crate) struct AppendOnly<'c> {
     before_redis_7: PathBuf,
 }
 
-impl<'c> AppendOnly<'c> {
-    pub fn of(config: &'c Config) -> AppendOnly<'c> {
+impl<'c> AppendOnlyFiles<'c> {
+    pub fn from_config(config: &'c Config) -> AppendOnlyFiles<'c> {
         let name = config.appendfilename.as_str();
         let folder = config.dir.join(config.appenddirname.as_str());
         let manifest = folder.join(format!("{name}.manifest"));
-        AppendOnly { config, folder, manifest, before_redis_7: config.dir.join(name) }
+        AppendOnlyFiles { config, folder, manifest, before_redis_7: config.dir.join(name) }
     }
 
     pub(super) fn manifest(&self) -> &Path {
@@ -95,7 +95,7 @@ impl<'c> AppendOnly<'c> {
         mark_manifest(&self.manifest)?;
         let single = &self.before_redis_7;
         if single.is_file() && has_data(single) {
-            keep(self.config, std::slice::from_ref(single))?;
+            preserve_originals(self.config, std::slice::from_ref(single))?;
             replace(single, OUTDATED)?;
         }
         Ok(())
@@ -103,25 +103,25 @@ impl<'c> AppendOnly<'c> {
 
     /// Starts a new set of files that will replace the current ones. Only one rewrite may run at a
     /// time.
-    pub fn renew(self) -> io::Result<(Renewal<'c>, Appended)> {
+    pub fn begin_rewrite(self) -> io::Result<(PendingAofRewrite<'c>, IncrementalAof)> {
         fs::create_dir_all(&self.folder)?;
         sync_directory(&self.folder)?;
         let [base, later] =
             ["tmp", "incr.tmp"].map(|end| self.folder.join(format!("{}.{end}", self.name())));
         let file = create_private(&later)?;
-        Ok((Renewal { all: self, base, later }, Appended { file, length: 0 }))
+        Ok((PendingAofRewrite { all: self, base, later }, IncrementalAof { file, length: 0 }))
     }
 }
 
 /// New append-only files under temporary names, which are deleted on drop unless the rewrite has
 /// finished.
-pub(crate) struct Renewal<'c> {
-    all: AppendOnly<'c>,
+pub(crate) struct PendingAofRewrite<'c> {
+    all: AppendOnlyFiles<'c>,
     base: PathBuf,
     later: PathBuf,
 }
 
-impl Renewal<'_> {
+impl PendingAofRewrite<'_> {
     /// Returns the path at which the caller must write and sync the base RDB file.
     pub fn base(&self) -> &Path {
         &self.base
@@ -133,17 +133,21 @@ impl Renewal<'_> {
         let config = self.all.config;
         let old = all.files_in_folder()?;
         let length = fs::metadata(&self.base)?.len();
-        let is_foreign = |file: &PathBuf| has_data(file) && !own_files::is_own(config, file);
+        let is_foreign =
+            |file: &PathBuf| has_data(file) && !own_files::was_written_by_this_store(config, file);
         if config.keep_replaced_data == Switch::Yes && old.iter().any(is_foreign) {
             let name = all.manifest.strip_prefix(&config.dir).map_err(io::Error::other)?;
-            replace(&keep(config, &old)?.join(name), &all.read_manifest()?.replace(OUTDATED, ""))?;
+            replace(
+                &preserve_originals(config, &old)?.join(name),
+                &all.read_manifest()?.replace(OUTDATED, ""),
+            )?;
         }
         // Never reuse a file number, because Redis would append to an existing file.
         let number = |file: &PathBuf| file.to_str()?.rsplit('.').nth(2)?.parse::<u64>().ok();
         let next = old.iter().filter_map(number).max().unwrap_or(0).saturating_add(1);
         let [base, later] =
             ["base.rdb", "incr.aof"].map(|it| format!("{}.{next}.{it}", all.name()));
-        own_files::install(config, &self.base, &all.folder.join(&base))?;
+        own_files::install_rdb_file(config, &self.base, &all.folder.join(&base))?;
         File::open(&self.later)?.sync_all()?;
         fs::rename(&self.later, all.folder.join(&later))?;
         sync_directory(&all.manifest)?;
@@ -152,7 +156,7 @@ impl Renewal<'_> {
         tracing::info!(folder = %all.folder.display(), "append-only files written");
         old.iter().try_for_each(fs::remove_file)?;
         sync_directory(&all.manifest)?;
-        own_files::update_list(config, |known| {
+        own_files::update_known_files(config, |known| {
             known.forget_missing();
             Ok(())
         })?;
@@ -160,7 +164,7 @@ impl Renewal<'_> {
     }
 }
 
-impl Drop for Renewal<'_> {
+impl Drop for PendingAofRewrite<'_> {
     fn drop(&mut self) {
         // The temporary files no longer exist if `finish` succeeded.
         let _ = (fs::remove_file(&self.base), fs::remove_file(&self.later));
@@ -168,12 +172,12 @@ impl Drop for Renewal<'_> {
 }
 
 /// The incremental append-only file, which holds the commands that follow the base.
-pub(crate) struct Appended {
+pub(crate) struct IncrementalAof {
     file: File,
     length: u64,
 }
 
-impl Appended {
+impl IncrementalAof {
     pub fn append(&mut self, commands: &[u8]) -> io::Result<()> {
         let annotation = format!("{ANNOTATION}{}\r\n", commands.len());
         let piece = [annotation.as_bytes(), commands].concat();
@@ -192,7 +196,7 @@ impl Appended {
 
 /// Returns whether all commands in a file were written by this program. A last chunk that a crash
 /// has truncated or zero-filled is tolerated.
-pub(super) fn is_appended_here(path: &Path) -> bool {
+pub(super) fn was_appended_by_this_program(path: &Path) -> bool {
     let walk = || -> io::Result<bool> {
         let mut file = BufReader::new(File::open(path)?);
         let mut line = Vec::new();
@@ -217,14 +221,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cut_file_is_our_own_but_not_one_that_a_redis_has_continued() {
+    fn a_truncated_file_is_recognized_as_ours_unless_redis_appended_to_it() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("a.1.incr.aof");
         let command = b"*1\r\n$7\r\nFLUSHDB\r\n";
-        let mut appended = Appended { file: File::create(&path).unwrap(), length: 0 };
+        let mut appended = IncrementalAof { file: File::create(&path).unwrap(), length: 0 };
         (0..2).for_each(|_| appended.append(command).unwrap());
         let whole = fs::read(&path).unwrap();
-        let is_own = |bytes: &[u8]| fs::write(&path, bytes).is_ok() && is_appended_here(&path);
+        let is_own =
+            |bytes: &[u8]| fs::write(&path, bytes).is_ok() && was_appended_by_this_program(&path);
         for length in 0..=whole.len() {
             assert!(is_own(&whole[..length]), "{length}");
             assert!(is_own(&[&whole[..length], &[0; 99]].concat()), "{length}");

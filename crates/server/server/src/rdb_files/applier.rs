@@ -5,21 +5,21 @@ use std::fs::File;
 use std::io;
 use std::path::PathBuf;
 
-use aryavarth_base::containment::contain;
+use aryavarth_base::containment::contain_panic;
 use aryavarth_connections::net::Workers;
 use aryavarth_resp::{Command, ErrorKind, Value, cmd};
 use aryavarth_topology::Database;
 use aryavarth_types::dump;
-use aryavarth_types::rdb::{self, Entry, Item, Unsupported};
-use aryavarth_types::validity::{Defect, named};
+use aryavarth_types::rdb::{self, RdbEntry, RdbItem, UnsupportedRdbData};
+use aryavarth_types::validity::{ValueDefect, format_key_for_message};
 
-use super::own_connection::{OwnConnection, connect_to_self};
+use super::own_connection::{LoopbackConnection, connect_to_self};
 
 /// Number of bytes of commands that are sent before their replies are read.
 const BATCH: usize = 1 << 20;
 /// Codes of transient errors, which are caused by the server's state (such as a full disk or a
 /// leadership change) rather than by the command.
-const PASSING: [ErrorKind; 11] = [
+const TRANSIENT_ERRORS: [ErrorKind; 11] = [
     ErrorKind::Busy,
     ErrorKind::ClusterDown,
     ErrorKind::Io,
@@ -34,26 +34,26 @@ const PASSING: [ErrorKind; 11] = [
 ];
 
 /// A replayed command that the server has rejected.
-pub(crate) struct Refused {
+pub(crate) struct RejectedCommand {
     /// The command's offset in its file or stream.
     pub offset: u64,
     pub error: String,
 }
 
-impl Refused {
+impl RejectedCommand {
     /// Returns whether the command would be rejected again if it were retried.
-    pub fn is_lasting(&self) -> bool {
-        is_lasting(ErrorKind::of_cause(&self.error))
+    pub fn is_permanent(&self) -> bool {
+        is_permanent_error(ErrorKind::of_cause(&self.error))
     }
 }
 
 /// Returns whether an error is permanent, so that retrying the command would not help.
-pub(crate) fn is_lasting(error: ErrorKind) -> bool {
-    !PASSING.contains(&error)
+pub(crate) fn is_permanent_error(error: ErrorKind) -> bool {
+    !TRANSIENT_ERRORS.contains(&error)
 }
 
 /// A target to which batches of commands are applied.
-pub(crate) trait Destination {
+pub(crate) trait ApplyDestination {
     /// Sends a batch of commands. `offsets` gives the offset of each one in its file or stream.
     ///
     /// # Errors
@@ -62,59 +62,63 @@ pub(crate) trait Destination {
 
     /// Waits until at most `in_flight` batches remain unapplied, and returns the commands that were
     /// rejected.
-    fn refusals(&mut self, in_flight: usize) -> io::Result<Vec<Refused>>;
+    fn refusals(&mut self, in_flight: usize) -> io::Result<Vec<RejectedCommand>>;
 }
 
 /// A destination that applies commands to this server, which may be the leader of a replicated
 /// server.
 struct ThisServer {
-    connection: OwnConnection,
+    connection: LoopbackConnection,
     /// The offsets of the batches whose replies were not read yet.
     sent: VecDeque<Vec<u64>>,
 }
 
-impl Destination for ThisServer {
+impl ApplyDestination for ThisServer {
     fn send(&mut self, batch: &[u8], offsets: Vec<u64>) -> io::Result<()> {
         self.sent.push_back(offsets);
         Ok(self.connection.send(batch)?)
     }
 
-    fn refusals(&mut self, in_flight: usize) -> io::Result<Vec<Refused>> {
+    fn refusals(&mut self, in_flight: usize) -> io::Result<Vec<RejectedCommand>> {
         let mut refused = Vec::new();
         while self.sent.len() > in_flight {
             for offset in self.sent.pop_front().unwrap_or_default() {
                 let error = first_error(&self.connection.receive()?);
-                refused.extend(error.map(|error| Refused { offset, error }));
+                refused.extend(error.map(|error| RejectedCommand { offset, error }));
             }
         }
         Ok(refused)
     }
 }
 
-pub(crate) struct Applier<'d> {
-    destination: Box<dyn Destination + 'd>,
+pub(crate) struct CommandApplier<'d> {
+    destination: Box<dyn ApplyDestination + 'd>,
     batch: Vec<u8>,
     /// The source offset of each command in the batch.
     offsets: Vec<u64>,
 }
 
-impl<'d> Applier<'d> {
+impl<'d> CommandApplier<'d> {
     /// Creates an applier that runs commands on this server.
     ///
     /// # Errors
     /// Fails if the process has too many open files.
-    pub fn open(workers: &Workers) -> io::Result<Applier<'d>> {
-        Applier::open_in(workers, Database::FIRST)
+    pub fn open(workers: &Workers) -> io::Result<CommandApplier<'d>> {
+        CommandApplier::open_in(workers, Database::FIRST)
     }
 
-    /// Like [`open`](Applier::open), but starts with `database` selected.
-    pub fn open_in(workers: &Workers, database: Database) -> io::Result<Applier<'d>> {
+    /// Like [`open`](CommandApplier::open), but starts with `database` selected.
+    pub fn open_in(workers: &Workers, database: Database) -> io::Result<CommandApplier<'d>> {
         let connection = connect_to_self(workers, database)?;
-        Ok(Applier::to(ThisServer { connection, sent: VecDeque::new() }))
+        Ok(CommandApplier::with_destination(ThisServer { connection, sent: VecDeque::new() }))
     }
 
-    pub fn to(destination: impl Destination + 'd) -> Applier<'d> {
-        Applier { destination: Box::new(destination), batch: Vec::new(), offsets: Vec::new() }
+    pub fn with_destination(destination: impl ApplyDestination + 'd) -> CommandApplier<'d> {
+        CommandApplier {
+            destination: Box::new(destination),
+            batch: Vec::new(),
+            offsets: Vec::new(),
+        }
     }
 
     pub fn add(&mut self, command: &Command, offset: u64) {
@@ -126,7 +130,7 @@ impl<'d> Applier<'d> {
     ///
     /// # Errors
     /// Returns the error from `read`, which must append nothing when it fails.
-    pub fn add_packed<E>(
+    pub fn add_encoded_commands<E>(
         &mut self,
         offset: u64,
         read: impl FnOnce(&mut Vec<u8>) -> Result<u64, E>,
@@ -137,7 +141,7 @@ impl<'d> Applier<'d> {
     }
 
     /// Discards the unsent commands and waits for those in flight.
-    pub fn abandon(&mut self) {
+    pub fn discard_unsent(&mut self) {
         // The outcome of the in-flight commands no longer matters.
         let _ = self.destination.refusals(0);
         self.batch.clear();
@@ -154,7 +158,7 @@ impl<'d> Applier<'d> {
     ///
     /// # Errors
     /// Fails if it is unknown which commands were applied.
-    pub fn flush(&mut self, in_flight: usize) -> io::Result<Vec<Refused>> {
+    pub fn flush(&mut self, in_flight: usize) -> io::Result<Vec<RejectedCommand>> {
         if !self.batch.is_empty() {
             let sent = self.destination.send(&self.batch, std::mem::take(&mut self.offsets));
             self.batch.clear();
@@ -166,7 +170,7 @@ impl<'d> Applier<'d> {
 
 /// Returns a function that creates anonymous temporary files in `directory`, for spooling the
 /// entries of large streams.
-pub(crate) fn spools_in(directory: PathBuf) -> impl Fn() -> io::Result<File> + Send {
+pub(crate) fn spool_file_factory(directory: PathBuf) -> impl Fn() -> io::Result<File> + Send {
     move || tempfile::tempfile_in(&directory)
 }
 
@@ -174,41 +178,43 @@ pub(crate) fn spools_in(directory: PathBuf) -> impl Fn() -> io::Result<File> + S
 ///
 /// # Errors
 /// Returns a description of the problem if the item cannot be loaded.
-pub(crate) fn commands_for(item: Item) -> Result<Vec<Command>, String> {
-    contain("RDB value", || convert(item)).map_err(|_| "a value met a bug; see the log")?
+pub(crate) fn commands_for(item: RdbItem) -> Result<Vec<Command>, String> {
+    contain_panic("RDB value", || convert(item)).map_err(|_| "a value met a bug; see the log")?
 }
 
-fn convert(item: Item) -> Result<Vec<Command>, String> {
+fn convert(item: RdbItem) -> Result<Vec<Command>, String> {
     let command = match item {
-        Item::More(piece) => return append(*piece),
-        Item::Database(number) => Ok(cmd("SELECT").number(number)),
-        Item::Library(code) => Ok(rdb::entry_of_library(code).command()),
+        RdbItem::More(piece) => return append(*piece),
+        RdbItem::Database(number) => Ok(cmd("SELECT").number_arg(number)),
+        RdbItem::Library(code) => Ok(rdb::catalog_entry_from_library(code).command()),
         // Skip the empty collections saved by old Redis versions, as Redis itself does.
-        Item::Entry(entry) if entry.value == rdb::Value::Invalid(Defect::Empty) => {
+        RdbItem::Entry(entry) if entry.value == rdb::RdbValue::Invalid(ValueDefect::Empty) => {
             return Ok(Vec::new());
         }
-        Item::Entry(entry) if matches!(entry.value, rdb::Value::Commands(_)) => {
+        RdbItem::Entry(entry) if matches!(entry.value, rdb::RdbValue::Commands(_)) => {
             return append(*entry);
         }
-        Item::Entry(entry) => restore(*entry),
-        Item::Index(index) => super::indexes::command(&index),
-        Item::Unsupported(data @ Unsupported::SearchIndexes { .. }) => {
+        RdbItem::Entry(entry) => restore(*entry),
+        RdbItem::Index(index) => super::indexes::command(&index),
+        RdbItem::Unsupported(data @ UnsupportedRdbData::SearchIndexes { .. }) => {
             Err(format!("it has {data}; `aryavarth migrate` takes indexes from a running Redis"))
         }
-        Item::Unsupported(data) => Err(format!("this server cannot keep {data}")),
+        RdbItem::Unsupported(data) => Err(format!("this server cannot keep {data}")),
     };
     Ok(vec![command?])
 }
 
-fn append(Entry { key, value, expires_at }: Entry) -> Result<Vec<Command>, String> {
-    let expire = expires_at.map(|at| cmd("PEXPIREAT").arg(&key).number(at));
+fn append(RdbEntry { key, value, expires_at }: RdbEntry) -> Result<Vec<Command>, String> {
+    let expire = expires_at.map(|at| cmd("PEXPIREAT").arg(&key).number_arg(at));
     let (piece, offset) = match value {
-        rdb::Value::Commands(commands) => return Ok(commands.into_iter().chain(expire).collect()),
-        rdb::Value::Substring { offset, bytes } => (rdb::Object::String(bytes), offset),
+        rdb::RdbValue::Commands(commands) => {
+            return Ok(commands.into_iter().chain(expire).collect());
+        }
+        rdb::RdbValue::Substring { offset, bytes } => (rdb::Object::String(bytes), offset),
         value => (object_of(&key, value)?, 0),
     };
     let mut commands = Vec::new();
-    let added = dump::append(&key, &piece, offset, &mut |command| {
+    let added = dump::emit_append_commands(&key, &piece, offset, &mut |command| {
         commands.push(command);
         Ok(())
     });
@@ -216,31 +222,31 @@ fn append(Entry { key, value, expires_at }: Entry) -> Result<Vec<Command>, Strin
     if let rdb::Object::Stream(stream) = &piece
         && stream.last_id != rdb::EntryId::default()
     {
-        commands.push(dump::set_counters(&key, stream));
+        commands.push(dump::xsetid_command(&key, stream));
     }
     commands.extend(expire);
     Ok(commands)
 }
 
-fn restore(Entry { key, value, expires_at }: Entry) -> Result<Command, String> {
+fn restore(RdbEntry { key, value, expires_at }: RdbEntry) -> Result<Command, String> {
     let payload = rdb::encode(&object_of(&key, value)?);
-    let restore = cmd("RESTORE").arg(key).number(expires_at.unwrap_or(0)).arg(payload);
+    let restore = cmd("RESTORE").arg(key).number_arg(expires_at.unwrap_or(0)).arg(payload);
     Ok(restore.arg("REPLACE").arg("ABSTTL"))
 }
 
-fn object_of(key: &[u8], value: rdb::Value) -> Result<rdb::Object, String> {
+fn object_of(key: &[u8], value: rdb::RdbValue) -> Result<rdb::Object, String> {
     let problem = match value {
-        rdb::Value::Object(object) => return Ok(object),
-        rdb::Value::Unsupported(name) => format!("has the type {name}, which this server lacks"),
-        rdb::Value::TooLong => {
+        rdb::RdbValue::Object(object) => return Ok(object),
+        rdb::RdbValue::Unsupported(name) => format!("has the type {name}, which this server lacks"),
+        rdb::RdbValue::TooLong => {
             "has a value that is too long, or needs more than a third of the memory".to_owned()
         }
-        rdb::Value::Invalid(defect) => format!("has an invalid value: {defect}"),
-        rdb::Value::Malformed | rdb::Value::Substring { .. } | rdb::Value::Commands(_) => {
+        rdb::RdbValue::Invalid(defect) => format!("has an invalid value: {defect}"),
+        rdb::RdbValue::Malformed | rdb::RdbValue::Substring { .. } | rdb::RdbValue::Commands(_) => {
             "has a corrupt or invalid value".to_owned()
         }
     };
-    Err(format!("the {} {problem}", named(key)))
+    Err(format!("the {} {problem}", format_key_for_message(key)))
 }
 
 /// Returns the first error in a reply, including errors nested in a transaction's reply.
@@ -256,7 +262,7 @@ pub(crate) fn first_error(reply: &Value) -> Option<String> {
 mod tests {
     use aryavarth_types::bloom::{Bloom, Parameters};
     use aryavarth_types::module::{DataType, ModuleValue};
-    use aryavarth_types::rdb::{Field, Object, RdbReader};
+    use aryavarth_types::rdb::{HashField, Object, RdbReader};
     use aryavarth_types::types::ModuleType;
 
     use super::*;
@@ -267,7 +273,7 @@ mod tests {
     /// Returns the commands that load a file with one expiring key, whose value exceeds the
     /// reader's length limit.
     fn commands_of(object: &Object) -> Vec<Vec<Vec<u8>>> {
-        let payload = rdb::encode_exactly(object);
+        let payload = rdb::encode_lossless(object);
         // A payload ends with a version and a checksum.
         let (kind, value) = payload[..payload.len() - 10].split_at(1);
         let deadline = DEADLINE.to_le_bytes();
@@ -275,13 +281,16 @@ mod tests {
             [b"REDIS0012\xfc", &deadline[..], kind, b"\x01k", value, b"\xff", &[0; 8]].concat();
         let reader = || RdbReader::open(&file[..], value.len() * 3 / 4).unwrap();
         assert!(commands_for(reader().read().unwrap().unwrap()).is_err());
-        let mut reader = reader().in_pieces(tempfile::tempfile);
+        let mut reader = reader().with_piecewise_reading(tempfile::tempfile);
         let mut commands = Vec::new();
         while let Some(item) = reader.read().unwrap() {
             for command in commands_for(item).unwrap() {
-                aryavarth_write_path::Commands::each(&command.packed(), |words, _| {
-                    commands.push(words.iter().map(Vec::from).collect());
-                });
+                aryavarth_write_path::EncodedCommands::for_each_command(
+                    &command.packed(),
+                    |words, _| {
+                        commands.push(words.iter().map(Vec::from).collect());
+                    },
+                );
             }
         }
         commands
@@ -294,13 +303,18 @@ mod tests {
             id: id(number),
             fields: vec![(b"f".to_vec(), format!("value {number}").into_bytes())],
         };
-        let groups = vec![rdb::Group {
+        let groups = vec![rdb::ConsumerGroup {
             name: b"group".to_vec(),
             last_id: id(7),
             entries_read: Some(7),
             consumers: vec![rdb::Consumer { name: b"c".to_vec(), seen_at: 5, active_at: Some(4) }],
             // This pending ID refers to an entry that has been deleted.
-            pending: vec![rdb::Pending { id: id(0), consumer: 0, delivered_at: 3, deliveries: 2 }],
+            pending: vec![rdb::PendingEntry {
+                id: id(0),
+                consumer: 0,
+                delivered_at: 3,
+                deliveries: 2,
+            }],
         }];
         let commands = commands_of(&Object::Stream(rdb::Stream {
             entries: (1..=COUNT).map(entry).collect(),
@@ -356,7 +370,7 @@ mod tests {
     #[test]
     fn a_collection_that_is_too_long_for_one_value_is_loaded_in_pieces() {
         let names = || (0..COUNT).map(|number| format!("name {number:04}").into_bytes());
-        let field = |name| Field { name, value: b"v".to_vec(), expires_at: Some(DEADLINE - 1) };
+        let field = |name| HashField { name, value: b"v".to_vec(), expires_at: Some(DEADLINE - 1) };
         for (object, write) in [
             (Object::List(names().collect()), "RPUSH"),
             (Object::Set(names().collect()), "SADD"),

@@ -13,25 +13,26 @@ use std::path::{Path, PathBuf};
 use aryavarth::disk::OsDisk;
 use aryavarth::{Error, KvStore, Options, SEGMENTS, Sequence, StoreAccess};
 use aryavarth_diagnostics::known_files::{
-    KnownFiles, LIST, Origin, Relation, digest, end_handover, fingerprint,
+    FileRelation, KnownFiles, LIST_FILE_NAME, StoreOrigin, digest, fingerprint,
+    remove_handover_marker,
 };
-use aryavarth_diagnostics::rdb_header::Header;
+use aryavarth_diagnostics::rdb_header::RdbOriginHeader;
 use aryavarth_node::{DataDir, is_being_replaced};
-use aryavarth_settings::{Config, Sources, Switch};
+use aryavarth_settings::{Config, ConfigSources, Switch};
 
-use super::append_only::AppendOnly;
-use super::found::{Choice, MARK, files_to_load};
+use super::append_only::AppendOnlyFiles;
+use super::found::{DataFileChoice, LOAD_MARKER_FILE, files_to_load};
 use super::load::check_readable;
 use super::names::NODE_FILE;
 use super::outdated::outdated_path;
-use super::own_files::{self, files_with_data, handed_over};
+use super::own_files::{self, files_with_data, read_handover_note};
 use super::save::dump_path;
-use super::verdict::{Files, Role, Store, Verdict, decide};
+use super::verdict::{RedisFilesState, Role, StartupVerdict, StoreState, decide};
 use super::{earlier_store, instances};
 
 /// Name of the file in which older builds, which predate [`KnownFiles`], recorded fingerprints of
 /// the Redis data files.
-pub(super) const SEEN: &str = "redis-files-seen";
+pub(super) const LEGACY_SEEN_FILE: &str = "redis-files-seen";
 
 /// What happens to the existing store at startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,20 +51,20 @@ enum Fate {
 /// # Errors
 /// Fails if the directory cannot be modified, or if the operator must choose which data to use. The
 /// message explains how.
-pub(crate) fn resolve(config: &Config, sources: &Sources) -> io::Result<()> {
+pub(crate) fn resolve(config: &Config, sources: &ConfigSources) -> io::Result<()> {
     let directory = &config.dir;
     earlier_store::recover(directory)?;
     // An unreadable directory is reported later, when the store is opened. An interrupted load
     // simply starts over.
     let Ok(present) = KvStore::folder(&OsDisk::new(), directory) else { return Ok(()) };
-    if directory.join(MARK).exists() || is_replaced_node(config) {
-        return end_handover(directory);
+    if directory.join(LOAD_MARKER_FILE).exists() || is_replaced_node(config) {
+        return remove_handover_marker(directory);
     }
     let was_node = directory.join(NODE_FILE).exists();
     let role = if was_node || config.cluster == Switch::Yes { Role::Node } else { Role::Single };
     let own = match was_node {
         true => present.clone(),
-        false => instances::own_store(config, sources, present.as_deref())?,
+        false => instances::find_own_store(config, sources, present.as_deref())?,
     };
     let fate = match &own {
         Some(folder) => judge(config, sources, role, folder)?,
@@ -73,10 +74,10 @@ pub(crate) fn resolve(config: &Config, sources: &Sources) -> io::Result<()> {
     let lock = || KvStore::lock_directory(directory, &Options::default()).map_err(io::Error::other);
     if own != present {
         let _lock = lock()?;
-        instances::exchange(directory, present.as_deref(), own.as_deref())?;
+        instances::swap_stores(directory, present.as_deref(), own.as_deref())?;
     }
     if fate == Fate::Served {
-        return end_handover(directory);
+        return remove_handover_marker(directory);
     }
     let _lock = lock()?;
     if fate == Fate::Discarded {
@@ -85,7 +86,7 @@ pub(crate) fn resolve(config: &Config, sources: &Sources) -> io::Result<()> {
     }
     earlier_store::move_aside(directory)?;
     match files_to_load(config, sources, directory).is_ok_and(|files| files.is_empty()) {
-        true => earlier_store::retire(directory),
+        true => earlier_store::archive_previous_store(directory),
         false => Ok(()),
     }
 }
@@ -94,26 +95,26 @@ pub(crate) fn resolve(config: &Config, sources: &Sources) -> io::Result<()> {
 /// the other nodes. Any Redis files then belong to the old store.
 pub(crate) fn is_replaced_node(config: &Config) -> bool {
     config.cluster == Switch::Yes
-        && !config.dir.join(MARK).exists()
+        && !config.dir.join(LOAD_MARKER_FILE).exists()
         && is_being_replaced(&DataDir::new(&config.dir))
 }
 
 /// Decides what to do with the store in `folder`. Returns an error if the server must refuse to
 /// start.
-fn judge(config: &Config, sources: &Sources, role: Role, folder: &Path) -> io::Result<Fate> {
-    let mut known = KnownFiles::read_in(&config.dir, folder.to_owned())?;
+fn judge(config: &Config, sources: &ConfigSources, role: Role, folder: &Path) -> io::Result<Fate> {
+    let mut known = KnownFiles::read_from_folder(&config.dir, folder.to_owned())?;
     recognise(config, &mut known)?;
-    let saved = handed_over(&config.dir, folder, &known);
+    let saved = read_handover_note(&config.dir, folder, &known);
     let mut inspection = Inspection { config, sources, role, folder, known, saved, facts: None };
     let (files, paths) = inspection.files()?;
-    if files == Files::Unchanged {
+    if files == RedisFilesState::Unchanged {
         return Ok(Fate::Served);
     }
     let names: Vec<String> = paths.iter().map(|file| file.display().to_string()).collect();
     let names = names.join(", ");
     let advice = || advice_after_failed_save(config);
     match decide(files, role, inspection.store()?) {
-        Verdict::Continue => {
+        StartupVerdict::Continue => {
             tracing::info!(
                 files = names,
                 "the Redis files have changed: continuing with the existing store"
@@ -122,7 +123,7 @@ fn judge(config: &Config, sources: &Sources, role: Role, folder: &Path) -> io::R
         }
         // The folder of a converted KVS1 store cannot be moved, because it may also contain other
         // programs' logs.
-        Verdict::Load if instances::can_move(folder) => {
+        StartupVerdict::Load if instances::can_move(folder) => {
             if inspection.has_no_own_data()? {
                 return Ok(Fate::Discarded);
             }
@@ -163,12 +164,12 @@ fn advice_after_failed_save(config: &Config) -> String {
     )
 }
 
-fn refusal(files: Files, role: Role, names: &str, folder: &Path) -> String {
+fn refusal(files: RedisFilesState, role: Role, names: &str, folder: &Path) -> String {
     let store = folder.display();
-    let list = folder.join(LIST);
+    let list = folder.join(LIST_FILE_NAME);
     let forget = format!("remove {}", list.display());
     let start = "the store and the files beside it have diverged";
-    if matches!(files, Files::Removed | Files::PartlyRemoved) {
+    if matches!(files, RedisFilesState::Removed | RedisFilesState::PartlyRemoved) {
         return format!(
             "{start}: {names} was removed, but the store has data. Nothing was changed. To continue \
              with the store, {forget}. To start empty, move {store} and the other files of Redis to \
@@ -179,7 +180,7 @@ fn refusal(files: Files, role: Role, names: &str, folder: &Path) -> String {
         (Role::Node, _) => {
             "start a single server on them in a new directory, and `migrate` from it".to_owned()
         }
-        (_, Files::Unclear) => format!(
+        (_, RedisFilesState::Unclear) => format!(
             "move {store} to another directory, and choose the kind of files with `appendonly`"
         ),
         _ => format!("move {store} to another directory"),
@@ -201,21 +202,23 @@ fn recognise(config: &Config, known: &mut KnownFiles) -> io::Result<()> {
     }
     // The volume may have been too full to note that the server has set the RDB file aside.
     known.follow_rename(&outdated_path(config));
-    known.note_if_just_sent(&dump_path(config))
+    known.record_if_recently_sent(&dump_path(config))
 }
 
 /// Returns whether a file is of the kind that the `appendonly` setting selects.
-fn is_chosen(config: &Config, choice: Choice, file: &Path) -> bool {
+fn is_chosen(config: &Config, choice: DataFileChoice, file: &Path) -> bool {
     match choice {
-        Choice::Rdb => file == dump_path(config),
-        Choice::AppendOnly => file != dump_path(config) || !AppendOnly::of(config).exists(),
-        Choice::Open => true,
+        DataFileChoice::Rdb => file == dump_path(config),
+        DataFileChoice::AppendOnly => {
+            file != dump_path(config) || !AppendOnlyFiles::from_config(config).exists()
+        }
+        DataFileChoice::Open => true,
     }
 }
 
 /// Properties that can be determined only by opening the store.
 #[derive(Clone, Copy)]
-struct Facts {
+struct StoreProperties {
     id: u64,
     last: Sequence,
     is_empty: bool,
@@ -223,118 +226,125 @@ struct Facts {
 
 struct Inspection<'a> {
     config: &'a Config,
-    sources: &'a Sources,
+    sources: &'a ConfigSources,
     role: Role,
     folder: &'a Path,
     known: KnownFiles,
     /// The fingerprint of the file that contained all data at the last shutdown.
     saved: Option<String>,
     /// The store's properties, cached because reading them takes as long as a full startup.
-    facts: Option<Option<Facts>>,
+    facts: Option<Option<StoreProperties>>,
 }
 
 impl Inspection<'_> {
     /// Classifies the state of the Redis files, and returns it with the paths of those that have
     /// changed.
-    fn files(&mut self) -> io::Result<(Files, Vec<PathBuf>)> {
+    fn files(&mut self) -> io::Result<(RedisFilesState, Vec<PathBuf>)> {
         let config = self.config;
         let dump = dump_path(self.config);
-        let append_only = AppendOnly::of(config);
+        let append_only = AppendOnlyFiles::from_config(config);
         let all = files_with_data(config);
-        let choice = Choice::of(config, self.sources);
-        let mut state = Files::Unchanged;
+        let choice = DataFileChoice::from_config(config, self.sources);
+        let mut state = RedisFilesState::Unchanged;
         let mut changed = Vec::new();
         for file in &all {
             let is_chosen = self.role == Role::Node || is_chosen(config, choice, file);
-            let own = if is_chosen { self.file(file, choice)? } else { Files::Unchanged };
-            if own != Files::Unchanged {
+            let own = if is_chosen { self.file(file, choice)? } else { RedisFilesState::Unchanged };
+            if own != RedisFilesState::Unchanged {
                 state = state.max(own);
                 changed.push(file.clone());
             }
         }
         let names = instances::names(config);
         let removed = match choice {
-            Choice::Open => None,
-            Choice::AppendOnly if append_only.exists() => None,
-            Choice::AppendOnly if self.known.names().last() == Some(&names) => {
+            DataFileChoice::Open => None,
+            DataFileChoice::AppendOnly if append_only.exists() => None,
+            DataFileChoice::AppendOnly if self.known.names().last() == Some(&names) => {
                 Some(append_only.manifest().to_owned())
             }
             // Without `appendonly`, the previous server left its data in the RDB file.
-            Choice::Rdb | Choice::AppendOnly => {
-                (self.known.expects(&dump) && !all.contains(&dump)).then_some(dump)
+            DataFileChoice::Rdb | DataFileChoice::AppendOnly => {
+                (self.known.has_entry_for_path(&dump) && !all.contains(&dump)).then_some(dump)
             }
         };
         if let Some(removed) = removed.filter(|_| changed.is_empty()) {
             let is_all = all.is_empty() && !append_only.exists();
-            return Ok((if is_all { Files::Removed } else { Files::PartlyRemoved }, vec![removed]));
+            return Ok((
+                if is_all { RedisFilesState::Removed } else { RedisFilesState::PartlyRemoved },
+                vec![removed],
+            ));
         }
         // After a crash, the manifest is marked as outdated, and a load would read nothing.
         let loaded = self.files_to_load();
         let is_loaded = changed.iter().any(|file| loaded.contains(file));
-        let is_harmless = state <= Files::Rewritten && self.role == Role::Node
-            || state <= Files::EarlierState && self.known.is_empty();
+        let is_harmless = state <= RedisFilesState::Rewritten && self.role == Role::Node
+            || state <= RedisFilesState::EarlierState && self.known.is_empty();
         let is_clear = changed.is_empty() || is_loaded || is_harmless;
-        Ok((if is_clear { state } else { Files::Unclear }, changed))
+        Ok((if is_clear { state } else { RedisFilesState::Unclear }, changed))
     }
 
-    fn file(&mut self, file: &Path, choice: Choice) -> io::Result<Files> {
+    fn file(&mut self, file: &Path, choice: DataFileChoice) -> io::Result<RedisFilesState> {
         let content = fingerprint(file)?;
-        let was_passed_over = choice != Choice::Open && self.role == Role::Single;
+        let was_passed_over = choice != DataFileChoice::Open && self.role == Role::Single;
         match self.known.relation(file) {
-            Some(Relation::Ignored) if was_passed_over => return Ok(Files::Unclear),
+            Some(FileRelation::Ignored) if was_passed_over => return Ok(RedisFilesState::Unclear),
             // This file was saved at shutdown, so it holds the same data as the store.
-            Some(_) if self.saved.as_ref() == Some(&content) => return Ok(Files::Unchanged),
-            Some(_) if !self.known.is_rewritten(file) => return Ok(Files::Unchanged),
+            Some(_) if self.saved.as_ref() == Some(&content) => {
+                return Ok(RedisFilesState::Unchanged);
+            }
+            Some(_) if !self.known.is_rewritten(file) => return Ok(RedisFilesState::Unchanged),
             // Only someone who runs the server as Redis would expect a re-copied file to override
             // later writes.
-            Some(_) if choice == Choice::Open && self.role == Role::Single => {
-                return Ok(Files::Unclear);
+            Some(_) if choice == DataFileChoice::Open && self.role == Role::Single => {
+                return Ok(RedisFilesState::Unclear);
             }
-            Some(_) => return Ok(Files::Rewritten),
+            Some(_) => return Ok(RedisFilesState::Rewritten),
             None => {}
         }
-        let seen = fs::read_to_string(self.config.dir.join(SEEN)).ok();
+        let seen = fs::read_to_string(self.config.dir.join(LEGACY_SEEN_FILE)).ok();
         if seen.as_ref().is_some_and(|seen| seen.lines().any(|line| line == content)) {
-            return Ok(Files::Unchanged);
+            return Ok(RedisFilesState::Unchanged);
         }
-        let Header { sequence: Some(sequence), store, .. } = Header::of(file) else {
-            return Ok(Files::OfRedis);
+        let RdbOriginHeader { sequence: Some(sequence), store, .. } =
+            RdbOriginHeader::from_file(file)
+        else {
+            return Ok(RedisFilesState::OfRedis);
         };
         // Older builds, which left the `SEEN` file, wrote no store ID into their RDB files.
-        let is_same = |facts: &Facts| store.map_or(seen.is_some(), |id| id == facts.id);
+        let is_same = |facts: &StoreProperties| store.map_or(seen.is_some(), |id| id == facts.id);
         Ok(match self.facts()?.filter(is_same) {
-            None => Files::OfAnotherStore,
-            Some(facts) if sequence > facts.last => Files::LaterState,
-            Some(facts) if sequence == facts.last && seen.is_some() => Files::Unchanged,
-            Some(_) => Files::EarlierState,
+            None => RedisFilesState::OfAnotherStore,
+            Some(facts) if sequence > facts.last => RedisFilesState::LaterState,
+            Some(facts) if sequence == facts.last && seen.is_some() => RedisFilesState::Unchanged,
+            Some(_) => RedisFilesState::EarlierState,
         })
     }
 
-    fn store(&mut self) -> io::Result<Store> {
-        Ok(match (self.saved.is_some(), self.known.is_in_place()) {
-            (true, true) => Store::Saved,
-            (true, false) => Store::SavedCopy,
-            _ if self.role == Role::Single && self.has_no_own_data()? => Store::Empty,
-            _ if self.known.is_empty() => Store::Unlisted,
-            (false, true) => Store::InPlace,
-            (false, false) => Store::Copied,
+    fn store(&mut self) -> io::Result<StoreState> {
+        Ok(match (self.saved.is_some(), self.known.is_at_recorded_location()) {
+            (true, true) => StoreState::Saved,
+            (true, false) => StoreState::SavedCopy,
+            _ if self.role == Role::Single && self.has_no_own_data()? => StoreState::Empty,
+            _ if self.known.is_empty() => StoreState::Unlisted,
+            (false, true) => StoreState::InPlace,
+            (false, false) => StoreState::Copied,
         })
     }
 
     /// Decides what becomes of a store with data of its own, now that the files are to replace it.
-    fn fate_of_replaced(&self, state: Files) -> io::Result<Fate> {
+    fn fate_of_replaced(&self, state: RedisFilesState) -> io::Result<Fate> {
         let config = self.config;
         let files = self.files_to_load();
         // Keep the store if a file was only rewritten with the same content, which may be an
         // accident such as `touch`.
-        if config.keep_replaced_data == Switch::No && state != Files::Rewritten {
+        if config.keep_replaced_data == Switch::No && state != RedisFilesState::Rewritten {
             check_readable(config, &files).map_err(io::Error::other)?;
             return Ok(Fate::Discarded);
         }
         // The store is not smaller than an RDB file, but may be much smaller than append-only files.
         let dump = dump_path(config);
         let needed = if files.contains(&dump) { dump.metadata()?.len() } else { 0 };
-        earlier_store::check_room(&config.dir, self.folder, needed).map(|()| Fate::Kept)
+        earlier_store::check_disk_space(&config.dir, self.folder, needed).map(|()| Fate::Kept)
     }
 
     fn files_to_load(&self) -> Vec<PathBuf> {
@@ -344,7 +354,7 @@ impl Inspection<'_> {
     /// Returns whether the current files have the same content as those from which the store was
     /// created.
     fn are_files_origin(&self) -> bool {
-        let is_same = |origin: &Origin| {
+        let is_same = |origin: &StoreOrigin| {
             digest(&self.files_to_load()).is_ok_and(|content| content == origin.digest)
         };
         self.known.origin().is_some_and(is_same)
@@ -361,12 +371,12 @@ impl Inspection<'_> {
 
     /// Opens the store to read its properties. Returns `None` if it is parked in a waiting folder
     /// or is unreadable, which is a common reason for restoring a backup.
-    fn facts(&mut self) -> io::Result<Option<Facts>> {
-        if self.facts.is_none() && !instances::is_waiting(self.folder) {
+    fn facts(&mut self) -> io::Result<Option<StoreProperties>> {
+        if self.facts.is_none() && !instances::is_parked_store(self.folder) {
             let options = Options::default().access(StoreAccess::ReadOnly);
             self.facts = Some(match KvStore::open_with(&self.config.dir, options) {
                 Err(error @ Error::Locked { .. }) => return Err(io::Error::other(error)),
-                opened => opened.ok().map(|store| Facts {
+                opened => opened.ok().map(|store| StoreProperties {
                     id: store.id(),
                     last: store.last_version(),
                     is_empty: store.stats().quarantined_segments == 0
@@ -380,34 +390,36 @@ impl Inspection<'_> {
 
 /// Records the current Redis files as known to the store. `loaded` lists those that were just
 /// loaded.
-pub(super) fn note_files(config: &Config, sources: &Sources, loaded: &[PathBuf]) {
+pub(super) fn record_known_files(config: &Config, sources: &ConfigSources, loaded: &[PathBuf]) {
     let files = files_with_data(config);
     let dump = dump_path(config);
-    let is_chosen = |file: &PathBuf| match Choice::of(config, sources) {
+    let is_chosen = |file: &PathBuf| match DataFileChoice::from_config(config, sources) {
         _ if config.cluster == Switch::Yes => true,
         _ if !loaded.is_empty() => (*file == dump) == loaded.contains(&dump),
         choice => is_chosen(config, choice, file),
     };
     let mut is_earlier_state = false;
-    let noted = own_files::update_list(config, |known| {
+    let noted = own_files::update_known_files(config, |known| {
         recognise(config, known)?;
         known.forget_transfer();
-        known.forget_all_but(&files);
+        known.retain_only(&files);
         for file in &files {
             if !is_chosen(file) && known.relation(file).is_none() {
                 let file = file.display();
                 tracing::warn!(%file, "file not loaded: `appendonly` selects the other persistence format");
             }
-            let is_open = Choice::of(config, sources) == Choice::Open;
+            let is_open = DataFileChoice::from_config(config, sources) == DataFileChoice::Open;
             let is_superseded = is_chosen(file) || is_open;
-            known
-                .note(file, if is_superseded { Relation::Superseded } else { Relation::Ignored })?;
+            known.record_file(
+                file,
+                if is_superseded { FileRelation::Superseded } else { FileRelation::Ignored },
+            )?;
         }
         known.refresh();
-        is_earlier_state = known.is_earlier_state(&dump);
+        is_earlier_state = known.is_own_snapshot(&dump);
         Ok(())
     });
-    let seen = config.dir.join(SEEN);
+    let seen = config.dir.join(LEGACY_SEEN_FILE);
     if let Err(error) =
         noted.and_then(|()| if seen.exists() { fs::remove_file(seen) } else { Ok(()) })
     {

@@ -5,18 +5,18 @@ use std::io::{self, Write};
 use std::ops::RangeInclusive;
 
 use aryavarth::{Error, Keyspace, KvStore, Sequence};
-use aryavarth_diagnostics::rdb_header::Header;
+use aryavarth_diagnostics::rdb_header::RdbOriginHeader;
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_keyspace::write_lock::WriteLock;
 use aryavarth_resp::Command;
 use aryavarth_topology::Database;
 use aryavarth_types::catalog;
-use aryavarth_types::dump::{ALL_SLOTS, Key, Reader};
+use aryavarth_types::dump::{ALL_SLOTS, DumpReader, DumpedKey};
 use aryavarth_types::rdb::{Format, RdbWriter};
 use aryavarth_types::types::is_module;
 use aryavarth_write_path::{Locked, QueueIds};
 
-use super::store_copy::{StoreCopy, same_keyspace};
+use super::store_copy::{StoreCopy, corresponding_keyspace};
 use crate::server::Server;
 use crate::version::REDIS_VERSION;
 
@@ -24,22 +24,22 @@ const LOADING: CommandError =
     CommandError::text("the server is loading, so its data is incomplete");
 
 pub(crate) struct Dump {
-    reader: Reader,
+    reader: DumpReader,
     /// The mapping from databases to keyspaces at the time of the dump, which a later `SWAPDB` may
     /// change.
     pub databases: Vec<(Database, Keyspace)>,
-    pub catalog: Vec<catalog::Entry>,
+    pub catalog: Vec<catalog::CatalogEntry>,
     /// Sequence number of the last write included in the dump.
     pub sequence: Sequence,
     /// The header that identifies the store and its state in the RDB file.
-    pub header: Header,
-    /// The copy of the store that is read with [`Basis::Copy`].
+    pub header: RdbOriginHeader,
+    /// The copy of the store that is read with [`DumpBasis::Copy`].
     copy: Option<KvStore>,
 }
 
 /// The source from which a dump reads its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Basis {
+pub(crate) enum DumpBasis {
     /// A snapshot, which is free to create but is invalidated if it lives too long or too much is
     /// written concurrently.
     Snapshot,
@@ -49,13 +49,13 @@ pub(crate) enum Basis {
 }
 
 /// Returns whether a dump failed because its snapshot exceeded a limit.
-pub(crate) fn has_snapshot_ended(error: &io::Error) -> bool {
+pub(crate) fn is_snapshot_limit_error(error: &io::Error) -> bool {
     matches!(error.get_ref().and_then(|it| it.downcast_ref()), Some(Error::SnapshotEnded))
 }
 
 /// A summary of what [`Dump::write_rdb`] has written.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Written {
+pub(crate) struct RdbWriteSummary {
     pub keys: u64,
     /// Number of hash fields whose expiration the format cannot represent.
     pub lost_field_deadlines: u64,
@@ -65,7 +65,7 @@ pub(crate) struct Written {
 
 /// Counts the uses of features that not every Redis version supports.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Survey {
+pub(crate) struct FeatureCounts {
     /// Number of hash fields that have an expiration time.
     pub field_deadlines: u64,
     pub module_values: u64,
@@ -85,7 +85,7 @@ impl Dump {
         observe: impl FnOnce() -> T,
     ) -> io::Result<(Dump, T)> {
         let take = || {
-            let _lock = WriteLock::take(&server.data, queue_ids, Locked::All)?;
+            let _lock = WriteLock::acquire(&server.data, queue_ids, Locked::All)?;
             if server.loading.is_active() {
                 return Err(LOADING);
             }
@@ -97,10 +97,10 @@ impl Dump {
             let sequence = server.data.last_version();
             let dump = Dump {
                 sequence,
-                header: Header::new(server.data.store_id(), sequence),
+                header: RdbOriginHeader::new(server.data.store_id(), sequence),
                 reader: server.data.begin_dump()?,
                 databases: server.data.databases().all().map(keyspace).collect(),
-                catalog: server.catalog.for_snapshot(&server.data, &server.primary)?,
+                catalog: server.catalog.snapshot_entries(&server.data, &server.primary)?,
                 copy: None,
             };
             Ok((dump, observed))
@@ -108,15 +108,15 @@ impl Dump {
         take().map_err(|error| io::Error::other(error.to_string()))
     }
 
-    /// Like [`begin`](Dump::begin), but with a choice of basis. With [`Basis::Copy`], writes are
+    /// Like [`begin`](Dump::begin), but with a choice of basis. With [`DumpBasis::Copy`], writes are
     /// also blocked while the store's files are hard-linked.
-    pub fn begin_on<T>(
+    pub fn begin_with_basis<T>(
         server: &Server,
         queue_ids: QueueIds,
-        basis: Basis,
+        basis: DumpBasis,
         observe: impl FnOnce() -> T,
     ) -> io::Result<(Dump, T)> {
-        if basis == Basis::Snapshot {
+        if basis == DumpBasis::Snapshot {
             return Dump::begin(server, queue_ids, observe);
         }
         let copy = StoreCopy::reserve(&server.data);
@@ -125,15 +125,15 @@ impl Dump {
         linked.map_err(io::Error::other)?;
         let copy = copy.open()?;
         for (_, keyspace) in &mut dump.databases {
-            *keyspace = same_keyspace(&copy, keyspace)?;
+            *keyspace = corresponding_keyspace(&copy, keyspace)?;
         }
-        dump.reader = Reader::new(&copy).map_err(io::Error::other)?;
+        dump.reader = DumpReader::new(&copy).map_err(io::Error::other)?;
         dump.copy = Some(copy);
         Ok((dump, observed))
     }
 
     /// Calls `add` with the commands that create the keys of these slots. Returns the number of keys.
-    pub fn commands(
+    pub fn for_each_command(
         &self,
         slots: RangeInclusive<u16>,
         add: &mut dyn FnMut(Database, Command) -> io::Result<()>,
@@ -141,7 +141,7 @@ impl Dump {
         let mut keys = 0;
         for (database, keyspace) in &self.databases {
             for key in self.keys(keyspace, slots.clone()) {
-                key?.commands(&mut |command| add(*database, command))?;
+                key?.emit_restore_commands(&mut |command| add(*database, command))?;
                 keys += 1;
             }
         }
@@ -153,18 +153,21 @@ impl Dump {
         &'d self,
         keyspace: &Keyspace,
         slots: RangeInclusive<u16>,
-    ) -> impl Iterator<Item = io::Result<Key<'d>>> + use<'d> {
+    ) -> impl Iterator<Item = io::Result<DumpedKey<'d>>> + use<'d> {
         self.reader.keys(keyspace, slots)
     }
 
     /// Scans all keys to count the uses of version-dependent features. `proceed` is called before
     /// each key and can cancel the scan.
-    pub fn survey(&self, mut proceed: impl FnMut() -> io::Result<()>) -> io::Result<Survey> {
-        let mut survey = Survey::default();
+    pub fn count_features(
+        &self,
+        mut proceed: impl FnMut() -> io::Result<()>,
+    ) -> io::Result<FeatureCounts> {
+        let mut survey = FeatureCounts::default();
         for entry in self.databases.iter().flat_map(|(_, it)| self.reader.entries(it)) {
             proceed()?;
             let entry = entry?;
-            survey.field_deadlines += self.reader.field_deadlines(&entry)?;
+            survey.field_deadlines += self.reader.count_field_deadlines(&entry)?;
             survey.producers += u64::from(self.reader.has_producers(&entry)?);
             survey.module_values += u64::from(is_module(entry.tag));
         }
@@ -177,19 +180,19 @@ impl Dump {
         to: impl Write,
         format: Format,
         settings: &[(&str, &str)],
-    ) -> io::Result<Written> {
-        let (name, mark) = self.header.setting();
+    ) -> io::Result<RdbWriteSummary> {
+        let (name, mark) = self.header.aux_field();
         let own = [("redis-ver", REDIS_VERSION), ("redis-bits", "64"), (name, &mark)];
         let settings = [&own, settings].concat();
         let mut writer = RdbWriter::begin(to, format, &settings)?;
         let mut keys = 0;
-        writer.catalog(&self.catalog)?;
+        writer.write_catalog(&self.catalog)?;
         for (database, keyspace) in &self.databases {
             for (number, key) in self.keys(keyspace, ALL_SLOTS).enumerate() {
                 // Omit empty databases, because the server that loads the file may be configured
                 // with fewer.
                 if number == 0 {
-                    writer.database(database.0.into(), self.reader.count(keyspace)?)?;
+                    writer.begin_database(database.0.into(), self.reader.count(keyspace)?)?;
                 }
                 writer.key(&key?)?;
                 keys += 1;
@@ -198,6 +201,6 @@ impl Dump {
         let lost_field_deadlines = writer.lost_field_deadlines();
         let lost_producers = writer.lost_producers();
         writer.finish()?;
-        Ok(Written { keys, lost_field_deadlines, lost_producers })
+        Ok(RdbWriteSummary { keys, lost_field_deadlines, lost_producers })
     }
 }

@@ -21,15 +21,15 @@ use std::path::{Path, PathBuf};
 
 use aryavarth::SEGMENTS;
 use aryavarth_base::clock;
-use aryavarth_diagnostics::known_files::end_handover;
+use aryavarth_diagnostics::known_files::remove_handover_marker;
 
-use super::found::{MARK, Mark, sync_directory};
+use super::found::{LOAD_MARKER_FILE, LoadMarker, sync_directory};
 use super::{instances, space};
 
-pub(super) const DURING_LOAD: &str = "segments-during-load";
-pub(super) const DISCARDED: &str = "segments-discarded";
+pub(super) const DURING_LOAD_FOLDER: &str = "segments-during-load";
+pub(super) const DISCARDED_FOLDER: &str = "segments-discarded";
 /// The folder name prefix of a store that was preserved after being replaced.
-pub(super) const KEPT: &str = "segments-before-redis-";
+pub(super) const KEPT_STORE_PREFIX: &str = "segments-before-redis-";
 /// Maximum number of replaced stores to preserve in one directory.
 const MAX_KEPT: usize = 3;
 
@@ -38,7 +38,7 @@ fn kept_stores(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut folders = Vec::new();
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
-        if entry.file_name().to_string_lossy().starts_with(KEPT) {
+        if entry.file_name().to_string_lossy().starts_with(KEPT_STORE_PREFIX) {
             folders.push(entry.path());
         }
     }
@@ -48,12 +48,12 @@ fn kept_stores(directory: &Path) -> io::Result<Vec<PathBuf>> {
 
 /// Checks that another store may be preserved, and that a load of at least `needed` bytes fits
 /// alongside the current one. The error message lists the operator's options.
-pub(super) fn check_room(directory: &Path, store: &Path, needed: u64) -> io::Result<()> {
+pub(super) fn check_disk_space(directory: &Path, store: &Path, needed: u64) -> io::Result<()> {
     let kept = kept_stores(directory)?;
     let free = space::free_space(directory);
     let (problem, surplus) = if needed > free {
-        let needed = space::mebibytes(needed);
-        let free = space::mebibytes(free);
+        let needed = space::format_mebibytes(needed);
+        let free = space::format_mebibytes(free);
         (format!("loading them needs at least {needed}, while the volume has {free} free"), 1)
     } else if kept.len() >= MAX_KEPT {
         (format!("{} earlier stores are kept already", kept.len()), kept.len() + 1 - MAX_KEPT)
@@ -76,7 +76,8 @@ pub(super) fn check_room(directory: &Path, store: &Path, needed: u64) -> io::Res
 /// Describes the free space, and the preserved stores that could be deleted, for use in an error
 /// message.
 pub(super) fn describe_space(directory: &Path) -> String {
-    let free = format!("The volume has {} free", space::mebibytes(space::free_space(directory)));
+    let free =
+        format!("The volume has {} free", space::format_mebibytes(space::free_space(directory)));
     match kept_stores(directory).unwrap_or_default().as_slice() {
         [] => free,
         kept => format!("{free}. To remove the kept earlier stores: {}", removal_command(kept)),
@@ -90,40 +91,40 @@ fn removal_command(folders: &[PathBuf]) -> String {
 
 /// Deletes the store. Its data must either exist elsewhere or be unwanted by the operator.
 pub(super) fn discard(directory: &Path) -> io::Result<()> {
-    end_handover(directory)?;
-    rename(directory, SEGMENTS, DISCARDED)?;
+    remove_handover_marker(directory)?;
+    rename(directory, SEGMENTS, DISCARDED_FOLDER)?;
     remove_discarded(directory)
 }
 
 fn remove_discarded(directory: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(directory.join(DISCARDED)) {
+    match fs::remove_dir_all(directory.join(DISCARDED_FOLDER)) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         removed => removed,
     }
 }
 
 pub(super) fn move_aside(directory: &Path) -> io::Result<()> {
-    rename(directory, SEGMENTS, DURING_LOAD)
+    rename(directory, SEGMENTS, DURING_LOAD_FOLDER)
 }
 
 /// Restores the previous store after a failed load. The incomplete store and the load marker must
 /// already have been removed.
-pub(super) fn move_back(directory: &Path) -> io::Result<()> {
-    if !directory.join(DURING_LOAD).exists() {
+pub(super) fn restore_previous_store(directory: &Path) -> io::Result<()> {
+    if !directory.join(DURING_LOAD_FOLDER).exists() {
         return Ok(());
     }
-    rename(directory, DURING_LOAD, SEGMENTS)
+    rename(directory, DURING_LOAD_FOLDER, SEGMENTS)
 }
 
 /// Archives the previous store after a successful load, or when there is nothing to load. Deleting
 /// the folder is left to the operator.
-pub(super) fn retire(directory: &Path) -> io::Result<()> {
-    if !directory.join(DURING_LOAD).exists() {
+pub(super) fn archive_previous_store(directory: &Path) -> io::Result<()> {
+    if !directory.join(DURING_LOAD_FOLDER).exists() {
         return Ok(());
     }
-    end_handover(directory)?;
-    let kept = format!("{KEPT}{}", clock::wall().as_millis());
-    rename(directory, DURING_LOAD, &kept)?;
+    remove_handover_marker(directory)?;
+    let kept = format!("{KEPT_STORE_PREFIX}{}", clock::wall().as_millis());
+    rename(directory, DURING_LOAD_FOLDER, &kept)?;
     tracing::warn!(
         kept,
         "the Redis files were replaced or removed: the earlier store is kept; remove it when you \
@@ -135,21 +136,21 @@ pub(super) fn retire(directory: &Path) -> io::Result<()> {
 
 /// Rolls back a load, or completes a deletion, that an earlier startup left unfinished.
 pub(super) fn recover(directory: &Path) -> io::Result<()> {
-    if directory.join(DISCARDED).exists() {
+    if directory.join(DISCARDED_FOLDER).exists() {
         remove_discarded(directory)?;
     }
-    let mark = directory.join(MARK);
-    let is_aside = directory.join(DURING_LOAD).exists();
+    let mark = directory.join(LOAD_MARKER_FILE);
+    let is_aside = directory.join(DURING_LOAD_FOLDER).exists();
     // The interrupted load may belong to another server that shares this directory.
-    if mark.exists() && (is_aside || instances::is_any_waiting(directory)) {
-        let left = Mark::left_at(&mark).map_err(io::Error::other)?;
-        left.map_or(Ok(()), |mark| mark.abandon()).map_err(io::Error::other)
+    if mark.exists() && (is_aside || instances::has_parked_stores(directory)) {
+        let left = LoadMarker::lock_existing(&mark).map_err(io::Error::other)?;
+        left.map_or(Ok(()), |mark| mark.roll_back_load()).map_err(io::Error::other)
     } else if !is_aside {
         Ok(())
     } else if directory.join(SEGMENTS).exists() {
-        retire(directory)
+        archive_previous_store(directory)
     } else {
-        move_back(directory)
+        restore_previous_store(directory)
     }
 }
 

@@ -13,23 +13,23 @@ use std::path::{Path, PathBuf};
 use aryavarth::disk::OsDisk;
 use aryavarth::{KvStore, SEGMENTS};
 use aryavarth_diagnostics::known_files::OUTDATED;
-use aryavarth_settings::{Config, Sources, Switch};
-use aryavarth_types::append_only::files_of_manifest;
+use aryavarth_settings::{Config, ConfigSources, Switch};
+use aryavarth_types::append_only::manifest_file_names;
 use rustix::fs::{FlockOperation, flock};
 
 use super::load::LoadError;
-use super::own_files::is_of_redis;
+use super::own_files::was_written_by_redis;
 use super::{earlier_store, instances};
 
 /// Name of the marker file that exists while a load is unfinished.
-pub(super) const MARK: &str = "loading-redis-data";
+pub(super) const LOAD_MARKER_FILE: &str = "loading-redis-data";
 /// The content of the marker file, which explains it to anyone who finds it.
 const EXPLANATION: &str = "A server is loading the data of a Redis from this directory, or was interrupted. The next \
                            start begins again with an empty store, and removes this file at the end.\n";
 
 /// The kind of data files that the `appendonly` setting selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Choice {
+pub(crate) enum DataFileChoice {
     Rdb,
     AppendOnly,
     /// No preference: `appendonly` is unset, and the server was not invoked as Redis, where it
@@ -37,59 +37,59 @@ pub(crate) enum Choice {
     Open,
 }
 
-impl Choice {
-    pub fn of(config: &Config, sources: &Sources) -> Choice {
-        match config.given_appendonly() {
-            Some(Switch::Yes) => Choice::AppendOnly,
-            None if sources.redis.is_none() => Choice::Open,
-            _ => Choice::Rdb,
+impl DataFileChoice {
+    pub fn from_config(config: &Config, sources: &ConfigSources) -> DataFileChoice {
+        match config.explicit_appendonly() {
+            Some(Switch::Yes) => DataFileChoice::AppendOnly,
+            None if sources.redis.is_none() => DataFileChoice::Open,
+            _ => DataFileChoice::Rdb,
         }
     }
 }
 
 /// The Redis data files to load, in order, together with the load marker.
-pub(crate) struct Found {
+pub(crate) struct FoundRedisFiles {
     pub files: Vec<PathBuf>,
-    pub mark: Mark,
+    pub mark: LoadMarker,
 }
 
-impl Found {
+impl FoundRedisFiles {
     /// Returns the total size of the files in bytes.
-    pub fn bytes(&self) -> u64 {
+    pub fn total_bytes(&self) -> u64 {
         self.files.iter().filter_map(|path| fs::metadata(path).ok()).map(|file| file.len()).sum()
     }
 }
 
 /// The marker file of an unfinished load. It is locked so that a second server cannot restart the
 /// load concurrently.
-pub(crate) struct Mark {
+pub(crate) struct LoadMarker {
     path: PathBuf,
     /// The open marker file, which holds the lock.
     file: File,
 }
 
-impl Mark {
+impl LoadMarker {
     /// Creates the marker file, or takes over the one left by an interrupted load.
-    pub(super) fn set(path: &Path) -> Result<Mark, LoadError> {
+    pub(super) fn set(path: &Path) -> Result<LoadMarker, LoadError> {
         let failed = |source| LoadError::Io { path: path.to_owned(), source };
         let options =
             File::options().create(true).truncate(false).read(true).write(true).open(path);
-        Mark::lock(path, options.map_err(failed)?)
+        LoadMarker::lock(path, options.map_err(failed)?)
     }
 
     /// Takes over the marker of an interrupted load. Returns `None` if there is none, including
     /// when another server has just completed its load, whose store must not be deleted.
-    pub(super) fn left_at(path: &Path) -> Result<Option<Mark>, LoadError> {
+    pub(super) fn lock_existing(path: &Path) -> Result<Option<LoadMarker>, LoadError> {
         let failed = |source| LoadError::Io { path: path.to_owned(), source };
         let mark = match File::options().read(true).write(true).open(path) {
             Err(_) if !path.exists() => return Ok(None),
-            opened => Mark::lock(path, opened.map_err(failed)?)?,
+            opened => LoadMarker::lock(path, opened.map_err(failed)?)?,
         };
         let has_name = mark.file.metadata().map_err(failed)?.nlink() > 0;
         Ok(has_name.then_some(mark))
     }
 
-    fn lock(path: &Path, mut file: File) -> Result<Mark, LoadError> {
+    fn lock(path: &Path, mut file: File) -> Result<LoadMarker, LoadError> {
         let failed = |source| LoadError::Io { path: path.to_owned(), source };
         if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
             let path = path.parent().unwrap_or(path).to_owned();
@@ -103,7 +103,7 @@ impl Mark {
         }
         let written = file.write_all(EXPLANATION.as_bytes()).and_then(|()| file.sync_all());
         written.and_then(|()| sync_directory(path)).map_err(failed)?;
-        Ok(Mark { path: path.to_owned(), file })
+        Ok(LoadMarker { path: path.to_owned(), file })
     }
 
     pub fn path(&self) -> &Path {
@@ -115,7 +115,7 @@ impl Mark {
     ///
     /// # Errors
     /// Returns a [`LoadError`] if the cleanup fails. The next startup then tries again.
-    pub fn abandon(&self) -> Result<(), LoadError> {
+    pub fn roll_back_load(&self) -> Result<(), LoadError> {
         let path = self.path();
         let directory = path.parent().unwrap_or(path);
         remove_store(directory)?;
@@ -123,7 +123,7 @@ impl Mark {
         // Remove the marker before moving the old store back, because a server that finds the
         // marker at startup deletes the store.
         self.clear().map_err(failed)?;
-        earlier_store::move_back(directory).map_err(failed)
+        earlier_store::restore_previous_store(directory).map_err(failed)
     }
 
     /// Deletes the marker file, after which the store is the authoritative copy of the data.
@@ -140,12 +140,12 @@ impl Mark {
 /// Returns a [`LoadError`] if the files or the marker cannot be used.
 pub(crate) fn find(
     config: &Config,
-    sources: &Sources,
+    sources: &ConfigSources,
     directory: &Path,
-) -> Result<Option<Found>, LoadError> {
-    let mark_path = directory.join(MARK);
+) -> Result<Option<FoundRedisFiles>, LoadError> {
+    let mark_path = directory.join(LOAD_MARKER_FILE);
     let failed = |path: &Path, source| LoadError::Io { path: path.to_owned(), source };
-    let mark = Mark::left_at(&mark_path)?;
+    let mark = LoadMarker::lock_existing(&mark_path)?;
     if mark.is_some() {
         tracing::warn!("an earlier load of Redis data was interrupted: starting over");
         remove_store(directory)?;
@@ -159,8 +159,8 @@ pub(crate) fn find(
             mark.clear().map(|()| None).map_err(|source| failed(&mark_path, source))
         }
         (true, None) => Ok(None),
-        (false, Some(mark)) => Ok(Some(Found { files, mark })),
-        (false, None) => Ok(Some(Found { files, mark: Mark::set(&mark_path)? })),
+        (false, Some(mark)) => Ok(Some(FoundRedisFiles { files, mark })),
+        (false, None) => Ok(Some(FoundRedisFiles { files, mark: LoadMarker::set(&mark_path)? })),
     }
 }
 
@@ -168,26 +168,26 @@ pub(crate) fn find(
 /// them, as in Redis.
 pub(super) fn files_to_load(
     config: &Config,
-    sources: &Sources,
+    sources: &ConfigSources,
     directory: &Path,
 ) -> Result<Vec<PathBuf>, LoadError> {
     let rdb_file = directory.join(config.dbfilename.as_str());
-    let choice = Choice::of(config, sources);
-    if choice == Choice::Rdb && rdb_file.is_file() {
+    let choice = DataFileChoice::from_config(config, sources);
+    if choice == DataFileChoice::Rdb && rdb_file.is_file() {
         return Ok(vec![rdb_file]);
     }
     // Redis starts empty if the selected kind of file is missing. This server falls back to the
     // other kind, unless another server may have written it, as `BGREWRITEAOF` does even without
     // `appendonly`.
-    if choice == Choice::Rdb && instances::is_any_waiting(&config.dir) {
+    if choice == DataFileChoice::Rdb && instances::has_parked_stores(&config.dir) {
         return Ok(Vec::new());
     }
     let append_only = append_only(config, directory)?;
-    let is_taken = choice == Choice::AppendOnly && instances::is_rdb_file_taken(config);
+    let is_taken = choice == DataFileChoice::AppendOnly && instances::is_rdb_file_taken(config);
     // Prefer the RDB file if Redis has run without `appendonly` since this server shut down.
-    let is_newer = choice == Choice::Open
-        && is_of_redis(&rdb_file)
-        && !append_only.iter().any(|file| is_of_redis(file));
+    let is_newer = choice == DataFileChoice::Open
+        && was_written_by_redis(&rdb_file)
+        && !append_only.iter().any(|file| was_written_by_redis(file));
     let loads_rdb_file = rdb_file.is_file() && !is_taken && (append_only.is_empty() || is_newer);
     Ok(if loads_rdb_file { vec![rdb_file] } else { append_only })
 }
@@ -214,7 +214,7 @@ fn append_only(config: &Config, directory: &Path) -> Result<Vec<PathBuf>, LoadEr
     match fs::read_to_string(&manifest) {
         Ok(text) if text.starts_with(OUTDATED) => Err(LoadError::Outdated { path: manifest }),
         Ok(text) => {
-            let names = files_of_manifest(&text);
+            let names = manifest_file_names(&text);
             let names = names.ok_or_else(|| LoadError::Manifest { path: manifest.clone() })?;
             // A server that never wrote anything has empty files.
             let files: Vec<PathBuf> = names.iter().map(|name| folder.join(name)).collect();

@@ -4,7 +4,7 @@ use aryavarth_indexer::Definition;
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_resp::Command;
 use aryavarth_types::catalog::{IfExists, IndexEntry};
-use aryavarth_write_path::Commands;
+use aryavarth_write_path::EncodedCommands;
 
 use crate::server::Server;
 
@@ -12,27 +12,29 @@ use crate::server::Server;
 /// error reply would not name the index.
 pub(super) fn command(index: &IndexEntry) -> Result<Command, String> {
     let named = |why| format!("the search index \"{}\": {why}", index.name.escape_ascii());
-    Definition::of_entry(index).map(|_| index.command(IfExists::Replace)).map_err(named)
+    Definition::from_entry(index).map(|_| index.command(IfExists::Replace)).map_err(named)
 }
 
 /// Detects the flushes that drop search indexes. In Redis, flushing any database drops all indexes
 /// without an explicit command in the stream.
-pub(crate) struct Flushes {
+pub(crate) struct IndexFlushDetector {
     /// Whether the source has ever had a search index. A source without search stores index
     /// definitions as libraries, which survive a flush.
     pub has_search: bool,
 }
 
-impl Flushes {
+impl IndexFlushDetector {
     /// If a command or transaction drops all indexes, returns the names of those that it creates
     /// afterwards. Otherwise returns `None`.
-    pub fn find(&mut self, packed: &[u8]) -> Option<Vec<Vec<u8>>> {
+    pub fn detect_flush(&mut self, packed: &[u8]) -> Option<Vec<Vec<u8>>> {
         let mut created: Option<Vec<Vec<u8>>> = None;
-        Commands::each(packed, |words, _| {
-            if words.is(0, "FT._CREATEIFNX") {
+        EncodedCommands::for_each_command(packed, |words, _| {
+            if words.matches_keyword(0, "FT._CREATEIFNX") {
                 self.has_search = true;
                 created.iter_mut().for_each(|names| names.extend(words.get(1).map(Vec::from)));
-            } else if self.has_search && (words.is(0, "FLUSHALL") || words.is(0, "FLUSHDB")) {
+            } else if self.has_search
+                && (words.matches_keyword(0, "FLUSHALL") || words.matches_keyword(0, "FLUSHDB"))
+            {
                 created = Some(Vec::new());
             }
         });
@@ -40,9 +42,9 @@ impl Flushes {
     }
 }
 
-/// Drops all indexes except `kept`, completing a flush detected by [`Flushes`].
-pub(crate) fn drop_indexes_but(server: &Server, kept: &[Vec<u8>]) -> Result<(), CommandError> {
-    server.catalog.change(&server.data, &server.primary, |catalog| {
+/// Drops all indexes except `kept`, completing a flush detected by [`IndexFlushDetector`].
+pub(crate) fn drop_indexes_except(server: &Server, kept: &[Vec<u8>]) -> Result<(), CommandError> {
+    server.catalog.apply_change(&server.data, &server.primary, |catalog| {
         catalog.indexes.retain(|name, _| kept.contains(name));
         Ok(())
     })

@@ -16,17 +16,19 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use aryavarth::SEGMENTS;
-use aryavarth_diagnostics::known_files::{FileNames, HANDOVER, KnownFiles, LIST, Relation};
-use aryavarth_settings::{Config, Sources, Switch};
+use aryavarth_diagnostics::known_files::{
+    FileNames, FileRelation, HANDOVER_MARKER, KnownFiles, LIST_FILE_NAME,
+};
+use aryavarth_settings::{Config, ConfigSources, Switch};
 
-use super::found::{Choice, files_to_load, sync_directory};
+use super::found::{DataFileChoice, files_to_load, sync_directory};
 use super::own_files::files_with_data;
 use super::save::dump_path;
 
-pub(super) const WAITING: &str = "segments-waiting-";
+pub(super) const PARKED_STORE_PREFIX: &str = "segments-waiting-";
 
 pub(super) fn names(config: &Config) -> FileNames {
-    let is_on = config.given_appendonly() == Some(Switch::Yes);
+    let is_on = config.explicit_appendonly() == Some(Switch::Yes);
     let rdb = config.dbfilename.as_str().to_owned();
     FileNames { rdb, append_only: is_on.then(|| append_only_name(config)) }
 }
@@ -46,12 +48,12 @@ fn has_same_names(config: &Config, known: &KnownFiles) -> bool {
 }
 
 /// Returns whether any file that Redis would load under `config` is a renamed file of this store.
-fn has_renamed_file(config: &Config, sources: &Sources, known: &mut KnownFiles) -> bool {
+fn has_renamed_file(config: &Config, sources: &ConfigSources, known: &mut KnownFiles) -> bool {
     // Fall back to all files with data, because the manifest is marked as outdated after a crash.
     let files = files_to_load(config, sources, &config.dir);
     let files = files.unwrap_or_else(|_| files_with_data(config));
     let is_own = |file: &PathBuf| {
-        known.follow_rename(file) && known.relation(file) != Some(Relation::Ignored)
+        known.follow_rename(file) && known.relation(file) != Some(FileRelation::Ignored)
     };
     files.iter().any(is_own)
 }
@@ -61,12 +63,12 @@ fn has_renamed_file(config: &Config, sources: &Sources, known: &mut KnownFiles) 
 ///
 /// # Errors
 /// Fails if the operator may only have changed a file name and would not expect an empty server.
-pub(super) fn own_store(
+pub(super) fn find_own_store(
     config: &Config,
-    sources: &Sources,
+    sources: &ConfigSources,
     present: Option<&Path>,
 ) -> io::Result<Option<PathBuf>> {
-    let read = |folder: &Path| KnownFiles::read_in(&config.dir, folder.to_owned());
+    let read = |folder: &Path| KnownFiles::read_from_folder(&config.dir, folder.to_owned());
     let last = present.map(|it| read(it).map(|known| (it.to_owned(), known))).transpose()?;
     let mut stores: Vec<_> = last.into_iter().chain(waiting(&config.dir)).collect();
     // Match by name before content, because different servers' files may be identical.
@@ -79,7 +81,8 @@ pub(super) fn own_store(
     let Some(then) = known.names().last() else {
         return Ok(own.or_else(|| Some(present.to_owned())));
     };
-    let is_new_server = Choice::of(config, sources) != Choice::Open || dump_path(config).exists();
+    let is_new_server = DataFileChoice::from_config(config, sources) != DataFileChoice::Open
+        || dump_path(config).exists();
     // A new cluster node must not displace an existing store, because it would never release the
     // directory again.
     let is_meant = own.is_some() || is_new_server && config.cluster == Switch::No;
@@ -91,27 +94,28 @@ pub(super) fn own_store(
          continue with it under the new name, remove {}. For a second server, choose another `dir`",
         then.rdb,
         config.dbfilename.as_str(),
-        present.join(LIST).display()
+        present.join(LIST_FILE_NAME).display()
     )))
 }
 
 /// Returns the stores that are parked until their own servers start again.
 fn waiting(directory: &Path) -> impl Iterator<Item = (PathBuf, KnownFiles)> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let folders = entries.map(|entry| entry.path()).filter(|path| is_waiting(path));
-    folders.filter_map(move |it| Some((it.clone(), KnownFiles::read_in(directory, it).ok()?)))
+    let folders = entries.map(|entry| entry.path()).filter(|path| is_parked_store(path));
+    folders
+        .filter_map(move |it| Some((it.clone(), KnownFiles::read_from_folder(directory, it).ok()?)))
 }
 
-pub(super) fn is_any_waiting(directory: &Path) -> bool {
+pub(super) fn has_parked_stores(directory: &Path) -> bool {
     waiting(directory).next().is_some()
 }
 
-pub(super) fn is_waiting(folder: &Path) -> bool {
-    folder.file_name().is_some_and(|name| name.to_string_lossy().starts_with(WAITING))
+pub(super) fn is_parked_store(folder: &Path) -> bool {
+    folder.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PARKED_STORE_PREFIX))
 }
 
 pub(super) fn can_move(folder: &Path) -> bool {
-    folder.ends_with(SEGMENTS) || is_waiting(folder)
+    folder.ends_with(SEGMENTS) || is_parked_store(folder)
 }
 
 /// Returns whether the configured append-only files belong to another server's parked store.
@@ -122,23 +126,24 @@ pub(super) fn is_append_only_taken(config: &Config) -> bool {
 
 /// Returns whether the configured RDB file belongs to another server's parked store.
 pub(super) fn is_rdb_file_taken(config: &Config) -> bool {
-    waiting(&config.dir).any(|(_, known)| known.expects(&dump_path(config)))
+    waiting(&config.dir).any(|(_, known)| known.has_entry_for_path(&dump_path(config)))
 }
 
 /// Parks the `present` store, and moves the parked store `own` into its place.
-pub(super) fn exchange(
+pub(super) fn swap_stores(
     directory: &Path,
     present: Option<&Path>,
     own: Option<&Path>,
 ) -> io::Result<()> {
     // The handover note moves with its store. Losing it is safe, because the store then merely
     // counts as unsaved.
-    let move_note = |from: &Path, to: &Path| match from.join(HANDOVER).exists() {
-        true => rename(&from.join(HANDOVER), &to.join(HANDOVER)),
+    let move_note = |from: &Path, to: &Path| match from.join(HANDOVER_MARKER).exists() {
+        true => rename(&from.join(HANDOVER_MARKER), &to.join(HANDOVER_MARKER)),
         false => Ok(()),
     };
     if let Some(present) = present {
-        let mut folders = (1..u64::MAX).map(|number| directory.join(format!("{WAITING}{number}")));
+        let mut folders =
+            (1..u64::MAX).map(|number| directory.join(format!("{PARKED_STORE_PREFIX}{number}")));
         let folder = folders.find(|it| !it.exists()).expect("a directory has fewer names");
         rename(present, &folder)?;
         move_note(directory, &folder)?;

@@ -14,16 +14,16 @@ use std::sync::atomic::Ordering;
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_base::clock;
-use aryavarth_diagnostics::known_files::{Origin, digest_while};
+use aryavarth_diagnostics::known_files::{StoreOrigin, digest_cancellable};
 use aryavarth_os::process::usable_memory;
 use aryavarth_resp::{ErrorKind, cmd};
 use aryavarth_settings::{Config, Switch};
-use aryavarth_types::append_only::{Commands, CommandsError};
-use aryavarth_types::rdb::{Item, RdbError, RdbReader, is_rdb_file};
+use aryavarth_types::append_only::{AofCommandReader, AofReadError};
+use aryavarth_types::rdb::{RdbError, RdbItem, RdbReader, is_rdb_file};
 
-use super::applier::{Applier, commands_for, spools_in};
-use super::found::Found;
-use super::indexes::{Flushes, drop_indexes_but};
+use super::applier::{CommandApplier, commands_for, spool_file_factory};
+use super::found::FoundRedisFiles;
+use super::indexes::{IndexFlushDetector, drop_indexes_except};
 use super::recent_keys::RecentKeys;
 use super::save::{check_running, dump_path};
 use super::{own_files, space};
@@ -42,7 +42,7 @@ pub enum LoadError {
     Rdb { path: PathBuf, error: RdbError },
     #[error("cannot load {}: {error}; to start without all later writes, keep a copy of the \
              file and truncate it at that offset", path.display())]
-    Commands { path: PathBuf, error: CommandsError },
+    Commands { path: PathBuf, error: AofReadError },
     #[error("cannot load {}: not a manifest of append-only files; to start without them, move \
              their directory elsewhere", path.display())]
     Manifest { path: PathBuf },
@@ -98,17 +98,17 @@ fn after_refusal(error: &str) -> &'static str {
 ///
 /// # Errors
 /// Returns a [`LoadError`] if loading fails, after which the server must shut down.
-pub(crate) fn load(server: &Arc<Server>, found: &Found) -> Result<(), LoadError> {
+pub(crate) fn load(server: &Arc<Server>, found: &FoundRedisFiles) -> Result<(), LoadError> {
     // Ignore errors here, because the load itself reports an unreadable file.
-    let content = digest_while(&found.files, || check_running(&server.data)).ok();
+    let content = digest_cancellable(&found.files, || check_running(&server.data)).ok();
     read_files(server, &found.files)?;
     server.data.sync().map_err(|error| wrong(found.mark.path(), io::Error::other(error)))?;
-    let config = server.config.current();
+    let config = server.config.snapshot();
     let sequence = server.data.last_version();
-    super::divergence::note_files(&config, server.config.sources(), &found.files);
+    super::divergence::record_known_files(&config, server.config.sources(), &found.files);
     // If the origin cannot be recorded, the next load preserves the store, which is always safe.
-    let _ = own_files::update_list(&config, |known| {
-        known.set_origin(content.map(|digest| Origin { digest, sequence: sequence.0 }));
+    let _ = own_files::update_known_files(&config, |known| {
+        known.set_origin(content.map(|digest| StoreOrigin { digest, sequence: sequence.0 }));
         Ok(())
     });
     if found.files == [dump_path(&config)] {
@@ -117,11 +117,11 @@ pub(crate) fn load(server: &Arc<Server>, found: &Found) -> Result<(), LoadError>
     // Remove the marker before clients can write. Otherwise the next startup would discard their
     // writes.
     found.mark.clear().map_err(|source| wrong(found.mark.path(), source))?;
-    if let Err(error) = super::earlier_store::retire(&config.dir) {
+    if let Err(error) = super::earlier_store::archive_previous_store(&config.dir) {
         tracing::warn!(%error, "failed to rename the earlier store: the next startup will retry");
     }
-    own_files::take_over(&config, server.config.sources());
-    space::warn_if_short(&config, &server.data.store_stats());
+    own_files::take_ownership_of_files(&config, server.config.sources());
+    space::warn_if_volume_too_small(&config, &server.data.store_stats());
     server.loading.end();
     Ok(())
 }
@@ -137,10 +137,10 @@ pub(super) fn check_readable(config: &Config, files: &[PathBuf]) -> Result<(), L
             continue;
         }
         let failed = |error| LoadError::Rdb { path: path.clone(), error };
-        let mut reader = RdbReader::open_base(file, MAX_VALUE_LENGTH)
+        let mut reader = RdbReader::open_aof_base(file, MAX_VALUE_LENGTH)
             .map_err(failed)?
-            .within(memory_for_input())
-            .in_pieces(spools_in(config.dir.clone()));
+            .with_memory_limit(memory_for_input())
+            .with_piecewise_reading(spool_file_factory(config.dir.clone()));
         loop {
             match reader.read() {
                 Ok(Some(_)) => {}
@@ -158,17 +158,18 @@ pub(super) fn read_files(server: &Arc<Server>, files: &[PathBuf]) -> Result<u64,
     // Nothing expires during the load: a later command may extend a lifetime, or depend on the key.
     server.data.expiry_clock().unset();
     let directory = server.spool_directory();
-    let applier = Applier::open(&server.workers).map_err(|source| wrong(&directory, source))?;
+    let applier =
+        CommandApplier::open(&server.workers).map_err(|source| wrong(&directory, source))?;
     let mut loader = Loader {
         directory,
         server,
-        flushes: Flushes { has_search: false },
+        flushes: IndexFlushDetector { has_search: false },
         applier,
         keys: RecentKeys::default(),
         path: PathBuf::new(),
         before: 0,
         reported: clock::monotonic().as_secs(),
-        skips: server.config.current().skip_unreadable == Switch::Yes,
+        skips: server.config.snapshot().skip_unreadable == Switch::Yes,
         skipped: 0,
         must_be_rdb: false,
         may_be_truncated: false,
@@ -176,14 +177,14 @@ pub(super) fn read_files(server: &Arc<Server>, files: &[PathBuf]) -> Result<u64,
     for (number, path) in files.iter().enumerate() {
         tracing::info!(file = %path.display(), "loading Redis data");
         path.clone_into(&mut loader.path);
-        let config = server.config.current();
+        let config = server.config.snapshot();
         loader.must_be_rdb = path.ends_with(config.dbfilename.as_str());
         loader.may_be_truncated =
             number + 1 == files.len() && config.aof_load_truncated == Switch::Yes;
         loader.file()?;
     }
     server.data.expiry_clock().set(0);
-    let seconds = server.loading.seconds();
+    let seconds = server.loading.elapsed_seconds();
     let skipped = loader.skipped;
     tracing::info!(
         keys = server.data.databases().key_count(),
@@ -209,8 +210,8 @@ fn with_others(reason: String, mut reader: RdbReader<impl BufRead>) -> String {
 
 struct Loader<'s> {
     server: &'s Server,
-    flushes: Flushes,
-    applier: Applier<'static>,
+    flushes: IndexFlushDetector,
+    applier: CommandApplier<'static>,
     keys: RecentKeys,
     /// The store's directory, in which temporary spool files are created.
     directory: PathBuf,
@@ -256,10 +257,10 @@ impl Loader<'_> {
     fn rdb_file<R: BufRead>(&mut self, file: R) -> Result<(R, u64), LoadError> {
         let path = self.path.clone();
         let failed = |error| LoadError::Rdb { path: path.clone(), error };
-        let mut reader = RdbReader::open_base(file, MAX_VALUE_LENGTH)
+        let mut reader = RdbReader::open_aof_base(file, MAX_VALUE_LENGTH)
             .map_err(failed)?
-            .within(memory_for_input())
-            .in_pieces(spools_in(self.directory.clone()));
+            .with_memory_limit(memory_for_input())
+            .with_piecewise_reading(spool_file_factory(self.directory.clone()));
         let mut offset = reader.offset();
         loop {
             let before = reader.offset();
@@ -268,9 +269,9 @@ impl Loader<'_> {
             if reader.offset() > before {
                 offset = before;
             }
-            self.flushes.has_search |= matches!(read, Ok(Some(Item::Index(_))));
+            self.flushes.has_search |= matches!(read, Ok(Some(RdbItem::Index(_))));
             if let Ok(Some(item)) = &read {
-                self.keys.note(offset, item);
+                self.keys.record_item(offset, item);
             }
             match read {
                 Ok(None) => break,
@@ -294,11 +295,11 @@ impl Loader<'_> {
         }
         // The next file begins with database 0.
         self.select_first(offset)?;
-        Ok((reader.into_rest(), offset))
+        Ok((reader.into_inner(), offset))
     }
 
     fn select_first(&mut self, offset: u64) -> Result<(), LoadError> {
-        self.applier.add(&cmd("SELECT").number(0), offset);
+        self.applier.add(&cmd("SELECT").number_arg(0), offset);
         self.send_if_full(offset)
     }
 
@@ -322,24 +323,24 @@ impl Loader<'_> {
 
     /// Runs the commands of an append-only file. The last one may be truncated, as after a power cut.
     fn commands(&mut self, file: impl BufRead, from: u64) -> Result<(), LoadError> {
-        let mut commands = Commands::new(file, from).within(memory_for_input());
+        let mut commands = AofCommandReader::new(file, from).with_memory_limit(memory_for_input());
         loop {
             let offset = commands.offset();
             let mut kept_indexes = None;
-            let added = self.applier.add_packed(offset, |batch| {
+            let added = self.applier.add_encoded_commands(offset, |batch| {
                 let start = batch.len();
                 let count = commands.read(batch);
-                count.inspect(|_| kept_indexes = self.flushes.find(&batch[start..]))
+                count.inspect(|_| kept_indexes = self.flushes.detect_flush(&batch[start..]))
             });
             if let Some(kept) = kept_indexes {
                 self.flush(0)?;
-                drop_indexes_but(self.server, &kept)
+                drop_indexes_except(self.server, &kept)
                     .map_err(|error| self.refused(offset, error.to_string()))?;
             }
             match added {
                 Ok(0) => break,
                 Ok(_) => self.send_if_full(offset)?,
-                Err(CommandsError::Truncated { offset }) if self.may_be_truncated => {
+                Err(AofReadError::Truncated { offset }) if self.may_be_truncated => {
                     let file = self.path.display();
                     tracing::warn!(%file, offset, "the last command is truncated: ignored");
                     break;
@@ -371,8 +372,8 @@ impl Loader<'_> {
 
     fn flush(&mut self, in_flight: usize) -> Result<(), LoadError> {
         let refused = self.applier.flush(in_flight).map_err(|source| wrong(&self.path, source))?;
-        for command in self.keys.explain(refused, in_flight) {
-            let is_lasting = command.is_lasting();
+        for command in self.keys.annotate_rejections(refused, in_flight) {
+            let is_lasting = command.is_permanent();
             let error = self.refused(command.offset, command.error);
             if is_lasting { self.skip(error)? } else { return Err(error) }
         }
@@ -385,7 +386,7 @@ impl Loader<'_> {
         let now = clock::monotonic().as_secs();
         if now >= self.reported + REPORT_INTERVAL {
             self.reported = now;
-            let percent = (loading.part() * 100.0) as u64;
+            let percent = (loading.loaded_fraction() * 100.0) as u64;
             tracing::info!(percent, file = %self.path.display(), "loading Redis data");
         }
     }

@@ -43,16 +43,17 @@ mod transfer;
 pub(crate) mod transient;
 mod verdict;
 
-pub(crate) use append_only::{AppendOnly, Appended};
+pub(crate) use append_only::{AppendOnlyFiles, IncrementalAof};
 pub(crate) use applier::{
-    Applier, Destination, Refused, commands_for, first_error, is_lasting, spools_in,
+    ApplyDestination, CommandApplier, RejectedCommand, commands_for, first_error,
+    is_permanent_error, spool_file_factory,
 };
-pub(crate) use dump::{Basis, Dump, Survey, has_snapshot_ended};
-pub(crate) use found::{Choice, Found, find};
-pub(crate) use indexes::{Flushes, drop_indexes_but};
+pub(crate) use dump::{Dump, DumpBasis, FeatureCounts, is_snapshot_limit_error};
+pub(crate) use found::{DataFileChoice, FoundRedisFiles, find};
+pub(crate) use indexes::{IndexFlushDetector, drop_indexes_except};
 pub(crate) use load::{LoadError, load, memory_for_input};
-pub(crate) use own_connection::{OwnConnection, connect_to_self};
+pub(crate) use own_connection::{LoopbackConnection, connect_to_self};
 pub(crate) use recent_keys::RecentKeys;
-pub(crate) use save::{AtShutdown, Content, check_running, save, write_file};
+pub(crate) use save::{RdbContent, ShutdownBehavior, check_running, save, write_file};
 pub(crate) use store_copy::remove_store_copy;
-pub(crate) use transfer::{Pieces, send, start_transfer};
+pub(crate) use transfer::{ClientChunkWriter, send, start_transfer};

@@ -8,8 +8,8 @@
 use std::path::{Component, Path, PathBuf};
 
 use aryavarth::SEGMENTS;
-use aryavarth_connections::clients::Origin;
-use aryavarth_diagnostics::known_files::HANDOVER;
+use aryavarth_connections::clients::ConnectionOrigin;
+use aryavarth_diagnostics::known_files::HANDOVER_MARKER;
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_settings::{Config, SetError};
 
@@ -32,11 +32,11 @@ const OWN: [&str; 17] = [
     "cluster.fork",
     "cluster.differences",
     "cluster.version",
-    HANDOVER,
-    found::MARK,
-    earlier_store::DURING_LOAD,
-    earlier_store::DISCARDED,
-    divergence::SEEN,
+    HANDOVER_MARKER,
+    found::LOAD_MARKER_FILE,
+    earlier_store::DURING_LOAD_FOLDER,
+    earlier_store::DISCARDED_FOLDER,
+    divergence::LEGACY_SEEN_FILE,
     own_files::ORIGINALS,
     store_copy::FOLDER,
 ];
@@ -49,8 +49,8 @@ pub(crate) fn check_settings(config: &Config) -> Result<(), String> {
         ("appenddirname", config.appenddirname.as_str()),
     ] {
         if name == ".."
-            || name.starts_with(instances::WAITING)
-            || name.starts_with(earlier_store::KEPT)
+            || name.starts_with(instances::PARKED_STORE_PREFIX)
+            || name.starts_with(earlier_store::KEPT_STORE_PREFIX)
             || OWN.iter().any(|own| own.eq_ignore_ascii_case(name))
         {
             return Err(format!("{option}: the name `{name}` is reserved; choose another one"));
@@ -62,7 +62,7 @@ pub(crate) fn check_settings(config: &Config) -> Result<(), String> {
 /// Validates one name-value pair of `CONFIG SET`, restricting changes to `dbfilename`.
 pub(crate) fn check_change(
     config: &Config,
-    client: &Origin,
+    client: &ConnectionOrigin,
     (name, value): (&[u8], &[u8]),
 ) -> Result<(), SetError> {
     let why = match value {
@@ -77,9 +77,9 @@ pub(crate) fn check_change(
 
 /// Validates the target directory of `BGSAVE TO`, and returns it with symbolic links resolved. This
 /// performs blocking I/O.
-pub(crate) fn target_of_copy(
+pub(crate) fn resolve_copy_target(
     config: &Config,
-    client: &Origin,
+    client: &ConnectionOrigin,
     target: &Path,
 ) -> Result<PathBuf, CommandError> {
     let unusable = || CommandError::text("ERR the path cannot be resolved: write it without ..");
@@ -135,8 +135,8 @@ mod tests {
         let mut config = Config::default();
         config.dir = scratch.path().join("data");
         let address = ([10, 0, 0, 1], 1).into();
-        let client = Origin::Network { peer: address, local: address };
-        let may_copy = |to| target_of_copy(&config, &client, &scratch.path().join(to)).is_ok();
+        let client = ConnectionOrigin::Network { peer: address, local: address };
+        let may_copy = |to| resolve_copy_target(&config, &client, &scratch.path().join(to)).is_ok();
         assert!(may_copy("data/backups/monday") && !may_copy("elsewhere"));
     }
 }

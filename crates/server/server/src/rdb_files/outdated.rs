@@ -28,7 +28,7 @@ use std::path::{Path, PathBuf};
 
 use aryavarth::Sequence;
 use aryavarth_diagnostics::known_files::{KnownFiles, outdated_path_of};
-use aryavarth_diagnostics::rdb_header::Header;
+use aryavarth_diagnostics::rdb_header::RdbOriginHeader;
 use aryavarth_os::files::create_private;
 use aryavarth_settings::{Config, Switch};
 
@@ -39,7 +39,7 @@ use super::save::dump_path;
 /// The first line of the placeholder that replaces an RDB file deleted to free up space.
 const PLACEHOLDER: &str = "The previous RDB file was removed to make room for the next one.\n";
 
-/// Returns whether `file` is just the placeholder left by [`PreviousFile::reclaim`].
+/// Returns whether `file` is just the placeholder left by [`PreviousRdbFile::delete_to_free_space`].
 pub(super) fn is_placeholder(file: &Path) -> bool {
     let mut start = [0; PLACEHOLDER.len()];
     let read = fs::File::open(file).and_then(|file| file.read_exact_at(&mut start, 0));
@@ -52,17 +52,17 @@ pub(super) fn outdated_path(config: &Config) -> PathBuf {
 }
 
 /// A store's previous RDB file, under either its regular or its `.outdated` name.
-pub(super) struct PreviousFile<'c> {
+pub(super) struct PreviousRdbFile<'c> {
     config: &'c Config,
     store_id: u64,
     in_place: PathBuf,
     outdated: PathBuf,
 }
 
-impl<'c> PreviousFile<'c> {
-    pub fn of(config: &'c Config, store_id: u64) -> PreviousFile<'c> {
+impl<'c> PreviousRdbFile<'c> {
+    pub fn for_store(config: &'c Config, store_id: u64) -> PreviousRdbFile<'c> {
         let in_place = dump_path(config);
-        PreviousFile { config, store_id, in_place, outdated: outdated_path(config) }
+        PreviousRdbFile { config, store_id, in_place, outdated: outdated_path(config) }
     }
 
     /// Returns the present path of the file, which may not exist.
@@ -71,7 +71,7 @@ impl<'c> PreviousFile<'c> {
     }
 
     /// Renames the file to its `.outdated` name, so that it cannot be mistaken for current data.
-    pub fn set_aside(&self) -> io::Result<()> {
+    pub fn mark_outdated(&self) -> io::Result<()> {
         if !self.in_place.is_file() {
             return Ok(());
         }
@@ -79,7 +79,7 @@ impl<'c> PreviousFile<'c> {
         // An operator may have put an earlier file of this store here. It is kept now, because under
         // the outdated name it would be taken for the last save, and removed.
         if self.is_removable(&self.in_place) && self.is_backup_of_operator() {
-            own_files::keep(self.config, std::slice::from_ref(&self.in_place))?;
+            own_files::preserve_originals(self.config, std::slice::from_ref(&self.in_place))?;
         }
         fs::rename(&self.in_place, &self.outdated)?;
         sync_directory(&self.outdated)?;
@@ -95,7 +95,7 @@ impl<'c> PreviousFile<'c> {
         }
         if !self.is_removable(&self.outdated) {
             let name = Path::new(self.config.dbfilename.as_str());
-            own_files::keep_as(self.config, &[(&self.outdated, name)])?;
+            own_files::preserve_originals_as(self.config, &[(&self.outdated, name)])?;
         }
         fs::remove_file(&self.outdated)?;
         self.forget_missing();
@@ -105,15 +105,17 @@ impl<'c> PreviousFile<'c> {
     /// Deletes the file to free its space. A short placeholder takes the `.outdated` name, so that
     /// after a crash the server still knows why the RDB file is missing, and whether the files came
     /// from Redis or Valkey.
-    pub fn reclaim(&self) -> io::Result<()> {
+    pub fn delete_to_free_space(&self) -> io::Result<()> {
         let lineage = own_files::lineage(self.config);
-        let (name, mark) = Header { lineage, ..Header::new(self.store_id, Sequence(0)) }.setting();
-        self.set_aside()?;
+        let (name, mark) =
+            RdbOriginHeader { lineage, ..RdbOriginHeader::new(self.store_id, Sequence(0)) }
+                .aux_field();
+        self.mark_outdated()?;
         self.remove_outdated()?;
         writeln!(create_private(&self.outdated)?, "{PLACEHOLDER}{name} {mark}")
     }
 
-    /// Returns the number of bytes that [`reclaim`](PreviousFile::reclaim) would free.
+    /// Returns the number of bytes that [`delete_to_free_space`](PreviousRdbFile::delete_to_free_space) would free.
     pub fn reclaimable_bytes(&self) -> u64 {
         let path = self.path();
         let is_kept = !self.is_removable(path) || self.is_backup_of_operator();
@@ -132,7 +134,7 @@ impl<'c> PreviousFile<'c> {
     fn is_removable(&self, file: &Path) -> bool {
         !self.keeps_replaced_data()
             || !own_files::has_data(file)
-            || Header::of(file).store == Some(self.store_id)
+            || RdbOriginHeader::from_file(file).store == Some(self.store_id)
     }
 
     /// Returns whether the file named by `dbfilename` must be preserved because it is not this
@@ -147,7 +149,7 @@ impl<'c> PreviousFile<'c> {
     /// Records that the file is gone, because the next startup would otherwise assume that the
     /// operator deleted it.
     fn forget_missing(&self) {
-        let noted = own_files::update_list(self.config, |known| {
+        let noted = own_files::update_known_files(self.config, |known| {
             known.forget_missing();
             Ok(())
         });

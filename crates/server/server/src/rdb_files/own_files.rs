@@ -15,15 +15,15 @@ use std::path::{Path, PathBuf};
 
 use aryavarth_base::clock;
 use aryavarth_diagnostics::known_files::{
-    HANDOVER, KnownFiles, OUTDATED, Relation, digest, fingerprint, replace,
+    FileRelation, HANDOVER_MARKER, KnownFiles, OUTDATED, digest, fingerprint, replace,
 };
-use aryavarth_diagnostics::rdb_header::{Header, Lineage};
+use aryavarth_diagnostics::rdb_header::{RdbOriginHeader, ServerFamily};
 use aryavarth_os::files::create_private;
-use aryavarth_settings::{Config, Sources, Switch};
+use aryavarth_settings::{Config, ConfigSources, Switch};
 use aryavarth_topology::Mode;
 use parking_lot::Mutex;
 
-use super::append_only::{AppendOnly, is_appended_here};
+use super::append_only::{AppendOnlyFiles, was_appended_by_this_program};
 use super::found::sync_directory;
 use super::outdated::outdated_path;
 use super::save::dump_path;
@@ -42,7 +42,7 @@ pub(super) fn has_data(path: &Path) -> bool {
     match fs::metadata(path).map(|file| file.len()) {
         Ok(0) => false,
         Ok(length) if length == OUTDATED.len() as u64 && is_outdated(path) => false,
-        _ => !is_appended_here(path),
+        _ => !was_appended_by_this_program(path),
     }
 }
 
@@ -51,18 +51,19 @@ fn is_outdated(path: &Path) -> bool {
 }
 
 /// Returns whether an RDB or append-only file contains data that was not written by Aryavarth.
-pub(super) fn is_of_redis(path: &Path) -> bool {
-    has_data(path) && Header::of(path).sequence.is_none()
+pub(super) fn was_written_by_redis(path: &Path) -> bool {
+    has_data(path) && RdbOriginHeader::from_file(path).sequence.is_none()
 }
 
 /// Returns whether this store wrote the file.
-pub(super) fn is_own(config: &Config, file: &Path) -> bool {
-    KnownFiles::read(&config.dir).is_ok_and(|known| known.relation(file) == Some(Relation::Written))
+pub(super) fn was_written_by_this_store(config: &Config, file: &Path) -> bool {
+    KnownFiles::read(&config.dir)
+        .is_ok_and(|known| known.relation(file) == Some(FileRelation::Written))
 }
 
 /// Returns the existing RDB and append-only files, excluding the manifest.
 fn data_files(config: &Config) -> Vec<PathBuf> {
-    let mut files = AppendOnly::of(config).files();
+    let mut files = AppendOnlyFiles::from_config(config).files();
     files.push(dump_path(config));
     files.retain(|file| file.is_file());
     files
@@ -72,15 +73,16 @@ pub(super) fn files_with_data(config: &Config) -> Vec<PathBuf> {
     data_files(config).into_iter().filter(|file| has_data(file)).collect()
 }
 
-pub(super) fn lineage(config: &Config) -> Lineage {
+pub(super) fn lineage(config: &Config) -> ServerFamily {
     let mut files = data_files(config);
     files.push(outdated_path(config));
-    let is_valkey = files.iter().any(|file| Header::of(file).lineage == Lineage::Valkey);
-    if is_valkey { Lineage::Valkey } else { Lineage::Redis }
+    let is_valkey =
+        files.iter().any(|file| RdbOriginHeader::from_file(file).lineage == ServerFamily::Valkey);
+    if is_valkey { ServerFamily::Valkey } else { ServerFamily::Redis }
 }
 
 /// Applies `change` to the list of known files and makes the result durable.
-pub(super) fn update_list(
+pub(super) fn update_known_files(
     config: &Config,
     change: impl FnOnce(&mut KnownFiles) -> io::Result<()>,
 ) -> io::Result<()> {
@@ -91,12 +93,12 @@ pub(super) fn update_list(
 }
 
 /// Renames a complete, synced RDB file written by this store to `target`.
-pub(super) fn install(config: &Config, written: &Path, target: &Path) -> io::Result<()> {
-    update_list(config, |known| {
-        known.note_if_sent(target)?;
+pub(super) fn install_rdb_file(config: &Config, written: &Path, target: &Path) -> io::Result<()> {
+    update_known_files(config, |known| {
+        known.record_if_sent(target)?;
         let is_foreign = target.is_file() && has_data(target) && !known.may_overwrite(target);
         if is_foreign && config.keep_replaced_data == Switch::Yes {
-            keep(config, &[target.to_owned()])?;
+            preserve_originals(config, &[target.to_owned()])?;
         }
         known.rename(written, target)
     })
@@ -104,13 +106,14 @@ pub(super) fn install(config: &Config, written: &Path, target: &Path) -> io::Res
 
 /// Returns whether the server maintains the append-only files, either because the operator enabled
 /// them or because it wrote or loaded them.
-pub(crate) fn keeps_append_only(config: &Config) -> bool {
-    if config.given_appendonly() == Some(Switch::Yes) && config.mode() != Mode::Replicated {
+pub(crate) fn maintains_aof(config: &Config) -> bool {
+    if config.explicit_appendonly() == Some(Switch::Yes) && config.mode() != Mode::Replicated {
         return true;
     }
-    let files = AppendOnly::of(config);
+    let files = AppendOnlyFiles::from_config(config);
     let are_own = |known: KnownFiles| {
-        let is_own = |file: &Path| known.relation(file).is_some_and(|it| it != Relation::Ignored);
+        let is_own =
+            |file: &Path| known.relation(file).is_some_and(|it| it != FileRelation::Ignored);
         files.files().iter().all(|file| is_own(file) || !has_data(file))
     };
     files.exists()
@@ -119,34 +122,38 @@ pub(crate) fn keeps_append_only(config: &Config) -> bool {
 }
 
 /// Writes the handover note, which records that `file` contains all of the store's data.
-pub(super) fn hand_over(config: &Config, file: &Path) -> io::Result<()> {
+pub(super) fn write_handover_note(config: &Config, file: &Path) -> io::Result<()> {
     let saved = fingerprint(file)?;
-    replace(&config.dir.join(HANDOVER), &format!("{HANDOVER_TEXT}{saved}\n"))
+    replace(&config.dir.join(HANDOVER_MARKER), &format!("{HANDOVER_TEXT}{saved}\n"))
 }
 
 /// Returns the fingerprint from the handover note, provided that the store in `folder` wrote it. An
 /// operator may have restored a different store since then.
-pub(super) fn handed_over(directory: &Path, folder: &Path, known: &KnownFiles) -> Option<String> {
-    let place = if instances::is_waiting(folder) { folder } else { directory };
-    let note = fs::read_to_string(place.join(HANDOVER)).ok()?;
+pub(super) fn read_handover_note(
+    directory: &Path,
+    folder: &Path,
+    known: &KnownFiles,
+) -> Option<String> {
+    let place = if instances::is_parked_store(folder) { folder } else { directory };
+    let note = fs::read_to_string(place.join(HANDOVER_MARKER)).ok()?;
     let saved = note.lines().last().unwrap_or_default();
-    (directory.join(divergence::SEEN).exists() || known.has_written(saved))
+    (directory.join(divergence::LEGACY_SEEN_FILE).exists() || known.has_written(saved))
         .then(|| saved.to_owned())
 }
 
 /// Records the current files and their names, and marks the append-only files as outdated. Must be
 /// called before the first client write.
-pub(crate) fn take_over(config: &Config, sources: &Sources) {
-    divergence::note_files(config, sources, &[]);
-    if keeps_append_only(config)
-        && let Err(error) = AppendOnly::of(config).mark_outdated()
+pub(crate) fn take_ownership_of_files(config: &Config, sources: &ConfigSources) {
+    divergence::record_known_files(config, sources, &[]);
+    if maintains_aof(config)
+        && let Err(error) = AppendOnlyFiles::from_config(config).mark_outdated()
     {
         tracing::warn!(%error, "failed to mark the append-only files as outdated: Redis would still load them");
     }
     // Record the names last, because once they are recorded, the next startup expects the manifest
     // to exist.
-    let noted = update_list(config, |known| {
-        known.begin_with(instances::names(config));
+    let noted = update_known_files(config, |known| {
+        known.set_startup_names(instances::names(config));
         Ok(())
     });
     if let Err(error) = noted {
@@ -155,11 +162,15 @@ pub(crate) fn take_over(config: &Config, sources: &Sources) {
 }
 
 /// Moves all Redis data files aside, because a node of a sharded cluster would never update them.
-pub(crate) fn retire(config: &Config, sources: &Sources) {
+pub(crate) fn move_redis_files_aside(config: &Config, sources: &ConfigSources) {
     let mut files = data_files(config);
-    files.extend(Some(AppendOnly::of(config).manifest().to_owned()).filter(|it| it.is_file()));
+    files.extend(
+        Some(AppendOnlyFiles::from_config(config).manifest().to_owned()).filter(|it| it.is_file()),
+    );
     if !files.is_empty() {
-        match keep(config, &files).and_then(|_| files.iter().try_for_each(fs::remove_file)) {
+        match preserve_originals(config, &files)
+            .and_then(|_| files.iter().try_for_each(fs::remove_file))
+        {
             Ok(()) => tracing::warn!(
                 "Redis files moved to `{ORIGINALS}`, because a sharded cluster does not update \
                  them; set `backup-to` for backups"
@@ -167,22 +178,25 @@ pub(crate) fn retire(config: &Config, sources: &Sources) {
             Err(error) => tracing::error!(%error, "failed to move outdated Redis files aside"),
         }
     }
-    divergence::note_files(config, sources, &[]);
+    divergence::record_known_files(config, sources, &[]);
 }
 
 /// Preserves files by hard-linking them into a subfolder of `redis-originals/`, and returns that
 /// folder.
-pub(super) fn keep(config: &Config, files: &[PathBuf]) -> io::Result<PathBuf> {
+pub(super) fn preserve_originals(config: &Config, files: &[PathBuf]) -> io::Result<PathBuf> {
     let mut named = Vec::new();
     for file in files {
         named.push((file.as_path(), file.strip_prefix(&config.dir).map_err(io::Error::other)?));
     }
-    keep_as(config, &named)
+    preserve_originals_as(config, &named)
 }
 
-/// Like [`keep`], but takes each file with the name to give it. An existing folder with identical
+/// Like [`preserve_originals`], but takes each file with the name to give it. An existing folder with identical
 /// files is reused, so that a file restored at every startup is preserved only once.
-pub(super) fn keep_as(config: &Config, files: &[(&Path, &Path)]) -> io::Result<PathBuf> {
+pub(super) fn preserve_originals_as(
+    config: &Config,
+    files: &[(&Path, &Path)],
+) -> io::Result<PathBuf> {
     let originals = config.dir.join(ORIGINALS);
     let has_all = |folder: &PathBuf| {
         files.iter().all(|(file, name)| are_equal(file, &folder.join(name)).unwrap_or(false))

@@ -7,10 +7,10 @@
 use std::collections::BTreeSet;
 
 use aryavarth_resp::{Command, cmd};
-use aryavarth_types::rdb::{Item, Value};
-use aryavarth_types::validity::named;
+use aryavarth_types::rdb::{RdbItem, RdbValue};
+use aryavarth_types::validity::format_key_for_message;
 
-use super::Refused;
+use super::RejectedCommand;
 
 /// The number of a database, and the name of a key.
 type Key = (u64, Vec<u8>);
@@ -29,34 +29,39 @@ pub(crate) struct RecentKeys {
 impl RecentKeys {
     /// Records an item whose commands are added with `offset`. No other key or item may use that
     /// offset.
-    pub fn note(&mut self, offset: u64, item: &Item) {
+    pub fn record_item(&mut self, offset: u64, item: &RdbItem) {
         match item {
-            Item::Database(number) => self.database = *number,
-            Item::Entry(entry) => self.unsent.push((offset, (self.database, entry.key.clone()))),
-            Item::More(piece) => {
+            RdbItem::Database(number) => self.database = *number,
+            RdbItem::Entry(entry) => self.unsent.push((offset, (self.database, entry.key.clone()))),
+            RdbItem::More(piece) => {
                 let key = (self.database, piece.key.clone());
                 if !matches!(
                     piece.value,
-                    Value::Object(_) | Value::Substring { .. } | Value::Commands(_)
+                    RdbValue::Object(_) | RdbValue::Substring { .. } | RdbValue::Commands(_)
                 ) {
                     self.failed.insert(key.clone());
                 }
                 self.in_pieces.insert(key.clone());
                 self.unsent.push((offset, key));
             }
-            Item::Library(_) | Item::Index(_) | Item::Unsupported(_) => {}
+            RdbItem::Library(_) | RdbItem::Index(_) | RdbItem::Unsupported(_) => {}
         }
     }
 
     /// Adds the key name to each permanent error, keeping only the first such error per key. Call
-    /// this with the result of every [`Applier::flush`](super::Applier::flush) and the same
+    /// this with the result of every [`CommandApplier::flush`](super::CommandApplier::flush) and the same
     /// `in_flight` argument, which must be 0 or 1.
-    pub fn explain(&mut self, mut refusals: Vec<Refused>, in_flight: usize) -> Vec<Refused> {
+    pub fn annotate_rejections(
+        &mut self,
+        mut refusals: Vec<RejectedCommand>,
+        in_flight: usize,
+    ) -> Vec<RejectedCommand> {
         refusals.retain_mut(|refused| {
             let mut recent = self.in_flight.iter().chain(&self.unsent);
             match recent.find(|(offset, _)| *offset == refused.offset) {
-                Some((_, key)) if refused.is_lasting() => {
-                    refused.error = format!("{} ({})", refused.error, named(&key.1));
+                Some((_, key)) if refused.is_permanent() => {
+                    refused.error =
+                        format!("{} ({})", refused.error, format_key_for_message(&key.1));
                     self.failed.insert(key.clone())
                 }
                 _ => true,
@@ -72,35 +77,38 @@ impl RecentKeys {
     pub fn into_removals(self) -> Vec<Command> {
         let incomplete = self.failed.intersection(&self.in_pieces);
         incomplete
-            .flat_map(|(database, key)| [cmd("SELECT").number(*database), cmd("DEL").arg(key)])
+            .flat_map(|(database, key)| [cmd("SELECT").number_arg(*database), cmd("DEL").arg(key)])
             .collect()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use aryavarth_types::rdb::{Entry, Object};
+    use aryavarth_types::rdb::{Object, RdbEntry};
 
     use super::*;
 
     #[test]
     fn a_key_is_named_once_and_removed_if_it_has_lost_a_piece() {
         let entry = |key: &str| {
-            let value = Value::Object(Object::String(Vec::new()));
-            Box::new(Entry { key: key.into(), value, expires_at: None })
+            let value = RdbValue::Object(Object::String(Vec::new()));
+            Box::new(RdbEntry { key: key.into(), value, expires_at: None })
         };
-        let refused = |offset| Refused { offset, error: "ERR too long".to_owned() };
+        let refused = |offset| RejectedCommand { offset, error: "ERR too long".to_owned() };
         let mut keys = RecentKeys::default();
-        keys.note(1, &Item::Database(3));
-        keys.note(2, &Item::Entry(entry("whole")));
-        keys.note(3, &Item::Entry(entry("long")));
-        assert!(keys.explain(Vec::new(), 1).is_empty());
-        keys.note(4, &Item::More(entry("long")));
-        keys.note(5, &Item::More(entry("long")));
-        let explained = keys.explain([2, 4, 5].map(refused).into(), 0);
+        keys.record_item(1, &RdbItem::Database(3));
+        keys.record_item(2, &RdbItem::Entry(entry("whole")));
+        keys.record_item(3, &RdbItem::Entry(entry("long")));
+        assert!(keys.annotate_rejections(Vec::new(), 1).is_empty());
+        keys.record_item(4, &RdbItem::More(entry("long")));
+        keys.record_item(5, &RdbItem::More(entry("long")));
+        let explained = keys.annotate_rejections([2, 4, 5].map(refused).into(), 0);
         let errors: Vec<_> = explained.into_iter().map(|it| it.error).collect();
         assert_eq!(errors, ["ERR too long (key \"whole\")", "ERR too long (key \"long\")"]);
         let removals: Vec<_> = keys.into_removals().into_iter().map(|it| it.packed()).collect();
-        assert_eq!(removals, [cmd("SELECT").number(3).packed(), cmd("DEL").arg("long").packed()]);
+        assert_eq!(
+            removals,
+            [cmd("SELECT").number_arg(3).packed(), cmd("DEL").arg("long").packed()]
+        );
     }
 }

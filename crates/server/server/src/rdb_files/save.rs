@@ -15,9 +15,9 @@ use std::io::{self, BufWriter, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
-use aryavarth::Fullness;
+use aryavarth::DiskFullness;
 use aryavarth_base::clock;
-use aryavarth_diagnostics::rdb_header::Lineage;
+use aryavarth_diagnostics::rdb_header::ServerFamily;
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_os::files::create_private;
@@ -25,15 +25,15 @@ use aryavarth_settings::{Config, RdbFormat};
 use aryavarth_types::rdb::Format;
 
 use super::dump::Dump;
-use super::dump::{Survey, has_snapshot_ended};
-use super::outdated::{PreviousFile, is_placeholder, outdated_path};
+use super::dump::{FeatureCounts, is_snapshot_limit_error};
+use super::outdated::{PreviousRdbFile, is_placeholder, outdated_path};
 use super::own_files;
 use super::space::{self, BoundedFile};
 use crate::server::Server;
 
 /// The data to include in an RDB file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Content {
+pub(crate) enum RdbContent {
     Everything,
     /// Include only the function libraries.
     Functions,
@@ -41,7 +41,7 @@ pub(crate) enum Content {
 
 /// What a save does if the server shuts down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum AtShutdown {
+pub(crate) enum ShutdownBehavior {
     Abort,
     Continue,
 }
@@ -70,7 +70,7 @@ fn remedy(error: &io::Error) -> &'static str {
 /// # Errors
 /// Fails if the RDB file cannot be written or, on a server that writes no RDB file, if the
 /// checkpoint fails. The error also appears in the log and in `INFO`.
-pub(crate) fn save(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
+pub(crate) fn save(server: &Server, at_shutdown: ShutdownBehavior) -> CommandResult {
     server.checkpoints.clear_request();
     let outcome = match server.data.checkpoint() {
         // The RDB file does not depend on the checkpoint, and may fit once the old one is removed.
@@ -91,7 +91,7 @@ pub(crate) fn save(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
         Err(error) => {
             // An aborted save leaves the file in place, because `SHUTDOWN NOSAVE` must not rename it.
             let is_aborted =
-                at_shutdown == AtShutdown::Abort && server.data.shutdown().is_requested();
+                at_shutdown == ShutdownBehavior::Abort && server.data.shutdown().is_requested();
             let error = if is_aborted { error } else { after_failure(server, error) };
             tracing::warn!(%error, "save failed");
             server.checkpoints.end(Err(error.to_string()));
@@ -103,7 +103,7 @@ pub(crate) fn save(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
 /// Sets the stale RDB file aside and schedules another save. Returns `error` extended with what
 /// happened to the file.
 fn after_failure(server: &Server, error: CommandError) -> CommandError {
-    let config = server.config.current();
+    let config = server.config.snapshot();
     if !config.save.is_empty() {
         server.checkpoints.request_save();
     }
@@ -123,7 +123,8 @@ pub(super) fn set_aside_if_outdated(server: &Server) -> io::Result<()> {
     let checkpoints = &server.checkpoints;
     if is_only_a_copy && checkpoints.writes_files() && checkpoints.unsaved_changes(&server.data) > 0
     {
-        PreviousFile::of(&server.config.current(), server.data.store_id()).set_aside()?;
+        PreviousRdbFile::for_store(&server.config.snapshot(), server.data.store_id())
+            .mark_outdated()?;
     }
     Ok(())
 }
@@ -134,7 +135,7 @@ pub(super) fn dump_path(config: &Config) -> PathBuf {
 }
 
 /// Returns the temporary path at which a new RDB file is written.
-pub(super) fn unfinished_path(server: &Server, config: &Config) -> PathBuf {
+pub(super) fn temporary_rdb_path(server: &Server, config: &Config) -> PathBuf {
     let mut unfinished = dump_path(config).into_os_string();
     if server.transience.is_active() {
         // Make the name unique, because other transient servers may save in the same directory.
@@ -144,13 +145,13 @@ pub(super) fn unfinished_path(server: &Server, config: &Config) -> PathBuf {
     unfinished.into()
 }
 
-fn replace_file(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
-    let config = server.config.current();
+fn replace_file(server: &Server, at_shutdown: ShutdownBehavior) -> CommandResult {
+    let config = server.config.snapshot();
     let path = dump_path(&config);
-    let unfinished = unfinished_path(server, &config);
+    let unfinished = temporary_rdb_path(server, &config);
     let proceed = || match at_shutdown {
-        AtShutdown::Abort => check_running(&server.data),
-        AtShutdown::Continue => Ok(()),
+        ShutdownBehavior::Abort => check_running(&server.data),
+        ShutdownBehavior::Continue => Ok(()),
     };
     let replace = || {
         let unlogged = server.checkpoints.unlogged_changes();
@@ -162,10 +163,10 @@ fn replace_file(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
             keys = file.write(&unfinished, &proceed)?;
             super::transient::install(server, &unfinished, &path)?;
         } else {
-            let previous = PreviousFile::of(&config, server.data.store_id());
+            let previous = PreviousRdbFile::for_store(&config, server.data.store_id());
             make_room(server, &previous, || file.length(&proceed))?;
             keys = file.write(&unfinished, &proceed)?;
-            own_files::install(&config, &unfinished, &path)?;
+            own_files::install_rdb_file(&config, &unfinished, &path)?;
             if let Err(error) = previous.remove_outdated() {
                 tracing::warn!(%error, "failed to remove the outdated RDB file");
             }
@@ -179,12 +180,12 @@ fn replace_file(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
         let _ = fs::remove_file(&unfinished);
         // Report a full disk as the real cause, because the store invalidates snapshots when it
         // needs their space.
-        let is_full = server.data.disk_space().is_ok_and(|it| it.fullness >= Fullness::Tight);
-        let source = match is_full && has_snapshot_ended(&source) {
+        let is_full = server.data.disk_space().is_ok_and(|it| it.fullness >= DiskFullness::Tight);
+        let source = match is_full && is_snapshot_limit_error(&source) {
             true => io::Error::new(ErrorKind::StorageFull, "the disk is full"),
             false => source,
         };
-        CommandError::because(SaveError { path, source })
+        CommandError::from_reason(SaveError { path, source })
     })
 }
 
@@ -194,24 +195,24 @@ fn replace_file(server: &Server, at_shutdown: AtShutdown) -> CommandResult {
 /// volume is nearly too small.
 fn make_room(
     server: &Server,
-    previous: &PreviousFile<'_>,
+    previous: &PreviousRdbFile<'_>,
     length: impl FnOnce() -> io::Result<u64>,
 ) -> io::Result<()> {
     let directory = server.data.directory();
     let estimate = space::estimated_length(&server.data.store_stats(), previous.path());
-    if space::free_space(directory) >= space::needed_for(2 * estimate) {
+    if space::free_space(directory) >= space::required_free_space(2 * estimate) {
         return Ok(());
     }
-    let needed = space::needed_for(length()?);
+    let needed = space::required_free_space(length()?);
     let free = space::free_space(directory);
     if needed <= free {
         return Ok(());
     }
     if needed > free + previous.reclaimable_bytes() {
-        return Err(space::no_room(needed, free));
+        return Err(space::insufficient_space_error(needed, free));
     }
     tracing::info!("the volume has no room for two RDB files: the previous one is removed first");
-    previous.reclaim()
+    previous.delete_to_free_space()
 }
 
 /// Returns an error if the server is shutting down.
@@ -249,7 +250,7 @@ impl NewFile {
         proceed: &impl Fn() -> io::Result<()>,
     ) -> io::Result<NewFile> {
         dump.header.lineage = own_files::lineage(config);
-        let format = format(config, &dump, proceed)?;
+        let format = choose_rdb_format(config, &dump, proceed)?;
         Ok(NewFile { dump, format, created: clock::wall().as_secs().to_string() })
     }
 
@@ -285,7 +286,7 @@ impl NewFile {
 
 /// Returns the oldest RDB format that preserves all data, or the format that the operator has
 /// configured.
-pub(super) fn format(
+pub(super) fn choose_rdb_format(
     config: &Config,
     dump: &Dump,
     proceed: impl FnMut() -> io::Result<()>,
@@ -294,19 +295,19 @@ pub(super) fn format(
         RdbFormat::Redis7 => Format::Redis7,
         RdbFormat::Redis7_4 => Format::Redis7_4,
         RdbFormat::Valkey9 => Format::Valkey9,
-        RdbFormat::Auto => match dump.survey(proceed)? {
-            Survey { producers: streams @ 1.., .. } => {
+        RdbFormat::Auto => match dump.count_features(proceed)? {
+            FeatureCounts { producers: streams @ 1.., .. } => {
                 tracing::info!(
                     streams,
                     "streams have idempotent producers, so the RDB file needs Redis 8.6 or later: see `rdb-format`"
                 );
                 Format::Redis8_6
             }
-            Survey { field_deadlines: 0, .. } => Format::Redis7,
-            Survey { field_deadlines: fields, .. } => {
+            FeatureCounts { field_deadlines: 0, .. } => Format::Redis7,
+            FeatureCounts { field_deadlines: fields, .. } => {
                 let (format, reader) = match own_files::lineage(config) {
-                    Lineage::Redis => (Format::Redis7_4, "Redis 7.4"),
-                    Lineage::Valkey => (Format::Valkey9, "Valkey 9"),
+                    ServerFamily::Redis => (Format::Redis7_4, "Redis 7.4"),
+                    ServerFamily::Valkey => (Format::Valkey9, "Valkey 9"),
                 };
                 tracing::info!(
                     fields,

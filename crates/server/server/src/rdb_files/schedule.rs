@@ -19,17 +19,17 @@ use std::time::Duration;
 
 use aryavarth::Sequence;
 use aryavarth_base::clock;
-use aryavarth_diagnostics::rdb_header::Header;
+use aryavarth_diagnostics::rdb_header::RdbOriginHeader;
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_settings::{Config, SavePoints, Sources, Switch};
+use aryavarth_settings::{Config, ConfigSources, SavePoints, Switch};
 use aryavarth_topology::Mode;
 
-use super::append_only::AppendOnly;
+use super::append_only::AppendOnlyFiles;
 use super::dump::Dump;
 use super::outdated::outdated_path;
 use super::save::{
-    AtShutdown, dump_path, save, set_aside_if_outdated, unfinished_path, write_file,
+    ShutdownBehavior, dump_path, save, set_aside_if_outdated, temporary_rdb_path, write_file,
 };
 use super::{instances, own_files};
 use crate::rdb_files::state::{Checkpoints, FinalSave};
@@ -47,20 +47,20 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Applies Redis's defaults for `save` and `appendonly` to a standalone server that was invoked as
 /// Redis. Any server with a current or set-aside RDB file also gets the default for `save`.
-pub(crate) fn inherit_defaults(config: &mut Config, sources: &Sources) {
+pub(crate) fn inherit_defaults(config: &mut Config, sources: &ConfigSources) {
     let path = dump_path(config);
     let is_redis = sources.redis.is_some() && config.cluster == Switch::No;
-    if is_redis && config.given_appendonly().is_none() {
+    if is_redis && config.explicit_appendonly().is_none() {
         config.appendonly = Switch::No;
     }
-    if !path.is_file() && config.given_save().is_some() {
+    if !path.is_file() && config.explicit_save().is_some() {
         return;
     }
     if !path.is_file() && !is_redis && !outdated_path(config).is_file() {
         return;
     }
-    match config.given_save() {
-        None => config.save = SavePoints::default_of_redis(),
+    match config.explicit_save() {
+        None => config.save = SavePoints::redis_default(),
         Some(points) if points.is_empty() => tracing::warn!(
             file = %path.display(),
             "the RDB file lacks later writes until the next SAVE, because `save` is empty"
@@ -71,10 +71,10 @@ pub(crate) fn inherit_defaults(config: &mut Config, sources: &Sources) {
 
 /// Enables the writing of RDB files. Must be called before clients are served.
 pub(crate) fn prepare(server: &Server) {
-    let config = server.config.current();
+    let config = server.config.snapshot();
     let path = dump_path(&config);
-    let is_own = own_files::is_own(&config, &path);
-    let saved = match Header::of(&path).sequence.filter(|_| is_own) {
+    let is_own = own_files::was_written_by_this_store(&config, &path);
+    let saved = match RdbOriginHeader::from_file(&path).sequence.filter(|_| is_own) {
         Some(sequence) => sequence,
         None if path.exists() || !config.save.is_empty() => Sequence(0),
         None => server.data.last_version(),
@@ -89,7 +89,7 @@ pub(crate) fn prepare(server: &Server) {
     }
     if !server.transience.is_active() {
         // Delete any temporary file left by a killed save, which may occupy much of the volume.
-        let _ = fs::remove_file(unfinished_path(server, &config));
+        let _ = fs::remove_file(temporary_rdb_path(server, &config));
     }
     let outdated = outdated_path(&config);
     if !config.save.is_empty() && !path.exists() && outdated.is_file() {
@@ -97,7 +97,7 @@ pub(crate) fn prepare(server: &Server) {
             "{} is missing, as the writes before this start were not saved",
             path.display()
         );
-        server.checkpoints.inherit_failure(why);
+        server.checkpoints.restore_last_save_error(why);
         server.checkpoints.request_save();
     }
     server.checkpoints.writes_rdb_file.store(true, Ordering::Relaxed);
@@ -111,21 +111,21 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
     let server = Arc::clone(server);
     std::thread::Builder::new().name("aryavarth-save".to_owned()).spawn(move || {
         let mut refreshed = clock::monotonic();
-        let mut names = instances::names(&server.config.current());
+        let mut names = instances::names(&server.config.snapshot());
         let mut retry_at = Duration::ZERO;
         while !server.data.shutdown().is_requested_within(TICK) {
-            let now = instances::names(&server.config.current());
+            let now = instances::names(&server.config.snapshot());
             let has_new_names = std::mem::replace(&mut names, now) != names;
             if has_new_names || clock::monotonic() >= refreshed + REFRESH_INTERVAL {
                 refreshed = clock::monotonic();
-                refresh_list(&server);
+                refresh_known_files(&server);
             }
             let began = clock::monotonic();
             let may_begin = began >= retry_at || server.checkpoints.last_succeeded();
             if may_begin
                 && is_due(&server)
                 && server.checkpoints.begin().is_ok()
-                && save(&server, AtShutdown::Abort).is_err()
+                && save(&server, ShutdownBehavior::Abort).is_err()
             {
                 let ended = clock::monotonic();
                 let delay = ended.saturating_sub(began) * RETRY_FACTOR;
@@ -137,14 +137,14 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
 
 /// Updates the list of known files with any changes to the files or their names made while the
 /// server is running.
-pub(crate) fn refresh_list(server: &Server) {
+pub(crate) fn refresh_known_files(server: &Server) {
     if server.loading.is_active() || server.transience.is_active() {
         return;
     }
-    let config = server.config.current();
-    let refreshed = own_files::update_list(&config, |known| {
-        known.continue_with(instances::names(&config));
-        known.note_if_sent(&dump_path(&config))?;
+    let config = server.config.snapshot();
+    let refreshed = own_files::update_known_files(&config, |known| {
+        known.set_runtime_names(instances::names(&config));
+        known.record_if_sent(&dump_path(&config))?;
         known.expire_transfer_before(clock::wall().saturating_sub(REFRESH_INTERVAL).as_secs());
         known.refresh();
         Ok(())
@@ -167,16 +167,18 @@ pub(crate) fn unsaved_changes(data: &Data, checkpoints: &Checkpoints) -> u64 {
 /// the first `SAVE`. Otherwise a restored backup would be identical to the stale file and would go
 /// unnoticed.
 fn keeps_file_fresh(server: &Server, config: &Config) -> bool {
-    let has_saved =
-        || !server.checkpoints.last_succeeded() || own_files::is_own(config, &dump_path(config));
-    !config.save.is_empty() || config.given_save().is_none() && has_saved()
+    let has_saved = || {
+        !server.checkpoints.last_succeeded()
+            || own_files::was_written_by_this_store(config, &dump_path(config))
+    };
+    !config.save.is_empty() || config.explicit_save().is_none() && has_saved()
 }
 
 fn is_due(server: &Server) -> bool {
     let seconds = clock::wall()
         .as_secs()
         .saturating_sub(server.checkpoints.last_save.load(Ordering::Relaxed));
-    let config = server.config.current();
+    let config = server.config.snapshot();
     if server.checkpoints.is_save_requested() && !keeps_file_fresh(server, &config) {
         server.checkpoints.clear_request();
     }
@@ -187,33 +189,33 @@ fn is_due(server: &Server) -> bool {
 
 /// Rewrites the RDB file after `FLUSHALL` so that, as in Redis, the deleted keys do not remain in
 /// it.
-pub(crate) fn after_flush(server: &Server) {
-    let config = server.config.current();
+pub(crate) fn save_after_flush(server: &Server) {
+    let config = server.config.snapshot();
     if server.checkpoints.writes_files()
         && keeps_file_fresh(server, &config)
-        && (config.given_save().is_some() || dump_path(&config).exists())
+        && (config.explicit_save().is_some() || dump_path(&config).exists())
         && !server.loading.is_active()
     {
-        server.checkpoints.begin_next();
+        server.checkpoints.begin_blocking();
         // The flush succeeds even if the save fails. The failure appears in the log and in `INFO`.
-        let _ = save(server, AtShutdown::Abort);
+        let _ = save(server, ShutdownBehavior::Abort);
     }
 }
 
 /// Returns whether this process has saved the RDB file and nothing has changed since.
 fn is_file_current(server: &Server, config: &Config) -> bool {
     let dump = dump_path(config);
-    server.checkpoints.count() > 0
+    server.checkpoints.save_count() > 0
         && unsaved_changes(&server.data, &server.checkpoints) == 0
-        && own_files::is_own(config, &dump)
-        && Header::of(&dump).sequence == Some(server.checkpoints.saved())
+        && own_files::was_written_by_this_store(config, &dump)
+        && RdbOriginHeader::from_file(&dump).sequence == Some(server.checkpoints.saved_sequence())
 }
 
 /// Writes the final data files from which Redis can take over. Clients must have stopped writing.
 ///
 /// # Errors
 /// Fails if the files could not be brought up to date. The store still contains all data.
-pub(crate) fn at_shutdown(server: &Server) -> CommandResult {
+pub(crate) fn save_at_shutdown(server: &Server) -> CommandResult {
     if !server.checkpoints.writes_files() || server.loading.is_active() {
         return Ok(());
     }
@@ -223,16 +225,16 @@ pub(crate) fn at_shutdown(server: &Server) -> CommandResult {
         if !is_wanted {
             return Ok(());
         }
-        server.checkpoints.begin_next();
-        return save(server, AtShutdown::Continue);
+        server.checkpoints.begin_blocking();
+        return save(server, ShutdownBehavior::Continue);
     }
-    let config = server.config.current();
+    let config = server.config.snapshot();
     let final_save = server.checkpoints.final_save();
     let dump = dump_path(&config);
-    let keeps_append_only = own_files::keeps_append_only(&config);
-    let noted = own_files::update_list(&config, |known| {
-        known.continue_with(instances::names(&config));
-        known.note_if_sent(&dump)?;
+    let keeps_append_only = own_files::maintains_aof(&config);
+    let noted = own_files::update_known_files(&config, |known| {
+        known.set_runtime_names(instances::names(&config));
+        known.record_if_sent(&dump)?;
         known.forget_transfer();
         Ok(())
     });
@@ -243,29 +245,30 @@ pub(crate) fn at_shutdown(server: &Server) -> CommandResult {
         FinalSave::Always => true,
         FinalSave::Never => false,
         FinalSave::IfConfigured => {
-            keeps_file_fresh(server, &config) || keeps_append_only && config.given_save().is_none()
+            keeps_file_fresh(server, &config)
+                || keeps_append_only && config.explicit_save().is_none()
         }
     };
     let mut is_current = is_file_current(server, &config);
     let mut outcome = Ok(());
     if is_wanted && !is_current {
-        server.checkpoints.begin_next();
+        server.checkpoints.begin_blocking();
         // Rename the stale file before saving, because a service manager may kill the process
         // during a long save.
         if let Err(error) = set_aside_if_outdated(server) {
             tracing::warn!(%error, "failed to rename the outdated RDB file");
         }
-        outcome = save(server, AtShutdown::Continue);
+        outcome = save(server, ShutdownBehavior::Continue);
         is_current = outcome.is_ok();
     }
     // In Redis, `NOSAVE` concerns only the RDB file.
-    let is_on = config.given_appendonly() == Some(Switch::Yes);
+    let is_on = config.explicit_appendonly() == Some(Switch::Yes);
     let mut saved = is_current.then_some(dump);
     if keeps_append_only && (is_on || final_save != FinalSave::Never) {
         let renewed = renew_append_only(server, &config, saved);
         // If both have failed, the error of the RDB file has the better advice.
         outcome.clone()?;
-        let failed = |error| CommandError::because(format!("append-only files: {error}"));
+        let failed = |error| CommandError::from_reason(format!("append-only files: {error}"));
         saved = Some(renewed.map_err(failed)?);
     } else if keeps_append_only {
         return outcome;
@@ -275,7 +278,7 @@ pub(crate) fn at_shutdown(server: &Server) -> CommandResult {
         // A replicated server writes no handover note, because the other nodes may have accepted
         // further writes.
         Some(file) if config.mode() != Mode::Replicated => {
-            own_files::hand_over(&config, &file).map_err(CommandError::because)
+            own_files::write_handover_note(&config, &file).map_err(CommandError::from_reason)
         }
         _ => Ok(()),
     }
@@ -288,7 +291,7 @@ fn renew_append_only(
     config: &Config,
     current: Option<PathBuf>,
 ) -> io::Result<PathBuf> {
-    let (renewal, _) = AppendOnly::of(config).renew()?;
+    let (renewal, _) = AppendOnlyFiles::from_config(config).begin_rewrite()?;
     match current {
         // Use a hard link only if there is no room for a copy, because copying a backup over the
         // RDB file would then overwrite the base too.

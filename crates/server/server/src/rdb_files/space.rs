@@ -12,7 +12,7 @@ use aryavarth_os::files::{Tmpfs, is_on_tmpfs};
 use aryavarth_settings::{Config, Switch};
 use rustix::fs::StatVfs;
 
-use super::own_files::keeps_append_only;
+use super::own_files::maintains_aof;
 use super::save::dump_path;
 use crate::memory_budget;
 
@@ -23,13 +23,13 @@ const SYNC_INTERVAL: u64 = 8 * MIB;
 
 /// Returns the free space on the volume of `directory` in bytes, or `u64::MAX` if it is unknown.
 pub(super) fn free_space(directory: &Path) -> u64 {
-    within_memory(available(rustix::fs::statvfs(directory)), Tmpfs::at(directory).is_some())
+    within_memory(available(rustix::fs::statvfs(directory)), Tmpfs::containing(directory).is_some())
 }
 
 /// Limits the free space on a tmpfs to the available memory, because the kernel kills a process
 /// that exceeds its container's limit.
 fn within_memory(free: u64, is_on_tmpfs: bool) -> u64 {
-    if is_on_tmpfs { free.min(memory_budget::left_for_other_files()) } else { free }
+    if is_on_tmpfs { free.min(memory_budget::available_tmpfs_bytes()) } else { free }
 }
 
 /// Returns a volume's available bytes. Some network and FUSE file systems report no size at all,
@@ -47,7 +47,7 @@ fn headroom(length: u64) -> u64 {
 }
 
 /// Returns the free space that is needed to write a file of `length` bytes.
-pub(super) fn needed_for(length: u64) -> u64 {
+pub(super) fn required_free_space(length: u64) -> u64 {
     length + headroom(length)
 }
 
@@ -57,17 +57,17 @@ pub(super) fn estimated_length(stats: &Stats, previous: &Path) -> u64 {
 }
 
 /// Returns the error for a file that needs more than the free space.
-pub(super) fn no_room(needed: u64, free: u64) -> io::Error {
+pub(super) fn insufficient_space_error(needed: u64, free: u64) -> io::Error {
     let text = format!(
         "the volume has {} free, but the file needs at least {}",
-        mebibytes(free),
-        mebibytes(needed)
+        format_mebibytes(free),
+        format_mebibytes(needed)
     );
     io::Error::new(ErrorKind::StorageFull, text)
 }
 
 /// Formats a size for a message.
-pub(super) fn mebibytes(bytes: u64) -> String {
+pub(super) fn format_mebibytes(bytes: u64) -> String {
     format!("{:.1} MiB", bytes as f64 / MIB as f64)
 }
 
@@ -76,10 +76,10 @@ pub(super) fn mebibytes(bytes: u64) -> String {
 /// Redis needs room for two RDB files. This server also has its store, keeps the files that it has
 /// loaded, and keeps the store while a backup is loaded. So a volume that was large enough for Redis
 /// may be too small, and the operator should learn that now, rather than during an emergency.
-pub(super) fn warn_if_short(config: &Config, stats: &Stats) {
+pub(super) fn warn_if_volume_too_small(config: &Config, stats: &Stats) {
     let loaded = dump_path(config);
-    let files = 1 + u64::from(keeps_append_only(config));
-    let for_save = needed_for(files * estimated_length(stats, &loaded));
+    let files = 1 + u64::from(maintains_aof(config));
+    let for_save = required_free_space(files * estimated_length(stats, &loaded));
     let (for_save, for_both, alternative) = match config.keep_replaced_data {
         Switch::Yes => (
             for_save,
@@ -101,11 +101,11 @@ pub(super) fn warn_if_short(config: &Config, stats: &Stats) {
         false => "to put a backup back",
     };
     tracing::warn!(
-        free = mebibytes(free),
-        needed_to_save = mebibytes(for_save),
-        needed_to_save_and_put_back = mebibytes(for_both),
+        free = format_mebibytes(free),
+        needed_to_save = format_mebibytes(for_save),
+        needed_to_save_and_put_back = format_mebibytes(for_both),
         "the volume is too small {what}: enlarge it by about {}{alternative}",
-        mebibytes(for_both - free)
+        format_mebibytes(for_both - free)
     );
 }
 
@@ -128,11 +128,11 @@ impl BoundedFile {
 
 impl Write for BoundedFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let needed = needed_for(self.length + bytes.len() as u64);
+        let needed = required_free_space(self.length + bytes.len() as u64);
         let free = available(rustix::fs::fstatvfs(&self.file));
         let free = within_memory(free, is_on_tmpfs(&self.file)).saturating_add(self.length);
         if needed > free {
-            return Err(no_room(needed, free));
+            return Err(insufficient_space_error(needed, free));
         }
         if self.length >= self.synced + SYNC_INTERVAL {
             self.file.sync_data()?;

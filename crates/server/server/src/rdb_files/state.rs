@@ -9,7 +9,7 @@ use parking_lot::{Condvar, Mutex};
 
 /// The error returned when another checkpoint is already being written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Busy;
+pub struct SaveInProgress;
 
 /// Whether the RDB file is written at shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,9 +45,9 @@ pub struct Checkpoints {
     took: AtomicU64,
 }
 
-pub struct Pause<'a>(&'a Checkpoints);
+pub struct CheckpointPauseGuard<'a>(&'a Checkpoints);
 
-impl Drop for Pause<'_> {
+impl Drop for CheckpointPauseGuard<'_> {
     fn drop(&mut self) {
         self.0.admit_next();
     }
@@ -63,30 +63,30 @@ impl Checkpoints {
     }
 
     /// Begins a checkpoint. The caller must call [`end`](Checkpoints::end).
-    pub fn begin(&self) -> Result<(), Busy> {
+    pub fn begin(&self) -> Result<(), SaveInProgress> {
         if std::mem::replace(&mut *self.under_way.lock(), true) {
-            return Err(Busy);
+            return Err(SaveInProgress);
         }
-        self.note_start();
+        self.record_start();
         Ok(())
     }
 
     /// Waits for any checkpoint in progress to finish, then begins a new one.
-    pub fn begin_next(&self) {
+    pub fn begin_blocking(&self) {
         let mut under_way = self.under_way.lock();
         self.ended.wait_while(&mut under_way, |under_way| *under_way);
         *under_way = true;
-        self.note_start();
+        self.record_start();
     }
 
     /// Waits for any checkpoint in progress to finish, and blocks new ones until the returned guard
     /// is dropped.
-    pub fn pause(&self) -> Pause<'_> {
-        self.begin_next();
-        Pause(self)
+    pub fn pause(&self) -> CheckpointPauseGuard<'_> {
+        self.begin_blocking();
+        CheckpointPauseGuard(self)
     }
 
-    fn note_start(&self) {
+    fn record_start(&self) {
         self.began.store(clock::monotonic().as_millis() as u64, Ordering::Relaxed);
     }
 
@@ -128,7 +128,7 @@ impl Checkpoints {
         *self.final_save.lock() = choice;
     }
 
-    pub fn note_unlogged_change(&self) {
+    pub fn record_unlogged_change(&self) {
         self.unlogged.fetch_add(1, Ordering::Relaxed);
     }
 
@@ -137,7 +137,7 @@ impl Checkpoints {
     }
 
     /// Returns the sequence number of the last write included in the RDB file.
-    pub fn saved(&self) -> Sequence {
+    pub fn saved_sequence(&self) -> Sequence {
         Sequence(self.saved.load(Ordering::Relaxed))
     }
 
@@ -153,18 +153,18 @@ impl Checkpoints {
     pub fn unsaved_changes(&self, data: &Data) -> u64 {
         let saved = self.saved.load(Ordering::Relaxed);
         let last = data.last_version();
-        let unchanged = bookkeeping::unchanged(data);
+        let unchanged = bookkeeping::unchanged_sequence_range(data);
         let saved = if unchanged.contains(&saved) { unchanged.end.min(last.0) } else { saved };
         last.0.abs_diff(saved).saturating_add(self.unlogged_changes())
     }
 
     /// Returns for how many seconds the current checkpoint has been running, if there is one.
-    pub fn current_seconds(&self) -> Option<u64> {
-        let began = self.is_under_way().then(|| self.began.load(Ordering::Relaxed))?;
+    pub fn current_save_seconds(&self) -> Option<u64> {
+        let began = self.is_in_progress().then(|| self.began.load(Ordering::Relaxed))?;
         Some((clock::monotonic().as_millis() as u64).saturating_sub(began) / 1000)
     }
 
-    pub fn is_under_way(&self) -> bool {
+    pub fn is_in_progress(&self) -> bool {
         *self.under_way.lock()
     }
 
@@ -174,22 +174,22 @@ impl Checkpoints {
     }
 
     /// Returns why the last save failed, on one line.
-    pub fn failure(&self) -> Option<String> {
+    pub fn last_save_error(&self) -> Option<String> {
         self.failure.lock().clone()
     }
 
     /// Reports that the last save of an earlier process did not succeed.
-    pub fn inherit_failure(&self, why: String) {
+    pub fn restore_last_save_error(&self, why: String) {
         *self.failure.lock() = Some(why);
     }
 
     /// Returns the number of successful saves.
-    pub fn count(&self) -> u64 {
+    pub fn save_count(&self) -> u64 {
         self.saves.load(Ordering::Relaxed)
     }
 
     /// Returns the duration of the last save in seconds, or `None` if no save has succeeded yet.
-    pub fn last_seconds(&self) -> Option<u64> {
-        (self.count() > 0).then(|| self.took.load(Ordering::Relaxed) / 1000)
+    pub fn last_save_seconds(&self) -> Option<u64> {
+        (self.save_count() > 0).then(|| self.took.load(Ordering::Relaxed) / 1000)
     }
 }

@@ -8,7 +8,7 @@
 //! is accepted with a warning while there is space. `CONFIG SET` refuses it only while the disk is
 //! full, when its sender expects writes to resume.
 
-use aryavarth::Fullness;
+use aryavarth::DiskFullness;
 use aryavarth_settings::{Config, SetError, Switch};
 
 use crate::server::Server;
@@ -34,9 +34,9 @@ pub(crate) fn check_change(server: &Server, pairs: &[(&[u8], &[u8])]) -> Result<
     if !pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(SETTING.as_bytes())) {
         return Ok(());
     }
-    let before = server.config.current();
-    let after = before.after(pairs)?;
-    let is_full = server.data.disk_space().is_ok_and(|space| space.fullness >= Fullness::Tight);
+    let before = server.config.snapshot();
+    let after = before.preview_set(pairs)?;
+    let is_full = server.data.disk_space().is_ok_and(|space| space.fullness >= DiskFullness::Tight);
     if is_full && is_unmet(server, &after) {
         let why = "the disk is full or nearly full, and this server acknowledges only writes that are \
                    in its log: delete keys, or free space on the disk";
@@ -52,6 +52,6 @@ pub(crate) fn check_change(server: &Server, pairs: &[(&[u8], &[u8])]) -> Result<
 /// server does not.
 fn is_unmet(server: &Server, config: &Config) -> bool {
     config.stop_writes_on_bgsave_error == Switch::No
-        && config.given_appendonly() != Some(Switch::Yes)
+        && config.explicit_appendonly() != Some(Switch::Yes)
         && !server.transience.is_active()
 }

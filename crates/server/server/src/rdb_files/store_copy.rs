@@ -52,7 +52,7 @@ impl Drop for StoreCopy {
 }
 
 /// Returns the keyspace of `copy` that corresponds to `keyspace` in the original store.
-pub(super) fn same_keyspace(copy: &KvStore, keyspace: &Keyspace) -> io::Result<Keyspace> {
+pub(super) fn corresponding_keyspace(copy: &KvStore, keyspace: &Keyspace) -> io::Result<Keyspace> {
     let mut all =
         copy.keyspaces().into_iter().filter_map(|it| copy.keyspace(&it.name, it.kind).ok());
     let found = all.find(|it| it.number() == keyspace.number());

@@ -13,17 +13,17 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 
 use aryavarth_base::clock;
 use aryavarth_connections::clients::Client;
-use aryavarth_connections::net::{Message, Transfer};
+use aryavarth_connections::net::{ChunkReceiver, WorkerMessage};
 use aryavarth_diagnostics::known_files::KnownFiles;
-use aryavarth_diagnostics::rdb_header::Header;
+use aryavarth_diagnostics::rdb_header::RdbOriginHeader;
 
 use super::dump::Dump;
 use super::own_files;
-use super::save::{Content, dump_path, format};
+use super::save::{RdbContent, choose_rdb_format, dump_path};
 use crate::server::Server;
 
 /// Size of each chunk passed to the client's worker, in bytes.
-const PIECE: usize = 64 << 10;
+const CHUNK_SIZE: usize = 64 << 10;
 /// Number of chunks that the sending thread may prepare in advance.
 const AHEAD: usize = 4;
 /// Seconds allowed for a client to write the last chunk to its file.
@@ -39,9 +39,9 @@ const MAX_TRANSFERS: usize = 8;
 pub(crate) fn send(
     server: &Arc<Server>,
     client: &Arc<Client>,
-    content: Content,
+    content: RdbContent,
     [before, after]: [String; 2],
-) -> io::Result<Transfer> {
+) -> io::Result<ChunkReceiver> {
     // Each transfer holds a clone of this `Arc`, so its reference count tracks the number of
     // transfers.
     let guard = Arc::clone(&server.primary.transfers);
@@ -64,31 +64,35 @@ pub(crate) fn send(
 }
 
 /// Writes a snapshot to `to` in RDB format, and returns the number of keys.
-fn write_rdb(server: &Server, to: &mut Pieces<'_>, content: Content) -> io::Result<u64> {
+fn write_rdb(
+    server: &Server,
+    to: &mut ClientChunkWriter<'_>,
+    content: RdbContent,
+) -> io::Result<u64> {
     let (mut dump, ()) = Dump::begin(server, server.data.queue_ids(), || ())?;
-    if content == Content::Functions {
+    if content == RdbContent::Functions {
         dump.databases.clear();
     }
-    let format = format(&server.config.current(), &dump, || Ok(()))?;
+    let format = choose_rdb_format(&server.config.snapshot(), &dump, || Ok(()))?;
     let now = clock::wall().as_secs().to_string();
-    note_transfer(server, dump.header, u64::MAX);
+    record_transfer(server, dump.header, u64::MAX);
     let written = dump.write_rdb(to, format, &[("ctime", &now)]);
-    note_transfer(server, dump.header, clock::wall().as_secs() + WRITE_DELAY);
+    record_transfer(server, dump.header, clock::wall().as_secs() + WRITE_DELAY);
     Ok(written?.keys)
 }
 
 /// Records a transfer so that, if the client saves the file into `dir`, the next startup does not
 /// mistake it for a restored backup.
-fn note_transfer(server: &Server, header: Header, until: u64) {
-    let config = server.config.current();
+fn record_transfer(server: &Server, header: RdbOriginHeader, until: u64) {
+    let config = server.config.snapshot();
     let note = |known: &mut KnownFiles| {
-        known.note_if_sent(&dump_path(&config))?;
-        known.note_transfer(header, until);
+        known.record_if_sent(&dump_path(&config))?;
+        known.record_transfer(header, until);
         Ok(())
     };
     if server.checkpoints.writes_files()
         && !server.transience.is_active()
-        && let Err(error) = own_files::update_list(&config, note)
+        && let Err(error) = own_files::update_known_files(&config, note)
     {
         tracing::warn!(%error, "failed to record the RDB transfer: if its file is placed in `dir`, it will be loaded at startup");
     }
@@ -101,21 +105,25 @@ fn note_transfer(server: &Server, header: Header, until: u64) {
 pub(crate) fn start_transfer(
     server: &Arc<Server>,
     client: &Arc<Client>,
-    write: impl FnOnce(&Arc<Server>, &Client, Pieces<'_>) + Send + 'static,
-) -> io::Result<Transfer> {
+    write: impl FnOnce(&Arc<Server>, &Client, ClientChunkWriter<'_>) + Send + 'static,
+) -> io::Result<ChunkReceiver> {
     let (pieces, receiver) = sync_channel(AHEAD);
     let server = Arc::clone(server);
     let client = Arc::clone(client);
     std::thread::Builder::new().name("aryavarth-send".to_owned()).spawn(move || {
-        let to =
-            Pieces { server: &server, client: &client, pieces: Some(pieces), next: Vec::new() };
+        let to = ClientChunkWriter {
+            server: &server,
+            client: &client,
+            pieces: Some(pieces),
+            next: Vec::new(),
+        };
         write(&server, &client, to);
     })?;
-    Ok(Transfer::new(receiver))
+    Ok(ChunkReceiver::new(receiver))
 }
 
 /// A writer that passes bytes in chunks to the worker that serves a client.
-pub(crate) struct Pieces<'s> {
+pub(crate) struct ClientChunkWriter<'s> {
     server: &'s Server,
     client: &'s Client,
     /// The channel to the worker. It is `None` only while this writer is being dropped.
@@ -123,7 +131,7 @@ pub(crate) struct Pieces<'s> {
     next: Vec<u8>,
 }
 
-impl Pieces<'_> {
+impl ClientChunkWriter<'_> {
     /// Sends a chunk without buffering it. Any earlier writes must have been flushed.
     ///
     /// # Errors
@@ -138,27 +146,28 @@ impl Pieces<'_> {
     }
 
     fn wake_worker(&self) {
-        self.server.workers.all()[self.client.worker()].send(Message::Refill(self.client.id()));
+        self.server.workers.all()[self.client.worker_index()]
+            .send(WorkerMessage::Refill(self.client.id()));
     }
 }
 
-impl Write for Pieces<'_> {
+impl Write for ClientChunkWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let taken = bytes.len().min(PIECE - self.next.len());
+        let taken = bytes.len().min(CHUNK_SIZE - self.next.len());
         self.next.extend_from_slice(&bytes[..taken]);
-        if self.next.len() == PIECE {
+        if self.next.len() == CHUNK_SIZE {
             self.flush()?;
         }
         Ok(taken)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        let piece = std::mem::replace(&mut self.next, Vec::with_capacity(PIECE));
+        let piece = std::mem::replace(&mut self.next, Vec::with_capacity(CHUNK_SIZE));
         if piece.is_empty() { Ok(()) } else { self.send(piece) }
     }
 }
 
-impl Drop for Pieces<'_> {
+impl Drop for ClientChunkWriter<'_> {
     fn drop(&mut self) {
         // Close the channel before waking the worker, so that it sees the end of the transfer.
         self.pieces = None;

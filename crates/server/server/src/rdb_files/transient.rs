@@ -23,15 +23,15 @@ use std::{fs, io};
 use aryavarth::disk::{Disk, OsDisk};
 use aryavarth::{Durability, KvStore};
 use aryavarth_diagnostics::known_files::fingerprint;
-use aryavarth_settings::{Bytes, Config, Sources, Switch};
+use aryavarth_settings::{Bytes, Config, ConfigSources, Switch};
 
-use super::earlier_store::DURING_LOAD;
-use super::found::{MARK, Mark, sync_directory};
+use super::earlier_store::DURING_LOAD_FOLDER;
+use super::found::{LOAD_MARKER_FILE, LoadMarker, sync_directory};
 use super::load::{LoadError, read_files};
 use super::save::{check_running, dump_path};
 use super::{instances, own_files};
 use crate::server::Server;
-use crate::transient::{Place, TransientDisk};
+use crate::transient::{TransientDisk, TransientLocation};
 
 /// Maximum segment size for an in-memory log. A log holds at least one segment of garbage, so the
 /// usual size would waste too much memory.
@@ -45,10 +45,10 @@ const SEGMENT_SIZE_IN_MEMORY: Bytes = Bytes(4 << 20);
 pub(crate) fn choose_disk(
     real: &Arc<dyn Disk>,
     config: &mut Config,
-    sources: &Sources,
+    sources: &ConfigSources,
     directory: &Path,
 ) -> Result<Option<Arc<TransientDisk>>, LoadError> {
-    if !config.asks_to_keep_nothing() {
+    if !config.disables_persistence() {
         return Ok(None);
     }
     if config.cluster == Switch::Yes {
@@ -57,10 +57,10 @@ pub(crate) fn choose_disk(
         );
         return Ok(None);
     }
-    if let Some(mark) = Mark::left_at(&directory.join(MARK))? {
+    if let Some(mark) = LoadMarker::lock_existing(&directory.join(LOAD_MARKER_FILE))? {
         // The store left by an interrupted load is safe to delete, because it has never served a
         // client.
-        mark.abandon()?;
+        mark.roll_back_load()?;
     }
     if has_own_store(config, sources) {
         tracing::warn!(
@@ -72,8 +72,8 @@ pub(crate) fn choose_disk(
     }
     // Ignore failures, because the directory is needed only for an explicit save.
     let _ = fs::create_dir_all(directory);
-    let place = Place::find(&**real, directory);
-    if matches!(place, Place::Memory) {
+    let place = TransientLocation::find(&**real, directory);
+    if matches!(place, TransientLocation::Memory) {
         config.segment_size = Bytes(config.segment_size.0.min(SEGMENT_SIZE_IN_MEMORY.0));
     }
     Ok(Some(Arc::new(TransientDisk::new(Arc::clone(real), directory, place))))
@@ -81,27 +81,27 @@ pub(crate) fn choose_disk(
 
 /// Returns whether the directory contains a store for this configuration. A store with other file
 /// names does not count, because Redis would not read its files.
-fn has_own_store(config: &Config, sources: &Sources) -> bool {
+fn has_own_store(config: &Config, sources: &ConfigSources) -> bool {
     let Ok(present) = KvStore::folder(&OsDisk::new(), &config.dir) else { return true };
-    !matches!(instances::own_store(config, sources, present.as_deref()), Ok(None))
-        || config.dir.join(DURING_LOAD).exists()
+    !matches!(instances::find_own_store(config, sources, present.as_deref()), Ok(None))
+        || config.dir.join(DURING_LOAD_FOLDER).exists()
 }
 
 /// Returns whether the directory contains any store. An unreadable directory is assumed to contain
 /// one.
 fn has_store(directory: &Path) -> bool {
     !matches!(KvStore::folder(&OsDisk::new(), directory), Ok(None))
-        || directory.join(DURING_LOAD).exists()
+        || directory.join(DURING_LOAD_FOLDER).exists()
 }
 
 /// Switches the server to transient mode, and returns the RDB file to [`load`], if any. Must be
 /// called before clients are served.
 pub(crate) fn prepare(server: &Server, disk: Arc<TransientDisk>) -> Option<PathBuf> {
-    tracing::warn!(values_in = %disk.place(), "nothing is kept: `save` is empty, and `appendonly` is no");
-    server.transience.begin(disk);
+    tracing::warn!(values_in = %disk.location(), "nothing is kept: `save` is empty, and `appendonly` is no");
+    server.transience.mark_transient(disk);
     server.log.durability.set(Durability::Os);
     server.search.stop_saving();
-    let config = server.config.current();
+    let config = server.config.snapshot();
     let path = dump_path(&config);
     if own_files::files_with_data(&config).iter().any(|file| *file != path) {
         tracing::warn!("append-only files not loaded: `appendonly` is no");
@@ -129,10 +129,10 @@ pub(crate) fn load(server: &Arc<Server>, file: &Path) -> Result<(), LoadError> {
 /// server wrote it or loaded it completely.
 pub(super) fn install(server: &Server, written: &Path, target: &Path) -> io::Result<()> {
     let mut known = server.transience.known_file.lock();
-    let config = server.config.current();
+    let config = server.config.snapshot();
     let is_foreign = target.is_file() && fingerprint(target).ok() != *known;
     if is_foreign && config.keep_replaced_data == Switch::Yes {
-        own_files::keep(&config, &[target.to_owned()])?;
+        own_files::preserve_originals(&config, &[target.to_owned()])?;
     }
     let saved = fingerprint(written)?;
     fs::rename(written, target)?;
@@ -156,7 +156,7 @@ pub(crate) fn make_durable(server: &Server, next: &Config) -> io::Result<()> {
     if server.loading.is_active() {
         return Err(io::Error::other("data is being loaded; try again afterwards"));
     }
-    let path = next.dir.join(MARK);
+    let path = next.dir.join(LOAD_MARKER_FILE);
     if !disk.is_durable() {
         if has_store(&next.dir) || path.exists() {
             return Err(io::Error::other("the directory has the store of another server"));
@@ -164,8 +164,9 @@ pub(crate) fn make_durable(server: &Server, next: &Config) -> io::Result<()> {
         disk.claim_folder()?;
     }
     let proceed = || check_running(&server.data);
-    let mark =
-        Mark::set(&path).map_err(io::Error::other).inspect_err(|_| drop(disk.release_folder()))?;
+    let mark = LoadMarker::set(&path)
+        .map_err(io::Error::other)
+        .inspect_err(|_| drop(disk.release_folder()))?;
     if !disk.is_durable()
         && let Err(error) = disk.copy_files(&proceed)
     {
@@ -175,10 +176,10 @@ pub(crate) fn make_durable(server: &Server, next: &Config) -> io::Result<()> {
     }
     server.log.durability.set(next.durability);
     server.data.sync().map_err(io::Error::other)?;
-    super::divergence::note_files(next, server.config.sources(), &[]);
+    super::divergence::record_known_files(next, server.config.sources(), &[]);
     mark.clear()?;
-    server.transience.end();
-    own_files::take_over(next, server.config.sources());
+    server.transience.mark_durable();
+    own_files::take_ownership_of_files(next, server.config.sources());
     server.search.resume_saving();
     tracing::info!(directory = %next.dir.display(), "persistence is now enabled");
     Ok(())

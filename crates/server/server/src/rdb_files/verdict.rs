@@ -30,7 +30,7 @@
 /// How the Redis data files relate to the store. If the files are in different states, the greatest
 /// one applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Files {
+pub(super) enum RedisFilesState {
     /// The files are the ones that the store last wrote or loaded, or there never were any.
     Unchanged,
     /// The files were written again with the same content.
@@ -57,7 +57,7 @@ pub(super) enum Role {
 
 /// The state of the store at startup. If several variants apply, the first one is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Store {
+pub(super) enum StoreState {
     /// The last server shut down with all data saved to the files, and the store has not been
     /// copied since.
     Saved,
@@ -74,25 +74,29 @@ pub(super) enum Store {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum StartupVerdict {
     Continue,
     Load,
     Refuse,
 }
 
-pub(super) fn decide(files: Files, role: Role, store: Store) -> Verdict {
-    use Files::*;
+pub(super) fn decide(files: RedisFilesState, role: Role, store: StoreState) -> StartupVerdict {
+    use RedisFilesState::*;
     match (files, role, store) {
-        (Unchanged, ..) | (EarlierState, _, Store::Unlisted) => Verdict::Continue,
-        (Removed | PartlyRemoved | Rewritten, Role::Node, _) => Verdict::Continue,
-        (_, Role::Node, _) => Verdict::Refuse,
-        (Removed | PartlyRemoved, _, Store::Copied | Store::Unlisted) => Verdict::Continue,
-        (Removed, _, Store::Saved | Store::Empty) => Verdict::Load,
-        (Removed | PartlyRemoved | Unclear, ..) => Verdict::Refuse,
-        (_, _, Store::Saved | Store::SavedCopy | Store::Empty) => Verdict::Load,
-        (OfRedis | LaterState, ..) => Verdict::Refuse,
-        (_, _, Store::InPlace) => Verdict::Load,
-        (_, _, Store::Copied | Store::Unlisted) => Verdict::Refuse,
+        (Unchanged, ..) | (EarlierState, _, StoreState::Unlisted) => StartupVerdict::Continue,
+        (Removed | PartlyRemoved | Rewritten, Role::Node, _) => StartupVerdict::Continue,
+        (_, Role::Node, _) => StartupVerdict::Refuse,
+        (Removed | PartlyRemoved, _, StoreState::Copied | StoreState::Unlisted) => {
+            StartupVerdict::Continue
+        }
+        (Removed, _, StoreState::Saved | StoreState::Empty) => StartupVerdict::Load,
+        (Removed | PartlyRemoved | Unclear, ..) => StartupVerdict::Refuse,
+        (_, _, StoreState::Saved | StoreState::SavedCopy | StoreState::Empty) => {
+            StartupVerdict::Load
+        }
+        (OfRedis | LaterState, ..) => StartupVerdict::Refuse,
+        (_, _, StoreState::InPlace) => StartupVerdict::Load,
+        (_, _, StoreState::Copied | StoreState::Unlisted) => StartupVerdict::Refuse,
     }
 }
 
@@ -102,20 +106,20 @@ mod tests {
 
     #[test]
     fn every_state_of_a_directory() {
-        use Store::*;
+        use StoreState::*;
         // Each letter below is the verdict for one of these store states: C for continue, L for
         // load, R for refuse.
         let stores = [Saved, SavedCopy, Empty, Unlisted, InPlace, Copied];
         for (files, single, node) in [
-            (Files::Unchanged, "CCCCCC", "CCCCCC"),
-            (Files::Rewritten, "LLLRLR", "CCCCCC"),
-            (Files::EarlierState, "LLLCLR", "RRRCRR"),
-            (Files::OfAnotherStore, "LLLRLR", "RRRRRR"),
-            (Files::LaterState, "LLLRRR", "RRRRRR"),
-            (Files::OfRedis, "LLLRRR", "RRRRRR"),
-            (Files::Unclear, "RRRRRR", "RRRRRR"),
-            (Files::PartlyRemoved, "RRRCRC", "CCCCCC"),
-            (Files::Removed, "LRLCRC", "CCCCCC"),
+            (RedisFilesState::Unchanged, "CCCCCC", "CCCCCC"),
+            (RedisFilesState::Rewritten, "LLLRLR", "CCCCCC"),
+            (RedisFilesState::EarlierState, "LLLCLR", "RRRCRR"),
+            (RedisFilesState::OfAnotherStore, "LLLRLR", "RRRRRR"),
+            (RedisFilesState::LaterState, "LLLRRR", "RRRRRR"),
+            (RedisFilesState::OfRedis, "LLLRRR", "RRRRRR"),
+            (RedisFilesState::Unclear, "RRRRRR", "RRRRRR"),
+            (RedisFilesState::PartlyRemoved, "RRRCRC", "CCCCCC"),
+            (RedisFilesState::Removed, "LRLCRC", "CCCCCC"),
         ] {
             for (role, expected) in [(Role::Single, single), (Role::Node, node)] {
                 let letter = |store| format!("{:?}", decide(files, role, store))[..1].to_owned();

@@ -6,31 +6,31 @@
 
 use std::sync::Arc;
 
-use aryavarth::{Claim, WriteBatch};
+use aryavarth::{SpaceClaim, WriteBatch};
 use aryavarth_connections::clients::UnblockReply;
-use aryavarth_connections::session::staging::Staging;
+use aryavarth_connections::session::staging::StagedDataset;
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::access::KeyView;
-use aryavarth_node::Clustered;
+use aryavarth_node::ClusterHandle;
 use aryavarth_topology::reserved::{REPLACEMENT, REPLACEMENT_SETTING};
 use aryavarth_topology::{Database, NodeId};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::ENDED;
-use crate::loading::{Access, Loading, MarkParts};
+use crate::loading::{ClientAccess, LoadingState, MarkParts};
 use crate::server::Server;
 use crate::topology_settings;
 
-pub(super) use aryavarth_topology::replacement::Phase;
+pub(super) use aryavarth_topology::replacement::ReplacementPhase;
 
 const CORRUPT: CommandError = CommandError::text("ERR its mark is corrupt");
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Mark {
+pub(super) struct ReplacementMarker {
     pub id: u64,
-    pub phase: Phase,
+    pub phase: ReplacementPhase,
     /// The node that loads the new data, or 0 on a standalone server.
     pub owner: NodeId,
     /// The serialized new catalog in Base64, present from the commit on. Clones share it, because
@@ -38,26 +38,40 @@ pub(super) struct Mark {
     catalog: Arc<String>,
 }
 
-impl Mark {
-    pub fn own(cluster: Option<&Clustered>, staging: &Staging, phase: Phase) -> Mark {
-        Mark { id: staging.id(), phase, owner: this_node(cluster), catalog: Arc::default() }
+impl ReplacementMarker {
+    pub fn for_this_node(
+        cluster: Option<&ClusterHandle>,
+        staging: &StagedDataset,
+        phase: ReplacementPhase,
+    ) -> ReplacementMarker {
+        ReplacementMarker {
+            id: staging.id(),
+            phase,
+            owner: this_node(cluster),
+            catalog: Arc::default(),
+        }
     }
 
     /// Returns the replacement marker as this node knows it, or `None` if no replacement is
     /// running.
-    pub fn current(cluster: Option<&Clustered>, loading: &Loading) -> Option<Mark> {
+    pub fn current(
+        cluster: Option<&ClusterHandle>,
+        loading: &LoadingState,
+    ) -> Option<ReplacementMarker> {
         match cluster {
-            Some(cluster) => Mark::parse(&topology_settings::get(cluster, REPLACEMENT_SETTING)?),
-            None => Mark::of_parts(loading.stored_mark.lock().clone()?),
+            Some(cluster) => {
+                ReplacementMarker::parse(&topology_settings::get(cluster, REPLACEMENT_SETTING)?)
+            }
+            None => ReplacementMarker::of_parts(loading.stored_mark.lock().clone()?),
         }
     }
 
-    pub fn in_phase(&self, phase: Phase) -> Mark {
-        Mark { phase, ..self.clone() }
+    pub fn with_phase(&self, phase: ReplacementPhase) -> ReplacementMarker {
+        ReplacementMarker { phase, ..self.clone() }
     }
 
-    pub fn with_catalog(self, stored: &[u8]) -> Mark {
-        Mark { catalog: Arc::new(BASE64.encode(stored)), ..self }
+    pub fn with_catalog(self, stored: &[u8]) -> ReplacementMarker {
+        ReplacementMarker { catalog: Arc::new(BASE64.encode(stored)), ..self }
     }
 
     /// Returns the serialized catalog of the new dataset.
@@ -67,7 +81,7 @@ impl Mark {
 
     /// Returns a string that identifies this replacement and its current phase.
     pub fn name(&self) -> String {
-        format!("{} {}", self.phase.word(), self.id)
+        format!("{} {}", self.phase.as_str(), self.id)
     }
 
     pub fn text(&self) -> String {
@@ -79,15 +93,15 @@ impl Mark {
         (format!("{} {}", self.name(), self.owner.0), Arc::clone(&self.catalog))
     }
 
-    fn parse(text: &str) -> Option<Mark> {
+    fn parse(text: &str) -> Option<ReplacementMarker> {
         let (header, catalog) = text.rsplit_once(' ')?;
-        Mark::of_parts((header.to_owned(), Arc::new(catalog.to_owned())))
+        ReplacementMarker::of_parts((header.to_owned(), Arc::new(catalog.to_owned())))
     }
 
-    fn of_parts((header, catalog): MarkParts) -> Option<Mark> {
+    fn of_parts((header, catalog): MarkParts) -> Option<ReplacementMarker> {
         let mut words = header.split(' ').skip(1);
-        Some(Mark {
-            phase: Phase::of_mark(header.as_bytes())?,
+        Some(ReplacementMarker {
+            phase: ReplacementPhase::from_marker(header.as_bytes())?,
             id: words.next()?.parse().ok()?,
             owner: NodeId(words.next()?.parse().ok()?),
             catalog,
@@ -95,8 +109,8 @@ impl Mark {
     }
 }
 
-pub(super) fn this_node(cluster: Option<&Clustered>) -> NodeId {
-    cluster.and_then(|it| it.views.newest().myself).unwrap_or(NodeId(0))
+pub(super) fn this_node(cluster: Option<&ClusterHandle>) -> NodeId {
+    cluster.and_then(|it| it.views.latest_view().myself).unwrap_or(NodeId(0))
 }
 
 /// Reads a standalone server's replacement marker at startup. Any uncommitted staged data will be
@@ -104,35 +118,40 @@ pub(super) fn this_node(cluster: Option<&Clustered>) -> NodeId {
 ///
 /// # Errors
 /// Fails if the marker is corrupt.
-pub(super) fn read_stored(data: &Data, loading: &Loading) -> CommandResult {
-    let stored = data.databases().staged(Database::FIRST).map(|it| it.get(REPLACEMENT));
+pub(super) fn read_stored(data: &Data, loading: &LoadingState) -> CommandResult {
+    let stored = data.databases().staging_keyspace(Database::FIRST).map(|it| it.get(REPLACEMENT));
     let mark = match stored.transpose()?.flatten() {
         Some(stored) => {
-            let mark = str::from_utf8(&stored).ok().and_then(Mark::parse);
+            let mark = str::from_utf8(&stored).ok().and_then(ReplacementMarker::parse);
             mark.filter(|mark| mark.catalog().is_ok()).ok_or(CORRUPT)?
         }
-        None if data.databases().all_staged().is_empty() => return Ok(()),
-        None => Mark { id: 0, phase: Phase::Discarding, owner: NodeId(0), catalog: Arc::default() },
+        None if data.databases().staged_databases().is_empty() => return Ok(()),
+        None => ReplacementMarker {
+            id: 0,
+            phase: ReplacementPhase::Discarding,
+            owner: NodeId(0),
+            catalog: Arc::default(),
+        },
     };
     *loading.stored_mark.lock() = Some(mark.to_parts());
     Ok(())
 }
 
 /// Restricts client access as the current replacement phase requires, and returns the marker.
-pub(super) fn observe(server: &Server) -> Option<Mark> {
+pub(super) fn enforce_current_phase(server: &Server) -> Option<ReplacementMarker> {
     let mut mark = None;
-    let has_begun_loading = server.loading.restrict(|| {
-        mark = Mark::current(server.cluster.as_deref(), &server.loading);
+    let has_begun_loading = server.loading.update_client_access(|| {
+        mark = ReplacementMarker::current(server.cluster.as_deref(), &server.loading);
         match mark.as_ref().map(|mark| mark.phase) {
-            None | Some(Phase::Discarding) => Access::Full,
-            Some(Phase::Preparing | Phase::Staging) => Access::ReadOnly,
-            Some(Phase::Removing) => Access::ReadNew(KeyView::Staged),
-            Some(Phase::Moving) => Access::ReadNew(KeyView::StagedOrMoved),
+            None | Some(ReplacementPhase::Discarding) => ClientAccess::Full,
+            Some(ReplacementPhase::Preparing | ReplacementPhase::Staging) => ClientAccess::ReadOnly,
+            Some(ReplacementPhase::Removing) => ClientAccess::ReadNew(KeyView::Staged),
+            Some(ReplacementPhase::Moving) => ClientAccess::ReadNew(KeyView::StagedOrMoved),
         }
     });
     if has_begun_loading {
         // Invalidate client-side caches, so that clients do not mix old values with new ones.
-        server.notifier.flush(|| ());
+        server.notifier.with_flush_invalidation(|| ());
         // Unblock waiting clients now. Otherwise the moved keys would wake `BLPOP` and similar
         // commands before the dataset is complete.
         for client in server.clients.all() {
@@ -148,30 +167,30 @@ pub(super) fn observe(server: &Server) -> Option<Mark> {
 /// Fails if the marker is no longer `old`, or if it cannot be written.
 pub(super) fn replace(
     server: &Arc<Server>,
-    old: Option<&Mark>,
-    new: Option<&Mark>,
+    old: Option<&ReplacementMarker>,
+    new: Option<&ReplacementMarker>,
 ) -> CommandResult {
     match &server.cluster {
         Some(cluster) => {
-            let old = old.map(Mark::text);
-            let new = new.map(Mark::text);
-            topology_settings::replace(cluster, REPLACEMENT_SETTING, old, new)?;
+            let old = old.map(ReplacementMarker::text);
+            let new = new.map(ReplacementMarker::text);
+            topology_settings::compare_and_swap(cluster, REPLACEMENT_SETTING, old, new)?;
         }
         None => replace_stored(&server.data, &server.loading, old, new)?,
     }
-    observe(server);
+    enforce_current_phase(server);
     Ok(())
 }
 
 fn replace_stored(
     data: &Data,
-    loading: &Loading,
-    old: Option<&Mark>,
-    new: Option<&Mark>,
+    loading: &LoadingState,
+    old: Option<&ReplacementMarker>,
+    new: Option<&ReplacementMarker>,
 ) -> CommandResult {
     // Locking all keys also serializes updates to the marker.
-    data.exclusively(|| {
-        if Mark::current(None, loading).as_ref() != old {
+    data.with_all_keys_locked(|| {
+        if ReplacementMarker::current(None, loading).as_ref() != old {
             return Err(ENDED);
         }
         let mut batch = WriteBatch::new();
@@ -182,11 +201,11 @@ fn replace_stored(
         };
         // A replacement without new keys only removes data, so its mark may use the disk reserve.
         // A replica relies on this to make room for a snapshot that has just filled the disk.
-        if loading.claimed().is_some_and(|staging| staging.total_bytes() == 0) {
-            batch.set_claim(Claim::Remove);
+        if loading.claimed_staging().is_some_and(|staging| staging.total_bytes() == 0) {
+            batch.set_claim(SpaceClaim::Remove);
         }
         data.commit_locked(batch, Vec::new())?;
-        *loading.stored_mark.lock() = new.map(Mark::to_parts);
+        *loading.stored_mark.lock() = new.map(ReplacementMarker::to_parts);
         Ok(())
     })?;
     Ok(data.sync()?)
@@ -197,14 +216,14 @@ fn replace_stored(
 ///
 /// # Errors
 /// Fails if the marker has changed, or if the cluster has no quorum.
-pub(super) fn confirm(
-    cluster: Option<&Clustered>,
-    loading: &Loading,
-    mark: &Mark,
+pub(super) fn check_marker_is_current(
+    cluster: Option<&ClusterHandle>,
+    loading: &LoadingState,
+    mark: &ReplacementMarker,
 ) -> CommandResult {
     match cluster {
         Some(cluster) => topology_settings::confirm(cluster, REPLACEMENT_SETTING, mark.text()),
-        None if Mark::current(cluster, loading).as_ref() == Some(mark) => Ok(()),
+        None if ReplacementMarker::current(cluster, loading).as_ref() == Some(mark) => Ok(()),
         None => Err(ENDED),
     }
 }
@@ -215,16 +234,26 @@ mod tests {
 
     #[test]
     fn a_mark_is_read_as_it_was_written() {
-        for (phase, catalog) in Phase::ALL.into_iter().zip([vec![], vec![0_u8, 1]].iter().cycle()) {
-            let mark = Mark { id: u64::MAX, phase, owner: NodeId(3), catalog: Arc::default() };
+        for (phase, catalog) in
+            ReplacementPhase::ALL.into_iter().zip([vec![], vec![0_u8, 1]].iter().cycle())
+        {
+            let mark = ReplacementMarker {
+                id: u64::MAX,
+                phase,
+                owner: NodeId(3),
+                catalog: Arc::default(),
+            };
             let mark = mark.with_catalog(catalog);
             assert_eq!(&mark.catalog().unwrap(), catalog);
-            assert!(Arc::ptr_eq(&Mark::of_parts(mark.to_parts()).unwrap().catalog, &mark.catalog));
-            assert_eq!(Mark::parse(&mark.text()), Some(mark));
+            assert!(Arc::ptr_eq(
+                &ReplacementMarker::of_parts(mark.to_parts()).unwrap().catalog,
+                &mark.catalog
+            ));
+            assert_eq!(ReplacementMarker::parse(&mark.text()), Some(mark));
         }
         for text in ["", "moving 1 2", "moving x 2 ", "other 1 2 "] {
-            assert_eq!(Mark::parse(text), None, "{text:?}");
+            assert_eq!(ReplacementMarker::parse(text), None, "{text:?}");
         }
-        assert!(Mark::parse("moving 1 2 !").unwrap().catalog().is_err());
+        assert!(ReplacementMarker::parse("moving 1 2 !").unwrap().catalog().is_err());
     }
 }

@@ -33,19 +33,19 @@ pub(crate) mod supervisor;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_connections::session::staging::Staging;
+use aryavarth_connections::session::staging::StagedDataset;
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_node::Clustered;
+use aryavarth_node::ClusterHandle;
 use aryavarth_settings::{LiveConfig, Switch};
 use aryavarth_topology::Database;
 use aryavarth_types::catalog::IfExists;
 
-pub(crate) use self::loader::Loader;
-use self::mark::{Mark, Phase};
+pub(crate) use self::loader::StagingLoader;
+use self::mark::{ReplacementMarker, ReplacementPhase};
 use crate::catalog::{Catalog, check_cluster_size};
-use crate::loading::Loading;
-use crate::scripting::functions::Origin;
+use crate::loading::LoadingState;
+use crate::scripting::functions::LibraryOrigin;
 use crate::server::Server;
 
 /// How often the replacement marker is polled.
@@ -59,13 +59,14 @@ const ENDED: CommandError =
     CommandError::text("ERR The replacement of the data has ended; the old data stays");
 
 /// Creates the state of a new replacement, with a random id.
-pub(crate) fn new_staging() -> Arc<Staging> {
-    Arc::new(Staging::new(aryavarth_keyspace::random::random()))
+pub(crate) fn new_staging() -> Arc<StagedDataset> {
+    Arc::new(StagedDataset::new(aryavarth_keyspace::random::random()))
 }
 
 /// Returns whether any node is currently replacing the dataset.
-pub(crate) fn is_running(cluster: Option<&Clustered>, loading: &Loading) -> bool {
-    Mark::current(cluster, loading).is_some_and(|mark| mark.phase != Phase::Discarding)
+pub(crate) fn is_running(cluster: Option<&ClusterHandle>, loading: &LoadingState) -> bool {
+    ReplacementMarker::current(cluster, loading)
+        .is_some_and(|mark| mark.phase != ReplacementPhase::Discarding)
 }
 
 /// Starts a replacement by making clients read-only and emptying the staging databases. If another
@@ -75,11 +76,11 @@ pub(crate) fn is_running(cluster: Option<&Clustered>, loading: &Loading) -> bool
 /// Fails if the other replacement does not finish in that time, or if the cluster has no quorum.
 pub(crate) fn begin(
     server: &Arc<Server>,
-    staging: &Arc<Staging>,
+    staging: &Arc<StagedDataset>,
     mut keeps_waiting: impl FnMut() -> bool,
 ) -> CommandResult {
-    while Mark::current(server.cluster.as_deref(), &server.loading).is_some()
-        || !server.loading.claim(staging)
+    while ReplacementMarker::current(server.cluster.as_deref(), &server.loading).is_some()
+        || !server.loading.claim_staging(staging)
     {
         if !keeps_waiting() || server.data.shutdown().is_requested_within(TICK) {
             staging.end();
@@ -89,18 +90,26 @@ pub(crate) fn begin(
     prepare(server, staging).inspect_err(|_| staging.end())
 }
 
-fn prepare(server: &Arc<Server>, staging: &Staging) -> CommandResult {
-    server.data.open_staged(Database::FIRST)?;
-    let preparing = Mark::own(server.cluster.as_deref(), staging, Phase::Preparing);
+fn prepare(server: &Arc<Server>, staging: &StagedDataset) -> CommandResult {
+    server.data.open_staging_keyspace(Database::FIRST)?;
+    let preparing = ReplacementMarker::for_this_node(
+        server.cluster.as_deref(),
+        staging,
+        ReplacementPhase::Preparing,
+    );
     mark::replace(server, None, Some(&preparing))?;
     // Wait for jobs that started before clients became read-only, because they may still write.
-    server.jobs.writers().await_end();
+    server.jobs.writing_jobs().wait_until_finished();
     await_propagation(&server.data);
-    step::run_everywhere(server, &preparing)?;
+    step::run_on_all_shards(server, &preparing)?;
     mark::replace(
         server,
         Some(&preparing),
-        Some(&Mark::own(server.cluster.as_deref(), staging, Phase::Staging)),
+        Some(&ReplacementMarker::for_this_node(
+            server.cluster.as_deref(),
+            staging,
+            ReplacementPhase::Staging,
+        )),
     )
 }
 
@@ -111,7 +120,7 @@ fn prepare(server: &Arc<Server>, staging: &Staging) -> CommandResult {
 /// Returns an error if the commit fails. After an `UNKNOWN` error, it may still have succeeded.
 pub(crate) fn commit(
     server: &Arc<Server>,
-    staging: &Staging,
+    staging: &StagedDataset,
     mut heartbeat: impl FnMut(),
 ) -> CommandResult {
     let marked = mark_committed(server, staging);
@@ -124,16 +133,20 @@ pub(crate) fn commit(
     Err(CommandError::text("UNKNOWN The server stops; its next start completes the replacement"))
 }
 
-fn mark_committed(server: &Arc<Server>, staging: &Staging) -> CommandResult {
+fn mark_committed(server: &Arc<Server>, staging: &StagedDataset) -> CommandResult {
     if staging.has_ended() {
         return Err(ENDED);
     }
-    if staging.parts_length() > 0 {
+    if staging.buffered_bytes() > 0 {
         return Err(CommandError::text("ERR a PART has no ADD; the old data stays"));
     }
-    let old = Mark::own(server.cluster.as_deref(), staging, Phase::Staging);
+    let old = ReplacementMarker::for_this_node(
+        server.cluster.as_deref(),
+        staging,
+        ReplacementPhase::Staging,
+    );
     let catalog = compile(&server.config, staging)?.to_stored()?;
-    let new = old.in_phase(Phase::Removing).with_catalog(&catalog);
+    let new = old.with_phase(ReplacementPhase::Removing).with_catalog(&catalog);
     if server.cluster.is_some() {
         check_cluster_size(&catalog)?;
     }
@@ -147,7 +160,7 @@ fn mark_committed(server: &Arc<Server>, staging: &Staging) -> CommandResult {
 
 /// Checks that the disk has room to rewrite the largest value and to store the change stream
 /// records. Clients cannot free any space once the replacement has committed.
-fn check_room(data: &Data, staging: &Staging) -> CommandResult {
+fn check_room(data: &Data, staging: &StagedDataset) -> CommandResult {
     let is_recorded_here = data.change_stream().is_some() && !data.is_sharded();
     let recorded = if is_recorded_here { staging.total_bytes() } else { 0 };
     let needed = staging.longest_command() + recorded;
@@ -161,11 +174,11 @@ fn check_room(data: &Data, staging: &Staging) -> CommandResult {
     )))
 }
 
-fn compile(config: &LiveConfig, staging: &Staging) -> Result<Catalog, CommandError> {
+fn compile(config: &LiveConfig, staging: &StagedDataset) -> Result<Catalog, CommandError> {
     let mut catalog = Catalog::default();
-    for entry in staging.entries().iter() {
-        match catalog.add(config, entry, IfExists::Replace, Origin::Stored) {
-            Err(error) if config.current().skip_unreadable == Switch::Yes => {
+    for entry in staging.catalog_entries().iter() {
+        match catalog.add(config, entry, IfExists::Replace, LibraryOrigin::Stored) {
+            Err(error) if config.snapshot().skip_unreadable == Switch::Yes => {
                 tracing::warn!(%error, "skipped a function library or search index");
             }
             outcome => outcome?,
@@ -175,28 +188,32 @@ fn compile(config: &LiveConfig, staging: &Staging) -> Result<Catalog, CommandErr
 }
 
 /// Discards the staged data, and blocks until clients can write again.
-pub(crate) fn abort(server: &Server, staging: &Staging) {
+pub(crate) fn abort(server: &Server, staging: &StagedDataset) {
     staging.end();
     await_end(server, staging, || ());
 }
 
-/// Answers clients with `-LOADING` until [`end_withholding`].
-pub(crate) fn withhold(server: &Server) {
-    server.loading.withhold();
-    mark::observe(server);
+/// Answers clients with `-LOADING` until [`resume_serving_dataset`].
+pub(crate) fn withhold_dataset(server: &Server) {
+    server.loading.withhold_dataset();
+    mark::enforce_current_phase(server);
 }
 
-/// Serves clients again, if the data was [withheld](Loading::withhold).
-pub(crate) fn end_withholding(server: &Server) {
-    server.loading.end_withholding();
-    mark::observe(server);
+/// Serves clients again, if the data was [withheld](LoadingState::withhold_dataset).
+pub(crate) fn resume_serving_dataset(server: &Server) {
+    server.loading.resume_serving_dataset();
+    mark::enforce_current_phase(server);
 }
 
 /// Waits until a standalone server has discarded the data staged by an abandoned load, so that
 /// clients can write.
 pub(crate) fn await_discarded(server: &Server) {
-    let is_staged = |mark: Mark| matches!(mark.phase, Phase::Preparing | Phase::Staging);
-    while server.loading.claimed().is_none() && mark::observe(server).is_some_and(is_staged) {
+    let is_staged = |mark: ReplacementMarker| {
+        matches!(mark.phase, ReplacementPhase::Preparing | ReplacementPhase::Staging)
+    };
+    while server.loading.claimed_staging().is_none()
+        && mark::enforce_current_phase(server).is_some_and(is_staged)
+    {
         if server.data.shutdown().is_requested_within(TICK) {
             return;
         }
@@ -205,9 +222,11 @@ pub(crate) fn await_discarded(server: &Server) {
 
 /// Waits until the replacement is over and clients are served normally. Returns `false` if the
 /// server shuts down first.
-fn await_end(server: &Server, staging: &Staging, mut heartbeat: impl FnMut()) -> bool {
-    let is_running = |mark: Mark| mark.id == staging.id() && mark.phase != Phase::Discarding;
-    while mark::observe(server).is_some_and(is_running) {
+fn await_end(server: &Server, staging: &StagedDataset, mut heartbeat: impl FnMut()) -> bool {
+    let is_running = |mark: ReplacementMarker| {
+        mark.id == staging.id() && mark.phase != ReplacementPhase::Discarding
+    };
+    while mark::enforce_current_phase(server).is_some_and(is_running) {
         heartbeat();
         if server.data.shutdown().is_requested_within(TICK) {
             return false;

@@ -7,14 +7,14 @@ use aryavarth::{Keyspace, WriteBatch};
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::databases::copy_entry;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::all_keys::{self, Led};
+use aryavarth_keyspace::handles::all_keys::{self, LedShards};
 use aryavarth_resp::cmd;
 use aryavarth_settings::Switch;
 use aryavarth_topology::Database;
 
 use super::TICK;
-use super::mark::{self, Mark, Phase};
-use crate::proxy::replay::{Duty, Leaders};
+use super::mark::{self, ReplacementMarker, ReplacementPhase};
+use crate::proxy::replay::{ShardLeaders, WriteAuthority};
 use crate::server::Server;
 
 /// Maximum total size of the keys and values moved in one batch, in bytes. A larger value is moved
@@ -27,32 +27,37 @@ const STILL_READ: CommandError = CommandError::text("TRYAGAIN A command still re
 const STOPS: CommandError = CommandError::text("TRYAGAIN The server stops");
 
 /// Permits requests to other shard leaders only while the replacement remains in this phase.
-pub(super) struct InPhase<'s> {
+pub(super) struct PhaseAuthority<'s> {
     pub server: &'s Server,
-    pub mark: Mark,
+    pub mark: ReplacementMarker,
 }
 
-impl Duty for InPhase<'_> {
+impl WriteAuthority for PhaseAuthority<'_> {
     fn check(&self) -> Result<(), String> {
-        mark::confirm(self.server.cluster.as_deref(), &self.server.loading, &self.mark)
-            .map_err(|error| error.to_string())
+        mark::check_marker_is_current(
+            self.server.cluster.as_deref(),
+            &self.server.loading,
+            &self.mark,
+        )
+        .map_err(|error| error.to_string())
     }
 
     fn has_ended(&self) -> bool {
         self.server.data.shutdown().is_requested()
-            || Mark::current(self.server.cluster.as_deref(), &self.server.loading).as_ref()
+            || ReplacementMarker::current(self.server.cluster.as_deref(), &self.server.loading)
+                .as_ref()
                 != Some(&self.mark)
     }
 }
 
 /// Performs the work of the marker's phase on all shards.
-pub(super) fn run_everywhere(server: &Arc<Server>, mark: &Mark) -> CommandResult {
-    let duty = InPhase { server, mark: mark.clone() };
-    let Some(leaders) = Leaders::of(server, duty) else {
+pub(super) fn run_on_all_shards(server: &Arc<Server>, mark: &ReplacementMarker) -> CommandResult {
+    let duty = PhaseAuthority { server, mark: mark.clone() };
+    let Some(leaders) = ShardLeaders::for_server(server, duty) else {
         return run(server, mark, &all_keys::all_shards(&server.data));
     };
     let request = cmd("REPLACEDATA").arg("STEP").arg(mark.name());
-    leaders.send_to_each(&request, Database::FIRST).map_err(CommandError::because)
+    leaders.send_to_each(&request, Database::FIRST).map_err(CommandError::from_reason)
 }
 
 /// Performs a replacement step requested by another node.
@@ -60,60 +65,68 @@ pub(super) fn run_everywhere(server: &Arc<Server>, mark: &Mark) -> CommandResult
 /// # Errors
 /// Fails if this node sees a different phase, or does not lead the given shards throughout the
 /// step.
-pub(crate) fn run_named(server: &Arc<Server>, name: &[u8], shards: &[Vec<u8>]) -> CommandResult {
-    let mark = mark::observe(server).filter(|mark| mark.name().as_bytes() == name);
+pub(crate) fn run_requested_step(
+    server: &Arc<Server>,
+    name: &[u8],
+    shards: &[Vec<u8>],
+) -> CommandResult {
+    let mark = mark::enforce_current_phase(server).filter(|mark| mark.name().as_bytes() == name);
     run(server, &mark.ok_or(OTHER_PHASE)?, shards)
 }
 
-fn run(server: &Arc<Server>, mark: &Mark, shards: &[Vec<u8>]) -> CommandResult {
+fn run(server: &Arc<Server>, mark: &ReplacementMarker, shards: &[Vec<u8>]) -> CommandResult {
     let views = &server.loading.views;
     while views.is_earlier_view_pinned() {
         if server.data.shutdown().is_requested_within(TICK) {
             return Err(STOPS);
         }
     }
-    server.data.exclusively(|| {
+    server.data.with_all_keys_locked(|| {
         // A transaction may have started its job while this thread waited for the lock.
         if views.is_earlier_view_pinned() {
             return Err(STILL_READ);
         }
-        let led = Led::with(&server.data, shards)?;
+        let led = LedShards::requiring(&server.data, shards)?;
         // The next phase cannot run while this node holds the lock in this term. Confirming the
         // phase here therefore prevents a delayed request from deleting keys that were already
         // moved.
-        mark::confirm(server.cluster.as_deref(), &server.loading, mark)?;
-        let staged = server.data.databases().all_staged();
+        mark::check_marker_is_current(server.cluster.as_deref(), &server.loading, mark)?;
+        let staged = server.data.databases().staged_databases();
         match mark.phase {
-            Phase::Staging => Err(OTHER_PHASE),
-            Phase::Preparing | Phase::Discarding => remove(&server.data, &led, &staged),
-            Phase::Removing => unannounced(server, || {
+            ReplacementPhase::Staging => Err(OTHER_PHASE),
+            ReplacementPhase::Preparing | ReplacementPhase::Discarding => {
+                remove(&server.data, &led, &staged)
+            }
+            ReplacementPhase::Removing => run_and_invalidate(server, || {
                 remove(&server.data, &led, &server.data.databases().all().collect::<Vec<_>>())
             }),
-            Phase::Moving => unannounced(server, || move_staged(&server.data, &led, &staged)),
+            ReplacementPhase::Moving => {
+                run_and_invalidate(server, || move_staged(&server.data, &led, &staged))
+            }
         }
     })
 }
 
 /// Runs `work`. Forces a full resync of replicas, and invalidates the caches of clients.
-fn unannounced(server: &Server, work: impl FnOnce() -> CommandResult) -> CommandResult {
+fn run_and_invalidate(server: &Server, work: impl FnOnce() -> CommandResult) -> CommandResult {
     server.primary.feed.restart("the data is replaced");
-    server.checkpoints.note_unlogged_change();
+    server.checkpoints.record_unlogged_change();
     // Schedule a save, because a Redis replica would store the snapshot that it receives as its RDB
     // file.
     server.checkpoints.request_save();
-    server.notifier.flush(work)
+    server.notifier.with_flush_invalidation(work)
 }
 
-fn remove(data: &Data, led: &Led, databases: &[Database]) -> CommandResult {
+fn remove(data: &Data, led: &LedShards, databases: &[Database]) -> CommandResult {
     // A corrupt record needs only a warning, because its key is being deleted and nothing can read
     // it again.
-    if let Some(error) = all_keys::remove_led(data, led, databases)? {
+    if let Some(error) = all_keys::remove_from_led_shards(data, led, databases)? {
         tracing::warn!(%error, "corrupt record among the replaced data");
     }
     Ok(())
 }
 
-fn move_staged(data: &Data, led: &Led, staged: &[Database]) -> CommandResult {
+fn move_staged(data: &Data, led: &LedShards, staged: &[Database]) -> CommandResult {
     let move_key = |from: &Keyspace, key: &[u8], batch: &mut WriteBatch| {
         if data.shutdown().is_requested() {
             return Err(STOPS);
@@ -125,13 +138,13 @@ fn move_staged(data: &Data, led: &Led, staged: &[Database]) -> CommandResult {
         batch.in_keyspace(from.number()).remove(key);
         Ok(())
     };
-    match led.rewrite(data, staged, MOVED_AT_ONCE, move_key)? {
+    match led.rewrite_keys(data, staged, MOVED_AT_ONCE, move_key)? {
         None => Ok(()),
-        Some(error) if data.config().current().skip_unreadable == Switch::Yes => {
+        Some(error) if data.config().snapshot().skip_unreadable == Switch::Yes => {
             tracing::warn!(%error, "skipped a corrupt record in the new data");
             Ok(())
         }
-        Some(error) => Err(CommandError::because(format!(
+        Some(error) => Err(CommandError::from_reason(format!(
             "{error}; to go on without this record, set skip-unreadable"
         ))),
     }

@@ -9,16 +9,16 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use aryavarth_base::clock;
-use aryavarth_connections::session::staging::Staging;
+use aryavarth_connections::session::staging::StagedDataset;
 use aryavarth_keyspace::error::CommandResult;
-use aryavarth_node::Clustered;
+use aryavarth_node::ClusterHandle;
 use aryavarth_settings::LiveConfig;
 use aryavarth_topology::Reachability;
 
-use super::mark::{self, Mark, Phase};
+use super::mark::{self, ReplacementMarker, ReplacementPhase};
 use super::{TICK, await_propagation, step};
 use crate::catalog::Catalog;
-use crate::loading::Loading;
+use crate::loading::LoadingState;
 use crate::proxy::replicated::SHARD;
 use crate::server::Server;
 
@@ -35,7 +35,7 @@ pub(crate) fn resume(server: &Server) -> CommandResult {
     if server.cluster.is_none() {
         mark::read_stored(&server.data, &server.loading)?;
     }
-    mark::observe(server);
+    mark::enforce_current_phase(server);
     Ok(())
 }
 
@@ -44,21 +44,22 @@ pub(crate) fn resume(server: &Server) -> CommandResult {
 /// # Errors
 /// Fails if the thread cannot be spawned.
 pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
-    mark::observe(server);
+    mark::enforce_current_phase(server);
     let server = Arc::clone(server);
     std::thread::Builder::new().name("aryavarth-replace".to_owned()).spawn(move || {
         let mut last_error = None;
         loop {
-            let pause = match mark::observe(&server).map(|mark| advance(&server, &mark)) {
-                None => IDLE_TICK,
-                Some(Ok(())) => TICK,
-                Some(Err(error)) => {
-                    if last_error.replace(error.to_string()) != last_error {
-                        tracing::warn!(%error, "data replacement delayed; retrying");
+            let pause =
+                match mark::enforce_current_phase(&server).map(|mark| advance(&server, &mark)) {
+                    None => IDLE_TICK,
+                    Some(Ok(())) => TICK,
+                    Some(Err(error)) => {
+                        if last_error.replace(error.to_string()) != last_error {
+                            tracing::warn!(%error, "data replacement delayed; retrying");
+                        }
+                        RETRY_DELAY
                     }
-                    RETRY_DELAY
-                }
-            };
+                };
             if server.data.shutdown().is_requested_within(pause) {
                 return;
             }
@@ -67,67 +68,67 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
 }
 
 /// Completes the current phase and moves to the next, if this node is responsible for doing so.
-fn advance(server: &Arc<Server>, mark: &Mark) -> CommandResult {
+fn advance(server: &Arc<Server>, mark: &ReplacementMarker) -> CommandResult {
     let next = match mark.phase {
-        Phase::Preparing | Phase::Staging
+        ReplacementPhase::Preparing | ReplacementPhase::Staging
             if is_abandoned(server.cluster.as_deref(), &server.loading, &server.config, mark) =>
         {
             tracing::warn!("new data incomplete: discarding it and keeping the old data");
-            Some(Phase::Discarding)
+            Some(ReplacementPhase::Discarding)
         }
-        Phase::Preparing | Phase::Staging => return Ok(()),
+        ReplacementPhase::Preparing | ReplacementPhase::Staging => return Ok(()),
         _ if !runs_steps(server.cluster.as_deref()) => return Ok(()),
-        Phase::Discarding => step::run_everywhere(server, mark).map(|()| None)?,
-        Phase::Removing => {
+        ReplacementPhase::Discarding => step::run_on_all_shards(server, mark).map(|()| None)?,
+        ReplacementPhase::Removing => {
             await_propagation(&server.data);
-            step::run_everywhere(server, mark)?;
-            Some(Phase::Moving)
+            step::run_on_all_shards(server, mark)?;
+            Some(ReplacementPhase::Moving)
         }
-        Phase::Moving => {
+        ReplacementPhase::Moving => {
             // Give followers time to start looking in the regular databases before the first keys
             // are moved there.
             await_propagation(&server.data);
-            step::run_everywhere(server, mark)?;
-            server.catalog.change(&server.data, &server.primary, |catalog| {
-                mark::confirm(server.cluster.as_deref(), &server.loading, mark)?;
-                *catalog = Catalog::of_stored(&server.config, &mark.catalog()?)?;
+            step::run_on_all_shards(server, mark)?;
+            server.catalog.apply_change(&server.data, &server.primary, |catalog| {
+                mark::check_marker_is_current(server.cluster.as_deref(), &server.loading, mark)?;
+                *catalog = Catalog::from_stored(&server.config, &mark.catalog()?)?;
                 Ok(())
             })?;
-            tracing::info!(seconds = server.loading.seconds(), "data replaced");
+            tracing::info!(seconds = server.loading.elapsed_seconds(), "data replaced");
             None
         }
     };
-    mark::replace(server, Some(mark), next.map(|phase| mark.in_phase(phase)).as_ref())
+    mark::replace(server, Some(mark), next.map(|phase| mark.with_phase(phase)).as_ref())
 }
 
-fn runs_steps(cluster: Option<&Clustered>) -> bool {
-    cluster.is_none_or(|cluster| cluster.shards.of(SHARD).lease().is_some())
+fn runs_steps(cluster: Option<&ClusterHandle>) -> bool {
+    cluster.is_none_or(|cluster| cluster.shards.get(SHARD).lease().is_some())
 }
 
 /// Returns whether the owner has abandoned the replacement or is unreachable. A false positive is
 /// safe, because it only makes the commit fail.
 fn is_abandoned(
-    cluster: Option<&Clustered>,
-    loading: &Loading,
+    cluster: Option<&ClusterHandle>,
+    loading: &LoadingState,
     config: &LiveConfig,
-    mark: &Mark,
+    mark: &ReplacementMarker,
 ) -> bool {
     if mark.owner == mark::this_node(cluster) {
-        let claimed = loading.claimed().filter(|staging| staging.id() == mark.id);
+        let claimed = loading.claimed_staging().filter(|staging| staging.id() == mark.id);
         return claimed.is_none_or(|staging| end_if_silent(config, &staging));
     }
     let Some(cluster) = cluster.filter(|_| runs_steps(cluster)) else {
         return false;
     };
-    let view = cluster.views.newest();
+    let view = cluster.views.latest_view();
     view.client_address(mark.owner).is_none()
         || view.nodes.get(&mark.owner).is_some_and(|it| *it != Reachability::Reachable)
 }
 
 /// Aborts a replacement whose client has been idle for `repl-timeout`, because it keeps all other
 /// clients read-only. Returns whether the replacement has ended.
-fn end_if_silent(config: &LiveConfig, staging: &Staging) -> bool {
-    let timeout = config.current().repl_timeout.duration();
+fn end_if_silent(config: &LiveConfig, staging: &StagedDataset) -> bool {
+    let timeout = config.snapshot().repl_timeout.duration();
     if staging.is_idle_for(timeout, clock::monotonic()) {
         tracing::warn!(
             seconds = timeout.as_secs(),

@@ -8,15 +8,15 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use aryavarth_acl::spec::Special;
+use aryavarth_acl::spec::SpecialCommand;
 use aryavarth_acl::spec::flags::KeyFlags;
 use aryavarth_backup::{Error, Result};
 use aryavarth_resp::{Args, Decoder, cmd};
 use aryavarth_types::integer::parse_i64;
-use aryavarth_types::validity::named;
+use aryavarth_types::validity::format_key_for_message;
 
 use super::{check_command, failed};
-use crate::rdb_files::{Applier, Refused};
+use crate::rdb_files::{CommandApplier, RejectedCommand};
 use crate::server::Server;
 
 /// After a command of at least this many bytes, the reply is awaited immediately so that the
@@ -25,7 +25,7 @@ const LONG_COMMAND: usize = 4 << 20;
 
 /// What a restore does with a key that the server refuses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OnRefusal {
+pub enum OnRejectedKey {
     Fail,
     /// Skip the key and restore the others.
     Skip,
@@ -50,17 +50,17 @@ struct Transfer {
 
 impl Transfer {
     /// Parses `RENAME`, `MOVE` and `COPY` in the forms that the change stream uses.
-    fn of(special: Special, words: Args<'_>, selected: u16) -> Option<Transfer> {
+    fn of(special: SpecialCommand, words: Args<'_>, selected: u16) -> Option<Transfer> {
         let (database, key) = match special {
-            Special::Rename => (selected, words.get(2)?),
-            Special::Move => (database_at(words, 2)?, words.get(1)?),
-            Special::Copy => (database_at(words, 4).unwrap_or(selected), words.get(2)?),
+            SpecialCommand::Rename => (selected, words.get(2)?),
+            SpecialCommand::Move => (database_at(words, 2)?, words.get(1)?),
+            SpecialCommand::Copy => (database_at(words, 4).unwrap_or(selected), words.get(2)?),
             _ => return None,
         };
         Some(Transfer {
             source: (selected, words.get(1)?.to_vec()),
             destination: (database, key.to_vec()),
-            removes_source: special != Special::Copy,
+            removes_source: special != SpecialCommand::Copy,
         })
     }
 }
@@ -69,10 +69,10 @@ fn database_at(words: Args<'_>, index: usize) -> Option<u16> {
     u16::try_from(parse_i64(words.get(index)?)?).ok()
 }
 
-pub(super) struct Writer<'s> {
+pub(super) struct RestoreWriter<'s> {
     server: &'s Server,
-    applier: Applier<'static>,
-    on_refusal: OnRefusal,
+    applier: CommandApplier<'static>,
+    on_refusal: OnRejectedKey,
     /// The selected database.
     database: u16,
     /// Number of commands added so far, which is passed to the applier as the next command's
@@ -85,11 +85,11 @@ pub(super) struct Writer<'s> {
     corrupt: BTreeMap<Key, String>,
 }
 
-impl<'s> Writer<'s> {
-    pub fn open(server: &'s Server, on_refusal: OnRefusal) -> Result<Writer<'s>> {
-        Ok(Writer {
+impl<'s> RestoreWriter<'s> {
+    pub fn open(server: &'s Server, on_refusal: OnRejectedKey) -> Result<RestoreWriter<'s>> {
+        Ok(RestoreWriter {
             server,
-            applier: Applier::open(&server.workers).map_err(failed)?,
+            applier: CommandApplier::open(&server.workers).map_err(failed)?,
             on_refusal,
             database: 0,
             count: 0,
@@ -103,7 +103,7 @@ impl<'s> Writer<'s> {
     pub fn run(&mut self, database: u16, command: Vec<u8>) -> Result<()> {
         check_command(&mut Decoder::default(), &command)?;
         if std::mem::replace(&mut self.database, database) != database {
-            self.add(cmd("SELECT").number(database.into()).packed())?;
+            self.add(cmd("SELECT").number_arg(database.into()).packed())?;
         }
         let in_flight = usize::from(command.len() < LONG_COMMAND);
         self.add(command)?;
@@ -111,7 +111,7 @@ impl<'s> Writer<'s> {
     }
 
     fn add(&mut self, command: Vec<u8>) -> Result<()> {
-        self.applier.add_packed(self.count, |batch| {
+        self.applier.add_encoded_commands(self.count, |batch| {
             batch.extend_from_slice(&command);
             Ok::<u64, Error>(1)
         })?;
@@ -129,7 +129,7 @@ impl<'s> Writer<'s> {
         while let Some(command) = pop_if(&mut self.unanswered, |it| it.number < answered) {
             let refused = pop_if(&mut refusals, |it| it.offset == command.number);
             if refused.is_some() || !self.corrupt.is_empty() {
-                self.note_outcome(&command, refused)?;
+                self.record_outcome(&command, refused)?;
             }
         }
         Ok(())
@@ -138,7 +138,7 @@ impl<'s> Writer<'s> {
     /// Waits for all commands, and deletes the corrupt keys. Returns a message for each of them.
     pub fn remove_skipped(&mut self) -> Result<Vec<String>> {
         self.flush(0)?;
-        self.on_refusal = OnRefusal::Fail;
+        self.on_refusal = OnRejectedKey::Fail;
         let mut messages = Vec::new();
         for ((database, key), error) in std::mem::take(&mut self.corrupt) {
             messages.push(message(database, &key, &error));
@@ -147,22 +147,28 @@ impl<'s> Writer<'s> {
         self.flush(0).map(|()| messages)
     }
 
-    fn note_outcome(&mut self, command: &Unanswered, refused: Option<Refused>) -> Result<()> {
+    fn record_outcome(
+        &mut self,
+        command: &Unanswered,
+        refused: Option<RejectedCommand>,
+    ) -> Result<()> {
         let mut decoder = Decoder::default();
         let words = check_command(&mut decoder, &command.command)?;
-        let spec = self.server.acl.commands.of_request(words);
+        let spec = self.server.acl.commands.find_for_request(words);
         let keys = spec.into_iter().flat_map(|spec| spec.accessed_keys(&words));
         let keys: Vec<_> =
             keys.map(|it| ((command.database, words[it.index].to_vec()), it.flags)).collect();
         let error = match (refused, keys.first()) {
             (Some(refused), None) => return Err(failed(refused.error)),
-            (Some(refused), _) if !refused.is_lasting() => return Err(failed(refused.error)),
-            (Some(refused), Some(((database, key), _))) if self.on_refusal == OnRefusal::Fail => {
+            (Some(refused), _) if !refused.is_permanent() => return Err(failed(refused.error)),
+            (Some(refused), Some(((database, key), _)))
+                if self.on_refusal == OnRejectedKey::Fail =>
+            {
                 return Err(Error::Key(message(*database, key, &refused.error)));
             }
             (refused, _) => refused.map(|it| it.error),
         };
-        let special = spec.map_or(Special::None, |it| it.special);
+        let special = spec.map_or(SpecialCommand::None, |it| it.special);
         if let Some(transfer) = Transfer::of(special, words, command.database) {
             self.follow_transfer(transfer, error);
             return Ok(());
@@ -196,11 +202,13 @@ impl<'s> Writer<'s> {
     }
 
     /// Updates the set of corrupt keys after a command that flushes or swaps whole databases.
-    fn follow_databases(&mut self, special: Special, words: Args<'_>, selected: u16) {
+    fn follow_databases(&mut self, special: SpecialCommand, words: Args<'_>, selected: u16) {
         match (special, database_at(words, 1), database_at(words, 2)) {
-            (Special::FlushAll, ..) => self.corrupt.clear(),
-            (Special::FlushDb, ..) => self.corrupt.retain(|(database, _), _| *database != selected),
-            (Special::SwapDb, Some(one), Some(other)) => {
+            (SpecialCommand::FlushAll, ..) => self.corrupt.clear(),
+            (SpecialCommand::FlushDb, ..) => {
+                self.corrupt.retain(|(database, _), _| *database != selected)
+            }
+            (SpecialCommand::SwapDb, Some(one), Some(other)) => {
                 let swapped = |database| match database {
                     _ if database == one => other,
                     _ if database == other => one,
@@ -219,5 +227,5 @@ fn pop_if<T>(queue: &mut VecDeque<T>, condition: impl FnOnce(&T) -> bool) -> Opt
 }
 
 fn message(database: u16, key: &[u8], error: &str) -> String {
-    format!("{} of database {database} cannot be restored: {error}", named(key))
+    format!("{} of database {database} cannot be restored: {error}", format_key_for_message(key))
 }

@@ -1,9 +1,9 @@
 //! Logs which client has changed settings, users or the topology, and with which outcome.
 
-use aryavarth_acl::spec::{Properties, Spec, Special};
-use aryavarth_connections::stats::Outcome;
-use aryavarth_connections::stats::event_log::Change;
-use aryavarth_keyspace::handles::context::Deferred;
+use aryavarth_acl::spec::{CommandSpec, Properties, SpecialCommand};
+use aryavarth_connections::stats::CommandOutcome;
+use aryavarth_connections::stats::event_log::AuditedCommand;
+use aryavarth_keyspace::handles::context::DeferredWork;
 use aryavarth_resp::Args;
 use aryavarth_settings::is_secret;
 
@@ -16,45 +16,48 @@ const MAX_BYTES: usize = 128;
 /// Writes the audit entry after an `admin` command has run. If the command started a job, the entry
 /// is written when the job finishes.
 #[cold]
-pub(super) fn record(cx: &mut ServerContext<'_, '_>, args: Args<'_>, outcome: Outcome) {
+pub(super) fn record(cx: &mut ServerContext<'_, '_>, args: Args<'_>, outcome: CommandOutcome) {
     let command = cx.spec.full_name;
-    if cx.session.sender().is_trusted() || !cx.spec.has(Properties::AUDITED) {
+    if cx.session.request_origin().is_trusted() || !cx.spec.has(Properties::AUDITED) {
         return;
     }
     let client = cx.session.client();
-    let change = Change {
+    let change = AuditedCommand {
         command,
         arguments: arguments(cx.spec, args),
         user: client.names().user.clone(),
-        address: client.origin().peer(),
+        address: client.origin().peer_address(),
         client: client.id(),
     };
     match cx.after.take() {
-        Some(Deferred::Job(job)) => {
-            cx.after = Some(Deferred::Job(Box::new(move |server, reply| {
+        Some(DeferredWork::Job(job)) => {
+            cx.after = Some(DeferredWork::Job(Box::new(move |server, reply| {
                 let result = job(server, reply);
-                server.diagnostics.event_log().change(&change, Outcome::from(&result));
+                server
+                    .diagnostics
+                    .event_log()
+                    .log_admin_command(&change, CommandOutcome::from(&result));
                 result
             })));
         }
         after => {
             cx.after = after;
-            cx.server().diagnostics.event_log().change(&change, outcome);
+            cx.server().diagnostics.event_log().log_admin_command(&change, outcome);
         }
     }
 }
 
 /// Formats a command's arguments for the audit log, truncating long ones and redacting secrets.
-fn arguments(spec: &Spec, args: Args<'_>) -> String {
+fn arguments(spec: &CommandSpec, args: Args<'_>) -> String {
     let shown = |number: usize| {
         let word = &args[number];
         let is_hidden = match spec.special {
             // Redact only passwords. Unlike `SLOWLOG`, which hides all ACL rules, an audit needs
             // the rules that grant permissions.
-            Special::AclSetUser if number > 2 => {
+            SpecialCommand::AclSetUser if number > 2 => {
                 matches!(word.first(), Some(b'>' | b'<' | b'#' | b'!'))
             }
-            Special::ConfigSet => number % 2 == 1 && is_secret(&args[number - 1]),
+            SpecialCommand::ConfigSet => number % 2 == 1 && is_secret(&args[number - 1]),
             _ => false,
         };
         match word.split_at_checked(MAX_BYTES) {

@@ -2,16 +2,16 @@
 //! validates its reply.
 
 use aryavarth_acl::spec::flags::Flags;
-use aryavarth_acl::spec::{Spec, Special};
+use aryavarth_acl::spec::{CommandSpec, SpecialCommand};
 use aryavarth_keyspace::error::{
-    CommandError, CommandResult, LONG_REPLY_OF_WRITE, NO_MEMORY, Needs, WRONG_LENGTH,
+    CommandError, CommandResult, LONG_REPLY_OF_WRITE, NO_MEMORY, RestartReason, WRONG_LENGTH,
 };
-use aryavarth_keyspace::handles::context::{Mode, Visibility};
-use aryavarth_keyspace::handles::copies::{OVERHEAD, own_copies};
-use aryavarth_keyspace::handles::work::{MAX_ARGUMENTS_ON_WORKER, are_long};
-use aryavarth_resp::{Args, Mark, Reply, is_one_reply};
+use aryavarth_keyspace::handles::context::{CommandMode, Visibility};
+use aryavarth_keyspace::handles::copies::{ITEM_MEMORY_OVERHEAD, argument_copy_bytes};
+use aryavarth_keyspace::handles::work::{MAX_ARGUMENTS_ON_WORKER, exceed_worker_limits};
+use aryavarth_resp::{Args, Reply, ReplySavepoint, is_one_reply};
 
-use super::{Entry, audit, long_commands, observers};
+use super::{ResolvedCommand, audit, long_commands, observers};
 use crate::jobs::Job;
 use crate::run::{Handler, ServerContext};
 
@@ -22,16 +22,16 @@ const SMALL_WRITE: usize = 16 << 10;
 impl ServerContext<'_, '_> {
     /// Runs `work` and records its duration and outcome as a command nested in this transaction or
     /// script.
-    pub(super) fn time_part(
+    pub(super) fn time_nested_command(
         &mut self,
-        spec: &'static Spec,
+        spec: &'static CommandSpec,
         args: Args<'_>,
         work: impl FnOnce(&mut Self) -> CommandResult,
     ) -> CommandResult {
-        let began = self.turn.begin_part();
+        let began = self.turn.begin_nested_timing();
         let result = work(self);
         if !matches!(result, Err(CommandError::Again(_))) && self.turn.access.is_new_event() {
-            self.turn.note(self.session, spec, args, (&result).into());
+            self.turn.record_command(self.session, spec, args, (&result).into());
         }
         self.turn.began = began;
         result
@@ -40,20 +40,20 @@ impl ServerContext<'_, '_> {
     /// Counts an error from a command nested in this transaction or script.
     pub(super) fn count_error(&mut self, text: &str) {
         if self.turn.access.is_new_event() {
-            self.turn.stats.error(text);
+            self.turn.stats.record_error(text);
         }
     }
 
     /// Runs a command nested in this one, which must be `EXEC` or a script.
-    pub(super) fn run_part(
+    pub(super) fn run_nested_command(
         &mut self,
-        entry: Entry,
+        entry: ResolvedCommand,
         args: Args<'_>,
         reply: &mut Reply<'_>,
     ) -> CommandResult {
         // An earlier nested command may have been `SELECT`.
         self.turn.access.select(self.session.database());
-        let how = (Mode::Transaction, Visibility::Uncommitted);
+        let how = (CommandMode::Transaction, Visibility::Uncommitted);
         let mut part =
             ServerContext::new(&mut *self.turn, &mut *self.session, entry, self.call.queue_id, how);
         part.call.first_own = self.call.first_own;
@@ -76,46 +76,49 @@ impl ServerContext<'_, '_> {
     #[inline]
     pub(crate) fn run(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
         self.turn.access.begin_command(self.mode);
-        if self.session.is_receiver() {
-            observers::remember_reads(self, args);
+        if self.session.receives_push_messages() {
+            observers::track_reads(self, args);
         }
-        if self.turn.server.notifier.monitors().are_any() {
-            observers::show_script(self, args);
+        if self.turn.server.notifier.monitors().has_clients() {
+            observers::report_script_to_monitors(self, args);
         }
         let start = reply.buffer().len();
-        let mark = reply.mark();
-        let is_usual = !are_long([args]) && !self.session.waiting().has_fetched();
+        let mark = reply.savepoint();
+        let is_usual = !exceed_worker_limits([args]) && !self.session.wait_state().has_fetched();
         let mut result =
             if is_usual { self.call(args, reply) } else { self.call_or_move(args, reply) };
-        if self.turn.access.attempt().has_missed() {
-            return Err(Needs::Records.into());
+        if self.turn.access.attempt().had_cache_miss() {
+            return Err(RestartReason::Records.into());
         }
         if let Err(CommandError::Again(needs)) = result {
             // A command inside a script or transaction cannot move to another thread on its own.
-            if needs != Needs::OtherThread || self.mode == Mode::Transaction {
+            if needs != RestartReason::OtherThread || self.mode == CommandMode::Transaction {
                 return result;
             }
-            reply.rewind(mark);
+            reply.roll_back_to(mark);
             self.turn.access.restart_memory();
             result = long_commands::start(self, args, reply);
         }
-        if result.is_ok() && !reply.is_cut() && !self.has_whole_reply(&reply.buffer()[start..]) {
+        if result.is_ok()
+            && !reply.is_truncated()
+            && !self.has_whole_reply(&reply.buffer()[start..])
+        {
             let client = self.session.client().id().0;
             let command = self.spec.full_name;
             tracing::error!(client, command, "connection closed: a stored value is malformed");
             self.session.close();
             result = Err(WRONG_LENGTH);
         }
-        if self.session.is_receiver() {
-            observers::end_exception(self);
+        if self.session.receives_push_messages() {
+            observers::reset_caching_override(self);
         }
-        if self.turn.server.notifier.monitors().are_any() {
-            observers::show(self, args);
+        if self.turn.server.notifier.monitors().has_clients() {
+            observers::report_to_monitors(self, args);
         }
         if self.spec.flags.contains(Flags::ADMIN) {
             audit::record(self, args, (&result).into());
         }
-        if self.turn.stats.samples_command() {
+        if self.turn.stats.is_command_sampled() {
             observers::sample_keys(self, args);
         }
         result
@@ -129,31 +132,32 @@ impl ServerContext<'_, '_> {
     pub(crate) fn call(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
         let result = match self.handler {
             Handler::Data(handler) if self.spec.flags.contains(Flags::WRITE) => {
-                let mark = reply.mark();
-                let mut context = self.data();
+                let mark = reply.savepoint();
+                let mut context = self.data_context();
                 context.begin(args)?;
                 // Let the reply overdraw the memory budget. Otherwise the command's own copy of a
                 // large element would leave no room for the reply, and the element could never be
                 // popped.
-                let result =
-                    reply.with_overdraft(|reply| context.contained(|cx| handler(cx, args, reply)));
+                let result = reply.with_doubled_budget(|reply| {
+                    context.run_catching_panics(|cx| handler(cx, args, reply))
+                });
                 let result = context.finish(result);
-                reply.repay_overdraft(self.turn.access.memory_taken());
-                match self.loses(reply) && result.is_ok() {
+                reply.truncate_if_over_budget(self.turn.access.memory_taken());
+                match self.is_reply_undeliverable(reply) && result.is_ok() {
                     true => self.undo_for_reply(reply, mark),
                     false => result,
                 }
             }
             Handler::Data(handler) => {
-                let mut context = self.data();
+                let mut context = self.data_context();
                 context.begin(args)?;
-                let result = context.contained(|cx| handler(cx, args, reply));
+                let result = context.run_catching_panics(|cx| handler(cx, args, reply));
                 context.finish(result)
             }
             Handler::Server(handler) => {
-                self.data().begin(args)?;
+                self.data_context().begin(args)?;
                 let result = handler(self, args, reply);
-                self.data().finish(result)
+                self.data_context().finish(result)
             }
         };
         if let Some(deferred) = self.call.deferred.take() {
@@ -167,18 +171,18 @@ impl ServerContext<'_, '_> {
 
     /// Returns whether the client expects a reply that has been truncated and cannot be delivered.
     #[inline(always)]
-    pub(super) fn loses(&self, reply: &Reply<'_>) -> bool {
-        reply.is_cut() && self.session.wants_reply()
+    pub(super) fn is_reply_undeliverable(&self, reply: &Reply<'_>) -> bool {
+        reply.is_truncated() && self.session.wants_reply()
     }
 
     /// Rolls back a command whose reply was truncated. A script or transaction is instead rolled
     /// back as a whole when it ends.
     #[cold]
-    fn undo_for_reply(&mut self, reply: &mut Reply<'_>, mark: Mark) -> CommandResult {
-        if self.mode != Mode::Single || !self.turn.access.undo_writes() {
+    fn undo_for_reply(&mut self, reply: &mut Reply<'_>, mark: ReplySavepoint) -> CommandResult {
+        if self.mode != CommandMode::Single || !self.turn.access.undo_writes() {
             return Ok(());
         }
-        reply.rewind(mark);
+        reply.roll_back_to(mark);
         // Do not wait for the open batch: it may be empty after the rollback, and an empty batch
         // never completes.
         self.call.depends = None;
@@ -189,16 +193,18 @@ impl ServerContext<'_, '_> {
     /// if necessary.
     #[cold]
     fn call_or_move(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-        let waiting = self.session.waiting();
+        let waiting = self.session.wait_state();
         let needs_no_session = matches!(self.handler, Handler::Data(_))
             && !self.spec.changes_session()
             && !self.spec.is_about_all_keys;
-        let keeps_missing = waiting.has_fetched_enough() && needs_no_session;
-        let mut data = self.data();
-        if data.work().has_long_request(args) || keeps_missing && data.work().is_movable() {
+        let keeps_missing = waiting.has_reached_fetch_limit() && needs_no_session;
+        let mut data = self.data_context();
+        if data.work_budget().has_long_request(args)
+            || keeps_missing && data.work_budget().is_movable()
+        {
             long_commands::start(self, args, reply)
         } else if args.len() > MAX_ARGUMENTS_ON_WORKER {
-            self.call_long(args, reply)
+            self.call_with_many_arguments(args, reply)
         } else {
             self.call(args, reply)
         }
@@ -207,12 +213,16 @@ impl ServerContext<'_, '_> {
     /// Like [`call`](ServerContext::call), but also charges for the lists and tables that the
     /// command builds from its arguments.
     #[cold]
-    pub(crate) fn call_long(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-        let mut charge = self.server().data.charge(self.session.sender());
+    pub(crate) fn call_with_many_arguments(
+        &mut self,
+        args: Args<'_>,
+        reply: &mut Reply<'_>,
+    ) -> CommandResult {
+        let mut charge = self.server().data.start_memory_charge(self.session.request_origin());
         // As with the copies of a large write, this memory is not charged when `maxmemory-clients`
         // is set.
-        let is_free = self.server().config.hot().clients_memory().is_some();
-        match is_free || charge.take(args.len() * OVERHEAD) {
+        let is_free = self.server().config.hot_settings().max_client_memory().is_some();
+        match is_free || charge.try_charge(args.len() * ITEM_MEMORY_OVERHEAD) {
             true => self.call(args, reply),
             false => Err(NO_MEMORY),
         }
@@ -221,12 +231,12 @@ impl ServerContext<'_, '_> {
     /// Runs a nested write command, and charges for what it adds to the batch if that exceeds its
     /// arguments.
     fn run_writing_part(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-        let before = self.queue().open_bytes();
+        let before = self.queue().open_batch_bytes();
         let result = self.run(args, reply);
-        let added = self.queue().open_bytes().saturating_sub(before);
+        let added = self.queue().open_batch_bytes().saturating_sub(before);
         if added > SMALL_WRITE && (self.turn.runs_script || added > self.covered_copies(args)) {
             self.turn.access.restart_memory();
-            self.turn.unit.memory().force(added);
+            self.turn.unit.memory_charge().force_charge(added);
         }
         result
     }
@@ -234,10 +244,10 @@ impl ServerContext<'_, '_> {
     /// Returns how many bytes a transaction's command may add to the batch without being charged
     /// again.
     fn covered_copies(&self, args: Args<'_>) -> usize {
-        match self.server().config.hot().clients_memory() {
-            Some(_) => own_copies(args),
+        match self.server().config.hot_settings().max_client_memory() {
+            Some(_) => argument_copy_bytes(args),
             // The transaction has already been charged for two copies of its arguments.
-            None => 2 * (args.bytes() + args.len() * OVERHEAD),
+            None => 2 * (args.total_bytes() + args.len() * ITEM_MEMORY_OVERHEAD),
         }
     }
 
@@ -247,8 +257,8 @@ impl ServerContext<'_, '_> {
     fn has_whole_reply(&self, reply: &[u8]) -> bool {
         // A subscription sends one reply per channel, and the replies inside `EXEC` have already
         // been checked.
-        let has_several = self.spec.subscribes || self.spec.special == Special::Exec;
-        let is_dropped = self.session.has_overflowed() || !self.session.wants_reply();
+        let has_several = self.spec.subscribes || self.spec.special == SpecialCommand::Exec;
+        let is_dropped = self.session.exceeded_output_limit() || !self.session.wants_reply();
         reply.is_empty() || has_several || is_dropped || is_one_reply(reply)
     }
 }

@@ -4,16 +4,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_acl::spec::Spec;
+use aryavarth_acl::spec::CommandSpec;
 use aryavarth_connections::session::Session;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::CommandResult;
-use aryavarth_keyspace::handles::context::{self, CallState, Deferred, Mode, Visibility};
-use aryavarth_keyspace::handles::work::Thread;
+use aryavarth_keyspace::handles::context::{
+    self, CallState, CommandMode, DeferredWork, Visibility,
+};
+use aryavarth_keyspace::handles::work::ExecutionThread;
 use aryavarth_resp::{Args, Reply};
-use aryavarth_write_path::{QueueId, State};
+use aryavarth_write_path::{QueueId, QueueState};
 
-use super::Turn;
+use super::RequestExecutor;
 use crate::jobs::Job;
 use crate::server::Server;
 
@@ -28,30 +30,30 @@ pub enum Handler {
 }
 
 /// A command's specification and its handler.
-pub(crate) type Entry = (&'static Spec, Handler);
+pub(crate) type ResolvedCommand = (&'static CommandSpec, Handler);
 /// Looks up the command for a request. It is passed as a function pointer because this module must
 /// not depend on the registry.
-pub(crate) type Resolver = fn(Args<'_>) -> Option<Entry>;
+pub(crate) type Resolver = fn(Args<'_>) -> Option<ResolvedCommand>;
 
 pub struct ServerContext<'c, 's> {
-    pub(crate) turn: &'c mut Turn<'s>,
+    pub(crate) turn: &'c mut RequestExecutor<'s>,
     pub session: &'c mut Session,
-    pub spec: &'static Spec,
+    pub spec: &'static CommandSpec,
     pub(super) handler: Handler,
-    pub mode: Mode,
+    pub mode: CommandMode,
     pub(crate) call: CallState,
-    pub(crate) after: Option<Deferred<Job>>,
+    pub(crate) after: Option<DeferredWork<Job>>,
 }
 
 impl<'c, 's> ServerContext<'c, 's> {
     /// Creates the context for a command whose keys belong to `queue_id`.
     #[inline]
     pub(crate) fn new(
-        turn: &'c mut Turn<'s>,
+        turn: &'c mut RequestExecutor<'s>,
         session: &'c mut Session,
-        (spec, handler): Entry,
+        (spec, handler): ResolvedCommand,
         queue_id: QueueId,
-        (mode, visibility): (Mode, Visibility),
+        (mode, visibility): (CommandMode, Visibility),
     ) -> ServerContext<'c, 's> {
         let call = CallState::new(queue_id, visibility);
         ServerContext { turn, session, spec, handler, mode, call, after: None }
@@ -63,7 +65,7 @@ impl<'c, 's> ServerContext<'c, 's> {
 
     /// Returns the context through which the command accesses keys.
     #[inline]
-    pub fn data(&mut self) -> Context<'_, 's> {
+    pub fn data_context(&mut self) -> Context<'_, 's> {
         Context::new(
             &mut self.turn.access,
             &mut self.call,
@@ -76,14 +78,14 @@ impl<'c, 's> ServerContext<'c, 's> {
     /// Locks the write queue of the command's keys. It stays locked until the turn ends or another
     /// queue is locked.
     #[inline]
-    pub(crate) fn queue(&mut self) -> &mut State {
+    pub(crate) fn queue(&mut self) -> &mut QueueState {
         self.turn.access.queue(self.call.queue_id)
     }
 
     /// Runs a script or transaction in a mode where any slow command moves it off the worker as a
     /// whole.
     #[inline]
-    pub(super) fn as_movable_unit<R>(&mut self, work: impl FnOnce(&mut Self) -> R) -> R {
+    pub(super) fn run_offloadable<R>(&mut self, work: impl FnOnce(&mut Self) -> R) -> R {
         let outer = self.turn.access.begin_movable_unit();
         let outcome = work(self);
         self.turn.access.end_movable_unit(outer);
@@ -94,9 +96,9 @@ impl<'c, 's> ServerContext<'c, 's> {
     /// wait.
     pub(super) fn may_run_again_on_worker(&self) -> bool {
         match self.turn.access.thread() {
-            Thread::Worker => self.mode == Mode::Single,
-            Thread::WorkerInMovableUnit => true,
-            Thread::Own => false,
+            ExecutionThread::Worker => self.mode == CommandMode::Single,
+            ExecutionThread::WorkerInMovableUnit => true,
+            ExecutionThread::Own => false,
         }
     }
 
@@ -111,11 +113,11 @@ impl<'c, 's> ServerContext<'c, 's> {
         job: impl FnOnce(&Arc<Server>, &mut Reply<'_>) -> CommandResult + Send + 'static,
     ) -> CommandResult {
         match self.mode {
-            Mode::Single => {
-                self.after = Some(Deferred::Job(Box::new(job)));
+            CommandMode::Single => {
+                self.after = Some(DeferredWork::Job(Box::new(job)));
                 Ok(())
             }
-            Mode::Transaction => job(self.turn.server, reply),
+            CommandMode::Transaction => job(self.turn.server, reply),
         }
     }
 
@@ -130,6 +132,6 @@ impl<'c, 's> ServerContext<'c, 's> {
 
     /// Blocks the connection for `span` after this command's reply.
     pub fn block_for(&mut self, span: Duration) {
-        self.after = Some(Deferred::Until(aryavarth_base::clock::monotonic() + span));
+        self.after = Some(DeferredWork::Until(aryavarth_base::clock::monotonic() + span));
     }
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use aryavarth_keyspace::error::CommandError;
-use aryavarth_node::Later;
+use aryavarth_node::BoxedFuture;
 
 use crate::server::Server;
 
@@ -16,7 +16,7 @@ const LONGEST_WAIT: Duration = Duration::from_millis(500);
 /// Returns a future for the repair that may resolve `error`, or `None` if no repair applies or the
 /// request has already waited too often.
 #[cold]
-pub(crate) fn repair(server: &Server, error: &CommandError, waits: u8) -> Option<Later<()>> {
+pub(crate) fn repair(server: &Server, error: &CommandError, waits: u8) -> Option<BoxedFuture<()>> {
     match error {
         CommandError::Store(error) if error.is_corruption() && waits < MAX_WAITS => {
             server.cluster.as_ref()?.next_repair(LONGEST_WAIT)

@@ -1,7 +1,7 @@
 //! Checks commands against ACLs, and logs those that are denied.
 
 use aryavarth::UnixMillis;
-use aryavarth_acl::spec::Spec;
+use aryavarth_acl::spec::CommandSpec;
 use aryavarth_acl::{AclStore, Denial, LogContext, LogEvent};
 use aryavarth_base::clock;
 use aryavarth_connections::session::Session;
@@ -11,9 +11,9 @@ use aryavarth_resp::Args;
 /// Checks a nested command against the permissions that applied when its script or transaction
 /// began. A concurrent ACL change must not stop it halfway.
 #[inline]
-pub(crate) fn check_as_admitted(
+pub(crate) fn check_initial_permissions(
     session: &Session,
-    spec: &Spec,
+    spec: &CommandSpec,
     args: Args<'_>,
 ) -> Result<(), Denial> {
     session.user().permits(spec, &args, session.database())
@@ -23,7 +23,7 @@ pub(crate) fn check_as_admitted(
 pub(crate) fn check(
     acl: &AclStore,
     session: &mut Session,
-    spec: &Spec,
+    spec: &CommandSpec,
     args: Args<'_>,
 ) -> Result<(), Denial> {
     session.refresh_user(acl).ok_or(Denial::Command)?;
@@ -34,16 +34,16 @@ pub(crate) fn check(
 pub(crate) fn record(
     acl: &AclStore,
     session: &Session,
-    (spec, args): (&Spec, Args<'_>),
+    (spec, args): (&CommandSpec, Args<'_>),
     denial: Denial,
     context: LogContext,
 ) -> CommandError {
     let user = session.user();
-    let line = session.client().line(acl.commands);
+    let line = session.client().info_line(acl.commands);
     let event = LogEvent {
         reason: denial.reason(),
         context,
-        object: denial.object(spec, &args),
+        object: denial.denied_object(spec, &args),
         username: user.name(),
         client_info: line.as_bytes(),
     };

@@ -10,66 +10,66 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use aryavarth::{KeyspaceNumber, Snapshot, Term, WriteBatch};
-use aryavarth_acl::spec::Spec;
-use aryavarth_connections::net::ColdReads;
+use aryavarth_acl::spec::CommandSpec;
+use aryavarth_connections::net::ColdReadDetector;
 use aryavarth_connections::session::Session;
 use aryavarth_connections::session::detached::DetachedSession;
-use aryavarth_keyspace::error::{CommandError, CommandResult, LOST};
-use aryavarth_keyspace::handles::access::{KeyView, Source};
-use aryavarth_keyspace::handles::context::{Mode, Visibility};
-use aryavarth_keyspace::handles::tally::Tally;
-use aryavarth_keyspace::memory::Held;
+use aryavarth_keyspace::error::{CommandError, CommandResult, LEADERSHIP_LOST};
+use aryavarth_keyspace::handles::access::{KeyView, ReadSource};
+use aryavarth_keyspace::handles::context::{CommandMode, Visibility};
+use aryavarth_keyspace::handles::tally::RequestEventTally;
+use aryavarth_keyspace::memory::HeldMemory;
 use aryavarth_keyspace::write_lock::WriteLock;
-use aryavarth_keyspace::{Data, Sender};
-use aryavarth_node::Clustered;
+use aryavarth_keyspace::{Data, RequestOrigin};
+use aryavarth_node::ClusterHandle;
 use aryavarth_topology::Database;
 use aryavarth_topology::reserved::FUNCTIONS;
 use aryavarth_types::elements::CollectionId;
 use aryavarth_write_path::{
-    Accepted, BatchError, BatchId, BatchNumber, Log, Note, Observed, Proposed, QueueId, Readiness,
-    State, TouchedQueues, WriteQueue,
+    BatchError, BatchId, BatchNote, BatchNumber, Log, ProposalStatus, ProposedBatch, QueueId,
+    QueueState, TermReadiness, TouchedQueues, WriteObservers, WriteQueue,
 };
 use parking_lot::Mutex;
 
-use super::unit::{Effect, Unit};
+use super::unit::{DeferredEffect, UnitOfWork};
 use crate::catalog::Catalog;
-use crate::run::{Handler, ServerContext, Turn};
+use crate::run::{Handler, RequestExecutor, ServerContext};
 use crate::server::Server;
 
 /// A copy of the connection state that commands need in order to run on another thread.
-pub(crate) struct Detached {
-    spec: &'static Spec,
+pub(crate) struct DetachedContext {
+    spec: &'static CommandSpec,
     handler: Handler,
     pub queue_id: QueueId,
     /// The term in which this node leads the shard.
     term: Term,
-    source: Source,
+    source: ReadSource,
     view: KeyView,
     /// The number of shard splits when the request began, used to detect a concurrent split.
     splits: u32,
     pub session: DetachedSession,
     /// The database that is selected when the commands start.
     pub database: Database,
-    tally: Cell<Tally>,
+    tally: Cell<RequestEventTally>,
 }
 
 /// The uncommitted effects of a request that ran on another thread. Dropping this value rolls them
 /// back.
-pub(crate) struct Finished {
+pub(crate) struct UncommittedUnit {
     /// Batches to write first, containing the elements of the collections whose roots are in
     /// `batch`.
     ahead: Vec<WriteBatch>,
     batch: WriteBatch,
     /// The notifications to send once the batch is committed.
-    notes: Vec<Note>,
-    effects: Vec<Effect>,
+    notes: Vec<BatchNote>,
+    effects: Vec<DeferredEffect>,
     /// The memory charged to the commands, which stays reserved until the batch is proposed.
-    memory: Held,
+    memory: HeldMemory,
     /// The unit's copy of the catalog, if it has locked the catalog.
     pub catalog: Option<Arc<Catalog>>,
 }
 
-impl Finished {
+impl UncommittedUnit {
     pub fn has_writes(&self) -> bool {
         !self.batch.is_empty()
     }
@@ -82,13 +82,13 @@ impl Finished {
     /// Commits a unit that has written nothing, and so needs no lock.
     pub fn commit_without_writes(self, server: &Arc<Server>) {
         debug_assert!(!self.has_writes());
-        self.effects.into_iter().for_each(|effect| effect.release(server));
+        self.effects.into_iter().for_each(|effect| effect.deliver(server));
     }
 }
 
-impl Detached {
-    pub fn of(cx: &mut ServerContext<'_, '_>) -> Detached {
-        Detached {
+impl DetachedContext {
+    pub fn from_context(cx: &mut ServerContext<'_, '_>) -> DetachedContext {
+        DetachedContext {
             spec: cx.spec,
             handler: cx.handler,
             queue_id: cx.call.queue_id,
@@ -108,29 +108,30 @@ impl Detached {
         &self,
         server: &Arc<Server>,
         session: &mut Session,
-        mode: Mode,
+        mode: CommandMode,
         snapshot: Option<Snapshot>,
         work: impl FnOnce(&mut ServerContext<'_, '_>) -> R,
-    ) -> (R, Finished) {
+    ) -> (R, UncommittedUnit) {
         // Record notes for all changed keys, because the shard's observer receives them with the
         // batch and may need them all.
-        let observed = Arc::new(Observed::default());
-        observed.want_all(true);
+        let observed = Arc::new(WriteObservers::default());
+        observed.set_wants_all(true);
         let log = Arc::new(PrivateLog::default());
         let private = WriteQueue::new(self.queue_id, Arc::clone(&log) as Arc<dyn Log>, observed);
-        if let Source::Leader(term) = self.source {
-            private.lock().lead(term);
+        if let ReadSource::Leader(term) = self.source {
+            private.lock().begin_term(term);
         }
-        let cold_reads = ColdReads::default();
+        let cold_reads = ColdReadDetector::default();
         let touched = TouchedQueues::default();
-        let mut turn = Turn::new(
+        let mut turn = RequestExecutor::new(
             server,
-            server.stats.of_scripts(),
+            server.stats.script_worker_index(),
             self.session.sender(),
             &cold_reads,
             &touched,
         );
-        turn.unit = Unit::on_own_thread(server.data.charge(self.session.sender()));
+        turn.unit =
+            UnitOfWork::on_dedicated_thread(server.data.start_memory_charge(self.session.sender()));
         turn.access.read_from(self.source);
         turn.access.use_view(self.view);
         let tally = self.tally.get().for_next_run();
@@ -140,35 +141,39 @@ impl Detached {
         let mut cx = ServerContext::new(&mut turn, session, entry, self.queue_id, how);
         cx.call.first_own = 0;
         let outcome = work(&mut cx);
-        let (batch, notes) = cx.queue().take_open();
+        let (batch, notes) = cx.queue().take_open_batch();
         let effects = cx.turn.unit.take_effects();
         let catalog = cx.turn.unit.catalog().cloned();
         self.tally.set(cx.turn.access.tally());
-        let charged = cx.turn.access.memory_taken() + cx.turn.unit.memory().taken();
+        let charged = cx.turn.access.memory_taken() + cx.turn.unit.memory_charge().charged_bytes();
         drop(turn);
         drop(private);
-        let memory = server.data.memory().hold(if batch.is_empty() { 0 } else { charged });
-        (outcome, Finished { ahead: log.take(), batch, notes, effects, memory, catalog })
+        let memory = server.data.client_memory().hold(if batch.is_empty() { 0 } else { charged });
+        (outcome, UncommittedUnit { ahead: log.take(), batch, notes, effects, memory, catalog })
     }
 
     /// Returns whether the commands read from a follower, where key locks do not stop replicated
     /// writes.
     pub fn reads_follower(&self) -> bool {
-        self.source == Source::Follower
+        self.source == ReadSource::Follower
     }
 
     /// Checks that the result is still valid. Fails if a split may have moved the keys, or if the
     /// commands began on the leader and another leader may have written since.
-    pub fn confirm(&self, cluster: Option<&Clustered>) -> CommandResult {
+    pub fn check_result_still_valid(&self, cluster: Option<&ClusterHandle>) -> CommandResult {
         let Some(cluster) = cluster else { return Ok(()) };
         let has_role = match self.source {
-            Source::Single => return Ok(()),
-            Source::Follower => true,
-            Source::Leader(term) => {
-                cluster.shards.of(self.queue_id.shard()).lease().is_some_and(|it| it.term == term)
+            ReadSource::Single => return Ok(()),
+            ReadSource::Follower => true,
+            ReadSource::Leader(term) => {
+                cluster.shards.get(self.queue_id.shard()).lease().is_some_and(|it| it.term == term)
             }
         };
-        if has_role && cluster.shards.slots().splits() == self.splits { Ok(()) } else { Err(LOST) }
+        if has_role && cluster.shards.slots().splits() == self.splits {
+            Ok(())
+        } else {
+            Err(LEADERSHIP_LOST)
+        }
     }
 
     /// Proposes the request's writes, unlocks its `keys`, and waits for the commit. Then releases
@@ -182,10 +187,10 @@ impl Detached {
         server: &Arc<Server>,
         lock: WriteLock<'_>,
         keys: &[&[u8]],
-        Finished { ahead, batch, notes, effects, memory, .. }: Finished,
+        UncommittedUnit { ahead, batch, notes, effects, memory, .. }: UncommittedUnit,
     ) -> CommandResult {
         self.write_ahead(&server.data, &lock, ahead)?;
-        let proposed = lock.proposing(self.queue_id, batch.bytes(), |state| {
+        let proposed = lock.with_queue_for_proposal(self.queue_id, batch.bytes(), |state| {
             self.propose(server, state, keys, batch, notes)
         })?;
         drop(memory);
@@ -193,7 +198,7 @@ impl Detached {
         if let Some(batch) = proposed {
             server.data.await_commit(batch)?;
         }
-        effects.into_iter().for_each(|effect| effect.release(server));
+        effects.into_iter().for_each(|effect| effect.deliver(server));
         Ok(())
     }
 
@@ -206,16 +211,16 @@ impl Detached {
         batches: Vec<WriteBatch>,
     ) -> CommandResult {
         let first = batches.first().and_then(|batch| batch.operations().next());
-        if let Some(id) = first.and_then(|element| CollectionId::of_element(element.key)) {
+        if let Some(id) = first.and_then(|element| CollectionId::from_element_key(element.key)) {
             lock.add_collection(self.queue_id, id);
         }
         let mut earlier = None;
         for batch in batches {
-            let proposed = lock.proposing(self.queue_id, batch.bytes(), |state| {
+            let proposed = lock.with_queue_for_proposal(self.queue_id, batch.bytes(), |state| {
                 // Check only the term, because the lease may lapse briefly on a busy machine. Only
                 // writing the root requires the lease.
                 let may_write = data.cluster().is_none() || state.is_in_term(self.term);
-                may_write.then(|| state.propose(batch)).ok_or(LOST)
+                may_write.then(|| state.propose(batch)).ok_or(LEADERSHIP_LOST)
             })?;
             if let Some(earlier) = earlier.replace(proposed) {
                 data.await_turn_after(earlier)?;
@@ -234,42 +239,42 @@ impl Detached {
     fn propose(
         &self,
         server: &Server,
-        state: &mut State,
+        state: &mut QueueState,
         keys: &[&[u8]],
         batch: WriteBatch,
-        notes: Vec<Note>,
+        notes: Vec<BatchNote>,
     ) -> Result<Option<BatchId>, CommandError> {
         let data = &*server.data;
         let is_here = |key: &[u8]| data.queue_of(key) == self.queue_id;
         if data.has_several_queues() && !keys.iter().all(|key| is_here(key)) {
-            return Err(LOST);
+            return Err(LEADERSHIP_LOST);
         }
-        self.confirm(server.cluster.as_deref())?;
+        self.check_result_still_valid(server.cluster.as_deref())?;
         if batch.is_empty() {
             return Ok(None);
         }
         if let Some(cluster) = &server.cluster {
-            let local = cluster.shards.of(self.queue_id.shard());
+            let local = cluster.shards.get(self.queue_id.shard());
             let leads = local.lease().is_some_and(|lease| lease.term == self.term);
             if !leads
-                || local.is_closed()
-                || state.lead(self.term) == Readiness::Pending
+                || local.are_writes_paused()
+                || state.begin_term(self.term) == TermReadiness::Pending
                 || !batch.operations().all(|operation| is_here(operation.key))
             {
-                return Err(LOST);
+                return Err(LEADERSHIP_LOST);
             }
         }
-        if self.session.sender() == Sender::Server {
-            server.replica.ledger.note_commit(state);
+        if self.session.sender() == RequestOrigin::Server {
+            server.replica.ledger.record_commit(state);
         }
-        Ok(Some(state.propose_noted(batch, notes)))
+        Ok(Some(state.propose_with_notes(batch, notes)))
     }
 }
 
 /// The log of a private queue. It collects the batches with the elements of new collections, while
 /// all other writes stay in the queue.
 #[derive(Default)]
-struct PrivateLog(Mutex<Vec<Arc<Proposed>>>);
+struct PrivateLog(Mutex<Vec<Arc<ProposedBatch>>>);
 
 impl PrivateLog {
     /// Takes the collected batches. Call this after the queue has been dropped.
@@ -281,9 +286,9 @@ impl PrivateLog {
 }
 
 impl Log for PrivateLog {
-    fn propose(&self, proposed: &Arc<Proposed>) -> Result<Accepted, BatchError> {
+    fn propose(&self, proposed: &Arc<ProposedBatch>) -> Result<ProposalStatus, BatchError> {
         self.0.lock().push(Arc::clone(proposed));
-        Ok(Accepted::InFlight)
+        Ok(ProposalStatus::InFlight)
     }
 
     fn complete_after(&self, _: BatchNumber) {}

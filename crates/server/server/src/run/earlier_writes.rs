@@ -6,12 +6,12 @@ use std::time::Duration;
 use aryavarth_base::clock;
 use aryavarth_connections::clients::Client;
 use aryavarth_keyspace::Data;
-use aryavarth_node::Clustered;
+use aryavarth_node::ClusterHandle;
 use aryavarth_replication::EntryIndex;
 use aryavarth_topology::{META_GROUP, ShardId};
 use aryavarth_write_path::{BatchId, QueueId, SyncQueue};
 
-use crate::psync::primary::feed::Feed;
+use crate::psync::primary::feed::ReplicationFeed;
 use crate::run::ServerContext;
 
 /// Initial interval between checks of the followers' progress.
@@ -21,7 +21,7 @@ const SLOW_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Which copies of a write count.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Copies {
+pub(crate) enum CountedCopies {
     /// Copies on the other nodes, which are synced.
     Synced,
     /// Copies on the other nodes and on replicas. A replica may have its copy only in memory.
@@ -29,11 +29,11 @@ pub(crate) enum Copies {
 }
 
 /// A wait for all writes that precede a command, with its required replica count and deadline.
-pub(crate) struct EarlierWrites {
+pub(crate) struct PriorWritesBarrier {
     data: Arc<Data>,
-    cluster: Option<Arc<Clustered>>,
+    cluster: Option<Arc<ClusterHandle>>,
     sync_queue: Arc<SyncQueue>,
-    feed: Arc<Feed>,
+    feed: Arc<ReplicationFeed>,
     /// A weak reference to the client, which may disconnect during the wait.
     client: Weak<Client>,
     /// The batches whose completion implies that all earlier writes have completed.
@@ -42,14 +42,14 @@ pub(crate) struct EarlierWrites {
     until: Option<Duration>,
 }
 
-impl EarlierWrites {
-    pub fn of(
+impl PriorWritesBarrier {
+    pub fn from_context(
         cx: &mut ServerContext<'_, '_>,
         replicas: i64,
         longest: Option<Duration>,
-    ) -> EarlierWrites {
-        EarlierWrites {
-            written: cx.data().propose_gathered(),
+    ) -> PriorWritesBarrier {
+        PriorWritesBarrier {
+            written: cx.data_context().propose_open_batches(),
             data: Arc::clone(&cx.server().data),
             cluster: cx.server().cluster.clone(),
             sync_queue: Arc::clone(&cx.server().log.sync_queue),
@@ -69,7 +69,7 @@ impl EarlierWrites {
     }
 
     /// Returns how long to sleep before checking again whether the wait
-    /// [is over](EarlierWrites::is_over).
+    /// [is over](PriorWritesBarrier::is_over).
     fn pause(&self) -> Duration {
         let left = self.until.map(|until| until.saturating_sub(clock::monotonic()));
         left.map_or(SLOW_INTERVAL, |left| left.min(SLOW_INTERVAL))
@@ -79,7 +79,8 @@ impl EarlierWrites {
     async fn completed(&self) {
         for &batch in &self.written {
             while !self.data.is_complete(batch) && !self.is_over() {
-                let _ = tokio::time::timeout(self.pause(), self.data.completion(batch)).await;
+                let _ =
+                    tokio::time::timeout(self.pause(), self.data.wait_for_completion(batch)).await;
             }
         }
     }
@@ -114,24 +115,24 @@ impl EarlierWrites {
 
     /// Waits for enough followers or for the timeout, and returns how many have received all
     /// earlier writes.
-    pub async fn reached(&self, copies: Copies) -> i64 {
+    pub async fn wait_for_replicas(&self, copies: CountedCopies) -> i64 {
         self.completed().await;
         if !self.is_complete() {
             // The number of replicas is unknown until the writes have completed.
             return 0;
         }
         let Some(cluster) = &self.cluster else { return 0 };
-        let mark = Mark::now(cluster);
+        let mark = ShardLogPositions::capture(cluster);
         let begun = clock::monotonic();
         let feed = &self.feed;
         // A replica that connects later receives these writes in its snapshot.
-        let offset = (copies == Copies::Anywhere).then(|| feed.changed_until());
+        let offset = (copies == CountedCopies::Anywhere).then(|| feed.last_change_offset());
         if offset.is_some() {
-            feed.ask_replicas();
+            feed.request_acks();
         }
         loop {
-            let replicas = offset.map_or(0, |offset| feed.count_having(offset));
-            let reached = (mark.reached(cluster) + replicas) as i64;
+            let replicas = offset.map_or(0, |offset| feed.count_acknowledged(offset));
+            let reached = (mark.caught_up_followers(cluster) + replicas) as i64;
             if reached >= self.replicas || self.is_over() {
                 return reached;
             }
@@ -145,22 +146,23 @@ impl EarlierWrites {
 /// The log positions that followers must reach, one for each shard that this node led when they
 /// were captured.
 #[derive(Debug)]
-pub(crate) struct Mark(Vec<(ShardId, EntryIndex)>);
+pub(crate) struct ShardLogPositions(Vec<(ShardId, EntryIndex)>);
 
-impl Mark {
+impl ShardLogPositions {
     /// Captures positions that cover all acknowledged writes. This reads the logs directly, because
     /// a group's status lags behind.
-    pub(crate) fn now(cluster: &Clustered) -> Mark {
-        let applied = |shard| Some((shard, cluster.shards.of(shard).group()?.applied()?.index));
-        Mark(cluster.shards.led().filter_map(applied).collect())
+    pub(crate) fn capture(cluster: &ClusterHandle) -> ShardLogPositions {
+        let applied =
+            |shard| Some((shard, cluster.shards.get(shard).group()?.last_applied()?.index));
+        ShardLogPositions(cluster.shards.led_shards().filter_map(applied).collect())
     }
 
     /// Returns how many followers have reached these positions, taking the minimum over all shards,
     /// or 0 if this node leads none.
-    pub(crate) fn reached(&self, cluster: &Clustered) -> usize {
+    pub(crate) fn caught_up_followers(&self, cluster: &ClusterHandle) -> usize {
         let count = |(shard, index): &(ShardId, EntryIndex)| {
             debug_assert_ne!(*shard, META_GROUP);
-            let Some(group) = cluster.shards.of(*shard).group() else { return 0 };
+            let Some(group) = cluster.shards.get(*shard).group() else { return 0 };
             let status = group.status();
             let others = status.members.iter().filter(|member| member.node != group.node());
             others.filter(|member| member.matched >= Some(*index)).count()

@@ -11,11 +11,11 @@
 //! The [lock](aryavarth_keyspace::write_lock::WriteLock) delays commands that may write the same keys. The elements of a new large
 //! collection are written in several batches before the last one, and other clients write between them.
 
-use aryavarth_acl::spec::Spec;
+use aryavarth_acl::spec::CommandSpec;
 use aryavarth_acl::spec::flags::KeyFlags;
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult, LONG_REPLY};
-use aryavarth_keyspace::handles::context::{Deferred, Mode};
+use aryavarth_keyspace::handles::context::{CommandMode, DeferredWork};
 use aryavarth_resp::{Args, Reply, SharedRequest};
 use aryavarth_write_path::{QueueId, QueueIds};
 
@@ -27,7 +27,7 @@ use crate::run::off_worker::{self, Isolation, KEYS_CHANGED, LockPlan, LockScope,
 /// A command that has moved to another thread because it reads many elements or has a large
 /// request.
 struct LongCommand {
-    spec: &'static Spec,
+    spec: &'static CommandSpec,
     request: SharedRequest,
     has_other_keys: bool,
 }
@@ -38,8 +38,8 @@ pub(crate) fn start(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let is_unparsed =
-        cx.session.waiting().has_fetched_enough() || cx.data().work().has_long_request(args);
+    let is_unparsed = cx.session.wait_state().has_reached_fetch_limit()
+        || cx.data_context().work_budget().has_long_request(args);
     let reads = cx.turn.access.element_reads();
     let long = LongCommand {
         has_other_keys: reads.has_other_keys || is_unparsed && cx.spec.may_use_undeclared_keys(),
@@ -62,7 +62,7 @@ impl LongCommand {
 }
 
 impl MovedUnit for LongCommand {
-    const MODE: Mode = Mode::Single;
+    const MODE: CommandMode = CommandMode::Single;
 
     fn locks(&self, data: &Data, queue_id: QueueId) -> LockPlan {
         let isolation = if self.writes() {
@@ -91,19 +91,21 @@ impl MovedUnit for LongCommand {
         reply: &mut Reply<'_>,
     ) -> Result<Option<Job>, CommandError> {
         let args = self.request.args();
-        if cx.session.is_receiver() {
-            observers::remember_reads(cx, args);
+        if cx.session.receives_push_messages() {
+            observers::track_reads(cx, args);
         }
-        cx.data().work().check_client()?;
-        cx.call_long(args, reply)?;
-        cx.data().work().check_client()?;
-        if cx.loses(reply) {
+        cx.data_context().work_budget().check_client_alive()?;
+        cx.call_with_many_arguments(args, reply)?;
+        cx.data_context().work_budget().check_client_alive()?;
+        if cx.is_reply_undeliverable(reply) {
             return Err(LONG_REPLY);
         }
         match cx.after.take() {
             None => Ok(None),
-            Some(Deferred::Job(job)) => Ok(Some(job)),
-            Some(Deferred::Task | Deferred::Until(_) | Deferred::Keys(_)) => Err(KEYS_CHANGED),
+            Some(DeferredWork::Job(job)) => Ok(Some(job)),
+            Some(DeferredWork::Task | DeferredWork::Until(_) | DeferredWork::Keys(_)) => {
+                Err(KEYS_CHANGED)
+            }
         }
     }
 }

@@ -37,5 +37,5 @@ pub(crate) mod transaction;
 pub(crate) mod turn;
 pub(crate) mod unit;
 
-pub(crate) use self::context::{Entry, Handler, Resolver, ServerContext, ServerHandler};
-pub(crate) use self::turn::Turn;
+pub(crate) use self::context::{Handler, ResolvedCommand, Resolver, ServerContext, ServerHandler};
+pub(crate) use self::turn::RequestExecutor;

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 
 use aryavarth_acl::spec::flags::{Categories, Flags};
-use aryavarth_acl::spec::{Properties, Special};
-use aryavarth_connections::notify::monitors::Caller;
-use aryavarth_keyspace::handles::context::{Deferred, Mode};
+use aryavarth_acl::spec::{Properties, SpecialCommand};
+use aryavarth_connections::notify::monitors::CommandIssuer;
+use aryavarth_keyspace::handles::context::{CommandMode, DeferredWork};
 use aryavarth_resp::{Args, OwnedRequest};
 
 use crate::run::ServerContext;
@@ -19,18 +19,18 @@ const MAX_SAMPLED_KEYS: usize = 16;
 #[cold]
 pub(crate) fn sample_keys(cx: &ServerContext<'_, '_>, args: Args<'_>) {
     let session = &cx.session;
-    if !session.sender().is_trusted()
+    if !session.request_origin().is_trusted()
         && !session.is_console()
         && !cx.spec.flags.contains(Flags::PUBSUB)
     {
         let keys = cx.spec.key_names(&args).take(MAX_SAMPLED_KEYS);
-        cx.turn.stats.used_keys(session.database(), keys);
+        cx.turn.stats.record_sampled_keys(session.database(), keys);
     }
 }
 
 /// Reports a script to `MONITOR` before it runs, so that it appears ahead of its commands.
 #[cold]
-pub(crate) fn show_script(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
+pub(crate) fn report_script_to_monitors(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
     if cx.spec.flags.contains(Flags::SKIP_MONITOR)
         && cx.spec.categories.contains(Categories::SCRIPTING)
     {
@@ -40,7 +40,7 @@ pub(crate) fn show_script(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
 
 /// Reports a finished command to `MONITOR`. As in Redis, administrative commands are omitted.
 #[cold]
-pub(crate) fn show(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
+pub(crate) fn report_to_monitors(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
     if !cx.spec.flags.intersects(Flags::ADMIN.with(Flags::SKIP_MONITOR)) {
         send(cx, args);
     }
@@ -48,28 +48,35 @@ pub(crate) fn show(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
 
 fn send(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
     let notifier = &cx.server().notifier;
-    let caller = if cx.turn.runs_script { Caller::Script } else { Caller::Client };
+    let caller = if cx.turn.runs_script { CommandIssuer::Script } else { CommandIssuer::Client };
     // Drop `MONITOR` output while the workers cannot deliver messages fast enough.
-    if cx.session.sender().is_trusted() || notifier.is_congested() {
+    if cx.session.request_origin().is_trusted() || notifier.is_congested() {
         return;
     }
     let client = cx.session.client();
     let command = cx.spec;
     cx.after = match cx.after.take() {
         // Report `EXEC` when the job finishes, so that it appears after the transaction's commands.
-        Some(Deferred::Job(job)) if cx.spec.special == Special::Exec => {
+        Some(DeferredWork::Job(job)) if cx.spec.special == SpecialCommand::Exec => {
             let client = Arc::clone(client);
-            let request = OwnedRequest::copy(args);
-            Some(Deferred::Job(Box::new(move |server, reply| {
+            let request = OwnedRequest::from_args(args);
+            Some(DeferredWork::Job(Box::new(move |server, reply| {
                 let result = job(server, reply);
-                let line =
-                    server.notifier.monitors().show(&client, caller, command, request.args());
+                let line = server.notifier.monitors().build_publication(
+                    &client,
+                    caller,
+                    command,
+                    request.args(),
+                );
                 server.notifier.send(line);
                 result
             })))
         }
         other => {
-            cx.turn.unit.show(notifier, notifier.monitors().show(client, caller, command, args));
+            cx.turn.unit.defer_monitor_line(
+                notifier,
+                notifier.monitors().build_publication(client, caller, command, args),
+            );
             other
         }
     };
@@ -78,22 +85,23 @@ fn send(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
 /// Registers the keys that a tracking client is about to read. This happens before the read so that
 /// no invalidation is missed.
 #[cold]
-pub(crate) fn remember_reads(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
+pub(crate) fn track_reads(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
     let spec = cx.spec;
     let Some(mode) = cx.session.tracking() else { return };
-    if mode.remembers() && spec.flags.contains(Flags::READONLY) && !spec.key_specs.is_empty() {
+    if mode.tracks_next_read() && spec.flags.contains(Flags::READONLY) && !spec.key_specs.is_empty()
+    {
         let server = cx.server();
         let client = cx.session.client().id();
-        let most = server.config.hot().tracked_keys();
+        let most = server.config.hot_settings().max_tracked_keys();
         let keys = spec.key_names(&args);
-        server.notifier.send(server.notifier.tracking().remember(client, keys, most));
+        server.notifier.send(server.notifier.tracking().track_reads(client, keys, most));
     }
 }
 
 /// Resets the `CLIENT CACHING` override, which applies to a single command or transaction.
 #[cold]
-pub(crate) fn end_exception(cx: &mut ServerContext<'_, '_>) {
-    let is_over = cx.mode == Mode::Single && !cx.session.is_in_transaction();
+pub(crate) fn reset_caching_override(cx: &mut ServerContext<'_, '_>) {
+    let is_over = cx.mode == CommandMode::Single && !cx.session.is_in_transaction();
     if is_over && !cx.spec.has(Properties::KEEPS_CACHING_CHOICE) {
         cx.session.end_caching_exception();
     }

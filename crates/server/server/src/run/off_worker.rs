@@ -27,14 +27,14 @@ use aryavarth_connections::session::Session;
 use aryavarth_connections::session::detached::DetachedSession;
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_keyspace::write_lock::{WriteLock, lock_records};
 use aryavarth_resp::Reply;
 use aryavarth_types::elements::CollectionId;
 use aryavarth_write_path::{Locked, QueueId, QueueIds};
 
 use super::corruption;
-use super::detached::{Detached, Finished};
+use super::detached::{DetachedContext, UncommittedUnit};
 use super::unit::aborted;
 use crate::catalog::{Catalog, CatalogLock};
 use crate::jobs::Job;
@@ -102,7 +102,7 @@ pub(super) enum LockScope {
 /// A command, script or transaction that runs on another thread than its worker.
 pub(super) trait MovedUnit: Send + 'static {
     /// Whether the body is a single command, or runs several commands.
-    const MODE: Mode;
+    const MODE: CommandMode;
     /// The error for the client if the keys cannot be locked, in place of the general one.
     const LOCK_ERROR: Option<CommandError> = None;
 
@@ -160,7 +160,7 @@ pub(super) fn start(
     unit: impl MovedUnit,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let detached = Detached::of(cx);
+    let detached = DetachedContext::from_context(cx);
     // The reply need not depend on a batch here, because the other thread waits for earlier writes
     // itself.
     cx.call.depends = None;
@@ -173,7 +173,7 @@ pub(super) fn start(
 /// A unit that has arrived on its new thread.
 struct Execution<'e, U> {
     server: &'e Arc<Server>,
-    detached: &'e Detached,
+    detached: &'e DetachedContext,
     unit: &'e U,
 }
 
@@ -181,16 +181,16 @@ impl<'e, U: MovedUnit> Execution<'e, U> {
     /// Runs the unit. A single command that reads a corrupt record is retried after the repair.
     fn run(&self, session: &mut Session, reply: &mut Reply<'_>) -> CommandResult {
         self.unit.prepare(self.server)?;
-        let start = reply.mark();
+        let start = reply.savepoint();
         let mut waits = 0;
         while let Err(error) = self.lock_run_and_commit(session, reply) {
-            if U::MODE != Mode::Single {
+            if U::MODE != CommandMode::Single {
                 return Err(error);
             }
             let repair = corruption::repair(self.server, &error, waits);
             let (cluster, repair) = self.server.cluster.as_ref().zip(repair).ok_or(error)?;
             cluster.runtime.block_on(repair);
-            reply.rewind(start);
+            reply.roll_back_to(start);
             waits += 1;
         }
         Ok(())
@@ -210,7 +210,7 @@ impl<'e, U: MovedUnit> Execution<'e, U> {
         }
         let snapshot = self.take_snapshot(&plan.isolation)?;
 
-        let start = reply.mark();
+        let start = reply.savepoint();
         let mut run_body = |snapshot, reply: &mut Reply<'_>| {
             detached.run(server, session, U::MODE, snapshot, |cx| {
                 cx.turn.unit.set_catalog(catalog.as_ref().map(|it| Arc::clone(it.catalog())));
@@ -226,7 +226,7 @@ impl<'e, U: MovedUnit> Execution<'e, U> {
             if detached.reads_follower() {
                 return Err(KEYS_CHANGED);
             }
-            reply.rewind(start);
+            reply.roll_back_to(start);
             lock = Some(lock.map_or_else(|| self.lock_keys(plan.scope), Ok)?);
             (result, finished) = run_body(None, reply);
         }
@@ -239,7 +239,7 @@ impl<'e, U: MovedUnit> Execution<'e, U> {
             (Some(lock), _) => detached.commit(server, lock, &unit.keys(), finished)?,
             (None, _) => {
                 if is_isolated {
-                    detached.confirm(server.cluster.as_deref())?;
+                    detached.check_result_still_valid(server.cluster.as_deref())?;
                 }
                 finished.commit_without_writes(server);
             }
@@ -260,7 +260,7 @@ impl<'e, U: MovedUnit> Execution<'e, U> {
                 (QueueIds::only(queue_id), Locked::keys(keys.iter().copied()))
             }
         };
-        let lock = WriteLock::take(data, queue_ids, locked)
+        let lock = WriteLock::acquire(data, queue_ids, locked)
             .map_err(|error| U::LOCK_ERROR.unwrap_or(error))?;
         if scope == LockScope::KeysOfDatabase
             && keys.len() <= MAX_LOOKED_UP
@@ -274,7 +274,7 @@ impl<'e, U: MovedUnit> Execution<'e, U> {
     /// Returns the large collections that are stored at these keys in the selected database.
     fn collections(&self, keys: &[&[u8]]) -> aryavarth::Result<Vec<CollectionId>> {
         let reader = self.server.data.databases().keyspace(self.detached.database).reader();
-        let id = |entry: EntryRef<'_>| CollectionId::of_record(entry.tag, entry.value);
+        let id = |entry: EntryRef<'_>| CollectionId::from_record(entry.tag, entry.value);
         keys.iter()
             .filter_map(|key| reader.read(key, id).map(Option::flatten).transpose())
             .collect()
@@ -305,7 +305,7 @@ impl<'e, U: MovedUnit> Execution<'e, U> {
         catalog: CatalogLock<'_>,
         lock: WriteLock<'_>,
         edited: Arc<Catalog>,
-        mut finished: Finished,
+        mut finished: UncommittedUnit,
     ) -> CommandResult {
         let server = self.server;
         let stored = edited.to_stored().map_err(|error| aborted(&error.to_string()))?;
@@ -319,7 +319,7 @@ impl<'e, U: MovedUnit> Execution<'e, U> {
         if finished.has_writes() && !self.detached.session.sender().is_trusted() {
             return Err(aborted(TWO_LOGS));
         }
-        self.detached.confirm(Some(cluster))?;
+        self.detached.check_result_still_valid(Some(cluster))?;
         catalog.commit_in_topology(&server.data, &server.primary, cluster, &stored)?;
         if finished.has_writes() {
             return commit(finished);

@@ -6,9 +6,9 @@
 //! that fails, because nobody would receive the popped element.
 
 use aryavarth_acl::LogContext;
-use aryavarth_connections::net::has_peer_left;
+use aryavarth_connections::net::has_peer_closed;
 use aryavarth_keyspace::error::{CommandResult, DISCONNECTED, LONG_REPLY_OF_WRITE};
-use aryavarth_keyspace::handles::context::Deferred;
+use aryavarth_keyspace::handles::context::DeferredWork;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_write_path::planted;
 
@@ -37,11 +37,12 @@ impl ServerContext<'_, '_> {
             let result = cx.check_current_permissions(args).and_then(|()| cx.call(args, reply));
             reply_bytes = reply.buffer().len();
             // A blocked client gets this error even for a read, instead of being disconnected.
-            let result = if cx.loses(reply) { Err(LONG_REPLY_OF_WRITE) } else { result };
+            let result =
+                if cx.is_reply_undeliverable(reply) { Err(LONG_REPLY_OF_WRITE) } else { result };
             let client = cx.session.client();
-            if result.is_ok() && matches!(cx.after, Some(Deferred::Keys(_))) {
+            if result.is_ok() && matches!(cx.after, Some(DeferredWork::Keys(_))) {
                 unfinished = Some(Resumed::StillBlocked);
-            } else if has_peer_left(client.fd()) || !client.unblock() {
+            } else if has_peer_closed(client.fd()) || !client.unblock() {
                 unfinished = Some(Resumed::Abandoned);
                 return Err(DISCONNECTED);
             } else if let Some(savepoint) = planted_undo {
@@ -50,7 +51,7 @@ impl ServerContext<'_, '_> {
             result
         });
         for effect in self.turn.unit.take_effects() {
-            effect.release(self.server());
+            effect.deliver(self.server());
         }
         (unfinished.unwrap_or(Resumed::Finished(result)), reply_bytes)
     }

@@ -23,17 +23,17 @@ mod long;
 use std::sync::Arc;
 
 use aryavarth_acl::spec::flags::Flags as CommandFlags;
-use aryavarth_keyspace::error::{CommandError, CommandResult, MASTER_DOWN, Needs};
-use aryavarth_keyspace::handles::context::Mode;
-use aryavarth_keyspace::handles::work::Thread;
+use aryavarth_keyspace::error::{CommandError, CommandResult, MASTER_DOWN, RestartReason};
+use aryavarth_keyspace::handles::context::CommandMode;
+use aryavarth_keyspace::handles::work::ExecutionThread;
 use aryavarth_lua::{Flags, Host, Interpreter, RunError, Script};
 use aryavarth_resp::{Args, OwnedRequest, Reply};
 
 use self::host::ScriptHost;
 use super::Resolver;
 use crate::run::ServerContext;
-use crate::scripting::functions::Loaded;
-use crate::scripting::running::{Kind, Running};
+use crate::scripting::functions::LoadedLibrary;
+use crate::scripting::running::{RunningScript, ScriptKind};
 use crate::scripting::{is_long, with_interpreter};
 use crate::server::Server;
 
@@ -45,7 +45,7 @@ const BEFORE_KEYS: usize = 3;
 pub(crate) enum Program {
     Script(Arc<Script>),
     /// A library, and the index of the function within it.
-    Function(Arc<Loaded>, usize),
+    Function(Arc<LoadedLibrary>, usize),
 }
 
 impl Program {
@@ -56,10 +56,10 @@ impl Program {
         }
     }
 
-    pub fn kind(&self) -> Kind {
+    pub fn kind(&self) -> ScriptKind {
         match self {
-            Program::Script(_) => Kind::Script,
-            Program::Function(..) => Kind::Function,
+            Program::Script(_) => ScriptKind::Script,
+            Program::Function(..) => ScriptKind::Function,
         }
     }
 
@@ -74,28 +74,38 @@ impl Program {
     /// Loads a function's library ahead of its execution. This must not be called on a worker.
     fn prepare(&self, server: &Server) -> CommandResult {
         let Program::Function(library, _) = self else { return Ok(()) };
-        server.scripting.libraries.with(&server.config, library, Thread::Own, |_| ())
+        server.scripting.libraries.with_library(
+            &server.config,
+            library,
+            ExecutionThread::Own,
+            |_| (),
+        )
     }
 
     /// Runs the program with the request's arguments, the first `keys` of which are key names.
     fn run(
         &self,
-        (server, thread): (&Server, Thread),
+        (server, thread): (&Server, ExecutionThread),
         (args, keys): (Args<'_>, usize),
         host: &mut dyn Host,
         reply: &mut Reply<'_>,
     ) -> Result<Result<(), RunError>, CommandError> {
-        let words = args.from(BEFORE_KEYS).split_at(keys);
+        let words = args.starting_at(BEFORE_KEYS).split_at(keys);
         let run = |interpreter: &mut Interpreter| {
             match self {
                 Program::Script(script) => interpreter.eval(script, words, host, reply)?,
                 Program::Function(library, _) => {
-                    interpreter.call((&library.library, self.name()), words, host, reply)?;
+                    interpreter.call_function(
+                        (&library.library, self.name()),
+                        words,
+                        host,
+                        reply,
+                    )?;
                 }
             }
             // Fail even if the script caught the out-of-memory error, because it has skipped part
             // of its work.
-            match interpreter.has_lacked_memory() {
+            match interpreter.hit_memory_limit() {
                 true => Err(RunError::OutOfMemory(CAUGHT_LIMIT.to_owned())),
                 false => Ok(()),
             }
@@ -103,14 +113,14 @@ impl Program {
         match self {
             Program::Script(_) => with_interpreter(&server.config, run),
             Program::Function(library, _) => {
-                server.scripting.libraries.with(&server.config, library, thread, run)
+                server.scripting.libraries.with_library(&server.config, library, thread, run)
             }
         }
     }
 
     /// Checks that the program's declared flags allow it to run in the current state of the server.
     fn check(&self, cx: &ServerContext<'_, '_>) -> CommandResult {
-        if cx.server().hides_stale_data(cx.session.sender())
+        if cx.server().rejects_stale_reads(cx.session.request_origin())
             && !self.flags().is_some_and(|flags| flags.contains(Flags::ALLOW_STALE))
         {
             return Err(MASTER_DOWN);
@@ -119,8 +129,10 @@ impl Program {
         if flags.contains(Flags::NO_CLUSTER) && cx.server().data.is_sharded() {
             return Err(NO_CLUSTER);
         }
-        if !flags.runs_above_limit() && cx.server().data.refuses_scripts_of(cx.session.sender()) {
-            return Err(cx.server().data.refusal());
+        if !flags.may_run_above_maxmemory()
+            && cx.server().data.rejects_script_writes_from(cx.session.request_origin())
+        {
+            return Err(cx.server().data.oom_error());
         }
         let is_readonly = cx.spec.flags.contains(CommandFlags::READONLY);
         if is_readonly && !flags.contains(Flags::NO_WRITES) {
@@ -143,7 +155,7 @@ pub(crate) fn run(
     let invocation = Invocation { program: &program, args, keys, resolver, mode: cx.mode };
     match invocation.run(cx, reply) {
         // A script inside a transaction cannot move to another thread on its own.
-        Err(CommandError::Again(Needs::OtherThread)) if cx.mode == Mode::Single => {
+        Err(CommandError::Again(RestartReason::OtherThread)) if cx.mode == CommandMode::Single => {
             long::start(cx, program, (args, keys), resolver, reply)
         }
         result => result,
@@ -157,7 +169,7 @@ struct Invocation<'i> {
     keys: usize,
     resolver: Resolver,
     /// Whether the script was sent on its own or inside a transaction.
-    mode: Mode,
+    mode: CommandMode,
 }
 
 impl Invocation<'_> {
@@ -168,23 +180,24 @@ impl Invocation<'_> {
         if !cx.turn.unit.is_on_worker() {
             return self.run_killable(cx, reply);
         }
-        if cx.session.waiting().has_fetched_enough()
+        if cx.session.wait_state().has_reached_fetch_limit()
             || matches!(program, Program::Script(script) if is_long(script))
         {
-            return Err(Needs::OtherThread.into());
+            return Err(RestartReason::OtherThread.into());
         }
-        if self.mode == Mode::Single && cx.spec.may_write() {
-            cx.data().limits().make_room_for(args.bytes());
+        if self.mode == CommandMode::Single && cx.spec.may_write() {
+            cx.data_context().limits().make_room_for(args.total_bytes());
         }
-        cx.as_movable_unit(|cx| self.interpret(cx, None, reply))
+        cx.run_offloadable(|cx| self.interpret(cx, None, reply))
     }
 
     /// Runs the program after registering it for `SCRIPT KILL` and `FUNCTION STATS`.
     #[cold]
     fn run_killable(&self, cx: &mut ServerContext<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
         cx.turn.unit.admit_script()?;
-        let request = OwnedRequest::copy(self.args);
-        let running = Arc::new(Running::new(self.program.kind(), self.program.name(), request));
+        let request = OwnedRequest::from_args(self.args);
+        let running =
+            Arc::new(RunningScript::new(self.program.kind(), self.program.name(), request));
         let _listed = cx.server().scripting.running.add(&running);
         self.interpret(cx, Some(&running), reply)
     }
@@ -192,11 +205,11 @@ impl Invocation<'_> {
     fn interpret(
         &self,
         cx: &mut ServerContext<'_, '_>,
-        running: Option<&Running>,
+        running: Option<&RunningScript>,
         reply: &mut Reply<'_>,
     ) -> CommandResult {
         let place = (&**cx.server(), cx.turn.access.thread());
-        cx.data().see_uncommitted();
+        cx.data_context().enable_uncommitted_reads();
         cx.atomically(reply, |cx, reply| {
             let database = cx.session.database();
             let start = reply.buffer().len();

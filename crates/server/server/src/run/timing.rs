@@ -9,115 +9,139 @@
 use std::time::Duration;
 
 use aryavarth_acl::spec::flags::Flags;
-use aryavarth_acl::spec::{Spec, Special};
+use aryavarth_acl::spec::{CommandSpec, SpecialCommand};
 use aryavarth_base::clock;
-use aryavarth_connections::net::Output;
+use aryavarth_connections::net::OutputBuffer;
 use aryavarth_connections::session::Session;
 use aryavarth_connections::stats::diagnostics::slow_command;
-use aryavarth_connections::stats::latency::slow_words;
-use aryavarth_connections::stats::{Awaited, Kind, Outcome, Unfinished};
-use aryavarth_keyspace::Sender;
+use aryavarth_connections::stats::latency::slowlog_arguments;
+use aryavarth_connections::stats::{
+    CommandOutcome, PendingCommandStats, TimedRequest, TimedRequestKind,
+};
+use aryavarth_keyspace::RequestOrigin;
 use aryavarth_resp::Args;
 
-use crate::run::Turn;
+use crate::run::RequestExecutor;
 
 /// Classifies a command as a read or a write, or returns `None` if it is neither, such as `PING`.
-pub(crate) fn kind_of(session: &Session, spec: &Spec) -> Option<Kind> {
+pub(crate) fn classify_request(session: &Session, spec: &CommandSpec) -> Option<TimedRequestKind> {
     match session.may_write(spec) {
-        true => Some(Kind::Write),
-        false if spec.special == Special::Exec => Some(Kind::Read),
-        false => spec.flags.contains(Flags::READONLY).then_some(Kind::Read),
+        true => Some(TimedRequestKind::Write),
+        false if spec.special == SpecialCommand::Exec => Some(TimedRequestKind::Read),
+        false => spec.flags.contains(Flags::READONLY).then_some(TimedRequestKind::Read),
     }
 }
 
-impl Turn<'_> {
+impl RequestExecutor<'_> {
     /// Starts timing a nested command. Returns the start time of the outer command, which the
     /// caller must restore to `began`.
-    pub(crate) fn begin_part(&mut self) -> Duration {
+    pub(crate) fn begin_nested_timing(&mut self) -> Duration {
         std::mem::replace(&mut self.began, clock::monotonic())
     }
 
     /// Returns the latency record for the current request, if a client connected to this node is
     /// waiting for its reply.
-    pub(crate) fn awaited(&self, session: &Session, kind: Option<Kind>) -> Option<Awaited> {
+    pub(crate) fn awaited_request(
+        &self,
+        session: &Session,
+        kind: Option<TimedRequestKind>,
+    ) -> Option<TimedRequest> {
         // A forwarded request is counted by the node that its client is connected to.
-        let is_awaited = session.sender() == Sender::Client && session.wants_reply();
-        kind.filter(|_| is_awaited).map(|kind| Awaited { kind, read_at: self.read_at })
+        let is_awaited = session.request_origin() == RequestOrigin::Client && session.wants_reply();
+        kind.filter(|_| is_awaited).map(|kind| TimedRequest { kind, read_at: self.read_at })
     }
 
     /// Records how long a command took.
-    pub(crate) fn note(
+    pub(crate) fn record_command(
         &mut self,
         session: &Session,
-        spec: &'static Spec,
+        spec: &'static CommandSpec,
         args: Args<'_>,
-        outcome: Outcome,
+        outcome: CommandOutcome,
     ) {
         let (_, took) = self.end_of_run();
-        self.stats.ran(spec.id, took, outcome);
+        self.stats.record_call(spec.id, took, outcome);
         let may_be_slow = !spec.flags.contains(Flags::SKIP_SLOWLOG);
         let slow = || {
             may_be_slow.then(|| {
-                slow_command(session.client(), slow_words(spec, args, self.server.config.hot()))
+                slow_command(
+                    session.client(),
+                    slowlog_arguments(spec, args, self.server.config.hot_settings()),
+                )
             })
         };
-        self.server.diagnostics.note_time(took, slow);
+        self.server.diagnostics.record_duration(took, slow);
     }
 
     /// Records and returns the execution time of a command that is about to block. It is added to
     /// `SLOWLOG` only when it finishes.
     #[inline(always)]
-    pub(crate) fn note_waiting(&mut self, spec: &'static Spec, outcome: Outcome) -> Duration {
+    pub(crate) fn record_waiting_command(
+        &mut self,
+        spec: &'static CommandSpec,
+        outcome: CommandOutcome,
+    ) -> Duration {
         let (_, took) = self.end_of_run();
-        self.stats.ran(spec.id, took, outcome);
-        self.server.diagnostics.note_time(took, || None);
+        self.stats.record_call(spec.id, took, outcome);
+        self.server.diagnostics.record_duration(took, || None);
         took
     }
 
     /// Records the execution time of a blocked command that has now been served. The call itself
     /// was counted before it blocked.
-    pub(crate) fn note_served(&mut self, session: &Session, spec: &Spec, args: Args<'_>) {
+    pub(crate) fn record_served_command(
+        &mut self,
+        session: &Session,
+        spec: &CommandSpec,
+        args: Args<'_>,
+    ) {
         let (_, took) = self.end_of_run();
         let server = self.server;
-        server.diagnostics.note_time(took, || {
-            Some(slow_command(session.client(), slow_words(spec, args, self.server.config.hot())))
+        server.diagnostics.record_duration(took, || {
+            Some(slow_command(
+                session.client(),
+                slowlog_arguments(spec, args, self.server.config.hot_settings()),
+            ))
         });
     }
 
     /// Records the execution time of a write whose reply waits for the commit. Its `SLOWLOG` entry
     /// is deferred so that it includes that wait.
-    pub(crate) fn note_write(
+    pub(crate) fn record_write(
         &mut self,
-        output: &mut Output,
-        spec: &'static Spec,
+        output: &mut OutputBuffer,
+        spec: &'static CommandSpec,
         args: Args<'_>,
-        outcome: Outcome,
+        outcome: CommandOutcome,
     ) {
-        let took = self.note_waiting(spec, outcome);
-        if let Some(slow_from) = self.server.config.hot().slow_from() {
-            output.keep_write(self.read_at, took >= slow_from, || {
-                slow_words(spec, args, self.server.config.hot())
+        let took = self.record_waiting_command(spec, outcome);
+        if let Some(slow_from) = self.server.config.hot_settings().slowlog_threshold() {
+            output.keep_for_slowlog(self.read_at, took >= slow_from, || {
+                slowlog_arguments(spec, args, self.server.config.hot_settings())
             });
         }
     }
 
     /// Returns the statistics to record for a command once its job finishes.
-    pub(crate) fn unfinished(
+    pub(crate) fn deferred_stats(
         &mut self,
         session: &Session,
-        spec: &'static Spec,
+        spec: &'static CommandSpec,
         args: Args<'_>,
-        outcome: Outcome,
-        kind: Option<Kind>,
-    ) -> Unfinished {
+        outcome: CommandOutcome,
+        kind: Option<TimedRequestKind>,
+    ) -> PendingCommandStats {
         let (began, _) = self.end_of_run();
         let may_be_slow = !spec.flags.contains(Flags::SKIP_SLOWLOG)
-            && self.server.config.hot().slow_from().is_some();
+            && self.server.config.hot_settings().slowlog_threshold().is_some();
         let slow = may_be_slow.then(|| {
-            slow_command(session.client(), slow_words(spec, args, self.server.config.hot()))
+            slow_command(
+                session.client(),
+                slowlog_arguments(spec, args, self.server.config.hot_settings()),
+            )
         });
-        let awaited = self.awaited(session, kind);
-        Unfinished { command: spec.id, began, awaited, outcome, slow }
+        let awaited = self.awaited_request(session, kind);
+        PendingCommandStats { command: spec.id, began, awaited, outcome, slow }
     }
 
     /// Ends the current measurement. Returns its start and its duration.
@@ -126,7 +150,7 @@ impl Turn<'_> {
         let now = clock::monotonic();
         let began = std::mem::replace(&mut self.began, now);
         let took = now.saturating_sub(began);
-        self.cold_reads.note(now, took, || self.access.data().exceeds_memory());
+        self.cold_reads.record_duration(now, took, || self.access.data().exceeds_memory());
         (began, took)
     }
 }

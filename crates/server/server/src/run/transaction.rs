@@ -13,27 +13,27 @@ mod role_change;
 
 use aryavarth::UnixMillis;
 use aryavarth_acl::spec::flags::{Categories, Flags};
-use aryavarth_acl::spec::{Properties, Spec, Special};
+use aryavarth_acl::spec::{CommandSpec, Properties, SpecialCommand};
 use aryavarth_acl::{Denial, LogContext};
 use aryavarth_connections::notify::Notifier;
-use aryavarth_connections::session::watched_keys::{Watched, WatchedKeys};
+use aryavarth_connections::session::watched_keys::{WatchedKey, WatchedKeys};
 use aryavarth_connections::session::{Session, Transaction};
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{
-    CommandError, CommandResult, MASTER_DOWN, NO_MEMORY, NO_REPLICAS, Needs,
+    CommandError, CommandResult, MASTER_DOWN, NO_MEMORY, NO_REPLICAS, RestartReason,
 };
-use aryavarth_keyspace::handles::copies::{LONG_WRITE, OVERHEAD};
-use aryavarth_keyspace::handles::work::{MAX_ELEMENTS_ON_WORKER, Thread};
+use aryavarth_keyspace::handles::copies::{ITEM_MEMORY_OVERHEAD, LONG_WRITE};
+use aryavarth_keyspace::handles::work::{ExecutionThread, MAX_ELEMENTS_ON_WORKER};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::Database;
 use aryavarth_types::integer;
-use aryavarth_write_path::{State, WatchFlag, planted};
+use aryavarth_write_path::{QueueState, WatchFlag, planted};
 
-use super::unit::Allowance;
+use super::unit::TimeAllowance;
 use super::{Resolver, denial};
-use crate::jobs::Class;
-use crate::proxy::replicated::Replicated;
-use crate::run::{ServerContext, Turn};
+use crate::jobs::JobClass;
+use crate::proxy::replicated::ReplicatedServerState;
+use crate::run::{RequestExecutor, ServerContext};
 
 pub(crate) use self::long::is_long;
 pub(crate) use super::unit::aborted;
@@ -67,13 +67,13 @@ pub(crate) fn watch(
 ) -> CommandResult {
     let database = cx.turn.access.database();
     let keyspace = cx.turn.access.keyspace().number();
-    let passed = cx.session.waiting().passed_by_watch();
+    let passed = cx.session.wait_state().watch_progress();
     for (number, key) in keys.iter().enumerate().skip(passed) {
         if number == passed + WATCHED_AT_ONCE {
-            cx.session.waiting_mut().interrupt_watch(number);
-            return Err(Needs::NextTurn.into());
+            cx.session.wait_state_mut().interrupt_watch(number);
+            return Err(RestartReason::NextTurn.into());
         }
-        if cx.session.watched().contains(database, key)
+        if cx.session.watched_keys().contains(database, key)
             || (number > 0 && planted::later_keys_are_not_watched())
         {
             continue;
@@ -81,10 +81,10 @@ pub(crate) fn watch(
         let flag = cx.session.watch_flag().clone();
         // Register the watch before reading the key, so that any later write raises the flag.
         cx.queue().watch(keyspace, key, &flag);
-        let expiry = cx.data().expiry(key);
+        let expiry = cx.data_context().expiry(key);
         // A key that cannot be read stays watched.
         let expires_at = expiry.as_ref().ok().copied().flatten().flatten();
-        let watched = Watched { queue_id: cx.call.queue_id, expires_at };
+        let watched = WatchedKey { queue_id: cx.call.queue_id, expires_at };
         cx.session.watch(database, key, watched);
         expiry?;
     }
@@ -101,31 +101,32 @@ pub(crate) fn run(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     // The transaction may have been queued before the server became a replica.
-    if let Err(error) = cx.server().check_writable(cx.session.sender())
-        && transaction.has(Flags::WRITE)
+    if let Err(error) = cx.server().check_writable(cx.session.request_origin())
+        && transaction.any_has_flag(Flags::WRITE)
     {
-        forget_watched(cx);
+        unwatch_all(cx);
         return Err(error);
     }
     if cx.server().lacks_replicas()
-        && !cx.session.sender().is_trusted()
-        && transaction.has(Flags::WRITE)
+        && !cx.session.request_origin().is_trusted()
+        && transaction.any_has_flag(Flags::WRITE)
     {
-        forget_watched(cx);
+        unwatch_all(cx);
         return Err(aborted(&NO_REPLICAS.to_string()));
     }
-    if cx.server().hides_stale_data(cx.session.sender())
+    if cx.server().rejects_stale_reads(cx.session.request_origin())
         && transaction.commands().any(|(spec, _)| !spec.flags.contains(Flags::STALE))
     {
-        forget_watched(cx);
+        unwatch_all(cx);
         return Err(aborted(&MASTER_DOWN.to_string()));
     }
-    let keeps_missing = cx.session.waiting().has_fetched_enough() && long::is_movable(&transaction);
+    let keeps_missing =
+        cx.session.wait_state().has_reached_fetch_limit() && long::can_be_offloaded(&transaction);
     if !transaction.has_errors()
         && (keeps_missing
             || is_long(&transaction)
             || uses_indexes(&transaction)
-            || may_take_long_once(&transaction) && !cx.session.sender().is_trusted()
+            || may_take_long_once(&transaction) && !cx.session.request_origin().is_trusted()
             || waits_for_nodes(cx.server().replicated.as_ref(), &transaction))
     {
         return long::start(cx, transaction, resolver, reply);
@@ -133,9 +134,9 @@ pub(crate) fn run(
     if !transaction.has_errors() && transaction.may_write() {
         // Make room before checking the watched keys, because they change if the log rejects
         // earlier writes.
-        cx.data().limits().make_room_for(transaction.memory());
+        cx.data_context().limits().make_room_for(transaction.memory_usage());
     }
-    let watched = cx.session.watched();
+    let watched = cx.session.watched_keys();
     let flag = cx.session.watch_flag();
     let are_unchanged = are_unchanged(&cx.server().data, watched, flag, cx.turn.access.now());
     let may_run_again = transaction.has_script()
@@ -144,7 +145,7 @@ pub(crate) fn run(
     if are_unchanged && !transaction.has_errors() && may_run_again {
         return try_on_worker(cx, transaction, resolver, reply);
     }
-    forget_watched(cx);
+    unwatch_all(cx);
     if transaction.has_errors() {
         return Err(DISCARDED);
     }
@@ -188,26 +189,26 @@ fn try_on_worker(
         return long::start(cx, transaction, resolver, reply);
     }
     let result = check_log(cx.queue(), &transaction)
-        .and_then(|()| cx.as_movable_unit(|cx| run_all(cx, &transaction, resolver, reply)));
+        .and_then(|()| cx.run_offloadable(|cx| run_all(cx, &transaction, resolver, reply)));
     match result {
-        Err(CommandError::Again(Needs::OtherThread)) => {
+        Err(CommandError::Again(RestartReason::OtherThread)) => {
             return long::start(cx, transaction, resolver, reply);
         }
         Err(CommandError::Again(_)) => cx.session.resume_transaction(transaction),
-        _ => forget_watched(cx),
+        _ => unwatch_all(cx),
     }
     result
 }
 
 /// Returns whether a command is safe to rerun. Commands that change the connection or the server,
 /// such as `HELLO` and `CONFIG SET`, are not.
-fn can_run_again(spec: &Spec) -> bool {
+fn can_run_again(spec: &CommandSpec) -> bool {
     let has_other_effects =
         spec.changes_session() || spec.flags.intersects(Flags::NOSCRIPT.with(Flags::ADMIN));
-    spec.is_script() || spec.special == Special::Select || !has_other_effects
+    spec.is_script() || spec.special == SpecialCommand::Select || !has_other_effects
 }
 
-fn may_take_long((spec, args): (&Spec, Args<'_>)) -> bool {
+fn may_take_long((spec, args): (&CommandSpec, Args<'_>)) -> bool {
     let is_of_collection = COLLECTIONS.iter().any(|it| spec.categories.contains(*it));
     spec.has(Properties::MAY_TAKE_LONG)
         || spec.may_take_long_if.is_some_and(|is_long| is_long(args))
@@ -223,21 +224,21 @@ fn may_take_long_once(transaction: &Transaction) -> bool {
 }
 
 /// Returns the job class to use if the transaction runs on another thread.
-pub(crate) fn class_of(transaction: &Transaction) -> Class {
+pub(crate) fn job_class(transaction: &Transaction) -> JobClass {
     if transaction.has_script() {
-        Class::Script
-    } else if transaction.has(Flags::ADMIN) {
-        Class::Administration
+        JobClass::Script
+    } else if transaction.any_has_flag(Flags::ADMIN) {
+        JobClass::Administration
     } else {
-        Class::Long
+        JobClass::Long
     }
 }
 
 /// Returns whether a transaction only manages users, settings and connections, and so needs no key
 /// locks.
-pub(crate) fn only_administers(transaction: &Transaction) -> bool {
+pub(crate) fn is_admin_only(transaction: &Transaction) -> bool {
     transaction.commands().all(|(spec, _)| spec.has(Properties::NEEDS_NO_KEY_LOCK))
-        && transaction.has(Flags::ADMIN)
+        && transaction.any_has_flag(Flags::ADMIN)
 }
 
 /// Returns whether a transaction can be rerun after a cache miss.
@@ -247,7 +248,7 @@ pub(crate) fn is_repeatable(transaction: &Transaction) -> bool {
 
 /// Returns whether a transaction changes the users or settings of a replicated server. It then
 /// waits for other nodes, and must not hold a worker or a queue.
-fn waits_for_nodes(replicated: Option<&Replicated>, transaction: &Transaction) -> bool {
+fn waits_for_nodes(replicated: Option<&ReplicatedServerState>, transaction: &Transaction) -> bool {
     replicated.is_some()
         && transaction.commands().any(|(spec, _)| spec.has(Properties::WAITS_FOR_NODES))
         && !role_change::is_role_change(transaction)
@@ -284,56 +285,56 @@ fn run_each(
     check_keys(cx, transaction)?;
     // Many small writes need as many copies as one large request, so they are charged in the same
     // way as in `charge_request`.
-    let mut copies = cx.server().data.charge(cx.session.sender());
+    let mut copies = cx.server().data.start_memory_charge(cx.session.request_origin());
     let arguments: usize = transaction.commands().map(|(_, args)| args.len()).sum();
-    let bytes = transaction.memory() + arguments * OVERHEAD;
+    let bytes = transaction.memory_usage() + arguments * ITEM_MEMORY_OVERHEAD;
     let in_change_stream = cx.server().data.change_stream().map_or(0, |_| bytes);
     if bytes > LONG_WRITE
         && transaction.may_write()
-        && cx.server().config.hot().clients_memory().is_none()
-        && !copies.take(bytes + in_change_stream)
+        && cx.server().config.hot_settings().max_client_memory().is_none()
+        && !copies.try_charge(bytes + in_change_stream)
     {
         return Err(NO_MEMORY);
     }
     let is_timed = transaction.has_script()
-        || cx.turn.access.thread() == Thread::WorkerInMovableUnit
+        || cx.turn.access.thread() == ExecutionThread::WorkerInMovableUnit
             && (transaction.commands().len() > UNTIMED_COMMANDS
                 || transaction.commands().any(may_take_long));
-    let mut allowance = is_timed.then_some(Allowance::TRANSACTION);
+    let mut allowance = is_timed.then_some(TimeAllowance::TRANSACTION);
     // Changes to the server cannot be rolled back, so the transaction must finish even if its
     // client is killed.
-    if transaction.has(Flags::ADMIN) {
-        cx.data().work().outlive_client();
+    if transaction.any_has_flag(Flags::ADMIN) {
+        cx.data_context().work_budget().ignore_client_kill();
     }
     let mut may_have_changed_users = false;
     let mut elements = 0;
     reply.array(transaction.commands().len());
     for (spec, args) in transaction.commands() {
         if elements > MAX_ELEMENTS_ON_WORKER
-            && cx.turn.access.thread() == Thread::WorkerInMovableUnit
+            && cx.turn.access.thread() == ExecutionThread::WorkerInMovableUnit
         {
-            return Err(Needs::OtherThread.into());
+            return Err(RestartReason::OtherThread.into());
         }
         if let Some(allowance) = &mut allowance {
             cx.check_limits(allowance)?;
         } else {
-            cx.data().work().check_client()?;
+            cx.data_context().work_budget().check_client_alive()?;
         }
         // Skip reads once the reply has overflowed, because their results would be dropped.
-        if spec.flags.contains(Flags::READONLY) && reply.overflows() {
+        if spec.flags.contains(Flags::READONLY) && reply.check_overflow() {
             continue;
         }
         let entry = resolver(args).expect("only known commands are queued");
         let start = reply.buffer().len();
-        let result = cx.time_part(entry.0, args, |cx| {
+        let result = cx.time_nested_command(entry.0, args, |cx| {
             // The permissions may have changed since the command was queued.
             let permitted = match may_have_changed_users {
-                _ if cx.session.sender().is_trusted() => Ok(()),
+                _ if cx.session.request_origin().is_trusted() => Ok(()),
                 true => denial::check(&cx.server().acl, cx.session, entry.0, args),
-                false => denial::check_as_admitted(cx.session, entry.0, args),
+                false => denial::check_initial_permissions(cx.session, entry.0, args),
             };
             permitted.map_err(|denial| deny(cx, entry.0, args, denial))?;
-            cx.run_part(entry, args, reply)
+            cx.run_nested_command(entry, args, reply)
         });
         elements += cx.turn.access.element_reads().count();
         may_have_changed_users |=
@@ -344,7 +345,7 @@ fn run_each(
         }
         let text = error.to_string();
         cx.count_error(&text);
-        cx.server().note_error(cx.session.sender(), &error);
+        cx.server().record_error(cx.session.request_origin(), &error);
         reply.buffer().truncate(start);
         reply.error(&text);
     }
@@ -358,20 +359,20 @@ fn is_ended_by(error: &CommandError, transaction: &Transaction, session: &Sessio
         // A replayed transaction keeps its other writes, because its source has already
         // acknowledged them. The replay reports the error.
         CommandError::Limit(_) | CommandError::SearchTimeout(_) | CommandError::SearchMemory(_) => {
-            !session.sender().is_trusted()
+            !session.request_origin().is_trusted()
         }
         // In a read-only transaction, one corrupt record must not prevent reading the other keys.
         CommandError::Store(_) => transaction.may_write(),
-        error => error.undoes_unit(),
+        error => error.rolls_back_request(),
     }
 }
 
 /// Refuses a transaction if the log would refuse the writes of one of its commands now. Otherwise only
 /// part of the transaction would take effect.
-fn check_log(state: &State, transaction: &Transaction) -> CommandResult {
-    let refusal = match (transaction.has(Flags::DENYOOM), transaction.may_write()) {
-        (true, _) => state.refusal(),
-        (false, true) => state.fence(),
+fn check_log(state: &QueueState, transaction: &Transaction) -> CommandResult {
+    let refusal = match (transaction.any_has_flag(Flags::DENYOOM), transaction.may_write()) {
+        (true, _) => state.growth_error(),
+        (false, true) => state.fence_error(),
         (false, false) => None,
     };
     refusal.map_or(Ok(()), |error| Err(aborted(&error.to_string())))
@@ -384,20 +385,20 @@ fn check_keys(cx: &mut ServerContext<'_, '_>, transaction: &Transaction) -> Comm
     }
     let mut database = cx.session.database();
     for (spec, args) in transaction.commands() {
-        if spec.special == Special::Select {
+        if spec.special == SpecialCommand::Select {
             // `SELECT` with an invalid number leaves the database unchanged.
             let number = integer::parse_i64(&args[1]);
             database =
                 number.and_then(|it| cx.server().data.databases().find(it)).unwrap_or(database);
         }
         let keys = spec.key_names(&args);
-        cx.data().in_database(database, |cx| cx.probe(keys))?;
+        cx.data_context().in_database(database, |cx| cx.check_readable(keys))?;
     }
     Ok(())
 }
 
 /// Discards a transaction whose `EXEC` was rejected.
-pub(crate) fn abort(session: &mut Session, turn: &mut Turn<'_>) {
+pub(crate) fn abort(session: &mut Session, turn: &mut RequestExecutor<'_>) {
     session.end_transaction();
     turn.unwatch(session);
     turn.access.release_queue();
@@ -405,12 +406,12 @@ pub(crate) fn abort(session: &mut Session, turn: &mut Turn<'_>) {
 
 /// Returns `true` if no watched key has been written or has expired since `WATCH`.
 fn are_unchanged(data: &Data, watched: &WatchedKeys, flag: &WatchFlag, now: UnixMillis) -> bool {
-    if flag.is_raised() || watched.first_end().is_some_and(|at| at <= now) {
+    if flag.is_raised() || watched.earliest_expiry().is_some_and(|at| at <= now) {
         return false;
     }
     // After a split of the shard, the old queue does not detect writes to the key.
     let has_moved =
-        |(_, key, watched): (Database, &[u8], Watched)| data.queue_of(key) != watched.queue_id;
+        |(_, key, watched): (Database, &[u8], WatchedKey)| data.queue_of(key) != watched.queue_id;
     !data.has_several_queues() || !watched.iter().any(has_moved)
 }
 
@@ -418,7 +419,7 @@ fn are_unchanged(data: &Data, watched: &WatchedKeys, flag: &WatchFlag, now: Unix
 #[cold]
 fn deny(
     cx: &mut ServerContext<'_, '_>,
-    spec: &Spec,
+    spec: &CommandSpec,
     args: Args<'_>,
     denial: Denial,
 ) -> CommandError {
@@ -441,14 +442,14 @@ fn deny(
     ))
 }
 
-pub(crate) fn forget_watched(cx: &mut ServerContext<'_, '_>) {
-    if !cx.session.watched().is_empty() {
+pub(crate) fn unwatch_all(cx: &mut ServerContext<'_, '_>) {
+    if !cx.session.watched_keys().is_empty() {
         cx.turn.unwatch(cx.session);
     }
 }
 
 /// Discards the session's transaction and watched keys, as `RESET` requires.
-pub(crate) fn abandon(cx: &mut ServerContext<'_, '_>) {
+pub(crate) fn discard_and_unwatch(cx: &mut ServerContext<'_, '_>) {
     cx.session.end_transaction();
-    forget_watched(cx);
+    unwatch_all(cx);
 }

@@ -4,26 +4,26 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::Misses;
+use aryavarth::CacheMisses;
 use aryavarth_base::clock;
-use aryavarth_connections::net::{ColdReads, WorkerHandle};
+use aryavarth_connections::net::{ColdReadDetector, WorkerHandle};
 use aryavarth_connections::session::Session;
 use aryavarth_connections::stats::WorkerStats;
-use aryavarth_keyspace::Sender;
+use aryavarth_keyspace::RequestOrigin;
 use aryavarth_keyspace::handles::access::{DataAccess, ReadClock};
 use aryavarth_write_path::TouchedQueues;
 
-use super::unit::Unit;
+use super::unit::UnitOfWork;
 use crate::jobs::PreparedJob;
 use crate::server::Server;
 
-pub struct Turn<'s> {
+pub struct RequestExecutor<'s> {
     pub(crate) server: &'s Arc<Server>,
     pub(crate) access: DataAccess<'s>,
     pub(crate) worker: usize,
     pub(crate) touched: &'s TouchedQueues,
     pub(crate) stats: &'s WorkerStats,
-    pub(crate) cold_reads: &'s ColdReads,
+    pub(crate) cold_reads: &'s ColdReadDetector,
     /// When the current request started executing, on the monotonic clock.
     pub(crate) began: Duration,
     /// When this turn's requests were read from the connection.
@@ -36,26 +36,26 @@ pub struct Turn<'s> {
     pub(crate) received: Option<&'s Arc<Vec<u8>>>,
     /// The job of the last request, if it must wait for the earlier replies of its connection.
     pub(crate) postponed_job: Option<Box<PreparedJob>>,
-    pub(crate) unit: Unit<'s>,
+    pub(crate) unit: UnitOfWork<'s>,
 }
 
-impl<'s> Turn<'s> {
+impl<'s> RequestExecutor<'s> {
     /// Begins a turn for requests from `sender` on the given worker. Any queue that a reply depends
     /// on is added to `touched`, and the caller must flush those queues.
     pub fn new(
         server: &'s Arc<Server>,
         worker: usize,
-        sender: Sender,
-        cold_reads: &'s ColdReads,
+        sender: RequestOrigin,
+        cold_reads: &'s ColdReadDetector,
         touched: &'s TouchedQueues,
-    ) -> Turn<'s> {
+    ) -> RequestExecutor<'s> {
         let began = clock::monotonic();
         let stats = server.stats.worker(worker);
         let clock = match server.replica.refuses_writes() && !sender.is_trusted() {
             true => ReadClock::Running,
             false => ReadClock::Expiry,
         };
-        Turn {
+        RequestExecutor {
             server,
             access: DataAccess::new(&server.data, sender, clock, stats.lookups()),
             worker,
@@ -68,7 +68,7 @@ impl<'s> Turn<'s> {
             may_change_role: false,
             received: None,
             postponed_job: None,
-            unit: Unit::on_worker(server.data.charge(sender)),
+            unit: UnitOfWork::on_worker(server.data.start_memory_charge(sender)),
         }
     }
 
@@ -82,32 +82,32 @@ impl<'s> Turn<'s> {
 
     /// Returns whether reads are likely to need the disk.
     #[inline(always)]
-    pub fn is_cold(&self) -> bool {
+    pub fn expects_disk_reads(&self) -> bool {
         self.access.data().exceeds_memory() || self.cold_reads.is_active(self.began)
     }
 
     /// Takes this thread's recorded cache misses, so that they can be fetched before the request is
     /// retried.
     #[cold]
-    pub(crate) fn take_misses(&self, session: &mut Session) -> Misses {
-        if !session.waiting().has_fetched() {
-            self.stats.waited_for_disk();
+    pub(crate) fn take_cache_misses(&self, session: &mut Session) -> CacheMisses {
+        if !session.wait_state().has_fetched() {
+            self.stats.record_disk_wait();
         }
-        session.waiting_mut().note_fetch();
-        self.cold_reads.missed(self.began);
-        Misses::take()
+        session.wait_state_mut().record_fetch();
+        self.cold_reads.record_miss(self.began);
+        CacheMisses::take()
     }
 
     /// Unwatches all of a session's keys.
     pub(crate) fn unwatch(&mut self, session: &mut Session) {
         let access = &mut self.access;
-        self.server.unwatch_by(session.take_watched(), |queue_id, key, flag| {
+        self.server.unwatch_with(session.take_watched(), |queue_id, key, flag| {
             access.queue(queue_id).unwatch(key, flag);
         });
     }
 
     /// Prefetches the data needed to read `keys` in a single pass.
-    pub fn warm<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
+    pub fn prefetch_keys<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) {
         // Skip consecutive duplicates, because pipelined requests often use the same key.
         let mut last = None;
         self.access.reader().prefetch(keys.filter(|key| last.replace(*key) != Some(*key)));

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! The same code runs a unit on any thread. On a worker, its writes go to the open batch of the locked
-//! queue, and [`Unit::commit`] ends it. On another thread they go to a private queue, and
-//! [`Detached::commit`](super::detached::Detached::commit) ends it.
+//! queue, and [`UnitOfWork::commit`] ends it. On another thread they go to a private queue, and
+//! [`DetachedContext::commit`](super::detached::DetachedContext::commit) ends it.
 //!
 //! # Invariants
 //! - An undone unit leaves no write, message, keyspace event or triggered watch. A transaction also
@@ -24,15 +24,15 @@ mod time;
 use std::sync::Arc;
 
 use aryavarth_connections::clients::Publication;
-use aryavarth_connections::net::Output;
+use aryavarth_connections::net::OutputBuffer;
 use aryavarth_connections::notify::Notifier;
-use aryavarth_keyspace::error::{CommandError, CommandResult, LONG_REPLY_OF_WRITE, Needs};
-use aryavarth_keyspace::memory::Charge;
+use aryavarth_keyspace::error::{CommandError, CommandResult, LONG_REPLY_OF_WRITE, RestartReason};
+use aryavarth_keyspace::memory::MemoryCharge;
 use aryavarth_resp::Reply;
 use aryavarth_write_path::BatchId;
 
-pub(super) use self::time::Allowance;
-use self::time::OwnThread;
+use self::time::DedicatedThreadState;
+pub(super) use self::time::TimeAllowance;
 use crate::catalog::Catalog;
 use crate::run::ServerContext;
 use crate::server::Server;
@@ -42,42 +42,45 @@ use crate::server::Server;
 const MAX_HELD_LINES: usize = 1 << 20;
 
 /// An externally visible effect of a request other than a write, which is held until the commit.
-pub(crate) enum Effect {
+pub(crate) enum DeferredEffect {
     /// A message of `PUBLISH` or `SPUBLISH`.
     Message(Publication),
     MonitorLine(Publication),
-    Events(events::Events),
+    Events(events::HeldKeyspaceEvents),
 }
 
-impl Effect {
+impl DeferredEffect {
     /// Delivers the effect. Call this only after the request has committed.
-    pub(super) fn release(self, server: &Arc<Server>) {
+    pub(super) fn deliver(self, server: &Arc<Server>) {
         match self {
-            Effect::Message(message) => server.publish(message),
-            Effect::MonitorLine(line) => server.notifier.send(line),
-            Effect::Events(mut held) => held.send(&server.notifier),
+            DeferredEffect::Message(message) => server.publish(message),
+            DeferredEffect::MonitorLine(line) => server.notifier.send(line),
+            DeferredEffect::Events(mut held) => held.send(&server.notifier),
         }
     }
 }
 
 /// The pending effects, the memory and the time of the current request.
-pub(crate) struct Unit<'s> {
-    effects: Vec<Effect>,
+pub(crate) struct UnitOfWork<'s> {
+    effects: Vec<DeferredEffect>,
     /// Bytes of `MONITOR` output held for the current request.
     line_bytes: usize,
-    memory: Charge<'s>,
+    memory: MemoryCharge<'s>,
     /// State for running on a dedicated thread, or `None` on a worker.
-    thread: Option<Box<OwnThread>>,
+    thread: Option<Box<DedicatedThreadState>>,
 }
 
-impl<'s> Unit<'s> {
+impl<'s> UnitOfWork<'s> {
     #[inline]
-    pub(super) fn on_worker(memory: Charge<'s>) -> Unit<'s> {
-        Unit { effects: Vec::new(), line_bytes: 0, memory, thread: None }
+    pub(super) fn on_worker(memory: MemoryCharge<'s>) -> UnitOfWork<'s> {
+        UnitOfWork { effects: Vec::new(), line_bytes: 0, memory, thread: None }
     }
 
-    pub(super) fn on_own_thread(memory: Charge<'s>) -> Unit<'s> {
-        Unit { thread: Some(Box::new(OwnThread::begin())), ..Unit::on_worker(memory) }
+    pub(super) fn on_dedicated_thread(memory: MemoryCharge<'s>) -> UnitOfWork<'s> {
+        UnitOfWork {
+            thread: Some(Box::new(DedicatedThreadState::begin())),
+            ..UnitOfWork::on_worker(memory)
+        }
     }
 
     #[inline]
@@ -88,7 +91,7 @@ impl<'s> Unit<'s> {
     /// Returns the charge for memory that outlives a command, such as new subscriptions, or writes
     /// and messages that have not been proposed yet.
     #[inline]
-    pub fn memory(&mut self) -> &mut Charge<'s> {
+    pub fn memory_charge(&mut self) -> &mut MemoryCharge<'s> {
         &mut self.memory
     }
 
@@ -103,23 +106,23 @@ impl<'s> Unit<'s> {
     }
 
     /// Keeps an effect until the commit.
-    pub fn defer(&mut self, effect: Effect) {
+    pub fn defer(&mut self, effect: DeferredEffect) {
         self.effects.push(effect);
     }
 
     /// Holds a `MONITOR` line until the commit, or sends it immediately if too much output is
     /// already held.
-    pub(super) fn show(&mut self, notifier: &Notifier, line: Publication) {
+    pub(super) fn defer_monitor_line(&mut self, notifier: &Notifier, line: Publication) {
         if self.line_bytes > MAX_HELD_LINES {
             return notifier.send(line);
         }
-        self.line_bytes += size_of::<Effect>() + line.size();
-        self.defer(Effect::MonitorLine(line));
+        self.line_bytes += size_of::<DeferredEffect>() + line.size();
+        self.defer(DeferredEffect::MonitorLine(line));
         if self.line_bytes > MAX_HELD_LINES {
             for effect in &mut self.effects {
                 // Leave an empty line in place of each sent one, because rollback relies on the
                 // number of effects.
-                if let Effect::MonitorLine(line) = effect {
+                if let DeferredEffect::MonitorLine(line) = effect {
                     notifier.send(std::mem::take(line));
                 }
             }
@@ -129,7 +132,12 @@ impl<'s> Unit<'s> {
     /// Commits a request that ran on a worker. Its messages wait for the same batch as its reply,
     /// which must be the last one in `output`.
     #[inline]
-    pub fn commit(&mut self, server: &Arc<Server>, output: &mut Output, batch: Option<BatchId>) {
+    pub fn commit(
+        &mut self,
+        server: &Arc<Server>,
+        output: &mut OutputBuffer,
+        batch: Option<BatchId>,
+    ) {
         if !self.effects.is_empty() {
             self.release_effects(server, output, batch);
         }
@@ -139,18 +147,18 @@ impl<'s> Unit<'s> {
     fn release_effects(
         &mut self,
         server: &Arc<Server>,
-        output: &mut Output,
+        output: &mut OutputBuffer,
         batch: Option<BatchId>,
     ) {
         self.line_bytes = 0;
         for effect in self.effects.drain(..) {
             match effect {
-                Effect::Message(message) => {
+                DeferredEffect::Message(message) => {
                     // The output buffer takes over the memory accounting for the message.
-                    self.memory.end();
+                    self.memory.release_all();
                     output.publish(message, batch.is_some());
                 }
-                other => other.release(server),
+                other => other.deliver(server),
             }
         }
     }
@@ -160,7 +168,7 @@ impl<'s> Unit<'s> {
         self.take_effects();
     }
 
-    pub(super) fn take_effects(&mut self) -> Vec<Effect> {
+    pub(super) fn take_effects(&mut self) -> Vec<DeferredEffect> {
         self.line_bytes = 0;
         std::mem::take(&mut self.effects)
     }
@@ -180,14 +188,14 @@ impl ServerContext<'_, '_> {
         let may_wait = self.may_run_again_on_worker();
         match self.turn.unit.catalog() {
             Some(own) => Ok(Arc::clone(own)),
-            None if may_wait => server.loaded_catalog()?.ok_or(Needs::Catalog.into()),
-            None => server.catalog.current(&server.data),
+            None if may_wait => server.loaded_catalog()?.ok_or(RestartReason::Catalog.into()),
+            None => server.catalog.current_catalog(&server.data),
         }
     }
 
     /// Runs the commands of a script or transaction atomically. Their writes, effects and replies
     /// are rolled back if `work` has a cache miss, fails with an error that
-    /// [requires it](CommandError::undoes_unit), or writes and has its reply truncated.
+    /// [requires it](CommandError::rolls_back_request), or writes and has its reply truncated.
     #[inline]
     pub(super) fn atomically(
         &mut self,
@@ -196,31 +204,31 @@ impl ServerContext<'_, '_> {
     ) -> CommandResult {
         // The queue stays locked from here on, so no other write can interleave.
         let savepoint = self.queue().savepoint();
-        let replied = reply.mark();
+        let replied = reply.savepoint();
         let effects = self.turn.unit.effects.len();
-        let memory = self.turn.unit.memory.taken();
+        let memory = self.turn.unit.memory.charged_bytes();
         let database = self.session.database();
         let depends = self.call.depends;
         let catalog = self.turn.unit.catalog().as_deref().map(Arc::as_ptr);
         // The commands must not overwrite earlier operations in the batch, because that could not
         // be rolled back.
         self.call.first_own = savepoint.operations;
-        let (mut result, held) = events::hold(|| work(self, reply));
+        let (mut result, held) = events::capture_events(|| work(self, reply));
         if let Some(held) = held {
-            self.turn.unit.effects.insert(effects, Effect::Events(held));
+            self.turn.unit.effects.insert(effects, DeferredEffect::Events(held));
         }
-        if self.turn.access.attempt().has_missed() {
-            result = Err(Needs::Records.into());
-        } else if self.loses(reply)
+        if self.turn.access.attempt().had_cache_miss() {
+            result = Err(RestartReason::Records.into());
+        } else if self.is_reply_undeliverable(reply)
             && result.is_ok()
-            && (self.queue().gathered().0 > savepoint.operations
+            && (self.queue().open_batch_size().0 > savepoint.operations
                 || self.turn.unit.catalog().as_deref().map(Arc::as_ptr) != catalog)
         {
             result = Err(LONG_REPLY_OF_WRITE);
         }
-        if result.as_ref().is_err_and(CommandError::undoes_unit) {
+        if result.as_ref().is_err_and(CommandError::rolls_back_request) {
             self.queue().roll_back(savepoint);
-            reply.rewind(replied);
+            reply.roll_back_to(replied);
             self.turn.unit.effects.truncate(effects);
             self.turn.unit.memory.shrink_to(memory);
             // The client of a resumed command may have moved on and selected another database, which

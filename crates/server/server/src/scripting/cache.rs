@@ -22,19 +22,19 @@ const LOADED_PART: usize = 4;
 
 /// How a script entered the cache, which determines whether it can be evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reason {
+pub enum CacheReason {
     Evaluated,
     Loaded,
 }
 
 /// The error returned when scripts added by `SCRIPT LOAD` would exceed their memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Full;
+pub struct ScriptCacheFull;
 
 #[derive(Debug)]
 struct Cached {
     script: Arc<Script>,
-    reason: Reason,
+    reason: CacheReason,
     /// Whether the script has been used since it was last considered for eviction.
     is_used: AtomicBool,
 }
@@ -63,8 +63,9 @@ impl ScriptCache {
 
     /// Returns whether a script is cached and will be retained for at least as long as `reason`
     /// requires.
-    pub fn keeps(&self, sha: &str, reason: Reason) -> bool {
-        let is_enough = |it: &Cached| reason == Reason::Evaluated || it.reason == Reason::Loaded;
+    pub fn is_retained(&self, sha: &str, reason: CacheReason) -> bool {
+        let is_enough =
+            |it: &Cached| reason == CacheReason::Evaluated || it.reason == CacheReason::Loaded;
         self.by_sha.get(sha.as_bytes()).is_some_and(is_enough)
     }
 
@@ -72,20 +73,27 @@ impl ScriptCache {
     ///
     /// # Errors
     /// Fails if the scripts added by `SCRIPT LOAD` would use too much memory.
-    pub fn add(&mut self, script: &Arc<Script>, reason: Reason, limit: usize) -> Result<(), Full> {
+    pub fn add(
+        &mut self,
+        script: &Arc<Script>,
+        reason: CacheReason,
+        limit: usize,
+    ) -> Result<(), ScriptCacheFull> {
         let sha = script.sha();
         let bytes = memory(script);
-        if self.keeps(sha, reason) {
+        if self.is_retained(sha, reason) {
             return Ok(());
         }
         match reason {
-            Reason::Evaluated => {
+            CacheReason::Evaluated => {
                 self.make_room(bytes, limit / EVALUATED_PART);
                 self.evaluated_bytes += bytes;
                 self.evaluated.push_back(sha.to_owned());
             }
-            Reason::Loaded if self.loaded_bytes + bytes > limit / LOADED_PART => return Err(Full),
-            Reason::Loaded => self.loaded_bytes += bytes,
+            CacheReason::Loaded if self.loaded_bytes + bytes > limit / LOADED_PART => {
+                return Err(ScriptCacheFull);
+            }
+            CacheReason::Loaded => self.loaded_bytes += bytes,
         }
         let is_used = AtomicBool::new(false);
         let cached = Cached { script: Arc::clone(script), reason, is_used };
@@ -108,7 +116,7 @@ impl ScriptCache {
     /// Evicts the oldest `EVAL` script, or gives it a second chance if it was used recently.
     fn remove_oldest(&mut self) {
         let Some(sha) = self.evaluated.pop_front() else { return };
-        match self.by_sha.get(sha.as_bytes()).filter(|it| it.reason == Reason::Evaluated) {
+        match self.by_sha.get(sha.as_bytes()).filter(|it| it.reason == CacheReason::Evaluated) {
             Some(cached) if cached.is_used.swap(false, Ordering::Relaxed) => {
                 self.evaluated.push_back(sha);
             }
@@ -125,7 +133,7 @@ impl ScriptCache {
     }
 
     /// Returns the memory used by the cached scripts, in bytes.
-    pub fn memory(&self) -> usize {
+    pub fn memory_usage(&self) -> usize {
         self.evaluated_bytes + self.loaded_bytes
     }
 }
@@ -139,21 +147,21 @@ mod tests {
     }
 
     #[test]
-    fn unused_scripts_of_eval_make_way() {
+    fn unused_eval_scripts_are_evicted() {
         let mut cache = ScriptCache::default();
         let used = script(0);
         let loaded = script(1);
-        cache.add(&used, Reason::Evaluated, 256 << 20).unwrap();
-        cache.add(&loaded, Reason::Evaluated, 256 << 20).unwrap();
-        cache.add(&loaded, Reason::Loaded, 256 << 20).unwrap();
+        cache.add(&used, CacheReason::Evaluated, 256 << 20).unwrap();
+        cache.add(&loaded, CacheReason::Evaluated, 256 << 20).unwrap();
+        cache.add(&loaded, CacheReason::Loaded, 256 << 20).unwrap();
         for number in 2..150_000 {
-            cache.add(&script(number), Reason::Evaluated, 256 << 20).unwrap();
+            cache.add(&script(number), CacheReason::Evaluated, 256 << 20).unwrap();
             assert!(number % 1000 != 0 || cache.find(used.sha()).is_some());
         }
         assert!(cache.find(used.sha()).is_some() && cache.find(loaded.sha()).is_some());
         assert_eq!(cache.len(), MAX_EVALUATED + 1);
         let memory: usize = cache.by_sha.values().map(|it| memory(&it.script)).sum();
-        assert_eq!(cache.memory(), memory);
+        assert_eq!(cache.memory_usage(), memory);
     }
 
     #[test]
@@ -165,10 +173,10 @@ mod tests {
         let mut cache = ScriptCache::default();
         let limit = 32 << 20;
         for number in 0..20 {
-            cache.add(&long(number), Reason::Evaluated, limit).unwrap();
+            cache.add(&long(number), CacheReason::Evaluated, limit).unwrap();
         }
-        assert!(cache.memory() <= 2 << 20);
-        let loaded = (0..20).filter(|it| cache.add(&long(*it), Reason::Loaded, limit).is_ok());
+        assert!(cache.memory_usage() <= 2 << 20);
+        let loaded = (0..20).filter(|it| cache.add(&long(*it), CacheReason::Loaded, limit).is_ok());
         assert_eq!(loaded.count(), 7);
     }
 }

@@ -7,7 +7,7 @@
 use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use aryavarth_base::containment::contain;
+use aryavarth_base::containment::contain_panic;
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_lua::Interpreter;
 use aryavarth_settings::LiveConfig;
@@ -33,8 +33,8 @@ pub(super) struct CountedInterpreter {
 
 impl CountedInterpreter {
     pub fn new(config: &LiveConfig) -> Result<CountedInterpreter, CommandError> {
-        let limit = config.hot().script_memory_limit();
-        let interpreter = Interpreter::new(limit).map_err(CommandError::because)?;
+        let limit = config.hot_settings().script_memory_limit();
+        let interpreter = Interpreter::new(limit).map_err(CommandError::from_reason)?;
         Ok(CountedInterpreter { interpreter: Box::new(interpreter), counted: 0 })
     }
 
@@ -43,8 +43,8 @@ impl CountedInterpreter {
     /// # Errors
     /// Fails if `work` panics, in which case the caller must drop the interpreter.
     pub fn run<R>(&mut self, work: impl FnOnce(&mut Interpreter) -> R) -> Result<R, CommandError> {
-        let result = contain("Lua", || work(&mut self.interpreter))?;
-        self.count(self.interpreter.memory().next_multiple_of(GRANULARITY));
+        let result = contain_panic("Lua", || work(&mut self.interpreter))?;
+        self.count(self.interpreter.memory_usage().next_multiple_of(GRANULARITY));
         Ok(result)
     }
 

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_base::clock;
-use aryavarth_keyspace::Sender;
+use aryavarth_keyspace::RequestOrigin;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_lua::{FunctionInfo, Host, Interpreter, Library, LogLevel, Random, Verdict};
+use aryavarth_lua::{FunctionInfo, Host, Interpreter, Library, LogLevel, Random, ScriptControl};
 use aryavarth_os::process::thread_cpu_time;
 use aryavarth_resp::{OwnedRequest, Reply};
 use aryavarth_settings::LiveConfig;
 use aryavarth_topology::reserved::INDEX_LIBRARY;
-use aryavarth_types::catalog::{Entry, IfExists};
+use aryavarth_types::catalog::{CatalogEntry, IfExists};
 
 use super::with_interpreter;
 
@@ -23,16 +23,16 @@ const LOADING_TIME_ON_WORKER: Duration = Duration::from_millis(2);
 
 /// Where a library comes from.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Origin {
+pub(crate) enum LibraryOrigin {
     Client,
     /// The library has already been accepted by a server, and comes from the store, a file, a
     /// backup or a replication stream.
     Stored,
 }
 
-impl Origin {
-    pub fn of(sender: Sender) -> Origin {
-        if sender.is_trusted() { Origin::Stored } else { Origin::Client }
+impl LibraryOrigin {
+    pub fn from_sender(sender: RequestOrigin) -> LibraryOrigin {
+        if sender.is_trusted() { LibraryOrigin::Stored } else { LibraryOrigin::Client }
     }
 
     /// Returns the CPU time limit for loading a library. Accepted libraries get more, because they
@@ -40,15 +40,15 @@ impl Origin {
     /// waiting for a CPU does not count.
     fn loading_time(self) -> Duration {
         match self {
-            Origin::Client => Duration::from_millis(500),
-            Origin::Stored => Duration::from_secs(5),
+            LibraryOrigin::Client => Duration::from_millis(500),
+            LibraryOrigin::Stored => Duration::from_secs(5),
         }
     }
 }
 
 /// A successfully loaded library and the functions that it registers.
 #[derive(Debug)]
-pub(crate) struct Loaded {
+pub(crate) struct LoadedLibrary {
     pub library: Library,
     pub functions: Vec<FunctionInfo>,
     /// Whether the library takes too long to load on a worker.
@@ -58,24 +58,24 @@ pub(crate) struct Loaded {
 /// All libraries, by name.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Libraries {
-    loaded: BTreeMap<String, Arc<Loaded>>,
+    loaded: BTreeMap<String, Arc<LoadedLibrary>>,
     /// Stored libraries that failed to load, possibly only because of the time limit.
     unloaded: BTreeMap<String, Library>,
 }
 
 impl Libraries {
-    pub fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<Loaded>> {
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = &Arc<LoadedLibrary>> {
         self.loaded.values()
     }
 
     /// Returns the library that defines `function`, and the function's index in it. The lookup is
     /// case-insensitive, but an exact match takes precedence.
-    pub fn find(&self, function: &[u8]) -> Option<(&Arc<Loaded>, usize)> {
+    pub fn find(&self, function: &[u8]) -> Option<(&Arc<LoadedLibrary>, usize)> {
         self.find_by(|name| name == function)
             .or_else(|| self.find_by(|name| name.eq_ignore_ascii_case(function)))
     }
 
-    fn find_by(&self, is_wanted: impl Fn(&[u8]) -> bool) -> Option<(&Arc<Loaded>, usize)> {
+    fn find_by(&self, is_wanted: impl Fn(&[u8]) -> bool) -> Option<(&Arc<LoadedLibrary>, usize)> {
         self.iter().find_map(|library| {
             let mut functions = library.functions.iter();
             let number = functions.position(|info| is_wanted(info.name.as_bytes()))?;
@@ -83,7 +83,7 @@ impl Libraries {
         })
     }
 
-    pub fn has(&self, name: &str) -> bool {
+    pub fn has_library(&self, name: &str) -> bool {
         self.loaded.contains_key(name)
     }
 
@@ -97,9 +97,9 @@ impl Libraries {
         config: &LiveConfig,
         code: &[u8],
         if_exists: IfExists,
-        origin: Origin,
+        origin: LibraryOrigin,
     ) -> CommandResult {
-        let library = Library::new(code).map_err(CommandError::because)?;
+        let library = Library::new(code).map_err(CommandError::from_reason)?;
         let name = library.name().to_owned();
         // This prefix is reserved for index definitions. Otherwise an RDB file could contain two
         // libraries with the same name, which Redis would not load.
@@ -108,13 +108,16 @@ impl Libraries {
         }
         let old = self.loaded.remove(&name);
         if old.is_some() && if_exists == IfExists::Refuse {
-            return Err(CommandError::because(format!("Library '{name}' already exists")));
+            return Err(CommandError::from_reason(format!("Library '{name}' already exists")));
         }
         let loaded = load(config, library, origin)?;
         let is_taken =
             |info: &&FunctionInfo| self.find_by(|name| name == info.name.as_bytes()).is_some();
         if let Some(info) = loaded.functions.iter().find(is_taken) {
-            return Err(CommandError::because(format!("Function {} already exists", info.name)));
+            return Err(CommandError::from_reason(format!(
+                "Function {} already exists",
+                info.name
+            )));
         }
         self.unloaded.remove(&name);
         self.loaded.insert(name, Arc::new(loaded));
@@ -122,12 +125,12 @@ impl Libraries {
     }
 
     /// Returns the loaded libraries, keyed by their source code.
-    pub fn by_code(&self) -> HashMap<&[u8], &Arc<Loaded>> {
+    pub fn by_source_code(&self) -> HashMap<&[u8], &Arc<LoadedLibrary>> {
         self.iter().map(|loaded| (loaded.library.code(), loaded)).collect()
     }
 
     /// Adds a library that was already loaded for an earlier version of the catalog.
-    pub fn reuse(&mut self, loaded: &Arc<Loaded>) {
+    pub fn reuse(&mut self, loaded: &Arc<LoadedLibrary>) {
         self.loaded.insert(loaded.library.name().to_owned(), Arc::clone(loaded));
     }
 
@@ -143,30 +146,38 @@ impl Libraries {
         }
     }
 
-    pub fn loaded_entries(&self) -> impl Iterator<Item = Entry> {
-        self.iter().map(|loaded| Entry::Library(loaded.library.code().to_vec()))
+    pub fn loaded_entries(&self) -> impl Iterator<Item = CatalogEntry> {
+        self.iter().map(|loaded| CatalogEntry::Library(loaded.library.code().to_vec()))
     }
 
-    pub fn unloaded_entries(&self) -> impl Iterator<Item = Entry> {
-        self.unloaded.values().map(|library| Entry::Library(library.code().to_vec()))
+    pub fn unloaded_entries(&self) -> impl Iterator<Item = CatalogEntry> {
+        self.unloaded.values().map(|library| CatalogEntry::Library(library.code().to_vec()))
     }
 }
 
-fn load(config: &LiveConfig, library: Library, origin: Origin) -> Result<Loaded, CommandError> {
+fn load(
+    config: &LiveConfig,
+    library: Library,
+    origin: LibraryOrigin,
+) -> Result<LoadedLibrary, CommandError> {
     with_interpreter(config, |interpreter| {
         let mut host = LoadingHost::new(origin);
-        let functions = interpreter.load(&library, &mut host).map_err(CommandError::because)?;
-        Ok(Loaded { functions, library, is_slow: host.has_used(LOADING_TIME_ON_WORKER) })
+        let functions =
+            interpreter.load_library(&library, &mut host).map_err(CommandError::from_reason)?;
+        Ok(LoadedLibrary { functions, library, is_slow: host.has_used(LOADING_TIME_ON_WORKER) })
     })?
 }
 
 /// Loads an already accepted library into this interpreter if necessary. The calling function's
 /// time limit does not apply to the load.
-pub(super) fn load_again(interpreter: &mut Interpreter, library: &Library) -> Result<(), String> {
-    if interpreter.has(library) {
+pub(super) fn ensure_loaded(
+    interpreter: &mut Interpreter,
+    library: &Library,
+) -> Result<(), String> {
+    if interpreter.has_library(library) {
         return Ok(());
     }
-    interpreter.load(library, &mut LoadingHost::new(Origin::Stored)).map(drop)
+    interpreter.load_library(library, &mut LoadingHost::new(LibraryOrigin::Stored)).map(drop)
 }
 
 /// The script host used while a library is loading, which rejects all commands.
@@ -179,7 +190,7 @@ struct LoadingHost {
 }
 
 impl LoadingHost {
-    fn new(origin: Origin) -> LoadingHost {
+    fn new(origin: LibraryOrigin) -> LoadingHost {
         LoadingHost {
             limit: origin.loading_time(),
             since: clock::monotonic(),
@@ -208,11 +219,11 @@ impl Host for LoadingHost {
         tracing::info!(text = message, "function library");
     }
 
-    fn check(&mut self) -> Verdict {
-        if self.has_used(self.limit) { Verdict::Stop } else { Verdict::Continue }
+    fn check(&mut self) -> ScriptControl {
+        if self.has_used(self.limit) { ScriptControl::Stop } else { ScriptControl::Continue }
     }
 
-    fn check_time(&mut self) -> Verdict {
+    fn check_time(&mut self) -> ScriptControl {
         self.check()
     }
 
@@ -231,8 +242,8 @@ mod tests {
 
     #[test]
     fn a_pause_of_the_thread_does_not_count_as_loading_time() {
-        let mut host = LoadingHost::new(Origin::Client);
+        let mut host = LoadingHost::new(LibraryOrigin::Client);
         host.since = host.since.saturating_sub(host.limit);
-        assert_eq!(host.check(), Verdict::Continue);
+        assert_eq!(host.check(), ScriptControl::Continue);
     }
 }

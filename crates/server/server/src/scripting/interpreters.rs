@@ -6,14 +6,14 @@
 
 use std::collections::VecDeque;
 
-use aryavarth_keyspace::error::{CommandError, CommandResult, Needs};
-use aryavarth_keyspace::handles::work::Thread;
+use aryavarth_keyspace::error::{CommandError, CommandResult, RestartReason};
+use aryavarth_keyspace::handles::work::ExecutionThread;
 use aryavarth_lua::Interpreter;
 use aryavarth_settings::LiveConfig;
 use parking_lot::Mutex;
 
 use super::counted::CountedInterpreter;
-use super::functions::{Loaded, load_again};
+use super::functions::{LoadedLibrary, ensure_loaded};
 use super::with_interpreter;
 
 /// Maximum number of spare interpreters. Each can have many libraries.
@@ -28,11 +28,11 @@ impl LibraryInterpreters {
     ///
     /// # Errors
     /// Fails if the library cannot be loaded or, on a worker, if loading it would take too long.
-    pub fn with<R>(
+    pub fn with_library<R>(
         &self,
         config: &LiveConfig,
-        loaded: &Loaded,
-        thread: Thread,
+        loaded: &LoadedLibrary,
+        thread: ExecutionThread,
         work: impl FnOnce(&mut Interpreter) -> R,
     ) -> Result<R, CommandError> {
         let run =
@@ -44,7 +44,7 @@ impl LibraryInterpreters {
             self.take(loaded, thread)?.map_or_else(|| CountedInterpreter::new(config), Ok)?;
         let outcome = interpreter.run(run)?;
         let mut spare = self.0.lock();
-        if !interpreter.is_large() && spare.len() < MAX_SPARE {
+        if !interpreter.is_oversized() && spare.len() < MAX_SPARE {
             spare.push_back(interpreter);
         }
         // Release the lock before any discarded interpreter is freed.
@@ -56,21 +56,22 @@ impl LibraryInterpreters {
     /// new one.
     fn take(
         &self,
-        loaded: &Loaded,
-        thread: Thread,
+        loaded: &LoadedLibrary,
+        thread: ExecutionThread,
     ) -> Result<Option<CountedInterpreter>, CommandError> {
         let mut spare = self.0.lock();
-        match spare.iter().rposition(|interpreter| interpreter.has(&loaded.library)) {
+        match spare.iter().rposition(|interpreter| interpreter.has_library(&loaded.library)) {
             Some(place) => Ok(spare.remove(place)),
-            None if thread != Thread::Own => Err(Needs::OtherThread.into()),
+            None if thread != ExecutionThread::Own => Err(RestartReason::OtherThread.into()),
             None if spare.len() == MAX_SPARE => Ok(spare.pop_front()),
             None => Ok(None),
         }
     }
 }
 
-fn load(interpreter: &mut Interpreter, loaded: &Loaded) -> CommandResult {
+fn load(interpreter: &mut Interpreter, loaded: &LoadedLibrary) -> CommandResult {
     // The library has loaded successfully before, so a failure can only be due to a memory or time
     // limit.
-    load_again(interpreter, &loaded.library).map_err(|why| CommandError::because(why).into_limit())
+    ensure_loaded(interpreter, &loaded.library)
+        .map_err(|why| CommandError::from_reason(why).into_limit())
 }

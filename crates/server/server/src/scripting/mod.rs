@@ -19,11 +19,11 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use aryavarth_keyspace::error::CommandError;
-use aryavarth_lua::{Interpreter, MAX_CODE, Random, Script, sha1_hex};
+use aryavarth_lua::{Interpreter, MAX_CODE_LEN, Random, Script, sha1_hex};
 use aryavarth_settings::LiveConfig;
 use parking_lot::RwLock;
 
-use self::cache::{Reason, ScriptCache};
+use self::cache::{CacheReason, ScriptCache};
 use self::counted::CountedInterpreter;
 pub(crate) use self::counted::interpreter_memory;
 use self::interpreters::LibraryInterpreters;
@@ -34,7 +34,7 @@ use self::running::RunningScripts;
 pub(crate) const STACK_SIZE: usize = 8 << 20;
 
 /// Maximum length of a script that is compiled on a worker, in bytes.
-pub(crate) const COMPILED_ON_WORKER: usize = 64 << 10;
+pub(crate) const MAX_COMPILED_ON_WORKER: usize = 64 << 10;
 
 thread_local! {
     /// This thread's Lua interpreter. Each thread compiles a script once, when it first needs it.
@@ -68,27 +68,27 @@ impl Scripting {
         &self,
         config: &LiveConfig,
         body: &[u8],
-        reason: Reason,
+        reason: CacheReason,
     ) -> Result<Arc<Script>, CommandError> {
-        if body.len() >= MAX_CODE {
+        if body.len() >= MAX_CODE_LEN {
             return Err(TOO_LONG);
         }
         let sha = sha1_hex(body);
         let cache = self.scripts.read();
-        if cache.keeps(&sha, reason)
+        if cache.is_retained(&sha, reason)
             && let Some(script) = cache.find(&sha)
         {
             return Ok(Arc::clone(script));
         }
         drop(cache);
-        let script = Arc::new(Script::new(body).map_err(CommandError::because)?);
+        let script = Arc::new(Script::new(body).map_err(CommandError::from_reason)?);
         // A large `EVAL` script is compiled later, on the thread that runs it, so that other
         // clients are not delayed.
-        if reason == Reason::Loaded || !is_long(&script) {
+        if reason == CacheReason::Loaded || !is_long(&script) {
             let compiled = with_interpreter(config, |interpreter| interpreter.compile(&script))?;
-            compiled.map_err(CommandError::because)?;
+            compiled.map_err(CommandError::from_reason)?;
         }
-        let limit = config.hot().script_memory_limit();
+        let limit = config.hot_settings().script_memory_limit();
         self.scripts.write().add(&script, reason, limit).map_err(|_| FULL)?;
         Ok(script)
     }
@@ -99,15 +99,15 @@ impl Scripting {
     }
 
     /// Returns the number of cached scripts and their memory use in bytes.
-    pub fn size(&self) -> (usize, usize) {
+    pub fn cache_count_and_bytes(&self) -> (usize, usize) {
         let cache = self.scripts.read();
-        (cache.len(), cache.memory())
+        (cache.len(), cache.memory_usage())
     }
 }
 
 /// Returns whether a script is too large to compile on a worker without delaying its clients.
 pub(crate) fn is_long(script: &Script) -> bool {
-    script.body().len() > COMPILED_ON_WORKER
+    script.body().len() > MAX_COMPILED_ON_WORKER
 }
 
 const TOO_LONG: CommandError = CommandError::limit("ERR A script has less than 16 MiB");
@@ -130,7 +130,7 @@ pub(crate) fn with_interpreter<R>(
     let result = current.run(work)?;
     // Drop an interpreter that has grown large, because a new one is cheaper than one with little
     // free memory.
-    if !current.is_large() {
+    if !current.is_oversized() {
         INTERPRETER.set(Some(current));
     }
     Ok(result)

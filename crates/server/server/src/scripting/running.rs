@@ -10,15 +10,15 @@ use aryavarth_resp::OwnedRequest;
 use parking_lot::Mutex;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum ScriptKind {
     Script,
     Function,
 }
 
 /// A running script.
 #[derive(Debug)]
-pub(crate) struct Running {
-    pub kind: Kind,
+pub(crate) struct RunningScript {
+    pub kind: ScriptKind,
     /// The hash of the script, or the name of the function.
     pub name: String,
     /// The request that started the script.
@@ -29,9 +29,9 @@ pub(crate) struct Running {
     has_written: AtomicBool,
 }
 
-impl Running {
-    pub fn new(kind: Kind, name: &str, request: OwnedRequest) -> Running {
-        Running {
+impl RunningScript {
+    pub fn new(kind: ScriptKind, name: &str, request: OwnedRequest) -> RunningScript {
+        RunningScript {
             kind,
             name: name.to_owned(),
             request,
@@ -42,27 +42,27 @@ impl Running {
     }
 
     /// Returns the script's error reply if it has been killed.
-    pub fn killed(&self) -> Option<String> {
+    pub fn kill_error(&self) -> Option<String> {
         let text =
             || format!("ERR Script killed by user with SCRIPT KILL... script: {}", self.name);
         self.is_killed.load(Ordering::Relaxed).then(text)
     }
 
-    pub fn note_write(&self) {
+    pub fn record_write(&self) {
         self.has_written.store(true, Ordering::Relaxed);
     }
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct RunningScripts(Mutex<Vec<Arc<Running>>>);
+pub(crate) struct RunningScripts(Mutex<Vec<Arc<RunningScript>>>);
 
 /// A guard that unregisters a running script on drop.
-pub(crate) struct Listed<'r> {
+pub(crate) struct RunningScriptGuard<'r> {
     list: &'r RunningScripts,
-    running: Arc<Running>,
+    running: Arc<RunningScript>,
 }
 
-impl Drop for Listed<'_> {
+impl Drop for RunningScriptGuard<'_> {
     fn drop(&mut self) {
         self.list.0.lock().retain(|other| !Arc::ptr_eq(other, &self.running));
     }
@@ -76,13 +76,13 @@ const UNKILLABLE: CommandError = CommandError::text(
 );
 
 impl RunningScripts {
-    pub(crate) fn add(&self, running: &Arc<Running>) -> Listed<'_> {
+    pub(crate) fn add(&self, running: &Arc<RunningScript>) -> RunningScriptGuard<'_> {
         self.0.lock().push(Arc::clone(running));
-        Listed { list: self, running: Arc::clone(running) }
+        RunningScriptGuard { list: self, running: Arc::clone(running) }
     }
 
     /// Returns the script that has been running the longest.
-    pub fn oldest(&self) -> Option<Arc<Running>> {
+    pub fn oldest(&self) -> Option<Arc<RunningScript>> {
         self.0.lock().first().cloned()
     }
 
@@ -90,16 +90,16 @@ impl RunningScripts {
     ///
     /// # Errors
     /// Fails if nothing of the given kind can be killed.
-    pub fn kill(&self, kind: Kind) -> Result<(), CommandError> {
+    pub fn kill(&self, kind: ScriptKind) -> Result<(), CommandError> {
         let running = self.0.lock();
         if running.is_empty() {
             return Err(NOT_BUSY);
         }
         let mut candidates = running.iter().filter(|script| script.kind == kind).peekable();
         if candidates.peek().is_none() {
-            return Err(busy(running[0].kind));
+            return Err(busy_error(running[0].kind));
         }
-        let has_written = |script: &Running| script.has_written.load(Ordering::Relaxed);
+        let has_written = |script: &RunningScript| script.has_written.load(Ordering::Relaxed);
         let script = candidates.find(|script| !has_written(script)).ok_or(UNKILLABLE)?;
         script.is_killed.store(true, Ordering::Relaxed);
         Ok(())
@@ -107,12 +107,12 @@ impl RunningScripts {
 }
 
 /// Returns the `BUSY` error for commands whose keys are locked by a long-running script.
-pub(crate) fn busy(kind: Kind) -> CommandError {
+pub(crate) fn busy_error(kind: ScriptKind) -> CommandError {
     CommandError::text(match kind {
-        Kind::Script => {
+        ScriptKind::Script => {
             "BUSY Redis is busy running a script. You can only call SCRIPT KILL or SHUTDOWN NOSAVE."
         }
-        Kind::Function => {
+        ScriptKind::Function => {
             "BUSY Redis is busy running a script. You can only call FUNCTION KILL or SHUTDOWN \
              NOSAVE."
         }

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use aryavarth_acl::spec::{Spec, Special};
+use aryavarth_acl::spec::{CommandSpec, SpecialCommand};
 use aryavarth_base::clock;
 use aryavarth_connections::session::Session;
 use aryavarth_indexer::Indexer;
@@ -18,21 +18,21 @@ const COMPARED_KEYS: usize = 16;
 /// Returns the time until which a write should be delayed, if at all. `read_at` is when it arrived,
 /// on the monotonic clock.
 #[cold]
-pub(crate) fn delays_until(
+pub(crate) fn write_delay_deadline(
     indexer: &Indexer,
     session: &Session,
-    (spec, args): (&Spec, Args<'_>),
+    (spec, args): (&CommandSpec, Args<'_>),
     read_at: Duration,
 ) -> Option<Duration> {
     let now = clock::monotonic();
     // The replication stream is never slowed: a primary disconnects a replica that lags.
-    if session.sender().is_trusted()
+    if session.request_origin().is_trusted()
         || session.database() != Database::FIRST
         || now.saturating_sub(read_at) >= LONGEST_DELAY
     {
         return None;
     }
-    let transaction = session.transaction().filter(|_| spec.special == Special::Exec);
+    let transaction = session.transaction().filter(|_| spec.special == SpecialCommand::Exec);
     let keys: Vec<&[u8]> = match transaction {
         Some(queued) => {
             let first_keys = queued.commands().take(COMPARED_KEYS);
@@ -40,5 +40,5 @@ pub(crate) fn delays_until(
         }
         None => spec.keys(&args).take(COMPARED_KEYS).filter_map(|at| args.get(at)).collect(),
     };
-    Some(indexer.slows_until(&keys, now)?.min(read_at + LONGEST_DELAY))
+    Some(indexer.throttle_deadline(&keys, now)?.min(read_at + LONGEST_DELAY))
 }

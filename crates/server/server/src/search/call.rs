@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use aryavarth::Effect;
 use aryavarth_base::clock;
-use aryavarth_indexer::{Call, Definition, Uncommitted};
-use aryavarth_keyspace::Sender;
+use aryavarth_indexer::{Definition, SearchCall, UncommittedWrites};
+use aryavarth_keyspace::RequestOrigin;
 use aryavarth_keyspace::error::{CommandError, CommandResult, NO_MEMORY};
-use aryavarth_keyspace::handles::access::Source;
-use aryavarth_keyspace::handles::context::Mode;
-use aryavarth_keyspace::handles::copies::OVERHEAD;
+use aryavarth_keyspace::handles::access::ReadSource;
+use aryavarth_keyspace::handles::context::CommandMode;
+use aryavarth_keyspace::handles::copies::ITEM_MEMORY_OVERHEAD;
 use aryavarth_topology::ELEMENTS;
 
 use crate::run::ServerContext;
@@ -19,62 +19,65 @@ const IN_SHARDED_TRANSACTION: CommandError = CommandError::limit(
 );
 
 /// Builds the context in which a search sees the same writes as an ordinary read would.
-pub(crate) fn call_of(
+pub(crate) fn prepare_search_call(
     cx: &mut ServerContext<'_, '_>,
     definition: &Definition,
-) -> Result<Call, CommandError> {
+) -> Result<SearchCall, CommandError> {
     let data = &*cx.server().data;
     let queue_id = cx.call.queue_id;
     let began = clock::monotonic();
     let server = Arc::clone(cx.server());
-    let holds_keys = cx.mode == Mode::Transaction;
+    let holds_keys = cx.mode == CommandMode::Transaction;
     // A transaction or script runs in its own turn, so `read_at` is its start.
     let delays_since = if holds_keys { cx.turn.read_at } else { began };
     // A partial search for another node always counts as delaying others, because it occupies one
     // of the few general job threads.
-    let always_delays = holds_keys || cx.session.sender() == Sender::Node;
+    let always_delays = holds_keys || cx.session.request_origin() == RequestOrigin::Node;
     let access = &cx.turn.access;
     let is_replicated = data.cluster().is_some() && !data.is_sharded();
-    let mut call = Call {
+    let mut call = SearchCall {
         client: Arc::clone(cx.session.caller().flags),
-        sender: cx.session.sender(),
+        sender: cx.session.request_origin(),
         clock: access.clock(),
         earlier: Vec::new(),
-        uncommitted: Uncommitted::default(),
+        uncommitted: UncommittedWrites::default(),
         shard: (is_replicated && !access.holds_records_lock()).then_some(queue_id),
-        is_loading: match (cx.session.sender(), access.source()) {
-            (Sender::Server, _) => None,
+        is_loading: match (cx.session.request_origin(), access.source()) {
+            (RequestOrigin::Server, _) => None,
             // A dataset replacement does not wait for these searches, so they must check for
             // incomplete data themselves.
-            (Sender::Node, _) | (_, Source::Follower) => Some(cx.server().loading.flag()),
+            (RequestOrigin::Node, _) | (_, ReadSource::Follower) => {
+                Some(cx.server().loading.active_flag())
+            }
             _ => Some(cx.server().loading.refusal_flag()),
         },
         began,
         delays_others: Box::new(move || always_delays || server.jobs.has_waiting_searches()),
         delays_since,
     };
-    let sees_uncommitted = cx.data().sees_uncommitted();
+    let sees_uncommitted = cx.data_context().sees_uncommitted();
     match cx.mode {
-        Mode::Transaction if data.is_sharded() => return Err(IN_SHARDED_TRANSACTION),
+        CommandMode::Transaction if data.is_sharded() => return Err(IN_SHARDED_TRANSACTION),
         _ if !sees_uncommitted => {}
-        Mode::Single => call.earlier = cx.data().propose_gathered(),
-        Mode::Transaction => copy_uncommitted(&mut call, cx, definition)?,
+        CommandMode::Single => call.earlier = cx.data_context().propose_open_batches(),
+        CommandMode::Transaction => copy_uncommitted(&mut call, cx, definition)?,
     }
     Ok(call)
 }
 
 fn copy_uncommitted(
-    call: &mut Call,
+    call: &mut SearchCall,
     cx: &mut ServerContext<'_, '_>,
     definition: &Definition,
 ) -> CommandResult {
-    let mut charge = cx.server().data.charge(call.sender);
+    let mut charge = cx.server().data.start_memory_charge(call.sender);
     let schema = &definition.schema;
     let mut has_room = true;
-    cx.queue().each_uncommitted(|write| {
-        if write.keyspace == ELEMENTS.number || schema.covers(write.key) {
+    cx.queue().for_each_uncommitted(|write| {
+        if write.keyspace == ELEMENTS.number || schema.covers_key(write.key) {
             let length = if let Effect::Set { value, .. } = write.effect { value.len() } else { 0 };
-            has_room = has_room && charge.take(write.key.len() + length + OVERHEAD);
+            has_room =
+                has_room && charge.try_charge(write.key.len() + length + ITEM_MEMORY_OVERHEAD);
             has_room.then(|| call.uncommitted.add(write));
         }
     });

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use aryavarth_acl::User;
 use aryavarth_acl::spec::flags::KeyFlags;
-use aryavarth_acl::spec::{CommandList, Spec};
+use aryavarth_acl::spec::{CommandList, CommandSpec};
 use aryavarth_indexer::Definition;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_topology::Database;
@@ -20,18 +20,18 @@ const MAY_NOT_CHANGE: CommandError = CommandError::text(
 );
 
 /// The permissions with which a command runs.
-pub(crate) struct Permissions {
+pub(crate) struct IndexPermissions {
     /// The user whose permissions apply, or `None` if everything is allowed.
     user: Option<Arc<User>>,
-    spec: &'static Spec,
+    spec: &'static CommandSpec,
     commands: CommandList,
 }
 
-impl Permissions {
-    pub fn of(cx: &ServerContext<'_, '_>) -> Permissions {
-        let is_limited = !cx.session.sender().is_trusted();
+impl IndexPermissions {
+    pub fn from_context(cx: &ServerContext<'_, '_>) -> IndexPermissions {
+        let is_limited = !cx.session.request_origin().is_trusted();
         let user = is_limited.then(|| Arc::clone(cx.session.user()));
-        Permissions { user, spec: cx.spec, commands: cx.server().acl.commands }
+        IndexPermissions { user, spec: cx.spec, commands: cx.server().acl.commands }
     }
 
     fn cover(&self, definition: &Definition, access: KeyFlags) -> bool {
@@ -57,7 +57,7 @@ impl Permissions {
 
     /// Applies `change` to the catalog, and fails unless the user may modify every index whose
     /// names or schema changed.
-    pub fn guard(
+    pub fn apply_checked(
         &self,
         catalog: &mut Catalog,
         change: impl FnOnce(&mut Catalog) -> CommandResult,
@@ -69,7 +69,7 @@ impl Permissions {
         let duplicates = &catalog.ambiguous_names() - &before.ambiguous_names();
         if let Some(name) = duplicates.first().filter(|_| self.user.is_some()) {
             let name = name.escape_ascii();
-            return Err(CommandError::because(format!(
+            return Err(CommandError::from_reason(format!(
                 "another index has the name or alias {name}"
             )));
         }
@@ -85,15 +85,15 @@ impl Permissions {
         Ok(())
     }
 
-    /// Like [`guard`](Permissions::guard), for a command that supplies whole catalog entries. The
+    /// Like [`apply_checked`](IndexPermissions::apply_checked), for a command that supplies whole catalog entries. The
     /// user must also be allowed to run the command that would normally make each change.
-    pub fn guard_entries(
+    pub fn apply_entries_checked(
         &self,
         catalog: &mut Catalog,
         change: impl FnOnce(&mut Catalog) -> CommandResult,
     ) -> CommandResult {
         let before = catalog.indexes.clone();
-        self.guard(catalog, change)?;
+        self.apply_checked(catalog, change)?;
         for (one, other, of_index, of_alias) in [
             (&catalog.indexes, &before, "ft.create", "ft.aliasadd"),
             (&before, &catalog.indexes, "ft.dropindex", "ft.aliasdel"),
@@ -115,7 +115,7 @@ impl Permissions {
 
     fn check_command(&self, name: &str, definition: &Definition) -> CommandResult {
         let spec = self.commands.find(name.as_bytes()).expect("the command exists");
-        let usual = Permissions { user: self.user.clone(), spec, commands: self.commands };
+        let usual = IndexPermissions { user: self.user.clone(), spec, commands: self.commands };
         usual.check_change(definition).map_err(|_| {
             let index = definition.name.escape_ascii();
             CommandError::new(format!(
@@ -130,5 +130,5 @@ pub(crate) fn check_access(cx: &ServerContext<'_, '_>, definition: &Definition) 
     if cx.session.database() != Database::FIRST {
         return Err(OTHER_DATABASE);
     }
-    Permissions::of(cx).check_read(definition)
+    IndexPermissions::from_context(cx).check_read(definition)
 }

@@ -14,19 +14,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_base::clock;
-use aryavarth_base::containment::contain;
-use aryavarth_indexer::{Call, Definition, Running, command_error};
+use aryavarth_base::containment::contain_panic;
+use aryavarth_indexer::{Definition, RunningSearch, SearchCall, command_error};
 use aryavarth_keyspace::error::{CommandError, CommandResult, NO_MEMORY};
-use aryavarth_keyspace::handles::copies::OVERHEAD;
-use aryavarth_query::{Defaults, Expansion, Found, Host, Part, Request};
+use aryavarth_keyspace::handles::copies::ITEM_MEMORY_OVERHEAD;
+use aryavarth_query::{
+    Defaults, Host, ParsedSearch, SearchResults, SlotCoverage, TermExpansionLimits,
+};
 use aryavarth_resp::{
     Args, Command, ErrorKind, ErrorReason, ErrorReply, OwnedRequest, Reply, Value, cmd,
 };
 use aryavarth_topology::Database;
 use aryavarth_types::catalog;
 
-use super::call::call_of;
-use crate::proxy::replay::{Duty, Leaders};
+use super::call::prepare_search_call;
+use crate::proxy::replay::{ShardLeaders, WriteAuthority};
 use crate::run::ServerContext;
 use crate::server::Server;
 
@@ -72,14 +74,14 @@ impl IndexOperation {
 /// A command that reads an index.
 pub(crate) struct SearchRequest {
     pub operation: IndexOperation,
-    pub call: Call,
+    pub call: SearchCall,
     pub definition: Arc<Definition>,
     /// The command, the name of the index, and the arguments.
     pub words: OwnedRequest,
 }
 
 /// Prepares a search request and passes it to `answer` on another thread.
-pub(crate) fn ask(
+pub(crate) fn offload_search(
     cx: &mut ServerContext<'_, '_>,
     operation: IndexOperation,
     (definition, args): (Arc<Definition>, Args<'_>),
@@ -88,16 +90,16 @@ pub(crate) fn ask(
 ) -> CommandResult {
     // Charge for the copy of the request that waits for a thread, and for the lists built from its
     // arguments.
-    let bytes = args.bytes() + args.len() * OVERHEAD;
-    if !cx.server().data.charge(cx.session.sender()).take(bytes) {
+    let bytes = args.total_bytes() + args.len() * ITEM_MEMORY_OVERHEAD;
+    if !cx.server().data.start_memory_charge(cx.session.request_origin()).try_charge(bytes) {
         return Err(NO_MEMORY);
     }
-    let memory = cx.server().data.memory().hold(bytes);
+    let memory = cx.server().data.client_memory().hold(bytes);
     let search = SearchRequest {
         operation,
-        call: call_of(cx, &definition)?,
+        call: prepare_search_call(cx, &definition)?,
         definition,
-        words: OwnedRequest::copy(args),
+        words: OwnedRequest::from_args(args),
     };
     cx.offload(reply, move |server, reply| {
         let _memory = memory;
@@ -106,12 +108,12 @@ pub(crate) fn ask(
 }
 
 pub(crate) fn defaults(server: &Server) -> Defaults {
-    let config = server.config.current();
+    let config = server.config.snapshot();
     let most = |results: i64| usize::try_from(results).unwrap_or(usize::MAX);
     Defaults {
         dialect: config.search_default_dialect,
         timeout: config.search_timeout.0.unsigned_abs(),
-        expansion: Expansion {
+        expansion: TermExpansionLimits {
             min_prefix: config.search_min_prefix,
             max_terms: config.search_max_prefix_expansions,
         },
@@ -122,7 +124,7 @@ pub(crate) fn defaults(server: &Server) -> Defaults {
 }
 
 impl SearchRequest {
-    pub fn begin<'q>(&'q self, server: &'q Server) -> Result<Running<'q>, CommandError> {
+    pub fn begin<'q>(&'q self, server: &'q Server) -> Result<RunningSearch<'q>, CommandError> {
         self.call.begin(&server.data, defaults(server).timeout)
     }
 
@@ -132,18 +134,19 @@ impl SearchRequest {
         words: Args<'_>,
         server: &'q Server,
         defaults: Defaults,
-    ) -> Result<(Request, Running<'q>), CommandError> {
+    ) -> Result<(ParsedSearch, RunningSearch<'q>), CommandError> {
         let parse = if self.operation == IndexOperation::Aggregate {
-            Request::aggregate
+            ParsedSearch::parse_aggregate
         } else {
-            Request::search
+            ParsedSearch::parse_search
         };
         // A query's own `TIMEOUT` is known only after parsing, so the default timeout must not
         // apply until then.
         let has_own = words.iter().any(|word| word.eq_ignore_ascii_case(b"TIMEOUT"));
         let running = self.call.begin(&server.data, if has_own { 0 } else { defaults.timeout })?;
-        let parse = || parse(&self.definition.schema, words.from(2), defaults, &running.host());
-        let request = contain("query", parse)?.map_err(command_error)?;
+        let parse =
+            || parse(&self.definition.schema, words.starting_at(2), defaults, &running.host());
+        let request = contain_panic("query", parse)?.map_err(command_error)?;
         let running = running.with_timeout(request.timeout);
         Ok((request, running))
     }
@@ -151,47 +154,48 @@ impl SearchRequest {
     pub fn find(
         &self,
         server: &Arc<Server>,
-        (words, request): (Args<'_>, &Request),
-        running: &Running<'_>,
-    ) -> Result<Found, CommandError> {
+        (words, request): (Args<'_>, &ParsedSearch),
+        running: &RunningSearch<'_>,
+    ) -> Result<SearchResults, CommandError> {
         let options =
-            request.settings().map(|(name, number)| [name.to_owned(), number.to_string()]);
+            request.forwarded_options().map(|(name, number)| [name.to_owned(), number.to_string()]);
         let options = options.as_flattened().iter().map(String::as_bytes);
         let host = &running.host();
         if server.data.is_sharded()
-            && let words = OwnedRequest::of(words.iter().chain(options))
-            && let Some(replies) = ask_shards(server, self, words.args(), host)?
+            && let words = OwnedRequest::from_arguments(words.iter().chain(options))
+            && let Some(replies) = query_all_shards(server, self, words.args(), host)?
         {
-            return contain("merge of results", || {
-                let parts = replies.into_iter().map(Found::decode).collect::<Option<_>>();
+            return contain_panic("merge of results", || {
+                let parts = replies.into_iter().map(SearchResults::decode).collect::<Option<_>>();
                 request.merge(parts.ok_or(MALFORMED)?, host).map_err(command_error)
             })?;
         }
         let indexer = &server.search;
-        running
-            .read(indexer, &self.definition, |index, host| index.search(request, Part::Whole, host))
+        running.read(indexer, &self.definition, |index, host| {
+            index.search(request, SlotCoverage::Whole, host)
+        })
     }
 
     /// Returns the tag values for `FT.TAGVALS`, or the index's keys for any other command.
-    pub fn names(
+    pub fn tags_or_keys(
         &self,
         server: &Arc<Server>,
-        running: &Running<'_>,
+        running: &RunningSearch<'_>,
     ) -> Result<Vec<Vec<u8>>, CommandError> {
         let words = self.words.args();
-        let Some(replies) = ask_shards(server, self, words, &running.host())? else {
-            return self.own_names(server, running, words, Part::Whole);
+        let Some(replies) = query_all_shards(server, self, words, &running.host())? else {
+            return self.local_tags_or_keys(server, running, words, SlotCoverage::Whole);
         };
         let names = replies.iter().flat_map(Value::elements).filter_map(Value::bytes);
         Ok(names.collect::<BTreeSet<_>>().into_iter().map(Vec::from).collect())
     }
 
-    pub fn own_names(
+    pub fn local_tags_or_keys(
         &self,
         server: &Server,
-        running: &Running<'_>,
+        running: &RunningSearch<'_>,
         words: Args<'_>,
-        part: Part<'_>,
+        part: SlotCoverage<'_>,
     ) -> Result<Vec<Vec<u8>>, CommandError> {
         let Some(field) = words.get(2).filter(|_| self.operation == IndexOperation::TagValues)
         else {
@@ -202,9 +206,9 @@ impl SearchRequest {
 }
 
 /// Permits requests to other shard leaders for as long as the search is still running.
-pub(crate) struct DuringSearch<'h>(pub &'h dyn Host);
+pub(crate) struct SearchAuthority<'h>(pub &'h dyn Host);
 
-impl Duty for DuringSearch<'_> {
+impl WriteAuthority for SearchAuthority<'_> {
     fn check(&self) -> Result<(), String> {
         self.0.check().map_err(|error| error.to_string())
     }
@@ -219,19 +223,21 @@ impl Duty for DuringSearch<'_> {
 ///
 /// # Errors
 /// Fails if any shard does not answer, because partial results would look complete.
-pub(crate) fn ask_shards(
+pub(crate) fn query_all_shards(
     server: &Arc<Server>,
     search: &SearchRequest,
     words: Args<'_>,
     host: &dyn Host,
 ) -> Result<Option<Vec<Value>>, CommandError> {
-    let Some(leaders) = Leaders::of(server, DuringSearch(host)) else { return Ok(None) };
-    let entry = catalog::encode(&[catalog::Entry::Index(search.definition.to_entry())]);
-    let start = cmd("FT._PART").arg(entry).number(words.len() as u64);
+    let Some(leaders) = ShardLeaders::for_server(server, SearchAuthority(host)) else {
+        return Ok(None);
+    };
+    let entry = catalog::encode(&[catalog::CatalogEntry::Index(search.definition.to_entry())]);
+    let start = cmd("FT._PART").arg(entry).number_arg(words.len() as u64);
     let command = words.iter().skip(1).fold(start.arg(search.operation.encode()), Command::arg);
     let deadline = clock::monotonic() + LEADER_TIMEOUT;
     loop {
-        let replies = leaders.ask_each_once(&command, Database::FIRST);
+        let replies = leaders.query_each_leader_once(&command, Database::FIRST);
         host.check().map_err(command_error)?;
         let replies = replies.map_err(|why| CommandError::new(format!("CLUSTERDOWN {why}")))?;
         let failure = replies.iter().find(|reply| matches!(reply, Value::Error(_)));

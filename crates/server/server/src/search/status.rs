@@ -16,20 +16,20 @@ const MAX_PENDING: usize = 20_000;
 const MAX_LAG: Duration = Duration::from_secs(10);
 
 /// Returns the name and status of each index.
-pub(crate) fn of_indexes(server: &Server) -> Vec<(Vec<u8>, Status)> {
-    let catalog = server.known_catalog();
+pub(crate) fn index_statuses(server: &Server) -> Vec<(Vec<u8>, Status)> {
+    let catalog = server.last_known_catalog();
     let status = |definition| server.search.find(definition).map(|index| index.status());
     catalog.indexes.values().map(|it| (it.name.clone(), status(it).unwrap_or_default())).collect()
 }
 
 /// Returns whether searches would succeed, wait or fail if this node were the leader.
-pub(crate) fn of_node(server: &Server) -> SearchState {
+pub(crate) fn node_search_state(server: &Server) -> SearchState {
     let is_loading = matches!(server.loaded_catalog(), Ok(None));
-    let indexes = of_indexes(server);
+    let indexes = index_statuses(server);
     let is_behind = |status: &Status| {
         status.is_building() || status.pending > MAX_PENDING || status.lag > MAX_LAG
     };
-    let is_off = server.config.current().search_indexing == Switch::No;
+    let is_off = server.config.snapshot().search_indexing == Switch::No;
     if indexes.iter().any(|(_, status)| is_off || status.is_too_large || status.has_failed) {
         SearchState::Unavailable
     } else if is_loading || indexes.iter().any(|(_, status)| is_behind(status)) {
@@ -41,23 +41,23 @@ pub(crate) fn of_node(server: &Server) -> SearchState {
 
 /// Returns whether this node is still building the index with this name or alias.
 pub(crate) fn is_building(server: &Server, name: &[u8]) -> bool {
-    let index = server.known_catalog().find_index(name).and_then(|it| server.search.find(it));
+    let index = server.last_known_catalog().find_index(name).and_then(|it| server.search.find(it));
     index.is_some_and(|index| index.status().is_building())
 }
 
 /// Describes the index that keeps a newly started server from being ready, if any. Indexes built
 /// after it first becomes ready are ignored, because `FT.CREATE` would otherwise make all nodes
 /// unready at the same time. So are those for which waiting would not help.
-pub(crate) fn unfinished_start(server: &Server) -> Option<String> {
-    if server.search.has_started() || server.config.current().search_indexing == Switch::No {
+pub(crate) fn startup_readiness_problem(server: &Server) -> Option<String> {
+    if server.search.has_started() || server.config.snapshot().search_indexing == Switch::No {
         return None;
     }
     if matches!(server.loaded_catalog(), Ok(None)) {
         return Some("definitions loading".to_owned());
     }
-    let building = of_indexes(server).into_iter().find(|(_, status)| status.is_building());
+    let building = index_statuses(server).into_iter().find(|(_, status)| status.is_building());
     if building.is_none() {
-        server.search.note_started();
+        server.search.mark_started();
     }
     building.map(|(name, it)| {
         format!("search index {} building: {} %", name.escape_ascii(), it.percent)

@@ -10,15 +10,15 @@ use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use aryavarth_connections::net::socket::Socket;
-use aryavarth_resp::{Caller, Decoded, Decoder, Limits, Protocol, Reply};
+use aryavarth_resp::{DecodeOutcome, Decoder, Limits, LoginStatus, Protocol, Reply};
 
 use super::events::Event;
-use super::session::{After, Environment, Session};
+use super::session::{AfterRequest, Environment, Session};
 
 /// Maximum length of a request, in bytes.
 const MAX_REQUEST: usize = 16 << 10;
 const LIMITS: Limits =
-    Limits { arguments: 128, bulk: MAX_REQUEST, inline: MAX_REQUEST, caller: Caller::Known };
+    Limits { arguments: 128, bulk: MAX_REQUEST, inline: MAX_REQUEST, caller: LoginStatus::Known };
 /// Maximum bytes read from one connection before the others are served.
 const READ_SIZE: usize = 2 << 10;
 /// Request processing pauses while at least this many bytes of replies are unsent.
@@ -28,7 +28,7 @@ const MAX_UNSENT: usize = 64 << 10;
 
 /// When the event loop should next serve a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NextTurn {
+pub enum NextPoll {
     /// Serve the connection when its socket reports an event.
     OnEvent,
     /// Serve the connection at this time on the monotonic clock, which may already have passed.
@@ -66,42 +66,42 @@ impl Connection {
     }
 
     /// Sends an error, and closes the connection.
-    pub fn refuse(&mut self, error: &str) {
+    pub fn close_with_error(&mut self, error: &str) {
         Reply::new(&mut self.output, Protocol::default()).error(error);
         self.is_closing = true;
     }
 
     /// Runs the requests that have arrived, sends replies, and reads once.
-    pub fn take_turn(&mut self, env: &Environment<'_>) -> NextTurn {
-        self.try_turn(env).unwrap_or(NextTurn::Never)
+    pub fn process_requests(&mut self, env: &Environment<'_>) -> NextPoll {
+        self.try_turn(env).unwrap_or(NextPoll::Never)
     }
 
-    fn try_turn(&mut self, env: &Environment<'_>) -> io::Result<NextTurn> {
+    fn try_turn(&mut self, env: &Environment<'_>) -> io::Result<NextPoll> {
         let wants_input = self.run_requests(env);
         // Keep reading during a TLS handshake, which cannot progress otherwise, even if the client
         // is being rejected.
         if !self.send()? && !self.socket.is_handshaking() {
-            return Ok(NextTurn::OnEvent);
+            return Ok(NextPoll::OnEvent);
         }
         if !self.socket.is_handshaking() {
             if self.is_closing {
-                return Ok(NextTurn::Never);
+                return Ok(NextPoll::Never);
             }
             if !wants_input {
-                return Ok(NextTurn::At(self.delayed_until));
+                return Ok(NextPoll::At(self.delayed_until));
             }
         }
         let mut bytes = [0; READ_SIZE];
         match self.socket.read(&mut bytes) {
-            Ok(0) => return Ok(NextTurn::Never),
+            Ok(0) => return Ok(NextPoll::Never),
             Ok(length) => self.input.extend_from_slice(&bytes[..length]),
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
             // If the handshake has just completed, the rejection can now be sent.
             Err(_) if self.is_closing && !self.socket.is_handshaking() => {}
-            Err(_) => return Ok(NextTurn::OnEvent),
+            Err(_) => return Ok(NextPoll::OnEvent),
         }
-        Ok(NextTurn::At(Duration::ZERO))
+        Ok(NextPoll::At(Duration::ZERO))
     }
 
     /// Runs the buffered requests, and returns whether all complete ones have been run.
@@ -114,16 +114,20 @@ impl Connection {
             }
             let bytes = &self.input[start..];
             match self.decoder.decode(bytes, &LIMITS) {
-                Ok(Decoded::Request(length)) => {
+                Ok(DecodeOutcome::Request(length)) => {
                     match self.session.run(self.decoder.args(bytes), env, &mut self.output) {
-                        After::Continue => (start, self.last_request) = (start + length, env.now),
-                        After::Close => self.is_closing = true,
-                        After::RepeatAt(time) => self.delayed_until = time,
+                        AfterRequest::Continue => {
+                            (start, self.last_request) = (start + length, env.now)
+                        }
+                        AfterRequest::Close => self.is_closing = true,
+                        AfterRequest::RepeatAt(time) => self.delayed_until = time,
                     }
                 }
-                Ok(Decoded::Incomplete) if bytes.len() <= MAX_REQUEST => break true,
-                Ok(Decoded::Incomplete) => self.refuse("ERR Protocol error: too big request"),
-                Err(error) => self.refuse(&format!("ERR Protocol error: {error}")),
+                Ok(DecodeOutcome::Incomplete) if bytes.len() <= MAX_REQUEST => break true,
+                Ok(DecodeOutcome::Incomplete) => {
+                    self.close_with_error("ERR Protocol error: too big request")
+                }
+                Err(error) => self.close_with_error(&format!("ERR Protocol error: {error}")),
             }
         };
         self.input.drain(..start);

@@ -17,19 +17,19 @@ use aryavarth_connections::net::listener::Listener;
 use aryavarth_settings::Config;
 use mio::{Events, Poll, Token, Waker};
 
-use super::connection::{Connection, NextTurn};
+use super::connection::{Connection, NextPoll};
 use super::events::Announcer;
 use super::eviction::victim;
 use super::failover::Failovers;
-use super::overview::Overview;
-use super::queries::Queries;
+use super::overview::ClusterOverview;
+use super::queries::SentinelQueryHandler;
 use super::session::{Environment, Session};
 use crate::server::Server;
 
 /// How often the cluster state is polled, which bounds the delay of an event.
 const WATCH_INTERVAL: Duration = Duration::from_millis(20);
 /// Backoff after a failed accept, for example when there are too many open files.
-const RESPITE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 /// Maximum number of connections that a listener accepts before existing ones are served.
 const ACCEPTS_PER_TURN: usize = 32;
 
@@ -80,11 +80,11 @@ impl EventLoop {
             "process_id:{}\r\nrun_id:{}\r\ntcp_port:{}\r\n",
             std::process::id(),
             self.server.instance.run_id,
-            self.server.config.current().sentinel_port
+            self.server.config.snapshot().sentinel_port
         );
         let failovers = Failovers::new(Arc::clone(&self.server));
         let mut events = Events::with_capacity(256);
-        let mut password = self.server.config.current().sentinel_password.clone();
+        let mut password = self.server.config.snapshot().sentinel_password.clone();
         while !self.due.contains_key(&STOP) {
             match self.poll.poll(&mut events, self.timeout()) {
                 Err(error) if error.kind() != io::ErrorKind::Interrupted => {
@@ -92,15 +92,21 @@ impl EventLoop {
                 }
                 _ => self.due.extend(events.iter().map(|event| (event.token(), Duration::ZERO))),
             }
-            let config = self.server.config.current();
+            let config = self.server.config.snapshot();
             if password != config.sentinel_password {
                 // Close all connections, because this port has no `CLIENT KILL` to end sessions
                 // that used the old password.
                 password = config.sentinel_password.clone();
                 self.connections.clear();
             }
-            let overview = self.server.cluster.as_deref().map(Overview::of).unwrap_or_default();
-            let changes = self.announcer.advance(&overview, &config.sentinel_name);
+            let overview = self
+                .server
+                .cluster
+                .as_deref()
+                .map(ClusterOverview::from_cluster)
+                .unwrap_or_default();
+            let changes =
+                self.announcer.update_and_collect_events(&overview, &config.sentinel_name);
             if !changes.is_empty() {
                 self.connections.retain(|_, connection| connection.publish(&changes));
             }
@@ -109,7 +115,7 @@ impl EventLoop {
                 self.accept(&config, now);
             }
             let env = Environment {
-                queries: Queries { overview: &overview, names: &config.sentinel_name },
+                queries: SentinelQueryHandler { overview: &overview, names: &config.sentinel_name },
                 password: config.sentinel_password.reveal(),
                 failed_logins: &self.server.acl.failed_logins,
                 failovers: Some(&failovers),
@@ -122,13 +128,13 @@ impl EventLoop {
                     return true;
                 }
                 let Some(connection) = self.connections.get_mut(token) else { return false };
-                match connection.take_turn(&env) {
-                    NextTurn::At(next) => {
+                match connection.process_requests(&env) {
+                    NextPoll::At(next) => {
                         *time = next;
                         return true;
                     }
-                    NextTurn::OnEvent => {}
-                    NextTurn::Never => drop(self.connections.remove(token)),
+                    NextPoll::OnEvent => {}
+                    NextPoll::Never => drop(self.connections.remove(token)),
                 }
                 false
             });
@@ -144,7 +150,7 @@ impl EventLoop {
 
     fn accept(&mut self, config: &Config, now: Duration) {
         self.due.remove(&LISTENERS);
-        let keepalive = config.tcp_keepalive.above_zero();
+        let keepalive = config.tcp_keepalive.positive_duration();
         for listener in 0..self.listeners.len() {
             for accepted in 1..=ACCEPTS_PER_TURN {
                 let (mut socket, origin) = match self.listeners[listener].accept(keepalive) {
@@ -152,7 +158,7 @@ impl EventLoop {
                     Ok(None) => break,
                     Err(error) => {
                         tracing::debug!(%error, "Sentinel port cannot accept a connection");
-                        self.due.insert(LISTENERS, now + RESPITE);
+                        self.due.insert(LISTENERS, now + ACCEPT_BACKOFF);
                         break;
                     }
                 };
@@ -167,7 +173,7 @@ impl EventLoop {
                 let session = Session::new(token.0 as u64, origin.address());
                 let mut connection = Connection::new(socket, session, now);
                 if !origin.is_local() && self.server.is_protected() {
-                    connection.refuse(PROTECTED);
+                    connection.close_with_error(PROTECTED);
                 }
                 if self.connections.len() >= config.sentinel_maxclients as usize
                     && let Some(victim) = victim(&self.connections)

@@ -10,7 +10,7 @@
 use aryavarth_settings::MasterName;
 use aryavarth_topology::Address;
 
-use super::overview::{Health, Instance, Overview};
+use super::overview::{ClusterOverview, Health, Instance};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Channel {
@@ -56,7 +56,7 @@ pub struct Event {
 /// Tracks the cluster state that subscribers were last told about, in order to publish changes.
 #[derive(Debug, Default)]
 pub struct Announcer {
-    overview: Overview,
+    overview: ClusterOverview,
     /// The last master that was up. A new leader may be known briefly before it starts responding.
     master: Option<Address>,
     is_master_down: bool,
@@ -64,7 +64,11 @@ pub struct Announcer {
 
 impl Announcer {
     /// Updates the announced state to `now`, and returns the events that describe the change.
-    pub fn advance(&mut self, now: &Overview, names: &[MasterName]) -> Vec<Event> {
+    pub fn update_and_collect_events(
+        &mut self,
+        now: &ClusterOverview,
+        names: &[MasterName],
+    ) -> Vec<Event> {
         let mut events = Vec::new();
         if *now == self.overview {
             return events;
@@ -78,7 +82,7 @@ impl Announcer {
         events
     }
 
-    fn describe(&self, now: &Overview, name: &str, events: &mut Vec<Event>) {
+    fn describe(&self, now: &ClusterOverview, name: &str, events: &mut Vec<Event>) {
         let mut publish = |channel, message| events.push(Event { channel, message });
         let Some(master) = now.leader().or(self.master.as_ref()) else { return };
         let has_switched = self.master.as_ref() != Some(master);

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use aryavarth_acl::spec::CommandId;
 use aryavarth_acl::{Login, PasswordDigest};
-use aryavarth_connections::stats::Outcome;
-use aryavarth_connections::stats::event_log::Change;
+use aryavarth_connections::stats::CommandOutcome;
+use aryavarth_connections::stats::event_log::AuditedCommand;
 use aryavarth_node::{AdminRequest, ClusterNode, Member, tasks};
 use aryavarth_topology::{Database, NodeId};
 use tokio::time::{Instant, sleep};
@@ -23,11 +23,11 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Receives the result of a leadership transfer once it finishes.
-pub type Pending = OnceLock<Result<(), String>>;
+pub type PendingFailover = OnceLock<Result<(), String>>;
 
 pub struct Failovers {
     server: Arc<Server>,
-    newest: RefCell<Weak<Pending>>,
+    newest: RefCell<Weak<PendingFailover>>,
 }
 
 impl Failovers {
@@ -36,19 +36,19 @@ impl Failovers {
     }
 
     /// Returns whether an unauthenticated client of the data port could transfer leadership.
-    pub fn are_open(&self) -> bool {
+    pub fn allows_unauthenticated(&self) -> bool {
         let login = self.server.acl.default_login();
         login.needs_no_authentication() && may_transfer(&login)
     }
 
     /// Authenticates a user of the data port, and returns the login if that user may transfer
     /// leadership.
-    pub fn operator(&self, user: &[u8], password: &PasswordDigest) -> Option<Login> {
-        self.server.acl.log_in(user, password.clone()).ok().filter(may_transfer)
+    pub fn authenticate_operator(&self, user: &[u8], password: &PasswordDigest) -> Option<Login> {
+        self.server.acl.authenticate_digest(user, password.clone()).ok().filter(may_transfer)
     }
 
     /// Starts a leadership transfer. `change` is the entry to write to the audit log.
-    pub fn begin(&self, change: Change) -> Result<Arc<Pending>, &'static str> {
+    pub fn begin(&self, change: AuditedCommand) -> Result<Arc<PendingFailover>, &'static str> {
         const NO_LEADER: &str = "NOGOODSLAVE This node knows no leader: ask another one";
         if self.newest.borrow().upgrade().is_some_and(|it| it.get().is_none()) {
             return Err("INPROG Failover already in progress");
@@ -56,14 +56,14 @@ impl Failovers {
         let node = self.server.cluster.as_deref().and_then(|it| it.node.get()).ok_or(NO_LEADER)?;
         let member = Arc::clone(node.member().ok_or(NO_LEADER)?);
         let from = member.leader_of(SHARD).ok_or(NO_LEADER)?;
-        let pending = Arc::<Pending>::default();
+        let pending = Arc::<PendingFailover>::default();
         self.newest.replace(Arc::downgrade(&pending));
         let server = Arc::clone(&self.server);
         let own = Arc::clone(node);
         let result = Arc::clone(&pending);
-        tasks::begin(node.handle(), async move {
+        tasks::spawn_on(node.runtime_handle(), async move {
             let done = hand_over(&own, &member, from).await;
-            server.diagnostics.event_log().change(&change, Outcome::from(&done));
+            server.diagnostics.event_log().log_admin_command(&change, CommandOutcome::from(&done));
             result.get_or_init(|| done);
         });
         Ok(pending)
@@ -95,5 +95,5 @@ async fn hand_over(node: &ClusterNode, member: &Member, from: NodeId) -> Result<
 fn may_transfer(login: &Login) -> bool {
     const TRANSFER: CommandId = registry::id_of("cluster|transfer");
     let command = registry::get(TRANSFER);
-    login.last_seen().permits(command, &["cluster", "transfer"][..], Database::FIRST).is_ok()
+    login.cached_user().permits(command, &["cluster", "transfer"][..], Database::FIRST).is_ok()
 }

@@ -10,10 +10,10 @@ use aryavarth_connections::net::socket::Socket;
 use aryavarth_settings::MasterName;
 use aryavarth_topology::{ClusterId, NodeId, NodeName};
 
-use super::connection::{Connection, NextTurn};
+use super::connection::{Connection, NextPoll};
 use super::events::Announcer;
-use super::overview::{Health, Instance, Overview};
-use super::queries::Queries;
+use super::overview::{ClusterOverview, Health, Instance};
+use super::queries::SentinelQueryHandler;
 use super::session::{Environment, Session};
 
 /// Sends `bytes` in chunks, simulating a failover after each one. Returns all replies and events.
@@ -24,15 +24,15 @@ pub(crate) fn converse(bytes: &[u8], password: Option<&str>) -> Vec<u8> {
     let mut now = Duration::ZERO;
     let mut output = Vec::new();
     let mut connection = Connection::new(socket, Session::new(1, Ipv4Addr::LOCALHOST.into()), now);
-    let names = &MasterName::usual();
+    let names = &MasterName::default_names();
     let failed_logins = &FailedLogins::default();
     let mut announcer = Announcer::default();
     for (piece, leader) in bytes.chunks(97).zip((1..=3).cycle()) {
         client.write_all(piece).expect("the earlier pieces were read");
         let overview = &overview(leader);
-        connection.publish(&announcer.advance(overview, names));
+        connection.publish(&announcer.update_and_collect_events(overview, names));
         loop {
-            let queries = Queries { overview, names };
+            let queries = SentinelQueryHandler { overview, names };
             let env = Environment {
                 queries,
                 password,
@@ -42,13 +42,13 @@ pub(crate) fn converse(bytes: &[u8], password: Option<&str>) -> Vec<u8> {
                 clients: 1,
                 now,
             };
-            let next = connection.take_turn(&env);
+            let next = connection.process_requests(&env);
             // The socket is non-blocking, so this read is expected to end with `WouldBlock`.
             let _ = client.read_to_end(&mut output);
             match next {
-                NextTurn::At(time) => now = now.max(time),
-                NextTurn::OnEvent => break,
-                NextTurn::Never => return output,
+                NextPoll::At(time) => now = now.max(time),
+                NextPoll::OnEvent => break,
+                NextPoll::Never => return output,
             }
         }
     }
@@ -56,13 +56,13 @@ pub(crate) fn converse(bytes: &[u8], password: Option<&str>) -> Vec<u8> {
 }
 
 /// Builds an overview of three nodes, the last of which is down.
-fn overview(leader: u64) -> Overview {
+fn overview(leader: u64) -> ClusterOverview {
     let instance = |node: u64| Instance {
-        id: NodeName::of(ClusterId(7), NodeId(node)),
+        id: NodeName::from_ids(ClusterId(7), NodeId(node)),
         address: format!("host:{node}").parse().expect("it is an address"),
         health: if node == 3 { Health::Down } else { Health::Up },
     };
-    Overview {
+    ClusterOverview {
         myself: Some(instance(1).id),
         master: Some(instance(leader)),
         replicas: (1..=3).filter(|node| *node != leader).map(instance).collect(),

@@ -57,13 +57,13 @@ pub struct Sentinel {
 impl Sentinel {
     /// Opens the Sentinel port if one is configured.
     pub fn start(server: &Arc<Server>) -> Result<Option<Sentinel>> {
-        let config = server.config.current();
+        let config = server.config.snapshot();
         if config.sentinel_port == 0 {
             return Ok(None);
         }
         let tls = server.tls.shared().filter(|_| announces_tls(&config));
         let encryption = tls.map_or(Encryption::None, Encryption::Tls);
-        let listeners = Listener::on_all(&config, config.sentinel_port, &encryption)?;
+        let listeners = Listener::bind_all(&config, config.sentinel_port, &encryption)?;
         let (event_loop, stop) = EventLoop::new(Arc::clone(server), listeners)
             .map_err(Error::io("create an event loop"))?;
         let thread = std::thread::Builder::new()

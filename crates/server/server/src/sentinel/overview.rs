@@ -5,7 +5,7 @@
 //!   sending heartbeats while a quorum is reachable. Otherwise the last known leader is listed as
 //!   down.
 
-use aryavarth_node::{Authority, ClusterView, Clustered, SentinelAddresses};
+use aryavarth_node::{ClusterHandle, ClusterView, SentinelAddresses, ServingAuthority};
 use aryavarth_topology::{
     Address, META_GROUP, Node, NodeId, NodeName, NodeState, Reachability, ShardId,
 };
@@ -25,7 +25,7 @@ pub struct Instance {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Overview {
+pub struct ClusterOverview {
     /// This node's name, or `None` until it belongs to a cluster.
     pub myself: Option<NodeName>,
     /// The last known leader.
@@ -41,28 +41,29 @@ pub struct Overview {
     pub term: u64,
 }
 
-impl Overview {
-    pub fn of(cluster: &Clustered) -> Overview {
-        let view = cluster.views.newest();
+impl ClusterOverview {
+    pub fn from_cluster(cluster: &ClusterHandle) -> ClusterOverview {
+        let view = cluster.views.latest_view();
         // A replicated server has one shard.
         let shard = view.topology.as_ref().and_then(|topology| topology.shards().shards().next());
-        let Some(shard) = shard else { return Overview::default() };
-        let local = cluster.shards.of(shard);
+        let Some(shard) = shard else { return ClusterOverview::default() };
+        let local = cluster.shards.get(shard);
         let term = local.group().map_or(0, |group| group.leadership().borrow().term.0);
-        let overview = Overview::of_view(&view, &cluster.views.sentinels, shard, local.authority());
-        Overview { term, ..overview.unwrap_or_default() }
+        let overview =
+            ClusterOverview::from_view(&view, &cluster.views.sentinels, shard, local.authority());
+        ClusterOverview { term, ..overview.unwrap_or_default() }
     }
 
-    pub(super) fn of_view(
+    pub(super) fn from_view(
         view: &ClusterView,
         sentinels: &SentinelAddresses,
         shard: ShardId,
-        authority: Authority,
-    ) -> Option<Overview> {
+        authority: ServingAuthority,
+    ) -> Option<ClusterOverview> {
         let topology = view.topology.as_deref()?;
         let myself = view.myself?;
         let instance = |node: &Node, address: Address| Instance {
-            id: NodeName::of(topology.cluster(), node.id),
+            id: NodeName::from_ids(topology.cluster(), node.id),
             address,
             health: if is_reachable(view, node.id) { Health::Up } else { Health::Down },
         };
@@ -80,12 +81,12 @@ impl Overview {
         let replicas = members().filter(|node| Some(node.id) != last_leader);
         let others = members().filter(|node| node.id != myself);
         let voters = &topology.replicas(shard)?.voters;
-        Some(Overview {
-            myself: Some(NodeName::of(topology.cluster(), myself)),
+        Some(ClusterOverview {
+            myself: Some(NodeName::from_ids(topology.cluster(), myself)),
             master,
             replicas: replicas.map(|node| instance(node, node.client.clone())).collect(),
             sentinels: others
-                .filter_map(|node| Some(instance(node, sentinels.of(node.id)?)))
+                .filter_map(|node| Some(instance(node, sentinels.address_of(node.id)?)))
                 .collect(),
             voters: voters.len(),
             reachable_voters: voters.iter().filter(|node| is_reachable(view, **node)).count(),
@@ -106,25 +107,29 @@ impl Overview {
 }
 
 /// Returns the leader, unless this node has reason to doubt that it still leads.
-fn current_leader(view: &ClusterView, shard: ShardId, authority: Authority) -> Option<NodeId> {
+fn current_leader(
+    view: &ClusterView,
+    shard: ShardId,
+    authority: ServingAuthority,
+) -> Option<NodeId> {
     let myself = view.myself?;
     // This is the leader of the latest term that this node has heard of, possibly through other
     // nodes.
     let newest = view.leaders.get(&shard).copied();
     let is_out = view.outages.contains_key(&shard);
     let leader = match authority {
-        Authority::Leads(_) => return Some(myself),
-        Authority::Unsure => return None,
-        Authority::Elsewhere(leader) => {
+        ServingAuthority::Leads(_) => return Some(myself),
+        ServingAuthority::Unsure => return None,
+        ServingAuthority::Elsewhere(leader) => {
             // Only voters of the meta group receive heartbeats, so other nodes rely on the cluster
             // summary to learn that they are cut off. Voters ignore the summary because it is slow
             // to report a new leader.
             let meta = view.topology.as_deref()?.replicas(META_GROUP)?;
             newest.filter(|newest| *newest == leader && (meta.voters.contains(&myself) || !is_out))
         }
-        Authority::Absent => newest.filter(|newest| *newest != myself && !is_out),
+        ServingAuthority::Absent => newest.filter(|newest| *newest != myself && !is_out),
     };
-    leader.filter(|leader| is_reachable(view, *leader) && view.may_be_led(shard))
+    leader.filter(|leader| is_reachable(view, *leader) && view.has_reachable_quorum(shard))
 }
 
 fn is_reachable(view: &ClusterView, node: NodeId) -> bool {

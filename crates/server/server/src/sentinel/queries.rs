@@ -7,8 +7,8 @@ use aryavarth_commands::help;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_settings::MasterName;
 
-use super::overview::{Health, Instance, Overview};
-use super::session::{Answer, printable, wrong_arity};
+use super::overview::{ClusterOverview, Health, Instance};
+use super::session::{SentinelResult, printable, wrong_arity};
 use crate::version::{REDIS_VERSION, VERSION};
 
 const HELP: &[(&str, &str)] = &[
@@ -26,46 +26,47 @@ type Fields = Vec<(&'static str, String)>;
 
 /// The cluster state and master names from which Sentinel queries are answered.
 #[derive(Clone, Copy)]
-pub struct Queries<'a> {
-    pub overview: &'a Overview,
+pub struct SentinelQueryHandler<'a> {
+    pub overview: &'a ClusterOverview,
     pub names: &'a [MasterName],
 }
 
-impl<'a> Queries<'a> {
+impl<'a> SentinelQueryHandler<'a> {
     /// `SENTINEL subcommand [name]`
-    pub fn sentinel(self, args: Args<'_>, reply: &mut Reply<'_>) -> Answer {
+    pub fn sentinel(self, args: Args<'_>, reply: &mut Reply<'_>) -> SentinelResult {
         let subcommand = args.get(1).ok_or_else(|| wrong_arity("sentinel"))?;
         let subcommand = printable(subcommand).to_ascii_lowercase();
         let overview = self.overview;
         match (subcommand.as_str(), args.len()) {
-            ("get-master-addr-by-name", 3) => match self.name(&args[2]).ok().and(overview.leader())
-            {
-                Some(leader) => {
-                    reply.array(2);
-                    reply.bulk(leader.host().as_bytes());
-                    reply.bulk(leader.port().to_string().as_bytes());
+            ("get-master-addr-by-name", 3) => {
+                match self.resolve_master_name(&args[2]).ok().and(overview.leader()) {
+                    Some(leader) => {
+                        reply.array(2);
+                        reply.bulk(leader.host().as_bytes());
+                        reply.bulk(leader.port().to_string().as_bytes());
+                    }
+                    // A null reply makes clients try the next node.
+                    None => reply.null_array(),
                 }
-                // A null reply makes clients try the next node.
-                None => reply.null_array(),
-            },
+            }
             ("masters", 2) => {
                 maps(self.names.iter().filter_map(|name| self.master(name.as_str())), reply);
             }
             ("master", 3) => {
-                let master = self.master(self.name(&args[2])?);
+                let master = self.master(self.resolve_master_name(&args[2])?);
                 map(&master.ok_or("ERR This node knows no leader yet")?, reply);
             }
             ("replicas" | "slaves", 3) => {
-                self.name(&args[2])?;
+                self.resolve_master_name(&args[2])?;
                 maps(overview.replicas.iter().map(|replica| self.replica(replica)), reply);
             }
             ("sentinels", 3) => {
-                self.name(&args[2])?;
+                self.resolve_master_name(&args[2])?;
                 let describe = |it: &Instance| fields(it.id.to_string(), "sentinel", it);
                 maps(overview.sentinels.iter().map(describe), reply);
             }
             ("ckquorum", 3) => {
-                self.name(&args[2])?;
+                self.resolve_master_name(&args[2])?;
                 let usable = format!("{} usable Sentinels.", overview.reachable_voters);
                 if overview.reachable_voters < overview.quorum() {
                     return Err(format!(
@@ -118,8 +119,11 @@ impl<'a> Queries<'a> {
     /// section.
     pub fn info(self, sections: Args<'_>, process: &str, clients: usize, reply: &mut Reply<'_>) {
         let is_wanted = |name: &str| {
-            let is =
-                |at| ["ALL", "DEFAULT", "EVERYTHING", name].iter().any(|it| sections.is(at, it));
+            let is = |at| {
+                ["ALL", "DEFAULT", "EVERYTHING", name]
+                    .iter()
+                    .any(|it| sections.matches_keyword(at, it))
+            };
             sections.is_empty() || (0..sections.len()).any(is)
         };
         let mut texts = Vec::new();
@@ -158,7 +162,7 @@ impl<'a> Queries<'a> {
         text
     }
 
-    pub fn name(self, asked: &[u8]) -> Result<&'a str, &'static str> {
+    pub fn resolve_master_name(self, asked: &[u8]) -> Result<&'a str, &'static str> {
         let mut names = self.names.iter().map(MasterName::as_str);
         names.find(|name| name.as_bytes() == asked).ok_or("ERR No such master with that name")
     }

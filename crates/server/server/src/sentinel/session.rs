@@ -8,15 +8,15 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_acl::{Attempt, DelayedError, FailedLogins, PasswordDigest};
+use aryavarth_acl::{DelayedError, FailedLogins, LoginAttempt, PasswordDigest};
 use aryavarth_connections::clients::ClientId;
-use aryavarth_connections::stats::event_log::Change;
+use aryavarth_connections::stats::event_log::AuditedCommand;
 use aryavarth_resp::{Args, Protocol, Reply};
 
 use super::events::Event;
-use super::failover::{Failovers, Pending};
-use super::queries::Queries;
-use super::subscriptions::{By, Subscriptions};
+use super::failover::{Failovers, PendingFailover};
+use super::queries::SentinelQueryHandler;
+use super::subscriptions::{SubscriptionKind, Subscriptions};
 use crate::version::REDIS_VERSION;
 
 /// Maximum length of a client name, or of an argument quoted in an error, in bytes.
@@ -31,11 +31,11 @@ const NO_OPERATOR: &str = "NOPERM SENTINEL FAILOVER needs AUTH as a user of the 
 
 /// The result of a Sentinel command. On failure, it holds the error text and no reply has been
 /// written.
-pub type Answer = Result<(), String>;
+pub type SentinelResult = Result<(), String>;
 
 /// The state shared by all commands in one iteration of the event loop.
 pub struct Environment<'a> {
-    pub queries: Queries<'a>,
+    pub queries: SentinelQueryHandler<'a>,
     pub password: Option<&'a str>,
     pub failed_logins: &'a FailedLogins,
     /// The handler for failover requests, or `None` in tests that have no server.
@@ -49,7 +49,7 @@ pub struct Environment<'a> {
 
 /// What the connection does after a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum After {
+pub enum AfterRequest {
     Continue,
     Close,
     /// Run the request again at this time, because it is a pending failover or a throttled login.
@@ -68,7 +68,7 @@ pub struct Session {
     login_error: DelayedError,
     /// The user name and password digest from the last login.
     credentials: Option<(Box<[u8]>, PasswordDigest)>,
-    failover: Option<Arc<Pending>>,
+    failover: Option<Arc<PendingFailover>>,
     /// When to retry the current request, if it must wait. Its error is then suppressed.
     repeat_at: Option<Duration>,
     pub subscriptions: Subscriptions,
@@ -91,21 +91,26 @@ impl Session {
     }
 
     /// Runs a request, and appends its reply to `output`.
-    pub fn run(&mut self, args: Args<'_>, env: &Environment<'_>, output: &mut Vec<u8>) -> After {
-        let Some(command) = args.get(0) else { return After::Continue };
+    pub fn run(
+        &mut self,
+        args: Args<'_>,
+        env: &Environment<'_>,
+        output: &mut Vec<u8>,
+    ) -> AfterRequest {
+        let Some(command) = args.get(0) else { return AfterRequest::Continue };
         let command = printable(command).to_ascii_lowercase();
         let mut reply = Reply::new(output, self.protocol);
         if command == "quit" {
             reply.ok();
-            return After::Close;
+            return AfterRequest::Close;
         }
         if let Err(error) = self.answer(&command, args, env, &mut reply) {
             if let Some(time) = self.repeat_at.take() {
-                return After::RepeatAt(time);
+                return AfterRequest::RepeatAt(time);
             }
             reply.error(&error);
         }
-        After::Continue
+        AfterRequest::Continue
     }
 
     /// Appends the events to which the client has subscribed.
@@ -120,18 +125,26 @@ impl Session {
         args: Args<'_>,
         env: &Environment<'_>,
         reply: &mut Reply<'_>,
-    ) -> Answer {
+    ) -> SentinelResult {
         if self.must_log_in(env) && !matches!(command, "auth" | "hello") {
             return Err("NOAUTH Authentication required.".to_owned());
         }
         // In RESP2, a subscriber could not distinguish other replies from messages.
         let only_listens = self.protocol == Protocol::Two && !self.subscriptions.is_empty();
-        let rest = args.from(1);
+        let rest = args.starting_at(1);
         match (command, rest.len()) {
-            ("subscribe", 1..) => self.subscriptions.subscribe(By::Name, rest, reply)?,
-            ("psubscribe", 1..) => self.subscriptions.subscribe(By::Pattern, rest, reply)?,
-            ("unsubscribe", _) => self.subscriptions.unsubscribe(By::Name, rest, reply),
-            ("punsubscribe", _) => self.subscriptions.unsubscribe(By::Pattern, rest, reply),
+            ("subscribe", 1..) => {
+                self.subscriptions.subscribe(SubscriptionKind::Name, rest, reply)?
+            }
+            ("psubscribe", 1..) => {
+                self.subscriptions.subscribe(SubscriptionKind::Pattern, rest, reply)?
+            }
+            ("unsubscribe", _) => {
+                self.subscriptions.unsubscribe(SubscriptionKind::Name, rest, reply)
+            }
+            ("punsubscribe", _) => {
+                self.subscriptions.unsubscribe(SubscriptionKind::Pattern, rest, reply)
+            }
             ("ping", 0 | 1) if only_listens => {
                 reply.array(2);
                 reply.bulk(b"pong");
@@ -149,9 +162,10 @@ impl Session {
             // Valkey's `COORDINATED` option involves the old leader in the failover, which is
             // always the case here.
             ("sentinel", 2 | 3)
-                if rest.is(0, "FAILOVER") && (rest.len() == 2 || rest.is(2, "COORDINATED")) =>
+                if rest.matches_keyword(0, "FAILOVER")
+                    && (rest.len() == 2 || rest.matches_keyword(2, "COORDINATED")) =>
             {
-                self.fail_over(env.queries.name(&rest[1])?, env)?;
+                self.fail_over(env.queries.resolve_master_name(&rest[1])?, env)?;
                 reply.ok();
             }
             ("sentinel", _) => env.queries.sentinel(args, reply)?,
@@ -178,16 +192,17 @@ impl Session {
         env.password.is_some() && !self.has_logged_in
     }
 
-    fn log_in(&mut self, user: &[u8], password: &[u8], env: &Environment<'_>) -> Answer {
-        let digest = PasswordDigest::of(password);
+    fn log_in(&mut self, user: &[u8], password: &[u8], env: &Environment<'_>) -> SentinelResult {
+        let digest = PasswordDigest::from_password(password);
         if let Some(wanted) = env.password {
-            let is_wanted = bool::from(digest.matches(&PasswordDigest::of(wanted.as_bytes())));
-            let operator = env.failovers.and_then(|it| it.operator(user, &digest));
+            let is_wanted =
+                bool::from(digest.matches(&PasswordDigest::from_password(wanted.as_bytes())));
+            let operator = env.failovers.and_then(|it| it.authenticate_operator(user, &digest));
             let is_right = (is_wanted && user == b"default")
                 || operator.is_some_and(|it| !it.needs_no_authentication());
-            let attempt = Attempt { address: self.address, user, password };
+            let attempt = LoginAttempt { address: self.address, user, password };
             self.repeat_at =
-                env.failed_logins.wait(&attempt, env.now, &mut self.login_error, || is_right);
+                env.failed_logins.throttle(&attempt, env.now, &mut self.login_error, || is_right);
             if self.repeat_at.is_some() || !is_right {
                 return Err("WRONGPASS invalid username-password pair or user is disabled.".into());
             }
@@ -199,10 +214,10 @@ impl Session {
 
     /// Handles `SENTINEL FAILOVER name`. The request is rerun until the leadership transfer has
     /// finished.
-    fn fail_over(&mut self, name: &str, env: &Environment<'_>) -> Answer {
+    fn fail_over(&mut self, name: &str, env: &Environment<'_>) -> SentinelResult {
         if self.failover.is_none() {
             let failovers = env.failovers.ok_or(NO_OPERATOR)?;
-            self.failover = Some(failovers.begin(Change {
+            self.failover = Some(failovers.begin(AuditedCommand {
                 command: "sentinel|failover",
                 arguments: name.to_owned(),
                 user: self.operator(failovers, env).ok_or(NO_OPERATOR)?,
@@ -217,20 +232,25 @@ impl Session {
 
     /// Returns the client's user name if that user may currently transfer leadership.
     fn operator(&mut self, failovers: &Failovers, env: &Environment<'_>) -> Option<String> {
-        if failovers.are_open() {
+        if failovers.allows_unauthenticated() {
             return Some("default".to_owned());
         }
         let (user, digest) = self.credentials.as_ref()?;
-        let is_right = failovers.operator(user, digest).is_some();
+        let is_right = failovers.authenticate_operator(user, digest).is_some();
         let digits = digest.to_string();
-        let attempt = Attempt { address: self.address, user, password: digits.as_bytes() };
+        let attempt = LoginAttempt { address: self.address, user, password: digits.as_bytes() };
         self.repeat_at =
-            env.failed_logins.wait(&attempt, env.now, &mut self.login_error, || is_right);
+            env.failed_logins.throttle(&attempt, env.now, &mut self.login_error, || is_right);
         (is_right && self.repeat_at.is_none()).then(|| printable(user))
     }
 
     /// `HELLO [version [AUTH user password] [SETNAME name]]`
-    fn hello(&mut self, args: Args<'_>, env: &Environment<'_>, reply: &mut Reply<'_>) -> Answer {
+    fn hello(
+        &mut self,
+        args: Args<'_>,
+        env: &Environment<'_>,
+        reply: &mut Reply<'_>,
+    ) -> SentinelResult {
         let protocol = match args.get(0) {
             None => self.protocol,
             Some(b"2") => Protocol::Two,
@@ -241,10 +261,10 @@ impl Session {
         let mut login = None;
         let mut name = None;
         while let Some(option) = args.get(at) {
-            if args.is(at, "AUTH") && at + 2 < args.len() {
+            if args.matches_keyword(at, "AUTH") && at + 2 < args.len() {
                 login = Some((&args[at + 1], &args[at + 2]));
                 at += 3;
-            } else if args.is(at, "SETNAME") && at + 1 < args.len() {
+            } else if args.matches_keyword(at, "SETNAME") && at + 1 < args.len() {
                 name = Some(client_name(&args[at + 1])?);
                 at += 2;
             } else {
@@ -279,7 +299,7 @@ impl Session {
     }
 
     /// `CLIENT ID | GETNAME | SETNAME name | SETINFO attribute value`
-    fn client(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> Answer {
+    fn client(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> SentinelResult {
         let subcommand = printable(&args[0]).to_ascii_lowercase();
         match (subcommand.as_str(), args.len()) {
             ("id", 1) => reply.integer(self.id as i64),

@@ -4,7 +4,7 @@ use aryavarth_resp::{Args, Reply};
 use aryavarth_types::glob::Pattern;
 
 use super::events::{Channel, Event};
-use super::session::Answer;
+use super::session::SentinelResult;
 
 /// Maximum subscriptions per connection. Redis Sentinel has about 40 channels, the longest with a
 /// 37-byte name.
@@ -12,14 +12,14 @@ const MAX_SUBSCRIPTIONS: usize = 64;
 const MAX_NAME_LENGTH: usize = 128;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum By {
+pub enum SubscriptionKind {
     Name,
     Pattern,
 }
 
 #[derive(Debug)]
 struct Subscription {
-    by: By,
+    by: SubscriptionKind,
     name: Box<[u8]>,
     /// The matching channels, precomputed so that no pattern is evaluated during a failover.
     channels: Vec<Channel>,
@@ -34,7 +34,12 @@ impl Subscriptions {
     }
 
     /// Handles `SUBSCRIBE` and `PSUBSCRIBE`. Either all names are added or none are.
-    pub fn subscribe(&mut self, by: By, names: Args<'_>, reply: &mut Reply<'_>) -> Answer {
+    pub fn subscribe(
+        &mut self,
+        by: SubscriptionKind,
+        names: Args<'_>,
+        reply: &mut Reply<'_>,
+    ) -> SentinelResult {
         let new = names.iter().filter(|name| !self.has(by, name)).count();
         if self.0.len() + new > MAX_SUBSCRIPTIONS
             || names.iter().any(|name| name.len() > MAX_NAME_LENGTH)
@@ -46,7 +51,7 @@ impl Subscriptions {
         }
         for name in names.iter() {
             if !self.has(by, name) {
-                let pattern = (by == By::Pattern).then(|| Pattern::new(name));
+                let pattern = (by == SubscriptionKind::Pattern).then(|| Pattern::new(name));
                 let matches = |channel: &Channel| match &pattern {
                     Some(pattern) => pattern.matches(channel.name().as_bytes()),
                     None => channel.name().as_bytes() == name,
@@ -54,7 +59,7 @@ impl Subscriptions {
                 let channels = Channel::ALL.into_iter().filter(matches).collect();
                 self.0.push(Subscription { by, name: name.into(), channels });
             }
-            let word = if by == By::Name { "subscribe" } else { "psubscribe" };
+            let word = if by == SubscriptionKind::Name { "subscribe" } else { "psubscribe" };
             self.confirm(word, Some(name), reply);
         }
         Ok(())
@@ -62,8 +67,8 @@ impl Subscriptions {
 
     /// Handles `UNSUBSCRIBE` and `PUNSUBSCRIBE`. Without names, removes all subscriptions of that
     /// kind.
-    pub fn unsubscribe(&mut self, by: By, names: Args<'_>, reply: &mut Reply<'_>) {
-        let word = if by == By::Name { "unsubscribe" } else { "punsubscribe" };
+    pub fn unsubscribe(&mut self, by: SubscriptionKind, names: Args<'_>, reply: &mut Reply<'_>) {
+        let word = if by == SubscriptionKind::Name { "unsubscribe" } else { "punsubscribe" };
         let names: Vec<Box<[u8]>> = match names.is_empty() {
             true => self.0.iter().filter(|it| it.by == by).map(|it| it.name.clone()).collect(),
             false => names.iter().map(Box::from).collect(),
@@ -81,11 +86,11 @@ impl Subscriptions {
     pub fn deliver(&self, event: &Event, reply: &mut Reply<'_>) {
         for subscription in self.0.iter().filter(|it| it.channels.contains(&event.channel)) {
             match subscription.by {
-                By::Name => {
+                SubscriptionKind::Name => {
                     reply.push(3);
                     reply.bulk(b"message");
                 }
-                By::Pattern => {
+                SubscriptionKind::Pattern => {
                     reply.push(4);
                     reply.bulk(b"pmessage");
                     reply.bulk(&subscription.name);
@@ -96,7 +101,7 @@ impl Subscriptions {
         }
     }
 
-    fn has(&self, by: By, name: &[u8]) -> bool {
+    fn has(&self, by: SubscriptionKind, name: &[u8]) -> bool {
         self.0.iter().any(|it| it.by == by && *it.name == *name)
     }
 

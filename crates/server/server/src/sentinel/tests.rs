@@ -8,19 +8,19 @@ use std::time::Duration;
 
 use aryavarth_acl::FailedLogins;
 use aryavarth_connections::net::socket::Socket;
-use aryavarth_node::{Authority, ClusterView, SentinelAddresses};
+use aryavarth_node::{ClusterView, SentinelAddresses, ServingAuthority};
 use aryavarth_resp::OwnedRequest;
 use aryavarth_settings::MasterName;
 use aryavarth_topology::{
-    Change, ClusterId, Incarnation, NewNode, NodeId, Outage, Reachability, ReplicationFactor,
-    ShardCount, ShardId, Topology,
+    ClusterId, Incarnation, NewNode, NodeId, Outage, Reachability, ReplicationFactor, ShardCount,
+    ShardId, Topology, TopologyChange,
 };
 
-use super::connection::{Connection, NextTurn};
+use super::connection::{Connection, NextPoll};
 use super::events::{Announcer, Channel, Event};
-use super::overview::{Health, Instance, Overview};
-use super::queries::Queries;
-use super::session::{After, Environment, Session};
+use super::overview::{ClusterOverview, Health, Instance};
+use super::queries::SentinelQueryHandler;
+use super::session::{AfterRequest, Environment, Session};
 
 const SHARD: ShardId = ShardId(1);
 
@@ -35,8 +35,8 @@ fn view(myself: u64) -> ClusterView {
         zone: None,
     };
     let shards = ShardCount::new(1).unwrap();
-    let mut topology = Topology::found(ClusterId(7), shards, ReplicationFactor::Three, node(1));
-    (2..=3).for_each(|id| topology.apply(&Change::AddNode(node(id))).map(drop).unwrap());
+    let mut topology = Topology::bootstrap(ClusterId(7), shards, ReplicationFactor::Three, node(1));
+    (2..=3).for_each(|id| topology.apply(&TopologyChange::AddNode(node(id))).map(drop).unwrap());
     ClusterView {
         myself: Some(NodeId(myself)),
         topology: Some(Arc::new(topology)),
@@ -48,21 +48,22 @@ fn view(myself: u64) -> ClusterView {
 #[test]
 fn a_leader_in_doubt_is_not_named() {
     let named = |view: ClusterView, authority| {
-        let overview = Overview::of_view(&view, &SentinelAddresses::default(), SHARD, authority);
+        let overview =
+            ClusterOverview::from_view(&view, &SentinelAddresses::default(), SHARD, authority);
         let overview = overview.unwrap();
         assert!(overview.master.is_some(), "the last known leader stays listed");
         overview.leader().map(|address| address.port())
     };
-    let follows = |node| Authority::Elsewhere(NodeId(node));
+    let follows = |node| ServingAuthority::Elsewhere(NodeId(node));
     let silent = || BTreeMap::from([(NodeId(1), Reachability::Unreachable)]);
     let outage = || BTreeMap::from([(SHARD, Outage::NoMajority)]);
     assert_eq!(named(view(2), follows(1)), Some(7001));
-    assert_eq!(named(view(2), Authority::Absent), Some(7001));
-    assert_eq!(named(view(2), Authority::Unsure), None, "an election runs");
-    assert_eq!(named(view(1), Authority::Unsure), None, "its lease has ended");
-    assert_eq!(named(view(1), Authority::Absent), None, "its own replica has stopped");
+    assert_eq!(named(view(2), ServingAuthority::Absent), Some(7001));
+    assert_eq!(named(view(2), ServingAuthority::Unsure), None, "an election runs");
+    assert_eq!(named(view(1), ServingAuthority::Unsure), None, "its lease has ended");
+    assert_eq!(named(view(1), ServingAuthority::Absent), None, "its own replica has stopped");
     assert_eq!(named(view(2), follows(3)), None, "other nodes know a newer leader");
-    for authority in [follows(1), Authority::Absent] {
+    for authority in [follows(1), ServingAuthority::Absent] {
         assert_eq!(named(ClusterView { nodes: silent(), ..view(2) }, authority), None);
         assert_eq!(named(ClusterView { outages: outage(), ..view(2) }, authority), None);
     }
@@ -73,18 +74,18 @@ fn a_leader_in_doubt_is_not_named() {
 }
 
 /// Builds an overview of three nodes on ports 1 to 3, with `master` as the last known leader.
-fn overview(master: u64, down: &[u64]) -> Overview {
+fn overview(master: u64, down: &[u64]) -> ClusterOverview {
     let instance = |node: u64| Instance {
-        id: aryavarth_topology::NodeName::of(ClusterId(7), NodeId(node)),
+        id: aryavarth_topology::NodeName::from_ids(ClusterId(7), NodeId(node)),
         address: format!("h:{node}").parse().unwrap(),
         health: if down.contains(&node) { Health::Down } else { Health::Up },
     };
-    Overview {
+    ClusterOverview {
         master: Some(instance(master)),
         replicas: (1..=3).filter(|node| *node != master).map(instance).collect(),
         voters: 3,
         reachable_voters: 3 - down.len(),
-        ..Overview::default()
+        ..ClusterOverview::default()
     }
 }
 
@@ -92,7 +93,8 @@ fn overview(master: u64, down: &[u64]) -> Overview {
 fn events_follow_a_failover() {
     let mut announcer = Announcer::default();
     let mut advance = |master, down: &[u64]| -> Vec<String> {
-        let events = announcer.advance(&overview(master, down), &MasterName::usual());
+        let events = announcer
+            .update_and_collect_events(&overview(master, down), &MasterName::default_names());
         events.iter().map(|event| format!("{} {}", event.channel.name(), event.message)).collect()
     };
     let replicas = ["+slave slave h:2 h 2 @ mymaster h 1", "+slave slave h:3 h 3 @ mymaster h 1"];
@@ -115,22 +117,22 @@ fn events_follow_a_failover() {
 
 /// A test fixture that provides the environment for a Sentinel session.
 struct Port {
-    overview: Overview,
+    overview: ClusterOverview,
     names: Vec<MasterName>,
     password: Option<&'static str>,
     failed_logins: FailedLogins,
 }
 
 impl Port {
-    fn new(overview: Overview) -> Port {
-        let names = MasterName::usual();
+    fn new(overview: ClusterOverview) -> Port {
+        let names = MasterName::default_names();
         let failed_logins = FailedLogins::default();
         Port { overview, names, password: None, failed_logins }
     }
 
     fn env(&self) -> Environment<'_> {
         Environment {
-            queries: Queries { overview: &self.overview, names: &self.names },
+            queries: SentinelQueryHandler { overview: &self.overview, names: &self.names },
             password: self.password,
             failed_logins: &self.failed_logins,
             failovers: None,
@@ -143,10 +145,10 @@ impl Port {
     /// Runs a command and returns its reply with line breaks replaced by spaces, or "delayed" if it
     /// must wait.
     fn ask(&self, session: &mut Session, line: &str) -> String {
-        let request = OwnedRequest::of(line.split(' ').map(str::as_bytes));
+        let request = OwnedRequest::from_arguments(line.split(' ').map(str::as_bytes));
         let mut output = Vec::new();
         match session.run(request.args(), &self.env(), &mut output) {
-            After::RepeatAt(_) => "delayed".to_owned(),
+            AfterRequest::RepeatAt(_) => "delayed".to_owned(),
             _ => String::from_utf8(output).unwrap().replace("\r\n", " "),
         }
     }
@@ -201,7 +203,7 @@ fn replies_have_the_form_of_sentinel() {
     let info = port.ask(&mut session(), "INFO sentinel");
     assert!(info.contains("master0:name=mymaster,status=odown,address=h:1,slaves=2"), "{info}");
     assert!(!info.contains("redis_mode"), "{info}");
-    Port::new(Overview::default()).expect(&[
+    Port::new(ClusterOverview::default()).expect(&[
         ("SENTINEL masters", "*0 "),
         ("SENTINEL master mymaster", "-ERR This node knows no leader"),
         ("SENTINEL myid", "-ERR This node belongs to no cluster"),
@@ -254,13 +256,13 @@ fn connected() -> (Connection, UnixStream) {
     (Connection::new(socket, session(), Duration::ZERO), client)
 }
 
-fn serve(connection: &mut Connection, port: &Port) -> NextTurn {
-    let mut turns = std::iter::repeat_with(|| connection.take_turn(&port.env()));
-    turns.find(|next| !matches!(next, NextTurn::At(_))).unwrap()
+fn serve(connection: &mut Connection, port: &Port) -> NextPoll {
+    let mut turns = std::iter::repeat_with(|| connection.process_requests(&port.env()));
+    turns.find(|next| !matches!(next, NextPoll::At(_))).unwrap()
 }
 
 #[test]
-fn a_client_that_reads_no_replies_is_not_read_and_loses_none() {
+fn a_slow_reader_gets_backpressure_and_loses_no_replies() {
     let port = Port::new(overview(1, &[]));
     let (mut connection, mut client) = connected();
     let requests = "PING\r\n".repeat(1000);
@@ -272,7 +274,7 @@ fn a_client_that_reads_no_replies_is_not_read_and_loses_none() {
             Err(error) if error.kind() == ErrorKind::WouldBlock => break,
             Err(error) => panic!("{error}"),
         }
-        assert_eq!(serve(&mut connection, &port), NextTurn::OnEvent);
+        assert_eq!(serve(&mut connection, &port), NextPoll::OnEvent);
         assert!(sent < 64 << 20, "requests are read without a limit");
     }
     loop {
@@ -292,7 +294,7 @@ fn a_long_request_and_unread_events_end_the_connection() {
     let (mut connection, mut client) = connected();
     let word = format!("$1000\r\n{}\r\n", "x".repeat(1000));
     let _ = client.write(format!("*100\r\n{}", word.repeat(20)).as_bytes()).unwrap();
-    assert_eq!(serve(&mut connection, &port), NextTurn::Never);
+    assert_eq!(serve(&mut connection, &port), NextPoll::Never);
     let mut reply = [0; 64];
     let length = client.read(&mut reply).unwrap();
     assert_eq!(&reply[..length], b"-ERR Protocol error: too big request\r\n");

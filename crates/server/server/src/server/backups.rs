@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use aryavarth::{BackupReport, Term};
-use aryavarth_node::{NoBackup, NotWhole, ShardBackup};
+use aryavarth_node::{IncompleteCopy, ShardBackup, ShardBackupError};
 use aryavarth_topology::{ShardId, Slot};
 use aryavarth_types::dump::ALL_SLOTS;
 
@@ -19,16 +19,19 @@ impl Server {
     pub(crate) fn copy_all_data(
         &self,
         directory: &Path,
-    ) -> Result<aryavarth::Result<BackupReport>, NotWhole> {
+    ) -> Result<aryavarth::Result<BackupReport>, IncompleteCopy> {
         match &self.cluster {
-            Some(cluster) => cluster.copy_whole(|| self.data.copy_store(directory)),
+            Some(cluster) => cluster.copy_complete_store(|| self.data.copy_store(directory)),
             None => Ok(self.data.copy_store(directory)),
         }
     }
 
     /// Begins a backup of the shard that owns `slot`, or of all shards that this node leads if
     /// `slot` is `None`.
-    pub(crate) fn begin_backups(&self, slot: Option<Slot>) -> Result<Vec<ShardBackup>, NoBackup> {
+    pub(crate) fn begin_backups(
+        &self,
+        slot: Option<Slot>,
+    ) -> Result<Vec<ShardBackup>, ShardBackupError> {
         match (&self.cluster, slot) {
             (Some(cluster), Some(slot)) => Ok(vec![cluster.begin_backup(slot)?]),
             (Some(cluster), None) => cluster.begin_backups(),
@@ -40,7 +43,7 @@ impl Server {
 
     /// Checks that this node has led `shards` continuously since their backups began, and that none
     /// has been split.
-    pub(crate) fn check_backups(&self, shards: &[ShardBackup]) -> Result<(), NoBackup> {
+    pub(crate) fn check_backups(&self, shards: &[ShardBackup]) -> Result<(), ShardBackupError> {
         let Some(cluster) = &self.cluster else { return Ok(()) };
         shards.iter().try_for_each(|shard| cluster.check_backup(shard))
     }

@@ -14,13 +14,15 @@ use aryavarth_keyspace::changes::ChangeStream;
 use aryavarth_keyspace::databases::Databases;
 use aryavarth_keyspace::memory::ClientMemory;
 use aryavarth_keyspace::{Cluster, Data};
-use aryavarth_node::Clustered;
+use aryavarth_node::ClusterHandle;
 use aryavarth_os::process;
 use aryavarth_replication::Watchdog;
-use aryavarth_settings::{Config, LiveConfig, Sources, Switch};
+use aryavarth_settings::{Config, ConfigSources, LiveConfig, Switch};
 use aryavarth_topology::Mode;
 use aryavarth_write_path::metrics::LogMetrics;
-use aryavarth_write_path::{DurabilityPolicy, Observed, Recorder, Stamper, SyncQueue, WriteQueues};
+use aryavarth_write_path::{
+    BatchStamper, ChangeRecorder, DurabilityPolicy, SyncQueue, WriteObservers, WriteQueues,
+};
 
 use super::data_host::DataHost;
 use super::instance::Instance;
@@ -28,13 +30,13 @@ use super::{LogState, Server, users};
 use crate::backup::state::BackupProgress;
 use crate::catalog::CatalogStore;
 use crate::cluster_adapters::keyspace::NodeAdapter;
-use crate::cluster_wide::SharedState;
-use crate::consumers::Consumers;
+use crate::cluster_wide::ClusterWideState;
+use crate::consumers::PendingChangeConsumers;
 use crate::error::{Error, Result};
 use crate::jobs::Jobs;
-use crate::loading::Loading;
-use crate::proxy::replicated::Replicated;
-use crate::psync::primary::feed::Feed;
+use crate::loading::LoadingState;
+use crate::proxy::replicated::ReplicatedServerState;
+use crate::psync::primary::feed::ReplicationFeed;
 use crate::psync::primary::state::Primary;
 use crate::psync::replica::state::Replica;
 use crate::rdb_files::state::Checkpoints;
@@ -45,10 +47,10 @@ use crate::tls::Tls;
 const MAX_WORKERS: usize = 8;
 
 /// The components that differ between a standalone server and a cluster node.
-pub(crate) struct Parts {
+pub(crate) struct ServerComponents {
     pub store: KvStore,
     pub write_queues: WriteQueues,
-    pub cluster: Option<Clustered>,
+    pub cluster: Option<ClusterHandle>,
     pub durability: Arc<DurabilityPolicy>,
     pub sync_queue: Arc<SyncQueue>,
     pub log_metrics: Arc<LogMetrics>,
@@ -60,10 +62,10 @@ pub(crate) struct Parts {
 /// Fails if the configured users are invalid, random numbers are unavailable, or the databases
 /// cannot be created.
 pub(crate) fn build(
-    parts: Parts,
+    parts: ServerComponents,
     commands: CommandList,
     config: Config,
-    sources: &Sources,
+    sources: &ConfigSources,
     tls: Tls,
 ) -> Result<Arc<Server>> {
     let acl = AclStore::new(commands);
@@ -71,24 +73,28 @@ pub(crate) fn build(
     users::load(&acl, &config)?;
     acl.log().set_capacity(config.acllog_max_len as usize);
     let users_at_start = acl.generation();
-    let Parts { store, write_queues, cluster, durability, sync_queue, log_metrics } = parts;
+    let ServerComponents { store, write_queues, cluster, durability, sync_queue, log_metrics } =
+        parts;
     let databases = Arc::new(match cluster {
         Some(_) => Databases::open_in_cluster(&store, config.databases)?,
         None => Databases::open(&store, config.databases)?,
     });
-    let loading = Arc::<Loading>::default();
-    let observed = write_queues.observed();
+    let loading = Arc::<LoadingState>::default();
+    let observed = write_queues.observers();
     let changes = open_changes(&store, &databases, &config, observed, &loading)?;
-    let replicated =
-        cluster.as_ref().filter(|_| config.mode() == Mode::Replicated).map(Replicated::new);
+    let replicated = cluster
+        .as_ref()
+        .filter(|_| config.mode() == Mode::Replicated)
+        .map(ReplicatedServerState::new);
     let run_id = random_id()?;
     let search = Indexer::new(&store);
-    let feed = Feed::new(store.clone(), Arc::clone(&databases), observed, run_id.clone());
-    let shared = SharedState::new(&config);
+    let feed =
+        ReplicationFeed::new(store.clone(), Arc::clone(&databases), observed, run_id.clone());
+    let shared = ClusterWideState::new(&config);
     let stats = Stats::new(worker_count(&config), commands.count());
     let config = Arc::new(LiveConfig::new(config, sources));
     let cluster = cluster.map(Arc::new);
-    let data = aryavarth_keyspace::Parts {
+    let data = aryavarth_keyspace::DataComponents {
         config: Arc::clone(&config),
         store,
         databases,
@@ -99,9 +105,9 @@ pub(crate) fn build(
     };
     let workers = Arc::default();
     let replica = Arc::<Replica>::default();
-    data.write_queues.observed().set_stamper(Arc::clone(&replica.ledger) as Arc<dyn Stamper>);
+    data.write_queues.observers().set_stamper(Arc::clone(&replica.ledger) as Arc<dyn BatchStamper>);
     let notifier = Notifier::new(&data, Arc::clone(&workers));
-    notifier.set_events(config.current().notify_keyspace_events);
+    notifier.set_events(config.snapshot().notify_keyspace_events);
     let host = DataHost {
         notifier: Arc::clone(&notifier),
         workers: Arc::clone(&workers),
@@ -141,14 +147,14 @@ pub(crate) fn build(
         replica,
         primary: Primary::new(feed),
         backups: BackupProgress::default(),
-        consumers: Consumers::default(),
+        consumers: PendingChangeConsumers::default(),
         checkpoints: Checkpoints::new(),
         shutdown_clients: Default::default(),
         workers,
         watchdog: Arc::new(watchdog),
         shutdown_reason: OnceLock::new(),
     });
-    server.configure_feed(&server.config.current());
+    server.configure_feed(&server.config.snapshot());
     Ok(server)
 }
 
@@ -157,19 +163,19 @@ fn open_changes(
     store: &KvStore,
     databases: &Arc<Databases>,
     config: &Config,
-    observed: &Observed,
-    loading: &Loading,
+    observed: &WriteObservers,
+    loading: &LoadingState,
 ) -> Result<Option<Arc<ChangeStream>>> {
-    let keep = config.changes_kept().unwrap_or_default();
+    let keep = config.change_retention().unwrap_or_default();
     // Every cluster node needs the change stream's keyspace, because another node may record
     // changes.
     if keep.is_zero() && config.cluster == Switch::No && !ChangeStream::exists_in(store) {
         return Ok(None);
     }
     let stream =
-        Arc::new(ChangeStream::open(store, databases, keep, loading.flag(), &random_id()?)?);
-    observed.set_recorder(Arc::clone(&stream) as Arc<dyn Recorder>);
-    if stream.is_on() {
+        Arc::new(ChangeStream::open(store, databases, keep, loading.active_flag(), &random_id()?)?);
+    observed.set_recorder(Arc::clone(&stream) as Arc<dyn ChangeRecorder>);
+    if stream.is_enabled() {
         observed.begin_recording();
     }
     Ok(Some(stream))

@@ -20,24 +20,24 @@ impl Server {
             server.catalog.load(&server.data);
             server.workers.wake();
         };
-        self.catalog.loaded(&self.data, || self.jobs.run_for_server(Box::new(load)))
+        self.catalog.try_current(&self.data, || self.jobs.run_internal_job(Box::new(load)))
     }
 
     /// Returns the current catalog, or the last known one while libraries are loading, so that
     /// `INFO` never has to wait.
-    pub(crate) fn known_catalog(&self) -> Arc<Catalog> {
+    pub(crate) fn last_known_catalog(&self) -> Arc<Catalog> {
         self.loaded_catalog().ok().flatten().unwrap_or_else(|| self.catalog.last_known())
     }
 
     /// Removes search cursors that are idle or whose user or index no longer exists. Called several
     /// times a second.
-    pub(crate) fn check_cursors(&self) {
+    pub(crate) fn remove_stale_cursors(&self) {
         if self.search.cursors.count() == 0 {
             return;
         }
         self.jobs.run_in_background(Box::new(|server| {
             let Ok(Some(catalog)) = server.loaded_catalog() else { return };
-            let indexes = catalog.indexes.values().map(|index| index.scope()).collect();
+            let indexes = catalog.indexes.values().map(|index| index.access_scope_hash()).collect();
             // A standalone server keeps the connections of a disabled user, as Redis does, so it
             // keeps the user's cursors too.
             let is_user = |login: &mut Login| {

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use aryavarth_connections::clients::ClientId;
-use aryavarth_connections::net::{Message, Workers};
+use aryavarth_connections::net::{WorkerMessage, Workers};
 use aryavarth_connections::notify::Notifier;
 use aryavarth_keyspace::Host;
-use aryavarth_node::Clustered;
+use aryavarth_node::ClusterHandle;
 use aryavarth_settings::KeyEvents;
 use aryavarth_topology::Database;
 use aryavarth_topology::reserved::REPLICA_OF_SETTING;
 use aryavarth_write_path::QueueId;
 
-use crate::loading::Loading;
+use crate::loading::LoadingState;
 use crate::psync::replica::state::Replica;
 use crate::run::unit::events;
 use crate::topology_settings;
@@ -20,9 +20,9 @@ use crate::topology_settings;
 pub(super) struct DataHost {
     pub notifier: Arc<Notifier>,
     pub workers: Arc<Workers>,
-    pub loading: Arc<Loading>,
+    pub loading: Arc<LoadingState>,
     pub replica: Arc<Replica>,
-    pub cluster: Option<Arc<Clustered>>,
+    pub cluster: Option<Arc<ClusterHandle>>,
 }
 
 impl Host for DataHost {
@@ -35,7 +35,7 @@ impl Host for DataHost {
     }
 
     fn note_own_write(&self, client: ClientId, key: &[u8]) {
-        self.notifier.tracking().note_own_write(client, key);
+        self.notifier.tracking().record_own_write(client, key);
     }
 
     fn wake_workers(&self) {
@@ -44,7 +44,7 @@ impl Host for DataHost {
 
     fn serve_waiters(&self, queue_id: QueueId) {
         if let Some(worker) = self.workers.all().first() {
-            worker.send(Message::ServeWaiters(queue_id));
+            worker.send(WorkerMessage::ServeWaiters(queue_id));
         }
     }
 

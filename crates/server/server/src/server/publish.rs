@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use aryavarth::Term;
 use aryavarth_connections::clients::Publication;
-use aryavarth_keyspace::scope::Scope;
+use aryavarth_keyspace::scope::KeyScope;
 use aryavarth_topology::ShardId;
 
 use super::Server;
@@ -15,7 +15,7 @@ impl Server {
         if let Some(request) = publication.relayed.take() {
             match self.cluster.as_ref().filter(|_| self.data.is_sharded()) {
                 Some(cluster) => self.relay.send(cluster, &request),
-                None => self.primary.feed.signal(&request),
+                None => self.primary.feed.append_message(&request),
             }
         }
         self.notifier.send(publication);
@@ -23,19 +23,19 @@ impl Server {
 
     /// Notifies clients when a shard's leader changes, and scans for keys that are about to expire.
     /// Called several times a second.
-    pub(crate) fn check_keys(self: &Arc<Server>) {
-        if !self.notifier.needs_deadlines() {
+    pub(crate) fn check_leaders_and_expiry(self: &Arc<Server>) {
+        if !self.notifier.needs_expiry_tracking() {
             return;
         }
         if let Some(cluster) = &self.cluster {
-            let term = |shard| Some((shard, cluster.shards.of(shard).lease()?.term));
-            let led: Vec<(ShardId, Term)> = cluster.shards.led().filter_map(term).collect();
-            self.notifier.check_leaderships(led);
+            let term = |shard| Some((shard, cluster.shards.get(shard).lease()?.term));
+            let led: Vec<(ShardId, Term)> = cluster.shards.led_shards().filter_map(term).collect();
+            self.notifier.invalidate_on_leader_change(led);
         }
-        if let Some(order) = self.notifier.check_deadlines() {
+        if let Some(order) = self.notifier.begin_expiry_scan_if_due() {
             let scan = move |server: &Arc<Server>| {
-                let scope = Scope::led(&server.data);
-                server.notifier.scan_deadlines(order, |key| scope.has(key));
+                let scope = KeyScope::led_shards(&server.data);
+                server.notifier.scan_deadlines(order, |key| scope.contains(key));
             };
             self.jobs.run_in_background(Box::new(scan));
         }

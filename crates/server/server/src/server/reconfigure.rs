@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use aryavarth_os::process;
-use aryavarth_settings::{Changes, Config, Declined};
+use aryavarth_settings::{ChangeRejected, Config, ConfigChanges};
 use rustls::ServerConfig;
 
 use crate::cluster_wide::peer_port;
@@ -25,30 +25,35 @@ impl Server {
     ///
     /// # Errors
     /// Returns the setting that could not be applied, in which case nothing has changed.
-    pub fn reconfigure(&self, changes: &Changes) -> Result<(), Declined> {
+    pub fn reconfigure(&self, changes: &ConfigChanges) -> Result<(), ChangeRejected> {
         for name in &changes.set {
-            peer_port::check_setting(&self.config, &self.shared, name, &changes.after.shown(name))?;
+            peer_port::check_setting(
+                &self.config,
+                &self.shared,
+                name,
+                &changes.after.display_value(name),
+            )?;
         }
         let is_transient = self.transience.is_active();
         let tls = load_tls(changes)?;
-        room_for_clients(&changes.before, changes.after.maxclients)?;
+        raise_open_file_limit(&changes.before, changes.after.maxclients)?;
         self.renew_certificates_of_peers(changes)?;
         if let Some(loaded) = tls {
             self.tls.replace(&changes.after, loaded);
         }
-        if changes.differ(|config| config.log_level)
+        if changes.has_changed(|config| config.log_level)
             && let Some(logging) = self.logging.get()
         {
             logging.set_level(changes.after.log_level);
         }
         self.change_access(changes);
-        if changes.differ(|config| config.notify_keyspace_events) {
+        if changes.has_changed(|config| config.notify_keyspace_events) {
             self.notifier.set_events(changes.after.notify_keyspace_events);
         }
-        if changes.differ(|config| (config.maxmemory, config.maxmemory_policy)) {
+        if changes.has_changed(|config| (config.maxmemory, config.maxmemory_policy)) {
             self.data.set_limit(changes.after.maxmemory, changes.after.maxmemory_policy);
         }
-        if changes.differ(|config| config.durability) && !is_transient {
+        if changes.has_changed(|config| config.durability) && !is_transient {
             self.log.durability.set(changes.after.durability);
         }
         self.configure_feed(&changes.after);
@@ -64,7 +69,7 @@ impl Server {
     }
 
     /// Reloads the peer certificates if any of their settings was set, even to the same file.
-    fn renew_certificates_of_peers(&self, changes: &Changes) -> Result<(), Declined> {
+    fn renew_certificates_of_peers(&self, changes: &ConfigChanges) -> Result<(), ChangeRejected> {
         let Some(setting) = changes.set.iter().find(|name| PEER_TLS.contains(name)) else {
             return Ok(());
         };
@@ -76,47 +81,50 @@ impl Server {
             None if !self.tls.secures_peers() => Ok(()),
             _ => {
                 let why = "whether nodes talk over TLS is decided at the start: set it in the file and restart";
-                Err(Declined { setting, why: why.to_owned() })
+                Err(ChangeRejected { setting, why: why.to_owned() })
             }
         }
     }
 
-    fn change_access(&self, changes: &Changes) {
+    fn change_access(&self, changes: &ConfigChanges) {
         if changes.set.contains(&"requirepass") {
             let password = changes.after.requirepass.reveal().map(str::as_bytes);
             self.acl.set_default_password(password);
         }
-        if changes.differ(|config| config.acl_pubsub_default) {
+        if changes.has_changed(|config| config.acl_pubsub_default) {
             self.acl.set_channels_of_new_users(changes.after.acl_pubsub_default);
         }
-        if changes.differ(|config| config.acllog_max_len) {
+        if changes.has_changed(|config| config.acllog_max_len) {
             self.acl.log().set_capacity(changes.after.acllog_max_len as usize);
         }
     }
 }
 
 /// Loads a new client TLS configuration if any TLS setting was set, even to the same file.
-fn load_tls(changes: &Changes) -> Result<Option<Arc<ServerConfig>>, Declined> {
+fn load_tls(changes: &ConfigChanges) -> Result<Option<Arc<ServerConfig>>, ChangeRejected> {
     if !changes.set.iter().any(|name| TLS.contains(name)) {
         return Ok(None);
     }
     tls::load(&changes.after).map_err(declined)
 }
 
-fn declined(problem: TlsProblem) -> Declined {
-    Declined { setting: problem.setting, why: problem.to_string() }
+fn declined(problem: TlsProblem) -> ChangeRejected {
+    ChangeRejected { setting: problem.setting, why: problem.to_string() }
 }
 
 /// Raises the open file limit to accommodate `maxclients`.
-pub(crate) fn room_for_clients(before: &Config, maxclients: u32) -> Result<(), Declined> {
+pub(crate) fn raise_open_file_limit(
+    before: &Config,
+    maxclients: u32,
+) -> Result<(), ChangeRejected> {
     let sentinel = u64::from(before.sentinel_connections());
     let wanted = u64::from(maxclients) + sentinel;
-    if maxclients == before.maxclients || process::make_room(wanted) == wanted {
+    if maxclients == before.maxclients || process::raise_open_file_limit(wanted) == wanted {
         return Ok(());
     }
-    let most = process::make_room(wanted).saturating_sub(sentinel);
+    let most = process::raise_open_file_limit(wanted).saturating_sub(sentinel);
     let why = format!(
         "The operating system is not able to handle the specified number of clients, try with {most}"
     );
-    Err(Declined { setting: "maxclients", why })
+    Err(ChangeRejected { setting: "maxclients", why })
 }

@@ -5,9 +5,9 @@
 //!  or `user` lines ─▶ AclStore    requirepass replaces the passwords of `default`
 //! ```
 
-use aryavarth_acl::{AclStore, Saved};
+use aryavarth_acl::{AclStore, UsersToSave};
 use aryavarth_connections::clients::ClientId;
-use aryavarth_settings::{Config, Place, UserLine, warn_if_public};
+use aryavarth_settings::{Config, SettingOrigin, UserLine, warn_if_public};
 
 use super::Server;
 use crate::error::{Error, Result};
@@ -16,8 +16,8 @@ impl Server {
     /// Reloads all users, or none if the file is invalid. Closes the connections of deleted users.
     pub(crate) fn reload_users(&self) -> Result<()> {
         // Hold the configuration lock, because a password set concurrently would otherwise be lost.
-        self.config.hold(|config| load(&self.acl, config))?;
-        self.close_orphans(None);
+        self.config.with_settings_locked(|config| load(&self.acl, config))?;
+        self.disconnect_deleted_users(None);
         self.warn_of_overridden_users();
         Ok(())
     }
@@ -25,7 +25,7 @@ impl Server {
     /// Warns about local users that the cluster overrides, so that an operator who changed a
     /// password in a file learns that it has no effect.
     pub(crate) fn warn_of_overridden_users(&self) {
-        let users = self.acl.overridden().join(" ");
+        let users = self.acl.overridden_local_users().join(" ");
         if !users.is_empty() {
             tracing::warn!(
                 users,
@@ -36,13 +36,13 @@ impl Server {
     }
 
     /// Returns which set of users `ACL SAVE` and `CONFIG REWRITE` should write.
-    pub(crate) fn saved_users(&self) -> Saved {
-        if self.replicated.is_some() { Saved::InForce } else { Saved::Own }
+    pub(crate) fn saved_users(&self) -> UsersToSave {
+        if self.replicated.is_some() { UsersToSave::InForce } else { UsersToSave::Own }
     }
 
     /// Closes the connections of deleted users, except for the client `spared`.
-    pub(crate) fn close_orphans(&self, spared: Option<ClientId>) {
-        let names = self.acl.names();
+    pub(crate) fn disconnect_deleted_users(&self, spared: Option<ClientId>) {
+        let names = self.acl.usernames();
         let is_user = |name: &str| names.iter().any(|known| String::from_utf8_lossy(known) == name);
         for client in self.clients.all() {
             let orphan = !is_user(&client.names().user);
@@ -59,7 +59,7 @@ impl Server {
 /// Fails if a user is invalid, reporting the file and line. An invalid `aclfile` changes nothing.
 pub fn load(acl: &AclStore, config: &Config) -> Result<()> {
     let password = config.requirepass.reveal().map(str::as_bytes);
-    if let Place::File { path, .. } = config.place_of("requirepass") {
+    if let SettingOrigin::File { path, .. } = config.origin_of("requirepass") {
         warn_if_public("requirepass", &path);
     }
     if let Some(path) = &config.aclfile {
@@ -69,7 +69,7 @@ pub fn load(acl: &AclStore, config: &Config) -> Result<()> {
                 "`requirepass` has no effect if the `aclfile` has a line for the user `default`"
             );
         }
-        return Ok(acl.load_protected(path, password)?);
+        return Ok(acl.load_with_default_password(path, password)?);
     }
     for (number, user) in config.user.iter().enumerate() {
         take(acl, user, &config.user[..number])?;
@@ -97,13 +97,13 @@ fn take(acl: &AclStore, user: &UserLine, before: &[UserLine]) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use aryavarth_settings::{Place, Secret};
+    use aryavarth_settings::{Secret, SettingOrigin};
 
     use super::*;
     use crate::command::registry;
 
     fn config(lines: &[&str]) -> Config {
-        let place = Place::File { path: "a.toml".into(), line: 3, column: 9 };
+        let place = SettingOrigin::File { path: "a.toml".into(), line: 3, column: 9 };
         let line = |line: &&str| UserLine { line: (*line).to_owned(), place: place.clone() };
         let mut config = Config::default();
         config.user = lines.iter().map(line).collect();

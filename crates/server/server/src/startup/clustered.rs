@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 
 use aryavarth::KvStore;
-use aryavarth_connections::net::{Message, Workers};
+use aryavarth_connections::net::{WorkerMessage, Workers};
 use aryavarth_node::{
-    ClusterNode, ClusterOptions, Clustered, LocalShards, NodeError, Start, Views,
+    ClusterHandle, ClusterNode, ClusterOptions, LocalShards, NodeError, StartupMode, ViewPublisher,
 };
 use aryavarth_settings::Config;
 use aryavarth_topology::{Mode, ShardCount, ShardId};
 use aryavarth_write_path::metrics::LogMetrics;
-use aryavarth_write_path::{Log, QueueId, Routing, WriteQueues};
+use aryavarth_write_path::{Log, QueueId, QueueRouting, WriteQueues};
 use tokio::runtime::Runtime;
 
 use crate::cluster_adapters::raft_log::{CompletionTask, RaftLog};
@@ -33,13 +33,13 @@ impl NodeBuilder {
         runtime: Runtime,
         store: KvStore,
         metrics: &Arc<LogMetrics>,
-    ) -> (NodeBuilder, WriteQueues, Clustered) {
+    ) -> (NodeBuilder, WriteQueues, ClusterHandle) {
         let shards = Arc::new(LocalShards::default());
         let (write_queues, completion_task) = create_write_queues(options.mode, &shards, metrics);
-        let clustered = Clustered {
+        let clustered = ClusterHandle {
             timing: options.timing,
             node: OnceLock::new(),
-            views: Arc::new(Views::new(shards.route_changes())),
+            views: Arc::new(ViewPublisher::new(shards.route_changes())),
             shards,
             store,
             runtime: runtime.handle().clone(),
@@ -50,7 +50,7 @@ impl NodeBuilder {
     }
 
     /// Starts the node.
-    pub fn start(self, server: &Arc<Server>, start: Start) -> Result<(), NodeError> {
+    pub fn start(self, server: &Arc<Server>, start: StartupMode) -> Result<(), NodeError> {
         let Some(cluster) = &server.cluster else { return Ok(()) };
         self.runtime.spawn(complete_batches(
             self.completion_task,
@@ -69,13 +69,16 @@ impl NodeBuilder {
 }
 
 /// Determines how the node finds its cluster, taking the `join` setting into account.
-pub(super) fn with_join(start: Start, config: &Config) -> Result<Start, NodeError> {
+pub(super) fn apply_join_setting(
+    start: StartupMode,
+    config: &Config,
+) -> Result<StartupMode, NodeError> {
     let nodes: BTreeSet<String> = config.join.iter().map(ToString::to_string).collect();
     let mut nodes: Vec<String> = nodes.into_iter().collect();
     if nodes.is_empty() {
         return Ok(start);
     }
-    if start != Start::Resume {
+    if start != StartupMode::Resume {
         let detail =
             "it excludes --init: found the cluster with `aryavarth cluster init`".to_owned();
         return Err(NodeError::Setting { setting: "join", detail });
@@ -84,15 +87,15 @@ pub(super) fn with_join(start: Start, config: &Config) -> Result<Start, NodeErro
     // resolves to any node.
     let own = config.peer_address.map(|own| own.to_string());
     Ok(match nodes.len() == 1 && nodes.first() != own.as_ref() {
-        true => Start::Join { member: nodes.remove(0) },
-        false => Start::Listed { nodes },
+        true => StartupMode::Join { member: nodes.remove(0) },
+        false => StartupMode::Listed { nodes },
     })
 }
 
 pub(crate) fn wake_on_route_changes(shards: &LocalShards, workers: &Workers) {
     let workers = workers.all().to_vec();
-    let wake = move || workers.iter().for_each(|worker| worker.send(Message::Resume));
-    shards.route_changes().wake_with(wake);
+    let wake = move || workers.iter().for_each(|worker| worker.send(WorkerMessage::Resume));
+    shards.route_changes().set_waker(wake);
 }
 
 /// Completes batches once they are committed, and wakes the workers.
@@ -102,7 +105,7 @@ pub(crate) fn complete_batches(
     workers: &Workers,
 ) -> impl Future<Output = ()> + Send + 'static {
     let workers = workers.all().to_vec();
-    let wake = move || workers.iter().for_each(|worker| worker.completed());
+    let wake = move || workers.iter().for_each(|worker| worker.notify_batches_completed());
     completion_task.run(write_queues, wake)
 }
 
@@ -116,13 +119,14 @@ pub(crate) fn create_write_queues(
     let log = |shard: ShardId| {
         let shards = Arc::clone(shards);
         let completions = completions.clone();
-        let log = RaftLog::new(QueueId::of(shard), shards, completions, Arc::clone(metrics));
+        let log =
+            RaftLog::new(QueueId::from_shard(shard), shards, completions, Arc::clone(metrics));
         Arc::new(log) as Arc<dyn Log>
     };
     let logs = ShardCount::MAX.shards().map(log);
     let routing = match mode {
-        Mode::Sharded => Routing::Slots(Arc::clone(shards.slots())),
-        Mode::Replicated => Routing::FirstShard,
+        Mode::Sharded => QueueRouting::Slots(Arc::clone(shards.slots())),
+        Mode::Replicated => QueueRouting::FirstShard,
     };
     (WriteQueues::new(routing, logs), completion_task)
 }

@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use aryavarth_base::clock;
 use aryavarth_connections::stats::Stats;
-use aryavarth_node::{Clustered, tasks};
+use aryavarth_node::{ClusterHandle, tasks};
 
-use crate::proxy::recall_waiting;
-use crate::proxy::replicated::Replicated;
+use crate::proxy::replicated::ReplicatedServerState;
+use crate::proxy::unblock_forwarded_commands;
 use crate::server::Server;
 
 /// How long the node must receive no requests before all clients are assumed to have moved.
@@ -23,16 +23,16 @@ const DEPARTURE: Duration = Duration::from_millis(500);
 
 /// Keeps serving clients until they have switched to the new leaders of this node's shards. A
 /// client that is disconnected mid-request cannot know whether the request was executed.
-pub(crate) fn await_client_migration(cluster: Option<&Clustered>, stats: &Stats) {
+pub(crate) fn await_client_migration(cluster: Option<&ClusterHandle>, stats: &Stats) {
     if !has_handed_over(cluster) {
         return;
     }
     let begun = clock::monotonic();
-    let mut seen = stats.counts().received;
+    let mut seen = stats.server_totals().received;
     let mut since = begun;
     while clock::monotonic() < (since + SILENCE).min(begun + DEPARTURE) {
         std::thread::sleep(SILENCE / 10);
-        let now_received = stats.counts().received;
+        let now_received = stats.server_totals().received;
         if now_received != seen {
             (seen, since) = (now_received, clock::monotonic());
         }
@@ -41,7 +41,7 @@ pub(crate) fn await_client_migration(cluster: Option<&Clustered>, stats: &Stats)
 
 /// Unblocks the forwarded commands that are waiting for keys on other nodes. This repeats until the
 /// node stops, because a command may still be in transit.
-pub(crate) fn recall_forwarded(server: &Server) {
+pub(crate) fn unblock_all_forwarded(server: &Server) {
     let Some(cluster) = server.sharded_cluster() else {
         return;
     };
@@ -49,9 +49,9 @@ pub(crate) fn recall_forwarded(server: &Server) {
     let Some(topology) = member.topology() else { return };
     for node in topology.nodes().map(|node| node.id).filter(|node| *node != member.id()) {
         let member = Arc::clone(member);
-        tasks::begin(&cluster.runtime, async move {
+        tasks::spawn_on(&cluster.runtime, async move {
             loop {
-                recall_waiting(&member, node).await;
+                unblock_forwarded_commands(&member, node).await;
                 tokio::time::sleep(SILENCE).await;
             }
         });
@@ -60,13 +60,16 @@ pub(crate) fn recall_forwarded(server: &Server) {
 
 /// Waits for the last replies to other nodes, which may still be queued after the workers have
 /// exited.
-pub(crate) fn await_last_replies(cluster: Option<&Clustered>, replicated: Option<&Replicated>) {
+pub(crate) fn await_last_replies(
+    cluster: Option<&ClusterHandle>,
+    replicated: Option<&ReplicatedServerState>,
+) {
     if has_handed_over(cluster) {
         std::thread::sleep(SILENCE);
-        replicated.into_iter().for_each(Replicated::await_end_of_links);
+        replicated.into_iter().for_each(ReplicatedServerState::wait_for_links_to_close);
     }
 }
 
-fn has_handed_over(cluster: Option<&Clustered>) -> bool {
-    cluster.is_some_and(|it| it.shards.led().next().is_none())
+fn has_handed_over(cluster: Option<&ClusterHandle>) -> bool {
+    cluster.is_some_and(|it| it.shards.led_shards().next().is_none())
 }

@@ -17,9 +17,9 @@ use aryavarth::disk::{Access, DirectRead, Disk, DiskFile, DiskLock, LockError, M
 use aryavarth::{SEGMENTS, UnixMillis};
 use parking_lot::{Mutex, MutexGuard};
 
-use super::file::{Attempt, TransientFile};
-use super::place::Place;
-use crate::memory_files::{MemoryFiles, Storage};
+use super::file::{CopyAttempt, TransientFile};
+use super::location::TransientLocation;
+use crate::memory_files::{BudgetedStorage, MemoryFiles};
 
 /// Temporary files up to this size stay in memory, and are never refused, because the store replaces
 /// its manifest through one.
@@ -32,48 +32,48 @@ pub(crate) struct TransientDisk {
     memory: Arc<MemoryFiles>,
     directory: PathBuf,
     folder: PathBuf,
-    place: Place,
+    place: TransientLocation,
     state: Mutex<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
     files: BTreeMap<PathBuf, Arc<TransientFile>>,
-    attempt: Option<Arc<Attempt>>,
+    attempt: Option<Arc<CopyAttempt>>,
     /// The lock on the real folder, held once it has been claimed.
     lock: Option<Box<dyn DiskLock>>,
 }
 
 impl State {
     fn is_durable(&self) -> bool {
-        self.attempt.as_deref().is_some_and(Attempt::has_succeeded)
+        self.attempt.as_deref().is_some_and(CopyAttempt::has_succeeded)
     }
 
     /// Mirrors a directory operation to the real folder while the files are being copied.
-    fn repeat(&self, change: impl FnOnce(&Arc<Attempt>) -> io::Result<()>) -> io::Result<()> {
-        self.attempt.as_ref().map_or(Ok(()), |attempt| attempt.note(change(attempt)))
+    fn repeat(&self, change: impl FnOnce(&Arc<CopyAttempt>) -> io::Result<()>) -> io::Result<()> {
+        self.attempt.as_ref().map_or(Ok(()), |attempt| attempt.record_result(change(attempt)))
     }
 }
 
 impl TransientDisk {
     /// Creates a transient disk for a store in `directory`, which must be an absolute path.
-    pub fn new(real: Arc<dyn Disk>, directory: &Path, place: Place) -> TransientDisk {
+    pub fn new(real: Arc<dyn Disk>, directory: &Path, place: TransientLocation) -> TransientDisk {
         let folder = directory.join(SEGMENTS);
         let directory = directory.to_owned();
-        let Storage { disk: real, files: memory } = match &place {
-            Place::Volume(volume) => Storage::in_directory(real, volume),
-            Place::Memory => Storage::unlimited(real),
+        let BudgetedStorage { disk: real, files: memory } = match &place {
+            TransientLocation::Volume(volume) => BudgetedStorage::in_directory(real, volume),
+            TransientLocation::Memory => BudgetedStorage::unlimited(real),
         };
         memory.begin_using_heap();
         TransientDisk { real, memory, directory, folder, place, state: Mutex::default() }
     }
 
     /// Returns this disk together with the accounting for its files in memory.
-    pub fn storage(self: &Arc<Self>) -> Storage {
-        Storage { disk: Arc::clone(self) as _, files: Arc::clone(&self.memory) }
+    pub fn storage(self: &Arc<Self>) -> BudgetedStorage {
+        BudgetedStorage { disk: Arc::clone(self) as _, files: Arc::clone(&self.memory) }
     }
 
-    pub fn place(&self) -> &Place {
+    pub fn location(&self) -> &TransientLocation {
         &self.place
     }
 
@@ -110,7 +110,7 @@ impl TransientDisk {
     /// # Errors
     /// Fails on an I/O error or if `proceed` fails. The store then remains transient.
     pub fn copy_files(&self, proceed: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
-        let attempt = Arc::<Attempt>::default();
+        let attempt = Arc::<CopyAttempt>::default();
         let mut state = self.state.lock();
         state.attempt = Some(Arc::clone(&attempt));
         // Iterate in reverse to create the manifest first, because startup uses it to recognize the
@@ -120,8 +120,8 @@ impl TransientDisk {
         }
         let files: Vec<_> = state.files.values().cloned().collect();
         drop(state);
-        files.into_iter().try_for_each(|file| file.fill_copy(proceed))?;
-        attempt.note(self.real.sync_directory(&self.folder))?;
+        files.into_iter().try_for_each(|file| file.backfill_copy(proceed))?;
+        attempt.record_result(self.real.sync_directory(&self.folder))?;
         let mut state = self.state.lock();
         attempt.finish()?;
         state.files.clear();
@@ -246,7 +246,7 @@ impl Disk for TransientDisk {
         match attempt {
             None => self.real.sync_directory(path),
             Some(None) => Ok(()),
-            Some(Some(attempt)) => attempt.note(self.real.sync_directory(path)),
+            Some(Some(attempt)) => attempt.record_result(self.real.sync_directory(path)),
         }
     }
 

@@ -21,16 +21,16 @@ const CHUNK: u64 = 128 << 10;
 
 /// One attempt to copy all files of a store.
 #[derive(Debug, Default)]
-pub(super) struct Attempt {
+pub(super) struct CopyAttempt {
     error: Mutex<Option<io::Error>>,
     /// Whether the copy has completed. This is set only while the `error` lock is held.
     has_succeeded: AtomicBool,
 }
 
-impl Attempt {
+impl CopyAttempt {
     /// Handles the result of an operation on the copies. An error is returned if the store is
     /// already durable, and is otherwise saved to fail this attempt.
-    pub fn note(&self, step: io::Result<()>) -> io::Result<()> {
+    pub fn record_result(&self, step: io::Result<()>) -> io::Result<()> {
         let Err(error) = step else { return Ok(()) };
         let mut first = self.error.lock();
         if self.has_succeeded() {
@@ -56,7 +56,7 @@ impl Attempt {
 #[derive(Clone, Debug)]
 struct DurableCopy {
     file: Arc<dyn DiskFile>,
-    attempt: Arc<Attempt>,
+    attempt: Arc<CopyAttempt>,
 }
 
 #[derive(Debug)]
@@ -76,7 +76,7 @@ impl TransientFile {
         &self,
         disk: &dyn Disk,
         path: &Path,
-        attempt: &Arc<Attempt>,
+        attempt: &Arc<CopyAttempt>,
     ) -> io::Result<()> {
         let file = disk.open(path, Access::CreateNew { capacity: self.capacity })?;
         // Allocate before taking the lock, so that writers are blocked only briefly.
@@ -91,7 +91,7 @@ impl TransientFile {
     }
 
     /// Backfills the copy with the existing content and syncs it. Stops as soon as `proceed` fails.
-    pub fn fill_copy(&self, proceed: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
+    pub fn backfill_copy(&self, proceed: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
         let chunk = |offset: u64| self.length().saturating_sub(offset).min(CHUNK) as usize;
         for offset in (0..self.length()).step_by(CHUNK as usize) {
             proceed()?;
@@ -116,7 +116,7 @@ impl TransientFile {
         // Change the copy first, so that the store sees an unchanged file if the copy's volume is
         // full.
         if let Some(copy) = copy.as_ref() {
-            copy.attempt.note(change(&*copy.file))?;
+            copy.attempt.record_result(change(&*copy.file))?;
         }
         change(&*self.original)
     }
@@ -169,6 +169,6 @@ impl DiskFile for TransientFile {
 
     fn sync(&self) -> io::Result<()> {
         let copy = self.copy.read().clone();
-        copy.map_or(Ok(()), |copy| copy.attempt.note(copy.file.sync()))
+        copy.map_or(Ok(()), |copy| copy.attempt.record_result(copy.file.sync()))
     }
 }

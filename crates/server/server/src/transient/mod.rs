@@ -11,7 +11,7 @@
 
 mod disk;
 mod file;
-mod place;
+mod location;
 mod unnamed;
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,26 +20,26 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 
 pub(crate) use self::disk::TransientDisk;
-pub(crate) use self::place::Place;
+pub(crate) use self::location::TransientLocation;
 
 /// Tracks whether the server's store is transient, meaning that its data is lost when the process
 /// exits.
 #[derive(Debug, Default)]
-pub(crate) struct Transience {
+pub(crate) struct TransientState {
     disk: OnceLock<Arc<TransientDisk>>,
     has_ended: AtomicBool,
     /// The fingerprint of the RDB file that the server last loaded or wrote.
     pub known_file: Mutex<Option<String>>,
 }
 
-impl Transience {
+impl TransientState {
     /// Marks the store as transient. Must be called at most once, before clients are served.
-    pub fn begin(&self, disk: Arc<TransientDisk>) {
+    pub fn mark_transient(&self, disk: Arc<TransientDisk>) {
         self.disk.set(disk).expect("a server has one store");
     }
 
     /// Marks the store as durable from now on.
-    pub fn end(&self) {
+    pub fn mark_durable(&self) {
         self.has_ended.store(true, Ordering::Release);
     }
 

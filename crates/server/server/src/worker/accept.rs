@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use aryavarth_acl::Login;
-use aryavarth_connections::clients::{ClientId, IdChoice, Origin};
-use aryavarth_connections::net::handle::{Message, WorkerHandle};
+use aryavarth_connections::clients::{ClientId, ClientIdAssignment, ConnectionOrigin};
+use aryavarth_connections::net::handle::{WorkerHandle, WorkerMessage};
 use aryavarth_connections::net::listener::Listener;
 use aryavarth_connections::net::socket::Socket;
-use aryavarth_connections::net::tunnel::{Owner, Tunnel};
+use aryavarth_connections::net::tunnel::{Tunnel, TunnelOwner};
 use aryavarth_connections::session::Session;
-use aryavarth_connections::session::handover::Handover;
+use aryavarth_connections::session::handover::SessionHandover;
 use aryavarth_keyspace::ReadFrom;
 use aryavarth_resp::Reply;
 use aryavarth_settings::ReplicaReads;
@@ -42,15 +42,15 @@ impl Acceptor {
     }
 
     pub fn accept(&mut self, number: usize, connections: &mut Connections) {
-        if connections.server.shared.holds_clients() {
+        if connections.server.shared.is_deferring_clients() {
             return;
         }
         for _ in 0..ACCEPTED_AT_ONCE {
-            let keepalive = connections.server.config.hot().keepalive();
+            let keepalive = connections.server.config.hot_settings().keepalive();
             // The listeners may have been closed since this event was reported.
             let Some(listener) = self.listeners.get_mut(number) else { return };
             match listener.accept(keepalive) {
-                Ok(Some((socket, origin))) => connections.place(socket, origin),
+                Ok(Some((socket, origin))) => connections.assign_to_worker(socket, origin),
                 Ok(None) => {
                     self.failed.remove(&number);
                     return;
@@ -66,7 +66,7 @@ impl Acceptor {
             }
         }
         // Schedule another pass, because no new event will report any remaining connections.
-        connections.handle.send(Message::Resume);
+        connections.handle.send(WorkerMessage::Resume);
     }
 
     pub fn accept_all(&mut self, connections: &mut Connections) {
@@ -84,18 +84,18 @@ impl Acceptor {
 
 impl Connections {
     /// Assigns a new connection to the worker with the fewest connections.
-    pub(super) fn place(&mut self, mut socket: Socket, origin: Origin) {
-        if let Err(refusal) = self.server.admit(&origin) {
+    pub(super) fn assign_to_worker(&mut self, mut socket: Socket, origin: ConnectionOrigin) {
+        if let Err(refusal) = self.server.admit_connection(&origin) {
             return refuse(&mut socket, &origin, &refusal);
         }
         let workers = self.server.workers.all();
-        let count = |worker: &Arc<WorkerHandle>| worker.connections().load(Ordering::Relaxed);
+        let count = |worker: &Arc<WorkerHandle>| worker.connection_count().load(Ordering::Relaxed);
         let chosen = (0..workers.len()).min_by_key(|n| count(&workers[*n])).unwrap_or(self.number);
-        workers[chosen].connections().fetch_add(1, Ordering::Relaxed);
+        workers[chosen].connection_count().fetch_add(1, Ordering::Relaxed);
         if chosen == self.number {
-            let _ = self.adopt(None, socket, origin);
+            let _ = self.register_connection(None, socket, origin);
         } else {
-            workers[chosen].send(Message::Connection(socket, origin));
+            workers[chosen].send(WorkerMessage::Connection(socket, origin));
         }
     }
 
@@ -103,90 +103,92 @@ impl Connections {
     pub(super) fn adopt_tunnel(&mut self, tunnel: Tunnel, session: &[u8]) {
         let mut socket = Socket::Tunnel(tunnel);
         let term = self.server.replicated.as_ref().and_then(|it| it.leadership.term());
-        let admitted = term.zip(Handover::decode(session)).and_then(|(term, handover)| {
+        let admitted = term.zip(SessionHandover::decode(session)).and_then(|(term, handover)| {
             let login = self.admit_tunnel(&handover);
             let login = login.map_err(|refusal| refuse(&mut socket, &handover.origin, &refusal));
             Some((term, login.ok()?, handover))
         });
         let Some((term, login, handover)) = admitted else {
-            self.handle.connections().fetch_sub(1, Ordering::Relaxed);
+            self.handle.connection_count().fetch_sub(1, Ordering::Relaxed);
             return;
         };
-        let Some(token) = self.adopt(Some(handover.id), socket, handover.origin.clone()) else {
+        let Some(token) =
+            self.register_connection(Some(handover.id), socket, handover.origin.clone())
+        else {
             return;
         };
         let Connection { socket, session, .. } = &mut self.slab[token];
         handover.apply(session, login, term);
-        let owner = Owner::of(session.client());
+        let owner = TunnelOwner::for_client(session.client());
         if let Socket::Tunnel(tunnel) = socket {
             tunnel.set_owner(owner);
         }
-        self.note_tunnel(owner.client);
+        self.handle_tunnel_ready(owner.client);
     }
 
     /// Admits a tunnelled connection and returns its login, or the error reply with which to reject
     /// it.
-    fn admit_tunnel(&self, handover: &Handover) -> Result<Option<Login>, String> {
+    fn admit_tunnel(&self, handover: &SessionHandover) -> Result<Option<Login>, String> {
         let database = self.server.data.databases().find(handover.database.0.into());
         database.ok_or("ERR DB index is out of range")?;
-        self.server.admit(&handover.origin)?;
+        self.server.admit_connection(&handover.origin)?;
         Ok(handover.log_in(&self.server.acl)?)
     }
 
     /// Starts serving a new connection. `kept` is its client ID if another node has already
     /// assigned one.
-    pub(super) fn adopt(
+    pub(super) fn register_connection(
         &mut self,
         kept: Option<ClientId>,
         mut socket: Socket,
-        origin: Origin,
+        origin: ConnectionOrigin,
     ) -> Option<usize> {
         let token = self.slab.vacant_key();
         if let Err(error) = socket.register(self.poll.registry(), Token(token)) {
             tracing::warn!(%error, "failed to register a connection for polling");
-            self.handle.connections().fetch_sub(1, Ordering::Relaxed);
+            self.handle.connection_count().fetch_sub(1, Ordering::Relaxed);
             return None;
         }
         // Close a connection that was accepted just before shutdown began. Calls from other nodes
         // close on their own once answered.
-        let closing = self.stopping.is_some() && !matches!(origin, Origin::Node(_));
-        let choice = IdChoice { kept, node: self.server.data.replicated_node() };
-        let client = self.server.clients.add_as(choice, origin, socket.fd(), self.number);
-        if let Origin::Network { local, .. } = client.origin()
+        let closing = self.stopping.is_some() && !matches!(origin, ConnectionOrigin::Node(_));
+        let choice = ClientIdAssignment { kept, node: self.server.data.replicated_node_id() };
+        let client = self.server.clients.register(choice, origin, socket.fd(), self.number);
+        if let ConnectionOrigin::Network { local, .. } = client.origin()
             && kept.is_none()
-            && local.port() == self.server.config.current().forward_port
+            && local.port() == self.server.config.snapshot().forward_port
         {
-            client.flags().note_forward_port();
+            client.flags().mark_at_forward_port();
         }
         let mut session = Session::new(client, self.server.acl.default_login());
         if closing {
             session.close();
         }
-        if let Origin::Server(database) = *session.client().origin() {
-            session.serve_server();
+        if let ConnectionOrigin::Server(database) = *session.client().origin() {
+            session.configure_as_internal();
             session.select(database);
         }
         if self.server.replicated.is_some()
-            && self.server.config.current().replica_reads == ReplicaReads::Local
+            && self.server.config.snapshot().replica_reads == ReplicaReads::Local
             // On `forward-port` the node reports itself as the master, so reads there must not be
             // stale.
             && !session.client().flags().is_at_forward_port()
-            && !matches!(session.client().origin(), Origin::Node(_))
+            && !matches!(session.client().origin(), ConnectionOrigin::Node(_))
         {
-            session.read_from(ReadFrom::Local);
+            session.set_read_preference(ReadFrom::Local);
         }
         self.tokens.insert(session.client().id(), token);
         let entry = self.slab.insert(Connection::new(socket, session));
         assert_eq!(entry, token, "nothing was inserted in between");
-        self.slab[token].log_begin();
-        self.list(token);
+        self.slab[token].log_connect();
+        self.mark_ready(token);
         Some(token)
     }
 }
 
 /// Sends an error reply to a rejected connection.
-fn refuse(socket: &mut Socket, origin: &Origin, refusal: &str) {
-    tracing::debug!(address = origin.peer(), reason = refusal, "client refused");
+fn refuse(socket: &mut Socket, origin: &ConnectionOrigin, refusal: &str) {
+    tracing::debug!(address = origin.peer_address(), reason = refusal, "client refused");
     let mut reply = Vec::new();
     Reply::new(&mut reply, aryavarth_resp::Protocol::Two).error(refusal);
     let _ = socket.write(&reply);

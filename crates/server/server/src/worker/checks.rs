@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use aryavarth_connections::clients::BufferSizes;
 
-use super::connections::{Connections, note_output_limit};
-use super::revoked::has_lost_job;
+use super::connections::{Connections, report_output_limit};
+use super::revoked::is_job_permission_revoked;
 use crate::dispatch::Wait;
 
 /// Time for clients to read their last replies at shutdown.
@@ -19,56 +19,57 @@ const JOB_GONE: Duration = Duration::from_secs(10);
 
 impl Connections {
     /// Closes connections that are idle, exceed a limit, or were killed.
-    pub(super) fn check(&mut self, now: Duration) {
+    pub(super) fn enforce_limits(&mut self, now: Duration) {
         let tokens: Vec<usize> = self.slab.iter().map(|(token, _)| token).collect();
-        let timeout = self.server.config.hot().timeout();
-        let auth_timeout = self.server.config.current().auth_timeout.above_zero();
+        let timeout = self.server.config.hot_settings().idle_timeout();
+        let auth_timeout = self.server.config.snapshot().auth_timeout.positive_duration();
         let term = self.server.replicated.as_ref().and_then(|it| it.leadership.term());
         for token in tokens {
-            if self.slab[token].session.tied_term().is_some_and(|tied| Some(tied) != term) {
-                self.slab[token].leave_leader();
-                self.list(token);
+            if self.slab[token].session.bound_term().is_some_and(|tied| Some(tied) != term) {
+                self.slab[token].close_on_leadership_loss();
+                self.mark_ready(token);
             }
             // Poll finished connections, because no event reports that a socket has sent its last
             // bytes.
             if self.slab[token].is_finished() {
-                self.list(token);
+                self.mark_ready(token);
             }
             self.slab[token].output.shrink_if_idle();
             self.slab[token].shrink_decoder();
             self.update_memory(token);
             let connection = &mut self.slab[token];
-            let limits = connection.output_limit(self.server.config.hot());
-            let takes_too_much = connection.beyond_output_limit(&limits, now);
-            let silent = !connection.output.is_held()
-                && !connection.is_listener()
-                && !connection.session.sender().is_trusted()
-                && timeout.is_some_and(|timeout| connection.client().idle() >= timeout);
-            let unknown = connection.is_unknown()
+            let limits = connection.output_limit(self.server.config.hot_settings());
+            let takes_too_much = connection.exceeded_output_limit(&limits, now);
+            let silent = !connection.output.is_awaiting_commit()
+                && !connection.is_receive_only()
+                && !connection.session.request_origin().is_trusted()
+                && timeout.is_some_and(|timeout| connection.client().idle_time() >= timeout);
+            let unknown = connection.is_unauthenticated()
                 && auth_timeout.is_some_and(|limit| connection.session.age(now) >= limit);
-            let left = connection.half_closed && connection.client().idle() >= GRACE;
+            let left = connection.half_closed && connection.client().idle_time() >= GRACE;
             // A half-closed client may still want its replies, but the wait must be bounded because
             // a command such as `WAIT` may never finish.
             let grace = if connection.blocked_on == Some(Wait::Job) { JOB_GONE } else { GONE };
             let job = (connection.blocked_on == Some(Wait::Job))
-                .then(|| self.server.jobs.purpose_of(connection.client().id()))
+                .then(|| self.server.jobs.describe_client_job(connection.client().id()))
                 .flatten();
             let has_left = connection.peer_closed
                 && connection.blocked_on.is_some()
                 && connection.blocked_on != Some(Wait::Output)
-                && connection.client().idle() >= grace
+                && connection.client().idle_time() >= grace
                 || job.is_some() && connection.socket.is_abandoned();
             // A writing job continues without its client. The connection is kept so that the job
             // can still be killed.
             let gone = has_left && !job.is_some_and(|job| job.may_write);
-            let revoked =
-                job.is_some_and(|job| has_lost_job(&self.server.acl, &connection.session, job));
+            let revoked = job.is_some_and(|job| {
+                is_job_permission_revoked(&self.server.acl, &connection.session, job)
+            });
             let killed = connection.client().flags().killed.load(Ordering::Relaxed);
             let stuck = self.stopping.is_some_and(|since| now.saturating_sub(since) >= GRACE);
             if let Some(why) = takes_too_much
                 && !connection.ended
             {
-                note_output_limit(&self.server.clients, connection, why);
+                report_output_limit(&self.server.clients, connection, why);
             }
             let is_idle = connection.blocked_on.is_none() && !connection.session.has_transfer();
             let reasons = [
@@ -83,10 +84,10 @@ impl Connections {
                 (silent && is_idle, "timeout"),
             ];
             if let Some((_, reason)) = reasons.into_iter().find(|(applies, _)| *applies) {
-                self.end(token, reason);
+                self.mark_for_close(token, reason);
             }
         }
-        let buffers = self.slab.iter().map(|(_, connection)| connection.client().buffers());
+        let buffers = self.slab.iter().map(|(_, connection)| connection.client().buffer_sizes());
         self.server
             .clients
             .record_buffers(now, buffers.fold(BufferSizes::default(), BufferSizes::max));

@@ -5,26 +5,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_base::clock;
-use aryavarth_connections::clients::{Client, Origin};
-use aryavarth_connections::net::Output;
+use aryavarth_connections::clients::{Client, ConnectionOrigin};
+use aryavarth_connections::net::OutputBuffer;
 use aryavarth_connections::net::socket::{ShortRead, Socket};
 use aryavarth_connections::session::Session;
-use aryavarth_keyspace::Sender;
+use aryavarth_keyspace::RequestOrigin;
 use aryavarth_resp::Decoder;
-use aryavarth_settings::{Hot, OutputLimit};
+use aryavarth_settings::{HotSettings, OutputLimit};
 
 use super::deliver::{HeldInvalidations, HeldMessages};
-use super::ready::{RecentTurns, Weight};
+use super::ready::{RecentServiceTimes, SchedulingClass};
 use crate::dispatch::Wait;
 use crate::jobs::PreparedJob;
 
 /// Maximum bytes per socket read while a large request is arriving.
 const LARGE_READ: usize = 1 << 20;
 /// Default number of bytes per socket read.
-pub(super) const READ: usize = 64 << 10;
+pub(super) const READ_SIZE: usize = 64 << 10;
 /// Bytes per socket read before a client has authenticated. This is small because an incomplete
 /// request stays in memory until the rest arrives.
-const UNKNOWN_READ: usize = 4 << 10;
+const UNAUTHENTICATED_READ_SIZE: usize = 4 << 10;
 /// How long a client whose reply overflowed may go without reading its earlier replies before it is
 /// disconnected.
 const LAST_REPLIES: Duration = Duration::from_secs(2);
@@ -33,14 +33,14 @@ const LAST_REPLIES: Duration = Duration::from_secs(2);
 const WRITE: usize = 256 << 10;
 /// Output larger than this many bytes is sent immediately instead of at the end of the event loop
 /// iteration.
-pub(super) const SENT_EARLY: usize = 64 << 10;
+pub(super) const EARLY_SEND_THRESHOLD: usize = 64 << 10;
 /// Maximum time spent sending one connection's output before the rest is left for its next turn.
 const MAX_FLUSH_TIME: Duration = Duration::from_millis(3);
 /// More snapshot or tunnel data is appended to the output when fewer than this many bytes are
 /// unsent.
 const REFILLED_BELOW: usize = 128 << 10;
 /// Maximum bytes of input buffered for an unauthenticated client.
-pub(super) const MAX_UNKNOWN_INPUT: usize = 20 << 10;
+pub(super) const MAX_UNAUTHENTICATED_INPUT: usize = 20 << 10;
 /// Bytes of replies after which an unauthenticated client's tunnel is closed. The follower would
 /// keep buffering them, because it cannot tell that the login failed.
 const MAX_UNKNOWN_TUNNELLED: u64 = 16 << 10;
@@ -55,7 +55,7 @@ pub(super) struct Connection {
     pub input_passed: usize,
     /// Whether `input` may contain whole requests. Nothing more is read before they are evaluated.
     pub is_behind: bool,
-    pub output: Output,
+    pub output: OutputBuffer,
     /// What the connection waits for before its next request is evaluated.
     pub blocked_on: Option<Wait>,
     /// A job that starts once the output has released all replies and messages.
@@ -68,7 +68,7 @@ pub(super) struct Connection {
     pub writable: bool,
     /// Whether the connection is in one of the worker's ready queues.
     pub listed: bool,
-    pub recent_turns: RecentTurns,
+    pub recent_turns: RecentServiceTimes,
     /// Whether the connection is on the worker's list of those waiting for batches to complete.
     pub awaits: bool,
     /// Whether the connection is on the worker's list of those with messages to send.
@@ -86,21 +86,21 @@ pub(super) struct Connection {
     /// When the output first exceeded the soft limit, if it still does.
     pub over_soft_limit: Option<Duration>,
     /// Set while request processing is stalled because the client is not reading its replies.
-    pub stalled: Option<Stall>,
+    pub stalled: Option<OutputStall>,
     /// The bytes that this connection currently contributes to the total client memory.
     pub counted: usize,
 }
 
 /// A period in which a client reads none of its replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Stall {
+pub(super) struct OutputStall {
     since: Duration,
     /// Total bytes that had been sent to the client when the stall began.
     sent: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Arrived {
+pub(super) enum ReadOutcome {
     Bytes(usize),
     Nothing,
     End,
@@ -115,7 +115,7 @@ impl Connection {
             input: Vec::new(),
             input_passed: 0,
             is_behind: false,
-            output: Output::default(),
+            output: OutputBuffer::default(),
             blocked_on: None,
             postponed_job: None,
             held_invalidations: HeldInvalidations::default(),
@@ -123,7 +123,7 @@ impl Connection {
             readable: true,
             writable: true,
             listed: false,
-            recent_turns: RecentTurns::default(),
+            recent_turns: RecentServiceTimes::default(),
             awaits: false,
             has_messages: false,
             peer_closed: false,
@@ -141,25 +141,25 @@ impl Connection {
     }
 
     /// Marks the connection to be closed immediately. Only the first reason is kept.
-    pub fn end(&mut self, reason: &'static str) {
+    pub fn mark_for_close(&mut self, reason: &'static str) {
         self.ended = true;
         self.end_reason.get_or_insert(reason);
     }
 
-    pub fn log_begin(&self) {
+    pub fn log_connect(&self) {
         let client = self.client();
-        if !matches!(client.origin(), Origin::Node(_)) {
+        if !matches!(client.origin(), ConnectionOrigin::Node(_)) {
             tracing::debug!(
                 client = client.id().0,
-                address = client.origin().peer(),
+                address = client.origin().peer_address(),
                 "client connected"
             );
         }
     }
 
-    pub fn log_end(&self) {
+    pub fn log_disconnect(&self) {
         let client = self.client();
-        if matches!(client.origin(), Origin::Node(_)) {
+        if matches!(client.origin(), ConnectionOrigin::Node(_)) {
             return;
         }
         let reason = match self.end_reason {
@@ -167,14 +167,14 @@ impl Connection {
             None if self.half_closed => "closed by the client",
             None => "closed by the server after the last reply",
         };
-        let address = client.origin().peer();
+        let address = client.origin().peer_address();
         tracing::debug!(client = client.id().0, address, reason, "client disconnected");
     }
 
     /// Reads into `into`, and updates `readable`.
-    pub fn read(&mut self, into: &mut [u8]) -> Arrived {
+    pub fn read(&mut self, into: &mut [u8]) -> ReadOutcome {
         let read = self.socket.read(into);
-        if self.socket.holds_back().is_some() {
+        if self.socket.has_buffered_output().is_some() {
             // The read may have completed the TLS handshake or produced a response to send. Let
             // `flush` find out whether the socket is writable, because guessing here could miss the
             // writability event.
@@ -184,47 +184,53 @@ impl Connection {
             Ok(0) => {
                 self.half_closed = true;
                 self.readable = false;
-                Arrived::End
+                ReadOutcome::End
             }
             Ok(bytes) => {
                 self.readable = self.peer_closed
                     || bytes == into.len()
-                    || self.socket.short_read() == ShortRead::MayHaveMore;
-                Arrived::Bytes(bytes)
+                    || self.socket.short_read_behavior() == ShortRead::MayHaveMore;
+                ReadOutcome::Bytes(bytes)
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 self.readable = false;
-                Arrived::Nothing
+                ReadOutcome::Nothing
             }
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => Arrived::Nothing,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => ReadOutcome::Nothing,
             Err(error) => {
                 let client = self.client().id().0;
-                let address = self.client().origin().peer();
+                let address = self.client().origin().peer_address();
                 if self.socket.is_handshaking() {
                     tracing::debug!(client, address, %error, "TLS handshake failed");
-                    self.end("TLS handshake failed");
+                    self.mark_for_close("TLS handshake failed");
                 } else {
                     tracing::debug!(client, address, %error, "connection lost");
-                    self.end("connection lost");
+                    self.mark_for_close("connection lost");
                 }
-                Arrived::End
+                ReadOutcome::End
             }
         }
     }
 
     /// Reads more bytes from the socket into the input buffer.
-    pub fn read_more(&mut self) -> Arrived {
+    pub fn read_more(&mut self) -> ReadOutcome {
         let have = self.input.len();
-        let missing = self.decoder.expected().map_or(0, |expected| expected.saturating_sub(have));
+        let missing =
+            self.decoder.min_request_length().map_or(0, |expected| expected.saturating_sub(have));
         let mut input = std::mem::take(&mut self.input);
-        let room = if self.is_unknown() { UNKNOWN_READ } else { missing.clamp(READ, LARGE_READ) };
+        let room = if self.is_unauthenticated() {
+            UNAUTHENTICATED_READ_SIZE
+        } else {
+            missing.clamp(READ_SIZE, LARGE_READ)
+        };
         if input.capacity() - have < room {
-            let more = if self.is_unknown() { room } else { room.max(growth(have, missing)) };
+            let more =
+                if self.is_unauthenticated() { room } else { room.max(growth(have, missing)) };
             input.reserve_exact(more);
         }
         input.resize(have + room, 0);
         let arrived = self.read(&mut input[have..]);
-        let bytes = if let Arrived::Bytes(bytes) = arrived { bytes } else { 0 };
+        let bytes = if let ReadOutcome::Bytes(bytes) = arrived { bytes } else { 0 };
         input.truncate(have + bytes);
         self.input = input;
         arrived
@@ -235,10 +241,14 @@ impl Connection {
     /// the number of bytes read, or `None` if there are none or no command is blocked.
     pub fn read_while_blocked(&mut self) -> Option<usize> {
         let waits = matches!(self.blocked_on, Some(Wait::Keys(_)));
-        if !waits || !self.readable || self.ended || self.session.sender() != Sender::Client {
+        if !waits
+            || !self.readable
+            || self.ended
+            || self.session.request_origin() != RequestOrigin::Client
+        {
             return None;
         }
-        let Arrived::Bytes(bytes) = self.read_more() else {
+        let ReadOutcome::Bytes(bytes) = self.read_more() else {
             self.input.shrink_to_fit();
             return None;
         };
@@ -249,8 +259,8 @@ impl Connection {
     /// Appends more of the leader's replies once the client has read most of the earlier ones.
     fn refill_from_tunnel(&mut self) {
         while self.session.tunnel().is_some()
-            && self.output.pending() < REFILLED_BELOW
-            && let Some(piece) = self.session.next_from_tunnel()
+            && self.output.pending_bytes() < REFILLED_BELOW
+            && let Some(piece) = self.session.take_tunnel_replies()
         {
             self.output.append(piece);
         }
@@ -258,7 +268,7 @@ impl Connection {
 
     /// Appends more tunnel or snapshot data to the output once the client has read most of what was
     /// there.
-    pub fn refill(&mut self) {
+    pub fn refill_output(&mut self) {
         self.refill_from_tunnel();
         if self.half_closed && !self.session.is_closing() {
             // Stop the transfer when a replica disconnects, because its stream would never end on
@@ -266,23 +276,27 @@ impl Connection {
             self.session.end_transfer();
         }
         while self.session.has_transfer()
-            && self.output.pending() < REFILLED_BELOW
-            && let Some(piece) = self.session.next_of_transfer()
+            && self.output.pending_bytes() < REFILLED_BELOW
+            && let Some(piece) = self.session.next_transfer_chunk()
         {
-            let start = self.output.end();
+            let start = self.output.end_offset();
             self.output.append(piece);
-            self.output.replied(start, None);
+            self.output.finish_reply(start, None);
         }
     }
 
     pub fn has_long_output(&self) -> bool {
-        self.output.pending() > SENT_EARLY
+        self.output.pending_bytes() > EARLY_SEND_THRESHOLD
     }
 
     /// Returns the ready queue for this connection's next turn. A large output counts as heavy,
     /// because one large message slows the turns of all its subscribers.
-    pub fn weight(&self) -> Weight {
-        if self.has_long_output() { Weight::Heavy } else { self.recent_turns.weight() }
+    pub fn scheduling_class(&self) -> SchedulingClass {
+        if self.has_long_output() {
+            SchedulingClass::Heavy
+        } else {
+            self.recent_turns.scheduling_class()
+        }
     }
 
     /// Sends up to `most` bytes of replies, stopping when the socket is full or [`MAX_FLUSH_TIME`]
@@ -291,13 +305,13 @@ impl Connection {
         let mut left = most;
         let has_time = || clock::monotonic().saturating_sub(now) < MAX_FLUSH_TIME;
         while left > 0 && (most - left < WRITE || has_time()) {
-            let bytes = self.output.ready();
+            let bytes = self.output.ready_bytes();
             if bytes.is_empty() {
                 break;
             }
             match self.socket.write(&bytes[..bytes.len().min(left).min(WRITE)]) {
                 Ok(sent) => {
-                    self.output.sent(sent);
+                    self.output.mark_sent(sent);
                     left -= sent;
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -307,45 +321,46 @@ impl Connection {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => {
                     tracing::debug!(client = self.client().id().0, %error, "cannot send");
-                    return self.end("connection lost");
+                    return self.mark_for_close("connection lost");
                 }
             }
         }
         match self.socket.flush() {
             Ok(all) => self.writable = all,
-            Err(_) => self.end("connection lost"),
+            Err(_) => self.mark_for_close("connection lost"),
         }
     }
 
     /// Returns whether the client is restricted to receiving messages.
-    pub fn is_listener(&self) -> bool {
-        self.session.is_listener()
+    pub fn is_receive_only(&self) -> bool {
+        self.session.is_subscriber_or_monitor()
     }
 
     /// Returns the output buffer limits that apply to this connection.
-    pub fn output_limit(&self, hot: &Hot) -> OutputLimit {
-        if self.is_listener() { hot.subscriber_output_limit() } else { hot.output_limit() }
+    pub fn output_limit(&self, hot: &HotSettings) -> OutputLimit {
+        if self.is_receive_only() { hot.subscriber_output_limit() } else { hot.output_limit() }
     }
 
     /// Returns the name of the limit that the client has exceeded by reading too slowly, if any.
     /// Must be called regularly.
-    pub fn beyond_output_limit(
+    pub fn exceeded_output_limit(
         &mut self,
         limit: &OutputLimit,
         now: Duration,
     ) -> Option<&'static str> {
-        let over = limit.soft > 0 && self.output.pending() as u64 > limit.soft;
+        let over = limit.soft > 0 && self.output.pending_bytes() as u64 > limit.soft;
         self.over_soft_limit = over.then(|| self.over_soft_limit.unwrap_or(now));
         let over_for = self.over_soft_limit.map(|since| now.saturating_sub(since));
         let stalled_for = self.stalled_for(now);
         // Keep the connection open while a job is running, so that its reply can be delivered.
-        if self.blocked_on == Some(Wait::Job) || self.session.sender().is_trusted() {
+        if self.blocked_on == Some(Wait::Job) || self.session.request_origin().is_trusted() {
             return None;
         }
-        if over_for.is_some_and(|time| time >= limit.soft_time()) {
+        if over_for.is_some_and(|time| time >= limit.soft_limit_duration()) {
             return Some("soft limit");
         }
-        let most = if self.session.has_overflowed() { LAST_REPLIES } else { limit.stall_time() };
+        let most =
+            if self.session.exceeded_output_limit() { LAST_REPLIES } else { limit.stall_timeout() };
         stalled_for.is_some_and(|time| time >= most).then_some("nothing is taken")
     }
 
@@ -356,40 +371,40 @@ impl Connection {
         let same = self.stalled.filter(|stall| stall.sent == sent);
         let is_awaited = self.blocked_on == Some(Wait::Output)
             || self.session.has_transfer()
-            || self.session.has_overflowed()
+            || self.session.exceeded_output_limit()
             || self.has_tunnel_ended();
         let waits = is_awaited && !self.writable;
-        self.stalled = waits.then(|| same.unwrap_or(Stall { since: now, sent }));
+        self.stalled = waits.then(|| same.unwrap_or(OutputStall { since: now, sent }));
         self.stalled.map(|stall| now.saturating_sub(stall.since))
     }
 
     /// Returns how many bytes to read when the input buffer is empty.
     pub fn read_size(&self) -> usize {
-        if self.is_unknown() { UNKNOWN_READ } else { READ }
+        if self.is_unauthenticated() { UNAUTHENTICATED_READ_SIZE } else { READ_SIZE }
     }
 
     /// Returns the bytes of buffer and session memory that count toward `maxmemory-clients`.
-    pub fn memory(&self) -> usize {
-        let buffers = self.input.capacity() + self.output.memory() + self.held_messages.bytes;
-        buffers + self.session.memory() + self.socket.memory()
+    pub fn memory_usage(&self) -> usize {
+        let buffers = self.input.capacity() + self.output.memory_usage() + self.held_messages.bytes;
+        buffers + self.session.memory_usage() + self.socket.memory_usage()
     }
 
     /// Returns whether the client has yet to authenticate or complete the TLS handshake.
-    pub fn is_unknown(&self) -> bool {
+    pub fn is_unauthenticated(&self) -> bool {
         self.session.needs_login() || self.socket.is_handshaking()
     }
 
     /// Frees the memory that the decoder retains from an earlier request with many arguments. Any
     /// short incomplete request is then parsed again.
     pub fn shrink_decoder(&mut self) {
-        if self.input.len() <= 2 * READ {
+        if self.input.len() <= 2 * READ_SIZE {
             self.decoder = Decoder::default();
         }
     }
 
     /// Limits the resources held by an unauthenticated client. Called after each of its turns.
     #[cold]
-    pub fn limit_unknown(&mut self) {
+    pub fn limit_unauthenticated(&mut self) {
         self.shrink_decoder();
         let was_reset = self.session.was_reset();
         let sent = self.client().traffic().sent;
@@ -400,23 +415,24 @@ impl Connection {
 
     /// Returns whether there is output to send and the socket is believed to be writable.
     pub fn may_send(&self) -> bool {
-        let held_back = self.socket.holds_back() == Some(true);
-        let waiting = self.output.pending() > 0 || self.output.is_held() || held_back;
+        let held_back = self.socket.has_buffered_output() == Some(true);
+        let waiting =
+            self.output.pending_bytes() > 0 || self.output.is_awaiting_commit() || held_back;
         self.writable && waiting
     }
 
     /// Returns whether more output is ready and the socket has accepted everything so far.
-    pub fn sends_more(&self) -> bool {
-        self.writable && !self.ended && !self.output.ready().is_empty()
+    pub fn has_more_to_send(&self) -> bool {
+        self.writable && !self.ended && !self.output.ready_bytes().is_empty()
     }
 
     /// Frees the buffers and closes the connection.
-    pub fn abandon(&mut self) {
-        (self.input, self.output) = (Vec::new(), Output::default());
+    pub fn discard_and_close(&mut self) {
+        (self.input, self.output) = (Vec::new(), OutputBuffer::default());
         self.postponed_job = None;
         self.session.end_transaction();
         self.blocked_on = None;
-        self.end("killed");
+        self.mark_for_close("killed");
     }
 
     /// Drops requests that were not evaluated, and closes the connection after the last reply.
@@ -431,7 +447,7 @@ impl Connection {
     /// command must not run, because the client may have resent it on another connection, followed
     /// by other commands. This also cancels a wait for keys, unless the command has already run and
     /// its reply is in flight.
-    pub fn is_orphaned(&self) -> bool {
+    pub fn disconnected_while_blocked(&self) -> bool {
         self.peer_closed
             && match self.blocked_on {
                 Some(Wait::Pause(_) | Wait::Leader) => true,
@@ -456,7 +472,7 @@ impl Connection {
 
     /// Closes the connection after its last reply, because this node no longer leads the replicated
     /// server.
-    pub fn leave_leader(&mut self) {
+    pub fn close_on_leadership_loss(&mut self) {
         self.stop_waiting();
         // Stop any transfer instead of waiting for it, because a replica's stream never ends.
         self.session.end_transfer();
@@ -467,7 +483,7 @@ impl Connection {
     /// Returns whether closing the socket now could lose replies. If another request arrives after
     /// the close, the operating system resets the connection and discards any unsent bytes.
     pub fn must_linger(&self) -> bool {
-        !self.peer_closed && !self.is_unknown() && self.socket.has_unsent_bytes()
+        !self.peer_closed && !self.is_unauthenticated() && self.socket.has_unsent_bytes()
     }
 
     /// Returns whether all replies have been sent and no more requests will follow.
@@ -478,8 +494,8 @@ impl Connection {
         (closes || all_answered)
             && !self.session.has_transfer()
             && self.session.tunnel().is_none()
-            && self.output.pending() == 0
-            && self.socket.holds_back() != Some(true)
+            && self.output.pending_bytes() == 0
+            && self.socket.has_buffered_output() != Some(true)
     }
 }
 
@@ -490,7 +506,7 @@ impl Connection {
 /// the argument, so that packet sizes do not determine whether a large argument fits into the
 /// client memory limit.
 fn growth(have: usize, missing: usize) -> usize {
-    if (have / 8..have / 2).contains(&missing) { missing + READ } else { have / 4 }
+    if (have / 8..have / 2).contains(&missing) { missing + READ_SIZE } else { have / 4 }
 }
 
 #[cfg(test)]
@@ -500,12 +516,12 @@ mod tests {
     #[test]
     fn a_long_argument_takes_the_same_memory_however_it_arrives() {
         const LENGTH: usize = 200 << 20;
-        for first in (READ..LARGE_READ).step_by(1000) {
+        for first in (READ_SIZE..LARGE_READ).step_by(1000) {
             let mut capacity = first;
             while capacity < LENGTH {
                 capacity += growth(capacity, LENGTH - capacity);
             }
-            assert_eq!(capacity, LENGTH + READ, "after a first read of {first} bytes");
+            assert_eq!(capacity, LENGTH + READ_SIZE, "after a first read of {first} bytes");
         }
     }
 }

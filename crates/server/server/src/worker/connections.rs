@@ -7,19 +7,19 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth_base::clock;
-use aryavarth_connections::clients::{ClientId, Clients, ConnectionEvent, Origin};
+use aryavarth_connections::clients::{ClientId, Clients, ConnectionEvent, ConnectionOrigin};
 use aryavarth_connections::net::WorkerHandle;
 use aryavarth_connections::net::socket::Socket;
-use aryavarth_connections::session::key_wait::KeyWait;
+use aryavarth_connections::session::key_wait::BlockedOnKeys;
 use mio::Poll;
 use mio::event::Event;
 use slab::Slab;
 
 use super::STEP;
-use super::connection::{Connection, SENT_EARLY};
+use super::connection::{Connection, EARLY_SEND_THRESHOLD};
 use super::deliver::release_messages;
-use super::ready::Ready;
-use super::requests::pause_above;
+use super::ready::ReadyConnections;
+use super::requests::backpressure_threshold;
 use crate::dispatch::Wait;
 use crate::proxy::watch::ParkedWatches;
 use crate::server::Server;
@@ -36,7 +36,7 @@ pub(super) struct Connections {
     pub slab: Slab<Connection>,
     pub tokens: HashMap<ClientId, usize>,
     /// Connections to serve in this round.
-    pub ready: Ready,
+    pub ready: ReadyConnections,
     /// Connections whose replies wait for batches.
     awaiting: Vec<usize>,
     /// Connections with messages to send at the end of the round.
@@ -56,7 +56,7 @@ impl Connections {
             poll,
             slab: Slab::new(),
             tokens: HashMap::new(),
-            ready: Ready::default(),
+            ready: ReadyConnections::default(),
             awaiting: Vec::new(),
             receivers: Vec::new(),
             key_deadlines: BTreeSet::new(),
@@ -68,10 +68,10 @@ impl Connections {
         self.tokens.get(&client).copied()
     }
 
-    pub fn list(&mut self, token: usize) {
+    pub fn mark_ready(&mut self, token: usize) {
         let connection = &mut self.slab[token];
         if !std::mem::replace(&mut connection.listed, true) {
-            self.ready.queue(connection.weight()).push(token);
+            self.ready.queue(connection.scheduling_class()).push(token);
         }
     }
 
@@ -82,7 +82,7 @@ impl Connections {
         connection
             .held_invalidations
             .release(connection.session.protocol(), &mut connection.output);
-        self.list(token);
+        self.mark_ready(token);
     }
 
     /// Retries a client's request after its records have been fetched from disk.
@@ -97,13 +97,13 @@ impl Connections {
 
     /// Marks a connection to be closed, even if it is blocked. It is closed the next time it is
     /// served.
-    pub fn end(&mut self, token: usize, reason: &'static str) {
-        self.slab[token].end(reason);
+    pub fn mark_for_close(&mut self, token: usize, reason: &'static str) {
+        self.slab[token].mark_for_close(reason);
         self.slab[token].blocked_on = None;
-        self.list(token);
+        self.mark_ready(token);
     }
 
-    pub fn note_event(&mut self, token: usize, event: &Event) {
+    pub fn handle_event(&mut self, token: usize, event: &Event) {
         let Some(connection) = self.slab.get_mut(token) else { return };
         let readable = event.is_readable() || event.is_read_closed();
         connection.readable |= readable;
@@ -113,37 +113,38 @@ impl Connections {
         } else if !readable {
             return;
         }
-        self.list(token);
+        self.mark_ready(token);
     }
 
     /// Schedules a connection whose tunnel has become readable or writable.
-    pub fn note_tunnel(&mut self, client: ClientId) {
+    pub fn handle_tunnel_ready(&mut self, client: ClientId) {
         let Some(token) = self.token_of(client) else { return };
         let connection = &mut self.slab[token];
         if let Socket::Tunnel(tunnel) = &connection.socket {
             connection.peer_closed = tunnel.has_peer_finished();
             (connection.readable, connection.writable) = (true, true);
         }
-        self.list(token);
+        self.mark_ready(token);
     }
 
     /// Sends the replies that may be sent `now`. Most of a long output is left for the connection's next turn.
     pub fn send(&mut self, token: usize, now: Duration) {
-        self.send_up_to(SENT_EARLY, token, now);
+        self.send_up_to(EARLY_SEND_THRESHOLD, token, now);
     }
 
     /// Sends a large output. This can take milliseconds, so the caller must recheck its time slice
     /// afterwards.
-    pub fn send_long(&mut self, token: usize) {
+    pub fn send_large_output(&mut self, token: usize) {
         self.send_up_to(SENT_AT_ONCE, token, clock::monotonic());
     }
 
     fn send_up_to(&mut self, most: usize, token: usize, now: Duration) {
         let Some(connection) = self.slab.get_mut(token) else { return };
-        connection
-            .output
-            .release(|queue_id| self.server.data.outcomes(queue_id), connection.session.protocol());
-        connection.note_waits(&self.server.diagnostics, &self.server.stats, self.number, now);
+        connection.output.release_completed_replies(
+            |queue_id| self.server.data.batch_outcomes(queue_id),
+            connection.session.protocol(),
+        );
+        connection.record_latencies(&self.server.diagnostics, &self.server.stats, self.number, now);
         while let Some(publication) = connection.output.next_publication() {
             self.server.publish(publication);
         }
@@ -151,51 +152,54 @@ impl Connections {
         {
             self.server.jobs.submit(*job);
         }
-        connection.refill();
+        connection.refill_output();
         if connection.may_send() {
-            let before = connection.output.pending();
+            let before = connection.output.pending_bytes();
             connection.flush(most, now);
-            let sent = before.saturating_sub(connection.output.pending());
+            let sent = before.saturating_sub(connection.output.pending_bytes());
             if sent > 0 {
                 // A client that receives a large reply is not idle.
                 connection.client().touch(now);
             }
-            connection.client().note_sent(sent);
+            connection.client().record_sent(sent);
             if connection.client().is_replica() {
                 self.server.stats.replication().add_sent(sent as u64);
-            } else if !matches!(connection.client().origin(), Origin::Server(_)) {
-                self.server.stats.worker(self.number).sent(sent as u64);
+            } else if !matches!(connection.client().origin(), ConnectionOrigin::Server(_)) {
+                self.server.stats.worker(self.number).record_sent(sent as u64);
             }
             // Top up the output again, so that the next round has more to send.
-            connection.refill();
+            connection.refill_output();
         }
-        for error in connection.output.take_lost() {
-            self.server.stats.worker(self.number).error(&error);
+        for error in connection.output.take_batch_errors() {
+            self.server.stats.worker(self.number).record_error(&error);
         }
         self.update_memory(token);
         let connection = &mut self.slab[token];
-        let pending = connection.output.pending();
-        connection.client().report_output(pending);
-        if connection.output.is_held() && !std::mem::replace(&mut connection.awaits, true) {
+        let pending = connection.output.pending_bytes();
+        connection.client().report_output_size(pending);
+        if connection.output.is_awaiting_commit()
+            && !std::mem::replace(&mut connection.awaits, true)
+        {
             self.awaiting.push(token);
             self.handle.wake_on_completion();
         }
-        let limits = connection.output_limit(self.server.config.hot());
+        let limits = connection.output_limit(self.server.config.hot_settings());
         // Closing must not drop the reply to a committed write. Any limit on that reply is enforced
         // before the commit.
-        let overflows = limits.hard > 0 && connection.output.backlog() as u64 > limits.hard
-            || connection.session.has_overflowed() && pending == 0;
+        let overflows = limits.hard > 0 && connection.output.backlog_bytes() as u64 > limits.hard
+            || connection.session.exceeded_output_limit() && pending == 0;
         if overflows && !connection.ended {
-            note_output_limit(&self.server.clients, connection, "hard limit");
-            connection.end("output buffer limit");
+            report_output_limit(&self.server.clients, connection, "hard limit");
+            connection.mark_for_close("output buffer limit");
         }
         if matches!(connection.blocked_on, Some(Wait::Output))
-            && connection.output.waiting() <= pause_above(&self.server.config, connection) / 2
+            && connection.output.queued_bytes()
+                <= backpressure_threshold(&self.server.config, connection) / 2
         {
             self.resume(token);
         }
-        if self.slab[token].sends_more() {
-            self.list(token);
+        if self.slab[token].has_more_to_send() {
+            self.mark_ready(token);
         }
         let connection = &mut self.slab[token];
         // In a cluster, linger until the replies are out, because every leadership transfer closes
@@ -235,17 +239,17 @@ impl Connections {
         if connection.ended || connection.session.is_closing() {
             return;
         }
-        let start = connection.output.end();
+        let start = connection.output.end_offset();
         write(&self.server, connection);
         if connection.ended {
-            return self.list(token);
+            return self.mark_ready(token);
         }
-        if connection.output.end() == start {
+        if connection.output.end_offset() == start {
             return;
         }
-        connection.output.replied(start, None);
+        connection.output.finish_reply(start, None);
         if connection.has_long_output() {
-            self.send_long(token);
+            self.send_large_output(token);
         } else if !std::mem::replace(&mut connection.has_messages, true) {
             self.receivers.push(token);
         }
@@ -274,7 +278,7 @@ impl Connections {
     }
 
     /// Cancels a connection's wait for keys, if it has one, and removes it from the wait queues.
-    pub fn end_key_wait(&mut self, token: usize) -> Option<KeyWait> {
+    pub fn end_key_wait(&mut self, token: usize) -> Option<BlockedOnKeys> {
         let key_wait = self.forget_key_wait(token)?;
         self.server.data.remove_waiter(key_wait.queue_id, &key_wait.waiter);
         Some(key_wait)
@@ -282,7 +286,7 @@ impl Connections {
 
     /// Clears a connection's wait for keys without touching the wait queues, as is appropriate once
     /// its command has been served.
-    pub fn forget_key_wait(&mut self, token: usize) -> Option<KeyWait> {
+    pub fn forget_key_wait(&mut self, token: usize) -> Option<BlockedOnKeys> {
         let key_wait = self.slab[token].session.end_key_wait()?;
         if let Some(moment) = key_wait.waiter.until {
             self.key_deadlines.remove(&(moment, token));
@@ -294,15 +298,15 @@ impl Connections {
         self.slab[token].client().unblock();
         self.end_key_wait(token);
         let mut connection = self.slab.remove(token);
-        connection.log_end();
+        connection.log_disconnect();
         // Marking the client as killed also cancels any job that is running for it.
         connection.client().mark_killed();
         self.tokens.remove(&connection.client().id());
-        self.server.leave(&mut connection.session);
+        self.server.clean_up_session(&mut connection.session);
         self.server.clients.remove(connection.client().id());
-        self.server.data.memory().change(connection.counted, 0);
+        self.server.data.client_memory().update_usage(connection.counted, 0);
         // The worker's lists may still contain this connection's token.
-        self.handle.connections().fetch_sub(1, Ordering::Relaxed);
+        self.handle.connection_count().fetch_sub(1, Ordering::Relaxed);
         let client = connection.client().id();
         let is_stopping = self.server.data.shutdown().is_requested();
         self.server.shutdown_clients.close_or_hold(client, connection.socket, is_stopping);
@@ -310,9 +314,9 @@ impl Connections {
 }
 
 /// Logs and counts a client that is disconnected because it reads its replies too slowly.
-pub(super) fn note_output_limit(clients: &Clients, connection: &Connection, why: &str) {
+pub(super) fn report_output_limit(clients: &Clients, connection: &Connection, why: &str) {
     let client = connection.client().id().0;
-    let pending = connection.output.pending();
+    let pending = connection.output.pending_bytes();
     tracing::warn!(client, pending, "connection closed: output buffer limit exceeded ({why})");
-    clients.note(ConnectionEvent::OverOutputLimit);
+    clients.record_event(ConnectionEvent::OverOutputLimit);
 }

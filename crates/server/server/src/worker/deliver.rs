@@ -8,16 +8,16 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use aryavarth_base::clock;
-use aryavarth_connections::clients::message::Content;
-use aryavarth_connections::clients::{Clients, Delivery, Kind};
-use aryavarth_connections::net::Output;
-use aryavarth_connections::notify::Addressing;
+use aryavarth_connections::clients::message::PushContent;
+use aryavarth_connections::clients::{Clients, PushDelivery, SubscriptionKind};
+use aryavarth_connections::net::OutputBuffer;
+use aryavarth_connections::notify::RecipientSearch;
 use aryavarth_resp::{Protocol, Reply};
 use aryavarth_settings::LiveConfig;
 
 use super::STEP;
-use super::connection::{Connection, SENT_EARLY};
-use super::connections::{Connections, note_output_limit};
+use super::connection::{Connection, EARLY_SEND_THRESHOLD};
+use super::connections::{Connections, report_output_limit};
 use super::requests::MAX_UNSENT;
 use crate::dispatch::Wait;
 
@@ -33,11 +33,11 @@ const MAX_HELD: usize = 16 << 10;
 /// Messages that the worker has received but not yet delivered to its clients.
 #[derive(Default)]
 pub(super) struct Deliveries {
-    pub queue: VecDeque<Delivery>,
+    pub queue: VecDeque<PushDelivery>,
     /// Number of recipients that have already been given the first queued message.
     recipients: usize,
-    /// The progress made in finding the recipients of the first [`Content::Unaddressed`].
-    addressing: Addressing,
+    /// The progress made in finding the recipients of the first [`PushContent::Unaddressed`].
+    addressing: RecipientSearch,
 }
 
 impl Deliveries {
@@ -48,11 +48,13 @@ impl Deliveries {
         }
         let begun = clock::monotonic();
         while let Some(delivery) = self.queue.pop_front() {
-            if let Content::Unaddressed(messages) = &delivery.content {
+            if let PushContent::Unaddressed(messages) = &delivery.content {
                 let notifier = &connections.server.notifier;
-                if let Some(next) =
-                    notifier.address(messages, &mut self.addressing, connections.number)
-                {
+                if let Some(next) = notifier.resolve_next_recipients(
+                    messages,
+                    &mut self.addressing,
+                    connections.number,
+                ) {
                     self.queue.push_front(delivery);
                     next.into_iter().rev().for_each(|delivery| self.queue.push_front(delivery));
                     if clock::monotonic().saturating_sub(begun) >= STEP {
@@ -60,9 +62,10 @@ impl Deliveries {
                     }
                     continue;
                 }
-                self.addressing = Addressing::default();
+                self.addressing = RecipientSearch::default();
             }
-            let at_once = if delivery.content.length() > SENT_EARLY { 1 } else { AT_ONCE };
+            let at_once =
+                if delivery.content.length() > EARLY_SEND_THRESHOLD { 1 } else { AT_ONCE };
             for portion in delivery.to[self.recipients..].chunks(at_once) {
                 for client in portion {
                     if let Some(token) = connections.token_of(*client) {
@@ -87,7 +90,7 @@ impl Deliveries {
                 return;
             }
             self.recipients = 0;
-            connections.server.notifier.delivered(&delivery);
+            connections.server.notifier.mark_delivered(&delivery);
             if clock::monotonic().saturating_sub(begun) >= STEP {
                 return;
             }
@@ -102,35 +105,35 @@ fn deliver_to(
     clients: &Clients,
     config: &LiveConfig,
     connection: &mut Connection,
-    content: &Content,
+    content: &PushContent,
     receivers: usize,
 ) {
     let protocol = connection.session.protocol();
     if connection.session.is_lent() {
         let held = &mut connection.held_messages;
-        held.bytes += size_of::<Content>() + content.length();
+        held.bytes += size_of::<PushContent>() + content.length();
         held.contents.push(content.clone());
-        let hard = config.hot().subscriber_output_limit().hard;
+        let hard = config.hot_settings().subscriber_output_limit().hard;
         if held.bytes as u64 > if hard > 0 { hard } else { MAX_UNSENT } {
-            note_output_limit(clients, connection, "messages");
-            connection.end("output buffer limit");
+            report_output_limit(clients, connection, "messages");
+            connection.mark_for_close("output buffer limit");
         }
         return;
     }
-    if !content.concerns(connection.session.receiver(), protocol) {
+    if !content.is_wanted_by(connection.session.push_state(), protocol) {
         return;
     }
-    if let Content::Invalidation(keys) = content
+    if let PushContent::Invalidation(keys) = content
         && connection.blocked_on == Some(Wait::Job)
     {
         return connection.held_invalidations.add(keys.clone());
     }
-    let hard = connection.output_limit(config.hot()).hard;
+    let hard = connection.output_limit(config.hot_settings()).hard;
     // Apply a fallback limit, because a tracking client that never reads has no configured one.
     let most = if hard > 0 { hard } else { MAX_UNSENT };
-    if (connection.output.pending() + content.length()) as u64 > most {
-        note_output_limit(clients, connection, "messages");
-        return connection.end("output buffer limit");
+    if (connection.output.pending_bytes() + content.length()) as u64 > most {
+        report_output_limit(clients, connection, "messages");
+        return connection.mark_for_close("output buffer limit");
     }
     write(content, protocol, &mut connection.output, receivers);
 }
@@ -139,7 +142,7 @@ fn deliver_to(
 /// subscriptions.
 #[derive(Default)]
 pub(crate) struct HeldMessages {
-    contents: Vec<Content>,
+    contents: Vec<PushContent>,
     pub bytes: usize,
 }
 
@@ -168,30 +171,30 @@ impl HeldInvalidations {
         }
     }
 
-    pub fn release(&mut self, protocol: Protocol, output: &mut Output) {
+    pub fn release(&mut self, protocol: Protocol, output: &mut OutputBuffer) {
         for keys in std::mem::take(self).keys {
-            write(&Content::Invalidation(keys), protocol, output, 1);
+            write(&PushContent::Invalidation(keys), protocol, output, 1);
         }
     }
 }
 
 /// Appends a message to the output of one of `receivers` clients.
-fn write(content: &Content, protocol: Protocol, output: &mut Output, receivers: usize) {
+fn write(content: &PushContent, protocol: Protocol, output: &mut OutputBuffer, receivers: usize) {
     let mut reply = Reply::new(output.buffer(), protocol);
     match content {
-        Content::Message { kind, name, rest, .. } => {
-            reply.push(if *kind == Kind::Pattern { 4 } else { 3 });
+        PushContent::Message { kind, name, rest, .. } => {
+            reply.push(if *kind == SubscriptionKind::Pattern { 4 } else { 3 });
             match kind {
-                Kind::Channel => reply.bulk(b"message"),
-                Kind::Shard => reply.bulk(b"smessage"),
-                Kind::Pattern => {
+                SubscriptionKind::Channel => reply.bulk(b"message"),
+                SubscriptionKind::Shard => reply.bulk(b"smessage"),
+                SubscriptionKind::Pattern => {
                     reply.bulk(b"pmessage");
                     reply.bulk(name);
                 }
             }
             output.append_shared(rest, receivers);
         }
-        Content::Invalidation(keys) => {
+        PushContent::Invalidation(keys) => {
             match protocol {
                 Protocol::Three => reply.push(2),
                 Protocol::Two => {
@@ -208,13 +211,13 @@ fn write(content: &Content, protocol: Protocol, output: &mut Output, receivers: 
                 None => reply.null(),
             }
         }
-        Content::BrokenRedirection(client) => {
+        PushContent::BrokenRedirection(client) => {
             reply.push(2);
             reply.bulk(b"tracking-redir-broken");
             reply.integer(client.0 as i64);
         }
-        Content::Unaddressed(_) => {}
-        Content::Line(line) => {
+        PushContent::Unaddressed(_) => {}
+        PushContent::Line(line) => {
             output.buffer().push(b'+');
             output.append_shared(line, receivers);
         }

@@ -13,7 +13,7 @@
 //! across many buffers is stopped early. The total can exceed the limit by one connection's
 //! allowance per worker, which is the soft output limit plus one reply.
 
-use aryavarth_connections::net::Message;
+use aryavarth_connections::net::WorkerMessage;
 
 use super::connections::Connections;
 
@@ -22,17 +22,17 @@ impl Connections {
     /// the limit.
     pub(super) fn update_memory(&mut self, token: usize) {
         let connection = &mut self.slab[token];
-        let memory = connection.memory();
+        let memory = connection.memory_usage();
         let counted = std::mem::replace(&mut connection.counted, memory);
         if memory == counted {
             return;
         }
         // The memory of an internal replay counts toward the total, but never causes the replay or
         // a client to be disconnected.
-        if !connection.session.sender().is_trusted() {
+        if !connection.session.request_origin().is_trusted() {
             connection.client().report_memory(memory);
         }
-        self.server.data.memory().change(counted, memory);
+        self.server.data.client_memory().update_usage(counted, memory);
         if memory > counted {
             self.evict();
         }
@@ -40,33 +40,34 @@ impl Connections {
 
     /// Disconnects the clients with the largest buffers while the total exceeds the limit.
     pub(super) fn evict(&mut self) {
-        let limit = self.server.config.hot().clients_memory();
-        let limit = self.server.data.memory().budget(limit).limit;
-        let total = self.server.data.memory().total();
-        self.server.data.memory().note_demand(total);
+        let limit = self.server.config.hot_settings().max_client_memory();
+        let limit = self.server.data.client_memory().budget(limit).limit;
+        let total = self.server.data.client_memory().total_bytes();
+        self.server.data.client_memory().record_demand(total);
         if total <= limit {
             return;
         }
         for victim in self.server.clients.evict(limit) {
             tracing::info!(
                 client = victim.id().0,
-                address = victim.origin().peer(),
-                bytes = victim.memory(),
+                address = victim.origin().peer_address(),
+                bytes = victim.memory_usage(),
                 "client disconnected: the total size of client buffers exceeds maxmemory-clients"
             );
-            if victim.worker() != self.number {
-                self.server.workers.all()[victim.worker()].send(Message::Kill(victim.id()));
+            if victim.worker_index() != self.number {
+                self.server.workers.all()[victim.worker_index()]
+                    .send(WorkerMessage::Kill(victim.id()));
             } else if let Some(token) = self.token_of(victim.id()) {
-                self.abandon(token);
+                self.free_killed_connection(token);
             }
         }
     }
 
     /// Frees the buffers of a connection that was killed.
-    pub(super) fn abandon(&mut self, token: usize) {
-        self.slab[token].abandon();
+    pub(super) fn free_killed_connection(&mut self, token: usize) {
+        self.slab[token].discard_and_close();
         // The total shrinks, so this evicts no other client.
         self.update_memory(token);
-        self.list(token);
+        self.mark_ready(token);
     }
 }

@@ -9,14 +9,14 @@ use std::time::Duration;
 use aryavarth_base::clock;
 use aryavarth_connections::clients::{ClientId, UnblockReply};
 use aryavarth_connections::net::handle::JobDone;
-use aryavarth_connections::session::key_wait::KeyWait;
-use aryavarth_keyspace::Sender;
+use aryavarth_connections::session::key_wait::BlockedOnKeys;
+use aryavarth_keyspace::RequestOrigin;
 use aryavarth_resp::{Command as Request, Reply};
 use aryavarth_write_path::QueueId;
 
 use super::{STEP, Worker};
-use crate::dispatch::{Wait, has_lost_keys};
-use crate::run::Turn;
+use crate::dispatch::{Wait, has_lost_shard};
+use crate::run::RequestExecutor;
 
 const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 const STATE_CHANGED: &str = "UNBLOCKED the server has become a replica, or replaces its data";
@@ -25,7 +25,7 @@ const STOPPING: &str = "TRYAGAIN The node is stopping; nothing was written";
 impl Worker {
     /// Replies to blocked clients whose deadline has passed, or reruns their commands, for about
     /// one [`STEP`].
-    pub(super) fn end_late_key_waits(&mut self, now: Duration) {
+    pub(super) fn expire_key_waits(&mut self, now: Duration) {
         while let Some((moment, token)) = self.connections.key_deadlines.first().copied()
             && moment <= now
             && clock::monotonic().saturating_sub(now) < STEP
@@ -65,7 +65,7 @@ impl Worker {
             UnblockReply::Timeout => self.answer_key_wait(token, |reply| reply.null_array()),
             UnblockReply::Error => self.answer_key_wait(token, |reply| reply.error(UNBLOCKED)),
             UnblockReply::Stopping => {
-                self.connections.slab[token].output.note_retry();
+                self.connections.slab[token].output.mark_retryable();
                 self.answer_key_wait(token, |reply| reply.error(STOPPING));
             }
             UnblockReply::StateChanged => {
@@ -87,12 +87,12 @@ impl Worker {
             let connection = &mut self.connections.slab[token];
             if connection.socket.is_abandoned() {
                 connection.peer_closed = true;
-                self.connections.list(token);
+                self.connections.mark_ready(token);
                 continue;
             }
             let key_wait = connection.session.key_wait();
             let is_lost = key_wait
-                .is_some_and(|wait| has_lost_keys(self.server.cluster.as_deref(), wait.needed));
+                .is_some_and(|wait| has_lost_shard(self.server.cluster.as_deref(), wait.needed));
             if is_lost && connection.client().unblock() {
                 self.evaluate_again(token);
             }
@@ -102,7 +102,9 @@ impl Worker {
     /// Re-evaluates a blocked command as if the client had just sent it. If the shard has a new
     /// leader, the command is redirected or forwarded.
     fn evaluate_again(&mut self, token: usize) {
-        let Some(KeyWait { waiter, .. }) = self.connections.end_key_wait(token) else { return };
+        let Some(BlockedOnKeys { waiter, .. }) = self.connections.end_key_wait(token) else {
+            return;
+        };
         let connection = &mut self.connections.slab[token];
         let mut input = waiter.request.args().iter().collect::<Request>().packed();
         input.append(&mut connection.input);
@@ -112,8 +114,13 @@ impl Worker {
 
     /// Serves the commands that wait for keys that another thread has written.
     pub(super) fn serve_waiters(&mut self, queue_id: QueueId) {
-        let mut turn =
-            Turn::new(&self.server, self.number, Sender::Client, &self.cold_reads, &self.touched);
+        let mut turn = RequestExecutor::new(
+            &self.server,
+            self.number,
+            RequestOrigin::Client,
+            &self.cold_reads,
+            &self.touched,
+        );
         let waiters = turn.access.queue(queue_id).waiters();
         let may_delay_writers = waiters.are_interrupted();
         waiters.resume();

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_base::clock;
-use aryavarth_connections::clients::Origin;
+use aryavarth_connections::clients::ConnectionOrigin;
 use aryavarth_connections::net::socket::Socket;
 use mio::Events;
 use mio::net::UnixStream as Watched;
@@ -53,7 +53,7 @@ impl ManualWorker {
         socket.set_nonblocking(true).map_err(failed())?;
         let mut worker = worker.map_err(failed())?;
         let socket = Socket::Unix(Watched::from_std(socket));
-        worker.connections.place(socket, Origin::File("peer".into()));
+        worker.connections.assign_to_worker(socket, ConnectionOrigin::File("peer".into()));
         Ok(ManualWorker { worker, events: Events::with_capacity(16), peer, output: Vec::new() })
     }
 
@@ -78,15 +78,15 @@ impl ManualWorker {
 
     /// Sends a short request and has the worker evaluate it, without waiting for the reply.
     #[cfg(test)]
-    pub(crate) fn ask(&mut self, bytes: &[u8]) {
+    pub(crate) fn send_without_waiting(&mut self, bytes: &[u8]) {
         self.peer.write_all(bytes).expect("a few bytes have room");
         // Poll twice, because the bytes may arrive only with the second event.
-        (0..2).for_each(|_| self.look(Duration::ZERO));
+        (0..2).for_each(|_| self.run_round(Duration::ZERO));
     }
 
     /// Takes the reply bytes received so far.
     pub(crate) fn take_output(&mut self) -> Vec<u8> {
-        self.look(Duration::ZERO);
+        self.run_round(Duration::ZERO);
         std::mem::take(&mut self.output)
     }
 
@@ -106,7 +106,7 @@ impl ManualWorker {
         let mut wait = Duration::ZERO;
         // Run an extra round even if the worker looks idle, because an event may still be pending.
         for looks in 0.. {
-            self.look(wait);
+            self.run_round(wait);
             match self.idle_state() {
                 Some(idle_state) if looks > 1 => return idle_state,
                 Some(_) => {}
@@ -119,9 +119,9 @@ impl ManualWorker {
     }
 
     /// Runs one event loop iteration, waiting up to `longest` for events.
-    fn look(&mut self, longest: Duration) {
+    fn run_round(&mut self, longest: Duration) {
         self.worker.poll_once(&mut self.events, longest).expect("polling for events works");
-        self.worker.server.jobs.work_off(&self.worker.server);
+        self.worker.server.jobs.run_queued_inline(&self.worker.server);
         self.receive();
     }
 
@@ -138,7 +138,8 @@ impl ManualWorker {
         let Some((_, connection)) = self.worker.connections.slab.iter().next() else {
             return Some(IdleState::Closed);
         };
-        let is_idle = !connection.listed && !connection.awaits && connection.output.pending() == 0;
+        let is_idle =
+            !connection.listed && !connection.awaits && connection.output.pending_bytes() == 0;
         match connection.blocked_on {
             None if is_idle => Some(IdleState::Listening),
             // All jobs have finished by now, so the client must be waiting for replicas.

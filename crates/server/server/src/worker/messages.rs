@@ -4,10 +4,10 @@
 use std::sync::atomic::Ordering;
 
 use aryavarth_base::clock;
-use aryavarth_connections::clients::{Origin, UnblockReply};
-use aryavarth_connections::net::handle::{JobDone, Message};
+use aryavarth_connections::clients::{ConnectionOrigin, UnblockReply};
+use aryavarth_connections::net::handle::{JobDone, WorkerMessage};
 use aryavarth_connections::net::socket::Socket;
-use aryavarth_connections::stats::{Awaited, Unfinished};
+use aryavarth_connections::stats::{PendingCommandStats, TimedRequest};
 use aryavarth_keyspace::error::WRONG_LENGTH;
 use aryavarth_resp::{ErrorKind, Reply, is_one_reply};
 
@@ -23,51 +23,67 @@ impl Worker {
         while let Some(message) = self.inbox.pop_front() {
             let connections = &mut self.connections;
             match message {
-                Message::Connection(socket, origin) => _ = connections.adopt(None, socket, origin),
-                Message::Console(socket, origin, login) => {
-                    if let Some(token) = connections.adopt(None, socket, origin) {
-                        connections.slab[token].session.serve_console(login);
+                WorkerMessage::Connection(socket, origin) => {
+                    _ = connections.register_connection(None, socket, origin)
+                }
+                WorkerMessage::Console(socket, origin, login) => {
+                    if let Some(token) = connections.register_connection(None, socket, origin) {
+                        connections.slab[token].session.configure_for_console(login);
                     }
                 }
-                Message::PeerRequests { requests, from, login, protocol, database, state } => {
-                    let Some(call) = AcceptedCall::of(&self.server.parked_watches, state) else {
-                        requests.refuse(watch::LOST);
+                WorkerMessage::PeerRequests {
+                    requests,
+                    from,
+                    login,
+                    protocol,
+                    database,
+                    state,
+                } => {
+                    let Some(call) = AcceptedCall::accept(&self.server.parked_watches, state)
+                    else {
+                        requests.reject_with_error(watch::LOST);
                         continue;
                     };
-                    connections.handle.connections().fetch_add(1, Ordering::Relaxed);
+                    connections.handle.connection_count().fetch_add(1, Ordering::Relaxed);
                     let socket = Socket::PeerRequests(Box::new(requests));
-                    if let Some(token) = connections.adopt(None, socket, Origin::Node(from)) {
-                        connections.slab[token].session.serve_node(login, protocol, database);
+                    if let Some(token) =
+                        connections.register_connection(None, socket, ConnectionOrigin::Node(from))
+                    {
+                        connections.slab[token]
+                            .session
+                            .configure_for_peer(login, protocol, database);
                         call.prepare(&mut connections.slab[token].session);
                     }
                 }
-                Message::Tunnel(tunnel, session) => connections.adopt_tunnel(tunnel, &session),
-                Message::TunnelsReady(clients) => {
-                    clients.into_iter().for_each(|client| connections.note_tunnel(client));
+                WorkerMessage::Tunnel(tunnel, session) => {
+                    connections.adopt_tunnel(tunnel, &session)
                 }
-                Message::Done(done) => self.finish_job(done),
-                Message::Fetched(clients) => {
+                WorkerMessage::TunnelsReady(clients) => {
+                    clients.into_iter().for_each(|client| connections.handle_tunnel_ready(client));
+                }
+                WorkerMessage::Done(done) => self.finish_job(done),
+                WorkerMessage::Fetched(clients) => {
                     clients.into_iter().for_each(|client| connections.retry(client));
                 }
-                Message::Unblock(client, reply) => self.unblock(client, reply),
-                Message::ServeWaiters(queue_id) => self.serve_waiters(queue_id),
-                Message::Refill(client) => {
+                WorkerMessage::Unblock(client, reply) => self.unblock(client, reply),
+                WorkerMessage::ServeWaiters(queue_id) => self.serve_waiters(queue_id),
+                WorkerMessage::Refill(client) => {
                     if let Some(token) = connections.token_of(client) {
-                        connections.list(token);
+                        connections.mark_ready(token);
                     }
                 }
-                Message::Kill(client) => {
+                WorkerMessage::Kill(client) => {
                     if let Some(token) = connections.token_of(client) {
-                        connections.end(token, "killed");
+                        connections.mark_for_close(token, "killed");
                     }
                 }
-                Message::CheckLogins => {
+                WorkerMessage::CheckLogins => {
                     connections.close_revoked();
                     self.subscription_check.begin(connections);
                 }
-                Message::Deliver(deliveries) => self.deliveries.queue.extend(deliveries),
-                Message::Resume => self.acceptor.accept_all(connections),
-                Message::Stop => self.stop(),
+                WorkerMessage::Deliver(deliveries) => self.deliveries.queue.extend(deliveries),
+                WorkerMessage::Resume => self.acceptor.accept_all(connections),
+                WorkerMessage::Stop => self.stop(),
             }
             if clock::monotonic().saturating_sub(begun) >= STEP {
                 break;
@@ -78,15 +94,17 @@ impl Worker {
 
     /// Records the statistics of a command whose job has ended, and appends its reply.
     pub(super) fn finish_job(&mut self, mut done: JobDone) {
-        if let Some(Unfinished { command, began, awaited, outcome, slow }) = done.unfinished {
+        if let Some(PendingCommandStats { command, began, awaited, outcome, slow }) =
+            done.unfinished
+        {
             let now = clock::monotonic();
             let took = now.saturating_sub(began);
             let stats = self.server.stats.worker(self.number);
-            stats.ran(command, took, outcome);
-            if let Some(Awaited { kind, read_at }) = awaited {
-                stats.waited(kind, now.saturating_sub(read_at), 1);
+            stats.record_call(command, took, outcome);
+            if let Some(TimedRequest { kind, read_at }) = awaited {
+                stats.record_reply_latency(kind, now.saturating_sub(read_at), 1);
             }
-            self.server.diagnostics.note_time(took, || slow);
+            self.server.diagnostics.record_duration(took, || slow);
         }
         let Some(token) = self.connections.token_of(done.client) else { return };
         self.connections.forget_key_wait(token);
@@ -97,11 +115,11 @@ impl Worker {
         // Check the flag directly, because a job cancelled by a kill may finish before the kill
         // message arrives.
         if connection.client().flags().killed.load(Ordering::Relaxed) {
-            return self.connections.end(token, "killed");
+            return self.connections.mark_for_close(token, "killed");
         }
-        if let Some(Awaited { kind, read_at }) = connection.session.end_forwarding() {
+        if let Some(TimedRequest { kind, read_at }) = connection.session.end_forwarding() {
             let wait = clock::monotonic().saturating_sub(read_at);
-            self.server.stats.worker(self.number).waited(kind, wait, 1);
+            self.server.stats.worker(self.number).record_reply_latency(kind, wait, 1);
         } else if !is_transaction && !done.reply.is_empty() && !is_one_reply(&done.reply) {
             // Treat a malformed reply as it is treated for a command run on the worker. Forwarded
             // replies were validated by the node that produced them.
@@ -122,20 +140,22 @@ impl Worker {
             connection.session.close();
             done.reply.clear();
         }
-        if is_transaction && connection.session.is_receiver() {
+        if is_transaction && connection.session.receives_push_messages() {
             self.subscription_check.add(token);
         }
         if done.may_retry {
-            connection.output.note_retry();
+            connection.output.mark_retryable();
         }
-        let start = connection.output.end();
+        let start = connection.output.end_offset();
         let is_empty = done.reply.is_empty();
         connection.output.append(done.reply);
         if !connection.session.wants_reply() {
             connection.output.truncate(start);
-            done.depends.into_iter().for_each(|batch| connection.output.depends_silently(batch));
+            done.depends
+                .into_iter()
+                .for_each(|batch| connection.output.add_batch_dependency(batch));
         } else if !is_empty {
-            connection.output.replied(start, done.depends);
+            connection.output.finish_reply(start, done.depends);
         }
         self.connections.resume(token);
         release_messages(&mut self.connections, token);
@@ -155,7 +175,7 @@ impl Worker {
             if !matches!(self.connections.slab[token].socket, Socket::PeerRequests(_)) {
                 self.connections.slab[token].stop_waiting();
                 self.connections.slab[token].session.close();
-                self.connections.list(token);
+                self.connections.mark_ready(token);
             }
         }
     }

@@ -10,33 +10,33 @@ use std::time::Duration;
 
 use aryavarth::KvStore;
 use aryavarth::disk::sim::SimDisk;
-use aryavarth_connections::stats::Kind;
+use aryavarth_connections::stats::TimedRequestKind;
 use aryavarth_keyspace::write_lock::WriteLock;
-use aryavarth_node::Start;
-use aryavarth_settings::{Config, Sources};
+use aryavarth_node::StartupMode;
+use aryavarth_settings::{Config, ConfigSources};
 use aryavarth_topology::ShardId;
 use aryavarth_write_path::{
-    Accepted, BatchError, BatchNumber, Locked, Log, Proposed, QueueId, QueueIds, Routing,
-    WriteQueues,
+    BatchError, BatchNumber, Locked, Log, ProposalStatus, ProposedBatch, QueueId, QueueIds,
+    QueueRouting, WriteQueues,
 };
 
 use crate::server::Server;
-use crate::startup::assemble;
+use crate::startup::build_server;
 use crate::tls::{self, Tls};
 use crate::worker::{IdleState, ManualWorker};
 
 /// How long a batch stays in flight.
-const FLIGHT: Duration = Duration::from_millis(2);
+const COMPLETION_DELAY: Duration = Duration::from_millis(2);
 
 /// The in-flight batches of all queues.
-type Sky = Arc<Mutex<VecDeque<(QueueId, Arc<Proposed>)>>>;
+type InFlightBatches = Arc<Mutex<VecDeque<(QueueId, Arc<ProposedBatch>)>>>;
 
-struct SlowLog(QueueId, Sky);
+struct SlowLog(QueueId, InFlightBatches);
 
 impl Log for SlowLog {
-    fn propose(&self, batch: &Arc<Proposed>) -> Result<Accepted, BatchError> {
+    fn propose(&self, batch: &Arc<ProposedBatch>) -> Result<ProposalStatus, BatchError> {
         self.1.lock().unwrap().push_back((self.0, Arc::clone(batch)));
-        Ok(Accepted::InFlight)
+        Ok(ProposalStatus::InFlight)
     }
 
     fn complete_after(&self, number: BatchNumber) {
@@ -45,23 +45,23 @@ impl Log for SlowLog {
 }
 
 /// A thread that applies in-flight batches to the store and completes them.
-struct Ground(Arc<AtomicBool>, JoinHandle<()>);
+struct CompletionThread(Arc<AtomicBool>, JoinHandle<()>);
 
-impl Ground {
-    fn start(sky: Sky, store: KvStore, write_queues: WriteQueues) -> Ground {
+impl CompletionThread {
+    fn start(sky: InFlightBatches, store: KvStore, write_queues: WriteQueues) -> CompletionThread {
         let over = Arc::new(AtomicBool::new(false));
         let reported = Arc::clone(&over);
         let thread = std::thread::spawn(move || {
             while !reported.load(Ordering::Acquire) {
-                std::thread::sleep(FLIGHT);
+                std::thread::sleep(COMPLETION_DELAY);
                 let landed = sky.lock().unwrap().pop_front();
                 if let Some((queue_id, proposed)) = landed {
                     store.write_unsynced(&proposed.batch).unwrap();
-                    write_queues.of(queue_id).completed(proposed.number);
+                    write_queues.get(queue_id).on_batches_completed(proposed.number);
                 }
             }
         });
-        Ground(over, thread)
+        CompletionThread(over, thread)
     }
 
     fn end(self) {
@@ -72,26 +72,28 @@ impl Ground {
 
 /// Creates a threadless server with two queues, chosen by whether a key's first byte is even or
 /// odd.
-fn server(sky: &Sky) -> Arc<Server> {
+fn server(sky: &InFlightBatches) -> Arc<Server> {
     let mut config = Config::default();
     config.dir = PathBuf::from("/store");
     config.io_threads = 1;
     let tls = Tls::new(tls::load(&config).unwrap());
     let disk = Arc::new(SimDisk::new());
-    let (mut server, _) = assemble(disk, config, &Sources::default(), tls, &Start::Resume).unwrap();
-    let slow =
-        |shard| Arc::new(SlowLog(QueueId::of(ShardId(shard)), Arc::clone(sky))) as Arc<dyn Log>;
+    let (mut server, _) =
+        build_server(disk, config, &ConfigSources::default(), tls, &StartupMode::Resume).unwrap();
+    let slow = |shard| {
+        Arc::new(SlowLog(QueueId::from_shard(ShardId(shard)), Arc::clone(sky))) as Arc<dyn Log>
+    };
     Arc::get_mut(&mut Arc::get_mut(&mut server).unwrap().data)
         .unwrap()
-        .replace_queues(WriteQueues::new(Routing::FirstByte { count: 2 }, [slow(1), slow(2)]));
+        .replace_queues(WriteQueues::new(QueueRouting::FirstByte { count: 2 }, [slow(1), slow(2)]));
     server
 }
 
 /// Sends `lines` as one pipeline to a server with two queues, and returns the reply lines.
 fn answers(lines: &[&str]) -> Vec<String> {
-    let sky = Sky::default();
+    let sky = InFlightBatches::default();
     let server = server(&sky);
-    let ground = Ground::start(
+    let ground = CompletionThread::start(
         sky,
         server.data.store_for_tests().clone(),
         server.data.queues_for_tests().clone(),
@@ -101,7 +103,7 @@ fn answers(lines: &[&str]) -> Vec<String> {
     assert_eq!(connection.send(script.as_bytes()), IdleState::Listening);
     let (output, _) = connection.finish();
     ground.end();
-    assert!(server.data.queue_ids().all(|queue_id| server.data.is_quiet(queue_id)));
+    assert!(server.data.queue_ids().all(|queue_id| server.data.is_queue_idle(queue_id)));
     let text = String::from_utf8(output).unwrap();
     text.split_terminator("\r\n").map(str::to_owned).collect()
 }
@@ -115,26 +117,26 @@ fn replies_keep_their_order_and_a_pipeline_reads_its_own_writes() {
 
 #[test]
 fn a_write_that_waits_for_its_log_is_slow() {
-    let sky = Sky::default();
+    let sky = InFlightBatches::default();
     let wait = Duration::from_millis(30);
     let server = server(&sky);
     let mut connection = ManualWorker::new(&server).unwrap();
-    connection.ask(b"SET 0 a\r\n");
-    assert_eq!(server.stats.waits(Kind::Write).count(), 0);
+    connection.send_without_waiting(b"SET 0 a\r\n");
+    assert_eq!(server.stats.reply_latencies(TimedRequestKind::Write).count(), 0);
     std::thread::sleep(wait);
-    let ground = Ground::start(
+    let ground = CompletionThread::start(
         sky,
         server.data.store_for_tests().clone(),
         server.data.queues_for_tests().clone(),
     );
     assert_eq!(connection.send(b"GET 0\r\n"), IdleState::Listening);
     ground.end();
-    let writes = server.stats.waits(Kind::Write);
-    let reads = server.stats.waits(Kind::Read);
+    let writes = server.stats.reply_latencies(TimedRequestKind::Write);
+    let reads = server.stats.reply_latencies(TimedRequestKind::Read);
     assert_eq!((writes.count(), reads.count()), (1, 1));
     assert!(u128::from(writes.sum()) >= wait.as_nanos(), "{} ns", writes.sum());
     let slow = server.diagnostics.slow_log().newest(10);
-    let write = slow.iter().find(|command| command.args.args().is(0, "SET")).unwrap();
+    let write = slow.iter().find(|command| command.args.args().matches_keyword(0, "SET")).unwrap();
     assert!(write.took >= wait, "{write:?}");
 }
 
@@ -171,9 +173,9 @@ fn a_transaction_stays_with_its_queue() {
 
 #[test]
 fn only_commands_that_write_a_locked_key_wait() {
-    let sky = Sky::default();
+    let sky = InFlightBatches::default();
     let server = server(&sky);
-    let ground = Ground::start(
+    let ground = CompletionThread::start(
         sky,
         server.data.store_for_tests().clone(),
         server.data.queues_for_tests().clone(),
@@ -183,7 +185,7 @@ fn only_commands_that_write_a_locked_key_wait() {
     (0..20).for_each(|_| _ = connection.send(push.as_bytes()));
     let lock = || {
         let queue_ids = QueueIds::only(server.data.queue_of(b"1"));
-        WriteLock::take(&server.data, queue_ids, Locked::keys([&b"1"[..]])).unwrap()
+        WriteLock::acquire(&server.data, queue_ids, Locked::keys([&b"1"[..]])).unwrap()
     };
     let held = lock();
     let free = ["SET 3 a", "LRANGE 1 0 -1", "WATCH 1", "MULTI", "LLEN 1", "INCR 5", "EXEC"];
@@ -200,8 +202,8 @@ fn only_commands_that_write_a_locked_key_wait() {
         ("MULTI\r\nEVAL return(1) 1 3\r\nEXEC", "+OK\r\n+QUEUED\r\n"),
     ] {
         let held = lock();
-        connection.ask(format!("{lines}\r\n").as_bytes());
-        std::thread::sleep(FLIGHT * 5);
+        connection.send_without_waiting(format!("{lines}\r\n").as_bytes());
+        std::thread::sleep(COMPLETION_DELAY * 5);
         assert_eq!(connection.take_output(), queued.as_bytes(), "{lines}");
         drop(held);
         assert_eq!(connection.send(b""), IdleState::Listening);

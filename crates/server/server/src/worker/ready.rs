@@ -22,7 +22,7 @@ const LEFT_FOR_EACH_NEW: usize = 4;
 
 /// Selects which ready queue a connection goes into, based on how expensive it is to serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Weight {
+pub(super) enum SchedulingClass {
     /// The connection's recent turns were short.
     Light,
     /// The connection's recent turns were long, it has not been served yet, or it has a large
@@ -32,56 +32,56 @@ pub(super) enum Weight {
 
 /// Tracks how long it has recently taken to serve a connection.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct RecentTurns {
+pub(super) struct RecentServiceTimes {
     /// Number of further long turns after which the connection is classified as heavy.
     credit: u8,
 }
 
-impl RecentTurns {
+impl RecentServiceTimes {
     /// Number of consecutive long turns needed to demote a consistently fast connection. One is not
     /// enough, because the thread may have been preempted.
     const MAX_CREDIT: u8 = 2;
 
     pub fn add(&mut self, turn: Duration) {
         self.credit = if turn < STEP {
-            (self.credit + 1).min(RecentTurns::MAX_CREDIT)
+            (self.credit + 1).min(RecentServiceTimes::MAX_CREDIT)
         } else {
             self.credit.saturating_sub(1)
         };
     }
 
-    pub fn weight(self) -> Weight {
-        if self.credit > 0 { Weight::Light } else { Weight::Heavy }
+    pub fn scheduling_class(self) -> SchedulingClass {
+        if self.credit > 0 { SchedulingClass::Light } else { SchedulingClass::Heavy }
     }
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Ready {
-    light: Queue,
-    heavy: Queue,
+pub(super) struct ReadyConnections {
+    light: ReadyQueue,
+    heavy: ReadyQueue,
 }
 
-impl Ready {
+impl ReadyConnections {
     pub fn is_empty(&self) -> bool {
         self.light.is_empty() && self.heavy.is_empty()
     }
 
-    pub fn queue(&mut self, weight: Weight) -> &mut Queue {
+    pub fn queue(&mut self, weight: SchedulingClass) -> &mut ReadyQueue {
         match weight {
-            Weight::Light => &mut self.light,
-            Weight::Heavy => &mut self.heavy,
+            SchedulingClass::Light => &mut self.light,
+            SchedulingClass::Heavy => &mut self.heavy,
         }
     }
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Queue {
+pub(super) struct ReadyQueue {
     tokens: Vec<usize>,
     /// Number of tokens at the front of the queue that are left over from an earlier round.
     left: usize,
 }
 
-impl Queue {
+impl ReadyQueue {
     fn is_empty(&self) -> bool {
         self.tokens.is_empty()
     }
@@ -111,14 +111,14 @@ impl Queue {
 
     /// Puts back the connections that this round did not reach, ahead of those that it served only
     /// in part.
-    pub fn leave(&mut self, rest: Vec<usize>) {
+    pub fn requeue_unserved(&mut self, rest: Vec<usize>) {
         let served = std::mem::replace(&mut self.tokens, rest);
         self.tokens.extend(served);
         self.left = self.tokens.len();
     }
 
-    /// Reuses the allocation of a vector that was [taken](Queue::take) from this queue.
-    pub fn reuse(&mut self, mut taken: Vec<usize>) {
+    /// Reuses the allocation of a vector that was [taken](ReadyQueue::take) from this queue.
+    pub fn recycle_buffer(&mut self, mut taken: Vec<usize>) {
         if self.tokens.is_empty() {
             taken.clear();
             self.tokens = taken;
@@ -131,33 +131,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_connection_is_light_from_a_short_turn_until_long_ones_follow_each_other() {
-        let mut turns = RecentTurns::default();
-        assert_eq!(turns.weight(), Weight::Heavy);
+    fn a_connection_stays_light_until_it_has_consecutive_long_turns() {
+        let mut turns = RecentServiceTimes::default();
+        assert_eq!(turns.scheduling_class(), SchedulingClass::Heavy);
         let weights =
             [STEP / 9, STEP / 9, STEP / 9, STEP, STEP / 9, STEP, STEP, STEP].map(|turn| {
                 turns.add(turn);
-                turns.weight()
+                turns.scheduling_class()
             });
-        assert_eq!(weights[..6], [Weight::Light; 6]);
-        assert_eq!(weights[6..], [Weight::Heavy; 2]);
+        assert_eq!(weights[..6], [SchedulingClass::Light; 6]);
+        assert_eq!(weights[6..], [SchedulingClass::Heavy; 2]);
     }
 
     #[test]
     fn new_connections_are_served_between_those_that_were_left() {
-        let mut ready = Queue::default();
+        let mut ready = ReadyQueue::default();
         (0..20).for_each(|token| ready.push(token));
         let mut first = ready.take();
         assert_eq!(first, Vec::from_iter(0..20));
         // Connection 1 has more requests than the worker evaluates at once.
         ready.push(1);
-        ready.leave(first.split_off(8));
+        ready.requeue_unserved(first.split_off(8));
         [100, 101].into_iter().for_each(|token| ready.push(token));
         let second = ready.take();
         assert_eq!(second, [100, 8, 9, 10, 11, 101, 12, 13, 14, 15, 16, 17, 18, 19, 1]);
         assert!(ready.is_empty());
         // Now there are more new connections than groups of leftover ones.
-        ready.leave(vec![1, 2, 3, 4, 5]);
+        ready.requeue_unserved(vec![1, 2, 3, 4, 5]);
         (10..14).for_each(|token| ready.push(token));
         assert_eq!(ready.take(), [10, 1, 2, 3, 4, 11, 5, 12, 13]);
     }

@@ -1,14 +1,14 @@
 //! Parses the bytes that a connection has received, and evaluates its requests until it must wait.
 
 use aryavarth_keyspace::handles::prefetch;
-use aryavarth_resp::{Ahead, Args, Caller, Reply};
+use aryavarth_resp::{Args, LoginStatus, Reply, RequestLookahead};
 use aryavarth_settings::LiveConfig;
 
 use super::connection::Connection;
 use crate::command::registry;
-use crate::dispatch::{Flow, Wait, fetch};
-use crate::jobs::Fetches;
-use crate::run::Turn;
+use crate::dispatch::{ConnectionFlow, Wait, fetch};
+use crate::jobs::PendingFetches;
+use crate::run::RequestExecutor;
 
 /// Bytes of replies and published messages that one connection may produce before the worker moves
 /// on to others.
@@ -23,61 +23,63 @@ const MAX_UNSENT_UNKNOWN: usize = 2 << 10;
 
 /// Returns the bytes of unsent replies above which a client's requests are paused: the lower of the
 /// soft limit and half the hard limit.
-pub(super) fn pause_above(config: &LiveConfig, connection: &Connection) -> usize {
+pub(super) fn backpressure_threshold(config: &LiveConfig, connection: &Connection) -> usize {
     // Never pause an internal replay, which sends a whole batch before it reads any reply.
-    if connection.session.sender().is_trusted() {
+    if connection.session.request_origin().is_trusted() {
         return usize::MAX;
     }
     if connection.session.needs_login() {
         return MAX_UNSENT_UNKNOWN;
     }
-    let limit = config.hot().output_limit();
+    let limit = config.hot_settings().output_limit();
     let limits = [limit.soft, limit.hard / 2].into_iter().filter(|limit| *limit > 0);
     usize::try_from(limits.min().unwrap_or(MAX_UNSENT)).unwrap_or(usize::MAX)
 }
 
 /// Evaluates the requests in `bytes` and returns how many bytes were consumed.
 pub(super) fn evaluate(
-    mut turn: Turn<'_>,
+    mut turn: RequestExecutor<'_>,
     connection: &mut Connection,
-    (ahead, fetches): (&mut Ahead, &mut Fetches),
+    (ahead, fetches): (&mut RequestLookahead, &mut PendingFetches),
     bytes: &[u8],
 ) -> usize {
     let server = turn.server();
     turn.access.select(connection.session.database());
-    let pause_above = pause_above(&server.config, connection);
-    let start = connection.output.waiting();
+    let pause_above = backpressure_threshold(&server.config, connection);
+    let start = connection.output.queued_bytes();
     let mut used = 0;
     // This flag is cleared once all complete requests have been evaluated.
     connection.is_behind = true;
     while used < bytes.len() {
-        if connection.output.waiting() > pause_above {
+        if connection.output.queued_bytes() > pause_above {
             connection.blocked_on = Some(Wait::Output);
             return used;
         }
         let limits = server.request_limits(&connection.session);
-        let most = if limits.caller == Caller::Known { AHEAD } else { 1 };
+        let most = if limits.caller == LoginStatus::Known { AHEAD } else { 1 };
         let rest = &bytes[used..];
-        let filled = ahead.fill(&mut connection.decoder, rest, &limits, most);
+        let filled = ahead.parse_requests(&mut connection.decoder, rest, &limits, most);
         if ahead.len() > 1 {
             let requests = (0..ahead.len()).map(|number| ahead.args(number, rest));
-            turn.warm(requests.clone().filter_map(|args| args.get(1)));
-            if connection.session.take_expects_elements() && !turn.is_cold() {
-                prefetch::elements(&mut turn.access, requests.filter_map(named_element));
+            turn.prefetch_keys(requests.clone().filter_map(|args| args.get(1)));
+            if connection.session.take_large_collection_hint() && !turn.expects_disk_reads() {
+                prefetch::prefetch_elements(&mut turn.access, requests.filter_map(named_element));
             }
         }
         for number in 0..ahead.len() {
             let args = ahead.args(number, rest);
             let flow = turn.evaluate(&mut connection.session, &mut connection.output, args);
-            if !matches!(flow, Flow::Retry(_)) {
-                used += ahead.length(number);
+            if !matches!(flow, ConnectionFlow::Retry(_)) {
+                used += ahead.request_length(number);
             }
-            if let Flow::Retry(wait) | Flow::Blocked(wait) = flow {
+            if let ConnectionFlow::Retry(wait) | ConnectionFlow::Blocked(wait) = flow {
                 if wait == Wait::Disk {
                     let next = (number + 1..ahead.len()).map(|number| ahead.args(number, rest));
-                    fetch::request_next(turn.access.reader(), next);
-                    fetches
-                        .add(connection.client().id(), turn.take_misses(&mut connection.session));
+                    fetch::prefetch_pipeline(turn.access.reader(), next);
+                    fetches.add(
+                        connection.client().id(),
+                        turn.take_cache_misses(&mut connection.session),
+                    );
                 }
                 connection.postponed_job = turn.postponed_job.take();
                 // Once the fetch is queued, the connection waits for it like for any other job.
@@ -88,12 +90,12 @@ pub(super) fn evaluate(
             if connection.session.is_closing() {
                 return bytes.len();
             }
-            if connection.output.waiting() > pause_above {
+            if connection.output.queued_bytes() > pause_above {
                 connection.blocked_on = Some(Wait::Output);
                 connection.decoder.restart();
                 return used;
             }
-            if connection.output.waiting().saturating_sub(start) > REPLIED_AT_ONCE {
+            if connection.output.queued_bytes().saturating_sub(start) > REPLIED_AT_ONCE {
                 // Other connections are served before the next request.
                 connection.readable = true;
                 connection.decoder.restart();
@@ -101,11 +103,11 @@ pub(super) fn evaluate(
             }
         }
         if let Err(error) = filled {
-            let start = connection.output.end();
+            let start = connection.output.end_offset();
             let protocol = connection.session.protocol();
             Reply::new(connection.output.buffer(), protocol)
                 .error(&format!("ERR Protocol error: {error}"));
-            connection.output.replied(start, None);
+            connection.output.finish_reply(start, None);
             connection.session.close();
             return bytes.len();
         }

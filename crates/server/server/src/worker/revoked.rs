@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use aryavarth_acl::spec::Special;
+use aryavarth_acl::spec::SpecialCommand;
 use aryavarth_acl::{AclStore, User};
 use aryavarth_connections::session::Session;
-use aryavarth_keyspace::Sender;
+use aryavarth_keyspace::RequestOrigin;
 
 use super::connections::Connections;
 use crate::cluster_wide::revocation::{has_deleted_own_user, is_revoked};
 use crate::command::registry;
 use crate::dispatch::Wait;
-use crate::jobs::{Class, Purpose};
+use crate::jobs::{JobClass, JobDescription};
 
 impl Connections {
     pub(super) fn close_revoked(&mut self) {
@@ -20,26 +20,30 @@ impl Connections {
             let connection = &mut self.slab[token];
             let session = &mut connection.session;
             // Only the leader knows the current user of a tunnelled connection.
-            if session.tunnel().is_some() || session.sender().is_trusted() || session.needs_login()
+            if session.tunnel().is_some()
+                || session.request_origin().is_trusted()
+                || session.needs_login()
             {
                 continue;
             }
             let acl = &self.server.acl;
             let replicated = self.server.replicated.as_ref();
             let awaits_reply = connection.blocked_on == Some(Wait::Job);
-            let job = awaits_reply.then(|| self.server.jobs.purpose_of(session.client().id()));
+            let job =
+                awaits_reply.then(|| self.server.jobs.describe_client_job(session.client().id()));
             // Check the job before refreshing the user, which discards the rules under which the
             // job was admitted.
-            let is_job_lost = job.flatten().is_some_and(|job| has_lost_job(acl, session, job));
+            let is_job_lost =
+                job.flatten().is_some_and(|job| is_job_permission_revoked(acl, session, job));
             // Only direct clients' credentials are rechecked, because another node authenticated
             // all other senders.
             let must_end = session.refresh_user(acl).is_none()
-                || session.sender() == Sender::Client
+                || session.request_origin() == RequestOrigin::Client
                     && is_revoked(acl, replicated, session.client(), &mut session.login().clone());
             if must_end && awaits_reply && has_deleted_own_user(session.client()) {
                 session.close();
             } else if must_end || is_job_lost || has_lost_stream(session) {
-                self.end(token, "login or permission revoked");
+                self.mark_for_close(token, "login or permission revoked");
             }
         }
     }
@@ -47,27 +51,31 @@ impl Connections {
 
 /// Returns whether the user has been deleted, or has lost a permission that the client's job may
 /// need.
-pub(super) fn has_lost_job(acl: &AclStore, session: &Session, job: Purpose) -> bool {
+pub(super) fn is_job_permission_revoked(
+    acl: &AclStore,
+    session: &Session,
+    job: JobDescription,
+) -> bool {
     // The session still holds the rules under which the job was admitted, or more permissive ones.
     let admitted = session.user();
     let mut login = session.login().clone();
     let is_kept = |user: &Arc<User>| {
-        Arc::ptr_eq(user, admitted) || user.permits_as_before(admitted, job.command)
+        Arc::ptr_eq(user, admitted) || user.retains_permissions_of(admitted, job.command)
     };
-    job.class != Class::Administration
-        && !session.sender().is_trusted()
+    job.class != JobClass::Administration
+        && !session.request_origin().is_trusted()
         && !login.user(acl).is_some_and(is_kept)
 }
 
 /// Returns whether the client is receiving a stream, such as `MONITOR`, that it is no longer
 /// permitted to.
 fn has_lost_stream(session: &Session) -> bool {
-    let may_run_any = |special: Special| {
+    let may_run_any = |special: SpecialCommand| {
         registry::all().filter(|command| command.special == special).any(|command| {
             let words = [command.full_name];
             session.user().permits(command, &words[..], session.database()).is_ok()
         })
     };
-    session.client().is_monitor() && !may_run_any(Special::Monitor)
-        || session.has_transfer() && !may_run_any(Special::Sync)
+    session.client().is_monitor() && !may_run_any(SpecialCommand::Monitor)
+        || session.has_transfer() && !may_run_any(SpecialCommand::Sync)
 }

@@ -37,15 +37,17 @@ impl Worker {
                 tokio::time::sleep(Duration::from_millis(host.random() % LATER)).await;
             }
             host.wait_while_frozen(Activity::Worker).await;
-            self.inbox.extend(self.connections.handle.take());
+            self.inbox.extend(self.connections.handle.take_messages());
             self.handle_messages();
             self.look_for_requests();
             self.round();
-            self.server.jobs.work_off(&self.server);
+            self.server.jobs.run_queued_inline(&self.server);
             match self.timeout() {
                 Duration::ZERO => tokio::task::yield_now().await,
                 // Start the next round when the worker is woken or the timeout expires.
-                wait => drop(tokio::time::timeout(host.true_span(wait), waker.notified()).await),
+                wait => {
+                    drop(tokio::time::timeout(host.to_true_duration(wait), waker.notified()).await)
+                }
             }
         }
     }
@@ -60,10 +62,10 @@ impl Worker {
                 connection.readable = true;
                 // A command must not stay blocked after its client has disconnected.
                 let waits = matches!(connection.blocked_on, Some(Wait::Keys(_) | Wait::Leader));
-                connection.peer_closed |= waits && wire.has_client_left();
+                connection.peer_closed |= waits && wire.is_client_disconnected();
                 readable.push(token);
             }
         }
-        readable.into_iter().for_each(|token| self.connections.list(token));
+        readable.into_iter().for_each(|token| self.connections.mark_ready(token));
     }
 }

@@ -6,16 +6,16 @@
 
 use aryavarth_acl::AclStore;
 use aryavarth_base::clock;
-use aryavarth_connections::clients::{Kind, Subscription};
+use aryavarth_connections::clients::{Subscription, SubscriptionKind};
 use aryavarth_connections::notify::Notifier;
-use aryavarth_node::Authority;
+use aryavarth_node::ServingAuthority;
 use aryavarth_resp::Reply;
 use aryavarth_topology::Slot;
 
 use super::STEP;
 use super::connection::Connection;
 use super::connections::Connections;
-use crate::command::pubsub::confirm;
+use crate::command::pubsub::write_confirmation;
 use crate::server::Server;
 
 /// Maximum number of subscriptions checked between two clock reads.
@@ -45,12 +45,13 @@ impl SubscriptionCheck {
         let generation = server.acl.generation();
         let has_new_rules = self.generation != generation;
         let has_shard_channels =
-            server.data.is_sharded() && server.notifier.registry().len(Kind::Shard) > 0;
+            server.data.is_sharded() && server.notifier.registry().len(SubscriptionKind::Shard) > 0;
         let is_due = has_shard_channels && self.is_finished();
         if !has_new_rules && !is_due {
             return;
         }
-        let receivers = connections.slab.iter().filter(|(_, it)| it.session.is_receiver());
+        let receivers =
+            connections.slab.iter().filter(|(_, it)| it.session.receives_push_messages());
         let tokens = receivers.map(|(token, _)| token).collect();
         *self = SubscriptionCheck { generation, has_new_rules, tokens, last: None };
     }
@@ -84,14 +85,14 @@ impl SubscriptionCheck {
         let connection = connections.slab.get_mut(token)?;
         let subscriptions = connection.session.subscriptions()?;
         let mut next: Vec<Subscription> =
-            subscriptions.after(self.last.as_ref()).take(AT_ONCE).collect();
+            subscriptions.iter_after(self.last.as_ref()).take(AT_ONCE).collect();
         if self.has_new_rules && !may_receive(&connections.server.acl, connection, &next) {
-            connection.end("permissions for its channels were withdrawn");
-            connections.list(token);
+            connection.mark_for_close("permissions for its channels were withdrawn");
+            connections.mark_ready(token);
             return None;
         }
         for (kind, name) in &next {
-            if *kind == Kind::Shard && is_led_elsewhere(&connections.server, name) {
+            if *kind == SubscriptionKind::Shard && is_led_elsewhere(&connections.server, name) {
                 connections
                     .append(token, |server, it| end_moved_subscription(&server.notifier, it, name));
             }
@@ -104,9 +105,9 @@ impl SubscriptionCheck {
 /// resubscribe there.
 fn end_moved_subscription(notifier: &Notifier, connection: &mut Connection, name: &[u8]) {
     let session = &mut connection.session;
-    let left = notifier.unsubscribe(session, Kind::Shard, name);
+    let left = notifier.unsubscribe(session, SubscriptionKind::Shard, name);
     let mut reply = Reply::new(connection.output.buffer(), session.protocol());
-    confirm(&mut reply, "sunsubscribe", Some(name), left);
+    write_confirmation(&mut reply, "sunsubscribe", Some(name), left);
 }
 
 /// Returns whether the user is still permitted to have these subscriptions.
@@ -117,8 +118,9 @@ fn may_receive(
 ) -> bool {
     // The connections of a deleted user are closed by a separate check.
     let Some(user) = connection.session.refresh_user(acl) else { return true };
-    let is_allowed =
-        |(kind, name): &Subscription| user.permits_channel(name, *kind == Kind::Pattern);
+    let is_allowed = |(kind, name): &Subscription| {
+        user.permits_channel(name, *kind == SubscriptionKind::Pattern)
+    };
     user.is_unrestricted() || subscriptions.iter().all(is_allowed)
 }
 
@@ -126,6 +128,9 @@ fn is_led_elsewhere(server: &Server, channel: &[u8]) -> bool {
     let Some(cluster) = server.sharded_cluster() else {
         return false;
     };
-    let Some(shard) = cluster.shards.slots().shard_of(Slot::of(channel)) else { return false };
-    matches!(cluster.shards.of(shard).authority(), Authority::Elsewhere(_) | Authority::Absent)
+    let Some(shard) = cluster.shards.slots().shard_of(Slot::for_key(channel)) else { return false };
+    matches!(
+        cluster.shards.get(shard).authority(),
+        ServingAuthority::Elsewhere(_) | ServingAuthority::Absent
+    )
 }

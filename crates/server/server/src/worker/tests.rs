@@ -6,16 +6,16 @@ use std::path::PathBuf;
 use std::sync::Mutex;
 
 use aryavarth::disk::sim::SimDisk;
-use aryavarth_connections::clients::Origin;
-use aryavarth_connections::net::Message;
+use aryavarth_connections::clients::ConnectionOrigin;
+use aryavarth_connections::net::WorkerMessage;
 use aryavarth_connections::net::listener::Encryption;
 use aryavarth_connections::net::socket::Socket;
-use aryavarth_node::Start;
-use aryavarth_settings::{Config, Sources};
+use aryavarth_node::StartupMode;
+use aryavarth_settings::{Config, ConfigSources};
 
-use super::connection::SENT_EARLY;
+use super::connection::EARLY_SEND_THRESHOLD;
 use super::*;
-use crate::startup::assemble;
+use crate::startup::build_server;
 use crate::tls::{self, Tls};
 
 pub(super) fn server() -> Arc<Server> {
@@ -24,11 +24,11 @@ pub(super) fn server() -> Arc<Server> {
     config.io_threads = 1;
     let tls = Tls::new(tls::load(&config).unwrap());
     let disk = Arc::new(SimDisk::new());
-    assemble(disk, config, &Sources::default(), tls, &Start::Resume).unwrap().0
+    build_server(disk, config, &ConfigSources::default(), tls, &StartupMode::Resume).unwrap().0
 }
 
 #[test]
-fn a_connection_that_comes_as_the_worker_has_to_end_is_not_accepted() {
+fn a_connection_arriving_during_shutdown_is_not_accepted() {
     let server = server();
     let (poll, handle) = prepare_workers(&server.workers, 1).unwrap().remove(0);
     let any = "127.0.0.1:0".parse().unwrap();
@@ -36,7 +36,7 @@ fn a_connection_that_comes_as_the_worker_has_to_end_is_not_accepted() {
     let address = listener.address().unwrap();
     let mut worker = Worker::new(0, server, poll, Arc::clone(&handle), vec![listener]).unwrap();
 
-    handle.send(Message::Stop);
+    handle.send(WorkerMessage::Stop);
     let _client = TcpStream::connect(address).unwrap();
     let mut events = Events::with_capacity(16);
     worker.poll_once(&mut events, Duration::from_secs(10)).unwrap();
@@ -45,22 +45,22 @@ fn a_connection_that_comes_as_the_worker_has_to_end_is_not_accepted() {
 }
 
 #[test]
-fn a_slow_reader_stays_until_it_reads_nothing() {
+fn a_slow_reader_is_disconnected_only_when_it_stops_reading() {
     let server = server();
-    let limit = server.config.hot().output_limit().stall_time();
+    let limit = server.config.hot_settings().output_limit().stall_timeout();
     let (poll, handle) = prepare_workers(&server.workers, 1).unwrap().remove(0);
     let mut connections = Connections::new(0, server, poll, handle);
     let (mut client, socket) = mio::net::UnixStream::pair().unwrap();
-    connections.place(Socket::Unix(socket), Origin::File("peer".into()));
+    connections.assign_to_worker(Socket::Unix(socket), ConnectionOrigin::File("peer".into()));
     connections.slab[0].output.append(vec![b'x'; 32 << 20]);
-    connections.slab[0].output.replied(0, None);
+    connections.slab[0].output.finish_reply(0, None);
     let mut is_closed_at = |now| {
         connections.slab[0].writable = true;
         while connections.slab[0].writable {
             connections.send(0, now);
         }
         connections.slab[0].blocked_on = Some(Wait::Output);
-        connections.check(now);
+        connections.enforce_limits(now);
         connections.slab[0].ended
     };
     for round in 0..4 {
@@ -76,7 +76,7 @@ fn a_slow_reader_stays_until_it_reads_nothing() {
 /// A large reply must be sent during its connection's turn, because only turns are time-limited.
 /// The rest of a round may send to any number of connections.
 #[test]
-#[cfg(target_os = "linux")] // Its sockets take more than `SENT_EARLY` at once.
+#[cfg(target_os = "linux")] // Its sockets take more than `EARLY_SEND_THRESHOLD` at once.
 fn most_of_a_long_reply_is_sent_in_the_turn_of_its_connection() {
     let server = server();
     let (poll, handle) = prepare_workers(&server.workers, 1).unwrap().remove(0);
@@ -87,14 +87,16 @@ fn most_of_a_long_reply_is_sent_in_the_turn_of_its_connection() {
         client.read_to_end(&mut bytes).unwrap_err();
         bytes.len()
     };
-    worker.connections.place(Socket::Unix(socket), Origin::File("peer".into()));
+    worker
+        .connections
+        .assign_to_worker(Socket::Unix(socket), ConnectionOrigin::File("peer".into()));
     worker.connections.slab[0].output.append(vec![b'x'; 8 << 20]);
-    worker.connections.slab[0].output.replied(0, None);
+    worker.connections.slab[0].output.finish_reply(0, None);
 
     worker.connections.send(0, Duration::ZERO);
-    assert_eq!(received(), SENT_EARLY);
-    assert_eq!(worker.serve_some(Weight::Heavy, Duration::ZERO), [0]);
-    assert!(received() > SENT_EARLY);
+    assert_eq!(received(), EARLY_SEND_THRESHOLD);
+    assert_eq!(worker.serve_some(SchedulingClass::Heavy, Duration::ZERO), [0]);
+    assert!(received() > EARLY_SEND_THRESHOLD);
 }
 
 #[test]
@@ -103,12 +105,14 @@ fn a_long_message_takes_its_receiver_out_of_the_queue_of_short_turns() {
     let (poll, handle) = prepare_workers(&server.workers, 1).unwrap().remove(0);
     let mut worker = Worker::new(0, server, poll, handle, Vec::new()).unwrap();
     let (_client, socket) = mio::net::UnixStream::pair().unwrap();
-    worker.connections.place(Socket::Unix(socket), Origin::File("peer".into()));
-    worker.serve_some(Weight::Heavy, Duration::ZERO);
-    for (bytes, weight) in [(100, Weight::Light), (8 << 20, Weight::Heavy)] {
+    worker
+        .connections
+        .assign_to_worker(Socket::Unix(socket), ConnectionOrigin::File("peer".into()));
+    worker.serve_some(SchedulingClass::Heavy, Duration::ZERO);
+    for (bytes, weight) in [(100, SchedulingClass::Light), (8 << 20, SchedulingClass::Heavy)] {
         worker.connections.slab[0].recent_turns.add(Duration::ZERO);
         worker.connections.append(0, |_, it| it.output.append(vec![b'x'; bytes]));
-        worker.connections.list(0);
+        worker.connections.mark_ready(0);
         assert_eq!(worker.serve_some(weight, Duration::ZERO), [0]);
     }
 }

@@ -3,13 +3,13 @@
 
 use aryavarth_connections::net::tunnel::Tunnel;
 
-use super::connection::{Arrived, Connection};
+use super::connection::{Connection, ReadOutcome};
 use crate::dispatch::Wait;
 
 impl Connection {
     /// Sends the client's bytes to the leader, as far as the tunnel accepts them. Returns how many
     /// were read from the socket.
-    pub(super) fn pass_requests(&mut self, scratch: &mut [u8]) -> usize {
+    pub(super) fn forward_input_to_tunnel(&mut self, scratch: &mut [u8]) -> usize {
         let Some(tunnel) = self.session.tunnel() else { return 0 };
         // Write errors are ignored here, because `refill` detects a closed tunnel.
         self.input_passed += tunnel.write(&self.input[self.input_passed..]).unwrap_or(0);
@@ -17,15 +17,15 @@ impl Connection {
             (self.input, self.input_passed) = (Vec::new(), 0);
         }
         let mut received = 0;
-        let mut room = tunnel.room();
+        let mut room = tunnel.available_window();
         while room > 0 && self.input.is_empty() && self.readable && !self.session.is_closing() {
             let most = room.min(scratch.len());
             match self.read(&mut scratch[..most]) {
-                Arrived::Bytes(bytes) if self.pass(&scratch[..bytes]) => {
+                ReadOutcome::Bytes(bytes) if self.pass(&scratch[..bytes]) => {
                     (received, room) = (received + bytes, room - bytes);
                 }
-                Arrived::Nothing => {}
-                Arrived::Bytes(_) | Arrived::End => break,
+                ReadOutcome::Nothing => {}
+                ReadOutcome::Bytes(_) | ReadOutcome::End => break,
             }
         }
         if self.session.is_closing() || (self.half_closed && self.input.is_empty()) {

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use aryavarth_connections::stats::diagnostics::Diagnostics;
-use aryavarth_connections::stats::{Kind, Stats};
+use aryavarth_connections::stats::{Stats, TimedRequestKind};
 
 use super::connection::Connection;
 
 impl Connection {
     /// Records the latency of the requests whose replies are ready to be sent at `now`.
-    pub(super) fn note_waits(
+    pub(super) fn record_latencies(
         &mut self,
         diagnostics: &Diagnostics,
         stats: &Stats,
@@ -17,17 +17,17 @@ impl Connection {
         now: Duration,
     ) {
         let stats = stats.worker(worker);
-        while let Some(answered) = self.output.next_answered() {
+        while let Some(answered) = self.output.pop_answered_requests() {
             let wait = now.saturating_sub(answered.read_at);
-            stats.waited(Kind::Read, wait, answered.reads);
-            stats.waited(Kind::Write, wait, answered.writes);
+            stats.record_reply_latency(TimedRequestKind::Read, wait, answered.reads);
+            stats.record_reply_latency(TimedRequestKind::Write, wait, answered.writes);
             if answered.writes > 0 {
-                diagnostics.note_write_delay(wait);
+                diagnostics.record_write_latency(wait);
             }
         }
-        while let Some(write) = self.output.next_write() {
+        while let Some(write) = self.output.next_slowlog_candidate() {
             let wait = now.saturating_sub(write.read_at);
-            diagnostics.note_slow_write(wait, self.client(), write.words);
+            diagnostics.record_slow_write(wait, self.client(), write.words);
         }
     }
 }

@@ -5,8 +5,8 @@ use std::io::Write;
 use std::sync::Barrier;
 
 use aryavarth::WriteBatch;
-use aryavarth_connections::clients::message::Content;
-use aryavarth_connections::clients::{Delivery, Origin, Publication};
+use aryavarth_connections::clients::message::PushContent;
+use aryavarth_connections::clients::{ConnectionOrigin, Publication, PushDelivery};
 use aryavarth_connections::net::socket::Socket;
 use aryavarth_keyspace::write_lock::WriteLock;
 use aryavarth_settings::{Bytes, EvictionPolicy};
@@ -27,7 +27,9 @@ impl Sleeper {
         let (poll, handle) = prepare_workers(&server.workers, 1).unwrap().remove(0);
         let mut worker = Worker::new(0, Arc::clone(server), poll, handle, Vec::new()).unwrap();
         let (client, socket) = UnixStream::pair().unwrap();
-        worker.connections.place(Socket::Unix(socket), Origin::File("peer".into()));
+        worker
+            .connections
+            .assign_to_worker(Socket::Unix(socket), ConnectionOrigin::File("peer".into()));
         let mut sleeper = Sleeper { worker, client };
         sleeper.send("CONFIG SET maxmemory-clients 16mb\r\n");
         sleeper
@@ -37,7 +39,7 @@ impl Sleeper {
     fn round(&mut self) -> bool {
         let mut events = Events::with_capacity(16);
         self.worker.poll_once(&mut events, Duration::ZERO).unwrap();
-        self.worker.server.jobs.work_off(&self.worker.server);
+        self.worker.server.jobs.run_queued_inline(&self.worker.server);
         events.iter().any(|event| event.token() == WAKER)
     }
 
@@ -61,11 +63,11 @@ impl Sleeper {
 }
 
 #[test]
-fn the_release_of_a_lock_wakes_and_so_does_a_busy_script() {
+fn a_lock_release_or_a_busy_script_wakes_the_worker() {
     let server = server();
     let mut sleeper = Sleeper::new(&server);
     let take =
-        || WriteLock::take(&server.data, QueueIds::only(QueueId::FIRST), Locked::All).unwrap();
+        || WriteLock::acquire(&server.data, QueueIds::only(QueueId::FIRST), Locked::All).unwrap();
     let lock = take();
     sleeper.assert_woken_by(|| server.data.declare_busy(QueueId::FIRST));
     drop(lock);
@@ -74,15 +76,17 @@ fn the_release_of_a_lock_wakes_and_so_does_a_busy_script() {
 }
 
 #[test]
-fn a_long_proposal_blocks_no_worker_and_its_end_wakes() {
+fn a_long_proposal_does_not_block_the_worker_and_wakes_it_when_done() {
     let server = server();
     let mut sleeper = Sleeper::new(&server);
-    let lock = WriteLock::take(&server.data, QueueIds::only(QueueId::FIRST), Locked::keys([]));
+    let lock = WriteLock::acquire(&server.data, QueueIds::only(QueueId::FIRST), Locked::keys([]));
     let lock = lock.unwrap();
     let steps = Barrier::new(2);
     std::thread::scope(|scope| {
         let job = scope.spawn(|| {
-            lock.proposing(QueueId::FIRST, u64::MAX, |_| (0..2).for_each(|_| _ = steps.wait()));
+            lock.with_queue_for_proposal(QueueId::FIRST, u64::MAX, |_| {
+                (0..2).for_each(|_| _ = steps.wait())
+            });
         });
         steps.wait();
         sleeper.assert_woken_by(|| {
@@ -98,33 +102,35 @@ fn a_completed_batch_wakes_the_writers_of_a_full_queue() {
     let data = Arc::get_mut(&mut Arc::get_mut(&mut server).unwrap().data).unwrap();
     data.replace_queues(fake::write_queues(1));
     let mut sleeper = Sleeper::new(&server);
-    let queue = server.data.queues_for_tests().of(QueueId::FIRST);
+    let queue = server.data.queues_for_tests().get(QueueId::FIRST);
     let mut batch = WriteBatch::new();
     batch.set("long", vec![0_u8; 5 << 20]);
     let proposed = queue.lock().propose(batch);
     sleeper.assert_woken_by(|| {
-        queue.completed(proposed.number);
-        server.workers.all()[0].completed();
+        queue.on_batches_completed(proposed.number);
+        server.workers.all()[0].notify_batches_completed();
     });
 }
 
 #[test]
-fn the_end_of_a_congestion_wakes() {
+fn clearing_message_congestion_wakes_the_worker() {
     let server = server();
     let mut sleeper = Sleeper::new(&server);
-    let delivery =
-        || Delivery { to: Vec::new().into(), content: Content::Line(vec![0_u8; 5 << 20].into()) };
+    let delivery = || PushDelivery {
+        to: Vec::new().into(),
+        content: PushContent::Line(vec![0_u8; 5 << 20].into()),
+    };
     let mut message = Publication::default();
     message.add(0, delivery());
     server.notifier.send(message);
     // Take the message out of the inbox, so that the test can deliver it in place of another
     // worker.
-    server.workers.all()[0].take();
-    sleeper.assert_woken_by(|| server.notifier.delivered(&delivery()));
+    server.workers.all()[0].take_messages();
+    sleeper.assert_woken_by(|| server.notifier.mark_delivered(&delivery()));
 }
 
 #[test]
-fn the_end_of_an_excess_of_data_wakes() {
+fn falling_below_the_data_limit_wakes_the_worker() {
     let server = server();
     let mut sleeper = Sleeper::new(&server);
     let data = &server.data;
@@ -133,7 +139,7 @@ fn the_end_of_an_excess_of_data_wakes() {
     data.store_for_tests().set("long", vec![0_u8; 10_000]).unwrap();
     // Count the data by hand, because no thread does so here and uncounted data delays writes for
     // only a second.
-    data.store_for_tests().count_some(usize::MAX);
+    data.store_for_tests().advance_meter_scan(usize::MAX);
     limit_to(1000);
     sleeper.assert_woken_by(|| limit_to(1 << 30));
 }

@@ -12,18 +12,18 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, Term, WriteBatch};
-use aryavarth_node::Start;
-use aryavarth_settings::{Config, Sources};
+use aryavarth_node::StartupMode;
+use aryavarth_settings::{Config, ConfigSources};
 use aryavarth_topology::Chain;
 use aryavarth_write_path::{
-    Accepted, BatchError, BatchNumber, Log, Order, Proposed, QueueId, Readiness, Routing,
-    WriteQueues,
+    BatchError, BatchNumber, BatchNumbering, Log, ProposalStatus, ProposedBatch, QueueId,
+    QueueRouting, TermReadiness, WriteQueues,
 };
 use proptest::prelude::*;
 use proptest::sample::select;
 
 use crate::server::Server;
-use crate::startup::assemble;
+use crate::startup::build_server;
 use crate::tls::{self, Tls};
 use crate::worker::ManualWorker;
 
@@ -127,42 +127,42 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 /// A fake log whose batches stay in flight until the test decides their outcome.
-struct Whim {
+struct ScriptedLog {
     window: Option<usize>,
-    flying: Mutex<Flying>,
+    flying: Mutex<InFlightState>,
 }
 
 #[derive(Default)]
-struct Flying {
+struct InFlightState {
     /// The pending batches in order. `None` marks one that the log did not accept.
-    batches: VecDeque<(BatchNumber, Option<Arc<Proposed>>)>,
+    batches: VecDeque<(BatchNumber, Option<Arc<ProposedBatch>>)>,
     takes_none: bool,
     /// The chain whose remaining batches must all fail, because an earlier one was not logged.
     broken: Option<Chain>,
 }
 
-impl Whim {
-    fn flying(&self) -> MutexGuard<'_, Flying> {
+impl ScriptedLog {
+    fn flying(&self) -> MutexGuard<'_, InFlightState> {
         self.flying.lock().unwrap()
     }
 }
 
-impl Log for Whim {
-    fn propose(&self, proposed: &Arc<Proposed>) -> Result<Accepted, BatchError> {
+impl Log for ScriptedLog {
+    fn propose(&self, proposed: &Arc<ProposedBatch>) -> Result<ProposalStatus, BatchError> {
         let mut flying = self.flying();
         if flying.takes_none {
             return Err(BatchError::NotLed);
         }
         flying.batches.push_back((proposed.number, Some(Arc::clone(proposed))));
-        Ok(Accepted::InFlight)
+        Ok(ProposalStatus::InFlight)
     }
 
     fn complete_after(&self, number: BatchNumber) {
         self.flying().batches.push_back((number, None));
     }
 
-    fn order(&self) -> Order {
-        Order::WithoutGaps
+    fn order(&self) -> BatchNumbering {
+        BatchNumbering::WithoutGaps
     }
 
     fn window(&self) -> Option<usize> {
@@ -172,45 +172,46 @@ impl Log for Whim {
 
 /// Identifies a batch. The chain is needed because an empty batch's number is reused by the first
 /// batch of the next chain.
-type Place = (Chain, BatchNumber);
+type BatchKey = (Chain, BatchNumber);
 
 /// An entry in the history of operations, which is kept in the order in which they took effect.
-enum Said {
+enum HistoryEntry {
     /// A command sent to the server under test, and the batch into which it was evaluated.
-    Here(String, Place),
+    Here(String, BatchKey),
     /// A batch written by another server.
     Elsewhere(WriteBatch),
 }
 
 struct World {
-    log: Arc<Whim>,
+    log: Arc<ScriptedLog>,
     server: Arc<Server>,
     client: ManualWorker,
     term: Term,
-    said: Vec<Said>,
+    said: Vec<HistoryEntry>,
     /// The batches that have been written to the store.
-    logged: Vec<Place>,
+    logged: Vec<BatchKey>,
 }
 
-fn server(log: Option<Arc<Whim>>) -> Arc<Server> {
+fn server(log: Option<Arc<ScriptedLog>>) -> Arc<Server> {
     let mut config = Config::default();
     config.dir = PathBuf::from("/store");
     config.durability = Durability::Os;
     config.io_threads = 1;
     let tls = Tls::new(tls::load(&config).unwrap());
     let disk = Arc::new(SimDisk::new());
-    let (mut server, _) = assemble(disk, config, &Sources::default(), tls, &Start::Resume).unwrap();
+    let (mut server, _) =
+        build_server(disk, config, &ConfigSources::default(), tls, &StartupMode::Resume).unwrap();
     if let Some(log) = log {
         Arc::get_mut(&mut Arc::get_mut(&mut server).unwrap().data)
             .unwrap()
-            .replace_queues(WriteQueues::new(Routing::One, [log as Arc<dyn Log>]));
+            .replace_queues(WriteQueues::new(QueueRouting::One, [log as Arc<dyn Log>]));
     }
     server
 }
 
 impl World {
     fn new(window: Option<usize>) -> World {
-        let log = Arc::new(Whim { window, flying: Mutex::default() });
+        let log = Arc::new(ScriptedLog { window, flying: Mutex::default() });
         let server = server(Some(Arc::clone(&log)));
         let client = ManualWorker::new(&server).unwrap();
         World { log, server, client, term: Term(1), said: Vec::new(), logged: Vec::new() }
@@ -229,20 +230,20 @@ impl World {
     /// would make clients wait.
     fn ask(&mut self, commands: &[String]) {
         let mut state = self.server.data.lock_queue(QueueId::FIRST);
-        if state.lead(self.term) == Readiness::Pending {
+        if state.begin_term(self.term) == TermReadiness::Pending {
             return;
         }
-        let batch = (state.chain(), state.open_batch().number);
+        let batch = (state.proposal_chain(), state.open_batch().number);
         drop(state);
-        self.said.extend(commands.iter().map(|command| Said::Here(command.clone(), batch)));
-        self.client.ask(lines(commands).as_bytes());
+        self.said.extend(commands.iter().map(|command| HistoryEntry::Here(command.clone(), batch)));
+        self.client.send_without_waiting(lines(commands).as_bytes());
     }
 
     /// Completes the oldest batch with the given outcome.
     fn end(&mut self, fate: Fate) {
         let mut flying = self.log.flying();
         let Some((number, batch)) = flying.batches.pop_front() else { return };
-        let queue = self.server.data.queues_for_tests().of(QueueId::FIRST);
+        let queue = self.server.data.queues_for_tests().get(QueueId::FIRST);
         if let Some(proposed) = batch {
             let fate = match fate {
                 // Once a batch is missing from the log, the rest of its chain is rejected.
@@ -262,30 +263,30 @@ impl World {
                 Fate::Lost { .. } => Some(BatchError::Undecided("no node answered".to_owned())),
             };
             if let Some(error) = error {
-                queue.refused(number, error);
+                queue.on_batch_rejected(number, error);
             }
         } else {
             drop(flying);
         }
-        queue.completed(number);
+        queue.on_batches_completed(number);
     }
 
     fn write_elsewhere(&mut self, key: &str, value: &str) {
         let mut state = self.server.data.lock_queue(QueueId::FIRST);
-        if !state.is_quiet() {
+        if !state.is_quiescent() {
             return;
         }
         // Start a new term, in which the other server's write happens.
         self.term.0 += 1;
-        assert_eq!(state.lead(self.term), Readiness::Ready);
+        assert_eq!(state.begin_term(self.term), TermReadiness::Ready);
         let mut batch = WriteBatch::new();
         batch.set(key, value);
         self.server.data.store_for_tests().write_unsynced(&batch).unwrap();
-        self.said.push(Said::Elsewhere(batch));
+        self.said.push(HistoryEntry::Elsewhere(batch));
     }
 
     fn is_quiet(&self) -> bool {
-        let is_quiet = self.server.data.is_quiet(QueueId::FIRST);
+        let is_quiet = self.server.data.is_queue_idle(QueueId::FIRST);
         is_quiet && self.log.flying().batches.is_empty()
     }
 
@@ -316,13 +317,13 @@ impl World {
         let alone = server(None);
         let mut other = ManualWorker::new(&alone).unwrap();
         let mut notify = |command: &str| {
-            other.ask(lines(&[command]).as_bytes());
+            other.send_without_waiting(lines(&[command]).as_bytes());
             other.take_output()
         };
         for (number, said) in self.said.iter().enumerate() {
             let (command, batch) = match said {
-                Said::Here(command, batch) => (command.as_str(), batch),
-                Said::Elsewhere(batch) => {
+                HistoryEntry::Here(command, batch) => (command.as_str(), batch),
+                HistoryEntry::Elsewhere(batch) => {
                     alone.data.store_for_tests().write_unsynced(batch).unwrap();
                     continue;
                 }
@@ -362,7 +363,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn who_is_answered_sees_what_was_logged_and_nothing_else(
+    fn successful_replies_reflect_exactly_the_logged_writes(
         window in select(vec![None, Some(2)]),
         steps in prop::collection::vec(step(), 1..60),
     ) {

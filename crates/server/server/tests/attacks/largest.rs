@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use aryavarth_resp::{Command, Value, cmd};
 
-use super::process::{Client, LONGEST, Server, words};
+use super::process::{Client, LONGEST, Server, parse_command};
 
 /// Number of times that a repeatable argument is repeated.
 const MANY: usize = 100_000;
@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const TIMEOUT_IF_BLOCKED: Duration = Duration::from_millis(20);
 /// Commands that are skipped because they close the connection, or because a trailing marker cannot
 /// detect the end of their reply.
-const UNMARKED: [&str; 11] = [
+const SKIPPED_COMMANDS: [&str; 11] = [
     "subscribe",
     "psubscribe",
     "ssubscribe",
@@ -174,7 +174,7 @@ fn send(
 fn guest(server: &Server) -> Client {
     let mut client = server.connect();
     let login = cmd("AUTH").arg("guest").arg("guest");
-    assert!(client.ask(&login).is_some_and(|reply| reply.is_ok()));
+    assert!(client.query(&login).is_some_and(|reply| reply.is_ok()));
     client
 }
 
@@ -199,14 +199,15 @@ fn amplifying() -> Vec<Command> {
         "SORT list BY nosort GET string GET string GET string",
         "DUMP string",
     ]
-    .map(words)
+    .map(parse_command)
     .into();
     let many = |name: &str, word: &str| (0..1000).fold(cmd(name), |it, _| it.arg(word));
     requests.extend([many("MGET", "string"), many("SUNION", "set"), many("EXISTS", "string")]);
     requests.extend((0..8).map(|_| cmd("RPUSH").arg("long").arg(&long)));
     requests.extend((0..8).map(|_| cmd("XADD").arg("entries").arg("*").arg("f").arg(&long)));
-    requests
-        .extend(["LRANGE long 0 -1", "XRANGE entries - +", "XREAD STREAMS entries 0"].map(words));
+    requests.extend(
+        ["LRANGE long 0 -1", "XRANGE entries - +", "XREAD STREAMS entries 0"].map(parse_command),
+    );
     requests.extend(
         [
             "return ('1'):rep(1e8) + 0",
@@ -229,14 +230,14 @@ fn each_command_with_the_largest_arguments_leaves_the_server_alive() {
     let mut server = Server::start(&[]);
     let mut admin = server.connect();
     let rules = "ACL SETUSER guest on >guest ~* &* +@all -@admin -@dangerous +sort +keys +info";
-    assert!(admin.ask(&words(rules)).unwrap().is_ok());
-    KEYS.iter().for_each(|(_, fill)| drop(admin.ask(&words(fill))));
+    assert!(admin.query(&parse_command(rules)).unwrap().is_ok());
+    KEYS.iter().for_each(|(_, fill)| drop(admin.query(&parse_command(fill))));
     let mut all = Vec::new();
-    commands(&admin.ask(&words("COMMAND DOCS")).unwrap(), &mut all);
+    commands(&admin.query(&parse_command("COMMAND DOCS")).unwrap(), &mut all);
     assert!(all.len() > 300, "{} commands", all.len());
-    all.retain(|(name, _)| !UNMARKED.contains(&&name[..]));
+    all.retain(|(name, _)| !SKIPPED_COMMANDS.contains(&&name[..]));
 
-    let watch = server.watch();
+    let watch = server.start_latency_probe();
     let next = AtomicUsize::new(0);
     std::thread::scope(|scope| {
         for _ in 0..CONNECTIONS {
@@ -258,7 +259,7 @@ fn each_command_with_the_largest_arguments_leaves_the_server_alive() {
     assert!(server.is_running(), "{}", server.log());
     let mut client = guest(&server);
     for (number, request) in amplifying().iter().enumerate() {
-        KEYS.iter().for_each(|(_, fill)| drop(admin.ask(&words(fill))));
+        KEYS.iter().for_each(|(_, fill)| drop(admin.query(&parse_command(fill))));
         if !client.send(&[&request.packed()], TIMEOUT) {
             assert!(server.is_running(), "request {number} ends the server: {}", server.log());
             client = guest(&server);
@@ -274,10 +275,10 @@ fn each_command_with_the_largest_arguments_leaves_the_server_alive() {
 fn a_write_that_is_too_long_for_the_memory_is_refused() {
     let mut server = Server::start(&[]);
     let mut client = server.connect();
-    assert!(client.ask(&words("CONFIG SET proto-max-bulk-len 512mb")).unwrap().is_ok());
-    let reply = client.ask(&words("RPUSH key").arg(vec![b'x'; 200 << 20]));
+    assert!(client.query(&parse_command("CONFIG SET proto-max-bulk-len 512mb")).unwrap().is_ok());
+    let reply = client.query(&parse_command("RPUSH key").arg(vec![b'x'; 200 << 20]));
     assert!(format!("{reply:?}").contains("maxmemory-clients"), "{reply:?}: {}", server.log());
-    assert!(client.ask(&words("SET key").arg(vec![b'x'; LONGEST])).unwrap().is_ok());
+    assert!(client.query(&parse_command("SET key").arg(vec![b'x'; LONGEST])).unwrap().is_ok());
     assert!(server.is_running());
     // Segments must not be memory-mapped, so that the data can be larger than the address space.
     assert!(!server.mappings().contains(".seg"));

@@ -35,7 +35,7 @@ impl Server {
             .set("durability", "os")
             .set("segment-size", "64mb")
             .set("proto-max-bulk-len", LONGEST)
-            .start_after(&format!("umask 022; ulimit -v {ADDRESS_SPACE}"), settings);
+            .start_with_shell_prelude(&format!("umask 022; ulimit -v {ADDRESS_SPACE}"), settings);
         Server { server, _machine: machine }
     }
 
@@ -58,8 +58,8 @@ impl Server {
         std::fs::read_to_string(format!("/proc/{}/cmdline", self.server.process_id())).unwrap()
     }
 
-    pub fn store(&self) -> std::path::PathBuf {
-        self.server.store()
+    pub fn store_path(&self) -> std::path::PathBuf {
+        self.server.store_path()
     }
 
     pub fn port(&self) -> u16 {
@@ -72,7 +72,7 @@ impl Server {
 
     /// Starts a background client that measures its worst `PING` latency until the result is
     /// checked.
-    pub fn watch(&self) -> Watch {
+    pub fn start_latency_probe(&self) -> LatencyProbe {
         let mut client = self.connect();
         let is_over = Arc::new(AtomicBool::new(false));
         let end = Arc::clone(&is_over);
@@ -80,26 +80,26 @@ impl Server {
             let mut longest = Duration::ZERO;
             while !end.load(Ordering::Relaxed) {
                 let began = Instant::now();
-                assert!(client.ask(&cmd("PING")).is_some(), "another client gets no reply");
+                assert!(client.query(&cmd("PING")).is_some(), "another client gets no reply");
                 longest = longest.max(began.elapsed());
                 std::thread::sleep(Duration::from_millis(5));
             }
             longest
         });
-        Watch { is_over, waits }
+        LatencyProbe { is_over, waits }
     }
 }
 
-pub struct Watch {
+pub struct LatencyProbe {
     is_over: Arc<AtomicBool>,
     waits: JoinHandle<Duration>,
 }
 
-impl Watch {
+impl LatencyProbe {
     pub fn assert_undisturbed(self) {
         self.is_over.store(true, Ordering::Relaxed);
         let longest = self.waits.join().unwrap();
-        aryavarth_testkit::assert_undisturbed(longest);
+        aryavarth_testkit::assert_low_latency(longest);
     }
 }
 
@@ -120,7 +120,7 @@ impl Client {
 
     /// Sends a command and returns its reply, or `None` if the server closes the connection or
     /// times out.
-    pub fn ask(&mut self, command: &Command) -> Option<Value> {
+    pub fn query(&mut self, command: &Command) -> Option<Value> {
         self.0.send(&command.packed()).and_then(|()| self.0.receive()).ok()
     }
 
@@ -146,7 +146,7 @@ impl Client {
 }
 
 /// Builds a command from space-separated arguments.
-pub fn words(text: &str) -> Command {
+pub fn parse_command(text: &str) -> Command {
     let mut words = text.split(' ');
     let name = words.next().unwrap();
     words.fold(cmd(name), |command, word| command.arg(word))

@@ -5,14 +5,14 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::chown;
 use std::time::{Duration, Instant};
 
-use aryavarth_acl::{Attempt, DelayedError};
+use aryavarth_acl::{DelayedError, LoginAttempt};
 use aryavarth_base::clock;
 use aryavarth_resp::{Value, cmd};
 use aryavarth_testkit::{TestServer, eventually};
 use socket2::{Domain, Socket, Type};
 
-use super::process::{Client, Server, TIMEOUT, words};
-use crate::embedded::Embedded;
+use super::process::{Client, Server, TIMEOUT, parse_command};
+use crate::embedded::InProcessServer;
 
 /// Connects to the server from the given local address.
 fn connect_from(address: [u8; 4], port: u16) -> Socket {
@@ -60,14 +60,14 @@ fn many_connections_and_addresses_do_not_allow_many_guesses() {
         "{of_many} guesses from 60 addresses in {seconds} s"
     );
     // The right password still works.
-    assert!(server.connect().ask(&words("AUTH secret")).unwrap().is_ok());
+    assert!(server.connect().query(&parse_command("AUTH secret")).unwrap().is_ok());
 }
 
 #[test]
 fn a_client_with_a_wrong_password_does_not_stop_others_at_its_address() {
-    let host = Embedded::start(TestServer::new().with_port().set("requirepass", "secret"));
+    let host = InProcessServer::start(TestServer::new().with_port().set("requirepass", "secret"));
     let connect = || Client::connect(host.port());
-    let logs_in = |password: &str| connect().ask(&cmd("AUTH").arg(password)).unwrap().is_ok();
+    let logs_in = |password: &str| connect().query(&cmd("AUTH").arg(password)).unwrap().is_ok();
     for guess in ["0", "1", "2", "3", "outdated"] {
         assert!(!logs_in(guess));
     }
@@ -82,9 +82,9 @@ fn a_client_with_a_wrong_password_does_not_stop_others_at_its_address() {
     // If the repeated wrong password had throttled the address since `unpaused`, this login would
     // be delayed.
     let right =
-        Attempt { address: Ipv4Addr::LOCALHOST.into(), user: b"default", password: b"secret" };
+        LoginAttempt { address: Ipv4Addr::LOCALHOST.into(), user: b"default", password: b"secret" };
     let logins = &host.server().acl.failed_logins;
-    assert_eq!(logins.wait(&right, unpaused, &mut DelayedError::default(), || true), None);
+    assert_eq!(logins.throttle(&right, unpaused, &mut DelayedError::default(), || true), None);
     // Kill the throttled clients, because the shutdown would otherwise wait for their replies.
     let mut operator = host.client();
     operator.call(&[b"AUTH", b"secret"]);
@@ -101,7 +101,7 @@ fn each_way_to_log_in_is_slowed_down() {
         for guess in 0..8 {
             let mut client = server.connect();
             for line in ["AUTH secret", before, &format!("{login} {guess}")] {
-                client.ask(&words(line)).unwrap();
+                client.query(&parse_command(line)).unwrap();
             }
         }
         assert!(began.elapsed() >= Duration::from_millis(400), "{before}, {login}");
@@ -113,7 +113,7 @@ fn the_list_of_processes_shows_no_password() {
     let server = Server::start(&["--requirepass", "hunter2", "--sentinel-password=hunter3"]);
     let line = server.command_line();
     assert!(line.contains("--dir") && !line.contains("hunter"), "{line}");
-    assert!(server.connect().ask(&words("AUTH hunter2")).unwrap().is_ok());
+    assert!(server.connect().query(&parse_command("AUTH hunter2")).unwrap().is_ok());
 }
 
 #[test]
@@ -123,9 +123,9 @@ fn other_users_can_read_no_copy_of_the_data() {
     let server = Server::start(&["--backup-to", &format!("file://{}", backups.path().display())]);
     let mut client = server.connect();
     for line in ["SET key secret", "SAVE", &format!("BGSAVE TO {}/new", copies.path().display())] {
-        assert!(!matches!(client.ask(&words(line)).unwrap(), Value::Error(_)), "{line}");
+        assert!(!matches!(client.query(&parse_command(line)).unwrap(), Value::Error(_)), "{line}");
     }
-    for directory in [&*server.store(), backups.path(), copies.path()] {
+    for directory in [&*server.store_path(), backups.path(), copies.path()] {
         let files = |mode: &str| {
             let mut find = std::process::Command::new("find");
             find.arg(directory).args(["-type", "f", "-size", "+0", "-perm", mode]);
@@ -146,10 +146,10 @@ fn no_client_can_add_a_line_to_the_log() {
         "return redis.log(redis.LOG_WARNING, 'a', ARGV[1], 'b')",
         "error(ARGV[1])",
     ] {
-        assert!(client.ask(&cmd("EVAL").arg(script).arg("0").arg(forged)).is_some());
+        assert!(client.query(&cmd("EVAL").arg(script).arg("0").arg(forged)).is_some());
     }
-    client.ask(&cmd("CONFIG").arg("SET").arg("dir").arg(forged));
-    client.ask(&cmd("BGSAVE").arg("TO").arg(format!("/dev/null/{forged}")));
+    client.query(&cmd("CONFIG").arg("SET").arg("dir").arg(forged));
+    client.query(&cmd("BGSAVE").arg("TO").arg(format!("/dev/null/{forged}")));
     let log = server.log();
     assert!(log.contains("forged"), "{log}");
     assert!(log.lines().all(|line| !line.trim_start().starts_with("forged")), "{log}");
@@ -165,10 +165,10 @@ fn no_backup_goes_into_a_directory_of_another_user() {
     std::fs::create_dir(&foreign).unwrap();
     chown(&foreign, Some(12_345), None).unwrap();
     let mut client = server.connect();
-    client.ask(&words("SET key secret"));
+    client.query(&parse_command("SET key secret"));
     for directory in [foreign.clone(), foreign.join("new")] {
         let request = cmd("BGSAVE").arg("TO").arg(directory.to_str().unwrap());
-        let reply = client.ask(&request);
+        let reply = client.query(&request);
         assert!(matches!(&reply, Some(Value::Error(_))), "{directory:?}: {reply:?}");
     }
     assert_eq!(foreign.read_dir().unwrap().count(), 0);

@@ -6,7 +6,7 @@ use std::time::Instant;
 use aryavarth_testkit::{Reply, TestServer};
 use serde_json::{Value, json};
 
-use super::process::{Server, words};
+use super::process::{Server, parse_command};
 
 /// Returns the values of `fields` for every JSON log line whose message is `message`.
 fn lines(server: &Server, message: &str, fields: &[&str]) -> Vec<Value> {
@@ -33,7 +33,7 @@ fn changes_are_logged_with_their_author_and_without_passwords() {
         "ACL DELUSER bob",
         "EXEC",
     ] {
-        client.ask(&words(command)).unwrap();
+        client.query(&parse_command(command)).unwrap();
     }
     assert_eq!(
         lines(&server, "administrative command", &["user", "command", "arguments", "outcome"]),
@@ -56,11 +56,11 @@ fn slow_commands_are_logged_without_arguments_and_at_a_limited_rate() {
     let server = Server::start(&["--log-format", "json", "--slowlog-log-slower-than", "0"]);
     let mut client = server.connect();
     let began = Instant::now();
-    client.ask(&words("SET hidden-key hidden-value")).unwrap();
+    client.query(&parse_command("SET hidden-key hidden-value")).unwrap();
     for _ in 0..200 {
-        client.ask(&words("MEMORY USAGE hidden-key")).unwrap();
+        client.query(&parse_command("MEMORY USAGE hidden-key")).unwrap();
     }
-    client.ask(&words("CONFIG SET timeout 500")).unwrap();
+    client.query(&parse_command("CONFIG SET timeout 500")).unwrap();
     let slow = lines(&server, "slow command", &["command", "user", "address", "slowlog"]);
     let address = client.stream().local_addr().unwrap().to_string();
     assert_eq!(slow[0], json!(["set", "default", address, 0]));
@@ -74,7 +74,7 @@ fn slow_commands_are_logged_without_arguments_and_at_a_limited_rate() {
 fn latency_spikes_are_logged() {
     let server = Server::start(&["--log-format", "json", "--latency-monitor-threshold", "1"]);
     let mut client = server.connect();
-    client.ask(&words("EVAL for\ti=1,5e6\tdo\tend 0")).unwrap();
+    client.query(&parse_command("EVAL for\ti=1,5e6\tdo\tend 0")).unwrap();
     let spikes = lines(&server, "latency spike", &["event", "milliseconds"]);
     assert!(spikes.iter().any(|it| it[0] == "command" && it[1].as_u64() >= Some(1)), "{spikes:?}");
 }
@@ -82,15 +82,15 @@ fn latency_spikes_are_logged() {
 #[test]
 fn renamed_commands_leave_neither_passwords_nor_their_new_names() {
     let setup = TestServer::new().set("slowlog-log-slower-than", 0);
-    std::fs::create_dir(setup.store()).unwrap();
+    std::fs::create_dir(setup.store_path()).unwrap();
     let renames = ["AUTH", "HELLO", "CONFIG", "ACL", "SET"]
         .map(|name| format!("--rename-command {name} hidden-{name}"));
     let link = setup.path().join("redis-server");
     let as_redis = format!(r#"ln -s "$0" {0}; exec {0} "$@""#, link.display());
-    let server = setup.start_after(&as_redis, &renames.each_ref().map(String::as_str));
+    let server = setup.start_with_shell_prelude(&as_redis, &renames.each_ref().map(String::as_str));
     let mut client = server.client();
     let mut monitor = server.client();
-    monitor.ask(&["MONITOR"]).unwrap();
+    monitor.query(&["MONITOR"]).unwrap();
     for line in [
         "hidden-ACL SETUSER alice on >hunter1 ~* +@all",
         "hidden-CONFIG SET masterauth hunter2",
@@ -98,13 +98,13 @@ fn renamed_commands_leave_neither_passwords_nor_their_new_names() {
         "hidden-HELLO 2 AUTH alice hunter1",
         "hidden-SET last 1",
     ] {
-        let reply = client.ask(&Vec::from_iter(line.split(' '))).unwrap();
+        let reply = client.query(&Vec::from_iter(line.split(' '))).unwrap();
         assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
     }
-    let mut shown = flat(&client.ask(&["SLOWLOG", "GET", "100"]).unwrap());
+    let mut shown = flat(&client.query(&["SLOWLOG", "GET", "100"]).unwrap());
     assert!(shown.contains("config SET masterauth (redacted)"), "{shown}");
     while !shown.ends_with(r#""last" "1""#) {
-        shown += &flat(&monitor.reply().unwrap());
+        shown += &flat(&monitor.read_reply().unwrap());
     }
     assert!(!shown.contains("hunter") && !shown.contains("hidden"), "{shown}");
 }

@@ -3,7 +3,7 @@
 
 use aryavarth_testkit::cluster::{Client, Outcome};
 
-use crate::replicated::shown;
+use crate::replicated::reply_text;
 
 /// Number of elements in a large collection. It exceeds the threshold at which a collection is no
 /// longer stored as a single value.
@@ -11,15 +11,15 @@ const LARGE: usize = 600;
 /// An expiration time in the year 2100, as a Unix timestamp in milliseconds.
 const DEADLINE: &str = "4102444800000";
 
-pub fn ask(client: &mut Client, line: &str) -> String {
-    match client.ask(&line.split(' ').collect::<Vec<_>>()) {
-        Outcome::Answered(reply) => shown(&reply),
+pub fn run_command(client: &mut Client, line: &str) -> String {
+    match client.send_request(&line.split(' ').collect::<Vec<_>>()) {
+        Outcome::Answered(reply) => reply_text(&reply),
         other => panic!("{line}: {other:?}"),
     }
 }
 
 /// Writes small and large values of each type, to keys that begin with `prefix`.
-pub fn fill(client: &mut Client, prefix: &str) {
+pub fn write_all_types(client: &mut Client, prefix: &str) {
     for (size, count) in [("small", 3), ("large", LARGE)] {
         let key = format!("{prefix}:{size}");
         let each = |words: &str| -> String {
@@ -40,12 +40,12 @@ pub fn fill(client: &mut Client, prefix: &str) {
         lines.extend((1..=count).map(|id| format!("XADD {key}:stream {id}-1 field value")));
         lines.push(format!("XGROUP CREATE {key}:stream group 0"));
         lines.push(format!("XREADGROUP GROUP group reader COUNT 2 STREAMS {key}:stream >"));
-        lines.iter().for_each(|line| _ = ask(client, line));
+        lines.iter().for_each(|line| _ = run_command(client, line));
     }
 }
 
-/// Returns the commands that read back the values written by [`fill`].
-pub fn reads(prefix: &str) -> Vec<String> {
+/// Returns the commands that read back the values written by [`write_all_types`].
+pub fn read_commands(prefix: &str) -> Vec<String> {
     let reads = [
         "GET KEY:string",
         "EXPIRETIME KEY:string",
@@ -63,10 +63,11 @@ pub fn reads(prefix: &str) -> Vec<String> {
     ["small", "large"].into_iter().flat_map(of_size).collect()
 }
 
-/// Reads back the values written by [`fill`], and returns one line for each command and its reply.
-pub fn contents(client: &mut Client, prefix: &str) -> String {
-    let line = |read: String| format!("{read}: {}\n", without_deadlines(&ask(client, &read)));
-    reads(prefix).into_iter().map(line).collect()
+/// Reads back the values written by [`write_all_types`], and returns one line for each command and its reply.
+pub fn read_all_types(client: &mut Client, prefix: &str) -> String {
+    let line =
+        |read: String| format!("{read}: {}\n", without_deadlines(&run_command(client, &read)));
+    read_commands(prefix).into_iter().map(line).collect()
 }
 
 /// Replaces expiration timestamps (in Unix seconds) with a placeholder, because they depend on the

@@ -15,16 +15,16 @@ use aryavarth_testkit::{
 };
 use tempfile::TempDir;
 
-use crate::replicated::{ask, connect, expect};
+use crate::replicated::{assert_replies, connect, run_command};
 
 /// Number of account pairs. Each pair has its own hash slot.
 const PAIRS: u64 = 12;
 /// The combined balance of each account pair, which every transfer must preserve.
 const SUM: u64 = 1_000_000;
 /// Number of keys that no client modifies.
-const STILL: usize = 2_000;
+const UNCHANGED_KEYS: usize = 2_000;
 /// Number of keys that the background workload deletes, in ascending order.
-const DOOMED: u64 = 4_000;
+const KEYS_TO_DELETE: u64 = 4_000;
 
 /// A background workload that transfers money between accounts and deletes keys until it is
 /// stopped.
@@ -58,9 +58,11 @@ impl Traffic {
         let count = Arc::clone(&removed);
         let remover = std::thread::spawn(move || {
             let mut client = Client::new(addresses);
-            for number in 0..DOOMED {
+            for number in 0..KEYS_TO_DELETE {
                 let remove = ["DEL", &doomed(number)];
-                while !matches!(client.ask(&remove), Outcome::Answered(Reply::Integer(_))) {}
+                while !matches!(client.send_request(&remove), Outcome::Answered(Reply::Integer(_)))
+                {
+                }
                 count.store(number + 1, Ordering::SeqCst);
                 if stopped.load(Ordering::Relaxed) {
                     return;
@@ -93,7 +95,7 @@ fn move_money(addresses: &[String], pair: u64, amount: u64) -> bool {
     let mut address = addresses[0].clone();
     for _ in 0..5 {
         let Ok(mut node) = Connection::open(&address) else { return false };
-        match node.ask(&["GET", &from]) {
+        match node.query(&["GET", &from]) {
             Ok(Reply::Error(error)) if error.starts_with("MOVED") => {
                 address = error.rsplit(' ').next().unwrap().to_owned();
             }
@@ -101,7 +103,7 @@ fn move_money(addresses: &[String], pair: u64, amount: u64) -> bool {
                 let amount = amount.to_string();
                 let steps: [&[&str]; 4] =
                     [&["MULTI"], &["DECRBY", &from, &amount], &["INCRBY", &to, &amount], &["EXEC"]];
-                let done = steps.map(|words| node.ask(words));
+                let done = steps.map(|words| node.query(words));
                 return matches!(done[3], Ok(Reply::Array(_)));
             }
             _ => return false,
@@ -142,8 +144,9 @@ fn records(exported: &str) -> BTreeMap<String, String> {
 /// Imports the initial data into a cluster: the accounts, the unchanging keys and the keys to be
 /// deleted.
 fn fill(cluster: &TestCluster, scratch: &Path) {
-    let still = (0..STILL).map(|number| format!("still:{number}\t{number} {}\n", "x".repeat(300)));
-    let doomed = (0..DOOMED).map(|number| format!("{}\tx\n", doomed(number)));
+    let still =
+        (0..UNCHANGED_KEYS).map(|number| format!("still:{number}\t{number} {}\n", "x".repeat(300)));
+    let doomed = (0..KEYS_TO_DELETE).map(|number| format!("{}\tx\n", doomed(number)));
     let accounts = (0..PAIRS).map(|it| format!("{{pair:{it}}}:a\t{SUM}\n{{pair:{it}}}:b\t0\n"));
     let file = scratch.join("filling.tsv");
     std::fs::write(&file, still.chain(doomed).chain(accounts).collect::<String>()).unwrap();
@@ -163,9 +166,9 @@ fn check(backup: &Path, removed: u64) -> BTreeMap<String, String> {
             "removed key {number} of {removed} is back"
         );
     }
-    let exist = (0..DOOMED).map(|number| records.contains_key(&doomed(number)));
+    let exist = (0..KEYS_TO_DELETE).map(|number| records.contains_key(&doomed(number)));
     assert!(exist.is_sorted(), "the backup has a removal, but not an earlier one in another shard");
-    assert_eq!(records.keys().filter(|key| key.starts_with("still:")).count(), STILL);
+    assert_eq!(records.keys().filter(|key| key.starts_with("still:")).count(), UNCHANGED_KEYS);
     for pair in 0..PAIRS {
         let amount = |name| records[&format!("{{pair:{pair}}}:{name}")].parse::<i64>().unwrap();
         assert_eq!(amount("a") + amount("b"), SUM.cast_signed(), "pair {pair}");
@@ -179,10 +182,10 @@ fn back_up(cluster: &TestCluster, node: usize, to: &Path) -> String {
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
-fn each_shard_of_a_backup_is_of_one_moment_and_removed_keys_stay_removed() {
+fn each_shard_of_a_backup_is_consistent_and_deleted_keys_stay_deleted() {
     let scratch = TempDir::new().unwrap();
     let path = |name: &str| -> PathBuf { scratch.path().join(name) };
-    let cluster = TestCluster::plan(4, 5).timeouts(Timeouts::Short).begun();
+    let cluster = TestCluster::new_unstarted(4, 5).timeouts(Timeouts::Short).start_all();
     fill(&cluster, scratch.path());
     let traffic = Traffic::begin(&cluster);
     let mut last = BTreeMap::new();
@@ -206,9 +209,9 @@ fn each_shard_of_a_backup_is_of_one_moment_and_removed_keys_stay_removed() {
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
-fn a_backup_goes_on_while_leaders_change_nodes_die_and_shards_are_split() {
+fn a_backup_survives_leader_changes_node_crashes_and_shard_splits() {
     let scratch = TempDir::new().unwrap();
-    let mut cluster = TestCluster::plan(3, None).timeouts(Timeouts::Short).begun();
+    let mut cluster = TestCluster::new_unstarted(3, None).timeouts(Timeouts::Short).start_all();
     fill(&cluster, scratch.path());
     let traffic = Traffic::begin(&cluster);
     let ids: Vec<String> = (0..3).map(|node| cluster.id(node).to_string()).collect();
@@ -220,9 +223,11 @@ fn a_backup_goes_on_while_leaders_change_nodes_die_and_shards_are_split() {
         let words = ["backup", to.to_str().unwrap()];
         let backup = cluster.command(1, &words).spawn().unwrap();
         match round {
-            0 | 1 => drop(cluster.operate(1, &["transfer", "all", leaders.next().unwrap()])),
+            0 | 1 => {
+                drop(cluster.run_cluster_command(1, &["transfer", "all", leaders.next().unwrap()]))
+            }
             // Adding a node causes shards to be split.
-            2 => _ = cluster.add(),
+            2 => _ = cluster.add_node(),
             _ => cluster.kill(0),
         }
         let output = backup.wait_with_output().unwrap();
@@ -284,7 +289,8 @@ fn only_a_whole_backup_is_restored_and_only_where_it_overwrites_nothing() {
 #[test]
 fn a_node_reads_a_copy_of_its_store_if_writes_outrun_a_snapshot() {
     let scratch = TempDir::new().unwrap();
-    let cluster = TestCluster::plan(1, 2).with(&["--snapshot-memory", "1"]).begun();
+    let cluster =
+        TestCluster::new_unstarted(1, 2).with_args(&["--snapshot-memory", "1"]).start_all();
     fill(&cluster, scratch.path());
     let traffic = Traffic::begin(&cluster);
     let outrun = (0..20).find_map(|round| {
@@ -299,14 +305,14 @@ fn a_node_reads_a_copy_of_its_store_if_writes_outrun_a_snapshot() {
     let (removed, to) = outrun.expect("no snapshot has ended");
     check(&to, removed);
     cluster
-        .store(0)
+        .store_path(0)
         .read_dir()
         .unwrap()
         .for_each(|it| assert_ne!(it.unwrap().file_name(), "backup-copy"));
 }
 
 #[test]
-fn backups_have_the_libraries_of_functions() {
+fn backups_include_function_libraries() {
     let scratch = TempDir::new().unwrap();
     let cluster = TestCluster::start(1, 2);
     let code =
@@ -329,20 +335,20 @@ fn backups_have_the_libraries_of_functions() {
         let reply = server.client().call(&[b"FCALL", b"greet", b"0"]);
         assert_eq!(reply, Reply::Bulk(b"hello".to_vec()), "{from}");
         if from == "backup" {
-            let saved = server.client().ask(&["BGSAVE", "TO", path("copy").to_str().unwrap()]);
+            let saved = server.client().query(&["BGSAVE", "TO", path("copy").to_str().unwrap()]);
             assert_eq!(saved.unwrap(), Reply::Simple("OK".to_owned()));
         }
     }
 }
 
 #[test]
-fn a_node_without_all_shards_makes_no_copy_that_would_mislead() {
+fn a_node_without_all_shards_refuses_to_save_a_partial_copy() {
     let cluster = TestCluster::start(4, 5);
     let scratch = TempDir::new().unwrap();
     let refusals = (0..4).filter(|node| {
         let to = scratch.path().join(node.to_string());
         let mut node = Connection::open(cluster.address(*node)).unwrap();
-        let reply = node.ask(&["BGSAVE", "TO", to.to_str().unwrap()]).unwrap();
+        let reply = node.query(&["BGSAVE", "TO", to.to_str().unwrap()]).unwrap();
         matches!(reply, Reply::Error(error) if error.contains("backup DIR"))
     });
     assert!(refusals.count() >= 1);
@@ -357,7 +363,7 @@ fn a_large_list_is_restored_with_the_items_that_it_had() {
         let items = (first..first + 500).map(|item| format!("{item} {}", "x".repeat(50)));
         let items: Vec<String> = items.collect();
         let words = ["RPUSH", "queue"].into_iter().chain(items.iter().map(String::as_str));
-        client.ask(&words.collect::<Vec<_>>())
+        client.send_request(&words.collect::<Vec<_>>())
     };
     assert!(matches!(push(0), Outcome::Answered(Reply::Integer(500))));
     let backup = scratch.path().join("backup");
@@ -377,7 +383,7 @@ fn a_large_list_is_restored_with_the_items_that_it_had() {
 }
 
 #[test]
-fn all_shards_of_a_backup_have_one_moment() {
+fn a_backup_captures_all_shards_at_the_same_point_in_time() {
     let scratch = TempDir::new().unwrap();
     let cluster = TestCluster::start(3, 6);
     fill(&cluster, scratch.path());
@@ -394,18 +400,19 @@ fn writes_continue_if_a_backup_does_not_release_them() {
     let cluster = TestCluster::start(1, 2);
     // This read waits until the leader of shard 1 has taken over. Before that, `DUMPDATA HOLD`
     // would omit the shard.
-    expect(&mut connect(&cluster, 0), &[("GET b", "nil")]);
+    assert_replies(&mut connect(&cluster, 0), &[("GET b", "nil")]);
     let hold = || {
         let mut backup = connect(&cluster, 0);
-        assert!(ask(&mut backup, "DUMPDATA HOLD").starts_with("[[1 0 8191 "));
+        assert!(run_command(&mut backup, "DUMPDATA HOLD").starts_with("[[1 0 8191 "));
         backup
     };
     drop(hold());
-    expect(&mut connect(&cluster, 0), &[("SET a 1", "OK")]);
+    assert_replies(&mut connect(&cluster, 0), &[("SET a 1", "OK")]);
     let mut late = hold();
-    expect(&mut connect(&cluster, 0), &[("SET a 2", "OK")]);
-    expect(&mut late, &[("DUMPDATA RELEASE", "OK")]);
-    let said =
-        eventually_some("a part", || Some(ask(&mut late, "DUMPDATA NEXT")).filter(|it| it != "[]"));
+    assert_replies(&mut connect(&cluster, 0), &[("SET a 2", "OK")]);
+    assert_replies(&mut late, &[("DUMPDATA RELEASE", "OK")]);
+    let said = eventually_some("a part", || {
+        Some(run_command(&mut late, "DUMPDATA NEXT")).filter(|it| it != "[]")
+    });
     assert!(said.starts_with("TRYAGAIN the writes have continued"), "{said}");
 }

@@ -5,15 +5,15 @@ use std::time::{Duration, Instant};
 use aryavarth_testkit::cluster::{Client, Outcome};
 use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster, Timeouts, eventually_some};
 use aryavarth_topology::Slot;
-use aryavarth_topology::status::{ClusterStatus, Condition, ShardStatus};
+use aryavarth_topology::status::{ClusterCondition, ClusterStatus, ShardStatus};
 
-use crate::load::Load;
+use crate::load::LoadGenerator;
 
 pub fn status(cluster: &TestCluster, node: usize) -> Option<ClusterStatus> {
     cluster.status(node).map(|status| serde_json::from_value(status).unwrap())
 }
 
-pub fn slots(shard: &ShardStatus) -> u64 {
+pub fn slot_count(shard: &ShardStatus) -> u64 {
     let range = shard.slots.as_ref().and_then(|slots| slots.split_once('-'));
     range
         .map_or(0, |(first, last)| last.parse::<u64>().unwrap() + 1 - first.parse::<u64>().unwrap())
@@ -32,31 +32,36 @@ pub fn imbalance_of_bytes(status: &ClusterStatus) -> f64 {
 
 pub fn imbalance_of_led_slots(status: &ClusterStatus) -> f64 {
     let led = |id| status.shards.iter().filter(move |shard| shard.leader == Some(id));
-    imbalance(status.nodes.iter().map(|node| led(node.id).map(slots).sum()))
+    imbalance(status.nodes.iter().map(|node| led(node.id).map(slot_count).sum()))
 }
 
 /// Returns whether the cluster is healthy, no shard is being moved, and the size of every data
 /// shard is known.
-pub fn is_measured(status: &ClusterStatus) -> bool {
-    (status.summary.state, status.summary.moves) == (Condition::Ok, 0)
+pub fn is_stable_with_known_sizes(status: &ClusterStatus) -> bool {
+    (status.summary.state, status.summary.moves) == (ClusterCondition::Ok, 0)
         && status.shards[1..].iter().all(|shard| shard.data_bytes.is_some())
 }
 
 fn await_measured(cluster: &TestCluster, what: &str, is: impl Fn(&ClusterStatus) -> bool) {
     cluster.await_status(0, what, |status| {
         let status = serde_json::from_value(status.clone()).unwrap();
-        is_measured(&status) && is(&status)
+        is_stable_with_known_sizes(&status) && is(&status)
     });
 }
 
 fn set_for_all(cluster: &TestCluster, name: &str, value: &str) {
-    let outcome = Client::new(cluster.running()).ask(&["CONFIG", "CLUSTER-SET", name, value]);
+    let outcome = Client::new(cluster.running_addresses()).send_request(&[
+        "CONFIG",
+        "CLUSTER-SET",
+        name,
+        value,
+    ]);
     assert!(matches!(outcome, Outcome::Answered(Reply::Simple(_))), "{outcome:?}");
 }
 
 /// Returns `count` keys that hash to slots below `end`, sorted by slot.
-pub fn keys_before(end: u16, count: usize) -> Vec<String> {
-    let slot = |key: &String| Slot::of(key.as_bytes()).number();
+pub fn keys_below_slot(end: u16, count: usize) -> Vec<String> {
+    let slot = |key: &String| Slot::for_key(key.as_bytes()).number();
     let keys = (0..).map(|number| format!("key:{number}"));
     let mut keys: Vec<String> = keys.filter(|key| slot(key) < end).take(count).collect();
     keys.sort_by_key(slot);
@@ -64,33 +69,35 @@ pub fn keys_before(end: u16, count: usize) -> Vec<String> {
 }
 
 /// Retries an idempotent request until it is answered, and returns the reply.
-pub fn insist(client: &mut Client, words: &[&str]) -> Reply {
-    eventually_some(&words[..2].join(" "), || match client.ask(words) {
+pub fn retry_until_answered(client: &mut Client, words: &[&str]) -> Reply {
+    eventually_some(&words[..2].join(" "), || match client.send_request(words) {
         Outcome::Answered(reply) => Some(reply),
         _ => None,
     })
 }
 
 pub fn fill(cluster: &TestCluster, keys: &[String], length: usize) {
-    let mut client = Client::new(cluster.running());
-    keys.iter().for_each(|key| _ = insist(&mut client, &["SET", key, &format!("{key:length$}")]));
+    let mut client = Client::new(cluster.running_addresses());
+    keys.iter().for_each(|key| {
+        _ = retry_until_answered(&mut client, &["SET", key, &format!("{key:length$}")])
+    });
 }
 
 pub fn assert_filled(cluster: &TestCluster, keys: &[String], length: usize) {
-    let mut client = Client::new(cluster.running());
+    let mut client = Client::new(cluster.running_addresses());
     for key in keys {
         let value = Reply::Bulk(format!("{key:length$}").into());
-        assert!(insist(&mut client, &["GET", key]) == value, "{key} is lost");
+        assert!(retry_until_answered(&mut client, &["GET", key]) == value, "{key} is lost");
     }
 }
 
 #[test]
 fn large_shards_are_split_and_others_are_not() {
-    let mut cluster = TestCluster::plan(3, None)
+    let mut cluster = TestCluster::new_unstarted(3, None)
         .timeouts(Timeouts::Medium)
-        .with(&["--balance-period", "2s"])
-        .begun();
-    let keys = keys_before(5000, 100);
+        .with_args(&["--balance-period", "2s"])
+        .start_all();
+    let keys = keys_below_slot(5000, 100);
     fill(&cluster, &keys, 30_000);
     set_for_all(&cluster, "shard-split-size", "1mb");
     await_measured(&cluster, "a large shard is left", |status| {
@@ -98,7 +105,7 @@ fn large_shards_are_split_and_others_are_not() {
         sizes.clone().max() <= Some(1 << 20) && (3_000_000..3_010_000).contains(&sizes.sum::<u64>())
     });
     (0..3).for_each(|node| cluster.kill(node));
-    (0..3).for_each(|node| cluster.run(node));
+    (0..3).for_each(|node| cluster.start_node(node));
     assert_filled(&cluster, &keys, 30_000);
     let shards = status(&cluster, 0).unwrap().shards;
     assert_eq!(
@@ -111,17 +118,20 @@ fn large_shards_are_split_and_others_are_not() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_lasting_load_splits_its_shard_and_is_spread_over_the_leaders() {
     let settings = &["--balance-period", "3s", "--shard-split-load", "20"];
-    let cluster = TestCluster::plan(3, None).timeouts(Timeouts::Short).with(settings).begun();
-    let keys = keys_before(5456, 200);
+    let cluster = TestCluster::new_unstarted(3, None)
+        .timeouts(Timeouts::Short)
+        .with_args(settings)
+        .start_all();
+    let keys = keys_below_slot(5456, 200);
     let begun = Instant::now();
     let gets: Vec<Vec<&str>> = keys.iter().map(|key| vec!["GET", key]).collect();
     let open = |address: &String| Connection::open(address).unwrap();
-    let mut connections: Vec<_> = cluster.running().iter().map(open).collect();
+    let mut connections: Vec<_> = cluster.running_addresses().iter().map(open).collect();
     loop {
         // Request every key from every node, and count the keys that each node serves as leader.
         let answered = connections.iter_mut().map(|connection| {
             connection.send_all(&gets).unwrap();
-            gets.iter().filter(|_| connection.reply().unwrap() == Reply::Null).count() as u64
+            gets.iter().filter(|_| connection.read_reply().unwrap() == Reply::Null).count() as u64
         });
         let answered: Vec<u64> = answered.collect();
         if imbalance(answered.iter().copied()) <= 1.25 {
@@ -137,21 +147,21 @@ fn a_lasting_load_splits_its_shard_and_is_spread_over_the_leaders() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_fourth_host_takes_its_share_of_uneven_data() {
-    let mut cluster = TestCluster::plan(3, None)
+    let mut cluster = TestCluster::new_unstarted(3, None)
         .timeouts(Timeouts::Short)
-        .with(&["--balance-period", "2s"])
-        .begun();
-    let load = Load::start(&cluster);
-    cluster.add();
+        .with_args(&["--balance-period", "2s"])
+        .start_all();
+    let load = LoadGenerator::start(&cluster);
+    cluster.add_node();
     await_measured(&cluster, "the shards are not spread", |status| {
         status.shards.len() == 13 && status.nodes.iter().all(|node| node.shards >= 9)
     });
-    load.judge(&cluster);
+    load.stop_and_verify(&cluster);
     // Write data only to the shards that have a replica on the first node.
     let shards = status(&cluster, 0).unwrap().shards;
-    let mut keys = keys_before(Slot::COUNT, 600);
+    let mut keys = keys_below_slot(Slot::COUNT, 600);
     keys.retain(|key| {
-        let range = Slot::of(key.as_bytes()).number() / 16 + 1;
+        let range = Slot::for_key(key.as_bytes()).number() / 16 + 1;
         shards.iter().rfind(|shard| shard.shard <= range).unwrap().voters.contains(&1)
     });
     fill(&cluster, &keys, 30_000);
@@ -168,10 +178,11 @@ fn a_fourth_host_takes_its_share_of_uneven_data() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_replicated_server_is_led_in_the_preferred_zone_and_never_split() {
     let settings = &["--replicated", "--shard-split-size", "64kb", "--balance-period", "1s"];
-    let mut cluster = TestCluster::plan(3, None).timeouts(Timeouts::Short).with(settings);
+    let mut cluster =
+        TestCluster::new_unstarted(3, None).timeouts(Timeouts::Short).with_args(settings);
     (0..3).for_each(|node| cluster.configure(node, &["--zone", &format!("zone-{node}")]));
-    let cluster = cluster.begun();
-    fill(&cluster, &keys_before(Slot::COUNT, 50), 30_000);
+    let cluster = cluster.start_all();
+    fill(&cluster, &keys_below_slot(Slot::COUNT, 50), 30_000);
     for node in [2, 1] {
         let zone = format!("zone-{node}");
         let id = cluster.id(node);

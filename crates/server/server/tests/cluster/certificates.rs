@@ -7,9 +7,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use aryavarth_testkit::{TestCluster, Timeouts, eventually};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 
-use crate::load::Load;
+use crate::load::LoadGenerator;
 use crate::unreachable_nodes::{
-    add_admin_endpoint, await_cause, await_no_problems, http_get, problems,
+    add_admin_endpoint, await_no_problems, await_unreachable_cause, format_problems, http_get,
 };
 
 const YEAR: Duration = Duration::from_secs(365 * 86_400);
@@ -45,7 +45,12 @@ impl Files {
 
     /// Issues a certificate for a node's peer address that expires after `valid`.
     fn issue(&self, cluster: &TestCluster, node: usize, authority: &Authority, valid: Duration) {
-        self.issue_for(cluster.peer(node).rsplit_once(':').unwrap().0, node, authority, valid);
+        self.issue_for(
+            cluster.peer_address(node).rsplit_once(':').unwrap().0,
+            node,
+            authority,
+            valid,
+        );
     }
 
     fn issue_for(&self, host: &str, node: usize, authority: &Authority, valid: Duration) {
@@ -65,13 +70,13 @@ impl Files {
 }
 
 fn start(directory: &Path, authority: &Authority, valid: Duration) -> (TestCluster, Files) {
-    let cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Shipped);
+    let cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Shipped);
     let files = Files(directory.to_owned());
     for node in 0..3 {
         files.trust(node, &[authority]);
         files.issue(&cluster, node, authority, valid);
     }
-    (cluster.secured_by(directory).begun(), files)
+    (cluster.with_peer_tls(directory).start_all(), files)
 }
 
 /// Sends `SIGHUP` to every node and waits until it has reloaded its certificates.
@@ -89,7 +94,7 @@ fn reload(cluster: &TestCluster) {
 fn a_node_to_which_others_cannot_connect_does_not_join() {
     let directory = tempfile::tempdir().unwrap();
     let authority = Authority::new();
-    let cluster = TestCluster::plan(4, 4).timeouts(Timeouts::Shipped);
+    let cluster = TestCluster::new_unstarted(4, 4).timeouts(Timeouts::Shipped);
     let files = Files(directory.path().to_owned());
     for node in 0..4 {
         files.trust(node, &[&authority]);
@@ -98,8 +103,8 @@ fn a_node_to_which_others_cannot_connect_does_not_join() {
     // This certificate lets the new node connect to the others, but they cannot connect back
     // because it names the wrong host.
     files.issue_for("10.1.2.3", 3, &authority, YEAR);
-    let mut cluster = cluster.secured_by(directory.path());
-    (0..3).for_each(|node| cluster.run(node));
+    let mut cluster = cluster.with_peer_tls(directory.path());
+    (0..3).for_each(|node| cluster.start_node(node));
     cluster.start_process(3);
     cluster.await_log(3, "cannot connect to the new node", 1);
     let nodes =
@@ -107,7 +112,7 @@ fn a_node_to_which_others_cannot_connect_does_not_join() {
     assert_eq!(nodes(&cluster), 3);
     cluster.kill(3);
     files.issue(&cluster, 3, &authority, YEAR);
-    cluster.run(3);
+    cluster.start_node(3);
     cluster.await_healthy();
     assert_eq!(nodes(&cluster), 4);
 }
@@ -116,7 +121,7 @@ fn a_node_to_which_others_cannot_connect_does_not_join() {
 /// cluster is healthy.
 fn restart(cluster: &mut TestCluster, node: usize) {
     cluster.kill(node);
-    cluster.run(node);
+    cluster.start_node(node);
     cluster.await_healthy();
 }
 
@@ -128,7 +133,7 @@ fn an_expired_certificate_is_named_and_renewed_while_the_nodes_run() {
     let begun = Instant::now();
     let valid = Duration::from_secs(30);
     let (mut cluster, files) = start(directory.path(), &authority, valid);
-    let load = Load::start(&cluster);
+    let load = LoadGenerator::start(&cluster);
     for node in 0..3 {
         cluster.await_log(node, "certificate expires soon", 1);
     }
@@ -137,25 +142,25 @@ fn an_expired_certificate_is_named_and_renewed_while_the_nodes_run() {
     assert!(cluster.log(0).contains("0.pem"), "{}", cluster.log(0));
     cluster.await_status(1, "the status hides the expiry", |status| {
         status["state"] == "at-risk"
-            && problems(status).matches("peer-tls-cert-file expired on").count() == 3
+            && format_problems(status).matches("peer-tls-cert-file expired on").count() == 3
     });
     let id = cluster.id(2);
     // Established connections keep working after the certificates expire.
-    load.await_more(300);
+    load.await_replies(300);
     cluster.kill(2);
     cluster.start_process(2);
     // Both sides have an expired certificate, so the logged reason depends on which side verifies
     // first.
     let reasons = ["the peer's certificate expired on", "this node's expired certificate"];
     eventually("a reason is logged", || reasons.iter().any(|it| cluster.count_in_log(0, it) > 0));
-    await_cause(&cluster, 0, id, "certificate-expired", "renew `peer-tls-cert-file`");
+    await_unreachable_cause(&cluster, 0, id, "certificate-expired", "renew `peer-tls-cert-file`");
     for node in 0..3 {
         files.issue(&cluster, node, &authority, YEAR);
     }
     reload(&cluster);
     await_no_problems(&cluster);
-    load.await_more(300);
-    load.judge(&cluster);
+    load.await_replies(300);
+    load.stop_and_verify(&cluster);
 }
 
 #[test]
@@ -164,7 +169,7 @@ fn the_status_follows_each_reloaded_certificate() {
     let directory = tempfile::tempdir().unwrap();
     let authority = Authority::new();
     let files = Files(directory.path().to_owned());
-    let mut cluster = TestCluster::plan(3, 1).timeouts(Timeouts::Shipped);
+    let mut cluster = TestCluster::new_unstarted(3, 1).timeouts(Timeouts::Shipped);
     for node in 0..3 {
         files.trust(node, &[&authority]);
         files.issue(&cluster, node, &authority, YEAR);
@@ -176,10 +181,12 @@ fn the_status_follows_each_reloaded_certificate() {
     cluster.configure(0, &["--tls-port", &port.to_string(), "--tls-auth-clients", "no"]);
     cluster.configure(0, &["--tls-cert-file", &path("9.pem"), "--tls-key-file", &path("9.key")]);
     let admin = add_admin_endpoint(&mut cluster, 0);
-    let mut cluster = cluster.secured_by(directory.path()).begun();
+    let mut cluster = cluster.with_peer_tls(directory.path()).start_all();
     let expect = |state: &str, remark: &str| {
         reload(&cluster);
-        cluster.await_status(2, remark, |it| it["state"] == state && problems(it).contains(remark));
+        cluster.await_status(2, remark, |it| {
+            it["state"] == state && format_problems(it).contains(remark)
+        });
     };
 
     files.issue_for("localhost", 9, &authority, YEAR / 52);
@@ -202,18 +209,24 @@ fn the_status_follows_each_reloaded_certificate() {
     let id = cluster.id(2);
     files.issue_for("10.1.2.3", 2, &authority, YEAR);
     cluster.kill(2);
-    cluster.run(2);
-    await_cause(&cluster, 0, id, "certificate-rejected", "a certificate for its peer address");
+    cluster.start_node(2);
+    await_unreachable_cause(
+        &cluster,
+        0,
+        id,
+        "certificate-rejected",
+        "a certificate for its peer address",
+    );
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
-fn an_authority_gives_way_to_another_while_the_cluster_serves() {
+fn the_certificate_authority_is_rotated_without_downtime() {
     let directory = tempfile::tempdir().unwrap();
     let old = Authority::new();
     let new = Authority::new();
     let (mut cluster, files) = start(directory.path(), &old, YEAR);
-    let load = Load::start(&cluster);
+    let load = LoadGenerator::start(&cluster);
     (0..3).for_each(|node| files.trust(node, &[&old, &new]));
     reload(&cluster);
     restart(&mut cluster, 0);
@@ -230,6 +243,6 @@ fn an_authority_gives_way_to_another_while_the_cluster_serves() {
     cluster.signal(0, "-HUP");
     cluster.await_log(0, "the old ones stay in use", 1);
     restart(&mut cluster, 2);
-    load.await_more(300);
-    load.judge(&cluster);
+    load.await_replies(300);
+    load.stop_and_verify(&cluster);
 }

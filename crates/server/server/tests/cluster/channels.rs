@@ -12,7 +12,7 @@ fn message(connection: &mut Connection) -> Vec<String> {
         Reply::Integer(number) => number.to_string(),
         other => panic!("{other:?}"),
     };
-    match connection.reply().unwrap() {
+    match connection.read_reply().unwrap() {
         Reply::Array(words) => words.into_iter().map(word).collect(),
         other => panic!("no message: {other:?}"),
     }
@@ -40,7 +40,7 @@ fn messages_reach_the_subscribers_of_every_node_in_order() {
     }
     for publisher in &mut publishers {
         // `PUBLISH` counts only the subscribers on the publisher's own node.
-        (0..MESSAGES).for_each(|_| assert_eq!(publisher.reply().unwrap(), Reply::Integer(1)));
+        (0..MESSAGES).for_each(|_| assert_eq!(publisher.read_reply().unwrap(), Reply::Integer(1)));
     }
     for subscriber in &mut subscribers {
         let mut next = [0; 3];

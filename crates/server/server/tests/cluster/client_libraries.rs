@@ -29,11 +29,11 @@ fn keys() -> impl Iterator<Item = (String, u64)> {
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
-fn the_redis_crate_finds_its_way_and_a_new_leader() {
-    let mut cluster = TestCluster::plan(3, 6).timeouts(Timeouts::Short).begun();
+fn the_redis_crate_routes_requests_and_finds_a_new_leader() {
+    let mut cluster = TestCluster::new_unstarted(3, 6).timeouts(Timeouts::Short).start_all();
     // Wait until leadership is balanced, because the `redis` crate does not follow `MOVED` in
     // pipelines.
-    cluster.await_spread();
+    cluster.await_balanced_leaders();
     let client = builder(&cluster).build().unwrap();
     let mut connection = client.get_connection().unwrap();
     for (key, number) in keys() {
@@ -62,7 +62,7 @@ fn the_redis_crate_finds_its_way_and_a_new_leader() {
 
     // The `redis` crate updates its slot map only on `MOVED`, which a dead node never sends. As
     // with Redis Cluster, the application has to reconnect when its connection is refused.
-    cluster.kill(cluster.chief());
+    cluster.kill(cluster.busiest_leader());
     let since = Instant::now();
     for (key, number) in keys() {
         while let Err(error) = set(&mut connection, &key, number + 100) {

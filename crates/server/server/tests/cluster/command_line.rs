@@ -35,8 +35,8 @@ fn sorted(text: &str) -> Vec<&str> {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_command_finds_its_keys_whichever_node_it_is_sent_to() {
-    let cluster = TestCluster::plan(3, 3).timeouts(Timeouts::Short).begun();
-    cluster.await_spread();
+    let cluster = TestCluster::new_unstarted(3, 3).timeouts(Timeouts::Short).start_all();
+    cluster.await_balanced_leaders();
     let names = || (0..12).map(|number| format!("key:{number}"));
     for (number, name) in names().enumerate() {
         print(&cluster, number % 3, &["set", &name, &number.to_string()]);
@@ -71,9 +71,9 @@ fn a_command_finds_its_keys_whichever_node_it_is_sent_to() {
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
-fn of_several_nodes_the_first_that_is_there_is_asked() {
-    let mut cluster = TestCluster::plan(3, 3).timeouts(Timeouts::Short).begun();
-    cluster.await_spread();
+fn the_first_reachable_address_is_used() {
+    let mut cluster = TestCluster::new_unstarted(3, 3).timeouts(Timeouts::Short).start_all();
+    cluster.await_balanced_leaders();
     let addresses = cluster.addresses().join(",");
     let run = |words: &[&str]| {
         let output = TestCluster::command_at(&addresses, words).output().unwrap();
@@ -105,9 +105,10 @@ fn of_several_nodes_the_first_that_is_there_is_asked() {
 
 #[test]
 fn a_command_waits_for_the_next_leader() {
-    let mut cluster = TestCluster::plan(3, 2).timeouts(Timeouts::Medium).begun();
+    let mut cluster = TestCluster::new_unstarted(3, 2).timeouts(Timeouts::Medium).start_all();
     print(&cluster, 0, &["set", "name", "john"]);
-    let (code, said) = cluster.operate(0, &["transfer", "all", &cluster.id(0).to_string()]);
+    let (code, said) =
+        cluster.run_cluster_command(0, &["transfer", "all", &cluster.id(0).to_string()]);
     assert_eq!(code, Some(0), "{said}");
     cluster.kill(0);
     assert_eq!(print(&cluster, 1, &["get", "name"]), "john\n");
@@ -124,7 +125,7 @@ fn import(cluster: &TestCluster, node: usize, file: &Path) -> Child {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_file_is_imported_into_all_shards_while_their_leaders_change() {
     const RECORDS: usize = 40_000;
-    let cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Medium).begun();
+    let cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Medium).start_all();
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("in.tsv");
     let copy = directory.path().join("out.tsv");
@@ -140,7 +141,7 @@ fn a_file_is_imported_into_all_shards_while_their_leaders_change() {
             break;
         }
         // A leadership transfer may time out on a busy machine, so failures are tolerated.
-        let (code, _) = cluster.operate(0, &["transfer", "all", id]);
+        let (code, _) = cluster.run_cluster_command(0, &["transfer", "all", id]);
         transfers += usize::from(code == Some(0));
         std::thread::sleep(Duration::from_millis(100));
     }

@@ -5,23 +5,26 @@ use std::process::Command;
 
 use aryavarth_testkit::{Reply, TestCluster, Timeouts, eventually, eventually_some};
 
-use crate::replicated::{ask, connect};
+use crate::replicated::{connect, run_command};
 
 /// The exit code of a node that is not allowed to run, and of a rejected command.
 const REFUSED: Option<i32> = Some(14);
 
 /// Plans three nodes whose `join` setting lists exactly these three.
 fn environment() -> TestCluster {
-    let mut cluster = TestCluster::plan(3, None).timeouts(Timeouts::Short).with(&["--replicated"]);
-    let peers: Vec<&str> = (0..3).map(|node| cluster.peer(node)).collect();
+    let mut cluster =
+        TestCluster::new_unstarted(3, None).timeouts(Timeouts::Short).with_args(&["--replicated"]);
+    let peers: Vec<&str> = (0..3).map(|node| cluster.peer_address(node)).collect();
     cluster.set_join(Some(peers.join(",")));
     cluster
 }
 
 fn start_production() -> TestCluster {
     let mut production = environment();
-    (0..3).for_each(|node| production.run(node));
-    eventually("the cluster is founded", || production.operate(0, &["init"]).0 == Some(0));
+    (0..3).for_each(|node| production.start_node(node));
+    eventually("the cluster is founded", || {
+        production.run_cluster_command(0, &["init"]).0 == Some(0)
+    });
     production.await_healthy();
     production
 }
@@ -30,15 +33,16 @@ fn start_production() -> TestCluster {
 fn await_reply(cluster: &TestCluster, node: usize, line: &str, reply: &str) {
     let words: Vec<&str> = line.split(' ').collect();
     eventually(line, || {
-        let answer = connect(cluster, node).ask(&words);
-        answer.is_ok_and(|answer| crate::replicated::shown(&answer) == reply)
+        let answer = connect(cluster, node).query(&words);
+        answer.is_ok_and(|answer| crate::replicated::reply_text(&answer) == reply)
     });
 }
 
 /// Copies the directory of a frozen node, which gives the same files as a snapshot of its volume.
 fn snapshot(from: &TestCluster, to: &TestCluster, node: usize) {
     from.signal(node, "-STOP");
-    let copied = Command::new("cp").arg("-a").args([from.store(node), to.store(node)]).status();
+    let copied =
+        Command::new("cp").arg("-a").args([from.store_path(node), to.store_path(node)]).status();
     from.signal(node, "-CONT");
     assert!(copied.unwrap().success());
 }
@@ -52,7 +56,7 @@ fn members(cluster: &TestCluster, node: usize) -> Vec<(u64, String)> {
 
 fn fork(staging: &TestCluster, nodes: &[usize]) -> (Option<i32>, String) {
     let mut command = Command::new(crate::program());
-    command.args(["cluster", "fork"]).args(nodes.iter().map(|node| staging.store(*node)));
+    command.args(["cluster", "fork"]).args(nodes.iter().map(|node| staging.store_path(*node)));
     let output = command.output().unwrap();
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     (output.status.code(), text)
@@ -75,19 +79,19 @@ fn copies_wait_while_a_node_of_production_restarts_and_a_fork_makes_them_indepen
     // run and then while one is down.
     for node in 0..3 {
         staging.start_process(node);
-        assert_eq!(staging.await_end(node), REFUSED, "{}", staging.log(node));
+        assert_eq!(staging.await_exit(node), REFUSED, "{}", staging.log(node));
         assert!(staging.log(node).contains("aryavarth cluster fork"), "{}", staging.log(node));
     }
     let id = production.id(2);
     production.kill(2);
     staging.start_process(2);
-    let command = format!("aryavarth cluster set-address {id} {}", staging.peer(2));
+    let command = format!("aryavarth cluster set-address {id} {}", staging.peer_address(2));
     staging.await_log(2, &command, 1);
     eventually("the status has the command", || {
-        production.operate(0, &["status"]).1.contains(&command)
+        production.run_cluster_command(0, &["status"]).1.contains(&command)
     });
-    production.run(2);
-    assert_eq!(staging.await_end(2), REFUSED, "{}", staging.log(2));
+    production.start_node(2);
+    assert_eq!(staging.await_exit(2), REFUSED, "{}", staging.log(2));
     production.await_healthy();
     assert_eq!(members(&production, 0), before);
 
@@ -95,10 +99,10 @@ fn copies_wait_while_a_node_of_production_restarts_and_a_fork_makes_them_indepen
     assert_eq!(code, Some(4), "a running node must not be forked: {said}");
     let (code, said) = fork(&staging, &[0, 1, 2]);
     assert!(code == Some(0) && said.contains("node-2 has the newest data"), "{said}");
-    (0..3).for_each(|node| staging.run(node));
+    (0..3).for_each(|node| staging.start_node(node));
     staging.await_healthy();
     await_reply(&staging, 0, "GET snapshots", "3");
-    assert!(ask(&mut connect(&staging, 1), "ACL USERS").contains("analyst"));
+    assert!(run_command(&mut connect(&staging, 1), "ACL USERS").contains("analyst"));
     assert_ne!(staging.status(0).unwrap()["cluster"], production.status(0).unwrap()["cluster"]);
     await_reply(&staging, 0, "FLUSHALL", "OK");
     await_reply(&production, 0, "GET snapshots", "none");
@@ -109,15 +113,16 @@ fn copies_wait_while_a_node_of_production_restarts_and_a_fork_makes_them_indepen
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_whose_registered_host_name_leads_to_its_new_address_needs_no_confirmation() {
     // Only the name `localhost` can be resolved everywhere, so the node moves to 127.0.0.1.
-    let mut cluster = TestCluster::plan(3, None).timeouts(Timeouts::Short).with(&["--replicated"]);
+    let mut cluster =
+        TestCluster::new_unstarted(3, None).timeouts(Timeouts::Short).with_args(&["--replicated"]);
     let port = aryavarth_testkit::free_port("127.0.0.1");
     let client = cluster.address(2).to_owned();
-    let old_peer = format!("{}:{port}", cluster.peer(2).rsplit_once(':').unwrap().0);
+    let old_peer = format!("{}:{port}", cluster.peer_address(2).rsplit_once(':').unwrap().0);
     let new_peer = format!("127.0.0.1:{port}");
-    (0..2).for_each(|node| cluster.run(node));
+    (0..2).for_each(|node| cluster.start_node(node));
     let start_at = |peer: &str| {
-        let mut command = cluster.serve(&cluster.store(2), &client, peer);
-        command.args(["--join", cluster.peer(0), "--announce-address", "localhost:1"]);
+        let mut command = cluster.serve_command(&cluster.store_path(2), &client, peer);
+        command.args(["--join", cluster.peer_address(0), "--announce-address", "localhost:1"]);
         let process = cluster.start_command(2, &mut command);
         cluster.await_status(0, "the node is not found at its address", |status| {
             let mut nodes = status["nodes"].as_array().unwrap().iter();
@@ -139,7 +144,7 @@ fn set_address_refuses_malformed_arguments() {
         ("one", "127.0.0.1:1", "not an integer"),
         ("1", "localhost:1", "IP:PORT"),
     ] {
-        let reply = connect(&cluster, 0).ask(&["CLUSTER", "SET-ADDRESS", node, peer]).unwrap();
+        let reply = connect(&cluster, 0).query(&["CLUSTER", "SET-ADDRESS", node, peer]).unwrap();
         assert!(matches!(&reply, Reply::Error(error) if error.contains(why)), "{why}: {reply:?}");
     }
 }

@@ -11,7 +11,7 @@ use aryavarth::{KvStore, WriteBatch};
 use aryavarth_testkit::cluster::{Client, Outcome};
 use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts, eventually};
 
-use crate::load::Load;
+use crate::load::LoadGenerator;
 
 const KEYS: usize = 60;
 /// The exit code of a node that is not allowed to run.
@@ -28,7 +28,7 @@ fn value(number: usize) -> String {
 
 fn set(client: &mut Client, number: usize, value: &str) {
     eventually("a key is not written", || {
-        let outcome = client.ask(&["SET", &key(number), value]);
+        let outcome = client.send_request(&["SET", &key(number), value]);
         matches!(outcome, Outcome::Answered(Reply::Simple(_)))
     });
 }
@@ -45,8 +45,8 @@ fn write(cluster: &TestCluster) {
 /// Reads a key from the node's local replica. Returns `None` if the connection fails.
 fn read(cluster: &TestCluster, node: usize, number: usize) -> Option<Reply> {
     let mut connection = Connection::open(cluster.address(node)).ok()?;
-    connection.ask(&["READONLY"]).ok()?;
-    connection.ask(&["GET", &key(number)]).ok()
+    connection.query(&["READONLY"]).ok()?;
+    connection.query(&["GET", &key(number)]).ok()
 }
 
 /// Waits until the node's local replica contains all keys, asserting that it never returns a wrong
@@ -66,8 +66,8 @@ fn await_read(cluster: &TestCluster, node: usize) {
 }
 
 /// Finds `bytes` in the node's log segments and flips one bit of the first byte.
-fn rot(cluster: &TestCluster, node: usize, bytes: &str) {
-    let (path, place) = find(&cluster.store(node).join("segments"), bytes);
+fn flip_bit(cluster: &TestCluster, node: usize, bytes: &str) {
+    let (path, place) = find(&cluster.store_path(node).join("segments"), bytes);
     let file = File::options().read(true).write(true).open(path).unwrap();
     let mut byte = [0];
     file.read_exact_at(&mut byte, place).unwrap();
@@ -77,10 +77,10 @@ fn rot(cluster: &TestCluster, node: usize, bytes: &str) {
 /// Overwrites a key on one node only, so that its replica diverges although the checksum is valid.
 fn forge(cluster: &mut TestCluster, node: usize, number: usize) {
     cluster.stop(node);
-    let store = KvStore::open(cluster.store(node)).unwrap();
+    let store = KvStore::open(cluster.store_path(node)).unwrap();
     store.write_unsynced(WriteBatch::new().set(key(number), "forged")).unwrap();
     store.close().unwrap();
-    cluster.run(node);
+    cluster.start_node(node);
 }
 
 fn find(folder: &Path, bytes: &str) -> (PathBuf, u64) {
@@ -96,27 +96,29 @@ fn find(folder: &Path, bytes: &str) -> (PathBuf, u64) {
 }
 
 /// Transfers the leadership of all shards to `node`, overriding leader balancing.
-fn let_lead(cluster: &TestCluster, node: usize) {
+fn make_leader(cluster: &TestCluster, node: usize) {
     let id = cluster.id(node).to_string();
     eventually("it does not lead", || {
         let mut connection = Connection::open(cluster.address(node)).unwrap();
-        matches!(connection.ask(&["CLUSTER", "TRANSFER", "ALL", &id]), Ok(Reply::Simple(_)))
+        matches!(connection.query(&["CLUSTER", "TRANSFER", "ALL", &id]), Ok(Reply::Simple(_)))
     });
 }
 
 #[test]
 fn a_read_of_a_corrupt_record_starts_its_repair() {
-    let cluster =
-        TestCluster::plan(3, 4).timeouts(Timeouts::Medium).with(&["--scrub-period", "0s"]).begun();
+    let cluster = TestCluster::new_unstarted(3, 4)
+        .timeouts(Timeouts::Medium)
+        .with_args(&["--scrub-period", "0s"])
+        .start_all();
     write(&cluster);
     let leader = 1;
-    let_lead(&cluster, leader);
-    rot(&cluster, leader, &value(7));
+    make_leader(&cluster, leader);
+    flip_bit(&cluster, leader, &value(7));
     let mut connection = Connection::open(cluster.address(leader)).unwrap();
     // Retry, because a leadership transfer scheduled before the node was made leader may still
     // happen.
     eventually("the corruption is not reported", || {
-        match connection.ask(&["GET", &key(7)]).unwrap() {
+        match connection.query(&["GET", &key(7)]).unwrap() {
             Reply::Error(error) => error.starts_with("IOERR "),
             // The read waited for the repair and then succeeded. On a busy machine it may time out
             // with `IOERR` instead.
@@ -128,7 +130,7 @@ fn a_read_of_a_corrupt_record_starts_its_repair() {
         }
     });
     let mut client = Client::new(cluster.addresses());
-    eventually("the key is not repaired", || match client.ask(&["GET", &key(7)]) {
+    eventually("the key is not repaired", || match client.send_request(&["GET", &key(7)]) {
         Outcome::Answered(Reply::Bulk(bytes)) => {
             assert_eq!(bytes, value(7).as_bytes());
             true
@@ -140,27 +142,30 @@ fn a_read_of_a_corrupt_record_starts_its_repair() {
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
-fn corruption_that_hides_a_key_ends_the_node_and_its_next_start_replaces_it() {
-    let mut cluster =
-        TestCluster::plan(3, 4).timeouts(Timeouts::Short).with(&["--scrub-period", "0s"]).begun();
+fn an_unrecoverable_key_stops_the_node_and_it_is_replaced_on_restart() {
+    let mut cluster = TestCluster::new_unstarted(3, 4)
+        .timeouts(Timeouts::Short)
+        .with_args(&["--scrub-period", "0s"])
+        .start_all();
     write(&cluster);
     forge(&mut cluster, 2, KEYS);
-    let load = Load::start(&cluster);
-    load.await_more(200);
+    let load = LoadGenerator::start(&cluster);
+    load.await_replies(200);
     cluster.allow_exit(2);
     // Make the key unrecoverable: no other node has it, and it cannot be guessed once two of its
     // bits are flipped.
-    rot(&cluster, 2, &key(KEYS));
-    rot(&cluster, 2, &key(KEYS)[1..]);
+    flip_bit(&cluster, 2, &key(KEYS));
+    flip_bit(&cluster, 2, &key(KEYS)[1..]);
     eventually(
         "the corruption is not met",
         || matches!(read(&cluster, 2, KEYS), Some(Reply::Error(it)) if it.starts_with("IOERR ")),
     );
-    assert_eq!(cluster.await_end(2), REFUSED, "{}", cluster.log(2));
+    assert_eq!(cluster.await_exit(2), REFUSED, "{}", cluster.log(2));
     assert!(cluster.count_in_log(2, "cannot be repaired in place") > 0, "{}", cluster.log(2));
     // With `on-damage = "stop"`, the node keeps its identity and its store instead of being
     // replaced.
-    let mut command = cluster.serve(&cluster.store(2), cluster.address(2), cluster.peer(2));
+    let mut command =
+        cluster.serve_command(&cluster.store_path(2), cluster.address(2), cluster.peer_address(2));
     let stopped = cluster.start_command(2, command.args(["--on-damage", "stop"]));
     stopped.allow_exit();
     let mut opens = false;
@@ -173,42 +178,42 @@ fn corruption_that_hides_a_key_ends_the_node_and_its_next_start_replaces_it() {
         opens || stopped.status().is_some_and(|status| status.code() == CORRUPT)
     });
     drop(stopped);
-    let card = std::fs::read_to_string(cluster.store(2).join("cluster.toml")).unwrap();
+    let card = std::fs::read_to_string(cluster.store_path(2).join("cluster.toml")).unwrap();
     assert!(card.contains("phase = \"member\""), "{card}");
-    cluster.run(2);
+    cluster.start_node(2);
     if opens {
         // Now that replacement is allowed again, the node exits and is replaced on its next
         // startup.
-        assert_eq!(cluster.await_end(2), REFUSED, "{}", cluster.log(2));
-        cluster.run(2);
+        assert_eq!(cluster.await_exit(2), REFUSED, "{}", cluster.log(2));
+        cluster.start_node(2);
     }
     cluster.await_healthy();
     await_read(&cluster, 2);
-    load.await_more(200);
-    load.judge(&cluster);
+    load.await_replies(200);
+    load.stop_and_verify(&cluster);
 }
 
 #[test]
 fn the_only_replica_is_not_removed() {
     for settings in [&["--on-damage", "replace"], &["--on-damage", "stop"]] {
-        let mut cluster = TestCluster::plan(1, 2).with(settings).begun();
+        let mut cluster = TestCluster::new_unstarted(1, 2).with_args(settings).start_all();
         let mut client = Client::new(cluster.addresses());
         for number in 0..KEYS {
-            client.ask(&["SET", &key(number), &value(number)]);
+            client.send_request(&["SET", &key(number), &value(number)]);
         }
         cluster.kill(0);
-        let card = std::fs::read(cluster.store(0).join("cluster.toml")).unwrap();
-        rot(&cluster, 0, &value(20));
+        let card = std::fs::read(cluster.store_path(0).join("cluster.toml")).unwrap();
+        flip_bit(&cluster, 0, &value(20));
         let client = cluster.address(0).to_owned();
-        let peer = cluster.peer(0).to_owned();
-        let mut command = cluster.serve(&cluster.store(0), &client, &peer);
+        let peer = cluster.peer_address(0).to_owned();
+        let mut command = cluster.serve_command(&cluster.store_path(0), &client, &peer);
         let output = command.stderr(Stdio::piped()).output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), CORRUPT, "{said}");
         assert!(said.contains("corruption in "), "{said}");
         assert_eq!(said.contains("has the only replica"), settings[1] == "replace", "{said}");
-        assert_eq!(std::fs::read(cluster.store(0).join("cluster.toml")).unwrap(), card);
-        assert!(cluster.store(0).join("segments").exists());
+        assert_eq!(std::fs::read(cluster.store_path(0).join("cluster.toml")).unwrap(), card);
+        assert!(cluster.store_path(0).join("segments").exists());
     }
 }
 
@@ -220,19 +225,21 @@ fn corrupt_a_field_on_each_node(cluster: &TestCluster) {
     let words: Vec<&str> =
         ["HSET", "hash"].into_iter().chain(pairs.iter().map(String::as_str)).collect();
     eventually("the hash is not written", || {
-        matches!(client.ask(&words), Outcome::Answered(Reply::Integer(_)))
+        matches!(client.send_request(&words), Outcome::Answered(Reply::Integer(_)))
     });
     write(cluster);
     for (node, bytes) in [value(150), key(170), value(190)].iter().enumerate() {
-        rot(cluster, node, bytes);
+        flip_bit(cluster, node, bytes);
     }
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_backup_waits_for_the_repair_of_a_corrupt_element() {
-    let cluster =
-        TestCluster::plan(3, 1).timeouts(Timeouts::Medium).with(&["--scrub-period", "0s"]).begun();
+    let cluster = TestCluster::new_unstarted(3, 1)
+        .timeouts(Timeouts::Medium)
+        .with_args(&["--scrub-period", "0s"])
+        .start_all();
     corrupt_a_field_on_each_node(&cluster);
     let scratch = tempfile::tempdir().unwrap();
     let backup = scratch.path().join("backup");
@@ -244,8 +251,10 @@ fn a_backup_waits_for_the_repair_of_a_corrupt_element() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn corrupt_elements_on_all_nodes_and_a_forged_value_are_repaired_in_place() {
-    let mut cluster =
-        TestCluster::plan(3, 1).timeouts(Timeouts::Medium).with(&["--scrub-period", "1s"]).begun();
+    let mut cluster = TestCluster::new_unstarted(3, 1)
+        .timeouts(Timeouts::Medium)
+        .with_args(&["--scrub-period", "1s"])
+        .start_all();
     corrupt_a_field_on_each_node(&cluster);
     for node in 0..3 {
         let has_logged = |text: &str| cluster.count_in_log(node, text) > 0;
@@ -262,10 +271,10 @@ fn corrupt_elements_on_all_nodes_and_a_forged_value_are_repaired_in_place() {
     for node in 0..3 {
         await_read(&cluster, node);
         let mut connection = Connection::open(cluster.address(node)).unwrap();
-        connection.ask(&["READONLY"]).unwrap();
+        connection.query(&["READONLY"]).unwrap();
         for number in 100..200 {
             eventually("a field is not repaired", || {
-                connection.ask(&["HGET", "hash", &key(number)]).unwrap()
+                connection.query(&["HGET", "hash", &key(number)]).unwrap()
                     == Reply::Bulk(value(number).into_bytes())
             });
         }

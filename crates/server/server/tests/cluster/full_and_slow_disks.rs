@@ -10,23 +10,23 @@ use aryavarth_testkit::{
 };
 use tempfile::NamedTempFile;
 
-use crate::load::Load;
+use crate::load::LoadGenerator;
 use crate::small_disk::SmallDisk;
 
 const BOUND: Duration = Duration::from_secs(20);
 
 #[test]
 #[ignore = "needs root"]
-fn the_others_go_on_when_a_disk_is_full_and_its_node_is_back_when_there_is_room() {
-    let cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Shipped);
-    let disk = SmallDisk::mount(&cluster.store(1), 192);
-    let cluster = cluster.begun();
-    let load = Load::start(&cluster);
+fn the_cluster_survives_a_full_disk_and_the_node_recovers_when_space_is_freed() {
+    let cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Shipped);
+    let disk = SmallDisk::mount(&cluster.store_path(1), 192);
+    let cluster = cluster.start_all();
+    let load = LoadGenerator::start(&cluster);
     load.await_all_written(BOUND);
     for round in 0..2 {
         disk.fill();
         // A full disk has no visible effect until the log has to grow, so write large values.
-        let mut filler = Client::impatient(cluster.addresses());
+        let mut filler = Client::with_short_timeouts(cluster.addresses());
         let value = "x".repeat(100_000);
         let before = cluster.count_in_log(1, "full");
         let begun = Instant::now();
@@ -36,16 +36,16 @@ fn the_others_go_on_when_a_disk_is_full_and_its_node_is_back_when_there_is_room(
                 "in round {round} node 1 does not say that it is full"
             );
             for number in 0..8 {
-                filler.ask(&["SET", &format!("filler:{number}"), &value]);
+                filler.send_request(&["SET", &format!("filler:{number}"), &value]);
             }
         }
         load.await_all_written(BOUND);
-        load.await_more(200);
+        load.await_replies(200);
         disk.free();
         cluster.await_healthy();
         load.await_all_written(BOUND);
     }
-    load.judge(&cluster);
+    load.stop_and_verify(&cluster);
     drop(cluster);
     drop(disk);
 }
@@ -61,10 +61,10 @@ fn ask_leader(
     eventually_some(&words[..2.min(words.len())].join(" "), || {
         let connection = match known.remove(&address) {
             Some(connection) => Ok(connection),
-            None => Connection::probe(&address),
+            None => Connection::open_with_short_timeout(&address),
         };
         let asked = connection.and_then(|mut connection| {
-            let reply = connection.ask(words)?;
+            let reply = connection.query(words)?;
             known.insert(address.clone(), connection);
             Ok(reply)
         });
@@ -83,9 +83,10 @@ fn ask_leader(
 #[test]
 #[ignore = "needs root"]
 fn disks_that_are_full_at_the_same_time_are_emptied_by_deletes() {
-    let cluster = TestCluster::plan(3, 2).timeouts(Timeouts::Shipped);
-    let disks: Vec<_> = (0..3).map(|node| SmallDisk::mount(&cluster.store(node), 48)).collect();
-    let cluster = cluster.begun();
+    let cluster = TestCluster::new_unstarted(3, 2).timeouts(Timeouts::Shipped);
+    let disks: Vec<_> =
+        (0..3).map(|node| SmallDisk::mount(&cluster.store_path(node), 48)).collect();
+    let cluster = cluster.start_all();
     let mut known = BTreeMap::new();
     let mut ask = |words: &[&str]| ask_leader(&cluster, &mut known, words);
     let value = "x".repeat(10_000);
@@ -129,25 +130,33 @@ fn disks_that_are_full_at_the_same_time_are_emptied_by_deletes() {
 }
 
 /// A guard that uses `strace` to delay a process's system calls until the guard is dropped.
-pub struct Slowness {
+pub struct SyscallDelay {
     strace: Child,
     log: NamedTempFile,
 }
 
-impl Slowness {
+impl SyscallDelay {
     /// Delays each disk sync of a process by `micros` microseconds. Requires root and `strace`.
-    pub fn of(process: &str, micros: u32) -> Slowness {
+    pub fn delay_syncs(process: &str, micros: u32) -> SyscallDelay {
         let inject = format!("inject=fdatasync,fsync,msync:delay_exit={micros}");
-        Slowness::attach(&["-f", "-e", "trace=fdatasync,fsync,msync", "-e", &inject, "-p", process])
+        SyscallDelay::attach(&[
+            "-f",
+            "-e",
+            "trace=fdatasync,fsync,msync",
+            "-e",
+            &inject,
+            "-p",
+            process,
+        ])
     }
 
     /// Freezes these threads at their next system call, while the rest of their process keeps running.
-    pub fn of_threads(threads: &[String]) -> Slowness {
+    pub fn freeze_threads(threads: &[String]) -> SyscallDelay {
         let inject = format!("inject=all:delay_enter={}", u32::MAX);
-        Slowness::attach(&["-e", &inject, "-p", &threads.join(",")])
+        SyscallDelay::attach(&["-e", &inject, "-p", &threads.join(",")])
     }
 
-    fn attach(arguments: &[&str]) -> Slowness {
+    fn attach(arguments: &[&str]) -> SyscallDelay {
         let log = NamedTempFile::new().unwrap();
         let strace = Command::new("strace")
             .args(["-qq", "-o"])
@@ -158,7 +167,7 @@ impl Slowness {
         let mut strace = strace.expect("`strace` is installed");
         std::thread::sleep(Duration::from_millis(300));
         assert!(strace.try_wait().unwrap().is_none(), "`strace` ended");
-        Slowness { strace, log }
+        SyscallDelay { strace, log }
     }
 
     /// Waits until at least `syncs` disk syncs have been delayed.
@@ -168,7 +177,7 @@ impl Slowness {
     }
 }
 
-impl Drop for Slowness {
+impl Drop for SyscallDelay {
     fn drop(&mut self) {
         // Send `SIGINT`, because `strace` releases the traced process on a graceful exit but not
         // when it is killed.
@@ -179,17 +188,17 @@ impl Drop for Slowness {
 
 #[test]
 #[ignore = "needs root"]
-fn the_others_go_on_when_a_disk_is_slow() {
-    let cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Shipped).begun();
-    let load = Load::start(&cluster);
+fn the_cluster_keeps_serving_when_a_disk_is_slow() {
+    let cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Shipped).start_all();
+    let load = LoadGenerator::start(&cluster);
     load.await_all_written(BOUND);
     // First slow down a node that follows most shards, then the node that leads the most.
-    let chief = cluster.chief();
+    let chief = cluster.busiest_leader();
     for node in [(chief + 1) % 3, chief] {
-        let slowness = Slowness::of(&cluster.process(node), 150_000);
+        let slowness = SyscallDelay::delay_syncs(&cluster.pid(node), 150_000);
         load.await_all_written(BOUND);
-        load.await_more(100);
+        load.await_replies(100);
         slowness.await_held_up(10);
     }
-    load.judge(&cluster);
+    load.stop_and_verify(&cluster);
 }

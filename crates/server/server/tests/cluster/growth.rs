@@ -3,12 +3,12 @@
 use aryavarth_testkit::cluster::{Client, Outcome};
 use aryavarth_testkit::{Connection, Log, Process, Reply, TestCluster, Timeouts, eventually};
 
-use crate::load::Load;
+use crate::load::LoadGenerator;
 
 fn write_some(cluster: &TestCluster, from: u64, count: u64) {
     let mut client = Client::new(cluster.addresses());
     for number in from..from + count {
-        let outcome = client.ask(&["SET", &format!("key:{number}"), &number.to_string()]);
+        let outcome = client.send_request(&["SET", &format!("key:{number}"), &number.to_string()]);
         assert!(matches!(outcome, Outcome::Answered(Reply::Simple(_))), "{outcome:?}");
     }
 }
@@ -16,35 +16,35 @@ fn write_some(cluster: &TestCluster, from: u64, count: u64) {
 fn read_all(cluster: &TestCluster, count: u64) {
     let mut client = Client::new(cluster.addresses());
     for number in 0..count {
-        let outcome = client.ask(&["GET", &format!("key:{number}")]);
+        let outcome = client.send_request(&["GET", &format!("key:{number}")]);
         let Outcome::Answered(reply) = outcome else { panic!("key:{number}: {outcome:?}") };
-        assert_eq!(reply.value(), Some(number), "key:{number}");
+        assert_eq!(reply.as_u64(), Some(number), "key:{number}");
     }
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
-fn it_splits_its_shards_while_they_are_written_to() {
-    let mut cluster = TestCluster::plan(3, None).timeouts(Timeouts::Shipped).begun();
-    let load = Load::start(&cluster);
+fn shards_are_split_during_writes() {
+    let mut cluster = TestCluster::new_unstarted(3, None).timeouts(Timeouts::Shipped).start_all();
+    let load = LoadGenerator::start(&cluster);
     cluster.await_shards(3);
-    load.await_more(200);
-    let chief = cluster.chief();
-    cluster.add();
+    load.await_replies(200);
+    let chief = cluster.busiest_leader();
+    cluster.add_node();
     cluster.kill(chief);
-    load.await_more(200);
-    cluster.run(chief);
-    cluster.add();
+    load.await_replies(200);
+    cluster.start_node(chief);
+    cluster.add_node();
     cluster.await_shards(24);
-    load.await_more(300);
-    load.judge(&cluster);
+    load.await_replies(300);
+    load.stop_and_verify(&cluster);
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
-fn nodes_that_all_come_back_elsewhere_find_one_another_by_way_of_one() {
-    let mut cluster = TestCluster::plan(5, 5).timeouts(Timeouts::Short).begun();
-    let (code, said) = cluster.operate(0, &["replication-factor", "5"]);
+fn nodes_that_all_restart_at_new_addresses_reconnect_through_one_seed_node() {
+    let mut cluster = TestCluster::new_unstarted(5, 5).timeouts(Timeouts::Short).start_all();
+    let (code, said) = cluster.run_cluster_command(0, &["replication-factor", "5"]);
     assert_eq!(code, Some(0), "{said}");
     cluster.await_healthy();
     // Make node 0, which all nodes know, ineligible to lead: while it is down, another leader
@@ -52,12 +52,12 @@ fn nodes_that_all_come_back_elsewhere_find_one_another_by_way_of_one() {
     cluster.kill(0);
     for node in 1..5 {
         cluster.kill(node);
-        cluster.run(node);
+        cluster.start_node(node);
     }
     write_some(&cluster, 0, 100);
     (1..5).for_each(|node| cluster.kill(node));
-    cluster.move_all();
-    (0..5).for_each(|node| cluster.run(node));
+    cluster.reassign_addresses();
+    (0..5).for_each(|node| cluster.start_node(node));
     cluster.await_healthy();
     read_all(&cluster, 100);
 }
@@ -65,19 +65,24 @@ fn nodes_that_all_come_back_elsewhere_find_one_another_by_way_of_one() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_restarts_at_another_address_once_that_is_confirmed() {
-    let mut cluster = TestCluster::plan(3, 1).timeouts(Timeouts::Short).begun();
+    let mut cluster = TestCluster::new_unstarted(3, 1).timeouts(Timeouts::Short).start_all();
     let id = cluster.id(1).to_string();
     cluster.kill(1);
     write_some(&cluster, 0, 10);
-    let elsewhere = TestCluster::plan(1, 1);
-    let mut serve = cluster.serve(&cluster.store(1), elsewhere.address(0), elsewhere.peer(0));
+    let elsewhere = TestCluster::new_unstarted(1, 1);
+    let mut serve = cluster.serve_command(
+        &cluster.store_path(1),
+        elsewhere.address(0),
+        elsewhere.peer_address(0),
+    );
     let _moved =
-        Process::spawn(&mut serve, &Log(cluster.store(1).with_extension("moved"))).unwrap();
-    let (code, said) = cluster.operate(0, &["set-address", &id, elsewhere.peer(0)]);
+        Process::spawn(&mut serve, &Log(cluster.store_path(1).with_extension("moved"))).unwrap();
+    let (code, said) =
+        cluster.run_cluster_command(0, &["set-address", &id, elsewhere.peer_address(0)]);
     assert_eq!(code, Some(0), "{said}");
     cluster.await_status(0, "the node is not found at its new address", |status| {
         let mut nodes = status["nodes"].as_array().unwrap().iter();
-        status["state"] == "ok" && nodes.any(|node| node["peer"] == elsewhere.peer(0))
+        status["state"] == "ok" && nodes.any(|node| node["peer"] == elsewhere.peer_address(0))
     });
     // With node 2 down, every quorum needs the node that moved.
     cluster.kill(2);
@@ -96,45 +101,47 @@ fn replicas(status: &serde_json::Value, id: u64) -> (Vec<usize>, u64) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_that_is_needed_for_the_copies_leaves_only_by_force() {
-    let mut cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Short).begun();
+    let mut cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Short).start_all();
     write_some(&cluster, 0, 100);
     let id = cluster.id(2);
     let named = id.to_string();
     let mut asked = Connection::open(cluster.address(1)).unwrap();
     for order in ["DRAIN", "REMOVE"] {
-        let reply = asked.ask(&["CLUSTER", order, &named]).unwrap();
+        let reply = asked.query(&["CLUSTER", order, &named]).unwrap();
         let Reply::Error(error) = &reply else { panic!("{order}: {reply:?}") };
         assert!(error.contains("each shard would have 1 copy instead of 3"), "{error}");
         assert!(error.contains("add a node first") && error.contains("FORCE"), "{error}");
     }
-    let (code, said) = cluster.operate(0, &["drain", &named]);
+    let (code, said) = cluster.run_cluster_command(0, &["drain", &named]);
     assert_eq!(code, Some(14), "{said}");
     assert!(said.contains("1 copy instead of 3") && said.contains("--force"), "{said}");
     let status = cluster.status(0).unwrap();
     assert!(status["nodes"].as_array().unwrap().iter().all(|node| node["state"] == "active"));
     assert_eq!(replicas(&status, id), (vec![3; 5], 5));
     // With `--force`, the drain succeeds and leaves each shard with a single replica.
-    let (code, said) = cluster.operate(0, &["drain", &named, "--force", "--until-done"]);
+    let (code, said) =
+        cluster.run_cluster_command(0, &["drain", &named, "--force", "--until-done"]);
     assert_eq!(code, Some(0), "{said}");
     assert_eq!(replicas(&cluster.status(0).unwrap(), id), (vec![1; 5], 0));
     read_all(&cluster, 100);
-    let (code, said) = cluster.operate(0, &["undrain", &named]);
+    let (code, said) = cluster.run_cluster_command(0, &["undrain", &named]);
     assert_eq!(code, Some(0), "{said}");
     cluster.await_healthy();
     // Once a fourth node has joined, the node can be removed without `--force`.
-    cluster.add();
+    cluster.add_node();
     cluster.await_healthy();
     cluster.allow_exit(2);
-    let (code, said) = cluster.operate(0, &["remove", &named, "--until-done"]);
+    let (code, said) = cluster.run_cluster_command(0, &["remove", &named, "--until-done"]);
     assert_eq!(code, Some(0), "{said}");
     cluster.await_status(0, "there are not three copies of each", |status| {
         status["state"] == "ok" && status["nodes"].as_array().unwrap().len() == 3
     });
-    assert_ne!(cluster.await_end(2), Some(0));
+    assert_ne!(cluster.await_exit(2), Some(0));
     // `remove` also accepts `--force` for a node whose replicas are needed.
-    let (code, said) = cluster.operate(0, &["remove", &cluster.id(1).to_string(), "--force"]);
+    let (code, said) =
+        cluster.run_cluster_command(0, &["remove", &cluster.id(1).to_string(), "--force"]);
     assert_eq!(code, Some(0), "{said}");
-    assert_ne!(cluster.await_end(1), Some(0));
+    assert_ne!(cluster.await_exit(1), Some(0));
     read_all(&cluster, 100);
 }
 
@@ -146,13 +153,13 @@ fn fewest_copies_without(status: &serde_json::Value, id: u64) -> usize {
 }
 
 fn operate(cluster: &TestCluster, words: &[&str]) {
-    eventually(&words.join(" "), || cluster.operate(0, words).0 == Some(0));
+    eventually(&words.join(" "), || cluster.run_cluster_command(0, words).0 == Some(0));
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_that_is_lost_during_a_drain_costs_no_other_copy() {
-    let mut cluster = TestCluster::plan(4, 12).timeouts(Timeouts::Short).begun();
+    let mut cluster = TestCluster::new_unstarted(4, 12).timeouts(Timeouts::Short).start_all();
     write_some(&cluster, 0, 100);
     let lost = cluster.id(2);
     let drained = cluster.id(3);
@@ -167,7 +174,7 @@ fn a_node_that_is_lost_during_a_drain_costs_no_other_copy() {
     cluster.await_status(0, "the drain does not wait", |status| {
         copies(status) >= 2 && status.to_string().contains("drain waits") && status["moves"] == 0
     });
-    cluster.add();
+    cluster.add_node();
     cluster.await_status(0, "the copies are not rebuilt", |status| copies(status) >= 3);
     read_all(&cluster, 100);
 }
@@ -175,10 +182,12 @@ fn a_node_that_is_lost_during_a_drain_costs_no_other_copy() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_rebuild_does_not_wait_for_a_dead_spare_node() {
-    let mut cluster =
-        TestCluster::plan(3, None).timeouts(Timeouts::Short).with(&["--replicated"]).begun();
+    let mut cluster = TestCluster::new_unstarted(3, None)
+        .timeouts(Timeouts::Short)
+        .with_args(&["--replicated"])
+        .start_all();
     write_some(&cluster, 0, 100);
-    let [dead_spare, _] = [cluster.add(), cluster.add()];
+    let [dead_spare, _] = [cluster.add_node(), cluster.add_node()];
     cluster.await_healthy();
     let lost = cluster.id(2);
     let dead_id = cluster.id(dead_spare);
@@ -193,43 +202,43 @@ fn a_rebuild_does_not_wait_for_a_dead_spare_node() {
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
-fn what_is_passed_on_to_a_node_that_is_gone_was_not_done() {
-    let mut cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Short).begun();
-    cluster.await_spread();
+fn a_request_forwarded_to_a_dead_node_has_no_effect() {
+    let mut cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Short).start_all();
+    cluster.await_balanced_leaders();
     let mut one = Connection::open(cluster.address(0)).unwrap();
     let ok = Reply::Simple("OK".to_owned());
-    assert_eq!(one.ask(&["CONFIG", "SET", "routing", "forward"]).unwrap(), ok);
+    assert_eq!(one.query(&["CONFIG", "SET", "routing", "forward"]).unwrap(), ok);
     let keys: Vec<String> = (0..40).map(|number| format!("key:{number}")).collect();
-    keys.iter().for_each(|key| assert_eq!(one.ask(&["SET", key, "1"]).unwrap(), ok));
+    keys.iter().for_each(|key| assert_eq!(one.query(&["SET", key, "1"]).unwrap(), ok));
     cluster.kill(1);
     // Give the forwarding node time to notice that its connection to the killed node is closed.
     std::thread::sleep(std::time::Duration::from_millis(300));
     for key in &keys {
         // Retry until a new leader has been elected.
         let reply = loop {
-            match one.ask(&["INCR", key]).unwrap() {
+            match one.query(&["INCR", key]).unwrap() {
                 Reply::Error(error) if error.starts_with("CLUSTERDOWN ") => {}
                 reply => break reply,
             }
         };
-        assert_eq!(reply.value(), Some(2), "{key}: {reply:?}");
+        assert_eq!(reply.as_u64(), Some(2), "{key}: {reply:?}");
     }
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_forwarded_script_that_ends_with_its_node_runs_at_the_next_leader() {
-    let mut cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Short).begun();
-    cluster.await_spread();
+    let mut cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Short).start_all();
+    cluster.await_balanced_leaders();
     let mut other = Connection::open(cluster.address(1)).unwrap();
     let mut keys = (0..).map(|number| format!("key:{number}"));
-    let key = keys.find(|key| other.ask(&["GET", key]).unwrap() == Reply::Null).unwrap();
+    let key = keys.find(|key| other.query(&["GET", key]).unwrap() == Reply::Null).unwrap();
     let mut one = Connection::open(cluster.address(0)).unwrap();
     let ok = Reply::Simple("OK".to_owned());
-    assert_eq!(one.ask(&["CONFIG", "SET", "routing", "forward"]).unwrap(), ok);
+    assert_eq!(one.query(&["CONFIG", "SET", "routing", "forward"]).unwrap(), ok);
     let script = "for i = 1, 40000000 do local n = i end return redis.call('INCR', KEYS[1])";
     one.send(&["EVAL", script, "1", &key]).unwrap();
     std::thread::sleep(std::time::Duration::from_millis(50));
     assert_eq!(cluster.stop(1), Some(0));
-    assert_eq!(one.reply().unwrap(), Reply::Integer(1));
+    assert_eq!(one.read_reply().unwrap(), Reply::Integer(1));
 }

@@ -13,7 +13,9 @@ use std::time::Duration;
 use aryavarth_testkit::cluster::{Client, Outcome};
 use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts, eventually};
 
-use crate::replicated::{self, ask, connect, expect, roles, shown};
+use crate::replicated::{
+    self, assert_replies, connect, leader_and_followers, reply_text, run_command,
+};
 
 const FORWARDING: &[&str] = &["--routing", "forward"];
 /// Prefixes of the error replies that guarantee that the request had no effect.
@@ -68,7 +70,7 @@ impl Writer {
         while !self.stops.load(SeqCst) {
             connection.send_all(&requests)?;
             for _ in &requests {
-                match connection.reply()? {
+                match connection.read_reply()? {
                     Reply::Error(error) if REFUSALS.iter().any(|it| error.starts_with(it)) => {}
                     Reply::Error(error) => surprises.push(error),
                     Reply::Simple(_) | Reply::Null => {}
@@ -116,9 +118,9 @@ impl Writers {
         self.0.iter().for_each(|(writer, _)| writer.stops.store(true, SeqCst));
         for (writer, thread) in self.0.drain(..) {
             assert_eq!(thread.join().unwrap(), [""; 0], "{}", writer.list);
-            let length = Client::new(cluster.addresses()).ask(&["LLEN", &writer.list]);
+            let length = Client::new(cluster.addresses()).send_request(&["LLEN", &writer.list]);
             let Outcome::Answered(length) = length else { panic!("{length:?}") };
-            assert_eq!(length.value(), Some(writer.acknowledged.load(SeqCst)), "{}", writer.list);
+            assert_eq!(length.as_u64(), Some(writer.acknowledged.load(SeqCst)), "{}", writer.list);
         }
     }
 }
@@ -131,7 +133,7 @@ impl Drop for Writers {
 
 fn transfer(cluster: &TestCluster, to: usize) {
     let order = format!("CLUSTER TRANSFER ALL {}", cluster.id(to));
-    eventually(&order, || ask(&mut connect(cluster, to), &order) == "OK");
+    eventually(&order, || run_command(&mut connect(cluster, to), &order) == "OK");
 }
 
 /// Restarts each node under load, once while it is the leader and once while it is a follower.
@@ -141,7 +143,7 @@ fn restart_all(mut cluster: TestCluster) {
         transfer(&cluster, leader);
         writers.await_progress();
         assert_eq!(cluster.stop(stopped), Some(0));
-        cluster.run(stopped);
+        cluster.start_node(stopped);
         cluster.await_healthy();
         writers.await_progress();
     }
@@ -157,66 +159,74 @@ fn rolling_restarts_of_a_replicated_server_leave_no_outcome_unknown() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn rolling_restarts_of_forwarding_nodes_leave_no_outcome_unknown() {
-    restart_all(TestCluster::plan(3, 2).timeouts(Timeouts::Short).with(FORWARDING).begun());
+    restart_all(
+        TestCluster::new_unstarted(3, 2)
+            .timeouts(Timeouts::Short)
+            .with_args(FORWARDING)
+            .start_all(),
+    );
 }
 
 #[test]
 fn running_scripts_are_refused_also_through_a_follower() {
     let cluster = replicated::start_for_endless_scripts();
-    let [leader, follower, next] = roles(&cluster);
+    let [leader, follower, next] = leader_and_followers(&cluster);
     let endless = vec!["EVAL", "redis.call('INCR', 'n') while true do end", "1", "n"];
     let mut client = connect(&cluster, follower);
     client.send(&endless).unwrap();
-    let runs = |node| ask(&mut connect(&cluster, node), "FUNCTION STATS").contains("duration_ms");
+    let runs =
+        |node| run_command(&mut connect(&cluster, node), "FUNCTION STATS").contains("duration_ms");
     eventually("no script runs", || runs(leader));
     transfer(&cluster, next);
     assert_refused(&mut client);
 
     let mut client = connect(&cluster, follower);
-    expect(&mut client, &[("MULTI", "OK"), ("INCR n", "QUEUED")]);
-    client.ask(&endless).unwrap();
+    assert_replies(&mut client, &[("MULTI", "OK"), ("INCR n", "QUEUED")]);
+    client.query(&endless).unwrap();
     client.send(&["EXEC"]).unwrap();
     eventually("no script runs", || runs(next));
     cluster.signal(next, "-TERM");
     assert_refused(&mut client);
-    expect(&mut connect(&cluster, follower), &[("GET n", "nil")]);
+    assert_replies(&mut connect(&cluster, follower), &[("GET n", "nil")]);
 }
 
 #[test]
 fn a_node_that_stops_answers_the_blocked_commands_that_it_has_forwarded() {
-    let mut cluster = TestCluster::plan(3, 1).with(FORWARDING).begun();
+    let mut cluster = TestCluster::new_unstarted(3, 1).with_args(FORWARDING).start_all();
     transfer(&cluster, 0);
     let mut blocked = connect(&cluster, 1);
     let mut other = connect(&cluster, 0);
     blocked.send(&["BLPOP", "jobs", "0"]).unwrap();
-    eventually("no client waits", || ask(&mut other, "INFO clients").contains("blocked_clients:1"));
+    eventually("no client waits", || {
+        run_command(&mut other, "INFO clients").contains("blocked_clients:1")
+    });
     assert_eq!(cluster.stop(1), Some(0));
     assert_refused(&mut blocked);
-    expect(&mut other, &[("RPUSH jobs a", "1"), ("LLEN jobs", "1")]);
+    assert_replies(&mut other, &[("RPUSH jobs a", "1"), ("LLEN jobs", "1")]);
 }
 
 #[test]
 fn a_slow_reader_gets_all_replies_of_the_old_leader() {
     let cluster = replicated::start();
-    let [leader, _, next] = roles(&cluster);
+    let [leader, _, next] = leader_and_followers(&cluster);
     let mut slow = connect(&cluster, leader);
     let mut other = connect(&cluster, leader);
-    expect(&mut slow, &[("SETRANGE long 999999 x", "1000000")]);
+    assert_replies(&mut slow, &[("SETRANGE long 999999 x", "1000000")]);
     slow.send_all(&[vec!["GET", "long"], vec!["INCR", "n"]]).unwrap();
-    eventually("no write", || ask(&mut other, "GET n") == "1");
+    eventually("no write", || run_command(&mut other, "GET n") == "1");
     transfer(&cluster, next);
-    other.reply().unwrap_err();
+    other.read_reply().unwrap_err();
     sleep(Duration::from_millis(300));
     // If the server had fully closed the socket, this `PING` would trigger a TCP reset and discard
     // the unsent replies.
     slow.send(&["PING"]).unwrap();
-    slow.reply().unwrap();
-    assert_eq!(slow.reply().unwrap(), Reply::Integer(1));
-    slow.reply().unwrap_err();
+    slow.read_reply().unwrap();
+    assert_eq!(slow.read_reply().unwrap(), Reply::Integer(1));
+    slow.read_reply().unwrap_err();
 }
 
 #[track_caller]
 fn assert_refused(client: &mut Connection) {
-    let reply = shown(&client.reply().unwrap());
+    let reply = reply_text(&client.read_reply().unwrap());
     assert!(reply.starts_with("TRYAGAIN"), "{reply}");
 }

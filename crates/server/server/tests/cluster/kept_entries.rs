@@ -3,15 +3,15 @@
 use aryavarth_testkit::eventually;
 
 use crate::cost_table::execute;
-use crate::replicated::{connect, roles, start};
+use crate::replicated::{connect, leader_and_followers, start};
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn entries_of_the_idle_meta_group_do_not_keep_the_first_segment() {
     let cluster = start();
-    let [leader, ..] = roles(&cluster);
+    let [leader, ..] = leader_and_followers(&cluster);
     let client = &mut connect(&cluster, leader);
-    let folder = cluster.store(leader).join("segments");
+    let folder = cluster.store_path(leader).join("segments");
     let disk_bytes = || -> u64 {
         let files = std::fs::read_dir(&folder).unwrap();
         files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum()

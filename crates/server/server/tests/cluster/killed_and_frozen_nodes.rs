@@ -4,64 +4,65 @@ use std::time::{Duration, Instant};
 
 use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts};
 
-use crate::load::Load;
+use crate::load::LoadGenerator;
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn nodes_that_are_killed_one_after_the_other_lose_nothing() {
-    let mut cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Shipped).begun();
-    let load = Load::start(&cluster);
+    let mut cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Shipped).start_all();
+    let load = LoadGenerator::start(&cluster);
     for _ in 0..2 {
-        load.await_more(200);
-        let chief = cluster.chief();
+        load.await_replies(200);
+        let chief = cluster.busiest_leader();
         cluster.kill(chief);
-        load.await_more(300);
-        cluster.run(chief);
+        load.await_replies(300);
+        cluster.start_node(chief);
         cluster.await_healthy();
     }
-    load.judge(&cluster);
+    load.stop_and_verify(&cluster);
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
-fn a_node_that_freezes_answers_nothing_old_when_it_wakes() {
-    let cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Shipped).begun();
-    let load = Load::start(&cluster);
+fn a_frozen_node_serves_no_stale_reads_when_it_resumes() {
+    let cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Shipped).start_all();
+    let load = LoadGenerator::start(&cluster);
     for pause in [700, 2500] {
-        load.await_more(200);
-        let chief = cluster.chief();
+        load.await_replies(200);
+        let chief = cluster.busiest_leader();
         cluster.signal(chief, "-STOP");
         std::thread::sleep(Duration::from_millis(pause));
         cluster.signal(chief, "-CONT");
-        load.await_more(200);
+        load.await_replies(200);
     }
-    load.judge(&cluster);
+    load.stop_and_verify(&cluster);
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_read_that_is_forwarded_to_a_frozen_leader_is_answered_by_the_next_one() {
-    let plan = TestCluster::plan(3, 6).timeouts(Timeouts::Shipped);
-    let cluster = plan.with(&["--routing", "forward"]).begun();
-    cluster.await_spread();
+    let plan = TestCluster::new_unstarted(3, 6).timeouts(Timeouts::Shipped);
+    let cluster = plan.with_args(&["--routing", "forward"]).start_all();
+    cluster.await_balanced_leaders();
     let mut client = Connection::open(cluster.address(0)).unwrap();
     let keys: Vec<String> = (0..40).map(|number| format!("key:{number}")).collect();
     keys.iter().for_each(|key| _ = client.call(&[b"SET", key.as_bytes(), b"1"]));
     cluster.signal(1, "-STOP");
-    keys.iter().for_each(|key| assert_eq!(client.call(&[b"GET", key.as_bytes()]).value(), Some(1)));
+    keys.iter()
+        .for_each(|key| assert_eq!(client.call(&[b"GET", key.as_bytes()]).as_u64(), Some(1)));
     cluster.signal(1, "-CONT");
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn all_nodes_killed_at_once_keep_what_they_acknowledged() {
-    let mut cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Shipped).begun();
-    let load = Load::start(&cluster);
-    load.await_more(500);
+    let mut cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Shipped).start_all();
+    let load = LoadGenerator::start(&cluster);
+    load.await_replies(500);
     (0..3).for_each(|node| cluster.kill(node));
-    (0..3).for_each(|node| cluster.run(node));
-    load.await_more(300);
-    load.judge(&cluster);
+    (0..3).for_each(|node| cluster.start_node(node));
+    load.await_replies(300);
+    load.stop_and_verify(&cluster);
 }
 
 #[test]
@@ -75,7 +76,7 @@ fn a_leader_that_stops_redirects_writers_before_it_closes_their_connections() {
         let write = |client: u32| {
             let mut connection = Connection::open(cluster.address(node)).unwrap();
             let key = format!("key:{client}");
-            let mut set = move || (Instant::now(), connection.ask(&["SET", &key, "value"]));
+            let mut set = move || (Instant::now(), connection.query(&["SET", &key, "value"]));
             // Get the first reply before the node is stopped. If the node is a follower, that reply
             // is already a redirect.
             let (mut sent, mut reply) = set();
@@ -101,7 +102,7 @@ fn a_leader_that_stops_redirects_writers_before_it_closes_their_connections() {
                 other => panic!("{other:?}"),
             }
         }
-        cluster.run(node);
+        cluster.start_node(node);
         cluster.await_healthy();
     }
     assert!(redirected > 0, "no leader has redirected a writer");
@@ -110,13 +111,13 @@ fn a_leader_that_stops_redirects_writers_before_it_closes_their_connections() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_rolling_restart_shows_no_error_but_closed_connections() {
-    let mut cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Shipped).begun();
-    let load = Load::start(&cluster);
+    let mut cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Shipped).start_all();
+    let load = LoadGenerator::start(&cluster);
     for node in 0..3 {
-        load.await_more(200);
+        load.await_replies(200);
         assert_eq!(cluster.stop(node), Some(0), "{}", cluster.log(node));
-        cluster.run(node);
+        cluster.start_node(node);
         cluster.await_healthy();
     }
-    load.judge(&cluster);
+    load.stop_and_verify(&cluster);
 }

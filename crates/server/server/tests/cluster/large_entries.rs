@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts, eventually};
 
-use crate::replicated::{ask, expect};
+use crate::replicated::{assert_replies, run_command};
 
 const MEMBERS: usize = 100_000;
 const ATTEMPTS: usize = 10;
@@ -23,7 +23,7 @@ fn pin_leaders(cluster: &TestCluster) {
         let number = shard["shard"].to_string();
         let leader = shard["leader"].to_string();
         eventually("the leader is pinned", || {
-            cluster.operate(0, &["transfer", &number, &leader]).0 == Some(0)
+            cluster.run_cluster_command(0, &["transfer", &number, &leader]).0 == Some(0)
         });
     }
     // Allow any leadership transfer that was already in flight to finish and be reverted.
@@ -34,7 +34,7 @@ fn pin_leaders(cluster: &TestCluster) {
 fn leader_of(cluster: &TestCluster, key: &str) -> Connection {
     let mut connections = (0..3).map(|node| Connection::open(cluster.address(node)).unwrap());
     let leads = |connection: &mut Connection| {
-        !matches!(connection.ask(&["GET", key]).unwrap(), Reply::Error(_))
+        !matches!(connection.query(&["GET", key]).unwrap(), Reply::Error(_))
     };
     connections.find_map(|mut it| leads(&mut it).then_some(it)).unwrap()
 }
@@ -45,13 +45,13 @@ fn overtake(cluster: &TestCluster, line: &str, target: &str) -> Reply {
     let [mut client, mut other] = [(); 2].map(|()| leader_of(cluster, "other{s}"));
     // Try several times, because the long command may finish first if this thread is delayed.
     for _ in 0..ATTEMPTS {
-        ask(&mut client, &format!("DEL begun{{s}} {target}"));
+        run_command(&mut client, &format!("DEL begun{{s}} {target}"));
         client.send_all(&[vec!["SET", "begun{s}", target], line.split(' ').collect()]).unwrap();
-        eventually("the command begins", || ask(&mut other, "GET begun{s}") == target);
-        expect(&mut other, &[("SET other{s} x", "OK"); 3]);
-        let is_overtaken = ask(&mut other, &format!("EXISTS {target}")) == "0";
-        client.reply().unwrap();
-        let reply = client.reply().unwrap();
+        eventually("the command begins", || run_command(&mut other, "GET begun{s}") == target);
+        assert_replies(&mut other, &[("SET other{s} x", "OK"); 3]);
+        let is_overtaken = run_command(&mut other, &format!("EXISTS {target}")) == "0";
+        client.read_reply().unwrap();
+        let reply = client.read_reply().unwrap();
         if is_overtaken {
             return reply;
         }
@@ -62,8 +62,8 @@ fn overtake(cluster: &TestCluster, line: &str, target: &str) -> Reply {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn large_commands_cause_no_elections() {
-    let cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Shipped).begun();
-    cluster.await_spread();
+    let cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Shipped).start_all();
+    cluster.await_balanced_leaders();
     pin_leaders(&cluster);
     let mut client = leader_of(&cluster, "other{s}");
     let members: Vec<String> = (0..MEMBERS).map(|number| format!("m:{number}")).collect();
@@ -71,10 +71,10 @@ fn large_commands_cause_no_elections() {
     for some in members.chunks(5_000) {
         let words: Vec<&str> =
             ["SADD", "{s}"].into_iter().chain(some.iter().map(|it| &**it)).collect();
-        assert_eq!(client.ask(&words).unwrap(), Reply::Integer(some.len() as i64));
+        assert_eq!(client.query(&words).unwrap(), Reply::Integer(some.len() as i64));
     }
     let mut ask = |words: &[&str], expected: Reply| {
-        assert_eq!(client.ask(words).unwrap(), expected, "{}", words[0]);
+        assert_eq!(client.query(words).unwrap(), expected, "{}", words[0]);
     };
     let number = |count: usize| Reply::Integer(count as i64);
     let scored = members[..10_000].iter().flat_map(|member| ["1", member]);

@@ -5,23 +5,27 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use aryavarth_testkit::cluster::{Network, Weather};
+use aryavarth_testkit::cluster::{LinkCondition, Network};
 use aryavarth_testkit::{Connection, TestCluster, Timeouts, eventually};
 
-use crate::replicated::{ask, connect, roles, shown};
+use crate::replicated::{connect, leader_and_followers, reply_text, run_command};
 
 const REPLICATED: &[&str] = &["--replicated", "--admin-address", "127.0.0.1:9121"];
 
 fn start_on(network: Network) -> TestCluster {
-    TestCluster::plan(3, None).timeouts(Timeouts::Shipped).with(REPLICATED).on(network).begun()
+    TestCluster::new_unstarted(3, None)
+        .timeouts(Timeouts::Shipped)
+        .with_args(REPLICATED)
+        .on_network(network)
+        .start_all()
 }
 
 /// Writes a 3 kB value through `node`, and returns the reply or the I/O error as text.
 fn write(cluster: &TestCluster, node: usize) -> String {
     let connection = Connection::open(cluster.address(node));
     let reply =
-        connection.and_then(|mut it| it.ask(&["SET", "key", &"x".repeat(3_000), "EX", "999"]));
-    reply.map_or_else(|error| error.to_string(), |reply| shown(&reply))
+        connection.and_then(|mut it| it.query(&["SET", "key", &"x".repeat(3_000), "EX", "999"]));
+    reply.map_or_else(|error| error.to_string(), |reply| reply_text(&reply))
 }
 
 fn await_write(cluster: &TestCluster, node: usize) {
@@ -35,9 +39,9 @@ fn await_risk(cluster: &TestCluster, node: usize, problem: &str) {
 }
 
 fn is_ready(cluster: &TestCluster, node: usize) -> bool {
-    let host = cluster.network().host(node);
+    let host = cluster.network().host_namespace(node);
     let mut stream =
-        cluster.network().inside(&host, || TcpStream::connect("127.0.0.1:9121").unwrap());
+        cluster.network().run_in_namespace(&host, || TcpStream::connect("127.0.0.1:9121").unwrap());
     stream.write_all(b"GET /readyz HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
     let mut status = [0; 12];
     stream.read_exact(&mut status).unwrap();
@@ -48,7 +52,7 @@ fn is_ready(cluster: &TestCluster, node: usize) -> bool {
 #[ignore = "needs root"]
 fn a_leader_whose_large_packets_are_lost_steps_down_until_they_arrive() {
     let cluster = start_on(Network::new(3));
-    let [leader, follower, _] = roles(&cluster);
+    let [leader, follower, _] = leader_and_followers(&cluster);
     cluster.network().set_mtu(leader, 1_400);
     let begun = Instant::now();
     let reply = write(&cluster, leader);
@@ -65,12 +69,12 @@ fn a_leader_whose_large_packets_are_lost_steps_down_until_they_arrive() {
 #[ignore = "needs root"]
 fn a_leader_that_is_cut_off_answers_the_write_in_flight() {
     let cluster = start_on(Network::new(3));
-    let [leader, one, other] = roles(&cluster);
+    let [leader, one, other] = leader_and_followers(&cluster);
     let mut connection = connect(&cluster, leader);
-    cluster.network().part(&[(leader, one)]);
-    cluster.network().cut(leader, other);
+    cluster.network().partition(&[(leader, one)]);
+    cluster.network().cut_link(leader, other);
     let begun = Instant::now();
-    let reply = ask(&mut connection, "SET key value");
+    let reply = run_command(&mut connection, "SET key value");
     eprintln!("{reply}, after {:.1?}", begun.elapsed());
     assert!(reply.starts_with("UNKNOWN") && begun.elapsed() < Duration::from_secs(5), "{reply}");
 }
@@ -82,17 +86,17 @@ fn a_follower_without_a_link_to_its_leader_is_not_ready() {
     // Partition each follower in turn, because any of the three nodes may be leading the meta
     // group.
     for place in [1, 2] {
-        let roles = roles(&cluster);
+        let roles = leader_and_followers(&cluster);
         let leader = roles[0];
         let follower = roles[place];
         let third = roles[3 - place];
         eventually("not all are ready", || (0..3).all(|node| is_ready(&cluster, node)));
-        cluster.network().part(&[(leader, follower)]);
+        cluster.network().partition(&[(leader, follower)]);
         eventually("the follower stays ready", || !is_ready(&cluster, follower));
         (0..3).for_each(|node| await_risk(&cluster, node, "unreachable for each other"));
         assert!(is_ready(&cluster, leader) && is_ready(&cluster, third));
         assert_eq!(write(&cluster, third), "OK");
-        cluster.network().join(&[(leader, follower)]);
+        cluster.network().heal(&[(leader, follower)]);
         cluster.await_healthy();
     }
 }
@@ -100,15 +104,17 @@ fn a_follower_without_a_link_to_its_leader_is_not_ready() {
 #[test]
 #[ignore = "needs root"]
 fn a_graceful_stop_waits_for_a_follower_behind_a_narrow_link() {
-    let mut cluster = start_on(Network::with_lines(3));
-    let [leader, slow, fast] = roles(&cluster);
+    let mut cluster = start_on(Network::with_proxies(3));
+    let [leader, slow, fast] = leader_and_followers(&cluster);
     let lines = cluster.network().lines.as_ref().unwrap();
-    [leader, fast].into_iter().for_each(|from| lines.set(from, slow, Weather::Narrow(250_000)));
+    [leader, fast]
+        .into_iter()
+        .for_each(|from| lines.set(from, slow, LinkCondition::Narrow(250_000)));
     // Write 5 MB, which takes the slow follower 20 seconds to receive.
     let mut connection = connect(&cluster, leader);
     let value = "x".repeat(100_000);
     for number in 0..50 {
-        assert_eq!(ask(&mut connection, &format!("SET key:{number} {value}")), "OK");
+        assert_eq!(run_command(&mut connection, &format!("SET key:{number} {value}")), "OK");
     }
     await_risk(&cluster, leader, "behind");
     eventually("the follower stays ready", || !is_ready(&cluster, slow));
@@ -121,10 +127,10 @@ fn a_graceful_stop_waits_for_a_follower_behind_a_narrow_link() {
 }
 
 fn restart_with_round_trips(round_trip: Duration, cluster_timeout: &str) {
-    let mut cluster = start_on(Network::with_lines(3));
+    let mut cluster = start_on(Network::with_proxies(3));
     await_write(&cluster, 0);
     (0..3).for_each(|node| cluster.kill(node));
-    cluster.network().lines.as_ref().unwrap().set_all(Weather::Late(round_trip / 2));
+    cluster.network().lines.as_ref().unwrap().set_all(LinkCondition::Late(round_trip / 2));
     let begun = Instant::now();
     for node in 0..3 {
         cluster.configure(node, &["--cluster-timeout", cluster_timeout]);

@@ -2,7 +2,7 @@
 
 use aryavarth_testkit::{TestCluster, Timeouts, eventually};
 
-use crate::replicated::{connect, roles};
+use crate::replicated::{connect, leader_and_followers};
 use crate::small_disk::SmallDisk;
 
 #[test]
@@ -16,8 +16,11 @@ fn the_index_of_each_node_stays_within_its_limit() {
         "--maxmemory-policy",
         "allkeys-lru",
     ];
-    let cluster = TestCluster::plan(3, None).timeouts(Timeouts::Long).with(settings).begun();
-    let mut client = connect(&cluster, roles(&cluster)[1]);
+    let cluster = TestCluster::new_unstarted(3, None)
+        .timeouts(Timeouts::Long)
+        .with_args(settings)
+        .start_all();
+    let mut client = connect(&cluster, leader_and_followers(&cluster)[1]);
     // Each list item is too long to share a block, so it needs its own index entry.
     for list in 0..10 {
         let list = list.to_string();
@@ -25,21 +28,21 @@ fn the_index_of_each_node_stays_within_its_limit() {
     }
     for node in 0..3 {
         eventually("the index is within its limit", || {
-            let part = connect(&cluster, node).info("aryavarth_index_limit_perc");
+            let part = connect(&cluster, node).info_field("aryavarth_index_limit_perc");
             (50.0..=100.0).contains(&part.trim_end_matches('%').parse::<f64>().unwrap())
         });
     }
-    assert_eq!(client.call(&[b"LLEN", b"9"]).value(), Some(1000));
+    assert_eq!(client.call(&[b"LLEN", b"9"]).as_u64(), Some(1000));
 }
 
 #[test]
 #[ignore = "needs root"]
 fn a_replicated_cache_refuses_no_write_on_small_volumes() {
     let settings = &["--replicated", "--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"];
-    let cluster = TestCluster::plan(3, None).timeouts(Timeouts::Long).with(settings);
-    let disks = [0, 1, 2].map(|node| SmallDisk::mount(&cluster.store(node), 128));
-    let cluster = cluster.begun();
-    let mut client = connect(&cluster, roles(&cluster)[0]);
+    let cluster = TestCluster::new_unstarted(3, None).timeouts(Timeouts::Long).with_args(settings);
+    let disks = [0, 1, 2].map(|node| SmallDisk::mount(&cluster.store_path(node), 128));
+    let cluster = cluster.start_all();
+    let mut client = connect(&cluster, leader_and_followers(&cluster)[0]);
     for key in 0..6000 {
         client.call(&[b"SET", key.to_string().as_bytes(), &[7; 50_000]]);
     }

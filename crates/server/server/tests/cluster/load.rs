@@ -12,7 +12,7 @@ use aryavarth_testkit::linearizability::{Answer, Call, Request, check};
 use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster};
 use parking_lot::Mutex;
 
-use crate::balance::insist;
+use crate::balance::retry_until_answered;
 
 /// Number of clients that follow redirects. In addition, each node gets one client that talks only
 /// to that node.
@@ -42,14 +42,14 @@ fn keys() -> impl Iterator<Item = String> {
 
 /// A stopwatch for timeouts. It excludes periods in which the test process was suspended, because
 /// its clients could make no progress then.
-struct Waited {
+struct Stopwatch {
     last: Instant,
     sum: Duration,
 }
 
-impl Waited {
-    fn begin() -> Waited {
-        Waited { last: Instant::now(), sum: Duration::ZERO }
+impl Stopwatch {
+    fn begin() -> Stopwatch {
+        Stopwatch { last: Instant::now(), sum: Duration::ZERO }
     }
 
     /// Returns the time waited so far. It must be called frequently, because each call adds at most
@@ -64,31 +64,31 @@ impl Waited {
 
 /// A set of client threads that send random requests to a cluster and record the history of their
 /// calls.
-pub struct Load {
+pub struct LoadGenerator {
     stop: Arc<AtomicBool>,
     seen: Arc<Mutex<Vec<Call<String>>>>,
     threads: Vec<JoinHandle<()>>,
 }
 
-impl Load {
-    pub fn start(cluster: &TestCluster) -> Load {
+impl LoadGenerator {
+    pub fn start(cluster: &TestCluster) -> LoadGenerator {
         let mut clients: Vec<Client> =
-            (0..CLIENTS).map(|_| Client::impatient(cluster.addresses())).collect();
-        clients.extend(cluster.addresses().into_iter().map(Client::of));
-        Load::of(cluster, clients, Duration::from_millis(2))
+            (0..CLIENTS).map(|_| Client::with_short_timeouts(cluster.addresses())).collect();
+        clients.extend(cluster.addresses().into_iter().map(Client::pinned_to));
+        LoadGenerator::with_clients(cluster, clients, Duration::from_millis(2))
     }
 
     /// Starts a light workload that uses only the clients that follow redirects, and sleeps for
     /// `pause` after each request.
-    pub fn light(cluster: &TestCluster, pause: Duration) -> Load {
-        Load::of(
+    pub fn start_light(cluster: &TestCluster, pause: Duration) -> LoadGenerator {
+        LoadGenerator::with_clients(
             cluster,
-            (0..CLIENTS).map(|_| Client::impatient(cluster.addresses())).collect(),
+            (0..CLIENTS).map(|_| Client::with_short_timeouts(cluster.addresses())).collect(),
             pause,
         )
     }
 
-    fn of(cluster: &TestCluster, clients: Vec<Client>, pause: Duration) -> Load {
+    fn with_clients(cluster: &TestCluster, clients: Vec<Client>, pause: Duration) -> LoadGenerator {
         let stop = Arc::new(AtomicBool::new(false));
         let seen = Arc::default();
         let threads = (0..).zip(clients).map(|(number, client)| {
@@ -97,7 +97,7 @@ impl Load {
             cluster.spawn(move || worker.run(pause))
         });
         let threads = threads.collect();
-        Load { stop, seen, threads }
+        LoadGenerator { stop, seen, threads }
     }
 
     fn answered(&self) -> usize {
@@ -105,8 +105,8 @@ impl Load {
     }
 
     /// Waits until `more` additional requests have been answered.
-    pub fn await_more(&self, more: usize) {
-        let mut waited = Waited::begin();
+    pub fn await_replies(&self, more: usize) {
+        let mut waited = Stopwatch::begin();
         let before = self.answered();
         while self.answered() < before + more {
             assert!(waited.so_far() < TIMEOUT, "requests are not answered any more");
@@ -116,7 +116,7 @@ impl Load {
 
     /// Waits until every key has been written again, which shows that all shards are available.
     pub fn await_all_written(&self, within: Duration) {
-        let mut waited = Waited::begin();
+        let mut waited = Stopwatch::begin();
         let since = now();
         loop {
             let missing = self.not_written_since(since);
@@ -138,7 +138,7 @@ impl Load {
     }
 
     /// Stops the clients and returns the recorded history.
-    pub fn end(self) -> Vec<Call<String>> {
+    pub fn stop_and_take_history(self) -> Vec<Call<String>> {
         self.stop.store(true, Ordering::SeqCst);
         for thread in self.threads {
             thread.join().unwrap();
@@ -148,9 +148,9 @@ impl Load {
 
     /// Waits until the cluster is healthy, stops the clients, and asserts that all replicas
     /// converge and that the history is linearizable.
-    pub fn judge(self, cluster: &TestCluster) {
+    pub fn stop_and_verify(self, cluster: &TestCluster) {
         cluster.await_healthy();
-        let mut seen = self.end();
+        let mut seen = self.stop_and_take_history();
         for key in keys() {
             compare(cluster, &key, &mut seen);
         }
@@ -161,11 +161,11 @@ impl Load {
 /// Waits until all replicas of `key` agree on its value. The reads are added to the history,
 /// because a follower read with zero staleness must be as linearizable as a read from the leader.
 fn compare(cluster: &TestCluster, key: &str, seen: &mut Vec<Call<String>>) {
-    let mut client = Client::new(cluster.running());
+    let mut client = Client::new(cluster.running_addresses());
     let mut replicas = 0;
-    for address in cluster.running() {
+    for address in cluster.running_addresses() {
         let mut replica = Connection::open(&address).unwrap();
-        replica.ask(&["READONLY", "MAXSTALENESS", "0"]).unwrap();
+        replica.query(&["READONLY", "MAXSTALENESS", "0"]).unwrap();
         let mut read = |ask: &mut dyn FnMut() -> Reply| {
             let begun = now();
             let reply = ask();
@@ -178,15 +178,15 @@ fn compare(cluster: &TestCluster, key: &str, seen: &mut Vec<Call<String>>) {
             }
             reply
         };
-        let mut waited = Waited::begin();
+        let mut waited = Stopwatch::begin();
         loop {
-            let led = read(&mut || insist(&mut client, &["GET", key]));
-            match read(&mut || replica.ask(&["GET", key]).unwrap()) {
+            let led = read(&mut || retry_until_answered(&mut client, &["GET", key]));
+            match read(&mut || replica.query(&["GET", key]).unwrap()) {
                 // `MOVED` means that the node has no replica of the key. With three nodes, every
                 // node has all shards unless it was just interrupted, so retry until the timeout.
                 Reply::Error(error)
                     if error.starts_with("MOVED")
-                        && (cluster.running().len() > 3 || waited.so_far() > TIMEOUT) =>
+                        && (cluster.running_addresses().len() > 3 || waited.so_far() > TIMEOUT) =>
                 {
                     break;
                 }
@@ -203,7 +203,7 @@ fn compare(cluster: &TestCluster, key: &str, seen: &mut Vec<Call<String>>) {
             std::thread::sleep(Duration::from_millis(50));
         }
     }
-    assert!(replicas >= cluster.running().len().min(3), "{key} has {replicas} replicas");
+    assert!(replicas >= cluster.running_addresses().len().min(3), "{key} has {replicas} replicas");
 }
 
 struct Worker {
@@ -248,7 +248,7 @@ impl Worker {
             Request::Replace(_) | Request::Expire(_) => unreachable!("nothing here expires"),
         };
         let begun = now();
-        let end = match self.client.ask(words) {
+        let end = match self.client.send_request(words) {
             Outcome::NotDone => return,
             Outcome::Unknown => None,
             Outcome::Answered(reply) => Some((answer(request, &reply), now())),
@@ -261,8 +261,8 @@ impl Worker {
 fn answer(request: Request, reply: &Reply) -> Answer {
     match (request, reply) {
         (Request::Read, Reply::Null) => Answer::Value(None),
-        (Request::Read, Reply::Bulk(_)) => Answer::Value(Some(reply.value().unwrap())),
-        (Request::Add(_), Reply::Integer(_)) => Answer::Sum(reply.value().unwrap()),
+        (Request::Read, Reply::Bulk(_)) => Answer::Value(Some(reply.as_u64().unwrap())),
+        (Request::Add(_), Reply::Integer(_)) => Answer::Sum(reply.as_u64().unwrap()),
         (Request::Remove, Reply::Integer(count)) => Answer::Removed(*count == 1),
         (Request::Set(_), Reply::Simple(_)) => Answer::Done,
         (Request::Claim(_), Reply::Simple(_)) => Answer::Claimed(true),

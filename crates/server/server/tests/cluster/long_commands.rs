@@ -26,7 +26,8 @@ struct Work {
 impl Work {
     fn sort(&self, mut client: Client, list: usize) {
         while !self.is_over.load(Ordering::Relaxed) {
-            let outcome = client.ask(&["SORT", LISTS[list], "ALPHA", "STORE", LISTS[list]]);
+            let outcome =
+                client.send_request(&["SORT", LISTS[list], "ALPHA", "STORE", LISTS[list]]);
             let is_done = matches!(outcome, Outcome::Answered(_));
             self.sorted[list].fetch_add(is_done.into(), Ordering::Relaxed);
             std::thread::sleep(Duration::from_millis(100));
@@ -41,15 +42,17 @@ impl Work {
             if self.is_over.load(Ordering::Relaxed) {
                 break;
             }
-            if let Outcome::Answered(_) = client.ask(&["RPUSH", key, &item]) {
+            if let Outcome::Answered(_) = client.send_request(&["RPUSH", key, &item]) {
                 acknowledged.push(item);
             }
         }
-        let Outcome::Answered(Reply::Array(items)) = client.ask(&["LRANGE", key, "0", "-1"]) else {
+        let Outcome::Answered(Reply::Array(items)) =
+            client.send_request(&["LRANGE", key, "0", "-1"])
+        else {
             panic!("{key} cannot be read");
         };
         let found: BTreeSet<String> =
-            items.iter().map(|it| it.value().unwrap().to_string()).collect();
+            items.iter().map(|it| it.as_u64().unwrap().to_string()).collect();
         assert_eq!(found.len(), items.len(), "{key} has an item twice");
         assert!(acknowledged.len() > LENGTH, "nothing was appended to {key}");
         acknowledged.retain(|item| !found.contains(item));
@@ -69,7 +72,7 @@ impl Work {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn no_write_is_lost_beside_long_commands_while_shards_are_split_and_nodes_die() {
-    let mut cluster = TestCluster::plan(3, None).timeouts(Timeouts::Short).begun();
+    let mut cluster = TestCluster::new_unstarted(3, None).timeouts(Timeouts::Short).start_all();
     let work = Arc::new(Work::default());
     let mut threads = Vec::new();
     let items: Vec<String> = (0..LENGTH).map(|item| item.to_string()).collect();
@@ -78,21 +81,22 @@ fn no_write_is_lost_beside_long_commands_while_shards_are_split_and_nodes_die() 
         let push: Vec<&str> =
             ["RPUSH", key].into_iter().chain(items.iter().map(|it| &**it)).collect();
         // Retry, because the initial shard splits may leave the outcome of a write unknown.
-        let mut is_done = |words: &[&str]| matches!(writer.ask(words), Outcome::Answered(_));
+        let mut is_done =
+            |words: &[&str]| matches!(writer.send_request(words), Outcome::Answered(_));
         assert!((0..5).any(|_| is_done(&["DEL", key]) && is_done(&push)), "{key} is not created");
         let [appending, sorting] = [(); 2].map(|()| Arc::clone(&work));
         threads.push(cluster.spawn(move || appending.append(writer, key)));
         threads.push(cluster.spawn(move || sorting.sort(sorter, list)));
     }
     work.await_sorts();
-    cluster.add();
+    cluster.add_node();
     // Wait for 13 Raft groups: 12 shards plus the meta group.
     cluster.await_status(0, "no shard is split", |it| it["shards"].as_array().unwrap().len() == 13);
     for node in 0..2 {
         work.await_sorts();
         cluster.kill(node);
         work.await_sorts();
-        cluster.run(node);
+        cluster.start_node(node);
     }
     cluster.await_healthy();
     work.is_over.store(true, Ordering::Relaxed);

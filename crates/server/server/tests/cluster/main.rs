@@ -82,5 +82,5 @@ fn report(text: &str) {
 
 /// Returns the path of the command-line binary, which is also used to start nodes.
 fn program() -> PathBuf {
-    aryavarth_testkit::program("aryavarth")
+    aryavarth_testkit::binary_path("aryavarth")
 }

@@ -13,9 +13,11 @@ struct Servers {
 
 impl Servers {
     fn start() -> Servers {
-        let sites = TestCluster::plan(2, None);
-        let processes =
-            [sites.start_single(OLD, &[]), sites.start_single(NEW, &["--max-key-length", "1024"])];
+        let sites = TestCluster::new_unstarted(2, None);
+        let processes = [
+            sites.start_standalone(OLD, &[]),
+            sites.start_standalone(NEW, &["--max-key-length", "1024"]),
+        ];
         Servers { _processes: processes, sites }
     }
 
@@ -24,7 +26,7 @@ impl Servers {
     }
 
     fn ask(&self, server: usize, words: &[&str]) -> Reply {
-        self.connect(server).ask(words).unwrap()
+        self.connect(server).query(words).unwrap()
     }
 
     fn url(&self, login: &str) -> String {
@@ -46,14 +48,14 @@ impl Servers {
 }
 
 #[test]
-fn no_acknowledged_write_is_lost_in_a_move() {
+fn no_acknowledged_write_is_lost_in_a_migration() {
     let servers = Servers::start();
     let mut writer = servers.connect(OLD);
     servers.ask(OLD, &["CONFIG", "SET", "requirepass", "secret"]);
-    writer.ask(&["AUTH", "secret"]).unwrap();
+    writer.query(&["AUTH", "secret"]).unwrap();
     let writing = std::thread::spawn(move || {
         let mut acknowledged = 0;
-        while let Ok(Reply::Integer(count)) = writer.ask(&["INCR", "count"]) {
+        while let Ok(Reply::Integer(count)) = writer.query(&["INCR", "count"]) {
             acknowledged = count;
         }
         acknowledged
@@ -75,19 +77,19 @@ fn no_acknowledged_write_is_lost_in_a_move() {
 }
 
 #[test]
-fn no_restart_after_a_move_follows_the_old_server() {
-    let sites = TestCluster::plan(2, None);
-    let _old = sites.start_single(OLD, &[]);
-    let file = sites.store(NEW).with_extension("toml");
+fn a_restart_after_a_migration_does_not_resume_replication() {
+    let sites = TestCluster::new_unstarted(2, None);
+    let _old = sites.start_standalone(OLD, &[]);
+    let file = sites.store_path(NEW).with_extension("toml");
     let link = file.with_extension("link");
     std::fs::write(&file, format!("replicaof = \"{}\"\n", sites.address(OLD).replace(':', " ")))
         .unwrap();
     // The server refuses to rewrite a configuration file that is a symbolic link, which makes the
     // first `migrate finish` fail.
     std::os::unix::fs::symlink(&file, &link).unwrap();
-    let start = || sites.start_single(NEW, &["--config", link.to_str().unwrap()]);
+    let start = || sites.start_standalone(NEW, &["--config", link.to_str().unwrap()]);
     let ask = |server, words: &[&str]| {
-        Connection::open(sites.address(server)).unwrap().ask(words).unwrap()
+        Connection::open(sites.address(server)).unwrap().query(words).unwrap()
     };
     let new = start();
     assert!(
@@ -106,7 +108,7 @@ fn no_restart_after_a_move_follows_the_old_server() {
 }
 
 #[test]
-fn a_move_that_would_lose_keys_is_refused_before_it_begins() {
+fn a_migration_that_would_lose_keys_is_refused_before_it_begins() {
     let servers = Servers::start();
     let url = servers.url("");
     servers.ask(OLD, &["SET", "short", "1"]);
@@ -146,7 +148,7 @@ fn a_loss_is_counted_and_needs_consent() {
 }
 
 #[test]
-fn a_move_into_too_small_a_limit_fails_and_keeps_all_keys() {
+fn a_migration_that_exceeds_maxmemory_fails_and_keeps_all_keys() {
     let servers = Servers::start();
     for key in ["a", "b", "c"] {
         servers.ask(OLD, &["SET", key, &"x".repeat(10_000)]);

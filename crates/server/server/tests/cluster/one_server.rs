@@ -9,7 +9,7 @@ use aryavarth_testkit::{
 };
 use serde_json::Value;
 
-use crate::replicated::{ask, connect, roles};
+use crate::replicated::{connect, leader_and_followers, run_command};
 
 /// Reads all operator-facing output of a replicated server, and fails if any of it uses sharding
 /// terminology.
@@ -19,7 +19,7 @@ struct Operator {
 }
 
 #[track_caller]
-fn assert_plain(text: &str) {
+fn assert_no_sharding_terms(text: &str) {
     let text = text.to_lowercase();
     let mut words = text.split(|it: char| !it.is_alphanumeric());
     let found = words.find(|word| ["shard", "shards", "meta", "slots"].contains(word));
@@ -32,23 +32,24 @@ fn host_of(cluster: &TestCluster) -> String {
 
 impl Operator {
     fn start() -> Operator {
-        let mut cluster =
-            TestCluster::plan(3, None).timeouts(Timeouts::Short).with(&["--replicated"]);
+        let mut cluster = TestCluster::new_unstarted(3, None)
+            .timeouts(Timeouts::Short)
+            .with_args(&["--replicated"]);
         let host = host_of(&cluster);
         let admin_addresses =
             Vec::from_iter((0..3).map(|_| format!("{host}:{}", free_port(&host))));
         for (node, address) in admin_addresses.iter().enumerate() {
             cluster.configure(node, &["--admin-address", address]);
         }
-        Operator { cluster: cluster.begun(), admin_addresses }
+        Operator { cluster: cluster.start_all(), admin_addresses }
     }
 
     /// Runs an `aryavarth cluster` subcommand and returns its output, asserting that it contains no
     /// sharding terminology.
     #[track_caller]
     fn run(&self, node: usize, line: &str) -> String {
-        let (_, said) = self.cluster.operate(node, &Vec::from_iter(line.split(' ')));
-        assert_plain(&said);
+        let (_, said) = self.cluster.run_cluster_command(node, &Vec::from_iter(line.split(' ')));
+        assert_no_sharding_terms(&said);
         said
     }
 
@@ -66,7 +67,7 @@ impl Operator {
     /// sharding terminology.
     fn page(&self, node: usize, path: &str) -> String {
         let body = self.fetch(node, path);
-        assert_plain(&body);
+        assert_no_sharding_terms(&body);
         body
     }
 
@@ -82,8 +83,8 @@ impl Operator {
             }
             // Metric names are the same in replicated and sharded mode, but their labels and help
             // texts must not mention shards.
-            assert_plain(&self.fetch(node, "/metrics").replace("aryavarth_shard_", ""));
-            assert_plain(&ask(&mut connect(&self.cluster, node), "INFO"));
+            assert_no_sharding_terms(&self.fetch(node, "/metrics").replace("aryavarth_shard_", ""));
+            assert_no_sharding_terms(&run_command(&mut connect(&self.cluster, node), "INFO"));
             status.contains(expected).then_some(status)
         })
     }
@@ -93,7 +94,7 @@ impl Operator {
 #[ignore = "long; `.ci/run full` runs it"]
 fn operators_never_read_of_shards_or_the_meta_group() {
     let mut operator = Operator::start();
-    let [first, second, third] = roles(&operator.cluster);
+    let [first, second, third] = leader_and_followers(&operator.cluster);
     let [first_id, second_id, third_id] = [first, second, third].map(|it| operator.cluster.id(it));
     let status = operator.await_status(second, ": ok\n");
     assert_eq!(
@@ -139,24 +140,24 @@ fn operators_never_read_of_shards_or_the_meta_group() {
     operator.await_status(first, "the server has 1 of 3 copies");
 
     for node in 0..3 {
-        assert_plain(&operator.cluster.log(node));
+        assert_no_sharding_terms(&operator.cluster.log(node));
     }
 }
 
 #[test]
 fn every_node_reports_master_at_its_forward_port() {
     let settings = &["--replicated", "--replica-reads", "local"];
-    let mut cluster = TestCluster::plan(3, None).with(settings);
+    let mut cluster = TestCluster::new_unstarted(3, None).with_args(settings);
     let host = host_of(&cluster);
     let ports = [(); 3].map(|()| free_port(&host).to_string());
     for (node, port) in ports.iter().enumerate() {
         cluster.configure(node, &["--forward-port", port]);
     }
-    let cluster = cluster.begun();
-    let [leader, ..] = roles(&cluster);
+    let cluster = cluster.start_all();
+    let [leader, ..] = leader_and_followers(&cluster);
     let claims_master = |connection: &mut Connection| {
         [("ROLE", "[master"), ("INFO replication", "role:master"), ("HELLO 2", "role master")]
-            .map(|(line, master)| ask(connection, line).contains(master))
+            .map(|(line, master)| run_command(connection, line).contains(master))
     };
     for (node, port) in ports.iter().enumerate() {
         let mut forwarding = Connection::open(&format!("{host}:{port}")).unwrap();
@@ -166,8 +167,8 @@ fn every_node_reports_master_at_its_forward_port() {
         for _ in 0..2 {
             assert_eq!(claims_master(&mut forwarding), [true; 3]);
             assert_eq!(claims_master(&mut ordinary), [node == leader; 3]);
-            let count = ask(&mut ordinary, "INCR count");
-            assert_eq!(ask(&mut forwarding, "GET count"), count);
+            let count = run_command(&mut ordinary, "INCR count");
+            assert_eq!(run_command(&mut forwarding, "GET count"), count);
         }
     }
 }

@@ -8,8 +8,8 @@ use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts, eventually, ev
 
 /// Plans three nodes whose `join` setting lists all three addresses, without starting them.
 fn template() -> TestCluster {
-    let mut cluster = TestCluster::plan(3, None).timeouts(Timeouts::Medium);
-    let peers: Vec<&str> = (0..3).map(|node| cluster.peer(node)).collect();
+    let mut cluster = TestCluster::new_unstarted(3, None).timeouts(Timeouts::Medium);
+    let peers: Vec<&str> = (0..3).map(|node| cluster.peer_address(node)).collect();
     cluster.set_join(Some(peers.join(",")));
     cluster
 }
@@ -17,7 +17,7 @@ fn template() -> TestCluster {
 /// Runs `cluster init`, retrying for as long as it fails because a node was too slow to confirm.
 fn init(cluster: &TestCluster, node: usize, options: &[&str]) -> (Option<i32>, String) {
     eventually_some("all nodes confirm", || {
-        let (code, said) = cluster.operate(node, &[&["init"], options].concat());
+        let (code, said) = cluster.run_cluster_command(node, &[&["init"], options].concat());
         (!said.contains("must confirm")).then_some((code, said))
     })
 }
@@ -27,22 +27,22 @@ fn assert_refused((code, said): (Option<i32>, String), why: &str) {
 }
 
 /// Returns the number of clusters that the nodes have bootstrapped, according to their logs.
-fn founded(cluster: &TestCluster) -> usize {
+fn bootstrap_count(cluster: &TestCluster) -> usize {
     (0..3).map(|node| cluster.count_in_log(node, "cluster bootstrapped cluster=")).sum()
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
-fn init_founds_a_cluster_once_and_only_if_all_nodes_confirm_that_they_have_none() {
+fn init_bootstraps_once_and_only_if_no_node_has_a_cluster() {
     let mut cluster = template();
-    (0..2).for_each(|node| cluster.run(node));
+    (0..2).for_each(|node| cluster.start_node(node));
     cluster.await_log(0, "aryavarth cluster init", 1);
-    let reply = Connection::open(cluster.address(0)).unwrap().ask(&["GET", "k"]).unwrap();
+    let reply = Connection::open(cluster.address(0)).unwrap().query(&["GET", "k"]).unwrap();
     assert!(matches!(&reply, Reply::Error(it) if it.contains("cluster init")), "{reply:?}");
-    assert_refused(cluster.operate(0, &["status"]), "aryavarth cluster init");
+    assert_refused(cluster.run_cluster_command(0, &["status"]), "aryavarth cluster init");
     // `init` is rejected, because the node that is down might already belong to a cluster.
-    assert_refused(cluster.operate(0, &["init"]), "must confirm");
-    cluster.run(2);
+    assert_refused(cluster.run_cluster_command(0, &["init"]), "must confirm");
+    cluster.start_node(2);
     let (code, said) = init(&cluster, 1, &["--shards", "2"]);
     assert!(code == Some(0) && said.contains("3 nodes"), "{said}");
     cluster.await_healthy();
@@ -54,29 +54,29 @@ fn init_founds_a_cluster_once_and_only_if_all_nodes_confirm_that_they_have_none(
     // The node that bootstrapped the cluster loses its disk. A second `init` must be rejected, both
     // while the other nodes are down and while they run.
     (0..3).for_each(|node| cluster.kill(node));
-    std::fs::remove_dir_all(cluster.store(1)).unwrap();
-    cluster.run(1);
-    assert_refused(cluster.operate(1, &["init"]), "must confirm");
+    std::fs::remove_dir_all(cluster.store_path(1)).unwrap();
+    cluster.start_node(1);
+    assert_refused(cluster.run_cluster_command(1, &["init"]), "must confirm");
     cluster.kill(1);
-    let mut cluster = cluster.losing_after("1h");
-    [0, 2].into_iter().for_each(|node| cluster.run(node));
+    let mut cluster = cluster.node_lost_after("1h");
+    [0, 2].into_iter().for_each(|node| cluster.start_node(node));
     cluster.await_status(0, "the founder is not missed", |status| {
         status["nodes"][0]["sight"] == "unreachable" && !status["meta_leader"].is_null()
     });
-    cluster.run(1);
+    cluster.start_node(1);
     assert_refused(init(&cluster, 1, &[]), "belongs to a cluster already");
     // Once its old identity is removed, the wiped node joins as a new member with unchanged
     // settings.
-    let (code, said) = cluster.operate(0, &["remove", "1", "--lost"]);
+    let (code, said) = cluster.run_cluster_command(0, &["remove", "1", "--lost"]);
     assert_eq!(code, Some(0), "{said}");
     cluster.await_healthy();
-    assert_eq!((cluster.id(1), founded(&cluster)), (4, 1));
+    assert_eq!((cluster.id(1), bootstrap_count(&cluster)), (4, 1));
 }
 
 #[test]
-fn inits_at_once_on_all_nodes_found_one_cluster() {
+fn concurrent_inits_on_all_nodes_bootstrap_one_cluster() {
     let mut cluster = template();
-    (0..3).for_each(|node| cluster.run(node));
+    (0..3).for_each(|node| cluster.start_node(node));
     let cluster = &cluster;
     let together = &Barrier::new(6);
     // Retry, because every `CLUSTER INIT` is rejected if a node is slow to respond.
@@ -86,25 +86,25 @@ fn inits_at_once_on_all_nodes_found_one_cluster() {
                 let mut connection = Connection::open(cluster.address(node)).unwrap();
                 scope.spawn(move || {
                     together.wait();
-                    connection.ask(&["CLUSTER", "INIT", "SHARDS", "1"]).unwrap();
+                    connection.query(&["CLUSTER", "INIT", "SHARDS", "1"]).unwrap();
                 });
             }
         });
-        founded(cluster) > 0
+        bootstrap_count(cluster) > 0
     });
-    assert_eq!(founded(cluster), 1);
+    assert_eq!(bootstrap_count(cluster), 1);
     cluster.await_healthy();
 }
 
 #[test]
-fn the_node_with_the_keys_of_a_standalone_server_founds() {
-    let mut cluster = template().with(&["--replicated"]);
+fn only_the_node_with_existing_data_may_bootstrap() {
+    let mut cluster = template().with_args(&["--replicated"]);
     let mut set = Command::new(crate::program());
-    set.arg("--dir").arg(cluster.store(2)).args(["set", "user", "alice"]);
+    set.arg("--dir").arg(cluster.store_path(2)).args(["set", "user", "alice"]);
     assert!(set.env_remove("ARYAVARTH_ADDR").stdout(Stdio::null()).status().unwrap().success());
-    (0..3).for_each(|node| cluster.run(node));
+    (0..3).for_each(|node| cluster.start_node(node));
     assert_refused(init(&cluster, 0, &[]), &format!("init --addr {}", cluster.address(2)));
-    assert!(!cluster.store(2).join("cluster.toml").exists(), "it may still serve alone");
+    assert!(!cluster.store_path(2).join("cluster.toml").exists(), "it may still serve alone");
     assert_refused(init(&cluster, 2, &["--shards", "1"]), "has no shards");
     let (code, said) = init(&cluster, 2, &[]);
     assert_eq!(code, Some(0), "{said}");
@@ -116,14 +116,15 @@ fn the_node_with_the_keys_of_a_standalone_server_founds() {
 }
 
 #[test]
-fn a_name_that_does_not_resolve_prevents_founding_but_not_joining() {
-    let mut cluster = TestCluster::plan(2, 1);
-    let join = format!("{} {} node-2.invalid:16379", cluster.peer(0), cluster.peer(1));
+fn an_unresolvable_name_prevents_bootstrapping_but_not_joining() {
+    let mut cluster = TestCluster::new_unstarted(2, 1);
+    let join =
+        format!("{} {} node-2.invalid:16379", cluster.peer_address(0), cluster.peer_address(1));
     cluster.set_join(Some(join));
-    cluster.run(1);
+    cluster.start_node(1);
     cluster.await_log(1, "node-2.invalid", 1);
-    assert_refused(cluster.operate(1, &["init"]), "must confirm");
+    assert_refused(cluster.run_cluster_command(1, &["init"]), "must confirm");
     cluster.set_join(None);
-    cluster.run(0);
+    cluster.start_node(0);
     cluster.await_healthy();
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use aryavarth_testkit::cluster::Network;
 use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts};
 
-use crate::load::Load;
+use crate::load::LoadGenerator;
 
 /// Time limit for all shards to become available again. Failover takes at most two seconds on an
 /// idle machine, but here several clusters and their clients share the machine.
@@ -25,7 +25,7 @@ fn assert_silent(cluster: &TestCluster, node: usize) {
         connection
     });
     for mut connection in connections.collect::<Vec<_>>() {
-        let reply = connection.reply().unwrap();
+        let reply = connection.read_reply().unwrap();
         let Reply::Error(error) = &reply else { panic!("cut off, node {node} says {reply:?}") };
         let refusals = ["CLUSTERDOWN", "TRYAGAIN", "MOVED"];
         assert!(refusals.iter().any(|refusal| error.starts_with(refusal)), "{error}");
@@ -34,78 +34,90 @@ fn assert_silent(cluster: &TestCluster, node: usize) {
 
 #[test]
 #[ignore = "needs root"]
-fn a_leader_that_is_cut_off_answers_nothing_and_the_others_go_on() {
+fn a_partitioned_leader_stops_serving_and_the_majority_continues() {
     let network = Network::new(3);
-    let cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Shipped).on(network).begun();
-    let load = Load::start(&cluster);
+    let cluster = TestCluster::new_unstarted(3, 4)
+        .timeouts(Timeouts::Shipped)
+        .on_network(network)
+        .start_all();
+    let load = LoadGenerator::start(&cluster);
     load.await_all_written(BOUND);
-    let chief = cluster.chief();
+    let chief = cluster.busiest_leader();
     let pairs: Vec<_> =
         (0..3).filter(|other| *other != chief).map(|other| (chief, other)).collect();
-    cluster.network().part(&pairs);
+    cluster.network().partition(&pairs);
     load.await_all_written(BOUND);
     std::thread::sleep(LEASE);
     assert_silent(&cluster, chief);
-    cluster.network().join(&pairs);
+    cluster.network().heal(&pairs);
     cluster.await_healthy();
     load.await_all_written(BOUND);
     // Disconnect the leader from the network entirely, so that clients cannot reach it either.
-    let chief = cluster.chief();
+    let chief = cluster.busiest_leader();
     cluster.network().unplug(chief);
     load.await_all_written(BOUND);
     cluster.network().plug(chief);
-    load.judge(&cluster);
+    load.stop_and_verify(&cluster);
 }
 
 #[test]
 #[ignore = "needs root"]
-fn the_others_go_on_when_a_leader_is_cut_off_in_one_direction() {
+fn the_cluster_survives_a_one_way_partition_of_the_leader() {
     let network = Network::new(3);
-    let cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Shipped).on(network).begun();
-    let load = Load::start(&cluster);
+    let cluster = TestCluster::new_unstarted(3, 4)
+        .timeouts(Timeouts::Shipped)
+        .on_network(network)
+        .start_all();
+    let load = LoadGenerator::start(&cluster);
     load.await_all_written(BOUND);
     // Drop the leader's outgoing messages, while it still receives those of the other nodes.
-    let chief = cluster.chief();
+    let chief = cluster.busiest_leader();
     let others: Vec<usize> = (0..3).filter(|other| *other != chief).collect();
-    others.iter().for_each(|other| cluster.network().cut(chief, *other));
+    others.iter().for_each(|other| cluster.network().cut_link(chief, *other));
     load.await_all_written(BOUND);
-    others.iter().for_each(|other| cluster.network().repair(chief, *other));
+    others.iter().for_each(|other| cluster.network().restore_link(chief, *other));
     cluster.await_healthy();
     // Drop the leader's incoming messages, while the other nodes still receive the ones it sends.
-    let chief = cluster.chief();
+    let chief = cluster.busiest_leader();
     let others: Vec<usize> = (0..3).filter(|other| *other != chief).collect();
-    others.iter().for_each(|other| cluster.network().cut(*other, chief));
+    others.iter().for_each(|other| cluster.network().cut_link(*other, chief));
     load.await_all_written(BOUND);
-    others.iter().for_each(|other| cluster.network().repair(*other, chief));
-    load.judge(&cluster);
+    others.iter().for_each(|other| cluster.network().restore_link(*other, chief));
+    load.stop_and_verify(&cluster);
 }
 
 #[test]
 #[ignore = "needs root"]
 fn a_node_leads_if_a_majority_receives_its_messages() {
     let network = Network::new(5);
-    let cluster = TestCluster::plan(5, 2).timeouts(Timeouts::Shipped).on(network).begun();
-    let reply =
-        Connection::open(cluster.address(0)).unwrap().ask(&["CLUSTER", "REPLICATION-FACTOR", "5"]);
+    let cluster = TestCluster::new_unstarted(5, 2)
+        .timeouts(Timeouts::Shipped)
+        .on_network(network)
+        .start_all();
+    let reply = Connection::open(cluster.address(0)).unwrap().query(&[
+        "CLUSTER",
+        "REPLICATION-FACTOR",
+        "5",
+    ]);
     assert_eq!(reply.unwrap(), Reply::Simple("OK".to_owned()));
     cluster.await_status(0, "not every shard is on five nodes", |status| {
         let mut shards = status["shards"].as_array().unwrap().iter();
         status["state"] == "ok"
             && shards.all(|shard| shard["voters"].as_array().unwrap().len() == 5)
     });
-    let load = Load::start(&cluster);
+    let load = LoadGenerator::start(&cluster);
     load.await_all_written(BOUND);
     // Create a bridge partition: two halves cannot reach each other, but one node can reach both.
     let bridge = [(0, 3), (0, 4), (1, 3), (1, 4)];
-    cluster.network().part(&bridge);
+    cluster.network().partition(&bridge);
     load.await_all_written(BOUND);
-    cluster.network().join(&bridge);
+    cluster.network().heal(&bridge);
     cluster.await_healthy();
     load.await_all_written(BOUND);
     // The leader can reach only one node, which in turn can reach two more. Those three form a
     // majority and must elect a new leader, even though one of them still hears from the old
     // leader. The fifth node is isolated.
-    let leader = cluster.chief();
+    let leader = cluster.busiest_leader();
     let others: Vec<usize> = (0..5).filter(|other| *other != leader).collect();
     let [alone, between, one, other] = others[..] else { panic!("{others:?}") };
     let line = [
@@ -116,10 +128,10 @@ fn a_node_leads_if_a_majority_receives_its_messages() {
         (one, alone),
         (other, alone),
     ];
-    cluster.network().part(&line);
+    cluster.network().partition(&line);
     load.await_all_written(BOUND);
     std::thread::sleep(LEASE);
     assert_silent(&cluster, alone);
-    cluster.network().join(&line);
-    load.judge(&cluster);
+    cluster.network().heal(&line);
+    load.stop_and_verify(&cluster);
 }

@@ -11,12 +11,12 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use aryavarth_testkit::cluster::{Network, Weather};
+use aryavarth_testkit::cluster::{LinkCondition, Network};
 use aryavarth_testkit::{TestCluster, Timeouts};
 use fastrand::Rng;
 
-use crate::full_and_slow_disks::Slowness;
-use crate::load::Load;
+use crate::full_and_slow_disks::SyscallDelay;
+use crate::load::LoadGenerator;
 use crate::report;
 use crate::small_disk::SmallDisk;
 
@@ -31,8 +31,8 @@ const ROUNDS: u32 = 12;
 /// Picks one or two random faults, each paired with its target node. A node fault precedes a
 /// network fault, so that the node is stopped while the others can still reach it.
 fn faults(random: &mut Rng, nodes: usize) -> Vec<(Fault, usize)> {
-    let of_node = (OF_NODES[random.usize(..OF_NODES.len())], random.usize(..nodes));
-    let of_lines = (OF_LINES[random.usize(..OF_LINES.len())], random.usize(..nodes));
+    let of_node = (NODE_FAULTS[random.usize(..NODE_FAULTS.len())], random.usize(..nodes));
+    let of_lines = (NETWORK_FAULTS[random.usize(..NETWORK_FAULTS.len())], random.usize(..nodes));
     match random.usize(..4) {
         0 => vec![of_node],
         1 => vec![of_lines],
@@ -57,27 +57,27 @@ enum Fault {
     Unplugged,
     /// Two nodes cannot reach each other, but all other nodes can reach both.
     Pair,
-    Weather(Weather),
+    Weather(LinkCondition),
     FullDisk,
     SlowDisk,
 }
 
 /// Faults that affect a node or its disk. At most one of these and one network fault are active at
 /// a time.
-const OF_NODES: [Fault; 6] =
+const NODE_FAULTS: [Fault; 6] =
     [Fault::Kill, Fault::Pause, Fault::Restart, Fault::KillAll, Fault::FullDisk, Fault::SlowDisk];
-const OF_LINES: [Fault; 11] = [
+const NETWORK_FAULTS: [Fault; 11] = [
     Fault::Alone,
     Fault::Mute,
     Fault::Deaf,
     Fault::Unplugged,
     Fault::Pair,
-    Fault::Weather(Weather::Late(Duration::from_millis(40))),
-    Fault::Weather(Weather::Lossy(40)),
-    Fault::Weather(Weather::Narrow(200_000)),
-    Fault::Weather(Weather::Dead),
-    Fault::Weather(Weather::Breaking(60)),
-    Fault::Weather(Weather::Noisy(200)),
+    Fault::Weather(LinkCondition::Late(Duration::from_millis(40))),
+    Fault::Weather(LinkCondition::Lossy(40)),
+    Fault::Weather(LinkCondition::Narrow(200_000)),
+    Fault::Weather(LinkCondition::Dead),
+    Fault::Weather(LinkCondition::Breaking(60)),
+    Fault::Weather(LinkCondition::Noisy(200)),
 ];
 
 /// The cluster under test, together with the state needed to inject faults into it.
@@ -85,16 +85,17 @@ struct Victim {
     cluster: TestCluster,
     /// The disk of the last node, which can be filled.
     disk: SmallDisk,
-    slow: Option<Slowness>,
+    slow: Option<SyscallDelay>,
     nodes: usize,
 }
 
 impl Victim {
     fn new(nodes: usize) -> Victim {
-        let network = Network::with_lines(nodes);
-        let cluster = TestCluster::plan(nodes, 4).timeouts(Timeouts::Shipped).on(network);
-        let disk = SmallDisk::mount(&cluster.store(nodes - 1), 192);
-        Victim { cluster: cluster.begun(), disk, slow: None, nodes }
+        let network = Network::with_proxies(nodes);
+        let cluster =
+            TestCluster::new_unstarted(nodes, 4).timeouts(Timeouts::Shipped).on_network(network);
+        let disk = SmallDisk::mount(&cluster.store_path(nodes - 1), 192);
+        Victim { cluster: cluster.start_all(), disk, slow: None, nodes }
     }
 
     fn others(&self, node: usize) -> impl Iterator<Item = usize> {
@@ -103,7 +104,7 @@ impl Victim {
 
     /// Sets the network conditions between `node` and all other nodes. `asks` applies to its
     /// outgoing connections and `is_asked` to its incoming ones.
-    fn set(&self, node: usize, asks: Option<Weather>, is_asked: Option<Weather>) {
+    fn set(&self, node: usize, asks: Option<LinkCondition>, is_asked: Option<LinkCondition>) {
         let lines = self.cluster.network().lines.as_ref().unwrap();
         for other in self.others(node) {
             asks.into_iter().for_each(|weather| lines.set(node, other, weather));
@@ -112,7 +113,7 @@ impl Victim {
     }
 
     fn begin(&mut self, fault: Fault, node: usize) {
-        let dead = Some(Weather::Dead);
+        let dead = Some(LinkCondition::Dead);
         match fault {
             Fault::Kill => self.cluster.kill(node),
             Fault::Pause => self.cluster.signal(node, "-STOP"),
@@ -127,32 +128,32 @@ impl Victim {
             Fault::Pair => {
                 let lines = self.cluster.network().lines.as_ref().unwrap();
                 let other = (node + 1) % self.nodes;
-                lines.set(node, other, Weather::Dead);
-                lines.set(other, node, Weather::Dead);
+                lines.set(node, other, LinkCondition::Dead);
+                lines.set(other, node, LinkCondition::Dead);
             }
             Fault::Weather(weather) => self.set(node, Some(weather), Some(weather)),
             Fault::FullDisk => self.disk.fill(),
             Fault::SlowDisk => {
-                self.slow = Some(Slowness::of(&self.cluster.process(node), 100_000));
+                self.slow = Some(SyscallDelay::delay_syncs(&self.cluster.pid(node), 100_000));
             }
         }
     }
 
     fn end(&mut self, fault: Fault, node: usize) {
         match fault {
-            Fault::Kill | Fault::Restart => self.cluster.run(node),
+            Fault::Kill | Fault::Restart => self.cluster.start_node(node),
             Fault::Pause => self.cluster.signal(node, "-CONT"),
-            Fault::KillAll => (0..self.nodes).for_each(|node| self.cluster.run(node)),
+            Fault::KillAll => (0..self.nodes).for_each(|node| self.cluster.start_node(node)),
             Fault::Unplugged => self.cluster.network().plug(node),
             Fault::FullDisk => self.disk.free(),
             Fault::SlowDisk => self.slow = None,
-            _ => self.cluster.network().lines.as_ref().unwrap().set_all(Weather::Clear),
+            _ => self.cluster.network().lines.as_ref().unwrap().set_all(LinkCondition::Clear),
         }
     }
 }
 
 /// Returns the test duration and random seed from `ARYAVARTH_FAULTS`, or their defaults.
-fn wanted() -> (Duration, u64) {
+fn duration_and_seed() -> (Duration, u64) {
     let drawn = u64::from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().subsec_nanos());
     let Ok(wanted) = std::env::var("ARYAVARTH_FAULTS") else { return (SHORT, drawn) };
     let (minutes, seed) = wanted.split_once(',').unwrap_or((&wanted, ""));
@@ -163,14 +164,14 @@ fn wanted() -> (Duration, u64) {
 #[test]
 #[ignore = "needs root"]
 fn faults_at_random() {
-    let (time, seed) = wanted();
+    let (time, seed) = duration_and_seed();
     report(&format!("random faults for {time:?}: ARYAVARTH_FAULTS={},{seed}", time.as_secs() / 60));
     let begun = Instant::now();
     let mut random = Rng::with_seed(seed);
     let mut nodes = [3, 5][random.usize(..2)];
     while begun.elapsed() < time {
         let mut victim = Victim::new(nodes);
-        let load = Load::start(&victim.cluster);
+        let load = LoadGenerator::start(&victim.cluster);
         for _ in 0..ROUNDS {
             load.await_all_written(BOUND);
             let faults = faults(&mut random, nodes);
@@ -184,7 +185,7 @@ fn faults_at_random() {
             }
         }
         load.await_all_written(BOUND);
-        load.judge(&victim.cluster);
+        load.stop_and_verify(&victim.cluster);
         nodes = 8 - nodes;
     }
 }

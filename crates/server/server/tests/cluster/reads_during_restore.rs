@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use aryavarth_testkit::{Connection, TestCluster, TestServer, eventually};
 
-use crate::replicated::{self, ask, connect, expect, shown};
+use crate::replicated::{self, assert_replies, connect, reply_text, run_command};
 
 const KEYS: usize = 20_000;
 const KEYS_PER_COMMAND: usize = 100;
@@ -26,9 +26,12 @@ fn data(generation: usize) -> String {
 }
 
 fn replace(loader: &mut Connection, generation: usize) {
-    expect(loader, &[("REPLACEDATA BEGIN", "OK")]);
-    assert_eq!(shown(&loader.ask(&["REPLACEDATA", "ADD", &data(generation)]).unwrap()), "OK");
-    expect(loader, &[("REPLACEDATA COMMIT", "OK")]);
+    assert_replies(loader, &[("REPLACEDATA BEGIN", "OK")]);
+    assert_eq!(
+        reply_text(&loader.query(&["REPLACEDATA", "ADD", &data(generation)]).unwrap()),
+        "OK"
+    );
+    assert_replies(loader, &[("REPLACEDATA COMMIT", "OK")]);
 }
 
 /// A read request and its expected replies for generations 1 and 2 of the data.
@@ -76,24 +79,24 @@ fn check(
         let newest = if shares_order { &newest } else { &own_newest };
         started.fetch_add(1, Ordering::SeqCst);
         let is_swapping =
-            |it: &mut Connection| ask(it, "INFO persistence").contains("async_loading:1");
+            |it: &mut Connection| run_command(it, "INFO persistence").contains("async_loading:1");
         while !is_done.load(Ordering::SeqCst) {
             let was_swapping = is_swapping(&mut connection);
             for (line, expected) in &reads {
                 let least = newest.load(Ordering::SeqCst);
-                let reply = ask(&mut connection, line);
+                let reply = run_command(&mut connection, line);
                 let found = expected.iter().position(|it| *it == reply);
                 let found = found.unwrap_or_else(|| panic!("{line:.40}: {reply:.400}"));
                 assert!(found >= least, "{line:.40}: the old data after the new data");
                 newest.fetch_max(found, Ordering::SeqCst);
             }
-            expect(&mut connection, &[("PING", "PONG")]);
+            assert_replies(&mut connection, &[("PING", "PONG")]);
             if was_swapping && is_swapping(&mut connection) {
                 rounds_after_commit.fetch_add(1, Ordering::SeqCst);
             }
         }
         let (line, [_, new]) = &reads[0];
-        eventually("the new data is not shown", || ask(&mut connection, line) == *new);
+        eventually("the new data is not shown", || run_command(&mut connection, line) == *new);
     };
     std::thread::scope(|scope| {
         for (connection, reads) in readers {
@@ -114,7 +117,7 @@ fn prepare(cluster: &TestCluster) -> Connection {
     replace(&mut loader, 1);
     for node in 0..3 {
         let mut client = connect(cluster, node);
-        eventually("clients cannot write", || ask(&mut client, "DEL missing") == "0");
+        eventually("clients cannot write", || run_command(&mut client, "DEL missing") == "0");
     }
     loader
 }
@@ -146,7 +149,7 @@ fn followers_answer_all_reads_from_their_own_copies() {
     let loader = prepare(&cluster);
     let reader = |node| {
         let mut connection = connect(&cluster, node);
-        expect(&mut connection, &[("READONLY", "OK")]);
+        assert_replies(&mut connection, &[("READONLY", "OK")]);
         (connection, reads_of_named_keys())
     };
     check(loader, (0..3).map(reader).collect(), false);
@@ -155,8 +158,8 @@ fn followers_answer_all_reads_from_their_own_copies() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_sharded_cluster_answers_all_reads() {
-    let cluster = TestCluster::plan(3, 3).with(&["--routing", "forward"]).begun();
-    cluster.await_spread();
+    let cluster = TestCluster::new_unstarted(3, 3).with_args(&["--routing", "forward"]).start_all();
+    cluster.await_balanced_leaders();
     let loader = prepare(&cluster);
     let mut readers =
         Vec::from_iter((0..3).map(|it| (connect(&cluster, it), reads_of_named_keys())));

@@ -31,7 +31,7 @@ fn redis_cli_creates_a_cluster_of_redis_servers() {
         let mut node = Process::spawn(server.arg("--dir").arg(directory.path()), &log).unwrap();
         let address = format!("{HOST}:{port}");
         let is_started = || {
-            let reply = Connection::open(&address).and_then(|mut it| it.ask(&["GET", "a"]));
+            let reply = Connection::open(&address).and_then(|mut it| it.query(&["GET", "a"]));
             format!("{reply:?}").contains("CLUSTERDOWN")
         };
         node.await_ready(&log, is_started);

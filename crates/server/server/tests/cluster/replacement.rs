@@ -6,14 +6,14 @@ use std::process::Stdio;
 use aryavarth_testkit::cluster::{Client, Outcome};
 use aryavarth_testkit::{Connection, TestCluster, Timeouts, eventually, send_signal};
 
-use crate::replicated::{self, connect, expect, roles, shown};
+use crate::replicated::{self, assert_replies, connect, leader_and_followers, reply_text};
 
 const KEYS: usize = 40;
 
 /// Sends a command to the node that serves its key, and returns the reply as text.
 fn reply(cluster: &TestCluster, words: &[&str]) -> String {
-    match Client::new(cluster.running()).ask(words) {
-        Outcome::Answered(reply) => shown(&reply),
+    match Client::new(cluster.running_addresses()).send_request(words) {
+        Outcome::Answered(reply) => reply_text(&reply),
         other => format!("{other:?}"),
     }
 }
@@ -31,8 +31,8 @@ fn stage(cluster: &TestCluster, node: usize, generation: usize) -> Connection {
     commands.cmd("FUNCTION").arg("LOAD").arg(code);
     let packed = String::from_utf8(commands.get_packed_pipeline()).unwrap();
     let mut loader = connect(cluster, node);
-    expect(&mut loader, &[("REPLACEDATA BEGIN", "OK")]);
-    assert_eq!(shown(&loader.ask(&["REPLACEDATA", "ADD", &packed]).unwrap()), "OK");
+    assert_replies(&mut loader, &[("REPLACEDATA BEGIN", "OK")]);
+    assert_eq!(reply_text(&loader.query(&["REPLACEDATA", "ADD", &packed]).unwrap()), "OK");
     loader
 }
 
@@ -71,7 +71,7 @@ fn phases_logged(cluster: &TestCluster, phase: &str) -> usize {
 /// Checks that the cluster survives a crash of the node that loads the new data, first before the
 /// commit and then during each of `phases`.
 fn survives(mut cluster: TestCluster, loader: impl Fn(&TestCluster) -> usize, phases: &[&str]) {
-    expect(&mut stage(&cluster, 0, 1), &[("REPLACEDATA COMMIT", "OK")]);
+    assert_replies(&mut stage(&cluster, 0, 1), &[("REPLACEDATA COMMIT", "OK")]);
     assert_has(&cluster, 1);
 
     let node = loader(&cluster);
@@ -80,7 +80,7 @@ fn survives(mut cluster: TestCluster, loader: impl Fn(&TestCluster) -> usize, ph
     assert_eq!(reply(&cluster, &["SET", "both:0", "0"]), "NotDone");
     cluster.kill(node);
     assert_has(&cluster, 1);
-    cluster.run(node);
+    cluster.start_node(node);
 
     for (generation, phase) in (2..).zip(phases) {
         cluster.await_healthy();
@@ -91,7 +91,7 @@ fn survives(mut cluster: TestCluster, loader: impl Fn(&TestCluster) -> usize, ph
         eventually("the phase does not begin", || phases_logged(&cluster, phase) > before);
         cluster.kill(node);
         assert_has(&cluster, generation);
-        cluster.run(node);
+        cluster.start_node(node);
     }
 }
 
@@ -99,7 +99,7 @@ fn survives(mut cluster: TestCluster, loader: impl Fn(&TestCluster) -> usize, ph
 fn a_replicated_server_loses_its_leader() {
     survives(
         replicated::start_with(Timeouts::Medium),
-        |cluster| roles(cluster)[0],
+        |cluster| leader_and_followers(cluster)[0],
         &["removing", "moving"],
     );
 }
@@ -110,14 +110,14 @@ fn a_sharded_cluster_loses_a_node() {
     let phases = ["removing", "moving", "removing", "moving", "removing", "moving"];
     let next = std::cell::Cell::new(0);
     survives(
-        TestCluster::plan(3, None).timeouts(Timeouts::Short).begun(),
+        TestCluster::new_unstarted(3, None).timeouts(Timeouts::Short).start_all(),
         |_| next.replace(next.get() + 1) % 3,
         &phases,
     );
 }
 
 #[test]
-fn a_backup_of_several_shards_has_the_old_data_if_it_is_replaced_meanwhile() {
+fn a_multi_shard_backup_is_unaffected_by_a_concurrent_data_replacement() {
     let cluster = TestCluster::start(1, 8);
     let directory = tempfile::tempdir().unwrap();
     let value = "x".repeat(1 << 20);
@@ -127,7 +127,7 @@ fn a_backup_of_several_shards_has_the_old_data_if_it_is_replaced_meanwhile() {
     let backup = command.stdout(Stdio::piped()).spawn().unwrap();
     eventually("no backup begins", || cluster.count_in_log(0, "backup of shards started") > 0);
     send_signal(&backup.id().to_string(), "-STOP");
-    expect(&mut stage(&cluster, 0, 1), &[("REPLACEDATA COMMIT", "OK")]);
+    assert_replies(&mut stage(&cluster, 0, 1), &[("REPLACEDATA COMMIT", "OK")]);
     send_signal(&backup.id().to_string(), "-CONT");
     let said = String::from_utf8(backup.wait_with_output().unwrap().stdout).unwrap();
     assert!(said.contains(&format!("backed up {KEYS} keys, 40.00 MiB")), "{said}");

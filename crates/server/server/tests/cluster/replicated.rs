@@ -6,7 +6,7 @@ use std::net::{Shutdown, TcpStream};
 
 use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster, Timeouts, eventually};
 
-use crate::load::Load;
+use crate::load::LoadGenerator;
 
 const REPLICATED: &[&str] = &["--replicated"];
 
@@ -15,12 +15,14 @@ pub fn start() -> TestCluster {
 }
 
 pub fn start_with(timeouts: Timeouts) -> TestCluster {
-    TestCluster::plan(3, None).timeouts(timeouts).with(REPLICATED).begun()
+    TestCluster::new_unstarted(3, None).timeouts(timeouts).with_args(REPLICATED).start_all()
 }
 
 /// Starts a replicated server whose script time limit is so high that no script reaches it.
 pub fn start_for_endless_scripts() -> TestCluster {
-    TestCluster::plan(3, None).with(&["--replicated", "--busy-reply-threshold", "3600000"]).begun()
+    TestCluster::new_unstarted(3, None)
+        .with_args(&["--replicated", "--busy-reply-threshold", "3600000"])
+        .start_all()
 }
 
 pub fn connect(cluster: &TestCluster, node: usize) -> Connection {
@@ -28,34 +30,35 @@ pub fn connect(cluster: &TestCluster, node: usize) -> Connection {
 }
 
 /// Formats a reply as a single line of text.
-pub fn shown(reply: &Reply) -> String {
+pub fn reply_text(reply: &Reply) -> String {
     match reply {
         Reply::Simple(text) | Reply::Error(text) => text.clone(),
         Reply::Integer(number) => number.to_string(),
         Reply::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
         Reply::Null => "nil".to_owned(),
         Reply::Array(items) => {
-            format!("[{}]", items.iter().map(shown).collect::<Vec<_>>().join(" "))
+            format!("[{}]", items.iter().map(reply_text).collect::<Vec<_>>().join(" "))
         }
         other => panic!("not RESP2: {other:?}"),
     }
 }
 
 /// Sends a command given as space-separated arguments, and returns the reply as text.
-pub fn ask(connection: &mut Connection, line: &str) -> String {
-    shown(&connection.ask(&line.split(' ').collect::<Vec<_>>()).unwrap())
+pub fn run_command(connection: &mut Connection, line: &str) -> String {
+    reply_text(&connection.query(&line.split(' ').collect::<Vec<_>>()).unwrap())
 }
 
 #[track_caller]
-pub fn expect(connection: &mut Connection, steps: &[(&str, &str)]) {
+pub fn assert_replies(connection: &mut Connection, steps: &[(&str, &str)]) {
     for (line, expected) in steps {
-        assert_eq!(ask(connection, line), *expected, "{line}");
+        assert_eq!(run_command(connection, line), *expected, "{line}");
     }
 }
 
 /// Waits for a leader, and returns its node index followed by those of the two followers.
-pub fn roles(cluster: &TestCluster) -> [usize; 3] {
-    let leads = |node: &usize| ask(&mut connect(cluster, *node), "ROLE").starts_with("[master");
+pub fn leader_and_followers(cluster: &TestCluster) -> [usize; 3] {
+    let leads =
+        |node: &usize| run_command(&mut connect(cluster, *node), "ROLE").starts_with("[master");
     let mut leader = None;
     eventually("no node leads", || {
         leader = (0..3).find(leads);
@@ -66,7 +69,7 @@ pub fn roles(cluster: &TestCluster) -> [usize; 3] {
 
 #[track_caller]
 fn assert_closed(connection: &mut Connection) {
-    let error = connection.reply().unwrap_err();
+    let error = connection.read_reply().unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::UnexpectedEof);
 }
 
@@ -75,8 +78,8 @@ fn info_counts_the_links_and_the_traffic_between_nodes() {
     const LENGTH: u64 = 1 << 20;
     let cluster = start();
     cluster.await_healthy();
-    let [leader, follower, _] = roles(&cluster);
-    let field = |node, name| connect(&cluster, node).info(name).parse::<u64>().unwrap();
+    let [leader, follower, _] = leader_and_followers(&cluster);
+    let field = |node, name| connect(&cluster, node).info_field(name).parse::<u64>().unwrap();
     assert_eq!(field(leader, "cluster_connections"), 2);
     connect(&cluster, leader).call(&[b"SET", b"key", &vec![b'x'; LENGTH as usize]]);
     eventually("the leader has sent the value to both followers", || {
@@ -91,27 +94,33 @@ fn info_counts_the_links_and_the_traffic_between_nodes() {
 #[test]
 fn each_node_takes_the_commands_of_a_single_server() {
     let cluster = start();
-    let [leader, ..] = roles(&cluster);
+    let [leader, ..] = leader_and_followers(&cluster);
     for node in 0..3 {
         let mut one = connect(&cluster, node);
         let mut other = connect(&cluster, (node + 1) % 3);
         use_any_keys(&mut one, &mut other);
         use_databases(&mut one);
         wait_and_subscribe(&mut one, &mut other);
-        let role = ask(&mut one, "ROLE");
+        let role = run_command(&mut one, "ROLE");
         let host_and_port = cluster.address(leader).replace(':', " ");
         let expected =
             if node == leader { "[master".into() } else { format!("[slave {host_and_port} ") };
         assert!(role.starts_with(&expected), "{role}");
-        assert_eq!(ask(&mut one, "INFO replication").contains("role:master"), node == leader);
-        assert!(ask(&mut one, "INFO cluster").contains("cluster_enabled:0"));
-        expect(&mut one, &[("CLUSTER SLOTS", "ERR This instance has cluster support disabled")]);
+        assert_eq!(
+            run_command(&mut one, "INFO replication").contains("role:master"),
+            node == leader
+        );
+        assert!(run_command(&mut one, "INFO cluster").contains("cluster_enabled:0"));
+        assert_replies(
+            &mut one,
+            &[("CLUSTER SLOTS", "ERR This instance has cluster support disabled")],
+        );
     }
     assert_eq!(cluster.status(0).unwrap()["shards"].as_array().unwrap().len(), 2);
 }
 
 fn use_any_keys(one: &mut Connection, other: &mut Connection) {
-    expect(
+    assert_replies(
         one,
         &[
             ("MSET a 1 b 2 weight:x 2 weight:y 1", "OK"),
@@ -124,17 +133,17 @@ fn use_any_keys(one: &mut Connection, other: &mut Connection) {
             ("WATCH a c", "OK"),
         ],
     );
-    expect(other, &[("INCR c", "3")]);
-    expect(one, &[("MULTI", "OK"), ("INCR a", "QUEUED"), ("EXEC", "nil")]);
+    assert_replies(other, &[("INCR c", "3")]);
+    assert_replies(one, &[("MULTI", "OK"), ("INCR a", "QUEUED"), ("EXEC", "nil")]);
     let flush =
         [("MULTI", "OK"), ("FLUSHALL", "QUEUED"), ("SET d 4", "QUEUED"), ("EXEC", "[OK OK]")];
-    expect(one, &flush);
-    expect(other, &[("KEYS *", "[d]")]);
+    assert_replies(one, &flush);
+    assert_replies(other, &[("KEYS *", "[d]")]);
 }
 
 fn use_databases(one: &mut Connection) {
     let fields: String = (0..2000).map(|field| format!(" field:{field} {field}")).collect();
-    expect(
+    assert_replies(
         one,
         &[
             ("SELECT 3", "OK"),
@@ -153,40 +162,46 @@ fn use_databases(one: &mut Connection) {
 
 fn wait_and_subscribe(one: &mut Connection, other: &mut Connection) {
     other.send(&["BLPOP", "first", "second", "0"]).unwrap();
-    expect(one, &[("RPUSH second job", "1")]);
-    assert_eq!(shown(&other.reply().unwrap()), "[second job]");
-    expect(other, &[("SUBSCRIBE news", "[subscribe news 1]")]);
-    expect(one, &[("PUBLISH news hello", "1"), ("PUBSUB NUMSUB news", "[news 1]")]);
-    assert_eq!(shown(&other.reply().unwrap()), "[message news hello]");
-    expect(other, &[("UNSUBSCRIBE", "[unsubscribe news 0]")]);
+    assert_replies(one, &[("RPUSH second job", "1")]);
+    assert_eq!(reply_text(&other.read_reply().unwrap()), "[second job]");
+    assert_replies(other, &[("SUBSCRIBE news", "[subscribe news 1]")]);
+    assert_replies(one, &[("PUBLISH news hello", "1"), ("PUBSUB NUMSUB news", "[news 1]")]);
+    assert_eq!(reply_text(&other.read_reply().unwrap()), "[message news hello]");
+    assert_replies(other, &[("UNSUBSCRIBE", "[unsubscribe news 0]")]);
 }
 
 #[test]
-fn a_follower_passes_on_the_session_and_any_amount_of_bytes() {
+fn a_follower_proxies_session_state_and_large_payloads() {
     let cluster = start();
-    let [leader, follower, _] = roles(&cluster);
+    let [leader, follower, _] = leader_and_followers(&cluster);
     let mut direct = connect(&cluster, leader);
     let mut passed = connect(&cluster, follower);
-    expect(&mut passed, &[("CLIENT SETNAME ann", "OK"), ("SELECT 2", "OK"), ("SET a 1", "OK")]);
-    assert!(ask(&mut direct, "CLIENT LIST").contains("name=ann"));
-    assert!(ask(&mut passed, "SHUTDOWN").contains("on a new connection"));
+    assert_replies(
+        &mut passed,
+        &[("CLIENT SETNAME ann", "OK"), ("SELECT 2", "OK"), ("SET a 1", "OK")],
+    );
+    assert!(run_command(&mut direct, "CLIENT LIST").contains("name=ann"));
+    assert!(run_command(&mut passed, "SHUTDOWN").contains("on a new connection"));
 
-    expect(
+    assert_replies(
         &mut direct,
         &[("SELECT 2", "OK"), ("GET a", "1"), ("ACL SETUSER bob on >pw +acl", "OK")],
     );
-    expect(&mut connect(&cluster, follower), &[("AUTH bob pw", "OK"), ("ACL WHOAMI", "bob")]);
+    assert_replies(
+        &mut connect(&cluster, follower),
+        &[("AUTH bob pw", "OK"), ("ACL WHOAMI", "bob")],
+    );
 
     let long = "v".repeat(3 << 20);
-    expect(
+    assert_replies(
         &mut connect(&cluster, follower),
         &[("SELECT 2", "OK"), (&format!("SET long {long}"), "OK")],
     );
     let mut stalled = connect(&cluster, follower);
     stalled.send_all(&[vec![vec!["SELECT", "2"]], vec![vec!["GET", "long"]; 10]].concat()).unwrap();
-    assert!(ask(&mut passed, "GET long") == long);
-    stalled.reply().unwrap();
-    assert!((0..10).all(|_| shown(&stalled.reply().unwrap()) == long));
+    assert!(run_command(&mut passed, "GET long") == long);
+    stalled.read_reply().unwrap();
+    assert!((0..10).all(|_| reply_text(&stalled.read_reply().unwrap()) == long));
 
     // A client that half-closes its connection still receives all replies.
     let mut raw = TcpStream::connect(cluster.address(follower)).unwrap();
@@ -197,84 +212,90 @@ fn a_follower_passes_on_the_session_and_any_amount_of_bytes() {
 
     // A blocked client that disconnects must stop waiting, so that no element is popped for it.
     passed.send(&["BLPOP", "jobs", "0"]).unwrap();
-    let mut are_blocked =
-        |count| ask(&mut direct, "INFO clients").contains(&format!("blocked_clients:{count}"));
+    let mut are_blocked = |count| {
+        run_command(&mut direct, "INFO clients").contains(&format!("blocked_clients:{count}"))
+    };
     eventually("the client does not wait", || are_blocked(1));
     drop(passed);
     eventually("the client still waits", || are_blocked(0));
 
-    expect(&mut direct, &[("CONFIG SET requirepass new", "OK")]);
-    expect(&mut connect(&cluster, follower), &[("GET n", "NOAUTH Authentication required.")]);
-    expect(&mut connect(&cluster, follower), &[("AUTH new", "OK"), ("GET n", "2")]);
+    assert_replies(&mut direct, &[("CONFIG SET requirepass new", "OK")]);
+    assert_replies(
+        &mut connect(&cluster, follower),
+        &[("GET n", "NOAUTH Authentication required.")],
+    );
+    assert_replies(&mut connect(&cluster, follower), &[("AUTH new", "OK"), ("GET n", "2")]);
 }
 
 #[test]
 fn a_deposed_leader_closes_the_connections_of_its_clients() {
     let cluster = start();
-    let [leader, follower, next] = roles(&cluster);
+    let [leader, follower, next] = leader_and_followers(&cluster);
     let mut clients = [leader, leader, leader, follower].map(|node| connect(&cluster, node));
-    expect(&mut clients[0], &[("PING", "PONG")]);
-    expect(&mut clients[1], &[("SUBSCRIBE news", "[subscribe news 1]")]);
-    expect(&mut clients[2], &[("SET a 1", "OK")]);
+    assert_replies(&mut clients[0], &[("PING", "PONG")]);
+    assert_replies(&mut clients[1], &[("SUBSCRIBE news", "[subscribe news 1]")]);
+    assert_replies(&mut clients[2], &[("SET a 1", "OK")]);
     clients[2].send(&["BLPOP", "jobs", "0"]).unwrap();
-    eventually("no client waits", || connect(&cluster, leader).info("blocked_clients") == "1");
-    expect(&mut clients[3], &[("WATCH a", "OK")]);
-    let (code, said) = cluster.operate(leader, &["transfer", cluster.address(next)]);
+    eventually("no client waits", || {
+        connect(&cluster, leader).info_field("blocked_clients") == "1"
+    });
+    assert_replies(&mut clients[3], &[("WATCH a", "OK")]);
+    let (code, said) = cluster.run_cluster_command(leader, &["transfer", cluster.address(next)]);
     assert_eq!(code, Some(0), "{said}");
     clients.iter_mut().for_each(assert_closed);
-    assert_eq!(roles(&cluster)[0], next);
-    expect(&mut connect(&cluster, leader), &[("INCR a", "2")]);
+    assert_eq!(leader_and_followers(&cluster)[0], next);
+    assert_replies(&mut connect(&cluster, leader), &[("INCR a", "2")]);
 }
 
 #[test]
 fn after_shutdown_has_returned_another_node_leads() {
     let cluster = start();
-    let [leader, follower, _] = roles(&cluster);
+    let [leader, follower, _] = leader_and_followers(&cluster);
     let mut stopping = connect(&cluster, leader);
     // Establish the follower's link to the old leader, over which it would immediately proxy the
     // next client.
-    expect(&mut connect(&cluster, follower), &[("SET a 1", "OK")]);
+    assert_replies(&mut connect(&cluster, follower), &[("SET a 1", "OK")]);
     let mut next = connect(&cluster, follower);
     cluster.allow_exit(leader);
     stopping.send(&["SHUTDOWN"]).unwrap();
     assert_closed(&mut stopping);
     let (_, port) = cluster.address(leader).rsplit_once(':').unwrap();
-    assert!(!ask(&mut next, "ROLE").contains(&format!(" {port} connect")));
-    expect(&mut connect(&cluster, follower), &[("INCR a", "2")]);
+    assert!(!run_command(&mut next, "ROLE").contains(&format!(" {port} connect")));
+    assert_replies(&mut connect(&cluster, follower), &[("INCR a", "2")]);
 }
 
 #[test]
 fn no_write_is_lost_when_the_leader_is_killed_or_paused() {
     let mut cluster = start_with(Timeouts::Medium);
-    let load = Load::start(&cluster);
-    load.await_more(200);
-    let [leader, ..] = roles(&cluster);
+    let load = LoadGenerator::start(&cluster);
+    load.await_replies(200);
+    let [leader, ..] = leader_and_followers(&cluster);
     cluster.kill(leader);
-    load.await_more(200);
-    cluster.run(leader);
+    load.await_replies(200);
+    cluster.start_node(leader);
     cluster.await_healthy();
-    let [leader, ..] = roles(&cluster);
+    let [leader, ..] = leader_and_followers(&cluster);
     cluster.signal(leader, "-STOP");
     load.await_all_written(TIMEOUT);
     cluster.signal(leader, "-CONT");
-    load.await_more(200);
-    load.judge(&cluster);
+    load.await_replies(200);
+    load.stop_and_verify(&cluster);
 }
 
 #[test]
 fn a_follower_reads_its_own_copy_until_the_client_writes() {
     let settings = &["--replicated", "--replica-reads", "local", "--replica-max-staleness", "0s"];
-    let cluster = TestCluster::plan(3, None).with(settings).begun();
-    let [leader, follower, _] = roles(&cluster);
+    let cluster = TestCluster::new_unstarted(3, None).with_args(settings).start_all();
+    let [leader, follower, _] = leader_and_followers(&cluster);
     let mut direct = connect(&cluster, leader);
     let mut local = connect(&cluster, follower);
-    expect(&mut direct, &[("MSET a 1 b 2", "OK")]);
-    expect(&mut local, &[("MGET a b", "[1 2]"), ("DBSIZE", "2")]);
-    assert!(!ask(&mut direct, "INFO commandstats").contains("mget"));
-    expect(&mut local, &[("INCR a", "2"), ("MGET a b", "[2 2]")]);
-    assert!(ask(&mut direct, "INFO commandstats").contains("mget"));
-    expect(&mut connect(&cluster, follower), &[("CONFIG SET timeout 77", "OK")]);
-    expect(&mut direct, &[("CONFIG GET timeout", "[timeout 77]")]);
+    assert_replies(&mut direct, &[("MSET a 1 b 2", "OK")]);
+    assert_replies(&mut local, &[("MGET a b", "[1 2]"), ("DBSIZE", "2")]);
+    assert!(!run_command(&mut direct, "INFO commandstats").contains("mget"));
+    assert_replies(&mut local, &[("INCR a", "2"), ("MGET a b", "[2 2]")]);
+    assert!(run_command(&mut direct, "INFO commandstats").contains("mget"));
+    assert_replies(&mut connect(&cluster, follower), &[("CONFIG SET timeout 77", "OK")]);
+    assert_replies(&mut direct, &[("CONFIG GET timeout", "[timeout 77]")]);
 }
 
 /// Continues a `SCAN` for at most `calls` calls, adding the results to `keys`. Returns the next
@@ -286,7 +307,7 @@ fn scan(
     keys: &mut BTreeSet<String>,
 ) -> String {
     for _ in 0..calls {
-        let reply = ask(at, &format!("SCAN {cursor} COUNT 50")).replace(['[', ']'], "");
+        let reply = run_command(at, &format!("SCAN {cursor} COUNT 50")).replace(['[', ']'], "");
         let mut words = reply.split_whitespace().map(str::to_owned);
         cursor = words.next().unwrap();
         keys.extend(words);
@@ -299,11 +320,12 @@ fn scan(
 
 #[test]
 fn a_scan_returns_every_key_though_other_nodes_continue_it() {
-    let cluster =
-        TestCluster::plan(3, None).with(&["--replicated", "--replica-reads", "local"]).begun();
-    let [leader, follower, next] = roles(&cluster);
+    let cluster = TestCluster::new_unstarted(3, None)
+        .with_args(&["--replicated", "--replica-reads", "local"])
+        .start_all();
+    let [leader, follower, next] = leader_and_followers(&cluster);
     let pairs: String = (0..500).map(|key| format!(" key:{key} 1")).collect();
-    expect(&mut connect(&cluster, leader), &[(&format!("MSET{pairs}"), "OK")]);
+    assert_replies(&mut connect(&cluster, leader), &[(&format!("MSET{pairs}"), "OK")]);
     let mut keys = BTreeSet::new();
     let mut cursor = "0".to_owned();
     for node in [follower, leader, next, follower, leader] {
@@ -314,20 +336,23 @@ fn a_scan_returns_every_key_though_other_nodes_continue_it() {
 
     let mut reader = connect(&cluster, follower);
     let refusal = "ERR invalid cursor: another node has returned it";
-    expect(&mut reader, &[("READONLY", "OK"), (&format!("SCAN {cursor}"), refusal)]);
+    assert_replies(&mut reader, &[("READONLY", "OK"), (&format!("SCAN {cursor}"), refusal)]);
 
-    assert_eq!(cluster.operate(leader, &["transfer", cluster.address(next)]).0, Some(0));
+    assert_eq!(
+        cluster.run_cluster_command(leader, &["transfer", cluster.address(next)]).0,
+        Some(0)
+    );
     assert_eq!(scan(&mut connect(&cluster, next), cursor, 100, &mut keys), "0");
     assert_eq!(keys.len(), 500);
 }
 
 #[test]
-fn a_client_keeps_its_id_and_gains_no_rights_when_it_is_passed_on() {
+fn a_proxied_client_keeps_its_id_and_gains_no_permissions() {
     let mut cluster = start();
-    let [leader, follower, _] = roles(&cluster);
+    let [leader, follower, _] = leader_and_followers(&cluster);
     let mut passed = connect(&cluster, follower);
-    let greeting = ask(&mut passed, "HELLO 2");
-    let id = ask(&mut passed, "CLIENT ID");
+    let greeting = run_command(&mut passed, "HELLO 2");
+    let id = run_command(&mut passed, "CLIENT ID");
     assert!(greeting.contains(&format!(" id {id} ")), "{greeting}, then {id}");
 
     // Configure passwords that only the follower knows.
@@ -335,56 +360,56 @@ fn a_client_keeps_its_id_and_gains_no_rights_when_it_is_passed_on() {
     std::fs::write(&file, "user default on >secret ~* +@all\nuser reader on >pw ~* +get").unwrap();
     cluster.kill(follower);
     cluster.configure(follower, &["--aclfile", file.path().to_str().unwrap()]);
-    cluster.run(follower);
+    cluster.start_node(follower);
     for login in ["AUTH unknown wrong", "AUTH default wrong", "AUTH reader pw"] {
         let mut client = connect(&cluster, follower);
-        ask(&mut client, login);
+        run_command(&mut client, login);
         // Ignore errors, because the server may already have closed the connection.
-        let _ = client.ask(&["GET", "a"]).and_then(|_| client.ask(&["SET", "a", "1"]));
-        expect(&mut connect(&cluster, leader), &[("GET a", "nil")]);
+        let _ = client.query(&["GET", "a"]).and_then(|_| client.query(&["SET", "a", "1"]));
+        assert_replies(&mut connect(&cluster, leader), &[("GET a", "nil")]);
     }
-    expect(&mut connect(&cluster, follower), &[("AUTH secret", "OK"), ("SET a 1", "OK")]);
+    assert_replies(&mut connect(&cluster, follower), &[("AUTH secret", "OK"), ("SET a 1", "OK")]);
 }
 
 #[test]
 fn a_single_server_becomes_replicated_and_then_sharded() {
-    let mut cluster = TestCluster::plan(3, None).with(REPLICATED);
-    let single = cluster.start_single(0, &[]);
+    let mut cluster = TestCluster::new_unstarted(3, None).with_args(REPLICATED);
+    let single = cluster.start_standalone(0, &[]);
     let library = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
     let mut connection = connect(&cluster, 0);
-    connection.ask(&["FUNCTION", "LOAD", library]).unwrap();
-    expect(&mut connection, &[("MSET a 1 b 2", "OK")]);
+    connection.query(&["FUNCTION", "LOAD", library]).unwrap();
+    assert_replies(&mut connection, &[("MSET a 1 b 2", "OK")]);
     drop(single);
 
-    cluster = cluster.begun();
-    expect(&mut connect(&cluster, 2), &[("MGET a b", "[1 2]"), ("FCALL one 0", "1")]);
-    let (code, said) = cluster.operate(0, &["enable-sharding"]);
+    cluster = cluster.start_all();
+    assert_replies(&mut connect(&cluster, 2), &[("MGET a b", "[1 2]"), ("FCALL one 0", "1")]);
+    let (code, said) = cluster.run_cluster_command(0, &["enable-sharding"]);
     assert!(code != Some(0) && said.contains("with --cluster instead"), "{said}");
 
-    cluster = cluster.with(&[]);
+    cluster = cluster.with_args(&[]);
     for node in 0..3 {
         assert_eq!(cluster.stop(node), Some(0));
-        cluster.run(node);
+        cluster.start_node(node);
         cluster.await_healthy();
     }
-    assert_eq!(cluster.operate(0, &["enable-sharding"]).0, Some(0));
+    assert_eq!(cluster.run_cluster_command(0, &["enable-sharding"]).0, Some(0));
     cluster.await_shards(3);
     cluster.await_healthy();
     assert_eq!(cluster.command(1, &["get", "b"]).output().unwrap().stdout, b"2\n");
 
-    cluster = cluster.with(REPLICATED);
+    cluster = cluster.with_args(REPLICATED);
     cluster.kill(2);
     cluster.start_process(2);
-    assert_ne!(cluster.await_end(2), Some(0));
+    assert_ne!(cluster.await_exit(2), Some(0));
     assert!(cluster.count_in_log(2, "the cluster is sharded: start this node with --cluster") > 0);
 }
 
 #[test]
 fn a_backup_is_made_and_restored_through_a_follower() {
     let cluster = start();
-    let [_, follower, _] = roles(&cluster);
+    let [_, follower, _] = leader_and_followers(&cluster);
     let mut connection = connect(&cluster, follower);
-    expect(&mut connection, &[("MSET a 1 b 2", "OK")]);
+    assert_replies(&mut connection, &[("MSET a 1 b 2", "OK")]);
     let directory = tempfile::tempdir().unwrap();
     let backup = directory.path().join("backup").display().to_string();
     let run = |words: &[&str]| {
@@ -392,35 +417,38 @@ fn a_backup_is_made_and_restored_through_a_follower() {
         assert!(ended.status.success(), "{ended:?}");
     };
     run(&["backup", &backup]);
-    expect(&mut connection, &[("MSET a 3 c 4", "OK")]);
+    assert_replies(&mut connection, &[("MSET a 3 c 4", "OK")]);
     run(&["restore", "--replace", &backup]);
-    expect(&mut connection, &[("MGET a b c", "[1 2 nil]")]);
+    assert_replies(&mut connection, &[("MGET a b c", "[1 2 nil]")]);
 }
 
 #[test]
 fn a_script_is_killed_through_the_follower_at_which_it_began() {
     let cluster = start_for_endless_scripts();
-    let [_, follower, _] = roles(&cluster);
+    let [_, follower, _] = leader_and_followers(&cluster);
     let endless = vec!["EVAL_RO", "while true do end", "1", "key"];
     // The plain script runs on the follower, whereas the one inside a transaction runs on the
     // leader.
     for requests in [vec![endless.clone()], vec![vec!["MULTI"], endless, vec!["EXEC"]]] {
         let mut client = connect(&cluster, follower);
-        expect(&mut client, &[("READONLY", "OK")]);
+        assert_replies(&mut client, &[("READONLY", "OK")]);
         client.send_all(&requests).unwrap();
-        eventually("no kill", || ask(&mut connect(&cluster, follower), "SCRIPT KILL") == "OK");
-        let replies: String = requests.iter().map(|_| shown(&client.reply().unwrap())).collect();
+        eventually("no kill", || {
+            run_command(&mut connect(&cluster, follower), "SCRIPT KILL") == "OK"
+        });
+        let replies: String =
+            requests.iter().map(|_| reply_text(&client.read_reply().unwrap())).collect();
         assert!(replies.contains("killed by user"), "{replies}");
     }
 }
 
 #[test]
 fn an_interrupted_replacement_continues_beside_the_rdb_file_of_the_old_store() {
-    let mut cluster = TestCluster::plan(3, None).with(REPLICATED);
+    let mut cluster = TestCluster::new_unstarted(3, None).with_args(REPLICATED);
     cluster.configure(2, &["--save", "3600 1"]);
-    let mut cluster = cluster.begun();
+    let mut cluster = cluster.start_all();
     let old_id = cluster.id(2);
-    let directory = cluster.store(2);
+    let directory = cluster.store_path(2);
     assert_eq!(cluster.stop(2), Some(0));
     assert!(directory.join("dump.rdb").exists());
     // Recreate the directory state of a node that was killed just after it moved its store aside.
@@ -432,26 +460,27 @@ fn an_interrupted_replacement_continues_beside_the_rdb_file_of_the_old_store() {
     let aside = directory.join(format!("damaged-node-{old_id}"));
     std::fs::create_dir(&aside).unwrap();
     std::fs::rename(directory.join("segments"), aside.join("segments")).unwrap();
-    cluster.run(2);
+    cluster.start_node(2);
     cluster.await_healthy();
     assert_ne!(cluster.id(2), old_id);
 }
 
 #[test]
 fn save_writes_the_rdb_file_of_a_node_without_save_points() {
-    let cluster = TestCluster::plan(3, None).with(REPLICATED).begun();
-    expect(&mut connect(&cluster, 0), &[("SET saved-key 1", "OK"), ("SAVE", "OK")]);
-    let files = (0..3).filter_map(|node| std::fs::read(cluster.store(node).join("dump.rdb")).ok());
+    let cluster = TestCluster::new_unstarted(3, None).with_args(REPLICATED).start_all();
+    assert_replies(&mut connect(&cluster, 0), &[("SET saved-key 1", "OK"), ("SAVE", "OK")]);
+    let files =
+        (0..3).filter_map(|node| std::fs::read(cluster.store_path(node).join("dump.rdb")).ok());
     assert_eq!(files.filter(|file| file.starts_with(b"REDIS")).count(), 1);
 }
 
 #[test]
 fn a_server_that_has_shared_its_directory_replicates_its_own_data() {
-    let mut cluster = TestCluster::plan(3, None).with(REPLICATED);
+    let mut cluster = TestCluster::new_unstarted(3, None).with_args(REPLICATED);
     for name in ["dump.rdb", "other.rdb"] {
-        let _single = cluster.start_single(0, &["--dbfilename", name, "--appendonly", "no"]);
-        expect(&mut connect(&cluster, 0), &[(&format!("SETNX owner {name}"), "1")]);
+        let _single = cluster.start_standalone(0, &["--dbfilename", name, "--appendonly", "no"]);
+        assert_replies(&mut connect(&cluster, 0), &[(&format!("SETNX owner {name}"), "1")]);
     }
-    cluster = cluster.begun();
-    expect(&mut connect(&cluster, 2), &[("GET owner", "dump.rdb")]);
+    cluster = cluster.start_all();
+    assert_replies(&mut connect(&cluster, 2), &[("GET owner", "dump.rdb")]);
 }

@@ -3,44 +3,46 @@
 
 use aryavarth_testkit::{Connection, TestCluster, Timeouts, eventually};
 
-use crate::cluster_wide::{REFUSED, ask_node, change, first_connection, start};
-use crate::replicated::{ask, connect, expect, roles};
+use crate::cluster_wide::{
+    WRONG_PASSWORD_REPLY, change_cluster_config, run_on_node, start, start_node_and_connect,
+};
+use crate::replicated::{assert_replies, connect, leader_and_followers, run_command};
 
 /// The SHA-256 digest of the password `hunter2`.
 const DIGEST: &str = "f52fbd32b2b3b86ff88ef6c490628285f482af15ddcb29541f94bcf526a3f6c7";
 
 /// Opens an authenticated connection that `node` serves locally instead of proxying it to the
 /// leader.
-pub fn pinned(cluster: &TestCluster, node: usize, login: &str) -> Connection {
+pub fn connect_without_proxying(cluster: &TestCluster, node: usize, login: &str) -> Connection {
     let mut connection = connect(cluster, node);
-    expect(&mut connection, &[(&format!("AUTH {login}"), "OK"), ("READONLY", "OK")]);
+    assert_replies(&mut connection, &[(&format!("AUTH {login}"), "OK"), ("READONLY", "OK")]);
     connection
 }
 
 #[track_caller]
 fn expect_at_each_node(cluster: &TestCluster, line: &str, expected: &str) {
     for node in 0..3 {
-        assert_eq!(ask_node(cluster, node, line), expected, "{line} at node {node}");
+        assert_eq!(run_on_node(cluster, node, line), expected, "{line} at node {node}");
     }
 }
 
 fn transaction(connection: &mut Connection, lines: &[&str]) -> String {
-    expect(connection, &[("MULTI", "OK")]);
-    lines.iter().for_each(|line| expect(connection, &[(line, "QUEUED")]));
-    ask(connection, "EXEC")
+    assert_replies(connection, &[("MULTI", "OK")]);
+    lines.iter().for_each(|line| assert_replies(connection, &[(line, "QUEUED")]));
+    run_command(connection, "EXEC")
 }
 
 #[test]
 fn a_new_password_and_a_deletion_hold_at_each_node_and_after_a_failover() {
     let (mut cluster, _directory) = start(&["--replicated"], None, Timeouts::Medium);
-    let [leader, follower, other] = roles(&cluster);
+    let [leader, follower, other] = leader_and_followers(&cluster);
     let steps = [
         ("CONFIG SET requirepass old", "OK"),
         ("CONFIG SET timeout 200 requirepass hunter2 masterauth of-source", "OK"),
         ("CONFIG GET requirepass", "[requirepass hunter2]"),
         ("ACL DELUSER bob", "1"),
     ];
-    expect(&mut connect(&cluster, follower), &steps);
+    assert_replies(&mut connect(&cluster, follower), &steps);
     let in_force = [
         ("READONLY", "NOAUTH Authentication required."),
         ("AUTH hunter2", "OK"),
@@ -49,71 +51,86 @@ fn a_new_password_and_a_deletion_hold_at_each_node_and_after_a_failover() {
         ("CONFIG GET timeout masterauth", "[timeout 200 masterauth of-source]"),
     ];
     for node in 0..3 {
-        expect(&mut connect(&cluster, node), &in_force);
-        let stored = std::fs::read(cluster.store(node).join("cluster.topology")).unwrap();
+        assert_replies(&mut connect(&cluster, node), &in_force);
+        let stored = std::fs::read(cluster.store_path(node).join("cluster.topology")).unwrap();
         let stored = String::from_utf8_lossy(&stored);
         assert!(stored.contains(DIGEST) && !stored.contains("hunter2"));
-        let status = ask(&mut pinned(&cluster, node, "hunter2"), "CLUSTER STATUS");
+        let status =
+            run_command(&mut connect_without_proxying(&cluster, node, "hunter2"), "CLUSTER STATUS");
         let shown = status + &cluster.log(node);
         assert!(!["hunter2", DIGEST, "of-source"].iter().any(|it| shown.contains(it)), "{shown}");
     }
-    expect(&mut connect(&cluster, other), &[("AUTH old", REFUSED)]);
+    assert_replies(&mut connect(&cluster, other), &[("AUTH old", WRONG_PASSWORD_REPLY)]);
 
     cluster.kill(leader);
     let leads = |node| {
         let mut connection = connect(&cluster, node);
-        ask(&mut connection, "AUTH hunter2");
-        ask(&mut connection, "ROLE").starts_with("[master")
+        run_command(&mut connection, "AUTH hunter2");
+        run_command(&mut connection, "ROLE").starts_with("[master")
     };
     eventually("no node leads", || leads(follower) || leads(other));
-    expect(&mut connect(&cluster, follower), &[("AUTH bob old", REFUSED)]);
+    assert_replies(&mut connect(&cluster, follower), &[("AUTH bob old", WRONG_PASSWORD_REPLY)]);
     // The restarted node applies the shared users, even though its ACL file still lists the old
     // ones.
-    expect(&mut first_connection(&mut cluster, leader), &in_force);
+    assert_replies(&mut start_node_and_connect(&mut cluster, leader), &in_force);
     cluster.await_log(leader, r#"users="bob default""#, 1);
     assert_eq!(cluster.count_in_log(leader, r#"users="bob default""#), 1);
 }
 
 #[test]
-fn settings_change_together_and_in_transactions_but_those_of_a_machine_stay_there() {
+fn shared_settings_change_atomically_and_node_settings_stay_local() {
     let directory = tempfile::tempdir().unwrap();
     let file = |node: usize| directory.path().join(format!("{node}.toml"));
-    let mut cluster = TestCluster::plan(3, None).timeouts(Timeouts::Medium).with(&["--replicated"]);
+    let mut cluster =
+        TestCluster::new_unstarted(3, None).timeouts(Timeouts::Medium).with_args(&["--replicated"]);
     for node in 0..3 {
         std::fs::write(file(node), "timeout = 100\n").unwrap();
         cluster.configure(node, &["--config", file(node).to_str().unwrap()]);
     }
-    let mut cluster = cluster.begun();
-    let [leader, follower, _] = roles(&cluster);
-    assert_eq!(change(&cluster, follower, "CONFIG SET timeout 200 hz 20 admin-hosts a.test"), "OK");
-    assert_eq!(ask_node(&cluster, leader, "CONFIG GET admin-hosts"), "[admin-hosts ]");
+    let mut cluster = cluster.start_all();
+    let [leader, follower, _] = leader_and_followers(&cluster);
+    assert_eq!(
+        change_cluster_config(
+            &cluster,
+            follower,
+            "CONFIG SET timeout 200 hz 20 admin-hosts a.test"
+        ),
+        "OK"
+    );
+    assert_eq!(run_on_node(&cluster, leader, "CONFIG GET admin-hosts"), "[admin-hosts ]");
     let too_long = format!("masteruser {}", "u".repeat(128 << 10));
     for refused in ["maxclients 0", "port 1", &too_long] {
         let line = format!("CONFIG SET timeout 300 requirepass x admin-hosts b.test {refused}");
-        assert!(change(&cluster, follower, &line).starts_with("ERR"));
+        assert!(change_cluster_config(&cluster, follower, &line).starts_with("ERR"));
     }
-    assert_eq!(ask_node(&cluster, follower, "CONFIG GET admin-hosts"), "[admin-hosts a.test]");
+    assert_eq!(run_on_node(&cluster, follower, "CONFIG GET admin-hosts"), "[admin-hosts a.test]");
     expect_at_each_node(&cluster, "CONFIG GET timeout hz", "[timeout 200 hz 20]");
 
     change_in_transactions(&cluster, follower);
 
     // `CONFIG REWRITE` saves the effective configuration, and the node can restart from the
     // rewritten file.
-    let mut operator = pinned(&cluster, follower, "default any");
-    expect(&mut operator, &[("CONFIG SET requirepass first", "OK"), ("CONFIG REWRITE", "OK")]);
-    expect(&mut pinned(&cluster, leader, "first"), &[("CONFIG SET requirepass hunter2", "OK")]);
+    let mut operator = connect_without_proxying(&cluster, follower, "default any");
+    assert_replies(
+        &mut operator,
+        &[("CONFIG SET requirepass first", "OK"), ("CONFIG REWRITE", "OK")],
+    );
+    assert_replies(
+        &mut connect_without_proxying(&cluster, leader, "first"),
+        &[("CONFIG SET requirepass hunter2", "OK")],
+    );
     let steps = [("CONFIG GET requirepass", "[requirepass ]"), ("CONFIG REWRITE", "OK")];
-    expect(&mut pinned(&cluster, follower, "hunter2"), &steps);
+    assert_replies(&mut connect_without_proxying(&cluster, follower, "hunter2"), &steps);
     let saved = std::fs::read_to_string(file(follower)).unwrap();
     assert!(["timeout = 400", "ann", DIGEST].iter().all(|it| saved.contains(it)), "{saved}");
     assert!(!saved.contains("first"), "{saved}");
     cluster.kill(follower);
-    expect(&mut first_connection(&mut cluster, follower), &[("AUTH hunter2", "OK")]);
+    assert_replies(&mut start_node_and_connect(&mut cluster, follower), &[("AUTH hunter2", "OK")]);
 }
 
 fn change_in_transactions(cluster: &TestCluster, node: usize) {
     let mut client = connect(cluster, node);
-    expect(&mut client, &[("SET old 1", "OK")]);
+    assert_replies(&mut client, &[("SET old 1", "OK")]);
     let lines = [
         "FLUSHALL",
         "INCR a",
@@ -124,7 +141,7 @@ fn change_in_transactions(cluster: &TestCluster, node: usize) {
         "KEYS *",
     ];
     assert_eq!(transaction(&mut client, &lines), "[OK 1 OK [timeout 400] OK 2 [a]]");
-    expect(&mut client, &[("GET old", "nil"), ("WATCH a", "OK"), ("INCR a", "3")]);
+    assert_replies(&mut client, &[("GET old", "nil"), ("WATCH a", "OK"), ("INCR a", "3")]);
     assert_eq!(transaction(&mut client, &["ACL DELUSER ann"]), "nil");
     let lines = ["CONFIG SET timeout 400", "HELLO 2"];
     assert!(transaction(&mut client, &lines).starts_with("[OK [server redis"));
@@ -141,27 +158,30 @@ fn files_of_users_are_loaded_and_saved_for_all_nodes_and_end_a_lockout() {
     let (mut cluster, directory) = start(&["--replicated"], None, Timeouts::Medium);
     let file = |node: usize| directory.path().join(format!("{node}.acl"));
     let read = |node| std::fs::read_to_string(file(node)).unwrap();
-    let [leader, follower, absent] = roles(&cluster);
+    let [leader, follower, absent] = leader_and_followers(&cluster);
     cluster.kill(absent);
     std::fs::write(file(absent), read(absent) + "user stray on nopass +@all\n").unwrap();
     std::fs::write(file(leader), read(leader).replace("bob", "ann")).unwrap();
-    assert_eq!(change(&cluster, leader, "ACL LOAD"), "OK");
+    assert_eq!(change_cluster_config(&cluster, leader, "ACL LOAD"), "OK");
     cluster.signal(follower, "-HUP");
     eventually("the file is not read", || cluster.count_in_log(follower, "users reloaded") == 1);
-    assert_eq!(ask_node(&cluster, follower, "ACL USERS"), "[ann default]");
-    assert_eq!(change(&cluster, follower, "ACL SETUSER eve"), "OK");
-    assert_eq!(change(&cluster, leader, "ACL SAVE"), "OK");
-    cluster.run(absent);
+    assert_eq!(run_on_node(&cluster, follower, "ACL USERS"), "[ann default]");
+    assert_eq!(change_cluster_config(&cluster, follower, "ACL SETUSER eve"), "OK");
+    assert_eq!(change_cluster_config(&cluster, leader, "ACL SAVE"), "OK");
+    cluster.start_node(absent);
     expect_at_each_node(&cluster, "ACL USERS", "[ann default eve]");
     assert!(read(leader).contains("eve") && (0..3).all(|node| read(node) == read(leader)));
 
-    assert_eq!(change(&cluster, leader, "ACL SETUSER default off"), "OK");
+    assert_eq!(change_cluster_config(&cluster, leader, "ACL SETUSER default off"), "OK");
     cluster.kill(absent);
     std::fs::write(file(absent), read(absent) + "user rescue on >pw +@all\n").unwrap();
     cluster.configure(absent, &["--cluster-wide-settings", "no"]);
-    cluster.run(absent);
-    assert!(ask_node(&cluster, absent, "PING").starts_with("NOAUTH"));
-    expect(&mut pinned(&cluster, absent, "rescue pw"), &[("ACL SETUSER default on", "OK")]);
+    cluster.start_node(absent);
+    assert!(run_on_node(&cluster, absent, "PING").starts_with("NOAUTH"));
+    assert_replies(
+        &mut connect_without_proxying(&cluster, absent, "rescue pw"),
+        &[("ACL SETUSER default on", "OK")],
+    );
     expect_at_each_node(&cluster, "PING", "PONG");
 }
 
@@ -169,34 +189,38 @@ fn files_of_users_are_loaded_and_saved_for_all_nodes_and_end_a_lockout() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn deleted_users_take_no_room_and_stay_deleted() {
     let (mut cluster, _directory) = start(&["--replicated"], None, Timeouts::Short);
-    let [leader, follower, _] = roles(&cluster);
+    let [leader, follower, _] = leader_and_followers(&cluster);
     let names: String = (0..3000).map(|number| format!(" temporary-{number}")).collect();
-    let mut bob = pinned(&cluster, follower, "bob old");
-    assert_eq!(change(&cluster, leader, &format!("ACL DELUSER{names}")), "0");
-    expect(&mut bob, &[("PING", "PONG")]);
-    assert_eq!(change(&cluster, leader, &format!("ACL DELUSER bob{names}")), "1");
-    assert!(bob.ask(&["PING"]).is_err());
+    let mut bob = connect_without_proxying(&cluster, follower, "bob old");
+    assert_eq!(change_cluster_config(&cluster, leader, &format!("ACL DELUSER{names}")), "0");
+    assert_replies(&mut bob, &[("PING", "PONG")]);
+    assert_eq!(change_cluster_config(&cluster, leader, &format!("ACL DELUSER bob{names}")), "1");
+    assert!(bob.query(&["PING"]).is_err());
     cluster.kill(follower);
-    cluster.run(follower);
+    cluster.start_node(follower);
     expect_at_each_node(&cluster, "ACL USERS", "[default]");
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_new_node_gets_the_users_and_closes_earlier_connections() {
-    let mut cluster = TestCluster::plan(2, None).timeouts(Timeouts::Short).with(&["--replicated"]);
-    cluster.run(0);
+    let mut cluster =
+        TestCluster::new_unstarted(2, None).timeouts(Timeouts::Short).with_args(&["--replicated"]);
+    cluster.start_node(0);
     cluster.await_healthy();
-    assert_eq!(change(&cluster, 0, "CONFIG SET requirepass hunter2 timeout 200"), "OK");
+    assert_eq!(
+        change_cluster_config(&cluster, 0, "CONFIG SET requirepass hunter2 timeout 200"),
+        "OK"
+    );
     cluster.signal(0, "-STOP");
-    let mut early = first_connection(&mut cluster, 1);
-    expect(&mut early, &[("READONLY", "OK")]);
-    assert_ne!(ask(&mut early, "ACL SETUSER eve on nopass +@all"), "OK");
+    let mut early = start_node_and_connect(&mut cluster, 1);
+    assert_replies(&mut early, &[("READONLY", "OK")]);
+    assert_ne!(run_command(&mut early, "ACL SETUSER eve on nopass +@all"), "OK");
     cluster.signal(0, "-CONT");
-    eventually("an early connection stays open", || early.ask(&["PING"]).is_err());
+    eventually("an early connection stays open", || early.query(&["PING"]).is_err());
     eventually("the node does not join", || cluster.count_in_log(1, "the cluster overrides") == 1);
     let steps = [("ACL USERS", "[default]"), ("CONFIG GET timeout", "[timeout 200]")];
-    expect(&mut pinned(&cluster, 1, "hunter2"), &steps);
+    assert_replies(&mut connect_without_proxying(&cluster, 1, "hunter2"), &steps);
 }
 
 #[test]
@@ -208,12 +232,15 @@ fn no_change_is_lost_when_many_clients_create_users() {
             let mut connection = connect(&cluster, client % 3);
             scope.spawn(move || {
                 for user in 0..10 {
-                    expect(&mut connection, &[(&format!("ACL SETUSER new-{client}-{user}"), "OK")]);
+                    assert_replies(
+                        &mut connection,
+                        &[(&format!("ACL SETUSER new-{client}-{user}"), "OK")],
+                    );
                 }
             });
         }
     });
     for node in 0..3 {
-        assert_eq!(ask_node(&cluster, node, "ACL USERS").matches("new-").count(), 80);
+        assert_eq!(run_on_node(&cluster, node, "ACL USERS").matches("new-").count(), 80);
     }
 }

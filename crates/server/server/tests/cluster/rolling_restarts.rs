@@ -18,10 +18,10 @@ fn is_handled(error: &str) -> bool {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_script_that_a_shutdown_ends_can_be_sent_again() {
-    let mut cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Short).begun();
-    cluster.await_spread();
+    let mut cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Short).start_all();
+    cluster.await_balanced_leaders();
     let leads = |key: &String| {
-        let reply = Connection::open(cluster.address(1)).unwrap().ask(&["GET", key]).unwrap();
+        let reply = Connection::open(cluster.address(1)).unwrap().query(&["GET", key]).unwrap();
         reply == Reply::Null
     };
     let key = (0..100).map(|number| format!("key:{number}")).find(leads).unwrap();
@@ -29,7 +29,7 @@ fn a_script_that_a_shutdown_ends_can_be_sent_again() {
     let script = "local ends = redis.call('TIME')[1] + 20 \
                   while tonumber(redis.call('TIME')[1]) < ends do end \
                   return redis.call('INCR', KEYS[1])";
-    let running = std::thread::spawn(move || client.ask(&["EVAL", script, "1", &key]));
+    let running = std::thread::spawn(move || client.query(&["EVAL", script, "1", &key]));
     std::thread::sleep(Duration::from_secs(1));
     assert_eq!(cluster.stop(1), Some(0));
     match running.join().unwrap() {
@@ -41,8 +41,8 @@ fn a_script_that_a_shutdown_ends_can_be_sent_again() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn commands_about_all_keys_are_answered_during_rolling_restarts() {
-    let mut cluster = TestCluster::plan(3, 4).timeouts(Timeouts::Short).begun();
-    cluster.await_spread();
+    let mut cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Short).start_all();
+    cluster.await_balanced_leaders();
     let stop = Arc::new(AtomicBool::new(false));
     let clients = cluster.addresses().into_iter().map(|address| {
         let stop = Arc::clone(&stop);
@@ -53,7 +53,7 @@ fn commands_about_all_keys_are_answered_during_rolling_restarts() {
                 // Reconnect after a failure, as a client library would.
                 let Ok(mut connection) = Connection::open(&address) else { continue };
                 for words in [&["DBSIZE"][..], &["SCAN", "0"], &["GET", "key"]].iter().cycle() {
-                    match connection.ask(words) {
+                    match connection.query(words) {
                         Err(_) => break,
                         Ok(Reply::Error(error)) if !is_handled(&error) => errors.push(error),
                         Ok(Reply::Error(error)) if error.contains("no cluster") => {
@@ -76,7 +76,7 @@ fn commands_about_all_keys_are_answered_during_rolling_restarts() {
     let clients: Vec<_> = clients.collect();
     for node in 0..3 {
         assert_eq!(cluster.stop(node), Some(0));
-        cluster.run(node);
+        cluster.start_node(node);
         cluster.await_healthy();
     }
     stop.store(true, Ordering::SeqCst);

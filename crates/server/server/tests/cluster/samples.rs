@@ -23,7 +23,7 @@ use aryavarth_testkit::cluster::Client;
 use aryavarth_testkit::{Connection, TestCluster, Timeouts};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::all_types::{ask, without_deadlines};
+use crate::all_types::{run_command, without_deadlines};
 use crate::replicated;
 
 const NODES: usize = 3;
@@ -49,11 +49,11 @@ impl Shape {
 
     fn plan(self) -> TestCluster {
         match self {
-            Shape::Single => TestCluster::plan(1, None),
-            Shape::Replicated => {
-                TestCluster::plan(NODES, None).timeouts(Timeouts::Medium).with(&["--replicated"])
-            }
-            Shape::Sharded => TestCluster::plan(NODES, 2).timeouts(Timeouts::Medium),
+            Shape::Single => TestCluster::new_unstarted(1, None),
+            Shape::Replicated => TestCluster::new_unstarted(NODES, None)
+                .timeouts(Timeouts::Medium)
+                .with_args(&["--replicated"]),
+            Shape::Sharded => TestCluster::new_unstarted(NODES, 2).timeouts(Timeouts::Medium),
         }
     }
 
@@ -75,7 +75,7 @@ fn releases() -> impl Iterator<Item = PathBuf> {
 
 /// Returns the path of `name` in the directory that contains the nodes' data directories.
 fn beside(site: &TestCluster, name: &str) -> String {
-    site.store(0).with_file_name(name).display().to_string()
+    site.store_path(0).with_file_name(name).display().to_string()
 }
 
 fn succeed(command: &mut Command) -> String {
@@ -86,7 +86,7 @@ fn succeed(command: &mut Command) -> String {
 
 /// Runs a CLI command directly on the data directory of the first node.
 fn on_store(site: &TestCluster, words: &[&str]) {
-    succeed(Command::new(crate::program()).arg("--dir").arg(site.store(0)).args(words));
+    succeed(Command::new(crate::program()).arg("--dir").arg(site.store_path(0)).args(words));
 }
 
 fn unpack(sample: &Path, site: &TestCluster) {
@@ -95,7 +95,7 @@ fn unpack(sample: &Path, site: &TestCluster) {
 
 /// Runs a read command and formats it, together with its reply, as a line of `contents.txt`.
 fn answer(client: &mut Client, read: &str) -> String {
-    let reply = without_deadlines(&ask(client, read));
+    let reply = without_deadlines(&run_command(client, read));
     let beginning: String = reply.chars().take(SHOWN_CHARACTERS).collect();
     let beginning = beginning.escape_debug();
     match reply.chars().count() > SHOWN_CHARACTERS {
@@ -114,8 +114,8 @@ fn check_contents(release: &Path, site: &TestCluster, shape: Shape) {
 
 fn check_user(address: &str) {
     let mut connection = Connection::open(address).unwrap();
-    assert_eq!(replicated::ask(&mut connection, "AUTH reader secret"), "OK");
-    assert!(replicated::ask(&mut connection, "SET key value").starts_with("NOPERM"));
+    assert_eq!(replicated::run_command(&mut connection, "AUTH reader secret"), "OK");
+    assert!(replicated::run_command(&mut connection, "SET key value").starts_with("NOPERM"));
 }
 
 #[test]
@@ -125,7 +125,7 @@ fn the_directory_of_a_server_is_opened() {
         unpack(&release.join(Shape::Single.sample()), &site);
         // Check the store twice, the second time after compaction has rewritten it.
         for _ in 0..2 {
-            let server = site.start_single(0, &["--aclfile", &beside(&site, "users.acl")]);
+            let server = site.start_standalone(0, &["--aclfile", &beside(&site, "users.acl")]);
             check_contents(&release, &site, Shape::Single);
             check_user(site.address(0));
             drop(server);
@@ -141,7 +141,7 @@ fn the_library_reads_the_checkpoint_and_the_dictionaries() {
     for release in releases() {
         let site = Shape::Single.plan();
         unpack(&release.join(Shape::Single.sample()), &site);
-        let store = KvStore::open(site.store(0)).unwrap();
+        let store = KvStore::open(site.store_path(0)).unwrap();
         assert!(store.recovery_report().keys_from_checkpoint > 0);
         assert!(store.stats().compressed_bytes > 0);
         assert!(store.verify(|_| {}).unwrap().is_intact());
@@ -159,10 +159,10 @@ fn check_nodes(shape: Shape) {
         for address in site.addresses() {
             check_user(&address);
             let mut connection = Connection::open(&address).unwrap();
-            let setting = replicated::ask(&mut connection, "CONFIG GET slowlog-max-len");
+            let setting = replicated::run_command(&mut connection, "CONFIG GET slowlog-max-len");
             assert_eq!(setting, "[slowlog-max-len 77]");
         }
-        assert_eq!(ask(&mut Client::new(site.addresses()), "SET later 1"), "OK");
+        assert_eq!(run_command(&mut Client::new(site.addresses()), "SET later 1"), "OK");
     }
 }
 
@@ -188,7 +188,7 @@ fn backups_are_restored_and_exports_imported() {
             let site = Shape::Single.plan();
             unpack(&release.join("backups.tar.gz"), &site);
             on_store(&site, &[command, &format!("{scheme}{}", beside(&site, name))]);
-            let _server = site.start_single(0, &[]);
+            let _server = site.start_standalone(0, &[]);
             check_contents(&release, &site, Shape::Single);
         }
     }

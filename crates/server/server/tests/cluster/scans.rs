@@ -8,7 +8,7 @@ use aryavarth_testkit::{
     Connection, Reply, TestCluster, Timeouts, eventually, eventually_some, free_port,
 };
 
-use crate::replicated::{ask, connect, expect};
+use crate::replicated::{assert_replies, connect, run_command};
 
 const KEYS: usize = 60;
 /// Commands that are typical of cluster-aware clients, although some other clients send them too.
@@ -16,7 +16,7 @@ const CLUSTER_COMMANDS: [&str; 5] =
     ["CLUSTER SLOTS", "CLUSTER NODES", "CLUSTER SHARDS", "READONLY", "ASKING"];
 
 fn planned() -> TestCluster {
-    TestCluster::plan(3, 2).timeouts(Timeouts::Medium)
+    TestCluster::new_unstarted(3, 2).timeouts(Timeouts::Medium)
 }
 
 fn filled() -> TestCluster {
@@ -24,11 +24,14 @@ fn filled() -> TestCluster {
 }
 
 fn fill(planned: TestCluster) -> TestCluster {
-    let cluster = planned.begun();
+    let cluster = planned.start_all();
     let mut client = Client::new(cluster.addresses());
     for key in (0..KEYS).map(|number| format!("key:{number}")) {
         eventually(&key, || {
-            matches!(client.ask(&["SET", &key, "value"]), Outcome::Answered(Reply::Simple(_)))
+            matches!(
+                client.send_request(&["SET", &key, "value"]),
+                Outcome::Answered(Reply::Simple(_))
+            )
         });
     }
     cluster
@@ -36,7 +39,9 @@ fn fill(planned: TestCluster) -> TestCluster {
 
 fn transfer(cluster: &TestCluster, shard: &str, node: usize) {
     let id = cluster.id(node).to_string();
-    eventually("the shard moves", || cluster.operate(0, &["transfer", shard, &id]).0 == Some(0));
+    eventually("the shard moves", || {
+        cluster.run_cluster_command(0, &["transfer", shard, &id]).0 == Some(0)
+    });
 }
 
 /// Fetches one `SCAN` page into `keys`, retrying during a leadership transfer. Returns the next
@@ -46,7 +51,7 @@ fn page(node: &mut Connection, cursor: &str, keys: &mut BTreeSet<Vec<u8>>) -> Op
         Reply::Bulk(bytes) => bytes.clone(),
         other => panic!("{other:?}"),
     };
-    eventually_some("a page", || match node.ask(&["SCAN", cursor]).unwrap() {
+    eventually_some("a page", || match node.query(&["SCAN", cursor]).unwrap() {
         Reply::Array(parts) => {
             let Reply::Array(found) = &parts[1] else { panic!("{parts:?}") };
             keys.extend(found.iter().map(bytes));
@@ -98,58 +103,67 @@ fn forwarding() -> (TestCluster, Connection) {
     transfer(&cluster, "1", 0);
     transfer(&cluster, "2", 1);
     let mut plain = connect(&cluster, 2);
-    expect(&mut plain, &[("CONFIG SET routing forward", "OK")]);
-    eventually("all keys count", || ask(&mut plain, "DBSIZE") == KEYS.to_string());
+    assert_replies(&mut plain, &[("CONFIG SET routing forward", "OK")]);
+    eventually("all keys count", || run_command(&mut plain, "DBSIZE") == KEYS.to_string());
     (cluster, plain)
 }
 
 #[test]
 fn a_plain_client_gets_all_keys_or_an_error() {
     let (mut cluster, mut plain) = forwarding();
-    assert_eq!(ask(&mut plain, "KEYS *").matches("key:").count(), KEYS);
-    assert!(ask(&mut plain, "RANDOMKEY").starts_with("key:"));
+    assert_eq!(run_command(&mut plain, "KEYS *").matches("key:").count(), KEYS);
+    assert!(run_command(&mut plain, "RANDOMKEY").starts_with("key:"));
     let counts =
         "# Keyspace\r\ndb0:keys=60,expires=0,avg_ttl=0\r\ndb1:keys=2,expires=0,avg_ttl=0\r\n";
-    expect(&mut plain, &[("KEYS key:7", "[key:7]"), ("SCAN 0 COUNT 0", "ERR syntax error")]);
-    expect(&mut plain, &[("SELECT 1", "OK"), ("SET a 1", "OK"), ("SET b 1", "OK")]);
-    expect(&mut plain, &[("INFO keyspace", counts), ("FLUSHDB", "OK"), ("RANDOMKEY", "nil")]);
+    assert_replies(
+        &mut plain,
+        &[("KEYS key:7", "[key:7]"), ("SCAN 0 COUNT 0", "ERR syntax error")],
+    );
+    assert_replies(&mut plain, &[("SELECT 1", "OK"), ("SET a 1", "OK"), ("SET b 1", "OK")]);
+    assert_replies(
+        &mut plain,
+        &[("INFO keyspace", counts), ("FLUSHDB", "OK"), ("RANDOMKEY", "nil")],
+    );
     for line in ["DBSIZE", "KEYS *", "SCAN 0", "RANDOMKEY", "INFO keyspace", "FLUSHALL"] {
         for keys in ["0", "1 a"] {
-            let said =
-                ask(&mut plain, &format!("EVAL return(redis.call(unpack(ARGV))) {keys} {line}"));
+            let said = run_command(
+                &mut plain,
+                &format!("EVAL return(redis.call(unpack(ARGV))) {keys} {line}"),
+            );
             assert!(said.starts_with("ERR") && said.contains("shard"), "{line}: {said}");
         }
-        expect(&mut plain, &[("MULTI", "OK")]);
-        assert!(ask(&mut plain, line).contains("send it by itself"), "{line}");
-        assert!(ask(&mut plain, "EXEC").starts_with("EXECABORT"));
+        assert_replies(&mut plain, &[("MULTI", "OK")]);
+        assert!(run_command(&mut plain, line).contains("send it by itself"), "{line}");
+        assert!(run_command(&mut plain, "EXEC").starts_with("EXECABORT"));
     }
     // A script may scan for a pattern with its own hash tag, because all matching keys are in the
     // script's shard.
-    expect(&mut plain, &[("SET {a}1 1", "OK")]);
-    let mut script =
-        |line: &str| ask(&mut plain, &format!("EVAL return(redis.call(unpack(ARGV))) 1 a {line}"));
+    assert_replies(&mut plain, &[("SET {a}1 1", "OK")]);
+    let mut script = |line: &str| {
+        run_command(&mut plain, &format!("EVAL return(redis.call(unpack(ARGV))) 1 a {line}"))
+    };
     assert_eq!(script("KEYS {a}*"), "[{a}1]");
     assert_eq!(script("SCAN 0 MATCH {a}* COUNT 1000"), "[0 [{a}1]]");
     for line in ["KEYS {b}*", "KEYS *{a}*", "KEYS a*", "KEYS b"] {
         assert!(script(line).contains("send it by itself"), "{line}");
     }
-    expect(
+    assert_replies(
         &mut connect(&cluster, 2),
         &[("CLIENT SETNAME cluster-client-1", "OK"), ("DBSIZE", "0")],
     );
     for sign in CLUSTER_COMMANDS {
-        ask(&mut plain, sign);
+        run_command(&mut plain, sign);
         for line in ["DBSIZE", "KEYS *", "SCAN 0", "INFO keyspace"] {
-            assert!(ask(&mut plain, line).contains("forward-port"), "{sign}, {line}");
+            assert!(run_command(&mut plain, line).contains("forward-port"), "{sign}, {line}");
         }
-        expect(&mut plain, &[("RESET", "RESET"), ("DBSIZE", "60")]);
+        assert_replies(&mut plain, &[("RESET", "RESET"), ("DBSIZE", "60")]);
     }
-    expect(&mut connect(&cluster, 0), &[("CONFIG SET routing forward", "OK")]);
+    assert_replies(&mut connect(&cluster, 0), &[("CONFIG SET routing forward", "OK")]);
     assert_eq!(cluster.command(2, &["count"]).output().unwrap().stdout, b"60\n");
-    ask(&mut plain, "CLUSTER NODES");
-    expect(&mut plain, &[("FLUSHALL", "OK"), ("RESET", "RESET"), ("DBSIZE", "0")]);
+    run_command(&mut plain, "CLUSTER NODES");
+    assert_replies(&mut plain, &[("FLUSHALL", "OK"), ("RESET", "RESET"), ("DBSIZE", "0")]);
     (0..2).for_each(|node| cluster.kill(node));
-    assert!(ask(&mut plain, "FLUSHALL").starts_with("CLUSTERDOWN"));
+    assert!(run_command(&mut plain, "FLUSHALL").starts_with("CLUSTERDOWN"));
 }
 
 #[test]
@@ -178,19 +192,19 @@ fn the_port_decides_whether_a_client_gets_all_keys() {
     transfer(&cluster, "2", 1);
     let address = format!("{host}:{port}");
     let mut plain = Connection::open(&address).unwrap();
-    eventually("all keys count", || ask(&mut plain, "DBSIZE") == KEYS.to_string());
+    eventually("all keys count", || run_command(&mut plain, "DBSIZE") == KEYS.to_string());
     for line in CLUSTER_COMMANDS.into_iter().chain(["RESET"]) {
-        assert!(!ask(&mut plain, line).contains(&address), "{line} announces the port");
-        assert_eq!(ask(&mut plain, "KEYS *").matches("key:").count(), KEYS, "{line}");
+        assert!(!run_command(&mut plain, line).contains(&address), "{line} announces the port");
+        assert_eq!(run_command(&mut plain, "KEYS *").matches("key:").count(), KEYS, "{line}");
     }
-    expect(&mut plain, &[("WATCH key:1", "OK"), ("GET key:1", "value"), ("UNWATCH", "OK")]);
-    assert!(ask(&mut plain, "EVAL return(redis.call('DBSIZE')) 0").contains("by itself"));
+    assert_replies(&mut plain, &[("WATCH key:1", "OK"), ("GET key:1", "value"), ("UNWATCH", "OK")]);
+    assert!(run_command(&mut plain, "EVAL return(redis.call('DBSIZE')) 0").contains("by itself"));
     // The regular port treats every connection as cluster-aware, without the client having to
     // identify itself.
-    assert!(ask(&mut connect(&cluster, 2), "GET key:1").starts_with("MOVED"));
-    let count = |node| ask(&mut connect(&cluster, node), "DBSIZE").parse::<usize>().ok();
+    assert!(run_command(&mut connect(&cluster, 2), "GET key:1").starts_with("MOVED"));
+    let count = |node| run_command(&mut connect(&cluster, node), "DBSIZE").parse::<usize>().ok();
     eventually("each key counts once", || (0..3).map(count).sum::<Option<usize>>() == Some(KEYS));
     assert_eq!(TestCluster::command_at(&address, &["count"]).output().unwrap().stdout, b"60\n");
-    ask(&mut plain, "CLUSTER NODES");
-    expect(&mut plain, &[("FLUSHALL", "OK"), ("DBSIZE", "0")]);
+    run_command(&mut plain, "CLUSTER NODES");
+    assert_replies(&mut plain, &[("FLUSHALL", "OK"), ("DBSIZE", "0")]);
 }

@@ -9,7 +9,9 @@ use aryavarth_testkit::{
     Connection, Reply, TIMEOUT, TestCluster, TestServer, Timeouts, eventually, eventually_some,
 };
 
-use crate::replicated::{self, ask, connect, expect, roles, shown};
+use crate::replicated::{
+    self, assert_replies, connect, leader_and_followers, reply_text, run_command,
+};
 
 const CREATE: &str = "FT.CREATE books PREFIX 1 book: SCHEMA shelf TAG page NUMERIC title TEXT \
                       place VECTOR HNSW 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2";
@@ -28,7 +30,7 @@ fn book(number: u8) -> String {
 /// Retries a write until it is acknowledged.
 fn write(client: &mut Client, line: &str) {
     let words: Vec<&str> = line.split(' ').collect();
-    eventually(line, || matches!(client.ask(&words), Outcome::Answered(_)));
+    eventually(line, || matches!(client.send_request(&words), Outcome::Answered(_)));
 }
 
 fn fill(cluster: &TestCluster) {
@@ -42,8 +44,8 @@ fn fill(cluster: &TestCluster) {
 /// whereas wrong results are not.
 fn answer(cluster: &TestCluster, node: usize, line: &str) -> String {
     let words: Vec<&str> = line.split(' ').collect();
-    let reply = || connect(cluster, node).ask(&words).ok().filter(|reply| !reply.has_error());
-    shown(&eventually_some(line, reply))
+    let reply = || connect(cluster, node).query(&words).ok().filter(|reply| !reply.has_error());
+    reply_text(&eventually_some(line, reply))
 }
 
 #[test]
@@ -51,12 +53,12 @@ fn answer(cluster: &TestCluster, node: usize, line: &str) -> String {
 fn a_new_leader_that_has_got_a_snapshot_finds_all_writes() {
     let mut cluster = replicated::start_with(Timeouts::Short);
     fill(&cluster);
-    let [leader, behind, third] = roles(&cluster);
+    let [leader, behind, third] = leader_and_followers(&cluster);
     assert_eq!(answer(&cluster, behind, COUNT), "[90]");
     let mut pinned = connect(&cluster, behind);
-    expect(&mut pinned, &[("READONLY", "OK")]);
-    expect(&mut pinned, &[(COUNT, "[90]"), ("CONFIG SET loglevel debug", "OK")]);
-    expect(&mut connect(&cluster, leader), &[("CONFIG SET raft-log-keep 0", "OK")]);
+    assert_replies(&mut pinned, &[("READONLY", "OK")]);
+    assert_replies(&mut pinned, &[(COUNT, "[90]"), ("CONFIG SET loglevel debug", "OK")]);
+    assert_replies(&mut connect(&cluster, leader), &[("CONFIG SET raft-log-keep 0", "OK")]);
 
     // Freeze the follower instead of killing it, so that its index still contains the old keys when
     // the snapshot arrives.
@@ -79,7 +81,9 @@ fn a_new_leader_that_has_got_a_snapshot_finds_all_writes() {
     cluster.await_healthy();
 
     let id = cluster.id(behind).to_string();
-    eventually("the leader stays", || cluster.operate(third, &["transfer", "1", &id]).0 == Some(0));
+    eventually("the leader stays", || {
+        cluster.run_cluster_command(third, &["transfer", "1", &id]).0 == Some(0)
+    });
     let changed = "FT.SEARCH books @page:[100,+inf] NOCONTENT";
     assert_eq!(answer(&cluster, behind, COUNT), "[86]");
     assert_eq!(answer(&cluster, behind, changed), "[1 book:4]");
@@ -96,7 +100,7 @@ fn read_cursor(connection: &mut Connection) -> Vec<String> {
     let mut line = "FT.AGGREGATE books * SORTBY 1 @page MAX 99 WITHCURSOR COUNT 40".to_owned();
     let mut pages = Vec::new();
     while !line.ends_with(" 0") {
-        let reply = ask(connection, &line);
+        let reply = run_command(connection, &line);
         let (rows, cursor) = reply.trim_end_matches(']').rsplit_once(' ').unwrap();
         pages.push(rows.to_owned());
         line = format!("FT.CURSOR READ books {cursor}");
@@ -106,11 +110,14 @@ fn read_cursor(connection: &mut Connection) -> Vec<String> {
 
 #[test]
 fn shards_answer_as_a_single_server() {
-    let cluster = TestCluster::plan(3, 3).timeouts(Timeouts::Medium).begun();
+    let cluster = TestCluster::new_unstarted(3, 3).timeouts(Timeouts::Medium).start_all();
     let server = TestServer::new().start();
     let mut single = server.client();
-    (0..BOOKS).map(book).chain([CREATE.to_owned()]).for_each(|line| _ = ask(&mut single, &line));
-    cluster.await_spread();
+    (0..BOOKS)
+        .map(book)
+        .chain([CREATE.to_owned()])
+        .for_each(|line| _ = run_command(&mut single, &line));
+    cluster.await_balanced_leaders();
     fill(&cluster);
     for line in [
         "FT.SEARCH books * SORTBY page DESC LIMIT 5 7",
@@ -118,7 +125,7 @@ fn shards_answer_as_a_single_server() {
         "FT.AGGREGATE books * GROUPBY 1 @shelf REDUCE AVG 1 @page AS mean SORTBY 1 @shelf",
         "FT.TAGVALS books shelf",
     ] {
-        let wanted = ask(&mut single, line);
+        let wanted = run_command(&mut single, line);
         (0..3).for_each(|node| assert_eq!(answer(&cluster, node, line), wanted, "{line}"));
     }
     let mut node = connect(&cluster, 1);
@@ -128,9 +135,9 @@ fn shards_answer_as_a_single_server() {
     ] {
         let mut words = vec!["FT.SEARCH", "books", query];
         words.extend("PARAMS 2 x ! SORTBY d RETURN 2 d page DIALECT 2".split(' '));
-        let wanted = shown(&single.ask(&words).unwrap());
+        let wanted = reply_text(&single.query(&words).unwrap());
         assert!(wanted.starts_with("[4 book:"), "{wanted}");
-        assert_eq!(shown(&node.ask(&words).unwrap()), wanted);
+        assert_eq!(reply_text(&node.query(&words).unwrap()), wanted);
     }
     assert!(answer(&cluster, 2, "FT.INFO books").contains(" num_docs 90 "));
     let pages = read_cursor(&mut node);
@@ -138,27 +145,30 @@ fn shards_answer_as_a_single_server() {
 
     // The settings of the node that receives a search apply to all shards.
     let short = "FT.SEARCH books @shelf:{s*} LIMIT 0 0";
-    expect(&mut node, &[(short, "[0]"), ("CONFIG SET search-min-prefix 1", "OK"), (short, "[90]")]);
+    assert_replies(
+        &mut node,
+        &[(short, "[0]"), ("CONFIG SET search-min-prefix 1", "OK"), (short, "[90]")],
+    );
     assert_eq!(answer(&cluster, 0, short), "[0]");
-    expect(&mut node, &[("FT.CONFIG SET MINPREFIX 1", "OK")]);
+    assert_replies(&mut node, &[("FT.CONFIG SET MINPREFIX 1", "OK")]);
     eventually("the setting stays on one node", || answer(&cluster, 0, short) == "[90]");
 
     // A JSON value has both a numeric and a textual form, and both must be transmitted between
     // nodes.
-    expect(&mut node, &[("FT.CREATE json ON JSON SCHEMA $.n AS n NUMERIC", "OK")]);
+    assert_replies(&mut node, &[("FT.CREATE json ON JSON SCHEMA $.n AS n NUMERIC", "OK")]);
     write(&mut Client::new(cluster.addresses()), r#"JSON.SET one $ {"n":9}"#);
     let doubled = "FT.AGGREGATE json * LOAD 1 n APPLY @n*2 AS a DIALECT 3";
     (0..3).for_each(|node| assert_eq!(answer(&cluster, node, doubled), "[1 [n [9] a 18]]"));
-    expect(&mut node, &[("FT.DROPINDEX json DD", "OK")]);
+    assert_replies(&mut node, &[("FT.DROPINDEX json DD", "OK")]);
 
-    expect(&mut node, &[("FT.DROPINDEX books DD", "OK"), ("FT._LIST", "[]")]);
+    assert_replies(&mut node, &[("FT.DROPINDEX books DD", "OK"), ("FT._LIST", "[]")]);
     (0..3).for_each(|node| assert_eq!(answer(&cluster, node, "KEYS *"), "[]"));
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_search_during_splits_and_a_failover_is_complete_or_fails() {
-    let mut cluster = TestCluster::plan(3, None).timeouts(Timeouts::Short).begun();
+    let mut cluster = TestCluster::new_unstarted(3, None).timeouts(Timeouts::Short).start_all();
     fill(&cluster);
     let shards =
         |cluster: &TestCluster| cluster.status(0).unwrap()["shards"].as_array().unwrap().len();
@@ -169,9 +179,9 @@ fn a_search_during_splits_and_a_failover_is_complete_or_fails() {
             let begun = Instant::now();
             let mut complete = 0;
             while !is_over.load(Ordering::Relaxed) && begun.elapsed() < 3 * TIMEOUT {
-                let reply = link.ask(&COUNT.split(' ').collect::<Vec<_>>()).unwrap();
+                let reply = link.query(&COUNT.split(' ').collect::<Vec<_>>()).unwrap();
                 if !matches!(reply, Reply::Error(_)) {
-                    assert_eq!(shown(&reply), "[90]");
+                    assert_eq!(reply_text(&reply), "[90]");
                     complete += 1;
                 }
             }
@@ -181,12 +191,15 @@ fn a_search_during_splits_and_a_failover_is_complete_or_fails() {
         let mut client = Client::new(cluster.addresses());
         (0..200).for_each(|key| write(&mut client, &format!("SET {key} {}", "x".repeat(2000))));
         for node in 0..3 {
-            expect(&mut connect(&cluster, node), &[("CONFIG SET shard-split-size 70000", "OK")]);
+            assert_replies(
+                &mut connect(&cluster, node),
+                &[("CONFIG SET shard-split-size 70000", "OK")],
+            );
         }
         eventually("no shard is split", || shards(&cluster) > before);
         let id = cluster.id(2).to_string();
         eventually("the leaders stay", || {
-            cluster.operate(0, &["transfer", "all", &id]).0 == Some(0)
+            cluster.run_cluster_command(0, &["transfer", "all", &id]).0 == Some(0)
         });
         cluster.kill(2);
         assert_eq!(answer(&cluster, 1, COUNT), "[90]");
@@ -199,9 +212,9 @@ fn a_search_during_splits_and_a_failover_is_complete_or_fails() {
 fn a_transaction_of_a_replicated_server_changes_definitions_or_keys_but_not_both() {
     let cluster = replicated::start();
     let exec = |lines: [&str; 2]| {
-        let mut client = connect(&cluster, roles(&cluster)[0]);
-        expect(&mut client, &[("MULTI", "OK"), (lines[0], "QUEUED"), (lines[1], "QUEUED")]);
-        ask(&mut client, "EXEC")
+        let mut client = connect(&cluster, leader_and_followers(&cluster)[0]);
+        assert_replies(&mut client, &[("MULTI", "OK"), (lines[0], "QUEUED"), (lines[1], "QUEUED")]);
+        run_command(&mut client, "EXEC")
     };
     let refused = exec([CREATE, &book(1)]);
     assert!(refused.contains("EXECABORT") && refused.contains("separately"), "{refused}");

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use aryavarth_testkit::{Connection, TestCluster, Timeouts, eventually, free_port};
 
-use crate::replicated::{ask, connect, expect, roles};
+use crate::replicated::{assert_replies, connect, leader_and_followers, run_command};
 
 /// How long the test keeps creating indexes, so that rebuilding them takes longer than a leadership
 /// transfer on any machine.
@@ -19,12 +19,12 @@ fn fill(cluster: &TestCluster, leader: usize) -> usize {
     let mut client = connect(cluster, leader);
     for key in 0..DOCUMENTS {
         let words: Vec<_> = (0..5000).map(|word| format!("words{}", word % 50)).collect();
-        expect(&mut client, &[(&format!("HSET {key} text {}", words.join(",")), "1")]);
+        assert_replies(&mut client, &[(&format!("HSET {key} text {}", words.join(",")), "1")]);
     }
     let begun = Instant::now();
     let mut count = 0;
     while begun.elapsed() < BUILD_TIME && count < 500 {
-        expect(&mut client, &[(&format!("FT.CREATE {count} SCHEMA text TEXT"), "OK")]);
+        assert_replies(&mut client, &[(&format!("FT.CREATE {count} SCHEMA text TEXT"), "OK")]);
         count += 1;
         (0..3).for_each(|node| await_built(cluster, node, count));
     }
@@ -32,7 +32,7 @@ fn fill(cluster: &TestCluster, leader: usize) -> usize {
 }
 
 fn built(cluster: &TestCluster, node: usize) -> usize {
-    ask(&mut connect(cluster, node), "INFO search").matches("percent=100").count()
+    run_command(&mut connect(cluster, node), "INFO search").matches("percent=100").count()
 }
 
 fn await_built(cluster: &TestCluster, node: usize, indexes: usize) {
@@ -45,31 +45,31 @@ fn restart_without_indexes(cluster: &mut TestCluster, node: usize) {
 }
 
 fn start_without_indexes(cluster: &mut TestCluster, node: usize) {
-    let files = cluster.store(node).join("segments/search-checkpoint");
+    let files = cluster.store_path(node).join("segments/search-checkpoint");
     if files.exists() {
         std::fs::remove_file(files).unwrap();
     }
-    cluster.run(node);
+    cluster.start_node(node);
     cluster.await_healthy();
 }
 
 fn await_leader(cluster: &TestCluster, node: usize) {
-    let leads = || ask(&mut connect(cluster, node), "ROLE").starts_with("[master");
+    let leads = || run_command(&mut connect(cluster, node), "ROLE").starts_with("[master");
     eventually("the ready node does not lead", leads);
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn leadership_goes_to_nodes_whose_indexes_are_ready() {
-    let mut cluster = TestCluster::plan(3, None).timeouts(Timeouts::Short);
+    let mut cluster = TestCluster::new_unstarted(3, None).timeouts(Timeouts::Short);
     let host = cluster.address(0).rsplit_once(':').unwrap().0.to_owned();
     let ports = [(); 3].map(|()| free_port(&host).to_string());
     for (node, port) in ports.iter().enumerate() {
         cluster.configure(node, &["--replicated", "--sentinel-port", port]);
     }
-    let mut cluster = cluster.begun();
+    let mut cluster = cluster.start_all();
     let elections = |cluster: &TestCluster| [0, 1, 2].map(|it| cluster.count_in_log(it, ELECTED));
-    let [leader, one, other] = roles(&cluster);
+    let [leader, one, other] = leader_and_followers(&cluster);
     // A failover tries the lowest node ID first, so make that node the one that is rebuilding its
     // indexes.
     let [building, ready] =
@@ -80,32 +80,32 @@ fn leadership_goes_to_nodes_whose_indexes_are_ready() {
 
     restart_without_indexes(&mut cluster, building);
     let mut reader = connect(&cluster, building);
-    let info = ask(&mut reader, "INFO search");
+    let info = run_command(&mut reader, "INFO search");
     let line = info.lines().rfind(|it| it.contains("percent=") && !it.contains("percent=100"));
     let name = line.unwrap().split(['=', ',']).nth(1).unwrap();
     let search = format!("FT.SEARCH {name} * LIMIT 0 0");
     let all = format!("[{DOCUMENTS}]");
-    expect(&mut reader, &[("READONLY", "OK"), (&search, &all)]);
-    let complete = ask(&mut reader, "INFO search").matches("percent=100").count();
+    assert_replies(&mut reader, &[("READONLY", "OK"), (&search, &all)]);
+    let complete = run_command(&mut reader, "INFO search").matches("percent=100").count();
     assert_eq!(complete, indexes, "the connection is passed on to the leader");
     cluster.await_status(leader, "the status hides the build", |status| {
         status.to_string().contains("search indexes building")
     });
     let mut sentinel = Connection::open(&format!("{host}:{}", ports[leader])).unwrap();
-    expect(&mut sentinel, &[("SENTINEL FAILOVER mymaster", "OK")]);
+    assert_replies(&mut sentinel, &[("SENTINEL FAILOVER mymaster", "OK")]);
     await_leader(&cluster, ready);
     cluster.stop(ready);
     await_leader(&cluster, leader);
     assert!(built(&cluster, building) < indexes, "the rebuild is too short for this test");
     assert_eq!(elections(&cluster)[building], before[building]);
-    cluster.run(ready);
+    cluster.start_node(ready);
     await_built(&cluster, ready, indexes);
 
     // Make the ready node miss log entries, so that the rebuilding node wins the election.
     restart_without_indexes(&mut cluster, building);
     cluster.signal(ready, "-STOP");
     let mut client = connect(&cluster, leader);
-    (0..150).for_each(|_| expect(&mut client, &[("SET filler 1", "OK")]));
+    (0..150).for_each(|_| assert_replies(&mut client, &[("SET filler 1", "OK")]));
     cluster.kill(leader);
     cluster.signal(ready, "-CONT");
     cluster.await_log(building, "search indexes not ready here", 1);
@@ -116,6 +116,6 @@ fn leadership_goes_to_nodes_whose_indexes_are_ready() {
     restart_without_indexes(&mut cluster, building);
     cluster.stop(ready);
     assert_eq!(cluster.count_in_log(ready, "not transferred"), 0);
-    let write = || connect(&cluster, building).ask(&["SET", "filler", "2"]);
+    let write = || connect(&cluster, building).query(&["SET", "filler", "2"]);
     eventually("writes fail", || write().is_ok_and(|reply| !reply.has_error()));
 }

@@ -7,19 +7,24 @@ use aryavarth_testkit::{
     Connection, Reply, TestCluster, Timeouts, eventually, eventually_some, free_port,
 };
 
-use crate::replicated::{ask, connect, expect};
+use crate::replicated::{assert_replies, connect, run_command};
 
 type Fields = BTreeMap<String, String>;
 
 /// A replicated server whose nodes run on one host, each with its own Sentinel port.
-struct Watched {
+struct SentinelCluster {
     cluster: TestCluster,
     sentinels: Vec<String>,
 }
 
-impl Watched {
-    fn start(count: usize, settings: &'static [&'static str], timeouts: Timeouts) -> Watched {
-        let mut cluster = TestCluster::plan(count, None).timeouts(timeouts).with(settings);
+impl SentinelCluster {
+    fn start(
+        count: usize,
+        settings: &'static [&'static str],
+        timeouts: Timeouts,
+    ) -> SentinelCluster {
+        let mut cluster =
+            TestCluster::new_unstarted(count, None).timeouts(timeouts).with_args(settings);
         let host = cluster.address(0).rsplit_once(':').unwrap().0.to_owned();
         let mut sentinels = Vec::new();
         for node in 0..count {
@@ -27,7 +32,7 @@ impl Watched {
             cluster.configure(node, &["--replicated", "--sentinel-port", &port]);
             sentinels.push(format!("{host}:{port}"));
         }
-        Watched { cluster: cluster.begun(), sentinels }
+        SentinelCluster { cluster: cluster.start_all(), sentinels }
     }
 
     fn connect(&self, node: usize) -> Connection {
@@ -35,7 +40,7 @@ impl Watched {
     }
 
     fn ask(&self, node: usize, words: &[&str]) -> Reply {
-        self.connect(node).ask(words).unwrap()
+        self.connect(node).query(words).unwrap()
     }
 
     /// Returns the leader according to the Sentinel port of `node`, if it knows one.
@@ -82,21 +87,22 @@ fn fields(reply: &Reply) -> Fields {
 
 /// Discards messages until one satisfies `wanted`. Panics with a connection error if none arrives.
 fn await_message(subscriber: &mut Connection, wanted: impl Fn(&str) -> bool) {
-    while !wanted(&texts(&subscriber.reply().unwrap()).join(" ")) {}
+    while !wanted(&texts(&subscriber.read_reply().unwrap()).join(" ")) {}
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn subscribers_learn_of_a_new_leader_and_a_lone_node_names_none() {
-    let mut watched = Watched::start(3, &["--sentinel-name", "mymaster jobs"], Timeouts::Short);
+    let mut watched =
+        SentinelCluster::start(3, &["--sentinel-name", "mymaster jobs"], Timeouts::Short);
     // On a busy machine, leadership may move unprompted. The test therefore assumes only that a
     // killed leader is replaced, and that the last switch event names the reported leader.
     let mut subscribers: Vec<[Connection; 2]> = Vec::new();
     for node in 0..3 {
         let mut by_name = watched.connect(node);
         let mut by_pattern = watched.connect(node);
-        by_name.ask(&["SUBSCRIBE", "+switch-master"]).unwrap();
-        by_pattern.ask(&["PSUBSCRIBE", "[-+]s[dl]*"]).unwrap();
+        by_name.query(&["SUBSCRIBE", "+switch-master"]).unwrap();
+        by_pattern.query(&["PSUBSCRIBE", "[-+]s[dl]*"]).unwrap();
         subscribers.push([by_name, by_pattern]);
     }
     let old = watched.await_leader(&[0, 1, 2]);
@@ -119,7 +125,7 @@ fn subscribers_learn_of_a_new_leader_and_a_lone_node_names_none() {
     }
     eventually("the named leader takes a write", || {
         let leader = watched.cluster.address(watched.await_leader(&others));
-        let reply = Connection::open(leader).unwrap().ask(&["SET", "key", "value"]);
+        let reply = Connection::open(leader).unwrap().query(&["SET", "key", "value"]);
         reply.is_ok_and(|reply| reply == Reply::Simple("OK".into()))
     });
 
@@ -138,7 +144,7 @@ fn subscribers_learn_of_a_new_leader_and_a_lone_node_names_none() {
 
 #[test]
 fn every_node_lists_the_others_also_one_without_a_replica() {
-    let watched = Watched::start(4, &[], Timeouts::Long);
+    let watched = SentinelCluster::start(4, &[], Timeouts::Long);
     let all_but = |addresses: &[String], node: usize| -> BTreeSet<String> {
         addresses.iter().filter(|it| **it != addresses[node]).cloned().collect()
     };
@@ -159,33 +165,33 @@ fn every_node_lists_the_others_also_one_without_a_replica() {
 #[test]
 fn idle_connections_make_room_and_the_password_is_checked() {
     let settings = &["--sentinel-maxclients", "3", "--sentinel-password", "secret"];
-    let mut watched = Watched::start(1, settings, Timeouts::Long);
+    let mut watched = SentinelCluster::start(1, settings, Timeouts::Long);
     let is_error = |reply: Reply, code| matches!(reply, Reply::Error(it) if it.starts_with(code));
     let mut known = watched.connect(0);
     // The last of these failed logins are throttled.
     for _ in 0..5 {
-        assert!(is_error(known.ask(&["AUTH", "guess"]).unwrap(), "WRONGPASS"));
+        assert!(is_error(known.query(&["AUTH", "guess"]).unwrap(), "WRONGPASS"));
     }
-    assert_eq!(known.ask(&["AUTH", "secret"]).unwrap(), Reply::Simple("OK".into()));
+    assert_eq!(known.query(&["AUTH", "secret"]).unwrap(), Reply::Simple("OK".into()));
     let mut strangers = Vec::new();
     for _ in 0..3 {
         let mut stranger = watched.connect(0);
-        assert!(is_error(stranger.ask(&["ROLE"]).unwrap(), "NOAUTH"));
+        assert!(is_error(stranger.query(&["ROLE"]).unwrap(), "NOAUTH"));
         strangers.push(stranger);
     }
-    assert_eq!(strangers[0].reply().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
-    assert_eq!(known.ask(&["PING"]).unwrap(), Reply::Simple("PONG".into()));
-    assert_eq!(known.ask(&["QUIT"]).unwrap(), Reply::Simple("OK".into()));
-    known.reply().unwrap_err();
+    assert_eq!(strangers[0].read_reply().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
+    assert_eq!(known.query(&["PING"]).unwrap(), Reply::Simple("PONG".into()));
+    assert_eq!(known.query(&["QUIT"]).unwrap(), Reply::Simple("OK".into()));
+    known.read_reply().unwrap_err();
     assert_eq!(watched.cluster.stop(0), Some(0));
 }
 
 #[test]
 fn other_connections_do_not_push_out_subscribers() {
-    let watched = Watched::start(1, &["--sentinel-maxclients", "4"], Timeouts::Long);
+    let watched = SentinelCluster::start(1, &["--sentinel-maxclients", "4"], Timeouts::Long);
     let subscribe = || {
         let mut subscriber = watched.connect(0);
-        subscriber.ask(&["SUBSCRIBE", "+switch-master"]).unwrap();
+        subscriber.query(&["SUBSCRIBE", "+switch-master"]).unwrap();
         subscriber
     };
     let mut subscribers = [subscribe(), subscribe(), subscribe()];
@@ -194,7 +200,7 @@ fn other_connections_do_not_push_out_subscribers() {
     // been evicted.
     assert_eq!(watched.ask(0, &["PING"]), Reply::Simple("PONG".into()));
     for subscriber in &mut subscribers {
-        assert_eq!(texts(&subscriber.ask(&["PING"]).unwrap()), ["pong", ""]);
+        assert_eq!(texts(&subscriber.query(&["PING"]).unwrap()), ["pong", ""]);
     }
     // Conversely, many subscribers cannot lock out other clients.
     let _more: Vec<_> = (0..10).map(|_| subscribe()).collect();
@@ -204,14 +210,14 @@ fn other_connections_do_not_push_out_subscribers() {
 #[test]
 fn a_user_with_the_permission_hands_the_leadership_over() {
     const FAILOVER: &str = "SENTINEL FAILOVER mymaster";
-    let watched = Watched::start(3, &[], Timeouts::Long);
+    let watched = SentinelCluster::start(3, &[], Timeouts::Long);
     let hand_over = |client: &mut Connection| {
         let old = watched.await_leader(&[0, 1, 2]);
-        expect(client, &[(FAILOVER, "OK")]);
+        assert_replies(client, &[(FAILOVER, "OK")]);
         eventually("another node leads", || watched.await_leader(&[0, 1, 2]) != old);
     };
     let pin = format!("CLUSTER TRANSFER ALL {}", watched.cluster.id(0));
-    expect(&mut connect(&watched.cluster, 0), &[(&pin, "OK")]);
+    assert_replies(&mut connect(&watched.cluster, 0), &[(&pin, "OK")]);
     eventually("the pinned node leads", || watched.await_leader(&[0, 1, 2]) == 0);
     hand_over(&mut watched.connect(0));
     let mut admin = connect(&watched.cluster, 0);
@@ -220,44 +226,44 @@ fn a_user_with_the_permission_hands_the_leadership_over() {
         "ACL SETUSER application on >right ~* +@all -@admin",
         "CONFIG SET requirepass secret",
     ] {
-        expect(&mut admin, &[(line, "OK")]);
+        assert_replies(&mut admin, &[(line, "OK")]);
     }
     for login in ["PING", "AUTH operator wrong", "AUTH application right"] {
         let mut client = watched.connect(1);
-        ask(&mut client, login);
-        assert!(ask(&mut client, FAILOVER).starts_with("NOPERM"), "{login}");
+        run_command(&mut client, login);
+        assert!(run_command(&mut client, FAILOVER).starts_with("NOPERM"), "{login}");
     }
-    expect(&mut admin, &[("CONFIG SET sentinel-password look", "OK")]);
+    assert_replies(&mut admin, &[("CONFIG SET sentinel-password look", "OK")]);
     let mut client = watched.connect(2);
-    assert!(ask(&mut client, "AUTH application right").starts_with("WRONGPASS"));
-    expect(&mut client, &[("AUTH look", "OK")]);
-    assert!(ask(&mut client, FAILOVER).starts_with("NOPERM"));
-    expect(&mut client, &[("AUTH operator right", "OK")]);
-    expect(&mut admin, &[("ACL SETUSER operator off", "OK")]);
-    assert!(ask(&mut client, FAILOVER).starts_with("NOPERM"));
-    expect(
+    assert!(run_command(&mut client, "AUTH application right").starts_with("WRONGPASS"));
+    assert_replies(&mut client, &[("AUTH look", "OK")]);
+    assert!(run_command(&mut client, FAILOVER).starts_with("NOPERM"));
+    assert_replies(&mut client, &[("AUTH operator right", "OK")]);
+    assert_replies(&mut admin, &[("ACL SETUSER operator off", "OK")]);
+    assert!(run_command(&mut client, FAILOVER).starts_with("NOPERM"));
+    assert_replies(
         &mut admin,
         &[("ACL SETUSER operator on", "OK"), ("CONFIG SET sentinel-password ", "OK")],
     );
     assert_ne!(watched.await_leader(&[0, 1, 2]), 0, "the pin is released");
     let mut client = watched.connect(1);
-    expect(&mut client, &[("AUTH operator right", "OK")]);
+    assert_replies(&mut client, &[("AUTH operator right", "OK")]);
     hand_over(&mut client);
 }
 
 #[test]
 fn a_lone_node_refuses_a_failover() {
-    let watched = Watched::start(1, &[], Timeouts::Long);
+    let watched = SentinelCluster::start(1, &[], Timeouts::Long);
     watched.await_leader(&[0]);
-    let reply = ask(&mut watched.connect(0), "SENTINEL FAILOVER mymaster");
+    let reply = run_command(&mut watched.connect(0), "SENTINEL FAILOVER mymaster");
     assert!(reply.starts_with("NOGOODSLAVE"), "{reply}");
 }
 
 #[test]
 fn a_sharded_cluster_has_no_sentinel_port() {
-    let mut cluster = TestCluster::plan(1, 1).with(&["--sentinel-port", "26379"]);
+    let mut cluster = TestCluster::new_unstarted(1, 1).with_args(&["--sentinel-port", "26379"]);
     cluster.start_process(0);
-    assert_ne!(cluster.await_end(0), Some(0));
+    assert_ne!(cluster.await_exit(0), Some(0));
     assert_eq!(
         cluster.count_in_log(0, "only a node of a replicated server"),
         1,
@@ -268,7 +274,7 @@ fn a_sharded_cluster_has_no_sentinel_port() {
 
 #[test]
 fn the_port_has_tls_if_clients_are_sent_to_tls() {
-    let mut cluster = TestCluster::plan(1, None).with(&["--replicated"]);
+    let mut cluster = TestCluster::new_unstarted(1, None).with_args(&["--replicated"]);
     let directory = tempfile::tempdir().unwrap();
     let host = cluster.address(0).rsplit_once(':').unwrap().0.to_owned();
     let identity = rcgen::generate_simple_self_signed([host.clone()]).unwrap();
@@ -282,7 +288,7 @@ fn the_port_has_tls_if_clients_are_sent_to_tls() {
     let sentinel = free_port(&host).to_string();
     cluster.configure(0, &["--tls-port", &data, "--announce-address", &format!("{host}:{data}")]);
     cluster.configure(0, &["--tls-auth-clients", "no", "--sentinel-port", &sentinel]);
-    let _cluster = cluster.begun();
+    let _cluster = cluster.start_all();
 
     let root_cert = Some(identity.cert.pem().into_bytes());
     let certificates = redis::TlsCertificates { client_tls: None, root_cert };

@@ -15,9 +15,9 @@ use aryavarth_testkit::{
 };
 use tempfile::TempDir;
 
-use crate::full_and_slow_disks::Slowness;
-use crate::load::Load;
-use crate::replicated::ask;
+use crate::full_and_slow_disks::SyscallDelay;
+use crate::load::LoadGenerator;
+use crate::replicated::run_command;
 
 /// A wait that exceeds the time needed to detect a stall, on both a cluster node and a standalone
 /// server.
@@ -64,12 +64,12 @@ fn threads(process: &str) -> BTreeMap<String, Vec<String>> {
     threads
 }
 
-fn freeze(process: &str, thread: &str) -> Slowness {
-    Slowness::of_threads(&threads(process)[thread])
+fn freeze(process: &str, thread: &str) -> SyscallDelay {
+    SyscallDelay::freeze_threads(&threads(process)[thread])
 }
 
-fn hang_syncs(process: &str) -> Slowness {
-    Slowness::of(process, u32::MAX)
+fn hang_syncs(process: &str) -> SyscallDelay {
+    SyscallDelay::delay_syncs(process, u32::MAX)
 }
 
 /// A replicated server with the default timeouts, whose nodes have admin endpoints.
@@ -80,13 +80,13 @@ struct Nodes {
 
 impl Nodes {
     fn start() -> Nodes {
-        let cluster = TestCluster::plan(3, None).timeouts(Timeouts::Shipped);
-        let mut cluster = cluster.with(&["--replicated", "--io-threads", "2"]);
+        let cluster = TestCluster::new_unstarted(3, None).timeouts(Timeouts::Shipped);
+        let mut cluster = cluster.with_args(&["--replicated", "--io-threads", "2"]);
         let admins = [(); 3].map(|()| free_address());
         for (node, admin) in admins.iter().enumerate() {
             cluster.configure(node, &["--admin-address", admin]);
         }
-        Nodes { cluster: cluster.begun(), admins }
+        Nodes { cluster: cluster.start_all(), admins }
     }
 
     /// Waits until the status is `ok` and all nodes are ready. Returns the leader.
@@ -109,9 +109,9 @@ impl Nodes {
     fn assert_writes(&self, through: &[usize]) {
         for node in through {
             let address = self.cluster.address(*node).to_owned();
-            let mut clients = [(); 4].map(|()| Client::of(address.clone()));
+            let mut clients = [(); 4].map(|()| Client::pinned_to(address.clone()));
             eventually("writes complete", || {
-                let mut outcomes = clients.iter_mut().map(|it| it.ask(&["INCR", "probe"]));
+                let mut outcomes = clients.iter_mut().map(|it| it.send_request(&["INCR", "probe"]));
                 outcomes.all(|it| matches!(it, Outcome::Answered(Reply::Integer(_))))
             });
         }
@@ -138,12 +138,12 @@ impl Nodes {
 #[ignore = "needs root"]
 fn writes_complete_or_leadership_moves_whichever_thread_of_the_leader_is_frozen() {
     let nodes = Nodes::start();
-    let names = threads(&nodes.cluster.process(nodes.await_ok())).into_keys();
+    let names = threads(&nodes.cluster.pid(nodes.await_ok())).into_keys();
     let mut failovers = 0;
     for name in names {
         let leader = nodes.await_ok();
         let begun = Instant::now();
-        let _frozen = freeze(&nodes.cluster.process(leader), &name);
+        let _frozen = freeze(&nodes.cluster.pid(leader), &name);
         let (symptom, in_status) = match &*name {
             "aryavarth-io-0" | "aryavarth-io-1" => (WORKER, WORKER),
             "aryavarth-raft-" => (SYNC_THREAD, SYNC_THREAD),
@@ -172,17 +172,17 @@ fn a_leader_whose_syncs_hang_is_replaced_when_idle_and_under_load() {
     let hang_leader = || {
         let leader = nodes.await_ok();
         let begun = Instant::now();
-        let _hanging = hang_syncs(&nodes.cluster.process(leader));
+        let _hanging = hang_syncs(&nodes.cluster.pid(leader));
         nodes.assert_failover(leader, DISK, DISK);
         crate::report(&format!("syncs hang: replaced and reported in {:.1?}", begun.elapsed()));
     };
     hang_leader();
     nodes.await_ok();
-    let load = Load::start(&nodes.cluster);
-    load.await_more(50);
+    let load = LoadGenerator::start(&nodes.cluster);
+    load.await_replies(50);
     hang_leader();
     nodes.await_ok();
-    load.judge(&nodes.cluster);
+    load.stop_and_verify(&nodes.cluster);
 }
 
 /// A standalone server under a service manager that expects keep-alives.
@@ -200,7 +200,8 @@ impl Supervised {
         let manager = UnixDatagram::bind(&socket).unwrap();
         let admin = free_address();
         let prelude = format!("export NOTIFY_SOCKET={} WATCHDOG_USEC=2000000", socket.display());
-        let server = TestServer::new().set("admin-address", &admin).start_after(&prelude, &[]);
+        let server =
+            TestServer::new().set("admin-address", &admin).start_with_shell_prelude(&prelude, &[]);
         await_ready(&admin);
         Supervised { server, admin, manager, _directory: directory }
     }
@@ -235,11 +236,11 @@ fn a_stalled_standalone_server_is_not_ready_and_sends_no_keep_alives() {
         drop(frozen);
         await_ready(admin);
     }
-    assert_eq!(server.client().info("aryavarth_stalls"), "3");
+    assert_eq!(server.client().info_field("aryavarth_stalls"), "3");
     // A job intended for a frozen thread is picked up by another thread of the pool.
     for name in ["aryavarth-job-0", "aryavarth-job-1", "aryavarth-job-2"] {
         let _frozen = freeze(&process, name);
-        (0..4).for_each(|_| assert_eq!(ask(&mut server.client(), "KEYS *"), "[]"));
+        (0..4).for_each(|_| assert_eq!(run_command(&mut server.client(), "KEYS *"), "[]"));
     }
 }
 
@@ -251,13 +252,13 @@ fn neither_an_endless_script_nor_a_pause_of_the_process_is_a_stall() {
     let mut scripting = server.client();
     scripting.send(&["EVAL", "while true do end", "0"]).unwrap();
     std::thread::sleep(BEYOND_LIMIT);
-    assert_eq!(ask(&mut server.client(), "SCRIPT KILL"), "OK");
+    assert_eq!(run_command(&mut server.client(), "SCRIPT KILL"), "OK");
     let process = server.process_id().to_string();
     send_signal(&process, "-STOP");
     std::thread::sleep(BEYOND_LIMIT);
     send_signal(&process, "-CONT");
     assert!(supervised.sends_keep_alive_within(TIMEOUT));
-    assert_eq!(server.client().info("aryavarth_stalls"), "0");
+    assert_eq!(server.client().info_field("aryavarth_stalls"), "0");
 }
 
 /// Starts a server whose standard error, or whose `logfile`, is a pipe. Returns the unread end of the pipe.
@@ -269,7 +270,9 @@ fn start_with_log_pipe(is_logfile: bool) -> (TestServer, std::fs::File) {
     let pipe = std::fs::File::options().read(true).write(true).open(&path).unwrap();
     match is_logfile {
         true => (server.set("logfile", path.display()).start(), pipe),
-        false => (server.start_after(&format!("exec 2>{}", path.display()), &[]), pipe),
+        false => {
+            (server.start_with_shell_prelude(&format!("exec 2>{}", path.display()), &[]), pipe)
+        }
     }
 }
 
@@ -278,12 +281,12 @@ fn start_with_log_pipe(is_logfile: bool) -> (TestServer, std::fs::File) {
 fn overflow_log(client: &mut Connection) {
     let script =
         "redis.log(redis.LOG_WARNING, string.rep('x', 1000)) return redis.call('INCR', 'n')";
-    let before = client.info("aryavarth_log_dropped_lines");
+    let before = client.info_field("aryavarth_log_dropped_lines");
     eventually("lines are dropped", || {
         for _ in 0..200 {
-            assert!(matches!(client.ask(&["EVAL", script, "0"]).unwrap(), Reply::Integer(_)));
+            assert!(matches!(client.query(&["EVAL", script, "0"]).unwrap(), Reply::Integer(_)));
         }
-        client.info("aryavarth_log_dropped_lines") != before
+        client.info_field("aryavarth_log_dropped_lines") != before
     });
 }
 
@@ -293,7 +296,7 @@ fn a_blocked_log_stops_neither_writes_nor_the_shutdown_and_reports_its_losses() 
         let (server, pipe) = start_with_log_pipe(is_logfile);
         let mut client = server.client();
         overflow_log(&mut client);
-        let dropped = client.info("aryavarth_log_dropped_lines");
+        let dropped = client.info_field("aryavarth_log_dropped_lines");
         let mut lines = BufReader::new(&pipe).lines().map(Result::unwrap);
         let report = lines.find(|line| line.contains("log lines dropped")).unwrap();
         assert!(report.ends_with(&format!("lines={dropped}")), "{dropped}: {report}");

@@ -10,10 +10,10 @@ use aryavarth_testkit::{TIMEOUT, TestCluster, Timeouts};
 use aryavarth_topology::Slot;
 
 use crate::balance::{
-    assert_filled, fill, imbalance_of_bytes, imbalance_of_led_slots, insist, is_measured,
-    keys_before, status,
+    assert_filled, fill, imbalance_of_bytes, imbalance_of_led_slots, is_stable_with_known_sizes,
+    keys_below_slot, retry_until_answered, status,
 };
-use crate::load::Load;
+use crate::load::LoadGenerator;
 use crate::report;
 
 const NODES: usize = 30;
@@ -32,38 +32,38 @@ const REST: Duration = Duration::from_secs(20);
 #[test]
 #[ignore = "needs the whole machine"]
 fn thirty_nodes_grow_lose_a_zone_and_shrink() {
-    let mut cluster = TestCluster::plan(NODES, None)
+    let mut cluster = TestCluster::new_unstarted(NODES, None)
         .timeouts(Timeouts::Medium)
-        .on(Network::new(NODES))
-        .with(SETTINGS)
-        .losing_after("30s");
+        .on_network(Network::new(NODES))
+        .with_args(SETTINGS)
+        .node_lost_after("30s");
     for node in 0..NODES {
         cluster.configure(node, &["--zone", &format!("zone-{}", node % ZONES)]);
     }
     let begun = Instant::now();
-    (0..ZONES).for_each(|node| cluster.run(node));
-    let mut keys = keys_before(Slot::COUNT, KEYS);
+    (0..ZONES).for_each(|node| cluster.start_node(node));
+    let mut keys = keys_below_slot(Slot::COUNT, KEYS);
     std::thread::scope(|scope| {
         keys.chunks(KEYS / 40)
             .for_each(|part| _ = scope.spawn(|| fill(&cluster, part, VALUE_LENGTH)));
     });
-    await_rest(&cluster, &Vec::from_iter(0..ZONES), begun);
+    await_stable(&cluster, &Vec::from_iter(0..ZONES), begun);
 
-    let load = Load::light(&cluster, PAUSE);
+    let load = LoadGenerator::start_light(&cluster, PAUSE);
     let (stop, stopped) = mpsc::channel::<()>();
     let (acknowledge, acknowledged) = mpsc::channel();
-    let mut client = Client::impatient(cluster.addresses());
+    let mut client = Client::with_short_timeouts(cluster.addresses());
     // This background writer keeps creating new keys, so that all shards receive writes.
     let writer = cluster.spawn(move || {
         let goes_on = |_: &u64| stopped.recv_timeout(PAUSE / 4) == Err(RecvTimeoutError::Timeout);
         for key in (0..).take_while(goes_on).map(|number| format!("new:{number}")) {
             let begun = Instant::now();
-            insist(&mut client, &["SET", &key, &format!("{key:VALUE_LENGTH$}")]);
+            retry_until_answered(&mut client, &["SET", &key, &format!("{key:VALUE_LENGTH$}")]);
             acknowledge.send((key, begun.elapsed())).unwrap();
         }
     });
     let mut end_phase = |cluster: &TestCluster, nodes: &[usize], begun| {
-        await_rest(cluster, nodes, begun);
+        await_stable(cluster, nodes, begun);
         let (written, mut took): (Vec<_>, Vec<_>) = acknowledged.try_iter().unzip();
         took.sort_unstable();
         let [median, slow, slowest] = [50, 99, 100].map(|it| took[(took.len() - 1) * it / 100]);
@@ -75,7 +75,7 @@ fn thirty_nodes_grow_lose_a_zone_and_shrink() {
     };
 
     let begun = Instant::now();
-    (ZONES..NODES).for_each(|node| cluster.run(node));
+    (ZONES..NODES).for_each(|node| cluster.start_node(node));
     end_phase(&cluster, &Vec::from_iter(0..NODES), begun);
 
     let (lost, left): (Vec<_>, Vec<_>) = (0..NODES).partition(|node| node % ZONES == 0);
@@ -91,21 +91,21 @@ fn thirty_nodes_grow_lose_a_zone_and_shrink() {
     leaving.iter().for_each(|node| cluster.allow_exit(*node));
     let begun = Instant::now();
     for id in ids {
-        let (code, said) = cluster.operate(staying[0], &["remove", &id]);
+        let (code, said) = cluster.run_cluster_command(staying[0], &["remove", &id]);
         assert_eq!(code, Some(0), "{said}");
     }
     end_phase(&cluster, staying, begun);
-    leaving.iter().for_each(|node| _ = cluster.await_end(*node));
+    leaving.iter().for_each(|node| _ = cluster.await_exit(*node));
 
     drop(stop);
     writer.join().unwrap();
-    load.judge(&cluster);
+    load.stop_and_verify(&cluster);
     assert_filled(&cluster, &keys, VALUE_LENGTH);
 }
 
 /// Waits until the cluster consists of `nodes` and is stable, then checks that replicas and leaders
 /// are well distributed.
-fn await_rest(cluster: &TestCluster, nodes: &[usize], begun: Instant) {
+fn await_stable(cluster: &TestCluster, nodes: &[usize], begun: Instant) {
     let mut last = None;
     let mut since = Instant::now();
     let status = loop {
@@ -115,7 +115,7 @@ fn await_rest(cluster: &TestCluster, nodes: &[usize], begun: Instant) {
         let now = Some((status.epoch, Vec::from_iter(status.shards.iter().map(|it| it.leader))));
         if now != last || status.nodes.len() != nodes.len() {
             (last, since) = (now, Instant::now());
-        } else if since.elapsed() >= REST && is_measured(&status) {
+        } else if since.elapsed() >= REST && is_stable_with_known_sizes(&status) {
             break status;
         }
     };
@@ -140,8 +140,7 @@ fn await_rest(cluster: &TestCluster, nodes: &[usize], begun: Instant) {
 }
 
 fn private_kibibytes(cluster: &TestCluster, node: usize) -> u64 {
-    let status =
-        std::fs::read_to_string(format!("/proc/{}/status", cluster.process(node))).unwrap();
+    let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(node))).unwrap();
     status
         .split_whitespace()
         .skip_while(|word| *word != "RssAnon:")

@@ -33,7 +33,7 @@ fn write(addresses: Vec<String>) {
                 (address, connection)
             });
             connection.send_all(&transaction).unwrap();
-            let replies = (0..transaction.len()).map(|at| match connection.reply() {
+            let replies = (0..transaction.len()).map(|at| match connection.read_reply() {
                 Ok(reply) => reply,
                 Err(error) => panic!("{address}: transaction {number}, reply {at}: {error}"),
             });
@@ -51,7 +51,7 @@ fn write(addresses: Vec<String>) {
 /// one key, it must be visible in all the others.
 fn read(address: &str, stop: &AtomicBool) {
     let mut connection = Connection::open(address).unwrap();
-    let begun = connection.ask(&["READONLY", "MAXSTALENESS", "60000"]).unwrap();
+    let begun = connection.query(&["READONLY", "MAXSTALENESS", "60000"]).unwrap();
     assert_eq!(begun, Reply::Simple("OK".to_owned()));
     let keys: Vec<String> = (0..KEYS).chain((0..KEYS).rev()).map(key).collect();
     let reads: Vec<Vec<&str>> = keys.iter().map(|key| vec!["GET", key]).collect();
@@ -59,12 +59,12 @@ fn read(address: &str, stop: &AtomicBool) {
     while !stop.load(Ordering::Relaxed) {
         connection.send_all(&reads).unwrap();
         for key in &keys {
-            let seen = match connection.reply().unwrap() {
+            let seen = match connection.read_reply().unwrap() {
                 Reply::Null => 0,
                 // The node temporarily cannot tell how stale its replica is, so it rejected the
                 // read.
                 Reply::Error(_) => continue,
-                reply => reply.value().unwrap(),
+                reply => reply.as_u64().unwrap(),
             };
             assert!(seen >= newest, "{address}: {key} has {seen}, another key had {newest}");
             newest = seen;
@@ -93,8 +93,8 @@ fn reads_in_a_row_see_whole_transactions_at_each_node() {
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
-fn transactions_go_on_while_the_leadership_of_their_shard_moves() {
-    let cluster = TestCluster::plan(3, 1).timeouts(Timeouts::Short).begun();
+fn transactions_continue_during_leadership_transfers() {
+    let cluster = TestCluster::new_unstarted(3, 1).timeouts(Timeouts::Short).start_all();
     let ids: Vec<String> = (0..3).map(|node| cluster.id(node).to_string()).collect();
     let addresses = cluster.addresses();
     let writer = cluster.spawn(move || write(addresses));
@@ -105,7 +105,7 @@ fn transactions_go_on_while_the_leadership_of_their_shard_moves() {
             break;
         }
         // A leadership transfer may time out on a busy machine, so failures are tolerated.
-        let (code, _) = cluster.operate(0, &["transfer", "all", id]);
+        let (code, _) = cluster.run_cluster_command(0, &["transfer", "all", id]);
         moved += usize::from(code == Some(0));
         std::thread::sleep(Duration::from_millis(100));
     }

@@ -8,14 +8,20 @@ use aryavarth_testkit::{TestCluster, Timeouts, eventually, eventually_some, free
 use serde_json::Value;
 
 /// Formats the problems in a cluster status, one per line, each with its suggested action.
-pub fn problems(status: &Value) -> String {
+pub fn format_problems(status: &Value) -> String {
     let problems = status["problems"].as_array().unwrap().iter();
     problems.map(|problem| format!("{} -> {}\n", problem["what"], problem["action"])).collect()
 }
 
 /// Waits until node `asked` reports node `id` as unreachable because of `cause`, with advice that
 /// contains `remedy`.
-pub fn await_cause(cluster: &TestCluster, asked: usize, id: u64, cause: &str, remedy: &str) {
+pub fn await_unreachable_cause(
+    cluster: &TestCluster,
+    asked: usize,
+    id: u64,
+    cause: &str,
+    remedy: &str,
+) {
     cluster.await_status(asked, &format!("node {id} is not reported as {cause}"), |status| {
         let mut diagnoses = status["unreachable"].as_array().into_iter().flatten();
         let is_advised = |line: &str| {
@@ -23,7 +29,7 @@ pub fn await_cause(cluster: &TestCluster, asked: usize, id: u64, cause: &str, re
                 && line.split_once(" -> ").is_some_and(|(_, advice)| advice.contains(remedy))
         };
         diagnoses.any(|it| it["node"] == id && it["cause"] == cause)
-            && problems(status).lines().any(is_advised)
+            && format_problems(status).lines().any(is_advised)
     });
 }
 
@@ -32,7 +38,7 @@ pub fn await_no_problems(cluster: &TestCluster) {
     for node in 0..3 {
         cluster.await_status(node, "problems remain", |status| {
             status["state"] == "ok"
-                && problems(status).is_empty()
+                && format_problems(status).is_empty()
                 && status["unreachable"].is_null()
         });
     }
@@ -56,37 +62,37 @@ pub fn http_get(address: &str, path: &str) -> String {
 }
 
 fn plan() -> TestCluster {
-    TestCluster::plan(3, 1).timeouts(Timeouts::Shipped).losing_after("1h")
+    TestCluster::new_unstarted(3, 1).timeouts(Timeouts::Shipped).node_lost_after("1h")
 }
 
 fn wipe(cluster: &mut TestCluster, node: usize) {
     cluster.kill(node);
-    std::fs::remove_dir_all(cluster.store(node)).unwrap();
+    std::fs::remove_dir_all(cluster.store_path(node)).unwrap();
 }
 
 fn remove_as_lost(cluster: &TestCluster, asked: usize, id: u64) {
     eventually("the node is removed", || {
-        cluster.operate(asked, &["remove", &id.to_string(), "--lost"]).0 == Some(0)
+        cluster.run_cluster_command(asked, &["remove", &id.to_string(), "--lost"]).0 == Some(0)
     });
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_frozen_node_a_stopped_node_and_a_foreign_program_have_different_causes() {
-    let mut cluster = plan().begun();
+    let mut cluster = plan().start_all();
     let id = cluster.id(2);
     cluster.signal(2, "-STOP");
-    await_cause(&cluster, 0, id, "no-answer", "not frozen");
+    await_unreachable_cause(&cluster, 0, id, "no-answer", "not frozen");
     cluster.kill(2);
-    await_cause(&cluster, 1, id, "connection-refused", "start it again");
-    let listener = TcpListener::bind(cluster.peer(2)).unwrap();
+    await_unreachable_cause(&cluster, 1, id, "connection-refused", "start it again");
+    let listener = TcpListener::bind(cluster.peer_address(2)).unwrap();
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
             let _ = stream.write_all(b"HTTP/1.1 400 \x1b[31mhostile\r\n\r\n");
             let _ = std::io::copy(&mut stream, &mut std::io::sink());
         }
     });
-    await_cause(&cluster, 0, id, "not-a-node", "stop that program");
+    await_unreachable_cause(&cluster, 0, id, "not-a-node", "stop that program");
     assert!(!cluster.status(0).unwrap().to_string().contains("hostile"));
 }
 
@@ -95,20 +101,21 @@ fn a_frozen_node_a_stopped_node_and_a_foreign_program_have_different_causes() {
 fn a_wiped_volume_is_reported_with_the_command_that_heals_the_cluster() {
     let mut cluster = plan();
     let admin = add_admin_endpoint(&mut cluster, 0);
-    let mut cluster = cluster.begun();
+    let mut cluster = cluster.start_all();
     let id = cluster.id(2);
     let remedy = format!("run `aryavarth cluster remove {id} --lost`");
     wipe(&mut cluster, 2);
     // Start the wiped node without `join`, so that it has no peer to contact and stays idle.
-    let mut idle = cluster.serve(&cluster.store(2), cluster.address(2), cluster.peer(2));
+    let mut idle =
+        cluster.serve_command(&cluster.store_path(2), cluster.address(2), cluster.peer_address(2));
     let idle = cluster.start_command(2, &mut idle);
-    await_cause(&cluster, 0, id, "no-cluster", &remedy);
+    await_unreachable_cause(&cluster, 0, id, "no-cluster", &remedy);
     drop(idle);
-    await_cause(&cluster, 0, id, "connection-refused", "start it again");
+    await_unreachable_cause(&cluster, 0, id, "connection-refused", "start it again");
 
-    cluster.run(2);
-    (0..2).for_each(|asked| await_cause(&cluster, asked, id, "no-cluster", &remedy));
-    let (_, text) = cluster.operate(1, &["status"]);
+    cluster.start_node(2);
+    (0..2).for_each(|asked| await_unreachable_cause(&cluster, asked, id, "no-cluster", &remedy));
+    let (_, text) = cluster.run_cluster_command(1, &["status"]);
     assert!(text.contains("empty data directory") && text.contains(&remedy), "{text}");
     let series = format!("aryavarth_cluster_unreachable{{node=\"{id}\",cause=\"no-cluster\"}} 1");
     eventually("the cause is a metric", || http_get(&admin, "/metrics").contains(&series));
@@ -122,19 +129,20 @@ fn a_wiped_volume_is_reported_with_the_command_that_heals_the_cluster() {
 fn a_wrong_secret_is_reported_on_both_sides_and_corrected_by_a_reload() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("secret");
-    let mut cluster = plan().begun();
+    let mut cluster = plan().start_all();
     let first = cluster.id(0);
     let id = cluster.id(2);
     cluster.kill(2);
     std::fs::write(&file, "the secret of another cluster").unwrap();
     cluster.configure(2, &["--cluster-secret-file", file.to_str().unwrap()]);
-    cluster.run(2);
-    await_cause(&cluster, 0, id, "wrong-secret", "cluster-secret-file");
+    cluster.start_node(2);
+    await_unreachable_cause(&cluster, 0, id, "wrong-secret", "cluster-secret-file");
     // The misconfigured node has no quorum, but it must not suggest a recovery, which would split
     // the cluster.
-    await_cause(&cluster, 2, first, "wrong-secret", "cluster-secret-file");
+    await_unreachable_cause(&cluster, 2, first, "wrong-secret", "cluster-secret-file");
     let advice = eventually_some("both other nodes are diagnosed", || {
-        Some(problems(&cluster.status(2)?)).filter(|it| it.matches("secret differs").count() == 2)
+        Some(format_problems(&cluster.status(2)?))
+            .filter(|it| it.matches("secret differs").count() == 2)
     });
     assert!(!advice.contains("cluster recover") && !advice.contains("--lost"), "{advice}");
     std::fs::write(&file, "the secret of all tests").unwrap();
@@ -144,21 +152,22 @@ fn a_wrong_secret_is_reported_on_both_sides_and_corrected_by_a_reload() {
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
-fn the_survivors_report_a_second_cluster_that_was_founded_on_a_wiped_volume() {
-    let mut cluster = plan().begun();
+fn the_survivors_report_a_second_cluster_bootstrapped_on_a_wiped_volume() {
+    let mut cluster = plan().start_all();
     let id = cluster.id(0);
     wipe(&mut cluster, 0);
     // The first node of a test cluster always runs with `--init`, so it bootstraps a second
     // cluster. It exits once the survivors contact it.
     cluster.start_process(0);
     cluster.allow_exit(0);
-    assert_eq!(cluster.await_end(0), Some(14));
+    assert_eq!(cluster.await_exit(0), Some(14));
     let remedy = format!("run `aryavarth cluster remove {id} --lost`");
-    (1..3).for_each(|asked| await_cause(&cluster, asked, id, "another-cluster", &remedy));
+    (1..3)
+        .for_each(|asked| await_unreachable_cause(&cluster, asked, id, "another-cluster", &remedy));
 
-    std::fs::remove_dir_all(cluster.store(0)).unwrap();
+    std::fs::remove_dir_all(cluster.store_path(0)).unwrap();
     remove_as_lost(&cluster, 1, id);
-    cluster.set_join(Some(cluster.peer(1).to_owned()));
-    cluster.run(0);
+    cluster.set_join(Some(cluster.peer_address(1).to_owned()));
+    cluster.start_node(0);
     await_no_problems(&cluster);
 }

@@ -7,8 +7,8 @@ use aryavarth_testkit::cluster::Client;
 use aryavarth_testkit::{TIMEOUT, TestCluster, Timeouts};
 use aryavarth_topology::ClusterVersion;
 
-use crate::all_types::{contents, fill};
-use crate::load::Load;
+use crate::all_types::{read_all_types, write_all_types};
+use crate::load::LoadGenerator;
 
 /// The exit code of a rejected command, and of a node that is not allowed to run.
 const REFUSED: Option<i32> = Some(14);
@@ -19,7 +19,7 @@ const OLD: u16 = NEW - 1;
 /// A cluster that is being upgraded under load and contains values of all data types.
 struct Upgrade {
     cluster: TestCluster,
-    load: Load,
+    load: LoadGenerator,
     /// Indexes of the nodes that are currently cluster members.
     nodes: [usize; 3],
     /// The key prefix of each set of values written so far, paired with the contents read back at
@@ -38,7 +38,7 @@ impl Upgrade {
                 false => assert_eq!(self.cluster.stop(node), Some(0)),
             }
             self.load.await_all_written(TIMEOUT);
-            self.cluster.run(node);
+            self.cluster.start_node(node);
             self.cluster.await_healthy();
             self.lead_with(node);
             self.write_values();
@@ -50,11 +50,11 @@ impl Upgrade {
     fn replace_node(&mut self, version: u16) {
         self.cluster.set_cluster_version(version);
         let old = self.nodes[2];
-        let new = self.cluster.add();
+        let new = self.cluster.add_node();
         self.lead_with(self.nodes[0]);
         self.cluster.allow_exit(old);
         self.operate(&["remove", &self.cluster.id(old).to_string()]);
-        self.cluster.await_end(old);
+        self.cluster.await_exit(old);
         self.cluster.await_healthy();
         self.nodes[2] = new;
         self.lead_with(new);
@@ -65,15 +65,18 @@ impl Upgrade {
         self.operate(&["transfer", "all", &self.cluster.id(node).to_string()]);
         self.load.await_all_written(TIMEOUT);
         for (prefix, expected) in &self.written {
-            assert_eq!(contents(&mut Client::new(self.cluster.running()), prefix), *expected);
+            assert_eq!(
+                read_all_types(&mut Client::new(self.cluster.running_addresses()), prefix),
+                *expected
+            );
         }
     }
 
     fn write_values(&mut self) {
         let prefix = self.written.len().to_string();
-        let mut client = Client::new(self.cluster.running());
-        fill(&mut client, &prefix);
-        let read = contents(&mut client, &prefix);
+        let mut client = Client::new(self.cluster.running_addresses());
+        write_all_types(&mut client, &prefix);
+        let read = read_all_types(&mut client, &prefix);
         self.written.push((prefix, read));
     }
 
@@ -82,7 +85,7 @@ impl Upgrade {
     fn operate(&self, words: &[&str]) -> String {
         let mut said = String::new();
         for _ in 0..5 {
-            match self.cluster.operate(self.nodes[0], words) {
+            match self.cluster.run_cluster_command(self.nodes[0], words) {
                 (Some(0), output) => return output,
                 (_, output) => said = output,
             }
@@ -100,8 +103,8 @@ impl Upgrade {
 
 fn upgrade_go_back_and_finalize(mut cluster: TestCluster) {
     cluster.set_cluster_version(OLD);
-    let cluster = cluster.begun();
-    let load = Load::start(&cluster);
+    let cluster = cluster.start_all();
+    let load = LoadGenerator::start(&cluster);
     let mut upgrade = Upgrade { cluster, load, nodes: [0, 1, 2], written: Vec::new() };
     upgrade.write_values();
     assert!(upgrade.operate(&["finalize"]).contains("nothing to finalize"));
@@ -109,7 +112,7 @@ fn upgrade_go_back_and_finalize(mut cluster: TestCluster) {
     upgrade.roll_to(NEW);
     upgrade.replace_node(OLD);
     upgrade.await_upgraded(2);
-    let (code, said) = upgrade.cluster.operate(0, &["finalize"]);
+    let (code, said) = upgrade.cluster.run_cluster_command(0, &["finalize"]);
     assert!(code == REFUSED && said.contains("first upgrade node 4"), "{said}");
 
     upgrade.roll_to(OLD);
@@ -130,27 +133,29 @@ fn upgrade_go_back_and_finalize(mut cluster: TestCluster) {
         cluster.kill(node);
         cluster.set_cluster_version(OLD);
         cluster.start_process(node);
-        assert_eq!(cluster.await_end(node), REFUSED);
+        assert_eq!(cluster.await_exit(node), REFUSED);
         assert_eq!(cluster.count_in_log(node, "this release is too old"), 1);
         cluster.set_cluster_version(NEW);
-        cluster.run(node);
+        cluster.start_node(node);
         cluster.await_healthy();
     }
-    load.judge(&cluster);
+    load.stop_and_verify(&cluster);
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_sharded_cluster_is_upgraded_under_load() {
-    upgrade_go_back_and_finalize(TestCluster::plan(3, 3).timeouts(Timeouts::Short));
+    upgrade_go_back_and_finalize(TestCluster::new_unstarted(3, 3).timeouts(Timeouts::Short));
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_replicated_server_is_upgraded_under_load() {
-    upgrade_go_back_and_finalize(TestCluster::plan(3, None).timeouts(Timeouts::Short).with(&[
-        "--replicated",
-        "--changes-keep",
-        "1h",
-    ]));
+    upgrade_go_back_and_finalize(
+        TestCluster::new_unstarted(3, None).timeouts(Timeouts::Short).with_args(&[
+            "--replicated",
+            "--changes-keep",
+            "1h",
+        ]),
+    );
 }

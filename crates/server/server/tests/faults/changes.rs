@@ -4,15 +4,15 @@
 use std::time::Duration;
 
 use aryavarth::disk::sim::SimDisk;
-use aryavarth_settings::{Bytes, EvictionPolicy, Span};
+use aryavarth_settings::{Bytes, EvictionPolicy, TimeSpan};
 use redis::{Connection, RedisResult, Value};
 
-use crate::machine::{Machine, code, run};
+use crate::machine::{SimDiskServer, error_code, run};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
-fn start(disk: &SimDisk, keep: Duration) -> Machine {
-    Machine::start_with(disk, |config| config.changes_keep = Span(keep))
+fn start(disk: &SimDisk, keep: Duration) -> SimDiskServer {
+    SimDiskServer::start_with(disk, |config| config.changes_keep = TimeSpan(keep))
 }
 
 fn words(value: &Value) -> String {
@@ -52,7 +52,7 @@ fn now(client: &mut Connection) -> String {
 
 #[track_caller]
 fn assert_lost(client: &mut Connection, position: &str) {
-    assert_eq!(code(&changes(client, position).unwrap_err()), "CHANGESLOST");
+    assert_eq!(error_code(&changes(client, position).unwrap_err()), "CHANGESLOST");
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn data_and_changes_agree_after_a_crash_at_any_call() {
         if !has_crashed {
             return assert!(call > 10);
         }
-        for plan in disk.plans() {
+        for plan in disk.crash_plans() {
             let machine = start(&disk.crashed_image(plan), HOUR);
             let mut client = machine.client();
             let what = format!("call {call}, {plan:?}");
@@ -82,7 +82,11 @@ fn data_and_changes_agree_after_a_crash_at_any_call() {
             assert_eq!(found, all[..found.len()], "{what}");
             if let Err(error) = end {
                 // Only `SWAPDB` may leave a gap, because it is not part of an atomic write batch.
-                assert_eq!((&*code(&error), all[found.len()]), ("CHANGESLOST", all[2]), "{what}");
+                assert_eq!(
+                    (&*error_code(&error), all[found.len()]),
+                    ("CHANGESLOST", all[2]),
+                    "{what}"
+                );
                 continue;
             }
             let mut number = |database| {
@@ -216,8 +220,8 @@ fn a_full_disk_accepts_removals_and_reports_their_gap() {
 #[test]
 fn changes_do_not_count_for_maxmemory() {
     let disk = SimDisk::new();
-    let machine = Machine::start_with(&disk, |config| {
-        config.changes_keep = Span(HOUR);
+    let machine = SimDiskServer::start_with(&disk, |config| {
+        config.changes_keep = TimeSpan(HOUR);
         (config.maxmemory, config.maxmemory_policy) =
             (Bytes(200 << 10), EvictionPolicy::AllKeysLru);
     });

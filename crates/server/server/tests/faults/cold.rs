@@ -4,9 +4,9 @@
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, Snapshot};
 use aryavarth_settings::Bytes;
-use aryavarth_testkit::{Connection, Reply, eventually, request};
+use aryavarth_testkit::{Connection, Reply, encode_request, eventually};
 
-use crate::machine::Machine;
+use crate::machine::SimDiskServer;
 
 const WORKERS: &str = "aryavarth-io";
 const OWNERS: usize = 8;
@@ -15,7 +15,7 @@ struct Cold {
     /// Held to suspend compression and defragmentation, which would load pages and move records.
     _snapshot: Snapshot,
     disk: SimDisk,
-    machine: Machine,
+    machine: SimDiskServer,
     client: Connection,
 }
 
@@ -24,10 +24,10 @@ impl Cold {
     /// collections whose records are interleaved in the log.
     fn start() -> Cold {
         let disk = SimDisk::new();
-        let machine = Machine::start_with(&disk, |config| {
+        let machine = SimDiskServer::start_with(&disk, |config| {
             (config.durability, config.memory_budget) = (Durability::Os, Bytes(1));
         });
-        let client = Connection::at_socket(machine.socket()).unwrap();
+        let client = Connection::open_unix(machine.socket()).unwrap();
         let _snapshot = machine.server().data.snapshot().unwrap();
         let mut cold = Cold { _snapshot, disk, machine, client };
         let filler = "x".repeat(600);
@@ -49,7 +49,8 @@ impl Cold {
     fn send(&mut self, lines: &[impl AsRef<str>]) -> Vec<Reply> {
         let words = |line: &str| line.split(' ').map(|it| it.replace('_', " ").into()).collect();
         let requests = lines.iter().map(|line| words(line.as_ref()));
-        let bytes: Vec<u8> = requests.flat_map(|words: Vec<Vec<u8>>| request(&words)).collect();
+        let bytes: Vec<u8> =
+            requests.flat_map(|words: Vec<Vec<u8>>| encode_request(&words)).collect();
         self.client.exchange(&bytes, lines.len())
     }
 
@@ -110,13 +111,14 @@ fn many_clients_get_their_own_values_from_shared_fetches() {
     let filler = |number| format!("SET filler:{number} {}", "x".repeat(50_000));
     cold.send(&(0..240).map(filler).collect::<Vec<_>>());
     cold.send(&["CONFIG SET memory-budget 6mb"]);
-    eventually("reads are direct", || cold.machine.server().data.reads_directly());
-    let connect = |number| (number, Connection::at_socket(cold.machine.socket()).unwrap());
+    eventually("reads are direct", || cold.machine.server().data.uses_direct_io());
+    let connect = |number| (number, Connection::open_unix(cold.machine.socket()).unwrap());
     let mut clients: Vec<_> = (10..50).map(connect).collect();
     let before = cold.disk.cold_reads_of(WORKERS);
     cold.disk.evict_pages();
     for (number, client) in &mut clients {
-        client.exchange(&request(&["GET".into(), format!("value:{number}").into_bytes()]), 0);
+        client
+            .exchange(&encode_request(&["GET".into(), format!("value:{number}").into_bytes()]), 0);
     }
     for (number, client) in &mut clients {
         assert_eq!(client.exchange(&[], 1), [Reply::Bulk(value(*number).into())]);
@@ -125,7 +127,7 @@ fn many_clients_get_their_own_values_from_shared_fetches() {
 }
 
 #[test]
-fn keys_are_drawn_and_scanned_without_a_wait() {
+fn randomkey_and_scan_do_not_block_a_worker() {
     let mut cold = Cold::start();
     let before = cold.disk.cold_reads_of(WORKERS);
     cold.disk.evict_pages();
@@ -190,15 +192,18 @@ fn a_transaction_that_runs_again_keeps_its_watch_and_its_database() {
 #[test]
 fn attempts_leave_no_trace_in_events_and_statistics() {
     let mut cold = Cold::start();
-    let mut listener = Connection::at_socket(cold.machine.socket()).unwrap();
-    listener.exchange(&request(&["SUBSCRIBE", "__keyevent@0__:incrby", "news"].map(Vec::from)), 2);
+    let mut listener = Connection::open_unix(cold.machine.socket()).unwrap();
+    listener.exchange(
+        &encode_request(&["SUBSCRIBE", "__keyevent@0__:incrby", "news"].map(Vec::from)),
+        2,
+    );
     cold.send(&["CONFIG SET notify-keyspace-events EA", "CONFIG RESETSTAT"]);
     cold.send_cold(&["HGETALL hash:1"]);
-    assert_eq!(cold.machine.server().stats.counts().hits, 1);
+    assert_eq!(cold.machine.server().stats.server_totals().hits, 1);
     cold.send_cold(&["MULTI", "INCR n", "PUBLISH news first", "HVALS hash:2", "EXEC"]);
     cold.send(&["PUBLISH news last"]);
     let mut messages: Vec<String> =
-        (0..3).map(|_| format!("{:?}", listener.reply_or_end())).collect();
+        (0..3).map(|_| format!("{:?}", listener.read_reply_or_eof())).collect();
     messages.sort();
     messages.dedup();
     assert_eq!(messages.len(), 3, "{messages:?}");

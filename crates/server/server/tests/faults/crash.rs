@@ -12,7 +12,7 @@ use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, KvStore, Options};
 use redis::Value;
 
-use crate::machine::{DIRECTORY, Machine, connect, run};
+use crate::machine::{DIRECTORY, SimDiskServer, connect, run};
 
 const CLIENTS: usize = 4;
 const STEPS: u32 = 40;
@@ -85,7 +85,7 @@ fn check(image: &SimDisk, known: &[Known], what: &str) {
 /// whether the crash point was reached.
 fn crash_at(call: u64) -> bool {
     let disk = SimDisk::new();
-    let mut machine = Machine::start(&disk, Durability::Always);
+    let mut machine = SimDiskServer::start(&disk, Durability::Always);
     disk.crash_at(disk.calls() + call);
     let socket = machine.socket().to_owned();
     let clients: Vec<_> = (0..CLIENTS)
@@ -98,7 +98,7 @@ fn crash_at(call: u64) -> bool {
     let crashed = disk.is_crashed();
     machine.stop();
     if crashed {
-        for plan in disk.plans() {
+        for plan in disk.crash_plans() {
             check(&disk.crashed_image(plan), &known, &format!("call {call}, {plan:?}"));
         }
     }

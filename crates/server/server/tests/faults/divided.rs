@@ -5,8 +5,8 @@ use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;
 use redis::{Connection, Value};
 
-use crate::full_disk::fill;
-use crate::machine::{Machine, run};
+use crate::full_disk::fill_disk;
+use crate::machine::{SimDiskServer, run};
 
 /// Read commands that check both the index (lengths and ranks) and the records (contents).
 const READS: [&str; 12] = [
@@ -64,7 +64,7 @@ fn contents(client: &mut Connection) -> [Value; READS.len()] {
 #[test]
 fn a_crash_leaves_each_value_as_before_or_after_its_command() {
     let writes = writes();
-    let whole = Machine::start(&SimDisk::new(), Durability::Always);
+    let whole = SimDiskServer::start(&SimDisk::new(), Durability::Always);
     let client = &mut whole.client();
     let mut states = vec![contents(client)];
     for line in &writes {
@@ -74,7 +74,7 @@ fn a_crash_leaves_each_value_as_before_or_after_its_command() {
     let step = if std::env::var_os("ARYAVARTH_EXHAUSTIVE").is_some() { 1 } else { 5 };
     for call in (1..).step_by(step) {
         let disk = SimDisk::new();
-        let mut machine = Machine::start(&disk, Durability::Always);
+        let mut machine = SimDiskServer::start(&disk, Durability::Always);
         let client = &mut machine.client();
         disk.crash_at(disk.calls() + call);
         let Some(acknowledged) = writes.iter().position(|line| run(client, line).is_err()) else {
@@ -82,8 +82,8 @@ fn a_crash_leaves_each_value_as_before_or_after_its_command() {
             return;
         };
         machine.stop();
-        for plan in disk.plans() {
-            let restarted = Machine::start(&disk.crashed_image(plan), Durability::Always);
+        for plan in disk.crash_plans() {
+            let restarted = SimDiskServer::start(&disk.crashed_image(plan), Durability::Always);
             let found = contents(&mut restarted.client());
             assert!(
                 states[acknowledged..][..2].contains(&found),
@@ -98,14 +98,14 @@ fn a_crash_leaves_each_value_as_before_or_after_its_command() {
 fn elements_are_removed_on_a_full_disk() {
     let disk = SimDisk::new();
     disk.set_capacity(600 << 10);
-    let machine = Machine::start(&disk, Durability::Always);
+    let machine = SimDiskServer::start(&disk, Durability::Always);
     let client = &mut machine.client();
     for (start, element) in
         [("RPUSH list", " an-item-#"), ("HSET hash", " field-# #"), ("ZADD zset", " # member-#")]
     {
         run(client, &format!("{start}{}", many(0..600, element))).unwrap();
     }
-    fill(client, 100);
+    fill_disk(client, 100);
     for number in 0..600 {
         for line in [
             format!("LREM list 1 an-item-{number}"),

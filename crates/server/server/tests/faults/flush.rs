@@ -5,17 +5,18 @@ use aryavarth::Durability;
 use aryavarth::disk::sim::{CallKind, CrashPlan, SimDisk};
 use redis::Value;
 
-use crate::machine::{Machine, run};
+use crate::machine::{SimDiskServer, run};
 
 #[test]
 fn a_flush_of_small_values_is_durable_without_a_new_manifest() {
     for durability in [Durability::Always, Durability::Os] {
         let disk = SimDisk::new();
-        let machine = Machine::start(&disk, durability);
+        let machine = SimDiskServer::start(&disk, durability);
         let mut client = machine.client();
         let renames = || disk.trace().iter().filter(|call| call.kind == CallKind::Rename).count();
         let keys_after_power_cut = || {
-            let machine = Machine::start(&disk.crashed_image(CrashPlan::LoseUnsynced), durability);
+            let machine =
+                SimDiskServer::start(&disk.crashed_image(CrashPlan::LoseUnsynced), durability);
             run(&mut machine.client(), "DBSIZE").unwrap()
         };
         run(&mut client, "SET a 1").unwrap();

@@ -8,13 +8,13 @@ use aryavarth::disk::sim::SimDisk;
 use aryavarth_testkit::{TIMEOUT, eventually};
 use redis::{Connection, Value};
 
-use crate::machine::{Machine, code, run};
+use crate::machine::{SimDiskServer, error_code, run};
 
-pub fn fill(client: &mut Connection, length: usize) -> u32 {
+pub fn fill_disk(client: &mut Connection, length: usize) -> u32 {
     let value = "x".repeat(length);
     for number in 0..100_000 {
         if let Err(error) = run(client, &format!("SET filler:{number} {value}")) {
-            assert_eq!(code(&error), "MISCONF", "{error}");
+            assert_eq!(error_code(&error), "MISCONF", "{error}");
             return number;
         }
     }
@@ -22,19 +22,19 @@ pub fn fill(client: &mut Connection, length: usize) -> u32 {
 }
 
 #[test]
-fn reads_and_deletes_go_on_and_writes_resume() {
+fn reads_and_deletes_keep_working_and_writes_resume() {
     for durability in [Durability::Always, Durability::Os] {
         let disk = SimDisk::new();
         disk.set_capacity(600 << 10);
-        let mut machine = Machine::start(&disk, durability);
+        let mut machine = SimDiskServer::start(&disk, durability);
         let mut client = machine.client();
         run(&mut client, "SET kept 1").unwrap();
-        let stored = fill(&mut client, 1000);
+        let stored = fill_disk(&mut client, 1000);
         assert!(stored > 100, "only {stored} fitted");
         // Use a long value, because a short one might still fit.
         let long = "x".repeat(50_000);
         assert_eq!(
-            code(&run(&mut client, &format!("SET filler:0 {long}")).unwrap_err()),
+            error_code(&run(&mut client, &format!("SET filler:0 {long}")).unwrap_err()),
             "MISCONF"
         );
         assert_eq!(run(&mut client, "GET kept").unwrap(), Value::BulkString(b"1".to_vec()));
@@ -49,20 +49,22 @@ fn reads_and_deletes_go_on_and_writes_resume() {
         let refused = run(&mut client, "EXEC").unwrap_err();
         // The transaction is aborted before it runs if the disk was recently full. Otherwise it
         // fails when the log rejects the write.
-        assert!(["EXECABORT", "MISCONF"].contains(&code(&refused).as_str()), "{refused}");
+        assert!(["EXECABORT", "MISCONF"].contains(&error_code(&refused).as_str()), "{refused}");
         assert!(refused.to_string().contains("MISCONF"), "{refused}");
         assert_eq!(run(&mut client, "EXISTS kept").unwrap(), Value::Int(1));
         disk.set_capacity(100 << 20);
-        set_in_the_end(&mut client, "SET filler:0 y");
+        retry_until_stored(&mut client, "SET filler:0 y");
         assert_eq!(run(&mut client, "GET filler:0").unwrap(), Value::BulkString(b"y".to_vec()));
         machine.stop();
     }
 }
 
 /// Retries a write until the disk has space for it.
-fn set_in_the_end(client: &mut Connection, line: &str) {
+fn retry_until_stored(client: &mut Connection, line: &str) {
     eventually("writes resume", || {
-        run(client, line).inspect_err(|error| assert_eq!(code(error), "MISCONF", "{error}")).is_ok()
+        run(client, line)
+            .inspect_err(|error| assert_eq!(error_code(error), "MISCONF", "{error}"))
+            .is_ok()
     });
 }
 
@@ -79,10 +81,10 @@ fn clients_of_two_workers_empty_a_full_disk_together() {
     const CLIENTS: u32 = 4;
     let disk = SimDisk::new();
     disk.set_capacity(600 << 10);
-    let machine = Machine::start_with(&disk, |config| {
+    let machine = SimDiskServer::start_with(&disk, |config| {
         (config.durability, config.io_threads) = (Durability::Os, 2);
     });
-    let stored = fill(&mut machine.client(), 100);
+    let stored = fill_disk(&mut machine.client(), 100);
     std::thread::scope(|scope| {
         for start in 0..CLIENTS {
             let mut client = machine.client();
@@ -104,11 +106,11 @@ fn clients_of_two_workers_empty_a_full_disk_together() {
 fn flushall_waits_for_a_slow_reader() {
     let disk = SimDisk::new();
     disk.set_capacity(600 << 10);
-    let machine = Machine::start_with(&disk, |config| {
+    let machine = SimDiskServer::start_with(&disk, |config| {
         (config.durability, config.segment_size.0) = (Durability::Os, 4 << 20);
     });
     let mut client = machine.client();
-    fill(&mut client, 100);
+    fill_disk(&mut client, 100);
     let reader = machine.server().data.store_for_tests().reader();
     let flush = std::thread::spawn(move || run(&mut client, "FLUSHALL"));
     // Wait long enough for `FLUSHALL` to fail if it does not wait for the reader.
@@ -124,9 +126,9 @@ fn a_full_disk_is_emptied_by_deletes_and_by_flushall() {
     for durability in [Durability::Always, Durability::Os] {
         let disk = SimDisk::new();
         disk.set_capacity(3 << 20);
-        let mut machine = Machine::start(&disk, durability);
+        let mut machine = SimDiskServer::start(&disk, durability);
         let mut client = machine.client();
-        let stored = fill(&mut client, 1000);
+        let stored = fill_disk(&mut client, 1000);
         // Retry, because a segment that is sealed late may free enough space for one more filler
         // key.
         eventually("the disk counts as full", || {
@@ -140,11 +142,11 @@ fn a_full_disk_is_emptied_by_deletes_and_by_flushall() {
             }
         }
         assert_eq!(run(&mut client, "DBSIZE").unwrap(), Value::Int(0));
-        set_in_the_end(&mut client, &format!("SET filler:0 {}", "y".repeat(1000)));
-        fill(&mut client, 1000);
+        retry_until_stored(&mut client, &format!("SET filler:0 {}", "y".repeat(1000)));
+        fill_disk(&mut client, 1000);
         run(&mut client, "FLUSHALL").unwrap();
         assert_eq!(run(&mut client, "DBSIZE").unwrap(), Value::Int(0));
-        set_in_the_end(&mut client, &format!("SET filler:0 {}", "z".repeat(1000)));
+        retry_until_stored(&mut client, &format!("SET filler:0 {}", "z".repeat(1000)));
         // Wait for background compaction to reclaim the space.
         eventually("the disk has room", || info(&mut client, "aryavarth_disk_full") == "0");
         machine.stop();

@@ -11,7 +11,7 @@ use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;
 use aryavarth_testkit::{Connection, Reply, TestCluster, eventually, eventually_some};
 
-use crate::machine::Machine;
+use crate::machine::SimDiskServer;
 use crate::small_disk::SmallDisk;
 
 const CASES: &str = include_str!("full_disk_commands.txt");
@@ -25,7 +25,7 @@ struct Client(Connection);
 
 impl Client {
     fn ask(&mut self, line: &str) -> Reply {
-        self.0.ask(&line.split_whitespace().collect::<Vec<_>>()).unwrap()
+        self.0.query(&line.split_whitespace().collect::<Vec<_>>()).unwrap()
     }
 
     #[track_caller]
@@ -47,7 +47,7 @@ impl Client {
         self.0.send_all(&requests).unwrap();
         let mut has_stored = true;
         for line in lines {
-            if let Reply::Error(error) = self.0.reply().unwrap() {
+            if let Reply::Error(error) = self.0.read_reply().unwrap() {
                 assert!(error.starts_with("MISCONF"), "{line:.200}: {error}");
                 has_stored = false;
             }
@@ -252,7 +252,7 @@ fn try_all_commands(client: &mut Client) {
 fn try_scripts(client: &mut Client) {
     let store = "return redis.call('SET', 'of-script', string.rep('x', 5000))";
     let mut eval =
-        |first: &str| client.0.ask(&["EVAL", &format!("{first}\n{store}"), "0"]).unwrap();
+        |first: &str| client.0.query(&["EVAL", &format!("{first}\n{store}"), "0"]).unwrap();
     let refused = eval("");
     assert!(matches!(&refused, Reply::Error(it) if it.starts_with("MISCONF")), "{refused:?}");
     for first in ["redis.call('DEL', 'missing')", "#!lua flags=allow-oom"] {
@@ -277,8 +277,8 @@ fn drain_collections(client: &mut Client) {
                 .0
                 .send_all(&[vec!["SET", "produced", &value], remove.split(' ').collect()])
                 .unwrap();
-            client.0.reply().unwrap();
-            let reply = client.0.reply().unwrap();
+            client.0.read_reply().unwrap();
+            let reply = client.0.read_reply().unwrap();
             assert!(!reply.has_error(), "{remove}: {reply:?}");
         }
         client.await_space();
@@ -388,13 +388,13 @@ fn flush_small_keys(client: &mut Client) {
 fn on_single_server(durability: Durability, megabytes: u64, test: impl Fn(&mut Client)) {
     let disk = SimDisk::new();
     disk.set_capacity(megabytes << 20);
-    let machine = Machine::start_with(&disk, |config| {
+    let machine = SimDiskServer::start_with(&disk, |config| {
         config.durability = durability;
         // Let one segment hold all the data, as happens with the default segment size on a small
         // volume.
         config.segment_size.0 = 16 << 20;
     });
-    test(&mut Client(Connection::at_socket(machine.socket()).unwrap()));
+    test(&mut Client(Connection::open_unix(machine.socket()).unwrap()));
 }
 
 /// Runs `test` against the leader of three nodes with equally sized disks, and asserts that no
@@ -405,10 +405,10 @@ fn on_replicated_server(megabytes: u32, test: impl Fn(&mut Client)) {
 
 /// Like [`on_replicated_server`], but also passes the nodes and the number of the leader to the test.
 fn with_replicated_server(megabytes: u32, test: impl Fn(&mut Client, &mut TestCluster, usize)) {
-    let cluster = TestCluster::plan(3, None).with(&["--replicated"]);
+    let cluster = TestCluster::new_unstarted(3, None).with_args(&["--replicated"]);
     let disks: Vec<_> =
-        (0..3).map(|node| SmallDisk::mount(&cluster.store(node), megabytes)).collect();
-    let mut cluster = cluster.begun();
+        (0..3).map(|node| SmallDisk::mount(&cluster.store_path(node), megabytes)).collect();
+    let mut cluster = cluster.start_all();
     let (mut client, leader) = eventually_some("a node leads", || {
         (0..3).find_map(|node| {
             let mut client = Client(Connection::open(cluster.address(node)).unwrap());
@@ -437,7 +437,7 @@ fn a_collection_that_fills_a_single_server_is_drained() {
 }
 
 #[test]
-fn a_collection_that_fills_a_single_server_is_trimmed_at_once() {
+fn a_collection_that_fills_a_single_server_is_trimmed_by_one_command() {
     on_single_server(Durability::Os, 2, trim_at_once);
 }
 
@@ -463,7 +463,7 @@ fn a_collection_that_fills_a_replicated_server_is_drained() {
 
 #[test]
 #[ignore = "needs root"]
-fn a_collection_that_fills_a_replicated_server_is_trimmed_at_once() {
+fn a_collection_that_fills_a_replicated_server_is_trimmed_by_one_command() {
     on_replicated_server(3, |client| {
         trim_at_once(client);
         read_without_acknowledging(client);

@@ -10,23 +10,23 @@ use aryavarth_settings::Config;
 use aryavarth_testkit::TestServer;
 use redis::{Connection, ErrorKind, RedisError, RedisResult, Value};
 
-use crate::embedded::Embedded;
+use crate::embedded::InProcessServer;
 
 /// The path of the store on the simulated disk.
 pub const DIRECTORY: &str = "/store";
 
 /// An in-process server that stores its data on a simulated disk. Only its Unix socket is on the
 /// real file system.
-pub struct Machine(Embedded);
+pub struct SimDiskServer(InProcessServer);
 
-impl Machine {
-    pub fn start(disk: &SimDisk, durability: Durability) -> Machine {
-        Machine::start_with(disk, |config| config.durability = durability)
+impl SimDiskServer {
+    pub fn start(disk: &SimDisk, durability: Durability) -> SimDiskServer {
+        SimDiskServer::start_with(disk, |config| config.durability = durability)
     }
 
-    pub fn start_with(disk: &SimDisk, configure: impl FnOnce(&mut Config)) -> Machine {
+    pub fn start_with(disk: &SimDisk, configure: impl FnOnce(&mut Config)) -> SimDiskServer {
         let setup = TestServer::new().set("dir", DIRECTORY).set("segment-size", 64 << 10);
-        Machine(Embedded::start_by(setup, |mut config, sources| {
+        SimDiskServer(InProcessServer::start_with_launcher(setup, |mut config, sources| {
             configure(&mut config);
             start_on(Arc::new(disk.clone()), config, sources)
         }))
@@ -50,7 +50,7 @@ impl Machine {
     }
 }
 
-impl Drop for Machine {
+impl Drop for SimDiskServer {
     fn drop(&mut self) {
         self.stop();
     }
@@ -73,7 +73,7 @@ pub fn run(client: &mut Connection, line: &str) -> RedisResult<Value> {
 
 /// Returns the code of an error reply, such as `MISCONF`. Panics if the error is not a server
 /// reply.
-pub fn code(error: &RedisError) -> String {
+pub fn error_code(error: &RedisError) -> String {
     let code = error.code().unwrap_or_else(|| panic!("not an error reply: {error:?}"));
     assert_ne!(error.kind(), ErrorKind::Io, "{error}");
     code.to_owned()

@@ -10,7 +10,7 @@ use aryavarth::disk::sim::SimDisk;
 use aryavarth_testkit::{TIMEOUT, eventually};
 use redis::{Connection, Pipeline, RedisResult};
 
-use crate::machine::{Machine, code, run};
+use crate::machine::{SimDiskServer, error_code, run};
 
 /// Returns the commands that build one generation of the data. Some keys exist in every generation,
 /// and others only in this one.
@@ -29,10 +29,10 @@ fn data(name: &str, strings: usize) -> Pipeline {
 
 /// Waits until the server has finished loading, and returns a summary of the data visible to
 /// clients.
-fn contents(machine: &Machine) -> String {
+fn contents(machine: &SimDiskServer) -> String {
     let mut client = machine.client();
     eventually("the data is loaded", || {
-        !run(&mut client, "DBSIZE").is_err_and(|error| code(&error) == "LOADING")
+        !run(&mut client, "DBSIZE").is_err_and(|error| error_code(&error) == "LOADING")
     });
     let reads = "DBSIZE,LLEN large,LINDEX large -1,STRLEN old:0,STRLEN new:0,FCALL f 0,FUNCTION DUMP,\
                  SELECT 3,DBSIZE,GET both,EXISTS old,EXISTS new";
@@ -40,8 +40,8 @@ fn contents(machine: &Machine) -> String {
     format!("{replies:?}")
 }
 
-fn filled(disk: &SimDisk, durability: Durability, data: &Pipeline) -> Machine {
-    let machine = Machine::start(disk, durability);
+fn filled(disk: &SimDisk, durability: Durability, data: &Pipeline) -> SimDiskServer {
+    let machine = SimDiskServer::start(disk, durability);
     data.exec(&mut machine.client()).unwrap();
     machine.server().data.sync().unwrap();
     machine
@@ -62,7 +62,7 @@ fn replace(client: &mut Connection, data: &Pipeline) -> RedisResult<()> {
 }
 
 /// Waits until the server has no staged keys left and accepts deletes again.
-fn await_clean(machine: &Machine) {
+fn await_clean(machine: &SimDiskServer) {
     let store = machine.server().data.store_for_tests();
     let mut client = machine.client();
     eventually("the replacement ends", || {
@@ -96,10 +96,10 @@ fn a_crash_at_any_call_leaves_all_old_or_all_new_data() {
                 assert!(is_acknowledged);
                 break;
             }
-            let plans = disk.plans();
+            let plans = disk.crash_plans();
             let step = if is_exhaustive { 1 } else { plans.len() };
             for plan in plans.into_iter().skip(call as usize % step).step_by(step) {
-                let machine = Machine::start(&disk.crashed_image(plan), durability);
+                let machine = SimDiskServer::start(&disk.crashed_image(plan), durability);
                 let found = contents(&machine);
                 let which = expected.iter().position(|it| *it == found);
                 let which = which.unwrap_or_else(|| panic!("call {call}, {plan:?}: {found}"));
@@ -126,8 +126,9 @@ fn a_full_disk_leaves_all_old_or_all_new_data() {
         for capacity in (700..2800).step_by(200) {
             let disk = SimDisk::new();
             disk.set_capacity(capacity << 10);
-            let machine =
-                Machine::start_with(&disk, |it| it.changes_keep.0 = Duration::from_secs(keep));
+            let machine = SimDiskServer::start_with(&disk, |it| {
+                it.changes_keep.0 = Duration::from_secs(keep)
+            });
             let mut client = machine.client();
             client.set_read_timeout(Some(TIMEOUT)).unwrap();
             old.exec(&mut client).unwrap();
@@ -170,12 +171,12 @@ fn an_empty_replacement_removes_the_old_data_from_a_full_disk() {
 #[test]
 fn a_server_with_fewer_databases_discards_uncommitted_data() {
     let disk = SimDisk::new();
-    let machine = Machine::start(&disk, Durability::Always);
+    let machine = SimDiskServer::start(&disk, Durability::Always);
     let mut loader = machine.client();
     run(&mut loader, "REPLACEDATA BEGIN").unwrap();
     add(&mut loader, &data("new", 1)).unwrap();
-    let image = disk.crashed_image(disk.plans()[0]);
-    await_clean(&Machine::start_with(&image, |config| config.databases = 2));
+    let image = disk.crashed_image(disk.crash_plans()[0]);
+    await_clean(&SimDiskServer::start_with(&image, |config| config.databases = 2));
 }
 
 #[test]
@@ -201,7 +202,7 @@ fn new_data_that_is_refused_or_abandoned_leaves_the_old_data() {
     run(&mut loader, "REPLACEDATA BEGIN").unwrap();
     add(&mut loader, &data("new", 20)).unwrap();
     assert_eq!(contents(&machine), old);
-    assert_eq!(code(&run(&mut machine.client(), "SET a 1").unwrap_err()), "READONLY");
+    assert_eq!(error_code(&run(&mut machine.client(), "SET a 1").unwrap_err()), "READONLY");
     drop(loader);
     await_clean(&machine);
     assert_eq!(contents(&machine), old);

@@ -7,42 +7,49 @@ use std::sync::Arc;
 
 use aryavarth::disk::sim::{CrashPlan, SimDisk};
 use aryavarth::{Keyspace, KvStore, Options};
-use aryavarth_node::Start;
+use aryavarth_node::StartupMode;
 use aryavarth_server::start_node_on;
-use aryavarth_testkit::{Reply, TestServer, eventually, request};
+use aryavarth_testkit::{Reply, TestServer, encode_request, eventually};
 use aryavarth_topology::CHANGES;
 use aryavarth_topology::reserved::REPLICATION_POSITION;
 
-use crate::embedded::Embedded;
+use crate::embedded::InProcessServer;
 
-fn source() -> Embedded {
+fn source() -> InProcessServer {
     let setup = TestServer::new().with_port().set("durability", "os");
-    Embedded::start(setup.set("repl-backlog-size", "8mb").set("repl-ping-replica-period", 3000))
+    InProcessServer::start(
+        setup.set("repl-backlog-size", "8mb").set("repl-ping-replica-period", 3000),
+    )
 }
 
 /// A replica whose store is on a simulated disk. Shutdown errors are ignored, because that disk may
 /// have failed.
-struct Replica(Embedded);
+struct Replica(InProcessServer);
 
 impl Replica {
-    fn start(disk: &SimDisk, dir: &Path, source: &Embedded, settings: &[(&str, &str)]) -> Replica {
+    fn start(
+        disk: &SimDisk,
+        dir: &Path,
+        source: &InProcessServer,
+        settings: &[(&str, &str)],
+    ) -> Replica {
         let setup = TestServer::new().set("dir", dir.display()).set("segment-size", 64 << 10);
         let setup = setup.set("replicaof", format!("127.0.0.1 {}", source.port()));
-        Replica(Embedded::start_by(setup.set_all(settings), |config, sources| {
-            start_node_on(Arc::new(disk.clone()), config, sources, Start::Resume)
+        Replica(InProcessServer::start_with_launcher(setup.set_all(settings), |config, sources| {
+            start_node_on(Arc::new(disk.clone()), config, sources, StartupMode::Resume)
         }))
     }
 
     fn info(&self, field: &str) -> String {
-        self.0.client().info(field)
+        self.0.client().info_field(field)
     }
 
-    fn has_all_of(&self, source: &Embedded) -> bool {
+    fn has_all_of(&self, source: &InProcessServer) -> bool {
         self.info("master_link_status") == "up"
-            && self.info("slave_repl_offset") == source.client().info("master_repl_offset")
+            && self.info("slave_repl_offset") == source.client().info_field("master_repl_offset")
     }
 
-    fn catch_up(&self, source: &Embedded) {
+    fn catch_up(&self, source: &InProcessServer) {
         eventually("the replica has all writes", || self.has_all_of(source));
     }
 }
@@ -53,16 +60,16 @@ impl Drop for Replica {
     }
 }
 
-fn send(server: &Embedded, lines: &str) -> Vec<Reply> {
+fn send(server: &InProcessServer, lines: &str) -> Vec<Reply> {
     let mut client = server.client();
     lines
         .split(", ")
-        .map(|line| client.ask(&line.split(' ').collect::<Vec<_>>()).unwrap())
+        .map(|line| client.query(&line.split(' ').collect::<Vec<_>>()).unwrap())
         .collect()
 }
 
-fn snapshots(source: &Embedded) -> u64 {
-    source.client().info("sync_full").parse().unwrap()
+fn snapshots(source: &InProcessServer) -> u64 {
+    source.client().info_field("sync_full").parse().unwrap()
 }
 
 /// Starts a replica on a copy of `before` and crashes it at disk call number `call` while it
@@ -71,7 +78,7 @@ fn crashed_at(
     call: u64,
     before: &SimDisk,
     dir: &Path,
-    source: &Embedded,
+    source: &InProcessServer,
     settings: &[(&str, &str)],
 ) -> Option<SimDisk> {
     let disk = before.crashed_image(CrashPlan::KeepAll);
@@ -116,7 +123,7 @@ fn crash_during(writes: &str, durability: &str) -> u64 {
             break;
         };
         crashes += 1;
-        let plans = disk.plans();
+        let plans = disk.crash_plans();
         let plan = plans[call as usize % plans.len()];
         let earlier = snapshots(&source);
         let replica = start(&disk.crashed_image(plan));
@@ -168,13 +175,13 @@ fn a_replica_that_has_begun_a_flush_does_not_continue_a_history_without_it() {
 }
 
 /// Writes `count` keys with incompressible 1 kB values.
-fn fill(source: &Embedded, count: usize) {
+fn fill(source: &InProcessServer, count: usize) {
     let mut requests = Vec::new();
     let mut random = fastrand::Rng::new();
     let mut value = [0; 1000];
     for key in 0..count {
         random.fill(&mut value);
-        requests.extend(request(&[b"SET", key.to_string().as_bytes(), &value]));
+        requests.extend(encode_request(&[b"SET", key.to_string().as_bytes(), &value]));
     }
     assert!(!source.client().exchange(&requests, count).iter().any(Reply::has_error));
 }
@@ -223,20 +230,23 @@ fn the_old_data_makes_room_for_a_snapshot_only_if_that_fits_then() {
         };
         eventually("it is refused", || replica.info("aryavarth_source_error").contains(refusal));
         assert_eq!(send(&replica.0, "DBSIZE"), [Reply::Integer(4999)]);
-        assert_eq!(replica.info("slave_repl_offset"), old.client().info("master_repl_offset"));
+        assert_eq!(
+            replica.info("slave_repl_offset"),
+            old.client().info_field("master_repl_offset")
+        );
     }
 }
 
 /// Starts a TCP proxy for `source` and returns its port. The proxy accepts no new connections once
 /// the source has started a snapshot.
-fn link_for_one_snapshot(source: &Embedded) -> u16 {
+fn link_for_one_snapshot(source: &InProcessServer) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     let source_port = source.port();
     let mut observer = source.client();
     std::thread::spawn(move || {
         for near in listener.incoming().map(Result::unwrap) {
-            if observer.info("sync_full") != "0" {
+            if observer.info_field("sync_full") != "0" {
                 return;
             }
             let far = TcpStream::connect(("127.0.0.1", source_port)).unwrap();
@@ -271,7 +281,7 @@ fn a_replica_that_has_removed_its_data_serves_nothing_after_a_restart() {
         replica.info("slave_repl_offset") == "0" && replica.info("slave_priority") == "0"
     });
     // `SHUTDOWN SAVE` must not wait for the new data to arrive.
-    let reply = replica.0.client().ask(&["SHUTDOWN", "SAVE"]);
+    let reply = replica.0.client().query(&["SHUTDOWN", "SAVE"]);
     assert!(reply.is_err(), "{reply:?}");
     drop(replica);
 
@@ -293,10 +303,10 @@ fn wait_counts_a_replica_that_connects_later() {
     let source = source();
     let mut writer = source.client();
     writer.send_all(&[vec!["SET", "a", "1"], vec!["WAIT", "1", "0"]]).unwrap();
-    assert!(!writer.reply().unwrap().has_error());
+    assert!(!writer.read_reply().unwrap().has_error());
     let dir = tempfile::tempdir().unwrap();
     let replica = Replica::start(&SimDisk::new(), dir.path(), &source, &[]);
-    assert_eq!(writer.reply().unwrap(), Reply::Integer(1));
+    assert_eq!(writer.read_reply().unwrap(), Reply::Integer(1));
     let replies = send(&replica.0, "EXISTS a, WAIT 1 0");
     assert!(replies[0] == Reply::Integer(1) && replies[1].has_error(), "{replies:?}");
 }
@@ -306,8 +316,8 @@ fn wait_ends_when_its_server_becomes_a_replica() {
     let server = source();
     let mut writer = server.client();
     writer.send_all(&[vec!["SET", "a", "1"], vec!["WAIT", "1", "0"]]).unwrap();
-    assert!(!writer.reply().unwrap().has_error());
+    assert!(!writer.read_reply().unwrap().has_error());
     let primary = source();
     send(&server, &format!("REPLICAOF 127.0.0.1 {}", primary.port()));
-    assert_eq!(writer.reply().unwrap(), Reply::Integer(0));
+    assert_eq!(writer.read_reply().unwrap(), Reply::Integer(0));
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, KvStore, Options};
 
-use crate::machine::{DIRECTORY, Machine};
+use crate::machine::{DIRECTORY, SimDiskServer};
 
 const STEPS: i64 = 20;
 /// A script that writes three keys. Every third run takes long enough to be moved to its own
@@ -29,7 +29,7 @@ fn number(store: &KvStore, key: &str) -> i64 {
 /// whether the crash point was reached.
 fn crash_at(call: u64) -> bool {
     let disk = SimDisk::new();
-    let mut machine = Machine::start(&disk, Durability::Always);
+    let mut machine = SimDiskServer::start(&disk, Durability::Always);
     disk.crash_at(disk.calls() + call);
     let mut client = machine.client();
     let mut acknowledged = 0;
@@ -45,7 +45,7 @@ fn crash_at(call: u64) -> bool {
     let crashed = disk.is_crashed();
     machine.stop();
     if crashed {
-        for plan in disk.plans() {
+        for plan in disk.crash_plans() {
             let what = format!("call {call}, {plan:?}");
             let options = Options::default().disk(Arc::new(disk.crashed_image(plan)));
             let store = KvStore::open_with(DIRECTORY, options).unwrap();
@@ -59,7 +59,7 @@ fn crash_at(call: u64) -> bool {
 }
 
 #[test]
-fn a_script_is_there_as_a_whole_or_not_at_all() {
+fn a_script_is_atomic_across_a_crash() {
     let step = if std::env::var_os("ARYAVARTH_EXHAUSTIVE").is_some() { 1 } else { 9 };
     let crashes = (1..=200).step_by(step).take_while(|call| crash_at(*call)).count();
     assert!(crashes > 3, "only {crashes} crashes");

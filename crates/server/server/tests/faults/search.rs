@@ -6,15 +6,15 @@ use aryavarth::disk::sim::{CrashPlan, SimDisk};
 use aryavarth_settings::Bytes;
 use redis::Connection;
 
-use crate::machine::{Machine, run};
+use crate::machine::{SimDiskServer, run};
 
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 const TAGS: [&str; 2] = ["old", "new"];
 
 /// Starts a server that does not sync its writes, so that only a checkpoint keeps the store from
 /// falling behind the search index.
-fn start(disk: &SimDisk) -> Machine {
-    Machine::start_with(disk, |config| {
+fn start(disk: &SimDisk) -> SimDiskServer {
+    SimDiskServer::start_with(disk, |config| {
         (config.durability, config.search_buffer_size) = (Durability::Os, Bytes(1 << 10));
     })
 }

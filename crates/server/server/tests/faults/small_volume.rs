@@ -5,7 +5,7 @@ use aryavarth::disk::sim::SimDisk;
 use aryavarth_settings::{Bytes, EvictionPolicy};
 use aryavarth_testkit::Connection;
 
-use crate::machine::Machine;
+use crate::machine::SimDiskServer;
 
 const VOLUME: u64 = 32 << 20;
 const LENGTH: u64 = 50_000;
@@ -15,15 +15,15 @@ const LENGTH: u64 = 50_000;
 fn fill(maxmemory: u64, policy: EvictionPolicy) -> u64 {
     let disk = SimDisk::new();
     disk.set_capacity(VOLUME);
-    let machine = Machine::start_with(&disk, |config| {
+    let machine = SimDiskServer::start_with(&disk, |config| {
         (config.durability, config.segment_size) = (Durability::Os, Bytes(VOLUME / 2));
         (config.maxmemory, config.maxmemory_policy) = (Bytes(maxmemory), policy);
     });
-    let mut client = Connection::at_socket(machine.socket()).unwrap();
+    let mut client = Connection::open_unix(machine.socket()).unwrap();
     for key in 0..3 * VOLUME / LENGTH {
         client.call(&[b"SET", key.to_string().as_bytes(), &[7; LENGTH as usize]]);
     }
-    client.call(&[b"DBSIZE"]).value().unwrap() * LENGTH * 100 / VOLUME
+    client.call(&[b"DBSIZE"]).as_u64().unwrap() * LENGTH * 100 / VOLUME
 }
 
 #[test]

@@ -7,33 +7,36 @@ use aryavarth_testkit::eventually_some;
 use aryavarth_write_path::QueueId;
 use redis::Value;
 
-use crate::machine::{Machine, code, run};
+use crate::machine::{SimDiskServer, error_code, run};
 
 #[test]
 fn a_failed_sync_is_reported_to_waiting_clients_and_stops_later_writes() {
     for kept in [FailedSync::Dropped, FailedSync::Kept] {
         let disk = SimDisk::new();
-        let machine = Machine::start(&disk, Durability::Always);
+        let machine = SimDiskServer::start(&disk, Durability::Always);
         let mut client = machine.client();
         run(&mut client, "SET before 1").unwrap();
         disk.fail_next(CallKind::Sync, Fault::SyncFails(kept));
         let error = run(&mut client, "INCR before").unwrap_err();
-        assert_eq!(code(&error), "UNKNOWN", "{error}");
+        assert_eq!(error_code(&error), "UNKNOWN", "{error}");
         for line in ["SET later 1", "DEL before", "EXPIRE before 100", "INCR before"] {
             let error = run(&mut client, line).unwrap_err();
-            assert_eq!(code(&error), "READONLY", "{line}: {error}");
+            assert_eq!(error_code(&error), "READONLY", "{line}: {error}");
         }
         assert_eq!(run(&mut client, "GET before").unwrap(), Value::BulkString(b"1".to_vec()));
         assert_eq!(run(&mut client, "GET later").unwrap(), Value::Nil);
         let write_queues = machine.server().data.queues_for_tests();
-        assert!(write_queues.of(QueueId::FIRST).lock().fence().is_some(), "health reports it");
+        assert!(
+            write_queues.get(QueueId::FIRST).lock().fence_error().is_some(),
+            "health reports it"
+        );
     }
 }
 
 #[test]
 fn no_write_counts_as_synced_after_a_failed_sync() {
     let disk = SimDisk::new();
-    let machine = Machine::start(&disk, Durability::Always);
+    let machine = SimDiskServer::start(&disk, Durability::Always);
     let mut client = machine.client();
     let counts = |local| Value::Array(vec![Value::Int(local), Value::Int(0)]);
     run(&mut client, "SET a 1").unwrap();
@@ -42,16 +45,16 @@ fn no_write_counts_as_synced_after_a_failed_sync() {
     }
     disk.fail_next(CallKind::Sync, Fault::SyncFails(FailedSync::Dropped));
     let error = run(&mut client, "SET a 2").unwrap_err();
-    assert_eq!(code(&error), "UNKNOWN", "{error}");
+    assert_eq!(error_code(&error), "UNKNOWN", "{error}");
     for line in ["WAITAOF 0 0 0", "WAITAOF 1 0 0"] {
         assert_eq!(run(&mut client, line).unwrap(), counts(0), "{line}");
     }
 }
 
 #[test]
-fn replies_behind_a_failed_write_are_errors_and_those_of_others_are_not() {
+fn only_replies_that_depend_on_a_failed_write_are_errors() {
     let disk = SimDisk::new();
-    let machine = Machine::start(&disk, Durability::Always);
+    let machine = SimDiskServer::start(&disk, Durability::Always);
     let mut client = machine.client();
     run(&mut client, "SET a 1").unwrap();
     disk.fail_next(CallKind::Sync, Fault::SyncFails(FailedSync::Dropped));
@@ -71,7 +74,7 @@ fn replies_behind_a_failed_write_are_errors_and_those_of_others_are_not() {
 fn with_an_interval_a_failed_sync_fences_too() {
     let disk = SimDisk::new();
     let interval = std::time::Duration::from_millis(1);
-    let machine = Machine::start(&disk, Durability::Interval(interval));
+    let machine = SimDiskServer::start(&disk, Durability::Interval(interval));
     let mut client = machine.client();
     // Do one write before injecting the fault, because the first write creates a segment, which
     // performs extra syncs.
@@ -79,12 +82,12 @@ fn with_an_interval_a_failed_sync_fences_too() {
     disk.fail_next(CallKind::Sync, Fault::SyncFails(FailedSync::Dropped));
     // Retry until a write is rejected, because the sync that fails may belong to an earlier write.
     let refused = eventually_some("a sync fails", || run(&mut client, "SET a 1").err());
-    assert_eq!(code(&refused), "READONLY");
+    assert_eq!(error_code(&refused), "READONLY");
     assert!(matches!(run(&mut client, "GET a").unwrap(), Value::BulkString(_)));
 }
 
 /// Sends raw bytes and returns the given number of replies in their wire format.
-fn raw(machine: &Machine, request: &[u8], replies: usize) -> Vec<String> {
+fn raw(machine: &SimDiskServer, request: &[u8], replies: usize) -> Vec<String> {
     use std::io::{BufRead, BufReader, Read, Write};
     let mut socket = std::os::unix::net::UnixStream::connect(machine.socket()).unwrap();
     socket.write_all(request).unwrap();

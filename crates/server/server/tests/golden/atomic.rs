@@ -3,14 +3,14 @@
 
 use aryavarth_testkit::{Connection, Reply};
 
-use crate::host::Host;
+use crate::host::GoldenServer;
 
 fn words(words: &[&[u8]]) -> Vec<Vec<u8>> {
     words.iter().map(|word| word.to_vec()).collect()
 }
 
-fn host(durability: &str) -> Host {
-    let mut host = Host::new();
+fn host(durability: &str) -> GoldenServer {
+    let mut host = GoldenServer::new();
     host.set("durability", durability);
     host.set("io-threads", "2");
     host
@@ -25,11 +25,11 @@ fn while_both_change(
 ) {
     let mut host = host(durability);
     let socket = host.socket();
-    let mut reader = Connection::at_socket(&socket).unwrap();
+    let mut reader = Connection::open_unix(&socket).unwrap();
     // Connections are assigned to workers round-robin, so the writer and the reader use different
     // workers.
     let writer = std::thread::spawn(move || {
-        let mut writer = Connection::at_socket(&socket).unwrap();
+        let mut writer = Connection::open_unix(&socket).unwrap();
         for round in 0..rounds {
             let value = round.to_string().repeat(length);
             writer.call(&[b"MSET", b"a", value.as_bytes(), b"b", value.as_bytes()]);
@@ -49,38 +49,38 @@ const KEYS: usize = 32;
 /// Has one client repeatedly write all keys in a transaction while another reads them one at a time
 /// in a pipeline. Once the reader has seen the new value of one key, it must not see an older value
 /// of any other.
-fn reads_in_a_row(mut host: Host, rounds: u64) {
+fn reads_in_a_row(mut host: GoldenServer, rounds: u64) {
     let socket = host.socket();
-    let mut reader = Connection::at_socket(&socket).unwrap();
+    let mut reader = Connection::open_unix(&socket).unwrap();
     let key = |number: usize| format!("{{tag}}{number}").into_bytes();
     let writer = std::thread::spawn(move || {
-        let mut writer = Connection::at_socket(&socket).unwrap();
+        let mut writer = Connection::open_unix(&socket).unwrap();
         for round in 1..=rounds {
             let value = round.to_string().into_bytes();
-            let mut transaction = aryavarth_testkit::request(&words(&[b"MULTI"]));
+            let mut transaction = aryavarth_testkit::encode_request(&words(&[b"MULTI"]));
             for number in 0..KEYS {
-                transaction.extend(aryavarth_testkit::request(&words(&[
+                transaction.extend(aryavarth_testkit::encode_request(&words(&[
                     b"SET",
                     &key(number),
                     &value,
                 ])));
             }
-            transaction.extend(aryavarth_testkit::request(&words(&[b"EXEC"])));
+            transaction.extend(aryavarth_testkit::encode_request(&words(&[b"EXEC"])));
             writer.send_bytes(&transaction).unwrap();
-            let replies: Vec<Reply> = (0..KEYS + 2).map(|_| writer.reply().unwrap()).collect();
+            let replies: Vec<Reply> = (0..KEYS + 2).map(|_| writer.read_reply().unwrap()).collect();
             assert!(matches!(replies.last(), Some(Reply::Array(done)) if done.len() == KEYS));
         }
     });
     let order: Vec<usize> = (0..KEYS).chain((0..KEYS).rev()).collect();
     let pipeline: Vec<u8> = order
         .iter()
-        .flat_map(|number| aryavarth_testkit::request(&words(&[b"GET", &key(*number)])))
+        .flat_map(|number| aryavarth_testkit::encode_request(&words(&[b"GET", &key(*number)])))
         .collect();
     let mut newest = 0;
     while !writer.is_finished() {
         reader.send_bytes(&pipeline).unwrap();
         for number in &order {
-            let seen = match reader.reply().unwrap() {
+            let seen = match reader.read_reply().unwrap() {
                 Reply::Null => 0,
                 Reply::Bulk(value) => std::str::from_utf8(&value).unwrap().parse().unwrap(),
                 other => panic!("{other:?}"),
@@ -105,7 +105,7 @@ fn reads_in_a_row_see_whole_transactions() {
 #[test]
 fn reads_in_a_row_see_whole_transactions_of_a_cluster() {
     let mut host = host("always");
-    host.cluster(Some(1));
+    host.configure_as_node(Some(1));
     reads_in_a_row(host, 1_000);
 }
 
@@ -115,21 +115,21 @@ fn reads_in_a_row_see_whole_transactions_of_a_cluster() {
 fn dbsize_counts_whole_transactions() {
     let mut host = host("always");
     let socket = host.socket();
-    let mut reader = Connection::at_socket(&socket).unwrap();
+    let mut reader = Connection::open_unix(&socket).unwrap();
     reader.call(&[b"SET", b"a", b"x"]);
     let writer = std::thread::spawn(move || {
-        let mut writer = Connection::at_socket(&socket).unwrap();
+        let mut writer = Connection::open_unix(&socket).unwrap();
         for round in 0..2_000 {
             let (from, to) = if round % 2 == 0 { (b"a", b"b") } else { (b"b", b"a") };
             writer.call(&[b"RENAME", from, to]);
         }
     });
-    let request = |request: &[&[u8]]| aryavarth_testkit::request(&words(request));
+    let request = |request: &[&[u8]]| aryavarth_testkit::encode_request(&words(request));
     let pipeline = [request(&[b"SET", b"own", b"x"]), request(&[b"DBSIZE"])].concat();
     while !writer.is_finished() {
         reader.send_bytes(&pipeline).unwrap();
-        assert_eq!(reader.reply().unwrap(), Reply::Simple("OK".to_owned()));
-        assert_eq!(reader.reply().unwrap(), Reply::Integer(2));
+        assert_eq!(reader.read_reply().unwrap(), Reply::Simple("OK".to_owned()));
+        assert_eq!(reader.read_reply().unwrap(), Reply::Integer(2));
         assert_eq!(reader.call(&[b"DBSIZE"]), Reply::Integer(2));
     }
     writer.join().unwrap();
@@ -144,14 +144,14 @@ fn both_are_the_same(reader: &mut Connection) {
 }
 
 #[test]
-fn mget_sees_one_moment() {
+fn mget_reads_a_consistent_snapshot() {
     while_both_change("os", 20_000, 1, both_are_the_same);
     while_both_change("always", 200, 1, both_are_the_same);
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
-fn long_combinations_see_one_moment() {
+fn a_long_bitop_reads_a_consistent_snapshot() {
     for durability in ["os", "always"] {
         while_both_change(durability, 60, 1 << 20, |reader| {
             // Repeat each operand, so that the command runs long enough to overlap with a write.

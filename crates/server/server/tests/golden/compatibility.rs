@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use aryavarth_acl::spec::absent::absent;
+use aryavarth_acl::spec::absent::missing_feature;
 use aryavarth_testkit::{Connection, Reply};
 
-use crate::host::Host;
+use crate::host::GoldenServer;
 
 const INTRODUCTION: &str = "\
 # Commands of Redis and Valkey
@@ -91,7 +91,7 @@ fn add_keywords(docs: &Reply, keywords: &mut BTreeSet<String>) {
 fn add_commands(client: &mut Connection, all_docs: &Reply, commands: &mut Commands) {
     for pair in items(all_docs).chunks(2) {
         let name = text(&pair[0]).to_lowercase();
-        let info = client.ask(&["COMMAND", "INFO", &name]).unwrap();
+        let info = client.query(&["COMMAND", "INFO", &name]).unwrap();
         let Reply::Integer(arity) = items(&items(&info)[0])[1] else { panic!("{info:?}") };
         let mut syntax = Syntax { arity: Some(arity), ..Syntax::default() };
         add_keywords(&pair[1], &mut syntax.keywords);
@@ -103,10 +103,10 @@ fn add_commands(client: &mut Connection, all_docs: &Reply, commands: &mut Comman
 }
 
 fn own_commands() -> Commands {
-    let mut host = Host::new();
+    let mut host = GoldenServer::new();
     let mut commands = Commands::new();
-    let mut client = Connection::at_socket(&host.socket()).unwrap();
-    let docs = client.ask(&["COMMAND", "DOCS"]).unwrap();
+    let mut client = Connection::open_unix(&host.socket()).unwrap();
+    let docs = client.query(&["COMMAND", "DOCS"]).unwrap();
     add_commands(&mut client, &docs, &mut commands);
     commands
 }
@@ -201,7 +201,7 @@ fn page() -> String {
             cells.push(verdict);
         }
         notes.extend(differences.get(name).cloned());
-        notes.extend(absent(name.as_bytes()).map(|feature| format!("no {feature}")));
+        notes.extend(missing_feature(name.as_bytes()).map(|feature| format!("no {feature}")));
         let tests = [(&compared, "compared"), (&scripted, "script")];
         let tests = tests.iter().find(|(names, _)| own.contains_key(name) && names.contains(name));
         cells.push(tests.map_or("", |(_, word)| word));

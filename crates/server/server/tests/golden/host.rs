@@ -5,30 +5,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_connections::clients::ClientId;
-use aryavarth_node::Start;
+use aryavarth_node::StartupMode;
 use aryavarth_server::{Server, start_node, start_node_on};
-use aryavarth_settings::{Config, Sources, Switch};
+use aryavarth_settings::{Config, ConfigSources, Switch};
 use aryavarth_testkit::{TestServer, eventually, free_port};
 use aryavarth_topology::{META_GROUP, ReplicationFactor, ShardCount, Sharding};
 
-use crate::embedded::Embedded;
+use crate::embedded::InProcessServer;
 use crate::test_disk::TestDisk;
 
 /// A data directory and an in-process server, which is started on first use.
-pub struct Host {
-    embedded: Embedded,
-    start: Start,
+pub struct GoldenServer {
+    embedded: InProcessServer,
+    start: StartupMode,
     disk: Arc<TestDisk>,
 }
 
-impl Host {
+impl GoldenServer {
     /// Creates the data directory without starting the server.
-    pub fn new() -> Host {
+    pub fn new() -> GoldenServer {
         let setup = TestServer::new().set("durability", "os");
         let directory = setup.path().display().to_string();
-        Host {
-            embedded: Embedded::new(setup.set("dir", directory)),
-            start: Start::Resume,
+        GoldenServer {
+            embedded: InProcessServer::new(setup.set("dir", directory)),
+            start: StartupMode::Resume,
             disk: TestDisk::new(),
         }
     }
@@ -42,7 +42,7 @@ impl Host {
 
     /// Configures the server as a cluster node. If `shards` is given, the node bootstraps a cluster
     /// with that many shards.
-    pub fn cluster(&mut self, shards: Option<u16>) {
+    pub fn configure_as_node(&mut self, shards: Option<u16>) {
         self.set("cluster", "yes");
         // Use the maximum timeout, so that a pause of the test machine does not let a lease expire.
         self.set("cluster-timeout", "10s");
@@ -51,23 +51,25 @@ impl Host {
         if let Some(shards) = shards {
             let shards = ShardCount::new(shards).unwrap();
             let shards = Sharding::Fixed(shards);
-            self.start = Start::Found { shards, factor: ReplicationFactor::Three };
+            self.start = StartupMode::Found { shards, factor: ReplicationFactor::Three };
         }
     }
 
     /// Returns the path of the server's Unix socket, starting the server if it is not running.
     pub fn socket(&mut self) -> PathBuf {
         if self.embedded.running().is_none() {
-            let start = |config: Config, sources: &Sources| match config.cluster {
-                Switch::No => start_node_on(self.disk.clone(), config, sources, Start::Resume),
+            let start = |config: Config, sources: &ConfigSources| match config.cluster {
+                Switch::No => {
+                    start_node_on(self.disk.clone(), config, sources, StartupMode::Resume)
+                }
                 // A cluster node does not use the test disk's clock, because it takes its time from
                 // the cluster.
                 Switch::Yes => start_node(config, sources, self.start.clone()),
             };
             self.embedded
-                .launch(Sources::default(), start)
+                .launch(ConfigSources::default(), start)
                 .unwrap_or_else(|error| panic!("{error}"));
-            if matches!(self.start, Start::Found { .. }) {
+            if matches!(self.start, StartupMode::Found { .. }) {
                 await_leaders(self.embedded.server());
             }
         }
@@ -78,29 +80,31 @@ impl Host {
     /// background work can run.
     pub fn sleep(&self, span: Duration) {
         if let Some(running) = self.embedded.running() {
-            eventually("all deadlines are known", || !running.server().notifier.awaits_scan());
+            eventually("all deadlines are known", || {
+                !running.server().notifier.is_expiry_scan_pending()
+            });
         }
-        self.disk.advance(span);
+        self.disk.advance_clock(span);
         std::thread::sleep(span);
     }
 
     /// Returns the IDs of the clients that are blocked on keys.
-    pub fn blocked(&self) -> Vec<ClientId> {
+    pub fn blocked_clients(&self) -> Vec<ClientId> {
         let Some(running) = self.embedded.running() else { return Vec::new() };
         let clients = running.server().clients.all();
         clients.iter().filter(|it| it.is_blocked()).map(|it| it.id()).collect()
     }
 
     /// Waits until a client that is not listed in `blocked` blocks on a key.
-    pub fn await_other_than(&self, blocked: &[ClientId]) {
+    pub fn await_newly_blocked_client(&self, blocked: &[ClientId]) {
         eventually("the command waits for a key", || {
-            self.blocked().iter().any(|it| !blocked.contains(it))
+            self.blocked_clients().iter().any(|it| !blocked.contains(it))
         });
     }
 
     /// Waits until `BGSAVE` has finished.
     pub fn await_saved(&self) {
-        eventually("BGSAVE finishes", || !self.embedded.server().checkpoints.is_under_way());
+        eventually("BGSAVE finishes", || !self.embedded.server().checkpoints.is_in_progress());
     }
 
     /// Shuts the server down gracefully.
@@ -114,9 +118,9 @@ fn await_leaders(server: &Server) {
     let cluster = server.cluster.as_ref().unwrap();
     let leads_all = || {
         let shards = cluster.shards.slots().map().map_or(usize::MAX, |shards| shards.count());
-        let view = cluster.views.newest();
+        let view = cluster.views.latest_view();
         let known = view.leaders.keys().filter(|shard| **shard != META_GROUP).count();
-        cluster.shards.led().count() == shards && known == shards
+        cluster.shards.led_shards().count() == shards && known == shards
     };
     eventually("all shards have a leader", leads_all);
 }

@@ -53,7 +53,7 @@ use std::path::Path;
 static ALLOCATOR: aryavarth_base::heap::CountingAllocator = aryavarth_base::heap::CountingAllocator;
 
 #[test]
-fn scripts_are_answered_as_they_say() {
+fn golden_scripts_get_the_expected_replies() {
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
     aryavarth_testkit::golden::check(&scripts, script::run);
 }

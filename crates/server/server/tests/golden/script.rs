@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use aryavarth_testkit::golden::{merged, show, steps, unescaped, words};
-use aryavarth_testkit::{Connection, Reply, TIMEOUT, poll, request};
+use aryavarth_testkit::golden::{merge_with_patterns, run_steps, show, split_args, unescaped};
+use aryavarth_testkit::{Connection, Reply, TIMEOUT, encode_request, poll};
 
-use crate::host::Host;
+use crate::host::GoldenServer;
 
 /// The name of the connection that a script uses until it switches to another one.
 const FIRST: &str = "";
@@ -17,7 +17,7 @@ const QUIET: Duration = Duration::from_millis(250);
 const REPLY_TIMEOUT: Duration = TIMEOUT.saturating_mul(5);
 
 struct Session {
-    host: Host,
+    host: GoldenServer,
     clients: HashMap<String, Connection>,
     current: String,
 }
@@ -25,8 +25,9 @@ struct Session {
 /// Runs a script and returns its text with the actual replies filled in.
 pub fn run(script: &str) -> String {
     let mut session =
-        Session { host: Host::new(), clients: HashMap::new(), current: FIRST.to_owned() };
-    let out = steps(script, &['>', '@', '!', '~'], |line, expected| session.follow(line, expected));
+        Session { host: GoldenServer::new(), clients: HashMap::new(), current: FIRST.to_owned() };
+    let out =
+        run_steps(script, &['>', '@', '!', '~'], |line, expected| session.follow(line, expected));
     session.clients.clear();
     session.host.stop();
     out
@@ -36,7 +37,8 @@ impl Session {
     /// Executes one script line and returns its output. For `!raw` and `~>` lines, it waits for the
     /// expected output, which a slow server may produce late.
     fn follow(&mut self, line: &str, expected: &[&str]) -> Vec<String> {
-        let merge = |actual: String| merged(expected, &actual.lines().collect::<Vec<_>>());
+        let merge =
+            |actual: String| merge_with_patterns(expected, &actual.lines().collect::<Vec<_>>());
         if let Some(bytes) = line.strip_prefix("!raw ") {
             self.send(&unescaped(bytes));
             return merge(self.receive_raw(expected.len()));
@@ -51,11 +53,13 @@ impl Session {
     fn receive_raw(&mut self, lines: usize) -> String {
         let mut received = Vec::new();
         let end = poll(TIMEOUT, || {
-            let (bytes, end) = self.client().bytes_until(QUIET);
+            let (bytes, end) = self.client().read_until_idle(QUIET);
             received.extend(bytes);
-            (end == Reply::Closed || show::raw(&received).lines().count() >= lines).then_some(end)
+            (end == Reply::Closed || show::format_raw_bytes(&received).lines().count() >= lines)
+                .then_some(end)
         });
-        show::raw(&received) + if end == Some(Reply::Closed) { "(closed)\n" } else { "" }
+        show::format_raw_bytes(&received)
+            + if end == Some(Reply::Closed) { "(closed)\n" } else { "" }
     }
 
     /// Executes a command or directive once and returns its output.
@@ -65,9 +69,9 @@ impl Session {
             return String::new();
         }
         if let Some(command) = line.strip_prefix("> ") {
-            let words = words(command).unwrap_or_else(|| panic!("unbalanced quotes: {line}"));
-            self.send(&request(&words));
-            return show::reply(&self.client().reply_or_end());
+            let words = split_args(command).unwrap_or_else(|| panic!("unbalanced quotes: {line}"));
+            self.send(&encode_request(&words));
+            return show::format_reply(&self.client().read_reply_or_eof());
         }
         let (directive, rest) = line.split_once(' ').unwrap_or((line, ""));
         match directive {
@@ -77,7 +81,7 @@ impl Session {
             }
             "!cluster" => {
                 let shards = rest.parse().unwrap_or_else(|_| panic!("no number: {rest:?}"));
-                self.host.cluster((shards > 0).then_some(shards));
+                self.host.configure_as_node((shards > 0).then_some(shards));
             }
             "!restart" => {
                 self.clients.clear();
@@ -86,12 +90,12 @@ impl Session {
             "!sleep" => self.host.sleep(span(rest)),
             "!send" => self.send(&unescaped(rest)),
             "!block" => {
-                let blocked = self.host.blocked();
+                let blocked = self.host.blocked_clients();
                 self.send(&unescaped(rest));
-                self.host.await_other_than(&blocked);
+                self.host.await_newly_blocked_client(&blocked);
             }
             "!saved" => self.host.await_saved(),
-            "!read" => return show::reply(&self.client().reply_or_end()),
+            "!read" => return show::format_reply(&self.client().read_reply_or_eof()),
             "!close" => drop(self.clients.remove(&self.current)),
             _ => panic!("not a line of a script: {line:?}"),
         }
@@ -108,7 +112,7 @@ impl Session {
         let socket = self.host.socket();
         let client = self.clients.entry(self.current.clone());
         client.or_insert_with(|| {
-            Connection::at_socket(&socket).unwrap().with_timeout(REPLY_TIMEOUT).unwrap()
+            Connection::open_unix(&socket).unwrap().with_timeout(REPLY_TIMEOUT).unwrap()
         })
     }
 }

@@ -14,12 +14,12 @@ use aryavarth_testkit::{TIMEOUT, TestServer, eventually};
 use aryavarth_topology::sealed;
 use aryavarth_types::types::ValueType;
 
-use crate::embedded::Embedded;
+use crate::embedded::InProcessServer;
 
 // --- Test server and client helpers ---
 
 struct Host {
-    embedded: Embedded,
+    embedded: InProcessServer,
     disk: Arc<SimDisk>,
 }
 
@@ -28,8 +28,9 @@ impl Host {
         let setup =
             TestServer::new().set("dir", "/store").set("durability", "os").set_all(settings);
         let disk = Arc::new(SimDisk::new());
-        let embedded =
-            Embedded::start_by(setup, |config, sources| start_on(disk.clone(), config, sources));
+        let embedded = InProcessServer::start_with_launcher(setup, |config, sources| {
+            start_on(disk.clone(), config, sources)
+        });
         Host { embedded, disk }
     }
 
@@ -38,7 +39,7 @@ impl Host {
     }
 
     fn client(&self) -> Client {
-        Client { stream: self.embedded.stream() }
+        Client { stream: self.embedded.connect_raw() }
     }
 
     /// Returns a client with a long read timeout, for requests that take seconds even on an idle
@@ -59,7 +60,7 @@ impl Host {
         let begun = Instant::now();
         let mut client = self.client();
         assert_eq!(client.ask(b"SET other 1\r\nGET other\r\n", 12), "+OK\r\n$1\r\n1\r\n");
-        aryavarth_testkit::assert_undisturbed(begun.elapsed());
+        aryavarth_testkit::assert_low_latency(begun.elapsed());
     }
 }
 
@@ -124,10 +125,11 @@ fn a_malformed_stored_value_is_not_restored() {
     let mut client = host.client();
     let refused = "-ERR Bad data format\r\n";
     // This list payload contains one item fewer than its header claims.
-    let list = sealed::seal_value(b"list", b"\x02\0\0\0\x01a\x01", ValueType::List.tag());
+    let list =
+        sealed::encode_restore_payload(b"list", b"\x02\0\0\0\x01a\x01", ValueType::List.tag());
     // Restoring a forged root record of a large collection would give the client access to another
     // key's elements.
-    let root = sealed::seal_value(b"ab", b"\x01ab12345678", ValueType::List.root_tag());
+    let root = sealed::encode_restore_payload(b"ab", b"\x01ab12345678", ValueType::List.root_tag());
     for payload in [list, root] {
         let restore = request(&[b"RESTORE", b"ab", b"0", &payload]);
         assert_eq!(client.ask(&restore, refused.len()), refused);
@@ -158,26 +160,28 @@ fn a_value_is_read_once_however_often_its_key_is_given() {
 // --- Clients that do not read their replies ---
 
 #[test]
-fn who_never_reads_is_no_longer_read_from() {
+fn a_client_that_never_reads_gets_backpressure() {
     let host = Host::start(&[("client-output-buffer-limit", "normal 16mb 4mb 60")]);
     let mut client = host.client();
     client.send(&request(&[b"SET", b"large", &[b'x'; 64 << 10]]));
     client.read(5);
     let gets = request(&[b"GET", b"large"]).repeat(100);
     client.send(&gets);
-    host.wait_until("a stall", |server| server.data.memory().total() > 4 << 20);
+    host.wait_until("a stall", |server| server.data.client_memory().total_bytes() > 4 << 20);
     let kind = client.send_for_ever(&gets);
     assert!(matches!(kind, ErrorKind::WouldBlock | ErrorKind::TimedOut), "{kind}");
-    let taken = host.server().data.memory().total();
+    let taken = host.server().data.client_memory().total_bytes();
     assert!((3 << 20..10 << 20).contains(&taken), "{taken} bytes are kept for it");
     host.assert_undisturbed();
     drop(client);
     host.wait_until("its end", |server| server.clients.count() == 0);
-    host.wait_until("its memory given back", |server| server.data.memory().total() == 0);
+    host.wait_until("its memory given back", |server| {
+        server.data.client_memory().total_bytes() == 0
+    });
 }
 
 #[test]
-fn who_reads_after_all_gets_everything() {
+fn a_client_that_resumes_reading_gets_all_replies() {
     let host = Host::start(&[("client-output-buffer-limit", "normal 16mb 4mb 60")]);
     let mut client = host.client();
     client.send(&request(&[b"SET", b"large", &[b'x'; 64 << 10]]));
@@ -185,9 +189,9 @@ fn who_reads_after_all_gets_everything() {
     let mut writer = client.stream.try_clone().unwrap();
     let gets = request(&[b"GET", b"large"]).repeat(400);
     let sender = std::thread::spawn(move || writer.write_all(&gets).unwrap());
-    host.wait_until("a stall", |server| server.data.memory().total() > 4 << 20);
+    host.wait_until("a stall", |server| server.data.client_memory().total_bytes() > 4 << 20);
     std::thread::sleep(Duration::from_millis(300));
-    assert!(host.server().data.memory().total() < 10 << 20);
+    assert!(host.server().data.client_memory().total_bytes() < 10 << 20);
     let reply = [&b"$65536\r\n"[..], &[b'x'; 64 << 10], b"\r\n"].concat();
     for number in 0..400 {
         assert!(client.read(reply.len()) == reply, "reply {number}");
@@ -213,7 +217,7 @@ fn a_long_pipeline_is_answered_though_the_client_reads_only_at_its_end() {
 /// The opposite case, that a slow reader stays connected, is covered in simulated time by a unit
 /// test of the worker.
 #[test]
-fn who_takes_nothing_for_too_long_is_closed() {
+fn a_client_that_reads_nothing_for_too_long_is_disconnected() {
     // Backpressure pauses the requests before the soft limit is reached, so that limit alone would
     // never close the connection.
     let host = Host::start(&[("client-output-buffer-limit", "normal 4mb 3mb 1")]);
@@ -264,7 +268,7 @@ fn a_subscriber_that_reads_nothing_is_closed_and_the_others_get_everything() {
     }
     let others = SUBSCRIBERS + 1;
     host.wait_until("the end of the silent one", |server| server.clients.count() == others);
-    assert_eq!(host.server().clients.total(ConnectionEvent::OverOutputLimit), 1);
+    assert_eq!(host.server().clients.event_count(ConnectionEvent::OverOutputLimit), 1);
     host.assert_undisturbed();
     drop(silent);
 }
@@ -285,8 +289,10 @@ fn names_of_channels_count_towards_the_memory_of_clients() {
         }
     }
     host.wait_until("its end", |server| server.clients.count() == 0);
-    assert_eq!(host.server().clients.total(ConnectionEvent::Evicted), 1);
-    host.wait_until("its memory given back", |server| server.data.memory().total() == 0);
+    assert_eq!(host.server().clients.event_count(ConnectionEvent::Evicted), 1);
+    host.wait_until("its memory given back", |server| {
+        server.data.client_memory().total_bytes() == 0
+    });
 }
 
 #[test]
@@ -298,7 +304,7 @@ fn a_reply_beyond_the_hard_limit_ends_the_connection() {
     let words: Vec<&[u8]> = [&b"MGET"[..]].into_iter().chain([&b"large"[..]; 500]).collect();
     client.send(&request(&words));
     assert!(client.rest().len() < 32 << 20);
-    assert_eq!(host.server().clients.total(ConnectionEvent::OverOutputLimit), 1);
+    assert_eq!(host.server().clients.event_count(ConnectionEvent::OverOutputLimit), 1);
     host.assert_undisturbed();
 }
 
@@ -316,7 +322,7 @@ fn deep_pipelines_are_answered_in_full() {
 }
 
 #[test]
-fn figures_may_be_asked_for_behind_writes() {
+fn info_works_after_a_write_in_a_pipeline_or_transaction() {
     let host = Host::start(&[]);
     for bytes in [
         &b"SET key 1\r\nINFO everything\r\nPING\r\nQUIT\r\n"[..],
@@ -332,7 +338,7 @@ fn figures_may_be_asked_for_behind_writes() {
 // --- Incomplete and oversized requests ---
 
 #[test]
-fn half_a_request_is_none() {
+fn an_incomplete_request_is_not_executed() {
     let host = Host::start(&[]);
     let whole = request(&[b"SET", b"key", b"value"]);
     for length in 1..whole.len() {
@@ -342,7 +348,9 @@ fn half_a_request_is_none() {
     host.wait_until("their bytes", |server| server.clients.traffic().received >= sent);
     host.wait_until("their end", |server| server.clients.count() == 0);
     assert_eq!(host.server().data.store_for_tests().len(), 0);
-    host.wait_until("their memory given back", |server| server.data.memory().total() == 0);
+    host.wait_until("their memory given back", |server| {
+        server.data.client_memory().total_bytes() == 0
+    });
 }
 
 #[test]
@@ -358,7 +366,7 @@ fn bytes_may_come_one_by_one() {
 }
 
 #[test]
-fn what_is_only_announced_takes_no_memory() {
+fn declared_lengths_are_not_preallocated() {
     let host = Host::start(&[]);
     let announced: [&[u8]; 3] =
         [b"*1048576\r\n", b"*2\r\n$3\r\nGET\r\n$536870912\r\n", b"*3\r\n$536870912\r\nabc"];
@@ -368,13 +376,13 @@ fn what_is_only_announced_takes_no_memory() {
     }
     host.wait_until("their bytes", |server| server.clients.traffic().received >= 60 * 10);
     std::thread::sleep(Duration::from_millis(100));
-    let taken = host.server().data.memory().total();
+    let taken = host.server().data.client_memory().total_bytes();
     assert!(taken < 60 * (2 << 20), "{taken}");
     host.assert_undisturbed();
 }
 
 #[test]
-fn what_is_too_much_is_refused_when_it_is_announced() {
+fn oversized_and_malformed_requests_are_rejected_early() {
     let host = Host::start(&[]);
     for (bytes, refusal) in [
         (&b"*1048577\r\n"[..], "invalid multibulk length"),
@@ -397,7 +405,7 @@ fn what_is_too_much_is_refused_when_it_is_announced() {
 }
 
 #[test]
-fn a_million_words_are_a_request() {
+fn a_request_may_have_a_million_arguments() {
     let host = Host::start(&[]);
     let mut client = host.patient_client();
     let words = |count: usize| {
@@ -408,7 +416,7 @@ fn a_million_words_are_a_request() {
     host.assert_undisturbed();
     assert_eq!(client.ask(&words(1 << 20), 4), ":1\r\n");
     assert_eq!(client.ask(b"PING\r\n", 7), "+PONG\r\n");
-    let taken = host.server().data.memory().total();
+    let taken = host.server().data.client_memory().total_bytes();
     assert!(taken < 4 << 20, "{taken} bytes are kept after it");
 }
 
@@ -420,7 +428,7 @@ fn requests_beyond_the_query_buffer_limit_end_the_connection() {
     assert!(client.stream.write_all(&large).is_err());
     assert_eq!(client.rest(), "");
     host.wait_until("its end", |server| server.clients.count() == 0);
-    assert_eq!(host.server().clients.total(ConnectionEvent::OverQueryLimit), 1);
+    assert_eq!(host.server().clients.event_count(ConnectionEvent::OverQueryLimit), 1);
     assert_eq!(host.server().data.store_for_tests().len(), 0);
     host.assert_undisturbed();
 }
@@ -456,7 +464,7 @@ fn two_thousand_idle_clients_take_no_buffers() {
     for client in &mut clients {
         assert_eq!(client.ask(b"PING\r\n", 7), "+PONG\r\n");
     }
-    let taken = host.server().data.memory().total();
+    let taken = host.server().data.client_memory().total_bytes();
     assert!(taken < 2000 * 512, "{taken} bytes are kept for them");
     host.assert_undisturbed();
     drop(clients);
@@ -464,7 +472,7 @@ fn two_thousand_idle_clients_take_no_buffers() {
 }
 
 #[test]
-fn who_does_not_log_in_is_closed() {
+fn a_client_that_does_not_log_in_is_disconnected() {
     assert_eq!(Config::default().auth_timeout.0, Duration::from_secs(60));
     let host = Host::start(&[("requirepass", "secret")]);
     let mut known = host.client();
@@ -503,12 +511,12 @@ fn statistics_keep_no_long_text_of_a_client() {
     let mut client = host.embedded.client();
     for length in ["3", "100000"] {
         let script = "error({err = string.rep('X', ARGV[1]) .. ' why'})";
-        client.ask(&["EVAL", script, "0", length]).unwrap();
+        client.query(&["EVAL", script, "0", length]).unwrap();
     }
     // An overlong user name must be rejected, because `SLOWLOG` and the server log keep copies of
     // it.
-    client.ask(&["ACL", "SETUSER", &"u".repeat(1025)]).unwrap();
-    assert_eq!(host.server().acl.names().len(), 1);
+    client.query(&["ACL", "SETUSER", &"u".repeat(1025)]).unwrap();
+    assert_eq!(host.server().acl.usernames().len(), 1);
     let errors = Vec::from_iter(host.server().stats.errors());
     assert!(errors == [("ERR".to_owned(), 2), ("XXX".to_owned(), 1)]);
 }
@@ -553,9 +561,11 @@ fn watched_keys_cost_time_and_memory_by_their_number_only() {
     client.ask(&watch, 5);
     // Watch the same keys again, which requires a lookup for each of them.
     client.ask(&watch, 5);
-    host.wait_until("their memory", |server| server.data.memory().total() > 100_000 * 100);
+    host.wait_until("their memory", |server| {
+        server.data.client_memory().total_bytes() > 100_000 * 100
+    });
     assert_eq!(client.ask(b"UNWATCH\r\n", 5), "+OK\r\n");
-    host.wait_until("their end", |server| server.data.memory().total() < 1 << 20);
+    host.wait_until("their end", |server| server.data.client_memory().total_bytes() < 1 << 20);
     host.assert_undisturbed();
 }
 
@@ -574,15 +584,15 @@ fn watched_keys_are_bounded_as_queries_are() {
 }
 
 #[test]
-fn who_has_not_logged_in_makes_it_keep_little() {
+fn unauthenticated_clients_hold_little_memory() {
     let host = Host::start(&[("requirepass", "secret")]);
     let mut clients: Vec<Client> = (0..50).map(|_| host.client()).collect();
     for client in &mut clients {
         client.send(b"*3\r\n$4\r\nAUTH\r\n$1000\r\nhalf a name");
     }
-    host.wait_until("all requests", |server| server.data.memory().total() >= 50 * 30);
+    host.wait_until("all requests", |server| server.data.client_memory().total_bytes() >= 50 * 30);
     std::thread::sleep(Duration::from_millis(50));
-    let kept = host.server().data.memory().total() / 50;
+    let kept = host.server().data.client_memory().total_bytes() / 50;
     assert!(kept < 8 << 10, "{kept} bytes are kept for each");
     for client in &mut clients {
         client.send(&[b'x'; 500]);
@@ -592,7 +602,7 @@ fn who_has_not_logged_in_makes_it_keep_little() {
     let request = request(&[&[b'x'; 16 << 10][..]; 10]);
     let _ = greedy.stream.write_all(&request);
     greedy.rest();
-    let kept = host.server().data.memory().total() / 50;
+    let kept = host.server().data.client_memory().total_bytes() / 50;
     assert!(kept < 24 << 10, "{kept} bytes are kept for each");
 }
 
@@ -618,7 +628,7 @@ fn trying_passwords_gets_slower_and_the_right_one_still_works() {
 /// Sends a TLS `ClientHello` to the plaintext port with a command embedded in the session ID, which
 /// a malicious web page can control.
 #[test]
-fn binary_data_is_no_command() {
+fn a_command_embedded_in_binary_data_is_not_executed() {
     let host = Host::start(&[]);
     let mut client = host.client();
     assert_eq!(client.ask(b"SET k v\r\n", 5), "+OK\r\n");
@@ -667,8 +677,10 @@ fn awaited_keys_count_towards_the_memory_of_clients() {
     let keys: Vec<Vec<u8>> = (0..10_000).map(|key| format!("key:{key}").into_bytes()).collect();
     let words = std::iter::once(&b"BLPOP"[..]).chain(keys.iter().map(Vec::as_slice));
     client.send(&request(&words.chain([&b"0"[..]]).collect::<Vec<_>>()));
-    host.wait_until("their memory", |server| server.data.memory().total() > 10_000 * 200);
+    host.wait_until("their memory", |server| {
+        server.data.client_memory().total_bytes() > 10_000 * 200
+    });
     assert_eq!(host.client().ask(b"RPUSH key:7 x\r\n", 4), ":1\r\n");
     assert_eq!(client.read(22), b"*2\r\n$5\r\nkey:7\r\n$1\r\nx\r\n");
-    host.wait_until("their end", |server| server.data.memory().total() < 1 << 20);
+    host.wait_until("their end", |server| server.data.client_memory().total_bytes() < 1 << 20);
 }

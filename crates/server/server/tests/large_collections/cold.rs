@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use aryavarth::disk::sim::SimDisk;
 use aryavarth_server::start_on;
-use aryavarth_testkit::{Reply, TestServer, request};
+use aryavarth_testkit::{Reply, TestServer, encode_request};
 use fastrand::Rng;
 
-use crate::embedded::Embedded;
-use crate::large_collections::step::Step;
+use crate::embedded::InProcessServer;
+use crate::large_collections::step::ModelStep;
 use crate::large_collections::{Test, check};
 
 /// A script that runs the commands passed in `ARGV`, each preceded by its argument count.
@@ -21,13 +21,13 @@ const SCRIPT: &str = "local replies, at = {}, 1
     end
     return replies";
 
-fn run_script(test: &mut Test, steps: &[Step], context: &str) {
+fn run_script(test: &mut Test, steps: &[ModelStep], context: &str) {
     let mut words: Vec<Vec<u8>> = ["EVAL", SCRIPT, "0"].map(Vec::from).into();
     for step in steps {
-        words.push(step.words().len().to_string().into());
-        words.extend(step.words());
+        words.push(step.arguments().len().to_string().into());
+        words.extend(step.arguments());
     }
-    match test.client.exchange(&request(&words), 1).pop() {
+    match test.client.exchange(&encode_request(&words), 1).pop() {
         Some(Reply::Array(replies)) => check(steps, &replies, context),
         other => panic!("{context}: {other:?}"),
     }
@@ -38,13 +38,13 @@ fn run(durability: &str, memory_budget: &str, seed: u64) {
     let mut random = Rng::with_seed(seed);
     let setup = TestServer::new().set("dir", "/store").set("segment-size", 256 << 10);
     let setup = setup.set("durability", durability).set("memory-budget", memory_budget);
-    let mut test = Test::of(Embedded::start_by(setup, |config, sources| {
+    let mut test = Test::of(InProcessServer::start_with_launcher(setup, |config, sources| {
         start_on(Arc::new(disk.clone()), config, sources)
     }));
     for round in 0..200 {
         let context = format!("{durability}, {memory_budget}, seed {seed}, round {round}");
         let steps = test.draw(&mut random);
-        let has_script = steps.iter().any(|step| step.words()[0] == b"EVAL");
+        let has_script = steps.iter().any(|step| step.arguments()[0] == b"EVAL");
         disk.evict_pages();
         match random.u8(..4) {
             0 => test.run_transaction(&steps, &context),
@@ -57,7 +57,7 @@ fn run(durability: &str, memory_budget: &str, seed: u64) {
             test.check_all(&context);
         }
     }
-    assert!(test.server.server().stats.counts().disk_waits > 100);
+    assert!(test.server.server().stats.server_totals().disk_waits > 100);
 }
 
 #[test]

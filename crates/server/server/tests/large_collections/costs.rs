@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use aryavarth_testkit::{Connection, Reply, TestServer};
 
-use crate::cost_table::{MAX_BYTES, Section, Subject, TABLE, execute, sections};
+use crate::cost_table::{CostSection, MAX_BYTES, MeasuredValue, TABLE, execute, sections};
 
 /// Number of operations measured for each row of the cost table and each value size.
 const OPERATIONS: u64 = 32;
@@ -21,7 +21,7 @@ impl Commands {
     fn of_server() -> Commands {
         let server = TestServer::new().start();
         let mut commands = Commands::default();
-        commands.add(&server.client().ask(&["COMMAND"]).unwrap());
+        commands.add(&server.client().query(&["COMMAND"]).unwrap());
         commands
     }
 
@@ -58,14 +58,14 @@ fn names(command: &str) -> [String; 2] {
 
 /// Returns the total number of bytes that writes have appended to the log.
 fn log_size(client: &mut Connection) -> u64 {
-    let Ok(Reply::Bulk(info)) = client.ask(&["INFO", "persistence"]) else { panic!("no INFO") };
+    let Ok(Reply::Bulk(info)) = client.query(&["INFO", "persistence"]) else { panic!("no INFO") };
     let info = String::from_utf8(info).unwrap();
     info.split_once("aryavarth_appended_bytes:").unwrap().1.lines().next().unwrap().parse().unwrap()
 }
 
 /// Returns the average number of log bytes appended by each command of a row. Each command is
 /// committed as its own batch.
-fn appended(client: &mut Connection, subject: &mut Subject, row: &[&str]) -> Vec<u64> {
+fn appended(client: &mut Connection, subject: &mut MeasuredValue, row: &[&str]) -> Vec<u64> {
     let mut samples = vec![Vec::new(); row.len()];
     let mut before = log_size(client);
     for _ in 0..OPERATIONS {
@@ -81,13 +81,13 @@ fn appended(client: &mut Connection, subject: &mut Subject, row: &[&str]) -> Vec
 
 /// Returns a report line for each command that appends too much, and for each write that changes
 /// nothing and therefore proves nothing.
-fn offenders(section: &Section, commands: &Commands) -> Vec<String> {
+fn offenders(section: &CostSection, commands: &Commands) -> Vec<String> {
     let server = TestServer::new().set("durability", "interval:1s").start();
     let client = &mut server.client();
     let mut found = Vec::new();
     for row in section.rows.iter().filter(|row| row.iter().any(|it| commands.writes(it))) {
         let measure = |size: &usize| {
-            let mut subject = Subject::new(client, section, *size, row);
+            let mut subject = MeasuredValue::new(client, section, *size, row);
             appended(client, &mut subject, row)
         };
         let by_size: Vec<Vec<u64>> = section.sizes.iter().map(measure).collect();
@@ -130,7 +130,7 @@ fn all_rows_run_without_errors() {
     let server = TestServer::new().set("durability", "interval:1s").start();
     for section in sections() {
         for row in &section.rows {
-            Subject::new(&mut server.client(), &section, section.sizes[0], row);
+            MeasuredValue::new(&mut server.client(), &section, section.sizes[0], row);
         }
     }
 }

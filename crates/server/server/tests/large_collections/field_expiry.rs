@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::Test;
-use super::step::{Expected, Step};
+use super::step::{ExpectedReply, ModelStep};
 
 /// Number of expiring fields in the hash. It has the same number of persistent fields.
 const FIELDS: usize = 300;
@@ -15,7 +15,7 @@ fn names(kind: &str) -> Vec<String> {
 /// Gives the fields a TTL of one millisecond and waits until they have expired.
 fn expire(test: &mut Test, names: &[String]) {
     let line = format!("HPEXPIRE hash 1 FIELDS {} {}", names.len(), names.join(" "));
-    test.run(&[Step::integers(line, vec![1; names.len()])], "an expiry");
+    test.run(&[ModelStep::integers(line, vec![1; names.len()])], "an expiry");
     std::thread::sleep(Duration::from_millis(50));
 }
 
@@ -27,11 +27,14 @@ fn expired_fields_are_invisible_and_then_removed() {
     let brief = names("brief");
     let lasting = names("lasting");
     let long = "x".repeat(9000);
-    let mut steps = vec![Step::integer(format!("HSET hash {} {long}", lasting[0]), 1)];
-    steps.extend(lasting[1..].iter().map(|name| Step::integer(format!("HSET hash {name} 1"), 1)));
-    let set = |name: &String| Step::integer(format!("HSETEX hash EX 1000 FIELDS 1 {name} 2"), 1);
+    let mut steps = vec![ModelStep::integer(format!("HSET hash {} {long}", lasting[0]), 1)];
+    steps.extend(
+        lasting[1..].iter().map(|name| ModelStep::integer(format!("HSET hash {name} 1"), 1)),
+    );
+    let set =
+        |name: &String| ModelStep::integer(format!("HSETEX hash EX 1000 FIELDS 1 {name} 2"), 1);
     steps.extend(brief.iter().map(set));
-    steps.push(Step::integer("HLEN hash".to_owned(), 2 * FIELDS));
+    steps.push(ModelStep::integer("HLEN hash".to_owned(), 2 * FIELDS));
     test.run(&steps, "at the beginning");
 
     // Expect the owner record, one element for each persistent field, and two for each field with a
@@ -41,17 +44,17 @@ fn expired_fields_are_invisible_and_then_removed() {
     test.start();
 
     expire(&mut test, &brief);
-    let is_lasting = |count| Expected::Different(count, lasting.iter().cloned().collect());
+    let is_lasting = |count| ExpectedReply::Different(count, lasting.iter().cloned().collect());
     let visible = [
-        Step::integer("HLEN hash".to_owned(), FIELDS),
-        Step::integer(format!("HEXISTS hash {}", brief[0]), 0),
-        Step::new("HKEYS hash".to_owned(), is_lasting(FIELDS)),
-        Step::new("HRANDFIELD hash 100".to_owned(), is_lasting(100)),
-        Step::new(format!("HRANDFIELD hash {FIELDS}"), is_lasting(FIELDS)),
-        Step::integers(format!("HTTL hash FIELDS 2 {} {}", brief[1], lasting[1]), [-2, -1]),
+        ModelStep::integer("HLEN hash".to_owned(), FIELDS),
+        ModelStep::integer(format!("HEXISTS hash {}", brief[0]), 0),
+        ModelStep::new("HKEYS hash".to_owned(), is_lasting(FIELDS)),
+        ModelStep::new("HRANDFIELD hash 100".to_owned(), is_lasting(100)),
+        ModelStep::new(format!("HRANDFIELD hash {FIELDS}"), is_lasting(FIELDS)),
+        ModelStep::integers(format!("HTTL hash FIELDS 2 {} {}", brief[1], lasting[1]), [-2, -1]),
         // `HSET` counts an expired field as newly added.
-        Step::integer(format!("HSET hash {} 3", brief[2]), 1),
-        Step::integer(format!("HDEL hash {} {}", brief[2], brief[3]), 1),
+        ModelStep::integer(format!("HSET hash {} 3", brief[2]), 1),
+        ModelStep::integer(format!("HDEL hash {} {}", brief[2], brief[3]), 1),
     ];
     test.run(&visible, "after the expiry");
     test.await_elements(1 + fields);
@@ -61,9 +64,9 @@ fn expired_fields_are_invisible_and_then_removed() {
     // The key itself expires when its last field does.
     expire(&mut test, &lasting);
     let missing = [
-        Step::integer("EXISTS hash".to_owned(), 0),
-        Step::integer("HSET hash new 1".to_owned(), 1),
-        Step::integer("HLEN hash".to_owned(), 1),
+        ModelStep::integer("EXISTS hash".to_owned(), 0),
+        ModelStep::integer("HSET hash new 1".to_owned(), 1),
+        ModelStep::integer("HLEN hash".to_owned(), 1),
     ];
     test.run(&missing, "after the last field");
     test.await_elements(0);

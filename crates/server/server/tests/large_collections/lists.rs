@@ -2,17 +2,17 @@
 
 use fastrand::Rng;
 
-use super::keys::{self, Value, key};
-use super::step::{KEYS, Model, Step, long, places};
+use super::keys::{self, ModelValue, key};
+use super::step::{KEYS, Model, ModelStep, index_range, long_element};
 
 type List = Vec<String>;
 
-impl Value for List {
+impl ModelValue for List {
     const NAME: &'static str = "list";
 }
 
 #[derive(Default)]
-pub struct Lists([List; KEYS]);
+pub struct ListModel([List; KEYS]);
 
 fn item(random: &mut Rng) -> String {
     format!("item{}", random.u8(..20))
@@ -22,8 +22,8 @@ fn item(random: &mut Rng) -> String {
 const SCRIPT: &str = "for\tn=1,tonumber(ARGV[1])\tdo\tredis.call('RPUSH',KEYS[1],n)\tend\t\
                       return\tredis.call('LLEN',KEYS[1])";
 
-impl Lists {
-    fn change(&mut self, number: usize, random: &mut Rng) -> Step {
+impl ListModel {
+    fn change(&mut self, number: usize, random: &mut Rng) -> ModelStep {
         let key = key::<List>(number);
         let list = &mut self.0[number];
         let items: Vec<String> = (0..random.usize(1..4)).map(|_| item(random)).collect();
@@ -32,45 +32,46 @@ impl Lists {
         match random.u8(..9) {
             0 => {
                 list.extend(items);
-                Step::integer(format!("RPUSH {key} {line}"), list.len())
+                ModelStep::integer(format!("RPUSH {key} {line}"), list.len())
             }
             1 => {
                 items.into_iter().for_each(|item| list.insert(0, item));
-                Step::integer(format!("LPUSH {key} {line}"), list.len())
+                ModelStep::integer(format!("LPUSH {key} {line}"), list.len())
             }
-            2 if count > 0 => {
-                Step::texts(format!("LPOP {key} {count}"), list.drain(..count).collect::<List>())
-            }
+            2 if count > 0 => ModelStep::texts(
+                format!("LPOP {key} {count}"),
+                list.drain(..count).collect::<List>(),
+            ),
             3 if count > 0 => {
                 let popped: List = list.drain(list.len() - count..).rev().collect();
-                Step::texts(format!("RPOP {key} {count}"), popped)
+                ModelStep::texts(format!("RPOP {key} {count}"), popped)
             }
             4 if count > 0 => {
                 let at = random.usize(..list.len());
                 list[at].clone_from(&items[0]);
-                Step::ok(format!("LSET {key} {at} {}", items[0]))
+                ModelStep::ok(format!("LSET {key} {at} {}", items[0]))
             }
             5 => {
                 let most = random.i64(-2..3);
                 let removed = remove(list, &items[0], most);
-                Step::integer(format!("LREM {key} {most} {}", items[0]), removed)
+                ModelStep::integer(format!("LREM {key} {most} {}", items[0]), removed)
             }
             6 => {
                 let start = random.i64(-20..3);
                 let stop = random.i64(-4..20);
-                *list = list[places(start, stop, list.len())].to_vec();
-                Step::ok(format!("LTRIM {key} {start} {stop}"))
+                *list = list[index_range(start, stop, list.len())].to_vec();
+                ModelStep::ok(format!("LTRIM {key} {start} {stop}"))
             }
             7 => {
                 let count = random.usize(1..30);
                 list.extend((1..=count).map(|number| number.to_string()));
-                Step::integer(format!("EVAL {SCRIPT} 1 {key} {count}"), list.len())
+                ModelStep::integer(format!("EVAL {SCRIPT} 1 {key} {count}"), list.len())
             }
             _ => insert(&key, list, &items[0], random),
         }
     }
 
-    fn rotate(&mut self, random: &mut Rng) -> Step {
+    fn rotate(&mut self, random: &mut Rng) -> ModelStep {
         let [from, to] = [(); 2].map(|()| random.usize(..KEYS));
         let [is_left, to_left] = [(); 2].map(|()| random.bool());
         let [end, other] = [is_left, to_left].map(|left| if left { "LEFT" } else { "RIGHT" });
@@ -85,11 +86,11 @@ impl Lists {
             let target = &mut self.0[to];
             target.insert(if to_left { 0 } else { target.len() }, item);
         }
-        Step::text(line, item)
+        ModelStep::text(line, item)
     }
 
     /// Generates an `LMOVEM` that moves several items, either preserving or reversing their order.
-    fn move_many(&mut self, random: &mut Rng) -> Step {
+    fn move_many(&mut self, random: &mut Rng) -> ModelStep {
         let [from, to] = [(); 2].map(|()| random.usize(..KEYS));
         let [is_left, to_left, is_exact, keeps_order] = [(); 4].map(|()| random.bool());
         let [end, other] = [is_left, to_left].map(|left| if left { "LEFT" } else { "RIGHT" });
@@ -101,7 +102,7 @@ impl Lists {
         let source = &mut self.0[from];
         let count = most.min(source.len());
         if count == 0 || (is_exact && count < most) {
-            return Step::text(line, None::<String>);
+            return ModelStep::text(line, None::<String>);
         }
         let start = if is_left { 0 } else { source.len() - count };
         let mut items: List = source.drain(start..start + count).collect();
@@ -111,32 +112,33 @@ impl Lists {
         let target = &mut self.0[to];
         let place = if to_left { 0 } else { target.len() };
         target.splice(place..place, items.iter().cloned());
-        Step::texts(line, items)
+        ModelStep::texts(line, items)
     }
 
-    fn read(&self, number: usize, random: &mut Rng) -> Step {
+    fn read(&self, number: usize, random: &mut Rng) -> ModelStep {
         let key = key::<List>(number);
         let list = &self.0[number];
         let start = random.i64(-10..10);
         let stop = random.i64(-10..10);
         match random.u8(..4) {
-            0 => Step::integer(format!("LLEN {key}"), list.len()),
+            0 => ModelStep::integer(format!("LLEN {key}"), list.len()),
             1 => {
-                let found = list.get(places(start, start, list.len())).and_then(<[String]>::first);
-                Step::text(format!("LINDEX {key} {start}"), found)
+                let found =
+                    list.get(index_range(start, start, list.len())).and_then(<[String]>::first);
+                ModelStep::text(format!("LINDEX {key} {start}"), found)
             }
             2 => {
                 let item = item(random);
                 let place = list.iter().position(|other| *other == item);
                 let line = format!("LPOS {key} {item}");
                 match place {
-                    Some(place) => Step::integer(line, place),
-                    None => Step::text(line, None::<String>),
+                    Some(place) => ModelStep::integer(line, place),
+                    None => ModelStep::text(line, None::<String>),
                 }
             }
             _ => {
-                let items = list[places(start, stop, list.len())].to_vec();
-                Step::texts(format!("LRANGE {key} {start} {stop}"), items)
+                let items = list[index_range(start, stop, list.len())].to_vec();
+                ModelStep::texts(format!("LRANGE {key} {start} {stop}"), items)
             }
         }
     }
@@ -156,7 +158,7 @@ fn remove(list: &mut List, item: &str, most: i64) -> usize {
     places.len()
 }
 
-fn insert(key: &str, list: &mut List, item: &str, random: &mut Rng) -> Step {
+fn insert(key: &str, list: &mut List, item: &str, random: &mut Rng) -> ModelStep {
     let pivot = match list.len() {
         0 => "item1".to_owned(),
         length => list[random.usize(..length)].clone(),
@@ -166,19 +168,19 @@ fn insert(key: &str, list: &mut List, item: &str, random: &mut Rng) -> Step {
     if let Some(at) = list.iter().position(|other| *other == pivot) {
         list.insert(at + behind, item.to_owned());
     }
-    Step::integer(line, list.len())
+    ModelStep::integer(line, list.len())
 }
 
-impl Model for Lists {
-    fn step(&mut self, random: &mut Rng) -> Step {
+impl Model for ListModel {
+    fn step(&mut self, random: &mut Rng) -> ModelStep {
         let number = random.usize(..KEYS);
         if self.0[number].is_empty() && random.bool() {
-            let long = long(random);
+            let long = long_element(random);
             self.0[number].push(long.clone());
-            return Step::integer(format!("RPUSH {} {long}", key::<List>(number)), 1);
+            return ModelStep::integer(format!("RPUSH {} {long}", key::<List>(number)), 1);
         }
         match random.u8(..20) {
-            0 => keys::step(&mut self.0, random),
+            0 => keys::random_key_command(&mut self.0, random),
             1 => self.rotate(random),
             2 => self.move_many(random),
             3..12 => self.change(number, random),
@@ -186,17 +188,17 @@ impl Model for Lists {
         }
     }
 
-    fn read_all(&self) -> Vec<Step> {
+    fn read_all(&self) -> Vec<ModelStep> {
         let read = |(number, list): (usize, &List)| {
             [
-                Step::texts(format!("LRANGE {} 0 -1", key::<List>(number)), list.clone()),
-                Step::integer(format!("LLEN {}", key::<List>(number)), list.len()),
+                ModelStep::texts(format!("LRANGE {} 0 -1", key::<List>(number)), list.clone()),
+                ModelStep::integer(format!("LLEN {}", key::<List>(number)), list.len()),
             ]
         };
         self.0.iter().enumerate().flat_map(read).collect()
     }
 
-    fn remove_all(&self) -> Vec<Step> {
+    fn remove_all(&self) -> Vec<ModelStep> {
         keys::remove_all(&self.0)
     }
 }

@@ -10,7 +10,7 @@ use aryavarth_server::start_on;
 use aryavarth_testkit::{Connection, Reply, TestServer, eventually};
 
 use super::Test;
-use crate::embedded::Embedded;
+use crate::embedded::InProcessServer;
 use crate::test_disk::TestDisk;
 
 /// Number of record reads after which a command is sure to be partway through the items of its
@@ -25,8 +25,9 @@ fn start_on_test_disk() -> (Test, Arc<TestDisk>) {
     let setup = TestServer::new().set("durability", "os").set("io-threads", 1);
     // A script that waits for a long command must not cause `BUSY` replies.
     let setup = setup.set("busy-reply-threshold", 3_600_000);
-    let server =
-        Embedded::start_by(setup, |config, sources| start_on(disk.clone(), config, sources));
+    let server = InProcessServer::start_with_launcher(setup, |config, sources| {
+        start_on(disk.clone(), config, sources)
+    });
     (Test::of(server), disk)
 }
 
@@ -42,7 +43,7 @@ impl Client {
     }
 
     fn reply(&mut self) -> Reply {
-        self.0.reply().unwrap()
+        self.0.read_reply().unwrap()
     }
 
     fn call(&mut self, line: &str) -> Reply {
@@ -66,7 +67,7 @@ fn a_long_read_does_not_delay_writes() {
     let [mut reader, mut writer] = [(); 2].map(|()| Client::new(&test));
     writer.push(50_000);
     for line in ["LPOS list x", "LREM list 0 x", "SORT list LIMIT 0 1", "DUMP list"] {
-        let held = disk.hold_job(AMONG_ITEMS, || reader.send(line));
+        let held = disk.suspend_job(AMONG_ITEMS, || reader.send(line));
         assert_eq!(writer.call("SET key value"), Reply::Simple("OK".to_owned()));
         drop(held);
         assert!(!matches!(reader.reply(), Reply::Error(_)), "{line}");
@@ -75,7 +76,7 @@ fn a_long_read_does_not_delay_writes() {
 }
 
 #[test]
-fn a_long_read_sees_one_moment() {
+fn a_long_read_sees_a_consistent_snapshot() {
     const LENGTH: usize = 20_000;
     let mut test = Test::new("os");
     let [mut reader, mut writer] = [(); 2].map(|()| Client::new(&test));
@@ -99,7 +100,7 @@ fn a_long_read_sees_one_moment() {
 }
 
 #[test]
-fn keys_lists_those_of_one_moment() {
+fn keys_returns_a_consistent_snapshot() {
     const COUNT: usize = 4000;
     let mut test = Test::new("os");
     let [mut reader, mut writer] = [(); 2].map(|()| Client::new(&test));
@@ -124,7 +125,7 @@ fn the_commands_of_a_transaction_add_up_to_long_work() {
     writer.push(5000);
     reader.call("MULTI");
     (0..4).for_each(|_| _ = reader.call("LPOS list x"));
-    let held = disk.hold_job(1, || reader.send("EXEC"));
+    let held = disk.suspend_job(1, || reader.send("EXEC"));
     assert_eq!(writer.call("GET key"), Reply::Null);
     drop(held);
     assert_eq!(reader.reply(), Reply::Array(vec![Reply::Null; 4]));
@@ -141,7 +142,8 @@ fn a_command_waits_if_another_one_has_popped_many_items_before() {
     one.send(&line);
     other.send(&line);
     eventually("one command has popped all items, and the other one waits", || {
-        writer.call("LLEN list") == Reply::Integer(0) && writer.0.info("blocked_clients") == "1"
+        writer.call("LLEN list") == Reply::Integer(0)
+            && writer.0.info_field("blocked_clients") == "1"
     });
     writer.call("RPUSH list last");
     let mut popped = [one.reply(), other.reply()].map(|reply| match reply {
@@ -177,7 +179,7 @@ fn a_command_with_many_arguments_does_not_delay_reads() {
         ("HDEL hash", "field:#"),
     ] {
         eprintln!("{words}");
-        let held = disk.hold_job(1, || one.send(&with_many(words, argument, COUNT)));
+        let held = disk.suspend_job(1, || one.send(&with_many(words, argument, COUNT)));
         assert_eq!(other.call("GET other"), Reply::Null);
         drop(held);
         assert!(!matches!(one.reply(), Reply::Error(_) | Reply::Integer(0)), "{words}");
@@ -186,7 +188,7 @@ fn a_command_with_many_arguments_does_not_delay_reads() {
 }
 
 #[test]
-fn a_command_with_many_keys_is_one_step() {
+fn a_command_with_many_keys_is_atomic() {
     const COUNT: usize = 6000;
     let mut test = Test::new("always");
     let [mut reader, mut writer] = [(); 2].map(|()| Client::new(&test));
@@ -218,7 +220,7 @@ fn transaction(client: &mut Client, commands: &[&str]) -> Reply {
 }
 
 #[test]
-fn a_transaction_with_many_commands_is_one_step() {
+fn a_transaction_with_many_commands_is_atomic() {
     const COUNT: i64 = 3000;
     let mut test = Test::new("always");
     let [mut reader, mut writer] = [(); 2].map(|()| Client::new(&test));
@@ -269,7 +271,7 @@ fn a_long_write_delays_only_the_writers_of_its_keys() {
     let (mut test, disk) = start_on_test_disk();
     let mut sorter = Client::new(&test);
     sorter.push(LENGTH);
-    let held = disk.hold_job(AMONG_ITEMS, || sorter.send(SORT));
+    let held = disk.suspend_job(AMONG_ITEMS, || sorter.send(SORT));
     let mut pusher = Client::new(&test);
     pusher.send("RPUSH list 0");
     test.client.call(&[b"SET", b"other", b"value"]);
@@ -331,7 +333,7 @@ fn each_key_of_a_long_watch_is_watched() {
 }
 
 #[test]
-fn a_wait_for_the_disk_is_not_the_time_of_a_script() {
+fn disk_waits_do_not_count_towards_the_script_time_limit() {
     // The script's CPU time is only about a hundredth of this threshold.
     const THRESHOLD: Duration = Duration::from_secs(1);
     let (test, disk) = start_on_test_disk();
@@ -351,7 +353,7 @@ fn a_wait_for_the_disk_is_not_the_time_of_a_script() {
     user.0.send(&["EVAL", script, "0"]).unwrap();
     user.reply();
     user.call("DEL list");
-    let held = disk.hold_script(AMONG_ITEMS, || user.send("EXEC"));
+    let held = disk.suspend_script(AMONG_ITEMS, || user.send("EXEC"));
     writer.send("INCR 7");
     std::thread::sleep(THRESHOLD + THRESHOLD / 4);
     drop(held);

@@ -28,12 +28,12 @@ mod strings;
 use std::time::Duration;
 
 use aryavarth::KvStore;
-use aryavarth_testkit::{Connection, Reply, TestServer, eventually, request};
+use aryavarth_testkit::{Connection, Reply, TestServer, encode_request, eventually};
 use aryavarth_topology::ELEMENTS;
 use fastrand::Rng;
 
-use self::step::{Model, Step};
-use crate::embedded::Embedded;
+use self::step::{Model, ModelStep};
+use crate::embedded::InProcessServer;
 
 /// A wait longer than the interval between the background sweeps that remove the elements of
 /// deleted collections.
@@ -41,24 +41,24 @@ const SWEPT: Duration = Duration::from_millis(1500);
 
 /// The test fixture: a server, a client connected to it, and models of the data it should contain.
 struct Test {
-    server: Embedded,
+    server: InProcessServer,
     client: Connection,
     models: Vec<Box<dyn Model>>,
 }
 
 impl Test {
     fn new(durability: &'static str) -> Test {
-        Test::of(Embedded::start(TestServer::new().set("durability", durability)))
+        Test::of(InProcessServer::start(TestServer::new().set("durability", durability)))
     }
 
-    fn of(server: Embedded) -> Test {
+    fn of(server: InProcessServer) -> Test {
         let client = server.client();
         let models: Vec<Box<dyn Model>> = vec![
-            Box::new(lists::Lists::default()),
-            Box::new(names::Hashes::default()),
-            Box::new(names::Sets::default()),
-            Box::new(sorted_sets::SortedSets::default()),
-            Box::new(strings::Strings::default()),
+            Box::new(lists::ListModel::default()),
+            Box::new(names::HashModel::default()),
+            Box::new(names::SetModel::default()),
+            Box::new(sorted_sets::SortedSetModel::default()),
+            Box::new(strings::StringModel::default()),
         ];
         Test { server, client, models }
     }
@@ -74,7 +74,7 @@ impl Test {
 
     /// Returns the total number of elements in all large collections. The server must be stopped.
     fn count_elements(&self) -> u64 {
-        let store = KvStore::open(self.server.store()).unwrap();
+        let store = KvStore::open(self.server.store_path()).unwrap();
         let elements = elements_in(&store);
         store.close().unwrap();
         elements
@@ -91,16 +91,17 @@ impl Test {
     }
 
     /// Runs commands as one pipeline, and checks the replies.
-    fn run(&mut self, steps: &[Step], context: &str) {
-        let requests: Vec<u8> = steps.iter().flat_map(|step| request(&step.words())).collect();
+    fn run(&mut self, steps: &[ModelStep], context: &str) {
+        let requests: Vec<u8> =
+            steps.iter().flat_map(|step| encode_request(&step.arguments())).collect();
         let replies = self.client.exchange(&requests, steps.len());
         check(steps, &replies, context);
     }
 
-    fn run_transaction(&mut self, steps: &[Step], context: &str) {
-        let word = |word: &str| request(&[word.as_bytes().to_vec()]);
+    fn run_transaction(&mut self, steps: &[ModelStep], context: &str) {
+        let word = |word: &str| encode_request(&[word.as_bytes().to_vec()]);
         let mut requests = word("MULTI");
-        requests.extend(steps.iter().flat_map(|step| request(&step.words())));
+        requests.extend(steps.iter().flat_map(|step| encode_request(&step.arguments())));
         requests.extend(word("EXEC"));
         let mut replies = self.client.exchange(&requests, steps.len() + 2);
         let Some(Reply::Array(replies)) = replies.pop() else { panic!("{context}: no replies") };
@@ -108,7 +109,7 @@ impl Test {
     }
 
     /// Generates a short sequence of random commands and applies them to the models.
-    fn draw(&mut self, random: &mut Rng) -> Vec<Step> {
+    fn draw(&mut self, random: &mut Rng) -> Vec<ModelStep> {
         let length = if random.bool() { 1 } else { random.usize(1..40) };
         let step = |_| {
             let model = random.usize(..self.models.len());
@@ -119,17 +120,17 @@ impl Test {
 
     /// Reads all values from the server and compares them with the models.
     fn check_all(&mut self, context: &str) {
-        let steps: Vec<Step> = self.models.iter().flat_map(|model| model.read_all()).collect();
+        let steps: Vec<ModelStep> = self.models.iter().flat_map(|model| model.read_all()).collect();
         self.run(&steps, context);
     }
 }
 
-fn check(steps: &[Step], replies: &[Reply], context: &str) {
+fn check(steps: &[ModelStep], replies: &[Reply], context: &str) {
     assert_eq!(steps.len(), replies.len(), "{context}");
     for (number, (step, reply)) in steps.iter().zip(replies).enumerate() {
-        if !step.expected.is_met(reply) {
-            let before: Vec<String> = steps[..number].iter().map(Step::shown).collect();
-            let shown = step.shown();
+        if !step.expected.matches(reply) {
+            let before: Vec<String> = steps[..number].iter().map(ModelStep::abbreviated).collect();
+            let shown = step.abbreviated();
             let expected = &step.expected;
             panic!("{context}, after {before:#?}: {shown}\nnot {reply:?}, but {expected:?}");
         }
@@ -160,7 +161,7 @@ fn run(durability: &'static str, seed: u64, rounds: usize) {
 
 /// Removes all keys, and checks that the server also removes their elements.
 fn remove_all(test: &mut Test) {
-    let steps: Vec<Step> = test.models.iter().flat_map(|model| model.remove_all()).collect();
+    let steps: Vec<ModelStep> = test.models.iter().flat_map(|model| model.remove_all()).collect();
     test.run(&steps, "at the end");
     test.await_elements(0);
 }

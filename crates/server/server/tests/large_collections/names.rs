@@ -6,30 +6,33 @@ use std::ops::RangeInclusive;
 use aryavarth_testkit::Reply;
 use fastrand::Rng;
 
-use super::keys::{self, Value, key};
-use super::step::{Expected, KEYS, Model, Step, long};
+use super::keys::{self, ModelValue, key};
+use super::step::{ExpectedReply, KEYS, Model, ModelStep, long_element};
 
 /// A hash field's value and its most recently assigned TTL in seconds, if any.
 type Field = (String, Option<i64>);
 type Hash = BTreeMap<String, Field>;
 type Set = BTreeSet<String>;
 
-impl Value for Hash {
+impl ModelValue for Hash {
     const NAME: &'static str = "hash";
 }
 
-impl Value for Set {
+impl ModelValue for Set {
     const NAME: &'static str = "set";
 }
 
 #[derive(Default)]
-pub struct Hashes([Hash; KEYS]);
+pub struct HashModel([Hash; KEYS]);
 
 #[derive(Default)]
-pub struct Sets([Set; KEYS]);
+pub struct SetModel([Set; KEYS]);
 
 /// Picks a random field or member name, usually one of the existing `names`.
-pub fn name<'n>(names: impl ExactSizeIterator<Item = &'n String>, random: &mut Rng) -> String {
+pub fn random_name<'n>(
+    names: impl ExactSizeIterator<Item = &'n String>,
+    random: &mut Rng,
+) -> String {
     let mut names = names;
     let count = random.usize(..8);
     match names.len() {
@@ -38,11 +41,11 @@ pub fn name<'n>(names: impl ExactSizeIterator<Item = &'n String>, random: &mut R
     }
 }
 
-impl Hashes {
-    fn change(&mut self, number: usize, random: &mut Rng) -> Step {
+impl HashModel {
+    fn change(&mut self, number: usize, random: &mut Rng) -> ModelStep {
         let key = key::<Hash>(number);
         let hash = &mut self.0[number];
-        let names = [(); 3].map(|()| name(hash.keys(), random));
+        let names = [(); 3].map(|()| random_name(hash.keys(), random));
         match random.u8(..4) {
             0 | 1 => {
                 let before = hash.len();
@@ -52,26 +55,26 @@ impl Hashes {
                     line += &format!(" {name} {value}");
                     hash.insert(name, (value, None));
                 }
-                Step::integer(line, hash.len() - before)
+                ModelStep::integer(line, hash.len() - before)
             }
             2 => {
                 let removed = names.iter().filter(|name| hash.remove(*name).is_some()).count();
-                Step::integer(format!("HDEL {key} {}", names.join(" ")), removed)
+                ModelStep::integer(format!("HDEL {key} {}", names.join(" ")), removed)
             }
             _ => {
                 let is_new = !hash.contains_key(&names[0]);
                 if is_new {
                     hash.insert(names[0].clone(), ("new".to_owned(), None));
                 }
-                Step::integer(format!("HSETNX {key} {} new", names[0]), usize::from(is_new))
+                ModelStep::integer(format!("HSETNX {key} {} new", names[0]), usize::from(is_new))
             }
         }
     }
 
-    fn change_lifetime(&mut self, number: usize, random: &mut Rng) -> Step {
+    fn change_lifetime(&mut self, number: usize, random: &mut Rng) -> ModelStep {
         let key = key::<Hash>(number);
         let hash = &mut self.0[number];
-        let name = name(hash.keys(), random);
+        let name = random_name(hash.keys(), random);
         let seconds = if random.bool() { 2000 } else { 5000 };
         match random.u8(..7) {
             // Give every field a TTL, so that the key itself will expire with its last field.
@@ -81,11 +84,11 @@ impl Hashes {
                 let count = names.len();
                 let names = names.join(" ");
                 let line = format!("HEXPIRE {key} {seconds} FIELDS {count} {names}");
-                Step::integers(line, vec![1; count])
+                ModelStep::integers(line, vec![1; count])
             }
             1 => {
                 let outcome = if hash.remove(&name).is_some() { 2 } else { -2 };
-                Step::integers(format!("HEXPIRE {key} 0 FIELDS 1 {name}"), [outcome])
+                ModelStep::integers(format!("HEXPIRE {key} 0 FIELDS 1 {name}"), [outcome])
             }
             2 => {
                 let before = hash.get_mut(&name).map(|(_, lifetime)| lifetime.take());
@@ -94,16 +97,16 @@ impl Hashes {
                     Some(None) => -1,
                     Some(Some(_)) => 1,
                 };
-                Step::integers(format!("HPERSIST {key} FIELDS 1 {name}"), [outcome])
+                ModelStep::integers(format!("HPERSIST {key} FIELDS 1 {name}"), [outcome])
             }
             3 => {
                 hash.insert(name.clone(), ("brief".to_owned(), Some(seconds)));
-                Step::integer(format!("HSETEX {key} EX {seconds} FIELDS 1 {name} brief"), 1)
+                ModelStep::integer(format!("HSETEX {key} EX {seconds} FIELDS 1 {name} brief"), 1)
             }
             4 => {
                 let lifetime = hash.get(&name).and_then(|(_, lifetime)| *lifetime);
                 hash.insert(name.clone(), ("kept".to_owned(), lifetime));
-                Step::integer(format!("HSETEX {key} KEEPTTL FIELDS 1 {name} kept"), 1)
+                ModelStep::integer(format!("HSETEX {key} KEEPTTL FIELDS 1 {name} kept"), 1)
             }
             5 => {
                 let value = hash.get_mut(&name).map(|(value, lifetime)| {
@@ -112,29 +115,32 @@ impl Hashes {
                 });
                 let reply = Reply::Array(vec![value.unwrap_or(Reply::Null)]);
                 let line = format!("HGETEX {key} EX {seconds} FIELDS 1 {name}");
-                Step::new(line, Expected::Reply(reply))
+                ModelStep::new(line, ExpectedReply::Reply(reply))
             }
             _ => {
                 let field = hash.get_mut(&name);
                 let outcome = if field.is_some() { 1 } else { -2 };
                 field.into_iter().for_each(|(_, lifetime)| *lifetime = Some(seconds));
-                Step::integers(format!("HEXPIRE {key} {seconds} FIELDS 1 {name}"), [outcome])
+                ModelStep::integers(format!("HEXPIRE {key} {seconds} FIELDS 1 {name}"), [outcome])
             }
         }
     }
 
-    fn read(&self, number: usize, random: &mut Rng) -> Step {
+    fn read(&self, number: usize, random: &mut Rng) -> ModelStep {
         let key = key::<Hash>(number);
         let hash = &self.0[number];
-        let name = name(hash.keys(), random);
+        let name = random_name(hash.keys(), random);
         match random.u8(..5) {
-            0 => Step::integer(format!("HLEN {key}"), hash.len()),
-            1 => Step::text(format!("HGET {key} {name}"), hash.get(&name).map(|(value, _)| value)),
+            0 => ModelStep::integer(format!("HLEN {key}"), hash.len()),
+            1 => ModelStep::text(
+                format!("HGET {key} {name}"),
+                hash.get(&name).map(|(value, _)| value),
+            ),
             2 => {
                 let count = random.usize(1..20);
                 let among = hash.keys().cloned().collect();
-                let expected = Expected::Different(count.min(hash.len()), among);
-                Step::new(format!("HRANDFIELD {key} {count}"), expected)
+                let expected = ExpectedReply::Different(count.min(hash.len()), among);
+                ModelStep::new(format!("HRANDFIELD {key} {count}"), expected)
             }
             3 => lifetimes(number, hash),
             _ => get_all(number, hash),
@@ -142,14 +148,14 @@ impl Hashes {
     }
 }
 
-fn get_all(number: usize, hash: &Hash) -> Step {
+fn get_all(number: usize, hash: &Hash) -> ModelStep {
     let fields = hash.iter().flat_map(|(name, (value, _))| [name.clone(), value.clone()]);
-    let expected = Expected::Groups(fields.collect(), 2);
-    Step::new(format!("HGETALL {}", key::<Hash>(number)), expected)
+    let expected = ExpectedReply::Groups(fields.collect(), 2);
+    ModelStep::new(format!("HGETALL {}", key::<Hash>(number)), expected)
 }
 
 /// Returns a step that checks the TTLs of all fields and of one nonexistent field.
-fn lifetimes(number: usize, hash: &Hash) -> Step {
+fn lifetimes(number: usize, hash: &Hash) -> ModelStep {
     let range = |(_, lifetime): &Field| match lifetime {
         None => RangeInclusive::new(-1, -1),
         // Allow a wide margin, because the test may run for several minutes.
@@ -161,64 +167,64 @@ fn lifetimes(number: usize, hash: &Hash) -> Step {
     let key = key::<Hash>(number);
     let count = names.len();
     let names = names.join(" ");
-    Step::new(format!("HTTL {key} FIELDS {count} {names}"), Expected::Within(ranges))
+    ModelStep::new(format!("HTTL {key} FIELDS {count} {names}"), ExpectedReply::Within(ranges))
 }
 
-impl Model for Hashes {
-    fn step(&mut self, random: &mut Rng) -> Step {
+impl Model for HashModel {
+    fn step(&mut self, random: &mut Rng) -> ModelStep {
         let number = random.usize(..KEYS);
         if self.0[number].is_empty() && random.bool() {
-            let long = long(random);
+            let long = long_element(random);
             self.0[number].insert("long".to_owned(), (long.clone(), None));
-            return Step::integer(format!("HSET {} long {long}", key::<Hash>(number)), 1);
+            return ModelStep::integer(format!("HSET {} long {long}", key::<Hash>(number)), 1);
         }
         match random.u8(..20) {
-            0 => keys::step(&mut self.0, random),
+            0 => keys::random_key_command(&mut self.0, random),
             1..7 => self.change(number, random),
             7..12 => self.change_lifetime(number, random),
             _ => self.read(number, random),
         }
     }
 
-    fn read_all(&self) -> Vec<Step> {
+    fn read_all(&self) -> Vec<ModelStep> {
         let read = |(number, hash): (usize, &Hash)| {
-            let length = Step::integer(format!("HLEN {}", key::<Hash>(number)), hash.len());
+            let length = ModelStep::integer(format!("HLEN {}", key::<Hash>(number)), hash.len());
             [get_all(number, hash), length, lifetimes(number, hash)]
         };
         self.0.iter().enumerate().flat_map(read).collect()
     }
 
-    fn remove_all(&self) -> Vec<Step> {
+    fn remove_all(&self) -> Vec<ModelStep> {
         keys::remove_all(&self.0)
     }
 }
 
-impl Sets {
-    fn change(&mut self, number: usize, random: &mut Rng) -> Step {
+impl SetModel {
+    fn change(&mut self, number: usize, random: &mut Rng) -> ModelStep {
         let key = key::<Set>(number);
         let set = &mut self.0[number];
-        let names = [(); 3].map(|()| name(set.iter(), random));
+        let names = [(); 3].map(|()| random_name(set.iter(), random));
         let line = names.join(" ");
         let before = set.len();
         match random.u8(..20) {
             0..8 => {
                 set.extend(names);
-                Step::integer(format!("SADD {key} {line}"), set.len() - before)
+                ModelStep::integer(format!("SADD {key} {line}"), set.len() - before)
             }
             8..14 => {
                 names.iter().for_each(|name| _ = set.remove(name));
-                Step::integer(format!("SREM {key} {line}"), before - set.len())
+                ModelStep::integer(format!("SREM {key} {line}"), before - set.len())
             }
             14 => {
                 let popped = std::mem::take(set).into_iter().collect();
-                Step::new(format!("SPOP {key} 10000"), Expected::Groups(popped, 1))
+                ModelStep::new(format!("SPOP {key} 10000"), ExpectedReply::Groups(popped, 1))
             }
             15 => {
                 let [one, other, target] = [(); 3].map(|()| random.usize(..KEYS));
                 let union: Set = self.0[one].union(&self.0[other]).cloned().collect();
                 self.0[target] = union;
                 let keys = [target, one, other].map(self::key::<Set>).join(" ");
-                Step::integer(format!("SUNIONSTORE {keys}"), self.0[target].len())
+                ModelStep::integer(format!("SUNIONSTORE {keys}"), self.0[target].len())
             }
             _ => {
                 let name = &names[0];
@@ -228,57 +234,60 @@ impl Sets {
                     self.0[to].insert(name.clone());
                 }
                 let target = self::key::<Set>(to);
-                Step::integer(format!("SMOVE {key} {target} {name}"), usize::from(was_there))
+                ModelStep::integer(format!("SMOVE {key} {target} {name}"), usize::from(was_there))
             }
         }
     }
 
-    fn read(&self, number: usize, random: &mut Rng) -> Step {
+    fn read(&self, number: usize, random: &mut Rng) -> ModelStep {
         let key = key::<Set>(number);
         let set = &self.0[number];
-        let name = name(set.iter(), random);
+        let name = random_name(set.iter(), random);
         match random.u8(..4) {
-            0 => Step::integer(format!("SCARD {key}"), set.len()),
-            1 => Step::integer(format!("SISMEMBER {key} {name}"), usize::from(set.contains(&name))),
+            0 => ModelStep::integer(format!("SCARD {key}"), set.len()),
+            1 => ModelStep::integer(
+                format!("SISMEMBER {key} {name}"),
+                usize::from(set.contains(&name)),
+            ),
             2 => {
                 let count = random.usize(1..20);
-                let expected = Expected::Different(count.min(set.len()), set.clone());
-                Step::new(format!("SRANDMEMBER {key} {count}"), expected)
+                let expected = ExpectedReply::Different(count.min(set.len()), set.clone());
+                ModelStep::new(format!("SRANDMEMBER {key} {count}"), expected)
             }
             _ => members(number, set),
         }
     }
 }
 
-fn members(number: usize, set: &Set) -> Step {
-    let expected = Expected::Groups(set.iter().cloned().collect(), 1);
-    Step::new(format!("SMEMBERS {}", key::<Set>(number)), expected)
+fn members(number: usize, set: &Set) -> ModelStep {
+    let expected = ExpectedReply::Groups(set.iter().cloned().collect(), 1);
+    ModelStep::new(format!("SMEMBERS {}", key::<Set>(number)), expected)
 }
 
-impl Model for Sets {
-    fn step(&mut self, random: &mut Rng) -> Step {
+impl Model for SetModel {
+    fn step(&mut self, random: &mut Rng) -> ModelStep {
         let number = random.usize(..KEYS);
         if self.0[number].is_empty() && random.bool() {
-            let long = long(random);
+            let long = long_element(random);
             self.0[number].insert(long.clone());
-            return Step::integer(format!("SADD {} {long}", key::<Set>(number)), 1);
+            return ModelStep::integer(format!("SADD {} {long}", key::<Set>(number)), 1);
         }
         match random.u8(..20) {
-            0 => keys::step(&mut self.0, random),
+            0 => keys::random_key_command(&mut self.0, random),
             1..12 => self.change(number, random),
             _ => self.read(number, random),
         }
     }
 
-    fn read_all(&self) -> Vec<Step> {
+    fn read_all(&self) -> Vec<ModelStep> {
         let read = |(number, set): (usize, &Set)| {
-            let length = Step::integer(format!("SCARD {}", key::<Set>(number)), set.len());
+            let length = ModelStep::integer(format!("SCARD {}", key::<Set>(number)), set.len());
             [members(number, set), length]
         };
         self.0.iter().enumerate().flat_map(read).collect()
     }
 
-    fn remove_all(&self) -> Vec<Step> {
+    fn remove_all(&self) -> Vec<ModelStep> {
         keys::remove_all(&self.0)
     }
 }

@@ -5,18 +5,18 @@ use std::collections::BTreeMap;
 use aryavarth_testkit::Reply;
 use fastrand::Rng;
 
-use super::keys::{self, Value, key};
-use super::names::name;
-use super::step::{Expected, KEYS, Model, Step, long, places};
+use super::keys::{self, ModelValue, key};
+use super::names::random_name;
+use super::step::{ExpectedReply, KEYS, Model, ModelStep, index_range, long_element};
 
 type SortedSet = BTreeMap<String, i64>;
 
-impl Value for SortedSet {
+impl ModelValue for SortedSet {
     const NAME: &'static str = "zset";
 }
 
 #[derive(Default)]
-pub struct SortedSets([SortedSet; KEYS]);
+pub struct SortedSetModel([SortedSet; KEYS]);
 
 /// Returns the `(score, member)` pairs in sorted order.
 fn in_order(set: &SortedSet) -> Vec<(i64, String)> {
@@ -35,11 +35,11 @@ fn remove(set: &mut SortedSet, members: &[(i64, String)]) {
     members.iter().for_each(|(_, member)| _ = set.remove(member));
 }
 
-impl SortedSets {
-    fn change(&mut self, number: usize, random: &mut Rng) -> Step {
+impl SortedSetModel {
+    fn change(&mut self, number: usize, random: &mut Rng) -> ModelStep {
         let key = key::<SortedSet>(number);
         let set = &mut self.0[number];
-        let names = [(); 3].map(|()| name(set.keys(), random));
+        let names = [(); 3].map(|()| random_name(set.keys(), random));
         let before = set.len();
         let mut members = in_order(set);
         let start = random.i64(-5..5);
@@ -52,46 +52,46 @@ impl SortedSets {
                     line += &format!(" {score} {name}");
                     set.insert(name, score);
                 }
-                Step::integer(line, set.len() - before)
+                ModelStep::integer(line, set.len() - before)
             }
             4 | 5 => {
                 names.iter().for_each(|name| _ = set.remove(name));
-                Step::integer(format!("ZREM {key} {}", names.join(" ")), before - set.len())
+                ModelStep::integer(format!("ZREM {key} {}", names.join(" ")), before - set.len())
             }
             6 => {
                 let score = set.entry(names[0].clone()).or_default();
                 *score += start;
-                Step::text(format!("ZINCRBY {key} {start} {}", names[0]), Some(*score))
+                ModelStep::text(format!("ZINCRBY {key} {start} {}", names[0]), Some(*score))
             }
             7 | 8 => {
                 members.truncate(random.usize(1..4));
                 remove(set, &members);
                 let count = members.len().max(1);
-                Step::texts(format!("ZPOPMIN {key} {count}"), flat(&members))
+                ModelStep::texts(format!("ZPOPMIN {key} {count}"), flat(&members))
             }
             9 => {
                 members.reverse();
                 members.truncate(random.usize(1..4));
                 remove(set, &members);
                 let count = members.len().max(1);
-                Step::texts(format!("ZPOPMAX {key} {count}"), flat(&members))
+                ModelStep::texts(format!("ZPOPMAX {key} {count}"), flat(&members))
             }
             10 => {
-                remove(set, &members[places(start, stop, before)]);
+                remove(set, &members[index_range(start, stop, before)]);
                 let line = format!("ZREMRANGEBYRANK {key} {start} {stop}");
-                Step::integer(line, before - set.len())
+                ModelStep::integer(line, before - set.len())
             }
             _ => {
                 set.retain(|_, score| !(start..=stop).contains(score));
                 let line = format!("ZREMRANGEBYSCORE {key} {start} {stop}");
-                Step::integer(line, before - set.len())
+                ModelStep::integer(line, before - set.len())
             }
         }
     }
 
     /// Generates a command that moves members to a random sorted set. Nothing moves if the
     /// destination is the source.
-    fn transfer(&mut self, number: usize, random: &mut Rng) -> Step {
+    fn transfer(&mut self, number: usize, random: &mut Rng) -> ModelStep {
         let to = random.usize(..KEYS);
         let count = random.usize(1..4);
         let start = random.i64(-5..5);
@@ -110,7 +110,7 @@ impl SortedSets {
                 format!("ZMOVE {keys} BYSCORE {start} {stop} COUNT {count}")
             }
             _ => {
-                let name = name(set.keys(), random);
+                let name = random_name(set.keys(), random);
                 members.retain(|(_, member)| *member == name);
                 format!("ZMOVEMEMBER {keys} MEMBERS 2 {name} {name}")
             }
@@ -128,78 +128,78 @@ impl SortedSets {
             true => Reply::Null,
             false => Reply::Array(members.iter().map(pair).collect()),
         };
-        Step::new(line, Expected::Reply(reply))
+        ModelStep::new(line, ExpectedReply::Reply(reply))
     }
 
-    fn read(&self, number: usize, random: &mut Rng) -> Step {
+    fn read(&self, number: usize, random: &mut Rng) -> ModelStep {
         let key = key::<SortedSet>(number);
         let set = &self.0[number];
-        let name = name(set.keys(), random);
+        let name = random_name(set.keys(), random);
         let mut members = in_order(set);
         let start = random.i64(-12..12);
         let stop = random.i64(-12..12);
         let inside = |(score, _): &&(i64, String)| (start..=stop).contains(score);
         match random.u8(..8) {
-            0 => Step::integer(format!("ZCARD {key}"), set.len()),
-            1 => Step::text(format!("ZSCORE {key} {name}"), set.get(&name)),
+            0 => ModelStep::integer(format!("ZCARD {key}"), set.len()),
+            1 => ModelStep::text(format!("ZSCORE {key} {name}"), set.get(&name)),
             2 | 3 => {
                 let line = format!("ZRANK {key} {name}");
                 match members.iter().position(|(_, member)| *member == name) {
-                    Some(rank) => Step::integer(line, rank),
-                    None => Step::text(line, None::<String>),
+                    Some(rank) => ModelStep::integer(line, rank),
+                    None => ModelStep::text(line, None::<String>),
                 }
             }
             4 => {
                 let count = members.iter().filter(inside).count();
-                Step::integer(format!("ZCOUNT {key} {start} {stop}"), count)
+                ModelStep::integer(format!("ZCOUNT {key} {start} {stop}"), count)
             }
             5 => {
                 let found: Vec<(i64, String)> = members.iter().filter(inside).cloned().collect();
                 let line = format!("ZRANGEBYSCORE {key} {start} {stop} WITHSCORES");
-                Step::texts(line, flat(&found))
+                ModelStep::texts(line, flat(&found))
             }
             6 => {
                 members.reverse();
-                let found = flat(&members[places(start, stop, members.len())]);
-                Step::texts(format!("ZREVRANGE {key} {start} {stop} WITHSCORES"), found)
+                let found = flat(&members[index_range(start, stop, members.len())]);
+                ModelStep::texts(format!("ZREVRANGE {key} {start} {stop} WITHSCORES"), found)
             }
             _ => {
-                let found = flat(&members[places(start, stop, members.len())]);
-                Step::texts(format!("ZRANGE {key} {start} {stop} WITHSCORES"), found)
+                let found = flat(&members[index_range(start, stop, members.len())]);
+                ModelStep::texts(format!("ZRANGE {key} {start} {stop} WITHSCORES"), found)
             }
         }
     }
 }
 
-impl Model for SortedSets {
-    fn step(&mut self, random: &mut Rng) -> Step {
+impl Model for SortedSetModel {
+    fn step(&mut self, random: &mut Rng) -> ModelStep {
         let number = random.usize(..KEYS);
         if self.0[number].is_empty() && random.bool() {
-            let long = long(random);
+            let long = long_element(random);
             self.0[number].insert(long.clone(), 1);
-            return Step::integer(format!("ZADD {} 1 {long}", key::<SortedSet>(number)), 1);
+            return ModelStep::integer(format!("ZADD {} 1 {long}", key::<SortedSet>(number)), 1);
         }
         match random.u8(..20) {
-            0 => keys::step(&mut self.0, random),
+            0 => keys::random_key_command(&mut self.0, random),
             1..3 => self.transfer(number, random),
             3..12 => self.change(number, random),
             _ => self.read(number, random),
         }
     }
 
-    fn read_all(&self) -> Vec<Step> {
+    fn read_all(&self) -> Vec<ModelStep> {
         let read = |(number, set): (usize, &SortedSet)| {
             let key = key::<SortedSet>(number);
             let members = flat(&in_order(set));
             [
-                Step::texts(format!("ZRANGE {key} 0 -1 WITHSCORES"), members),
-                Step::integer(format!("ZCARD {key}"), set.len()),
+                ModelStep::texts(format!("ZRANGE {key} 0 -1 WITHSCORES"), members),
+                ModelStep::integer(format!("ZCARD {key}"), set.len()),
             ]
         };
         self.0.iter().enumerate().flat_map(read).collect()
     }
 
-    fn remove_all(&self) -> Vec<Step> {
+    fn remove_all(&self) -> Vec<ModelStep> {
         keys::remove_all(&self.0)
     }
 }

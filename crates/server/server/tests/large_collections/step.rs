@@ -12,24 +12,24 @@ pub const KEYS: usize = 3;
 /// A simple in-memory reference model of several values of one data type.
 pub trait Model {
     /// Generates a random command and applies its expected effect to the model.
-    fn step(&mut self, random: &mut Rng) -> Step;
+    fn step(&mut self, random: &mut Rng) -> ModelStep;
 
     /// Returns commands that read and verify all of the model's values.
-    fn read_all(&self) -> Vec<Step>;
+    fn read_all(&self) -> Vec<ModelStep>;
 
     /// Returns commands that delete all of the model's values.
-    fn remove_all(&self) -> Vec<Step>;
+    fn remove_all(&self) -> Vec<ModelStep>;
 }
 
 #[derive(Debug)]
-pub struct Step {
+pub struct ModelStep {
     /// The command as space-separated arguments, which cannot themselves contain spaces.
     line: String,
-    pub expected: Expected,
+    pub expected: ExpectedReply,
 }
 
 #[derive(Debug)]
-pub enum Expected {
+pub enum ExpectedReply {
     Reply(Reply),
     /// An array of exactly these strings, compared in groups of the given length. The groups may
     /// appear in any order.
@@ -40,58 +40,61 @@ pub enum Expected {
     Within(Vec<RangeInclusive<i64>>),
 }
 
-impl Step {
-    pub fn new(line: String, expected: Expected) -> Step {
-        Step { line, expected }
+impl ModelStep {
+    pub fn new(line: String, expected: ExpectedReply) -> ModelStep {
+        ModelStep { line, expected }
     }
 
-    pub fn integer(line: String, number: usize) -> Step {
-        Step::new(line, Expected::Reply(Reply::Integer(number as i64)))
+    pub fn integer(line: String, number: usize) -> ModelStep {
+        ModelStep::new(line, ExpectedReply::Reply(Reply::Integer(number as i64)))
     }
 
-    pub fn integers(line: String, numbers: impl IntoIterator<Item = i64>) -> Step {
+    pub fn integers(line: String, numbers: impl IntoIterator<Item = i64>) -> ModelStep {
         let numbers = numbers.into_iter().map(Reply::Integer);
-        Step::new(line, Expected::Reply(Reply::Array(numbers.collect())))
+        ModelStep::new(line, ExpectedReply::Reply(Reply::Array(numbers.collect())))
     }
 
-    pub fn ok(line: String) -> Step {
-        Step::new(line, Expected::Reply(Reply::Simple("OK".to_owned())))
+    pub fn ok(line: String) -> ModelStep {
+        ModelStep::new(line, ExpectedReply::Reply(Reply::Simple("OK".to_owned())))
     }
 
-    pub fn text(line: String, text: Option<impl ToString>) -> Step {
-        Step::new(line, Expected::Reply(text.map_or(Reply::Null, |text| bulk(&text.to_string()))))
+    pub fn text(line: String, text: Option<impl ToString>) -> ModelStep {
+        ModelStep::new(
+            line,
+            ExpectedReply::Reply(text.map_or(Reply::Null, |text| bulk(&text.to_string()))),
+        )
     }
 
-    pub fn texts(line: String, texts: impl IntoIterator<Item = String>) -> Step {
+    pub fn texts(line: String, texts: impl IntoIterator<Item = String>) -> ModelStep {
         let texts = texts.into_iter().map(|text| bulk(&text));
-        Step::new(line, Expected::Reply(Reply::Array(texts.collect())))
+        ModelStep::new(line, ExpectedReply::Reply(Reply::Array(texts.collect())))
     }
 
-    pub fn words(&self) -> Vec<Vec<u8>> {
+    pub fn arguments(&self) -> Vec<Vec<u8>> {
         self.line.split(' ').map(|word| word.as_bytes().to_vec()).collect()
     }
 
     /// Formats the command for failure messages, truncating long arguments.
-    pub fn shown(&self) -> String {
+    pub fn abbreviated(&self) -> String {
         let words = self.line.split(' ').map(|word| word.get(..60).unwrap_or(word));
         words.collect::<Vec<&str>>().join(" ")
     }
 }
 
-impl Expected {
-    pub fn is_met(&self, reply: &Reply) -> bool {
+impl ExpectedReply {
+    pub fn matches(&self, reply: &Reply) -> bool {
         match self {
-            Expected::Reply(expected) => expected == reply,
-            Expected::Groups(texts, length) => {
+            ExpectedReply::Reply(expected) => expected == reply,
+            ExpectedReply::Groups(texts, length) => {
                 let Some(received) = texts_of(reply) else { return false };
                 sorted(texts, *length) == sorted(&received, *length)
             }
-            Expected::Different(count, among) => {
+            ExpectedReply::Different(count, among) => {
                 let Some(received) = texts_of(reply) else { return false };
                 let different: BTreeSet<String> = received.iter().cloned().collect();
                 received.len() == *count && different.len() == *count && different.is_subset(among)
             }
-            Expected::Within(ranges) => {
+            ExpectedReply::Within(ranges) => {
                 let Reply::Array(replies) = reply else { return false };
                 let is_within = |(range, reply): (&RangeInclusive<i64>, &Reply)| match reply {
                     Reply::Integer(number) => range.contains(number),
@@ -123,13 +126,13 @@ fn sorted(texts: &[String], length: usize) -> Vec<&[String]> {
 }
 
 /// Returns a string long enough to switch a collection to the large representation.
-pub fn long(random: &mut Rng) -> String {
+pub fn long_element(random: &mut Rng) -> String {
     random.lowercase().to_string().repeat(9000)
 }
 
 /// Converts the inclusive Redis indexes `start` and `stop` to a range over `count` items. Negative
 /// indexes count from the end.
-pub fn places(start: i64, stop: i64, count: usize) -> std::ops::Range<usize> {
+pub fn index_range(start: i64, stop: i64, count: usize) -> std::ops::Range<usize> {
     let count = count as i64;
     let place = |index: i64| if index < 0 { index + count } else { index };
     let start = place(start).clamp(0, count);

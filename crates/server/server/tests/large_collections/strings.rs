@@ -5,17 +5,17 @@ use std::ops::Range;
 use aryavarth_testkit::Reply;
 use fastrand::Rng;
 
-use super::keys::{self, Value, key};
-use super::step::{Expected, KEYS, Model, Step};
+use super::keys::{self, ModelValue, key};
+use super::step::{ExpectedReply, KEYS, Model, ModelStep};
 
 type Text = Vec<u8>;
 
-impl Value for Text {
+impl ModelValue for Text {
     const NAME: &'static str = "string";
 }
 
 #[derive(Default)]
-pub struct Strings([Text; KEYS]);
+pub struct StringModel([Text; KEYS]);
 
 /// The approximate highest offset that commands write to. It is well above 64 KiB, at which strings
 /// are stored in chunks.
@@ -35,17 +35,17 @@ fn clipped(range: Range<usize>, text: &[u8]) -> &[u8] {
     &text[range.start.min(text.len())..range.end.min(text.len())]
 }
 
-fn bulk(line: String, bytes: &[u8]) -> Step {
-    Step::new(line, Expected::Reply(Reply::Bulk(bytes.to_vec())))
+fn bulk(line: String, bytes: &[u8]) -> ModelStep {
+    ModelStep::new(line, ExpectedReply::Reply(Reply::Bulk(bytes.to_vec())))
 }
 
-fn get(number: usize, text: &[u8]) -> Step {
+fn get(number: usize, text: &[u8]) -> ModelStep {
     let line = format!("GET {}", key::<Text>(number));
-    if text.is_empty() { Step::text(line, None::<String>) } else { bulk(line, text) }
+    if text.is_empty() { ModelStep::text(line, None::<String>) } else { bulk(line, text) }
 }
 
-impl Strings {
-    fn change(&mut self, number: usize, random: &mut Rng) -> Step {
+impl StringModel {
+    fn change(&mut self, number: usize, random: &mut Rng) -> ModelStep {
         let key = key::<Text>(number);
         let text = &mut self.0[number];
         let at = random.usize(..END);
@@ -53,17 +53,17 @@ impl Strings {
             0 => {
                 let letters = letters(random, END);
                 *text = letters.clone().into_bytes();
-                Step::ok(format!("SET {key} {letters}"))
+                ModelStep::ok(format!("SET {key} {letters}"))
             }
             1..4 => {
                 let letters = letters(random, 10_000);
                 overwrite(text, at, letters.as_bytes());
-                Step::integer(format!("SETRANGE {key} {at} {letters}"), text.len())
+                ModelStep::integer(format!("SETRANGE {key} {at} {letters}"), text.len())
             }
             4..7 if text.len() < END => {
                 let letters = letters(random, 10_000);
                 text.extend(letters.as_bytes());
-                Step::integer(format!("APPEND {key} {letters}"), text.len())
+                ModelStep::integer(format!("APPEND {key} {letters}"), text.len())
             }
             7..9 => {
                 let other = random.usize(..END);
@@ -72,7 +72,7 @@ impl Strings {
                 text[other] = text[other].wrapping_add(1);
                 let replies = vec![Reply::Integer(old.into()), Reply::Integer(text[other].into())];
                 let line = format!("BITFIELD {key} SET u8 #{at} 7 INCRBY u8 #{other} 1");
-                Step::new(line, Expected::Reply(Reply::Array(replies)))
+                ModelStep::new(line, ExpectedReply::Reply(Reply::Array(replies)))
             }
             _ => {
                 let bit = random.usize(..8);
@@ -81,37 +81,37 @@ impl Strings {
                 let byte = *text.get(at).unwrap_or(&0);
                 overwrite(text, at, &[if is_set { byte | mask } else { byte & !mask }]);
                 let line = format!("SETBIT {key} {} {}", at * 8 + bit, u8::from(is_set));
-                Step::integer(line, usize::from(byte & mask != 0))
+                ModelStep::integer(line, usize::from(byte & mask != 0))
             }
         }
     }
 
-    fn read(&self, number: usize, random: &mut Rng) -> Step {
+    fn read(&self, number: usize, random: &mut Rng) -> ModelStep {
         let key = key::<Text>(number);
         let text = &self.0[number];
         let from = random.usize(..END);
         let length = random.usize(1..10_000);
         match random.u8(..8) {
-            0 => Step::integer(format!("STRLEN {key}"), text.len()),
+            0 => ModelStep::integer(format!("STRLEN {key}"), text.len()),
             1 => {
                 let byte = text.get(from).unwrap_or(&0);
-                Step::integer(format!("GETBIT {key} {}", from * 8 + 7), usize::from(byte & 1))
+                ModelStep::integer(format!("GETBIT {key} {}", from * 8 + 7), usize::from(byte & 1))
             }
             2 => {
                 let byte = *text.get(from).unwrap_or(&0);
                 let replies = vec![Reply::Integer(byte.into())];
                 let line = format!("BITFIELD_RO {key} GET u8 #{from}");
-                Step::new(line, Expected::Reply(Reply::Array(replies)))
+                ModelStep::new(line, ExpectedReply::Reply(Reply::Array(replies)))
             }
             3 => {
                 let ones: u32 = text.iter().map(|byte| byte.count_ones()).sum();
-                Step::integer(format!("BITCOUNT {key}"), ones as usize)
+                ModelStep::integer(format!("BITCOUNT {key}"), ones as usize)
             }
             4 => {
                 let part = clipped(from..from + length, text);
                 let ones: u32 = part.iter().map(|byte| byte.count_ones()).sum();
                 let line = format!("BITCOUNT {key} {from} {}", from + length - 1);
-                Step::integer(line, ones as usize)
+                ModelStep::integer(line, ones as usize)
             }
             5 => {
                 let part = clipped(from..from + length, text);
@@ -119,7 +119,7 @@ impl Strings {
                     (from + place) as i64 * 8 + i64::from(part[place].leading_zeros())
                 });
                 let line = format!("BITPOS {key} 1 {from} {}", from + length - 1);
-                Step::new(line, Expected::Reply(Reply::Integer(first)))
+                ModelStep::new(line, ExpectedReply::Reply(Reply::Integer(first)))
             }
             6 => get(number, text),
             _ => {
@@ -130,27 +130,27 @@ impl Strings {
     }
 }
 
-impl Model for Strings {
-    fn step(&mut self, random: &mut Rng) -> Step {
+impl Model for StringModel {
+    fn step(&mut self, random: &mut Rng) -> ModelStep {
         let number = random.usize(..KEYS);
         match random.u8(..20) {
-            0 => keys::step(&mut self.0, random),
+            0 => keys::random_key_command(&mut self.0, random),
             1..12 => self.change(number, random),
             _ => self.read(number, random),
         }
     }
 
-    fn read_all(&self) -> Vec<Step> {
+    fn read_all(&self) -> Vec<ModelStep> {
         let read = |(number, text): (usize, &Text)| {
             [
                 get(number, text),
-                Step::integer(format!("STRLEN {}", key::<Text>(number)), text.len()),
+                ModelStep::integer(format!("STRLEN {}", key::<Text>(number)), text.len()),
             ]
         };
         self.0.iter().enumerate().flat_map(read).collect()
     }
 
-    fn remove_all(&self) -> Vec<Step> {
+    fn remove_all(&self) -> Vec<ModelStep> {
         keys::remove_all(&self.0)
     }
 }

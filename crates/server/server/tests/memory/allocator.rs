@@ -28,7 +28,7 @@ thread_local! {
 
 /// Peak memory usage during a measurement, in bytes above the level at its start.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Peaks {
+pub struct MemoryPeaks {
     pub allocated: isize,
     pub counted: isize,
     /// Bytes allocated in excess of [`FACTOR`] times the peak amount charged before the allocation.
@@ -39,12 +39,12 @@ struct Measurement {
     server: Arc<Server>,
     allocated_before: isize,
     counted_before: isize,
-    peaks: Peaks,
+    peaks: MemoryPeaks,
 }
 
 /// Acquires the lock that serializes the tests, and excludes the calling thread's allocations from
 /// the count.
-pub fn exclusive() -> MutexGuard<'static, ()> {
+pub fn lock_process() -> MutexGuard<'static, ()> {
     static PROCESS: Mutex<()> = Mutex::new(());
     ignore_thread();
     PROCESS.lock().unwrap_or_else(PoisonError::into_inner)
@@ -56,22 +56,22 @@ pub fn ignore_thread() {
 
 /// Returns the net number of bytes allocated by server threads. Only the difference between two
 /// results is meaningful.
-pub fn allocated() -> isize {
+pub fn allocated_bytes() -> isize {
     ALLOCATED.load(Relaxed)
 }
 
-pub fn measure(server: &Arc<Server>, work: impl FnOnce()) -> Peaks {
+pub fn measure(server: &Arc<Server>, work: impl FnOnce()) -> MemoryPeaks {
     *MEASUREMENT.lock().unwrap() = Some(Measurement {
         server: Arc::clone(server),
-        allocated_before: allocated(),
-        counted_before: server.data.memory().total() as isize,
-        peaks: Peaks::default(),
+        allocated_before: allocated_bytes(),
+        counted_before: server.data.client_memory().total_bytes() as isize,
+        peaks: MemoryPeaks::default(),
     });
     work();
     MEASUREMENT.lock().unwrap().take().unwrap().peaks
 }
 
-fn note(change: isize) {
+fn record_allocation(change: isize) {
     if IS_CLIENT.replace(true) {
         return;
     }
@@ -79,11 +79,12 @@ fn note(change: isize) {
     if before / STEP != (before + change) / STEP
         && let Ok(Some(it)) = MEASUREMENT.lock().as_deref_mut()
     {
-        let allocated = allocated() - it.allocated_before;
+        let allocated = allocated_bytes() - it.allocated_before;
         let peaks = &mut it.peaks;
         peaks.allocated = peaks.allocated.max(allocated);
-        peaks.counted =
-            peaks.counted.max(it.server.data.memory().total() as isize - it.counted_before);
+        peaks.counted = peaks
+            .counted
+            .max(it.server.data.client_memory().total_bytes() as isize - it.counted_before);
         peaks.uncounted = peaks.uncounted.max(allocated - FACTOR * peaks.counted);
     }
     IS_CLIENT.set(false);
@@ -95,21 +96,21 @@ struct Counting;
 // contract.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        note(layout.size() as isize);
+        record_allocation(layout.size() as isize);
         // SAFETY: The caller upholds the contract of `GlobalAlloc::alloc`, and `layout` is passed
         // on unchanged.
         unsafe { CountingAllocator.alloc(layout) }
     }
 
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        note(-(layout.size() as isize));
+        record_allocation(-(layout.size() as isize));
         // SAFETY: The caller guarantees that `pointer` was allocated with `layout` by this
         // allocator, and therefore by `CountingAllocator`.
         unsafe { CountingAllocator.dealloc(pointer, layout) }
     }
 
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        note(size as isize - layout.size() as isize);
+        record_allocation(size as isize - layout.size() as isize);
         // SAFETY: The caller upholds the contract of `GlobalAlloc::realloc`, and every allocation
         // comes from `CountingAllocator`.
         unsafe { CountingAllocator.realloc(pointer, layout, size) }

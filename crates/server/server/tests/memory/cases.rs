@@ -6,7 +6,7 @@ use aryavarth_resp::Command;
 use aryavarth_server::command::registry;
 
 /// Length of a long argument in bytes, slightly below the maximum key length.
-pub const LONG: usize = 60_000;
+pub const LONG_ARGUMENT_BYTES: usize = 60_000;
 
 /// Commands that are not measured, because they would stop the server, suspend its replies or
 /// writes, change users, or need a cluster or a search index.
@@ -50,7 +50,7 @@ const FIXTURES: [(&str, &str); 19] = [
     ("x1", "XADD new 1 name value ; XGROUP CREATE new G 0 ; XREADGROUP GROUP G C STREAMS new >"),
 ];
 
-pub struct Case {
+pub struct MemoryCase {
     pub text: String,
     /// Whether the arguments were guessed from the command table, in which case an error reply is
     /// acceptable.
@@ -61,12 +61,12 @@ pub struct Case {
 ///
 /// # Panics
 /// Panics if a command that takes keys has no line in `cases.txt`.
-pub fn all() -> Vec<Case> {
+pub fn all_cases() -> Vec<MemoryCase> {
     let lines = include_str!("cases.txt").lines();
     let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let mut cases: Vec<Case> =
-        lines.flat_map(choices).map(|text| Case { text, is_guessed: false }).collect();
-    let measured = cases.iter().flat_map(|case| case.parts().1.split(';'));
+    let mut cases: Vec<MemoryCase> =
+        lines.flat_map(choices).map(|text| MemoryCase { text, is_guessed: false }).collect();
+    let measured = cases.iter().flat_map(|case| case.setup_and_measured_requests().1.split(';'));
     let measured: Vec<String> =
         measured.map(|it| format!("{} ", it.trim_matches([' ', '{', '}']))).collect();
     for command in registry::all().filter(|command| command.subcommands().is_empty()) {
@@ -78,7 +78,7 @@ pub fn all() -> Vec<Case> {
         }
         assert!(command.key_specs.is_empty(), "add a line for {name}to tests/memory/cases.txt");
         let arguments: String = command.docs.arguments.iter().map(guess).collect();
-        cases.push(Case { text: name + &arguments, is_guessed: true });
+        cases.push(MemoryCase { text: name + &arguments, is_guessed: true });
     }
     cases
 }
@@ -106,9 +106,9 @@ fn guess(argument: &Argument) -> String {
     }
 }
 
-impl Case {
+impl MemoryCase {
     /// Splits the case into its setup requests and the requests that are measured.
-    pub fn parts(&self) -> (&str, &str) {
+    pub fn setup_and_measured_requests(&self) -> (&str, &str) {
         self.text.split_once('/').unwrap_or(("", &self.text))
     }
 
@@ -121,8 +121,8 @@ impl Case {
 
 /// The argument lengths and element counts with which a test case is expanded into requests.
 #[derive(Clone, Copy, Debug)]
-pub struct Shape {
-    /// The kinds of arguments whose first occurrence is padded by [`LONG`] bytes.
+pub struct CaseSizes {
+    /// The kinds of arguments whose first occurrence is padded by [`LONG_ARGUMENT_BYTES`] bytes.
     pub long: &'static [&'static str],
     /// Minimum length of the other arguments, in bytes.
     pub width: usize,
@@ -130,17 +130,17 @@ pub struct Shape {
     pub many: usize,
 }
 
-impl Shape {
+impl CaseSizes {
     /// Returns whether these sizes lengthen any argument of `case` or, if they specify no lengths,
     /// whether the case contains a repetition.
-    pub fn enlarges(&self, case: &Case) -> bool {
+    pub fn enlarges(&self, case: &MemoryCase) -> bool {
         let text = case.fixtures() + &case.text;
-        let few = Shape { many: 2, ..*self };
+        let few = CaseSizes { many: 2, ..*self };
         let plain = match (self.long, self.width) {
-            ([], 0) => Shape { many: 4, ..few },
-            _ => Shape { long: &[], width: 0, ..few },
+            ([], 0) => CaseSizes { many: 4, ..few },
+            _ => CaseSizes { long: &[], width: 0, ..few },
         };
-        let packed = |it: Shape| it.requests(&text, &[]).into_iter().map(|it| it.packed());
+        let packed = |it: CaseSizes| it.requests(&text, &[]).into_iter().map(|it| it.packed());
         packed(few).ne(packed(plain))
     }
 
@@ -163,7 +163,8 @@ impl Shape {
 
     fn word(&self, word: &str, number: usize) -> String {
         let sized = |kind, start: String, filler: &str, width: usize| {
-            let length = if number == 1 && self.long.contains(&kind) { LONG } else { width };
+            let length =
+                if number == 1 && self.long.contains(&kind) { LONG_ARGUMENT_BYTES } else { width };
             start + &filler.repeat(length / filler.len())
         };
         match word {

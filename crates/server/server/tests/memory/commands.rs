@@ -11,9 +11,9 @@ use std::time::Duration;
 use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_testkit::eventually;
 
-use super::allocator::{self, Peaks};
-use super::cases::{self, Case, Shape};
-use super::host::{Client, Host, words};
+use super::allocator::{self, MemoryPeaks};
+use super::cases::{self, CaseSizes, MemoryCase};
+use super::host::{Client, MeasuredServer, parse_command};
 
 /// Number of bytes that a command may allocate without accounting for them.
 const UNCOUNTED: isize = 12 << 20;
@@ -33,12 +33,12 @@ struct Observed {
     operator: Client,
     /// Receives a signal whenever the subscriber has read a marker message.
     markers: Receiver<()>,
-    host: Host,
+    host: MeasuredServer,
 }
 
 impl Observed {
     fn start() -> Observed {
-        let host = Host::start(&[
+        let host = MeasuredServer::start(&[
             ("notify-keyspace-events", "AKEmn"),
             ("changes-keep", "1h"),
             ("client-output-buffer-limit", "pubsub 0 0 0"),
@@ -47,7 +47,11 @@ impl Observed {
         let mut monitor = host.client();
         let patterns = (0..PATTERNS).map(|it| format!("__keyspace@0__:k[:{it}][1-4]??"));
         let patterns = patterns.fold(cmd("PSUBSCRIBE").arg("*"), Command::arg);
-        subscriber.run(&[words("HELLO 3"), words("CLIENT TRACKING ON BCAST"), patterns]);
+        subscriber.run(&[
+            parse_command("HELLO 3"),
+            parse_command("CLIENT TRACKING ON BCAST"),
+            patterns,
+        ]);
         monitor.connection.send(b"MONITOR\r\n").unwrap();
         let (sender, markers) = channel();
         for mut stream in [subscriber.connection, monitor.connection] {
@@ -69,20 +73,22 @@ impl Observed {
     fn await_messages(&mut self) {
         self.markers.try_iter().for_each(drop);
         eventually("the subscriber has all messages", || {
-            self.operator.run(&[words("PUBLISH channel marker")]);
+            self.operator.run(&[parse_command("PUBLISH channel marker")]);
             self.markers.recv_timeout(Duration::from_millis(200)).is_ok()
         });
     }
 
     /// Runs a case and returns its memory peaks, together with its first error reply, if any.
-    fn measure(&mut self, case: &Case, shape: Shape) -> (Peaks, Option<String>) {
-        eventually("all keys are removed", || self.operator.error(&[cmd("FLUSHALL")]).is_none());
+    fn measure(&mut self, case: &MemoryCase, shape: CaseSizes) -> (MemoryPeaks, Option<String>) {
+        eventually("all keys are removed", || {
+            self.operator.first_error(&[cmd("FLUSHALL")]).is_none()
+        });
         self.operator.run(&shape.requests(&case.fixtures(), &[]));
         let mut client = self.host.client();
-        client.run(&[words("HELLO 3"), words("CLIENT TRACKING ON NOLOOP")]);
-        let (before, during) = case.parts();
+        client.run(&[parse_command("HELLO 3"), parse_command("CLIENT TRACKING ON NOLOOP")]);
+        let (before, during) = case.setup_and_measured_requests();
         let dump = client
-            .ask(&shape.requests(before, &[]))
+            .send_requests(&shape.requests(before, &[]))
             .unwrap()
             .into_iter()
             .find_map(|it| if let Value::Bulk(bytes) = it { Some(bytes) } else { None });
@@ -91,7 +97,7 @@ impl Observed {
         let server = self.host.server().clone();
         let mut error = None;
         let peaks = allocator::measure(&server, || {
-            error = client.error(&requests);
+            error = client.first_error(&requests);
             self.await_messages();
         });
         (peaks, error)
@@ -99,11 +105,11 @@ impl Observed {
 }
 
 /// Runs the cases that contain one of the comma-separated strings in `chosen`.
-fn check(chosen: &str, shapes: impl IntoIterator<Item = Shape>) {
-    let _process = allocator::exclusive();
+fn check(chosen: &str, shapes: impl IntoIterator<Item = CaseSizes>) {
+    let _process = allocator::lock_process();
     let only = std::env::var("ONLY").ok();
     let mut faults = Vec::new();
-    let mut cases = cases::all();
+    let mut cases = cases::all_cases();
     let chosen = only.as_deref().unwrap_or(chosen);
     cases.retain(|case| chosen.split(',').any(|it| case.text.contains(it)));
     assert!(cases.len() >= chosen.split(',').count(), "a text of {chosen} is in no case");
@@ -118,7 +124,7 @@ fn check(chosen: &str, shapes: impl IntoIterator<Item = Shape>) {
                     observed = Observed::start();
                 }
                 let began = std::time::Instant::now();
-                let (Peaks { allocated, counted, uncounted }, error) =
+                let (MemoryPeaks { allocated, counted, uncounted }, error) =
                     observed.measure(case, shape);
                 let error = error.filter(|_| !case.is_guessed);
                 let [allocated, counted, excess] =
@@ -142,31 +148,31 @@ fn check(chosen: &str, shapes: impl IntoIterator<Item = Shape>) {
 
 #[test]
 fn each_command_has_a_case_and_a_sample_counts_its_memory() {
-    check(SAMPLE, [Shape { long: KINDS, width: 0, many: 250 }]);
+    check(SAMPLE, [CaseSizes { long: KINDS, width: 0, many: 250 }]);
 }
 
 #[test]
 #[ignore = "needs an optimised build"]
-fn each_command_counts_long_words_times_many_elements() {
-    check("", [Shape { long: KINDS, width: 0, many: 300 }]);
+fn each_command_counts_long_arguments_times_many_elements() {
+    check("", [CaseSizes { long: KINDS, width: 0, many: 300 }]);
 }
 
 /// Lengthens one kind of argument at a time, because the charge for one long argument could hide a
 /// missing charge for another.
 #[test]
 #[ignore = "needs an optimised build"]
-fn each_command_counts_each_long_word_in_turn() {
-    check("", KINDS.chunks(1).map(|long| Shape { long, width: 0, many: 300 }));
+fn each_command_counts_each_long_argument_in_turn() {
+    check("", KINDS.chunks(1).map(|long| CaseSizes { long, width: 0, many: 300 }));
 }
 
 #[test]
 #[ignore = "needs an optimised build"]
 fn each_command_counts_wide_elements() {
-    check("", [Shape { long: &[], width: 40_000, many: 400 }]);
+    check("", [CaseSizes { long: &[], width: 40_000, many: 400 }]);
 }
 
 #[test]
 #[ignore = "needs an optimised build"]
 fn each_command_counts_very_many_elements() {
-    check("", [Shape { long: &[], width: 0, many: 20_000 }]);
+    check("", [CaseSizes { long: &[], width: 0, many: 20_000 }]);
 }

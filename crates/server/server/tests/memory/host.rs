@@ -5,27 +5,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_client::{Connection, ConnectionError};
-use aryavarth_node::Start;
+use aryavarth_node::StartupMode;
 use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_server::{Server, start_node};
 use aryavarth_testkit::TestServer;
 
-use crate::embedded::Embedded;
+use crate::embedded::InProcessServer;
 
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 
-pub struct Host(Embedded);
+pub struct MeasuredServer(InProcessServer);
 
-impl Host {
-    pub fn start(settings: &[(&str, &str)]) -> Host {
-        Host::start_node(settings, Start::Resume)
+impl MeasuredServer {
+    pub fn start(settings: &[(&str, &str)]) -> MeasuredServer {
+        MeasuredServer::start_node(settings, StartupMode::Resume)
     }
 
-    pub fn start_node(settings: &[(&str, &str)], start: Start) -> Host {
-        let durability = if start == Start::Resume { &[("durability", "os")][..] } else { &[] };
+    pub fn start_node(settings: &[(&str, &str)], start: StartupMode) -> MeasuredServer {
+        let durability =
+            if start == StartupMode::Resume { &[("durability", "os")][..] } else { &[] };
         let setup = TestServer::new().set("bind", "127.0.0.1").set("io-threads", 1);
         let setup = setup.set_all(durability).set_all(settings);
-        Host(Embedded::start_by(setup, |config, sources| start_node(config, sources, start)))
+        MeasuredServer(InProcessServer::start_with_launcher(setup, |config, sources| {
+            start_node(config, sources, start)
+        }))
     }
 
     pub fn server(&self) -> &Arc<Server> {
@@ -33,7 +36,7 @@ impl Host {
     }
 
     pub fn client(&self) -> Client {
-        let stream = self.0.stream();
+        let stream = self.0.connect_raw();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Client { connection: Connection::new(stream) }
     }
@@ -46,7 +49,7 @@ pub struct Client {
 impl Client {
     /// Sends the requests and returns all replies and push messages received until they complete,
     /// or `None` if the connection closes.
-    pub fn ask(&mut self, requests: &[Command]) -> Option<Vec<Value>> {
+    pub fn send_requests(&mut self, requests: &[Command]) -> Option<Vec<Value>> {
         let mut bytes = Vec::new();
         let mut replies = Vec::new();
         requests.iter().chain([&cmd("ECHO").arg("end")]).for_each(|it| it.pack_into(&mut bytes));
@@ -63,18 +66,18 @@ impl Client {
 
     /// Sends the requests and returns the first error reply, or `"closed"` if the connection
     /// closes.
-    pub fn error(&mut self, requests: &[Command]) -> Option<String> {
-        let Some(replies) = self.ask(requests) else { return Some("closed".to_owned()) };
+    pub fn first_error(&mut self, requests: &[Command]) -> Option<String> {
+        let Some(replies) = self.send_requests(requests) else { return Some("closed".to_owned()) };
         let error = replies.iter().find(|reply| matches!(reply, Value::Error(_)))?;
         Some(format!("{error:?}").chars().take(200).collect())
     }
 
     #[track_caller]
     pub fn run(&mut self, requests: &[Command]) {
-        assert_eq!(self.error(requests), None);
+        assert_eq!(self.first_error(requests), None);
     }
 }
 
-pub fn words(text: &str) -> Command {
+pub fn parse_command(text: &str) -> Command {
     text.split(' ').map(str::as_bytes).collect()
 }

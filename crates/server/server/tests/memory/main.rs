@@ -14,4 +14,4 @@ mod commands;
 mod embedded;
 mod host;
 mod limits;
-mod strangers;
+mod unauthenticated;

@@ -5,10 +5,10 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use super::service::{Service, TIMEOUT, ask};
+use super::service::{Service, TIMEOUT, assert_reply};
 
 /// Sends a raw HTTP request and returns the status code and body of the response.
-pub fn request(address: SocketAddr, request: &str) -> (u16, String) {
+pub fn http_request(address: SocketAddr, request: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     // Ignore write errors, because the server may reject the request before it is complete.
@@ -27,7 +27,7 @@ pub fn request(address: SocketAddr, request: &str) -> (u16, String) {
 }
 
 pub fn get(service: &Service, path: &str) -> (u16, String) {
-    request(service.admin(), &format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n"))
+    http_request(service.admin(), &format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n"))
 }
 
 /// One metric sample: its name, its labels other than `le`, its `le` bucket bound, and its value.
@@ -122,14 +122,14 @@ fn parse(text: &str) -> BTreeMap<(String, String), f64> {
 }
 
 #[test]
-fn the_figures_can_be_read_and_are_right() {
+fn the_metrics_are_well_formed_and_correct() {
     let began = Instant::now();
     let service = Service::start(&[]);
     let mut stream = service.connect();
     for _ in 0..3 {
-        ask(&mut stream, "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n", "+OK\r\n");
+        assert_reply(&mut stream, "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n", "+OK\r\n");
     }
-    ask(&mut stream, "*2\r\n$3\r\nGET\r\n$1\r\nk\r\n", "$1\r\nv\r\n");
+    assert_reply(&mut stream, "*2\r\n$3\r\nGET\r\n$1\r\nk\r\n", "$1\r\nv\r\n");
     stream.write_all(b"*1\r\n$7\r\nNOTHING\r\n*1\r\n$3\r\nGET\r\n").unwrap();
     assert_eq!(stream.read(&mut [0; 5]).unwrap(), 5);
     let (status, text) = get(&service, "/metrics");
@@ -158,7 +158,7 @@ fn the_figures_can_be_read_and_are_right() {
 fn the_metrics_show_the_memory_for_records() {
     let service = Service::start(&[("memory-budget", "64mb")]);
     let of = |name: &str| parse(&get(&service, "/metrics").1)[&(name.to_owned(), String::new())];
-    ask(&mut service.connect(), "SET a 1\r\nGET a\r\n", "+OK\r\n$1\r\n1\r\n");
+    assert_reply(&mut service.connect(), "SET a 1\r\nGET a\r\n", "+OK\r\n$1\r\n1\r\n");
     assert_eq!(of("aryavarth_memory_budget_bytes"), f64::from(64_u32 << 20));
     assert_eq!(of("aryavarth_cache_records"), 0.0);
     assert_eq!(of("aryavarth_disk_reads_total"), 0.0);
@@ -173,8 +173,8 @@ fn the_metrics_of_redis_exporter_are_there() {
     };
     assert_eq!(of("redis_db_keys", "db=\"db0\""), 0.0);
     let mut stream = service.connect();
-    ask(&mut stream, "SELECT 3\r\nSET a 1\r\nSET b 2 EX 900\r\n", "+OK\r\n+OK\r\n+OK\r\n");
-    ask(&mut stream, "GET a\r\nGET c\r\nGET d\r\n", "$1\r\n1\r\n$-1\r\n$-1\r\n");
+    assert_reply(&mut stream, "SELECT 3\r\nSET a 1\r\nSET b 2 EX 900\r\n", "+OK\r\n+OK\r\n+OK\r\n");
+    assert_reply(&mut stream, "GET a\r\nGET c\r\nGET d\r\n", "$1\r\n1\r\n$-1\r\n$-1\r\n");
     assert_eq!(of("redis_up", ""), 1.0);
     assert_eq!(of("redis_connected_clients", ""), 1.0);
     assert_eq!(of("redis_commands_total", "cmd=\"get\""), 3.0);
@@ -194,15 +194,15 @@ fn a_restarted_server_is_ready_once_its_indexes_are_built() {
     let service = start();
     let fill =
         "for n = 1, 3000 do redis.call('HSET', n, 't', string.rep(n .. ' ', 20)) end return 1";
-    ask(&mut service.connect(), &format!("EVAL \"{fill}\" 0\r\n"), ":1\r\n");
-    ask(&mut service.connect(), "FT.CREATE 'a\"b' SCHEMA t TEXT\r\n", "+OK\r\n");
-    service.end().unwrap();
+    assert_reply(&mut service.connect(), &format!("EVAL \"{fill}\" 0\r\n"), ":1\r\n");
+    assert_reply(&mut service.connect(), "FT.CREATE 'a\"b' SCHEMA t TEXT\r\n", "+OK\r\n");
+    service.stop().unwrap();
 
     let service = start();
     aryavarth_testkit::eventually("it is ready", || get(&service, "/readyz").0 == 200);
     let (_, metrics) = get(&service, "/metrics");
     assert!(metrics.contains(r#"aryavarth_search_index_percent{index="a\\\"b"} 100"#), "{metrics}");
-    ask(&mut service.connect(), "FT.CREATE later SCHEMA t TEXT\r\n", "+OK\r\n");
+    assert_reply(&mut service.connect(), "FT.CREATE later SCHEMA t TEXT\r\n", "+OK\r\n");
     assert_eq!(get(&service, "/readyz").0, 200);
 }
 
@@ -227,8 +227,8 @@ fn all_pages_are_there() {
 #[test]
 fn a_failed_sync_is_reported() {
     let service = Service::start(&[]);
-    service.server().log.metrics.sync(Duration::from_millis(1), &Err::<(), ()>(()));
-    let reason = aryavarth_server::ask_health(service.admin()).unwrap_err().to_string();
+    service.server().log.metrics.record_sync(Duration::from_millis(1), &Err::<(), ()>(()));
+    let reason = aryavarth_server::probe_health(service.admin()).unwrap_err().to_string();
     assert!(reason.starts_with("READONLY The store takes no writes"), "{reason}");
     for page in ["/healthz", "/readyz"] {
         let (status, text) = get(&service, page);
@@ -244,7 +244,7 @@ fn a_failed_sync_is_reported() {
 #[test]
 fn bad_requests_are_refused_and_disturb_no_other_client() {
     let service = Service::start(&[]);
-    let refused = |text: &str| request(service.admin(), text).0;
+    let refused = |text: &str| http_request(service.admin(), text).0;
     assert_eq!(get(&service, "/nothing").0, 404);
     assert_eq!(refused("POST /metrics HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n"), 405);
     assert_eq!(refused("nonsense\r\n\r\n"), 400);
@@ -253,11 +253,11 @@ fn bad_requests_are_refused_and_disturb_no_other_client() {
     let many = "X: y\r\n".repeat(1000);
     assert_eq!(refused(&format!("GET / HTTP/1.1\r\nHost: x\r\n{many}\r\n")), 431);
     assert_eq!(get(&service, "/healthz").0, 200);
-    ask(&mut service.connect(), "*1\r\n$4\r\nPING\r\n", "+PONG\r\n");
+    assert_reply(&mut service.connect(), "*1\r\n$4\r\nPING\r\n", "+PONG\r\n");
 }
 
 #[test]
-fn who_is_slow_makes_room_for_who_comes() {
+fn slow_clients_do_not_lock_out_new_ones() {
     let service = Service::start(&[]);
     let slow: Vec<TcpStream> = (0..300)
         .map(|_| {

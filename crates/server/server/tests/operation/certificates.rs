@@ -34,12 +34,12 @@ impl Authority {
     }
 
     /// Issues a certificate for `localhost` and `127.0.0.1`.
-    pub fn sign(&self) -> Identity {
+    pub fn issue_certificate(&self) -> Identity {
         self.sign_params(Authority::params())
     }
 
     /// Issues a certificate that expired long ago.
-    pub fn sign_expired(&self) -> Identity {
+    pub fn issue_expired_certificate(&self) -> Identity {
         let mut params = Authority::params();
         params.not_before = rcgen::date_time_ymd(2019, 1, 1);
         params.not_after = rcgen::date_time_ymd(2020, 1, 1);
@@ -65,22 +65,22 @@ impl Identity {
 }
 
 /// A temporary directory with the certificate, key and CA files for a server.
-pub struct Files {
+pub struct TlsFiles {
     directory: tempfile::TempDir,
 }
 
-impl Files {
+impl TlsFiles {
     /// Writes the TLS files for a server that presents `identity` and verifies clients against
     /// `authority`.
-    pub fn new(identity: &Identity, authority: &Authority) -> Files {
-        let files = Files { directory: tempfile::tempdir().unwrap() };
-        files.put(identity);
+    pub fn new(identity: &Identity, authority: &Authority) -> TlsFiles {
+        let files = TlsFiles { directory: tempfile::tempdir().unwrap() };
+        files.write_identity(identity);
         write(&files.authority(), &authority.pem);
         files
     }
 
     /// Overwrites the certificate and key files with `identity`.
-    pub fn put(&self, identity: &Identity) {
+    pub fn write_identity(&self, identity: &Identity) {
         write(&self.certificate(), &identity.certificate);
         write(&self.key(), &identity.key);
     }
@@ -112,7 +112,7 @@ impl Files {
 
 /// Builds a TLS client configuration that trusts `trusted` and optionally presents the client
 /// certificate `shown`.
-pub fn client(
+pub fn tls_client_config(
     trusted: &Authority,
     shown: Option<&Identity>,
     versions: &[&'static SupportedProtocolVersion],

@@ -8,8 +8,8 @@ use aryavarth_connections::clients::ConnectionEvent;
 use aryavarth_server::start_on;
 use aryavarth_testkit::{TestServer, eventually};
 
-use super::service::{Service, ask, is_closed};
-use crate::embedded::Embedded;
+use super::service::{Service, assert_reply, is_closed};
+use crate::embedded::InProcessServer;
 use crate::test_disk::TestDisk;
 
 const PING: &str = "*1\r\n$4\r\nPING\r\n";
@@ -20,32 +20,32 @@ fn many_clients_are_served() {
     let service = Service::start(&[]);
     let mut streams: Vec<_> = (0..2000).map(|_| service.connect()).collect();
     for stream in &mut streams {
-        ask(stream, PING, PONG);
+        assert_reply(stream, PING, PONG);
     }
     assert_eq!(service.server().clients.count(), 2000);
     assert_eq!(
-        service.server().data.memory().total() / 2000 / 1024,
+        service.server().data.client_memory().total_bytes() / 2000 / 1024,
         0,
         "an idle client is nearly free"
     );
     drop(streams);
     eventually("all have gone", || service.server().clients.count() == 0);
-    eventually("their memory is free", || service.server().data.memory().total() == 0);
+    eventually("their memory is free", || service.server().data.client_memory().total_bytes() == 0);
 }
 
 #[test]
-fn there_are_no_more_clients_than_there_may_be() {
+fn maxclients_is_enforced() {
     let service = Service::start(&[("maxclients", "2")]);
     let mut first = service.connect();
     let mut second = service.connect();
-    ask(&mut first, PING, PONG);
-    ask(&mut second, PING, PONG);
+    assert_reply(&mut first, PING, PONG);
+    assert_reply(&mut second, PING, PONG);
     let mut reported = String::new();
     service.connect().read_to_string(&mut reported).unwrap();
     assert_eq!(reported, "-ERR max number of clients reached\r\n");
     drop(first);
     eventually("one has gone", || service.server().clients.count() == 1);
-    ask(&mut service.connect(), PING, PONG);
+    assert_reply(&mut service.connect(), PING, PONG);
     let refused = service.set("maxclients", "1000000");
     if let Err(error) = refused {
         assert!(error.to_string().contains("not able to handle the specified number of clients"));
@@ -55,27 +55,27 @@ fn there_are_no_more_clients_than_there_may_be() {
 /// A paused command must be discarded when its client disconnects, because the client may since
 /// have retried it and sent later commands.
 #[test]
-fn a_command_that_waits_for_the_end_of_a_pause_is_not_done_once_its_client_has_left() {
+fn a_paused_command_is_discarded_when_its_client_disconnects() {
     let service = Service::start(&[]);
     let mut other = service.connect();
-    ask(&mut other, "CLIENT PAUSE 100000 WRITE\r\n", "+OK\r\n");
+    assert_reply(&mut other, "CLIENT PAUSE 100000 WRITE\r\n", "+OK\r\n");
     let mut impatient = service.connect();
     impatient.write_all(b"INCR n\r\n").unwrap();
     eventually("it waits", || service.server().clients.count() == 2);
     drop(impatient);
     eventually("it has gone", || service.server().clients.count() == 1);
-    ask(&mut other, "CLIENT UNPAUSE\r\n", "+OK\r\n");
-    ask(&mut other, "INCR n\r\n", ":1\r\n");
+    assert_reply(&mut other, "CLIENT UNPAUSE\r\n", "+OK\r\n");
+    assert_reply(&mut other, "INCR n\r\n", ":1\r\n");
 }
 
 #[test]
-fn what_came_before_a_command_that_waits_in_vain_is_answered() {
+fn requests_before_a_discarded_paused_command_are_answered() {
     let service = Service::start(&[("io-threads", "1")]);
     let mut other = service.connect();
     let mut client = service.connect();
-    ask(&mut client, PING, PONG);
-    ask(&mut other, "SETRANGE large 4000000 x\r\n", ":4000001\r\n");
-    ask(&mut other, "CLIENT PAUSE 100000 WRITE\r\n", "+OK\r\n");
+    assert_reply(&mut client, PING, PONG);
+    assert_reply(&mut other, "SETRANGE large 4000000 x\r\n", ":4000001\r\n");
+    assert_reply(&mut other, "CLIENT PAUSE 100000 WRITE\r\n", "+OK\r\n");
     // Keep the only worker busy, so that it receives the client's requests and the end of its input
     // together.
     let busy = 300;
@@ -85,8 +85,8 @@ fn what_came_before_a_command_that_waits_in_vain_is_answered() {
     let mut reported = String::new();
     client.read_to_string(&mut reported).unwrap();
     assert_eq!(reported, PONG);
-    ask(&mut other, "", &":4\r\n".repeat(busy));
-    ask(&mut other, "EXISTS n\r\n", ":0\r\n");
+    assert_reply(&mut other, "", &":4\r\n".repeat(busy));
+    assert_reply(&mut other, "EXISTS n\r\n", ":0\r\n");
 }
 
 /// A long write runs as a background job while other connections are served, so `CLIENT PAUSE` must
@@ -94,21 +94,21 @@ fn what_came_before_a_command_that_waits_in_vain_is_answered() {
 #[test]
 fn who_pauses_writes_is_answered_once_a_long_one_has_ended() {
     let disk = TestDisk::new();
-    let host = Embedded::start_by(TestServer::new(), |config, sources| {
+    let host = InProcessServer::start_with_launcher(TestServer::new(), |config, sources| {
         start_on(disk.clone(), config, sources)
     });
-    let mut other = host.stream();
-    let mut writer = host.stream();
-    ask(&mut writer, "SETRANGE source 33554431 x\r\n", ":33554432\r\n");
-    eventually("no job writes", || host.server().jobs.writers().have_ended());
+    let mut other = host.connect_raw();
+    let mut writer = host.connect_raw();
+    assert_reply(&mut writer, "SETRANGE source 33554431 x\r\n", ":33554432\r\n");
+    eventually("no job writes", || host.server().jobs.writing_jobs().all_finished());
     let long = format!("BITOP OR target{}\r\n", " source".repeat(8));
-    let held = disk.hold_job(1, || writer.write_all(long.as_bytes()).unwrap());
+    let held = disk.suspend_job(1, || writer.write_all(long.as_bytes()).unwrap());
     other.write_all(b"CLIENT PAUSE 1000000 WRITE\r\nSTRLEN target\r\n").unwrap();
     // Allow time for a premature reply, which would make the check below fail.
     std::thread::sleep(Duration::from_millis(20));
     drop(held);
-    ask(&mut other, "", "+OK\r\n:33554432\r\n");
-    ask(&mut writer, "", ":33554432\r\n");
+    assert_reply(&mut other, "", "+OK\r\n:33554432\r\n");
+    assert_reply(&mut writer, "", ":33554432\r\n");
 }
 
 #[cfg(target_os = "linux")]
@@ -135,7 +135,7 @@ fn each_concurrent_long_script_of_a_user_starts_a_thread_up_to_four() {
     let server = TestServer::new().with_port().start();
     let threads = || script_threads(server.process_id()).len();
     let mut client = super::service::connect(server.port());
-    ask(&mut client, "EVAL 'return 1' 0\r\n", ":1\r\n");
+    assert_reply(&mut client, "EVAL 'return 1' 0\r\n", ":1\r\n");
     assert_eq!(threads(), 0);
     let mut clients = Vec::new();
     for expected in [1, 2, 3, 4, 4] {
@@ -151,7 +151,7 @@ fn each_concurrent_long_script_of_a_user_starts_a_thread_up_to_four() {
 fn the_threads_for_long_scripts_end_with_the_server() {
     let service = Service::start(&[]);
     let before = script_threads(std::process::id());
-    ask(&mut service.connect(), LONG_SCRIPT, ":1\r\n");
+    assert_reply(&mut service.connect(), LONG_SCRIPT, ":1\r\n");
     let mut started = script_threads(std::process::id());
     started.retain(|thread| !before.contains(thread));
     drop(service);
@@ -164,29 +164,31 @@ fn the_threads_for_long_scripts_end_with_the_server() {
 fn a_request_that_makes_buffers_too_large_costs_its_client_the_connection() {
     let service = Service::start(&[("maxmemory-clients", "4mb")]);
     let mut small = service.connect();
-    ask(&mut small, PING, PONG);
+    assert_reply(&mut small, PING, PONG);
     let mut large = service.connect();
     large.write_all(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$16777216\r\n").unwrap();
     let part = vec![b'x'; 1 << 20];
     let sent = (0..15).try_for_each(|_| large.write_all(&part));
     assert!(sent.is_err() || is_closed(&mut large));
-    ask(&mut small, PING, PONG);
-    assert_eq!(service.server().clients.total(ConnectionEvent::Evicted), 1);
+    assert_reply(&mut small, PING, PONG);
+    assert_eq!(service.server().clients.event_count(ConnectionEvent::Evicted), 1);
     eventually("it has gone", || service.server().clients.count() == 1);
-    eventually("its memory is free", || service.server().data.memory().total() < 1 << 20);
+    eventually("its memory is free", || {
+        service.server().data.client_memory().total_bytes() < 1 << 20
+    });
 }
 
 #[test]
 fn unread_replies_cost_the_connection_within_the_round() {
     let service = Service::start(&[("maxmemory-clients", "8mb"), ("io-threads", "2")]);
     let mut protected = service.connect();
-    ask(&mut protected, PING, PONG);
+    assert_reply(&mut protected, PING, PONG);
     for client in service.server().clients.all() {
         client.forbid_eviction();
     }
     let value = "x".repeat(1 << 20);
     let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n{value}\r\n", value.len());
-    ask(&mut protected, &set, "+OK\r\n");
+    assert_reply(&mut protected, &set, "+OK\r\n");
     let requests = "*2\r\n$3\r\nGET\r\n$1\r\nk\r\n".repeat(40);
     let mut greedy: Vec<_> = (0..4).map(|_| service.connect()).collect();
     for stream in &greedy {
@@ -195,7 +197,7 @@ fn unread_replies_cost_the_connection_within_the_round() {
     // A reply that does not fit within `maxmemory-clients` is truncated and closes its connection,
     // so count both kinds of disconnection.
     let server = service.server();
-    let total = |event| server.clients.total(event);
+    let total = |event| server.clients.event_count(event);
     let closed = || total(ConnectionEvent::Evicted) + total(ConnectionEvent::OverOutputLimit);
     eventually("they have gone", || {
         // Keep sending, because a client may receive only short errors and legitimately stay
@@ -205,16 +207,18 @@ fn unread_replies_cost_the_connection_within_the_round() {
         }
         closed() == 4 && server.clients.count() == 1
     });
-    ask(&mut protected, PING, PONG);
+    assert_reply(&mut protected, PING, PONG);
 }
 
 #[test]
-fn a_lower_limit_is_heeded_without_anything_new() {
+fn a_lowered_memory_limit_applies_without_new_traffic() {
     let service = Service::start(&[]);
     let mut stream = service.connect();
     stream.write_all(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$8388608\r\n").unwrap();
     stream.write_all(&vec![b'x'; 2 << 20]).unwrap();
-    eventually("it has been read", || service.server().data.memory().total() > 1 << 20);
+    eventually("it has been read", || {
+        service.server().data.client_memory().total_bytes() > 1 << 20
+    });
     service.set("maxmemory-clients", "1mb").unwrap();
     assert!(is_closed(&mut stream));
 }
@@ -224,12 +228,12 @@ fn an_invalidation_follows_the_late_reply_with_the_old_value() {
     let service = Service::start(&[("busy-reply-threshold", "60000")]);
     let mut client = service.connect();
     let quietly = "CLIENT REPLY OFF\r\nHELLO 3\r\nCLIENT TRACKING ON\r\nCLIENT REPLY ON\r\n";
-    ask(&mut client, quietly, "+OK\r\n");
+    assert_reply(&mut client, quietly, "+OK\r\n");
     for key in 'a'..'f' {
         let script = "EVAL \"for i = 1, 5e6 do end\" 0";
         let queued = format!("MULTI\r\nGET {key}\r\nSET {key} new\r\n{script}\r\n");
-        ask(&mut client, &queued, "+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n");
-        ask(&mut client, "EXEC\r\n", "*3\r\n_\r\n+OK\r\n_\r\n");
-        ask(&mut client, "", &format!(">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\n{key}\r\n"));
+        assert_reply(&mut client, &queued, "+OK\r\n+QUEUED\r\n+QUEUED\r\n+QUEUED\r\n");
+        assert_reply(&mut client, "EXEC\r\n", "*3\r\n_\r\n+OK\r\n_\r\n");
+        assert_reply(&mut client, "", &format!(">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\n{key}\r\n"));
     }
 }

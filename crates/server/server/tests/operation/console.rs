@@ -5,14 +5,14 @@ use std::io::{Read, Write};
 use std::net::Shutdown;
 use std::time::{Duration, Instant};
 
-use aryavarth_acl::{Attempt, DelayedError};
+use aryavarth_acl::{DelayedError, LoginAttempt};
 use aryavarth_base::clock;
 use aryavarth_testkit::{eventually, poll};
 use serde_json::{Value, json};
 
-use super::admin::request;
-use super::certificates::{Authority, Files};
-use super::service::{Service, ask, connect};
+use super::admin::http_request;
+use super::certificates::{Authority, TlsFiles};
+use super::service::{Service, assert_reply, connect};
 
 const PASSWORD: (&str, &str) = ("requirepass", "open-sesame");
 /// The headers that the console's page adds to each request.
@@ -38,7 +38,7 @@ impl<'s> Browser<'s> {
         let length = body.len();
         let text =
             format!("{method} {path} HTTP/1.1\r\n{headers}Content-Length: {length}\r\n\r\n{body}");
-        let (status, text) = request(self.service.admin(), &text);
+        let (status, text) = http_request(self.service.admin(), &text);
         (status, serde_json::from_str(&text).unwrap_or(Value::String(text)))
     }
 
@@ -100,11 +100,15 @@ fn keys_and_arguments_need_a_login_and_a_permission() {
     let service = Service::start(&[PASSWORD, ("slowlog-log-slower-than", "0")]);
     set_user(&service, "reader", "on >pw ~* +@read");
     let mut client = service.connect();
-    ask(&mut client, "AUTH open-sesame\r\nCLIENT SETNAME hidden-name\r\n", "+OK\r\n+OK\r\n");
-    ask(&mut client, "SET hidden-key hidden-value\r\n", "+OK\r\n");
+    assert_reply(
+        &mut client,
+        "AUTH open-sesame\r\nCLIENT SETNAME hidden-name\r\n",
+        "+OK\r\n+OK\r\n",
+    );
+    assert_reply(&mut client, "SET hidden-key hidden-value\r\n", "+OK\r\n");
     let operator = logged_in(&service, "default", PASSWORD.1);
     eventually("the key is busy", || {
-        ask(&mut client, &"STRLEN hidden-key\r\n".repeat(200), &":12\r\n".repeat(200));
+        assert_reply(&mut client, &"STRLEN hidden-key\r\n".repeat(200), &":12\r\n".repeat(200));
         operator.get("/api/activity")["busy_keys"][0]["key"] == "hidden-key"
     });
     let activity = operator.get("/api/activity");
@@ -195,10 +199,11 @@ fn a_delayed_login_frees_its_client_when_the_browser_leaves() {
     let server = service.server();
     // Record failed logins dated one hour ahead, which delays all logins from this address until
     // then.
-    let attempt = Attempt { address: service.admin().ip(), user: b"default", password: b"guess" };
+    let attempt =
+        LoginAttempt { address: service.admin().ip(), user: b"default", password: b"guess" };
     let later = clock::monotonic() + Duration::from_secs(3600);
     for _ in 0..4 {
-        server.acl.failed_logins.wait(&attempt, later, &mut DelayedError::default(), || false);
+        server.acl.failed_logins.throttle(&attempt, later, &mut DelayedError::default(), || false);
     }
     let body = r#"{"user": "default", "password": "wrong"}"#;
     let head = format!("Host: localhost\r\n{PAGE}Content-Length: {}", body.len());
@@ -226,7 +231,7 @@ fn the_console_does_not_bypass_the_permissions_of_a_unix_socket() {
 #[test]
 fn the_console_does_not_bypass_client_certificates() {
     let authority = Authority::new();
-    let files = Files::new(&authority.sign(), &authority);
+    let files = TlsFiles::new(&authority.issue_certificate(), &authority);
     let settings = files.settings(&[PASSWORD, ("port", "0"), ("tls-auth-clients", "optional")]);
     let settings: Vec<(&str, &str)> =
         settings.iter().map(|(name, value)| (&**name, &**value)).collect();
@@ -240,7 +245,7 @@ fn the_console_does_not_bypass_client_certificates() {
 #[test]
 fn a_request_that_a_local_application_is_tricked_into_has_no_user() {
     let service = Service::start(&[("slowlog-log-slower-than", "0")]);
-    ask(&mut service.connect(), "GET hidden-key\r\n", "$-1\r\n");
+    assert_reply(&mut service.connect(), "GET hidden-key\r\n", "$-1\r\n");
     assert!(Browser::new(&service).get("/api/activity").to_string().contains("hidden-key"));
     // Imitate request forgery through an application that fetches a URL, and through one that calls
     // a webhook.
@@ -272,14 +277,14 @@ fn requests_of_other_sites_are_refused() {
 fn wrong_passwords_delay_further_logins_and_are_in_the_acl_log() {
     let service = Service::start(&[PASSWORD]);
     let mut client = service.connect();
-    ask(&mut client, "AUTH open-sesame\r\n", "+OK\r\n");
+    assert_reply(&mut client, "AUTH open-sesame\r\n", "+OK\r\n");
     let began = Instant::now();
     for _ in 0..10 {
         assert_eq!(Browser::new(&service).log_in("default", "guess"), 403);
     }
     logged_in(&service, "default", PASSWORD.1);
     assert!(began.elapsed() >= Duration::from_secs(1));
-    ask(&mut client, "ACL LOG\r\n", "*1\r\n*20\r\n$5\r\ncount\r\n:10\r\n");
+    assert_reply(&mut client, "ACL LOG\r\n", "*1\r\n*20\r\n$5\r\ncount\r\n:10\r\n");
 }
 
 #[test]
@@ -369,7 +374,7 @@ fn only_a_failed_write_says_that_a_change_may_have_been_made() {
     let service = Service::start(&[]);
     let browser = logged_in(&service, "default", "");
     let mut client = service.connect();
-    ask(&mut client, "CLIENT PAUSE 1000000 ALL\r\n", "+OK\r\n");
+    assert_reply(&mut client, "CLIENT PAUSE 1000000 ALL\r\n", "+OK\r\n");
     let requests = [
         ("/api/commands", json!({ "database": 0, "commands": [["TYPE", "k"]] }), false),
         ("/api/prompt", json!({ "database": 0, "line": "GET k" }), false),
@@ -384,7 +389,7 @@ fn only_a_failed_write_says_that_a_change_may_have_been_made() {
                 let body = body.to_string();
                 let head = format!("{headers}Content-Length: {}", body.len());
                 let (_, text) =
-                    request(admin, &format!("POST {path} HTTP/1.1\r\n{head}\r\n\r\n{body}"));
+                    http_request(admin, &format!("POST {path} HTTP/1.1\r\n{head}\r\n\r\n{body}"));
                 assert!(text.contains("did not answer"), "{body}: {text}");
                 assert_eq!(text.contains("may have been made"), writes, "{body}: {text}");
             });

@@ -6,7 +6,9 @@ use std::path::PathBuf;
 
 use aryavarth_testkit::{Connection, Reply, TestServer, eventually};
 
-use super::search::{ask, assert_error, is_linked, run, status, write};
+use super::search::{
+    assert_error, first_index_stat, is_graph_complete, run, run_command, run_pipeline,
+};
 
 const INTERNAL: &str = "internal error";
 const VECTORS: &str = "FT.CREATE i SCHEMA v VECTOR HNSW 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2";
@@ -24,7 +26,7 @@ impl Planted {
         let server = TestServer::new().set("durability", "os");
         let [subjects, log] = ["subjects", "own-log"].map(|name| server.path().join(name));
         let prelude = format!("export PLANTED_CONTAINED_PANICS='{}'", subjects.display());
-        let server = server.set("logfile", log.display()).start_after(&prelude, &[]);
+        let server = server.set("logfile", log.display()).start_with_shell_prelude(&prelude, &[]);
         Planted { client: server.client(), server, subjects }
     }
 
@@ -40,11 +42,12 @@ impl Planted {
     }
 
     fn shows(&mut self, line: &str, text: &str) -> bool {
-        format!("{:?}", ask(&mut self.client, line)).contains(text)
+        format!("{:?}", run_command(&mut self.client, line)).contains(text)
     }
 
     fn count(&mut self) -> Reply {
-        let Reply::Array(mut found) = ask(&mut self.client, "FT.SEARCH i * LIMIT 0 0") else {
+        let Reply::Array(mut found) = run_command(&mut self.client, "FT.SEARCH i * LIMIT 0 0")
+        else {
             panic!("the search has failed")
         };
         found.remove(0)
@@ -80,23 +83,27 @@ fn a_panic_in_pure_work_is_an_error_that_undoes_its_transaction() {
     ];
     for (subject, line) in cases {
         it.plant(subject);
-        assert_error(&ask(&mut it.client, line), INTERNAL);
+        assert_error(&run_command(&mut it.client, line), INTERNAL);
         ["MULTI", "SET before 1", line].iter().for_each(|line| run(&mut it.client, line));
-        let aborted = ask(&mut it.client, "EXEC");
+        let aborted = run_command(&mut it.client, "EXEC");
         assert_error(&aborted, "EXECABORT");
         assert_error(&aborted, INTERNAL);
-        assert_eq!(ask(&mut it.client, "EXISTS before other p r"), Reply::Integer(0), "{line}");
+        assert_eq!(
+            run_command(&mut it.client, "EXISTS before other p r"),
+            Reply::Integer(0),
+            "{line}"
+        );
     }
     it.plant("json");
     let script = "redis.call('SET','before',1) redis.pcall('JSON.GET','j')";
-    assert_error(&it.client.ask(&["EVAL", script, "0"]).unwrap(), INTERNAL);
-    assert_eq!(ask(&mut it.client, "EXISTS before"), Reply::Integer(0));
+    assert_error(&it.client.query(&["EVAL", script, "0"]).unwrap(), INTERNAL);
+    assert_eq!(run_command(&mut it.client, "EXISTS before"), Reply::Integer(0));
 
     it.plant("");
-    assert_eq!(ask(&mut it.client, "JSON.GET j"), Reply::Bulk(b"1".into()));
-    assert_eq!(ask(&mut it.client, "EVAL return(1) 0"), Reply::Integer(1));
+    assert_eq!(run_command(&mut it.client, "JSON.GET j"), Reply::Bulk(b"1".into()));
+    assert_eq!(run_command(&mut it.client, "EVAL return(1) 0"), Reply::Integer(1));
     assert_eq!(it.count(), Reply::Integer(1));
-    let panics: usize = it.client.info("aryavarth_contained_panics").parse().unwrap();
+    let panics: usize = it.client.info_field("aryavarth_contained_panics").parse().unwrap();
     assert!(panics > 2 * cases.len());
     eventually("each is logged", || it.count_in_log("thread panicked, its work fails") == panics);
 }
@@ -127,15 +134,15 @@ fn a_command_that_panics_leaves_the_other_writes_of_its_batch() {
     let words = lines.iter().flat_map(|it| [it.0, it.1]).map(|it| it.split(' ').collect());
     it.client.send_all(&words.collect::<Vec<Vec<_>>>()).unwrap();
     for (kept, _) in lines {
-        assert!(!it.client.reply().unwrap().has_error(), "{kept}");
-        assert_error(&it.client.reply().unwrap(), INTERNAL);
+        assert!(!it.client.read_reply().unwrap().has_error(), "{kept}");
+        assert_error(&it.client.read_reply().unwrap(), INTERNAL);
     }
     let fields = ["5", "7"].map(|it| Reply::Bulk(it.into())).to_vec();
-    assert_eq!(ask(&mut it.client, "HMGET h n m"), Reply::Array(fields));
+    assert_eq!(run_command(&mut it.client, "HMGET h n m"), Reply::Array(fields));
     assert!(it.shows("XRANGE s 2 +", &format!("{:?}", Reply::Bulk(b"2-1".into()))));
     for (line, count) in [("HLEN h", 3), ("XLEN s", 2), ("EXISTS a b c list", 4), ("EXISTS new", 0)]
     {
-        assert_eq!(ask(&mut it.client, line), Reply::Integer(count), "{line}");
+        assert_eq!(run_command(&mut it.client, line), Reply::Integer(count), "{line}");
     }
 }
 
@@ -144,11 +151,11 @@ fn a_waiting_command_that_panics_takes_no_element() {
     let mut it = Planted::start();
     let mut waiting = it.server.client();
     waiting.send(&["BLPOP", "list", "0"]).unwrap();
-    eventually("the client waits", || it.client.info("blocked_clients") == "1");
+    eventually("the client waits", || it.client.info_field("blocked_clients") == "1");
     it.plant("blpop");
     run(&mut it.client, "RPUSH list a");
-    assert_error(&waiting.reply().unwrap(), INTERNAL);
-    assert_eq!(ask(&mut it.client, "LLEN list"), Reply::Integer(1));
+    assert_error(&waiting.read_reply().unwrap(), INTERNAL);
+    assert_eq!(run_command(&mut it.client, "LLEN list"), Reply::Integer(1));
 }
 
 #[test]
@@ -158,9 +165,9 @@ fn a_panic_in_a_library_that_loads_off_the_workers_is_contained() {
                    redis.register_function('f', function() return n end)";
     it.client.call(&[b"FUNCTION", b"LOAD", library.as_bytes()]);
     it.plant("Lua");
-    assert_error(&ask(&mut it.client, "FCALL f 0"), INTERNAL);
+    assert_error(&run_command(&mut it.client, "FCALL f 0"), INTERNAL);
     it.plant("");
-    assert_eq!(ask(&mut it.client, "FCALL f 0"), Reply::Integer(2_000_000));
+    assert_eq!(run_command(&mut it.client, "FCALL f 0"), Reply::Integer(2_000_000));
 }
 
 #[test]
@@ -174,9 +181,13 @@ fn a_panic_in_the_snapshot_of_a_source_leaves_the_old_data() {
         run(&mut it.client, &format!("REPLICAOF 127.0.0.1 {}", source.port()));
         eventually("the snapshot fails", || it.count_in_log("met a bug") > 0);
         let only = |key: &str| Reply::Array(vec![Reply::Bulk(key.into())]);
-        eventually("the old data is there", || ask(&mut it.client, "KEYS *") == only("old"));
+        eventually("the old data is there", || {
+            run_command(&mut it.client, "KEYS *") == only("old")
+        });
         it.plant("");
-        eventually("the next snapshot loads", || ask(&mut it.client, "KEYS *") == only("new"));
+        eventually("the next snapshot loads", || {
+            run_command(&mut it.client, "KEYS *") == only("new")
+        });
     }
 }
 
@@ -185,20 +196,22 @@ fn a_panic_undoes_the_transaction_of_a_source() {
     let source = TestServer::new().with_port().start();
     let mut it = Planted::start();
     run(&mut it.client, &format!("REPLICAOF 127.0.0.1 {}", source.port()));
-    eventually("the link is up", || it.client.info("master_link_status") == "up");
+    eventually("the link is up", || it.client.info_field("master_link_status") == "up");
     // Make snapshots panic as well, so that a full resynchronization cannot deliver the keys.
     it.plant("rpush\nRDB stream");
     let mut writer = source.client();
     ["MULTI", "SET a 1", "RPUSH list 1", "EXEC"].iter().for_each(|line| run(&mut writer, line));
     eventually("the next snapshot fails", || it.count_in_log("its snapshot met a bug") > 0);
-    eventually("no key is there", || ask(&mut it.client, "EXISTS a list") == Reply::Integer(0));
+    eventually("no key is there", || {
+        run_command(&mut it.client, "EXISTS a list") == Reply::Integer(0)
+    });
 }
 
 #[test]
 fn a_repeated_panic_does_not_fill_the_log() {
     let mut it = Planted::start();
     it.plant("pfcount");
-    (0..300).for_each(|_| assert_error(&ask(&mut it.client, "PFCOUNT p"), INTERNAL));
+    (0..300).for_each(|_| assert_error(&run_command(&mut it.client, "PFCOUNT p"), INTERNAL));
     eventually("102 are logged", || it.count_in_log("thread panicked, its") == 102);
 }
 
@@ -207,8 +220,8 @@ fn one_rebuild_is_enough_for_all_values_that_panic() {
     let mut it = Planted::start();
     it.plant("key bad");
     run(&mut it.client, "FT.CREATE i SCHEMA t TEXT");
-    write(&mut it.client, (0..20).map(|key| format!("HSET bad{key} t a")));
-    write(&mut it.client, (0..20).map(|key| format!("HSET good{key} t a")));
+    run_pipeline(&mut it.client, (0..20).map(|key| format!("HSET bad{key} t a")));
+    run_pipeline(&mut it.client, (0..20).map(|key| format!("HSET good{key} t a")));
     assert_eq!(it.count(), Reply::Integer(20));
     assert!(it.shows("FT.INFO i", r#""hash_indexing_failures"), Integer(20)"#));
     assert!(it.shows("FT.INFO i", "indexing this key panicked"));
@@ -233,14 +246,14 @@ fn a_key_that_panics_only_in_the_index_fails_until_it_changes() {
 }
 
 #[test]
-fn an_index_whose_rebuilds_all_panic_rests_and_others_go_on() {
+fn an_index_whose_rebuilds_all_panic_fails_without_affecting_others() {
     let mut it = Planted::start();
     it.plant("loading graphs of i");
     for line in ["HSET a t a", "FT.CREATE i SCHEMA t TEXT", "FT.CREATE j SCHEMA t TEXT"] {
         run(&mut it.client, line);
     }
-    assert_error(&ask(&mut it.client, "FT.SEARCH i *"), "failed repeatedly");
-    assert_eq!(status(&mut it.client, "failed"), 1);
+    assert_error(&run_command(&mut it.client, "FT.SEARCH i *"), "failed repeatedly");
+    assert_eq!(first_index_stat(&mut it.client, "failed"), 1);
     run(&mut it.client, "FT.SEARCH j *");
     assert_eq!(it.count_in_log("rebuilding"), 8);
     it.plant("");
@@ -257,7 +270,8 @@ fn an_index_whose_graph_panics_is_searched_without_it() {
         run(&mut it.client, line);
     }
     eventually("the graph is off", || it.shows("FT.INFO i", "building a graph panicked"));
-    let nearest = ask(&mut it.client, "FT.SEARCH i *=>[KNN\t1\t@v\t$v] NOCONTENT PARAMS 2 v y");
+    let nearest =
+        run_command(&mut it.client, "FT.SEARCH i *=>[KNN\t1\t@v\t$v] NOCONTENT PARAMS 2 v y");
     assert_eq!(nearest, Reply::Array(vec![Reply::Integer(1), Reply::Bulk(b"b".into())]));
     assert_eq!(it.count_in_log("rebuilding"), 2);
 }
@@ -267,15 +281,15 @@ fn a_server_without_indexing_reads_no_key_and_can_drop_the_index() {
     let mut server = TestServer::new().start();
     ["HSET a v a", VECTORS].iter().for_each(|line| run(&mut server.client(), line));
     server.client().send(&["SHUTDOWN"]).unwrap();
-    server.await_end();
+    server.await_exit();
     let server = server.set("search-indexing", "no").start();
     let client = &mut server.client();
     for line in ["FT.SEARCH i *", "FT.INFO i", "FT.DROPINDEX i DD"] {
-        assert_error(&ask(client, line), "search-indexing is off");
+        assert_error(&run_command(client, line), "search-indexing is off");
     }
-    assert_eq!((status(client, "memory"), status(client, "percent")), (0, 0));
+    assert_eq!((first_index_stat(client, "memory"), first_index_stat(client, "percent")), (0, 0));
     run(client, "FT.DROPINDEX i");
-    assert_eq!(ask(client, "EXISTS a"), Reply::Integer(1));
+    assert_eq!(run_command(client, "EXISTS a"), Reply::Integer(1));
 }
 
 /// Search indexing is disabled so that nothing reads the catalog before the script does.
@@ -283,11 +297,11 @@ fn a_server_without_indexing_reads_no_key_and_can_drop_the_index() {
 fn a_command_of_a_script_may_be_the_first_to_load_the_stored_libraries() {
     let mut server = TestServer::new().start();
     let library = "#!lua name=l\nredis.register_function('f', function() return 1 end)";
-    assert!(!server.client().ask(&["FUNCTION", "LOAD", library]).unwrap().has_error());
+    assert!(!server.client().query(&["FUNCTION", "LOAD", library]).unwrap().has_error());
     server.client().send(&["SHUTDOWN"]).unwrap();
-    server.await_end();
+    server.await_exit();
     let server = server.set("search-indexing", "no").start();
-    let indexes = server.client().ask(&["EVAL", "return redis.call('FT._LIST')", "0"]).unwrap();
+    let indexes = server.client().query(&["EVAL", "return redis.call('FT._LIST')", "0"]).unwrap();
     assert_eq!(indexes, Reply::Array(Vec::new()));
 }
 
@@ -343,7 +357,7 @@ fn extreme_vectors_of_each_type_and_metric_are_found_or_refused() {
             for key in 0..KEYS {
                 client.call(&[b"HSET", key.to_string().as_bytes(), b"v", &vector()]);
             }
-            eventually("the graph is incomplete", || is_linked(client));
+            eventually("the graph is incomplete", || is_graph_complete(client));
         }
         for (key, number) in others.iter().enumerate() {
             client.call(&[b"HSET", format!("x{key}").as_bytes(), b"v", &number.repeat(2)]);
@@ -362,6 +376,6 @@ fn extreme_vectors_of_each_type_and_metric_are_found_or_refused() {
             }
         }
         let failures = format!(r#""hash_indexing_failures"), Integer({})"#, others.len());
-        assert!(format!("{:?}", ask(client, "FT.INFO i")).contains(&failures), "{kind}");
+        assert!(format!("{:?}", run_command(client, "FT.INFO i")).contains(&failures), "{kind}");
     }
 }

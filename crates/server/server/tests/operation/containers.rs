@@ -3,10 +3,10 @@
 
 use std::path::{Path, PathBuf};
 
-use aryavarth_testkit::{Connection, Reply, TestServer, eventually, poll, request};
+use aryavarth_testkit::{Connection, Reply, TestServer, encode_request, eventually, poll};
 
 use super::failed_saves::write_megabytes;
-use super::index_limit::{is_refusal, write};
+use super::index_limit::{add_index_entries, is_index_full_error};
 use crate::small_disk::SmallDisk;
 
 /// Number of list items or keys in each request.
@@ -46,7 +46,9 @@ impl Container {
 
     fn start(&self, arguments: &[&str]) -> TestServer {
         let join = format!("echo $$ >{}/cgroup.procs || exit 1", self.group.display());
-        TestServer::new().set("dir", self.directory.path().display()).start_after(&join, arguments)
+        TestServer::new()
+            .set("dir", self.directory.path().display())
+            .start_with_shell_prelude(&join, arguments)
     }
 }
 
@@ -61,8 +63,8 @@ fn push_numbers(client: &mut Connection) {
     for list in (0..REQUESTS).map(|list| list.to_string()) {
         let words: Vec<&str> =
             ["RPUSH", &list].into_iter().chain(numbers.iter().map(String::as_str)).collect();
-        let reply = client.ask(&words).unwrap();
-        assert_eq!(reply.value(), Some(ITEMS as u64), "{reply:?}");
+        let reply = client.query(&words).unwrap();
+        assert_eq!(reply.as_u64(), Some(ITEMS as u64), "{reply:?}");
     }
 }
 
@@ -101,7 +103,7 @@ fn reload(container: &Container, server: TestServer) -> TestServer {
     server.kill();
     std::fs::remove_dir_all(container.directory.path().join("segments")).unwrap();
     let server = container.start(&[]);
-    eventually("the load", || server.client().info("loading") == "0");
+    eventually("the load", || server.client().info_field("loading") == "0");
     server
 }
 
@@ -117,11 +119,11 @@ fn a_filter_that_exceeds_the_container_is_saved_and_loaded() {
     let with_items = |command: &'static str| -> Vec<&str> {
         [command, "filter"].into_iter().chain(items.iter().map(String::as_str)).collect()
     };
-    assert!(!client.ask(&with_items("BF.MADD")).unwrap().has_error());
+    assert!(!client.query(&with_items("BF.MADD")).unwrap().has_error());
     client.call(&[b"EXPIRE", b"filter", b"9000"]);
     let reads =
         [with_items("BF.MEXISTS"), vec!["BF.INFO", "filter"], vec!["PEXPIRETIME", "filter"]];
-    let read = |server: &TestServer| reads.each_ref().map(|it| server.client().ask(it).unwrap());
+    let read = |server: &TestServer| reads.each_ref().map(|it| server.client().query(it).unwrap());
     let before = read(&server);
     assert!(read(&reload(&container, server)) == before);
 }
@@ -135,10 +137,11 @@ fn a_document_grows_only_as_far_as_it_can_be_loaded() {
     client.call(&[b"JSON.SET", b"document", b"$", b"[]"]);
     let item = format!("\"{}\"", "x".repeat(50_000));
     let mut replies =
-        (0..200).map(|_| client.ask(&["JSON.ARRAPPEND", "document", "$", &item]).unwrap());
+        (0..200).map(|_| client.query(&["JSON.ARRAPPEND", "document", "$", &item]).unwrap());
     let refusal = replies.find(Reply::has_error);
     assert!(format!("{refusal:?}").contains("too large to load"), "{refusal:?}");
-    let length = |server: &TestServer| server.client().call(&[b"JSON.ARRLEN", b"document"]).value();
+    let length =
+        |server: &TestServer| server.client().call(&[b"JSON.ARRLEN", b"document"]).as_u64();
     let before = length(&server);
     assert!(before > Some(60), "{before:?}");
     assert_eq!(length(&reload(&container, server)), before);
@@ -154,7 +157,7 @@ fn a_cache_of_short_items_survives_in_its_container() {
     server.kill();
     let server = container.start(&cache);
     let newest = (REQUESTS - 1).to_string();
-    assert_eq!(server.client().call(&[b"LLEN", newest.as_bytes()]).value(), Some(ITEMS as u64));
+    assert_eq!(server.client().call(&[b"LLEN", newest.as_bytes()]).as_u64(), Some(ITEMS as u64));
 }
 
 #[test]
@@ -163,24 +166,25 @@ fn an_index_that_fills_its_container_refuses_writes_and_opens_again() {
     let container = Container::new();
     let server = container.start(&[]);
     let mut client = server.client();
-    let mut is_refused =
-        |request: &usize| is_refusal(&write(&mut client, "MSET", &request.to_string(), ITEMS));
+    let mut is_refused = |request: &usize| {
+        is_index_full_error(&add_index_entries(&mut client, "MSET", &request.to_string(), ITEMS))
+    };
     let keys = ITEMS * (0..REQUESTS).find(&mut is_refused).expect("a write is refused");
     assert!(keys > 2_000_000, "only {keys} keys fit");
     server.kill();
     let server = container.start(&[]);
     let mut client = server.client();
-    assert_eq!(client.call(&[b"DBSIZE"]).value(), Some(keys as u64));
+    assert_eq!(client.call(&[b"DBSIZE"]).as_u64(), Some(keys as u64));
     // Log replay has replaced the index tables loaded from the checkpoint, and their memory must
     // not remain as fragmentation.
-    let unused: i64 = client.info("mem_fragmentation_bytes").parse().unwrap();
+    let unused: i64 = client.info_field("mem_fragmentation_bytes").parse().unwrap();
     assert!(unused < 14 << 20, "{unused}");
     for request in 0..10 {
         let mut words = vec!["DEL".to_owned()];
         words.extend((0..ITEMS).map(|number| format!("{request}:{number}")));
-        client.ask(&words.iter().map(String::as_str).collect::<Vec<_>>()).unwrap();
+        client.query(&words.iter().map(String::as_str).collect::<Vec<_>>()).unwrap();
     }
-    eventually("writes resume", || !client.ask(&["SET", "key", "1"]).unwrap().has_error());
+    eventually("writes resume", || !client.query(&["SET", "key", "1"]).unwrap().has_error());
 }
 
 #[test]
@@ -212,7 +216,7 @@ const KEEP_NOTHING: [&str; 4] = ["--save", "", "--appendonly", "no"];
 /// Sets `keys` in pipelines, and returns the error replies.
 fn set_all(server: &TestServer, keys: impl Iterator<Item = usize>) -> Vec<Reply> {
     let mut client = server.client();
-    let set = |key: &usize| request(&["SET", &key.to_string(), &"x".repeat(VALUE)]);
+    let set = |key: &usize| encode_request(&["SET", &key.to_string(), &"x".repeat(VALUE)]);
     let keys: Vec<usize> = keys.collect();
     let replies = keys.chunks(50).flat_map(|keys| {
         client.exchange(&keys.iter().flat_map(set).collect::<Vec<u8>>(), keys.len())
@@ -224,7 +228,7 @@ fn set_all(server: &TestServer, keys: impl Iterator<Item = usize>) -> Vec<Reply>
 /// exceed the limit.
 fn overwrite_and_overfill(server: &TestServer, policy: &str) {
     let mut client = server.client();
-    let mut keys = || client.call(&[b"DBSIZE"]).value().unwrap();
+    let mut keys = || client.call(&[b"DBSIZE"]).as_u64().unwrap();
     let scattered = (0..8000_usize).map(|number| number * number / 7 % 8000);
     assert_eq!(set_all(server, (0..8000).chain(scattered)), []);
     assert_eq!(keys(), 8000, "{policy}");
@@ -285,8 +289,8 @@ fn files_stay_within_the_container_if_no_directory_can_be_written() {
             container.group.display()
         );
         let server = TestServer::new().set("dir", "/proc/sys");
-        let server = server.start_after(&prelude, &[limit, &KEEP_NOTHING].concat());
-        assert!(server.client().info("aryavarth_durability").contains("no directory"));
+        let server = server.start_with_shell_prelude(&prelude, &[limit, &KEEP_NOTHING].concat());
+        assert!(server.client().info_field("aryavarth_durability").contains("no directory"));
         server
     });
 }
@@ -313,7 +317,7 @@ fn a_save_to_a_tmpfs_fails_before_it_fills_the_container() {
     let _disk = SmallDisk::mount(container.directory.path(), 1024);
     let server = container.start(&[]);
     assert_eq!(set_all(&server, 0..8000), []);
-    let reply = server.client().ask(&["SAVE"]).unwrap();
+    let reply = server.client().query(&["SAVE"]).unwrap();
     assert!(matches!(&reply, Reply::Error(text) if text.contains("the file needs")), "{reply:?}");
     server.kill();
     let server = container.start(&[]);

@@ -1,12 +1,12 @@
 //! Tests the server as a cache, which evicts keys while the data exceeds `maxmemory`.
 
-use aryavarth_keyspace::eviction::limit::Storing;
+use aryavarth_keyspace::eviction::limit::WriteAdmission;
 use aryavarth_settings::{Bytes, EvictionPolicy};
 use aryavarth_testkit::eventually;
 use aryavarth_write_path::QueueId;
 
 use super::admin;
-use super::service::{Service, ask, write};
+use super::service::{Service, assert_reply, write};
 
 const SEGMENT: u64 = 4 << 20;
 const LIMIT: u64 = 16 << 20;
@@ -19,10 +19,10 @@ const PIPELINE: usize = 16;
 
 /// Returns the data size in bytes that counts toward `maxmemory`, waiting until it has been
 /// computed.
-pub fn used(service: &Service) -> u64 {
+pub fn counted_data_bytes(service: &Service) -> u64 {
     let server = service.server();
-    eventually("the data is counted", || !server.data.is_counting());
-    server.data.counted_bytes().unwrap()
+    eventually("the data is counted", || !server.data.is_initial_count_running());
+    server.data.dataset_bytes().unwrap()
 }
 
 /// Writes keys with a TTL, asserting that none is rejected. Returns the peak data size observed
@@ -40,13 +40,13 @@ fn fill(service: &Service, name: &str, keys: usize) -> u64 {
             )
         };
         let requests: String = (first..first + PIPELINE).map(set).collect();
-        ask(&mut client, &requests, &"+OK\r\n".repeat(PIPELINE));
-        peak = peak.max(used(service));
+        assert_reply(&mut client, &requests, &"+OK\r\n".repeat(PIPELINE));
+        peak = peak.max(counted_data_bytes(service));
         // Wait for backpressure to start, because writes continue until the eviction thread notices
         // the excess, and that thread may be delayed.
         eventually("a large excess makes writes wait", || {
-            used(service) <= LIMIT + SEGMENT / 2
-                || service.server().data.storing() == Storing::Waiting
+            counted_data_bytes(service) <= LIMIT + SEGMENT / 2
+                || service.server().data.write_admission() == WriteAdmission::Waiting
         });
     }
     peak
@@ -82,9 +82,9 @@ fn a_large_excess_makes_writes_wait_until_it_is_evicted() {
     // Lock the write queue to prevent any eviction.
     let queue = data.lock_queue(QueueId::FIRST);
     data.set_only_limit(Bytes(size * LIMIT / (LIMIT + SEGMENT / 2)), EvictionPolicy::AllKeysLru);
-    assert_eq!(data.storing(), Storing::Waiting);
+    assert_eq!(data.write_admission(), WriteAdmission::Waiting);
     drop(queue);
-    eventually("writes continue", || data.storing() == Storing::Allowed);
+    eventually("writes continue", || data.write_admission() == WriteAdmission::Allowed);
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn the_policy_of_the_file_is_followed() {
     let file = directory.path().join("aryavarth.toml");
     let limits = format!("segment-size = {SEGMENT}\nmaxmemory = {LIMIT}\n");
     write(&file, &format!("{limits}maxmemory-policy = 'allkeys-random'\n"));
-    check_limits(&Service::start_with(&file), "allkeys-random");
+    check_limits(&Service::start_with_config_file(&file), "allkeys-random");
 }
 
 /// Eviction must not judge a key's size by its newest record, which is short for a large collection
@@ -128,18 +128,18 @@ fn no_more_is_evicted_than_necessary() {
         for script in scripts {
             let script = format!("for i = 1, 20 do {script} end return 1");
             let length = script.len();
-            ask(
+            assert_reply(
                 &mut client,
                 &format!("*3\r\n$4\r\nEVAL\r\n${length}\r\n{script}\r\n$1\r\n0\r\n"),
                 ":1\r\n",
             );
         }
         let server = service.server();
-        let size = used(&service);
+        let size = counted_data_bytes(&service);
         assert!(size > 2_000_000);
         let limit = size - 50_000;
         service.set("maxmemory", &limit.to_string()).unwrap();
-        eventually("the data is within the limit", || used(&service) <= limit);
+        eventually("the data is within the limit", || counted_data_bytes(&service) <= limit);
         let evicted = || server.data.evicted_keys();
         eventually("a key is evicted", || evicted() > 0);
         assert!(evicted() <= 2, "{} keys", evicted());
@@ -154,19 +154,19 @@ fn copies_of_compaction_do_not_count_towards_the_limit() {
     let store = service.server().data.store_for_tests();
     fill(&service, "key", KEYS / 2);
     let keys: String = (0..100).map(|number| format!(" key:{number:08}")).collect();
-    ask(&mut service.connect(), &format!("DEL{keys}\r\n"), ":100\r\n");
-    let size = used(&service);
+    assert_reply(&mut service.connect(), &format!("DEL{keys}\r\n"), ":100\r\n");
+    let size = counted_data_bytes(&service);
     let mut peak = 0;
     std::thread::scope(|scope| {
         let compaction = scope.spawn(|| store.compact().unwrap());
         while !compaction.is_finished() {
-            peak = peak.max(used(&service));
+            peak = peak.max(counted_data_bytes(&service));
             std::thread::sleep(std::time::Duration::from_millis(1));
         }
         assert!(compaction.join().unwrap().segments > 0);
     });
     assert!(peak <= size, "{peak} bytes instead of {size}");
-    assert_eq!(used(&service), size);
+    assert_eq!(counted_data_bytes(&service), size);
 }
 
 #[test]
@@ -187,11 +187,11 @@ fn a_cache_survives_a_restart_without_what_was_evicted() {
     service.set("maxmemory-policy", "allkeys-lru").unwrap();
     service.set("maxmemory", "1mb").unwrap();
     fill(&service, "key", 320);
-    eventually("keys are evicted", || used(&service) <= 1 << 20);
+    eventually("keys are evicted", || counted_data_bytes(&service) <= 1 << 20);
     service.set("maxmemory", "0").unwrap();
     let before = keys(&service);
     assert!((64..160).contains(&before.len()), "{} keys", before.len());
-    service.end().unwrap();
+    service.stop().unwrap();
     assert_eq!(keys(&Service::start_in(directory.path()).unwrap()), before);
 }
 
@@ -203,11 +203,11 @@ fn outdated_victims_do_not_make_a_cache_refuse_writes() {
     // the remaining candidates have been rewritten.
     for _ in 0..2 {
         fill(&service, "key", 320);
-        let limit = used(&service) - 1;
+        let limit = counted_data_bytes(&service) - 1;
         service.set("maxmemory", &limit.to_string()).unwrap();
         eventually("a key is evicted", || {
             assert!(!server.data.exceeds_limit(), "writes are refused");
-            used(&service) <= limit
+            counted_data_bytes(&service) <= limit
         });
         service.set("maxmemory", "1gb").unwrap();
     }

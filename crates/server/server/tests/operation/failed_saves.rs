@@ -8,9 +8,9 @@ use aryavarth_testkit::{Connection, TestServer, eventually};
 use redis::Commands;
 
 use super::admin::get;
-use super::old_data::{DUMP, client, directory, fixture};
-use super::put_back::{as_redis, serve};
-use super::saving::{has, info, original};
+use super::redis_data_files::{DUMP, client, directory_with_fixtures, fixture};
+use super::restored_rdb_files::{redis_config_sources, run_server_once};
+use super::saving::{file_contains, info, read_preserved_original};
 use super::service::Service;
 use crate::small_disk::SmallDisk;
 
@@ -38,7 +38,7 @@ fn each_kind_of_failed_save_is_reported_and_sets_the_file_aside() {
         &["MULTI", "FLUSHALL", "EXEC"],
         &["CONFIG|SET|save|1 1"],
     ] {
-        let directory = directory(&[]);
+        let directory = directory_with_fixtures(&[]);
         let path = directory.path();
         let service = Service::start_with_redis_options(path, &[]);
         let mut client = client(&service);
@@ -58,22 +58,27 @@ fn each_kind_of_failed_save_is_reported_and_sets_the_file_aside() {
         assert!(get(&service, "/status").1.contains("save failing: "), "{lines:?}");
         assert_eq!(get(&service, "/readyz").0, 200);
         let () = client.set("later", 1).unwrap();
-        assert!(service.end().unwrap_err().to_string().contains("were not saved"), "{lines:?}");
+        assert!(service.stop().unwrap_err().to_string().contains("were not saved"), "{lines:?}");
 
         allow_saves(path);
-        assert!(serve(path, &[], &[]).contains("later"), "{lines:?}");
-        assert!(has(&path.join("dump.rdb"), "later") && !path.join("dump.rdb.outdated").exists());
+        assert!(run_server_once(path, &[], &[]).contains("later"), "{lines:?}");
+        assert!(
+            file_contains(&path.join("dump.rdb"), "later")
+                && !path.join("dump.rdb.outdated").exists()
+        );
     }
 }
 
 #[test]
-fn a_start_after_a_failed_shutdown_serves_the_store_and_saves_at_once() {
+fn startup_after_a_failed_shutdown_serves_the_store_and_saves_immediately() {
     for is_list_outdated in [false, true] {
-        let directory = directory(DUMP);
+        let directory = directory_with_fixtures(DUMP);
         let path = directory.path();
         let start = || TestServer::new().set("dir", path.display()).start();
         let server = start();
-        eventually("the load", || !server.client().ask(&["SET", "new", "1"]).unwrap().has_error());
+        eventually("the load", || {
+            !server.client().query(&["SET", "new", "1"]).unwrap().has_error()
+        });
         let list = path.join("segments/known-files");
         let known = fs::read(&list).unwrap();
         block_saves(path);
@@ -85,84 +90,91 @@ fn a_start_after_a_failed_shutdown_serves_the_store_and_saves_at_once() {
         }
         let service = Service::start_with_redis_options(path, &[]);
         assert_eq!(info(&mut client(&service), "rdb_last_bgsave_status"), "err");
-        service.end().unwrap_err();
+        service.stop().unwrap_err();
 
         allow_saves(path);
         let server = start();
-        eventually("a save", || server.client().info("rdb_last_bgsave_status") == "ok");
-        assert!(has(&path.join("dump.rdb"), "new") && !path.join("dump.rdb.outdated").exists());
-        assert_eq!(original(path, "dump.rdb"), fs::read(fixture("dump.rdb")).unwrap());
+        eventually("a save", || server.client().info_field("rdb_last_bgsave_status") == "ok");
+        assert!(
+            file_contains(&path.join("dump.rdb"), "new")
+                && !path.join("dump.rdb.outdated").exists()
+        );
+        assert_eq!(
+            read_preserved_original(path, "dump.rdb"),
+            fs::read(fixture("dump.rdb")).unwrap()
+        );
     }
 }
 
 #[test]
 fn a_backup_that_appears_after_a_failed_save_is_loaded_only_if_the_operator_confirms_it() {
     for (removed, keys) in [("dump.rdb", "a b"), ("dump.rdb.outdated", "a")] {
-        let directory = directory(&[]);
+        let directory = directory_with_fixtures(&[]);
         let path = directory.path();
-        serve(path, &[], &["SET a 1"]);
+        run_server_once(path, &[], &["SET a 1"]);
         let backup = fs::read(path.join("dump.rdb")).unwrap();
         let service = Service::start_with_redis_options(path, &[]);
         let () = client(&service).set("b", 1).unwrap();
         block_saves(path);
-        service.end().unwrap_err();
+        service.stop().unwrap_err();
         allow_saves(path);
         fs::write(path.join("dump.rdb"), backup).unwrap();
         let refusal = Service::start_in(path).err().unwrap().to_string();
         assert!(refusal.contains("the last save did not succeed"), "{refusal}");
         fs::remove_file(path.join(removed)).unwrap();
-        assert_eq!(serve(path, &[], &[]), keys);
+        assert_eq!(run_server_once(path, &[], &[]), keys);
     }
 }
 
 #[test]
 fn a_seed_after_a_failed_save_replaces_the_data_only_if_the_operator_confirms() {
-    let directory = directory(DUMP);
+    let directory = directory_with_fixtures(DUMP);
     let path = directory.path();
     let copy_seed = || fs::copy(fixture("dump.rdb"), path.join("dump.rdb")).unwrap();
-    serve(path, &[], &["SET own 1"]);
+    run_server_once(path, &[], &["SET own 1"]);
     copy_seed();
     let service = Service::start_with_redis_options(path, &[]);
     let () = client(&service).set("own", 2).unwrap();
     block_saves(path);
-    assert!(service.end().unwrap_err().to_string().contains("then send SAVE"));
+    assert!(service.stop().unwrap_err().to_string().contains("then send SAVE"));
     allow_saves(path);
     copy_seed();
-    let refusal = Service::open_in(path, as_redis(), &[]).err().unwrap().to_string();
+    let refusal = Service::open_in(path, redis_config_sources(), &[]).err().unwrap().to_string();
     for part in ["MiB free", "rm -r '"] {
         assert!(refusal.contains(part), "{refusal}");
     }
     // The setting alone does not count as confirmation, because the seed file may have been copied
     // in only because `dump.rdb` was missing.
     let setting = [("keep-replaced-data", "no")];
-    let refusal = Service::open_in(path, as_redis(), &setting).err().unwrap().to_string();
+    let refusal =
+        Service::open_in(path, redis_config_sources(), &setting).err().unwrap().to_string();
     assert!(refusal.contains("segments to another directory"), "{refusal}");
     fs::remove_dir_all(path.join("segments")).unwrap();
-    let keys = serve(path, &[], &[]);
+    let keys = run_server_once(path, &[], &[]);
     assert!(keys.contains("string") && !keys.contains("own"), "{keys}");
 }
 
 #[test]
 fn a_failed_save_leaves_a_file_that_is_current_or_the_only_copy() {
     let keeps_nothing: &[&[&str]] = &[&["save", ""], &["appendonly", "no"]];
-    let directory = directory(DUMP);
+    let directory = directory_with_fixtures(DUMP);
     let path = directory.path();
     let service = Service::start_with_redis_options(path, keeps_nothing);
     fs::create_dir(path.join(format!("dump.rdb.{}.tmp", info(&mut client(&service), "run_id"))))
         .unwrap();
     redis::pipe().set("new", 1).cmd("SAVE").exec(&mut client(&service)).unwrap_err();
-    service.end().unwrap();
+    service.stop().unwrap();
 
     block_saves(path);
     let service = Service::start_with_redis_options(path, &[&["save", ""]]);
     redis::cmd("SAVE").exec(&mut client(&service)).unwrap_err();
-    service.end().unwrap();
+    service.stop().unwrap();
     assert_eq!(fs::read(path.join("dump.rdb")).unwrap(), fs::read(fixture("dump.rdb")).unwrap());
 }
 
 #[test]
 fn a_server_that_is_told_to_write_after_a_failed_save_does_so_and_keeps_the_writes() {
-    let directory = directory(&[]);
+    let directory = directory_with_fixtures(&[]);
     let path = directory.path();
     let option = ["stop-writes-on-bgsave-error", "no"];
     let service = Service::start_with_redis_options(path, &[&option]);
@@ -170,18 +182,18 @@ fn a_server_that_is_told_to_write_after_a_failed_save_does_so_and_keeps_the_writ
     block_saves(path);
     redis::cmd("SAVE").exec(&mut client).unwrap_err();
     redis::pipe().cmd("CONFIG").arg("SET").arg(&option).set("later", 1).exec(&mut client).unwrap();
-    service.end().unwrap_err();
+    service.stop().unwrap_err();
     allow_saves(path);
-    assert_eq!(serve(path, &[&option], &[]), "later");
+    assert_eq!(run_server_once(path, &[&option], &[]), "later");
 }
 
 #[test]
 fn a_forced_shutdown_reports_its_failed_save() {
-    let directory = directory(&[]);
+    let directory = directory_with_fixtures(&[]);
     let service = Service::start_in(directory.path()).unwrap();
     block_saves(directory.path());
     redis::cmd("SHUTDOWN").arg(&["SAVE", "FORCE"]).exec(&mut client(&service)).unwrap_err();
-    service.end().unwrap_err();
+    service.stop().unwrap_err();
 }
 
 #[test]
@@ -194,17 +206,17 @@ fn the_file_has_all_acknowledged_writes_when_shutdown_returns() {
         writer.call(&[b"SET", b"key", b"write-0"]);
         let writes = std::thread::spawn(move || {
             let is_acknowledged = |number: &u64| {
-                let reply = writer.ask(&["SET", "key", &format!("write-{number}")]);
+                let reply = writer.query(&["SET", "key", &format!("write-{number}")]);
                 reply.is_ok_and(|reply| !reply.has_error())
             };
             (1..u64::MAX).take_while(is_acknowledged).last().unwrap_or(0)
         });
-        client.ask(request).unwrap_err();
-        let saved = fs::read(server.store().join("dump.rdb")).unwrap();
+        client.query(request).unwrap_err();
+        let saved = fs::read(server.store_path().join("dump.rdb")).unwrap();
         let saved = String::from_utf8_lossy(&saved);
         let last = writes.join().unwrap();
         assert!([last, last + 1].iter().any(|it| saved.contains(&format!("write-{it}"))));
-        assert_eq!(server.await_end(), Some(0));
+        assert_eq!(server.await_exit(), Some(0));
     }
 }
 
@@ -212,12 +224,12 @@ fn the_file_has_all_acknowledged_writes_when_shutdown_returns() {
 fn a_replica_saves_the_data_that_has_replaced_its_own() {
     let primary = Service::start(&[]);
     let () = client(&primary).set("of-the-primary", 1).unwrap();
-    let directory = directory(&[]);
+    let directory = directory_with_fixtures(&[]);
     let replica = Service::start_with_redis_options(directory.path(), &[]);
     let mut pipeline = redis::pipe();
     pipeline.set("own", 1).cmd("SAVE").cmd("REPLICAOF").arg("127.0.0.1").arg(primary.port);
     pipeline.exec(&mut client(&replica)).unwrap();
-    eventually("a save", || has(&directory.path().join("dump.rdb"), "of-the-primary"));
+    eventually("a save", || file_contains(&directory.path().join("dump.rdb"), "of-the-primary"));
 }
 
 /// Writes `megabytes` MB of incompressible data, as keys of 100 kB each.
@@ -236,7 +248,7 @@ pub fn write_megabytes(client: &mut Connection, prefix: &str, megabytes: usize) 
 #[test]
 #[ignore = "needs root"]
 fn saves_continue_while_the_volume_has_room_for_one_file_and_never_fill_it() {
-    let directory = directory(&[]);
+    let directory = directory_with_fixtures(&[]);
     let path = directory.path();
     let _disk = SmallDisk::mount(path, 100);
     let server = TestServer::new().set("dir", path.display()).set("save", "3600 1").start();
@@ -245,10 +257,10 @@ fn saves_continue_while_the_volume_has_room_for_one_file_and_never_fill_it() {
     for key in ["round-1", "round-2", "round-3"] {
         client.call(&[b"SET", key.as_bytes(), b"1"]);
         client.call(&[b"SAVE"]);
-        assert!(has(&path.join("dump.rdb"), key));
+        assert!(file_contains(&path.join("dump.rdb"), key));
     }
     write_megabytes(&mut client, "second", 14);
-    assert!(client.ask(&["SAVE"]).unwrap().has_error());
+    assert!(client.query(&["SAVE"]).unwrap().has_error());
     assert_set_aside(path);
     write_megabytes(&mut client, "third", 1);
     assert_eq!(server.terminate(), Some(6));
@@ -257,7 +269,7 @@ fn saves_continue_while_the_volume_has_room_for_one_file_and_never_fill_it() {
 #[test]
 #[ignore = "needs root"]
 fn no_copy_looks_current_after_another_program_has_filled_the_volume() {
-    let directory = directory(&[]);
+    let directory = directory_with_fixtures(&[]);
     let path = directory.path();
     let disk = SmallDisk::mount(path, 64);
     let service = Service::start_with_redis_options(path, &[&["appendonly", "yes"]]);
@@ -268,11 +280,11 @@ fn no_copy_looks_current_after_another_program_has_filled_the_volume() {
     // during shutdown.
     let () = connection.set("new", "x".repeat(2 << 20)).unwrap();
     disk.fill();
-    service.end().unwrap_err();
+    service.stop().unwrap_err();
     assert_set_aside(path);
-    assert!(has(&path.join("appendonlydir/appendonly.aof.manifest"), "OUTDATED"));
+    assert!(file_contains(&path.join("appendonlydir/appendonly.aof.manifest"), "OUTDATED"));
     disk.free();
-    assert_eq!(serve(path, &[&["appendonly", "yes"]], &[]), "new");
+    assert_eq!(run_server_once(path, &[&["appendonly", "yes"]], &[]), "new");
 }
 
 #[test]
@@ -281,16 +293,17 @@ fn a_seed_that_does_not_fit_beside_the_kept_stores_is_refused_before_its_load() 
     let source = TestServer::new().start();
     write_megabytes(&mut source.client(), "key", 10);
     source.client().call(&[b"SAVE"]);
-    let directory = directory(&[]);
+    let directory = directory_with_fixtures(&[]);
     let path = directory.path();
     let _disk = SmallDisk::mount(path, 38);
-    let copy_seed = || fs::copy(source.store().join("dump.rdb"), path.join("dump.rdb")).unwrap();
+    let copy_seed =
+        || fs::copy(source.store_path().join("dump.rdb"), path.join("dump.rdb")).unwrap();
     for _ in 0..2 {
         copy_seed();
-        serve(path, &[], &["SET own 1", "SHUTDOWN NOSAVE"]);
+        run_server_once(path, &[], &["SET own 1", "SHUTDOWN NOSAVE"]);
     }
     copy_seed();
-    let refusal = Service::open_in(path, as_redis(), &[]).err().unwrap().to_string();
+    let refusal = Service::open_in(path, redis_config_sources(), &[]).err().unwrap().to_string();
     assert!(refusal.contains("needs at least") && refusal.contains("rm -r '"), "{refusal}");
 }
 
@@ -300,16 +313,16 @@ fn the_first_load_warns_of_a_volume_that_is_too_small_and_its_advice_works() {
     let source = TestServer::new().start();
     write_megabytes(&mut source.client(), "key", 37);
     source.client().call(&[b"SAVE"]);
-    let directory = directory(&[]);
+    let directory = directory_with_fixtures(&[]);
     let path = directory.path();
     let _disk = SmallDisk::mount(path, 100);
     for keeps in ["yes", "no"] {
-        fs::copy(source.store().join("dump.rdb"), path.join("dump.rdb")).unwrap();
+        fs::copy(source.store_path().join("dump.rdb"), path.join("dump.rdb")).unwrap();
         let server = TestServer::new().set("dir", path.display()).set("save", "");
         let server = server.set("keep-replaced-data", keeps).start();
         let mut client = server.client();
-        eventually("the load", || !client.ask(&["SET", "new", "1"]).unwrap().has_error());
-        assert_eq!(client.ask(&["SAVE"]).unwrap().has_error(), keeps == "yes");
+        eventually("the load", || !client.query(&["SET", "new", "1"]).unwrap().has_error());
+        assert_eq!(client.query(&["SAVE"]).unwrap().has_error(), keeps == "yes");
         let is_warned = || server.log().text().contains("volume is too small to save");
         eventually("a warning only if the save fails", || is_warned() == (keeps == "yes"));
         server.kill();

@@ -6,9 +6,9 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 
 use aryavarth_resp::cmd;
-use aryavarth_settings::{Config, RedisArguments, Sources};
+use aryavarth_settings::{Config, ConfigSources, RedisArguments};
 
-use super::service::{Service, ask};
+use super::service::{Service, assert_reply};
 
 const OWN_NAMES: [&str; 8] = [
     "loading-redis-data",
@@ -35,10 +35,10 @@ fn from_file(directory: &Path) -> Result<Service, aryavarth_server::Error> {
     Service::open_in(directory, sources(directory), &[])
 }
 
-fn sources(directory: &Path) -> Sources {
+fn sources(directory: &Path) -> ConfigSources {
     let file = Some(directory.join("redis.conf"));
     let redis = Some(RedisArguments { file, ..RedisArguments::default() });
-    Sources { redis, ..Sources::default() }
+    ConfigSources { redis, ..ConfigSources::default() }
 }
 
 #[test]
@@ -56,7 +56,11 @@ fn a_client_cannot_save_over_another_file() {
         let reply = call(&service, &["CONFIG", "SET", "dbfilename", name]);
         assert!(reply.contains("must end with .rdb"), "{name}: {reply}");
     }
-    ask(&mut service.connect(), "CONFIG SET dbfilename b.rdb\r\nSAVE\r\n", "+OK\r\n+OK\r\n");
+    assert_reply(
+        &mut service.connect(),
+        "CONFIG SET dbfilename b.rdb\r\nSAVE\r\n",
+        "+OK\r\n+OK\r\n",
+    );
     assert!(directory.path().join("b.rdb").is_file());
 }
 
@@ -76,14 +80,14 @@ fn a_setting_that_names_a_file_of_the_server_stops_the_start() {
 fn a_foreign_file_with_the_name_of_the_mark_does_not_remove_the_store() {
     let directory = tempfile::tempdir().unwrap();
     let service = Service::start_in(directory.path()).unwrap();
-    ask(&mut service.connect(), "SET a 1\r\n", "+OK\r\n");
+    assert_reply(&mut service.connect(), "SET a 1\r\n", "+OK\r\n");
     drop(service);
     let mark = directory.path().join("loading-redis-data");
     fs::write(&mark, "REDIS0010").unwrap();
     assert!(Service::start_in(directory.path()).is_err());
     fs::remove_file(mark).unwrap();
     let service = Service::start_in(directory.path()).unwrap();
-    ask(&mut service.connect(), "GET a\r\n", "$1\r\n1\r\n");
+    assert_reply(&mut service.connect(), "GET a\r\n", "$1\r\n1\r\n");
 }
 
 #[test]
@@ -122,6 +126,6 @@ fn a_client_can_neither_add_a_line_to_the_configuration_nor_break_it() {
         call(&service, request);
         assert_eq!(call(&service, &["CONFIG", "REWRITE"]), "+OK", "{request:?}");
         let config = Config::load(&sources(directory.path())).unwrap();
-        assert_eq!(config.shown("enable-protected-configs"), "no", "{request:?}");
+        assert_eq!(config.display_value("enable-protected-configs"), "no", "{request:?}");
     }
 }

@@ -6,10 +6,10 @@ use std::io::Write;
 use std::net::TcpListener;
 use std::sync::mpsc::{self, TryRecvError};
 
-use aryavarth_testkit::{Connection, Reply, TestServer, eventually, request};
+use aryavarth_testkit::{Connection, Reply, TestServer, encode_request, eventually};
 
-use super::roles::{catch_up, primary, replica_of};
-use crate::embedded::Embedded;
+use super::roles::{catch_up, start_primary, start_replica_of};
+use crate::embedded::InProcessServer;
 
 const MIB: usize = 1 << 20;
 
@@ -21,7 +21,7 @@ fn words(line: &str) -> Vec<&str> {
 #[track_caller]
 fn run(client: &mut Connection, lines: &str) {
     for line in lines.split(", ") {
-        let reply = client.ask(&words(line)).unwrap();
+        let reply = client.query(&words(line)).unwrap();
         assert!(!reply.has_error(), "{line}: {reply:?}");
     }
 }
@@ -39,7 +39,7 @@ impl Fields {
         let mut fields = Fields(BTreeMap::new());
         fields.add(&client.call(&[b"INFO"]));
         // Tolerate an error reply, because `MEMORY STATS` is rejected while the server is loading.
-        fields.add(&client.ask(&["MEMORY", "STATS"]).unwrap());
+        fields.add(&client.query(&["MEMORY", "STATS"]).unwrap());
         fields
     }
 
@@ -125,7 +125,7 @@ impl Observer {
         requests.extend([words("INFO memory persistence stats"), words("MEMORY STATS")]);
         eventually(name, || {
             client.send_all(&requests).unwrap();
-            let replies: Vec<_> = requests.iter().map(|_| client.reply().unwrap()).collect();
+            let replies: Vec<_> = requests.iter().map(|_| client.read_reply().unwrap()).collect();
             let mut fields = Fields(BTreeMap::new());
             replies.iter().rev().take(2).for_each(|reply| fields.add(reply));
             self.note(fields);
@@ -145,7 +145,7 @@ fn documented(heading: &str) -> BTreeSet<String> {
     cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).map(str::to_owned).collect()
 }
 
-fn use_data_and_scripts(observer: &mut Observer, server: &Embedded) {
+fn use_data_and_scripts(observer: &mut Observer, server: &InProcessServer) {
     let mut client = server.client();
     run(&mut client, "SET key value, GET key, GET missing, SET brief value PX 1, HSET doc n 1");
     client.call(&[b"EVAL", b"return 1", b"0"]);
@@ -157,7 +157,7 @@ fn use_data_and_scripts(observer: &mut Observer, server: &Embedded) {
     run(&mut client, "FT.DROPINDEX index");
 }
 
-fn wait_and_subscribe(observer: &mut Observer, server: &Embedded) {
+fn wait_and_subscribe(observer: &mut Observer, server: &InProcessServer) {
     run(&mut server.client(), "XGROUP CREATE stream group $ MKSTREAM");
     let sessions = [
         "WATCH key, BLPOP list 1000",
@@ -174,27 +174,27 @@ fn wait_and_subscribe(observer: &mut Observer, server: &Embedded) {
     observer.await_change(server, "clients_in_timeout_table total_blocking_keys_on_nokey");
     observer
         .await_change(server, "pubsubshard_channels tracking_total_keys tracking_total_prefixes");
-    assert_eq!(server.client().info("total_blocking_keys_on_nokey"), "1");
+    assert_eq!(server.client().info_field("total_blocking_keys_on_nokey"), "1");
     drop(clients);
     eventually("the consumer has left", || {
-        server.client().info("total_blocking_keys_on_nokey") == "0"
+        server.client().info_field("total_blocking_keys_on_nokey") == "0"
     });
 }
 
-fn cause_errors(observer: &mut Observer, server: &Embedded) {
+fn cause_errors(observer: &mut Observer, server: &InProcessServer) {
     let mut client = server.client();
     run(&mut client, "ACL SETUSER ann on nopass ~key resetchannels db=0 +@all -del, AUTH ann any");
     for line in ["NOSUCH", "DEL key", "GET other", "PUBLISH channel 1", "SELECT 1", "AUTH bob 1"] {
-        assert!(client.ask(&words(line)).unwrap().has_error(), "{line}");
+        assert!(client.query(&words(line)).unwrap().has_error(), "{line}");
     }
     observer.observe(server);
 }
 
 fn exceed_limits_of_clients(observer: &mut Observer) {
-    let server = Embedded::start(TestServer::new().set("io-threads", 2));
+    let server = InProcessServer::start(TestServer::new().set("io-threads", 2));
     let mut admin = server.client();
     set(&mut admin, "large", 4 * MIB);
-    let long_request = request(&[&b"SET"[..], b"key", &vec![b'x'; 8 * MIB]]);
+    let long_request = encode_request(&[&b"SET"[..], b"key", &vec![b'x'; 8 * MIB]]);
     let send_half_of_a_request = || {
         let mut client = server.client();
         // The server may close the connection before it has read everything.
@@ -216,11 +216,11 @@ fn exceed_limits_of_clients(observer: &mut Observer) {
     receiver.send(&["GET", "large"]).unwrap();
     observer.await_change(&server, "client_output_buffer_limit_disconnections");
     run(&mut admin, "CONFIG SET maxclients 1");
-    server.client().reply_or_end();
+    server.client().read_reply_or_eof();
     observer.note(Fields::read(&mut admin));
 }
 
-fn exceed_maxmemory(observer: &mut Observer, server: &Embedded) {
+fn exceed_maxmemory(observer: &mut Observer, server: &InProcessServer) {
     let mut client = server.client();
     set(&mut client, "large", 2 * MIB);
     run(&mut client, "CONFIG SET maxmemory 1mb");
@@ -232,8 +232,8 @@ fn exceed_maxmemory(observer: &mut Observer, server: &Embedded) {
     run(&mut client, "CONFIG SET maxmemory 0");
 }
 
-fn replicate(observer: &mut Observer, server: &Embedded) {
-    let replica = replica_of(server);
+fn replicate(observer: &mut Observer, server: &InProcessServer) {
+    let replica = start_replica_of(server);
     let mut client = server.client();
     set(&mut client, "replicated", 2 * MIB);
     catch_up(&replica, server);
@@ -253,7 +253,7 @@ fn replicate(observer: &mut Observer, server: &Embedded) {
 fn follow_a_faulty_source(observer: &mut Observer) {
     let source = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = format!("127.0.0.1 {}", source.local_addr().unwrap().port());
-    let replica = Embedded::start(TestServer::new().set("replicaof", address));
+    let replica = InProcessServer::start(TestServer::new().set("replicaof", address));
     // The replica's first connection only requests the primary's `INFO`.
     let (mut discovery, _) = source.accept().unwrap();
     discovery.write_all(b"$0\r\n\r\n").unwrap();
@@ -270,11 +270,11 @@ fn follow_a_faulty_source(observer: &mut Observer) {
     observer.await_change(&replica, "master_sync_in_progress master_sync_read_bytes");
     link.write_all(end).unwrap();
     observer.await_change(&replica, "master_last_io_seconds_ago");
-    link.write_all(&request(&["INCR", "10000"])).unwrap();
+    link.write_all(&encode_request(&["INCR", "10000"])).unwrap();
     observer.await_change(&replica, "unexpected_error_replies");
 }
 
-fn save(observer: &mut Observer, server: &Embedded) {
+fn save(observer: &mut Observer, server: &InProcessServer) {
     observer.catch(server, "BGSAVE", "rdb_bgsave_in_progress");
     observer.await_change(server, "rdb_saves");
     run(&mut server.client(), "CONFIG SET appendonly yes");
@@ -297,7 +297,7 @@ fn save(observer: &mut Observer, server: &Embedded) {
 #[test]
 fn a_workload_changes_every_field_that_the_documentation_does_not_list() {
     let mut observer = Observer::default();
-    let server = primary();
+    let server = start_primary();
     use_data_and_scripts(&mut observer, &server);
     wait_and_subscribe(&mut observer, &server);
     cause_errors(&mut observer, &server);
@@ -320,12 +320,12 @@ fn a_workload_changes_every_field_that_the_documentation_does_not_list() {
 
 #[test]
 fn the_peak_under_maxmemory_is_the_largest_size_of_the_data() {
-    let server = Embedded::start(TestServer::new().set("maxmemory", "20mb"));
+    let server = InProcessServer::start(TestServer::new().set("maxmemory", "20mb"));
     let mut client = server.client();
-    eventually("the data is counted", || client.info("aryavarth_counting_data") == "0");
+    eventually("the data is counted", || client.info_field("aryavarth_counting_data") == "0");
     set(&mut client, "small", MIB);
     set(&mut client, "large", 3 * MIB);
-    let mut usage = |key: &[u8]| client.call(&[b"MEMORY", b"USAGE", key]).value().unwrap();
+    let mut usage = |key: &[u8]| client.call(&[b"MEMORY", b"USAGE", key]).as_u64().unwrap();
     let small = usage(b"small");
     let large = usage(b"large");
     run(&mut client, "DEL large");
@@ -339,7 +339,7 @@ fn the_peak_under_maxmemory_is_the_largest_size_of_the_data() {
 
 #[test]
 fn the_peak_without_maxmemory_includes_a_buffer_that_is_gone() {
-    let server = Embedded::start(TestServer::new());
+    let server = InProcessServer::start(TestServer::new());
     let mut client = server.client();
     let before = Fields::read(&mut client).number("used_memory_peak");
     assert!(before < 2.0 * MIB as f64, "{before}");
@@ -353,15 +353,15 @@ fn the_peak_without_maxmemory_includes_a_buffer_that_is_gone() {
 
 #[test]
 fn related_fields_agree() {
-    let server = primary();
-    let replica = replica_of(&server);
+    let server = start_primary();
+    let replica = start_replica_of(&server);
     let mut client = server.client();
     set(&mut client, "key", 100_000);
     client.call(&[b"EVAL", b"return 1", b"0"]);
     catch_up(&replica, &server);
     for limit in ["0", "1gb"] {
         run(&mut client, &format!("CONFIG SET maxmemory {limit}"));
-        eventually("the data is counted", || client.info("aryavarth_counting_data") == "0");
+        eventually("the data is counted", || client.info_field("aryavarth_counting_data") == "0");
         let fields = Fields::read(&mut client);
         let number = |name| fields.number(name);
         let used = number("used_memory");
@@ -391,13 +391,13 @@ fn related_fields_agree() {
     let of_clients =
         received.number("total_net_input_bytes") - received.number("total_net_repl_input_bytes");
     assert!((1.0..50_000.0).contains(&of_clients), "{of_clients}");
-    eventually("a replica is no client", || client.info("connected_clients") == "1");
+    eventually("a replica is no client", || client.info_field("connected_clients") == "1");
     let mut waiting = server.client();
     waiting.send(&["WAIT", "2", "0"]).unwrap();
-    eventually("WAIT blocks its client", || client.info("blocked_clients") == "1");
-    let _second = replica_of(&server);
-    assert_eq!(waiting.reply().unwrap(), Reply::Integer(2));
-    assert_eq!(client.info("blocked_clients"), "0");
+    eventually("WAIT blocks its client", || client.info_field("blocked_clients") == "1");
+    let _second = start_replica_of(&server);
+    assert_eq!(waiting.read_reply().unwrap(), Reply::Integer(2));
+    assert_eq!(client.info_field("blocked_clients"), "0");
     run(&mut client, "CONFIG RESETSTAT");
     assert!(Fields::read(&mut client).number("total_net_repl_output_bytes") < 1000.0);
 }

@@ -9,12 +9,12 @@ use std::sync::Arc;
 
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{KvStore, Options};
-use aryavarth_node::Start;
+use aryavarth_node::StartupMode;
 use aryavarth_server::start_node_on;
 use aryavarth_testkit::{Connection, Reply, TestServer, eventually, free_port};
 use aryavarth_topology::{Database, ReplicationFactor, ShardCount, Sharding};
 
-use crate::embedded::Embedded;
+use crate::embedded::InProcessServer;
 
 const KEYS: u64 = 12;
 /// The hash slot of the tag `{a}`, which all keys in these tests share.
@@ -23,31 +23,32 @@ const SLOT: &str = "15495";
 /// A function that queries the server's key count in one particular way.
 type Count = fn(&mut Connection) -> u64;
 
-fn start(setup: TestServer, start: Start) -> (Embedded, SimDisk) {
+fn start(setup: TestServer, start: StartupMode) -> (InProcessServer, SimDisk) {
     let disk = SimDisk::new();
     let options = Options::default().disk(Arc::new(disk.clone())).colliding_hashes();
-    KvStore::open_with(setup.store(), options).unwrap().close().unwrap();
-    std::fs::create_dir_all(setup.store()).unwrap();
-    let server = Embedded::start_by(setup.set("memory-budget", 1), |config, sources| {
-        start_node_on(Arc::new(disk.clone()), config, sources, start)
-    });
+    KvStore::open_with(setup.store_path(), options).unwrap().close().unwrap();
+    std::fs::create_dir_all(setup.store_path()).unwrap();
+    let server =
+        InProcessServer::start_with_launcher(setup.set("memory-budget", 1), |config, sources| {
+            start_node_on(Arc::new(disk.clone()), config, sources, start)
+        });
     eventually("the server accepts writes", || {
-        !server.client().ask(&["SET", "{a}", "value"]).unwrap().has_error()
+        !server.client().query(&["SET", "{a}", "value"]).unwrap().has_error()
     });
     eventually("the log exceeds the memory", || server.server().data.exceeds_memory());
     (server, disk)
 }
 
-fn start_node(mode: &str, shards: Sharding) -> (Embedded, SimDisk) {
+fn start_node(mode: &str, shards: Sharding) -> (InProcessServer, SimDisk) {
     let setup = TestServer::new()
         .set_all(&[(mode, "yes"), ("cluster-timeout", "10s")])
         .set("announce-address", "node-1.example:7001")
         .set("peer-address", format!("127.0.0.1:{}", free_port("127.0.0.1")));
-    start(setup, Start::Found { shards, factor: ReplicationFactor::Three })
+    start(setup, StartupMode::Found { shards, factor: ReplicationFactor::Three })
 }
 
 /// For each counting method, writes new keys one at a time and checks the count after every write.
-fn check((server, disk): (Embedded, SimDisk), counts: &[(&str, Count)]) {
+fn check((server, disk): (InProcessServer, SimDisk), counts: &[(&str, Count)]) {
     let mut client = server.client();
     let keyspace = server.server().data.databases().keyspace(Database::FIRST);
     let mut wrong = Vec::new();
@@ -69,18 +70,18 @@ fn check((server, disk): (Embedded, SimDisk), counts: &[(&str, Count)]) {
 }
 
 fn dbsize(client: &mut Connection) -> u64 {
-    client.call(&[b"DBSIZE"]).value().unwrap()
+    client.call(&[b"DBSIZE"]).as_u64().unwrap()
 }
 
 fn dbsize_in_transaction(client: &mut Connection) -> u64 {
     client.call(&[b"MULTI"]);
     client.call(&[b"DBSIZE"]);
     let Reply::Array(replies) = client.call(&[b"EXEC"]) else { panic!("EXEC has no array") };
-    replies[0].value().unwrap()
+    replies[0].as_u64().unwrap()
 }
 
 fn dbsize_in_script(client: &mut Connection) -> u64 {
-    client.call(&[b"EVAL", b"return redis.call('DBSIZE')", b"0"]).value().unwrap()
+    client.call(&[b"EVAL", b"return redis.call('DBSIZE')", b"0"]).as_u64().unwrap()
 }
 
 fn keys_in_info(client: &mut Connection, request: &[&[u8]]) -> u64 {
@@ -100,7 +101,7 @@ const EVERYWHERE: [(&str, Count); 5] = [
 
 #[test]
 fn a_single_server_counts_colliding_keys() {
-    check(start(TestServer::new(), Start::Resume), &EVERYWHERE);
+    check(start(TestServer::new(), StartupMode::Resume), &EVERYWHERE);
 }
 
 #[test]
@@ -111,7 +112,7 @@ fn a_replicated_server_counts_colliding_keys() {
 #[test]
 fn a_sharded_cluster_counts_colliding_keys() {
     let in_slot: Count =
-        |client| client.call(&[b"CLUSTER", b"COUNTKEYSINSLOT", SLOT.as_bytes()]).value().unwrap();
+        |client| client.call(&[b"CLUSTER", b"COUNTKEYSINSLOT", SLOT.as_bytes()]).as_u64().unwrap();
     let counts = [&EVERYWHERE[..], &[("CLUSTER COUNTKEYSINSLOT", in_slot)]].concat();
     check(start_node("cluster", Sharding::Fixed(ShardCount::new(1).unwrap())), &counts);
 }

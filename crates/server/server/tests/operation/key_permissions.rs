@@ -7,7 +7,7 @@ use std::net::TcpStream;
 
 use aryavarth_testkit::eventually;
 
-use super::service::{Service, ask};
+use super::service::{Service, assert_reply};
 
 const SECRET: &str = "hidden-value";
 /// Commands that are skipped because they would disrupt the test or erase the secret value that it
@@ -38,7 +38,11 @@ struct Probe {
 impl Probe {
     fn send(service: &Service, user: &str, command: &str) -> Probe {
         let mut stream = service.connect();
-        ask(&mut stream, &format!("AUTH {user} x\r\nREPLCONF capa eof\r\n"), "+OK\r\n+OK\r\n");
+        assert_reply(
+            &mut stream,
+            &format!("AUTH {user} x\r\nREPLCONF capa eof\r\n"),
+            "+OK\r\n+OK\r\n",
+        );
         let requests = ARGUMENTS.map(|it| format!("{} {it}\r\n", command.replace('|', " ")));
         // Repeat the last request, because `DUMPDATA NEXT` may return nothing at first.
         let requests = requests.concat() + &requests[ARGUMENTS.len() - 1].repeat(8);
@@ -69,9 +73,13 @@ fn no_command_shows_a_value_to_a_user_that_may_not_read_it() {
     let mut operator = service.connect();
     let limited = [("app", "~app:*"), ("writer", "%W~*"), ("tenant", "~* db=1"), ("keyless", "")];
     for (user, keys) in limited.into_iter().chain([("reader", "%R~*")]) {
-        ask(&mut operator, &format!("ACL SETUSER {user} on >x +@all &* {keys}\r\n"), "+OK\r\n");
+        assert_reply(
+            &mut operator,
+            &format!("ACL SETUSER {user} on >x +@all &* {keys}\r\n"),
+            "+OK\r\n",
+        );
     }
-    let mut write = || ask(&mut operator, &format!("SET other {SECRET}\r\n"), "+OK\r\n");
+    let mut write = || assert_reply(&mut operator, &format!("SET other {SECRET}\r\n"), "+OK\r\n");
     write();
     let mut probes = Vec::new();
     for (user, _) in limited {
@@ -103,6 +111,6 @@ fn the_usual_users_of_replicas_and_sentinels_need_no_key_pattern() {
         ("%R~* +@all", "REPLACEDATA BEGIN", "$"),
     ] {
         let requests = format!("ACL SETUSER u reset {rules}\r\nACL DRYRUN u {request}\r\n");
-        ask(&mut service.connect(), &requests, &format!("+OK\r\n{reply}"));
+        assert_reply(&mut service.connect(), &requests, &format!("+OK\r\n{reply}"));
     }
 }

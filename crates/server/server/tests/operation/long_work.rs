@@ -45,7 +45,7 @@ fn log_in(server: &TestServer, user: &str) -> Connection {
 fn begin(server: &TestServer, requests: &[&[&str]]) -> Connection {
     let mut client = log_in(server, "bob");
     let (last, earlier) = requests.split_last().unwrap();
-    earlier.iter().for_each(|words| assert!(!client.ask(words).unwrap().has_error()));
+    earlier.iter().for_each(|words| assert!(!client.query(words).unwrap().has_error()));
     client.send(last).unwrap();
     client
 }
@@ -68,7 +68,7 @@ fn await_failures(operator: &mut Connection, command: &str, count: usize) {
 }
 
 #[test]
-fn full_threads_delay_no_other_user_and_a_revocation_frees_them() {
+fn saturated_threads_delay_no_other_user_and_a_revocation_frees_them() {
     let (server, mut operator) = start();
     for revocation in ["CLIENT KILL USER bob", "ACL SETUSER bob -json.get", "ACL DELUSER bob"] {
         run(&mut operator, "ACL SETUSER bob +@all");
@@ -78,13 +78,13 @@ fn full_threads_delay_no_other_user_and_a_revocation_frees_them() {
         run(&mut log_in(&server, "ann"), "KEYS *");
         run(&mut log_in(&server, "bob"), "SAVE");
         run(&mut operator, revocation);
-        clients.iter_mut().for_each(|it| assert_eq!(it.reply_or_end(), Reply::Closed));
+        clients.iter_mut().for_each(|it| assert_eq!(it.read_reply_or_eof(), Reply::Closed));
         await_failures(&mut operator, "json.get", 30);
     }
 }
 
 #[test]
-fn work_ends_with_each_permission_that_it_may_use() {
+fn work_is_cancelled_when_any_permission_it_may_use_is_revoked() {
     let (server, mut operator) = start();
     let read: &[&[&str]] = &[&COSTLY_READ];
     let transaction: &[&[&str]] = &[&["MULTI"], &["SET", "half", "1"], &COSTLY_READ, &["EXEC"]];
@@ -103,7 +103,7 @@ fn work_ends_with_each_permission_that_it_may_use() {
         let mut client = begin(&server, requests);
         await_clients(&mut operator, command, 1);
         run(&mut operator, &format!("ACL SETUSER bob {revocation}"));
-        assert_eq!(client.reply_or_end(), Reply::Closed, "{command} after {revocation}");
+        assert_eq!(client.read_reply_or_eof(), Reply::Closed, "{command} after {revocation}");
         await_failures(&mut operator, command, 1);
         assert_eq!(run(&mut operator, "GET half"), Reply::Null);
     }
@@ -145,7 +145,7 @@ fn long_work_in_a_transaction_or_a_script_leaves_the_worker_and_is_undone() {
         let mut client = begin(&server, requests);
         await_clients(&mut operator, command, 1);
         run(&mut operator, "CLIENT KILL USER bob");
-        assert_eq!(client.reply_or_end(), Reply::Closed, "{requests:?}");
+        assert_eq!(client.read_reply_or_eof(), Reply::Closed, "{requests:?}");
         await_failures(&mut operator, command, 1);
         assert_eq!(run(&mut operator, "DEL half"), Reply::Integer(0));
     }
@@ -164,7 +164,7 @@ fn the_requests_of_queued_jobs_count_as_memory_of_clients() {
         client
     };
     let _queued: Vec<_> = (1..=7).map(queue).collect();
-    let refused = begin(&server, &[&["SET", "k", &value]]).reply();
+    let refused = begin(&server, &[&["SET", "k", &value]]).read_reply();
     assert!(format!("{refused:?}").contains("maxmemory-clients"), "{refused:?}");
     run(&mut log_in(&server, "ann"), "KEYS *");
     run(&mut operator, "CLIENT KILL USER bob");
@@ -182,7 +182,7 @@ fn the_patterns_of_a_user_have_a_limited_cost() {
         [format!(" ~{quadratic}"), format!(" (&{quadratic})"), many(" ~*#*"), many(" (&*#*)")]
     {
         let line = format!("ACL SETUSER new{rules}");
-        let reply = client.ask(&line.split(' ').collect::<Vec<_>>()).unwrap();
+        let reply = client.query(&line.split(' ').collect::<Vec<_>>()).unwrap();
         assert!(matches!(reply, Reply::Error(text) if text.contains("too complex")), "{rules:.20}");
     }
     run(&mut client, &format!("ACL SETUSER new{}", many(" ~tenant:#:*")));
@@ -229,7 +229,7 @@ fn a_shutdown_refuses_the_jobs_that_wait() {
     let mut waiting = begin(&server, &[&["KEYS", "*"]]);
     await_clients(&mut operator, "keys", 1);
     operator.send(&["SHUTDOWN"]).unwrap();
-    assert!(format!("{:?}", waiting.reply()).contains("the command has not run"));
+    assert!(format!("{:?}", waiting.read_reply()).contains("the command has not run"));
     server.kill();
 }
 
@@ -256,7 +256,7 @@ fn long_comparisons_with_channels_leave_the_worker() {
         await_clients(&mut operator, command, 1);
         run(&mut log_in(&server, "ann"), "PSUBSCRIBE other*");
         run(&mut operator, "CLIENT KILL USER bob");
-        assert_eq!(client.reply_or_end(), Reply::Closed);
+        assert_eq!(client.read_reply_or_eof(), Reply::Closed);
         await_failures(&mut operator, command, 1);
     }
 }
@@ -276,10 +276,10 @@ fn messages_with_long_comparisons_arrive_in_order() {
         vec!["SET", &long, "1"],
     ];
     client.send_all(&requests).unwrap();
-    let replies = requests.map(|_| client.reply().unwrap());
+    let replies = requests.map(|_| client.read_reply().unwrap());
     assert_eq!(replies[2], Reply::Integer(1));
     for payload in ["first", "second", "third", "set"] {
-        let Reply::Array(message) = subscriber.reply().unwrap() else { panic!("no message") };
+        let Reply::Array(message) = subscriber.read_reply().unwrap() else { panic!("no message") };
         assert_eq!(message.last(), Some(&Reply::Bulk(payload.into())));
     }
     let Reply::Array(channels) = run(&mut client, "PUBSUB CHANNELS *h?r*") else { panic!() };
@@ -303,9 +303,11 @@ fn messages_of_other_threads_arrive_once_and_in_order() {
         requests.extend(job.iter().map(|words| words.to_vec()));
         requests.push(vec!["SPUBLISH", "news", "after"]);
         client.send_all(&requests).unwrap();
-        requests.iter().for_each(|_| assert!(!client.reply().unwrap().has_error()));
+        requests.iter().for_each(|_| assert!(!client.read_reply().unwrap().has_error()));
         for payload in ["before", payload, "after"] {
-            let Reply::Array(message) = subscriber.reply().unwrap() else { panic!("no message") };
+            let Reply::Array(message) = subscriber.read_reply().unwrap() else {
+                panic!("no message")
+            };
             assert!(message.last() == Some(&Reply::Bulk(payload.into())), "no {payload:.9}");
         }
     }
@@ -320,7 +322,7 @@ fn each_command_refuses_a_pattern_that_takes_quadratic_time() {
          PSUBSCRIBE";
     for command in commands.split(',') {
         let line = format!("{command} *a{any}b*");
-        let reply = client.ask(&line.split(' ').collect::<Vec<_>>()).unwrap();
+        let reply = client.query(&line.split(' ').collect::<Vec<_>>()).unwrap();
         assert!(matches!(reply, Reply::Error(text) if text.contains("too complex")), "{command}");
         run(&mut client, &format!("{command} *{any}b*"));
     }
@@ -408,7 +410,7 @@ fn a_worker_loads_no_slow_library_after_a_start() {
         client.call(&[b"FUNCTION", b"LOAD", library.as_bytes()]);
     }
     client.send(&["SHUTDOWN"]).unwrap();
-    assert_eq!(server.await_end(), Some(0));
+    assert_eq!(server.await_exit(), Some(0));
     let server = server.start();
     let mut client = server.client();
     let process = format!("/proc/{}", server.process_id());

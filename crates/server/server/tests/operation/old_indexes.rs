@@ -7,11 +7,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use aryavarth_testkit::eventually;
-use aryavarth_types::rdb::{Item, RdbReader};
+use aryavarth_types::rdb::{RdbItem, RdbReader};
 use redis::{Connection, Value};
 use tempfile::TempDir;
 
-use super::old_data::{APPEND_ONLY, client};
+use super::redis_data_files::{APPEND_ONLY, client};
 use super::replica::run;
 use super::service::Service;
 
@@ -54,7 +54,7 @@ fn assert_same_indexes(loaded: &mut Connection, commands: &Path, aliases: &[&str
 fn refusal(directory: &TempDir) -> String {
     let service = Service::start_in(directory.path()).unwrap();
     eventually("the server stops", || service.server().data.shutdown().is_requested());
-    service.end().unwrap_err().to_string()
+    service.stop().unwrap_err().to_string()
 }
 
 #[test]
@@ -113,7 +113,10 @@ fn an_unknown_encoding_stops_the_start() {
 fn indexes_follow_the_libraries_also_in_a_file_without_keys() {
     let whole = fs::read(fixture("7.4", APPEND_ONLY[1])).unwrap();
     let bytes = [&whole[..whole.len() - 9], b"\xf5\x01x\xff", &[0; 8]].concat();
-    let mut reader = RdbReader::open_base(&bytes[..], 1 << 20).unwrap();
-    let items: Vec<Item> = std::iter::from_fn(|| reader.read().unwrap()).collect();
-    assert!(matches!(items[..], [Item::Library(_), Item::Index(_), Item::Index(_)]), "{items:?}");
+    let mut reader = RdbReader::open_aof_base(&bytes[..], 1 << 20).unwrap();
+    let items: Vec<RdbItem> = std::iter::from_fn(|| reader.read().unwrap()).collect();
+    assert!(
+        matches!(items[..], [RdbItem::Library(_), RdbItem::Index(_), RdbItem::Index(_)]),
+        "{items:?}"
+    );
 }

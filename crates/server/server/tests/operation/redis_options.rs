@@ -9,7 +9,7 @@ use super::service::Service;
 
 #[track_caller]
 fn assert_refused(client: &mut Connection, words: &[&str], start: &str) {
-    let reply = client.ask(words).unwrap();
+    let reply = client.query(words).unwrap();
     assert!(
         matches!(&reply, Reply::Error(text) if text.starts_with(start)),
         "{words:?}: {reply:?}"
@@ -25,11 +25,11 @@ fn a_replica_without_its_primary_serves_no_stale_data() {
     let mut client = replica.client();
     let mut queued = replica.client();
     let one = Reply::Bulk(b"1".to_vec());
-    eventually("the link is up", || client.ask(&["GET", "a"]).unwrap() == one);
+    eventually("the link is up", || client.query(&["GET", "a"]).unwrap() == one);
     queued.call(&[b"MULTI"]);
     queued.call(&[b"GET", b"a"]);
     primary.kill();
-    eventually("the link is down", || client.info("master_link_status") == "down");
+    eventually("the link is down", || client.info_field("master_link_status") == "down");
     assert_refused(
         &mut queued,
         &["EXEC"],
@@ -67,7 +67,7 @@ fn a_truncated_append_only_file_can_stop_the_start() {
     let options = [&["appendonly", "yes"][..], &["aof-load-truncated", "no"]];
     let service = Service::start_with_redis_options(directory.path(), &options);
     eventually("the server stops", || service.server().data.shutdown().is_requested());
-    assert!(service.end().unwrap_err().to_string().contains("truncate it at that offset"));
+    assert!(service.stop().unwrap_err().to_string().contains("truncate it at that offset"));
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn the_slow_log_keeps_as_much_of_a_command_as_is_set() {
 fn clients_learn_the_availability_zone() {
     let server = TestServer::new().set("availability-zone", "north").start();
     let mut client = server.client();
-    assert_eq!(client.info("availability_zone"), "north");
+    assert_eq!(client.info_field("availability_zone"), "north");
     let Reply::Array(hello) = client.call(&[b"HELLO"]) else { panic!() };
     assert!(hello.ends_with(&["availability_zone", "north"].map(|it| Reply::Bulk(it.into()))));
 }
@@ -100,7 +100,7 @@ fn the_socket_gets_its_group_or_the_start_fails() {
     assert_eq!(server.socket().metadata().unwrap().gid(), group);
     let flags = TestServer::new().set("unixsocketgroup", "no-such-group");
     let sources =
-        aryavarth_settings::Sources { flags: flags.flags().to_vec(), ..Default::default() };
+        aryavarth_settings::ConfigSources { flags: flags.flags().to_vec(), ..Default::default() };
     let started =
         aryavarth_server::start(aryavarth_settings::Config::load(&sources).unwrap(), &sources);
     assert!(started.err().unwrap().to_string().contains("no-such-group"));

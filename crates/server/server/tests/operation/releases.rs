@@ -18,7 +18,7 @@ use std::process::{Command, Stdio};
 
 use aryavarth_testkit::eventually;
 
-use super::service::{Service, ask};
+use super::service::{Service, assert_reply};
 
 fn fixture(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/releases").join(name)
@@ -36,9 +36,9 @@ fn settings_and_users_of_each_release_are_taken() {
         let directory = tempfile::tempdir().unwrap();
         let service = start(directory.path(), release);
         let mut client = service.connect();
-        ask(&mut client, "AUTH all secret\r\nSET a 1\r\n", "+OK\r\n+OK\r\n");
+        assert_reply(&mut client, "AUTH all secret\r\nSET a 1\r\n", "+OK\r\n+OK\r\n");
         let denied = "-NOPERM User none has no permissions to run the 'get' command\r\n";
-        ask(&mut client, "AUTH none secret\r\nGET a\r\n", &format!("+OK\r\n{denied}"));
+        assert_reply(&mut client, "AUTH none secret\r\nGET a\r\n", &format!("+OK\r\n{denied}"));
     }
 }
 
@@ -47,7 +47,11 @@ fn a_user_of_valkey_stays_in_its_databases() {
     let directory = tempfile::tempdir().unwrap();
     let service = start(directory.path(), "valkey-9.1");
     let replies = "+OK\r\n-NOPERM No permissions to access database\r\n+OK\r\n+OK\r\n";
-    ask(&mut service.connect(), "AUTH tenant secret\r\nGET a\r\nSELECT 2\r\nSET a 1\r\n", replies);
+    assert_reply(
+        &mut service.connect(),
+        "AUTH tenant secret\r\nGET a\r\nSELECT 2\r\nSET a 1\r\n",
+        replies,
+    );
 }
 
 #[test]
@@ -56,7 +60,7 @@ fn debug_can_be_disabled() {
         let directory = tempfile::tempdir().unwrap();
         let options = [&["enable-debug-command", value][..]];
         let service = Service::start_with_redis_options(directory.path(), &options);
-        ask(&mut service.connect(), "DEBUG LOG text\r\n", reply);
+        assert_reply(&mut service.connect(), "DEBUG LOG text\r\n", reply);
     }
 }
 
@@ -66,17 +70,17 @@ fn a_value_of_an_unknown_type_stops_the_start_or_costs_only_its_key() {
     fs::copy(fixture("arrays.rdb"), directory.path().join("dump.rdb")).unwrap();
     let service = Service::start_in(directory.path()).unwrap();
     eventually("the server stops", || service.server().data.shutdown().is_requested());
-    let error = service.end().unwrap_err().to_string();
+    let error = service.stop().unwrap_err().to_string();
     assert!(error.contains("has the type") && error.contains("SKIP_UNREADABLE"), "{error}");
     assert!(error.contains("cannot be kept: 3"), "{error}");
     let service =
         Service::start_with_redis_options(directory.path(), &[&["skip-unreadable", "yes"]]);
     eventually("the data is loaded", || !service.server().loading.is_active());
-    ask(&mut service.connect(), "DBSIZE\r\n", ":1000\r\n");
+    assert_reply(&mut service.connect(), "DBSIZE\r\n", ":1000\r\n");
 }
 
 #[test]
-fn a_sentinel_ends_with_the_two_ways_on() {
+fn starting_as_a_sentinel_fails_and_suggests_two_alternatives() {
     for (name, words) in [
         ("redis-sentinel", &["sentinel.conf"][..]),
         ("valkey-sentinel", &[]),
@@ -124,7 +128,7 @@ fn a_skipped_command_does_not_discard_its_transaction() {
     let options = [&["skip-unreadable", "yes"][..], &["appendonly", "yes"]];
     let service = Service::start_with_redis_options(directory.path(), &options);
     eventually("the data is loaded", || !service.server().loading.is_active());
-    ask(&mut service.connect(), "EXISTS a b\r\n", ":2\r\n");
+    assert_reply(&mut service.connect(), "EXISTS a b\r\n", ":2\r\n");
 }
 
 #[test]
@@ -142,8 +146,8 @@ fn idempotent_producers_are_loaded() {
         fs::write(directory.path().join(name), file).unwrap();
         let service = Service::start_in(directory.path()).unwrap();
         eventually("the data is loaded", || !service.server().loading.is_active());
-        ask(&mut service.connect(), "XLEN s\r\n", ":2\r\n");
+        assert_reply(&mut service.connect(), "XLEN s\r\n", ":2\r\n");
         let added = "EVAL \"return redis.call('XINFO','STREAM','s')[24]\" 0\r\n";
-        ask(&mut service.connect(), added, ":2\r\n");
+        assert_reply(&mut service.connect(), added, ":2\r\n");
     }
 }

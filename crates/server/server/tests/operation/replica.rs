@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use aryavarth_testkit::eventually;
 use redis::{Commands, Connection};
 
-use super::old_data::fixture;
+use super::redis_data_files::fixture;
 use super::service::Service;
 
 const ID: &str = "8de1787ba490483314a4d30f1c628bc5025eb761";
@@ -155,7 +155,7 @@ fn a_redis_is_followed_until_its_clients_move_here() {
     run(&mut sentinel, "EXEC").unwrap_err();
     run(&mut user, "SELECT 3").unwrap();
     run(&mut user, "SET d 1").unwrap();
-    service.end().unwrap();
+    service.stop().unwrap();
     let service = Service::start_in(directory.path()).unwrap();
     let mut user = client(&service);
     run(&mut user, "SELECT 3").unwrap();
@@ -217,7 +217,7 @@ fn search_indexes_of_a_redis_are_taken_over() {
 }
 
 #[test]
-fn search_indexes_in_a_known_encoding_need_no_questions() {
+fn search_indexes_in_a_known_encoding_load_without_querying_the_primary() {
     let service = Service::start(&[]);
     let (listener, port) = source();
     let mut user = client(&service);
@@ -251,7 +251,7 @@ fn the_data_stays_if_the_source_dies_during_its_snapshot() {
     // Wait for the replica to reconnect, which shows that its first attempt is over.
     let _next = Replica::accept(&listener);
     assert_eq!(user.keys::<_, Vec<String>>("*").unwrap(), ["old"]);
-    service.end().unwrap();
+    service.stop().unwrap();
 
     // After a restart the server accepts writes, because its configuration names no primary.
     let service = Service::start_in(directory.path()).unwrap();

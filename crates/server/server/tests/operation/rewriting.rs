@@ -3,12 +3,12 @@
 use std::fs;
 use std::path::Path;
 
-use aryavarth_settings::Sources;
+use aryavarth_settings::ConfigSources;
 use aryavarth_testkit::{TestServer, eventually};
 use redis::{Commands, Connection};
 
-use super::old_data::{client, directory};
-use super::put_back::{APPENDS, copy, serve};
+use super::redis_data_files::{client, directory_with_fixtures};
+use super::restored_rdb_files::{APPENDONLY_YES, copy_directory, run_server_once};
 use super::saving::info;
 use super::service::Service;
 
@@ -26,9 +26,9 @@ fn rewrite(client: &mut Connection, line: &str) {
 
 /// Starts a server on a copy of the append-only files, and returns its keys.
 fn restored(path: &Path) -> String {
-    let other = directory(&[]);
-    copy(&path.join("appendonlydir"), &other.path().join("appendonlydir"));
-    serve(other.path(), APPENDS, &[])
+    let other = directory_with_fixtures(&[]);
+    copy_directory(&path.join("appendonlydir"), &other.path().join("appendonlydir"));
+    run_server_once(other.path(), APPENDONLY_YES, &[])
 }
 
 fn is_outdated(path: &Path) -> bool {
@@ -39,11 +39,11 @@ fn is_outdated(path: &Path) -> bool {
 fn a_copy_has_the_base_and_the_later_writes() {
     let no: &[&[&str]] = &[&["appendonly", "no"]];
     for (options, line) in [
-        (APPENDS, "BGREWRITEAOF"),
-        (APPENDS, "CONFIG SET auto-aof-rewrite-percentage 0"),
+        (APPENDONLY_YES, "BGREWRITEAOF"),
+        (APPENDONLY_YES, "CONFIG SET auto-aof-rewrite-percentage 0"),
         (no, "CONFIG SET appendonly yes"),
     ] {
-        let directory = directory(&[]);
+        let directory = directory_with_fixtures(&[]);
         let service = Service::start_with_redis_options(directory.path(), options);
         let mut client = client(&service);
         run(&mut client, &["SET a 1", "SET b 1"]);
@@ -61,7 +61,7 @@ fn a_copy_has_the_base_and_the_later_writes() {
 
 #[test]
 fn without_appendonly_there_is_only_the_base() {
-    let directory = directory(&[]);
+    let directory = directory_with_fixtures(&[]);
     let service = Service::start_with_redis_options(directory.path(), &[]);
     let mut client = client(&service);
     run(&mut client, &["SET a 1"]);
@@ -80,9 +80,9 @@ fn without_appendonly_there_is_only_the_base() {
 
 #[test]
 fn files_that_are_no_longer_appended_to_are_refused() {
-    let directory = directory(&[]);
+    let directory = directory_with_fixtures(&[]);
     let path = directory.path();
-    let service = Service::start_with_redis_options(path, APPENDS);
+    let service = Service::start_with_redis_options(path, APPENDONLY_YES);
     let mut client = client(&service);
     rewrite(&mut client, "BGREWRITEAOF");
     let value = vec![b'x'; 1 << 20];
@@ -94,17 +94,17 @@ fn files_that_are_no_longer_appended_to_are_refused() {
     assert!(!is_outdated(path));
     run(&mut client, &["CONFIG SET appendonly no"]);
     eventually("it is off", || is_outdated(path));
-    let other = super::old_data::directory(&[]);
-    copy(&path.join("appendonlydir"), &other.path().join("appendonlydir"));
-    let error = Service::open_in(other.path(), Sources::default(), &[]).err().unwrap();
+    let other = super::redis_data_files::directory_with_fixtures(&[]);
+    copy_directory(&path.join("appendonlydir"), &other.path().join("appendonlydir"));
+    let error = Service::open_in(other.path(), ConfigSources::default(), &[]).err().unwrap();
     assert!(error.to_string().contains("without BGREWRITEAOF"), "{error}");
 }
 
 #[test]
 fn after_a_crash_the_store_continues_unless_the_files_were_put_back() {
     for is_put_back in [false, true] {
-        let backup = directory(&[]);
-        let directory = directory(&[]);
+        let backup = directory_with_fixtures(&[]);
+        let directory = directory_with_fixtures(&[]);
         let path = directory.path();
         let folder = directory.path().join("appendonlydir");
         let server = TestServer::new().with_port().set("dir", path.display());
@@ -114,28 +114,31 @@ fn after_a_crash_the_store_continues_unless_the_files_were_put_back() {
         rewrite(&mut client, "BGREWRITEAOF");
         run(&mut client, &["SET a 1"]);
         eventually("the write", || restored(path) == "a");
-        copy(&folder, backup.path());
+        copy_directory(&folder, backup.path());
         run(&mut client, &["SET b 1"]);
         server.kill();
         if is_put_back {
-            copy(backup.path(), &folder);
+            copy_directory(backup.path(), &folder);
         }
-        assert_eq!(serve(path, APPENDS, &[]), if is_put_back { "a" } else { "a b" });
+        assert_eq!(
+            run_server_once(path, APPENDONLY_YES, &[]),
+            if is_put_back { "a" } else { "a b" }
+        );
         assert_eq!(path.join("redis-originals").exists(), is_put_back);
     }
 }
 
 #[test]
 fn shutdown_nosave_leaves_all_data_in_the_append_only_files() {
-    let directory = directory(&[]);
-    serve(directory.path(), APPENDS, &["SET a 1", "SHUTDOWN NOSAVE"]);
+    let directory = directory_with_fixtures(&[]);
+    run_server_once(directory.path(), APPENDONLY_YES, &["SET a 1", "SHUTDOWN NOSAVE"]);
     assert!(!directory.path().join("dump.rdb").exists());
     assert_eq!(restored(directory.path()), "a");
 }
 
 #[test]
 fn a_failed_rewrite_marks_the_base_of_an_earlier_one_as_outdated() {
-    let directory = directory(&[]);
+    let directory = directory_with_fixtures(&[]);
     let service = Service::start_with_redis_options(directory.path(), &[]);
     let mut client = client(&service);
     rewrite(&mut client, "BGREWRITEAOF");
@@ -144,12 +147,12 @@ fn a_failed_rewrite_marks_the_base_of_an_earlier_one_as_outdated() {
     eventually("it fails", || info(&mut client, "aof_last_bgrewrite_status") == "err");
     assert!(is_outdated(directory.path()));
     assert!(super::admin::get(&service, "/metrics").1.contains("\naryavarth_save_failed 1\n"));
-    service.end().unwrap_err();
+    service.stop().unwrap_err();
 }
 
 #[test]
 fn a_failed_rewrite_is_visible() {
-    let directory = directory(&[]);
+    let directory = directory_with_fixtures(&[]);
     let service = Service::start_with_redis_options(directory.path(), &[]);
     fs::create_dir_all(directory.path().join("appendonlydir/appendonly.aof.tmp")).unwrap();
     let mut client = client(&service);

@@ -6,43 +6,43 @@ use std::time::SystemTime;
 use aryavarth::KvStore;
 use aryavarth_testkit::{Reply, TestServer, eventually, free_port};
 
-use crate::embedded::Embedded;
+use crate::embedded::InProcessServer;
 
-pub fn primary() -> Embedded {
+pub fn start_primary() -> InProcessServer {
     // Use a very long ping period, because a ping would advance the replication offsets.
     let setup = TestServer::new().with_port().set("repl-ping-replica-period", 3000);
-    Embedded::start(setup.set("shutdown-timeout", 3000))
+    InProcessServer::start(setup.set("shutdown-timeout", 3000))
 }
 
-fn address(server: &Embedded) -> String {
+fn address(server: &InProcessServer) -> String {
     format!("127.0.0.1 {}", server.port())
 }
 
 /// Starts a server configured as a replica of `source`, and waits until it has caught up.
-pub fn replica_of(source: &Embedded) -> Embedded {
+pub fn start_replica_of(source: &InProcessServer) -> InProcessServer {
     let setup = TestServer::new().with_port().set("repl-ping-replica-period", 3000);
-    let replica = Embedded::start(setup.set("replicaof", address(source)));
+    let replica = InProcessServer::start(setup.set("replicaof", address(source)));
     catch_up(&replica, source);
     replica
 }
 
 /// Sends comma-separated commands and returns the last reply.
-pub fn send(server: &Embedded, lines: &str) -> Reply {
+pub fn send(server: &InProcessServer, lines: &str) -> Reply {
     let mut client = server.client();
     let call = |line: &str| client.call(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>());
     lines.split(", ").map(call).last().unwrap()
 }
 
-pub fn info(server: &Embedded, field: &str) -> String {
-    server.client().info(field)
+pub fn info(server: &InProcessServer, field: &str) -> String {
+    server.client().info_field(field)
 }
 
-fn follow(server: &Embedded, source: &Embedded) {
+fn follow(server: &InProcessServer, source: &InProcessServer) {
     send(server, &format!("REPLICAOF {}", address(source)));
     catch_up(server, source);
 }
 
-pub fn catch_up(replica: &Embedded, source: &Embedded) {
+pub fn catch_up(replica: &InProcessServer, source: &InProcessServer) {
     eventually("the replica has all writes", || {
         info(replica, "master_link_status") == "up"
             && info(replica, "master_replid") == info(source, "master_replid")
@@ -51,7 +51,7 @@ pub fn catch_up(replica: &Embedded, source: &Embedded) {
 }
 
 /// Disconnects a replica from its primary by pointing it at an unused port.
-fn cut_off(replica: &Embedded) {
+fn cut_off(replica: &InProcessServer) {
     send(replica, &format!("REPLICAOF 127.0.0.1 {}", free_port("127.0.0.1")));
 }
 
@@ -65,8 +65,8 @@ fn deadline() -> (u128, impl Fn()) {
 
 #[test]
 fn a_restarted_replica_resumes_in_the_selected_database() {
-    let primary = primary();
-    let mut replica = replica_of(&primary);
+    let primary = start_primary();
+    let mut replica = start_replica_of(&primary);
     send(&primary, "SELECT 3, RPUSH list a");
     catch_up(&replica, &primary);
     replica.stop().unwrap();
@@ -80,8 +80,8 @@ fn a_restarted_replica_resumes_in_the_selected_database() {
 
 #[test]
 fn a_restarted_replica_reports_its_offset_without_a_source() {
-    let mut primary = primary();
-    let mut replica = replica_of(&primary);
+    let mut primary = start_primary();
+    let mut replica = start_replica_of(&primary);
     send(&primary, "SET a 1, PUBLISH news hello");
     catch_up(&replica, &primary);
     let position = ["master_replid", "master_repl_offset"].map(|field| info(&primary, field));
@@ -94,8 +94,8 @@ fn a_restarted_replica_reports_its_offset_without_a_source() {
 
 #[test]
 fn a_key_survives_whose_life_was_extended_while_its_replica_was_down() {
-    let primary = primary();
-    let mut replica = replica_of(&primary);
+    let primary = start_primary();
+    let mut replica = start_replica_of(&primary);
     let (deadline, pass) = deadline();
     send(
         &primary,
@@ -120,8 +120,8 @@ fn a_server_that_was_a_replica_by_command_resumes_unless_its_data_has_changed() 
     for (change, snapshots) in
         [("GET a", "1"), ("SET b 2", "2"), ("SWAPDB 0 1", "2"), ("FLUSHALL", "2")]
     {
-        let source = primary();
-        let mut replica = primary();
+        let source = start_primary();
+        let mut replica = start_primary();
         send(&source, "SET a 1");
         follow(&replica, &source);
         replica.restart();
@@ -136,10 +136,10 @@ fn a_server_that_was_a_replica_by_command_resumes_unless_its_data_has_changed() 
 
 #[test]
 fn a_write_of_another_program_leads_to_a_snapshot() {
-    let primary = primary();
-    let mut replica = replica_of(&primary);
+    let primary = start_primary();
+    let mut replica = start_replica_of(&primary);
     replica.stop().unwrap();
-    let store = KvStore::open(replica.store()).unwrap();
+    let store = KvStore::open(replica.store_path()).unwrap();
     store.set("foreign", "1").unwrap();
     store.close().unwrap();
     replica.restart();
@@ -149,11 +149,11 @@ fn a_write_of_another_program_leads_to_a_snapshot() {
 
 #[test]
 fn replicas_resume_after_a_restart_of_their_primary() {
-    let mut primary = primary();
-    let replica = replica_of(&primary);
+    let mut primary = start_primary();
+    let replica = start_replica_of(&primary);
     let (deadline, pass) = deadline();
     send(&primary, &format!("SELECT 3, SET brief 1 PXAT {deadline}, RPUSH list a"));
-    assert!(primary.client().ask(&["SHUTDOWN"]).is_err());
+    assert!(primary.client().query(&["SHUTDOWN"]).is_err());
     primary.stop().unwrap();
     pass();
     primary.restart();
@@ -167,8 +167,8 @@ fn replicas_resume_after_a_restart_of_their_primary() {
 
 #[test]
 fn after_a_failover_only_a_replica_with_other_writes_needs_a_snapshot() {
-    let old = primary();
-    let [behind, promoted, ahead] = [(); 3].map(|()| replica_of(&old));
+    let old = start_primary();
+    let [behind, promoted, ahead] = [(); 3].map(|()| start_replica_of(&old));
     for (replica, item) in [(&behind, "a"), (&promoted, "b"), (&ahead, "c")] {
         send(&old, &format!("SELECT 3, RPUSH list {item}"));
         catch_up(replica, &old);
@@ -188,8 +188,8 @@ fn after_a_failover_only_a_replica_with_other_writes_needs_a_snapshot() {
 
 #[test]
 fn the_old_primary_resumes_as_a_replica() {
-    let mut old = primary();
-    let new = primary();
+    let mut old = start_primary();
+    let new = start_primary();
     follow(&new, &old);
     for round in 0..2 {
         send(&old, "RPUSH list old");
@@ -208,8 +208,8 @@ fn the_old_primary_resumes_as_a_replica() {
 
 #[test]
 fn the_old_primary_gets_a_key_back_that_has_expired_there() {
-    let mut old = primary();
-    let new = replica_of(&old);
+    let mut old = start_primary();
+    let new = start_replica_of(&old);
     let (deadline, pass) = deadline();
     send(&old, &format!("SET key 1 PXAT {deadline}"));
     catch_up(&new, &old);
@@ -223,14 +223,14 @@ fn the_old_primary_gets_a_key_back_that_has_expired_there() {
 
 #[test]
 fn a_chain_has_one_history() {
-    let top = primary();
-    let mut middle = replica_of(&top);
+    let top = start_primary();
+    let mut middle = start_replica_of(&top);
     send(&top, "SELECT 3, RPUSH list a");
     catch_up(&middle, &top);
     // The replication stream will not repeat its `SELECT`, so the new replica must learn the
     // current database when it synchronizes.
-    let last = replica_of(&middle);
-    let push = |server: &Embedded| {
+    let last = start_replica_of(&middle);
+    let push = |server: &InProcessServer| {
         let length = send(server, "SELECT 3, RPUSH list b");
         catch_up(&last, server);
         assert_eq!(send(&last, "SELECT 3, LLEN list"), length);

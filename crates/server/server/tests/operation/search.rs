@@ -1,18 +1,18 @@
 //! Tests that one client's search indexes and queries cannot starve other clients of memory,
 //! cursors or time.
 
-use aryavarth_testkit::{Connection, Reply, TestServer, eventually, request};
-use aryavarth_types::catalog::Entry;
+use aryavarth_testkit::{Connection, Reply, TestServer, encode_request, eventually};
+use aryavarth_types::catalog::CatalogEntry;
 use aryavarth_types::rdb;
 
 /// Sends a command given as space-separated arguments, and returns the reply.
-pub fn ask(client: &mut Connection, line: &str) -> Reply {
-    client.ask(&line.split(' ').collect::<Vec<_>>()).unwrap()
+pub fn run_command(client: &mut Connection, line: &str) -> Reply {
+    client.query(&line.split(' ').collect::<Vec<_>>()).unwrap()
 }
 
 #[track_caller]
 pub fn run(client: &mut Connection, line: &str) {
-    let reply = ask(client, line);
+    let reply = run_command(client, line);
     assert!(!reply.has_error(), "{reply:?}");
 }
 
@@ -22,23 +22,24 @@ pub fn assert_error(reply: &Reply, text: &str) {
 }
 
 /// Sends the commands in one pipeline and asserts that all of them succeed.
-pub fn write(client: &mut Connection, lines: impl Iterator<Item = String>) {
+pub fn run_pipeline(client: &mut Connection, lines: impl Iterator<Item = String>) {
     let lines: Vec<String> = lines.map(|line| line + "\r\n").collect();
     let replies = client.exchange(lines.concat().as_bytes(), lines.len());
     assert!(!replies.iter().any(Reply::has_error));
 }
 
 /// Returns the numeric field `name` that `INFO search` reports for the first index.
-pub fn status(client: &mut Connection, name: &str) -> usize {
-    let Reply::Bulk(info) = ask(client, "INFO search") else { panic!("no text") };
+pub fn first_index_stat(client: &mut Connection, name: &str) -> usize {
+    let Reply::Bulk(info) = run_command(client, "INFO search") else { panic!("no text") };
     let info = String::from_utf8(info).unwrap();
     let (_, rest) = info.split_once(&format!(",{name}=")).unwrap();
     rest.split([',', '\r']).next().unwrap().parse().unwrap()
 }
 
 /// Returns whether all vectors of the index `i` have been linked into its HNSW graph.
-pub fn is_linked(client: &mut Connection) -> bool {
-    format!("{:?}", ask(client, "FT.INFO i")).contains(r#"Simple("unlinked_vectors"), Integer(0)"#)
+pub fn is_graph_complete(client: &mut Connection) -> bool {
+    format!("{:?}", run_command(client, "FT.INFO i"))
+        .contains(r#"Simple("unlinked_vectors"), Integer(0)"#)
 }
 
 /// Returns a function that generates an `HSET` with a new random 64-byte vector for a given key.
@@ -56,37 +57,42 @@ fn replaced_vectors_do_not_double_the_memory() {
         client,
         "FT.CREATE i SCHEMA v VECTOR HNSW 10 M 8 EF_CONSTRUCTION 32 TYPE UINT8 DIM 64 DISTANCE_METRIC L2",
     );
-    write(client, (0..1700).map(&mut vector_write));
-    eventually("the graph is incomplete", || is_linked(client));
+    run_pipeline(client, (0..1700).map(&mut vector_write));
+    eventually("the graph is incomplete", || is_graph_complete(client));
     let megabytes = |client: &mut Connection| {
-        let Reply::Array(info) = ask(client, "FT.INFO i") else { panic!("no array") };
+        let Reply::Array(info) = run_command(client, "FT.INFO i") else { panic!("no array") };
         let pair = info.chunks(2).find(|it| it[0] == Reply::Simple("vector_index_sz_mb".into()));
         let Some([_, Reply::Bulk(size)]) = pair else { panic!("{info:?}") };
         str::from_utf8(size).unwrap().parse::<f64>().unwrap()
     };
     let before = megabytes(client);
-    write(client, (0..1700).map(&mut vector_write));
+    run_pipeline(client, (0..1700).map(&mut vector_write));
     assert!(megabytes(client) < before * 1.1);
 }
 
 #[test]
 fn renaming_a_search_command_does_not_change_its_reply() {
     let setup = TestServer::new();
-    std::fs::create_dir(setup.store()).unwrap();
+    std::fs::create_dir(setup.store_path()).unwrap();
     let renames = ["FT.SEARCH", "FT.AGGREGATE", "FT.TAGVALS"]
         .map(|name| format!("--rename-command {name} hidden-{name}"));
     let link = setup.path().join("redis-server");
     let as_redis = format!(r#"ln -s "$0" {0}; exec {0} "$@""#, link.display());
-    let renamed = setup.start_after(&as_redis, &renames.each_ref().map(String::as_str));
+    let renamed =
+        setup.start_with_shell_prelude(&as_redis, &renames.each_ref().map(String::as_str));
     let original = TestServer::new().start();
     for server in [&renamed, &original] {
         run(&mut server.client(), "FT.CREATE i SCHEMA color TAG");
         run(&mut server.client(), "HSET apple color red");
     }
     for line in ["FT.SEARCH i *", "FT.AGGREGATE i * GROUPBY 1 @color", "FT.TAGVALS i color"] {
-        let expected = ask(&mut original.client(), line);
+        let expected = run_command(&mut original.client(), line);
         assert!(!expected.has_error(), "{line}: {expected:?}");
-        assert_eq!(ask(&mut renamed.client(), &format!("hidden-{line}")), expected, "{line}");
+        assert_eq!(
+            run_command(&mut renamed.client(), &format!("hidden-{line}")),
+            expected,
+            "{line}"
+        );
     }
 }
 
@@ -94,17 +100,17 @@ fn renaming_a_search_command_does_not_change_its_reply() {
 fn a_restart_uses_the_saved_graph() {
     let mut server = TestServer::new().start();
     let client = &mut server.client();
-    write(client, (0..1200).map(vector_writes()));
+    run_pipeline(client, (0..1200).map(vector_writes()));
     run(
         client,
         "FT.CREATE i SCHEMA flat VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2 \
                  v VECTOR HNSW 10 M 8 EF_CONSTRUCTION 32 TYPE UINT8 DIM 64 DISTANCE_METRIC L2",
     );
-    eventually("the graph is incomplete", || is_linked(client));
+    eventually("the graph is incomplete", || is_graph_complete(client));
     client.send(&["SHUTDOWN"]).unwrap();
-    assert_eq!(server.await_end(), Some(0));
+    assert_eq!(server.await_exit(), Some(0));
     let server = server.start();
-    assert!(is_linked(&mut server.client()));
+    assert!(is_graph_complete(&mut server.client()));
 }
 
 /// Samples an index's backlog while a client writes documents of `words` words as fast as the
@@ -117,8 +123,8 @@ fn sample_backlogs(documents: usize, words: usize) -> Vec<usize> {
     let text = Vec::from_iter((0..words).map(|word| format!("w{word}"))).join(",");
     let pipeline = 20_000 / words;
     let backlogs = (0..documents).step_by(pipeline).map(|first| {
-        write(client, (first..first + pipeline).map(|key| format!("HSET {key} t {text}")));
-        status(client, "pending")
+        run_pipeline(client, (first..first + pipeline).map(|key| format!("HSET {key} t {text}")));
+        first_index_stat(client, "pending")
     });
     backlogs.collect()
 }
@@ -158,11 +164,11 @@ fn a_search_without_a_timeout_ends_if_others_wait_for_it() {
     let endless = ["FT.SEARCH", "i", &words("*Nx*"), "DIALECT", "2", "TIMEOUT", "0"];
 
     slow.send_all(&[vec!["MULTI"], endless.to_vec(), vec!["EXEC"]]).unwrap();
-    assert_error(&(0..3).map(|_| slow.reply().unwrap()).last().unwrap(), "Timeout");
+    assert_error(&(0..3).map(|_| slow.read_reply().unwrap()).last().unwrap(), "Timeout");
 
     slow.send(&endless).unwrap();
     std::thread::scope(|scope| {
-        let reply = scope.spawn(|| slow.reply().unwrap());
+        let reply = scope.spawn(|| slow.read_reply().unwrap());
         while !reply.is_finished() {
             run(other, "HINCRBY few t 1");
             run(other, "FT.SEARCH i 1 TIMEOUT 60000");
@@ -186,20 +192,23 @@ fn searches_of_close_words_end_if_they_take_all_threads_or_one_transaction() {
     // here rather than an error.
     let transaction = [vec!["MULTI"], vec!["SET", "before", "1"], endless.clone(), vec!["EXEC"]];
     client.send_all(&transaction).unwrap();
-    assert_error(&transaction.iter().map(|_| client.reply().unwrap()).last().unwrap(), "Timeout");
-    assert_eq!(ask(client, "EXISTS before"), ask(client, "EXISTS never-written"));
+    assert_error(
+        &transaction.iter().map(|_| client.read_reply().unwrap()).last().unwrap(),
+        "Timeout",
+    );
+    assert_eq!(run_command(client, "EXISTS before"), run_command(client, "EXISTS never-written"));
 
     // The searches of a transaction must share one timeout. With 200 ms each, every short search
     // would succeed and the loop would never end.
     let script = "while true do redis.call('FT.SEARCH', 'i', 'x z', 'SLOP', 0, 'TIMEOUT', 0) end";
     run(client, "MULTI");
-    assert!(!client.ask(&["EVAL", script, "0"]).unwrap().has_error());
-    assert_error(&ask(client, "EXEC"), "Timeout");
+    assert!(!client.query(&["EVAL", script, "0"]).unwrap().has_error());
+    assert_error(&run_command(client, "EXEC"), "Timeout");
 
-    let errors = ask(client, "INFO errorstats");
+    let errors = run_command(client, "INFO errorstats");
     let mut clients: Vec<Connection> = (0..20).map(|_| server.client()).collect();
     clients.iter_mut().for_each(|it| it.send(&endless).unwrap());
-    eventually("no search ends", || ask(client, "INFO errorstats") != errors);
+    eventually("no search ends", || run_command(client, "INFO errorstats") != errors);
     run(client, "FT.CREATE j SCHEMA t TAG");
 }
 
@@ -212,7 +221,7 @@ fn create_in_memory(client: &mut Connection, name_and_prefixes: &str) {
             "FT.CREATE {name_and_prefixes} SCHEMA t VECTOR FLAT 6 TYPE UINT8 DIM 512 DISTANCE_METRIC L2"
         ),
     );
-    eventually("the first index has no files", || status(client, "files") > 0);
+    eventually("the first index has no files", || first_index_stat(client, "files") > 0);
 }
 
 #[test]
@@ -220,30 +229,36 @@ fn the_largest_index_makes_room_for_a_small_one() {
     let server = TestServer::new().start();
     let client = &mut server.client();
 
-    write(client, (0..1000).map(|key| format!("HSET large:{key} t {key:0512}")));
+    run_pipeline(client, (0..1000).map(|key| format!("HSET large:{key} t {key:0512}")));
     create_in_memory(client, "large PREFIX 1 large:");
-    let limit = status(client, "memory") + 1000;
+    let limit = first_index_stat(client, "memory") + 1000;
     run(client, &format!("CONFIG SET search-max-memory {limit}"));
     run(client, "FT.CREATE small PREFIX 1 small: SCHEMA t TAG");
     run(client, "FT.INFO small");
-    write(client, (0..100).map(|key| format!("HSET small:{key} t {key}")));
-    assert_eq!(ask(client, "FT.SEARCH small * LIMIT 0 0"), Reply::Array(vec![Reply::Integer(100)]));
-    eventually("the limit stays exceeded", || status(client, "too_large") == 1);
-    assert_error(&ask(client, "FT.SEARCH large *"), "OOM");
+    run_pipeline(client, (0..100).map(|key| format!("HSET small:{key} t {key}")));
+    assert_eq!(
+        run_command(client, "FT.SEARCH small * LIMIT 0 0"),
+        Reply::Array(vec![Reply::Integer(100)])
+    );
+    eventually("the limit stays exceeded", || first_index_stat(client, "too_large") == 1);
+    assert_error(&run_command(client, "FT.SEARCH large *"), "OOM");
 }
 
 #[test]
 fn a_new_index_displaces_no_other() {
     let server = TestServer::new().start();
     let client = &mut server.client();
-    write(client, (0..4000).map(|key| format!("HSET {}:{key} t {key:0512}", u8::from(key < 1000))));
+    run_pipeline(
+        client,
+        (0..4000).map(|key| format!("HSET {}:{key} t {key:0512}", u8::from(key < 1000))),
+    );
     create_in_memory(client, "old PREFIX 1 1:");
-    let limit = status(client, "memory") * 11 / 10;
+    let limit = first_index_stat(client, "memory") * 11 / 10;
     run(client, &format!("CONFIG SET search-max-memory {limit}"));
     // The new index stays within its fair share of the memory limit, but still must not displace
     // the old one.
     create_in_memory(client, "recent PREFIX 2 0:10 0:11");
-    assert_error(&ask(client, "FT.SEARCH recent *"), "OOM");
+    assert_error(&run_command(client, "FT.SEARCH recent *"), "OOM");
     run(client, "FT.SEARCH old *");
 }
 
@@ -255,8 +270,13 @@ fn each_index_has_its_own_cursors() {
         ["HSET a n 1", "HSET b n 2", "FT.CREATE i SCHEMA n TAG", "FT.CREATE j SCHEMA n TAG"];
     lines.iter().for_each(|line| run(client, line));
     (0..128).for_each(|_| run(client, "FT.AGGREGATE i * WITHCURSOR COUNT 1"));
-    assert_error(&ask(client, "FT.AGGREGATE i * WITHCURSOR COUNT 1"), "too many open cursors");
-    let Reply::Array(first) = ask(client, "FT.AGGREGATE j * WITHCURSOR COUNT 1") else { panic!() };
+    assert_error(
+        &run_command(client, "FT.AGGREGATE i * WITHCURSOR COUNT 1"),
+        "too many open cursors",
+    );
+    let Reply::Array(first) = run_command(client, "FT.AGGREGATE j * WITHCURSOR COUNT 1") else {
+        panic!()
+    };
     let Reply::Integer(cursor) = first[1] else { panic!("{first:?}") };
     run(client, "FT.ALTER j SCHEMA ADD m TAG");
     run(client, &format!("FT.CURSOR READ j {cursor}"));
@@ -271,7 +291,7 @@ fn a_document_is_found_if_its_nodes_are_written_after_its_root() {
     run(client, &format!(r#"JSON.SET d $ {{"tag":"older","rest":"{}"}}"#, "x".repeat(5000)));
     run(client, "FT.CREATE i ON JSON SCHEMA $.tag AS tag TAG");
     let search = "FT.SEARCH i @tag:{newer} LIMIT 0 0";
-    assert_eq!(ask(client, search), Reply::Array(vec![Reply::Integer(0)]));
+    assert_eq!(run_command(client, search), Reply::Array(vec![Reply::Integer(0)]));
 
     let store = service.server().data.store_for_tests();
     let elements = store.keyspace("elements", aryavarth::Keyspace::ordered()).unwrap();
@@ -281,7 +301,7 @@ fn a_document_is_found_if_its_nodes_are_written_after_its_root() {
             elements.set(&node.key, &node.value).unwrap();
         }
     }
-    assert_eq!(ask(client, search), Reply::Array(vec![Reply::Integer(1)]));
+    assert_eq!(run_command(client, search), Reply::Array(vec![Reply::Integer(1)]));
 }
 
 #[test]
@@ -293,14 +313,14 @@ fn a_full_page_keeps_its_cursor() {
         run(client, &format!("HSET {documents} n 1"));
         let read = format!("FT.CURSOR READ i {}", open_cursor(client).unwrap());
         (0..documents).for_each(|_| run(client, &read));
-        assert_error(&ask(client, &read), "not found");
+        assert_error(&run_command(client, &read), "not found");
     }
 }
 
 /// Opens a cursor over all documents of the index `i`. Returns its ID, or `None` if the cursor
 /// memory limit is reached.
 fn open_cursor(client: &mut Connection) -> Option<i64> {
-    match ask(client, "FT.AGGREGATE i * LOAD * WITHCURSOR COUNT 1") {
+    match run_command(client, "FT.AGGREGATE i * LOAD * WITHCURSOR COUNT 1") {
         Reply::Array(page) => match page[1] {
             Reply::Integer(id) => Some(id),
             _ => panic!("{page:?}"),
@@ -325,20 +345,20 @@ fn cursors_belong_to_their_user_and_take_no_room_of_others() {
     run(bob, "AUTH bob any");
     let abandoned: Vec<i64> = std::iter::from_fn(|| open_cursor(bob)).collect();
     assert_eq!(abandoned.len(), 8);
-    assert!(matches!(ask(ann, "GET large"), Reply::Bulk(_)));
-    assert_error(&ask(ann, &format!("FT.CURSOR READ i {}", abandoned[1])), "not found");
+    assert!(matches!(run_command(ann, "GET large"), Reply::Bulk(_)));
+    assert_error(&run_command(ann, &format!("FT.CURSOR READ i {}", abandoned[1])), "not found");
 
     // To make room, the server evicts the oldest cursor of the user whose cursors hold the most
     // memory.
     let own = open_cursor(ann).unwrap();
-    assert_error(&ask(bob, &format!("FT.CURSOR READ i {}", abandoned[0])), "not found");
+    assert_error(&run_command(bob, &format!("FT.CURSOR READ i {}", abandoned[0])), "not found");
     run(bob, &format!("FT.CURSOR READ i {}", abandoned[1]));
 
     let mut await_cursors = |line: &str, count: usize| {
         run(ann, line);
         let expected = format!("search_cursors:{count}");
         eventually(line, || {
-            let Reply::Bulk(info) = ask(ann, "INFO search") else { panic!("no text") };
+            let Reply::Bulk(info) = run_command(ann, "INFO search") else { panic!("no text") };
             String::from_utf8(info).unwrap().lines().any(|it| it == expected)
         });
     };
@@ -353,9 +373,12 @@ fn indexing_does_not_copy_huge_fields() {
     let client = &mut server.client();
     run(client, "FT.CREATE i SCORE_FIELD huge SCHEMA n TAG");
     assert!(!client.call(&[b"HSET", b"a", b"n", b"1", b"huge", &vec![b'1'; 65 << 20]]).has_error());
-    assert!(format!("{:?}", ask(client, "FT.INFO i")).contains("the key is too large"));
+    assert!(format!("{:?}", run_command(client, "FT.INFO i")).contains("the key is too large"));
     run(client, "HDEL a huge");
-    assert_eq!(ask(client, "FT.SEARCH i * LIMIT 0 0"), Reply::Array(vec![Reply::Integer(1)]));
+    assert_eq!(
+        run_command(client, "FT.SEARCH i * LIMIT 0 0"),
+        Reply::Array(vec![Reply::Integer(1)])
+    );
 }
 
 #[test]
@@ -364,13 +387,13 @@ fn a_user_who_may_only_restore_functions_creates_no_index() {
     let mut client = server.client();
     let code = "#!lua name=aryavarth_index_0\nlocal aliases = {}\n\
                 local command = {\"FT.CREATE\", \"i\", \"SCHEMA\", \"n\", \"TAG\"}";
-    let dump = rdb::encode_functions(&[Entry::Library(code.into())]);
+    let dump = rdb::encode_functions(&[CatalogEntry::Library(code.into())]);
     run(&mut client, "ACL SETUSER loader on nopass ~* +function");
     let mut loader = server.client();
     run(&mut loader, "AUTH loader x");
     let restore = [&b"FUNCTION"[..], b"RESTORE", &dump];
-    assert_error(&loader.exchange(&request(&restore), 1)[0], "NOPERM");
-    assert_eq!(ask(&mut client, "FT._LIST"), Reply::Array(Vec::new()));
+    assert_error(&loader.exchange(&encode_request(&restore), 1)[0], "NOPERM");
+    assert_eq!(run_command(&mut client, "FT._LIST"), Reply::Array(Vec::new()));
     client.call(&restore);
     run(&mut client, "FT.INFO i");
 }

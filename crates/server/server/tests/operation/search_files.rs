@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use aryavarth_testkit::{Connection, Reply, TestServer, eventually};
 
-use super::search::{ask, run, status, write};
+use super::search::{first_index_stat, run, run_command, run_pipeline};
 
 const DOCUMENTS: i64 = 1500;
 const BUILDING: &str = "building search index";
@@ -19,7 +19,7 @@ fn filled(server: TestServer) -> TestServer {
     let vector = "VECTOR FLAT 6 TYPE UINT8 DIM 4 DISTANCE_METRIC L2";
     run(client, &format!("FT.CREATE i SCHEMA t TEXT n NUMERIC v {vector}"));
     let words = |key| String::from_iter((0..10).map(|word| format!(",w{key}x{word}")));
-    write(
+    run_pipeline(
         client,
         (0..DOCUMENTS).map(|key| format!("HSET {key} n {key} v {key:04} t all{}", words(key))),
     );
@@ -28,14 +28,14 @@ fn filled(server: TestServer) -> TestServer {
 }
 
 fn count(client: &mut Connection, query: &str) -> i64 {
-    match ask(client, &format!("FT.SEARCH i {query} LIMIT 0 0")) {
+    match run_command(client, &format!("FT.SEARCH i {query} LIMIT 0 0")) {
         Reply::Array(parts) if let [Reply::Integer(count)] = parts[..] => count,
         other => panic!("{other:?}"),
     }
 }
 
 fn files(server: &TestServer) -> Vec<PathBuf> {
-    let entries = fs::read_dir(server.store().join("search")).into_iter().flatten();
+    let entries = fs::read_dir(server.store_path().join("search")).into_iter().flatten();
     entries.map(|entry| entry.unwrap().path()).collect()
 }
 
@@ -48,7 +48,7 @@ fn an_index_continues_after_a_stop_and_a_kill() {
     let mut server = filled(TestServer::new());
     assert_eq!(builds(&server), 1);
     server.client().send(&["SHUTDOWN"]).unwrap();
-    assert_eq!(server.await_end(), Some(0));
+    assert_eq!(server.await_exit(), Some(0));
     server = server.start();
     let before = builds(&server);
     ["DEL 1", "HSET 2 t changed", "RENAME 3 moved", "PEXPIRE 4 1"]
@@ -75,7 +75,7 @@ fn an_index_continues_after_a_stop_and_a_kill() {
         "2",
     ];
     assert_eq!(
-        client.ask(&nearest).unwrap(),
+        client.query(&nearest).unwrap(),
         Reply::Array(vec![Reply::Integer(1), Reply::Bulk("777".into())])
     );
     assert_eq!((before, builds(&server)), (1, 1), "{}", server.log().text());
@@ -119,16 +119,16 @@ fn a_corrupt_name_deletes_no_other_key() {
         .write_all_at(b"other", offset as u64)
         .unwrap();
     run(client, "FT.DROPINDEX i DD");
-    assert_eq!(ask(client, "KEYS *"), Reply::Array(vec![Reply::Bulk("other:1".into())]));
+    assert_eq!(run_command(client, "KEYS *"), Reply::Array(vec![Reply::Bulk("other:1".into())]));
 }
 
 #[test]
 fn a_server_that_keeps_nothing_writes_no_files_until_it_keeps_data() {
     let server = filled(TestServer::new().set("save", "").set("appendonly", "no"));
     let client = &mut server.client();
-    assert_eq!((status(client, "files"), files(&server).len()), (0, 0));
+    assert_eq!((first_index_stat(client, "files"), files(&server).len()), (0, 0));
     run(client, "CONFIG SET appendonly yes");
-    eventually("no files are written", || status(client, "files") > 0);
+    eventually("no files are written", || first_index_stat(client, "files") > 0);
     assert_eq!(count(client, "all"), DOCUMENTS);
 }
 
@@ -136,10 +136,10 @@ fn a_server_that_keeps_nothing_writes_no_files_until_it_keeps_data() {
 fn many_indexes_get_their_keys_from_one_scan_and_from_writes() {
     let server = TestServer::new().start();
     let client = &mut server.client();
-    write(client, (0..3000).map(|key| format!("HSET {key} t old")));
+    run_pipeline(client, (0..3000).map(|key| format!("HSET {key} t old")));
     run(client, &format!("HSET 123 other {}", "x".repeat(5000)));
     let prefixes = ["1", "1", "1", "12", "12", "123", "2", "x"];
-    write(
+    run_pipeline(
         client,
         prefixes
             .iter()
@@ -149,12 +149,12 @@ fn many_indexes_get_their_keys_from_one_scan_and_from_writes() {
     let check = |client: &mut Connection, tag: &str, keys: &[usize]| {
         for (name, prefix) in prefixes.iter().enumerate() {
             let wanted = keys.iter().filter(|key| key.to_string().starts_with(prefix)).count();
-            let found = ask(client, &format!("FT.SEARCH {name} @t:{{{tag}}} LIMIT 0 0"));
+            let found = run_command(client, &format!("FT.SEARCH {name} @t:{{{tag}}} LIMIT 0 0"));
             assert_eq!(found, Reply::Array(vec![Reply::Integer(wanted as i64)]), "{prefix}");
         }
     };
     check(client, "old", &Vec::from_iter(0..3000));
     let changed = [1, 123, 1234, 2];
-    write(client, changed.iter().map(|key| format!("HSET {key} t new")));
+    run_pipeline(client, changed.iter().map(|key| format!("HSET {key} t new")));
     check(client, "new", &changed);
 }

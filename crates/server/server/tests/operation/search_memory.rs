@@ -3,7 +3,7 @@
 
 use aryavarth_testkit::{Connection, Reply, TestServer, eventually};
 
-use super::search::{run, status, write};
+use super::search::{first_index_stat, run, run_pipeline};
 
 /// Maximum growth of the peak resident memory, in bytes. Without limits, each test would use
 /// several hundred MiB.
@@ -26,7 +26,7 @@ fn peak(server: &TestServer) -> usize {
 /// is empty.
 fn call(client: &mut Connection, line: &str, last: &str) -> String {
     let words = line.split_whitespace().chain(Some(last).filter(|it| !it.is_empty()));
-    format!("{:?}", client.ask(&words.collect::<Vec<_>>()).unwrap())
+    format!("{:?}", client.query(&words.collect::<Vec<_>>()).unwrap())
 }
 
 #[track_caller]
@@ -86,7 +86,7 @@ fn a_key_that_does_not_fit_fails_alone_also_after_a_restart() {
     };
     check(&server);
     server.client().send(&["SHUTDOWN"]).unwrap();
-    assert_eq!(server.await_end(), Some(0));
+    assert_eq!(server.await_exit(), Some(0));
     server = server.start();
     check(&server);
 }
@@ -100,10 +100,10 @@ fn a_higher_limit_brings_the_keys_that_lacked_memory() {
     expect_count(client, "i", 0);
     expect(client, "CONFIG SET search-max-memory 128mb", "OK");
     expect_count(client, "i", 1);
-    eventually("the tags stay in memory", || status(client, "memory") < 100_000);
+    eventually("the tags stay in memory", || first_index_stat(client, "memory") < 100_000);
     call(client, "DEL a", "");
     expect_count(client, "i", 0);
-    assert!(status(client, "memory") < 10_000, "{}", status(client, "memory"));
+    assert!(first_index_stat(client, "memory") < 10_000, "{}", first_index_stat(client, "memory"));
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn the_measured_size_of_an_index_does_not_drift() {
             call(client, line, "");
             call(client, "FT.SEARCH i *", "");
         }
-        status(client, "memory")
+        first_index_stat(client, "memory")
     };
     let sizes: Vec<usize> = (0..20).map(|_| round()).collect();
     assert!(sizes[2] > 0 && sizes[2..].iter().all(|size| *size == sizes[2]), "{sizes:?}");
@@ -166,7 +166,7 @@ fn an_index_above_the_limit_is_described_and_dropped_with_its_keys() {
     for drop in
         [&["FT.DROPINDEX i DD"][..], &["MULTI", "HSET d:new n 9", "FT.DROPINDEX i DD", "EXEC"]]
     {
-        write(client, (0..300).map(|it| format!("HSET d:{it} n 7")));
+        run_pipeline(client, (0..300).map(|it| format!("HSET d:{it} n 7")));
         expect(client, create, "OK");
         expect(client, "FT.SEARCH i *", "OOM");
         expect(client, "FT.INFO i", "raise search-max-memory");
@@ -230,7 +230,7 @@ fn a_reply_does_not_count_twice() {
     let server = start();
     let client = &mut server.client();
     let item = "x".repeat(10_000);
-    write(client, (0..900).map(|_| format!("RPUSH l {item}")));
+    run_pipeline(client, (0..900).map(|_| format!("RPUSH l {item}")));
     let Reply::Array(items) = client.call(&[b"LRANGE", b"l", b"0", b"-1"]) else { panic!() };
     assert_eq!(items.len(), 900);
 }

@@ -7,15 +7,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use aryavarth_server::{Error, Server, start};
-use aryavarth_settings::{RedisArguments, SetError, Sources};
+use aryavarth_settings::{ConfigSources, RedisArguments, SetError};
 pub use aryavarth_testkit::TIMEOUT;
 use aryavarth_testkit::{TestServer, free_port};
 
-use crate::embedded::Embedded;
+use crate::embedded::InProcessServer;
 
 /// A running in-process server, which shuts down when it is dropped.
 pub struct Service {
-    embedded: Embedded,
+    embedded: InProcessServer,
     pub port: u16,
     pub tls_port: u16,
 }
@@ -32,13 +32,13 @@ impl Service {
     }
 
     /// Starts a server that reads its settings from `file`.
-    pub fn start_with(file: &Path) -> Service {
+    pub fn start_with_config_file(file: &Path) -> Service {
         Service::open(Some(file.to_owned()), &[]).unwrap()
     }
 
     /// Starts a server whose data is kept in `directory`, which outlives the server.
     pub fn start_in(directory: &Path) -> Result<Service, Error> {
-        Service::open_in(directory, Sources::default(), &[])
+        Service::open_in(directory, ConfigSources::default(), &[])
     }
 
     /// Starts a server in `directory` with `redis-server` options, each given as a name followed by
@@ -46,19 +46,19 @@ impl Service {
     pub fn start_with_redis_options(directory: &Path, options: &[&[&str]]) -> Service {
         let options = options.iter().map(|words| words.iter().map(ToString::to_string).collect());
         let redis = RedisArguments { options: options.collect(), ..RedisArguments::default() };
-        let sources = Sources { redis: Some(redis), ..Sources::default() };
+        let sources = ConfigSources { redis: Some(redis), ..ConfigSources::default() };
         Service::open_in(directory, sources, &[]).unwrap()
     }
 
     fn open(file: Option<PathBuf>, settings: &[(&str, &str)]) -> Result<Service, Error> {
         let setup = TestServer::new();
-        std::fs::create_dir(setup.store()).unwrap();
-        Service::launch(setup, Sources { file, ..Sources::default() }, settings)
+        std::fs::create_dir(setup.store_path()).unwrap();
+        Service::launch(setup, ConfigSources { file, ..ConfigSources::default() }, settings)
     }
 
     pub fn open_in(
         directory: &Path,
-        sources: Sources,
+        sources: ConfigSources,
         settings: &[(&str, &str)],
     ) -> Result<Service, Error> {
         Service::launch(TestServer::new().set("dir", directory.display()), sources, settings)
@@ -66,7 +66,7 @@ impl Service {
 
     fn launch(
         setup: TestServer,
-        sources: Sources,
+        sources: ConfigSources,
         settings: &[(&str, &str)],
     ) -> Result<Service, Error> {
         let with_tls = settings.iter().any(|(name, _)| *name == "tls-cert-file");
@@ -74,7 +74,7 @@ impl Service {
         let setup = setup.unset("unixsocket").with_port().set("tls-port", tls_port);
         let setup = setup.set("bind", "127.0.0.1").set("admin-address", "127.0.0.1:0");
         let port = setup.port();
-        let mut embedded = Embedded::new(setup.set_all(settings));
+        let mut embedded = InProcessServer::new(setup.set_all(settings));
         embedded.launch(sources, start)?;
         Ok(Service { embedded, port, tls_port })
     }
@@ -89,7 +89,7 @@ impl Service {
 
     /// Returns the disk space used by the server's files, in bytes.
     pub fn disk_use(&self) -> u64 {
-        let mut folders = vec![self.embedded.store()];
+        let mut folders = vec![self.embedded.store_path()];
         let mut bytes = 0;
         while let Some(folder) = folders.pop() {
             for entry in std::fs::read_dir(folder).unwrap() {
@@ -118,7 +118,7 @@ impl Service {
     }
 
     /// Stops the server, and returns any fatal error from its run or shutdown.
-    pub fn end(mut self) -> Result<(), Error> {
+    pub fn stop(mut self) -> Result<(), Error> {
         self.embedded.stop()
     }
 }
@@ -132,7 +132,7 @@ pub fn connect(port: u16) -> TcpStream {
 }
 
 /// Sends `request` and asserts that the next bytes received equal `reply`.
-pub fn ask(stream: &mut (impl Read + Write), request: &str, reply: &str) {
+pub fn assert_reply(stream: &mut (impl Read + Write), request: &str, reply: &str) {
     stream.write_all(request.as_bytes()).unwrap();
     let mut bytes = vec![0; reply.len()];
     stream.read_exact(&mut bytes).unwrap();

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use aryavarth_settings::{
-    Config, LiveConfig, Reach, RedisArguments, SETTINGS, Setting, Sources, Users,
+    Config, ConfigSources, LiveConfig, Mutability, RedisArguments, SETTINGS, Setting, UserRewrite,
 };
 use aryavarth_testkit::{Connection, Reply};
 
-use super::service::{Service, ask, write};
+use super::service::{Service, assert_reply, write};
 
 fn words(words: &[&str]) -> String {
     let parts = words.iter().map(|word| format!("${}\r\n{word}\r\n", word.len()));
@@ -22,18 +22,22 @@ fn a_new_password_outlives_requirepass() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("aryavarth.toml");
     write(&file, "requirepass = 'old'\n");
-    let service = Service::start_with(&file);
+    let service = Service::start_with_config_file(&file);
     let mut client = service.connect();
-    ask(&mut client, &words(&["AUTH", "old"]), "+OK\r\n");
-    ask(&mut client, &words(&["ACL", "SETUSER", "default", "resetpass", ">new"]), "+OK\r\n");
-    ask(&mut client, &words(&["CONFIG", "REWRITE"]), "+OK\r\n");
+    assert_reply(&mut client, &words(&["AUTH", "old"]), "+OK\r\n");
+    assert_reply(
+        &mut client,
+        &words(&["ACL", "SETUSER", "default", "resetpass", ">new"]),
+        "+OK\r\n",
+    );
+    assert_reply(&mut client, &words(&["CONFIG", "REWRITE"]), "+OK\r\n");
     drop((client, service));
 
-    let service = Service::start_with(&file);
+    let service = Service::start_with_config_file(&file);
     let mut client = service.connect();
-    ask(&mut client, &words(&["AUTH", "old"]), "-WRONGPASS");
+    assert_reply(&mut client, &words(&["AUTH", "old"]), "-WRONGPASS");
     let mut client = service.connect();
-    ask(&mut client, &words(&["AUTH", "new"]), "+OK\r\n");
+    assert_reply(&mut client, &words(&["AUTH", "new"]), "+OK\r\n");
 }
 
 /// Sample values for every type of setting, including strings that must be escaped in a
@@ -71,7 +75,7 @@ fn values_of(name: &str) -> Vec<String> {
     if let Some(setting) = Setting::find(name) {
         let bounds = setting.bounds.iter().flat_map(|it| [it.least, it.most]);
         values.extend(bounds.flat_map(|it| [it.to_string(), format!("{it}ms")]));
-        values.extend(setting.allowed().split(", ").map(String::from));
+        values.extend(setting.allowed_values().split(", ").map(String::from));
     }
     values
 }
@@ -82,17 +86,17 @@ fn shown(service: &Service) -> BTreeMap<String, String> {
     all.filter(|(name, _)| name != "port").collect()
 }
 
-fn own_file(file: &Path) -> Sources {
-    Sources { file: Some(file.to_owned()), ..Sources::default() }
+fn own_file(file: &Path) -> ConfigSources {
+    ConfigSources { file: Some(file.to_owned()), ..ConfigSources::default() }
 }
 
-fn redis_file(file: &Path) -> Sources {
+fn redis_file(file: &Path) -> ConfigSources {
     let redis = RedisArguments { file: Some(file.to_owned()), ..RedisArguments::default() };
-    Sources { redis: Some(redis), ..Sources::default() }
+    ConfigSources { redis: Some(redis), ..ConfigSources::default() }
 }
 
 /// The two configuration file formats: this server's own and that of `redis.conf`.
-const FILES: [fn(&Path) -> Sources; 2] = [own_file, redis_file];
+const FILES: [fn(&Path) -> ConfigSources; 2] = [own_file, redis_file];
 
 /// Each round sets every setting to its next accepted value, rewrites the configuration file, and
 /// restarts the server.
@@ -107,7 +111,7 @@ fn each_accepted_value_of_each_setting_is_read_back() {
         let mut untried: Vec<_> =
             shown(&service).into_keys().map(|name| (values_of(&name).into_iter(), name)).collect();
         let mut unchanged: BTreeSet<&str> =
-            SETTINGS.iter().filter(|it| it.reach == Reach::Live).map(|it| it.name).collect();
+            SETTINGS.iter().filter(|it| it.reach == Mutability::Live).map(|it| it.name).collect();
         loop {
             let before = shown(&service);
             untried.retain_mut(|(values, name)| values.any(|it| service.set(name, &it).is_ok()));
@@ -116,8 +120,8 @@ fn each_accepted_value_of_each_setting_is_read_back() {
             }
             let saved = shown(&service);
             unchanged.retain(|name| before[*name] == saved[*name]);
-            service.server().config.rewrite(&Users::Keep).unwrap();
-            service.end().unwrap();
+            service.server().config.rewrite(&UserRewrite::Keep).unwrap();
+            service.stop().unwrap();
             service = start();
             shown(&service).iter().for_each(|(name, it)| assert_eq!(*it, saved[name], "{name}"));
         }
@@ -131,11 +135,11 @@ fn each_accepted_value_of_each_setting_is_read_back() {
 #[test]
 fn a_file_of_redis_can_have_each_setting() {
     let file = tempfile::NamedTempFile::new().unwrap();
-    for setting in SETTINGS.iter().filter(|it| it.reach != Reach::FileOnly) {
-        let value = Config::default().shown(setting.name);
+    for setting in SETTINGS.iter().filter(|it| it.reach != Mutability::FileOnly) {
+        let value = Config::default().display_value(setting.name);
         write(file.path(), &format!("{} {value:?}\n", setting.name));
         let config = Config::load(&redis_file(file.path())).unwrap();
-        assert_eq!(config.shown(setting.name), value, "{}", setting.name);
+        assert_eq!(config.display_value(setting.name), value, "{}", setting.name);
     }
 }
 
@@ -151,9 +155,12 @@ fn an_included_file_does_not_override_a_saved_value() {
     live.set(&[(b"timeout", b"3"), (b"save", b"3 3")], |_| Ok(())).unwrap();
     live.set_replicaof(None);
     for _ in 0..2 {
-        live.rewrite(&Users::Keep).unwrap();
+        live.rewrite(&UserRewrite::Keep).unwrap();
         let next = Config::load(&sources).unwrap();
-        assert_eq!(["timeout", "save", "replicaof"].map(|it| next.shown(it)), ["3", "3 3", ""]);
+        assert_eq!(
+            ["timeout", "save", "replicaof"].map(|it| next.display_value(it)),
+            ["3", "3 3", ""]
+        );
     }
 }
 
@@ -164,7 +171,7 @@ fn no_file_is_saved_that_the_next_start_would_refuse() {
         let sources = sources(file.path());
         let live = LiveConfig::new(Config::load(&sources).unwrap(), &sources);
         live.set(&[(b"tls-cert-file", b"unused.pem")], |_| Ok(())).unwrap();
-        let error = live.rewrite(&Users::Keep).unwrap_err().to_string();
+        let error = live.rewrite(&UserRewrite::Keep).unwrap_err().to_string();
         assert!(error.contains("next start") && error.contains("tls-port"), "{error}");
         assert_eq!(std::fs::read(file.path()).unwrap(), b"");
     }
@@ -175,7 +182,7 @@ fn each_accepted_user_is_read_back() {
     const WORDS: [&str; 10] = ["", "a)", "(a", "a\"b", "'", "\\", "#", "é\u{a0}", "a b", "a\nb"];
     const RULES: [&str; 7] = ["~?", "&?", ">?", "(~?)", "(&? +get)", "+select|?", "(+select|?)"];
     // Test both configuration file formats, and finally an `aclfile`.
-    let files = [FILES[0], FILES[1], |_| Sources::default()];
+    let files = [FILES[0], FILES[1], |_| ConfigSources::default()];
     for (sources, text) in files.into_iter().zip(["", "", "user default on nopass ~* &* +@all"]) {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("settings");
@@ -187,11 +194,11 @@ fn each_accepted_user_is_read_back() {
         let service = start();
         let mut client = connect(&service);
         for (number, word) in WORDS.into_iter().enumerate() {
-            client.ask(&["ACL", "SETUSER", word, "on"]).unwrap();
+            client.query(&["ACL", "SETUSER", word, "on"]).unwrap();
             for (place, rule) in RULES.into_iter().enumerate() {
                 let name = format!("user-{number}-{place}");
                 let rule = rule.replace('?', word);
-                client.ask(&["ACL", "SETUSER", &name, &rule]).unwrap();
+                client.query(&["ACL", "SETUSER", &name, &rule]).unwrap();
             }
         }
         client.call(&if text.is_empty() {
@@ -201,7 +208,7 @@ fn each_accepted_user_is_read_back() {
         });
         let users = client.call(&[b"ACL", b"LIST"]);
         assert!(matches!(&users, Reply::Array(users) if users.len() > 50));
-        service.end().unwrap();
+        service.stop().unwrap();
         assert_eq!(connect(&start()).call(&[b"ACL", b"LIST"]), users);
     }
 }

@@ -4,13 +4,13 @@
 use aryavarth_os::signals::Signal;
 use aryavarth_testkit::{Connection, Reply, eventually};
 
-use super::roles::{info, primary, send};
-use crate::embedded::Embedded;
+use super::roles::{info, send, start_primary};
+use crate::embedded::InProcessServer;
 
 /// Starts a primary with a write that its replica has not acknowledged. Returns the primary and the
 /// replica's connection.
-fn followed() -> (Embedded, Connection) {
-    let primary = primary();
+fn followed() -> (InProcessServer, Connection) {
+    let primary = start_primary();
     let mut replica = primary.client();
     replica.send(&["PSYNC", "?", "-1"]).unwrap();
     eventually("the replica is online", || info(&primary, "slave0").contains("state=online"));
@@ -19,18 +19,18 @@ fn followed() -> (Embedded, Connection) {
 }
 
 /// Sends `SHUTDOWN`, and returns that connection once the server is waiting for its replicas.
-fn begin_shutdown(primary: &Embedded) -> Connection {
+fn begin_shutdown(primary: &InProcessServer) -> Connection {
     let mut operator = primary.client();
     operator.send(&["SHUTDOWN"]).unwrap();
     await_wait(primary);
     operator
 }
 
-fn await_wait(primary: &Embedded) {
+fn await_wait(primary: &InProcessServer) {
     eventually("the server waits", || !info(primary, "shutdown_in_milliseconds").is_empty());
 }
 
-fn is_stopping(primary: &Embedded) -> bool {
+fn is_stopping(primary: &InProcessServer) -> bool {
     primary.server().data.shutdown().is_requested()
 }
 
@@ -41,7 +41,7 @@ fn writes_pause_until_the_replica_has_acknowledged_all() {
     await_wait(&primary);
     let mut writer = primary.client();
     writer.send(&["SET", "a", "2"]).unwrap();
-    assert_eq!(send(&primary, "CLIENT UNPAUSE, GET a").value(), Some(1));
+    assert_eq!(send(&primary, "CLIENT UNPAUSE, GET a").as_u64(), Some(1));
     assert!(!is_stopping(&primary));
     eventually("the server stops", || {
         // Acknowledge a very large offset, which the server clamps to what it has actually sent.
@@ -49,8 +49,8 @@ fn writes_pause_until_the_replica_has_acknowledged_all() {
         is_stopping(&primary)
     });
     primary.restart();
-    assert_eq!(writer.reply_or_end(), Reply::Closed);
-    assert_eq!(send(&primary, "GET a").value(), Some(1));
+    assert_eq!(writer.read_reply_or_eof(), Reply::Closed);
+    assert_eq!(send(&primary, "GET a").as_u64(), Some(1));
 }
 
 #[test]
@@ -61,19 +61,19 @@ fn an_aborted_shutdown_lets_writes_go_on() {
     writer.send(&["INCR", "a"]).unwrap();
     send(&primary, "SHUTDOWN ABORT");
     let refusal = Reply::Error("ERR Errors trying to SHUTDOWN. Check logs.".to_owned());
-    assert_eq!(operator.reply().unwrap(), refusal);
-    assert_eq!(writer.reply().unwrap(), Reply::Integer(2));
-    assert!(operator.ask(&["SHUTDOWN", "ABORT"]).unwrap().has_error());
+    assert_eq!(operator.read_reply().unwrap(), refusal);
+    assert_eq!(writer.read_reply().unwrap(), Reply::Integer(2));
+    assert!(operator.query(&["SHUTDOWN", "ABORT"]).unwrap().has_error());
     assert!(!is_stopping(&primary));
 }
 
 #[test]
-fn the_wait_ends_with_its_time_or_with_now() {
-    let ways: [fn(&Embedded); 4] = [
-        |primary| drop(primary.client().ask(&["SHUTDOWN", "NOW"])),
+fn the_wait_ends_on_timeout_or_shutdown_now() {
+    let ways: [fn(&InProcessServer); 4] = [
+        |primary| drop(primary.client().query(&["SHUTDOWN", "NOW"])),
         |primary| {
             let _operator = begin_shutdown(primary);
-            drop(primary.client().ask(&["SHUTDOWN", "NOW"]));
+            drop(primary.client().query(&["SHUTDOWN", "NOW"]));
         },
         |primary| {
             send(primary, "CONFIG SET shutdown-timeout 1");
@@ -93,10 +93,10 @@ fn the_wait_ends_with_its_time_or_with_now() {
 
 #[test]
 fn a_signal_saves_if_its_setting_says_so() {
-    let mut primary = primary();
+    let mut primary = start_primary();
     send(&primary, "SET a 1, CONFIG SET shutdown-on-sigterm save");
     primary.server().handle_signal(Signal::Terminate);
     eventually("the server stops", || is_stopping(&primary));
     primary.stop().unwrap();
-    assert!(primary.store().join("dump.rdb").exists());
+    assert!(primary.store_path().join("dump.rdb").exists());
 }

@@ -3,7 +3,7 @@
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 
-use super::service::{Service, ask};
+use super::service::{Service, assert_reply};
 
 const PING: &str = "*1\r\n$4\r\nPING\r\n";
 
@@ -19,11 +19,11 @@ fn the_unix_socket_has_its_permissions() {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn connections_are_probed_as_the_setting_said_when_they_came() {
+fn tcp_keepalive_applies_only_to_new_connections() {
     let service = Service::start(&[("tcp-keepalive", "0")]);
     let connect = || {
         let mut stream = service.connect();
-        ask(&mut stream, PING, "+PONG\r\n");
+        assert_reply(&mut stream, PING, "+PONG\r\n");
         stream
     };
     let before = connect();

@@ -11,8 +11,8 @@ use redis::{ClientTlsConfig, Commands, TlsCertificates};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ALL_VERSIONS, ClientConfig, ClientConnection, StreamOwned};
 
-use super::certificates::{Authority, Files, Identity, client};
-use super::service::{Service, ask, connect, is_closed, write};
+use super::certificates::{Authority, Identity, TlsFiles, tls_client_config};
+use super::service::{Service, assert_reply, connect, is_closed, write};
 
 const PING: &str = "*1\r\n$4\r\nPING\r\n";
 const PONG: &str = "+PONG\r\n";
@@ -23,14 +23,14 @@ type Stream = StreamOwned<ClientConnection, TcpStream>;
 /// them.
 struct Secure {
     service: Service,
-    files: Files,
+    files: TlsFiles,
     authority: Authority,
 }
 
 impl Secure {
     fn start(settings: &[(&str, &str)]) -> Secure {
         let authority = Authority::new();
-        let files = Files::new(&authority.sign(), &authority);
+        let files = TlsFiles::new(&authority.issue_certificate(), &authority);
         let service = start(&files, settings).unwrap();
         Secure { service, files, authority }
     }
@@ -41,7 +41,7 @@ impl Secure {
 
     /// Returns a client configuration that supports all TLS versions and presents no certificate.
     fn plain(&self) -> Arc<ClientConfig> {
-        client(&self.authority, None, ALL_VERSIONS)
+        tls_client_config(&self.authority, None, ALL_VERSIONS)
     }
 
     fn redis(&self, identity: Option<&Identity>) -> redis::Connection {
@@ -58,7 +58,7 @@ impl Secure {
     }
 }
 
-fn start(files: &Files, others: &[(&str, &str)]) -> Result<Service, aryavarth_server::Error> {
+fn start(files: &TlsFiles, others: &[(&str, &str)]) -> Result<Service, aryavarth_server::Error> {
     let settings = files.settings(others);
     let settings: Vec<(&str, &str)> =
         settings.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
@@ -80,16 +80,16 @@ fn is_served(stream: &mut Stream) -> bool {
 const NO_CERTIFICATES: [(&str, &str); 1] = [("tls-auth-clients", "no")];
 
 #[test]
-fn both_versions_are_spoken_unless_the_settings_say_otherwise() {
+fn tls_1_2_and_1_3_are_supported_unless_restricted() {
     let secure = Secure::start(&NO_CERTIFICATES);
     for version in [&TLS12, &TLS13] {
-        let mut stream = secure.open(client(&secure.authority, None, &[version]));
+        let mut stream = secure.open(tls_client_config(&secure.authority, None, &[version]));
         assert!(is_served(&mut stream), "{version:?}");
         assert_eq!(stream.conn.protocol_version(), Some(version.version));
     }
     secure.service.set("tls-protocols", "TLSv1.3").unwrap();
-    assert!(!is_served(&mut secure.open(client(&secure.authority, None, &[&TLS12]))));
-    assert!(is_served(&mut secure.open(client(&secure.authority, None, &[&TLS13]))));
+    assert!(!is_served(&mut secure.open(tls_client_config(&secure.authority, None, &[&TLS12]))));
+    assert!(is_served(&mut secure.open(tls_client_config(&secure.authority, None, &[&TLS13]))));
 }
 
 #[test]
@@ -99,11 +99,15 @@ fn certificates_of_clients_are_asked_for_as_the_settings_say() {
         [("yes", false, true, false), ("optional", true, true, false), ("no", true, true, true)]
     {
         let secure = Secure::start(&[("tls-auth-clients", asked)]);
-        let known = secure.authority.sign();
-        let unknown = other.sign();
+        let known = secure.authority.issue_certificate();
+        let unknown = other.issue_certificate();
         for version in [&TLS12, &TLS13] {
             let serves = |identity| {
-                is_served(&mut secure.open(client(&secure.authority, identity, &[version])))
+                is_served(&mut secure.open(tls_client_config(
+                    &secure.authority,
+                    identity,
+                    &[version],
+                )))
             };
             assert_eq!(serves(None), without, "{asked} {version:?}");
             assert_eq!(serves(Some(&known)), with, "{asked} {version:?}");
@@ -116,17 +120,17 @@ fn certificates_of_clients_are_asked_for_as_the_settings_say() {
 }
 
 #[test]
-fn a_client_that_trusts_others_goes_and_the_rest_stay() {
+fn a_failed_handshake_does_not_affect_other_clients() {
     let secure = Secure::start(&NO_CERTIFICATES);
     let mut stream = secure.open(secure.plain());
     assert!(is_served(&mut stream));
-    let stranger = client(&Authority::new(), None, ALL_VERSIONS);
+    let stranger = tls_client_config(&Authority::new(), None, ALL_VERSIONS);
     assert!(!is_served(&mut secure.open(stranger)));
     assert!(is_served(&mut stream));
 }
 
 #[test]
-fn new_certificates_are_for_new_connections_and_broken_ones_for_none() {
+fn reloaded_certificates_apply_to_new_connections_unless_invalid() {
     let secure = Secure::start(&NO_CERTIFICATES);
     let shown = |secure: &Secure| {
         let mut stream = secure.open(secure.plain());
@@ -136,14 +140,14 @@ fn new_certificates_are_for_new_connections_and_broken_ones_for_none() {
     let mut old = secure.open(secure.plain());
     assert!(is_served(&mut old));
 
-    let second = secure.authority.sign();
-    secure.files.put(&second);
+    let second = secure.authority.issue_certificate();
+    secure.files.write_identity(&second);
     secure.service.server().handle_signal(Signal::Reload);
     assert_eq!(shown(&secure), second.der());
 
     // Setting `tls-cert-file` reloads the file, even if the path is unchanged.
-    let third = secure.authority.sign();
-    secure.files.put(&third);
+    let third = secure.authority.issue_certificate();
+    secure.files.write_identity(&third);
     let path = secure.files.certificate().display().to_string();
     secure.service.set("tls-cert-file", &path).unwrap();
     assert_eq!(shown(&secure), third.der());
@@ -168,8 +172,8 @@ fn new_certificates_are_for_new_connections_and_broken_ones_for_none() {
 #[test]
 fn a_server_does_not_start_on_wrong_files_and_says_which() {
     let authority = Authority::new();
-    let files = Files::new(&authority.sign(), &authority);
-    let refusal = |files: &Files| start(files, &[]).err().unwrap().to_string();
+    let files = TlsFiles::new(&authority.issue_certificate(), &authority);
+    let refusal = |files: &TlsFiles| start(files, &[]).err().unwrap().to_string();
     let certificate = files.certificate();
     let key = files.key();
     let ca = files.authority();
@@ -179,12 +183,12 @@ fn a_server_does_not_start_on_wrong_files_and_says_which() {
     write(&ca, "");
     let missing = format!("{}: no certificate in PEM is in it", ca.display());
     assert_eq!(refusal(&files), missing);
-    write(&key, &authority.sign().key);
+    write(&key, &authority.issue_certificate().key);
     let stranger =
         format!("{}: not the key of the certificate in {}", key.display(), certificate.display());
     write(&ca, &authority.pem);
     assert_eq!(refusal(&files), stranger);
-    write(&key, &authority.sign().certificate);
+    write(&key, &authority.issue_certificate().certificate);
     assert!(refusal(&files).contains("server.key: no private key without a password in PEM"));
     write(&certificate, "-----BEGIN CERTIFICATE-----\nAAAA\n");
     assert!(refusal(&files).contains("server.crt: not PEM: "));
@@ -193,9 +197,9 @@ fn a_server_does_not_start_on_wrong_files_and_says_which() {
 }
 
 #[test]
-fn an_expired_certificate_is_shown_all_the_same() {
+fn an_expired_certificate_is_loaded_and_its_expiry_reported() {
     let authority = Authority::new();
-    let files = Files::new(&authority.sign_expired(), &authority);
+    let files = TlsFiles::new(&authority.issue_expired_certificate(), &authority);
     let service = start(&files, &NO_CERTIFICATES).unwrap();
     // The server must report the certificate's expiry date, 2020-01-01.
     let ends = service.server().tls.expiries().all();
@@ -216,12 +220,12 @@ fn large_values_go_both_ways() {
 }
 
 #[test]
-fn who_takes_replies_slowly_gets_them_all() {
+fn a_slow_reader_gets_all_replies() {
     let secure = Secure::start(&NO_CERTIFICATES);
     let value = "x".repeat(1 << 20);
     secure.redis(None).set::<_, _, ()>("k", &value).unwrap();
     for version in [&TLS12, &TLS13] {
-        let mut stream = secure.open(client(&secure.authority, None, &[version]));
+        let mut stream = secure.open(tls_client_config(&secure.authority, None, &[version]));
         let count = 24;
         stream.write_all("*2\r\n$3\r\nGET\r\n$1\r\nk\r\n".repeat(count).as_bytes()).unwrap();
         let expected = count * (value.len() + format!("${}\r\n\r\n", value.len()).len());
@@ -243,14 +247,14 @@ fn who_takes_replies_slowly_gets_them_all() {
 }
 
 #[test]
-fn what_was_sent_before_the_end_is_answered() {
+fn requests_sent_before_a_half_close_are_answered() {
     let secure = Secure::start(&NO_CERTIFICATES);
     let count = 10_000;
     let request = "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\nv\r\n*2\r\n$3\r\nGET\r\n$1\r\nk\r\n";
     let requests = request.repeat(count);
     let replies = "+OK\r\n$1\r\nv\r\n".repeat(count);
     for version in [&TLS12, &TLS13] {
-        let mut stream = secure.open(client(&secure.authority, None, &[version]));
+        let mut stream = secure.open(tls_client_config(&secure.authority, None, &[version]));
         stream.write_all(requests.as_bytes()).unwrap();
         stream.conn.send_close_notify();
         stream.conn.complete_io(&mut stream.sock).unwrap();
@@ -287,15 +291,15 @@ fn a_handshake_may_come_byte_by_byte() {
     for byte in hello {
         tcp.write_all(&[byte]).unwrap();
     }
-    ask(&mut StreamOwned::new(session, tcp), PING, PONG);
+    assert_reply(&mut StreamOwned::new(session, tcp), PING, PONG);
 }
 
 #[test]
-fn who_never_says_who_it_is_has_to_go() {
+fn an_incomplete_handshake_times_out() {
     let secure = Secure::start(&NO_CERTIFICATES);
     let mut known = secure.open(secure.plain());
     assert!(is_served(&mut known));
-    ask(&mut secure.service.connect(), "CONFIG SET auth-timeout 300ms\r\n", "+OK\r\n");
+    assert_reply(&mut secure.service.connect(), "CONFIG SET auth-timeout 300ms\r\n", "+OK\r\n");
     // One client sends nothing, and the other sends only the start of a handshake.
     let mut silent = connect(secure.service.tls_port);
     let mut slow = connect(secure.service.tls_port);
@@ -306,7 +310,7 @@ fn who_never_says_who_it_is_has_to_go() {
 }
 
 #[test]
-fn who_has_to_log_in_and_does_not_has_to_go() {
+fn auth_timeout_applies_only_if_a_login_is_required() {
     let service = Service::start(&[("auth-timeout", "300ms"), ("requirepass", "secret")]);
     let mut stream = service.connect();
     stream.write_all(PING.as_bytes()).unwrap();
@@ -314,11 +318,11 @@ fn who_has_to_log_in_and_does_not_has_to_go() {
     let service = Service::start(&[("auth-timeout", "100ms")]);
     let mut stream = service.connect();
     std::thread::sleep(Duration::from_millis(500));
-    ask(&mut stream, PING, PONG);
+    assert_reply(&mut stream, PING, PONG);
 }
 
 #[test]
-fn a_client_that_mistakes_the_port_gets_an_error_at_once() {
+fn a_client_on_the_wrong_port_fails_immediately() {
     let secure = Secure::start(&NO_CERTIFICATES);
     let mut plain = connect(secure.service.tls_port);
     plain.write_all(PING.as_bytes()).unwrap();
@@ -333,13 +337,13 @@ fn a_client_that_mistakes_the_port_gets_an_error_at_once() {
 #[test]
 fn a_source_is_followed_over_tls_only_if_its_certificate_is_trusted() {
     let source = Secure::start(&[("tls-auth-clients", "yes")]);
-    ask(&mut source.service.connect(), "SET a 1\r\n", "+OK\r\n");
+    assert_reply(&mut source.service.connect(), "SET a 1\r\n", "+OK\r\n");
     let follow = |trusted: &Authority| {
-        let files = Files::new(&source.authority.sign(), trusted);
+        let files = TlsFiles::new(&source.authority.issue_certificate(), trusted);
         let replica = start(&files, &[]).unwrap();
         let port = source.service.tls_port;
         let requests = format!("CONFIG SET tls-replication yes\r\nREPLICAOF localhost {port}\r\n");
-        ask(&mut replica.connect(), &requests, "+OK\r\n+OK\r\n");
+        assert_reply(&mut replica.connect(), &requests, "+OK\r\n+OK\r\n");
         let url = format!("redis://127.0.0.1:{}/", replica.port);
         (redis::Client::open(url).unwrap().get_connection().unwrap(), replica, files)
     };
@@ -352,6 +356,6 @@ fn a_source_is_followed_over_tls_only_if_its_certificate_is_trusted() {
 
     let (mut client, _replica, _files) = follow(&source.authority);
     eventually("the snapshot is loaded", || client.exists("a").unwrap_or(false));
-    ask(&mut source.service.connect(), "SET b 2\r\n", "+OK\r\n");
+    assert_reply(&mut source.service.connect(), "SET b 2\r\n", "+OK\r\n");
     eventually("the write arrives", || client.exists("b").unwrap_or(false));
 }

@@ -4,9 +4,9 @@ use std::io::Write;
 use std::net::{Shutdown, TcpStream};
 use std::time::{Duration, Instant};
 
-use aryavarth_testkit::{TIMEOUT, assert_undisturbed, eventually};
+use aryavarth_testkit::{TIMEOUT, assert_low_latency, eventually};
 
-use super::service::{Service, ask};
+use super::service::{Service, assert_reply};
 
 /// Returns the number of blocked clients.
 fn waiting(service: &Service) -> usize {
@@ -32,25 +32,25 @@ fn consumers_that_begin_to_wait_together_delay_no_client() {
     const CONSUMERS: usize = 400;
     let service = Service::start(&[("io-threads", "1")]);
     let mut client = service.connect();
-    ask(&mut client, "XGROUP CREATE s g $ MKSTREAM\r\n", "+OK\r\n");
+    assert_reply(&mut client, "XGROUP CREATE s g $ MKSTREAM\r\n", "+OK\r\n");
     let read = |number| format!("XREADGROUP GROUP g consumer-{number} BLOCK 0 STREAMS s >\r\n");
     let mut consumers = wait_together(&service, CONSUMERS, read);
     let mut longest = Duration::ZERO;
     while waiting(&service) < CONSUMERS {
         let asked = Instant::now();
-        ask(&mut client, "PING\r\n", "+PONG\r\n");
+        assert_reply(&mut client, "PING\r\n", "+PONG\r\n");
         longest = longest.max(asked.elapsed());
     }
-    assert_undisturbed(longest);
+    assert_low_latency(longest);
     let begun = Instant::now();
     for _ in 0..20 {
-        ask(&mut client, "XACK s g 1-1\r\n", ":0\r\n");
+        assert_reply(&mut client, "XACK s g 1-1\r\n", ":0\r\n");
     }
-    assert_undisturbed(begun.elapsed());
+    assert_low_latency(begun.elapsed());
     // A new entry is delivered to exactly one consumer, in the order in which they blocked.
-    ask(&mut client, "XADD s 1-1 a b\r\n", "$3\r\n1-1\r\n");
+    assert_reply(&mut client, "XADD s 1-1 a b\r\n", "$3\r\n1-1\r\n");
     eventually("one is served", || waiting(&service) == CONSUMERS - 1);
-    ask(&mut client, "XGROUP DESTROY s g\r\n", ":1\r\n");
+    assert_reply(&mut client, "XGROUP DESTROY s g\r\n", ":1\r\n");
     eventually("all are answered", || waiting(&service) == 0);
     let error =
         "-NOGROUP No such key 's' or consumer group 'g' in XREADGROUP with GROUP option\r\n";
@@ -59,7 +59,7 @@ fn consumers_that_begin_to_wait_together_delay_no_client() {
         let mut first = [0];
         std::io::Read::read_exact(consumer, &mut first).unwrap();
         if first == *b"-" {
-            ask(consumer, "", &error[1..]);
+            assert_reply(consumer, "", &error[1..]);
             refused += 1;
         }
     }
@@ -78,10 +78,10 @@ fn jobs_do_not_go_to_workers_that_have_left() {
         // spawned by another test holds a copy of its descriptor.
         workers.iter().for_each(|worker| worker.shutdown(Shutdown::Both).unwrap());
         for number in 1..=WORKERS {
-            ask(&mut client, "RPUSH jobs job\r\n", &format!(":{number}\r\n"));
+            assert_reply(&mut client, "RPUSH jobs job\r\n", &format!(":{number}\r\n"));
         }
-        ask(&mut client, "LLEN jobs\r\n", &format!(":{WORKERS}\r\n"));
-        ask(&mut client, "DEL jobs\r\n", ":1\r\n");
+        assert_reply(&mut client, "LLEN jobs\r\n", &format!(":{WORKERS}\r\n"));
+        assert_reply(&mut client, "DEL jobs\r\n", ":1\r\n");
         eventually(&format!("all have gone in round {round}"), || {
             service.server().clients.count() == 1
         });
@@ -89,7 +89,7 @@ fn jobs_do_not_go_to_workers_that_have_left() {
 }
 
 #[test]
-fn a_long_line_is_served_in_order_and_before_others_take_anything() {
+fn blocked_clients_are_served_in_order_and_before_later_commands() {
     const WORKERS: usize = 1000;
     let service = Service::start(&[("io-threads", "2")]);
     let mut client = service.connect();
@@ -100,21 +100,21 @@ fn a_long_line_is_served_in_order_and_before_others_take_anything() {
         eventually("the client waits", || waiting(&service) > number);
     }
     let jobs: String = (0..=WORKERS).map(|number| format!(" {:04}", number)).collect();
-    ask(&mut client, &format!("RPUSH jobs{jobs}\r\n"), &format!(":{}\r\n", WORKERS + 1));
-    ask(&mut rival, "LPOP jobs\r\n", &format!("$4\r\n{WORKERS:04}\r\n"));
+    assert_reply(&mut client, &format!("RPUSH jobs{jobs}\r\n"), &format!(":{}\r\n", WORKERS + 1));
+    assert_reply(&mut rival, "LPOP jobs\r\n", &format!("$4\r\n{WORKERS:04}\r\n"));
     for (number, worker) in workers.iter_mut().enumerate() {
-        ask(worker, "", &format!("*2\r\n$4\r\njobs\r\n$4\r\n{number:04}\r\n"));
+        assert_reply(worker, "", &format!("*2\r\n$4\r\njobs\r\n$4\r\n{number:04}\r\n"));
     }
 }
 
 #[test]
-fn thousands_of_waits_end_at_the_same_moment() {
+fn many_blocked_clients_time_out_simultaneously() {
     const CLIENTS: usize = 1000;
     let service = Service::start(&[("io-threads", "1")]);
     let mut clients = wait_together(&service, CLIENTS, |_| "BLPOP a b c 0.5\r\n".to_owned());
-    clients.iter_mut().for_each(|client| ask(client, "", "*-1\r\n"));
+    clients.iter_mut().for_each(|client| assert_reply(client, "", "*-1\r\n"));
     assert_eq!(waiting(&service), 0);
-    ask(&mut clients[0], "RPUSH a x\r\n", ":1\r\n");
+    assert_reply(&mut clients[0], "RPUSH a x\r\n", ":1\r\n");
     drop(clients);
     eventually("all have gone", || service.server().clients.count() == 0);
 }
@@ -128,8 +128,8 @@ fn a_client_that_has_left_takes_no_element_though_its_requests_filled_the_socket
     let requests = format!("BLPOP jobs 0\r\n*2\r\n$4\r\nECHO\r\n${}\r\n{long}\r\n", long.len());
     leaving.set_write_timeout(Some(TIMEOUT)).unwrap();
     leaving.write_all(requests.as_bytes()).unwrap();
-    ask(&mut other, "PING\r\n", "+PONG\r\n");
+    assert_reply(&mut other, "PING\r\n", "+PONG\r\n");
     drop(leaving);
     eventually("the client is gone", || service.server().clients.all().len() == 1);
-    ask(&mut other, "RPUSH jobs 1\r\nLLEN jobs\r\n", ":1\r\n:1\r\n");
+    assert_reply(&mut other, "RPUSH jobs 1\r\nLLEN jobs\r\n", ":1\r\n:1\r\n");
 }

@@ -8,16 +8,16 @@ use redis::{
     Commands, Connection, ErrorKind, ExistenceCheck, RedisResult, SetExpiry, SetOptions, Value,
 };
 
-use crate::embedded::Embedded;
+use crate::embedded::InProcessServer;
 
 const PROTOCOLS: [&str; 2] = ["resp2", "resp3"];
 
 /// A dedicated server for one test, listening on a Unix socket.
-struct Served(Embedded);
+struct Served(InProcessServer);
 
 impl Served {
     fn start() -> Served {
-        Served(Embedded::start(TestServer::new().set("durability", "interval:1s")))
+        Served(InProcessServer::start(TestServer::new().set("durability", "interval:1s")))
     }
 
     fn login(&self, protocol: &str, login: &str) -> RedisResult<Connection> {
@@ -87,7 +87,7 @@ fn a_pipeline_of_ten_thousand() {
 }
 
 #[test]
-fn an_atomic_pipeline_sees_itself_and_nothing_between() {
+fn an_atomic_pipeline_reads_its_own_writes() {
     with_both(|served, protocol| {
         let mut client = served.connect(protocol);
         let mut pipeline = redis::pipe();
@@ -170,7 +170,7 @@ fn maps_are_maps_in_either_protocol() {
 }
 
 #[test]
-fn users_may_do_what_they_may() {
+fn acl_permissions_are_enforced() {
     with_both(|served, protocol| {
         let mut client = served.connect(protocol);
         let rules = ["on", ">secret", "~mine:*", "+get", "+client|setinfo"];
@@ -205,7 +205,7 @@ fn a_killed_client_can_come_back() {
 }
 
 #[test]
-fn what_is_missing_is_refused_and_the_connection_goes_on() {
+fn unsupported_commands_are_rejected_without_closing_the_connection() {
     with_both(|served, protocol| {
         let mut client = served.connect(protocol);
         for command in ["VADD", "MIGRATE"] {

@@ -6,12 +6,12 @@
 
 use std::path::Path;
 
-use aryavarth::fuzzing::feed;
+use aryavarth::fuzzing::run_with_random_inputs;
 use aryavarth_server::fuzzing;
 
 #[test]
 fn bytes_as_requests() {
-    feed(5000, 200, |bytes| _ = fuzzing::requests(bytes));
+    run_with_random_inputs(5000, 200, |bytes| _ = fuzzing::requests(bytes));
 }
 
 #[test]
@@ -34,7 +34,7 @@ fn parts_of_requests_in_any_order() {
         "\n",
         "$4\r\n",
     ];
-    feed(20_000, 30, |bytes| {
+    run_with_random_inputs(20_000, 30, |bytes| {
         let text: String = bytes.iter().map(|byte| PARTS[usize::from(byte % 16)]).collect();
         fuzzing::requests(text.as_bytes());
     });
@@ -42,7 +42,7 @@ fn parts_of_requests_in_any_order() {
 
 #[test]
 fn conversations_of_any_kind() {
-    feed(400, 600, fuzzing::conversation);
+    run_with_random_inputs(400, 600, fuzzing::conversation);
 }
 
 /// Runs a fuzz target on each of its seed files, both unchanged and with random bit flips. All

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use aryavarth_testkit::{Connection, Reply, TestServer};
 
-use crate::embedded::Embedded;
+use crate::embedded::InProcessServer;
 
-fn start(durability: &str) -> Embedded {
-    Embedded::start(TestServer::new().set("durability", durability))
+fn start(durability: &str) -> InProcessServer {
+    InProcessServer::start(TestServer::new().set("durability", durability))
 }
 
 fn connect(server: &TestServer) -> Client {
@@ -27,7 +27,7 @@ struct Client(Connection);
 impl Client {
     fn call(&mut self, command: &str) -> Reply {
         self.0.send_bytes(format!("{command}\r\n").as_bytes()).unwrap();
-        self.0.reply().unwrap()
+        self.0.read_reply().unwrap()
     }
 
     /// Runs one `SCAN` call, and returns the next cursor and the keys.
@@ -55,7 +55,7 @@ impl Client {
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
-fn a_million_keys_go_at_once() {
+fn flushall_removes_a_million_keys() {
     const KEYS: usize = 1_000_000;
     let mut server = start("always");
     let mut client = connect(&server);
@@ -86,7 +86,7 @@ fn a_million_keys_go_at_once() {
 }
 
 #[test]
-fn keys_of_several_batches_go_too() {
+fn flushall_removes_more_keys_than_fit_in_one_batch() {
     // Deleting 1900 keys of 60,000 bytes each does not fit in a single write batch.
     let server = start("os");
     let mut client = connect(&server);
@@ -103,7 +103,7 @@ fn keys_of_several_batches_go_too() {
 }
 
 #[test]
-fn a_scan_shows_whatever_stays() {
+fn a_scan_returns_every_key_that_exists_throughout() {
     let server = start("os");
     let mut client = connect(&server);
     let mut other = connect(&server);

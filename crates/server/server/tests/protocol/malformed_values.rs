@@ -5,10 +5,10 @@
 use std::io::{Read, Write};
 
 use aryavarth::{Effect, KvStore, WriteBatch};
-use aryavarth_testkit::{Reply, TestServer, request, take};
+use aryavarth_testkit::{Reply, TestServer, encode_request, take_reply};
 use aryavarth_types::types::ValueType;
 
-use crate::embedded::Embedded;
+use crate::embedded::InProcessServer;
 
 /// Returns encoded collections whose headers claim more or fewer elements than they contain.
 fn planted() -> Vec<(&'static str, ValueType, &'static [u8])> {
@@ -21,9 +21,9 @@ fn planted() -> Vec<(&'static str, ValueType, &'static [u8])> {
     ]
 }
 
-fn start() -> Embedded {
+fn start() -> InProcessServer {
     let setup = TestServer::new().set("durability", "os");
-    let store = KvStore::open(setup.store()).unwrap();
+    let store = KvStore::open(setup.store_path()).unwrap();
     let mut batch = WriteBatch::new();
     for (key, value_type, value) in planted() {
         let tag = value_type.tag();
@@ -31,20 +31,20 @@ fn start() -> Embedded {
     }
     store.write(&batch).unwrap();
     store.close().unwrap();
-    Embedded::start(setup)
+    InProcessServer::start(setup)
 }
 
 /// Sends requests, and returns all replies until the server closes the connection.
 fn replies(server: &TestServer, requests: &[Vec<&str>]) -> Vec<Reply> {
-    let mut client = server.stream();
+    let mut client = server.connect_raw();
     let mut bytes = Vec::new();
     for words in requests.iter().chain([&vec!["ECHO", "end"], &vec!["QUIT"]]) {
-        bytes.extend(request(words));
+        bytes.extend(encode_request(words));
     }
     client.write_all(&bytes).unwrap();
     let mut received = Vec::new();
     client.read_to_end(&mut received).unwrap();
-    let found = std::iter::from_fn(|| take(&mut received)).collect();
+    let found = std::iter::from_fn(|| take_reply(&mut received)).collect();
     assert!(received.is_empty());
     found
 }

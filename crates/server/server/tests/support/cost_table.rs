@@ -3,7 +3,7 @@
 
 use std::hash::{DefaultHasher, Hasher};
 
-use aryavarth_testkit::{Connection, request};
+use aryavarth_testkit::{Connection, encode_request};
 
 pub const TABLE: &str = include_str!("../../../../../bench/costs.txt");
 /// Maximum number of bytes that a small update may write or replicate, on average.
@@ -17,7 +17,7 @@ const FILLED_AT_ONCE: usize = 500;
 const ITEM_BYTES: usize = 100;
 
 #[derive(Default)]
-pub struct Section {
+pub struct CostSection {
     pub name: &'static str,
     pub sizes: Vec<usize>,
     /// The lines that populate a value, each as its kind (`fill` or `each`) and its command
@@ -27,14 +27,14 @@ pub struct Section {
     pub rows: Vec<Vec<&'static str>>,
 }
 
-pub fn sections() -> Vec<Section> {
-    let mut all: Vec<Section> = Vec::new();
+pub fn sections() -> Vec<CostSection> {
+    let mut all: Vec<CostSection> = Vec::new();
     for (kind, rest) in TABLE.lines().filter_map(|line| line.split_once(' ')) {
         match kind {
             "type" => {
                 let (name, sizes) = rest.split_once(' ').unwrap();
                 let sizes = sizes.split(' ').map_while(|size| size.parse().ok()).collect();
-                all.push(Section { name, sizes, ..Section::default() });
+                all.push(CostSection { name, sizes, ..CostSection::default() });
             }
             "fill" | "each" => all.last_mut().unwrap().fills.push((kind, rest)),
             "row" | "linear" => all.last_mut().unwrap().rows.push(rest.split(" ; ").collect()),
@@ -47,7 +47,7 @@ pub fn sections() -> Vec<Section> {
 
 /// A value on the server whose update costs are measured, and the state used to expand the
 /// placeholders in its commands.
-pub struct Subject {
+pub struct MeasuredValue {
     key: String,
     size: usize,
     index: usize,
@@ -55,13 +55,18 @@ pub struct Subject {
     random: DefaultHasher,
 }
 
-impl Subject {
+impl MeasuredValue {
     /// Creates a value of the given size under a new key, and warms it up by running `row`
     /// repeatedly.
-    pub fn new(client: &mut Connection, section: &Section, size: usize, row: &[&str]) -> Subject {
-        let key = format!("key:{}", client.ask(&["INCR", "keys"]).unwrap().value().unwrap());
+    pub fn new(
+        client: &mut Connection,
+        section: &CostSection,
+        size: usize,
+        row: &[&str],
+    ) -> MeasuredValue {
+        let key = format!("key:{}", client.query(&["INCR", "keys"]).unwrap().as_u64().unwrap());
         let random = DefaultHasher::new();
-        let mut subject = Subject { key, size, index: 0, operations: 0, random };
+        let mut subject = MeasuredValue { key, size, index: 0, operations: 0, random };
         for (kind, command) in &section.fills {
             let lines = subject.fill_commands(kind, command);
             lines.chunks(FILLED_AT_ONCE).for_each(|lines| execute(client, lines));
@@ -139,7 +144,7 @@ impl Subject {
 
 /// Sends the commands as one pipeline and asserts that all of them succeed.
 pub fn execute(client: &mut Connection, lines: &[String]) {
-    let encode = |line: &String| request(&line.split(' ').collect::<Vec<_>>());
+    let encode = |line: &String| encode_request(&line.split(' ').collect::<Vec<_>>());
     let requests = lines.iter().map(encode).collect::<Vec<_>>().concat();
     for (line, reply) in lines.iter().zip(client.exchange(&requests, lines.len())) {
         assert!(!reply.has_error(), "{line:.200}: {reply:?}");

@@ -7,46 +7,46 @@
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
-use aryavarth_server::{Error, Running, Server};
-use aryavarth_settings::{Config, Sources};
+use aryavarth_server::{Error, RunningServer, Server};
+use aryavarth_settings::{Config, ConfigSources};
 use aryavarth_testkit::TestServer;
 
 /// A server that runs inside the test process. Dropping it shuts the server down and asserts that
 /// the shutdown succeeds. A panic in any server thread terminates the test binary.
-pub struct Embedded {
-    running: Option<Running>,
+pub struct InProcessServer {
+    running: Option<RunningServer>,
     setup: TestServer,
 }
 
-impl Embedded {
+impl InProcessServer {
     /// Creates the server without starting it.
-    pub fn new(setup: TestServer) -> Embedded {
+    pub fn new(setup: TestServer) -> InProcessServer {
         aryavarth_testkit::exit_on_server_panic();
-        Embedded { running: None, setup }
+        InProcessServer { running: None, setup }
     }
 
-    pub fn start(setup: TestServer) -> Embedded {
-        Embedded::start_by(setup, aryavarth_server::start)
+    pub fn start(setup: TestServer) -> InProcessServer {
+        InProcessServer::start_with_launcher(setup, aryavarth_server::start)
     }
 
     /// Starts the server with a custom `start` function, which may change settings, choose a disk,
     /// or bootstrap a cluster.
-    pub fn start_by(
+    pub fn start_with_launcher(
         setup: TestServer,
-        start: impl FnOnce(Config, &Sources) -> Result<Running, Error>,
-    ) -> Embedded {
-        let mut server = Embedded::new(setup);
-        server.launch(Sources::default(), start).unwrap();
+        start: impl FnOnce(Config, &ConfigSources) -> Result<RunningServer, Error>,
+    ) -> InProcessServer {
+        let mut server = InProcessServer::new(setup);
+        server.launch(ConfigSources::default(), start).unwrap();
         server
     }
 
     /// Starts the server with settings from `sources` in addition to its flags.
     pub fn launch(
         &mut self,
-        sources: Sources,
-        start: impl FnOnce(Config, &Sources) -> Result<Running, Error>,
+        sources: ConfigSources,
+        start: impl FnOnce(Config, &ConfigSources) -> Result<RunningServer, Error>,
     ) -> Result<(), Error> {
-        let sources = Sources { flags: self.setup.flags().to_vec(), ..sources };
+        let sources = ConfigSources { flags: self.setup.flags().to_vec(), ..sources };
         let config = Config::load(&sources).unwrap_or_else(|error| panic!("{error}"));
         self.running = Some(start(config, &sources)?);
         Ok(())
@@ -54,10 +54,10 @@ impl Embedded {
 
     pub fn restart(&mut self) {
         self.stop().unwrap();
-        self.launch(Sources::default(), aryavarth_server::start).unwrap();
+        self.launch(ConfigSources::default(), aryavarth_server::start).unwrap();
     }
 
-    pub fn running(&self) -> Option<&Running> {
+    pub fn running(&self) -> Option<&RunningServer> {
         self.running.as_ref()
     }
 
@@ -74,7 +74,7 @@ impl Embedded {
     }
 }
 
-impl Deref for Embedded {
+impl Deref for InProcessServer {
     type Target = TestServer;
 
     fn deref(&self) -> &TestServer {
@@ -82,13 +82,13 @@ impl Deref for Embedded {
     }
 }
 
-impl DerefMut for Embedded {
+impl DerefMut for InProcessServer {
     fn deref_mut(&mut self) -> &mut TestServer {
         &mut self.setup
     }
 }
 
-impl Drop for Embedded {
+impl Drop for InProcessServer {
     fn drop(&mut self) {
         let stopped = self.stop();
         assert!(stopped.is_ok() || std::thread::panicking(), "{stopped:?}");

@@ -49,19 +49,19 @@ impl TestDisk {
         Arc::new(TestDisk { disk, created, elapsed: Mutex::default(), gate: Arc::default() })
     }
 
-    pub fn advance(&self, span: Duration) {
+    pub fn advance_clock(&self, span: Duration) {
         *self.elapsed.lock() += span;
     }
 
     /// Calls `begin`, then waits until a background job is suspended at its `calls`-th file or
     /// clock read. The job resumes when the returned sender is dropped.
-    pub fn hold_job(&self, calls: usize, begin: impl FnOnce()) -> Sender<()> {
+    pub fn suspend_job(&self, calls: usize, begin: impl FnOnce()) -> Sender<()> {
         self.hold("aryavarth-job", calls, begin)
     }
 
     /// Calls `begin`, then waits until a script thread is suspended at its `calls`-th file or clock
     /// read. The script resumes when the returned sender is dropped.
-    pub fn hold_script(&self, calls: usize, begin: impl FnOnce()) -> Sender<()> {
+    pub fn suspend_script(&self, calls: usize, begin: impl FnOnce()) -> Sender<()> {
         self.hold("aryavarth-lua", calls, begin)
     }
 

@@ -16,12 +16,13 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use self::table::{
-    FILES, Form, OPTION_LISTS, ROWS, Row, SENTINEL_FOLDERS, SENTINEL_VARIABLES, When,
+    FILES, OPTION_LISTS, ROWS, SENTINEL_FOLDERS, SENTINEL_VARIABLES, VariableCondition,
+    VariableFormat, VariableMapping,
 };
-use self::variables::{Given, PREFIXES, Variables, problem};
-use crate::error::{Place, Problem};
-use crate::protection::{Protection, Request, resembled, switch};
-use crate::redis::{Directive, NO_SENTINEL, RedisCall};
+use self::variables::{PREFIXES, VariableValue, Variables, variable_problem};
+use crate::error::{ConfigProblem, SettingOrigin};
+use crate::protection::{Protection, ProtectionRequest, implied_protection_requests, parse_switch};
+use crate::redis::{Directive, NO_SENTINEL, RedisInvocation};
 use crate::table::Config;
 use crate::types::Switch;
 
@@ -33,37 +34,43 @@ const USUAL_PORT: &str = "6379";
 const PRIMARY_HOST: &[&str] = &["MASTER_HOST", "PRIMARY_HOST"];
 
 /// The configuration requested by a container image's environment variables.
-pub struct Image<'a> {
+pub struct ImageConfig<'a> {
     variables: Variables<'a>,
     /// Options that the container's command line can override.
     pub defaults: Vec<Directive>,
     /// Options that take precedence over the container's command line.
     pub overrides: Vec<Directive>,
-    requests: Vec<Request>,
+    requests: Vec<ProtectionRequest>,
 }
 
-impl<'a> Image<'a> {
+impl<'a> ImageConfig<'a> {
     /// Reads the image variables from `environment`. Returns `None` when not running in the
     /// container image.
-    pub fn read(environment: &'a [(OsString, OsString)]) -> Result<Option<Image<'a>>, Problem> {
+    pub fn read(
+        environment: &'a [(OsString, OsString)],
+    ) -> Result<Option<ImageConfig<'a>>, ConfigProblem> {
         let variables = Variables::new(environment);
-        let has_command = match variables.exact(IMAGE_VARIABLE)?.map(|it| it.text).as_deref() {
+        let has_command = match variables.get_exact(IMAGE_VARIABLE)?.map(|it| it.text).as_deref() {
             None | Some("none") => return Ok(None),
             Some("protections") => true,
             Some("all") => false,
             Some(_) => {
-                return Err(problem(
+                return Err(variable_problem(
                     IMAGE_VARIABLE,
                     "not an allowed value",
                     "allowed: none, protections, all",
                 ));
             }
         };
-        let mut image =
-            Image { variables, defaults: Vec::new(), overrides: Vec::new(), requests: Vec::new() };
-        image.read_rows(When::Always)?;
+        let mut image = ImageConfig {
+            variables,
+            defaults: Vec::new(),
+            overrides: Vec::new(),
+            requests: Vec::new(),
+        };
+        image.read_rows(VariableCondition::Always)?;
         if !has_command {
-            image.read_rows(When::NoCommand)?;
+            image.read_rows(VariableCondition::NoCommand)?;
             image.read_replication()?;
         }
         image.read_network()?;
@@ -81,7 +88,7 @@ impl<'a> Image<'a> {
 
     /// Finalizes `config` after all other sources have been applied, and returns the security
     /// protections that the variables request.
-    pub fn finish(mut self, config: &mut Config) -> Result<Vec<Request>, Problem> {
+    pub fn finish(mut self, config: &mut Config) -> Result<Vec<ProtectionRequest>, ConfigProblem> {
         self.requests.extend(password::apply(&self.variables, config)?);
         // Drop duplicates, because a variable and a file may both disable the same command.
         let mut seen = std::collections::BTreeSet::new();
@@ -95,21 +102,25 @@ impl<'a> Image<'a> {
         Ok(self.requests)
     }
 
-    fn add(&mut self, given: &Given, words: &[&str]) {
-        self.defaults.push(Directive::new(words, given.place()));
+    fn add(&mut self, given: &VariableValue, words: &[&str]) {
+        self.defaults.push(Directive::new(words, given.origin()));
     }
 
-    fn text_or(&self, names: &[&str], default: &str) -> Result<String, Problem> {
+    fn text_or(&self, names: &[&str], default: &str) -> Result<String, ConfigProblem> {
         Ok(self.variables.get(names)?.map_or(default.to_owned(), |given| given.text))
     }
 
-    fn read_rows(&mut self, when: When) -> Result<(), Problem> {
-        for Row(names, option, form, _) in ROWS.iter().filter(|row| row.3 == when) {
+    fn read_rows(&mut self, when: VariableCondition) -> Result<(), ConfigProblem> {
+        for VariableMapping(names, option, form, _) in ROWS.iter().filter(|row| row.3 == when) {
             let Some(given) = self.variables.get(names)? else { continue };
-            match (form, switch(&given.text)) {
-                (Form::Switch, Some(switch)) => self.add(&given, &[option, switch.word()]),
-                (Form::Switch | Form::Text, _) => self.add(&given, &[option, &given.text]),
-                (Form::Commands, _) => {
+            match (form, parse_switch(&given.text)) {
+                (VariableFormat::Switch, Some(switch)) => {
+                    self.add(&given, &[option, switch.word()])
+                }
+                (VariableFormat::Switch | VariableFormat::Text, _) => {
+                    self.add(&given, &[option, &given.text])
+                }
+                (VariableFormat::Commands, _) => {
                     for command in given.text.replace(',', " ").split_whitespace() {
                         self.add(&given, &[option, command, ""]);
                     }
@@ -119,14 +130,14 @@ impl<'a> Image<'a> {
         Ok(())
     }
 
-    fn read_network(&mut self) -> Result<(), Problem> {
+    fn read_network(&mut self) -> Result<(), ConfigProblem> {
         if let Some(remote) = self.variables.get(&["ALLOW_REMOTE_CONNECTIONS"])?
-            && remote.switch()? == Switch::No
+            && remote.parse_as_switch()? == Switch::No
         {
             self.add(&remote, &["bind", "127.0.0.1"]);
         }
         if let Some(tls) = self.variables.get(&["TLS_ENABLED"])?
-            && tls.switch()? == Switch::Yes
+            && tls.parse_as_switch()? == Switch::Yes
         {
             let port = self.text_or(&["TLS_PORT_NUMBER", "TLS_PORT"], USUAL_PORT)?;
             // Disable the plaintext port only if TLS takes it over. Bitnami's images serve both
@@ -135,22 +146,22 @@ impl<'a> Image<'a> {
                 self.add(&tls, &["port", "0"]);
             }
             self.add(&tls, &["tls-port", &port]);
-            self.read_rows(When::Tls)?;
+            self.read_rows(VariableCondition::Tls)?;
         }
         Ok(())
     }
 
-    fn read_replication(&mut self) -> Result<(), Problem> {
+    fn read_replication(&mut self) -> Result<(), ConfigProblem> {
         let primary = self.variables.get(PRIMARY_HOST)?;
         let Some(mode) = self.variables.get(&["REPLICATION_MODE"])? else {
             return self.refuse_sentinel();
         };
-        self.read_rows(When::Replication)?;
+        self.read_rows(VariableCondition::Replication)?;
         match mode.text.as_str() {
             "master" | "primary" => return Ok(()),
             "slave" | "replica" => {}
             _ => {
-                return Err(problem(
+                return Err(variable_problem(
                     &mode.variable,
                     "not an allowed value",
                     "allowed: master, primary, slave, replica",
@@ -168,45 +179,48 @@ impl<'a> Image<'a> {
             )
         } else {
             let advice = "set REDIS_MASTER_HOST or VALKEY_PRIMARY_HOST";
-            return Err(problem(&mode.variable, "a replica needs a primary", advice));
+            return Err(variable_problem(&mode.variable, "a replica needs a primary", advice));
         };
         self.add(&mode, &["replicaof", &host, &port]);
         Ok(())
     }
 
     /// Fails if the container is configured for Bitnami's Sentinel image.
-    fn refuse_sentinel(&self) -> Result<(), Problem> {
+    fn refuse_sentinel(&self) -> Result<(), ConfigProblem> {
         let advice =
             format!("{NO_SENTINEL}. If this container is a server, set REDIS_REPLICATION_MODE");
         for name in SENTINEL_VARIABLES {
             if let Some(given) = self.variables.get(&[name])? {
-                return Err(problem(&given.variable, "asks for a Sentinel", &advice));
+                return Err(variable_problem(&given.variable, "asks for a Sentinel", &advice));
             }
         }
         let Some(folder) = SENTINEL_FOLDERS.iter().find(|folder| Path::new(folder).exists()) else {
             return Ok(());
         };
-        let place = Place::Whole(folder.into());
-        Err(Problem { place, ..problem(folder, "asks for a Sentinel", &advice) })
+        let place = SettingOrigin::Whole(folder.into());
+        Err(ConfigProblem { place, ..variable_problem(folder, "asks for a Sentinel", &advice) })
     }
 
     /// Includes the well-known configuration files that exist. A file in an unreadable directory is
     /// assumed to exist, so that startup fails instead of ignoring it.
     fn find_files(&mut self) {
         let found = FILES.iter().filter(|file| Path::new(file).try_exists().unwrap_or(true));
-        let include = |file: &&str| Directive::new(&["include", file], Place::Whole(file.into()));
+        let include =
+            |file: &&str| Directive::new(&["include", file], SettingOrigin::Whole(file.into()));
         self.defaults.extend(found.map(include));
     }
 
-    fn read_option_lists(&mut self) -> Result<(), Problem> {
+    fn read_option_lists(&mut self) -> Result<(), ConfigProblem> {
         for name in OPTION_LISTS {
             let Some(given) = self.variables.get(&[name])? else { continue };
             // The original images split on spaces without removing quotes, and Redis treats the
             // value in `--save ""` as empty.
             let words = given.text.split_whitespace();
             let words = words.map(|word| if matches!(word, "''" | "\"\"") { "" } else { word });
-            let Ok(RedisCall::Serve(list)) = RedisCall::parse(words.map(OsString::from)) else {
-                return Err(problem(
+            let Ok(RedisInvocation::Serve(list)) =
+                RedisInvocation::parse(words.map(OsString::from))
+            else {
+                return Err(variable_problem(
                     &given.variable,
                     "not a list of options",
                     "write --NAME VALUE …",
@@ -216,34 +230,37 @@ impl<'a> Image<'a> {
                 self.add(&given, &["include", &file.to_string_lossy()]);
             }
             let options = list.options.into_iter();
-            self.overrides.extend(options.map(|words| Directive { words, place: given.place() }));
+            self.overrides.extend(options.map(|words| Directive { words, place: given.origin() }));
         }
         Ok(())
     }
 
     /// Collects the variables that request a security protection, including those whose names only
     /// resemble a known variable.
-    fn read_requests(&mut self) -> Result<(), Problem> {
+    fn read_requests(&mut self) -> Result<(), ConfigProblem> {
         let tls = self.variables.get(&["TLS_ENABLED"])?;
-        let is_tls_off = tls.is_some_and(|tls| switch(&tls.text) == Some(Switch::No));
+        let is_tls_off = tls.is_some_and(|tls| parse_switch(&tls.text) == Some(Switch::No));
         for (name, value) in &self.variables.0 {
             let rest = PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix));
             let rest = rest.unwrap_or_default().trim_end_matches("_FILE");
             if *name == "REQUIREPASS" {
-                self.requests
-                    .push(Request(Protection::Password, Place::Variable((*name).to_owned())));
+                self.requests.push(ProtectionRequest(
+                    Protection::Password,
+                    SettingOrigin::Variable((*name).to_owned()),
+                ));
             } else if !(password::NAMES.contains(&rest) || (is_tls_off && rest.starts_with("TLS_")))
             {
-                self.requests.extend(resembled(
+                self.requests.extend(implied_protection_requests(
                     &["redis", "valkey"],
                     name,
                     &value.to_string_lossy(),
                 ));
             }
         }
-        if let Some(variable) = self.variables.present(&["ACLFILE"]) {
+        if let Some(variable) = self.variables.find_defined(&["ACLFILE"]) {
             // An empty `ACLFILE` is harmless only if a password is set.
-            self.requests.push(Request(Protection::Password, Place::Variable(variable)));
+            self.requests
+                .push(ProtectionRequest(Protection::Password, SettingOrigin::Variable(variable)));
         }
         Ok(())
     }

@@ -1,9 +1,9 @@
 //! Handles `REDIS_PASSWORD`, which Bitnami's images enforce and the official images ignore. Here it
 //! sets the password unless another source has already set one.
 
-use super::variables::{Variables, problem};
-use crate::error::{Place, Problem};
-use crate::protection::{Protection, Request};
+use super::variables::{Variables, variable_problem};
+use crate::error::{ConfigProblem, SettingOrigin};
+use crate::protection::{Protection, ProtectionRequest};
 use crate::table::Config;
 use crate::types::{Secret, Switch};
 
@@ -11,7 +11,10 @@ pub const NAMES: &[&str] = &["PASSWORD"];
 const ALLOW_EMPTY: &str = "ALLOW_EMPTY_PASSWORD";
 
 /// Applies the password variable to `config`. Must be called after all other sources.
-pub fn apply(variables: &Variables<'_>, config: &mut Config) -> Result<Option<Request>, Problem> {
+pub fn apply(
+    variables: &Variables<'_>,
+    config: &mut Config,
+) -> Result<Option<ProtectionRequest>, ConfigProblem> {
     let given = variables.get(NAMES);
     if config.has_password() {
         // An unreadable password file is not an error here, because the container's command may
@@ -20,9 +23,9 @@ pub fn apply(variables: &Variables<'_>, config: &mut Config) -> Result<Option<Re
         let differing =
             differing.filter(|it| config.requirepass.reveal().is_some_and(|set| set != it.text));
         let Some(given) = differing else { return Ok(None) };
-        let other = config.place_of("requirepass");
-        if matches!(other, Place::Variable(_)) {
-            return Err(problem(
+        let other = config.origin_of("requirepass");
+        if matches!(other, SettingOrigin::Variable(_)) {
+            return Err(variable_problem(
                 &given.variable,
                 format!("differs from {other}"),
                 "remove one of the two",
@@ -35,27 +38,35 @@ pub fn apply(variables: &Variables<'_>, config: &mut Config) -> Result<Option<Re
         return Ok(None);
     }
     let Some(given) = given? else { return check_absence(variables, config) };
-    if config.place_of("requirepass") == Place::Default {
+    if config.origin_of("requirepass") == SettingOrigin::Default {
         config.requirepass = Secret::new(given.text.as_str());
-        config.origins.note("requirepass", given.place());
+        config.origins.record("requirepass", given.origin());
     }
-    Ok(Some(Request(Protection::Password, given.place())))
+    Ok(Some(ProtectionRequest(Protection::Password, given.origin())))
 }
 
 /// Checks that starting without a password is intended. An empty variable usually means that a
 /// script failed to find the secret.
-fn check_absence(variables: &Variables<'_>, config: &Config) -> Result<Option<Request>, Problem> {
-    match variables.present(NAMES) {
+fn check_absence(
+    variables: &Variables<'_>,
+    config: &Config,
+) -> Result<Option<ProtectionRequest>, ConfigProblem> {
+    match variables.find_defined(NAMES) {
         Some(empty)
-            if variables.exact(ALLOW_EMPTY)?.is_none() && !config.aclfile_requires_login() =>
+            if variables.get_exact(ALLOW_EMPTY)?.is_none() && !config.aclfile_requires_login() =>
         {
-            Err(problem(&empty, "must not be empty", "set a password, or ALLOW_EMPTY_PASSWORD=yes"))
+            Err(variable_problem(
+                &empty,
+                "must not be empty",
+                "set a password, or ALLOW_EMPTY_PASSWORD=yes",
+            ))
         }
         _ => check_allowance(variables),
     }
 }
 
-fn check_allowance(variables: &Variables<'_>) -> Result<Option<Request>, Problem> {
-    let Some(allowed) = variables.exact(ALLOW_EMPTY)? else { return Ok(None) };
-    Ok((allowed.switch()? == Switch::No).then(|| Request(Protection::Password, allowed.place())))
+fn check_allowance(variables: &Variables<'_>) -> Result<Option<ProtectionRequest>, ConfigProblem> {
+    let Some(allowed) = variables.get_exact(ALLOW_EMPTY)? else { return Ok(None) };
+    Ok((allowed.parse_as_switch()? == Switch::No)
+        .then(|| ProtectionRequest(Protection::Password, allowed.origin())))
 }

@@ -2,7 +2,7 @@
 
 /// The condition under which an image variable is honored.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum When {
+pub enum VariableCondition {
     Always,
     /// Honored only if the container has no command of its own.
     NoCommand,
@@ -13,7 +13,7 @@ pub enum When {
 }
 
 #[derive(Clone, Copy)]
-pub enum Form {
+pub enum VariableFormat {
     Text,
     /// A boolean. Spellings such as `true` and `1` are normalized to yes or no, and other values
     /// are left for the option to validate.
@@ -24,24 +24,84 @@ pub enum Form {
 
 /// Maps the unprefixed names of a variable to a Redis option, with the value's format and the
 /// condition under which it applies.
-pub struct Row(pub &'static [&'static str], pub &'static str, pub Form, pub When);
+pub struct VariableMapping(
+    pub &'static [&'static str],
+    pub &'static str,
+    pub VariableFormat,
+    pub VariableCondition,
+);
 
-pub const ROWS: [Row; 13] = [
-    Row(&["ACLFILE"], "aclfile", Form::Text, When::Always),
-    Row(&["DISABLE_COMMANDS"], "rename-command", Form::Commands, When::Always),
-    Row(&["PORT_NUMBER"], "port", Form::Text, When::NoCommand),
-    Row(&["IO_THREADS"], "io-threads", Form::Text, When::NoCommand),
-    Row(&["REPLICA_IP"], "replica-announce-ip", Form::Text, When::NoCommand),
-    Row(&["REPLICA_PORT"], "replica-announce-port", Form::Text, When::NoCommand),
-    Row(&["TLS_CERT_FILE"], "tls-cert-file", Form::Text, When::Tls),
-    Row(&["TLS_KEY_FILE"], "tls-key-file", Form::Text, When::Tls),
-    Row(&["TLS_CA_FILE"], "tls-ca-cert-file", Form::Text, When::Tls),
-    Row(&["TLS_AUTH_CLIENTS"], "tls-auth-clients", Form::Switch, When::Tls),
+pub const ROWS: [VariableMapping; 13] = [
+    VariableMapping(&["ACLFILE"], "aclfile", VariableFormat::Text, VariableCondition::Always),
+    VariableMapping(
+        &["DISABLE_COMMANDS"],
+        "rename-command",
+        VariableFormat::Commands,
+        VariableCondition::Always,
+    ),
+    VariableMapping(&["PORT_NUMBER"], "port", VariableFormat::Text, VariableCondition::NoCommand),
+    VariableMapping(
+        &["IO_THREADS"],
+        "io-threads",
+        VariableFormat::Text,
+        VariableCondition::NoCommand,
+    ),
+    VariableMapping(
+        &["REPLICA_IP"],
+        "replica-announce-ip",
+        VariableFormat::Text,
+        VariableCondition::NoCommand,
+    ),
+    VariableMapping(
+        &["REPLICA_PORT"],
+        "replica-announce-port",
+        VariableFormat::Text,
+        VariableCondition::NoCommand,
+    ),
+    VariableMapping(
+        &["TLS_CERT_FILE"],
+        "tls-cert-file",
+        VariableFormat::Text,
+        VariableCondition::Tls,
+    ),
+    VariableMapping(
+        &["TLS_KEY_FILE"],
+        "tls-key-file",
+        VariableFormat::Text,
+        VariableCondition::Tls,
+    ),
+    VariableMapping(
+        &["TLS_CA_FILE"],
+        "tls-ca-cert-file",
+        VariableFormat::Text,
+        VariableCondition::Tls,
+    ),
+    VariableMapping(
+        &["TLS_AUTH_CLIENTS"],
+        "tls-auth-clients",
+        VariableFormat::Switch,
+        VariableCondition::Tls,
+    ),
     // Primaries need the replication credentials too, because a failover can turn them into
     // replicas.
-    Row(&["MASTER_PASSWORD", "PRIMARY_PASSWORD"], "masterauth", Form::Text, When::Replication),
-    Row(&["MASTER_USER", "PRIMARY_USER"], "masteruser", Form::Text, When::Replication),
-    Row(&["TLS_ENABLED"], "tls-replication", Form::Switch, When::Replication),
+    VariableMapping(
+        &["MASTER_PASSWORD", "PRIMARY_PASSWORD"],
+        "masterauth",
+        VariableFormat::Text,
+        VariableCondition::Replication,
+    ),
+    VariableMapping(
+        &["MASTER_USER", "PRIMARY_USER"],
+        "masteruser",
+        VariableFormat::Text,
+        VariableCondition::Replication,
+    ),
+    VariableMapping(
+        &["TLS_ENABLED"],
+        "tls-replication",
+        VariableFormat::Switch,
+        VariableCondition::Replication,
+    ),
 ];
 
 /// Unprefixed names of the variables that hold extra command-line options: `ARGS` in Redis Stack,

@@ -6,9 +6,9 @@ use std::ffi::{OsStr, OsString};
 use std::path::Path;
 
 use crate::disk;
-use crate::error::{Place, Problem};
-use crate::load::is_of_kubernetes;
-use crate::protection::switch;
+use crate::error::{ConfigProblem, SettingOrigin};
+use crate::load::is_kubernetes_service_variable;
+use crate::protection::parse_switch;
 use crate::types::Switch;
 
 pub const PREFIXES: [&str; 2] = ["REDIS_", "VALKEY_"];
@@ -17,61 +17,64 @@ pub const PREFIXES: [&str; 2] = ["REDIS_", "VALKEY_"];
 pub struct Variables<'a>(pub BTreeMap<&'a str, &'a OsStr>);
 
 /// The name and value of an environment variable that is set. The value may be a secret.
-pub struct Given {
+pub struct VariableValue {
     pub variable: String,
     pub text: String,
 }
 
-impl Given {
-    pub fn place(&self) -> Place {
-        Place::Variable(self.variable.clone())
+impl VariableValue {
+    pub fn origin(&self) -> SettingOrigin {
+        SettingOrigin::Variable(self.variable.clone())
     }
 
-    pub fn switch(&self) -> Result<Switch, Problem> {
-        switch(&self.text)
-            .ok_or_else(|| problem(&self.variable, "neither yes nor no", "write yes or no"))
+    pub fn parse_as_switch(&self) -> Result<Switch, ConfigProblem> {
+        parse_switch(&self.text).ok_or_else(|| {
+            variable_problem(&self.variable, "neither yes nor no", "write yes or no")
+        })
     }
 }
 
-pub fn problem(variable: &str, what: impl Into<String>, advice: &str) -> Problem {
-    let place = Place::Variable(variable.to_owned());
-    Problem { place, setting: None, what: what.into(), advice: Some(advice.to_owned()) }
+pub fn variable_problem(variable: &str, what: impl Into<String>, advice: &str) -> ConfigProblem {
+    let place = SettingOrigin::Variable(variable.to_owned());
+    ConfigProblem { place, setting: None, what: what.into(), advice: Some(advice.to_owned()) }
 }
 
 impl<'a> Variables<'a> {
     pub fn new(environment: &'a [(OsString, OsString)]) -> Variables<'a> {
         let all = environment.iter().filter_map(|(name, value)| Some((name.to_str()?, &**value)));
-        Variables(all.filter(|(name, value)| !is_of_kubernetes(name, value)).collect())
+        Variables(
+            all.filter(|(name, value)| !is_kubernetes_service_variable(name, value)).collect(),
+        )
     }
 
     /// Returns the variable with exactly this name, or `None` if it is unset or empty.
-    pub fn exact(&self, variable: &str) -> Result<Option<Given>, Problem> {
+    pub fn get_exact(&self, variable: &str) -> Result<Option<VariableValue>, ConfigProblem> {
         let Some(value) = self.0.get(variable).filter(|value| !value.is_empty()) else {
             return Ok(None);
         };
         let text = value
             .to_str()
-            .ok_or_else(|| problem(variable, "the value is not UTF-8", "change it"))?;
-        Ok(Some(Given { variable: variable.to_owned(), text: text.to_owned() }))
+            .ok_or_else(|| variable_problem(variable, "the value is not UTF-8", "change it"))?;
+        Ok(Some(VariableValue { variable: variable.to_owned(), text: text.to_owned() }))
     }
 
     /// Looks up the unprefixed `names` under every prefix and in their `_FILE` forms. Returns
     /// `None` if all are unset or empty, and fails if they disagree.
-    pub fn get(&self, names: &[&str]) -> Result<Option<Given>, Problem> {
+    pub fn get(&self, names: &[&str]) -> Result<Option<VariableValue>, ConfigProblem> {
         let mut found = Vec::new();
         for variable in spellings(names) {
-            found.extend(self.exact(&variable)?);
-            found.extend(self.exact(&format!("{variable}_FILE"))?.map(content).transpose()?);
+            found.extend(self.get_exact(&variable)?);
+            found.extend(self.get_exact(&format!("{variable}_FILE"))?.map(content).transpose()?);
         }
         if let Some(other) = found.iter().find(|other| other.text != found[0].text) {
             let what = format!("differs from {}", found[0].variable);
-            return Err(problem(&other.variable, what, "remove one of the two"));
+            return Err(variable_problem(&other.variable, what, "remove one of the two"));
         }
         Ok(found.pop())
     }
 
     /// Returns the full name of any form of `names` that is set, even to an empty value.
-    pub fn present(&self, names: &[&str]) -> Option<String> {
+    pub fn find_defined(&self, names: &[&str]) -> Option<String> {
         let mut all = spellings(names).flat_map(|name| [format!("{name}_FILE"), name]);
         all.find(|name| self.0.contains_key(name.as_str()))
     }
@@ -82,14 +85,16 @@ fn spellings(names: &[&str]) -> impl Iterator<Item = String> {
 }
 
 /// Reads the file that a variable names, stripping trailing line breaks.
-fn content(Given { variable, text: path }: Given) -> Result<Given, Problem> {
+fn content(
+    VariableValue { variable, text: path }: VariableValue,
+) -> Result<VariableValue, ConfigProblem> {
     let text = disk::read_text(Path::new(&path)).map_err(|error| {
         let advice = "the server's user must be able to read it: by default redis (999)";
-        problem(&variable, format!("{path} cannot be read: {error}"), advice)
+        variable_problem(&variable, format!("{path} cannot be read: {error}"), advice)
     })?;
     if text.trim().is_empty() {
         let advice = "write the value into it, or remove the variable";
-        return Err(problem(&variable, format!("{path} is empty"), advice));
+        return Err(variable_problem(&variable, format!("{path} is empty"), advice));
     }
-    Ok(Given { variable, text: text.trim_end_matches(['\r', '\n']).to_owned() })
+    Ok(VariableValue { variable, text: text.trim_end_matches(['\r', '\n']).to_owned() })
 }

@@ -17,7 +17,7 @@ pub const NO_SENTINEL: &str = "this program is no Sentinel. There are two ways o
 
 /// The action requested by a `redis-server` command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RedisCall {
+pub enum RedisInvocation {
     Version,
     Help,
     Serve(RedisArguments),
@@ -45,9 +45,9 @@ impl std::fmt::Debug for RedisArguments {
     }
 }
 
-impl RedisCall {
+impl RedisInvocation {
     /// Parses the arguments that follow the program name. On failure, returns a one-line message.
-    pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<RedisCall, String> {
+    pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<RedisInvocation, String> {
         // Identify an invalid argument by position only, because it may be a password.
         let words = words.into_iter().zip(1..).map(|(word, number)| {
             word.into_string().map_err(|_| format!("argument {number} is not UTF-8"))
@@ -55,8 +55,8 @@ impl RedisCall {
         let words = words.collect::<Result<Vec<String>, String>>()?;
         let texts: Vec<&str> = words.iter().map(String::as_str).collect();
         match texts[..] {
-            ["-v" | "--version"] => return Ok(RedisCall::Version),
-            ["-h" | "--help"] => return Ok(RedisCall::Help),
+            ["-v" | "--version"] => return Ok(RedisInvocation::Version),
+            ["-h" | "--help"] => return Ok(RedisInvocation::Help),
             ["--test-memory", ..] => {
                 return Err(
                     "--test-memory is not supported: test the memory with memtest86+ or memtester"
@@ -81,7 +81,7 @@ impl RedisCall {
             rest = others;
         }
         arguments.options = options(rest)?;
-        Ok(RedisCall::Serve(arguments))
+        Ok(RedisInvocation::Serve(arguments))
     }
 }
 

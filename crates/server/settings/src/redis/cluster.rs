@@ -5,22 +5,22 @@ use std::collections::BTreeMap;
 
 use aryavarth_topology::Address;
 
-use super::super::error::{Place, Problem};
+use super::super::error::{ConfigProblem, SettingOrigin};
 use super::super::table::Config;
 use super::super::types::Switch;
 
 /// The values given for read-only aliases such as `cluster-announce-ip`, with their origins.
 #[derive(Default)]
-pub(super) struct ClusterOptions(BTreeMap<&'static str, (String, Place)>);
+pub(super) struct ClusterOptions(BTreeMap<&'static str, (String, SettingOrigin)>);
 
 impl ClusterOptions {
-    pub fn note(&mut self, alias: &'static str, value: String, place: Place) {
+    pub fn record(&mut self, alias: &'static str, value: String, place: SettingOrigin) {
         self.0.insert(alias, (value, place));
     }
 
     /// Applies the collected options to `config` after all options have been read. As in Redis, a
     /// standalone server ignores them.
-    pub fn apply(&self, config: &mut Config) -> Result<(), Problem> {
+    pub fn apply(&self, config: &mut Config) -> Result<(), ConfigProblem> {
         if config.cluster == Switch::No && config.replicated == Switch::No {
             return Ok(());
         }
@@ -42,11 +42,11 @@ impl ClusterOptions {
         Ok(())
     }
 
-    fn address(&self, config: &Config) -> Result<Option<Address>, Problem> {
+    fn address(&self, config: &Config) -> Result<Option<Address>, ConfigProblem> {
         let first = |names: &[&'static str]| {
             names.iter().find_map(|name| Some((*name, self.value(config, name)?)))
         };
-        let prefers_name = config.shown("cluster-preferred-endpoint-type") == "hostname";
+        let prefers_name = config.display_value("cluster-preferred-endpoint-type") == "hostname";
         let host = first(&["cluster-announce-hostname"]).filter(|_| prefers_name).or_else(|| {
             first(&[
                 "cluster-announce-client-ipv4",
@@ -81,15 +81,16 @@ impl ClusterOptions {
 
     /// Returns the value of an option, or `None` if it is empty or 0, which are the defaults.
     fn value(&self, config: &Config, name: &str) -> Option<String> {
-        let value = self.0.get(name).map_or_else(|| config.shown(name), |(value, _)| value.clone());
+        let value =
+            self.0.get(name).map_or_else(|| config.display_value(name), |(value, _)| value.clone());
         Some(value).filter(|value| !value.is_empty() && value != "0")
     }
 
-    fn problem(&self, config: &Config, name: &str, what: &str, advice: &str) -> Problem {
+    fn problem(&self, config: &Config, name: &str, what: &str, advice: &str) -> ConfigProblem {
         let place =
-            self.0.get(name).map_or_else(|| config.place_of(name), |(_, place)| place.clone());
+            self.0.get(name).map_or_else(|| config.origin_of(name), |(_, place)| place.clone());
         let what = what.to_owned();
         let advice = Some(advice.to_owned());
-        Problem { place, setting: Some(name.to_owned()), what, advice }
+        ConfigProblem { place, setting: Some(name.to_owned()), what, advice }
     }
 }

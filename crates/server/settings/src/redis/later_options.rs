@@ -1,113 +1,129 @@
 //! Options that are accepted but ignored, which Redis 8.8 and Valkey 9.1 add to those of Redis 7.
 //! Hidden options are included.
 
-use super::options::{Group, INT, LONG, fixed, live};
-use super::rule::Rule::{Size, Switch, Text, Whole, Word, Words};
+use super::options::{INT, IgnoredOptionGroup, LONG, immutable_option, mutable_option};
+use super::rule::ValueRule::{Size, Switch, Text, Whole, Word, Words};
 
-pub(super) static LATER_GROUPS: &[Group] = &[
-    Group {
+pub(super) static LATER_GROUPS: &[IgnoredOptionGroup] = &[
+    IgnoredOptionGroup {
         why: "they tune commands that are not supported: arrays, vector sets, `COMMANDLOG`, \
               `CLUSTER SLOT-STATS` and slot migration",
         options: &[
-            live("array-slice-size", Whole(1, INT), "4096"),
-            live("array-sparse-kmax", Whole(0, INT), "10"),
-            live("array-sparse-kmin", Whole(0, INT), "5"),
-            live("cluster-slot-migration-handoff-max-lag-bytes", Size(0, LONG), "1048576"),
-            live("cluster-slot-migration-log-max-len", Whole(0, LONG), "1000"),
-            live("cluster-slot-migration-max-archived-tasks", Whole(1, INT), "32"),
-            live("cluster-slot-migration-sync-buffer-drain-timeout", Whole(0, LONG), "60000"),
-            live("cluster-slot-migration-write-pause-timeout", Whole(0, LONG), "10000"),
-            live("cluster-slot-stats-enabled", Words(&["yes", "no", "cpu", "net", "mem"]), "no"),
-            live("commandlog-large-reply-max-len", Whole(0, LONG), "128"),
-            live("commandlog-large-request-max-len", Whole(0, LONG), "128"),
-            live("commandlog-reply-larger-than", Whole(-1, LONG), "1048576"),
-            live("commandlog-request-larger-than", Whole(-1, LONG), "1048576"),
-            live("slot-migration-max-failover-repl-bytes", Size(0, LONG), "0"),
-            live("vset-force-single-threaded-execution", Switch, "no"),
+            mutable_option("array-slice-size", Whole(1, INT), "4096"),
+            mutable_option("array-sparse-kmax", Whole(0, INT), "10"),
+            mutable_option("array-sparse-kmin", Whole(0, INT), "5"),
+            mutable_option(
+                "cluster-slot-migration-handoff-max-lag-bytes",
+                Size(0, LONG),
+                "1048576",
+            ),
+            mutable_option("cluster-slot-migration-log-max-len", Whole(0, LONG), "1000"),
+            mutable_option("cluster-slot-migration-max-archived-tasks", Whole(1, INT), "32"),
+            mutable_option(
+                "cluster-slot-migration-sync-buffer-drain-timeout",
+                Whole(0, LONG),
+                "60000",
+            ),
+            mutable_option("cluster-slot-migration-write-pause-timeout", Whole(0, LONG), "10000"),
+            mutable_option(
+                "cluster-slot-stats-enabled",
+                Words(&["yes", "no", "cpu", "net", "mem"]),
+                "no",
+            ),
+            mutable_option("commandlog-large-reply-max-len", Whole(0, LONG), "128"),
+            mutable_option("commandlog-large-request-max-len", Whole(0, LONG), "128"),
+            mutable_option("commandlog-reply-larger-than", Whole(-1, LONG), "1048576"),
+            mutable_option("commandlog-request-larger-than", Whole(-1, LONG), "1048576"),
+            mutable_option("slot-migration-max-failover-repl-bytes", Size(0, LONG), "0"),
+            mutable_option("vset-force-single-threaded-execution", Switch, "no"),
         ],
     },
-    Group {
+    IgnoredOptionGroup {
         why: "they tune the gossip of Redis Cluster, which Raft replaces",
         options: &[
-            live("cluster-blacklist-ttl", Whole(0, LONG), "60"),
-            live("cluster-config-save-behavior", Word(&["sync", "best-effort"]), "sync"),
-            live("cluster-manual-failover-timeout", Whole(1, INT), "5000"),
-            live("cluster-message-gossip-perc", Whole(1, 100), "10"),
-            live("cluster-ping-interval", Whole(0, LONG), "0"),
+            mutable_option("cluster-blacklist-ttl", Whole(0, LONG), "60"),
+            mutable_option("cluster-config-save-behavior", Word(&["sync", "best-effort"]), "sync"),
+            mutable_option("cluster-manual-failover-timeout", Whole(1, INT), "5000"),
+            mutable_option("cluster-message-gossip-perc", Whole(1, 100), "10"),
+            mutable_option("cluster-ping-interval", Whole(0, LONG), "0"),
         ],
     },
-    Group {
+    IgnoredOptionGroup {
         why: "they only affect the speed and memory usage of Redis or Valkey",
         options: &[
-            live("active-defrag-cycle-us", Whole(0, 100_000), "500"),
-            live("dual-channel-replication-enabled", Switch, "no"),
-            live("io-threads-always-active", Switch, "no"),
-            live("lazyexpire-nested-arbitrary-keys", Switch, "yes"),
-            live("lookahead", Whole(1, INT), "16"),
-            live("max-new-connections-per-cycle", Whole(1, 1000), "10"),
-            live("max-new-tls-connections-per-cycle", Whole(1, 1000), "1"),
-            live("min-io-threads-avoid-copy-reply", Whole(0, INT), "7"),
-            live("min-string-size-avoid-copy-reply", Size(0, INT), "16384"),
-            live("min-string-size-avoid-copy-reply-threaded", Size(0, INT), "65536"),
-            fixed("mptcp", Switch, "no"),
-            live("prefetch-batch-max-size", Whole(0, 128), "16"),
-            live("repl-mptcp", Switch, "no"),
-            live("repl-rdb-channel", Switch, "no"),
-            live("replica-full-sync-buffer-limit", Size(0, LONG), "0"),
+            mutable_option("active-defrag-cycle-us", Whole(0, 100_000), "500"),
+            mutable_option("dual-channel-replication-enabled", Switch, "no"),
+            mutable_option("io-threads-always-active", Switch, "no"),
+            mutable_option("lazyexpire-nested-arbitrary-keys", Switch, "yes"),
+            mutable_option("lookahead", Whole(1, INT), "16"),
+            mutable_option("max-new-connections-per-cycle", Whole(1, 1000), "10"),
+            mutable_option("max-new-tls-connections-per-cycle", Whole(1, 1000), "1"),
+            mutable_option("min-io-threads-avoid-copy-reply", Whole(0, INT), "7"),
+            mutable_option("min-string-size-avoid-copy-reply", Size(0, INT), "16384"),
+            mutable_option("min-string-size-avoid-copy-reply-threaded", Size(0, INT), "65536"),
+            immutable_option("mptcp", Switch, "no"),
+            mutable_option("prefetch-batch-max-size", Whole(0, 128), "16"),
+            mutable_option("repl-mptcp", Switch, "no"),
+            mutable_option("repl-rdb-channel", Switch, "no"),
+            mutable_option("replica-full-sync-buffer-limit", Size(0, LONG), "0"),
         ],
     },
-    Group {
+    IgnoredOptionGroup {
         why: "they only affect the speed and memory usage of the Redis search module",
         options: &[
-            live("search-fork-gc-clean-threshold", Whole(0, LONG), "100"),
-            live("search-fork-gc-retry-interval", Whole(1, LONG), "5"),
-            live("search-fork-gc-run-interval", Whole(1, LONG), "30"),
-            live("search-gc-scan-size", Whole(1, LONG), "100"),
-            live("search-max-doctablesize", Whole(1, LONG), "1000000"),
-            live("search-min-operation-workers", Whole(0, LONG), "4"),
-            live("search-union-iterator-heap", Whole(1, LONG), "20"),
-            live("search-vss-max-resize", Whole(0, LONG), "0"),
-            live("search-workers", Whole(0, LONG), "0"),
+            mutable_option("search-fork-gc-clean-threshold", Whole(0, LONG), "100"),
+            mutable_option("search-fork-gc-retry-interval", Whole(1, LONG), "5"),
+            mutable_option("search-fork-gc-run-interval", Whole(1, LONG), "30"),
+            mutable_option("search-gc-scan-size", Whole(1, LONG), "100"),
+            mutable_option("search-max-doctablesize", Whole(1, LONG), "1000000"),
+            mutable_option("search-min-operation-workers", Whole(0, LONG), "4"),
+            mutable_option("search-union-iterator-heap", Whole(1, LONG), "20"),
+            mutable_option("search-vss-max-resize", Whole(0, LONG), "0"),
+            mutable_option("search-workers", Whole(0, LONG), "0"),
         ],
     },
-    Group {
+    IgnoredOptionGroup {
         why: "they only affect the logging and statistics of Redis or Valkey",
         options: &[
-            live("cluster-compatibility-sample-ratio", Whole(0, 100), "0"),
-            live("debug-context", Text, ""),
-            fixed("enable-debug-assert", Switch, "no"),
-            live("hide-user-data-from-log", Switch, "yes"),
-            live("key-memory-histograms", Switch, "no"),
-            live("log-timestamp-format", Word(&["legacy", "iso8601", "milliseconds"]), "legacy"),
+            mutable_option("cluster-compatibility-sample-ratio", Whole(0, 100), "0"),
+            mutable_option("debug-context", Text, ""),
+            immutable_option("enable-debug-assert", Switch, "no"),
+            mutable_option("hide-user-data-from-log", Switch, "yes"),
+            mutable_option("key-memory-histograms", Switch, "no"),
+            mutable_option(
+                "log-timestamp-format",
+                Word(&["legacy", "iso8601", "milliseconds"]),
+                "legacy",
+            ),
         ],
     },
-    Group {
+    IgnoredOptionGroup {
         why: "an unreadable file aborts startup with an error that explains how to proceed",
         options: &[
-            live("aof-load-corrupt-tail-max-size", Size(0, LONG), "0"),
-            live("rdb-version-check", Word(&["strict", "relaxed"]), "strict"),
+            mutable_option("aof-load-corrupt-tail-max-size", Size(0, LONG), "0"),
+            mutable_option("rdb-version-check", Word(&["strict", "relaxed"]), "strict"),
         ],
     },
-    Group {
+    IgnoredOptionGroup {
         why: "they configure RDMA and certificate-based logins, which are not supported",
         options: &[
-            fixed("rdma-bind", Text, ""),
-            fixed("rdma-completion-vector", Whole(-1, INT), "-1"),
-            fixed("rdma-port", Word(&["0"]), "0"),
-            fixed("rdma-rx-size", Size(0, LONG), "1048576"),
-            live("tls-auth-clients-user", Word(&["off"]), "off"),
+            immutable_option("rdma-bind", Text, ""),
+            immutable_option("rdma-completion-vector", Whole(-1, INT), "-1"),
+            immutable_option("rdma-port", Word(&["0"]), "0"),
+            immutable_option("rdma-rx-size", Size(0, LONG), "1048576"),
+            mutable_option("tls-auth-clients-user", Word(&["off"]), "off"),
         ],
     },
-    Group {
+    IgnoredOptionGroup {
         why: "the server always identifies itself as Redis",
-        options: &[live("extended-redis-compatibility", Switch, "no")],
+        options: &[mutable_option("extended-redis-compatibility", Switch, "no")],
     },
-    Group {
+    IgnoredOptionGroup {
         why: "no command promises an order of hashed keys; a cursor is valid only for its store",
-        options: &[fixed("hash-seed", Text, "")],
+        options: &[immutable_option("hash-seed", Text, "")],
     },
-    Group {
+    IgnoredOptionGroup {
         why: "`SIGHUP` and `CONFIG SET` reload certificates",
-        options: &[live("tls-auto-reload-interval", Whole(0, INT), "0")],
+        options: &[mutable_option("tls-auto-reload-interval", Whole(0, INT), "0")],
     },
 ];

@@ -3,18 +3,18 @@
 use std::net::ToSocketAddrs;
 use std::path::{Path, PathBuf};
 
-use super::super::aliases::{FOLLOWS, alias};
+use super::super::aliases::{READ_ONLY_ALIAS, find_alias};
 use super::super::disk;
-use super::super::error::{Place, Problem};
-use super::super::refusal::Refusal;
-use super::super::setting::{Bounds, Reach, Secrecy, Setting, unknown};
+use super::super::error::{ConfigProblem, SettingOrigin};
+use super::super::refusal::InvalidValue;
+use super::super::setting::{Bounds, Mutability, Secrecy, Setting, unknown_setting};
 use super::super::table::Config;
 use super::super::types::UserLine;
 use super::super::units::parse_size;
 use super::arguments::{NO_SENTINEL, RedisArguments, split};
 use super::cluster::ClusterOptions;
-use super::options::option;
-use super::synonyms::usual_name;
+use super::options::find_option;
+use super::synonyms::canonical_name;
 
 /// Maximum nesting depth of `include` directives, which stops include cycles.
 const MAX_DEPTH: usize = 16;
@@ -33,14 +33,14 @@ const IGNORED: [&str; 4] = [
 ];
 
 /// Name prefixes of the options of the Redis 8 modules.
-const OF_MODULES: [&str; 4] = ["bf-", "cf-", "search-", "ts-"];
+const MODULE_OPTION_PREFIXES: [&str; 4] = ["bf-", "cf-", "search-", "ts-"];
 
 /// File names, without the `lib` prefix and extension, of the modules whose commands are built into
 /// this server.
 const BUILT_IN_MODULES: [&str; 3] = ["redisbloom", "redisearch", "rejson"];
 
 /// Settings that take several values on one line.
-pub(super) const SEVERAL: [&str; 7] = [
+pub(super) const MULTI_VALUE_DIRECTIVES: [&str; 7] = [
     "shutdown-on-sigint",
     "shutdown-on-sigterm",
     "bind",
@@ -52,7 +52,7 @@ pub(super) const SEVERAL: [&str; 7] = [
 
 /// Numeric settings for which Redis allows a wider range. Out-of-range values are clamped, because
 /// the nearest bound serves the same purpose.
-const NEAREST: [&str; 13] = [
+const CLAMPED_SETTINGS: [&str; 13] = [
     "acllog-max-len",
     "client-query-buffer-limit",
     "databases",
@@ -77,11 +77,11 @@ const NEVER_EMPTY: [&str; 2] = ["cluster-secret-file", "sentinel-password"];
 pub struct Directive {
     /// The option's name, followed by its values.
     pub words: Vec<String>,
-    pub place: Place,
+    pub place: SettingOrigin,
 }
 
 impl Directive {
-    pub fn new(words: &[&str], place: Place) -> Directive {
+    pub fn new(words: &[&str], place: SettingOrigin) -> Directive {
         Directive { words: words.iter().map(|word| (*word).to_owned()).collect(), place }
     }
 }
@@ -92,7 +92,7 @@ pub fn load(
     defaults: &[Directive],
     arguments: &RedisArguments,
     overrides: &[Directive],
-) -> Vec<Problem> {
+) -> Vec<ConfigProblem> {
     let start = &arguments.directory;
     let (base, problems, cluster) = Default::default();
     let mut loader = Loader { start, base, depth: 0, problems, cluster, config };
@@ -104,7 +104,7 @@ pub fn load(
     }
     loader.text(Path::new("standard input"), arguments.input.as_bytes());
     for option in &arguments.options {
-        loader.directive(option, Place::Flag(without_value(&option[0]).to_owned()));
+        loader.directive(option, SettingOrigin::Flag(without_value(&option[0]).to_owned()));
     }
     // Skip overrides that are already on the command line, where a shell may have expanded the same
     // variable.
@@ -129,7 +129,7 @@ struct Loader<'a> {
     /// soon as it reads that option.
     base: PathBuf,
     depth: usize,
-    problems: Vec<Problem>,
+    problems: Vec<ConfigProblem>,
     cluster: ClusterOptions,
 }
 
@@ -159,22 +159,22 @@ impl Loader<'_> {
             if line.is_empty() || line.starts_with(b"#") {
                 continue;
             }
-            let place = Place::File { path: path.to_owned(), line: number + 1, column: 1 };
+            let place = SettingOrigin::File { path: path.to_owned(), line: number + 1, column: 1 };
             match str::from_utf8(line).map_err(|_| NOT_UTF_8.to_owned()).and_then(split) {
                 Ok(words) => self.directive(&words, place),
                 Err(what) => {
-                    self.problems.push(Problem { place, setting: None, what, advice: None });
+                    self.problems.push(ConfigProblem { place, setting: None, what, advice: None });
                 }
             }
         }
     }
 
-    fn directive(&mut self, words: &[String], place: Place) {
-        let name = usual_name(without_value(&words[0])).to_ascii_lowercase();
+    fn directive(&mut self, words: &[String], place: SettingOrigin) {
+        let name = canonical_name(without_value(&words[0])).to_ascii_lowercase();
         let values: Vec<&str> = words[1..].iter().map(String::as_str).collect();
         let outcome = match (name.as_str(), &values[..]) {
             _ if words[0].contains('=') => Err("wrong number of arguments: write a space instead of `=`".into()),
-            (name, [""]) if NEVER_EMPTY.contains(&name) && !matches!(place, Place::File { .. }) => {
+            (name, [""]) if NEVER_EMPTY.contains(&name) && !matches!(place, SettingOrigin::File { .. }) => {
                 Err("must not be empty: set a value, or remove the option".into())
             }
             (name, _) if IGNORED.contains(&name) => Ok(()),
@@ -203,23 +203,27 @@ impl Loader<'_> {
                 "a certificate cannot log a client in: give the users passwords, and remove this line"
                     .into(),
             ),
-            (name, _) if is_of_module(name) => {
+            (name, _) if is_module_option(name) => {
                 Err("this is an option of a module, and modules cannot be loaded: remove this line".into())
             }
             _ => match self.assign(&name, &values, &place) {
                 Some(outcome) => outcome,
                 None => {
-                    self.problems.push(unknown(place, &name, |setting| setting.name.to_owned()));
+                    self.problems.push(unknown_setting(place, &name, |setting| setting.name.to_owned()));
                     return;
                 }
             },
         };
         if let Err(Refused { what, advice }) = outcome {
-            self.problems.push(Problem { place, setting: Some(name), what, advice });
+            self.problems.push(ConfigProblem { place, setting: Some(name), what, advice });
         }
     }
 
-    fn search_arguments(&mut self, arguments: &[&str], place: &Place) -> Result<(), Refused> {
+    fn search_arguments(
+        &mut self,
+        arguments: &[&str],
+        place: &SettingOrigin,
+    ) -> Result<(), Refused> {
         arguments.chunks(2).try_for_each(|pair| {
             let outcome = super::search_setting(pair[0].as_bytes())
                 .and_then(|name| self.assign(name, &pair[1..], place));
@@ -251,7 +255,7 @@ impl Loader<'_> {
         Ok(())
     }
 
-    fn user(&mut self, values: &[&str], place: &Place) -> Result<(), Refused> {
+    fn user(&mut self, values: &[&str], place: &SettingOrigin) -> Result<(), Refused> {
         let is_split = |word: &&str| {
             word.contains(|it: char| it.is_ascii_whitespace()) && !word.starts_with('(')
         };
@@ -259,7 +263,7 @@ impl Loader<'_> {
             return Err("a rule of a user contains a space: use an `aclfile`".into());
         }
         self.config.user.push(UserLine { line: values.join(" "), place: place.clone() });
-        self.config.origins.note("user", place.clone());
+        self.config.origins.record("user", place.clone());
         Ok(())
     }
 
@@ -269,12 +273,12 @@ impl Loader<'_> {
         &mut self,
         name: &str,
         values: &[&str],
-        place: &Place,
+        place: &SettingOrigin,
     ) -> Option<Result<(), Refused>> {
-        let setting = Setting::find(name).filter(|setting| setting.reach != Reach::FileOnly);
-        let option = option(name);
-        let takes_several =
-            SEVERAL.contains(&name) || option.is_some_and(|option| option.rule.takes_several());
+        let setting = Setting::find(name).filter(|setting| setting.reach != Mutability::FileOnly);
+        let option = find_option(name);
+        let takes_several = MULTI_VALUE_DIRECTIVES.contains(&name)
+            || option.is_some_and(|option| option.rule.takes_multiple_values());
         let text = match values {
             [text] => (*text).to_owned(),
             [_, ..] if takes_several => values.join(" "),
@@ -283,22 +287,27 @@ impl Loader<'_> {
         if let Some(setting) = setting {
             return Some(self.set(setting, &text, place));
         }
-        if let Some(alias) = alias(name) {
+        if let Some(alias) = find_alias(name) {
             let taken = (alias.amend)(self.config, &text);
-            if taken == Err(FOLLOWS) {
-                self.cluster.note(alias.name, text, place.clone());
+            if taken == Err(READ_ONLY_ALIAS) {
+                self.cluster.record(alias.name, text, place.clone());
                 return Some(Ok(()));
             }
-            self.config.origins.note(alias.of, place.clone());
-            return Some(taken.map_err(|refusal| refusal.for_client().as_str().into()));
+            self.config.origins.record(alias.of, place.clone());
+            return Some(taken.map_err(|refusal| refusal.client_message().as_str().into()));
         }
         let option = option?;
-        self.config.origins.note(option.name, place.clone());
+        self.config.origins.record(option.name, place.clone());
         let taken = option.rule.parse(&text).map(|value| self.config.redis.set(option, value));
-        Some(taken.map_err(|refusal| refusal.for_client().as_str().into()))
+        Some(taken.map_err(|refusal| refusal.client_message().as_str().into()))
     }
 
-    fn set(&mut self, setting: &'static Setting, text: &str, place: &Place) -> Result<(), Refused> {
+    fn set(
+        &mut self,
+        setting: &'static Setting,
+        text: &str,
+        place: &SettingOrigin,
+    ) -> Result<(), Refused> {
         let text = match setting.name {
             "bind" => addresses(text)?,
             "dir" => {
@@ -317,20 +326,22 @@ impl Loader<'_> {
             Err(refusal) => self.nearest(setting, &text).ok_or(refusal),
             taken => taken,
         };
-        let problem = |refusal: Refusal| {
+        let problem = |refusal: InvalidValue| {
             let shown = Some(text.as_str()).filter(|_| setting.secrecy == Secrecy::Plain);
-            let Problem { what, advice, .. } = setting.problem(Place::Default, shown, &refusal);
+            let ConfigProblem { what, advice, .. } =
+                setting.invalid_value_problem(SettingOrigin::Default, shown, &refusal);
             Refused { what, advice }
         };
         taken.map_err(problem)?;
-        self.config.origins.note(setting.name, place.clone());
+        self.config.origins.record(setting.name, place.clone());
         Ok(())
     }
 
     /// Clamps a number that Redis accepts but this server does not to the nearest bound, and
     /// records a message for the log.
     fn nearest(&mut self, setting: &Setting, text: &str) -> Option<()> {
-        let Bounds { least, most } = setting.bounds.filter(|_| NEAREST.contains(&setting.name))?;
+        let Bounds { least, most } =
+            setting.bounds.filter(|_| CLAMPED_SETTINGS.contains(&setting.name))?;
         let number = i64::try_from(parse_size(text)?).unwrap_or(i64::MAX);
         let bound = number.clamp(least, most);
         (setting.amend)(self.config, &bound.to_string(), setting.bounds).ok()?;
@@ -359,9 +370,9 @@ fn addresses(text: &str) -> Result<String, Refused> {
 
 /// Returns whether `name` is a module option. Known settings are excluded, because some share a
 /// prefix with the built-in modules.
-fn is_of_module(name: &str) -> bool {
-    let has_prefix = OF_MODULES.iter().any(|prefix| name.starts_with(prefix));
-    name.contains('.') || has_prefix && Setting::find(name).is_none() && option(name).is_none()
+fn is_module_option(name: &str) -> bool {
+    let has_prefix = MODULE_OPTION_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
+    name.contains('.') || has_prefix && Setting::find(name).is_none() && find_option(name).is_none()
 }
 
 fn is_built_in(module: &str) -> bool {

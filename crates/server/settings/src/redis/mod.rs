@@ -27,13 +27,13 @@ mod tests;
 use std::collections::BTreeMap;
 use std::fmt;
 
-pub use arguments::{NO_SENTINEL, RedisArguments, RedisCall};
+pub use arguments::{NO_SENTINEL, RedisArguments, RedisInvocation};
 pub use load::{Directive, load};
-pub use options::{RedisOption, groups, option, options};
-pub use restricted::{RESTRICTED, unmet};
-pub use rewrite::rewritten;
+pub use options::{RedisOption, find_option, ignored_option_groups, options};
+pub use restricted::{RESTRICTED, unsupported_values};
+pub use rewrite::rewrite_redis_conf;
 pub use search_module::{SEARCH_NAMES, search_setting};
-pub use synonyms::{SYNONYMS, usual_name};
+pub use synonyms::{SYNONYMS, canonical_name};
 
 /// The configured Redis options that have no equivalent setting here. Their values are private to
 /// this crate, because any option that has an effect belongs in `table.rs`.
@@ -59,12 +59,12 @@ impl RedisOptions {
     }
 
     /// Returns the names of the options that are set to a non-default value but have no effect.
-    pub fn without_effect(&self) -> impl Iterator<Item = &'static str> {
+    pub fn ignored_options(&self) -> impl Iterator<Item = &'static str> {
         options().filter(|option| self.get(option) != option.default).map(|option| option.name)
     }
 
     /// Returns the names of the options whose values differ from those in `other`.
-    pub(super) fn differing(&self, other: &RedisOptions) -> Vec<&'static str> {
+    pub(super) fn changed_option_names(&self, other: &RedisOptions) -> Vec<&'static str> {
         let differs = |option: &&RedisOption| self.get(option) != other.get(option);
         options().filter(differs).map(|option| option.name).collect()
     }

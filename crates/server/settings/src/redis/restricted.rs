@@ -1,13 +1,13 @@
 //! Redis options that can request behavior that this server does not implement. Such values are
 //! rejected both at startup and by `CONFIG SET`, while the default is always accepted.
 
-use super::super::check::Mismatch;
+use super::super::check::SettingConflict;
 use super::super::table::Config;
 use super::super::types::Switch::{No, Yes};
-use super::options::{INT, RedisOption, fixed, live};
-use super::rule::Rule::{Switch, Text, Whole, Word};
+use super::options::{INT, RedisOption, immutable_option, mutable_option};
+use super::rule::ValueRule::{Switch, Text, Whole, Word};
 
-pub struct Restricted {
+pub struct RestrictedOption {
     pub option: RedisOption,
     /// Returns whether the server already behaves as a given non-default value requests.
     holds: fn(&Config, &str) -> bool,
@@ -15,8 +15,12 @@ pub struct Restricted {
     pub advice: &'static str,
 }
 
-const fn only_default(option: RedisOption, what: &'static str, advice: &'static str) -> Restricted {
-    Restricted { option, holds: |_, _| false, what, advice }
+const fn only_default(
+    option: RedisOption,
+    what: &'static str,
+    advice: &'static str,
+) -> RestrictedOption {
+    RestrictedOption { option, holds: |_, _| false, what, advice }
 }
 
 /// Declares an option that must keep its default in a cluster. A standalone server ignores it, as
@@ -25,11 +29,11 @@ const fn only_default_in_cluster(
     option: RedisOption,
     what: &'static str,
     advice: &'static str,
-) -> Restricted {
-    Restricted { option, holds: |config, _| config.cluster == No, what, advice }
+) -> RestrictedOption {
+    RestrictedOption { option, holds: |config, _| config.cluster == No, what, advice }
 }
 
-const fn announced(option: RedisOption) -> Restricted {
+const fn announced(option: RedisOption) -> RestrictedOption {
     let holds = |config: &Config, value: &str| {
         let is_port = |port: u16| port.to_string() == value;
         match &config.announce_address {
@@ -39,43 +43,43 @@ const fn announced(option: RedisOption) -> Restricted {
         }
     };
     let what = "a node has one address for all clients, which it gets at its start";
-    Restricted { option, holds, what, advice: "set `announce-address` instead" }
+    RestrictedOption { option, holds, what, advice: "set `announce-address` instead" }
 }
 
 const REMOVE: &str = "remove the option";
 const SANDBOX: &str = "scripts never get the functions that can leave their sandbox";
 
-pub static RESTRICTED: &[Restricted] = &[
+pub static RESTRICTED: &[RestrictedOption] = &[
     only_default(
-        live("replica-read-only", Switch, "yes"),
+        mutable_option("replica-read-only", Switch, "yes"),
         "a replica takes no writes",
         "remove the option, and write to the primary",
     ),
     only_default(
-        live("import-mode", Switch, "no"),
+        mutable_option("import-mode", Switch, "no"),
         "expiry and eviction cannot be suspended",
         "remove the option, and copy the data with `REPLICAOF` or `aryavarth migrate`",
     ),
-    only_default(live("lua-enable-deprecated-api", Switch, "no"), SANDBOX, REMOVE),
-    only_default(live("lua-enable-insecure-api", Switch, "no"), SANDBOX, REMOVE),
+    only_default(mutable_option("lua-enable-deprecated-api", Switch, "no"), SANDBOX, REMOVE),
+    only_default(mutable_option("lua-enable-insecure-api", Switch, "no"), SANDBOX, REMOVE),
     only_default(
-        live("search-min-stem-len", Whole(2, INT), "4"),
+        mutable_option("search-min-stem-len", Whole(2, INT), "4"),
         "words are stemmed from four bytes on",
         REMOVE,
     ),
     only_default(
-        live("search-multi-text-slop", Whole(0, INT), "100"),
+        mutable_option("search-multi-text-slop", Whole(0, INT), "100"),
         "the texts of one field are 100 words apart",
         REMOVE,
     ),
-    Restricted {
-        option: live("locale-collate", Text, ""),
+    RestrictedOption {
+        option: mutable_option("locale-collate", Text, ""),
         holds: |_, locale| locale == "POSIX" || locale.split('.').next() == Some("C"),
         what: "`SORT` and scripts compare bytes, as in the locale C",
         advice: "remove the option, or set it to C",
     },
-    Restricted {
-        option: live("tls-ca-cert-dir", Text, ""),
+    RestrictedOption {
+        option: mutable_option("tls-ca-cert-dir", Text, ""),
         holds: |config, directory| {
             let uses_system = config.tls_replication == Yes && config.tls_ca_cert_file.is_none();
             !uses_system || directory.trim_end_matches('/') == "/etc/ssl/certs"
@@ -84,48 +88,48 @@ pub static RESTRICTED: &[Restricted] = &[
         advice: "put the certificates into `tls-ca-cert-file`",
     },
     only_default_in_cluster(
-        live("cluster-allow-reads-when-down", Switch, "no"),
+        mutable_option("cluster-allow-reads-when-down", Switch, "no"),
         "a shard without a majority answers no reads",
         REMOVE,
     ),
     only_default_in_cluster(
-        live("cluster-replica-no-failover", Switch, "no"),
+        mutable_option("cluster-replica-no-failover", Switch, "no"),
         "each replica of a shard may be elected",
         "remove the option, and set `leader-zone` to prefer some nodes",
     ),
-    Restricted {
-        option: fixed("cluster-databases", Whole(1, INT), "1"),
+    RestrictedOption {
+        option: immutable_option("cluster-databases", Whole(1, INT), "1"),
         holds: |config, count| {
             config.cluster == No || count.parse().is_ok_and(|count: u16| count <= config.databases)
         },
         what: "a cluster has as many databases as `databases` says, and at most 16",
         advice: "use fewer databases",
     },
-    Restricted {
-        option: live(
+    RestrictedOption {
+        option: mutable_option(
             "cluster-preferred-endpoint-type",
             Word(&["ip", "hostname", "unknown-endpoint"]),
             "ip",
         ),
         holds: |config, kind| {
-            let has_name = || !config.shown("cluster-announce-hostname").is_empty();
+            let has_name = || !config.display_value("cluster-announce-hostname").is_empty();
             config.cluster == No || kind == "hostname" && has_name()
         },
         what: "clients get the host that the node has announced at its start",
         advice: "start with `cluster-announce-hostname`, or remove the option",
     },
-    announced(live("cluster-announce-client-ipv4", Text, "")),
-    announced(live("cluster-announce-client-ipv6", Text, "")),
-    announced(live("cluster-announce-client-port", Whole(0, 65_535), "0")),
-    announced(live("cluster-announce-client-tls-port", Whole(0, 65_535), "0")),
-    announced(live("cluster-announce-tls-port", Whole(0, 65_535), "0")),
+    announced(mutable_option("cluster-announce-client-ipv4", Text, "")),
+    announced(mutable_option("cluster-announce-client-ipv6", Text, "")),
+    announced(mutable_option("cluster-announce-client-port", Whole(0, 65_535), "0")),
+    announced(mutable_option("cluster-announce-client-tls-port", Whole(0, 65_535), "0")),
+    announced(mutable_option("cluster-announce-tls-port", Whole(0, 65_535), "0")),
 ];
 
 /// Returns a conflict for each option whose value the server cannot honor.
-pub fn unmet(config: &Config) -> impl Iterator<Item = Mismatch> {
-    RESTRICTED.iter().filter_map(|Restricted { option, holds, what, advice }| {
+pub fn unsupported_values(config: &Config) -> impl Iterator<Item = SettingConflict> {
+    RESTRICTED.iter().filter_map(|RestrictedOption { option, holds, what, advice }| {
         let value = config.redis.get(option);
         let is_met = value == option.default || holds(config, value);
-        (!is_met).then_some(Mismatch { setting: option.name, what, advice })
+        (!is_met).then_some(SettingConflict { setting: option.name, what, advice })
     })
 }

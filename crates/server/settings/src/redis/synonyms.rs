@@ -31,7 +31,7 @@ pub const SYNONYMS: &[(&str, &str)] = &[
 ];
 
 /// Returns the canonical name for a synonym, ignoring case. Other names are returned unchanged.
-pub fn usual_name(name: &str) -> &str {
+pub fn canonical_name(name: &str) -> &str {
     let found = SYNONYMS.iter().find(|(synonym, _)| synonym.eq_ignore_ascii_case(name));
     found.map_or(name, |(_, usual)| usual)
 }

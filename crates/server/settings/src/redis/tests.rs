@@ -6,17 +6,18 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 
 use super::super::{
-    Config, LiveConfig, LogLevel, Place, Secret, Sources, Switch, Users, is_secret,
+    Config, ConfigSources, LiveConfig, LogLevel, Secret, SettingOrigin, Switch, UserRewrite,
+    is_secret,
 };
-use super::RedisCall;
+use super::RedisInvocation;
 
-fn call(words: &[&str]) -> Result<RedisCall, String> {
-    RedisCall::parse(words.iter().map(OsString::from))
+fn call(words: &[&str]) -> Result<RedisInvocation, String> {
+    RedisInvocation::parse(words.iter().map(OsString::from))
 }
 
-fn sources(words: &[&str]) -> Sources {
-    let Ok(RedisCall::Serve(arguments)) = call(words) else { panic!("{words:?}") };
-    Sources { redis: Some(arguments), ..Sources::default() }
+fn sources(words: &[&str]) -> ConfigSources {
+    let Ok(RedisInvocation::Serve(arguments)) = call(words) else { panic!("{words:?}") };
+    ConfigSources { redis: Some(arguments), ..ConfigSources::default() }
 }
 
 fn started(words: &[&str]) -> Config {
@@ -25,8 +26,8 @@ fn started(words: &[&str]) -> Config {
 
 fn error(words: &[&str]) -> String {
     match call(words) {
-        Ok(RedisCall::Serve(arguments)) => {
-            let sources = Sources { redis: Some(arguments), ..Sources::default() };
+        Ok(RedisInvocation::Serve(arguments)) => {
+            let sources = ConfigSources { redis: Some(arguments), ..ConfigSources::default() };
             Config::load(&sources).unwrap_err().to_string()
         }
         other => other.unwrap_err(),
@@ -34,7 +35,7 @@ fn error(words: &[&str]) -> String {
 }
 
 fn shown(config: &Config, name: &str) -> String {
-    config.shown(name)
+    config.display_value(name)
 }
 
 #[expect(clippy::disallowed_methods, reason = "the file of an operator")]
@@ -70,8 +71,8 @@ fn options_have_several_forms() {
     // An option without a value consumes the next argument, even if that starts with `--`.
     assert_eq!(started(&["--requirepass", "--secret"]).requirepass, Secret::new("--secret"));
     assert_eq!(started(&["--requirepass", ""]).requirepass, Secret::new(""));
-    assert_eq!(call(&["--version"]), Ok(RedisCall::Version));
-    assert_eq!(call(&["-h"]), Ok(RedisCall::Help));
+    assert_eq!(call(&["--version"]), Ok(RedisInvocation::Version));
+    assert_eq!(call(&["-h"]), Ok(RedisInvocation::Help));
 }
 
 #[test]
@@ -83,7 +84,7 @@ fn defaults_are_those_of_redis() {
     // Environment variables have lower precedence than the file and the command line.
     let environment = [("ARYAVARTH_PORT", "1"), ("ARYAVARTH_TIMEOUT", "9")];
     let environment = environment.map(|(name, value)| (name.into(), value.into())).to_vec();
-    let config = Config::load(&Sources { environment, ..sources(&["--port", "2"]) }).unwrap();
+    let config = Config::load(&ConfigSources { environment, ..sources(&["--port", "2"]) }).unwrap();
     assert_eq!((config.port, config.timeout.0), (2, 9));
 }
 
@@ -105,11 +106,11 @@ fn a_password_is_never_changed_silently() {
     std::fs::write(&path, b"# caf\xe9\nrequirepass caf\xc3\xa9\xc2\xa0\r\n").unwrap();
     assert_eq!(started(&file).requirepass, Secret::new("caf\u{e9}\u{a0}"));
     let words = [b"--requirepass".to_vec(), b"hunter\xe9".to_vec()].map(OsString::from_vec);
-    assert_eq!(RedisCall::parse(words).unwrap_err(), "argument 2 is not UTF-8");
+    assert_eq!(RedisInvocation::parse(words).unwrap_err(), "argument 2 is not UTF-8");
 }
 
 #[test]
-fn a_file_of_redis_is_understood_whole() {
+fn a_complete_redis_conf_is_parsed() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name);
     write(&path("b.conf"), "maxmemory 100mb\n");
@@ -179,12 +180,12 @@ fn the_names_of_valkey_mean_the_same_everywhere() {
     live.set(&pairs, |_| Ok(())).unwrap();
     assert_eq!((get("masterauth"), get("slowlog-max-len")), ("b".to_owned(), "7".to_owned()));
     assert!(is_secret(b"primaryauth"));
-    live.rewrite(&Users::Keep).unwrap();
+    live.rewrite(&UserRewrite::Keep).unwrap();
     assert_eq!(read(&path).matches("auth").count(), 1, "{}", read(&path));
 }
 
 #[test]
-fn an_empty_word_names_no_file() {
+fn an_empty_file_argument_is_ignored() {
     assert_eq!(started(&["", "--port", "7"]).port, 7);
 }
 
@@ -194,7 +195,7 @@ fn built_in_modules_need_no_file() {
         assert_eq!(started(&["--loadmodule", file, "--port", "7"]).port, 7);
     }
     let config = started(&["--loadmodule", "redisearch.so", "MINPREFIX", "1", "workers", "4"]);
-    assert_eq!((config.search_min_prefix, &*config.shown("search-workers")), (1, "4"));
+    assert_eq!((config.search_min_prefix, &*config.display_value("search-workers")), (1, "4"));
     for wrong in ["EXTLOAD", "MINPREFIX"] {
         assert!(error(&["--loadmodule", "redisearch.so", wrong]).contains(wrong));
     }
@@ -202,7 +203,7 @@ fn built_in_modules_need_no_file() {
 }
 
 #[test]
-fn what_this_server_lacks_ends_the_start() {
+fn unsupported_options_fail_at_startup() {
     for (words, text) in [
         (&["--loadmodule", "/a.so"][..], "--loadmodule: loadmodule: modules cannot be loaded"),
         (&["--replicaof", "host", "x"], "Invalid master port"),
@@ -242,8 +243,8 @@ fn options_without_effect_are_named_and_kept() {
         "--daemonize",
         "yes",
     ]);
-    assert_eq!(config.redis.without_effect().collect::<Vec<_>>(), ["activedefrag", "hz"]);
-    let live = LiveConfig::new(config, &Sources::default());
+    assert_eq!(config.redis.ignored_options().collect::<Vec<_>>(), ["activedefrag", "hz"]);
+    let live = LiveConfig::new(config, &ConfigSources::default());
     let set =
         |name: &str, value: &str| live.set(&[(name.as_bytes(), value.as_bytes())], |_| Ok(()));
     let get = |name: &str| live.get(&[name.as_bytes()], |_, _| false).swap_remove(0).1;
@@ -280,7 +281,7 @@ fn options_without_effect_are_named_and_kept() {
 }
 
 #[test]
-fn rewriting_keeps_the_format_and_what_was_there() {
+fn rewriting_preserves_the_format_and_unchanged_lines() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("redis.conf");
     write(&path, "# mine\nsave 900 1\nport 7000\nsave 60 5\nslave-priority 5\nuser bob off\n");
@@ -295,7 +296,7 @@ fn rewriting_keeps_the_format_and_what_was_there() {
         (b"activedefrag", b"yes"),
     ];
     live.set(&pairs, |_| Ok(())).unwrap();
-    live.rewrite(&Users::Replace(vec!["eve on".to_owned()])).unwrap();
+    live.rewrite(&UserRewrite::Replace(vec!["eve on".to_owned()])).unwrap();
     assert_eq!(
         read(&path),
         "# mine\nsave 30 1\nport 7000\nreplica-priority 7\nuser eve on\n# Generated by CONFIG REWRITE\n\
@@ -303,7 +304,7 @@ fn rewriting_keeps_the_format_and_what_was_there() {
     );
     let again = Config::load(&sources).unwrap();
     assert_eq!((again.requirepass.reveal(), again.timeout.0), (Some("a \"b"), 5));
-    assert!(matches!(again.place_of("timeout"), Place::File { line: 10, .. }));
+    assert!(matches!(again.origin_of("timeout"), SettingOrigin::File { line: 10, .. }));
 }
 
 #[test]
@@ -311,11 +312,11 @@ fn a_file_in_toml_keeps_options_of_redis() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("a.toml");
     write(&path, "hz = 20\nactivedefrag = true\n");
-    let sources = Sources { file: Some(path.clone()), ..Sources::default() };
+    let sources = ConfigSources { file: Some(path.clone()), ..ConfigSources::default() };
     let live = LiveConfig::new(Config::load(&sources).unwrap(), &sources);
-    assert_eq!(shown(&live.current(), "activedefrag"), "yes");
+    assert_eq!(shown(&live.snapshot(), "activedefrag"), "yes");
     live.set(&[(b"hz", b"30")], |_| Ok(())).unwrap();
-    live.rewrite(&Users::Keep).unwrap();
+    live.rewrite(&UserRewrite::Keep).unwrap();
     assert_eq!(read(&path), "hz = \"30\"\nactivedefrag = true\n");
     assert_eq!(shown(&Config::load(&sources).unwrap(), "hz"), "30");
 }

@@ -2,8 +2,8 @@
 
 use std::ffi::OsString;
 
-use super::super::redis::{RESTRICTED, groups};
-use super::super::{Config, LiveConfig, RedisCall, Setting, Sources};
+use super::super::redis::{RESTRICTED, ignored_option_groups};
+use super::super::{Config, ConfigSources, LiveConfig, RedisInvocation, Setting};
 use super::Scratch;
 
 /// Redis options that are honored. The server's tests cover the effect of each.
@@ -39,18 +39,18 @@ const REFUSED: [(&str, &str, &str); 20] = [
 ];
 
 fn start(line: &str) -> Result<Config, String> {
-    let call = RedisCall::parse(line.split_whitespace().map(OsString::from));
-    let Ok(RedisCall::Serve(arguments)) = call else { panic!("{line}") };
-    Config::load(&Sources { redis: Some(arguments), ..Sources::default() })
+    let call = RedisInvocation::parse(line.split_whitespace().map(OsString::from));
+    let Ok(RedisInvocation::Serve(arguments)) = call else { panic!("{line}") };
+    Config::load(&ConfigSources { redis: Some(arguments), ..ConfigSources::default() })
         .map_err(|it| it.to_string())
 }
 
 #[test]
-fn what_is_not_obeyed_is_refused_at_the_start_and_later() {
+fn unsupported_values_are_rejected_at_startup_and_at_runtime() {
     for (others, name, value) in REFUSED {
         let error = start(&format!("{others} --{name} {value}")).unwrap_err();
         assert!(error.contains(name), "{error}");
-        let live = LiveConfig::new(start(others).unwrap(), &Sources::default());
+        let live = LiveConfig::new(start(others).unwrap(), &ConfigSources::default());
         let error = live.set(&[(name.as_bytes(), value.as_bytes())], |_| Ok(())).unwrap_err();
         assert!(error.to_string().contains(name), "{error}");
     }
@@ -67,7 +67,7 @@ fn what_is_not_obeyed_is_refused_at_the_start_and_later() {
 }
 
 #[test]
-fn a_value_that_holds_is_accepted() {
+fn a_value_that_the_server_honors_is_accepted() {
     for line in [
         "--locale-collate C.UTF-8 --tls-ca-cert-dir /own --notify-keyspace-events Ea",
         "--cluster-replica-no-failover yes --cluster-announce-port 7 --tls-cluster yes",
@@ -93,7 +93,7 @@ fn a_node_announces_the_address_that_redis_would() {
         ("--cluster-announce-ip 10.0.0.1 --announce-address b:9", "b:9"),
     ] {
         assert_eq!(
-            start(&format!("{options} {CLUSTER}")).unwrap().shown("announce-address"),
+            start(&format!("{options} {CLUSTER}")).unwrap().display_value("announce-address"),
             address
         );
     }
@@ -104,7 +104,8 @@ fn a_node_announces_the_address_that_redis_would() {
 /// or `restricted.rs`.
 #[test]
 fn only_reviewed_options_are_ignored() {
-    let ignored: Vec<&str> = groups().flat_map(|it| it.options).map(|it| it.name).collect();
+    let ignored: Vec<&str> =
+        ignored_option_groups().flat_map(|it| it.options).map(|it| it.name).collect();
     let reviewed: Vec<&str> = include_str!("ignored.txt").lines().collect();
     for name in &ignored {
         assert!(reviewed.contains(name), "{name} is ignored without a review");

@@ -8,16 +8,16 @@ use std::time::Duration;
 use aryavarth::Durability;
 
 use super::super::{
-    Absence, BindAddress, Bytes, ClientCertificates, Config, FileMode, LogFormat, LogLevel, Place,
-    Seconds, Share, Span, Switch, TlsVersion,
+    BindAddress, Bytes, ClientCertificates, Config, FileMode, LogFormat, LogLevel, OnUnavailable,
+    Seconds, SettingOrigin, SizeOrPercent, Switch, TimeSpan, TlsVersion,
 };
 use super::{Scratch, differing, errors_of, from};
 
 #[test]
-fn nothing_given_is_the_default() {
+fn empty_sources_give_the_defaults() {
     let config = Config::load(&from(&[("HOME", "/root"), ("PATH", "")], &[])).unwrap();
     assert_eq!(differing(&config, &Config::default()), Vec::<&str>::new());
-    assert_eq!(config.place_of("port"), Place::Default);
+    assert_eq!(config.origin_of("port"), SettingOrigin::Default);
 }
 
 #[test]
@@ -74,9 +74,9 @@ fn a_file_gives_every_kind_of_value() {
     assert_eq!(
         config.bind,
         [
-            BindAddress { address: "10.0.0.1".parse().unwrap(), absence: Absence::Skipped },
-            BindAddress { address: any, absence: Absence::Fails },
-            BindAddress { address: local, absence: Absence::Fails },
+            BindAddress { address: "10.0.0.1".parse().unwrap(), absence: OnUnavailable::Skipped },
+            BindAddress { address: any, absence: OnUnavailable::Fails },
+            BindAddress { address: local, absence: OnUnavailable::Fails },
         ]
     );
     assert_eq!((config.port, config.tls_port, config.timeout), (7000, 0, Seconds(30)));
@@ -85,19 +85,19 @@ fn a_file_gives_every_kind_of_value() {
     assert_eq!(config.unixsocketperm, FileMode(0o700));
     assert_eq!(config.requirepass.reveal(), Some("hunter2"));
     assert_eq!(config.user[1].line, "bob off");
-    assert!(matches!(config.user[1].place, Place::File { line: 10, column: 41, .. }));
+    assert!(matches!(config.user[1].place, SettingOrigin::File { line: 10, column: 41, .. }));
     assert_eq!(config.tls_auth_clients, ClientCertificates::Optional);
     assert_eq!(config.tls_protocols, [TlsVersion::V13]);
-    assert_eq!(config.auth_timeout, Span(Duration::from_secs(5)));
+    assert_eq!(config.auth_timeout, TimeSpan(Duration::from_secs(5)));
     assert_eq!(config.proto_max_bulk_len, Bytes(1 << 30));
-    assert_eq!(config.maxmemory_clients, Share::Size(Bytes(1_000_000)));
+    assert_eq!(config.maxmemory_clients, SizeOrPercent::Size(Bytes(1_000_000)));
     assert_eq!(config.client_output_buffer_limit.normal.hard, 1 << 20);
     assert_eq!(config.dir, PathBuf::from("/var/lib/aryavarth"));
     assert_eq!(config.durability, Durability::Interval(Duration::from_millis(100)));
     assert_eq!((config.admin_address, config.log_level), (None, LogLevel::Debug));
     assert_eq!(config.log_format, LogFormat::Json);
-    assert_eq!(config.slowlog_log_slower_than.from_zero(), None);
-    assert!(matches!(config.place_of("port"), Place::File { line: 3, column: 9, .. }));
+    assert_eq!(config.slowlog_log_slower_than.non_negative(), None);
+    assert!(matches!(config.origin_of("port"), SettingOrigin::File { line: 3, column: 9, .. }));
 }
 
 #[test]
@@ -111,8 +111,11 @@ fn flags_override_the_environment_which_overrides_the_file() {
     let config = Config::load(&sources).unwrap();
     assert_eq!((config.port, config.maxclients, config.timeout), (1, 2, Seconds(3)));
     assert_eq!(config.dir, PathBuf::from("/d"));
-    assert_eq!(config.place_of("maxclients"), Place::Variable("ARYAVARTH_MAXCLIENTS".to_owned()));
-    assert_eq!(config.place_of("timeout"), Place::Flag("timeout".to_owned()));
+    assert_eq!(
+        config.origin_of("maxclients"),
+        SettingOrigin::Variable("ARYAVARTH_MAXCLIENTS".to_owned())
+    );
+    assert_eq!(config.origin_of("timeout"), SettingOrigin::Flag("timeout".to_owned()));
 }
 
 #[test]
@@ -189,7 +192,7 @@ fn values_of_the_wrong_type_are_refused() {
 }
 
 #[test]
-fn values_that_mean_nothing_are_refused() {
+fn malformed_values_are_rejected() {
     for (line, what) in [
         ("bind = [\"localhost\"]", "`localhost` is not an IP address"),
         ("dir = \"\"", "empty"),
@@ -227,7 +230,7 @@ fn values_that_mean_nothing_are_refused() {
 }
 
 #[test]
-fn names_have_one_spelling_and_slips_are_explained() {
+fn misspelled_names_are_rejected_with_a_suggestion() {
     for (line, what) in [
         ("MAXCLIENTS = 1", "did you mean `maxclients`?"),
         ("tls_port = 1", "did you mean `tls-port`?"),
@@ -245,7 +248,7 @@ fn names_have_one_spelling_and_slips_are_explained() {
 }
 
 #[test]
-fn lines_that_are_no_toml_are_reported_one_by_one_among_the_rest() {
+fn each_toml_syntax_error_is_reported_with_the_other_errors() {
     let message = errors_of(
         "port = 1\nmaxclients 100\ntimeout = \nprot = 4\nport = 2\nsave é\n\nlog-level = 'x'\n[a\n",
     );
@@ -272,7 +275,8 @@ fn files_that_cannot_be_read_are_named() {
     let scratch = Scratch::new("");
     scratch.write(b"port = 1\nrequirepass = \"\xff\"\n");
     assert_eq!(scratch.errors(), "a.toml:2:16: the bytes here are not UTF-8");
-    let missing = super::Sources { file: Some(scratch.path().join("x")), ..Default::default() };
+    let missing =
+        super::ConfigSources { file: Some(scratch.path().join("x")), ..Default::default() };
     let message = Config::load(&missing).unwrap_err().to_string();
     assert!(message.contains("a.toml/x: cannot be read: "), "{message}");
 }
@@ -296,7 +300,7 @@ fn variables_have_one_spelling_too() {
 }
 
 #[test]
-fn what_is_for_the_client_is_passed_over() {
+fn client_variables_are_ignored() {
     let variables = ["ARYAVARTH_ADDR", "ARYAVARTH_FROM_PASSWORD", "ARYAVARTH_PEERS_SERVICE_HOST"];
     let config = Config::load(&from(&variables.map(|name| (name, "x")), &[])).unwrap();
     assert_eq!(differing(&config, &Config::default()), Vec::<&str>::new());
@@ -305,7 +309,7 @@ fn what_is_for_the_client_is_passed_over() {
 }
 
 #[test]
-fn secrets_are_in_no_error() {
+fn errors_never_contain_secrets() {
     let message = errors_of("requirepass = 12345\nuser = 67890\n");
     assert!(!message.contains("12345") && !message.contains("67890"), "{message}");
     assert!(message.contains("requirepass: a number is not allowed here"), "{message}");
@@ -315,7 +319,7 @@ fn secrets_are_in_no_error() {
 }
 
 #[test]
-fn settings_must_go_together() {
+fn conflicting_settings_are_rejected() {
     for (text, what) in [
         ("port = 0", "a.toml:1:1: port: there is no address to listen on"),
         ("bind = []", "by default: port: there is no address to listen on"),
@@ -342,7 +346,7 @@ fn settings_must_go_together() {
 }
 
 #[test]
-fn lists_are_words_outside_the_file() {
+fn lists_are_space_separated_in_flags() {
     let flags = [("bind", "127.0.0.1  -::1"), ("tls-protocols", "TLSv1.3 TLSv1.2")];
     let config = Config::load(&from(&[], &flags)).unwrap();
     assert_eq!(differing(&config, &Config::default()), Vec::<&str>::new());
@@ -350,7 +354,7 @@ fn lists_are_words_outside_the_file() {
 
 /// Kubernetes injects these variables into every pod if a service is named `aryavarth`.
 #[test]
-fn variables_of_kubernetes_are_passed_over() {
+fn kubernetes_service_variables_are_ignored() {
     let url = "tcp://10.96.0.7:6379";
     let variables = [
         ("ARYAVARTH_SERVICE_HOST", "10.96.0.7"),

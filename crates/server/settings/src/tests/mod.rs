@@ -11,7 +11,7 @@ mod table;
 
 use std::path::{Path, PathBuf};
 
-use super::{Config, ConfigError, LiveConfig, Sources};
+use super::{Config, ConfigError, ConfigSources, LiveConfig};
 
 /// A configuration file in its own temporary directory.
 struct Scratch {
@@ -39,8 +39,8 @@ impl Scratch {
         String::from_utf8(std::fs::read(self.path()).unwrap()).unwrap()
     }
 
-    fn sources(&self) -> Sources {
-        Sources { file: Some(self.path()), ..Sources::default() }
+    fn sources(&self) -> ConfigSources {
+        ConfigSources { file: Some(self.path()), ..ConfigSources::default() }
     }
 
     fn load(&self) -> Result<Config, ConfigError> {
@@ -63,10 +63,14 @@ fn errors_of(text: &str) -> String {
     Scratch::new(text).errors()
 }
 
-fn from(environment: &[(&str, &str)], flags: &[(&str, &str)]) -> Sources {
+fn from(environment: &[(&str, &str)], flags: &[(&str, &str)]) -> ConfigSources {
     let environment = environment.iter().map(|(name, value)| (name.into(), value.into()));
     let flags = flags.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-    Sources { environment: environment.collect(), flags: flags.collect(), ..Sources::default() }
+    ConfigSources {
+        environment: environment.collect(),
+        flags: flags.collect(),
+        ..ConfigSources::default()
+    }
 }
 
 /// Returns the names of the settings that differ between two configurations.

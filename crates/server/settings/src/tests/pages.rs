@@ -1,7 +1,7 @@
 //! Checks that the generated settings documentation is up to date. Run `UPDATE=1 cargo test` to
 //! regenerate it.
 
-use super::super::{Config, SETTINGS, commented_file, documentation};
+use super::super::{Config, SETTINGS, render_settings_reference, sample_config_file};
 use super::{Scratch, differing, in_repository};
 
 #[expect(clippy::disallowed_methods, reason = "the files of the repository")]
@@ -18,17 +18,17 @@ fn agrees(path: &str, text: &str) {
 
 #[test]
 fn the_page_is_fresh() {
-    agrees("docs/configuration.md", &documentation());
+    agrees("docs/configuration.md", &render_settings_reference());
 }
 
 #[test]
 fn the_file_is_fresh() {
-    agrees("deploy/aryavarth.toml", &commented_file());
+    agrees("deploy/aryavarth.toml", &sample_config_file());
 }
 
 #[test]
-fn the_file_says_the_defaults() {
-    let lines = commented_file();
+fn the_sample_file_lists_the_defaults() {
+    let lines = sample_config_file();
     let settings: Vec<&str> = lines
         .lines()
         .filter_map(|line| {

@@ -2,7 +2,7 @@
 //! with an error that names the source.
 
 use self::Outcome::{Fails, Has};
-use crate::{Config, RedisCall, Setting, Sources};
+use crate::{Config, ConfigSources, RedisInvocation, Setting};
 
 enum Outcome {
     /// Startup succeeds, and the named setting has the given value.
@@ -141,8 +141,10 @@ fn load(variables: &str, options: &str) -> Result<Config, String> {
     let pairs = variables.split(';').filter_map(|pair| pair.split_once('='));
     let environment = pairs.map(|(name, value)| (name.into(), value.into())).collect();
     let words = options.split_whitespace().map(|word| word.replace("''", "").into());
-    let Ok(RedisCall::Serve(arguments)) = RedisCall::parse(words) else { panic!("{options}") };
-    let sources = Sources { environment, redis: Some(arguments), ..Sources::default() };
+    let Ok(RedisInvocation::Serve(arguments)) = RedisInvocation::parse(words) else {
+        panic!("{options}")
+    };
+    let sources = ConfigSources { environment, redis: Some(arguments), ..ConfigSources::default() };
     Config::load(&sources).map_err(|error| error.to_string())
 }
 
@@ -151,7 +153,7 @@ fn shown(config: &Config, name: &str) -> String {
     match Setting::find(name) {
         Some(setting) => (setting.show)(config),
         None if name == "removed" => removed.collect::<Vec<_>>().join(" "),
-        None => config.shown(name),
+        None => config.display_value(name),
     }
 }
 

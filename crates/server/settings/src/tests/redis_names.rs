@@ -1,6 +1,6 @@
 //! Checks that `CONFIG` recognizes every setting name of Redis 7.2.
 
-use super::super::{Config, EnabledFor, LiveConfig, Seconds, Sources, Switch};
+use super::super::{Config, ConfigSources, EnabledFor, LiveConfig, Seconds, Switch};
 use super::{Scratch, from};
 
 /// The names that Redis 7.2 returns for `CONFIG GET *`.
@@ -54,7 +54,7 @@ const NAMES: &str = "\
     zset-max-ziplist-value";
 
 fn live() -> LiveConfig {
-    LiveConfig::new(Config::default(), &Sources::default())
+    LiveConfig::new(Config::default(), &ConfigSources::default())
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn get_answers_for_every_name() {
 }
 
 #[test]
-fn every_value_may_be_set_to_what_it_is() {
+fn every_setting_accepts_its_current_value() {
     let live = live();
     let all = live.get(&[b"*"], |_, _| true);
     assert!(all.len() >= NAMES.split_whitespace().count());
@@ -94,11 +94,14 @@ fn toml_may_have_the_settings_of_redis_with_or_without_quotes() {
 #[test]
 fn a_default_that_the_operator_repeats_counts_as_given() {
     let live = live();
-    assert!(live.current().given_appendonly().is_none() && live.current().given_save().is_none());
+    assert!(
+        live.snapshot().explicit_appendonly().is_none()
+            && live.snapshot().explicit_save().is_none()
+    );
     live.set(&[(b"appendonly", b"yes"), (b"save", b"")], |_| Ok(())).unwrap();
     let started = Config::load(&from(&[("ARYAVARTH_APPENDONLY", "yes")], &[("save", "")])).unwrap();
-    for config in [&*live.current(), &started] {
-        assert_eq!(config.given_appendonly(), Some(Switch::Yes));
-        assert!(config.given_save().unwrap().is_empty());
+    for config in [&*live.snapshot(), &started] {
+        assert_eq!(config.explicit_appendonly(), Some(Switch::Yes));
+        assert!(config.explicit_save().unwrap().is_empty());
     }
 }

@@ -6,16 +6,16 @@ use std::time::Duration;
 use aryavarth::Durability;
 
 use super::super::{
-    Changes, Config, Declined, LiveConfig, LogLevel, Place, Reach, SETTINGS, SetError, Sources,
-    is_secret,
+    ChangeRejected, Config, ConfigChanges, ConfigSources, LiveConfig, LogLevel, Mutability,
+    SETTINGS, SetError, SettingOrigin, is_secret,
 };
 use super::Scratch;
 
 fn live() -> LiveConfig {
-    LiveConfig::new(Config::default(), &Sources::default())
+    LiveConfig::new(Config::default(), &ConfigSources::default())
 }
 
-fn set(live: &LiveConfig, pairs: &[(&str, &str)]) -> Result<Changes, SetError> {
+fn set(live: &LiveConfig, pairs: &[(&str, &str)]) -> Result<ConfigChanges, SetError> {
     let pairs: Vec<_> =
         pairs.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes())).collect();
     live.set(&pairs, |_| Ok(()))
@@ -39,14 +39,14 @@ fn prefix(pattern: &[u8], name: &[u8]) -> bool {
 
 #[test]
 fn the_memory_of_clients_may_be_a_part_of_maxmemory() {
-    let live = LiveConfig::new(Config::default(), &Sources::default());
+    let live = LiveConfig::new(Config::default(), &ConfigSources::default());
     set(&live, &[("maxmemory", "200mb"), ("maxmemory-clients", "5%")]).unwrap();
-    assert_eq!(live.hot().clients_memory(), Some(10 << 20));
+    assert_eq!(live.hot_settings().max_client_memory(), Some(10 << 20));
     set(&live, &[("maxmemory", "100mb")]).unwrap();
-    assert_eq!(live.hot().clients_memory(), Some(5 << 20));
+    assert_eq!(live.hot_settings().max_client_memory(), Some(5 << 20));
     assert_eq!(live.get(&[b"maxmemory-clients"], |_, _| false)[0].1, "5%");
     set(&live, &[("maxmemory", "0")]).unwrap();
-    assert_eq!(live.hot().clients_memory(), None);
+    assert_eq!(live.hot_settings().max_client_memory(), None);
     assert!(set(&live, &[("maxmemory-clients", "101%")]).is_err());
 }
 
@@ -98,18 +98,18 @@ fn set_changes_what_may_change() {
     let changes = changes.unwrap();
     assert_eq!(changes.names, ["timeout", "maxclients"]);
     assert_eq!(changes.set, ["maxclients", "timeout", "tcp-keepalive"]);
-    assert!(changes.differ(|config| config.timeout));
-    assert!(changes.differ(|config| (config.port, config.maxclients)));
-    assert!(!changes.differ(|config| config.tcp_keepalive));
+    assert!(changes.has_changed(|config| config.timeout));
+    assert!(changes.has_changed(|config| (config.port, config.maxclients)));
+    assert!(!changes.has_changed(|config| config.tcp_keepalive));
     assert_eq!((changes.before.maxclients, changes.after.maxclients), (10_000, 5));
-    assert_eq!(live.current().maxclients, 5);
-    assert_eq!(live.current().place_of("timeout"), Place::Client);
-    assert_eq!(live.hot().max_clients(), 5);
-    assert_eq!(live.hot().timeout(), Some(Duration::from_secs(7)));
+    assert_eq!(live.snapshot().maxclients, 5);
+    assert_eq!(live.snapshot().origin_of("timeout"), SettingOrigin::Client);
+    assert_eq!(live.hot_settings().max_clients(), 5);
+    assert_eq!(live.hot_settings().idle_timeout(), Some(Duration::from_secs(7)));
 }
 
 #[test]
-fn set_refuses_in_the_words_of_redis() {
+fn set_errors_match_redis() {
     let live = live();
     for (name, value, why) in [
         ("maxclients", "0", "argument must be between 1 and 1000000 inclusive"),
@@ -183,21 +183,21 @@ fn set_changes_all_or_nothing() {
     let live = live();
     let pairs = [("maxclients", "5"), ("timeout", "x")];
     assert!(message(&live, &pairs).contains("'timeout'"));
-    assert_eq!((live.current().maxclients, live.hot().max_clients()), (10_000, 10_000));
+    assert_eq!((live.snapshot().maxclients, live.hot_settings().max_clients()), (10_000, 10_000));
 
-    let decline = |changes: &Changes| {
+    let decline = |changes: &ConfigChanges| {
         assert_eq!((changes.after.maxclients, changes.after.timeout.0), (5, 6));
-        Err(Declined { setting: "maxclients", why: "too few files".to_owned() })
+        Err(ChangeRejected { setting: "maxclients", why: "too few files".to_owned() })
     };
     let declined = live.set(&[(b"timeout", b"6"), (b"MaxClients", b"5")], decline).unwrap_err();
     let text = "ERR CONFIG SET failed (possibly related to argument 'MaxClients') - too few files";
     assert_eq!(declined.to_string(), text);
-    assert_eq!((live.current().maxclients, live.hot().max_clients()), (10_000, 10_000));
-    assert_eq!(live.current().timeout.0, 0);
+    assert_eq!((live.snapshot().maxclients, live.hot_settings().max_clients()), (10_000, 10_000));
+    assert_eq!(live.snapshot().timeout.0, 0);
 }
 
 #[test]
-fn set_looks_whether_settings_go_together() {
+fn set_rejects_conflicting_settings() {
     let scratch = Scratch::new(
         "tls-port = 1\ntls-key-file = 'k'\ntls-cert-file = 'c'\ntls-auth-clients = 'no'\n",
     );
@@ -213,10 +213,10 @@ fn set_looks_whether_settings_go_together() {
 }
 
 #[test]
-fn names_of_redis_show_and_set_ours() {
+fn redis_aliases_get_and_set_native_settings() {
     let live = live();
     set(&live, &[("appendfsync", "everysec")]).unwrap();
-    assert_eq!(live.current().durability, Durability::Interval(Duration::from_secs(1)));
+    assert_eq!(live.snapshot().durability, Durability::Interval(Duration::from_secs(1)));
     assert_eq!(shown(&live, "durability"), "interval:1s");
     set(&live, &[("durability", "interval:5ms")]).unwrap();
     assert_eq!(shown(&live, "appendfsync"), "everysec");
@@ -235,26 +235,26 @@ fn names_of_redis_show_and_set_ours() {
         ("trace", LogLevel::Trace, "debug"),
     ] {
         set(&live, &[("loglevel", word)]).unwrap();
-        assert_eq!(live.current().log_level, level);
+        assert_eq!(live.snapshot().log_level, level);
         assert_eq!(shown(&live, "loglevel"), back);
     }
 }
 
 #[test]
-fn classes_of_clients_that_there_are_not_are_passed_over() {
+fn unsupported_client_classes_are_ignored() {
     let live = live();
     let name = "client-output-buffer-limit";
     set(&live, &[(name, "replica 1 1 1 pubsub 2 2 2")]).unwrap();
     assert_eq!(shown(&live, name), "normal 0 0 0 pubsub 2 2 2");
     set(&live, &[(name, "slave 1 1 1 NORMAL 1mb 2kb 3")]).unwrap();
     assert_eq!(shown(&live, name), "normal 1048576 2048 3 pubsub 2 2 2");
-    let limits = live.current().client_output_buffer_limit;
-    assert_eq!(live.hot().output_limit(), limits.normal);
-    assert_eq!(live.hot().subscriber_output_limit(), limits.pubsub);
+    let limits = live.snapshot().client_output_buffer_limit;
+    assert_eq!(live.hot_settings().output_limit(), limits.normal);
+    assert_eq!(live.hot_settings().subscriber_output_limit(), limits.pubsub);
 }
 
 #[test]
-fn what_is_read_often_follows() {
+fn hot_settings_track_config_set() {
     let live = live();
     let second = Some(Duration::from_secs(1));
     set(
@@ -275,25 +275,25 @@ fn what_is_read_often_follows() {
         ],
     )
     .unwrap();
-    let hot = live.hot();
-    assert_eq!((hot.keepalive(), hot.timeout(), hot.max_clients()), (second, second, 2));
+    let hot = live.hot_settings();
+    assert_eq!((hot.keepalive(), hot.idle_timeout(), hot.max_clients()), (second, second, 2));
     assert_eq!((hot.max_argument_length(), hot.query_buffer_limit()), (3 << 20, 4 << 20));
     assert_eq!((hot.max_arguments(), hot.max_inline_length()), (50, 6 << 10));
-    assert_eq!(hot.clients_memory(), Some(8 << 20));
-    assert_eq!((hot.max_queued_commands(), hot.slow_commands()), (9, 11));
-    assert_eq!((hot.slow_from(), hot.delay_from()), (second, second));
+    assert_eq!(hot.max_client_memory(), Some(8 << 20));
+    assert_eq!((hot.max_queued_commands(), hot.slowlog_max_len()), (9, 11));
+    assert_eq!((hot.slowlog_threshold(), hot.latency_monitor_threshold()), (second, second));
     set(&live, &[("tcp-keepalive", "0"), ("timeout", "0"), ("maxmemory-clients", "0")]).unwrap();
     set(&live, &[("slowlog-log-slower-than", "-1"), ("latency-monitor-threshold", "0")]).unwrap();
-    assert_eq!((hot.keepalive(), hot.timeout(), hot.clients_memory()), (None, None, None));
-    assert_eq!((hot.slow_from(), hot.delay_from()), (None, None));
+    assert_eq!((hot.keepalive(), hot.idle_timeout(), hot.max_client_memory()), (None, None, None));
+    assert_eq!((hot.slowlog_threshold(), hot.latency_monitor_threshold()), (None, None));
     set(&live, &[("slowlog-log-slower-than", "0")]).unwrap();
-    assert_eq!(hot.slow_from(), Some(Duration::ZERO));
+    assert_eq!(hot.slowlog_threshold(), Some(Duration::ZERO));
 }
 
 #[test]
 fn every_live_setting_can_be_set_to_what_it_is() {
     let live = live();
-    for setting in SETTINGS.iter().filter(|setting| setting.reach == Reach::Live) {
+    for setting in SETTINGS.iter().filter(|setting| setting.reach == Mutability::Live) {
         let value = shown(&live, setting.name);
         let changes = set(&live, &[(setting.name, &value)]).unwrap();
         assert_eq!(changes.names, Vec::<&str>::new(), "{}", setting.name);
@@ -324,7 +324,7 @@ fn options_of_redis_are_listed_by_topic_whether_they_have_an_effect_or_not() {
 /// Without this check, the server would accept a URL and later look for a local directory named
 /// `s3:`.
 #[test]
-fn the_files_for_a_followed_redis_are_no_urls() {
+fn tls_client_files_cannot_be_urls() {
     for name in ["tls-client-cert-file", "tls-client-key-file"] {
         assert!(message(&live(), &[(name, "s3://a/b")]).contains("a URL, not a local path"));
     }

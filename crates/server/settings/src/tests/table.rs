@@ -6,11 +6,11 @@ use std::time::Duration;
 use aryavarth::{Durability, Options};
 
 use super::super::aliases::ALIASES;
-use super::super::kind::Kind;
+use super::super::kind::SettingType;
 use super::super::redis::{SYNONYMS, options};
-use super::super::setting::{Bounds, Reach, Setting, flags};
+use super::super::setting::{Bounds, Mutability, Setting, flags};
 use super::super::table::FIELDS;
-use super::super::types::Span;
+use super::super::types::TimeSpan;
 use super::super::{Bytes, Config, SETTINGS, Secret};
 use super::differing;
 
@@ -34,14 +34,14 @@ fn names_are_unique_and_fields_are_called_like_them() {
     }
     for alias in &ALIASES {
         let reach = Setting::find(alias.of).map(|setting| setting.reach);
-        assert!(matches!(reach, Some(Reach::Live | Reach::Restart)), "{}", alias.name);
+        assert!(matches!(reach, Some(Mutability::Live | Mutability::Restart)), "{}", alias.name);
     }
 }
 
 #[test]
 fn every_default_can_be_written_and_read() {
     let default = Config::default();
-    for setting in SETTINGS.iter().filter(|setting| setting.reach != Reach::FileOnly) {
+    for setting in SETTINGS.iter().filter(|setting| setting.reach != Mutability::FileOnly) {
         let mut config = Config::default();
         (setting.parse)(&mut config, &(setting.show)(&default), setting.bounds)
             .unwrap_or_else(|refusal| panic!("{}: {refusal:?}", setting.name));
@@ -56,7 +56,7 @@ fn bounds_hold_and_are_reported() {
         let mut config = Config::default();
         let written = |number: i64| {
             // Durations need a unit, whereas sizes and counts can be plain numbers.
-            if setting.shape == <Span as Kind>::SHAPE {
+            if setting.shape == <TimeSpan as SettingType>::SHAPE {
                 format!("{number}ms")
             } else {
                 number.to_string()
@@ -109,7 +109,7 @@ fn the_store_has_the_bounds_of_the_engine() {
 
 /// A node with lower size limits than the others must still be able to replicate their writes.
 #[test]
-fn the_store_takes_what_clients_may_not_write() {
+fn client_size_limits_do_not_apply_to_the_store() {
     let key = Bytes(10);
     let value = Bytes(100);
     let strict = Config { max_key_length: key, max_value_length: value, ..Config::default() };
@@ -126,7 +126,7 @@ fn secrets_do_not_show_themselves() {
 }
 
 #[test]
-fn flags_say_what_they_are() {
+fn flags_have_help_text_and_defaults() {
     let flags: Vec<_> = flags().collect();
     let find = |name: &str| flags.iter().find(|flag| flag.name == name);
     let maxclients = find("maxclients").unwrap();
@@ -148,8 +148,8 @@ fn flags_say_what_they_are() {
 
 #[test]
 fn the_error_of_each_setting_shows_a_value() {
-    for setting in SETTINGS.iter().filter(|setting| setting.reach != Reach::FileOnly) {
-        let is_any_text = setting.shape == <String as Kind>::SHAPE;
+    for setting in SETTINGS.iter().filter(|setting| setting.reach != Mutability::FileOnly) {
+        let is_any_text = setting.shape == <String as SettingType>::SHAPE;
         let is_in_shape = !setting.choices.is_empty() || setting.shape.contains("such as");
         assert!(is_any_text || is_in_shape || !setting.examples().is_empty(), "{}", setting.name);
     }

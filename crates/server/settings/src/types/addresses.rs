@@ -3,13 +3,13 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::super::kind::{Kind, Written, each, list};
-use super::super::refusal::Refusal;
+use super::super::kind::{SettingType, TomlValue, parse_each, toml_string_array};
+use super::super::refusal::InvalidValue;
 use super::super::setting::Bounds;
 
 /// What to do if a bind address is not available on this machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Absence {
+pub enum OnUnavailable {
     /// Startup fails.
     Fails,
     /// The address is skipped.
@@ -21,15 +21,15 @@ pub enum Absence {
 pub struct BindAddress {
     pub address: IpAddr,
     /// What to do if the address is not available on this machine.
-    pub absence: Absence,
+    pub absence: OnUnavailable,
 }
 
 impl BindAddress {
     /// Parses `*`, `::*` or an IP address. A leading `-` marks the address as optional.
     fn parse(text: &str) -> Option<BindAddress> {
         let (absence, address) = match text.strip_prefix('-') {
-            Some(rest) => (Absence::Skipped, rest),
-            None => (Absence::Fails, text),
+            Some(rest) => (OnUnavailable::Skipped, rest),
+            None => (OnUnavailable::Fails, text),
         };
         let address = match address {
             "*" => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
@@ -40,25 +40,28 @@ impl BindAddress {
     }
 
     /// Returns the wildcard addresses. IPv6 is optional, because some machines do not support it.
-    pub(crate) fn all() -> Vec<BindAddress> {
+    pub(crate) fn wildcards() -> Vec<BindAddress> {
         vec![
-            BindAddress { address: Ipv4Addr::UNSPECIFIED.into(), absence: Absence::Fails },
-            BindAddress { address: Ipv6Addr::UNSPECIFIED.into(), absence: Absence::Skipped },
+            BindAddress { address: Ipv4Addr::UNSPECIFIED.into(), absence: OnUnavailable::Fails },
+            BindAddress { address: Ipv6Addr::UNSPECIFIED.into(), absence: OnUnavailable::Skipped },
         ]
     }
 
     /// Returns the loopback addresses. IPv6 is optional, because some machines do not support it.
     pub(crate) fn loopback() -> Vec<BindAddress> {
         vec![
-            BindAddress { address: IpAddr::V4(Ipv4Addr::LOCALHOST), absence: Absence::Fails },
-            BindAddress { address: IpAddr::V6(Ipv6Addr::LOCALHOST), absence: Absence::Skipped },
+            BindAddress { address: IpAddr::V4(Ipv4Addr::LOCALHOST), absence: OnUnavailable::Fails },
+            BindAddress {
+                address: IpAddr::V6(Ipv6Addr::LOCALHOST),
+                absence: OnUnavailable::Skipped,
+            },
         ]
     }
 }
 
 impl fmt::Display for BindAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let minus = if self.absence == Absence::Skipped { "-" } else { "" };
+        let minus = if self.absence == OnUnavailable::Skipped { "-" } else { "" };
         match self.address {
             IpAddr::V4(Ipv4Addr::UNSPECIFIED) => write!(f, "{minus}*"),
             IpAddr::V6(Ipv6Addr::UNSPECIFIED) => write!(f, "{minus}::*"),
@@ -67,19 +70,22 @@ impl fmt::Display for BindAddress {
     }
 }
 
-impl Kind for Vec<BindAddress> {
+impl SettingType for Vec<BindAddress> {
     const SHAPE: &'static str = "IP addresses, `*` for all IPv4 addresses, `::*` for all IPv6 addresses; \
                                 a list in the file, elsewhere separated by spaces";
 
-    fn parse(text: &str, _: Option<Bounds>) -> Result<Vec<BindAddress>, Refusal> {
-        each(text, |word| {
+    fn parse(text: &str, _: Option<Bounds>) -> Result<Vec<BindAddress>, InvalidValue> {
+        parse_each(text, |word| {
             BindAddress::parse(word)
-                .ok_or_else(|| Refusal::other(format!("`{word}` is not an IP address")))
+                .ok_or_else(|| InvalidValue::other(format!("`{word}` is not an IP address")))
         })
     }
 
-    fn read(written: Written<'_>, bounds: Option<Bounds>) -> Result<Vec<BindAddress>, Refusal> {
-        Self::parse(&written.words()?, bounds)
+    fn read(
+        written: TomlValue<'_>,
+        bounds: Option<Bounds>,
+    ) -> Result<Vec<BindAddress>, InvalidValue> {
+        Self::parse(&written.joined_strings()?, bounds)
     }
 
     fn show(&self) -> String {
@@ -87,6 +93,6 @@ impl Kind for Vec<BindAddress> {
     }
 
     fn literal(&self) -> String {
-        list(self.show().split_whitespace())
+        toml_string_array(self.show().split_whitespace())
     }
 }

@@ -1,7 +1,7 @@
 //! The keyspace event classes of `notify-keyspace-events`, in Redis notation.
 
-use super::super::kind::Kind;
-use super::super::refusal::Refusal;
+use super::super::kind::SettingType;
+use super::super::refusal::InvalidValue;
 use super::super::setting::Bounds;
 
 /// A set of classes of keyspace events, and whether they are published by key or by event.
@@ -72,16 +72,16 @@ impl KeyEvents {
     }
 
     /// Returns whether events of this class are published, which also requires `K` or `E`.
-    pub fn wants(self, class: KeyEvents) -> bool {
+    pub fn publishes(self, class: KeyEvents) -> bool {
         self.contains(class) && self.0 & (KeyEvents::BY_KEY.0 | KeyEvents::BY_EVENT.0) != 0
     }
 }
 
-impl Kind for KeyEvents {
+impl SettingType for KeyEvents {
     const SHAPE: &'static str = "letters of Ag$lshzxeKEtmdn, or empty";
     const EXAMPLES: &'static [&'static str] = &["KEA", "Ex"];
 
-    fn parse(text: &str, _: Option<Bounds>) -> Result<KeyEvents, Refusal> {
+    fn parse(text: &str, _: Option<Bounds>) -> Result<KeyEvents, InvalidValue> {
         let mut events = KeyEvents::NONE;
         for letter in text.chars() {
             let known = LETTERS.iter().find(|(known, _)| *known == letter);
@@ -89,7 +89,7 @@ impl Kind for KeyEvents {
                 Some((_, class)) => *class,
                 None if letter == 'A' => KeyEvents::ALL,
                 None => {
-                    return Err(Refusal::other(
+                    return Err(InvalidValue::other(
                         "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.",
                     ));
                 }
@@ -130,9 +130,9 @@ mod tests {
     #[test]
     fn events_need_a_channel() {
         let events = |text| KeyEvents::parse(text, None).unwrap();
-        assert!(!events("A").wants(KeyEvents::GENERIC));
-        assert!(events("KA").wants(KeyEvents::EXPIRED));
-        assert!(!events("KA").wants(KeyEvents::NEW));
-        assert!(events("Em").wants(KeyEvents::MISS));
+        assert!(!events("A").publishes(KeyEvents::GENERIC));
+        assert!(events("KA").publishes(KeyEvents::EXPIRED));
+        assert!(!events("KA").publishes(KeyEvents::NEW));
+        assert!(events("Em").publishes(KeyEvents::MISS));
     }
 }

@@ -1,8 +1,8 @@
 //! The names of Redis persistence files in `dir`. Each setting has its own type, because each has a
 //! different error reply.
 
-use super::super::kind::Kind;
-use super::super::refusal::Refusal;
+use super::super::kind::SettingType;
+use super::super::refusal::InvalidValue;
 use super::super::setting::Bounds;
 
 macro_rules! file_names {
@@ -17,15 +17,15 @@ macro_rules! file_names {
             }
         }
 
-        impl Kind for $type {
+        impl SettingType for $type {
             const SHAPE: &'static str = "name without /";
 
-            fn parse(text: &str, _: Option<Bounds>) -> Result<Self, Refusal> {
+            fn parse(text: &str, _: Option<Bounds>) -> Result<Self, InvalidValue> {
                 if text.contains('/') {
-                    return Err(Refusal::other($refusal));
+                    return Err(InvalidValue::other($refusal));
                 }
                 if text.contains('\0') {
-                    return Err(Refusal::other("a file name cannot have a null character"));
+                    return Err(InvalidValue::other("a file name cannot have a null character"));
                 }
                 Ok($type(text.to_owned()))
             }

@@ -1,7 +1,7 @@
 //! Settings that hold a list of host names.
 
-use super::super::kind::{Kind, Written, each, list};
-use super::super::refusal::Refusal;
+use super::super::kind::{SettingType, TomlValue, parse_each, toml_string_array};
+use super::super::refusal::InvalidValue;
 use super::super::setting::Bounds;
 
 /// A host name in lower case, without a port.
@@ -14,23 +14,23 @@ impl HostName {
     }
 }
 
-impl Kind for Vec<HostName> {
+impl SettingType for Vec<HostName> {
     const SHAPE: &'static str = "host names separated by spaces, or empty";
     const EXAMPLES: &'static [&'static str] = &["kv.example.org"];
 
-    fn parse(text: &str, _: Option<Bounds>) -> Result<Vec<HostName>, Refusal> {
-        each(text, |name| {
+    fn parse(text: &str, _: Option<Bounds>) -> Result<Vec<HostName>, InvalidValue> {
+        parse_each(text, |name| {
             let is_part =
                 |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
             match name.bytes().all(is_part) {
                 true => Ok(HostName(name.to_ascii_lowercase())),
-                false => Err(Refusal::other(format!("`{name}` is not a host name"))),
+                false => Err(InvalidValue::other(format!("`{name}` is not a host name"))),
             }
         })
     }
 
-    fn read(written: Written<'_>, bounds: Option<Bounds>) -> Result<Vec<HostName>, Refusal> {
-        Self::parse(&written.words()?, bounds)
+    fn read(written: TomlValue<'_>, bounds: Option<Bounds>) -> Result<Vec<HostName>, InvalidValue> {
+        Self::parse(&written.joined_strings()?, bounds)
     }
 
     fn show(&self) -> String {
@@ -38,6 +38,6 @@ impl Kind for Vec<HostName> {
     }
 
     fn literal(&self) -> String {
-        list(self.iter().map(HostName::as_str))
+        toml_string_array(self.iter().map(HostName::as_str))
     }
 }

@@ -1,7 +1,7 @@
 //! The master names that clients use to look up the leader on the Sentinel port.
 
-use super::super::kind::{Kind, Written, each, list};
-use super::super::refusal::Refusal;
+use super::super::kind::{SettingType, TomlValue, parse_each, toml_string_array};
+use super::super::refusal::InvalidValue;
 use super::super::setting::Bounds;
 
 /// Maximum number of master names. Each name has its own events, so this bounds how much a failover
@@ -15,7 +15,7 @@ pub struct MasterName(String);
 
 impl MasterName {
     /// Returns the default name, `mymaster`, which the Redis examples and many applications use.
-    pub fn usual() -> Vec<MasterName> {
+    pub fn default_names() -> Vec<MasterName> {
         vec![MasterName("mymaster".to_owned())]
     }
 
@@ -24,31 +24,34 @@ impl MasterName {
     }
 }
 
-impl Kind for Vec<MasterName> {
+impl SettingType for Vec<MasterName> {
     const SHAPE: &'static str = "1 to 16 names separated by spaces";
 
-    fn parse(text: &str, _: Option<Bounds>) -> Result<Vec<MasterName>, Refusal> {
-        let names = each(text, |name| {
+    fn parse(text: &str, _: Option<Bounds>) -> Result<Vec<MasterName>, InvalidValue> {
+        let names = parse_each(text, |name| {
             // Reject commas and equals signs, because `INFO` uses them as separators.
             let is_part = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b',' | b'=');
             match name.len() <= MAX_LENGTH && name.bytes().all(is_part) {
                 true => Ok(MasterName(name.to_owned())),
-                false => Err(Refusal::other(format!(
+                false => Err(InvalidValue::other(format!(
                     "a name has at most {MAX_LENGTH} characters of ASCII, without `,` and `=`"
                 ))),
             }
         })?;
         if !(1..=MAX_NAMES).contains(&names.len()) {
-            return Err(Refusal::other(format!("needs 1 to {MAX_NAMES} names")));
+            return Err(InvalidValue::other(format!("needs 1 to {MAX_NAMES} names")));
         }
         match names.iter().enumerate().find(|(at, name)| names[..*at].contains(name)) {
-            Some((_, name)) => Err(Refusal::other(format!("`{}` is named twice", name.0))),
+            Some((_, name)) => Err(InvalidValue::other(format!("`{}` is named twice", name.0))),
             None => Ok(names),
         }
     }
 
-    fn read(written: Written<'_>, bounds: Option<Bounds>) -> Result<Vec<MasterName>, Refusal> {
-        Self::parse(&written.words()?, bounds)
+    fn read(
+        written: TomlValue<'_>,
+        bounds: Option<Bounds>,
+    ) -> Result<Vec<MasterName>, InvalidValue> {
+        Self::parse(&written.joined_strings()?, bounds)
     }
 
     fn show(&self) -> String {
@@ -56,7 +59,7 @@ impl Kind for Vec<MasterName> {
     }
 
     fn literal(&self) -> String {
-        list(self.iter().map(MasterName::as_str))
+        toml_string_array(self.iter().map(MasterName::as_str))
     }
 }
 

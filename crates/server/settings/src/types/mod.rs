@@ -14,18 +14,18 @@ mod shutdown_flags;
 mod source;
 mod words;
 
-pub use addresses::{Absence, BindAddress};
+pub use addresses::{BindAddress, OnUnavailable};
 pub use events::KeyEvents;
 pub use file_names::{AofFolder, AofName, RdbName};
 pub use host_names::HostName;
 pub use master_names::MasterName;
-pub use numbers::{Bytes, FileMode, Microseconds, Milliseconds, Seconds, Share, Span};
+pub use numbers::{Bytes, FileMode, Microseconds, Milliseconds, Seconds, SizeOrPercent, TimeSpan};
 pub use output::{OutputLimit, OutputLimits};
 pub use percentiles::Percentiles;
 pub use save_points::SavePoints;
 pub use secrets::{Secret, UserLine};
 pub use shutdown_flags::{ShutdownFlag, ShutdownFlags};
-pub use source::Source;
+pub use source::ReplicaOfAddress;
 pub use words::{
     ChannelsOfNewUsers, ClientCertificates, Compression, ConsoleReach, DisklessLoad, EnabledFor,
     EvictionPolicy, LogFormat, LogLevel, OnCorruption, OnTimeout, RdbFormat, Reads, ReplicaFormat,

@@ -4,10 +4,13 @@ use std::time::Duration;
 
 use toml::de::DeValue;
 
-use super::super::kind::{Kind, Written, parse_integer, quoted, size_bound, whole_in_file, within};
-use super::super::refusal::Refusal;
+use super::super::kind::{
+    SettingType, TomlValue, check_bounds, format_size_bound, parse_integer, read_toml_integer,
+    toml_string_literal,
+};
+use super::super::refusal::InvalidValue;
 use super::super::setting::Bounds;
-use super::super::units::{parse_size, parse_span, show_size, show_span};
+use super::super::units::{format_duration, format_size, parse_duration, parse_size};
 
 /// A size in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -15,27 +18,27 @@ pub struct Bytes(pub u64);
 
 impl Bytes {
     /// Returns the size as a `usize`, saturating if it does not fit.
-    pub fn length(self) -> usize {
+    pub fn to_usize(self) -> usize {
         usize::try_from(self.0).unwrap_or(usize::MAX)
     }
 }
 
-impl Kind for Bytes {
+impl SettingType for Bytes {
     const SHAPE: &'static str = "size";
     const EXAMPLES: &'static [&'static str] = &["65536", "64kb", "16mb", "512Mi", "1gb"];
 
-    fn parse(text: &str, bounds: Option<Bounds>) -> Result<Bytes, Refusal> {
-        let bytes = parse_size(text).ok_or(Refusal::NotMemory)?;
+    fn parse(text: &str, bounds: Option<Bounds>) -> Result<Bytes, InvalidValue> {
+        let bytes = parse_size(text).ok_or(InvalidValue::NotMemory)?;
         // Errors for clients give the bounds in bytes, as in Redis.
-        let number = i64::try_from(bytes).map_err(|_| Refusal::NotMemory)?;
-        within(number, bounds, |bound| bound.to_string())?;
+        let number = i64::try_from(bytes).map_err(|_| InvalidValue::NotMemory)?;
+        check_bounds(number, bounds, |bound| bound.to_string())?;
         Ok(Bytes(bytes))
     }
 
-    fn read(written: Written<'_>, bounds: Option<Bounds>) -> Result<Bytes, Refusal> {
+    fn read(written: TomlValue<'_>, bounds: Option<Bounds>) -> Result<Bytes, InvalidValue> {
         if written.value.is_integer() {
-            let number = whole_in_file(written, bounds)?;
-            return u64::try_from(number).map(Bytes).map_err(|_| Refusal::NotMemory);
+            let number = read_toml_integer(written, bounds)?;
+            return u64::try_from(number).map(Bytes).map_err(|_| InvalidValue::NotMemory);
         }
         Bytes::parse(written.text()?, bounds)
     }
@@ -45,62 +48,62 @@ impl Kind for Bytes {
     }
 
     fn literal(&self) -> String {
-        let shown = show_size(self.0);
-        if self.0.to_string() == shown { shown } else { quoted(&shown) }
+        let shown = format_size(self.0);
+        if self.0.to_string() == shown { shown } else { toml_string_literal(&shown) }
     }
 
     fn bound(bound: i64) -> String {
-        size_bound(bound)
+        format_size_bound(bound)
     }
 }
 
 /// A size given either in bytes or as a percentage of `maxmemory`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Share {
+pub enum SizeOrPercent {
     Size(Bytes),
     Percent(u8),
 }
 
-impl Share {
+impl SizeOrPercent {
     /// Resolves the size to bytes. A percentage of an unlimited `maxmemory` is 0.
-    pub fn of(self, maxmemory: Bytes) -> u64 {
+    pub fn to_bytes(self, maxmemory: Bytes) -> u64 {
         match self {
-            Share::Size(size) => size.0,
-            Share::Percent(percent) => maxmemory.0 / 100 * u64::from(percent),
+            SizeOrPercent::Size(size) => size.0,
+            SizeOrPercent::Percent(percent) => maxmemory.0 / 100 * u64::from(percent),
         }
     }
 }
 
-impl Kind for Share {
+impl SettingType for SizeOrPercent {
     const SHAPE: &'static str = "size, or percentage of `maxmemory` such as 5%";
     const EXAMPLES: &'static [&'static str] = Bytes::EXAMPLES;
 
-    fn parse(text: &str, bounds: Option<Bounds>) -> Result<Share, Refusal> {
+    fn parse(text: &str, bounds: Option<Bounds>) -> Result<SizeOrPercent, InvalidValue> {
         let Some(number) = text.strip_suffix('%') else {
-            return Bytes::parse(text, bounds).map(Share::Size);
+            return Bytes::parse(text, bounds).map(SizeOrPercent::Size);
         };
         let percent = number.parse().ok().filter(|percent| *percent <= 100);
-        percent.map(Share::Percent).ok_or(Refusal::NotMemory)
+        percent.map(SizeOrPercent::Percent).ok_or(InvalidValue::NotMemory)
     }
 
-    fn read(written: Written<'_>, bounds: Option<Bounds>) -> Result<Share, Refusal> {
+    fn read(written: TomlValue<'_>, bounds: Option<Bounds>) -> Result<SizeOrPercent, InvalidValue> {
         if written.value.is_integer() {
-            return Bytes::read(written, bounds).map(Share::Size);
+            return Bytes::read(written, bounds).map(SizeOrPercent::Size);
         }
-        Share::parse(written.text()?, bounds)
+        SizeOrPercent::parse(written.text()?, bounds)
     }
 
     fn show(&self) -> String {
         match self {
-            Share::Size(size) => size.show(),
-            Share::Percent(percent) => format!("{percent}%"),
+            SizeOrPercent::Size(size) => size.show(),
+            SizeOrPercent::Percent(percent) => format!("{percent}%"),
         }
     }
 
     fn literal(&self) -> String {
         match self {
-            Share::Size(size) => size.literal(),
-            Share::Percent(_) => quoted(&self.show()),
+            SizeOrPercent::Size(size) => size.literal(),
+            SizeOrPercent::Percent(_) => toml_string_literal(&self.show()),
         }
     }
 
@@ -119,20 +122,20 @@ macro_rules! plain_times {
             /// Returns the duration, or `None` if the value is zero or negative, which disables the
             /// setting.
             #[inline]
-            pub fn above_zero(self) -> Option<Duration> {
+            pub fn positive_duration(self) -> Option<Duration> {
                 u64::try_from(self.0).ok().filter(|number| *number > 0).map($build)
             }
         }
 
-        impl Kind for $type {
+        impl SettingType for $type {
             const SHAPE: &'static str = "whole number";
 
-            fn parse(text: &str, bounds: Option<Bounds>) -> Result<Self, Refusal> {
+            fn parse(text: &str, bounds: Option<Bounds>) -> Result<Self, InvalidValue> {
                 parse_integer(text, bounds).map($type)
             }
 
-            fn read(written: Written<'_>, bounds: Option<Bounds>) -> Result<Self, Refusal> {
-                whole_in_file(written, bounds).map($type)
+            fn read(written: TomlValue<'_>, bounds: Option<Bounds>) -> Result<Self, InvalidValue> {
+                read_toml_integer(written, bounds).map($type)
             }
 
             fn show(&self) -> String {
@@ -157,44 +160,45 @@ plain_times! {
 
 impl Seconds {
     pub fn duration(self) -> Duration {
-        self.above_zero().unwrap_or_default()
+        self.positive_duration().unwrap_or_default()
     }
 }
 
 impl Microseconds {
     /// Returns the duration, or `None` if the value is negative, which disables the setting.
     #[inline]
-    pub fn from_zero(self) -> Option<Duration> {
+    pub fn non_negative(self) -> Option<Duration> {
         u64::try_from(self.0).ok().map(Duration::from_micros)
     }
 }
 
 /// A duration that is written with a unit, such as `500ms`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Span(pub Duration);
+pub struct TimeSpan(pub Duration);
 
-impl Span {
+impl TimeSpan {
     /// Returns the duration, or `None` if it is zero, which disables the setting.
-    pub fn above_zero(self) -> Option<Duration> {
+    pub fn positive_duration(self) -> Option<Duration> {
         Some(self.0).filter(|span| !span.is_zero())
     }
 }
 
-impl Kind for Span {
+impl SettingType for TimeSpan {
     const SHAPE: &'static str = "time, such as 500ms, 10s or 5m";
 
-    fn parse(text: &str, bounds: Option<Bounds>) -> Result<Span, Refusal> {
-        let span = parse_span(text).ok_or(Refusal::other("not a whole number and its unit"))?;
-        within(i64::try_from(span.as_millis()).unwrap_or(i64::MAX), bounds, Span::bound)?;
-        Ok(Span(span))
+    fn parse(text: &str, bounds: Option<Bounds>) -> Result<TimeSpan, InvalidValue> {
+        let span =
+            parse_duration(text).ok_or(InvalidValue::other("not a whole number and its unit"))?;
+        check_bounds(i64::try_from(span.as_millis()).unwrap_or(i64::MAX), bounds, TimeSpan::bound)?;
+        Ok(TimeSpan(span))
     }
 
     fn show(&self) -> String {
-        show_span(self.0)
+        format_duration(self.0)
     }
 
     fn bound(bound: i64) -> String {
-        show_span(Duration::from_millis(u64::try_from(bound).unwrap_or(0)))
+        format_duration(Duration::from_millis(u64::try_from(bound).unwrap_or(0)))
     }
 }
 
@@ -204,22 +208,24 @@ pub struct FileMode(pub u32);
 
 impl FileMode {
     /// Returns the permissions to apply, or `None` to keep the default.
-    pub fn to_set(self) -> Option<u32> {
+    pub fn explicit_mode(self) -> Option<u32> {
         Some(self.0).filter(|mode| *mode != 0)
     }
 }
 
-impl Kind for FileMode {
+impl SettingType for FileMode {
     const SHAPE: &'static str = "octal number from 0 to 777";
     const EXAMPLES: &'static [&'static str] = &["700"];
 
-    fn parse(text: &str, _: Option<Bounds>) -> Result<FileMode, Refusal> {
+    fn parse(text: &str, _: Option<Bounds>) -> Result<FileMode, InvalidValue> {
         let mode = u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o777);
         let plain = text.bytes().all(|byte| byte.is_ascii_digit());
-        mode.filter(|_| plain).map(FileMode).ok_or(Refusal::other("not an octal number up to 777"))
+        mode.filter(|_| plain)
+            .map(FileMode)
+            .ok_or(InvalidValue::other("not an octal number up to 777"))
     }
 
-    fn read(written: Written<'_>, bounds: Option<Bounds>) -> Result<FileMode, Refusal> {
+    fn read(written: TomlValue<'_>, bounds: Option<Bounds>) -> Result<FileMode, InvalidValue> {
         match written.value {
             // Read the digits as octal, so that `700` means the same as `0o700`.
             DeValue::Integer(integer) if [8, 10].contains(&integer.radix()) => {

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use super::super::kind::{Kind, quoted};
-use super::super::refusal::Refusal;
+use super::super::kind::{SettingType, toml_string_literal};
+use super::super::refusal::InvalidValue;
 use super::super::setting::Bounds;
-use super::super::units::{parse_size, show_size};
+use super::super::units::{format_size, parse_size};
 
 /// Limits on the size of a client's unsent replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,13 +41,13 @@ impl OutputLimit {
     pub const NONE: OutputLimit = OutputLimit { hard: 0, soft: 0, soft_seconds: 0 };
 
     /// Returns how long a client may exceed the soft limit.
-    pub fn soft_time(&self) -> Duration {
+    pub fn soft_limit_duration(&self) -> Duration {
         Duration::from_secs(self.soft_seconds)
     }
 
     /// Returns how long a client may go without reading replies while it has requests waiting.
-    pub fn stall_time(&self) -> Duration {
-        Some(self.soft_time()).filter(|time| !time.is_zero()).unwrap_or(DEFAULT_TIMEOUT)
+    pub fn stall_timeout(&self) -> Duration {
+        Some(self.soft_limit_duration()).filter(|time| !time.is_zero()).unwrap_or(DEFAULT_TIMEOUT)
     }
 
     fn of(hard: &str, soft: &str, seconds: &str) -> Option<OutputLimit> {
@@ -65,15 +65,17 @@ impl OutputLimits {
     };
 
     /// Applies one or more `class hard soft seconds` groups to these limits.
-    fn after(mut self, text: &str, others: OtherClasses) -> Result<OutputLimits, Refusal> {
+    fn after(mut self, text: &str, others: OtherClasses) -> Result<OutputLimits, InvalidValue> {
         let words: Vec<&str> = text.split_whitespace().collect();
         if words.is_empty() || !words.len().is_multiple_of(4) {
-            return Err(Refusal::other("Wrong number of arguments in buffer limit configuration."));
+            return Err(InvalidValue::other(
+                "Wrong number of arguments in buffer limit configuration.",
+            ));
         }
         for limit in words.chunks_exact(4) {
             let read = OutputLimit::of(limit[1], limit[2], limit[3]);
             let Some(read) = read else {
-                return Err(Refusal::other(
+                return Err(InvalidValue::other(
                     "Error in hard, soft or soft_seconds setting in buffer limit configuration.",
                 ));
             };
@@ -82,7 +84,7 @@ impl OutputLimits {
                 "pubsub" => self.pubsub = read,
                 "replica" | "slave" if others == OtherClasses::PassedOver => {}
                 _ => {
-                    return Err(Refusal::other(
+                    return Err(InvalidValue::other(
                         "Invalid client class specified in buffer limit configuration.",
                     ));
                 }
@@ -100,15 +102,15 @@ impl OutputLimits {
     }
 }
 
-impl Kind for OutputLimits {
+impl SettingType for OutputLimits {
     const SHAPE: &'static str =
         "CLASS HARD SOFT SECONDS for the classes normal and pubsub, such as normal 256mb 64mb 60";
 
-    fn parse(text: &str, _: Option<Bounds>) -> Result<OutputLimits, Refusal> {
+    fn parse(text: &str, _: Option<Bounds>) -> Result<OutputLimits, InvalidValue> {
         OutputLimits::DEFAULT.after(text, OtherClasses::Refused)
     }
 
-    fn amend(&self, text: &str, _: Option<Bounds>) -> Result<OutputLimits, Refusal> {
+    fn amend(&self, text: &str, _: Option<Bounds>) -> Result<OutputLimits, InvalidValue> {
         self.after(text, OtherClasses::PassedOver)
     }
 
@@ -117,6 +119,6 @@ impl Kind for OutputLimits {
     }
 
     fn literal(&self) -> String {
-        quoted(&self.format(show_size))
+        toml_string_literal(&self.format(format_size))
     }
 }

@@ -1,25 +1,25 @@
 //! The list of percentiles in `latency-tracking-info-percentiles`.
 
-use super::super::kind::{Kind, each};
-use super::super::refusal::Refusal;
+use super::super::kind::{SettingType, parse_each};
+use super::super::refusal::InvalidValue;
 use super::super::setting::Bounds;
 
 /// A list of percentiles, each from 0 to 100.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Percentiles(pub Vec<f64>);
 
-impl Kind for Percentiles {
+impl SettingType for Percentiles {
     const SHAPE: &'static str = "numbers from 0 to 100, such as 50 99.9, or empty";
 
-    fn parse(text: &str, _: Option<Bounds>) -> Result<Percentiles, Refusal> {
+    fn parse(text: &str, _: Option<Bounds>) -> Result<Percentiles, InvalidValue> {
         let percentile = |word: &str| match word.parse::<f64>() {
             Ok(number) if (0.0..=100.0).contains(&number) => Ok(number),
-            Ok(number) if !number.is_nan() => Err(Refusal::other(
+            Ok(number) if !number.is_nan() => Err(InvalidValue::other(
                 "latency-tracking-info-percentiles parameters should sit between [0.0,100.0]",
             )),
-            _ => Err(Refusal::other("Invalid latency-tracking-info-percentiles parameters")),
+            _ => Err(InvalidValue::other("Invalid latency-tracking-info-percentiles parameters")),
         };
-        each(text, percentile).map(Percentiles)
+        parse_each(text, percentile).map(Percentiles)
     }
 
     fn show(&self) -> String {
@@ -40,7 +40,7 @@ mod tests {
             [("50 101", "between"), ("-1", "between"), ("a", "Invalid"), ("nan", "Invalid")]
         {
             let refusal = Percentiles::parse(text, None).unwrap_err();
-            assert!(refusal.for_client().contains(why), "{text}");
+            assert!(refusal.client_message().contains(why), "{text}");
         }
     }
 }

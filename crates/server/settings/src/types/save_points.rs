@@ -1,7 +1,7 @@
 //! The `save` setting, which determines when the RDB file is written.
 
-use super::super::kind::Kind;
-use super::super::refusal::Refusal;
+use super::super::kind::SettingType;
+use super::super::refusal::InvalidValue;
 use super::super::setting::Bounds;
 
 /// The conditions that trigger a save, each as a number of seconds and a number of changes since
@@ -10,7 +10,7 @@ use super::super::setting::Bounds;
 pub struct SavePoints(Vec<[u64; 2]>);
 
 impl SavePoints {
-    pub fn default_of_redis() -> SavePoints {
+    pub fn redis_default() -> SavePoints {
         SavePoints(vec![[3600, 1], [300, 100], [60, 10_000]])
     }
 
@@ -24,18 +24,18 @@ impl SavePoints {
     }
 }
 
-impl Kind for SavePoints {
+impl SettingType for SavePoints {
     const SHAPE: &'static str = "any number of SECONDS CHANGES";
     const EXAMPLES: &'static [&'static str] = &["3600 1 300 100"];
 
-    fn parse(text: &str, _: Option<Bounds>) -> Result<SavePoints, Refusal> {
+    fn parse(text: &str, _: Option<Bounds>) -> Result<SavePoints, InvalidValue> {
         let number = |word: &str| u64::try_from(word.parse::<i64>().ok()?).ok();
         let numbers: Option<Vec<u64>> = text.split_whitespace().map(number).collect();
         match numbers.as_deref().map(<[u64]>::as_chunks::<2>) {
             Some((points, [])) if points.iter().all(|[seconds, _]| *seconds > 0) => {
                 Ok(SavePoints(points.to_vec()))
             }
-            _ => Err(Refusal::other("Invalid save parameters")),
+            _ => Err(InvalidValue::other("Invalid save parameters")),
         }
     }
 

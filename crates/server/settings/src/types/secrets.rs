@@ -4,9 +4,9 @@ use std::fmt;
 
 use toml::de::DeValue;
 
-use super::super::error::Place;
-use super::super::kind::{Kind, Written, list};
-use super::super::refusal::Refusal;
+use super::super::error::SettingOrigin;
+use super::super::kind::{SettingType, TomlValue, toml_string_array};
+use super::super::refusal::InvalidValue;
 use super::super::setting::{Bounds, Secrecy};
 
 /// A secret string that is redacted in `Debug` output.
@@ -31,11 +31,11 @@ impl fmt::Debug for Secret {
     }
 }
 
-impl Kind for Secret {
+impl SettingType for Secret {
     const SHAPE: &'static str = "text, or empty";
     const SECRECY: Secrecy = Secrecy::Secret;
 
-    fn parse(text: &str, _: Option<Bounds>) -> Result<Secret, Refusal> {
+    fn parse(text: &str, _: Option<Bounds>) -> Result<Secret, InvalidValue> {
         Ok(Secret::new(text))
     }
 
@@ -50,7 +50,7 @@ pub struct UserLine {
     /// The rules, such as `alice on >secret ~app:* +@read`, without the leading `user`.
     pub line: String,
     /// Where the user was defined, for error messages.
-    pub place: Place,
+    pub place: SettingOrigin,
 }
 
 impl fmt::Debug for UserLine {
@@ -61,22 +61,23 @@ impl fmt::Debug for UserLine {
     }
 }
 
-impl Kind for Vec<UserLine> {
+impl SettingType for Vec<UserLine> {
     const SHAPE: &'static str = "list of strings, each with the rules of one user";
     const SECRECY: Secrecy = Secrecy::Secret;
 
-    fn parse(_: &str, _: Option<Bounds>) -> Result<Vec<UserLine>, Refusal> {
-        Err(Refusal::other("is allowed only in the file"))
+    fn parse(_: &str, _: Option<Bounds>) -> Result<Vec<UserLine>, InvalidValue> {
+        Err(InvalidValue::other("is allowed only in the file"))
     }
 
-    fn read(written: Written<'_>, _: Option<Bounds>) -> Result<Vec<UserLine>, Refusal> {
+    fn read(written: TomlValue<'_>, _: Option<Bounds>) -> Result<Vec<UserLine>, InvalidValue> {
         let DeValue::Array(items) = written.value else { return Err(written.wrong_type()) };
         let lines = items.iter().map(|item| {
-            let line = Written { value: item.get_ref(), ..written }.text()?.trim_ascii().to_owned();
+            let line =
+                TomlValue { value: item.get_ref(), ..written }.text()?.trim_ascii().to_owned();
             if line.is_empty() {
-                return Err(Refusal::other("a line lacks the name of the user"));
+                return Err(InvalidValue::other("a line lacks the name of the user"));
             }
-            Ok(UserLine { line, place: written.source.place(item.span().start) })
+            Ok(UserLine { line, place: written.source.location_at(item.span().start) })
         });
         lines.collect()
     }
@@ -86,6 +87,6 @@ impl Kind for Vec<UserLine> {
     }
 
     fn literal(&self) -> String {
-        list(self.iter().map(|user| user.line.as_str()))
+        toml_string_array(self.iter().map(|user| user.line.as_str()))
     }
 }

@@ -2,8 +2,8 @@
 //! `SHUTDOWN`.
 
 use super::super::declare::words;
-use super::super::kind::Kind;
-use super::super::refusal::Refusal;
+use super::super::kind::SettingType;
+use super::super::refusal::InvalidValue;
 use super::super::setting::Bounds;
 
 words! {
@@ -44,16 +44,16 @@ impl Default for ShutdownFlags {
     }
 }
 
-impl Kind for ShutdownFlags {
+impl SettingType for ShutdownFlags {
     const SHAPE: &'static str = "default, or any of save, nosave, now and force";
     const EXAMPLES: &'static [&'static str] = &["nosave now"];
 
-    fn parse(text: &str, _: Option<Bounds>) -> Result<ShutdownFlags, Refusal> {
+    fn parse(text: &str, _: Option<Bounds>) -> Result<ShutdownFlags, InvalidValue> {
         let flags: Option<Vec<_>> = text.split_whitespace().map(ShutdownFlag::from_word).collect();
         let flags =
-            flags.filter(|it| !it.is_empty()).ok_or(Refusal::NotOneOf(ShutdownFlag::WORDS))?;
+            flags.filter(|it| !it.is_empty()).ok_or(InvalidValue::NotOneOf(ShutdownFlag::WORDS))?;
         ShutdownFlags::new(flags)
-            .ok_or_else(|| Refusal::other("save and nosave cannot be used together"))
+            .ok_or_else(|| InvalidValue::other("save and nosave cannot be used together"))
     }
 
     fn show(&self) -> String {

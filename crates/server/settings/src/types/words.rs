@@ -1,8 +1,8 @@
 //! Setting types whose value is one of a fixed set of keywords.
 
 use super::super::declare::words;
-use super::super::kind::{Kind, Written, each};
-use super::super::refusal::Refusal;
+use super::super::kind::{SettingType, TomlValue, parse_each};
+use super::super::refusal::InvalidValue;
 use super::super::setting::Bounds;
 
 words! {
@@ -183,12 +183,12 @@ words! {
 
 macro_rules! kinds_of_words {
     ($($type:ty),+) => {$(
-        impl Kind for $type {
+        impl SettingType for $type {
             const SHAPE: &'static str = "word";
             const CHOICES: &'static [&'static str] = <$type>::WORDS;
 
-            fn parse(text: &str, _: Option<Bounds>) -> Result<Self, Refusal> {
-                <$type>::from_word(text).ok_or(Refusal::NotOneOf(<$type>::WORDS))
+            fn parse(text: &str, _: Option<Bounds>) -> Result<Self, InvalidValue> {
+                <$type>::from_word(text).ok_or(InvalidValue::NotOneOf(<$type>::WORDS))
             }
 
             fn show(&self) -> String {
@@ -217,14 +217,14 @@ kinds_of_words!(
     Routing
 );
 
-impl Kind for Switch {
+impl SettingType for Switch {
     const SHAPE: &'static str = "yes or no; true or false in the file";
 
-    fn parse(text: &str, _: Option<Bounds>) -> Result<Switch, Refusal> {
-        Switch::from_word(text).ok_or(Refusal::NotYesOrNo)
+    fn parse(text: &str, _: Option<Bounds>) -> Result<Switch, InvalidValue> {
+        Switch::from_word(text).ok_or(InvalidValue::NotYesOrNo)
     }
 
-    fn read(written: Written<'_>, bounds: Option<Bounds>) -> Result<Switch, Refusal> {
+    fn read(written: TomlValue<'_>, bounds: Option<Bounds>) -> Result<Switch, InvalidValue> {
         match written.value.as_bool() {
             Some(true) => Ok(Switch::Yes),
             Some(false) => Ok(Switch::No),
@@ -241,17 +241,17 @@ impl Kind for Switch {
     }
 }
 
-impl Kind for Vec<TlsVersion> {
+impl SettingType for Vec<TlsVersion> {
     const SHAPE: &'static str = "TLSv1.2, TLSv1.3, or both separated by a space";
 
-    fn parse(text: &str, _: Option<Bounds>) -> Result<Vec<TlsVersion>, Refusal> {
-        let mut versions = each(text, |word| {
+    fn parse(text: &str, _: Option<Bounds>) -> Result<Vec<TlsVersion>, InvalidValue> {
+        let mut versions = parse_each(text, |word| {
             TlsVersion::from_word(word).ok_or_else(|| {
-                Refusal::other(format!("`{word}` is not a supported version of TLS"))
+                InvalidValue::other(format!("`{word}` is not a supported version of TLS"))
             })
         })?;
         if versions.is_empty() {
-            return Err(Refusal::other("a version of TLS is required"));
+            return Err(InvalidValue::other("a version of TLS is required"));
         }
         versions.sort_by_key(|version| version.word());
         versions.dedup();
@@ -259,12 +259,15 @@ impl Kind for Vec<TlsVersion> {
     }
 
     /// Parses a new list of versions. As in Redis, an empty list enables all secure versions.
-    fn amend(&self, text: &str, bounds: Option<Bounds>) -> Result<Vec<TlsVersion>, Refusal> {
+    fn amend(&self, text: &str, bounds: Option<Bounds>) -> Result<Vec<TlsVersion>, InvalidValue> {
         Self::parse(if text.is_empty() { "TLSv1.2 TLSv1.3" } else { text }, bounds)
     }
 
-    fn read(written: Written<'_>, bounds: Option<Bounds>) -> Result<Vec<TlsVersion>, Refusal> {
-        Self::parse(&written.words()?, bounds)
+    fn read(
+        written: TomlValue<'_>,
+        bounds: Option<Bounds>,
+    ) -> Result<Vec<TlsVersion>, InvalidValue> {
+        Self::parse(&written.joined_strings()?, bounds)
     }
 
     fn show(&self) -> String {

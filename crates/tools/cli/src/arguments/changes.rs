@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use clap::Args;
 
 #[derive(Debug, Args)]
-pub struct Changes {
+pub struct ChangesArgs {
     /// Start after this position, or at this Unix time in milliseconds; use 0 for the oldest
     /// retained change, or `now` for new changes only
     #[arg(long, value_name = "POSITION", default_value = "0")]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use crate::examples;
-use crate::units::parse_span;
+use crate::units::parse_duration;
 
 #[derive(Debug, Args)]
 pub struct Cluster {
@@ -31,7 +31,7 @@ pub enum ClusterCommand {
     /// Move all replicas off a node without removing it from the cluster
     Drain(Drain),
     /// Cancel `drain` or `remove`, so that the node accepts replicas again
-    Undrain(Chosen),
+    Undrain(NodeSelection),
     /// Drain a node, then remove it from the cluster
     Remove(Remove),
     /// Recover from the surviving nodes after a permanent loss of quorum; shows what may be lost,
@@ -49,7 +49,7 @@ pub enum ClusterCommand {
     #[command(allow_missing_positional = true)]
     Transfer(Transfer),
     /// Set the number of copies of the data
-    ReplicationFactor(Factor),
+    ReplicationFactor(ReplicationFactorArgs),
     /// Permanently convert a replicated server into a sharded cluster
     EnableSharding,
     /// Finalize an upgrade once all nodes run the new release; this enables its features and rules
@@ -84,7 +84,7 @@ pub struct Init {
     #[arg(long, value_name = "N", value_parser = ["1", "3", "5"])]
     pub replication_factor: Option<String>,
     /// How long to wait for the other nodes to join; they keep trying after that
-    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_span)]
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
     pub within: Duration,
 }
 
@@ -101,12 +101,12 @@ pub struct Add {
     #[arg(value_name = "HOST:PORT")]
     pub node: String,
     /// How long to wait for the node to join; it keeps trying after that
-    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_span)]
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
     pub within: Duration,
 }
 
 #[derive(Debug, Args)]
-pub struct Chosen {
+pub struct NodeSelection {
     /// Node id, name prefix or client address
     pub node: String,
     /// Wait for the operation to finish, and show the remaining work
@@ -117,7 +117,7 @@ pub struct Chosen {
 #[derive(Debug, Args)]
 pub struct Drain {
     #[command(flatten)]
-    pub chosen: Chosen,
+    pub chosen: NodeSelection,
     /// Proceed even if too few nodes would remain for the current number of replicas
     #[arg(long)]
     pub force: bool,
@@ -126,7 +126,7 @@ pub struct Drain {
 #[derive(Debug, Args)]
 pub struct Remove {
     #[command(flatten)]
-    pub chosen: Chosen,
+    pub chosen: NodeSelection,
     /// Proceed even if too few nodes would remain for the current number of replicas
     #[arg(long, conflicts_with = "lost")]
     pub force: bool,
@@ -170,7 +170,7 @@ pub struct Transfer {
 }
 
 #[derive(Debug, Args)]
-pub struct Factor {
+pub struct ReplicationFactorArgs {
     /// Number of replicas
     #[arg(value_parser = ["1", "3", "5"])]
     pub factor: String,

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 
 use clap::{Args, Subcommand};
 
-use super::KeySpelling;
+use super::KeyEncoding;
 use crate::failure::Result;
 
 #[derive(Debug, Args)]
@@ -34,7 +34,7 @@ pub enum KeyspacesCommand {
 
 /// A range of keys.
 #[derive(Debug, Args)]
-pub struct Span {
+pub struct KeyRangeArgs {
     /// Start at this key, inclusive (requires an ordered keyspace)
     #[arg(long, value_name = "KEY")]
     pub from: Option<OsString>,
@@ -43,10 +43,10 @@ pub struct Span {
     pub to: Option<OsString>,
 }
 
-impl Span {
+impl KeyRangeArgs {
     /// Returns the decoded `--from` and `--to` keys, in that order.
-    pub fn bounds(&self, spelling: KeySpelling) -> Result<[Option<Vec<u8>>; 2]> {
-        let key = |text: &Option<OsString>| text.as_ref().map(|text| spelling.bytes(text));
+    pub fn bounds(&self, spelling: KeyEncoding) -> Result<[Option<Vec<u8>>; 2]> {
+        let key = |text: &Option<OsString>| text.as_ref().map(|text| spelling.decode_key(text));
         Ok([key(&self.from).transpose()?, key(&self.to).transpose()?])
     }
 }

@@ -2,13 +2,13 @@
 
 mod changes;
 mod cluster;
-mod habits;
 mod keyspaces;
 mod migrate;
 mod repl;
 mod server;
 mod target;
 mod tools;
+mod usage_hints;
 
 use std::ffi::{OsStr, OsString};
 use std::num::NonZeroUsize;
@@ -24,27 +24,27 @@ use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use crate::examples;
 use crate::exit::{self, Exit};
 use crate::failure::{Failure, Result};
-use crate::files::Place;
+use crate::files::FileArg;
 use crate::formats::{ExportFormat, Format};
-use crate::spelling::from_base64;
-use crate::units::{parse_durability, parse_size, parse_span};
+use crate::json_encoding::from_base64;
+use crate::units::{parse_durability, parse_duration, parse_size};
 
-pub use changes::Changes;
+pub use changes::ChangesArgs;
 pub use cluster::{
-    Add, Chosen, Cluster, ClusterCommand, Drain, Factor, Fork, Init, Recover, Remove, SetAddress,
-    Start, Status, Transfer,
+    Add, Cluster, ClusterCommand, Drain, Fork, Init, NodeSelection, Recover, Remove,
+    ReplicationFactorArgs, SetAddress, Start, Status, Transfer,
 };
-pub use keyspaces::{Keyspaces, KeyspacesCommand, Span};
+pub use keyspaces::{KeyRangeArgs, Keyspaces, KeyspacesCommand};
 pub use migrate::{Finish, Migrate, MigrateCommand};
-pub use repl::{Cli, Repeat};
-pub use server::Server;
+pub use repl::{Repeat, ReplArgs};
+pub use server::ConnectionArgs;
 
 /// The `--help` heading under which the global options are listed.
 const GLOBAL: &str = "Options of all commands";
 
 /// Read and write a durable key-value store
 #[derive(Debug, Parser)]
-#[command(name = "aryavarth", version, after_help = exit::table())]
+#[command(name = "aryavarth", version, after_help = exit::help_table())]
 #[command(disable_version_flag = true, arg = aryavarth_diagnostics::arguments::version_option())]
 pub struct Arguments {
     /// Directory of the store
@@ -67,7 +67,7 @@ pub struct Arguments {
     pub keyspace: Option<String>,
 
     #[command(flatten)]
-    pub server: Server,
+    pub server: ConnectionArgs,
 
     /// When writes are synced to disk: always (survives a power failure), interval:TIME (survives a
     /// process crash; a power failure loses at most TIME), os (survives a process crash)
@@ -88,7 +88,7 @@ pub struct Arguments {
         help_heading = GLOBAL,
         default_value = "5s",
         value_name = "TIME",
-        value_parser = parse_span
+        value_parser = parse_duration
     )]
     pub lock_timeout: Duration,
 
@@ -103,9 +103,9 @@ pub struct Arguments {
 impl Arguments {
     /// Parses and validates the command line. As usual with clap, `--help` and `--version` are also
     /// returned as errors.
-    pub fn read(words: &[OsString]) -> std::result::Result<Arguments, clap::Error> {
+    pub fn parse_command_line(words: &[OsString]) -> std::result::Result<Arguments, clap::Error> {
         let mut command = Arguments::command();
-        let matches = habits::find_matches(&mut command, words)?;
+        let matches = usage_hints::find_matches(&mut command, words)?;
         let mut arguments = Arguments::from_arg_matches(&matches)?;
         arguments.is_dir_default = matches.value_source("dir") == Some(ValueSource::DefaultValue);
         let is_typed = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
@@ -136,7 +136,7 @@ impl Arguments {
         }
         if let Command::Cli(cli) = &arguments.command {
             let typed = arguments.server.addr.clone().filter(|_| is_typed("addr"));
-            let applied = habits::refuse_late_options(words, &cli.command)
+            let applied = usage_hints::reject_misplaced_options(words, &cli.command)
                 .and_then(|()| cli.target.apply(&mut arguments.server, typed.as_deref()));
             applied.map_err(|message| command.error(ErrorKind::ArgumentConflict, message))?;
         }
@@ -148,7 +148,7 @@ impl Arguments {
         }
         // An empty environment variable is treated as unset.
         let has_address = arguments.server.addr.as_ref().is_some_and(|addr| !addr.is_empty());
-        let has_server = arguments.command.may_have_server() && has_address;
+        let has_server = arguments.command.can_use_server() && has_address;
         if is_typed("durability") && has_server {
             let message = "--durability applies only to directories: a server has its own setting";
             return Err(command.error(ErrorKind::ArgumentConflict, message));
@@ -158,7 +158,7 @@ impl Arguments {
                            --addr redis://HOST:PORT/N";
             return Err(command.error(ErrorKind::ArgumentConflict, message));
         }
-        if is_typed("keyspace") && !arguments.command.has_keyspace() {
+        if is_typed("keyspace") && !arguments.command.accepts_keyspace() {
             let message = "--keyspace is for commands that read or write keys: this one applies to all keyspaces";
             return Err(command.error(ErrorKind::ArgumentConflict, message));
         }
@@ -215,10 +215,10 @@ pub enum Command {
     Migrate(Migrate),
     /// Print a server's change stream and follow new changes
     #[command(after_help = examples::CHANGES)]
-    Changes(Changes),
+    Changes(ChangesArgs),
     /// Open an interactive prompt, or send commands to a server
     #[command(after_help = examples::CLI)]
-    Cli(Cli),
+    Cli(ReplArgs),
     /// Print the log, one JSON object per record
     #[command(after_help = examples::LOG)]
     Log(Log),
@@ -234,12 +234,12 @@ pub enum Command {
 
 impl Command {
     /// Returns whether the command connects to a server when `--addr` is given.
-    pub fn may_have_server(&self) -> bool {
+    pub fn can_use_server(&self) -> bool {
         !matches!(self, Command::Completions(_) | Command::Serve(_) | Command::Backups(_))
     }
 
     /// Returns whether the command accepts `--keyspace`.
-    pub fn has_keyspace(&self) -> bool {
+    pub fn accepts_keyspace(&self) -> bool {
         matches!(
             self,
             Command::Set(_)
@@ -289,16 +289,16 @@ fn parse_budget(text: &str) -> std::result::Result<u64, String> {
 }
 
 #[derive(Clone, Copy, Debug, Args)]
-pub struct KeySpelling {
+pub struct KeyEncoding {
     /// Interpret keys as base64, which allows binary keys
     #[arg(long)]
     key_base64: bool,
 }
 
-impl KeySpelling {
+impl KeyEncoding {
     /// Converts a key argument to bytes. Fails if `--key-base64` is set and `text` is not valid
     /// base64.
-    pub fn bytes(self, text: &OsStr) -> Result<Vec<u8>> {
+    pub fn decode_key(self, text: &OsStr) -> Result<Vec<u8>> {
         let bytes = text.as_encoded_bytes();
         if !self.key_base64 {
             return Ok(bytes.to_vec());
@@ -321,7 +321,7 @@ pub struct Set {
     #[arg(long, value_name = "PATH", conflicts_with = "value")]
     pub file: Option<PathBuf>,
     /// Expire the key after this duration, such as 500ms, 10s, 5m, 1h, 2d
-    #[arg(long, value_name = "TIME", value_parser = parse_span)]
+    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     pub ttl: Option<Duration>,
     /// Set the value only if the key does not exist; exit code 1 if it does
     #[arg(long, conflicts_with = "if_present")]
@@ -330,7 +330,7 @@ pub struct Set {
     #[arg(long)]
     pub if_present: bool,
     #[command(flatten)]
-    pub spelling: KeySpelling,
+    pub spelling: KeyEncoding,
 }
 
 #[derive(Debug, Args)]
@@ -345,7 +345,7 @@ pub struct Get {
     #[arg(long, value_name = "FILE")]
     pub output: Option<PathBuf>,
     #[command(flatten)]
-    pub spelling: KeySpelling,
+    pub spelling: KeyEncoding,
 }
 
 #[derive(Debug, Args)]
@@ -354,7 +354,7 @@ pub struct Rm {
     #[arg(required = true, allow_negative_numbers = true)]
     pub keys: Vec<OsString>,
     #[command(flatten)]
-    pub spelling: KeySpelling,
+    pub spelling: KeyEncoding,
 }
 
 #[derive(Debug, Args)]
@@ -363,7 +363,7 @@ pub struct List {
     #[arg(long, conflicts_with_all = ["from", "to"])]
     pub prefix: Option<OsString>,
     #[command(flatten)]
-    pub span: Span,
+    pub span: KeyRangeArgs,
     /// List keys in descending order (requires an ordered keyspace)
     #[arg(long)]
     pub reverse: bool,
@@ -375,7 +375,7 @@ pub struct List {
     #[arg(long)]
     pub values: bool,
     #[command(flatten)]
-    pub spelling: KeySpelling,
+    pub spelling: KeyEncoding,
 }
 
 #[derive(Debug, Args)]
@@ -384,9 +384,9 @@ pub struct Count {
     #[arg(long, conflicts_with_all = ["from", "to"])]
     pub prefix: Option<OsString>,
     #[command(flatten)]
-    pub span: Span,
+    pub span: KeyRangeArgs,
     #[command(flatten)]
-    pub spelling: KeySpelling,
+    pub spelling: KeyEncoding,
 }
 
 #[derive(Debug, Args)]
@@ -445,7 +445,7 @@ pub struct Backups {
 pub struct Import {
     /// File to import, which may be a Redis or Valkey RDB file (dump.rdb); - for standard input
     #[arg(required_unless_present = "from", conflicts_with = "from")]
-    pub file: Option<Place>,
+    pub file: Option<FileArg>,
     /// Copy keys and their expiry times from a Redis server: PORT, HOST:PORT,
     /// redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE], or rediss:// (with TLS). Without DATABASE,
     /// all databases are copied and keep their numbers
@@ -485,7 +485,7 @@ pub struct Import {
 #[derive(Debug, Args)]
 pub struct Export {
     /// File to write, or - for standard output
-    pub file: Place,
+    pub file: FileArg,
     /// File format [default: inferred from the file name: jsonl for .jsonl, .ndjson, .json and -;
     /// tsv for .tsv; lines for .txt; rdb for .rdb]
     #[arg(long)]
@@ -532,7 +532,7 @@ mod tests {
     /// A subcommand option with the same name as a global option would be confused with it, and
     /// clap only detects the clash when the option is accessed.
     #[test]
-    fn no_command_names_an_option_like_one_that_all_have() {
+    fn no_subcommand_option_shadows_a_global_option() {
         fn check(command: &clap::Command, all: &[&clap::Arg]) {
             for option in command.get_subcommands().flat_map(clap::Command::get_arguments) {
                 let long = option.get_long();

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use clap::{Arg, ArgAction, Args};
 
-use super::target::Target;
-use super::tools::Tool;
-use crate::units::parse_span;
+use super::target::RedisCliTarget;
+use super::tools::ToolArgs;
+use crate::units::parse_duration;
 
 #[derive(Debug, Args)]
 #[command(disable_help_flag = true, args = other_options())]
-pub struct Cli {
+pub struct ReplArgs {
     #[command(flatten)]
-    pub target: Target,
+    pub target: RedisCliTarget,
     /// Print raw replies even when the output is a terminal
     #[arg(long, conflicts_with_all = ["formatted", "json"])]
     pub raw: bool,
@@ -51,7 +51,7 @@ pub struct Cli {
     #[arg(trailing_var_arg = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
     #[command(flatten)]
-    pub tool: Tool,
+    pub tool: ToolArgs,
 }
 
 /// Defines `--help` without the short form `-h`, and the `redis-cli` flags `-c` and `-2`, which are
@@ -67,7 +67,7 @@ fn other_options() -> [Arg; 3] {
 
 fn parse_interval(text: &str) -> Result<Duration, String> {
     let seconds = text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-    seconds.map_or_else(|| parse_span(text), Ok)
+    seconds.map_or_else(|| parse_duration(text), Ok)
 }
 
 /// The number of times that a command is sent.

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use clap::Args;
 
-use crate::units::parse_span;
+use crate::units::parse_duration;
 
 /// The `--help` heading under which the connection options are listed.
 const SERVER: &str = "Options to work with a server";
 
 #[derive(Clone, Debug, Args)]
-pub struct Server {
+pub struct ConnectionArgs {
     /// Use the server at this address instead of a directory. Also accepts a local PORT, a socket
     /// /PATH, redis://[USER:PASSWORD@]HOST, and rediss:// for TLS. Given a list of nodes,
     /// HOST:PORT,HOST:PORT,…, the first to respond is used. `serve` listens on this option's
@@ -85,6 +85,6 @@ pub struct Server {
 
 /// Parses a timeout, which must be greater than zero.
 fn parse_timeout(text: &str) -> std::result::Result<Duration, String> {
-    let timeout = parse_span(text)?;
+    let timeout = parse_duration(text)?;
     if timeout.is_zero() { Err("at least 1ms".to_owned()) } else { Ok(timeout) }
 }

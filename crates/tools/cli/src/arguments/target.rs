@@ -7,10 +7,10 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::Server;
+use super::ConnectionArgs;
 
 #[derive(Debug, Args)]
-pub struct Target {
+pub struct RedisCliTarget {
     /// Server host name; use -p for the port
     #[arg(short, long, value_name = "HOST")]
     host: Option<String>,
@@ -30,11 +30,11 @@ pub struct Target {
     no_auth_warning: bool,
 }
 
-impl Target {
+impl RedisCliTarget {
     /// Merges these options into `server`. `typed` is the value of `--addr` if it was given on the
     /// command line. An address from the environment is replaced entirely, so that its credentials
     /// are never sent to a different server.
-    pub fn apply(&self, server: &mut Server, typed: Option<&str>) -> Result<(), String> {
+    pub fn apply(&self, server: &mut ConnectionArgs, typed: Option<&str>) -> Result<(), String> {
         server.addr = self.address(typed)?.or(server.addr.take());
         server.password = self.auth.clone().or(server.password.take());
         Ok(())
@@ -77,7 +77,7 @@ mod tests {
 
     fn address(line: &str) -> Option<String> {
         let words = ["aryavarth"].into_iter().chain(line.split(' ')).map(OsString::from);
-        Arguments::read(&Vec::from_iter(words)).ok().map(|it| it.server.addr.unwrap())
+        Arguments::parse_command_line(&Vec::from_iter(words)).ok().map(|it| it.server.addr.unwrap())
     }
 
     #[test]

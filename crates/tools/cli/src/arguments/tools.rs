@@ -30,7 +30,7 @@ const DETAILS: [Row; 3] = [
 /// The arguments to pass to the `redis-cli` emulation. Empty if no tool such as `--scan` was
 /// selected.
 #[derive(Debug)]
-pub struct Tool(pub Vec<OsString>);
+pub struct ToolArgs(pub Vec<OsString>);
 
 fn argument((name, value, help): Row) -> Arg {
     let argument = Arg::new(name).long(name).help(help).help_heading("Tools of redis-cli");
@@ -42,7 +42,7 @@ fn argument((name, value, help): Row) -> Arg {
     }
 }
 
-impl Args for Tool {
+impl Args for ToolArgs {
     fn augment_args(command: clap::Command) -> clap::Command {
         let names = TOOLS.map(|(name, ..)| name);
         command
@@ -53,12 +53,12 @@ impl Args for Tool {
     }
 
     fn augment_args_for_update(command: clap::Command) -> clap::Command {
-        Tool::augment_args(command)
+        ToolArgs::augment_args(command)
     }
 }
 
-impl FromArgMatches for Tool {
-    fn from_arg_matches(matches: &ArgMatches) -> Result<Tool, clap::Error> {
+impl FromArgMatches for ToolArgs {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<ToolArgs, clap::Error> {
         let mut words = Vec::new();
         for (name, value_name, _) in TOOLS.into_iter().chain(DETAILS) {
             let value = value_name.and_then(|_| matches.get_one::<OsString>(name));
@@ -67,10 +67,10 @@ impl FromArgMatches for Tool {
                 words.extend(value.cloned());
             }
         }
-        Ok(Tool(words))
+        Ok(ToolArgs(words))
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
-        Tool::from_arg_matches(matches).map(|tool| *self = tool)
+        ToolArgs::from_arg_matches(matches).map(|tool| *self = tool)
     }
 }

@@ -9,7 +9,7 @@ use aryavarth_client::Address;
 use super::{Context, Location};
 use crate::command_line::CommandLine;
 use crate::exit::Exit;
-use crate::failure::{Failure, Style, warn};
+use crate::failure::{Failure, OutputStyle, warn};
 use crate::logical_backup;
 use crate::remote::Endpoint;
 
@@ -27,22 +27,22 @@ impl Context {
     }
 
     /// Attaches a troubleshooting hint to `failure`, unless it already has one.
-    pub fn advise(&self, failure: Failure) -> Failure {
+    pub fn add_hint(&self, failure: Failure) -> Failure {
         let directory = match (&self.location, self.command) {
             // For `restore`, a "no store" error refers to the backup rather than the destination.
             (_, "restore") => {
                 let advice = "use a directory made by `backup`";
-                return failure.hinted_if_bare(Exit::NoStore, advice);
+                return failure.with_default_hint_for(Exit::NoStore, advice);
             }
             (Location::Server(_), _) | (_, "backups" | "cluster") => return failure,
             (Location::Directory(directory), _) => directory,
         };
-        if failure.is(Exit::NoStore) {
-            return match logical_backup::refuse(directory) {
+        if failure.has_exit_code(Exit::NoStore) {
+            return match logical_backup::reject_backup_directory(directory) {
                 Err(refused) => refused,
                 Ok(()) if self.may_write() => {
-                    let set = self.command_line().words("set KEY VALUE");
-                    failure.hinted_if_bare(Exit::NoStore, format!("{set} creates one"))
+                    let set = self.command_line().append_unquoted("set KEY VALUE");
+                    failure.with_default_hint_for(Exit::NoStore, format!("{set} creates one"))
                 }
                 Ok(()) => failure,
             };
@@ -52,18 +52,18 @@ impl Context {
         }
         let advice =
             "if a server uses this store, connect to it: --addr HOST:PORT instead of --dir";
-        failure.hinted_if_bare(Exit::Locked, advice)
+        failure.with_default_hint_for(Exit::Locked, advice)
     }
 
     /// Warns that a directory is being used although a server is listening at the default address.
     /// A user who specified neither may have meant the server.
-    pub fn warn_of_local_server(&self, style: Style) {
+    pub fn warn_of_local_server(&self, style: OutputStyle) {
         let Location::Directory(directory) = &self.location else { return };
         if self.needs_directory() {
             return;
         }
         let server = SocketAddr::from((Ipv4Addr::LOCALHOST, Address::local().port));
-        if let Some(warning) = passed_over(server, directory) {
+        if let Some(warning) = unused_server_warning(server, directory) {
             warn(style, Exit::Usage, &warning);
         }
     }
@@ -80,7 +80,7 @@ impl Context {
 
     /// Builds the error for a command that needs direct access to the store's files but was given a
     /// server address.
-    pub fn needs_files(&self, endpoint: &Endpoint) -> Failure {
+    pub fn needs_files_error(&self, endpoint: &Endpoint) -> Failure {
         let command = self.command;
         let address = &endpoint.address;
         let message = format!(
@@ -92,15 +92,15 @@ impl Context {
             "cluster" => "cluster start",
             command => command,
         };
-        let line = CommandLine::in_directory("DIR").words(arguments);
+        let line = CommandLine::in_directory("DIR").append_unquoted(arguments);
         let advice = format!("run {line} on the machine of the server");
-        Failure::new(Exit::Usage, message).hinted(Exit::Usage, advice)
+        Failure::new(Exit::Usage, message).with_hint_for(Exit::Usage, advice)
     }
 }
 
 /// Returns a warning that `directory` is being used instead of `server`, or `None` if nothing is
 /// listening at that address.
-fn passed_over(server: SocketAddr, directory: &Path) -> Option<String> {
+fn unused_server_warning(server: SocketAddr, directory: &Path) -> Option<String> {
     TcpStream::connect_timeout(&server, PROBE_TIMEOUT).ok()?;
     let directory = std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned());
     Some(format!(
@@ -116,14 +116,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_store_is_named_only_beside_a_server() {
+    fn the_warning_appears_only_if_a_server_is_listening() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let server = listener.local_addr().unwrap();
-        let warning = passed_over(server, Path::new("/data")).unwrap();
+        let warning = unused_server_warning(server, Path::new("/data")).unwrap();
         assert!(
             warning.starts_with(&format!("using the store in /data, not the server at {server}"))
         );
         // No socket can listen at port 0.
-        assert_eq!(passed_over((Ipv4Addr::LOCALHOST, 0).into(), Path::new("/data")), None);
+        assert_eq!(
+            unused_server_warning((Ipv4Addr::LOCALHOST, 0).into(), Path::new("/data")),
+            None
+        );
     }
 }

@@ -17,13 +17,13 @@ use aryavarth_resp::{Command, Value, cmd};
 use serde::Serialize;
 
 use super::{Context, Location, cluster};
-use crate::arguments::Changes;
+use crate::arguments::ChangesArgs;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
-use crate::output::{Output, Style};
-use crate::remote::{Effect, Endpoint, Link, unexpected};
+use crate::json_encoding::{text_or_base64, to_base64};
+use crate::output::{Output, OutputStyle};
+use crate::remote::{CommandEffect, Endpoint, ServerConnection, unexpected_reply_error};
 use crate::repl::words;
-use crate::spelling::{spell, to_base64};
 
 /// Delay after polling all shards, and before reconnecting.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -36,13 +36,13 @@ const BLOCK: u64 = 500;
 const BEGINNING: &str = "0-1";
 
 struct Consumer<'c> {
-    arguments: &'c Changes,
+    arguments: &'c ChangesArgs,
     endpoint: &'c Endpoint,
     is_sharded: bool,
     /// The position after which to resume reading each shard's stream.
     positions: BTreeMap<u16, String>,
     /// The connection to each shard's leader.
-    links: BTreeMap<u16, Link>,
+    links: BTreeMap<u16, ServerConnection>,
     /// Number of changes that `--limit` still allows.
     left: u64,
     rounds: u64,
@@ -67,13 +67,13 @@ struct Line<'l> {
     command_base64: Option<Vec<String>>,
 }
 
-pub fn run(arguments: &Changes, context: &Context, output: &mut Output) -> Result<()> {
+pub fn run(arguments: &ChangesArgs, context: &Context, output: &mut Output) -> Result<()> {
     let Location::Server(endpoint) = context.location() else { return Ok(()) };
     let mut link = endpoint.connect()?;
     // If the user is not permitted to run `INFO`, assume that the server is unsharded. If that is
     // wrong, the server will reject `CHANGES`.
     let info = link.info("cluster").ok();
-    let is_sharded = info.is_some_and(|info| info.number("cluster_enabled") == Some(1));
+    let is_sharded = info.is_some_and(|info| info.numeric_field("cluster_enabled") == Some(1));
     let positions = BTreeMap::new();
     let links = BTreeMap::new();
     let left = arguments.limit.unwrap_or(u64::MAX);
@@ -86,7 +86,7 @@ pub fn run(arguments: &Changes, context: &Context, output: &mut Output) -> Resul
         match consumer.round(output) {
             Ok(()) if arguments.no_wait => break,
             Ok(()) => has_warned = false,
-            Err(failure) if failure.is(Exit::Unreachable) && !arguments.no_wait => {
+            Err(failure) if failure.has_exit_code(Exit::Unreachable) && !arguments.no_wait => {
                 if !std::mem::replace(&mut has_warned, true) {
                     warn(output.style(), Exit::Unreachable, "the server is unreachable: retrying");
                 }
@@ -103,7 +103,7 @@ pub fn run(arguments: &Changes, context: &Context, output: &mut Output) -> Resul
 
 impl Consumer<'_> {
     /// Resolves `--from` into a starting position for each shard.
-    fn begin(&mut self, link: &mut Link) -> Result<()> {
+    fn begin(&mut self, link: &mut ServerConnection) -> Result<()> {
         let from = self.arguments.from.as_str();
         if self.is_sharded && from.contains(':') {
             let part = |part: &str| {
@@ -132,11 +132,11 @@ impl Consumer<'_> {
         Ok(())
     }
 
-    fn shards(&self, link: &mut Link) -> Result<Vec<u16>> {
+    fn shards(&self, link: &mut ServerConnection) -> Result<Vec<u16>> {
         if !self.is_sharded {
             return Ok(vec![1]);
         }
-        let shards = cluster::look(link)?.shards.into_iter();
+        let shards = cluster::fetch_status(link)?.shards.into_iter();
         Ok(shards.filter(|it| it.slots.is_some()).map(|it| it.shard).collect())
     }
 
@@ -161,7 +161,7 @@ impl Consumer<'_> {
             request = request.arg("PREFIX").arg(prefix.as_bytes());
         }
         if !self.is_sharded && !self.arguments.no_wait {
-            request = request.arg("BLOCK").number(BLOCK);
+            request = request.arg("BLOCK").number_arg(BLOCK);
         }
         let page = self.ask(shard, request)?;
         for change in
@@ -182,10 +182,10 @@ impl Consumer<'_> {
             Entry::Vacant(missing) => missing.insert(self.endpoint.connect()?),
         };
         let request =
-            if self.is_sharded { request.arg("SHARD").number(shard.into()) } else { request };
-        let page = link.ask(&request, Effect::Reads)?;
+            if self.is_sharded { request.arg("SHARD").number_arg(shard.into()) } else { request };
+        let page = link.query(&request, CommandEffect::Reads)?;
         match text(&page, "position") {
-            "" => Err(unexpected("CHANGES", &page, link.name())),
+            "" => Err(unexpected_reply_error("CHANGES", &page, link.name())),
             _ => Ok(page),
         }
     }
@@ -198,7 +198,7 @@ impl Consumer<'_> {
         };
         let db = if let Value::Integer(db) = change.field("db") { *db } else { 0 };
         let command = || change.field("command").elements().iter().filter_map(Value::bytes);
-        if output.style() == Style::Text {
+        if output.style() == OutputStyle::Text {
             let mut line = format!("{position}\t{db}\t");
             for word in command() {
                 let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"'\\".contains(byte);
@@ -208,14 +208,14 @@ impl Consumer<'_> {
                 }
                 line.push(' ');
             }
-            return output.line(line.trim_end());
+            return output.write_line(line.trim_end());
         }
-        let (key, key_base64) = change.field("key").bytes().map_or((None, None), spell);
+        let (key, key_base64) = change.field("key").bytes().map_or((None, None), text_or_base64);
         let words: Option<Vec<&str>> = command().map(|word| str::from_utf8(word).ok()).collect();
         let command_base64 = words.is_none().then(|| command().map(to_base64).collect());
         let batch = text(change, "batch");
         let shard = self.is_sharded.then_some(shard);
-        output.json(&Line {
+        output.write_json(&Line {
             position,
             batch,
             shard,

@@ -5,16 +5,16 @@ use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 
 use super::{Context, Location};
-use crate::arguments::Cli;
+use crate::arguments::ReplArgs;
 use crate::failure::Result;
-use crate::files::{Place, Source};
-use crate::output::{Output, Style};
+use crate::files::{FileArg, InputFile};
+use crate::output::{Output, OutputStyle};
 use crate::remote::{Dialect, Endpoint, Protocol};
-use crate::repl::{Batch, Form, OnError, OnMoved, Printer, Session, prompt};
+use crate::repl::{BatchRunner, OnError, OnMoved, Printer, ReplyFormat, Session, prompt};
 
 /// Runs `cli`. In non-interactive mode, fails with [`Exit::NotFound`](crate::exit::Exit::NotFound)
 /// if any reply was an error.
-pub fn run(arguments: &Cli, context: &Context, output: &mut Output) -> Result<()> {
+pub fn run(arguments: &ReplArgs, context: &Context, output: &mut Output) -> Result<()> {
     match context.location() {
         Location::Server(endpoint) => at_server(arguments, endpoint, output),
         // Not reached in practice, because `cli` defaults to the address of a local server.
@@ -24,7 +24,7 @@ pub fn run(arguments: &Cli, context: &Context, output: &mut Output) -> Result<()
 
 /// Runs the interactive prompt, a single command, or commands read from standard input. In the
 /// non-interactive modes, the exit code is 1 if any reply was an error.
-fn at_server(arguments: &Cli, endpoint: &Endpoint, output: &mut Output) -> Result<()> {
+fn at_server(arguments: &ReplArgs, endpoint: &Endpoint, output: &mut Output) -> Result<()> {
     let form = form(arguments, output.style());
     let protocol = if arguments.resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
     let timeout = endpoint.timeout;
@@ -39,29 +39,29 @@ fn at_server(arguments: &Cli, endpoint: &Endpoint, output: &mut Output) -> Resul
     if words.is_empty() && io::stdin().is_terminal() {
         return prompt::run(&endpoint, form, output);
     }
-    let mut batch = Batch {
+    let mut batch = BatchRunner {
         session: Session::new(endpoint, OnMoved::Follow, Some(timeout)),
         printer: Printer::new(output, form, Dialect::Aryavarth, on_error),
         interval: arguments.interval.unwrap_or_default(),
     };
     if words.is_empty() {
-        batch.lines()?;
+        batch.run_stdin_lines()?;
     } else {
         batch.session.connect()?;
         if arguments.stdin_argument {
-            words.push(Source::open(&Place::Standard)?.read_value()?);
+            words.push(InputFile::open(&FileArg::Standard)?.read_value()?);
         }
         batch.repeat(&words, arguments.repeat)?;
     }
-    batch.printer.verdict()
+    batch.printer.exit_status()
 }
 
-fn form(arguments: &Cli, style: Style) -> Form {
+fn form(arguments: &ReplArgs, style: OutputStyle) -> ReplyFormat {
     match style {
-        Style::Json => Form::Json,
-        Style::Text if arguments.csv => Form::Csv,
-        Style::Text if arguments.formatted => Form::Formatted,
-        Style::Text if arguments.raw || !io::stdout().is_terminal() => Form::raw(),
-        Style::Text => Form::Formatted,
+        OutputStyle::Json => ReplyFormat::Json,
+        OutputStyle::Text if arguments.csv => ReplyFormat::Csv,
+        OutputStyle::Text if arguments.formatted => ReplyFormat::Formatted,
+        OutputStyle::Text if arguments.raw || !io::stdout().is_terminal() => ReplyFormat::raw(),
+        OutputStyle::Text => ReplyFormat::Formatted,
     }
 }

@@ -12,17 +12,17 @@ use super::Context;
 use crate::arguments::Compact;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
-use crate::output::{Output, counted};
+use crate::output::{Output, pluralize};
 use crate::progress::{Progress, Unit};
 
 /// Runs `compact`. If any segments are corrupt, compacts the rest and then fails with
 /// [`Exit::Corrupt`].
 pub fn run(arguments: &Compact, context: &Context, output: &mut Output) -> Result<()> {
     let budget = arguments.budget.unwrap_or(u64::MAX);
-    let options = context.reading().create(Create::Never).compaction_budget(budget);
+    let options = context.read_options().create(Create::Never).compaction_budget(budget);
     let store = KvStore::open_with(context.directory()?, options)?;
     let mut progress = Progress::new("compacting", Unit::Bytes);
-    let done = store.compact_with(|step| progress.update(step.done, Some(step.total)))?;
+    let done = store.compact_with_progress(|step| progress.update(step.done, Some(step.total)))?;
     if done.segments > 0 {
         store.checkpoint()?;
     }
@@ -30,14 +30,14 @@ pub fn run(arguments: &Compact, context: &Context, output: &mut Output) -> Resul
     store.close()?;
     drop(progress);
     let json = json!({ "segments": done.segments, "bytes_freed": done.bytes_freed });
-    let segments = counted(done.segments, "segment");
+    let segments = pluralize(done.segments, "segment");
     let freed = HumanBytes(done.bytes_freed);
-    output.result(&json, &format!("compacted {segments}, freed {freed}"))?;
+    output.print_result(&json, &format!("compacted {segments}, freed {freed}"))?;
     if corrupt == 0 {
         return Ok(());
     }
-    let message = format!("skipped {}", counted(corrupt, "corrupt segment"));
-    let verify = context.command_line().words("verify");
+    let message = format!("skipped {}", pluralize(corrupt, "corrupt segment"));
+    let verify = context.command_line().append_unquoted("verify");
     let advice = format!("{verify} lists the corrupt places");
-    Err(Failure::new(Exit::Corrupt, message).hinted(Exit::Corrupt, advice))
+    Err(Failure::new(Exit::Corrupt, message).with_hint_for(Exit::Corrupt, advice))
 }

@@ -17,7 +17,7 @@ pub fn run(arguments: &Completions, output: &mut Output) -> Result<()> {
         let text = String::from_utf8_lossy(&script)
             .replace(":HOST:PORT:", ":HOST\\:PORT:")
             .replace("|interval:TIME|", "|interval\\:TIME|");
-        return output.bytes(text.as_bytes());
+        return output.write_bytes(text.as_bytes());
     }
-    output.bytes(&script)
+    output.write_bytes(&script)
 }

@@ -22,25 +22,26 @@ use std::time::{Duration, Instant};
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_resp::{Value, cmd};
-use aryavarth_types::catalog::Entry;
+use aryavarth_types::catalog::CatalogEntry;
 use aryavarth_types::glob::Pattern;
 use serde_json::json;
 
-use super::definitions::Definitions;
-use super::fill::{Acknowledge, Filler, OnRefusal, Unfit};
-use super::skipped::Skipped;
+use super::batch_writer::{AcknowledgeMode, BatchWriter, OnRejectedRecord, OversizedRecord};
+use super::definitions::DefinitionImporter;
+use super::skipped::SkipReport;
 use super::{Context, Location, address};
 use crate::arguments::Import;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
 use crate::formats::Operation;
-use crate::output::{Output, Style, counted};
+use crate::output::{Output, OutputStyle, pluralize};
 use crate::progress::{Progress, Unit};
 use crate::remote::{
-    Changes, Effect, Endpoint, Item, Link, Pages, Seen, Selection, ServerKind, Times, at_each,
-    catalog, databases, search_indexes, size, visit_records,
+    ChangeTracker, CommandEffect, Endpoint, ExpiryCommand, FetchedKey, KeyFilter, KeyScanner,
+    SeenKeys, ServerConnection, ServerKind, catalog, database_size, databases, for_each_leader,
+    search_indexes, visit_records,
 };
-use crate::store::{Flow, Record};
+use crate::store::{IterationControl, Record};
 
 /// How long to keep catching up on changed keys after the initial copy before giving up.
 const FOLLOW_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,9 +49,9 @@ const FOLLOW_TIMEOUT: Duration = Duration::from_secs(10);
 const PAGE: usize = 1000;
 /// Number of `SCAN` pages between polls for change notifications, so that the source does not have
 /// to buffer many.
-const PAGES_BETWEEN: usize = 16;
+const PAGES_PER_POLL: usize = 16;
 
-/// Runs `import --from`. See [`Skipped::judge`] for how data that cannot be copied is reported.
+/// Runs `import --from`. See [`SkipReport::warn_or_fail`] for how data that cannot be copied is reported.
 ///
 /// # Errors
 /// Fails with [`Exit::Unreachable`] if the connection to the source breaks, in which case the keys
@@ -65,11 +66,11 @@ pub fn run(url: &str, arguments: &Import, context: &Context, output: &mut Output
         Location::Server(endpoint) => endpoint.address.database.unwrap_or(0),
         Location::Directory(_) => 0,
     };
-    let ingest = context.fill()?;
+    let ingest = context.open_for_ingest()?;
     let style = output.style();
-    let mut filler = Filler::new(ingest, arguments.batch, Acknowledge::Nothing, output);
-    filler.on_refusal = OnRefusal::Skip;
-    let mut skipped = Skipped::default();
+    let mut filler = BatchWriter::new(ingest, arguments.batch, AcknowledgeMode::Nothing, output);
+    filler.on_refusal = OnRejectedRecord::Skip;
+    let mut skipped = SkipReport::default();
     let mut copy = Copy {
         source: &mut source,
         selected,
@@ -78,7 +79,7 @@ pub fn run(url: &str, arguments: &Import, context: &Context, output: &mut Output
         rewritten: 0,
         filler: &mut filler,
         skipped: &mut skipped,
-        definitions: Definitions::new(arguments, endpoint.address.database, context, style),
+        definitions: DefinitionImporter::new(arguments, endpoint.address.database, context, style),
         style,
     };
     let read = copy.run(&mut link);
@@ -88,24 +89,34 @@ pub fn run(url: &str, arguments: &Import, context: &Context, output: &mut Output
     let copied = stored.saturating_sub(rewritten);
     // Check once more for new writes on the source, because closing the store may have taken a long
     // time.
-    outcome.and_then(|()| source.check_end(&name)).map_err(|failure| match copied {
+    outcome.and_then(|()| source.check_no_new_writes(&name)).map_err(|failure| match copied {
         0 => failure,
         _ => {
-            let part = counted(copied, "key");
-            failure.after_part(&format!("copying {part} (it is safe to run the command again)"))
+            let part = pluralize(copied, "key");
+            failure.after_partial_progress(&format!(
+                "copying {part} (it is safe to run the command again)"
+            ))
         }
     })?;
     let json = json!({ "records": copied, "changes": changed, "skipped": skipped });
     let changes = match changed {
         0 => String::new(),
-        _ => format!(", then {} made meanwhile", counted(changed, "change")),
+        _ => format!(", then {} made meanwhile", pluralize(changed, "change")),
     };
-    let copied = counted(copied, "key");
-    output.result(&json, &format!("copied {copied} from {name}{changes}{}", skipped.suffix()))?;
-    skipped.judge(arguments, style)
+    let copied = pluralize(copied, "key");
+    output.print_result(
+        &json,
+        &format!("copied {copied} from {name}{changes}{}", skipped.summary_suffix()),
+    )?;
+    skipped.warn_or_fail(arguments, style)
 }
 
-fn source(url: &str, arguments: &Import, context: &Context, style: Style) -> Result<Endpoint> {
+fn source(
+    url: &str,
+    arguments: &Import,
+    context: &Context,
+    style: OutputStyle,
+) -> Result<Endpoint> {
     // Reject a bare name such as `dump.rdb`, which is more likely to be a file than a host.
     if !url.contains(':') && url.parse::<u16>().is_err() {
         let message = "--from takes PORT, HOST:PORT, or a URL such as redis://host:6379";
@@ -115,7 +126,7 @@ fn source(url: &str, arguments: &Import, context: &Context, style: Style) -> Res
     if let Some(database) = arguments.db {
         address.database = Some(database);
     }
-    Endpoint::of_url(context.server(), address)
+    Endpoint::from_url(context.server(), address)
 }
 
 /// The data selected for copying from the source server, and the changes observed in it.
@@ -124,12 +135,12 @@ struct Source {
     /// has already selected.
     databases: BTreeSet<u64>,
     pattern: Option<Vec<u8>>,
-    times: Times,
-    changes: Changes,
+    times: ExpiryCommand,
+    changes: ChangeTracker,
     /// The keys copied so far, tracked only when a single database was requested. Change
     /// notifications do not name the database, so a key that appears deleted may belong to a
     /// different one.
-    copied: Option<Seen>,
+    copied: Option<SeenKeys>,
     /// The source's expired-keys counter at the start of the last catch-up round, if available.
     expired: Option<u64>,
     /// The source's write counter at the start of the last catch-up round, if available. It is only
@@ -138,17 +149,17 @@ struct Source {
 }
 
 impl Source {
-    fn watch(link: &mut Link, arguments: &Import) -> Result<Source> {
+    fn watch(link: &mut ServerConnection, arguments: &Import) -> Result<Source> {
         // Start tracking changes before reading any data, so that none is missed.
-        let changes = Changes::watch(link)?;
+        let changes = ChangeTracker::watch(link)?;
         let chosen = link.endpoint().address.database;
         let databases = match chosen {
             Some(_) => BTreeSet::new(),
             None => numbers(link)?,
         };
         let pattern = arguments.pattern.as_ref().map(|text| text.as_encoded_bytes().to_vec());
-        let times = Times::of(link)?;
-        let copied = chosen.map(|_| Seen::new());
+        let times = ExpiryCommand::detect(link)?;
+        let copied = chosen.map(|_| SeenKeys::new());
         Ok(Source { databases, pattern, times, changes, copied, expired: None, writes: None })
     }
 
@@ -163,13 +174,13 @@ impl Source {
     /// Returns the matching keys that have changed on a source node since the previous call.
     fn take_changed(&mut self, node: usize) -> Vec<Vec<u8>> {
         let pattern = self.pattern.as_deref().map(Pattern::new);
-        let mut keys = self.changes.nodes[node].take();
+        let mut keys = self.changes.nodes[node].take_changed_keys();
         keys.retain(|key| pattern.as_ref().is_none_or(|pattern| pattern.matches(key)));
         keys
     }
 
     /// Fails if clients have written to the source since the last catch-up round.
-    fn check_end(&mut self, name: &str) -> Result<()> {
+    fn check_no_new_writes(&mut self, name: &str) -> Result<()> {
         self.changes.collect()?;
         self.changes.check_leaders()?;
         self.changes.check_statistics().map_err(hinted)?;
@@ -182,7 +193,7 @@ impl Source {
                 database.map_or(Ok(()), |database| link.select(database))?;
                 let mut missing = Vec::new();
                 for key in keys {
-                    let exists = link.ask(&cmd("EXISTS").arg(&key), Effect::Reads)?;
+                    let exists = link.query(&cmd("EXISTS").arg(&key), CommandEffect::Reads)?;
                     if exists == Value::Integer(0) {
                         missing.push(key);
                     } else {
@@ -196,12 +207,15 @@ impl Source {
         }
         // If no write has occurred, the notification must be about a key of the same name that
         // disappeared from another database.
-        if present > 0 && self.writes.is_some() && self.changes.writes()? == self.writes {
+        if present > 0
+            && self.writes.is_some()
+            && self.changes.write_command_count()? == self.writes
+        {
             gone += std::mem::take(&mut present);
         }
         // Discount keys that merely expired, because they will expire in the target as well.
         if gone > 0 {
-            let expired = self.changes.expired()?.zip(self.expired);
+            let expired = self.changes.expired_key_count()?.zip(self.expired);
             gone = gone.saturating_sub(expired.map_or(0, |(now, before)| now - before.min(now)));
         }
         if present + gone == 0 { Ok(()) } else { Err(still_written(name)) }
@@ -209,9 +223,9 @@ impl Source {
 }
 
 /// Returns the numbers of the source's non-empty databases, always including database 0.
-fn numbers(link: &mut Link) -> Result<BTreeSet<u64>> {
+fn numbers(link: &mut ServerConnection) -> Result<BTreeSet<u64>> {
     let mut found = databases(link).map_err(|failure| {
-        failure.hinted_if_bare(Exit::Refused, "name the database to copy with --db")
+        failure.with_default_hint_for(Exit::Refused, "name the database to copy with --db")
     })?;
     found.insert(0);
     Ok(found)
@@ -224,7 +238,7 @@ fn still_written(name: &str) -> Failure {
 
 fn hinted(failure: Failure) -> Failure {
     let advice = "stop the clients of the source, then copy again to an empty target";
-    failure.hinted(Exit::OutcomeUnknown, advice)
+    failure.with_hint_for(Exit::OutcomeUnknown, advice)
 }
 
 struct Copy<'c, 'o> {
@@ -238,19 +252,19 @@ struct Copy<'c, 'o> {
     /// Number of writes made to copy changed keys. One changed key can cause several writes,
     /// because it may exist in several databases.
     rewritten: u64,
-    filler: &'c mut Filler<'o>,
-    skipped: &'c mut Skipped,
-    definitions: Definitions,
-    style: Style,
+    filler: &'c mut BatchWriter<'o>,
+    skipped: &'c mut SkipReport,
+    definitions: DefinitionImporter,
+    style: OutputStyle,
 }
 
 impl Copy<'_, '_> {
     /// Copies all keys, and then keeps copying changed keys until a round finds none.
-    fn run(&mut self, link: &mut Link) -> Result<()> {
+    fn run(&mut self, link: &mut ServerConnection) -> Result<()> {
         for database in self.source.selections() {
             self.copy_database(link, database)?;
         }
-        self.note_indexes(link)?;
+        self.record_skipped_indexes(link)?;
         let begun = now();
         let mut entries = Vec::new();
         loop {
@@ -260,9 +274,9 @@ impl Copy<'_, '_> {
             self.copy_catalog(link, &mut entries)?;
             self.filler.submit()?;
             self.filler.await_commits()?;
-            self.source.expired = self.source.changes.expired()?;
+            self.source.expired = self.source.changes.expired_key_count()?;
             if self.source.databases.len() > 1 {
-                self.source.writes = self.source.changes.writes()?;
+                self.source.writes = self.source.changes.write_command_count()?;
             }
             self.source.changes.collect()?;
             if !self.copy_new_databases(link)? && self.copy_changes()? == 0 {
@@ -276,7 +290,7 @@ impl Copy<'_, '_> {
 
     /// Selects `database` on both the source and the target. If only one database is being copied,
     /// it goes to the target database that the user selected instead.
-    fn select(&mut self, link: &mut Link, database: Option<u64>) -> Result<()> {
+    fn select(&mut self, link: &mut ServerConnection, database: Option<u64>) -> Result<()> {
         database.map_or(Ok(()), |database| link.select(database))?;
         let is_alone = self.source.databases.len() <= 1;
         let target = database.filter(|_| !is_alone).unwrap_or(self.selected);
@@ -287,56 +301,58 @@ impl Copy<'_, '_> {
         Ok(())
     }
 
-    fn copy_database(&mut self, link: &mut Link, database: Option<u64>) -> Result<()> {
+    fn copy_database(&mut self, link: &mut ServerConnection, database: Option<u64>) -> Result<()> {
         self.select(link, database)?;
         let mut progress = Progress::new("copying", Unit::Entries);
         // The progress total only includes the keys of the cluster nodes visited so far.
         let mut seen = 0;
         let mut total = self.source.pattern.is_none().then_some(0);
-        at_each(link, |link| {
+        for_each_leader(link, |link| {
             if let Some(total) = &mut total {
-                *total += size(link)?;
+                *total += database_size(link)?;
             }
-            let mut pages = Pages::of(Selection { pattern: self.source.pattern.clone() });
+            let mut pages = KeyScanner::start(KeyFilter { pattern: self.source.pattern.clone() });
             let mut number = 0_usize;
             while let Some(keys) = pages.next(link)? {
                 visit_records(link, keys, Some(self.source.times), &mut |item| {
                     seen += 1;
                     self.store(item)?;
                     progress.update(seen, total);
-                    Ok(Flow::Continue)
+                    Ok(IterationControl::Continue)
                 })?;
                 number += 1;
-                if number.is_multiple_of(PAGES_BETWEEN) {
+                if number.is_multiple_of(PAGES_PER_POLL) {
                     self.source.changes.collect()?;
                 }
-                if self.source.changes.are_many() {
+                if self.source.changes.has_large_backlog() {
                     self.copy_changes()?;
                     self.select(link, database)?;
                 }
             }
-            Ok(Flow::Continue)
+            Ok(IterationControl::Continue)
         })
     }
 
-    fn store(&mut self, item: Item) -> Result<()> {
+    fn store(&mut self, item: FetchedKey) -> Result<()> {
         match item {
-            Item::Record(Record { key, value, tag, expires_at, .. }) => {
+            FetchedKey::Record(Record { key, value, tag, expires_at, .. }) => {
                 if let Some(copied) = &mut self.source.copied {
-                    copied.is_new(&key);
+                    copied.insert(&key);
                 }
                 let set = Operation::Set { key, value, tag, expires_at };
                 self.skipped.store(set, self.filler)?;
             }
-            Item::Unreadable { kind, .. } => *self.skipped.types.entry(kind).or_default() += 1,
-            Item::Vanished(_) => self.skipped.vanished += 1,
+            FetchedKey::Unreadable { kind, .. } => {
+                *self.skipped.types.entry(kind).or_default() += 1
+            }
+            FetchedKey::Vanished(_) => self.skipped.vanished += 1,
         }
         Ok(())
     }
 
     /// Copies any databases that have become non-empty during the import. Returns whether there
     /// were any.
-    fn copy_new_databases(&mut self, link: &mut Link) -> Result<bool> {
+    fn copy_new_databases(&mut self, link: &mut ServerConnection) -> Result<bool> {
         if self.source.databases.is_empty() {
             return Ok(false);
         }
@@ -369,33 +385,33 @@ impl Copy<'_, '_> {
                         &mut link,
                         page.to_vec(),
                         Some(self.source.times),
-                        &mut |item| self.store_change(item).map(|()| Flow::Continue),
+                        &mut |item| self.store_change(item).map(|()| IterationControl::Continue),
                     )?;
                 }
             }
-            self.source.changes.nodes[node].keep_reader(link);
+            self.source.changes.nodes[node].return_reader(link);
             self.changed += (self.rewritten - before).min(keys.len() as u64);
         }
         Ok(self.rewritten - begun)
     }
 
     /// Updates or deletes a key in the target to match its current state on the source.
-    fn store_change(&mut self, item: Item) -> Result<()> {
+    fn store_change(&mut self, item: FetchedKey) -> Result<()> {
         let key = match &item {
-            Item::Record(record) if record.value.len() <= MAX_VALUE_LENGTH => {
+            FetchedKey::Record(record) if record.value.len() <= MAX_VALUE_LENGTH => {
                 self.rewritten += 1;
                 return self.store(item);
             }
-            Item::Record(Record { key, .. }) | Item::Unreadable { key, .. } => {
+            FetchedKey::Record(Record { key, .. }) | FetchedKey::Unreadable { key, .. } => {
                 let key = key.clone();
                 self.store(item)?;
                 key
             }
-            Item::Vanished(key) => key.clone(),
+            FetchedKey::Vanished(key) => key.clone(),
         };
         let is_foreign = self.source.copied.as_mut().is_some_and(|copied| !copied.forget(&key));
         let remove = Operation::Remove { key };
-        if is_foreign || Unfit::of(&remove).is_some() {
+        if is_foreign || OversizedRecord::check(&remove).is_some() {
             return Ok(());
         }
         self.rewritten += 1;
@@ -404,12 +420,12 @@ impl Copy<'_, '_> {
 
     /// Records the search indexes of a Redis source as skipped. The indexes of an Aryavarth source
     /// are copied with its catalog instead.
-    fn note_indexes(&mut self, link: &mut Link) -> Result<()> {
+    fn record_skipped_indexes(&mut self, link: &mut ServerConnection) -> Result<()> {
         let count = search_indexes(link)?.len() as u64;
         if count == 0 || ServerKind::from_info(&link.info("default")?) != ServerKind::Redis {
             return Ok(());
         }
-        let text = format!("{} (`migrate` takes indexes over)", counted(count, "search index"));
+        let text = format!("{} (`migrate` takes indexes over)", pluralize(count, "search index"));
         // Report the indexes only once, because every master of a cluster has the same ones.
         if !self.skipped.other_data.contains(&text) {
             self.skipped.other_data.push(text);
@@ -418,7 +434,11 @@ impl Copy<'_, '_> {
     }
 
     /// Copies the function libraries and index definitions that are not already in `copied`.
-    fn copy_catalog(&mut self, link: &mut Link, copied: &mut Vec<Entry>) -> Result<()> {
+    fn copy_catalog(
+        &mut self,
+        link: &mut ServerConnection,
+        copied: &mut Vec<CatalogEntry>,
+    ) -> Result<()> {
         let mut entries = Vec::new();
         for read in [catalog::libraries, catalog::indexes] {
             match read(link) {

@@ -6,13 +6,13 @@ use super::Context;
 use crate::arguments::Count;
 use crate::failure::Result;
 use crate::output::Output;
-use crate::store::Span;
+use crate::store::KeyRange;
 
 pub fn run(arguments: &Count, context: &Context, output: &mut Output) -> Result<()> {
     let prefix =
-        arguments.prefix.as_ref().map(|text| arguments.spelling.bytes(text)).transpose()?;
+        arguments.prefix.as_ref().map(|text| arguments.spelling.decode_key(text)).transpose()?;
     let [from, to] = arguments.span.bounds(arguments.spelling)?;
-    let span = Span { from: from.as_deref(), to: to.as_deref(), ..Span::default() };
-    let count = context.read()?.count(prefix.as_deref(), span)?;
-    output.result(&json!({ "count": count }), &count.to_string())
+    let span = KeyRange { from: from.as_deref(), to: to.as_deref(), ..KeyRange::default() };
+    let count = context.open_for_read()?.count(prefix.as_deref(), span)?;
+    output.print_result(&json!({ "count": count }), &count.to_string())
 }

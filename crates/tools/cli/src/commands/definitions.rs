@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use aryavarth_types::catalog::{Entry, IfExists};
+use aryavarth_types::catalog::{CatalogEntry, IfExists};
 
 use super::Context;
-use super::fill::Filler;
+use super::batch_writer::BatchWriter;
 use crate::arguments::Import;
 use crate::exit::Exit;
 use crate::failure::{Result, warn};
-use crate::output::Style;
-use crate::store::Added;
+use crate::output::OutputStyle;
+use crate::store::AddEntryOutcome;
 
 /// Whether search indexes are imported. They exist only in database 0, so both the source and the
 /// target must include it.
@@ -21,62 +21,64 @@ enum Indexes {
     OtherTarget,
 }
 
-pub struct Definitions {
+pub struct DefinitionImporter {
     if_exists: IfExists,
     indexes: Indexes,
     /// The definitions added by this import, which it is allowed to overwrite with newer versions.
     own: BTreeSet<String>,
-    style: Style,
+    style: OutputStyle,
 }
 
-impl Definitions {
+impl DefinitionImporter {
     /// Creates the policy for one import. `database` is the source database if the user restricted
     /// the import to one.
     pub fn new(
         arguments: &Import,
         database: Option<u64>,
         context: &Context,
-        style: Style,
-    ) -> Definitions {
+        style: OutputStyle,
+    ) -> DefinitionImporter {
         let indexes = match database {
             Some(1..) => Indexes::OtherSource,
-            _ if context.has_first_database() => Indexes::Wanted,
+            _ if context.includes_database_zero() => Indexes::Wanted,
             _ => Indexes::OtherTarget,
         };
         let if_exists =
             if arguments.replace_definitions { IfExists::Replace } else { IfExists::Refuse };
-        Definitions { if_exists, indexes, own: BTreeSet::new(), style }
+        DefinitionImporter { if_exists, indexes, own: BTreeSet::new(), style }
     }
 
     /// Adds a library or index definition if it applies to this import. Prints a warning and
     /// returns `false` if the target cannot accept it.
-    pub fn add(&mut self, entry: &Entry, filler: &mut Filler<'_>) -> Result<bool> {
-        let title = title(entry);
+    pub fn add(&mut self, entry: &CatalogEntry, filler: &mut BatchWriter<'_>) -> Result<bool> {
+        let title = display_name(entry);
         let if_exists = if self.own.contains(&title) { IfExists::Replace } else { self.if_exists };
         let why = match self.indexes {
             Indexes::OtherSource if entry.is_index() => return Ok(true),
             Indexes::OtherTarget if entry.is_index() => "only database 0 has indexes",
             _ => match (filler.add_entry(entry, if_exists)?, if_exists) {
-                (Added::Yes, _) => {
+                (AddEntryOutcome::Yes, _) => {
                     self.own.insert(title);
                     return Ok(true);
                 }
-                (Added::NameIsTaken, IfExists::Refuse) => {
+                (AddEntryOutcome::NameIsTaken, IfExists::Refuse) => {
                     "a different one in the target has one of its names (see --replace-definitions)"
                 }
-                (Added::NameIsTaken, IfExists::Replace) => "another index has one of its names",
+                (AddEntryOutcome::NameIsTaken, IfExists::Replace) => {
+                    "another index has one of its names"
+                }
             },
         };
         self.warn(entry, why);
         Ok(false)
     }
 
-    pub fn warn(&self, entry: &Entry, why: &str) {
-        warn(self.style, Exit::Input, &format!("skipped {}: {why}", title(entry)));
+    pub fn warn(&self, entry: &CatalogEntry, why: &str) {
+        warn(self.style, Exit::Input, &format!("skipped {}: {why}", display_name(entry)));
     }
 }
 
-pub fn title(entry: &Entry) -> String {
+pub fn display_name(entry: &CatalogEntry) -> String {
     let kind = if entry.is_index() { "search index" } else { "function library" };
     format!("the {kind} \"{}\"", entry.name().escape_ascii())
 }

@@ -7,20 +7,20 @@ mod rdb;
 pub(super) mod source;
 
 use aryavarth::{Error, ValueTag};
-use aryavarth_types::catalog::Entry;
+use aryavarth_types::catalog::CatalogEntry;
 use serde_json::json;
 
-use self::losses::{Losses, OnLoss};
-use self::source::Source;
+use self::losses::{ExportLosses, OnLoss};
+use self::source::ExportSource;
 use super::unreadable::UnreadableKeys;
 use super::{Context, Location};
 use crate::arguments::Export as Arguments;
 use crate::exit::Exit;
-use crate::failure::{Failure, Result, finding, print_to_stderr, warn};
-use crate::files::{Place, Target, note_rdb_file};
-use crate::formats::{ExportFormat, Format, LeftOut, write_entry};
-use crate::output::{Output, Style, counted, to_json};
-use crate::store::Flow;
+use crate::failure::{Failure, Result, describe_corruption, print_to_stderr, warn};
+use crate::files::{FileArg, OutputFile, record_rdb_file};
+use crate::formats::{ExportFormat, Format, LostPart, write_entry};
+use crate::output::{Output, OutputStyle, pluralize, to_json};
+use crate::store::IterationControl;
 
 /// Runs `export`.
 ///
@@ -34,15 +34,15 @@ pub fn run(arguments: &Arguments, context: &Context, output: &mut Output) -> Res
     let style = output.style();
     let format = match arguments.format {
         Some(format) => format,
-        None => ExportFormat::of(&arguments.file)?,
+        None => ExportFormat::from_file_name(&arguments.file)?,
     };
-    let mut source = Source::open(context, on_corruption)?;
-    let mut target = Target::create(&arguments.file, output)?;
+    let mut source = ExportSource::open(context, on_corruption)?;
+    let mut target = OutputFile::create(&arguments.file, output)?;
     let may_skip = arguments.skip_unreadable || arguments.skip_damaged || arguments.allow_loss;
     let unreadable = UnreadableKeys::new(may_skip, style);
-    let mut corruption = Corruption { on_corruption, style, left_out: 0, unreadable };
-    let mut lost = Losses::default();
-    if let Source::Directory(_, skipped) = &source {
+    let mut corruption = CorruptionHandler { on_corruption, style, left_out: 0, unreadable };
+    let mut lost = ExportLosses::default();
+    if let ExportSource::Directory(_, skipped) = &source {
         skipped.iter().for_each(|error| corruption.leave_out(error));
     }
     let entries = source.catalog(context, &mut corruption, &mut lost)?;
@@ -55,12 +55,12 @@ pub fn run(arguments: &Arguments, context: &Context, output: &mut Output) -> Res
             write_lines(&mut source, &mut target, format, &mut corruption, &mut lost)?
         }
     };
-    lost.judge(if arguments.allow_loss { OnLoss::Warn } else { OnLoss::Fail }, style)?;
+    lost.warn_or_fail(if arguments.allow_loss { OnLoss::Warn } else { OnLoss::Fail }, style)?;
     target.finish()?;
-    if let (Location::Directory(directory), ExportFormat::Rdb(_), Place::File(file)) =
+    if let (Location::Directory(directory), ExportFormat::Rdb(_), FileArg::File(file)) =
         (context.location(), format, &arguments.file)
     {
-        note_rdb_file(directory, file)?;
+        record_rdb_file(directory, file)?;
     }
     report(&arguments.file, written, &corruption, output)?;
     let invalid = if arguments.skip_damaged { corruption.unreadable.count() } else { 0 };
@@ -68,23 +68,23 @@ pub fn run(arguments: &Arguments, context: &Context, output: &mut Output) -> Res
     if left_out == 0 {
         return Ok(());
     }
-    let places = counted(left_out, "corrupt place");
-    let message = format!("skipped {places}{}", source.caveat());
+    let places = pluralize(left_out, "corrupt place");
+    let message = format!("skipped {places}{}", source.salvage_warning());
     Err(Failure::new(Exit::Corrupt, message))
 }
 
 fn write_catalog(
-    entries: &[Entry],
-    target: &mut Target<'_>,
+    entries: &[CatalogEntry],
+    target: &mut OutputFile<'_>,
     format: Format,
-    lost: &mut Losses,
+    lost: &mut ExportLosses,
 ) -> Result<()> {
     let mut lines = Vec::new();
     for entry in entries {
         match (format, entry) {
             (Format::Jsonl, _) => write_entry(entry, &mut lines),
-            (Format::Tsv | Format::Lines, Entry::Library(_)) => lost.libraries += 1,
-            (Format::Tsv | Format::Lines, Entry::Index(_)) => lost.indexes += 1,
+            (Format::Tsv | Format::Lines, CatalogEntry::Library(_)) => lost.libraries += 1,
+            (Format::Tsv | Format::Lines, CatalogEntry::Index(_)) => lost.indexes += 1,
         }
     }
     target.write(&lines)
@@ -92,36 +92,36 @@ fn write_catalog(
 
 /// Writes one record per line, and returns the number of records.
 fn write_lines(
-    source: &mut Source,
-    target: &mut Target<'_>,
+    source: &mut ExportSource,
+    target: &mut OutputFile<'_>,
     format: Format,
-    corruption: &mut Corruption,
-    lost: &mut Losses,
+    corruption: &mut CorruptionHandler,
+    lost: &mut ExportLosses,
 ) -> Result<u64> {
-    let is_part = source.is_part();
+    let is_part = source.is_single_database();
     let mut line = Vec::new();
     let mut written = 0;
-    let mut unread = Losses::default();
-    source.records(corruption, &mut unread, &mut |database, record| {
+    let mut unread = ExportLosses::default();
+    source.for_each_record(corruption, &mut unread, &mut |database, record| {
         let database = if is_part { 0 } else { database };
         if format != Format::Jsonl && (database > 0 || record.tag != ValueTag::PLAIN) {
             *if database > 0 { &mut lost.other_databases } else { &mut lost.collections } += 1;
-            return Ok(Flow::Continue);
+            return Ok(IterationControl::Continue);
         }
         line.clear();
         let held = format.write(database, &record, &mut line);
         held.map_err(|detail| Failure::new(Exit::Input, detail))?;
         if written == 0 {
-            format.protect_start(&mut line);
+            format.escape_leading_bom(&mut line);
         }
         target.write(&line)?;
         written += 1;
-        match format.leaves_out(&record, written) {
-            Some(LeftOut::Key) => lost.names += 1,
-            Some(LeftOut::Expiry) => lost.deadlines += 1,
+        match format.lost_part(&record, written) {
+            Some(LostPart::Key) => lost.names += 1,
+            Some(LostPart::Expiry) => lost.deadlines += 1,
             None => {}
         }
-        Ok(Flow::Continue)
+        Ok(IterationControl::Continue)
     })?;
     (lost.keyspaces, lost.unknown_types) = (unread.keyspaces, unread.unknown_types);
     lost.typed_keyspaces = unread.typed_keyspaces;
@@ -139,19 +139,19 @@ pub enum OnCorruption {
 
 /// Handles and counts the bad records found during an export: those that are corrupt, and those
 /// that are intact but hold an invalid value.
-pub struct Corruption {
+pub struct CorruptionHandler {
     on_corruption: OnCorruption,
-    style: Style,
+    style: OutputStyle,
     left_out: u64,
     unreadable: UnreadableKeys,
 }
 
-impl Corruption {
-    fn stopping() -> Corruption {
+impl CorruptionHandler {
+    fn stopping() -> CorruptionHandler {
         let unreadable = UnreadableKeys::ignored();
-        Corruption {
+        CorruptionHandler {
             on_corruption: OnCorruption::Stop,
-            style: Style::Text,
+            style: OutputStyle::Text,
             left_out: 0,
             unreadable,
         }
@@ -159,7 +159,7 @@ impl Corruption {
 
     /// Skips an unreadable record if the user allowed that, and otherwise returns the error.
     fn leave_out_one(&mut self, error: Error) -> Result<()> {
-        if self.on_corruption == OnCorruption::Stop || !is_of_one_record(&error) {
+        if self.on_corruption == OnCorruption::Stop || !affects_only_one_record(&error) {
             return Err(error.into());
         }
         self.leave_out(&error);
@@ -167,26 +167,31 @@ impl Corruption {
     }
 
     fn leave_out(&mut self, error: &Error) {
-        warn(self.style, Exit::Corrupt, &format!("skipped: {}", finding(error)));
+        warn(self.style, Exit::Corrupt, &format!("skipped: {}", describe_corruption(error)));
         self.left_out += 1;
     }
 }
 
 /// Returns whether `error` affects only one record, so that reading can continue.
-fn is_of_one_record(error: &Error) -> bool {
+fn affects_only_one_record(error: &Error) -> bool {
     error.is_corruption() || matches!(error, Error::Io { .. })
 }
 
 /// Prints the export summary. If the records were written to standard output, a JSON summary goes
 /// to standard error instead.
-fn report(place: &Place, written: u64, corruption: &Corruption, output: &mut Output) -> Result<()> {
+fn report(
+    place: &FileArg,
+    written: u64,
+    corruption: &CorruptionHandler,
+    output: &mut Output,
+) -> Result<()> {
     let mut json = json!({ "records": written, "damaged": corruption.left_out });
-    let mut text = format!("exported {}", counted(written, "record"));
+    let mut text = format!("exported {}", pluralize(written, "record"));
     corruption.unreadable.add_to_result(&mut json, &mut text);
     if !place.is_standard_output() {
-        return output.result(&json, &text);
+        return output.print_result(&json, &text);
     }
-    if output.style() == Style::Json {
+    if output.style() == OutputStyle::Json {
         print_to_stderr(&to_json(&json));
     }
     Ok(())

@@ -6,31 +6,31 @@ use super::Context;
 use crate::arguments::Get;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
-use crate::files::{Place, Target};
-use crate::output::{Output, Style};
-use crate::spelling::{JsonEntry, Values, named, type_name};
-use crate::store::{Detail, Record};
+use crate::files::{FileArg, OutputFile};
+use crate::json_encoding::{JsonEntry, ValueVisibility, format_key_for_message, type_name};
+use crate::output::{Output, OutputStyle};
+use crate::store::{Record, RecordDetail};
 
 pub fn run(arguments: &Get, context: &Context, output: &mut Output) -> Result<()> {
-    let key = arguments.spelling.bytes(&arguments.key)?;
+    let key = arguments.spelling.decode_key(&arguments.key)?;
     let detail = match output.style() {
-        Style::Text => Detail::Value,
-        Style::Json => Detail::Everything,
+        OutputStyle::Text => RecordDetail::Value,
+        OutputStyle::Json => RecordDetail::Everything,
     };
-    let record = context.read()?.entry(&key, detail)?;
+    let record = context.open_for_read()?.entry(&key, detail)?;
     let record = record.ok_or_else(Failure::key_not_found)?;
-    if output.style() == Style::Text || arguments.output.is_some() {
+    if output.style() == OutputStyle::Text || arguments.output.is_some() {
         refuse_collection(&record)?;
     }
     if let Some(path) = &arguments.output {
-        let place = Place::File(path.clone());
+        let place = FileArg::File(path.clone());
         return save(&record, &place, output);
     }
     match output.style() {
-        Style::Json => output.json(&JsonEntry::new(&record, Values::Shown)),
-        Style::Text => {
-            output.bytes(&record.value)?;
-            if arguments.raw { Ok(()) } else { output.bytes(b"\n") }
+        OutputStyle::Json => output.write_json(&JsonEntry::new(&record, ValueVisibility::Shown)),
+        OutputStyle::Text => {
+            output.write_bytes(&record.value)?;
+            if arguments.raw { Ok(()) } else { output.write_bytes(b"\n") }
         }
     }
 }
@@ -39,18 +39,19 @@ pub fn run(arguments: &Get, context: &Context, output: &mut Output) -> Result<()
 /// meaningless to users. Such values can be printed with `--json`.
 fn refuse_collection(record: &Record) -> Result<()> {
     let Some(name) = type_name(record.tag, &record.value) else { return Ok(()) };
-    let text = format!("{} has a value of type {name}, not a string", named(&record.key));
+    let text =
+        format!("{} has a value of type {name}, not a string", format_key_for_message(&record.key));
     let advice = "add --json to print it";
-    Err(Failure::new(Exit::Input, text).hinted(Exit::Input, advice))
+    Err(Failure::new(Exit::Input, text).with_hint_for(Exit::Input, advice))
 }
 
-fn save(record: &Record, place: &Place, output: &mut Output) -> Result<()> {
-    let mut target = Target::create(place, output)?;
+fn save(record: &Record, place: &FileArg, output: &mut Output) -> Result<()> {
+    let mut target = OutputFile::create(place, output)?;
     target.write(&record.value)?;
     target.finish()?;
     match output.style() {
-        Style::Text => Ok(()),
-        Style::Json => output.json(&json!({
+        OutputStyle::Text => Ok(()),
+        OutputStyle::Json => output.write_json(&json!({
             "bytes": record.value.len(),
             "version": record.version,
             "expires_at": record.expires_at.map(|at| at.0),

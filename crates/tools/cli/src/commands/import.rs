@@ -12,19 +12,19 @@ use aryavarth::limits::{MAX_KEY_LENGTH, MAX_VALUE_LENGTH};
 use aryavarth_types::rdb::is_rdb_file;
 use serde_json::json;
 
-use self::rdb::Databases;
-use super::definitions::Definitions;
-use super::fill::{Acknowledge, Filler, OnRefusal, Unfit};
+use self::rdb::DatabaseMapping;
+use super::batch_writer::{AcknowledgeMode, BatchWriter, OnRejectedRecord, OversizedRecord};
+use super::definitions::DefinitionImporter;
 use super::unreadable::{self, UnreadableKeys};
 use super::{Context, copy};
 use crate::arguments::Import;
 use crate::command_line::CommandLine;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
-use crate::files::{Place, Source};
-use crate::formats::{Foreign, Format, Item};
+use crate::files::{FileArg, InputFile};
+use crate::formats::{Format, NonTextFile, ParsedLine};
 use crate::logical_backup;
-use crate::output::{Output, Style, counted};
+use crate::output::{Output, OutputStyle, pluralize};
 use crate::progress::{Progress, Unit};
 
 /// Maximum length of an input line, in bytes. It allows for the longest key and value with every
@@ -42,21 +42,21 @@ pub fn run(arguments: Import, context: &Context, output: &mut Output) -> Result<
 }
 
 fn from_file(
-    place: &Place,
+    place: &FileArg,
     arguments: &Import,
     context: &Context,
     output: &mut Output,
 ) -> Result<()> {
     refuse_directory(place, context)?;
-    let mut source = Source::open(place)?;
+    let mut source = InputFile::open(place)?;
     let format = match arguments.format {
         Some(format) => format,
         None => {
-            let start = source.start(Foreign::START)?;
+            let start = source.peek(NonTextFile::DETECTION_LENGTH)?;
             if is_rdb_file(&start) {
                 return rdb::run(source, &place.input_name(), arguments, context, output);
             }
-            let format = Format::of(place);
+            let format = Format::from_file_name(place);
             if source.length.is_some() {
                 refuse_foreign(place, &start, format.as_ref().ok(), context)?;
             }
@@ -64,15 +64,15 @@ fn from_file(
         }
     };
     refuse_selection(arguments, format)?;
-    let ingest = context.fill()?;
-    let acknowledge = Acknowledge::of(arguments);
-    let mut definitions = Definitions::new(arguments, arguments.db, context, output.style());
+    let ingest = context.open_for_ingest()?;
+    let acknowledge = AcknowledgeMode::from_arguments(arguments);
+    let mut definitions = DefinitionImporter::new(arguments, arguments.db, context, output.style());
     let mut unreadable = UnreadableKeys::new(arguments.skip_unreadable, output.style());
-    let mut filler = Filler::new(ingest, arguments.batch, acknowledge, output);
+    let mut filler = BatchWriter::new(ingest, arguments.batch, acknowledge, output);
     if arguments.skip_unreadable {
-        filler.on_refusal = OnRefusal::Skip;
+        filler.on_refusal = OnRejectedRecord::Skip;
     }
-    let mut databases = Databases::new(arguments, context);
+    let mut databases = DatabaseMapping::new(arguments, context);
     let file = (source, format, place.input_name());
     let read = lines(&mut filler, &mut databases, &mut definitions, &mut unreadable, file);
     let result = finish(&mut filler, read);
@@ -82,17 +82,17 @@ fn from_file(
     let closed = filler.close();
     result?;
     closed?;
-    if output.style() == Style::Text && acknowledge == Acknowledge::EachBatch {
+    if output.style() == OutputStyle::Text && acknowledge == AcknowledgeMode::EachBatch {
         return Ok(());
     }
     let mut json = json!({ "records": records, "batches": batches });
-    let mut text = format!("imported {}", counted(records, "record"));
+    let mut text = format!("imported {}", pluralize(records, "record"));
     unreadable.add_to_result(&mut json, &mut text);
-    output.result(&json, &text)
+    output.print_result(&json, &text)
 }
 
 /// Reports the records that were skipped because the server rejected them.
-fn report_refused(filler: &Filler<'_>, unreadable: &mut UnreadableKeys) -> Result<()> {
+fn report_refused(filler: &BatchWriter<'_>, unreadable: &mut UnreadableKeys) -> Result<()> {
     filler.reasons.iter().try_for_each(|reason| match reason {
         Failure::Reported { message, .. } => unreadable.skip(message),
         Failure::Shown { .. } | Failure::ReaderGone => Ok(()),
@@ -100,25 +100,25 @@ fn report_refused(filler: &Filler<'_>, unreadable: &mut UnreadableKeys) -> Resul
 }
 
 /// Fails with [`Exit::Input`] if the file is a directory, such as a store or a backup.
-fn refuse_directory(place: &Place, context: &Context) -> Result<()> {
-    let Place::File(path) = place else { return Ok(()) };
+fn refuse_directory(place: &FileArg, context: &Context) -> Result<()> {
+    let FileArg::File(path) = place else { return Ok(()) };
     if !path.is_dir() {
         return Ok(());
     }
     let shown = path.display();
-    let restore = CommandLine::in_directory("NEW").words("restore").argument(path);
-    let (text, advice) = if logical_backup::is_in(path) {
+    let restore = CommandLine::in_directory("NEW").append_unquoted("restore").argument(path);
+    let (text, advice) = if logical_backup::is_backup_directory(path) {
         let text = format!("{shown} is a backup, not a file");
         (text, format!("{restore} creates a store from it"))
     } else if matches!(KvStore::folder(&OsDisk::new(), path), Ok(Some(_))) {
-        let export = CommandLine::in_directory(path).words("export all.jsonl");
-        let import = context.command_line().words("import all.jsonl");
+        let export = CommandLine::in_directory(path).append_unquoted("export all.jsonl");
+        let import = context.command_line().append_unquoted("import all.jsonl");
         let text = format!("{shown} is a store or a backup, not a file");
         (text, format!("{restore} copies it, and {export}, then {import} adds its records"))
     } else {
         return Err(Failure::new(Exit::Input, format!("{shown} is a directory, not a file")));
     };
-    Err(Failure::new(Exit::Input, text).hinted(Exit::Input, advice))
+    Err(Failure::new(Exit::Input, text).with_hint_for(Exit::Input, advice))
 }
 
 /// Fails with [`Exit::Usage`] if options were given that apply only to imports from Redis.
@@ -133,34 +133,36 @@ fn refuse_selection(arguments: &Import, format: Format) -> Result<()> {
 }
 
 /// Returns a hint that explains how to import the keys of a Redis append-only file.
-pub fn advice_to_copy(context: &Context) -> String {
-    let import = context.command_line().words("import --from redis://127.0.0.1:PORT");
+pub fn aof_import_hint(context: &Context) -> String {
+    let import = context.command_line().append_unquoted("import --from redis://127.0.0.1:PORT");
     format!("start redis-server with this file, then copy its keys: {import}")
 }
 
 /// Fails with [`Exit::Input`] if the file's first bytes, `start`, show that it is not plain text.
 /// `format` is the format implied by the file name, if any.
 fn refuse_foreign(
-    place: &Place,
+    place: &FileArg,
     start: &[u8],
     format: Option<&Format>,
     context: &Context,
 ) -> Result<()> {
-    let (Place::File(path), Some(kind)) = (place, Foreign::of(start)) else { return Ok(()) };
-    let import = context.command_line().words("import");
+    let (FileArg::File(path), Some(kind)) = (place, NonTextFile::detect(start)) else {
+        return Ok(());
+    };
+    let import = context.command_line().append_unquoted("import");
     let (what, advice) = match kind {
         // Leave JSON input to these parsers, which either accept it or report the offending line.
-        Foreign::Json if matches!(format, Some(Format::Jsonl | Format::Tsv)) => return Ok(()),
-        Foreign::Json => {
-            let import = import.argument(path).words("--format jsonl");
+        NonTextFile::Json if matches!(format, Some(Format::Jsonl | Format::Tsv)) => return Ok(()),
+        NonTextFile::Json => {
+            let import = import.argument(path).append_unquoted("--format jsonl");
             ("has JSON objects", format!("{import} stores their keys and values"))
         }
-        Foreign::AppendOnly => ("is an append-only file of Redis", advice_to_copy(context)),
-        Foreign::Compressed => ("is compressed", "unpack it first".to_owned()),
+        NonTextFile::AppendOnly => ("is an append-only file of Redis", aof_import_hint(context)),
+        NonTextFile::Compressed => ("is compressed", "unpack it first".to_owned()),
     };
     let text = format!("{} {what}, not lines of text", path.display());
     let advice = format!("{advice}; --format lines stores each line as a value");
-    Err(Failure::new(Exit::Input, text).hinted(Exit::Input, advice))
+    Err(Failure::new(Exit::Input, text).with_hint_for(Exit::Input, advice))
 }
 
 /// The reason why an import stopped reading its input early.
@@ -179,11 +181,11 @@ impl From<Failure> for Stop {
 
 /// Reads all lines and submits them in batches. The caller must submit the final, partial batch.
 fn lines(
-    filler: &mut Filler<'_>,
-    databases: &mut Databases,
-    definitions: &mut Definitions,
+    filler: &mut BatchWriter<'_>,
+    databases: &mut DatabaseMapping,
+    definitions: &mut DefinitionImporter,
     unreadable: &mut UnreadableKeys,
-    (mut source, format, name): (Source, Format, String),
+    (mut source, format, name): (InputFile, Format, String),
 ) -> std::result::Result<(), Stop> {
     let mut progress = Progress::new("importing", Unit::Bytes);
     let mut line = Vec::new();
@@ -203,11 +205,13 @@ fn lines(
             Err(detail) => return Err(Stop::BadLine(format!("{name}:{number}: {detail}"))),
         };
         match item {
-            Some(Item::Record(database, operation)) if databases.select(database, filler)? => {
+            Some(ParsedLine::Record(database, operation))
+                if databases.select(database, filler)? =>
+            {
                 filler.add(operation)?;
             }
-            Some(Item::Catalog(entry)) => _ = definitions.add(&entry, filler)?,
-            Some(Item::Record(..)) | None => {}
+            Some(ParsedLine::Catalog(entry)) => _ = definitions.add(&entry, filler)?,
+            Some(ParsedLine::Record(..)) | None => {}
         }
         if filler.is_full() {
             filler.submit()?;
@@ -218,24 +222,28 @@ fn lines(
 }
 
 /// Parses and validates one input line. Returns `None` if it is blank.
-fn read(line: &[u8], format: Format, number: u64) -> std::result::Result<Option<Item>, String> {
+fn read(
+    line: &[u8],
+    format: Format,
+    number: u64,
+) -> std::result::Result<Option<ParsedLine>, String> {
     let line = match line.strip_suffix(b"\n") {
         Some(line) => line,
         None if line.len() == MAX_LINE_LENGTH => return Err("line too long".to_owned()),
         None => line,
     };
-    let line = if number == 1 { format.without_mark(line) } else { line };
+    let line = if number == 1 { format.strip_bom(line) } else { line };
     let item = format.parse(line, number)?;
-    if let Some(Item::Record(_, operation)) = &item
-        && let Some(unfit) = Unfit::of(operation)
+    if let Some(ParsedLine::Record(_, operation)) = &item
+        && let Some(unfit) = OversizedRecord::check(operation)
     {
-        return Err(unfit.detail());
+        return Err(unfit.error_message());
     }
     Ok(item)
 }
 
 /// Waits until all submitted records are stored, including those before an invalid line.
-fn finish(filler: &mut Filler<'_>, read: std::result::Result<(), Stop>) -> Result<()> {
+fn finish(filler: &mut BatchWriter<'_>, read: std::result::Result<(), Stop>) -> Result<()> {
     let read = match read {
         Ok(()) => filler.submit().map_err(Stop::Failed),
         Err(Stop::BadLine(message)) => match filler.submit() {
@@ -245,13 +253,12 @@ fn finish(filler: &mut Filler<'_>, read: std::result::Result<(), Stop>) -> Resul
         failed => failed,
     };
     let committed = filler.await_commits();
-    let stored = counted(filler.stored, "record");
+    let stored = pluralize(filler.stored, "record");
     let after = |failure: Failure| match (filler.stored, filler.beyond.unwrap_or(0)) {
         (0, 0) => failure.prefixed("after 0 records"),
-        (_, 0) => failure.after_part(&stored),
-        (_, beyond) => {
-            failure.after_part(&format!("{stored} (and {})", counted(beyond, "later one")))
-        }
+        (_, 0) => failure.after_partial_progress(&stored),
+        (_, beyond) => failure
+            .after_partial_progress(&format!("{stored} (and {})", pluralize(beyond, "later one"))),
     };
     match read {
         Err(Stop::Failed(failure)) => Err(after(failure)),
@@ -259,7 +266,8 @@ fn finish(filler: &mut Filler<'_>, read: std::result::Result<(), Stop>) -> Resul
             committed.map_err(after)?;
             let Err(Stop::BadLine(message)) = read else { return Ok(()) };
             let message = format!("{message}; stored before this line: {stored}");
-            Err(Failure::new(Exit::Input, message).hinted(Exit::Input, unreadable::ADVICE))
+            Err(Failure::new(Exit::Input, message)
+                .with_hint_for(Exit::Input, unreadable::SKIP_UNREADABLE_HINT))
         }
     }
 }

@@ -8,14 +8,15 @@ use crate::arguments::{Keyspaces, KeyspacesCommand};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::formats::escape;
-use crate::output::{Output, Style};
-use crate::store::{Directory, Store, no_keyspace};
+use crate::output::{Output, OutputStyle};
+use crate::store::{Directory, Store, missing_keyspace_error};
 
 /// Runs `keyspaces`. Fails with [`Exit::NotFound`] if the keyspace to drop does not exist.
 pub fn run(arguments: Keyspaces, context: &Context, output: &mut Output) -> Result<()> {
     match arguments.command {
         None => {
-            let directory = context.select(context.read_directory(context.directory()?)?)?;
+            let directory =
+                context.select_keyspace(context.read_directory(context.directory()?)?)?;
             directory.store.sweep_expired()?;
             directory.keyspaces().iter().try_for_each(|keyspace| show(keyspace, output))
         }
@@ -26,12 +27,16 @@ pub fn run(arguments: Keyspaces, context: &Context, output: &mut Output) -> Resu
             })
         }
         Some(KeyspacesCommand::Drop { name }) => change(context, Create::Never, |directory| {
-            if directory.large_collections.are_in(&name) {
+            if directory.large_collections.is_elements_keyspace(&name) {
                 let text =
                     format!("keyspace {name:?} cannot be dropped: it contains large collections");
                 return Err(Failure::new(Exit::Usage, text));
             }
-            if directory.store.drop_keyspace(&name)? { Ok(()) } else { Err(no_keyspace(&name)) }
+            if directory.store.drop_keyspace(&name)? {
+                Ok(())
+            } else {
+                Err(missing_keyspace_error(&name))
+            }
         }),
     }
 }
@@ -42,7 +47,7 @@ fn change(
     work: impl FnOnce(&Directory) -> Result<()>,
 ) -> Result<()> {
     context.directory()?;
-    let Store::Directory(directory) = context.visit(create)? else { return Ok(()) };
+    let Store::Directory(directory) = context.open_for_write(create)? else { return Ok(()) };
     work(&directory)?;
     Ok(directory.store.close()?)
 }
@@ -53,11 +58,11 @@ pub fn to_value(keyspace: &KeyspaceInfo) -> Value {
 }
 
 fn show(keyspace: &KeyspaceInfo, output: &mut Output) -> Result<()> {
-    if output.style() == Style::Json {
-        return output.json(&to_value(keyspace));
+    if output.style() == OutputStyle::Json {
+        return output.write_json(&to_value(keyspace));
     }
     let mut line = Vec::new();
     escape(keyspace.name.as_bytes(), &mut line);
     line.extend_from_slice(format!("\t{}\t{}\n", keyspace.kind, keyspace.len).as_bytes());
-    output.bytes(&line)
+    output.write_bytes(&line)
 }

@@ -5,54 +5,56 @@ use crate::arguments::List;
 use crate::exit::Exit;
 use crate::failure::{Result, warn};
 use crate::formats::escape;
-use crate::output::{Output, Style, counted};
-use crate::spelling::{JsonEntry, JsonValue, Values, spell_value, type_name};
-use crate::store::{Detail, Direction, Flow, Query, Record, Span};
+use crate::json_encoding::{
+    JsonEntry, JsonValue, ValueVisibility, type_name, value_to_json_fields,
+};
+use crate::output::{Output, OutputStyle, pluralize};
+use crate::store::{Direction, IterationControl, KeyRange, Query, Record, RecordDetail};
 
 pub fn run(arguments: &List, context: &Context, output: &mut Output) -> Result<()> {
     let prefix = match &arguments.prefix {
-        Some(text) => arguments.spelling.bytes(text)?,
+        Some(text) => arguments.spelling.decode_key(text)?,
         None => Vec::new(),
     };
     let [from, to] = arguments.span.bounds(arguments.spelling)?;
     let direction = if arguments.reverse { Direction::Backward } else { Direction::Forward };
-    let span = Span { from: from.as_deref(), to: to.as_deref(), direction };
-    let values = if arguments.values { Values::Shown } else { Values::Hidden };
+    let span = KeyRange { from: from.as_deref(), to: to.as_deref(), direction };
+    let values = if arguments.values { ValueVisibility::Shown } else { ValueVisibility::Hidden };
     let detail = match (values, output.style()) {
-        (Values::Hidden, Style::Text) => Detail::Key,
-        (Values::Hidden, Style::Json) => Detail::Expiry,
-        (Values::Shown, Style::Text) => Detail::Value,
-        (Values::Shown, Style::Json) => Detail::Everything,
+        (ValueVisibility::Hidden, OutputStyle::Text) => RecordDetail::Key,
+        (ValueVisibility::Hidden, OutputStyle::Json) => RecordDetail::Expiry,
+        (ValueVisibility::Shown, OutputStyle::Text) => RecordDetail::Value,
+        (ValueVisibility::Shown, OutputStyle::Json) => RecordDetail::Everything,
     };
-    let mut store = context.read()?;
+    let mut store = context.open_for_read()?;
     let mut left = arguments.limit.unwrap_or(usize::MAX);
     if left == 0 {
         return Ok(());
     }
     let left_out = store.list(&Query { prefix: &prefix, span, detail }, &mut |record| {
         match output.style() {
-            Style::Json => output.json(&JsonEntry::new(&record, values))?,
-            Style::Text => output.bytes(&text(&record, values))?,
+            OutputStyle::Json => output.write_json(&JsonEntry::new(&record, values))?,
+            OutputStyle::Text => output.write_bytes(&text(&record, values))?,
         }
         left -= 1;
-        Ok(if left == 0 { Flow::Stop } else { Flow::Continue })
+        Ok(if left == 0 { IterationControl::Stop } else { IterationControl::Continue })
     })?;
     if left_out > 0 {
-        let keys = counted(left_out, "key");
+        let keys = pluralize(left_out, "key");
         let message = format!("skipped {keys} of unknown types");
         warn(output.style(), Exit::Input, &message);
     }
     Ok(())
 }
 
-fn text(record: &Record, values: Values) -> Vec<u8> {
+fn text(record: &Record, values: ValueVisibility) -> Vec<u8> {
     let mut line = Vec::new();
     escape(&record.key, &mut line);
-    if values == Values::Shown {
+    if values == ValueVisibility::Shown {
         line.push(b'\t');
         match type_name(record.tag, &record.value) {
             None => escape(&record.value, &mut line),
-            Some(name) => match spell_value(record.tag, &record.value).0 {
+            Some(name) => match value_to_json_fields(record.tag, &record.value).0 {
                 Some(JsonValue::Collection(json)) => escape(json.to_string().as_bytes(), &mut line),
                 _ => line.extend_from_slice(format!("({name})").as_bytes()),
             },

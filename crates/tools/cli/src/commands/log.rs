@@ -10,7 +10,8 @@ use std::fmt::Write as _;
 use std::ops::ControlFlow;
 
 use aryavarth::{
-    BatchPlace, EntryId, KeyspaceNumber, KvStore, LogOperation, LogRecord, StoreAccess, read_log,
+    EntryId, KeyspaceNumber, KvStore, LogOperation, LogRecord, PositionInBatch, StoreAccess,
+    read_log,
 };
 use aryavarth_topology::{CHANGES, ELEMENTS};
 use aryavarth_types::types::{self, ValueType, is_module, is_root};
@@ -22,7 +23,7 @@ use crate::exit::Exit;
 use crate::failure::Result;
 use crate::formats::JsonRecord;
 use crate::output::Output;
-use crate::store::{Detail, LargeCollections, Record};
+use crate::store::{LargeCollections, Record, RecordDetail};
 
 /// One log record, as printed in the JSON output.
 #[derive(Serialize)]
@@ -121,7 +122,7 @@ pub fn run(arguments: &Log, context: &Context, output: &mut Output) -> Result<()
     if left == 0 {
         return Ok(());
     }
-    read_log(context.directory()?, &context.reading(), |mut record| {
+    read_log(context.directory()?, &context.read_options(), |mut record| {
         let is_wanted = match context.keyspace() {
             Some(wanted) => record.keyspace_name.as_deref() == Some(wanted),
             None => {
@@ -144,7 +145,7 @@ pub fn run(arguments: &Log, context: &Context, output: &mut Output) -> Result<()
             Some(name) => Some(Cow::Borrowed(name)),
             None => Some(Cow::Owned(format!("dropped {}", record.keyspace))),
         };
-        printed = output.json(&Line { keyspace, ..line(&record, view, content) });
+        printed = output.write_json(&Line { keyspace, ..line(&record, view, content) });
         left -= 1;
         if printed.is_err() || left == 0 {
             ControlFlow::Break(())
@@ -168,32 +169,33 @@ fn resolve(
     };
     if large.is_none() {
         let directory = context.directory()?;
-        let options = context.reading();
+        let options = context.read_options();
         let store = KvStore::open_with(directory, options.clone().access(StoreAccess::ReadOnly))
             .or_else(|_| KvStore::salvage(directory, options))?;
-        *large = Some(LargeCollections::of(&store)?);
+        *large = Some(LargeCollections::open(&store)?);
     }
     let Some(large) = large else { return Ok(Content::Known) };
     let tag = record.tag;
-    let value_type = ValueType::of(record.tag, value);
+    let value_type = ValueType::from_record(record.tag, value);
     let expires_at = types::key_deadline(tag, value, record.expires_at);
     record.expires_at = expires_at;
     let root =
         Record { key: key.clone(), value: std::mem::take(value), tag, version: None, expires_at };
-    (record.tag, *value) = value_type.map_or((tag, Vec::new()), |it| (it.tag(), it.prefix()));
+    (record.tag, *value) =
+        value_type.map_or((tag, Vec::new()), |it| (it.tag(), it.identifying_prefix()));
     // Omit the value of a module type. Every update rewrites the root, so all of those records
     // would misleadingly show the latest body.
     if is_module(tag) {
         return Ok(Content::Unknown);
     }
     // Ignore corrupt elements here, because all corruption is reported at the end of the log.
-    match large.resolve(root, Detail::Value, &mut |_| Ok(())) {
+    match large.resolve(root, RecordDetail::Value, &mut |_| Ok(())) {
         Ok(Some(whole)) => {
             record.tag = whole.tag;
-            (*value, record.expires_at) = types::record(whole.tag, whole.value, expires_at);
+            (*value, record.expires_at) = types::encode_record(whole.tag, whole.value, expires_at);
             return Ok(Content::Known);
         }
-        Err(failure) if !failure.is(Exit::Input) => return Err(failure),
+        Err(failure) if !failure.has_exit_code(Exit::Input) => return Err(failure),
         Ok(None) | Err(_) => {}
     }
     Ok(Content::Unknown)
@@ -220,9 +222,9 @@ fn line(record: &LogRecord, view: View, content: Content) -> Line<'_> {
         length: record.length,
         sequence: record.sequence.0,
         batch: match record.batch {
-            BatchPlace::Single => "single",
-            BatchPlace::Continues => "continues",
-            BatchPlace::Last => "last",
+            PositionInBatch::Single => "single",
+            PositionInBatch::Continues => "continues",
+            PositionInBatch::Last => "last",
         },
         hex: hex(&record.raw),
     });

@@ -5,6 +5,7 @@
 
 mod advice;
 mod backup;
+mod batch_writer;
 mod changes;
 mod cli;
 mod cluster;
@@ -14,7 +15,6 @@ mod copy;
 mod count;
 mod definitions;
 mod export;
-mod fill;
 mod get;
 mod import;
 mod keyspaces;
@@ -36,16 +36,18 @@ use aryavarth::{Create, Durability, KvStore, Maintenance, Options, StoreAccess};
 use aryavarth_client::{Address, NodeAddress};
 use aryavarth_diagnostics::known_files::mark_files_outdated;
 
-use crate::arguments::{Arguments, Command, Server};
+use crate::arguments::{Arguments, Command, ConnectionArgs};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::logical_backup;
-use crate::output::{Output, Style};
+use crate::output::{Output, OutputStyle};
 use crate::remote::{
-    ClusterIngest, Endpoint, RemoteIngest, RemoteStore, across_failovers, warn_of_password,
+    ClusterIngest, Endpoint, RemoteIngest, RemoteStore, retry_across_failovers,
+    warn_of_visible_password,
 };
 use crate::store::{
-    Directory, Ingest, Store, interrupt_changes, is_of_cluster, refuse_half_replaced,
+    Directory, Ingest, Store, belongs_to_cluster, invalidate_change_stream,
+    reject_partial_replacement,
 };
 
 pub enum Location {
@@ -62,8 +64,8 @@ pub struct Context {
     keyspace: Option<String>,
     /// Name of the subcommand being run.
     command: &'static str,
-    server: Server,
-    style: Style,
+    server: ConnectionArgs,
+    style: OutputStyle,
 }
 
 impl Context {
@@ -73,7 +75,7 @@ impl Context {
 
     /// Returns the connection options, for commands that connect to an additional server, such as
     /// `import --from`.
-    pub fn server(&self) -> &Server {
+    pub fn server(&self) -> &ConnectionArgs {
         &self.server
     }
 
@@ -82,12 +84,12 @@ impl Context {
     pub fn directory(&self) -> Result<&Path> {
         match &self.location {
             Location::Directory(directory) => Ok(directory),
-            Location::Server(endpoint) => Err(self.needs_files(endpoint)),
+            Location::Server(endpoint) => Err(self.needs_files_error(endpoint)),
         }
     }
 
     /// Returns the engine options for a command that only reads.
-    pub fn reading(&self) -> Options {
+    pub fn read_options(&self) -> Options {
         Options::default()
             .durability(self.durability)
             .create(Create::Never)
@@ -98,28 +100,28 @@ impl Context {
     /// Opens the store in `directory` for reading. Falls back to read-only mode if the user lacks
     /// write permission or the file system is read-only.
     pub fn read_directory(&self, directory: &Path) -> aryavarth::Result<KvStore> {
-        match KvStore::open_with(directory, self.reading()) {
-            Err(error) if error.is_access_refused() => {
-                KvStore::open_with(directory, self.reading().access(StoreAccess::ReadOnly))
+        match KvStore::open_with(directory, self.read_options()) {
+            Err(error) if error.is_access_denied() => {
+                KvStore::open_with(directory, self.read_options().access(StoreAccess::ReadOnly))
             }
             opened => opened,
         }
     }
 
     /// Opens the store for a command that only reads.
-    pub fn read(&self) -> Result<Store> {
+    pub fn open_for_read(&self) -> Result<Store> {
         match &self.location {
             Location::Directory(directory) => {
-                let directory = self.select(self.read_directory(directory)?)?;
+                let directory = self.select_keyspace(self.read_directory(directory)?)?;
                 Ok(Store::Directory(Box::new(directory)))
             }
-            Location::Server(_) => self.visit(Create::Never),
+            Location::Server(_) => self.open_for_write(Create::Never),
         }
     }
 
     /// Opens the store for a short command that may write. `create` determines whether a missing
     /// store is created.
-    pub fn visit(&self, create: Create) -> Result<Store> {
+    pub fn open_for_write(&self, create: Create) -> Result<Store> {
         match &self.location {
             Location::Directory(directory) => {
                 let directory = self.open(directory, create, Maintenance::OnClose)?;
@@ -142,23 +144,24 @@ impl Context {
         // that keyspace.
         let create = if self.keyspace.is_some() { Create::Never } else { create };
         if create == Create::IfMissing {
-            logical_backup::refuse(directory)?;
+            logical_backup::reject_backup_directory(directory)?;
         }
-        let options = self.reading().create(create).maintenance(maintenance);
+        let options = self.read_options().create(create).maintenance(maintenance);
         let store = KvStore::open_with(directory, options)?;
-        self.refuse_to_write_alone(&store)?;
-        let selected = self.select(store)?;
+        self.reject_unreplicated_write(&store)?;
+        let selected = self.select_keyspace(store)?;
         if self.may_write() {
             self.mark_files_outdated(directory)?;
-            interrupt_changes(&selected.store)?;
+            invalidate_change_stream(&selected.store)?;
         }
         Ok(selected)
     }
 
     /// Marks the files for a Redis in `directory`, which will lack this command's writes, and warns.
     fn mark_files_outdated(&self, directory: &Path) -> Result<()> {
-        let marked = mark_files_outdated(directory)
-            .map_err(|error| Failure::file("mark the files for a Redis in", directory, &error))?;
+        let marked = mark_files_outdated(directory).map_err(|error| {
+            Failure::from_file_error("mark the files for a Redis in", directory, &error)
+        })?;
         for file in marked {
             let text = format!(
                 "{} is now marked as outdated, because this command does not update it: to save the \
@@ -172,11 +175,11 @@ impl Context {
 
     /// Selects the keyspace given with `--keyspace`. Fails with [`Exit::NotFound`] if it does not
     /// exist.
-    pub fn select(&self, store: KvStore) -> Result<Directory> {
+    pub fn select_keyspace(&self, store: KvStore) -> Result<Directory> {
         // Allow reads of an explicitly named keyspace even in a half-replaced store, so that data
         // can be rescued when the server cannot start.
         if self.keyspace.is_none() || self.may_write() {
-            refuse_half_replaced(&store)?;
+            reject_partial_replacement(&store)?;
         }
         Directory::new(store, self.keyspace.as_deref())
     }
@@ -187,8 +190,8 @@ impl Context {
     }
 
     /// Rejects direct writes to a cluster node's directory, because they would bypass replication.
-    fn refuse_to_write_alone(&self, store: &KvStore) -> Result<()> {
-        if !self.may_write() || !is_of_cluster(store) {
+    fn reject_unreplicated_write(&self, store: &KvStore) -> Result<()> {
+        if !self.may_write() || !belongs_to_cluster(store) {
             return Ok(());
         }
         let text = format!(
@@ -200,19 +203,19 @@ impl Context {
     }
 
     /// Opens the store for bulk loading. A local store runs background maintenance during the load.
-    pub fn fill(&self) -> Result<Ingest> {
+    pub fn open_for_ingest(&self) -> Result<Ingest> {
         match &self.location {
             Location::Directory(directory) => {
                 let directory = self.open(directory, Create::IfMissing, Maintenance::Background)?;
                 Ok(Ingest::into_directory(directory))
             }
-            Location::Server(endpoint) => fill_server(endpoint),
+            Location::Server(endpoint) => open_server_ingest(endpoint),
         }
     }
 
     /// Returns whether the command applies to database 0, either alone or together with the other
     /// databases.
-    pub fn has_first_database(&self) -> bool {
+    pub fn includes_database_zero(&self) -> bool {
         match &self.location {
             Location::Server(endpoint) => endpoint.address.database.unwrap_or(0) == 0,
             Location::Directory(_) => self
@@ -223,9 +226,9 @@ impl Context {
 }
 
 /// Connects to a server, or to all nodes of its cluster, for bulk loading.
-fn fill_server(endpoint: &Endpoint) -> Result<Ingest> {
+fn open_server_ingest(endpoint: &Endpoint) -> Result<Ingest> {
     let mut link = endpoint.connect()?;
-    Ok(match across_failovers(&mut link, |link, _| ClusterIngest::of(link))? {
+    Ok(match retry_across_failovers(&mut link, |link, _| ClusterIngest::connect(link))? {
         Some(cluster) => Ingest::Cluster(Box::new(cluster)),
         None => Ingest::Server(Box::new(RemoteIngest::begin(link)?)),
     })
@@ -245,10 +248,10 @@ pub fn run(arguments: Arguments, output: &mut Output) -> Result<()> {
     if let Location::Server(endpoint) = &context.location {
         refuse_database(&endpoint.address, &arguments.command)?;
     }
-    if arguments.is_dir_default && arguments.command.may_have_server() {
+    if arguments.is_dir_default && arguments.command.can_use_server() {
         context.warn_of_local_server(output.style());
     }
-    dispatch(arguments.command, &context, output).map_err(|failure| context.advise(failure))
+    dispatch(arguments.command, &context, output).map_err(|failure| context.add_hint(failure))
 }
 
 /// Fails with [`Exit::Usage`] if the address selects a database but the command applies to all
@@ -270,13 +273,13 @@ fn refuse_database(address: &Address, command: &Command) -> Result<()> {
 }
 
 fn location(
-    server: &Server,
+    server: &ConnectionArgs,
     directory: PathBuf,
     command: &Command,
-    style: Style,
+    style: OutputStyle,
 ) -> Result<Location> {
     let addresses = match (command, server.addr.as_deref().filter(|text| !text.is_empty())) {
-        (command, _) if !command.may_have_server() => Vec::new(),
+        (command, _) if !command.can_use_server() => Vec::new(),
         (Command::Cli(_) | Command::Migrate(_) | Command::Changes(_), None) => {
             vec![Address::local()]
         }
@@ -290,16 +293,16 @@ fn location(
             let password = crate::redis_cli::PASSWORD_VARIABLES
                 .iter()
                 .find_map(|name| std::env::var(name).ok());
-            Endpoint::of_cli(server, first, password, style)?
+            Endpoint::from_cli_args(server, first, password, style)?
         }
-        _ => Endpoint::of(server, first, style)?,
+        _ => Endpoint::from_args(server, first, style)?,
     };
     Ok(Location::Server(Box::new(Endpoint { others, ..endpoint })))
 }
 
 /// Parses `--addr`, which may be a server address, a Unix socket path or a comma-separated list of
 /// cluster nodes.
-fn addresses(text: &str, style: Style) -> Result<Vec<Address>> {
+fn addresses(text: &str, style: OutputStyle) -> Result<Vec<Address>> {
     if text.starts_with('/') {
         return Ok(vec![Address { host: text.to_owned(), ..Address::local() }]);
     }
@@ -312,15 +315,15 @@ fn addresses(text: &str, style: Style) -> Result<Vec<Address>> {
 
 /// Parses the address passed to the option named `option`. Fails with [`Exit::Usage`] if it is
 /// invalid.
-pub fn address(option: &str, text: &str, style: Style) -> Result<Address> {
+pub fn address(option: &str, text: &str, style: OutputStyle) -> Result<Address> {
     let address = Address::parse(text)
         .map_err(|detail| Failure::new(Exit::Usage, format!("{option}: {detail}")))?;
-    let is_typed = aryavarth_diagnostics::arguments::given().iter().any(|typed| {
+    let is_typed = aryavarth_diagnostics::arguments::original_arguments().iter().any(|typed| {
         let typed = typed.as_encoded_bytes();
         typed.ends_with(text.as_bytes())
     });
     if address.password.is_some() && is_typed {
-        warn_of_password(option, style);
+        warn_of_visible_password(option, style);
     }
     Ok(address)
 }

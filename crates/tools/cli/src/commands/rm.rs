@@ -11,9 +11,9 @@ use crate::failure::{Failure, Result};
 
 /// Runs `rm`. If any key does not exist, removes the others and then fails with [`Exit::NotFound`].
 pub fn run(arguments: &Rm, context: &Context) -> Result<()> {
-    let keys = arguments.keys.iter().map(|text| arguments.spelling.bytes(text));
+    let keys = arguments.keys.iter().map(|text| arguments.spelling.decode_key(text));
     let keys: Vec<Vec<u8>> = keys.collect::<Result<_>>()?;
-    let mut store = context.visit(Create::Never)?;
+    let mut store = context.open_for_write(Create::Never)?;
     let found = store.remove(&keys)?;
     store.close()?;
     let asked = arguments.keys.iter().zip(found);

@@ -11,26 +11,26 @@ use aryavarth_settings::ServerArguments;
 
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
-use crate::output::Style;
+use crate::output::OutputStyle;
 
 const PROGRAM: &str = "aryavarth-server";
 
 /// Runs `serve`. Returns only if the server binary cannot be executed.
-pub fn run(arguments: &ServerArguments, style: Style) -> Result<()> {
+pub fn run(arguments: &ServerArguments, style: OutputStyle) -> Result<()> {
     // Set `argv[0]`, from which the server derives the program name in its messages.
     let mut name = std::env::args_os().next().unwrap_or_else(|| "aryavarth".into());
     name.push("-server");
-    let mut server = Command::new(program());
+    let mut server = Command::new(server_binary());
     server.arg0(name).args(arguments.to_args());
-    if style == Style::Json {
+    if style == OutputStyle::Json {
         server.arg("--json");
     }
-    Err(cannot_start(&server.exec()))
+    Err(server_launch_error(&server.exec()))
 }
 
 /// Returns the path of the server binary, preferring the one next to this executable and falling
 /// back to `PATH`.
-pub fn program() -> PathBuf {
+pub fn server_binary() -> PathBuf {
     beside_this_one().unwrap_or_else(|| PathBuf::from(PROGRAM))
 }
 
@@ -46,7 +46,7 @@ fn beside_this_one() -> Option<PathBuf> {
 
 /// Builds the error for a server binary that cannot be executed, with installation instructions if
 /// it is missing.
-pub fn cannot_start(error: &io::Error) -> Failure {
+pub fn server_launch_error(error: &io::Error) -> Failure {
     if error.kind() != io::ErrorKind::NotFound {
         return Failure::new(Exit::Io, format!("cannot start {PROGRAM}: {error}"));
     }
@@ -56,5 +56,5 @@ pub fn cannot_start(error: &io::Error) -> Failure {
     );
     let advice = "in a checkout of Aryavarth, `cargo build --release -p aryavarth-server` builds it and `cargo install \
                   --path crates/server/server` installs it";
-    Failure::new(Exit::Io, message).hinted(Exit::Io, advice)
+    Failure::new(Exit::Io, message).with_hint_for(Exit::Io, advice)
 }

@@ -8,26 +8,26 @@ use super::Context;
 use crate::arguments::Set;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
-use crate::files::{Place, Source};
-use crate::store::{Condition, SetResult, Terms};
+use crate::files::{FileArg, InputFile};
+use crate::store::{Condition, SetParams, SetResult};
 
 /// Runs `set`. Fails with [`Exit::NotFound`] if the `--if-absent` or `--if-present` condition is
 /// not met.
 pub fn run(arguments: Set, context: &Context) -> Result<()> {
-    let key = arguments.spelling.bytes(&arguments.key)?;
+    let key = arguments.spelling.decode_key(&arguments.key)?;
     let condition = match (arguments.if_absent, arguments.if_present) {
         (true, _) => Condition::IfAbsent,
         (_, true) => Condition::IfPresent,
         (false, false) => Condition::Always,
     };
     let value = match (arguments.file, arguments.value) {
-        (Some(path), _) => Source::open(&Place::from(path.into_os_string()))?.read_value()?,
+        (Some(path), _) => InputFile::open(&FileArg::from(path.into_os_string()))?.read_value()?,
         (None, value) => typed_value(value.unwrap_or_default())?,
     };
     // `--if-present` never creates a store.
     let create = if arguments.if_present { Create::Never } else { Create::IfMissing };
-    let mut store = context.visit(create)?;
-    let result = store.set(&key, &value, Terms { condition, ttl: arguments.ttl })?;
+    let mut store = context.open_for_write(create)?;
+    let result = store.set(&key, &value, SetParams { condition, ttl: arguments.ttl })?;
     store.close()?;
     match result {
         SetResult::Written => Ok(()),
@@ -37,8 +37,8 @@ pub fn run(arguments: Set, context: &Context) -> Result<()> {
 }
 
 fn typed_value(text: OsString) -> Result<Vec<u8>> {
-    match Place::from(text) {
-        Place::Standard => Source::open(&Place::Standard)?.read_value(),
-        Place::File(text) => Ok(text.into_os_string().into_encoded_bytes()),
+    match FileArg::from(text) {
+        FileArg::Standard => InputFile::open(&FileArg::Standard)?.read_value(),
+        FileArg::File(text) => Ok(text.into_os_string().into_encoded_bytes()),
     }
 }

@@ -2,22 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use aryavarth_types::catalog::Entry;
+use aryavarth_types::catalog::CatalogEntry;
 use serde::Serialize;
 
-use super::definitions::{Definitions, title};
-use super::fill::{Filler, Unfit};
-use super::unreadable::ADVICE;
+use super::batch_writer::{BatchWriter, OversizedRecord};
+use super::definitions::{DefinitionImporter, display_name};
+use super::unreadable::SKIP_UNREADABLE_HINT;
 use crate::arguments::Import;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
 use crate::formats::Operation;
-use crate::output::{Style, counted};
-use crate::spelling::named;
+use crate::json_encoding::format_key_for_message;
+use crate::output::{OutputStyle, pluralize};
 
 /// Counts of the keys and other data that an import skipped, by reason.
 #[derive(Debug, Default, Serialize)]
-pub struct Skipped {
+pub struct SkipReport {
     /// Number of skipped keys for each unknown type, such as module types.
     pub types: BTreeMap<String, u64>,
     pub keys_too_long: u64,
@@ -40,33 +40,37 @@ pub struct Skipped {
     too_long: Vec<String>,
 }
 
-impl Skipped {
+impl SkipReport {
     /// Queues a write, or counts it as skipped if its key or value is too long to store.
-    pub fn store(&mut self, operation: Operation, filler: &mut Filler<'_>) -> Result<()> {
-        match Unfit::of(&operation) {
-            Some(unfit @ Unfit::Key(_)) => {
+    pub fn store(&mut self, operation: Operation, filler: &mut BatchWriter<'_>) -> Result<()> {
+        match OversizedRecord::check(&operation) {
+            Some(unfit @ OversizedRecord::Key(_)) => {
                 self.keys_too_long += 1;
-                self.too_long.push(format!("{}: {}", named(operation.key()), unfit.detail()));
+                self.too_long.push(format!(
+                    "{}: {}",
+                    format_key_for_message(operation.key()),
+                    unfit.error_message()
+                ));
             }
-            Some(Unfit::Value(_)) => self.note_long_value(operation.key()),
+            Some(OversizedRecord::Value(_)) => self.record_oversized_value(operation.key()),
             None => filler.add(operation)?,
         }
         if filler.is_full() { filler.submit() } else { Ok(()) }
     }
 
     /// Counts a key as skipped because its value is too long.
-    pub fn note_long_value(&mut self, key: &[u8]) {
+    pub fn record_oversized_value(&mut self, key: &[u8]) {
         self.values_too_long += 1;
-        self.too_long.push(format!("{}: the value is too long", named(key)));
+        self.too_long.push(format!("{}: the value is too long", format_key_for_message(key)));
     }
 
     /// Adds a function library or index definition to the target, or counts it as skipped if the
     /// target rejects it.
     pub fn store_entry(
         &mut self,
-        entry: &Entry,
-        definitions: &mut Definitions,
-        filler: &mut Filler<'_>,
+        entry: &CatalogEntry,
+        definitions: &mut DefinitionImporter,
+        filler: &mut BatchWriter<'_>,
     ) -> Result<()> {
         match definitions.add(entry, filler) {
             Ok(true) => return Ok(()),
@@ -77,8 +81,8 @@ impl Skipped {
             Err(failure) => return Err(failure),
         }
         match entry {
-            Entry::Library(_) => self.libraries += 1,
-            Entry::Index(_) => self.other_data.push(title(entry)),
+            CatalogEntry::Library(_) => self.libraries += 1,
+            CatalogEntry::Index(_) => self.other_data.push(display_name(entry)),
         }
         Ok(())
     }
@@ -88,9 +92,9 @@ impl Skipped {
     /// precedence.
     pub fn finish(
         &mut self,
-        mut filler: Filler<'_>,
+        mut filler: BatchWriter<'_>,
         read: Result<()>,
-        style: Style,
+        style: OutputStyle,
     ) -> (u64, Result<()>) {
         let submitted = filler.submit();
         let committed = filler.await_commits();
@@ -120,7 +124,7 @@ impl Skipped {
         let types = self
             .types
             .iter()
-            .map(|(name, number)| format!("{} of type {name}", counted(*number, "value")));
+            .map(|(name, number)| format!("{} of type {name}", pluralize(*number, "value")));
         let others = [
             (self.keys_too_long, "key", " too long"),
             (self.values_too_long, "value", " too long"),
@@ -132,21 +136,21 @@ impl Skipped {
         let others = others
             .into_iter()
             .filter(|(number, ..)| *number > 0)
-            .map(|(number, thing, reason)| format!("{}{reason}", counted(number, thing)));
+            .map(|(number, thing, reason)| format!("{}{reason}", pluralize(number, thing)));
         let parts: Vec<String> = types.chain(others).chain(self.other_data.clone()).collect();
         (!parts.is_empty()).then(|| parts.join(", "))
     }
 
     /// Returns the text to append to the import summary, such as `; skipped 1 key too long`, or an
     /// empty string if nothing was skipped.
-    pub fn suffix(&self) -> String {
+    pub fn summary_suffix(&self) -> String {
         self.text().map_or_else(String::new, |text| format!("; skipped {text}"))
     }
 
     /// Fails with [`Exit::Input`] if a key exceeded a limit or was rejected, unless
     /// `--skip-unreadable` was given. Other losses, such as keys of unknown types, are errors with
     /// `--strict` and warnings otherwise.
-    pub fn judge(&self, arguments: &Import, style: Style) -> Result<()> {
+    pub fn warn_or_fail(&self, arguments: &Import, style: OutputStyle) -> Result<()> {
         // Libraries that could not be listed were already warned about, so they matter here only
         // with `--strict`.
         let are_skipped = self.libraries > 0 || self.libraries_unknown && arguments.strict;
@@ -157,13 +161,15 @@ impl Skipped {
             }
             0 => return Ok(()),
             1 => "1 key cannot be stored here and was skipped".to_owned(),
-            unfit => format!("{} cannot be stored here and were skipped", counted(unfit, "key")),
+            unfit => format!("{} cannot be stored here and were skipped", pluralize(unfit, "key")),
         };
         if arguments.strict {
             return Err(Failure::new(Exit::Input, message));
         }
         if (self.refused > 0 || !self.too_long.is_empty()) && !arguments.skip_unreadable {
-            return Err(Failure::new(Exit::Input, message).hinted(Exit::Input, ADVICE));
+            return Err(
+                Failure::new(Exit::Input, message).with_hint_for(Exit::Input, SKIP_UNREADABLE_HINT)
+            );
         }
         warn(style, Exit::Input, &message);
         Ok(())
@@ -176,14 +182,14 @@ mod tests {
 
     #[test]
     fn what_was_skipped_is_named() {
-        assert_eq!(Skipped::default().text(), None);
+        assert_eq!(SkipReport::default().text(), None);
         let types = [("TSDB-TYPE".to_owned(), 12), ("vectorset".to_owned(), 1)];
-        let skipped = Skipped {
+        let skipped = SkipReport {
             types: types.into_iter().collect(),
             keys_too_long: 1,
             vanished: 2,
             expired: 1,
-            ..Skipped::default()
+            ..SkipReport::default()
         };
         let text = "12 values of type TSDB-TYPE, 1 value of type vectorset, 1 key too long, \
                     2 keys that vanished meanwhile, 1 expired key";

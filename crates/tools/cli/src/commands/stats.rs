@@ -13,17 +13,17 @@ use crate::output::Output;
 use crate::store::Store;
 
 pub fn run(context: &Context, output: &mut Output) -> Result<()> {
-    match context.read()? {
+    match context.open_for_read()? {
         Store::Directory(directory) => {
             directory.store.sweep_expired()?;
-            of_directory(&directory.store.stats(), &directory.keyspaces(), output)
+            print_directory_stats(&directory.store.stats(), &directory.keyspaces(), output)
         }
-        Store::Server(mut server) => of_server(&server.info()?, output),
+        Store::Server(mut server) => print_server_stats(&server.info()?, output),
     }
 }
 
 /// Prints `INFO` as the server sent it, or as JSON with an object for each section.
-fn of_server(info: &str, output: &mut Output) -> Result<()> {
+fn print_server_stats(info: &str, output: &mut Output) -> Result<()> {
     let mut sections = Map::new();
     let mut name = String::new();
     for line in info.lines().map(str::trim_end) {
@@ -31,14 +31,14 @@ fn of_server(info: &str, output: &mut Output) -> Result<()> {
             name = title.trim().to_ascii_lowercase().replace(' ', "_");
         } else if let Some((field, value)) = line.split_once(':') {
             let section = sections.entry(name.clone()).or_insert_with(|| json!({}));
-            section[field] = figure(value);
+            section[field] = info_value_to_json(value);
         }
     }
     let text = info.replace("\r\n", "\n");
-    output.result(&sections, text.trim())
+    output.print_result(&sections, text.trim())
 }
 
-fn figure(text: &str) -> Value {
+fn info_value_to_json(text: &str) -> Value {
     // Keep values such as `0123` as strings, because a JSON number would drop the leading zeros.
     let is_plain = text.parse::<f64>().is_ok_and(f64::is_finite)
         && (text == "0" || text.starts_with("0.") || !text.starts_with('0'));
@@ -48,7 +48,11 @@ fn figure(text: &str) -> Value {
     }
 }
 
-fn of_directory(stats: &Stats, keyspaces: &[KeyspaceInfo], output: &mut Output) -> Result<()> {
+fn print_directory_stats(
+    stats: &Stats,
+    keyspaces: &[KeyspaceInfo],
+    output: &mut Output,
+) -> Result<()> {
     // Sum the keyspaces instead of using the engine's key count, which also includes the elements
     // of large collections.
     let keys: u64 = keyspaces.iter().map(|keyspace| keyspace.len).sum();
@@ -83,7 +87,7 @@ fn of_directory(stats: &Stats, keyspaces: &[KeyspaceInfo], output: &mut Output) 
         let rows: Vec<_> = rows.collect();
         text += &format!("\n\nkeys by keyspace\n{}", table(&rows));
     }
-    output.result(&json, &text)
+    output.print_result(&json, &text)
 }
 
 fn number(figure: Option<f64>) -> String {

@@ -8,10 +8,11 @@ use serde_json::Value;
 
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
-use crate::output::{Style, counted};
+use crate::output::{OutputStyle, pluralize};
 
 /// The hint attached to failures that `--skip-unreadable` would avoid.
-pub const ADVICE: &str = "--skip-unreadable names what cannot be read, and copies everything else";
+pub const SKIP_UNREADABLE_HINT: &str =
+    "--skip-unreadable names what cannot be read, and copies everything else";
 
 /// Decides whether an unreadable key fails the command or is skipped, and counts the skipped keys.
 pub struct UnreadableKeys {
@@ -22,14 +23,14 @@ pub struct UnreadableKeys {
 #[derive(Clone, Copy)]
 enum Action {
     Fail,
-    Warn(Style),
+    Warn(OutputStyle),
     Ignore,
 }
 
 impl UnreadableKeys {
     /// Creates a handler that warns about unreadable keys if `may_skip` (`--skip-unreadable`) is
     /// set, and fails otherwise.
-    pub fn new(may_skip: bool, style: Style) -> UnreadableKeys {
+    pub fn new(may_skip: bool, style: OutputStyle) -> UnreadableKeys {
         let action = if may_skip { Action::Warn(style) } else { Action::Fail };
         UnreadableKeys { action, skipped: 0 }
     }
@@ -53,7 +54,8 @@ impl UnreadableKeys {
     pub fn skip(&mut self, message: &str) -> Result<()> {
         match self.action {
             Action::Fail => {
-                return Err(Failure::new(Exit::Input, message).hinted(Exit::Input, ADVICE));
+                return Err(Failure::new(Exit::Input, message)
+                    .with_hint_for(Exit::Input, SKIP_UNREADABLE_HINT));
             }
             Action::Warn(style) => warn(style, Exit::Input, &format!("skipped: {message}")),
             Action::Ignore => {}
@@ -79,7 +81,7 @@ impl UnreadableKeys {
     pub fn add_to_result(&self, json: &mut Value, text: &mut String) {
         if self.skipped > 0 {
             json["unreadable"] = self.skipped.into();
-            text.push_str(&format!("; skipped {}", counted(self.skipped, "unreadable key")));
+            text.push_str(&format!("; skipped {}", pluralize(self.skipped, "unreadable key")));
         }
     }
 }

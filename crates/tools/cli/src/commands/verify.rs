@@ -7,13 +7,13 @@ use aryavarth::{Error, verify_directory};
 use indicatif::HumanBytes;
 use serde_json::{Map, Value, json};
 
-use self::collections::Inconsistent;
+use self::collections::InconsistentCollection;
 use super::{Context, backup};
 use crate::arguments::Backups;
 use crate::exit::Exit;
-use crate::failure::{Failure, Result, finding};
+use crate::failure::{Failure, Result, describe_corruption};
 use crate::logical_backup;
-use crate::output::{Output, Style, counted};
+use crate::output::{Output, OutputStyle, pluralize};
 use crate::progress::{Progress, Unit};
 
 struct Checked {
@@ -21,18 +21,18 @@ struct Checked {
     segments: u64,
     bytes: u64,
     corruption: Vec<Error>,
-    inconsistent: Vec<Inconsistent>,
+    inconsistent: Vec<InconsistentCollection>,
 }
 
 /// Runs `verify`. If corruption is found, prints every affected location and then fails with
 /// [`Exit::Corrupt`].
 pub fn run(context: &Context, output: &mut Output) -> Result<()> {
     let directory = context.directory()?;
-    if logical_backup::is_in(directory) {
+    if logical_backup::is_backup_directory(directory) {
         return backup::list(&Backups { source: directory.to_owned(), list_only: false }, output);
     }
     let mut progress = Progress::new("verifying", Unit::Bytes);
-    let report = verify_directory(directory, &context.reading(), |step| {
+    let report = verify_directory(directory, &context.read_options(), |step| {
         progress.update(step.done, Some(step.total));
     })?;
     drop(progress);
@@ -51,26 +51,30 @@ fn show_result(checked: &Checked, advice: &str, output: &mut Output) -> Result<(
     let Checked { records, segments, bytes, corruption, inconsistent } = checked;
     let places = (corruption.len() + inconsistent.len()) as u64;
     match output.style() {
-        Style::Json => {
+        OutputStyle::Json => {
             let mut json = Map::new();
             json.insert("records".to_owned(), json!(records));
             json.insert("segments".to_owned(), json!(segments));
             json.insert("bytes".to_owned(), json!(bytes));
-            let all =
-                corruption.iter().map(place).chain(inconsistent.iter().map(Inconsistent::json));
+            let all = corruption
+                .iter()
+                .map(corruption_to_json)
+                .chain(inconsistent.iter().map(InconsistentCollection::to_json));
             json.insert("damage".to_owned(), all.collect());
-            output.json(&json)?;
+            output.write_json(&json)?;
         }
-        Style::Text => {
-            for line in
-                corruption.iter().map(finding).chain(inconsistent.iter().map(Inconsistent::line))
+        OutputStyle::Text => {
+            for line in corruption
+                .iter()
+                .map(describe_corruption)
+                .chain(inconsistent.iter().map(InconsistentCollection::to_text_line))
             {
-                output.line(&line)?;
+                output.write_line(&line)?;
             }
-            output.line(&format!(
+            output.write_line(&format!(
                 "checked {} in {}, {}: {}",
-                counted(*records, "record"),
-                counted(*segments, "segment"),
+                pluralize(*records, "record"),
+                pluralize(*segments, "segment"),
                 HumanBytes(*bytes),
                 if places == 0 { "all intact" } else { "corrupt" },
             ))?;
@@ -79,9 +83,11 @@ fn show_result(checked: &Checked, advice: &str, output: &mut Output) -> Result<(
     match places {
         0 => Ok(()),
         places => {
-            let failure =
-                Failure::new(Exit::Corrupt, format!("found {}", counted(places, "corrupt place")));
-            Err(failure.hinted(Exit::Corrupt, advice))
+            let failure = Failure::new(
+                Exit::Corrupt,
+                format!("found {}", pluralize(places, "corrupt place")),
+            );
+            Err(failure.with_hint_for(Exit::Corrupt, advice))
         }
     }
 }
@@ -92,11 +98,11 @@ fn advice(corruption: &[Error], context: &Context) -> String {
                 with an editor"
             .to_owned();
     }
-    let export = context.command_line().words("export saved.jsonl --skip-damaged");
+    let export = context.command_line().append_unquoted("export saved.jsonl --skip-damaged");
     format!("restore these files from a backup, or save all other records with {export}")
 }
 
-fn place(error: &Error) -> Value {
+fn corruption_to_json(error: &Error) -> Value {
     match error {
         Error::Corrupt { path, offset, detail } => {
             json!({ "path": path.to_string_lossy(), "offset": offset, "detail": detail })

@@ -22,16 +22,17 @@ use std::fmt::Display;
 
 use aryavarth::kvs1::{self, Command};
 use aryavarth::{UnixMillis, ValueTag};
-use aryavarth_types::catalog::{Entry, IndexEntry};
-use aryavarth_types::rdb::entry_of_library;
+use aryavarth_types::catalog::{CatalogEntry, IndexEntry};
+use aryavarth_types::rdb::catalog_entry_from_library;
 use aryavarth_types::types::{self, ValueType};
-use aryavarth_types::validity::Defect;
+use aryavarth_types::validity::ValueDefect;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::{Item, Operation, collections};
-use crate::spelling::{
-    JsonValue, from_base64, named, spell, spell_value, tag_named, to_base64, type_name,
+use super::{Operation, ParsedLine, collections};
+use crate::json_encoding::{
+    JsonValue, format_key_for_message, from_base64, tag_named, text_or_base64, to_base64,
+    type_name, value_to_json_fields,
 };
 use crate::store::Record;
 
@@ -70,7 +71,7 @@ impl<'a> JsonRecord<'a> {
         expires_at: Option<UnixMillis>,
     ) -> JsonRecord<'a> {
         let set = JsonRecord::set_without_value(key, (tag, value), expires_at);
-        let (value, value_base64) = spell_value(tag, value);
+        let (value, value_base64) = value_to_json_fields(tag, value);
         JsonRecord { value, value_base64, ..set }
     }
 
@@ -100,7 +101,7 @@ impl<'a> JsonRecord<'a> {
     }
 
     pub fn remove(key: &'a [u8]) -> JsonRecord<'a> {
-        let (key, key_base64) = spell(key);
+        let (key, key_base64) = text_or_base64(key);
         JsonRecord {
             cmd: "Remove",
             db: None,
@@ -162,13 +163,13 @@ impl Word {
 }
 
 /// Appends a function library or index definition as one newline-terminated line.
-pub fn write_entry(entry: &Entry, line: &mut Vec<u8>) {
+pub fn write_entry(entry: &CatalogEntry, line: &mut Vec<u8>) {
     let written = match entry {
-        Entry::Library(code) => {
+        CatalogEntry::Library(code) => {
             let json = JsonRecord::set(b"", (ValueTag::PLAIN, code), None);
             serde_json::to_writer(&mut *line, &JsonRecord { cmd: "Function", key: None, ..json })
         }
-        Entry::Index(index) => {
+        CatalogEntry::Index(index) => {
             let record = JsonRecord { cmd: "Index", ..JsonRecord::remove(&index.name) };
             let value = JsonIndex {
                 aliases: index.aliases.iter().map(|it| Word::of(it)).collect(),
@@ -197,7 +198,7 @@ struct Line {
 }
 
 /// Parses one `jsonl` line. Returns `None` if it is blank, or an error message if it is invalid.
-pub fn parse(line: &[u8]) -> Result<Option<Item>, String> {
+pub fn parse(line: &[u8]) -> Result<Option<ParsedLine>, String> {
     if line.iter().all(u8::is_ascii_whitespace) {
         return Ok(None);
     }
@@ -208,7 +209,7 @@ pub fn parse(line: &[u8]) -> Result<Option<Item>, String> {
         // Fall back to the KVS1 parser, which accepts the alternative syntax and gives better error
         // messages.
         _ if !is_extended(line) => match kvs1::parse_line(line) {
-            Ok(command) => Ok(Some(Item::Record(0, command.into()))),
+            Ok(command) => Ok(Some(ParsedLine::Record(0, command.into()))),
             Err(detail) => Err(detail),
         },
         Ok(fields) => fields.item().map(Some),
@@ -222,17 +223,17 @@ fn is_extended(line: &[u8]) -> bool {
 }
 
 impl Line {
-    fn item(self) -> Result<Item, String> {
+    fn item(self) -> Result<ParsedLine, String> {
         if self.cmd.eq_ignore_ascii_case("index") {
-            return Ok(Item::Catalog(Entry::Index(self.index()?)));
+            return Ok(ParsedLine::Catalog(CatalogEntry::Index(self.index()?)));
         }
         if !self.cmd.eq_ignore_ascii_case("function") {
-            return Ok(Item::Record(self.db.unwrap_or(0), self.operation()?));
+            return Ok(ParsedLine::Record(self.db.unwrap_or(0), self.operation()?));
         }
         let text = self.value.as_ref().and_then(Value::as_str).map(str::to_owned);
         let code = bytes("value", text, self.value_base64)?;
         let code = code.ok_or("a Function has its code in \"value\"")?;
-        Ok(Item::Catalog(entry_of_library(code)))
+        Ok(ParsedLine::Catalog(catalog_entry_from_library(code)))
     }
 
     fn index(self) -> Result<IndexEntry, String> {
@@ -251,12 +252,14 @@ impl Line {
         match self.cmd.to_ascii_lowercase().as_str() {
             "set" => {
                 let tag = self.value_type.as_deref().map_or(Ok(ValueTag::PLAIN), tag_named)?;
-                let named_type = self.value_type.and_then(|name| ValueType::named(name.as_bytes()));
+                let named_type =
+                    self.value_type.and_then(|name| ValueType::from_name(name.as_bytes()));
                 let expires_at = self.expires_at.map(UnixMillis);
                 let text = match (self.value, &self.value_base64) {
                     (Some(json @ (Value::Array(_) | Value::Object(_))), None) => {
-                        let value = collection(tag, named_type, json)
-                            .map_err(|detail| format!("{}: {detail}", named(&key)))?;
+                        let value = collection(tag, named_type, json).map_err(|detail| {
+                            format!("{}: {detail}", format_key_for_message(&key))
+                        })?;
                         return Ok(Operation::Set { key, value, tag, expires_at });
                     }
                     (Some(Value::String(text)), _) if tag == ValueTag::PLAIN => Some(text),
@@ -269,7 +272,7 @@ impl Line {
                 // The stored form of a collection may embed the key's expiry time.
                 let expires_at = types::key_deadline(tag, &value, expires_at);
                 let value = stored(tag, named_type, value)
-                    .map_err(|detail| format!("{}: {detail}", named(&key)))?;
+                    .map_err(|detail| format!("{}: {detail}", format_key_for_message(&key)))?;
                 Ok(Operation::Set { key, value, tag, expires_at })
             }
             "remove" | "rm"
@@ -289,7 +292,7 @@ impl Line {
 fn collection(tag: ValueTag, named: Option<ValueType>, json: Value) -> Result<Vec<u8>, String> {
     let is_collection =
         |value_type: &ValueType| value_type.tag() == tag && *value_type != ValueType::String;
-    let value_type = named.or(ValueType::of(tag, &[])).filter(is_collection);
+    let value_type = named.or(ValueType::from_record(tag, &[])).filter(is_collection);
     let value_type =
         value_type.ok_or("\"value\" is a collection, but \"type\" does not name one")?;
     let object = collections::from_json(value_type, json).map_err(|it| invalid(value_type, it))?;
@@ -299,9 +302,11 @@ fn collection(tag: ValueTag, named: Option<ValueType>, json: Value) -> Result<Ve
 /// Validates a value given in its stored encoding. A value of an unknown type is accepted
 /// unchanged.
 fn stored(tag: ValueTag, named: Option<ValueType>, value: Vec<u8>) -> Result<Vec<u8>, String> {
-    match (named, ValueType::of(tag, &value)) {
-        (Some(named), found) if found != Some(named) => Err(invalid(named, Defect::Malformed)),
-        (_, Some(found)) => types::admit(tag, value).map_err(|defect| invalid(found, defect)),
+    match (named, ValueType::from_record(tag, &value)) {
+        (Some(named), found) if found != Some(named) => Err(invalid(named, ValueDefect::Malformed)),
+        (_, Some(found)) => {
+            types::validate_stored(tag, value).map_err(|defect| invalid(found, defect))
+        }
         (_, None) => Ok(value),
     }
 }
@@ -341,7 +346,7 @@ mod tests {
     /// Parses a line that is expected to contain an operation on database 0.
     fn parse(line: &[u8]) -> Result<Option<Operation>, String> {
         Ok(super::parse(line)?.map(|item| match item {
-            Item::Record(0, operation) => operation,
+            ParsedLine::Record(0, operation) => operation,
             other => panic!("{other:?}"),
         }))
     }
@@ -365,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn errors_describe_the_problem() {
         for (line, complaint) in [
             (r#"{"cmd":"Set","key":"k","value":["a"]}"#, "\"type\" does not name one"),
             (

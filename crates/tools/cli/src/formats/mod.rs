@@ -22,18 +22,18 @@ use clap::ValueEnum;
 use clap::builder::PossibleValue;
 
 pub use collections::to_json as collection_to_json;
-pub use foreign::Foreign;
+pub use foreign::NonTextFile;
 pub use jsonl::{JsonRecord, write_entry};
 pub use tsv::escape;
 
 use crate::exit::Exit;
 use crate::failure::Failure;
-use crate::files::Place;
-use crate::spelling::{named, type_name};
+use crate::files::FileArg;
+use crate::json_encoding::{format_key_for_message, type_name};
 use crate::store::Record;
 
 /// The byte order mark, with which some programs start UTF-8 files.
-const MARK: &[u8] = "\u{feff}".as_bytes();
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
@@ -86,22 +86,22 @@ impl ValueEnum for ExportFormat {
 }
 
 impl ExportFormat {
-    /// Infers the export format from a file name. Fails in the same cases as [`Format::of`].
-    pub fn of(place: &Place) -> std::result::Result<ExportFormat, Failure> {
+    /// Infers the export format from a file name. Fails in the same cases as [`Format::from_file_name`].
+    pub fn from_file_name(place: &FileArg) -> std::result::Result<ExportFormat, Failure> {
         match place {
-            Place::File(path)
+            FileArg::File(path)
                 if path.extension().is_some_and(|it| it.eq_ignore_ascii_case("rdb")) =>
             {
                 Ok(ExportFormat::Rdb(rdb::Format::Redis8_6))
             }
-            _ => Format::of(place).map(ExportFormat::Records),
+            _ => Format::from_file_name(place).map(ExportFormat::Records),
         }
     }
 }
 
 /// The part of a record that is lost when it is written in a given format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LeftOut {
+pub enum LostPart {
     /// The key is lost because it differs from the line number.
     Key,
     /// The key's expiry time is lost.
@@ -110,10 +110,10 @@ pub enum LeftOut {
 
 /// The parsed content of one input line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Item {
+pub enum ParsedLine {
     /// A database number and the write to apply to that database.
     Record(u64, Operation),
-    Catalog(catalog::Entry),
+    Catalog(catalog::CatalogEntry),
 }
 
 /// A write to a single key, read from an input file or a backup.
@@ -156,15 +156,15 @@ impl Format {
     /// Infers the format from a file name. There is deliberately no fallback, because a wrong guess
     /// would lose data on export or create bogus records on import. Fails with [`Exit::Usage`] if
     /// the extension is unknown.
-    pub fn of(place: &Place) -> std::result::Result<Format, Failure> {
+    pub fn from_file_name(place: &FileArg) -> std::result::Result<Format, Failure> {
         Format::of_extension(place).ok_or_else(|| {
             let text = "unknown format: use a file name that ends in .jsonl, .tsv or .txt, or the option --format";
             Failure::new(Exit::Usage, text)
         })
     }
 
-    fn of_extension(place: &Place) -> Option<Format> {
-        let Place::File(path) = place else { return Some(Format::Jsonl) };
+    fn of_extension(place: &FileArg) -> Option<Format> {
+        let FileArg::File(path) = place else { return Some(Format::Jsonl) };
         let extension = path.extension().and_then(|extension| extension.to_str());
         match extension.map(str::to_ascii_lowercase).as_deref() {
             Some("jsonl" | "ndjson" | "json") => Some(Format::Jsonl),
@@ -176,37 +176,37 @@ impl Format {
 
     /// Returns the part of `record` that would be lost by writing it as line `number` in this
     /// format.
-    pub fn leaves_out(self, record: &Record, number: u64) -> Option<LeftOut> {
+    pub fn lost_part(self, record: &Record, number: u64) -> Option<LostPart> {
         match self {
-            Format::Lines if record.key != number.to_string().as_bytes() => Some(LeftOut::Key),
-            Format::Tsv | Format::Lines if record.expires_at.is_some() => Some(LeftOut::Expiry),
+            Format::Lines if record.key != number.to_string().as_bytes() => Some(LostPart::Key),
+            Format::Tsv | Format::Lines if record.expires_at.is_some() => Some(LostPart::Expiry),
             _ => None,
         }
     }
 
     /// Removes a byte order mark from the first line.
-    pub fn without_mark(self, line: &[u8]) -> &[u8] {
+    pub fn strip_bom(self, line: &[u8]) -> &[u8] {
         match self {
-            Format::Jsonl | Format::Tsv => line.strip_prefix(MARK).unwrap_or(line),
+            Format::Jsonl | Format::Tsv => line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line),
             // The `lines` format treats every byte as part of the value, even a byte order mark.
             Format::Lines => line,
         }
     }
 
     /// Adds a byte order mark to the first line if its own first bytes would be mistaken for one.
-    pub fn protect_start(self, line: &mut Vec<u8>) {
-        if self.without_mark(line).len() < line.len() {
-            line.splice(..0, MARK.iter().copied());
+    pub fn escape_leading_bom(self, line: &mut Vec<u8>) {
+        if self.strip_bom(line).len() < line.len() {
+            line.splice(..0, BYTE_ORDER_MARK.iter().copied());
         }
     }
 
     /// Parses line `number`, given without its newline. Returns `None` for a blank `jsonl` line, or
     /// an error message if the line is invalid.
-    pub fn parse(self, line: &[u8], number: u64) -> Result<Option<Item>, String> {
+    pub fn parse(self, line: &[u8], number: u64) -> Result<Option<ParsedLine>, String> {
         match self {
             Format::Jsonl => jsonl::parse(line),
-            Format::Tsv => Ok(Some(Item::Record(0, tsv::parse(line)?))),
-            Format::Lines => Ok(Some(Item::Record(0, lines::parse(line, number)))),
+            Format::Tsv => Ok(Some(ParsedLine::Record(0, tsv::parse(line)?))),
+            Format::Lines => Ok(Some(ParsedLine::Record(0, lines::parse(line, number)))),
         }
     }
 
@@ -216,7 +216,7 @@ impl Format {
         if let (Format::Tsv | Format::Lines, Some(name)) =
             (self, type_name(record.tag, &record.value))
         {
-            let key = named(&record.key);
+            let key = format_key_for_message(&record.key);
             return Err(format!("{key} has a value of type {name}: only jsonl preserves types"));
         }
         match self {
@@ -258,7 +258,7 @@ mod tests {
             ("-", Format::Jsonl),
         ];
         let reported =
-            |name: &str| Format::of_extension(&Place::from(std::ffi::OsString::from(name)));
+            |name: &str| Format::of_extension(&FileArg::from(std::ffi::OsString::from(name)));
         for (name, format) in formats {
             assert_eq!(reported(name), Some(format), "{name}");
         }
@@ -286,7 +286,7 @@ mod tests {
                 let tag = ValueTag::PLAIN;
                 assert_eq!(
                     read,
-                    Ok(Some(Item::Record(0, Operation::Set { key, value, tag, expires_at })))
+                    Ok(Some(ParsedLine::Record(0, Operation::Set { key, value, tag, expires_at })))
                 );
             }
         }
@@ -303,7 +303,10 @@ mod tests {
             let read = Format::Jsonl.parse(&written, 1);
             assert_eq!(
                 read,
-                Ok(Some(Item::Record(0, Operation::Set { key, value, tag, expires_at: None })))
+                Ok(Some(ParsedLine::Record(
+                    0,
+                    Operation::Set { key, value, tag, expires_at: None }
+                )))
             );
             assert!(Format::Tsv.write(0, &record, &mut Vec::new()).is_err());
             assert!(Format::Lines.write(0, &record, &mut Vec::new()).is_err());
@@ -315,7 +318,7 @@ mod tests {
         let read = Format::Lines.parse(b" \xffx\r", 7);
         let key = b"7".to_vec();
         let value = b" \xffx\r".to_vec();
-        assert_eq!(read, Ok(Some(Item::Record(0, Operation::set(key, value)))));
+        assert_eq!(read, Ok(Some(ParsedLine::Record(0, Operation::set(key, value)))));
         assert_eq!(line(Format::Lines, &entry(b"7", b" \xffx\r", None)), b" \xffx\r");
         assert!(Format::Lines.write(0, &entry(b"7", b"a\nb", None), &mut Vec::new()).is_err());
     }

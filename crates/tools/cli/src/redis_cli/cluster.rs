@@ -9,13 +9,13 @@ use std::rc::Rc;
 use aryavarth_client::{Address, NodeAddress};
 use aryavarth_resp::{Command, Value, cmd};
 
-use super::create::{CHECKS, INTERVAL, create, no_node};
+use super::create::{CHECKS, INTERVAL, cluster_disabled_error, create};
 use super::failure;
 use super::options::Options;
 use crate::failure::Result;
 use crate::output::Output;
-use crate::remote::{Dialect, Effect, Endpoint, Link};
-use crate::repl::Form;
+use crate::remote::{CommandEffect, Dialect, Endpoint, ServerConnection};
+use crate::repl::ReplyFormat;
 
 const SLOTS: usize = 16_384;
 
@@ -89,7 +89,8 @@ impl Survey {
         let here = leaders_by_slot(&listed);
         let mut all_agree = true;
         for node in &listed {
-            all_agree = all_agree && leaders_by_slot(&nodes(&endpoint.at(&node.place))?) == here;
+            all_agree =
+                all_agree && leaders_by_slot(&nodes(&endpoint.for_node(&node.place))?) == here;
         }
         Ok(Survey { nodes: listed, all_agree, covers_all_slots: here.len() == SLOTS })
     }
@@ -127,7 +128,7 @@ pub fn run(options: &Options, words: &[OsString], output: &mut Output) -> Result
     let is_option = |word: &str| word.starts_with("--cluster-");
     let name = words[0].as_str();
     if name == "help" {
-        return output.bytes(HELP.as_bytes());
+        return output.write_bytes(HELP.as_bytes());
     }
     if name == "create" {
         // Arguments without a colon are options and their values, such as `--cluster-replicas 1`,
@@ -177,7 +178,7 @@ pub fn run(options: &Options, words: &[OsString], output: &mut Output) -> Result
 
 fn nodes(endpoint: &Endpoint) -> Result<Vec<Node>> {
     let mut link = endpoint.connect()?;
-    let reply = link.try_ask(&cmd("CLUSTER").arg("NODES"), Effect::Reads)?;
+    let reply = link.try_query(&cmd("CLUSTER").arg("NODES"), CommandEffect::Reads)?;
     let nodes: Vec<Node> = match &reply {
         Value::Bulk(text) => String::from_utf8_lossy(text)
             .lines()
@@ -186,7 +187,7 @@ fn nodes(endpoint: &Endpoint) -> Result<Vec<Node>> {
         _ => Vec::new(),
     };
     if nodes.is_empty() {
-        return Err(no_node(endpoint));
+        return Err(cluster_disabled_error(endpoint));
     }
     Ok(nodes)
 }
@@ -201,21 +202,21 @@ fn call<'a>(
         return Err(failure("[ERR] --cluster call needs a command after the address"));
     }
     let shown: Vec<_> = command.iter().map(|word| String::from_utf8_lossy(word)).collect();
-    output.line(&format!(">>> Calling {}", shown.join(" ")))?;
+    output.write_line(&format!(">>> Calling {}", shown.join(" ")))?;
     for node in nodes {
         let reply = connect_to_one(endpoint, node)?
-            .try_ask(&command.iter().collect::<Command>(), Effect::Reads)?;
-        let reply = Form::Formatted.show(&reply, command, Dialect::RedisCli);
-        output.bytes(format!("{}: ", node.name()).as_bytes())?;
-        output.bytes(&reply)?;
+            .try_query(&command.iter().collect::<Command>(), CommandEffect::Reads)?;
+        let reply = ReplyFormat::Formatted.format_reply(&reply, command, Dialect::RedisCli);
+        output.write_bytes(format!("{}: ", node.name()).as_bytes())?;
+        output.write_bytes(&reply)?;
     }
     Ok(())
 }
 
 /// Connects as a cluster-aware client, so that the node answers only for its own keys instead of
 /// forwarding.
-fn connect_to_one(endpoint: &Endpoint, node: &Node) -> Result<Link> {
-    let mut link = endpoint.at(&node.place).connect()?;
+fn connect_to_one(endpoint: &Endpoint, node: &Node) -> Result<ServerConnection> {
+    let mut link = endpoint.for_node(&node.place).connect()?;
     link.declare_cluster_support()?;
     Ok(link)
 }
@@ -226,22 +227,22 @@ fn info(endpoint: &Endpoint, nodes: &[Node], output: &mut Output) -> Result<()> 
     let mut leaders = 0;
     for node in nodes.iter().filter(|node| !node.is_replica) {
         let mut link = connect_to_one(endpoint, node)?;
-        let count = match link.try_ask(&cmd("DBSIZE"), Effect::Reads)? {
+        let count = match link.try_query(&cmd("DBSIZE"), CommandEffect::Reads)? {
             Value::Integer(count) => count,
             _ => 0,
         };
         let replicas = nodes.iter().filter(|other| other.leader == node.id).count();
         let id = node.id.get(..8).unwrap_or(&node.id);
         let slots = node.slots();
-        output.line(&format!(
+        output.write_line(&format!(
             "{} ({id}...) -> {count} keys | {slots} slots | {replicas} slaves.",
             node.name()
         ))?;
         keys = count.saturating_add(keys);
         leaders += 1;
     }
-    output.line(&format!("[OK] {keys} keys in {leaders} masters."))?;
-    output.line(&format!("{:.2} keys per slot on average.", keys as f64 / SLOTS as f64))
+    output.write_line(&format!("[OK] {keys} keys in {leaders} masters."))?;
+    output.write_line(&format!("{:.2} keys per slot on average.", keys as f64 / SLOTS as f64))
 }
 
 /// Prints the nodes, and fails if a slot has no leader or the nodes disagree about the leaders. The
@@ -249,23 +250,23 @@ fn info(endpoint: &Endpoint, nodes: &[Node], output: &mut Output) -> Result<()> 
 fn check(endpoint: &Endpoint, survey: &Survey, output: &mut Output) -> Result<()> {
     let nodes = &survey.nodes;
     info(endpoint, nodes, output)?;
-    output.line(&format!(">>> The nodes that {} knows", endpoint.address))?;
+    output.write_line(&format!(">>> The nodes that {} knows", endpoint.address))?;
     for node in nodes {
         let (letter, kind) = if node.is_replica { ('S', "slave") } else { ('M', "master") };
         let ranges = node.ranges.iter().map(|(first, last)| format!("[{first}-{last}]"));
         let ranges = ranges.collect::<Vec<_>>().join(",");
-        output.line(&format!("{letter}: {} {}", node.id, node.name()))?;
-        output.line(&format!("   slots:{ranges} ({} slots) {kind}", node.slots()))?;
+        output.write_line(&format!("{letter}: {} {}", node.id, node.name()))?;
+        output.write_line(&format!("   slots:{ranges} ({} slots) {kind}", node.slots()))?;
         if node.is_replica {
-            output.line(&format!("   replicates {}", node.leader))?;
+            output.write_line(&format!("   replicates {}", node.leader))?;
         }
     }
     if !survey.all_agree {
         return Err(failure("[ERR] Nodes don't agree about configuration!"));
     }
-    output.line("[OK] All nodes agree about slots configuration.")?;
+    output.write_line("[OK] All nodes agree about slots configuration.")?;
     if survey.covers_all_slots {
-        return output.line("[OK] All 16384 slots covered.");
+        return output.write_line("[OK] All 16384 slots covered.");
     }
     Err(failure("[ERR] Not all 16384 slots are covered by nodes."))
 }

@@ -3,15 +3,15 @@
 use std::io::Read;
 use std::path::Path;
 
-use super::options::{FromInput, Options};
-use super::{failure, files, reason};
+use super::options::{Options, StdinArgument};
+use super::{failure, files, os_error_text};
 use crate::failure::Result;
 use crate::output::Output;
 use crate::remote::Dialect;
-use crate::repl::{Batch, Printer, Session};
+use crate::repl::{BatchRunner, Printer, Session};
 
-pub fn batch<'a>(options: &Options, output: &'a mut Output) -> Batch<'a> {
-    Batch {
+pub fn batch<'a>(options: &Options, output: &'a mut Output) -> BatchRunner<'a> {
+    BatchRunner {
         session: Session::new(options.endpoint.clone(), options.on_moved, None),
         printer: Printer::new(output, options.form.clone(), Dialect::RedisCli, options.on_error),
         interval: options.interval,
@@ -19,12 +19,12 @@ pub fn batch<'a>(options: &Options, output: &'a mut Output) -> Batch<'a> {
 }
 
 /// Sends the command given on the command line, as many times as `-r` requests.
-pub fn one(options: &Options, words: &[Vec<u8>], output: &mut Output) -> Result<()> {
+pub fn run_single_command(options: &Options, words: &[Vec<u8>], output: &mut Output) -> Result<()> {
     let mut words = words.to_vec();
     match &options.from_input {
         None => {}
-        Some(FromInput::Last) => words.push(standard_input()?),
-        Some(FromInput::Tagged(tag)) => match words.iter_mut().find(|word| *word == tag) {
+        Some(StdinArgument::Last) => words.push(standard_input()?),
+        Some(StdinArgument::Tagged(tag)) => match words.iter_mut().find(|word| *word == tag) {
             Some(word) => *word = standard_input()?,
             None => return Err(failure("Using -X option but stdin tag not match.")),
         },
@@ -35,7 +35,7 @@ pub fn one(options: &Options, words: &[Vec<u8>], output: &mut Output) -> Result<
 /// Runs a script: `--eval FILE KEY … , ARGUMENT …`.
 pub fn eval(options: &Options, file: &Path, words: &[Vec<u8>], output: &mut Output) -> Result<()> {
     let script = files::read(file).map_err(|error| {
-        let reason = reason(&error);
+        let reason = os_error_text(&error);
         failure(format!("Can't open file '{}': {reason}", file.display()))
     })?;
     let keys = words.iter().position(|word| word == b",").unwrap_or(words.len());

@@ -8,7 +8,7 @@ use aryavarth_topology::status::ClusterStatus;
 use super::failure;
 use crate::failure::Result;
 use crate::output::Output;
-use crate::remote::{Effect, Endpoint};
+use crate::remote::{CommandEffect, Endpoint};
 
 /// Polling interval while waiting for a new cluster to settle.
 pub(super) const INTERVAL: Duration = Duration::from_millis(200);
@@ -24,18 +24,18 @@ pub(super) fn create(nodes: &[Endpoint], output: &mut Output) -> Result<()> {
         return Err(failure("[ERR] --cluster create needs at least one HOST:PORT"));
     };
     nodes.iter().try_for_each(refuse_member)?;
-    output.line(">>> Nodes of Aryavarth place slots and replicas by themselves")?;
+    output.write_line(">>> Nodes of Aryavarth place slots and replicas by themselves")?;
     let peer = match ask(first, cmd("CONFIG").arg("GET").arg("peer-address"))? {
         Value::Array(pair) => pair.get(1).map(text).unwrap_or_default(),
         _ => String::new(),
     };
-    let (host, port) = peer.rsplit_once(':').ok_or_else(|| no_node(first))?;
+    let (host, port) = peer.rsplit_once(':').ok_or_else(|| cluster_disabled_error(first))?;
     ask(first, cmd("CLUSTER").arg("INIT").arg("ALONE"))?;
-    output.line(">>> The first node has founded the cluster; adding the others")?;
+    output.write_line(">>> The first node has founded the cluster; adding the others")?;
     for node in others {
         ask(node, cmd("CLUSTER").arg("MEET").arg(host.trim_matches(['[', ']'])).arg(port))?;
     }
-    output.line(">>> Waiting until each shard has its replicas")?;
+    output.write_line(">>> Waiting until each shard has its replicas")?;
     await_replicas(first, nodes.len())
 }
 
@@ -70,8 +70,10 @@ fn await_replicas(first: &Endpoint, count: usize) -> Result<()> {
 }
 
 fn ask(node: &Endpoint, command: Command) -> Result<Value> {
-    match node.connect()?.try_ask(&command, Effect::Reads)? {
-        Value::Error(error) if error.reason() == ErrorReason::ClusterDisabled => Err(no_node(node)),
+    match node.connect()?.try_query(&command, CommandEffect::Reads)? {
+        Value::Error(error) if error.reason() == ErrorReason::ClusterDisabled => {
+            Err(cluster_disabled_error(node))
+        }
         Value::Error(error) => Err(failure(format!("[ERR] Node {}: {error}", node.address))),
         reply => Ok(reply),
     }
@@ -85,6 +87,6 @@ fn text(reply: &Value) -> String {
 }
 
 /// Builds the error for a server that is running without cluster support.
-pub(super) fn no_node(server: &Endpoint) -> crate::failure::Failure {
+pub(super) fn cluster_disabled_error(server: &Endpoint) -> crate::failure::Failure {
     failure(format!("[ERR] Node {} runs without cluster support.", server.address))
 }

@@ -9,8 +9,8 @@ use super::failure;
 use super::options::Options;
 use crate::failure::Result;
 use crate::output::Output;
-use crate::remote::{Effect, Link};
-use crate::repl::Form;
+use crate::remote::{CommandEffect, ServerConnection};
+use crate::repl::ReplyFormat;
 use crate::repl::words::quoted;
 
 /// Number of `SCAN` commands between the pauses requested with `-i`.
@@ -20,7 +20,7 @@ const HOT_KEYS: usize = 16;
 
 /// The metric by which keys are ranked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Measure {
+pub enum KeyMetric {
     Elements,
     Memory,
     /// Access frequency, as tracked by the `allkeys-lfu` and `volatile-lfu` eviction policies.
@@ -33,11 +33,11 @@ pub fn list(options: &Options, output: &mut Output) -> Result<()> {
     each_page(&mut link, options, |_, keys| {
         for key in keys {
             let text = match options.form {
-                Form::Formatted => quoted(key).into_bytes(),
+                ReplyFormat::Formatted => quoted(key).into_bytes(),
                 _ => key.clone(),
             };
-            output.bytes(&text)?;
-            output.bytes(b"\n")?;
+            output.write_bytes(&text)?;
+            output.write_bytes(b"\n")?;
         }
         output.flush()
     })
@@ -45,9 +45,9 @@ pub fn list(options: &Options, output: &mut Output) -> Result<()> {
 
 /// Scans the whole keyspace, calling `visit` with the keys of each `SCAN` reply.
 fn each_page(
-    link: &mut Link,
+    link: &mut ServerConnection,
     options: &Options,
-    mut visit: impl FnMut(&mut Link, &[Vec<u8>]) -> Result<()>,
+    mut visit: impl FnMut(&mut ServerConnection, &[Vec<u8>]) -> Result<()>,
 ) -> Result<()> {
     let mut cursor = b"0".to_vec();
     let mut steps = 0_u64;
@@ -57,9 +57,9 @@ fn each_page(
             scan = scan.arg("MATCH").arg(pattern);
         }
         if options.count != 10 {
-            scan = scan.arg("COUNT").number(options.count);
+            scan = scan.arg("COUNT").number_arg(options.count);
         }
-        let Value::Array(reply) = checked(link.try_ask(&scan, Effect::Reads)?)? else {
+        let Value::Array(reply) = checked(link.try_query(&scan, CommandEffect::Reads)?)? else {
             return Err(failure("Error: unexpected reply to SCAN"));
         };
         let [Value::Bulk(next), Value::Array(found)] = &reply[..] else {
@@ -93,11 +93,12 @@ fn checked(value: Value) -> Result<Value> {
 }
 
 /// Sends commands in one pipeline and returns their replies.
-fn pipeline(link: &mut Link, commands: &[Command]) -> Result<Vec<Value>> {
+fn pipeline(link: &mut ServerConnection, commands: &[Command]) -> Result<Vec<Value>> {
     let mut packed = Vec::new();
     commands.iter().for_each(|command| command.pack_into(&mut packed));
-    link.send(&packed).map_err(|broken| link.lost(&broken, Effect::Reads))?;
-    commands.iter().map(|_| link.reply(Effect::Reads)).collect()
+    link.send(&packed)
+        .map_err(|broken| link.connection_lost_error(&broken, CommandEffect::Reads))?;
+    commands.iter().map(|_| link.read_reply(CommandEffect::Reads)).collect()
 }
 
 /// Running totals for the keys of one type.
@@ -110,18 +111,19 @@ struct Sample {
 
 /// Prints the largest key of each type and a summary or, for `--hotkeys`, the most frequently
 /// accessed keys.
-pub fn largest(options: &Options, measure: Measure, output: &mut Output) -> Result<()> {
+pub fn print_top_keys(options: &Options, measure: KeyMetric, output: &mut Output) -> Result<()> {
     let mut link = options.endpoint.connect()?;
-    let Value::Integer(all) = checked(link.try_ask(&cmd("DBSIZE"), Effect::Reads)?)? else {
+    let Value::Integer(all) = checked(link.try_query(&cmd("DBSIZE"), CommandEffect::Reads)?)?
+    else {
         return Err(failure("Error: unexpected reply to DBSIZE"));
     };
-    let sought = if measure == Measure::Uses { "hot keys" } else { "biggest keys" };
-    output.line(&format!(
+    let sought = if measure == KeyMetric::Uses { "hot keys" } else { "biggest keys" };
+    output.write_line(&format!(
         "\n# Reading all keys in search of the {sought}.\n\
          # To reduce the load on the server, add -i SECONDS:\n\
          # the search then pauses after every 100 pages.\n"
     ))?;
-    if measure == Measure::Uses {
+    if measure == KeyMetric::Uses {
         return most_used(&mut link, options, output);
     }
     let mut samples: BTreeMap<&str, Sample> = BTreeMap::new();
@@ -131,16 +133,18 @@ pub fn largest(options: &Options, measure: Measure, output: &mut Output) -> Resu
         let types = keys.iter().map(|key| cmd("TYPE").arg(key)).collect::<Vec<_>>();
         let types = pipeline(link, &types)?;
         let known = types.iter().map(|reply| match reply {
-            Value::Simple(name) => ValueType::named(name.as_bytes()).map(ValueType::info),
+            Value::Simple(name) => ValueType::from_name(name.as_bytes()).map(ValueType::info),
             _ => None,
         });
         // Skip keys without a known type, such as those deleted since the scan.
         let known: Vec<_> =
             keys.iter().zip(known).filter_map(|(key, kind)| Some((key, kind?))).collect();
         let sizes = known.iter().map(|(key, info)| match (measure, info.length) {
-            (Measure::Elements, Some(length)) => cmd(length.command).arg(key),
+            (KeyMetric::Elements, Some(length)) => cmd(length.command).arg(key),
             _ => match options.memory_samples {
-                Some(samples) => cmd("MEMORY").arg("USAGE").arg(key).arg("SAMPLES").number(samples),
+                Some(samples) => {
+                    cmd("MEMORY").arg("USAGE").arg(key).arg("SAMPLES").number_arg(samples)
+                }
                 None => cmd("MEMORY").arg("USAGE").arg(key),
             },
         });
@@ -157,7 +161,7 @@ pub fn largest(options: &Options, measure: Measure, output: &mut Output) -> Resu
             if sample.largest.as_ref().is_none_or(|(largest, _)| size > *largest) {
                 let name_of_key = quoted(key);
                 let unit = unit_of(measure, info);
-                output.line(&format!(
+                output.write_line(&format!(
                     "[{percent:05.2}%] Biggest {name:<6} found so far '{name_of_key}' with {size} {unit}"
                 ))?;
                 sample.largest = Some((size, name_of_key));
@@ -168,12 +172,12 @@ pub fn largest(options: &Options, measure: Measure, output: &mut Output) -> Resu
     summary(measure, &samples, sampled, length, output)
 }
 
-fn unit_of(measure: Measure, info: &TypeInfo) -> &'static str {
-    info.length.filter(|_| measure == Measure::Elements).map_or("bytes", |length| length.unit)
+fn unit_of(measure: KeyMetric, info: &TypeInfo) -> &'static str {
+    info.length.filter(|_| measure == KeyMetric::Elements).map_or("bytes", |length| length.unit)
 }
 
 fn summary(
-    measure: Measure,
+    measure: KeyMetric,
     samples: &BTreeMap<&str, Sample>,
     sampled: u64,
     length: usize,
@@ -183,7 +187,7 @@ fn summary(
         |it: &ValueType| !matches!(it, ValueType::Module(_)) || samples.contains_key(it.name());
     let types = || ValueType::all().filter(is_shown).map(ValueType::info);
     let average = |total: f64, count: u64| if count == 0 { 0.0 } else { total / count as f64 };
-    output.line(&format!(
+    output.write_line(&format!(
         "\n-------- summary -------\n\nSampled {sampled} keys in the keyspace!\n\
          Total key length in bytes is {length} (avg len {:.2})\n",
         average(length as f64, sampled)
@@ -191,23 +195,23 @@ fn summary(
     for info @ TypeInfo { name, .. } in types() {
         if let Some((size, key)) = samples.get(name).and_then(|sample| sample.largest.as_ref()) {
             let unit = unit_of(measure, info);
-            output.line(&format!("Biggest {name:>6} found '{key}' has {size} {unit}"))?;
+            output.write_line(&format!("Biggest {name:>6} found '{key}' has {size} {unit}"))?;
         }
     }
-    output.line("")?;
+    output.write_line("")?;
     for info @ TypeInfo { name, .. } in types() {
         let (keys, total) = samples.get(name).map_or((0, 0), |sample| (sample.keys, sample.total));
         let percent = average(100.0 * keys as f64, sampled);
         let unit = unit_of(measure, info);
         let average = average(total as f64, keys);
-        output.line(&format!(
+        output.write_line(&format!(
             "{keys} {name}s with {total} {unit} ({percent:05.2}% of keys, avg size {average:.2})"
         ))?;
     }
     Ok(())
 }
 
-fn most_used(link: &mut Link, options: &Options, output: &mut Output) -> Result<()> {
+fn most_used(link: &mut ServerConnection, options: &Options, output: &mut Output) -> Result<()> {
     let mut hottest: Vec<(i64, String)> = Vec::new();
     let mut sampled = 0;
     each_page(link, options, |link, keys| {
@@ -222,10 +226,11 @@ fn most_used(link: &mut Link, options: &Options, output: &mut Output) -> Result<
         hottest.truncate(HOT_KEYS);
         Ok(())
     })?;
-    output
-        .line(&format!("\n-------- summary -------\n\nSampled {sampled} keys in the keyspace!"))?;
+    output.write_line(&format!(
+        "\n-------- summary -------\n\nSampled {sampled} keys in the keyspace!"
+    ))?;
     for (uses, key) in hottest {
-        output.line(&format!("hot key found with counter: {uses}\tkeyname: {key}"))?;
+        output.write_line(&format!("hot key found with counter: {uses}\tkeyname: {key}"))?;
     }
     Ok(())
 }

@@ -8,8 +8,8 @@ use aryavarth_resp::cmd;
 use super::options::Options;
 use crate::failure::Result;
 use crate::output::Output;
-use crate::remote::Effect;
-use crate::repl::Form;
+use crate::remote::CommandEffect;
+use crate::repl::ReplyFormat;
 
 /// Time between two samples.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -36,14 +36,14 @@ impl Samples {
         self.count += 1;
     }
 
-    fn shown(self, form: &Form) -> String {
+    fn shown(self, form: &ReplyFormat) -> String {
         let Samples { least, most, total, count } = self;
         let average = total as f64 / count as f64;
         match form {
-            Form::Formatted => {
+            ReplyFormat::Formatted => {
                 format!("min: {least}, max: {most}, avg: {average:.2} ({count} samples)")
             }
-            Form::Csv => format!("{least},{most},{average:.2},{count}"),
+            ReplyFormat::Csv => format!("{least},{most},{average:.2},{count}"),
             _ => format!("{least} {most} {average:.2} {count}"),
         }
     }
@@ -53,24 +53,26 @@ impl Samples {
 #[expect(clippy::disallowed_methods, reason = "measures a server, which is no part of the store")]
 pub fn run(options: &Options, has_history: bool, output: &mut Output) -> Result<()> {
     let mut link = options.endpoint.connect()?;
-    let is_live = io::stdout().is_terminal() && options.form == Form::Formatted;
+    let is_live = io::stdout().is_terminal() && options.form == ReplyFormat::Formatted;
     let usual = if has_history { HISTORY } else { ONCE };
     let range = if options.interval.is_zero() { usual } else { options.interval };
     let mut samples = Samples::NONE;
     let mut began = Instant::now();
     loop {
         let sent = Instant::now();
-        link.try_ask(&cmd("PING"), Effect::Reads)?;
+        link.try_query(&cmd("PING"), CommandEffect::Reads)?;
         samples.add(sent.elapsed().as_millis());
         let elapsed = began.elapsed();
         if is_live {
             // Clear and redraw the current terminal line.
-            output.bytes(format!("\x1b[0G\x1b[2K{}", samples.shown(&options.form)).as_bytes())?;
+            output.write_bytes(
+                format!("\x1b[0G\x1b[2K{}", samples.shown(&options.form)).as_bytes(),
+            )?;
         }
         if elapsed >= range && (has_history || !is_live) {
             let end = format!(" -- {:.2} seconds range", elapsed.as_secs_f64());
             let shown = if is_live { String::new() } else { samples.shown(&options.form) };
-            output.line(&(shown + if has_history { &end } else { "" }))?;
+            output.write_line(&(shown + if has_history { &end } else { "" }))?;
             if !has_history {
                 return Ok(());
             }

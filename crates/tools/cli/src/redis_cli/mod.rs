@@ -32,45 +32,50 @@ use std::io::{self, IsTerminal};
 use std::path::Path;
 use std::process::ExitCode;
 
-use crate::arguments::Cli;
+use crate::arguments::ReplArgs;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
-use crate::output::{Output, Style};
+use crate::output::{Output, OutputStyle};
 use crate::remote::Endpoint;
-use crate::remote::dialect::{complain, reason};
-use crate::repl::{self, Form, OnError, OnMoved};
+use crate::remote::dialect::{os_error_text, print_error_line};
+use crate::repl::{self, OnError, OnMoved, ReplyFormat};
 pub use options::PASSWORD_VARIABLES;
 use options::{Mode, Options};
 
 /// Returns whether the program was invoked as `redis-cli` or `valkey-cli`.
-pub fn is_name(program: &OsStr) -> bool {
+pub fn is_redis_cli_name(program: &OsStr) -> bool {
     let name = Path::new(program).file_name().unwrap_or_default();
     name == "redis-cli" || name == "valkey-cli"
 }
 
 /// Runs the `redis-cli` emulation. `arguments` excludes the program name.
 pub fn run(arguments: Vec<OsString>) -> ExitCode {
-    let mut output = Output::new(Style::Text);
+    let mut output = Output::new(OutputStyle::Text);
     let result = Options::read(arguments).and_then(|options| match options {
         Some(options) => run_mode(&options, &mut output),
-        None => output.bytes(help::USAGE.as_bytes()),
+        None => output.write_bytes(help::USAGE.as_bytes()),
     });
     let flushed = output.flush();
     match result.and(flushed) {
         Err(Failure::Reported { message, .. }) => {
-            complain(&message);
+            print_error_line(&message);
             ExitCode::FAILURE
         }
-        Err(failure) => failure.report(Style::Text),
+        Err(failure) => failure.report(OutputStyle::Text),
         Ok(()) => ExitCode::SUCCESS,
     }
 }
 
 /// Runs a tool such as `--scan` on behalf of `aryavarth cli`, using that command's connection
 /// settings.
-pub fn run_tool(cli: &Cli, endpoint: Endpoint, form: Form, output: &mut Output) -> Result<()> {
+pub fn run_tool(
+    cli: &ReplArgs,
+    endpoint: Endpoint,
+    form: ReplyFormat,
+    output: &mut Output,
+) -> Result<()> {
     let Some(tool) = Options::read([&cli.tool.0[..], &cli.command].concat())? else {
-        return output.bytes(help::USAGE.as_bytes());
+        return output.write_bytes(help::USAGE.as_bytes());
     };
     let repeat = cli.repeat;
     let interval = cli.interval.unwrap_or_default();
@@ -81,18 +86,20 @@ pub fn run_tool(cli: &Cli, endpoint: Endpoint, form: Form, output: &mut Output) 
 
 fn run_mode(options: &Options, output: &mut Output) -> Result<()> {
     match &options.mode {
-        Mode::Version => output.line(help::VERSION),
-        Mode::Command(words) if !words.is_empty() => commands::one(options, words, output),
+        Mode::Version => output.write_line(help::VERSION),
+        Mode::Command(words) if !words.is_empty() => {
+            commands::run_single_command(options, words, output)
+        }
         Mode::Command(_) if io::stdin().is_terminal() => prompt(options, output),
-        Mode::Command(_) => commands::batch(options, output).lines(),
+        Mode::Command(_) => commands::batch(options, output).run_stdin_lines(),
         Mode::Eval { file, words } => commands::eval(options, file, words, output),
         Mode::Scan => keys::list(options, output),
-        Mode::Largest(measure) => keys::largest(options, *measure, output),
+        Mode::Largest(measure) => keys::print_top_keys(options, *measure, output),
         Mode::Pipe => pipe::run(options, output),
         Mode::Stat => stat::run(options, output),
         Mode::Latency { has_history } => latency::run(options, *has_history, output),
         Mode::Rdb { path, is_functions_only } => rdb::save(options, path, *is_functions_only),
-        Mode::Replica => rdb::follow(options, output),
+        Mode::Replica => rdb::print_replication_stream(options, output),
         Mode::Cluster(words) => cluster::run(options, words, output),
     }
 }
@@ -100,9 +107,13 @@ fn run_mode(options: &Options, output: &mut Output) -> Result<()> {
 /// Opens the same interactive prompt as `aryavarth cli`.
 fn prompt(options: &Options, output: &mut Output) -> Result<()> {
     let form = match options.form {
-        Form::Formatted => Form::Formatted,
-        Form::Csv | Form::Json | Form::QuotedJson if io::stdout().is_terminal() => Form::Formatted,
-        _ => Form::raw(),
+        ReplyFormat::Formatted => ReplyFormat::Formatted,
+        ReplyFormat::Csv | ReplyFormat::Json | ReplyFormat::QuotedJson
+            if io::stdout().is_terminal() =>
+        {
+            ReplyFormat::Formatted
+        }
+        _ => ReplyFormat::raw(),
     };
     repl::prompt::run(&options.endpoint, form, output)
 }

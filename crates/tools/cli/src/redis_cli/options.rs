@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use aryavarth_client::{Address, Login};
 
-use super::keys::Measure;
+use super::keys::KeyMetric;
 use super::url::Url;
-use super::{complain, failure, password, reason, tls};
+use super::{failure, os_error_text, password, print_error_line, tls};
 use crate::arguments::Repeat;
 use crate::failure::Result;
 use crate::remote::{Dialect, Endpoint, Protocol};
-use crate::repl::{Form, OnError, OnMoved};
+use crate::repl::{OnError, OnMoved, ReplyFormat};
 
 /// Environment variables that may hold the password, in order of precedence.
 pub const PASSWORD_VARIABLES: [&str; 2] = ["VALKEYCLI_AUTH", "REDISCLI_AUTH"];
@@ -43,7 +43,7 @@ pub enum Mode {
         words: Vec<Vec<u8>>,
     },
     Scan,
-    Largest(Measure),
+    Largest(KeyMetric),
     Pipe,
     Stat,
     Latency {
@@ -59,7 +59,7 @@ pub enum Mode {
 
 /// Selects which command argument is read from standard input (`-x` or `-X`).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum FromInput {
+pub enum StdinArgument {
     Last,
     /// Replace the argument that equals this placeholder.
     Tagged(Vec<u8>),
@@ -69,10 +69,10 @@ pub enum FromInput {
 pub struct Options {
     pub mode: Mode,
     pub endpoint: Endpoint,
-    pub form: Form,
+    pub form: ReplyFormat,
     pub repeat: Repeat,
     pub interval: Duration,
-    pub from_input: Option<FromInput>,
+    pub from_input: Option<StdinArgument>,
     pub on_moved: OnMoved,
     pub on_error: OnError,
     pub pattern: Option<Vec<u8>>,
@@ -108,7 +108,8 @@ struct Reader {
 
 impl Reader {
     fn new(arguments: Vec<OsString>) -> Reader {
-        let form = if io::stdout().is_terminal() { Form::Formatted } else { Form::raw() };
+        let form =
+            if io::stdout().is_terminal() { ReplyFormat::Formatted } else { ReplyFormat::raw() };
         let endpoint =
             Endpoint { dialect: Dialect::RedisCli, ..Endpoint::plain(Address::local(), TIMEOUT) };
         let options = Options {
@@ -169,16 +170,16 @@ impl Reader {
         let options = &mut self.options;
         match option.to_str().unwrap_or_default() {
             "-v" | "--version" => options.mode = Mode::Version,
-            "-x" => options.from_input = Some(FromInput::Last),
+            "-x" => options.from_input = Some(StdinArgument::Last),
             "-c" => options.on_moved = OnMoved::Follow,
             "-e" => options.on_error = OnError::Fail,
             "-2" => self.json_protocol = Some(Protocol::Resp2),
             "-3" => self.json_protocol = Some(Protocol::Resp3),
-            "--raw" => options.form = Form::raw(),
-            "--no-raw" => options.form = Form::Formatted,
-            "--csv" => options.form = Form::Csv,
-            "--json" => options.form = Form::Json,
-            "--quoted-json" => options.form = Form::QuotedJson,
+            "--raw" => options.form = ReplyFormat::raw(),
+            "--no-raw" => options.form = ReplyFormat::Formatted,
+            "--csv" => options.form = ReplyFormat::Csv,
+            "--json" => options.form = ReplyFormat::Json,
+            "--quoted-json" => options.form = ReplyFormat::QuotedJson,
             "--quoted-input" => self.is_quoted = true,
             "--no-auth-warning" => self.has_warning = false,
             "--askpass" => self.asks_for_password = true,
@@ -186,9 +187,9 @@ impl Reader {
             // addresses are tried.
             "--verbose" | "-4" | "-6" => {}
             "--scan" => options.mode = Mode::Scan,
-            "--bigkeys" => options.mode = Mode::Largest(Measure::Elements),
-            "--memkeys" => options.mode = Mode::Largest(Measure::Memory),
-            "--hotkeys" => options.mode = Mode::Largest(Measure::Uses),
+            "--bigkeys" => options.mode = Mode::Largest(KeyMetric::Elements),
+            "--memkeys" => options.mode = Mode::Largest(KeyMetric::Memory),
+            "--hotkeys" => options.mode = Mode::Largest(KeyMetric::Uses),
             "--pipe" => options.mode = Mode::Pipe,
             "--stat" => options.mode = Mode::Stat,
             "--latency" => options.mode = Mode::Latency { has_history: false },
@@ -228,14 +229,14 @@ impl Reader {
             "-i" => options.interval = seconds(option, &value)?,
             "-d" => self.bulk_delimiter = bytes(),
             "-D" => self.command_delimiter = bytes(),
-            "-X" => options.from_input = Some(FromInput::Tagged(bytes())),
+            "-X" => options.from_input = Some(StdinArgument::Tagged(bytes())),
             "--show-pushes" => {}
             "--pattern" => options.pattern = Some(bytes()),
             "--quoted-pattern" => options.pattern = Some(unquote(value.as_bytes())?),
             "--count" => options.count = number(option, &value)?,
             "--pipe-timeout" => options.pipe_timeout = seconds(option, &value)?,
             "--memkeys-samples" => {
-                options.mode = Mode::Largest(Measure::Memory);
+                options.mode = Mode::Largest(KeyMetric::Memory);
                 options.memory_samples = Some(number(option, &value)?);
             }
             "--rdb" | "--functions-rdb" => {
@@ -287,24 +288,24 @@ impl Reader {
 
     fn finish(mut self) -> Result<Options> {
         if self.password.is_some() && self.has_warning && !self.asks_for_password {
-            complain(
+            print_error_line(
                 "Warning: Using a password with '-a' or '-u' option on the command line interface \
                  may not be safe.",
             );
         }
         if self.asks_for_password {
-            let failed = |error| failure(format!("Error: {}", reason(&error)));
-            self.password = Some(password::ask().map_err(failed)?);
+            let failed = |error| failure(format!("Error: {}", os_error_text(&error)));
+            self.password = Some(password::prompt_password().map_err(failed)?);
         } else if self.password.is_none() {
             self.password =
                 PASSWORD_VARIABLES.iter().find_map(std::env::var_os).map(OsString::into_vec);
         }
         let mut options = self.options;
-        if let Form::Raw { between_values, after_reply } = &mut options.form {
+        if let ReplyFormat::Raw { between_values, after_reply } = &mut options.form {
             *between_values = self.bulk_delimiter;
             *after_reply = self.command_delimiter;
         }
-        let is_json = matches!(options.form, Form::Json | Form::QuotedJson);
+        let is_json = matches!(options.form, ReplyFormat::Json | ReplyFormat::QuotedJson);
         let usual = if is_json { Protocol::Resp3IfPossible } else { Protocol::Resp2 };
         if !matches!(options.mode, Mode::Cluster(_)) {
             options.endpoint.protocol = self.json_protocol.unwrap_or(usual);
@@ -371,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn the_command_begins_at_the_first_word_that_is_no_option() {
+    fn the_command_begins_at_the_first_non_option_argument() {
         let options = read("-h db -p 7000 -n 3 --no-auth-warning -a secret --user ann set -x -p");
         let words = [b"set".to_vec(), b"-x".to_vec(), b"-p".to_vec()];
         assert_eq!(options.mode, Mode::Command(words.to_vec()));
@@ -388,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn a_url_has_everything() {
+    fn a_url_sets_host_port_database_and_password() {
         let options = read("--no-auth-warning -u redis://ann:secret@db:7000/2 ping");
         let address = &options.endpoint.address;
         assert_eq!((address.host.as_str(), address.port, address.database), ("db", 7000, Some(2)));

@@ -4,7 +4,7 @@ use std::io::{self, BufRead, IsTerminal, Write};
 
 /// Reads a password from the terminal without echoing it, or reads one line if standard input is
 /// not a terminal.
-pub fn ask() -> io::Result<Vec<u8>> {
+pub fn prompt_password() -> io::Result<Vec<u8>> {
     if io::stdin().is_terminal() {
         let _ = write!(io::stderr(), "Please input password: ");
         return rpassword::read_password().map(String::into_bytes);

@@ -16,7 +16,7 @@ use super::options::Options;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::output::Output;
-use crate::remote::{Effect, Link};
+use crate::remote::{CommandEffect, ServerConnection};
 
 /// Maximum number of bytes read from standard input at a time.
 const CHUNK: usize = 64 << 10;
@@ -41,7 +41,7 @@ enum Sent {
 }
 
 struct Transfer {
-    link: Link,
+    link: ServerConnection,
     /// Input bytes that have not yet been written to the socket.
     unsent: Vec<u8>,
     sent: Sent,
@@ -54,7 +54,7 @@ struct Transfer {
 pub fn run(options: &Options, output: &mut Output) -> Result<()> {
     let mut link = options.endpoint.connect()?;
     let prepared = link.connection().get_ref().set_nonblocking();
-    prepared.map_err(|error| link.lost(&error.into(), Effect::Reads))?;
+    prepared.map_err(|error| link.connection_lost_error(&error.into(), CommandEffect::Reads))?;
     let mut transfer = Transfer {
         link,
         unsent: Vec::new(),
@@ -71,7 +71,7 @@ pub fn run(options: &Options, output: &mut Output) -> Result<()> {
         transfer.send()?;
         if transfer.is_sent() && !is_announced {
             is_announced = true;
-            output.line("All data transferred. Waiting for the last reply...")?;
+            output.write_line("All data transferred. Waiting for the last reply...")?;
             output.flush()?;
         }
         match transfer.wait(&mark)? {
@@ -85,8 +85,8 @@ pub fn run(options: &Options, output: &mut Output) -> Result<()> {
         }
     }
     let Transfer { errors, replies, .. } = transfer;
-    output.line("Last reply received from server.")?;
-    output.line(&format!("errors: {errors}, replies: {replies}"))?;
+    output.write_line("Last reply received from server.")?;
+    output.write_line(&format!("errors: {errors}, replies: {replies}"))?;
     if errors > 0 { Err(Failure::Shown { exit: Exit::NotFound }) } else { Ok(()) }
 }
 
@@ -98,11 +98,13 @@ impl Transfer {
                 Ok(Value::Bulk(bytes)) if bytes == mark => return Ok(true),
                 Ok(Value::Error(error)) => {
                     self.errors += 1;
-                    super::complain(&error.to_string());
+                    super::print_error_line(&error.to_string());
                 }
                 Ok(_) => {}
                 Err(ConnectionError::Timeout) => return Ok(false),
-                Err(broken) => return Err(self.link.lost(&broken, Effect::Writes)),
+                Err(broken) => {
+                    return Err(self.link.connection_lost_error(&broken, CommandEffect::Writes));
+                }
             }
             self.replies += 1;
         }
@@ -126,7 +128,9 @@ impl Transfer {
         self.sent = match sent {
             Ok(()) => Sent::All,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Sent::Part,
-            Err(error) => return Err(self.link.lost(&error.into(), Effect::Writes)),
+            Err(error) => {
+                return Err(self.link.connection_lost_error(&error.into(), CommandEffect::Writes));
+            }
         };
         Ok(())
     }

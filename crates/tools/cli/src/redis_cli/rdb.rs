@@ -8,11 +8,11 @@ use aryavarth_client::RdbLength;
 use aryavarth_resp::{Value, cmd};
 
 use super::options::Options;
-use super::{complain, failure, files};
+use super::{failure, files, print_error_line};
 use crate::failure::Result;
 use crate::output::Output;
-use crate::remote::{Dialect, Effect, Link};
-use crate::repl::Form;
+use crate::remote::{CommandEffect, Dialect, ServerConnection};
+use crate::repl::ReplyFormat;
 
 /// Length in bytes of the marker that terminates an RDB transfer of unknown size.
 const MARK_LENGTH: usize = 40;
@@ -29,9 +29,9 @@ pub fn save(options: &Options, path: &Path, is_functions_only: bool) -> Result<(
     let end = begin(&mut link)?;
     match &end {
         RdbLength::Bytes(length) => {
-            complain(&format!("Saving an RDB file of {length} bytes as '{name}'"));
+            print_error_line(&format!("Saving an RDB file of {length} bytes as '{name}'"));
         }
-        RdbLength::Until(_) => complain(&format!("Saving an RDB file as '{name}'")),
+        RdbLength::Until(_) => print_error_line(&format!("Saving an RDB file as '{name}'")),
     }
     let wrong = |error: io::Error| failure(format!("Cannot write '{name}': {error}"));
     let written = if path == Path::new("-") {
@@ -42,38 +42,41 @@ pub fn save(options: &Options, path: &Path, is_functions_only: bool) -> Result<(
         file.sync_all().map_err(wrong)?;
         written
     };
-    complain(&format!("Transfer finished with success after {written} bytes"));
+    print_error_line(&format!("Transfer finished with success after {written} bytes"));
     Ok(())
 }
 
 /// Prints the commands that a server sends to its replicas, as CSV.
-pub fn follow(options: &Options, output: &mut Output) -> Result<()> {
+pub fn print_replication_stream(options: &Options, output: &mut Output) -> Result<()> {
     let mut link = options.endpoint.connect()?;
     announce(&mut link, "capa", "eof")?;
     announce(&mut link, "rdb-filter-only", "")?;
     let end = begin(&mut link)?;
     let dropped = copy(&mut link, end, &mut io::sink())?;
-    complain(&format!("Skipped an RDB file of {dropped} bytes. The commands follow."));
+    print_error_line(&format!("Skipped an RDB file of {dropped} bytes. The commands follow."));
     loop {
-        let value = link.receive().map_err(|broken| link.lost(&broken, Effect::Reads))?;
-        output.bytes(&Form::Csv.show(&value, &[], Dialect::RedisCli))?;
+        let value = link
+            .receive()
+            .map_err(|broken| link.connection_lost_error(&broken, CommandEffect::Reads))?;
+        output.write_bytes(&ReplyFormat::Csv.format_reply(&value, &[], Dialect::RedisCli))?;
         output.flush()?;
     }
 }
 
 /// Sends `REPLCONF name value`, and returns whether the server accepted it.
-fn announce(link: &mut Link, name: &str, value: &str) -> Result<bool> {
-    complain(&format!("sending REPLCONF {name} {value}"));
-    let reply = link.try_ask(&cmd("REPLCONF").arg(name).arg(value), Effect::Reads)?;
+fn announce(link: &mut ServerConnection, name: &str, value: &str) -> Result<bool> {
+    print_error_line(&format!("sending REPLCONF {name} {value}"));
+    let reply = link.try_query(&cmd("REPLCONF").arg(name).arg(value), CommandEffect::Reads)?;
     if let Value::Error(error) = &reply {
-        complain(&format!("REPLCONF {name} error: {error}"));
+        print_error_line(&format!("REPLCONF {name} error: {error}"));
     }
     Ok(reply.is_ok())
 }
 
-fn begin(link: &mut Link) -> Result<RdbLength> {
-    link.send(b"SYNC\r\n").map_err(|broken| link.lost(&broken, Effect::Reads))?;
-    let line = match link.connection().line() {
+fn begin(link: &mut ServerConnection) -> Result<RdbLength> {
+    link.send(b"SYNC\r\n")
+        .map_err(|broken| link.connection_lost_error(&broken, CommandEffect::Reads))?;
+    let line = match link.connection().read_nonempty_line() {
         Ok(line) => line,
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => String::new(),
         Err(error) => {
@@ -88,7 +91,7 @@ fn begin(link: &mut Link) -> Result<RdbLength> {
 }
 
 /// Copies the RDB file and returns its length.
-fn copy(link: &mut Link, end: RdbLength, target: &mut impl Write) -> Result<u64> {
+fn copy(link: &mut ServerConnection, end: RdbLength, target: &mut impl Write) -> Result<u64> {
     let wrong = |error: io::Error| failure(format!("Error transferring the RDB file: {error}"));
     let short = || failure("Error: Server closed the connection within the RDB file");
     let mark = match end {

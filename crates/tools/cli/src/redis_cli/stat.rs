@@ -9,7 +9,7 @@ use super::failure;
 use super::options::Options;
 use crate::failure::Result;
 use crate::output::Output;
-use crate::remote::Effect;
+use crate::remote::CommandEffect;
 
 const HEADER: &str = "\
 ------- data ------ --------------------- load -------------------- - child -
@@ -25,15 +25,15 @@ pub fn run(options: &Options, output: &mut Output) -> Result<()> {
     let mut number = 0_u64;
     let mut before = None;
     loop {
-        let info = match link.try_ask(&cmd("INFO"), Effect::Reads)? {
+        let info = match link.try_query(&cmd("INFO"), CommandEffect::Reads)? {
             Value::Error(error) => return Err(failure(format!("ERROR: {error}"))),
             reply => Info::from_reply(&reply)
                 .ok_or_else(|| failure("ERROR: unexpected reply to INFO"))?,
         };
         if number.is_multiple_of(LINES) {
-            output.line(HEADER)?;
+            output.write_line(HEADER)?;
         }
-        output.line(&line(&info, &mut before))?;
+        output.write_line(&line(&info, &mut before))?;
         output.flush()?;
         number += 1;
         std::thread::sleep(interval);
@@ -41,7 +41,7 @@ pub fn run(options: &Options, output: &mut Output) -> Result<()> {
 }
 
 fn line(info: &Info, before: &mut Option<u64>) -> String {
-    let field = |name: &str| info.number(name).unwrap_or(0);
+    let field = |name: &str| info.numeric_field(name).unwrap_or(0);
     let keys: u64 = info.databases().map(|(_, keys)| keys).sum();
     let all = field("total_commands_processed");
     let since = before.replace(all).map_or(0, |before| all.saturating_sub(before));

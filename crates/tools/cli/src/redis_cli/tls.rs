@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use aryavarth_client::Tls;
+use aryavarth_client::TlsClientSettings;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::CryptoProvider;
@@ -29,7 +29,7 @@ pub struct Options {
 
 impl Options {
     /// Builds the TLS client configuration, or returns `None` if `--tls` was not given.
-    pub fn config(&self) -> Result<Option<Tls>> {
+    pub fn config(&self) -> Result<Option<TlsClientSettings>> {
         if !self.is_on {
             return Ok(None);
         }
@@ -43,7 +43,7 @@ impl Options {
         let chain = if self.is_insecure {
             None
         } else {
-            let roots = Arc::new(certificates::authorities(&files)?);
+            let roots = Arc::new(certificates::load_root_certificates(&files)?);
             let builder = WebPkiServerVerifier::builder_with_provider(roots, Arc::clone(&provider));
             Some(builder.build().map_err(|error| {
                 failure(format!("Invalid CA certificates: {error}; use --cacert or --insecure"))
@@ -57,8 +57,8 @@ impl Options {
             .with_custom_certificate_verifier(verifier);
         let certificate = self.certificate.as_deref();
         let key = self.key.as_deref();
-        let config = certificates::of_client(builder, certificate, key)?;
-        Ok(Some(Tls { config, name: self.server_name.clone() }))
+        let config = certificates::client_config(builder, certificate, key)?;
+        Ok(Some(TlsClientSettings { config, name: self.server_name.clone() }))
     }
 }
 

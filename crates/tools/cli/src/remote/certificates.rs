@@ -10,11 +10,11 @@ use rustls::{ClientConfig, ConfigBuilder, RootCertStore};
 
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
-use crate::files::{Place, Source};
+use crate::files::{FileArg, InputFile};
 
 /// Loads the trusted CA certificates from `files`, or from the operating system if `files` is
 /// empty.
-pub fn authorities(files: &[PathBuf]) -> Result<RootCertStore> {
+pub fn load_root_certificates(files: &[PathBuf]) -> Result<RootCertStore> {
     let mut store = RootCertStore::empty();
     for path in files {
         for certificate in certificates(path)? {
@@ -29,7 +29,7 @@ pub fn authorities(files: &[PathBuf]) -> Result<RootCertStore> {
 }
 
 /// Completes the TLS configuration, adding the client certificate if one was given.
-pub fn of_client(
+pub fn client_config(
     builder: ConfigBuilder<ClientConfig, WantsClientCert>,
     certificate: Option<&Path>,
     key: Option<&Path>,
@@ -46,7 +46,7 @@ pub fn of_client(
 
 /// Reads an entire file.
 pub fn read(path: &Path) -> Result<Vec<u8>> {
-    Source::open(&Place::File(path.to_owned()))?.read_value()
+    InputFile::open(&FileArg::File(path.to_owned()))?.read_value()
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {

@@ -16,35 +16,35 @@ use std::collections::HashSet;
 use aryavarth_resp::{ErrorKind, ErrorReply, Value, cmd};
 
 use super::cluster::Leaders;
-use super::link::{Effect, Link};
-use super::replies::{bytes, refusal};
+use super::link::{CommandEffect, ServerConnection};
+use super::replies::{expect_bytes, failure_from_reply};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 
 /// The key count and total key length at which the backlog of changed keys counts as
-/// [large](Changes::are_many).
+/// [large](ChangeTracker::has_large_backlog).
 const MANY_KEYS: usize = 100_000;
 const MANY_BYTES: usize = 16 << 20;
 
 /// Tracks changed keys on a server, or on all leaders of a cluster.
-pub struct Changes {
+pub struct ChangeTracker {
     leaders: Option<Leaders>,
-    pub nodes: Vec<Watched>,
+    pub nodes: Vec<TrackedNode>,
 }
 
 /// A connection to one tracked node, and the keys that have changed on it.
-pub struct Watched {
-    link: Link,
-    means: Means,
+pub struct TrackedNode {
+    link: ServerConnection,
+    means: DetectionMethod,
     keys: HashSet<Vec<u8>>,
     bytes: usize,
     /// Whether the server has invalidated all keys, as it does after `FLUSHALL`.
     is_flushed: bool,
     /// A second connection to the node, used to read the changed keys.
-    reader: Option<Link>,
+    reader: Option<ServerConnection>,
 }
 
-enum Means {
+enum DetectionMethod {
     /// The server pushes the names of changed keys through `CLIENT TRACKING`.
     Tracking,
     /// Writes are detected from command statistics. Holds the names of all write commands and their
@@ -54,31 +54,33 @@ enum Means {
     Nothing,
 }
 
-impl Changes {
+impl ChangeTracker {
     /// Starts tracking changes on the server that `link` is connected to, or on all leaders of its
     /// cluster.
-    pub fn watch(link: &mut Link) -> Result<Changes> {
-        let leaders = Leaders::wait_for(link)?;
+    pub fn watch(link: &mut ServerConnection) -> Result<ChangeTracker> {
+        let leaders = Leaders::wait_for_all_leaders(link)?;
         let links = match &leaders {
-            None => vec![link.again()?],
-            Some(leaders) => {
-                leaders.places().iter().map(|place| link.beside(place)).collect::<Result<_>>()?
-            }
+            None => vec![link.open_another()?],
+            Some(leaders) => leaders
+                .addresses()
+                .iter()
+                .map(|place| link.connect_to_node(place))
+                .collect::<Result<_>>()?,
         };
-        let nodes = links.into_iter().map(Watched::begin).collect::<Result<_>>()?;
-        Ok(Changes { leaders, nodes })
+        let nodes = links.into_iter().map(TrackedNode::begin).collect::<Result<_>>()?;
+        Ok(ChangeTracker { leaders, nodes })
     }
 
     /// Receives the notifications for all writes acknowledged before this call. Fails if some of
     /// the changes cannot be determined.
     pub fn collect(&mut self) -> Result<()> {
-        self.nodes.iter_mut().try_for_each(Watched::collect)
+        self.nodes.iter_mut().try_for_each(TrackedNode::collect)
     }
 
     /// Returns whether so many keys have changed that they should be copied now to limit memory
     /// use.
-    pub fn are_many(&self) -> bool {
-        let sum = |size: fn(&Watched) -> usize| self.nodes.iter().map(size).sum::<usize>();
+    pub fn has_large_backlog(&self) -> bool {
+        let sum = |size: fn(&TrackedNode) -> usize| self.nodes.iter().map(size).sum::<usize>();
         sum(|node| node.keys.len()) >= MANY_KEYS || sum(|node| node.bytes) >= MANY_BYTES
     }
 
@@ -88,7 +90,7 @@ impl Changes {
         let (Some(before), Some(node)) = (&self.leaders, self.nodes.first_mut()) else {
             return Ok(());
         };
-        if Leaders::of(node.reader()?)?.is_some_and(|now| now.agrees_with(before)) {
+        if Leaders::fetch(node.reader()?)?.is_some_and(|now| now.agrees_with(before)) {
             return Ok(());
         }
         let text = "leaders have changed meanwhile, so writes may be missing: try again";
@@ -97,16 +99,16 @@ impl Changes {
 
     /// Fails if a node that does not support key tracking has received writes.
     pub fn check_statistics(&mut self) -> Result<()> {
-        self.nodes.iter_mut().try_for_each(Watched::check_statistics)
+        self.nodes.iter_mut().try_for_each(TrackedNode::check_statistics)
     }
 
     /// Returns the total number of write commands executed, or `None` if any node does not report
     /// it.
-    pub fn writes(&mut self) -> Result<Option<u64>> {
+    pub fn write_command_count(&mut self) -> Result<Option<u64>> {
         let mut sum = Some(0);
         for node in &mut self.nodes {
-            sum = match Means::without_tracking(node.reader()?)? {
-                Means::Statistics { calls, .. } => sum.map(|sum| sum + calls),
+            sum = match DetectionMethod::without_tracking(node.reader()?)? {
+                DetectionMethod::Statistics { calls, .. } => sum.map(|sum| sum + calls),
                 _ => None,
             };
         }
@@ -114,7 +116,7 @@ impl Changes {
     }
 
     /// Returns the total number of expired keys, or `None` if any node does not report it.
-    pub fn expired(&mut self) -> Result<Option<u64>> {
+    pub fn expired_key_count(&mut self) -> Result<Option<u64>> {
         let mut sum = Some(0);
         for node in &mut self.nodes {
             let info = info(node.reader()?, "stats")?;
@@ -127,33 +129,43 @@ impl Changes {
     }
 }
 
-impl Watched {
-    fn begin(mut link: Link) -> Result<Watched> {
+impl TrackedNode {
+    fn begin(mut link: ServerConnection) -> Result<TrackedNode> {
         // Switch to RESP3, which is required to receive push messages on the same connection.
-        let hello = link.try_ask(&cmd("HELLO").number(3), Effect::Reads)?;
+        let hello = link.try_query(&cmd("HELLO").number_arg(3), CommandEffect::Reads)?;
         let track = cmd("CLIENT").arg("TRACKING").arg("ON").arg("BCAST");
-        let tracks =
-            !matches!(hello, Value::Error(_)) && link.try_ask(&track, Effect::Reads)?.is_ok();
-        let means = if tracks { Means::Tracking } else { Means::without_tracking(&mut link)? };
+        let tracks = !matches!(hello, Value::Error(_))
+            && link.try_query(&track, CommandEffect::Reads)?.is_ok();
+        let means = if tracks {
+            DetectionMethod::Tracking
+        } else {
+            DetectionMethod::without_tracking(&mut link)?
+        };
         let keys = HashSet::new();
-        Ok(Watched { link, means, keys, bytes: 0, is_flushed: false, reader: None })
+        Ok(TrackedNode { link, means, keys, bytes: 0, is_flushed: false, reader: None })
     }
 
     fn collect(&mut self) -> Result<()> {
-        if !matches!(self.means, Means::Tracking) {
+        if !matches!(self.means, DetectionMethod::Tracking) {
             return Ok(());
         }
         // Ping twice. The server sends invalidations at the end of an event loop iteration, so
         // those from the same iteration arrive after the first reply.
         for _ in 0..2 {
             let ping = cmd("PING").packed();
-            self.link.send(&ping).map_err(|broken| self.link.lost(&broken, Effect::Reads))?;
+            self.link
+                .send(&ping)
+                .map_err(|broken| self.link.connection_lost_error(&broken, CommandEffect::Reads))?;
             loop {
                 match self.link.receive() {
-                    Ok(Value::Push { kind, data }) if kind == "invalidate" => self.note(data),
+                    Ok(Value::Push { kind, data }) if kind == "invalidate" => {
+                        self.record_invalidation(data)
+                    }
                     Ok(Value::Push { .. }) => {}
                     Ok(_) => break,
-                    Err(broken) => return Err(self.link.lost(&broken, Effect::Reads)),
+                    Err(broken) => {
+                        return Err(self.link.connection_lost_error(&broken, CommandEffect::Reads));
+                    }
                 }
             }
         }
@@ -164,7 +176,7 @@ impl Watched {
         Err(Failure::new(Exit::Unreachable, text))
     }
 
-    fn note(&mut self, data: Vec<Value>) {
+    fn record_invalidation(&mut self, data: Vec<Value>) {
         let Some(Value::Array(keys)) = data.into_iter().next() else {
             self.is_flushed = true;
             return;
@@ -178,27 +190,27 @@ impl Watched {
     }
 
     /// Removes and returns the keys that have changed since the last call.
-    pub fn take(&mut self) -> Vec<Vec<u8>> {
+    pub fn take_changed_keys(&mut self) -> Vec<Vec<u8>> {
         self.bytes = 0;
         std::mem::take(&mut self.keys).into_iter().collect()
     }
 
-    /// Takes ownership of the [`reader`](Watched::reader) connection. Return it afterwards with
-    /// `keep_reader`.
-    pub fn take_reader(&mut self) -> Result<Link> {
+    /// Takes ownership of the [`reader`](TrackedNode::reader) connection. Return it afterwards with
+    /// `return_reader`.
+    pub fn take_reader(&mut self) -> Result<ServerConnection> {
         self.reader()?;
         Ok(self.reader.take().expect("it was opened"))
     }
 
-    pub fn keep_reader(&mut self, link: Link) {
+    pub fn return_reader(&mut self, link: ServerConnection) {
         self.reader = Some(link);
     }
 
     /// Returns the connection used for reading keys, opening it if necessary.
-    pub fn reader(&mut self) -> Result<&mut Link> {
+    pub fn reader(&mut self) -> Result<&mut ServerConnection> {
         // Reconnect if necessary, because the server may have closed an idle connection.
-        if self.reader.as_ref().is_none_or(Link::is_closed) {
-            self.reader = Some(self.link.again()?);
+        if self.reader.as_ref().is_none_or(ServerConnection::is_closed) {
+            self.reader = Some(self.link.open_another()?);
         }
         Ok(self.reader.as_mut().expect("it was opened"))
     }
@@ -206,8 +218,8 @@ impl Watched {
     fn check_statistics(&mut self) -> Result<()> {
         let name = self.link.name().to_owned();
         match &self.means {
-            Means::Tracking => Ok(()),
-            Means::Statistics { writes, calls } => {
+            DetectionMethod::Tracking => Ok(()),
+            DetectionMethod::Statistics { writes, calls } => {
                 let now = write_calls(&mut self.link, writes)?;
                 if now == Some(*calls) {
                     return Ok(());
@@ -216,7 +228,7 @@ impl Watched {
                     format!("{name} was written to meanwhile, and does not report which keys");
                 Err(Failure::new(Exit::OutcomeUnknown, text))
             }
-            Means::Nothing => {
+            DetectionMethod::Nothing => {
                 let text = format!(
                     "{name} may have been written to meanwhile: its user may run neither CLIENT TRACKING \
                      nor INFO, which show that"
@@ -227,20 +239,23 @@ impl Watched {
     }
 }
 
-impl Means {
-    fn without_tracking(link: &mut Link) -> Result<Means> {
-        let Value::Array(commands) = link.try_ask(&cmd("COMMAND"), Effect::Reads)? else {
-            return Ok(Means::Nothing);
+impl DetectionMethod {
+    fn without_tracking(link: &mut ServerConnection) -> Result<DetectionMethod> {
+        let Value::Array(commands) = link.try_query(&cmd("COMMAND"), CommandEffect::Reads)? else {
+            return Ok(DetectionMethod::Nothing);
         };
         let mut writes = HashSet::new();
-        commands.iter().for_each(|command| note_write(command, &mut writes));
+        commands.iter().for_each(|command| collect_write_commands(command, &mut writes));
         let calls = write_calls(link, &writes)?;
-        Ok(calls.map_or(Means::Nothing, |calls| Means::Statistics { writes, calls }))
+        Ok(calls.map_or(DetectionMethod::Nothing, |calls| DetectionMethod::Statistics {
+            writes,
+            calls,
+        }))
     }
 }
 
 /// Adds the names of a command and its subcommands to `writes` if they have the `write` flag.
-fn note_write(command: &Value, writes: &mut HashSet<String>) {
+fn collect_write_commands(command: &Value, writes: &mut HashSet<String>) {
     let Value::Array(fields) = command else { return };
     let text = |value: &Value| match value {
         Value::Simple(text) => Some(text.to_lowercase()),
@@ -252,13 +267,13 @@ fn note_write(command: &Value, writes: &mut HashSet<String>) {
         writes.extend(text(name));
     }
     if let Some(Value::Array(subcommands)) = rest.get(6) {
-        subcommands.iter().for_each(|command| note_write(command, writes));
+        subcommands.iter().for_each(|command| collect_write_commands(command, writes));
     }
 }
 
 /// Returns the total call count of the given write commands, or `None` if the user may not read
 /// command statistics.
-fn write_calls(link: &mut Link, writes: &HashSet<String>) -> Result<Option<u64>> {
+fn write_calls(link: &mut ServerConnection, writes: &HashSet<String>) -> Result<Option<u64>> {
     let Some(info) = info(link, "commandstats")? else { return Ok(None) };
     let calls = |line: &str| {
         let (name, rest) = line.strip_prefix("cmdstat_")?.split_once(":calls=")?;
@@ -269,17 +284,17 @@ fn write_calls(link: &mut Link, writes: &HashSet<String>) -> Result<Option<u64>>
 }
 
 /// Fetches one section of `INFO`. Returns `None` if the server rejects the request.
-fn info(link: &mut Link, section: &str) -> Result<Option<String>> {
-    match link.try_ask(&cmd("INFO").arg(section), Effect::Reads)? {
-        Value::Error(error) if is_lasting(&error) => Ok(None),
-        Value::Error(error) => Err(refusal(&error, link.endpoint())),
+fn info(link: &mut ServerConnection, section: &str) -> Result<Option<String>> {
+    match link.try_query(&cmd("INFO").arg(section), CommandEffect::Reads)? {
+        Value::Error(error) if is_permanent(&error) => Ok(None),
+        Value::Error(error) => Err(failure_from_reply(&error, link.endpoint())),
         reply => {
-            let text = bytes("INFO", reply, link.name())?.unwrap_or_default();
+            let text = expect_bytes("INFO", reply, link.name())?.unwrap_or_default();
             Ok(Some(String::from_utf8_lossy(&text).into_owned()))
         }
     }
 }
 
-fn is_lasting(error: &ErrorReply) -> bool {
+fn is_permanent(error: &ErrorReply) -> bool {
     matches!(error.kind(), ErrorKind::NoPermission | ErrorKind::Generic)
 }

@@ -1,16 +1,16 @@
 //! Discovers the leaders of a cluster's shards, and retries reads across failovers.
 
-use aryavarth_client::{Info, LeaderWait, NodeAddress, SlotRange};
+use aryavarth_client::{Info, LeaderRetryTimer, NodeAddress, SlotRange};
 use aryavarth_resp::{ErrorKind, Value, cmd};
 use aryavarth_topology::Slot;
 
 use super::endpoint::Endpoint;
 use super::kind::ServerKind;
-use super::link::{Effect, Link};
-use super::replies::refusal;
+use super::link::{CommandEffect, ServerConnection};
+use super::replies::failure_from_reply;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
-use crate::store::Flow;
+use crate::store::IterationControl;
 
 /// Maps each hash slot to the address of its leader.
 pub struct Leaders {
@@ -26,14 +26,14 @@ impl Leaders {
     /// # Errors
     /// Fails with [`Exit::Unreachable`] if some slots have no leader, and with [`Exit::Refused`] if
     /// the user lacks permission.
-    pub fn of(link: &mut Link) -> Result<Option<Leaders>> {
+    pub fn fetch(link: &mut ServerConnection) -> Result<Option<Leaders>> {
         let reply = ask_slots(link)?;
         let ranges = match &reply {
-            Value::Array(_) => SlotRange::all(&reply),
+            Value::Array(_) => SlotRange::parse_all(&reply),
             Value::Error(error)
-                if error.kind() == ErrorKind::NoPermission && is_of_cluster(link)? =>
+                if error.kind() == ErrorKind::NoPermission && is_cluster_node(link)? =>
             {
-                return Err(refusal(error, link.endpoint()));
+                return Err(failure_from_reply(error, link.endpoint()));
             }
             _ => return Ok(None),
         };
@@ -43,7 +43,7 @@ impl Leaders {
             let (Ok(first), Ok(last)) = (usize::try_from(first), usize::try_from(last)) else {
                 continue;
             };
-            let place = link.place_of(&leader);
+            let place = link.resolve_address(&leader);
             if let Some(range) = owners.get_mut(first..=last) {
                 range.fill(Some(leaders.index_of(place)));
             }
@@ -61,10 +61,10 @@ impl Leaders {
         }
     }
 
-    /// Fetches the slot leaders like [`of`](Leaders::of), but waits until every slot has a
+    /// Fetches the slot leaders like [`fetch`](Leaders::for_server), but waits until every slot has a
     /// reachable leader.
-    pub fn wait_for(link: &mut Link) -> Result<Option<Leaders>> {
-        across_failovers(link, |link, _| reachable(link))
+    pub fn wait_for_all_leaders(link: &mut ServerConnection) -> Result<Option<Leaders>> {
+        retry_across_failovers(link, |link, _| reachable(link))
     }
 
     fn index_of(&mut self, place: NodeAddress) -> usize {
@@ -84,20 +84,20 @@ impl Leaders {
     }
 
     /// Returns the distinct addresses of the leaders.
-    pub fn places(&self) -> &[NodeAddress] {
+    pub fn addresses(&self) -> &[NodeAddress] {
         &self.places
     }
 
     /// Returns the index, in the list of leader addresses, of the node that serves `key`.
-    pub fn owner(&self, key: &[u8]) -> usize {
-        self.owners[usize::from(Slot::of(key).number())]
+    pub fn leader_index(&self, key: &[u8]) -> usize {
+        self.owners[usize::from(Slot::for_key(key).number())]
     }
 }
 
 /// Sends `CLUSTER SLOTS` and returns the reply. If it succeeds, the connection is also marked as a
 /// cluster-aware client.
-fn ask_slots(link: &mut Link) -> Result<Value> {
-    let reply = link.try_ask(&cmd("CLUSTER").arg("SLOTS"), Effect::Reads)?;
+fn ask_slots(link: &mut ServerConnection) -> Result<Value> {
+    let reply = link.try_query(&cmd("CLUSTER").arg("SLOTS"), CommandEffect::Reads)?;
     if matches!(reply, Value::Array(_)) {
         link.declare_cluster_support()?;
     }
@@ -106,8 +106,8 @@ fn ask_slots(link: &mut Link) -> Result<Value> {
 
 /// Returns whether the server is part of a cluster. Uses `HELLO`, which every user is allowed to
 /// run.
-fn is_of_cluster(link: &mut Link) -> Result<bool> {
-    let Value::Array(fields) = link.try_ask(&cmd("HELLO"), Effect::Reads)? else {
+fn is_cluster_node(link: &mut ServerConnection) -> Result<bool> {
+    let Value::Array(fields) = link.try_query(&cmd("HELLO"), CommandEffect::Reads)? else {
         return Ok(false);
     };
     let bulk = |value: &Value, text: &str| {
@@ -118,29 +118,31 @@ fn is_of_cluster(link: &mut Link) -> Result<bool> {
 }
 
 /// Fetches the leaders of all slots, and fails if any of them is unreachable.
-fn reachable(link: &mut Link) -> Result<Option<Leaders>> {
-    let leaders = Leaders::of(link)?;
-    for place in leaders.iter().flat_map(Leaders::places) {
-        link.beside(place)?;
+fn reachable(link: &mut ServerConnection) -> Result<Option<Leaders>> {
+    let leaders = Leaders::fetch(link)?;
+    for place in leaders.iter().flat_map(Leaders::addresses) {
+        link.connect_to_node(place)?;
     }
     Ok(leaders)
 }
 
 /// Returns the nodes to try after a failover. The list is empty for a standalone server.
-fn known_nodes(link: &mut Link) -> Result<Vec<NodeAddress>> {
+fn known_nodes(link: &mut ServerConnection) -> Result<Vec<NodeAddress>> {
     let slots = ask_slots(link)?;
     if !matches!(slots, Value::Array(_)) {
         // A replicated server has no slots but can still fail over, so distinguish it from a
         // standalone server.
-        let info = Info::from_reply(&link.try_ask(&cmd("INFO").arg("server"), Effect::Reads)?);
+        let info =
+            Info::from_reply(&link.try_query(&cmd("INFO").arg("server"), CommandEffect::Reads)?);
         if info.as_ref().map(ServerKind::from_info) != Some(ServerKind::Cluster) {
             return Ok(Vec::new());
         }
     }
-    let named = SlotRange::all(&slots).flat_map(|it| it.replicas.into_iter().chain([it.leader]));
-    let mut nodes = vec![link.place()];
+    let named =
+        SlotRange::parse_all(&slots).flat_map(|it| it.replicas.into_iter().chain([it.leader]));
+    let mut nodes = vec![link.node_address()];
     for place in named.chain(link.endpoint().others.iter().cloned()) {
-        let place = link.place_of(&place);
+        let place = link.resolve_address(&place);
         if !nodes.contains(&place) {
             nodes.push(place);
         }
@@ -151,21 +153,22 @@ fn known_nodes(link: &mut Link) -> Result<Vec<NodeAddress>> {
 /// Runs `read` and, in a cluster, retries it while it fails with [`Exit::Unreachable`], until the
 /// endpoint's timeout expires. A long-running `read` can reset that timeout whenever it makes
 /// progress.
-pub fn across_failovers<T>(
-    link: &mut Link,
-    mut read: impl FnMut(&mut Link, &mut LeaderWait) -> Result<T>,
+pub fn retry_across_failovers<T>(
+    link: &mut ServerConnection,
+    mut read: impl FnMut(&mut ServerConnection, &mut LeaderRetryTimer) -> Result<T>,
 ) -> Result<T> {
     let mut nodes = known_nodes(link)?;
-    let mut wait = LeaderWait::new(link.endpoint().timeout);
+    let mut wait = LeaderRetryTimer::new(link.endpoint().timeout);
     let mut outcome = read(link, &mut wait);
-    while outcome.as_ref().is_err_and(|failure| failure.is(Exit::Unreachable))
+    while outcome.as_ref().is_err_and(|failure| failure.has_exit_code(Exit::Unreachable))
         && !nodes.is_empty()
-        && wait.again()
+        && wait.wait_for_retry()
     {
         // Reconnect to the next node, because the old connection may have unread replies and its
         // node may be partitioned.
         nodes.rotate_left(1);
-        let endpoint = Endpoint { others: nodes[1..].to_vec(), ..link.endpoint().at(&nodes[0]) };
+        let endpoint =
+            Endpoint { others: nodes[1..].to_vec(), ..link.endpoint().for_node(&nodes[0]) };
         outcome = endpoint.connect().and_then(|new| {
             *link = new;
             read(link, &mut wait)
@@ -177,12 +180,15 @@ pub fn across_failovers<T>(
 /// Calls `visit` for each node that leads a shard, or once for a standalone server. Fails with
 /// [`Exit::Unreachable`] if leadership changes during the iteration, because a shard may have moved
 /// to a node that was already visited.
-pub fn at_each(link: &mut Link, mut visit: impl FnMut(&mut Link) -> Result<Flow>) -> Result<()> {
+pub fn for_each_leader(
+    link: &mut ServerConnection,
+    mut visit: impl FnMut(&mut ServerConnection) -> Result<IterationControl>,
+) -> Result<()> {
     let Some(leaders) = reachable(link)? else { return visit(link).map(drop) };
-    for place in leaders.places() {
-        link.go_to(place)?;
+    for place in leaders.addresses() {
+        link.switch_to_node(place)?;
         confirm(link, &leaders)?;
-        if visit(link)? == Flow::Stop {
+        if visit(link)? == IterationControl::Stop {
             return Ok(());
         }
         confirm(link, &leaders)?;
@@ -192,8 +198,8 @@ pub fn at_each(link: &mut Link, mut visit: impl FnMut(&mut Link) -> Result<Flow>
 
 /// Fails if the connected node's view of the leaders differs from `leaders`. Only the node itself
 /// knows for certain which shards it is serving.
-fn confirm(link: &mut Link, leaders: &Leaders) -> Result<()> {
-    if Leaders::of(link)?.is_some_and(|now| now.agrees_with(leaders)) {
+fn confirm(link: &mut ServerConnection, leaders: &Leaders) -> Result<()> {
+    if Leaders::fetch(link)?.is_some_and(|now| now.agrees_with(leaders)) {
         return Ok(());
     }
     let text = "leaders have changed meanwhile, so keys may be missing: try again";

@@ -2,18 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use super::cluster::{across_failovers, at_each};
-use super::link::Link;
+use super::cluster::{for_each_leader, retry_across_failovers};
+use super::link::ServerConnection;
 use crate::failure::Result;
-use crate::store::Flow;
+use crate::store::IterationControl;
 
 /// Returns the numbers of the non-empty databases, across all nodes if the server is a cluster.
-pub fn databases(link: &mut Link) -> Result<BTreeSet<u64>> {
+pub fn databases(link: &mut ServerConnection) -> Result<BTreeSet<u64>> {
     let mut found = BTreeSet::new();
-    across_failovers(link, |link, _| {
-        at_each(link, |link| {
+    retry_across_failovers(link, |link, _| {
+        for_each_leader(link, |link| {
             found.extend(link.info("keyspace")?.databases().map(|(number, _)| number));
-            Ok(Flow::Continue)
+            Ok(IterationControl::Continue)
         })
     })?;
     Ok(found)

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use aryavarth_client::{ConnectError, ConnectionError};
 
 use super::endpoint::Endpoint;
-use super::link::{Effect, Link};
+use super::link::{CommandEffect, ServerConnection};
 use crate::exit::Exit;
 use crate::failure::Failure;
 
@@ -22,7 +22,7 @@ pub enum Dialect {
 
 impl Dialect {
     /// Builds the error for a failed connection attempt.
-    pub(super) fn unreachable(self, endpoint: &Endpoint, error: &ConnectError) -> Failure {
+    pub(super) fn connect_error(self, endpoint: &Endpoint, error: &ConnectError) -> Failure {
         match (self, error) {
             (Dialect::Aryavarth, ConnectError::Tcp(error)) => without_socket(endpoint, error),
             (Dialect::Aryavarth, ConnectError::Handshake(error)) => {
@@ -30,7 +30,7 @@ impl Dialect {
             }
             (Dialect::RedisCli, ConnectError::Tcp(error) | ConnectError::Handshake(error)) => {
                 let address = &endpoint.address;
-                let reason = reason(error);
+                let reason = os_error_text(error);
                 Failure::new(
                     Exit::Unreachable,
                     format!("Could not connect to Redis at {address}: {reason}"),
@@ -40,33 +40,42 @@ impl Dialect {
     }
 
     /// Builds the error for a command whose connection broke before the reply arrived.
-    pub(super) fn lost(self, link: &Link, broken: &ConnectionError, effect: Effect) -> Failure {
+    pub(super) fn connection_lost_error(
+        self,
+        link: &ServerConnection,
+        broken: &ConnectionError,
+        effect: CommandEffect,
+    ) -> Failure {
         if self == Dialect::Aryavarth {
             return without_reply(link, broken, effect);
         }
         let reason = match broken {
             ConnectionError::Closed => "Server closed the connection".to_owned(),
-            ConnectionError::Timeout => reason(&rustix::io::Errno::AGAIN.into()),
+            ConnectionError::Timeout => os_error_text(&rustix::io::Errno::AGAIN.into()),
             ConnectionError::Invalid(error) => error.to_string(),
-            ConnectionError::Io(error) => reason(error),
+            ConnectionError::Io(error) => os_error_text(error),
         };
         Failure::new(Exit::Unreachable, format!("Error: {reason}"))
     }
 }
 
 /// Returns the message of an operating system error without its numeric code.
-pub fn reason(error: &io::Error) -> String {
+pub fn os_error_text(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();
     text.rsplit("failed to lookup address information: ").next().unwrap_or_default().to_owned()
 }
 
 /// Prints a line to standard error, ignoring write failures such as a closed pipe.
-pub fn complain(text: &str) {
+pub fn print_error_line(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
 }
 
-fn without_reply(link: &Link, broken: &ConnectionError, effect: Effect) -> Failure {
+fn without_reply(
+    link: &ServerConnection,
+    broken: &ConnectionError,
+    effect: CommandEffect,
+) -> Failure {
     let name = link.name();
     let endpoint = link.endpoint();
     let message = match broken {
@@ -86,10 +95,10 @@ fn without_reply(link: &Link, broken: &ConnectionError, effect: Effect) -> Failu
             ConnectionError::Timeout | ConnectionError::Io(_) => false,
         };
     match effect {
-        Effect::Reads if may_need_tls => Failure::new(Exit::Unreachable, message)
-            .hinted(Exit::Unreachable, endpoint.advice_to_add_tls()),
-        Effect::Reads => Failure::new(Exit::Unreachable, message),
-        Effect::Writes => Failure::new(
+        CommandEffect::Reads if may_need_tls => Failure::new(Exit::Unreachable, message)
+            .with_hint_for(Exit::Unreachable, endpoint.advice_to_add_tls()),
+        CommandEffect::Reads => Failure::new(Exit::Unreachable, message),
+        CommandEffect::Writes => Failure::new(
             Exit::OutcomeUnknown,
             format!("{message}; the write may or may not be applied"),
         ),
@@ -128,5 +137,5 @@ fn without_handshake(endpoint: &Endpoint, error: &io::Error) -> Failure {
         Some(_) => "name the authority that signed the server's certificate with --cacert",
     };
     let message = format!("TLS handshake with {} failed: {detail}", endpoint.address);
-    Failure::new(Exit::Unreachable, message).hinted(Exit::Unreachable, advice)
+    Failure::new(Exit::Unreachable, message).with_hint_for(Exit::Unreachable, advice)
 }

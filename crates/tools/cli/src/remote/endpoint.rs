@@ -5,18 +5,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_client::{Address, Login, NodeAddress, Tls};
+use aryavarth_client::{Address, Login, NodeAddress, TlsClientSettings};
 use rustls::ClientConfig;
 
 use super::certificates;
 use super::dialect::Dialect;
-use super::link::Link;
-use super::race::{Winner, first_to_answer};
-use crate::arguments::Server;
+use super::link::ServerConnection;
+use super::race::{FirstResponder, first_to_answer};
+use crate::arguments::ConnectionArgs;
 use crate::command_line::CommandLine;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
-use crate::output::Style;
+use crate::output::OutputStyle;
 
 /// The environment variable that supplies the password without exposing it to other users on the
 /// command line.
@@ -26,7 +26,7 @@ const FROM_PASSWORD_VARIABLE: &str = "ARYAVARTH_FROM_PASSWORD";
 
 /// How the user specified a server, so that hints suggest only the options that apply to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NamedBy {
+pub enum EndpointOrigin {
     /// Specified with `--addr`, together with options such as `--user` and `--tls`.
     Options,
     /// Specified as the URL of `import --from`, to which only the certificate options apply.
@@ -57,14 +57,14 @@ pub struct Endpoint {
     /// Other nodes of the same cluster, tried if the primary address is unreachable.
     pub others: Vec<NodeAddress>,
     pub login: Option<Login>,
-    pub tls: Option<Tls>,
+    pub tls: Option<TlsClientSettings>,
     /// How long to wait for each reply.
     pub timeout: Duration,
     /// Output style for warnings about unresponsive nodes.
-    pub style: Style,
+    pub style: OutputStyle,
     pub protocol: Protocol,
     pub dialect: Dialect,
-    pub named_by: NamedBy,
+    pub named_by: EndpointOrigin,
     pub on_close: OnClose,
     /// The authentication and TLS options to repeat in suggested command lines.
     pub options: Vec<(&'static str, Option<OsString>)>,
@@ -79,10 +79,10 @@ impl Endpoint {
             login: None,
             tls: None,
             timeout,
-            style: Style::Text,
+            style: OutputStyle::Text,
             protocol: Protocol::Resp2,
             dialect: Dialect::Aryavarth,
-            named_by: NamedBy::Options,
+            named_by: EndpointOrigin::Options,
             on_close: OnClose::Fail,
             options: Vec::new(),
         }
@@ -90,18 +90,22 @@ impl Endpoint {
 
     /// Creates the endpoint for `--addr` from the connection options. Fails with [`Exit::Usage`] if
     /// an option is invalid.
-    pub fn of(arguments: &Server, address: Address, style: Style) -> Result<Endpoint> {
+    pub fn from_args(
+        arguments: &ConnectionArgs,
+        address: Address,
+        style: OutputStyle,
+    ) -> Result<Endpoint> {
         let login = login(arguments, &address, style)?;
         Ok(Endpoint { style, ..Endpoint::with_login(arguments, address, login)? })
     }
 
     /// Creates the endpoint for the `cli` subcommand. If no password is given explicitly, it
     /// follows `redis-cli` and uses the single value before the URL's `@`, or else `fallback`.
-    pub fn of_cli(
-        arguments: &Server,
+    pub fn from_cli_args(
+        arguments: &ConnectionArgs,
         mut address: Address,
         fallback: Option<String>,
-        style: Style,
+        style: OutputStyle,
     ) -> Result<Endpoint> {
         let has_password = arguments.password.is_some()
             || arguments.password_file.is_some()
@@ -110,23 +114,27 @@ impl Endpoint {
         if !has_password {
             address.password = address.user.take().or(fallback).filter(|word| !word.is_empty());
         }
-        Endpoint::of(arguments, address, style)
+        Endpoint::from_args(arguments, address, style)
     }
 
     /// Creates an endpoint for a source URL, using the URL's credentials. Only the certificates and
     /// the timeout come from `arguments`.
-    pub fn of_url(arguments: &Server, address: Address) -> Result<Endpoint> {
+    pub fn from_url(arguments: &ConnectionArgs, address: Address) -> Result<Endpoint> {
         let password = match &address.password {
             Some(password) => Some(password.clone().into_bytes()),
             None => variable(FROM_PASSWORD_VARIABLE),
         };
         let login = password.map(|password| Login { user: address.user.clone(), password });
-        let foreign = Server { tls: false, ..arguments.clone() };
+        let foreign = ConnectionArgs { tls: false, ..arguments.clone() };
         let endpoint = Endpoint::with_login(&foreign, address, login)?;
-        Ok(Endpoint { named_by: NamedBy::Url, ..endpoint })
+        Ok(Endpoint { named_by: EndpointOrigin::Url, ..endpoint })
     }
 
-    fn with_login(arguments: &Server, address: Address, login: Option<Login>) -> Result<Endpoint> {
+    fn with_login(
+        arguments: &ConnectionArgs,
+        address: Address,
+        login: Option<Login>,
+    ) -> Result<Endpoint> {
         let tls = (arguments.tls || address.wants_tls).then(|| tls(arguments)).transpose()?;
         let options = options(arguments, tls.is_some());
         Ok(Endpoint { login, tls, options, ..Endpoint::plain(address, arguments.wait) })
@@ -136,8 +144,8 @@ impl Endpoint {
     pub fn command_line(&self) -> CommandLine {
         let line = CommandLine::at_server(&self.address.to_string());
         self.options.iter().fold(line, |line, (name, value)| match value {
-            Some(value) => line.words(name).argument(value),
-            None => line.words(name),
+            Some(value) => line.append_unquoted(name).argument(value),
+            None => line.append_unquoted(name),
         })
     }
 
@@ -150,10 +158,10 @@ impl Endpoint {
     /// Returns a hint that explains how to supply credentials for this server.
     pub fn login_advice(&self) -> &'static str {
         match self.named_by {
-            NamedBy::Options => {
+            EndpointOrigin::Options => {
                 "log in with --password-file (and --user), or the variable ARYAVARTH_PASSWORD"
             }
-            NamedBy::Url => {
+            EndpointOrigin::Url => {
                 "log in with the variable ARYAVARTH_FROM_PASSWORD (and a user in the URL: \
                  redis://USER@HOST:PORT)"
             }
@@ -163,8 +171,10 @@ impl Endpoint {
     /// Returns the hint for a plaintext connection to a server that appears to require TLS.
     pub fn advice_to_add_tls(&self) -> &'static str {
         match self.named_by {
-            NamedBy::Options => "if the server uses TLS at this port, add --tls",
-            NamedBy::Url => "if the server uses TLS at this port, write rediss:// in the URL",
+            EndpointOrigin::Options => "if the server uses TLS at this port, add --tls",
+            EndpointOrigin::Url => {
+                "if the server uses TLS at this port, write rediss:// in the URL"
+            }
         }
     }
 
@@ -178,7 +188,7 @@ impl Endpoint {
     }
 
     /// Returns an endpoint for another node of the same cluster, with the same credentials.
-    pub fn at(&self, place: &NodeAddress) -> Endpoint {
+    pub fn for_node(&self, place: &NodeAddress) -> Endpoint {
         let mut other = Endpoint { others: Vec::new(), ..self.clone() };
         if !place.host.is_empty() {
             other.address.host.clone_from(&place.host);
@@ -190,12 +200,12 @@ impl Endpoint {
     /// Connects and authenticates to the first node that responds, warning about any that do not.
     /// Fails with [`Exit::Unreachable`] if none responds, and with [`Exit::Refused`] if
     /// authentication fails.
-    pub fn connect(&self) -> Result<Link> {
+    pub fn connect(&self) -> Result<ServerConnection> {
         if self.others.is_empty() {
-            return Link::open(self);
+            return ServerConnection::open(self);
         }
-        let others = self.others.iter().map(|place| self.at(place));
-        let Winner { link, silent } =
+        let others = self.others.iter().map(|place| self.for_node(place));
+        let FirstResponder { link, silent } =
             first_to_answer(std::iter::once(self.clone()).chain(others).collect())?;
         for name in silent {
             let text = format!("{name} does not answer: using {}", link.name());
@@ -206,7 +216,7 @@ impl Endpoint {
 }
 
 /// Collects the connection options that a suggested command line must repeat.
-fn options(arguments: &Server, has_tls: bool) -> Vec<(&'static str, Option<OsString>)> {
+fn options(arguments: &ConnectionArgs, has_tls: bool) -> Vec<(&'static str, Option<OsString>)> {
     let user = arguments.user.clone().map(OsString::from);
     let path = |path: &Option<PathBuf>| path.clone().map(PathBuf::into_os_string);
     let with_value = [
@@ -220,10 +230,14 @@ fn options(arguments: &Server, has_tls: bool) -> Vec<(&'static str, Option<OsStr
     has_tls.then_some(("--tls", None)).into_iter().chain(given).collect()
 }
 
-fn login(arguments: &Server, address: &Address, style: Style) -> Result<Option<Login>> {
+fn login(
+    arguments: &ConnectionArgs,
+    address: &Address,
+    style: OutputStyle,
+) -> Result<Option<Login>> {
     let password = match (&arguments.password, &arguments.password_file) {
         (Some(password), _) => {
-            warn_of_password("--password", style);
+            warn_of_visible_password("--password", style);
             Some(password.clone().into_encoded_bytes())
         }
         (None, Some(path)) => Some(password_in(path)?),
@@ -250,8 +264,11 @@ fn variable(name: &str) -> Option<Vec<u8>> {
 
 /// Warns that a password on the command line is visible to other users, unless `--no-auth-warning`
 /// was given.
-pub fn warn_of_password(place: &str, style: Style) {
-    if aryavarth_diagnostics::arguments::given().iter().any(|word| word == "--no-auth-warning") {
+pub fn warn_of_visible_password(place: &str, style: OutputStyle) {
+    if aryavarth_diagnostics::arguments::original_arguments()
+        .iter()
+        .any(|word| word == "--no-auth-warning")
+    {
         return;
     }
     let instead = match place {
@@ -274,15 +291,18 @@ fn password_in(path: &Path) -> Result<Vec<u8>> {
     Ok(line.to_vec())
 }
 
-fn tls(arguments: &Server) -> Result<Tls> {
+fn tls(arguments: &ConnectionArgs) -> Result<TlsClientSettings> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("the provider speaks the versions that rustls does")
-        .with_root_certificates(certificates::authorities(arguments.cacert.as_slice())?);
-    let config =
-        certificates::of_client(builder, arguments.cert.as_deref(), arguments.tls_key.as_deref())?;
-    Ok(Tls { config, name: None })
+        .with_root_certificates(certificates::load_root_certificates(arguments.cacert.as_slice())?);
+    let config = certificates::client_config(
+        builder,
+        arguments.cert.as_deref(),
+        arguments.tls_key.as_deref(),
+    )?;
+    Ok(TlsClientSettings { config, name: None })
 }
 
 #[cfg(test)]
@@ -300,9 +320,14 @@ mod tests {
             ("aryavarth cli -u redis://ann@db -a s", Some("ann"), "s"),
         ] {
             let words = Vec::from_iter(line.split(' ').map(OsString::from));
-            let server = Arguments::read(&words).unwrap().server;
+            let server = Arguments::parse_command_line(&words).unwrap().server;
             let address = Address::parse(server.addr.as_ref().unwrap()).unwrap();
-            let endpoint = Endpoint::of_cli(&server, address, Some("fallback".into()), Style::Text);
+            let endpoint = Endpoint::from_cli_args(
+                &server,
+                address,
+                Some("fallback".into()),
+                OutputStyle::Text,
+            );
             let login = endpoint.unwrap().login.unwrap();
             assert_eq!(login.user.as_deref(), user, "{line}");
             assert_eq!(login.password, password.as_bytes(), "{line}");

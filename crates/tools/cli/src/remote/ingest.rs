@@ -6,21 +6,21 @@ use aryavarth::ValueTag;
 use aryavarth_client::ConnectionError;
 use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_topology::sealed;
-use aryavarth_types::catalog::{Entry, IfExists};
+use aryavarth_types::catalog::{CatalogEntry, IfExists};
 use aryavarth_types::{rdb, types};
 
 use super::kind::ServerKind;
-use super::link::{Aborted, Effect, Link};
-use super::replies::{is_undone_by_record, refusal, refused};
+use super::link::{AbortedTransaction, CommandEffect, ServerConnection};
+use super::replies::{failure_from_reply, is_rollback_caused_by_record, rejected_write};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::formats::Operation;
-use crate::spelling::named;
-use crate::store::{Added, Batch, Outcome, Refused};
+use crate::json_encoding::format_key_for_message;
+use crate::store::{AddEntryOutcome, Batch, BatchOutcome, RejectedRecord};
 
 pub struct RemoteIngest {
-    link: Link,
-    payloads: Payloads,
+    link: ServerConnection,
+    payloads: PayloadFormat,
     /// In-flight batches, oldest first.
     sent: VecDeque<Sent>,
     /// Set after an error that makes it impossible to send further batches.
@@ -37,9 +37,9 @@ struct Sent {
 
 impl RemoteIngest {
     /// Starts a bulk load over `link`. Fails if the user is not permitted to run transactions.
-    pub fn begin(mut link: Link) -> Result<RemoteIngest> {
-        link.try_transactions()?;
-        let payloads = Payloads::of(&mut link);
+    pub fn begin(mut link: ServerConnection) -> Result<RemoteIngest> {
+        link.check_transaction_permission()?;
+        let payloads = PayloadFormat::detect(&mut link);
         Ok(RemoteIngest { link, payloads, sent: VecDeque::new(), broken: false, silent: false })
     }
 
@@ -49,14 +49,18 @@ impl RemoteIngest {
     }
 
     /// Adds a function library or index definition. No batch may be in flight.
-    pub fn add_entry(&mut self, entry: &Entry, if_exists: IfExists) -> Result<Added> {
+    pub fn add_entry(
+        &mut self,
+        entry: &CatalogEntry,
+        if_exists: IfExists,
+    ) -> Result<AddEntryOutcome> {
         super::catalog::add(&mut self.link, entry, if_exists)
     }
 
     /// Sends a batch without waiting for earlier ones.
     pub fn submit(&mut self, batch: Batch) {
         let failure = if self.broken {
-            Some(self.link.lost(&ConnectionError::Closed, Effect::Reads))
+            Some(self.link.connection_lost_error(&ConnectionError::Closed, CommandEffect::Reads))
         } else {
             self.send(batch.operations()).err()
         };
@@ -80,35 +84,39 @@ impl RemoteIngest {
             // The outcome is known: the server never received `EXEC`, so it runs none of the
             // commands.
             self.broken = true;
-            self.link.lost(&broken, Effect::Reads)
+            self.link.connection_lost_error(&broken, CommandEffect::Reads)
         })
     }
 
     /// Waits for the outcome of the oldest in-flight batch. Returns `None` if there is none.
-    pub fn wait(&mut self) -> Option<Outcome> {
+    pub fn wait(&mut self) -> Option<BatchOutcome> {
         let Sent { batch, failure } = self.sent.pop_front()?;
         let result = match failure {
             Some(failure) => Err(failure),
             None => self.answer(batch.operations()),
         };
-        Some(Outcome { records: batch.len() as u64, bytes: batch.bytes(), result })
+        Some(BatchOutcome { records: batch.len() as u64, bytes: batch.bytes(), result })
     }
 
     /// Reads the replies to a batch, and returns the records that the server rejected.
-    fn answer(&mut self, operations: &[Operation]) -> Result<Vec<Refused>> {
+    fn answer(&mut self, operations: &[Operation]) -> Result<Vec<RejectedRecord>> {
         if self.silent {
-            return Err(self.link.lost(&ConnectionError::Closed, Effect::Writes));
+            return Err(self
+                .link
+                .connection_lost_error(&ConnectionError::Closed, CommandEffect::Writes));
         }
         let replies = match operations {
-            [_] => self.link.reply(Effect::Writes).map(|reply| vec![reply]),
+            [_] => self.link.read_reply(CommandEffect::Writes).map(|reply| vec![reply]),
             _ => self.executed(operations),
         };
-        if replies.as_ref().is_err_and(|failure| failure.is(Exit::OutcomeUnknown)) {
+        if replies.as_ref().is_err_and(|failure| failure.has_exit_code(Exit::OutcomeUnknown)) {
             (self.broken, self.silent) = (true, true);
         }
         let answered = operations.iter().zip(replies?).enumerate();
         let refused = answered.filter_map(|(number, (operation, reply))| match reply {
-            Value::Error(error) => Some(refused(number, operation, &error, self.link.endpoint())),
+            Value::Error(error) => {
+                Some(rejected_write(number, operation, &error, self.link.endpoint()))
+            }
             _ => None,
         });
         Ok(refused.collect())
@@ -116,20 +124,23 @@ impl RemoteIngest {
 
     /// Reads the replies to a transaction: one for each operation.
     fn executed(&mut self, operations: &[Operation]) -> Result<Vec<Value>> {
-        if let Err(refused) = self.link.answer(Effect::Writes) {
+        if let Err(refused) = self.link.read_ok_reply(CommandEffect::Writes) {
             // Give up on the connection, because the unread replies would be attributed to later
             // batches.
             (self.broken, self.silent) = (true, true);
             return Err(refused);
         }
-        let Aborted { error, command } = match self.link.executed(operations.len())? {
-            Ok(replies) => return Ok(replies),
-            Err(aborted) => aborted,
-        };
-        let failure = refusal(&error, self.link.endpoint());
+        let AbortedTransaction { error, command } =
+            match self.link.read_exec_replies(operations.len())? {
+                Ok(replies) => return Ok(replies),
+                Err(aborted) => aborted,
+            };
+        let failure = failure_from_reply(&error, self.link.endpoint());
         match command.and_then(|number| operations.get(number)) {
-            Some(operation) => Err(failure.prefixed(&named(operation.key()))),
-            None if is_undone_by_record(&error) && !self.broken => self.repeat_singly(operations),
+            Some(operation) => Err(failure.prefixed(&format_key_for_message(operation.key()))),
+            None if is_rollback_caused_by_record(&error) && !self.broken => {
+                self.repeat_singly(operations)
+            }
             None => Err(failure),
         }
     }
@@ -151,20 +162,22 @@ impl RemoteIngest {
             let count = later.batch.len();
             // `MULTI` and `EXEC` have replies, too.
             let replies = if count == 1 { 1 } else { count + 2 };
-            (0..replies).try_for_each(|_| self.link.reply(Effect::Writes).map(drop))?;
+            (0..replies).try_for_each(|_| self.link.read_reply(CommandEffect::Writes).map(drop))?;
         }
         let mut packed = Vec::new();
         for operation in operations {
             command(operation, self.payloads).pack_into(&mut packed);
         }
-        self.link.send(&packed).map_err(|broken| self.link.lost(&broken, Effect::Writes))?;
-        operations.iter().map(|_| self.link.reply(Effect::Writes)).collect()
+        self.link
+            .send(&packed)
+            .map_err(|broken| self.link.connection_lost_error(&broken, CommandEffect::Writes))?;
+        operations.iter().map(|_| self.link.read_reply(CommandEffect::Writes)).collect()
     }
 }
 
 /// The `RESTORE` payload format to use for a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Payloads {
+pub(super) enum PayloadFormat {
     /// Aryavarth's native storage encoding.
     Stored,
     /// The Redis `DUMP` format.
@@ -173,42 +186,46 @@ pub(super) enum Payloads {
     DumpedByValkey,
 }
 
-impl Payloads {
-    pub(super) fn of(link: &mut Link) -> Payloads {
+impl PayloadFormat {
+    pub(super) fn detect(link: &mut ServerConnection) -> PayloadFormat {
         // If the server cannot be identified, fall back to the Redis format, which every server
         // accepts.
-        let Ok(info) = link.info("server") else { return Payloads::Dumped };
+        let Ok(info) = link.info("server") else { return PayloadFormat::Dumped };
         match ServerKind::from_info(&info) {
-            ServerKind::Cluster | ServerKind::Standalone => Payloads::Stored,
-            ServerKind::Redis if info.get("valkey_version").is_some() => Payloads::DumpedByValkey,
-            ServerKind::Redis => Payloads::Dumped,
+            ServerKind::Cluster | ServerKind::Standalone => PayloadFormat::Stored,
+            ServerKind::Redis if info.get("valkey_version").is_some() => {
+                PayloadFormat::DumpedByValkey
+            }
+            ServerKind::Redis => PayloadFormat::Dumped,
         }
     }
 
     /// Encodes a collection as a `RESTORE` payload in this format.
     fn seal(self, key: &[u8], value: &[u8], tag: ValueTag) -> Vec<u8> {
-        let object = (self != Payloads::Stored).then(|| types::unpack(tag, value)).flatten();
+        let object = (self != PayloadFormat::Stored).then(|| types::unpack(tag, value)).flatten();
         match object {
-            Some(object) if self == Payloads::DumpedByValkey => rdb::encode_for_valkey(&object),
+            Some(object) if self == PayloadFormat::DumpedByValkey => {
+                rdb::encode_for_valkey(&object)
+            }
             Some(object) => rdb::encode(&object),
-            None => sealed::seal_value(key, value, tag),
+            None => sealed::encode_restore_payload(key, value, tag),
         }
     }
 }
 
 /// Builds the `SET`, `RESTORE` or `DEL` command that performs `operation`.
-pub(super) fn command(operation: &Operation, payloads: Payloads) -> Command {
+pub(super) fn command(operation: &Operation, payloads: PayloadFormat) -> Command {
     match operation {
         Operation::Set { key, value, tag, expires_at } if *tag != ValueTag::PLAIN => {
             let payload = payloads.seal(key, value, *tag);
             let at = expires_at.map_or(0, |at| at.0.clamp(1, i64::MAX as u64));
-            cmd("RESTORE").arg(key).number(at).arg(payload).arg("REPLACE").arg("ABSTTL")
+            cmd("RESTORE").arg(key).number_arg(at).arg(payload).arg("REPLACE").arg("ABSTTL")
         }
         Operation::Set { key, value, expires_at, .. } => {
             let set = cmd("SET").arg(key).arg(value);
             match expires_at {
                 // Clamp the expiry, because Redis requires a positive signed 64-bit timestamp.
-                Some(at) => set.arg("PXAT").number(at.0.clamp(1, i64::MAX as u64)),
+                Some(at) => set.arg("PXAT").number_arg(at.0.clamp(1, i64::MAX as u64)),
                 None => set,
             }
         }
@@ -228,7 +245,7 @@ mod tests {
         let value = b"v".to_vec();
         let tag = ValueTag::new(4);
         let set = Operation::Set { key, value, tag, expires_at: None };
-        let packed = command(&set, Payloads::Stored).packed();
+        let packed = command(&set, PayloadFormat::Stored).packed();
         assert!(packed.starts_with(b"*6\r\n$7\r\nRESTORE\r\n$1\r\nk\r\n$1\r\n0\r\n"));
         assert!(packed.ends_with(b"REPLACE\r\n$6\r\nABSTTL\r\n"));
     }
@@ -241,10 +258,10 @@ mod tests {
             tag: ValueTag::PLAIN,
             expires_at: Some(UnixMillis(at)),
         };
-        let packed = command(&set(1_800_000_000_000), Payloads::Dumped).packed();
+        let packed = command(&set(1_800_000_000_000), PayloadFormat::Dumped).packed();
         let expected =
             b"*5\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\n\xff\r\n$4\r\nPXAT\r\n$13\r\n1800000000000\r\n";
         assert_eq!(packed, expected);
-        assert!(command(&set(0), Payloads::Stored).packed().ends_with(b"$1\r\n1\r\n"));
+        assert!(command(&set(0), PayloadFormat::Stored).packed().ends_with(b"$1\r\n1\r\n"));
     }
 }

@@ -2,7 +2,7 @@
 
 use aryavarth_client::Info;
 
-use super::link::Link;
+use super::link::ServerConnection;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerKind {
@@ -17,7 +17,7 @@ pub enum ServerKind {
 impl ServerKind {
     /// Identifies the server using `INFO`. Returns `None` if it does not reply or rejects the
     /// request.
-    pub fn ask(link: &mut Link) -> Option<ServerKind> {
+    pub fn detect(link: &mut ServerConnection) -> Option<ServerKind> {
         Some(ServerKind::from_info(&link.info("server").ok()?))
     }
 

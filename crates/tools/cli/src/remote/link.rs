@@ -4,13 +4,14 @@
 use std::time::Duration;
 
 use aryavarth_client::{
-    Connection, ConnectionError, Info, LeaderWait, Login, Moves, NodeAddress, Stream, moved_to,
+    Connection, ConnectionError, Info, LeaderRetryTimer, Login, NodeAddress, RedirectTracker,
+    Stream, moved_to,
 };
 use aryavarth_resp::{Command, ErrorReason, ErrorReply, Value, cmd};
 
-use super::dialect::{Dialect, complain};
+use super::dialect::{Dialect, print_error_line};
 use super::endpoint::{Endpoint, OnClose, Protocol};
-use super::replies::{refusal, unexpected};
+use super::replies::{failure_from_reply, unexpected_reply_error};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 
@@ -20,14 +21,14 @@ const REPETITIONS: usize = 5;
 /// Whether a command may modify data, which determines whether a lost reply leaves its outcome
 /// unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Effect {
+pub enum CommandEffect {
     Reads,
     Writes,
 }
 
 /// A transaction that the server did not run.
 #[derive(Debug)]
-pub(super) struct Aborted {
+pub(super) struct AbortedTransaction {
     pub error: ErrorReply,
     /// Zero-based index of the rejected command, or `None` if the transaction was rejected as a
     /// whole.
@@ -35,7 +36,7 @@ pub(super) struct Aborted {
 }
 
 /// An open connection to a server. Replies arrive in the order in which the commands were sent.
-pub struct Link {
+pub struct ServerConnection {
     connection: Connection,
     name: String,
     endpoint: Endpoint,
@@ -45,14 +46,14 @@ pub struct Link {
     is_pinned: bool,
 }
 
-impl Link {
+impl ServerConnection {
     /// Connects and logs in.
-    pub fn open(endpoint: &Endpoint) -> Result<Link> {
+    pub fn open(endpoint: &Endpoint) -> Result<ServerConnection> {
         let address = &endpoint.address;
         let stream =
             Stream::connect(&address.host, address.port, endpoint.tls.as_ref(), endpoint.timeout)
-                .map_err(|error| endpoint.dialect.unreachable(endpoint, &error))?;
-        let mut link = Link {
+                .map_err(|error| endpoint.dialect.connect_error(endpoint, &error))?;
+        let mut link = ServerConnection {
             connection: Connection::new(stream),
             name: address.to_string(),
             endpoint: endpoint.clone(),
@@ -67,42 +68,43 @@ impl Link {
     }
 
     /// Replaces this connection with one to another node of the cluster.
-    pub fn go_to(&mut self, place: &NodeAddress) -> Result<()> {
-        if self.place_of(place) != self.place() {
-            *self = self.beside(place)?;
+    pub fn switch_to_node(&mut self, place: &NodeAddress) -> Result<()> {
+        if self.resolve_address(place) != self.node_address() {
+            *self = self.connect_to_node(place)?;
         }
         Ok(())
     }
 
     /// Opens a connection to another node of the cluster, or a second one to this node.
-    pub fn beside(&self, place: &NodeAddress) -> Result<Link> {
-        Link::open(&self.endpoint.at(place))
+    pub fn connect_to_node(&self, place: &NodeAddress) -> Result<ServerConnection> {
+        ServerConnection::open(&self.endpoint.for_node(place))
     }
 
     /// Opens a second connection to the same server.
-    pub fn again(&self) -> Result<Link> {
-        Link::open(&self.endpoint)
+    pub fn open_another(&self) -> Result<ServerConnection> {
+        ServerConnection::open(&self.endpoint)
     }
 
     pub fn endpoint(&self) -> &Endpoint {
         &self.endpoint
     }
 
-    pub(super) fn place(&self) -> NodeAddress {
+    pub(super) fn node_address(&self) -> NodeAddress {
         let address = &self.endpoint.address;
         NodeAddress { host: address.host.clone(), port: address.port }
     }
 
     /// Resolves a node address reported by this server, where an empty host means the server's own.
-    pub fn place_of(&self, place: &NodeAddress) -> NodeAddress {
-        let host = if place.host.is_empty() { self.place().host } else { place.host.clone() };
+    pub fn resolve_address(&self, place: &NodeAddress) -> NodeAddress {
+        let host =
+            if place.host.is_empty() { self.node_address().host } else { place.host.clone() };
         NodeAddress { host, port: place.port }
     }
 
     /// Selects a database. The selection persists when the connection moves to another node.
     pub fn select(&mut self, database: u64) -> Result<()> {
         if self.endpoint.address.database.unwrap_or(0) != database {
-            self.ask(&cmd("SELECT").number(database), Effect::Reads)?;
+            self.query(&cmd("SELECT").number_arg(database), CommandEffect::Reads)?;
         }
         self.endpoint.address.database = Some(database);
         Ok(())
@@ -110,8 +112,8 @@ impl Link {
 
     /// Pins the connection to its node, so that a replicated server does not forward it to the
     /// leader.
-    pub fn pin(&mut self) -> Result<()> {
-        self.ask(&cmd("READONLY"), Effect::Reads)?;
+    pub fn pin_to_node(&mut self) -> Result<()> {
+        self.query(&cmd("READONLY"), CommandEffect::Reads)?;
         self.is_pinned = true;
         Ok(())
     }
@@ -122,8 +124,8 @@ impl Link {
     pub fn declare_cluster_support(&mut self) -> Result<()> {
         // Unlike `CLIENT SETNAME`, `HELLO` needs no permission.
         let version = if self.endpoint.protocol == Protocol::Resp2 { 2 } else { 3 };
-        let hello = cmd("HELLO").number(version).arg("SETNAME").arg("cluster-client");
-        self.try_ask(&hello, Effect::Reads).map(drop)
+        let hello = cmd("HELLO").number_arg(version).arg("SETNAME").arg("cluster-client");
+        self.try_query(&hello, CommandEffect::Reads).map(drop)
     }
 
     /// Returns the server's name for use in messages.
@@ -143,10 +145,10 @@ impl Link {
     /// Returns the `AUTH` and `SELECT` commands needed after connecting, each with a label for
     /// error messages.
     fn login_steps(&self) -> Vec<(Command, String)> {
-        let login = self.endpoint.login.as_ref().map(Login::command);
+        let login = self.endpoint.login.as_ref().map(Login::auth_command);
         let database = self.endpoint.address.database.filter(|database| *database != 0);
         let select =
-            database.map(|number| (cmd("SELECT").number(number), format!("SELECT {number}")));
+            database.map(|number| (cmd("SELECT").number_arg(number), format!("SELECT {number}")));
         login.map(|login| (login, "AUTH".to_owned())).into_iter().chain(select).collect()
     }
 
@@ -155,16 +157,17 @@ impl Link {
     fn greet_as_redis_cli(&mut self) -> Result<()> {
         self.set_timeout(None);
         for (step, name) in self.login_steps() {
-            if let Value::Error(error) = self.ask_once(&step, Effect::Reads)? {
-                complain(&format!("{name} failed: {error}"));
+            if let Value::Error(error) = self.ask_once(&step, CommandEffect::Reads)? {
+                print_error_line(&format!("{name} failed: {error}"));
                 return Ok(());
             }
         }
         if self.endpoint.protocol != Protocol::Resp2
-            && let Value::Error(error) = self.ask_once(&cmd("HELLO").number(3), Effect::Reads)?
+            && let Value::Error(error) =
+                self.ask_once(&cmd("HELLO").number_arg(3), CommandEffect::Reads)?
             && self.endpoint.protocol == Protocol::Resp3
         {
-            complain(&format!("HELLO 3 failed: {error}"));
+            print_error_line(&format!("HELLO 3 failed: {error}"));
         }
         Ok(())
     }
@@ -181,9 +184,10 @@ impl Link {
         for (what, value) in introductions {
             cmd("CLIENT").arg("SETINFO").arg(what).arg(value).pack_into(&mut greeting);
         }
-        self.send(&greeting).map_err(|broken| self.lost(&broken, Effect::Reads))?;
+        self.send(&greeting)
+            .map_err(|broken| self.connection_lost_error(&broken, CommandEffect::Reads))?;
         for _ in &steps {
-            self.answer(Effect::Reads)?;
+            self.read_ok_reply(CommandEffect::Reads)?;
         }
         let mut refused = None;
         for _ in introductions {
@@ -194,22 +198,22 @@ impl Link {
                 // connection.
                 Err(broken) => {
                     return Err(match &refused {
-                        Some(error) => refusal(error, &self.endpoint),
-                        None => self.lost(&broken, Effect::Reads),
+                        Some(error) => failure_from_reply(error, &self.endpoint),
+                        None => self.connection_lost_error(&broken, CommandEffect::Reads),
                     });
                 }
             }
         }
         if self.endpoint.protocol != Protocol::Resp2 {
-            self.ask(&cmd("HELLO").number(3), Effect::Reads)?;
+            self.query(&cmd("HELLO").number_arg(3), CommandEffect::Reads)?;
         }
         Ok(())
     }
 
     /// Fetches and parses a section of `INFO`. Pass `default` for the default sections.
     pub fn info(&mut self, section: &str) -> Result<Info> {
-        let reply = self.ask(&cmd("INFO").arg(section), Effect::Reads)?;
-        Info::from_reply(&reply).ok_or_else(|| unexpected("INFO", &reply, &self.name))
+        let reply = self.query(&cmd("INFO").arg(section), CommandEffect::Reads)?;
+        Info::from_reply(&reply).ok_or_else(|| unexpected_reply_error("INFO", &reply, &self.name))
     }
 
     /// Checks, without blocking, whether the server has closed the connection.
@@ -238,19 +242,23 @@ impl Link {
 
     /// Sends a command and returns its reply, following redirections and waiting out leader
     /// elections. An error reply is converted to a failure.
-    pub fn ask(&mut self, command: &Command, effect: Effect) -> Result<Value> {
-        match self.ask_until_led(command, effect)? {
-            Value::Error(error) => Err(refusal(&error, &self.endpoint)),
+    pub fn query(&mut self, command: &Command, effect: CommandEffect) -> Result<Value> {
+        match self.ask_awaiting_leader(command, effect)? {
+            Value::Error(error) => Err(failure_from_reply(&error, &self.endpoint)),
             value => Ok(value),
         }
     }
 
-    /// Sends a command like [`ask`](Link::ask), but returns an error reply as a value.
-    pub fn ask_until_led(&mut self, command: &Command, effect: Effect) -> Result<Value> {
-        let mut wait = LeaderWait::new(self.endpoint.timeout);
+    /// Sends a command like [`query`](ServerConnection::query), but returns an error reply as a value.
+    pub fn ask_awaiting_leader(
+        &mut self,
+        command: &Command,
+        effect: CommandEffect,
+    ) -> Result<Value> {
+        let mut wait = LeaderRetryTimer::new(self.endpoint.timeout);
         loop {
-            match self.ask_leader(command, effect)? {
-                Value::Error(error) if lacks_leader(&error) && wait.again() => {}
+            match self.query_leader(command, effect)? {
+                Value::Error(error) if lacks_leader(&error) && wait.wait_for_retry() => {}
                 value => return Ok(value),
             }
         }
@@ -258,10 +266,10 @@ impl Link {
 
     /// Sends a command and returns its reply, which may be an error reply. Follows redirections to
     /// other nodes.
-    pub fn ask_leader(&mut self, command: &Command, effect: Effect) -> Result<Value> {
-        let mut moves = Moves::new(self.endpoint.timeout);
+    pub fn query_leader(&mut self, command: &Command, effect: CommandEffect) -> Result<Value> {
+        let mut moves = RedirectTracker::new(self.endpoint.timeout);
         loop {
-            match self.try_ask(command, effect)? {
+            match self.try_query(command, effect)? {
                 Value::Error(error) if moved_to(&error).is_some() => {
                     self.follow(&error, &mut moves)?;
                 }
@@ -271,7 +279,7 @@ impl Link {
     }
 
     /// Sends a command and returns its reply, which may be an error reply.
-    pub fn try_ask(&mut self, command: &Command, effect: Effect) -> Result<Value> {
+    pub fn try_query(&mut self, command: &Command, effect: CommandEffect) -> Result<Value> {
         let mut outcome = self.ask_once(command, effect);
         for _ in 0..REPETITIONS {
             if outcome.is_ok() || self.endpoint.on_close == OnClose::Fail || !self.is_closed() {
@@ -287,39 +295,49 @@ impl Link {
     }
 
     fn reconnect(&mut self) -> Result<()> {
-        let mut link = self.again()?;
+        let mut link = self.open_another()?;
         if self.is_pinned {
-            link.pin()?;
+            link.pin_to_node()?;
         }
         *self = link;
         Ok(())
     }
 
-    fn ask_once(&mut self, command: &Command, effect: Effect) -> Result<Value> {
-        self.send(&command.packed()).map_err(|broken| self.lost(&broken, Effect::Reads))?;
-        self.reply(effect)
+    fn ask_once(&mut self, command: &Command, effect: CommandEffect) -> Result<Value> {
+        self.send(&command.packed())
+            .map_err(|broken| self.connection_lost_error(&broken, CommandEffect::Reads))?;
+        self.read_reply(effect)
     }
 
     /// Connects to the node named in a redirection error.
-    fn follow(&mut self, error: &ErrorReply, moves: &mut Moves) -> Result<()> {
-        let Some(place) = moves.next(error) else { return Err(refusal(error, &self.endpoint)) };
-        match self.go_to(&place) {
-            Err(failure) if failure.is(Exit::Unreachable) && moves.missed() => Ok(()),
+    fn follow(&mut self, error: &ErrorReply, moves: &mut RedirectTracker) -> Result<()> {
+        let Some(place) = moves.follow_redirect(error) else {
+            return Err(failure_from_reply(error, &self.endpoint));
+        };
+        match self.switch_to_node(&place) {
+            Err(failure)
+                if failure.has_exit_code(Exit::Unreachable) && moves.retry_after_unreachable() =>
+            {
+                Ok(())
+            }
             went => went,
         }
     }
 
     /// Reads the next reply, converting an error reply to a failure.
-    pub fn answer(&mut self, effect: Effect) -> Result<Value> {
-        match self.reply(effect)? {
-            Value::Error(error) => Err(refusal(&error, &self.endpoint)),
+    pub fn read_ok_reply(&mut self, effect: CommandEffect) -> Result<Value> {
+        match self.read_reply(effect)? {
+            Value::Error(error) => Err(failure_from_reply(&error, &self.endpoint)),
             value => Ok(value),
         }
     }
 
     /// Reads the next reply, returning an error reply as a value.
-    pub fn reply(&mut self, effect: Effect) -> Result<Value> {
-        let reply = self.connection.reply().map_err(|broken| self.lost(&broken, effect))?;
+    pub fn read_reply(&mut self, effect: CommandEffect) -> Result<Value> {
+        let reply = self
+            .connection
+            .read_reply()
+            .map_err(|broken| self.connection_lost_error(&broken, effect))?;
         self.has_answered = true;
         Ok(reply)
     }
@@ -332,63 +350,69 @@ impl Link {
             command.pack_into(&mut packed);
         }
         cmd("EXEC").pack_into(&mut packed);
-        let mut moves = Moves::new(self.endpoint.timeout);
+        let mut moves = RedirectTracker::new(self.endpoint.timeout);
         loop {
             // Wait for the reply to `MULTI` instead of pipelining it. If it were rejected, the
             // commands would run outside a transaction.
-            self.ask(&cmd("MULTI"), Effect::Reads)?;
-            self.send(&packed).map_err(|broken| self.lost(&broken, Effect::Reads))?;
-            match self.executed(commands.len())? {
+            self.query(&cmd("MULTI"), CommandEffect::Reads)?;
+            self.send(&packed)
+                .map_err(|broken| self.connection_lost_error(&broken, CommandEffect::Reads))?;
+            match self.read_exec_replies(commands.len())? {
                 Ok(replies) => {
                     let refused = replies.iter().find_map(|reply| match reply {
-                        Value::Error(error) => Some(refusal(error, &self.endpoint)),
+                        Value::Error(error) => Some(failure_from_reply(error, &self.endpoint)),
                         _ => None,
                     });
                     return refused.map_or(Ok(replies), Err);
                 }
-                Err(aborted) if lacks_leader(&aborted.error) && moves.missed() => {}
+                Err(aborted) if lacks_leader(&aborted.error) && moves.retry_after_unreachable() => {
+                }
                 Err(aborted) => self.follow(&aborted.error, &mut moves)?,
             }
         }
     }
 
     /// Checks that the user may run transactions.
-    pub fn try_transactions(&mut self) -> Result<()> {
-        self.ask(&cmd("MULTI"), Effect::Reads)?;
-        self.ask(&cmd("DISCARD"), Effect::Reads).map(drop)
+    pub fn check_transaction_permission(&mut self) -> Result<()> {
+        self.query(&cmd("MULTI"), CommandEffect::Reads)?;
+        self.query(&cmd("DISCARD"), CommandEffect::Reads).map(drop)
     }
 
     /// Reads the replies that follow `MULTI` for a transaction of `commands` commands, and returns
     /// one result per command. Individual results may be errors even though the other commands were
     /// executed.
-    pub(super) fn executed(
+    pub(super) fn read_exec_replies(
         &mut self,
         commands: usize,
-    ) -> Result<std::result::Result<Vec<Value>, Aborted>> {
+    ) -> Result<std::result::Result<Vec<Value>, AbortedTransaction>> {
         let mut aborted = None;
         // First read the `QUEUED` acknowledgement for each command.
         for number in 0..commands {
-            match self.reply(Effect::Writes) {
+            match self.read_reply(CommandEffect::Writes) {
                 Ok(Value::Error(error)) => {
-                    aborted.get_or_insert(Aborted { error, command: Some(number) });
+                    aborted.get_or_insert(AbortedTransaction { error, command: Some(number) });
                 }
                 Ok(_) => {}
                 // After an invalid request, the server closes the connection and executes nothing.
                 Err(failure) => return aborted.map_or(Err(failure), |aborted| Ok(Err(aborted))),
             }
         }
-        match (aborted, self.reply(Effect::Writes)) {
+        match (aborted, self.read_reply(CommandEffect::Writes)) {
             (Some(aborted), _) => Ok(Err(aborted)),
             (None, Err(failure)) => Err(failure),
-            (None, Ok(Value::Error(error))) => Ok(Err(Aborted { error, command: None })),
+            (None, Ok(Value::Error(error))) => Ok(Err(AbortedTransaction { error, command: None })),
             (None, Ok(Value::Array(replies))) if replies.len() == commands => Ok(Ok(replies)),
-            (None, Ok(other)) => Err(unexpected("EXEC", &other, &self.name)),
+            (None, Ok(other)) => Err(unexpected_reply_error("EXEC", &other, &self.name)),
         }
     }
 
     /// Builds the error for a command whose connection broke before the reply arrived.
-    pub fn lost(&self, broken: &ConnectionError, effect: Effect) -> Failure {
-        self.endpoint.dialect.lost(self, broken, effect)
+    pub fn connection_lost_error(
+        &self,
+        broken: &ConnectionError,
+        effect: CommandEffect,
+    ) -> Failure {
+        self.endpoint.dialect.connection_lost_error(self, broken, effect)
     }
 }
 

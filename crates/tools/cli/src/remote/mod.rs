@@ -1,7 +1,7 @@
 //! The CLI's interface to servers. It wraps the client library with the CLI's connection options,
 //! error messages and exit codes.
 //!
-//! An `Endpoint` describes how to reach and authenticate with a server, and a `Link` is an open
+//! An `Endpoint` describes how to reach and authenticate with a server, and a `ServerConnection` is an open
 //! connection to it. Store operations, bulk loading and key scans are built on top of links.
 //!
 //! ```text
@@ -19,6 +19,7 @@ pub mod catalog;
 pub mod certificates;
 mod changes;
 mod cluster;
+mod cluster_ingest;
 mod databases;
 pub mod dialect;
 mod endpoint;
@@ -29,19 +30,18 @@ mod race;
 mod records;
 mod replies;
 mod scan;
-mod spread;
 mod store;
 
-pub use changes::Changes;
-pub use cluster::{Leaders, across_failovers, at_each};
+pub use changes::ChangeTracker;
+pub use cluster::{Leaders, for_each_leader, retry_across_failovers};
+pub use cluster_ingest::ClusterIngest;
 pub use databases::databases;
 pub use dialect::Dialect;
-pub use endpoint::{Endpoint, OnClose, Protocol, warn_of_password};
+pub use endpoint::{Endpoint, OnClose, Protocol, warn_of_visible_password};
 pub use ingest::RemoteIngest;
 pub use kind::ServerKind;
-pub use link::{Effect, Link};
-pub use records::{Item, visit_records};
-pub use replies::{refusal, unexpected};
-pub use scan::{Pages, Seen, Selection, Times, now};
-pub use spread::ClusterIngest;
-pub use store::{RemoteStore, search_indexes, size};
+pub use link::{CommandEffect, ServerConnection};
+pub use records::{FetchedKey, visit_records};
+pub use replies::{failure_from_reply, unexpected_reply_error};
+pub use scan::{ExpiryCommand, KeyFilter, KeyScanner, SeenKeys, now};
+pub use store::{RemoteStore, database_size, search_indexes};

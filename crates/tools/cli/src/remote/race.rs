@@ -11,15 +11,15 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
 use super::endpoint::Endpoint;
-use super::link::Link;
+use super::link::ServerConnection;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 
 /// How long to wait for a node before also trying the next one.
 const HEAD_START: Duration = Duration::from_secs(1);
 
-pub(super) struct Winner {
-    pub link: Link,
+pub(super) struct FirstResponder {
+    pub link: ServerConnection,
     /// Addresses of the other nodes that were tried but have not responded yet.
     pub silent: Vec<String>,
 }
@@ -27,7 +27,7 @@ pub(super) struct Winner {
 /// Connects to the first of `endpoints` to respond, using staggered attempts. Fails with
 /// [`Exit::Unreachable`] if none responds, and with [`Exit::Refused`] if one rejects the
 /// credentials.
-pub(super) fn first_to_answer(endpoints: Vec<Endpoint>) -> Result<Winner> {
+pub(super) fn first_to_answer(endpoints: Vec<Endpoint>) -> Result<FirstResponder> {
     let (sender, answers) = channel();
     let mut endpoints = endpoints.into_iter().enumerate();
     let mut silent = BTreeMap::new();
@@ -39,7 +39,7 @@ pub(super) fn first_to_answer(endpoints: Vec<Endpoint>) -> Result<Winner> {
             // The thread is detached, so a losing attempt may keep running until the process exits.
             std::thread::spawn(move || {
                 // The receiver is gone if another node answered first.
-                let _ = sender.send((number, Link::open(&endpoint)));
+                let _ = sender.send((number, ServerConnection::open(&endpoint)));
             });
         } else if silent.is_empty() {
             return Err(failure);
@@ -51,8 +51,12 @@ pub(super) fn first_to_answer(endpoints: Vec<Endpoint>) -> Result<Winner> {
             Ok((number, answer)) => {
                 silent.remove(&number);
                 match answer {
-                    Ok(link) => return Ok(Winner { link, silent: silent.into_values().collect() }),
-                    Err(refused) if !refused.is(Exit::Unreachable) => return Err(refused),
+                    Ok(link) => {
+                        return Ok(FirstResponder { link, silent: silent.into_values().collect() });
+                    }
+                    Err(refused) if !refused.has_exit_code(Exit::Unreachable) => {
+                        return Err(refused);
+                    }
                     Err(unreachable) => failure = unreachable,
                 }
             }

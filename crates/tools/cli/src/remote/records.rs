@@ -15,11 +15,11 @@ use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_resp::{Command, ErrorKind, Value, cmd};
 use aryavarth_types::{rdb, types};
 
-use super::link::{Effect, Link};
-use super::replies::{bytes, refusal};
-use super::scan::{Lasting, Times, lasting, now};
+use super::link::{CommandEffect, ServerConnection};
+use super::replies::{expect_bytes, failure_from_reply};
+use super::scan::{ExpiryCommand, KeyExpiry, now, read_expiry};
 use crate::failure::Result;
-use crate::store::{Flow, Record};
+use crate::store::{IterationControl, Record};
 
 /// Target limit for the total size of the values fetched in one pipeline, in bytes.
 const FETCH_BYTES: u64 = 4 << 20;
@@ -28,7 +28,7 @@ const ASSUMED_BYTES: u64 = 64 << 10;
 
 /// The result of reading one key from a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Item {
+pub enum FetchedKey {
     Record(Record),
     /// The value has an unsupported type, such as `TSDB-TYPE`, or could not be dumped.
     Unreadable {
@@ -66,15 +66,15 @@ impl Wanted {
 
 /// Calls `visit` with the value of each key, and with its expiry if `times` is given.
 pub fn visit_records(
-    link: &mut Link,
+    link: &mut ServerConnection,
     keys: Vec<Vec<u8>>,
-    times: Option<Times>,
-    visit: &mut dyn FnMut(Item) -> Result<Flow>,
-) -> Result<Flow> {
+    times: Option<ExpiryCommand>,
+    visit: &mut dyn FnMut(FetchedKey) -> Result<IterationControl>,
+) -> Result<IterationControl> {
     let (found, vanished) = survey(link, keys)?;
     for key in vanished {
-        if visit(Item::Vanished(key))? == Flow::Stop {
-            return Ok(Flow::Stop);
+        if visit(FetchedKey::Vanished(key))? == IterationControl::Stop {
+            return Ok(IterationControl::Stop);
         }
     }
     let mut found = found.into_iter().peekable();
@@ -85,18 +85,18 @@ pub fn visit_records(
             size = length.saturating_add(size);
             group.push(wanted);
         }
-        if fetch(link, group, times, visit)? == Flow::Stop {
-            return Ok(Flow::Stop);
+        if fetch(link, group, times, visit)? == IterationControl::Stop {
+            return Ok(IterationControl::Stop);
         }
     }
-    Ok(Flow::Continue)
+    Ok(IterationControl::Continue)
 }
 
 /// The keys that exist, with the lengths of their values in bytes, and the keys that do not.
 type Survey = (Vec<(Wanted, u64)>, Vec<Vec<u8>>);
 
 /// Fetches the type and size of each key's value. Strings come first in the result.
-fn survey(link: &mut Link, keys: Vec<Vec<u8>>) -> Result<Survey> {
+fn survey(link: &mut ServerConnection, keys: Vec<Vec<u8>>) -> Result<Survey> {
     if keys.is_empty() {
         return Ok((Vec::new(), Vec::new()));
     }
@@ -105,16 +105,17 @@ fn survey(link: &mut Link, keys: Vec<Vec<u8>>) -> Result<Survey> {
         cmd("TYPE").arg(key).pack_into(&mut packed);
         cmd("STRLEN").arg(key).pack_into(&mut packed);
     }
-    link.send(&packed).map_err(|broken| link.lost(&broken, Effect::Reads))?;
+    link.send(&packed)
+        .map_err(|broken| link.connection_lost_error(&broken, CommandEffect::Reads))?;
     let mut found = Vec::with_capacity(keys.len());
     let mut others = Vec::new();
     let mut vanished = Vec::new();
     for key in keys {
-        let reply = link.answer(Effect::Reads)?;
-        let kind = bytes("TYPE", reply, link.name())?.unwrap_or_default();
+        let reply = link.read_ok_reply(CommandEffect::Reads)?;
+        let kind = expect_bytes("TYPE", reply, link.name())?.unwrap_or_default();
         // `STRLEN` returns an error for non-string values, which can be ignored because the type is
         // already known.
-        let length = number(&link.reply(Effect::Reads)?);
+        let length = number(&link.read_reply(CommandEffect::Reads)?);
         match &kind[..] {
             b"string" => found.push((Wanted::string(key), length.unwrap_or(0))),
             b"none" => vanished.push(key),
@@ -129,7 +130,7 @@ fn survey(link: &mut Link, keys: Vec<Vec<u8>>) -> Result<Survey> {
 }
 
 /// Estimates the size of each collection with `MEMORY USAGE`.
-fn measure(link: &mut Link, others: Vec<Wanted>) -> Result<Vec<(Wanted, u64)>> {
+fn measure(link: &mut ServerConnection, others: Vec<Wanted>) -> Result<Vec<(Wanted, u64)>> {
     if others.is_empty() {
         return Ok(Vec::new());
     }
@@ -137,10 +138,11 @@ fn measure(link: &mut Link, others: Vec<Wanted>) -> Result<Vec<(Wanted, u64)>> {
     for wanted in &others {
         cmd("MEMORY").arg("USAGE").arg(&wanted.key).pack_into(&mut packed);
     }
-    link.send(&packed).map_err(|broken| link.lost(&broken, Effect::Reads))?;
+    link.send(&packed)
+        .map_err(|broken| link.connection_lost_error(&broken, CommandEffect::Reads))?;
     let measure = |wanted: Wanted| -> Result<(Wanted, u64)> {
         // Tolerate an error reply, because some servers lack or forbid `MEMORY USAGE`.
-        let length = number(&link.reply(Effect::Reads)?);
+        let length = number(&link.read_reply(CommandEffect::Reads)?);
         Ok((wanted, length.unwrap_or(ASSUMED_BYTES)))
     };
     others.into_iter().map(measure).collect()
@@ -154,11 +156,11 @@ fn number(reply: &Value) -> Option<u64> {
 }
 
 fn fetch(
-    link: &mut Link,
+    link: &mut ServerConnection,
     mut keys: Vec<Wanted>,
-    times: Option<Times>,
-    visit: &mut dyn FnMut(Item) -> Result<Flow>,
-) -> Result<Flow> {
+    times: Option<ExpiryCommand>,
+    visit: &mut dyn FnMut(FetchedKey) -> Result<IterationControl>,
+) -> Result<IterationControl> {
     while !keys.is_empty() {
         let mut packed = Vec::new();
         for wanted in &keys {
@@ -167,53 +169,59 @@ fn fetch(
             wanted.command().pack_into(&mut packed);
             time.iter().for_each(|time| time.pack_into(&mut packed));
         }
-        link.send(&packed).map_err(|broken| link.lost(&broken, Effect::Reads))?;
+        link.send(&packed)
+            .map_err(|broken| link.connection_lost_error(&broken, CommandEffect::Reads))?;
         let asked = now();
         let mut changed = Vec::new();
         for wanted in keys {
-            let before = lasting(link, times, asked)?;
-            let value = link.reply(Effect::Reads)?;
-            let after = lasting(link, times, asked)?;
-            if !before.is_as(after) {
+            let before = read_expiry(link, times, asked)?;
+            let value = link.read_reply(CommandEffect::Reads)?;
+            let after = read_expiry(link, times, asked)?;
+            if !before.is_close_to(after) {
                 changed.push(wanted);
-            } else if visit(item(wanted, value, after, link)?)? == Flow::Stop {
-                return Ok(Flow::Stop);
+            } else if visit(item(wanted, value, after, link)?)? == IterationControl::Stop {
+                return Ok(IterationControl::Stop);
             }
         }
         keys = changed;
     }
-    Ok(Flow::Continue)
+    Ok(IterationControl::Continue)
 }
 
-fn item(wanted: Wanted, reply: Value, lasting: Lasting, link: &Link) -> Result<Item> {
+fn item(
+    wanted: Wanted,
+    reply: Value,
+    lasting: KeyExpiry,
+    link: &ServerConnection,
+) -> Result<FetchedKey> {
     let Wanted { key, kind } = wanted;
     let expires_at = match lasting {
-        Lasting::Gone => return Ok(Item::Vanished(key)),
-        Lasting::Ever => None,
-        Lasting::Until(at) => Some(at),
+        KeyExpiry::Gone => return Ok(FetchedKey::Vanished(key)),
+        KeyExpiry::Ever => None,
+        KeyExpiry::Until(at) => Some(at),
     };
     let (value, kind) = match (reply, kind) {
         // The key was replaced by a value of another type after `TYPE` was called.
         (Value::Error(error), Kind::String) if error.kind() == ErrorKind::WrongType => {
-            return Ok(Item::Vanished(key));
+            return Ok(FetchedKey::Vanished(key));
         }
         // Some servers lack or forbid `DUMP`.
         (Value::Error(error), Kind::Other(kind))
             if matches!(error.kind(), ErrorKind::Generic | ErrorKind::NoPermission) =>
         {
-            return Ok(Item::Unreadable { key, kind });
+            return Ok(FetchedKey::Unreadable { key, kind });
         }
-        (Value::Error(error), _) => return Err(refusal(&error, link.endpoint())),
-        (value, kind) => (bytes("GET or DUMP", value, link.name())?, kind),
+        (Value::Error(error), _) => return Err(failure_from_reply(&error, link.endpoint())),
+        (value, kind) => (expect_bytes("GET or DUMP", value, link.name())?, kind),
     };
-    let Some(value) = value else { return Ok(Item::Vanished(key)) };
+    let Some(value) = value else { return Ok(FetchedKey::Vanished(key)) };
     Ok(match kind {
-        Kind::String => Item::Record(Record::string(key, value, expires_at)),
+        Kind::String => FetchedKey::Record(Record::string(key, value, expires_at)),
         Kind::Other(kind) => match restore(&value).and_then(|object| types::pack(object).ok()) {
             Some((tag, value)) => {
-                Item::Record(Record { key, value, tag, version: None, expires_at })
+                FetchedKey::Record(Record { key, value, tag, version: None, expires_at })
             }
-            None => Item::Unreadable { key, kind },
+            None => FetchedKey::Unreadable { key, kind },
         },
     })
 }

@@ -6,11 +6,11 @@ use super::endpoint::Endpoint;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::formats::Operation;
-use crate::spelling::named;
-use crate::store::Refused;
+use crate::json_encoding::format_key_for_message;
+use crate::store::RejectedRecord;
 
 /// Converts an error reply to a failure with the matching exit code and hint.
-pub fn refusal(error: &ErrorReply, endpoint: &Endpoint) -> Failure {
+pub fn failure_from_reply(error: &ErrorReply, endpoint: &Endpoint) -> Failure {
     let exit = match error.kind() {
         ErrorKind::DiskFull | ErrorKind::OutOfMemory => Exit::DiskFull,
         ErrorKind::ReadOnly => Exit::Fenced,
@@ -29,12 +29,12 @@ pub fn refusal(error: &ErrorReply, endpoint: &Endpoint) -> Failure {
     };
     let failure = Failure::new(exit, format!("{} refused: {error}", endpoint.address));
     match error.kind() {
-        ErrorKind::NoAuth => failure.hinted(Exit::Refused, endpoint.login_advice()),
-        ErrorKind::Moved => failure.hinted(Exit::Unreachable, "the leader has changed meanwhile: try again"),
+        ErrorKind::NoAuth => failure.with_hint_for(Exit::Refused, endpoint.login_advice()),
+        ErrorKind::Moved => failure.with_hint_for(Exit::Unreachable, "the leader has changed meanwhile: try again"),
         ErrorKind::WrongType => {
-            failure.hinted(Exit::Input, "the value is not a string; `get --json` prints it")
+            failure.with_hint_for(Exit::Input, "the value is not a string; `get --json` prints it")
         }
-        _ if error.reason() == ErrorReason::RequestTooLarge => failure.hinted(
+        _ if error.reason() == ErrorReason::RequestTooLarge => failure.with_hint_for(
             Exit::Refused,
             "the request exceeds proto-max-bulk-len or max-arguments of the server: raise that setting",
         ),
@@ -43,19 +43,20 @@ pub fn refusal(error: &ErrorReply, endpoint: &Endpoint) -> Failure {
 }
 
 /// Describes a write that the server rejected with `error`. `number` is its position in the batch.
-pub fn refused(
+pub fn rejected_write(
     number: usize,
     operation: &Operation,
     error: &ErrorReply,
     endpoint: &Endpoint,
-) -> Refused {
-    let failure = refusal(error, endpoint).prefixed(&named(operation.key()));
-    Refused { before: number as u64, is_unfit: is_about_record(error), failure }
+) -> RejectedRecord {
+    let failure =
+        failure_from_reply(error, endpoint).prefixed(&format_key_for_message(operation.key()));
+    RejectedRecord { before: number as u64, is_unfit: is_about_record(error), failure }
 }
 
 /// Returns whether Aryavarth rolled back a transaction because a single record exceeded a limit.
 /// Reasons that affect all records are recognized by their leading error code, such as `MISCONF`.
-pub fn is_undone_by_record(error: &ErrorReply) -> bool {
+pub fn is_rollback_caused_by_record(error: &ErrorReply) -> bool {
     error.abort_cause().is_some_and(|cause| cause.code().contains(char::is_lowercase))
 }
 
@@ -68,7 +69,7 @@ fn is_about_record(error: &ErrorReply) -> bool {
 }
 
 /// Builds the error for a reply of an unexpected type.
-pub fn unexpected(command: &str, value: &Value, name: &str) -> Failure {
+pub fn unexpected_reply_error(command: &str, value: &Value, name: &str) -> Failure {
     let kind = match value {
         Value::Null => "nothing",
         Value::Integer(_) => "a number",
@@ -83,25 +84,25 @@ pub fn unexpected(command: &str, value: &Value, name: &str) -> Failure {
 }
 
 /// Extracts the bytes of a string reply, or returns `None` for nil.
-pub fn bytes(command: &str, value: Value, name: &str) -> Result<Option<Vec<u8>>> {
+pub fn expect_bytes(command: &str, value: Value, name: &str) -> Result<Option<Vec<u8>>> {
     match value {
         Value::Null => Ok(None),
         Value::Bulk(bytes) => Ok(Some(bytes)),
         Value::Simple(text) | Value::Verbatim { text, .. } => Ok(Some(text.into_bytes())),
-        other => Err(unexpected(command, &other, name)),
+        other => Err(unexpected_reply_error(command, &other, name)),
     }
 }
 
-pub fn integer(command: &str, value: &Value, name: &str) -> Result<i64> {
+pub fn expect_integer(command: &str, value: &Value, name: &str) -> Result<i64> {
     match value {
         Value::Integer(number) => Ok(*number),
-        other => Err(unexpected(command, other, name)),
+        other => Err(unexpected_reply_error(command, other, name)),
     }
 }
 
-pub fn elements(command: &str, value: Value, name: &str) -> Result<Vec<Value>> {
+pub fn expect_array(command: &str, value: Value, name: &str) -> Result<Vec<Value>> {
     match value {
         Value::Array(values) | Value::Set(values) => Ok(values),
-        other => Err(unexpected(command, &other, name)),
+        other => Err(unexpected_reply_error(command, &other, name)),
     }
 }

@@ -5,31 +5,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use aryavarth_client::SearchIndex;
 use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_topology::Slot;
-use aryavarth_types::catalog::Entry;
+use aryavarth_types::catalog::CatalogEntry;
 
 use super::catalog;
-use super::cluster::{Leaders, across_failovers, at_each};
+use super::cluster::{Leaders, for_each_leader, retry_across_failovers};
 use super::databases::databases;
-use super::link::{Effect, Link};
-use super::records::{Item, visit_records};
-use super::replies::{bytes, integer, unexpected};
-use super::scan::{Lasting, Pages, Seen, Selection, Times, lasting, now};
+use super::link::{CommandEffect, ServerConnection};
+use super::records::{FetchedKey, visit_records};
+use super::replies::{expect_bytes, expect_integer, unexpected_reply_error};
+use super::scan::{ExpiryCommand, KeyExpiry, KeyFilter, KeyScanner, SeenKeys, now, read_expiry};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
-use crate::output::counted;
-use crate::spelling::named;
-use crate::store::{Condition, Detail, Flow, Query, Record, SetResult, Terms};
+use crate::json_encoding::format_key_for_message;
+use crate::output::pluralize;
+use crate::store::{
+    Condition, IterationControl, Query, Record, RecordDetail, SetParams, SetResult,
+};
 
 pub struct RemoteStore {
-    link: Link,
+    link: ServerConnection,
     /// The database specified in the server address, if any.
     chosen: Option<u64>,
     /// The expiry command that the server supports, detected on first use.
-    times: Option<Times>,
+    times: Option<ExpiryCommand>,
 }
 
 impl RemoteStore {
-    pub fn new(link: Link) -> RemoteStore {
+    pub fn new(link: ServerConnection) -> RemoteStore {
         RemoteStore { chosen: link.endpoint().address.database, link, times: None }
     }
 
@@ -48,7 +50,7 @@ impl RemoteStore {
 
     /// Opens a fresh connection, discarding any unread replies.
     pub fn reconnect(&mut self) -> Result<()> {
-        self.link = self.link.again()?;
+        self.link = self.link.open_another()?;
         Ok(())
     }
 
@@ -58,61 +60,63 @@ impl RemoteStore {
     }
 
     /// Returns the server's function libraries, or none if the user selected a single database.
-    pub fn libraries(&mut self) -> Result<Vec<Entry>> {
+    pub fn libraries(&mut self) -> Result<Vec<CatalogEntry>> {
         match self.chosen {
-            None => across_failovers(&mut self.link, |link, _| catalog::libraries(link)),
+            None => retry_across_failovers(&mut self.link, |link, _| catalog::libraries(link)),
             Some(_) => Ok(Vec::new()),
         }
     }
 
-    pub fn indexes(&mut self) -> Result<Vec<Entry>> {
-        across_failovers(&mut self.link, |link, _| catalog::indexes(link))
+    pub fn indexes(&mut self) -> Result<Vec<CatalogEntry>> {
+        retry_across_failovers(&mut self.link, |link, _| catalog::indexes(link))
     }
 
-    fn times(&mut self) -> Result<Times> {
+    fn times(&mut self) -> Result<ExpiryCommand> {
         match self.times {
             Some(times) => Ok(times),
-            None => Ok(*self.times.insert(Times::of(&mut self.link)?)),
+            None => Ok(*self.times.insert(ExpiryCommand::detect(&mut self.link)?)),
         }
     }
 
-    pub fn entry(&mut self, key: &[u8], detail: Detail) -> Result<Option<Record>> {
+    pub fn entry(&mut self, key: &[u8], detail: RecordDetail) -> Result<Option<Record>> {
         if !detail.has_expiry() {
-            let reply = self.link.ask(&cmd("GET").arg(key), Effect::Reads)?;
-            let value = bytes("GET", reply, self.link.name())?;
+            let reply = self.link.query(&cmd("GET").arg(key), CommandEffect::Reads)?;
+            let value = expect_bytes("GET", reply, self.link.name())?;
             return Ok(value.map(|value| Record::string(key.to_vec(), value, None)));
         }
         // In a cluster, this request follows any redirection and so moves the connection to the
         // node that owns the key.
-        self.link.ask(&cmd("TYPE").arg(key), Effect::Reads)?;
+        self.link.query(&cmd("TYPE").arg(key), CommandEffect::Reads)?;
         let times = self.times()?;
         let mut found = None;
         let mut unreadable = None;
         visit_records(&mut self.link, vec![key.to_vec()], Some(times), &mut |item| {
             match item {
-                Item::Record(record) => found = Some(record),
-                Item::Unreadable { kind, .. } => unreadable = Some(kind),
-                Item::Vanished(_) => {}
+                FetchedKey::Record(record) => found = Some(record),
+                FetchedKey::Unreadable { kind, .. } => unreadable = Some(kind),
+                FetchedKey::Vanished(_) => {}
             }
-            Ok(Flow::Continue)
+            Ok(IterationControl::Continue)
         })?;
         match unreadable {
             Some(name) => {
-                let text =
-                    format!("{} has a value of type {name}, which cannot be read", named(key));
+                let text = format!(
+                    "{} has a value of type {name}, which cannot be read",
+                    format_key_for_message(key)
+                );
                 Err(Failure::new(Exit::Input, text))
             }
             None => Ok(found),
         }
     }
 
-    pub fn set(&mut self, key: &[u8], value: &[u8], terms: Terms) -> Result<SetResult> {
+    pub fn set(&mut self, key: &[u8], value: &[u8], terms: SetParams) -> Result<SetResult> {
         let set = cmd("SET").arg(key).arg(value);
         let set = match terms.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)) {
             // The value has already expired. Redis refuses a time to live of 0, but accepts a time
             // in the past.
-            Some(0) => set.arg("PXAT").number(1),
-            Some(milliseconds) => set.arg("PX").number(milliseconds),
+            Some(0) => set.arg("PXAT").number_arg(1),
+            Some(milliseconds) => set.arg("PX").number_arg(milliseconds),
             None => set,
         };
         let set = match terms.condition {
@@ -120,10 +124,10 @@ impl RemoteStore {
             Condition::IfAbsent => set.arg("NX"),
             Condition::IfPresent => set.arg("XX"),
         };
-        match self.link.ask(&set, Effect::Writes)? {
+        match self.link.query(&set, CommandEffect::Writes)? {
             Value::Null => Ok(SetResult::Declined),
             reply if reply.is_ok() => Ok(SetResult::Written),
-            other => Err(unexpected("SET", &other, self.link.name())),
+            other => Err(unexpected_reply_error("SET", &other, self.link.name())),
         }
     }
 
@@ -131,15 +135,15 @@ impl RemoteStore {
     /// atomically.
     pub fn remove(&mut self, keys: &[Vec<u8>]) -> Result<Vec<bool>> {
         if let [key] = keys {
-            let reply = self.link.ask(&cmd("DEL").arg(key), Effect::Writes)?;
-            return Ok(vec![integer("DEL", &reply, self.link.name())? > 0]);
+            let reply = self.link.query(&cmd("DEL").arg(key), CommandEffect::Writes)?;
+            return Ok(vec![expect_integer("DEL", &reply, self.link.name())? > 0]);
         }
-        if keys.is_empty() || Leaders::wait_for(&mut self.link)?.is_none() {
+        if keys.is_empty() || Leaders::wait_for_all_leaders(&mut self.link)?.is_none() {
             return self.remove_together(keys);
         }
         let mut slots: BTreeMap<u16, Vec<usize>> = BTreeMap::new();
         for (number, key) in keys.iter().enumerate() {
-            slots.entry(Slot::of(key).number()).or_default().push(number);
+            slots.entry(Slot::for_key(key).number()).or_default().push(number);
         }
         let mut found = vec![false; keys.len()];
         for numbers in slots.into_values() {
@@ -147,7 +151,10 @@ impl RemoteStore {
             let removed = found.iter().filter(|found| **found).count() as u64;
             let outcome = self.remove_together(&together).map_err(|failure| match removed {
                 0 => failure,
-                _ => failure.after_part(&format!("the removal of {}", counted(removed, "key"))),
+                _ => failure.after_partial_progress(&format!(
+                    "the removal of {}",
+                    pluralize(removed, "key")
+                )),
             });
             for (number, was_there) in numbers.into_iter().zip(outcome?) {
                 found[number] = was_there;
@@ -161,20 +168,20 @@ impl RemoteStore {
         commands.push(keys.iter().fold(cmd("DEL"), Command::arg));
         let replies = self.link.transact(&commands)?;
         let found = replies.iter().take(keys.len());
-        found.map(|reply| Ok(integer("EXISTS", reply, self.link.name())? > 0)).collect()
+        found.map(|reply| Ok(expect_integer("EXISTS", reply, self.link.name())? > 0)).collect()
     }
 
     /// Counts all keys, or only those that begin with `prefix`.
     pub fn count(&mut self, prefix: Option<&[u8]>) -> Result<u64> {
-        across_failovers(&mut self.link, |link, _| {
+        retry_across_failovers(&mut self.link, |link, _| {
             let mut count = 0;
-            let mut seen = Seen::new();
-            at_each(link, |link| {
+            let mut seen = SeenKeys::new();
+            for_each_leader(link, |link| {
                 count += match prefix {
                     Some(prefix) => count_prefix(link, prefix, &mut seen)?,
-                    None => size(link)?,
+                    None => database_size(link)?,
                 };
-                Ok(Flow::Continue)
+                Ok(IterationControl::Continue)
             })?;
             Ok(count)
         })
@@ -182,8 +189,8 @@ impl RemoteStore {
 
     /// Returns the raw text of `INFO`, which consists of sections of `name:value` lines.
     pub fn info(&mut self) -> Result<String> {
-        let reply = self.link.ask(&cmd("INFO"), Effect::Reads)?;
-        let text = bytes("INFO", reply, self.link.name())?.unwrap_or_default();
+        let reply = self.link.query(&cmd("INFO"), CommandEffect::Reads)?;
+        let text = expect_bytes("INFO", reply, self.link.name())?.unwrap_or_default();
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
 
@@ -192,13 +199,13 @@ impl RemoteStore {
     pub fn list(
         &mut self,
         query: &Query<'_>,
-        each: &mut dyn FnMut(Record) -> Result<Flow>,
+        each: &mut dyn FnMut(Record) -> Result<IterationControl>,
     ) -> Result<u64> {
         let mut left_out = 0;
         self.list_items(query, &mut |item| {
-            let Item::Record(record) = item else {
+            let FetchedKey::Record(record) = item else {
                 left_out += 1;
-                return Ok(Flow::Continue);
+                return Ok(IterationControl::Continue);
             };
             each(record)
         })?;
@@ -210,12 +217,12 @@ impl RemoteStore {
     pub fn list_items(
         &mut self,
         query: &Query<'_>,
-        each: &mut dyn FnMut(Item) -> Result<Flow>,
+        each: &mut dyn FnMut(FetchedKey) -> Result<IterationControl>,
     ) -> Result<()> {
         let times = if query.detail.has_expiry() { Some(self.times()?) } else { None };
-        let mut seen = Seen::new();
-        across_failovers(&mut self.link, |link, wait| {
-            at_each(link, |link| {
+        let mut seen = SeenKeys::new();
+        retry_across_failovers(&mut self.link, |link, wait| {
+            for_each_leader(link, |link| {
                 list_node(link, query, times, &mut seen, &mut |item| {
                     wait.reset();
                     each(item)
@@ -226,16 +233,16 @@ impl RemoteStore {
     }
 }
 
-pub fn size(link: &mut Link) -> Result<u64> {
-    let reply = link.ask(&cmd("DBSIZE"), Effect::Reads)?;
-    Ok(u64::try_from(integer("DBSIZE", &reply, link.name())?).unwrap_or(0))
+pub fn database_size(link: &mut ServerConnection) -> Result<u64> {
+    let reply = link.query(&cmd("DBSIZE"), CommandEffect::Reads)?;
+    Ok(u64::try_from(expect_integer("DBSIZE", &reply, link.name())?).unwrap_or(0))
 }
 
-fn count_prefix(link: &mut Link, prefix: &[u8], seen: &mut Seen) -> Result<u64> {
-    let mut pages = Pages::of(Selection::of_prefix(prefix));
+fn count_prefix(link: &mut ServerConnection, prefix: &[u8], seen: &mut SeenKeys) -> Result<u64> {
+    let mut pages = KeyScanner::start(KeyFilter::from_prefix(prefix));
     let mut count = 0;
     while let Some(keys) = pages.next(link)? {
-        count += keys.iter().filter(|key| seen.is_new(key)).count() as u64;
+        count += keys.iter().filter(|key| seen.insert(key)).count() as u64;
     }
     Ok(count)
 }
@@ -244,63 +251,66 @@ fn count_prefix(link: &mut Link, prefix: &[u8], seen: &mut Seen) -> Result<u64> 
 /// when it is delivered, so a scan that is retried after a failover picks up the keys that were
 /// interrupted.
 fn list_node(
-    link: &mut Link,
+    link: &mut ServerConnection,
     query: &Query<'_>,
-    times: Option<Times>,
-    seen: &mut Seen,
-    each: &mut dyn FnMut(Item) -> Result<Flow>,
-) -> Result<Flow> {
-    let mut pages = Pages::of(Selection::of_prefix(query.prefix));
+    times: Option<ExpiryCommand>,
+    seen: &mut SeenKeys,
+    each: &mut dyn FnMut(FetchedKey) -> Result<IterationControl>,
+) -> Result<IterationControl> {
+    let mut pages = KeyScanner::start(KeyFilter::from_prefix(query.prefix));
     while let Some(mut keys) = pages.next(link)? {
         keys.retain(|key| !seen.contains(key));
-        let mut visit = |item: Item| {
+        let mut visit = |item: FetchedKey| {
             let is_new = match &item {
-                Item::Record(Record { key, .. }) | Item::Unreadable { key, .. } => seen.is_new(key),
-                Item::Vanished(_) => false,
+                FetchedKey::Record(Record { key, .. }) | FetchedKey::Unreadable { key, .. } => {
+                    seen.insert(key)
+                }
+                FetchedKey::Vanished(_) => false,
             };
-            if is_new { each(item) } else { Ok(Flow::Continue) }
+            if is_new { each(item) } else { Ok(IterationControl::Continue) }
         };
         let flow = if query.detail.has_values() {
             visit_records(link, keys, times, &mut visit)?
         } else {
-            list_keys(link, keys, times, &mut |record| visit(Item::Record(record)))?
+            list_keys(link, keys, times, &mut |record| visit(FetchedKey::Record(record)))?
         };
-        if flow == Flow::Stop {
-            return Ok(Flow::Stop);
+        if flow == IterationControl::Stop {
+            return Ok(IterationControl::Stop);
         }
     }
-    Ok(Flow::Continue)
+    Ok(IterationControl::Continue)
 }
 
 fn list_keys(
-    link: &mut Link,
+    link: &mut ServerConnection,
     keys: Vec<Vec<u8>>,
-    times: Option<Times>,
-    each: &mut dyn FnMut(Record) -> Result<Flow>,
-) -> Result<Flow> {
+    times: Option<ExpiryCommand>,
+    each: &mut dyn FnMut(Record) -> Result<IterationControl>,
+) -> Result<IterationControl> {
     if let Some(times) = times
         && !keys.is_empty()
     {
         let mut packed = Vec::new();
         keys.iter().for_each(|key| times.command(key).pack_into(&mut packed));
-        link.send(&packed).map_err(|broken| link.lost(&broken, Effect::Reads))?;
+        link.send(&packed)
+            .map_err(|broken| link.connection_lost_error(&broken, CommandEffect::Reads))?;
     }
     let asked = now();
     for key in keys {
-        let expires_at = match lasting(link, times, asked)? {
-            Lasting::Gone => continue,
-            Lasting::Ever => None,
-            Lasting::Until(at) => Some(at),
+        let expires_at = match read_expiry(link, times, asked)? {
+            KeyExpiry::Gone => continue,
+            KeyExpiry::Ever => None,
+            KeyExpiry::Until(at) => Some(at),
         };
-        if each(Record::string(key, Vec::new(), expires_at))? == Flow::Stop {
-            return Ok(Flow::Stop);
+        if each(Record::string(key, Vec::new(), expires_at))? == IterationControl::Stop {
+            return Ok(IterationControl::Stop);
         }
     }
-    Ok(Flow::Continue)
+    Ok(IterationControl::Continue)
 }
 
 /// Returns the names of the server's search indexes. The list is empty if the server lacks search
 /// or refuses to list them.
-pub fn search_indexes(link: &mut Link) -> Result<Vec<Vec<u8>>> {
-    Ok(SearchIndex::names(&link.try_ask(&cmd("FT._LIST"), Effect::Reads)?))
+pub fn search_indexes(link: &mut ServerConnection) -> Result<Vec<Vec<u8>>> {
+    Ok(SearchIndex::parse_index_names(&link.try_query(&cmd("FT._LIST"), CommandEffect::Reads)?))
 }

@@ -5,49 +5,49 @@ use std::time::Duration;
 
 use super::printer::Printer;
 use super::session::Session;
-use super::words::{repetitions, split_bytes};
+use super::words::{repeat_count, split_bytes};
 use crate::arguments::Repeat;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
-use crate::files::{Place, Source};
-use crate::remote::dialect::{Dialect, complain};
+use crate::files::{FileArg, InputFile};
+use crate::remote::dialect::{Dialect, print_error_line};
 
 /// Maximum length of a line of standard input, in bytes: the longest value, with every byte
 /// escaped.
 const MAX_LINE_LENGTH: usize = 4 * aryavarth::limits::MAX_VALUE_LENGTH + (1 << 20);
 
-pub struct Batch<'a> {
+pub struct BatchRunner<'a> {
     pub session: Session,
     pub printer: Printer<'a>,
     /// The delay before each repetition of a command.
     pub interval: Duration,
 }
 
-impl Batch<'_> {
+impl BatchRunner<'_> {
     /// Sends a command the requested number of times, connecting first if necessary.
     pub fn repeat(&mut self, words: &[Vec<u8>], repeat: Repeat) -> Result<()> {
         for sent in (0..).take_while(|sent| repeat != Repeat::Times(*sent)) {
             if sent > 0 {
                 std::thread::sleep(self.interval);
             }
-            self.session.ask(words, &mut self.printer)?;
+            self.session.send_and_print(words, &mut self.printer)?;
         }
         Ok(())
     }
 
     /// Runs each line of standard input. Fails with [`Exit::Input`] if a line within a transaction
     /// is invalid.
-    pub fn lines(&mut self) -> Result<()> {
+    pub fn run_stdin_lines(&mut self) -> Result<()> {
         let connected = self.session.connect();
         self.tolerate(connected)?;
-        let mut source = Source::open(&Place::Standard)?;
+        let mut source = InputFile::open(&FileArg::Standard)?;
         let mut line = Vec::new();
         let mut number = 0_u64;
         while source.read_line(&mut line, MAX_LINE_LENGTH)? {
             number += 1;
             match split_bytes(&line) {
                 Some(words) if words.is_empty() => {}
-                Some(words) if is_farewell(&words) => break,
+                Some(words) if is_exit_command(&words) => break,
                 Some(words) => self.line(&words)?,
                 // Stop rather than run a transaction with a command missing. The server discards it
                 // when the connection closes.
@@ -55,19 +55,20 @@ impl Batch<'_> {
                     let problem = "a quote is not closed; the transaction was not run";
                     return Err(Failure::new(Exit::Input, format!("<stdin>:{number}: {problem}")));
                 }
-                None => self.printer.skipped(number)?,
+                None => self.printer.print_skipped_line(number)?,
             }
         }
         Ok(())
     }
 
     fn line(&mut self, words: &[Vec<u8>]) -> Result<()> {
-        let outcome =
-            match repetitions(words).filter(|_| self.session.dialect() == Dialect::RedisCli) {
-                Some(times @ 1..) => self.repeat(&words[1..], Repeat::Times(times.unsigned_abs())),
-                Some(_) => self.printer.remark("Invalid redis-cli repeat command option value."),
-                None => self.repeat(words, Repeat::Times(1)),
-            };
+        let outcome = match repeat_count(words)
+            .filter(|_| self.session.dialect() == Dialect::RedisCli)
+        {
+            Some(times @ 1..) => self.repeat(&words[1..], Repeat::Times(times.unsigned_abs())),
+            Some(_) => self.printer.print_notice("Invalid redis-cli repeat command option value."),
+            None => self.repeat(words, Repeat::Times(1)),
+        };
         self.tolerate(outcome)
     }
 
@@ -78,7 +79,7 @@ impl Batch<'_> {
             Err(Failure::Reported { message, .. })
                 if self.session.dialect() == Dialect::RedisCli =>
             {
-                complain(&message);
+                print_error_line(&message);
                 Ok(())
             }
             outcome => outcome,
@@ -86,7 +87,7 @@ impl Batch<'_> {
     }
 }
 
-fn is_farewell(words: &[Vec<u8>]) -> bool {
+fn is_exit_command(words: &[Vec<u8>]) -> bool {
     let is = |name: &str| words[0].eq_ignore_ascii_case(name.as_bytes());
     words.len() == 1 && (is("exit") || is("quit"))
 }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use aryavarth_resp::{Value, cmd};
 
-use super::syntax::{self, Argument, Kind};
+use super::syntax::{self, Argument, ArgumentKind};
 use crate::failure::Result;
-use crate::remote::{Effect, Link};
+use crate::remote::{CommandEffect, ServerConnection};
 
 /// Commands that the prompt handles locally.
 const OWN: [&str; 4] = ["clear", "exit", "help", "quit"];
@@ -32,9 +32,9 @@ impl Commands {
     /// Loads the documentation with `COMMAND DOCS`, falling back to just the command names if that
     /// is unsupported. The result is empty if the server rejects both requests. Fails if the
     /// connection breaks or times out.
-    pub fn of(link: &mut Link) -> Result<Commands> {
-        let ask = |link: &mut Link, name: &str| -> Result<Value> {
-            link.try_ask(&cmd("COMMAND").arg(name), Effect::Reads)
+    pub fn fetch(link: &mut ServerConnection) -> Result<Commands> {
+        let ask = |link: &mut ServerConnection, name: &str| -> Result<Value> {
+            link.try_query(&cmd("COMMAND").arg(name), CommandEffect::Reads)
         };
         let documented = Commands::from_docs(&ask(link, "DOCS")?);
         if documented.commands.is_empty() {
@@ -50,7 +50,9 @@ impl Commands {
     fn from_docs(reply: &Value) -> Commands {
         let commands = pairs(reply);
         Commands {
-            commands: commands.map(|(name, docs)| (name, Documentation::of(docs))).collect(),
+            commands: commands
+                .map(|(name, docs)| (name, Documentation::from_reply(docs)))
+                .collect(),
         }
     }
 
@@ -147,7 +149,7 @@ pub fn is_help(word: &str) -> bool {
 }
 
 impl Documentation {
-    fn of(reply: &Value) -> Documentation {
+    fn from_reply(reply: &Value) -> Documentation {
         let mut documentation = Documentation::default();
         for (field, value) in pairs(reply) {
             match field.as_str() {
@@ -160,7 +162,7 @@ impl Documentation {
                         .map(|(name, docs)| {
                             // Strip the parent command from a subcommand name such as `config|get`.
                             let name = name.rsplit('|').next().unwrap_or_default().to_owned();
-                            (name, Documentation::of(docs))
+                            (name, Documentation::from_reply(docs))
                         })
                         .collect();
                 }
@@ -226,7 +228,7 @@ fn argument(value: &Value) -> Argument {
     let mut argument = Argument {
         name: String::new(),
         token: None,
-        kind: Kind::Value,
+        kind: ArgumentKind::Value,
         is_optional: false,
         is_multiple: false,
         repeats_token: false,
@@ -252,10 +254,10 @@ fn argument(value: &Value) -> Argument {
         }
     }
     argument.kind = match kind.as_str() {
-        "pure-token" => Kind::Token,
-        "oneof" => Kind::OneOf(parts),
-        "block" => Kind::Block(parts),
-        _ => Kind::Value,
+        "pure-token" => ArgumentKind::Token,
+        "oneof" => ArgumentKind::OneOf(parts),
+        "block" => ArgumentKind::Block(parts),
+        _ => ArgumentKind::Value,
     };
     argument
 }
@@ -330,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn names_alone_will_do() {
+    fn completion_works_without_command_docs() {
         let commands = Commands::from_names(&list([string("GET"), string("set")]));
         assert_eq!(commands.complete("g"), (0, vec!["get".into()]));
         assert_eq!(commands.hint("get "), None);

@@ -19,7 +19,7 @@ use crate::remote::Dialect;
 
 /// The output format for server replies.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Form {
+pub enum ReplyFormat {
     /// Human-readable output, as shown on a terminal.
     Formatted,
     /// Raw values with configurable delimiters, and no quoting or numbering.
@@ -33,35 +33,41 @@ pub enum Form {
     QuotedJson,
 }
 
-impl Form {
-    pub fn raw() -> Form {
-        Form::Raw { between_values: b"\n".to_vec(), after_reply: b"\n".to_vec() }
+impl ReplyFormat {
+    pub fn raw() -> ReplyFormat {
+        ReplyFormat::Raw { between_values: b"\n".to_vec(), after_reply: b"\n".to_vec() }
     }
 
     /// Formats `value`, the reply to the command `words`, for printing.
-    pub fn show(&self, value: &Value, words: &[Vec<u8>], dialect: Dialect) -> Vec<u8> {
+    pub fn format_reply(&self, value: &Value, words: &[Vec<u8>], dialect: Dialect) -> Vec<u8> {
         let mut bytes = Vec::new();
-        let is_plain = render::is_plain(words);
+        let is_plain = render::has_plain_text_reply(words);
         match (self, dialect) {
             // Plain-text replies such as `INFO` already end with a newline, so none is added.
             (_, Dialect::RedisCli) if is_plain => {
                 raw(value, b"\n", dialect, &mut bytes);
-                return if *self == Form::Formatted { render::printable(&bytes) } else { bytes };
+                return if *self == ReplyFormat::Formatted {
+                    render::escape_control_chars(&bytes)
+                } else {
+                    bytes
+                };
             }
-            (Form::Formatted, _) if is_plain && !matches!(value, Value::Error(_)) => {
+            (ReplyFormat::Formatted, _) if is_plain && !matches!(value, Value::Error(_)) => {
                 raw(value, b"\n", dialect, &mut bytes);
                 while bytes.pop_if(|byte| b"\r\n".contains(byte)).is_some() {}
-                bytes = render::printable(&bytes);
+                bytes = render::escape_control_chars(&bytes);
             }
-            (Form::Formatted, _) => return render::for_people(value).into_bytes(),
-            (Form::Raw { between_values, after_reply }, _) => {
+            (ReplyFormat::Formatted, _) => return render::format_for_terminal(value).into_bytes(),
+            (ReplyFormat::Raw { between_values, after_reply }, _) => {
                 raw(value, between_values, dialect, &mut bytes);
                 bytes.extend_from_slice(after_reply);
                 return bytes;
             }
-            (Form::Csv, _) => csv(value, &mut bytes),
-            (Form::Json, Dialect::Aryavarth) => bytes = to_json(value).to_string().into_bytes(),
-            (Form::Json | Form::QuotedJson, _) => json(value, self, &mut bytes),
+            (ReplyFormat::Csv, _) => csv(value, &mut bytes),
+            (ReplyFormat::Json, Dialect::Aryavarth) => {
+                bytes = to_json(value).to_string().into_bytes()
+            }
+            (ReplyFormat::Json | ReplyFormat::QuotedJson, _) => json(value, self, &mut bytes),
         }
         bytes.push(b'\n');
         bytes
@@ -140,7 +146,7 @@ fn csv(value: &Value, bytes: &mut Vec<u8>) {
 
 /// Appends `value` as JSON the way `redis-cli` does. The output is not valid JSON if the reply is
 /// an error or is not UTF-8.
-fn json(value: &Value, form: &Form, bytes: &mut Vec<u8>) {
+fn json(value: &Value, form: &ReplyFormat, bytes: &mut Vec<u8>) {
     if let Some(values) = elements(value) {
         bytes.push(b'[');
         join(values, b",", bytes, |value, bytes| json(&value, form, bytes));
@@ -172,9 +178,9 @@ fn json(value: &Value, form: &Form, bytes: &mut Vec<u8>) {
 
 /// Appends a JSON string. Invalid UTF-8 is passed through unchanged, except in the quoted JSON
 /// format.
-fn json_string(string: &[u8], form: &Form, bytes: &mut Vec<u8>) {
+fn json_string(string: &[u8], form: &ReplyFormat, bytes: &mut Vec<u8>) {
     let escaped;
-    let string = if *form == Form::QuotedJson {
+    let string = if *form == ReplyFormat::QuotedJson {
         escaped = quoted(string);
         &escaped.as_bytes()[1..escaped.len() - 1]
     } else {
@@ -259,19 +265,24 @@ mod tests {
             "*6\r\n:1\r\n*2\r\n$1\r\na\r\n*0\r\n-ERR bad\r\n+fine\r\n$-1\r\n$3\r\nb\"\n\r\n";
         let map = "%2\r\n$1\r\nf\r\n,1.5\r\n:0\r\n#f\r\n";
         for (form, protocol, text) in [
-            (Form::raw(), nested, "1\na\n\nERR bad\n\nfine\n\nb\"\n\n"),
-            (Form::Csv, nested, "1,\"a\",,ERROR,\"ERR bad\",\"fine\",NULL,\"b\\\"\\n\"\n"),
-            (Form::Json, nested, "[1,[\"a\",[]],error:\"ERR bad\",\"fine\",null,\"b\\\"\\n\"]\n"),
-            (Form::raw(), map, "f 1.5\n0 (false)\n"),
-            (Form::Csv, map, "\"f\",1.5,0,false\n"),
-            (Form::Json, map, "{\"f\":1.5,\"0\":false}\n"),
-            (Form::Formatted, map, "1# \"f\" => (double) 1.5\n2# (integer) 0 => (false)\n"),
-            (Form::raw(), "-ERR bad\r\n", "ERR bad\n\n"),
-            (Form::raw(), "$-1\r\n", "\n"),
+            (ReplyFormat::raw(), nested, "1\na\n\nERR bad\n\nfine\n\nb\"\n\n"),
+            (ReplyFormat::Csv, nested, "1,\"a\",,ERROR,\"ERR bad\",\"fine\",NULL,\"b\\\"\\n\"\n"),
+            (
+                ReplyFormat::Json,
+                nested,
+                "[1,[\"a\",[]],error:\"ERR bad\",\"fine\",null,\"b\\\"\\n\"]\n",
+            ),
+            (ReplyFormat::raw(), map, "f 1.5\n0 (false)\n"),
+            (ReplyFormat::Csv, map, "\"f\",1.5,0,false\n"),
+            (ReplyFormat::Json, map, "{\"f\":1.5,\"0\":false}\n"),
+            (ReplyFormat::Formatted, map, "1# \"f\" => (double) 1.5\n2# (integer) 0 => (false)\n"),
+            (ReplyFormat::raw(), "-ERR bad\r\n", "ERR bad\n\n"),
+            (ReplyFormat::raw(), "$-1\r\n", "\n"),
         ] {
             let value = ReplyDecoder::default().decode(&mut protocol.as_bytes()).unwrap().unwrap();
             let shown =
-                String::from_utf8(form.show(&value, &[b"x".to_vec()], Dialect::RedisCli)).unwrap();
+                String::from_utf8(form.format_reply(&value, &[b"x".to_vec()], Dialect::RedisCli))
+                    .unwrap();
             assert_eq!(shown, text, "{form:?} of {protocol:?}");
         }
     }
@@ -280,7 +291,7 @@ mod tests {
     fn quoted_json_is_ascii() {
         let value = Value::Bulk("é\n".into());
         assert_eq!(
-            Form::QuotedJson.show(&value, &[], Dialect::RedisCli),
+            ReplyFormat::QuotedJson.format_reply(&value, &[], Dialect::RedisCli),
             b"\"\\\\xc3\\\\xa9\\\\n\"\n"
         );
     }

@@ -20,7 +20,7 @@ mod session;
 mod syntax;
 pub mod words;
 
-pub use batch::Batch;
-pub use forms::Form;
+pub use batch::BatchRunner;
+pub use forms::ReplyFormat;
 pub use printer::{OnError, Printer};
 pub use session::{OnMoved, Session};

@@ -5,8 +5,8 @@ use std::io::{self, IsTerminal};
 use aryavarth_client::NodeAddress;
 use aryavarth_resp::{ErrorReply, Value};
 
-use super::forms::Form;
-use super::render::printable;
+use super::forms::ReplyFormat;
+use super::render::escape_control_chars;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
 use crate::output::Output;
@@ -22,7 +22,7 @@ pub enum OnError {
 
 pub struct Printer<'a> {
     output: &'a mut Output,
-    form: Form,
+    form: ReplyFormat,
     dialect: Dialect,
     on_error: OnError,
     /// Whether a reply was an error, or a line was skipped.
@@ -30,52 +30,57 @@ pub struct Printer<'a> {
 }
 
 impl<'a> Printer<'a> {
-    pub fn new(output: &'a mut Output, form: Form, dialect: Dialect, on_error: OnError) -> Self {
+    pub fn new(
+        output: &'a mut Output,
+        form: ReplyFormat,
+        dialect: Dialect,
+        on_error: OnError,
+    ) -> Self {
         Printer { output, form, dialect, on_error, has_failed: false }
     }
 
     /// Prints a reply to the command `words`.
-    pub(super) fn reply(&mut self, value: &Value, words: &[Vec<u8>]) -> Result<()> {
+    pub(super) fn print_reply(&mut self, value: &Value, words: &[Vec<u8>]) -> Result<()> {
         if let (Value::Error(error), OnError::Fail) = (value, self.on_error) {
             return Err(Failure::new(Exit::NotFound, error.to_string()));
         }
         self.has_failed |= has_error(value);
-        let mut bytes = self.form.show(value, words, self.dialect);
+        let mut bytes = self.form.format_reply(value, words, self.dialect);
         if self.dialect == Dialect::Aryavarth && self.is_raw() && io::stdout().is_terminal() {
-            bytes = printable(&bytes);
+            bytes = escape_control_chars(&bytes);
         }
-        self.output.bytes(&bytes)?;
+        self.output.write_bytes(&bytes)?;
         self.output.flush()
     }
 
-    pub(super) fn remark(&mut self, text: &str) -> Result<()> {
-        self.output.line(text)?;
+    pub(super) fn print_notice(&mut self, text: &str) -> Result<()> {
+        self.output.write_line(text)?;
         self.output.flush()
     }
 
-    pub(super) fn redirected(&mut self, moved: &ErrorReply, place: &NodeAddress) -> Result<()> {
-        if self.dialect != Dialect::RedisCli || self.form != Form::Formatted {
+    pub(super) fn print_redirect(&mut self, moved: &ErrorReply, place: &NodeAddress) -> Result<()> {
+        if self.dialect != Dialect::RedisCli || self.form != ReplyFormat::Formatted {
             return Ok(());
         }
         let slot = moved.details().and_then(|details| details.split(' ').next());
         let slot = slot.unwrap_or_default();
         let host = &place.host;
         let port = place.port;
-        self.remark(&format!("-> Redirected to slot [{slot}] located at {host}:{port}"))
+        self.print_notice(&format!("-> Redirected to slot [{slot}] located at {host}:{port}"))
     }
 
-    pub(super) fn subscribing(&mut self) -> Result<()> {
+    pub(super) fn print_subscribe_notice(&mut self) -> Result<()> {
         if self.dialect != Dialect::RedisCli || self.is_raw() {
             return Ok(());
         }
-        self.remark("Reading messages... (press Ctrl-C to quit)")
+        self.print_notice("Reading messages... (press Ctrl-C to quit)")
     }
 
     /// Reports that line `number` of standard input was skipped because of an unclosed quote.
-    pub(super) fn skipped(&mut self, number: u64) -> Result<()> {
+    pub(super) fn print_skipped_line(&mut self, number: u64) -> Result<()> {
         self.has_failed = true;
         if self.dialect == Dialect::RedisCli {
-            return self.remark("Invalid argument(s)");
+            return self.print_notice("Invalid argument(s)");
         }
         let message = format!("<stdin>:{number}: a quote is not closed; line skipped");
         warn(self.output.style(), Exit::Input, &message);
@@ -83,12 +88,12 @@ impl<'a> Printer<'a> {
     }
 
     /// Fails with [`Exit::NotFound`] if a reply was an error, or a line was skipped.
-    pub fn verdict(&self) -> Result<()> {
+    pub fn exit_status(&self) -> Result<()> {
         if self.has_failed { Err(Failure::Shown { exit: Exit::NotFound }) } else { Ok(()) }
     }
 
     fn is_raw(&self) -> bool {
-        matches!(self.form, Form::Raw { .. })
+        matches!(self.form, ReplyFormat::Raw { .. })
     }
 }
 

@@ -14,11 +14,11 @@ use rustyline::validate::Validator;
 use rustyline::{CompletionType, Config, Context, Editor, Helper};
 
 use super::complete::{Commands, is_help};
-use super::forms::Form;
+use super::forms::ReplyFormat;
 use super::history;
 use super::printer::{OnError, Printer};
-use super::session::{End, OnMoved, Session};
-use super::words::{repetitions, split};
+use super::session::{OnMoved, Session, WaitOutcome};
+use super::words::{repeat_count, split};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::files::make_private_directory;
@@ -36,7 +36,7 @@ clear               clear the screen
 exit, quit, Ctrl-D  leave; Ctrl-C cancels the line, or stops waiting for a reply";
 
 /// Completion, hints and validation for the line editor.
-struct Assistant {
+struct EditorHelper {
     commands: Commands,
 }
 
@@ -53,10 +53,10 @@ impl Hint for Greyed {
     }
 }
 
-impl Helper for Assistant {}
-impl Validator for Assistant {}
+impl Helper for EditorHelper {}
+impl Validator for EditorHelper {}
 
-impl Completer for Assistant {
+impl Completer for EditorHelper {
     type Candidate = String;
 
     fn complete(
@@ -74,7 +74,7 @@ impl Completer for Assistant {
     }
 }
 
-impl Hinter for Assistant {
+impl Hinter for EditorHelper {
     type Hint = Greyed;
 
     fn hint(&self, line: &str, position: usize, _: &Context<'_>) -> Option<Greyed> {
@@ -85,7 +85,7 @@ impl Hinter for Assistant {
     }
 }
 
-impl Highlighter for Assistant {
+impl Highlighter for EditorHelper {
     fn highlight_hint<'h>(&self, hint: &'h str) -> Cow<'h, str> {
         Cow::Owned(format!("{}{hint}{}", FAINT[0], FAINT[1]))
     }
@@ -108,7 +108,7 @@ fn catch_interrupts(interrupted: Arc<AtomicBool>) -> Result<()> {
 
 /// Runs the interactive prompt until the user exits. It behaves the same for `aryavarth cli` and
 /// `redis-cli`.
-pub fn run(endpoint: &Endpoint, form: Form, output: &mut Output) -> Result<()> {
+pub fn run(endpoint: &Endpoint, form: ReplyFormat, output: &mut Output) -> Result<()> {
     let dialect = Dialect::Aryavarth;
     let session =
         &mut Session::new(Endpoint { dialect, ..endpoint.clone() }, OnMoved::Follow, None);
@@ -119,7 +119,7 @@ pub fn run(endpoint: &Endpoint, form: Form, output: &mut Output) -> Result<()> {
         .and_then(|config| config.history_ignore_dups(true))
         .map_err(|error| broken(&error))?
         .build();
-    let mut editor: Editor<Assistant, FileHistory> =
+    let mut editor: Editor<EditorHelper, FileHistory> =
         Editor::with_config(config).map_err(|error| broken(&error))?;
     // Install the Ctrl-C handler after creating the line editor, which installs a signal handler of
     // its own.
@@ -131,11 +131,11 @@ pub fn run(endpoint: &Endpoint, form: Form, output: &mut Output) -> Result<()> {
     }
     let first = session.connect();
     report_connection(session, first, printer)?;
-    editor.set_helper(Some(Assistant { commands: Commands::default() }));
+    editor.set_helper(Some(EditorHelper { commands: Commands::default() }));
     let mut is_known = false;
     loop {
-        if !is_known && let Some(commands) = session.commands() {
-            editor.set_helper(Some(Assistant { commands }));
+        if !is_known && let Some(commands) = session.fetch_command_docs() {
+            editor.set_helper(Some(EditorHelper { commands }));
             is_known = true;
         }
         let typed = match editor.readline(&session.prompt()) {
@@ -153,7 +153,7 @@ pub fn run(endpoint: &Endpoint, form: Form, output: &mut Output) -> Result<()> {
             // Reload an empty command list after a login, because the server may only reveal it to
             // authenticated users.
             is_known &= !(is_login(line) && commands.is_some_and(Commands::is_empty));
-            let next = obey(line, commands, session, printer)?;
+            let next = execute_line(line, commands, session, printer)?;
             if next == Next::Leave {
                 return Ok(());
             }
@@ -169,7 +169,7 @@ fn history_file() -> Option<PathBuf> {
     make_private_directory(place.parent()?).ok().map(|()| place)
 }
 
-fn remember(editor: &mut Editor<Assistant, FileHistory>, line: &str, place: Option<&PathBuf>) {
+fn remember(editor: &mut Editor<EditorHelper, FileHistory>, line: &str, place: Option<&PathBuf>) {
     let is_new = editor.add_history_entry(line).unwrap_or(false);
     if let Some(place) = place.filter(|_| is_new) {
         // Save the line immediately, because the terminal may be closed at any time. Errors are
@@ -184,14 +184,16 @@ fn is_login(line: &str) -> bool {
 }
 
 /// Executes one input line, either locally (`help`, `exit`) or by sending it to the server.
-fn obey(
+fn execute_line(
     line: &str,
     commands: Option<&Commands>,
     session: &mut Session,
     printer: &mut Printer<'_>,
 ) -> Result<Next> {
     let Some(words) = split(line) else {
-        printer.remark("Invalid argument(s): a quote is not closed, or not followed by a space")?;
+        printer.print_notice(
+            "Invalid argument(s): a quote is not closed, or not followed by a space",
+        )?;
         return Ok(Next::Line);
     };
     let own = words.first().map(|word| String::from_utf8_lossy(word).to_ascii_lowercase());
@@ -199,12 +201,12 @@ fn obey(
         None | Some("clear") => return Ok(Next::Line),
         Some("exit" | "quit") => return Ok(Next::Leave),
         Some(word) if is_help(word) => {
-            printer.remark(&help(&words[1..], commands))?;
+            printer.print_notice(&help(&words[1..], commands))?;
             return Ok(Next::Line);
         }
         Some(_) => {}
     }
-    let (times, words) = match repetitions(&words) {
+    let (times, words) = match repeat_count(&words) {
         Some(times @ 1..) => (times, &words[1..]),
         _ => (1, &words[..]),
     };
@@ -215,11 +217,11 @@ fn obey(
         if !is_ready(session, printer)? {
             break;
         }
-        match session.ask(words, printer) {
-            Ok(End::Answered) if !session.was_interrupted() => {}
+        match session.send_and_print(words, printer) {
+            Ok(WaitOutcome::Answered) if !session.was_interrupted() => {}
             Ok(_) => {
                 // Starts a new line after `^C`.
-                printer.remark("")?;
+                printer.print_notice("")?;
                 break;
             }
             Err(failure) => {
@@ -250,10 +252,10 @@ fn is_ready(session: &mut Session, printer: &mut Printer<'_>) -> Result<bool> {
     let connected = session.connect();
     let is_connected = report_connection(session, connected, printer)?;
     if is_connected {
-        printer.remark(&format!("Connected to {} again.", session.name()))?;
+        printer.print_notice(&format!("Connected to {} again.", session.name()))?;
     }
     if was_in_transaction {
-        printer.remark(
+        printer.print_notice(
             "The transaction was lost with the old connection, and the command was not sent.",
         )?;
     }
@@ -269,10 +271,10 @@ fn report_connection(
 ) -> Result<bool> {
     match connected {
         Ok(()) => Ok(true),
-        Err(failure) if failure.is(Exit::Refused) => {
+        Err(failure) if failure.has_exit_code(Exit::Refused) => {
             complain(failure, printer)?;
             // Reconnect without credentials, so that the user can try `AUTH` manually.
-            Ok(session.connect_as_nobody().is_ok())
+            Ok(session.connect_unauthenticated().is_ok())
         }
         Err(failure) => {
             complain(failure, printer)?;
@@ -287,7 +289,7 @@ fn complain(failure: Failure, printer: &mut Printer<'_>) -> Result<()> {
         Failure::Reported { message, .. } => {
             let begins = message.chars().next().map(|first| first.to_uppercase().to_string());
             let rest: String = message.chars().skip(1).collect();
-            printer.remark(&format!("{}{rest}", begins.unwrap_or_default()))
+            printer.print_notice(&format!("{}{rest}", begins.unwrap_or_default()))
         }
         other => Err(other),
     }

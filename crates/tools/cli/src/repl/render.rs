@@ -19,7 +19,7 @@ const PLAIN: [&[&str]; 10] = [
 ];
 
 /// Formats a reply in human-readable form, ending with a newline.
-pub fn for_people(value: &Value) -> String {
+pub fn format_for_terminal(value: &Value) -> String {
     let mut text = String::new();
     formatted(value, "", &mut text);
     text
@@ -27,7 +27,7 @@ pub fn for_people(value: &Value) -> String {
 
 /// Escapes control characters, which a reply could use to manipulate the terminal or inject input.
 /// Line breaks and tabs are preserved.
-pub fn printable(bytes: &[u8]) -> Vec<u8> {
+pub fn escape_control_chars(bytes: &[u8]) -> Vec<u8> {
     let mut shown = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         escape(chunk.valid(), &mut shown);
@@ -49,7 +49,7 @@ fn escape(text: &str, shown: &mut String) {
 }
 
 /// Returns whether the command replies with preformatted text, as `INFO` does.
-pub fn is_plain(words: &[Vec<u8>]) -> bool {
+pub fn has_plain_text_reply(words: &[Vec<u8>]) -> bool {
     PLAIN.iter().any(|names| {
         words.len() >= names.len()
             && names
@@ -79,8 +79,8 @@ fn formatted(value: &Value, prefix: &str, text: &mut String) {
             escape(&error.to_string(), text);
             text.push('\n');
         }
-        Value::Array(values) => list(values.iter(), Look::ARRAY, prefix, text),
-        Value::Set(values) => list(values.iter(), Look::SET, prefix, text),
+        Value::Array(values) => list(values.iter(), CollectionStyle::ARRAY, prefix, text),
+        Value::Set(values) => list(values.iter(), CollectionStyle::SET, prefix, text),
         Value::Map(pairs) => map(pairs, prefix, text),
         Value::Attribute { data, attributes } => {
             map(attributes, prefix, text);
@@ -89,7 +89,7 @@ fn formatted(value: &Value, prefix: &str, text: &mut String) {
         }
         Value::Push { kind, data } => {
             let kind = Value::Bulk(kind.clone().into_bytes());
-            list(std::iter::once(&kind).chain(data), Look::PUSH, prefix, text);
+            list(std::iter::once(&kind).chain(data), CollectionStyle::PUSH, prefix, text);
         }
     }
 }
@@ -97,21 +97,21 @@ fn formatted(value: &Value, prefix: &str, text: &mut String) {
 /// How one kind of collection is displayed: the character after each element number, and the text
 /// for an empty collection.
 #[derive(Clone, Copy)]
-struct Look {
+struct CollectionStyle {
     separator: char,
     empty: &'static str,
 }
 
-impl Look {
-    const ARRAY: Look = Look { separator: ')', empty: "(empty array)\n" };
-    const SET: Look = Look { separator: '~', empty: "(empty set)\n" };
-    const PUSH: Look = Look { separator: ')', empty: "(empty push)\n" };
-    const MAP: Look = Look { separator: '#', empty: "(empty hash)\n" };
+impl CollectionStyle {
+    const ARRAY: CollectionStyle = CollectionStyle { separator: ')', empty: "(empty array)\n" };
+    const SET: CollectionStyle = CollectionStyle { separator: '~', empty: "(empty set)\n" };
+    const PUSH: CollectionStyle = CollectionStyle { separator: ')', empty: "(empty push)\n" };
+    const MAP: CollectionStyle = CollectionStyle { separator: '#', empty: "(empty hash)\n" };
 }
 
 fn list<'a>(
     values: impl Iterator<Item = &'a Value> + Clone,
-    look: Look,
+    look: CollectionStyle,
     prefix: &str,
     text: &mut String,
 ) {
@@ -128,10 +128,10 @@ fn list<'a>(
 fn map(pairs: &[(Value, Value)], prefix: &str, text: &mut String) {
     let (width, inner) = indentation(pairs.len(), prefix);
     if pairs.is_empty() {
-        return text.push_str(Look::MAP.empty);
+        return text.push_str(CollectionStyle::MAP.empty);
     }
     for (index, (key, value)) in pairs.iter().enumerate() {
-        number(index, width, Look::MAP, prefix, text);
+        number(index, width, CollectionStyle::MAP, prefix, text);
         formatted(key, &inner, text);
         text.pop();
         text.push_str(" => ");
@@ -158,7 +158,7 @@ fn indentation(length: usize, prefix: &str) -> (usize, String) {
     (width, format!("{prefix}{}", " ".repeat(width + 2)))
 }
 
-fn number(index: usize, width: usize, look: Look, prefix: &str, text: &mut String) {
+fn number(index: usize, width: usize, look: CollectionStyle, prefix: &str, text: &mut String) {
     // The first element needs no indentation, because it continues the line of the enclosing
     // element.
     let prefix = if index == 0 { "" } else { prefix };
@@ -171,12 +171,12 @@ mod tests {
 
     use super::*;
     use crate::remote::Dialect;
-    use crate::repl::Form;
+    use crate::repl::ReplyFormat;
 
-    fn shown(protocol: &str, form: Form) -> String {
+    fn shown(protocol: &str, form: ReplyFormat) -> String {
         let decoded = ReplyDecoder::default().decode(&mut protocol.as_bytes());
         let value = decoded.unwrap().unwrap();
-        String::from_utf8(form.show(&value, &[b"x".to_vec()], Dialect::Aryavarth)).unwrap()
+        String::from_utf8(form.format_reply(&value, &[b"x".to_vec()], Dialect::Aryavarth)).unwrap()
     }
 
     #[test]
@@ -199,7 +199,7 @@ mod tests {
             ("%0\r\n", "(empty hash)\n"),
             ("~0\r\n", "(empty set)\n"),
         ] {
-            assert_eq!(shown(protocol, Form::Formatted), text, "{protocol}");
+            assert_eq!(shown(protocol, ReplyFormat::Formatted), text, "{protocol}");
         }
     }
 
@@ -207,41 +207,47 @@ mod tests {
     fn collections_are_numbered_and_nested() {
         let nested = "*3\r\n:1\r\n*2\r\n$1\r\na\r\n*1\r\n$1\r\nb\r\n$-1\r\n";
         let text = "1) (integer) 1\n2) 1) \"a\"\n   2) 1) \"b\"\n3) (nil)\n";
-        assert_eq!(shown(nested, Form::Formatted), text);
+        assert_eq!(shown(nested, ReplyFormat::Formatted), text);
         let ten = format!("*10\r\n{}", ":7\r\n".repeat(10));
-        assert!(shown(&ten, Form::Formatted).starts_with(" 1) (integer) 7\n 2) "));
+        assert!(shown(&ten, ReplyFormat::Formatted).starts_with(" 1) (integer) 7\n 2) "));
         let map = "%2\r\n$1\r\na\r\n:1\r\n$1\r\nb\r\n*2\r\n:1\r\n:2\r\n";
         let text = "1# \"a\" => (integer) 1\n2# \"b\" => \n   1) (integer) 1\n   2) (integer) 2\n";
-        assert_eq!(shown(map, Form::Formatted), text);
-        assert_eq!(shown("~1\r\n$1\r\na\r\n", Form::Formatted), "1~ \"a\"\n");
+        assert_eq!(shown(map, ReplyFormat::Formatted), text);
+        assert_eq!(shown("~1\r\n$1\r\na\r\n", ReplyFormat::Formatted), "1~ \"a\"\n");
         let push = ">3\r\n+message\r\n$1\r\nc\r\n$2\r\nhi\r\n";
-        assert_eq!(shown(push, Form::Formatted), "1) \"message\"\n2) \"c\"\n3) \"hi\"\n");
+        assert_eq!(shown(push, ReplyFormat::Formatted), "1) \"message\"\n2) \"c\"\n3) \"hi\"\n");
     }
 
     #[test]
-    fn raw_is_what_came() {
-        assert_eq!(shown("*2\r\n$1\r\na\r\n:1\r\n", Form::raw()), "a\n1\n");
-        assert_eq!(shown("$-1\r\n", Form::raw()), "\n");
-        assert_eq!(shown("%1\r\n$1\r\na\r\n:1\r\n", Form::raw()), "a 1\n");
+    fn raw_output_is_unformatted() {
+        assert_eq!(shown("*2\r\n$1\r\na\r\n:1\r\n", ReplyFormat::raw()), "a\n1\n");
+        assert_eq!(shown("$-1\r\n", ReplyFormat::raw()), "\n");
+        assert_eq!(shown("%1\r\n$1\r\na\r\n:1\r\n", ReplyFormat::raw()), "a 1\n");
     }
 
     #[test]
     fn json_is_one_line() {
         let all = "*5\r\n:1\r\n$1\r\na\r\n%1\r\n$1\r\nk\r\n#t\r\n_\r\n-ERR x\r\n";
-        assert_eq!(shown(all, Form::Json), "[1,\"a\",{\"k\":true},null,{\"error\":\"ERR x\"}]\n");
+        assert_eq!(
+            shown(all, ReplyFormat::Json),
+            "[1,\"a\",{\"k\":true},null,{\"error\":\"ERR x\"}]\n"
+        );
         let value = Value::Bulk(vec![0xff]);
-        assert_eq!(Form::Json.show(&value, &[], Dialect::Aryavarth), b"{\"base64\":\"/w==\"}\n");
+        assert_eq!(
+            ReplyFormat::Json.format_reply(&value, &[], Dialect::Aryavarth),
+            b"{\"base64\":\"/w==\"}\n"
+        );
     }
 
     #[test]
     fn control_characters_do_not_reach_a_terminal() {
-        assert_eq!(shown("+a\x1b[2Jb\r\n", Form::Formatted), "a\\x1b[2Jb\n");
-        assert_eq!(shown("-ERR \u{9b}2J\r\n", Form::Formatted), "(error) ERR \\x9b2J\n");
-        assert_eq!(printable(b"a\r\nb\tc\rd\x07\xff\n"), b"a\r\nb\tc\\x0dd\\x07\\xff\n");
+        assert_eq!(shown("+a\x1b[2Jb\r\n", ReplyFormat::Formatted), "a\\x1b[2Jb\n");
+        assert_eq!(shown("-ERR \u{9b}2J\r\n", ReplyFormat::Formatted), "(error) ERR \\x9b2J\n");
+        assert_eq!(escape_control_chars(b"a\r\nb\tc\rd\x07\xff\n"), b"a\r\nb\tc\\x0dd\\x07\\xff\n");
         let value = Value::Bulk(b"id=1 name=\x1b]0;x\x07".to_vec());
         let words = [b"CLIENT".to_vec(), b"LIST".to_vec()];
         assert_eq!(
-            Form::Formatted.show(&value, &words, Dialect::Aryavarth),
+            ReplyFormat::Formatted.format_reply(&value, &words, Dialect::Aryavarth),
             b"id=1 name=\\x1b]0;x\\x07\n"
         );
     }
@@ -251,7 +257,7 @@ mod tests {
         let value = Value::Bulk(b"# Server\r\nversion:1\r\n".to_vec());
         let words = [b"INFO".to_vec(), b"server".to_vec()];
         assert_eq!(
-            Form::Formatted.show(&value, &words, Dialect::Aryavarth),
+            ReplyFormat::Formatted.format_reply(&value, &words, Dialect::Aryavarth),
             b"# Server\r\nversion:1\n"
         );
     }

@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use aryavarth_client::{ConnectionError, Login, Moves, NodeAddress, moved_to};
+use aryavarth_client::{ConnectionError, Login, NodeAddress, RedirectTracker, moved_to};
 use aryavarth_resp::{Command, ErrorReply, Value};
 
 use super::complete::Commands;
 use super::printer::Printer;
 use crate::failure::Result;
-use crate::remote::{Dialect, Effect, Endpoint, Link, Protocol};
+use crate::remote::{CommandEffect, Dialect, Endpoint, Protocol, ServerConnection};
 
 /// How often to check for Ctrl-C while waiting for a reply.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -33,7 +33,7 @@ pub enum OnMoved {
 
 /// How the wait for a command's reply ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum WaitOutcome {
     Answered,
     /// The user stopped waiting with Ctrl-C.
     Interrupted,
@@ -41,7 +41,7 @@ pub enum End {
 
 /// The result of a command on one node.
 enum Asked {
-    Ended(End),
+    Ended(WaitOutcome),
     /// The node redirected the command to this address.
     Elsewhere(NodeAddress),
 }
@@ -49,7 +49,7 @@ enum Asked {
 /// A session with a server.
 pub struct Session {
     endpoint: Endpoint,
-    link: Option<Link>,
+    link: Option<ServerConnection>,
     on_moved: OnMoved,
     /// Whether a transaction is open.
     in_transaction: bool,
@@ -97,15 +97,15 @@ impl Session {
 
     /// Fetches the documentation of the server's commands. Returns `None` if the session is not
     /// connected.
-    pub fn commands(&mut self) -> Option<Commands> {
+    pub fn fetch_command_docs(&mut self) -> Option<Commands> {
         let link = self.link.as_mut()?;
         link.set_timeout(Some(TIMEOUT));
-        let commands = Commands::of(link);
+        let commands = Commands::fetch(link);
         link.set_timeout(Some(POLL_INTERVAL));
         // Disconnect after an error, so that a late reply is not mistaken for the reply to the next
         // command.
         if commands.is_err() {
-            self.hang_up();
+            self.disconnect();
         }
         Some(commands.unwrap_or_default())
     }
@@ -113,8 +113,8 @@ impl Session {
     /// Checks, without blocking, whether the connection is still open. If the server has closed it,
     /// the connection and any open transaction are discarded.
     pub fn is_connected(&mut self) -> bool {
-        if self.link.as_ref().is_some_and(Link::is_closed) {
-            self.hang_up();
+        if self.link.as_ref().is_some_and(ServerConnection::is_closed) {
+            self.disconnect();
         }
         self.link.is_some()
     }
@@ -125,12 +125,12 @@ impl Session {
 
     /// Opens a new connection, authenticates and negotiates the protocol.
     pub fn connect(&mut self) -> Result<()> {
-        self.hang_up();
+        self.disconnect();
         self.link().map(drop)
     }
 
     /// Returns the current connection, opening one if necessary.
-    fn link(&mut self) -> Result<&mut Link> {
+    fn link(&mut self) -> Result<&mut ServerConnection> {
         let link = match self.link.take() {
             Some(link) => link,
             None => {
@@ -143,7 +143,7 @@ impl Session {
     }
 
     /// Connects without credentials. Used after the server has rejected them.
-    pub fn connect_as_nobody(&mut self) -> Result<()> {
+    pub fn connect_unauthenticated(&mut self) -> Result<()> {
         self.endpoint.login = None;
         let protocol = std::mem::replace(&mut self.endpoint.protocol, Protocol::Resp2);
         let connected = self.connect();
@@ -151,18 +151,22 @@ impl Session {
         connected
     }
 
-    fn hang_up(&mut self) {
+    fn disconnect(&mut self) {
         self.link = None;
         self.in_transaction = false;
     }
 
     /// Sends a command and prints its replies. A connection that fails is closed.
-    pub fn ask(&mut self, words: &[Vec<u8>], printer: &mut Printer<'_>) -> Result<End> {
+    pub fn send_and_print(
+        &mut self,
+        words: &[Vec<u8>],
+        printer: &mut Printer<'_>,
+    ) -> Result<WaitOutcome> {
         self.link()?;
         if is_named(words, &SUBSCRIBING) {
-            printer.subscribing()?;
+            printer.print_subscribe_notice()?;
         }
-        let mut moves = Moves::default();
+        let mut moves = RedirectTracker::default();
         loop {
             match self.ask_here(words, &mut moves, printer)? {
                 Asked::Ended(end) => return Ok(end),
@@ -179,7 +183,7 @@ impl Session {
     /// Moves the session to another cluster node. If that node is unreachable, `aryavarth cli`
     /// falls back to the previous node for its next connection.
     fn go_to(&mut self, place: &NodeAddress) -> Result<()> {
-        let there = self.endpoint.at(place);
+        let there = self.endpoint.for_node(place);
         let here = std::mem::replace(&mut self.endpoint, there);
         let connected = self.connect();
         if connected.is_err() && self.dialect() == Dialect::Aryavarth {
@@ -190,10 +194,10 @@ impl Session {
 
     /// Returns the node to resend the command to, if `error` is a redirection that should be
     /// followed.
-    fn redirection(&self, error: &ErrorReply, moves: &mut Moves) -> Option<NodeAddress> {
+    fn redirection(&self, error: &ErrorReply, moves: &mut RedirectTracker) -> Option<NodeAddress> {
         match self.dialect() {
             _ if self.on_moved == OnMoved::Print || self.in_transaction => None,
-            Dialect::Aryavarth => moves.next(error),
+            Dialect::Aryavarth => moves.follow_redirect(error),
             Dialect::RedisCli => moved_to(error),
         }
     }
@@ -202,11 +206,11 @@ impl Session {
     fn ask_here(
         &mut self,
         words: &[Vec<u8>],
-        moves: &mut Moves,
+        moves: &mut RedirectTracker,
         printer: &mut Printer<'_>,
     ) -> Result<Asked> {
         if let Err(broken) = self.link()?.send(&words.iter().collect::<Command>().packed()) {
-            return self.fail(&broken, Effect::Reads);
+            return self.fail(&broken, CommandEffect::Reads);
         }
         // Counts the outstanding replies. Once it reaches zero, the connection only streams
         // messages, as after `SUBSCRIBE` or `MONITOR`.
@@ -221,28 +225,28 @@ impl Session {
                         || is_endless(words, &value)
                         || left == 0
                     {
-                        printer.reply(&value, words)?;
+                        printer.print_reply(&value, words)?;
                     }
                 }
                 Ok(value) => {
                     if let Value::Error(error) = &value
                         && let Some(place) = self.redirection(error, moves)
                     {
-                        printer.redirected(error, &place)?;
+                        printer.print_redirect(error, &place)?;
                         return Ok(Asked::Elsewhere(place));
                     }
-                    self.learn(words, &value);
-                    printer.reply(&value, words)?;
+                    self.track_state(words, &value);
+                    printer.print_reply(&value, words)?;
                     if !is_endless(words, &value) {
-                        return Ok(Asked::Ended(End::Answered));
+                        return Ok(Asked::Ended(WaitOutcome::Answered));
                     }
                     left -= 1;
                 }
                 Err(ConnectionError::Timeout) if left == 0 || !is_late() => {}
                 // A server that shuts down closes the connection without a reply.
                 Err(ConnectionError::Closed) if is_named(words, &["shutdown"]) => {
-                    self.hang_up();
-                    return Ok(Asked::Ended(End::Answered));
+                    self.disconnect();
+                    return Ok(Asked::Ended(WaitOutcome::Answered));
                 }
                 Err(broken) => return self.fail(&broken, effect(words)),
             }
@@ -250,20 +254,20 @@ impl Session {
                 // Reconnect, because replies to the interrupted command may still arrive on the old
                 // connection.
                 self.connect()?;
-                return Ok(Asked::Ended(End::Interrupted));
+                return Ok(Asked::Ended(WaitOutcome::Interrupted));
             }
         }
     }
 
-    fn fail(&mut self, broken: &ConnectionError, effect: Effect) -> Result<Asked> {
-        let failure = self.link()?.lost(broken, effect);
-        self.hang_up();
+    fn fail(&mut self, broken: &ConnectionError, effect: CommandEffect) -> Result<Asked> {
+        let failure = self.link()?.connection_lost_error(broken, effect);
+        self.disconnect();
         Err(failure)
     }
 
     /// Tracks changes that a command makes to the connection state, such as `SELECT`, `AUTH` or
     /// `MULTI`.
-    fn learn(&mut self, words: &[Vec<u8>], reply: &Value) {
+    fn track_state(&mut self, words: &[Vec<u8>], reply: &Value) {
         let is_done = reply.is_ok();
         let lowered = lowered(words);
         let lowered: Vec<&str> = lowered.iter().map(String::as_str).collect();
@@ -322,7 +326,7 @@ fn login(words: &[Vec<u8>]) -> Option<Login> {
 
 /// Classifies a command as a read, for which a lost reply is harmless, or as a possible write. Only
 /// the most common read commands are recognized.
-fn effect(words: &[Vec<u8>]) -> Effect {
+fn effect(words: &[Vec<u8>]) -> CommandEffect {
     const READING: [&str; 18] = [
         "get",
         "mget",
@@ -346,7 +350,7 @@ fn effect(words: &[Vec<u8>]) -> Effect {
     let is_reading = words.first().is_some_and(|word| {
         READING.iter().any(|known| word.eq_ignore_ascii_case(known.as_bytes()))
     });
-    if is_reading { Effect::Reads } else { Effect::Writes }
+    if is_reading { CommandEffect::Reads } else { CommandEffect::Writes }
 }
 
 fn is_named(words: &[Vec<u8>], names: &[&str]) -> bool {
@@ -398,11 +402,11 @@ mod tests {
 
     fn learn(session: &mut Session, line: &str, reply: &str) {
         let reply = ReplyDecoder::default().decode(&mut format!("{reply}\r\n").as_bytes());
-        session.learn(&words(line), &reply.unwrap().unwrap());
+        session.track_state(&words(line), &reply.unwrap().unwrap());
     }
 
     #[test]
-    fn what_was_agreed_on_is_kept_for_the_next_connection() {
+    fn connection_state_is_kept_for_the_next_connection() {
         let mut session = session();
         learn(&mut session, "SELECT 3", "+OK");
         learn(&mut session, "select 4", "-ERR DB index is out of range");

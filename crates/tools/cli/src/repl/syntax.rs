@@ -7,7 +7,7 @@
 //! ```
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum ArgumentKind {
     /// An arbitrary value supplied by the user, such as a key.
     Value,
     /// A keyword without a value, such as `NX`.
@@ -24,7 +24,7 @@ pub struct Argument {
     pub name: String,
     /// The keyword that precedes the value, such as `EX`.
     pub token: Option<String>,
-    pub kind: Kind,
+    pub kind: ArgumentKind,
     pub is_optional: bool,
     pub is_multiple: bool,
     /// Whether the keyword must be repeated before each value.
@@ -37,7 +37,7 @@ impl Argument {
         let once = self.once();
         let text = match (self.is_multiple, &self.token) {
             (false, _) => once,
-            (true, Some(token)) if !self.repeats_token && self.kind != Kind::Token => {
+            (true, Some(token)) if !self.repeats_token && self.kind != ArgumentKind::Token => {
                 let value = self.value();
                 format!("{token} {value} [{value} ...]")
             }
@@ -48,7 +48,7 @@ impl Argument {
 
     fn once(&self) -> String {
         match (&self.token, &self.kind) {
-            (Some(token), Kind::Token) => token.clone(),
+            (Some(token), ArgumentKind::Token) => token.clone(),
             (Some(token), _) => format!("{token} {}", self.value()),
             (None, _) => self.value(),
         }
@@ -56,9 +56,9 @@ impl Argument {
 
     fn value(&self) -> String {
         match &self.kind {
-            Kind::Value | Kind::Token => self.name.clone(),
-            Kind::Block(parts) => joined(parts, " "),
-            Kind::OneOf(choices) => joined(choices, "|"),
+            ArgumentKind::Value | ArgumentKind::Token => self.name.clone(),
+            ArgumentKind::Block(parts) => joined(parts, " "),
+            ArgumentKind::OneOf(choices) => joined(choices, "|"),
         }
     }
 
@@ -66,15 +66,15 @@ impl Argument {
     fn after_token(&self, word: &str) -> Option<Vec<Argument>> {
         if self.token.as_ref().is_some_and(|token| token.eq_ignore_ascii_case(word)) {
             return Some(match &self.kind {
-                Kind::Token => Vec::new(),
+                ArgumentKind::Token => Vec::new(),
                 _ => vec![self.plain()],
             });
         }
         match (&self.token, &self.kind) {
-            (None, Kind::OneOf(choices)) => {
+            (None, ArgumentKind::OneOf(choices)) => {
                 choices.iter().find_map(|choice| choice.after_token(word))
             }
-            (None, Kind::Block(parts)) => {
+            (None, ArgumentKind::Block(parts)) => {
                 let (first, rest) = parts.split_first()?;
                 let mut after = first.after_token(word)?;
                 after.extend_from_slice(rest);
@@ -92,17 +92,19 @@ impl Argument {
     /// Returns whether the argument can start with an arbitrary value rather than a keyword.
     fn takes_any_word(&self) -> bool {
         match (&self.token, &self.kind) {
-            (Some(_), _) | (None, Kind::Token) => false,
-            (None, Kind::Value) => true,
-            (None, Kind::OneOf(choices)) => choices.iter().any(Argument::takes_any_word),
-            (None, Kind::Block(parts)) => parts.first().is_some_and(Argument::takes_any_word),
+            (Some(_), _) | (None, ArgumentKind::Token) => false,
+            (None, ArgumentKind::Value) => true,
+            (None, ArgumentKind::OneOf(choices)) => choices.iter().any(Argument::takes_any_word),
+            (None, ArgumentKind::Block(parts)) => {
+                parts.first().is_some_and(Argument::takes_any_word)
+            }
         }
     }
 
     /// Returns what remains of this argument once its first value has been typed.
     fn after_any_word(&self) -> Vec<Argument> {
         let mut left = match &self.kind {
-            Kind::Block(parts) => match parts.split_first() {
+            ArgumentKind::Block(parts) => match parts.split_first() {
                 Some((first, rest)) => {
                     let mut left = first.after_any_word();
                     left.extend_from_slice(rest);
@@ -178,7 +180,7 @@ mod tests {
         Argument {
             name: name.to_owned(),
             token: None,
-            kind: Kind::Value,
+            kind: ArgumentKind::Value,
             is_optional: false,
             is_multiple: false,
             repeats_token: false,
@@ -186,7 +188,7 @@ mod tests {
     }
 
     fn token(name: &str) -> Argument {
-        Argument { token: Some(name.to_owned()), kind: Kind::Token, ..value(name) }
+        Argument { token: Some(name.to_owned()), kind: ArgumentKind::Token, ..value(name) }
     }
 
     fn with(token: &str, name: &str) -> Argument {
@@ -198,8 +200,8 @@ mod tests {
     }
 
     fn set() -> Vec<Argument> {
-        let condition = Kind::OneOf(vec![token("NX"), token("XX")]);
-        let expiry = Kind::OneOf(vec![with("EX", "seconds"), token("KEEPTTL")]);
+        let condition = ArgumentKind::OneOf(vec![token("NX"), token("XX")]);
+        let expiry = ArgumentKind::OneOf(vec![with("EX", "seconds"), token("KEEPTTL")]);
         vec![
             value("key"),
             value("value"),
@@ -218,7 +220,7 @@ mod tests {
         assert_eq!(text(&set()), "key value [NX|XX] [GET] [EX seconds|KEEPTTL]");
         let many = Argument { is_multiple: true, ..value("key") };
         assert_eq!(many.text(), "key [key ...]");
-        let pair = Kind::Block(vec![value("key"), value("value")]);
+        let pair = ArgumentKind::Block(vec![value("key"), value("value")]);
         let pairs = Argument { kind: pair, is_multiple: true, ..value("data") };
         assert_eq!(pairs.text(), "key value [key value ...]");
         let get = Argument { is_multiple: true, repeats_token: true, ..with("GET", "pattern") };
@@ -240,12 +242,12 @@ mod tests {
     }
 
     #[test]
-    fn what_may_be_given_again_is_hinted_so() {
+    fn repeatable_arguments_stay_in_the_hint() {
         let many = [Argument { is_multiple: true, ..value("key") }];
         assert_eq!(hint(&many, ""), "key [key ...]");
         assert_eq!(hint(&many, "a"), "[key ...]");
         assert_eq!(hint(&many, "a b"), "[key ...]");
-        let pair = Kind::Block(vec![value("key"), value("value")]);
+        let pair = ArgumentKind::Block(vec![value("key"), value("value")]);
         let pairs = [Argument { kind: pair, is_multiple: true, ..value("data") }];
         assert_eq!(hint(&pairs, "a"), "value [key value ...]");
         assert_eq!(hint(&pairs, "a 1"), "[key value ...]");

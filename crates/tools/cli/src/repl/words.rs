@@ -24,7 +24,7 @@ pub fn split_bytes(line: &[u8]) -> Option<Vec<Vec<u8>>> {
 }
 
 /// Returns the repeat count that precedes a command, as in `3 PING`.
-pub fn repetitions(words: &[Vec<u8>]) -> Option<i64> {
+pub fn repeat_count(words: &[Vec<u8>]) -> Option<i64> {
     let [number, _, ..] = words else { return None };
     str::from_utf8(number).ok()?.parse().ok()
 }

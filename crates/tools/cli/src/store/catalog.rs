@@ -4,30 +4,30 @@
 use aryavarth::KvStore;
 use aryavarth_query::Definition;
 use aryavarth_topology::reserved::FUNCTIONS;
-use aryavarth_types::catalog::{self, Entry, IfExists, MAX_BYTES};
+use aryavarth_types::catalog::{self, CatalogEntry, IfExists, MAX_BYTES};
 
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 
 /// The outcome of adding a function library or index definition to a catalog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Added {
+pub enum AddEntryOutcome {
     Yes,
     /// Nothing was added, because a different entry already uses the same name or alias.
     NameIsTaken,
 }
 
 /// Decodes a stored catalog. Returns an empty list if the store has none.
-pub fn catalog_entries(stored: Option<Vec<u8>>) -> Result<Vec<Entry>> {
+pub fn catalog_entries(stored: Option<Vec<u8>>) -> Result<Vec<CatalogEntry>> {
     stored.map_or(Ok(Vec::new()), |stored| catalog::decode(&stored)).map_err(|error| {
         Failure::new(Exit::Corrupt, format!("the stored functions and indexes: {error}"))
     })
 }
 
 /// Fails with [`Exit::Input`] if the entry is an index definition that a server would reject.
-pub fn check_index(entry: &Entry) -> Result<()> {
-    let Entry::Index(index) = entry else { return Ok(()) };
-    Definition::of_entry(index).map(drop).map_err(|error| {
+pub fn check_index(entry: &CatalogEntry) -> Result<()> {
+    let CatalogEntry::Index(index) = entry else { return Ok(()) };
+    Definition::from_entry(index).map(drop).map_err(|error| {
         let name = index.name.escape_ascii();
         let why = error.to_string();
         let text = format!("the search index \"{name}\" is invalid: {}", why.escape_debug());
@@ -37,31 +37,38 @@ pub fn check_index(entry: &Entry) -> Result<()> {
 
 /// Adds a catalog entry following the rules of `FT._RESTORE`. If an identical index already exists,
 /// their aliases are merged.
-pub(super) fn add(store: &KvStore, entry: &Entry, if_exists: IfExists) -> Result<Added> {
+pub(super) fn add(
+    store: &KvStore,
+    entry: &CatalogEntry,
+    if_exists: IfExists,
+) -> Result<AddEntryOutcome> {
     check_index(entry)?;
     let mut entries = catalog_entries(store.get(FUNCTIONS)?)?;
-    let has_name = |it: &Entry| it.is_index() == entry.is_index() && it.name() == entry.name();
+    let has_name =
+        |it: &CatalogEntry| it.is_index() == entry.is_index() && it.name() == entry.name();
     let known = entries.iter().position(has_name).map(|place| entries.remove(place));
     let mut entry = entry.clone();
     match (known.filter(|_| if_exists == IfExists::Refuse), &mut entry) {
-        (Some(Entry::Index(known)), Entry::Index(new)) if known.words == new.words => {
+        (Some(CatalogEntry::Index(known)), CatalogEntry::Index(new))
+            if known.words == new.words =>
+        {
             new.aliases.extend(known.aliases);
         }
-        (Some(known), new) if known != *new => return Ok(Added::NameIsTaken),
+        (Some(known), new) if known != *new => return Ok(AddEntryOutcome::NameIsTaken),
         _ => {}
     }
     if entries.iter().any(|other| share_a_name(other, &entry)) {
-        return Ok(Added::NameIsTaken);
+        return Ok(AddEntryOutcome::NameIsTaken);
     }
     entries.push(entry);
-    if entries.iter().map(Entry::size).sum::<usize>() > MAX_BYTES {
+    if entries.iter().map(CatalogEntry::max_encoded_length).sum::<usize>() > MAX_BYTES {
         return Err(Failure::new(Exit::Input, "the functions and indexes exceed 256 MiB"));
     }
     store.set(FUNCTIONS, catalog::encode(&entries))?;
-    Ok(Added::Yes)
+    Ok(AddEntryOutcome::Yes)
 }
 
-fn share_a_name(one: &Entry, other: &Entry) -> bool {
-    let (Entry::Index(one), Entry::Index(other)) = (one, other) else { return false };
+fn share_a_name(one: &CatalogEntry, other: &CatalogEntry) -> bool {
+    let (CatalogEntry::Index(one), CatalogEntry::Index(other)) = (one, other) else { return false };
     one.names().any(|name| other.name == *name || other.aliases.contains(name))
 }

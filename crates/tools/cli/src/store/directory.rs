@@ -1,9 +1,9 @@
 //! An open local store, together with the keyspace that the command operates on.
 
 use aryavarth::{Keyspace, KeyspaceInfo, KvStore};
-use aryavarth_topology::replacement::Phase;
+use aryavarth_topology::replacement::ReplacementPhase;
 use aryavarth_topology::reserved::{
-    REPLACEMENT, REPLACEMENT_SETTING, REPLICATION_POSITION, changes_head,
+    REPLACEMENT, REPLACEMENT_SETTING, REPLICATION_POSITION, change_stream_head_key,
 };
 use aryavarth_topology::{CHANGES, Database, ShardId, Topology};
 
@@ -24,13 +24,13 @@ impl Directory {
     /// Selects the keyspace `name`, or the default keyspace if it is `None`. Fails with
     /// [`Exit::NotFound`] if there is no such keyspace.
     pub fn new(store: KvStore, name: Option<&str>) -> Result<Directory> {
-        let large_collections = LargeCollections::of(&store)?;
+        let large_collections = LargeCollections::open(&store)?;
         let Some(name) = name else {
             let keyspace = Keyspace::clone(&store);
             return Ok(Directory { store, keyspace, is_named: false, large_collections });
         };
         let known = store.keyspaces().into_iter().find(|known| known.name == name);
-        let known = known.ok_or_else(|| no_keyspace(name))?;
+        let known = known.ok_or_else(|| missing_keyspace_error(name))?;
         let keyspace = store.keyspace(name, known.kind)?;
         Ok(Directory { store, keyspace, is_named: true, large_collections })
     }
@@ -41,8 +41,10 @@ impl Directory {
         let all = self.store.keyspaces().into_iter();
         let all = all.filter(|it| Database::staged_with_name(&it.name).is_none());
         let is_of_changes = |name: &str| name == CHANGES.name && changes(&self.store).is_some();
-        all.filter(|it| !self.large_collections.are_in(&it.name) && !is_of_changes(&it.name))
-            .collect()
+        all.filter(|it| {
+            !self.large_collections.is_elements_keyspace(&it.name) && !is_of_changes(&it.name)
+        })
+        .collect()
     }
 }
 
@@ -58,9 +60,9 @@ fn changes(store: &KvStore) -> Option<Keyspace> {
 /// Marks a gap in the change stream. Call this before writing directly to a server's store, so that
 /// consumers learn that changes are missing, and neither the server nor its replicas resume
 /// replication from a stale position.
-pub fn interrupt_changes(store: &KvStore) -> Result<()> {
+pub fn invalidate_change_stream(store: &KvStore) -> Result<()> {
     if let Some(keyspace) = changes(store) {
-        keyspace.remove(changes_head(ShardId(1)))?;
+        keyspace.remove(change_stream_head_key(ShardId(1)))?;
         keyspace.remove(REPLICATION_POSITION)?;
     }
     Ok(())
@@ -74,7 +76,7 @@ pub fn saved_topology(store: &KvStore) -> Option<Topology> {
 
 /// Fails if a server was stopped midway through replacing its data: after it began removing the old
 /// data, but before the new data was in place.
-pub fn refuse_half_replaced(store: &KvStore) -> Result<()> {
+pub fn reject_partial_replacement(store: &KvStore) -> Result<()> {
     let name = Database::FIRST.staged().keyspace_name();
     let Some(known) = store.keyspaces().into_iter().find(|it| it.name == name) else {
         return Ok(());
@@ -83,7 +85,11 @@ pub fn refuse_half_replaced(store: &KvStore) -> Result<()> {
         Some(topology) => topology.settings().get(REPLACEMENT_SETTING).cloned().map(Vec::from),
         None => store.keyspace(&name, known.kind)?.get(REPLACEMENT)?,
     };
-    if !mark.as_deref().and_then(Phase::of_mark).is_some_and(Phase::is_committed) {
+    if !mark
+        .as_deref()
+        .and_then(ReplacementPhase::from_marker)
+        .is_some_and(ReplacementPhase::is_committed)
+    {
         return Ok(());
     }
     let text = format!(
@@ -93,6 +99,6 @@ pub fn refuse_half_replaced(store: &KvStore) -> Result<()> {
     Err(Failure::new(Exit::Refused, text))
 }
 
-pub fn no_keyspace(name: &str) -> Failure {
+pub fn missing_keyspace_error(name: &str) -> Failure {
     Failure::new(Exit::NotFound, format!("Keyspace not found: {name}"))
 }

@@ -5,12 +5,12 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use aryavarth::{Effect, Keyspace, ValueTag, WriteBatch};
 use aryavarth_topology::{Database, ELEMENTS, Slot};
 use aryavarth_types::blocks::{RecordSink, write_collection};
-use aryavarth_types::catalog::{Entry, IfExists};
-use aryavarth_types::elements::{CollectionId, Put, SHORTEST_DIVIDED, Scattered};
-use aryavarth_types::types::{self, Division, ValueType, is_root};
+use aryavarth_types::catalog::{CatalogEntry, IfExists};
+use aryavarth_types::elements::{CollectionId, ElementSink, ElementSplitStatus, MIN_SPLIT_LENGTH};
+use aryavarth_types::types::{self, ScatterOutcome, ValueType, is_root};
 
 use super::Directory;
-use super::catalog::{self, Added};
+use super::catalog::{self, AddEntryOutcome};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::formats::Operation;
@@ -68,7 +68,7 @@ impl Batch {
             };
             let root = write_elements(directory, (&key, &value, tag), &mut batch)?;
             let (value, tag) = root.unwrap_or((value, tag));
-            let (value, expires_at) = types::record(tag, value, expires_at);
+            let (value, expires_at) = types::encode_record(tag, value, expires_at);
             batch.push(&key, Effect::Set { value: &value, tag, expires_at });
         }
         Ok(batch)
@@ -85,18 +85,19 @@ fn write_elements(
     let Directory { store, keyspace, is_named, .. } = directory;
     // Do not split collections in an explicitly named keyspace, because the server does not manage
     // such keyspaces.
-    if *is_named || value.len() < SHORTEST_DIVIDED || tag == ValueTag::PLAIN || is_root(tag) {
+    if *is_named || value.len() < MIN_SPLIT_LENGTH || tag == ValueTag::PLAIN || is_root(tag) {
         return Ok(None);
     }
-    let Some(value_type) = ValueType::of(tag, value) else { return Ok(None) };
+    let Some(value_type) = ValueType::from_record(tag, value) else { return Ok(None) };
     // This fails if an application has its own keyspace with the same name. The value is then
     // stored unsplit.
     let elements = store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered());
     let Ok(elements) = elements else { return Ok(None) };
-    let id = CollectionId::new(Slot::of(key), fastrand::u64(..));
+    let id = CollectionId::new(Slot::for_key(key), fastrand::u64(..));
     let mut sink = DirectorySink { elements, pending: WriteBatch::new() };
-    let mut scatter = |put: &mut Put<'_>| {
-        types::scatter(tag, value, put).unwrap_or(Division::new(Scattered::No, None))
+    let mut scatter = |put: &mut ElementSink<'_>| {
+        types::split_into_elements(tag, value, put)
+            .unwrap_or(ScatterOutcome::new(ElementSplitStatus::No, None))
     };
     let Some(root) = write_collection(id, &mut scatter, &mut sink)? else { return Ok(None) };
     sink.elements.write(&sink.pending)?;
@@ -126,19 +127,19 @@ impl RecordSink for DirectorySink {
 }
 
 /// The result of a batch.
-pub struct Outcome {
+pub struct BatchOutcome {
     /// Number of records in the batch.
     pub records: u64,
     /// Total size of the batch's keys and values, in bytes.
     pub bytes: u64,
     /// On success, the individual records that the server rejected, in batch order. All others were
     /// stored.
-    pub result: Result<Vec<Refused>>,
+    pub result: Result<Vec<RejectedRecord>>,
 }
 
 /// A record that the server rejected.
 #[derive(Debug)]
-pub struct Refused {
+pub struct RejectedRecord {
     /// Zero-based position of the record in its batch.
     pub before: u64,
     /// Whether the record's own key or value caused the rejection, so that other records can still
@@ -158,7 +159,7 @@ pub enum Ingest {
 pub struct DirectoryIngest {
     /// The open store, with its keyspace set to that of the selected database.
     directory: Directory,
-    outcomes: (Sender<Outcome>, Receiver<Outcome>),
+    outcomes: (Sender<BatchOutcome>, Receiver<BatchOutcome>),
 }
 
 impl Ingest {
@@ -167,7 +168,7 @@ impl Ingest {
     }
 
     /// Returns the maximum number of batches that may be in flight.
-    pub fn window(&self) -> usize {
+    pub fn max_in_flight_batches(&self) -> usize {
         match self {
             Ingest::Directory(_) => DIRECTORY_WINDOW,
             Ingest::Server(_) => SERVER_WINDOW,
@@ -202,7 +203,11 @@ impl Ingest {
 
     /// Adds a function library or index definition. No batch may be in flight. Only a running
     /// server validates the entry fully; a server ignores stored entries that it cannot load.
-    pub fn add_entry(&mut self, entry: &Entry, if_exists: IfExists) -> Result<Added> {
+    pub fn add_entry(
+        &mut self,
+        entry: &CatalogEntry,
+        if_exists: IfExists,
+    ) -> Result<AddEntryOutcome> {
         match self {
             Ingest::Directory(ingest) => catalog::add(&ingest.directory.store, entry, if_exists),
             Ingest::Server(server) => server.add_entry(entry, if_exists),
@@ -223,7 +228,7 @@ impl Ingest {
                     let result = result.map(|_| Vec::new()).map_err(Into::into);
                     // The send result can be ignored, because the receiver lives until all outcomes
                     // have arrived.
-                    let _ = outcomes.send(Outcome { records, bytes, result });
+                    let _ = outcomes.send(BatchOutcome { records, bytes, result });
                 };
                 match batch.into_write_batch(directory) {
                     Ok(batch) => directory.keyspace.submit(&batch, done),
@@ -234,7 +239,7 @@ impl Ingest {
     }
 
     /// Returns the outcome of a finished batch, if one is available without blocking.
-    pub fn poll(&mut self) -> Option<Outcome> {
+    pub fn poll(&mut self) -> Option<BatchOutcome> {
         match self {
             Ingest::Directory(directory) => directory.outcomes.1.try_recv().ok(),
             Ingest::Server(_) | Ingest::Cluster(_) => None,
@@ -242,7 +247,7 @@ impl Ingest {
     }
 
     /// Waits for the next result. At least one batch must be in flight.
-    pub fn wait(&mut self) -> Outcome {
+    pub fn wait(&mut self) -> BatchOutcome {
         match self {
             Ingest::Directory(directory) => {
                 directory.outcomes.1.recv().expect("a sender is held right here")
@@ -268,7 +273,7 @@ mod tests {
     use aryavarth_types::types::Collection;
 
     use super::*;
-    use crate::store::{Detail, LargeCollections, Record, refuse};
+    use crate::store::{LargeCollections, Record, RecordDetail, fail_on_unreadable};
 
     #[test]
     fn a_divided_collection_is_read_as_a_whole() {
@@ -291,8 +296,10 @@ mod tests {
             version: None,
             expires_at: None,
         };
-        let all = LargeCollections::of(&store).unwrap();
-        let whole = all.resolve(record(&root, root_tag), Detail::Everything, &mut refuse).unwrap();
+        let all = LargeCollections::open(&store).unwrap();
+        let whole = all
+            .resolve(record(&root, root_tag), RecordDetail::Everything, &mut fail_on_unreadable)
+            .unwrap();
         assert!(whole == Some(record(&value, tag)));
         let small =
             write_elements(&directory, (b"key", b"\0\x01\0\0\0\0\0\0\0\0\x01a", tag), &mut batch)

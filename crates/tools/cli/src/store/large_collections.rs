@@ -12,14 +12,14 @@ use std::io::{self, ErrorKind};
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth::{Error, KvStore};
 use aryavarth_topology::ELEMENTS;
-use aryavarth_types::dump::{Reader, elements_of};
+use aryavarth_types::dump::{DumpReader, open_elements_keyspace};
 use aryavarth_types::elements::CollectionId;
 use aryavarth_types::types::ValueType;
 
-use super::{Detail, Record};
+use super::{Record, RecordDetail};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
-use crate::spelling::named;
+use crate::json_encoding::format_key_for_message;
 
 pub struct LargeCollections {
     /// The store that holds the elements, or `None` if no server has used it.
@@ -31,17 +31,17 @@ pub struct LargeCollections {
 pub type OnUnreadable<'u> = dyn FnMut(Error) -> Result<()> + 'u;
 
 /// Fails at the first element that cannot be read.
-pub fn refuse(error: Error) -> Result<()> {
+pub fn fail_on_unreadable(error: Error) -> Result<()> {
     Err(error.into())
 }
 
 impl LargeCollections {
-    pub fn of(store: &KvStore) -> Result<LargeCollections> {
-        Ok(LargeCollections { store: elements_of(store)?.map(|_| store.clone()) })
+    pub fn open(store: &KvStore) -> Result<LargeCollections> {
+        Ok(LargeCollections { store: open_elements_keyspace(store)?.map(|_| store.clone()) })
     }
 
     /// Returns whether `keyspace` is the internal keyspace that holds collection elements.
-    pub fn are_in(&self, keyspace: &str) -> bool {
+    pub fn is_elements_keyspace(&self, keyspace: &str) -> bool {
         self.store.is_some() && keyspace == ELEMENTS.name
     }
 
@@ -51,36 +51,37 @@ impl LargeCollections {
     pub fn resolve(
         &self,
         record: Record,
-        detail: Detail,
+        detail: RecordDetail,
         on_unreadable: &mut OnUnreadable<'_>,
     ) -> Result<Option<Record>> {
         let (Some(store), Some(_), Some(value_type)) = (
             &self.store,
-            CollectionId::of_record(record.tag, &record.value),
-            ValueType::of(record.tag, &record.value),
+            CollectionId::from_record(record.tag, &record.value),
+            ValueType::from_record(record.tag, &record.value),
         ) else {
             return Ok(Some(record));
         };
         let tag = value_type.tag();
         if !detail.has_values() {
-            return Ok(Some(Record { value: value_type.prefix(), tag, ..record }));
+            return Ok(Some(Record { value: value_type.identifying_prefix(), tag, ..record }));
         }
-        let reader = Reader::new(store)?.salvaging();
+        let reader = DumpReader::new(store)?.skipping_unreadable();
         let packed = reader.pack(record.tag, &record.value, MAX_VALUE_LENGTH);
         let unreadable = reader.take_unreadable().into_iter().try_for_each(on_unreadable);
         let packed = unreadable.and(packed.map_err(dump_failure));
-        let packed = packed.map_err(|failure| failure.prefixed(&named(&record.key)))?;
+        let packed =
+            packed.map_err(|failure| failure.prefixed(&format_key_for_message(&record.key)))?;
         Ok(packed.map(|value| Record { value, tag, ..record }))
     }
 }
 
-/// Converts an error from a [`Reader`] to a CLI failure.
+/// Converts an error from a [`DumpReader`] to a CLI failure.
 pub fn dump_failure(error: io::Error) -> Failure {
     match error.downcast::<Error>() {
         Ok(error) => error.into(),
         Err(error) if error.kind() == ErrorKind::FileTooLarge => {
             let advice = "`export FILE.rdb` and `backup` write values of any length";
-            Failure::new(Exit::Input, error.to_string()).hinted(Exit::Input, advice)
+            Failure::new(Exit::Input, error.to_string()).with_hint_for(Exit::Input, advice)
         }
         Err(error) => Failure::new(Exit::Corrupt, error.to_string()),
     }
@@ -96,7 +97,7 @@ mod tests {
     fn an_application_may_have_a_keyspace_of_this_name() {
         let store = KvStore::in_memory().unwrap();
         store.keyspace(ELEMENTS.name, Keyspace::ordered()).unwrap();
-        let all = LargeCollections::of(&store).unwrap();
-        assert!(!all.are_in(ELEMENTS.name));
+        let all = LargeCollections::open(&store).unwrap();
+        assert!(!all.is_elements_keyspace(ELEMENTS.name));
     }
 }

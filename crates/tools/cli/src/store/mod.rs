@@ -17,14 +17,15 @@ use aryavarth::{
 use aryavarth_topology::reserved::{FUNCTIONS, is_reserved};
 use aryavarth_types::types;
 
-pub use catalog::{Added, catalog_entries, check_index};
+pub use catalog::{AddEntryOutcome, catalog_entries, check_index};
 pub use directory::{
-    Directory, interrupt_changes, no_keyspace, refuse_half_replaced, saved_topology,
+    Directory, invalidate_change_stream, missing_keyspace_error, reject_partial_replacement,
+    saved_topology,
 };
-pub use ingest::{Batch, Ingest, Outcome, Refused};
-use large_collections::refuse;
+pub use ingest::{Batch, BatchOutcome, Ingest, RejectedRecord};
+use large_collections::fail_on_unreadable;
 pub use large_collections::{LargeCollections, dump_failure};
-pub use span::{Direction, Span};
+pub use span::{Direction, KeyRange};
 
 use crate::failure::Result;
 use crate::remote::RemoteStore;
@@ -62,26 +63,26 @@ impl From<Entry> for Record {
 /// Selects which parts of a record to read in addition to its key. A local store may return more
 /// than was requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Detail {
+pub enum RecordDetail {
     Key,
     Expiry,
     Value,
     Everything,
 }
 
-impl Detail {
+impl RecordDetail {
     pub fn has_values(self) -> bool {
-        matches!(self, Detail::Value | Detail::Everything)
+        matches!(self, RecordDetail::Value | RecordDetail::Everything)
     }
 
     pub fn has_expiry(self) -> bool {
-        matches!(self, Detail::Expiry | Detail::Everything)
+        matches!(self, RecordDetail::Expiry | RecordDetail::Everything)
     }
 }
 
 /// Whether an iteration continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Flow {
+pub enum IterationControl {
     Continue,
     Stop,
 }
@@ -91,9 +92,9 @@ pub enum Flow {
 pub struct Query<'a> {
     /// Only keys that begin with this prefix are listed.
     pub prefix: &'a [u8],
-    pub span: Span<'a>,
+    pub span: KeyRange<'a>,
     /// Which parts of each record to read.
-    pub detail: Detail,
+    pub detail: RecordDetail,
 }
 
 /// The precondition under which `set` writes a key.
@@ -106,7 +107,7 @@ pub enum Condition {
 
 /// The precondition and time to live for a `set` operation.
 #[derive(Clone, Copy, Debug)]
-pub struct Terms {
+pub struct SetParams {
     pub condition: Condition,
     /// The time to live. `None` if the key does not expire.
     pub ttl: Option<Duration>,
@@ -128,17 +129,17 @@ pub enum Store {
 }
 
 impl Store {
-    pub fn entry(&mut self, key: &[u8], detail: Detail) -> Result<Option<Record>> {
+    pub fn entry(&mut self, key: &[u8], detail: RecordDetail) -> Result<Option<Record>> {
         match self {
             Store::Directory(directory) => {
                 let Some(entry) = directory.keyspace.get_entry(key)? else { return Ok(None) };
-                directory.large_collections.resolve(entry.into(), detail, &mut refuse)
+                directory.large_collections.resolve(entry.into(), detail, &mut fail_on_unreadable)
             }
             Store::Server(server) => server.entry(key, detail),
         }
     }
 
-    pub fn set(&mut self, key: &[u8], value: &[u8], terms: Terms) -> Result<SetResult> {
+    pub fn set(&mut self, key: &[u8], value: &[u8], terms: SetParams) -> Result<SetResult> {
         match self {
             Store::Directory(directory) => {
                 let outcome = directory.keyspace.set_with(key, value, terms.options())?;
@@ -160,17 +161,17 @@ impl Store {
     }
 
     /// Counts the keys in `span`, or those that begin with `prefix`.
-    pub fn count(&mut self, prefix: Option<&[u8]>, span: Span<'_>) -> Result<u64> {
+    pub fn count(&mut self, prefix: Option<&[u8]>, span: KeyRange<'_>) -> Result<u64> {
         match (self, prefix) {
             (Store::Server(server), prefix) => {
-                span.refuse_for_server()?;
+                span.check_supported_by_server()?;
                 server.count(prefix)
             }
-            (Store::Directory(directory), None) if !span.is_whole() => {
+            (Store::Directory(directory), None) if !span.is_full_scan() => {
                 directory.store.sweep_expired()?;
                 Ok(directory.keyspace.count(span.bounds())?)
             }
-            (Store::Directory(directory), None) if !is_of_cluster(&directory.store) => {
+            (Store::Directory(directory), None) if !belongs_to_cluster(&directory.store) => {
                 directory.store.sweep_expired()?;
                 let functions = directory.keyspace.contains(FUNCTIONS)?;
                 Ok(directory.keyspace.len() - u64::from(functions))
@@ -190,7 +191,7 @@ impl Store {
     pub fn list(
         &mut self,
         query: &Query<'_>,
-        each: &mut dyn FnMut(Record) -> Result<Flow>,
+        each: &mut dyn FnMut(Record) -> Result<IterationControl>,
     ) -> Result<u64> {
         match self {
             Store::Directory(directory) => {
@@ -200,9 +201,10 @@ impl Store {
                         continue;
                     }
                     let all = &directory.large_collections;
-                    let record = all.resolve(entry.into(), query.detail, &mut refuse)?;
+                    let record =
+                        all.resolve(entry.into(), query.detail, &mut fail_on_unreadable)?;
                     if let Some(record) = record
-                        && each(record)? == Flow::Stop
+                        && each(record)? == IterationControl::Stop
                     {
                         break;
                     }
@@ -210,7 +212,7 @@ impl Store {
                 Ok(0)
             }
             Store::Server(server) => {
-                query.span.refuse_for_server()?;
+                query.span.check_supported_by_server()?;
                 server.list(query, each)
             }
         }
@@ -226,11 +228,11 @@ impl Store {
 
 /// Returns whether the store belongs to a cluster node, in which case direct writes would bypass
 /// replication.
-pub fn is_of_cluster(store: &KvStore) -> bool {
+pub fn belongs_to_cluster(store: &KvStore) -> bool {
     !store.replicated_shards().is_empty()
 }
 
-impl Terms {
+impl SetParams {
     fn options(self) -> SetOptions<'static> {
         let options = match self.condition {
             Condition::Always => SetOptions::new(),

@@ -9,7 +9,7 @@ use crate::failure::{Failure, Result};
 
 /// A range of keys and the direction in which to iterate over it.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Span<'a> {
+pub struct KeyRange<'a> {
     /// Inclusive lower bound of the range.
     pub from: Option<&'a [u8]>,
     /// Exclusive upper bound of the range.
@@ -24,9 +24,9 @@ pub enum Direction {
     Backward,
 }
 
-impl Span<'_> {
+impl KeyRange<'_> {
     /// Returns whether the range covers all keys and requires no particular order.
-    pub fn is_whole(&self) -> bool {
+    pub fn is_full_scan(&self) -> bool {
         self.is_unbounded() && self.direction == Direction::Forward
     }
 
@@ -46,7 +46,7 @@ impl Span<'_> {
         keyspace: &Keyspace,
         prefix: &[u8],
     ) -> Box<dyn Iterator<Item = aryavarth::Result<Entry>>> {
-        if self.is_whole() {
+        if self.is_full_scan() {
             return Box::new(keyspace.iter_prefix(prefix));
         }
         let range = match self.is_unbounded() {
@@ -61,8 +61,8 @@ impl Span<'_> {
 
     /// Fails with [`Exit::Usage`] if the range requires an ordered keyspace, which a server does
     /// not provide.
-    pub fn refuse_for_server(&self) -> Result<()> {
-        if self.is_whole() {
+    pub fn check_supported_by_server(&self) -> Result<()> {
+        if self.is_full_scan() {
             return Ok(());
         }
         let text = "a server keeps its keys in no order: --from, --to and --reverse need an ordered keyspace \

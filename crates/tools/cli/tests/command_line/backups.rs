@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use predicates::prelude::PredicateBooleanExt as _;
 use predicates::str::contains;
 
-use crate::Place;
-use crate::ways_out::{at, run, serve_with, shown};
+use crate::TestDir;
+use crate::ways_out::{reply_to_string, run, run_cli_at, serve_with};
 
 /// Returns `path` and all of its descendants.
 fn tree(path: &Path) -> Vec<PathBuf> {
@@ -19,9 +19,9 @@ fn tree(path: &Path) -> Vec<PathBuf> {
 
 #[test]
 fn a_backup_is_private_and_replaces_nothing() {
-    aryavarth_testkit::program("aryavarth-server");
-    let place = Place::new();
-    let to = Place::new();
+    aryavarth_testkit::binary_path("aryavarth-server");
+    let place = TestDir::new();
+    let to = TestDir::new();
     place.text(&["set", "k", "v"]);
     let url = format!("file://{}", place.path("my%20copy").display());
     place.run(&["backup", &url]).success().stdout(contains("backed up 1 key"));
@@ -39,9 +39,9 @@ fn a_backup_is_private_and_replaces_nothing() {
 
 #[test]
 fn an_empty_store_has_a_backup() {
-    aryavarth_testkit::program("aryavarth-server");
-    let place = Place::new();
-    let to = Place::new();
+    aryavarth_testkit::binary_path("aryavarth-server");
+    let place = TestDir::new();
+    let to = TestDir::new();
     place.text(&["set", "k", "v"]);
     place.text(&["rm", "k"]);
     place.text(&["backup", to.path("copy").to_str().unwrap()]);
@@ -50,7 +50,7 @@ fn an_empty_store_has_a_backup() {
 
 #[test]
 fn keyspaces_of_an_application_need_hard_links() {
-    let place = Place::new();
+    let place = TestDir::new();
     place.text(&["keyspaces", "create", "people"]);
     place.text(&["--keyspace", "people", "set", "a", "1"]);
     let refused = place.run(&["backup", "copy"]).code(9);
@@ -60,16 +60,16 @@ fn keyspaces_of_an_application_need_hard_links() {
 
 #[test]
 fn a_server_keeps_its_data_unless_all_of_a_backup_arrives() {
-    let place = Place::new();
+    let place = TestDir::new();
     let (_server, mut client, port) = serve_with(&place, &[]);
     // Write enough data for several backup pieces, so that the server has already received some
     // when the corruption is detected.
     (0..20).for_each(|key| _ = client.call(&[b"SET", &[key], &vec![key; 1 << 20]]));
-    at(port, &place, &["backup", "copy"]).success();
+    run_cli_at(port, &place, &["backup", "copy"]).success();
     run(&mut client, "FLUSHALL");
     run(&mut client, "SELECT 5");
     run(&mut client, "SET old 1");
-    at(port, &place, &["restore", "copy"]).code(10).stderr(contains("--replace"));
+    run_cli_at(port, &place, &["restore", "copy"]).code(10).stderr(contains("--replace"));
     let files = tree(&place.path("copy")).into_iter().filter(|path| path.is_file());
     for file in files {
         let whole = fs::read(&file).unwrap();
@@ -77,51 +77,55 @@ fn a_server_keeps_its_data_unless_all_of_a_backup_arrives() {
         crate::aryavarth().arg("--dir").arg(place.path("copy")).arg("verify").assert().code(3);
         // Corrupting the seal does not affect a restore, which reads only its name.
         if !file.to_str().unwrap().contains("/seal") {
-            at(port, &place, &["restore", "copy", "--replace"]).code(3).stderr(contains("corrupt"));
+            run_cli_at(port, &place, &["restore", "copy", "--replace"])
+                .code(3)
+                .stderr(contains("corrupt"));
         }
         fs::remove_file(&file).unwrap();
-        at(port, &place, &["restore", "copy", "--replace"]).code(3).stderr(contains("incomplete"));
+        run_cli_at(port, &place, &["restore", "copy", "--replace"])
+            .code(3)
+            .stderr(contains("incomplete"));
         fs::write(&file, whole).unwrap();
-        assert_eq!(shown(&run(&mut client, "GET old")), "1");
+        assert_eq!(reply_to_string(&run(&mut client, "GET old")), "1");
     }
-    at(port, &place, &["count"]).stdout("0\n");
-    at(port, &place, &["restore", "copy", "--replace"]).success();
-    assert_eq!(shown(&run(&mut client, "DBSIZE")), ":0");
-    at(port, &place, &["count"]).stdout("20\n");
+    run_cli_at(port, &place, &["count"]).stdout("0\n");
+    run_cli_at(port, &place, &["restore", "copy", "--replace"]).success();
+    assert_eq!(reply_to_string(&run(&mut client, "DBSIZE")), ":0");
+    run_cli_at(port, &place, &["count"]).stdout("20\n");
 
     run(&mut client, "FLUSHALL");
     let library = b"#!lua name=l\nredis.register_function('f', function() return 1 end)";
     client.call(&[b"FUNCTION", b"LOAD", library]);
-    at(port, &place, &["restore", "copy"]).code(10).stderr(contains("has functions"));
+    run_cli_at(port, &place, &["restore", "copy"]).code(10).stderr(contains("has functions"));
 }
 
 #[test]
 fn limits_of_clients_do_not_apply_to_a_restore() {
-    let place = Place::new();
-    let to = Place::new();
+    let place = TestDir::new();
+    let to = TestDir::new();
     let (_server, mut client, port) = serve_with(&place, &[]);
     let value: Vec<u8> = std::iter::repeat_with(|| fastrand::u8(..)).take(3 << 20).collect();
     client.call(&[b"SET", b"long", &value]);
-    at(port, &place, &["backup", to.path("copy").to_str().unwrap()]).success();
+    run_cli_at(port, &place, &["backup", to.path("copy").to_str().unwrap()]).success();
     let (_server, mut client, port) = serve_with(&to, &[]);
     let limits = "CONFIG SET proto-max-bulk-len 1mb client-query-buffer-limit 1mb";
-    assert_eq!(shown(&run(&mut client, limits)), "+OK");
-    at(port, &to, &["restore", "copy"]).success();
+    assert_eq!(reply_to_string(&run(&mut client, limits)), "+OK");
+    run_cli_at(port, &to, &["restore", "copy"]).success();
     assert!(run(&mut client, "GET long") == aryavarth_testkit::Reply::Bulk(value));
 }
 
 #[test]
 fn a_backup_and_a_restore_touch_only_what_was_named() {
-    let place = Place::new();
-    let to = Place::new();
+    let place = TestDir::new();
+    let to = TestDir::new();
     let (_server, mut client, port) = serve_with(&place, &[]);
     let library = b"#!lua name=l\nredis.register_function('f', function() return 1 end)";
     client.call(&[b"FUNCTION", b"LOAD", library]);
     run(&mut client, "MSET user:1 ann other 2");
     for mistyped in ["s3//bucket/a", "s3:bucket", "gs;//bucket", " s3://bucket"] {
-        at(port, &to, &["backup", mistyped]).code(2).stderr(contains("URL"));
+        run_cli_at(port, &to, &["backup", mistyped]).code(2).stderr(contains("URL"));
     }
-    at(port, &to, &["backup", "copy"]).success();
+    run_cli_at(port, &to, &["backup", "copy"]).success();
     let url = format!("redis://127.0.0.1:{port}/3");
     let copy = to.path("copy");
     let old = format!("127.0.0.1:{port}");
@@ -135,10 +139,10 @@ fn a_backup_and_a_restore_touch_only_what_was_named() {
 }
 
 #[test]
-fn a_backup_is_of_one_moment_although_writes_outrun_its_snapshot() {
+fn a_backup_is_consistent_even_if_writes_exceed_the_snapshot_limit() {
     const KEYS: u64 = 200;
-    let place = Place::new();
-    let to = Place::new();
+    let place = TestDir::new();
+    let to = TestDir::new();
     let (_server, mut client, port) = serve_with(&place, &["--snapshot-memory", "1"]);
     let padding = "x".repeat(100_000);
     run(&mut client, "SELECT 2");
@@ -154,7 +158,7 @@ fn a_backup_is_of_one_moment_although_writes_outrun_its_snapshot() {
             let values = (1..).take_while(|_| !is_done.load(Ordering::Relaxed));
             values.for_each(|value| _ = run(&mut client, &format!("MSET{}", counters(value))));
         });
-        let ended = at(port, &to, &["backup", "copy"]);
+        let ended = run_cli_at(port, &to, &["backup", "copy"]);
         is_done.store(true, Ordering::Relaxed);
         ended
     });
@@ -163,22 +167,24 @@ fn a_backup_is_of_one_moment_although_writes_outrun_its_snapshot() {
     assert!(!to.text(&["backups", "copy"]).contains("incomplete"));
     assert_eq!(to.json(&["restore", "copy"])["keys"], KEYS + 51);
     let (_server, mut client, _) = serve_with(&to, &[]);
-    let first = shown(&run(&mut client, "GET n0"));
-    (1..50).for_each(|it| assert_eq!(shown(&run(&mut client, &format!("GET n{it}"))), first));
-    assert_eq!(shown(&run(&mut client, "LLEN list")), ":30");
+    let first = reply_to_string(&run(&mut client, "GET n0"));
+    (1..50).for_each(|it| {
+        assert_eq!(reply_to_string(&run(&mut client, &format!("GET n{it}"))), first)
+    });
+    assert_eq!(reply_to_string(&run(&mut client, "LLEN list")), ":30");
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_collection_may_be_longer_than_any_value() {
-    let place = Place::new();
-    let to = Place::new();
+    let place = TestDir::new();
+    let to = TestDir::new();
     let (_server, mut client, port) = serve_with(&place, &[]);
     let item = |number: u32| number.to_be_bytes().repeat(1 << 18);
     (0..530).for_each(|number| _ = client.call(&[b"RPUSH", b"list", &item(number)]));
-    at(port, &to, &["backup", "copy"]).success();
+    run_cli_at(port, &to, &["backup", "copy"]).success();
     run(&mut client, "LPOP list");
-    at(port, &to, &["restore", "copy", "--replace"]).success();
-    assert_eq!(shown(&run(&mut client, "LLEN list")), ":530");
+    run_cli_at(port, &to, &["restore", "copy", "--replace"]).success();
+    assert_eq!(reply_to_string(&run(&mut client, "LLEN list")), ":530");
     assert!(run(&mut client, "LINDEX list 529") == aryavarth_testkit::Reply::Bulk(item(529)));
 }

@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use crate::Place;
+use crate::TestDir;
 
 const ROUNDS: u64 = 12;
 const BATCH: usize = 20;
@@ -17,7 +17,7 @@ fn line(number: usize) -> String {
     format!("key {number}\tvalue of {number} {}\n", "x".repeat(number % 100))
 }
 
-fn import(place: &Place, file: &str) -> Child {
+fn import(place: &TestDir, file: &str) -> Child {
     Command::new(crate::program())
         .arg("--dir")
         .arg(place.store())
@@ -45,7 +45,7 @@ fn kill(mut child: Child, delay: Duration, wait_for_first: bool) -> usize {
 
 #[test]
 fn what_was_acknowledged_survives_kill_9() {
-    let place = Place::new();
+    let place = TestDir::new();
     let whole: Vec<String> = (0..400_000).map(line).collect();
     let seed = RandomState::new().hash_one(0);
     let mut stored = 0;

@@ -8,11 +8,11 @@ use predicates::prelude::PredicateBooleanExt as _;
 use predicates::str::contains;
 use serde_json::json;
 
-use crate::{Place, error};
+use crate::{TestDir, error};
 
 #[test]
 fn the_help_has_the_exit_codes() {
-    let place = Place::new();
+    let place = TestDir::new();
     place.run(&["--help"]).success().stdout(contains("Exit codes")).stdout(contains("not_found"));
     place.run(&["--version"]).success().stdout(contains("aryavarth 0."));
     place.run(&["set", "--help"]).success().stdout(contains("--if-absent"));
@@ -20,7 +20,7 @@ fn the_help_has_the_exit_codes() {
 
 #[test]
 fn a_wrong_command_line_is_code_2() {
-    let place = Place::new();
+    let place = TestDir::new();
     let wrong: [&[&str]; 8] = [
         &[],
         &["frobnicate"],
@@ -42,8 +42,8 @@ fn a_wrong_command_line_is_code_2() {
 
 #[test]
 fn errors_of_the_server_have_the_same_form() {
-    aryavarth_testkit::program("aryavarth-server");
-    let place = Place::new();
+    aryavarth_testkit::binary_path("aryavarth-server");
+    let place = TestDir::new();
     let serve = ["serve", "--maxclients", "0"];
     place.run(&serve).code(2).stdout("").stderr(contains("aryavarth: --maxclients: maxclients: "));
     let outcome = place.run(&[&["--json"], &serve[..]].concat()).code(2);
@@ -69,8 +69,8 @@ fn a_missing_server_is_reported_with_how_to_get_it() {
 }
 
 #[test]
-fn without_a_store_nothing_is_made() {
-    let place = Place::new();
+fn commands_on_a_missing_store_create_no_files() {
+    let place = TestDir::new();
     let reading: [&[&str]; 12] = [
         &["get", "k"],
         &["rm", "k"],
@@ -105,7 +105,7 @@ fn without_a_store_nothing_is_made() {
 
 #[test]
 fn errors_are_printed_for_people_or_as_json() {
-    let place = Place::new();
+    let place = TestDir::new();
     let outcome = place.run(&["rm", "k"]);
     let dir = place.store().display().to_string();
     outcome.stderr(format!(
@@ -128,9 +128,9 @@ fn errors_are_printed_for_people_or_as_json() {
 }
 
 #[test]
-fn a_backup_is_no_place_for_a_store() {
-    aryavarth_testkit::program("aryavarth-server");
-    let place = Place::new();
+fn a_backup_directory_cannot_be_used_as_a_store() {
+    aryavarth_testkit::binary_path("aryavarth-server");
+    let place = TestDir::new();
     place.write("store/history-1/shard-1/seal/1_1", "");
     let restore = format!("`aryavarth --dir NEW restore {}`", place.store().display());
     let serve = ["serve", "--port", "1"];
@@ -150,7 +150,7 @@ fn a_backup_is_no_place_for_a_store() {
 struct Holder(Child);
 
 impl Holder {
-    fn of(place: &Place) -> Holder {
+    fn of(place: &TestDir) -> Holder {
         let mut child = Command::new(crate::program())
             .arg("--dir")
             .arg(place.store())
@@ -177,7 +177,7 @@ impl Drop for Holder {
 
 #[test]
 fn a_store_in_use_names_the_process() {
-    let place = Place::new();
+    let place = TestDir::new();
     let holder = Holder::of(&place);
     let pid = format!("process {}", holder.0.id());
     let import = ["import", "/dev/null", "--format", "tsv"];
@@ -195,7 +195,7 @@ fn a_store_in_use_names_the_process() {
 }
 
 /// Changes one byte of the first record that holds `bytes`.
-fn corrupt(place: &Place, bytes: &[u8]) {
+fn corrupt(place: &TestDir, bytes: &[u8]) {
     for entry in place.store().join("segments").read_dir().unwrap() {
         let path = entry.unwrap().path();
         let mut file = fs::read(&path).unwrap();
@@ -224,8 +224,8 @@ enum Checkpoint {
 }
 
 #[test]
-fn what_a_salvaged_store_gives_may_be_older_and_is_called_so() {
-    let place = Place::new();
+fn a_salvaged_export_warns_that_values_may_be_stale() {
+    let place = TestDir::new();
     place.text(&["set", "k", "old"]);
     place.text(&["set", "k", "the-new-value"]);
     corrupt(&place, b"the-new-value");
@@ -234,7 +234,7 @@ fn what_a_salvaged_store_gives_may_be_older_and_is_called_so() {
 }
 
 fn corruption_is_reported_and_the_rest_saved(padding: usize, checkpoint: Checkpoint) {
-    let place = Place::new();
+    let place = TestDir::new();
     let padding = "x".repeat(padding);
     let line = |n: usize| format!("key{n}\tvalue-of-{n}-end{padding}\n");
     place.write("a.tsv", (0..100).map(line).collect::<String>());

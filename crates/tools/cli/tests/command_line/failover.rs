@@ -3,7 +3,7 @@
 use assert_cmd::assert::Assert;
 use predicates::str::contains;
 
-use crate::fake::{Fake, Fault};
+use crate::fake::{FakeServer, Fault};
 
 const NO_LEADER: &str = "CLUSTERDOWN No leader of the key's shard is known here";
 const EXPORT: &str = "export - --format tsv";
@@ -14,16 +14,16 @@ fn keys() -> impl Iterator<Item = String> {
 
 /// Starts two fake nodes with the same keys: a leader and its successor. Each reports itself as the
 /// leader.
-fn cluster() -> [Fake; 2] {
-    let nodes = [Fake::start(), Fake::start()];
+fn cluster() -> [FakeServer; 2] {
+    let nodes = [FakeServer::start(), FakeServer::start()];
     for (node, other) in nodes.iter().zip(nodes.iter().rev()) {
-        node.lead(other);
+        node.report_as_leader(other);
         keys().for_each(|key| node.put(key.as_bytes(), b"v", None));
     }
     nodes
 }
 
-fn run(node: &Fake, line: &str) -> Assert {
+fn run(node: &FakeServer, line: &str) -> Assert {
     crate::aryavarth().args(["--addr", &node.address()]).args(line.split(' ')).assert()
 }
 
@@ -41,17 +41,17 @@ fn an_export_has_each_key_once_wherever_the_leader_fails() {
         ("GET", 13, Fault::HangsUp),
     ] {
         let [old, _] = cluster();
-        old.fail(command, after, fault);
+        old.inject_fault(command, after, fault);
         run(&old, EXPORT).success().stdout(exported());
     }
 }
 
 #[test]
 fn an_export_of_a_replicated_server_continues_at_the_same_address() {
-    let node = Fake::start();
-    node.describe("aryavarth_version:0.1.0\r\naryavarth_mode:replicated\r\n");
+    let node = FakeServer::start();
+    node.set_extra_info("aryavarth_version:0.1.0\r\naryavarth_mode:replicated\r\n");
     keys().for_each(|key| node.put(key.as_bytes(), b"v", None));
-    node.fail("GET", 13, Fault::RefusesOnce("TRYAGAIN Leadership changed"));
+    node.inject_fault("GET", 13, Fault::RefusesOnce("TRYAGAIN Leadership changed"));
     run(&node, EXPORT).success().stdout(exported());
 }
 
@@ -60,7 +60,7 @@ fn keys_are_listed_and_counted_once() {
     let listed: String = keys().map(|key| key + "\n").collect();
     for (line, expected) in [("list", listed), ("count --prefix 1", "10\n".to_owned())] {
         let [old, _] = cluster();
-        old.fail("SCAN", 1, Fault::HangsUp);
+        old.inject_fault("SCAN", 1, Fault::HangsUp);
         run(&old, line).success().stdout(expected);
     }
 }
@@ -69,7 +69,7 @@ fn keys_are_listed_and_counted_once() {
 fn commands_for_keys_wait_for_an_election() {
     let [node, _] = cluster();
     for command in ["SET", "GET", "DEL"] {
-        node.fail(command, 0, Fault::RefusesOnce(NO_LEADER));
+        node.inject_fault(command, 0, Fault::RefusesOnce(NO_LEADER));
     }
     run(&node, "set key new").success();
     run(&node, "get key").success().stdout("new\n");
@@ -80,7 +80,7 @@ fn commands_for_keys_wait_for_an_election() {
 #[test]
 fn the_wait_for_a_leader_ends() {
     let nodes = cluster();
-    nodes.iter().for_each(|node| node.fail("GET", 0, Fault::Refuses(NO_LEADER)));
+    nodes.iter().for_each(|node| node.inject_fault("GET", 0, Fault::Refuses(NO_LEADER)));
     for line in [EXPORT, "get 10"] {
         // On a slow machine the command may time out instead, so check only for the node address,
         // which both errors include.

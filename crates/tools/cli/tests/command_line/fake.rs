@@ -75,16 +75,16 @@ impl State {
 
 /// A handle to the fake server. Its threads run until the test process exits.
 #[derive(Clone)]
-pub struct Fake {
+pub struct FakeServer {
     port: u16,
     state: Arc<Mutex<State>>,
 }
 
-impl Fake {
-    pub fn start() -> Fake {
+impl FakeServer {
+    pub fn start() -> FakeServer {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
-        let fake = Fake { port, state: Arc::default() };
+        let fake = FakeServer { port, state: Arc::default() };
         let server = fake.clone();
         thread::spawn(move || {
             for stream in listener.incoming() {
@@ -103,7 +103,7 @@ impl Fake {
         format!("redis://{}", self.address())
     }
 
-    pub fn require(&self, password: &'static str) {
+    pub fn require_password(&self, password: &'static str) {
         self.state.lock().password = Some(password);
     }
 
@@ -112,22 +112,22 @@ impl Fake {
     }
 
     /// Adds lines to the reply to `INFO`.
-    pub fn describe(&self, info: &'static str) {
+    pub fn set_extra_info(&self, info: &'static str) {
         self.state.lock().info = info;
     }
 
     /// Makes this server report itself as the leader of a single-shard cluster.
-    pub fn lead(&self, replica: &Fake) {
+    pub fn report_as_leader(&self, replica: &FakeServer) {
         let nodes = [self, replica].map(|it| format!("*2\r\n$9\r\n127.0.0.1\r\n:{}\r\n", it.port));
         self.state.lock().slots = format!("*1\r\n*4\r\n:0\r\n:16383\r\n{}", nodes.concat());
     }
 
     /// Injects `fault` into every call of `command` after the first `after` calls.
-    pub fn fail(&self, command: &'static str, after: usize, fault: Fault) {
+    pub fn inject_fault(&self, command: &'static str, after: usize, fault: Fault) {
         self.state.lock().faults.push((command, after, fault));
     }
 
-    pub fn repair(&self) {
+    pub fn clear_faults(&self) {
         self.state.lock().faults.clear();
     }
 
@@ -141,7 +141,7 @@ impl Fake {
         self.state.lock().keys.insert(key.to_vec(), (value, expires_at));
     }
 
-    pub fn put_other(&self, key: &[u8], kind: &'static str) {
+    pub fn put_non_string(&self, key: &[u8], kind: &'static str) {
         self.state.lock().keys.insert(key.to_vec(), (Value::Other(kind, None), None));
     }
 
@@ -152,7 +152,7 @@ impl Fake {
     }
 
     /// Returns the `RESTORE` payload that was stored under `key`.
-    pub fn restored(&self, key: &[u8]) -> Option<Vec<u8>> {
+    pub fn restored_payload(&self, key: &[u8]) -> Option<Vec<u8>> {
         match &self.state.lock().keys.get(key)?.0 {
             Value::Other(_, payload) => payload.clone(),
             Value::String(_) => None,
@@ -172,7 +172,7 @@ impl Fake {
     }
 
     /// Returns the names of all commands received so far.
-    pub fn asked(&self) -> Vec<String> {
+    pub fn received_commands(&self) -> Vec<String> {
         self.state.lock().asked.clone()
     }
 

@@ -9,20 +9,20 @@ use parking_lot::Mutex;
 use predicates::prelude::PredicateBooleanExt as _;
 use predicates::str::contains;
 
-use crate::Place;
+use crate::TestDir;
 
 /// Number of keys in the source before the import starts.
 const KEYS: usize = 20_000;
 
 struct Source {
-    place: Place,
+    place: TestDir,
     server: TestServer,
     address: String,
 }
 
 impl Source {
     fn start() -> Source {
-        let place = Place::new();
+        let place = TestDir::new();
         let lines: String = (0..KEYS).map(|number| format!("key:{number}\told\n")).collect();
         place.write("keys.tsv", lines);
         place.text(&["--durability", "os", "import", "keys.tsv"]);
@@ -101,7 +101,7 @@ impl Writer {
     }
 }
 
-fn exported(place: &Place) -> Vec<String> {
+fn exported(place: &TestDir) -> Vec<String> {
     let text = place.text(&["export", "-"]);
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
     lines.sort();
@@ -114,7 +114,7 @@ fn writes_during_a_copy_are_copied() {
     let mut connection = source.server.client();
     let code = b"#!lua name=one\nredis.register_function('one', function() return 1 end)";
     connection.call(&[b"FUNCTION", b"LOAD", code]);
-    let target = Place::new();
+    let target = TestDir::new();
     let url = format!("redis://{}", source.with_writes(2));
     let said = target.text(&["--durability", "os", "import", "--from", &url]);
     assert!(said.contains("changes made meanwhile"), "{said}");
@@ -131,7 +131,7 @@ fn writes_during_a_copy_are_copied() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_copy_fails_if_clients_do_not_stop() {
     let source = Source::start();
-    let target = Place::new();
+    let target = TestDir::new();
     let url = format!("redis://{}", source.with_writes(usize::MAX));
     let failed = target.run(&["--durability", "os", "import", "--from", &url]).code(7);
     failed.stderr(contains("still write to").and(contains("stop the clients")));
@@ -141,7 +141,7 @@ fn a_copy_fails_if_clients_do_not_stop() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_source_that_hides_its_changes_is_compared() {
     let source = Source::start();
-    let target = Place::new();
+    let target = TestDir::new();
     let mut connection = source.server.client();
     let mut permit = |rules: &str| {
         let words = format!("ACL SETUSER ann reset on >secret ~* {rules}");

@@ -51,6 +51,6 @@ fn ranges_of_slots_are_checked() {
 }
 
 #[test]
-fn the_header_of_an_rdb_file_has_an_end() {
+fn an_endless_rdb_header_is_rejected() {
     fails_with("-p PORT --rdb -", |_| "+OK\r\n".to_owned(), "SYNC with master failed");
 }

@@ -6,11 +6,13 @@ use std::path::Path;
 use aryavarth::{Effect, Keyspace, KeyspaceNumber, KvStore, WriteBatch};
 use aryavarth_testkit::{Connection, Reply};
 use aryavarth_topology::{ELEMENTS, Slot};
-use aryavarth_types::elements::{CollectionId, Part, name_suffix, owner, position_suffix};
+use aryavarth_types::elements::{
+    CollectionId, CollectionPart, encode_owner, name_suffix, position_suffix,
+};
 use aryavarth_types::types::ValueType;
 use serde_json::{Value, json};
 
-use crate::Place;
+use crate::TestDir;
 
 /// Creates a store containing the hash `user` and the list `queue`, in the layout that a server
 /// uses for large collections.
@@ -21,25 +23,28 @@ pub fn create(directory: &Path) {
     let fields = fields.map(|(name, value)| (name_suffix(name.as_bytes()), value));
     let items =
         [(1, "a"), (2, "b")].map(|(position, item)| (position_suffix(position).to_vec(), item));
-    write(&store, "user", (ValueType::Hash, Part::Names), &fields);
-    write(&store, "queue", (ValueType::List, Part::Items), &items);
+    write(&store, "user", (ValueType::Hash, CollectionPart::Names), &fields);
+    write(&store, "queue", (ValueType::List, CollectionPart::Items), &items);
     store.close().unwrap();
 }
 
 fn write(
     store: &KvStore,
     key: &str,
-    (value_type, part): (ValueType, Part),
+    (value_type, part): (ValueType, CollectionPart),
     elements: &[(Vec<u8>, &str)],
 ) {
-    let id = CollectionId::new(Slot::of(key.as_bytes()), elements.len() as u64);
+    let id = CollectionId::new(Slot::for_key(key.as_bytes()), elements.len() as u64);
     let mut batch = WriteBatch::new();
     let own = batch.in_keyspace(ELEMENTS.number);
-    own.set(id.key(Part::Owner, &[]), owner(KeyspaceNumber::DEFAULT, key.as_bytes()));
+    own.set(
+        id.element_key(CollectionPart::Owner, &[]),
+        encode_owner(KeyspaceNumber::DEFAULT, key.as_bytes()),
+    );
     for (suffix, value) in elements {
-        own.set(id.key(part, suffix), value);
+        own.set(id.element_key(part, suffix), value);
     }
-    let root = id.root();
+    let root = id.encode_plain_root();
     let tag = value_type.root_tag();
     let root = Effect::Set { value: &root, tag, expires_at: None };
     batch.in_keyspace(KeyspaceNumber::DEFAULT).push(key.as_bytes(), root);
@@ -69,11 +74,16 @@ fn records(bytes: &[u8]) -> Vec<Value> {
 
 #[test]
 fn verify_finds_a_collection_that_contradicts_itself() {
-    let place = Place::new();
+    let place = TestDir::new();
     let store = KvStore::open(place.store()).unwrap();
     store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered()).unwrap();
     // Write a sorted set member without its entry in the score index.
-    write(&store, "ranks", (ValueType::SortedSet, Part::Names), &[(name_suffix(b"a"), "12345678")]);
+    write(
+        &store,
+        "ranks",
+        (ValueType::SortedSet, CollectionPart::Names),
+        &[(name_suffix(b"a"), "12345678")],
+    );
     store.close().unwrap();
     let verified = place.run(&["verify"]).failure();
     let text = String::from_utf8_lossy(&verified.get_output().stdout);
@@ -82,8 +92,8 @@ fn verify_finds_a_collection_that_contradicts_itself() {
 }
 
 #[test]
-fn collections_of_a_server_are_whole() {
-    let place = Place::new();
+fn large_collections_are_reassembled() {
+    let place = TestDir::new();
     let long = "x".repeat(100);
     let server = place.serve(&[]);
     let mut connection = server.client();
@@ -121,7 +131,7 @@ fn collections_of_a_server_are_whole() {
     // again.
     assert_eq!(place.text(&["export", "all.jsonl"]), "exported 5 records\n");
     let all = place.read("all.jsonl");
-    let other = Place::new();
+    let other = TestDir::new();
     other.write("all.jsonl", &all);
     assert_eq!(other.text(&["import", "all.jsonl"]), "imported 5 records\n");
     assert_eq!(records(other.text(&["export", "-"]).as_bytes()), records(&all));

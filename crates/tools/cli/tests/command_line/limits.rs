@@ -8,8 +8,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use aryavarth_resp::cmd;
 use aryavarth_testkit::{Connection, Reply, TestCluster, eventually};
 
-use crate::Place;
-use crate::ways_out::{Node, WAYS, run, serve_with, shown};
+use crate::TestDir;
+use crate::ways_out::{Node, TRANSFER_METHODS, reply_to_string, run, serve_with};
 
 struct Limits {
     settings: &'static [&'static str],
@@ -102,14 +102,14 @@ fn send(client: &mut Connection, limits: &Limits, writes: &str, length: usize) -
         (1..=if write.contains('#') { 3 } else { 1 }).all(|round| {
             let write = write.replace('#', &round.to_string()).replace("!lua", "#!lua");
             let words = Vec::from_iter(write.split(' ').map(|it| it.replace('?', &text(it))));
-            !client.ask(&Vec::from_iter(words.iter().map(String::as_str))).unwrap().has_error()
+            !client.query(&Vec::from_iter(words.iter().map(String::as_str))).unwrap().has_error()
         })
     })
 }
 
 /// Finds the longest accepted string for each row of [`WRITES`].
 fn find_lengths(limits: &Limits) -> Vec<usize> {
-    let mut node = Node::start(Place::with(limits.settings));
+    let mut node = Node::start(TestDir::with(limits.settings));
     let mut is_accepted = |writes, length| {
         ["FLUSHALL", "FUNCTION FLUSH"].iter().for_each(|line| _ = run(&mut node.client, line));
         send(&mut node.client, limits, writes, length)
@@ -127,7 +127,7 @@ fn contents(client: &mut Connection) -> BTreeMap<&'static str, Reply> {
 fn check_all_ways(limits: &'static Limits) {
     let lengths = find_lengths(limits);
     let mut failures = Vec::new();
-    for (name, way) in WAYS.iter().filter(|(name, _)| !limits.refusing.contains(name)) {
+    for (name, way) in TRANSFER_METHODS.iter().filter(|(name, _)| !limits.refusing.contains(name)) {
         let lengths = lengths.clone();
         let fill = move |client: &mut Connection| {
             for ((writes, _), length) in WRITES.iter().zip(&lengths) {
@@ -135,9 +135,9 @@ fn check_all_ways(limits: &'static Limits) {
             }
         };
         let check = || {
-            let mut from = Node::filled_by(Place::with(limits.settings), fill);
+            let mut from = Node::filled_by(TestDir::with(limits.settings), fill);
             let before = contents(&mut from.client);
-            let to = Place::with(limits.settings);
+            let to = TestDir::with(limits.settings);
             way(from, &to);
             let after = contents(&mut Node::start(to).client);
             Vec::from_iter(before.keys().copied().filter(|read| before[read] != after[read]))
@@ -150,18 +150,18 @@ fn check_all_ways(limits: &'static Limits) {
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
-fn each_way_out_keeps_what_the_fixed_limits_accept() {
+fn every_transfer_preserves_data_at_the_fixed_limits() {
     check_all_ways(&LIMITS[0]);
 }
 
 #[test]
-fn each_way_out_keeps_what_low_limits_accept() {
+fn every_transfer_preserves_data_at_low_limits() {
     check_all_ways(&LIMITS[1]);
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
-fn each_way_out_keeps_values_that_are_longer_than_a_request() {
+fn every_transfer_preserves_values_longer_than_a_request() {
     check_all_ways(&LIMITS[2]);
 }
 
@@ -174,7 +174,7 @@ fn a_cluster_restores_the_largest_catalog_that_it_accepts() {
     let cluster = TestCluster::start(1, 1);
     let client = &mut Connection::open(cluster.address(0)).unwrap();
     let code = |length| library(&"-".repeat(length));
-    let mut load = |length| client.ask(&["FUNCTION", "LOAD", "REPLACE", &code(length)]).unwrap();
+    let mut load = |length| client.query(&["FUNCTION", "LOAD", "REPLACE", &code(length)]).unwrap();
     eventually("the cluster has a leader", || !load(2).has_error());
     // Start the search close to the limit, to save iterations.
     const FIRST: usize = (384 << 10) - 256;
@@ -184,21 +184,21 @@ fn a_cluster_restores_the_largest_catalog_that_it_accepts() {
     run(client, "REPLACEDATA BEGIN");
     client.call(&[b"REPLACEDATA", b"ADD", &command]);
     run(client, "REPLACEDATA COMMIT");
-    assert_eq!(shown(&run(client, "FCALL one 0")), ":1");
+    assert_eq!(reply_to_string(&run(client, "FCALL one 0")), ":1");
 }
 
 /// The slow-loading library simulates one that was accepted on a faster machine.
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_stored_library_has_more_time_to_load_than_a_new_one() {
-    let places = [Place::new(), Place::new()];
+    let places = [TestDir::new(), TestDir::new()];
     let (_first, mut client, _) = serve_with(&places[0], &[]);
     let mut codes = (16..40).map(|it| library(&format!("for i = 1, 2 ^ {it} do end")));
     let is_slow =
-        |code: &String| client.ask(&["FUNCTION", "LOAD", "REPLACE", code]).unwrap().has_error();
+        |code: &String| client.query(&["FUNCTION", "LOAD", "REPLACE", code]).unwrap().has_error();
     let line = format!("{{\"cmd\":\"Function\",\"value\":{:?}}}\n", codes.find(is_slow).unwrap());
     places[1].write("all.jsonl", line);
     places[1].text(&["import", "all.jsonl"]);
     let (_second, mut client, _) = serve_with(&places[1], &[]);
-    assert_eq!(shown(&run(&mut client, "FCALL one 0")), ":1");
+    assert_eq!(reply_to_string(&run(&mut client, "FCALL one 0")), ":1");
 }

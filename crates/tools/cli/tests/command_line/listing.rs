@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::Place;
+use crate::TestDir;
 
 fn sorted(text: &str) -> Vec<&str> {
     let mut lines: Vec<&str> = text.lines().collect();
@@ -10,8 +10,8 @@ fn sorted(text: &str) -> Vec<&str> {
     lines
 }
 
-fn three() -> Place {
-    let place = Place::new();
+fn three() -> TestDir {
+    let place = TestDir::new();
     place.text(&["set", "a:1", "one"]);
     place.text(&["set", "a:2", "two\tlines\n"]);
     place.text(&["set", "b", "three"]);

@@ -44,19 +44,19 @@ fn redis_cli() -> Command {
 
 /// A temporary working directory for one test. The store lives in its `store` subdirectory, which
 /// does not exist initially.
-struct Place {
+struct TestDir {
     directory: TempDir,
     /// Options passed to every server that is started on this directory.
     settings: &'static [&'static str],
 }
 
-impl Place {
-    fn new() -> Place {
-        Place::with(&[])
+impl TestDir {
+    fn new() -> TestDir {
+        TestDir::with(&[])
     }
 
-    fn with(settings: &'static [&'static str]) -> Place {
-        Place { directory: tempfile::tempdir().unwrap(), settings }
+    fn with(settings: &'static [&'static str]) -> TestDir {
+        TestDir { directory: tempfile::tempdir().unwrap(), settings }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -127,7 +127,8 @@ fn aryavarth() -> Command {
 }
 
 fn program() -> &'static Path {
-    static PROGRAM: LazyLock<PathBuf> = LazyLock::new(|| aryavarth_testkit::program("aryavarth"));
+    static PROGRAM: LazyLock<PathBuf> =
+        LazyLock::new(|| aryavarth_testkit::binary_path("aryavarth"));
     &PROGRAM
 }
 

@@ -4,11 +4,11 @@
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Command, Stdio};
 
-use crate::Place;
+use crate::TestDir;
 
 /// Creates a store whose listing is too large to fit in a pipe buffer.
-fn large() -> Place {
-    let place = Place::new();
+fn large() -> TestDir {
+    let place = TestDir::new();
     let text: String = (0..20_000).map(|n| format!("{n} {}\n", "x".repeat(40))).collect();
     place.write("words.txt", text);
     place.text(&["--durability", "os", "import", "words.txt"]);
@@ -40,7 +40,7 @@ fn a_reader_may_leave_after_one_line() {
 /// Simulates `aryavarth list | xargs aryavarth rm`, where the reader stops reading until its own
 /// command on the store has finished.
 #[test]
-fn a_reader_may_use_the_store_before_it_reads_on() {
+fn a_stalled_reader_can_open_the_store() {
     let place = large();
     for arguments in [&["list", "--values"][..], &["export", "-"], &["log"], &["--json", "list"]] {
         let mut child = Command::new(crate::program())
@@ -61,8 +61,8 @@ fn a_reader_may_use_the_store_before_it_reads_on() {
 }
 
 #[test]
-fn an_import_goes_on_when_its_output_is_closed() {
-    let place = Place::new();
+fn an_import_continues_when_its_output_is_closed() {
+    let place = TestDir::new();
     let mut child = Command::new(crate::program())
         .arg("--dir")
         .arg(place.store())

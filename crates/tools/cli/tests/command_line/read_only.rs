@@ -12,14 +12,14 @@ use assert_cmd::assert::Assert;
 use predicates::prelude::PredicateBooleanExt as _;
 use predicates::str::contains;
 
-use crate::Place;
+use crate::TestDir;
 
 /// The unprivileged user id under which the CLI is run when the tests run as root, since root
 /// bypasses file permissions.
 const NOBODY: u32 = 65_534;
 
 /// Returns a command that runs the CLI as a non-root user.
-fn command(place: &Place) -> Command {
+fn command(place: &TestDir) -> Command {
     set_mode(place.directory.path(), 0o755);
     if !rustix::process::geteuid().is_root() {
         return Command::new(crate::program());
@@ -39,10 +39,10 @@ fn set_mode(path: &Path, mode: u32) {
 }
 
 /// A guard that makes a test's store read-only for everyone but root until it is dropped.
-struct Protected<'a>(&'a Place);
+struct Protected<'a>(&'a TestDir);
 
 impl<'a> Protected<'a> {
-    fn new(place: &'a Place) -> Protected<'a> {
+    fn new(place: &'a TestDir) -> Protected<'a> {
         for file in place.path("store/segments").read_dir().unwrap() {
             set_mode(&file.unwrap().path(), 0o444);
         }
@@ -68,7 +68,7 @@ impl Drop for Protected<'_> {
 }
 
 /// Starts a process that writes one key and then kills it, leaving the store uncleanly closed.
-fn kill_writer(place: &Place) {
+fn kill_writer(place: &TestDir) {
     let mut child = Command::new(crate::program())
         .arg("--dir")
         .arg(place.store())
@@ -86,14 +86,14 @@ fn kill_writer(place: &Place) {
     child.wait().unwrap();
 }
 
-fn files(place: &Place) -> BTreeMap<PathBuf, Vec<u8>> {
+fn files(place: &TestDir) -> BTreeMap<PathBuf, Vec<u8>> {
     let paths = place.path("store/segments").read_dir().unwrap().map(|file| file.unwrap().path());
     paths.map(|path| (path.clone(), fs::read(path).unwrap())).collect()
 }
 
 #[test]
-fn a_new_store_in_a_directory_of_root_is_not_a_reason_to_become_root() {
-    let place = Place::new();
+fn creating_a_store_in_a_root_owned_directory_does_not_suggest_sudo() {
+    let place = TestDir::new();
     let mut command = command(&place);
     command.env_clear().current_dir("/").args(["set", "a", "b"]);
     let refused = assert_cmd::Command::from_std(command).assert().code(6);
@@ -102,7 +102,7 @@ fn a_new_store_in_a_directory_of_root_is_not_a_reason_to_become_root() {
 
 #[test]
 fn reading_needs_no_permission_to_write() {
-    let place = Place::new();
+    let place = TestDir::new();
     kill_writer(&place);
     let before = files(&place);
     let backups = place.path("backups");

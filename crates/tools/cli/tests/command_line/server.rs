@@ -6,8 +6,8 @@ use predicates::prelude::PredicateBooleanExt as _;
 use predicates::str::contains;
 use serde_json::{Value, json};
 
-use crate::fake::{Fake, Fault};
-use crate::{Place, error};
+use crate::fake::{FakeServer, Fault};
+use crate::{TestDir, error};
 
 /// Prepends `--addr` and the server's address to `arguments`.
 fn at<'a>(address: &'a str, arguments: &[&'a str]) -> Vec<&'a str> {
@@ -15,16 +15,16 @@ fn at<'a>(address: &'a str, arguments: &[&'a str]) -> Vec<&'a str> {
 }
 
 struct Remote {
-    place: Place,
-    fake: Fake,
+    place: TestDir,
+    fake: FakeServer,
     address: String,
 }
 
 impl Remote {
     fn new() -> Remote {
-        let fake = Fake::start();
+        let fake = FakeServer::start();
         let address = fake.address();
-        Remote { place: Place::new(), fake, address }
+        Remote { place: TestDir::new(), fake, address }
     }
 
     fn run(&self, arguments: &[&str]) -> assert_cmd::assert::Assert {
@@ -117,7 +117,7 @@ fn keys_are_listed_once_and_counted() {
     assert_eq!(remote.json(&["list", "--prefix", "b"])["expires_at"], 4_102_444_800_000_u64);
     assert_eq!(remote.text(&["count"]), "4\n");
     assert_eq!(remote.text(&["count", "--prefix", "a*"]), "2\n");
-    remote.fake.put_other(b"l", "list");
+    remote.fake.put_non_string(b"l", "list");
     let output = remote.run(&["list", "--values"]).success();
     output.stderr("aryavarth: warning: skipped 1 key of unknown types\n");
     remote.run(&["get", "l"]).code(9).stderr(contains("WRONGTYPE"));
@@ -125,10 +125,10 @@ fn keys_are_listed_once_and_counted() {
 
 /// Another client may overwrite a key between the read of its value and the read of its expiry.
 #[test]
-fn a_value_is_not_given_the_expiry_of_the_next() {
+fn a_value_is_not_paired_with_the_expiry_of_a_later_write() {
     let remote = Remote::new();
     remote.fake.put(b"k", b"old", None);
-    remote.fake.fail("GET", 0, Fault::Overwrites("new", 4_102_444_800_000));
+    remote.fake.inject_fault("GET", 0, Fault::Overwrites("new", 4_102_444_800_000));
     assert_eq!(remote.text(&["export", "out.jsonl"]), "exported 1 record\n");
     let new = "{\"cmd\":\"Set\",\"key\":\"k\",\"value\":\"new\",\"expires_at\":4102444800000}\n";
     assert_eq!(String::from_utf8(remote.place.read("out.jsonl")).unwrap(), new);
@@ -143,7 +143,7 @@ fn the_server_describes_itself() {
 }
 
 #[test]
-fn files_go_there_and_back() {
+fn files_round_trip_through_a_server() {
     let remote = Remote::new();
     let line = |n: u32| match n % 3 {
         0 => format!("{{\"cmd\":\"Set\",\"key\":\"{n:05}\",\"value\":\"v{n}\"}}\n"),
@@ -168,7 +168,7 @@ fn files_go_there_and_back() {
 #[test]
 fn an_export_that_a_signal_ends_leaves_nothing_behind() {
     let remote = Remote::new();
-    remote.fake.fail("SCAN", 0, Fault::IsSilent);
+    remote.fake.inject_fault("SCAN", 0, Fault::IsSilent);
     let directory = remote.place.directory.path();
     let files = || directory.read_dir().unwrap().count();
     let mut child = std::process::Command::new(crate::program())
@@ -186,7 +186,7 @@ fn an_export_that_a_signal_ends_leaves_nothing_behind() {
 }
 
 #[test]
-fn what_needs_the_files_says_so() {
+fn commands_that_need_files_reject_a_server_address() {
     let remote = Remote::new();
     for arguments in [
         &["verify"][..],
@@ -235,17 +235,17 @@ fn a_node_that_is_silent_does_not_keep_the_next_one_from_being_asked() {
 fn a_connection_that_breaks_leaves_reads_undone_and_writes_unknown() {
     let remote = Remote::new();
     remote.fake.put(b"k", b"v", None);
-    remote.fake.fail("GET", 0, Fault::HangsUp);
-    remote.fake.fail("SET", 0, Fault::HangsUp);
-    remote.fake.fail("DBSIZE", 0, Fault::IsSilent);
+    remote.fake.inject_fault("GET", 0, Fault::HangsUp);
+    remote.fake.inject_fault("SET", 0, Fault::HangsUp);
+    remote.fake.inject_fault("DBSIZE", 0, Fault::IsSilent);
     remote.run(&["get", "k"]).code(13).stderr(contains("closed the connection"));
     let output = remote.run(&["set", "k", "w"]).code(7);
     output.stderr(contains("closed the connection; the write may or may not be applied"));
     let output = remote.run(&["--wait", "100ms", "count"]).code(13);
     output.stderr(contains("no answer from").and(contains("within 100ms")));
     remote.run(&["--wait", "0s", "count"]).code(2);
-    remote.fake.repair();
-    remote.fake.fail("EXEC", 2, Fault::HangsUp);
+    remote.fake.clear_faults();
+    remote.fake.inject_fault("EXEC", 2, Fault::HangsUp);
     remote.place.write("a.tsv", "k\tv\n".repeat(100));
     let output = remote.run(&["import", "a.tsv", "--batch", "10"]).code(7);
     output.stderr(contains("after ").and(contains("may or may not be applied")));
@@ -278,8 +278,8 @@ fn tls_that_only_one_side_uses_is_reported() {
     let output = run(&["--dir", store, "--wait", "200ms", "import", "--from", &url]);
     output.stderr(contains("write redis://").and(contains("--tls").not()));
     // Simulate a TLS server, which closes the connection when it receives plaintext.
-    let fake = Fake::start();
-    fake.fail("CLIENT", 0, Fault::HangsUp);
+    let fake = FakeServer::start();
+    fake.inject_fault("CLIENT", 0, Fault::HangsUp);
     let output = run(&["--addr", &fake.address(), "count"]);
     output.stderr(contains("closed the connection").and(contains("add --tls")));
     let output = run(&["--dir", store, "import", "--from", &fake.url()]);
@@ -294,7 +294,7 @@ fn the_certificate_of_an_authority_is_not_taken_for_that_of_a_server() {
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let key = rcgen::KeyPair::generate().unwrap();
     let certificate = params.self_signed(&key).unwrap();
-    let place = Place::new();
+    let place = TestDir::new();
     place.write("certificate.pem", certificate.pem());
     let provider = std::sync::Arc::new(rustls::crypto::ring::default_provider());
     let secret = rustls::pki_types::PrivateKeyDer::Pkcs8(key.serialize_der().into());
@@ -330,7 +330,7 @@ fn refusals_have_their_codes() {
         ("UNKNOWN the leadership was lost", 7),
     ] {
         let remote = Remote::new();
-        remote.fake.fail("SET", 0, Fault::Refuses(reply));
+        remote.fake.inject_fault("SET", 0, Fault::Refuses(reply));
         remote.run(&["set", "k", "v"]).code(code).stderr(contains(reply));
         remote.place.write("a.tsv", "k\tv\n");
         remote.run(&["import", "a.tsv"]).code(code).stderr(contains(reply));
@@ -338,13 +338,13 @@ fn refusals_have_their_codes() {
 }
 
 #[test]
-fn a_command_goes_where_the_keys_are_but_not_for_ever() {
+fn redirections_are_followed_up_to_a_limit() {
     let one = Remote::new();
     let other = Remote::new();
     // Make the first node redirect every key command to the second.
     let moved = format!("MOVED 1 {}", other.address).leak();
     for command in ["SET", "GET", "DEL"] {
-        one.fake.fail(command, 0, Fault::Refuses(moved));
+        one.fake.inject_fault(command, 0, Fault::Refuses(moved));
     }
     assert_eq!(one.text(&["set", "k", "v"]), "");
     assert_eq!(one.text(&["get", "k"]), "v\n");
@@ -354,7 +354,7 @@ fn a_command_goes_where_the_keys_are_but_not_for_ever() {
     assert_eq!(other.fake.len(), 0);
     // Create a redirect loop between the two nodes.
     let back = format!("MOVED 1 {}", one.address).leak();
-    other.fake.fail("SET", 0, Fault::Refuses(back));
+    other.fake.inject_fault("SET", 0, Fault::Refuses(back));
     one.run(&["set", "k", "v"])
         .code(13)
         .stderr(contains("refused: MOVED").and(contains("try again")));
@@ -364,7 +364,7 @@ fn a_command_goes_where_the_keys_are_but_not_for_ever() {
 #[test]
 fn passwords_are_given_and_not_shown() {
     let remote = Remote::new();
-    remote.fake.require("secret");
+    remote.fake.require_password("secret");
     remote.fake.put(b"k", b"v", None);
     let output = remote.run(&["get", "k"]).code(14);
     output.stderr(contains("NOAUTH").and(contains("ARYAVARTH_PASSWORD")));
@@ -393,8 +393,8 @@ fn passwords_are_given_and_not_shown() {
 
 // --- import --from ---
 
-fn source() -> Fake {
-    let fake = Fake::start();
+fn source() -> FakeServer {
+    let fake = FakeServer::start();
     for number in 0..2500 {
         fake.put(format!("key {number}").as_bytes(), format!("value {number}").as_bytes(), None);
     }
@@ -406,7 +406,7 @@ fn source() -> Fake {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_live_server_is_copied_with_its_expiry() {
-    let place = Place::new();
+    let place = TestDir::new();
     let source = source();
     let url = source.url();
     let output = place.text(&["import", "--from", &url]);
@@ -429,8 +429,8 @@ fn a_live_server_is_copied_with_its_expiry() {
 
 #[test]
 fn databases_keep_their_numbers_unless_one_is_chosen() {
-    let place = Place::new();
-    let source = Fake::start();
+    let place = TestDir::new();
+    let source = FakeServer::start();
     source.put(b"first", b"0", None);
     source.select(3);
     source.put(b"third", b"3", None);
@@ -456,9 +456,9 @@ fn databases_keep_their_numbers_unless_one_is_chosen() {
 
 #[test]
 fn an_old_server_reports_how_long_a_key_has_left() {
-    let place = Place::new();
+    let place = TestDir::new();
     let source = source();
-    source.fail("PEXPIRETIME", 0, Fault::Refuses("ERR unknown command `PEXPIRETIME`"));
+    source.inject_fault("PEXPIRETIME", 0, Fault::Refuses("ERR unknown command `PEXPIRETIME`"));
     place.text(&["import", "--from", &source.url()]);
     let now = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
     let expires_at = place.json(&["get", "until"])["expires_at"].as_u64().unwrap();
@@ -469,7 +469,7 @@ fn an_old_server_reports_how_long_a_key_has_left() {
 #[test]
 fn all_types_are_copied_and_exported() {
     let remote = Remote::new();
-    let source = Fake::start();
+    let source = FakeServer::start();
     let text = |text: &str| text.as_bytes().to_vec();
     let list = rdb::encode(&Object::List(vec![text("a"), text("b")]));
     let members = Object::SortedSet(vec![(text("ann"), 1.0), (text("bob"), 0.1 + 0.2)]);
@@ -481,7 +481,7 @@ fn all_types_are_copied_and_exported() {
         r#"{"cmd":"Set","key":"string","value":"v"}"#,
         r#"{"cmd":"Set","key":"zset","type":"zset","value":[["bob",0.30000000000000004],["ann",1]]}"#,
     ];
-    let place = Place::new();
+    let place = TestDir::new();
     // The count is one too high, because the fake `SCAN` returns one key twice.
     let output = format!("copied 4 keys from {}\n", source.address());
     assert_eq!(place.text(&["import", "--from", &source.url()]), output);
@@ -497,23 +497,23 @@ fn all_types_are_copied_and_exported() {
     // the native encoding.
     remote.text(&["import", "--from", &source.url()]);
     let dumped = Object::List(vec![text("a"), text("b")]);
-    assert_eq!(remote.fake.restored(b"list"), Some(rdb::encode(&dumped)));
-    remote.fake.describe("aryavarth_version:0.1.0\r\n");
+    assert_eq!(remote.fake.restored_payload(b"list"), Some(rdb::encode(&dumped)));
+    remote.fake.set_extra_info("aryavarth_version:0.1.0\r\n");
     remote.text(&["import", "--from", &source.url()]);
-    assert!(remote.fake.restored(b"list").unwrap().starts_with(b"aryavarth\0"));
+    assert!(remote.fake.restored_payload(b"list").unwrap().starts_with(b"aryavarth\0"));
 }
 
 #[test]
 fn what_cannot_be_copied_is_counted() {
-    let place = Place::new();
-    let source = Fake::start();
+    let place = TestDir::new();
+    let source = FakeServer::start();
     source.put(b"k", b"v", None);
     source.put(b"", b"v", None);
     source.put(&[b'x'; 70_000], b"v", None);
     // The key names are chosen so that the key which the fake `SCAN` returns twice is not one of
     // the skipped ones.
-    source.put_other(b"\x01h1", "vectorset");
-    source.put_other(b"y", "vectorset");
+    source.put_non_string(b"\x01h1", "vectorset");
+    source.put_non_string(b"y", "vectorset");
     // The payload starts with the RDB type byte for module values.
     source.put_dumped(b"z", "TSDB-TYPE", b"\x07\x00\x00".to_vec());
     let url = source.url();
@@ -547,17 +547,17 @@ fn a_copy_skips_and_names_what_the_target_refuses() {
     let report: Value = serde_json::from_slice(&output.get_output().stdout).unwrap();
     assert_eq!(report["skipped"]["refused"], 1);
     // An error that is not specific to one key fails the import instead of being skipped.
-    remote.fake.fail("SET", 0, Fault::Refuses("NOPERM this user has no permissions"));
+    remote.fake.inject_fault("SET", 0, Fault::Refuses("NOPERM this user has no permissions"));
     let output = remote.run(&["import", "--from", &url]).code(14);
     output.stderr(contains("NOPERM").and(contains("key \"")));
 }
 
 #[test]
-fn a_copy_that_is_cut_leaves_what_it_has() {
-    let place = Place::new();
+fn an_interrupted_import_keeps_the_copied_keys() {
+    let place = TestDir::new();
     let source = source();
     let url = source.url();
-    source.fail("GET", 1500, Fault::HangsUp);
+    source.inject_fault("GET", 1500, Fault::HangsUp);
     let output = place.run(&["import", "--from", &url, "--batch", "100"]).code(7);
     output.stderr(
         contains("it is safe to run the command again").and(contains("closed the connection")),
@@ -566,14 +566,14 @@ fn a_copy_that_is_cut_leaves_what_it_has() {
     // been stored.
     let copied: u64 = place.text(&["count"]).trim().parse().unwrap();
     assert!((1251..1500).contains(&copied), "{copied}");
-    source.repair();
+    source.clear_faults();
     place.text(&["import", "--from", &url]);
     assert_eq!(place.text(&["count"]), "2502\n");
 }
 
 #[test]
-fn a_source_that_is_none_is_reported() {
-    let place = Place::new();
+fn an_invalid_or_unreachable_source_is_reported() {
+    let place = TestDir::new();
     for (url, code) in [
         ("dump.rdb", 2),
         ("1", 13),
@@ -585,7 +585,7 @@ fn a_source_that_is_none_is_reported() {
         place.run(&["import", "--from", url]).code(code).stdout("").stderr(contains("--from"));
     }
     let source = source();
-    source.require("secret");
+    source.require_password("secret");
     let output =
         place.run(&["import", "--from", &source.url()]).code(14).stderr(contains("NOAUTH"));
     output.stderr(contains("ARYAVARTH_FROM_PASSWORD").and(contains("--password-file").not()));
@@ -616,10 +616,10 @@ fn one_command_is_sent() {
     assert_eq!(remote.fake.get(b"in").unwrap().0, b"a\nb");
     let output = remote.run(&["cli", "--formatted", "frobnicate", "--json"]).code(1).stderr("");
     output.stdout("(error) ERR unknown command 'FROBNICATE'\n");
-    remote.fake.fail("SET", 0, Fault::HangsUp);
+    remote.fake.inject_fault("SET", 0, Fault::HangsUp);
     remote.run(&["cli", "set", "k", "v"]).code(7);
     // A connection that closes after `SHUTDOWN` counts as success.
-    remote.fake.fail("SHUTDOWN", 0, Fault::HangsUp);
+    remote.fake.inject_fault("SHUTDOWN", 0, Fault::HangsUp);
     assert_eq!(remote.text(&["cli", "shutdown", "nosave"]), "");
 }
 
@@ -635,10 +635,10 @@ fn lines_are_commands() {
 }
 
 #[test]
-fn a_transaction_is_not_done_without_a_line_that_is_none() {
+fn an_invalid_line_aborts_the_transaction() {
     let remote = Remote::new();
     let lines = "multi\nset from 90\nset to \"110\nexec\n";
     let output = remote.command(&["cli"]).write_stdin(lines).assert().code(9);
     output.stdout("OK\nQUEUED\n").stderr(contains("<stdin>:3"));
-    assert!(!remote.fake.asked().contains(&"EXEC".to_owned()));
+    assert!(!remote.fake.received_commands().contains(&"EXEC".to_owned()));
 }

@@ -17,9 +17,9 @@ use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use aryavarth_testkit::{Connection, Reply, TestServer, eventually, request, take};
+use aryavarth_testkit::{Connection, Reply, TestServer, encode_request, eventually, take_reply};
 
-use crate::Place;
+use crate::TestDir;
 
 /// The pipeline depth of each client.
 const DEPTHS: [usize; 5] = [1, 1, 8, 64, 300];
@@ -35,7 +35,7 @@ fn get(connection: &mut Connection, key: &str) -> Option<Vec<u8>> {
 }
 
 fn write_request(into: &mut Vec<u8>, words: &[&[u8]]) {
-    into.extend(request(words));
+    into.extend(encode_request(words));
 }
 
 // --- the workload ---
@@ -59,7 +59,7 @@ impl Progress {
 
 /// A client's model of its own keys, which no other client writes.
 #[derive(Clone, Debug, Default)]
-struct Known {
+struct ClientModel {
     steps: u64,
     counters: [Progress; COUNTERS as usize],
     slots: [Progress; SLOTS as usize],
@@ -97,7 +97,7 @@ fn removes(number: u64) -> bool {
     number % 5 == 4
 }
 
-impl Known {
+impl ClientModel {
     /// Encodes the next operation into `into` and records it as attempted. A transaction consists
     /// of four commands.
     fn next(&mut self, client: usize, into: &mut Vec<u8>) -> Sent {
@@ -138,26 +138,26 @@ impl Known {
     }
 
     /// Reads and checks the reply to a request, and records the write as acknowledged.
-    fn hear(&mut self, sent: Sent, connection: &mut Connection) -> io::Result<()> {
-        let line = |text: &str| take(&mut format!("{text}\r\n").into_bytes()).unwrap();
+    fn read_reply(&mut self, sent: Sent, connection: &mut Connection) -> io::Result<()> {
+        let line = |text: &str| take_reply(&mut format!("{text}\r\n").into_bytes()).unwrap();
         match sent {
             Sent::Counter(number) => {
                 let progress = &mut self.counters[number as usize];
                 let expected = progress.acknowledged + 1;
-                assert_eq!(connection.reply()?, line(&format!(":{expected}")), "{sent:?}");
+                assert_eq!(connection.read_reply()?, line(&format!(":{expected}")), "{sent:?}");
                 progress.acknowledged = expected;
             }
             Sent::Slot(at, number) => {
                 let expected = if removes(number) { ":1" } else { "+OK" };
-                assert_eq!(connection.reply()?, line(expected), "{sent:?}");
+                assert_eq!(connection.read_reply()?, line(expected), "{sent:?}");
                 self.slots[at as usize].acknowledged = number;
             }
             Sent::Pair(number) => {
                 for expected in ["+OK", "+QUEUED", "+QUEUED"] {
-                    assert_eq!(connection.reply()?, line(expected), "{sent:?}");
+                    assert_eq!(connection.read_reply()?, line(expected), "{sent:?}");
                 }
                 let done = Reply::Array(vec![line("+OK"), line("+OK")]);
-                assert_eq!(connection.reply()?, done, "{sent:?}");
+                assert_eq!(connection.read_reply()?, done, "{sent:?}");
                 self.pair.acknowledged = number;
             }
         }
@@ -166,7 +166,7 @@ impl Known {
 
     /// Writes until the connection breaks.
     fn work(&mut self, client: usize, socket: &Path, replies: &AtomicU64) {
-        let Ok(mut connection) = Connection::at_socket(socket) else { return };
+        let Ok(mut connection) = Connection::open_unix(socket) else { return };
         let depth = DEPTHS[client];
         let mut sent = VecDeque::new();
         let mut request = Vec::new();
@@ -181,7 +181,7 @@ impl Known {
             let left = if self.steps.is_multiple_of(3) { depth / 2 } else { 0 };
             while sent.len() > left {
                 let next = sent.pop_front().expect("there are more than some");
-                if self.hear(next, &mut connection).is_err() {
+                if self.read_reply(next, &mut connection).is_err() {
                     return;
                 }
                 replies.fetch_add(1, Ordering::Relaxed);
@@ -227,7 +227,7 @@ impl Known {
 /// while they are still writing.
 fn load<R>(
     server: TestServer,
-    known: &mut [Known],
+    known: &mut [ClientModel],
     enough: u64,
     end: impl FnOnce(TestServer) -> R,
 ) -> R {
@@ -244,7 +244,7 @@ fn load<R>(
     })
 }
 
-fn check(server: &TestServer, known: &mut [Known]) {
+fn check(server: &TestServer, known: &mut [ClientModel]) {
     let mut connection = server.client();
     for (client, known) in known.iter_mut().enumerate() {
         known.check(client, &mut connection);
@@ -254,8 +254,8 @@ fn check(server: &TestServer, known: &mut [Known]) {
 #[test]
 fn what_was_acknowledged_survives_kill_9_under_load() {
     let rounds = if std::env::var_os("ARYAVARTH_EXHAUSTIVE").is_some() { 100 } else { 10 };
-    let place = Place::new();
-    let mut known = vec![Known::default(); DEPTHS.len()];
+    let place = TestDir::new();
+    let mut known = vec![ClientModel::default(); DEPTHS.len()];
     // Use small files so that the kill can land in the middle of a checkpoint or compaction.
     let small = ["--segment-size", "256KiB", "--checkpoint-interval", "64KiB"];
     for round in 0..rounds {
@@ -275,9 +275,9 @@ fn what_was_acknowledged_survives_kill_9_under_load() {
 }
 
 #[test]
-fn a_server_asked_to_end_under_load_ends_well() {
-    let place = Place::new();
-    let mut known = vec![Known::default(); DEPTHS.len()];
+fn a_server_shuts_down_cleanly_under_load() {
+    let place = TestDir::new();
+    let mut known = vec![ClientModel::default(); DEPTHS.len()];
     for round in 0..3 {
         let server = place.serve(&[]);
         check(&server, &mut known);

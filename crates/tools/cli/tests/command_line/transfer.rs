@@ -2,18 +2,18 @@
 
 use aryavarth::{Effect, Keyspace, KvStore, TypedKeyspace, WriteBatch};
 use aryavarth_topology::{ELEMENTS, Slot};
-use aryavarth_types::elements::{CollectionId, Part, position_suffix};
+use aryavarth_types::elements::{CollectionId, CollectionPart, position_suffix};
 use aryavarth_types::types::ValueType;
 use predicates::prelude::PredicateBooleanExt as _;
 use predicates::str::contains;
 use serde_json::{Value, json};
 
-use crate::{Place, error};
+use crate::{TestDir, error};
 
 /// Asserts that importing a file into an empty store and exporting it again reproduces it byte for
 /// byte.
-fn comes_back(name: &str, bytes: &[u8], more: &[&str]) {
-    let place = Place::new();
+fn assert_round_trip(name: &str, bytes: &[u8], more: &[&str]) {
+    let place = TestDir::new();
     place.write(name, bytes);
     place.run(&[&["import", name, "--batch", "3"], more].concat()).success().stderr("");
     let back = format!("back-{name}");
@@ -22,7 +22,7 @@ fn comes_back(name: &str, bytes: &[u8], more: &[&str]) {
 }
 
 #[test]
-fn jsonl_comes_back() {
+fn jsonl_round_trips() {
     let text = concat!(
         r#"{"cmd":"Set","key":"k","value":"v"}"#,
         "\n",
@@ -37,16 +37,21 @@ fn jsonl_comes_back() {
         r#"{"cmd":"Set","key":"h","type":"6","value_base64":"AP8="}"#,
         "\n",
     );
-    comes_back("file.jsonl", text.as_bytes(), &[]);
-    comes_back("file.json", text.as_bytes(), &[]);
-    comes_back("file.txt", text.as_bytes(), &["--format", "jsonl"]);
+    assert_round_trip("file.jsonl", text.as_bytes(), &[]);
+    assert_round_trip("file.json", text.as_bytes(), &[]);
+    assert_round_trip("file.txt", text.as_bytes(), &["--format", "jsonl"]);
 }
 
 #[test]
 fn collections_are_named_and_not_shown() {
-    let place = Place::new();
+    let place = TestDir::new();
     let line = r#"{"cmd":"Set","key":"h","type":"hash","value_base64":"AP8="}"#;
-    crate::unreadable::plant(&place, b"h", aryavarth_types::types::ValueType::Hash, b"\0\xff");
+    crate::unreadable::write_unvalidated(
+        &place,
+        b"h",
+        aryavarth_types::types::ValueType::Hash,
+        b"\0\xff",
+    );
     let refused = place.run(&["get", "h"]).failure();
     let output = String::from_utf8_lossy(&refused.get_output().stderr).into_owned();
     assert!(output.contains("key \"h\" has a value of type hash, not a string"), "{output}");
@@ -59,7 +64,7 @@ fn collections_are_named_and_not_shown() {
 /// Imports an RDB fixture that is shared with the tests of the value types.
 #[test]
 fn an_rdb_file_is_loaded() {
-    let place = Place::new();
+    let place = TestDir::new();
     let dump = include_bytes!("../../../../redis/types/tests/rdb_files/all-types.rdb");
     // The misleading extension shows that RDB files are detected by content.
     place.write("backup.jsonl", dump);
@@ -86,7 +91,7 @@ fn an_rdb_file_is_loaded() {
     assert_eq!(place.text(&["--keyspace", "db3", "get", "third"]), "3\n");
     // An RDB export includes all databases and the large collections.
     assert_eq!(place.text(&["export", "dump.rdb"]), "exported 15 records\n");
-    let copy = Place::new();
+    let copy = TestDir::new();
     copy.write("dump.rdb", place.read("dump.rdb"));
     assert_eq!(copy.text(&["import", "dump.rdb"]), "imported 15 records\n");
     copy.text(&["export", "copy.jsonl"]);
@@ -106,7 +111,7 @@ fn an_rdb_file_is_loaded() {
         text.lines().map(|line| serde_json::from_str(line).unwrap()).collect::<Vec<Value>>()
     };
     assert_eq!(lines("again.jsonl"), lines("all.jsonl"));
-    let sorted = |place: &Place, name: &str| {
+    let sorted = |place: &TestDir, name: &str| {
         let text = String::from_utf8(place.read(name)).unwrap();
         let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
         lines.sort_unstable();
@@ -117,7 +122,7 @@ fn an_rdb_file_is_loaded() {
 
 #[test]
 fn parts_of_an_rdb_file() {
-    let place = Place::new();
+    let place = TestDir::new();
     let dump = include_bytes!("../../../../redis/types/tests/rdb_files/uncompressed.rdb");
     place.write("dump.rdb", dump);
     place.run(&["import", "dump.rdb", "--db", "3"]).success().stdout("imported 2 records\n");
@@ -142,27 +147,27 @@ fn parts_of_an_rdb_file() {
 }
 
 #[test]
-fn tsv_comes_back() {
-    comes_back("file.tsv", b"k\tv\nempty\t\n\\t\\n\t\\r\\\\\nbytes\t\xff\x00\x01\n", &[]);
+fn tsv_round_trips() {
+    assert_round_trip("file.tsv", b"k\tv\nempty\t\n\\t\\n\t\\r\\\\\nbytes\t\xff\x00\x01\n", &[]);
     // Only the first U+FEFF is a byte order mark. The others are part of the keys.
-    comes_back("file.tsv", "\u{feff}\u{feff}k\tv\n\u{feff}l\tv\n".as_bytes(), &[]);
+    assert_round_trip("file.tsv", "\u{feff}\u{feff}k\tv\n\u{feff}l\tv\n".as_bytes(), &[]);
 }
 
 #[test]
-fn lines_come_back() {
+fn lines_round_trip() {
     let mut text = b"first\n\n\xff\xfe not text\n  spaces \r\n".to_vec();
     text.extend_from_slice(&b"x".repeat(3 << 20));
     text.push(b'\n');
     for number in 0..2000 {
         text.extend_from_slice(format!("line {number}\n").as_bytes());
     }
-    comes_back("words.txt", &text, &[]);
-    comes_back("words.jsonl", &text, &["--format", "lines"]);
+    assert_round_trip("words.txt", &text, &[]);
+    assert_round_trip("words.jsonl", &text, &["--format", "lines"]);
 }
 
 #[test]
 fn files_of_other_kinds_are_not_stored_as_lines() {
-    let place = Place::new();
+    let place = TestDir::new();
     let json = "{\"cmd\":\"Set\",\"key\":\"k\",\"value\":\"v\"}\n";
     for (bytes, advice) in [
         (&b"REDIS0011\xfa\x0caof-preamble\x011"[..], "import --from redis://"),
@@ -186,7 +191,7 @@ fn files_of_other_kinds_are_not_stored_as_lines() {
 
 #[test]
 fn a_missing_last_newline_is_added() {
-    let place = Place::new();
+    let place = TestDir::new();
     place.write("a.txt", "one\ntwo");
     assert_eq!(place.text(&["import", "a.txt"]), "imported 2 records\n");
     assert_eq!(place.text(&["get", "2"]), "two\n");
@@ -196,7 +201,7 @@ fn a_missing_last_newline_is_added() {
 
 #[test]
 fn standard_streams_are_jsonl() {
-    let place = Place::new();
+    let place = TestDir::new();
     let text = "{\"set\":{\"key\":\"a\",\"value\":\"1\"}}\n\n\
                 {\"cmd\":\"SET\",\"key\":\"b\",\"value\":\"2\"}\n{\"cmd\":\"rm\",\"key\":\"a\"}\n";
     place.aryavarth(&["import", "-"]).write_stdin(text).assert().success();
@@ -209,7 +214,7 @@ fn standard_streams_are_jsonl() {
 
 #[test]
 fn everything_moves_to_another_store() {
-    let place = Place::new();
+    let place = TestDir::new();
     place.text(&["set", "--key-base64", "/wA=", "binary key"]);
     place.text(&["set", "soon", "gone", "--ttl", "1h"]);
     place.aryavarth(&["set", "bytes", "-"]).write_stdin([0, 255, 10, 13]).assert().success();
@@ -224,7 +229,7 @@ fn everything_moves_to_another_store() {
 
 #[test]
 fn batches_are_acknowledged() {
-    let place = Place::new();
+    let place = TestDir::new();
     place.write("a.txt", "1\n2\n3\n4\n5\n");
     let import = ["import", "a.txt", "--batch", "2", "--acknowledge"];
     assert_eq!(place.text(&import), "2\n4\n5\n");
@@ -237,7 +242,7 @@ fn batches_are_acknowledged() {
 
 #[test]
 fn a_bad_line_is_named_and_what_is_before_it_is_stored() {
-    let place = Place::new();
+    let place = TestDir::new();
     place.write("a.tsv", "a\t1\nb\t2\nc 3\nd\t4\n");
     let refused = "a.tsv:3: expected a key, one tab and a value";
     place.run(&["import", "a.tsv"]).code(9).stdout("").stderr(contains(refused));
@@ -253,7 +258,7 @@ fn a_bad_line_is_named_and_what_is_before_it_is_stored() {
 
 #[test]
 fn keys_out_of_bounds_are_bad_lines() {
-    let place = Place::new();
+    let place = TestDir::new();
     place.write("long.tsv", format!("{}\tv\n", "k".repeat(70_000)));
     place.run(&["import", "long.tsv"]).code(9).stderr(contains("the key is 70000 bytes"));
     place.run(&["set", &"k".repeat(70_000), "v"]).code(9);
@@ -261,7 +266,7 @@ fn keys_out_of_bounds_are_bad_lines() {
 
 #[test]
 fn a_failed_import_or_export_leaves_files_alone() {
-    let place = Place::new();
+    let place = TestDir::new();
     place.run(&["import", "absent.txt"]).code(6).stderr(contains("cannot open absent.txt"));
     assert!(!place.store().exists());
     place.text(&["set", "k", "two\nlines"]);
@@ -273,17 +278,17 @@ fn a_failed_import_or_export_leaves_files_alone() {
 
 #[test]
 fn a_large_collection_of_a_server_is_exported_with_its_elements() {
-    let place = Place::new();
+    let place = TestDir::new();
     let store = KvStore::open(place.store()).unwrap();
     let kind = Keyspace::ordered();
     let elements = store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, kind).unwrap();
-    let id = CollectionId::new(Slot::of(b"queue"), 1);
+    let id = CollectionId::new(Slot::for_key(b"queue"), 1);
     let mut batch = WriteBatch::new();
     let tag = ValueType::List.root_tag();
-    batch.push(b"queue", Effect::Set { value: &id.root(), tag, expires_at: None });
+    batch.push(b"queue", Effect::Set { value: &id.encode_plain_root(), tag, expires_at: None });
     batch.in_keyspace(&elements);
     for (position, item) in [(3, "c"), (1, "a"), (2, "b")] {
-        batch.set(id.key(Part::Items, &position_suffix(position)), item);
+        batch.set(id.element_key(CollectionPart::Items, &position_suffix(position)), item);
     }
     store.write(&batch).unwrap();
     store.close().unwrap();
@@ -296,7 +301,7 @@ fn a_large_collection_of_a_server_is_exported_with_its_elements() {
 
 #[test]
 fn recorded_types_are_not_lost_silently() {
-    let place = Place::new();
+    let place = TestDir::new();
     let store = KvStore::open(place.store()).unwrap();
     TypedKeyspace::<u64, u64>::new(Keyspace::clone(&store)).unwrap().set(&1, &2).unwrap();
     store.close().unwrap();

@@ -2,7 +2,7 @@
 //! the other keys can still be copied.
 
 use aryavarth::{Effect, KvStore, WriteBatch};
-use aryavarth_backup::{Archive, Copied, Directory, OneOff, Slots};
+use aryavarth_backup::{Archive, BackupSlotRange, Directory, OneOffBackup, ShardSnapshotInfo};
 use aryavarth_resp::{Command, cmd};
 use aryavarth_testkit::{Connection, Reply};
 use aryavarth_topology::{Position, sealed};
@@ -13,8 +13,8 @@ use predicates::Predicate;
 use predicates::prelude::PredicateBooleanExt as _;
 use predicates::str::contains;
 
-use crate::Place;
-use crate::ways_out::{at, run, serve_with, shown};
+use crate::TestDir;
+use crate::ways_out::{reply_to_string, run, run_cli_at, serve_with};
 
 const SKIP: &str = "--skip-unreadable";
 
@@ -33,7 +33,7 @@ fn invalid_payload() -> Vec<u8> {
 }
 
 /// Writes a value in its stored form without validating it.
-pub fn plant(place: &Place, key: &[u8], value_type: ValueType, value: &[u8]) {
+pub fn write_unvalidated(place: &TestDir, key: &[u8], value_type: ValueType, value: &[u8]) {
     let store = KvStore::open(place.store()).unwrap();
     let mut batch = WriteBatch::new();
     batch.push(key, Effect::Set { value, tag: value_type.tag(), expires_at: None });
@@ -42,27 +42,32 @@ pub fn plant(place: &Place, key: &[u8], value_type: ValueType, value: &[u8]) {
 }
 
 /// Returns a store with the keys `a`, `bad` and `z`, as an earlier release could have left it.
-fn store_with_invalid_key() -> Place {
-    let place = Place::new();
+fn store_with_invalid_key() -> TestDir {
+    let place = TestDir::new();
     place.text(&["set", "a", "1"]);
-    plant(&place, b"bad", ValueType::Stream, &stream_without_fields());
+    write_unvalidated(&place, b"bad", ValueType::Stream, &stream_without_fields());
     place.text(&["set", "z", "2"]);
     place
 }
 
 /// Writes a backup named `copy` that contains the given commands for database 0. The argument `BAD`
 /// is replaced by an invalid payload.
-fn write_backup(place: &Place, lines: &[&str]) {
+fn write_backup(place: &TestDir, lines: &[&str]) {
     std::fs::create_dir(place.path("copy")).unwrap();
-    let backup = OneOff::begin(&Archive::new(Directory(place.path("copy")))).unwrap();
-    let mut pieces = backup.shard(1, 1);
+    let backup = OneOffBackup::begin(&Archive::new(Directory(place.path("copy")))).unwrap();
+    let mut pieces = backup.begin_shard(1, 1);
     for line in lines {
         let word = |word: &str| if word == "BAD" { invalid_payload() } else { word.into() };
         let command = line.split(' ').map(word).fold(Command::default(), Command::arg);
         pieces.add(0, command.packed()).unwrap();
     }
     let settings = String::new();
-    let copied = Copied { position: Position::ZERO, time: 1, slots: Slots::ALL, settings };
+    let copied = ShardSnapshotInfo {
+        position: Position::ZERO,
+        time: 1,
+        slots: BackupSlotRange::ALL,
+        settings,
+    };
     pieces.complete(copied).unwrap();
     backup.seal().unwrap();
 }
@@ -72,7 +77,7 @@ fn names_key_and_option() -> impl Predicate<str> {
 }
 
 fn keys(client: &mut Connection) -> String {
-    let all = shown(&run(client, "KEYS *"));
+    let all = reply_to_string(&run(client, "KEYS *"));
     let mut all: Vec<&str> = all.split(',').collect();
     all.sort_unstable();
     all.join(" ")
@@ -80,14 +85,15 @@ fn keys(client: &mut Connection) -> String {
 
 #[test]
 fn an_invalid_value_is_refused_in_each_format() {
-    let place = Place::new();
+    let place = TestDir::new();
     let (_server, mut client, _) = serve_with(&place, &[]);
-    let stored = sealed::seal_value(b"k", &stream_without_fields(), ValueType::Stream.tag());
+    let stored =
+        sealed::encode_restore_payload(b"k", &stream_without_fields(), ValueType::Stream.tag());
     for payload in [stored, invalid_payload()] {
-        let restore = cmd("RESTORE").arg("k").number(0).arg(payload).packed();
+        let restore = cmd("RESTORE").arg("k").number_arg(0).arg(payload).packed();
         assert!(client.exchange(&restore, 1) == [Reply::Error("ERR Bad data format".to_owned())]);
     }
-    let offline = Place::new();
+    let offline = TestDir::new();
     offline.write("h.jsonl", r#"{"cmd":"Set","key":"bad","type":"hash","value_base64":"AP8="}"#);
     offline.run(&["import", "h.jsonl"]).code(9).stderr(names_key_and_option());
 }
@@ -101,23 +107,23 @@ fn a_stored_invalid_key_fails_each_copy_until_it_is_deleted() {
         assert!(!place.path(file).exists());
         place.run(&["export", file, SKIP]).success().stderr(contains("key \"bad\""));
         assert_eq!(
-            Place::new().json(&["import", place.path(file).to_str().unwrap()])["records"],
+            TestDir::new().json(&["import", place.path(file).to_str().unwrap()])["records"],
             2
         );
     }
     let (_server, mut client, port) = serve_with(&place, &[]);
-    assert!(format!("{:?}", client.ask(&["SAVE"])).contains("has no fields"));
+    assert!(format!("{:?}", client.query(&["SAVE"])).contains("has no fields"));
     assert!(!place.path("store/dump.rdb").exists());
-    at(port, &place, &["backup", "copy"]).code(14).stderr(contains("key \"bad\""));
-    at(port, &place, &["export", "live.jsonl"]).code(9).stderr(names_key_and_option());
-    assert_eq!(shown(&run(&mut client, "DEL bad")), ":1");
-    assert_eq!(shown(&run(&mut client, "SAVE")), "+OK");
-    at(port, &place, &["backup", "copy"]).success();
+    run_cli_at(port, &place, &["backup", "copy"]).code(14).stderr(contains("key \"bad\""));
+    run_cli_at(port, &place, &["export", "live.jsonl"]).code(9).stderr(names_key_and_option());
+    assert_eq!(reply_to_string(&run(&mut client, "DEL bad")), ":1");
+    assert_eq!(reply_to_string(&run(&mut client, "SAVE")), "+OK");
+    run_cli_at(port, &place, &["backup", "copy"]).success();
 }
 
 #[test]
 fn a_restore_names_an_invalid_key_and_can_leave_it_out() {
-    let place = Place::new();
+    let place = TestDir::new();
     // The first command for the key `half` succeeds and the second fails, so the partial value must
     // be removed.
     let lines =
@@ -130,21 +136,23 @@ fn a_restore_names_an_invalid_key_and_can_leave_it_out() {
     let (_server, mut client, port) = serve_with(&place, &[]);
     assert_eq!(keys(&mut client), "a z");
     run(&mut client, "RENAME a old");
-    at(port, &place, &["restore", "copy", "--replace"]).code(9).stderr(names_key_and_option());
+    run_cli_at(port, &place, &["restore", "copy", "--replace"])
+        .code(9)
+        .stderr(names_key_and_option());
     assert_eq!(keys(&mut client), "old z");
-    at(port, &place, &["restore", "copy", "--replace", SKIP]).success().stderr(warnings());
+    run_cli_at(port, &place, &["restore", "copy", "--replace", SKIP]).success().stderr(warnings());
     assert_eq!(keys(&mut client), "a z");
     let files = store_with_invalid_key();
     let store = files.store();
     let restore = ["restore", store.to_str().unwrap(), "--replace", SKIP];
-    at(port, &place, &restore[..3]).code(9).stderr(names_key_and_option());
-    at(port, &place, &restore).success().stderr(contains("key \"bad\""));
+    run_cli_at(port, &place, &restore[..3]).code(9).stderr(names_key_and_option());
+    run_cli_at(port, &place, &restore).success().stderr(contains("key \"bad\""));
 }
 
 /// The log of a continuous backup can rename, copy, move or rewrite a key after it was skipped.
 #[test]
 fn a_restore_follows_a_skipped_key_through_later_commands() {
-    let place = Place::new();
+    let place = TestDir::new();
     let lines = [
         "RESTORE rewritten 0 BAD",
         "DEL rewritten",
@@ -188,7 +196,7 @@ fn an_import_names_an_invalid_key_and_can_leave_it_out() {
         {"cmd":"Set","key":"bad","type":"set","value":["x","x"]}
         {"cmd":"Set","key":"z","value":"2"}"#;
     for (file, bytes) in [("all.rdb", rdb.concat()), ("all.jsonl", jsonl.into())] {
-        let place = Place::new();
+        let place = TestDir::new();
         place.write(file, bytes);
         place.run(&["import", file]).code(9).stderr(names_key_and_option());
         place.run(&["import", file, SKIP]).success().stderr(contains("key \"bad\""));
@@ -199,7 +207,7 @@ fn an_import_names_an_invalid_key_and_can_leave_it_out() {
 /// A backup builds large values with ordinary commands, which would refuse these arguments from a client.
 #[test]
 fn large_values_with_extreme_contents_are_restored() {
-    let place = Place::new();
+    let place = TestDir::new();
     let (_server, mut client, port) = serve_with(&place, &[]);
     let long = vec![b'v'; 600_000];
     run(&mut client, "XADD s 1-0 f v");
@@ -208,8 +216,8 @@ fn large_values_with_extreme_contents_are_restored() {
     run(&mut client, "SETBIT bits 30000000 1");
     let read = |client: &mut Connection| ["DUMP s", "STRLEN bits"].map(|it| run(client, it));
     let before = read(&mut client);
-    at(port, &place, &["backup", "copy"]).success();
+    run_cli_at(port, &place, &["backup", "copy"]).success();
     run(&mut client, "CONFIG SET proto-max-bulk-len 1mb");
-    at(port, &place, &["restore", "copy", "--replace"]).success();
+    run_cli_at(port, &place, &["restore", "copy", "--replace"]).success();
     assert!(read(&mut client) == before);
 }

@@ -9,11 +9,11 @@ use predicates::prelude::PredicateBooleanExt as _;
 use predicates::str::contains;
 use serde_json::{Value, json};
 
-use crate::Place;
+use crate::TestDir;
 
 #[test]
 fn an_intact_store_is_verified() {
-    let place = Place::new();
+    let place = TestDir::new();
     place.text(&["set", "a", "1"]);
     place.text(&["set", "b", "2"]);
     place.run(&["verify"]).success().stdout(contains("all intact"));
@@ -24,7 +24,7 @@ fn an_intact_store_is_verified() {
 
 #[test]
 fn compaction_keeps_what_is_there() {
-    let place = Place::new();
+    let place = TestDir::new();
     let text: String =
         (0..200).map(|n| format!("key{}\t{n}{}\n", n % 10, "x".repeat(500))).collect();
     place.write("a.tsv", text);
@@ -38,7 +38,7 @@ fn compaction_keeps_what_is_there() {
 
 #[test]
 fn a_backup_by_hard_links_is_restored() {
-    let place = Place::new();
+    let place = TestDir::new();
     place.text(&["set", "k", "v"]);
     place.run(&["backup", "--hard-links", "copy"]).success().stdout(contains("backed up"));
     place.run(&["backup", "--hard-links", "copy"]).code(10);
@@ -59,7 +59,7 @@ fn a_backup_by_hard_links_is_restored() {
 
 #[test]
 fn a_restore_that_a_signal_ends_leaves_nothing_behind() {
-    let place = Place::new();
+    let place = TestDir::new();
     place.write(
         "a.tsv",
         (0..64).map(|n| format!("{n}\t{}\n", "x".repeat(1 << 20))).collect::<String>(),
@@ -97,7 +97,7 @@ fn a_restore_that_a_signal_ends_leaves_nothing_behind() {
 fn a_backup_is_read_where_nothing_can_be_written() {
     const READ_ONLY: &str =
         "mount --bind copy copy && mount -o remount,ro,bind copy || exit 99; exec \"$@\"";
-    let place = Place::new();
+    let place = TestDir::new();
     place.text(&["set", "k", "v"]);
     place.text(&["set", "soon", "gone", "--ttl", "1ms"]);
     place.run(&["backup", "--hard-links", "copy"]).success();
@@ -125,7 +125,7 @@ fn a_backup_is_read_where_nothing_can_be_written() {
 
 #[test]
 fn the_log_is_printed_as_json_lines() {
-    let place = Place::new();
+    let place = TestDir::new();
     place.text(&["set", "k", "1"]);
     place.text(&["set", "k", "2"]);
     place.text(&["rm", "k"]);
@@ -152,7 +152,7 @@ fn the_log_is_printed_as_json_lines() {
 
 #[test]
 fn the_physical_log_shows_the_bytes_on_disk() {
-    let place = Place::new();
+    let place = TestDir::new();
     place.text(&["set", "k", "value in the log"]);
     let text = place.text(&["log", "--physical", "--limit", "1"]);
     let record: Value = serde_json::from_str(&text).unwrap();
@@ -172,7 +172,7 @@ fn the_physical_log_shows_the_bytes_on_disk() {
 
 #[test]
 fn a_kvs1_directory_is_read() {
-    let place = Place::new();
+    let place = TestDir::new();
     place.write(
         "store/logs/1.log",
         "{\"cmd\":\"Set\",\"key\":\"a\",\"value\":\"1\"}\n\
@@ -186,8 +186,8 @@ fn a_kvs1_directory_is_read() {
 }
 
 #[test]
-fn shells_are_completed() {
-    let place = Place::new();
+fn completions_are_generated_for_every_shell() {
+    let place = TestDir::new();
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
         place
             .run(&["completions", shell])
@@ -203,7 +203,7 @@ const KVS1_SECOND: &str = "\n{\"cmd\":\"rm\",\"key\":\"b\"}\n{\"cmd\":\"Set\",\"
 
 #[test]
 fn a_kvs1_directory_is_looked_at_without_converting_it() {
-    let place = Place::new();
+    let place = TestDir::new();
     let first = place.write("store/logs/1.log", KVS1_FIRST);
     place.write("store/logs/2.log", KVS1_SECOND);
     let lines = concat!(
@@ -236,7 +236,7 @@ fn a_kvs1_directory_is_looked_at_without_converting_it() {
 
 #[test]
 fn a_bad_kvs1_line_is_named_and_nothing_is_converted() {
-    let place = Place::new();
+    let place = TestDir::new();
     let long = json!({"cmd": "Set", "key": "k".repeat(aryavarth::limits::MAX_KEY_LENGTH + 1), "value": ""});
     let text = format!("{KVS1_FIRST}{long}\nnot json\n");
     let log = place.write("store/logs/1.log", &text);
@@ -262,7 +262,7 @@ fn a_bad_kvs1_line_is_named_and_nothing_is_converted() {
 
 #[test]
 fn expired_keys_do_not_count() {
-    let place = Place::new();
+    let place = TestDir::new();
     place.text(&["set", "stays", "v"]);
     place.text(&["set", "later", "v", "--ttl", "1h"]);
     place.text(&["set", "gone", "v", "--ttl", "1ms"]);
@@ -274,7 +274,7 @@ fn expired_keys_do_not_count() {
 
 #[test]
 fn compaction_keeps_to_a_budget() {
-    let place = Place::new();
+    let place = TestDir::new();
     place.write("a.tsv", format!("k\t{}\n", "v".repeat(60_000)).repeat(100));
     place.text(&["import", "a.tsv"]);
     let started = std::time::Instant::now();
@@ -290,7 +290,7 @@ fn compaction_keeps_to_a_budget() {
 
 #[test]
 fn compaction_reports_the_corruption_that_it_left_alone() {
-    let place = Place::new();
+    let place = TestDir::new();
     place.text(&["set", "a", "1"]);
     place.text(&["set", "b", "a value to be corrupted"]);
     place.text(&["set", "a", "2"]);

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::json;
 
-use crate::Place;
+use crate::TestDir;
 
 const EVERY_BYTE: [u8; 256] = {
     let mut bytes = [0; 256];
@@ -19,7 +19,7 @@ const EVERY_BYTE: [u8; 256] = {
 
 #[test]
 fn a_value_is_printed_as_a_line() {
-    let place = Place::new();
+    let place = TestDir::new();
     assert_eq!(place.text(&["set", "username", "john"]), "");
     assert_eq!(place.text(&["get", "username"]), "john\n");
     assert_eq!(place.text(&["get", "--raw", "username"]), "john");
@@ -32,7 +32,7 @@ fn a_value_is_printed_as_a_line() {
 
 #[test]
 fn the_directory_may_come_from_the_environment_or_be_the_current_one() {
-    let place = Place::new();
+    let place = TestDir::new();
     let store = place.store();
     place.text(&["set", "k", "v"]);
     crate::aryavarth().env("ARYAVARTH_DIR", &store).args(["get", "k"]).assert().stdout("v\n");
@@ -43,7 +43,7 @@ fn the_directory_may_come_from_the_environment_or_be_the_current_one() {
 
 #[test]
 fn values_come_from_standard_input_and_files_byte_for_byte() {
-    let place = Place::new();
+    let place = TestDir::new();
     place.aryavarth(&["set", "in", "-"]).write_stdin(EVERY_BYTE).assert().success();
     let file = place.write("file", EVERY_BYTE);
     place.text(&["set", "file", "--file", file.to_str().unwrap()]);
@@ -60,14 +60,14 @@ fn values_come_from_standard_input_and_files_byte_for_byte() {
 
 #[test]
 fn output_may_be_a_device() {
-    let place = Place::new();
+    let place = TestDir::new();
     place.text(&["set", "k", "v"]);
     place.run(&["get", "k", "--output", "/dev/stdout"]).success().stdout("v");
 }
 
 #[test]
 fn keys_may_be_any_bytes() {
-    let place = Place::new();
+    let place = TestDir::new();
     place.text(&["set", "--key-base64", "AP8K", "v"]);
     assert_eq!(place.text(&["get", "--key-base64", "AP8K"]), "v\n");
     let entry = place.json(&["get", "--key-base64", "AP8K"]);
@@ -86,7 +86,7 @@ fn keys_may_be_any_bytes() {
 #[test]
 fn arguments_need_not_be_utf8() {
     use std::os::unix::ffi::OsStrExt as _;
-    let place = Place::new();
+    let place = TestDir::new();
     let bytes = std::ffi::OsStr::from_bytes(b"\xff\xfe");
     place.aryavarth(&["set"]).args([bytes, bytes]).assert().success();
     let raw = place.aryavarth(&["get", "--raw"]).arg(bytes).assert().success();
@@ -95,8 +95,8 @@ fn arguments_need_not_be_utf8() {
 }
 
 #[test]
-fn a_key_goes_when_its_time_is_over() {
-    let place = Place::new();
+fn a_key_expires_after_its_ttl() {
+    let place = TestDir::new();
     place.text(&["set", "short", "v", "--ttl", "1ms"]);
     place.text(&["set", "long", "v", "--ttl", "1h"]);
     place.text(&["set", "ever", "v"]);
@@ -111,7 +111,7 @@ fn a_key_goes_when_its_time_is_over() {
 
 #[test]
 fn conditions_are_kept() {
-    let place = Place::new();
+    let place = TestDir::new();
     place.run(&["set", "k", "v", "--if-present"]).code(8);
     assert!(!place.store().exists());
     place.text(&["set", "k", "1", "--if-absent"]);
@@ -125,7 +125,7 @@ fn conditions_are_kept() {
 
 #[test]
 fn several_keys_are_removed_at_once() {
-    let place = Place::new();
+    let place = TestDir::new();
     for key in ["a", "b", "c"] {
         place.text(&["set", key, "v"]);
     }
@@ -135,7 +135,7 @@ fn several_keys_are_removed_at_once() {
 
 #[test]
 fn json_shows_the_version_of_a_value() {
-    let place = Place::new();
+    let place = TestDir::new();
     place.text(&["set", "k", "1"]);
     let first = place.json(&["get", "k"]);
     place.text(&["set", "k", "2"]);
@@ -150,8 +150,8 @@ fn json_shows_the_version_of_a_value() {
 }
 
 #[test]
-fn commands_side_by_side_wait_for_each_other() {
-    let place = Place::new();
+fn concurrent_commands_wait_for_the_lock() {
+    let place = TestDir::new();
     place.text(&["set", "first", "done"]);
     std::thread::scope(|scope| {
         for worker in 0..4 {

@@ -1,5 +1,5 @@
 //! Round-trips the same data through every method of moving it out of a store. To cover a new
-//! method, add a row to [`WAYS`].
+//! method, add a row to [`TRANSFER_METHODS`].
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,13 +10,13 @@ use assert_cmd::assert::Assert;
 use predicates::prelude::PredicateBooleanExt as _;
 use predicates::str::contains;
 
-use crate::Place;
+use crate::TestDir;
 
 /// A transfer method: copies the data of a running node into a directory that does not contain a
 /// store yet.
-type Way = fn(Node, &Place);
+type TransferMethod = fn(Node, &TestDir);
 
-pub const WAYS: &[(&str, Way)] = &[
+pub const TRANSFER_METHODS: &[(&str, TransferMethod)] = &[
     ("SAVE", |from, to| save(from, to, "auto", b"REDIS0012")),
     ("SAVE for Valkey", |from, to| save(from, to, "valkey-9", b"VALKEY080")),
     ("append-only files at shutdown", append_only_files),
@@ -56,22 +56,22 @@ pub struct Node {
     server: TestServer,
     pub client: Connection,
     port: u16,
-    place: Place,
+    place: TestDir,
     fill: Box<dyn Fn(&mut Connection)>,
 }
 
 impl Node {
-    pub fn start(place: Place) -> Node {
+    pub fn start(place: TestDir) -> Node {
         let (server, client, port) = serve(&place);
         Node { server, client, port, place, fill: Box::new(|_| ()) }
     }
 
     fn filled(sizes: &[Size]) -> Node {
         let sizes = sizes.to_vec();
-        Node::filled_by(Place::new(), move |client| sizes.iter().for_each(|it| fill(client, *it)))
+        Node::filled_by(TestDir::new(), move |client| sizes.iter().for_each(|it| fill(client, *it)))
     }
 
-    pub fn filled_by(place: Place, fill: impl Fn(&mut Connection) + 'static) -> Node {
+    pub fn filled_by(place: TestDir, fill: impl Fn(&mut Connection) + 'static) -> Node {
         let mut node = Node { fill: Box::new(fill), ..Node::start(place) };
         node.refill();
         node
@@ -87,26 +87,26 @@ impl Node {
         format!("redis://127.0.0.1:{}", self.port)
     }
 
-    fn stop(self) -> Place {
+    fn stop(self) -> TestDir {
         assert_eq!(self.server.terminate(), Some(0));
         self.place
     }
 }
 
-fn serve(place: &Place) -> (TestServer, Connection, u16) {
+fn serve(place: &TestDir) -> (TestServer, Connection, u16) {
     serve_with(place, &[])
 }
 
-pub fn serve_with(place: &Place, settings: &[&str]) -> (TestServer, Connection, u16) {
+pub fn serve_with(place: &TestDir, settings: &[&str]) -> (TestServer, Connection, u16) {
     let port = free_port("127.0.0.1");
     let server = place.serve_on(port, &[&["--durability", "os"], settings].concat());
     let mut client = server.client();
-    eventually("the data is loaded", || client.info("loading") == "0");
+    eventually("the data is loaded", || client.info_field("loading") == "0");
     (server, client, port)
 }
 
 /// Runs the CLI against the server on `port`, with `place` as the working directory.
-pub fn at(port: u16, place: &Place, arguments: &[&str]) -> Assert {
+pub fn run_cli_at(port: u16, place: &TestDir, arguments: &[&str]) -> Assert {
     let mut command = crate::aryavarth();
     command.current_dir(place.path("")).args(["--addr", &format!("127.0.0.1:{port}")]);
     command.args(arguments).assert()
@@ -127,7 +127,7 @@ fn items(reply: Reply) -> Vec<Reply> {
 }
 
 fn await_info(client: &mut Connection, text: &str) {
-    eventually(text, || shown(&run(client, "INFO")).contains(text));
+    eventually(text, || reply_to_string(&run(client, "INFO")).contains(text));
 }
 
 /// Populates databases 0 and 3 with values of every type, including expiry times and a consumer
@@ -179,7 +179,7 @@ fn fill(client: &mut Connection, size: Size) {
 /// Reads back all test data, and returns the replies keyed by the command that produced them.
 fn contents(client: &mut Connection) -> BTreeMap<String, String> {
     let mut found = BTreeMap::from([("FCALL".into(), format!("{:?}", run(client, "FCALL one 0")))]);
-    found.insert("FT._DUMP".into(), shown(&run(client, "FT._DUMP")));
+    found.insert("FT._DUMP".into(), reply_to_string(&run(client, "FT._DUMP")));
     for database in [3, 0] {
         run(client, &format!("SELECT {database}"));
         for key in items(run(client, "KEYS *")) {
@@ -214,27 +214,27 @@ fn contents(client: &mut Connection) -> BTreeMap<String, String> {
                     }
                     reply => reply,
                 };
-                found.insert(format!("{database}: {read:.40}"), shown(&reply));
+                found.insert(format!("{database}: {read:.40}"), reply_to_string(&reply));
             }
         }
     }
     found
 }
 
-pub fn shown(reply: &Reply) -> String {
+pub fn reply_to_string(reply: &Reply) -> String {
     match reply {
         Reply::Simple(text) => format!("+{text}"),
         Reply::Integer(number) => format!(":{number}"),
         Reply::Null => "nil".to_owned(),
         Reply::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
-        Reply::Array(items) => items.iter().map(shown).collect::<Vec<_>>().join(","),
+        Reply::Array(items) => items.iter().map(reply_to_string).collect::<Vec<_>>().join(","),
         other => panic!("{other:?}"),
     }
 }
 
 // --- transfer methods ---
 
-fn save(mut from: Node, to: &Place, format: &str, header: &[u8]) {
+fn save(mut from: Node, to: &TestDir, format: &str, header: &[u8]) {
     run(&mut from.client, &format!("CONFIG SET rdb-format {format}"));
     run(&mut from.client, "SAVE");
     let file = from.place.read("store/dump.rdb");
@@ -242,13 +242,13 @@ fn save(mut from: Node, to: &Place, format: &str, header: &[u8]) {
     to.write("store/dump.rdb", file);
 }
 
-fn append_only_files(mut from: Node, to: &Place) {
+fn append_only_files(mut from: Node, to: &TestDir) {
     run(&mut from.client, "CONFIG SET appendonly yes");
     fs::create_dir(to.store()).unwrap();
     fs::rename(from.stop().path("store/appendonlydir"), to.path("store/appendonlydir")).unwrap();
 }
 
-fn rdb_file_of_client(from: Node, to: &Place) {
+fn rdb_file_of_client(from: Node, to: &TestDir) {
     fs::create_dir(to.store()).unwrap();
     let mut client = crate::redis_cli();
     client.args(["-p", &from.port.to_string(), "--rdb"]).arg(to.path("store/dump.rdb"));
@@ -257,28 +257,29 @@ fn rdb_file_of_client(from: Node, to: &Place) {
 
 /// Transfers the data by replication. `write` runs after the replica has loaded its initial
 /// snapshot.
-fn follow(mut from: Node, to: &Place, write: fn(&mut Node)) {
+fn follow(mut from: Node, to: &TestDir, write: fn(&mut Node)) {
     let (server, mut replica, _) = serve(to);
     run(&mut replica, &format!("REPLICAOF 127.0.0.1 {}", from.port));
     await_info(&mut replica, "master_link_status:up");
     write(&mut from);
-    assert_eq!(shown(&run(&mut from.client, "WAIT 1 50000")), ":1");
+    assert_eq!(reply_to_string(&run(&mut from.client, "WAIT 1 50000")), ":1");
     run(&mut replica, "REPLICAOF NO ONE");
     assert_eq!(server.terminate(), Some(0));
 }
 
-fn dump_and_restore(mut from: Node, to: &Place) {
+fn dump_and_restore(mut from: Node, to: &TestDir) {
     let (server, mut target, _) = serve(to);
     target.call(&[b"FUNCTION", b"RESTORE", &bytes(run(&mut from.client, "FUNCTION DUMP"))]);
     for index in items(run(&mut from.client, "FT._DUMP")) {
-        let words: Vec<String> = items(index).iter().map(shown).collect();
+        let words: Vec<String> = items(index).iter().map(reply_to_string).collect();
         run(&mut target, &format!("FT._RESTORE APPEND {}", words.join(" ")));
     }
     for select in ["SELECT 3", "SELECT 0"] {
         run(&mut from.client, select);
         run(&mut target, select);
         for key in items(run(&mut from.client, "KEYS *")).into_iter().map(bytes) {
-            let deadline = shown(&from.client.call(&[b"PEXPIRETIME", &key])).replace("-1", "0");
+            let deadline =
+                reply_to_string(&from.client.call(&[b"PEXPIRETIME", &key])).replace("-1", "0");
             let payload = bytes(from.client.call(&[b"DUMP", &key]));
             target.call(&[b"RESTORE", &key, &deadline.as_bytes()[1..], &payload, b"ABSTTL"]);
         }
@@ -286,13 +287,13 @@ fn dump_and_restore(mut from: Node, to: &Place) {
     assert_eq!(server.terminate(), Some(0));
 }
 
-fn export_directory(from: Node, to: &Place, format: &str) {
+fn export_directory(from: Node, to: &TestDir, format: &str) {
     let file = to.path(&format!("all.{format}"));
     from.stop().text(&["export", file.to_str().unwrap(), "--format", format]);
     to.text(&["import", file.to_str().unwrap()]);
 }
 
-fn export_server(from: Node, to: &Place, format: &str) {
+fn export_server(from: Node, to: &TestDir, format: &str) {
     let (server, _, port) = serve(to);
     for (port, verb) in [(from.port, "export"), (port, "import")] {
         let mut command = crate::aryavarth();
@@ -302,26 +303,26 @@ fn export_server(from: Node, to: &Place, format: &str) {
     assert_eq!(server.terminate(), Some(0));
 }
 
-fn hard_links(mut from: Node, to: &Place) {
+fn hard_links(mut from: Node, to: &TestDir) {
     from.client.call(&[b"BGSAVE", b"TO", to.path("copy").to_str().unwrap().as_bytes()]);
     to.text(&["restore", "copy"]);
 }
 
-fn backup_directory(from: Node, to: &Place, options: &[&str]) {
+fn backup_directory(from: Node, to: &TestDir, options: &[&str]) {
     from.stop().text(&[&["backup", to.path("copy").to_str().unwrap()], options].concat());
     to.text(&["restore", "copy"]);
 }
 
-fn backup_server(from: Node, to: &Place) {
-    at(from.port, to, &["backup", "copy"]).success().stderr("");
+fn backup_server(from: Node, to: &TestDir) {
+    run_cli_at(from.port, to, &["backup", "copy"]).success().stderr("");
     to.text(&["restore", "copy"]);
 }
 
-fn restore_to_server(from: Node, to: &Place, options: &[&str]) {
+fn restore_to_server(from: Node, to: &TestDir, options: &[&str]) {
     from.stop().text(&[&["backup", to.path("copy").to_str().unwrap()], options].concat());
     let (server, mut target, port) = serve(to);
     run(&mut target, "SET string1 old");
-    at(port, to, &["restore", "copy", "--replace"]).success().stderr("");
+    run_cli_at(port, to, &["restore", "copy", "--replace"]).success().stderr("");
     assert_eq!(server.terminate(), Some(0));
 }
 
@@ -329,10 +330,10 @@ fn restore_to_server(from: Node, to: &Place, options: &[&str]) {
 
 fn check_all_ways(sizes: &[Size]) {
     let mut differences = Vec::new();
-    for (name, way) in WAYS {
+    for (name, way) in TRANSFER_METHODS {
         eprintln!("{name}");
         let mut from = Node::filled(sizes);
-        let to = Place::new();
+        let to = TestDir::new();
         let before = contents(&mut from.client);
         assert!(before["3: HPEXPIRETIME hash3 FIELDS 3 1 2 3"].starts_with(":4102444800000,:-1,"));
         way(from, &to);
@@ -346,7 +347,7 @@ fn check_all_ways(sizes: &[Size]) {
 
 #[test]
 fn a_server_starts_beside_the_rdb_file_that_was_imported() {
-    let place = Place::new();
+    let place = TestDir::new();
     place.text(&["set", "own", "1"]);
     place.write("store/dump.rdb", b"REDIS0010\0\x05there\x012\xff\0\0\0\0\0\0\0\0");
     place.text(&["import", "store/dump.rdb"]);
@@ -357,10 +358,10 @@ fn a_server_starts_beside_the_rdb_file_that_was_imported() {
 
 #[test]
 fn an_offline_write_marks_the_files_for_a_redis_as_outdated() {
-    let place = Place::new();
+    let place = TestDir::new();
     let serve_and_count = || {
         let (server, mut client, _) = serve_with(&place, &["--appendonly", "yes"]);
-        let keys = run(&mut client, "DBSIZE").value();
+        let keys = run(&mut client, "DBSIZE").as_u64();
         assert_eq!(server.terminate(), Some(0));
         keys
     };
@@ -387,7 +388,7 @@ fn an_offline_write_marks_the_files_for_a_redis_as_outdated() {
 
 #[test]
 fn a_possible_backup_is_kept_and_saved_again_after_an_offline_write() {
-    let place = Place::new();
+    let place = TestDir::new();
     let (server, mut client, _) = serve_with(&place, &[]);
     assert!(!run(&mut client, "SAVE").has_error());
     assert_eq!(server.terminate(), Some(0));
@@ -404,7 +405,7 @@ fn a_possible_backup_is_kept_and_saved_again_after_an_offline_write() {
 }
 
 #[test]
-fn each_way_out_keeps_everything() {
+fn every_transfer_method_preserves_all_data() {
     check_all_ways(&[Size::Small, Size::Large]);
 }
 
@@ -426,11 +427,11 @@ fn the_commands_of_a_backup_rebuild_values_of_several_pieces() {
         let Reply::Array(full) = run(client, "XINFO STREAM stream700 FULL COUNT 9") else {
             panic!()
         };
-        (contents(client), shown(full.last().unwrap()))
+        (contents(client), reply_to_string(full.last().unwrap()))
     };
     let before = all(&mut from.client);
-    let to = Place::new();
-    let place = Place::new();
+    let to = TestDir::new();
+    let place = TestDir::new();
     assert!(before.1.contains("350-1,cid,:1000,:7"), "{}", before.1);
     let check = |client: &mut Connection| {
         let (reads, groups) = all(client);
@@ -442,13 +443,13 @@ fn the_commands_of_a_backup_rebuild_values_of_several_pieces() {
     to.text(&["verify"]);
     check(&mut serve(&to).1);
     let (_server, mut running, port) = serve(&place);
-    at(port, &to, &["restore", "copy"]).success();
+    run_cli_at(port, &to, &["restore", "copy"]).success();
     check(&mut running);
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
-fn each_way_out_keeps_values_of_several_pieces() {
+fn every_transfer_method_preserves_huge_values() {
     check_all_ways(&[Size::Small, Size::Huge]);
 }
 
@@ -479,8 +480,8 @@ fn a_format_that_cannot_keep_everything_counts_the_loss() {
 }
 
 #[test]
-fn no_way_out_of_a_server_skips_a_corrupt_record() {
-    let mut from = Node::start(Place::new());
+fn no_transfer_from_a_server_skips_a_corrupt_record() {
+    let mut from = Node::start(TestDir::new());
     run(&mut from.client, "SET needle value");
     run(&mut from.client, "SET other value");
     let directory = bytes(items(run(&mut from.client, "CONFIG GET dir")).remove(1));
@@ -493,16 +494,16 @@ fn no_way_out_of_a_server_skips_a_corrupt_record() {
         }
     }
     for way in [&["export", "a.jsonl"], &["export", "a.rdb"]] {
-        at(from.port, &Place::new(), way).failure().stderr(contains("corrupt"));
+        run_cli_at(from.port, &TestDir::new(), way).failure().stderr(contains("corrupt"));
     }
-    let to = Place::new();
+    let to = TestDir::new();
     let mut import = crate::aryavarth();
     import.current_dir(to.path("")).args(["import", "--from", &from.url()]).assert().failure();
 }
 
 #[test]
 fn a_record_above_a_limit_of_the_server_fails_alone_and_later_values_win() {
-    let place = Place::new();
+    let place = TestDir::new();
     let (_server, _, port) = serve_with(&place, &["--max-key-length", "16"]);
     let line = |number: usize| match number {
         5 => "a-key-that-is-too-long\tx\n".to_owned(),
@@ -511,7 +512,7 @@ fn a_record_above_a_limit_of_the_server_fails_alone_and_later_values_win() {
     };
     let file = place.path("a.tsv");
     fs::write(&file, (0..2500).map(line).collect::<String>()).unwrap();
-    let output = at(port, &place, &["import", file.to_str().unwrap()]).code(14);
+    let output = run_cli_at(port, &place, &["import", file.to_str().unwrap()]).code(14);
     output.stderr(contains("after 5 records (and 2,494 later ones): key \"a-key-that"));
-    at(port, &place, &["get", "often"]).stdout(contains("2400"));
+    run_cli_at(port, &place, &["get", "often"]).stdout(contains("2400"));
 }

@@ -6,7 +6,7 @@
 //!
 //! The list is kept in the store's folder, so it is moved and deleted along with the store. It
 //! identifies files by name and content, both of which survive copying the volume. It also records
-//! each file's inode and timestamps, but these are trusted only while the store's `Place` is
+//! each file's inode and timestamps, but these are trusted only while the store's `StoreLocation` is
 //! unchanged.
 #![allow(clippy::disallowed_methods, reason = "the engine does not know these files")]
 
@@ -24,14 +24,14 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 pub use self::outdated::{OUTDATED, mark_files_outdated, mark_manifest, outdated_path_of};
-use self::stamp::{Inode, Stamp};
-use crate::rdb_header::Header;
+use self::stamp::{FileStamp, Inode};
+use crate::rdb_header::RdbOriginHeader;
 
 /// Name of a marker file next to the store, which exists while the Redis-format files contain all
 /// of the store's data. That is the case from a shutdown until the next startup or the next write
 /// by the command-line tool.
-pub const HANDOVER: &str = "handed-over-to-redis";
-pub const LIST: &str = "known-files";
+pub const HANDOVER_MARKER: &str = "handed-over-to-redis";
+pub const LIST_FILE_NAME: &str = "known-files";
 const ANCHOR: &str = "known-files.anchor";
 /// Number of bytes from each end of a file that are hashed into its fingerprint. For an RDB file,
 /// this includes the trailing checksum.
@@ -40,7 +40,7 @@ const SAMPLE: u64 = 4096;
 /// The relationship between a store and a Redis-format file in its directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Relation {
+pub enum FileRelation {
     /// The store wrote the file as a snapshot of an earlier state, so it may be overwritten.
     Written,
     /// The file is an earlier snapshot of the store that was written by a client such as
@@ -66,8 +66,8 @@ struct Entry {
     /// The file's path relative to the store's directory.
     name: PathBuf,
     fingerprint: String,
-    relation: Relation,
-    stamp: Option<Stamp>,
+    relation: FileRelation,
+    stamp: Option<FileStamp>,
     /// Whether the rename that gives the file this name may not have happened yet.
     #[serde(default)]
     is_pending: bool,
@@ -91,7 +91,7 @@ struct Transfer {
 
 /// The files from which a store was created.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Origin {
+pub struct StoreOrigin {
     /// The [`digest`] of the files.
     pub digest: String,
     /// Sequence number of the last write made while loading the files. Until the store has a later
@@ -106,28 +106,28 @@ struct List {
     /// `CONFIG SET`.
     names: Vec<FileNames>,
     transfer: Option<Transfer>,
-    place: Option<Place>,
+    place: Option<StoreLocation>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    origin: Option<Origin>,
+    origin: Option<StoreOrigin>,
 }
 
 /// Identifies a store's physical location on disk. The value changes if the store is copied, moved,
 /// or restored into the same directory.
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
-struct Place {
+struct StoreLocation {
     directory: Inode,
     list: Inode,
     /// The stamp of an empty file next to the list, needed because the list cannot contain its own
     /// modification time.
-    anchor: Stamp,
+    anchor: FileStamp,
 }
 
-impl Place {
-    fn of(directory: &Path, folder: &Path, list: &str) -> Option<Place> {
-        Some(Place {
-            directory: Inode::of(directory)?,
-            list: Inode::of(&folder.join(list))?,
-            anchor: Stamp::of(&folder.join(ANCHOR))?,
+impl StoreLocation {
+    fn of(directory: &Path, folder: &Path, list: &str) -> Option<StoreLocation> {
+        Some(StoreLocation {
+            directory: Inode::from_path(directory)?,
+            list: Inode::from_path(&folder.join(list))?,
+            anchor: FileStamp::from_path(&folder.join(ANCHOR))?,
         })
     }
 }
@@ -145,13 +145,13 @@ impl KnownFiles {
     /// as empty.
     pub fn read(directory: &Path) -> io::Result<KnownFiles> {
         let folder = KvStore::folder(&OsDisk::new(), directory).map_err(io::Error::other)?;
-        KnownFiles::read_in(directory, folder.ok_or(ErrorKind::NotFound)?)
+        KnownFiles::read_from_folder(directory, folder.ok_or(ErrorKind::NotFound)?)
     }
 
     /// Reads the known-files list from `folder`, for a store whose folder does not have the usual
     /// name.
-    pub fn read_in(directory: &Path, folder: PathBuf) -> io::Result<KnownFiles> {
-        let text = match fs::read(folder.join(LIST)) {
+    pub fn read_from_folder(directory: &Path, folder: PathBuf) -> io::Result<KnownFiles> {
+        let text = match fs::read(folder.join(LIST_FILE_NAME)) {
             Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
             read => read?,
         };
@@ -160,7 +160,7 @@ impl KnownFiles {
             Ok(entries) => List { entries, ..List::default() },
             Err(_) => serde_json::from_slice(&text).unwrap_or_default(),
         };
-        let place = Place::of(directory, &folder, LIST);
+        let place = StoreLocation::of(directory, &folder, LIST_FILE_NAME);
         let is_in_place = place.is_some() && place == on_disk.place;
         let mut list = on_disk.clone();
         if !is_in_place {
@@ -175,7 +175,7 @@ impl KnownFiles {
     }
 
     /// Returns whether the store has been neither copied nor restored since the list was written.
-    pub fn is_in_place(&self) -> bool {
+    pub fn is_at_recorded_location(&self) -> bool {
         self.is_in_place
     }
 
@@ -186,40 +186,41 @@ impl KnownFiles {
     }
 
     /// Returns how `file` relates to the store, or `None` if the file is unknown or unreadable.
-    pub fn relation(&self, file: &Path) -> Option<Relation> {
+    pub fn relation(&self, file: &Path) -> Option<FileRelation> {
         self.entry(file).map(|entry| entry.relation)
     }
 
     /// Returns whether `file` is a snapshot that the store wrote or sent to a client.
-    pub fn is_earlier_state(&self, file: &Path) -> bool {
-        matches!(self.relation(file), Some(Relation::Written | Relation::Sent))
+    pub fn is_own_snapshot(&self, file: &Path) -> bool {
+        matches!(self.relation(file), Some(FileRelation::Written | FileRelation::Sent))
     }
 
     /// Returns whether a save may overwrite `file` without preserving a copy.
     pub fn may_overwrite(&self, file: &Path) -> bool {
-        self.is_earlier_state(file) && self.entry(file).is_some_and(|entry| !entry.may_be_backup)
+        self.is_own_snapshot(file) && self.entry(file).is_some_and(|entry| !entry.may_be_backup)
     }
 
     /// Returns whether a known file has been rewritten or replaced by a copy.
     pub fn is_rewritten(&self, file: &Path) -> bool {
-        let stamps = Stamp::of(file).zip(self.entry(file).and_then(|entry| entry.stamp));
+        let stamps = FileStamp::from_path(file).zip(self.entry(file).and_then(|entry| entry.stamp));
         stamps.is_some_and(|(now, then)| now != then)
     }
 
     /// Returns whether the list records a file at this path that the store wrote or loaded.
-    pub fn expects(&self, file: &Path) -> bool {
-        let mut entries = self.list.entries.iter().filter(|it| it.relation != Relation::Ignored);
+    pub fn has_entry_for_path(&self, file: &Path) -> bool {
+        let mut entries =
+            self.list.entries.iter().filter(|it| it.relation != FileRelation::Ignored);
         entries.any(|it| !it.is_pending && self.directory.join(&it.name) == file)
     }
 
     /// Returns whether the store has written a file with this [`fingerprint`].
     pub fn has_written(&self, fingerprint: &str) -> bool {
         let mut entries = self.list.entries.iter();
-        entries.any(|it| it.relation == Relation::Written && it.fingerprint == fingerprint)
+        entries.any(|it| it.relation == FileRelation::Written && it.fingerprint == fingerprint)
     }
 
     /// Adds `file` to the list unless it is already known.
-    pub fn note(&mut self, file: &Path, relation: Relation) -> io::Result<()> {
+    pub fn record_file(&mut self, file: &Path, relation: FileRelation) -> io::Result<()> {
         match self.relation(file) {
             Some(_) => Ok(()),
             None => self.add(file, file, relation),
@@ -230,21 +231,21 @@ impl KnownFiles {
     /// the previous `target` was known, then whichever file has that name after a crash is known
     /// too.
     pub fn rename(&mut self, written: &Path, target: &Path) -> io::Result<()> {
-        self.add(target, written, Relation::Written)?;
+        self.add(target, written, FileRelation::Written)?;
         self.write()?;
         fs::rename(written, target)?;
         File::open(target.parent().unwrap_or(&self.directory))?.sync_all()?;
-        self.add(target, target, Relation::Written)?;
+        self.add(target, target, FileRelation::Written)?;
         self.forget_missing();
         self.write()
     }
 
     /// Adds a list entry named `file` for the file that is currently at the path `present`.
-    fn add(&mut self, file: &Path, present: &Path, relation: Relation) -> io::Result<()> {
+    fn add(&mut self, file: &Path, present: &Path, relation: FileRelation) -> io::Result<()> {
         let name = file.strip_prefix(&self.directory).map_err(io::Error::other)?.to_owned();
         let fingerprint = fingerprint(present)?;
         let is_pending = file != present;
-        let stamp = if is_pending { None } else { Stamp::of(file) };
+        let stamp = if is_pending { None } else { FileStamp::from_path(file) };
         self.list.entries.retain(|it| it.name != name || it.fingerprint != fingerprint);
         let entry = Entry { name, fingerprint, relation, stamp, is_pending, may_be_backup: false };
         self.list.entries.push(entry);
@@ -255,7 +256,7 @@ impl KnownFiles {
     /// returns `true`. A backup may have identical content, so neither a copy nor a file with an
     /// already known name counts as renamed.
     pub fn follow_rename(&mut self, file: &Path) -> bool {
-        if self.expects(file) {
+        if self.has_entry_for_path(file) {
             return false;
         }
         let (Ok(name), Ok(found)) = (file.strip_prefix(&self.directory), fingerprint(file)) else {
@@ -263,7 +264,8 @@ impl KnownFiles {
         };
         let is_missing = |entry: &Entry| !self.directory.join(&entry.name).exists();
         let is_same = |entry: &Entry| {
-            entry.fingerprint == found && (entry.stamp.is_none() || entry.stamp == Stamp::of(file))
+            entry.fingerprint == found
+                && (entry.stamp.is_none() || entry.stamp == FileStamp::from_path(file))
         };
         let mut entries = self.list.entries.iter_mut();
         let Some(entry) = entries.find(|it| is_same(it) && is_missing(it)) else {
@@ -275,13 +277,14 @@ impl KnownFiles {
 
     /// Records that an RDB file is being sent to a client, which may write it up to the time
     /// `until`, in Unix seconds.
-    pub fn note_transfer(&mut self, header: Header, until: u64) {
-        self.list.transfer = Some(Transfer { mark: header.setting().1, until, is_expired: false });
+    pub fn record_transfer(&mut self, header: RdbOriginHeader, until: u64) {
+        self.list.transfer =
+            Some(Transfer { mark: header.aux_field().1, until, is_expired: false });
     }
 
     /// Adds `file` to the list if it was written by the client that received the most recent RDB
     /// transfer.
-    pub fn note_if_sent(&mut self, file: &Path) -> io::Result<()> {
+    pub fn record_if_sent(&mut self, file: &Path) -> io::Result<()> {
         let is_late = self.list.transfer.as_ref().is_some_and(|transfer| transfer.is_expired);
         self.add_if_sent(file, is_late)
     }
@@ -289,7 +292,7 @@ impl KnownFiles {
     /// Adds `file` to the list at startup if it came from an RDB transfer that has not expired.
     /// Expired transfers are ignored because `mv` and `cp -p` preserve modification times, so a
     /// restored backup would look as if the client had written it, however late it was restored.
-    pub fn note_if_just_sent(&mut self, file: &Path) -> io::Result<()> {
+    pub fn record_if_recently_sent(&mut self, file: &Path) -> io::Result<()> {
         self.list.transfer.take_if(|transfer| transfer.is_expired);
         self.add_if_sent(file, true)
     }
@@ -297,8 +300,11 @@ impl KnownFiles {
     fn add_if_sent(&mut self, file: &Path, may_be_backup: bool) -> io::Result<()> {
         let Some(Transfer { mark, until, .. }) = &self.list.transfer else { return Ok(()) };
         let is_in_time = fs::metadata(file).is_ok_and(|it| it.mtime().cast_unsigned() <= *until);
-        if is_in_time && Header::of(file).setting().1 == *mark && self.relation(file).is_none() {
-            self.add(file, file, Relation::Sent)?;
+        if is_in_time
+            && RdbOriginHeader::from_file(file).aux_field().1 == *mark
+            && self.relation(file).is_none()
+        {
+            self.add(file, file, FileRelation::Sent)?;
             if let Some(added) = self.list.entries.last_mut() {
                 added.may_be_backup = may_be_backup;
             }
@@ -318,11 +324,11 @@ impl KnownFiles {
         }
     }
 
-    pub fn origin(&self) -> Option<&Origin> {
+    pub fn origin(&self) -> Option<&StoreOrigin> {
         self.list.origin.as_ref()
     }
 
-    pub fn set_origin(&mut self, origin: Option<Origin>) {
+    pub fn set_origin(&mut self, origin: Option<StoreOrigin>) {
         self.list.origin = origin;
     }
 
@@ -331,13 +337,13 @@ impl KnownFiles {
     }
 
     /// Records the file names configured at startup, replacing those of the previous server.
-    pub fn begin_with(&mut self, names: FileNames) {
+    pub fn set_startup_names(&mut self, names: FileNames) {
         self.list.names = vec![names];
     }
 
     /// Records file names that were configured at runtime. The names from startup are kept as well,
     /// because the next startup may use either set.
-    pub fn continue_with(&mut self, names: FileNames) {
+    pub fn set_runtime_names(&mut self, names: FileNames) {
         self.list.names.truncate(1);
         if !self.list.names.contains(&names) {
             self.list.names.push(names);
@@ -353,7 +359,7 @@ impl KnownFiles {
         });
     }
 
-    pub fn forget_all_but(&mut self, files: &[PathBuf]) {
+    pub fn retain_only(&mut self, files: &[PathBuf]) {
         self.list.entries.retain(|entry| files.contains(&self.directory.join(&entry.name)));
     }
 
@@ -361,25 +367,25 @@ impl KnownFiles {
     pub fn refresh(&mut self) {
         self.forget_missing();
         for entry in &mut self.list.entries {
-            entry.stamp = Stamp::of(&self.directory.join(&entry.name));
+            entry.stamp = FileStamp::from_path(&self.directory.join(&entry.name));
             entry.is_pending = false;
         }
     }
 
     /// Writes the list durably to disk. If nothing has changed, this requires no free disk space.
     pub fn write(&mut self) -> io::Result<()> {
-        if self.list == self.on_disk && (self.is_in_place() || self.is_empty()) {
+        if self.list == self.on_disk && (self.is_at_recorded_location() || self.is_empty()) {
             return Ok(());
         }
-        if !self.is_in_place() {
+        if !self.is_at_recorded_location() {
             create(&self.folder.join(ANCHOR))?.sync_all()?;
         }
-        let unfinished = format!("{LIST}.new");
+        let unfinished = format!("{LIST_FILE_NAME}.new");
         let mut file = create(&self.folder.join(&unfinished))?;
-        self.list.place = Place::of(&self.directory, &self.folder, &unfinished);
+        self.list.place = StoreLocation::of(&self.directory, &self.folder, &unfinished);
         file.write_all(&serde_json::to_vec(&self.list)?)?;
         file.sync_all()?;
-        fs::rename(self.folder.join(unfinished), self.folder.join(LIST))?;
+        fs::rename(self.folder.join(unfinished), self.folder.join(LIST_FILE_NAME))?;
         File::open(&self.folder)?.sync_all()?;
         self.on_disk.clone_from(&self.list);
         self.is_in_place = true;
@@ -418,8 +424,8 @@ fn sync_parent(path: &Path) -> io::Result<()> {
 
 /// Removes the handover marker before a write to the store in `directory`. The write makes the
 /// Redis-format files stale, so a server must no longer prefer them to the store.
-pub fn end_handover(directory: &Path) -> io::Result<()> {
-    let note = directory.join(HANDOVER);
+pub fn remove_handover_marker(directory: &Path) -> io::Result<()> {
+    let note = directory.join(HANDOVER_MARKER);
     if !note.exists() {
         return Ok(());
     }
@@ -430,11 +436,11 @@ pub fn end_handover(directory: &Path) -> io::Result<()> {
 /// Returns a hash of the whole content of these files. Unlike a [`fingerprint`], it is strong enough
 /// to decide that a second copy of the data may be removed.
 pub fn digest(files: &[impl AsRef<Path>]) -> io::Result<String> {
-    digest_while(files, || Ok(()))
+    digest_cancellable(files, || Ok(()))
 }
 
 /// Computes a [`digest`], but calls `proceed` after each mebibyte, and stops when it fails.
-pub fn digest_while(
+pub fn digest_cancellable(
     files: &[impl AsRef<Path>],
     proceed: impl Fn() -> io::Result<()>,
 ) -> io::Result<String> {

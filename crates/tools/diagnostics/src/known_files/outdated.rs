@@ -5,7 +5,9 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-use super::{HANDOVER, KnownFiles, Relation, end_handover, replace, sync_parent};
+use super::{
+    FileRelation, HANDOVER_MARKER, KnownFiles, remove_handover_marker, replace, sync_parent,
+};
 
 /// The line that marks append-only files as outdated. Redis prints it and refuses to start.
 pub const OUTDATED: &str = "OUTDATED: Aryavarth has newer data in this directory. To update these files, start \
@@ -47,15 +49,15 @@ fn overwrite(path: &Path, text: &str) -> io::Result<()> {
 /// Files that an operator has put there since are left alone, because the next start decides on them.
 pub fn mark_files_outdated(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut known = KnownFiles::read(directory)?;
-    let handover = fs::read_to_string(directory.join(HANDOVER)).unwrap_or_default();
-    end_handover(directory)?;
+    let handover = fs::read_to_string(directory.join(HANDOVER_MARKER)).unwrap_or_default();
+    remove_handover_marker(directory)?;
     let mut marked = Vec::new();
     for entry in &known.list.entries {
         let file = directory.join(&entry.name);
         let has_all_data = handover.lines().last() == Some(entry.fingerprint.as_str());
         let is_put_back =
             known.entry(&file) != Some(entry) || known.is_rewritten(&file) && !has_all_data;
-        if is_put_back || entry.relation == Relation::Ignored {
+        if is_put_back || entry.relation == FileRelation::Ignored {
             continue;
         }
         if known.names().iter().any(|names| entry.name == Path::new(&names.rdb)) {

@@ -21,7 +21,7 @@ impl Inode {
         Inode { number: file.ino(), created }
     }
 
-    pub fn of(path: &Path) -> Option<Inode> {
+    pub fn from_path(path: &Path) -> Option<Inode> {
         fs::metadata(path).ok().as_ref().map(Inode::new)
     }
 }
@@ -29,14 +29,14 @@ impl Inode {
 /// A file's inode and modification time. The stamp changes when the file is rewritten or replaced,
 /// but not on a rename, a link or `chown`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Stamp {
+pub(super) struct FileStamp {
     inode: Inode,
     modified: (i64, i64),
 }
 
-impl Stamp {
-    pub fn of(path: &Path) -> Option<Stamp> {
+impl FileStamp {
+    pub fn from_path(path: &Path) -> Option<FileStamp> {
         let file = fs::metadata(path).ok()?;
-        Some(Stamp { inode: Inode::new(&file), modified: (file.mtime(), file.mtime_nsec()) })
+        Some(FileStamp { inode: Inode::new(&file), modified: (file.mtime(), file.mtime_nsec()) })
     }
 }

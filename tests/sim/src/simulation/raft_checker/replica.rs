@@ -3,23 +3,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aryavarth_replication::simulation::SeenVote;
+use aryavarth_replication::simulation::DecodedVote;
 use aryavarth_replication::{EntryId, NodeId, ShardId, Term};
 
 use super::Reporter;
-use super::seen::{Seen, Voters};
+use super::seen::{EntrySummary, Voters};
 
 /// The state of a replica's Raft log: the last purged entry, the entries after it, and the vote.
 #[derive(Clone, Debug, Default)]
-pub(super) struct View {
+pub(super) struct LogView {
     /// The newest entry that has been applied and purged from the log, along with all earlier ones.
     pub(super) base: Option<EntryId>,
     /// The retained entries, keyed by log index.
-    pub(super) entries: BTreeMap<u64, Seen>,
-    pub(super) vote: Option<SeenVote>,
+    pub(super) entries: BTreeMap<u64, EntrySummary>,
+    pub(super) vote: Option<DecodedVote>,
 }
 
-impl View {
+impl LogView {
     pub(super) fn base_index(&self) -> Option<u64> {
         self.base.map(|base| base.index.0)
     }
@@ -33,35 +33,35 @@ impl View {
         self.entries.get(&index).map(|seen| seen.id.term).or(of_base)
     }
 
-    pub(super) fn has(&self, index: u64, chosen: Chosen) -> bool {
-        let kept = self.entries.get(&index).is_some_and(|seen| chosen.is(seen));
+    pub(super) fn contains_chosen(&self, index: u64, chosen: ChosenEntry) -> bool {
+        let kept = self.entries.get(&index).is_some_and(|seen| chosen.matches_entry(seen));
         kept || self.base_index() >= Some(index)
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Chosen {
+pub(super) struct ChosenEntry {
     pub(super) term: Term,
     pub(super) contents: u64,
     /// An upper bound on the term whose leader committed the entry.
     pub(super) committed_in: Option<Term>,
 }
 
-impl Chosen {
-    pub(super) fn of(seen: &Seen, by: &Replica) -> Chosen {
+impl ChosenEntry {
+    pub(super) fn from_entry(seen: &EntrySummary, by: &Replica) -> ChosenEntry {
         let committed_in = by.live.vote.map(|vote| vote.term);
-        Chosen { term: seen.id.term, contents: seen.contents, committed_in }
+        ChosenEntry { term: seen.id.term, contents: seen.contents, committed_in }
     }
 
-    pub(super) fn is(self, seen: &Seen) -> bool {
+    pub(super) fn matches_entry(self, seen: &EntrySummary) -> bool {
         seen.id.term == self.term && seen.contents == self.contents
     }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Replica {
-    pub(super) live: View,
-    pub(super) durable: View,
+    pub(super) live: LogView,
+    pub(super) durable: LogView,
     /// The lowest log index changed since the last sync. `unsynced` lists the entries appended
     /// since then.
     pub(super) changed_from: Option<u64>,
@@ -93,20 +93,20 @@ impl Replica {
             }
         }
         self.durable.vote = self.live.vote;
-        if let Some(SeenVote { term, node: Some(candidate), won: false }) = self.live.vote {
+        if let Some(DecodedVote { term, node: Some(candidate), won: false }) = self.live.vote {
             self.given.entry(term).or_insert(candidate);
         }
         self.unsynced.clear();
     }
 
-    pub(super) fn touch(&mut self, index: u64) {
+    pub(super) fn mark_changed(&mut self, index: u64) {
         self.changed_from = Some(self.changed_from.unwrap_or(index).min(index));
     }
 
     /// Returns the voter configurations that may apply to the entry at `index`: the one in effect
     /// there, and all later ones.
-    pub(super) fn governing(&self, index: u64) -> Vec<&Voters> {
-        let of = |seen: &'_ Seen| seen.voters.is_some();
+    pub(super) fn governing_configs(&self, index: u64) -> Vec<&Voters> {
+        let of = |seen: &'_ EntrySummary| seen.voters.is_some();
         let before = self.live.entries.range(..=index).rev().find(|(_, seen)| of(seen));
         let before =
             before.and_then(|(_, seen)| seen.voters.as_ref()).or(self.base_voters.as_ref());
@@ -118,24 +118,24 @@ impl Replica {
     /// Returns the voter configurations whose quorum may commit the entry at `index`. A new
     /// configuration takes effect only once it is committed, and the entries after it may be
     /// committed together with it.
-    pub(super) fn committing(&self, index: u64) -> Vec<&Voters> {
+    pub(super) fn committing_configs(&self, index: u64) -> Vec<&Voters> {
         let former = self.former_voters.iter().filter(|(_, last)| index <= *last);
-        let current = self.governing(index.saturating_sub(1)).into_iter().take(1);
+        let current = self.governing_configs(index.saturating_sub(1)).into_iter().take(1);
         current.chain(former.map(|(voters, _)| voters)).collect()
     }
 
     /// Records that the replica treats the entry at `index` as committed.
-    pub(super) fn note_commit(&mut self, index: u64) {
+    pub(super) fn record_commit(&mut self, index: u64) {
         self.acted = index + 1;
         if self.live.entries.get(&index).is_some_and(|seen| seen.voters.is_some()) {
-            let former = self.committing(index).first().copied().cloned();
+            let former = self.committing_configs(index).first().copied().cloned();
             self.former_voters = former.zip(self.live.last().map(|last| last.index.0));
         }
     }
 
     /// Checks that a recovered log contains everything that was durable, and that no truncated
     /// entry has reappeared.
-    pub(super) fn check_recovered(&self, found: &View, reporter: &Reporter<'_>) {
+    pub(super) fn check_recovered(&self, found: &LogView, reporter: &Reporter<'_>) {
         if found.vote.map(|vote| vote.term) < self.durable.vote.map(|vote| vote.term) {
             let then = self.durable.vote;
             let now = found.vote;
@@ -154,7 +154,8 @@ impl Replica {
             }
         }
         for (index, seen) in &found.entries {
-            let same = |view: &View| view.entries.get(index).is_some_and(|held| held.id == seen.id);
+            let same =
+                |view: &LogView| view.entries.get(index).is_some_and(|held| held.id == seen.id);
             let held = same(&self.durable) || same(&self.live);
             if !held && !self.unsynced.contains(&(*index, seen.id.term)) {
                 reporter.violation(format_args!("{} was truncated and is back", seen.id));

@@ -15,7 +15,7 @@ pub(super) type Voters = Vec<BTreeSet<NodeId>>;
 
 /// A summary of a Raft log entry, with a hash standing in for its payload.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct EntrySummary {
     pub(super) id: EntryId,
     pub(super) contents: u64,
     pub(super) voters: Option<Voters>,
@@ -25,28 +25,28 @@ pub struct Seen {
     pub(super) splits_off: Option<ShardId>,
 }
 
-impl Seen {
+impl EntrySummary {
     /// Summarizes an entry that is being appended.
-    pub fn new(entry: &NewEntry<'_>) -> Seen {
+    pub fn new(entry: &NewEntry<'_>) -> EntrySummary {
         let (contents, voters) = match entry.payload {
             Payload::NoOp => (Fnv::default(), None),
             Payload::Effects(batch) => (effects(batch), None),
-            Payload::Config(bytes) => (config(bytes), read_voters(bytes)),
+            Payload::Config(bytes) => (hash_config(bytes), read_voters(bytes)),
         };
         let (last_slot, splits_off) = match entry.payload {
             Payload::Effects(batch) => (last_slot(batch), splits_off(batch)),
             _ => (None, None),
         };
-        Seen { id: entry.id, contents: contents.value(), voters, last_slot, splits_off }
+        EntrySummary { id: entry.id, contents: contents.value(), voters, last_slot, splits_off }
     }
 
-    pub(super) fn logged(entry: &LoggedEntry) -> Seen {
+    pub(super) fn from_logged(entry: &LoggedEntry) -> EntrySummary {
         let payload = match &entry.payload {
             LoggedPayload::NoOp => Payload::NoOp,
             LoggedPayload::Effects(batch) => Payload::Effects(batch),
             LoggedPayload::Config(bytes) => Payload::Config(bytes),
         };
-        Seen::new(&NewEntry { id: entry.id, payload })
+        EntrySummary::new(&NewEntry { id: entry.id, payload })
     }
 }
 
@@ -56,7 +56,7 @@ fn keys(batch: &aryavarth::WriteBatch) -> impl Iterator<Item = &[u8]> {
 
 fn last_slot(batch: &aryavarth::WriteBatch) -> Option<u16> {
     let of_clients = keys(batch).filter(|key| !is_reserved(key));
-    of_clients.map(|key| Slot::of(key).number()).max()
+    of_clients.map(|key| Slot::for_key(key).number()).max()
 }
 
 /// Returns the shard that `batch` splits off, recognized by the key that records the new shard's
@@ -84,7 +84,7 @@ fn effects(batch: &aryavarth::WriteBatch) -> Fnv {
     hash
 }
 
-pub(super) fn config(bytes: &[u8]) -> Fnv {
+pub(super) fn hash_config(bytes: &[u8]) -> Fnv {
     let mut hash = Fnv::default();
     hash.add(bytes);
     hash

@@ -3,27 +3,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aryavarth_replication::simulation::{SeenVote, read_vote};
+use aryavarth_replication::simulation::{DecodedVote, read_vote};
 use aryavarth_replication::{EntryId, EntryIndex, NodeId, ShardId, Term};
 use aryavarth_topology::ShardCount;
 
-use super::replica::{Chosen, Replica, View};
-use super::seen::{Seen, Voters};
-use super::{Durability, Found, Reporter};
+use super::replica::{ChosenEntry, LogView, Replica};
+use super::seen::{EntrySummary, Voters};
+use super::{Durability, RecoveredLog, Reporter};
 
 #[derive(Debug, Default)]
-pub(super) struct Shard {
+pub(super) struct ShardModel {
     known: BTreeMap<(u64, Term), (u64, Option<Term>)>,
     /// The terms in which any replica has appended an entry.
     terms: BTreeSet<Term>,
-    pub(super) chosen: Vec<Chosen>,
+    pub(super) chosen: Vec<ChosenEntry>,
     pub(super) leaders: BTreeMap<Term, NodeId>,
     pub(super) replicas: BTreeMap<NodeId, Replica>,
 }
 
-impl Shard {
-    pub(super) fn append(&mut self, node: NodeId, seen: &Seen, reporter: &Reporter<'_>) {
-        let Seen { id, contents, .. } = *seen;
+impl ShardModel {
+    pub(super) fn append(&mut self, node: NodeId, seen: &EntrySummary, reporter: &Reporter<'_>) {
+        let EntrySummary { id, contents, .. } = *seen;
         let replica = self.replicas.entry(node).or_default();
         let index = id.index.0;
         let before = index.checked_sub(1).and_then(|before| replica.live.term_at(before));
@@ -32,7 +32,7 @@ impl Shard {
         }
         replica.live.entries.split_off(&index);
         replica.live.entries.insert(index, seen.clone());
-        replica.touch(index);
+        replica.mark_changed(index);
         replica.unsynced.insert((index, id.term));
         match self.known.get(&(index, id.term)) {
             None => {
@@ -56,7 +56,7 @@ impl Shard {
     pub(super) fn check_slots(
         &mut self,
         node: NodeId,
-        seen: &Seen,
+        seen: &EntrySummary,
         most: ShardCount,
         reporter: &Reporter<'_>,
     ) {
@@ -79,7 +79,9 @@ impl Shard {
         self.won(node, term, reporter);
         let Some(replica) = self.replicas.get(&node) else { return };
         for (index, chosen) in self.chosen.iter().enumerate() {
-            if chosen.committed_in < Some(term) && !replica.live.has(index as u64, *chosen) {
+            if chosen.committed_in < Some(term)
+                && !replica.live.contains_chosen(index as u64, *chosen)
+            {
                 let id = EntryId { term: chosen.term, index: EntryIndex(index as u64) };
                 return reporter
                     .violation(format_args!("it leads {term:?} without the committed {id}"));
@@ -94,7 +96,7 @@ impl Shard {
         }
     }
 
-    pub(super) fn vote(&mut self, node: NodeId, vote: SeenVote, reporter: &Reporter<'_>) {
+    pub(super) fn vote(&mut self, node: NodeId, vote: DecodedVote, reporter: &Reporter<'_>) {
         let replica = self.replicas.entry(node).or_default();
         if let Some(old) = replica.live.vote {
             // A vote may change within a term if a candidate that voted for itself learns that
@@ -129,8 +131,8 @@ impl Shard {
                 }
                 continue;
             };
-            match self.chosen.get(place(index)) {
-                Some(chosen) if chosen.is(seen) => {}
+            match self.chosen.get(index_to_usize(index)) {
+                Some(chosen) if chosen.matches_entry(seen) => {}
                 Some(chosen) => {
                     let id = seen.id;
                     let term = chosen.term;
@@ -139,22 +141,27 @@ impl Shard {
                     ));
                 }
                 None if self.chosen.len() as u64 == index => {
-                    self.choose(replica, seen, reporter);
-                    let chosen = Chosen::of(seen, replica);
+                    self.check_durable_on_quorum(replica, seen, reporter);
+                    let chosen = ChosenEntry::from_entry(seen, replica);
                     self.chosen.push(chosen);
                 }
                 None => reporter
                     .violation(format_args!("{} is acted on before what precedes it", seen.id)),
             }
-            self.replicas.entry(node).or_default().note_commit(index);
+            self.replicas.entry(node).or_default().record_commit(index);
         }
     }
 
     /// Checks that an entry being committed for the first time is durable on a quorum.
-    fn choose(&self, replica: &Replica, seen: &Seen, reporter: &Reporter<'_>) {
+    fn check_durable_on_quorum(
+        &self,
+        replica: &Replica,
+        seen: &EntrySummary,
+        reporter: &Reporter<'_>,
+    ) {
         let index = seen.id.index.0;
-        let holders = self.holders(index, Chosen::of(seen, replica));
-        if !is_held(&replica.committing(index), &holders) {
+        let holders = self.holders(index, ChosenEntry::from_entry(seen, replica));
+        if !is_quorum(&replica.committing_configs(index), &holders) {
             reporter.violation(format_args!(
                 "{} is marked as committed, but only {holders:?} have synced it to disk",
                 seen.id
@@ -163,19 +170,21 @@ impl Shard {
     }
 
     /// Returns the nodes that have synced the given entry to disk.
-    fn holders(&self, index: u64, chosen: Chosen) -> BTreeSet<NodeId> {
-        let has = |(_, replica): &(&NodeId, &Replica)| replica.durable.has(index, chosen);
+    fn holders(&self, index: u64, chosen: ChosenEntry) -> BTreeSet<NodeId> {
+        let has =
+            |(_, replica): &(&NodeId, &Replica)| replica.durable.contains_chosen(index, chosen);
         self.replicas.iter().filter(has).map(|(node, _)| *node).collect()
     }
 
     pub(super) fn truncate(&mut self, node: NodeId, from: u64, reporter: &Reporter<'_>) {
         let replica = self.replicas.entry(node).or_default();
-        let voters: Vec<Voters> = replica.governing(from).into_iter().cloned().collect();
+        let voters: Vec<Voters> = replica.governing_configs(from).into_iter().cloned().collect();
         let acted = replica.acted;
         let dropped = replica.live.entries.split_off(&from);
-        replica.touch(from);
+        replica.mark_changed(from);
         for (index, seen) in dropped {
-            let Some(chosen) = self.chosen.get(place(index)).filter(|chosen| chosen.is(&seen))
+            let Some(chosen) =
+                self.chosen.get(index_to_usize(index)).filter(|chosen| chosen.matches_entry(&seen))
             else {
                 continue;
             };
@@ -184,32 +193,34 @@ impl Shard {
             // entry.
             let mut holders = self.holders(index, *chosen);
             holders.remove(&node);
-            if index < acted || !is_held(&voters.iter().collect::<Vec<_>>(), &holders) {
+            if index < acted || !is_quorum(&voters.iter().collect::<Vec<_>>(), &holders) {
                 reporter.violation(format_args!("the committed {} was truncated", seen.id));
             }
         }
     }
 
     pub(super) fn rebase(&mut self, node: NodeId, base: EntryId, reporter: &Reporter<'_>) {
-        match self.chosen.get(place(base.index.0)) {
+        match self.chosen.get(index_to_usize(base.index.0)) {
             Some(chosen) if chosen.term == base.term => {}
             _ => reporter.violation(format_args!("{base} is purged and was not committed")),
         }
         let replica = self.replicas.entry(node).or_default();
-        let governing = replica.governing(base.index.0).first().map(|voters| (*voters).clone());
+        let governing =
+            replica.governing_configs(base.index.0).first().map(|voters| (*voters).clone());
         replica.base_voters = governing.or(replica.base_voters.take());
         replica.live.base = Some(base);
         replica.live.entries = replica.live.entries.split_off(&(base.index.0 + 1));
         replica.acted = replica.acted.max(base.index.0 + 1);
     }
 
-    pub(super) fn recover(&mut self, node: NodeId, found: &Found, reporter: &Reporter<'_>) {
-        let entries = found.entries.iter().map(|entry| (entry.id.index.0, Seen::logged(entry)));
+    pub(super) fn recover(&mut self, node: NodeId, found: &RecoveredLog, reporter: &Reporter<'_>) {
+        let entries =
+            found.entries.iter().map(|entry| (entry.id.index.0, EntrySummary::from_logged(entry)));
         let vote = found.vote.as_deref().and_then(read_vote);
-        let live = View { base: found.base, entries: entries.collect(), vote };
+        let live = LogView { base: found.base, entries: entries.collect(), vote };
         let committed = found.committed.max(found.applied);
         if let Some(id) = committed {
-            match self.chosen.get(place(id.index.0)) {
+            match self.chosen.get(index_to_usize(id.index.0)) {
                 Some(chosen) if chosen.term == id.term => {}
                 _ => {
                     reporter.violation(format_args!("{id} was found applied and was not committed"))
@@ -226,7 +237,7 @@ impl Shard {
                 replica.sync();
             }
             Durability::InMemory => {
-                replica.touch(0);
+                replica.mark_changed(0);
                 let ids = replica.live.entries.values().map(|seen| (seen.id.index.0, seen.id.term));
                 replica.unsynced.extend(ids);
             }
@@ -235,12 +246,12 @@ impl Shard {
 }
 
 /// Returns whether `holders` form a quorum in at least one of the configurations.
-fn is_held(configurations: &[&Voters], holders: &BTreeSet<NodeId>) -> bool {
+fn is_quorum(configurations: &[&Voters], holders: &BTreeSet<NodeId>) -> bool {
     let quorum =
         |voters: &BTreeSet<NodeId>| 2 * voters.intersection(holders).count() > voters.len();
     configurations.iter().any(|sets| sets.iter().all(quorum))
 }
 
-pub(super) fn place(index: u64) -> usize {
+pub(super) fn index_to_usize(index: u64) -> usize {
     usize::try_from(index).unwrap_or(usize::MAX)
 }

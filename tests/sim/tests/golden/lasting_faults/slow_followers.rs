@@ -40,10 +40,10 @@ impl Scene {
 #[test]
 fn backpressure_keeps_a_slow_majority_ready_to_take_over() {
     let (mut scene, leader, followers) = Scene::replicated();
-    followers.iter().for_each(|it| scene.cluster.set_effect_time(*it, EFFECT_TIME));
+    followers.iter().for_each(|it| scene.cluster.set_apply_latency(*it, EFFECT_TIME));
     let took = scene.load(leader, 60);
     assert!(took < 60 * KEYS * EFFECT_TIME, "writes are slower than the followers: {took:?}");
-    scene.assert_status(&scene.machines, Condition::Ok);
+    scene.assert_status(&scene.machines, ClusterCondition::Ok);
     scene.cluster.crash(leader, CrashPlan::KillProcess);
     scene.assert_writes_continue(followers[0]);
 }
@@ -53,9 +53,9 @@ fn one_slow_follower_is_a_risk_that_slows_no_client_and_stops_no_writes() {
     for victim in 0..2 {
         // Slow down the follower that would be the first to start an election.
         let (mut scene, leader, [slow, fast]) = Scene::replicated();
-        scene.cluster.set_effect_time(slow, EFFECT_TIME);
+        scene.cluster.set_apply_latency(slow, EFFECT_TIME);
         assert!(scene.load(leader, 60) < SECOND);
-        scene.assert_status(&scene.machines, Condition::AtRisk);
+        scene.assert_status(&scene.machines, ClusterCondition::AtRisk);
         assert!(scene.readiness_problem(slow).unwrap().contains("behind"));
         assert_eq!(scene.readiness_problem(fast), None);
         scene.cluster.crash([leader, fast][victim], CrashPlan::KillProcess);
@@ -75,7 +75,7 @@ fn a_graceful_stop_waits_for_a_follower_behind_a_narrow_link() {
         (0..30).for_each(|_| assert_eq!(scene.reply(&scene.send(leader, &write)), "OK\n"));
         if pause > 0 {
             scene.cluster.wait(pause * SECOND);
-            scene.assert_status(&scene.machines, Condition::AtRisk);
+            scene.assert_status(&scene.machines, ClusterCondition::AtRisk);
             assert!(scene.readiness_problem(slow).is_some());
             let knows_it = |server: &SimServer| server.group(SHARD).unwrap().is_behind();
             assert_eq!(scene.cluster.inspect(slow, knows_it), Some(true));
@@ -101,9 +101,9 @@ fn a_graceful_stop_ends_under_a_load_that_the_slow_follower_cannot_take() {
         let (mut scene, leader, [slow, fast]) = Scene::replicated();
         match is_narrow {
             true => scene.disturb(LinkFault::Narrow(50_000), |_, to| to == slow),
-            false => scene.cluster.set_effect_time(slow, SECOND / 5),
+            false => scene.cluster.set_apply_latency(slow, SECOND / 5),
         }
-        let set = request(&[b"SET".to_vec(), b"key".to_vec(), vec![b'x'; 10_000]]);
+        let set = encode_request(&[b"SET".to_vec(), b"key".to_vec(), vec![b'x'; 10_000]]);
         let write = |cluster: &ScriptedCluster| {
             let begun = cluster.now();
             let connection = cluster.connect(leader).unwrap();
@@ -114,7 +114,7 @@ fn a_graceful_stop_ends_under_a_load_that_the_slow_follower_cannot_take() {
             cluster.wait(SECOND / 10);
         };
         (0..80).for_each(|_| write(&scene.cluster));
-        scene.assert_status(&scene.machines, Condition::AtRisk);
+        scene.assert_status(&scene.machines, ClusterCondition::AtRisk);
         let begun = scene.cluster.now();
         scene.cluster.stop_gracefully([leader, fast][victim], |cluster| {
             assert!(cluster.now() - begun < 40 * SECOND, "victim {victim}, narrow: {is_narrow}");

@@ -18,7 +18,7 @@ impl Scene {
     fn assert_stall_is_reported(&self, victim: MachineId, activity: Activity) {
         let problem = self.readiness_problem(victim).unwrap();
         assert!(problem.contains(activity.symptom()), "{problem}");
-        self.assert_status(&self.others(victim), Condition::AtRisk);
+        self.assert_status(&self.others(victim), ClusterCondition::AtRisk);
         for machine in self.others(victim) {
             let problems = self.problems(machine);
             assert!(problems[0].what.starts_with(&format!("node {victim} ")), "{problems:?}");
@@ -115,7 +115,7 @@ fn the_leader_stays_if_all_disks_hang_and_the_status_is_down() {
     assert_eq!((scene.leader(SHARD), scene.term(leader)), (leader, term));
     assert_eq!(scene.reply(&scene.send(leader, "EXISTS key")), "(integer) 0\n");
     let summary = scene.cluster.inspect(leader, SimServer::summary).flatten().unwrap();
-    assert_eq!(summary.state, Condition::Down);
+    assert_eq!(summary.state, ClusterCondition::Down);
     assert!(summary.problems[..3].iter().all(|it| it.what.ends_with("a disk sync hangs")));
     scene.thaw();
 }

@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use super::{Found, Kind, Outcome, Transaction};
+use super::{AnomalyKind, IndexedAnomaly, Outcome, Transaction};
 
 /// Why one transaction precedes another.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,7 +36,7 @@ enum Visit {
 }
 
 impl Graph {
-    pub fn of_times<Key>(history: &[Transaction<Key>]) -> Graph {
+    pub fn with_real_time_edges<Key>(history: &[Transaction<Key>]) -> Graph {
         let reply = |(place, it): (usize, &Transaction<Key>)| match it.outcome {
             Outcome::Committed(time) => Some((time, place)),
             Outcome::Aborted | Outcome::Unknown => None,
@@ -64,12 +64,12 @@ impl Graph {
 
     /// Checks that the graph is acyclic. If it is not, reports a cycle that uses the fewest kinds
     /// of dependency.
-    pub fn check(&self) -> Result<(), Found> {
+    pub fn check(&self) -> Result<(), IndexedAnomaly> {
         for (most, kind) in [
-            (Dependency::WriteWrite, Kind::WriteCycle),
-            (Dependency::WriteRead, Kind::ReadCycle),
-            (Dependency::ReadWrite, Kind::AntiDependencyCycle),
-            (Dependency::RealTime, Kind::RealTimeCycle),
+            (Dependency::WriteWrite, AnomalyKind::WriteCycle),
+            (Dependency::WriteRead, AnomalyKind::ReadCycle),
+            (Dependency::ReadWrite, AnomalyKind::AntiDependencyCycle),
+            (Dependency::RealTime, AnomalyKind::RealTimeCycle),
         ] {
             if let Some(node) = self.node_in_cycle(most) {
                 return Err((kind, self.shortest_cycle(node, most)));

@@ -4,12 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::graph::{Dependency, Graph};
-use super::{Found, Kind, Outcome};
+use super::{AnomalyKind, IndexedAnomaly, Outcome};
 
 /// The history of one list, in which transactions are identified by their index in the overall
 /// history.
 #[derive(Default)]
-pub struct List<'h> {
+pub struct ListHistory<'h> {
     /// The transaction that appends each value.
     writers: BTreeMap<u64, usize>,
     /// The values that each transaction appends.
@@ -19,7 +19,7 @@ pub struct List<'h> {
     longest: (usize, &'h [u64]),
 }
 
-impl<'h> List<'h> {
+impl<'h> ListHistory<'h> {
     pub fn append(&mut self, writer: usize, value: u64) {
         assert!(self.writers.insert(value, writer).is_none(), "{value} is appended twice");
         self.appends.entry(writer).or_default().push(value);
@@ -27,9 +27,10 @@ impl<'h> List<'h> {
 
     /// Records a read. This must be called in step order, after the reader's earlier appends and
     /// before its later ones.
-    pub fn read(&mut self, reader: usize, values: &'h [u64]) -> Result<(), Found> {
+    pub fn read(&mut self, reader: usize, values: &'h [u64]) -> Result<(), IndexedAnomaly> {
         let own = self.appends.get(&reader).map_or(&[][..], Vec::as_slice);
-        let seen = values.strip_suffix(own).ok_or_else(|| (Kind::InternalRead, vec![reader]))?;
+        let seen =
+            values.strip_suffix(own).ok_or_else(|| (AnomalyKind::InternalRead, vec![reader]))?;
         self.reads.push((reader, seen));
         if seen.len() > self.longest.1.len() {
             self.longest = (reader, seen);
@@ -39,25 +40,27 @@ impl<'h> List<'h> {
 
     /// Checks for the anomalies that do not involve a cycle. `seen_writers` and `add_dependencies`
     /// assume that this check has passed.
-    pub fn check_reads(&self, outcomes: &[Outcome]) -> Result<(), Found> {
+    pub fn check_reads(&self, outcomes: &[Outcome]) -> Result<(), IndexedAnomaly> {
         for &(reader, seen) in &self.reads {
             let mut rest = seen;
             let mut earlier = BTreeSet::new();
             while let Some(value) = rest.first() {
                 let Some(&writer) = self.writers.get(value) else {
-                    return Err((Kind::UnwrittenValue, vec![reader]));
+                    return Err((AnomalyKind::UnwrittenValue, vec![reader]));
                 };
                 let found = |kind| Err((kind, vec![writer, reader]));
                 rest = match rest.strip_prefix(self.appends[&writer].as_slice()) {
-                    _ if writer == reader => return Err((Kind::InternalRead, vec![reader])),
-                    _ if outcomes[writer] == Outcome::Aborted => return found(Kind::AbortedRead),
-                    _ if !earlier.insert(writer) => return found(Kind::DuplicateValue),
-                    None => return found(Kind::IntermediateRead),
+                    _ if writer == reader => return Err((AnomalyKind::InternalRead, vec![reader])),
+                    _ if outcomes[writer] == Outcome::Aborted => {
+                        return found(AnomalyKind::AbortedRead);
+                    }
+                    _ if !earlier.insert(writer) => return found(AnomalyKind::DuplicateValue),
+                    None => return found(AnomalyKind::IntermediateRead),
                     Some(rest) => rest,
                 };
             }
             if !self.longest.1.starts_with(seen) {
-                return Err((Kind::IncompatibleOrder, vec![self.longest.0, reader]));
+                return Err((AnomalyKind::IncompatibleOrder, vec![self.longest.0, reader]));
             }
         }
         Ok(())

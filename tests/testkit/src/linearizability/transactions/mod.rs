@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
 
 use graph::Graph;
-use list::List;
+use list::ListHistory;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step<Key> {
@@ -52,7 +52,7 @@ pub struct Transaction<Key> {
 /// The kinds of anomaly that the checker detects. The names in parentheses follow Adya's
 /// classification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum AnomalyKind {
     /// A read contains a value that no transaction appended.
     UnwrittenValue,
     DuplicateValue,
@@ -78,7 +78,7 @@ pub enum Kind {
 
 #[derive(Clone, Debug)]
 pub struct Anomaly {
-    pub kind: Kind,
+    pub kind: AnomalyKind,
     /// The transactions that demonstrate the anomaly. In a cycle, each one precedes the next.
     evidence: Vec<String>,
 }
@@ -90,7 +90,7 @@ impl fmt::Display for Anomaly {
 }
 
 /// An anomaly and the indexes in the history of the transactions involved.
-type Found = (Kind, Vec<usize>);
+type IndexedAnomaly = (AnomalyKind, Vec<usize>);
 
 /// Checks that `history` is strictly serializable, assuming that every list starts out empty.
 ///
@@ -106,9 +106,9 @@ pub fn check<Key: Ord + Debug>(history: &[Transaction<Key>]) -> Result<(), Anoma
     })
 }
 
-fn find<Key: Ord>(history: &[Transaction<Key>]) -> Result<(), Found> {
+fn find<Key: Ord>(history: &[Transaction<Key>]) -> Result<(), IndexedAnomaly> {
     let mut outcomes = Vec::new();
-    let mut lists: BTreeMap<&Key, List<'_>> = BTreeMap::new();
+    let mut lists: BTreeMap<&Key, ListHistory<'_>> = BTreeMap::new();
     for (place, transaction) in history.iter().enumerate() {
         outcomes.push(transaction.outcome);
         for step in &transaction.steps {
@@ -131,7 +131,7 @@ fn find<Key: Ord>(history: &[Transaction<Key>]) -> Result<(), Found> {
             }
         }
     }
-    let mut graph = Graph::of_times(history);
+    let mut graph = Graph::with_real_time_edges(history);
     lists.values().for_each(|list| list.add_dependencies(&outcomes, &mut graph));
     graph.check()
 }

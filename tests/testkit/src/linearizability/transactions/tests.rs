@@ -1,6 +1,6 @@
 //! Tests the transaction checker with an example of each anomaly, and against a brute-force search.
 
-use super::{Kind, Outcome, Step, Transaction, check};
+use super::{AnomalyKind, Outcome, Step, Transaction, check};
 
 /// Parses a history of comma-separated transactions. `x+1` appends 1 to list `x`, `x=12` reads the
 /// values 1 and 2, and `3-4` gives the start and end times. `!` marks an abort and `?` an unknown
@@ -31,26 +31,26 @@ fn history(text: &str) -> Vec<Transaction<u8>> {
 #[test]
 fn each_anomaly_is_found() {
     for (name, text, kind) in [
-        ("value of another list", "y+1, x=1", Kind::UnwrittenValue),
-        ("applied twice", "x+1, x=11", Kind::DuplicateValue),
-        ("aborted read", "x+1 !, x+2, x=12", Kind::AbortedRead),
-        ("intermediate read", "x+1 x+2, x=1", Kind::IntermediateRead),
-        ("interleaved appends", "x+1 x+2, x+3, x=132", Kind::IntermediateRead),
-        ("own append missed", "x+1 x=", Kind::InternalRead),
-        ("own later append read", "x=1 x+1", Kind::InternalRead),
-        ("split brain", "x+1, x+2, x=1, x=2", Kind::IncompatibleOrder),
-        ("dirty write", "x+1 y+1, x+2 y+2, x=12 y=21", Kind::WriteCycle),
-        ("circular flow", "x+1 y=2, y+2 x=1", Kind::ReadCycle),
-        ("lost update", "x= x+1, x= x+2", Kind::AntiDependencyCycle),
-        ("read skew", "x+1 y+1, x=1 y=", Kind::AntiDependencyCycle),
-        ("write skew", "x= y+1, y= x+2", Kind::AntiDependencyCycle),
-        ("unrepeatable read", "x+1, x= x=1", Kind::AntiDependencyCycle),
-        ("long fork", "x+1, y+2, x=1 y=, x= y=2", Kind::AntiDependencyCycle),
-        ("half of an unknown one", "x+1 y+1 ?, x=1 y=", Kind::AntiDependencyCycle),
-        ("lost write", "0-1 x+1, 2-3 y=, 4-5 x=", Kind::RealTimeCycle),
-        ("read from the future", "0-1 x=1, 2-3 x+1 ?", Kind::RealTimeCycle),
-        ("reversed writes", "0-1 x+1, 2-3 y+2, x= y=2", Kind::RealTimeCycle),
-        ("unknown one taken back", "x+1 ?, 0-1 x=1, 2-3 x=", Kind::RealTimeCycle),
+        ("value of another list", "y+1, x=1", AnomalyKind::UnwrittenValue),
+        ("applied twice", "x+1, x=11", AnomalyKind::DuplicateValue),
+        ("aborted read", "x+1 !, x+2, x=12", AnomalyKind::AbortedRead),
+        ("intermediate read", "x+1 x+2, x=1", AnomalyKind::IntermediateRead),
+        ("interleaved appends", "x+1 x+2, x+3, x=132", AnomalyKind::IntermediateRead),
+        ("own append missed", "x+1 x=", AnomalyKind::InternalRead),
+        ("own later append read", "x=1 x+1", AnomalyKind::InternalRead),
+        ("split brain", "x+1, x+2, x=1, x=2", AnomalyKind::IncompatibleOrder),
+        ("dirty write", "x+1 y+1, x+2 y+2, x=12 y=21", AnomalyKind::WriteCycle),
+        ("circular flow", "x+1 y=2, y+2 x=1", AnomalyKind::ReadCycle),
+        ("lost update", "x= x+1, x= x+2", AnomalyKind::AntiDependencyCycle),
+        ("read skew", "x+1 y+1, x=1 y=", AnomalyKind::AntiDependencyCycle),
+        ("write skew", "x= y+1, y= x+2", AnomalyKind::AntiDependencyCycle),
+        ("unrepeatable read", "x+1, x= x=1", AnomalyKind::AntiDependencyCycle),
+        ("long fork", "x+1, y+2, x=1 y=, x= y=2", AnomalyKind::AntiDependencyCycle),
+        ("half of an unknown one", "x+1 y+1 ?, x=1 y=", AnomalyKind::AntiDependencyCycle),
+        ("lost write", "0-1 x+1, 2-3 y=, 4-5 x=", AnomalyKind::RealTimeCycle),
+        ("read from the future", "0-1 x=1, 2-3 x+1 ?", AnomalyKind::RealTimeCycle),
+        ("reversed writes", "0-1 x+1, 2-3 y+2, x= y=2", AnomalyKind::RealTimeCycle),
+        ("unknown one taken back", "x+1 ?, 0-1 x=1, 2-3 x=", AnomalyKind::RealTimeCycle),
     ] {
         assert_eq!(check(&history(text)).map_err(|it| it.kind), Err(kind), "{name}");
     }

@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use aryavarth_topology::{
-    Change, ClusterId, Incarnation, META_GROUP, Move, NewNode, NodeId, NodeState, Reachability,
-    ReplicationFactor, ShardCount, ShardId, Topology,
+    ClusterId, Incarnation, META_GROUP, NewNode, NodeId, NodeState, Reachability, ReplicaMove,
+    ReplicationFactor, ShardCount, ShardId, Topology, TopologyChange,
 };
 
-use crate::health::assessment::Evidence;
+use crate::health::assessment::HealthEvidence;
 use crate::knowledge::last_seen::leaders;
 use crate::messages::{Heartbeat, LeaderReport};
-use crate::status::{Cause, Condition, Missing, OutageReason, Summary};
+use crate::status::{
+    ClusterCondition, HealthSummary, MissingReason, OutageReason, UnreachableCause,
+};
 
 /// Three nodes and their reports. Node 1 leads the meta group and both shards.
 struct Reports {
@@ -33,17 +35,18 @@ fn new_node(id: u64) -> NewNode {
 
 fn three() -> Reports {
     let shards = ShardCount::new(2).unwrap();
-    let mut topology = Topology::found(ClusterId(7), shards, ReplicationFactor::Three, new_node(1));
+    let mut topology =
+        Topology::bootstrap(ClusterId(7), shards, ReplicationFactor::Three, new_node(1));
     for id in [2, 3] {
-        topology.apply(&Change::AddNode(new_node(id))).unwrap();
+        topology.apply(&TopologyChange::AddNode(new_node(id))).unwrap();
         let node = NodeId(id);
         let state = NodeState::Active;
-        topology.apply(&Change::SetNodeState { node, state }).unwrap();
+        topology.apply(&TopologyChange::SetNodeState { node, state }).unwrap();
     }
     let voters = || (1..=3).map(NodeId).collect();
     for shard in 0..=2 {
         let shard = ShardId(shard);
-        topology.apply(&Change::AdoptVoters { shard, voters: voters() }).unwrap();
+        topology.apply(&TopologyChange::AdoptVoters { shard, voters: voters() }).unwrap();
     }
     let led = |shard| LeaderReport {
         shard,
@@ -58,13 +61,13 @@ fn three() -> Reports {
 }
 
 impl Reports {
-    fn evidence(&self) -> Evidence<'_> {
+    fn evidence(&self) -> HealthEvidence<'_> {
         let reachability = |node: NodeId| match self.silent.contains_key(&node) {
             true => Reachability::Unreachable,
             false => Reachability::Reachable,
         };
         let heartbeats = || self.heartbeats.iter().map(|(node, heartbeat)| (*node, heartbeat));
-        Evidence {
+        HealthEvidence {
             claimants: BTreeMap::new(),
             topology: &self.topology,
             timing: aryavarth_replication::Timing::default(),
@@ -81,12 +84,12 @@ impl Reports {
         }
     }
 
-    fn summary(&self) -> Summary {
+    fn summary(&self) -> HealthSummary {
         self.evidence().summary()
     }
 }
 
-fn describe(summary: &Summary) -> String {
+fn describe(summary: &HealthSummary) -> String {
     summary.problems.iter().map(|problem| format!("{}\n", problem.what)).collect()
 }
 
@@ -94,24 +97,27 @@ fn describe(summary: &Summary) -> String {
 fn a_node_that_gets_no_copies_is_a_problem() {
     let seen = three();
     let stalled = BTreeMap::from([(NodeId(3), ShardId(2))]);
-    let summary = Evidence { stalled, ..seen.evidence() }.summary();
+    let summary = HealthEvidence { stalled, ..seen.evidence() }.summary();
     assert!(describe(&summary).contains("no progress with a new copy of shard 2"), "{summary:?}");
 }
 
 #[test]
 fn a_running_move_is_no_problem() {
     let mut seen = three();
-    assert_eq!(seen.summary(), Summary { state: Condition::Ok, ..Summary::default() });
-    seen.topology.apply(&Change::AddNode(new_node(4))).unwrap();
+    assert_eq!(
+        seen.summary(),
+        HealthSummary { state: ClusterCondition::Ok, ..HealthSummary::default() }
+    );
+    seen.topology.apply(&TopologyChange::AddNode(new_node(4))).unwrap();
     let node = NodeId(4);
     let state = NodeState::Active;
-    seen.topology.apply(&Change::SetNodeState { node, state }).unwrap();
-    let step = Move { add: [NodeId(4)].into(), remove: [NodeId(2)].into() };
-    seen.topology.apply(&Change::BeginMove { shard: ShardId(1), step }).unwrap();
+    seen.topology.apply(&TopologyChange::SetNodeState { node, state }).unwrap();
+    let step = ReplicaMove { add: [NodeId(4)].into(), remove: [NodeId(2)].into() };
+    seen.topology.apply(&TopologyChange::BeginMove { shard: ShardId(1), step }).unwrap();
     let summary = seen.summary();
     assert_eq!(
         (summary.state, summary.to_string().as_str()),
-        (Condition::Ok, "ok, 1 move under way")
+        (ClusterCondition::Ok, "ok, 1 move under way")
     );
 }
 
@@ -120,7 +126,7 @@ fn after_an_unreachable_node_the_other_copies_are_critical() {
     let mut seen = three();
     seen.silent.insert(NodeId(3), Duration::from_secs(12));
     let summary = seen.summary();
-    assert_eq!((summary.state, &summary.outages[..]), (Condition::AtRisk, &[][..]));
+    assert_eq!((summary.state, &summary.outages[..]), (ClusterCondition::AtRisk, &[][..]));
     assert_eq!(
         describe(&summary),
         "node 3 (10.0.0.3:6379): unreachable for 12 s, 3 copies missing\n\
@@ -129,7 +135,7 @@ fn after_an_unreachable_node_the_other_copies_are_critical() {
     let action = summary.problems[0].action.as_deref().unwrap();
     assert!(action.contains("cluster remove 3 --lost"), "{action}");
     let group = seen.topology.replicas(ShardId(1)).unwrap();
-    let copies = seen.evidence().copies(ShardId(1), group);
+    let copies = seen.evidence().replica_summary(ShardId(1), group);
     assert_eq!(
         (copies.wanted, &copies.live[..], &copies.stops_without[..]),
         (3, &[1, 2][..], &[1, 2][..])
@@ -152,10 +158,10 @@ fn a_wiped_node_is_to_be_removed_only_while_the_others_have_all_data() {
     let mut seen = three();
     seen.silent.insert(NodeId(3), Duration::from_secs(12));
     // When two observers report different causes, the more informative one is used.
-    seen.heartbeats.get_mut(&NodeId(1)).unwrap().probes.insert(3, Cause::NoAnswer);
-    seen.heartbeats.get_mut(&NodeId(2)).unwrap().probes.insert(3, Cause::NoCluster);
+    seen.heartbeats.get_mut(&NodeId(1)).unwrap().probes.insert(3, UnreachableCause::NoAnswer);
+    seen.heartbeats.get_mut(&NodeId(2)).unwrap().probes.insert(3, UnreachableCause::NoCluster);
     assert!(advice(&seen).contains("run `aryavarth cluster remove 3 --lost`"), "{}", advice(&seen));
-    seen.heartbeats.get_mut(&NodeId(1)).unwrap().probes.insert(3, Cause::NoCluster);
+    seen.heartbeats.get_mut(&NodeId(1)).unwrap().probes.insert(3, UnreachableCause::NoCluster);
     seen.silent.insert(NodeId(2), Duration::from_secs(12));
     assert!(advice(&seen).contains("original data directory"), "{}", advice(&seen));
     assert!(!advice(&seen).contains("--lost"), "{}", advice(&seen));
@@ -174,13 +180,13 @@ fn an_unreachable_node_delays_the_end_of_a_rotation() {
 fn stopped_replicas_of_reachable_nodes_do_not_count() {
     let mut seen = three();
     let heartbeat = seen.heartbeats.get_mut(&NodeId(2)).unwrap();
-    heartbeat.stopped.insert(1, Missing::DiskFull);
+    heartbeat.stopped.insert(1, MissingReason::DiskFull);
     let summary = seen.summary();
-    assert_eq!(summary.state, Condition::AtRisk);
+    assert_eq!(summary.state, ClusterCondition::AtRisk);
     assert!(describe(&summary).starts_with("node 2 (10.0.0.2:6379): disk full, 1 copy stopped\n"));
-    seen.heartbeats.get_mut(&NodeId(3)).unwrap().stopped.insert(1, Missing::DiskFull);
+    seen.heartbeats.get_mut(&NodeId(3)).unwrap().stopped.insert(1, MissingReason::DiskFull);
     let summary = seen.summary();
-    assert_eq!(summary.state, Condition::Down);
+    assert_eq!(summary.state, ClusterCondition::Down);
     assert_eq!(summary.outages[0].reason, OutageReason::NoMajority);
     assert!(describe(&summary).starts_with("shard 1 down: a majority of the copies is missing\n"));
 }
@@ -190,7 +196,7 @@ fn a_node_that_stops_is_reported_at_once() {
     let mut seen = three();
     seen.heartbeats.get_mut(&NodeId(2)).unwrap().leaving = true;
     let summary = seen.summary();
-    assert_eq!(summary.state, Condition::AtRisk);
+    assert_eq!(summary.state, ClusterCondition::AtRisk);
     assert_eq!(describe(&summary), "node 2 (10.0.0.2:6379): stopping\n");
 }
 
@@ -199,7 +205,7 @@ fn a_slow_disk_is_reported() {
     let mut seen = three();
     seen.heartbeats.get_mut(&NodeId(2)).unwrap().slow_sync_ms = 320;
     let summary = seen.summary();
-    assert_eq!(summary.state, Condition::AtRisk);
+    assert_eq!(summary.state, ClusterCondition::AtRisk);
     assert_eq!(describe(&summary), "node 2 (10.0.0.2:6379): disk slow, a sync takes 320 ms\n");
 }
 
@@ -208,12 +214,12 @@ fn a_shard_without_a_leader_is_down_after_the_election_timeout() {
     let mut seen = three();
     seen.heartbeats.get_mut(&NodeId(1)).unwrap().led.retain(|led| led.shard != META_GROUP.0);
     seen.leaderless.insert(META_GROUP, Duration::from_secs(1));
-    assert_eq!(seen.summary().state, Condition::AtRisk);
+    assert_eq!(seen.summary().state, ClusterCondition::AtRisk);
     seen.leaderless.insert(META_GROUP, Duration::from_secs(3));
     let summary = seen.summary();
     assert_eq!(
         (summary.state, summary.outages[0].reason),
-        (Condition::Down, OutageReason::NoLeader)
+        (ClusterCondition::Down, OutageReason::NoLeader)
     );
 }
 
@@ -222,10 +228,10 @@ fn a_removed_node_with_missing_copies_is_reported_with_an_action() {
     let mut seen = three();
     let node = NodeId(3);
     let state = NodeState::Gone;
-    seen.topology.apply(&Change::SetNodeState { node, state }).unwrap();
+    seen.topology.apply(&TopologyChange::SetNodeState { node, state }).unwrap();
     seen.silent.insert(node, Duration::from_secs(100));
     let summary = seen.summary();
-    assert_eq!(summary.state, Condition::AtRisk);
+    assert_eq!(summary.state, ClusterCondition::AtRisk);
     assert!(describe(&summary).contains("removed, and no other node can hold its 3 copies"));
     let action = summary.problems[0].action.as_deref().unwrap();
     assert_eq!(action, "add a node (`serve --join`)", "a lower factor would drop a sound copy");
@@ -234,10 +240,10 @@ fn a_removed_node_with_missing_copies_is_reported_with_an_action() {
 #[test]
 fn a_drain_that_waits_for_a_node_is_reported() {
     let mut seen = three();
-    let drain = Change::SetNodeState { node: NodeId(3), state: NodeState::Draining };
+    let drain = TopologyChange::SetNodeState { node: NodeId(3), state: NodeState::Draining };
     seen.topology.apply(&drain).unwrap();
     let summary = seen.summary();
-    assert_eq!(summary.state, Condition::Ok);
+    assert_eq!(summary.state, ClusterCondition::Ok);
     assert!(describe(&summary).contains("drain waits"), "{summary:?}");
     assert!(summary.problems[0].action.as_deref().unwrap().contains("cluster undrain 3"));
 }
@@ -246,18 +252,18 @@ fn a_drain_that_waits_for_a_node_is_reported() {
 fn a_lost_node_that_only_the_meta_group_needs_can_be_removed() {
     let mut seen = three();
     for id in [4, 5] {
-        seen.topology.apply(&Change::AddNode(new_node(id))).unwrap();
+        seen.topology.apply(&TopologyChange::AddNode(new_node(id))).unwrap();
         let node = NodeId(id);
         let state = NodeState::Active;
-        seen.topology.apply(&Change::SetNodeState { node, state }).unwrap();
+        seen.topology.apply(&TopologyChange::SetNodeState { node, state }).unwrap();
     }
     let voters = (1..=5).map(NodeId).collect();
-    seen.topology.apply(&Change::AdoptVoters { shard: META_GROUP, voters }).unwrap();
+    seen.topology.apply(&TopologyChange::AdoptVoters { shard: META_GROUP, voters }).unwrap();
     let leader = seen.heartbeats.get_mut(&NodeId(1)).unwrap();
     leader.led[0].voters = (1..=5).collect();
     let node = NodeId(5);
     let state = NodeState::Gone;
-    seen.topology.apply(&Change::SetNodeState { node, state }).unwrap();
+    seen.topology.apply(&TopologyChange::SetNodeState { node, state }).unwrap();
     seen.silent.insert(node, Duration::from_secs(100));
     let summary = seen.summary();
     assert_eq!(
@@ -266,7 +272,7 @@ fn a_lost_node_that_only_the_meta_group_needs_can_be_removed() {
     );
     let action = summary.problems[0].action.as_deref().unwrap();
     assert!(action.contains("`aryavarth cluster remove 5 --lost`"), "{action}");
-    seen.topology.apply(&Change::note_leaving(node)).unwrap();
+    seen.topology.apply(&TopologyChange::request_removal(node)).unwrap();
     let summary = seen.summary();
     assert!(
         describe(&summary).contains("removed, 1 copy not replaced yet"),
@@ -278,9 +284,9 @@ fn a_lost_node_that_only_the_meta_group_needs_can_be_removed() {
 #[test]
 fn no_action_is_needed_while_another_node_can_hold_the_copies_of_a_removed_one() {
     let mut seen = three();
-    seen.topology.apply(&Change::AddNode(new_node(4))).unwrap();
+    seen.topology.apply(&TopologyChange::AddNode(new_node(4))).unwrap();
     for (id, state) in [(4, NodeState::Active), (3, NodeState::Gone)] {
-        seen.topology.apply(&Change::SetNodeState { node: NodeId(id), state }).unwrap();
+        seen.topology.apply(&TopologyChange::SetNodeState { node: NodeId(id), state }).unwrap();
     }
     seen.silent.insert(NodeId(3), Duration::from_secs(100));
     let summary = seen.summary();

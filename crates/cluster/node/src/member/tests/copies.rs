@@ -5,38 +5,40 @@ use std::net::SocketAddr;
 
 use aryavarth_topology::NodeId;
 
-use super::harness::{Boot, Place, await_stable, listed, replicated, write};
-use super::lives::{all, three};
-use super::world::World;
+use super::harness::{
+    BootOutcome, TestNode, await_replicated, await_stable, start_with_join_list, write,
+};
+use super::lives::{all, start_three_nodes};
+use super::world::TestSimulation;
 use crate::membership::claims::UNCONFIRMED_MARK;
 use crate::repair::replacement::is_being_replaced;
-use crate::{AdminRequest, NodeError, Start};
+use crate::{AdminRequest, NodeError, StartupMode};
 
 /// Returns the id and the peer address of each node, as `place` knows them.
-fn members(place: &Place) -> Vec<(NodeId, SocketAddr)> {
+fn members(place: &TestNode) -> Vec<(NodeId, SocketAddr)> {
     let topology = place.running().topology();
     topology.nodes().map(|node| (node.id, node.peer.to_string().parse().unwrap())).collect()
 }
 
 /// Returns the problems in the status of `place`, with the advice for them.
-fn advice(place: &Place) -> String {
+fn advice(place: &TestNode) -> String {
     let running = place.running();
     format!("{:?}", running.run(running.node.collect_status()).unwrap().summary.problems)
 }
 
-fn set_address(member: &Place, node: u64, peer: SocketAddr) -> Result<(), NodeError> {
+fn set_address(member: &TestNode, node: u64, peer: SocketAddr) -> Result<(), NodeError> {
     let running = member.running();
     running.run(running.member().set_address(NodeId(node), peer))
 }
 
-fn boot_all(places: &mut [Place], start: &Start) {
+fn boot_all(places: &mut [TestNode], start: &StartupMode) {
     for place in places {
-        assert_eq!(place.boot(start.clone()).unwrap(), Boot::Runs);
+        assert_eq!(place.boot(start.clone()).unwrap(), BootOutcome::Runs);
     }
 }
 
 /// Checks that three nodes are at their addresses, accept writes, and have the key `old`.
-fn assert_serving(places: &[Place]) {
+fn assert_serving(places: &[TestNode]) {
     let expected: Vec<_> = places.iter().map(|place| (place.id(), place.peer)).collect();
     let world = places[0].world;
     world.eventually("the topology has the addresses", || {
@@ -44,15 +46,15 @@ fn assert_serving(places: &[Place]) {
     });
     await_stable(&all(places), 3, 3);
     write(&all(places), "new", "2");
-    replicated(&all(places), "old", "1");
-    replicated(&all(places), "new", "2");
-    places.iter().for_each(|place| assert_eq!(place.running().ended(), None));
+    await_replicated(&all(places), "old", "1");
+    await_replicated(&all(places), "new", "2");
+    places.iter().for_each(|place| assert_eq!(place.running().shutdown_reason(), None));
 }
 
 /// Appends a new node to the cluster and removes the node at `index`.
-fn replace(places: &mut Vec<Place>, index: usize) {
+fn replace(places: &mut Vec<TestNode>, index: usize) {
     let world = places[0].world;
-    let mut successor = Place::new(world);
+    let mut successor = TestNode::new(world);
     successor.join(&places[1]);
     // The removal is refused until the new node is active.
     let removal = AdminRequest::Remove(places[index].id().0);
@@ -63,73 +65,76 @@ fn replace(places: &mut Vec<Place>, index: usize) {
     await_stable(&all(places), 3, 3);
 }
 
-fn production(world: &World) -> Vec<Place<'_>> {
-    let places = three(world);
+fn production(world: &TestSimulation) -> Vec<TestNode<'_>> {
+    let places = start_three_nodes(world);
     write(&all(&places), "old", "1");
-    replicated(&all(&places), "old", "1");
+    await_replicated(&all(&places), "old", "1");
     places
 }
 
 #[test]
 fn a_copy_waits_while_its_original_restarts_whether_or_not_it_is_behind() {
     for is_behind in [true, false] {
-        let world = World::new();
+        let world = TestSimulation::new();
         let _entered = world.enter();
         let mut places = production(&world);
         places[2].kill();
         let mut copy = places[2].copy();
         if is_behind {
-            places[2].start(Start::Resume).unwrap();
+            places[2].start(StartupMode::Resume).unwrap();
             write(&all(&places), "later", "1");
-            replicated(&all(&places), "later", "1");
+            await_replicated(&all(&places), "later", "1");
             world.sleep(2);
             places[2].kill();
         }
         world.sleep(8);
         // A copied `join` setting does not prove that the copy is the real node either.
-        for start in [Start::Resume, listed(&places)] {
-            assert_eq!(copy.boot(start).unwrap(), Boot::Waits);
+        for start in [StartupMode::Resume, start_with_join_list(&places)] {
+            assert_eq!(copy.boot(start).unwrap(), BootOutcome::Waits);
         }
         let advice = advice(&places[0]);
         assert!(advice.contains(&format!("cluster set-address 3 {}", copy.peer)), "{advice}");
-        assert_eq!(places[2].boot(Start::Resume).unwrap(), Boot::Runs);
+        assert_eq!(places[2].boot(StartupMode::Resume).unwrap(), BootOutcome::Runs);
         assert_serving(&places);
-        places.iter_mut().for_each(Place::kill);
-        assert_eq!(copy.boot(Start::Resume).unwrap(), Boot::Waits);
+        places.iter_mut().for_each(TestNode::kill);
+        assert_eq!(copy.boot(StartupMode::Resume).unwrap(), BootOutcome::Waits);
     }
 }
 
 #[test]
 fn a_copy_that_has_met_its_original_does_not_start_when_the_whole_cluster_is_down() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
     let mut places = production(&world);
     let mut copy = places[1].copy();
-    assert!(matches!(copy.boot(Start::Resume), Err(NodeError::Copied { node: NodeId(2), .. })));
+    assert!(matches!(
+        copy.boot(StartupMode::Resume),
+        Err(NodeError::Copied { node: NodeId(2), .. })
+    ));
     assert!(advice(&places[0]).contains("cluster fork"));
     let refused = set_address(&places[0], 2, copy.peer).unwrap_err().to_string();
     assert!(refused.contains("stop it first"), "{refused}");
-    places.iter_mut().for_each(Place::kill);
-    assert_eq!(copy.boot(Start::Resume).unwrap(), Boot::Waits);
+    places.iter_mut().for_each(TestNode::kill);
+    assert_eq!(copy.boot(StartupMode::Resume).unwrap(), BootOutcome::Waits);
 }
 
 #[test]
 fn a_node_moves_once_an_operator_confirms_its_address() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
     let mut places = production(&world);
     places[1].kill();
     places[1].relocate();
-    assert_eq!(places[1].boot(Start::Resume).unwrap(), Boot::Waits);
+    assert_eq!(places[1].boot(StartupMode::Resume).unwrap(), BootOutcome::Waits);
     set_address(&places[0], 9, places[1].peer).unwrap_err();
     set_address(&places[0], 2, places[1].peer).unwrap();
-    assert_eq!(places[1].boot(Start::Resume).unwrap(), Boot::Runs);
+    assert_eq!(places[1].boot(StartupMode::Resume).unwrap(), BootOutcome::Runs);
     assert_serving(&places);
 }
 
 #[test]
 fn a_majority_moves_once_an_operator_confirms_it_on_the_node_that_stayed() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
     let mut places = production(&world);
     for moved in &mut places[1..] {
@@ -137,24 +142,24 @@ fn a_majority_moves_once_an_operator_confirms_it_on_the_node_that_stayed() {
         moved.relocate();
     }
     for index in 1..3 {
-        assert_eq!(places[index].boot(Start::Resume).unwrap(), Boot::Waits);
+        assert_eq!(places[index].boot(StartupMode::Resume).unwrap(), BootOutcome::Waits);
         set_address(&places[0], index as u64 + 1, places[index].peer).unwrap();
-        assert_eq!(places[index].boot(Start::Resume).unwrap(), Boot::Runs);
+        assert_eq!(places[index].boot(StartupMode::Resume).unwrap(), BootOutcome::Runs);
     }
     assert_serving(&places);
 }
 
 #[test]
 fn a_mistyped_address_does_not_lock_the_node_out() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
     let mut places = production(&world);
     places[1].kill();
     set_address(&places[0], 2, world.new_address()).unwrap();
     let registered = std::mem::replace(&mut places[1].peer, world.new_address());
-    assert_eq!(places[1].boot(Start::Resume).unwrap(), Boot::Waits);
+    assert_eq!(places[1].boot(StartupMode::Resume).unwrap(), BootOutcome::Waits);
     places[1].peer = registered;
-    assert_eq!(places[1].boot(Start::Resume).unwrap(), Boot::Runs);
+    assert_eq!(places[1].boot(StartupMode::Resume).unwrap(), BootOutcome::Runs);
     // The refusal must not keep the node from starting first when the whole cluster moves later.
     assert_eq!(places[1].data_dir().read(UNCONFIRMED_MARK).unwrap(), None);
     assert_serving(&places);
@@ -162,23 +167,23 @@ fn a_mistyped_address_does_not_lock_the_node_out() {
 
 #[test]
 fn a_rolled_back_node_is_replaced_at_an_address_that_the_members_list() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
     let mut places = production(&world);
     let image = places[2].copy();
     write(&all(&places), "later", "1");
-    replicated(&all(&places), "later", "1");
+    await_replicated(&all(&places), "later", "1");
     world.sleep(2);
     places[2] = image;
-    let start = listed(&places);
+    let start = start_with_join_list(&places);
     // Only the members' own `join` setting is trusted, so restart them one at a time with the new
     // list.
     for place in &mut places[..2] {
         place.stop();
-        assert_eq!(place.boot(start.clone()).unwrap(), Boot::Runs);
+        assert_eq!(place.boot(start.clone()).unwrap(), BootOutcome::Runs);
         world.sleep(5);
     }
-    assert_eq!(places[2].boot(start).unwrap(), Boot::Runs);
+    assert_eq!(places[2].boot(start).unwrap(), BootOutcome::Runs);
     assert!(is_being_replaced(&places[2].data_dir()));
     assert_eq!(places[2].id(), NodeId(4));
     assert_serving(&places);
@@ -187,14 +192,14 @@ fn a_rolled_back_node_is_replaced_at_an_address_that_the_members_list() {
 #[test]
 fn all_nodes_restart_at_new_addresses() {
     for lists_all in [true, false] {
-        let world = World::new();
+        let world = TestSimulation::new();
         let _entered = world.enter();
         let mut places = production(&world);
-        places.iter_mut().for_each(Place::kill);
-        places.iter_mut().for_each(Place::relocate);
+        places.iter_mut().for_each(TestNode::kill);
+        places.iter_mut().for_each(TestNode::relocate);
         let start = match lists_all {
-            true => listed(&places),
-            false => Start::Join { member: places[1].peer.to_string() },
+            true => start_with_join_list(&places),
+            false => StartupMode::Join { member: places[1].peer.to_string() },
         };
         boot_all(&mut places[..2], &start);
         // The last node arrives after the others have recorded their addresses.
@@ -204,20 +209,20 @@ fn all_nodes_restart_at_new_addresses() {
         // The move is complete, so any further address change has to be confirmed again.
         places[2].kill();
         world.sleep(5);
-        assert_eq!(places[2].copy().boot(start).unwrap(), Boot::Waits);
+        assert_eq!(places[2].copy().boot(start).unwrap(), BootOutcome::Waits);
     }
 }
 
 #[test]
 fn all_nodes_restart_at_addresses_that_other_nodes_had() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
     let mut places = production(&world);
-    places.iter_mut().for_each(Place::kill);
+    places.iter_mut().for_each(TestNode::kill);
     places[0].peer = places[1].peer;
     places[1].peer = places[2].peer;
     places[2].peer = world.new_address();
-    let start = Start::Join { member: places[0].peer.to_string() };
+    let start = StartupMode::Join { member: places[0].peer.to_string() };
     boot_all(&mut places[..2], &start);
     world.sleep(10);
     write(&all(&places[..2]), "without the third", "1");
@@ -227,56 +232,56 @@ fn all_nodes_restart_at_addresses_that_other_nodes_had() {
 
 #[test]
 fn nodes_swap_their_peer_addresses_and_get_new_client_addresses() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
     let mut places = production(&world);
-    places.iter_mut().for_each(Place::kill);
+    places.iter_mut().for_each(TestNode::kill);
     let peers: Vec<SocketAddr> = places.iter().map(|place| place.peer).collect();
-    places.iter_mut().for_each(Place::relocate);
+    places.iter_mut().for_each(TestNode::relocate);
     for (place, index) in places.iter_mut().zip([0, 2, 1]) {
         place.peer = peers[index];
     }
-    let start = listed(&places);
+    let start = start_with_join_list(&places);
     boot_all(&mut places, &start);
     assert_serving(&places);
 }
 
 #[test]
 fn copies_that_found_only_each_other_cannot_reach_into_the_original_cluster() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
     let mut places = production(&world);
-    places.iter_mut().for_each(Place::kill);
+    places.iter_mut().for_each(TestNode::kill);
     // The topology of these two copies still contains the address of the third original node.
-    let mut copies: Vec<Place> = places[..2].iter().map(Place::copy).collect();
-    let start = listed(&copies);
+    let mut copies: Vec<TestNode> = places[..2].iter().map(TestNode::copy).collect();
+    let start = start_with_join_list(&copies);
     boot_all(&mut copies, &start);
     write(&all(&copies), "old", "staging");
     // A node that joins the copies has an id that the original cluster does not know.
-    let mut added = Place::new(&world);
+    let mut added = TestNode::new(&world);
     added.join(&copies[0]);
     // The third original is alone at first, so that only the copies could lead it.
-    boot_all(&mut places[2..], &Start::Resume);
+    boot_all(&mut places[2..], &StartupMode::Resume);
     world.sleep(10);
     assert_eq!(places[2].running().value("old").as_deref(), Some("1"));
     assert_eq!(members(&places[2]).len(), 3);
-    boot_all(&mut places[..2], &Start::Resume);
+    boot_all(&mut places[..2], &StartupMode::Resume);
     world.sleep(10);
     assert_serving(&places);
 }
 
 #[test]
 fn the_recovery_of_a_copy_does_not_end_the_original_cluster() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
     let mut places = production(&world);
-    places.iter_mut().for_each(Place::kill);
+    places.iter_mut().for_each(TestNode::kill);
     let mut copy = places[0].copy();
-    assert_eq!(copy.boot(Start::Resume).unwrap(), Boot::Runs);
+    assert_eq!(copy.boot(StartupMode::Resume).unwrap(), BootOutcome::Runs);
     let running = copy.running();
     let plan = running.run(running.member().recover(None)).unwrap();
     running.run(running.member().recover(Some(&plan.code))).unwrap();
-    boot_all(&mut places, &Start::Resume);
+    boot_all(&mut places, &StartupMode::Resume);
     world.sleep(10);
     assert_serving(&places);
     // The original cluster also keeps running after it has removed the node that was copied.
@@ -287,13 +292,13 @@ fn the_recovery_of_a_copy_does_not_end_the_original_cluster() {
 
 #[test]
 fn the_copy_of_a_removed_node_does_not_join_as_a_new_one() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
     let mut places = production(&world);
     let mut copy = places[2].copy();
     replace(&mut places, 2);
     world.sleep(2);
-    let refused = copy.boot(Start::Resume).unwrap_err().to_string();
+    let refused = copy.boot(StartupMode::Resume).unwrap_err().to_string();
     assert!(refused.contains("was removed from the cluster"), "{refused}");
     assert_serving(&places);
 }

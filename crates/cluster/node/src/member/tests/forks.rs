@@ -4,21 +4,24 @@
 use aryavarth::disk::sim::CrashPlan;
 use aryavarth_topology::{ReplicationFactor, ShardId, Sharding};
 
-use super::harness::{Boot, Place, await_stable, found, listed, replicated, write};
-use super::lives::{all, three};
-use super::world::World;
+use super::harness::{
+    BootOutcome, TestNode, await_replicated, await_stable, bootstrap_start, start_with_join_list,
+    write,
+};
+use super::lives::{all, start_three_nodes};
+use super::world::TestSimulation;
 use crate::repair::differences;
-use crate::{DataDir, Fork, NodeError, Start, fork};
+use crate::{DataDir, ForkedCluster, NodeError, StartupMode, fork};
 
-fn fork_all(places: &[Place]) -> Result<Fork, NodeError> {
-    let data_dirs: Vec<DataDir> = places.iter().map(Place::data_dir).collect();
+fn fork_all(places: &[TestNode]) -> Result<ForkedCluster, NodeError> {
+    let data_dirs: Vec<DataDir> = places.iter().map(TestNode::data_dir).collect();
     fork(&data_dirs, &places[0].store_options())
 }
 
-fn boot_all(places: &mut [Place]) {
-    let start = listed(places);
+fn boot_all(places: &mut [TestNode]) {
+    let start = start_with_join_list(places);
     for place in places {
-        assert_eq!(place.boot(start.clone()).unwrap(), Boot::Runs);
+        assert_eq!(place.boot(start.clone()).unwrap(), BootOutcome::Runs);
     }
 }
 
@@ -27,17 +30,17 @@ fn keys() -> impl Iterator<Item = String> {
     (0..12).map(|number| format!("key-{number}"))
 }
 
-fn write_keys(places: &[Place], value: &str) {
+fn write_keys(places: &[TestNode], value: &str) {
     keys().for_each(|key| write(&all(places), &key, value));
 }
 
-fn await_keys(places: &[Place], value: &str) {
-    keys().for_each(|key| replicated(&all(places), &key, value));
+fn await_keys(places: &[TestNode], value: &str) {
+    keys().for_each(|key| await_replicated(&all(places), &key, value));
 }
 
 /// Takes a snapshot of one running node after the other, with writes and an election in between. The
 /// keys have the value `newest` in the last snapshot only.
-fn staggered_snapshots<'w>(places: &mut [Place<'w>]) -> Vec<Place<'w>> {
+fn staggered_snapshots<'w>(places: &mut [TestNode<'w>]) -> Vec<TestNode<'w>> {
     let mut snapshots = Vec::new();
     for index in 0..places.len() {
         let value = if index + 1 == places.len() { "newest" } else { "outdated" };
@@ -46,31 +49,31 @@ fn staggered_snapshots<'w>(places: &mut [Place<'w>]) -> Vec<Place<'w>> {
         places[0].world.sleep(2);
         snapshots.push(places[index].copy());
         places[index].stop();
-        places[index].start(Start::Resume).unwrap();
+        places[index].start(StartupMode::Resume).unwrap();
     }
     snapshots
 }
 
 #[test]
 fn snapshots_of_different_times_become_an_independent_cluster_with_the_newest_data() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let mut places = three(&world);
+    let mut places = start_three_nodes(&world);
     let mut snapshots = staggered_snapshots(&mut places);
     // One of the snapshots is started by mistake before the fork.
-    snapshots[0].boot(Start::Resume).unwrap_err();
+    snapshots[0].boot(StartupMode::Resume).unwrap_err();
     let forked = fork_all(&snapshots).unwrap();
     assert_eq!(forked.origin, places[0].running().topology().cluster());
     assert_ne!(forked.topology.cluster(), forked.origin);
     // The two outdated snapshots are a majority, but must not serve without the third.
-    let start = listed(&snapshots);
+    let start = start_with_join_list(&snapshots);
     for outdated in &mut snapshots[..2] {
-        assert_eq!(outdated.boot(start.clone()).unwrap(), Boot::Runs);
+        assert_eq!(outdated.boot(start.clone()).unwrap(), BootOutcome::Runs);
     }
     world.sleep(10);
-    let leads_data = |place: &Place| (1..=3).any(|it| place.running().leads(ShardId(it)));
+    let leads_data = |place: &TestNode| (1..=3).any(|it| place.running().leads(ShardId(it)));
     assert!(!snapshots[..2].iter().any(leads_data));
-    assert_eq!(snapshots[2].boot(start).unwrap(), Boot::Runs);
+    assert_eq!(snapshots[2].boot(start).unwrap(), BootOutcome::Runs);
     await_stable(&all(&snapshots), 3, 3);
     await_keys(&snapshots, "newest");
     write_keys(&snapshots, "staging");
@@ -81,16 +84,16 @@ fn snapshots_of_different_times_become_an_independent_cluster_with_the_newest_da
 
 #[test]
 fn one_snapshot_is_enough_if_it_has_all_shards() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let places = three(&world);
+    let places = start_three_nodes(&world);
     write_keys(&places, "1");
     await_keys(&places, "1");
     let mut forked = vec![places[1].copy()];
     fork_all(&forked).unwrap();
     boot_all(&mut forked);
     for _ in 0..2 {
-        let mut added = Place::new(&world);
+        let mut added = TestNode::new(&world);
         added.join(&forked[0]);
         forked.push(added);
     }
@@ -100,12 +103,12 @@ fn one_snapshot_is_enough_if_it_has_all_shards() {
 
 #[test]
 fn snapshots_that_were_forked_one_by_one_report_that_they_are_separate_clusters() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let places = three(&world);
+    let places = start_three_nodes(&world);
     write_keys(&places, "1");
     await_keys(&places, "1");
-    let mut snapshots: Vec<Place> = places[..2].iter().map(Place::copy).collect();
+    let mut snapshots: Vec<TestNode> = places[..2].iter().map(TestNode::copy).collect();
     for snapshot in snapshots.chunks(1) {
         fork_all(snapshot).unwrap();
     }
@@ -118,12 +121,12 @@ fn snapshots_that_were_forked_one_by_one_report_that_they_are_separate_clusters(
 
 #[test]
 fn a_fork_keeps_neither_an_odd_replica_nor_the_addresses_of_the_original() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let places = three(&world);
+    let places = start_three_nodes(&world);
     world.sleep(2);
-    let snapshots: Vec<Place> = places.iter().map(Place::copy).collect();
-    differences::save_as_odd(&snapshots[0].data_dir(), places[0].id(), ShardId(2)).unwrap();
+    let snapshots: Vec<TestNode> = places.iter().map(TestNode::copy).collect();
+    differences::save_as_divergent(&snapshots[0].data_dir(), places[0].id(), ShardId(2)).unwrap();
     let forked = fork_all(&snapshots).unwrap();
     assert!(!forked.nodes[0].shards.contains(&ShardId(2)), "{:?}", forked.nodes);
     let mut addresses = forked.topology.nodes().flat_map(|node| [&node.client, &node.peer]);
@@ -133,17 +136,18 @@ fn a_fork_keeps_neither_an_odd_replica_nor_the_addresses_of_the_original() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn snapshots_from_before_and_after_splits_keep_all_keys() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let mut places = vec![Place::new(&world)];
-    let growing = Start::Found { shards: Sharding::DEFAULT, factor: ReplicationFactor::Three };
+    let mut places = vec![TestNode::new(&world)];
+    let growing =
+        StartupMode::Found { shards: Sharding::DEFAULT, factor: ReplicationFactor::Three };
     places[0].start(growing).unwrap();
     write_keys(&places, "before");
     let mut snapshots = vec![places[0].copy()];
     for host in 2..=5 {
         // Use a separate IP address for each node, because the shard count grows with the number of
         // hosts.
-        let mut added = Place::new(&world);
+        let mut added = TestNode::new(&world);
         added.peer.set_ip([127, 0, 0, host].into());
         added.join(&places[0]);
         places.push(added);
@@ -154,7 +158,7 @@ fn snapshots_from_before_and_after_splits_keep_all_keys() {
     world.sleep(30);
     write_keys(&places, "after");
     await_keys(&places, "after");
-    snapshots.extend(places[1..].iter().map(Place::copy));
+    snapshots.extend(places[1..].iter().map(TestNode::copy));
     fork_all(&snapshots).unwrap();
     boot_all(&mut snapshots);
     world.sleep(30);
@@ -165,26 +169,26 @@ fn snapshots_from_before_and_after_splits_keep_all_keys() {
 
 #[test]
 fn a_fork_is_refused_and_changes_nothing_unless_the_snapshots_are_complete_and_belong_together() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let mut places = vec![Place::new(&world), Place::new(&world)];
-    places[0].start(found()).unwrap();
+    let mut places = vec![TestNode::new(&world), TestNode::new(&world)];
+    places[0].start(bootstrap_start()).unwrap();
     let (first, second) = places.split_at_mut(1);
     second[0].join(&first[0]);
     // In a cluster of two nodes, each shard has only one replica.
     await_stable(&all(&places), 1, 1);
-    let mut other = Place::new(&world);
-    other.start(found()).unwrap();
+    let mut other = TestNode::new(&world);
+    other.start(bootstrap_start()).unwrap();
     for (mut snapshots, why) in [
         (vec![places[1].copy()], "has a complete copy of shard"),
         (vec![places[0].copy(), places[0].copy()], "both belong to node 1"),
         (vec![places[1].copy(), other.copy()], "belong to different clusters"),
-        (vec![places[0].copy(), Place::new(&world)], "no cluster.toml"),
+        (vec![places[0].copy(), TestNode::new(&world)], "no cluster.toml"),
     ] {
         let refused = fork_all(&snapshots).unwrap_err().to_string();
         assert!(refused.contains(why), "{refused}");
         // The directory is still a copy of a running node.
-        assert!(matches!(snapshots[0].boot(Start::Resume), Err(NodeError::Copied { .. })));
+        assert!(matches!(snapshots[0].boot(StartupMode::Resume), Err(NodeError::Copied { .. })));
     }
     let running = fork_all(&places);
     assert!(
@@ -196,12 +200,12 @@ fn a_fork_is_refused_and_changes_nothing_unless_the_snapshots_are_complete_and_b
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn an_interrupted_fork_is_completed_by_repeating_it() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let mut places = three(&world);
+    let mut places = start_three_nodes(&world);
     let snapshots = staggered_snapshots(&mut places);
     drop(places);
-    let copies = || snapshots.iter().map(Place::copy).collect::<Vec<_>>();
+    let copies = || snapshots.iter().map(TestNode::copy).collect::<Vec<_>>();
     let complete = copies();
     fork_all(&complete).unwrap();
     for (victim, calls) in complete.iter().map(|place| place.disk.calls()).enumerate() {

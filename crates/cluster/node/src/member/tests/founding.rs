@@ -7,13 +7,13 @@ use aryavarth_topology::{
     ClusterId, NewNode, ReplicationFactor, ShardCount, ShardMap, Sharding, Topology,
 };
 
-use super::harness::{FakeHost, Place, SHARDS, await_stable, found, replicated};
-use super::world::World;
+use super::harness::{FakeHost, SHARDS, TestNode, await_replicated, await_stable, bootstrap_start};
+use super::world::TestSimulation;
 use crate::context::NodeContext;
-use crate::files::identity_file::{IdentityFile, Phase, StoreContent};
+use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreContent};
 use crate::member::Member;
-use crate::member::founding::FIRST;
-use crate::{Host, Start};
+use crate::member::founding::FIRST_NODE_ID;
+use crate::{Host, StartupMode};
 
 /// The last bootstrap step that completed before the crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,12 +29,13 @@ enum Interrupted {
 const CLUSTER: ClusterId = ClusterId(0xF00D);
 
 /// Bootstraps a cluster up to the step `until` and then crashes the node.
-fn begin(place: &Place, until: Interrupted) {
+fn begin(place: &TestNode, until: Interrupted) {
     let shards = ShardCount::new(SHARDS).unwrap();
     let groups = ShardMap::from(shards).groups();
     let shards = Sharding::Fixed(shards);
-    let phase = Phase::Founding { cluster: CLUSTER, shards, factor: ReplicationFactor::Three };
-    let identity_file = IdentityFile::draw(&place.data_dir(), phase);
+    let phase =
+        MembershipPhase::Founding { cluster: CLUSTER, shards, factor: ReplicationFactor::Three };
+    let identity_file = IdentityFile::generate(&place.data_dir(), phase);
     identity_file.write(&place.data_dir()).unwrap();
     if until == Interrupted::IdentityFileWritten {
         return;
@@ -55,9 +56,13 @@ fn begin(place: &Place, until: Interrupted) {
     };
     context.shards.slots().set_sharding(shards);
     let identity =
-        Identity { cluster: CLUSTER, node: FIRST, incarnation: identity_file.incarnation };
-    let phase =
-        Phase::Member { cluster: CLUSTER, node: FIRST, shards, replicas: StoreContent::Replicas };
+        Identity { cluster: CLUSTER, node: FIRST_NODE_ID, incarnation: identity_file.incarnation };
+    let phase = MembershipPhase::Member {
+        cluster: CLUSTER,
+        node: FIRST_NODE_ID,
+        shards,
+        replicas: StoreContent::Replicas,
+    };
     let noted = IdentityFile { phase, ..identity_file };
     let machine = place.world.new_host();
     let address = place.peer.to_string();
@@ -73,27 +78,27 @@ fn begin(place: &Place, until: Interrupted) {
                 for shard in half {
                     let group = member.base.node.create_group(shard).await.unwrap();
                     if until == Interrupted::GroupsInitialized {
-                        group.initialize(&[(FIRST, address.clone())]).await.unwrap();
+                        group.initialize(&[(FIRST_NODE_ID, address.clone())]).await.unwrap();
                     }
                 }
             }
             Interrupted::SomePurged => {
                 for shard in half {
-                    member.found_group(shard).await.unwrap();
+                    member.bootstrap_group(shard).await.unwrap();
                 }
             }
             Interrupted::AllPurged | Interrupted::TopologyWritten => {
                 for shard in groups {
-                    member.found_group(shard).await.unwrap();
+                    member.bootstrap_group(shard).await.unwrap();
                 }
             }
         }
         if until == Interrupted::TopologyWritten {
             let incarnation = identity_file.incarnation;
-            let first = NewNode { id: FIRST, incarnation, client, peer, zone: None };
+            let first = NewNode { id: FIRST_NODE_ID, incarnation, client, peer, zone: None };
             let factor = ReplicationFactor::Three;
-            let topology = Topology::found(CLUSTER, shards, factor, first);
-            member.write_first(topology).await.unwrap();
+            let topology = Topology::bootstrap(CLUSTER, shards, factor, first);
+            member.write_initial_topology(topology).await.unwrap();
         }
     });
     place.world.kill(&machine, place.peer);
@@ -102,7 +107,7 @@ fn begin(place: &Place, until: Interrupted) {
 
 #[test]
 fn an_interrupted_founding_is_completed_at_the_next_start() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
     let steps = [
         Interrupted::IdentityFileWritten,
@@ -113,47 +118,49 @@ fn an_interrupted_founding_is_completed_at_the_next_start() {
         Interrupted::TopologyWritten,
     ];
     for (number, until) in steps.into_iter().enumerate() {
-        let mut place = Place::new(&world);
+        let mut place = TestNode::new(&world);
         let standalone = place.open_store();
         standalone.set("old", "1").unwrap();
         standalone.close().unwrap();
         begin(&place, until);
         // The bootstrap must resume whether or not it is requested again at startup.
         let start = match number % 3 {
-            0 => Start::Resume,
-            1 => found(),
-            _ => Start::Listed { nodes: vec![place.peer.to_string(), "127.0.0.1:1".to_owned()] },
+            0 => StartupMode::Resume,
+            1 => bootstrap_start(),
+            _ => StartupMode::Listed {
+                nodes: vec![place.peer.to_string(), "127.0.0.1:1".to_owned()],
+            },
         };
         place.start(start).unwrap_or_else(|error| panic!("{until:?}: {error}"));
         await_stable(&[&place], 1, 1);
         assert_eq!(place.running().topology().cluster(), CLUSTER, "{until:?}");
         let identity_file = IdentityFile::read(&place.data_dir()).unwrap().unwrap();
-        assert!(matches!(identity_file.phase, Phase::Member { .. }), "{until:?}");
+        assert!(matches!(identity_file.phase, MembershipPhase::Member { .. }), "{until:?}");
         for (shard, group) in place.running().shards.groups() {
             assert!(group.status().purged.is_some(), "{until:?} {shard}");
         }
-        replicated(&[&place], "old", "1");
+        await_replicated(&[&place], "old", "1");
     }
 }
 
 #[test]
 fn keys_from_before_an_interrupted_founding_are_replicated() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let mut place = Place::new(&world);
+    let mut place = TestNode::new(&world);
     let standalone = place.open_store();
     for number in 0..20 {
         standalone.set(format!("old-{number}"), "1").unwrap();
     }
     standalone.close().unwrap();
     begin(&place, Interrupted::SomePurged);
-    place.start(Start::Resume).unwrap();
-    let mut second = Place::new(&world);
-    let mut third = Place::new(&world);
+    place.start(StartupMode::Resume).unwrap();
+    let mut second = TestNode::new(&world);
+    let mut third = TestNode::new(&world);
     second.join(&place);
     third.join(&place);
     await_stable(&[&place, &second, &third], 3, 3);
     for number in 0..20 {
-        replicated(&[&place, &second, &third], &format!("old-{number}"), "1");
+        await_replicated(&[&place, &second, &third], &format!("old-{number}"), "1");
     }
 }

@@ -6,49 +6,49 @@ use aryavarth_topology::{
     META_GROUP, NodeId, NodeState, ReplicationFactor, ShardCount, ShardId, Sharding,
 };
 
-use super::harness::{Place, await_stable, found, replicated, write};
-use super::world::World;
-use crate::Start;
+use super::harness::{TestNode, await_replicated, await_stable, bootstrap_start, write};
+use super::world::TestSimulation;
+use crate::StartupMode;
 use crate::messages::AdminRequest;
-use crate::status::Condition;
+use crate::status::ClusterCondition;
 
 #[test]
 fn a_standalone_store_grows_to_five_nodes_and_shrinks_again() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let mut first = Place::new(&world);
+    let mut first = TestNode::new(&world);
     let standalone = first.open_store();
     for number in 0..50 {
         standalone.set(format!("old-{number}"), number.to_string()).unwrap();
     }
     standalone.close().unwrap();
-    first.start(found()).unwrap();
+    first.start(bootstrap_start()).unwrap();
     await_stable(&[&first], 1, 1);
     write(&[&first], "alone", "1");
 
-    let mut second = Place::new(&world);
-    let mut third = Place::new(&world);
+    let mut second = TestNode::new(&world);
+    let mut third = TestNode::new(&world);
     second.join(&first);
     third.join(&second);
     await_stable(&[&first, &second, &third], 3, 3);
     write(&[&first, &second, &third], "three", "3");
     for number in 0..50 {
-        replicated(&[&first, &second, &third], &format!("old-{number}"), &number.to_string());
+        await_replicated(&[&first, &second, &third], &format!("old-{number}"), &number.to_string());
     }
-    replicated(&[&first, &second, &third], "alone", "1");
+    await_replicated(&[&first, &second, &third], "alone", "1");
 
-    let mut fourth = Place::new(&world);
-    let mut fifth = Place::new(&world);
+    let mut fourth = TestNode::new(&world);
+    let mut fifth = TestNode::new(&world);
     fourth.join(&third);
     fifth.join(&first);
     let all = [&first, &second, &third, &fourth, &fifth];
     await_stable(&all, 3, 5);
     for (key, value) in [("old-7", "7"), ("alone", "1"), ("three", "3")] {
-        replicated(&all, key, value);
+        await_replicated(&all, key, value);
     }
     world.eventually("all is well", || {
         let status = fourth.running().run(fourth.running().node.collect_status()).unwrap();
-        ((status.nodes.len(), status.summary.state) == (5, Condition::Ok)).then_some(())
+        ((status.nodes.len(), status.summary.state) == (5, ClusterCondition::Ok)).then_some(())
     });
 
     // A drained node stays in the cluster without replicas.
@@ -73,26 +73,26 @@ fn a_standalone_store_grows_to_five_nodes_and_shrinks_again() {
     // After a crash, the drained node restarts normally and is not mistaken for one that has lost
     // its log.
     second.kill();
-    second.start(Start::Resume).unwrap();
+    second.start(StartupMode::Resume).unwrap();
     // A removed node is notified and shuts down.
     third.running().request(AdminRequest::Remove(drained.0)).unwrap();
     world.eventually("it is removed", || {
         first.running().topology().node(drained).is_none().then_some(())
     });
-    let why = world.eventually("it is notified", || second.running().ended());
+    let why = world.eventually("it is notified", || second.running().shutdown_reason());
     assert!(why.contains("removed"), "{why}");
     let rest = [&first, &third, &fourth, &fifth];
     await_stable(&rest, 3, 3);
-    replicated(&rest, "old-7", "7");
+    await_replicated(&rest, "old-7", "7");
 }
 
 #[test]
 fn a_lost_node_is_replaced() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let mut places: Vec<Place> = (0..4).map(|_| Place::new(&world)).collect();
+    let mut places: Vec<TestNode> = (0..4).map(|_| TestNode::new(&world)).collect();
     places.iter_mut().for_each(|place| place.lost_after = Some(Duration::from_secs(4)));
-    places[0].start(found()).unwrap();
+    places[0].start(bootstrap_start()).unwrap();
     for joiner in 1..4 {
         let (members, joiners) = places.split_at_mut(joiner);
         joiners[0].join(&members[0]);
@@ -103,26 +103,26 @@ fn a_lost_node_is_replaced() {
     let id = dead.id();
     // The node shuts down gracefully but does not return before it is declared lost.
     dead.stop();
-    let rest: Vec<&Place> = places.iter().collect();
+    let rest: Vec<&TestNode> = places.iter().collect();
     world.eventually("it is removed", || {
         rest[0].running().topology().node(id).is_none().then_some(())
     });
     await_stable(&rest, 3, 3);
-    replicated(&rest, "k", "v");
+    await_replicated(&rest, "k", "v");
     // The node returns after it has already been removed.
-    dead.start(Start::Resume).unwrap();
-    let why = world.eventually("it is notified", || dead.running().ended());
+    dead.start(StartupMode::Resume).unwrap();
+    let why = world.eventually("it is notified", || dead.running().shutdown_reason());
     assert!(why.contains("join again"), "{why}");
 }
 
 /// In a cluster of three, no other node can replace a lost one, so it may return even after hours.
 #[test]
 fn a_removed_node_without_a_replacement_may_return() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let mut places: Vec<Place> = (0..3).map(|_| Place::new(&world)).collect();
+    let mut places: Vec<TestNode> = (0..3).map(|_| TestNode::new(&world)).collect();
     places.iter_mut().for_each(|place| place.lost_after = Some(Duration::from_secs(3)));
-    places[0].start(found()).unwrap();
+    places[0].start(bootstrap_start()).unwrap();
     for joiner in 1..3 {
         let (members, joiners) = places.split_at_mut(joiner);
         joiners[0].join(&members[0]);
@@ -131,31 +131,31 @@ fn a_removed_node_without_a_replacement_may_return() {
     let mut away = places.remove(1);
     let id = away.id();
     away.kill();
-    let rest: Vec<&Place> = places.iter().collect();
-    let state = |place: &Place| place.running().topology().node(id).map(|node| node.state);
+    let rest: Vec<&TestNode> = places.iter().collect();
+    let state = |place: &TestNode| place.running().topology().node(id).map(|node| node.state);
     world.eventually("it is marked as gone", || {
         (state(rest[0]) == Some(NodeState::Gone)).then_some(())
     });
     write(&rest, "k", "v");
-    away.start(Start::Resume).unwrap();
+    away.start(StartupMode::Resume).unwrap();
     world.eventually("it is back", || (state(rest[0]) == Some(NodeState::Active)).then_some(()));
     let all = [rest[0], rest[1], &away];
     await_stable(&all, 3, 3);
-    replicated(&all, "k", "v");
-    assert_eq!(away.running().ended(), None);
+    await_replicated(&all, "k", "v");
+    assert_eq!(away.running().shutdown_reason(), None);
 }
 
 #[test]
 fn concurrent_admin_requests_are_applied_one_after_the_other() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let mut places: Vec<Place> = (0..4).map(|_| Place::new(&world)).collect();
-    places[0].start(found()).unwrap();
+    let mut places: Vec<TestNode> = (0..4).map(|_| TestNode::new(&world)).collect();
+    places[0].start(bootstrap_start()).unwrap();
     for joiner in 1..4 {
         let (members, joiners) = places.split_at_mut(joiner);
         joiners[0].join(&members[0]);
     }
-    let all: Vec<&Place> = places.iter().collect();
+    let all: Vec<&TestNode> = places.iter().collect();
     await_stable(&all, 3, 3);
     // Either of these two nodes can be drained, but not both.
     let one = all[2].id().0;
@@ -182,18 +182,18 @@ fn concurrent_admin_requests_are_applied_one_after_the_other() {
 
 #[test]
 fn a_node_joins_by_cluster_meet_and_operators_move_leaders() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let mut places: Vec<Place> = (0..3).map(|_| Place::new(&world)).collect();
-    places[0].start(found()).unwrap();
+    let mut places: Vec<TestNode> = (0..3).map(|_| TestNode::new(&world)).collect();
+    places[0].start(bootstrap_start()).unwrap();
     let member = places[0].peer.to_string();
     for place in &mut places[1..] {
-        let waiting = place.start(Start::Resume).unwrap();
+        let waiting = place.start(StartupMode::Resume).unwrap();
         assert!(waiting.node.member().is_none());
         waiting.run(async { waiting.node.meet(member.clone()) }).unwrap();
         world.eventually("it is met", || waiting.node.member().map(|_| ()));
     }
-    let all: Vec<&Place> = places.iter().collect();
+    let all: Vec<&TestNode> = places.iter().collect();
     await_stable(&all, 3, 3);
     let to = all[2].id();
     all[1].running().request(AdminRequest::Transfer { shard: None, to: to.0 }).unwrap();
@@ -206,33 +206,33 @@ fn a_node_joins_by_cluster_meet_and_operators_move_leaders() {
 }
 
 /// Returns all data shards, excluding the meta group.
-fn shards(place: &Place) -> Vec<ShardId> {
+fn shards(place: &TestNode) -> Vec<ShardId> {
     let topology = place.running().topology();
     topology.groups().map(|(shard, _)| shard).filter(|shard| *shard != META_GROUP).collect()
 }
 
 #[test]
 fn nodes_on_one_host_share_two_shards_and_splits_are_permanent() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let mut first = Place::new(&world);
+    let mut first = TestNode::new(&world);
     let sharding = Sharding::Growing(ShardCount::new(8).unwrap());
-    first.start(Start::Found { shards: sharding, factor: ReplicationFactor::Three }).unwrap();
+    first.start(StartupMode::Found { shards: sharding, factor: ReplicationFactor::Three }).unwrap();
     await_stable(&[&first], 1, 1);
     let keys = || (0..60).map(|number| format!("key-{number}"));
     keys().for_each(|key| write(&[&first], &key, "old"));
-    let mut second = Place::new(&world);
-    let mut third = Place::new(&world);
-    let mut fourth = Place::new(&world);
+    let mut second = TestNode::new(&world);
+    let mut third = TestNode::new(&world);
+    let mut fourth = TestNode::new(&world);
     second.join(&first);
     third.join(&first);
     let three = [&first, &second, &third];
-    let are_two = |places: &[&Place]| {
+    let are_two = |places: &[&TestNode]| {
         places.iter().all(|place| shards(place) == [1, 5].map(ShardId)).then_some(())
     };
     world.eventually("there are two shards", || are_two(&three));
     await_stable(&three, 3, 3);
-    keys().for_each(|key| replicated(&three, &key, "old"));
+    keys().for_each(|key| await_replicated(&three, &key, "old"));
     world.eventually(
         "each node says that it has the clients' keys, and not how many are its own",
         || {
@@ -243,23 +243,23 @@ fn nodes_on_one_host_share_two_shards_and_splits_are_permanent() {
     keys().step_by(2).for_each(|key| write(&three, &key, "new"));
 
     let mut three = [first, second, third];
-    three.iter_mut().for_each(Place::kill);
-    three.iter_mut().for_each(|place| _ = place.start(Start::Resume).unwrap());
+    three.iter_mut().for_each(TestNode::kill);
+    three.iter_mut().for_each(|place| _ = place.start(StartupMode::Resume).unwrap());
     fourth.join(&three[1]);
-    let all: Vec<&Place> = three.iter().chain([&fourth]).collect();
+    let all: Vec<&TestNode> = three.iter().chain([&fourth]).collect();
     await_stable(&all, 3, 3);
     are_two(&all).expect("a fourth node has a replica without another shard");
     for (number, key) in keys().enumerate() {
-        replicated(&all, &key, if number % 2 == 0 { "new" } else { "old" });
+        await_replicated(&all, &key, if number % 2 == 0 { "new" } else { "old" });
     }
 }
 
 #[test]
 fn a_transfer_continues_at_the_next_leader_of_the_meta_group() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let [mut first, mut second, mut third] = [(); 3].map(|()| Place::new(&world));
-    first.start(found()).unwrap();
+    let [mut first, mut second, mut third] = [(); 3].map(|()| TestNode::new(&world));
+    first.start(bootstrap_start()).unwrap();
     second.join(&first);
     third.join(&first);
     let all = [&first, &second, &third];
@@ -267,7 +267,7 @@ fn a_transfer_continues_at_the_next_leader_of_the_meta_group() {
     let leader = world.eventually("the meta group has a leader", || {
         all.into_iter().find(|place| place.running().leads(META_GROUP))
     });
-    let to = all.into_iter().map(Place::id).find(|id| *id != leader.id()).unwrap().0;
+    let to = all.into_iter().map(TestNode::id).find(|id| *id != leader.id()).unwrap().0;
     let request = || AdminRequest::Transfer { shard: Some(META_GROUP.0), to };
     let transfer = || leader.running().node.send_admin_request(request());
     // The second request waits for the first, which deposes the node that executes both.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, KvStore, Options, WriteBatch};
-use aryavarth_replication::{Basis, Messages, Secret, Timing, Watchdog, simulation};
+use aryavarth_replication::{MessageStream, ProposalBasis, Secret, Timing, Watchdog, simulation};
 use aryavarth_settings::OnCorruption;
 use aryavarth_topology::{
     META_GROUP, NodeId, NodeState, ReplicationFactor, ShardCount, ShardId, Sharding, Topology,
@@ -14,12 +14,12 @@ use aryavarth_topology::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::world::World;
+use super::world::TestSimulation;
 use crate::member::Member;
 use crate::reserved::group_of;
 use crate::{
-    AdminRequest, ClusterNode, ClusterOptions, DataDir, Host, Later, LocalShards, NodeContext,
-    NodeError, Policy, Start, open_or_replace,
+    AdminRequest, BoxedFuture, ClusterNode, ClusterOptions, ClusterPolicy, DataDir, Host,
+    LocalShards, NodeContext, NodeError, StartupMode, open_or_replace,
 };
 
 pub const SHARDS: u16 = 3;
@@ -35,8 +35,8 @@ pub struct FakeHost {
 impl Host for FakeHost {
     fn adopt(&self, _: &aryavarth_topology::Topology) {}
 
-    fn profile(&self) -> aryavarth_topology::shared::Profile {
-        aryavarth_topology::shared::Profile::default()
+    fn profile(&self) -> aryavarth_topology::shared::ConfigProfile {
+        aryavarth_topology::shared::ConfigProfile::default()
     }
 
     fn profile_digest(&self) -> Option<u64> {
@@ -53,11 +53,11 @@ impl Host for FakeHost {
         true
     }
 
-    fn answer(&self, _from: NodeId, requests: Bytes) -> Later<Bytes> {
+    fn answer(&self, _from: NodeId, requests: Bytes) -> BoxedFuture<Bytes> {
         Box::pin(std::future::ready(requests))
     }
 
-    fn accept_pipe(&self, _: Messages) -> Option<Messages> {
+    fn accept_pipe(&self, _: MessageStream) -> Option<MessageStream> {
         None
     }
 
@@ -77,14 +77,14 @@ impl Host for FakeHost {
         false
     }
 
-    fn policy(&self) -> Policy {
-        Policy {
+    fn policy(&self) -> ClusterPolicy {
+        ClusterPolicy {
             lost_after: self.lost_after,
             log_keep: 100,
             scrub_period: None,
             on_damage: OnCorruption::Replace,
             finalize_after: None,
-            ..Policy::of(&aryavarth_settings::Config::default())
+            ..ClusterPolicy::from_config(&aryavarth_settings::Config::default())
         }
     }
 
@@ -96,17 +96,17 @@ impl Host for FakeHost {
 }
 
 /// A test node's disk and settings, plus its process while it is running.
-pub struct Place<'w> {
-    pub world: &'w World,
+pub struct TestNode<'w> {
+    pub world: &'w TestSimulation,
     pub disk: SimDisk,
     pub peer: SocketAddr,
     pub client: SocketAddr,
     pub lost_after: Option<Duration>,
-    pub running: Option<Running<'w>>,
+    pub running: Option<RunningNode<'w>>,
 }
 
-pub struct Running<'w> {
-    world: &'w World,
+pub struct RunningNode<'w> {
+    world: &'w TestSimulation,
     machine: simulation::Host,
     pub node: Arc<ClusterNode>,
     pub store: KvStore,
@@ -114,26 +114,26 @@ pub struct Running<'w> {
     pub host: Arc<FakeHost>,
 }
 
-/// Whether a node started by [`Place::boot`] is running or was still waiting for other nodes.
+/// Whether a node started by [`TestNode::boot`] is running or was still waiting for other nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Boot {
+pub enum BootOutcome {
     Runs,
     Waits,
 }
 
 /// Returns the startup mode for a node whose `join` setting lists the given nodes.
-pub fn listed(places: &[Place]) -> Start {
-    Start::Listed { nodes: places.iter().map(|place| place.peer.to_string()).collect() }
+pub fn start_with_join_list(places: &[TestNode]) -> StartupMode {
+    StartupMode::Listed { nodes: places.iter().map(|place| place.peer.to_string()).collect() }
 }
 
-pub fn found() -> Start {
+pub fn bootstrap_start() -> StartupMode {
     let shards = Sharding::Fixed(ShardCount::new(SHARDS).unwrap());
-    Start::Found { shards, factor: ReplicationFactor::Three }
+    StartupMode::Found { shards, factor: ReplicationFactor::Three }
 }
 
-impl<'w> Place<'w> {
-    pub fn new(world: &'w World) -> Place<'w> {
-        Place {
+impl<'w> TestNode<'w> {
+    pub fn new(world: &'w TestSimulation) -> TestNode<'w> {
+        TestNode {
             world,
             disk: world.new_disk(),
             peer: world.new_address(),
@@ -145,8 +145,8 @@ impl<'w> Place<'w> {
 
     /// Returns a new test node with different addresses whose disk is a snapshot of this node's
     /// disk.
-    pub fn copy(&self) -> Place<'w> {
-        let copy = Place::new(self.world);
+    pub fn copy(&self) -> TestNode<'w> {
+        let copy = TestNode::new(self.world);
         for (path, _) in self.disk.files() {
             copy.disk.put_file(&path, &self.disk.contents(&path));
         }
@@ -161,19 +161,19 @@ impl<'w> Place<'w> {
 
     /// Starts the node as the server does, including the checks that precede the opening of its
     /// store. A node that is still waiting after 22 seconds is killed.
-    pub fn boot(&mut self, start: Start) -> Result<Boot, NodeError> {
+    pub fn boot(&mut self, start: StartupMode) -> Result<BootOutcome, NodeError> {
         let options = self.options();
         let opening =
             open_or_replace(&options, OnCorruption::Replace, self.store_options(), &start);
         let opening = tokio::time::timeout(Duration::from_secs(22), opening);
         let Ok(opened) = self.world.run(&self.world.new_host(), opening) else {
-            return Ok(Boot::Waits);
+            return Ok(BootOutcome::Waits);
         };
-        self.start_on(opened?, start).map(|_| Boot::Runs)
+        self.start_on(opened?, start).map(|_| BootOutcome::Runs)
     }
 
     pub fn data_dir(&self) -> DataDir {
-        DataDir::on(Arc::new(self.disk.clone()), DIRECTORY)
+        DataDir::on_disk(Arc::new(self.disk.clone()), DIRECTORY)
     }
 
     pub fn store_options(&self) -> Options {
@@ -194,18 +194,22 @@ impl<'w> Place<'w> {
             zone: None,
             secret: Secret::new("open sesame"),
             tls: None,
-            timing: Timing::quick(),
+            timing: Timing::for_local_tests(),
             newest_version: aryavarth_topology::ClusterVersion::NEWEST,
             simulated: Some(self.world.simulated.clone()),
         }
     }
 
-    pub fn start(&mut self, start: Start) -> Result<&Running<'w>, NodeError> {
+    pub fn start(&mut self, start: StartupMode) -> Result<&RunningNode<'w>, NodeError> {
         self.start_on(self.open_store(), start)
     }
 
     /// Starts the node on a store that is already open.
-    pub fn start_on(&mut self, store: KvStore, start: Start) -> Result<&Running<'w>, NodeError> {
+    pub fn start_on(
+        &mut self,
+        store: KvStore,
+        start: StartupMode,
+    ) -> Result<&RunningNode<'w>, NodeError> {
         let shards = Arc::<LocalShards>::default();
         let host = Arc::new(FakeHost {
             lost_after: self.lost_after,
@@ -223,7 +227,7 @@ impl<'w> Place<'w> {
         let machine = world.new_host();
         match world.run(&machine, ClusterNode::start_simulated(context, start)) {
             Ok(node) => {
-                self.running = Some(Running { world, machine, node, store, shards, host });
+                self.running = Some(RunningNode { world, machine, node, store, shards, host });
                 Ok(self.running.as_ref().unwrap())
             }
             Err(error) => {
@@ -234,15 +238,15 @@ impl<'w> Place<'w> {
         }
     }
 
-    pub fn join(&mut self, member: &Place) -> &Running<'w> {
+    pub fn join(&mut self, member: &TestNode) -> &RunningNode<'w> {
         let member = member.peer.to_string();
-        self.start(Start::Join { member }).unwrap();
+        self.start(StartupMode::Join { member }).unwrap();
         let running = self.running();
         self.world.eventually("it is admitted", || running.node.member().map(|_| ()));
         running
     }
 
-    pub fn running(&self) -> &Running<'w> {
+    pub fn running(&self) -> &RunningNode<'w> {
         self.running.as_ref().unwrap()
     }
 
@@ -266,7 +270,7 @@ impl<'w> Place<'w> {
     }
 }
 
-impl Drop for Place<'_> {
+impl Drop for TestNode<'_> {
     fn drop(&mut self) {
         if self.running.is_some() {
             self.kill();
@@ -274,7 +278,7 @@ impl Drop for Place<'_> {
     }
 }
 
-impl Running<'_> {
+impl RunningNode<'_> {
     /// Runs `work` on this node.
     pub fn run<T>(&self, work: impl Future<Output = T>) -> T {
         self.world.run(&self.machine, work)
@@ -292,12 +296,12 @@ impl Running<'_> {
         self.member().topology().unwrap()
     }
 
-    pub fn ended(&self) -> Option<String> {
+    pub fn shutdown_reason(&self) -> Option<String> {
         self.host.ended.lock().clone()
     }
 
     pub fn leads(&self, shard: ShardId) -> bool {
-        self.shards.of(shard).lease().is_some()
+        self.shards.get(shard).lease().is_some()
     }
 
     pub fn value(&self, key: &str) -> Option<String> {
@@ -306,21 +310,21 @@ impl Running<'_> {
 }
 
 /// Writes a key through the leader of its shard.
-pub fn write(places: &[&Place], key: &str, value: &str) {
+pub fn write(places: &[&TestNode], key: &str, value: &str) {
     places[0].world.eventually("a write goes through", || {
         let shard = group_of(places[0].running().shards.slots(), key.as_bytes());
         let leader = places.iter().find(|place| place.running().leads(shard))?.running();
-        let group = leader.shards.of(shard).group()?;
+        let group = leader.shards.get(shard).group()?;
         let mut batch = WriteBatch::new();
         batch.set(key, value);
-        let proposed = group.propose(Arc::new(batch), Basis::Anything);
+        let proposed = group.propose(Arc::new(batch), ProposalBasis::Anything);
         leader.run(proposed).ok()
     });
 }
 
 /// Waits until the cluster is stable, meaning that no replica is moving, every group has a leader
 /// and the expected number of voters, and leadership is balanced.
-pub fn await_stable(places: &[&Place], voters: usize, meta: usize) {
+pub fn await_stable(places: &[&TestNode], voters: usize, meta: usize) {
     places[0].world.eventually("the cluster comes to rest", || {
         let topology = places[0].running().topology();
         let agreed =
@@ -352,12 +356,12 @@ pub fn await_stable(places: &[&Place], voters: usize, meta: usize) {
 }
 
 /// Waits until `key` has `value` on all replicas of its shard.
-pub fn replicated(places: &[&Place], key: &str, value: &str) {
+pub fn await_replicated(places: &[&TestNode], key: &str, value: &str) {
     places[0].world.eventually("a key is on all replicas", || {
         let shard = group_of(places[0].running().shards.slots(), key.as_bytes());
         let mut holders = places
             .iter()
-            .filter(|place| place.running().shards.of(shard).group().is_some())
+            .filter(|place| place.running().shards.get(shard).group().is_some())
             .peekable();
         holders.peek()?;
         holders.all(|p| p.running().value(key).as_deref() == Some(value)).then_some(())

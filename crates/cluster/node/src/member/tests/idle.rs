@@ -5,15 +5,15 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth::{UnixMillis, WriteBatch};
-use aryavarth_replication::Basis;
+use aryavarth_replication::ProposalBasis;
 use aryavarth_topology::{ReplicationFactor, ShardCount, ShardId, Sharding, Slot};
 
-use super::harness::{Place, Running, await_stable, replicated, write};
-use super::lives::{all, three};
-use super::world::World;
-use crate::Start;
+use super::harness::{RunningNode, TestNode, await_replicated, await_stable, write};
+use super::lives::{all, start_three_nodes};
+use super::world::TestSimulation;
+use crate::StartupMode;
 use crate::reserved::group_of;
-use crate::status::Condition;
+use crate::status::ClusterCondition;
 
 /// Enough shards that the pause between scans of idle groups exceeds the heartbeat interval.
 const SHARDS: u16 = 27;
@@ -21,11 +21,11 @@ const SHARDS: u16 = 27;
 #[test]
 #[ignore = "long; copies many shards"]
 fn idle_nodes_repeat_few_reports_and_still_notice_failures() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let [mut first, mut second, mut third] = [(); 3].map(|()| Place::new(&world));
+    let [mut first, mut second, mut third] = [(); 3].map(|()| TestNode::new(&world));
     let shards = Sharding::Fixed(ShardCount::new(SHARDS).unwrap());
-    first.start(Start::Found { shards, factor: ReplicationFactor::Three }).unwrap();
+    first.start(StartupMode::Found { shards, factor: ReplicationFactor::Three }).unwrap();
     second.join(&first);
     third.join(&first);
     await_stable(&[&first, &second, &third], 3, 3);
@@ -41,7 +41,7 @@ fn idle_nodes_repeat_few_reports_and_still_notice_failures() {
     assert_eq!(member.base.node.idle_period(), Some(period), "no group has woken");
     assert_eq!(revision(), before, "no report has changed");
     assert_eq!(reports(), usize::from(SHARDS) + 1);
-    assert_eq!(member.known().summary.state, Condition::Ok);
+    assert_eq!(member.known().summary.state, ClusterCondition::Ok);
 
     member.known().last_seen.forget_group(1);
     wait(1);
@@ -52,40 +52,40 @@ fn idle_nodes_repeat_few_reports_and_still_notice_failures() {
     let is_served = |shard| first.running().leads(shard) || second.running().leads(shard);
     assert!((0..=SHARDS).map(ShardId).all(is_served));
     wait(3);
-    assert_eq!(member.known().summary.state, Condition::AtRisk);
+    assert_eq!(member.known().summary.state, ClusterCondition::AtRisk);
 }
 
 /// One key for each of three shards.
 const KEYS: [&str; 3] = ["b", "c", "a"];
 
-fn shard_of(places: &[Place], key: &str) -> ShardId {
+fn shard_of(places: &[TestNode], key: &str) -> ShardId {
     group_of(places[0].running().shards.slots(), key.as_bytes())
 }
 
-fn leader_of<'p>(places: &'p [Place], key: &str) -> &'p Running<'p> {
-    let mut running = places.iter().map(Place::running);
+fn leader_of<'p>(places: &'p [TestNode], key: &str) -> &'p RunningNode<'p> {
+    let mut running = places.iter().map(TestNode::running);
     running.find(|it| it.leads(shard_of(places, key))).unwrap()
 }
 
-fn wait(places: &[Place], seconds: u64) {
+fn wait(places: &[TestNode], seconds: u64) {
     places[0].running().run(tokio::time::sleep(Duration::from_secs(seconds)));
 }
 
 /// Writes a key that expires after `seconds` seconds and returns its deadline.
-fn write_expiring(places: &[Place], key: &str, seconds: u64) -> UnixMillis {
+fn write_expiring(places: &[TestNode], key: &str, seconds: u64) -> UnixMillis {
     let leader = leader_of(places, key);
     let deadline = UnixMillis(leader.store.now().0 + seconds * 1000);
     let mut batch = WriteBatch::new();
     batch.set_expiring(key, "v", deadline);
-    let group = leader.shards.of(shard_of(places, key)).group().unwrap();
-    leader.run(group.propose(Arc::new(batch), Basis::Anything)).unwrap();
-    replicated(&all(places), key, "v");
+    let group = leader.shards.get(shard_of(places, key)).group().unwrap();
+    leader.run(group.propose(Arc::new(batch), ProposalBasis::Anything)).unwrap();
+    await_replicated(&all(places), key, "v");
     deadline
 }
 
 /// Starts three nodes and gives each shard a key that expires in an hour.
-fn three_with_deadlines(world: &World) -> Vec<Place<'_>> {
-    let places = three(world);
+fn three_with_deadlines(world: &TestSimulation) -> Vec<TestNode<'_>> {
+    let places = start_three_nodes(world);
     for key in KEYS {
         write_expiring(&places, key, 3600);
     }
@@ -97,9 +97,9 @@ fn three_with_deadlines(world: &World) -> Vec<Place<'_>> {
 }
 
 /// Returns how many log entries the shard of each test key gains while `work` runs.
-fn entries_during(places: &[Place], work: impl FnOnce()) -> [u64; 3] {
+fn entries_during(places: &[TestNode], work: impl FnOnce()) -> [u64; 3] {
     let last = |key| {
-        let group = leader_of(places, key).shards.of(shard_of(places, key)).group().unwrap();
+        let group = leader_of(places, key).shards.get(shard_of(places, key)).group().unwrap();
         group.status().last.unwrap().0
     };
     let before = KEYS.map(last);
@@ -107,7 +107,7 @@ fn entries_during(places: &[Place], work: impl FnOnce()) -> [u64; 3] {
     [0, 1, 2].map(|at| last(KEYS[at]) - before[at])
 }
 
-fn mark_of(places: &[Place], key: &str) -> UnixMillis {
+fn mark_of(places: &[TestNode], key: &str) -> UnixMillis {
     leader_of(places, key).member().clocks.mark(shard_of(places, key)).unwrap().unwrap_or_default()
 }
 
@@ -123,13 +123,14 @@ struct Work {
 }
 
 impl Work {
-    fn of(places: &[Place]) -> Work {
+    fn of(places: &[TestNode]) -> Work {
         let mut work = Work { revisions: 0, last_reports: 0, mark_reads: 0 };
         for member in places.iter().map(|place| place.running().member()) {
             let last_seen = &member.known().last_seen;
             work.revisions += last_seen.revision();
             for (node, heartbeat) in last_seen.heartbeats() {
-                work.last_reports += last_seen.led_as_in(node, heartbeat.run).unwrap();
+                work.last_reports +=
+                    last_seen.reports_heartbeat_number(node, heartbeat.run).unwrap();
             }
             work.mark_reads += member.clocks.reads.load(Ordering::Relaxed);
         }
@@ -140,13 +141,13 @@ impl Work {
 /// On a busy machine, late heartbeats wake idle groups although nothing has changed.
 #[test]
 fn groups_that_wake_without_a_change_cause_no_reports_assessments_or_reads_of_marks() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
     let places = three_with_deadlines(&world);
     wait(&places, 6);
     let before = Work::of(&places);
     for _ in 0..100 {
-        for running in places.iter().map(Place::running) {
+        for running in places.iter().map(TestNode::running) {
             // Any input wakes a group, and this one has no other effect while there is a leader.
             running.shards.groups().for_each(|(_, group)| group.campaign().unwrap());
             assert_eq!(running.member().base.node.idle_period(), None);
@@ -158,9 +159,9 @@ fn groups_that_wake_without_a_change_cause_no_reports_assessments_or_reads_of_ma
 
 #[test]
 fn writes_are_reported_but_do_not_make_the_meta_leader_examine_all_shards() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let places = three(&world);
+    let places = start_three_nodes(&world);
     wait(&places, 6);
     let before = Work::of(&places);
     for round in 0..5 {
@@ -174,7 +175,7 @@ fn writes_are_reported_but_do_not_make_the_meta_leader_examine_all_shards() {
 
 #[test]
 fn only_shards_with_a_near_deadline_or_with_commands_write_time_marks() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
     let places = three_with_deadlines(&world);
     let leader = leader_of(&places, KEYS[0]);
@@ -191,7 +192,7 @@ fn only_shards_with_a_near_deadline_or_with_commands_write_time_marks() {
     });
     assert!(matches!(entries, [2..=5, 0, 0]), "{entries:?}");
 
-    leader.shards.count_command(Slot::of(KEYS[0].as_bytes()));
+    leader.shards.count_command(Slot::for_key(KEYS[0].as_bytes()));
     let entries = entries_during(&places, || wait(&places, 5));
     assert!(matches!(entries, [4..=8, 0, 0]), "{entries:?}");
     assert_eq!(entries_during(&places, || wait(&places, 5)), [0; 3]);
@@ -199,7 +200,7 @@ fn only_shards_with_a_near_deadline_or_with_commands_write_time_marks() {
 
 #[test]
 fn an_idle_leader_without_a_majority_answers_nothing_beyond_its_mark() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
     let mut places = three_with_deadlines(&world);
     let shard = shard_of(&places, KEYS[0]);
@@ -207,12 +208,12 @@ fn an_idle_leader_without_a_majority_answers_nothing_beyond_its_mark() {
     places.retain(|place| place.running().leads(shard));
     let leader = places[0].running();
     world.eventually("the key expires", || (leader.store.now() >= deadline).then_some(()));
-    assert!(!leader.shards.of(shard).is_ready());
+    assert!(!leader.shards.get(shard).is_ready());
 }
 
 #[test]
 fn the_next_leader_of_an_idle_shard_starts_after_what_the_last_one_showed() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
     let places = three_with_deadlines(&world);
     wait(&places, 3);
@@ -220,6 +221,6 @@ fn the_next_leader_of_an_idle_shard_starts_after_what_the_last_one_showed() {
     let leader = leader_of(&places, KEYS[0]);
     let shown = leader.store.now();
     assert!(mark_of(&places, KEYS[0]) < shown);
-    drop(leader.run(leader.member().clocks.run_out(shard)));
+    drop(leader.run(leader.member().clocks.wait_until_mark_reached(shard)));
     assert!(mark_of(&places, KEYS[0]) >= shown);
 }

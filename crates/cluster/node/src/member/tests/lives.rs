@@ -5,22 +5,24 @@ use std::path::Path;
 use std::sync::Arc;
 
 use aryavarth::{EntryIndex, KvStore, SEGMENTS, UnixMillis, WriteBatch};
-use aryavarth_replication::Basis;
-use aryavarth_topology::{Change, META_GROUP, NodeId, ShardId};
+use aryavarth_replication::ProposalBasis;
+use aryavarth_topology::{META_GROUP, NodeId, ShardId, TopologyChange};
 
-use super::harness::{DIRECTORY, Place, Running, await_stable, found, replicated, write};
-use super::world::World;
-use crate::Start;
+use super::harness::{
+    DIRECTORY, RunningNode, TestNode, await_replicated, await_stable, bootstrap_start, write,
+};
+use super::world::TestSimulation;
+use crate::StartupMode;
 use crate::heartbeat::receiver;
-use crate::messages::{Action, Heartbeat, Order};
+use crate::messages::{Heartbeat, PlacementAction, PlacementOrder};
 use crate::meta_group::stored_topology;
 use crate::placement::orders;
 use crate::reserved::{TOPOLOGY, clock_key, group_of};
 use crate::shards::log_purge::LogPurger;
 
-pub fn three(world: &World) -> Vec<Place<'_>> {
-    let mut places: Vec<Place> = (0..3).map(|_| Place::new(world)).collect();
-    places[0].start(found()).unwrap();
+pub fn start_three_nodes(world: &TestSimulation) -> Vec<TestNode<'_>> {
+    let mut places: Vec<TestNode> = (0..3).map(|_| TestNode::new(world)).collect();
+    places[0].start(bootstrap_start()).unwrap();
     for joiner in 1..3 {
         let (members, joiners) = places.split_at_mut(joiner);
         joiners[0].join(&members[0]);
@@ -29,28 +31,28 @@ pub fn three(world: &World) -> Vec<Place<'_>> {
     places
 }
 
-pub fn all<'a>(places: &'a [Place]) -> Vec<&'a Place<'a>> {
+pub fn all<'a>(places: &'a [TestNode]) -> Vec<&'a TestNode<'a>> {
     places.iter().collect()
 }
 
 #[test]
 fn all_nodes_crash_and_restart() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let mut places = three(&world);
+    let mut places = start_three_nodes(&world);
     write(&all(&places), "k", "1");
-    places.iter_mut().for_each(Place::kill);
+    places.iter_mut().for_each(TestNode::kill);
     for place in &mut places {
-        place.start(Start::Resume).unwrap();
+        place.start(StartupMode::Resume).unwrap();
     }
     await_stable(&all(&places), 3, 3);
     write(&all(&places), "again", "2");
-    replicated(&all(&places), "k", "1");
-    replicated(&all(&places), "again", "2");
+    await_replicated(&all(&places), "k", "1");
+    await_replicated(&all(&places), "again", "2");
 }
 
 /// Corrupts the value of a reserved key on a stopped node, and opens its store.
-fn rot(place: &Place, key: &[u8]) -> KvStore {
+fn corrupt_reserved_key(place: &TestNode, key: &[u8]) -> KvStore {
     let store = place.open_store();
     let segments = Path::new(DIRECTORY).join(SEGMENTS);
     for (path, _) in place.disk.files().iter().filter(|(path, _)| path.starts_with(&segments)) {
@@ -65,23 +67,23 @@ fn rot(place: &Place, key: &[u8]) -> KvStore {
 }
 
 /// Purges the applied entries of a group on a node.
-fn purge(running: &Running, shard: ShardId) {
-    let group = running.shards.of(shard).group().unwrap();
-    let applied = group.applied().unwrap().index;
+fn purge(running: &RunningNode, shard: ShardId) {
+    let group = running.shards.get(shard).group().unwrap();
+    let applied = group.last_applied().unwrap().index;
     running.run(group.purge(applied)).unwrap();
 }
 
 #[test]
 fn a_node_with_a_corrupt_topology_record_restarts_and_repairs_it() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let mut places = three(&world);
+    let mut places = start_three_nodes(&world);
     let topology = places[2].running().topology();
     // Purge the log first, so that the entry containing the record is no longer needed.
     purge(places[2].running(), META_GROUP);
     places[2].stop();
-    let store = rot(&places[2], TOPOLOGY);
-    let running = places[2].start_on(store, Start::Resume).unwrap();
+    let store = corrupt_reserved_key(&places[2], TOPOLOGY);
+    let running = places[2].start_on(store, StartupMode::Resume).unwrap();
     assert_eq!(running.topology().nodes().len(), topology.nodes().len());
     world.eventually("it is repaired", || places[2].running().store.get(TOPOLOGY).ok()?);
     assert!(!places[2].running().member().base.corruption.waits_to_be_replaced());
@@ -89,59 +91,59 @@ fn a_node_with_a_corrupt_topology_record_restarts_and_repairs_it() {
 
 #[test]
 fn a_cluster_whose_topology_was_overwritten_restarts_and_repairs_it() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let mut places = three(&world);
-    let leader = |places: &[Place]| places.iter().position(|it| it.running().leads(META_GROUP));
+    let mut places = start_three_nodes(&world);
+    let leader = |places: &[TestNode]| places.iter().position(|it| it.running().leads(META_GROUP));
     let first = world.eventually("the meta group is led", || leader(&places));
     let running = places[first].running();
-    let group = running.shards.of(META_GROUP).group().unwrap();
+    let group = running.shards.get(META_GROUP).group().unwrap();
     let mut batch = WriteBatch::new();
     batch.set(TOPOLOGY, "a value of a client");
-    running.run(group.propose(Arc::new(batch), Basis::Anything)).unwrap();
+    running.run(group.propose(Arc::new(batch), ProposalBasis::Anything)).unwrap();
     world.eventually("all nodes have the value", || {
-        let read = |place: &Place| place.running().store.get(TOPOLOGY).unwrap();
+        let read = |place: &TestNode| place.running().store.get(TOPOLOGY).unwrap();
         let is_there = |place| read(place).as_deref() == Some(&b"a value of a client"[..]);
         all(&places).into_iter().all(is_there).then_some(())
     });
-    places.iter_mut().for_each(Place::stop);
+    places.iter_mut().for_each(TestNode::stop);
     let error = stored_topology(&places[0].open_store()).unwrap_err();
     assert!(error.to_string().contains("reserved key"), "{error}");
     for place in &mut places {
-        place.start(Start::Resume).unwrap();
+        place.start(StartupMode::Resume).unwrap();
     }
     await_stable(&all(&places), 3, 3);
     write(&all(&places), "k", "1");
-    let change = Change::SetSetting { name: "maxmemory".into(), value: Some("1gb".into()) };
+    let change = TopologyChange::SetSetting { name: "maxmemory".into(), value: Some("1gb".into()) };
     world.eventually("the topology is changed", || {
         let leads = places[leader(&places)?].running();
-        leads.run(leads.member().base.meta.log(&change)).ok()
+        leads.run(leads.member().base.meta.commit_change(&change)).ok()
     });
     world.eventually("all nodes have a valid topology", || {
-        let read = |place: &Place| stored_topology(&place.running().store).ok().flatten();
+        let read = |place: &TestNode| stored_topology(&place.running().store).ok().flatten();
         all(&places).into_iter().all(|place| read(place).is_some()).then_some(())
     });
 }
 
 #[test]
 fn a_node_with_corrupt_records_does_not_take_over_a_shard() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let mut places = three(&world);
+    let mut places = start_three_nodes(&world);
     let shard = group_of(places[0].running().shards.slots(), b"k");
-    let leader = |places: &[Place]| places.iter().position(|place| place.running().leads(shard));
+    let leader = |places: &[TestNode]| places.iter().position(|place| place.running().leads(shard));
     let first = world.eventually("the shard is led", || leader(&places));
     let running = places[first].running();
     let mut batch = WriteBatch::new();
     batch.set(clock_key(shard), running.store.now().0.to_le_bytes()).set("k", "v");
-    let group = running.shards.of(shard).group().unwrap();
-    running.run(group.propose(Arc::new(batch), Basis::Anything)).unwrap();
-    replicated(&all(&places), "k", "v");
+    let group = running.shards.get(shard).group().unwrap();
+    running.run(group.propose(Arc::new(batch), ProposalBasis::Anything)).unwrap();
+    await_replicated(&all(&places), "k", "v");
     let corrupt = (first + 1) % 3;
     purge(places[corrupt].running(), shard);
     places[corrupt].stop();
-    let store = rot(&places[corrupt], &clock_key(shard));
-    places[corrupt].start_on(store, Start::Resume).unwrap();
+    let store = corrupt_reserved_key(&places[corrupt], &clock_key(shard));
+    places[corrupt].start_on(store, StartupMode::Resume).unwrap();
     world.eventually("leadership is transferred to the corrupt node", || {
         let leads = places[leader(&places)?].running();
         let to = places[corrupt].id();
@@ -158,39 +160,39 @@ fn a_node_with_corrupt_records_does_not_take_over_a_shard() {
 
 #[test]
 fn a_leader_repeats_its_takeover_after_a_long_loss_of_its_majority() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let mut places = three(&world);
+    let mut places = start_three_nodes(&world);
     let shard = group_of(places[0].running().shards.slots(), b"k");
     let leader = world.eventually("the shard is led", || {
         (0..3).find(|place| places[*place].running().leads(shard))
     });
     let running = places[leader].running();
-    let group = running.shards.of(shard).group().unwrap();
+    let group = running.shards.get(shard).group().unwrap();
     let mut batch = WriteBatch::new();
     let deadline = UnixMillis(running.store.now().0 + 3_600_000);
     batch.set_expiring("k", "v", deadline);
-    running.run(group.propose(Arc::new(batch), Basis::Anything)).unwrap();
-    assert!(running.shards.of(shard).is_ready());
+    running.run(group.propose(Arc::new(batch), ProposalBasis::Anything)).unwrap();
+    assert!(running.shards.get(shard).is_ready());
     let others: Vec<usize> = (0..3).filter(|place| *place != leader).collect();
     others.iter().for_each(|place| places[*place].kill());
-    let local = places[leader].running().shards.of(shard);
+    let local = places[leader].running().shards.get(shard);
     let term = group.leadership().borrow().term;
     world.eventually("it would have to take over", || (!local.is_ready()).then_some(()));
     assert_eq!(group.leadership().borrow().term, term, "it is another term");
     for place in others {
-        places[place].start(Start::Resume).unwrap();
+        places[place].start(StartupMode::Resume).unwrap();
     }
     await_stable(&all(&places), 3, 3);
-    replicated(&all(&places), "k", "v");
+    await_replicated(&all(&places), "k", "v");
 }
 
 #[test]
 fn a_rollback_is_detected_though_the_process_before_it_ended_soon_after_its_start() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let mut place = Place::new(&world);
-    let member = Arc::clone(place.start(found()).unwrap().member());
+    let mut place = TestNode::new(&world);
+    let member = Arc::clone(place.start(bootstrap_start()).unwrap().member());
     let node = NodeId(2);
     let receive = |run, number, synced| {
         let heartbeat = Heartbeat { run, number, synced, ..Heartbeat::default() };
@@ -210,15 +212,15 @@ fn a_rollback_is_detected_though_the_process_before_it_ended_soon_after_its_star
 
 #[test]
 fn a_stopping_node_transfers_its_leaderships_for_good() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let mut places = three(&world);
+    let mut places = start_three_nodes(&world);
     let groups: Vec<ShardId> =
         places[0].running().topology().groups().map(|(shard, _)| shard).collect();
     let place = &places[1];
     place.running().run(place.running().member().transfer_all_leaderships());
     let led = groups.iter().filter(|shard| {
-        let group = place.running().shards.of(**shard).group().unwrap();
+        let group = place.running().shards.get(**shard).group().unwrap();
         group.is_leader()
     });
     assert_eq!(led.count(), 0, "it leads nothing when that returns");
@@ -239,51 +241,51 @@ fn a_stopping_node_transfers_its_leaderships_for_good() {
         |shard: &ShardId| places[0].running().leads(*shard) || places[2].running().leads(*shard);
     world.eventually("others lead", || groups.iter().all(led).then_some(()));
     assert!(groups.iter().all(|shard| !place.running().leads(*shard)), "nothing was given back");
-    assert!(groups.iter().all(|shard| !place.running().shards.of(*shard).is_closed()));
+    assert!(groups.iter().all(|shard| !place.running().shards.get(*shard).are_writes_paused()));
     places[1].stop();
     write(&[&places[0], &places[2]], "without", "1");
-    places[1].start(Start::Resume).unwrap();
+    places[1].start(StartupMode::Resume).unwrap();
     await_stable(&all(&places), 3, 3);
-    replicated(&all(&places), "without", "1");
+    await_replicated(&all(&places), "without", "1");
 }
 
 #[test]
 fn an_outdated_order_is_refused() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let places = three(&world);
+    let places = start_three_nodes(&world);
     let shard = ShardId(1);
     let leader =
         world.eventually("it is led", || places.iter().find(|place| place.running().leads(shard)));
     let member = Arc::clone(leader.running().member());
-    let led = member.reports.of_shard(shard).unwrap();
+    let led = member.reports.for_shard(shard).unwrap();
     let (meta_term, _) = *member.known().leaders.get(&META_GROUP).unwrap();
     let other = *led.voters.iter().find(|node| **node != leader.id().0).unwrap();
     let fewer: BTreeSet<u64> = [leader.id().0].into();
-    let action = Action::ChangeVoters { shard: shard.0, voters: fewer };
-    let good = Order { meta_term, epoch: 1, term: led.term, config: led.config, action };
-    let deposed = Order { meta_term: meta_term - 1, ..good.clone() };
-    let earlier = Order { term: led.term - 1, ..good.clone() };
-    let before = Order { config: led.config.map(|config| config - 1), ..good.clone() };
-    let execute_order = |order: Order| {
+    let action = PlacementAction::ChangeVoters { shard: shard.0, voters: fewer };
+    let good = PlacementOrder { meta_term, epoch: 1, term: led.term, config: led.config, action };
+    let deposed = PlacementOrder { meta_term: meta_term - 1, ..good.clone() };
+    let earlier = PlacementOrder { term: led.term - 1, ..good.clone() };
+    let before = PlacementOrder { config: led.config.map(|config| config - 1), ..good.clone() };
+    let execute_order = |order: PlacementOrder| {
         let member = Arc::clone(&member);
         leader.running().run(async move { orders::execute_order(&member.placement, order).await })
     };
     for order in [deposed, earlier, before] {
         assert!(execute_order(order.clone()).is_err(), "{order:?}");
-        assert_eq!(member.reports.of_shard(shard).unwrap().voters, led.voters);
+        assert_eq!(member.reports.for_shard(shard).unwrap().voters, led.voters);
     }
-    let late = Action::Transfer { shard: shard.0, to: other };
-    execute_order(Order { action: late.clone(), ..good.clone() }).unwrap();
-    let again = execute_order(Order { action: late, ..good });
+    let late = PlacementAction::Transfer { shard: shard.0, to: other };
+    execute_order(PlacementOrder { action: late.clone(), ..good.clone() }).unwrap();
+    let again = execute_order(PlacementOrder { action: late, ..good });
     assert!(again.is_err(), "it leads no longer");
 }
 
 #[test]
 fn a_follower_that_was_offline_for_long_is_sent_a_snapshot() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let mut places = three(&world);
+    let mut places = start_three_nodes(&world);
     places[2].kill();
     let two = [&places[0], &places[1]];
     // Write more entries than the log retains for slow followers.
@@ -305,7 +307,7 @@ fn a_follower_that_was_offline_for_long_is_sent_a_snapshot() {
             (purged.index >= EntryIndex(200)).then_some(())
         });
     }
-    places[2].start(Start::Resume).unwrap();
+    places[2].start(StartupMode::Resume).unwrap();
     await_stable(&all(&places), 3, 3);
-    replicated(&all(&places), "{same}", "399");
+    await_replicated(&all(&places), "{same}", "399");
 }

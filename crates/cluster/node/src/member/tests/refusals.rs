@@ -2,38 +2,38 @@
 
 use std::path::Path;
 
-use super::harness::{DIRECTORY, Place, found};
-use super::world::World;
+use super::harness::{DIRECTORY, TestNode, bootstrap_start};
+use super::world::TestSimulation;
 use crate::files::identity_file::FILE;
-use crate::{NodeError, Start};
+use crate::{NodeError, StartupMode};
 
-fn refused(place: &mut Place, start: Start) -> String {
+fn refused(place: &mut TestNode, start: StartupMode) -> String {
     let world = place.world;
     match place.start(start) {
-        Ok(running) => world.eventually("it is refused", || running.ended()),
+        Ok(running) => world.eventually("it is refused", || running.shutdown_reason()),
         Err(error) => error.to_string(),
     }
 }
 
-fn joining(member: &Place) -> Start {
-    Start::Join { member: member.peer.to_string() }
+fn joining(member: &TestNode) -> StartupMode {
+    StartupMode::Join { member: member.peer.to_string() }
 }
 
 #[test]
 fn a_node_with_keys_or_the_address_of_a_member_is_refused() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let mut first = Place::new(&world);
-    first.start(found()).unwrap();
+    let mut first = TestNode::new(&world);
+    first.start(bootstrap_start()).unwrap();
 
-    let mut full = Place::new(&world);
+    let mut full = TestNode::new(&world);
     let store = full.open_store();
     store.set("k", "v").unwrap();
     store.close().unwrap();
     let why = refused(&mut full, joining(&first));
     assert!(why.contains("keys"), "{why}");
 
-    let mut same = Place::new(&world);
+    let mut same = TestNode::new(&world);
     same.client = first.client;
     let why = refused(&mut same, joining(&first));
     assert!(why.contains("is the address of node 1"), "{why}");
@@ -41,23 +41,25 @@ fn a_node_with_keys_or_the_address_of_a_member_is_refused() {
 
 #[test]
 fn an_incomplete_directory_is_refused() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let mut place = Place::new(&world);
-    place.start(found()).unwrap();
+    let mut place = TestNode::new(&world);
+    place.start(bootstrap_start()).unwrap();
     place.kill();
 
     // An identity file without its store is rejected.
-    let mut wiped = Place::new(&world);
+    let mut wiped = TestNode::new(&world);
     let path = Path::new(DIRECTORY).join(FILE);
     wiped.disk.put_file(&path, &place.disk.contents(&path));
-    match wiped.start(Start::Resume) {
+    match wiped.start(StartupMode::Resume) {
         Err(NodeError::LostStore { node, .. }) => assert_eq!(node.0, 1),
         other => panic!("{:?}", other.map(|_| ())),
     }
     // A store without its identity file is rejected.
     place.disk.delete(&path);
-    for start in [Start::Resume, found(), Start::Join { member: "127.0.0.1:1".into() }] {
+    for start in
+        [StartupMode::Resume, bootstrap_start(), StartupMode::Join { member: "127.0.0.1:1".into() }]
+    {
         let why = refused(&mut place, start);
         assert!(why.contains(FILE), "{why}");
     }
@@ -65,16 +67,16 @@ fn an_incomplete_directory_is_refused() {
 
 #[test]
 fn other_nodes_refuse_a_copied_directory() {
-    let world = World::new();
+    let world = TestSimulation::new();
     let _entered = world.enter();
-    let mut first = Place::new(&world);
-    first.start(found()).unwrap();
-    let mut second = Place::new(&world);
+    let mut first = TestNode::new(&world);
+    first.start(bootstrap_start()).unwrap();
+    let mut second = TestNode::new(&world);
     second.join(&first);
     let id = second.id();
     second.kill();
     let mut twin = second.copy();
-    second.start(Start::Resume).unwrap();
+    second.start(StartupMode::Resume).unwrap();
     let run = second.running().member().base.heartbeats.run;
     world.eventually("the restarted process is accepted", || {
         let known = first.running().member().known();
@@ -85,14 +87,14 @@ fn other_nodes_refuse_a_copied_directory() {
     let mut elsewhere = topology.as_ref().clone();
     let client = twin.client.to_string();
     let peer = twin.peer.to_string();
-    let moved = aryavarth_topology::Change::SetAddresses {
+    let moved = aryavarth_topology::TopologyChange::SetAddresses {
         node: id,
         client: client.parse().unwrap(),
         peer: peer.parse().unwrap(),
     };
     elsewhere.apply(&moved).unwrap();
     crate::files::saved_topology::write(&twin.data_dir(), &elsewhere);
-    let why = refused(&mut twin, Start::Resume);
-    assert_eq!(second.running().ended(), None);
+    let why = refused(&mut twin, StartupMode::Resume);
+    assert_eq!(second.running().shutdown_reason(), None);
     assert!(why.contains("another process"), "{why}");
 }

@@ -9,19 +9,19 @@ use std::time::Duration;
 use aryavarth::disk::Disk;
 use aryavarth::disk::sim::SimDisk;
 use aryavarth_replication::simulation::{
-    Delivery, Entered, Host, NetworkModel, Pace, SimMessage, SimNetwork,
+    CurrentHostGuard, DeliveryOutcome, Host, LatencyRanges, NetworkModel, SimMessage, SimNetwork,
 };
 use aryavarth_replication::{EngineStore, NodeStore};
 use aryavarth_topology::NodeId;
 use parking_lot::Mutex;
 use tokio::runtime::{Builder, EnterGuard, Runtime};
 
-use crate::simulation::{Simulated, Watcher};
+use crate::simulation::{SimulatedEnvironment, StoreObserver};
 
 const TICK: Duration = Duration::from_millis(10);
 /// Maximum simulated time that a test waits for an operation or condition before it fails.
 const TIMEOUT: Duration = Duration::from_secs(30);
-const PACE: Pace = Pace { sync: 2..=2, work: 0..=1 };
+const PACE: LatencyRanges = LatencyRanges { sync: 2..=2, work: 0..=1 };
 
 /// A fault-free environment that delivers every message after one millisecond and does not
 /// intercept store operations.
@@ -29,38 +29,38 @@ const PACE: Pace = Pace { sync: 2..=2, work: 0..=1 };
 struct Faultless;
 
 impl NetworkModel for Faultless {
-    fn delivery(&self, _: &SimMessage) -> Delivery {
-        Delivery { arrives: Some(Duration::from_millis(1)), ..Delivery::default() }
+    fn delivery(&self, _: &SimMessage) -> DeliveryOutcome {
+        DeliveryOutcome { arrives: Some(Duration::from_millis(1)), ..DeliveryOutcome::default() }
     }
 
     fn arrived(&self, _: &SimMessage) {}
 }
 
-impl Watcher for Faultless {
+impl StoreObserver for Faultless {
     fn watch(&self, _: NodeId, store: &EngineStore) -> Result<Arc<dyn NodeStore>, String> {
         Ok(Arc::new(store.clone()))
     }
 }
 
-pub struct World {
+pub struct TestSimulation {
     runtime: Runtime,
     /// The simulated host on which the test code runs. The clocks of all other hosts are
     /// synchronized with it.
     host: Host,
-    pub simulated: Simulated,
+    pub simulated: SimulatedEnvironment,
     /// The simulated disks, whose clocks a background task advances in step with simulated time.
     disks: Arc<Mutex<Vec<SimDisk>>>,
     last_port: Cell<u16>,
 }
 
-impl World {
-    pub fn new() -> World {
+impl TestSimulation {
+    pub fn new() -> TestSimulation {
         aryavarth_testkit::exit_on_panic_in(|| tokio::task::try_id().is_some());
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
         let runtime = runtime.unwrap();
         let host = runtime.block_on(async { Host::new(0, 100 * TIMEOUT, 1_000_000, PACE) });
         let network = SimNetwork::new(Arc::new(Faultless));
-        let simulated = Simulated { network, watcher: Arc::new(Faultless) };
+        let simulated = SimulatedEnvironment { network, watcher: Arc::new(Faultless) };
         let disks = Arc::new(Mutex::new(vec![SimDisk::new()]));
         let clocks = Arc::clone(&disks);
         runtime.spawn(async move {
@@ -69,12 +69,12 @@ impl World {
                 clocks.lock().iter().for_each(|disk| disk.advance(TICK));
             }
         });
-        World { runtime, host, simulated, disks, last_port: Cell::new(7_000) }
+        TestSimulation { runtime, host, simulated, disks, last_port: Cell::new(7_000) }
     }
 
     /// Enters the simulation, so that direct calls from the test to a node use simulated time until
     /// the guards are dropped.
-    pub fn enter(&self) -> (EnterGuard<'_>, Entered) {
+    pub fn enter(&self) -> (EnterGuard<'_>, CurrentHostGuard) {
         (self.runtime.enter(), self.host.make_current())
     }
 
@@ -138,7 +138,7 @@ impl World {
 #[test]
 fn a_panic_in_a_task_fails_the_test() {
     aryavarth_testkit::assert_panic_ends_program("a_panic_in_a_task_fails_the_test", || {
-        let world = World::new();
+        let world = TestSimulation::new();
         let _entered = world.enter();
         let host = world.new_host();
         let task: tokio::task::JoinHandle<()> = host.spawn(async { panic!("planted") });

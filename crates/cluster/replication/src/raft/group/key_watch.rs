@@ -8,21 +8,21 @@ use std::sync::Arc;
 use aryavarth::{KeyspaceNumber, WriteBatch};
 
 use super::Group;
-use super::proposals::{Basis, append, outcome};
+use super::proposals::{ProposalBasis, append, outcome_channel};
 use crate::entry_log::{EntryIndex, Term};
 use crate::error::{Error, Result};
 use crate::split;
 
 /// The watched keys that no proposal has written yet.
 #[derive(Clone, Debug, Default)]
-pub struct Unwritten(BTreeMap<KeyspaceNumber, BTreeSet<Vec<u8>>>);
+pub struct UnwrittenKeys(BTreeMap<KeyspaceNumber, BTreeSet<Vec<u8>>>);
 
-impl Unwritten {
+impl UnwrittenKeys {
     pub fn contains(&self, keyspace: KeyspaceNumber, key: &[u8]) -> bool {
         self.0.get(&keyspace).is_some_and(|keys| keys.contains(key))
     }
 
-    pub(super) fn note_proposed(&mut self, batch: &WriteBatch) {
+    pub(super) fn record_proposal(&mut self, batch: &WriteBatch) {
         for operation in batch.operations() {
             if split::shard_of(operation.key).is_some() {
                 return self.0.clear();
@@ -50,7 +50,7 @@ impl Group {
     /// Starts watching the keys in a batch. Returns `None` if this node is not the leader or the
     /// group already has an active watch.
     pub fn watch(&self, keys: &WriteBatch) -> Option<KeyWatch> {
-        let mut unwritten = Unwritten::default();
+        let mut unwritten = UnwrittenKeys::default();
         for operation in keys.operations() {
             unwritten.0.entry(operation.keyspace).or_default().insert(operation.key.to_vec());
         }
@@ -64,15 +64,15 @@ impl Group {
 
 impl KeyWatch {
     /// Returns the index of the last entry appended before the watch started.
-    pub fn since(&self) -> EntryIndex {
+    pub fn start_index(&self) -> EntryIndex {
         self.since
     }
 
-    /// Returns the watched keys that no entry after [`since`](KeyWatch::since) has written so far.
+    /// Returns the watched keys that no entry after [`start_index`](KeyWatch::start_index) has written so far.
     ///
     /// # Errors
     /// Fails if another node may have been the leader since the watch started.
-    pub async fn unwritten(&self) -> Result<Unwritten> {
+    pub async fn unwritten_keys(&self) -> Result<UnwrittenKeys> {
         self.group.read_index().await?;
         let state = self.group.0.state();
         let watched = state.watched.clone().filter(|_| state.raft.term() == self.term);
@@ -84,14 +84,14 @@ impl KeyWatch {
     /// # Errors
     /// Returns [`Error::Written`] if any key in `seen` has been written since, in addition to the
     /// errors of an ordinary proposal.
-    pub async fn propose(self, batch: WriteBatch, seen: &Unwritten) -> Result<EntryIndex> {
-        let (done, outcome) = outcome();
+    pub async fn propose(self, batch: WriteBatch, seen: &UnwrittenKeys) -> Result<EntryIndex> {
+        let (done, outcome) = outcome_channel();
         self.group.submit(
             |state| {
-                if state.watched.as_ref().map(Unwritten::count) != Some(seen.count()) {
+                if state.watched.as_ref().map(UnwrittenKeys::count) != Some(seen.count()) {
                     return Err(Error::Written);
                 }
-                append(state, Arc::new(batch), Basis::Term(self.term))
+                append(state, Arc::new(batch), ProposalBasis::Term(self.term))
             },
             done,
         );

@@ -1,12 +1,12 @@
 //! Leadership transfer: another voter becomes the leader of a group.
 
-use aryavarth_raft::OnTimeout;
+use aryavarth_raft::OnTransferTimeout;
 use futures_util::future::BoxFuture;
 
 use super::Group;
 use crate::error::{Error, Result};
 use crate::raft::entry::Raft;
-use crate::runtime::Moment;
+use crate::runtime::BootInstant;
 use crate::security::identity::NodeId;
 
 impl Group {
@@ -18,18 +18,18 @@ impl Group {
     /// Returns [`Error::NotLeader`] if this node is not the leader, [`Error::Change`] if `to` is
     /// not another voter, and [`Error::TransferTimedOut`] if `to` does not take over in time.
     pub fn transfer(&self, to: NodeId) -> BoxFuture<'_, Result<()>> {
-        Box::pin(self.transfer_leadership(to, OnTimeout::Campaign))
+        Box::pin(self.transfer_leadership(to, OnTransferTimeout::Campaign))
     }
 
-    async fn transfer_leadership(&self, to: NodeId, on_timeout: OnTimeout) -> Result<()> {
+    async fn transfer_leadership(&self, to: NodeId, on_timeout: OnTransferTimeout) -> Result<()> {
         let (term, deadline) = self.0.step(|state| {
-            let begun = state.raft.transfer(to, on_timeout);
+            let begun = state.raft.transfer_leadership(to, on_timeout);
             begun
                 .map(|()| (state.raft.term(), state.raft.deadline()))
-                .map_err(|refusal| state.error(refusal))
+                .map_err(|refusal| state.convert_raft_error(refusal))
         })??;
-        let timeout = Moment::from(deadline).remaining();
-        let within = if on_timeout == OnTimeout::Campaign { 2 * timeout } else { timeout };
+        let timeout = BootInstant::from(deadline).remaining();
+        let within = if on_timeout == OnTransferTimeout::Campaign { 2 * timeout } else { timeout };
         let next_leader = |raft: &Raft| raft.leader().filter(|_| raft.term() > term);
         match self.0.wait_within(within, next_leader).await {
             Ok(leader) if leader == to => Ok(()),
@@ -47,7 +47,7 @@ impl Group {
                 None => self.0.step(|state| state.raft.best_successor())?,
             };
             match successor {
-                Some(node) => self.transfer_leadership(node, OnTimeout::Resign).await,
+                Some(node) => self.transfer_leadership(node, OnTransferTimeout::Resign).await,
                 None => Ok(()),
             }
         })

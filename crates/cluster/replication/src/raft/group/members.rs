@@ -3,14 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use aryavarth_raft::{Change, Membership};
+use aryavarth_raft::{Membership, MembershipChange};
 use futures_util::future::BoxFuture;
 
 use super::{Group, proposals};
 use crate::error::{Error, Result};
 use crate::raft::entry::Raft;
 use crate::raft::membership;
-use crate::raft::state::State;
+use crate::raft::state::ReplicaState;
 use crate::security::identity::NodeId;
 
 impl Group {
@@ -21,7 +21,7 @@ impl Group {
     /// Returns [`Error::Change`] if the group already exists or this node is not in `members`.
     pub fn initialize<'a>(&'a self, members: &'a [(NodeId, String)]) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let members = Membership::of_voters(members).map_err(rejected)?;
+            let members = Membership::from_voters(members).map_err(rejected)?;
             membership::encode(&members).map_err(rejected)?;
             self.0.step(|state| state.raft.initialize(members))?.map_err(rejected)
         })
@@ -33,7 +33,7 @@ impl Group {
     /// Returns [`Error::NotLeader`] if this node is not the leader, [`Error::Change`] if the change
     /// is rejected, and [`Error::Unknown`] if its outcome is unknown.
     pub fn add_learner<'a>(&'a self, node: NodeId, address: &'a str) -> BoxFuture<'a, Result<()>> {
-        Box::pin(self.change(Change::AddLearner(node, address.to_owned())))
+        Box::pin(self.change(MembershipChange::AddLearner(node, address.to_owned())))
     }
 
     /// Replaces the voter set using joint consensus. Every new voter must already be a member, and
@@ -44,7 +44,7 @@ impl Group {
     /// is rejected, and [`Error::Unknown`] if its outcome is unknown.
     pub fn set_voters<'a>(&'a self, voters: &'a BTreeSet<NodeId>) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            self.change(Change::Voters(voters.clone())).await?;
+            self.change(MembershipChange::Voters(voters.clone())).await?;
             self.finish_change().await
         })
     }
@@ -53,9 +53,9 @@ impl Group {
     /// leader failed. Until the leader calls this, every entry needs a majority of both the old and
     /// the new voters.
     pub async fn finish_change(&self) -> Result<()> {
-        let goal = self.0.state().raft.members().goal().cloned();
+        let goal = self.0.state().raft.members().incoming_voters().cloned();
         match goal {
-            Some(voters) => self.change(Change::Voters(voters)).await,
+            Some(voters) => self.change(MembershipChange::Voters(voters)).await,
             None => Ok(()),
         }
     }
@@ -66,19 +66,19 @@ impl Group {
     /// Returns [`Error::NotLeader`] if this node is not the leader, [`Error::Change`] if the change
     /// is rejected, and [`Error::Unknown`] if its outcome is unknown.
     pub fn remove_learner(&self, node: NodeId) -> BoxFuture<'_, Result<()>> {
-        Box::pin(self.change(Change::RemoveLearner(node)))
+        Box::pin(self.change(MembershipChange::RemoveLearner(node)))
     }
 
     /// Proposes one configuration change, and waits until it is applied locally and a majority
     /// knows that it is committed.
-    async fn change(&self, change: Change) -> Result<()> {
-        let append = |state: &mut State| {
-            if let Ok(members) = state.raft.members().changed(&change) {
+    async fn change(&self, change: MembershipChange) -> Result<()> {
+        let append = |state: &mut ReplicaState| {
+            if let Ok(members) = state.raft.members().with_change(&change) {
                 membership::encode(&members).map_err(rejected)?;
             }
-            state.raft.change_members(&change).map_err(|refusal| state.error(refusal))
+            state.raft.change_members(&change).map_err(|refusal| state.convert_raft_error(refusal))
         };
-        let (done, outcome) = proposals::outcome();
+        let (done, outcome) = proposals::outcome_channel();
         self.submit(append, done);
         outcome.await?;
         // The change is already committed, so a timeout here is not an error.

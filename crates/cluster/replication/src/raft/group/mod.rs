@@ -19,7 +19,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::{Claim, Fullness, WriteBatch};
+use aryavarth::{DiskFullness, SpaceClaim, WriteBatch};
 use aryavarth_base::blocking::in_place;
 use aryavarth_topology::Backpressure;
 use futures_util::future::BoxFuture;
@@ -35,11 +35,11 @@ use crate::raft::replica::{NodeContext, Replica};
 use crate::raft::status::{self, GroupStatus, Leadership};
 use crate::raft::stepping_down::step_down_while_blocked;
 use crate::raft::writer::Writer;
-use crate::runtime::{self, Moment};
+use crate::runtime::{self, BootInstant};
 use crate::security::identity::NodeId;
 use crate::snapshot::throttle::Urgency;
 
-pub use self::proposals::Basis;
+pub use self::proposals::ProposalBasis;
 pub use self::reads::ReadPolicy;
 
 /// How long a purge may wait for the disk.
@@ -107,25 +107,25 @@ impl Group {
     /// Returns whether a majority has enough disk space for writes that grow the store. The leader
     /// checks this because entries that a majority cannot store would also block subsequent
     /// deletions.
-    pub fn can_grow(&self) -> bool {
-        self.fullness_of_voters(self.0.store.fullness()) < Fullness::Tight
+    pub fn has_space_for_growth(&self) -> bool {
+        self.fullness_of_voters(self.0.store.fullness()) < DiskFullness::Tight
     }
 
-    /// Returns [`Fullness::Ample`] if the group's stores can [grow](Group::can_grow), and otherwise
+    /// Returns [`DiskFullness::Ample`] if the group's stores can [grow](Group::has_space_for_growth), and otherwise
     /// the state of the fullest disk. Only meaningful on the leader.
     ///
     /// A compaction backlog on the leader is reported even if the followers have space, because the
     /// leader's replica would otherwise stop.
-    pub fn fullness(&self) -> Fullness {
+    pub fn fullness(&self) -> DiskFullness {
         match self.0.store.fullness() {
-            Fullness::Backlogged => Fullness::Backlogged,
+            DiskFullness::Backlogged => DiskFullness::Backlogged,
             own => self.fullness_of_voters(own),
         }
     }
 
-    fn fullness_of_voters(&self, own: Fullness) -> Fullness {
+    fn fullness_of_voters(&self, own: DiskFullness) -> DiskFullness {
         let own = (self.0.node, own);
-        let since = Moment::now() - 2 * self.0.timing.lease();
+        let since = BootInstant::now() - 2 * self.0.timing.lease();
         let state = self.0.state();
         state.disk_space.fullness(state.raft.members().voter_sets(), own, since)
     }
@@ -139,21 +139,21 @@ impl Group {
     pub fn reserve_space(
         &self,
         batch: &WriteBatch,
-        fullness: Fullness,
+        fullness: DiskFullness,
     ) -> Option<SpaceReservation> {
         let claim = batch.claim();
         let (reservation, total) = self.0.admission.reserve_proposal(stored_size(batch));
         let is_small = total <= SMALL_ENTRIES;
         let own_claim = match claim {
-            Claim::Growth if fullness >= Fullness::Tight => return None,
-            Claim::Update if fullness == Fullness::Exhausted => return None,
+            SpaceClaim::Growth if fullness >= DiskFullness::Tight => return None,
+            SpaceClaim::Update if fullness == DiskFullness::Exhausted => return None,
             // One full disk must not stop the writes, even if it is the leader's.
-            _ if is_small || fullness < Fullness::Tight => Claim::Remove,
+            _ if is_small || fullness < DiskFullness::Tight => SpaceClaim::Remove,
             claim => claim,
         };
         // Accept small entries without checking, because free space dips briefly while compaction
         // copies records, and an append simply waits for it.
-        if is_small && fullness != Fullness::Exhausted {
+        if is_small && fullness != DiskFullness::Exhausted {
             return Some(reservation);
         }
         let needed = total + margin(total);
@@ -166,19 +166,19 @@ impl Group {
         fits.then_some(reservation)
     }
 
-    fn majority_has_room(&self, claim: Claim, bytes: u64) -> bool {
+    fn majority_has_room(&self, claim: SpaceClaim, bytes: u64) -> bool {
         let own = (self.0.node, DiskReport::of(&*self.0.store));
-        let since = Moment::now() - 2 * self.0.timing.lease();
+        let since = BootInstant::now() - 2 * self.0.timing.lease();
         let state = self.0.state();
         bytes <= state.disk_space.room(state.raft.members().voter_sets(), own, since, claim)
     }
 
-    /// Returns whether a majority has enough disk space that the stores [can grow](Group::can_grow)
+    /// Returns whether a majority has enough disk space that the stores [can grow](Group::has_space_for_growth)
     /// for some time. Only meaningful on the leader.
     pub fn has_ample_space(&self) -> bool {
         let own = (self.0.node, self.0.store.fullness());
         let state = self.0.state();
-        state.disk_space.is_ample(state.raft.members().voter_sets(), own)
+        state.disk_space.has_ample_space(state.raft.members().voter_sets(), own)
     }
 
     /// Returns the limits that the leader should impose on writes, or `None` if a majority is
@@ -213,8 +213,8 @@ impl Group {
     }
 
     /// Returns whether the known leader has been silent for three lease periods.
-    pub fn misses_leader(&self) -> bool {
-        self.0.state().raft.misses_leader()
+    pub fn is_leader_silent(&self) -> bool {
+        self.0.state().raft.is_leader_silent()
     }
 
     /// Returns whether this node is a follower that its leader considers to be
@@ -236,7 +236,7 @@ impl Group {
     }
 
     /// Returns the id of the last applied entry.
-    pub fn applied(&self) -> Option<EntryId> {
+    pub fn last_applied(&self) -> Option<EntryId> {
         self.0.log.state().applied
     }
 
@@ -251,11 +251,11 @@ impl Group {
             last: log.last().map(|last| last.index),
             committed: raft.last_committed(),
             applied: raft.last_applied(),
-            purged: log.purged(),
+            purged: log.last_purged(),
             config: log.committed_config(),
-            changing: raft.has_pending_config() || raft.members().goal().is_some(),
+            changing: raft.has_pending_config() || raft.members().incoming_voters().is_some(),
             members: status::members(raft, &snapshots, |node| {
-                state.delays.of(raft, node, self.0.timing)
+                state.delays.excessive_lag_of(raft, node, self.0.timing)
             }),
         }
     }
@@ -268,14 +268,14 @@ impl Group {
     ///
     /// # Errors
     /// Fails if an index is full or corruption prevents the entry from being applied.
-    pub fn check(&self, effects: &WriteBatch) -> aryavarth::Result<()> {
+    pub fn check_index_capacity(&self, effects: &WriteBatch) -> aryavarth::Result<()> {
         self.0.log.check_room(effects)?;
         if self.is_only_voter() { self.0.log.check(effects) } else { Ok(()) }
     }
 
     /// Returns whether this replica is stuck on a committed entry that it cannot apply, in which
     /// case it should not be the leader.
-    pub fn is_blocked(&self) -> bool {
+    pub fn is_apply_blocked(&self) -> bool {
         self.0.gate.is_blocked()
     }
 
@@ -288,25 +288,25 @@ impl Group {
 
     /// Returns whether this replica is receiving a snapshot from its leader.
     pub fn is_receiving_snapshot(&self) -> bool {
-        self.0.gate.snapshots().is_none()
+        self.0.gate.snapshot_count().is_none()
     }
 
     /// Returns the number of snapshots received since the group started, or `None` if one is being
     /// received or the replica has stopped. After a snapshot, recent keys may be missing until the
     /// subsequent entries have been applied.
-    pub fn snapshots(&self) -> Option<u64> {
-        self.0.gate.snapshots().filter(|_| !self.0.gate.is_sealed())
+    pub fn snapshot_count(&self) -> Option<u64> {
+        self.0.gate.snapshot_count().filter(|_| !self.0.gate.is_sealed())
     }
 
     /// Returns the index of the oldest entry that some member may still need to receive from the
     /// log.
-    pub fn first_needed(&self) -> EntryIndex {
-        self.0.needed.first(&self.0.state().raft)
+    pub fn first_needed_index(&self) -> EntryIndex {
+        self.0.needed.first_needed_index(&self.0.state().raft)
     }
 
     /// Returns how urgently this leader currently needs to send snapshots.
-    pub fn urgency(&self) -> Urgency {
-        Urgency::of_snapshots(&self.0)
+    pub fn snapshot_urgency(&self) -> Urgency {
+        Urgency::for_snapshots_from(&self.0)
     }
 
     /// Purges the applied entries up to `up_to` from this node's log. Followers that still need any
@@ -318,14 +318,14 @@ impl Group {
     /// not complete in time.
     pub fn purge(&self, up_to: EntryIndex) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let Some(applied) = self.applied() else { return Ok(()) };
+            let Some(applied) = self.last_applied() else { return Ok(()) };
             let up_to = up_to.min(applied.index);
             // The Raft core only purges entries that it knows are applied, and it learns of them
             // later than the store does.
             self.wait_applied(up_to, PURGE_TIMEOUT).await?;
             let written = self.0.step(|state| {
                 state.raft.purge(up_to);
-                state.raft.written()
+                state.raft.write_count()
             })?;
             self.0.wait_within(PURGE_TIMEOUT, |raft| raft.is_synced(written).then_some(())).await
         })

@@ -15,11 +15,11 @@ use tokio::sync::oneshot;
 use super::Group;
 use crate::entry_log::{EntryId, EntryIndex, Term};
 use crate::error::{Error, Result};
-use crate::raft::state::{Done, STOPPED_EARLY, State};
+use crate::raft::state::{ProposalCallback, ReplicaState, STOPPED_EARLY};
 
 /// The state from which a proposal was computed, which determines when it may still be appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Basis {
+pub enum ProposalBasis {
     /// The proposal is valid under any leader.
     Anything,
     /// The proposal depends on the records that this node has applied as the leader of the given
@@ -30,11 +30,11 @@ pub enum Basis {
     Chain(Chain),
 }
 
-impl Basis {
+impl ProposalBasis {
     fn term(self) -> Option<Term> {
         match self {
-            Basis::Anything => None,
-            Basis::Term(term) | Basis::Chain(Chain { term, .. }) => Some(term),
+            ProposalBasis::Anything => None,
+            ProposalBasis::Term(term) | ProposalBasis::Chain(Chain { term, .. }) => Some(term),
         }
     }
 }
@@ -42,10 +42,10 @@ impl Basis {
 impl Group {
     /// Proposes `batch` and calls `done` once it has been applied locally or has failed. Proposals
     /// are appended in call order. `done` must return quickly and must not block.
-    pub fn propose_then(
+    pub fn propose_with_callback(
         &self,
         batch: Arc<WriteBatch>,
-        basis: Basis,
+        basis: ProposalBasis,
         done: impl FnOnce(Result<EntryIndex>) + Send + 'static,
     ) {
         self.submit(|state| append(state, batch, basis), Box::new(done));
@@ -57,15 +57,19 @@ impl Group {
     pub fn propose(
         &self,
         batch: Arc<WriteBatch>,
-        basis: Basis,
+        basis: ProposalBasis,
     ) -> impl Future<Output = Result<EntryIndex>> + Send + 'static + use<> {
-        let (done, outcome) = outcome();
+        let (done, outcome) = outcome_channel();
         self.submit(|state| append(state, batch, basis), done);
         outcome
     }
 
     /// Calls `done` with the outcome of the entry that `append` proposes.
-    pub(super) fn submit(&self, append: impl FnOnce(&mut State) -> Result<EntryId>, done: Done) {
+    pub(super) fn submit(
+        &self,
+        append: impl FnOnce(&mut ReplicaState) -> Result<EntryId>,
+        done: ProposalCallback,
+    ) {
         let mut done = Some(done);
         let _ = self.0.step(|state| {
             let proposed = append(state);
@@ -77,12 +81,16 @@ impl Group {
     }
 }
 
-pub(super) fn append(state: &mut State, batch: Arc<WriteBatch>, basis: Basis) -> Result<EntryId> {
-    let chain = if let Basis::Chain(chain) = basis { Some(chain) } else { None };
+pub(super) fn append(
+    state: &mut ReplicaState,
+    batch: Arc<WriteBatch>,
+    basis: ProposalBasis,
+) -> Result<EntryId> {
+    let chain = if let ProposalBasis::Chain(chain) = basis { Some(chain) } else { None };
     let is_outdated = basis.term().is_some_and(|term| term != state.raft.term())
         || (chain.is_some() && chain == state.broken_chain);
     if let Some(watched) = &mut state.watched {
-        watched.note_proposed(&batch);
+        watched.record_proposal(&batch);
     }
     let proposed = match is_outdated {
         true => Err(aryavarth_raft::Error::NotLeader),
@@ -91,12 +99,13 @@ pub(super) fn append(state: &mut State, batch: Arc<WriteBatch>, basis: Basis) ->
     if proposed.is_err() && chain.is_some_and(|chain| chain.term == state.raft.term()) {
         state.broken_chain = chain;
     }
-    proposed.map_err(|refusal| state.error(refusal))
+    proposed.map_err(|refusal| state.convert_raft_error(refusal))
 }
 
 /// Returns a completion callback for a proposal, and a future that resolves when the callback is
 /// invoked.
-pub(super) fn outcome() -> (Done, impl Future<Output = Result<EntryIndex>> + Send + use<>) {
+pub(super) fn outcome_channel()
+-> (ProposalCallback, impl Future<Output = Result<EntryIndex>> + Send + use<>) {
     let (done, outcome) = oneshot::channel();
     // Ignore send errors, because the caller may have stopped waiting.
     let done = Box::new(move |result| _ = done.send(result));

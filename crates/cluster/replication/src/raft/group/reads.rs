@@ -34,8 +34,8 @@ impl Group {
 
     /// Registers a signal to be raised whenever this node acquires a lease after a period without
     /// one.
-    pub fn announce_leases_to(&self, signal: Arc<Signal>) {
-        self.0.lease.announce_to(signal);
+    pub fn set_lease_signal(&self, signal: Arc<Signal>) {
+        self.0.lease.set_signal(signal);
     }
 
     /// Waits until this node has applied every write acknowledged before the call, which makes a
@@ -71,7 +71,7 @@ impl Group {
     }
 
     async fn confirm_read(&self) -> Result<EntryIndex> {
-        let not_leader = || self.0.state().error(aryavarth_raft::Error::NotLeader);
+        let not_leader = || self.0.state().convert_raft_error(aryavarth_raft::Error::NotLeader);
         let can_begin = |raft: &Raft| raft.is_ready() || raft.role() != Role::Leader;
         self.0.wait(|raft| can_begin(raft).then_some(())).await?;
         let read = self.0.step(|state| state.raft.begin_read())?.ok_or_else(not_leader)?;

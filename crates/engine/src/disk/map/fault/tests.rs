@@ -86,7 +86,7 @@ fn a_fault_in_a_released_range_kills_as_before() {
         survive_a_fault_of_ours();
         let memory = foreign();
         let start = memory.as_ptr() as usize;
-        drop(unsafe { Registration::new(start, memory.len(), Protection::Read) }.unwrap());
+        drop(unsafe { FaultRegistration::new(start, memory.len(), Protection::Read) }.unwrap());
         touch(&memory);
         exit(SURVIVED);
     }
@@ -166,7 +166,7 @@ fn a_signal_that_was_ignored_stays_ignored_but_a_fault_is_not() {
 /// The slot alternates between a range below an address and a range above it. A torn read would
 /// appear to contain that address.
 #[test]
-fn a_range_read_during_a_change_is_not_taken_for_one() {
+fn a_concurrently_modified_range_is_never_read_torn() {
     const ADDRESS: usize = 5_000;
     static SLOT: Slot = Slot::new();
     let done = AtomicBool::new(false);

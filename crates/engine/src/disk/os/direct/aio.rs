@@ -11,12 +11,12 @@ use std::sync::Arc;
 
 use libc::{c_long, c_ulong};
 
-use super::Blocks;
+use super::AlignedBlocks;
 
 /// Maximum number of reads in flight for each thread.
 const DEPTH: usize = 32;
 
-type Request = (Arc<File>, Blocks);
+type Request = (Arc<File>, AlignedBlocks);
 
 thread_local! {
     static CONTEXT: Cell<Option<Context>> = const { Cell::new(None) };
@@ -57,7 +57,7 @@ pub(super) fn read(requests: &mut [&mut Request]) {
     }
 }
 
-/// A kernel AIO context. No reads are in flight between calls to [`read`](Context::read).
+/// A kernel AIO context. No reads are in flight between calls to [`read`](Context::open_for_read).
 struct Context(c_ulong);
 
 impl Context {

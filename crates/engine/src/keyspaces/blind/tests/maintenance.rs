@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use super::*;
-use crate::compaction::Effort;
+use crate::compaction::CompactionGoal;
 use crate::record::encoded_length;
 
 fn compact_one(store: &KvStore) -> u64 {
-    store.core().compactor.run_background(Effort::Full).unwrap().segments
+    store.core().compactor.run_background(CompactionGoal::Full).unwrap().segments
 }
 
 #[test]
 fn compaction_keeps_a_displaced_key() {
-    let [a, b, _] = twins();
+    let [a, b, _] = colliding_keys();
     for (writer, expected) in [(&b, "new old"), (&a, "new")] {
         let (disk, store) = with_displaced(&a, writer);
         assert_eq!((compact_one(&store), displaced(&store)), (1, 0));
@@ -25,13 +25,13 @@ fn compaction_keeps_a_displaced_key() {
 /// chunks of ascending keys, followed by the key "last".
 fn with_long_segment() -> (SimDisk, KvStore) {
     let disk = SimDisk::new();
-    let options = options(&disk).segment_size(4 * SHORTEST_STRETCH);
+    let options = options(&disk).segment_size(4 * MIN_CHUNK_BYTES);
     let store = KvStore::open_with("/store", options).unwrap();
     store.set("last", vec![0; 100_000]).unwrap();
     (0..900_u16).for_each(|key| store.set(key.to_be_bytes(), [1; 3000]).unwrap());
     store.set("last", "old").unwrap();
     store.core().log_end.lock().retire_active_if_used();
-    store.core().syncer.seal_filled().unwrap();
+    store.core().syncer.seal_full_segments().unwrap();
     store.checkpoint().unwrap();
     disk.evict_pages();
     (disk, store)
@@ -40,25 +40,25 @@ fn with_long_segment() -> (SimDisk, KvStore) {
 #[test]
 fn sets_are_blind_until_a_rewrite_reaches_their_records() {
     let (disk, store) = with_long_segment();
-    let Contents { segments, keyspaces, .. } = store.contents();
+    let StoreContents { segments, keyspaces, .. } = store.contents();
     let first = segments.all().remove(0);
-    let rewriting = Rewriting::begin(segments, keyspaces, &first).unwrap();
-    let needs_disk = |key: u16| store.reader().set_needs_disk(&key.to_be_bytes());
+    let rewriting = RewriteGuard::begin(segments, keyspaces, &first).unwrap();
+    let needs_disk = |key: u16| store.reader().would_set_wait_for_disk(&key.to_be_bytes());
     disk.evict_pages();
     assert_eq!([0, 450, 899].map(needs_disk), [true, false, false]);
     store.set("last", "new").unwrap();
-    rewriting.reach(SHORTEST_STRETCH).unwrap();
+    rewriting.advance_to(MIN_CHUNK_BYTES).unwrap();
     disk.evict_pages();
     assert_eq!(([0, 450, 899].map(needs_disk), displaced(&store)), ([true, true, false], 1));
-    rewriting.reach(first.end()).unwrap();
+    rewriting.advance_to(first.end()).unwrap();
     assert_eq!(displaced(&store), 0);
 }
 
 #[test]
-fn a_rewrite_verifies_and_sorts_one_stretch_after_the_other() {
+fn a_rewrite_verifies_and_sorts_one_chunk_at_a_time() {
     let (disk, store) = with_long_segment();
     // With this section order, sorting the whole segment in one run would reverse all keys.
-    store.index_sections(|key| !u16::from_be_bytes([key[0], key[1]]));
+    store.enable_section_index(|key| !u16::from_be_bytes([key[0], key[1]]));
     store.set("last", "new").unwrap();
     assert_eq!(displaced(&store), 1);
     assert_eq!((compact_one(&store), displaced(&store)), (1, 0));
@@ -76,7 +76,7 @@ fn a_rewrite_verifies_and_sorts_one_stretch_after_the_other() {
 
 #[test]
 fn a_checkpoint_has_a_displaced_key_and_counts_a_stale_record() {
-    let [a, b, _] = twins();
+    let [a, b, _] = colliding_keys();
     for (writer, expected) in [(&b, "new old"), (&a, "new")] {
         let (disk, store) = with_displaced(&a, writer);
         let before = disk.cold_reads();
@@ -92,7 +92,7 @@ fn a_checkpoint_has_a_displaced_key_and_counts_a_stale_record() {
 
 #[test]
 fn the_displaced_key_of_a_checkpoint_is_replaced_removed_and_cleared() {
-    let [a, b, _] = twins();
+    let [a, b, _] = colliding_keys();
     let changes: [&dyn Fn(&KvStore); 4] = [
         &|store| store.set(&a, "newer").unwrap(),
         &|store| _ = store.remove(&a).unwrap(),
@@ -109,7 +109,7 @@ fn the_displaced_key_of_a_checkpoint_is_replaced_removed_and_cleared() {
 
 #[test]
 fn a_store_with_background_work_verifies_after_it_has_opened() {
-    let [a, b, _] = twins();
+    let [a, b, _] = colliding_keys();
     let (disk, store) = with_displaced(&a, &b);
     store.checkpoint().unwrap();
     let disk = disk.crashed_image(CrashPlan::KillProcess);
@@ -121,7 +121,7 @@ fn a_store_with_background_work_verifies_after_it_has_opened() {
 
 #[test]
 fn a_displaced_key_expires() {
-    let [a, b, _] = twins();
+    let [a, b, _] = colliding_keys();
     let disk = SimDisk::new();
     let store = open(&disk);
     store.set_with(&a, "old", crate::SetOptions::new().expire_in(Duration::from_secs(1))).unwrap();
@@ -134,7 +134,7 @@ fn a_displaced_key_expires() {
 
 #[test]
 fn the_replay_finds_a_key_that_it_has_displaced() {
-    let [a, b, _] = twins();
+    let [a, b, _] = colliding_keys();
     let (disk, store) = with_displaced(&a, &b);
     let reopened = after_kill(&disk);
     assert_eq!((displaced(&reopened), values(reopened.iter()).as_str()), (0, "new old"));
@@ -142,7 +142,7 @@ fn the_replay_finds_a_key_that_it_has_displaced() {
     assert_eq!(values(after_kill(&disk).iter()), "new newer");
 
     // A tombstone neither displaces an entry nor is displaced.
-    let (disk, store) = with_cold(&a);
+    let (disk, store) = store_with_cold_key(&a);
     store.remove(&a).unwrap();
     store.set(&a, "new").unwrap();
     let reopened = after_kill(&disk);
@@ -152,7 +152,7 @@ fn the_replay_finds_a_key_that_it_has_displaced() {
 
 #[test]
 fn the_replay_of_an_older_record_displaces_no_newer_one() {
-    let [a, ..] = twins();
+    let [a, ..] = colliding_keys();
     let disk = SimDisk::new();
     let store = open(&disk);
     // The checkpoint covers the segment of the newer record, but not that of the older one.
@@ -168,7 +168,7 @@ fn the_replay_of_an_older_record_displaces_no_newer_one() {
 
 #[test]
 fn an_entry_stays_displaced_while_its_key_is_unreadable() {
-    let [a, b, _] = twins();
+    let [a, b, _] = colliding_keys();
     for (writer, expected) in [(&b, "new old"), (&a, "new")] {
         let (disk, store) = with_displaced(&a, writer);
         let path = store.contents().segments.all()[0].path.clone();

@@ -3,14 +3,14 @@
 use std::sync::atomic::AtomicBool;
 
 use super::*;
-use crate::compaction::Effort;
+use crate::compaction::CompactionGoal;
 
 /// One key is never modified, while a colliding key repeatedly displaces its entry and is then
 /// removed.
 #[test]
 fn a_key_is_never_missing_while_its_entry_moves() {
-    let [lasting, writer, _] = twins();
-    let (disk, store) = with_cold(&lasting);
+    let [lasting, writer, _] = colliding_keys();
+    let (disk, store) = store_with_cold_key(&lasting);
     let is_done = AtomicBool::new(false);
     let check = |store: &KvStore| {
         assert_eq!(value(store, &lasting).as_deref(), Some("old"));
@@ -22,7 +22,7 @@ fn a_key_is_never_missing_while_its_entry_moves() {
         &|| check(&store),
         &|| assert!((1..=2).contains(&store.len())),
         &|| {
-            store.core().compactor.run_background(Effort::Full).unwrap();
+            store.core().compactor.run_background(CompactionGoal::Full).unwrap();
             store.checkpoint().unwrap();
             let reopened = after_kill(&disk);
             check(&reopened);

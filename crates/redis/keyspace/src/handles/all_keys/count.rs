@@ -8,31 +8,31 @@ use aryavarth::{Keyspace, ScanPosition};
 use aryavarth_resp::Reply;
 use aryavarth_topology::Database;
 
-use super::{Asker, each_entry, offload};
+use super::{ScanRequester, each_entry, offload};
 use crate::Context;
 use crate::error::CommandResult;
-use crate::handles::context::Mode;
-use crate::handles::uncommitted::View;
-use crate::scope::Scope;
+use crate::handles::context::CommandMode;
+use crate::handles::uncommitted::UncommittedView;
+use crate::scope::KeyScope;
 
 /// Replies with the number of keys. Expired keys count until the store has removed them, about 100 ms later.
-pub fn show_count(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
-    let scope = cx.scope()?;
-    if scope != Scope::All {
+pub fn reply_with_key_count(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
+    let scope = cx.key_scope()?;
+    if scope != KeyScope::All {
         return count_shards(cx, scope, reply);
     }
     let keyspace = cx.keyspace();
-    let own = scope.own_keys(keyspace)?;
+    let own = scope.reserved_key_count(keyspace)?;
     // A transaction can move to another thread only during an attempt, when it can still be
     // restarted.
-    let can_move = cx.mode == Mode::Single || cx.access.attempt.is_running();
+    let can_move = cx.mode == CommandMode::Single || cx.access.attempt.is_running();
     let needs_disk = can_move && keyspace.len_needs_disk();
     if !cx.sees_uncommitted() && !needs_disk {
         reply.integer(keyspace.len().saturating_sub(own) as i64);
         return Ok(());
     }
-    if cx.is_spread() || needs_disk {
-        let view = View::of(cx);
+    if cx.spans_several_queues() || needs_disk {
+        let view = UncommittedView::capture(cx);
         let keyspace = keyspace.clone();
         return offload(cx, reply, move |data, reply| {
             view.await_commit(data)?;
@@ -43,7 +43,7 @@ pub fn show_count(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandRes
     // Batches may be applied concurrently, but that only affects the uncommitted keys, which are
     // counted separately.
     let keys = uncommitted_keys(cx);
-    let mut count = keyspace.len_without(keys.iter().map(Vec::as_slice))?;
+    let mut count = keyspace.len_excluding(keys.iter().map(Vec::as_slice))?;
     for key in &keys {
         count += u64::from(cx.exists(key)?);
     }
@@ -53,20 +53,23 @@ pub fn show_count(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandRes
 
 /// Replies with the number of keys in the shards of `scope`. There are no per-shard counters, so
 /// this scans all keys unless the scope covers the whole store.
-fn count_shards(cx: &mut Context<'_, '_>, scope: Scope, reply: &mut Reply<'_>) -> CommandResult {
-    let view = View::of(cx);
-    let asker = Asker::of(cx);
+fn count_shards(cx: &mut Context<'_, '_>, scope: KeyScope, reply: &mut Reply<'_>) -> CommandResult {
+    let view = UncommittedView::capture(cx);
+    let asker = ScanRequester::from_context(cx);
     let keyspace = cx.keyspace().clone();
     offload(cx, reply, move |data, reply| {
         view.await_commit(data)?;
         let now = data.store.now();
-        let at_once = if view.is_bare() { scope.count_at_once(data, &keyspace)? } else { None };
+        let at_once =
+            if view.has_no_overlay() { scope.count_without_scan(data, &keyspace)? } else { None };
         let count = match at_once {
             Some(count) => count,
             None => {
-                let mut count = view.uncommitted(now).filter(|key| scope.has(key)).count() as u64;
+                let mut count =
+                    view.uncommitted_keys(now).filter(|key| scope.contains(key)).count() as u64;
                 each_entry(data, &asker, |entry| {
-                    let counts = view.fate(entry.key, now).is_none() && scope.has(entry.key);
+                    let counts = view.exists_in_overlay(entry.key, now).is_none()
+                        && scope.contains(entry.key);
                     count += u64::from(counts);
                     ControlFlow::Continue(())
                 })?;
@@ -82,7 +85,7 @@ fn count_shards(cx: &mut Context<'_, '_>, scope: Scope, reply: &mut Reply<'_>) -
 /// held until those writes commit.
 pub(super) fn uncommitted_keys(cx: &mut Context<'_, '_>) -> HashSet<Vec<u8>> {
     let mut keys = HashSet::new();
-    cx.each_uncommitted(|operation| {
+    cx.for_each_uncommitted(|operation| {
         if !keys.contains(operation.key) {
             keys.insert(operation.key.to_vec());
         }
@@ -103,7 +106,7 @@ pub struct KeyCounts {
 /// Whether a key count first verifies blind writes, which update the index without reading the
 /// record that they replace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Accuracy {
+pub enum CountAccuracy {
     /// A fast count that misses any key whose index entry was displaced by an unverified blind
     /// write.
     #[default]
@@ -112,28 +115,28 @@ pub enum Accuracy {
     Exact,
 }
 
-/// Returns whether an [estimated](Accuracy::Estimated) count may currently miss keys.
+/// Returns whether an [estimated](CountAccuracy::Estimated) count may currently miss keys.
 pub fn has_unverified_writes(data: &Data) -> bool {
     data.databases.all().any(|database| data.databases.keyspace(database).len_needs_disk())
 }
 
 /// Returns the number of clients' keys in a database. In a cluster, the keys of all replicas on this
 /// node count.
-pub fn key_count(data: &Data, database: Database, accuracy: Accuracy) -> u64 {
+pub fn key_count(data: &Data, database: Database, accuracy: CountAccuracy) -> u64 {
     let keyspace = data.databases.keyspace(database);
     let records = match accuracy {
-        Accuracy::Estimated => keyspace.estimated_len(),
-        Accuracy::Exact => keyspace.len(),
+        CountAccuracy::Estimated => keyspace.estimated_len(),
+        CountAccuracy::Exact => keyspace.len(),
     };
     if records == 0 {
         return 0;
     }
     // Exclude the server's reserved keys, unless they cannot be read.
-    records.saturating_sub(Scope::held(data).own_keys(keyspace).unwrap_or(0))
+    records.saturating_sub(KeyScope::local_shards(data).reserved_key_count(keyspace).unwrap_or(0))
 }
 
 /// Returns the [`key_count`] and expiration statistics of each non-empty database.
-pub fn key_counts(data: &Data, accuracy: Accuracy) -> Vec<KeyCounts> {
+pub fn key_counts(data: &Data, accuracy: CountAccuracy) -> Vec<KeyCounts> {
     let counts = data.databases.all().filter_map(|database| {
         let keys = key_count(data, database, accuracy);
         (keys > 0).then(|| {
@@ -145,17 +148,17 @@ pub fn key_counts(data: &Data, accuracy: Accuracy) -> Vec<KeyCounts> {
 }
 
 /// Scans all keys in the command's scope, and calls `show` to write the exact counts to the reply.
-pub fn show_key_counts(
+pub fn reply_with_keyspace_stats(
     cx: &mut Context<'_, '_>,
     reply: &mut Reply<'_>,
     show: fn(Vec<KeyCounts>, &mut Reply<'_>),
 ) -> CommandResult {
-    let scope = cx.scope()?;
-    let view = View::of(cx);
-    let mut asker = Asker::of(cx);
+    let scope = cx.key_scope()?;
+    let view = UncommittedView::capture(cx);
+    let mut asker = ScanRequester::from_context(cx);
     offload(cx, reply, move |data, reply| {
         view.await_commit(data)?;
-        let now = data.store.clock().running();
+        let now = data.store.clock().free_running_time();
         let mut all = Vec::new();
         for database in data.databases.all() {
             asker.keyspace = data.databases.keyspace(database).clone();
@@ -165,7 +168,7 @@ pub fn show_key_counts(
             let mut counts = KeyCounts { database, keys: 0, expiring: 0, average_ttl: 0 };
             let mut time = 0;
             each_entry(data, &asker, |entry| {
-                if scope.has(entry.key) {
+                if scope.contains(entry.key) {
                     counts.keys += 1;
                     counts.expiring += u64::from(entry.expires_at.is_some());
                     time += u128::from(entry.expires_at.map_or(0, |at| at.0.saturating_sub(now.0)));
@@ -185,7 +188,7 @@ pub fn show_key_counts(
 /// Returns whether [`key_counts`] samples keys for their expiration times, which may block on the
 /// disk.
 pub fn samples_deadlines(data: &Data) -> bool {
-    data.store.may_expire()
+    data.store.may_have_expiring_keys()
 }
 
 /// Estimates how many of a keyspace's `keys` expire, and their average time to live in
@@ -195,7 +198,7 @@ fn expiring(data: &Data, keyspace: &Keyspace, keys: u64) -> (u64, u64) {
     if !samples_deadlines(data) {
         return (0, 0);
     }
-    let now = data.store.clock().running();
+    let now = data.store.clock().free_running_time();
     let mut found = 0_u64;
     let mut total = 0_u64;
     let next = keyspace.scan_deadlines(ScanPosition::START, SAMPLE, |_, deadline| {

@@ -7,25 +7,25 @@ use crate::Data;
 use aryavarth_resp::Reply;
 
 use super::count::uncommitted_keys;
-use super::{Asker, each_entry, offload};
+use super::{ScanRequester, each_entry, offload};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
-use crate::handles::uncommitted::View;
+use crate::handles::uncommitted::UncommittedView;
 use crate::random::random;
-use crate::scope::Scope;
+use crate::scope::KeyScope;
 
 /// Number of random picks that may hit expired or removed keys before falling back to a full scan.
 const TRIES: usize = 100;
 
 /// Replies with a random key, or with null if there are no keys. An uncommitted key is returned
 /// only if there are no others.
-pub fn show_random(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
-    let scope = cx.scope()?;
+pub fn reply_with_random_key(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
+    let scope = cx.key_scope()?;
     // Restarting after a cache miss would pick a different key and miss again, so run the command
     // on another thread.
-    if cx.is_spread() || cx.access.attempt.is_running() {
-        let view = View::of(cx);
-        let asker = Asker::of(cx);
+    if cx.spans_several_queues() || cx.access.attempt.is_running() {
+        let view = UncommittedView::capture(cx);
+        let asker = ScanRequester::from_context(cx);
         return offload(cx, reply, move |data, reply| {
             view.await_commit(data)?;
             reply.bulk_or_null(committed_key(data, &asker, &scope)?.as_deref());
@@ -35,7 +35,7 @@ pub fn show_random(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandRe
     let keyspace = cx.keyspace();
     for _ in 0..TRIES {
         let Some(key) = keyspace.random_key(random)? else { break };
-        if scope.has(&key) && cx.exists(&key)? {
+        if scope.contains(&key) && cx.exists(&key)? {
             reply.bulk(&key);
             return Ok(());
         }
@@ -43,7 +43,7 @@ pub fn show_random(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandRe
     let mut removed = HashSet::new();
     if cx.sees_uncommitted() {
         for key in uncommitted_keys(cx) {
-            if scope.has(&key) && cx.exists(&key)? {
+            if scope.contains(&key) && cx.exists(&key)? {
                 reply.bulk(&key);
                 return Ok(());
             }
@@ -55,7 +55,7 @@ pub fn show_random(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandRe
         return Ok(());
     }
     // Nearly all keys of the keyspace are expired, removed, or outside the scope.
-    let asker = Asker::of(cx);
+    let asker = ScanRequester::from_context(cx);
     offload(cx, reply, move |data, reply| {
         reply.bulk_or_null(first_key(data, &asker, &scope, &removed)?.as_deref());
         Ok(())
@@ -65,13 +65,14 @@ pub fn show_random(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandRe
 /// Returns a random committed key within `scope`.
 fn committed_key(
     data: &Data,
-    asker: &Asker,
-    scope: &Scope,
+    asker: &ScanRequester,
+    scope: &KeyScope,
 ) -> Result<Option<Vec<u8>>, CommandError> {
     let keyspace = &asker.keyspace;
     for _ in 0..TRIES {
         let Some(key) = keyspace.random_key(random)? else { break };
-        if scope.has(&key) && keyspace.reader().read(&key, |it| asker.sees(&it))? == Some(true) {
+        if scope.contains(&key) && keyspace.reader().read(&key, |it| asker.sees(&it))? == Some(true)
+        {
             return Ok(Some(key));
         }
     }
@@ -81,13 +82,13 @@ fn committed_key(
 /// Scans for the first key that is within `scope` and not in `removed`.
 fn first_key(
     data: &Data,
-    asker: &Asker,
-    scope: &Scope,
+    asker: &ScanRequester,
+    scope: &KeyScope,
     removed: &HashSet<Vec<u8>>,
 ) -> Result<Option<Vec<u8>>, CommandError> {
     let mut found = None;
     each_entry(data, asker, |entry| {
-        if !scope.has(entry.key) || removed.contains(entry.key) {
+        if !scope.contains(entry.key) || removed.contains(entry.key) {
             return ControlFlow::Continue(());
         }
         found = Some(entry.key.to_vec());

@@ -19,12 +19,12 @@ use crate::Data;
 use aryavarth_settings::MAX_CLUSTERED_VALUE;
 use aryavarth_topology::{CHANGES, Database, ELEMENTS};
 
-use super::rewrite::{Led, RECORD};
-use super::{Asker, each_entry};
+use super::rewrite::{LedShards, RECORD_OVERHEAD};
+use super::{ScanRequester, each_entry};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
-use crate::handles::uncommitted::View;
-use crate::scope::Scope;
+use crate::handles::uncommitted::UncommittedView;
+use crate::scope::KeyScope;
 
 /// Maximum size of the records in one batch, in bytes. This matches the limit in a cluster.
 const MAX_BYTES: usize = MAX_CLUSTERED_VALUE as usize;
@@ -32,19 +32,20 @@ const MAX_BYTES: usize = MAX_CLUSTERED_VALUE as usize;
 const DEADLINE: usize = 8;
 
 /// Removes all keys of `databases` from the shards in `led`. The caller must have locked all keys.
-pub fn remove_all(data: &Data, led: &Led, databases: &[Database]) -> CommandResult {
-    remove_led(data, led, databases)?.map_or(Ok(()), |corruption| Err(corruption.into()))
+pub fn remove_all(data: &Data, led: &LedShards, databases: &[Database]) -> CommandResult {
+    remove_from_led_shards(data, led, databases)?
+        .map_or(Ok(()), |corruption| Err(corruption.into()))
 }
 
 /// Removes all keys of `databases` from the shards in `led`. Returns the first corruption error, if
 /// any, because a corrupt record may hide keys.
-pub fn remove_led(
+pub fn remove_from_led_shards(
     data: &Data,
-    led: &Led,
+    led: &LedShards,
     databases: &[Database],
 ) -> Result<Option<aryavarth::Error>, CommandError> {
     let write_queues = &data.write_queues;
-    let corruption = led.rewrite(data, databases, MAX_BYTES, |keyspace, key, batch| {
+    let corruption = led.rewrite_keys(data, databases, MAX_BYTES, |keyspace, key, batch| {
         batch.in_keyspace(keyspace.number()).remove(key);
         Ok(())
     })?;
@@ -52,11 +53,11 @@ pub fn remove_led(
         // No keys remain, so drop all collection elements in one step instead of leaving them to
         // the background sweep.
         for queue_id in write_queues.queue_ids() {
-            write_queues.of(queue_id).lock().clear_summaries();
+            write_queues.get(queue_id).lock().clear_summaries();
         }
         // Either call makes the removals durable, but `clear` writes a new manifest, which costs
         // two more syncs.
-        let elements = data.databases.elements();
+        let elements = data.databases.elements_keyspace();
         if elements.is_empty() { data.store.sync() } else { elements.clear() }?;
     }
     // Sweep now, because expired keys would otherwise still appear in the key count.
@@ -77,19 +78,19 @@ fn have_all_keys(data: &Data, databases: &[Database]) -> bool {
 /// Removes all keys of `databases` as part of the current transaction. The removals must fit into
 /// its batch and belong to its write queue.
 pub fn remove_in_transaction(cx: &mut Context<'_, '_>, databases: &[Database]) -> CommandResult {
-    if cx.data().write_queues.are_several() {
+    if cx.data().write_queues.has_multiple_queues() {
         return Err(CommandError::limit(
             "ERR a transaction removes keys of one shard; use FLUSHALL outside of MULTI",
         ));
     }
-    let (operations, gathered) = cx.queue().gathered();
-    let mut bytes = gathered as usize + operations * (RECORD + DEADLINE);
+    let (operations, gathered) = cx.queue().open_batch_size();
+    let mut bytes = gathered as usize + operations * (RECORD_OVERHEAD + DEADLINE);
     let mut found = Vec::new();
     for database in databases {
         found.push(cx.in_database(*database, |cx| keys_in_transaction(cx, &mut bytes))?);
     }
     for (database, keys) in databases.iter().zip(found) {
-        cx.in_database(*database, |cx| keys.iter().for_each(|key| cx.remove_noting(key, &[])));
+        cx.in_database(*database, |cx| keys.iter().for_each(|key| cx.remove_with_events(key, &[])));
     }
     Ok(())
 }
@@ -100,15 +101,15 @@ fn keys_in_transaction(
     cx: &mut Context<'_, '_>,
     bytes: &mut usize,
 ) -> Result<Vec<Vec<u8>>, CommandError> {
-    let view = View::of(cx);
+    let view = UncommittedView::capture(cx);
     let now = cx.now();
     let data = cx.data();
-    let mut keys: Vec<Vec<u8>> = view.uncommitted(now).map(<[u8]>::to_vec).collect();
-    *bytes += keys.iter().map(|key| key.len() + RECORD).sum::<usize>();
+    let mut keys: Vec<Vec<u8>> = view.uncommitted_keys(now).map(<[u8]>::to_vec).collect();
+    *bytes += keys.iter().map(|key| key.len() + RECORD_OVERHEAD).sum::<usize>();
     let mut charged = Ok(());
-    each_entry(data, &Asker::of(cx), |entry| {
-        if Scope::All.has(entry.key) && view.fate(entry.key, now).is_none() {
-            *bytes += entry.key.len() + RECORD;
+    each_entry(data, &ScanRequester::from_context(cx), |entry| {
+        if KeyScope::All.contains(entry.key) && view.exists_in_overlay(entry.key, now).is_none() {
+            *bytes += entry.key.len() + RECORD_OVERHEAD;
             charged = cx.check_memory();
             keys.push(entry.key.to_vec());
         }

@@ -3,20 +3,22 @@
 use std::collections::BTreeMap;
 
 use crate::Data;
-use aryavarth::{Claim, Fullness, Keyspace, KvStore, Operation, ScanPosition, Term, WriteBatch};
+use aryavarth::{
+    DiskFullness, Keyspace, KvStore, Operation, ScanPosition, SpaceClaim, Term, WriteBatch,
+};
 use aryavarth_topology::{Database, ShardId, ShardSlots};
 
-use crate::Sender;
+use crate::RequestOrigin;
 use crate::error::{CommandError, CommandResult};
 use crate::handles::copies::LONG_WRITE;
-use crate::scope::Scope;
+use crate::scope::KeyScope;
 
 /// On a nearly full disk, one batch uses at most `1 / RESERVED_PART` of the reserved space.
 const RESERVED_PART: u64 = 16;
 /// Lower bound on the batch size limit on a nearly full disk, in bytes.
 const MIN_BYTES: usize = 4 << 10;
 /// Maximum overhead of a record in addition to its key and value, in bytes.
-pub(super) const RECORD: usize = 40;
+pub(super) const RECORD_OVERHEAD: usize = 40;
 /// Maximum number of keys per scan step. `STEP_BYTES` limits their total length.
 const STEP: usize = 1 << 16;
 const STEP_BYTES: usize = 4 << 20;
@@ -28,13 +30,13 @@ const LOST: CommandError = CommandError::text("TRYAGAIN Leadership changed; some
 
 /// The shards that this node leads, with their terms. The holder must have locked all keys.
 #[derive(PartialEq, Eq)]
-pub struct Led {
-    scope: Scope,
+pub struct LedShards {
+    scope: KeyScope,
     /// The Raft term of each shard that this node leads. Empty on a standalone server.
     terms: BTreeMap<ShardId, Term>,
 }
 
-/// Returns every shard in the `id:first-last` format that [`Led::with`] expects.
+/// Returns every shard in the `id:first-last` format that [`LedShards::requiring`] expects.
 pub fn all_shards(data: &Data) -> Vec<Vec<u8>> {
     shard_slots(data).map(|shard| shard.to_string().into_bytes()).collect()
 }
@@ -44,18 +46,18 @@ fn shard_slots(data: &Data) -> impl Iterator<Item = ShardSlots> + use<> {
     map.into_iter().flat_map(ShardSlots::all)
 }
 
-impl Led {
+impl LedShards {
     /// Captures the shards that this node currently leads.
     ///
     /// # Errors
     /// Fails if one of them is not writable right now.
-    pub fn now(data: &Data) -> Result<Led, CommandError> {
-        let scope = Scope::led(data);
+    pub fn current(data: &Data) -> Result<LedShards, CommandError> {
+        let scope = KeyScope::led_shards(data);
         let term = |it: ShardSlots| Some((it.shard, data.cluster.as_ref()?.leased_term(it.shard)?));
         let terms = shard_slots(data).filter_map(term).collect();
-        match Scope::is_hindered(data) || Scope::led(data) != scope {
+        match KeyScope::leads_unavailable_shard(data) || KeyScope::led_shards(data) != scope {
             true => Err(LOST),
-            false => Ok(Led { scope, terms }),
+            false => Ok(LedShards { scope, terms }),
         }
     }
 
@@ -63,9 +65,9 @@ impl Led {
     /// given as `id:first-last`.
     ///
     /// # Errors
-    /// Fails like [`now`](Led::now), or if this node does not lead all of `shards`.
-    pub fn with(data: &Data, shards: &[Vec<u8>]) -> Result<Led, CommandError> {
-        let led = Led::now(data)?;
+    /// Fails like [`current`](LedShards::current), or if this node does not lead all of `shards`.
+    pub fn requiring(data: &Data, shards: &[Vec<u8>]) -> Result<LedShards, CommandError> {
+        let led = LedShards::current(data)?;
         let own = shard_slots(data).filter(|it| led.terms.contains_key(&it.shard));
         let own: Vec<Vec<u8>> = own.map(|it| it.to_string().into_bytes()).collect();
         let leads_any = data.cluster.is_none() || !own.is_empty();
@@ -73,7 +75,7 @@ impl Led {
     }
 
     /// Returns whether every shard that also appears in `earlier` is still in the same term.
-    pub fn has_terms_of(&self, earlier: &Led) -> bool {
+    pub fn has_same_terms_as(&self, earlier: &LedShards) -> bool {
         self.terms.iter().all(|(shard, term)| earlier.terms.get(shard).is_none_or(|it| it == term))
     }
 
@@ -82,7 +84,7 @@ impl Led {
     ///
     /// # Errors
     /// Fails if `write` or a batch fails, or if the leadership of a shard changes.
-    pub fn rewrite(
+    pub fn rewrite_keys(
         &self,
         data: &Data,
         databases: &[Database],
@@ -92,9 +94,9 @@ impl Led {
         let most = most.min(data.memory_for_writes().max(LONG_WRITE));
         // The change stream needs room for its records in the same batch.
         let divisor = if data.change_stream().is_some() { 4 } else { 1 };
-        let batch_limit = || most.min(room(&data.store)) / divisor;
+        let batch_limit = || most.min(max_batch_bytes(&data.store)) / divisor;
         let mut limit = batch_limit();
-        let mut charge = data.charge(Sender::Server);
+        let mut charge = data.start_memory_charge(RequestOrigin::Server);
         let mut step = STEP;
         let queues = &data.write_queues;
         let mut batches: Vec<WriteBatch> = queues.queue_ids().map(|_| WriteBatch::new()).collect();
@@ -109,7 +111,7 @@ impl Led {
                 let fits = move |length| length <= STEP_BYTES || step == 1;
                 let scanned = keyspace.scan(at, step, |entry| {
                     length += entry.key.len();
-                    if self.scope.has(entry.key) && fits(length) {
+                    if self.scope.contains(entry.key) && fits(length) {
                         keys.push(entry.key.to_vec());
                     }
                 })?;
@@ -123,15 +125,15 @@ impl Led {
                 for key in keys {
                     of_key.clear();
                     write(keyspace, &key, &mut of_key)?;
-                    let bytes = of_key.bytes() as usize + of_key.len() * RECORD;
+                    let bytes = of_key.bytes() as usize + of_key.len() * RECORD_OVERHEAD;
                     if held + bytes > limit {
                         self.commit(data, &mut batches)?;
                         limit = batch_limit();
                         held = 0;
-                        charge.end();
+                        charge.release_all();
                     }
                     held += bytes;
-                    charge.force(bytes * COPIES);
+                    charge.force_charge(bytes * COPIES);
                     let batch = &mut batches[queues.queue_of(&key).index()];
                     for Operation { keyspace, key, effect } in of_key.operations() {
                         batch.in_keyspace(keyspace).push(key, effect);
@@ -140,7 +142,7 @@ impl Led {
             }
         }
         self.commit(data, &mut batches)?;
-        let now = Led::now(data)?;
+        let now = LedShards::current(data)?;
         let has_lasted = self.terms.iter().all(|(shard, term)| now.terms.get(shard) == Some(term));
         let is_same_map = self.scope.has_same_shards(&now.scope);
         if has_lasted && is_same_map { Ok(corruption) } else { Err(LOST) }
@@ -152,8 +154,8 @@ impl Led {
             if batch.is_empty() {
                 continue;
             }
-            let mut state = data.write_queues.of(queue_id).lock();
-            let leads = data.leads(&mut state);
+            let mut state = data.write_queues.get(queue_id).lock();
+            let leads = data.prepare_write_if_leader(&mut state);
             let term = data.cluster.as_ref().map(|_| state.term());
             if !leads || term != self.terms.get(&queue_id.shard()).copied() {
                 return Err(LOST);
@@ -168,16 +170,16 @@ impl Led {
 
 /// Returns the maximum number of bytes to write per batch. On a nearly full disk, batches are kept
 /// small so that compaction can free space between them.
-fn room(store: &KvStore) -> usize {
+fn max_batch_bytes(store: &KvStore) -> usize {
     // Compaction moves the tombstones of a replicated entry as a whole. If the batches may fill the
     // disk, each of them must therefore fit into the reserve, including the first ones.
     let may_fill_disk = |free: u64| store.is_replicated() && free / 2 < store.stats().log_bytes;
     match store.space() {
-        Ok(space) if space.fullness > Fullness::Ample || may_fill_disk(space.free) => {
+        Ok(space) if space.fullness > DiskFullness::Ample || may_fill_disk(space.free) => {
             usize::try_from(space.reserved / RESERVED_PART).unwrap_or(usize::MAX).max(MIN_BYTES)
         }
         // The tombstones of small keys can exceed even an ample amount of free space.
-        _ => usize::try_from(store.room().now(Claim::Growth) / 2)
+        _ => usize::try_from(store.room().now(SpaceClaim::Growth) / 2)
             .unwrap_or(usize::MAX)
             .max(MIN_BYTES),
     }

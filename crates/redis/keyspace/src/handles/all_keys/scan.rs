@@ -7,22 +7,22 @@ use std::ops::ControlFlow;
 use crate::Data;
 use aryavarth::{EntryRef, Error, ScanPosition};
 use aryavarth_resp::{CountedItems, Reply};
-use aryavarth_types::glob::{self, Pattern, Prefix, TooComplex};
+use aryavarth_types::glob::{self, Pattern, PatternTooComplex, Prefix};
 use aryavarth_types::integer;
 use aryavarth_types::types::ValueType;
 
-use super::{Asker, LONGEST_STEP, each_entry, each_key_of_snapshot, offload};
+use super::{LONGEST_STEP, ScanRequester, each_entry, each_key_of_snapshot, offload};
 use crate::Context;
 use crate::error::CommandResult;
-use crate::handles::context::Mode;
-use crate::handles::uncommitted::View;
-use crate::scope::Scope;
+use crate::handles::context::CommandMode;
+use crate::handles::uncommitted::UncommittedView;
+use crate::scope::KeyScope;
 
 /// Number of cursor bits that hold the scan position. With its 16-bit tag, a cursor still fits
 /// exactly into a double, which is how JavaScript and Lua store numbers.
 pub const POSITION_BITS: u32 = 36;
 /// The largest `COUNT` that a worker serves itself. Larger scans run as background jobs.
-const AT_ONCE: usize = 1000;
+const MAX_COUNT_ON_WORKER: usize = 1000;
 /// Maximum number of extra keys that `SCAN` reads per requested key in order to fill its page.
 const SPARE_READS: usize = 9;
 /// Key count above which every `SCAN` runs as a background job, because each call sorts one index
@@ -30,7 +30,7 @@ const SPARE_READS: usize = 9;
 const LARGE_STORE: u64 = 1 << 24;
 
 /// Replies with all keys that match a pattern, from a snapshot if possible.
-pub fn show_matching(
+pub fn reply_with_matching_keys(
     cx: &mut Context<'_, '_>,
     pattern: &[u8],
     reply: &mut Reply<'_>,
@@ -38,38 +38,40 @@ pub fn show_matching(
     let scope = cx.scope_of_pattern(pattern)?;
     if let Prefix::Exact(key) = glob::prefix(pattern) {
         // A pattern without wildcards needs only a single lookup instead of a full scan.
-        cx.turn_to(key);
-        let found = scope.has(key) && cx.exists(key)?;
+        cx.switch_to_queue_of(key);
+        let found = scope.contains(key) && cx.exists(key)?;
         reply.array(usize::from(found));
         if found {
             reply.bulk(key);
         }
         return Ok(());
     }
-    let matches = Matches::new(Some(pattern))?;
+    let matches = PatternFilter::new(Some(pattern))?;
     expect_keys(cx, &matches, cx.keyspace().estimated_len())?;
-    let view = View::of(cx);
-    let asker = Asker::of(cx);
+    let view = UncommittedView::capture(cx);
+    let asker = ScanRequester::from_context(cx);
     offload(cx, reply, move |data, reply| {
         view.await_commit(data)?;
         let now = data.store.now();
-        let accept = |key: &[u8]| scope.has(key) && matches.accept(key);
+        let accept = |key: &[u8]| scope.contains(key) && matches.accept(key);
         let mut found = CountedItems::new(reply);
         let add = |key: &[u8]| {
             if accept(key) {
-                found.add().bulk(key);
+                found.next_item().bulk(key);
             }
         };
         // A transaction needs no snapshot because it excludes other writers. A snapshot is also
         // unsuitable when expired keys must be hidden, because it would list them.
-        let wants_snapshot = asker.mode == Mode::Single && asker.hidden_until.is_none();
+        let wants_snapshot = asker.mode == CommandMode::Single && asker.hidden_until.is_none();
         let is_complete = wants_snapshot && each_key_of_snapshot(data, &asker, add)?;
         if !is_complete {
             found = CountedItems::new(reply);
-            view.uncommitted(now).filter(|key| accept(key)).for_each(|key| found.add().bulk(key));
+            view.uncommitted_keys(now)
+                .filter(|key| accept(key))
+                .for_each(|key| found.next_item().bulk(key));
             each_entry(data, &asker, |entry| {
-                if view.fate(entry.key, now).is_none() && accept(entry.key) {
-                    found.add().bulk(entry.key);
+                if view.exists_in_overlay(entry.key, now).is_none() && accept(entry.key) {
+                    found.next_item().bulk(entry.key);
                 }
                 ControlFlow::Continue(())
             })?;
@@ -81,20 +83,20 @@ pub fn show_matching(
 
 /// Moves a script or transaction off its worker thread if matching `count` keys would take too long
 /// there.
-fn expect_keys(cx: &mut Context<'_, '_>, matches: &Matches, count: u64) -> CommandResult {
+fn expect_keys(cx: &mut Context<'_, '_>, matches: &PatternFilter, count: u64) -> CommandResult {
     match cx.mode {
-        Mode::Single => Ok(()),
-        Mode::Transaction if matches.is_slow() => cx.work().expect_much(),
-        Mode::Transaction => cx.work().expect_elements(count),
+        CommandMode::Single => Ok(()),
+        CommandMode::Transaction if matches.is_slow() => cx.work_budget().expect_long_work(),
+        CommandMode::Transaction => cx.work_budget().expect_elements(count),
     }
 }
 
 /// The parameters of one `SCAN` call.
-pub struct Scan {
+pub struct KeyScanRequest {
     pub from: ScanPosition,
     pub count: usize,
     pub pattern: Option<Vec<u8>>,
-    pub types: Types,
+    pub types: TypeFilter,
     pub on_corruption: OnCorruption,
     /// The value added to the next scan position to form the cursor returned to the client.
     pub cursor_base: u64,
@@ -110,85 +112,85 @@ pub enum OnCorruption {
 
 /// The value types selected by the `TYPE` option of `SCAN`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Types {
+pub enum TypeFilter {
     All,
     One(ValueType),
     /// The type name is unknown, so no key matches. As in Redis, this is not an error.
     None,
 }
 
-impl Types {
+impl TypeFilter {
     fn accept(self, found: Option<ValueType>) -> bool {
         match self {
-            Types::All => true,
-            Types::One(value_type) => found == Some(value_type),
-            Types::None => false,
+            TypeFilter::All => true,
+            TypeFilter::One(value_type) => found == Some(value_type),
+            TypeFilter::None => false,
         }
     }
 }
 
 /// Replies to `SCAN` with the next cursor and a page of keys.
-pub fn show_page(
+pub fn reply_with_scan_page(
     cx: &mut Context<'_, '_>,
-    scope: Scope,
-    asked: Scan,
+    scope: KeyScope,
+    asked: KeyScanRequest,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let matches = Matches::new(asked.pattern.as_deref())?;
+    let matches = PatternFilter::new(asked.pattern.as_deref())?;
     let stored = cx.keyspace().estimated_len();
     let count = stored.min(asked.count as u64);
     expect_keys(cx, &matches, count)?;
-    let view = View::of(cx);
-    let asker = Asker::of(cx);
-    let is_short = asked.count.max(spare_reads(cx.data(), &asked)) <= AT_ONCE
+    let view = UncommittedView::capture(cx);
+    let asker = ScanRequester::from_context(cx);
+    let is_short = asked.count.max(spare_reads(cx.data(), &asked)) <= MAX_COUNT_ON_WORKER
         && stored <= LARGE_STORE
         && !matches.is_slow();
-    if is_short && !view.has_to_wait() {
-        let page = || go_over((cx.data(), &asker), &view, &scope, (&asked, &matches), reply);
-        return cx.access.attempt.waiting().during(page);
+    if is_short && !view.must_wait_for_commit() {
+        let page = || scan_page((cx.data(), &asker), &view, &scope, (&asked, &matches), reply);
+        return cx.access.attempt.disk_wait_policy().during(page);
     }
     offload(cx, reply, move |data, reply| {
         view.await_commit(data)?;
-        go_over((data, &asker), &view, &scope, (&asked, &matches), reply)
+        scan_page((data, &asker), &view, &scope, (&asked, &matches), reply)
     })
 }
 
 /// Returns how many extra keys a `SCAN` call may read to make up for keys that are expired or
 /// belong to other nodes' shards.
-fn spare_reads(data: &Data, asked: &Scan) -> usize {
+fn spare_reads(data: &Data, asked: &KeyScanRequest) -> usize {
     let most = asked.count.saturating_mul(SPARE_READS);
-    if data.is_sharded() { most } else { most.min(AT_ONCE) }
+    if data.is_sharded() { most } else { most.min(MAX_COUNT_ON_WORKER) }
 }
 
 /// Scans one page of keys and writes it to the reply. Nothing is written on failure.
-fn go_over(
-    (data, asker): (&Data, &Asker),
-    view: &View,
-    scope: &Scope,
-    (asked, matches): (&Scan, &Matches),
+fn scan_page(
+    (data, asker): (&Data, &ScanRequester),
+    view: &UncommittedView,
+    scope: &KeyScope,
+    (asked, matches): (&KeyScanRequest, &PatternFilter),
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let accept =
-        |key: &[u8], found| asked.types.accept(found) && scope.has(key) && matches.accept(key);
+        |key: &[u8], found| asked.types.accept(found) && scope.contains(key) && matches.accept(key);
     let now = data.store.now();
     let is_first = asked.from == ScanPosition::START;
     let mut found = CountedItems::new(reply);
     if is_first {
-        let shown = view.typed(now).filter(|(key, found)| accept(key, *found));
-        shown.for_each(|(key, _)| found.add().bulk(key));
+        let shown = view.keys_with_types(now).filter(|(key, found)| accept(key, *found));
+        shown.for_each(|(key, _)| found.next_item().bulk(key));
     }
     // As in Redis, keys filtered out by `MATCH` or `TYPE` still count towards `COUNT`.
     let missing = Cell::new(asked.count);
     let mut show = |entry: EntryRef<'_>| {
-        let is_there = match view.fate(entry.key, now) {
+        let is_there = match view.exists_in_overlay(entry.key, now) {
             None => true,
             // On the first page, uncommitted keys have already been added to the reply.
             Some(is_there) => is_there && !is_first,
         };
-        if is_there && asker.sees(&entry) && scope.has(entry.key) {
+        if is_there && asker.sees(&entry) && scope.contains(entry.key) {
             missing.set(missing.get().saturating_sub(1));
-            if accept(entry.key, ValueType::of(entry.tag, entry.value)) {
-                found.add().bulk(entry.key);
+            if accept(entry.key, ValueType::from_record(entry.tag, entry.value)) {
+                found.next_item().bulk(entry.key);
             }
         }
     };
@@ -216,23 +218,23 @@ fn go_over(
     }
     reply.array(2);
     let cursor = next.map_or(0, |next| asked.cursor_base + next.number());
-    reply.bulk(integer::Text::of_u64(cursor).as_bytes());
+    reply.bulk(integer::IntegerText::from_u64(cursor).as_bytes());
     found.write_array(reply);
     Ok(())
 }
 
 /// An optional glob pattern for filtering keys. Without a pattern, every key matches.
 #[derive(Clone, Default)]
-pub struct Matches(Option<Pattern>);
+pub struct PatternFilter(Option<Pattern>);
 
-impl Matches {
+impl PatternFilter {
     /// Compiles a client's glob pattern. `None` matches every key.
     ///
     /// # Errors
     /// Fails if the pattern is too complex.
-    pub fn new(pattern: Option<&[u8]>) -> Result<Matches, TooComplex> {
+    pub fn new(pattern: Option<&[u8]>) -> Result<PatternFilter, PatternTooComplex> {
         let pattern = pattern.filter(|pattern| glob::prefix(pattern) != Prefix::Every);
-        pattern.map(Pattern::of_client).transpose().map(Matches)
+        pattern.map(Pattern::new_checked).transpose().map(PatternFilter)
     }
 
     /// Returns whether matching the pattern against long names could take too long for a worker

@@ -9,18 +9,18 @@ use crate::Data;
 use aryavarth_resp::{CountedItems, Reply};
 use aryavarth_topology::Slot;
 
-use super::{Asker, each_entry};
+use super::{ScanRequester, each_entry};
 use crate::Context;
 use crate::error::CommandResult;
-use crate::scope::Scope;
+use crate::scope::KeyScope;
 
 /// Replies with the number of keys in a hash slot.
-pub fn show_count_in_slot(
+pub fn reply_with_slot_key_count(
     cx: &mut Context<'_, '_>,
     slot: Slot,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let asker = Asker::of(cx);
+    let asker = ScanRequester::from_context(cx);
     cx.offload(reply, move |data, reply| {
         let mut count = 0;
         each_key(data, &asker, slot, |_| {
@@ -33,18 +33,18 @@ pub fn show_count_in_slot(
 }
 
 /// Replies with up to `most` keys from a hash slot.
-pub fn show_keys_in_slot(
+pub fn reply_with_slot_keys(
     cx: &mut Context<'_, '_>,
     slot: Slot,
     most: usize,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let asker = Asker::of(cx);
+    let asker = ScanRequester::from_context(cx);
     cx.offload(reply, move |data, reply| {
         let mut keys = CountedItems::new(reply);
         each_key(data, &asker, slot, |key| {
             if keys.count() < most {
-                keys.add().bulk(key);
+                keys.next_item().bulk(key);
             }
             if keys.count() < most { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
@@ -56,13 +56,15 @@ pub fn show_keys_in_slot(
 /// Calls `show` for every key of a slot until it returns `Break`.
 fn each_key(
     data: &Data,
-    asker: &Asker,
+    asker: &ScanRequester,
     slot: Slot,
     mut show: impl FnMut(&[u8]) -> ControlFlow<()>,
 ) -> CommandResult {
-    let held = Scope::held(data);
-    each_entry(data, asker, |entry| match Slot::of(entry.key) == slot && held.has(entry.key) {
-        true => show(entry.key),
-        false => ControlFlow::Continue(()),
+    let held = KeyScope::local_shards(data);
+    each_entry(data, asker, |entry| {
+        match Slot::for_key(entry.key) == slot && held.contains(entry.key) {
+            true => show(entry.key),
+            false => ControlFlow::Continue(()),
+        }
     })
 }

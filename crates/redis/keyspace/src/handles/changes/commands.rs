@@ -5,9 +5,9 @@ use aryavarth::{Effect, KvStore, UnixMillis};
 use aryavarth_resp::{Command, cmd};
 use aryavarth_topology::Database;
 use aryavarth_types::hash::Field;
-use aryavarth_types::list::End;
+use aryavarth_types::list::ListEnd;
 use aryavarth_types::types;
-use aryavarth_write_path::Commands;
+use aryavarth_write_path::EncodedCommands;
 
 use crate::Context;
 use crate::changes::records;
@@ -15,29 +15,29 @@ use crate::error::{CommandError, NO_MEMORY};
 
 /// Collects the commands that describe a change to one key. Each command repeats the key, so all
 /// but the first are charged to the client memory budget.
-pub(in crate::handles) struct Description<'d> {
+pub(in crate::handles) struct ChangeDescription<'d> {
     pub(super) store: &'d KvStore,
     pub(super) key: &'d [u8],
     /// The commands collected so far, or `None` if the change cannot be described.
-    commands: Option<Commands>,
+    commands: Option<EncodedCommands>,
     /// Charges bytes to the client memory budget, and returns `false` if they do not fit.
     charge: &'d mut dyn FnMut(usize) -> bool,
 }
 
 /// Bytes of a description that are exempt from the memory budget, so that ordinary changes can
 /// always be described.
-const FREE: usize = 256 << 10;
+const UNCHARGED_BYTES: usize = 256 << 10;
 
-impl Description<'_> {
+impl ChangeDescription<'_> {
     /// Runs `describe` and returns the commands that it adds, or `None` if it gives up.
     ///
     /// # Errors
     /// Fails if the commands exceed the remaining client memory budget.
-    pub(super) fn of(
+    pub(super) fn build(
         cx: &mut Context<'_, '_>,
         key: &[u8],
-        describe: impl FnOnce(&mut Description<'_>),
-    ) -> Result<Option<Commands>, CommandError> {
+        describe: impl FnOnce(&mut ChangeDescription<'_>),
+    ) -> Result<Option<EncodedCommands>, CommandError> {
         let store = &cx.data().store;
         let mut fits = true;
         let mut described = 0;
@@ -45,29 +45,29 @@ impl Description<'_> {
         // change stream or replication feed makes later.
         let charge = &mut |bytes: usize| {
             described += bytes;
-            fits = fits && (described < FREE || cx.access.memory.reserve(described));
+            fits = fits && (described < UNCHARGED_BYTES || cx.access.memory.reserve(described));
             fits
         };
         let mut description =
-            Description { store, key, commands: Some(Commands::default()), charge };
+            ChangeDescription { store, key, commands: Some(EncodedCommands::default()), charge };
         describe(&mut description);
         let commands = description.commands;
         if fits { Ok(commands) } else { Err(NO_MEMORY) }
     }
 
     /// Returns whether the description has been abandoned, so that further commands are discarded.
-    pub(super) fn has_given_up(&self) -> bool {
+    pub(super) fn is_abandoned(&self) -> bool {
         self.commands.is_none()
     }
 
     /// Abandons the description, so that the change is replicated as a whole value instead.
-    pub fn give_up(&mut self) {
+    pub fn abandon(&mut self) {
         self.commands = None;
     }
 
     /// Starts building the command `name` with the key as its first argument.
-    pub(super) fn begin(&self, name: &str) -> Command {
-        cmd(name).arg(if self.has_given_up() { &[] } else { self.key })
+    pub(super) fn begin_command(&self, name: &str) -> Command {
+        cmd(name).arg(if self.is_abandoned() { &[] } else { self.key })
     }
 
     pub fn add(&mut self, command: Command) {
@@ -75,12 +75,12 @@ impl Description<'_> {
         let before = commands.packed.len();
         commands.add(&command);
         if before > 0 && !(self.charge)(commands.packed.len() - before) {
-            self.give_up();
+            self.abandon();
         }
     }
 
     /// Adds `command` with `words` as additional arguments. Does nothing if `words` is empty.
-    pub(super) fn add_with<W: AsRef<[u8]>>(
+    pub(super) fn add_with_arguments<W: AsRef<[u8]>>(
         &mut self,
         command: Command,
         words: impl IntoIterator<Item = W>,
@@ -96,9 +96,9 @@ impl Description<'_> {
     /// Describes overwriting the key with a packed value, discarding any commands added so far. The
     /// effect's `expires_at` is the key's own deadline.
     pub(super) fn replace(&mut self, packed: Effect<'_>) {
-        let Effect::Set { value, tag, expires_at } = packed else { return self.give_up() };
+        let Effect::Set { value, tag, expires_at } = packed else { return self.abandon() };
         // If all fields of a hash expire, the key's deadline is stored inside the record's value.
-        let record = types::expiring_hash(tag, value, expires_at);
+        let record = types::expiring_hash_record(tag, value, expires_at);
         let record = record.as_ref().map_or(packed, |(value, end)| Effect::Set {
             value,
             tag,
@@ -107,103 +107,119 @@ impl Description<'_> {
         self.replace_record(record);
     }
 
-    /// Like [`replace`](Description::replace), but takes the record exactly as it is stored.
+    /// Like [`replace`](ChangeDescription::replace), but takes the record exactly as it is stored.
     pub(super) fn replace_record(&mut self, record: Effect<'_>) {
         // Charge twice: once for the commands, which are not allocated yet, and once for their
         // later copy.
-        let fits = (self.charge)(2 * records::repeated_bytes(self.store, self.key, record));
-        self.commands = fits.then(|| records::whole(self.store, self.key, record)).flatten();
+        let fits = (self.charge)(2 * records::repeated_key_bytes(self.store, self.key, record));
+        self.commands =
+            fits.then(|| records::overwrite_commands(self.store, self.key, record)).flatten();
     }
 
     pub fn set_deadline(&mut self, deadline: Option<UnixMillis>) {
         self.add(match deadline {
-            Some(at) => self.begin("PEXPIREAT").number(records::time_of_day(self.store, at)),
-            None => self.begin("PERSIST"),
+            Some(at) => {
+                self.begin_command("PEXPIREAT").number_arg(records::to_unix_millis(self.store, at))
+            }
+            None => self.begin_command("PERSIST"),
         });
     }
 
     pub(super) fn rename(&mut self, to: &[u8]) {
-        self.add(self.begin("RENAME").arg(to));
+        self.add(self.begin_command("RENAME").arg(to));
     }
 
     pub(super) fn move_to(&mut self, database: Database) {
-        self.add(self.begin("MOVE").number(database.0.into()));
+        self.add(self.begin_command("MOVE").number_arg(database.0.into()));
     }
 
     pub(super) fn copy(&mut self, (database, to): (Database, &[u8])) {
-        self.add(self.begin("COPY").arg(to).arg("DB").number(database.0.into()).arg("REPLACE"));
+        self.add(
+            self.begin_command("COPY")
+                .arg(to)
+                .arg("DB")
+                .number_arg(database.0.into())
+                .arg("REPLACE"),
+        );
     }
 
     // --- strings ---
 
     pub fn set_range(&mut self, at: usize, bytes: &[u8]) {
-        self.add(self.begin("SETRANGE").number(at as u64).arg(bytes));
+        self.add(self.begin_command("SETRANGE").number_arg(at as u64).arg(bytes));
     }
 
     // --- lists ---
 
-    pub fn push(&mut self, end: End, items: &[&[u8]]) {
-        self.add_with(self.begin(if end == End::Left { "LPUSH" } else { "RPUSH" }), items);
+    pub fn push(&mut self, end: ListEnd, items: &[&[u8]]) {
+        self.add_with_arguments(
+            self.begin_command(if end == ListEnd::Left { "LPUSH" } else { "RPUSH" }),
+            items,
+        );
     }
 
-    pub fn pop(&mut self, end: End, count: usize) {
-        let pop = self.begin(if end == End::Left { "LPOP" } else { "RPOP" });
+    pub fn pop(&mut self, end: ListEnd, count: usize) {
+        let pop = self.begin_command(if end == ListEnd::Left { "LPOP" } else { "RPOP" });
         self.add(if count == 1 { pop } else { pop.arg(signed(count).to_string()) });
     }
 
     /// Describes popping items and pushing them back onto the same list. The commands never leave
     /// the list empty, because it would lose its deadline.
-    pub fn rotate(&mut self, (from, to): (End, End), items: &[&[u8]]) {
+    pub fn rotate(&mut self, (from, to): (ListEnd, ListEnd), items: &[&[u8]]) {
         if from != to {
             self.push(to, items);
             return self.pop(from, items.len());
         }
         for (place, item) in (0..).zip(items.iter().rev()) {
-            self.set_item(if to == End::Left { place } else { -1 - place }, item);
+            self.set_item(if to == ListEnd::Left { place } else { -1 - place }, item);
         }
     }
 
     pub fn set_item(&mut self, index: i64, item: &[u8]) {
-        self.add(self.begin("LSET").arg(index.to_string()).arg(item));
+        self.add(self.begin_command("LSET").arg(index.to_string()).arg(item));
     }
 
-    pub fn remove_items(&mut self, item: &[u8], end: End, most: usize) {
-        let count = if end == End::Left { signed(most) } else { -signed(most) };
-        self.add(self.begin("LREM").arg(count.to_string()).arg(item));
+    pub fn remove_items(&mut self, item: &[u8], end: ListEnd, most: usize) {
+        let count = if end == ListEnd::Left { signed(most) } else { -signed(most) };
+        self.add(self.begin_command("LREM").arg(count.to_string()).arg(item));
     }
 
     pub fn trim(&mut self, start: i64, stop: i64) {
-        self.add(self.begin("LTRIM").arg(start.to_string()).arg(stop.to_string()));
+        self.add(self.begin_command("LTRIM").arg(start.to_string()).arg(stop.to_string()));
     }
 
-    pub fn insert(&mut self, side: End, pivot: &[u8], item: &[u8]) {
-        let side = if side == End::Left { "BEFORE" } else { "AFTER" };
-        self.add(self.begin("LINSERT").arg(side).arg(pivot).arg(item));
+    pub fn insert(&mut self, side: ListEnd, pivot: &[u8], item: &[u8]) {
+        let side = if side == ListEnd::Left { "BEFORE" } else { "AFTER" };
+        self.add(self.begin_command("LINSERT").arg(side).arg(pivot).arg(item));
     }
 
     // --- hashes ---
 
     pub fn set_fields<'f>(&mut self, fields: impl Iterator<Item = Field<'f>> + Clone) {
-        self.add_with(self.begin("HSET"), fields.clone().flat_map(|it| [it.name, it.value]));
+        self.add_with_arguments(
+            self.begin_command("HSET"),
+            fields.clone().flat_map(|it| [it.name, it.value]),
+        );
         let deadlines = fields.map(|field| (field.name, field.deadline));
-        records::field_deadlines(self.store, self.key, deadlines).for_each(|it| self.add(it));
+        records::field_deadline_commands(self.store, self.key, deadlines)
+            .for_each(|it| self.add(it));
     }
 
     /// Describes the removal of hash fields. Call this after
-    /// [`set_fields`](Description::set_fields), because a hash that is briefly empty would lose its
+    /// [`set_fields`](ChangeDescription::set_fields), because a hash that is briefly empty would lose its
     /// deadline.
     pub fn remove_fields(&mut self, names: impl IntoIterator<Item: AsRef<[u8]>>) {
-        self.add_with(self.begin("HDEL"), names);
+        self.add_with_arguments(self.begin_command("HDEL"), names);
     }
 
     // --- sets ---
 
     pub fn add_members(&mut self, members: impl IntoIterator<Item: AsRef<[u8]>>) {
-        self.add_with(self.begin("SADD"), members);
+        self.add_with_arguments(self.begin_command("SADD"), members);
     }
 
     pub fn remove_members(&mut self, members: impl IntoIterator<Item: AsRef<[u8]>>) {
-        self.add_with(self.begin("SREM"), members);
+        self.add_with_arguments(self.begin_command("SREM"), members);
     }
 
     // --- sorted sets ---
@@ -211,11 +227,11 @@ impl Description<'_> {
     pub fn set_scores<'m>(&mut self, members: impl IntoIterator<Item = (&'m [u8], f64)>) {
         // Debug formatting produces the shortest text that parses back to the same score.
         let words = |(member, score): (&[u8], f64)| [format!("{score:?}").into(), member.to_vec()];
-        self.add_with(self.begin("ZADD"), members.into_iter().flat_map(words));
+        self.add_with_arguments(self.begin_command("ZADD"), members.into_iter().flat_map(words));
     }
 
     pub fn remove_scores(&mut self, members: impl IntoIterator<Item: AsRef<[u8]>>) {
-        self.add_with(self.begin("ZREM"), members);
+        self.add_with_arguments(self.begin_command("ZREM"), members);
     }
 }
 

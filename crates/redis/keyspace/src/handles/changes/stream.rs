@@ -15,28 +15,28 @@ use std::collections::BTreeSet;
 
 use aryavarth::UnixMillis;
 use aryavarth_resp::{Command, cmd};
-use aryavarth_types::stream::{DeletionPolicy, Group, Producers, Stream, StreamId};
+use aryavarth_types::stream::{DeletionPolicy, Group, IdempotentProducers, Stream, StreamId};
 
-use super::Description;
+use super::ChangeDescription;
 use crate::changes::records;
-use crate::handles::stream::Loaded;
+use crate::handles::stream::OriginalStream;
 
 /// Maximum number of entries for which a stream is resent whole when trimming leaves gaps. A longer
 /// stream ends up with a different `max-deleted-entry-id` on the replica instead.
 const MAX_RESENT: usize = 1000;
 
-impl Description<'_> {
+impl ChangeDescription<'_> {
     /// Describes appending one entry without any other change to the stream.
     pub fn add_entry(&mut self, id: StreamId, fields: &[&[u8]]) {
-        self.add_with(self.begin("XADD").arg(id.to_string()), fields);
+        self.add_with_arguments(self.begin_command("XADD").arg(id.to_string()), fields);
     }
 
     /// Describes the changes that turn the `loaded` stream into `stream`.
-    pub fn change_stream(&mut self, loaded: &Loaded, stream: &Stream<'_>) {
+    pub fn describe_stream_changes(&mut self, loaded: &OriginalStream, stream: &Stream<'_>) {
         self.change_entries(loaded, stream);
         self.change_producers(&loaded.stream, stream);
         let (Some(old), Some(new)) = (loaded.stream.groups(), stream.groups()) else {
-            return self.give_up();
+            return self.abandon();
         };
         for name in old.keys().filter(|name| !new.contains_key(*name)) {
             self.add(self.begin_group("DESTROY", name));
@@ -55,7 +55,11 @@ impl Description<'_> {
         }
     }
 
-    fn change_entries(&mut self, Loaded { stream: old, trimming }: &Loaded, new: &Stream<'_>) {
+    fn change_entries(
+        &mut self,
+        OriginalStream { stream: old, trimming }: &OriginalStream,
+        new: &Stream<'_>,
+    ) {
         // Track the counters that a replica will have after the commands emitted so far.
         let mut last_id = old.last_id;
         let mut added = old.entries_added;
@@ -63,8 +67,8 @@ impl Description<'_> {
         let mut length = old.count();
         let first = old.last_id.next().filter(|_| new.last_id > old.last_id);
         for entry in first.into_iter().flat_map(|first| new.range(first, StreamId::MAX)) {
-            let add = self.begin("XADD").arg(entry.id.to_string());
-            self.add_with(add, entry.fields().map(|field| field.text()));
+            let add = self.begin_command("XADD").arg(entry.id.to_string());
+            self.add_with_arguments(add, entry.fields().map(|field| field.text()));
             (last_id, added, length) = (entry.id, added.wrapping_add(1), length + 1);
         }
         if length != new.count() {
@@ -79,48 +83,58 @@ impl Description<'_> {
                 Some(_) => BTreeSet::new(),
             };
             match removed.last() {
-                None => self.add(self.begin("XTRIM").arg("MAXLEN").number(new.count() as u64)),
+                None => self
+                    .add(self.begin_command("XTRIM").arg("MAXLEN").number_arg(new.count() as u64)),
                 Some(last) => deleted = deleted.max(*last),
             }
-            self.add_with(self.begin("XDEL"), removed.iter().map(StreamId::to_string));
+            self.add_with_arguments(
+                self.begin_command("XDEL"),
+                removed.iter().map(StreamId::to_string),
+            );
         }
         // `XSETID` cannot express that no entry has ever been deleted.
         if deleted != new.max_deleted_id
             && new.max_deleted_id == StreamId::MIN
             && new.count() <= MAX_RESENT
         {
-            return self.give_up();
+            return self.abandon();
         }
         if (last_id, added, deleted) != (new.last_id, new.entries_added, new.max_deleted_id) {
-            let set = self.begin("XSETID").arg(new.last_id.to_string());
-            let set = set.arg("ENTRIESADDED").number(new.entries_added.min(i64::MAX as u64));
+            let set = self.begin_command("XSETID").arg(new.last_id.to_string());
+            let set = set.arg("ENTRIESADDED").number_arg(new.entries_added.min(i64::MAX as u64));
             self.add(set.arg("MAXDELETEDID").arg(new.max_deleted_id.to_string()));
         }
     }
 
     fn change_producers(&mut self, old: &Stream<'_>, stream: &Stream<'_>) {
         let Some(new) = &stream.producers else { return };
-        let unused = Producers::default();
+        let unused = IdempotentProducers::default();
         let old = old.producers.as_deref().unwrap_or(&unused);
         if new.retention != old.retention {
-            let set = self.begin("XCFGSET").arg("IDMP-DURATION").number(new.retention.seconds);
-            self.add(set.arg("IDMP-MAXSIZE").number(new.retention.max_size));
+            let set = self
+                .begin_command("XCFGSET")
+                .arg("IDMP-DURATION")
+                .number_arg(new.retention.seconds);
+            self.add(set.arg("IDMP-MAXSIZE").number_arg(new.retention.max_size));
         }
         for (message, id) in new.ids.iter().filter(|(it, id)| old.ids.get(it) != Some(id)) {
             // `XIDMPRECORD` requires the entry to exist, but the command that added it has also
             // trimmed it.
             if stream.entry(*id).is_none() {
-                return self.give_up();
+                return self.abandon();
             }
-            let record = self.begin("XIDMPRECORD").arg(&message.producer).arg(&message.name);
+            let record =
+                self.begin_command("XIDMPRECORD").arg(&message.producer).arg(&message.name);
             self.add(record.arg(id.to_string()));
         }
     }
 
     /// Describes the changes to a group's consumers and pending entries.
     fn change_group(&mut self, name: &[u8], old: &Group, new: &Group, stream: &Stream<'_>) {
-        for consumer in
-            new.consumers.iter().filter(|it| !it.is_holder() && old.find(&it.name).is_err())
+        for consumer in new
+            .consumers
+            .iter()
+            .filter(|it| !it.holds_released_entries() && old.find_consumer(&it.name).is_err())
         {
             self.add(self.begin_group("CREATECONSUMER", name).arg(&consumer.name));
         }
@@ -134,19 +148,23 @@ impl Description<'_> {
             // Redis treats `XCLAIM` on a deleted entry as an acknowledgement, so send the whole
             // stream instead.
             if owner.is_none() && stream.entry(*id).is_none() && stream.count() <= MAX_RESENT {
-                self.give_up();
+                self.abandon();
             }
-            if self.has_given_up() {
+            if self.is_abandoned() {
                 return;
             }
-            let at = owner.map_or(at, |_| records::time_of_day(self.store, UnixMillis(at)));
-            let claim = self.begin("XCLAIM").arg(name).arg(owner.unwrap_or_default()).arg("0");
-            let claim = claim.arg(id.to_string()).arg("TIME").number(at).arg("RETRYCOUNT");
+            let at = owner.map_or(at, |_| records::to_unix_millis(self.store, UnixMillis(at)));
+            let claim =
+                self.begin_command("XCLAIM").arg(name).arg(owner.unwrap_or_default()).arg("0");
+            let claim = claim.arg(id.to_string()).arg("TIME").number_arg(at).arg("RETRYCOUNT");
             self.add(claim.arg(pending.deliveries.to_string()).arg("FORCE").arg("JUSTID"));
         }
         let acknowledged = old.pending.keys().filter(|id| !new.pending.contains_key(id));
-        self.add_with(self.begin("XACK").arg(name), acknowledged.map(StreamId::to_string));
-        for consumer in old.consumers.iter().filter(|it| new.find(&it.name).is_err()) {
+        self.add_with_arguments(
+            self.begin_command("XACK").arg(name),
+            acknowledged.map(StreamId::to_string),
+        );
+        for consumer in old.consumers.iter().filter(|it| new.find_consumer(&it.name).is_err()) {
             self.add(self.begin_group("DELCONSUMER", name).arg(&consumer.name));
         }
     }

@@ -3,16 +3,19 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use aryavarth_types::elements::{CollectionId, MainParts, Part};
-use aryavarth_types::json::tree::{Gathered, Malformed, Meter, NodeNumber, Sink, Source, Totals};
-use aryavarth_types::list::End;
+use aryavarth_types::elements::{CollectionId, CollectionPart, PrimaryPartRange};
+use aryavarth_types::json::tree::{
+    DocumentAssembler, DocumentTotals, JsonNodeSink, JsonNodeSource, JsonWorkMeter, MalformedNode,
+    NodeNumber,
+};
+use aryavarth_types::list::ListEnd;
 
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::handles::collections::MALFORMED;
 use crate::handles::elements::Elements;
 
-const NODES: MainParts = MainParts::only(Part::Nodes);
+const NODES: PrimaryPartRange = PrimaryPartRange::only(CollectionPart::Nodes);
 /// Number of node bytes that can be processed in under a millisecond.
 const SHORT_WORK: usize = 512 << 10;
 /// The cost of looking up a node, expressed as an equivalent number of bytes processed.
@@ -20,14 +23,14 @@ const WORK_OF_LOOKUP: usize = 256;
 /// The usual length of the text in a node, in bytes.
 const TEXT_OF_NODE: usize = 300;
 
-impl From<Malformed> for CommandError {
-    fn from(_: Malformed) -> CommandError {
+impl From<MalformedNode> for CommandError {
+    fn from(_: MalformedNode) -> CommandError {
         MALFORMED
     }
 }
 
 /// The nodes of a JSON tree that the current command has read or written.
-pub(super) struct OpenNodes {
+pub(super) struct LoadedJsonNodes {
     pub id: CollectionId,
     versions: BTreeMap<NodeNumber, Versions>,
     /// Bytes processed since the last check of whether the command must leave its worker thread.
@@ -40,13 +43,16 @@ struct Versions {
     current: Option<Rc<[u8]>>,
 }
 
-impl OpenNodes {
-    pub fn of(id: CollectionId) -> OpenNodes {
-        OpenNodes { id, versions: BTreeMap::new(), work: 0 }
+impl LoadedJsonNodes {
+    pub fn new(id: CollectionId) -> LoadedJsonNodes {
+        LoadedJsonNodes { id, versions: BTreeMap::new(), work: 0 }
     }
 
-    pub fn with<'h, 'c, 's>(&'h mut self, cx: &'h mut Context<'c, 's>) -> Nodes<'h, 'c, 's> {
-        Nodes { cx, open: self }
+    pub fn bind_context<'h, 'c, 's>(
+        &'h mut self,
+        cx: &'h mut Context<'c, 's>,
+    ) -> DocumentNodes<'h, 'c, 's> {
+        DocumentNodes { cx, open: self }
     }
 
     fn changed(&self) -> impl Iterator<Item = (&NodeNumber, &Versions)> {
@@ -54,50 +60,52 @@ impl OpenNodes {
     }
 
     /// Returns the number of changed nodes and their total size in bytes.
-    pub fn changes(&self) -> (usize, usize) {
+    pub fn changed_count_and_bytes(&self) -> (usize, usize) {
         let lengths =
             self.changed().map(|(_, it)| it.current.as_ref().map_or(0, |node| node.len()));
         lengths.fold((0, 0), |(count, bytes), length| (count + 1, bytes + length))
     }
 
     pub fn stage(&self, cx: &mut Context<'_, '_>) -> CommandResult {
-        let mut elements = Elements::in_parts(cx, self.id, NODES);
+        let mut elements = Elements::open_parts(cx, self.id, NODES);
         self.changed().try_for_each(|(number, it)| match (&it.stored, &it.current) {
-            (None, Some(node)) => elements.add(Part::Nodes, &number.suffix(), node),
-            (Some(_), Some(node)) => elements.replace(Part::Nodes, &number.suffix(), node),
-            (_, None) => elements.remove(Part::Nodes, &number.suffix()),
+            (None, Some(node)) => elements.add(CollectionPart::Nodes, &number.key_suffix(), node),
+            (Some(_), Some(node)) => {
+                elements.replace(CollectionPart::Nodes, &number.key_suffix(), node)
+            }
+            (_, None) => elements.remove(CollectionPart::Nodes, &number.key_suffix()),
         })
     }
 }
 
-pub struct Nodes<'h, 'c, 's> {
+pub struct DocumentNodes<'h, 'c, 's> {
     cx: &'h mut Context<'c, 's>,
-    open: &'h mut OpenNodes,
+    open: &'h mut LoadedJsonNodes,
 }
 
-impl Meter for Nodes<'_, '_, '_> {
+impl JsonWorkMeter for DocumentNodes<'_, '_, '_> {
     type Error = CommandError;
 
     fn count(&mut self, bytes: usize) -> CommandResult {
         self.open.work += WORK_OF_LOOKUP + bytes;
         if self.open.work > SHORT_WORK {
             self.open.work = 0;
-            self.cx.work().expect_much()?;
+            self.cx.work_budget().expect_long_work()?;
         }
-        self.cx.reserve(bytes)
+        self.cx.reserve_memory(bytes)
     }
 }
 
-impl Source for Nodes<'_, '_, '_> {
+impl JsonNodeSource for DocumentNodes<'_, '_, '_> {
     type Bytes = Rc<[u8]>;
 
     fn read(&mut self, number: NodeNumber) -> Result<Rc<[u8]>, CommandError> {
         let node = match self.open.versions.get(&number) {
             Some(versions) => versions.current.clone(),
             None => {
-                self.cx.work().count_element()?;
-                let mut elements = Elements::in_parts(self.cx, self.open.id, NODES);
-                let key = elements.key(Part::Nodes, &number.suffix());
+                self.cx.work_budget().count_element()?;
+                let mut elements = Elements::open_parts(self.cx, self.open.id, NODES);
+                let key = elements.key(CollectionPart::Nodes, &number.key_suffix());
                 let node = elements.read(&key, |node| Rc::<[u8]>::from(node))?;
                 self.open
                     .versions
@@ -110,7 +118,7 @@ impl Source for Nodes<'_, '_, '_> {
     }
 }
 
-impl Sink for Nodes<'_, '_, '_> {
+impl JsonNodeSink for DocumentNodes<'_, '_, '_> {
     fn write(&mut self, number: NodeNumber, node: Option<&[u8]>) -> CommandResult {
         self.count(node.map_or(0, <[u8]>::len))?;
         self.open.versions.entry(number).or_default().current = node.map(Rc::from);
@@ -119,20 +127,21 @@ impl Sink for Nodes<'_, '_, '_> {
 }
 
 /// Assembles the complete JSON text of a stored tree. The document must be locked.
-pub(in crate::handles) fn gather(
+pub(in crate::handles) fn assemble_text(
     cx: &mut Context<'_, '_>,
     id: CollectionId,
-    totals: Totals,
+    totals: DocumentTotals,
 ) -> Result<Vec<u8>, CommandError> {
-    cx.work().expect_bytes(totals.length)?;
-    cx.reserve(Gathered::memory(totals))?;
-    let mut gathered = Gathered::new(totals);
-    let mut elements = Elements::in_parts(cx, id, NODES);
-    let walk = elements.walk(Part::Nodes, &[], Some(NodeNumber::END_OF_TEXT), End::Left);
-    let mut walk = walk.expecting(2 + totals.length / TEXT_OF_NODE);
+    cx.work_budget().expect_bytes(totals.length)?;
+    cx.reserve_memory(DocumentAssembler::required_memory(totals))?;
+    let mut gathered = DocumentAssembler::new(totals);
+    let mut elements = Elements::open_parts(cx, id, NODES);
+    let walk =
+        elements.walk(CollectionPart::Nodes, &[], Some(NodeNumber::END_OF_TEXT), ListEnd::Left);
+    let mut walk = walk.with_size_hint(2 + totals.length / TEXT_OF_NODE);
     while let Some(node) = walk.next(&mut elements)? {
         gathered.add(node);
     }
-    cx.reserve(totals.length)?;
+    cx.reserve_memory(totals.length)?;
     Ok(gathered.text()?)
 }

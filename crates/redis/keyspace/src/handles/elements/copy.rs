@@ -2,24 +2,24 @@
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_types::blocks::SortedPacker;
-use aryavarth_types::elements::{CollectionId, Part};
-use aryavarth_types::list::End;
+use aryavarth_types::elements::{CollectionId, CollectionPart};
+use aryavarth_types::list::ListEnd;
 
-use super::{Elements, Walk};
+use super::{ElementCursor, Elements};
 use crate::error::{CommandError, CommandResult};
-use crate::handles::batch_limits::TOO_MUCH;
+use crate::handles::batch_limits::WRITE_TOO_LARGE;
 
 impl Elements<'_, '_, '_> {
     /// Iterates over the elements of all parts, skipping the owner record.
-    fn walk_parts(&mut self) -> Result<Walk, CommandError> {
-        let keys = self.id.end(Part::Owner)..self.id.end_of_all();
+    fn walk_parts(&mut self) -> Result<ElementCursor, CommandError> {
+        let keys = self.id.part_end_key(CollectionPart::Owner)..self.id.collection_end_key();
         let length = self.count((&keys.start, &keys.end))?;
-        self.cx.work().expect_elements(length)?;
-        Ok(Walk::new(keys, End::Left))
+        self.cx.work_budget().expect_elements(length)?;
+        Ok(ElementCursor::new(keys, ListEnd::Left))
     }
 
     /// Returns the number of elements and the total length of their keys and values in bytes.
-    pub fn size(&mut self) -> Result<(usize, u64), CommandError> {
+    pub fn count_and_bytes(&mut self) -> Result<(usize, u64), CommandError> {
         let mut walk = self.walk_parts()?;
         let mut elements = 0;
         let mut bytes = 0;
@@ -39,25 +39,25 @@ impl Elements<'_, '_, '_> {
         if self.cx.access.attempt.is_running() {
             // Read everything first to trigger any cache misses, because copies proposed in earlier
             // batches cannot be rolled back.
-            self.size()?;
+            self.count_and_bytes()?;
         }
         let mut walk = self.walk_parts()?;
         let mut bytes = 0;
-        self.cx.work().finish_on_thread();
+        self.cx.work_budget().finish_on_thread();
         let mut packer = SortedPacker::default();
         let mut key = Vec::new();
-        while let Some(copied) = walk.step(self)? {
+        while let Some(copied) = walk.next_buffered(self)? {
             let element = copied.with_key(&mut key);
-            let arrival = copied.arrival();
+            let arrival = copied.insertion_order();
             bytes += element.key.len() + element.value.len();
             if bytes > MAX_VALUE_LENGTH {
-                return Err(TOO_MUCH);
+                return Err(WRITE_TOO_LARGE);
             }
             self.cx.charge_write(bytes)?;
-            self.cx.collections().write_ahead(|emit| {
-                packer.add(copy.key_of_copy(element.key), element.value, arrival, emit)
+            self.cx.collections().stage_before_root(|emit| {
+                packer.add(copy.key_for_copied_element(element.key), element.value, arrival, emit)
             })?;
         }
-        self.cx.collections().write_ahead(|emit| packer.flush(emit))
+        self.cx.collections().stage_before_root(|emit| packer.flush(emit))
     }
 }

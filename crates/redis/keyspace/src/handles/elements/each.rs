@@ -6,28 +6,34 @@
 use std::ops::Range;
 
 use aryavarth::RangeEnd;
-use aryavarth_types::elements::{Element, Part, name, position_suffix, split_deadline, suffix};
-use aryavarth_types::list::End;
+use aryavarth_types::elements::{
+    CollectionPart, Element, name_from_suffix, position_suffix, split_deadline, suffix,
+};
+use aryavarth_types::list::ListEnd;
 
-use super::{Elements, Walk};
-use crate::blocks::{Copied, Stretch};
+use super::{ElementCursor, Elements};
+use crate::blocks::{BufferedElement, ElementBuffer};
 use crate::error::{CommandError, CommandResult};
 use crate::handles::collections::MALFORMED;
 use crate::handles::work::MAX_ELEMENTS_ON_WORKER;
 
 impl Elements<'_, '_, '_> {
     /// Calls `show` with the name and value of each of the `length` elements in the main part. Hash
-    /// fields with deadlines are stored in [another part](Elements::each_expiring).
+    /// fields with deadlines are stored in [another part](Elements::for_each_expiring_field).
     ///
     /// # Errors
     /// Fails if the store cannot be read or holds fewer elements. `show` may already have been
     /// called for some of them.
-    pub fn each_named(&mut self, length: u64, mut show: impl FnMut(&[u8], &[u8])) -> CommandResult {
-        self.cx.work().expect_elements(length)?;
-        let walk = self.walk(self.parts.main, &[], None, End::Left);
-        let mut walk = walk.expecting(length as usize);
+    pub fn for_each_name_and_value(
+        &mut self,
+        length: u64,
+        mut show: impl FnMut(&[u8], &[u8]),
+    ) -> CommandResult {
+        self.cx.work_budget().expect_elements(length)?;
+        let walk = self.walk(self.parts.main, &[], None, ListEnd::Left);
+        let mut walk = walk.with_size_hint(length as usize);
         for _ in 0..length {
-            let element = walk.step(self)?.ok_or(MALFORMED)?;
+            let element = walk.next_buffered(self)?.ok_or(MALFORMED)?;
             show(element.name(), element.value());
         }
         Ok(())
@@ -39,19 +45,19 @@ impl Elements<'_, '_, '_> {
     ///
     /// # Errors
     /// Fails if the store cannot be read. `show` may already have been called for some fields.
-    pub fn each_expiring(&mut self, mut show: impl FnMut(&[u8], &[u8])) -> CommandResult {
+    pub fn for_each_expiring_field(&mut self, mut show: impl FnMut(&[u8], &[u8])) -> CommandResult {
         let length = self.expiring_len()?;
         if length == 0 {
             return Ok(());
         }
-        self.cx.work().expect_elements(length)?;
+        self.cx.work_budget().expect_elements(length)?;
         let now = self.cx.now();
-        let walk = self.walk(Part::Expiring, &[], None, End::Left);
-        let mut walk = walk.expecting(length as usize);
+        let walk = self.walk(CollectionPart::Expiring, &[], None, ListEnd::Left);
+        let mut walk = walk.with_size_hint(length as usize);
         while let Some(field) = walk.next(self)? {
             let (deadline, value) = split_deadline(field.value).ok_or(MALFORMED)?;
             if deadline > now {
-                show(name(field.suffix()), value);
+                show(name_from_suffix(field.suffix()), value);
             }
         }
         Ok(())
@@ -63,73 +69,77 @@ impl Elements<'_, '_, '_> {
     /// # Errors
     /// Fails if an element is missing or unreadable, or if `show` fails. `show` may already have
     /// been called for other elements.
-    pub fn each_at(
+    pub fn for_each_in_range(
         &mut self,
-        part: Part,
+        part: CollectionPart,
         places: Range<usize>,
-        first: End,
-        mut show: impl FnMut(Copied<'_>) -> CommandResult,
+        first: ListEnd,
+        mut show: impl FnMut(BufferedElement<'_>) -> CommandResult,
     ) -> CommandResult {
         if places.is_empty() {
             return Ok(());
         }
-        self.cx.work().expect_elements(places.len() as u64)?;
-        let mut walk = self.walk_places(part, &places, first)?;
+        self.cx.work_budget().expect_elements(places.len() as u64)?;
+        let mut walk = self.walk_index_range(part, &places, first)?;
         for _ in places {
-            show(walk.step(self)?.ok_or(MALFORMED)?)?;
+            show(walk.next_buffered(self)?.ok_or(MALFORMED)?)?;
         }
         Ok(())
     }
 
     /// Reads all elements of a compact collection into one buffer.
-    pub(in crate::handles) fn stretch(&mut self) -> Result<Stretch, CommandError> {
-        let keys = self.id.range(self.parts);
-        let mut stretch = Stretch::default();
+    pub(in crate::handles) fn read_into_buffer(&mut self) -> Result<ElementBuffer, CommandError> {
+        let keys = self.id.key_range(self.parts);
+        let mut stretch = ElementBuffer::default();
         let wanted = self.stored_len()?.min(MAX_ELEMENTS_ON_WORKER as u64) as usize + 1;
-        self.cx.work().count_elements(wanted)?;
+        self.cx.work_budget().count_elements(wanted)?;
         let has_more = self.in_blocks(|it| {
             it.scan((&keys.start, &keys.end), RangeEnd::Start, wanted, &mut stretch)
         })?;
         if has_more { Err(MALFORMED) } else { Ok(stretch) }
     }
 
-    /// Returns copies of the elements that [`each_at`](Elements::each_at) would visit.
-    pub fn copies_at(
+    /// Returns copies of the elements that [`for_each_in_range`](Elements::for_each_in_range) would visit.
+    pub fn copy_range(
         &mut self,
-        part: Part,
+        part: CollectionPart,
         places: Range<usize>,
-        first: End,
+        first: ListEnd,
     ) -> Result<Vec<Element>, CommandError> {
         if places.is_empty() {
             return Ok(Vec::new());
         }
-        self.cx.work().expect_elements(places.len() as u64)?;
-        let mut walk = self.walk_places(part, &places, first)?;
-        places.map(|_| walk.take(self)?.ok_or(MALFORMED)).collect()
+        self.cx.work_budget().expect_elements(places.len() as u64)?;
+        let mut walk = self.walk_index_range(part, &places, first)?;
+        places.map(|_| walk.next_owned(self)?.ok_or(MALFORMED)).collect()
     }
 
     /// Iterates over a list or sorted set, starting at the first or last index of `places`.
     /// Starting at either end of the collection needs no rank search.
-    pub fn walk_places(
+    pub fn walk_index_range(
         &mut self,
-        part: Part,
+        part: CollectionPart,
         places: &Range<usize>,
-        end: End,
-    ) -> Result<Walk, CommandError> {
+        end: ListEnd,
+    ) -> Result<ElementCursor, CommandError> {
         let (first, behind) = self.limits()?;
         let mut from = first.to_vec();
         let mut to = behind.map(|behind| behind.to_vec());
-        if end == End::Left && places.start > 0 {
+        if end == ListEnd::Left && places.start > 0 {
             from = self.suffix_at(part, places.start)?;
-        } else if end == End::Right && places.end < self.len()? as usize {
+        } else if end == ListEnd::Right && places.end < self.len()? as usize {
             to = Some(self.suffix_at(part, places.end)?);
         }
-        Ok(self.walk(part, &from, to.as_deref(), end).expecting(places.len()))
+        Ok(self.walk(part, &from, to.as_deref(), end).with_size_hint(places.len()))
     }
 
-    /// Like [`outermost`](Elements::outermost), but faster for a list or sorted set, because it
+    /// Like [`outermost`](Elements::first_or_last), but faster for a list or sorted set, because it
     /// does not have to step over recently popped elements.
-    pub fn at_end(&mut self, part: Part, end: End) -> Result<Option<Element>, CommandError> {
+    pub fn element_at_end(
+        &mut self,
+        part: CollectionPart,
+        end: ListEnd,
+    ) -> Result<Option<Element>, CommandError> {
         let (first, behind) = self.limits()?;
         let behind = behind.as_ref().map(<[u8; 8]>::as_slice);
         self.walk(part, &first, behind, end).first(self)
@@ -140,14 +150,18 @@ impl Elements<'_, '_, '_> {
     fn limits(&mut self) -> Result<([u8; 8], Option<[u8; 8]>), CommandError> {
         // The cached bounds exclude recently popped elements, which every pop would otherwise have
         // to skip again.
-        let (first, last) = self.ends()?.unwrap_or((0, u64::MAX));
+        let (first, last) = self.end_positions()?.unwrap_or((0, u64::MAX));
         Ok((position_suffix(first), last.checked_add(1).map(position_suffix)))
     }
 
     /// Returns the key suffix of the element at `rank` within `part`.
-    pub fn suffix_at(&mut self, part: Part, rank: usize) -> Result<Vec<u8>, CommandError> {
+    pub fn suffix_at(
+        &mut self,
+        part: CollectionPart,
+        rank: usize,
+    ) -> Result<Vec<u8>, CommandError> {
         let (from, to) = self.bounds(part);
-        let key = self.keys_at((&from, &to), &[rank as u64])?.pop().ok_or(MALFORMED)?;
+        let key = self.keys_at_ranks((&from, &to), &[rank as u64])?.pop().ok_or(MALFORMED)?;
         Ok(suffix(&key).to_vec())
     }
 }

@@ -12,12 +12,12 @@
 
 use aryavarth::UnixMillis;
 use aryavarth_types::elements::{
-    Element, ElementRef, Part, name, name_suffix, split_deadline, suffix,
+    CollectionPart, Element, ElementRef, name_from_suffix, name_suffix, split_deadline, suffix,
 };
-use aryavarth_types::list::End;
+use aryavarth_types::list::ListEnd;
 
 use super::Elements;
-use super::random::AT_ONCE;
+use super::random::LOOKUPS_PER_VERSION;
 use crate::error::CommandError;
 use crate::handles::page::{PageRequest, scan_position};
 use crate::handles::work::MAX_ELEMENTS_ON_WORKER;
@@ -25,7 +25,7 @@ use crate::handles::work::MAX_ELEMENTS_ON_WORKER;
 impl Elements<'_, '_, '_> {
     /// Returns whether this type of collection supports per-element expiration.
     fn can_expire(&self) -> bool {
-        self.parts.last == Part::Expiring
+        self.parts.last == CollectionPart::Expiring
     }
 
     /// Returns whether the collection may contain expiring fields. This is assumed for any hash
@@ -42,12 +42,13 @@ impl Elements<'_, '_, '_> {
 
     /// Checks whether the collection contains expiring fields. A follower assumes that every hash
     /// does, because it cannot cache the answer.
-    pub(super) fn finds_expiring(&mut self) -> Result<bool, CommandError> {
+    pub(super) fn check_for_expiring_fields(&mut self) -> Result<bool, CommandError> {
         Ok(self.can_expire()
-            && (self.queue().is_none() || self.count_between(Part::Expiring, &[], None)? > 0))
+            && (self.queue().is_none()
+                || self.count_between(CollectionPart::Expiring, &[], None)? > 0))
     }
 
-    /// Returns the lowest suffix in [`Part::Deadlines`] that an unexpired field can have.
+    /// Returns the lowest suffix in [`CollectionPart::Deadlines`] that an unexpired field can have.
     fn next_deadline(&self) -> [u8; 8] {
         self.cx.now().0.saturating_add(1).to_be_bytes()
     }
@@ -58,71 +59,75 @@ impl Elements<'_, '_, '_> {
             return Ok(0);
         }
         let next = self.next_deadline();
-        self.count_between(Part::Deadlines, &next, None)
+        self.count_between(CollectionPart::Deadlines, &next, None)
     }
 
     /// Returns the number of stored elements, including expired ones.
     pub fn stored_len(&mut self) -> Result<u64, CommandError> {
         let expiring = match self.may_have_expiring() {
-            true => self.count_between(Part::Expiring, &[], None)?,
+            true => self.count_between(CollectionPart::Expiring, &[], None)?,
             false => 0,
         };
-        Ok(self.main_len()? + expiring)
+        Ok(self.main_part_len()? + expiring)
     }
 
     /// Returns the time at which the last element expires, or `None` if any element has no
     /// deadline.
-    pub fn end(&mut self) -> Result<Option<UnixMillis>, CommandError> {
-        if !self.can_expire() || self.main_len()? > 0 {
+    pub fn final_deadline(&mut self) -> Result<Option<UnixMillis>, CommandError> {
+        if !self.can_expire() || self.main_part_len()? > 0 {
             return Ok(None);
         }
-        let last = self.outermost(Part::Deadlines, End::Right)?;
+        let last = self.first_or_last(CollectionPart::Deadlines, ListEnd::Right)?;
         Ok(last.and_then(|last| split_deadline(last.suffix()).map(|(deadline, _)| deadline)))
     }
 
     /// Looks up an element by its key suffix, whether or not it has a deadline.
-    pub fn with_suffix(&mut self, suffix: &[u8]) -> Result<Option<Element>, CommandError> {
-        let key = self.id.key(self.parts.main, suffix);
+    pub fn find_by_suffix(&mut self, suffix: &[u8]) -> Result<Option<Element>, CommandError> {
+        let key = self.id.element_key(self.parts.main, suffix);
         match self.value(&key)? {
             Some(value) => Ok(Some(Element { key, value })),
             None => self.expiring_field(suffix),
         }
     }
 
-    /// Looks up a hash field by its key suffix in [`Part::Expiring`].
+    /// Looks up a hash field by its key suffix in [`CollectionPart::Expiring`].
     pub fn expiring_field(&mut self, suffix: &[u8]) -> Result<Option<Element>, CommandError> {
         if !self.may_have_expiring() {
             return Ok(None);
         }
-        let key = self.id.key(Part::Expiring, suffix);
+        let key = self.id.element_key(CollectionPart::Expiring, suffix);
         let value = self.value(&key)?;
         Ok(value.map(|value| Element { key, value }))
     }
 
     /// Returns the elements of one scan page, plus at least one element of the next page if there
     /// is one.
-    pub fn page(&mut self, request: PageRequest) -> Result<Vec<Element>, CommandError> {
+    pub fn scan_page(&mut self, request: PageRequest) -> Result<Vec<Element>, CommandError> {
         let mut found = self.page_of(self.parts.main, request)?;
         if self.can_expire() {
-            found.extend(self.page_of(Part::Expiring, request)?);
+            found.extend(self.page_of(CollectionPart::Expiring, request)?);
         }
         Ok(found)
     }
 
-    fn page_of(&mut self, part: Part, request: PageRequest) -> Result<Vec<Element>, CommandError> {
+    fn page_of(
+        &mut self,
+        part: CollectionPart,
+        request: PageRequest,
+    ) -> Result<Vec<Element>, CommandError> {
         let Some(from) = request.first_suffix() else { return Ok(Vec::new()) };
         let expected = request.count.min(MAX_ELEMENTS_ON_WORKER) + 1;
-        let mut walk = self.walk(part, &from, None, End::Left).expecting(expected);
+        let mut walk = self.walk(part, &from, None, ListEnd::Left).with_size_hint(expected);
         let mut found = Vec::new();
         let mut previous = None;
         let now = self.cx.now();
         while let Some(element) = walk.next(self)? {
-            if part == Part::Expiring
+            if part == CollectionPart::Expiring
                 && split_deadline(element.value).is_some_and(|(deadline, _)| deadline <= now)
             {
                 continue;
             }
-            let position = Some(scan_position(name(suffix(element.key))));
+            let position = Some(scan_position(name_from_suffix(suffix(element.key))));
             found.push(element.to_element());
             if found.len() > request.count && position != previous {
                 break;
@@ -133,28 +138,28 @@ impl Elements<'_, '_, '_> {
     }
 
     /// Returns key ranges that together contain one key per unexpired element: the main part, and
-    /// the future portion of [`Part::Deadlines`].
-    pub(super) fn ranges(&mut self) -> Vec<(Vec<u8>, Vec<u8>)> {
+    /// the future portion of [`CollectionPart::Deadlines`].
+    pub(super) fn live_key_ranges(&mut self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let mut ranges = vec![self.bounds(self.parts.main)];
         if self.may_have_expiring() {
-            let next = self.id.key(Part::Deadlines, &self.next_deadline());
-            ranges.push((next, self.id.end(Part::Deadlines)));
+            let next = self.id.element_key(CollectionPart::Deadlines, &self.next_deadline());
+            ranges.push((next, self.id.part_end_key(CollectionPart::Deadlines)));
         }
         ranges
     }
 
     /// Loads the elements for `keys`, which must come from the
-    /// [ranges of unexpired elements](Elements::ranges).
-    pub(super) fn with_keys(
+    /// [ranges of unexpired elements](Elements::live_key_ranges).
+    pub(super) fn load_by_keys(
         &mut self,
         keys: impl IntoIterator<Item = Vec<u8>>,
     ) -> Result<Vec<Element>, CommandError> {
         let mut found = Vec::new();
         for key in keys {
-            self.cx.work().count_element()?;
-            if (ElementRef { key: &key, value: &[] }).is_in(Part::Deadlines) {
+            self.cx.work_budget().count_element()?;
+            if (ElementRef { key: &key, value: &[] }).is_in(CollectionPart::Deadlines) {
                 let name = split_deadline(suffix(&key)).map(|(_, name)| name);
-                found.extend(self.with_suffix(&name_suffix(name.unwrap_or_default()))?);
+                found.extend(self.find_by_suffix(&name_suffix(name.unwrap_or_default()))?);
             } else {
                 let value = self.value(&key)?;
                 found.extend(value.map(|value| Element { key, value }));
@@ -165,20 +170,22 @@ impl Elements<'_, '_, '_> {
 
     /// Returns the elements at the given ranks, which must be ascending and less than
     /// [`len`](Elements::len). Expiring fields rank after all others.
-    pub(super) fn at_places(&mut self, places: &[u64]) -> Result<Vec<Element>, CommandError> {
+    pub(super) fn load_by_ranks(&mut self, places: &[u64]) -> Result<Vec<Element>, CommandError> {
         let mut found = Vec::with_capacity(places.len());
         let mut places = places.to_vec();
-        // Each call to `keys_at` visits all uncommitted changes, so pass it at least that many
+        // Each call to `keys_at_ranks` visits all uncommitted changes, so pass it at least that many
         // ranks to amortize the cost.
         let id = self.id;
-        let changes =
-            self.queue().and_then(|it| it.changed_records(id)).map_or(0, |it| it.lots() as usize);
-        for (from, to) in self.ranges() {
+        let changes = self
+            .queue()
+            .and_then(|it| it.changed_records(id))
+            .map_or(0, |it| it.sample_space() as usize);
+        for (from, to) in self.live_key_ranges() {
             let length = self.count((&from, &to))?;
             let behind = places.split_off(places.partition_point(|place| *place < length));
-            for some in places.chunks(AT_ONCE.max(changes)) {
-                let keys = self.keys_at((&from, &to), some)?;
-                found.extend(self.with_keys(keys)?);
+            for some in places.chunks(LOOKUPS_PER_VERSION.max(changes)) {
+                let keys = self.keys_at_ranks((&from, &to), some)?;
+                found.extend(self.load_by_keys(keys)?);
             }
             places = behind.into_iter().map(|place| place - length).collect();
         }

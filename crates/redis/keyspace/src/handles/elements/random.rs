@@ -17,7 +17,7 @@ use crate::random::generator;
 const MAX_MISSES: usize = 32;
 /// Maximum number of elements to look up in one version of the store, which cannot free memory
 /// while that version is pinned.
-pub(super) const AT_ONCE: usize = 1024;
+pub(super) const LOOKUPS_PER_VERSION: usize = 1024;
 
 /// Returns `count` distinct elements chosen uniformly at random, or all elements if there are
 /// fewer.
@@ -27,19 +27,19 @@ pub fn sample(
 ) -> Result<Vec<Element>, CommandError> {
     let length = elements.len()? as usize;
     if count >= length {
-        return elements.all();
+        return elements.read_all();
     }
-    elements.cx.work().expect_elements(count as u64)?;
+    elements.cx.work_budget().expect_elements(count as u64)?;
     let mut random = generator();
     // Beyond half of the collection, most draws would hit elements that were already chosen.
     if count <= length / 2
         && let Some(drawn) = draw(elements, count, &mut random)?
     {
-        return elements.with_keys(drawn);
+        return elements.load_by_keys(drawn);
     }
-    let places = picks::distinct(count, length, &mut random);
+    let places = picks::sample_distinct(count, length, &mut random);
     let places: Vec<u64> = places.into_iter().map(|place| place as u64).collect();
-    elements.at_places(&places)
+    elements.load_by_ranks(&places)
 }
 
 /// Draws the keys of `count` distinct elements. Returns `None` if too many draws in a row were
@@ -49,18 +49,18 @@ fn draw(
     count: usize,
     random: &mut Rng,
 ) -> Result<Option<BTreeSet<Vec<u8>>>, CommandError> {
-    let ranges = elements.ranges();
+    let ranges = elements.live_key_ranges();
     let mut drawn = BTreeSet::new();
     let mut misses = 0;
     while drawn.len() < count && misses < MAX_MISSES {
         if !drawn.is_empty() {
             elements.cx.access.reader.interrupted(|| ());
         }
-        let wanted = count.min(drawn.len() + AT_ONCE);
+        let wanted = count.min(drawn.len() + LOOKUPS_PER_VERSION);
         elements.in_blocks(|blocks| {
             let all = ranges
                 .iter()
-                .map(|(from, to)| blocks.lots((from, to)))
+                .map(|(from, to)| blocks.sampling_tickets((from, to)))
                 .collect::<Result<Vec<_>, _>>()?;
             let total: u64 = all.iter().map(|lots| lots.count).sum();
             while drawn.len() < wanted && misses < MAX_MISSES {
@@ -68,7 +68,7 @@ fn draw(
                 let lots = all
                     .iter()
                     .find(|it| lot.checked_sub(it.count).map(|rest| lot = rest).is_none());
-                let key = lots.map_or(Ok(None), |lots| blocks.draw(lots, lot))?;
+                let key = lots.map_or(Ok(None), |lots| blocks.key_for_ticket(lots, lot))?;
                 misses = if key.is_some_and(|key| drawn.insert(key)) { 0 } else { misses + 1 };
             }
             Ok(())

@@ -6,10 +6,10 @@ use std::ops::Range;
 
 use aryavarth::RangeEnd;
 use aryavarth_types::elements::{Element, ElementRef};
-use aryavarth_types::list::End;
+use aryavarth_types::list::ListEnd;
 
 use super::Elements;
-use crate::blocks::{Copied, Stretch};
+use crate::blocks::{BufferedElement, ElementBuffer};
 use crate::error::CommandError;
 
 /// Number of elements in the first read, unless the caller gives a size hint.
@@ -21,11 +21,11 @@ const MOST: usize = 1024;
 /// A cursor over the elements of a large collection. It does not borrow the collection, which is
 /// passed to each step instead. The command must not modify elements that the cursor has yet to
 /// reach.
-pub struct Walk {
+pub struct ElementCursor {
     /// The key range that covers the buffered elements and all unread ones.
     rest: Range<Vec<u8>>,
-    end: End,
-    stretch: Stretch,
+    end: ListEnd,
+    stretch: ElementBuffer,
     /// The key of the current element.
     key: Vec<u8>,
     /// The index of the next element in the buffer.
@@ -34,15 +34,22 @@ pub struct Walk {
     wanted: usize,
 }
 
-impl Walk {
-    pub(super) fn new(rest: Range<Vec<u8>>, end: End) -> Walk {
-        Walk { rest, end, stretch: Stretch::default(), key: Vec::new(), next: 0, wanted: FIRST }
+impl ElementCursor {
+    pub(super) fn new(rest: Range<Vec<u8>>, end: ListEnd) -> ElementCursor {
+        ElementCursor {
+            rest,
+            end,
+            stretch: ElementBuffer::default(),
+            key: Vec::new(),
+            next: 0,
+            wanted: FIRST,
+        }
     }
 
     /// Hints that the caller needs `count` elements, so that they are read together. Must be called
     /// before the first step.
-    pub fn expecting(self, count: usize) -> Walk {
-        Walk { wanted: count.clamp(1, MOST), ..self }
+    pub fn with_size_hint(self, count: usize) -> ElementCursor {
+        ElementCursor { wanted: count.clamp(1, MOST), ..self }
     }
 
     /// Returns a copy of the first element, if any.
@@ -50,15 +57,15 @@ impl Walk {
         self,
         elements: &mut Elements<'_, '_, '_>,
     ) -> Result<Option<Element>, CommandError> {
-        self.expecting(1).take(elements)
+        self.with_size_hint(1).next_owned(elements)
     }
 
     /// Advances the cursor and returns an owned copy of the next element.
-    pub fn take(
+    pub fn next_owned(
         &mut self,
         elements: &mut Elements<'_, '_, '_>,
     ) -> Result<Option<Element>, CommandError> {
-        self.step(elements)?;
+        self.next_buffered(elements)?;
         Ok(self.stretch.take(self.next - 1))
     }
 
@@ -69,16 +76,16 @@ impl Walk {
         &mut self,
         elements: &mut Elements<'_, '_, '_>,
     ) -> Result<Option<ElementRef<'_>>, CommandError> {
-        self.step(elements)?;
+        self.next_buffered(elements)?;
         Ok(self.stretch.get(self.next - 1).map(|element| element.with_key(&mut self.key)))
     }
 
-    /// Like [`next`](Walk::next), but faster because it does not assemble the element's full key.
+    /// Like [`next`](ElementCursor::next), but faster because it does not assemble the element's full key.
     #[inline]
-    pub fn step(
+    pub fn next_buffered(
         &mut self,
         elements: &mut Elements<'_, '_, '_>,
-    ) -> Result<Option<Copied<'_>>, CommandError> {
+    ) -> Result<Option<BufferedElement<'_>>, CommandError> {
         if self.next == self.stretch.len() && self.wanted > 0 {
             self.load(elements)?;
         }
@@ -87,19 +94,19 @@ impl Walk {
     }
 
     fn load(&mut self, elements: &mut Elements<'_, '_, '_>) -> Result<(), CommandError> {
-        let Walk { rest, stretch, wanted, .. } = self;
+        let ElementCursor { rest, stretch, wanted, .. } = self;
         match (stretch.get(self.next.wrapping_sub(1)), self.end) {
-            (Some(last), End::Left) => {
+            (Some(last), ListEnd::Left) => {
                 last.with_key(&mut rest.start);
                 rest.start.push(0);
             }
-            (Some(last), End::Right) => _ = last.with_key(&mut rest.end),
+            (Some(last), ListEnd::Right) => _ = last.with_key(&mut rest.end),
             (None, _) => {}
         }
-        let from = if self.end == End::Left { RangeEnd::Start } else { RangeEnd::End };
+        let from = if self.end == ListEnd::Left { RangeEnd::Start } else { RangeEnd::End };
         let has_more =
             elements.in_blocks(|it| it.scan((&rest.start, &rest.end), from, *wanted, stretch))?;
         (self.next, *wanted) = (0, if has_more { MOST.min(GROWTH * stretch.len()) } else { 0 });
-        elements.cx.work().count_elements(stretch.len().max(1))
+        elements.cx.work_budget().count_elements(stretch.len().max(1))
     }
 }

@@ -1,41 +1,41 @@
 //! Pushes and pops items at the ends of both small and large lists.
 
 use aryavarth_types::elements::Element;
-use aryavarth_types::list::{self, End, List};
-use aryavarth_types::types::Stored;
+use aryavarth_types::list::{self, List, ListEnd};
+use aryavarth_types::types::StoredCollection;
 
 use super::large::LargeList;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
-use crate::handles::changes::Change;
-use crate::handles::collections::{Found, MALFORMED};
-use crate::handles::elements::{Elements, Root};
+use crate::handles::changes::DescribedChange;
+use crate::handles::collections::{FoundCollection, MALFORMED};
+use crate::handles::elements::{CollectionRoot, Elements};
 use crate::handles::remainder::{self, MANY_REMOVALS};
 use crate::handles::write::Event;
 
 /// The result of looking up a list, which may be missing, small or large.
-pub(super) type FoundList = Found<Stored<List>>;
+pub(super) type FoundList = FoundCollection<StoredCollection<List>>;
 
 /// Pushes `items` one by one onto an end of a list, and returns its new length.
 pub(super) fn push(
     cx: &mut Context<'_, '_>,
     key: &[u8],
     found: FoundList,
-    end: End,
+    end: ListEnd,
     items: &[&[u8]],
     event: Event,
 ) -> Result<usize, CommandError> {
-    Change::partial(cx, key, |it| it.push(end, items)).write(cx, |cx| {
-        let Stored { mut value, expires_at } = match found {
-            Found::Missing => Stored::default(),
-            Found::Small(list) => list,
-            Found::Large(root) => {
+    DescribedChange::partial_update(cx, key, |it| it.push(end, items)).write(cx, |cx| {
+        let StoredCollection { mut value, expires_at } = match found {
+            FoundCollection::Missing => StoredCollection::default(),
+            FoundCollection::Small(list) => list,
+            FoundCollection::Large(root) => {
                 let bytes = items.iter().map(|item| item.len()).sum::<usize>();
                 cx.limits().check_elements(items.len() + 1, bytes + key.len())?;
-                let mut list = LargeList::of(cx, root);
+                let mut list = LargeList::open(cx, root);
                 list.push(end, items)?;
                 let length = list.len()?;
-                cx.note_change(key, root.id, event);
+                cx.publish_element_change(key, root.id, event);
                 return Ok(length);
             }
         };
@@ -50,32 +50,32 @@ pub(super) fn pop(
     cx: &mut Context<'_, '_>,
     key: &[u8],
     found: FoundList,
-    (end, count): (End, usize),
+    (end, count): (ListEnd, usize),
     event: Event,
 ) -> Result<Vec<Vec<u8>>, CommandError> {
     if count == 0 {
         return Ok(Vec::new());
     }
-    Change::partial(cx, key, |it| it.pop(end, count)).write(cx, |cx| match found {
-        Found::Missing => Ok(Vec::new()),
-        Found::Small(Stored { mut value, expires_at }) => {
-            let items = value.items().from_end(end).take(count).map(<[u8]>::to_vec).collect();
+    DescribedChange::partial_update(cx, key, |it| it.pop(end, count)).write(cx, |cx| match found {
+        FoundCollection::Missing => Ok(Vec::new()),
+        FoundCollection::Small(StoredCollection { mut value, expires_at }) => {
+            let items = value.items().iter_from(end).take(count).map(<[u8]>::to_vec).collect();
             value.trim(end, count);
             cx.collections().store(key, &value, expires_at, event)?;
             Ok(items)
         }
-        Found::Large(root) => {
-            let items = LargeList::of(cx, root).outer(end, count)?;
+        FoundCollection::Large(root) => {
+            let items = LargeList::open(cx, root).peek_end(end, count)?;
             if items.is_empty() {
                 // A list with a root record normally has items, but they may be missing while a
                 // backup is being restored.
                 return Err(MALFORMED);
             }
             if cx.limits().has_room_for_elements(items.len() + 2, key.len())?
-                && !prefers_remainder(cx, root, &items)?
+                && !should_rewrite_remainder(cx, root, &items)?
             {
-                LargeList::of(cx, root).remove_outer(end, &items)?;
-                cx.collections().changed::<List>(key, root.id, event)?;
+                LargeList::open(cx, root).remove_from_end(end, &items)?;
+                cx.collections().finish_update::<List>(key, root.id, event)?;
             } else {
                 rewrite(cx, key, root, event, |list| list.trim(end, count))?;
             }
@@ -85,18 +85,18 @@ pub(super) fn pop(
 }
 
 /// Returns up to `count` items from an end of a list without removing them, outermost first.
-pub(super) fn outermost(
+pub(super) fn peek_items(
     cx: &mut Context<'_, '_>,
     found: &FoundList,
-    (end, count): (End, usize),
+    (end, count): (ListEnd, usize),
 ) -> Result<Vec<Vec<u8>>, CommandError> {
     Ok(match found {
-        Found::Missing => Vec::new(),
-        Found::Small(list) => {
-            list.value.items().from_end(end).take(count).map(<[u8]>::to_vec).collect()
+        FoundCollection::Missing => Vec::new(),
+        FoundCollection::Small(list) => {
+            list.value.items().iter_from(end).take(count).map(<[u8]>::to_vec).collect()
         }
-        Found::Large(root) => {
-            let items = LargeList::of(cx, *root).outer(end, count)?;
+        FoundCollection::Large(root) => {
+            let items = LargeList::open(cx, *root).peek_end(end, count)?;
             items.into_iter().map(|item| item.value).collect()
         }
     })
@@ -104,17 +104,17 @@ pub(super) fn outermost(
 
 /// Returns whether disk space is low and rewriting the rest of a large list takes less of it than
 /// removing `items`.
-pub(super) fn prefers_remainder(
+pub(super) fn should_rewrite_remainder(
     cx: &mut Context<'_, '_>,
-    root: Root,
+    root: CollectionRoot,
     items: &[Element],
 ) -> Result<bool, CommandError> {
-    if items.len() < MANY_REMOVALS || !remainder::is_space_short(cx.data()) {
+    if items.len() < MANY_REMOVALS || !remainder::is_disk_space_low(cx.data()) {
         return Ok(false);
     }
-    let kept = LargeList::of(cx, root).len()?.saturating_sub(items.len());
+    let kept = LargeList::open(cx, root).len()?.saturating_sub(items.len());
     let bytes: usize = items.iter().map(|item| item.value.len()).sum();
-    Ok(remainder::is_smaller(kept, items.len(), bytes / items.len()))
+    Ok(remainder::is_rewrite_smaller(kept, items.len(), bytes / items.len()))
 }
 
 /// Loads a large list into memory, applies `change`, and stores the result as a new value that
@@ -122,11 +122,11 @@ pub(super) fn prefers_remainder(
 pub(super) fn rewrite(
     cx: &mut Context<'_, '_>,
     key: &[u8],
-    root: Root,
+    root: CollectionRoot,
     event: Event,
     change: impl FnOnce(&mut List),
 ) -> CommandResult {
-    let mut value: List = Elements::of::<List>(cx, root.id).gather()?;
+    let mut value: List = Elements::open::<List>(cx, root.id).load_all()?;
     change(&mut value);
     cx.collections().store(key, &value, root.expires_at, event)
 }
@@ -135,31 +135,31 @@ pub(super) fn rewrite(
 pub(super) fn trim(
     cx: &mut Context<'_, '_>,
     key: &[u8],
-    root: Root,
+    root: CollectionRoot,
     (start, stop): (i64, i64),
     event: Event,
 ) -> CommandResult {
-    let length = LargeList::of(cx, root).len()?;
-    let kept = list::resolve(start, stop, length);
+    let length = LargeList::open(cx, root).len()?;
+    let kept = list::resolve_range(start, stop, length);
     let front = kept.start;
     let back = length - kept.end;
     if front + back == 0 {
-        cx.note_change(key, root.id, event);
+        cx.publish_element_change(key, root.id, event);
         return Ok(());
     }
     let mut writes_remainder = kept.len() < length / 2;
-    if writes_remainder && !kept.is_empty() && remainder::is_space_short(cx.data()) {
+    if writes_remainder && !kept.is_empty() && remainder::is_disk_space_low(cx.data()) {
         let middle = kept.start.midpoint(kept.end);
-        let sample = LargeList::of(cx, root).items(middle..middle + 1, End::Left)?;
+        let sample = LargeList::open(cx, root).items(middle..middle + 1, ListEnd::Left)?;
         let size = sample.first().map_or(0, |item| item.value.len());
-        writes_remainder = remainder::is_smaller(kept.len(), front + back, size);
+        writes_remainder = remainder::is_rewrite_smaller(kept.len(), front + back, size);
     }
     if !writes_remainder && cx.limits().has_room_for_elements(front + back + 2, key.len())? {
-        LargeList::of(cx, root).trim(front, back)?;
-        return cx.collections().changed::<List>(key, root.id, event);
+        LargeList::open(cx, root).trim(front, back)?;
+        return cx.collections().finish_update::<List>(key, root.id, event);
     }
-    let items = LargeList::of(cx, root).items(kept, End::Left)?;
+    let items = LargeList::open(cx, root).items(kept, ListEnd::Left)?;
     let mut kept = List::default();
-    kept.push(End::Right, items.iter().map(|item| item.value.as_slice()));
+    kept.push(ListEnd::Right, items.iter().map(|item| item.value.as_slice()));
     cx.collections().store(key, &kept, root.expires_at, event)
 }

@@ -1,7 +1,7 @@
 //! Searches a list for items equal to a value, as `LPOS` does.
 
-use aryavarth_types::elements::Part;
-use aryavarth_types::list::{End, Items};
+use aryavarth_types::elements::CollectionPart;
+use aryavarth_types::list::{Items, ListEnd};
 
 use crate::error::CommandError;
 use crate::handles::elements::Elements;
@@ -11,8 +11,8 @@ const FIRST_READ: usize = 32;
 
 /// Options that select which matching list items a search returns.
 #[derive(Clone, Copy, Debug)]
-pub struct Search {
-    pub from: End,
+pub struct ListSearch {
+    pub from: ListEnd,
     /// Number of matches to skip before returning any.
     pub skipped: usize,
     /// Maximum number of matches to return.
@@ -21,28 +21,29 @@ pub struct Search {
     pub compared: usize,
 }
 
-impl Search {
+impl ListSearch {
     /// Returns the indexes of the matching items in a small list.
     pub(super) fn find(&self, items: &Items<'_>, wanted: &[u8]) -> Vec<usize> {
-        let compared = items.clone().from_end(self.from).take(self.compared).enumerate();
+        let compared = items.clone().iter_from(self.from).take(self.compared).enumerate();
         let matching = compared.filter(|(_, item)| *item == wanted).map(|(distance, _)| distance);
         let found = matching.skip(self.skipped).take(self.most);
         found.map(|distance| self.index(distance, items.len())).collect()
     }
 
-    /// Like [`find`](Search::find), but for a large list. Stops reading once it has enough matches.
+    /// Like [`find`](ListSearch::find), but for a large list. Stops reading once it has enough matches.
     pub(super) fn find_large(
         &self,
         list: &mut Elements<'_, '_, '_>,
         wanted: &[u8],
     ) -> Result<Vec<usize>, CommandError> {
         let length = list.len()? as usize;
-        let mut walk =
-            list.walk(Part::Items, &[], None, self.from).expecting(self.compared.min(FIRST_READ));
+        let mut walk = list
+            .walk(CollectionPart::Items, &[], None, self.from)
+            .with_size_hint(self.compared.min(FIRST_READ));
         let mut found = Vec::new();
         let mut skipped = 0;
         for distance in 0..self.compared.min(length) {
-            let Some(item) = walk.step(list)? else { break };
+            let Some(item) = walk.next_buffered(list)? else { break };
             if item.value() != wanted {
                 continue;
             }
@@ -61,8 +62,8 @@ impl Search {
     /// Converts a distance from the end where the search started into a list index.
     fn index(&self, distance: usize, length: usize) -> usize {
         match self.from {
-            End::Left => distance,
-            End::Right => length - 1 - distance,
+            ListEnd::Left => distance,
+            ListEnd::Right => length - 1 - distance,
         }
     }
 }

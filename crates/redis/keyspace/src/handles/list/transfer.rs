@@ -7,20 +7,20 @@
 //!  LEFT RIGHT COUNT 2 …     ─▶   x a b          a b
 //! ```
 
-use aryavarth_types::list::{End, List};
-use aryavarth_types::types::Stored;
+use aryavarth_types::list::{List, ListEnd};
+use aryavarth_types::types::StoredCollection;
 
 use super::items::{self, FoundList};
 use super::large::LargeList;
 use super::{popped, pushed};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
-use crate::handles::changes::Change;
-use crate::handles::collections::{Found, MALFORMED};
+use crate::handles::changes::DescribedChange;
+use crate::handles::collections::{FoundCollection, MALFORMED};
 
 /// How many items a command moves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Amount {
+pub enum TransferCount {
     /// Move this many items, or all of them if the list is shorter.
     UpTo(usize),
     /// Move exactly this many items, or none if the list is shorter.
@@ -29,7 +29,7 @@ pub enum Amount {
 
 /// The order in which moved items end up in the target list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Order {
+pub enum TransferOrder {
     /// Items are ordered as if they were popped and pushed one at a time.
     OneByOne,
     /// Items keep the order that they had in the source list.
@@ -38,17 +38,17 @@ pub enum Order {
 
 /// The parameters for moving items between lists: which ends, how many and in what order.
 #[derive(Clone, Copy, Debug)]
-pub struct Transfer {
-    pub from: End,
-    pub to: End,
-    pub amount: Amount,
-    pub order: Order,
+pub struct ListTransfer {
+    pub from: ListEnd,
+    pub to: ListEnd,
+    pub amount: TransferCount,
+    pub order: TransferOrder,
 }
 
-impl Transfer {
+impl ListTransfer {
     /// Creates a transfer of a single item between the given ends.
-    pub fn of_one((from, to): (End, End)) -> Transfer {
-        Transfer { from, to, amount: Amount::UpTo(1), order: Order::OneByOne }
+    pub fn single_item((from, to): (ListEnd, ListEnd)) -> ListTransfer {
+        ListTransfer { from, to, amount: TransferCount::UpTo(1), order: TransferOrder::OneByOne }
     }
 
     /// Moves the items and returns them in their order in the target, or nothing if the source has
@@ -66,26 +66,28 @@ impl Transfer {
         let found = cx.collections().find_decoded::<List>(source)?;
         let length = length(cx, &found)?;
         let count = match self.amount {
-            Amount::Exactly(count) if count > length => 0,
-            Amount::Exactly(count) | Amount::UpTo(count) => count.min(length),
+            TransferCount::Exactly(count) if count > length => 0,
+            TransferCount::Exactly(count) | TransferCount::UpTo(count) => count.min(length),
         };
         if count == 0 {
             return Ok(Vec::new());
         }
-        let mut items = items::outermost(cx, &found, (self.from, count))?;
+        let mut items = items::peek_items(cx, &found, (self.from, count))?;
         // Popping from and pushing to the same side reverses the items, so reverse them beforehand
         // to keep their order.
-        if self.order == Order::Kept && self.from == self.to {
+        if self.order == TransferOrder::Kept && self.from == self.to {
             items.reverse();
         }
         let pushes: Vec<&[u8]> = items.iter().map(Vec::as_slice).collect();
         if source == target {
-            Change::partial(cx, source, |it| it.rotate((self.from, self.to), &pushes))
-                .write(cx, |cx| self.rotate(cx, source, (found, length), &pushes))?;
+            DescribedChange::partial_update(cx, source, |it| {
+                it.rotate((self.from, self.to), &pushes)
+            })
+            .write(cx, |cx| self.rotate(cx, source, (found, length), &pushes))?;
         } else {
             self.exchange(cx, (source, found), target, &pushes)?;
         }
-        if self.to == End::Left {
+        if self.to == ListEnd::Left {
             items.reverse();
         }
         Ok(items)
@@ -103,7 +105,7 @@ impl Transfer {
         // Check both writes together, so that either both lists are written or neither is.
         let lengths = [(target, size(&other, items)), (source, size(&found, &[]))];
         cx.limits().check_all(lengths.into_iter())?;
-        cx.write_together(|cx| {
+        cx.write_atomically(|cx| {
             items::push(cx, target, other, self.to, items, pushed(self.to))?;
             items::pop(cx, source, found, (self.from, items.len()), popped(self.from))
         })?;
@@ -118,28 +120,28 @@ impl Transfer {
         (found, length): (FoundList, usize),
         items: &[&[u8]],
     ) -> CommandResult {
-        let Transfer { from, to, order, .. } = self;
+        let ListTransfer { from, to, order, .. } = self;
         match found {
-            Found::Missing => return Ok(()),
-            Found::Small(Stored { mut value, expires_at }) => {
+            FoundCollection::Missing => return Ok(()),
+            FoundCollection::Small(StoredCollection { mut value, expires_at }) => {
                 value.trim(from, items.len());
                 value.push(to, items.iter().copied());
                 cx.collections().store(key, &value, expires_at, pushed(to))?;
             }
-            Found::Large(root) => {
+            FoundCollection::Large(root) => {
                 let is_unchanged = match from == to {
-                    true => items.len() == 1 || order == Order::Kept,
+                    true => items.len() == 1 || order == TransferOrder::Kept,
                     false => items.len() == length,
                 };
                 if !is_unchanged {
                     let bytes = items.iter().map(|item| item.len()).sum::<usize>();
                     cx.limits().check_elements(2 * items.len() + 1, key.len() + bytes)?;
-                    LargeList::of(cx, root).rotate((from, to), items)?;
+                    LargeList::open(cx, root).rotate((from, to), items)?;
                 }
-                cx.note_change(key, root.id, pushed(to));
+                cx.publish_element_change(key, root.id, pushed(to));
             }
         }
-        cx.note_event(key, popped(from));
+        cx.add_event(key, popped(from));
         Ok(())
     }
 }
@@ -147,9 +149,9 @@ impl Transfer {
 /// Returns the number of items in a list.
 fn length(cx: &mut Context<'_, '_>, found: &FoundList) -> Result<usize, CommandError> {
     match found {
-        Found::Missing => Ok(0),
-        Found::Small(list) => Ok(list.value.count()),
-        Found::Large(root) => match LargeList::of(cx, *root).len()? {
+        FoundCollection::Missing => Ok(0),
+        FoundCollection::Small(list) => Ok(list.value.count()),
+        FoundCollection::Large(root) => match LargeList::open(cx, *root).len()? {
             // A large list's items may be missing while a backup is being restored.
             0 => Err(MALFORMED),
             length => Ok(length),
@@ -161,6 +163,6 @@ fn length(cx: &mut Context<'_, '_>, found: &FoundList) -> Result<usize, CommandE
 fn size(list: &FoundList, items: &[&[u8]]) -> usize {
     /// Maximum size of the length fields stored around an item, in bytes.
     const LENGTHS: usize = 10;
-    let before = if let Found::Small(list) = list { list.value.stored_len() } else { 0 };
+    let before = if let FoundCollection::Small(list) = list { list.value.stored_len() } else { 0 };
     before + items.iter().map(|item| item.len() + LENGTHS).sum::<usize>()
 }

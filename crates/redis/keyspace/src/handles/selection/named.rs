@@ -10,23 +10,25 @@
 //! afterwards would cost more than the lookup itself, so this case has a fast path.
 
 use aryavarth::UnixMillis;
-use aryavarth_types::elements::{Element, MAX_NAME, Part, name, pack_score, suffix, unpack_score};
+use aryavarth_types::elements::{
+    CollectionPart, Element, MAX_NAME, name_from_suffix, pack_score, suffix, unpack_score,
+};
 use aryavarth_types::hash::Hash;
 use aryavarth_types::set::Set;
-use aryavarth_types::sorted_set::{Changes, Condition, NotANumber, SortedSet};
-use aryavarth_types::types::{Named, Stored};
+use aryavarth_types::sorted_set::{NotANumber, ScoreChangeCounts, SortedSet, ZaddCondition};
+use aryavarth_types::types::{NamedCollection, StoredCollection};
 
-use super::{Needed, Selection, Selections};
+use super::{NeededElements, Selection, Selections};
 use crate::error::{CommandError, CommandResult};
-use crate::handles::changes::Change;
-use crate::handles::collections::{Found, MALFORMED};
-use crate::handles::difference::Difference;
-use crate::handles::elements::{Elements, Root};
+use crate::handles::changes::DescribedChange;
+use crate::handles::collections::{FoundCollection, MALFORMED};
+use crate::handles::difference::ElementDiff;
+use crate::handles::elements::{CollectionRoot, Elements};
 use crate::handles::write::Event;
 
 /// The elements loaded by [`select_named`](Selections::select_named). Methods must be called only
 /// with names that were selected.
-pub enum NamedElements<C: Named> {
+pub enum NamedElements<C: NamedCollection> {
     /// The fast path for a single element of a large collection that had no deadline before the
     /// command.
     One(OneElement<C::Content>),
@@ -36,7 +38,7 @@ pub enum NamedElements<C: Named> {
 
 /// An element of a large collection, which may be missing.
 pub struct OneElement<V> {
-    root: Root,
+    root: CollectionRoot,
     /// The element's storage key in the collection's main part.
     key: Vec<u8>,
     /// The element's content before the command, or `None` if it did not exist.
@@ -50,7 +52,7 @@ pub struct OneElement<V> {
 
 impl<V: AsRef<[u8]>> OneElement<V> {
     /// Converts this single-element change into an equivalent selection, ignoring the deadline.
-    fn to_selection<C: Named>(&self) -> Result<Selection<C>, CommandError> {
+    fn to_selection<C: NamedCollection>(&self) -> Result<Selection<C>, CommandError> {
         let gather = |content: Option<&V>| {
             let content = content.map(|content| content.as_ref().to_vec());
             let element = content.map(|value| Element { key: self.key.clone(), value });
@@ -73,7 +75,7 @@ impl<V: AsRef<[u8]>> OneElement<V> {
     }
 }
 
-impl<C: Named> NamedElements<C> {
+impl<C: NamedCollection> NamedElements<C> {
     /// Removes the named elements, and returns how many of them existed.
     pub fn remove<'n>(&mut self, names: impl Iterator<Item = &'n [u8]>) -> usize {
         match self {
@@ -135,7 +137,7 @@ impl NamedElements<Hash> {
             && field.deadline.is_some()
         {
             let mut fields = field.to_selection::<Hash>()?;
-            fields.value.set_deadline(name(suffix(&field.key)), field.deadline);
+            fields.value.set_deadline(name_from_suffix(suffix(&field.key)), field.deadline);
             *self = NamedElements::Selected(fields);
         }
         Ok(())
@@ -150,7 +152,7 @@ impl NamedElements<Hash> {
 
     /// Returns the names of the fields that [`remove_expired`](NamedElements::remove_expired) would
     /// remove.
-    pub(in crate::handles) fn expired(&self, now: UnixMillis) -> Vec<Vec<u8>> {
+    pub(in crate::handles) fn expired_field_names(&self, now: UnixMillis) -> Vec<Vec<u8>> {
         let NamedElements::Selected(fields) = self else { return Vec::new() };
         let expired = fields.value.fields().filter(|it| it.deadline.is_some_and(|at| at <= now));
         expired.map(|field| field.name.to_vec()).collect()
@@ -172,22 +174,22 @@ impl NamedElements<SortedSet> {
                 members.iter().copied().zip(score).collect()
             }
             NamedElements::Selected(Selection { value, .. }) => {
-                let places = members.iter().zip(value.find(members));
+                let places = members.iter().zip(value.find_ranks(members));
                 places.filter_map(|(name, place)| Some((*name, value.score_at(place?)))).collect()
             }
         }
     }
 
     /// Adds members or updates their scores, like [`SortedSet::add`].
-    pub fn add(&mut self, pairs: &[(&[u8], f64)], condition: Condition) -> Changes {
+    pub fn add(&mut self, pairs: &[(&[u8], f64)], condition: ZaddCondition) -> ScoreChangeCounts {
         let member = match self {
             NamedElements::One(member) => member,
             NamedElements::Selected(members) => return members.value.add(pairs, condition),
         };
-        let mut changes = Changes::default();
+        let mut changes = ScoreChangeCounts::default();
         for (_, score) in pairs {
             let old = member.content().map(|score| unpack_score(*score));
-            if condition.changes(old, *score) {
+            if condition.would_change(old, *score) {
                 let existed = member.replace(Some(pack_score(*score)));
                 changes.added += usize::from(!existed);
                 changes.updated += usize::from(existed);
@@ -204,8 +206,8 @@ impl NamedElements<SortedSet> {
         &mut self,
         member: &[u8],
         by: f64,
-        condition: Condition,
-    ) -> Result<Option<(f64, Changes)>, NotANumber> {
+        condition: ZaddCondition,
+    ) -> Result<Option<(f64, ScoreChangeCounts)>, NotANumber> {
         let old = match self {
             NamedElements::One(element) => element.content().map(|score| unpack_score(*score)),
             NamedElements::Selected(members) => {
@@ -213,34 +215,34 @@ impl NamedElements<SortedSet> {
             }
         };
         let Some(score) = condition.increment(old, by)? else { return Ok(None) };
-        Ok(Some((score, self.add(&[(member, score)], Condition::default()))))
+        Ok(Some((score, self.add(&[(member, score)], ZaddCondition::default()))))
     }
 }
 
 impl Selections<'_, '_, '_> {
     /// Loads the named elements of the collection at `key` for modification.
-    pub(in crate::handles) fn select_named<'n, C: Named>(
+    pub(in crate::handles) fn select_named<'n, C: NamedCollection>(
         &mut self,
         key: &[u8],
         mut names: impl ExactSizeIterator<Item = &'n [u8]>,
     ) -> Result<NamedElements<C>, CommandError> {
         let root = match self.cx.collections().find_decoded::<C>(key)? {
-            Found::Missing => return Ok(NamedElements::Selected(Selection::default())),
-            Found::Small(Stored { value, expires_at }) => {
+            FoundCollection::Missing => return Ok(NamedElements::Selected(Selection::default())),
+            FoundCollection::Small(StoredCollection { value, expires_at }) => {
                 let whole = Selection { value, expires_at, large: None };
                 return Ok(NamedElements::Selected(whole));
             }
-            Found::Large(root) => root,
+            FoundCollection::Large(root) => root,
         };
         let only = if names.len() == 1 { names.next() } else { None };
         // A name longer than `MAX_NAME` cannot exist in a large collection.
         let Some(only) = only.filter(|name| name.len() <= MAX_NAME) else {
             let names: Vec<&[u8]> = names.collect();
-            let value = self.gather(root, Needed::Named(&names))?;
+            let value = self.load_needed(root, NeededElements::Named(&names))?;
             return Ok(NamedElements::Selected(Selection::of_large(root, value)?));
         };
-        let record = root.id.named_key(C::MAIN, only);
-        let mut elements = Elements::of::<C>(self.cx, root.id);
+        let record = root.id.named_element_key(C::MAIN, only);
+        let mut elements = Elements::open::<C>(self.cx, root.id);
         let old = elements.read(&record, C::content)?;
         if old.is_none()
             && let Some(field) = elements.expiring_field(suffix(&record))?
@@ -255,17 +257,17 @@ impl Selections<'_, '_, '_> {
     }
 
     /// Writes the modified elements and publishes `event`, like [`save`](Selections::save).
-    pub(in crate::handles) fn save_named<C: Named>(
+    pub(in crate::handles) fn save_named<C: NamedCollection>(
         &mut self,
         key: &[u8],
         elements: &NamedElements<C>,
-        change: Change,
+        change: DescribedChange,
         event: Event,
     ) -> CommandResult {
         change.write(self.cx, |cx| cx.selections().write_named(key, elements, event))
     }
 
-    fn write_named<C: Named>(
+    fn write_named<C: NamedCollection>(
         &mut self,
         key: &[u8],
         elements: &NamedElements<C>,
@@ -281,11 +283,11 @@ impl Selections<'_, '_, '_> {
         let new: Option<&[u8]> = element.content().map(AsRef::as_ref);
         let suffix_by_content = |content: Option<&[u8]>| {
             let content = C::BY_CONTENT.and(content);
-            content.map(|content| [content, name(main_suffix)].concat())
+            content.map(|content| [content, name_from_suffix(main_suffix)].concat())
         };
         let old_suffix = suffix_by_content(old);
         let new_suffix = suffix_by_content(new);
-        let difference = Difference::between(
+        let difference = ElementDiff::between(
             records::<C>(main_suffix, old, old_suffix.as_deref()),
             records::<C>(main_suffix, new, new_suffix.as_deref()),
         );
@@ -298,12 +300,12 @@ impl Selections<'_, '_, '_> {
 }
 
 /// Returns the records that store one element, in key order: one in the main part, and one in
-/// [`Named::BY_CONTENT`] if the collection type has that part.
-fn records<'e, C: Named>(
+/// [`NamedCollection::BY_CONTENT`] if the collection type has that part.
+fn records<'e, C: NamedCollection>(
     main_suffix: &'e [u8],
     content: Option<&'e [u8]>,
     suffix_by_content: Option<&'e [u8]>,
-) -> impl Iterator<Item = ((Part, &'e [u8]), &'e [u8])> {
+) -> impl Iterator<Item = ((CollectionPart, &'e [u8]), &'e [u8])> {
     let main = content.map(|content| ((C::MAIN, main_suffix), content));
     let by_content = C::BY_CONTENT.zip(suffix_by_content).map(|place| (place, b"".as_slice()));
     main.into_iter().chain(by_content)

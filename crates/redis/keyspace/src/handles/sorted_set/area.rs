@@ -7,21 +7,21 @@
 
 use std::borrow::Cow;
 
-use aryavarth_types::elements::{CollectionId, Part, score_and_member};
+use aryavarth_types::elements::{CollectionId, CollectionPart, score_and_member};
 use aryavarth_types::geo::Point;
 use aryavarth_types::geo::area::Area;
-use aryavarth_types::list::End;
+use aryavarth_types::list::ListEnd;
 use aryavarth_types::sorted_set::SortedSet;
 
 use crate::Context;
 use crate::error::CommandError;
-use crate::handles::collections::{Found, MALFORMED};
+use crate::handles::collections::{FoundCollection, MALFORMED};
 use crate::handles::elements::Elements;
 use crate::handles::ranked::score_suffixes;
-use crate::handles::selection::Needed;
+use crate::handles::selection::NeededElements;
 
 /// A sorted set whose scores encode geographic coordinates.
-pub struct Points {
+pub struct GeoSet {
     /// The loaded members. For a large set, these are only the candidates for the center of the
     /// search.
     set: SortedSet,
@@ -29,26 +29,28 @@ pub struct Points {
     large: Option<CollectionId>,
 }
 
-impl Points {
+impl GeoSet {
     /// Opens the sorted set at `key` for a geospatial search, or returns `None` if it does not
     /// exist. `centers` lists the members that may serve as the center.
-    pub fn of(
+    pub fn open(
         cx: &mut Context<'_, '_>,
         key: &[u8],
         centers: &[&[u8]],
-    ) -> Result<Option<Points>, CommandError> {
+    ) -> Result<Option<GeoSet>, CommandError> {
         Ok(match cx.collections().find_decoded::<SortedSet>(key)? {
-            Found::Missing => None,
-            Found::Small(stored) => Some(Points { set: stored.value, large: None }),
-            Found::Large(root) => {
-                let set = cx.selections().gather::<SortedSet>(root, Needed::Named(centers))?;
-                Some(Points { set, large: Some(root.id) })
+            FoundCollection::Missing => None,
+            FoundCollection::Small(stored) => Some(GeoSet { set: stored.value, large: None }),
+            FoundCollection::Large(root) => {
+                let set = cx
+                    .selections()
+                    .load_needed::<SortedSet>(root, NeededElements::Named(centers))?;
+                Some(GeoSet { set, large: Some(root.id) })
             }
         })
     }
 
     /// Returns a set that includes every candidate for the center of the search.
-    pub fn centers(&self) -> &SortedSet {
+    pub fn center_candidates(&self) -> &SortedSet {
         &self.set
     }
 
@@ -60,16 +62,17 @@ impl Points {
         enough: usize,
     ) -> Result<Cow<'_, SortedSet>, CommandError> {
         let Some(id) = self.large else { return Ok(Cow::Borrowed(&self.set)) };
-        let mut elements = Elements::of::<SortedSet>(cx, id);
+        let mut elements = Elements::open::<SortedSet>(cx, id);
         let mut found: Vec<(Vec<u8>, f64)> = Vec::new();
-        for scores in area.scores() {
+        for scores in area.score_ranges() {
             let Some((from, to)) = score_suffixes(&scores) else { continue };
-            let mut walk = elements.walk(Part::Scores, &from, to.as_deref(), End::Left);
+            let mut walk =
+                elements.walk(CollectionPart::Scores, &from, to.as_deref(), ListEnd::Left);
             while found.len() < enough
                 && let Some(element) = walk.next(&mut elements)?
             {
                 let (score, member) = score_and_member(element.suffix()).ok_or(MALFORMED)?;
-                if area.distance(Point::of_score(score)).is_some() {
+                if area.distance(Point::from_score(score)).is_some() {
                     found.push((member.to_vec(), score));
                 }
             }

@@ -4,70 +4,72 @@ use std::collections::HashSet;
 use std::ops::Range;
 
 use aryavarth_settings::KeyEvents;
-use aryavarth_types::sorted_set::{Condition, Presence, SortedSet};
+use aryavarth_types::sorted_set::{PresenceCondition, SortedSet, ZaddCondition};
 
-use super::{End, Scored, SortedSetAt, Span};
+use super::{MemberRange, ScoreEnd, ScoredMember, SortedSetHandle};
 use crate::error::{CommandError, CommandResult};
-use crate::handles::changes::Change;
-use crate::handles::ranked::Ranked;
-use crate::handles::selection::{Needed, Selection};
+use crate::handles::changes::DescribedChange;
+use crate::handles::ranked::RankLookup;
+use crate::handles::selection::{NeededElements, Selection};
 
 /// Selects the members to move to another sorted set.
 #[derive(Clone, Copy, Debug)]
-pub enum Moved<'a> {
+pub enum MembersToMove<'a> {
     /// Up to the given number of members from one end of the set.
-    From(End, usize),
+    From(ScoreEnd, usize),
     /// Up to the given number of members within a range, starting with the lowest score.
-    Between(Span<'a>, usize),
+    Between(MemberRange<'a>, usize),
     /// The named members that exist and satisfy the condition on their presence in the target.
-    Named(&'a [&'a [u8]], Presence),
+    Named(&'a [&'a [u8]], PresenceCondition),
 }
 
 /// Methods that move members between sorted sets.
-impl SortedSetAt<'_, '_, '_> {
+impl SortedSetHandle<'_, '_, '_> {
     /// Moves members to the set at `target` and returns them. Nothing is moved if `target` is this
     /// same set.
     pub fn move_to(
         &mut self,
         target: &[u8],
-        members: Moved<'_>,
-    ) -> Result<Vec<Scored>, CommandError> {
+        members: MembersToMove<'_>,
+    ) -> Result<Vec<ScoredMember>, CommandError> {
         match members {
-            Moved::From(end, count) => {
-                self.move_places(target, Some(end), |set| Ok(end.places(count, set.count()?)))
-            }
-            Moved::Between(span, count) => self.move_places(target, None, |set| {
-                let places = span.places(set)?;
+            MembersToMove::From(end, count) => self
+                .move_rank_range(target, Some(end), |set| Ok(end.rank_range(count, set.count()?))),
+            MembersToMove::Between(span, count) => self.move_rank_range(target, None, |set| {
+                let places = span.rank_range(set)?;
                 Ok(places.start..places.end.min(places.start.saturating_add(count)))
             }),
-            Moved::Named(members, presence) => self.move_named(target, members, presence),
+            MembersToMove::Named(members, presence) => self.move_named(target, members, presence),
         }
     }
 
     /// Moves the members in a rank range. If `end` is given, they are ordered and reported as a pop
     /// from that end.
-    fn move_places(
+    fn move_rank_range(
         &mut self,
         target: &[u8],
-        end: Option<End>,
-        places: impl Fn(&mut dyn Ranked) -> Result<Range<usize>, CommandError>,
-    ) -> Result<Vec<Scored>, CommandError> {
+        end: Option<ScoreEnd>,
+        places: impl Fn(&mut dyn RankLookup) -> Result<Range<usize>, CommandError>,
+    ) -> Result<Vec<ScoredMember>, CommandError> {
         let is_same = self.key == target;
         // If the source and target are the same key, select nothing and only check its type.
-        let places = |set: &mut dyn Ranked| if is_same { Ok(0..0) } else { places(set) };
-        let (from, places) = self.cx.selections().select_places(self.key, places)?;
+        let places = |set: &mut dyn RankLookup| if is_same { Ok(0..0) } else { places(set) };
+        let (from, places) = self.cx.selections().select_rank_range(self.key, places)?;
         if is_same || from.is_missing() {
             return Ok(Vec::new());
         }
         let selected = from.value.slice(places);
-        let mut moved: Vec<Scored> =
+        let mut moved: Vec<ScoredMember> =
             selected.map(|(member, score)| (member.to_vec(), score)).collect();
-        if end == Some(End::Max) {
+        if end == Some(ScoreEnd::Max) {
             moved.reverse();
         }
         // Open the target even if there are no members to move, so that its type is checked.
-        let to = self.cx.selections().select::<SortedSet>(target, Needed::Named(&names(&moved)))?;
-        self.write_both(from, (target, to), &moved, end.map_or("zrem", End::event))?;
+        let to = self
+            .cx
+            .selections()
+            .select::<SortedSet>(target, NeededElements::Named(&names(&moved)))?;
+        self.write_both(from, (target, to), &moved, end.map_or("zrem", ScoreEnd::event))?;
         Ok(moved)
     }
 
@@ -75,21 +77,23 @@ impl SortedSetAt<'_, '_, '_> {
         &mut self,
         target: &[u8],
         members: &[&[u8]],
-        presence: Presence,
-    ) -> Result<Vec<Scored>, CommandError> {
-        let from = self.cx.selections().select::<SortedSet>(self.key, Needed::Named(members))?;
+        presence: PresenceCondition,
+    ) -> Result<Vec<ScoredMember>, CommandError> {
+        let from =
+            self.cx.selections().select::<SortedSet>(self.key, NeededElements::Named(members))?;
         if self.key == target || from.is_missing() {
             return Ok(Vec::new());
         }
-        let to = self.cx.selections().select::<SortedSet>(target, Needed::Named(members))?;
+        let to =
+            self.cx.selections().select::<SortedSet>(target, NeededElements::Named(members))?;
         let mut moved = Vec::new();
         let mut moved_places = HashSet::new();
-        let places = from.value.find(members).into_iter().zip(to.value.find(members));
+        let places = from.value.find_ranks(members).into_iter().zip(to.value.find_ranks(members));
         for (member, (place, place_in_target)) in members.iter().zip(places) {
             let is_admitted = match presence {
-                Presence::Any => true,
-                Presence::Absent => place_in_target.is_none(),
-                Presence::Present => place_in_target.is_some(),
+                PresenceCondition::Any => true,
+                PresenceCondition::Absent => place_in_target.is_none(),
+                PresenceCondition::Present => place_in_target.is_some(),
             };
             // Skip duplicates, because the request may name a member more than once.
             if let Some(place) = place
@@ -109,7 +113,7 @@ impl SortedSetAt<'_, '_, '_> {
         &mut self,
         mut from: Selection<SortedSet>,
         (target, mut to): (&[u8], Selection<SortedSet>),
-        moved: &[Scored],
+        moved: &[ScoredMember],
         event: &'static str,
     ) -> CommandResult {
         if moved.is_empty() {
@@ -118,22 +122,23 @@ impl SortedSetAt<'_, '_, '_> {
         from.value.remove(&names(moved));
         let members: Vec<(&[u8], f64)> =
             moved.iter().map(|(member, score)| (member.as_slice(), *score)).collect();
-        let changes = to.value.add(&members, Condition::default());
+        let changes = to.value.add(&members, ZaddCondition::default());
         let lengths = [(self.key, from.written_length()), (target, to.written_length())];
         self.cx.limits().check_all(lengths.into_iter())?;
-        self.cx.write_together(|cx| {
-            let change = Change::partial(cx, self.key, |it| it.remove_scores(names(moved)));
+        self.cx.write_atomically(|cx| {
+            let change =
+                DescribedChange::partial_update(cx, self.key, |it| it.remove_scores(names(moved)));
             cx.selections().save(self.key, &from, change, (KeyEvents::SORTED_SET, event))?;
             // The target may already contain all the members with the same scores.
             if changes.total() == 0 {
                 return Ok(());
             }
-            let change = Change::partial(cx, target, |it| it.set_scores(members));
+            let change = DescribedChange::partial_update(cx, target, |it| it.set_scores(members));
             cx.selections().save(target, &to, change, (KeyEvents::SORTED_SET, "zadd"))
         })
     }
 }
 
-fn names(moved: &[Scored]) -> Vec<&[u8]> {
+fn names(moved: &[ScoredMember]) -> Vec<&[u8]> {
     moved.iter().map(|(member, _)| member.as_slice()).collect()
 }

@@ -6,11 +6,11 @@ use aryavarth_types::list;
 use aryavarth_types::sorted_set::interval::Interval;
 
 use crate::error::CommandError;
-use crate::handles::ranked::Ranked;
+use crate::handles::ranked::RankLookup;
 
 /// The members of a sorted set between two bounds.
 #[derive(Clone, Copy, Debug)]
-pub enum Span<'a> {
+pub enum MemberRange<'a> {
     /// An inclusive range of ranks. Negative ranks count from the end.
     Ranks(i64, i64),
     Scores(Interval<f64>),
@@ -27,8 +27,8 @@ pub enum Direction {
 
 /// A range of sorted set members with a direction, an offset and a limit, as in `ZRANGE`.
 #[derive(Clone, Copy, Debug)]
-pub struct Slice<'a> {
-    pub span: Span<'a>,
+pub struct MemberSlice<'a> {
+    pub span: MemberRange<'a>,
     /// The order of the results, which is also the direction in which ranks are counted.
     pub direction: Direction,
     /// Number of members to skip, or all of them if negative. Ignored for rank ranges.
@@ -37,23 +37,29 @@ pub struct Slice<'a> {
     pub count: i64,
 }
 
-impl Span<'_> {
+impl MemberRange<'_> {
     /// Returns the zero-based ranks of the members in this range.
-    pub(super) fn places(&self, set: &mut dyn Ranked) -> Result<Range<usize>, CommandError> {
+    pub(super) fn rank_range(
+        &self,
+        set: &mut dyn RankLookup,
+    ) -> Result<Range<usize>, CommandError> {
         match self {
-            Span::Ranks(start, stop) => Ok(list::resolve(*start, *stop, set.count()?)),
-            Span::Scores(interval) => set.places_of_scores(interval),
-            Span::Members(interval) => set.places_of_members(interval),
+            MemberRange::Ranks(start, stop) => Ok(list::resolve_range(*start, *stop, set.count()?)),
+            MemberRange::Scores(interval) => set.places_of_scores(interval),
+            MemberRange::Members(interval) => set.places_of_members(interval),
         }
     }
 }
 
-impl Slice<'_> {
+impl MemberSlice<'_> {
     /// Returns the ascending ranks of the selected members, which the caller must read in the
     /// slice's direction.
-    pub(super) fn places(&self, set: &mut dyn Ranked) -> Result<Range<usize>, CommandError> {
-        let places = self.span.places(set)?;
-        if let Span::Ranks(..) = self.span {
+    pub(super) fn rank_range(
+        &self,
+        set: &mut dyn RankLookup,
+    ) -> Result<Range<usize>, CommandError> {
+        let places = self.span.rank_range(set)?;
+        if let MemberRange::Ranks(..) = self.span {
             return Ok(match self.direction {
                 Direction::Forward => places,
                 Direction::Reverse => {

@@ -5,44 +5,44 @@
 //! work out what changed.
 
 use aryavarth_settings::KeyEvents;
-use aryavarth_types::elements::{CollectionId, Part, suffix};
+use aryavarth_types::elements::{CollectionId, CollectionPart, suffix};
 use aryavarth_types::stream::{
-    Block, BlockSize, DeletionPolicy, ElementKey, NewId, Stream, StreamId, Trim,
+    Block, BlockSize, DeletionPolicy, ElementKey, RequestedId, Stream, StreamId, TrimOptions,
 };
 use aryavarth_write_path::planted;
 
-use super::stored_pieces::{cache_last, cached_last};
+use super::stored_pieces::{cache_last_piece_id, cached_last_piece_id};
 use super::trim::may_trim;
 use crate::Context;
 use crate::error::CommandError;
-use crate::handles::changes::Change;
+use crate::handles::changes::DescribedChange;
 use crate::handles::collections::MALFORMED;
 use crate::handles::elements::Elements;
 
 /// What to do if the key does not exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Missing {
+pub enum OnMissingStream {
     Create,
     Leave,
 }
 
 /// An entry that a client wants to add.
 pub struct NewEntry<'e> {
-    pub id: NewId,
+    pub id: RequestedId,
     /// The current Unix time in milliseconds, used to generate an automatic ID.
     pub now: u64,
     /// The entry's fields, as alternating names and values.
     pub fields: &'e [&'e [u8]],
     /// How to trim the stream after adding the entry.
-    pub trim: Option<Trim>,
+    pub trim: Option<TrimOptions>,
     pub policy: DeletionPolicy,
-    pub missing: Missing,
+    pub missing: OnMissingStream,
 }
 
 /// Returns the configured size limits for new stream blocks.
 pub fn block_size(cx: &Context<'_, '_>) -> BlockSize {
-    let hot = cx.config().hot();
-    BlockSize { entries: hot.block_entries(), bytes: hot.block_length() }
+    let hot = cx.config().hot_settings();
+    BlockSize { entries: hot.stream_node_max_entries(), bytes: hot.stream_node_max_bytes() }
 }
 
 /// Returns the last piece of a stream of `count` entries, if its key is cached and adding `entry`
@@ -53,12 +53,13 @@ pub(super) fn last_piece(
     count: usize,
     entry: &NewEntry<'_>,
 ) -> Result<Option<Block<'static>>, CommandError> {
-    let mut elements = Elements::of_stream(cx, collection);
-    let Some(first_id) = cached_last(&mut elements) else { return Ok(None) };
+    let mut elements = Elements::open_stream(cx, collection);
+    let Some(first_id) = cached_last_piece_id(&mut elements) else { return Ok(None) };
     if may_trim(&mut elements, entry.trim, entry.policy, count + 1)? {
         return Ok(None);
     }
-    let copy = |value: &[u8]| Some(Block::of_element(first_id, value)?.copy_with_room());
+    let copy =
+        |value: &[u8]| Some(Block::from_element(first_id, value)?.copy_with_spare_capacity());
     let last = elements.read(&ElementKey::Block(first_id).key_in(collection), copy)?;
     cx.check_memory().map(|()| last.flatten())
 }
@@ -71,32 +72,32 @@ pub(super) fn append(
     last: Block<'static>,
     entry: &NewEntry<'_>,
 ) -> Result<StreamId, CommandError> {
-    let id = stream.next_id(entry.id, entry.now).map_err(CommandError::because)?;
+    let id = stream.next_id(entry.id, entry.now).map_err(CommandError::from_reason)?;
     if planted::stream_entry_is_lost() {
         return Ok(id);
     }
     let stored_id = last.first_id;
     stream.insert_piece(last);
-    stream.append_within(block_size(cx), id, entry.fields);
-    let state = stream.state();
+    stream.append_with_block_size(block_size(cx), id, entry.fields);
+    let state = stream.encode_state();
     let piece = stream.into_last_piece().ok_or(MALFORMED)?;
     let first_id = piece.first_id;
     let value = piece.into_element();
     let piece_key = ElementKey::Block(first_id).key_in(collection);
-    Change::partial(cx, key, |it| it.add_entry(id, entry.fields)).write(cx, |cx| {
+    DescribedChange::partial_update(cx, key, |it| it.add_entry(id, entry.fields)).write(cx, |cx| {
         // Allow for the root and the owner record, which contains the key.
         let bytes = 2 * piece_key.len() + state.len() + value.len() + key.len();
         cx.limits().check_elements(4, bytes)?;
-        let mut elements = Elements::of_stream(cx, collection);
+        let mut elements = Elements::open_stream(cx, collection);
         // Write the piece last, so that the next append can overwrite it in the open batch.
-        elements.replace(Part::Stream, &ElementKey::State.suffix(), &state)?;
+        elements.replace(CollectionPart::Stream, &ElementKey::State.suffix(), &state)?;
         if first_id == stored_id {
-            elements.replace(Part::Stream, suffix(&piece_key), &value)?;
+            elements.replace(CollectionPart::Stream, suffix(&piece_key), &value)?;
         } else {
-            elements.add(Part::Stream, suffix(&piece_key), &value)?;
-            cache_last(&mut elements, first_id)?;
+            elements.add(CollectionPart::Stream, suffix(&piece_key), &value)?;
+            cache_last_piece_id(&mut elements, first_id)?;
         }
-        cx.note_change(key, collection, (KeyEvents::STREAM, "xadd"));
+        cx.publish_element_change(key, collection, (KeyEvents::STREAM, "xadd"));
         Ok(id)
     })
 }

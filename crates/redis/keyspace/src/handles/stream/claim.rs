@@ -1,19 +1,19 @@
 //! Transfers ownership of a group's pending entries to another consumer, as `XCLAIM` and
 //! `XAUTOCLAIM` do.
 
-use aryavarth_types::stream::{Entry, Group, Groups, Pending, StreamId};
+use aryavarth_types::stream::{Entry, Group, Groups, PendingEntry, StreamId};
 
-use super::group::{enter, no_group, note_seen};
+use super::group::{find_or_add_consumer, no_group_error, record_seen};
 use super::read::charge_pending;
-use super::{GroupAt, Needed, OpenStream, PendingRange, is_idle};
+use super::{ConsumerGroupHandle, NeededStreamPart, OpenStream, PendingRange, is_idle};
 use crate::error::{CommandError, CommandResult};
 
-/// Number of pending entries that [`GroupAt::claim_from`] checks for each entry that it may return.
+/// Number of pending entries that [`ConsumerGroupHandle::claim_from`] checks for each entry that it may return.
 const ATTEMPTS: usize = 10;
 
 /// Options for claiming pending entries. Times are in milliseconds.
 #[derive(Clone, Copy)]
-pub struct Claim {
+pub struct ClaimOptions {
     pub min_idle: i64,
     /// Whether to claim entries even if they are not pending.
     pub is_forced: bool,
@@ -29,16 +29,16 @@ pub struct Claim {
     pub last_id: StreamId,
 }
 
-impl Claim {
+impl ClaimOptions {
     /// Creates options that claim and deliver the entries that have been idle for at least
     /// `min_idle`.
-    pub fn new(min_idle: i64, now: i64) -> Claim {
+    pub fn new(min_idle: i64, now: i64) -> ClaimOptions {
         let is_forced = false;
         let is_delivery = true;
         let last_id = StreamId::MIN;
         let keeps_deleted = false;
         let delivered_at = now;
-        Claim {
+        ClaimOptions {
             min_idle,
             is_forced,
             keeps_deleted,
@@ -50,17 +50,18 @@ impl Claim {
     }
 }
 
-impl GroupAt<'_, '_, '_> {
+impl ConsumerGroupHandle<'_, '_, '_> {
     /// Transfers the entries in `ids` to `consumer`, and calls `take` with each one that is
     /// claimed.
     pub fn claim(
         &mut self,
         consumer: &[u8],
         ids: &[StreamId],
-        claim: impl FnOnce() -> Result<Claim, CommandError>,
-        mut take: impl FnMut(&Entry<'_>, &Claim),
+        claim: impl FnOnce() -> Result<ClaimOptions, CommandError>,
+        mut take: impl FnMut(&Entry<'_>, &ClaimOptions),
     ) -> CommandResult {
-        let mut claimant = Claimant::open(self, consumer, Needed::Pending(self.name, ids))?;
+        let mut claimant =
+            Claimant::open(self, consumer, NeededStreamPart::Pending(self.name, ids))?;
         let claim = claim()?;
         charge_pending(self.cx, ids.len(), self.name, consumer)?;
         claimant.is_changed |= claim.last_id > claimant.group.last_id;
@@ -72,19 +73,20 @@ impl GroupAt<'_, '_, '_> {
         claimant.save(self)
     }
 
-    /// Like [`claim`](GroupAt::claim), but claims up to `count` pending entries starting at `from`.
+    /// Like [`claim`](ConsumerGroupHandle::claim), but claims up to `count` pending entries starting at `from`.
     /// Returns the ID to resume from, or `0-0` at the end, and the pending IDs whose entries had
     /// been deleted.
     pub fn claim_from(
         &mut self,
         consumer: &[u8],
         (from, count): (StreamId, usize),
-        claim: &Claim,
-        mut take: impl FnMut(&Entry<'_>, &Claim),
+        claim: &ClaimOptions,
+        mut take: impl FnMut(&Entry<'_>, &ClaimOptions),
     ) -> Result<(StreamId, Vec<StreamId>), CommandError> {
         let attempts = count * ATTEMPTS;
         let range = PendingRange { from, count: attempts + 1, ..PendingRange::ALL };
-        let mut claimant = Claimant::open(self, consumer, Needed::PendingRange(self.name, &range))?;
+        let mut claimant =
+            Claimant::open(self, consumer, NeededStreamPart::PendingRange(self.name, &range))?;
         let candidates = claimant.group.pending.range(from..).map(|(id, _)| *id);
         let candidates: Vec<StreamId> = candidates.take(attempts + 1).collect();
         let mut next = StreamId::MIN;
@@ -97,9 +99,9 @@ impl GroupAt<'_, '_, '_> {
             }
             claimant.found.load_entry(self.cx, id)?;
             match claimant.claim(id, claim, &mut take) {
-                Attempt::Claimed => claimed += 1,
-                Attempt::Gone => gone.push(id),
-                Attempt::Unchanged => {}
+                ClaimOutcome::Claimed => claimed += 1,
+                ClaimOutcome::Gone => gone.push(id),
+                ClaimOutcome::Unchanged => {}
             }
         }
         charge_pending(self.cx, claimed, self.name, consumer)?;
@@ -109,7 +111,7 @@ impl GroupAt<'_, '_, '_> {
 }
 
 /// The outcome of trying to claim one entry.
-enum Attempt {
+enum ClaimOutcome {
     Claimed,
     /// The entry was deleted from the stream, so it has been removed from the pending list.
     Gone,
@@ -131,19 +133,19 @@ struct Claimant {
 impl Claimant {
     /// Loads the group, the consumer and some pending entries. Adds the consumer if it is missing.
     fn open(
-        at: &mut GroupAt<'_, '_, '_>,
+        at: &mut ConsumerGroupHandle<'_, '_, '_>,
         name: &[u8],
-        pending: Needed<'_>,
+        pending: NeededStreamPart<'_>,
     ) -> Result<Claimant, CommandError> {
-        let missing = || no_group(at.key, at.name);
+        let missing = || no_group_error(at.key, at.name);
         let mut found = at.cx.stream(at.key).open()?.ok_or_else(missing)?;
-        found.load(at.cx, Needed::Consumer(at.name, name))?;
+        found.load(at.cx, NeededStreamPart::Consumer(at.name, name))?;
         found.load(at.cx, pending)?;
         let mut others = found.take_groups()?;
-        let now = at.cx.beginning().time;
+        let now = at.cx.ttl_base_time().time;
         let mut group = others.remove(at.name).ok_or_else(missing)?;
-        let (consumer, event) = enter(&mut group, name, now);
-        let is_changed = event.is_some() | note_seen(&mut group, consumer, now);
+        let (consumer, event) = find_or_add_consumer(&mut group, name, now);
+        let is_changed = event.is_some() | record_seen(&mut group, consumer, now);
         Ok(Claimant { found, others, group, consumer, now, is_changed, event })
     }
 
@@ -151,42 +153,45 @@ impl Claimant {
     fn claim(
         &mut self,
         id: StreamId,
-        claim: &Claim,
-        take: impl FnOnce(&Entry<'_>, &Claim),
-    ) -> Attempt {
+        claim: &ClaimOptions,
+        take: impl FnOnce(&Entry<'_>, &ClaimOptions),
+    ) -> ClaimOutcome {
         let group = &mut self.group;
         let consumer = self.consumer;
         let delivered_at = claim.delivered_at;
         let Some(entry) = self.found.value.entry(id) else {
             if claim.keeps_deleted {
                 let deliveries = claim.deliveries.unwrap_or(1);
-                group.pending.insert(id, Pending { consumer, delivered_at, deliveries });
+                group.pending.insert(id, PendingEntry { consumer, delivered_at, deliveries });
                 self.is_changed = true;
-                return Attempt::Unchanged;
+                return ClaimOutcome::Unchanged;
             }
             let was_pending = group.pending.remove(&id).is_some();
             self.is_changed |= was_pending;
-            return if was_pending { Attempt::Gone } else { Attempt::Unchanged };
+            return if was_pending { ClaimOutcome::Gone } else { ClaimOutcome::Unchanged };
         };
         let is_new = claim.is_forced && !group.pending.contains_key(&id);
         if is_new {
-            group.pending.insert(id, Pending { consumer, delivered_at, deliveries: 1 });
+            group.pending.insert(id, PendingEntry { consumer, delivered_at, deliveries: 1 });
         }
-        let Some(pending) = group.pending.get_mut(&id) else { return Attempt::Unchanged };
-        let is_released = group.consumers[pending.consumer].is_holder();
+        let Some(pending) = group.pending.get_mut(&id) else { return ClaimOutcome::Unchanged };
+        let is_released = group.consumers[pending.consumer].holds_released_entries();
         if !is_new && !is_released && !is_idle(pending.delivered_at, claim.min_idle, self.now) {
-            return Attempt::Unchanged;
+            return ClaimOutcome::Unchanged;
         }
         let counted = pending.deliveries.saturating_add(i64::from(claim.is_delivery));
-        *pending =
-            Pending { consumer, delivered_at, deliveries: claim.deliveries.unwrap_or(counted) };
+        *pending = PendingEntry {
+            consumer,
+            delivered_at,
+            deliveries: claim.deliveries.unwrap_or(counted),
+        };
         group.consumers[consumer].active_at = Some(self.now);
         self.is_changed = true;
         take(&entry, claim);
-        Attempt::Claimed
+        ClaimOutcome::Claimed
     }
 
-    fn save(mut self, at: &mut GroupAt<'_, '_, '_>) -> CommandResult {
+    fn save(mut self, at: &mut ConsumerGroupHandle<'_, '_, '_>) -> CommandResult {
         if !self.is_changed {
             return Ok(());
         }

@@ -5,38 +5,38 @@
 
 use aryavarth_types::stream::{Groups, StreamId};
 
-use super::{EntryRange, OpenStream, PendingRange, Wanted};
+use super::{EntryRange, OpenStream, PendingRange, RequestedEntries};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
 impl OpenStream {
     /// Loads up to `count` entries for a consumer, and adds those that are pending to `groups`.
-    pub(super) fn load_wanted(
+    pub(super) fn load_requested_entries(
         &mut self,
         cx: &mut Context<'_, '_>,
         groups: &mut Groups,
         (group, consumer): (&[u8], &[u8]),
-        wanted: Wanted,
+        wanted: RequestedEntries,
         count: usize,
     ) -> CommandResult {
         let last_id = groups.get(group).map(|group| group.last_id).unwrap_or_default();
         let after = match wanted {
-            Wanted::New => last_id,
-            Wanted::Pending(after) => after,
+            RequestedEntries::New => last_id,
+            RequestedEntries::Pending(after) => after,
         };
         let Some(from) = after.next().filter(|_| self.is_large()) else { return Ok(()) };
-        if wanted == Wanted::New && last_id >= self.value.last_id {
+        if wanted == RequestedEntries::New && last_id >= self.value.last_id {
             return Ok(());
         }
         self.value.put_groups(std::mem::take(groups));
-        if wanted == Wanted::New {
+        if wanted == RequestedEntries::New {
             self.load_new(cx, group, from, count)?;
         } else {
             let range = PendingRange { from, count, consumer: Some(consumer), ..PendingRange::ALL };
             self.load_pending(cx, group, &range)?;
         }
         *groups = self.take_groups()?;
-        if wanted != Wanted::New
+        if wanted != RequestedEntries::New
             && let Some(group) = groups.get(group)
         {
             let mut ids = group.pending.range(from..).map(|(id, _)| *id);
@@ -85,7 +85,7 @@ impl OpenStream {
             return Ok(false);
         }
         self.value.set_groups(groups);
-        self.load_idle(cx, group, range)?;
+        self.load_idle_pending(cx, group, range)?;
         let before = std::mem::replace(groups, self.groups()?);
         let was_ordered = before.get(group).is_some_and(|group| group.is_ordered);
         let Some(group) = groups.get(group) else { return Ok(false) };

@@ -1,10 +1,12 @@
 //! Loads the entries of a large stream, which are grouped into blocks that are stored as several
 //! pieces each.
 
-use aryavarth_types::list::End;
+use aryavarth_types::list::ListEnd;
 use aryavarth_types::stream::{Block, ElementKey, StreamId};
 
-use super::stored_pieces::{PIECES_OF_BLOCK, cache_last, cached_last, each_piece};
+use super::stored_pieces::{
+    PIECES_OF_BLOCK, cache_last_piece_id, cached_last_piece_id, for_each_piece,
+};
 use super::{EntryRange, OpenStream};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
@@ -16,17 +18,19 @@ const ENTRIES_OF_PIECE: usize = 3;
 const MOST_EXPECTED: usize = 64;
 
 impl OpenStream {
-    /// Visits this stream's stored pieces using [`each_piece`]. Does nothing if the stream is
+    /// Visits this stream's stored pieces using [`for_each_piece`]. Does nothing if the stream is
     /// small.
-    pub(super) fn each_piece(
+    pub(super) fn for_each_piece(
         &mut self,
         cx: &mut Context<'_, '_>,
-        start: (StreamId, End),
+        start: (StreamId, ListEnd),
         expected: usize,
         mut take: impl FnMut(&mut OpenStream, Block<'_>) -> bool,
     ) -> CommandResult {
         let Some(id) = self.id() else { return Ok(()) };
-        each_piece(&mut Elements::of_stream(cx, id), start, expected, |piece| take(self, piece))
+        for_each_piece(&mut Elements::open_stream(cx, id), start, expected, |piece| {
+            take(self, piece)
+        })
     }
 
     /// Loads the piece that starts at `first_id`, or returns `None` if there is none.
@@ -46,13 +50,13 @@ impl OpenStream {
         id: StreamId,
     ) -> CommandResult {
         let Some(collection) = self.id() else { return Ok(()) };
-        let last = cached_last(&mut Elements::of_stream(cx, collection));
+        let last = cached_last_piece_id(&mut Elements::open_stream(cx, collection));
         if let Some(last) = last.filter(|last| *last <= id)
             && self.load_piece(cx, last)?.is_some()
         {
             return Ok(());
         }
-        self.each_piece(cx, (id, End::Right), 1, |stream, piece| {
+        self.for_each_piece(cx, (id, ListEnd::Right), 1, |stream, piece| {
             stream.insert_piece(piece);
             false
         })
@@ -67,7 +71,7 @@ impl OpenStream {
         if !cx.spec.may_write() {
             return self.load_range(cx, EntryRange::starting_at(StreamId::MIN, 1));
         }
-        let cached = Elements::of_stream(cx, id).summary()?.first_piece;
+        let cached = Elements::open_stream(cx, id).summary()?.first_piece;
         if let Some(cached) = cached
             && self.load_piece(cx, cached)?.is_some_and(|piece| piece.count() > 0)
         {
@@ -75,26 +79,28 @@ impl OpenStream {
         }
         let start = cached.and_then(StreamId::next).unwrap_or_default();
         let mut first = None;
-        self.each_piece(cx, (start, End::Left), 1, |stream, piece| {
+        self.for_each_piece(cx, (start, ListEnd::Left), 1, |stream, piece| {
             if piece.count() > 0 {
                 first = Some(piece.first_id);
                 stream.insert_piece(piece);
             }
             first.is_none()
         })?;
-        Elements::of_stream(cx, id).update_summary(|summary| summary.first_piece = first)
+        Elements::open_stream(cx, id).update_summary(|summary| summary.first_piece = first)
     }
 
     /// Loads the piece that contains the last entry, and any pieces after it.
     pub(super) fn load_last(&mut self, cx: &mut Context<'_, '_>) -> CommandResult {
         let first = EntryRange::starting_at(StreamId::MIN, 1);
-        self.load_range(cx, EntryRange { end: End::Right, ..first })
+        self.load_range(cx, EntryRange { end: ListEnd::Right, ..first })
     }
 
     /// Caches the ID of the stream's last piece after an entry has been added.
-    pub(super) fn cache_last(&self, cx: &mut Context<'_, '_>) -> CommandResult {
+    pub(super) fn cache_last_piece(&self, cx: &mut Context<'_, '_>) -> CommandResult {
         match (self.id(), self.value.piece_at(StreamId::MAX)) {
-            (Some(id), Some(last)) => cache_last(&mut Elements::of_stream(cx, id), last.first_id),
+            (Some(id), Some(last)) => {
+                cache_last_piece_id(&mut Elements::open_stream(cx, id), last.first_id)
+            }
             _ => Ok(()),
         }
     }
@@ -102,8 +108,8 @@ impl OpenStream {
     /// Loads all pieces of the first block that starts at or after `from`.
     pub(super) fn load_block(&mut self, cx: &mut Context<'_, '_>, from: StreamId) -> CommandResult {
         let mut begun = 0;
-        self.each_piece(cx, (from, End::Left), PIECES_OF_BLOCK, |stream, piece| {
-            begun += usize::from(piece.begins_block());
+        self.for_each_piece(cx, (from, ListEnd::Left), PIECES_OF_BLOCK, |stream, piece| {
+            begun += usize::from(piece.is_first_piece());
             if begun == 1 {
                 stream.insert_piece(piece);
             }
@@ -120,13 +126,13 @@ impl OpenStream {
     }
 
     /// Loads entries that will be deleted, and all pieces of the blocks that may become empty.
-    pub(super) fn load_deleted(
+    pub(super) fn load_for_deletion(
         &mut self,
         cx: &mut Context<'_, '_>,
         ids: &[StreamId],
     ) -> CommandResult {
         let (Some(collection), Some(lowest)) = (self.id(), ids.iter().min()) else { return Ok(()) };
-        Elements::of_stream(cx, collection).update_summary(|summary| {
+        Elements::open_stream(cx, collection).update_summary(|summary| {
             summary.first_block.take_if(|first| *lowest <= first.last_id);
         })?;
         let mut ids = ids.to_vec();
@@ -156,16 +162,17 @@ impl OpenStream {
         if !self.is_large() || rest.from > rest.to {
             return Ok(());
         }
-        let mut start = if rest.end == End::Left { rest.from } else { rest.to };
-        if rest.end == End::Left && start > StreamId::MIN {
+        let mut start = if rest.end == ListEnd::Left { rest.from } else { rest.to };
+        if rest.end == ListEnd::Left && start > StreamId::MIN {
             self.load_piece_at(cx, start)?;
-            let goes_on = self.value.piece_at(start).is_none_or(|piece| pass(&mut rest, piece));
+            let goes_on =
+                self.value.piece_at(start).is_none_or(|piece| consume_piece(&mut rest, piece));
             let Some(next) = start.next().filter(|_| goes_on) else { return Ok(()) };
             start = next;
         }
         let expected = rest.count.div_ceil(ENTRIES_OF_PIECE).min(MOST_EXPECTED);
-        self.each_piece(cx, (start, rest.end), expected, |stream, piece| {
-            let goes_on = pass(&mut rest, &piece);
+        self.for_each_piece(cx, (start, rest.end), expected, |stream, piece| {
+            let goes_on = consume_piece(&mut rest, &piece);
             stream.insert_piece(piece);
             goes_on
         })
@@ -174,7 +181,7 @@ impl OpenStream {
 
 /// Deducts a piece's matching entries from the range's remaining count, and returns whether another
 /// piece is needed.
-fn pass(range: &mut EntryRange, piece: &Block<'_>) -> bool {
+fn consume_piece(range: &mut EntryRange, piece: &Block<'_>) -> bool {
     let mut last = None;
     for entry in piece.live_entries() {
         let is_wanted = (range.from..=range.to).contains(&entry.id);
@@ -182,8 +189,8 @@ fn pass(range: &mut EntryRange, piece: &Block<'_>) -> bool {
         last = Some(entry.id);
     }
     let has_more = match range.end {
-        End::Left => last.unwrap_or(piece.first_id) < range.to,
-        End::Right => piece.first_id > range.from,
+        ListEnd::Left => last.unwrap_or(piece.first_id) < range.to,
+        ListEnd::Right => piece.first_id > range.from,
     };
     has_more && range.count > 0
 }

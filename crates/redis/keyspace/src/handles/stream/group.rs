@@ -3,9 +3,9 @@
 use aryavarth_types::stream::{Group, Groups, StreamId};
 use aryavarth_write_path::planted;
 
-use super::{Missing, Needed, OpenStream};
+use super::{NeededStreamPart, OnMissingStream, OpenStream};
 use crate::Context;
-use crate::error::{CommandError, CommandResult, clipped};
+use crate::error::{CommandError, CommandResult, truncate_for_error};
 use crate::random::random;
 
 const NO_STREAM: CommandError = CommandError::text(
@@ -15,28 +15,28 @@ const NO_STREAM: CommandError = CommandError::text(
 const EXISTS: CommandError = CommandError::text("BUSYGROUP Consumer Group name already exists");
 
 /// A handle to a consumer group, which may not exist. Created by
-/// [`StreamAt::group`](super::StreamAt::group).
+/// [`StreamHandle::group`](super::StreamHandle::group).
 ///
 /// Each method returns the errors and publishes the events of the equivalent Redis command. A
-/// failed write has no effect; use [`write_together`](Context::write_together) to make several
+/// failed write has no effect; use [`write_together`](Context::write_atomically) to make several
 /// writes atomic. Redis validates some arguments only after it has found the group, so methods take
 /// closures that parse them lazily.
-pub struct GroupAt<'h, 'c, 's> {
+pub struct ConsumerGroupHandle<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
     pub(super) key: &'h [u8],
     pub(super) name: &'h [u8],
 }
 
-impl GroupAt<'_, '_, '_> {
+impl ConsumerGroupHandle<'_, '_, '_> {
     /// Creates the group. `last_id` maps the stream's last ID to the ID after which the group
     /// starts reading. `entries_read` is the number of entries up to that ID, or `None` if unknown.
     pub fn create(
         &mut self,
         last_id: impl FnOnce(StreamId) -> Result<StreamId, CommandError>,
         entries_read: Option<u64>,
-        missing: Missing,
+        missing: OnMissingStream,
     ) -> CommandResult {
-        let (found, mut groups) = self.open(Needed::Group(self.name), missing)?;
+        let (found, mut groups) = self.open(NeededStreamPart::Group(self.name), missing)?;
         let last_id = last_id(found.value.last_id)?;
         if groups.contains_key(self.name) {
             return Err(EXISTS);
@@ -47,13 +47,14 @@ impl GroupAt<'_, '_, '_> {
     }
 
     /// Sets the ID after which the group reads. The arguments are the same as for
-    /// [`create`](GroupAt::create), so `None` resets the entries-read counter to unknown.
+    /// [`create`](ConsumerGroupHandle::create), so `None` resets the entries-read counter to unknown.
     pub fn set_last_id(
         &mut self,
         last_id: impl FnOnce(StreamId) -> Result<StreamId, CommandError>,
         entries_read: Option<u64>,
     ) -> CommandResult {
-        let (found, mut groups) = self.open(Needed::Group(self.name), Missing::Leave)?;
+        let (found, mut groups) =
+            self.open(NeededStreamPart::Group(self.name), OnMissingStream::Leave)?;
         let group = self.among(&mut groups)?;
         (group.last_id, group.entries_read) = (last_id(found.value.last_id)?, entries_read);
         self.save(found, groups, Some("xgroup-setid"))
@@ -72,8 +73,9 @@ impl GroupAt<'_, '_, '_> {
     /// Adds a consumer. Returns whether it is new.
     pub fn add_consumer(&mut self, consumer: &[u8]) -> Result<bool, CommandError> {
         let (found, mut groups) =
-            self.open(Needed::Consumer(self.name, consumer), Missing::Leave)?;
-        let (_, event) = enter(self.among(&mut groups)?, consumer, self.cx.beginning().time);
+            self.open(NeededStreamPart::Consumer(self.name, consumer), OnMissingStream::Leave)?;
+        let (_, event) =
+            find_or_add_consumer(self.among(&mut groups)?, consumer, self.cx.ttl_base_time().time);
         if event.is_some() {
             self.save(found, groups, event)?;
         }
@@ -83,7 +85,8 @@ impl GroupAt<'_, '_, '_> {
     /// Removes a consumer and returns how many pending entries it had, or 0 if it did not exist.
     /// Fails with `NOGROUP` if the group does not exist.
     pub fn remove_consumer(&mut self, consumer: &[u8]) -> Result<usize, CommandError> {
-        let (mut found, mut groups) = self.open(Needed::Group(self.name), Missing::Leave)?;
+        let (mut found, mut groups) =
+            self.open(NeededStreamPart::Group(self.name), OnMissingStream::Leave)?;
         self.among(&mut groups)?;
         found.value.put_groups(groups);
         let pending = found.remove_consumer(self.cx, self.name, consumer)?;
@@ -115,11 +118,11 @@ impl GroupAt<'_, '_, '_> {
     /// groups for modification.
     fn open(
         &mut self,
-        needed: Needed<'_>,
-        missing: Missing,
+        needed: NeededStreamPart<'_>,
+        missing: OnMissingStream,
     ) -> Result<(OpenStream, Groups), CommandError> {
         let mut found = match self.cx.stream(self.key).open()? {
-            None if missing == Missing::Leave => return Err(NO_STREAM),
+            None if missing == OnMissingStream::Leave => return Err(NO_STREAM),
             found => found.unwrap_or_default(),
         };
         found.load(self.cx, needed)?;
@@ -128,7 +131,7 @@ impl GroupAt<'_, '_, '_> {
     }
 
     fn among<'g>(&self, groups: &'g mut Groups) -> Result<&'g mut Group, CommandError> {
-        groups.get_mut(self.name).ok_or_else(|| no_such_group(self.key, self.name))
+        groups.get_mut(self.name).ok_or_else(|| no_such_group_error(self.key, self.name))
     }
 
     pub(super) fn save(
@@ -144,8 +147,12 @@ impl GroupAt<'_, '_, '_> {
 
 /// Returns the index of a consumer in its group, adding it if necessary. For a new consumer, also
 /// returns the keyspace event to publish.
-pub(super) fn enter(group: &mut Group, name: &[u8], now: i64) -> (usize, Option<&'static str>) {
-    match group.find(name) {
+pub(super) fn find_or_add_consumer(
+    group: &mut Group,
+    name: &[u8],
+    now: i64,
+) -> (usize, Option<&'static str>) {
+    match group.find_consumer(name) {
         Ok(place) => (place, None),
         Err(place) => {
             group.insert(place, name, now);
@@ -160,23 +167,23 @@ const SEEN_PRECISION: i64 = 1000;
 
 /// Updates a consumer's last-seen time, and returns whether it has advanced enough to justify a
 /// write.
-pub(super) fn note_seen(group: &mut Group, consumer: usize, now: i64) -> bool {
+pub(super) fn record_seen(group: &mut Group, consumer: usize, now: i64) -> bool {
     let before = std::mem::replace(&mut group.consumers[consumer].seen_at, now);
     now.saturating_sub(before) >= SEEN_PRECISION
 }
 
-pub fn no_group(key: &[u8], group: &[u8]) -> CommandError {
+pub fn no_group_error(key: &[u8], group: &[u8]) -> CommandError {
     CommandError::new(format!(
         "NOGROUP No such key '{}' or consumer group '{}'",
         String::from_utf8_lossy(key),
-        clipped(group)
+        truncate_for_error(group)
     ))
 }
 
-pub fn no_such_group(key: &[u8], group: &[u8]) -> CommandError {
+pub fn no_such_group_error(key: &[u8], group: &[u8]) -> CommandError {
     CommandError::new(format!(
         "NOGROUP No such consumer group '{}' for key name '{}'",
-        clipped(group),
+        truncate_for_error(group),
         String::from_utf8_lossy(key)
     ))
 }

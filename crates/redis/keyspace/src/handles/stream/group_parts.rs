@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use aryavarth_types::elements::{CollectionId, Element, Part};
-use aryavarth_types::list::End;
+use aryavarth_types::elements::{CollectionId, CollectionPart, Element};
+use aryavarth_types::list::ListEnd;
 use aryavarth_types::stream::{
-    ElementKey, GROUP_KEYS, Group, HOLDER, LONGEST_GROUP_NAME, LONGEST_ORDERED_GROUP_NAME,
-    PendingElement, PendingList, StreamId,
+    ElementKey, GROUP_KEYS, Group, LONGEST_GROUP_NAME, LONGEST_ORDERED_GROUP_NAME, PendingElement,
+    PendingList, RELEASED_ENTRY_HOLDER, StreamId,
 };
 
-use super::open::{Large, OpenStream};
+use super::open::{LargeStreamElements, OpenStream};
 use super::pending_range::{PendingRange, is_idle};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
@@ -63,7 +63,7 @@ impl OpenStream {
     ) -> CommandResult {
         self.load_group(cx, group)?;
         let Some(list) = self.value.pending_list(group) else { return Ok(()) };
-        let (from, to) = list.consumer_keys();
+        let (from, to) = list.consumer_key_range();
         self.load_between(cx, (&from, &to))
     }
 
@@ -74,20 +74,26 @@ impl OpenStream {
         (from, to): (&[u8], &[u8]),
     ) -> CommandResult {
         let Some(id) = self.id() else { return Ok(()) };
-        let found = Elements::of_stream(cx, id).between(Part::Stream, from, Some(to))?;
+        let found = Elements::open_stream(cx, id).elements_in_range(
+            CollectionPart::Stream,
+            from,
+            Some(to),
+        )?;
         found.into_iter().try_for_each(|element| self.insert(element))
     }
 
     /// Counts the consumers and pending entries of a loaded group without loading them.
     pub(super) fn count_group(&mut self, cx: &mut Context<'_, '_>, group: &[u8]) -> CommandResult {
-        self.load_consumer(cx, group, HOLDER)?;
+        self.load_consumer(cx, group, RELEASED_ENTRY_HOLDER)?;
         let Some((id, list)) = self.stored_list(group) else { return Ok(()) };
-        let mut elements = Elements::of_stream(cx, id);
+        let mut elements = Elements::open_stream(cx, id);
         let mut count = |(from, to): (Vec<u8>, Vec<u8>)| {
-            elements.count_between(Part::Stream, &from, Some(&to)).map(|count| count as usize)
+            elements
+                .count_between(CollectionPart::Stream, &from, Some(&to))
+                .map(|count| count as usize)
         };
-        let consumers = count(list.consumer_keys())?;
-        let pending = count(list.entry_keys(StreamId::MIN, StreamId::MAX))?;
+        let consumers = count(list.consumer_key_range())?;
+        let pending = count(list.entry_key_range(StreamId::MIN, StreamId::MAX))?;
         self.value.set_totals(group, consumers, pending);
         Ok(())
     }
@@ -104,7 +110,7 @@ impl OpenStream {
         if let Some(consumer) = range.consumer {
             self.load_consumer(cx, group, consumer)?;
             // Use the consumer's pending count to stop the scan at its last entry.
-            let (count, first) = self.value.pending_of(group, consumer);
+            let (count, first) = self.value.consumer_pending_summary(group, consumer);
             (missing, from) = (missing.min(count), from.max(first));
         }
         self.load_some_pending(cx, group, (from, range.to), |pending| {
@@ -149,9 +155,9 @@ impl OpenStream {
         if from > to {
             return Ok(());
         }
-        let (from, to) = list.entry_keys(from, to);
-        let mut elements = Elements::of_stream(cx, id);
-        let mut walk = elements.walk(Part::Stream, &from, Some(&to), End::Left);
+        let (from, to) = list.entry_key_range(from, to);
+        let mut elements = Elements::open_stream(cx, id);
+        let mut walk = elements.walk(CollectionPart::Stream, &from, Some(&to), ListEnd::Left);
         let mut found = Vec::new();
         while let Some(element) = walk.next(&mut elements)? {
             let pending = PendingElement::decode(element.value).ok_or(MALFORMED)?;
@@ -184,7 +190,7 @@ impl OpenStream {
 
     /// Loads a group and up to `range.count` idle pending entries, least recently delivered first.
     /// If none is idle, loads only the least recently delivered entry.
-    pub(super) fn load_idle(
+    pub(super) fn load_idle_pending(
         &mut self,
         cx: &mut Context<'_, '_>,
         group: &[u8],
@@ -193,10 +199,10 @@ impl OpenStream {
         self.load_group(cx, group)?;
         let Some((id, list)) = self.stored_list(group) else { return Ok(()) };
         let PendingRange { count, min_idle, now, .. } = *range;
-        let mut elements = Elements::of_stream(cx, id);
+        let mut elements = Elements::open_stream(cx, id);
         if self.value.group(group).is_some_and(|group| group.is_ordered) {
-            let (from, to) = list.delivery_keys();
-            let mut walk = elements.walk(Part::Stream, &from, Some(&to), End::Left);
+            let (from, to) = list.delivery_key_range();
+            let mut walk = elements.walk(CollectionPart::Stream, &from, Some(&to), ListEnd::Left);
             let mut ids = Vec::new();
             while ids.len() < count
                 && let Some(element) = walk.next(&mut elements)?
@@ -212,8 +218,8 @@ impl OpenStream {
             }
             return self.load_pending_ids(cx, group, &ids);
         }
-        let (from, to) = list.entry_keys(StreamId::MIN, StreamId::MAX);
-        let mut walk = elements.walk(Part::Stream, &from, Some(&to), End::Left);
+        let (from, to) = list.entry_key_range(StreamId::MIN, StreamId::MAX);
+        let mut walk = elements.walk(CollectionPart::Stream, &from, Some(&to), ListEnd::Left);
         // `oldest` keeps the best candidates so far, sorted by delivery time.
         let mut oldest = BTreeSet::new();
         let mut all = Vec::new();
@@ -232,7 +238,7 @@ impl OpenStream {
             }
         }
         if all.len() <= MOST_ORDERED_AT_ONCE {
-            self.order_pending(group, &all);
+            self.build_delivery_index(group, &all);
         }
         let ids: Vec<StreamId> = oldest.into_iter().map(|(_, id)| id).collect();
         self.load_pending_ids(cx, group, &ids)
@@ -240,7 +246,7 @@ impl OpenStream {
 
     /// Builds an index of a group's pending entries by delivery time, so that later commands can
     /// find the oldest ones without a scan.
-    fn order_pending(&mut self, group: &[u8], all: &[(i64, StreamId)]) {
+    fn build_delivery_index(&mut self, group: &[u8], all: &[(i64, StreamId)]) {
         let Some(list) = self.value.pending_list(group) else { return };
         let Some(large) = &mut self.large else { return };
         if group.len() > LONGEST_ORDERED_GROUP_NAME {
@@ -252,7 +258,7 @@ impl OpenStream {
                 large.added.insert(ElementKey::Delivery(list, *at, *id).suffix());
             }
         }
-        self.value.set_ordered(group);
+        self.value.enable_delivery_index(group);
     }
 
     /// Loads a group and its pending entries with the given IDs.
@@ -263,14 +269,16 @@ impl OpenStream {
         ids: &[StreamId],
     ) -> CommandResult {
         self.load_group(cx, group)?;
-        let Some(Large { id: collection, loaded, .. }) = &self.large else { return Ok(()) };
+        let Some(LargeStreamElements { id: collection, loaded, .. }) = &self.large else {
+            return Ok(());
+        };
         let Some(list) = self.value.pending_list(group) else { return Ok(()) };
-        let mut elements = Elements::of_stream(cx, *collection);
+        let mut elements = Elements::open_stream(cx, *collection);
         let mut found = Vec::new();
         for id in ids {
             let suffix = ElementKey::Pending(list, *id).suffix();
             if !loaded.contains_key(&suffix)
-                && let Some(value) = elements.get(Part::Stream, &suffix)?
+                && let Some(value) = elements.get(CollectionPart::Stream, &suffix)?
             {
                 found.push((suffix, value));
             }
@@ -279,7 +287,7 @@ impl OpenStream {
     }
 
     /// Loads a group with all its consumers and its first and last pending entries.
-    pub(super) fn load_pending_ends(
+    pub(super) fn load_first_and_last_pending(
         &mut self,
         cx: &mut Context<'_, '_>,
         group: &[u8],
@@ -287,9 +295,9 @@ impl OpenStream {
         self.load_consumers(cx, group)?;
         self.load_pending(cx, group, &PendingRange { count: 1, ..PendingRange::ALL })?;
         let Some((id, list)) = self.stored_list(group) else { return Ok(()) };
-        let behind = ElementKey::Pending(list, StreamId::MAX).behind();
-        let mut elements = Elements::of_stream(cx, id);
-        let last = elements.neighbor(Part::Stream, &behind, End::Right)?;
+        let behind = ElementKey::Pending(list, StreamId::MAX).exclusive_end_suffix();
+        let mut elements = Elements::open_stream(cx, id);
+        let last = elements.neighbor(CollectionPart::Stream, &behind, ListEnd::Right)?;
         // If the group has no pending entries, the search finds an unrelated element.
         let is_pending = |last: &Element| match ElementKey::parse(last.suffix()) {
             Some(ElementKey::Pending(other, _)) => other == list,
@@ -326,7 +334,7 @@ impl OpenStream {
         self.load_for_removal(cx, group, consumer)?;
         let mut groups = self.groups()?;
         let Some(group) = groups.get_mut(group) else { return Ok(None) };
-        let Ok(place) = group.find(consumer) else { return Ok(None) };
+        let Ok(place) = group.find_consumer(consumer) else { return Ok(None) };
         let pending = group.remove(place);
         self.value.set_groups(&groups);
         Ok(Some(pending))
@@ -351,9 +359,9 @@ impl OpenStream {
         group: &[u8],
     ) -> Result<usize, CommandError> {
         let Some((id, list)) = self.stored_list(group) else { return Ok(0) };
-        let (from, to) = list.keys();
-        let mut elements = Elements::of_stream(cx, id);
-        Ok(elements.count_between(Part::Stream, &from, Some(&to))? as usize)
+        let (from, to) = list.key_range();
+        let mut elements = Elements::open_stream(cx, id);
+        Ok(elements.count_between(CollectionPart::Stream, &from, Some(&to))? as usize)
     }
 
     /// Loads the pending entries of a consumer that is about to be removed. If the rest of the
@@ -365,7 +373,7 @@ impl OpenStream {
         consumer: &[u8],
     ) -> CommandResult {
         self.load_consumer(cx, group, consumer)?;
-        let (own, _) = self.value.pending_of(group, consumer);
+        let (own, _) = self.value.consumer_pending_summary(group, consumer);
         let others = self.stored_in_list(cx, group)?.saturating_sub(own + 1);
         // Moving an entry to a new list writes two elements, so it costs twice as much as removing
         // one.

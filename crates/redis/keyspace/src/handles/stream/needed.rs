@@ -1,6 +1,6 @@
 //! Specifies which parts of a stream a command must load before using them.
 
-use aryavarth_types::list::End;
+use aryavarth_types::list::ListEnd;
 use aryavarth_types::stream::StreamId;
 
 use super::producers::count_messages;
@@ -14,13 +14,13 @@ pub struct EntryRange {
     pub from: StreamId,
     pub to: StreamId,
     pub count: usize,
-    pub end: End,
+    pub end: ListEnd,
 }
 
 impl EntryRange {
     /// Selects the first `count` entries whose IDs are at least `from`.
     pub fn starting_at(from: StreamId, count: usize) -> EntryRange {
-        EntryRange { from, to: StreamId::MAX, count, end: End::Left }
+        EntryRange { from, to: StreamId::MAX, count, end: ListEnd::Left }
     }
 }
 
@@ -38,7 +38,7 @@ impl EntryRange {
 /// If a variant's first field is a `&[u8]`, it names a group, which is loaded too. A pending entry
 /// is loaded with its consumer, but without the stream entry that it refers to.
 #[derive(Clone, Copy, Debug)]
-pub enum Needed<'n> {
+pub enum NeededStreamPart<'n> {
     /// The first entry, which an [`Extent`](aryavarth_types::stream::Extent) also needs to compute
     /// a group's lag.
     FirstEntry,
@@ -72,25 +72,29 @@ impl OpenStream {
     /// Loads a part of the stream into `value`, if it exists, without overwriting the command's
     /// changes.
     #[inline]
-    pub fn load(&mut self, cx: &mut Context<'_, '_>, needed: Needed<'_>) -> CommandResult {
+    pub fn load(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        needed: NeededStreamPart<'_>,
+    ) -> CommandResult {
         match needed {
-            Needed::FirstEntry => self.load_first(cx),
-            Needed::LastEntry => self.load_last(cx),
-            Needed::Deleted(ids) => self.load_deleted(cx, ids),
-            Needed::Range(range) => self.load_range(cx, range),
-            Needed::Group(group) => self.load_group(cx, group),
-            Needed::MessageTotals(now) => count_messages(self, cx, now),
-            Needed::Groups => self.load_groups(cx),
-            Needed::GroupTotals => self.each_group(cx, OpenStream::count_group),
-            Needed::Consumer(group, name) => self.load_consumer(cx, group, name),
-            Needed::Consumers(group) => self.load_consumers(cx, group),
-            Needed::Pending(group, ids) => self.load_pending_ids(cx, group, ids),
-            Needed::PendingRange(group, range) => self.load_pending(cx, group, range),
-            Needed::PendingEnds(group) => self.load_pending_ends(cx, group),
-            Needed::FirstPending(count) => {
+            NeededStreamPart::FirstEntry => self.load_first(cx),
+            NeededStreamPart::LastEntry => self.load_last(cx),
+            NeededStreamPart::Deleted(ids) => self.load_for_deletion(cx, ids),
+            NeededStreamPart::Range(range) => self.load_range(cx, range),
+            NeededStreamPart::Group(group) => self.load_group(cx, group),
+            NeededStreamPart::MessageTotals(now) => count_messages(self, cx, now),
+            NeededStreamPart::Groups => self.load_groups(cx),
+            NeededStreamPart::GroupTotals => self.each_group(cx, OpenStream::count_group),
+            NeededStreamPart::Consumer(group, name) => self.load_consumer(cx, group, name),
+            NeededStreamPart::Consumers(group) => self.load_consumers(cx, group),
+            NeededStreamPart::Pending(group, ids) => self.load_pending_ids(cx, group, ids),
+            NeededStreamPart::PendingRange(group, range) => self.load_pending(cx, group, range),
+            NeededStreamPart::PendingEnds(group) => self.load_first_and_last_pending(cx, group),
+            NeededStreamPart::FirstPending(count) => {
                 self.each_group(cx, |stream, cx, group| stream.load_first_pending(cx, group, count))
             }
-            Needed::References(ids) => {
+            NeededStreamPart::References(ids) => {
                 self.each_group(cx, |stream, cx, group| stream.load_pending_ids(cx, group, ids))
             }
         }

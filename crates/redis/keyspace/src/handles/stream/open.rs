@@ -7,17 +7,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use aryavarth::UnixMillis;
 use aryavarth_settings::KeyEvents;
-use aryavarth_types::elements::{CollectionId, Element, Part, suffix};
+use aryavarth_types::elements::{CollectionId, CollectionPart, Element, suffix};
 use aryavarth_types::stream::{Block, DeletionPolicy, ElementKey, Groups, LoadedElement, Stream};
-use aryavarth_types::types::Stored;
+use aryavarth_types::types::StoredCollection;
 
-use super::stored_pieces::{cache_last, cached_last};
+use super::stored_pieces::{cache_last_piece_id, cached_last_piece_id};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
-use crate::handles::changes::{self, Change};
-use crate::handles::collections::{Found, MALFORMED};
-use crate::handles::difference::Difference;
-use crate::handles::elements::{Elements, Root};
+use crate::handles::changes::{self, DescribedChange};
+use crate::handles::collections::{FoundCollection, MALFORMED};
+use crate::handles::difference::ElementDiff;
+use crate::handles::elements::{CollectionRoot, Elements};
 use crate::handles::remainder::{self, MANY_REMOVALS, TOMBSTONE};
 
 /// A stream opened for modification. Call [`load`](OpenStream::load), modify `value`, and then call
@@ -29,17 +29,17 @@ pub(super) struct OpenStream {
     pub value: Stream<'static>,
     expires_at: Option<UnixMillis>,
     /// Tracks the loaded elements of a large stream. `None` if the stream is small or new.
-    pub(super) large: Option<Large>,
+    pub(super) large: Option<LargeStreamElements>,
     /// Whether the stream existed before this command.
     exists: bool,
     /// An unmodified copy from which the change is described to replicas. `None` if the stream is
     /// new or no description is needed.
-    pub(super) unchanged: Option<Box<Loaded>>,
+    pub(super) unchanged: Option<Box<OriginalStream>>,
 }
 
 /// The loaded parts of a stream as they were before the command modified them.
 #[derive(Debug, Default)]
-pub(in crate::handles) struct Loaded {
+pub(in crate::handles) struct OriginalStream {
     pub stream: Stream<'static>,
     /// The policy with which the command trims the stream, if it does. Trimmed entries need not be
     /// loaded unless the policy can leave gaps.
@@ -47,7 +47,7 @@ pub(in crate::handles) struct Loaded {
 }
 
 #[derive(Debug)]
-pub(super) struct Large {
+pub(super) struct LargeStreamElements {
     pub id: CollectionId,
     /// The stored values of the loaded elements, by key suffix. Blocks map to an empty value,
     /// because the stream itself holds their contents and tracks changes to them.
@@ -56,7 +56,7 @@ pub(super) struct Large {
     pub added: BTreeSet<Vec<u8>>,
 }
 
-impl Large {
+impl LargeStreamElements {
     /// Returns the elements that replace the loaded ones, sorted by suffix, or `None` if the stream
     /// must be stored as one record.
     fn new_elements<'s>(&self, stream: &'s Stream<'static>) -> Option<Vec<LoadedElement<'s>>> {
@@ -66,29 +66,29 @@ impl Large {
         Some(elements)
     }
 
-    fn difference<'e>(&'e self, new: &'e [LoadedElement<'_>]) -> Difference<'e> {
+    fn difference<'e>(&'e self, new: &'e [LoadedElement<'_>]) -> ElementDiff<'e> {
         let old = self.loaded.iter();
         let new = new.iter();
-        let old = old.map(|(suffix, value)| ((Part::Stream, &suffix[..]), &value[..]));
-        let new = new.map(|(suffix, value)| ((Part::Stream, &suffix[..]), &value[..]));
-        Difference::between(old, new)
+        let old = old.map(|(suffix, value)| ((CollectionPart::Stream, &suffix[..]), &value[..]));
+        let new = new.map(|(suffix, value)| ((CollectionPart::Stream, &suffix[..]), &value[..]));
+        ElementDiff::between(old, new)
     }
 
     /// Returns whether disk space is low and rewriting the rest of the stream takes less of it than
     /// `removals` tombstones.
-    fn prefers_remainder(
+    fn should_rewrite_remainder(
         &self,
         cx: &mut Context<'_, '_>,
         removals: usize,
     ) -> Result<bool, CommandError> {
-        if !remainder::is_space_short(cx.data()) {
+        if !remainder::is_disk_space_low(cx.data()) {
             return Ok(false);
         }
-        let mut elements = Elements::of_stream(cx, self.id);
+        let mut elements = Elements::open_stream(cx, self.id);
         let mut walk = elements.walk_all();
         let mut bytes = 0;
         while bytes < removals * TOMBSTONE {
-            let Some(element) = walk.step(&mut elements)? else { return Ok(true) };
+            let Some(element) = walk.next_buffered(&mut elements)? else { return Ok(true) };
             let key = element.key();
             if !self.loaded.contains_key(suffix(&key)) {
                 bytes += suffix(&key).len() + element.value().len();
@@ -104,7 +104,7 @@ pub(super) fn read_state(
     id: CollectionId,
 ) -> Result<Stream<'static>, CommandError> {
     let key = ElementKey::State.key_in(id);
-    Elements::of_stream(cx, id).read(&key, Stream::of_state)?.flatten().ok_or(MALFORMED)
+    Elements::open_stream(cx, id).read(&key, Stream::from_state)?.flatten().ok_or(MALFORMED)
 }
 
 /// Updates the cached ID of the last piece after a write, which may have split that piece.
@@ -116,42 +116,44 @@ fn follow_split(
         Some(ElementKey::Block(first_id)) => Some(first_id),
         _ => None,
     });
-    match last.zip(cached_last(elements)) {
-        Some((last, cached)) if last > cached => cache_last(elements, last),
+    match last.zip(cached_last_piece_id(elements)) {
+        Some((last, cached)) if last > cached => cache_last_piece_id(elements, last),
         _ => Ok(()),
     }
 }
 
 impl OpenStream {
-    pub(super) fn of_found(
+    pub(super) fn from_lookup(
         cx: &mut Context<'_, '_>,
-        found: Found<Stored<Stream<'static>>>,
+        found: FoundCollection<StoredCollection<Stream<'static>>>,
     ) -> Result<Option<OpenStream>, CommandError> {
         let found = match found {
-            Found::Missing => return Ok(None),
-            Found::Small(Stored { value, expires_at }) => {
+            FoundCollection::Missing => return Ok(None),
+            FoundCollection::Small(StoredCollection { value, expires_at }) => {
                 OpenStream { value, expires_at, ..OpenStream::default() }
             }
-            Found::Large(root) => OpenStream::of_state(root, read_state(cx, root.id)?),
+            FoundCollection::Large(root) => OpenStream::from_state(root, read_state(cx, root.id)?),
         };
-        Ok(Some(found.for_change(cx)))
+        Ok(Some(found.into_writable(cx)))
     }
 
     /// Opens a large stream read-only, from its [metadata](read_state).
-    pub(super) fn of_state(root: Root, value: Stream<'static>) -> OpenStream {
-        let Root { id, expires_at, .. } = root;
-        let large = Some(Large { id, loaded: BTreeMap::new(), added: BTreeSet::new() });
+    pub(super) fn from_state(root: CollectionRoot, value: Stream<'static>) -> OpenStream {
+        let CollectionRoot { id, expires_at, .. } = root;
+        let large =
+            Some(LargeStreamElements { id, loaded: BTreeMap::new(), added: BTreeSet::new() });
         OpenStream { value, expires_at, large, ..OpenStream::default() }
     }
 
     /// Captures the stream's stored state, so that it can be modified and saved.
-    pub(super) fn for_change(mut self, cx: &Context<'_, '_>) -> OpenStream {
+    pub(super) fn into_writable(mut self, cx: &Context<'_, '_>) -> OpenStream {
         self.exists = true;
         if let Some(large) = &mut self.large {
-            large.loaded.insert(ElementKey::State.suffix(), self.value.state());
+            large.loaded.insert(ElementKey::State.suffix(), self.value.encode_state());
         }
-        if changes::are_wanted(cx) {
-            self.unchanged = Some(Box::new(Loaded { stream: self.value.clone(), trimming: None }));
+        if changes::descriptions_enabled(cx) {
+            self.unchanged =
+                Some(Box::new(OriginalStream { stream: self.value.clone(), trimming: None }));
         }
         self
     }
@@ -171,12 +173,12 @@ impl OpenStream {
         cx: &mut Context<'_, '_>,
         key: ElementKey<'_>,
     ) -> CommandResult {
-        let Some(Large { id, loaded, .. }) = &self.large else { return Ok(()) };
+        let Some(LargeStreamElements { id, loaded, .. }) = &self.large else { return Ok(()) };
         let suffix = key.suffix();
         if loaded.contains_key(&suffix) {
             return Ok(());
         }
-        match Elements::of_stream(cx, *id).get(Part::Stream, &suffix)? {
+        match Elements::open_stream(cx, *id).get(CollectionPart::Stream, &suffix)? {
             Some(value) => self.insert_value(suffix, value),
             None => Ok(()),
         }
@@ -197,7 +199,7 @@ impl OpenStream {
                 unchanged.stream.insert(place.key(), &mut value.clone()).ok_or(MALFORMED)?;
             }
             self.value.insert(place.key(), &mut value).ok_or(MALFORMED)?;
-            let delivery = self.value.delivery_of(place.key(), &value);
+            let delivery = self.value.delivery_index_suffix(place.key(), &value);
             place.insert(value);
             // The entry's delivery index record is already stored, unless this command is building
             // the index.
@@ -240,12 +242,12 @@ impl OpenStream {
         key: &[u8],
         event: Option<&'static str>,
     ) -> CommandResult {
-        let change = Change::partial(cx, key, |it| match self.unchanged.take() {
-            Some(loaded) => it.change_stream(&loaded, &self.value),
+        let change = DescribedChange::partial_update(cx, key, |it| match self.unchanged.take() {
+            Some(loaded) => it.describe_stream_changes(&loaded, &self.value),
             None if !self.exists && self.value.count() > 0 => {
-                it.change_stream(&Loaded::default(), &self.value)
+                it.describe_stream_changes(&OriginalStream::default(), &self.value)
             }
-            None => it.give_up(),
+            None => it.abandon(),
         });
         change.write(cx, |cx| self.store(cx, key, event))
     }
@@ -264,26 +266,28 @@ impl OpenStream {
             {
                 // Rewriting the whole stream can be cheaper than writing its changes only if there
                 // are many removals.
-                let removals = usize::try_from(-difference.growth(&[Part::Stream])).unwrap_or(0);
+                let removals =
+                    usize::try_from(-difference.element_count_delta(&[CollectionPart::Stream]))
+                        .unwrap_or(0);
                 if removals < MANY_REMOVALS
-                    || (!large.prefers_remainder(cx, removals)?
+                    || (!large.should_rewrite_remainder(cx, removals)?
                         && cx.selections().has_room_for_difference(key, id, &difference)?)
                 {
                     cx.selections().write_difference::<Stream<'static>>(key, id, &difference)?;
-                    cx.note_change(key, id, event);
-                    return follow_split(&mut Elements::of_stream(cx, id), &new);
+                    cx.publish_element_change(key, id, event);
+                    return follow_split(&mut Elements::open_stream(cx, id), &new);
                 }
             }
             // Rewrite the whole stream, because a name is too long for an element key or the
             // removals need too much space.
-            let mut elements = Elements::of_stream(cx, id);
+            let mut elements = Elements::open_stream(cx, id);
             let mut walk = elements.walk_all();
-            while let Some(element) = walk.step(&mut elements)? {
+            while let Some(element) = walk.next_buffered(&mut elements)? {
                 self.insert(element.to_element())?;
             }
             self.value.join_pieces().ok_or(MALFORMED)?;
         }
-        cx.collections().store_even_empty(key, &self.value, self.expires_at, event.as_slice())
+        cx.collections().store_allowing_empty(key, &self.value, self.expires_at, event.as_slice())
     }
 
     /// Returns the length of a single value that would take as much room in a batch as
@@ -292,7 +296,7 @@ impl OpenStream {
         match &self.large {
             Some(large) => {
                 let new = large.new_elements(&self.value).unwrap_or_default();
-                large.difference(&new).length()
+                large.difference(&new).equivalent_value_len()
             }
             None => self.value.encoded_length(),
         }

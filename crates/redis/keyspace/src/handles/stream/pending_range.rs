@@ -1,6 +1,6 @@
 //! A filter that selects pending entries of a consumer group.
 
-use aryavarth_types::stream::{HOLDER, StreamId};
+use aryavarth_types::stream::{RELEASED_ENTRY_HOLDER, StreamId};
 
 /// Selects pending entries of a group: up to `count` that meet all conditions.
 #[derive(Clone, Copy, Debug)]
@@ -35,7 +35,7 @@ impl PendingRange<'_> {
     pub fn contains(&self, consumer: &[u8], delivered_at: i64) -> bool {
         self.consumer.is_none_or(|name| name == consumer)
             && self.except != Some(consumer)
-            && (consumer == HOLDER || is_idle(delivered_at, self.min_idle, self.now))
+            && (consumer == RELEASED_ENTRY_HOLDER || is_idle(delivered_at, self.min_idle, self.now))
     }
 }
 

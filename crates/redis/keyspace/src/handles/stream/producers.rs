@@ -4,13 +4,14 @@
 //! An entry and the record of its message ID are written in the same batch. Each new message also
 //! cleans up a few expired records.
 
-use aryavarth_types::elements::{CollectionId, Part};
-use aryavarth_types::list::End;
+use aryavarth_types::elements::{CollectionId, CollectionPart};
+use aryavarth_types::list::ListEnd;
 use aryavarth_types::stream::{
-    LONGEST_MESSAGE, Message, NewId, Producers, Retention, Sent, SentBy, StreamId, Tracked,
+    IdempotentMessage, IdempotentProducers, LONGEST_MESSAGE, MessageIndex, ProducerCounts,
+    RequestedId, Retention, SentMessage, StreamId,
 };
 
-use super::{Missing, NewEntry, OpenStream, StreamAt, next_id};
+use super::{NewEntry, OnMissingStream, OpenStream, StreamHandle, next_id};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::handles::collections::MALFORMED;
@@ -24,31 +25,31 @@ const NO_ENTRY: CommandError = CommandError::text("ERR No such message in stream
 const OTHER_ENTRY: CommandError =
     CommandError::text("ERR IID already exists for this producer with a different stream ID");
 
-impl StreamAt<'_, '_, '_> {
-    /// Like [`add`](StreamAt::add), but if `message` is a duplicate, returns the earlier entry's ID
+impl StreamHandle<'_, '_, '_> {
+    /// Like [`add`](StreamHandle::add), but if `message` is a duplicate, returns the earlier entry's ID
     /// instead of adding a new entry.
-    pub fn add_once(
+    pub fn add_idempotent(
         &mut self,
         entry: &NewEntry<'_>,
-        message: &Message,
+        message: &IdempotentMessage,
     ) -> Result<Option<StreamId>, CommandError> {
         check_message(self.cx, message)?;
         // A Redis primary replicates a new entry with its ID and a duplicate with `*`. Follow its
         // decision, because the message may have expired here since then.
-        let is_automatic = entry.id == NewId::Automatic;
+        let is_automatic = entry.id == RequestedId::Automatic;
         let is_repetition = is_automatic && self.cx.caller.sender.is_trusted();
         let mut found = match self.open()? {
-            None if entry.missing == Missing::Leave || is_repetition => return Ok(None),
+            None if entry.missing == OnMissingStream::Leave || is_repetition => return Ok(None),
             found => found.unwrap_or_default(),
         };
-        let known = recall(&mut found, self.cx, message, entry.now)?;
+        let known = look_up_message(&mut found, self.cx, message, entry.now)?;
         if is_repetition || (is_automatic && known.is_some()) {
             let producers = producers_of(&mut found, self.cx);
             producers.duplicates = producers.duplicates.wrapping_add(1);
             return found.save(self.cx, self.key, None).map(|()| known);
         }
         let id = next_id(self.cx, &mut found, entry)?;
-        remember(&mut found, self.cx, message, id, entry.now)?;
+        track_message(&mut found, self.cx, message, id, entry.now)?;
         self.append(found, id, entry).map(Some)
     }
 
@@ -56,7 +57,7 @@ impl StreamAt<'_, '_, '_> {
     /// time.
     pub fn record_message(
         &mut self,
-        message: impl FnOnce() -> Result<Message, CommandError>,
+        message: impl FnOnce() -> Result<IdempotentMessage, CommandError>,
         id: StreamId,
         now: u64,
     ) -> CommandResult {
@@ -65,12 +66,12 @@ impl StreamAt<'_, '_, '_> {
         check_message(self.cx, &message)?;
         found.load_entry(self.cx, id)?;
         found.value.entry(id).ok_or(NO_ENTRY)?;
-        match recall(&mut found, self.cx, &message, now)? {
+        match look_up_message(&mut found, self.cx, &message, now)? {
             Some(known) if known == id => return Ok(()),
             // Only a trusted sender may reuse a message ID, because it may already have expired by
             // the primary's clock.
             Some(_) if !self.cx.caller.sender.is_trusted() => return Err(OTHER_ENTRY),
-            _ => remember(&mut found, self.cx, &message, id, now)?,
+            _ => track_message(&mut found, self.cx, &message, id, now)?,
         }
         found.save(self.cx, self.key, None)
     }
@@ -93,21 +94,24 @@ impl StreamAt<'_, '_, '_> {
 }
 
 /// Returns the stream's producer state, initializing it with the configured retention on first use.
-fn producers_of<'s>(stream: &'s mut OpenStream, cx: &Context<'_, '_>) -> &'s mut Producers {
+fn producers_of<'s>(
+    stream: &'s mut OpenStream,
+    cx: &Context<'_, '_>,
+) -> &'s mut IdempotentProducers {
     stream.value.producers.get_or_insert_with(|| {
-        let config = cx.config().current();
+        let config = cx.config().snapshot();
         let retention = Retention {
             seconds: config.stream_idmp_duration.into(),
             max_size: config.stream_idmp_maxsize.into(),
         };
-        Box::new(Producers { retention, ..Producers::default() })
+        Box::new(IdempotentProducers { retention, ..IdempotentProducers::default() })
     })
 }
 
-fn check_message(cx: &mut Context<'_, '_>, message: &Message) -> CommandResult {
+fn check_message(cx: &mut Context<'_, '_>, message: &IdempotentMessage) -> CommandResult {
     let length = message.producer.len() + message.name.len();
     if length > LONGEST_MESSAGE && !cx.caller.sender.is_trusted() {
-        return Err(CommandError::because(format!(
+        return Err(CommandError::from_reason(format!(
             "the producer ID and the idempotent ID have more than {LONGEST_MESSAGE} bytes"
         ))
         .into_limit());
@@ -119,34 +123,38 @@ fn check_message(cx: &mut Context<'_, '_>, message: &Message) -> CommandResult {
 /// ID whose message has not expired.
 fn stored_messages(stream: &OpenStream, now: u64) -> Option<(CollectionId, u64, StreamId)> {
     let producers = stream.value.producers.as_ref()?;
-    Some((stream.id()?, producers.epoch, producers.retention.oldest(now)))
+    Some((stream.id()?, producers.epoch, producers.retention.oldest_retained_id(now)))
 }
 
 /// Looks up a message, and returns the ID of its entry unless the message is unknown or expired.
-fn recall(
+fn look_up_message(
     stream: &mut OpenStream,
     cx: &mut Context<'_, '_>,
-    message: &Message,
+    message: &IdempotentMessage,
     now: u64,
 ) -> Result<Option<StreamId>, CommandError> {
     if let Some((collection, epoch, _)) = stored_messages(stream, now)
-        && let sent = Sent::new(epoch, message, StreamId::MIN)
-        && sent.fits()
-        && let Some(value) =
-            Elements::of_stream(cx, collection).get(Part::Stream, &sent.suffix(SentBy::Name))?
+        && let sent = SentMessage::new(epoch, message, StreamId::MIN)
+        && sent.fits_in_element_key()
+        && let Some(value) = Elements::open_stream(cx, collection)
+            .get(CollectionPart::Stream, &sent.key_suffix(MessageIndex::Name))?
     {
-        insert_sent(stream, sent.with_value(SentBy::Name, &value).ok_or(MALFORMED)?)?;
+        insert_sent(stream, sent.with_value(MessageIndex::Name, &value).ok_or(MALFORMED)?)?;
     }
     let Some(producers) = &stream.value.producers else { return Ok(None) };
-    Ok(producers.ids.get(message).copied().filter(|id| *id >= producers.retention.oldest(now)))
+    Ok(producers
+        .ids
+        .get(message)
+        .copied()
+        .filter(|id| *id >= producers.retention.oldest_retained_id(now)))
 }
 
-/// Records a message after it was looked up with [`recall`], and removes expired and excess
+/// Records a message after it was looked up with [`look_up_message`], and removes expired and excess
 /// messages.
-fn remember(
+fn track_message(
     stream: &mut OpenStream,
     cx: &mut Context<'_, '_>,
-    message: &Message,
+    message: &IdempotentMessage,
     id: StreamId,
     now: u64,
 ) -> CommandResult {
@@ -154,17 +162,23 @@ fn remember(
     let excess = |count: usize| (count + 1).saturating_sub(max_size).min(REMOVED_AT_ONCE);
     let mut stored = None;
     if let Some((collection, epoch, oldest)) = stored_messages(stream, now)
-        && Sent::new(epoch, message, id).fits()
+        && SentMessage::new(epoch, message, id).fits_in_element_key()
     {
-        load_sent(stream, cx, collection, &Sent::outdated(epoch, oldest), REMOVED_AT_ONCE)?;
-        let own = Sent::of_producer(epoch, &message.producer, oldest);
+        load_sent(
+            stream,
+            cx,
+            collection,
+            &SentMessage::expired_range(epoch, oldest),
+            REMOVED_AT_ONCE,
+        )?;
+        let own = SentMessage::producer_range(epoch, &message.producer, oldest);
         let own_count = count(cx, collection, &own)?;
         load_sent(stream, cx, collection, &own, excess(own_count))?;
         stored = Some(own_count);
     }
     let producers = stream.value.producers.get_or_insert_default();
     producers.remove_expired(now);
-    let own_count = stored.unwrap_or_else(|| producers.of(&message.producer).count());
+    let own_count = stored.unwrap_or_else(|| producers.messages_of(&message.producer).count());
     let replaced = usize::from(producers.ids.remove(message).is_some());
     producers.remove_oldest(&message.producer, excess(own_count.saturating_sub(replaced)));
     producers.ids.insert(message.clone(), id);
@@ -182,15 +196,17 @@ fn load_sent(
     most: usize,
 ) -> CommandResult {
     for suffix in first_suffixes(cx, collection, range, most)? {
-        insert_sent(stream, Sent::parse(&suffix).ok_or(MALFORMED)?.1)?;
+        insert_sent(stream, SentMessage::parse(&suffix).ok_or(MALFORMED)?.1)?;
     }
     Ok(())
 }
 
 /// Marks all elements of a message as loaded. They can be derived from any one of them, so the
 /// others need not be read.
-fn insert_sent(stream: &mut OpenStream, sent: Sent<'_>) -> CommandResult {
-    SentBy::ALL.into_iter().try_for_each(|by| stream.insert_value(sent.suffix(by), sent.value(by)))
+fn insert_sent(stream: &mut OpenStream, sent: SentMessage<'_>) -> CommandResult {
+    MessageIndex::ALL
+        .into_iter()
+        .try_for_each(|by| stream.insert_value(sent.key_suffix(by), sent.element_value(by)))
 }
 
 /// Counts the producers and messages of a large stream without loading them.
@@ -200,16 +216,16 @@ pub(super) fn count_messages(
     now: u64,
 ) -> CommandResult {
     let Some((collection, epoch, oldest)) = stored_messages(stream, now) else { return Ok(()) };
-    let messages = count(cx, collection, &Sent::current(epoch, oldest))?;
-    cx.work().expect_elements(messages as u64)?;
-    let mut tracked = Tracked { producers: 0, messages };
-    let mut rest = Sent::of_all_producers(epoch);
+    let messages = count(cx, collection, &SentMessage::unexpired_range(epoch, oldest))?;
+    cx.work_budget().expect_elements(messages as u64)?;
+    let mut tracked = ProducerCounts { producers: 0, messages };
+    let mut rest = SentMessage::all_producers_range(epoch);
     let mut seen = 0;
     while seen < messages
         && let Some(suffix) = first_suffixes(cx, collection, &rest, 1)?.pop()
     {
-        let (_, sent) = Sent::parse(&suffix).ok_or(MALFORMED)?;
-        let own = Sent::of_producer(epoch, sent.producer, oldest);
+        let (_, sent) = SentMessage::parse(&suffix).ok_or(MALFORMED)?;
+        let own = SentMessage::producer_range(epoch, sent.producer, oldest);
         let own_count = count(cx, collection, &own)?;
         tracked.producers += usize::from(own_count > 0);
         (seen, rest.0) = (seen + own_count, own.1);
@@ -223,7 +239,11 @@ fn count(
     collection: CollectionId,
     (from, to): &(Vec<u8>, Vec<u8>),
 ) -> Result<usize, CommandError> {
-    Ok(Elements::of_stream(cx, collection).count_between(Part::Stream, from, Some(to))? as usize)
+    Ok(Elements::open_stream(cx, collection).count_between(
+        CollectionPart::Stream,
+        from,
+        Some(to),
+    )? as usize)
 }
 
 fn first_suffixes(
@@ -232,8 +252,8 @@ fn first_suffixes(
     (from, to): &(Vec<u8>, Vec<u8>),
     most: usize,
 ) -> Result<Vec<Vec<u8>>, CommandError> {
-    let mut elements = Elements::of_stream(cx, collection);
-    let mut walk = elements.walk(Part::Stream, from, Some(to), End::Left);
+    let mut elements = Elements::open_stream(cx, collection);
+    let mut walk = elements.walk(CollectionPart::Stream, from, Some(to), ListEnd::Left);
     let mut found = Vec::new();
     while found.len() < most
         && let Some(element) = walk.next(&mut elements)?

@@ -1,19 +1,19 @@
 //! Delivers entries to a consumer of a group.
 
-use aryavarth_types::stream::{Entry, Extent, Group, Groups, Pending, Stream, StreamId};
+use aryavarth_types::stream::{Entry, Group, Groups, PendingEntry, Stream, StreamBounds, StreamId};
 use aryavarth_write_path::planted;
 
-use super::group::{enter, note_seen};
-use super::{Needed, OpenStream, PendingRange, is_idle};
+use super::group::{find_or_add_consumer, record_seen};
+use super::{NeededStreamPart, OpenStream, PendingRange, is_idle};
 use crate::Context;
-use crate::error::{CommandError, CommandResult, clipped};
-use crate::handles::context::Mode;
-use crate::handles::copies::OVERHEAD;
+use crate::error::{CommandError, CommandResult, truncate_for_error};
+use crate::handles::context::CommandMode;
+use crate::handles::copies::ITEM_MEMORY_OVERHEAD;
 use crate::handles::distinct_keys::DistinctKeys;
 
 /// The entries that a consumer asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wanted {
+pub enum RequestedEntries {
     /// Entries that have never been delivered to the group, requested with the ID `>`.
     New,
     /// The consumer's own pending entries after the given ID.
@@ -22,7 +22,7 @@ pub enum Wanted {
 
 /// Whether delivered entries become pending.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Delivery {
+pub enum DeliveryMode {
     UntilAcknowledged,
     /// Entries are delivered without becoming pending, as with `NOACK`.
     Once,
@@ -32,7 +32,7 @@ pub enum Delivery {
 pub struct GroupReader<'a> {
     pub group: &'a [u8],
     pub consumer: &'a [u8],
-    pub delivery: Delivery,
+    pub delivery: DeliveryMode,
     /// Maximum number of entries to deliver per stream.
     pub count: usize,
     /// If set, entries that have been idle for this many milliseconds are claimed before new ones
@@ -41,7 +41,7 @@ pub struct GroupReader<'a> {
 }
 
 /// An entry delivered to a consumer.
-pub struct Delivered<'e> {
+pub struct DeliveredEntry<'e> {
     pub id: StreamId,
     /// The entry itself, or `None` if it was deleted after its last delivery.
     pub entry: Option<Entry<'e>>,
@@ -62,10 +62,10 @@ impl GroupReader<'_> {
         &self,
         cx: &mut Context<'_, '_>,
         keys: impl Iterator<Item = &'k [u8]>,
-        wanted: impl Iterator<Item = Result<Wanted, CommandError>>,
-        mut take: impl FnMut(&[u8], Wanted, &[Delivered<'_>]),
+        wanted: impl Iterator<Item = Result<RequestedEntries, CommandError>>,
+        mut take: impl FnMut(&[u8], RequestedEntries, &[DeliveredEntry<'_>]),
     ) -> Result<Option<i64>, CommandError> {
-        let DistinctKeys { keys, places } = DistinctKeys::of(keys);
+        let DistinctKeys { keys, places } = DistinctKeys::from_keys(keys);
         let mut streams = Vec::new();
         let mut reads = Vec::new();
         for (place, wanted) in places.into_iter().zip(wanted) {
@@ -74,19 +74,19 @@ impl GroupReader<'_> {
             }
             reads.push((place, wanted?));
         }
-        let now = cx.beginning().time;
+        let now = cx.ttl_base_time().time;
         let count = self.count;
         let mut pause = self.min_idle;
         for (place, wanted) in reads {
             let Held { key, found, groups, is_changed, event } = &mut streams[place];
-            found.load_wanted(cx, groups, (self.group, self.consumer), wanted, count)?;
-            let min_idle = self.min_idle.filter(|_| wanted == Wanted::New);
+            found.load_requested_entries(cx, groups, (self.group, self.consumer), wanted, count)?;
+            let min_idle = self.min_idle.filter(|_| wanted == RequestedEntries::New);
             if let Some(min_idle) = min_idle {
                 let range = PendingRange { count, min_idle, now, ..PendingRange::ALL };
                 *is_changed |= found.load_claimable(cx, groups, self.group, &range)?;
             }
             let Some(group) = groups.get_mut(self.group) else { continue };
-            let (consumer, creation) = enter(group, self.consumer, now);
+            let (consumer, creation) = find_or_add_consumer(group, self.consumer, now);
             *event = event.or(creation);
             let stream = &found.value;
             let delivered = Vec::new();
@@ -96,15 +96,15 @@ impl GroupReader<'_> {
                 read.claim(min_idle);
             }
             match wanted {
-                Wanted::New => read.deliver_new(self.delivery),
-                Wanted::Pending(after) => read.repeat(after),
+                RequestedEntries::New => read.deliver_new(self.delivery),
+                RequestedEntries::Pending(after) => read.repeat(after),
             }
             charge_pending(cx, read.delivered.len(), self.group, self.consumer)?;
             take(key, wanted, &read.delivered);
             *is_changed |= read.is_changed || creation.is_some();
             // A blocked command is retried after every write, and those retries must not rewrite
             // the stream just to update the last-seen time.
-            *is_changed |= note_seen(group, consumer, now) && cx.mode == Mode::Single;
+            *is_changed |= record_seen(group, consumer, now) && cx.mode == CommandMode::Single;
             if let Some(min_idle) = min_idle {
                 pause = pause.min(Some(time_to_claim(group, min_idle, now)));
             }
@@ -122,7 +122,7 @@ pub(super) fn charge_pending(
     group: &[u8],
     consumer: &[u8],
 ) -> CommandResult {
-    cx.reserve(count * 2 * (group.len() + consumer.len() + OVERHEAD))
+    cx.reserve_memory(count * 2 * (group.len() + consumer.len() + ITEM_MEMORY_OVERHEAD))
 }
 
 /// A stream that stays open for the whole command, which may name it more than once.
@@ -156,11 +156,11 @@ fn hold<'a>(
         CommandError::new(format!(
             "NOGROUP No such key '{}' or consumer group '{}' in XREADGROUP with GROUP option",
             String::from_utf8_lossy(key),
-            clipped(group)
+            truncate_for_error(group)
         ))
     };
     let mut found = cx.stream(key).open()?.ok_or_else(missing)?;
-    found.load(cx, Needed::Consumer(group, consumer))?;
+    found.load(cx, NeededStreamPart::Consumer(group, consumer))?;
     let groups = found.take_groups()?;
     if !groups.contains_key(group) {
         return Err(missing());
@@ -177,7 +177,7 @@ fn save_all(cx: &mut Context<'_, '_>, mut streams: Vec<Held<'_>>) -> CommandResu
     if streams.len() > 1 {
         cx.limits()
             .check_all(streams.iter().map(|held| (held.key, held.found.written_length())))?;
-        return cx.write_together(|cx| streams.into_iter().try_for_each(|held| held.save(cx)));
+        return cx.write_atomically(|cx| streams.into_iter().try_for_each(|held| held.save(cx)));
     }
     streams.into_iter().try_for_each(|held| held.save(cx))
 }
@@ -190,7 +190,7 @@ struct Read<'r> {
     now: i64,
     /// Maximum length of `delivered`.
     count: usize,
-    delivered: Vec<Delivered<'r>>,
+    delivered: Vec<DeliveredEntry<'r>>,
     is_changed: bool,
 }
 
@@ -212,7 +212,7 @@ impl Read<'_> {
             }
             let Some(pending) = self.group.pending.get_mut(&id) else { continue };
             let claimed = Some((now.saturating_sub(delivered_at).max(0), pending.deliveries));
-            self.delivered.push(Delivered { id, entry, claimed });
+            self.delivered.push(DeliveredEntry { id, entry, claimed });
             (pending.consumer, pending.delivered_at) = (self.consumer, now);
             pending.deliveries = pending.deliveries.saturating_add(1);
             self.group.consumers[self.consumer].active_at = Some(now);
@@ -220,22 +220,26 @@ impl Read<'_> {
     }
 
     /// Delivers entries that the group has not read yet.
-    fn deliver_new(&mut self, delivery: Delivery) {
+    fn deliver_new(&mut self, delivery: DeliveryMode) {
         let Some(from) = self.group.last_id.next() else { return };
         let stream = self.stream;
         let mut extent = None;
         for entry in stream.range(from, StreamId::MAX).take(self.count - self.delivered.len()) {
             let id = entry.id;
             if !planted::stream_entry_is_repeated() {
-                extent.get_or_insert_with(|| Extent::of(stream)).advance(self.group, id);
+                extent
+                    .get_or_insert_with(|| StreamBounds::from_stream(stream))
+                    .advance(self.group, id);
             }
-            if delivery == Delivery::UntilAcknowledged && !planted::pending_entry_is_lost() {
+            if delivery == DeliveryMode::UntilAcknowledged && !planted::pending_entry_is_lost() {
                 let consumer = self.consumer;
                 let delivered_at = self.now;
-                self.group.pending.insert(id, Pending { consumer, delivered_at, deliveries: 1 });
+                self.group
+                    .pending
+                    .insert(id, PendingEntry { consumer, delivered_at, deliveries: 1 });
                 self.group.consumers[consumer].active_at = Some(self.now);
             }
-            self.delivered.push(Delivered { id, entry: Some(entry), claimed: None });
+            self.delivered.push(DeliveredEntry { id, entry: Some(entry), claimed: None });
             self.is_changed = true;
         }
     }
@@ -252,7 +256,7 @@ impl Read<'_> {
                 pending.deliveries = pending.deliveries.saturating_add(1);
                 self.is_changed = true;
             }
-            self.delivered.push(Delivered { id, entry, claimed: None });
+            self.delivered.push(DeliveredEntry { id, entry, claimed: None });
         }
     }
 }

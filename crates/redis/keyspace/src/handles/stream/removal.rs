@@ -2,13 +2,13 @@
 
 use aryavarth_types::stream::{DeletionPolicy, StreamId};
 
-use super::{GroupAt, Needed, OpenStream, StreamAt};
+use super::{ConsumerGroupHandle, NeededStreamPart, OpenStream, StreamHandle};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
 /// The outcome of trying to delete one stream entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Removal {
+pub enum EntryDeletionOutcome {
     /// There is no such entry, or it is not pending in the group that acknowledges it.
     NotFound,
     Removed,
@@ -16,14 +16,14 @@ pub enum Removal {
     Referenced,
 }
 
-impl StreamAt<'_, '_, '_> {
-    /// Like [`remove`](StreamAt::remove), but handles references from consumer groups according to
+impl StreamHandle<'_, '_, '_> {
+    /// Like [`remove`](StreamHandle::remove), but handles references from consumer groups according to
     /// `policy`. Returns `None` if the stream does not exist.
-    pub fn remove_with(
+    pub fn remove_with_policy(
         &mut self,
         policy: DeletionPolicy,
         ids: impl FnOnce() -> Result<Vec<StreamId>, CommandError>,
-    ) -> Result<Option<Vec<Removal>>, CommandError> {
+    ) -> Result<Option<Vec<EntryDeletionOutcome>>, CommandError> {
         let Some(mut found) = self.open()? else { return Ok(None) };
         let ids = ids()?;
         load(self.cx, &mut found, policy, &ids)?;
@@ -31,15 +31,15 @@ impl StreamAt<'_, '_, '_> {
         let mut removed = 0;
         let mut released = 0;
         let remove = |id: StreamId| {
-            let Some(references) = policy.release(&mut groups, id) else {
-                return Removal::Referenced;
+            let Some(references) = policy.release_references(&mut groups, id) else {
+                return EntryDeletionOutcome::Referenced;
             };
             released += references;
             if !found.value.delete(id) {
-                return Removal::NotFound;
+                return EntryDeletionOutcome::NotFound;
             }
             removed += 1;
-            Removal::Removed
+            EntryDeletionOutcome::Removed
         };
         let outcomes = ids.into_iter().map(remove).collect();
         if released > 0 {
@@ -52,35 +52,35 @@ impl StreamAt<'_, '_, '_> {
     }
 }
 
-impl GroupAt<'_, '_, '_> {
+impl ConsumerGroupHandle<'_, '_, '_> {
     /// Acknowledges entries, and deletes those that were pending from the stream. Returns `None` if
     /// the group does not exist.
     pub fn acknowledge_and_remove(
         &mut self,
         policy: DeletionPolicy,
         ids: impl FnOnce() -> Result<Vec<StreamId>, CommandError>,
-    ) -> Result<Option<Vec<Removal>>, CommandError> {
+    ) -> Result<Option<Vec<EntryDeletionOutcome>>, CommandError> {
         let Some(mut found) = self.cx.stream(self.key).open()? else { return Ok(None) };
-        found.load(self.cx, Needed::Group(self.name))?;
+        found.load(self.cx, NeededStreamPart::Group(self.name))?;
         if !found.groups()?.contains_key(self.name) {
             return Ok(None);
         }
         let ids = ids()?;
         load(self.cx, &mut found, policy, &ids)?;
-        found.load(self.cx, Needed::Pending(self.name, &ids))?;
+        found.load(self.cx, NeededStreamPart::Pending(self.name, &ids))?;
         let mut groups = found.groups()?;
         let mut acknowledged = 0;
         let mut removed = 0;
         let remove = |id: StreamId| {
             if groups.get_mut(self.name).and_then(|group| group.pending.remove(&id)).is_none() {
-                return Removal::NotFound;
+                return EntryDeletionOutcome::NotFound;
             }
             acknowledged += 1;
-            if policy.release(&mut groups, id).is_none() {
-                return Removal::Referenced;
+            if policy.release_references(&mut groups, id).is_none() {
+                return EntryDeletionOutcome::Referenced;
             }
             removed += usize::from(found.value.delete(id));
-            Removal::Removed
+            EntryDeletionOutcome::Removed
         };
         let outcomes = ids.into_iter().map(remove).collect();
         if acknowledged > 0 {
@@ -97,9 +97,9 @@ fn load(
     policy: DeletionPolicy,
     ids: &[StreamId],
 ) -> CommandResult {
-    stream.load(cx, Needed::Deleted(ids))?;
+    stream.load(cx, NeededStreamPart::Deleted(ids))?;
     match policy {
         DeletionPolicy::KeepReferences => Ok(()),
-        _ => stream.load(cx, Needed::References(ids)),
+        _ => stream.load(cx, NeededStreamPart::References(ids)),
     }
 }

@@ -1,8 +1,8 @@
 //! Reads the pieces in which a large stream's blocks of entries are stored.
 
-use aryavarth_types::elements::Part;
-use aryavarth_types::list::End;
-use aryavarth_types::stream::{Block, ElementKey, PIECE_KEYS, StreamId, piece_of};
+use aryavarth_types::elements::CollectionPart;
+use aryavarth_types::list::ListEnd;
+use aryavarth_types::stream::{Block, ElementKey, PIECE_KEYS, StreamId, decode_block_piece};
 
 use crate::error::CommandResult;
 use crate::handles::collections::MALFORMED;
@@ -12,22 +12,29 @@ use crate::handles::elements::Elements;
 pub(super) const PIECES_OF_BLOCK: usize = 14;
 
 /// Calls `take` with each piece that starts at or after `start`, until it returns `false`. With
-/// [`End::Right`], iterates backwards from `start` instead. `expected` is a hint for how many
+/// [`ListEnd::Right`], iterates backwards from `start` instead. `expected` is a hint for how many
 /// pieces are needed.
-pub(super) fn each_piece(
+pub(super) fn for_each_piece(
     elements: &mut Elements<'_, '_, '_>,
-    (start, end): (StreamId, End),
+    (start, end): (StreamId, ListEnd),
     expected: usize,
     mut take: impl FnMut(Block<'_>) -> bool,
 ) -> CommandResult {
     let start = ElementKey::Block(start);
     let walk = match end {
-        End::Left => elements.walk(Part::Stream, &start.suffix(), Some(PIECE_KEYS.1), end),
-        End::Right => elements.walk(Part::Stream, PIECE_KEYS.0, Some(&start.behind()), end),
+        ListEnd::Left => {
+            elements.walk(CollectionPart::Stream, &start.suffix(), Some(PIECE_KEYS.1), end)
+        }
+        ListEnd::Right => elements.walk(
+            CollectionPart::Stream,
+            PIECE_KEYS.0,
+            Some(&start.exclusive_end_suffix()),
+            end,
+        ),
     };
-    let mut walk = walk.expecting(expected);
+    let mut walk = walk.with_size_hint(expected);
     while let Some(element) = walk.next(elements)? {
-        if !take(piece_of(element.suffix(), element.value).ok_or(MALFORMED)?) {
+        if !take(decode_block_piece(element.suffix(), element.value).ok_or(MALFORMED)?) {
             break;
         }
     }
@@ -35,10 +42,13 @@ pub(super) fn each_piece(
 }
 
 /// Returns the cached first ID of the stream's last piece, which may have been removed since.
-pub(super) fn cached_last(elements: &mut Elements<'_, '_, '_>) -> Option<StreamId> {
+pub(super) fn cached_last_piece_id(elements: &mut Elements<'_, '_, '_>) -> Option<StreamId> {
     elements.cached_ends().map(|(millis, sequence)| StreamId { millis, sequence })
 }
 
-pub(super) fn cache_last(elements: &mut Elements<'_, '_, '_>, last: StreamId) -> CommandResult {
+pub(super) fn cache_last_piece_id(
+    elements: &mut Elements<'_, '_, '_>,
+    last: StreamId,
+) -> CommandResult {
     elements.cache_ends(Some((last.millis, last.sequence)))
 }

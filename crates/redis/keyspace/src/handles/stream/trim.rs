@@ -1,11 +1,12 @@
 //! Trims the oldest entries of a stream, reading only the pieces needed to decide what to remove.
 
-use aryavarth_types::list::End;
+use aryavarth_types::list::ListEnd;
 use aryavarth_types::stream::{
-    BlockSummary, DeletionPolicy, EntryTrimming, Precision, StreamId, Threshold, Trim, Trimming,
+    BlockSummary, DeletionPolicy, PerEntryTrimmer, StreamId, TrimOptions, TrimPrecision,
+    TrimProgress, TrimThreshold,
 };
 
-use super::stored_pieces::{PIECES_OF_BLOCK, each_piece};
+use super::stored_pieces::{PIECES_OF_BLOCK, for_each_piece};
 use super::{OpenStream, PendingRange};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
@@ -15,14 +16,16 @@ use crate::handles::elements::Elements;
 /// Returns whether trimming could remove anything from a large stream of `count` entries.
 pub(super) fn may_trim(
     elements: &mut Elements<'_, '_, '_>,
-    trim: Option<Trim>,
+    trim: Option<TrimOptions>,
     policy: DeletionPolicy,
     count: usize,
 ) -> Result<bool, CommandError> {
-    let Some(trim) = trim.filter(|trim| !trim.keeps_all_of(count)) else { return Ok(false) };
+    let Some(trim) = trim.filter(|trim| !trim.keeps_all_entries(count)) else { return Ok(false) };
     let summary = elements.summary()?;
-    if policy != DeletionPolicy::KeepReferences || trim.precision == Precision::Exact {
-        return Ok(!matches!(trim.threshold, Threshold::Id(id) if Some(id) <= summary.first_piece));
+    if policy != DeletionPolicy::KeepReferences || trim.precision == TrimPrecision::Exact {
+        return Ok(
+            !matches!(trim.threshold, TrimThreshold::Id(id) if Some(id) <= summary.first_piece),
+        );
     }
     let first = match summary.first_block {
         Some(first) => Some(first),
@@ -36,11 +39,11 @@ fn find_first_block(
     elements: &mut Elements<'_, '_, '_>,
 ) -> Result<Option<BlockSummary>, CommandError> {
     let mut first = None::<BlockSummary>;
-    each_piece(elements, (StreamId::MIN, End::Left), PIECES_OF_BLOCK, |piece| {
+    for_each_piece(elements, (StreamId::MIN, ListEnd::Left), PIECES_OF_BLOCK, |piece| {
         first = match first {
             None => Some(piece.summary()),
-            Some(_) if piece.begins_block() => return false,
-            Some(first) => Some(first.followed_by(piece.summary())),
+            Some(_) if piece.is_first_piece() => return false,
+            Some(first) => Some(first.extended_with(piece.summary())),
         };
         true
     })?;
@@ -53,22 +56,22 @@ impl OpenStream {
     pub(super) fn trim(
         &mut self,
         cx: &mut Context<'_, '_>,
-        trim: Option<Trim>,
+        trim: Option<TrimOptions>,
         policy: DeletionPolicy,
     ) -> Result<usize, CommandError> {
-        let Some(trim) = trim.filter(|it| !it.keeps_all_of(self.value.count())) else {
+        let Some(trim) = trim.filter(|it| !it.keeps_all_entries(self.value.count())) else {
             return Ok(0);
         };
         if let Some(id) = self.id() {
-            Elements::of_stream(cx, id).update_summary(|summary| summary.first_block = None)?;
+            Elements::open_stream(cx, id).update_summary(|summary| summary.first_block = None)?;
         }
         if let Some(unchanged) = &mut self.unchanged {
             unchanged.trimming = Some(policy);
         }
         if policy != DeletionPolicy::KeepReferences {
-            return self.trim_entries(cx, EntryTrimming::new(trim, policy, &self.value));
+            return self.trim_entries(cx, PerEntryTrimmer::new(trim, policy, &self.value));
         }
-        let mut trimming = Trimming::new(trim, &self.value);
+        let mut trimming = TrimProgress::new(trim, &self.value);
         if self.is_large() && !self.load_up_to_kept(cx, trim)? {
             self.trim_stored(cx, &mut trimming)?;
         }
@@ -80,22 +83,22 @@ impl OpenStream {
     fn load_up_to_kept(
         &mut self,
         cx: &mut Context<'_, '_>,
-        trim: Trim,
+        trim: TrimOptions,
     ) -> Result<bool, CommandError> {
-        if trim.precision != Precision::Exact {
+        if trim.precision != TrimPrecision::Exact {
             return Ok(false);
         }
         self.load_first(cx)?;
         let mut remaining = self.value.count();
         let first = self.value.first().and_then(|entry| self.value.piece_at(entry.id));
         let Some(first) = first else { return Ok(false) };
-        let mut is_found = trim.keeps_entry_of(first, &mut remaining);
+        let mut is_found = trim.keeps_any_entry_in(first, &mut remaining);
         if let Some(next) = first.first_id.next().filter(|_| !is_found) {
-            self.each_piece(cx, (next, End::Left), 1, |stream, piece| {
-                if piece.begins_block() {
+            self.for_each_piece(cx, (next, ListEnd::Left), 1, |stream, piece| {
+                if piece.is_first_piece() {
                     return false;
                 }
-                is_found = trim.keeps_entry_of(&piece, &mut remaining);
+                is_found = trim.keeps_any_entry_in(&piece, &mut remaining);
                 stream.insert_piece(piece);
                 !is_found
             })?;
@@ -105,14 +108,18 @@ impl OpenStream {
 
     /// Removes whole blocks from a large stream, and loads the first block that remains. Only the
     /// keys of removed blocks are kept in memory, because there may be many.
-    fn trim_stored(&mut self, cx: &mut Context<'_, '_>, trimming: &mut Trimming) -> CommandResult {
+    fn trim_stored(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        trimming: &mut TrimProgress,
+    ) -> CommandResult {
         // Do not copy trimmed blocks into the unmodified stream, because replicas only need to know
         // how many entries were removed.
         let unchanged = self.unchanged.take();
         let mut has_block = false;
-        let start = (StreamId::MIN, End::Left);
-        let outcome = self.each_piece(cx, start, 2 * PIECES_OF_BLOCK, |stream, piece| {
-            if has_block && piece.begins_block() && !stream.value.trim_whole_block(trimming) {
+        let start = (StreamId::MIN, ListEnd::Left);
+        let outcome = self.for_each_piece(cx, start, 2 * PIECES_OF_BLOCK, |stream, piece| {
+            if has_block && piece.is_first_piece() && !stream.value.trim_whole_block(trimming) {
                 return false;
             }
             has_block = true;
@@ -128,7 +135,7 @@ impl OpenStream {
     fn trim_entries(
         &mut self,
         cx: &mut Context<'_, '_>,
-        mut trimming: EntryTrimming,
+        mut trimming: PerEntryTrimmer,
     ) -> Result<usize, CommandError> {
         let mut previous = StreamId::MIN;
         while !trimming.is_finished()
@@ -136,7 +143,7 @@ impl OpenStream {
         {
             self.load_block(cx, from)?;
             let block = self.value.block_after(previous);
-            let Some(block) = block.filter(|block| trimming.concerns(block)) else { break };
+            let Some(block) = block.filter(|block| trimming.may_trim(block)) else { break };
             if previous == StreamId::MIN {
                 self.load_groups(cx)?;
             }
@@ -149,6 +156,6 @@ impl OpenStream {
             }
             previous = block.first_id;
         }
-        Ok(trimming.deleted())
+        Ok(trimming.deleted_count())
     }
 }

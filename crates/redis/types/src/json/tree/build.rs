@@ -1,13 +1,16 @@
 //! Builds new tree containers from JSON text in a single pass.
 
-use super::node::{Container, Entry, Kind, MAX_UNINDEXED, NodeNumber, REFERENCE, hash, require};
-use super::splice::Fill;
-use super::{MAX_DEPTH, Malformed, Meter, Sink, Totals, Tree, scan};
-use crate::elements::{Part, Put, Scattered};
+use super::node::{
+    Container, ContainerKind, MAX_UNINDEXED, NodeEntry, NodeNumber, REFERENCE, hash,
+    require_well_formed,
+};
+use super::splice::SplitStrategy;
+use super::{DocumentTotals, JsonNodeSink, JsonWorkMeter, MAX_DEPTH, MalformedNode, Tree, scan};
+use crate::elements::{CollectionPart, ElementSink, ElementSplitStatus};
 use crate::json::compact;
 use crate::module::MAX_BODY;
-use crate::packing::write_number;
-use crate::types::Division;
+use crate::packing::write_varint;
+use crate::types::ScatterOutcome;
 
 /// Maximum length in bytes of a value that is stored inline in its parent's leaf.
 pub(super) const LONGEST_INLINE: usize = 384;
@@ -17,38 +20,42 @@ pub(super) const PIECE: usize = 8 << 10;
 
 /// An entry for an object's name index: the name's hash, the name, and the member's key in the
 /// object's B-tree.
-pub(super) type Indexed<'t> = (u64, &'t [u8], u64);
+pub(super) type NameIndexEntry<'t> = (u64, &'t [u8], u64);
 
 /// Accumulates the leaf nodes of a container under construction.
 #[derive(Default)]
 struct Leaves {
-    written: Vec<Entry<'static>>,
+    written: Vec<NodeEntry<'static>>,
     /// The key and text length of each entry in the leaf that is being filled.
     table: Vec<(u64, usize)>,
     text: Vec<u8>,
 }
 
 impl Leaves {
-    fn entries(&self) -> Vec<Entry<'_>> {
+    fn entries(&self) -> Vec<NodeEntry<'_>> {
         let mut end = 0;
         let entries = self.table.iter().map(|&(key, length)| {
             end += length;
-            Entry::leaf(key, &self.text[end - length..end])
+            NodeEntry::leaf(key, &self.text[end - length..end])
         });
         entries.collect()
     }
 }
 
-impl<N: Sink> Tree<N> {
+impl<N: JsonNodeSink> Tree<N> {
     /// Builds a new document tree from `text`, which must be an array, an object or a string.
-    pub fn build(nodes: N, mut text: &[u8]) -> Result<Totals, N::Error> {
-        let mut tree = Tree { nodes, totals: Totals { length: 0, created: 1 } };
-        tree.build_at(NodeNumber::FIRST, &mut text, 0).map(|()| tree.totals)
+    pub fn build(nodes: N, mut text: &[u8]) -> Result<DocumentTotals, N::Error> {
+        let mut tree = Tree { nodes, totals: DocumentTotals { length: 0, created: 1 } };
+        tree.build_container_at(NodeNumber::FIRST, &mut text, 0).map(|()| tree.totals)
     }
 
     /// Builds the leaf entry for a value, moving a long value into its own container. `name` is
     /// empty for an array item.
-    pub(super) fn entry(&mut self, name: &[u8], mut value: &[u8]) -> Result<Vec<u8>, N::Error> {
+    pub(super) fn build_leaf_entry(
+        &mut self,
+        name: &[u8],
+        mut value: &[u8],
+    ) -> Result<Vec<u8>, N::Error> {
         let mut entry = Vec::with_capacity(name.len() + value.len().min(LONGEST_INLINE) + 2);
         if !name.is_empty() {
             entry.extend_from_slice(name);
@@ -70,23 +77,24 @@ impl<N: Sink> Tree<N> {
         depth: usize,
         entry: &mut Vec<u8>,
     ) -> Result<(), N::Error> {
-        let top = self.allocate(Kind::of(text).ok_or(Malformed)?)?;
+        let top = self.allocate(ContainerKind::from_json_text(text).ok_or(MalformedNode)?)?;
         entry.push(REFERENCE);
         entry.extend_from_slice(top.0.to_string().as_bytes());
-        self.build_at(top, text, depth)
+        self.build_container_at(top, text, depth)
     }
 
     /// Consumes a value from `text` and stores it as a container whose top node is `top`.
-    pub(super) fn build_at(
+    pub(super) fn build_container_at(
         &mut self,
         top: NodeNumber,
         text: &mut &[u8],
         depth: usize,
     ) -> Result<(), N::Error> {
-        require(depth < MAX_DEPTH)?;
-        let mut container = Container::empty(top, Kind::of(text).ok_or(Malformed)?);
+        require_well_formed(depth < MAX_DEPTH)?;
+        let mut container =
+            Container::empty(top, ContainerKind::from_json_text(text).ok_or(MalformedNode)?);
         let leaves = match container.kind {
-            Kind::String => self.take_pieces(&mut container, text)?,
+            ContainerKind::String => self.take_pieces(&mut container, text)?,
             _ => self.take_children(&mut container, text, depth)?,
         };
         self.finish(container, leaves)
@@ -98,10 +106,10 @@ impl<N: Sink> Tree<N> {
         text: &mut &[u8],
     ) -> Result<Leaves, N::Error> {
         let quoted = scan::string_length(text).and_then(|length| text.split_off(..length));
-        let inner = scan::without_quotes(quoted.ok_or(Malformed)?)?;
+        let inner = scan::without_quotes(quoted.ok_or(MalformedNode)?)?;
         let mut leaves = Leaves::default();
         for piece in inner.chunks(PIECE) {
-            self.push(Kind::String, &mut leaves, Entry::leaf(string.next_key, piece))?;
+            self.push(ContainerKind::String, &mut leaves, NodeEntry::leaf(string.next_key, piece))?;
             string.next_key += 1;
         }
         string.length = scan::unescaped_length(inner);
@@ -119,10 +127,10 @@ impl<N: Sink> Tree<N> {
         let mut entry = Vec::new();
         let kind = container.kind;
         let mut rest = &text[1..];
-        while *rest.first().ok_or(Malformed)? != kind.delimiters()[1] {
+        while *rest.first().ok_or(MalformedNode)? != kind.delimiters()[1] {
             let mut key = 1;
             entry.clear();
-            if kind == Kind::Object {
+            if kind == ContainerKind::Object {
                 let (name, value) = scan::split_name(rest)?;
                 entry.extend_from_slice(&rest[..=name.len()]);
                 (key, rest) = (names.len() as u64, value);
@@ -136,12 +144,14 @@ impl<N: Sink> Tree<N> {
                 _ => self.build_child(&mut rest, depth + 1, &mut entry)?,
             }
             entry.push(b',');
-            self.push(kind, &mut leaves, Entry::leaf(key, &entry))?;
+            self.push(kind, &mut leaves, NodeEntry::leaf(key, &entry))?;
             rest = rest.strip_prefix(b",").unwrap_or(rest);
         }
         *text = &rest[1..];
         names.sort_unstable();
-        require(names.windows(2).all(|pair| pair[0].0 != pair[1].0 || pair[0].1 != pair[1].1))?;
+        require_well_formed(
+            names.windows(2).all(|pair| pair[0].0 != pair[1].0 || pair[0].1 != pair[1].1),
+        )?;
         (container.length, container.next_key) = (names.len() as u64, names.len() as u64);
         if container.length > MAX_UNINDEXED && !leaves.written.is_empty() {
             container.names = Some(self.build_index(&names)?);
@@ -150,19 +160,27 @@ impl<N: Sink> Tree<N> {
     }
 
     /// Builds an object's name index from the sorted `names` and returns its top node.
-    pub(super) fn build_index(&mut self, names: &[Indexed<'_>]) -> Result<NodeNumber, N::Error> {
-        let top = self.allocate(Kind::Names)?;
+    pub(super) fn build_index(
+        &mut self,
+        names: &[NameIndexEntry<'_>],
+    ) -> Result<NodeNumber, N::Error> {
+        let top = self.allocate(ContainerKind::Names)?;
         let mut leaves = Leaves::default();
         let mut keys = Vec::new();
         for group in names.chunk_by(|one, other| one.0 == other.0) {
             keys.clear();
-            group.iter().for_each(|(.., key)| write_number(&mut keys, *key));
-            self.push(Kind::Names, &mut leaves, Entry::leaf(group[0].0, &keys))?;
+            group.iter().for_each(|(.., key)| write_varint(&mut keys, *key));
+            self.push(ContainerKind::Names, &mut leaves, NodeEntry::leaf(group[0].0, &keys))?;
         }
-        self.finish(Container::empty(top, Kind::Names), leaves).map(|()| top)
+        self.finish(Container::empty(top, ContainerKind::Names), leaves).map(|()| top)
     }
 
-    fn push(&mut self, kind: Kind, leaves: &mut Leaves, entry: Entry<'_>) -> Result<(), N::Error> {
+    fn push(
+        &mut self,
+        kind: ContainerKind,
+        leaves: &mut Leaves,
+        entry: NodeEntry<'_>,
+    ) -> Result<(), N::Error> {
         if leaves.text.len() + leaves.table.len() + entry.size() > kind.capacity(0) {
             self.flush(kind, leaves)?;
         }
@@ -171,8 +189,8 @@ impl<N: Sink> Tree<N> {
         Ok(())
     }
 
-    fn flush(&mut self, kind: Kind, leaves: &mut Leaves) -> Result<(), N::Error> {
-        let links = self.write_level((kind, 0), None, &leaves.entries(), Fill::Dense)?;
+    fn flush(&mut self, kind: ContainerKind, leaves: &mut Leaves) -> Result<(), N::Error> {
+        let links = self.write_level((kind, 0), None, &leaves.entries(), SplitStrategy::Dense)?;
         leaves.written.extend(links);
         leaves.table.clear();
         leaves.text.clear();
@@ -181,39 +199,44 @@ impl<N: Sink> Tree<N> {
 
     fn finish(&mut self, mut container: Container, mut leaves: Leaves) -> Result<(), N::Error> {
         if leaves.written.is_empty() {
-            return self.write_top(&mut container, 0, &leaves.entries(), Fill::Dense);
+            return self.write_top_node(&mut container, 0, &leaves.entries(), SplitStrategy::Dense);
         }
         self.flush(container.kind, &mut leaves)?;
-        self.write_top(&mut container, 1, &leaves.written, Fill::Even)
+        self.write_top_node(&mut container, 1, &leaves.written, SplitStrategy::Even)
     }
 }
 
-struct Scatter<'s, 'p>(&'s mut Put<'p>);
+struct Scatter<'s, 'p>(&'s mut ElementSink<'p>);
 
-impl Meter for Scatter<'_, '_> {
-    type Error = Malformed;
+impl JsonWorkMeter for Scatter<'_, '_> {
+    type Error = MalformedNode;
 }
 
-impl Sink for Scatter<'_, '_> {
-    fn write(&mut self, number: NodeNumber, node: Option<&[u8]>) -> Result<(), Malformed> {
-        node.map(|node| (self.0)(Part::Nodes, &number.suffix(), node)).ok_or(Malformed)
+impl JsonNodeSink for Scatter<'_, '_> {
+    fn write(&mut self, number: NodeNumber, node: Option<&[u8]>) -> Result<(), MalformedNode> {
+        node.map(|node| (self.0)(CollectionPart::Nodes, &number.key_suffix(), node))
+            .ok_or(MalformedNode)
     }
 }
 
 /// Splits a document into tree nodes and passes each to `put`. `text` must be canonical JSON as
 /// printed by a command.
-pub fn scatter(text: &[u8], put: &mut Put<'_>) -> Division {
+pub fn split_into_nodes(text: &[u8], put: &mut ElementSink<'_>) -> ScatterOutcome {
     let fits = (LONGEST_INLINE..=MAX_BODY).contains(&text.len());
     match fits.then(|| Tree::build(Scatter(put), text)) {
-        Some(Ok(totals)) => Division::with_header(totals.header()),
-        _ => Division::new(Scattered::No, None),
+        Some(Ok(totals)) => ScatterOutcome::with_header(totals.header()),
+        _ => ScatterOutcome::new(ElementSplitStatus::No, None),
     }
 }
 
 /// Splits externally supplied JSON into nodes if it is canonical. Text with whitespace or duplicate
 /// names stays in one record until a command rewrites it.
-pub(crate) fn scatter_unchecked_text(text: &[u8], put: &mut Put<'_>) -> Division {
+pub(crate) fn split_if_canonical(text: &[u8], put: &mut ElementSink<'_>) -> ScatterOutcome {
     let is_canonical = compact::from_text(text).is_some_and(|compact| compact == text)
-        && scatter(text, &mut |_, _, _| ()).scattered == Scattered::Yes;
-    if is_canonical { scatter(text, put) } else { Division::new(Scattered::No, None) }
+        && split_into_nodes(text, &mut |_, _, _| ()).scattered == ElementSplitStatus::Yes;
+    if is_canonical {
+        split_into_nodes(text, put)
+    } else {
+        ScatterOutcome::new(ElementSplitStatus::No, None)
+    }
 }

@@ -4,13 +4,14 @@ use std::ops::Range;
 
 use super::build::{LONGEST_INLINE, PIECE};
 use super::node::{
-    Container, Entry, Kind, MAX_UNINDEXED, Node, NodeNumber, hash, require, take_reference,
+    Container, ContainerKind, MAX_UNINDEXED, Node, NodeEntry, NodeNumber, hash,
+    require_well_formed, take_reference,
 };
 use super::splice::Splice;
-use super::{MAX_DEPTH, Malformed, Sink, Source, Tree, scan};
-use crate::packing::write_number;
+use super::{JsonNodeSink, JsonNodeSource, MAX_DEPTH, MalformedNode, Tree, scan};
+use crate::packing::write_varint;
 
-impl<N: Source + Sink> Tree<N> {
+impl<N: JsonNodeSource + JsonNodeSink> Tree<N> {
     /// Replaces a container's contents with `text`, keeping its top node number so that references
     /// to it stay valid.
     pub(super) fn rebuild(
@@ -19,7 +20,7 @@ impl<N: Source + Sink> Tree<N> {
         mut text: &[u8],
     ) -> Result<(), N::Error> {
         self.free(container.top, 0)?;
-        self.build_at(container.top, &mut text, 0)
+        self.build_container_at(container.top, &mut text, 0)
     }
 
     /// Replaces the value of one child. For an array, `key` is the item's index and `name` is
@@ -30,8 +31,11 @@ impl<N: Source + Sink> Tree<N> {
         (key, name): (u64, &[u8]),
         value: &[u8],
     ) -> Result<(), N::Error> {
-        let entry = self.entry(name, value)?;
-        let insert = &[Entry::leaf(if container.kind == Kind::Array { 1 } else { key }, &entry)];
+        let entry = self.build_leaf_entry(name, value)?;
+        let insert = &[NodeEntry::leaf(
+            if container.kind == ContainerKind::Array { 1 } else { key },
+            &entry,
+        )];
         let removed = self.splice(container, Splice { key, remove: 1, insert })?;
         self.free_children(&removed.text, 0)?;
         self.index_if_large(container)
@@ -43,10 +47,12 @@ impl<N: Source + Sink> Tree<N> {
         index: u64,
         items: &[&[u8]],
     ) -> Result<(), N::Error> {
-        self.nodes.count(items.len() * 4 * size_of::<Entry<'_>>())?;
-        let texts =
-            items.iter().map(|item| self.entry(b"", item)).collect::<Result<Vec<_>, _>>()?;
-        let entries: Vec<_> = texts.iter().map(|text| Entry::leaf(1, text)).collect();
+        self.nodes.count(items.len() * 4 * size_of::<NodeEntry<'_>>())?;
+        let texts = items
+            .iter()
+            .map(|item| self.build_leaf_entry(b"", item))
+            .collect::<Result<Vec<_>, _>>()?;
+        let entries: Vec<_> = texts.iter().map(|text| NodeEntry::leaf(1, text)).collect();
         self.splice(array, Splice { key: index, remove: 0, insert: &entries }).map(drop)
     }
 
@@ -58,7 +64,7 @@ impl<N: Source + Sink> Tree<N> {
         let mut remove = range.end.saturating_sub(range.start) as usize;
         while remove > 0 {
             let removed = self.splice(array, Splice { key: range.start, remove, insert: &[] })?;
-            require(removed.count > 0)?;
+            require_well_formed(removed.count > 0)?;
             self.free_children(&removed.text, 0)?;
             remove -= removed.count;
         }
@@ -73,9 +79,9 @@ impl<N: Source + Sink> Tree<N> {
         value: &[u8],
     ) -> Result<(), N::Error> {
         let key = object.next_key;
-        let entry = self.entry(name, value)?;
+        let entry = self.build_leaf_entry(name, value)?;
         (object.length, object.next_key) = (object.length + 1, key + 1);
-        self.splice(object, Splice { key, remove: 0, insert: &[Entry::leaf(key, &entry)] })?;
+        self.splice(object, Splice { key, remove: 0, insert: &[NodeEntry::leaf(key, &entry)] })?;
         self.change_index(object, name, |keys| keys.push(key))?;
         self.index_if_large(object)
     }
@@ -85,8 +91,8 @@ impl<N: Source + Sink> Tree<N> {
         object: &mut Container,
         name: &[u8],
     ) -> Result<(), N::Error> {
-        let (key, _) = self.find(object, name)?.ok_or(Malformed)?;
-        object.length = object.length.checked_sub(1).ok_or(Malformed)?;
+        let (key, _) = self.find(object, name)?.ok_or(MalformedNode)?;
+        object.length = object.length.checked_sub(1).ok_or(MalformedNode)?;
         let removed = self.splice(object, Splice { key, remove: 1, insert: &[] })?;
         self.free_children(&removed.text, 0)?;
         self.change_index(object, name, |keys| keys.retain(|other| *other != key))
@@ -106,7 +112,7 @@ impl<N: Source + Sink> Tree<N> {
         };
         text.extend_from_slice(suffix);
         let pieces: Vec<_> =
-            (key..).zip(text.chunks(PIECE)).map(|(key, it)| Entry::leaf(key, it)).collect();
+            (key..).zip(text.chunks(PIECE)).map(|(key, it)| NodeEntry::leaf(key, it)).collect();
         string.next_key = key + pieces.len() as u64;
         string.length += scan::unescaped_length(suffix);
         self.splice(string, Splice { key, remove, insert: &pieces }).map(drop)
@@ -124,14 +130,14 @@ impl<N: Source + Sink> Tree<N> {
         let mut text = Vec::new();
         let remove = keys.len().min(1);
         change(&mut keys);
-        keys.iter().for_each(|key| write_number(&mut text, *key));
-        let entry = (!text.is_empty()).then(|| Entry::leaf(key, &text));
+        keys.iter().for_each(|key| write_varint(&mut text, *key));
+        let entry = (!text.is_empty()).then(|| NodeEntry::leaf(key, &text));
         let splice = Splice { key, remove, insert: entry.as_slice() };
-        self.splice(&mut Container::empty(index, Kind::Names), splice).map(drop)
+        self.splice(&mut Container::empty(index, ContainerKind::Names), splice).map(drop)
     }
 
     fn index_if_large(&mut self, object: &mut Container) -> Result<(), N::Error> {
-        if object.kind != Kind::Object
+        if object.kind != ContainerKind::Object
             || object.names.is_some()
             || object.length <= MAX_UNINDEXED
             || Node::parse(object.top, &self.nodes.read(object.top)?)?.height == 0
@@ -139,7 +145,7 @@ impl<N: Source + Sink> Tree<N> {
             return Ok(());
         }
         let mut members = Vec::new();
-        self.each_entry(object.top, |entry| {
+        self.for_each_entry(object.top, |entry| {
             scan::split_name(entry.text).map(|(name, _)| members.push((name.to_vec(), entry.key)))
         })?;
         let mut names: Vec<_> =
@@ -158,9 +164,9 @@ impl<N: Source + Sink> Tree<N> {
     }
 
     fn free(&mut self, top: NodeNumber, depth: usize) -> Result<(), N::Error> {
-        require(depth < MAX_DEPTH)?;
-        self.each_node(top, &mut |tree, node| {
-            tree.subtract(node)?;
+        require_well_formed(depth < MAX_DEPTH)?;
+        self.for_each_node(top, &mut |tree, node| {
+            tree.subtract_node_length(node)?;
             tree.nodes.write(node.number, None)?;
             if let Some(index) = node.container.and_then(|it| it.names) {
                 tree.free(index, depth + 1)?;

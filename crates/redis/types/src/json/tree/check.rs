@@ -2,17 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use super::gathered::Cursor;
-use super::node::{Container, Kind, Node, NodeNumber, require, take_reference};
+use super::gathered::NodeCursor;
+use super::node::{
+    Container, ContainerKind, Node, NodeNumber, require_well_formed, take_reference,
+};
 use super::splice::count_items;
-use super::{Gathered, Malformed, Source, Tree, scan};
-use crate::elements::{self, Contradiction};
+use super::{DocumentAssembler, JsonNodeSource, MalformedNode, Tree, scan};
+use crate::elements::{self, CollectionInconsistency};
 use crate::json::compact;
 
-impl Gathered {
+impl DocumentAssembler {
     /// Checks the whole document for consistency. The nodes of the name indexes must have been
     /// added too.
-    pub(crate) fn check(&mut self) -> Result<(), Contradiction> {
+    pub(crate) fn check_consistency(&mut self) -> Result<(), CollectionInconsistency> {
         let is_json = self.text().is_ok_and(|text| compact::from_text(&text).is_some());
         elements::require(is_json, "its nodes do not form a document")?;
         let reached =
@@ -21,22 +23,24 @@ impl Gathered {
     }
 }
 
-impl Tree<Cursor<'_>> {
+impl Tree<NodeCursor<'_>> {
     /// Checks every reachable container and returns the number of nodes visited.
-    fn check(&mut self) -> Result<usize, Malformed> {
+    fn check(&mut self) -> Result<usize, MalformedNode> {
         let mut tops = vec![NodeNumber::FIRST];
         let mut reached = BTreeSet::new();
         while let Some(top) = tops.pop() {
-            self.each_node(top, &mut |tree, node| {
-                require(reached.insert(node.number) && node.number.0 >> 1 < tree.totals.created)?;
+            self.for_each_node(top, &mut |tree, node| {
+                require_well_formed(
+                    reached.insert(node.number) && node.number.0 >> 1 < tree.totals.created,
+                )?;
                 let mut text = if node.kind.has_values() { node.text } else { &[] };
                 while let Some((_, child)) = take_reference(&mut text)? {
                     tops.push(child);
                 }
-                if node.kind == Kind::Array && node.height > 0 {
+                if node.kind == ContainerKind::Array && node.height > 0 {
                     for link in node.entries()? {
                         let child = Node::parse(link.child, tree.nodes.read(link.child)?)?;
-                        require(count_items(&child.entries()?) == link.key)?;
+                        require_well_formed(count_items(&child.entries()?) == link.key)?;
                     }
                 }
                 Ok(())
@@ -48,19 +52,19 @@ impl Tree<Cursor<'_>> {
         Ok(reached.len())
     }
 
-    fn check_entries(&mut self, container: &Container) -> Result<(), Malformed> {
+    fn check_entries(&mut self, container: &Container) -> Result<(), MalformedNode> {
         let mut length = 0;
         let mut string = Vec::new();
-        self.each_node(container.top, &mut |tree, node| {
+        self.for_each_node(container.top, &mut |tree, node| {
             for entry in node.entries()?.iter().filter(|_| node.height == 0) {
                 length += u64::from(node.kind.has_values());
-                if node.kind == Kind::Object {
+                if node.kind == ContainerKind::Object {
                     let found = tree.find(container, scan::split_name(entry.text)?.0)?;
-                    require(
+                    require_well_formed(
                         found.is_some_and(|(key, _)| key == entry.key && key < container.next_key),
                     )?;
-                } else if node.kind == Kind::String {
-                    require(entry.key < container.next_key)?;
+                } else if node.kind == ContainerKind::String {
+                    require_well_formed(entry.key < container.next_key)?;
                     string.extend_from_slice(entry.text);
                 }
             }
@@ -68,14 +72,14 @@ impl Tree<Cursor<'_>> {
         })?;
         if let Some(index) = container.names {
             let mut keys = 0;
-            self.each_entry(index, |entry| {
+            self.for_each_entry(index, |entry| {
                 // Count the varints by their final bytes, which are the ones with the high bit
                 // clear.
                 keys += entry.text.iter().filter(|byte| **byte < 0x80).count() as u64;
                 Ok(())
             })?;
-            require(keys == length)?;
+            require_well_formed(keys == length)?;
         }
-        require(length + scan::unescaped_length(&string) == container.length)
+        require_well_formed(length + scan::unescaped_length(&string) == container.length)
     }
 }

@@ -14,12 +14,12 @@ const OVERHEAD: usize = 48;
 
 /// One segment of a JSON path: an object member's name or an array index.
 #[derive(Clone, Debug)]
-pub enum Place<'t> {
+pub enum JsonPathSegment<'t> {
     Member(Cow<'t, [u8]>),
     Item(u64),
 }
 
-pub struct Description<'k> {
+pub struct JsonChangeCommands<'k> {
     key: &'k [u8],
     /// The commands that reproduce the changes, or `None` if the whole document must be sent
     /// instead.
@@ -27,17 +27,17 @@ pub struct Description<'k> {
     room: usize,
 }
 
-impl<'k> Description<'k> {
+impl<'k> JsonChangeCommands<'k> {
     /// Starts recording the changes to `key`. The commands are discarded if they exceed `room`
     /// bytes in total.
-    pub fn new(key: &'k [u8], room: usize) -> Description<'k> {
-        Description { key, commands: (room > 0).then(Vec::new), room }
+    pub fn new(key: &'k [u8], room: usize) -> JsonChangeCommands<'k> {
+        JsonChangeCommands { key, commands: (room > 0).then(Vec::new), room }
     }
 
     pub(super) fn add(
         &mut self,
         name: &str,
-        places: &[Place<'_>],
+        places: &[JsonPathSegment<'_>],
         numbers: &[u64],
         values: &[&[u8]],
     ) {
@@ -49,19 +49,19 @@ impl<'k> Description<'k> {
             return;
         };
         let command =
-            numbers.iter().copied().fold(cmd(name).arg(self.key).arg(path), Command::number);
+            numbers.iter().copied().fold(cmd(name).arg(self.key).arg(path), Command::number_arg);
         commands.push(values.iter().fold(command, Command::arg));
         (self.commands, self.room) = (Some(commands), room);
     }
 }
 
-fn path(places: &[Place<'_>]) -> Option<String> {
+fn path(places: &[JsonPathSegment<'_>]) -> Option<String> {
     let mut path = String::from("$");
     for place in places {
         path += &match place {
-            Place::Item(index) => format!("[{index}]"),
-            Place::Member(name) if name.len() > MAX_PATH_LENGTH => return None,
-            Place::Member(name) => {
+            JsonPathSegment::Item(index) => format!("[{index}]"),
+            JsonPathSegment::Member(name) if name.len() > MAX_PATH_LENGTH => return None,
+            JsonPathSegment::Member(name) => {
                 let name: String = serde_json::from_slice(name).ok()?;
                 // This name cannot be expressed in a path, because RedisJSON strips spaces next to
                 // the quotes.

@@ -6,8 +6,11 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::build::LONGEST_INLINE;
-use super::node::{Container, Kind, require};
-use super::{Child, Description, MAX_DEPTH, Malformed, Place, Sink, Source, Tree, scan};
+use super::node::{Container, ContainerKind, require_well_formed};
+use super::{
+    ChildValue, JsonChangeCommands, JsonNodeSink, JsonNodeSource, JsonPathSegment, MAX_DEPTH,
+    MalformedNode, Tree, scan,
+};
 
 /// A container is rebuilt instead of patched if its number of changes exceeds both this value and
 /// one per `BYTES_OF_CHANGE` bytes of text.
@@ -18,7 +21,7 @@ const ITEMS_OF_COMMAND: usize = 1024;
 
 /// Describes which part of a container was loaded as text for a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Excerpt {
+pub enum LoadedPortion {
     Whole,
     /// Selected object members, consecutive array items starting at this index, or the end of a
     /// string. Each included child is complete.
@@ -41,38 +44,41 @@ enum ItemChange<'t> {
 
 struct Difference<'d, 'k, 't, N> {
     tree: &'d mut Tree<N>,
-    description: &'d mut Description<'k>,
-    path: Vec<Place<'t>>,
+    description: &'d mut JsonChangeCommands<'k>,
+    path: Vec<JsonPathSegment<'t>>,
 }
 
-impl<N: Source + Sink> Tree<N> {
+impl<N: JsonNodeSource + JsonNodeSink> Tree<N> {
     /// Applies the difference between the old and new `texts` to the container at `path`. Both
     /// texts must be of the same JSON type as the container.
-    pub fn update<'t>(
+    pub fn apply_diff<'t>(
         &mut self,
-        (container, path): (Container, Vec<Place<'t>>),
-        excerpt: &Excerpt,
+        (container, path): (Container, Vec<JsonPathSegment<'t>>),
+        excerpt: &LoadedPortion,
         texts: Texts<'t>,
-        description: &mut Description<'_>,
+        description: &mut JsonChangeCommands<'_>,
     ) -> Result<(), N::Error> {
         Difference { tree: self, description, path }.update(container, excerpt, texts)
     }
 }
 
-impl<'t, N: Source + Sink> Difference<'_, '_, 't, N> {
+impl<'t, N: JsonNodeSource + JsonNodeSink> Difference<'_, '_, 't, N> {
     fn update(
         &mut self,
         container: Container,
-        excerpt: &Excerpt,
+        excerpt: &LoadedPortion,
         (old, new): Texts<'t>,
     ) -> Result<(), N::Error> {
-        require(self.path.len() < MAX_DEPTH && Kind::of(new) == Some(container.kind))?;
+        require_well_formed(
+            self.path.len() < MAX_DEPTH
+                && ContainerKind::from_json_text(new) == Some(container.kind),
+        )?;
         self.tree.nodes.count(old.len() + new.len())?;
         match (excerpt, container.kind) {
-            (Excerpt::Trimmed(kept), _) => self.trim(container, kept),
+            (LoadedPortion::Trimmed(kept), _) => self.trim(container, kept),
             _ if old == new => Ok(()),
-            (_, Kind::Array) => self.update_array(container, excerpt, (old, new)),
-            (_, Kind::Object) => self.update_object(container, excerpt, (old, new)),
+            (_, ContainerKind::Array) => self.update_array(container, excerpt, (old, new)),
+            (_, ContainerKind::Object) => self.update_object(container, excerpt, (old, new)),
             _ => self.update_string(container, (old, new)),
         }
     }
@@ -113,7 +119,7 @@ impl<'t, N: Source + Sink> Difference<'_, '_, 't, N> {
     fn update_array(
         &mut self,
         mut array: Container,
-        excerpt: &Excerpt,
+        excerpt: &LoadedPortion,
         texts: Texts<'t>,
     ) -> Result<(), N::Error> {
         let old = scan::children(texts.0)?;
@@ -124,12 +130,13 @@ impl<'t, N: Source + Sink> Difference<'_, '_, 't, N> {
         if old.len() as u64 == array.length && (new.is_empty() || are_many(count, texts.1)) {
             return self.rebuild(&array, texts.1);
         }
-        let start = if let Excerpt::Children(start) = excerpt { *start } else { 0 };
+        let start = if let LoadedPortion::Children(start) = excerpt { *start } else { 0 };
         for change in changes {
             match change {
                 ItemChange::Remove { at, count } => {
                     let index = start + at as u64;
-                    (0..count).for_each(|_| self.describe("JSON.DEL", Place::Item(index), &[]));
+                    (0..count)
+                        .for_each(|_| self.describe("JSON.DEL", JsonPathSegment::Item(index), &[]));
                     self.tree.remove_items(&mut array, index..index + count)?;
                 }
                 ItemChange::Insert(range) => {
@@ -142,7 +149,12 @@ impl<'t, N: Source + Sink> Difference<'_, '_, 't, N> {
                 ItemChange::Update(at, texts) => {
                     let index = start + at as u64;
                     let child = self.tree.item(&array, index)?;
-                    if !self.update_child(Place::Item(index), &child, &Excerpt::Whole, texts)? {
+                    if !self.update_child(
+                        JsonPathSegment::Item(index),
+                        &child,
+                        &LoadedPortion::Whole,
+                        texts,
+                    )? {
                         self.tree.replace(&mut array, (index, b""), texts.1)?;
                     }
                 }
@@ -154,7 +166,7 @@ impl<'t, N: Source + Sink> Difference<'_, '_, 't, N> {
     fn update_object(
         &mut self,
         mut object: Container,
-        excerpt: &Excerpt,
+        excerpt: &LoadedPortion,
         texts: Texts<'t>,
     ) -> Result<(), N::Error> {
         let old = members(texts.0)?;
@@ -173,29 +185,29 @@ impl<'t, N: Source + Sink> Difference<'_, '_, 't, N> {
             }
         }
         let has_all = old.len() as u64 == object.length;
-        let is_whole = has_all && *excerpt != Excerpt::Sparse;
+        let is_whole = has_all && *excerpt != LoadedPortion::Sparse;
         let is_reordered = added.iter().any(|(name, _)| removed.contains(name));
-        require(is_whole || !is_reordered)?;
+        require_well_formed(is_whole || !is_reordered)?;
         let count = added.len() + changed.len() + removed.len();
         if is_reordered || (has_all && new.is_empty()) || (is_whole && are_many(count, texts.1)) {
             return self.rebuild(&object, texts.1);
         }
-        let inner = if *excerpt == Excerpt::Sparse { excerpt } else { &Excerpt::Whole };
+        let inner = if *excerpt == LoadedPortion::Sparse { excerpt } else { &LoadedPortion::Whole };
         for (name, texts) in changed {
-            let (key, entry) = self.tree.find(&object, name)?.ok_or(Malformed)?;
+            let (key, entry) = self.tree.find(&object, name)?.ok_or(MalformedNode)?;
             let child = self.tree.child(entry, name.len() + 1)?;
-            if !self.update_child(Place::Member(name.into()), &child, inner, texts)? {
+            if !self.update_child(JsonPathSegment::Member(name.into()), &child, inner, texts)? {
                 self.tree.replace(&mut object, (key, name), texts.1)?;
             }
         }
         for &(name, value) in added {
-            self.describe("JSON.SET", Place::Member(name.into()), &[value]);
+            self.describe("JSON.SET", JsonPathSegment::Member(name.into()), &[value]);
             self.tree.add_member(&mut object, name, value)?;
         }
         // Remove members last, because a replica would delete the key if its root were temporarily
         // empty.
         for name in removed {
-            self.describe("JSON.DEL", Place::Member(name.into()), &[]);
+            self.describe("JSON.DEL", JsonPathSegment::Member(name.into()), &[]);
             self.tree.remove_member(&mut object, name)?;
         }
         Ok(())
@@ -205,15 +217,15 @@ impl<'t, N: Source + Sink> Difference<'_, '_, 't, N> {
     /// command and returns `false`, leaving the caller to replace the child.
     fn update_child(
         &mut self,
-        place: Place<'t>,
-        child: &Child,
-        excerpt: &Excerpt,
+        place: JsonPathSegment<'t>,
+        child: &ChildValue,
+        excerpt: &LoadedPortion,
         (old, new): Texts<'t>,
     ) -> Result<bool, N::Error> {
-        let kind = Kind::of(new);
-        let is_sparse = *excerpt == Excerpt::Sparse && kind == Some(Kind::Object);
+        let kind = ContainerKind::from_json_text(new);
+        let is_sparse = *excerpt == LoadedPortion::Sparse && kind == Some(ContainerKind::Object);
         match child {
-            Child::Long(it)
+            ChildValue::Long(it)
                 if kind == Some(it.kind) && (is_sparse || new.len() > LONGEST_INLINE) =>
             {
                 self.path.push(place);
@@ -228,7 +240,7 @@ impl<'t, N: Source + Sink> Difference<'_, '_, 't, N> {
         }
     }
 
-    fn describe(&mut self, command: &str, child: Place<'t>, values: &[&[u8]]) {
+    fn describe(&mut self, command: &str, child: JsonPathSegment<'t>, values: &[&[u8]]) {
         self.path.push(child);
         self.description.add(command, &self.path, &[], values);
         self.path.pop();
@@ -242,7 +254,7 @@ fn are_many(changes: usize, text: &[u8]) -> bool {
 /// The name and the value of a member.
 type Member<'t> = (&'t [u8], &'t [u8]);
 
-fn members(text: &[u8]) -> Result<Vec<Member<'_>>, Malformed> {
+fn members(text: &[u8]) -> Result<Vec<Member<'_>>, MalformedNode> {
     scan::children(text)?.into_iter().map(scan::split_name).collect()
 }
 

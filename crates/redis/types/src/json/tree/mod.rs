@@ -33,18 +33,18 @@ use std::ops::Deref;
 
 use aryavarth::ValueTag;
 
-pub use self::build::scatter;
-pub(crate) use self::build::scatter_unchecked_text;
-pub use self::description::{Description, Place};
-pub use self::difference::Excerpt;
-pub use self::gathered::Gathered;
+pub(crate) use self::build::split_if_canonical;
+pub use self::build::split_into_nodes;
+pub use self::description::{JsonChangeCommands, JsonPathSegment};
+pub use self::difference::LoadedPortion;
+pub use self::gathered::DocumentAssembler;
 pub(crate) use self::node::is_valid_element;
-pub use self::node::{Container, Kind, NodeNumber};
-pub use self::read::Child;
+pub use self::node::{Container, ContainerKind, NodeNumber};
+pub use self::read::ChildValue;
 use super::Json;
 use crate::elements::CollectionId;
-use crate::module::{DataType, Header};
-use crate::packing::{read_number, write_number};
+use crate::module::{DataType, ModuleValueHeader};
+use crate::packing::{read_varint, write_varint};
 use crate::types::{ModuleType, is_module, is_root};
 
 /// Maximum nesting depth of containers: 127 arrays or objects plus one string.
@@ -52,10 +52,10 @@ const MAX_DEPTH: usize = 128;
 
 /// The error for a document node that is missing or violates the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Malformed;
+pub struct MalformedNode;
 
-pub trait Meter {
-    type Error: From<Malformed>;
+pub trait JsonWorkMeter {
+    type Error: From<MalformedNode>;
 
     /// Accounts for bytes that the tree is about to scan or allocate.
     fn count(&mut self, _bytes: usize) -> Result<(), Self::Error> {
@@ -63,14 +63,14 @@ pub trait Meter {
     }
 }
 
-pub trait Source: Meter {
+pub trait JsonNodeSource: JsonWorkMeter {
     type Bytes: Deref<Target = [u8]>;
 
     /// Reads the node with this number, failing if it does not exist.
     fn read(&mut self, number: NodeNumber) -> Result<Self::Bytes, Self::Error>;
 }
 
-pub trait Sink: Meter {
+pub trait JsonNodeSink: JsonWorkMeter {
     /// Writes a node, or deletes it if `node` is `None`. The tree always reads an existing node
     /// before writing it.
     fn write(&mut self, number: NodeNumber, node: Option<&[u8]>) -> Result<(), Self::Error>;
@@ -80,39 +80,44 @@ pub trait Sink: Meter {
 /// modified and must be discarded.
 pub struct Tree<N> {
     pub nodes: N,
-    pub totals: Totals,
+    pub totals: DocumentTotals,
 }
 
 /// The document-wide counters stored in the root record. The text length is recorded as the body
-/// length of the root's [`Header`].
+/// length of the root's [`ModuleValueHeader`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Totals {
+pub struct DocumentTotals {
     /// The length of the document's text, in bytes.
     pub length: usize,
     /// Number of nodes that were ever created.
     created: u64,
 }
 
-impl Totals {
+impl DocumentTotals {
     /// Parses the collection ID and counters from a record. Returns `None` unless it is a valid
     /// JSON document root.
-    pub fn of_record(tag: ValueTag, value: &[u8]) -> Option<(CollectionId, Totals)> {
+    pub fn from_record(tag: ValueTag, value: &[u8]) -> Option<(CollectionId, DocumentTotals)> {
         if !is_module(tag) || !is_root(tag) || value.first() != Some(&Json::INFO.number) {
             return None;
         }
-        let Header { body_length: length, mut state, .. } = Header::of_root(value)?;
-        let created = read_number(&mut state).filter(|_| state.is_empty())?;
-        Some((CollectionId::of_root(value)?, Totals { length, created }))
+        let ModuleValueHeader { body_length: length, mut state, .. } =
+            ModuleValueHeader::from_root(value)?;
+        let created = read_varint(&mut state).filter(|_| state.is_empty())?;
+        Some((CollectionId::from_root(value)?, DocumentTotals { length, created }))
     }
 
-    pub fn root(self, id: CollectionId) -> Vec<u8> {
-        id.module_root(&self.header())
+    pub fn encode_root(self, id: CollectionId) -> Vec<u8> {
+        id.encode_module_root(&self.header())
     }
 
     fn header(self) -> Vec<u8> {
         let mut state = Vec::new();
-        write_number(&mut state, self.created);
-        Header { module_type: ModuleType::of::<Json>(), body_length: self.length, state: &state }
-            .encode()
+        write_varint(&mut state, self.created);
+        ModuleValueHeader {
+            module_type: ModuleType::of::<Json>(),
+            body_length: self.length,
+            state: &state,
+        }
+        .encode()
     }
 }

@@ -20,8 +20,8 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::Malformed;
-use crate::packing::{read_bytes, read_length, read_number, write_number};
+use super::MalformedNode;
+use crate::packing::{read_bytes, read_length, read_varint, write_varint};
 
 /// The byte that starts a container reference. It is unambiguous because compact JSON contains no
 /// control characters.
@@ -44,29 +44,29 @@ impl NodeNumber {
     /// it.
     pub const END_OF_TEXT: &[u8] = &[1];
 
-    pub(super) fn new(counter: u64, kind: Kind) -> Result<NodeNumber, Malformed> {
-        require(counter >> COUNTER_BITS == 0)?;
-        Ok(NodeNumber(counter << 1 | u64::from(kind == Kind::Names)))
+    pub(super) fn new(counter: u64, kind: ContainerKind) -> Result<NodeNumber, MalformedNode> {
+        require_well_formed(counter >> COUNTER_BITS == 0)?;
+        Ok(NodeNumber(counter << 1 | u64::from(kind == ContainerKind::Names)))
     }
 
-    pub fn suffix(self) -> [u8; 7] {
-        let [_, suffix @ ..] = self.order().to_be_bytes();
+    pub fn key_suffix(self) -> [u8; 7] {
+        let [_, suffix @ ..] = self.sort_key().to_be_bytes();
         suffix
     }
 
     /// Returns the node's key suffix as an integer, which sorts in storage order.
-    pub(super) fn order(self) -> u64 {
+    pub(super) fn sort_key(self) -> u64 {
         (self.0 & 1) << COUNTER_BITS | self.0 >> 1
     }
 
-    pub(super) fn of_suffix(suffix: &[u8]) -> Option<NodeNumber> {
+    pub(super) fn from_suffix(suffix: &[u8]) -> Option<NodeNumber> {
         let [last_bit @ 0..=1, a, b, c, d, e, f] = *suffix else { return None };
         Some(NodeNumber(u64::from_be_bytes([0, 0, a, b, c, d, e, f]) << 1 | u64::from(last_bit)))
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Kind {
+pub enum ContainerKind {
     Array = 0,
     Object = 1,
     String = 2,
@@ -74,9 +74,9 @@ pub enum Kind {
     Names = 3,
 }
 
-impl Kind {
-    pub(super) fn of(text: &[u8]) -> Option<Kind> {
-        let kinds = [Kind::Array, Kind::Object, Kind::String];
+impl ContainerKind {
+    pub(super) fn from_json_text(text: &[u8]) -> Option<ContainerKind> {
+        let kinds = [ContainerKind::Array, ContainerKind::Object, ContainerKind::String];
         kinds.into_iter().find(|kind| text.first() == Some(&kind.delimiters()[0]))
     }
 
@@ -84,15 +84,15 @@ impl Kind {
     /// kind.
     pub fn delimiters(self) -> [u8; 2] {
         match self {
-            Kind::Array | Kind::Names => *b"[]",
-            Kind::Object => *b"{}",
-            Kind::String => *b"\"\"",
+            ContainerKind::Array | ContainerKind::Names => *b"[]",
+            ContainerKind::Object => *b"{}",
+            ContainerKind::String => *b"\"\"",
         }
     }
 
     /// Appends the closing delimiter to `text`, removing the comma after the last entry of an array
     /// or object.
-    pub fn close(self, text: &mut Vec<u8>) {
+    pub fn write_closing_delimiter(self, text: &mut Vec<u8>) {
         text.pop_if(|last| self.has_values() && *last == b',');
         text.push(self.delimiters()[1]);
     }
@@ -100,15 +100,15 @@ impl Kind {
     /// Returns whether this kind's entries are comma-terminated JSON values, as in arrays and
     /// objects.
     pub(super) fn has_values(self) -> bool {
-        matches!(self, Kind::Array | Kind::Object)
+        matches!(self, ContainerKind::Array | ContainerKind::Object)
     }
 
-    /// Returns the target [size](Entry::size) of a new node, which may grow by a quarter before it
+    /// Returns the target [size](NodeEntry::max_encoded_length) of a new node, which may grow by a quarter before it
     /// is split. The sizes keep a leaf, its ancestors and the root record below 1 KiB in total.
     pub(super) fn capacity(self, height: u8) -> usize {
         match (self, height) {
-            (Kind::Names, 0) => 128,
-            (Kind::Names, _) => 48,
+            (ContainerKind::Names, 0) => 128,
+            (ContainerKind::Names, _) => 48,
             (_, 0) => 400,
             _ => 16,
         }
@@ -119,7 +119,7 @@ impl Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Container {
     pub(super) top: NodeNumber,
-    pub kind: Kind,
+    pub kind: ContainerKind,
     /// Number of items or members or, for a string, its unescaped length in bytes.
     pub length: u64,
     pub(super) next_key: u64,
@@ -127,13 +127,13 @@ pub struct Container {
 }
 
 impl Container {
-    pub(super) fn empty(top: NodeNumber, kind: Kind) -> Container {
+    pub(super) fn empty(top: NodeNumber, kind: ContainerKind) -> Container {
         Container { top, kind, length: 0, next_key: 0, names: None }
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Entry<'t> {
+pub(super) struct NodeEntry<'t> {
     /// The entry's B-tree key. In an array it is an item count instead, which is 1 in a leaf.
     pub key: u64,
     /// The entry's contents in a leaf node. Empty in a branch node.
@@ -142,9 +142,9 @@ pub(super) struct Entry<'t> {
     pub child: NodeNumber,
 }
 
-impl<'t> Entry<'t> {
-    pub fn leaf(key: u64, text: &'t [u8]) -> Entry<'t> {
-        Entry { key, text, child: NodeNumber::FIRST }
+impl<'t> NodeEntry<'t> {
+    pub fn leaf(key: u64, text: &'t [u8]) -> NodeEntry<'t> {
+        NodeEntry { key, text, child: NodeNumber::FIRST }
     }
 
     /// Returns the entry's share of its node's capacity: its approximate byte size in a leaf, or 1
@@ -157,7 +157,7 @@ impl<'t> Entry<'t> {
 #[derive(Clone, Copy)]
 pub(super) struct Node<'b> {
     pub number: NodeNumber,
-    pub kind: Kind,
+    pub kind: ContainerKind,
     /// The node's height in the B-tree, where leaves have height 0.
     pub height: u8,
     /// The container's metadata, which is present only in its top node.
@@ -167,10 +167,15 @@ pub(super) struct Node<'b> {
 }
 
 impl<'b> Node<'b> {
-    pub fn parse(number: NodeNumber, bytes: &'b [u8]) -> Result<Node<'b>, Malformed> {
+    pub fn parse(number: NodeNumber, bytes: &'b [u8]) -> Result<Node<'b>, MalformedNode> {
         let parse = || {
             let (&[first, height], mut rest) = bytes.split_first_chunk()?;
-            let kinds = [Kind::Array, Kind::Object, Kind::String, Kind::Names];
+            let kinds = [
+                ContainerKind::Array,
+                ContainerKind::Object,
+                ContainerKind::String,
+                ContainerKind::Names,
+            ];
             let kind = *kinds.get(usize::from(first & !TOP))?;
             let mut container = None;
             if first & TOP != 0 {
@@ -189,7 +194,7 @@ impl<'b> Node<'b> {
             };
             is_valid.then_some(Node { number, kind, height, container, table, text: rest })
         };
-        parse().ok_or(Malformed)
+        parse().ok_or(MalformedNode)
     }
 
     /// Parses a child of this node, requiring it to be exactly one level lower so that malformed
@@ -198,39 +203,39 @@ impl<'b> Node<'b> {
         &self,
         number: NodeNumber,
         bytes: &'c [u8],
-    ) -> Result<Node<'c>, Malformed> {
+    ) -> Result<Node<'c>, MalformedNode> {
         let child = Node::parse(number, bytes)?;
         let fits = child.kind == self.kind && child.height + 1 == self.height;
-        require(fits && child.container.is_none()).map(|()| child)
+        require_well_formed(fits && child.container.is_none()).map(|()| child)
     }
 
-    pub fn entries(&self) -> Result<Vec<Entry<'b>>, Malformed> {
+    pub fn entries(&self) -> Result<Vec<NodeEntry<'b>>, MalformedNode> {
         let Node { kind, height, mut table, mut text, .. } = *self;
         let mut entries = Vec::with_capacity(table.len().min(256) + 1);
         let mut key = 0_u64;
         let mut next = |table: &mut &[u8]| {
             key = match (kind, height) {
-                (Kind::Array, 0) => 1,
-                (Kind::Array, _) => read_bounded(table)?,
+                (ContainerKind::Array, 0) => 1,
+                (ContainerKind::Array, _) => read_bounded(table)?,
                 _ => key.checked_add(read_bounded(table)?)?,
             };
             Some(match height {
-                0 => Entry::leaf(key, read_bytes(&mut text, read_length(table)?)?),
-                _ => Entry { key, text: &[], child: NodeNumber(read_bounded(table)?) },
+                0 => NodeEntry::leaf(key, read_bytes(&mut text, read_length(table)?)?),
+                _ => NodeEntry { key, text: &[], child: NodeNumber(read_bounded(table)?) },
             })
         };
         while !table.is_empty() {
-            entries.push(next(&mut table).ok_or(Malformed)?);
+            entries.push(next(&mut table).ok_or(MalformedNode)?);
         }
-        require(text.is_empty()).map(|()| entries)
+        require_well_formed(text.is_empty()).map(|()| entries)
     }
 
     /// Returns the position of `key` among the entries, and the key to search for in that child.
     /// For an array, `key` is an item index.
-    pub fn locate(&self, entries: &[Entry<'_>], mut key: u64) -> (usize, u64) {
+    pub fn locate(&self, entries: &[NodeEntry<'_>], mut key: u64) -> (usize, u64) {
         let at = match (self.kind, self.height) {
-            (Kind::Array, 0) => entries.len().min(key as usize),
-            (Kind::Array, _) => {
+            (ContainerKind::Array, 0) => entries.len().min(key as usize),
+            (ContainerKind::Array, _) => {
                 let mut at = 0;
                 while at + 1 < entries.len() && key >= entries[at].key {
                     (key, at) = (key - entries[at].key, at + 1);
@@ -244,9 +249,9 @@ impl<'b> Node<'b> {
     }
 
     /// Returns the number of bytes that this node contributes to the document's text.
-    pub fn share(&self) -> Result<usize, Malformed> {
+    pub fn document_text_length(&self) -> Result<usize, MalformedNode> {
         let mut share = match (self.kind, self.container) {
-            (Kind::Names, _) => return Ok(0),
+            (ContainerKind::Names, _) => return Ok(0),
             (_, None) => 0,
             // The closing bracket replaces the last comma.
             (kind, Some(_)) => 2 - usize::from(kind.has_values() && !self.table.is_empty()),
@@ -260,30 +265,30 @@ impl<'b> Node<'b> {
 }
 
 pub(super) fn encode(
-    (kind, height): (Kind, u8),
+    (kind, height): (ContainerKind, u8),
     container: Option<&Container>,
-    entries: &[Entry<'_>],
+    entries: &[NodeEntry<'_>],
 ) -> Vec<u8> {
     let mut table = Vec::with_capacity(6 * entries.len());
     let mut previous = 0;
     let mut length = 0;
     for entry in entries {
         match (kind, height) {
-            (Kind::Array, 0) => {}
-            (Kind::Array, _) => write_number(&mut table, entry.key),
-            _ => write_number(&mut table, entry.key.wrapping_sub(previous)),
+            (ContainerKind::Array, 0) => {}
+            (ContainerKind::Array, _) => write_varint(&mut table, entry.key),
+            _ => write_varint(&mut table, entry.key.wrapping_sub(previous)),
         }
-        write_number(&mut table, if height == 0 { entry.text.len() as u64 } else { entry.child.0 });
+        write_varint(&mut table, if height == 0 { entry.text.len() as u64 } else { entry.child.0 });
         (previous, length) = (entry.key, length + entry.text.len());
     }
     let mut bytes = Vec::with_capacity(32 + table.len() + length);
     bytes.extend([kind as u8 | container.map_or(0, |_| TOP), height]);
     if let Some(&Container { length, next_key, names, .. }) = container {
         for number in [length, next_key, names.map_or(0, |top| top.0)] {
-            write_number(&mut bytes, number);
+            write_varint(&mut bytes, number);
         }
     }
-    write_number(&mut bytes, table.len() as u64);
+    write_varint(&mut bytes, table.len() as u64);
     bytes.extend_from_slice(&table);
     entries.iter().for_each(|entry| bytes.extend_from_slice(entry.text));
     bytes
@@ -293,12 +298,12 @@ pub(super) fn encode(
 /// referenced node.
 pub(super) fn take_reference<'t>(
     text: &mut &'t [u8],
-) -> Result<Option<(&'t [u8], NodeNumber)>, Malformed> {
+) -> Result<Option<(&'t [u8], NodeNumber)>, MalformedNode> {
     let Some(at) = memchr::memchr(REFERENCE, text) else { return Ok(None) };
     let before = &text[..at];
     let rest = &text[at + 1..];
     let (digits, rest) = rest.split_at(rest.iter().take_while(|it| it.is_ascii_digit()).count());
-    require((1..=15).contains(&digits.len()))?;
+    require_well_formed((1..=15).contains(&digits.len()))?;
     *text = rest;
     let number = digits.iter().fold(0, |number, digit| 10 * number + u64::from(digit - b'0'));
     Ok(Some((before, NodeNumber(number))))
@@ -309,17 +314,17 @@ pub(super) fn hash(name: &[u8]) -> u64 {
     xxh3_64(name) >> 40
 }
 
-pub(super) fn require(holds: bool) -> Result<(), Malformed> {
-    holds.then_some(()).ok_or(Malformed)
+pub(super) fn require_well_formed(holds: bool) -> Result<(), MalformedNode> {
+    holds.then_some(()).ok_or(MalformedNode)
 }
 
 pub(crate) fn is_valid_element(suffix: &[u8], value: &[u8]) -> bool {
-    let node = NodeNumber::of_suffix(suffix).and_then(|number| Node::parse(number, value).ok());
+    let node = NodeNumber::from_suffix(suffix).and_then(|number| Node::parse(number, value).ok());
     node.is_some_and(|node| node.entries().is_ok())
 }
 
 /// Reads a varint, rejecting values large enough to overflow when lengths are added to them.
 #[inline]
 fn read_bounded(from: &mut &[u8]) -> Option<u64> {
-    read_number(from).filter(|number| number >> (COUNTER_BITS + 1) == 0)
+    read_varint(from).filter(|number| number >> (COUNTER_BITS + 1) == 0)
 }

@@ -2,13 +2,16 @@
 
 use std::ops::Range;
 
-use super::node::{Container, Entry, Kind, Node, NodeNumber, hash, require, take_reference};
-use super::{MAX_DEPTH, Malformed, Source, Tree, scan};
-use crate::packing::read_number;
+use super::node::{
+    Container, ContainerKind, Node, NodeEntry, NodeNumber, hash, require_well_formed,
+    take_reference,
+};
+use super::{JsonNodeSource, MAX_DEPTH, MalformedNode, Tree, scan};
+use crate::packing::read_varint;
 
 /// The value of an object member or array item: either inline text or a separately stored
 /// container.
-pub enum Child {
+pub enum ChildValue {
     Short(Vec<u8>),
     Long(Container),
 }
@@ -18,59 +21,67 @@ pub(super) type OwnedEntry = (u64, Vec<u8>);
 
 type Visit<'v, N, E> = dyn FnMut(&mut Tree<N>, &Node<'_>) -> Result<(), E> + 'v;
 
-impl<N: Source> Tree<N> {
+impl<N: JsonNodeSource> Tree<N> {
     pub fn container(&mut self, top: NodeNumber) -> Result<Container, N::Error> {
-        Ok(Node::parse(top, &self.nodes.read(top)?)?.container.ok_or(Malformed)?)
+        Ok(Node::parse(top, &self.nodes.read(top)?)?.container.ok_or(MalformedNode)?)
     }
 
-    pub fn member(&mut self, object: &Container, name: &[u8]) -> Result<Option<Child>, N::Error> {
+    pub fn member(
+        &mut self,
+        object: &Container,
+        name: &[u8],
+    ) -> Result<Option<ChildValue>, N::Error> {
         self.find(object, name)?.map(|(_, entry)| self.child(entry, name.len() + 1)).transpose()
     }
 
     /// Returns the array item at `index`, which must be in bounds.
-    pub fn item(&mut self, array: &Container, index: u64) -> Result<Child, N::Error> {
+    pub fn item(&mut self, array: &Container, index: u64) -> Result<ChildValue, N::Error> {
         let entry =
             self.read_leaf(array.top, index, |from| from.first().map(|it| it.text.to_vec()))?;
-        self.child(entry.ok_or(Malformed)?, 0)
+        self.child(entry.ok_or(MalformedNode)?, 0)
     }
 
     /// Returns the items in `range` as JSON array text. The range must be in bounds.
-    pub fn items(&mut self, array: &Container, mut range: Range<u64>) -> Result<Vec<u8>, N::Error> {
+    pub fn items_as_json(
+        &mut self,
+        array: &Container,
+        mut range: Range<u64>,
+    ) -> Result<Vec<u8>, N::Error> {
         let mut text = vec![b'['];
         while !range.is_empty() {
             let (count, entries) = self.read_leaf(array.top, range.start, |from| {
                 let entries = from.iter().take((range.end - range.start) as usize);
                 (entries.len(), entries.flat_map(|it| it.text).copied().collect::<Vec<u8>>())
             })?;
-            require(count > 0)?;
+            require_well_formed(count > 0)?;
             self.expand(&entries, 0, &mut text)?;
             range.start += count as u64;
         }
-        Kind::Array.close(&mut text);
+        ContainerKind::Array.write_closing_delimiter(&mut text);
         Ok(text)
     }
 
     /// Returns an object's member names as JSON object text, with 0 as a placeholder for every
     /// value.
-    pub fn names(&mut self, object: &Container) -> Result<Vec<u8>, N::Error> {
+    pub fn member_names_as_json(&mut self, object: &Container) -> Result<Vec<u8>, N::Error> {
         let mut text = vec![b'{'];
-        self.each_entry(object.top, |entry| {
+        self.for_each_entry(object.top, |entry| {
             text.extend(scan::split_name(entry.text)?.0.iter().chain(b":0,"));
             Ok(())
         })?;
-        Kind::Object.close(&mut text);
+        ContainerKind::Object.write_closing_delimiter(&mut text);
         Ok(text)
     }
 
     /// Appends the complete JSON text of `value` to `into`.
-    pub fn print(&mut self, value: &Child, into: &mut Vec<u8>) -> Result<(), N::Error> {
+    pub fn write_json(&mut self, value: &ChildValue, into: &mut Vec<u8>) -> Result<(), N::Error> {
         match value {
-            Child::Short(text) => self.append(text, into),
-            Child::Long(container) => self.print_at(container.top, 0, into),
+            ChildValue::Short(text) => self.append(text, into),
+            ChildValue::Long(container) => self.write_json_at(container.top, 0, into),
         }
     }
 
-    pub(super) fn print_at(
+    pub(super) fn write_json_at(
         &mut self,
         top: NodeNumber,
         depth: usize,
@@ -78,13 +89,15 @@ impl<N: Source> Tree<N> {
     ) -> Result<(), N::Error> {
         let bytes = self.nodes.read(top)?;
         let top = Node::parse(top, &bytes)?;
-        require(depth < MAX_DEPTH && top.container.is_some() && top.kind != Kind::Names)?;
+        require_well_formed(
+            depth < MAX_DEPTH && top.container.is_some() && top.kind != ContainerKind::Names,
+        )?;
         into.push(top.kind.delimiters()[0]);
         self.visit(&top, &mut |tree, node| match node.kind {
-            Kind::String => tree.append(node.text, into),
+            ContainerKind::String => tree.append(node.text, into),
             _ => tree.expand(node.text, depth + 1, into),
         })?;
-        top.kind.close(into);
+        top.kind.write_closing_delimiter(into);
         Ok(())
     }
 
@@ -96,14 +109,14 @@ impl<N: Source> Tree<N> {
     ) -> Result<(), N::Error> {
         while let Some((before, top)) = take_reference(&mut text)? {
             self.append(before, into)?;
-            self.print_at(top, depth, into)?;
+            self.write_json_at(top, depth, into)?;
         }
         self.append(text, into)
     }
 
     fn append(&mut self, text: &[u8], into: &mut Vec<u8>) -> Result<(), N::Error> {
         // Bound the output, because malformed nodes could reference the same container many times.
-        require(into.len() + text.len() <= self.totals.length)?;
+        require_well_formed(into.len() + text.len() <= self.totals.length)?;
         if into.capacity() - into.len() < text.len() {
             self.nodes.count(into.capacity().max(text.len()))?;
         }
@@ -112,12 +125,16 @@ impl<N: Source> Tree<N> {
     }
 
     /// Returns the value at byte offset `start` of a leaf entry, resolving a container reference.
-    pub(super) fn child(&mut self, mut entry: Vec<u8>, start: usize) -> Result<Child, N::Error> {
-        require(entry.pop() == Some(b',') && start < entry.len())?;
+    pub(super) fn child(
+        &mut self,
+        mut entry: Vec<u8>,
+        start: usize,
+    ) -> Result<ChildValue, N::Error> {
+        require_well_formed(entry.pop() == Some(b',') && start < entry.len())?;
         entry.drain(..start);
         match take_reference(&mut &entry[..])? {
-            Some((_, top)) => self.container(top).map(Child::Long),
-            None => Ok(Child::Short(entry)),
+            Some((_, top)) => self.container(top).map(ChildValue::Long),
+            None => Ok(ChildValue::Short(entry)),
         }
     }
 
@@ -128,7 +145,7 @@ impl<N: Source> Tree<N> {
     ) -> Result<Option<OwnedEntry>, N::Error> {
         let Some(index) = object.names else {
             let mut found = None;
-            self.each_entry(object.top, |entry| {
+            self.for_each_entry(object.top, |entry| {
                 if entry.text.starts_with(name) {
                     found = Some((entry.key, entry.text.to_vec()));
                 }
@@ -137,7 +154,7 @@ impl<N: Source> Tree<N> {
             return Ok(found);
         };
         for key in self.keys_with_hash(index, hash(name))? {
-            let entry = self.get(object.top, key)?.ok_or(Malformed)?;
+            let entry = self.get(object.top, key)?.ok_or(MalformedNode)?;
             if entry.starts_with(name) {
                 return Ok(Some((key, entry)));
             }
@@ -152,7 +169,7 @@ impl<N: Source> Tree<N> {
     ) -> Result<Vec<u64>, N::Error> {
         let entry = self.get(index, hash)?.unwrap_or_default();
         let mut rest = &entry[..];
-        Ok(std::iter::from_fn(|| read_number(&mut rest)).collect())
+        Ok(std::iter::from_fn(|| read_varint(&mut rest)).collect())
     }
 
     /// Returns the text of the entry with this key. The container must not be an array.
@@ -167,13 +184,13 @@ impl<N: Source> Tree<N> {
         &mut self,
         mut number: NodeNumber,
         mut key: u64,
-        take: impl FnOnce(&[Entry<'_>]) -> R,
+        take: impl FnOnce(&[NodeEntry<'_>]) -> R,
     ) -> Result<R, N::Error> {
         let mut above = u8::MAX;
         loop {
             let bytes = self.nodes.read(number)?;
             let node = Node::parse(number, &bytes)?;
-            require(node.height < above)?;
+            require_well_formed(node.height < above)?;
             let entries = node.entries()?;
             let (at, below) = node.locate(&entries, key);
             if node.height == 0 {
@@ -183,17 +200,17 @@ impl<N: Source> Tree<N> {
         }
     }
 
-    pub(super) fn each_entry(
+    pub(super) fn for_each_entry(
         &mut self,
         top: NodeNumber,
-        mut show: impl FnMut(Entry<'_>) -> Result<(), Malformed>,
+        mut show: impl FnMut(NodeEntry<'_>) -> Result<(), MalformedNode>,
     ) -> Result<(), N::Error> {
         let mut left = self.totals.length;
-        self.each_node(top, &mut |_, node| {
+        self.for_each_node(top, &mut |_, node| {
             if node.height == 0 {
                 // Bound the number of visits, because malformed branches could reference the same
                 // leaf many times.
-                left = left.checked_sub(1).ok_or(Malformed)?;
+                left = left.checked_sub(1).ok_or(MalformedNode)?;
                 node.entries()?.into_iter().try_for_each(&mut show)?;
             }
             Ok(())
@@ -201,7 +218,7 @@ impl<N: Source> Tree<N> {
     }
 
     /// Visits the nodes of one container in order, each branch before its children.
-    pub(super) fn each_node(
+    pub(super) fn for_each_node(
         &mut self,
         top: NodeNumber,
         visit: &mut Visit<'_, N, N::Error>,
@@ -217,7 +234,7 @@ impl<N: Source> Tree<N> {
     ) -> Result<(), N::Error> {
         visit(self, node)?;
         if node.height > 0 {
-            for Entry { child, .. } in node.entries()? {
+            for NodeEntry { child, .. } in node.entries()? {
                 let bytes = self.nodes.read(child)?;
                 self.visit(&node.parse_child(child, &bytes)?, visit)?;
             }

@@ -1,6 +1,6 @@
 //! Finds value boundaries in compact JSON text without fully parsing it.
 
-use super::Malformed;
+use super::MalformedNode;
 
 /// Returns the length of the value or member at the start of `text`, or `None` if no comma or
 /// closing bracket follows it.
@@ -32,25 +32,25 @@ pub(super) fn string_length(text: &[u8]) -> Option<usize> {
 }
 
 /// Splits `text` into the leading member name and everything after its colon.
-pub(super) fn split_name(text: &[u8]) -> Result<(&[u8], &[u8]), Malformed> {
-    let (name, rest) = text.split_at(string_length(text).ok_or(Malformed)?);
-    Ok((name, rest.strip_prefix(b":").ok_or(Malformed)?))
+pub(super) fn split_name(text: &[u8]) -> Result<(&[u8], &[u8]), MalformedNode> {
+    let (name, rest) = text.split_at(string_length(text).ok_or(MalformedNode)?);
+    Ok((name, rest.strip_prefix(b":").ok_or(MalformedNode)?))
 }
 
 /// Splits an array's text into items, or an object's text into members.
-pub(super) fn children(text: &[u8]) -> Result<Vec<&[u8]>, Malformed> {
-    let mut rest = text.get(1..).ok_or(Malformed)?;
+pub(super) fn children(text: &[u8]) -> Result<Vec<&[u8]>, MalformedNode> {
+    let mut rest = text.get(1..).ok_or(MalformedNode)?;
     let mut children = Vec::new();
     while rest.len() > 1 {
-        let length = child_length(rest).ok_or(Malformed)?;
+        let length = child_length(rest).ok_or(MalformedNode)?;
         children.push(&rest[..length]);
         rest = &rest[length + 1..];
     }
     Ok(children)
 }
 
-pub(super) fn without_quotes(text: &[u8]) -> Result<&[u8], Malformed> {
-    if let [b'"', inner @ .., b'"'] = text { Ok(inner) } else { Err(Malformed) }
+pub(super) fn without_quotes(text: &[u8]) -> Result<&[u8], MalformedNode> {
+    if let [b'"', inner @ .., b'"'] = text { Ok(inner) } else { Err(MalformedNode) }
 }
 
 /// Returns the length of a JSON string's contents after unescaping. In compact text, every escape

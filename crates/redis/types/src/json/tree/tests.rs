@@ -6,37 +6,40 @@ use std::collections::BTreeMap;
 use aryavarth_topology::Slot;
 
 use super::*;
-use crate::elements::{ElementRef, Part, Scattered};
+use crate::elements::{CollectionPart, ElementRef, ElementSplitStatus};
 
 type Nodes = BTreeMap<NodeNumber, Vec<u8>>;
 
-impl Meter for &mut Nodes {
-    type Error = Malformed;
+impl JsonWorkMeter for &mut Nodes {
+    type Error = MalformedNode;
 }
 
-impl Source for &mut Nodes {
+impl JsonNodeSource for &mut Nodes {
     type Bytes = Vec<u8>;
 
-    fn read(&mut self, number: NodeNumber) -> Result<Vec<u8>, Malformed> {
-        self.get(&number).cloned().ok_or(Malformed)
+    fn read(&mut self, number: NodeNumber) -> Result<Vec<u8>, MalformedNode> {
+        self.get(&number).cloned().ok_or(MalformedNode)
     }
 }
 
-impl Sink for &mut Nodes {
-    fn write(&mut self, number: NodeNumber, node: Option<&[u8]>) -> Result<(), Malformed> {
+impl JsonNodeSink for &mut Nodes {
+    fn write(&mut self, number: NodeNumber, node: Option<&[u8]>) -> Result<(), MalformedNode> {
         self.remove(&number);
         self.extend(node.map(|node| (number, node.to_vec())));
         Ok(())
     }
 }
 
-fn check(nodes: &Nodes, totals: Totals) -> Result<(), &'static str> {
-    let id = CollectionId::new(Slot::of(b"k"), 1);
-    let mut gathered = Gathered::new(totals);
+fn check(nodes: &Nodes, totals: DocumentTotals) -> Result<(), &'static str> {
+    let id = CollectionId::new(Slot::for_key(b"k"), 1);
+    let mut gathered = DocumentAssembler::new(totals);
     for (number, value) in nodes {
-        gathered.add(ElementRef { key: &id.key(Part::Nodes, &number.suffix()), value });
+        gathered.add(ElementRef {
+            key: &id.element_key(CollectionPart::Nodes, &number.key_suffix()),
+            value,
+        });
     }
-    gathered.check()
+    gathered.check_consistency()
 }
 
 fn document(size: usize) -> Vec<u8> {
@@ -77,29 +80,34 @@ fn malformed_nodes_cause_no_panic() {
         let _ = check(&nodes, totals);
         let mut tree = Tree { nodes: &mut nodes, totals };
         if let Ok(top) = tree.container(NodeNumber::FIRST) {
-            let description = &mut Description::new(b"k", 1000);
-            let _ = tree.update((top, Vec::new()), &Excerpt::Whole, (&old, &new), description);
+            let description = &mut JsonChangeCommands::new(b"k", 1000);
+            let _ = tree.apply_diff(
+                (top, Vec::new()),
+                &LoadedPortion::Whole,
+                (&old, &new),
+                description,
+            );
             let _ = tree.rebuild(&top, b"[]");
         }
     }
 }
 
 #[test]
-fn text_that_no_command_prints_stays_one_record() {
+fn non_canonical_text_stays_in_one_record() {
     for start in [r#"{"a":1,"a":2"#, r#"{"a": 1"#, r#"{"\u0061":1"#] {
         let text = format!(r#"{start},"s":"{}"}}"#, "x".repeat(5000));
-        let division = scatter_unchecked_text(text.as_bytes(), &mut |_, _, _| panic!("{start}"));
-        assert_eq!(division.scattered, Scattered::No);
+        let division = split_if_canonical(text.as_bytes(), &mut |_, _, _| panic!("{start}"));
+        assert_eq!(division.scattered, ElementSplitStatus::No);
     }
 }
 
 #[test]
 fn a_name_that_redis_may_read_differently_has_no_path() {
     let has_path = |name: &str| {
-        let mut description = Description::new(b"k", 1000);
+        let mut description = JsonChangeCommands::new(b"k", 1000);
         description.add(
             "JSON.DEL",
-            &[Place::Member(serde_json::to_vec(name).unwrap().into())],
+            &[JsonPathSegment::Member(serde_json::to_vec(name).unwrap().into())],
             &[],
             &[],
         );

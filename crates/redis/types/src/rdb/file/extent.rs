@@ -3,12 +3,12 @@
 use std::io::BufRead;
 
 use super::RdbError;
-use super::input::Input;
+use super::input::RdbInput;
 use crate::rdb::read::kind;
 
 /// One component of an RDB value's layout, described just enough to skip it.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Part {
+pub(super) enum LayoutPart {
     /// An RDB string, which may contain packed elements.
     Text,
     /// An integer in the RDB length encoding.
@@ -18,36 +18,36 @@ pub(super) enum Part {
     /// A score stored as length-prefixed text.
     Score,
     /// A count, followed by that many repetitions of the given layout.
-    Each(&'static [Part]),
+    Each(&'static [LayoutPart]),
 }
 
-use Part::{Bytes, Each, Score, Text};
+use LayoutPart::{Bytes, Each, Score, Text};
 // Shorthand that keeps the layout tables readable.
-pub(super) const N: Part = Part::Number;
+pub(super) const N: LayoutPart = LayoutPart::Number;
 
 /// A stream entry ID in its raw 16-byte form, as opposed to two length-encoded numbers.
-const RAW_ID: Part = Bytes(16);
-const MOMENT: Part = Bytes(8);
+const RAW_ID: LayoutPart = Bytes(16);
+const TIMESTAMP: LayoutPart = Bytes(8);
 
-const STRING: &[Part] = &[Text];
-const STRINGS: &[Part] = &[Each(&[Text])];
-const EXPIRING_FIELDS: Part = Each(&[N, Text, Text]);
+const STRING: &[LayoutPart] = &[Text];
+const STRINGS: &[LayoutPart] = &[Each(&[Text])];
+const EXPIRING_FIELDS: LayoutPart = Each(&[N, Text, Text]);
 
-pub(super) const NODE: &[Part] = &[Text, Text];
-const NODES: Part = Each(NODE);
-const PENDING: Part = Each(&[RAW_ID, MOMENT, N]);
-const CONSUMERS: Part = Each(&[Text, MOMENT, Each(&[RAW_ID])]);
+pub(super) const NODE: &[LayoutPart] = &[Text, Text];
+const NODES: LayoutPart = Each(NODE);
+const PENDING: LayoutPart = Each(&[RAW_ID, TIMESTAMP, N]);
+const CONSUMERS: LayoutPart = Each(&[Text, TIMESTAMP, Each(&[RAW_ID])]);
 /// The layout of stream consumers that include their last active time.
-const ACTIVE_CONSUMERS: Part = Each(&[Text, MOMENT, MOMENT, Each(&[RAW_ID])]);
-const GROUPS_1: Part = Each(&[Text, N, N, PENDING, CONSUMERS]);
-const GROUPS_2: Part = Each(&[Text, N, N, N, PENDING, CONSUMERS]);
-const GROUPS_3: Part = Each(&[Text, N, N, N, PENDING, ACTIVE_CONSUMERS]);
+const ACTIVE_CONSUMERS: LayoutPart = Each(&[Text, TIMESTAMP, TIMESTAMP, Each(&[RAW_ID])]);
+const GROUPS_1: LayoutPart = Each(&[Text, N, N, PENDING, CONSUMERS]);
+const GROUPS_2: LayoutPart = Each(&[Text, N, N, N, PENDING, CONSUMERS]);
+const GROUPS_3: LayoutPart = Each(&[Text, N, N, N, PENDING, ACTIVE_CONSUMERS]);
 /// The layout of consumer groups that also list the pending entries released by consumers.
-const GROUPS_4: Part = Each(&[Text, N, N, N, PENDING, ACTIVE_CONSUMERS, Each(&[RAW_ID])]);
-const PRODUCERS: Part = Each(&[Text, Each(&[Text, N, N])]);
+const GROUPS_4: LayoutPart = Each(&[Text, N, N, N, PENDING, ACTIVE_CONSUMERS, Each(&[RAW_ID])]);
+const PRODUCERS: LayoutPart = Each(&[Text, Each(&[Text, N, N])]);
 
 /// Returns the layout of the RDB type `number`, or `None` if the type is unknown.
-pub(super) fn parts(number: u8) -> Option<&'static [Part]> {
+pub(super) fn layout_of_type(number: u8) -> Option<&'static [LayoutPart]> {
     Some(match number {
         kind::STRING
         | kind::HASH_ZIPMAP
@@ -65,9 +65,9 @@ pub(super) fn parts(number: u8) -> Option<&'static [Part]> {
         kind::SORTED_SET => &[Each(&[Text, Bytes(8)])],
         kind::HASH => &[Each(&[Text, Text])],
         kind::EXPIRING_HASH_OLD => &[EXPIRING_FIELDS],
-        kind::EXPIRING_HASH => &[MOMENT, EXPIRING_FIELDS],
-        kind::EXPIRING_HASH_LISTPACK => &[MOMENT, Text],
-        kind::HASH_OF_VALKEY => &[Each(&[Text, Text, MOMENT])],
+        kind::EXPIRING_HASH => &[TIMESTAMP, EXPIRING_FIELDS],
+        kind::EXPIRING_HASH_LISTPACK => &[TIMESTAMP, Text],
+        kind::HASH_OF_VALKEY => &[Each(&[Text, Text, TIMESTAMP])],
         // The numbers after the nodes are the entry count and the last ID. Redis 7.0 added the
         // first ID, the highest deleted ID and the total number of entries added.
         kind::STREAM_1 => &[NODES, N, N, N, GROUPS_1],
@@ -82,20 +82,23 @@ pub(super) fn parts(number: u8) -> Option<&'static [Part]> {
 }
 
 /// Advances the input past data with the given layout.
-pub(super) fn pass<R: BufRead>(parts: &[Part], input: &mut Input<R>) -> Result<(), RdbError> {
+pub(super) fn skip_parts<R: BufRead>(
+    parts: &[LayoutPart],
+    input: &mut RdbInput<R>,
+) -> Result<(), RdbError> {
     for part in parts {
         match part {
-            Part::Text => input.pass_string()?,
-            Part::Number => _ = input.length()?,
-            Part::Bytes(length) => input.pass(*length)?,
-            Part::Score => match input.byte()? {
+            LayoutPart::Text => input.skip_string()?,
+            LayoutPart::Number => _ = input.read_length()?,
+            LayoutPart::Bytes(length) => input.skip_bytes(*length)?,
+            LayoutPart::Score => match input.read_byte()? {
                 // These length bytes stand for NaN and the infinities, and no text follows.
                 253.. => {}
-                length => input.pass(length.into())?,
+                length => input.skip_bytes(length.into())?,
             },
-            Part::Each(parts) => {
-                for _ in 0..input.length()? {
-                    pass(parts, input)?;
+            LayoutPart::Each(parts) => {
+                for _ in 0..input.read_length()? {
+                    skip_parts(parts, input)?;
                 }
             }
         }
@@ -105,18 +108,18 @@ pub(super) fn pass<R: BufRead>(parts: &[Part], input: &mut Input<R>) -> Result<(
 
 /// Skips an array, which consists of an element count, an optional insert position, and each
 /// element's index, kind and value.
-pub(super) fn pass_array<R: BufRead>(input: &mut Input<R>) -> Result<(), RdbError> {
-    let count = input.length()?;
-    if input.length()? != 0 {
-        input.length()?;
+pub(super) fn skip_array<R: BufRead>(input: &mut RdbInput<R>) -> Result<(), RdbError> {
+    let count = input.read_length()?;
+    if input.read_length()? != 0 {
+        input.read_length()?;
     }
     for _ in 0..count {
-        input.length()?;
+        input.read_length()?;
         let offset = input.offset();
-        match input.length()? {
-            0 | 3 => input.pass_string()?,
+        match input.read_length()? {
+            0 | 3 => input.skip_string()?,
             // Integers and floating-point numbers both take 8 bytes.
-            1 | 2 => input.pass(8)?,
+            1 | 2 => input.skip_bytes(8)?,
             _ => return Err(RdbError::Corrupt { offset }),
         }
     }

@@ -7,29 +7,29 @@ use std::io::{BufRead, ErrorKind};
 
 use super::RdbError;
 use crate::rdb::crc64;
-use crate::rdb::string::{Opening, Reader};
+use crate::rdb::string::{Reader, StringEncoding};
 
 /// Maximum capacity of the buffer that is reused for the next value, in bytes.
 const SPARE_CAPACITY: usize = 1 << 20;
 /// Maximum length of an encoded length, in bytes.
 const LONGEST_LENGTH: usize = 9;
 
-pub(super) struct Input<R> {
+pub(super) struct RdbInput<R> {
     from: R,
     offset: u64,
     checksum: u64,
-    /// The bytes captured since the last call to [`keep`](Input::keep).
+    /// The bytes captured since the last call to [`start_capture`](RdbInput::start_capture).
     kept: Vec<u8>,
     /// How many more bytes may be captured. `None` if capturing is off or the limit was exceeded.
     room: Option<usize>,
 }
 
-impl<R: BufRead> Input<R> {
-    pub(super) fn new(from: R) -> Input<R> {
-        Input { from, offset: 0, checksum: 0, kept: Vec::new(), room: None }
+impl<R: BufRead> RdbInput<R> {
+    pub(super) fn new(from: R) -> RdbInput<R> {
+        RdbInput { from, offset: 0, checksum: 0, kept: Vec::new(), room: None }
     }
 
-    pub(super) fn into_rest(self) -> R {
+    pub(super) fn into_inner(self) -> R {
         self.from
     }
 
@@ -43,8 +43,8 @@ impl<R: BufRead> Input<R> {
         self.checksum
     }
 
-    /// Starts capturing up to `longest` bytes of input, to be retrieved with [`kept`](Input::kept).
-    pub(super) fn keep(&mut self, longest: usize) {
+    /// Starts capturing up to `longest` bytes of input, to be retrieved with [`finish_capture`](RdbInput::finish_capture).
+    pub(super) fn start_capture(&mut self, longest: usize) {
         self.kept.clear();
         self.kept.shrink_to(SPARE_CAPACITY);
         self.room = Some(longest);
@@ -55,9 +55,9 @@ impl<R: BufRead> Input<R> {
         self.kept.splice(..0, bytes.iter().copied());
     }
 
-    /// Stops capturing and returns the bytes read since [`keep`](Input::keep), or `None` if they
+    /// Stops capturing and returns the bytes read since [`start_capture`](RdbInput::start_capture), or `None` if they
     /// exceeded the limit.
-    pub(super) fn kept(&mut self) -> Option<&[u8]> {
+    pub(super) fn finish_capture(&mut self) -> Option<&[u8]> {
         self.room.take().map(|_| self.kept.as_slice())
     }
 
@@ -86,7 +86,7 @@ impl<R: BufRead> Input<R> {
         Ok(())
     }
 
-    pub(super) fn pass(&mut self, length: u64) -> Result<(), RdbError> {
+    pub(super) fn skip_bytes(&mut self, length: u64) -> Result<(), RdbError> {
         self.read(length, |_| {})
     }
 
@@ -98,21 +98,21 @@ impl<R: BufRead> Input<R> {
         })
     }
 
-    pub(super) fn array<const N: usize>(&mut self) -> Result<[u8; N], RdbError> {
+    pub(super) fn read_array<const N: usize>(&mut self) -> Result<[u8; N], RdbError> {
         let mut bytes = [0; N];
         self.fill(&mut bytes)?;
         Ok(bytes)
     }
 
-    pub(super) fn byte(&mut self) -> Result<u8, RdbError> {
-        self.array::<1>().map(|[byte]| byte)
+    pub(super) fn read_byte(&mut self) -> Result<u8, RdbError> {
+        self.read_array::<1>().map(|[byte]| byte)
     }
 
-    pub(super) fn length(&mut self) -> Result<u64, RdbError> {
+    pub(super) fn read_length(&mut self) -> Result<u64, RdbError> {
         let offset = self.offset;
-        let first = self.byte()?;
-        match Opening::of(first) {
-            Some(Opening::Length(more)) => self.length_after(first, more),
+        let first = self.read_byte()?;
+        match StringEncoding::from_first_byte(first) {
+            Some(StringEncoding::Length(more)) => self.length_after(first, more),
             _ => Err(RdbError::Corrupt { offset }),
         }
     }
@@ -122,28 +122,28 @@ impl<R: BufRead> Input<R> {
         let offset = self.offset;
         let mut bytes = [first; LONGEST_LENGTH];
         self.fill(&mut bytes[1..=more])?;
-        Reader::new(&bytes, 0).length().ok_or(RdbError::Corrupt { offset })
+        Reader::new(&bytes, 0).read_length().ok_or(RdbError::Corrupt { offset })
     }
 
-    pub(super) fn pass_string(&mut self) -> Result<(), RdbError> {
-        self.begin_string()?.map_or(Ok(()), |length| self.pass(length))
+    pub(super) fn skip_string(&mut self) -> Result<(), RdbError> {
+        self.begin_string()?.map_or(Ok(()), |length| self.skip_bytes(length))
     }
 
     /// Reads a string header and returns the length of the raw bytes that follow. A compressed or
     /// integer-encoded string is consumed entirely and gives `None`.
     pub(super) fn begin_string(&mut self) -> Result<Option<u64>, RdbError> {
         let offset = self.offset;
-        let first = self.byte()?;
-        let length = match Opening::of(first) {
-            Some(Opening::Length(more)) => return self.length_after(first, more).map(Some),
-            Some(Opening::Integer(length)) => length as u64,
-            Some(Opening::Compressed) => {
-                let packed = self.length()?;
-                self.length()?;
+        let first = self.read_byte()?;
+        let length = match StringEncoding::from_first_byte(first) {
+            Some(StringEncoding::Length(more)) => return self.length_after(first, more).map(Some),
+            Some(StringEncoding::Integer(length)) => length as u64,
+            Some(StringEncoding::Compressed) => {
+                let packed = self.read_length()?;
+                self.read_length()?;
                 packed
             }
             None => return Err(RdbError::Corrupt { offset }),
         };
-        self.pass(length).map(|()| None)
+        self.skip_bytes(length).map(|()| None)
     }
 }

@@ -32,20 +32,20 @@ use std::io::{self, BufRead};
 
 use aryavarth_resp::Command;
 
-use self::extent::{N, Part, pass};
-use self::input::Input;
+use self::extent::{LayoutPart, N, skip_parts};
+use self::input::RdbInput;
 use self::module_pieces::RestOfBody;
-use self::pieces::Rest;
+use self::pieces::UnreadCollection;
 use self::stream_pieces::SpooledStream;
-use self::string_pieces::RestOfString;
+use self::string_pieces::UnreadString;
 use super::object::Object;
 use super::read::{self, Dialect};
 use super::string::Reader;
 use crate::catalog::IndexEntry;
-use crate::validity::{self, Defect};
+use crate::validity::{self, ValueDefect};
 
-pub use stream_pieces::Spool;
-pub use unsupported::Unsupported;
+pub use stream_pieces::SpoolFile;
+pub use unsupported::UnsupportedRdbData;
 pub use writer::RdbWriter;
 
 /// RDB opcodes, which appear where a value's type byte would otherwise be.
@@ -100,7 +100,7 @@ pub enum RdbError {
 
 /// A top-level item read from an RDB file.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Item {
+pub enum RdbItem {
     /// The next keys belong to the database with this number.
     Database(u64),
     /// The source code of a function library.
@@ -108,26 +108,26 @@ pub enum Item {
     /// An index defined by Redis's search module. It is returned after the libraries, which may
     /// contain an older definition of it.
     Index(IndexEntry),
-    Entry(Box<Entry>),
-    /// A continuation of the previous entry, when reading [in pieces](RdbReader::in_pieces). Only a
+    Entry(Box<RdbEntry>),
+    /// A continuation of the previous entry, when reading [in pieces](RdbReader::with_piecewise_reading). Only a
     /// key's last piece carries its deadline. A stream's last piece contains its counters and no
     /// entries.
-    More(Box<Entry>),
-    Unsupported(Unsupported),
+    More(Box<RdbEntry>),
+    Unsupported(UnsupportedRdbData),
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub struct Entry {
+pub struct RdbEntry {
     pub key: Vec<u8>,
-    pub value: Value,
+    pub value: RdbValue,
     /// The key's expiration time in Unix milliseconds, if it has one.
     pub expires_at: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Value {
+pub enum RdbValue {
     Object(Object),
-    /// A later piece of a long string, in an [`Item::More`].
+    /// A later piece of a long string, in an [`RdbItem::More`].
     Substring {
         offset: u64,
         bytes: Vec<u8>,
@@ -141,18 +141,21 @@ pub enum Value {
     /// The value is malformed, but its end was found, so reading can continue.
     Malformed,
     /// The value was parsed, but breaks a rule of [`validity`].
-    Invalid(Defect),
+    Invalid(ValueDefect),
 }
 
-impl Value {
+impl RdbValue {
     /// Describes a value with intact fields that the module type `id` does not accept. Another release
     /// of the module has probably written it.
-    fn in_other_encoding(id: u64) -> Value {
-        Value::Unsupported(format!("{} in another encoding", super::module::name(id)))
+    fn in_other_encoding(id: u64) -> RdbValue {
+        RdbValue::Unsupported(format!(
+            "{} in another encoding",
+            super::module::module_type_name(id)
+        ))
     }
 
-    fn validated(object: Object) -> Value {
-        validity::check(&object).map_or_else(Value::Invalid, |()| Value::Object(object))
+    fn validated(object: Object) -> RdbValue {
+        validity::check(&object).map_or_else(RdbValue::Invalid, |()| RdbValue::Object(object))
     }
 }
 
@@ -174,11 +177,11 @@ fn dialect(start: &[u8]) -> Option<(Dialect, u16)> {
     Some((dialect, version?))
 }
 
-type CreateSpool = dyn Fn() -> io::Result<Box<dyn Spool>> + Send;
+type CreateSpool = dyn Fn() -> io::Result<Box<dyn SpoolFile>> + Send;
 
 /// Reads an RDB file.
 pub struct RdbReader<R> {
-    input: Input<R>,
+    input: RdbInput<R>,
     dialect: Dialect,
     has_checksum: bool,
     longest: usize,
@@ -193,14 +196,14 @@ pub struct RdbReader<R> {
     /// file.
     search_data: Option<Vec<u8>>,
     /// Search indexes that are held back until all function libraries have been read.
-    indexes: Vec<Item>,
+    indexes: Vec<RdbItem>,
     /// Items that have been parsed but not yet returned.
-    queued: VecDeque<Item>,
+    queued: VecDeque<RdbItem>,
     /// Creates temporary files for large streams. It is set only when reading in pieces is enabled.
     create_spool: Option<Box<CreateSpool>>,
     /// The unread remainder of a collection that is being returned in pieces.
-    rest: Option<Rest>,
-    rest_of_string: Option<RestOfString>,
+    rest: Option<UnreadCollection>,
+    rest_of_string: Option<UnreadString>,
     rest_of_body: Option<RestOfBody>,
     spooled: Option<Box<SpooledStream>>,
     has_ended: bool,
@@ -218,13 +221,13 @@ enum Role {
 
 impl<R: BufRead> RdbReader<R> {
     /// Opens an RDB file and reads its header. Values that occupy more than `longest` bytes in the
-    /// file are reported as [`TooLong`](Value::TooLong).
+    /// file are reported as [`TooLong`](RdbValue::TooLong).
     ///
     /// # Errors
     /// Returns an [`RdbError`] if the header is unreadable or is not an RDB header.
     pub fn open(from: R, longest: usize) -> Result<RdbReader<R>, RdbError> {
-        let mut input = Input::new(from);
-        let header = input.array::<HEADER>()?;
+        let mut input = RdbInput::new(from);
+        let header = input.read_array::<HEADER>()?;
         let (dialect, version) = dialect(&header).ok_or(RdbError::Foreign)?;
         let has_checksum = version >= FIRST_WITH_CHECKSUM;
         Ok(RdbReader {
@@ -253,47 +256,51 @@ impl<R: BufRead> RdbReader<R> {
     ///
     /// # Errors
     /// Returns an [`RdbError`] if the header is unreadable or is not an RDB header.
-    pub fn open_base(from: R, longest: usize) -> Result<RdbReader<R>, RdbError> {
+    pub fn open_aof_base(from: R, longest: usize) -> Result<RdbReader<R>, RdbError> {
         Ok(RdbReader { role: Role::Base, ..RdbReader::open(from, longest)? })
     }
 
     /// Reports values that need more than `memory` bytes when decoded as
-    /// [`TooLong`](Value::TooLong). Compressed elements can expand to 2,000 times their size in the
+    /// [`TooLong`](RdbValue::TooLong). Compressed elements can expand to 2,000 times their size in the
     /// file.
-    pub fn within(self, memory: u64) -> RdbReader<R> {
+    pub fn with_memory_limit(self, memory: u64) -> RdbReader<R> {
         let longest = self.longest.min(usize::try_from(memory).unwrap_or(usize::MAX));
         RdbReader { memory, longest, ..self }
     }
 
-    /// Makes the reader return oversized collections and strings in pieces, using [`Item::More`].
+    /// Makes the reader return oversized collections and strings in pieces, using [`RdbItem::More`].
     /// `create_spool` must provide an empty temporary file for each oversized stream.
-    pub fn in_pieces<S: Spool + 'static>(
+    pub fn with_piecewise_reading<S: SpoolFile + 'static>(
         self,
         create_spool: impl Fn() -> io::Result<S> + Send + 'static,
     ) -> RdbReader<R> {
-        let create = move || create_spool().map(|spool| Box::new(spool) as Box<dyn Spool>);
+        let create = move || create_spool().map(|spool| Box::new(spool) as Box<dyn SpoolFile>);
         RdbReader { create_spool: Some(Box::new(create)), ..self }
     }
 
     /// Returns the underlying reader, for reading whatever follows the RDB data.
-    pub fn into_rest(self) -> R {
-        self.input.into_rest()
+    pub fn into_inner(self) -> R {
+        self.input.into_inner()
     }
 
     /// Returns the database selected for the replication stream that follows the file. A replica
     /// forwards its primary's stream unchanged, so it cannot insert an initial `SELECT`. The value
     /// is available once the first item has been read.
-    pub fn stream_database(&self) -> u64 {
+    pub fn replication_stream_database(&self) -> u64 {
         self.stream_database
     }
 
     /// Returns the names and other strings in the unsupported
-    /// [search indexes](Unsupported::SearchIndexes) just read, or `None` if they are too long.
+    /// [search indexes](UnsupportedRdbData::SearchIndexes) just read, or `None` if they are too long.
     /// Their order and meaning depend on the Redis release.
-    pub fn search_words(&self) -> Option<BTreeSet<Vec<u8>>> {
+    pub fn unsupported_index_strings(&self) -> Option<BTreeSet<Vec<u8>>> {
         let mut room = MAX_SEARCH_DATA;
         let mut take = |bytes| room.checked_sub(bytes).map(|left| room = left).is_some();
-        module::words(Reader::charged(self.search_data.as_ref()?, MAX_SEARCH_DATA, &mut take))
+        module::collect_c_strings(Reader::with_memory_accounting(
+            self.search_data.as_ref()?,
+            MAX_SEARCH_DATA,
+            &mut take,
+        ))
     }
 
     /// Returns the number of bytes read so far.
@@ -307,7 +314,7 @@ impl<R: BufRead> RdbReader<R> {
     /// # Errors
     /// Returns an [`RdbError`] if the file is unreadable or corrupt. The reader is unusable
     /// afterwards.
-    pub fn read(&mut self) -> Result<Option<Item>, RdbError> {
+    pub fn read(&mut self) -> Result<Option<RdbItem>, RdbError> {
         if let Some(item) = self.queued.pop_front() {
             return Ok(Some(item));
         }
@@ -315,65 +322,65 @@ impl<R: BufRead> RdbReader<R> {
             return self.read_end();
         }
         if let Some(rest) = self.rest.take() {
-            return Ok(Some(Item::More(Box::new(self.later_piece(rest)?))));
+            return Ok(Some(RdbItem::More(Box::new(self.next_collection_piece(rest)?))));
         }
         if let Some(rest) = self.rest_of_string.take() {
-            return Ok(Some(Item::More(Box::new(self.next_string_piece(rest)?))));
+            return Ok(Some(RdbItem::More(Box::new(self.next_string_piece(rest)?))));
         }
         if let Some(rest) = self.rest_of_body.take() {
-            return Ok(Some(Item::More(Box::new(self.next_module_piece(rest)?))));
+            return Ok(Some(RdbItem::More(Box::new(self.next_module_piece(rest)?))));
         }
         if let Some(spooled) = self.spooled.take() {
-            return Ok(Some(Item::More(Box::new(self.later_stream_piece(spooled)?))));
+            return Ok(Some(RdbItem::More(Box::new(self.next_stream_piece(spooled)?))));
         }
         let mut expires_at = None;
         loop {
             let offset = self.input.offset();
-            match self.input.byte()? {
+            match self.input.read_byte()? {
                 opcode::END => {
                     self.has_ended = true;
                     self.queued.extend(self.indexes.drain(..));
                     return self.read();
                 }
                 opcode::DATABASE => {
-                    let database = Item::Database(self.input.length()?);
+                    let database = RdbItem::Database(self.input.read_length()?);
                     self.queued.extend(self.indexes.drain(..).chain([database]));
                     return self.read();
                 }
-                opcode::LIBRARY => return Ok(Some(Item::Library(self.string()?))),
+                opcode::LIBRARY => return Ok(Some(RdbItem::Library(self.string()?))),
                 opcode::SECONDS => {
-                    let seconds = i32::from_le_bytes(self.input.array()?);
+                    let seconds = i32::from_le_bytes(self.input.read_array()?);
                     expires_at = Some(u64::try_from(seconds).unwrap_or(0) * 1000);
                 }
                 opcode::MILLISECONDS => {
-                    let millis = i64::from_le_bytes(self.input.array()?);
+                    let millis = i64::from_le_bytes(self.input.read_array()?);
                     expires_at = Some(u64::try_from(millis).unwrap_or(0));
                 }
                 opcode::SETTING => self.setting()?,
-                opcode::SIZES => pass(&[N, N], &mut self.input)?,
-                opcode::SLOT => pass(&[N, N, N], &mut self.input)?,
-                opcode::IDLE => pass(&[N], &mut self.input)?,
-                opcode::FREQUENCY => self.input.pass(1)?,
+                opcode::SIZES => skip_parts(&[N, N], &mut self.input)?,
+                opcode::SLOT => skip_parts(&[N, N, N], &mut self.input)?,
+                opcode::IDLE => skip_parts(&[N], &mut self.input)?,
+                opcode::FREQUENCY => self.input.skip_bytes(1)?,
                 opcode::MODULE => {
                     if let Some(data) = self.module_data()? {
-                        return Ok(Some(Item::Unsupported(data)));
+                        return Ok(Some(RdbItem::Unsupported(data)));
                     }
                 }
                 opcode::SLOT_IMPORT if self.dialect == Dialect::Valkey => {
-                    pass(&[Part::Text, Part::Each(&[N, N])], &mut self.input)?;
-                    return Ok(Some(Item::Unsupported(Unsupported::SlotImport)));
+                    skip_parts(&[LayoutPart::Text, LayoutPart::Each(&[N, N])], &mut self.input)?;
+                    return Ok(Some(RdbItem::Unsupported(UnsupportedRdbData::SlotImport)));
                 }
                 opcode::KEY_METADATA if self.dialect == Dialect::Redis => {
-                    let classes = self.input.length()?;
+                    let classes = self.input.read_length()?;
                     self.keys_with_metadata += u64::from(classes > 0);
                     for _ in 0..classes {
-                        self.input.pass(4)?;
-                        module::pass(&mut self.input)?;
+                        self.input.skip_bytes(4)?;
+                        module::skip_module_value(&mut self.input)?;
                     }
                 }
                 number => {
                     let entry = self.entry(number, offset, expires_at)?;
-                    return Ok(Some(Item::Entry(Box::new(entry))));
+                    return Ok(Some(RdbItem::Entry(Box::new(entry))));
                 }
             }
         }
@@ -381,13 +388,13 @@ impl<R: BufRead> RdbReader<R> {
 
     /// Reads module data that does not belong to a key. Returns a description of anything that
     /// cannot be loaded.
-    fn module_data(&mut self) -> Result<Option<Unsupported>, RdbError> {
-        let id = self.input.length()?;
-        pass(&[N, N], &mut self.input)?;
-        self.input.keep(MAX_SEARCH_DATA);
-        let outline = module::pass(&mut self.input)?;
-        let is_search = super::module::name(id) == unsupported::SEARCH_INDEXES;
-        let kept = self.input.kept().filter(|_| is_search);
+    fn module_data(&mut self) -> Result<Option<UnsupportedRdbData>, RdbError> {
+        let id = self.input.read_length()?;
+        skip_parts(&[N, N], &mut self.input)?;
+        self.input.start_capture(MAX_SEARCH_DATA);
+        let outline = module::skip_module_value(&mut self.input)?;
+        let is_search = super::module::module_type_name(id) == unsupported::SEARCH_INDEXES;
+        let kept = self.input.finish_capture().filter(|_| is_search);
         // Decode only the first list of indexes, so that memory use stays bounded. Redis saves all
         // indexes in one list.
         if self.indexes.is_empty()
@@ -397,13 +404,13 @@ impl<R: BufRead> RdbReader<R> {
             return Ok(None);
         }
         self.search_data = kept.map(Vec::from);
-        Ok(outline.has_content.then(|| Unsupported::of_module(id, outline.first_number)))
+        Ok(outline.has_content.then(|| UnsupportedRdbData::for_module(id, outline.first_number)))
     }
 
     /// Reports any accumulated count of unsupported data, and then verifies the checksum.
-    fn read_end(&mut self) -> Result<Option<Item>, RdbError> {
+    fn read_end(&mut self) -> Result<Option<RdbItem>, RdbError> {
         if let keys @ 1.. = std::mem::take(&mut self.keys_with_metadata) {
-            return Ok(Some(Item::Unsupported(Unsupported::KeyMetadata(keys))));
+            return Ok(Some(RdbItem::Unsupported(UnsupportedRdbData::KeyMetadata(keys))));
         }
         self.finish().map(|()| None)
     }
@@ -413,55 +420,59 @@ impl<R: BufRead> RdbReader<R> {
         number: u8,
         offset: u64,
         expires_at: Option<u64>,
-    ) -> Result<Entry, RdbError> {
+    ) -> Result<RdbEntry, RdbError> {
         if number == read::kind::MODULE {
             let key = self.string()?;
-            let id = self.input.length()?;
+            let id = self.input.read_length()?;
             if self.create_spool.is_some()
-                && let Some(module_type) = super::module::known(id)
+                && let Some(module_type) = super::module::find_module_type(id)
                 && let Some(loader) = module_type.functions().loader
             {
                 return self.first_module_piece((key, expires_at), id, (module_type, loader));
             }
-            return Ok(Entry { key, value: self.module_value(id)?, expires_at });
+            return Ok(RdbEntry { key, value: self.module_value(id)?, expires_at });
         }
         if number == ARRAY && self.dialect == Dialect::Redis {
             let key = self.string()?;
-            extent::pass_array(&mut self.input)?;
-            return Ok(Entry { key, value: Value::Unsupported("array".to_owned()), expires_at });
+            extent::skip_array(&mut self.input)?;
+            return Ok(RdbEntry {
+                key,
+                value: RdbValue::Unsupported("array".to_owned()),
+                expires_at,
+            });
         }
-        let kind = self.dialect.kind(number);
-        let parts = kind.and_then(|kind| Some((kind, extent::parts(kind)?)));
+        let kind = self.dialect.internal_type_code(number);
+        let parts = kind.and_then(|kind| Some((kind, extent::layout_of_type(kind)?)));
         let (kind, parts) = parts.ok_or(RdbError::Unknown { number, offset })?;
         let key = self.string()?;
-        self.first_piece((key, expires_at), kind, parts)
+        self.read_first_piece((key, expires_at), kind, parts)
     }
 
-    fn module_value(&mut self, id: u64) -> Result<Value, RdbError> {
-        let name = super::module::name(id);
-        if super::module::known(id).is_none() {
-            return module::pass(&mut self.input).map(|_| Value::Unsupported(name));
+    fn module_value(&mut self, id: u64) -> Result<RdbValue, RdbError> {
+        let name = super::module::module_type_name(id);
+        if super::module::find_module_type(id).is_none() {
+            return module::skip_module_value(&mut self.input).map(|_| RdbValue::Unsupported(name));
         }
-        self.input.keep(self.longest);
-        module::pass(&mut self.input)?;
+        self.input.start_capture(self.longest);
+        module::skip_module_value(&mut self.input)?;
         Ok(match self.kept_value(|reader| super::module::read(id, reader).map(Object::Module)) {
-            Value::Malformed => Value::in_other_encoding(id),
+            RdbValue::Malformed => RdbValue::in_other_encoding(id),
             value => value,
         })
     }
 
     /// Parses and validates the value whose bytes the input has captured.
-    fn kept_value(&mut self, parse: impl FnOnce(&mut Reader<'_>) -> Option<Object>) -> Value {
+    fn kept_value(&mut self, parse: impl FnOnce(&mut Reader<'_>) -> Option<Object>) -> RdbValue {
         let limits = (self.longest, self.memory);
-        parse_kept(&mut self.input, limits, parse).map_or_else(Value::from, Value::validated)
+        parse_kept(&mut self.input, limits, parse).map_or_else(RdbValue::from, RdbValue::validated)
     }
 
     fn string(&mut self) -> Result<Vec<u8>, RdbError> {
         let offset = self.input.offset();
-        self.input.keep(self.longest);
-        self.input.pass_string()?;
-        let bytes = self.input.kept();
-        let string = bytes.and_then(|bytes| Reader::new(bytes, self.longest).string());
+        self.input.start_capture(self.longest);
+        self.input.skip_string()?;
+        let bytes = self.input.finish_capture();
+        let string = bytes.and_then(|bytes| Reader::new(bytes, self.longest).read_string());
         string.map(Cow::into_owned).ok_or(RdbError::Corrupt { offset })
     }
 
@@ -481,7 +492,7 @@ impl<R: BufRead> RdbReader<R> {
     fn finish(&mut self) -> Result<(), RdbError> {
         if !self.has_checksum {
             let offset = self.input.offset();
-            return match self.input.byte() {
+            return match self.input.read_byte() {
                 Err(RdbError::Truncated { .. }) => Ok(()),
                 // Trailing bytes mean that the file does have a checksum, so its version number
                 // must be corrupt.
@@ -491,7 +502,7 @@ impl<R: BufRead> RdbReader<R> {
         }
         let offset = self.input.offset();
         let expected = self.input.checksum();
-        let checksum = u64::from_le_bytes(self.input.array()?);
+        let checksum = u64::from_le_bytes(self.input.read_array()?);
         // Redis writes a checksum of 0 when configured with `rdbchecksum no`.
         let matches = checksum == expected || checksum == 0;
         if matches { Ok(()) } else { Err(RdbError::Checksum { offset }) }
@@ -500,16 +511,20 @@ impl<R: BufRead> RdbReader<R> {
 
 /// Parses the bytes that `input` has captured, enforcing the length and memory limits for a value.
 fn parse_kept<T>(
-    input: &mut Input<impl BufRead>,
+    input: &mut RdbInput<impl BufRead>,
     (longest, mut room): (usize, u64),
     parse: impl FnOnce(&mut Reader<'_>) -> Option<T>,
 ) -> Result<T, Unparsed> {
-    let bytes = input.kept().ok_or(Unparsed::TooLong)?;
+    let bytes = input.finish_capture().ok_or(Unparsed::TooLong)?;
     let mut take = |bytes| room.checked_sub(bytes as u64).map(|left| room = left).is_some();
     // Double the length limit, because compressed strings expand when decoded.
-    let mut reader = Reader::charged(bytes, longest.saturating_mul(2), &mut take);
+    let mut reader = Reader::with_memory_accounting(bytes, longest.saturating_mul(2), &mut take);
     let parsed = parse(&mut reader);
-    if reader.lacks_memory() { Err(Unparsed::TooLong) } else { parsed.ok_or(Unparsed::Malformed) }
+    if reader.ran_out_of_memory() {
+        Err(Unparsed::TooLong)
+    } else {
+        parsed.ok_or(Unparsed::Malformed)
+    }
 }
 
 #[derive(Clone, Copy)]
@@ -518,11 +533,11 @@ enum Unparsed {
     Malformed,
 }
 
-impl From<Unparsed> for Value {
-    fn from(why: Unparsed) -> Value {
+impl From<Unparsed> for RdbValue {
+    fn from(why: Unparsed) -> RdbValue {
         match why {
-            Unparsed::TooLong => Value::TooLong,
-            Unparsed::Malformed => Value::Malformed,
+            Unparsed::TooLong => RdbValue::TooLong,
+            Unparsed::Malformed => RdbValue::Malformed,
         }
     }
 }

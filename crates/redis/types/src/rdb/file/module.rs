@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::io::BufRead;
 
 use super::RdbError;
-use super::input::Input;
+use super::input::RdbInput;
 use crate::rdb::module::{DOUBLE, END, FLOAT, SIGNED, STRING, UNSIGNED};
 use crate::rdb::string::Reader;
 
 /// A summary of module data that can be determined without understanding its format.
 #[derive(Default)]
-pub(super) struct Outline {
+pub(super) struct ModuleDataSummary {
     /// The first field of the data, if it is an integer.
     pub first_number: Option<u64>,
     /// Whether any field differs from the integer 0. A module with no data writes only zero counts.
@@ -18,34 +18,37 @@ pub(super) struct Outline {
 }
 
 /// Returns all NUL-terminated strings in a module value, without their terminators.
-pub(super) fn words(mut reader: Reader<'_>) -> Option<BTreeSet<Vec<u8>>> {
+pub(super) fn collect_c_strings(mut reader: Reader<'_>) -> Option<BTreeSet<Vec<u8>>> {
     let mut words = BTreeSet::new();
     loop {
-        match reader.length()? {
+        match reader.read_length()? {
             END => return Some(words),
-            SIGNED | UNSIGNED => _ = reader.length()?,
+            SIGNED | UNSIGNED => _ = reader.read_length()?,
             FLOAT => _ = reader.take(4)?,
             DOUBLE => _ = reader.take(8)?,
-            _ => words.extend(reader.string()?.strip_suffix(b"\0").map(Vec::from)),
+            _ => words.extend(reader.read_string()?.strip_suffix(b"\0").map(Vec::from)),
         }
     }
 }
 
 /// Skips a module value, in which each field is preceded by a type code and the code 0 marks the
 /// end.
-pub(super) fn pass<R: BufRead>(input: &mut Input<R>) -> Result<Outline, RdbError> {
+pub(super) fn skip_module_value<R: BufRead>(
+    input: &mut RdbInput<R>,
+) -> Result<ModuleDataSummary, RdbError> {
     let mut outline = None;
     loop {
         let offset = input.offset();
-        let number = match input.length()? {
+        let number = match input.read_length()? {
             END => return Ok(outline.unwrap_or_default()),
-            SIGNED | UNSIGNED => Some(input.length()?),
-            FLOAT => input.pass(4).map(|()| None)?,
-            DOUBLE => input.pass(8).map(|()| None)?,
-            STRING => input.pass_string().map(|()| None)?,
+            SIGNED | UNSIGNED => Some(input.read_length()?),
+            FLOAT => input.skip_bytes(4).map(|()| None)?,
+            DOUBLE => input.skip_bytes(8).map(|()| None)?,
+            STRING => input.skip_string().map(|()| None)?,
             _ => return Err(RdbError::Corrupt { offset }),
         };
-        let outline = outline.get_or_insert(Outline { first_number: number, has_content: false });
+        let outline =
+            outline.get_or_insert(ModuleDataSummary { first_number: number, has_content: false });
         outline.has_content |= number != Some(0);
     }
 }

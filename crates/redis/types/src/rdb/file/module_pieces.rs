@@ -1,4 +1,4 @@
-//! Reads a value of a module type that has a [`Loader`], such as a Bloom filter, in pieces of bounded size.
+//! Reads a value of a module type that has a [`ChunkLoader`], such as a Bloom filter, in pieces of bounded size.
 //!
 //! ```text
 //!  file     numbers │ string │ numbers │ string │ numbers
@@ -16,8 +16,8 @@ use std::ops::Range;
 
 use aryavarth_resp::cmd;
 
-use super::{Entry, RdbError, RdbReader, Spool, Unparsed, Value, parse_kept};
-use crate::module::{Header, Loader, MAX_BODY};
+use super::{RdbEntry, RdbError, RdbReader, RdbValue, SpoolFile, Unparsed, parse_kept};
+use crate::module::{ChunkLoader, MAX_BODY, ModuleValueHeader};
 use crate::rdb::module::{self, DOUBLE, END, FLOAT, SIGNED, SPOOLED, STRING, UNSIGNED};
 use crate::rdb::string::{Reader, write_length};
 use crate::rdb::{ModuleField, Object};
@@ -27,7 +27,7 @@ use crate::types::ModuleType;
 pub(super) struct RestOfBody {
     key: Vec<u8>,
     expires_at: Option<u64>,
-    loader: Loader,
+    loader: ChunkLoader,
     /// The remaining range of each [`ModuleField::Body`].
     ranges: VecDeque<Range<usize>>,
     bytes: Box<dyn Read + Send>,
@@ -38,7 +38,7 @@ pub(super) struct RestOfBody {
 struct Fields {
     /// The fields in the RDB encoding, with [`SPOOLED`] for each string in the spool.
     encoded: Vec<u8>,
-    spool: Option<Box<dyn Spool>>,
+    spool: Option<Box<dyn SpoolFile>>,
     /// The total length of all strings, in bytes.
     string_bytes: u64,
 }
@@ -64,28 +64,28 @@ impl<R: BufRead> RdbReader<R> {
         &mut self,
         (key, expires_at): (Vec<u8>, Option<u64>),
         id: u64,
-        (module_type, loader): (ModuleType, Loader),
-    ) -> Result<Entry, RdbError> {
+        (module_type, loader): (ModuleType, ChunkLoader),
+    ) -> Result<RdbEntry, RdbError> {
         let Fields { encoded, spool, .. } = match self.read_fields()? {
             Ok(fields) => fields,
             Err(why) => {
-                super::module::pass(&mut self.input)?;
-                return Ok(Entry { key, value: why.into(), expires_at });
+                super::module::skip_module_value(&mut self.input)?;
+                return Ok(RdbEntry { key, value: why.into(), expires_at });
             }
         };
         let mut reader = Reader::new(&encoded, self.longest);
         let Some(mut spool) = spool else {
             let object = module::read(id, &mut reader).map(Object::Module);
-            let value = object.map_or_else(|| Value::in_other_encoding(id), Value::validated);
-            return Ok(Entry { key, value, expires_at });
+            let value = object.map_or_else(|| RdbValue::in_other_encoding(id), RdbValue::validated);
+            return Ok(RdbEntry { key, value, expires_at });
         };
         let Some((state, start, body_length)) = module::read_spooled(id, &mut reader) else {
-            return Ok(Entry { key, value: Value::in_other_encoding(id), expires_at });
+            return Ok(RdbEntry { key, value: RdbValue::in_other_encoding(id), expires_at });
         };
         // A hole at the end becomes part of the file only if a byte follows it.
         spool.write_all(&[0])?;
         spool.rewind()?;
-        let fields = module::fields(Header { module_type, body_length, state: &state });
+        let fields = module::fields(ModuleValueHeader { module_type, body_length, state: &state });
         let ranges = fields.into_iter().filter_map(|field| match field {
             ModuleField::Body(range) => Some(range),
             _ => None,
@@ -97,25 +97,30 @@ impl<R: BufRead> RdbReader<R> {
             ranges: ranges.collect(),
             bytes: Box::new(Cursor::new(start).chain(spool)),
         });
-        let value = Value::Commands(vec![cmd("DEL").arg(&key), (loader.create)(&key, &state)]);
-        Ok(Entry { key, value, expires_at: None })
+        let value = RdbValue::Commands(vec![cmd("DEL").arg(&key), (loader.create)(&key, &state)]);
+        Ok(RdbEntry { key, value, expires_at: None })
     }
 
-    pub(super) fn next_module_piece(&mut self, mut rest: RestOfBody) -> Result<Entry, RdbError> {
+    pub(super) fn next_module_piece(&mut self, mut rest: RestOfBody) -> Result<RdbEntry, RdbError> {
         while let Some(range) = rest.ranges.pop_front() {
-            let mut piece = vec![0; range.len().min(self.later_size().bytes.max(1) as usize)];
+            let mut piece =
+                vec![0; range.len().min(self.continuation_limits().bytes.max(1) as usize)];
             rest.bytes.read_exact(&mut piece)?;
             if piece.len() < range.len() {
                 rest.ranges.push_front(range.start + piece.len()..range.end);
             }
             if !are_zeros(&piece) {
                 let key = rest.key.clone();
-                let value = Value::Commands(vec![(rest.loader.fill)(&key, range.start, &piece)]);
+                let value = RdbValue::Commands(vec![(rest.loader.fill)(&key, range.start, &piece)]);
                 self.rest_of_body = Some(rest);
-                return Ok(Entry { key, value, expires_at: None });
+                return Ok(RdbEntry { key, value, expires_at: None });
             }
         }
-        Ok(Entry { key: rest.key, value: Value::Commands(Vec::new()), expires_at: rest.expires_at })
+        Ok(RdbEntry {
+            key: rest.key,
+            value: RdbValue::Commands(Vec::new()),
+            expires_at: rest.expires_at,
+        })
     }
 
     /// Reads all fields of a value. After [`Unparsed`], the input is at the start of a field.
@@ -123,7 +128,7 @@ impl<R: BufRead> RdbReader<R> {
         let mut fields = Fields::default();
         while fields.encoded.len() <= self.longest {
             let offset = self.input.offset();
-            let kind = self.input.length()?;
+            let kind = self.input.read_length()?;
             if kind == STRING {
                 match self.read_string_field(&mut fields)? {
                     Ok(()) => continue,
@@ -133,9 +138,9 @@ impl<R: BufRead> RdbReader<R> {
             write_length(&mut fields.encoded, kind);
             match kind {
                 END => return Ok(Ok(fields)),
-                SIGNED | UNSIGNED => write_length(&mut fields.encoded, self.input.length()?),
-                FLOAT => fields.encoded.extend(self.input.array::<4>()?),
-                DOUBLE => fields.encoded.extend(self.input.array::<8>()?),
+                SIGNED | UNSIGNED => write_length(&mut fields.encoded, self.input.read_length()?),
+                FLOAT => fields.encoded.extend(self.input.read_array::<4>()?),
+                DOUBLE => fields.encoded.extend(self.input.read_array::<8>()?),
                 _ => return Err(RdbError::Corrupt { offset }),
             }
         }
@@ -143,13 +148,15 @@ impl<R: BufRead> RdbReader<R> {
     }
 
     fn read_string_field(&mut self, fields: &mut Fields) -> Result<Result<(), Unparsed>, RdbError> {
-        self.input.keep(self.longest);
+        self.input.start_capture(self.longest);
         let limits = (self.longest, self.memory);
         // Only Redis compresses strings, and such a string has to fit into the memory.
         let (decompressed, mut unread) = match self.input.begin_string()? {
             Some(length) => (Vec::new(), length),
             None => {
-                match parse_kept(&mut self.input, limits, |it| it.string().map(Cow::into_owned)) {
+                match parse_kept(&mut self.input, limits, |it| {
+                    it.read_string().map(Cow::into_owned)
+                }) {
                     Ok(bytes) => (bytes, 0),
                     Err(why) => return Ok(Err(why)),
                 }
@@ -158,8 +165,8 @@ impl<R: BufRead> RdbReader<R> {
         let length = decompressed.len() as u64 + unread;
         fields.string_bytes = fields.string_bytes.saturating_add(length);
         if fields.string_bytes > MAX_BODY as u64 {
-            self.input.keep(0);
-            return self.input.pass(unread).map(|()| Err(Unparsed::TooLong));
+            self.input.start_capture(0);
+            return self.input.skip_bytes(unread).map(|()| Err(Unparsed::TooLong));
         }
         if fields.spool.is_none() && fields.string_bytes > self.longest_whole() {
             fields.spool = Some(self.create_spool.as_ref().expect("the reader has pieces")()?);
@@ -168,8 +175,8 @@ impl<R: BufRead> RdbReader<R> {
         write_length(&mut fields.encoded, length);
         fields.append(&decompressed)?;
         while unread > 0 {
-            let mut piece = vec![0; self.later_size().bytes.clamp(1, unread) as usize];
-            self.input.keep(0);
+            let mut piece = vec![0; self.continuation_limits().bytes.clamp(1, unread) as usize];
+            self.input.start_capture(0);
             self.input.fill(&mut piece)?;
             fields.append(&piece)?;
             unread -= piece.len() as u64;

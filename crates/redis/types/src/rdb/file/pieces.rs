@@ -10,13 +10,13 @@
 
 use std::io::BufRead;
 
-use super::extent::{Part, pass};
-use super::input::Input;
-use super::{Entry, RdbError, RdbReader, Value};
+use super::extent::{LayoutPart, skip_parts};
+use super::input::RdbInput;
+use super::{RdbEntry, RdbError, RdbReader, RdbValue};
 use crate::rdb::read;
-use crate::rdb::stream::Layout;
+use crate::rdb::stream::StreamLayout;
 use crate::rdb::string::LENGTH_64;
-use crate::validity::Defect;
+use crate::validity::ValueDefect;
 
 /// The first piece of a value is limited to the maximum value length divided by this number.
 const PART_OF_LONGEST: u64 = 2;
@@ -25,62 +25,73 @@ const PART_OF_MEMORY: u64 = 8;
 const ELEMENT_MEMORY: u64 = 256;
 /// The size limit for pieces after the first. Each becomes an ordinary write, which must fit in one
 /// batch.
-const LATER: Size = Size { bytes: 1 << 20, elements: 1000 };
+const LATER: PieceLimits = PieceLimits { bytes: 1 << 20, elements: 1000 };
 
 /// The byte and element limits of a piece, which ends with the first element that reaches either
 /// one.
 #[derive(Clone, Copy)]
-pub(super) struct Size {
+pub(super) struct PieceLimits {
     pub bytes: u64,
     elements: u64,
 }
 
 /// The part of a collection that is not read yet.
-pub(super) struct Rest {
+pub(super) struct UnreadCollection {
     key: Vec<u8>,
     expires_at: Option<u64>,
     kind: u8,
     /// The bytes that precede the element count in the file, which are prepended to every piece for
     /// parsing.
     header: Vec<u8>,
-    element: &'static [Part],
+    element: &'static [LayoutPart],
     count: u64,
 }
 
 impl<R: BufRead> RdbReader<R> {
     /// Reads the first piece of a value with the given layout. Usually this is the entire value.
-    pub(super) fn first_piece(
+    pub(super) fn read_first_piece(
         &mut self,
         (key, expires_at): (Vec<u8>, Option<u64>),
         kind: u8,
-        parts: &'static [Part],
-    ) -> Result<Entry, RdbError> {
+        parts: &'static [LayoutPart],
+    ) -> Result<RdbEntry, RdbError> {
         let has_pieces = self.create_spool.is_some();
-        let size = Size { bytes: self.longest_whole(), elements: self.memory / ELEMENT_MEMORY };
-        if let Some(layout) = Layout::of(kind).filter(|_| has_pieces) {
+        let size =
+            PieceLimits { bytes: self.longest_whole(), elements: self.memory / ELEMENT_MEMORY };
+        if let Some(layout) = StreamLayout::from_rdb_type(kind).filter(|_| has_pieces) {
             return self.first_stream_piece((key, expires_at), (kind, layout), &parts[1..], size);
         }
         if kind == read::kind::STRING {
             return self.first_string_piece((key, expires_at), size.bytes);
         }
         let (header, element) = match parts {
-            [Part::Each(element)] if has_pieces => (Vec::new(), *element),
-            [Part::Bytes(8), Part::Each(element)] if has_pieces => {
-                (self.input.array::<8>()?.to_vec(), *element)
+            [LayoutPart::Each(element)] if has_pieces => (Vec::new(), *element),
+            [LayoutPart::Bytes(8), LayoutPart::Each(element)] if has_pieces => {
+                (self.input.read_array::<8>()?.to_vec(), *element)
             }
             _ => {
-                self.input.keep(self.longest);
-                pass(parts, &mut self.input)?;
-                let value = self.kept_value(|reader| read::object(kind, reader));
-                return Ok(Entry { key, value, expires_at });
+                self.input.start_capture(self.longest);
+                skip_parts(parts, &mut self.input)?;
+                let value = self.kept_value(|reader| read::read_object(kind, reader));
+                return Ok(RdbEntry { key, value, expires_at });
             }
         };
-        let rest = Rest { key, expires_at, kind, header, element, count: self.input.length()? };
+        let rest = UnreadCollection {
+            key,
+            expires_at,
+            kind,
+            header,
+            element,
+            count: self.input.read_length()?,
+        };
         self.piece(rest, size)
     }
 
-    pub(super) fn later_piece(&mut self, rest: Rest) -> Result<Entry, RdbError> {
-        self.piece(rest, self.later_size())
+    pub(super) fn next_collection_piece(
+        &mut self,
+        rest: UnreadCollection,
+    ) -> Result<RdbEntry, RdbError> {
+        self.piece(rest, self.continuation_limits())
     }
 
     /// Returns the number of bytes above which a value is read in pieces.
@@ -88,44 +99,48 @@ impl<R: BufRead> RdbReader<R> {
         (self.longest as u64 / PART_OF_LONGEST).min(self.memory / PART_OF_MEMORY)
     }
 
-    pub(super) fn later_size(&self) -> Size {
-        Size { bytes: LATER.bytes.min(self.longest as u64 / PART_OF_LONGEST), ..LATER }
+    pub(super) fn continuation_limits(&self) -> PieceLimits {
+        PieceLimits { bytes: LATER.bytes.min(self.longest as u64 / PART_OF_LONGEST), ..LATER }
     }
 
-    fn piece(&mut self, mut rest: Rest, size: Size) -> Result<Entry, RdbError> {
-        self.input.keep(self.longest);
-        let count = pass_piece(&mut self.input, rest.element, &mut rest.count, size)?;
-        self.input.prepend(&[&rest.header[..], &encoded(count)].concat());
-        let value = self.kept_value(|reader| read::object(rest.kind, reader));
-        if rest.count > 0 && matches!(value, Value::Object(_)) {
+    fn piece(
+        &mut self,
+        mut rest: UnreadCollection,
+        size: PieceLimits,
+    ) -> Result<RdbEntry, RdbError> {
+        self.input.start_capture(self.longest);
+        let count = consume_piece(&mut self.input, rest.element, &mut rest.count, size)?;
+        self.input.prepend(&[&rest.header[..], &encode_count(count)].concat());
+        let value = self.kept_value(|reader| read::read_object(rest.kind, reader));
+        if rest.count > 0 && matches!(value, RdbValue::Object(_)) {
             // Withhold the deadline until the last piece. Otherwise the key could expire midway and
             // be recreated by the next piece.
-            let entry = Entry { key: rest.key.clone(), value, expires_at: None };
+            let entry = RdbEntry { key: rest.key.clone(), value, expires_at: None };
             self.rest = Some(rest);
             return Ok(entry);
         }
         // Callers silently skip empty collections, so report an empty piece as malformed if more
         // elements follow.
-        let is_empty_start = rest.count > 0 && value == Value::Invalid(Defect::Empty);
-        let value = if is_empty_start { Value::Malformed } else { value };
+        let is_empty_start = rest.count > 0 && value == RdbValue::Invalid(ValueDefect::Empty);
+        let value = if is_empty_start { RdbValue::Malformed } else { value };
         // After an invalid piece, skip the rest of the value.
-        (0..rest.count).try_for_each(|_| pass(rest.element, &mut self.input))?;
-        Ok(Entry { key: rest.key, value, expires_at: rest.expires_at })
+        (0..rest.count).try_for_each(|_| skip_parts(rest.element, &mut self.input))?;
+        Ok(RdbEntry { key: rest.key, value, expires_at: rest.expires_at })
     }
 }
 
 /// Advances past one piece of elements, subtracts their number from `left`, and returns that
 /// number.
-pub(super) fn pass_piece(
-    input: &mut Input<impl BufRead>,
-    element: &[Part],
+pub(super) fn consume_piece(
+    input: &mut RdbInput<impl BufRead>,
+    element: &[LayoutPart],
     left: &mut u64,
-    size: Size,
+    size: PieceLimits,
 ) -> Result<u64, RdbError> {
     let start = input.offset();
     let mut count = 0;
     while count < *left {
-        pass(element, input)?;
+        skip_parts(element, input)?;
         count += 1;
         if count >= size.elements || input.offset() - start >= size.bytes {
             break;
@@ -136,6 +151,6 @@ pub(super) fn pass_piece(
 }
 
 /// Encodes `count` as a 64-bit RDB length.
-pub(super) fn encoded(count: u64) -> Vec<u8> {
+pub(super) fn encode_count(count: u64) -> Vec<u8> {
     [&[LENGTH_64][..], &count.to_be_bytes()].concat()
 }

@@ -11,19 +11,19 @@
 
 use std::io::{BufRead, BufReader, Read, Seek, Write};
 
-use super::extent::{NODE, Part, pass};
-use super::input::Input;
-use super::pieces::{Size, encoded, pass_piece};
-use super::{Entry, RdbError, RdbReader, Unparsed, Value, parse_kept};
-use crate::rdb::stream::{self, Layout};
+use super::extent::{LayoutPart, NODE, skip_parts};
+use super::input::RdbInput;
+use super::pieces::{PieceLimits, consume_piece, encode_count};
+use super::{RdbEntry, RdbError, RdbReader, RdbValue, Unparsed, parse_kept};
+use crate::rdb::stream::{self, StreamLayout};
 use crate::rdb::{Object, Stream, StreamEntries, read};
 
 /// A temporary file that buffers a large stream's nodes while the rest of the stream is read.
-pub trait Spool: Read + Write + Seek + Send {}
+pub trait SpoolFile: Read + Write + Seek + Send {}
 
-impl<S: Read + Write + Seek + Send> Spool for S {}
+impl<S: Read + Write + Seek + Send> SpoolFile for S {}
 
-type Spooled = Input<BufReader<Box<dyn Spool>>>;
+type Spooled = RdbInput<BufReader<Box<dyn SpoolFile>>>;
 
 /// The part of a large stream that has not yet been returned to the caller.
 pub(super) struct SpooledStream {
@@ -45,25 +45,25 @@ impl<R: BufRead> RdbReader<R> {
     pub(super) fn first_stream_piece(
         &mut self,
         (key, expires_at): (Vec<u8>, Option<u64>),
-        (kind, layout): (u8, Layout),
-        state: &[Part],
-        size: Size,
-    ) -> Result<Entry, RdbError> {
-        let count = self.input.length()?;
+        (kind, layout): (u8, StreamLayout),
+        state: &[LayoutPart],
+        size: PieceLimits,
+    ) -> Result<RdbEntry, RdbError> {
+        let count = self.input.read_length()?;
         let mut left = count;
-        self.input.keep(self.longest);
-        pass_piece(&mut self.input, NODE, &mut left, size)?;
+        self.input.start_capture(self.longest);
+        consume_piece(&mut self.input, NODE, &mut left, size)?;
         if left == 0 {
-            pass(state, &mut self.input)?;
-            self.input.prepend(&encoded(count));
-            let value = self.kept_value(|reader| read::object(kind, reader));
-            return Ok(Entry { key, value, expires_at });
+            skip_parts(state, &mut self.input)?;
+            self.input.prepend(&encode_count(count));
+            let value = self.kept_value(|reader| read::read_object(kind, reader));
+            return Ok(RdbEntry { key, value, expires_at });
         }
         let nodes = self.spool_nodes(left)?;
-        self.input.keep(self.longest);
-        pass(state, &mut self.input)?;
+        self.input.start_capture(self.longest);
+        skip_parts(state, &mut self.input)?;
         let Some(mut nodes) = nodes else {
-            return Ok(Entry { key, value: Value::TooLong, expires_at });
+            return Ok(RdbEntry { key, value: RdbValue::TooLong, expires_at });
         };
         let mut nodes_left = count;
         let limits = (self.longest, self.memory);
@@ -72,17 +72,17 @@ impl<R: BufRead> RdbReader<R> {
         });
         let (mut counters, entries_left) = match parsed {
             Ok(parsed) => parsed,
-            Err(why) => return Ok(Entry { key, value: why.into(), expires_at }),
+            Err(why) => return Ok(RdbEntry { key, value: why.into(), expires_at }),
         };
         let first = Some(std::mem::take(&mut counters.entries));
         let groups = std::mem::take(&mut counters.groups);
         let producers = counters.producers.take();
         let value =
-            Value::validated(Object::Stream(Stream { groups, producers, ..Stream::default() }));
-        if !matches!(value, Value::Object(_)) {
-            return Ok(Entry { key, value, expires_at });
+            RdbValue::validated(Object::Stream(Stream { groups, producers, ..Stream::default() }));
+        if !matches!(value, RdbValue::Object(_)) {
+            return Ok(RdbEntry { key, value, expires_at });
         }
-        let entry = Entry { key: key.clone(), value, expires_at: None };
+        let entry = RdbEntry { key: key.clone(), value, expires_at: None };
         let rest =
             SpooledStream { key, expires_at, nodes, nodes_left, first, entries_left, counters };
         self.spooled = Some(Box::new(rest));
@@ -93,17 +93,17 @@ impl<R: BufRead> RdbReader<R> {
     /// if a node is too long.
     fn spool_nodes(&mut self, mut left: u64) -> Result<Option<Spooled>, RdbError> {
         let mut spool = self.create_spool.as_ref().expect("the reader has pieces")()?;
-        let size = self.later_size();
-        while let Some(nodes) = self.input.kept() {
+        let size = self.continuation_limits();
+        while let Some(nodes) = self.input.finish_capture() {
             spool.write_all(nodes)?;
             if left == 0 {
                 spool.rewind()?;
-                return Ok(Some(Input::new(BufReader::new(spool))));
+                return Ok(Some(RdbInput::new(BufReader::new(spool))));
             }
-            self.input.keep(self.longest);
-            pass_piece(&mut self.input, NODE, &mut left, size)?;
+            self.input.start_capture(self.longest);
+            consume_piece(&mut self.input, NODE, &mut left, size)?;
         }
-        (0..left).try_for_each(|_| pass(NODE, &mut self.input)).map(|()| None)
+        (0..left).try_for_each(|_| skip_parts(NODE, &mut self.input)).map(|()| None)
     }
 
     fn next_entries(
@@ -111,16 +111,16 @@ impl<R: BufRead> RdbReader<R> {
         nodes: &mut Spooled,
         left: &mut u64,
     ) -> Result<Result<StreamEntries, Unparsed>, RdbError> {
-        nodes.keep(self.longest);
-        let count = pass_piece(nodes, NODE, left, self.later_size())?;
-        nodes.prepend(&encoded(count));
+        nodes.start_capture(self.longest);
+        let count = consume_piece(nodes, NODE, left, self.continuation_limits())?;
+        nodes.prepend(&encode_count(count));
         Ok(parse_kept(nodes, (self.longest, self.memory), stream::read_nodes))
     }
 
-    pub(super) fn later_stream_piece(
+    pub(super) fn next_stream_piece(
         &mut self,
         mut rest: Box<SpooledStream>,
-    ) -> Result<Entry, RdbError> {
+    ) -> Result<RdbEntry, RdbError> {
         let entries = match rest.first.take() {
             Some(first) => Ok(first),
             None if rest.nodes_left > 0 => {
@@ -128,8 +128,8 @@ impl<R: BufRead> RdbReader<R> {
             }
             None if rest.entries_left > 0 => Err(Unparsed::Malformed),
             None => {
-                let value = Value::Object(Object::Stream(rest.counters));
-                return Ok(Entry { key: rest.key, value, expires_at: rest.expires_at });
+                let value = RdbValue::Object(Object::Stream(rest.counters));
+                return Ok(RdbEntry { key: rest.key, value, expires_at: rest.expires_at });
             }
         };
         let counted = entries.and_then(|entries| {
@@ -139,6 +139,10 @@ impl<R: BufRead> RdbReader<R> {
         });
         let key = rest.key.clone();
         self.spooled = counted.is_ok().then_some(rest);
-        Ok(Entry { key, value: counted.map_or_else(Value::from, Value::Object), expires_at: None })
+        Ok(RdbEntry {
+            key,
+            value: counted.map_or_else(RdbValue::from, RdbValue::Object),
+            expires_at: None,
+        })
     }
 }

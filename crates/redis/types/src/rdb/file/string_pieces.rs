@@ -6,11 +6,11 @@
 
 use std::io::BufRead;
 
-use super::{Entry, RdbError, RdbReader, Value};
+use super::{RdbEntry, RdbError, RdbReader, RdbValue};
 use crate::rdb::{Object, read};
 
 /// The part of a string that has not been read yet.
-pub(super) struct RestOfString {
+pub(super) struct UnreadString {
     key: Vec<u8>,
     expires_at: Option<u64>,
     /// Number of bytes that have been read.
@@ -25,38 +25,38 @@ impl<R: BufRead> RdbReader<R> {
         &mut self,
         (key, expires_at): (Vec<u8>, Option<u64>),
         longest_whole: u64,
-    ) -> Result<Entry, RdbError> {
-        self.input.keep(self.longest);
+    ) -> Result<RdbEntry, RdbError> {
+        self.input.start_capture(self.longest);
         let Some(length) = self.input.begin_string()? else {
-            let value = self.kept_value(|reader| read::object(read::kind::STRING, reader));
-            return Ok(Entry { key, value, expires_at });
+            let value = self.kept_value(|reader| read::read_object(read::kind::STRING, reader));
+            return Ok(RdbEntry { key, value, expires_at });
         };
-        let rest = RestOfString { key, expires_at, offset: 0, length };
+        let rest = UnreadString { key, expires_at, offset: 0, length };
         let is_whole = self.create_spool.is_none() || length <= longest_whole;
         if is_whole { self.string_piece(rest, length) } else { self.next_string_piece(rest) }
     }
 
-    pub(super) fn next_string_piece(&mut self, rest: RestOfString) -> Result<Entry, RdbError> {
-        let length = self.later_size().bytes.max(1).min(rest.length - rest.offset);
+    pub(super) fn next_string_piece(&mut self, rest: UnreadString) -> Result<RdbEntry, RdbError> {
+        let length = self.continuation_limits().bytes.max(1).min(rest.length - rest.offset);
         self.string_piece(rest, length)
     }
 
-    fn string_piece(&mut self, rest: RestOfString, length: u64) -> Result<Entry, RdbError> {
-        self.input.keep(self.longest);
-        self.input.pass(length)?;
-        let value = match (self.input.kept(), rest.offset) {
-            (None, _) => Value::TooLong,
-            (Some(bytes), 0) => Value::Object(Object::String(bytes.to_vec())),
-            (Some(bytes), offset) => Value::Substring { offset, bytes: bytes.to_vec() },
+    fn string_piece(&mut self, rest: UnreadString, length: u64) -> Result<RdbEntry, RdbError> {
+        self.input.start_capture(self.longest);
+        self.input.skip_bytes(length)?;
+        let value = match (self.input.finish_capture(), rest.offset) {
+            (None, _) => RdbValue::TooLong,
+            (Some(bytes), 0) => RdbValue::Object(Object::String(bytes.to_vec())),
+            (Some(bytes), offset) => RdbValue::Substring { offset, bytes: bytes.to_vec() },
         };
         let offset = rest.offset + length;
         if offset == rest.length {
-            return Ok(Entry { key: rest.key, value, expires_at: rest.expires_at });
+            return Ok(RdbEntry { key: rest.key, value, expires_at: rest.expires_at });
         }
         // Withhold the deadline until the last piece. Otherwise the key could expire midway and be
         // recreated by the next piece.
-        let entry = Entry { key: rest.key.clone(), value, expires_at: None };
-        self.rest_of_string = Some(RestOfString { offset, ..rest });
+        let entry = RdbEntry { key: rest.key.clone(), value, expires_at: None };
+        self.rest_of_string = Some(UnreadString { offset, ..rest });
         Ok(entry)
     }
 }

@@ -9,7 +9,7 @@ pub(super) const SEARCH_INDEXES: &str = "ft_index0";
 
 /// Data in an RDB file that would be lost by loading it here. The keys can still be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Unsupported {
+pub enum UnsupportedRdbData {
     /// Search indexes saved in an unknown encoding version.
     SearchIndexes { count: u64, version: u16 },
     /// An unsupported feature of a search index. The index itself is still returned, without that
@@ -23,33 +23,33 @@ pub enum Unsupported {
     SlotImport,
 }
 
-impl Unsupported {
-    pub(super) fn of_module(id: u64, first_number: Option<u64>) -> Unsupported {
-        let name = module::name(id);
+impl UnsupportedRdbData {
+    pub(super) fn for_module(id: u64, first_number: Option<u64>) -> UnsupportedRdbData {
+        let name = module::module_type_name(id);
         let version = module::version(id);
         match first_number {
             Some(count @ 1..) if name == SEARCH_INDEXES => {
-                Unsupported::SearchIndexes { count, version }
+                UnsupportedRdbData::SearchIndexes { count, version }
             }
-            _ => Unsupported::ModuleData(name),
+            _ => UnsupportedRdbData::ModuleData(name),
         }
     }
 }
 
-impl fmt::Display for Unsupported {
+impl fmt::Display for UnsupportedRdbData {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Unsupported::SearchIndexes { count, version } => {
+            UnsupportedRdbData::SearchIndexes { count, version } => {
                 let noun = if *count == 1 { "index" } else { "indexes" };
                 write!(f, "{count} search {noun} in an unknown encoding (version {version})")
             }
-            Unsupported::PartOfIndex { index, part } => {
+            UnsupportedRdbData::PartOfIndex { index, part } => {
                 write!(f, "{part} of the search index \"{}\"", index.escape_ascii())
             }
-            Unsupported::ModuleData(name) => write!(f, "the data of the module type {name}"),
-            Unsupported::KeyMetadata(1) => f.write_str("module metadata of 1 key"),
-            Unsupported::KeyMetadata(count) => write!(f, "module metadata of {count} keys"),
-            Unsupported::SlotImport => {
+            UnsupportedRdbData::ModuleData(name) => write!(f, "the data of the module type {name}"),
+            UnsupportedRdbData::KeyMetadata(1) => f.write_str("module metadata of 1 key"),
+            UnsupportedRdbData::KeyMetadata(count) => write!(f, "module metadata of {count} keys"),
+            UnsupportedRdbData::SlotImport => {
                 f.write_str("an unfinished import of slots, whose keys may be incomplete")
             }
         }

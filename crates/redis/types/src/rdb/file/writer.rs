@@ -5,9 +5,9 @@ use std::io::{self, Write};
 
 use super::opcode;
 use crate::catalog;
-use crate::dump::{Key, Value, with_key};
+use crate::dump::{DumpedKey, DumpedValue, add_key_to_error};
 use crate::rdb::string::{write_length, write_string};
-use crate::rdb::write::{Format, Outline};
+use crate::rdb::write::{Format, RdbValueSummary};
 use crate::rdb::{DumpError, crc64, encode_functions, module, open};
 use crate::types::ValueType;
 
@@ -57,7 +57,7 @@ impl<W: Write> RdbWriter<W> {
     ///
     /// # Errors
     /// Fails if the output cannot be written.
-    pub fn catalog(&mut self, entries: &[catalog::Entry]) -> io::Result<()> {
+    pub fn write_catalog(&mut self, entries: &[catalog::CatalogEntry]) -> io::Result<()> {
         if self.format == Format::Redis6 {
             return Ok(());
         }
@@ -71,7 +71,7 @@ impl<W: Write> RdbWriter<W> {
     ///
     /// # Errors
     /// Fails if the output cannot be written.
-    pub fn database(&mut self, number: u64, keys: u64) -> io::Result<()> {
+    pub fn begin_database(&mut self, number: u64, keys: u64) -> io::Result<()> {
         self.part.push(opcode::DATABASE);
         write_length(&mut self.part, number);
         self.part.push(opcode::SIZES);
@@ -86,35 +86,35 @@ impl<W: Write> RdbWriter<W> {
     /// # Errors
     /// Fails if the value cannot be read or the output cannot be written. If a collection is
     /// invalid, nothing is written for it.
-    pub fn key(&mut self, key: &Key<'_>) -> io::Result<()> {
-        self.write_key(key).map_err(|error| with_key(&key.name, error))
+    pub fn key(&mut self, key: &DumpedKey<'_>) -> io::Result<()> {
+        self.write_key(key).map_err(|error| add_key_to_error(&key.name, error))
     }
 
-    fn write_key(&mut self, key: &Key<'_>) -> io::Result<()> {
+    fn write_key(&mut self, key: &DumpedKey<'_>) -> io::Result<()> {
         match &key.value {
-            Value::Whole(object) => {
-                let outline = Outline::of(object, self.format);
+            DumpedValue::Whole(object) => {
+                let outline = RdbValueSummary::from_object(object, self.format);
                 self.begin_key(key, &outline);
                 outline.write_whole(object, &mut self.part);
             }
-            Value::Chunked(chunked) => {
+            DumpedValue::Chunked(chunked) => {
                 let header = chunked.header();
                 self.begin_key(
                     key,
-                    &Outline::new(ValueType::Module(header.module_type), self.format),
+                    &RdbValueSummary::new(ValueType::Module(header.module_type), self.format),
                 );
                 let mut fields = Vec::new();
                 module::write(header, &mut fields, |range, fields| {
                     self.part.append(fields);
-                    chunked.each_piece(range, |_, piece| {
+                    chunked.for_each_piece(range, |_, piece| {
                         self.part.extend_from_slice(piece);
                         self.write()
                     })
                 })?;
                 self.part.append(&mut fields);
             }
-            Value::Large(large) => {
-                let mut outline = Outline::new(large.value_type, self.format);
+            DumpedValue::Large(large) => {
+                let mut outline = RdbValueSummary::new(large.value_type, self.format);
                 let state = large.stream_state()?;
                 outline.has_producers = state.as_ref().is_some_and(|it| it.has_producers());
                 for piece in large.pieces() {
@@ -137,7 +137,7 @@ impl<W: Write> RdbWriter<W> {
         self.write()
     }
 
-    fn begin_key(&mut self, key: &Key<'_>, outline: &Outline) {
+    fn begin_key(&mut self, key: &DumpedKey<'_>, outline: &RdbValueSummary) {
         if !self.format.has_field_deadlines() {
             self.lost_field_deadlines += outline.field_deadlines;
         }
@@ -146,7 +146,7 @@ impl<W: Write> RdbWriter<W> {
             self.part.push(opcode::MILLISECONDS);
             self.part.extend_from_slice(&at.to_le_bytes());
         }
-        self.part.push(outline.kind().0);
+        self.part.push(outline.rdb_type_and_version().0);
         write_string(&mut self.part, &key.name);
     }
 

@@ -18,7 +18,7 @@ fn fields(pairs: &[(&str, &str)]) -> Object {
     let field = |(name, value): &(&str, &str)| {
         let name = bytes(name);
         let value = bytes(value);
-        Field { name, value, expires_at: None }
+        HashField { name, value, expires_at: None }
     };
     Object::Hash(pairs.iter().map(field).collect())
 }
@@ -90,8 +90,12 @@ fn stream() -> Stream {
         let seen_at = 1_797_839_261_486;
         Consumer { name: bytes(name), seen_at, active_at: Some(seen_at) }
     };
-    let pending =
-        |id, consumer, delivered_at, deliveries| Pending { id, consumer, delivered_at, deliveries };
+    let pending = |id, consumer, delivered_at, deliveries| PendingEntry {
+        id,
+        consumer,
+        delivered_at,
+        deliveries,
+    };
     Stream {
         entries: [
             entry(id(1, 1), &[("a", "1"), ("b", "2")]),
@@ -104,7 +108,7 @@ fn stream() -> Stream {
         max_deleted_id: id(0, 0),
         entries_added: 3,
         producers: None,
-        groups: vec![Group {
+        groups: vec![ConsumerGroup {
             name: bytes("g"),
             last_id: id(5, 0),
             entries_read: Some(3),
@@ -137,7 +141,7 @@ fn a_stream_is_read_and_written_as_by_redis() {
 #[test]
 fn a_stream_without_entries_has_its_last_id() {
     let payload = "13000005030000050301010178000081ffffffffffffffff00000a0016935820aa3e2f31";
-    let group = Group {
+    let group = ConsumerGroup {
         name: bytes("x"),
         last_id: EntryId::default(),
         entries_read: None,
@@ -156,7 +160,7 @@ fn a_stream_without_entries_has_its_last_id() {
     assert_eq!(read(payload), Object::Stream(stream.clone()));
     assert_eq!(encode(&Object::Stream(stream)), from_hex(payload));
     let old = "0f000005030101780000000009000b0f32e901945218";
-    let groups = vec![Group { entries_read: Some(0), ..group }];
+    let groups = vec![ConsumerGroup { entries_read: Some(0), ..group }];
     let stream = Stream { last_id: id, groups, ..Stream::default() };
     assert_eq!(read(old), Object::Stream(stream));
 }
@@ -181,7 +185,7 @@ fn streams_of_redis_7_2_are_read() {
 #[test]
 fn hashes_of_redis_7_4_are_read() {
     let field =
-        |name, value, expires_at| Field { name: bytes(name), value: bytes(value), expires_at };
+        |name, value, expires_at| HashField { name: bytes(name), value: bytes(value), expires_at };
     let expected = Object::Hash(vec![field("a", "1", None), field("b", "x", Some(1000))]);
     let listpack = b"\x12\0\0\0\x06\0\x81a\x02\x01\x01\0\x01\x81b\x02\x81x\x02\xc3\xe8\x02\xff";
     let mut listpack = listpack.to_vec();
@@ -249,7 +253,7 @@ fn node(name: &[u8], entries: u64) -> Vec<u8> {
 /// Decodes a payload with a budget of `memory` bytes.
 fn decode_within(payload: &[u8], memory: usize) -> Result<Object, DumpError> {
     let mut left = memory;
-    decode_charged(payload, 1 << 29, &mut |bytes| {
+    decode_with_memory_accounting(payload, 1 << 29, &mut |bytes| {
         left = left.saturating_sub(bytes);
         left > 0
     })
@@ -335,11 +339,11 @@ fn strings() -> impl Strategy<Value = Vec<Vec<u8>>> {
 
 proptest! {
     #[test]
-    fn what_is_written_is_read(strings in strings(), number in any::<i32>()) {
+    fn collections_round_trip(strings in strings(), number in any::<i32>()) {
         let score = f64::from(number) / 3.0;
         let field = |(place, name): (usize, &Vec<u8>)| {
             let expires_at = (number % 2 == 0 && place > 0).then_some(place as u64);
-            Field { name: name.clone(), value: number.to_string().into_bytes(), expires_at }
+            HashField { name: name.clone(), value: number.to_string().into_bytes(), expires_at }
         };
         for object in [
             Object::List(strings.clone()),
@@ -352,7 +356,7 @@ proptest! {
     }
 
     #[test]
-    fn long_streams_come_back(lengths in prop::collection::vec(0_usize..300, 0..250)) {
+    fn long_streams_round_trip(lengths in prop::collection::vec(0_usize..300, 0..250)) {
         let entry = |(place, length): (usize, &usize)| {
             let name = if length % 7 == 0 { "other" } else { "name" };
             let id = EntryId::new(place as u64 / 3, place as u64 + 1);

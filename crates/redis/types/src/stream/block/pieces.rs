@@ -24,7 +24,7 @@ use std::borrow::Cow;
 
 use super::{Block, StreamId};
 use crate::listpack::{self, Item, Items};
-use crate::packing::{read_number, write_number};
+use crate::packing::{read_varint, write_varint};
 
 /// Target size in bytes of the entries in one piece. `XADD` with exact trimming writes a full
 /// piece, half a piece and the stream state, and this size keeps their total below 1 KiB.
@@ -32,12 +32,12 @@ const PIECE: usize = 384;
 /// Typical encoding overhead of one listpack item, in bytes.
 const ITEM_OVERHEAD: usize = 2;
 const ENTRY_OVERHEAD: usize = 10;
-/// Maximum length of a stored [`Origin`], in bytes.
+/// Maximum length of a stored [`PiecePosition`], in bytes.
 const LONGEST_ORIGIN: usize = 30;
 
 /// The position of a piece within its block, which is unaffected by deletions.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Origin {
+pub(super) struct PiecePosition {
     /// The first ID of the block, relative to which entry IDs are delta-encoded.
     pub id: StreamId,
     /// Number of entries in earlier pieces, including deleted ones.
@@ -46,30 +46,30 @@ pub(super) struct Origin {
     pub bytes: usize,
 }
 
-impl Origin {
-    pub fn first(id: StreamId) -> Origin {
-        Origin { id, entries: 0, bytes: 0 }
+impl PiecePosition {
+    pub fn first(id: StreamId) -> PiecePosition {
+        PiecePosition { id, entries: 0, bytes: 0 }
     }
 
-    fn decode(first_id: StreamId, mut rest: &[u8]) -> Option<Origin> {
+    fn decode(first_id: StreamId, mut rest: &[u8]) -> Option<PiecePosition> {
         if rest.is_empty() {
-            return Some(Origin::first(first_id));
+            return Some(PiecePosition::first(first_id));
         }
-        let millis = first_id.millis.checked_sub(read_number(&mut rest)?)?;
-        let id = StreamId::new(millis, read_number(&mut rest)?);
-        let mut number = || Some(u32::try_from(read_number(&mut rest)?).ok()? as usize);
-        let origin = Origin { id, entries: number()?, bytes: number()? };
+        let millis = first_id.millis.checked_sub(read_varint(&mut rest)?)?;
+        let id = StreamId::new(millis, read_varint(&mut rest)?);
+        let mut number = || Some(u32::try_from(read_varint(&mut rest)?).ok()? as usize);
+        let origin = PiecePosition { id, entries: number()?, bytes: number()? };
         (rest.is_empty() && id < first_id).then_some(origin)
     }
 }
 
 impl<'a> Block<'a> {
     /// Decodes a piece from the value of a stored element. Returns `None` if it is malformed.
-    pub fn of_element(first_id: StreamId, value: impl Into<Cow<'a, [u8]>>) -> Option<Block<'a>> {
+    pub fn from_element(first_id: StreamId, value: impl Into<Cow<'a, [u8]>>) -> Option<Block<'a>> {
         let mut items = value.into();
         let (pack, rest) = listpack::split(&items)?;
         let length = pack.len();
-        let origin = Origin::decode(first_id, rest)?;
+        let origin = PiecePosition::decode(first_id, rest)?;
         match &mut items {
             Cow::Borrowed(items) => *items = &items[..length],
             Cow::Owned(items) => items.truncate(length),
@@ -79,21 +79,21 @@ impl<'a> Block<'a> {
 
     /// Encodes this piece as the value of a stored element.
     pub fn into_element(self) -> Cow<'a, [u8]> {
-        if self.begins_block() {
+        if self.is_first_piece() {
             return self.items;
         }
-        let Origin { id, entries, bytes } = self.origin;
+        let PiecePosition { id, entries, bytes } = self.origin;
         let mut value = self.items.into_owned();
         value.reserve_exact(LONGEST_ORIGIN);
         let millis = self.first_id.millis.wrapping_sub(id.millis);
         for number in [millis, id.sequence, entries as u64, bytes as u64] {
-            write_number(&mut value, number);
+            write_varint(&mut value, number);
         }
         Cow::Owned(value)
     }
 
     /// Returns an owned copy with enough capacity to grow into a full piece.
-    pub fn copy_with_room(&self) -> Block<'static> {
+    pub fn copy_with_spare_capacity(&self) -> Block<'static> {
         let mut items = Vec::with_capacity(self.items.len() + PIECE + LONGEST_ORIGIN);
         items.extend_from_slice(&self.items);
         self.with_items(Cow::Owned(items))
@@ -108,14 +108,14 @@ impl<'a> Block<'a> {
         self.origin.id
     }
 
-    pub fn begins_block(&self) -> bool {
+    pub fn is_first_piece(&self) -> bool {
         self.origin.id == self.first_id
     }
 
     /// Returns the encoded shared field names and the encoded entries.
     fn sections(&self) -> (&[u8], &[u8]) {
         let mut items = Items::of(&self.items);
-        items.pass(2);
+        items.skip_items(2);
         let names = items.position();
         let entries = self.entries().rest.position();
         let section = |range| self.items.get(range).unwrap_or_default();
@@ -138,10 +138,13 @@ impl<'a> Block<'a> {
     /// Creates an empty piece that continues the block after this one.
     pub(in crate::stream) fn next_piece(&self, first_id: StreamId) -> Block<'static> {
         let bytes = self.origin.bytes + self.entries_length();
-        self.empty_piece(first_id, Origin { entries: self.entries_so_far(), bytes, ..self.origin })
+        self.empty_piece(
+            first_id,
+            PiecePosition { entries: self.entries_so_far(), bytes, ..self.origin },
+        )
     }
 
-    fn empty_piece(&self, first_id: StreamId, origin: Origin) -> Block<'static> {
+    fn empty_piece(&self, first_id: StreamId, origin: PiecePosition) -> Block<'static> {
         let (names, _) = self.sections();
         let mut items = Vec::with_capacity(names.len() + PIECE + LONGEST_ORIGIN);
         items.extend_from_slice(listpack::EMPTY);
@@ -173,7 +176,7 @@ impl<'a> Block<'a> {
         let capacity = capacity(names);
         // `piece_has_room` only estimates, so a piece may be a little longer than its capacity.
         let is_long = bytes.len() > capacity + capacity / 4 && self.entries().nth(1).is_some();
-        if !is_long || self.check().is_none_or(|ids| ids.are_reused) {
+        if !is_long || self.validate().is_none_or(|ids| ids.are_reused) {
             return put(self.with_items(Cow::Borrowed(&self.items)));
         }
         // Do not start a piece after the last live entry, because `XSETID` allows later IDs to be

@@ -7,7 +7,7 @@ use aryavarth_topology::Slot;
 use super::*;
 use crate::elements::{CollectionId, Element};
 use crate::listpack::{self, Item};
-use crate::stream::{Precision, Threshold, Trim, Trimming};
+use crate::stream::{TrimOptions, TrimPrecision, TrimProgress, TrimThreshold};
 use crate::types::Collection;
 
 type Elements = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -23,10 +23,10 @@ const fn list(group: &[u8], generation: u64) -> PendingList<'_> {
 fn scatter(stream: &Stream<'static>) -> Elements {
     let mut elements = Elements::new();
     let scattered = stream.scatter(&mut |part, suffix, value| {
-        assert_eq!(part, Part::Stream);
+        assert_eq!(part, CollectionPart::Stream);
         assert_eq!(elements.insert(suffix.to_vec(), value.to_vec()), None);
     });
-    assert_eq!(scattered, Scattered::Yes);
+    assert_eq!(scattered, ElementSplitStatus::Yes);
     elements
 }
 
@@ -39,14 +39,14 @@ fn packed(stream: &Stream<'static>) -> Vec<u8> {
 
 /// Loads all pieces of the block whose first ID is `millis-0`.
 fn load_block(part: &mut Stream<'static>, elements: &Elements, millis: u64) {
-    let pieces = elements.iter().filter_map(|(suffix, value)| piece_of(suffix, value));
+    let pieces = elements.iter().filter_map(|(suffix, value)| decode_block_piece(suffix, value));
     for piece in pieces.filter(|piece| piece.block_id() == id(millis)) {
         part.insert_piece(piece.into_owned());
     }
 }
 
 fn state(elements: &Elements) -> Stream<'static> {
-    Stream::of_state(&elements[&ElementKey::State.suffix()]).unwrap()
+    Stream::from_state(&elements[&ElementKey::State.suffix()]).unwrap()
 }
 
 /// Builds a stream of 1000 entries in 10 blocks, with a group whose two consumers have one pending
@@ -59,7 +59,7 @@ fn stream() -> Stream<'static> {
     group.insert(0, b"one", 50);
     group.insert(1, b"two", 60);
     for (millis, consumer) in [(2, 1), (3, 0)] {
-        let pending = Pending { consumer, delivered_at: 70, deliveries: 1 };
+        let pending = PendingEntry { consumer, delivered_at: 70, deliveries: 1 };
         group.pending.insert(id(millis), pending);
     }
     let groups = [(b"g".to_vec(), group), (b"other".to_vec(), Group::default())];
@@ -74,7 +74,7 @@ fn a_stream_is_gathered_from_its_elements() {
     let elements = scatter(&stream);
     assert_eq!(elements.len(), 1 + 10 * 3 + 2 + 2 + 2);
     let mut elements = elements.into_iter().map(|(suffix, value)| {
-        let key = collection.key(Part::Stream, &suffix);
+        let key = collection.element_key(CollectionPart::Stream, &suffix);
         Element { key, value }
     });
     let gathered = Stream::gather(&mut elements).unwrap();
@@ -141,9 +141,9 @@ fn pending_entries_that_are_not_loaded_are_counted() {
     for key in [ElementKey::State, ElementKey::Group(b"g"), consumer, pending] {
         part.insert(&key.suffix(), &mut elements[&key.suffix()].clone()).unwrap();
     }
-    assert_eq!(part.pending_of(b"g", b"two"), (1, id(2)));
-    assert_eq!(part.pending_of(b"g", b"one"), (0, StreamId::MIN));
-    assert_eq!(part.pending_of(b"no", b"two"), (0, StreamId::MIN));
+    assert_eq!(part.consumer_pending_summary(b"g", b"two"), (1, id(2)));
+    assert_eq!(part.consumer_pending_summary(b"g", b"one"), (0, StreamId::MIN));
+    assert_eq!(part.consumer_pending_summary(b"no", b"two"), (0, StreamId::MIN));
     part.set_totals(b"g", 2, 2);
     let mut groups = part.groups().unwrap();
     let group = groups.get_mut(&b"g"[..]).unwrap();
@@ -170,7 +170,7 @@ fn a_group_that_contains_its_consumers_is_refused() {
     // Build a group that embeds its consumers: last ID, entries read, two consumers with their
     // timestamps, no pending entries, the generation, and each consumer's pending count.
     let mut old = listpack::empty();
-    let name = |name: &'static [u8]| Item::of(name);
+    let name = |name: &'static [u8]| Item::from_bytes(name);
     let numbers = |numbers: &[i64]| numbers.iter().copied().map(Item::Integer).collect::<Vec<_>>();
     listpack::append(&mut old, numbers(&[3, 0, 3, 2]));
     listpack::append(&mut old, [name(b"one"), Item::Integer(50), Item::Integer(-1)]);
@@ -206,8 +206,9 @@ fn removed_blocks_need_not_stay_loaded() {
     let mut part = Stream::default();
     let state = ElementKey::State.suffix();
     part.insert(&state, &mut elements[&state].clone()).unwrap();
-    let trim = Trim { threshold: Threshold::Length(755), precision: Precision::Exact };
-    let mut trimming = Trimming::new(trim, &part);
+    let trim =
+        TrimOptions { threshold: TrimThreshold::Length(755), precision: TrimPrecision::Exact };
+    let mut trimming = TrimProgress::new(trim, &part);
     for first in [1, 101] {
         load_block(&mut part, &elements, first);
         assert!(part.trim_whole_block(&mut trimming));
@@ -227,7 +228,7 @@ fn a_block_in_one_element_is_split_at_its_first_deletion() {
     let mut whole = stream();
     let mut part = state(&scatter(&whole));
     let suffix = ElementKey::Block(id(1)).suffix();
-    let mut value = whole.blocks[0].items().to_vec();
+    let mut value = whole.blocks[0].listpack_bytes().to_vec();
     assert!(is_valid_element(&suffix, &value));
     part.insert(&suffix, &mut value).unwrap();
     assert_eq!(part.loaded_elements().unwrap().len(), 1 + 1);
@@ -283,17 +284,20 @@ fn elements_have_the_order_of_ids() {
     for (key, suffix) in keys.iter().zip(&suffixes) {
         assert_eq!(ElementKey::parse(suffix), Some(*key));
     }
-    assert!(keys[12].behind() > suffixes[12] && keys[12].behind() < suffixes[13]);
-    let (first, end) = list(b"a", 1).keys();
+    assert!(
+        keys[12].exclusive_end_suffix() > suffixes[12]
+            && keys[12].exclusive_end_suffix() < suffixes[13]
+    );
+    let (first, end) = list(b"a", 1).key_range();
     let listed = suffixes.iter().filter(|suffix| (&first..&end).contains(suffix));
     assert!(listed.eq(&suffixes[8..14]));
-    let (first, end) = list(b"a", 1).consumer_keys();
+    let (first, end) = list(b"a", 1).consumer_key_range();
     let consumers = suffixes.iter().filter(|suffix| (&first..&end).contains(suffix));
     assert!(consumers.eq(&suffixes[8..10]));
-    let (first, end) = list(b"a", 1).delivery_keys();
+    let (first, end) = list(b"a", 1).delivery_key_range();
     let deliveries = suffixes.iter().filter(|suffix| (&first..&end).contains(suffix));
     assert!(deliveries.eq(&suffixes[10..12]));
-    let (first, end) = list(b"a", 1).entry_keys(StreamId::MIN, id(1));
+    let (first, end) = list(b"a", 1).entry_key_range(StreamId::MIN, id(1));
     let entries = suffixes.iter().filter(|suffix| (&first..&end).contains(suffix));
     assert!(entries.eq(&suffixes[12..13]));
     assert_eq!(ElementKey::parse(b""), None);
@@ -308,5 +312,5 @@ fn a_group_with_a_very_long_name_keeps_the_stream_in_one_record() {
     let mut stream = stream();
     let name = vec![b'x'; LONGEST_GROUP_NAME + 1];
     stream.set_groups(&Groups::from([(name, Group::default())]));
-    assert_eq!(stream.scatter(&mut |_, _, _| {}), Scattered::No);
+    assert_eq!(stream.scatter(&mut |_, _, _| {}), ElementSplitStatus::No);
 }

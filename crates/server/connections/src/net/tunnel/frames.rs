@@ -44,7 +44,7 @@ impl<'b> Frame<'b> {
     }
 
     /// Decodes the first frame in `bytes` and advances past it. Returns `None` if it is malformed.
-    pub fn take(bytes: &mut &'b [u8]) -> Option<(TunnelId, Frame<'b>)> {
+    pub fn decode_next(bytes: &mut &'b [u8]) -> Option<(TunnelId, Frame<'b>)> {
         let (kind, rest) = bytes.split_first()?;
         let (tunnel, rest) = rest.split_first_chunk()?;
         let (length, rest) = rest.split_first_chunk()?;

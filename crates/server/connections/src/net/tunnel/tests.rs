@@ -2,17 +2,17 @@
 
 use super::*;
 
-const OWNER: Owner = Owner { worker: 0, client: ClientId(7) };
+const OWNER: TunnelOwner = TunnelOwner { worker: 0, client: ClientId(7) };
 
-fn carry(from: &Link, to: &Arc<Link>) -> Received {
+fn carry(from: &TunnelLink, to: &Arc<TunnelLink>) -> LinkEvents {
     let messages: Vec<Vec<u8>> = from.state.lock().outgoing.drain(..).collect();
     to.receive(&messages.concat()).unwrap()
 }
 
 /// Returns a follower's link, a leader's link, and both ends of a tunnel between them.
-fn connected() -> (Arc<Link>, Arc<Link>, Tunnel, Tunnel) {
-    let follower = Arc::<Link>::default();
-    let leader = Arc::<Link>::default();
+fn connected() -> (Arc<TunnelLink>, Arc<TunnelLink>, Tunnel, Tunnel) {
+    let follower = Arc::<TunnelLink>::default();
+    let leader = Arc::<TunnelLink>::default();
     let near = follower.open(OWNER, b"session").unwrap();
     let (far, session) = carry(&follower, &leader).opened.pop().unwrap();
     assert_eq!(session, b"session");
@@ -44,15 +44,15 @@ fn the_last_replies_arrive_after_both_ends_have_finished() {
     far.write(b"+OK").unwrap();
     drop(far);
     carry(&leader, &follower);
-    assert!(matches!(near.take(), Next::Piece(piece) if piece == b"+OK"));
-    assert!(matches!(near.take(), Next::End));
+    assert!(matches!(near.take_available(), NextChunk::Piece(piece) if piece == b"+OK"));
+    assert!(matches!(near.take_available(), NextChunk::End));
 }
 
 #[test]
 fn a_closed_link_ends_its_tunnels_and_opens_none() {
     let (follower, _, near, _) = connected();
     assert_eq!(follower.close(), [OWNER]);
-    assert!(matches!(near.take(), Next::End));
+    assert!(matches!(near.take_available(), NextChunk::End));
     assert_eq!(near.write(b"x").unwrap_err().kind(), io::ErrorKind::BrokenPipe);
     assert!(follower.open(OWNER, b"").is_none());
 }
@@ -69,5 +69,5 @@ fn frames_that_break_the_rules_are_refused() {
     let mut cut = Vec::new();
     Frame::Open(b"a").encode(TunnelId(1), &mut cut);
     Frame::Data(b"abc").encode(TunnelId(1), &mut cut);
-    assert!(Arc::<Link>::default().receive(&cut[..cut.len() - 1]).is_none());
+    assert!(Arc::<TunnelLink>::default().receive(&cut[..cut.len() - 1]).is_none());
 }

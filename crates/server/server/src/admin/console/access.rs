@@ -9,12 +9,12 @@ use aryavarth_topology::Database;
 use axum::http::StatusCode;
 
 use super::Console;
-use super::allowed::Effect;
+use super::allowed::CommandEffect;
 use super::browser::Browser;
-use super::json::Refusal;
+use super::json::ApiError;
 use crate::command::registry;
 
-pub enum Access {
+pub enum ConsoleAccess {
     /// An unauthenticated request, which can see metrics but no keys.
     Anonymous,
     /// An unauthenticated request to a server that requires no password. It can read as the
@@ -23,62 +23,67 @@ pub enum Access {
     User(Login),
 }
 
-impl Access {
+impl ConsoleAccess {
     /// Determines the access level of a request from its session token, if it has one.
     ///
     /// # Errors
     /// Fails if the request carries a token that is no longer valid.
-    pub fn of(
+    pub fn for_request(
         console: &Console,
         acl: &AclStore,
         config: &LiveConfig,
         browser: &Browser,
-    ) -> Result<Access, Refusal> {
+    ) -> Result<ConsoleAccess, ApiError> {
         let Some(token) = &browser.token else {
             let login = acl.default_login();
-            let is_open = login.needs_no_authentication() && admit(config, browser, &login).is_ok();
-            return Ok(if is_open { Access::Visitor(login) } else { Access::Anonymous });
+            let is_open =
+                login.needs_no_authentication() && authorize_login(config, browser, &login).is_ok();
+            return Ok(if is_open {
+                ConsoleAccess::Visitor(login)
+            } else {
+                ConsoleAccess::Anonymous
+            });
         };
         let mut sessions = console.sessions.lock();
         let credentials = sessions.resume(token, clock::monotonic());
-        let login = credentials.and_then(|it| acl.log_in(&it.user, it.password).ok());
-        let login = login.filter(|login| admit(config, browser, login).is_ok());
-        login.map(Access::User).ok_or_else(|| {
+        let login = credentials.and_then(|it| acl.authenticate_digest(&it.user, it.password).ok());
+        let login = login.filter(|login| authorize_login(config, browser, login).is_ok());
+        login.map(ConsoleAccess::User).ok_or_else(|| {
             sessions.end(token);
-            Refusal::new(StatusCode::UNAUTHORIZED, "The session has ended. Log in again.")
+            ApiError::new(StatusCode::UNAUTHORIZED, "The session has ended. Log in again.")
         })
     }
 
     pub fn login(&self) -> Option<&Login> {
         match self {
-            Access::Anonymous => None,
-            Access::Visitor(login) | Access::User(login) => Some(login),
+            ConsoleAccess::Anonymous => None,
+            ConsoleAccess::Visitor(login) | ConsoleAccess::User(login) => Some(login),
         }
     }
 
-    pub fn required_login(&self) -> Result<Login, Refusal> {
-        let absent = || Refusal::new(StatusCode::UNAUTHORIZED, "Log in to see keys.");
+    pub fn required_login(&self) -> Result<Login, ApiError> {
+        let absent = || ApiError::new(StatusCode::UNAUTHORIZED, "Log in to see keys.");
         self.login().cloned().ok_or_else(absent)
     }
 
     /// Rejects writes unless the user has logged in.
-    pub fn check(&self, effect: Effect) -> Result<(), Refusal> {
+    pub fn check(&self, effect: CommandEffect) -> Result<(), ApiError> {
         match (effect, self) {
-            (Effect::Reads, _) | (Effect::Writes, Access::User(_)) => Ok(()),
-            (Effect::Writes, _) => Err(Refusal::forbidden("Log in to change keys.")),
+            (CommandEffect::Reads, _) | (CommandEffect::Writes, ConsoleAccess::User(_)) => Ok(()),
+            (CommandEffect::Writes, _) => Err(ApiError::forbidden("Log in to change keys.")),
         }
     }
 
     /// Returns the database with the given number, provided that the user may select it.
-    pub fn select(
+    pub fn select_database(
         &self,
         databases: &Databases,
         number: &serde_json::Value,
-    ) -> Result<Database, Refusal> {
+    ) -> Result<Database, ApiError> {
         let database = number.as_i64().and_then(|number| databases.find(number));
-        let database = database.ok_or_else(Refusal::malformed)?;
+        let database = database.ok_or_else(ApiError::malformed)?;
         if database != Database::FIRST && !self.permits(&["SELECT", &database.to_string()]) {
-            return Err(Refusal::forbidden("The user has no permission for SELECT."));
+            return Err(ApiError::forbidden("The user has no permission for SELECT."));
         }
         Ok(database)
     }
@@ -90,27 +95,28 @@ impl Access {
 
     /// Returns whether the user may run the command `words` and see the values of all keys in its
     /// reply.
-    pub fn sees_all_values(&self, words: &[&str]) -> bool {
+    pub fn may_read_all_values(&self, words: &[&str]) -> bool {
         let known = self.login().zip(registry::resolve(words));
-        known.is_some_and(|(login, spec)| login.last_seen().sees_all_values(spec))
+        known.is_some_and(|(login, spec)| login.cached_user().may_read_all_values(spec))
     }
 
     /// Returns whether the user may run the command `words` in `database`.
     pub fn permits_in<W: AsRef<[u8]>>(&self, database: Database, words: &[W]) -> bool {
         let known = self.login().zip(registry::resolve(words));
-        known.is_some_and(|(login, spec)| login.last_seen().permits(spec, words, database).is_ok())
+        known
+            .is_some_and(|(login, spec)| login.cached_user().permits(spec, words, database).is_ok())
     }
 }
 
 /// Rejects all console logins if network clients must present a certificate, which the console
 /// cannot verify.
-pub fn admit_logins(config: &LiveConfig) -> Result<(), Refusal> {
-    let config = config.current();
+pub fn check_logins_allowed(config: &LiveConfig) -> Result<(), ApiError> {
+    let config = config.snapshot();
     if config.port == 0
         && config.tls_port != 0
         && config.tls_auth_clients == ClientCertificates::Yes
     {
-        return Err(Refusal::forbidden(
+        return Err(ApiError::forbidden(
             "This server demands client certificates, which the console cannot check.",
         ));
     }
@@ -120,21 +126,25 @@ pub fn admit_logins(config: &LiveConfig) -> Result<(), Refusal> {
 /// Checks that `login` may be used from this browser. A passwordless user is protected only by who
 /// can reach the client port. The admin endpoint may be more widely reachable, so such a user is
 /// admitted only from a browser that could also use that port.
-pub fn admit(config: &LiveConfig, browser: &Browser, login: &Login) -> Result<(), Refusal> {
-    admit_logins(config)?;
-    if !login.last_seen().needs_no_password() {
+pub fn authorize_login(
+    config: &LiveConfig,
+    browser: &Browser,
+    login: &Login,
+) -> Result<(), ApiError> {
+    check_logins_allowed(config)?;
+    if !login.cached_user().needs_no_password() {
         return Ok(());
     }
     if !browser.is_page {
-        return Err(Refusal::forbidden(
+        return Err(ApiError::forbidden(
             "A user without a password can log in only from the console's page.",
         ));
     }
-    let config = config.current();
+    let config = config.snapshot();
     // An entry in `admin-hosts` implies a proxy, whose remote clients could claim to be local.
     let reaches_port = browser.is_local && config.port != 0 && config.admin_hosts.is_empty();
     if !reaches_port {
-        return Err(Refusal::forbidden(
+        return Err(ApiError::forbidden(
             "A user without a password can log in only at localhost, and only if `port` is open \
              and `admin-hosts` is empty. Give the user a password.",
         ));

@@ -16,20 +16,20 @@ use axum::extract::State;
 use serde_json::{Value, json};
 
 use super::Console;
-use super::access::Access;
+use super::access::ConsoleAccess;
 use super::browser::Browser;
-use super::json::{self, Answer, Json};
+use super::json::{self, ApiResult, Json};
 
 const MAX_SLOW_COMMANDS: usize = 128;
 const MAX_CLIENTS: usize = 200;
 
-pub async fn show(
+pub async fn get_activity(
     State(console): State<Arc<Console>>,
     Extension(browser): Extension<Browser>,
-) -> Answer {
+) -> ApiResult {
     let server = console.server()?;
-    let access = Access::of(&console, &server.acl, &server.config, &browser)?;
-    let busy_keys = access.permits(&["MONITOR"]).then(|| console.history.lock().busy_keys());
+    let access = ConsoleAccess::for_request(&console, &server.acl, &server.config, &browser)?;
+    let busy_keys = access.permits(&["MONITOR"]).then(|| console.history.lock().hot_keys());
     Ok(Json(json!({
         "slow": slow_commands(&server.config, &server.diagnostics, &access),
         "clients": clients(&server.acl, &server.clients, &access),
@@ -37,8 +37,8 @@ pub async fn show(
     })))
 }
 
-fn slow_commands(config: &LiveConfig, diagnostics: &Diagnostics, access: &Access) -> Value {
-    let has_details = access.sees_all_values(&["SLOWLOG", "GET"]);
+fn slow_commands(config: &LiveConfig, diagnostics: &Diagnostics, access: &ConsoleAccess) -> Value {
+    let has_details = access.may_read_all_values(&["SLOWLOG", "GET"]);
     let row = |slow: &SlowCommand| {
         let mut row = json!({
             "id": slow.id,
@@ -54,29 +54,29 @@ fn slow_commands(config: &LiveConfig, diagnostics: &Diagnostics, access: &Access
         row
     };
     json!({
-        "threshold": config.hot().slow_from().map(|from| from.as_micros() as u64),
+        "threshold": config.hot_settings().slowlog_threshold().map(|from| from.as_micros() as u64),
         "detailed": has_details,
         "rows": diagnostics.slow_log().newest(MAX_SLOW_COMMANDS).iter().map(row).collect::<Value>(),
     })
 }
 
 /// Describes the clients that have sent the most bytes.
-fn clients(acl: &AclStore, clients: &Clients, access: &Access) -> Value {
+fn clients(acl: &AclStore, clients: &Clients, access: &ConsoleAccess) -> Value {
     let has_details = access.permits(&["CLIENT", "LIST"]);
     let row = |client: &Arc<Client>| {
         let mut row = json!({
             "id": client.id().0.to_string(),
             "age": client.age().as_secs(),
-            "idle": client.idle().as_secs(),
+            "idle": client.idle_time().as_secs(),
             "received": client.traffic().received,
             "sent": client.traffic().sent,
             "last_command": client.last_command(acl.commands),
-            "memory": client.memory(),
+            "memory": client.memory_usage(),
             "blocked": client.is_blocked(),
         });
         if has_details {
             let names = client.names();
-            row["address"] = json!(client.origin().peer());
+            row["address"] = json!(client.origin().peer_address());
             row["user"] = json!(names.user);
             row["name"] = json!(names.name);
         }

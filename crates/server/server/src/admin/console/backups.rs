@@ -8,17 +8,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_backup::{Full, History, Plan};
+use aryavarth_backup::{FullBackup, History, RestorePlan};
 use aryavarth_base::clock;
 use axum::Extension;
 use axum::extract::State;
 use serde_json::{Value, json};
 
 use super::Console;
-use super::access::Access;
+use super::access::ConsoleAccess;
 use super::browser::Browser;
-use super::json::{Answer, Json};
-use crate::backup::Destination;
+use super::json::{ApiResult, Json};
+use crate::backup::BackupDestination;
 
 /// Minimum delay between listings, each of which costs object storage requests. The delay is also
 /// at least [`PAUSE_FACTOR`] times the duration of the previous listing.
@@ -29,7 +29,7 @@ const MAX_HISTORIES: usize = 20;
 const MAX_FULLS: usize = 200;
 
 #[derive(Default)]
-pub struct Listing {
+pub struct BackupListingCache {
     /// The monotonic time at which the next listing is due, or `Duration::MAX` while one is
     /// running.
     due: Duration,
@@ -38,12 +38,12 @@ pub struct Listing {
     error: Option<String>,
 }
 
-pub async fn show(
+pub async fn get_backups(
     State(console): State<Arc<Console>>,
     Extension(browser): Extension<Browser>,
-) -> Answer {
+) -> ApiResult {
     let server = console.server()?;
-    let access = Access::of(&console, &server.acl, &server.config, &browser)?;
+    let access = ConsoleAccess::for_request(&console, &server.acl, &server.config, &browser)?;
     let Some(destination) = server.backups.destination.get() else { return Ok(Json(Value::Null)) };
     let mut listing = console.backups.lock();
     if clock::monotonic() >= listing.due {
@@ -57,7 +57,7 @@ pub async fn show(
             Err(error) => listing.error = Some(error.to_string()),
         }
     }
-    let config = server.config.current();
+    let config = server.config.snapshot();
     let url = config.backup_to.reveal().filter(|_| access.permits(&["CONFIG", "GET", "backup-to"]));
     Ok(Json(json!({
         "url": url,
@@ -69,7 +69,7 @@ pub async fn show(
     })))
 }
 
-fn list(console: &Console, destination: &Destination) {
+fn list(console: &Console, destination: &BackupDestination) {
     let began = clock::monotonic();
     let time = clock::unix_millis();
     let found = destination.histories().map(|(own, all)| {
@@ -84,12 +84,16 @@ fn list(console: &Console, destination: &Destination) {
 
 /// Describes a backup history as JSON, with times in milliseconds since the Unix epoch.
 fn describe(History { id, catalog, .. }: &History) -> Value {
-    let row = |state: &'static str| move |full: &Full| (full.time, full.attempt.shard, state);
+    let row = |state: &'static str| move |full: &FullBackup| (full.time, full.attempt.shard, state);
     let mut fulls: Vec<_> = catalog.fulls.iter().map(row("complete")).collect();
     fulls.extend(catalog.broken.iter().map(row("lacks a piece")));
-    fulls.extend(catalog.unfinished().map(|it| (it.began, it.shard, "running or interrupted")));
+    fulls.extend(
+        catalog.unfinished_attempts().map(|it| (it.began, it.shard, "running or interrupted")),
+    );
     fulls.sort_unstable();
-    let spans = Plan::windows(catalog).into_iter().map(|span| json!([span.start(), span.end()]));
+    let spans = RestorePlan::restorable_windows(catalog)
+        .into_iter()
+        .map(|span| json!([span.start(), span.end()]));
     json!({
         "id": id,
         "spans": spans.collect::<Value>(),

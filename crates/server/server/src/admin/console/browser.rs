@@ -11,7 +11,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use aryavarth_connections::clients::Origin;
+use aryavarth_connections::clients::ConnectionOrigin;
 use aryavarth_settings::ConsoleReach;
 use axum::Extension;
 use axum::extract::{Request, State};
@@ -20,7 +20,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 
 use super::Console;
-use super::json::Refusal;
+use super::json::ApiError;
 
 const TOKEN: &str = "x-console-token";
 /// The console's page sends this header with each request.
@@ -30,14 +30,14 @@ const PROXY_HEADERS: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "
 
 /// The remote and local addresses of a connection to the admin endpoint.
 #[derive(Clone, Copy, Debug)]
-pub struct Ends {
+pub struct ConnectionAddresses {
     pub peer: SocketAddr,
     pub local: SocketAddr,
 }
 
 #[derive(Clone)]
 pub struct Browser {
-    pub ends: Ends,
+    pub ends: ConnectionAddresses,
     /// Whether the browser runs on this machine and loaded the page from a loopback address.
     pub is_local: bool,
     /// Whether the request has a header that only the console's page sends.
@@ -47,46 +47,46 @@ pub struct Browser {
 
 impl Browser {
     /// Returns the connection origin to which this browser's commands are attributed.
-    pub fn origin(&self) -> Origin {
-        Origin::Network { peer: self.ends.peer, local: self.ends.local }
+    pub fn origin(&self) -> ConnectionOrigin {
+        ConnectionOrigin::Network { peer: self.ends.peer, local: self.ends.local }
     }
 }
 
 /// Middleware that rejects requests not permitted by the `admin-console` setting.
-pub async fn check_reach(
+pub async fn enforce_console_setting(
     State(console): State<Arc<Console>>,
-    Extension(ends): Extension<Ends>,
+    Extension(ends): Extension<ConnectionAddresses>,
     request: Request,
     next: Next,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ApiError> {
     // Check the local address too, because a service mesh proxy connects from a loopback address to
     // the pod's address.
     let is_local =
         ends.local.ip().to_canonical().is_loopback() && is_local(ends.peer.ip(), request.headers());
     // Before the server has started, the console serves only static files, so all requests are
     // allowed.
-    match console.slot.server().map(|server| server.config.current().admin_console) {
+    match console.slot.server().map(|server| server.config.snapshot().admin_console) {
         None | Some(ConsoleReach::All) => {}
         Some(ConsoleReach::Local) if is_local => {}
         Some(_) => {
-            return Err(Refusal::forbidden("`admin-console` closes the console to this browser."));
+            return Err(ApiError::forbidden("`admin-console` closes the console to this browser."));
         }
     }
     Ok(next.run(request).await)
 }
 
 /// Middleware that rejects cross-site requests and attaches a [`Browser`] to all others.
-pub async fn identify(
-    Extension(ends): Extension<Ends>,
+pub async fn identify_browser(
+    Extension(ends): Extension<ConnectionAddresses>,
     mut request: Request,
     next: Next,
-) -> Result<Response, Refusal> {
+) -> Result<Response, ApiError> {
     let headers = request.headers();
     // An HTML form cannot send this content type, and a cross-site script would need CORS
     // permission to do so.
     let is_json = text(headers, "content-type") == Some("application/json");
     if !is_same_origin(headers) || (request.method() == Method::POST && !is_json) {
-        return Err(Refusal::forbidden("The request does not come from the console's page."));
+        return Err(ApiError::forbidden("The request does not come from the console's page."));
     }
     let token = text(headers, TOKEN).map(str::to_owned);
     let is_page = headers.contains_key(PAGE) || token.is_some();
@@ -99,7 +99,7 @@ fn text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     headers.get(name).map(|value| value.to_str().unwrap_or("?"))
 }
 
-/// Returns the host and port of the page that made the request, from its `Origin` header.
+/// Returns the host and port of the page that made the request, from its `ConnectionOrigin` header.
 fn page_host(headers: &HeaderMap) -> Option<&str> {
     text(headers, "origin").map(|origin| origin.split_once("://").map_or("?", |(_, host)| host))
 }
@@ -108,7 +108,7 @@ fn is_same_origin(headers: &HeaderMap) -> bool {
     match text(headers, "sec-fetch-site") {
         Some(site) => matches!(site, "same-origin" | "none"),
         // Browsers send `Sec-Fetch-Site` only over HTTPS or to loopback addresses, so fall back to
-        // comparing `Origin` with `Host`.
+        // comparing `ConnectionOrigin` with `Host`.
         None => page_host(headers).is_none_or(|host| Some(host) == text(headers, "host")),
     }
 }

@@ -16,10 +16,10 @@ use axum::body::Body;
 use axum::extract::State;
 use serde_json::json;
 
-use super::access::Access;
-use super::allowed::{self, Effect};
+use super::access::ConsoleAccess;
+use super::allowed::{self, CommandEffect};
 use super::browser::Browser;
-use super::json::{self, Answer, Json, Refusal};
+use super::json::{self, ApiError, ApiResult, Json};
 use super::{Console, connection};
 use crate::proxy::read_at_node;
 use crate::server::Server;
@@ -34,44 +34,50 @@ pub async fn run(
     State(console): State<Arc<Console>>,
     Extension(browser): Extension<Browser>,
     body: Body,
-) -> Answer {
+) -> ApiResult {
     let server = console.server()?;
-    let access = Access::of(&console, &server.acl, &server.config, &browser)?;
+    let access = ConsoleAccess::for_request(&console, &server.acl, &server.config, &browser)?;
     let login = access.required_login()?;
     let body = json::read(body, MAX_BODY).await?;
-    let _running = console.running.acquire().await.map_err(Refusal::unavailable)?;
+    let _running = console.running.acquire().await.map_err(ApiError::unavailable)?;
     let request = json::parse(&body)?;
     let (commands, effect) = parse_commands(&request["commands"])?;
     access.check(effect)?;
-    let database = access.select(server.data.databases(), &request["database"])?;
+    let database = access.select_database(server.data.databases(), &request["database"])?;
     let replies = match (request["node"].as_u64(), &commands[..]) {
         (None, _) => {
             let commands: Vec<Command> = commands.iter().map(Command::from_iter).collect();
-            connection::exchange(&server, &browser, Some((login, database)), &commands, effect)
-                .await?
+            connection::execute_commands(
+                &server,
+                &browser,
+                Some((login, database)),
+                &commands,
+                effect,
+            )
+            .await?
         }
         (Some(node), [scan]) if scan[0] == b"SCAN" => {
             if !access.permits_in(database, scan) {
-                return Err(Refusal::forbidden("The user has no permission for SCAN."));
+                return Err(ApiError::forbidden("The user has no permission for SCAN."));
             }
             vec![scan_at(&server, NodeId(node), (login, database), scan).await?]
         }
-        _ => return Err(Refusal::malformed()),
+        _ => return Err(ApiError::malformed()),
     };
     Ok(Json(json!({ "replies": replies.iter().map(json::from_reply).collect::<Vec<_>>() })))
 }
 
 /// Parses the commands and checks them against the allowlist. Returns them along with whether any
 /// of them writes.
-fn parse_commands(commands: &serde_json::Value) -> Result<(Vec<Words>, Effect), Refusal> {
+fn parse_commands(commands: &serde_json::Value) -> Result<(Vec<Words>, CommandEffect), ApiError> {
     let commands = commands.as_array().filter(|commands| commands.len() <= MAX_COMMANDS);
     let mut parsed = Vec::new();
-    let mut effect = Effect::Reads;
-    for command in commands.ok_or_else(Refusal::malformed)? {
-        let words = command.as_array().ok_or_else(Refusal::malformed)?;
-        let words = words.iter().map(json::to_bytes).collect::<Result<Words, Refusal>>()?;
-        let refused = || Refusal::forbidden("The console does not run this command.");
-        effect = effect.max(allowed::effect(&words).ok_or_else(refused)?);
+    let mut effect = CommandEffect::Reads;
+    for command in commands.ok_or_else(ApiError::malformed)? {
+        let words = command.as_array().ok_or_else(ApiError::malformed)?;
+        let words = words.iter().map(json::to_bytes).collect::<Result<Words, ApiError>>()?;
+        let refused = || ApiError::forbidden("The console does not run this command.");
+        effect = effect.max(allowed::classify_command(&words).ok_or_else(refused)?);
         parsed.push(words);
     }
     Ok((parsed, effect))
@@ -84,17 +90,17 @@ async fn scan_at(
     node: NodeId,
     (login, database): (Login, Database),
     scan: &Words,
-) -> Result<Value, Refusal> {
+) -> Result<Value, ApiError> {
     let cluster = server.cluster.as_deref().filter(|_| server.data.is_sharded());
-    let cluster = cluster.ok_or_else(Refusal::malformed)?;
-    let user = login.last_seen().name().into();
+    let cluster = cluster.ok_or_else(ApiError::malformed)?;
+    let user = login.cached_user().name().into();
     let request = Command::from_iter(scan).packed();
     let read = read_at_node(Arc::clone(server), node, (user, database), request);
     let read = async move { tokio::time::timeout(connection::TIMEOUT, read).await.ok().flatten() };
-    let silent = || Refusal::unavailable(format!("Node {node} does not answer."));
-    let reply = tasks::begin(&cluster.runtime, read).await.ok().flatten().ok_or_else(silent)?;
+    let silent = || ApiError::unavailable(format!("Node {node} does not answer."));
+    let reply = tasks::spawn_on(&cluster.runtime, read).await.ok().flatten().ok_or_else(silent)?;
     if reply.len() > connection::MAX_REPLIES {
-        return Err(connection::too_long(Effect::Reads));
+        return Err(connection::reply_too_large(CommandEffect::Reads));
     }
     ReplyDecoder::default().decode(&mut &reply[..]).ok().flatten().ok_or_else(silent)
 }

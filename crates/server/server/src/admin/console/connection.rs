@@ -8,15 +8,15 @@ use std::time::Duration;
 
 use aryavarth_acl::Login;
 use aryavarth_connections::net::socket::Socket;
-use aryavarth_connections::net::{Message, WorkerHandle, Workers};
+use aryavarth_connections::net::{WorkerHandle, WorkerMessage, Workers};
 use aryavarth_resp::{Command, ReplyDecoder, Value};
 use aryavarth_topology::Database;
 use axum::http::StatusCode;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
-use super::allowed::Effect;
+use super::allowed::CommandEffect;
 use super::browser::Browser;
-use super::json::Refusal;
+use super::json::ApiError;
 use crate::server::Server;
 
 /// Maximum total size of the replies to one console request, in bytes.
@@ -27,15 +27,15 @@ pub const TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Runs `commands` with the given user and database, or as a new client if `login` is `None`.
 /// Returns one reply per command.
-pub async fn exchange(
+pub async fn execute_commands(
     server: &Server,
     browser: &Browser,
     login: Option<(Login, Database)>,
     commands: &[Command],
-    effect: Effect,
-) -> Result<Vec<Value>, Refusal> {
-    server.admit(&browser.origin()).map_err(Refusal::forbidden)?;
-    let mut stream = connect(&server.workers, browser, login).map_err(Refusal::unavailable)?;
+    effect: CommandEffect,
+) -> Result<Vec<Value>, ApiError> {
+    server.admit_connection(&browser.origin()).map_err(ApiError::forbidden)?;
+    let mut stream = connect(&server.workers, browser, login).map_err(ApiError::unavailable)?;
     let (reader, mut writer) = stream.split();
     let mut requests = Vec::new();
     commands.iter().for_each(|command| command.pack_into(&mut requests));
@@ -57,17 +57,17 @@ fn connect(
     ours.set_nonblocking(true)?;
     theirs.set_nonblocking(true)?;
     let worker = WorkerHandle::least_busy(workers.all()).ok_or(io::ErrorKind::NotConnected)?;
-    worker.connections().fetch_add(1, Ordering::Relaxed);
+    worker.connection_count().fetch_add(1, Ordering::Relaxed);
     let socket = Socket::Unix(mio::net::UnixStream::from_std(theirs));
-    worker.send(Message::Console(socket, browser.origin(), login));
+    worker.send(WorkerMessage::Console(socket, browser.origin(), login));
     tokio::net::UnixStream::from_std(ours)
 }
 
 async fn receive(
     mut reader: impl AsyncRead + Unpin,
     count: usize,
-    effect: Effect,
-) -> Result<Vec<Value>, Refusal> {
+    effect: CommandEffect,
+) -> Result<Vec<Value>, ApiError> {
     let mut decoder = ReplyDecoder::default();
     let mut replies = Vec::with_capacity(count);
     let mut buffer = vec![0; 16 << 10];
@@ -77,41 +77,41 @@ async fn receive(
         if length == 0 {
             // The last reply may be an error that explains why the server closed the connection.
             return Err(match replies.last() {
-                Some(Value::Error(error)) if replies.len() == 1 => Refusal::unavailable(error),
+                Some(Value::Error(error)) if replies.len() == 1 => ApiError::unavailable(error),
                 Some(Value::Error(error)) => {
-                    Refusal::unavailable(format!("{error}.{}", outcome(effect)))
+                    ApiError::unavailable(format!("{error}.{}", outcome(effect)))
                 }
                 _ => unanswered(effect),
             });
         }
         total += length;
         if total > MAX_REPLIES {
-            return Err(too_long(effect));
+            return Err(reply_too_large(effect));
         }
         let mut bytes = &buffer[..length];
-        while let Some(reply) = decoder.decode(&mut bytes).map_err(Refusal::unavailable)? {
+        while let Some(reply) = decoder.decode(&mut bytes).map_err(ApiError::unavailable)? {
             replies.push(reply);
         }
     }
     Ok(replies)
 }
 
-pub fn too_long(effect: Effect) -> Refusal {
+pub fn reply_too_large(effect: CommandEffect) -> ApiError {
     let most = MAX_REPLIES >> 20;
     let outcome = outcome(effect);
     let reason = format!("The reply exceeds {most} MiB. Use a client.{outcome}");
-    Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, reason)
+    ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, reason)
 }
 
-fn unanswered(effect: Effect) -> Refusal {
-    Refusal::unavailable(format!("The server did not answer.{}", outcome(effect)))
+fn unanswered(effect: CommandEffect) -> ApiError {
+    ApiError::unavailable(format!("The server did not answer.{}", outcome(effect)))
 }
 
 /// Returns the warning to add to an error when the replies are missing and a write may still have
 /// taken effect.
-fn outcome(effect: Effect) -> &'static str {
+fn outcome(effect: CommandEffect) -> &'static str {
     match effect {
-        Effect::Reads => "",
-        Effect::Writes => " A change may have been made: read it again.",
+        CommandEffect::Reads => "",
+        CommandEffect::Writes => " A change may have been made: read it again.",
     }
 }

@@ -10,14 +10,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_base::clock;
-use aryavarth_node::{ClusterView, Summary};
+use aryavarth_node::{ClusterView, HealthSummary};
 use aryavarth_topology::{
     Mode, NodeId, NodeSet, Outage, Reachability, Replicas, ShardId, Topology,
 };
 use serde_json::{Value, json};
 
 use super::Console;
-use crate::admin::health::{Health, Trouble};
+use crate::admin::health::{Health, HealthIssue};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Identical events that different nodes report within this many milliseconds are merged.
@@ -42,37 +42,37 @@ pub struct Event {
 }
 
 /// Periodically detects new events and adds them to the history. Never returns.
-pub async fn record(console: Arc<Console>) {
+pub async fn record_events(console: Arc<Console>) {
     let mut watch = None;
     loop {
         tokio::time::sleep(INTERVAL).await;
         let Some(server) = console.slot.server() else { continue };
-        let view = server.cluster.as_ref().map(|cluster| cluster.views.newest());
+        let view = server.cluster.as_ref().map(|cluster| cluster.views.latest_view());
         let name = match view.as_ref().map(|view| view.myself) {
             None => "server".to_owned(),
             Some(Some(node)) => format!("node {node}"),
             Some(None) => continue,
         };
-        let mut found = Found { time: clock::unix_millis(), events: Vec::new() };
+        let mut found = DetectedEvents { time: clock::unix_millis(), events: Vec::new() };
         let watch = watch.get_or_insert_with(|| {
             found.add(INFO, format!("{name} started, version {}", env!("CARGO_PKG_VERSION")));
             Watch::default()
         });
-        watch.note_trouble(&name, Health::trouble_of(&console.slot), &mut found);
+        watch.record_health_change(&name, Health::current_issue(&console.slot), &mut found);
         if let Some(view) = view {
-            watch.note_view(view, &mut found);
+            watch.record_view_changes(view, &mut found);
         }
         console.history.lock().series.add_events(found.events);
     }
 }
 
 /// The events detected in one polling interval.
-struct Found {
+struct DetectedEvents {
     time: u64,
     events: Vec<Event>,
 }
 
-impl Found {
+impl DetectedEvents {
     fn add(&mut self, tone: &str, text: String) {
         let time = self.time;
         let tone = tone.to_owned();
@@ -82,8 +82,8 @@ impl Found {
     /// Adds an event about a shard, whose name or number completes the sentence `text`.
     fn add_shard(&mut self, mode: Mode, tone: &str, text: String, shard: ShardId) {
         if mode == Mode::Replicated {
-            if mode.shows(shard) {
-                self.add(tone, format!("{text} {}", mode.name(shard)));
+            if mode.is_group_visible(shard) {
+                self.add(tone, format!("{text} {}", mode.group_display_name(shard)));
             }
             return;
         }
@@ -98,7 +98,7 @@ impl Found {
 /// The previously observed state, against which the next poll is compared.
 #[derive(Default)]
 struct Watch {
-    trouble: Option<Trouble>,
+    trouble: Option<HealthIssue>,
     view: Option<Arc<ClusterView>>,
     /// The last known leader of each shard. This is tracked separately because a view shows no
     /// leader during an election.
@@ -106,33 +106,42 @@ struct Watch {
 }
 
 impl Watch {
-    fn note_trouble(&mut self, name: &str, trouble: Option<Trouble>, found: &mut Found) {
-        let kind = |trouble: &Option<Trouble>| trouble.as_ref().map(std::mem::discriminant);
+    fn record_health_change(
+        &mut self,
+        name: &str,
+        trouble: Option<HealthIssue>,
+        found: &mut DetectedEvents,
+    ) {
+        let kind = |trouble: &Option<HealthIssue>| trouble.as_ref().map(std::mem::discriminant);
         if kind(&trouble) == kind(&self.trouble) {
             return;
         }
         match (&self.trouble, &trouble) {
-            (_, Some(Trouble::Fenced(why))) => found.add(BAD, format!("{name}: {why}")),
-            (_, Some(Trouble::Stalled(stall))) => {
+            (_, Some(HealthIssue::Fenced(why))) => found.add(BAD, format!("{name}: {why}")),
+            (_, Some(HealthIssue::Stalled(stall))) => {
                 found.add(BAD, format!("{name}: stalled, {}", stall.activity.symptom()));
             }
-            (_, Some(Trouble::DiskFull(_))) => found.add(BAD, format!("{name}: disk full")),
-            (Some(Trouble::Backup(_)), _) => found.add(GOOD, format!("{name}: backup works again")),
-            (Some(Trouble::Save(_)), None) => found.add(GOOD, format!("{name}: save works again")),
+            (_, Some(HealthIssue::DiskFull(_))) => found.add(BAD, format!("{name}: disk full")),
+            (Some(HealthIssue::Backup(_)), _) => {
+                found.add(GOOD, format!("{name}: backup works again"))
+            }
+            (Some(HealthIssue::Save(_)), None) => {
+                found.add(GOOD, format!("{name}: save works again"))
+            }
             // A backup failure masks save failures, so it is unknown whether saves have recovered.
-            (Some(Trouble::Save(_)), Some(_)) => {}
+            (Some(HealthIssue::Save(_)), Some(_)) => {}
             (Some(_), _) => found.add(GOOD, format!("{name}: accepts writes again")),
             (None, _) => {}
         }
-        if let Some(Trouble::Backup(why) | Trouble::Save(why)) = &trouble {
+        if let Some(HealthIssue::Backup(why) | HealthIssue::Save(why)) = &trouble {
             found.add(WARN, format!("{name}: {why}"));
         }
         self.trouble = trouble;
     }
 
-    fn note_view(&mut self, new: Arc<ClusterView>, found: &mut Found) {
+    fn record_view_changes(&mut self, new: Arc<ClusterView>, found: &mut DetectedEvents) {
         // Skip views without a summary, which only reflect what the node saved before it restarted.
-        if new.summary == Summary::default() {
+        if new.summary == HealthSummary::default() {
             return;
         }
         if let Some(old) = &self.view {
@@ -156,7 +165,7 @@ impl Watch {
     }
 }
 
-fn compare_nodes(old: &Topology, new: &Topology, found: &mut Found) {
+fn compare_nodes(old: &Topology, new: &Topology, found: &mut DetectedEvents) {
     for node in new.nodes() {
         let id = node.id;
         let address = &node.client;
@@ -175,7 +184,7 @@ fn compare_nodes(old: &Topology, new: &Topology, found: &mut Found) {
     }
 }
 
-fn compare_replicas(old: &Topology, new: &Topology, found: &mut Found) {
+fn compare_replicas(old: &Topology, new: &Topology, found: &mut DetectedEvents) {
     let mode = new.mode();
     let arriving = |group: &Replicas| -> NodeSet {
         group.running.as_ref().map(|step| step.add.clone()).unwrap_or_default()
@@ -202,7 +211,7 @@ fn compare_replicas(old: &Topology, new: &Topology, found: &mut Found) {
     }
 }
 
-fn compare_reachability(old: &ClusterView, new: &ClusterView, found: &mut Found) {
+fn compare_reachability(old: &ClusterView, new: &ClusterView, found: &mut DetectedEvents) {
     for node in new.topology.iter().flat_map(|topology| topology.nodes()) {
         let of = |view: &ClusterView| *view.nodes.get(&node.id).unwrap_or(&Reachability::Reachable);
         let (tone, state) = match of(new) {
@@ -215,7 +224,7 @@ fn compare_reachability(old: &ClusterView, new: &ClusterView, found: &mut Found)
     }
 }
 
-fn compare_outages(mode: Mode, old: &ClusterView, new: &ClusterView, found: &mut Found) {
+fn compare_outages(mode: Mode, old: &ClusterView, new: &ClusterView, found: &mut DetectedEvents) {
     for (shard, outage) in new.outages.iter().filter(|(it, why)| old.outages.get(*it) != Some(*why))
     {
         let text = match outage {
@@ -231,7 +240,7 @@ fn compare_outages(mode: Mode, old: &ClusterView, new: &ClusterView, found: &mut
 
 /// Reports node problems without a dedicated event, such as a slow disk or a wrong clock, when they
 /// start and end.
-fn compare_problems(old: &Summary, new: &Summary, found: &mut Found) {
+fn compare_problems(old: &HealthSummary, new: &HealthSummary, found: &mut DetectedEvents) {
     let old = problems_of_nodes(old);
     let new = problems_of_nodes(new);
     for (_, what) in new.iter().filter(|(kind, _)| !old.contains_key(*kind)) {
@@ -244,7 +253,7 @@ fn compare_problems(old: &Summary, new: &Summary, found: &mut Found) {
 
 /// Returns the node problems in `summary`, keyed by their text without durations and counts, which
 /// vary while a problem persists.
-fn problems_of_nodes(summary: &Summary) -> BTreeMap<String, &str> {
+fn problems_of_nodes(summary: &HealthSummary) -> BTreeMap<String, &str> {
     let texts = summary.problems.iter().map(|problem| problem.what.as_str());
     let is_new = |what: &&str| !KNOWN_PROBLEMS.iter().any(|known| what.contains(known));
     let kind = |what: &str| {
@@ -303,21 +312,21 @@ pub fn merge<'e>(events: impl Iterator<Item = (Option<u64>, &'e Event)>, most: u
 
 #[cfg(test)]
 mod tests {
-    use aryavarth_node::status::{Condition, Problem};
+    use aryavarth_node::status::{ClusterCondition, Problem};
 
     use super::*;
 
-    fn texts(found: &Found) -> Vec<&str> {
+    fn texts(found: &DetectedEvents) -> Vec<&str> {
         found.events.iter().map(|event| event.text.as_str()).collect()
     }
 
     #[test]
     fn a_full_disk_is_reported_when_it_begins_and_when_it_ends() {
         let mut watch = Watch::default();
-        let mut found = Found { time: 0, events: Vec::new() };
-        let full = || Some(Trouble::DiskFull(String::new()));
+        let mut found = DetectedEvents { time: 0, events: Vec::new() };
+        let full = || Some(HealthIssue::DiskFull(String::new()));
         for trouble in [None, full(), full(), None, None] {
-            watch.note_trouble("node 2", trouble, &mut found);
+            watch.record_health_change("node 2", trouble, &mut found);
         }
         assert_eq!(texts(&found), ["node 2: disk full", "node 2: accepts writes again"]);
     }
@@ -325,17 +334,21 @@ mod tests {
     #[test]
     fn only_changes_of_leaders_and_problems_are_events() {
         let mut watch = Watch::default();
-        let mut found = Found { time: 0, events: Vec::new() };
+        let mut found = DetectedEvents { time: 0, events: Vec::new() };
         let slow = |millis| format!("node 1 (a:1): disk slow, a sync takes {millis} ms");
         for (leader, millis) in [(Some(1), None), (None, Some(300)), (Some(2), Some(450))] {
             let problems = millis.map(|millis| Problem { what: slow(millis), action: None });
             let problems = problems.into_iter().collect();
             let view = ClusterView {
                 leaders: leader.map(|node| (ShardId(5), NodeId(node))).into_iter().collect(),
-                summary: Summary { state: Condition::Ok, problems, ..Summary::default() },
+                summary: HealthSummary {
+                    state: ClusterCondition::Ok,
+                    problems,
+                    ..HealthSummary::default()
+                },
                 ..ClusterView::default()
             };
-            watch.note_view(Arc::new(view), &mut found);
+            watch.record_view_changes(Arc::new(view), &mut found);
         }
         assert_eq!(texts(&found), [slow(300).as_str(), "node 2 elected leader of"]);
         assert_eq!(found.events[1].shards, BTreeSet::from([5]));

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_base::clock;
-use aryavarth_connections::stats::busy_keys::{BusyKey, SAMPLE_INTERVAL, busiest};
-use aryavarth_connections::stats::{Kind, Stats, hit_ratio};
+use aryavarth_connections::stats::busy_keys::{HotKey, SAMPLE_INTERVAL, hottest_keys};
+use aryavarth_connections::stats::{Stats, TimedRequestKind, hit_ratio};
 use aryavarth_keyspace::Data;
 use aryavarth_os::process;
 use aryavarth_write_path::metrics::BUCKETS;
@@ -58,21 +58,21 @@ pub const COLUMNS: [&str; 23] = [
 pub struct History {
     pub series: Series,
     /// The duration and busiest keys of each recent interval.
-    keys: VecDeque<(Duration, Vec<BusyKey>)>,
+    keys: VecDeque<(Duration, Vec<HotKey>)>,
 }
 
 impl History {
-    fn add(&mut self, point: Point, keys: (Duration, Vec<BusyKey>)) {
+    fn add(&mut self, point: Point, keys: (Duration, Vec<HotKey>)) {
         self.series.add_point(point);
         self.keys.push_back(keys);
         self.keys.drain(..self.keys.len().saturating_sub(KEY_INTERVALS));
     }
 
     /// Returns the busiest keys of the last minute, with their estimated accesses per second.
-    pub fn busy_keys(&self) -> Value {
+    pub fn hot_keys(&self) -> Value {
         let span: Duration = self.keys.iter().map(|(span, _)| *span).sum();
         let all = self.keys.iter().flat_map(|(_, keys)| keys.iter().cloned());
-        let row = |key: &BusyKey| {
+        let row = |key: &HotKey| {
             json!({
                 "database": key.database.0,
                 "key": json::from_bytes(&key.name),
@@ -81,12 +81,12 @@ impl History {
             })
         };
         // Omit keys that were sampled only once, since that says nothing about their access rate.
-        busiest(all, SHOWN_KEYS).iter().filter(|key| key.samples > 1).map(row).collect()
+        hottest_keys(all, SHOWN_KEYS).iter().filter(|key| key.samples > 1).map(row).collect()
     }
 }
 
 /// Adds a data point to the history at every interval. Never returns.
-pub async fn record(console: Arc<Console>) {
+pub async fn record_metrics(console: Arc<Console>) {
     let mut last = None;
     loop {
         tokio::time::sleep(if last.is_some() { until_next_point() } else { START_INTERVAL }).await;
@@ -97,7 +97,8 @@ pub async fn record(console: Arc<Console>) {
         let measure = tokio::task::spawn_blocking(move || {
             let totals = Totals::of(&server.data, &server.stats);
             if let Some(last) = &last {
-                let keys = (totals.since(last), busiest(server.stats.take_keys(), KEPT_KEYS));
+                let keys =
+                    (totals.since(last), hottest_keys(server.stats.take_sampled_keys(), KEPT_KEYS));
                 console.history.lock().add(totals.point(last, &server.data), keys);
             }
             totals
@@ -134,14 +135,14 @@ struct Totals {
 
 impl Totals {
     fn of(data: &Data, stats: &Stats) -> Totals {
-        let counts = stats.counts();
+        let counts = stats.server_totals();
         Totals {
             store: data.store_stats(),
             time: clock::monotonic(),
             commands: counts.commands,
             disk_waits: counts.disk_waits,
-            reads: stats.waits(Kind::Read).counts(),
-            writes: stats.waits(Kind::Write).counts(),
+            reads: stats.reply_latencies(TimedRequestKind::Read).counts(),
+            writes: stats.reply_latencies(TimedRequestKind::Write).counts(),
         }
     }
 
@@ -176,7 +177,7 @@ impl Totals {
             rate(store.user_bytes_written.saturating_sub(last.store.user_bytes_written)),
             size(process::resident_memory()),
             size(store.index_bytes),
-            size(data.memory().total() as u64),
+            size(data.client_memory().total_bytes() as u64),
             size(store.log_bytes),
             size(store.live_bytes),
             size(store.stale_bytes),
@@ -185,8 +186,8 @@ impl Totals {
             rate(store.disk_reads.saturating_sub(last.store.disk_reads)),
             rate(disk_waits),
             hit_ratio(requests, disk_waits).map(|ratio| (ratio * 1e4).floor() / 100.0),
-            size(process::needed_memory()),
-            size(process::mapped_files()),
+            size(process::unreclaimable_memory()),
+            size(process::mapped_file_bytes()),
         ];
         point.to_vec()
     }

@@ -9,7 +9,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
-pub type Answer = Result<Json, Refusal>;
+pub type ApiResult = Result<Json, ApiError>;
 
 pub struct Json(pub Value);
 
@@ -21,52 +21,52 @@ impl IntoResponse for Json {
 
 /// An HTTP error response, with a message that the console displays to the user.
 #[derive(Debug)]
-pub struct Refusal {
+pub struct ApiError {
     status: StatusCode,
     reason: String,
 }
 
-impl Refusal {
-    pub fn new(status: StatusCode, reason: impl Into<String>) -> Refusal {
-        Refusal { status, reason: reason.into() }
+impl ApiError {
+    pub fn new(status: StatusCode, reason: impl Into<String>) -> ApiError {
+        ApiError { status, reason: reason.into() }
     }
 
-    pub fn forbidden(reason: impl Into<String>) -> Refusal {
-        Refusal::new(StatusCode::FORBIDDEN, reason)
+    pub fn forbidden(reason: impl Into<String>) -> ApiError {
+        ApiError::new(StatusCode::FORBIDDEN, reason)
     }
 
-    pub fn unavailable(reason: impl ToString) -> Refusal {
-        Refusal::new(StatusCode::SERVICE_UNAVAILABLE, reason.to_string())
+    pub fn unavailable(reason: impl ToString) -> ApiError {
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, reason.to_string())
     }
 
-    pub fn malformed() -> Refusal {
-        Refusal::new(StatusCode::BAD_REQUEST, "The request is malformed.")
+    pub fn malformed() -> ApiError {
+        ApiError::new(StatusCode::BAD_REQUEST, "The request is malformed.")
     }
 }
 
-impl IntoResponse for Refusal {
+impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
         (self.status, Json(json!({ "error": self.reason }))).into_response()
     }
 }
 
 /// Reads a body of at most `limit` bytes.
-pub async fn read(body: Body, limit: usize) -> Result<Bytes, Refusal> {
-    let too_long = |_| Refusal::new(StatusCode::PAYLOAD_TOO_LARGE, "The request is too long.");
+pub async fn read(body: Body, limit: usize) -> Result<Bytes, ApiError> {
+    let too_long = |_| ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "The request is too long.");
     axum::body::to_bytes(body, limit).await.map_err(too_long)
 }
 
-pub fn parse(body: &[u8]) -> Result<Value, Refusal> {
-    serde_json::from_slice(body).map_err(|_| Refusal::malformed())
+pub fn parse(body: &[u8]) -> Result<Value, ApiError> {
+    serde_json::from_slice(body).map_err(|_| ApiError::malformed())
 }
 
 pub fn from_bytes(bytes: &[u8]) -> Value {
     Value::String(bytes.iter().copied().map(char::from).collect())
 }
 
-pub fn to_bytes(value: &Value) -> Result<Vec<u8>, Refusal> {
+pub fn to_bytes(value: &Value) -> Result<Vec<u8>, ApiError> {
     let bytes = value.as_str().and_then(|text| text.chars().map(|it| it.try_into().ok()).collect());
-    bytes.ok_or_else(Refusal::malformed)
+    bytes.ok_or_else(ApiError::malformed)
 }
 
 /// Converts a RESP2 reply to JSON. An error reply becomes an object with an `error` field.

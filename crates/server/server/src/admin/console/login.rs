@@ -10,10 +10,10 @@ use axum::body::Body;
 use axum::extract::State;
 use serde_json::json;
 
-use super::access::{Access, admit, admit_logins};
-use super::allowed::Effect;
+use super::access::{ConsoleAccess, authorize_login, check_logins_allowed};
+use super::allowed::CommandEffect;
 use super::browser::Browser;
-use super::json::{self, Answer, Json, Refusal};
+use super::json::{self, ApiError, ApiResult, Json};
 use super::sessions::Credentials;
 use super::{Console, connection};
 use crate::server::build::random_id;
@@ -22,15 +22,15 @@ use crate::server::build::random_id;
 const MAX_BODY: usize = 8 << 10;
 
 /// Returns the current user and the server properties that the key browser needs.
-pub async fn show(
+pub async fn get_current_user(
     State(console): State<Arc<Console>>,
     Extension(browser): Extension<Browser>,
-) -> Answer {
+) -> ApiResult {
     let server = console.server()?;
-    let access = Access::of(&console, &server.acl, &server.config, &browser)?;
+    let access = ConsoleAccess::for_request(&console, &server.acl, &server.config, &browser)?;
     Ok(Json(json!({
-        "user": access.login().map(|login| json::from_bytes(login.last_seen().name())),
-        "logged_in": matches!(access, Access::User(_)),
+        "user": access.login().map(|login| json::from_bytes(login.cached_user().name())),
+        "logged_in": matches!(access, ConsoleAccess::User(_)),
         "databases": server.data.databases().all().count(),
         "sharded": server.data.is_sharded(),
     })))
@@ -40,34 +40,37 @@ pub async fn log_in(
     State(console): State<Arc<Console>>,
     Extension(browser): Extension<Browser>,
     body: Body,
-) -> Answer {
+) -> ApiResult {
     let request = json::parse(&json::read(body, MAX_BODY).await?)?;
     let user = json::to_bytes(&request["user"])?;
     let password = json::to_bytes(&request["password"])?;
     let server = console.server()?;
-    admit_logins(&server.config)?;
+    check_logins_allowed(&server.config)?;
     // Send a real `AUTH` command, so that failed attempts are throttled and appear in `ACL LOG`
     // like those of any client.
     let auth = cmd("AUTH").arg(&user).arg(&password);
-    match connection::exchange(&server, &browser, None, &[auth], Effect::Reads).await?.first() {
+    match connection::execute_commands(&server, &browser, None, &[auth], CommandEffect::Reads)
+        .await?
+        .first()
+    {
         Some(reply) if reply.is_ok() => {}
         Some(Value::Error(error)) if error.kind() != ErrorKind::WrongPassword => {
-            return Err(Refusal::forbidden(error.to_string()));
+            return Err(ApiError::forbidden(error.to_string()));
         }
-        _ => return Err(Refusal::forbidden("Wrong user or password.")),
+        _ => return Err(ApiError::forbidden("Wrong user or password.")),
     }
     // Verify the credentials locally too, because a follower forwards an `AUTH` that it cannot
     // accept to the leader.
     let login = server.acl.authenticate(&user, &password).map_err(|_| {
-        Refusal::forbidden("Only the leader has this user and password. Use the leader's console.")
+        ApiError::forbidden("Only the leader has this user and password. Use the leader's console.")
     })?;
-    admit(&server.config, &browser, &login)?;
-    let token = random_id().map_err(Refusal::unavailable)?;
+    authorize_login(&server.config, &browser, &login)?;
+    let token = random_id().map_err(ApiError::unavailable)?;
     server
         .diagnostics
         .event_log()
-        .console_login(&String::from_utf8_lossy(&user), browser.ends.peer);
-    let credentials = Credentials { user, password: PasswordDigest::of(&password) };
+        .log_console_login(&String::from_utf8_lossy(&user), browser.ends.peer);
+    let credentials = Credentials { user, password: PasswordDigest::from_password(&password) };
     console.sessions.lock().begin(token.clone(), credentials, clock::monotonic());
     Ok(Json(json!({ "token": token })))
 }

@@ -38,7 +38,7 @@ mod prompt;
 mod series;
 mod sessions;
 
-pub use browser::Ends;
+pub use browser::ConnectionAddresses;
 
 use std::sync::Arc;
 
@@ -50,7 +50,7 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use self::history::History;
-use self::json::Refusal;
+use self::json::ApiError;
 use self::sessions::Sessions;
 use super::ServerSlot;
 use crate::server::Server;
@@ -62,9 +62,9 @@ pub struct Console {
     slot: ServerSlot,
     sessions: Mutex<Sessions>,
     history: Mutex<History>,
-    cluster_status: cluster::Cache,
-    others: nodes::Others,
-    backups: Mutex<backups::Listing>,
+    cluster_status: cluster::ClusterStatusCache,
+    others: nodes::PeerSeriesCache,
+    backups: Mutex<backups::BackupListingCache>,
     running: Semaphore,
 }
 
@@ -74,8 +74,8 @@ impl Console {
             slot,
             sessions: Mutex::default(),
             history: Mutex::default(),
-            cluster_status: cluster::Cache::default(),
-            others: nodes::Others::default(),
+            cluster_status: cluster::ClusterStatusCache::default(),
+            others: nodes::PeerSeriesCache::default(),
             backups: Mutex::default(),
             running: Semaphore::new(MAX_RUNNING),
         })
@@ -83,25 +83,28 @@ impl Console {
 
     pub(super) fn router(self: &Arc<Console>) -> Router<ServerSlot> {
         Router::new()
-            .route("/api/history", get(nodes::last_hour))
-            .route("/api/history/minute", get(nodes::last_minute))
-            .route("/api/events", get(nodes::show_events))
-            .route("/api/backups", get(backups::show))
-            .route("/api/cluster", get(cluster::show))
-            .route("/api/activity", get(activity::show))
-            .route("/api/session", get(login::show).post(login::log_in).delete(login::log_out))
+            .route("/api/history", get(nodes::get_last_hour_metrics))
+            .route("/api/history/minute", get(nodes::get_last_minute_metrics))
+            .route("/api/events", get(nodes::get_events))
+            .route("/api/backups", get(backups::get_backups))
+            .route("/api/cluster", get(cluster::get_cluster_status))
+            .route("/api/activity", get(activity::get_activity))
+            .route(
+                "/api/session",
+                get(login::get_current_user).post(login::log_in).delete(login::log_out),
+            )
             .route("/api/commands", post(commands::run))
             .route("/api/prompt", post(prompt::run))
-            .route_layer(from_fn(browser::identify))
+            .route_layer(from_fn(browser::identify_browser))
             .route("/", get(assets::index))
             .route("/console/{name}", get(assets::file))
-            .route_layer(from_fn_with_state(Arc::clone(self), browser::check_reach))
+            .route_layer(from_fn_with_state(Arc::clone(self), browser::enforce_console_setting))
             .with_state(Arc::clone(self))
     }
 
     /// Continuously records metrics and events into the history. Never returns.
-    pub(super) async fn record(self: Arc<Console>) {
-        tokio::join!(history::record(Arc::clone(&self)), events::record(self));
+    pub(super) async fn record_history(self: Arc<Console>) {
+        tokio::join!(history::record_metrics(Arc::clone(&self)), events::record_events(self));
     }
 
     /// Encodes the metrics and events recorded since the Unix time `since`, in seconds, for sending
@@ -110,8 +113,9 @@ impl Console {
         self.history.lock().series.encode(since)
     }
 
-    fn server(&self) -> Result<Arc<Server>, Refusal> {
-        let absent = || Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "The server is not running.");
+    fn server(&self) -> Result<Arc<Server>, ApiError> {
+        let absent =
+            || ApiError::new(StatusCode::SERVICE_UNAVAILABLE, "The server is not running.");
         self.slot.server().ok_or_else(absent)
     }
 }

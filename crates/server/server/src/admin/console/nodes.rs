@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_base::clock;
-use aryavarth_node::{Clustered, Member, NodeError, tasks};
+use aryavarth_node::{ClusterHandle, Member, NodeError, tasks};
 use aryavarth_replication::Timeout;
 use aryavarth_topology::{NodeId, Reachability};
 use axum::extract::State;
@@ -17,31 +17,31 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 
 use super::history::COLUMNS;
-use super::json::{Answer, Json, Refusal};
+use super::json::{ApiError, ApiResult, Json};
 use super::series::{MAX_EVENTS, Series};
 use super::{Console, events};
 
 /// How long other nodes' series are cached. These routes need no login, so browsers must not be
 /// able to overload other nodes through them.
-const FRESH: Duration = Duration::from_secs(2);
+const CACHE_TTL: Duration = Duration::from_secs(2);
 const TIMEOUT: Timeout = Timeout::from_secs(3);
 /// The time span covered by `/api/history`, in seconds.
 const HOUR: u64 = 3600;
 const MINUTE: u64 = 60;
 
 #[derive(Default)]
-pub struct Others(Arc<Mutex<Copies>>);
+pub struct PeerSeriesCache(Arc<Mutex<Copies>>);
 
 #[derive(Default)]
 struct Copies {
     /// The monotonic time until which the cached series need no refresh.
     fresh_until: Duration,
     myself: Option<NodeId>,
-    nodes: BTreeMap<NodeId, Other>,
+    nodes: BTreeMap<NodeId, PeerSeries>,
 }
 
 #[derive(Default)]
-struct Other {
+struct PeerSeries {
     series: Series,
     /// Why the series is not up to date.
     problem: Option<&'static str>,
@@ -54,15 +54,15 @@ struct Source<'s> {
     series: &'s Series,
 }
 
-pub async fn last_hour(State(console): State<Arc<Console>>) -> Answer {
+pub async fn get_last_hour_metrics(State(console): State<Arc<Console>>) -> ApiResult {
     history(&console, HOUR).await
 }
 
-pub async fn last_minute(State(console): State<Arc<Console>>) -> Answer {
+pub async fn get_last_minute_metrics(State(console): State<Arc<Console>>) -> ApiResult {
     history(&console, MINUTE).await
 }
 
-async fn history(console: &Console, span: u64) -> Answer {
+async fn history(console: &Console, span: u64) -> ApiResult {
     let since = clock::wall().as_secs().saturating_sub(span);
     let node = |it: &Source<'_>| {
         let points = it.series.points_since(since);
@@ -75,7 +75,7 @@ async fn history(console: &Console, span: u64) -> Answer {
     answer(console, all).await
 }
 
-pub async fn show_events(State(console): State<Arc<Console>>) -> Answer {
+pub async fn get_events(State(console): State<Arc<Console>>) -> ApiResult {
     let all = |nodes: &[Source<'_>]| {
         let events = nodes.iter().flat_map(|it| it.series.events.iter().map(|one| (it.id, one)));
         let node = |it: &Source<'_>| json!({ "id": it.id, "problem": it.problem });
@@ -89,7 +89,7 @@ pub async fn show_events(State(console): State<Arc<Console>>) -> Answer {
 
 /// Refreshes the other nodes' series if they are stale, and passes all nodes to `render`, with this
 /// node first.
-async fn answer(console: &Console, render: impl FnOnce(&[Source<'_>]) -> Value) -> Answer {
+async fn answer(console: &Console, render: impl FnOnce(&[Source<'_>]) -> Value) -> ApiResult {
     let cluster = console.server()?.cluster.clone();
     let mut copies = Arc::clone(&console.others.0).lock_owned().await;
     if let Some(cluster) = cluster.filter(|_| clock::monotonic() >= copies.fresh_until) {
@@ -100,7 +100,7 @@ async fn answer(console: &Console, render: impl FnOnce(&[Source<'_>]) -> Value) 
             copies.refresh(&cluster).await;
             copies
         };
-        copies = tasks::begin(&runtime, refresh).await.map_err(Refusal::unavailable)?;
+        copies = tasks::spawn_on(&runtime, refresh).await.map_err(ApiError::unavailable)?;
     }
     let history = console.history.lock();
     let own = Source { id: copies.myself.map(|it| it.0), problem: None, series: &history.series };
@@ -111,8 +111,8 @@ async fn answer(console: &Console, render: impl FnOnce(&[Source<'_>]) -> Value) 
 }
 
 impl Copies {
-    async fn refresh(&mut self, cluster: &Clustered) {
-        let view = cluster.views.newest();
+    async fn refresh(&mut self, cluster: &ClusterHandle) {
+        let view = cluster.views.latest_view();
         let (Some(member), Some(topology)) = (cluster.member(), &view.topology) else { return };
         self.myself = Some(member.id());
         self.nodes.retain(|id, _| topology.node(*id).is_some());
@@ -124,19 +124,19 @@ impl Copies {
             other.refresh(member, *id, is_reachable)
         });
         join_all(asked.collect::<Vec<_>>()).await;
-        self.fresh_until = clock::monotonic() + FRESH;
+        self.fresh_until = clock::monotonic() + CACHE_TTL;
     }
 }
 
-impl Other {
+impl PeerSeries {
     async fn refresh(&mut self, member: &Member, node: NodeId, is_reachable: bool) {
         if !is_reachable {
             self.problem = Some("is unreachable");
             return;
         }
         // Cap the start time at the present, because the other node's clock may have been ahead.
-        let since = self.series.end().min(clock::wall().as_secs());
-        self.problem = match member.measurements(node, since, TIMEOUT).await {
+        let since = self.series.latest_timestamp().min(clock::wall().as_secs());
+        self.problem = match member.fetch_measurements(node, since, TIMEOUT).await {
             Ok(Some(encoded)) => self.series.extend(&encoded).err().map(|_| "runs another release"),
             Ok(None) => Some("records nothing: it is starting, or has no admin endpoint"),
             Err(NodeError::Refused(_)) => Some("runs another release"),

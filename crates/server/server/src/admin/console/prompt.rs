@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use aryavarth_acl::spec::flags::{Categories, Flags};
-use aryavarth_acl::spec::{Properties, Spec, Special};
+use aryavarth_acl::spec::{CommandSpec, Properties, SpecialCommand};
 use aryavarth_resp::{Command, Value, split_inline};
 use axum::Extension;
 use axum::body::Body;
@@ -19,11 +19,11 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use serde_json::json;
 
-use super::access::Access;
-use super::allowed::Effect;
+use super::access::ConsoleAccess;
+use super::allowed::CommandEffect;
 use super::browser::Browser;
 use super::commands::MAX_BODY;
-use super::json::{self, Answer, Json, Refusal};
+use super::json::{self, ApiError, ApiResult, Json};
 use super::{Console, connection};
 use crate::command::registry;
 
@@ -40,53 +40,55 @@ pub async fn run(
     State(console): State<Arc<Console>>,
     Extension(browser): Extension<Browser>,
     body: Body,
-) -> Answer {
+) -> ApiResult {
     let server = console.server()?;
-    let access = Access::of(&console, &server.acl, &server.config, &browser)?;
+    let access = ConsoleAccess::for_request(&console, &server.acl, &server.config, &browser)?;
     let login = access.required_login()?;
     let body = json::read(body, MAX_BODY).await?;
-    let _running = console.running.acquire().await.map_err(Refusal::unavailable)?;
+    let _running = console.running.acquire().await.map_err(ApiError::unavailable)?;
     let request = json::parse(&body)?;
-    let database = access.select(server.data.databases(), &request["database"])?;
+    let database = access.select_database(server.data.databases(), &request["database"])?;
     let mut words = Vec::new();
     split_inline(&json::to_bytes(&request["line"])?, |word| words.push(word.to_vec()))
         .map_err(|_| invalid("A quote is not closed, or no space follows it."))?;
     let spec = registry::resolve(&words[..])
         .ok_or_else(|| invalid("Unknown command. COMMAND LIST shows all names."))?;
-    let effect = effect(spec, &words).map_err(Refusal::forbidden)?;
+    let effect = effect(spec, &words).map_err(ApiError::forbidden)?;
     access.check(effect)?;
     let login = Some((login, database));
     let command = Command::from_iter(&words);
-    let replies = connection::exchange(&server, &browser, login, &[command], effect).await?;
+    let replies =
+        connection::execute_commands(&server, &browser, login, &[command], effect).await?;
     // Search commands query all shards, so their results are not limited to this node.
     let is_of_node = spec.is_about_all_keys && !spec.categories.intersects(Categories::SEARCH);
     let is_of_node = is_of_node && server.data.is_sharded();
     Ok(Json(json!({ "reply": replies.first().map(typed), "is_of_node": is_of_node })))
 }
 
-fn invalid(reason: &str) -> Refusal {
-    Refusal::new(StatusCode::BAD_REQUEST, reason)
+fn invalid(reason: &str) -> ApiError {
+    ApiError::new(StatusCode::BAD_REQUEST, reason)
 }
 
 /// Classifies a command as a read or a write, or returns the reason why the prompt does not allow
 /// it.
-fn effect(spec: &Spec, words: &[Vec<u8>]) -> Result<Effect, &'static str> {
+fn effect(spec: &CommandSpec, words: &[Vec<u8>]) -> Result<CommandEffect, &'static str> {
     let name = spec.full_name;
     // A container command without a subcommand is harmless, because it only replies with an error.
-    let is_container = registry::find_full(name.as_bytes()).is_some_and(|it| it.has_subcommands());
-    if spec.has(Properties::REPORTS) || spec.special == Special::Help || is_container {
-        return Ok(Effect::Reads);
+    let is_container =
+        registry::find_by_full_name(name.as_bytes()).is_some_and(|it| it.has_subcommands());
+    if spec.has(Properties::REPORTS) || spec.special == SpecialCommand::Help || is_container {
+        return Ok(CommandEffect::Reads);
     }
     let waits = match spec.has(Properties::BLOCKS_ONLY_ON_REQUEST) {
         true => words.iter().any(|word| word.eq_ignore_ascii_case(b"BLOCK")),
         false => spec.flags.contains(Flags::BLOCKING),
     };
     let is_in = |categories| spec.categories.intersects(categories);
-    let keeps_keys = spec.special == Special::DropIndex && words.len() <= 2;
+    let keeps_keys = spec.special == SpecialCommand::DropIndex && words.len() <= 2;
     let may_remove_keys = spec.is_about_all_keys && spec.writes_all_keys() && !keeps_keys;
     if waits {
         Err(WAITS)
-    } else if spec.subscribes || spec.special == Special::Monitor {
+    } else if spec.subscribes || spec.special == SpecialCommand::Monitor {
         Err(LISTENS)
     } else if is_in(Categories::ADMIN.with(Categories::SCRIPTING).with(Categories::PUBSUB)) {
         Err(ADMINISTERS)
@@ -97,9 +99,9 @@ fn effect(spec: &Spec, words: &[Vec<u8>]) -> Result<Effect, &'static str> {
     } else if spec.key_specs.is_empty() && !is_in(Categories::SEARCH) {
         Err(ADMINISTERS)
     } else if spec.flags.contains(Flags::READONLY) {
-        Ok(Effect::Reads)
+        Ok(CommandEffect::Reads)
     } else {
-        Ok(Effect::Writes)
+        Ok(CommandEffect::Writes)
     }
 }
 

@@ -54,7 +54,7 @@ impl Series {
     }
 
     /// Returns the timestamp of the newest point, or 0 if there are none.
-    pub fn end(&self) -> u64 {
+    pub fn latest_timestamp(&self) -> u64 {
         self.points.back().map_or(0, |point| time(point))
     }
 
@@ -94,7 +94,7 @@ mod tests {
             let text = String::new();
             own.add_events([Event { time, tone, text, shards: BTreeSet::from([7]) }]);
             if second % 111 == 0 {
-                copy.extend(&own.encode(copy.end())).unwrap();
+                copy.extend(&own.encode(copy.latest_timestamp())).unwrap();
             }
         }
         assert_eq!((own.points.len(), time(&own.points[0]), own.events.len()), (720, 280, 500));

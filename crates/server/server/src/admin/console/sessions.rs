@@ -72,7 +72,8 @@ mod tests {
     use super::*;
 
     fn begin(sessions: &mut Sessions, token: &str, user: &str) {
-        let credentials = Credentials { user: user.into(), password: PasswordDigest::of(b"") };
+        let credentials =
+            Credentials { user: user.into(), password: PasswordDigest::from_password(b"") };
         sessions.begin(token.to_owned(), credentials, Duration::ZERO);
     }
 

@@ -21,8 +21,8 @@ const GAUGES: [Gauge; 6] = [
     ("aryavarth_search_index_failed", "1 after repeated panics", |it| it.has_failed.into()),
 ];
 
-pub(super) fn of_indexes(page: &mut Page<'_>, server: &Server) -> fmt::Result {
-    let indexes = status::of_indexes(server);
+pub(super) fn write_index_metrics(page: &mut Page<'_>, server: &Server) -> fmt::Result {
+    let indexes = status::index_statuses(server);
     if indexes.is_empty() {
         return Ok(());
     }

@@ -80,7 +80,7 @@ const OF_DATABASES: &[(&str, &str, f64)] = &[
 const LABELS: [&str; 5] = ["role", "redis_version", "redis_mode", "maxmemory_policy", "tcp_port"];
 
 /// Writes the `redis_exporter` metrics derived from `info`, the output of `INFO ALL`.
-pub(super) fn of_info(page: &mut Page<'_>, info: &str) -> fmt::Result {
+pub(super) fn write_exporter_metrics(page: &mut Page<'_>, info: &str) -> fmt::Result {
     let fields: Vec<(&str, &str)> = info.lines().filter_map(|line| line.split_once(':')).collect();
     let text = |name: &str| fields.iter().find(|(other, _)| *other == name).map(|it| it.1);
     let number = |name: &str| text(name)?.parse::<f64>().ok();
@@ -99,11 +99,11 @@ pub(super) fn of_info(page: &mut Page<'_>, info: &str) -> fmt::Result {
     for (field, name) in COUNTERS {
         number(field).map_or(Ok(()), |value| page.counter(name, HELP, None, value))?;
     }
-    of_commands(page, &fields)?;
-    of_databases(page, &fields)
+    write_command_metrics(page, &fields)?;
+    write_database_metrics(page, &fields)
 }
 
-fn of_commands(page: &mut Page<'_>, fields: &[(&str, &str)]) -> fmt::Result {
+fn write_command_metrics(page: &mut Page<'_>, fields: &[(&str, &str)]) -> fmt::Result {
     for (part, name, factor) in OF_COMMANDS {
         let mut family = page.describe(name, HELP, None, MetricType::Counter)?;
         for (field, line) in fields {
@@ -116,7 +116,7 @@ fn of_commands(page: &mut Page<'_>, fields: &[(&str, &str)]) -> fmt::Result {
     Ok(())
 }
 
-fn of_databases(page: &mut Page<'_>, fields: &[(&str, &str)]) -> fmt::Result {
+fn write_database_metrics(page: &mut Page<'_>, fields: &[(&str, &str)]) -> fmt::Result {
     let is_database =
         |field: &str| field.strip_prefix("db").is_some_and(|it| it.parse::<u16>().is_ok());
     let mut databases: Vec<_> = fields.iter().filter(|(field, _)| is_database(field)).collect();

@@ -11,8 +11,8 @@
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use aryavarth_node::status::{Condition, Diagnosis};
-use aryavarth_node::{Clustered, Standings};
+use aryavarth_node::status::{ClusterCondition, Diagnosis};
+use aryavarth_node::{ClusterHandle, LeadershipCounts};
 use aryavarth_replication::{
     EntryId, EntryIndex, GroupStatus, MemberStatus, Role, SnapshotProgress,
 };
@@ -22,13 +22,13 @@ use prometheus_client::registry::Unit;
 
 use super::Page;
 
-pub(super) fn of_cluster(page: &mut Page<'_>, cluster: &Clustered) -> fmt::Result {
+pub(super) fn write_cluster_metrics(page: &mut Page<'_>, cluster: &ClusterHandle) -> fmt::Result {
     let mode = cluster.mode();
-    let groups = cluster.shards.groups().filter(|(shard, _)| mode.shows(*shard));
+    let groups = cluster.shards.groups().filter(|(shard, _)| mode.is_group_visible(*shard));
     let statuses: Vec<GroupStatus> = groups.map(|(_, group)| group.status()).collect();
-    of_node(page, cluster, &statuses)?;
-    of_replicas(page, mode, &statuses)?;
-    of_followers(page, mode, &statuses)
+    write_node_metrics(page, cluster, &statuses)?;
+    write_replica_metrics(page, mode, &statuses)?;
+    write_follower_metrics(page, mode, &statuses)
 }
 
 /// Returns the labels that identify a group and, if one is given, a member of that group.
@@ -42,8 +42,12 @@ fn labels(
     shard.into_iter().chain(node).collect()
 }
 
-fn of_node(page: &mut Page<'_>, cluster: &Clustered, statuses: &[GroupStatus]) -> fmt::Result {
-    let Standings { led, leaderless, .. } = cluster.standings();
+fn write_node_metrics(
+    page: &mut Page<'_>,
+    cluster: &ClusterHandle,
+    statuses: &[GroupStatus],
+) -> fmt::Result {
+    let LeadershipCounts { led, leaderless, .. } = cluster.leadership_counts();
     page.gauge("aryavarth_cluster_replicas", "Replicas on this node", None, statuses.len() as u64)?;
     page.gauge("aryavarth_cluster_led", "Replicas on this node that are leaders", None, led)?;
     page.gauge(
@@ -55,18 +59,18 @@ fn of_node(page: &mut Page<'_>, cluster: &Clustered, statuses: &[GroupStatus]) -
     let stopped = statuses.iter().filter(|status| status.leadership.role == Role::Stopped).count();
     let help = "Replicas here that have stopped, as with a full disk";
     page.gauge("aryavarth_cluster_stopped", help, None, stopped as u64)?;
-    of_corruption(page, cluster)?;
-    of_clock(page, cluster)?;
-    let view = cluster.views.newest();
+    write_corruption_metrics(page, cluster)?;
+    write_clock_metrics(page, cluster)?;
+    let view = cluster.views.latest_view();
     let (Some(topology), Some(node)) = (&view.topology, view.myself) else { return Ok(()) };
-    let is_ok = u64::from(view.summary.state == Condition::Ok);
+    let is_ok = u64::from(view.summary.state == ClusterCondition::Ok);
     page.gauge(
         "aryavarth_cluster_ok",
         "1 if the status is ok: any one node may fail now",
         None,
         is_ok,
     )?;
-    of_unreachable_nodes(page, &view.summary.unreachable)?;
+    write_reachability_metrics(page, &view.summary.unreachable)?;
     page.gauge("aryavarth_cluster_node", "The number of this node", None, node.0)?;
     page.gauge("aryavarth_cluster_nodes", "Nodes known", None, topology.nodes().len() as u64)?;
     page.gauge(
@@ -77,7 +81,7 @@ fn of_node(page: &mut Page<'_>, cluster: &Clustered, statuses: &[GroupStatus]) -
     )
 }
 
-fn of_unreachable_nodes(page: &mut Page<'_>, diagnoses: &[Diagnosis]) -> fmt::Result {
+fn write_reachability_metrics(page: &mut Page<'_>, diagnoses: &[Diagnosis]) -> fmt::Result {
     let help = "1 for each node to which other nodes cannot connect, with the cause";
     let mut family =
         page.describe("aryavarth_cluster_unreachable", help, None, MetricType::Gauge)?;
@@ -88,8 +92,8 @@ fn of_unreachable_nodes(page: &mut Page<'_>, diagnoses: &[Diagnosis]) -> fmt::Re
     Ok(())
 }
 
-fn of_clock(page: &mut Page<'_>, cluster: &Clustered) -> fmt::Result {
-    let Some(error) = cluster.member().and_then(|member| member.clock_error()) else {
+fn write_clock_metrics(page: &mut Page<'_>, cluster: &ClusterHandle) -> fmt::Result {
+    let Some(error) = cluster.member().and_then(|member| member.clock_skew_millis()) else {
         return Ok(());
     };
     let mut family = page.describe(
@@ -101,7 +105,7 @@ fn of_clock(page: &mut Page<'_>, cluster: &Clustered) -> fmt::Result {
     family.encode_gauge(&(error as f64 / 1000.0))
 }
 
-fn of_corruption(page: &mut Page<'_>, cluster: &Clustered) -> fmt::Result {
+fn write_corruption_metrics(page: &mut Page<'_>, cluster: &ClusterHandle) -> fmt::Result {
     let Some(counts) = cluster.member().map(|member| member.repair_counts()) else {
         return Ok(());
     };
@@ -148,7 +152,7 @@ fn leads(status: &GroupStatus) -> bool {
     status.leadership.role == Role::Leader
 }
 
-fn of_replicas(page: &mut Page<'_>, mode: Mode, statuses: &[GroupStatus]) -> fmt::Result {
+fn write_replica_metrics(page: &mut Page<'_>, mode: Mode, statuses: &[GroupStatus]) -> fmt::Result {
     let of_id = |id: Option<EntryId>| id.map_or(0, |id| id.index.0);
     let mut each = |name, help, value: &dyn Fn(&GroupStatus) -> u64| {
         let mut family = page.describe(name, help, None, MetricType::Gauge)?;
@@ -177,10 +181,18 @@ fn of_replicas(page: &mut Page<'_>, mode: Mode, statuses: &[GroupStatus]) -> fmt
     each("aryavarth_shard_unapplied", "Entries that a majority has and reads do not see", &|of| {
         of.lag()
     })?;
-    each("aryavarth_shard_log_entries", "Entries held for followers", &GroupStatus::held)
+    each(
+        "aryavarth_shard_log_entries",
+        "Entries held for followers",
+        &GroupStatus::retained_entries,
+    )
 }
 
-fn of_followers(page: &mut Page<'_>, mode: Mode, statuses: &[GroupStatus]) -> fmt::Result {
+fn write_follower_metrics(
+    page: &mut Page<'_>,
+    mode: Mode,
+    statuses: &[GroupStatus],
+) -> fmt::Result {
     let mut each =
         |name, help, unit, value: fn(&GroupStatus, &MemberStatus) -> u64| -> fmt::Result {
             let mut family = page.describe(name, help, unit, MetricType::Gauge)?;
@@ -197,7 +209,7 @@ fn of_followers(page: &mut Page<'_>, mode: Mode, statuses: &[GroupStatus]) -> fm
         "aryavarth_shard_follower_lag",
         "Entries that a follower is behind its leader",
         None,
-        |status, member| behind(status.last, member.matched),
+        |status, member| follower_lag(status.last, member.matched),
     )?;
     each(
         "aryavarth_shard_follower_behind",
@@ -222,7 +234,7 @@ fn of_followers(page: &mut Page<'_>, mode: Mode, statuses: &[GroupStatus]) -> fm
 }
 
 /// Returns the number of log entries by which a follower lags behind its leader.
-pub(in crate::admin) fn behind(last: Option<EntryIndex>, matched: Option<EntryIndex>) -> u64 {
+pub(in crate::admin) fn follower_lag(last: Option<EntryIndex>, matched: Option<EntryIndex>) -> u64 {
     let next = |index: Option<EntryIndex>| index.map_or(0, |index| index.0 + 1);
     next(last).saturating_sub(next(matched))
 }

@@ -2,22 +2,22 @@
 
 use std::fmt;
 
-use aryavarth_connections::stats::{Kind, Stats};
+use aryavarth_connections::stats::{Stats, TimedRequestKind};
 use prometheus_client::encoding::NoLabelSet;
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;
 
 use super::{NANOSECONDS, Page};
 
-pub(super) fn of_waits(page: &mut Page<'_>, stats: &Stats) -> fmt::Result {
+pub(super) fn write_latency_metrics(page: &mut Page<'_>, stats: &Stats) -> fmt::Result {
     let mut family = page.describe(
         "aryavarth_request_duration",
         "Time from reading a request until its reply may be sent, with the wait for the disk or a majority",
         Some(&Unit::Seconds),
         MetricType::Histogram,
     )?;
-    for (name, kind) in [("read", Kind::Read), ("write", Kind::Write)] {
-        let waits = stats.waits(kind);
+    for (name, kind) in [("read", TimedRequestKind::Read), ("write", TimedRequestKind::Write)] {
+        let waits = stats.reply_latencies(kind);
         let labels = [("kind", name)];
         let sum = waits.sum() as f64 * NANOSECONDS.scale;
         let buckets = NANOSECONDS.buckets(&waits.counts());

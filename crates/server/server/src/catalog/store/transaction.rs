@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_node::Clustered;
+use aryavarth_node::ClusterHandle;
 use aryavarth_topology::reserved::FUNCTIONS_SETTING;
 use parking_lot::MutexGuard;
 
-use super::{CatalogStore, Known, setting, setting_of};
+use super::{CachedCatalog, CatalogStore, setting, setting_of};
 use crate::catalog::Catalog;
 use crate::psync::primary::state::Primary;
 use crate::topology_settings;
@@ -32,7 +32,12 @@ impl CatalogStore {
     pub(crate) fn lock(&self, data: &Data) -> Result<CatalogLock<'_>, CommandError> {
         let changing = self.changing.lock();
         let setting = self.cluster.as_deref().and_then(setting);
-        Ok(CatalogLock { store: self, catalog: self.current(data)?, setting, _changing: changing })
+        Ok(CatalogLock {
+            store: self,
+            catalog: self.current_catalog(data)?,
+            setting,
+            _changing: changing,
+        })
     }
 }
 
@@ -51,7 +56,7 @@ impl CatalogLock<'_> {
         commit: impl FnOnce() -> CommandResult,
     ) -> CommandResult {
         if let Some(known) = &mut *self.store.known.write() {
-            known.proposed = Some(Box::new(Known::new(0, Some(stored), catalog)));
+            known.proposed = Some(Box::new(CachedCatalog::new(0, Some(stored), catalog)));
         }
         let outcome = commit();
         if let Some(known) = &mut *self.store.known.write()
@@ -71,10 +76,10 @@ impl CatalogLock<'_> {
         self,
         data: &Data,
         primary: &Primary,
-        cluster: &Clustered,
+        cluster: &ClusterHandle,
         stored: &[u8],
     ) -> CommandResult {
-        let outcome = topology_settings::replace(
+        let outcome = topology_settings::compare_and_swap(
             cluster,
             FUNCTIONS_SETTING,
             self.setting,

@@ -16,7 +16,7 @@ use aryavarth_topology::{
 };
 use aryavarth_types::integer;
 
-use super::{cluster, running_node, without_cluster};
+use super::{cluster, no_cluster_error, running_node};
 use crate::cluster_adapters::command_error;
 use crate::run::ServerContext;
 
@@ -24,7 +24,7 @@ use crate::run::ServerContext;
 const MAX_CODE_LENGTH: usize = 64;
 
 /// Runs `work` with the cluster node on a background thread, and replies `OK` if it succeeds.
-fn have_done(
+fn run_on_node(
     cx: &mut ServerContext<'_, '_>,
     reply: &mut Reply<'_>,
     work: impl FnOnce(&Arc<ClusterNode>) -> Result<(), NodeError> + Send + 'static,
@@ -34,19 +34,19 @@ fn have_done(
     })
 }
 
-fn grant(
+fn submit_admin_request(
     cx: &mut ServerContext<'_, '_>,
     request: AdminRequest,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    have_done(cx, reply, move |node| node.request(request))
+    run_on_node(cx, reply, move |node| node.request(request))
 }
 
 /// Resolves the argument at index `number` to a node ID.
 fn node(cx: &ServerContext<'_, '_>, args: Args<'_>, number: usize) -> Result<u64, CommandError> {
-    let view = cluster(cx)?.views.newest();
+    let view = cluster(cx)?.views.latest_view();
     Ok(super::node(
-        &view.for_clients().ok_or_else(|| without_cluster(cx.server().cluster.as_deref()))?,
+        &view.redis_view().ok_or_else(|| no_cluster_error(cx.server().cluster.as_deref()))?,
         &args[number],
     )?
     .0)
@@ -61,10 +61,10 @@ pub(in crate::command) fn drain(
     let node = node(cx, args, 2)?;
     let request = match args.len() {
         3 => AdminRequest::Drain(node),
-        4 if args.is(3, "FORCE") => AdminRequest::DrainForced(node),
+        4 if args.matches_keyword(3, "FORCE") => AdminRequest::DrainForced(node),
         _ => return Err(CommandError::Syntax),
     };
-    grant(cx, request, reply)
+    submit_admin_request(cx, request, reply)
 }
 
 /// `CLUSTER UNDRAIN id`
@@ -74,7 +74,7 @@ pub(in crate::command) fn undrain(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let node = node(cx, args, 2)?;
-    grant(cx, AdminRequest::Undrain(node), reply)
+    submit_admin_request(cx, AdminRequest::Undrain(node), reply)
 }
 
 /// `CLUSTER REMOVE id [FORCE|LOST]`
@@ -86,11 +86,11 @@ pub(in crate::command) fn remove(
     let node = node(cx, args, 2)?;
     let request = match args.len() {
         3 => AdminRequest::Remove(node),
-        4 if args.is(3, "FORCE") => AdminRequest::RemoveForced(node),
-        4 if args.is(3, "LOST") => AdminRequest::RemoveLost(node),
+        4 if args.matches_keyword(3, "FORCE") => AdminRequest::RemoveForced(node),
+        4 if args.matches_keyword(3, "LOST") => AdminRequest::RemoveLost(node),
         _ => return Err(CommandError::Syntax),
     };
-    grant(cx, request, reply)
+    submit_admin_request(cx, request, reply)
 }
 
 /// `CLUSTER SET-ADDRESS id ip:port`: confirms that a node has moved to a new address. Only numeric
@@ -105,7 +105,7 @@ pub(in crate::command) fn set_address(
     let node = NodeId(u64::try_from(parse_integer(&args[2])?).unwrap_or(0));
     let peer = std::str::from_utf8(&args[3]).ok().and_then(|text| text.parse().ok());
     let peer = peer.ok_or(CommandError::text("ERR the peer address must have the form IP:PORT"))?;
-    have_done(cx, reply, move |cluster_node| cluster_node.set_address(node, peer))
+    run_on_node(cx, reply, move |cluster_node| cluster_node.set_address(node, peer))
 }
 
 /// `CLUSTER REBALANCE`
@@ -115,7 +115,7 @@ pub(in crate::command) fn rebalance(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     cluster(cx)?;
-    grant(cx, AdminRequest::Rebalance, reply)
+    submit_admin_request(cx, AdminRequest::Rebalance, reply)
 }
 
 /// `CLUSTER RECOVER [CONFIRM code]`: replies with the recovery plan and the code needed to confirm
@@ -128,14 +128,15 @@ pub(in crate::command) fn recover(
     cluster(cx)?;
     let code = match args.len() {
         2 => None,
-        4 if args.is(2, "CONFIRM") && args[3].len() <= MAX_CODE_LENGTH => {
+        4 if args.matches_keyword(2, "CONFIRM") && args[3].len() <= MAX_CODE_LENGTH => {
             Some(String::from_utf8_lossy(&args[3]).into_owned())
         }
         _ => return Err(CommandError::Syntax),
     };
     cx.offload(reply, move |server, reply| {
         let node = running_node(server.cluster.as_deref())?;
-        let recovery = node.handle().block_on(aryavarth_node::recover(node, code.as_deref()));
+        let recovery =
+            node.runtime_handle().block_on(aryavarth_node::recover(node, code.as_deref()));
         let recovery = recovery.map_err(command_error)?;
         reply.array(recovery.lines.len() + 1);
         recovery.lines.iter().for_each(|line| reply.bulk(line.as_bytes()));
@@ -158,7 +159,7 @@ pub(in crate::command) fn finalize(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     cluster(cx)?;
-    grant(cx, AdminRequest::Finalize, reply)
+    submit_admin_request(cx, AdminRequest::Finalize, reply)
 }
 
 /// `CLUSTER ENABLE-SHARDING`
@@ -173,7 +174,7 @@ pub(in crate::command) fn enable_sharding(
             "ERR first restart all nodes, one by one, with --cluster instead of --replicated",
         ));
     }
-    grant(cx, AdminRequest::EnableSharding, reply)
+    submit_admin_request(cx, AdminRequest::EnableSharding, reply)
 }
 
 /// `CLUSTER TRANSFER shard|ALL id`
@@ -183,17 +184,17 @@ pub(in crate::command) fn transfer(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let to = node(cx, args, 3)?;
-    let shard = if args.is(2, "ALL") { None } else { Some(shard(cx, &args[2])?.0) };
-    grant(cx, AdminRequest::Transfer { shard, to }, reply)
+    let shard = if args.matches_keyword(2, "ALL") { None } else { Some(shard(cx, &args[2])?.0) };
+    submit_admin_request(cx, AdminRequest::Transfer { shard, to }, reply)
 }
 
 /// Parses a shard number, where 0 denotes the meta group.
 fn shard(cx: &ServerContext<'_, '_>, word: &[u8]) -> Result<ShardId, CommandError> {
     let shards = cluster(cx)?.shards.slots().map();
-    let shards = shards.ok_or_else(|| without_cluster(cx.server().cluster.as_deref()))?;
+    let shards = shards.ok_or_else(|| no_cluster_error(cx.server().cluster.as_deref()))?;
     let number = parse_integer(word)?;
     let shard = u16::try_from(number).ok().map(ShardId);
-    shard.filter(|shard| *shard == META_GROUP || shards.is_open(*shard)).ok_or_else(|| {
+    shard.filter(|shard| *shard == META_GROUP || shards.has_shard(*shard)).ok_or_else(|| {
         if !cx.server().data.is_sharded() {
             return CommandError::text(
                 "ERR A replicated server has one leader: name only ALL and the node",
@@ -213,10 +214,11 @@ pub(in crate::command) fn init(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     cluster(cx)?;
-    if args.len() == 3 && args.is(2, "ALONE") {
-        let found =
-            |node: &Arc<ClusterNode>| node.init_alone(Sharding::DEFAULT, ReplicationFactor::Three);
-        return have_done(cx, reply, found);
+    if args.len() == 3 && args.matches_keyword(2, "ALONE") {
+        let found = |node: &Arc<ClusterNode>| {
+            node.init_single_node(Sharding::DEFAULT, ReplicationFactor::Three)
+        };
+        return run_on_node(cx, reply, found);
     }
     if args.len() > 6 || !args.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
@@ -224,7 +226,7 @@ pub(in crate::command) fn init(
     let mut shards = Sharding::DEFAULT;
     let mut replicas = ReplicationFactor::Three;
     for at in (2..args.len()).step_by(2) {
-        if args.is(at, "SHARDS") {
+        if args.matches_keyword(at, "SHARDS") {
             if !cx.server().data.is_sharded() {
                 return Err(CommandError::text("ERR a replicated server has no shards"));
             }
@@ -232,7 +234,7 @@ pub(in crate::command) fn init(
             let count = count.and_then(|count| ShardCount::new(count).ok());
             let invalid = CommandError::text("ERR the number of shards is 1 to 1024");
             shards = Sharding::Fixed(count.ok_or(invalid)?);
-        } else if args.is(at, "REPLICATION-FACTOR") {
+        } else if args.matches_keyword(at, "REPLICATION-FACTOR") {
             replicas = factor(&args[at + 1])?;
         } else {
             return Err(CommandError::Syntax);
@@ -263,7 +265,7 @@ pub(in crate::command) fn meet(
     let host = std::str::from_utf8(&args[2]).map_err(|_| invalid())?;
     let port = integer::parse_i64(&args[3]).and_then(|port| u16::try_from(port).ok());
     let member = Address::new(host, port.ok_or_else(invalid)?).map_err(|_| invalid())?;
-    have_done(cx, reply, move |node| node.meet(member.to_string()))
+    run_on_node(cx, reply, move |node| node.meet(member.to_string()))
 }
 
 /// `CLUSTER REPLICATION-FACTOR n`
@@ -273,7 +275,7 @@ pub(in crate::command) fn replication_factor(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     cluster(cx)?;
-    grant(cx, AdminRequest::ReplicationFactor(factor(&args[2])?.get()), reply)
+    submit_admin_request(cx, AdminRequest::ReplicationFactor(factor(&args[2])?.get()), reply)
 }
 
 fn factor(word: &[u8]) -> Result<ReplicationFactor, CommandError> {

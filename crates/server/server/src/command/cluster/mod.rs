@@ -21,21 +21,23 @@ use admin::{
     drain, enable_sharding, finalize, init, meet, rebalance, recover, remove, replication_factor,
     set_address, transfer, undrain,
 };
-use aryavarth_acl::spec::{Properties, RunsOn, Special, arg};
+use aryavarth_acl::spec::{Properties, RunsOn, SpecialCommand, arg};
 use aryavarth_commands::help;
 use aryavarth_keyspace::ReadFrom;
-use aryavarth_keyspace::error::{CommandError, CommandResult, LOADING, clipped, parse_integer};
-use aryavarth_node::{ClusterNode, ClusterView, Clustered};
+use aryavarth_keyspace::error::{
+    CommandError, CommandResult, LOADING, parse_integer, truncate_for_error,
+};
+use aryavarth_node::{ClusterHandle, ClusterNode, ClusterView};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::{NodeId, NodeName, RedisView, Slot};
-pub(crate) use refused::refusal;
+pub(crate) use refused::unsupported_reason;
 use slots::{count_keys_in_slot, get_keys_in_slot};
 
 use crate::cluster_adapters::command_error;
 use crate::cluster_wide::compare;
 use crate::command::Command;
-use crate::command::server::followers::Following;
-use crate::one_server;
+use crate::command::server::followers::FollowerReport;
+use crate::replicated_status;
 use crate::run::ServerContext;
 
 pub(super) const COMMANDS: &[Command] = &[
@@ -45,7 +47,7 @@ pub(super) const COMMANDS: &[Command] = &[
         "See each subcommand",
     ),
     Command::new("readonly", read_only)
-        .special(Special::ReadOnly)
+        .special(SpecialCommand::ReadOnly)
         .runs_on(RunsOn::Node)
         .property(Properties::CHANGES_SESSION)
         .arity(-1)
@@ -58,7 +60,7 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::integer("milliseconds").token("MAXSTALENESS").optional()]),
     Command::new("readwrite", read_write)
-        .special(Special::ReadWrite)
+        .special(SpecialCommand::ReadWrite)
         .runs_on(RunsOn::Node)
         .property(Properties::CHANGES_SESSION)
         .arity(1)
@@ -323,8 +325,8 @@ const SUBCOMMANDS: &[Command] = &[
         .arity(2)
         .flags("admin noscript stale no_multi")
         .docs("Turns a replicated server into a sharded cluster, permanently", "7.2.0", "O(1)"),
-    Command::new("cluster|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
-        .special(Special::Help)
+    Command::new("cluster|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
+        .special(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of CLUSTER", "5.0.0", "O(1)"),
@@ -333,7 +335,7 @@ const SUBCOMMANDS: &[Command] = &[
 /// The error that Redis returns when cluster support is disabled.
 const DISABLED: CommandError = CommandError::text("ERR This instance has cluster support disabled");
 /// The error returned by a node that has not joined a cluster yet.
-const HOMELESS: CommandError = CommandError::retry(
+const NOT_IN_CLUSTER: CommandError = CommandError::retry(
     "CLUSTERDOWN This node belongs to no cluster yet: start it with --join, or use CLUSTER MEET",
 );
 /// The error returned by a node that has a `join` list but is still waiting for its cluster to be
@@ -344,28 +346,28 @@ const AWAITS_INIT: CommandError = CommandError::retry(
 );
 
 /// Returns the cluster state, or an error on a standalone server.
-fn cluster<'s>(cx: &ServerContext<'_, 's>) -> Result<&'s Clustered, CommandError> {
+fn cluster<'s>(cx: &ServerContext<'_, 's>) -> Result<&'s ClusterHandle, CommandError> {
     cx.server().cluster.as_deref().ok_or(DISABLED)
 }
 
 /// Returns the cluster state, or an error on a standalone or replicated server, whose clients do
 /// not use slots.
-fn sharded<'s>(cx: &ServerContext<'_, 's>) -> Result<&'s Clustered, CommandError> {
+fn sharded<'s>(cx: &ServerContext<'_, 's>) -> Result<&'s ClusterHandle, CommandError> {
     if cx.server().data.is_sharded() { cluster(cx) } else { Err(DISABLED) }
 }
 
 /// Returns this cluster node, or a `LOADING` error if it has not started yet.
-fn running_node(cluster: Option<&Clustered>) -> Result<&Arc<ClusterNode>, CommandError> {
+fn running_node(cluster: Option<&ClusterHandle>) -> Result<&Arc<ClusterNode>, CommandError> {
     cluster.and_then(|cluster| cluster.node.get()).ok_or(LOADING)
 }
 
 /// Returns the error that explains why this node has no cluster view: it is either starting or has
 /// not joined a cluster.
-pub(crate) fn without_cluster(cluster: Option<&Clustered>) -> CommandError {
+pub(crate) fn no_cluster_error(cluster: Option<&ClusterHandle>) -> CommandError {
     match cluster {
         Some(cluster) if cluster.is_starting() => LOADING,
         Some(cluster) if cluster.awaits_init() => AWAITS_INIT,
-        _ => HOMELESS,
+        _ => NOT_IN_CLUSTER,
     }
 }
 
@@ -374,44 +376,44 @@ fn answer(
     cx: &ServerContext<'_, '_>,
     write: impl FnOnce(&RedisView<'_>) -> CommandResult,
 ) -> CommandResult {
-    let view = sharded(cx)?.views.newest();
-    write(&view.for_clients().ok_or_else(|| without_cluster(cx.server().cluster.as_deref()))?)
+    let view = sharded(cx)?.views.latest_view();
+    write(&view.redis_view().ok_or_else(|| no_cluster_error(cx.server().cluster.as_deref()))?)
 }
 
 /// Resolves an argument to a node, accepting either its 40-digit Redis-style name or its numeric
 /// ID.
 fn node(view: &RedisView<'_>, word: &[u8]) -> Result<NodeId, CommandError> {
-    let unknown = || CommandError::new(format!("ERR Unknown node {}", clipped(word)));
+    let unknown = || CommandError::new(format!("ERR Unknown node {}", truncate_for_error(word)));
     let text = std::str::from_utf8(word).map_err(|_| unknown())?.to_ascii_lowercase();
     let cluster = view.topology.cluster();
     let mut ids = view.topology.nodes().map(|node| node.id);
-    ids.find(|id| NodeName::of(cluster, *id).to_string() == text || id.to_string() == text)
+    ids.find(|id| NodeName::from_ids(cluster, *id).to_string() == text || id.to_string() == text)
         .ok_or_else(unknown)
 }
 
 /// `CLUSTER SLOTS`
 fn slots(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.session.client().flags().note_cluster_command();
+    cx.session.client().flags().record_cluster_command();
     answer(cx, |view| {
-        replies::slots(view, reply);
+        replies::write_slots_reply(view, reply);
         Ok(())
     })
 }
 
 /// `CLUSTER SHARDS`
 fn shards(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.session.client().flags().note_cluster_command();
+    cx.session.client().flags().record_cluster_command();
     answer(cx, |view| {
         let server = cx.server();
-        let following = Following::of(server.cluster.as_deref(), &server.primary.feed);
-        replies::shards(view, following.offset, reply);
+        let following = FollowerReport::collect(server.cluster.as_deref(), &server.primary.feed);
+        replies::write_shards_reply(view, following.offset, reply);
         Ok(())
     })
 }
 
 /// `CLUSTER NODES`
 fn nodes(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.session.client().flags().note_cluster_command();
+    cx.session.client().flags().record_cluster_command();
     answer(cx, |view| {
         reply.verbatim(&view.nodes_text());
         Ok(())
@@ -420,7 +422,7 @@ fn nodes(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> 
 
 /// `CLUSTER INFO`
 fn info(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let view = sharded(cx)?.views.newest();
+    let view = sharded(cx)?.views.latest_view();
     reply.verbatim(&info_text(&view));
     Ok(())
 }
@@ -428,36 +430,36 @@ fn info(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
 /// Returns the text of `CLUSTER INFO`. A node without a cluster replies like a Redis node that has
 /// no slots.
 fn info_text(view: &ClusterView) -> String {
-    view.for_clients().map_or_else(replies::info_of_none, |view| view.info_text())
+    view.redis_view().map_or_else(replies::info_without_cluster, |view| view.info_text())
 }
 
 /// `CLUSTER MYID` and `CLUSTER MYSHARDID`. In Redis, a master shares its shard ID with its
 /// replicas. Here both return the node's name, because no node follows another for all its shards.
 fn my_id(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     answer(cx, |view| {
-        reply.bulk(NodeName::of(view.topology.cluster(), view.myself).to_string().as_bytes());
+        reply.bulk(NodeName::from_ids(view.topology.cluster(), view.myself).to_string().as_bytes());
         Ok(())
     })
 }
 
 /// `CLUSTER KEYSLOT key`
 fn key_slot(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.integer(i64::from(Slot::of(&args[2]).number()));
+    reply.integer(i64::from(Slot::for_key(&args[2]).number()));
     Ok(())
 }
 
 /// `CLUSTER LINKS`
 fn links(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     answer(cx, |view| {
-        replies::links(view, reply);
+        replies::write_links_reply(view, reply);
         Ok(())
     })
 }
 
 /// Returns the number of links that `CLUSTER LINKS` lists.
-pub(crate) fn link_count(cluster: &Clustered) -> usize {
-    let view = cluster.views.newest();
-    view.for_clients().map_or(0, |view| replies::linked_nodes(&view).len())
+pub(crate) fn link_count(cluster: &ClusterHandle) -> usize {
+    let view = cluster.views.latest_view();
+    view.redis_view().map_or(0, |view| replies::linked_nodes(&view).len())
 }
 
 /// `CLUSTER COUNT-FAILURE-REPORTS node-id`: replies 0 or 1, because only the meta group's leader
@@ -469,7 +471,7 @@ fn count_failure_reports(
 ) -> CommandResult {
     answer(cx, |view| {
         let node = node(view, &args[2])?;
-        reply.integer(i64::from(!replies::answers(view, node)));
+        reply.integer(i64::from(!replies::is_node_reachable(view, node)));
         Ok(())
     })
 }
@@ -497,11 +499,11 @@ fn read_only(
     cluster(cx)?;
     let max_staleness = match args.len() {
         1 => None,
-        3 if args.is(1, "MAXSTALENESS") => Some(parse_staleness(&args[2])?),
+        3 if args.matches_keyword(1, "MAXSTALENESS") => Some(parse_staleness(&args[2])?),
         _ => return Err(CommandError::Syntax),
     };
-    cx.session.client().flags().note_cluster_command();
-    cx.session.read_from(ReadFrom::Replicas { max_staleness });
+    cx.session.client().flags().record_cluster_command();
+    cx.session.set_read_preference(ReadFrom::Replicas { max_staleness });
     reply.ok();
     Ok(())
 }
@@ -516,7 +518,7 @@ fn parse_staleness(word: &[u8]) -> Result<Duration, CommandError> {
 /// `READWRITE`
 fn read_write(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cluster(cx)?;
-    cx.session.read_from(ReadFrom::Leader);
+    cx.session.set_read_preference(ReadFrom::Leader);
     reply.ok();
     Ok(())
 }
@@ -524,7 +526,7 @@ fn read_write(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>
 /// `ASKING`: only hints that the client is cluster-aware, because a slot is never split between two
 /// nodes.
 fn asking(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.session.client().flags().note_cluster_command();
+    cx.session.client().flags().record_cluster_command();
     sharded(cx)?;
     reply.ok();
     Ok(())
@@ -534,7 +536,7 @@ fn asking(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) ->
 /// replica with a corrupt record receives an intact one, or removes the key if it no longer exists.
 fn repair(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cluster(cx)?;
-    reply.integer(i64::from(cx.data().key(&args[2]).rewrite()?));
+    reply.integer(i64::from(cx.data_context().key(&args[2]).rewrite()?));
     Ok(())
 }
 
@@ -543,20 +545,22 @@ fn status(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
     cluster(cx)?;
     let lists_groups = match args.len() {
         2 => false,
-        3 if args.is(2, "GROUPS") => true,
+        3 if args.matches_keyword(2, "GROUPS") => true,
         _ => return Err(CommandError::Syntax),
     };
     cx.offload(reply, move |server, reply| {
         let node = running_node(server.cluster.as_deref())?;
         let mut status = node.status().map_err(command_error)?;
-        status.configuration =
-            Some(compare::status(server.cluster.as_deref(), &node.profiles(&status)));
+        status.configuration = Some(compare::status(
+            server.cluster.as_deref(),
+            &node.collect_config_profiles(&status),
+        ));
         let json = if lists_groups {
             serde_json::to_value(&status)
         } else {
-            one_server::cluster_status(&status)
+            replicated_status::cluster_status(&status)
         };
-        reply.bulk(json.map_err(CommandError::because)?.to_string().as_bytes());
+        reply.bulk(json.map_err(CommandError::from_reason)?.to_string().as_bytes());
         Ok(())
     })
 }

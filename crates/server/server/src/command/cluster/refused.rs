@@ -21,7 +21,7 @@ const REFUSED: &[(&str, &str)] = &[
 
 /// Returns why a Redis `CLUSTER` subcommand is not supported, or `None` if Redis does not have it
 /// either.
-pub(crate) fn refusal(subcommand: &[u8]) -> Option<&'static str> {
+pub(crate) fn unsupported_reason(subcommand: &[u8]) -> Option<&'static str> {
     let has =
         |names: &str| names.split(' ').any(|name| name.as_bytes().eq_ignore_ascii_case(subcommand));
     REFUSED.iter().find(|(names, _)| has(names)).map(|(_, reason)| *reason)

@@ -9,11 +9,11 @@ use std::net::IpAddr;
 
 use aryavarth_resp::Reply;
 use aryavarth_topology::{
-    Endpoint, NodeId, NodeName, NodeState, Reachability, RedisView, ShardEntry,
+    NodeEndpoint, NodeId, NodeName, NodeState, Reachability, RedisView, ShardEntry,
 };
 
 /// Writes the reply to `CLUSTER SLOTS`.
-pub(super) fn slots(view: &RedisView<'_>, reply: &mut Reply<'_>) {
+pub(super) fn write_slots_reply(view: &RedisView<'_>, reply: &mut Reply<'_>) {
     let entries = view.slots();
     reply.array(entries.len());
     for entry in entries {
@@ -31,7 +31,7 @@ pub(super) fn slots(view: &RedisView<'_>, reply: &mut Reply<'_>) {
 
 /// Writes the reply to `CLUSTER SHARDS`. A node only knows its own replication offset, so it
 /// reports 0 for all others.
-pub(super) fn shards(view: &RedisView<'_>, own_offset: u64, reply: &mut Reply<'_>) {
+pub(super) fn write_shards_reply(view: &RedisView<'_>, own_offset: u64, reply: &mut Reply<'_>) {
     let entries = view.shards();
     reply.array(entries.len());
     for entry in entries {
@@ -47,7 +47,7 @@ pub(super) fn shards(view: &RedisView<'_>, own_offset: u64, reply: &mut Reply<'_
 }
 
 fn master(entry: &ShardEntry<'_>, offset: u64, reply: &mut Reply<'_>) {
-    let Endpoint { name, host, port, .. } = entry.master;
+    let NodeEndpoint { name, host, port, .. } = entry.master;
     let is_name = host.parse::<IpAddr>().is_err();
     reply.map(if is_name { 8 } else { 7 });
     reply.field("id").bulk(name.to_string().as_bytes());
@@ -62,7 +62,7 @@ fn master(entry: &ShardEntry<'_>, offset: u64, reply: &mut Reply<'_>) {
 
 /// Writes the reply to `CLUSTER LINKS`, with one link per reachable node. Buffer sizes are not
 /// tracked and are reported as 0.
-pub(super) fn links(view: &RedisView<'_>, reply: &mut Reply<'_>) {
+pub(super) fn write_links_reply(view: &RedisView<'_>, reply: &mut Reply<'_>) {
     let linked = linked_nodes(view);
     reply.array(linked.len());
     for node in linked {
@@ -70,7 +70,7 @@ pub(super) fn links(view: &RedisView<'_>, reply: &mut Reply<'_>) {
         reply.field("direction").bulk(b"to");
         reply
             .field("node")
-            .bulk(NodeName::of(view.topology.cluster(), node).to_string().as_bytes());
+            .bulk(NodeName::from_ids(view.topology.cluster(), node).to_string().as_bytes());
         reply.field("create-time").integer(0);
         reply.field("events").bulk(b"rw");
         for buffer in ["send-buffer-allocated", "send-buffer-used"] {
@@ -84,18 +84,18 @@ pub(super) fn linked_nodes(view: &RedisView<'_>) -> Vec<NodeId> {
     let members = view.topology.nodes().filter(|node| node.state != NodeState::Gone);
     members
         .map(|node| node.id)
-        .filter(|node| *node != view.myself && answers(view, *node))
+        .filter(|node| *node != view.myself && is_node_reachable(view, *node))
         .collect()
 }
 
 /// Returns whether a node is believed to be reachable.
-pub(super) fn answers(view: &RedisView<'_>, node: NodeId) -> bool {
+pub(super) fn is_node_reachable(view: &RedisView<'_>, node: NodeId) -> bool {
     node == view.myself
         || view.nodes.get(&node).is_none_or(|sight| *sight == Reachability::Reachable)
 }
 
 /// Returns the `CLUSTER INFO` text for a node that has not joined a cluster.
-pub(super) fn info_of_none() -> String {
+pub(super) fn info_without_cluster() -> String {
     let zeros = [
         "slots_assigned",
         "slots_ok",

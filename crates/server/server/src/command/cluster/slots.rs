@@ -3,7 +3,7 @@
 
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_keyspace::handles::all_keys;
-use aryavarth_node::Clustered;
+use aryavarth_node::ClusterHandle;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::Slot;
 
@@ -19,11 +19,11 @@ pub(in crate::command) fn count_keys_in_slot(
     let cluster = sharded(cx)?;
     let number = parse_integer(&args[2])?;
     let slot = slot(number).ok_or(CommandError::text("ERR Invalid slot"))?;
-    if !is_here(cluster, slot) {
+    if !has_local_replica(cluster, slot) {
         reply.integer(0);
         return Ok(());
     }
-    all_keys::show_count_in_slot(&mut cx.data(), slot, reply)
+    all_keys::reply_with_slot_key_count(&mut cx.data_context(), slot, reply)
 }
 
 /// `CLUSTER GETKEYSINSLOT slot count`
@@ -38,11 +38,11 @@ pub(in crate::command) fn get_keys_in_slot(
     let (Some(slot), Ok(most)) = (slot(number), usize::try_from(most)) else {
         return Err(CommandError::text("ERR Invalid slot or number of keys"));
     };
-    if most == 0 || !is_here(cluster, slot) {
+    if most == 0 || !has_local_replica(cluster, slot) {
         reply.array(0);
         return Ok(());
     }
-    all_keys::show_keys_in_slot(&mut cx.data(), slot, most, reply)
+    all_keys::reply_with_slot_keys(&mut cx.data_context(), slot, most, reply)
 }
 
 fn slot(number: i64) -> Option<Slot> {
@@ -50,7 +50,7 @@ fn slot(number: i64) -> Option<Slot> {
 }
 
 /// Returns whether this node holds a replica of the shard that owns `slot`.
-fn is_here(cluster: &Clustered, slot: Slot) -> bool {
+fn has_local_replica(cluster: &ClusterHandle, slot: Slot) -> bool {
     let shard = cluster.shards.slots().shard_of(slot);
-    shard.is_some_and(|shard| cluster.shards.of(shard).group().is_some())
+    shard.is_some_and(|shard| cluster.shards.get(shard).group().is_some())
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use aryavarth_resp::Protocol;
 use aryavarth_topology::{
-    Change, ClusterId, Incarnation, NewNode, Reachability, ReplicationFactor, ShardCount, ShardId,
-    Topology,
+    ClusterId, Incarnation, NewNode, Reachability, ReplicationFactor, ShardCount, ShardId,
+    Topology, TopologyChange,
 };
 
 use super::*;
@@ -26,9 +26,9 @@ fn new_node(id: u64, host: &str) -> NewNode {
 fn fixed() -> ClusterView {
     let shards = ShardCount::new(1).unwrap();
     let first = new_node(1, "10.0.0.1");
-    let mut topology = Topology::found(ClusterId(7), shards, ReplicationFactor::Three, first);
+    let mut topology = Topology::bootstrap(ClusterId(7), shards, ReplicationFactor::Three, first);
     for (id, host) in [(2, "node-2.example"), (3, "10.0.0.3")] {
-        topology.apply(&Change::AddNode(new_node(id, host))).unwrap();
+        topology.apply(&TopologyChange::AddNode(new_node(id, host))).unwrap();
     }
     ClusterView {
         myself: Some(NodeId(2)),
@@ -42,8 +42,8 @@ fn fixed() -> ClusterView {
 fn shown(protocol: Protocol, write: impl FnOnce(&RedisView<'_>, &mut Reply<'_>)) -> String {
     let view = fixed();
     let mut bytes = Vec::new();
-    write(&view.for_clients().unwrap(), &mut Reply::new(&mut bytes, protocol));
-    let name = |node| NodeName::of(ClusterId(7), NodeId(node)).to_string();
+    write(&view.redis_view().unwrap(), &mut Reply::new(&mut bytes, protocol));
+    let name = |node| NodeName::from_ids(ClusterId(7), NodeId(node)).to_string();
     let text = String::from_utf8(bytes).unwrap().replace("\r\n", " ");
     text.replace(&name(1), "NAME1").replace(&name(2), "NAME2").replace(&name(3), "NAME3")
 }
@@ -51,14 +51,14 @@ fn shown(protocol: Protocol, write: impl FnOnce(&RedisView<'_>, &mut Reply<'_>))
 #[test]
 fn slots_are_arrays_with_the_names_of_nodes() {
     let entry = "*1 *3 :0 :16383 *4 $8 10.0.0.1 :7001 $40 NAME1";
-    assert_eq!(shown(Protocol::Two, replies::slots), format!("{entry} *0 "));
-    assert_eq!(shown(Protocol::Three, replies::slots), format!("{entry} %0 "));
+    assert_eq!(shown(Protocol::Two, replies::write_slots_reply), format!("{entry} *0 "));
+    assert_eq!(shown(Protocol::Three, replies::write_slots_reply), format!("{entry} %0 "));
 }
 
 #[test]
 fn shards_are_maps() {
     let write = |view: &RedisView<'_>, reply: &mut Reply<'_>| {
-        replies::shards(view, 9, reply);
+        replies::write_shards_reply(view, 9, reply);
     };
     let expected = "*3 %2 $5 slots *2 :0 :16383 $5 nodes *1 %7 $2 id $40 NAME1 $4 port :7001 \
                     $2 ip $8 10.0.0.1 $8 endpoint $8 10.0.0.1 $4 role $6 master \
@@ -74,7 +74,7 @@ fn shards_are_maps() {
 fn links_lead_to_nodes_that_answer() {
     let expected = "*1 %6 $9 direction $2 to $4 node $40 NAME1 $11 create-time :0 $6 events $2 rw \
                     $21 send-buffer-allocated :0 $16 send-buffer-used :0 ";
-    assert_eq!(shown(Protocol::Three, replies::links), expected);
+    assert_eq!(shown(Protocol::Three, replies::write_links_reply), expected);
 }
 
 #[test]
@@ -87,15 +87,18 @@ fn a_node_without_a_cluster_is_down() {
 #[test]
 fn nodes_are_named_by_id_and_by_name() {
     let view = fixed();
-    let view = view.for_clients().unwrap();
+    let view = view.redis_view().unwrap();
     assert_eq!(node(&view, b"2").unwrap(), NodeId(2));
-    let name = NodeName::of(ClusterId(7), NodeId(3)).to_string();
+    let name = NodeName::from_ids(ClusterId(7), NodeId(3)).to_string();
     assert_eq!(node(&view, name.to_uppercase().as_bytes()).unwrap(), NodeId(3));
     for unknown in [&b"9"[..], b"", b"02", b"\xff", &[b'a'; 40]] {
         let error = node(&view, unknown).unwrap_err().to_string();
         assert!(error.starts_with("ERR Unknown node "), "{error}");
     }
-    assert!(replies::answers(&view, NodeId(1)) && !replies::answers(&view, NodeId(3)));
+    assert!(
+        replies::is_node_reachable(&view, NodeId(1))
+            && !replies::is_node_reachable(&view, NodeId(3))
+    );
 }
 
 #[test]

@@ -13,15 +13,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use aryavarth_acl::spec::arg::{self, Argument};
-use aryavarth_acl::spec::{Properties, RunsOn, Special};
+use aryavarth_acl::spec::{Properties, RunsOn, SpecialCommand};
 use aryavarth_commands::counts::parse_count;
 use aryavarth_commands::help;
-use aryavarth_commands::keywords::one_of;
-use aryavarth_connections::clients::pause::Paused;
-use aryavarth_connections::clients::{Client, ClientId, Origin, UnblockReply};
+use aryavarth_commands::keywords::parse_keyword;
+use aryavarth_connections::clients::pause::PauseMode;
+use aryavarth_connections::clients::{Client, ClientId, ConnectionOrigin, UnblockReply};
 use aryavarth_connections::session::ReplyMode;
-use aryavarth_keyspace::error::{CommandError, CommandResult, clipped, parse_integer};
-use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer, truncate_for_error};
+use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_keyspace::handles::waiting::BlockTimeout;
 use aryavarth_resp::{Args, Reply};
 
@@ -148,7 +148,7 @@ const SUBCOMMANDS: &[Command] = &[
         .docs("Keeps this connection's commands from marking keys as used", "7.2.0", "O(1)")
         .arguments(&[arg::one_of("enabled", ON_OR_OFF)]),
     Command::new("client|pause", pause)
-        .special(Special::ClientPause)
+        .special(SpecialCommand::ClientPause)
         .arity(-3)
         .flags("admin noscript loading stale")
         .docs(
@@ -163,7 +163,7 @@ const SUBCOMMANDS: &[Command] = &[
                 .since("6.2.0"),
         ]),
     Command::new("client|unpause", unpause)
-        .special(Special::ClientUnpause)
+        .special(SpecialCommand::ClientUnpause)
         .arity(2)
         .flags("admin noscript loading stale")
         .docs("Ends a CLIENT PAUSE early", "6.2.0", "O(N) for N waiting clients"),
@@ -234,8 +234,8 @@ const SUBCOMMANDS: &[Command] = &[
         "6.0.0",
         "O(1)",
     ),
-    Command::new("client|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
-        .special(Special::Help)
+    Command::new("client|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
+        .special(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of CLIENT", "5.0.0", "O(1)"),
@@ -252,7 +252,7 @@ fn id(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> Com
 
 /// `CLIENT INFO`
 fn info(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.verbatim(&format!("{}\n", cx.session.client().line(registry::specs())));
+    reply.verbatim(&format!("{}\n", cx.session.client().info_line(registry::specs())));
     Ok(())
 }
 
@@ -274,13 +274,16 @@ impl Kind {
             b"pubsub" => Ok(Kind::Subscriber),
             b"replica" | b"slave" => Ok(Kind::Replica),
             b"master" => Ok(Kind::Master),
-            _ => Err(CommandError::new(format!("ERR Unknown client type '{}'", clipped(word)))),
+            _ => Err(CommandError::new(format!(
+                "ERR Unknown client type '{}'",
+                truncate_for_error(word)
+            ))),
         }
     }
 
     fn of(client: &Client) -> Kind {
         match client.origin() {
-            Origin::Server(_) => Kind::Master,
+            ConnectionOrigin::Server(_) => Kind::Master,
             _ if client.is_replica() => Kind::Replica,
             _ if client.is_subscriber() => Kind::Subscriber,
             _ => Kind::Normal,
@@ -289,7 +292,7 @@ impl Kind {
 }
 
 /// Returns the clients that are not being disconnected, ordered by ID.
-fn present(cx: &ServerContext<'_, '_>) -> Vec<Arc<Client>> {
+fn live_clients(cx: &ServerContext<'_, '_>) -> Vec<Arc<Client>> {
     let mut clients = cx.server().clients.all();
     clients.retain(|client| !client.flags().killed.load(Ordering::Relaxed));
     clients
@@ -302,7 +305,7 @@ const LISTED_AT_ONCE: usize = 100;
 fn client_lines(clients: &[Arc<Client>]) -> String {
     let mut text = String::with_capacity(clients.len() * 320);
     for client in clients {
-        text.push_str(&client.line(registry::specs()));
+        text.push_str(&client.info_line(registry::specs()));
         text.push('\n');
     }
     text
@@ -310,11 +313,11 @@ fn client_lines(clients: &[Arc<Client>]) -> String {
 
 /// `CLIENT LIST [TYPE type] [ID id …]`
 fn list(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let mut clients = present(cx);
-    if args.len() == 4 && args.is(2, "TYPE") {
+    let mut clients = live_clients(cx);
+    if args.len() == 4 && args.matches_keyword(2, "TYPE") {
         let kind = Kind::parse(&args[3])?;
         clients.retain(|client| Kind::of(client) == kind);
-    } else if args.len() > 3 && args.is(2, "ID") {
+    } else if args.len() > 3 && args.matches_keyword(2, "ID") {
         let parse = |word| parse_count(word, "ERR Invalid client ID").map(|id| ClientId(id as u64));
         let ids = args.iter().skip(3).map(parse).collect::<Result<BTreeSet<_>, _>>()?;
         clients.retain(|client| ids.contains(&client.id()));
@@ -381,7 +384,7 @@ fn set_info(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let attribute = String::from_utf8_lossy(&args[2]);
-    if !args.is(2, "LIB-NAME") && !args.is(2, "LIB-VER") {
+    if !args.matches_keyword(2, "LIB-NAME") && !args.matches_keyword(2, "LIB-VER") {
         return Err(CommandError::new(format!("ERR Unrecognized option '{attribute}'")));
     }
     check_length(&args[3])?;
@@ -391,7 +394,7 @@ fn set_info(
         ))
     })?;
     cx.session.client().set_names(|names| {
-        let of_library = args.is(2, "LIB-NAME");
+        let of_library = args.matches_keyword(2, "LIB-NAME");
         let name = if of_library { &mut names.library } else { &mut names.library_version };
         *name = value.to_owned();
     });
@@ -412,7 +415,7 @@ fn capabilities(
 
 /// Parses the `ON` or `OFF` argument of a `CLIENT` subcommand.
 fn is_on(args: Args<'_>) -> Result<bool, CommandError> {
-    one_of(args, 2, &[("ON", true), ("OFF", false)])
+    parse_keyword(args, 2, &[("ON", true), ("OFF", false)])
 }
 
 /// `CLIENT NO-EVICT ON|OFF`
@@ -443,32 +446,32 @@ fn no_touch(
 /// `CLIENT PAUSE timeout [WRITE|ALL]`
 fn pause(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let which = match args.len() {
-        3 => Paused::All,
-        4 if args.is(3, "ALL") => Paused::All,
-        4 if args.is(3, "WRITE") => Paused::Writes,
+        3 => PauseMode::All,
+        4 if args.matches_keyword(3, "ALL") => PauseMode::All,
+        4 if args.matches_keyword(3, "WRITE") => PauseMode::Writes,
         4 => return Err(CommandError::text("ERR CLIENT PAUSE mode must be WRITE or ALL")),
         _ => return Err(CommandError::WrongArguments("client|pause")),
     };
-    let span = BlockTimeout::millis(&args[2])?.span().unwrap_or_default();
+    let span = BlockTimeout::parse_millis(&args[2])?.duration().unwrap_or_default();
     cx.server().clients.pause().begin(which, span);
     // No other write may become visible after the reply, so the reply must wait for all writes in
     // progress.
-    if cx.mode == Mode::Transaction {
-        cx.data().each_uncommitted(|_| ());
+    if cx.mode == CommandMode::Transaction {
+        cx.data_context().for_each_uncommitted(|_| ());
         reply.ok();
         return Ok(());
     }
-    let written = cx.data().propose_gathered();
+    let written = cx.data_context().propose_open_batches();
     // Collect the writing jobs only after every queue has been locked once, because a command that
     // holds a queue may be about to start a job.
-    let writers = cx.server().jobs.writers();
-    if written.is_empty() && writers.have_ended() {
+    let writers = cx.server().jobs.writing_jobs();
+    if written.is_empty() && writers.all_finished() {
         reply.ok();
         return Ok(());
     }
     cx.offload_ok(reply, move |server| {
-        server.data.await_all(&written)?;
-        writers.await_end();
+        server.data.await_batches(&written)?;
+        writers.wait_until_finished();
         Ok(())
     })
 }
@@ -484,13 +487,13 @@ fn unpause(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -
 
 /// `CLIENT REPLY ON|OFF|SKIP`
 fn reply(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    if args.is(2, "ON") {
-        cx.session.switch_replies(ReplyMode::On);
+    if args.matches_keyword(2, "ON") {
+        cx.session.set_reply_mode(ReplyMode::On);
         reply.ok();
-    } else if args.is(2, "OFF") {
-        cx.session.switch_replies(ReplyMode::Off);
-    } else if args.is(2, "SKIP") {
-        cx.session.switch_replies(ReplyMode::SkipNext);
+    } else if args.matches_keyword(2, "OFF") {
+        cx.session.set_reply_mode(ReplyMode::Off);
+    } else if args.matches_keyword(2, "SKIP") {
+        cx.session.set_reply_mode(ReplyMode::SkipNext);
     } else {
         return Err(CommandError::Syntax);
     }
@@ -501,8 +504,8 @@ fn reply(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
 fn unblock(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let unblock_reply = match args.len() {
         3 => UnblockReply::Timeout,
-        4 if args.is(3, "TIMEOUT") => UnblockReply::Timeout,
-        4 if args.is(3, "ERROR") => UnblockReply::Error,
+        4 if args.matches_keyword(3, "TIMEOUT") => UnblockReply::Timeout,
+        4 if args.matches_keyword(3, "ERROR") => UnblockReply::Error,
         4 => {
             let wrong = "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR";
             return Err(CommandError::text(wrong));

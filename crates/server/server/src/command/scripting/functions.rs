@@ -6,27 +6,27 @@
 
 use std::sync::Arc;
 
-use aryavarth_acl::spec::{Properties, RunsOn, Special, arg};
+use aryavarth_acl::spec::{Properties, RunsOn, SpecialCommand, arg};
 use aryavarth_base::clock;
-use aryavarth_base::containment::contain;
+use aryavarth_base::containment::contain_panic;
 use aryavarth_commands::help;
 use aryavarth_commands::keywords::is_flush_mode;
 use aryavarth_keyspace::Data;
-use aryavarth_keyspace::error::{CommandError, CommandResult, clipped};
+use aryavarth_keyspace::error::{CommandError, CommandResult, truncate_for_error};
 use aryavarth_lua::Library;
 use aryavarth_resp::{Args, Reply};
-use aryavarth_types::catalog::{self, Entry, IfExists};
+use aryavarth_types::catalog::{self, CatalogEntry, IfExists};
 use aryavarth_types::{glob, integer, rdb};
 
-use super::{FLAGS, check_count};
+use super::{FLAGS, validate_key_count};
 use crate::catalog::Catalog;
 use crate::command::Command;
 use crate::command::registry::RESOLVER;
 use crate::run::ServerContext;
 use crate::run::script::{Program, run};
-use crate::scripting::functions::{Libraries, Loaded, Origin};
-use crate::scripting::running::Kind;
-use crate::search::permission::Permissions;
+use crate::scripting::functions::{Libraries, LibraryOrigin, LoadedLibrary};
+use crate::scripting::running::ScriptKind;
+use crate::search::permission::IndexPermissions;
 use crate::server::Server;
 
 /// Flags of the commands that modify libraries. They are not allowed in a transaction because they
@@ -36,7 +36,7 @@ const TO_ALL: &[&str] = &["request_policy:all_shards", "response_policy:all_succ
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("fcall", call)
-        .special(Special::Fcall)
+        .special(SpecialCommand::Fcall)
         .arity(-3)
         .flags(FLAGS)
         .counted_keys(2, 1, "RW access update")
@@ -47,7 +47,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(ARGUMENTS),
     Command::new("fcall_ro", call)
-        .special(Special::Fcall)
+        .special(SpecialCommand::Fcall)
         .arity(-3)
         .flags("readonly")
         .flags(FLAGS)
@@ -74,7 +74,7 @@ const ARGUMENTS: &[arg::Argument] = &[
 
 const SUBCOMMANDS: &[Command] = &[
     Command::new("function|load", load)
-        .special(Special::FunctionLoad)
+        .special(SpecialCommand::FunctionLoad)
         .arity(-3)
         .flags(CHANGE)
         .flags("denyoom")
@@ -157,11 +157,13 @@ const SUBCOMMANDS: &[Command] = &[
         .flags("noscript allow_busy")
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
         .docs("Stops a running function that has not written yet", "7.0.0", "O(1)"),
-    Command::new("function|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
-        .special(Special::Help)
-        .arity(2)
-        .flags("loading stale")
-        .docs("Lists the subcommands of FUNCTION", "7.0.0", "O(1)"),
+    Command::new("function|help", |cx, _, reply| {
+        help::reply_with_help(cx.spec, SUBCOMMANDS, reply)
+    })
+    .special(SpecialCommand::Help)
+    .arity(2)
+    .flags("loading stale")
+    .docs("Lists the subcommands of FUNCTION", "7.0.0", "O(1)"),
 ];
 
 /// `FCALL function numkeys [key …] [arg …]`, `FCALL_RO …`
@@ -171,7 +173,7 @@ fn call(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         libraries.find(&args[1]).ok_or(CommandError::text("ERR Function not found"))?;
     let keys = integer::parse_i64(&args[2])
         .ok_or(CommandError::text("ERR Bad number of keys provided"))?;
-    let keys = check_count(keys, args)?;
+    let keys = validate_key_count(keys, args)?;
     run(cx, Program::Function(Arc::clone(library), number), (args, keys), RESOLVER, reply)
 }
 
@@ -182,10 +184,11 @@ fn change(
     change: impl Fn(&Server, &mut Catalog) -> CommandResult + Send + 'static,
     name: Option<String>,
 ) -> CommandResult {
-    let permissions = Permissions::of(cx);
+    let permissions = IndexPermissions::from_context(cx);
     cx.offload(reply, move |server, reply| {
-        let change = |all: &mut Catalog| permissions.guard_entries(all, |all| change(server, all));
-        server.catalog.change(&server.data, &server.primary, change)?;
+        let change =
+            |all: &mut Catalog| permissions.apply_entries_checked(all, |all| change(server, all));
+        server.catalog.apply_change(&server.data, &server.primary, change)?;
         match name {
             Some(name) => reply.bulk(name.as_bytes()),
             None => reply.ok(),
@@ -197,20 +200,20 @@ fn change(
 /// `FUNCTION LOAD [REPLACE] code`
 fn load(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let last = args.len() - 1;
-    if let Some(unknown) = (2..last).find(|number| !args.is(*number, "REPLACE")) {
-        let unknown = clipped(&args[unknown]);
-        return Err(CommandError::because(format!("Unknown option given: {unknown}")));
+    if let Some(unknown) = (2..last).find(|number| !args.matches_keyword(*number, "REPLACE")) {
+        let unknown = truncate_for_error(&args[unknown]);
+        return Err(CommandError::from_reason(format!("Unknown option given: {unknown}")));
     }
     let code = args[last].to_vec();
     let wanted = if last > 2 { IfExists::Replace } else { IfExists::Refuse };
-    let library = Library::new(&code).map_err(CommandError::because)?;
+    let library = Library::new(&code).map_err(CommandError::from_reason)?;
     let name = library.name().to_owned();
-    let origin = Origin::of(cx.session.sender());
-    let check_client = cx.data().work().client_check();
+    let origin = LibraryOrigin::from_sender(cx.session.request_origin());
+    let check_client = cx.data_context().work_budget().disconnect_checker();
     let add = move |server: &Server, catalog: &mut Catalog| {
         check_client()?;
         check_not_closing(&server.data)?;
-        let entry = rdb::entry_of_library(code.clone());
+        let entry = rdb::catalog_entry_from_library(code.clone());
         let if_exists = policy(&server.data, &catalog.libraries, &entry, wanted);
         catalog.add(&server.config, &entry, if_exists, origin)
     };
@@ -228,8 +231,8 @@ fn check_not_closing(data: &Data) -> CommandResult {
 
 /// Returns the conflict policy for `entry`. In a sharded cluster, an identical library is not a
 /// conflict, because the client may have sent it to another master first.
-fn policy(data: &Data, libraries: &Libraries, entry: &Entry, wanted: IfExists) -> IfExists {
-    let Entry::Library(code) = entry else { return wanted };
+fn policy(data: &Data, libraries: &Libraries, entry: &CatalogEntry, wanted: IfExists) -> IfExists {
+    let CatalogEntry::Library(code) = entry else { return wanted };
     let is_repeated = data.is_sharded() && libraries.iter().any(|it| it.library.code() == code);
     if is_repeated { IfExists::Replace } else { wanted }
 }
@@ -249,7 +252,7 @@ fn flush(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
     if args.len() > 3 {
         return Err(CommandError::wrong_subcommand("FUNCTION", &args[1]));
     }
-    if !is_flush_mode(args.from(2)) {
+    if !is_flush_mode(args.starting_at(2)) {
         return Err(CommandError::text("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
     }
     let clear = |_: &Server, catalog: &mut Catalog| {
@@ -265,31 +268,31 @@ fn list(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     let mut with_code = false;
     let mut number = 2;
     while number < args.len() {
-        if !with_code && args.is(number, "WITHCODE") {
+        if !with_code && args.matches_keyword(number, "WITHCODE") {
             with_code = true;
-        } else if pattern.is_none() && args.is(number, "LIBRARYNAME") {
+        } else if pattern.is_none() && args.matches_keyword(number, "LIBRARYNAME") {
             number += 1;
             let missing = CommandError::text("ERR library name argument was not given");
             let name = args.get(number).ok_or(missing)?;
-            pattern = Some(glob::Pattern::of_client(&name.to_ascii_lowercase())?);
+            pattern = Some(glob::Pattern::new_checked(&name.to_ascii_lowercase())?);
         } else {
-            let unknown = clipped(&args[number]);
-            return Err(CommandError::because(format!("Unknown argument {unknown}")));
+            let unknown = truncate_for_error(&args[number]);
+            return Err(CommandError::from_reason(format!("Unknown argument {unknown}")));
         }
         number += 1;
     }
     let libraries = &cx.catalog()?.libraries;
-    let is_shown = |loaded: &&Arc<Loaded>| {
+    let is_shown = |loaded: &&Arc<LoadedLibrary>| {
         let name = loaded.library.name().to_ascii_lowercase();
         pattern.as_ref().is_none_or(|pattern| pattern.matches(name.as_bytes()))
     };
-    let shown: Vec<&Arc<Loaded>> = libraries.iter().filter(is_shown).collect();
+    let shown: Vec<&Arc<LoadedLibrary>> = libraries.iter().filter(is_shown).collect();
     reply.array(shown.len());
     shown.into_iter().for_each(|loaded| write_library(reply, loaded, with_code));
     Ok(())
 }
 
-fn write_library(reply: &mut Reply<'_>, loaded: &Loaded, with_code: bool) {
+fn write_library(reply: &mut Reply<'_>, loaded: &LoadedLibrary, with_code: bool) {
     reply.map(if with_code { 4 } else { 3 });
     reply.field("library_name").bulk(loaded.library.name().as_bytes());
     reply.field("engine").bulk(b"LUA");
@@ -310,7 +313,7 @@ fn write_library(reply: &mut Reply<'_>, loaded: &Loaded, with_code: bool) {
 fn dump_all(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let catalog = cx.catalog()?;
     cx.offload(reply, move |_, reply| {
-        let entries: Vec<Entry> = catalog.libraries.loaded_entries().collect();
+        let entries: Vec<CatalogEntry> = catalog.libraries.loaded_entries().collect();
         reply.bulk(&rdb::encode_functions(&entries));
         Ok(())
     })
@@ -318,12 +321,12 @@ fn dump_all(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) 
 
 /// `FUNCTION RESTORE payload [FLUSH|APPEND|REPLACE]`
 fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let flushes = args.is(3, "FLUSH");
-    let replaces = args.is(3, "REPLACE");
+    let flushes = args.matches_keyword(3, "FLUSH");
+    let replaces = args.matches_keyword(3, "REPLACE");
     if args.len() > 4 {
         return Err(CommandError::wrong_subcommand("FUNCTION", &args[1]));
     }
-    if args.len() == 4 && !flushes && !replaces && !args.is(3, "APPEND") {
+    if args.len() == 4 && !flushes && !replaces && !args.matches_keyword(3, "APPEND") {
         return Err(CommandError::text(
             "ERR Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.",
         ));
@@ -331,12 +334,12 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
     let payload = args[2].to_vec();
     // Backups and replication streams restore the entire catalog, whereas a client's payload only
     // covers functions.
-    let origin = Origin::of(cx.session.sender());
-    let is_whole = cx.session.sender().is_trusted();
+    let origin = LibraryOrigin::from_sender(cx.session.request_origin());
+    let is_whole = cx.session.request_origin().is_trusted();
     let wanted = if replaces { IfExists::Replace } else { IfExists::Refuse };
-    let check_client = cx.data().work().client_check();
+    let check_client = cx.data_context().work_budget().disconnect_checker();
     let add = move |server: &Server, catalog: &mut Catalog| {
-        let entries = contain("payload of FUNCTION RESTORE", || match is_whole {
+        let entries = contain_panic("payload of FUNCTION RESTORE", || match is_whole {
             true => catalog::decode(&payload),
             false => rdb::decode_functions(&payload, catalog::MAX_BYTES),
         })?;
@@ -345,14 +348,16 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
             (true, false) => catalog.libraries = Libraries::default(),
             (false, _) => {}
         }
-        for entry in entries.map_err(CommandError::because)? {
+        for entry in entries.map_err(CommandError::from_reason)? {
             let wanted = if flushes && entry.is_index() { IfExists::Replace } else { wanted };
             let if_exists = policy(&server.data, &catalog.libraries, &entry, wanted);
-            if let Entry::Library(code) = &entry {
-                let library = Library::new(code).map_err(CommandError::because)?;
+            if let CatalogEntry::Library(code) = &entry {
+                let library = Library::new(code).map_err(CommandError::from_reason)?;
                 let name = library.name();
-                if if_exists == IfExists::Refuse && catalog.libraries.has(name) {
-                    return Err(CommandError::because(format!("Library {name} already exists")));
+                if if_exists == IfExists::Refuse && catalog.libraries.has_library(name) {
+                    return Err(CommandError::from_reason(format!(
+                        "Library {name} already exists"
+                    )));
                 }
             }
             check_client()?;
@@ -375,7 +380,7 @@ fn stats(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> 
             let words = running.request.args();
             reply.map(3);
             reply.field("name").bulk(running.name.as_bytes());
-            reply.field("command").bulks(words.iter());
+            reply.field("command").bulk_array(words.iter());
             reply.bulk(b"duration_ms");
             let took = clock::monotonic().saturating_sub(running.since);
             reply.integer(took.as_millis() as i64);
@@ -392,7 +397,7 @@ fn stats(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> 
 
 /// `FUNCTION KILL`
 fn kill(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.server().scripting.running.kill(Kind::Function)?;
+    cx.server().scripting.running.kill(ScriptKind::Function)?;
     reply.ok();
     Ok(())
 }

@@ -4,7 +4,7 @@ use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, OwnedRequest, Protocol, Reply};
 use aryavarth_settings::{SEARCH_NAMES, search_setting};
 
-use crate::cluster_wide::edit::Author;
+use crate::cluster_wide::edit::ChangeAuthor;
 use crate::cluster_wide::settings;
 use crate::command::Command;
 use crate::command::server::config;
@@ -19,25 +19,29 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("ft.config", run)
 
 /// `FT.CONFIG GET name|*`, `FT.CONFIG SET name value`
 fn run(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    if args.is(1, "SET") && args.len() == 4 {
+    if args.matches_keyword(1, "SET") && args.len() == 4 {
         let setting = search_setting(&args[2])
             .ok_or(CommandError::text("Invalid option: FT.CONFIG GET * lists the options"))?;
         // Apply the setting cluster-wide, because clients configure one node but may send searches
         // to any.
         if cx.server().data.is_sharded() {
-            let values =
-                cx.server().config.current().to_shared(&[(setting.as_bytes(), &args[3])])?;
-            let author = Author::new(cx.session, cx.spec);
+            let values = cx
+                .server()
+                .config
+                .snapshot()
+                .to_cluster_settings(&[(setting.as_bytes(), &args[3])])?;
+            let author = ChangeAuthor::new(cx.session, cx.spec);
             return cx.offload_ok(reply, move |server| settings::set(server, &author, &values));
         }
-        let words = OwnedRequest::of([&args[0], &args[1], setting.as_bytes(), &args[3]]);
+        let words =
+            OwnedRequest::from_arguments([&args[0], &args[1], setting.as_bytes(), &args[3]]);
         return config::set(cx, words.args(), reply);
     }
-    if !args.is(1, "GET") || args.len() != 3 {
+    if !args.matches_keyword(1, "GET") || args.len() != 3 {
         return Err(CommandError::Syntax);
     }
-    let config = cx.server().config.current();
-    let is_asked = |name| args.is(2, name) || args.is(2, "*");
+    let config = cx.server().config.snapshot();
+    let is_asked = |name| args.matches_keyword(2, name) || args.matches_keyword(2, "*");
     let shown: Vec<_> = SEARCH_NAMES.iter().filter(|(name, _)| is_asked(name)).collect();
     let is_map = reply.protocol() == Protocol::Three;
     if is_map {
@@ -50,7 +54,7 @@ fn run(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
             reply.array(2);
         }
         reply.simple(name);
-        let value = config.shown(setting);
+        let value = config.display_value(setting);
         reply.bulk(if value == "-1" { b"unlimited" } else { value.as_bytes() });
     }
     Ok(())

@@ -3,24 +3,24 @@
 
 use std::sync::Arc;
 
-use aryavarth_acl::spec::{Properties, Special};
+use aryavarth_acl::spec::{Properties, SpecialCommand};
 use aryavarth_indexer::{Definition, command_error};
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_query::{SearchError, separator_before};
 use aryavarth_resp::{Args, OwnedRequest, Reply, cmd};
 use aryavarth_topology::Database;
 use aryavarth_types::catalog::IfExists;
 
 use super::{IfMissing, UNKNOWN, find};
-use crate::catalog::{Catalog, INDEX_EXISTS, index_of_arguments};
+use crate::catalog::{Catalog, INDEX_EXISTS, parse_index_entry};
 use crate::command::Command;
 use crate::proxy::replay;
 use crate::run::{ServerContext, ServerHandler};
-use crate::scripting::functions::Origin;
-use crate::search::call::call_of;
-use crate::search::permission::{Permissions, check_access};
-use crate::search::request::{DuringSearch, IndexOperation, SearchRequest};
+use crate::scripting::functions::LibraryOrigin;
+use crate::search::call::prepare_search_call;
+use crate::search::permission::{IndexPermissions, check_access};
+use crate::search::request::{IndexOperation, SearchAuthority, SearchRequest};
 
 const SCAN: &str = "O(1); the index then reads all keys in the background";
 
@@ -31,13 +31,12 @@ pub(crate) const COMMANDS: &[Command] = &[
         SCAN,
     ),
     changing("ft.alter", alter, -6).flags("denyoom").docs("Adds fields to an index", "8.0.0", SCAN),
-    changing("ft.dropindex", drop_index, -2).special(Special::DropIndex).about_all_keys().docs(
-        "Removes an index; with DD also its keys",
-        "8.0.0",
-        "O(1), or O(N) for N keys",
-    ),
+    changing("ft.dropindex", drop_index, -2)
+        .special(SpecialCommand::DropIndex)
+        .keyspace_wide()
+        .docs("Removes an index; with DD also its keys", "8.0.0", "O(1), or O(N) for N keys"),
     changing("ft.drop", drop_with_keys, -2)
-        .about_all_keys()
+        .keyspace_wide()
         .docs("Removes an index, and its keys unless KEEPDOCS follows", "8.0.0", "O(N) for N keys")
         .deprecated("8.0.0", "`FT.DROPINDEX`"),
     Command::new("ft.del", delete_key)
@@ -66,7 +65,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         "O(N) for N indexes",
     ),
     changing("ft._restore", restore, -4)
-        .special(Special::RestoreIndex)
+        .special(SpecialCommand::RestoreIndex)
         .flags("denyoom no_multi")
         .docs("For `aryavarth import` and backups: adds a definition of FT._DUMP", "8.0.0", SCAN),
     changing("ft._createifnx", create, -5).property(Properties::IDEMPOTENT).docs(
@@ -81,11 +80,11 @@ pub(crate) const COMMANDS: &[Command] = &[
     ),
     changing("ft._dropindexifx", drop_index, -2)
         .property(Properties::IDEMPOTENT)
-        .about_all_keys()
+        .keyspace_wide()
         .docs("As FT.DROPINDEX, for a replica", "8.0.0", "O(1)"),
     changing("ft._dropifx", drop_with_keys, -2)
         .property(Properties::IDEMPOTENT)
-        .about_all_keys()
+        .keyspace_wide()
         .docs("As FT.DROP, for a replica", "8.0.0", "O(1)"),
     changing("ft._aliasaddifnx", update_alias, 3).property(Properties::IDEMPOTENT).docs(
         "As FT.ALIASADD, for a replica",
@@ -115,11 +114,11 @@ fn change(
     reply: &mut Reply<'_>,
     change: impl Fn(&mut Catalog) -> CommandResult + Send + 'static,
 ) -> CommandResult {
-    let permissions = Permissions::of(cx);
-    let change = move |catalog: &mut Catalog| permissions.guard(catalog, &change);
-    if cx.mode == Mode::Single {
+    let permissions = IndexPermissions::from_context(cx);
+    let change = move |catalog: &mut Catalog| permissions.apply_checked(catalog, &change);
+    if cx.mode == CommandMode::Single {
         return cx.offload_ok(reply, |server| {
-            server.catalog.change(&server.data, &server.primary, change)
+            server.catalog.apply_change(&server.data, &server.primary, change)
         });
     }
     let own =
@@ -136,7 +135,7 @@ fn change(
 fn parse(args: Args<'_>) -> Result<Definition, CommandError> {
     // Check the size limit before copying the arguments.
     Definition::check_length(args).map_err(command_error)?;
-    Definition::new(&args[1], OwnedRequest::copy(args.from(2))).map_err(command_error)
+    Definition::new(&args[1], OwnedRequest::from_args(args.starting_at(2))).map_err(command_error)
 }
 
 /// `FT.CREATE index [option …] SCHEMA field …`
@@ -148,7 +147,7 @@ fn create(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
     cx.catalog()?;
     // Only a trusted source may replace an index, because a client might lack permission for the
     // existing one.
-    let may_replace = cx.session.sender().is_trusted();
+    let may_replace = cx.session.request_origin().is_trusted();
     let is_repeatable = is_repeatable(cx);
     let kept = cx.server().search.find(&definition);
     change(cx, reply, move |catalog| {
@@ -174,18 +173,19 @@ fn check(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 fn alter(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let name = find(cx, &args[1], UNKNOWN)?.name.clone();
     let is_repeatable = is_repeatable(cx);
-    if args.is(2, "SKIPINITIALSCAN") {
+    if args.matches_keyword(2, "SKIPINITIALSCAN") {
         return Err(CommandError::text("ERR SKIPINITIALSCAN is not supported"));
     }
-    if !args.is(2, "SCHEMA") || !args.is(3, "ADD") {
+    if !args.matches_keyword(2, "SCHEMA") || !args.matches_keyword(3, "ADD") {
         return Err(CommandError::text("ALTER must be followed by SCHEMA ADD"));
     }
     Definition::check_length(args).map_err(command_error)?;
     let separator = separator_before(&args[4]).iter().map(|word| word.as_bytes());
-    let fields = OwnedRequest::of(separator.chain(args.from(4).iter()));
+    let fields = OwnedRequest::from_arguments(separator.chain(args.starting_at(4).iter()));
     change(cx, reply, move |catalog| {
         let old = catalog.find_index(&name).ok_or_else(|| UNKNOWN.error(&name))?;
-        let words = OwnedRequest::of(old.words.args().iter().chain(fields.args().iter()));
+        let words =
+            OwnedRequest::from_arguments(old.words.args().iter().chain(fields.args().iter()));
         match Definition::new(&name, words) {
             Ok(new) => catalog.add_index(Definition { aliases: old.aliases.clone(), ..new }),
             Err(SearchError::DuplicateField(_)) if is_repeatable => Ok(()),
@@ -236,36 +236,36 @@ fn remove_index(
         Ok(())
     };
     // A replica does not delete the keys itself, because Redis replicates each deletion separately.
-    if !removes_keys || is_repeatable(cx) && cx.session.sender().is_trusted() {
+    if !removes_keys || is_repeatable(cx) && cx.session.request_origin().is_trusted() {
         return change(cx, reply, forget);
     }
-    let permissions = Permissions::of(cx);
+    let permissions = IndexPermissions::from_context(cx);
     permissions.check_change(&definition)?;
-    let call = call_of(cx, &definition)?;
-    let words = OwnedRequest::of([&b"FT.DROPINDEX"[..], b""]);
+    let call = prepare_search_call(cx, &definition)?;
+    let words = OwnedRequest::from_arguments([&b"FT.DROPINDEX"[..], b""]);
     let search = SearchRequest { operation: IndexOperation::Keys, call, definition, words };
-    if cx.mode == Mode::Transaction {
-        let keys = search.names(cx.server(), &search.begin(cx.server())?)?;
-        cx.data().limits().check_all(keys.iter().map(|key| (&**key, 0)))?;
+    if cx.mode == CommandMode::Transaction {
+        let keys = search.tags_or_keys(cx.server(), &search.begin(cx.server())?)?;
+        cx.data_context().limits().check_all(keys.iter().map(|key| (&**key, 0)))?;
         change(cx, reply, forget)?;
-        keys.iter().for_each(|key| cx.data().remove(key));
+        keys.iter().for_each(|key| cx.data_context().remove(key));
         return Ok(());
     }
     // Delete the keys before the index, so that the command can be retried after a failure.
     cx.offload_ok(reply, move |server| {
-        let keys = search.names(server, &search.begin(server)?)?;
+        let keys = search.tags_or_keys(server, &search.begin(server)?)?;
         let running = search.begin(server)?.without_limits();
         let host = running.host();
-        let applier = replay::applier(server, Database::FIRST, DuringSearch(&host));
-        let mut applier = applier.map_err(CommandError::because)?;
+        let applier = replay::applier(server, Database::FIRST, SearchAuthority(&host));
+        let mut applier = applier.map_err(CommandError::from_reason)?;
         for batch in keys.chunks(1000) {
             batch.iter().for_each(|key| applier.add(&cmd("DEL").arg(key), 0));
-            if let Some(refused) = applier.flush(0).map_err(CommandError::because)?.pop() {
+            if let Some(refused) = applier.flush(0).map_err(CommandError::from_reason)?.pop() {
                 return Err(CommandError::new(refused.error));
             }
         }
-        let forget = |catalog: &mut Catalog| permissions.guard(catalog, &forget);
-        server.catalog.change(&server.data, &server.primary, forget)
+        let forget = |catalog: &mut Catalog| permissions.apply_checked(catalog, &forget);
+        server.catalog.apply_change(&server.data, &server.primary, forget)
     })
 }
 
@@ -275,13 +275,13 @@ fn delete_key(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    if args.len() > 3 + usize::from(args.is(3, "DD")) {
+    if args.len() > 3 + usize::from(args.matches_keyword(3, "DD")) {
         return Err(CommandError::Syntax);
     }
     find(cx, &args[1], UNKNOWN)?;
-    let exists = cx.data().exists(&args[2])?;
+    let exists = cx.data_context().exists(&args[2])?;
     if exists {
-        cx.data().remove(&args[2]);
+        cx.data_context().remove(&args[2]);
     }
     reply.integer(i64::from(exists));
     Ok(())
@@ -340,7 +340,7 @@ fn remove_alias(
     const MISSING: IfMissing = IfMissing::Text("Alias does not exist");
     let alias = args[1].to_vec();
     let is_repeatable = is_repeatable(cx);
-    if !(is_repeatable && cx.session.sender().is_trusted()) {
+    if !(is_repeatable && cx.session.request_origin().is_trusted()) {
         find(cx, &alias, MISSING)?;
     }
     change(cx, reply, move |catalog| match take_alias(catalog, &alias) || is_repeatable {
@@ -358,14 +358,14 @@ fn take_alias(catalog: &mut Catalog, alias: &[u8]) -> bool {
 /// `FT._DUMP`
 fn dump(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let catalog = cx.catalog()?;
-    let permissions = Permissions::of(cx);
+    let permissions = IndexPermissions::from_context(cx);
     cx.offload(reply, move |_, reply| {
         // Require access to every index, because a partial dump would be mistaken for a complete
         // one.
         catalog.indexes.values().try_for_each(|index| permissions.check_read(index))?;
         reply.array(catalog.indexes.len());
         for index in catalog.indexes.values() {
-            reply.bulks(index.to_entry().to_arguments().iter().map(Vec::as_slice));
+            reply.bulk_array(index.to_entry().to_arguments().iter().map(Vec::as_slice));
         }
         Ok(())
     })
@@ -374,15 +374,16 @@ fn dump(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
 /// `FT._RESTORE APPEND|REPLACE index count [alias …] [option …] SCHEMA field …`
 fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let mut policies = [IfExists::Refuse, IfExists::Replace].into_iter();
-    let if_exists = policies.find(|it| args.is(1, it.word())).ok_or(CommandError::Syntax)?;
-    let entry = index_of_arguments(args.from(2))?;
-    let permissions = Permissions::of(cx);
+    let if_exists =
+        policies.find(|it| args.matches_keyword(1, it.keyword())).ok_or(CommandError::Syntax)?;
+    let entry = parse_index_entry(args.starting_at(2))?;
+    let permissions = IndexPermissions::from_context(cx);
     cx.offload_ok(reply, move |server| {
         // Fail if the stored catalog is invalid, because changing it would otherwise overwrite it.
-        server.catalog.current(&server.data)?;
-        server.catalog.change(&server.data, &server.primary, |catalog| {
-            permissions.guard_entries(catalog, |it| {
-                it.add(&server.config, &entry, if_exists, Origin::Client)
+        server.catalog.current_catalog(&server.data)?;
+        server.catalog.apply_change(&server.data, &server.primary, |catalog| {
+            permissions.apply_entries_checked(catalog, |it| {
+                it.add(&server.config, &entry, if_exists, LibraryOrigin::Client)
             })
         })
     })

@@ -8,7 +8,7 @@ pub(super) mod queries;
 use std::sync::Arc;
 
 use aryavarth_indexer::Definition;
-use aryavarth_keyspace::error::{CommandError, clipped};
+use aryavarth_keyspace::error::{CommandError, truncate_for_error};
 
 use crate::run::ServerContext;
 use crate::search::permission::check_access;
@@ -29,7 +29,7 @@ const UNKNOWN: IfMissing = IfMissing::Text("Unknown index name");
 
 impl IfMissing {
     fn error(self, name: &[u8]) -> CommandError {
-        let name = clipped(name);
+        let name = truncate_for_error(name);
         match self {
             IfMissing::NoSuchIndex => CommandError::new(format!("{name}: no such index")),
             IfMissing::NotFound => {

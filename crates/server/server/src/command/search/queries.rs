@@ -4,15 +4,15 @@
 use std::sync::Arc;
 
 use aryavarth_acl::spec::Properties;
-use aryavarth_base::containment::contain;
-use aryavarth_indexer::{Definition, answer_for, command_error};
-use aryavarth_keyspace::Sender;
+use aryavarth_base::containment::contain_panic;
+use aryavarth_indexer::{Definition, answer_for_shards, command_error};
+use aryavarth_keyspace::RequestOrigin;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_query::{
-    Defaults, Kind, Part, write_field_list, write_rows, write_search, write_timed_out,
+    Defaults, SearchKind, SlotCoverage, write_field_list, write_rows, write_search, write_timed_out,
 };
 use aryavarth_resp::{Args, OwnedRequest, Reply, Value};
-use aryavarth_search_index::{Counts, Info};
+use aryavarth_search_index::{DocumentCounts, Info};
 use aryavarth_settings::OnTimeout;
 use aryavarth_types::catalog;
 use aryavarth_types::integer::parse_i64;
@@ -20,7 +20,9 @@ use aryavarth_types::integer::parse_i64;
 use super::{IfMissing, find};
 use crate::command::Command;
 use crate::run::{ServerContext, ServerHandler};
-use crate::search::request::{IndexOperation, MALFORMED, SearchRequest, ask, ask_shards, defaults};
+use crate::search::request::{
+    IndexOperation, MALFORMED, SearchRequest, defaults, offload_search, query_all_shards,
+};
 use crate::server::Server;
 
 const MATCHES: &str = "O(N) for N documents that match";
@@ -61,7 +63,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 const fn reading(name: &'static str, run: ServerHandler, arity: i32) -> Command {
-    Command::new(name, run).arity(arity).flags("readonly").about_all_keys()
+    Command::new(name, run).arity(arity).flags("readonly").keyspace_wide()
 }
 
 /// `FT.SEARCH index query [option …]`
@@ -86,12 +88,12 @@ fn query(
 ) -> CommandResult {
     let definition = find(cx, &args[1], IfMissing::NoSuchIndex)?;
     let owner = cx.session.login().clone();
-    ask(cx, operation, (definition, args), reply, |search, server, reply| {
+    offload_search(cx, operation, (definition, args), reply, |search, server, reply| {
         let words = search.words.args();
         let (request, running) = search.parse(words, server, defaults(server))?;
         let found = match search.find(server, (words, &request), &running) {
             Err(CommandError::SearchTimeout(_))
-                if server.config.current().search_on_timeout == OnTimeout::Return =>
+                if server.config.snapshot().search_on_timeout == OnTimeout::Return =>
             {
                 write_timed_out(&request, reply);
                 return Ok(());
@@ -99,14 +101,14 @@ fn query(
             outcome => outcome?,
         };
         match (&request.kind, request.cursor()) {
-            (Kind::Search(listing), _) => {
-                contain("results", || write_search(listing, &found, reply))?
+            (SearchKind::Search(listing), _) => {
+                contain_panic("results", || write_search(listing, &found, reply))?
             }
-            (Kind::Aggregate(_), None) => {
-                contain("results", || write_rows(found.total, &found.rows, reply))?
+            (SearchKind::Aggregate(_), None) => {
+                contain_panic("results", || write_rows(found.total, &found.rows, reply))?
             }
-            (Kind::Aggregate(_), Some(options)) => {
-                let cursor = (search.definition.scope(), options);
+            (SearchKind::Aggregate(_), Some(options)) => {
+                let cursor = (search.definition.access_scope_hash(), options);
                 server.search.cursors.open(&server.data, cursor, owner, found, reply)?;
             }
         }
@@ -118,14 +120,14 @@ fn query(
 fn cursor(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let index = find(cx, &args[2], IfMissing::NoSuchIndex)?;
     let id = parse_i64(&args[3]).ok_or(CommandError::text("Bad cursor ID"))? as u64;
-    let name = (index.scope(), id);
+    let name = (index.access_scope_hash(), id);
     let reader = cx.session.login().clone();
-    if args.is(1, "DEL") && args.len() == 4 {
+    if args.matches_keyword(1, "DEL") && args.len() == 4 {
         return cx.offload_ok(reply, move |server| server.search.cursors.remove(name, &reader));
     }
     let count = match args.len() {
-        4 if args.is(1, "READ") => None,
-        6 if args.is(1, "READ") && args.is(4, "COUNT") => {
+        4 if args.matches_keyword(1, "READ") => None,
+        6 if args.matches_keyword(1, "READ") && args.matches_keyword(4, "COUNT") => {
             let count = parse_i64(&args[5]).and_then(|count| usize::try_from(count).ok());
             Some(count.ok_or(CommandError::NotAnInteger)?).filter(|count| *count > 0)
         }
@@ -137,13 +139,13 @@ fn cursor(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
 /// `FT.INFO index`
 fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let definition = find(cx, &args[1], IfMissing::NotFound)?;
-    ask(cx, IndexOperation::Info, (definition, args), reply, |search, server, reply| {
+    offload_search(cx, IndexOperation::Info, (definition, args), reply, |search, server, reply| {
         let Definition { name, schema, .. } = &*search.definition;
         match describe(search, server, reply) {
             // Still describe an index that is out of memory on any node, because that is when an
             // operator most needs the information.
             Err(CommandError::SearchMemory(reason)) => {
-                Info::of_empty(name, schema, &reason, reply.protocol()).write(reply);
+                Info::for_empty_index(name, schema, &reason, reply.protocol()).write(reply);
                 Ok(())
             }
             outcome => outcome,
@@ -154,18 +156,19 @@ fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 fn describe(search: &SearchRequest, server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
     let SearchRequest { definition, words, .. } = search;
     let running = search.begin(server)?;
-    let add = |sum: Counts, part: &Value| match part.elements() {
-        [Value::Integer(indexed), Value::Integer(failed)] => Ok(Counts {
+    let add = |sum: DocumentCounts, part: &Value| match part.elements() {
+        [Value::Integer(indexed), Value::Integer(failed)] => Ok(DocumentCounts {
             indexed: sum.indexed + *indexed as u64,
             failed: sum.failed + *failed as u64,
         }),
         _ => Err(MALFORMED),
     };
-    let parts = ask_shards(server, search, words.args(), &running.host())?;
-    let counts = parts.map(|parts| parts.iter().try_fold(Counts::default(), add)).transpose()?;
+    let parts = query_all_shards(server, search, words.args(), &running.host())?;
+    let counts =
+        parts.map(|parts| parts.iter().try_fold(DocumentCounts::default(), add)).transpose()?;
     let info = running.read(&server.search, definition, |index, _| {
-        let counts = counts.map_or_else(|| index.counts(Part::Whole), Ok)?;
-        Ok(Info::of(&definition.name, index, counts, reply.protocol()))
+        let counts = counts.map_or_else(|| index.counts(SlotCoverage::Whole), Ok)?;
+        Ok(Info::for_index(&definition.name, index, counts, reply.protocol()))
     })?;
     info.write(reply);
     Ok(())
@@ -174,74 +177,98 @@ fn describe(search: &SearchRequest, server: &Arc<Server>, reply: &mut Reply<'_>)
 /// `FT.TAGVALS index field`
 fn tags(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let definition = find(cx, &args[1], IfMissing::NoSuchIndex)?;
-    ask(cx, IndexOperation::TagValues, (definition, args), reply, |search, server, reply| {
-        let running = search.begin(server)?;
-        let tags = search.names(server, &running)?;
-        reply.set(tags.len());
-        tags.iter().for_each(|tag| reply.bulk(tag));
-        Ok(())
-    })
+    offload_search(
+        cx,
+        IndexOperation::TagValues,
+        (definition, args),
+        reply,
+        |search, server, reply| {
+            let running = search.begin(server)?;
+            let tags = search.tags_or_keys(server, &running)?;
+            reply.set(tags.len());
+            tags.iter().for_each(|tag| reply.bulk(tag));
+            Ok(())
+        },
+    )
 }
 
 /// `FT.MGET index key …`
 fn get(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let definition = find(cx, &args[1], IfMissing::NoSuchIndex)?;
-    ask(cx, IndexOperation::Search, (definition, args), reply, |search, server, reply| {
-        let keys = search.words.args().from(2);
-        let count = keys.len().to_string();
-        let start =
-            ["FT.SEARCH", "", "*", "LIMIT", "0", &count, "INKEYS", &count].map(str::as_bytes);
-        let words = OwnedRequest::of(start.into_iter().chain(keys.iter()));
-        let defaults = Defaults { max_search_results: usize::MAX, ..defaults(server) };
-        let (request, running) = search.parse(words.args(), server, defaults)?;
-        let mut rows = search.find(server, (words.args(), &request), &running)?.rows;
-        rows.sort_by(|one, other| one.key.cmp(&other.key));
-        reply.array(keys.len());
-        for key in keys.iter() {
-            match rows.binary_search_by(|row| row.key.as_slice().cmp(key)) {
-                Ok(place) => write_field_list(&rows[place], reply),
-                Err(_) => reply.null(),
+    offload_search(
+        cx,
+        IndexOperation::Search,
+        (definition, args),
+        reply,
+        |search, server, reply| {
+            let keys = search.words.args().starting_at(2);
+            let count = keys.len().to_string();
+            let start =
+                ["FT.SEARCH", "", "*", "LIMIT", "0", &count, "INKEYS", &count].map(str::as_bytes);
+            let words = OwnedRequest::from_arguments(start.into_iter().chain(keys.iter()));
+            let defaults = Defaults { max_search_results: usize::MAX, ..defaults(server) };
+            let (request, running) = search.parse(words.args(), server, defaults)?;
+            let mut rows = search.find(server, (words.args(), &request), &running)?.rows;
+            rows.sort_by(|one, other| one.key.cmp(&other.key));
+            reply.array(keys.len());
+            for key in keys.iter() {
+                match rows.binary_search_by(|row| row.key.as_slice().cmp(key)) {
+                    Ok(place) => write_field_list(&rows[place], reply),
+                    Err(_) => reply.null(),
+                }
             }
-        }
-        Ok(())
-    })
+            Ok(())
+        },
+    )
 }
 
 /// `FT._PART definition count argument … shard …`: runs another node's search on the listed shards.
 fn part(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    if cx.session.sender() != Sender::Node {
+    if cx.session.request_origin() != RequestOrigin::Node {
         return Err(CommandError::text("ERR only the nodes of a cluster send FT._PART"));
     }
     let count = parse_i64(&args[2]).and_then(|count| usize::try_from(count).ok());
     let count = count.filter(|count| (2..args.len() - 3).contains(count)).ok_or(MALFORMED)?;
     let entries = catalog::decode(&args[1]).map_err(|_| MALFORMED)?;
-    let [catalog::Entry::Index(entry)] = &entries[..] else { return Err(MALFORMED) };
-    let definition = Arc::new(Definition::of_entry(entry).map_err(command_error)?);
+    let [catalog::CatalogEntry::Index(entry)] = &entries[..] else { return Err(MALFORMED) };
+    let definition = Arc::new(Definition::from_entry(entry).map_err(command_error)?);
     let operation = IndexOperation::decode(&args[3]).ok_or(MALFORMED)?;
-    ask(cx, operation, (definition, args.from(3)), reply, move |search, server, reply| {
-        let (words, shards) = search.words.args().split_at(count);
-        let indexer = &server.search;
-        let definition = &search.definition;
-        answer_for(&server.data, shards, |part, queues| {
-            if matches!(operation, IndexOperation::Search | IndexOperation::Aggregate) {
-                // Local defaults do not apply, because the requesting node passes its own settings
-                // in the arguments.
-                let (request, running) = search.parse(words, server, Defaults::UNLIMITED)?;
-                let found = running
-                    .of_shards(queues)
-                    .read(indexer, definition, |it, host| it.search(&request, part, host))?;
-                found.encode(reply);
-                return Ok(());
-            }
-            let running = search.begin(server)?.of_shards(queues);
-            if operation == IndexOperation::Info {
-                let counts = running.read(indexer, definition, |index, _| index.counts(part))?;
-                reply.array(2);
-                [counts.indexed, counts.failed].into_iter().for_each(|it| reply.integer(it as i64));
-            } else {
-                reply.bulks(search.own_names(server, &running, words, part)?.iter());
-            }
-            Ok(())
-        })
-    })
+    offload_search(
+        cx,
+        operation,
+        (definition, args.starting_at(3)),
+        reply,
+        move |search, server, reply| {
+            let (words, shards) = search.words.args().split_at(count);
+            let indexer = &server.search;
+            let definition = &search.definition;
+            answer_for_shards(&server.data, shards, |part, queues| {
+                if matches!(operation, IndexOperation::Search | IndexOperation::Aggregate) {
+                    // Local defaults do not apply, because the requesting node passes its own settings
+                    // in the arguments.
+                    let (request, running) = search.parse(words, server, Defaults::UNLIMITED)?;
+                    let found =
+                        running.with_shards(queues).read(indexer, definition, |it, host| {
+                            it.search(&request, part, host)
+                        })?;
+                    found.encode(reply);
+                    return Ok(());
+                }
+                let running = search.begin(server)?.with_shards(queues);
+                if operation == IndexOperation::Info {
+                    let counts =
+                        running.read(indexer, definition, |index, _| index.counts(part))?;
+                    reply.array(2);
+                    [counts.indexed, counts.failed]
+                        .into_iter()
+                        .for_each(|it| reply.integer(it as i64));
+                } else {
+                    reply.bulk_array(
+                        search.local_tags_or_keys(server, &running, words, part)?.iter(),
+                    );
+                }
+                Ok(())
+            })
+        },
+    )
 }

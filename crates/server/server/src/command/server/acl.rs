@@ -8,16 +8,17 @@
 //! On a replicated server, these commands modify the cluster-wide users.
 
 use aryavarth::UnixMillis;
-use aryavarth_acl::spec::{Properties, Special, arg};
+use aryavarth_acl::spec::{Properties, SpecialCommand, arg};
 use aryavarth_acl::{
-    Basis, LogEntry, SelectorDescription, commands_in, dry_run as acl_dry_run, generate_password,
+    BaseUser, LogEntry, SelectorDescription, commands_in_category, dry_run as acl_dry_run,
+    generate_password,
 };
 use aryavarth_commands::help;
-use aryavarth_keyspace::error::{CommandError, CommandResult, clipped, parse_integer};
+use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer, truncate_for_error};
 use aryavarth_resp::{Args, Reply};
 
 use super::cluster_wide;
-use crate::cluster_wide::edit::Author;
+use crate::cluster_wide::edit::ChangeAuthor;
 use crate::cluster_wide::users::AMBIGUOUS;
 use crate::cluster_wide::{peer_port, users as shared_users};
 use crate::command::{Command, registry};
@@ -55,7 +56,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("username")]),
     Command::new("acl|setuser", set_user)
-        .special(Special::AclSetUser)
+        .special(SpecialCommand::AclSetUser)
         .property(Properties::AUDITED)
         .property(Properties::WAITS_FOR_NODES)
         .arity(-3)
@@ -125,7 +126,7 @@ const SUBCOMMANDS: &[Command] = &[
         ),
     Command::new("acl|dryrun", dry_run)
         .arity(-4)
-        .about_server()
+        .server_scoped()
         .flags("admin noscript loading stale")
         .docs(
             "Checks a user's permissions for a request, and runs nothing",
@@ -140,8 +141,8 @@ const SUBCOMMANDS: &[Command] = &[
     cluster_wide::SET_USER,
     cluster_wide::DELETE_USERS,
     cluster_wide::UNSET_USERS,
-    Command::new("acl|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
-        .special(Special::Help)
+    Command::new("acl|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
+        .special(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of ACL", "6.0.0", "O(1)"),
@@ -158,15 +159,15 @@ fn who_am_i(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) 
 
 /// `ACL LIST`
 fn list(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let lines = cx.server().acl.lines();
-    reply.bulks(&lines);
+    let lines = cx.server().acl.acl_lines();
+    reply.bulk_array(&lines);
     Ok(())
 }
 
 /// `ACL USERS`
 fn users(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let names = cx.server().acl.names();
-    reply.bulks(&names);
+    let names = cx.server().acl.usernames();
+    reply.bulk_array(&names);
     Ok(())
 }
 
@@ -184,7 +185,7 @@ fn get_user(
     reply.map(3 + pairs_of(&description.root));
     reply.field("flags").set(description.flags.len());
     description.flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
-    reply.field("passwords").bulks(&description.passwords);
+    reply.field("passwords").bulk_array(&description.passwords);
     write_selector(reply, &description.root);
     reply.field("selectors").array(description.selectors.len());
     for selector in &description.selectors {
@@ -220,15 +221,16 @@ fn set_user(
     let rules: Vec<&[u8]> = args.iter().skip(3).collect();
     let acl = &cx.server().acl;
     let known = acl.get(&args[2]);
-    let changed = acl.draft(&args[2], known.clone().map_or(Basis::New, Basis::Existing), &rules);
-    let changed = changed.map_err(CommandError::because)?;
+    let changed =
+        acl.draft_user(&args[2], known.clone().map_or(BaseUser::New, BaseUser::Existing), &rules);
+    let changed = changed.map_err(CommandError::from_reason)?;
     if known.is_some() {
         peer_port::check_user(&cx.server().shared, &changed)?;
     }
-    if !acl.reads_back(&changed) {
+    if !acl.user_round_trips(&changed) {
         return Err(AMBIGUOUS);
     }
-    acl.set_user(&args[2], &rules).map_err(CommandError::because)?;
+    acl.set_user(&args[2], &rules).map_err(CommandError::from_reason)?;
     reply.ok();
     Ok(())
 }
@@ -244,12 +246,12 @@ fn delete_users(
     }
     let names: Vec<&[u8]> = args.iter().skip(2).collect();
     let server = cx.server();
-    let deleted = server.acl.delete_users(&names).map_err(CommandError::because)?;
+    let deleted = server.acl.delete_users(&names).map_err(CommandError::from_reason)?;
     // A client that deletes its own user still gets the reply.
     if server.acl.get(cx.session.user().name()).is_none() {
         cx.session.close();
     }
-    server.close_orphans(Some(cx.session.client().id()));
+    server.disconnect_deleted_users(Some(cx.session.client().id()));
     reply.count(deleted);
     Ok(())
 }
@@ -262,13 +264,15 @@ fn categories(
 ) -> CommandResult {
     let names: Vec<&str> = match (args.get(2), args.len()) {
         (None, _) => registry::specs().categories().collect(),
-        (Some(category), 3) => commands_in(registry::specs(), category).ok_or_else(|| {
-            let category = clipped(category);
-            CommandError::because(format!("Unknown category '{category}'"))
-        })?,
+        (Some(category), 3) => {
+            commands_in_category(registry::specs(), category).ok_or_else(|| {
+                let category = truncate_for_error(category);
+                CommandError::from_reason(format!("Unknown category '{category}'"))
+            })?
+        }
         _ => return Err(CommandError::WrongArguments("acl|cat")),
     };
-    reply.bulks(&names);
+    reply.bulk_array(&names);
     Ok(())
 }
 
@@ -279,7 +283,7 @@ fn generate(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
         (Some(bits), 3) => Some(parse_integer(bits)?),
         _ => return Err(CommandError::WrongArguments("acl|genpass")),
     };
-    reply.bulk(generate_password(bits).map_err(CommandError::because)?.as_bytes());
+    reply.bulk(generate_password(bits).map_err(CommandError::from_reason)?.as_bytes());
     Ok(())
 }
 
@@ -289,7 +293,7 @@ fn log(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
     if args.len() > 3 {
         return Err(CommandError::WrongArguments("acl|log"));
     }
-    if args.is(2, "RESET") {
+    if args.matches_keyword(2, "RESET") {
         server.acl.log().reset();
         reply.ok();
         return Ok(());
@@ -336,26 +340,26 @@ const NOT_SAVED: CommandError = CommandError::text(
 
 /// Returns whether `ACL SETUSER` has changed the passwords of `default` so that they no longer
 /// match `requirepass`.
-pub(crate) fn has_outgrown_settings(server: &Server) -> bool {
-    let config = server.config.current();
+pub(crate) fn is_requirepass_stale(server: &Server) -> bool {
+    let config = server.config.snapshot();
     let old = config.requirepass.reveal();
     old.is_some_and(|old| !server.acl.is_default_password(server.saved_users(), old.as_bytes()))
 }
 
 /// The error for saving users when `requirepass` would override the saved password at the next
 /// startup.
-pub(crate) const OUTGROWN: CommandError = CommandError::text(
+pub(crate) const STALE_REQUIREPASS: CommandError = CommandError::text(
     "ERR `requirepass` would be the password of `default` again at the next start: change it where it is set, and \
      here with CONFIG SET",
 );
 
 /// `ACL SAVE`
 fn save(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let path = cx.server().config.current().aclfile.clone().ok_or(NO_FILE)?;
-    if cx.server().replicated.is_none() && has_outgrown_settings(cx.server()) {
-        return Err(OUTGROWN);
+    let path = cx.server().config.snapshot().aclfile.clone().ok_or(NO_FILE)?;
+    if cx.server().replicated.is_none() && is_requirepass_stale(cx.server()) {
+        return Err(STALE_REQUIREPASS);
     }
-    let author = Author::new(cx.session, cx.spec);
+    let author = ChangeAuthor::new(cx.session, cx.spec);
     cx.offload_ok(reply, move |server| {
         if server.replicated.is_some() {
             // Nodes only log a failed save. This node saves again to return any error to the
@@ -371,20 +375,20 @@ fn save(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
 
 /// `ACL LOAD`
 fn load(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let path = cx.server().config.current().aclfile.clone().ok_or(NO_FILE)?;
+    let path = cx.server().config.snapshot().aclfile.clone().ok_or(NO_FILE)?;
     if cx.server().replicated.is_some() {
-        let author = Author::new(cx.session, cx.spec);
+        let author = ChangeAuthor::new(cx.session, cx.spec);
         return cx.offload_ok(reply, move |server| shared_users::load(server, &author, &path));
     }
-    cx.offload_ok(reply, |server| server.reload_users().map_err(CommandError::because))
+    cx.offload_ok(reply, |server| server.reload_users().map_err(CommandError::from_reason))
 }
 
 /// `ACL DRYRUN username command [arg …]`
 fn dry_run(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let request = args.from(3);
+    let request = args.starting_at(3);
     let spec = registry::resolve(&request).map(|command| &command.spec);
     let answer = acl_dry_run(&cx.server().acl, &args[2], spec, &request, cx.session.database());
-    match answer.map_err(CommandError::because)? {
+    match answer.map_err(CommandError::from_reason)? {
         None => reply.ok(),
         Some(denial) => reply.bulk(denial.as_bytes()),
     }

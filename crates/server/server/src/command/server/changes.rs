@@ -2,18 +2,20 @@
 
 use aryavarth_acl::spec::arg;
 use aryavarth_base::clock;
-use aryavarth_keyspace::changes::{Page, Position, Query, Start, keys_of};
+use aryavarth_keyspace::changes::{
+    ChangePage, ChangeQuery, ChangeQueryStart, Position, command_keys,
+};
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::context::Deferred;
+use aryavarth_keyspace::handles::context::DeferredWork;
 use aryavarth_keyspace::handles::waiting::BlockTimeout;
-use aryavarth_node::{Authority, Clustered};
+use aryavarth_node::{ClusterHandle, ServingAuthority};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::ShardId;
 use aryavarth_types::integer;
 
 use crate::command::Command;
-use crate::consumers::Consumer;
-use crate::jobs::Recipient;
+use crate::consumers::ChangeConsumer;
+use crate::jobs::ReplyRecipient;
 use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("changes", changes)
@@ -43,7 +45,7 @@ const OFF: CommandError = CommandError::text(
 /// `CHANGES position|0|$ [PREFIX prefix] [COUNT count] [BLOCK milliseconds] [SHARD shard]`
 fn changes(cx: &mut ServerContext<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> CommandResult {
     let start = start(&args[1])?;
-    let mut query = Query { shard: ShardId(1), start, prefix: Vec::new(), count: COUNT };
+    let mut query = ChangeQuery { shard: ShardId(1), start, prefix: Vec::new(), count: COUNT };
     let mut until = Some(clock::monotonic());
     let mut shard = None;
     for at in (2..args.len()).step_by(2) {
@@ -52,7 +54,8 @@ fn changes(cx: &mut ServerContext<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) ->
             b"PREFIX" => query.prefix = value.to_vec(),
             b"COUNT" => query.count = positive(value)?,
             b"BLOCK" => {
-                until = BlockTimeout::millis(value)?.span().map(|it| clock::monotonic() + it)
+                until =
+                    BlockTimeout::parse_millis(value)?.duration().map(|it| clock::monotonic() + it)
             }
             b"SHARD" => shard = Some(ShardId(positive(value)?)),
             _ => return Err(CommandError::Syntax),
@@ -72,18 +75,18 @@ fn changes(cx: &mut ServerContext<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) ->
         (_, None | Some(ShardId(1))) => {}
         (_, Some(_)) => return Err(NO_SHARD),
     }
-    let recipient = Recipient::new(cx.session.client().worker(), cx.session);
-    let consumer = Consumer { recipient, query, until, reply: write_page };
+    let recipient = ReplyRecipient::new(cx.session.client().worker_index(), cx.session);
+    let consumer = ChangeConsumer { recipient, query, until, reply: write_page };
     server.consumers.add(server.data.shutdown(), stream, consumer)?;
-    cx.after = Some(Deferred::Task);
+    cx.after = Some(DeferredWork::Task);
     Ok(())
 }
 
-fn start(word: &[u8]) -> Result<Start, CommandError> {
+fn start(word: &[u8]) -> Result<ChangeQueryStart, CommandError> {
     match Position::parse(word) {
-        _ if word == b"$" => Ok(Start::Newest),
-        Some(Position::ZERO) => Ok(Start::Oldest),
-        Some(position) => Ok(Start::After(position)),
+        _ if word == b"$" => Ok(ChangeQueryStart::Newest),
+        Some(Position::ZERO) => Ok(ChangeQueryStart::Oldest),
+        Some(position) => Ok(ChangeQueryStart::After(position)),
         None => Err(CommandError::text(
             "ERR invalid position: use one of a reply, 0 for the oldest change, or $ for new ones",
         )),
@@ -99,17 +102,17 @@ fn positive<N: TryFrom<i64>>(word: &[u8]) -> Result<N, CommandError> {
 const NO_SHARD: CommandError = CommandError::text("ERR no such shard");
 
 /// Checks that `shard` exists, and returns a `MOVED` error if another node leads it.
-fn led(cluster: &Clustered, shard: ShardId) -> Result<ShardId, CommandError> {
-    let map = cluster.shards.slots().map().filter(|map| shard.0 <= map.most().get());
+fn led(cluster: &ClusterHandle, shard: ShardId) -> Result<ShardId, CommandError> {
+    let map = cluster.shards.slots().map().filter(|map| shard.0 <= map.max_shards().get());
     // An unknown shard is a retryable error, because other nodes may have learned of a split before
     // this one.
     let unknown = CommandError::retry("TRYAGAIN This node knows of no such shard yet");
     let slots = map.ok_or(NO_SHARD)?.slots_of(shard).ok_or(unknown)?;
-    let view = cluster.views.newest();
-    let leader = match cluster.shards.of(shard).authority() {
-        Authority::Elsewhere(node) => Some(node),
-        Authority::Absent => view.leaders.get(&shard).copied(),
-        Authority::Leads(_) | Authority::Unsure => None,
+    let view = cluster.views.latest_view();
+    let leader = match cluster.shards.get(shard).authority() {
+        ServingAuthority::Elsewhere(node) => Some(node),
+        ServingAuthority::Absent => view.leaders.get(&shard).copied(),
+        ServingAuthority::Leads(_) | ServingAuthority::Unsure => None,
     };
     let other = leader.filter(|node| Some(*node) != view.myself);
     let Some(address) = other.and_then(|node| view.client_address(node)) else { return Ok(shard) };
@@ -117,7 +120,7 @@ fn led(cluster: &Clustered, shard: ShardId) -> Result<ShardId, CommandError> {
     Err(CommandError::Retry(moved.into()))
 }
 
-fn write_page(page: &Page, reply: &mut Reply<'_>) {
+fn write_page(page: &ChangePage, reply: &mut Reply<'_>) {
     let position = |reply: &mut Reply<'_>, name: &[u8], position: Position| {
         reply.bulk(name);
         reply.bulk(position.to_string().as_bytes());
@@ -132,7 +135,7 @@ fn write_page(page: &Page, reply: &mut Reply<'_>) {
         position(reply, b"position", change.position);
         position(reply, b"batch", change.batch);
         reply.field("db").integer(change.database.0.into());
-        reply.field("key").bulk_or_null(keys_of(command).next());
-        reply.field("command").bulks(command.iter());
+        reply.field("key").bulk_or_null(command_keys(command).next());
+        reply.field("command").bulk_array(command.iter());
     }
 }

@@ -2,12 +2,12 @@
 //! `CONFIG CLUSTER-UNSET`, `ACL CLUSTER-SETUSER`, `ACL CLUSTER-DELUSER` and
 //! `ACL CLUSTER-UNSETUSER`. They reply once all reachable nodes have applied the change.
 
-use aryavarth_acl::spec::{CommandId, Properties, Special, arg};
+use aryavarth_acl::spec::{CommandId, Properties, SpecialCommand, arg};
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Reply};
-use aryavarth_settings::{SetError, shared_name};
+use aryavarth_settings::{SetError, cluster_wide_name};
 
-use crate::cluster_wide::edit::Author;
+use crate::cluster_wide::edit::ChangeAuthor;
 use crate::cluster_wide::{settings, users};
 use crate::command::{Command, registry};
 use crate::run::ServerContext;
@@ -19,7 +19,7 @@ const ACL_SETUSER: CommandId = registry::id_of("acl|setuser");
 const ACL_DELUSER: CommandId = registry::id_of("acl|deluser");
 
 pub(super) const SET: Command = Command::new("config|cluster-set", set)
-    .special(Special::ConfigSet)
+    .special(SpecialCommand::ConfigSet)
     .property(Properties::AUDITED)
     .arity(-4)
     .flags(FLAGS)
@@ -34,9 +34,9 @@ fn set(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }
-    let pairs: Vec<(&[u8], &[u8])> = args.from(2).pairs().collect();
-    let values = cx.server().config.current().to_shared(&pairs)?;
-    let author = Author::new(cx.session, cx.spec);
+    let pairs: Vec<(&[u8], &[u8])> = args.starting_at(2).pairs().collect();
+    let values = cx.server().config.snapshot().to_cluster_settings(&pairs)?;
+    let author = ChangeAuthor::new(cx.session, cx.spec);
     cx.offload_ok(reply, move |server| settings::set(server, &author, &values))
 }
 
@@ -54,9 +54,9 @@ pub(super) const UNSET: Command = Command::new("config|cluster-unset", unset)
 /// `CONFIG CLUSTER-UNSET parameter [parameter …]`
 fn unset(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     require(cx, CONFIG_SET)?;
-    let names: Result<Vec<&str>, SetError> = args.iter().skip(2).map(shared_name).collect();
+    let names: Result<Vec<&str>, SetError> = args.iter().skip(2).map(cluster_wide_name).collect();
     let names = names?;
-    let author = Author::new(cx.session, cx.spec);
+    let author = ChangeAuthor::new(cx.session, cx.spec);
     cx.offload(reply, move |server, reply| {
         reply.count(settings::unset(server, &author, &names)?);
         Ok(())
@@ -64,7 +64,7 @@ fn unset(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
 }
 
 pub(super) const SET_USER: Command = Command::new("acl|cluster-setuser", set_user)
-    .special(Special::AclSetUser)
+    .special(SpecialCommand::AclSetUser)
     .property(Properties::AUDITED)
     .arity(-3)
     .flags(FLAGS)
@@ -82,9 +82,9 @@ pub(super) fn set_user(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     require(cx, ACL_SETUSER)?;
-    let name = users::text(&args[2])?;
+    let name = users::to_utf8_string(&args[2])?;
     let rules: Vec<Vec<u8>> = args.iter().skip(3).map(<[u8]>::to_vec).collect();
-    let author = Author::new(cx.session, cx.spec);
+    let author = ChangeAuthor::new(cx.session, cx.spec);
     cx.offload_ok(reply, move |server| users::set(server, &author, &name, &rules))
 }
 
@@ -103,7 +103,7 @@ pub(super) fn delete_users(
 ) -> CommandResult {
     require(cx, ACL_DELUSER)?;
     let names = user_names(args)?;
-    let author = Author::new(cx.session, cx.spec);
+    let author = ChangeAuthor::new(cx.session, cx.spec);
     cx.offload(reply, move |server, reply| {
         reply.count(users::delete(server, &author, &names)?);
         Ok(())
@@ -129,7 +129,7 @@ fn unset_users(
 ) -> CommandResult {
     require(cx, ACL_SETUSER)?;
     let names = user_names(args)?;
-    let author = Author::new(cx.session, cx.spec);
+    let author = ChangeAuthor::new(cx.session, cx.spec);
     cx.offload(reply, move |server, reply| {
         reply.count(users::unset(server, &author, &names)?);
         Ok(())
@@ -137,7 +137,7 @@ fn unset_users(
 }
 
 fn user_names(args: Args<'_>) -> Result<Vec<String>, CommandError> {
-    args.iter().skip(2).map(users::text).collect()
+    args.iter().skip(2).map(users::to_utf8_string).collect()
 }
 
 /// Requires permission for the equivalent node-local command as well. Otherwise, rules written for

@@ -9,16 +9,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use aryavarth_acl::spec::{Properties, Special, arg};
+use aryavarth_acl::spec::{Properties, SpecialCommand, arg};
 use aryavarth_commands::help;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_resp::{Args, Reply};
-use aryavarth_settings::{Config, SetError, Switch, Users};
+use aryavarth_settings::{Config, SetError, Switch, UserRewrite};
 use aryavarth_types::glob;
 
 use super::{acl, cluster_wide};
-use crate::cluster_wide::edit::Author;
+use crate::cluster_wide::edit::ChangeAuthor;
 use crate::cluster_wide::settings;
 use crate::command::Command;
 use crate::psync::primary::rewrite;
@@ -33,12 +33,12 @@ pub(crate) const COMMANDS: &[Command] = &[Command::container("config", SUBCOMMAN
 const SUBCOMMANDS: &[Command] = &[
     Command::new("config|get", get)
         .arity(-3)
-        .about_server()
+        .server_scoped()
         .flags("admin noscript loading stale")
         .docs("Reads the settings whose names fit patterns", "2.0.0", "O(N) for N patterns")
         .arguments(&[arg::block("parameter", &[arg::string("parameter")]).multiple()]),
     Command::new("config|set", set)
-        .special(Special::ConfigSet)
+        .special(SpecialCommand::ConfigSet)
         .property(Properties::AUDITED)
         .property(Properties::WAITS_FOR_NODES)
         .arity(-4)
@@ -71,8 +71,8 @@ const SUBCOMMANDS: &[Command] = &[
         .docs("Sets the counters of INFO to zero", "2.0.0", "O(N) for N known commands"),
     cluster_wide::SET,
     cluster_wide::UNSET,
-    Command::new("config|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
-        .special(Special::Help)
+    Command::new("config|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
+        .special(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of CONFIG", "5.0.0", "O(1)"),
@@ -84,7 +84,7 @@ fn get(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
     let mut seen = BTreeSet::new();
     for word in args.iter().skip(2) {
         // Compile the pattern once rather than for every setting name.
-        let pattern = glob::Pattern::of_client(&word.to_ascii_lowercase())?;
+        let pattern = glob::Pattern::new_checked(&word.to_ascii_lowercase())?;
         let asked = if word.iter().any(|byte| b"*?[".contains(byte)) { b"*" } else { word };
         let named = cx.server().config.get(&[asked], |_, name| pattern.matches(name));
         found.extend(named.into_iter().filter(|(name, _)| seen.insert(name.to_ascii_lowercase())));
@@ -103,8 +103,8 @@ fn get(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
 /// knows the new password's digest.
 fn is_password_outdated(server: &Server) -> bool {
     server.replicated.is_some()
-        && server.acl.is_default_shared()
-        && acl::has_outgrown_settings(server)
+        && server.acl.is_default_user_cluster_wide()
+        && acl::is_requirepass_stale(server)
 }
 
 /// `CONFIG SET parameter value [parameter value …]`
@@ -116,31 +116,31 @@ pub(crate) fn set(
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }
-    let pairs: Vec<(&[u8], &[u8])> = args.from(2).pairs().collect();
+    let pairs: Vec<(&[u8], &[u8])> = args.starting_at(2).pairs().collect();
     let server = cx.server();
-    let config = server.config.current();
+    let config = server.config.snapshot();
     let client = cx.session.client().origin();
     pairs.iter().try_for_each(|pair| names::check_change(&config, client, *pair))?;
     stop_writes::check_change(server, &pairs)?;
     if server.replicated.is_some() {
         let values = config.assignments(&pairs)?;
         if !values.shared.is_empty() || values.password.is_some() {
-            let author = Author::new(cx.session, cx.spec);
+            let author = ChangeAuthor::new(cx.session, cx.spec);
             return cx.offload_ok(reply, move |server| settings::assign(server, &author, &values));
         }
     }
-    if server.transience.is_active() && !config.after(&pairs)?.asks_to_keep_nothing() {
+    if server.transience.is_active() && !config.preview_set(&pairs)?.disables_persistence() {
         let pairs = pairs.iter().map(|(name, value)| (name.to_vec(), value.to_vec())).collect();
         return set_persistence(cx, pairs, reply);
     }
     server.config.set(&pairs, |changes| server.reconfigure(changes))?;
     rewrite_if_expected(server, &config, &pairs);
-    let is_renamed = server.config.current().dbfilename.as_str() != config.dbfilename.as_str();
-    if is_renamed && server.checkpoints.writes_files() && cx.mode != Mode::Transaction {
+    let is_renamed = server.config.snapshot().dbfilename.as_str() != config.dbfilename.as_str();
+    if is_renamed && server.checkpoints.writes_files() && cx.mode != CommandMode::Transaction {
         // Record the new `dbfilename` now, so that the next startup finds the store under that
         // name.
         return cx.offload_ok(reply, |server| {
-            schedule::refresh_list(server);
+            schedule::refresh_known_files(server);
             Ok(())
         });
     }
@@ -155,15 +155,15 @@ fn set_persistence(
     pairs: Vec<(Vec<u8>, Vec<u8>)>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    if cx.mode == Mode::Transaction {
+    if cx.mode == CommandMode::Transaction {
         // Copying the data to disk can take a long time, and inside a transaction it would block
         // all other writers.
         return Err(CommandError::text("ERR persistence cannot be turned on inside a transaction"));
     }
     cx.offload_ok(reply, move |server| {
         let pairs: Vec<_> = pairs.iter().map(|(name, value)| (&name[..], &value[..])).collect();
-        let before = server.config.current();
-        let next = before.after(&pairs)?;
+        let before = server.config.snapshot();
+        let next = before.preview_set(&pairs)?;
         transient::make_durable(server, &next).map_err(|error| SetError::Failed {
             name: if next.save.is_empty() { "appendonly" } else { "save" }.to_owned(),
             why: format!("cannot keep the data in {}: {error}", next.dir.display()),
@@ -178,12 +178,12 @@ fn set_persistence(
 /// complete. That is the case after enabling `appendonly`, or after setting
 /// `auto-aof-rewrite-percentage` to 0, which is the first step in backing them up.
 fn rewrite_if_expected(server: &Arc<Server>, before: &Config, pairs: &[(&[u8], &[u8])]) {
-    let is_on = |config: &Config| config.given_appendonly() == Some(Switch::Yes);
+    let is_on = |config: &Config| config.explicit_appendonly() == Some(Switch::Yes);
     let begins_backup = |(name, value): &(&[u8], &[u8])| {
         name.eq_ignore_ascii_case(b"auto-aof-rewrite-percentage") && *value == b"0"
     };
     if server.cluster.is_none()
-        && is_on(&server.config.current())
+        && is_on(&server.config.snapshot())
         && (!is_on(before) || pairs.iter().any(begins_backup))
         && let Err(error) = rewrite::start(server)
     {
@@ -194,7 +194,7 @@ fn rewrite_if_expected(server: &Arc<Server>, before: &Config, pairs: &[(&[u8], &
 /// `CONFIG REWRITE`
 fn rewrite(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cx.offload_ok(reply, |server| {
-        let _writing = server.acl.writing();
+        let _writing = server.acl.lock_for_saving();
         let rewritten = server.config.rewrite(&users(server)?);
         rewritten.map_err(|error| CommandError::new(error.to_string()))
     })
@@ -206,15 +206,15 @@ const NO_TEXT: CommandError = CommandError::text(
 
 /// Returns the users that `CONFIG REWRITE` should write, or `Keep` if they are stored in an ACL
 /// file or need no `user` lines.
-fn users(server: &Server) -> Result<Users, CommandError> {
-    let config = server.config.current();
+fn users(server: &Server) -> Result<UserRewrite, CommandError> {
+    let config = server.config.snapshot();
     let plain = config.user.is_empty() && server.acl.generation() == server.instance.users_at_start;
     if config.aclfile.is_some() || plain {
-        return Ok(Users::Keep);
+        return Ok(UserRewrite::Keep);
     }
-    if acl::has_outgrown_settings(server) {
-        if server.config.file_cannot_say_password() && !is_password_outdated(server) {
-            return Err(acl::OUTGROWN);
+    if acl::is_requirepass_stale(server) {
+        if server.config.password_overrides_file() && !is_password_outdated(server) {
+            return Err(acl::STALE_REQUIREPASS);
         }
         // Clear the stale `requirepass`, since the `user` lines contain the current passwords.
         server.config.set(&[(b"requirepass", b"")], |_| Ok(()))?;
@@ -223,7 +223,7 @@ fn users(server: &Server) -> Result<Users, CommandError> {
         let line = String::from_utf8(line).map_err(|_| NO_TEXT)?;
         Ok(line.strip_prefix("user ").map(str::to_owned).unwrap_or(line))
     });
-    Ok(Users::Replace(lines.collect::<Result<_, CommandError>>()?))
+    Ok(UserRewrite::Replace(lines.collect::<Result<_, CommandError>>()?))
 }
 
 /// `CONFIG RESETSTAT`

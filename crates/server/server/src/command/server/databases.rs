@@ -1,6 +1,6 @@
 //! `SWAPDB`, which exchanges the contents of two databases.
 
-use aryavarth_acl::spec::{RunsOn, Special, arg};
+use aryavarth_acl::spec::{RunsOn, SpecialCommand, arg};
 use aryavarth_commands::database::OUT_OF_RANGE;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Reply};
@@ -11,7 +11,7 @@ use crate::databases::swap::swap_databases;
 use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("swapdb", swap)
-    .special(Special::SwapDb)
+    .special(SpecialCommand::SwapDb)
     .runs_on(RunsOn::LeaderOfKeys)
     .arity(3)
     .flags("write fast noscript no_multi")

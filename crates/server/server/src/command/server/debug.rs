@@ -5,11 +5,11 @@ mod populate;
 
 use std::time::Duration;
 
-use aryavarth::Removal;
-use aryavarth_acl::spec::{Spec, Special};
+use aryavarth::ExpiryRemoval;
+use aryavarth_acl::spec::{CommandSpec, SpecialCommand};
 use aryavarth_commands::help;
-use aryavarth_keyspace::error::{CommandError, CommandResult, IN_TRANSACTION, clipped};
-use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::error::{CommandError, CommandResult, IN_TRANSACTION, truncate_for_error};
+use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_resp::{Args, Protocol, Reply};
 
 use super::lifecycle;
@@ -20,7 +20,7 @@ use crate::run::ServerContext;
 const MAX_LOGGED: usize = 1024;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("debug", debug)
-    .special(Special::Debug)
+    .special(SpecialCommand::Debug)
     .arity(-2)
     .flags("admin noscript loading stale")
     .docs(
@@ -44,7 +44,7 @@ const DISABLED: CommandError = CommandError::text(
 
 /// `DEBUG subcommand [arg …]`
 fn debug(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let config = cx.server().config.current();
+    let config = cx.server().config.snapshot();
     if !cx.session.client().origin().is_enabled_by(config.enable_debug_command) {
         return Err(DISABLED);
     }
@@ -63,7 +63,7 @@ fn debug(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
             Ok(())
         }
         // Like `SAVE`, this waits for pending writes, which would deadlock inside a transaction.
-        (b"reload" | b"loadaof", 2) if cx.mode == Mode::Transaction => Err(IN_TRANSACTION),
+        (b"reload" | b"loadaof", 2) if cx.mode == CommandMode::Transaction => Err(IN_TRANSACTION),
         (b"reload" | b"loadaof", 2) => lifecycle::save(cx, args, reply),
         (b"help", 2) => {
             help::write(reply, "DEBUG", HELP);
@@ -74,13 +74,13 @@ fn debug(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
 }
 
 /// Returns whether the request is a `DEBUG` subcommand that writes keys from a background job.
-pub(crate) fn writes_keys(spec: &Spec, args: Args<'_>) -> bool {
-    spec.special == Special::Debug && args.is(1, "POPULATE")
+pub(crate) fn writes_keys(spec: &CommandSpec, args: Args<'_>) -> bool {
+    spec.special == SpecialCommand::Debug && args.matches_keyword(1, "POPULATE")
 }
 
 fn refusal(subcommand: &[u8], given: &[u8]) -> CommandError {
     if INTERNAL.split(' ').any(|internal| internal.as_bytes() == subcommand) {
-        let given = clipped(given);
+        let given = truncate_for_error(given);
         return CommandError::new(format!(
             "ERR DEBUG {given} is not supported by this server. Try DEBUG HELP."
         ));
@@ -101,9 +101,9 @@ fn sleep(cx: &mut ServerContext<'_, '_>, seconds: &[u8], reply: &mut Reply<'_>) 
 /// `DEBUG OBJECT key`: describes a value in Redis's format. The memory address and LRU fields are
 /// constants.
 fn show_object(cx: &mut ServerContext<'_, '_>, key: &[u8], reply: &mut Reply<'_>) -> CommandResult {
-    cx.data().turn_to(key);
-    let encoding = cx.data().key(key).encoding()?.ok_or(CommandError::NoSuchKey)?;
-    let length = cx.data().key(key).serialized_length()?.ok_or(CommandError::NoSuchKey)?;
+    cx.data_context().switch_to_queue_of(key);
+    let encoding = cx.data_context().key(key).encoding()?.ok_or(CommandError::NoSuchKey)?;
+    let length = cx.data_context().key(key).serialized_length()?.ok_or(CommandError::NoSuchKey)?;
     reply.simple(&format!(
         "Value at:0x0 refcount:1 encoding:{encoding} serializedlength:{length} lru:0 \
          lru_seconds_idle:0"
@@ -119,11 +119,11 @@ fn set_removal(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let removal = match word {
-        b"0" => Removal::Paused,
-        b"1" => Removal::Running,
+        b"0" => ExpiryRemoval::Paused,
+        b"1" => ExpiryRemoval::Running,
         _ => return Err(CommandError::NotAnInteger),
     };
-    cx.server().data.set_removal(removal);
+    cx.server().data.set_expired_key_removal(removal);
     reply.ok();
     Ok(())
 }

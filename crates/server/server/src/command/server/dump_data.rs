@@ -12,16 +12,16 @@
 //! the connection cancels the dump.
 
 use aryavarth_acl::spec::{RunsOn, arg};
-use aryavarth_connections::session::dump::Next;
+use aryavarth_connections::session::dump::ShardDumpPart;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
-use aryavarth_node::NoBackup;
+use aryavarth_node::ShardBackupError;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::Slot;
 
-use crate::backup::settings_of_data;
-use crate::backup::shard_dump::{self, Stopped};
+use crate::backup::format_restore_settings;
+use crate::backup::shard_dump::{self, ShardDumpError};
 use crate::command::Command;
-use crate::rdb_files::Basis;
+use crate::rdb_files::DumpBasis;
 use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("dumpdata", dump_data)
@@ -63,17 +63,21 @@ fn dump_data(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     match args.len() {
-        3 if args.is(1, "BEGIN") => begin(cx, Some(slot(&args[2])?), Basis::Snapshot, reply),
-        4 if args.is(1, "BEGIN") && args.is(3, "COPY") => {
-            begin(cx, Some(slot(&args[2])?), Basis::Copy, reply)
+        3 if args.matches_keyword(1, "BEGIN") => {
+            begin(cx, Some(slot(&args[2])?), DumpBasis::Snapshot, reply)
         }
-        2 if args.is(1, "NEXT") => next(cx, reply),
-        2 if args.is(1, "HOLD") => begin(cx, None, Basis::Snapshot, reply),
-        3 if args.is(1, "HOLD") && args.is(2, "COPY") => begin(cx, None, Basis::Copy, reply),
+        4 if args.matches_keyword(1, "BEGIN") && args.matches_keyword(3, "COPY") => {
+            begin(cx, Some(slot(&args[2])?), DumpBasis::Copy, reply)
+        }
+        2 if args.matches_keyword(1, "NEXT") => next(cx, reply),
+        2 if args.matches_keyword(1, "HOLD") => begin(cx, None, DumpBasis::Snapshot, reply),
+        3 if args.matches_keyword(1, "HOLD") && args.matches_keyword(2, "COPY") => {
+            begin(cx, None, DumpBasis::Copy, reply)
+        }
         // Run `RELEASE` inline rather than as a job, because every job thread might be waiting for
         // the paused write queues.
-        2 if args.is(1, "RELEASE") => {
-            cx.session.dump().ok_or(NONE)?.lock().as_mut().ok_or(NONE)?.release();
+        2 if args.matches_keyword(1, "RELEASE") => {
+            cx.session.dump().ok_or(NONE)?.lock().as_mut().ok_or(NONE)?.resume_writes();
             reply.ok();
             Ok(())
         }
@@ -91,25 +95,26 @@ fn slot(word: &[u8]) -> Result<Slot, CommandError> {
 fn begin(
     cx: &mut ServerContext<'_, '_>,
     slot: Option<Slot>,
-    basis: Basis,
+    basis: DumpBasis,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let shared = cx.session.begin_dump();
-    let written = cx.data().propose_gathered();
+    let written = cx.data_context().propose_open_batches();
     cx.offload(reply, move |server, reply| {
-        server.data.await_all(&written)?;
+        server.data.await_batches(&written)?;
         let shards = server.begin_backups(slot).map_err(|why| match (why, slot) {
-            (NoBackup::Elsewhere(address), Some(slot)) => {
+            (ShardBackupError::Elsewhere(address), Some(slot)) => {
                 CommandError::new(format!("MOVED {slot} {}:{}", address.host(), address.port()))
             }
             (other, _) => stopped(other),
         })?;
-        let (mut dump, time) = shard_dump::hold(server, shards.clone(), basis).map_err(stopped)?;
+        let (mut dump, time) =
+            shard_dump::pause_writes_and_dump(server, shards.clone(), basis).map_err(stopped)?;
         match slot {
-            Some(_) => dump.release(),
+            Some(_) => dump.resume_writes(),
             None => reply.array(shards.len()),
         }
-        let settings = settings_of_data(&server.config);
+        let settings = format_restore_settings(&server.config);
         for led in shards {
             reply.array(5);
             for number in [led.shard.0, *led.slots.start(), *led.slots.end()] {
@@ -128,27 +133,29 @@ fn next(cx: &mut ServerContext<'_, '_>, reply: &mut Reply<'_>) -> CommandResult 
     cx.offload(reply, move |_, reply| {
         let mut dump = shared.lock().take().ok_or(NONE)?;
         match dump.next_part(shard_dump::HEARTBEAT).map_err(stopped)? {
-            Next::Commands(commands) => {
+            ShardDumpPart::Commands(commands) => {
                 reply.array(2 * commands.len());
                 for (database, command) in commands {
                     reply.integer(database.0.into());
                     reply.bulk(&command);
                 }
             }
-            Next::End { keys } => reply.integer(keys.cast_signed()),
+            ShardDumpPart::End { keys } => reply.integer(keys.cast_signed()),
         }
         *shared.lock() = Some(dump).filter(|it| !it.has_ended());
         Ok(())
     })
 }
 
-fn stopped(why: impl Into<Stopped>) -> CommandError {
+fn stopped(why: impl Into<ShardDumpError>) -> CommandError {
     let why = why.into();
     let code = match &why {
         // This error is not retryable, because another attempt would hit the same invalid key.
-        Stopped::InvalidKey(key) => return CommandError::because(key),
-        Stopped::SnapshotEnded => "SNAPSHOTENDED",
-        Stopped::Shard(NoBackup::NoCluster | NoBackup::Leaderless(_)) => "CLUSTERDOWN",
+        ShardDumpError::InvalidKey(key) => return CommandError::from_reason(key),
+        ShardDumpError::SnapshotEnded => "SNAPSHOTENDED",
+        ShardDumpError::Shard(ShardBackupError::NoCluster | ShardBackupError::Leaderless(_)) => {
+            "CLUSTERDOWN"
+        }
         // Even corruption is worth a retry, because a cluster repairs it from other replicas.
         _ => "TRYAGAIN",
     };

@@ -1,13 +1,13 @@
 //! `FLUSHALL` and `FLUSHDB`, which remove the keys of all databases or of one. `ASYNC` and `SYNC`
 //! behave identically because this server frees memory quickly.
 
-use aryavarth_acl::spec::Special;
+use aryavarth_acl::spec::SpecialCommand;
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_commands::keywords::is_flush_mode;
-use aryavarth_keyspace::Sender;
+use aryavarth_keyspace::RequestOrigin;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::all_keys;
-use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::Database;
 
@@ -16,11 +16,11 @@ use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("flushdb", flush_database)
-        .special(Special::FlushDb)
+        .special(SpecialCommand::FlushDb)
         .only_removes()
         .arity(-1)
         .flags("write")
-        .about_all_keys()
+        .keyspace_wide()
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .docs(
             "Empties this connection's database",
@@ -29,11 +29,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[MODE]),
     Command::new("flushall", flush_all)
-        .special(Special::FlushAll)
+        .special(SpecialCommand::FlushAll)
         .only_removes()
         .arity(-1)
         .flags("write")
-        .about_all_keys()
+        .keyspace_wide()
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .docs("Empties every database", "1.0.0", "O(N) for N keys; other writes wait meanwhile")
         .arguments(&[MODE]),
@@ -71,15 +71,15 @@ fn flush(
     databases: Vec<Database>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    if cx.session.sender() == Sender::Node && args.is(1, "SHARDS") {
-        return flush_shards(cx, args.from(2), databases, reply);
+    if cx.session.request_origin() == RequestOrigin::Node && args.matches_keyword(1, "SHARDS") {
+        return flush_shards(cx, args.starting_at(2), databases, reply);
     }
-    if !is_flush_mode(args.from(1)) {
+    if !is_flush_mode(args.starting_at(1)) {
         return Err(CommandError::Syntax);
     }
-    let is_all = cx.spec.special == Special::FlushAll || databases.len() > 1;
-    if cx.mode == Mode::Transaction {
-        all_keys::remove_in_transaction(&mut cx.data(), &databases)?;
+    let is_all = cx.spec.special == SpecialCommand::FlushAll || databases.len() > 1;
+    if cx.mode == CommandMode::Transaction {
+        all_keys::remove_in_transaction(&mut cx.data_context(), &databases)?;
         if is_all {
             // Only schedule the save, because it cannot start until the transaction or script has
             // finished.
@@ -90,19 +90,20 @@ fn flush(
     }
     // Keep the indexes when replaying a replication source or a backup, which manage index
     // definitions with separate commands.
-    let drops_indexes = databases.contains(&Database::FIRST) && !cx.session.sender().is_trusted();
+    let drops_indexes =
+        databases.contains(&Database::FIRST) && !cx.session.request_origin().is_trusted();
     cx.offload_ok(reply, move |server| {
         crate::databases::flush::remove(server, &databases)?;
         if drops_indexes
-            && server.catalog.current(&server.data).is_ok_and(|it| !it.indexes.is_empty())
+            && server.catalog.current_catalog(&server.data).is_ok_and(|it| !it.indexes.is_empty())
         {
-            server.catalog.change(&server.data, &server.primary, |catalog| {
+            server.catalog.apply_change(&server.data, &server.primary, |catalog| {
                 catalog.indexes.clear();
                 Ok(())
             })?;
         }
         if is_all {
-            crate::rdb_files::schedule::after_flush(server);
+            crate::rdb_files::schedule::save_after_flush(server);
         }
         Ok(())
     })
@@ -123,7 +124,7 @@ fn flush_shards(
         ));
     }
     cx.offload_ok(reply, move |server| {
-        crate::databases::flush::remove_of_shards(
+        crate::databases::flush::flush_led_shards(
             &server.data,
             &server.notifier,
             &databases,

@@ -18,13 +18,13 @@ use std::time::Duration;
 
 use aryavarth_acl::spec::{Properties, RunsOn};
 use aryavarth_keyspace::error::CommandResult;
-use aryavarth_node::Clustered;
+use aryavarth_node::ClusterHandle;
 use aryavarth_replication::GroupStatus;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::{NodeId, Reachability};
 
 use crate::command::Command;
-use crate::psync::primary::feed::{self, Feed, Phase, Progress};
+use crate::psync::primary::feed::{self, ReplicaPhase, ReplicaProgress, ReplicationFeed};
 use crate::psync::replica::LinkState;
 use crate::run::ServerContext;
 
@@ -43,13 +43,13 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("role", role)
 /// `ROLE`: reports `master` unless the server follows a Redis primary or the leader of a replicated
 /// server. In a cluster, the listed replicas are the followers of the shards that this node leads.
 fn role(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    if let Some(followed) = cx.server().replica.following() {
+    if let Some(followed) = cx.server().replica.source_state() {
         reply.array(5);
         reply.bulk(b"slave");
         let master = followed.master_address();
         reply.bulk(master.host.as_bytes());
         reply.integer(master.port.into());
-        reply.bulk(match followed.link() {
+        reply.bulk(match followed.worst_link_state() {
             LinkState::Broken => b"connect",
             LinkState::Connecting => b"connecting",
             LinkState::Loading => b"sync",
@@ -69,8 +69,8 @@ fn role(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
         return Ok(());
     }
     let server = cx.server();
-    let Following { offset, mut followers, .. } =
-        Following::of(server.cluster.as_deref(), &server.primary.feed);
+    let FollowerReport { offset, mut followers, .. } =
+        FollowerReport::collect(server.cluster.as_deref(), &server.primary.feed);
     followers.retain(|follower| follower.has_data);
     reply.array(3);
     reply.bulk(b"master");
@@ -87,13 +87,13 @@ fn role(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
 
 /// The nodes and replicas that follow this server.
 #[derive(Default)]
-pub(crate) struct Following {
+pub(crate) struct FollowerReport {
     /// This server's replication offset: its position in the feed if that is active, and otherwise
     /// the sum of its shards' log positions.
     pub offset: u64,
     pub followers: Vec<Follower>,
     /// The status of the Redis replication feed, or `None` while it is inactive.
-    pub feed: Option<feed::Status>,
+    pub feed: Option<feed::FeedStatus>,
 }
 
 pub(crate) struct Follower {
@@ -110,23 +110,26 @@ pub(crate) struct Follower {
     pub silent_for: Duration,
 }
 
-impl Following {
-    pub(crate) fn of(cluster: Option<&Clustered>, feed: &Feed) -> Following {
-        let mut all = cluster.map(Following::of_nodes).unwrap_or_default();
+impl FollowerReport {
+    pub(crate) fn collect(
+        cluster: Option<&ClusterHandle>,
+        feed: &ReplicationFeed,
+    ) -> FollowerReport {
+        let mut all = cluster.map(FollowerReport::from_cluster).unwrap_or_default();
         if feed.has_history() {
             let feed = feed.status();
             for node in &mut all.followers {
                 node.offset = feed.offset.saturating_sub(all.offset.saturating_sub(node.offset));
             }
-            all.followers.extend(feed.replicas.iter().map(Follower::of_replica));
+            all.followers.extend(feed.replicas.iter().map(Follower::from_replica));
             (all.offset, all.feed) = (feed.offset, Some(feed));
         }
         all
     }
 
-    fn of_nodes(cluster: &Clustered) -> Following {
-        let view = cluster.views.newest();
-        let mut all = Following::default();
+    fn from_cluster(cluster: &ClusterHandle) -> FollowerReport {
+        let view = cluster.views.latest_view();
+        let mut all = FollowerReport::default();
         let mut found: BTreeMap<NodeId, (u64, Duration)> = BTreeMap::new();
         for status in led(cluster) {
             all.offset += status.last.map_or(0, |last| last.0);
@@ -152,7 +155,7 @@ impl Following {
 }
 
 impl Follower {
-    fn of_replica(replica: &Progress) -> Follower {
+    fn from_replica(replica: &ReplicaProgress) -> Follower {
         Follower {
             host: match &replica.host {
                 Some(host) => host.to_string(),
@@ -160,19 +163,19 @@ impl Follower {
             },
             port: replica.port,
             state: match replica.phase {
-                Phase::Online => "online",
-                Phase::Admitted => "wait_bgsave",
+                ReplicaPhase::Online => "online",
+                ReplicaPhase::Admitted => "wait_bgsave",
                 _ => "send_bulk",
             },
-            has_data: replica.phase == Phase::Online,
+            has_data: replica.phase == ReplicaPhase::Online,
             offset: replica.offset(),
-            silent_for: replica.silence().unwrap_or_default(),
+            silent_for: replica.time_since_ack().unwrap_or_default(),
         }
     }
 }
 
 /// Returns the status of each data shard that this node leads.
-fn led(cluster: &Clustered) -> impl Iterator<Item = GroupStatus> {
-    let groups = cluster.shards.led().filter_map(|shard| cluster.shards.of(shard).group());
+fn led(cluster: &ClusterHandle) -> impl Iterator<Item = GroupStatus> {
+    let groups = cluster.shards.led_shards().filter_map(|shard| cluster.shards.get(shard).group());
     groups.map(|group| group.status())
 }

@@ -16,24 +16,24 @@ use std::collections::BTreeSet;
 use std::fmt::{Display, Write as _};
 use std::sync::Arc;
 
-use aryavarth_acl::spec::{Properties, RunsOn, Special, arg};
+use aryavarth_acl::spec::{Properties, RunsOn, SpecialCommand, arg};
 use aryavarth_indexer::Status;
 use aryavarth_keyspace::error::{CommandResult, parse_integer};
-use aryavarth_keyspace::handles::all_keys::{self, Accuracy};
-use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::handles::all_keys::{self, CountAccuracy};
+use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_settings::Switch;
 use aryavarth_write_path::BatchError;
 
 use crate::command::Command;
-use crate::proxy::replicated::Followed;
+use crate::proxy::replicated::FollowerStatus;
 use crate::run::ServerContext;
 use crate::server::Server;
 use crate::version::VERSION;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("info", info)
-        .special(Special::Info)
+        .special(SpecialCommand::Info)
         .runs_on(RunsOn::Node)
         .property(Properties::REPORTS)
         .arity(-1)
@@ -65,9 +65,9 @@ struct Page {
     /// Number of keys on which consumer group readers are blocked.
     keys_awaited_by_groups: usize,
     /// The leader to report if the client is connected to a follower of a replicated server.
-    followed: Option<Followed>,
+    followed: Option<FollowerStatus>,
     /// Whether the key counts are exact or estimated.
-    accuracy: Accuracy,
+    accuracy: CountAccuracy,
 }
 
 impl Page {
@@ -149,11 +149,11 @@ fn modules(page: &mut Page, _: &Server) {
 }
 
 fn search(page: &mut Page, server: &Server) {
-    let indexes = crate::search::status::of_indexes(server);
+    let indexes = crate::search::status::index_statuses(server);
     page.heading("Search");
     page.line("search_number_of_indexes", indexes.len());
-    page.line("search_used_memory_indexes", server.search.memory());
-    let is_enabled = server.data.config().current().search_indexing == Switch::Yes;
+    page.line("search_used_memory_indexes", server.search.memory_usage());
+    let is_enabled = server.data.config().snapshot().search_indexing == Switch::Yes;
     page.line("search_indexing_enabled", u8::from(is_enabled));
     page.line("search_cursors", server.search.cursors.count());
     for (number, (name, status)) in indexes.into_iter().enumerate() {
@@ -170,33 +170,37 @@ fn search(page: &mut Page, server: &Server) {
 const KEYSPACE: &str = "keyspace";
 
 const SECTIONS: [Section; 14] = [
-    section("server", Shown::ByDefault, process::server),
-    section("clients", Shown::ByDefault, process::clients),
-    section("memory", Shown::ByDefault, process::memory),
-    section("persistence", Shown::ByDefault, store::persistence),
-    section("stats", Shown::ByDefault, commands::stats),
-    section("replication", Shown::ByDefault, store::replication),
-    section("cpu", Shown::ByDefault, process::cpu),
+    section("server", Shown::ByDefault, process::write_server_section),
+    section("clients", Shown::ByDefault, process::write_clients_section),
+    section("memory", Shown::ByDefault, process::write_memory_section),
+    section("persistence", Shown::ByDefault, store::write_persistence_section),
+    section("stats", Shown::ByDefault, commands::write_stats_section),
+    section("replication", Shown::ByDefault, store::write_replication_section),
+    section("cpu", Shown::ByDefault, process::write_cpu_section),
     section("modules", Shown::ByDefault, modules),
     section("search", Shown::ByDefault, search),
-    section("commandstats", Shown::WithAll, commands::command_stats),
-    section("errorstats", Shown::ByDefault, commands::error_stats),
-    section("latencystats", Shown::WithAll, commands::latency_stats),
-    section("cluster", Shown::ByDefault, store::cluster),
-    section(KEYSPACE, Shown::ByDefault, store::keyspace),
+    section("commandstats", Shown::WithAll, commands::write_command_stats),
+    section("errorstats", Shown::ByDefault, commands::write_error_stats),
+    section("latencystats", Shown::WithAll, commands::write_latency_stats),
+    section("cluster", Shown::ByDefault, store::write_cluster_section),
+    section(KEYSPACE, Shown::ByDefault, store::write_keyspace_section),
 ];
 
 /// `INFO [section …]`
 fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let is_keyspace = args.len() == 2 && args.is(1, "KEYSPACE");
+    let is_keyspace = args.len() == 2 && args.matches_keyword(1, "KEYSPACE");
     if is_keyspace && cx.session.client().flags().expects_all_shards(&cx.server().data) {
         // This client expects cluster-wide counts, which a coordinating node sums across all
         // leaders. Scripts are rejected.
-        return all_keys::show_key_counts(&mut cx.data(), reply, |counts, reply| {
-            let mut page = Page::default();
-            store::key_counts(&mut page, counts);
-            reply.verbatim(&page.text);
-        });
+        return all_keys::reply_with_keyspace_stats(
+            &mut cx.data_context(),
+            reply,
+            |counts, reply| {
+                let mut page = Page::default();
+                store::write_key_counts(&mut page, counts);
+                reply.verbatim(&page.text);
+            },
+        );
     }
     let names: BTreeSet<String> = args
         .iter()
@@ -204,17 +208,17 @@ fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         .map(|name| String::from_utf8_lossy(name).to_ascii_lowercase())
         .collect();
     let server = cx.server();
-    let refused = cx.data().refusal();
-    let awaited_keys = cx.data().awaited_keys();
-    let keys_awaited_by_groups = cx.data().keys_awaited_by_groups();
+    let refused = cx.data_context().write_rejection();
+    let awaited_keys = cx.data_context().awaited_key_count();
+    let keys_awaited_by_groups = cx.data_context().keys_awaited_by_groups();
     let reads_records = SECTIONS.iter().any(|it| it.name == KEYSPACE && it.is_shown(&names))
         && (all_keys::samples_deadlines(&server.data) || server.data.exceeds_memory());
     // Count exactly only if `keyspace` is requested by name. Monitoring tools poll all sections,
     // and must not make the server read its log each time.
     let verifies_writes = names.contains(KEYSPACE)
-        && cx.mode == Mode::Single
+        && cx.mode == CommandMode::Single
         && all_keys::has_unverified_writes(&server.data);
-    let accuracy = if verifies_writes { Accuracy::Exact } else { Accuracy::Estimated };
+    let accuracy = if verifies_writes { CountAccuracy::Exact } else { CountAccuracy::Estimated };
     let followed = server.reported_leader(cx.session);
     let write = move |server: &Arc<Server>, reply: &mut Reply<'_>| -> CommandResult {
         let page = Page {
@@ -225,7 +229,7 @@ fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
             followed,
             accuracy,
         };
-        reply.verbatim(&filled(page, server, &names));
+        reply.verbatim(&render_sections(page, server, &names));
         Ok(())
     };
     // Use a background thread when counting keys or sampling their expiration times could block on
@@ -236,8 +240,11 @@ fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 /// `LOLWUT [VERSION version …]`: the version selects the picture, and any further arguments are
 /// ignored.
 fn lolwut(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let version =
-        if args.is(1, "VERSION") { args.get(2).map(parse_integer).transpose()? } else { None };
+    let version = if args.matches_keyword(1, "VERSION") {
+        args.get(2).map(parse_integer).transpose()?
+    } else {
+        None
+    };
     let picture = match version {
         Some(5) => automaton(30),
         Some(6) => automaton(110),
@@ -269,12 +276,16 @@ fn automaton(rule: u64) -> String {
 
 /// Renders `INFO ALL` for the metrics endpoint, without the counts of blocking keys or the reason
 /// for rejected writes.
-pub(crate) fn everything(server: &Server) -> String {
-    let followed = server.replicated.as_ref().and_then(|it| it.followed_by_node());
-    filled(Page { followed, ..Page::default() }, server, &BTreeSet::from(["all".to_owned()]))
+pub(crate) fn render_all_sections(server: &Server) -> String {
+    let followed = server.replicated.as_ref().and_then(|it| it.local_follower_status());
+    render_sections(
+        Page { followed, ..Page::default() },
+        server,
+        &BTreeSet::from(["all".to_owned()]),
+    )
 }
 
-fn filled(mut page: Page, server: &Server, names: &BTreeSet<String>) -> String {
+fn render_sections(mut page: Page, server: &Server, names: &BTreeSet<String>) -> String {
     for section in SECTIONS.iter().filter(|section| section.is_shown(names)) {
         (section.write)(&mut page, server);
         for (_, name, value) in constants::INFO.iter().filter(|(of, ..)| *of == section.name) {
@@ -289,7 +300,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_for_people() {
+    fn byte_counts_are_human_readable() {
         let shown = [0, 1023, 1024, 1536, 5 << 20, 3 << 30].map(human);
         assert_eq!(shown, ["0B", "1023B", "1.00K", "1.50K", "5.00M", "3.00G"]);
     }

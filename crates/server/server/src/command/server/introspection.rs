@@ -10,14 +10,14 @@ mod manual;
 
 use aryavarth_acl::spec::flags::Categories;
 use aryavarth_acl::spec::keys::{KeyPosition, key_positions};
-use aryavarth_acl::spec::{Properties, Special, arg};
+use aryavarth_acl::spec::{Properties, SpecialCommand, arg};
 use aryavarth_commands::help;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::glob;
 
 use crate::command::registry::{self, COMMAND_COUNT};
-use crate::command::{Command, Registered};
+use crate::command::{Command, RegisteredCommand};
 use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("command", command)
@@ -41,7 +41,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("command|docs", docs)
         .property(Properties::REPORTS)
         .arity(-2)
-        .about_server()
+        .server_scoped()
         .flags("loading stale")
         .tips(&["nondeterministic_output_order"])
         .docs(
@@ -53,7 +53,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("command|info", info)
         .property(Properties::REPORTS)
         .arity(-2)
-        .about_server()
+        .server_scoped()
         .flags("loading stale")
         .tips(&["nondeterministic_output_order"])
         .docs(
@@ -65,7 +65,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("command|getkeys", get_keys)
         .property(Properties::REPORTS)
         .arity(-3)
-        .about_server()
+        .server_scoped()
         .flags("loading stale")
         .docs(
             "Finds the keys in the request that follows as arguments",
@@ -75,7 +75,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("command|getkeysandflags", get_keys_and_flags)
         .property(Properties::REPORTS)
         .arity(-3)
-        .about_server()
+        .server_scoped()
         .flags("loading stale")
         .docs(
             "Works as COMMAND GETKEYS, and adds how the request uses each key",
@@ -98,8 +98,8 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .token("FILTERBY")
         .optional()]),
-    Command::new("command|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
-        .special(Special::Help)
+    Command::new("command|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
+        .special(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of COMMAND", "5.0.0", "O(1)"),
@@ -125,7 +125,7 @@ fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     }
     reply.array(args.len() - 2);
     for name in args.iter().skip(2) {
-        match registry::find_full(name) {
+        match registry::find_by_full_name(name) {
             Some(spec) => entry::write(reply, spec),
             None => reply.null(),
         }
@@ -135,12 +135,12 @@ fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 
 /// `COMMAND DOCS [name …]`
 fn docs(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let wanted: Vec<&Registered> = match args.len() {
+    let wanted: Vec<&RegisteredCommand> = match args.len() {
         2 => registry::commands().collect(),
-        _ => args.iter().skip(2).filter_map(registry::find_full).collect(),
+        _ => args.iter().skip(2).filter_map(registry::find_by_full_name).collect(),
     };
     reply.map(wanted.len());
-    wanted.iter().for_each(|spec| manual::write(reply, spec));
+    wanted.iter().for_each(|spec| manual::write_command_docs(reply, spec));
     Ok(())
 }
 
@@ -148,14 +148,14 @@ fn docs(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
 fn keys_within(request: Args<'_>) -> Result<Vec<KeyPosition>, CommandError> {
     let spec = registry::resolve(&request);
     let spec = spec.ok_or(CommandError::text("ERR Invalid command specified"))?;
-    key_positions(spec, &request).map_err(CommandError::because)
+    key_positions(spec, &request).map_err(CommandError::from_reason)
 }
 
 /// `COMMAND GETKEYS name [arg …]`
 fn get_keys(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let request = args.from(2);
+    let request = args.starting_at(2);
     let keys = keys_within(request)?;
-    reply.bulks(keys.iter().map(|key| &request[key.index]));
+    reply.bulk_array(keys.iter().map(|key| &request[key.index]));
     Ok(())
 }
 
@@ -165,13 +165,13 @@ fn get_keys_and_flags(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let request = args.from(2);
+    let request = args.starting_at(2);
     let keys = keys_within(request)?;
     reply.array(keys.len());
     for key in keys {
         reply.array(2);
         reply.bulk(&request[key.index]);
-        entry::write_words(reply, key.flags.names());
+        entry::write_string_set(reply, key.flags.names());
     }
     Ok(())
 }
@@ -180,18 +180,18 @@ fn get_keys_and_flags(
 fn list(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let names: Vec<&str> = match args.len() {
         2 => registry::all().map(|spec| spec.full_name).collect(),
-        5 if args.is(2, "FILTERBY") => {
+        5 if args.matches_keyword(2, "FILTERBY") => {
             let value = &args[4];
-            let matching = |matches: &dyn Fn(&Registered) -> bool| {
+            let matching = |matches: &dyn Fn(&RegisteredCommand) -> bool| {
                 registry::all().filter(|spec| matches(spec)).map(|spec| spec.full_name).collect()
             };
-            if args.is(3, "ACLCAT") {
+            if args.matches_keyword(3, "ACLCAT") {
                 let category = Categories::named(value);
                 matching(&|spec| category.is_some_and(|c| spec.categories.contains(c)))
-            } else if args.is(3, "PATTERN") {
-                let pattern = glob::Pattern::of_client(&value.to_ascii_lowercase())?;
+            } else if args.matches_keyword(3, "PATTERN") {
+                let pattern = glob::Pattern::new_checked(&value.to_ascii_lowercase())?;
                 matching(&|spec| pattern.matches(spec.full_name.as_bytes()))
-            } else if args.is(3, "MODULE") {
+            } else if args.matches_keyword(3, "MODULE") {
                 Vec::new()
             } else {
                 return Err(CommandError::Syntax);
@@ -199,6 +199,6 @@ fn list(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
         }
         _ => return Err(CommandError::Syntax),
     };
-    reply.bulks(&names);
+    reply.bulk_array(&names);
     Ok(())
 }

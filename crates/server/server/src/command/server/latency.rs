@@ -4,16 +4,16 @@ mod graph;
 
 use std::time::Duration;
 
-use aryavarth_acl::spec::{Properties, Special, arg};
+use aryavarth_acl::spec::{Properties, SpecialCommand, arg};
 use aryavarth_commands::help;
 use aryavarth_connections::stats::CommandTotals;
-use aryavarth_connections::stats::latency::Series;
-use aryavarth_keyspace::error::{CommandError, CommandResult, clipped};
+use aryavarth_connections::stats::latency::LatencyHistory;
+use aryavarth_keyspace::error::{CommandError, CommandResult, truncate_for_error};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_settings::Switch;
 use aryavarth_write_path::metrics::BUCKETS;
 
-use crate::command::{Command, Registered, registry};
+use crate::command::{Command, RegisteredCommand, registry};
 use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("latency", SUBCOMMANDS).docs(
@@ -70,7 +70,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("latency|histogram", histogram)
         .property(Properties::REPORTS)
         .arity(-2)
-        .about_server()
+        .server_scoped()
         .flags("admin noscript loading stale")
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
         .docs(
@@ -79,8 +79,8 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) for N commands",
         )
         .arguments(&[arg::string("command").optional().multiple()]),
-    Command::new("latency|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
-        .special(Special::Help)
+    Command::new("latency|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
+        .special(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of LATENCY", "2.8.13", "O(1)"),
@@ -91,7 +91,7 @@ const MICROSECOND: usize = 10;
 
 /// `LATENCY LATEST`
 fn latest(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let all = cx.server().diagnostics.latency().all();
+    let all = cx.server().diagnostics.latency().histories();
     reply.array(all.len());
     for (event, series) in &all {
         let last = series.samples.back();
@@ -105,8 +105,13 @@ fn latest(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) ->
 }
 
 /// Returns the latency history of the named event, if it has one.
-fn series(cx: &ServerContext<'_, '_>, event: &[u8]) -> Option<(&'static str, Series)> {
-    cx.server().diagnostics.latency().all().into_iter().find(|(name, _)| name.as_bytes() == event)
+fn series(cx: &ServerContext<'_, '_>, event: &[u8]) -> Option<(&'static str, LatencyHistory)> {
+    cx.server()
+        .diagnostics
+        .latency()
+        .histories()
+        .into_iter()
+        .find(|(name, _)| name.as_bytes() == event)
 }
 
 /// `LATENCY HISTORY event`
@@ -131,7 +136,7 @@ fn reset(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
 /// `LATENCY GRAPH event`
 fn graph(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let Some((event, series)) = series(cx, &args[2]) else {
-        let event = clipped(&args[2]);
+        let event = truncate_for_error(&args[2]);
         return Err(CommandError::new(format!("ERR No samples available for event '{event}'")));
     };
     reply.verbatim(&graph::draw(event, &series, aryavarth_base::clock::wall().as_secs()));
@@ -141,10 +146,10 @@ fn graph(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
 /// `LATENCY DOCTOR`
 fn doctor(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let server = cx.server();
-    let all = server.diagnostics.latency().all();
+    let all = server.diagnostics.latency().histories();
     let text = if !all.is_empty() {
         diagnosis(all.iter())
-    } else if server.config.hot().delay_from().is_none() {
+    } else if server.config.hot_settings().latency_monitor_threshold().is_none() {
         "Delays are not watched. To watch them: CONFIG SET latency-monitor-threshold \
          <milliseconds>.\n"
             .to_owned()
@@ -155,7 +160,7 @@ fn doctor(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) ->
     Ok(())
 }
 
-fn diagnosis<'a>(all: impl Iterator<Item = (&'a &'static str, &'a Series)>) -> String {
+fn diagnosis<'a>(all: impl Iterator<Item = (&'a &'static str, &'a LatencyHistory)>) -> String {
     let mut text = String::from("Delays as long as latency-monitor-threshold says, or longer:\n\n");
     for (number, (event, series)) in all.enumerate() {
         let count = series.samples.len().max(1) as u64;
@@ -182,11 +187,16 @@ fn histogram(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let server = cx.server();
-    let wanted: Vec<&'static Registered> = match args.len() {
+    let wanted: Vec<&'static RegisteredCommand> = match args.len() {
         2 => registry::all().collect(),
-        _ => args.iter().skip(2).filter_map(registry::find_full).flat_map(with_parts).collect(),
+        _ => args
+            .iter()
+            .skip(2)
+            .filter_map(registry::find_by_full_name)
+            .flat_map(with_subcommands)
+            .collect(),
     };
-    let is_shown = server.config.current().latency_tracking == Switch::Yes;
+    let is_shown = server.config.snapshot().latency_tracking == Switch::Yes;
     let totals = wanted.iter().map(|spec| (spec, server.stats.totals(spec.id)));
     let totals: Vec<_> = totals.filter(|(_, totals)| is_shown && totals.calls > 0).collect();
     reply.map(totals.len());
@@ -206,7 +216,9 @@ fn histogram(
 }
 
 /// Iterates over a command followed by its subcommands.
-fn with_parts(spec: &'static Registered) -> impl Iterator<Item = &'static Registered> {
+fn with_subcommands(
+    spec: &'static RegisteredCommand,
+) -> impl Iterator<Item = &'static RegisteredCommand> {
     std::iter::once(spec).chain(spec.subcommands())
 }
 

@@ -10,20 +10,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aryavarth_acl::spec::{Properties, RunsOn, Special, arg};
+use aryavarth_acl::spec::{Properties, RunsOn, SpecialCommand, arg};
 use aryavarth_keyspace::Shutdown;
 use aryavarth_keyspace::error::{CommandError, CommandResult, IN_TRANSACTION};
-use aryavarth_keyspace::handles::context::Mode;
-use aryavarth_node::NotWhole;
+use aryavarth_keyspace::handles::context::CommandMode;
+use aryavarth_node::IncompleteCopy;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_settings::{ShutdownFlag, ShutdownFlags};
 
 use crate::command::Command;
-use crate::proxy::replicated::Replicated;
-use crate::psync::primary::farewell;
+use crate::proxy::replicated::ReplicatedServerState;
 use crate::psync::primary::rewrite;
-use crate::rdb_files::state::Busy;
-use crate::rdb_files::{self, AtShutdown, names};
+use crate::psync::primary::shutdown_wait;
+use crate::rdb_files::state::SaveInProgress;
+use crate::rdb_files::{self, ShutdownBehavior, names};
 use crate::run::ServerContext;
 use crate::stop;
 
@@ -64,11 +64,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         .property(Properties::REPORTS)
         .arity(1)
         .flags("fast loading stale")
-        .same_everywhere()
+        .node_independent()
         .tips(&["nondeterministic_output"])
         .docs("Reads the server's clock, as seconds since 1970 and microseconds", "2.6.0", "O(1)"),
     Command::new("shutdown", shutdown)
-        .special(Special::Shutdown)
+        .special(SpecialCommand::Shutdown)
         .runs_on(RunsOn::Node)
         .property(Properties::AUDITED)
         .arity(-1)
@@ -107,8 +107,8 @@ pub(crate) fn save(
     _: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    cx.server().checkpoints.begin().map_err(|Busy| BUSY)?;
-    cx.offload_ok(reply, |server| rdb_files::save(server, AtShutdown::Abort))
+    cx.server().checkpoints.begin().map_err(|SaveInProgress| BUSY)?;
+    cx.offload_ok(reply, |server| rdb_files::save(server, ShutdownBehavior::Abort))
 }
 
 /// `BGSAVE [SCHEDULE]`, or `BGSAVE TO directory`, which copies the store.
@@ -117,19 +117,19 @@ fn background_save(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    if args.len() == 3 && args.is(1, "TO") {
+    if args.len() == 3 && args.matches_keyword(1, "TO") {
         return back_up(cx, &args[2], reply);
     }
-    if args.len() > 2 || (args.len() == 2 && !args.is(1, "SCHEDULE")) {
+    if args.len() > 2 || (args.len() == 2 && !args.matches_keyword(1, "SCHEDULE")) {
         return Err(CommandError::Syntax);
     }
     let server = cx.server();
-    server.checkpoints.begin().map_err(|Busy| BUSY)?;
+    server.checkpoints.begin().map_err(|SaveInProgress| BUSY)?;
     let own = Arc::clone(server);
     // Use a dedicated thread, so that writing a large file does not delay other background jobs.
     let started = std::thread::Builder::new().name("aryavarth-save".to_owned()).spawn(move || {
         // The result can be ignored because `save` logs any failure and `INFO` reports it.
-        let _ = rdb_files::save(&own, AtShutdown::Abort);
+        let _ = rdb_files::save(&own, ShutdownBehavior::Abort);
     });
     if let Err(error) = started {
         server.checkpoints.end(Err(format!("cannot start a thread: {error}")));
@@ -145,7 +145,7 @@ fn back_up(
     directory: &[u8],
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    if cx.mode == Mode::Transaction {
+    if cx.mode == CommandMode::Transaction {
         // The copy can take a long time, and inside a transaction it would block all other writers.
         return Err(IN_TRANSACTION);
     }
@@ -164,10 +164,10 @@ fn back_up(
     }
     let directory = PathBuf::from(directory);
     let client = cx.session.client().origin().clone();
-    let written = cx.data().propose_gathered();
+    let written = cx.data_context().propose_open_batches();
     cx.offload_ok(reply, move |server| {
-        let directory = names::target_of_copy(&server.config.current(), &client, &directory)?;
-        server.data.await_all(&written)?;
+        let directory = names::resolve_copy_target(&server.config.snapshot(), &client, &directory)?;
+        server.data.await_batches(&written)?;
         let last_load = server.loading.ended.load(Ordering::Relaxed);
         let report =
             server.copy_all_data(&directory).map_err(|why| not_whole(why, &directory))??;
@@ -186,9 +186,9 @@ fn back_up(
     })
 }
 
-fn not_whole(why: NotWhole, directory: &Path) -> CommandError {
-    if let NotWhole::Part { .. } = why {
-        return CommandError::because(why);
+fn not_whole(why: IncompleteCopy, directory: &Path) -> CommandError {
+    if let IncompleteCopy::Part { .. } = why {
+        return CommandError::from_reason(why);
     }
     CommandError::new(format!(
         "TRYAGAIN {why}; try again, or on another node. If there is anything in {} now, it is no backup",
@@ -229,8 +229,8 @@ fn shutdown(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    if args.len() == 2 && args.is(1, "ABORT") {
-        if !farewell::abort(cx.server()) {
+    if args.len() == 2 && args.matches_keyword(1, "ABORT") {
+        if !shutdown_wait::abort(cx.server()) {
             return Err(CommandError::text("ERR No shutdown in progress."));
         }
         reply.ok();
@@ -248,11 +248,11 @@ fn shutdown(
     // Keep the connection open until shutdown completes, except on a cluster node that saves no
     // file, where other nodes can already serve the client.
     let server = cx.server();
-    let has_save_points = !server.config.current().save.is_empty();
+    let has_save_points = !server.config.snapshot().save.is_empty();
     if server.cluster.is_none() || has_save_points || flags.has(ShutdownFlag::Save) {
         server.shutdown_clients.add(cx.session.client().id());
     }
-    if stop::waits(cx.server(), &flags) {
+    if stop::must_wait_for_replicas(cx.server(), &flags) {
         // Close the connection only if the shutdown proceeds, so that it survives a
         // `SHUTDOWN ABORT`.
         let client = Arc::clone(cx.session.client());
@@ -263,14 +263,14 @@ fn shutdown(
     cx.session.close();
     let saves = flags.has(ShutdownFlag::Save);
     if !saves {
-        stop::conclude(cx.server(), &flags, None)?;
+        stop::finish_shutdown(cx.server(), &flags, None)?;
         if cx.server().cluster.is_none() {
             return Ok(());
         }
     }
     cx.offload(reply, move |server, _| {
         if saves {
-            stop::conclude(server, &flags, None)?;
+            stop::finish_shutdown(server, &flags, None)?;
         }
         await_handover(server.data.shutdown(), server.replicated.as_ref());
         Ok(())
@@ -281,9 +281,9 @@ fn shutdown(
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Blocks until this stopping node no longer leads any shard and no follower tunnels clients to it.
-fn await_handover(shutdown: &Shutdown, replicated: Option<&Replicated>) {
+fn await_handover(shutdown: &Shutdown, replicated: Option<&ReplicatedServerState>) {
     shutdown.await_closing(HANDOVER_TIMEOUT);
-    replicated.into_iter().for_each(Replicated::await_end_of_links);
+    replicated.into_iter().for_each(ReplicatedServerState::wait_for_links_to_close);
 }
 
 #[cfg(test)]
@@ -294,11 +294,11 @@ mod tests {
     fn one_checkpoint_at_a_time() {
         let checkpoints = Checkpoints::default();
         checkpoints.begin().unwrap();
-        assert!(checkpoints.begin().is_err() && checkpoints.is_under_way());
+        assert!(checkpoints.begin().is_err() && checkpoints.is_in_progress());
         checkpoints.end(Err("no room".to_owned()));
-        assert!(!checkpoints.is_under_way() && !checkpoints.last_succeeded());
+        assert!(!checkpoints.is_in_progress() && !checkpoints.last_succeeded());
         checkpoints.begin().unwrap();
         checkpoints.end(Ok(()));
-        assert!(checkpoints.count() == 1 && checkpoints.last_succeeded());
+        assert!(checkpoints.save_count() == 1 && checkpoints.last_succeeded());
     }
 }

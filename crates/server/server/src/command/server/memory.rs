@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 
-use aryavarth_acl::spec::{Properties, Special, arg};
+use aryavarth_acl::spec::{Properties, SpecialCommand, arg};
 use aryavarth_commands::help;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
-use aryavarth_keyspace::handles::all_keys::{self, Accuracy};
+use aryavarth_keyspace::handles::all_keys::{self, CountAccuracy};
 use aryavarth_keyspace::handles::stored_size::stored_size;
 use aryavarth_os::{process, system};
 use aryavarth_resp::{Args, Reply};
@@ -62,8 +62,8 @@ const SUBCOMMANDS: &[Command] = &[
         .arity(2)
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .docs("Has no effect, and replies OK", "4.0.0", "O(1)"),
-    Command::new("memory|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
-        .special(Special::Help)
+    Command::new("memory|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
+        .special(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of MEMORY", "4.0.0", "O(1)"),
@@ -76,12 +76,12 @@ const SAMPLES: u64 = 5;
 fn usage(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let mut samples = SAMPLES;
     for at in (3..args.len()).step_by(2) {
-        let (true, Some(count)) = (args.is(at, "SAMPLES"), args.get(at + 1)) else {
+        let (true, Some(count)) = (args.matches_keyword(at, "SAMPLES"), args.get(at + 1)) else {
             return Err(CommandError::Syntax);
         };
         samples = u64::try_from(parse_integer(count)?).map_err(|_| CommandError::Syntax)?;
     }
-    match stored_size(&mut cx.data(), &args[2], samples)? {
+    match stored_size(&mut cx.data_context(), &args[2], samples)? {
         Some(bytes) => reply.integer(bytes as i64),
         None => reply.null(),
     }
@@ -102,7 +102,8 @@ fn stats(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> 
 fn write_stats(server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
     let store = server.data.store_stats();
     let report = MemoryReport::measure(server, &store);
-    let key_count = |database| all_keys::key_count(&server.data, database, Accuracy::Estimated);
+    let key_count =
+        |database| all_keys::key_count(&server.data, database, CountAccuracy::Estimated);
     let databases = server.data.databases().all().map(|database| (database, key_count(database)));
     let databases: Vec<_> = databases.filter(|(_, keys)| *keys > 0).collect();
     let keys: u64 = databases.iter().map(|(_, keys)| keys).sum();
@@ -121,8 +122,8 @@ fn write_stats(server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
         ("keys.bytes-per-key", report.dataset.checked_div(keys).unwrap_or(0)),
         ("dataset.bytes", report.dataset),
         ("allocator.allocated", report.allocated),
-        ("allocator.active", report.needed()),
-        ("allocator.resident", report.needed()),
+        ("allocator.active", report.unreclaimable_bytes()),
+        ("allocator.resident", report.unreclaimable_bytes()),
         ("allocator-fragmentation.bytes", report.fragmentation_bytes()),
         ("rss-overhead.bytes", report.mapped),
         ("fragmentation.bytes", report.fragmentation_bytes()),
@@ -164,9 +165,9 @@ fn write_stats(server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
 fn doctor(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let server = cx.server();
     let index = server.data.store_stats().index_bytes;
-    let clients = server.data.memory().total() as u64;
+    let clients = server.data.client_memory().total_bytes() as u64;
     // Exclude memory-mapped files, which the operating system can reclaim when it needs to.
-    let own = process::needed_memory();
+    let own = process::unreclaimable_memory();
     let machine = system::total_memory();
     let mut text = String::new();
     if machine > 0 && own > machine / 4 * 3 {

@@ -1,7 +1,7 @@
 //! `MODULE`, which lists the Redis modules whose commands are built in. Loading modules is not
 //! supported.
 
-use aryavarth_acl::spec::Special;
+use aryavarth_acl::spec::SpecialCommand;
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_commands::help;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
@@ -18,8 +18,8 @@ pub(crate) const COMMANDS: &[Command] = &[Command::container("module", SUBCOMMAN
 )];
 
 const SUBCOMMANDS: &[Command] = &[
-    Command::new("module|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
-        .special(Special::Help)
+    Command::new("module|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
+        .special(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of MODULE", "5.0.0", "O(1)"),

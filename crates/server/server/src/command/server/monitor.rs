@@ -1,15 +1,15 @@
 //! `MONITOR`: shows the commands of all clients of this node.
 
-use aryavarth_acl::spec::Special;
+use aryavarth_acl::spec::SpecialCommand;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_resp::{Args, Reply};
 
 use crate::command::Command;
 use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("monitor", monitor)
-    .special(Special::Monitor)
+    .special(SpecialCommand::Monitor)
     .arity(1)
     .reads_all_values()
     .flags("admin noscript loading stale")
@@ -21,7 +21,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("monitor", monitor)
 
 /// `MONITOR`
 fn monitor(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    if cx.mode == Mode::Transaction {
+    if cx.mode == CommandMode::Transaction {
         return Err(CommandError::text("ERR MONITOR isn't allowed for DENY BLOCKING client"));
     }
     // As in Redis, a repeated `MONITOR` gets no reply.

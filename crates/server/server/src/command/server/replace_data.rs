@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use aryavarth_acl::spec::{Properties, arg};
 use aryavarth_base::clock;
-use aryavarth_connections::session::staging::Staging;
+use aryavarth_connections::session::staging::StagedDataset;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::{Data, Sender};
+use aryavarth_keyspace::{Data, RequestOrigin};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::Database;
 
 use crate::command::Command;
-use crate::replacement::{self, Loader, step};
+use crate::replacement::{self, StagingLoader, step};
 use crate::run::ServerContext;
 use crate::server::Server;
 
@@ -63,11 +63,15 @@ fn replace_data(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let is = |word, length| args.is(1, word) && args.len() == length;
-    if cx.session.sender() == Sender::Node && args.is(1, "STEP") && args.len() > 2 {
+    let is = |word, length| args.matches_keyword(1, word) && args.len() == length;
+    if cx.session.request_origin() == RequestOrigin::Node
+        && args.matches_keyword(1, "STEP")
+        && args.len() > 2
+    {
         let name = args[2].to_vec();
         let shards: Vec<Vec<u8>> = args.iter().skip(3).map(<[u8]>::to_vec).collect();
-        return cx.offload_ok(reply, move |server| step::run_named(server, &name, &shards));
+        return cx
+            .offload_ok(reply, move |server| step::run_requested_step(server, &name, &shards));
     }
     if is("BEGIN", 2) {
         return begin(cx, reply);
@@ -81,7 +85,7 @@ fn replace_data(
         return Err(CommandError::Syntax);
     }
     let staging = cx.session.take_staging().ok_or(NOT_BEGUN)?;
-    if args.is(1, "ABORT") {
+    if args.matches_keyword(1, "ABORT") {
         return cx.offload_ok(reply, move |server| {
             replacement::abort(server, &staging);
             Ok(())
@@ -116,12 +120,12 @@ fn receive(
 ) -> CommandResult {
     let staging = cx.session.staging().cloned().ok_or(NOT_BEGUN)?;
     cx.offload(reply, move |server, reply| {
-        staging.end_idle();
+        staging.stop_idle_timer();
         let outcome = keep_part(&server.data, &staging, &bytes).and_then(|()| match action {
             Action::Part => Ok(Vec::new()),
             Action::Add | Action::Try => add(server, &staging, action),
         });
-        staging.begin_idle(clock::monotonic());
+        staging.start_idle_timer(clock::monotonic());
         let refused = outcome.inspect_err(|_| replacement::abort(server, &staging))?;
         if action != Action::Try {
             reply.ok();
@@ -139,7 +143,7 @@ fn receive(
 }
 
 fn begin(cx: &mut ServerContext<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
-    if !cx.session.user().opens_all_keys() {
+    if !cx.session.user().may_access_all_keys() {
         return Err(CommandError::text("NOPERM REPLACEDATA needs permission for all keys"));
     }
     if cx.server().replica.refuses_writes() {
@@ -153,42 +157,42 @@ fn begin(cx: &mut ServerContext<'_, '_>, reply: &mut Reply<'_>) -> CommandResult
     let staging = replacement::new_staging();
     cx.session.begin_staging(Arc::clone(&staging));
     let deadline = clock::monotonic() + BUSY_TIMEOUT;
-    let address = cx.session.client().origin().peer();
+    let address = cx.session.client().origin().peer_address();
     cx.offload_ok(reply, move |server| {
         replacement::begin(server, &staging, || clock::monotonic() < deadline)?;
         tracing::info!(address, "restore started: clients can only read");
-        staging.begin_idle(clock::monotonic());
+        staging.start_idle_timer(clock::monotonic());
         Ok(())
     })
 }
 
-fn keep_part(data: &Data, staging: &Staging, bytes: &[u8]) -> CommandResult {
-    let kept = staging.parts_length();
+fn keep_part(data: &Data, staging: &StagedDataset, bytes: &[u8]) -> CommandResult {
+    let kept = staging.buffered_bytes();
     if kept + bytes.len() > MAX_COMMANDS {
         return Err(CommandError::text("ERR the commands of one REPLACEDATA ADD exceed 528 MiB"));
     }
-    let limit = data.memory().budget(data.config().hot().clients_memory()).limit;
+    let limit = data.client_memory().budget(data.config().hot_settings().max_client_memory()).limit;
     // The first part was already checked against the memory limit when its request was read.
-    if kept > 0 && data.memory().total() + bytes.len() > limit {
+    if kept > 0 && data.client_memory().total_bytes() + bytes.len() > limit {
         return Err(LONG_VALUE);
     }
-    staging.keep_part(bytes, data.memory());
+    staging.buffer_part(bytes, data.client_memory());
     Ok(())
 }
 
 fn add(
     server: &Arc<Server>,
-    staging: &Staging,
+    staging: &StagedDataset,
     action: Action,
 ) -> Result<Vec<RefusedKey>, CommandError> {
     staging.load_parts(|bytes, database| {
-        let mut loader = Loader::open(server, staging, *database)?;
-        let keys = loader.add_listing_keys(&bytes)?;
+        let mut loader = StagingLoader::open(server, staging, *database)?;
+        let keys = loader.add_and_return_keys(&bytes)?;
         drop(bytes);
-        let refused = loader.flush(0).map_err(CommandError::because)?;
+        let refused = loader.flush(0).map_err(CommandError::from_reason)?;
         *database = loader.database;
         let refused = refused.into_iter().map(|refused| {
-            if action != Action::Try || !refused.is_lasting() {
+            if action != Action::Try || !refused.is_permanent() {
                 return Err(CommandError::new(refused.error));
             }
             let (database, key) = keys[refused.offset as usize].clone();

@@ -2,19 +2,19 @@
 
 use std::sync::Arc;
 
-use aryavarth_acl::spec::{Properties, Special, arg};
+use aryavarth_acl::spec::{Properties, SpecialCommand, arg};
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_resp::{Args, Reply};
 
 use crate::command::Command;
-use crate::psync::replica::{self, Order, Source};
+use crate::psync::replica::{self, ReplicaOfAction, ReplicaOfAddress};
 use crate::run::ServerContext;
 use crate::server::Server;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("replicaof", replica_of)
-        .special(Special::ReplicaOf)
+        .special(SpecialCommand::ReplicaOf)
         .property(Properties::AUDITED)
         .arity(3)
         .writes_all_values()
@@ -26,7 +26,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[SOURCE]),
     Command::new("slaveof", replica_of)
-        .special(Special::ReplicaOf)
+        .special(SpecialCommand::ReplicaOf)
         .property(Properties::AUDITED)
         .arity(3)
         .writes_all_values()
@@ -51,50 +51,50 @@ fn replica_of(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let server = cx.server();
-    let is_end = args.is(1, "NO") && args.is(2, "ONE");
+    let is_end = args.matches_keyword(1, "NO") && args.matches_keyword(2, "ONE");
     if is_end
         && !server.replica.refuses_writes()
-        && (server.cluster.is_none() || cx.mode == Mode::Transaction)
+        && (server.cluster.is_none() || cx.mode == CommandMode::Transaction)
     {
         reply.ok();
         return Ok(());
     }
-    if cx.mode == Mode::Transaction && !cx.turn.may_change_role {
+    if cx.mode == CommandMode::Transaction && !cx.turn.may_change_role {
         // A role change waits for pending writes, which would in turn wait for this transaction.
         return Err(CommandError::text(
             "ERR a transaction with REPLICAOF may also have only CONFIG, CLIENT KILL and PING",
         ));
     }
-    let order = match args.is(1, "KEEP") && args.is(2, "DATA") {
-        true => Order::EndIfWhole,
-        false if is_end => Order::End,
-        false => Order::Follow(parse(&args)?),
+    let order = match args.matches_keyword(1, "KEEP") && args.matches_keyword(2, "DATA") {
+        true => ReplicaOfAction::EndIfWhole,
+        false if is_end => ReplicaOfAction::End,
+        false => ReplicaOfAction::Follow(parse(&args)?),
     };
-    if cx.mode == Mode::Transaction {
-        cx.turn.access.with_paused_reader(|| obey(server, order))?;
+    if cx.mode == CommandMode::Transaction {
+        cx.turn.access.with_paused_reader(|| change_replication_source(server, order))?;
         reply.ok();
         return Ok(());
     }
-    cx.offload_ok(reply, move |server| obey(server, order))
+    cx.offload_ok(reply, move |server| change_replication_source(server, order))
 }
 
 /// Applies a `REPLICAOF` request. A saved `replicaof` setting would replace a standalone server's
 /// data at the next startup, so `KEEP DATA` removes it from the configuration file. `NO ONE` leaves
 /// the file unchanged, as in Redis.
-fn obey(server: &Arc<Server>, order: Order) -> CommandResult {
+fn change_replication_source(server: &Arc<Server>, order: ReplicaOfAction) -> CommandResult {
     let is_single = server.cluster.is_none();
-    if is_single && matches!(order, Order::EndIfWhole) {
+    if is_single && matches!(order, ReplicaOfAction::EndIfWhole) {
         server.config.remove_saved_replicaof().map_err(|why| {
-            CommandError::because(format!(
+            CommandError::from_reason(format!(
                 "The next start would replace the data, because of the setting replicaof: {why}. \
                  Remove it there. For an option or a variable, send REPLICAOF NO ONE instead, and \
                  remove it before the next start"
             ))
         })?;
     }
-    let is_end = matches!(order, Order::End);
+    let is_end = matches!(order, ReplicaOfAction::End);
     replica::replica_of(server, order)?;
-    if is_single && is_end && server.config.follows_at_start() {
+    if is_single && is_end && server.config.would_start_as_replica() {
         tracing::warn!(
             "replication will resume at the next startup: remove replicaof, or send CONFIG REWRITE"
         );
@@ -102,10 +102,11 @@ fn obey(server: &Arc<Server>, order: Order) -> CommandResult {
     Ok(())
 }
 
-fn parse(args: &Args<'_>) -> Result<Source, CommandError> {
+fn parse(args: &Args<'_>) -> Result<ReplicaOfAddress, CommandError> {
     let host =
         std::str::from_utf8(&args[1]).ok().filter(|host| !host.contains(char::is_whitespace));
     let port = std::str::from_utf8(&args[2]).ok();
-    let source = host.zip(port).and_then(|(host, port)| Source::parse(&format!("{host} {port}")));
+    let source =
+        host.zip(port).and_then(|(host, port)| ReplicaOfAddress::parse(&format!("{host} {port}")));
     source.ok_or(CommandError::text("ERR Invalid master port"))
 }

@@ -1,6 +1,6 @@
 //! `DBSIZE`, which returns the number of keys in the selected database.
 
-use aryavarth_acl::spec::{Properties, Special};
+use aryavarth_acl::spec::{Properties, SpecialCommand};
 use aryavarth_keyspace::error::CommandResult;
 use aryavarth_keyspace::handles::all_keys;
 use aryavarth_resp::{Args, Reply};
@@ -9,11 +9,11 @@ use crate::command::Command;
 use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("dbsize", db_size)
-    .special(Special::DbSize)
+    .special(SpecialCommand::DbSize)
     .property(Properties::REPORTS)
     .arity(1)
     .flags("readonly fast")
-    .about_all_keys()
+    .keyspace_wide()
     .tips(&["request_policy:all_shards", "response_policy:agg_sum"])
     .docs(
         "Counts the keys of the database",
@@ -23,5 +23,5 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("dbsize", db_size)
 
 /// `DBSIZE`
 fn db_size(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    all_keys::show_count(&mut cx.data(), reply)
+    all_keys::reply_with_key_count(&mut cx.data_context(), reply)
 }

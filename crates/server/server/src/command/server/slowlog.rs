@@ -1,6 +1,6 @@
 //! `SLOWLOG`, which lists the most recent slow commands.
 
-use aryavarth_acl::spec::{Properties, Special, arg};
+use aryavarth_acl::spec::{Properties, SpecialCommand, arg};
 use aryavarth_commands::help;
 use aryavarth_connections::stats::latency::SlowCommand;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
@@ -40,8 +40,8 @@ const SUBCOMMANDS: &[Command] = &[
         .flags("admin loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .docs("Forgets the recorded slow commands", "2.2.12", "O(N) for N recorded commands"),
-    Command::new("slowlog|help", |cx, _, reply| help::show(cx.spec, SUBCOMMANDS, reply))
-        .special(Special::Help)
+    Command::new("slowlog|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
+        .special(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of SLOWLOG", "6.2.0", "O(1)"),
@@ -65,7 +65,7 @@ fn get(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
     };
     let mut commands = cx.server().diagnostics.slow_log().newest(count);
     let user = cx.session.user();
-    if !user.sees_all_values(cx.spec) {
+    if !user.may_read_all_values(cx.spec) {
         commands.iter_mut().for_each(|it| it.hide_arguments());
     }
     reply.array(commands.len());
@@ -79,7 +79,7 @@ fn write_slow(reply: &mut Reply<'_>, command: &SlowCommand) {
     reply.integer(command.at as i64);
     reply.integer(command.took.as_micros() as i64);
     let args = command.args.args();
-    reply.bulks(args.iter());
+    reply.bulk_array(args.iter());
     reply.bulk(command.peer.as_bytes());
     reply.bulk(command.name.as_bytes());
 }

@@ -13,16 +13,16 @@
 
 use std::sync::atomic::Ordering;
 
-use aryavarth_acl::spec::{RunsOn, Special};
-use aryavarth_keyspace::error::{CommandError, CommandResult, clipped};
+use aryavarth_acl::spec::{RunsOn, SpecialCommand};
+use aryavarth_keyspace::error::{CommandError, CommandResult, truncate_for_error};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::integer;
 use aryavarth_types::rdb::Format;
 
 use crate::command::Command;
-use crate::psync::primary::{self, Request};
+use crate::psync::primary::{self, ReplicaSyncRequest};
 use crate::psync::replica::LinkState;
-use crate::rdb_files::{self, Content};
+use crate::rdb_files::{self, RdbContent};
 use crate::run::ServerContext;
 use crate::server::build::random_id;
 
@@ -33,7 +33,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .flags("admin noscript loading stale allow_busy")
         .docs("Receives the options and acknowledgments of a replica", "3.0.0", "O(1)"),
     Command::new("sync", sync)
-        .special(Special::Sync)
+        .special(SpecialCommand::Sync)
         .runs_on(RunsOn::Leader)
         .arity(1)
         .reads_all_values()
@@ -44,7 +44,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(N) for N bytes of data",
         ),
     Command::new("psync", sync)
-        .special(Special::Sync)
+        .special(SpecialCommand::Sync)
         .runs_on(RunsOn::Leader)
         .arity(-3)
         .reads_all_values()
@@ -65,7 +65,7 @@ fn replconf(
     if args.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }
-    if args.is(1, "ACK") {
+    if args.matches_keyword(1, "ACK") {
         if let Some(offset) = parse_number(&args[2]) {
             cx.server().primary.feed.acknowledge(cx.session.client().id(), offset);
         }
@@ -74,7 +74,7 @@ fn replconf(
         return Ok(());
     }
     for at in (1..args.len()).step_by(2) {
-        let mut announced = cx.session.announced();
+        let mut announced = cx.session.replconf_options();
         let value = &args[at + 1];
         match args[at].to_ascii_lowercase().as_slice() {
             b"rdb-only" => announced.only_snapshot = value == b"1",
@@ -102,11 +102,11 @@ fn replconf(
             }
             b"ip-address" => cx.session.announce_host(parse_host(value)?),
             name => {
-                let name = clipped(name);
+                let name = truncate_for_error(name);
                 return Err(CommandError::new(format!("ERR Unrecognized REPLCONF option: {name}")));
             }
         }
-        cx.session.announce(announced);
+        cx.session.set_replconf_options(announced);
     }
     reply.ok();
     Ok(())
@@ -128,7 +128,7 @@ fn parse_number(text: &[u8]) -> Option<u64> {
 
 /// `SYNC` and `PSYNC id offset`
 fn sync(cx: &mut ServerContext<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> CommandResult {
-    let announced = cx.session.announced();
+    let announced = cx.session.replconf_options();
     if cx.server().data.is_sharded() {
         return Err(CommandError::text(
             "ERR a sharded cluster sends no snapshots: use `aryavarth backup` or `aryavarth export`",
@@ -145,14 +145,15 @@ fn sync(cx: &mut ServerContext<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> Co
             "ERR for a snapshot alone, announce `REPLCONF capa eof`, as `redis-cli --rdb` of Redis 6.2 does",
         ));
     }
-    let content = if announced.only_functions { Content::Functions } else { Content::Everything };
-    let mark = random_id().map_err(CommandError::because)?;
+    let content =
+        if announced.only_functions { RdbContent::Functions } else { RdbContent::Everything };
+    let mark = random_id().map_err(CommandError::from_reason)?;
     let mut start = format!("$EOF:{mark}\r\n");
     if args.len() > 1 {
         start.insert_str(0, &format!("+FULLRESYNC {} 0\r\n", cx.server().instance.run_id));
     }
     let transfer = rdb_files::send(cx.server(), cx.session.client(), content, [start, mark]);
-    cx.session.send_snapshot(transfer.map_err(CommandError::because)?);
+    cx.session.send_snapshot(transfer.map_err(CommandError::from_reason)?);
     cx.session.client().become_replica();
     cx.server().primary.syncs.full.fetch_add(1, Ordering::Relaxed);
     Ok(())
@@ -166,22 +167,22 @@ fn follow(cx: &mut ServerContext<'_, '_>, args: Args<'_>) -> CommandResult {
     }
     // As in Redis, refuse to sync while the upstream link is down. This keeps a server from losing
     // its data if it replicates itself, directly or through a cycle.
-    let link = server.replica.following().map(|following| following.link());
+    let link = server.replica.source_state().map(|following| following.worst_link_state());
     if link.is_some_and(|link| link != LinkState::Connected) {
         return Err(CommandError::text(
             "NOMASTERLINK Can't SYNC while not connected with my master",
         ));
     }
     let request = match args.get(1).zip(args.get(2)) {
-        None => Request::Everything,
+        None => ReplicaSyncRequest::Everything,
         // The replica sends the one-based offset of the first byte that it is missing.
-        Some((id, next)) => Request::After {
+        Some((id, next)) => ReplicaSyncRequest::After {
             id: id[..id.len().min(64)].to_vec(),
             offset: parse_number(next).and_then(|next| next.checked_sub(1)),
         },
     };
-    let announced = (cx.session.announced(), cx.session.take_announced_host());
+    let announced = (cx.session.replconf_options(), cx.session.take_announced_host());
     let transfer = primary::serve(server, cx.session.client(), announced, request);
-    cx.session.send_stream(transfer.map_err(CommandError::because)?);
+    cx.session.send_stream(transfer.map_err(CommandError::from_reason)?);
     Ok(())
 }

@@ -7,13 +7,13 @@ use aryavarth_keyspace::random::random;
 use aryavarth_resp::{Protocol, Reply};
 
 use super::PartReply;
-use crate::proxy::replies::{after_line, number};
+use crate::proxy::replies::{after_line, parse_tagged_integer};
 
 pub(super) fn sum(parts: &[PartReply], _: Protocol) -> Option<Vec<u8>> {
     Some(format!(":{}\r\n", total(parts, b':')?).into_bytes())
 }
 
-pub(super) fn lists(parts: &[PartReply], _: Protocol) -> Option<Vec<u8>> {
+pub(super) fn concat_lists(parts: &[PartReply], _: Protocol) -> Option<Vec<u8>> {
     let header = format!("*{}\r\n", total(parts, b'*')?);
     let elements = parts.iter().map(|part| after_line(&part.bytes));
     let pieces: Option<Vec<_>> = [Some(header.as_bytes())].into_iter().chain(elements).collect();
@@ -21,13 +21,15 @@ pub(super) fn lists(parts: &[PartReply], _: Protocol) -> Option<Vec<u8>> {
 }
 
 fn total(parts: &[PartReply], tag: u8) -> Option<i64> {
-    parts.iter().map(|part| number(&part.bytes, tag)).sum()
+    parts.iter().map(|part| parse_tagged_integer(&part.bytes, tag)).sum()
 }
 
 /// Picks one of the leaders' `RANDOMKEY` replies, weighted by the number of slots that each leader
 /// covers.
-pub(super) fn draw(parts: &[PartReply], _: Protocol) -> Option<Vec<u8>> {
-    let has_key = |part: &&PartReply| number(&part.bytes, b'$').is_some_and(|length| length >= 0);
+pub(super) fn pick_random_key(parts: &[PartReply], _: Protocol) -> Option<Vec<u8>> {
+    let has_key = |part: &&PartReply| {
+        parse_tagged_integer(&part.bytes, b'$').is_some_and(|length| length >= 0)
+    };
     let mut chosen = parts.first()?;
     let mut slots = 0;
     for part in parts.iter().filter(has_key) {
@@ -40,12 +42,12 @@ pub(super) fn draw(parts: &[PartReply], _: Protocol) -> Option<Vec<u8>> {
 }
 
 /// Adds up the lines of `INFO keyspace`.
-pub(super) fn info(parts: &[PartReply], protocol: Protocol) -> Option<Vec<u8>> {
+pub(super) fn merge_keyspace_info(parts: &[PartReply], protocol: Protocol) -> Option<Vec<u8>> {
     let mut databases: BTreeMap<u16, [u128; 3]> = BTreeMap::new();
     for part in parts {
         let lines = str::from_utf8(&part.bytes).ok()?.lines();
         for (database, counts) in lines.filter_map(|it| it.strip_prefix("db")?.split_once(':')) {
-            let count = |name: &str| Info::part(counts, name)?.parse::<u128>().ok();
+            let count = |name: &str| Info::subfield(counts, name)?.parse::<u128>().ok();
             let [keys, expiring, time] = databases.entry(database.parse().ok()?).or_default();
             *keys += count("keys")?;
             *expiring += count("expires")?;

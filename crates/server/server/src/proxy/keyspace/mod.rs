@@ -17,7 +17,7 @@ pub(super) mod shards;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use aryavarth_keyspace::Sender;
+use aryavarth_keyspace::RequestOrigin;
 use aryavarth_keyspace::error::{CommandError, LONG_REPLY};
 use aryavarth_node::Member;
 use aryavarth_replication::Timeout;
@@ -28,10 +28,10 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::Instant;
 
-pub(crate) use self::scan::is_cursor_of_cluster;
-use self::shards::NamedShard;
-use super::client::{Answer, LEADER_TIMEOUT, RETRY_DELAY, ask};
-use super::requests::{Condition, ForwardedRequests, Harm, encode};
+pub(crate) use self::scan::is_cluster_cursor;
+use self::shards::ShardWithSlots;
+use super::client::{ForwardOutcome, LEADER_TIMEOUT, RETRY_DELAY, send_to_leader};
+use super::requests::{CallPrecondition, ForwardedRequests, RetryRisk, encode};
 use crate::server::Server;
 
 /// Number of consecutive checks that must find a leader deposed before the wait for its answer is
@@ -104,24 +104,25 @@ impl KeyspaceRequest {
             KeyspaceCommand::Scan => return self.scan(words.args()).await,
             KeyspaceCommand::Flush => return self.flush().await,
             KeyspaceCommand::Count => combine::sum,
-            KeyspaceCommand::Info => combine::info,
-            KeyspaceCommand::Keys => combine::lists,
-            KeyspaceCommand::Random => combine::draw,
+            KeyspaceCommand::Info => combine::merge_keyspace_info,
+            KeyspaceCommand::Keys => combine::concat_lists,
+            KeyspaceCommand::Random => combine::pick_random_key,
         };
-        let parts = self.ask_all(self.forwarded.clone(), Harm::None).await?;
+        let parts = self.ask_all(self.forwarded.clone(), RetryRisk::None).await?;
         let protocol = self.forwarded.protocol;
         // Combine the replies on a blocking thread, because they may be many megabytes and this
         // thread also serves Raft.
-        let combined = aryavarth_replication::blocking(move || combine(&parts, protocol)).await;
+        let combined = aryavarth_replication::run_blocking(move || combine(&parts, protocol)).await;
         combined.ok().flatten().ok_or(MALFORMED)
     }
 
     /// Flushes all shards. Nothing is deleted unless every shard has a reachable leader at the
     /// start.
     async fn flush(&mut self) -> Result<Vec<u8>, CommandError> {
-        let probe = ForwardedRequests::of_node(Database::FIRST, Harm::None, cmd("PING").packed());
-        self.ask_all(probe, Harm::None).await?;
-        self.ask_all(self.forwarded.clone(), Harm::Twice).await?;
+        let probe =
+            ForwardedRequests::from_node(Database::FIRST, RetryRisk::None, cmd("PING").packed());
+        self.ask_all(probe, RetryRisk::None).await?;
+        self.ask_all(self.forwarded.clone(), RetryRisk::Twice).await?;
         Ok(b"+OK\r\n".to_vec())
     }
 
@@ -129,11 +130,11 @@ impl KeyspaceRequest {
     async fn ask_all(
         &mut self,
         requests: ForwardedRequests,
-        harm: Harm,
+        harm: RetryRisk,
     ) -> Result<Vec<PartReply>, CommandError> {
         let server = Arc::clone(&self.server);
-        let mut charge = server.data.charge(Sender::Client);
-        let mut done: Vec<NamedShard> = Vec::new();
+        let mut charge = server.data.start_memory_charge(RequestOrigin::Client);
+        let mut done: Vec<ShardWithSlots> = Vec::new();
         let mut parts = Vec::new();
         let mut may_have_run = false;
         loop {
@@ -152,29 +153,29 @@ impl KeyspaceRequest {
             // client has received its reply.
             while let Some((answer, shards)) = asked.next().await {
                 match answer {
-                    Answer::Replies(bytes) if bytes.starts_with(b"-") => {
+                    ForwardOutcome::Replies(bytes) if bytes.starts_with(b"-") => {
                         may_have_run |=
                             ErrorKind::of_reply(&bytes) == Some(ErrorKind::OutcomeUnknown);
                         failure = Some(error_of(&bytes));
                     }
-                    Answer::Replies(bytes) if !charge.take(bytes.len()) => {
+                    ForwardOutcome::Replies(bytes) if !charge.try_charge(bytes.len()) => {
                         may_have_run = true;
                         failure = Some(LONG_REPLY);
                     }
-                    Answer::Replies(bytes) => {
+                    ForwardOutcome::Replies(bytes) => {
                         may_have_run = true;
-                        let slots = shards.iter().map(NamedShard::slot_count).sum();
+                        let slots = shards.iter().map(ShardWithSlots::slot_count).sum();
                         parts.push(PartReply { slots, bytes });
                         done.extend(shards);
                     }
                     // Do not retry an unanswered flush. It may still run, and would delete keys
                     // written after the retry.
-                    Answer::Missing if harm == Harm::Twice => {
+                    ForwardOutcome::Missing if harm == RetryRisk::Twice => {
                         may_have_run = true;
                         failure = Some(INCOMPLETE);
                     }
-                    Answer::Retry(_) => may_have_run = true,
-                    Answer::Missing | Answer::NotReached => {}
+                    ForwardOutcome::Retry(_) => may_have_run = true,
+                    ForwardOutcome::Missing | ForwardOutcome::NotReached => {}
                 }
             }
             drop(asked);
@@ -185,7 +186,7 @@ impl KeyspaceRequest {
                 failure = self.pause().await.err();
             }
             match failure {
-                Some(error) if harm == Harm::Twice && may_have_run => {
+                Some(error) if harm == RetryRisk::Twice && may_have_run => {
                     let text = format!("UNKNOWN Outcome unknown: some keys may remain: {error}");
                     return Err(CommandError::new(text));
                 }
@@ -199,13 +200,13 @@ impl KeyspaceRequest {
     /// the sorted list `done`.
     fn leaders(
         &self,
-        done: &[NamedShard],
-    ) -> Result<BTreeMap<Option<NodeId>, Vec<NamedShard>>, CommandError> {
+        done: &[ShardWithSlots],
+    ) -> Result<BTreeMap<Option<NodeId>, Vec<ShardWithSlots>>, CommandError> {
         let cluster = self.server.cluster.as_deref().ok_or(INCOMPLETE)?;
         let map = cluster.shards.slots().map().ok_or(INCOMPLETE)?;
-        let view = cluster.views.newest();
+        let view = cluster.views.latest_view();
         let mut leaders: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for named in NamedShard::all(map).filter(|it| !it.is_within(done)) {
+        for named in ShardWithSlots::all(map).filter(|it| !it.is_within(done)) {
             leaders.entry(view.leaders.get(&named.id()).copied()).or_default().push(named);
         }
         Ok(leaders)
@@ -214,21 +215,24 @@ impl KeyspaceRequest {
     async fn ask_leader(
         &self,
         leader: Option<NodeId>,
-        shards: Vec<NamedShard>,
+        shards: Vec<ShardWithSlots>,
         requests: ForwardedRequests,
-    ) -> Answer {
-        let Some(leader) = leader else { return Answer::NotReached };
-        let body = encode(&requests.under(Condition::Leads(shards.clone()))).into();
+    ) -> ForwardOutcome {
+        let Some(leader) = leader else { return ForwardOutcome::NotReached };
+        let body =
+            encode(&requests.with_precondition(CallPrecondition::Leads(shards.clone()))).into();
         // There is no fixed timeout, because the run time depends on the number of keys.
         let answer = tokio::select! {
             biased;
-            answer = ask(&self.server, &self.member, leader, &body, Timeout::NEVER) => answer,
-            () = self.await_deposed(leader, &shards) => Answer::Missing,
+            answer = send_to_leader(&self.server, &self.member, leader, &body, Timeout::NEVER) => answer,
+            () = self.await_deposed(leader, &shards) => ForwardOutcome::Missing,
         };
         match answer {
             // The error text can be trusted here, because these replies never come from a script.
-            Answer::Replies(bytes) if ErrorKind::of_reply(&bytes) == Some(ErrorKind::TryAgain) => {
-                Answer::Retry(String::new())
+            ForwardOutcome::Replies(bytes)
+                if ErrorKind::of_reply(&bytes) == Some(ErrorKind::TryAgain) =>
+            {
+                ForwardOutcome::Retry(String::new())
             }
             answer => answer,
         }
@@ -236,14 +240,14 @@ impl KeyspaceRequest {
 
     /// Completes a while after `leader` has lost the leadership of one of these shards, as happens
     /// when a node freezes.
-    async fn await_deposed(&self, leader: NodeId, shards: &[NamedShard]) {
+    async fn await_deposed(&self, leader: NodeId, shards: &[ShardWithSlots]) {
         let Some(cluster) = self.server.cluster.as_deref() else { return };
         let leads = || {
-            let view = cluster.views.newest();
-            let mut ids = shards.iter().map(NamedShard::id);
-            ids.all(|id| view.leaders.get(&id) == Some(&leader) && view.may_be_led(id))
+            let view = cluster.views.latest_view();
+            let mut ids = shards.iter().map(ShardWithSlots::id);
+            ids.all(|id| view.leaders.get(&id) == Some(&leader) && view.has_reachable_quorum(id))
         };
-        let interval = self.member.timing().of(LEADER_TIMEOUT) / DEPOSED_CHECKS;
+        let interval = self.member.timing().scale(LEADER_TIMEOUT) / DEPOSED_CHECKS;
         let mut failed = 0;
         while failed < DEPOSED_CHECKS {
             tokio::time::sleep(interval).await;
@@ -254,7 +258,7 @@ impl KeyspaceRequest {
     /// Waits before the next attempt, or fails if the deadline has passed or the server is shutting
     /// down.
     async fn pause(&mut self) -> Result<(), CommandError> {
-        let timeout = self.member.timing().of(LEADER_TIMEOUT);
+        let timeout = self.member.timing().scale(LEADER_TIMEOUT);
         let deadline = *self.deadline.get_or_insert(Instant::now() + timeout);
         if Instant::now() >= deadline || self.server.data.shutdown().is_closing() {
             return Err(INCOMPLETE);

@@ -17,9 +17,9 @@ use aryavarth_resp::{Args, Command};
 use aryavarth_topology::NodeId;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::shards::NamedShard;
+use super::shards::ShardWithSlots;
 use super::{INCOMPLETE, KeyspaceRequest, MALFORMED, error_of};
-use crate::proxy::client::Answer;
+use crate::proxy::client::ForwardOutcome;
 use crate::proxy::replies::after_line;
 
 /// The bit that identifies a cluster-wide cursor. It is never set in a single node's cursor.
@@ -27,7 +27,7 @@ const OF_CLUSTER: u64 = 1 << (POSITION_BITS + u16::BITS);
 
 /// Returns whether a cursor belongs to a cluster-wide scan, or `None` if it does not continue any
 /// scan.
-pub(crate) fn is_cursor_of_cluster(word: &[u8]) -> Option<bool> {
+pub(crate) fn is_cluster_cursor(word: &[u8]) -> Option<bool> {
     parse(word).filter(|cursor| cursor >> POSITION_BITS != 0).map(|cursor| cursor >= OF_CLUSTER)
 }
 
@@ -43,17 +43,21 @@ impl KeyspaceRequest {
             let marks = Marks::of(&leaders);
             let (done, position) = marks.locate(cursor);
             let (leader, shards) = leaders.into_iter().nth(done.into()).ok_or(INCOMPLETE)?;
-            let start = Command::from_iter([&args[0]]).number(position);
+            let start = Command::from_iter([&args[0]]).number_arg(position);
             let request = args.iter().skip(2).fold(start, Command::arg).packed();
             match self.ask_leader(leader, shards, self.forwarded.with_requests(request)).await {
-                Answer::Replies(bytes) if bytes.starts_with(b"-") => return Err(error_of(&bytes)),
-                Answer::Replies(bytes) => {
+                ForwardOutcome::Replies(bytes) if bytes.starts_with(b"-") => {
+                    return Err(error_of(&bytes));
+                }
+                ForwardOutcome::Replies(bytes) => {
                     let (position, keys) = page(&bytes).ok_or(MALFORMED)?;
                     let next = marks.cursor(done, position).to_string();
                     let header = format!("*2\r\n${}\r\n{next}\r\n", next.len());
                     return Ok([header.as_bytes(), keys].concat());
                 }
-                Answer::Retry(_) | Answer::Missing | Answer::NotReached => self.pause().await?,
+                ForwardOutcome::Retry(_) | ForwardOutcome::Missing | ForwardOutcome::NotReached => {
+                    self.pause().await?
+                }
             }
         }
     }
@@ -72,11 +76,11 @@ struct Marks {
 }
 
 impl Marks {
-    fn of(leaders: &BTreeMap<Option<NodeId>, Vec<NamedShard>>) -> Marks {
+    fn of(leaders: &BTreeMap<Option<NodeId>, Vec<ShardWithSlots>>) -> Marks {
         let mut bytes = Vec::new();
         for (leader, shards) in leaders {
             bytes.extend(leader.map_or(0, |node| node.0).to_le_bytes());
-            bytes.extend(shards.iter().flat_map(NamedShard::encode));
+            bytes.extend(shards.iter().flat_map(ShardWithSlots::encode));
         }
         Marks { first: xxh3_64(&bytes) as u16, leaders: leaders.len() as u16 }
     }

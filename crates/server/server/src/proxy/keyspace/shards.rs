@@ -1,26 +1,26 @@
 //! Identifies the shards that a node is asked to answer for, and verifies that it leads them.
 
 use aryavarth::Term;
-use aryavarth_keyspace::scope::Scope;
-use aryavarth_node::Clustered;
+use aryavarth_keyspace::scope::KeyScope;
+use aryavarth_node::ClusterHandle;
 use aryavarth_topology::{ShardId, ShardMap};
 
 /// A shard ID together with its slot range, which changes when the shard is split.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct NamedShard {
+pub(crate) struct ShardWithSlots {
     first: u16,
     last: u16,
     id: ShardId,
 }
 
-impl NamedShard {
+impl ShardWithSlots {
     /// The length of the encoding, in bytes.
     pub const LENGTH: usize = 6;
 
-    pub fn all(map: ShardMap) -> impl Iterator<Item = NamedShard> {
+    pub fn all(map: ShardMap) -> impl Iterator<Item = ShardWithSlots> {
         map.shards().filter_map(move |id| {
             let (first, last) = map.slots_of(id)?.into_inner();
-            Some(NamedShard { first, last, id })
+            Some(ShardWithSlots { first, last, id })
         })
     }
 
@@ -34,7 +34,7 @@ impl NamedShard {
 
     /// Returns whether this shard's slots are covered by an entry of `sorted`, either the shard
     /// itself or its parent from before a split.
-    pub fn is_within(&self, sorted: &[NamedShard]) -> bool {
+    pub fn is_within(&self, sorted: &[ShardWithSlots]) -> bool {
         let earlier = &sorted[..sorted.partition_point(|it| it.first <= self.first)];
         earlier.last().is_some_and(|it| self.last <= it.last)
     }
@@ -43,24 +43,28 @@ impl NamedShard {
         [self.id.0, self.first, self.last].into_iter().flat_map(u16::to_le_bytes)
     }
 
-    pub fn decode(bytes: &[u8; NamedShard::LENGTH]) -> NamedShard {
+    pub fn decode(bytes: &[u8; ShardWithSlots::LENGTH]) -> ShardWithSlots {
         let number = |at: usize| u16::from_le_bytes([bytes[at], bytes[at + 1]]);
-        NamedShard { id: ShardId(number(0)), first: number(2), last: number(4) }
+        ShardWithSlots { id: ShardId(number(0)), first: number(2), last: number(4) }
     }
 }
 
 /// Returns the key scope of these shards and the terms in which this node leads them, or `None`
 /// unless it leads all of them with exactly these slot ranges. If two calls return equal terms, no
 /// other node has led in between.
-pub(crate) fn leadership(cluster: &Clustered, shards: &[NamedShard]) -> Option<(Scope, Vec<Term>)> {
+pub(crate) fn verify_leadership(
+    cluster: &ClusterHandle,
+    shards: &[ShardWithSlots],
+) -> Option<(KeyScope, Vec<Term>)> {
     let map = cluster.shards.slots().map()?;
-    let known: Vec<NamedShard> = NamedShard::all(map).collect();
-    let term = |named: &NamedShard| {
+    let known: Vec<ShardWithSlots> = ShardWithSlots::all(map).collect();
+    let term = |named: &ShardWithSlots| {
         known.binary_search(named).ok()?;
-        Some(cluster.shards.of(named.id).lease()?.term)
+        Some(cluster.shards.get(named.id).lease()?.term)
     };
     let terms = shards.iter().map(term).collect::<Option<_>>()?;
-    let scope =
-        Scope::of_shards(map, |id| shards.binary_search_by_key(&id, NamedShard::id).is_ok());
+    let scope = KeyScope::from_shards(map, |id| {
+        shards.binary_search_by_key(&id, ShardWithSlots::id).is_ok()
+    });
     Some((scope, terms))
 }

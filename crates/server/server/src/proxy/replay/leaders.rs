@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_base::clock;
-use aryavarth_node::Clustered;
+use aryavarth_node::ClusterHandle;
 use aryavarth_resp::{Command, ReplyDecoder, Value};
 use aryavarth_topology::{Database, ShardSlots};
 use tokio::task::JoinSet;
 
-use crate::proxy::{ForwardedRequests, Harm, forward_waiting};
+use crate::proxy::{ForwardedRequests, RetryRisk, forward_blocking};
 use crate::rdb_files::first_error;
 use crate::server::Server;
 
@@ -23,7 +23,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 const LAST_WAIT: Duration = Duration::from_millis(500);
 
 /// The permission of this node to write to all shards. At most one node holds it at a time.
-pub(crate) trait Duty {
+pub(crate) trait WriteAuthority {
     /// Checks that this node may write now.
     ///
     /// # Errors
@@ -34,18 +34,21 @@ pub(crate) trait Duty {
     fn has_ended(&self) -> bool;
 }
 
-pub(crate) struct Leaders<'s> {
+pub(crate) struct ShardLeaders<'s> {
     server: &'s Arc<Server>,
-    pub(super) cluster: &'s Clustered,
-    duty: Box<dyn Duty + 's>,
+    pub(super) cluster: &'s ClusterHandle,
+    duty: Box<dyn WriteAuthority + 's>,
 }
 
-impl<'s> Leaders<'s> {
+impl<'s> ShardLeaders<'s> {
     /// Creates a handle for reaching the shard leaders, or returns `None` if the server is not part
     /// of a sharded cluster.
-    pub fn of(server: &'s Arc<Server>, duty: impl Duty + 's) -> Option<Leaders<'s>> {
+    pub fn for_server(
+        server: &'s Arc<Server>,
+        duty: impl WriteAuthority + 's,
+    ) -> Option<ShardLeaders<'s>> {
         let cluster = server.cluster.as_deref().filter(|_| server.data.is_sharded())?;
-        Some(Leaders { server, cluster, duty: Box::new(duty) })
+        Some(ShardLeaders { server, cluster, duty: Box::new(duty) })
     }
 
     /// Sends `command` to each leader with its [`ShardSlots`] appended as arguments, retrying until
@@ -58,13 +61,13 @@ impl<'s> Leaders<'s> {
         let mut done = Vec::new();
         let mut deadline = clock::monotonic() + TIMEOUT;
         loop {
-            let replies = self.ask_others(command, database, &done, Harm::Twice)?;
+            let replies = self.ask_others(command, database, &done, RetryRisk::Twice)?;
             if replies.is_empty() {
                 return Ok(());
             }
             for (shards, reply) in replies {
                 match first_error(&reply) {
-                    Some(why) => self.pause(deadline, why)?,
+                    Some(why) => self.wait_before_retry(deadline, why)?,
                     None => {
                         done.extend(shards);
                         deadline = clock::monotonic() + TIMEOUT;
@@ -74,9 +77,13 @@ impl<'s> Leaders<'s> {
         }
     }
 
-    /// Sends a read to each leader once, as [`send_to_each`](Leaders::send_to_each) does. Returns their replies.
-    pub fn ask_each_once(&self, command: &Command, database: Database) -> io::Result<Vec<Value>> {
-        let replies = self.ask_others(command, database, &[], Harm::None)?;
+    /// Sends a read to each leader once, as [`send_to_each`](ShardLeaders::send_to_each) does. Returns their replies.
+    pub fn query_each_leader_once(
+        &self,
+        command: &Command,
+        database: Database,
+    ) -> io::Result<Vec<Value>> {
+        let replies = self.ask_others(command, database, &[], RetryRisk::None)?;
         Ok(replies.into_iter().map(|(_, reply)| reply).collect())
     }
 
@@ -87,9 +94,9 @@ impl<'s> Leaders<'s> {
         command: &Command,
         database: Database,
         done: &[ShardSlots],
-        harm: Harm,
+        harm: RetryRisk,
     ) -> io::Result<Vec<(Vec<ShardSlots>, Value)>> {
-        let view = self.cluster.views.newest();
+        let view = self.cluster.views.latest_view();
         let map = self.cluster.shards.slots().map();
         let map = map.ok_or_else(|| io::Error::other("the shards are not known yet"))?;
         let mut by_leader: BTreeMap<_, Vec<ShardSlots>> = BTreeMap::new();
@@ -101,21 +108,21 @@ impl<'s> Leaders<'s> {
         }
         let requests = by_leader.values().map(|shards| {
             let request = shards.iter().fold(command.clone(), |it, of| it.arg(of.to_string()));
-            let requests = ForwardedRequests::of_node(database, harm, request.packed());
-            forward_waiting(Arc::clone(self.server), shards[0].shard, requests)
+            let requests = ForwardedRequests::from_node(database, harm, request.packed());
+            forward_blocking(Arc::clone(self.server), shards[0].shard, requests)
         });
-        let replies = self.ask(requests)?;
+        let replies = self.send_concurrently(requests)?;
         Ok(by_leader.into_values().zip(replies).collect())
     }
 
     /// Sends all requests concurrently and returns their replies in order.
-    pub(super) fn ask<F: Future<Output = Vec<u8>> + Send + 'static>(
+    pub(super) fn send_concurrently<F: Future<Output = Vec<u8>> + Send + 'static>(
         &self,
         requests: impl Iterator<Item = F>,
     ) -> io::Result<Vec<Value>> {
         let deadline = clock::monotonic() + TIMEOUT;
         while let Err(why) = self.duty.check() {
-            self.pause(deadline, why)?;
+            self.wait_before_retry(deadline, why)?;
         }
         let mut tasks = JoinSet::new();
         for (number, request) in requests.enumerate() {
@@ -129,7 +136,7 @@ impl<'s> Leaders<'s> {
                 let (number, bytes) = joined.map_err(io::Error::other)?;
                 // Another thread allocated this buffer. Charge it to this thread, so that freeing
                 // it does not cancel out the memory of the decoded copy.
-                aryavarth_base::heap::adopt(bytes.capacity());
+                aryavarth_base::heap::charge_to_current_thread(bytes.capacity());
                 replies[number] = ReplyDecoder::default().read(&mut &bytes[..])?;
             } else if self.duty.has_ended()
                 && *last_chance.get_or_insert(clock::monotonic() + LAST_WAIT) < clock::monotonic()
@@ -144,7 +151,7 @@ impl<'s> Leaders<'s> {
 
     /// Waits before the next attempt. Fails with `why` if the deadline has passed or the permission
     /// to write has ended.
-    pub(super) fn pause(&self, deadline: Duration, why: String) -> io::Result<()> {
+    pub(super) fn wait_before_retry(&self, deadline: Duration, why: String) -> io::Result<()> {
         std::thread::sleep(RETRY_DELAY);
         match self.duty.has_ended() || clock::monotonic() >= deadline {
             true => Err(io::Error::other(why)),

@@ -8,9 +8,9 @@ use std::sync::Arc;
 
 use aryavarth_topology::Database;
 
-pub(crate) use self::leaders::{Duty, Leaders};
-use self::shards::Shards;
-use crate::rdb_files::Applier;
+pub(crate) use self::leaders::{ShardLeaders, WriteAuthority};
+use self::shards::ShardedDestination;
+use crate::rdb_files::CommandApplier;
 use crate::server::Server;
 
 /// Returns an applier that can reach all shards and starts with `database` selected.
@@ -20,10 +20,12 @@ use crate::server::Server;
 pub(crate) fn applier<'s>(
     server: &'s Arc<Server>,
     database: Database,
-    duty: impl Duty + 's,
-) -> io::Result<Applier<'s>> {
-    match Leaders::of(server, duty) {
-        Some(leaders) => Ok(Applier::to(Shards::open(server, leaders, database)?)),
-        None => Applier::open_in(&server.workers, database),
+    duty: impl WriteAuthority + 's,
+) -> io::Result<CommandApplier<'s>> {
+    match ShardLeaders::for_server(server, duty) {
+        Some(leaders) => Ok(CommandApplier::with_destination(ShardedDestination::open(
+            server, leaders, database,
+        )?)),
+        None => CommandApplier::open_in(&server.workers, database),
     }
 }

@@ -10,15 +10,17 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 
-use aryavarth_acl::spec::Special;
+use aryavarth_acl::spec::SpecialCommand;
 use aryavarth_base::clock;
 use aryavarth_resp::{Args, ErrorKind, Value, cmd};
 use aryavarth_topology::{Database, ShardId, Slot};
-use aryavarth_write_path::Commands;
+use aryavarth_write_path::EncodedCommands;
 
-use super::leaders::{Leaders, TIMEOUT};
-use crate::proxy::{ForwardedRequests, Harm, forward};
-use crate::rdb_files::{Destination, OwnConnection, Refused, connect_to_self, first_error};
+use super::leaders::{ShardLeaders, TIMEOUT};
+use crate::proxy::{ForwardedRequests, RetryRisk, forward};
+use crate::rdb_files::{
+    ApplyDestination, LoopbackConnection, RejectedCommand, connect_to_self, first_error,
+};
 use crate::server::Server;
 
 /// Maximum number of commands in one transaction. Transactions are also limited to `MAX_BYTES`, and
@@ -26,16 +28,16 @@ use crate::server::Server;
 const MAX_COMMANDS: usize = 1000;
 const MAX_BYTES: usize = 256 << 10;
 /// Codes of transient errors, after which the commands had no effect and can be retried.
-const PASSING: [ErrorKind; 4] =
+const TRANSIENT_ERRORS: [ErrorKind; 4] =
     [ErrorKind::ClusterDown, ErrorKind::TryAgain, ErrorKind::Moved, ErrorKind::CrossSlot];
 
-pub(super) struct Shards<'s> {
+pub(super) struct ShardedDestination<'s> {
     server: &'s Arc<Server>,
-    leaders: Leaders<'s>,
+    leaders: ShardLeaders<'s>,
     /// A connection to this server, used for commands without keys such as `FUNCTION LOAD`.
-    own: OwnConnection,
+    own: LoopbackConnection,
     database: Database,
-    refused: Vec<Refused>,
+    refused: Vec<RejectedCommand>,
 }
 
 /// A command with keys that is waiting to be sent to its shard.
@@ -48,12 +50,12 @@ struct Unit<'b> {
     offset: u64,
 }
 
-impl Destination for Shards<'_> {
+impl ApplyDestination for ShardedDestination<'_> {
     fn send(&mut self, batch: &[u8], offsets: Vec<u64>) -> io::Result<()> {
         let mut units = Vec::new();
         let mut outcome = Ok(());
         let mut offsets = offsets.into_iter();
-        Commands::each(batch, |words, packed| {
+        EncodedCommands::for_each_command(batch, |words, packed| {
             if outcome.is_ok() {
                 outcome = self.add(&mut units, words, packed, offsets.next().unwrap_or(0));
             }
@@ -61,23 +63,23 @@ impl Destination for Shards<'_> {
         outcome.and_then(|()| self.apply(&mut units))
     }
 
-    fn refusals(&mut self, _: usize) -> io::Result<Vec<Refused>> {
+    fn refusals(&mut self, _: usize) -> io::Result<Vec<RejectedCommand>> {
         Ok(std::mem::take(&mut self.refused))
     }
 }
 
-impl<'s> Shards<'s> {
+impl<'s> ShardedDestination<'s> {
     /// Opens a destination that applies commands to the shards, starting in `database`.
     ///
     /// # Errors
     /// Fails if the process has too many open files.
     pub fn open(
         server: &'s Arc<Server>,
-        leaders: Leaders<'s>,
+        leaders: ShardLeaders<'s>,
         database: Database,
-    ) -> io::Result<Shards<'s>> {
+    ) -> io::Result<ShardedDestination<'s>> {
         let own = connect_to_self(&server.workers, database)?;
-        Ok(Shards { server, leaders, own, database, refused: Vec::new() })
+        Ok(ShardedDestination { server, leaders, own, database, refused: Vec::new() })
     }
 
     /// Buffers a command in `units`. If ordering requires it, applies the buffered commands first
@@ -89,15 +91,16 @@ impl<'s> Shards<'s> {
         packed: &'b [u8],
         offset: u64,
     ) -> io::Result<()> {
-        let spec = self.server.acl.commands.of_request(words);
+        let spec = self.server.acl.commands.find_for_request(words);
         let database = self.database;
         // Validate the command here, because the leaders trust this node and cannot tell that it
         // came from a replication source.
         if let Some(Err(error)) = spec.map(|spec| spec.check_replayable()) {
-            self.refused.push(Refused { offset, error });
+            self.refused.push(RejectedCommand { offset, error });
             return Ok(());
         }
-        let slots = spec.into_iter().flat_map(|it| it.keys(&words)).map(|at| Slot::of(&words[at]));
+        let slots =
+            spec.into_iter().flat_map(|it| it.keys(&words)).map(|at| Slot::for_key(&words[at]));
         let range = slots.fold(None, |range: Option<(Slot, Slot)>, slot| {
             Some(range.map_or((slot, slot), |(low, high)| (low.min(slot), high.max(slot))))
         });
@@ -106,24 +109,25 @@ impl<'s> Shards<'s> {
                 let part =
                     words.iter().skip(at).take(step).fold(cmd(name), |it, word| it.arg(word));
                 let packed = Cow::Owned(part.packed());
-                let slot = Slot::of(&words[at]);
+                let slot = Slot::for_key(&words[at]);
                 units.push(Unit { packed, database, slots: (slot, slot), offset });
             }
         };
-        match (spec.map_or(Special::None, |spec| spec.special), range) {
-            (Special::Multi | Special::Exec | Special::Ping, _) => {}
-            (Special::Select, _) => match number(words.get(1))
+        match (spec.map_or(SpecialCommand::None, |spec| spec.special), range) {
+            (SpecialCommand::Multi | SpecialCommand::Exec | SpecialCommand::Ping, _) => {}
+            (SpecialCommand::Select, _) => match number(words.get(1))
                 .and_then(|it| self.server.data.databases().find(it))
             {
                 Some(database) => self.database = self.database.select(database),
                 None => return Err(io::Error::other("it uses a database that this cluster lacks")),
             },
-            (Special::Delete, Some((low, high))) if low != high => add_each("DEL", 1),
-            (Special::SetMany, Some((low, high))) if low != high => add_each("SET", 2),
+            (SpecialCommand::Delete, Some((low, high))) if low != high => add_each("DEL", 1),
+            (SpecialCommand::SetMany, Some((low, high))) if low != high => add_each("SET", 2),
             (special, Some(slots)) => {
                 // Buffered commands for different databases are applied in any order, so a command
                 // that spans two databases must run on its own.
-                let crosses_databases = matches!(special, Special::Move | Special::Copy);
+                let crosses_databases =
+                    matches!(special, SpecialCommand::Move | SpecialCommand::Copy);
                 if crosses_databases {
                     self.apply(units)?;
                 }
@@ -132,7 +136,7 @@ impl<'s> Shards<'s> {
                     self.apply(units)?;
                 }
             }
-            (Special::FlushAll | Special::FlushDb, None) => {
+            (SpecialCommand::FlushAll | SpecialCommand::FlushDb, None) => {
                 let name = spec.map_or("", |spec| spec.full_name);
                 self.apply(units)?;
                 self.leaders.send_to_each(&cmd(name).arg("SHARDS"), database)?;
@@ -140,7 +144,7 @@ impl<'s> Shards<'s> {
             (_, None) => {
                 self.own.send(packed)?;
                 let error = first_error(&self.own.receive()?);
-                self.refused.extend(error.map(|error| Refused { offset, error }));
+                self.refused.extend(error.map(|error| RejectedCommand { offset, error }));
             }
         }
         Ok(())
@@ -157,10 +161,10 @@ impl<'s> Shards<'s> {
             let requests = parts.iter().map(|((shard, database), numbers)| {
                 forward(Arc::clone(self.server), *shard, transaction(*database, numbers, units))
             });
-            let replies = self.leaders.ask(requests)?;
+            let replies = self.leaders.send_concurrently(requests)?;
             let mut passing = None;
             for (numbers, reply) in parts.values().zip(replies) {
-                if let Some(why) = passing_failure(&reply)? {
+                if let Some(why) = transient_failure(&reply)? {
                     passing = Some(why);
                     continue;
                 }
@@ -175,14 +179,17 @@ impl<'s> Shards<'s> {
                     single => std::slice::from_ref(single),
                 };
                 self.refused.extend(numbers.iter().zip(replies).filter_map(|(number, reply)| {
-                    Some(Refused { offset: units[*number].offset, error: first_error(reply)? })
+                    Some(RejectedCommand {
+                        offset: units[*number].offset,
+                        error: first_error(reply)?,
+                    })
                 }));
                 numbers.iter().for_each(|number| is_done[*number] = true);
                 deadline = clock::monotonic() + TIMEOUT;
             }
             let mut is_done = is_done.into_iter();
             units.retain(|_| is_done.next() == Some(false));
-            passing.map_or(Ok(()), |why| self.leaders.pause(deadline, why))?;
+            passing.map_or(Ok(()), |why| self.leaders.wait_before_retry(deadline, why))?;
         }
         Ok(())
     }
@@ -203,7 +210,7 @@ impl<'s> Shards<'s> {
             if slots.owner_of(unit.slots.1) != shard {
                 let error =
                     "ERR a command has keys in several shards, and needs a replicated server";
-                self.refused.push(Refused { offset: unit.offset, error: error.to_owned() });
+                self.refused.push(RejectedCommand { offset: unit.offset, error: error.to_owned() });
                 is_done[number] = true;
                 continue;
             }
@@ -225,10 +232,11 @@ fn number(word: Option<&[u8]>) -> Option<i64> {
 
 /// Builds the requests that apply the selected commands atomically.
 fn transaction(database: Database, numbers: &[usize], units: &[Unit<'_>]) -> ForwardedRequests {
-    let own = |request| ForwardedRequests::of_node(database, Harm::Twice, request);
+    let own = |request| ForwardedRequests::from_node(database, RetryRisk::Twice, request);
     match numbers {
         [only] => own(units[*only].packed.to_vec()),
-        _ => own(cmd("EXEC").packed()).after_queueing(numbers.iter().map(|at| &units[*at].packed)),
+        _ => own(cmd("EXEC").packed())
+            .with_queued_commands(numbers.iter().map(|at| &units[*at].packed)),
     }
 }
 
@@ -237,11 +245,11 @@ fn transaction(database: Database, numbers: &[usize], units: &[Unit<'_>]) -> For
 ///
 /// # Errors
 /// Fails if the outcome of the requests is unknown.
-fn passing_failure(reply: &Value) -> io::Result<Option<String>> {
+fn transient_failure(reply: &Value) -> io::Result<Option<String>> {
     let Value::Error(error) = reply else { return Ok(None) };
     let text = error.to_string();
     match ErrorKind::of_cause(&text) {
         ErrorKind::OutcomeUnknown => Err(io::Error::other(text)),
-        cause => Ok(PASSING.contains(&cause).then_some(text)),
+        cause => Ok(TRANSIENT_ERRORS.contains(&cause).then_some(text)),
     }
 }

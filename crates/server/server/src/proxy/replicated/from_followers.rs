@@ -4,28 +4,28 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use aryavarth_connections::net::tunnel::Link;
-use aryavarth_connections::net::{Message, WorkerHandle, Workers};
-use aryavarth_node::{Clustered, tasks};
-use aryavarth_replication::{Messages, Timing};
+use aryavarth_connections::net::tunnel::TunnelLink;
+use aryavarth_connections::net::{WorkerHandle, WorkerMessage, Workers};
+use aryavarth_node::{ClusterHandle, tasks};
+use aryavarth_replication::{MessageStream, Timing};
 
-use super::{Replicated, pipe, wake};
+use super::{ReplicatedServerState, pipe, wake};
 
 /// Starts serving a follower's link and returns the stream of outgoing messages, or `None` if this
 /// node is not the leader.
 pub(crate) fn accept_link(
-    cluster: &Clustered,
-    replicated: &Replicated,
+    cluster: &ClusterHandle,
+    replicated: &ReplicatedServerState,
     workers: &Workers,
-    incoming: Messages,
-) -> Option<Messages> {
+    incoming: MessageStream,
+) -> Option<MessageStream> {
     replicated.leadership.term()?;
     let counted = Arc::clone(&replicated.links);
-    let link = Arc::<Link>::default();
+    let link = Arc::<TunnelLink>::default();
     let workers = workers.all().to_vec();
     let outgoing = pipe::outgoing(Arc::clone(&link));
     let timing = cluster.timing;
-    tasks::begin(&cluster.runtime, async move {
+    tasks::spawn_on(&cluster.runtime, async move {
         serve(&link, incoming, &workers, timing).await;
         wake(&workers, link.close());
         drop(counted);
@@ -35,16 +35,16 @@ pub(crate) fn accept_link(
 
 /// Processes a follower's messages until the link fails.
 async fn serve(
-    link: &Arc<Link>,
-    mut incoming: Messages,
+    link: &Arc<TunnelLink>,
+    mut incoming: MessageStream,
     workers: &[Arc<WorkerHandle>],
     timing: Timing,
 ) {
     while let Some(received) = pipe::receive(link, &mut incoming, timing).await {
         for (tunnel, session) in received.opened {
             let Some(worker) = WorkerHandle::least_busy(workers) else { return };
-            worker.connections().fetch_add(1, Ordering::Relaxed);
-            worker.send(Message::Tunnel(tunnel, session));
+            worker.connection_count().fetch_add(1, Ordering::Relaxed);
+            worker.send(WorkerMessage::Tunnel(tunnel, session));
         }
         wake(workers, received.ready);
     }

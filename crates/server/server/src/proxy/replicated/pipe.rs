@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_connections::net::tunnel::{Link, Received};
-use aryavarth_replication::{Messages, Timeout, Timing};
+use aryavarth_connections::net::tunnel::{LinkEvents, TunnelLink};
+use aryavarth_replication::{MessageStream, Timeout, Timing};
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use tokio::time::timeout;
@@ -17,7 +17,7 @@ const HEARTBEAT: Duration = Duration::from_millis(200);
 pub(super) const LINK_TIMEOUT: Timeout = Timeout::from_secs(3);
 
 /// Returns the stream of messages to send to the other node, which ends when the link is closed.
-pub(super) fn outgoing(link: Arc<Link>) -> Messages {
+pub(super) fn outgoing(link: Arc<TunnelLink>) -> MessageStream {
     Box::pin(stream::unfold(link, |link| async move {
         let frames = timeout(HEARTBEAT, link.next_message()).await.unwrap_or(Some(Vec::new()))?;
         Some((Bytes::from(frames), link))
@@ -27,9 +27,9 @@ pub(super) fn outgoing(link: Arc<Link>) -> Messages {
 /// Waits for a message from the other node and passes it to the link. Returns `None` if the link
 /// has failed.
 pub(super) async fn receive(
-    link: &Arc<Link>,
-    incoming: &mut Messages,
+    link: &Arc<TunnelLink>,
+    incoming: &mut MessageStream,
     timing: Timing,
-) -> Option<Received> {
-    link.receive(&timeout(timing.of(LINK_TIMEOUT), incoming.next()).await.ok()??)
+) -> Option<LinkEvents> {
+    link.receive(&timeout(timing.scale(LINK_TIMEOUT), incoming.next()).await.ok()??)
 }

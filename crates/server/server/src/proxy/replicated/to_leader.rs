@@ -7,15 +7,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aryavarth_base::clock;
-use aryavarth_connections::net::tunnel::Link;
+use aryavarth_connections::net::tunnel::TunnelLink;
 use aryavarth_connections::net::{WorkerHandle, Workers};
-use aryavarth_node::{Clustered, Member, tasks};
+use aryavarth_node::{ClusterHandle, Member, tasks};
 use aryavarth_replication::Timeout;
 use aryavarth_topology::NodeId;
 use parking_lot::Mutex;
 
 use super::pipe::{self, LINK_TIMEOUT};
-use super::{Leadership, Replicated, wake};
+use super::{Leadership, ReplicatedServerState, wake};
 
 /// Delay before the next attempt to open a link.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
@@ -29,12 +29,12 @@ const SILENCE: Timeout = Timeout::from_secs(1);
 
 /// Holds a follower's most recent link to the leader.
 #[derive(Default)]
-pub(crate) struct ToLeader(Mutex<Option<Arc<Carrier>>>);
+pub(crate) struct LeaderLink(Mutex<Option<Arc<Carrier>>>);
 
 /// The state of the task that carries one link's frames to and from the leader.
 struct Carrier {
     leader: NodeId,
-    link: Arc<Link>,
+    link: Arc<TunnelLink>,
     /// Whether the leader has accepted the link.
     is_open: AtomicBool,
     is_ending: AtomicBool,
@@ -43,22 +43,22 @@ struct Carrier {
 }
 
 /// The parts of the server that a [`Carrier`] task needs.
-struct Surroundings {
+struct CarrierContext {
     member: Arc<Member>,
     leadership: Arc<Leadership>,
     workers: Vec<Arc<WorkerHandle>>,
 }
 
-impl ToLeader {
+impl LeaderLink {
     /// Returns the link to `leader`, or `None` if it is not open yet. Starts opening it if
     /// necessary.
     pub fn link(
         &self,
-        cluster: &Clustered,
-        replicated: &Replicated,
+        cluster: &ClusterHandle,
+        replicated: &ReplicatedServerState,
         workers: &Workers,
         leader: NodeId,
-    ) -> Option<Arc<Link>> {
+    ) -> Option<Arc<TunnelLink>> {
         let mut newest = self.0.lock();
         if let Some(known) =
             newest.as_ref().filter(|it| it.leader == leader && !it.link.is_closed())
@@ -66,7 +66,7 @@ impl ToLeader {
         {
             return known.is_open.load(Ordering::Acquire).then(|| Arc::clone(&known.link));
         }
-        let surroundings = Surroundings {
+        let surroundings = CarrierContext {
             member: Arc::clone(cluster.member()?),
             leadership: Arc::clone(&replicated.leadership),
             workers: workers.all().to_vec(),
@@ -79,35 +79,35 @@ impl ToLeader {
             last_message: Mutex::default(),
         };
         let carrier = Arc::clone(newest.insert(Arc::new(carrier)));
-        tasks::begin(&cluster.runtime, async move { carrier.run(&surroundings).await });
+        tasks::spawn_on(&cluster.runtime, async move { carrier.run(&surroundings).await });
         None
     }
 }
 
 impl Carrier {
-    async fn run(&self, surroundings: &Surroundings) {
+    async fn run(&self, surroundings: &CarrierContext) {
         tokio::select! {
             biased;
             () = self.outlast_leader(surroundings) => {}
             () = self.carry(surroundings) => {}
         }
         wake(&surroundings.workers, self.link.close());
-        surroundings.leadership.shards.route_changes().announce();
+        surroundings.leadership.shards.route_changes().notify_change();
     }
 
     /// Completes once another node has become the leader and no more replies are expected from the
     /// old one.
-    async fn outlast_leader(&self, surroundings: &Surroundings) {
-        let Surroundings { member, leadership, .. } = surroundings;
+    async fn outlast_leader(&self, surroundings: &CarrierContext) {
+        let CarrierContext { member, leadership, .. } = surroundings;
         let is_replaced = || {
             leadership.term().is_some()
-                || leadership.other_leader().is_some_and(|leader| leader != self.leader)
+                || leadership.remote_leader().is_some_and(|leader| leader != self.leader)
         };
         while !is_replaced() {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
-        let until = clock::monotonic() + member.timing().of(LAST_REPLIES);
-        let silence = member.timing().of(SILENCE);
+        let until = clock::monotonic() + member.timing().scale(LAST_REPLIES);
+        let silence = member.timing().scale(SILENCE);
         let is_awaited = || clock::monotonic() < until.min(*self.last_message.lock() + silence);
         // Keep new clients off this link, which is about to close. They need a fresh one if the old
         // leader is re-elected.
@@ -118,13 +118,13 @@ impl Carrier {
     }
 
     /// Opens the pipe to the leader and processes its messages until the link fails.
-    async fn carry(&self, surroundings: &Surroundings) {
+    async fn carry(&self, surroundings: &CarrierContext) {
         let outgoing = pipe::outgoing(Arc::clone(&self.link));
         let opened = surroundings.member.open_pipe(self.leader, outgoing, LINK_TIMEOUT).await;
         let Ok(mut incoming) = opened else { return tokio::time::sleep(RETRY_DELAY).await };
         *self.last_message.lock() = clock::monotonic();
         self.is_open.store(true, Ordering::Release);
-        surroundings.leadership.shards.route_changes().announce();
+        surroundings.leadership.shards.route_changes().notify_change();
         while let Some(received) =
             pipe::receive(&self.link, &mut incoming, surroundings.member.timing()).await
         {

@@ -18,14 +18,14 @@ mod parked;
 
 use std::sync::Arc;
 
-use aryavarth_connections::session::watched_keys::{RemoteWatch, Ticket};
+use aryavarth_connections::session::watched_keys::{RemoteWatch, WatchTicket};
 use aryavarth_node::tasks;
 use aryavarth_resp::Reply;
 use aryavarth_topology::{Database, NodeId, ShardId};
 
 pub(crate) use self::parked::{ParkedWatch, ParkedWatches};
 use super::client::{ANSWER_TIMEOUT, forward};
-use super::requests::{Condition, ForwardedRequests, Harm, encode};
+use super::requests::{CallPrecondition, ForwardedRequests, RetryRisk, encode};
 use crate::server::Server;
 
 /// The reply to a forwarded call whose watch ticket is unknown.
@@ -35,7 +35,7 @@ pub(super) const OK: &[u8] = b"+OK\r\n";
 /// The state of a client's existing watch when it sends another `WATCH`.
 pub(crate) enum EarlierWatch {
     Nothing,
-    Parked(Ticket),
+    Parked(WatchTicket),
     /// The client has watched keys that the leader is not tracking.
     Lost,
 }
@@ -52,8 +52,9 @@ pub(crate) async fn forward_watch(
         EarlierWatch::Parked(ticket) => Some(ticket),
         EarlierWatch::Lost => return OK.to_vec(),
     };
-    forwarded.harm = Harm::None;
-    let forwarded = forwarded.under(Condition::Watches(earlier.map(|ticket| ticket.number)));
+    forwarded.harm = RetryRisk::None;
+    let forwarded =
+        forwarded.with_precondition(CallPrecondition::Watches(earlier.map(|ticket| ticket.number)));
     let reply = forward(Arc::clone(&server), shard, forwarded).await;
     if let Some(ticket) = parse_ticket(&reply) {
         remote.set(ticket);
@@ -64,16 +65,16 @@ pub(crate) async fn forward_watch(
 }
 
 /// Forwards the transaction of a client that watches keys.
-pub(crate) async fn forward_watched(
+pub(crate) async fn forward_watched_transaction(
     server: Arc<Server>,
     shard: ShardId,
     forwarded: ForwardedRequests,
-    ticket: Option<Ticket>,
+    ticket: Option<WatchTicket>,
 ) -> Vec<u8> {
     let mut discarded = Vec::new();
     Reply::new(&mut discarded, forwarded.protocol).null_array();
     let Some(ticket) = ticket else { return discarded };
-    let forwarded = forwarded.under(Condition::Unchanged(ticket.number));
+    let forwarded = forwarded.with_precondition(CallPrecondition::Unchanged(ticket.number));
     let reply = forward(Arc::clone(&server), shard, forwarded).await;
     if reply.starts_with(b"-") {
         release(&server, ticket);
@@ -82,27 +83,27 @@ pub(crate) async fn forward_watched(
 }
 
 /// Releases a parked watch by sending its node a call that contains no requests.
-pub(crate) fn release(server: &Server, ticket: Ticket) {
+pub(crate) fn release(server: &Server, ticket: WatchTicket) {
     let Some(cluster) = server.cluster.as_deref() else { return };
     let Some(member) = cluster.member().cloned() else { return };
     if ticket.node == member.id() {
         return drop(server.parked_watches.take(ticket.number));
     }
-    let empty = ForwardedRequests::of_node(Database::FIRST, Harm::None, Vec::new());
-    let body = encode(&empty.under(Condition::Unchanged(ticket.number)));
-    tasks::begin(&cluster.runtime, async move {
+    let empty = ForwardedRequests::from_node(Database::FIRST, RetryRisk::None, Vec::new());
+    let body = encode(&empty.with_precondition(CallPrecondition::Unchanged(ticket.number)));
+    tasks::spawn_on(&cluster.runtime, async move {
         // If the release fails, the watch eventually expires on its own.
-        let _ = member.pass_on(ticket.node, body.into(), ANSWER_TIMEOUT).await;
+        let _ = member.forward_to(ticket.node, body.into(), ANSWER_TIMEOUT).await;
     });
 }
 
 /// Encodes the reply to a successful forwarded `WATCH`, which carries the ticket.
-pub(super) fn ticket_reply(ticket: Ticket) -> Vec<u8> {
+pub(super) fn ticket_reply(ticket: WatchTicket) -> Vec<u8> {
     format!("+{} {}\r\n", ticket.node.0, ticket.number).into_bytes()
 }
 
-fn parse_ticket(reply: &[u8]) -> Option<Ticket> {
+fn parse_ticket(reply: &[u8]) -> Option<WatchTicket> {
     let line = str::from_utf8(reply).ok()?.strip_prefix('+')?.trim_end();
     let (node, number) = line.split_once(' ')?;
-    Some(Ticket { node: NodeId(node.parse().ok()?), number: number.parse().ok()? })
+    Some(WatchTicket { node: NodeId(node.parse().ok()?), number: number.parse().ok()? })
 }

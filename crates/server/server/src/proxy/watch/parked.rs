@@ -7,7 +7,7 @@ use std::time::Duration;
 use aryavarth_base::clock;
 use aryavarth_connections::session::Session;
 use aryavarth_connections::session::watched_keys::WatchedKeys;
-use aryavarth_keyspace::memory::Held;
+use aryavarth_keyspace::memory::HeldMemory;
 use aryavarth_keyspace::random::random;
 use aryavarth_write_path::WatchFlag;
 use parking_lot::Mutex;
@@ -31,13 +31,13 @@ pub(crate) struct ParkedWatches {
 pub(crate) struct ParkedWatch {
     server: Weak<Server>,
     since: Duration,
-    watch: Option<((WatchedKeys, WatchFlag), Held)>,
+    watch: Option<((WatchedKeys, WatchFlag), HeldMemory)>,
 }
 
 impl ParkedWatches {
     /// Returns a new ticket number. The sequence starts at a random value so that tickets from
     /// other processes do not match.
-    pub fn issue(&self) -> u64 {
+    pub fn issue_ticket_number(&self) -> u64 {
         let mut last = self.last_number.lock();
         let number = last.unwrap_or_else(|| random() >> 1) + 1;
         *last.insert(number)
@@ -45,8 +45,8 @@ impl ParkedWatches {
 
     /// Keeps the watch of a session that has answered a forwarded `WATCH`.
     pub fn park(server: &Arc<Server>, session: &mut Session) {
-        let Some(number) = session.watched().parking() else { return };
-        let memory = server.data.memory().hold(session.watched().memory());
+        let Some(number) = session.watched_keys().parking_id() else { return };
+        let memory = server.data.client_memory().hold(session.watched_keys().memory_usage());
         let parked = ParkedWatch {
             server: Arc::downgrade(server),
             since: clock::monotonic(),

@@ -18,14 +18,14 @@
 //! - In a replicated server, only the leader serves replicas, and their connections close when its
 //!   term ends.
 
-pub(crate) mod farewell;
 pub(crate) mod feed;
 mod modules;
 mod resume;
 pub(crate) mod rewrite;
+pub(crate) mod role_change;
+pub(crate) mod shutdown_wait;
 mod snapshot;
 pub(crate) mod state;
-pub(crate) mod succession;
 pub(crate) mod upkeep;
 
 use std::io::{self, Write};
@@ -35,13 +35,13 @@ use std::time::Duration;
 
 use aryavarth::Term;
 use aryavarth_connections::clients::Client;
-use aryavarth_connections::net::Transfer;
-use aryavarth_connections::session::Announced;
+use aryavarth_connections::net::ChunkReceiver;
+use aryavarth_connections::session::ReplconfOptions;
 
-use crate::proxy::replicated::Replicated;
-use crate::psync::position::Position;
-use crate::psync::primary::feed::Progress;
-use crate::rdb_files::{Dump, Pieces, start_transfer};
+use crate::proxy::replicated::ReplicatedServerState;
+use crate::psync::position::ReplicationPosition;
+use crate::psync::primary::feed::ReplicaProgress;
+use crate::rdb_files::{ClientChunkWriter, Dump, start_transfer};
 use crate::server::Server;
 
 /// How often the replication threads check whether a replica has disconnected or the server is
@@ -49,7 +49,7 @@ use crate::server::Server;
 const TICK: Duration = Duration::from_millis(100);
 
 /// The kind of synchronization that a replica requests.
-pub(crate) enum Request {
+pub(crate) enum ReplicaSyncRequest {
     /// `SYNC`: a full resynchronization.
     Everything,
     /// `PSYNC`: continue after `offset` in the history with this replication ID, falling back to a
@@ -64,15 +64,15 @@ pub(crate) enum Request {
 pub(crate) fn serve(
     server: &Arc<Server>,
     client: &Arc<Client>,
-    (mut announced, host): (Announced, Option<Box<str>>),
-    request: Request,
-) -> io::Result<Transfer> {
+    (mut announced, host): (ReplconfOptions, Option<Box<str>>),
+    request: ReplicaSyncRequest,
+) -> io::Result<ChunkReceiver> {
     upkeep::start(server)?;
-    let mut progress = Progress::new(Arc::clone(client), announced.port, announced.format);
+    let mut progress = ReplicaProgress::new(Arc::clone(client), announced.port, announced.format);
     progress.host = host;
     // A snapshot with an EOF marker waits for `REPLCONF ACK`, so it cannot be used after `SYNC`,
     // where Redis sends no acknowledgements.
-    progress.acknowledges = matches!(request, Request::After { .. });
+    progress.acknowledges = matches!(request, ReplicaSyncRequest::After { .. });
     announced.finds_end &= progress.acknowledges;
     if !server.primary.feed.admit(progress) {
         return Err(io::Error::other("too many replicas follow this server"));
@@ -81,7 +81,7 @@ pub(crate) fn serve(
         let outcome = send(server, client, (announced, request), &mut to);
         server.primary.feed.remove(client.id());
         if let Err(error) = outcome {
-            tracing::warn!(replica = client.origin().peer(), %error, "replica disconnected");
+            tracing::warn!(replica = client.origin().peer_address(), %error, "replica disconnected");
             server.workers.kill(client);
         }
     });
@@ -94,11 +94,11 @@ pub(crate) fn serve(
 fn send(
     server: &Arc<Server>,
     client: &Client,
-    (announced, request): (Announced, Request),
-    to: &mut Pieces<'_>,
+    (announced, request): (ReplconfOptions, ReplicaSyncRequest),
+    to: &mut ClientChunkWriter<'_>,
 ) -> io::Result<()> {
     let replicated = server.replicated.as_ref();
-    let replica = client.origin().peer();
+    let replica = client.origin().peer_address();
     let term = led_term(replicated);
     let check_term = || match replicated.is_none() || term.is_some() && led_term(replicated) == term
     {
@@ -113,14 +113,14 @@ fn send(
             tracing::info!(replica, offset, "replica resumed from its offset");
         }
         None => {
-            if matches!(&request, Request::After { id, .. } if id.as_slice() != b"?") {
+            if matches!(&request, ReplicaSyncRequest::After { id, .. } if id.as_slice() != b"?") {
                 syncs.not_resumed.fetch_add(1, Ordering::Relaxed);
             }
             syncs.full.fetch_add(1, Ordering::Relaxed);
-            let (dump, Position { id, offset, database, .. }) = begin(server, client)?;
-            let format = snapshot::format(&server.data, announced, &dump, to)?;
+            let (dump, ReplicationPosition { id, offset, database, .. }) = begin(server, client)?;
+            let format = snapshot::choose_format(&server.data, announced, &dump, to)?;
             check_term()?;
-            if matches!(request, Request::After { .. }) {
+            if matches!(request, ReplicaSyncRequest::After { .. }) {
                 write!(to, "+FULLRESYNC {id} {offset}\r\n")?;
                 to.flush()?;
             }
@@ -130,15 +130,16 @@ fn send(
         }
     }
     to.flush()?;
-    let mut scanner = modules::Scanner::default();
+    let mut scanner = modules::FeatureScanner::default();
     loop {
         let is_last = server.data.shutdown().is_closing();
         let piece = server.primary.feed.read(client.id(), TICK).map_err(io::Error::other)?;
         // Check the term after reading. If it has changed, the replica would be missing another
         // leader's writes that precede this chunk.
         check_term()?;
-        let offered = modules::Features::of_replica(&server.data.config().current(), announced);
-        if let Some(why) = scanner.scan(&piece).refusal(offered) {
+        let offered =
+            modules::ReplicaFeatures::for_replica(&server.data.config().snapshot(), announced);
+        if let Some(why) = scanner.scan(&piece).incompatibility(offered) {
             // The replica must not resume. It learns the reason when it asks for a snapshot.
             server.primary.feed.restart(why);
             return Err(io::Error::other(why));
@@ -154,15 +155,16 @@ fn send(
 }
 
 /// Returns the term in which this node leads a replicated server, if it does.
-fn led_term(replicated: Option<&Replicated>) -> Option<Term> {
+fn led_term(replicated: Option<&ReplicatedServerState>) -> Option<Term> {
     replicated?.leadership.term()
 }
 
 /// Takes a snapshot and returns it with its position in the replication feed.
-fn begin(server: &Server, client: &Client) -> io::Result<(Dump, Position)> {
+fn begin(server: &Server, client: &Client) -> io::Result<(Dump, ReplicationPosition)> {
     let (dump, position) = Dump::begin(server, server.data.queue_ids(), || {
-        let position = server.primary.feed.begin(client.id(), server.replica.ledger.position());
-        server.notifier.switch();
+        let position =
+            server.primary.feed.begin_full_sync(client.id(), server.replica.ledger.position());
+        server.notifier.update_write_observation();
         position
     })?;
     let unready = || io::Error::other("a command of the source is applied in part");

@@ -7,7 +7,7 @@
 
 use std::io::{self, Write};
 
-use aryavarth_connections::session::Announced;
+use aryavarth_connections::session::ReplconfOptions;
 use aryavarth_settings::{Config, ReplicaFormat, Switch};
 use aryavarth_types::{integer, rdb};
 
@@ -18,34 +18,34 @@ pub(super) const PAYLOAD: usize = 3;
 
 /// Returns whether a replica may be sent module-type values. They are always allowed in a snapshot
 /// file, because a Redis without the module refuses to load it.
-pub(super) fn are_accepted(config: &Config, announced: Announced) -> bool {
+pub(super) fn accepts_module_types(config: &Config, announced: ReplconfOptions) -> bool {
     announced.has_module_types
         || announced.only_snapshot
         || config.replicas_have_modules == Switch::Yes
 }
 
 /// Returns whether the named command requires support for idempotent producers.
-pub(super) fn is_about_producers(name: &[u8]) -> bool {
+pub(super) fn requires_producer_support(name: &[u8]) -> bool {
     matches!(name, b"XIDMPRECORD" | b"XCFGSET")
 }
 
 /// Data features that not every replica supports.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Features {
+pub(super) struct ReplicaFeatures {
     pub modules: bool,
     pub producers: bool,
 }
 
-impl Features {
-    pub fn of_replica(config: &Config, announced: Announced) -> Features {
+impl ReplicaFeatures {
+    pub fn for_replica(config: &Config, announced: ReplconfOptions) -> ReplicaFeatures {
         let is_chosen = config.replica_format == ReplicaFormat::Redis8_6;
         let producers = announced.has_module_types || announced.only_snapshot || is_chosen;
-        Features { modules: are_accepted(config, announced), producers }
+        ReplicaFeatures { modules: accepts_module_types(config, announced), producers }
     }
 
     /// Returns why a replica that supports `offered` must not receive data with these features, or
     /// `None` if it may.
-    pub fn refusal(self, offered: Features) -> Option<&'static str> {
+    pub fn incompatibility(self, offered: ReplicaFeatures) -> Option<&'static str> {
         if self.modules && !offered.modules {
             return Some("a replica may lack a module: see `replicas-have-modules`");
         }
@@ -56,7 +56,7 @@ impl Features {
 
 /// An incremental RESP scanner that accepts commands split into chunks at arbitrary points.
 #[derive(Default)]
-pub(super) struct Scanner {
+pub(super) struct FeatureScanner {
     /// The first bytes of the current argument or header line.
     start: Vec<u8>,
     /// Bytes remaining in the current argument, including its CRLF, or 0 while reading a length
@@ -67,11 +67,11 @@ pub(super) struct Scanner {
     is_restore: bool,
 }
 
-impl Scanner {
+impl FeatureScanner {
     /// Scans the next chunk, and returns the features required by the command names and payloads
     /// that end in it.
-    pub fn scan(&mut self, mut piece: &[u8]) -> Features {
-        let mut found = Features::default();
+    pub fn scan(&mut self, mut piece: &[u8]) -> ReplicaFeatures {
+        let mut found = ReplicaFeatures::default();
         while !piece.is_empty() {
             let length = match self.left {
                 0 => piece.iter().position(|byte| *byte == b'\n').map_or(piece.len(), |at| at + 1),
@@ -101,13 +101,13 @@ impl Scanner {
         self.start.clear();
     }
 
-    fn end_word(&mut self, found: &mut Features) {
+    fn end_word(&mut self, found: &mut ReplicaFeatures) {
         if self.place == 0 {
             self.is_restore = self.start == b"RESTORE\r\n";
             found.modules |= self.start.contains(&b'.');
-            found.producers |= is_about_producers(self.start.trim_ascii_end());
+            found.producers |= requires_producer_support(self.start.trim_ascii_end());
         } else if self.place == PAYLOAD && self.is_restore {
-            found.modules |= rdb::is_of_module(&self.start);
+            found.modules |= rdb::is_module_payload(&self.start);
             found.producers |= rdb::has_producers(&self.start);
         }
         self.place += 1;
@@ -117,15 +117,15 @@ impl Scanner {
 
 /// A writer that forwards commands to `to`, and fails at the first one that needs a feature not in
 /// `offered`.
-pub(super) struct Checked<W> {
-    pub scanner: Scanner,
-    pub offered: Features,
+pub(super) struct FeatureCheckingWriter<W> {
+    pub scanner: FeatureScanner,
+    pub offered: ReplicaFeatures,
     pub to: W,
 }
 
-impl<W: Write> Write for Checked<W> {
+impl<W: Write> Write for FeatureCheckingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if let Some(why) = self.scanner.scan(bytes).refusal(self.offered) {
+        if let Some(why) = self.scanner.scan(bytes).incompatibility(self.offered) {
             return Err(io::Error::other(why));
         }
         self.to.write_all(bytes).map(|()| bytes.len())
@@ -143,14 +143,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_names_and_payloads_count_wherever_a_piece_ends() {
+    fn only_names_and_payloads_are_detected_for_any_chunk_size() {
         let others =
             ["SET a.b *1\r\n$3\r\nA.B\r\n", "RPUSH RESTORE  \x07", "RESTORE \x07 0 \x01\x07"];
         for (last, expected) in [("PING", false), ("A.ADD k", true), ("RESTORE k 0 \x07x", true)] {
             let pack = |line: &str| line.split(' ').collect::<Command>().packed();
             let stream = [others.map(pack).concat(), pack(last)].concat();
             for length in 1..=stream.len() {
-                let mut scanner = Scanner::default();
+                let mut scanner = FeatureScanner::default();
                 let is_found = stream.chunks(length).any(|piece| scanner.scan(piece).modules);
                 assert_eq!(is_found, expected, "{last:?} in pieces of {length}");
             }

@@ -18,11 +18,13 @@ use std::time::Duration;
 use aryavarth_base::clock;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_settings::ReplicaFormat;
-use aryavarth_write_path::Commands;
+use aryavarth_write_path::EncodedCommands;
 use parking_lot::Mutex;
 
 use super::{TICK, upkeep};
-use crate::rdb_files::{AppendOnly, Appended, Choice, Dump, check_running, own_files, write_file};
+use crate::rdb_files::{
+    AppendOnlyFiles, DataFileChoice, Dump, IncrementalAof, check_running, own_files, write_file,
+};
 use crate::server::Server;
 
 /// Appending stops after this many bytes or the size of the base file, whichever is larger. Redis
@@ -35,14 +37,14 @@ const APPEND_INTERVAL: Duration = Duration::from_millis(10);
 const MESSAGES: [&str; 4] = ["PING", "PUBLISH", "SPUBLISH", "REPLCONF"];
 
 #[derive(Default)]
-pub(crate) struct Rewrites {
-    status: Mutex<Status>,
+pub(crate) struct AofRewrites {
+    status: Mutex<RewriteStatus>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 /// The state of append-only file rewrites, as reported by `INFO`.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Status {
+pub(crate) struct RewriteStatus {
     pub is_under_way: bool,
     /// When the latest rewrite began, on the monotonic clock.
     began: Duration,
@@ -52,21 +54,21 @@ pub(crate) struct Status {
     pub seconds: Option<u64>,
 }
 
-impl Status {
+impl RewriteStatus {
     /// Returns for how many seconds the current rewrite has been running, if there is one.
-    pub fn current_seconds(&self) -> Option<u64> {
+    pub fn elapsed_seconds(&self) -> Option<u64> {
         self.is_under_way.then(|| clock::monotonic().saturating_sub(self.began).as_secs())
     }
 }
 
-impl Rewrites {
-    pub fn status(&self) -> Status {
+impl AofRewrites {
+    pub fn status(&self) -> RewriteStatus {
         *self.status.lock()
     }
 
     /// Waits for the rewrite thread to exit. Call this during shutdown, once no client can start
     /// another rewrite.
-    pub fn await_end(&self) {
+    pub fn join_thread(&self) {
         if let Some(thread) = self.thread.lock().take() {
             thread.join().expect("the thread does not panic");
         }
@@ -89,7 +91,7 @@ pub(crate) fn start(server: &Arc<Server>) -> CommandResult {
         ));
     }
     if appends(server) {
-        upkeep::start(server).map_err(CommandError::because)?;
+        upkeep::start(server).map_err(CommandError::from_reason)?;
     }
     let rewrites = &server.primary.rewrites;
     let mut status = rewrites.status.lock();
@@ -116,11 +118,12 @@ pub(crate) fn start(server: &Arc<Server>) -> CommandResult {
 
 /// Returns whether Redis would keep appending to the files under the current settings.
 fn appends(server: &Server) -> bool {
-    Choice::of(&server.config.current(), server.config.sources()) != Choice::Rdb
+    DataFileChoice::from_config(&server.config.snapshot(), server.config.sources())
+        != DataFileChoice::Rdb
 }
 
 fn check_format(server: &Server) -> io::Result<()> {
-    match server.config.current().replica_format {
+    match server.config.snapshot().replica_format {
         ReplicaFormat::Redis6 | ReplicaFormat::Redis7 => Err(io::Error::other(
             "with this `replica-format`, append-only files would lack data: use BGSAVE",
         )),
@@ -138,18 +141,18 @@ fn run(server: &Server) {
     }
     let began = clock::monotonic();
     let rewrites = &server.primary.rewrites;
-    let end = |status: &mut Status, outcome: Result<(), &io::Error>| {
+    let end = |status: &mut RewriteStatus, outcome: Result<(), &io::Error>| {
         if let Err(error) = outcome {
             tracing::warn!(%error, "failed to write the append-only files");
         }
         let seconds = Some(clock::monotonic().saturating_sub(began).as_secs());
         let has_failed = outcome.is_err();
         let count = status.count + 1;
-        *status = Status { is_under_way: false, began, has_failed, count, seconds };
+        *status = RewriteStatus { is_under_way: false, began, has_failed, count, seconds };
     };
     if !appends(server) {
         let outcome = rewrite(server);
-        if outcome.is_err() && own_files::keeps_append_only(&server.config.current()) {
+        if outcome.is_err() && own_files::maintains_aof(&server.config.snapshot()) {
             mark_outdated(server);
         }
         // Check the setting again under the lock, because a concurrent `CONFIG SET appendonly yes`
@@ -174,8 +177,8 @@ fn run(server: &Server) {
 }
 
 fn rewrite(server: &Server) -> io::Result<()> {
-    let config = server.config.current();
-    let (renewal, _) = AppendOnly::of(&config).renew()?;
+    let config = server.config.snapshot();
+    let (renewal, _) = AppendOnlyFiles::from_config(&config).begin_rewrite()?;
     let (dump, ()) = Dump::begin(server, server.data.queue_ids(), || ())?;
     write_file(&config, dump, renewal.base(), || check_running(&server.data))?;
     renewal.finish().map(drop)
@@ -183,15 +186,15 @@ fn rewrite(server: &Server) -> io::Result<()> {
 
 /// Writes the base file while capturing concurrent changes. Returns the incremental file and the
 /// length of the base.
-fn rewrite_with_feed(server: &Server) -> io::Result<(Appended, u64)> {
-    let config = server.config.current();
-    let files = AppendOnly::of(&config);
+fn rewrite_with_feed(server: &Server) -> io::Result<(IncrementalAof, u64)> {
+    let config = server.config.snapshot();
+    let files = AppendOnlyFiles::from_config(&config);
     files.mark_outdated()?;
     check_format(server)?;
-    let (renewal, later) = files.renew()?;
+    let (renewal, later) = files.begin_rewrite()?;
     let (dump, ()) = Dump::begin(server, server.data.queue_ids(), || {
-        server.primary.feed.open_tap(server.replica.ledger.position());
-        server.notifier.switch();
+        server.primary.feed.start_capture(server.replica.ledger.position());
+        server.notifier.update_write_observation();
     })?;
     let later = RefCell::new(later);
     let appended_at = Cell::new(clock::monotonic());
@@ -211,7 +214,7 @@ fn rewrite_with_feed(server: &Server) -> io::Result<(Appended, u64)> {
 
 /// Appends changes to the incremental file until it has grown by more than `length` bytes or must
 /// stop for another reason. Returns why it stopped.
-fn follow(server: &Server, later: &mut Appended, length: u64) -> io::Error {
+fn follow(server: &Server, later: &mut IncrementalAof, length: u64) -> io::Error {
     let limit = later.length() + length;
     let mut synced = 0;
     let mut synced_at = clock::monotonic();
@@ -238,11 +241,11 @@ fn follow(server: &Server, later: &mut Appended, length: u64) -> io::Error {
     }
 }
 
-fn append(server: &Server, later: &mut Appended, timeout: Duration) -> io::Result<()> {
-    let commands = server.primary.feed.read_tap(timeout).map_err(io::Error::other)?;
+fn append(server: &Server, later: &mut IncrementalAof, timeout: Duration) -> io::Result<()> {
+    let commands = server.primary.feed.read_captured_commands(timeout).map_err(io::Error::other)?;
     let mut changes = Vec::with_capacity(commands.len());
-    Commands::each(&commands, |words, packed| {
-        if !MESSAGES.iter().any(|name| words.is(0, name)) {
+    EncodedCommands::for_each_command(&commands, |words, packed| {
+        if !MESSAGES.iter().any(|name| words.matches_keyword(0, name)) {
             changes.extend_from_slice(packed);
         }
     });
@@ -252,7 +255,7 @@ fn append(server: &Server, later: &mut Appended, timeout: Duration) -> io::Resul
 /// Marks the files as outdated so that Redis refuses to load them. If marking fails, `INFO` and the
 /// metrics report a failure.
 fn mark_outdated(server: &Server) {
-    if let Err(error) = AppendOnly::of(&server.config.current()).mark_outdated() {
+    if let Err(error) = AppendOnlyFiles::from_config(&server.config.snapshot()).mark_outdated() {
         tracing::warn!(%error, "failed to mark the append-only files as outdated: Redis would still load them");
         server.primary.rewrites.status.lock().has_failed = true;
     }
@@ -260,5 +263,5 @@ fn mark_outdated(server: &Server) {
 
 fn stop_appending(server: &Server) {
     mark_outdated(server);
-    server.primary.feed.close_tap();
+    server.primary.feed.stop_capture();
 }

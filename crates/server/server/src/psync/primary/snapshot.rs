@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use aryavarth_base::clock;
 use aryavarth_connections::clients::Client;
-use aryavarth_connections::session::Announced;
+use aryavarth_connections::session::ReplconfOptions;
 use aryavarth_keyspace::Data;
 use aryavarth_settings::ReplicaFormat;
 use aryavarth_types::rdb::Format;
 
 use super::modules;
-use crate::psync::primary::feed::Phase;
+use crate::psync::primary::feed::ReplicaPhase;
 use crate::psync::primary::state::Primary;
-use crate::rdb_files::{Dump, Pieces, Survey};
+use crate::rdb_files::{ClientChunkWriter, Dump, FeatureCounts};
 use crate::server::build::random_id;
 
 /// Interval between heartbeats to the replica while a snapshot's size is being computed.
@@ -26,17 +26,17 @@ const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 ///
 /// # Errors
 /// Fails if the replica might not be able to load that format, after sending it the reason.
-pub(super) fn format(
+pub(super) fn choose_format(
     data: &Data,
-    announced: Announced,
+    announced: ReplconfOptions,
     dump: &Dump,
-    to: &mut Pieces<'_>,
+    to: &mut ClientChunkWriter<'_>,
 ) -> io::Result<Format> {
-    let config = data.config().current();
-    let mut heartbeat = Counter::new(to);
-    let Survey { field_deadlines: count, module_values, producers } =
-        dump.survey(|| heartbeat.beat())?;
-    if module_values > 0 && !modules::are_accepted(&config, announced) {
+    let config = data.config().snapshot();
+    let mut heartbeat = KeepAliveByteCounter::new(to);
+    let FeatureCounts { field_deadlines: count, module_values, producers } =
+        dump.count_features(|| heartbeat.beat())?;
+    if module_values > 0 && !modules::accepts_module_types(&config, announced) {
         let text = format!(
             "the replica may lose values of module types such as Bloom filters (count: {module_values}). If it \
              has the modules, set `replicas-have-modules yes` on the primary; otherwise remove these keys"
@@ -52,7 +52,7 @@ pub(super) fn format(
         ReplicaFormat::Auto => announced.format,
     };
     if producers > 0 {
-        if modules::Features::of_replica(&config, announced).producers {
+        if modules::ReplicaFeatures::for_replica(&config, announced).producers {
             return Ok(Format::Redis8_6);
         }
         let text = format!(
@@ -73,7 +73,7 @@ pub(super) fn format(
     refuse(data, text, to)
 }
 
-fn refuse(data: &Data, text: String, to: &mut Pieces<'_>) -> io::Result<Format> {
+fn refuse(data: &Data, text: String, to: &mut ClientChunkWriter<'_>) -> io::Result<Format> {
     write!(to, "-ERR {text}\r\n")?;
     to.flush()?;
     data.shutdown().is_requested_within(REFUSAL_DELAY);
@@ -85,19 +85,19 @@ fn refuse(data: &Data, text: String, to: &mut Pieces<'_>) -> io::Result<Format> 
 pub(super) fn send(
     primary: &Primary,
     client: &Client,
-    announced: Announced,
+    announced: ReplconfOptions,
     (dump, format, database): (&Dump, Format, u64),
-    to: &mut Pieces<'_>,
+    to: &mut ClientChunkWriter<'_>,
 ) -> io::Result<u64> {
     let database = database.to_string();
     let settings = [("repl-stream-db", database.as_str())];
     if !announced.finds_end {
-        let mut counter = Counter::new(to);
+        let mut counter = KeepAliveByteCounter::new(to);
         dump.write_rdb(&mut counter, format, &settings)?;
         let length = counter.bytes;
         write!(to, "${length}\r\n")?;
         let written = dump.write_rdb(&mut *to, format, &settings)?;
-        primary.feed.end_snapshot(client.id(), Phase::Online);
+        primary.feed.end_snapshot(client.id(), ReplicaPhase::Online);
         return Ok(written.keys);
     }
     let mark = random_id().map_err(io::Error::other)?;
@@ -105,21 +105,21 @@ pub(super) fn send(
     let written = dump.write_rdb(&mut *to, format, &settings)?;
     // The replica detects the EOF marker only at the end of a read, so nothing may be sent after it
     // until the replica acknowledges.
-    primary.feed.end_snapshot(client.id(), Phase::Loading);
+    primary.feed.end_snapshot(client.id(), ReplicaPhase::Loading);
     to.write_all(mark.as_bytes())?;
     Ok(written.keys)
 }
 
 /// A writer that counts and discards bytes, while sending the replica empty lines as heartbeats.
-pub(super) struct Counter<'r, W> {
+pub(super) struct KeepAliveByteCounter<'r, W> {
     bytes: u64,
     replica: &'r mut W,
     last_beat: Duration,
 }
 
-impl<'r, W: Write> Counter<'r, W> {
+impl<'r, W: Write> KeepAliveByteCounter<'r, W> {
     pub fn new(replica: &'r mut W) -> Self {
-        Counter { bytes: 0, replica, last_beat: clock::monotonic() }
+        KeepAliveByteCounter { bytes: 0, replica, last_beat: clock::monotonic() }
     }
 
     fn beat(&mut self) -> io::Result<()> {
@@ -133,7 +133,7 @@ impl<'r, W: Write> Counter<'r, W> {
     }
 }
 
-impl<W: Write> Write for Counter<'_, W> {
+impl<W: Write> Write for KeepAliveByteCounter<'_, W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.bytes += bytes.len() as u64;
         self.beat().map(|()| bytes.len())

@@ -6,27 +6,27 @@ use std::thread::JoinHandle;
 
 use parking_lot::Mutex;
 
-use super::farewell::Farewell;
-use super::feed::Feed;
-use super::rewrite::Rewrites;
-use super::succession::Succession;
+use super::feed::ReplicationFeed;
+use super::rewrite::AofRewrites;
+use super::role_change::RoleChangeState;
+use super::shutdown_wait::ShutdownWait;
 
 pub(crate) struct Primary {
     /// The changes for the replicas that follow this server.
-    pub feed: Arc<Feed>,
+    pub feed: Arc<ReplicationFeed>,
     /// The maintenance thread shared by all replicas, which is started on first use.
     pub upkeep: Mutex<Option<JoinHandle<()>>>,
     /// Counts the snapshots being sent to clients. Each transfer holds a clone of this `Arc`.
     pub transfers: Arc<()>,
-    pub syncs: Syncs,
-    pub rewrites: Rewrites,
-    pub succession: Succession,
-    pub farewell: Farewell,
+    pub syncs: ResyncCounters,
+    pub rewrites: AofRewrites,
+    pub succession: RoleChangeState,
+    pub farewell: ShutdownWait,
 }
 
 /// Counters of replica synchronization requests, as reported by `INFO`.
 #[derive(Default)]
-pub(crate) struct Syncs {
+pub(crate) struct ResyncCounters {
     /// Number of full resynchronizations.
     pub full: AtomicU64,
     pub resumed: AtomicU64,
@@ -34,7 +34,7 @@ pub(crate) struct Syncs {
     pub not_resumed: AtomicU64,
 }
 
-impl Syncs {
+impl ResyncCounters {
     pub fn reset(&self) {
         for count in [&self.full, &self.resumed, &self.not_resumed] {
             count.store(0, Ordering::Relaxed);
@@ -43,15 +43,15 @@ impl Syncs {
 }
 
 impl Primary {
-    pub fn new(feed: Arc<Feed>) -> Primary {
+    pub fn new(feed: Arc<ReplicationFeed>) -> Primary {
         Primary {
             feed,
             upkeep: Mutex::default(),
             transfers: Arc::default(),
-            syncs: Syncs::default(),
-            rewrites: Rewrites::default(),
-            succession: Succession::default(),
-            farewell: Farewell::default(),
+            syncs: ResyncCounters::default(),
+            rewrites: AofRewrites::default(),
+            succession: RoleChangeState::default(),
+            farewell: ShutdownWait::default(),
         }
     }
 }

@@ -8,15 +8,15 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth_base::clock;
-use aryavarth_connections::net::{JobDone, Message};
+use aryavarth_connections::net::{JobDone, WorkerMessage};
 use aryavarth_connections::notify::expired_keys;
 use aryavarth_keyspace::Data;
-use aryavarth_keyspace::bookkeeping::Bookkeeping;
+use aryavarth_keyspace::bookkeeping::BookkeepingBatch;
 use aryavarth_resp::cmd;
 use aryavarth_write_path::BatchId;
 
 use super::{TICK, led_term};
-use crate::psync::primary::feed::{Feed, Wait};
+use crate::psync::primary::feed::{PendingWait, ReplicationFeed};
 use crate::server::Server;
 
 /// Polling interval for events that send no notification, namely commits and further expired keys.
@@ -39,11 +39,11 @@ fn run(server: &Server) {
     let mut waits = Vec::new();
     let mut timeout = TICK;
     while !server.data.shutdown().is_closing() {
-        waits.extend(server.primary.feed.await_news(timeout));
+        waits.extend(server.primary.feed.wait_for_activity(timeout));
         answer_waits(server, &mut waits);
         checks.run_if_due(server);
         store_messages(&server.data, &server.primary.feed);
-        let has_more = expired_keys::describe_some(&server.data, &server.notifier);
+        let has_more = expired_keys::propagate_expirations(&server.data, &server.notifier);
         let now = clock::monotonic();
         let pauses = waits.iter().map(|wait| match wait.offset {
             None => POLL_INTERVAL,
@@ -51,21 +51,22 @@ fn run(server: &Server) {
         });
         timeout = pauses.fold(if has_more { POLL_INTERVAL } else { TICK }, Duration::min);
     }
-    waits.extend(server.primary.feed.await_news(Duration::ZERO));
+    waits.extend(server.primary.feed.wait_for_activity(Duration::ZERO));
     answer_waits(server, &mut waits);
 }
 
 /// Commits the queued messages of a stored feed. Messages that arrive during the commit go into the
 /// next batch.
-fn store_messages(data: &Data, feed: &Feed) {
+fn store_messages(data: &Data, feed: &ReplicationFeed) {
     if feed.has_messages()
         && let Some(mut state) = feed.lock_queue(data)
         // Wait while all keys are locked, because `SWAPDB` allows no concurrent write to the head
         // of the change stream.
-        && !state.locks().cover_all()
+        && !state.locks().are_all_keys_locked()
         && let Some(note) = feed.take_messages()
     {
-        let batch = Bookkeeping::propose(data, state, |it| it.propose_head(vec![note]));
+        let batch =
+            BookkeepingBatch::propose(data, state, |it| it.propose_change_stream_head(vec![note]));
         if let Err(error) = batch.commit(data) {
             tracing::debug!(%error, "messages for replicas lost");
         }
@@ -73,20 +74,20 @@ fn store_messages(data: &Data, feed: &Feed) {
 }
 
 /// Replies to the `WAIT` commands that have completed, and removes them from `waits`.
-fn answer_waits(server: &Server, waits: &mut Vec<Wait>) {
+fn answer_waits(server: &Server, waits: &mut Vec<PendingWait>) {
     let is_complete = |batch: &BatchId| server.data.is_complete(*batch);
     let now = clock::monotonic();
     let mut must_ask = false;
     waits.retain_mut(|wait| {
         let is_new = wait.offset.is_none() && wait.written.iter().all(is_complete);
         if is_new {
-            wait.offset = Some(server.primary.feed.changed_until());
+            wait.offset = Some(server.primary.feed.last_change_offset());
         }
         // Report zero replicas after `REPLICAOF`, because a snapshot may overwrite the writes
         // regardless of what was acknowledged.
         let is_demoted = server.replica.refuses_writes();
         let offset = wait.offset.filter(|_| !is_demoted);
-        let count = offset.map(|offset| server.primary.feed.count_having(offset));
+        let count = offset.map(|offset| server.primary.feed.count_acknowledged(offset));
         let is_over = is_demoted
             || count.is_some_and(|count| count >= wait.wanted)
             || wait.until.is_some_and(|until| now >= until)
@@ -95,13 +96,13 @@ fn answer_waits(server: &Server, waits: &mut Vec<Wait>) {
             let client = wait.client.id();
             let reply = format!(":{}\r\n", count.unwrap_or(0)).into();
             let done = JobDone { client, reply, depends: None, unfinished: None, may_retry: false };
-            server.workers.all()[wait.client.worker()].send(Message::Done(done));
+            server.workers.all()[wait.client.worker_index()].send(WorkerMessage::Done(done));
         }
         must_ask |= is_new && !is_over;
         !is_over && server.clients.get(wait.client.id()).is_some()
     });
     if must_ask {
-        server.primary.feed.ask_replicas();
+        server.primary.feed.request_acks();
     }
 }
 
@@ -121,23 +122,24 @@ impl Checks {
             return;
         }
         self.last_check = now;
-        let was_on = server.primary.feed.is_on();
+        let was_on = server.primary.feed.is_enabled();
         server.primary.feed.set_term(led_term(server.replicated.as_ref()));
-        server.catalog.describe(&server.data, &server.primary);
-        let budget = server.data.memory().budget(server.config.hot().clients_memory());
-        let checked = server.primary.feed.check(budget.limit);
-        if was_on && !server.primary.feed.is_on() {
-            server.notifier.switch();
+        server.catalog.publish_to_feed(&server.data, &server.primary);
+        let budget =
+            server.data.client_memory().budget(server.config.hot_settings().max_client_memory());
+        let checked = server.primary.feed.check_replica_timeouts(budget.limit);
+        if was_on && !server.primary.feed.is_enabled() {
+            server.notifier.update_write_observation();
         }
         // Disconnect dropped replicas from here, because their sender threads may be blocked until
         // the replica reads.
         for (client, why) in checked.dropped {
             if !client.flags().killed.load(Ordering::Relaxed) {
-                tracing::warn!(replica = client.origin().peer(), why, "replica dropped");
+                tracing::warn!(replica = client.origin().peer_address(), why, "replica dropped");
                 server.workers.kill(&client);
             }
         }
-        server.data.memory().change(self.charged, checked.excess);
+        server.data.client_memory().update_usage(self.charged, checked.excess);
         self.charged = checked.excess;
         let is_due =
             now.saturating_sub(self.last_ping) >= server.primary.feed.settings().ping_period;
@@ -145,7 +147,7 @@ impl Checks {
             self.last_ping = now;
         }
         if is_due && checked.has_replicas {
-            server.primary.feed.signal(&cmd("PING").packed());
+            server.primary.feed.append_message(&cmd("PING").packed());
         }
     }
 }

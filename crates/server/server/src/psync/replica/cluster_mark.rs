@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use aryavarth::Term;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_node::Clustered;
+use aryavarth_node::ClusterHandle;
 use aryavarth_topology::reserved::REPLICA_OF_SETTING;
 
-use super::{Following, Source};
+use super::{ReplicaOfAddress, SourceState};
 use crate::proxy::replicated::SHARD;
 use crate::topology_settings;
 
@@ -18,14 +18,14 @@ const ATTEMPTS: usize = 5;
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct ClusterMark {
-    pub source: Source,
-    pub pace: Pace,
+pub(super) struct ReplicaOfMarker {
+    pub source: ReplicaOfAddress,
+    pub pace: CatchUpState,
 }
 
 /// How well the replicating node is keeping up with the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Pace {
+pub(super) enum CatchUpState {
     /// Replication is lagging, so no key may expire.
     Behind,
     CaughtUp,
@@ -34,21 +34,24 @@ pub(super) enum Pace {
     Ending,
 }
 
-const WORDS: [(Pace, &str); 3] =
-    [(Pace::Behind, "behind"), (Pace::CaughtUp, "caught-up"), (Pace::Ending, "ending")];
+const WORDS: [(CatchUpState, &str); 3] = [
+    (CatchUpState::Behind, "behind"),
+    (CatchUpState::CaughtUp, "caught-up"),
+    (CatchUpState::Ending, "ending"),
+];
 
-impl ClusterMark {
+impl ReplicaOfMarker {
     /// Reads the cluster's replication marker, or returns `None` if the cluster is not replicating
     /// from a source.
-    pub fn of(cluster: &Clustered) -> Option<ClusterMark> {
-        ClusterMark::parse(&topology_settings::get(cluster, REPLICA_OF_SETTING)?)
+    pub fn from_cluster(cluster: &ClusterHandle) -> Option<ReplicaOfMarker> {
+        ReplicaOfMarker::parse(&topology_settings::get(cluster, REPLICA_OF_SETTING)?)
     }
 
-    fn parse(text: &str) -> Option<ClusterMark> {
+    fn parse(text: &str) -> Option<ReplicaOfMarker> {
         let word = text.lines().find_map(|line| line.strip_prefix("pace "))?;
         let (pace, _) = WORDS.into_iter().find(|(_, known)| *known == word)?;
         let source = text.lines().find_map(|line| line.strip_prefix("source "))?;
-        Some(ClusterMark { source: Source::parse(source)?, pace })
+        Some(ReplicaOfMarker { source: ReplicaOfAddress::parse(source)?, pace })
     }
 
     fn text(&self) -> String {
@@ -63,14 +66,14 @@ impl ClusterMark {
 /// # Errors
 /// Fails if `change` fails or the cluster has no quorum.
 pub(super) fn update(
-    cluster: &Clustered,
-    change: impl Fn(Option<ClusterMark>) -> Result<Option<ClusterMark>, CommandError>,
+    cluster: &ClusterHandle,
+    change: impl Fn(Option<ReplicaOfMarker>) -> Result<Option<ReplicaOfMarker>, CommandError>,
 ) -> CommandResult {
     let mut outcome = Ok(());
     for _ in 0..ATTEMPTS {
         let old = topology_settings::get(cluster, REPLICA_OF_SETTING);
-        let new = change(old.as_deref().and_then(ClusterMark::parse))?.map(|it| it.text());
-        outcome = topology_settings::replace(cluster, REPLICA_OF_SETTING, old, new);
+        let new = change(old.as_deref().and_then(ReplicaOfMarker::parse))?.map(|it| it.text());
+        outcome = topology_settings::compare_and_swap(cluster, REPLICA_OF_SETTING, old, new);
         if outcome.is_ok() {
             break;
         }
@@ -81,13 +84,15 @@ pub(super) fn update(
 
 /// Returns whether this node holds the lease of shard 1 in `term`, which guarantees that no other
 /// node is replicating from the source.
-pub(super) fn leads(cluster: &Clustered, term: Option<Term>) -> bool {
-    cluster.shards.of(SHARD).lease().is_some_and(|lease| Some(lease.term) == term)
+pub(super) fn leads_first_shard(cluster: &ClusterHandle, term: Option<Term>) -> bool {
+    cluster.shards.get(SHARD).lease().is_some_and(|lease| Some(lease.term) == term)
 }
 
 /// Returns whether the cluster is still replicating from this source through this node.
-pub(super) fn is_followed(cluster: &Clustered, following: &Following) -> bool {
-    let is_wanted =
-        |mark: ClusterMark| mark.source == following.source && mark.pace != Pace::Ending;
-    ClusterMark::of(cluster).is_some_and(is_wanted) && leads(cluster, following.term)
+pub(super) fn is_replicating_from(cluster: &ClusterHandle, following: &SourceState) -> bool {
+    let is_wanted = |mark: ReplicaOfMarker| {
+        mark.source == following.source && mark.pace != CatchUpState::Ending
+    };
+    ReplicaOfMarker::from_cluster(cluster).is_some_and(is_wanted)
+        && leads_first_shard(cluster, following.term)
 }

@@ -9,10 +9,10 @@ use aryavarth_resp::{ErrorKind, Value, cmd};
 use aryavarth_settings::Config;
 use aryavarth_topology::Slot;
 
-use super::follow::Failure;
+use super::follow::ReplicationFailure;
 use super::transport::{self, Transport};
-use super::{Source, link};
-use crate::psync::position::Position;
+use super::{ReplicaOfAddress, link};
+use crate::psync::position::ReplicationPosition;
 
 /// Maximum time to wait for a reply during discovery.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -25,29 +25,29 @@ const MAX_CONTACTS: usize = 8;
 
 /// Master addresses, keyed by their slot ranges in `CLUSTER NODES` format. The key is empty for a
 /// master outside a cluster.
-pub(super) type Masters = BTreeMap<String, Source>;
+pub(super) type Masters = BTreeMap<String, ReplicaOfAddress>;
 
 pub(super) struct Discovery {
     /// The master name to ask the Sentinels for. Unless it was configured, this is `None` until a
     /// Sentinel has reported its only master.
     name: Option<String>,
     /// The source address that the operator configured.
-    source: Source,
+    source: ReplicaOfAddress,
     /// The Sentinels or cluster nodes to query, starting with the one that answered most recently.
-    contacts: Vec<Source>,
+    contacts: Vec<ReplicaOfAddress>,
     /// Whether the masters can change.
     pub has_failover: bool,
 }
 
-pub(super) struct Contact {
+pub(super) struct DiscoveryConnection {
     connection: Connection<Box<dyn Transport>>,
     host: String,
 }
 
 impl Discovery {
-    pub fn new(source: &Source) -> Discovery {
+    pub fn new(source: &ReplicaOfAddress) -> Discovery {
         let (name, host) = source.host.rsplit_once('@').unzip();
-        let source = Source { host: host.unwrap_or(&source.host).to_owned(), ..*source };
+        let source = ReplicaOfAddress { host: host.unwrap_or(&source.host).to_owned(), ..*source };
         let contacts = vec![source.clone()];
         Discovery { name: name.map(str::to_owned), source, contacts, has_failover: false }
     }
@@ -57,16 +57,16 @@ impl Discovery {
     ///
     /// # Errors
     /// Returns the reason if the contact did not report any masters.
-    pub fn masters(&mut self, config: &Config) -> Result<Masters, Failure> {
-        self.masters_by(Contact::open(&self.contacts[0], config), config)
+    pub fn masters(&mut self, config: &Config) -> Result<Masters, ReplicationFailure> {
+        self.masters_from_contact(DiscoveryConnection::open(&self.contacts[0], config), config)
     }
 
     /// Like [`masters`](Discovery::masters), but takes the result of an earlier connection attempt.
-    pub fn masters_by(
+    pub fn masters_from_contact(
         &mut self,
-        contact: Result<Contact, Failure>,
+        contact: Result<DiscoveryConnection, ReplicationFailure>,
         config: &Config,
-    ) -> Result<Masters, Failure> {
+    ) -> Result<Masters, ReplicationFailure> {
         let asked = self.contacts[0].clone();
         let found = contact.and_then(|mut contact| {
             let info = contact.info(config)?;
@@ -74,9 +74,9 @@ impl Discovery {
             match mode {
                 Some("sentinel") => self.of_sentinel(&mut contact, &info),
                 Some("cluster") => contact.masters_of_cluster(),
-                _ if self.has_failover || self.name.is_some() => {
-                    Err(Failure::Broken(format!("{asked} is no Sentinel and no node of a cluster")))
-                }
+                _ if self.has_failover || self.name.is_some() => Err(ReplicationFailure::Broken(
+                    format!("{asked} is no Sentinel and no node of a cluster"),
+                )),
                 _ => Ok((Masters::from([(String::new(), asked.clone())]), Vec::new())),
             }
             .inspect(|_| self.has_failover = matches!(mode, Some("sentinel" | "cluster")))
@@ -95,9 +95,9 @@ impl Discovery {
     /// Queries a Sentinel for its master and for the other Sentinels.
     fn of_sentinel(
         &mut self,
-        contact: &mut Contact,
+        contact: &mut DiscoveryConnection,
         info: &Info,
-    ) -> Result<(Masters, Vec<Source>), Failure> {
+    ) -> Result<(Masters, Vec<ReplicaOfAddress>), ReplicationFailure> {
         let names = info.sentinel_masters().map(|(name, _)| name);
         let name = match (&self.name, &names.collect::<Vec<_>>()[..]) {
             (Some(name), _) => name.clone(),
@@ -105,11 +105,12 @@ impl Discovery {
             (None, names) => {
                 let names = names.join(", ");
                 let why = format!("name a master of the Sentinel, as in NAME@HOST: it has {names}");
-                return Err(Failure::Broken(why));
+                return Err(ReplicationFailure::Broken(why));
             }
         };
         let master = contact.connection.sentinel_master(&name)?.and_then(|it| contact.address(&it));
-        let master = master.ok_or(Failure::Broken(format!("the Sentinel has no master {name}")))?;
+        let master = master
+            .ok_or(ReplicationFailure::Broken(format!("the Sentinel has no master {name}")))?;
         let others = contact.connection.other_sentinels(&name)?;
         let others = others.iter().filter_map(|other| contact.address(other)).collect();
         self.name = Some(name);
@@ -119,37 +120,46 @@ impl Discovery {
 
 /// Returns whether the server at `address` responds, and either runs Aryavarth or was promoted from
 /// the replication history of `own`.
-pub(super) fn is_successor(address: &Source, config: &Config, own: Option<Position>) -> bool {
-    let info = Contact::open(address, config).and_then(|mut contact| contact.info(config));
+pub(super) fn is_successor(
+    address: &ReplicaOfAddress,
+    config: &Config,
+    own: Option<ReplicationPosition>,
+) -> bool {
+    let info =
+        DiscoveryConnection::open(address, config).and_then(|mut contact| contact.info(config));
     info.is_ok_and(|info| {
         info.get("aryavarth_version").is_some()
             || own.is_some_and(|own| info.get("master_replid2") == Some(&*own.id))
     })
 }
 
-impl Contact {
-    fn open(address: &Source, config: &Config) -> Result<Contact, Failure> {
+impl DiscoveryConnection {
+    fn open(
+        address: &ReplicaOfAddress,
+        config: &Config,
+    ) -> Result<DiscoveryConnection, ReplicationFailure> {
         let stream = transport::connect(address, config, TIMEOUT, drop)?;
-        Ok(Contact::over(stream, address.host.clone()))
+        Ok(DiscoveryConnection::from_transport(stream, address.host.clone()))
     }
 
-    pub fn over(stream: Box<dyn Transport>, host: String) -> Contact {
-        Contact { connection: Connection::new(stream).with_max_reply(MAX_ANSWER), host }
+    pub fn from_transport(stream: Box<dyn Transport>, host: String) -> DiscoveryConnection {
+        DiscoveryConnection { connection: Connection::new(stream).with_max_reply(MAX_ANSWER), host }
     }
 
     /// Logs in and returns the reply to `INFO`, which is empty if the user is only permitted to
     /// replicate.
-    fn info(&mut self, config: &Config) -> Result<Info, Failure> {
+    fn info(&mut self, config: &Config) -> Result<Info, ReplicationFailure> {
         // A Sentinel may need no password, although its master does.
-        let login = link::login(config).map(|login| self.connection.ask(&login)).transpose()?;
-        match (self.connection.ask(&cmd("INFO"))?, login) {
+        let login =
+            link::auth_command(config).map(|login| self.connection.request(&login)).transpose()?;
+        match (self.connection.request(&cmd("INFO"))?, login) {
             (Value::Error(error), Some(Value::Error(refusal)))
                 if error.kind() == ErrorKind::NoAuth =>
             {
-                Err(link::refused(&refusal.to_string()))
+                Err(link::failure_from_reply(&refusal.to_string()))
             }
             (Value::Error(error), _) if error.kind() == ErrorKind::NoAuth => {
-                Err(link::needs_password())
+                Err(link::password_required_error())
             }
             (Value::Error(error), _)
                 if matches!(error.kind(), ErrorKind::NoPermission | ErrorKind::Generic) =>
@@ -157,39 +167,41 @@ impl Contact {
                 tracing::warn!(%error, "the source rejected INFO: treating it as a standalone Redis");
                 Ok(Info::default())
             }
-            (Value::Error(error), _) => Err(link::refused(&error.to_string())),
+            (Value::Error(error), _) => Err(link::failure_from_reply(&error.to_string())),
             (info, _) => Ok(Info::from_reply(&info).unwrap_or_default()),
         }
     }
 
     /// Queries a Redis Cluster node for the masters and for the addresses of all nodes.
-    fn masters_of_cluster(&mut self) -> Result<(Masters, Vec<Source>), Failure> {
-        let reply = self.connection.ask(&cmd("CLUSTER").arg("SLOTS"))?;
+    fn masters_of_cluster(
+        &mut self,
+    ) -> Result<(Masters, Vec<ReplicaOfAddress>), ReplicationFailure> {
+        let reply = self.connection.request(&cmd("CLUSTER").arg("SLOTS"))?;
         if let Value::Error(error) = &reply {
-            return Err(link::refused(&error.to_string()));
+            return Err(link::failure_from_reply(&error.to_string()));
         }
         let mut ranges = Vec::new();
         let mut nodes = Vec::new();
-        for SlotRange { first, last, leader, replicas } in SlotRange::all(&reply) {
+        for SlotRange { first, last, leader, replicas } in SlotRange::parse_all(&reply) {
             ranges.extend(self.address(&leader).map(|it| (first, last, it)));
             nodes.extend([leader].iter().chain(&replicas).filter_map(|node| self.address(node)));
         }
-        Ok((by_slots(ranges).map_err(|why| Failure::Broken(why.to_owned()))?, nodes))
+        Ok((by_slots(ranges).map_err(|why| ReplicationFailure::Broken(why.to_owned()))?, nodes))
     }
 
     /// Converts a node's address, using the contact's host if the node reports none. Returns `None`
     /// if the host contains characters that cannot appear in `INFO`.
-    fn address(&self, node: &NodeAddress) -> Option<Source> {
+    fn address(&self, node: &NodeAddress) -> Option<ReplicaOfAddress> {
         let host = if node.host.is_empty() { &self.host } else { &node.host };
         let is_plain = host.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',');
-        is_plain.then(|| Source { host: host.clone(), port: node.port })
+        is_plain.then(|| ReplicaOfAddress { host: host.clone(), port: node.port })
     }
 }
 
 /// Groups slot ranges by master, checking that every slot has exactly one.
-fn by_slots(mut ranges: Vec<(i64, i64, Source)>) -> Result<Masters, &'static str> {
+fn by_slots(mut ranges: Vec<(i64, i64, ReplicaOfAddress)>) -> Result<Masters, &'static str> {
     ranges.sort_by_key(|(first, ..)| *first);
-    let mut masters: Vec<(Source, Vec<String>)> = Vec::new();
+    let mut masters: Vec<(ReplicaOfAddress, Vec<String>)> = Vec::new();
     let mut next: i64 = 0;
     for same in
         ranges.chunk_by(|one, other| one.2 == other.2 && one.1.checked_add(1) == Some(other.0))
@@ -218,7 +230,7 @@ mod tests {
     use super::*;
 
     fn shown(ranges: &[(i64, i64, u16)]) -> Result<String, &'static str> {
-        let address = |port| Source { host: "h".to_owned(), port };
+        let address = |port| ReplicaOfAddress { host: "h".to_owned(), port };
         let ranges = ranges.iter().map(|(first, last, port)| (*first, *last, address(*port)));
         let masters = by_slots(ranges.collect())?;
         Ok(masters.iter().map(|(slots, address)| format!("{address}: {slots}; ")).collect())

@@ -17,7 +17,7 @@ use std::time::Duration;
 use aryavarth::UnixMillis;
 use aryavarth_keyspace::Data;
 
-use super::{Following, Master};
+use super::{Master, SourceState};
 
 /// Milliseconds without a backlog after which the expiry clock may advance.
 const CAUGHT_UP_AFTER: u64 = 1_000;
@@ -31,27 +31,27 @@ const STOPPED_AT: u64 = 10_000;
 const LONGEST_LEAD: Duration = Duration::from_secs(10);
 
 /// Detects whether the connection to one master has a backlog of unread commands.
-pub(super) struct Pace {
+pub(super) struct BacklogDetector {
     data: Arc<Data>,
     /// The time since which every read has drained the socket, or `None` after a backlog was seen.
     drained_since: Option<UnixMillis>,
 }
 
 /// Freezes the expiry clock at its current time.
-pub(super) fn hold(data: &Data) {
+pub(super) fn freeze_clock(data: &Data) {
     data.expiry_clock().set_hold(Some(data.now()));
 }
 
 /// Waits while the expiry clock is ahead of real time, which it can be for two seconds after a
 /// crash. Otherwise a key could expire here before the source extends its TTL.
-pub(super) fn await_present(data: &Data, following: &Following) {
-    let ahead = data.now().0.saturating_sub(data.expiry_clock().running().0);
-    following.end.pause(Duration::from_millis(ahead).min(LONGEST_LEAD));
+pub(super) fn wait_while_clock_is_ahead(data: &Data, following: &SourceState) {
+    let ahead = data.now().0.saturating_sub(data.expiry_clock().free_running_time().0);
+    following.end.wait_timeout(Duration::from_millis(ahead).min(LONGEST_LEAD));
 }
 
 /// Lets the expiry clock advance as far as the slowest master allows.
-pub(super) fn advance(data: &Data, following: &Following) {
-    let slowest = following.least(|master| master.caught_up_to);
+pub(super) fn advance_expiry_clock(data: &Data, following: &SourceState) {
+    let slowest = following.min_over_masters(|master| master.caught_up_to);
     data.expiry_clock().set_hold(slowest.max(Some(data.now())));
     if slowest > Some(UnixMillis(0)) {
         start(data);
@@ -59,19 +59,19 @@ pub(super) fn advance(data: &Data, following: &Following) {
 }
 
 /// Advances this node's expiry clock while another node is keeping up with the source.
-pub(super) fn advance_behind_others(data: &Data) {
-    let behind = UnixMillis(data.expiry_clock().running().0.saturating_sub(MARGIN));
+pub(super) fn advance_with_margin(data: &Data) {
+    let behind = UnixMillis(data.expiry_clock().free_running_time().0.saturating_sub(MARGIN));
     data.expiry_clock().set_hold(Some(behind.max(data.now())));
 }
 
 /// Returns whether this server is keeping up with all masters.
-pub(super) fn has_caught_up(data: &Data, following: &Following) -> bool {
-    let slowest = following.least(|master| master.caught_up_to).unwrap_or_default();
-    data.expiry_clock().running().0.saturating_sub(slowest.0) < MARGIN + STOPPED_AT
+pub(super) fn has_caught_up(data: &Data, following: &SourceState) -> bool {
+    let slowest = following.min_over_masters(|master| master.caught_up_to).unwrap_or_default();
+    data.expiry_clock().free_running_time().0.saturating_sub(slowest.0) < MARGIN + STOPPED_AT
 }
 
 /// Lets the expiry clock run freely, because no more commands will arrive from the source.
-pub(super) fn release(data: &Data) {
+pub(super) fn release_clock(data: &Data) {
     data.expiry_clock().set_hold(None);
     start(data);
 }
@@ -84,19 +84,19 @@ fn start(data: &Data) {
     }
 }
 
-impl Pace {
-    pub fn new(data: Arc<Data>) -> Pace {
-        Pace { data, drained_since: None }
+impl BacklogDetector {
+    pub fn new(data: Arc<Data>) -> BacklogDetector {
+        BacklogDetector { data, drained_since: None }
     }
 
     /// Records that more bytes have arrived than fit in one read.
-    pub fn note_backlog(&mut self) {
+    pub fn record_backlog(&mut self) {
         self.drained_since = None;
     }
 
     /// Records that all commands received so far have been applied.
-    pub fn note_applied(&mut self, master: &Master) {
-        let now = self.data.expiry_clock().running();
+    pub fn record_applied(&mut self, master: &Master) {
+        let now = self.data.expiry_clock().free_running_time();
         if now.0.saturating_sub(self.drained_since.get_or_insert(now).0) >= CAUGHT_UP_AFTER {
             master.status.lock().caught_up_to = UnixMillis(now.0.saturating_sub(MARGIN));
         }

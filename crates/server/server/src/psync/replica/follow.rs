@@ -13,20 +13,22 @@ use aryavarth_client::{ConnectionError, RdbLength};
 use aryavarth_resp::ErrorKind;
 use aryavarth_settings::{LiveConfig, Switch};
 use aryavarth_topology::{Database, group_name};
-use aryavarth_types::append_only::CommandsError;
+use aryavarth_types::append_only::AofReadError;
 use aryavarth_types::rdb::RdbError;
 
-use super::expiry::Pace;
-use super::ledger::Ledger;
-use super::link::{Answer, Beat, Conversation, Input, Link};
-use super::room::Needed;
-use super::round::Round;
-use super::stream::Stream;
+use super::expiry::BacklogDetector;
+use super::link::{
+    HeartbeatKind, MasterConnection, MasterLink, PsyncResponse, ReplicationHandshake,
+};
+use super::room::SpaceEstimate;
+use super::round::ReplicationRound;
+use super::stored_offset::OffsetTracker;
+use super::stream::MasterStream;
 use super::{LinkState, Master, cluster_mark, snapshot};
-use crate::proxy::replay::{self, Duty};
+use crate::proxy::replay::{self, WriteAuthority};
 use crate::proxy::replicated::SHARD;
-use crate::psync::position::{Fit, Position};
-use crate::rdb_files::{Flushes, Refused};
+use crate::psync::position::{OffsetAccuracy, ReplicationPosition};
+use crate::rdb_files::{IndexFlushDetector, RejectedCommand};
 use crate::server::Server;
 
 /// Time between two attempts to connect.
@@ -34,7 +36,7 @@ pub(super) const PAUSE: Duration = Duration::from_secs(1);
 
 /// The reason why replication from a master was interrupted.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Failure {
+pub(super) enum ReplicationFailure {
     /// The connection failed, and the next one can resume where it left off.
     #[error("{0}")]
     Broken(String),
@@ -47,45 +49,45 @@ pub(super) enum Failure {
     /// The disk or the index cannot hold the snapshot alongside the old data. `needed` estimates
     /// the size of the snapshot alone.
     #[error("disk or index full: its snapshot needs about {} bytes and {} entries", needed.bytes, needed.records)]
-    NoRoom { needed: Needed },
+    NoRoom { needed: SpaceEstimate },
     /// New snapshots are needed even though no command was rejected.
     #[error("{0}")]
     Outdated(&'static str),
 }
 
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Failure {
-        Failure::Broken(match error.kind() {
+impl From<io::Error> for ReplicationFailure {
+    fn from(error: io::Error) -> ReplicationFailure {
+        ReplicationFailure::Broken(match error.kind() {
             io::ErrorKind::UnexpectedEof => "it has closed the connection".to_owned(),
             _ => error.to_string(),
         })
     }
 }
 
-impl From<ConnectionError> for Failure {
-    fn from(error: ConnectionError) -> Failure {
+impl From<ConnectionError> for ReplicationFailure {
+    fn from(error: ConnectionError) -> ReplicationFailure {
         io::Error::from(error).into()
     }
 }
 
-impl From<RdbError> for Failure {
-    fn from(error: RdbError) -> Failure {
+impl From<RdbError> for ReplicationFailure {
+    fn from(error: RdbError) -> ReplicationFailure {
         match error {
             RdbError::Io(error) => error.into(),
             RdbError::Truncated { .. } => io::Error::from(io::ErrorKind::UnexpectedEof).into(),
-            error => Failure::Differs(format!("its snapshot cannot be read: {error}")),
+            error => ReplicationFailure::Differs(format!("its snapshot cannot be read: {error}")),
         }
     }
 }
 
-impl From<CommandsError> for Failure {
-    fn from(error: CommandsError) -> Failure {
+impl From<AofReadError> for ReplicationFailure {
+    fn from(error: AofReadError) -> ReplicationFailure {
         match error {
-            CommandsError::Io(error) => error.into(),
+            AofReadError::Io(error) => error.into(),
             // Treat a truncated command as a broken connection, because the source resends it on
             // resumption.
-            CommandsError::Truncated { .. } => io::Error::from(io::ErrorKind::UnexpectedEof).into(),
-            error => Failure::Differs(format!("its stream cannot be read: {error}")),
+            AofReadError::Truncated { .. } => io::Error::from(io::ErrorKind::UnexpectedEof).into(),
+            error => ReplicationFailure::Differs(format!("its stream cannot be read: {error}")),
         }
     }
 }
@@ -97,19 +99,19 @@ pub(super) fn is_disk_full(error: &str) -> bool {
 
 /// Returns whether an error reply indicates a full disk or index. `OOM` cannot refer to
 /// `maxmemory`, which does not apply to replicated commands.
-pub(super) fn lacks_room(error: &str) -> bool {
+pub(super) fn is_out_of_space(error: &str) -> bool {
     is_disk_full(error) || ErrorKind::of_cause(error) == ErrorKind::OutOfMemory
 }
 
 /// Replicates from a single master, reconnecting when necessary.
-pub(super) struct Follower<'r> {
-    round: &'r Round<'r>,
+pub(super) struct MasterFollower<'r> {
+    round: &'r ReplicationRound<'r>,
     master: &'r Arc<Master>,
     /// The zero-based index of this master among those being replicated.
     number: usize,
     has_had_snapshot: bool,
     /// The position up to which the stream has been fully applied.
-    position: Option<Position>,
+    position: Option<ReplicationPosition>,
 }
 
 /// The permission to write to all shards, held by the node that replicates from the source.
@@ -119,16 +121,21 @@ struct AsReplica<'r> {
     term: Option<Term>,
 }
 
-impl Duty for AsReplica<'_> {
+impl WriteAuthority for AsReplica<'_> {
     fn check(&self) -> Result<(), String> {
-        match self.server.cluster.as_deref().is_none_or(|it| cluster_mark::leads(it, self.term)) {
+        match self
+            .server
+            .cluster
+            .as_deref()
+            .is_none_or(|it| cluster_mark::leads_first_shard(it, self.term))
+        {
             true => Ok(()),
             false => Err(format!("this node does not lead {}", group_name(SHARD))),
         }
     }
 
     fn has_ended(&self) -> bool {
-        self.master.end.is_given()
+        self.master.end.is_raised()
     }
 }
 
@@ -136,24 +143,28 @@ impl Duty for AsReplica<'_> {
 /// skipping it.
 pub(super) fn check_flush(
     config: &LiveConfig,
-    outcome: io::Result<Vec<Refused>>,
-) -> Result<(), Failure> {
-    let unknown = |error| Failure::Differs(format!("its commands were not applied: {error}"));
+    outcome: io::Result<Vec<RejectedCommand>>,
+) -> Result<(), ReplicationFailure> {
+    let unknown =
+        |error| ReplicationFailure::Differs(format!("its commands were not applied: {error}"));
     // Report the first rejection, because it is the cause of the later ones.
     for refused in outcome.map_err(unknown)? {
         match ErrorKind::of_cause(&refused.error) {
-            _ if refused.is_lasting() => check(config, &[refused])?,
+            _ if refused.is_permanent() => check_rejected_commands(config, &[refused])?,
             ErrorKind::OutcomeUnknown => return Err(unknown(io::Error::other(refused.error))),
-            _ => return Err(Failure::Unable(refused.error)),
+            _ => return Err(ReplicationFailure::Unable(refused.error)),
         }
     }
     Ok(())
 }
 
-pub(super) fn check(config: &LiveConfig, refused: &[Refused]) -> Result<(), Failure> {
-    for Refused { offset, error } in refused {
-        if config.current().skip_unreadable == Switch::No {
-            return Err(Failure::Differs(format!(
+pub(super) fn check_rejected_commands(
+    config: &LiveConfig,
+    refused: &[RejectedCommand],
+) -> Result<(), ReplicationFailure> {
+    for RejectedCommand { offset, error } in refused {
+        if config.snapshot().skip_unreadable == Switch::No {
+            return Err(ReplicationFailure::Differs(format!(
                 "this server refuses what is at offset {offset}: {error}; to go on without it, set skip-unreadable"
             )));
         }
@@ -162,30 +173,34 @@ pub(super) fn check(config: &LiveConfig, refused: &[Refused]) -> Result<(), Fail
     Ok(())
 }
 
-impl<'r> Follower<'r> {
-    pub fn new(round: &'r Round<'r>, master: &'r Arc<Master>, number: usize) -> Follower<'r> {
-        let position = round.ledger().and_then(Ledger::position);
-        let position = position.filter(|position| position.fit < Fit::Diverged);
-        Follower { round, master, number, has_had_snapshot: false, position }
+impl<'r> MasterFollower<'r> {
+    pub fn new(
+        round: &'r ReplicationRound<'r>,
+        master: &'r Arc<Master>,
+        number: usize,
+    ) -> MasterFollower<'r> {
+        let position = round.offset_tracker().and_then(OffsetTracker::position);
+        let position = position.filter(|position| position.fit < OffsetAccuracy::Diverged);
+        MasterFollower { round, master, number, has_had_snapshot: false, position }
     }
 
     /// Replicates from the master until the thread is told to stop.
     ///
     /// # Errors
     /// Returns the reason if replication must be restarted for all masters.
-    pub fn run(mut self) -> Result<(), Failure> {
+    pub fn run(mut self) -> Result<(), ReplicationFailure> {
         loop {
             let outcome = self.connect();
-            self.master.set_link(LinkState::Broken);
-            if let Some(ledger) = self.round.ledger() {
+            self.master.set_link_state(LinkState::Broken);
+            if let Some(ledger) = self.round.offset_tracker() {
                 ledger.end_connection();
-                ledger.store(&self.round.server.data);
+                ledger.persist_position(&self.round.server.data);
             }
             match outcome {
-                _ if self.master.end.is_given() => return Ok(()),
+                _ if self.master.end.is_raised() => return Ok(()),
                 // A failure during loading ends the whole round, which discards the staged data.
                 Err(error) if self.round.is_loading() => return Err(error),
-                Err(Failure::Broken(error)) => {
+                Err(ReplicationFailure::Broken(error)) => {
                     let source = self.master.address();
                     let again_after = PAUSE.as_secs();
                     tracing::warn!(%source, error, again_after, "lost the connection to the replication source");
@@ -193,30 +208,36 @@ impl<'r> Follower<'r> {
                 }
                 outcome => outcome?,
             }
-            if self.master.end.pause(PAUSE) {
+            if self.master.end.wait_timeout(PAUSE) {
                 return Ok(());
             }
         }
     }
 
     /// Follows the master until the connection breaks.
-    fn connect(&mut self) -> Result<(), Failure> {
-        let Round { server, following, .. } = self.round;
-        let pace = Pace::new(Arc::clone(&server.data));
-        let mut input =
-            Link::open(self.master, &server.config.current(), pace, server.stats.replication())?;
+    fn connect(&mut self) -> Result<(), ReplicationFailure> {
+        let ReplicationRound { server, following, .. } = self.round;
+        let pace = BacklogDetector::new(Arc::clone(&server.data));
+        let mut input = MasterLink::open(
+            self.master,
+            &server.config.snapshot(),
+            pace,
+            server.stats.replication(),
+        )?;
         // Redis waits for some seconds before it begins a snapshot.
         *following.failure.lock() = None;
         let asked = self.position.as_ref().map(|it| (&*it.id, it.offset));
         let outcome = match input.request_stream(asked)? {
-            Answer::Snapshot { .. } if self.has_had_snapshot && self.round.masters > 1 => {
-                Err(Failure::Outdated("a master of its cluster cannot continue its stream"))
+            PsyncResponse::Snapshot { .. } if self.has_had_snapshot && self.round.masters > 1 => {
+                Err(ReplicationFailure::Outdated(
+                    "a master of its cluster cannot continue its stream",
+                ))
             }
-            Answer::Snapshot { id, offset } => {
+            PsyncResponse::Snapshot { id, offset } => {
                 self.position = None;
-                self.load(&mut input, Position::new(&id, offset))
+                self.load(&mut input, ReplicationPosition::new(&id, offset))
             }
-            Answer::Rest { id } => self.resume(id),
+            PsyncResponse::Rest { id } => self.resume(id),
         };
         let position = outcome.map_err(|failure| self.without_resumption(failure))?;
         let mut status = self.master.status.lock();
@@ -225,64 +246,73 @@ impl<'r> Follower<'r> {
         let duty = AsReplica { server, master: self.master, term: following.term };
         let position = self.position.insert(position);
         let applier = replay::applier(server, Database::FIRST, duty)?;
-        self.master.set_link(LinkState::Connected);
+        self.master.set_link_state(LinkState::Connected);
         let stream =
-            Stream::new(self.round, (&**self.master, self.number), input, applier, position);
+            MasterStream::new(self.round, (&**self.master, self.number), input, applier, position);
         match stream.run() {
-            Err(failure) if self.round.ledger().is_none() => Err(self.without_resumption(failure)),
+            Err(failure) if self.round.offset_tracker().is_none() => {
+                Err(self.without_resumption(failure))
+            }
             outcome => outcome,
         }
     }
 
     /// Reclassifies a failure for the case where the next attempt needs a full snapshot. Such
     /// attempts must be infrequent, to limit the load on the source.
-    fn without_resumption(&self, failure: Failure) -> Failure {
+    fn without_resumption(&self, failure: ReplicationFailure) -> ReplicationFailure {
         match failure {
-            Failure::NoRoom { .. } if self.round.ledger().is_some() => failure,
-            Failure::Unable(_) | Failure::NoRoom { .. } => Failure::Differs(failure.to_string()),
+            ReplicationFailure::NoRoom { .. } if self.round.offset_tracker().is_some() => failure,
+            ReplicationFailure::Unable(_) | ReplicationFailure::NoRoom { .. } => {
+                ReplicationFailure::Differs(failure.to_string())
+            }
             failure => failure,
         }
     }
 
     /// Receives the snapshot taken at `position`, then replaces the dataset with it.
-    fn load(&mut self, input: &mut Input, position: Position) -> Result<Position, Failure> {
+    fn load(
+        &mut self,
+        input: &mut MasterConnection,
+        position: ReplicationPosition,
+    ) -> Result<ReplicationPosition, ReplicationFailure> {
         let server = self.round.server;
         let master = self.master;
         let length = input.snapshot_length()?;
-        master.set_link(LinkState::Loading);
+        master.set_link_state(LinkState::Loading);
         let bytes = if let RdbLength::Bytes(bytes) = length { Some(bytes) } else { None };
         tracing::info!(source = %master.address(), bytes, "receiving a snapshot from the replication source");
-        input.get_mut().set_beat(Beat::Line);
+        input.get_mut().set_heartbeat(HeartbeatKind::Line);
         self.has_had_snapshot = true;
-        let staging = self.round.begin_snapshot(master, || _ = input.get_mut().send_beat())?;
-        let (database, Flushes { has_search }) =
+        let staging = self.round.begin_snapshot(master, || _ = input.get_mut().send_heartbeat())?;
+        let (database, IndexFlushDetector { has_search }) =
             snapshot::stage(server, &staging, &master.address(), (input, length))?;
-        let position = Position { database, has_search, ..position };
-        if let Some(ledger) = self.round.ledger() {
+        let position = ReplicationPosition { database, has_search, ..position };
+        if let Some(ledger) = self.round.offset_tracker() {
             ledger.expect_snapshot(&server.data, position.clone());
         }
         // Heartbeat errors are ignored, so the replacement continues even if the master has
         // disconnected.
-        self.round.end_snapshot(master, || _ = input.get_mut().send_beat())?;
+        self.round.end_snapshot(master, || _ = input.get_mut().send_heartbeat())?;
         self.begin_at(&position);
         Ok(position)
     }
 
     /// Resumes replication at the dataset's current position. The master may report a new `id`
     /// after a failover or a restart.
-    fn resume(&self, id: Option<String>) -> Result<Position, Failure> {
-        let never_began = || Failure::Broken("it continues a stream that never began".to_owned());
+    fn resume(&self, id: Option<String>) -> Result<ReplicationPosition, ReplicationFailure> {
+        let never_began =
+            || ReplicationFailure::Broken("it continues a stream that never began".to_owned());
         let mut position = self.position.clone().ok_or_else(never_began)?;
         let new_id = id.filter(|id| **id != *position.id);
-        if new_id.is_some() && position.fit != Fit::Exact {
-            self.round.ledger().into_iter().for_each(Ledger::diverge);
-            return Err(Failure::Outdated(
+        if new_id.is_some() && position.fit != OffsetAccuracy::Exact {
+            self.round.offset_tracker().into_iter().for_each(OffsetTracker::mark_diverged);
+            return Err(ReplicationFailure::Outdated(
                 "its new history may lack a command that has begun here",
             ));
         }
         self.begin_at(&position);
         if let Some(id) = new_id {
-            self.round.server.primary.feed.rename(&position, &id);
+            self.round.server.primary.feed.adopt_source_id(&position, &id);
             position.id = id.into();
             self.begin_at(&position);
         }
@@ -292,12 +322,12 @@ impl<'r> Follower<'r> {
 
     /// Records the dataset's replication position, for use after a restart and by this server's own
     /// replicas.
-    fn begin_at(&self, position: &Position) {
+    fn begin_at(&self, position: &ReplicationPosition) {
         let server = self.round.server;
-        if let Some(ledger) = self.round.ledger() {
-            ledger.begin(&server.data, position.clone());
-            server.primary.feed.relay(position);
-            server.notifier.switch();
+        if let Some(ledger) = self.round.offset_tracker() {
+            ledger.start_tracking(&server.data, position.clone());
+            server.primary.feed.begin_relay(position);
+            server.notifier.update_write_observation();
         }
     }
 }

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use aryavarth_keyspace::Data;
 use aryavarth_settings::LiveConfig;
-use aryavarth_types::append_only::Commands;
+use aryavarth_types::append_only::AofCommandReader;
 use aryavarth_types::rdb::RdbReader;
 
-use super::discovery::{Contact, Discovery};
-use super::expiry::Pace;
-use super::link::{Answer, Conversation, Link};
-use super::{Master, Source};
+use super::discovery::{Discovery, DiscoveryConnection};
+use super::expiry::BacklogDetector;
+use super::link::{MasterLink, PsyncResponse, ReplicationHandshake};
+use super::{Master, ReplicaOfAddress};
 use crate::rdb_files::commands_for;
 
 /// A transport that ignores all requests and plays back fixed bytes in short chunks.
@@ -33,15 +33,15 @@ impl Write for Recorded {
     }
 }
 
-fn source() -> Source {
-    Source { host: "source".to_owned(), port: 6379 }
+fn source() -> ReplicaOfAddress {
+    ReplicaOfAddress { host: "source".to_owned(), port: 6379 }
 }
 
 /// Runs discovery against a source that sends `answers`, and returns the number of masters found.
 pub(crate) fn discover(config: &LiveConfig, answers: &[u8]) -> usize {
     let stream = Box::new(Recorded(Cursor::new(answers.to_vec())));
-    let contact = Contact::over(stream, source().host);
-    let masters = Discovery::new(&source()).masters_by(Ok(contact), &config.current());
+    let contact = DiscoveryConnection::from_transport(stream, source().host);
+    let masters = Discovery::new(&source()).masters_from_contact(Ok(contact), &config.snapshot());
     masters.map_or(0, |masters| masters.len())
 }
 
@@ -50,15 +50,21 @@ pub(crate) fn discover(config: &LiveConfig, answers: &[u8]) -> usize {
 pub(crate) fn follow(data: &Arc<Data>, answers: &[u8]) -> Option<(Vec<u8>, u64)> {
     let stream = Box::new(Recorded(Cursor::new(answers.to_vec())));
     let master = Arc::new(Master::new(source(), String::new()));
-    let pace = Pace::new(Arc::clone(data));
-    let mut input =
-        Link::over(stream, &master, &data.config().current(), pace, &Arc::default()).ok()?;
+    let pace = BacklogDetector::new(Arc::clone(data));
+    let mut input = MasterLink::from_transport(
+        stream,
+        &master,
+        &data.config().snapshot(),
+        pace,
+        &Arc::default(),
+    )
+    .ok()?;
     let mut packed = Vec::new();
     let mut count = 0;
     let mut start = 0;
-    if let Answer::Snapshot { offset, .. } = input.request_stream(None).ok()? {
+    if let PsyncResponse::Snapshot { offset, .. } = input.request_stream(None).ok()? {
         let length = input.snapshot_length().ok()?;
-        let mut snapshot = RdbReader::open_base(&mut input, 1 << 16).ok()?;
+        let mut snapshot = RdbReader::open_aof_base(&mut input, 1 << 16).ok()?;
         while let Some(item) = snapshot.read().ok()? {
             for command in commands_for(item).ok()? {
                 command.pack_into(&mut packed);
@@ -68,7 +74,7 @@ pub(crate) fn follow(data: &Arc<Data>, answers: &[u8]) -> Option<(Vec<u8>, u64)>
         input.snapshot_end(length).ok()?;
         start = offset;
     }
-    let mut commands = Commands::new(&mut input, start);
+    let mut commands = AofCommandReader::new(&mut input, start);
     while let Ok(read @ 1..) = commands.read(&mut packed) {
         count += read;
     }

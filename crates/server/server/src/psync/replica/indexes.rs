@@ -11,8 +11,8 @@ use aryavarth_indexer::Definition;
 use aryavarth_resp::{Command, OwnedRequest, Value, cmd};
 use aryavarth_settings::Config;
 
-use super::follow::Failure;
-use super::{Source, link, transport};
+use super::follow::ReplicationFailure;
+use super::{ReplicaOfAddress, link, transport};
 
 /// Maximum length of an answer, in bytes.
 const MAX_ANSWER: u64 = 16 << 20;
@@ -23,33 +23,36 @@ const MAX_ANSWER: u64 = 16 << 20;
 ///
 /// # Errors
 /// Fails if the master does not respond.
-pub(super) fn ask(
-    master: &Source,
+pub(super) fn fetch_definitions(
+    master: &ReplicaOfAddress,
     config: &Config,
     words: &BTreeSet<Vec<u8>>,
-) -> Result<Vec<Result<Definition, String>>, Failure> {
+) -> Result<Vec<Result<Definition, String>>, ReplicationFailure> {
     let stream = transport::connect(master, config, config.repl_timeout.duration(), drop)?;
     let mut connection = Connection::new(stream).with_max_reply(MAX_ANSWER);
-    let mut ask = |command: &Command| connection.ask(command);
-    link::login(config).map(|login| ask(&login)).transpose()?;
+    let mut ask = |command: &Command| connection.request(command);
+    link::auth_command(config).map(|login| ask(&login)).transpose()?;
     let list = ask(&cmd("FT._LIST"))?;
     if let Value::Error(error) = list {
         return Ok(vec![Err(format!("the search indexes cannot be listed: {error}"))]);
     }
     let mut definitions = Vec::new();
-    for name in SearchIndex::names(&list) {
-        let definition = SearchIndex::ask(&name, &mut ask)?.and_then(|index| {
-            let words = OwnedRequest::of(index.words.iter().map(Vec::as_slice));
+    for name in SearchIndex::parse_index_names(&list) {
+        let definition = SearchIndex::fetch(&name, &mut ask)?.and_then(|index| {
+            let words = OwnedRequest::from_arguments(index.words.iter().map(Vec::as_slice));
             Definition::new(&name, words).map_err(|error| error.to_string())
         });
         // Ignore a failure if the index has been dropped since it was listed.
-        if definition.is_ok() || SearchIndex::names(&ask(&cmd("FT._LIST"))?).contains(&name) {
+        if definition.is_ok()
+            || SearchIndex::parse_index_names(&ask(&cmd("FT._LIST"))?).contains(&name)
+        {
             let named = |why| format!("the search index \"{}\": {why}", name.escape_ascii());
             definitions.push(definition.map_err(named));
         }
     }
     for word in words.iter().filter(|word| Definition::check_name(word).is_ok()) {
-        let name = SearchIndex::name_in(&ask(&cmd("FT.INFO").arg(word))?).filter(|it| it != word);
+        let name =
+            SearchIndex::name_from_info(&ask(&cmd("FT.INFO").arg(word))?).filter(|it| it != word);
         for definition in definitions.iter_mut().flatten() {
             if name.as_ref() == Some(&definition.name) {
                 definition.aliases.insert(word.clone());

@@ -23,13 +23,13 @@ mod follow;
 #[cfg(feature = "simulation")]
 pub(crate) mod fuzzing;
 mod indexes;
-pub(crate) mod ledger;
 mod link;
 mod room;
 mod round;
 pub(crate) mod sentinels;
 mod snapshot;
 pub(crate) mod state;
+pub(crate) mod stored_offset;
 mod stream;
 pub(crate) mod supervisor;
 mod transport;
@@ -45,25 +45,25 @@ use aryavarth_connections::net::Workers;
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult, LOADING};
 
-use crate::psync::position::{Fit, Position};
-use crate::psync::primary::succession;
+use crate::psync::position::{OffsetAccuracy, ReplicationPosition};
+use crate::psync::primary::role_change;
 use crate::psync::replica::state::Replica;
 use crate::replacement;
 use crate::server::Server;
 
-pub(crate) use crate::psync::replica::state::{Following, LinkState, Master, Source};
+pub(crate) use crate::psync::replica::state::{LinkState, Master, ReplicaOfAddress, SourceState};
 
 /// Makes a standalone server a replica of its configured source. Must be called before clients are
 /// served.
-pub(crate) fn prepare(server: &Server, source: Source) {
+pub(crate) fn prepare(server: &Server, source: ReplicaOfAddress) {
     server.replica.refuses_writes.store(true, Ordering::Relaxed);
-    if let Some(position) = Position::stored(&server.data) {
+    if let Some(position) = ReplicationPosition::read_stored(&server.data) {
         match position.fit {
-            Fit::Exact => server.primary.feed.relay(&position),
-            Fit::Emptied => replacement::withhold(server),
-            Fit::Begun | Fit::Diverged => {}
+            OffsetAccuracy::Exact => server.primary.feed.begin_relay(&position),
+            OffsetAccuracy::Emptied => replacement::withhold_dataset(server),
+            OffsetAccuracy::Begun | OffsetAccuracy::Diverged => {}
         }
-        server.replica.ledger.begin(&server.data, position);
+        server.replica.ledger.start_tracking(&server.data, position);
     } else {
         server.data.expiry_clock().set(0);
     }
@@ -77,7 +77,7 @@ pub(crate) fn prepare(server: &Server, source: Source) {
 /// Fails if the thread cannot be spawned.
 pub(crate) fn resume(server: &Arc<Server>) -> io::Result<()> {
     let mut thread = server.replica.thread.lock();
-    if let Some(following) = server.replica.following().filter(|_| thread.is_none())
+    if let Some(following) = server.replica.source_state().filter(|_| thread.is_none())
         && !server.data.shutdown().is_requested()
     {
         *thread = Some(spawn(server, following)?);
@@ -88,21 +88,21 @@ pub(crate) fn resume(server: &Arc<Server>) -> io::Result<()> {
 fn start(
     server: &Arc<Server>,
     thread: &mut Option<JoinHandle<()>>,
-    source: Source,
+    source: ReplicaOfAddress,
     term: Option<Term>,
 ) -> io::Result<()> {
     *thread = Some(spawn(server, set_source(server, source, term))?);
     Ok(())
 }
 
-fn set_source(server: &Server, source: Source, term: Option<Term>) -> Arc<Following> {
-    let following = Arc::new(Following::new(source, term));
-    expiry::hold(&server.data);
+fn set_source(server: &Server, source: ReplicaOfAddress, term: Option<Term>) -> Arc<SourceState> {
+    let following = Arc::new(SourceState::new(source, term));
+    expiry::freeze_clock(&server.data);
     *server.replica.following.lock() = Some(Arc::clone(&following));
     following
 }
 
-fn spawn(server: &Arc<Server>, following: Arc<Following>) -> io::Result<JoinHandle<()>> {
+fn spawn(server: &Arc<Server>, following: Arc<SourceState>) -> io::Result<JoinHandle<()>> {
     let server = Arc::clone(server);
     let builder = std::thread::Builder::new().name("aryavarth-replica".to_owned());
     builder.spawn(move || round::run(&server, &following))
@@ -110,10 +110,10 @@ fn spawn(server: &Arc<Server>, following: Arc<Following>) -> io::Result<JoinHand
 
 /// The action requested by a `REPLICAOF` command.
 #[derive(Clone)]
-pub(crate) enum Order {
+pub(crate) enum ReplicaOfAction {
     /// Replicate from this source. A snapshot replaces the dataset unless a partial
     /// resynchronization is possible.
-    Follow(Source),
+    Follow(ReplicaOfAddress),
     /// `NO ONE`: stop replicating and accept writes. A partly received snapshot is discarded.
     End,
     /// `KEEP DATA`: stop replicating and accept writes, but fail if a snapshot is still being
@@ -129,17 +129,17 @@ const INCOMPLETE: CommandError = CommandError::text(
 ///
 /// # Errors
 /// Fails if Redis data files are currently being loaded.
-pub(crate) fn replica_of(server: &Arc<Server>, order: Order) -> CommandResult {
+pub(crate) fn replica_of(server: &Arc<Server>, order: ReplicaOfAction) -> CommandResult {
     match (&server.cluster, order) {
         (Some(cluster), order) => supervisor::replica_of(server, cluster, &order),
-        (None, Order::Follow(source)) => follow(server, source),
+        (None, ReplicaOfAction::Follow(source)) => follow(server, source),
         (None, order) => make_independent(server, &order),
     }
 }
 
-fn follow(server: &Arc<Server>, source: Source) -> CommandResult {
+fn follow(server: &Arc<Server>, source: ReplicaOfAddress) -> CommandResult {
     let mut thread = server.replica.thread.lock();
-    match server.replica.following() {
+    match server.replica.source_state() {
         Some(before) if before.source == source => return Ok(()),
         _ if thread.is_none() && server.loading.is_active() => return Err(LOADING),
         _ => {}
@@ -147,18 +147,19 @@ fn follow(server: &Arc<Server>, source: Source) -> CommandResult {
     server.replica.stop_locked(&mut thread);
     server.config.set_replicaof(Some(source.clone()));
     refuse_writes(&server.replica, &server.clients, &server.workers, &source);
-    start(server, &mut thread, source, None).map_err(CommandError::because)
+    start(server, &mut thread, source, None).map_err(CommandError::from_reason)
 }
 
-fn make_independent(server: &Arc<Server>, order: &Order) -> CommandResult {
+fn make_independent(server: &Arc<Server>, order: &ReplicaOfAction) -> CommandResult {
     let mut thread = server.replica.thread.lock();
-    let Some(before) = server.replica.following() else { return Ok(()) };
-    let is_loading = before.least(|master| master.link != LinkState::Loading) == Some(false);
-    if matches!(order, Order::EndIfWhole) && is_loading {
+    let Some(before) = server.replica.source_state() else { return Ok(()) };
+    let is_loading =
+        before.min_over_masters(|master| master.link != LinkState::Loading) == Some(false);
+    if matches!(order, ReplicaOfAction::EndIfWhole) && is_loading {
         return Err(INCOMPLETE);
     }
     server.replica.stop_locked(&mut thread);
-    replacement::end_withholding(server);
+    replacement::resume_serving_dataset(server);
     replacement::await_discarded(server);
     server.config.set_replicaof(None);
     *server.replica.following.lock() = None;
@@ -166,19 +167,25 @@ fn make_independent(server: &Arc<Server>, order: &Order) -> CommandResult {
     // After a migration from Redis, none of that server's replicas will connect here, so enabling
     // the feed would only add overhead.
     let expects_replicas =
-        matches!(order, Order::End) || !server.primary.feed.status().replicas.is_empty();
-    let inheritance = server.replica.ledger.end().map(|position| match expects_replicas {
-        true => succession::inherit(server, &position),
-        false => succession::renounce(server, &position),
-    });
-    expiry::release(&server.data);
+        matches!(order, ReplicaOfAction::End) || !server.primary.feed.status().replicas.is_empty();
+    let inheritance =
+        server.replica.ledger.stop_tracking().map(|position| match expects_replicas {
+            true => role_change::continue_source_history(server, &position),
+            false => role_change::abandon_source_history(server, &position),
+        });
+    expiry::release_clock(&server.data);
     let completed = inheritance.map_or(Ok(()), |inheritance| inheritance.complete(server));
     accept_writes(&server.data, &server.replica);
     tracing::info!(source = %before.source, offset, "replication stopped: clients can write");
-    completed.map_err(CommandError::because)
+    completed.map_err(CommandError::from_reason)
 }
 
-fn refuse_writes(replica: &Replica, clients: &Clients, workers: &Workers, source: &Source) {
+fn refuse_writes(
+    replica: &Replica,
+    clients: &Clients,
+    workers: &Workers,
+    source: &ReplicaOfAddress,
+) {
     replica.refuses_writes.store(true, Ordering::Relaxed);
     for client in clients.all() {
         workers.unblock(&client, UnblockReply::StateChanged);
@@ -187,6 +194,6 @@ fn refuse_writes(replica: &Replica, clients: &Clients, workers: &Workers, source
 }
 
 fn accept_writes(data: &Data, replica: &Replica) {
-    expiry::release(data);
+    expiry::release_clock(data);
     replica.refuses_writes.store(false, Ordering::Relaxed);
 }

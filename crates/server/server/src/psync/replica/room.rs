@@ -15,15 +15,15 @@ use aryavarth::Stats;
 use aryavarth_keyspace::Data;
 use aryavarth_settings::DisklessLoad;
 
-use super::Following;
-use super::follow::Failure;
-use crate::psync::position::Position;
+use super::SourceState;
+use super::follow::ReplicationFailure;
+use crate::psync::position::ReplicationPosition;
 use crate::replacement;
 use crate::server::Server;
 
 /// The estimated space that a snapshot occupies in the store.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Needed {
+pub(super) struct SpaceEstimate {
     /// Disk space, in bytes.
     pub bytes: u64,
     /// Number of index entries.
@@ -31,27 +31,27 @@ pub(super) struct Needed {
 }
 
 /// Estimates a snapshot's total space requirement from the part that has been stored.
-pub(super) struct Gauge {
+pub(super) struct SpaceEstimator {
     before: Stats,
 }
 
-impl Gauge {
-    pub fn begin(data: &Data) -> Gauge {
-        Gauge { before: data.store_stats() }
+impl SpaceEstimator {
+    pub fn begin(data: &Data) -> SpaceEstimator {
+        SpaceEstimator { before: data.store_stats() }
     }
 
     /// Estimates the space for a snapshot of `length` bytes, of which roughly the first `stored`
     /// are in the store.
-    pub fn needed(&self, data: &Data, stored: u64, length: u64) -> Needed {
+    pub fn estimate(&self, data: &Data, stored: u64, length: u64) -> SpaceEstimate {
         // A small snapshot can be rejected in its first batches, which leaves nothing to
         // extrapolate from.
         if stored == 0 {
-            return Needed { bytes: length, records: 0 };
+            return SpaceEstimate { bytes: length, records: 0 };
         }
         let now = data.store_stats();
         let factor = length as f64 / stored as f64;
         let whole = |now: u64, before| (now.saturating_sub(before) as f64 * factor) as u64;
-        Needed {
+        SpaceEstimate {
             bytes: whole(now.live_bytes, self.before.live_bytes).max(length),
             records: whole(now.keys, self.before.keys),
         }
@@ -62,13 +62,14 @@ impl Gauge {
 ///
 /// # Errors
 /// Returns why the data was kept, and what the operator can do about it.
-pub(super) fn make(
+pub(super) fn make_room_for_snapshot(
     server: &Arc<Server>,
-    following: &Following,
-    Needed { bytes: needed, records }: Needed,
-) -> Result<(), Failure> {
+    following: &SourceState,
+    SpaceEstimate { bytes: needed, records }: SpaceEstimate,
+) -> Result<(), ReplicationFailure> {
     let data = &server.data;
-    let refused = |why: &str| Failure::Differs(format!("disk or index full: its snapshot {why}"));
+    let refused =
+        |why: &str| ReplicationFailure::Differs(format!("disk or index full: its snapshot {why}"));
     if records > data.index_capacity() {
         return Err(refused(&format!("has about {records} keys and elements: add memory")));
     }
@@ -80,7 +81,7 @@ pub(super) fn make(
         let missing = needed - room;
         return Err(refused(&format!("needs about {missing} more bytes: enlarge the volume")));
     }
-    if server.config.current().repl_diskless_load == DisklessLoad::Swapdb {
+    if server.config.snapshot().repl_diskless_load == DisklessLoad::Swapdb {
         return Err(refused(
             "does not fit beside the old data: enlarge the volume or the memory, or set `repl-diskless-load flushdb`",
         ));
@@ -92,9 +93,9 @@ pub(super) fn make(
     );
     let staging = replacement::new_staging();
     let emptied =
-        replacement::begin(server, &staging, || !following.end.is_given()).and_then(|()| {
-            replacement::withhold(server);
-            server.replica.ledger.expect_snapshot(data, Position::emptied());
+        replacement::begin(server, &staging, || !following.end.is_raised()).and_then(|()| {
+            replacement::withhold_dataset(server);
+            server.replica.ledger.expect_snapshot(data, ReplicationPosition::for_empty_dataset());
             replacement::commit(server, &staging, || ())
         });
     server.replica.ledger.end_connection();

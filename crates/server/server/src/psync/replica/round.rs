@@ -13,14 +13,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_base::clock;
-use aryavarth_connections::session::staging::Staging;
+use aryavarth_connections::session::staging::StagedDataset;
 use parking_lot::Mutex;
 
 use super::discovery::{Discovery, Masters};
-use super::follow::{Failure, Follower, PAUSE, is_disk_full};
-use super::ledger::Ledger;
-use super::{Following, Master, cluster_mark, expiry, room};
-use crate::psync::primary::succession;
+use super::follow::{MasterFollower, PAUSE, ReplicationFailure, is_disk_full};
+use super::stored_offset::OffsetTracker;
+use super::{Master, SourceState, cluster_mark, expiry, room};
+use crate::psync::primary::role_change;
 use crate::replacement;
 use crate::server::Server;
 
@@ -30,9 +30,9 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(300);
 /// Interval at which the expiry clock advances.
 const TICK: Duration = Duration::from_millis(50);
 
-pub(super) struct Round<'s> {
+pub(super) struct ReplicationRound<'s> {
     pub server: &'s Arc<Server>,
-    pub following: &'s Following,
+    pub following: &'s SourceState,
     /// Number of masters.
     pub masters: usize,
     /// The dataset replacement that the incoming snapshots are being staged for, if any.
@@ -40,71 +40,79 @@ pub(super) struct Round<'s> {
 }
 
 struct Snapshots {
-    staging: Arc<Staging>,
+    staging: Arc<StagedDataset>,
     /// Number of masters whose snapshot is not staged yet.
     missing: usize,
 }
 
 /// Replicates from the source, retrying after failures, until the thread is told to stop.
-pub(super) fn run(server: &Arc<Server>, following: &Following) {
+pub(super) fn run(server: &Arc<Server>, following: &SourceState) {
     let mut discovery = Discovery::new(&following.source);
     let mut pause = PAUSE;
     await_last_change(server, following);
     if server.replica.ledger.position().is_none()
-        && let Some(position) = succession::last_position(server)
+        && let Some(position) = role_change::last_position(server)
     {
         // Try to resume from this server's own position, because the new source may have been one
         // of its replicas.
-        server.replica.ledger.begin(&server.data, position);
-        server.replica.ledger.store(&server.data);
+        server.replica.ledger.start_tracking(&server.data, position);
+        server.replica.ledger.persist_position(&server.data);
     }
-    expiry::await_present(&server.data, following);
-    while !following.end.is_given() {
-        let config = server.config.current();
+    expiry::wait_while_clock_is_ahead(&server.data, following);
+    while !following.end.is_raised() {
+        let config = server.config.snapshot();
         let masters = discovery.masters(&config);
         let outcome = masters.and_then(|masters| {
-            let round =
-                Round { server, following, masters: masters.len(), snapshots: Mutex::default() };
+            let round = ReplicationRound {
+                server,
+                following,
+                masters: masters.len(),
+                snapshots: Mutex::default(),
+            };
             round.follow(masters, &mut discovery)
         });
         let Err(mut error) = outcome else { return };
-        if let Failure::NoRoom { needed } = error {
+        if let ReplicationFailure::NoRoom { needed } = error {
             // If the data had already been deleted, an immediate retry would fail in the same way.
-            let was_empty = server.loading.is_withheld();
-            match room::make(server, following, needed) {
+            let was_empty = server.loading.is_dataset_withheld();
+            match room::make_room_for_snapshot(server, following, needed) {
                 Ok(()) if was_empty => {}
                 Ok(()) => continue,
                 Err(refusal) => error = refusal,
             }
         }
         pause = match error {
-            Failure::Differs(_) | Failure::NoRoom { .. } => (pause * 2).min(LONGEST_PAUSE),
-            Failure::Broken(_) | Failure::Unable(_) | Failure::Outdated(_) => PAUSE,
+            ReplicationFailure::Differs(_) | ReplicationFailure::NoRoom { .. } => {
+                (pause * 2).min(LONGEST_PAUSE)
+            }
+            ReplicationFailure::Broken(_)
+            | ReplicationFailure::Unable(_)
+            | ReplicationFailure::Outdated(_) => PAUSE,
         };
         let again_after = pause.as_secs();
         tracing::warn!(source = %following.source, %error, again_after, "lost the connection to the replication source");
         *following.failure.lock() = Some(error.to_string());
-        following.end.pause(pause);
+        following.end.wait_timeout(pause);
     }
 }
 
 /// Waits for operations that began before `REPLICAOF` or a restart and may still change the data.
-fn await_last_change(server: &Server, following: &Following) {
+fn await_last_change(server: &Server, following: &SourceState) {
     // Flush the queues before listing the writing jobs, because a command that holds a queue may be
     // about to start one.
     server.data.propose_all();
-    server.jobs.writers().await_end();
+    server.jobs.writing_jobs().wait_until_finished();
     let is_changing = || {
         server.cluster.is_none() && replacement::is_running(None, &server.loading)
-            || server.primary.succession.is_searching()
+            || server.primary.succession.is_scanning_for_expired_keys()
     };
-    while is_changing() && !following.end.pause(TICK) {}
+    while is_changing() && !following.end.wait_timeout(TICK) {}
 }
 
-impl Round<'_> {
+impl ReplicationRound<'_> {
     /// Returns the offset tracker if a single position describes the dataset, which requires a
     /// standalone server with one master.
-    pub fn ledger(&self) -> Option<&Ledger> {
+    pub fn offset_tracker(&self) -> Option<&OffsetTracker> {
         (self.server.cluster.is_none() && self.masters == 1).then_some(&*self.server.replica.ledger)
     }
 
@@ -112,7 +120,11 @@ impl Round<'_> {
     ///
     /// # Errors
     /// Returns the reason if replication must start over.
-    fn follow(&self, masters: Masters, discovery: &mut Discovery) -> Result<(), Failure> {
+    fn follow(
+        &self,
+        masters: Masters,
+        discovery: &mut Discovery,
+    ) -> Result<(), ReplicationFailure> {
         let new = |(slots, address)| Arc::new(Master::new(address, slots));
         let masters: Vec<Arc<Master>> = masters.into_iter().map(new).collect();
         self.following.masters.lock().clone_from(&masters);
@@ -120,13 +132,13 @@ impl Round<'_> {
             let mut threads = Vec::new();
             let started = masters.iter().enumerate().try_for_each(|(number, master)| {
                 let builder = std::thread::Builder::new().name("aryavarth-master".to_owned());
-                let follow = move || Follower::new(self, master, number).run();
+                let follow = move || MasterFollower::new(self, master, number).run();
                 builder.spawn_scoped(scope, follow).map(|thread| threads.push(thread))
             });
             let has_failed = || threads.iter().any(|thread| thread.is_finished());
-            let watched = started.map_err(Failure::from);
+            let watched = started.map_err(ReplicationFailure::from);
             let watched = watched.and_then(|()| self.watch(&masters, discovery, has_failed));
-            self.following.end_masters();
+            self.following.stop_master_threads();
             let ended = threads.into_iter().map(|it| it.join().expect("the thread does not panic"));
             ended.fold(watched, Result::and)
         })
@@ -139,19 +151,19 @@ impl Round<'_> {
         masters: &[Arc<Master>],
         discovery: &mut Discovery,
         has_failed: impl Fn() -> bool,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ReplicationFailure> {
         let mut asked = clock::monotonic();
-        while !self.following.end.pause(TICK) && !has_failed() {
-            expiry::advance(&self.server.data, self.following);
+        while !self.following.end.wait_timeout(TICK) && !has_failed() {
+            expiry::advance_expiry_clock(&self.server.data, self.following);
             if !discovery.has_failover || clock::monotonic().saturating_sub(asked) < PAUSE {
                 continue;
             }
             // If discovery fails, keep using the known masters.
-            let found = discovery.masters(&self.server.config.current());
+            let found = discovery.masters(&self.server.config.snapshot());
             asked = clock::monotonic();
             let Ok(found) = found else { continue };
             if !found.keys().eq(masters.iter().map(|master| &master.slots)) {
-                return Err(Failure::Outdated("slots of its cluster have moved"));
+                return Err(ReplicationFailure::Outdated("slots of its cluster have moved"));
             }
             for (master, address) in masters.iter().zip(found.into_values()) {
                 if master.address() != address {
@@ -173,7 +185,7 @@ impl Round<'_> {
         &self,
         master: &Master,
         mut heartbeat: impl FnMut(),
-    ) -> Result<Arc<Staging>, Failure> {
+    ) -> Result<Arc<StagedDataset>, ReplicationFailure> {
         let mut snapshots = self.snapshots.lock();
         if let Some(snapshots) = &*snapshots {
             return Ok(Arc::clone(&snapshots.staging));
@@ -181,10 +193,10 @@ impl Round<'_> {
         let staging = replacement::new_staging();
         let keeps_waiting = || {
             heartbeat();
-            !master.end.is_given()
+            !master.end.is_raised()
         };
         replacement::begin(self.server, &staging, keeps_waiting)
-            .map_err(|error| Failure::Broken(error.to_string()))?;
+            .map_err(|error| ReplicationFailure::Broken(error.to_string()))?;
         *snapshots = Some(Snapshots { staging: Arc::clone(&staging), missing: self.masters });
         Ok(staging)
     }
@@ -198,7 +210,7 @@ impl Round<'_> {
         &self,
         master: &Master,
         mut heartbeat: impl FnMut(),
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ReplicationFailure> {
         let complete = self.snapshots.lock().as_mut().and_then(|snapshots| {
             snapshots.missing -= 1;
             (snapshots.missing == 0).then(|| Arc::clone(&snapshots.staging))
@@ -206,8 +218,10 @@ impl Round<'_> {
         let Some(staging) = complete else {
             while self.snapshots.lock().is_some() {
                 heartbeat();
-                if master.end.pause(TICK) {
-                    return Err(Failure::Outdated("a master of its cluster has sent no snapshot"));
+                if master.end.wait_timeout(TICK) {
+                    return Err(ReplicationFailure::Outdated(
+                        "a master of its cluster has sent no snapshot",
+                    ));
                 }
             }
             return Ok(());
@@ -215,18 +229,20 @@ impl Round<'_> {
         // Do not commit if another node has stopped replication, because clients may have written
         // before the replacement began.
         let cluster = self.server.cluster.as_deref();
-        if cluster.is_some_and(|cluster| !cluster_mark::is_followed(cluster, self.following)) {
-            return Err(Failure::Outdated("this node no longer follows it"));
+        if cluster
+            .is_some_and(|cluster| !cluster_mark::is_replicating_from(cluster, self.following))
+        {
+            return Err(ReplicationFailure::Outdated("this node no longer follows it"));
         }
         replacement::commit(self.server, &staging, heartbeat).map_err(|error| {
-            match self.ledger().is_some() && is_disk_full(&error.to_string()) {
-                true => Failure::NoRoom {
-                    needed: room::Needed { bytes: staging.total_bytes(), records: 0 },
+            match self.offset_tracker().is_some() && is_disk_full(&error.to_string()) {
+                true => ReplicationFailure::NoRoom {
+                    needed: room::SpaceEstimate { bytes: staging.total_bytes(), records: 0 },
                 },
-                false => Failure::Differs(format!("its snapshot is refused: {error}")),
+                false => ReplicationFailure::Differs(format!("its snapshot is refused: {error}")),
             }
         })?;
-        replacement::end_withholding(self.server);
+        replacement::resume_serving_dataset(self.server);
         *self.snapshots.lock() = None;
         let keys = self.server.data.databases().key_count();
         tracing::info!(source = %self.following.source, keys, "snapshot loaded: streaming changes from the source");

@@ -7,11 +7,11 @@
 
 use std::sync::atomic::Ordering;
 
-use aryavarth_node::Clustered;
+use aryavarth_node::ClusterHandle;
 use aryavarth_settings::LiveConfig;
 
-use super::{Following, Source, discovery};
-use crate::psync::primary::feed::Feed;
+use super::{ReplicaOfAddress, SourceState, discovery};
+use crate::psync::primary::feed::ReplicationFeed;
 use crate::psync::replica::state::Replica;
 
 /// The channel to which each Sentinel subscribes on each server.
@@ -20,19 +20,19 @@ pub(crate) const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";
 /// Returns whether Sentinels may choose this replica's master. They may not in a cluster, which
 /// elects its own leaders, or if the source is a Sentinel or a cluster, in which case the replica
 /// discovers its masters itself.
-fn is_controlled(cluster: Option<&Clustered>, following: &Following) -> bool {
+fn is_controlled(cluster: Option<&ClusterHandle>, following: &SourceState) -> bool {
     cluster.is_none() && following.master_address() == following.source
 }
 
 /// Returns the replica priority that `INFO` reports. Sentinels never promote a replica with
 /// priority 0.
 pub(crate) fn priority(
-    cluster: Option<&Clustered>,
+    cluster: Option<&ClusterHandle>,
     config: &LiveConfig,
-    following: &Following,
+    following: &SourceState,
 ) -> u32 {
     match is_controlled(cluster, following) {
-        true => config.current().replica_priority,
+        true => config.snapshot().replica_priority,
         false => 0,
     }
 }
@@ -41,17 +41,17 @@ pub(crate) fn priority(
 ///
 /// # Errors
 /// Returns the reason if the change is not allowed.
-pub(crate) fn may_assign(
-    cluster: Option<&Clustered>,
-    (replica, feed): (&Replica, &Feed),
+pub(crate) fn check_reassignment(
+    cluster: Option<&ClusterHandle>,
+    (replica, feed): (&Replica, &ReplicationFeed),
     config: &LiveConfig,
-    source: &Source,
+    source: &ReplicaOfAddress,
 ) -> Result<(), &'static str> {
-    let why = match replica.following() {
+    let why = match replica.source_state() {
         _ if cluster.is_some() => "a node of a cluster takes no role from a Sentinel",
         Some(following) if is_controlled(cluster, &following) => return Ok(()),
         Some(_) => "this replica finds its master itself",
-        None if discovery::is_successor(source, &config.current(), feed.position()) => {
+        None if discovery::is_successor(source, &config.snapshot(), feed.position()) => {
             return Ok(());
         }
         None => {
@@ -64,7 +64,7 @@ pub(crate) fn may_assign(
 }
 
 /// Logs a one-time warning that recommends the built-in failover when a Sentinel connects.
-pub(crate) fn note_connected(cluster: Option<&Clustered>, replica: &Replica) {
+pub(crate) fn warn_on_first_sentinel(cluster: Option<&ClusterHandle>, replica: &Replica) {
     if replica.has_seen_sentinel.swap(true, Ordering::Relaxed) {
         return;
     }

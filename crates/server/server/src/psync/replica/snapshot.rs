@@ -4,21 +4,24 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use aryavarth::limits::{MAX_KEY_LENGTH, MAX_VALUE_LENGTH};
-use aryavarth_base::containment::contain;
+use aryavarth_base::containment::contain_panic;
 use aryavarth_client::RdbLength;
-use aryavarth_connections::session::staging::Staging;
+use aryavarth_connections::session::staging::StagedDataset;
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_topology::Database;
 use aryavarth_types::catalog::IfExists;
-use aryavarth_types::rdb::{Item, RdbReader, Unsupported};
+use aryavarth_types::rdb::{RdbItem, RdbReader, UnsupportedRdbData};
 
-use super::Source;
-use super::follow::{Failure, check, check_flush, lacks_room};
+use super::ReplicaOfAddress;
+use super::follow::{ReplicationFailure, check_flush, check_rejected_commands, is_out_of_space};
 use super::indexes;
-use super::link::{Conversation, Input};
-use super::room::Gauge;
-use crate::rdb_files::{Flushes, RecentKeys, Refused, commands_for, memory_for_input, spools_in};
-use crate::replacement::Loader;
+use super::link::{MasterConnection, ReplicationHandshake};
+use super::room::SpaceEstimator;
+use crate::rdb_files::{
+    IndexFlushDetector, RecentKeys, RejectedCommand, commands_for, memory_for_input,
+    spool_file_factory,
+};
+use crate::replacement::StagingLoader;
 use crate::server::Server;
 
 /// Stages a snapshot. Returns the database selected in the stream that follows, and whether the
@@ -29,55 +32,70 @@ use crate::server::Server;
 /// fit on the disk.
 pub(super) fn stage(
     server: &Arc<Server>,
-    staging: &Staging,
-    master: &Source,
-    (input, length): (&mut Input, RdbLength),
-) -> Result<(u64, Flushes), Failure> {
+    staging: &StagedDataset,
+    master: &ReplicaOfAddress,
+    (input, length): (&mut MasterConnection, RdbLength),
+) -> Result<(u64, IndexFlushDetector), ReplicationFailure> {
     if let RdbLength::Bytes(bytes) = length {
-        server.loading.add_total(bytes);
+        server.loading.add_total_bytes(bytes);
     }
-    let refused =
-        |error: CommandError| Failure::Differs(format!("its snapshot is refused: {error}"));
-    let mut loader = Loader::open(server, staging, Database::FIRST).map_err(refused)?;
-    let snapshot = RdbReader::open_base(&mut *input, MAX_VALUE_LENGTH)?;
-    let spools = spools_in(server.spool_directory());
-    let mut snapshot = snapshot.within(memory_for_input()).in_pieces(spools);
+    let refused = |error: CommandError| {
+        ReplicationFailure::Differs(format!("its snapshot is refused: {error}"))
+    };
+    let mut loader = StagingLoader::open(server, staging, Database::FIRST).map_err(refused)?;
+    let snapshot = RdbReader::open_aof_base(&mut *input, MAX_VALUE_LENGTH)?;
+    let spools = spool_file_factory(server.spool_directory());
+    let mut snapshot =
+        snapshot.with_memory_limit(memory_for_input()).with_piecewise_reading(spools);
     let mut counted = 0;
     let mut definitions = Vec::new();
-    let mut flushes = Flushes { has_search: false };
+    let mut flushes = IndexFlushDetector { has_search: false };
     let mut keys = RecentKeys::default();
-    let gauge = Gauge::begin(&server.data);
-    let panicked = |_| Failure::Differs("its snapshot met a bug; see the log".to_owned());
-    while let Some(item) = contain("RDB stream", || snapshot.read()).map_err(panicked)?? {
+    let gauge = SpaceEstimator::begin(&server.data);
+    let panicked =
+        |_| ReplicationFailure::Differs("its snapshot met a bug; see the log".to_owned());
+    while let Some(item) = contain_panic("RDB stream", || snapshot.read()).map_err(panicked)?? {
         let offset = snapshot.offset();
-        if matches!(item, Item::Unsupported(Unsupported::SearchIndexes { .. }))
-            && let Some(words) = snapshot.search_words()
+        if matches!(item, RdbItem::Unsupported(UnsupportedRdbData::SearchIndexes { .. }))
+            && let Some(words) = snapshot.unsupported_index_strings()
         {
             flushes.has_search = true;
-            for definition in indexes::ask(master, &server.config.current(), &words)? {
+            for definition in indexes::fetch_definitions(master, &server.config.snapshot(), &words)?
+            {
                 match definition {
                     Ok(definition) => definitions.push(definition),
-                    Err(error) => check(&server.config, &[Refused { offset, error }])?,
+                    Err(error) => check_rejected_commands(
+                        &server.config,
+                        &[RejectedCommand { offset, error }],
+                    )?,
                 }
             }
             continue;
         }
-        flushes.has_search |= matches!(item, Item::Index(_));
-        keys.note(offset, &item);
+        flushes.has_search |= matches!(item, RdbItem::Index(_));
+        keys.record_item(offset, &item);
         match check_key(&item).and_then(|()| commands_for(item)) {
             Ok(commands) => commands
                 .iter()
                 .try_for_each(|it| loader.add(&it.packed(), offset))
                 .map_err(refused)?,
-            Err(error) => check(&server.config, &[Refused { offset, error }])?,
+            Err(error) => {
+                check_rejected_commands(&server.config, &[RejectedCommand { offset, error }])?
+            }
         }
         if loader.is_full() {
-            match check_flush(&server.config, loader.flush(1).map(|it| keys.explain(it, 1))) {
-                Err(Failure::Unable(error)) if lacks_room(&error) => {
+            match check_flush(
+                &server.config,
+                loader.flush(1).map(|it| keys.annotate_rejections(it, 1)),
+            ) {
+                Err(ReplicationFailure::Unable(error)) if is_out_of_space(&error) => {
                     drop(loader);
-                    while contain("RDB stream", || snapshot.read()).map_err(panicked)??.is_some() {}
-                    let needed = gauge.needed(&server.data, counted, snapshot.offset());
-                    return Err(Failure::NoRoom { needed });
+                    while contain_panic("RDB stream", || snapshot.read())
+                        .map_err(panicked)??
+                        .is_some()
+                    {}
+                    let needed = gauge.estimate(&server.data, counted, snapshot.offset());
+                    return Err(ReplicationFailure::NoRoom { needed });
                 }
                 outcome => outcome?,
             }
@@ -91,26 +109,27 @@ pub(super) fn stage(
         let load = definition.to_entry().command(IfExists::Replace);
         loader.add(&load.packed(), snapshot.offset()).map_err(refused)?;
     }
-    let database = snapshot.stream_database();
+    let database = snapshot.replication_stream_database();
     let total = snapshot.offset();
     input.snapshot_end(length)?;
-    let flushed = check_flush(&server.config, loader.flush(0).map(|it| keys.explain(it, 0)));
+    let flushed =
+        check_flush(&server.config, loader.flush(0).map(|it| keys.annotate_rejections(it, 0)));
     let completed = flushed.and_then(|()| {
         let mut removals = keys.into_removals().into_iter();
         removals.try_for_each(|it| loader.add(&it.packed(), total)).map_err(refused)?;
         check_flush(&server.config, loader.flush(0))
     });
     match completed {
-        Err(Failure::Unable(error)) if lacks_room(&error) => {
-            Err(Failure::NoRoom { needed: gauge.needed(&server.data, counted, total) })
+        Err(ReplicationFailure::Unable(error)) if is_out_of_space(&error) => {
+            Err(ReplicationFailure::NoRoom { needed: gauge.estimate(&server.data, counted, total) })
         }
         outcome => outcome.map(|()| (database, flushes)),
     }
 }
 
-fn check_key(item: &Item) -> Result<(), String> {
+fn check_key(item: &RdbItem) -> Result<(), String> {
     match item {
-        Item::Entry(entry) | Item::More(entry) if entry.key.len() > MAX_KEY_LENGTH => {
+        RdbItem::Entry(entry) | RdbItem::More(entry) if entry.key.len() > MAX_KEY_LENGTH => {
             Err(format!("a key has {} bytes", entry.key.len()))
         }
         _ => Ok(()),

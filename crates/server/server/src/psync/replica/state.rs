@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use aryavarth::{Term, UnixMillis};
 use aryavarth_base::clock;
-pub(crate) use aryavarth_settings::Source;
+pub(crate) use aryavarth_settings::ReplicaOfAddress;
 use parking_lot::{Condvar, Mutex};
 
-use super::ledger::Ledger;
+use super::stored_offset::OffsetTracker;
 
 /// The state of the connection to a master, from the worst to the best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,23 +27,23 @@ pub(crate) enum LinkState {
 
 /// A signal that asks a thread to stop.
 #[derive(Default)]
-pub(crate) struct EndSignal {
+pub(crate) struct StopSignal {
     is_given: Mutex<bool>,
     given: Condvar,
 }
 
-impl EndSignal {
-    pub fn give(&self) {
+impl StopSignal {
+    pub fn raise(&self) {
         *self.is_given.lock() = true;
         self.given.notify_all();
     }
 
-    pub fn is_given(&self) -> bool {
+    pub fn is_raised(&self) -> bool {
         *self.is_given.lock()
     }
 
     /// Sleeps for `span` or until the signal is raised. Returns whether the thread must stop.
-    pub fn pause(&self, span: Duration) -> bool {
+    pub fn wait_timeout(&self, span: Duration) -> bool {
         let mut is_given = self.is_given.lock();
         self.given.wait_while_for(&mut is_given, |is_given| !*is_given, span);
         *is_given
@@ -52,14 +52,14 @@ impl EndSignal {
 
 /// The state of replication from one source, shared between the replication threads and the rest of
 /// the server.
-pub(crate) struct Following {
-    pub source: Source,
+pub(crate) struct SourceState {
+    pub source: ReplicaOfAddress,
     /// The masters being replicated: one for a standalone Redis or a Sentinel, and several for a
     /// cluster. Empty until the source has responded.
     pub masters: Mutex<Vec<Arc<Master>>>,
     /// Why the last replication attempt failed, or `None` once a new attempt has connected.
     pub failure: Mutex<Option<String>>,
-    pub end: EndSignal,
+    pub end: StopSignal,
     /// In a cluster, the term in which this node leads shard 1. It must not apply replicated writes
     /// in any other term.
     pub term: Option<Term>,
@@ -72,14 +72,14 @@ pub(crate) struct Master {
     /// The master's slot ranges in `CLUSTER NODES` format, or an empty string if it is not a
     /// cluster node.
     pub slots: String,
-    pub status: Mutex<Status>,
-    pub end: EndSignal,
+    pub status: Mutex<MasterStatus>,
+    pub end: StopSignal,
 }
 
 #[derive(Debug)]
-pub(crate) struct Status {
+pub(crate) struct MasterStatus {
     /// The master's current address, which changes after a failover.
-    pub address: Source,
+    pub address: ReplicaOfAddress,
     pub link: LinkState,
     /// When the link came up or went down, by the monotonic clock.
     pub since: Duration,
@@ -96,16 +96,16 @@ pub(crate) struct Status {
     pub socket: Option<TcpStream>,
 }
 
-impl Following {
-    pub fn new(source: Source, term: Option<Term>) -> Following {
+impl SourceState {
+    pub fn new(source: ReplicaOfAddress, term: Option<Term>) -> SourceState {
         let (masters, failure, end) = Default::default();
-        Following { source, masters, failure, end, term, began: clock::monotonic() }
+        SourceState { source, masters, failure, end, term, began: clock::monotonic() }
     }
 
     /// Tells the threads of all masters to stop, and closes their connections.
-    pub fn end_masters(&self) {
+    pub fn stop_master_threads(&self) {
         for master in self.masters.lock().iter() {
-            master.end.give();
+            master.end.raise();
             master.disconnect();
         }
     }
@@ -120,30 +120,31 @@ impl Following {
 
     /// Returns the address of the first master, falling back to the source's. The real master must
     /// be reported, because Sentinels reconfigure any replica that names a different one.
-    pub fn master_address(&self) -> Source {
+    pub fn master_address(&self) -> ReplicaOfAddress {
         self.masters.lock().first().map_or_else(|| self.source.clone(), |master| master.address())
     }
 
     /// Returns the minimum of `value` over all masters.
-    pub fn least<T: Ord>(&self, value: impl Fn(&Status) -> T) -> Option<T> {
+    pub fn min_over_masters<T: Ord>(&self, value: impl Fn(&MasterStatus) -> T) -> Option<T> {
         self.masters.lock().iter().map(|master| value(&master.status.lock())).min()
     }
 
     /// Returns the state of the least healthy link.
-    pub fn link(&self) -> LinkState {
-        self.least(|status| status.link).unwrap_or(LinkState::Broken)
+    pub fn worst_link_state(&self) -> LinkState {
+        self.min_over_masters(|status| status.link).unwrap_or(LinkState::Broken)
     }
 
     /// Returns the time since the least healthy link came up or went down. Sentinels do not promote
     /// a replica that has been disconnected for too long.
     pub fn link_age(&self) -> Duration {
-        let worst = self.least(|status| (status.link, status.since));
+        let worst = self.min_over_masters(|status| (status.link, status.since));
         clock::monotonic().saturating_sub(worst.map_or(self.began, |(_, since)| since))
     }
 
     /// Returns the longest time for which any master has been silent.
-    pub fn silence(&self) -> Duration {
-        clock::monotonic().saturating_sub(self.least(|it| it.last_read).unwrap_or(self.began))
+    pub fn longest_idle_time(&self) -> Duration {
+        clock::monotonic()
+            .saturating_sub(self.min_over_masters(|it| it.last_read).unwrap_or(self.began))
     }
 
     /// Returns the sum of the applied offsets of all masters, or `None` if any is unknown.
@@ -156,9 +157,9 @@ impl Following {
 }
 
 impl Master {
-    pub fn new(address: Source, slots: String) -> Master {
+    pub fn new(address: ReplicaOfAddress, slots: String) -> Master {
         let now = clock::monotonic();
-        let status = Status {
+        let status = MasterStatus {
             address,
             link: LinkState::Broken,
             since: now,
@@ -168,14 +169,14 @@ impl Master {
             caught_up_to: UnixMillis(0),
             socket: None,
         };
-        Master { slots, status: Mutex::new(status), end: EndSignal::default() }
+        Master { slots, status: Mutex::new(status), end: StopSignal::default() }
     }
 
-    pub fn address(&self) -> Source {
+    pub fn address(&self) -> ReplicaOfAddress {
         self.status.lock().address.clone()
     }
 
-    pub fn set_link(&self, link: LinkState) {
+    pub fn set_link_state(&self, link: LinkState) {
         let mut status = self.status.lock();
         if (status.link == LinkState::Connected) != (link == LinkState::Connected) {
             status.since = clock::monotonic();
@@ -199,10 +200,10 @@ pub(crate) struct Replica {
     pub has_seen_sentinel: AtomicBool,
     /// Tracks the persisted replication offset. It holds no position in a cluster, or if the source
     /// has several masters.
-    pub ledger: Arc<Ledger>,
+    pub ledger: Arc<OffsetTracker>,
     /// The state of the current replication source. In a cluster, this is set only on the node that
     /// replicates from it.
-    pub following: Mutex<Option<Arc<Following>>>,
+    pub following: Mutex<Option<Arc<SourceState>>>,
     /// The replication thread. The lock is held while the source is being changed, which may take
     /// seconds.
     pub thread: Mutex<Option<JoinHandle<()>>>,
@@ -216,13 +217,13 @@ impl Replica {
     }
 
     /// Returns the state of the current replication source, if there is one.
-    pub fn following(&self) -> Option<Arc<Following>> {
+    pub fn source_state(&self) -> Option<Arc<SourceState>> {
         self.following.lock().clone()
     }
 
     /// Returns the replication offset, using the persisted one before the first connection.
     /// Sentinels promote the replica with the highest offset.
-    pub fn offset(&self, following: &Following) -> Option<u64> {
+    pub fn offset(&self, following: &SourceState) -> Option<u64> {
         following.offset().or_else(|| Some(self.ledger.position()?.offset))
     }
 
@@ -233,9 +234,9 @@ impl Replica {
 
     /// Like [`stop`](Replica::stop), for a caller that already holds the thread lock.
     pub fn stop_locked(&self, thread: &mut Option<JoinHandle<()>>) {
-        if let Some(following) = self.following() {
-            following.end.give();
-            following.end_masters();
+        if let Some(following) = self.source_state() {
+            following.end.raise();
+            following.stop_master_threads();
         }
         if let Some(thread) = thread.take() {
             thread.join().expect("the thread does not panic");

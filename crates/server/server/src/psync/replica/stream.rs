@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use aryavarth_base::clock;
 use aryavarth_resp::cmd;
-use aryavarth_types::append_only::Commands;
+use aryavarth_types::append_only::AofCommandReader;
 use aryavarth_types::integer;
 
 use super::Master;
-use super::follow::{Failure, check_flush};
-use super::ledger::{Ledger, MARKER};
-use super::link::{Beat, Input};
-use super::round::Round;
-use crate::psync::position::{Fit, Position};
-use crate::rdb_files::{Applier, Flushes, drop_indexes_but, memory_for_input};
+use super::follow::{ReplicationFailure, check_flush};
+use super::link::{HeartbeatKind, MasterConnection};
+use super::round::ReplicationRound;
+use super::stored_offset::{MARKER, OffsetTracker};
+use crate::psync::position::{OffsetAccuracy, ReplicationPosition};
+use crate::rdb_files::{CommandApplier, IndexFlushDetector, drop_indexes_except, memory_for_input};
 use crate::server::Server;
 
 /// The encoded prefix of `REPLCONF GETACK *`, with which the source requests an acknowledgement.
@@ -23,16 +23,16 @@ const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n";
 /// commands such as `PING`.
 const STORE_INTERVAL: Duration = Duration::from_secs(1);
 
-pub(super) struct Stream<'s> {
+pub(super) struct MasterStream<'s> {
     server: &'s Server,
     master: &'s Master,
-    ledger: Option<&'s Ledger>,
+    ledger: Option<&'s OffsetTracker>,
     /// The index of this master, if there are several.
     number_in_cluster: Option<usize>,
-    commands: Commands<Input>,
-    applier: Applier<'s>,
+    commands: AofCommandReader<MasterConnection>,
+    applier: CommandApplier<'s>,
     /// The position up to which all commands have been applied or are in flight.
-    position: &'s mut Position,
+    position: &'s mut ReplicationPosition,
     /// The offset up to which commands were sent to the applier's destination.
     sent: u64,
     /// When the position was last persisted, on the monotonic clock.
@@ -47,23 +47,24 @@ enum Demand {
     KeepIndexes(Vec<Vec<u8>>),
 }
 
-impl<'s> Stream<'s> {
+impl<'s> MasterStream<'s> {
     /// Creates a reader for the stream of `master`, where `number` is its index among the source's
     /// masters.
     pub fn new(
-        round: &'s Round<'s>,
+        round: &'s ReplicationRound<'s>,
         (master, number): (&'s Master, usize),
-        input: Input,
-        mut applier: Applier<'s>,
-        position: &'s mut Position,
-    ) -> Stream<'s> {
-        applier.add(&cmd("SELECT").number(position.database), position.offset);
-        Stream {
+        input: MasterConnection,
+        mut applier: CommandApplier<'s>,
+        position: &'s mut ReplicationPosition,
+    ) -> MasterStream<'s> {
+        applier.add(&cmd("SELECT").number_arg(position.database), position.offset);
+        MasterStream {
             server: round.server,
             master,
-            ledger: round.ledger(),
+            ledger: round.offset_tracker(),
             number_in_cluster: (round.masters > 1).then_some(number),
-            commands: Commands::new(input, position.offset).within(memory_for_input()),
+            commands: AofCommandReader::new(input, position.offset)
+                .with_memory_limit(memory_for_input()),
             applier,
             sent: position.offset,
             position,
@@ -73,77 +74,80 @@ impl<'s> Stream<'s> {
 
     /// Applies commands until the stream fails, and returns the reason. No command is still running
     /// when this returns.
-    pub fn run(mut self) -> Result<(), Failure> {
+    pub fn run(mut self) -> Result<(), ReplicationFailure> {
         let outcome = match self.receive() {
             // Still apply the commands that arrived before the connection broke.
-            Err(Failure::Broken(why)) => self.flush(0).and(Err(Failure::Broken(why))),
+            Err(ReplicationFailure::Broken(why)) => {
+                self.flush(0).and(Err(ReplicationFailure::Broken(why)))
+            }
             outcome => outcome,
         };
         if let Some(ledger) = self.ledger {
-            self.applier.abandon();
-            if matches!(outcome, Err(Failure::Differs(_))) {
-                ledger.diverge();
+            self.applier.discard_unsent();
+            if matches!(outcome, Err(ReplicationFailure::Differs(_))) {
+                ledger.mark_diverged();
             }
         }
         outcome
     }
 
-    fn receive(&mut self) -> Result<(), Failure> {
+    fn receive(&mut self) -> Result<(), ReplicationFailure> {
         // Flush the initial `SELECT`, to verify that the database exists before any write follows.
         self.flush(0)?;
         // The master sends commands only after the first acknowledgement.
-        self.commands.source().get_mut().send_beat()?;
+        self.commands.source().get_mut().send_heartbeat()?;
         loop {
             if self.commands.source().buffer().is_empty() {
                 self.flush(0)?;
-                self.commands.source().get_mut().note_applied();
+                self.commands.source().get_mut().record_applied();
             } else if self.applier.is_full() {
                 self.flush(1)?;
             }
             let (demand, end) = self.read_unit()?;
             if let Demand::KeepIndexes(kept) = &demand {
                 self.flush(0)?;
-                drop_indexes_but(self.server, kept).map_err(|error| {
-                    Failure::Differs(format!("its indexes were not dropped: {error}"))
+                drop_indexes_except(self.server, kept).map_err(|error| {
+                    ReplicationFailure::Differs(format!("its indexes were not dropped: {error}"))
                 })?;
             }
             *self.position = end;
             if matches!(demand, Demand::Acknowledgement) {
                 // `WAIT` at the source counts this server only when its writes are durable here.
                 self.flush(0)?;
-                self.commands.source().get_mut().send_beat()?;
+                self.commands.source().get_mut().send_heartbeat()?;
             }
         }
     }
 
     /// Adds the next command or transaction to the batch. Returns any additional action that it
     /// requires, and its end position.
-    fn read_unit(&mut self) -> Result<(Demand, Position), Failure> {
-        let Stream { server, ledger, number_in_cluster, commands, applier, position, .. } = self;
+    fn read_unit(&mut self) -> Result<(Demand, ReplicationPosition), ReplicationFailure> {
+        let MasterStream { server, ledger, number_in_cluster, commands, applier, position, .. } =
+            self;
         let mut demand = Demand::Nothing;
-        let mut end = Position { fit: Fit::Exact, ..position.clone() };
-        applier.add_packed(position.offset, |batch| {
+        let mut end = ReplicationPosition { fit: OffsetAccuracy::Exact, ..position.clone() };
+        applier.add_encoded_commands(position.offset, |batch| {
             let before = batch.len();
             batch.extend_from_slice(if ledger.is_some() { MARKER } else { &[] });
             let start = batch.len();
             let count = match commands.read(batch) {
                 Ok(0) => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
-                read => read.map_err(Failure::from),
+                read => read.map_err(ReplicationFailure::from),
             };
             let count = count.inspect_err(|_| batch.truncate(before))?;
             let unit = &batch[start..];
             end.offset = commands.offset();
-            server.primary.feed.pass_on(position.offset..end.offset, unit);
+            server.primary.feed.relay_command(position.offset..end.offset, unit);
             if unit.get(..GETACK.len()).is_some_and(|it| it.eq_ignore_ascii_case(GETACK)) {
                 demand = Demand::Acknowledgement;
                 batch.truncate(before);
                 return Ok(0);
             }
-            let mut flushes = Flushes { has_search: end.has_search };
-            demand = flushes.find(unit).map_or(Demand::Nothing, Demand::KeepIndexes);
+            let mut flushes = IndexFlushDetector { has_search: end.has_search };
+            demand = flushes.detect_flush(unit).map_or(Demand::Nothing, Demand::KeepIndexes);
             end.has_search = flushes.has_search;
             end.database = selected_by(server, unit).unwrap_or(end.database);
-            ledger.iter().for_each(|ledger| ledger.expect(&end));
+            ledger.iter().for_each(|ledger| ledger.push_expected_position(&end));
             match number_in_cluster {
                 Some(number) => filter_of_cluster(batch, start, *number),
                 None => Ok(count),
@@ -153,21 +157,21 @@ impl<'s> Stream<'s> {
     }
 
     /// Sends the batch, and waits until at most `in_flight` batches remain unapplied.
-    fn flush(&mut self, in_flight: usize) -> Result<(), Failure> {
+    fn flush(&mut self, in_flight: usize) -> Result<(), ReplicationFailure> {
         check_flush(&self.server.config, self.applier.flush(in_flight))?;
         let applied = if in_flight == 0 { self.position.offset } else { self.sent };
         self.sent = self.position.offset;
         if let Some(ledger) = self.ledger.filter(|_| in_flight == 0) {
-            ledger.note_success(self.position);
+            ledger.record_success(self.position);
             let now = clock::monotonic();
             if ledger.is_store_outdated() || now.saturating_sub(self.stored_at) >= STORE_INTERVAL {
-                ledger.store(&self.server.data);
+                ledger.persist_position(&self.server.data);
                 self.stored_at = now;
             }
         }
-        self.server.primary.feed.note_relayed(applied);
+        self.server.primary.feed.record_applied_offset(applied);
         self.master.status.lock().offset = Some(applied);
-        self.commands.source().get_mut().set_beat(Beat::Offset(applied));
+        self.commands.source().get_mut().set_heartbeat(HeartbeatKind::Offset(applied));
         Ok(())
     }
 }
@@ -175,8 +179,8 @@ impl<'s> Stream<'s> {
 /// Returns the last valid database selected by a command or transaction, if any.
 fn selected_by(server: &Server, unit: &[u8]) -> Option<u64> {
     let mut selected = None;
-    aryavarth_write_path::Commands::each(unit, |words, _| {
-        if words.is(0, "SELECT") {
+    aryavarth_write_path::EncodedCommands::for_each_command(unit, |words, _| {
+        if words.matches_keyword(0, "SELECT") {
             let number = words.get(1).and_then(integer::parse_i64);
             selected = number.and_then(|it| server.data.databases().find(it)).or(selected);
         }
@@ -189,22 +193,28 @@ fn selected_by(server: &Server, unit: &[u8]) -> Option<u64> {
 ///
 /// All masters have the same functions and indexes, so commands for these are kept only from the
 /// first master.
-fn filter_of_cluster(batch: &mut Vec<u8>, start: usize, master: usize) -> Result<u64, Failure> {
+fn filter_of_cluster(
+    batch: &mut Vec<u8>,
+    start: usize,
+    master: usize,
+) -> Result<u64, ReplicationFailure> {
     let mut kept = Vec::new();
     let mut count = 0;
     let mut outdated = None;
-    aryavarth_write_path::Commands::each(&batch[start..], |words, packed| {
-        if words.is(0, "FLUSHALL") || words.is(0, "FLUSHDB") {
+    aryavarth_write_path::EncodedCommands::for_each_command(&batch[start..], |words, packed| {
+        if words.matches_keyword(0, "FLUSHALL") || words.matches_keyword(0, "FLUSHDB") {
             outdated = Some("a master of its cluster has removed all its keys");
-        } else if words.is(0, "RESTORE-ASKING") {
+        } else if words.matches_keyword(0, "RESTORE-ASKING") {
             // A migrated key cannot be replicated safely, because its deletion on the old master
             // could arrive after this restore.
             outdated = Some("slots of its cluster are moving");
-        } else if master == 0 || !(words.is(0, "FUNCTION") || words[0].starts_with(b"FT.")) {
+        } else if master == 0
+            || !(words.matches_keyword(0, "FUNCTION") || words[0].starts_with(b"FT."))
+        {
             kept.extend_from_slice(packed);
             count += 1;
         }
     });
     batch.splice(start.., kept);
-    outdated.map_or(Ok(count), |why| Err(Failure::Outdated(why)))
+    outdated.map_or(Ok(count), |why| Err(ReplicationFailure::Outdated(why)))
 }

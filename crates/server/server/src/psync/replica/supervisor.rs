@@ -17,11 +17,11 @@ use std::time::Duration;
 use aryavarth::Term;
 use aryavarth_base::clock;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_node::Clustered;
+use aryavarth_node::ClusterHandle;
 use aryavarth_topology::group_name;
 
-use super::cluster_mark::{self, ClusterMark, Pace};
-use super::{INCOMPLETE, Order, Source, expiry};
+use super::cluster_mark::{self, CatchUpState, ReplicaOfMarker};
+use super::{INCOMPLETE, ReplicaOfAction, ReplicaOfAddress, expiry};
 use crate::proxy::replicated::Leadership;
 use crate::proxy::replicated::SHARD;
 use crate::replacement;
@@ -40,10 +40,10 @@ const PENDING: CommandError = CommandError::text(
 
 struct Supervisor<'s> {
     server: &'s Arc<Server>,
-    cluster: &'s Clustered,
+    cluster: &'s ClusterHandle,
     leadership: Leadership,
     /// The source that this node is replicating from, and the term in which it leads shard 1.
-    duty: Option<(Source, Term)>,
+    duty: Option<(ReplicaOfAddress, Term)>,
 }
 
 /// Starts this node's supervisor thread, which runs until the server shuts down.
@@ -65,30 +65,36 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
 ///
 /// # Errors
 /// Fails if the cluster has no quorum, or if the replicating node takes too long to stop.
-pub(super) fn replica_of(server: &Server, cluster: &Clustered, order: &Order) -> CommandResult {
+pub(super) fn replica_of(
+    server: &Server,
+    cluster: &ClusterHandle,
+    order: &ReplicaOfAction,
+) -> CommandResult {
     cluster_mark::update(cluster, |old| match (old, order.clone()) {
-        (Some(_), Order::EndIfWhole)
+        (Some(_), ReplicaOfAction::EndIfWhole)
             if replacement::is_running(server.cluster.as_deref(), &server.loading) =>
         {
             Err(INCOMPLETE)
         }
-        (old, Order::End | Order::EndIfWhole) => {
-            Ok(old.map(|old| ClusterMark { pace: Pace::Ending, ..old }))
+        (old, ReplicaOfAction::End | ReplicaOfAction::EndIfWhole) => {
+            Ok(old.map(|old| ReplicaOfMarker { pace: CatchUpState::Ending, ..old }))
         }
-        (Some(old), _) if old.pace == Pace::Ending => Err(CommandError::text(
+        (Some(old), _) if old.pace == CatchUpState::Ending => Err(CommandError::text(
             "TRYAGAIN An earlier REPLICAOF NO ONE has not ended yet; nothing was done",
         )),
-        (Some(old), Order::Follow(source)) if old.source == source => Ok(Some(old)),
-        (_, Order::Follow(source)) => Ok(Some(ClusterMark { source, pace: Pace::Behind })),
+        (Some(old), ReplicaOfAction::Follow(source)) if old.source == source => Ok(Some(old)),
+        (_, ReplicaOfAction::Follow(source)) => {
+            Ok(Some(ReplicaOfMarker { source, pace: CatchUpState::Behind }))
+        }
     })?;
     let deadline = clock::monotonic() + TIMEOUT;
     let has_effect = || match order {
-        Order::Follow(source) => {
-            let following = server.replica.following();
+        ReplicaOfAction::Follow(source) => {
+            let following = server.replica.source_state();
             server.replica.refuses_writes() && following.is_none_or(|it| it.source == *source)
         }
-        Order::End | Order::EndIfWhole => {
-            !server.replica.refuses_writes() && ClusterMark::of(cluster).is_none()
+        ReplicaOfAction::End | ReplicaOfAction::EndIfWhole => {
+            !server.replica.refuses_writes() && ReplicaOfMarker::from_cluster(cluster).is_none()
         }
     };
     while !has_effect() {
@@ -104,7 +110,7 @@ impl Supervisor<'_> {
     /// the next check.
     fn step(&mut self) -> Duration {
         let server = self.server;
-        let Some(shared) = ClusterMark::of(self.cluster) else {
+        let Some(shared) = ReplicaOfMarker::from_cluster(self.cluster) else {
             if server.replica.refuses_writes() {
                 self.assign(None);
                 super::accept_writes(&server.data, &server.replica);
@@ -113,17 +119,17 @@ impl Supervisor<'_> {
             return IDLE_TICK;
         };
         let term = self.leadership.term();
-        let duty = term.filter(|_| shared.pace != Pace::Ending);
+        let duty = term.filter(|_| shared.pace != CatchUpState::Ending);
         self.assign(duty.map(|term| (shared.source.clone(), term)));
         if !server.replica.refuses_writes() {
-            expiry::hold(&server.data);
+            expiry::freeze_clock(&server.data);
             super::refuse_writes(&server.replica, &server.clients, &server.workers, &shared.source);
         }
         let outcome = match (term, shared.pace) {
-            (Some(_), Pace::Ending) => self.end(&shared),
+            (Some(_), CatchUpState::Ending) => self.end(&shared),
             (Some(_), _) => self.report_pace(&shared),
-            (None, Pace::CaughtUp) => {
-                expiry::advance_behind_others(&server.data);
+            (None, CatchUpState::CaughtUp) => {
+                expiry::advance_with_margin(&server.data);
                 Ok(())
             }
             (None, _) => Ok(()),
@@ -134,7 +140,7 @@ impl Supervisor<'_> {
     }
 
     /// Starts or stops the replication thread to match `duty`.
-    fn assign(&mut self, duty: Option<(Source, Term)>) {
+    fn assign(&mut self, duty: Option<(ReplicaOfAddress, Term)>) {
         if duty == self.duty {
             return;
         }
@@ -155,22 +161,22 @@ impl Supervisor<'_> {
     }
 
     /// Lets the other nodes know whether keys may expire.
-    fn report_pace(&self, shared: &ClusterMark) -> CommandResult {
-        let following = self.server.replica.following();
+    fn report_pace(&self, shared: &ReplicaOfMarker) -> CommandResult {
+        let following = self.server.replica.source_state();
         let has_caught_up =
             following.is_some_and(|it| expiry::has_caught_up(&self.server.data, &it));
-        let pace = if has_caught_up { Pace::CaughtUp } else { Pace::Behind };
+        let pace = if has_caught_up { CatchUpState::CaughtUp } else { CatchUpState::Behind };
         if pace == shared.pace {
             return Ok(());
         }
         cluster_mark::update(self.cluster, |old| {
-            Ok(old.map(|old| if old == *shared { ClusterMark { pace, ..old } } else { old }))
+            Ok(old.map(|old| if old == *shared { ReplicaOfMarker { pace, ..old } } else { old }))
         })
     }
 
     /// Removes the replication marker, making the cluster writable again. The replication thread
     /// must already have stopped.
-    fn end(&self, shared: &ClusterMark) -> CommandResult {
+    fn end(&self, shared: &ReplicaOfMarker) -> CommandResult {
         // Clients must not write until any staged snapshot has been discarded or has replaced the
         // dataset.
         if replacement::is_running(self.server.cluster.as_deref(), &self.server.loading) {

@@ -4,10 +4,10 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use aryavarth_client::{ConnectError, Stream, Tls, connect_tcp};
+use aryavarth_client::{ConnectError, Stream, TlsClientSettings, connect_tcp};
 use aryavarth_settings::Config;
 
-use super::Source;
+use super::ReplicaOfAddress;
 use crate::tls;
 
 /// Timeout for one connection attempt. Stopping the replication thread may have to wait this long.
@@ -22,7 +22,7 @@ impl<T: Read + Write> Transport for T {}
 /// Connects to a Redis server. Reads time out after `read_timeout` and can be retried. `keep`
 /// receives a socket handle with which another thread can close the connection.
 pub(super) fn connect(
-    address: &Source,
+    address: &ReplicaOfAddress,
     config: &Config,
     read_timeout: Duration,
     keep: impl FnOnce(TcpStream),
@@ -33,9 +33,9 @@ pub(super) fn connect(
     keep(socket.try_clone()?);
     socket.set_read_timeout(Some(HANDSHAKE_TIMEOUT))?;
     let stream = match tls {
-        Some(config) => {
-            Tls { config, name: None }.handshake(&address.host, socket).map_err(explained)?
-        }
+        Some(config) => TlsClientSettings { config, name: None }
+            .handshake(&address.host, socket)
+            .map_err(explained)?,
         None => Stream::Plain(socket),
     };
     stream.set_read_timeout(Some(read_timeout))?;

@@ -1,27 +1,27 @@
 //! Runs the commands of a script.
 
-use aryavarth::Claim;
+use aryavarth::SpaceClaim;
 use aryavarth_acl::LogContext;
 use aryavarth_acl::spec::flags::Categories;
 use aryavarth_acl::spec::flags::Flags;
-use aryavarth_acl::spec::{Spec, Special};
-use aryavarth_base::containment::uncontained;
+use aryavarth_acl::spec::{CommandSpec, SpecialCommand};
+use aryavarth_base::containment::without_containment;
 use aryavarth_keyspace::error::{
-    CommandError, CommandResult, NO_MEMORY, NO_REPLICAS, Needs, RESERVED,
+    CommandError, CommandResult, NO_MEMORY, NO_REPLICAS, RESERVED_KEY_ERROR, RestartReason,
 };
-use aryavarth_keyspace::handles::access::Source;
-use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::handles::access::ReadSource;
+use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_keyspace::write_lock::lock_records;
-use aryavarth_lua::{Flags as ScriptFlags, Host, LogLevel, Random, RunError, Verdict};
+use aryavarth_lua::{Flags as ScriptFlags, Host, LogLevel, Random, RunError, ScriptControl};
 use aryavarth_node::reserved;
 use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_topology::Slot;
-use aryavarth_write_path::Note;
+use aryavarth_write_path::BatchNote;
 
 use super::{BEFORE_KEYS, Invocation};
-use crate::run::unit::Allowance;
-use crate::run::{Entry, Resolver, ServerContext, denial};
-use crate::scripting::running::Running;
+use crate::run::unit::TimeAllowance;
+use crate::run::{ResolvedCommand, Resolver, ServerContext, denial};
+use crate::scripting::running::RunningScript;
 
 /// Number of periodic checks that a script may pass on a worker before it moves to its own thread.
 const CHECKS_ON_WORKER: u32 = 1000;
@@ -41,13 +41,13 @@ struct Rights {
 }
 
 impl Rights {
-    fn new(spec: &Spec, flags: Option<ScriptFlags>, first_key: Option<&[u8]>) -> Rights {
+    fn new(spec: &CommandSpec, flags: Option<ScriptFlags>, first_key: Option<&[u8]>) -> Rights {
         let has = |flag| flags.is_some_and(|flags| flags.contains(flag));
         let is_bound = flags.is_some() && !has(ScriptFlags::ALLOW_CROSS_SLOT_KEYS);
         Rights {
             is_readonly: spec.flags.contains(Flags::READONLY) || has(ScriptFlags::NO_WRITES),
             has_keys: first_key.is_some(),
-            slot: first_key.filter(|_| is_bound).map(Slot::of),
+            slot: first_key.filter(|_| is_bound).map(Slot::for_key),
             ignores_data_limit: has(ScriptFlags::ALLOW_OOM),
         }
     }
@@ -57,10 +57,10 @@ pub(super) struct ScriptHost<'h, 'c, 's> {
     cx: &'h mut ServerContext<'c, 's>,
     rights: Rights,
     /// Whether the client has sent the script in a transaction.
-    mode: Mode,
+    mode: CommandMode,
     /// The handle through which the script can be killed, or `None` while it runs on a worker.
-    running: Option<&'h Running>,
-    allowance: Allowance,
+    running: Option<&'h RunningScript>,
+    allowance: TimeAllowance,
     checks_on_worker: u32,
     resolver: Resolver,
     has_written: bool,
@@ -80,7 +80,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
     pub fn new(
         cx: &'h mut ServerContext<'c, 's>,
         invocation: &Invocation<'_>,
-        running: Option<&'h Running>,
+        running: Option<&'h RunningScript>,
     ) -> ScriptHost<'h, 'c, 's> {
         let Invocation { program, args, keys, resolver, mode } = *invocation;
         let first_key = if keys > 0 { args.get(BEFORE_KEYS) } else { None };
@@ -90,8 +90,8 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             mode,
             running,
             allowance: match mode {
-                Mode::Single => Allowance::SCRIPT,
-                Mode::Transaction => Allowance::SCRIPT_IN_TRANSACTION,
+                CommandMode::Single => TimeAllowance::SCRIPT,
+                CommandMode::Transaction => TimeAllowance::SCRIPT_IN_TRANSACTION,
             },
             checks_on_worker: 0,
             resolver,
@@ -140,7 +140,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             (None, Some(RunError::Raised { text, .. })) => CommandError::new(text),
             (None, Some(RunError::OutOfMemory(text))) => CommandError::Limit(text.into()),
             // The script created a string or table that is too large to handle on a worker.
-            (None, Some(RunError::Stopped) | None) => Needs::OtherThread.into(),
+            (None, Some(RunError::Stopped) | None) => RestartReason::OtherThread.into(),
         }
     }
 
@@ -161,35 +161,36 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
 
     /// Fails if the script was killed.
     fn check_killed(&mut self) -> CommandResult {
-        let Some(text) = self.running.and_then(Running::killed) else { return Ok(()) };
-        self.cx.turn.unit.note_killed_script();
+        let Some(text) = self.running.and_then(RunningScript::kill_error) else { return Ok(()) };
+        self.cx.turn.unit.record_killed_script();
         // As in Redis, a transaction continues after a killed script that has not written. Redis
         // cannot kill other scripts, so those are rolled back.
-        match self.mode == Mode::Transaction && !self.has_written {
+        match self.mode == CommandMode::Transaction && !self.has_written {
             true => Err(CommandError::new(text)),
             false => Err(CommandError::Limit(text.into())),
         }
     }
 
     /// Finds the command, and checks whether the script may run it now.
-    fn admit(&mut self, args: Args<'_>) -> Result<Entry, CommandError> {
+    fn admit(&mut self, args: Args<'_>) -> Result<ResolvedCommand, CommandError> {
         let (spec, handler) = (self.resolver)(args).ok_or(UNKNOWN)?;
         let checked = self.examine(spec, args);
         if checked.is_err() && self.cx.turn.access.is_new_event() {
-            self.cx.turn.stats.command(spec.id).reject();
+            self.cx.turn.stats.command(spec.id).record_rejection();
         }
         checked.map(|()| (spec, handler))
     }
 
-    fn examine(&mut self, spec: &Spec, args: Args<'_>) -> CommandResult {
-        if !spec.accepts(args.len()) {
+    fn examine(&mut self, spec: &CommandSpec, args: Args<'_>) -> CommandResult {
+        if !spec.accepts_arg_count(args.len()) {
             return Err(WRONG_ARGUMENTS);
         }
-        let changes_session = matches!(spec.special, Special::ReadOnly | Special::ReadWrite);
+        let changes_session =
+            matches!(spec.special, SpecialCommand::ReadOnly | SpecialCommand::ReadWrite);
         if changes_session || spec.flags.intersects(Flags::NOSCRIPT.with(Flags::NO_MULTI)) {
             return Err(NOT_ALLOWED);
         }
-        if self.cx.server().hides_stale_data(self.cx.session.sender())
+        if self.cx.server().rejects_stale_reads(self.cx.session.request_origin())
             && !spec.flags.contains(Flags::STALE)
         {
             return Err(STALE_REPLICA);
@@ -203,16 +204,17 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             self.check_writable()?;
         }
         if writes && !self.has_written {
-            if self.cx.server().lacks_replicas() && !self.cx.session.sender().is_trusted() {
+            if self.cx.server().lacks_replicas() && !self.cx.session.request_origin().is_trusted() {
                 return Err(NO_REPLICAS);
             }
             let grows = spec.flags.contains(Flags::DENYOOM) && !self.rights.ignores_data_limit;
-            let is_refused = self.cx.server().data.refuses_scripts_of(self.cx.session.sender());
+            let is_refused =
+                self.cx.server().data.rejects_script_writes_from(self.cx.session.request_origin());
             if grows && is_refused {
-                return Err(self.cx.server().data.refusal());
+                return Err(self.cx.server().data.oom_error());
             }
             let state = self.cx.queue();
-            let refusal = if grows { state.refusal() } else { state.fence() };
+            let refusal = if grows { state.growth_error() } else { state.fence_error() };
             refusal.map_or(Ok(()), |error| Err(CommandError::from(error)))?;
         }
         if writes {
@@ -224,9 +226,9 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
     /// Checks that the server still accepts writes. In Redis, the role cannot change between a
     /// script's writes, so here such a change rolls back the whole request.
     fn check_writable(&mut self) -> CommandResult {
-        self.cx.server().check_writable(self.cx.session.sender()).map_err(|error| {
+        self.cx.server().check_writable(self.cx.session.request_origin()).map_err(|error| {
             let has_own_batch =
-                !self.cx.turn.unit.is_on_worker() && self.cx.queue().gathered().0 > 0;
+                !self.cx.turn.unit.is_on_worker() && self.cx.queue().open_batch_size().0 > 0;
             if self.has_written || has_own_batch { error.into_limit() } else { error }
         })
     }
@@ -238,24 +240,24 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         let notes = self.cx.queue().notes();
         let count = notes.len();
         let new = notes.get(self.charged_notes.unwrap_or(count)..).unwrap_or_default();
-        let bytes = new.iter().map(Note::size).sum();
-        if !self.cx.turn.unit.memory().take(bytes) {
+        let bytes = new.iter().map(BatchNote::size).sum();
+        if !self.cx.turn.unit.memory_charge().try_charge(bytes) {
             return Err(NO_MEMORY);
         }
         self.charged_notes = Some(count);
         Ok(())
     }
 
-    fn permit(&mut self, spec: &Spec, args: Args<'_>) -> CommandResult {
+    fn permit(&mut self, spec: &CommandSpec, args: Args<'_>) -> CommandResult {
         let session = &mut *self.cx.session;
         let server = self.cx.turn.server;
-        if session.sender().is_trusted() {
+        if session.request_origin().is_trusted() {
             // A script replayed from a file or a replication source may access data but nothing
             // else.
             let reads = spec.flags.contains(Flags::READONLY) || spec.is_same_everywhere;
             return if reads { Ok(()) } else { spec.check_replayable().map_err(CommandError::new) };
         }
-        let Err(denial) = denial::check_as_admitted(session, spec, args) else {
+        let Err(denial) = denial::check_initial_permissions(session, spec, args) else {
             return Ok(());
         };
         let denied = denial.message(session.user(), spec);
@@ -263,18 +265,18 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             denial::record(&server.acl, session, (spec, args), denial, LogContext::Lua);
         }
         let why = denied.strip_prefix("NOPERM ").unwrap_or(&denied);
-        Err(CommandError::because(format!("ACL failure in script: {why}")))
+        Err(CommandError::from_reason(format!("ACL failure in script: {why}")))
     }
 
     /// Returns whether a command could conflict with a lock, for example by writing a locked key.
-    fn meets_lock(&mut self, spec: &Spec, args: Args<'_>) -> bool {
+    fn meets_lock(&mut self, spec: &CommandSpec, args: Args<'_>) -> bool {
         // A search may wait for its index's lock, so it must not run on a worker.
         if self.cx.turn.unit.is_on_worker() && spec.categories.contains(Categories::SEARCH) {
             return true;
         }
         let locks = self.cx.queue().locks();
-        let is_locked = |key: &&[u8]| locks.cover(key);
-        locks.are_held()
+        let is_locked = |key: &&[u8]| locks.is_key_locked(key);
+        locks.any_held()
             && (spec.writes_all_keys() || spec.keys_to_write(args).iter().any(is_locked))
     }
 
@@ -283,7 +285,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
     fn check_key(&self, key: &[u8]) -> CommandResult {
         let server = self.cx.turn.server;
         if reserved::is_reserved(key) {
-            return Err(RESERVED);
+            return Err(RESERVED_KEY_ERROR);
         }
         if !server.data.is_sharded() {
             return Ok(());
@@ -292,7 +294,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             return Err(NOT_LOCAL);
         }
         match self.rights.slot {
-            Some(slot) if Slot::of(key) != slot => Err(OTHER_SLOT),
+            Some(slot) if Slot::for_key(key) != slot => Err(OTHER_SLOT),
             _ => Ok(()),
         }
     }
@@ -300,12 +302,12 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
     /// Runs one of the script's commands in the same way as a command in a transaction.
     fn perform(
         &mut self,
-        (spec, handler): Entry,
+        (spec, handler): ResolvedCommand,
         args: Args<'_>,
         reply: &mut Reply<'_>,
     ) -> CommandResult {
         if self.meets_lock(spec, args) {
-            return Err(Needs::OtherThread.into());
+            return Err(RestartReason::OtherThread.into());
         }
         let is_write = spec.flags.contains(Flags::WRITE);
         // A full disk does not stop a script that has already written, just as `maxmemory` does not
@@ -314,28 +316,32 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         self.has_written |= is_write;
         if let Some(running) = self.running
             && is_write
-            && self.mode == Mode::Single
+            && self.mode == CommandMode::Single
         {
-            running.note_write();
+            running.record_write();
         }
         let queue_id = self.cx.call.queue_id;
         let cx = &mut *self.cx;
         let is_on_own_thread = !cx.turn.unit.is_on_worker();
-        if is_on_own_thread && cx.turn.access.source() == Source::Follower {
+        if is_on_own_thread && cx.turn.access.source() == ReadSource::Follower {
             cx.turn
                 .access
                 .hold_records_lock(Some(lock_records(cx.turn.server.data.cluster(), queue_id)?));
         }
-        cx.time_part(spec, args, |cx| {
+        cx.time_nested_command(spec, args, |cx| {
             if !is_on_own_thread {
                 self.allowance.begin_at(cx.turn.began);
             }
             // The script needs the whole reply, however long it is.
             let call = cx.session.begin_script_call();
             cx.turn.runs_script = true;
-            cx.turn.access.claim_at_least(if may_store { Claim::Update } else { Claim::Growth });
-            let result = cx.run_part((spec, handler), args, reply);
-            cx.turn.access.claim_at_least(Claim::Growth);
+            cx.turn.access.claim_at_least(if may_store {
+                SpaceClaim::Update
+            } else {
+                SpaceClaim::Growth
+            });
+            let result = cx.run_nested_command((spec, handler), args, reply);
+            cx.turn.access.claim_at_least(SpaceClaim::Growth);
             cx.turn.runs_script = false;
             cx.session.end_script_call(call);
             if is_on_own_thread {
@@ -354,13 +360,14 @@ impl Host for ScriptHost<'_, '_, '_> {
         self.count_error();
         let args = words.args();
         let start = reply.buffer().len();
-        let result =
-            uncontained(|| self.admit(args).and_then(|entry| self.perform(entry, args, reply)));
+        let result = without_containment(|| {
+            self.admit(args).and_then(|entry| self.perform(entry, args, reply))
+        });
         if let Err(error) = result {
             let text = error.to_string();
             reply.buffer().truncate(start);
             reply.error(&text);
-            match error.undoes_unit() {
+            match error.rolls_back_request() {
                 true => self.stop = Some(error),
                 false => self.uncounted = Some(text),
             }
@@ -370,7 +377,7 @@ impl Host for ScriptHost<'_, '_, '_> {
     fn may_run(&mut self, words: &OwnedRequest) -> Option<bool> {
         let args = words.args();
         let (spec, _) = (self.resolver)(args)?;
-        Some(denial::check_as_admitted(self.cx.session, spec, args).is_ok())
+        Some(denial::check_initial_permissions(self.cx.session, spec, args).is_ok())
     }
 
     fn log(&mut self, level: LogLevel, message: &str) {
@@ -384,22 +391,22 @@ impl Host for ScriptHost<'_, '_, '_> {
         }
     }
 
-    fn check(&mut self) -> Verdict {
+    fn check(&mut self) -> ScriptControl {
         self.checks_on_worker += u32::from(self.cx.turn.unit.is_on_worker());
         if self.checks_on_worker > CHECKS_ON_WORKER {
-            self.stop.get_or_insert(Needs::OtherThread.into());
+            self.stop.get_or_insert(RestartReason::OtherThread.into());
         }
         self.check_time()
     }
 
-    fn check_time(&mut self) -> Verdict {
+    fn check_time(&mut self) -> ScriptControl {
         if self.stop.is_none() {
-            let checked = uncontained(|| {
+            let checked = without_containment(|| {
                 self.check_killed().and_then(|()| self.cx.check_limits(&mut self.allowance))
             });
             self.stop = checked.err();
         }
-        if self.stop.is_some() { Verdict::Stop } else { Verdict::Continue }
+        if self.stop.is_some() { ScriptControl::Stop } else { ScriptControl::Continue }
     }
 
     fn longest_block(&self) -> usize {

@@ -10,7 +10,7 @@
 
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult, SCRIPT_NOT_RUN};
-use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_resp::{Args, Reply, SharedRequest};
 use aryavarth_write_path::QueueId;
 
@@ -21,7 +21,7 @@ use crate::run::{Resolver, ServerContext};
 use crate::server::Server;
 
 /// A script invocation, together with the connection state that it needs on another thread.
-struct Long {
+struct LongScript {
     program: Program,
     request: SharedRequest,
     keys: usize,
@@ -37,12 +37,12 @@ pub(super) fn start(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let request = SharedRequest::new(args, cx.turn.received);
-    let long = Long { program, request, keys, resolver };
+    let long = LongScript { program, request, keys, resolver };
     off_worker::start(cx, long, reply)
 }
 
-impl MovedUnit for Long {
-    const MODE: Mode = Mode::Transaction;
+impl MovedUnit for LongScript {
+    const MODE: CommandMode = CommandMode::Transaction;
     const LOCK_ERROR: Option<CommandError> = Some(SCRIPT_NOT_RUN);
 
     fn locks(&self, _: &Data, _: QueueId) -> LockPlan {
@@ -59,11 +59,11 @@ impl MovedUnit for Long {
             args: self.request.args(),
             keys: self.keys,
             resolver: self.resolver,
-            mode: Mode::Single,
+            mode: CommandMode::Single,
         };
         match invocation.run(cx, reply) {
             Ok(()) => Ok(None),
-            Err(error) if error.undoes_unit() => Err(error),
+            Err(error) if error.rolls_back_request() => Err(error),
             // As in Redis, the writes before the error stay, so it is reported after the commit.
             Err(error) => Ok(Some(Box::new(|_, _| Err(error)))),
         }

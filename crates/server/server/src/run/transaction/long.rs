@@ -15,13 +15,13 @@ use std::sync::{Arc, Weak};
 
 use aryavarth_acl::spec::flags::{Categories, Flags};
 use aryavarth_connections::session::detached::DetachedSession;
-use aryavarth_connections::session::loan::Loan;
+use aryavarth_connections::session::loan::SessionLoan;
 use aryavarth_connections::session::watched_keys::WatchedKeys;
 use aryavarth_connections::session::{Session, Transaction};
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::context::Mode;
-use aryavarth_keyspace::handles::work::are_long;
+use aryavarth_keyspace::handles::context::CommandMode;
+use aryavarth_keyspace::handles::work::exceed_worker_limits;
 use aryavarth_resp::Reply;
 use aryavarth_write_path::{QueueId, WatchFlag};
 
@@ -36,7 +36,7 @@ struct LongTransaction {
     resolver: Resolver,
     watched: (WatchedKeys, WatchFlag),
     /// The session borrowed from the connection, or `None` once it has been returned.
-    loan: Option<Loan>,
+    loan: Option<SessionLoan>,
     server: Weak<Server>,
 }
 
@@ -45,19 +45,20 @@ impl Drop for LongTransaction {
     fn drop(&mut self) {
         let Some(server) = self.server.upgrade() else { return };
         server.unwatch(std::mem::take(&mut self.watched));
-        if let Some(mut session) = self.loan.take().and_then(Loan::end) {
-            server.leave(&mut session);
+        if let Some(mut session) = self.loan.take().and_then(SessionLoan::end) {
+            server.clean_up_session(&mut session);
         }
     }
 }
 
 /// Returns whether a transaction runs on another thread because its requests are large.
 pub(crate) fn is_long(transaction: &Transaction) -> bool {
-    are_long(transaction.commands().map(|(_, args)| args)) && is_movable(transaction)
+    exceed_worker_limits(transaction.commands().map(|(_, args)| args))
+        && can_be_offloaded(transaction)
 }
 
 /// Returns whether all commands of a transaction can run on another thread.
-pub(super) fn is_movable(transaction: &Transaction) -> bool {
+pub(super) fn can_be_offloaded(transaction: &Transaction) -> bool {
     transaction.commands().all(|(spec, _)| {
         !spec.flags.intersects(Flags::NOSCRIPT.with(Flags::NO_MULTI))
             && !spec.is_about_all_keys
@@ -80,11 +81,11 @@ pub(super) fn start(
 }
 
 impl MovedUnit for LongTransaction {
-    const MODE: Mode = Mode::Transaction;
+    const MODE: CommandMode = CommandMode::Transaction;
 
     fn locks(&self, _: &Data, _: QueueId) -> LockPlan {
         // A lock would let the script of any user delay the commands of an operator.
-        if super::only_administers(&self.transaction) && self.watched.0.is_empty() {
+        if super::is_admin_only(&self.transaction) && self.watched.0.is_empty() {
             return LockPlan::NONE;
         }
         let uses_any_key = self.transaction.commands().any(|(spec, _)| {

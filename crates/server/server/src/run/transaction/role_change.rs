@@ -8,29 +8,29 @@
 //! `REPLICAOF` waits for the old source's writes, so it must hold neither a worker nor a queue. The
 //! other commands use no keys and need no lock.
 
-use aryavarth_acl::spec::{Properties, Spec, Special};
+use aryavarth_acl::spec::{CommandSpec, Properties, SpecialCommand};
 use aryavarth_connections::session::Transaction;
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::context::Mode;
+use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_resp::Reply;
 use aryavarth_write_path::QueueId;
 
 use super::{aborted, run_all};
 use crate::jobs::Job;
-use crate::psync::replica::{Source, sentinels};
+use crate::psync::replica::{ReplicaOfAddress, sentinels};
 use crate::run::off_worker::{self, LockPlan, MovedUnit};
 use crate::run::{Resolver, ServerContext};
 use crate::server::Server;
 
-fn changes_role(spec: &Spec) -> bool {
-    spec.special == Special::ReplicaOf
+fn changes_role(spec: &CommandSpec) -> bool {
+    spec.special == SpecialCommand::ReplicaOf
 }
 
 /// Returns whether a transaction contains `REPLICAOF`, and otherwise only commands that can safely
 /// accompany it.
 pub(super) fn is_role_change(transaction: &Transaction) -> bool {
-    let is_companion = |spec: &Spec| {
+    let is_companion = |spec: &CommandSpec| {
         spec.has(Properties::NEEDS_NO_KEY_LOCK) && !spec.has(Properties::MANAGES_USERS)
     };
     transaction.commands().any(|(spec, _)| changes_role(spec))
@@ -54,7 +54,7 @@ struct RoleChange {
 }
 
 impl MovedUnit for RoleChange {
-    const MODE: Mode = Mode::Transaction;
+    const MODE: CommandMode = CommandMode::Transaction;
 
     fn locks(&self, _: &Data, _: QueueId) -> LockPlan {
         LockPlan::NONE
@@ -73,7 +73,7 @@ impl MovedUnit for RoleChange {
     fn prepare(&self, server: &Server) -> CommandResult {
         let cluster = server.cluster.as_deref();
         for source in new_sources(&self.transaction) {
-            sentinels::may_assign(
+            sentinels::check_reassignment(
                 cluster,
                 (&*server.replica, &*server.primary.feed),
                 &server.config,
@@ -86,9 +86,9 @@ impl MovedUnit for RoleChange {
 }
 
 /// Returns the servers that the transaction tells this server to replicate from.
-fn new_sources(transaction: &Transaction) -> impl Iterator<Item = Source> {
+fn new_sources(transaction: &Transaction) -> impl Iterator<Item = ReplicaOfAddress> {
     transaction.commands().filter(|(spec, _)| changes_role(spec)).filter_map(|(_, args)| {
         let words = [&args[1], &args[2]].map(String::from_utf8_lossy);
-        Source::parse(&words.join(" "))
+        ReplicaOfAddress::parse(&words.join(" "))
     })
 }

@@ -14,18 +14,18 @@ use aryavarth_topology::Database;
 const MAX_HELD: usize = 1 << 20;
 
 thread_local! {
-    static HELD: RefCell<Option<Events>> = const { RefCell::new(None) };
+    static HELD: RefCell<Option<HeldKeyspaceEvents>> = const { RefCell::new(None) };
 }
 
 type Event = (KeyEvents, &'static str, Database, Box<[u8]>);
 
 #[derive(Default)]
-pub(crate) struct Events {
+pub(crate) struct HeldKeyspaceEvents {
     events: Vec<Event>,
     bytes: usize,
 }
 
-impl Events {
+impl HeldKeyspaceEvents {
     pub(super) fn send(&mut self, notifier: &Notifier) {
         for (class, event, database, key) in self.events.drain(..) {
             notifier.notify(class, event, database, &key);
@@ -36,17 +36,17 @@ impl Events {
 /// Runs `work` and returns the events that it produced, if any. In a nested call, they are left for
 /// the outer call.
 #[inline]
-pub(super) fn hold<R>(work: impl FnOnce() -> R) -> (R, Option<Events>) {
+pub(super) fn capture_events<R>(work: impl FnOnce() -> R) -> (R, Option<HeldKeyspaceEvents>) {
     let is_nested = HELD.with_borrow(Option::is_some);
     if !is_nested {
-        HELD.set(Some(Events::default()));
+        HELD.set(Some(HeldKeyspaceEvents::default()));
     }
     let result = work();
     let held = if is_nested { None } else { HELD.take() };
     (result, held.filter(|held| !held.events.is_empty()))
 }
 
-/// Publishes an event, or buffers it if this thread is [holding](hold) events.
+/// Publishes an event, or buffers it if this thread is [holding](capture_events) events.
 pub(crate) fn publish(
     notifier: &Notifier,
     class: KeyEvents,

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_base::clock;
-use aryavarth_keyspace::error::{CommandError, CommandResult, LOST, Needs};
-use aryavarth_keyspace::handles::access::Source;
+use aryavarth_keyspace::error::{CommandError, CommandResult, LEADERSHIP_LOST, RestartReason};
+use aryavarth_keyspace::handles::access::ReadSource;
 use aryavarth_os::process::thread_user_time;
 
-use super::Unit;
+use super::UnitOfWork;
 use crate::catalog::Catalog;
 use crate::run::ServerContext;
 
@@ -33,7 +33,7 @@ const AFTER_KILL: CommandError =
     CommandError::limit("ERR An earlier script of the transaction was killed by user");
 
 /// The state of a request that has moved from its worker to a dedicated thread.
-pub(super) struct OwnThread {
+pub(super) struct DedicatedThreadState {
     /// The thread's CPU time when the request started.
     before: Duration,
     used: Duration,
@@ -45,9 +45,9 @@ pub(super) struct OwnThread {
     pub catalog: Option<Arc<Catalog>>,
 }
 
-impl OwnThread {
-    pub fn begin() -> OwnThread {
-        OwnThread {
+impl DedicatedThreadState {
+    pub fn begin() -> DedicatedThreadState {
+        DedicatedThreadState {
             before: thread_user_time(),
             used: Duration::ZERO,
             read_at: clock::monotonic(),
@@ -69,7 +69,7 @@ impl OwnThread {
 
 /// The time budget of a script or transaction. Timing starts at the first command or check, which
 /// saves a clock read.
-pub(crate) struct Allowance {
+pub(crate) struct TimeAllowance {
     user: User,
     since: Option<Duration>,
 }
@@ -81,11 +81,11 @@ enum User {
     Transaction,
 }
 
-impl Allowance {
-    pub const SCRIPT: Allowance = Allowance { user: User::Script, since: None };
-    pub const SCRIPT_IN_TRANSACTION: Allowance =
-        Allowance { user: User::ScriptInTransaction, since: None };
-    pub const TRANSACTION: Allowance = Allowance { user: User::Transaction, since: None };
+impl TimeAllowance {
+    pub const SCRIPT: TimeAllowance = TimeAllowance { user: User::Script, since: None };
+    pub const SCRIPT_IN_TRANSACTION: TimeAllowance =
+        TimeAllowance { user: User::ScriptInTransaction, since: None };
+    pub const TRANSACTION: TimeAllowance = TimeAllowance { user: User::Transaction, since: None };
 
     /// Starts timing at the monotonic time `now`, unless it has already started. Called before each
     /// command on a worker.
@@ -110,10 +110,10 @@ impl Allowance {
     }
 }
 
-impl Unit<'_> {
+impl UnitOfWork<'_> {
     /// Prevents any further scripts in this transaction, so that one `SCRIPT KILL` stops a
     /// transaction of many endless scripts.
-    pub fn note_killed_script(&mut self) {
+    pub fn record_killed_script(&mut self) {
         self.thread.iter_mut().for_each(|thread| thread.has_killed_script = true);
     }
 
@@ -131,15 +131,15 @@ impl ServerContext<'_, '_> {
     ///
     /// # Errors
     /// Returns the reason why the request must be rolled back.
-    pub(crate) fn check_limits(&mut self, allowance: &mut Allowance) -> CommandResult {
+    pub(crate) fn check_limits(&mut self, allowance: &mut TimeAllowance) -> CommandResult {
         let server = self.server();
-        self.data().work().check_client()?;
+        self.data_context().work_budget().check_client_alive()?;
         let Some(thread) = &mut self.turn.unit.thread else {
             let is_over = allowance.used_at(clock::monotonic()) > allowance.on_worker();
-            return if is_over { Err(Needs::OtherThread.into()) } else { Ok(()) };
+            return if is_over { Err(RestartReason::OtherThread.into()) } else { Ok(()) };
         };
         let used = thread.cpu_time();
-        let threshold = server.config.hot().busy_reply_threshold();
+        let threshold = server.config.hot_settings().busy_reply_threshold();
         let queue_id = self.call.queue_id;
         // Pause the reader at each check. Otherwise the store could not reclaim any space until the
         // request finished.
@@ -154,10 +154,11 @@ impl ServerContext<'_, '_> {
         if server.data.shutdown().is_closing() {
             return Err(ENDING);
         }
-        if let (Source::Leader(term), Some(cluster)) = (self.turn.access.source(), &server.cluster)
-            && cluster.shards.of(queue_id.shard()).has_lost(term)
+        if let (ReadSource::Leader(term), Some(cluster)) =
+            (self.turn.access.source(), &server.cluster)
+            && cluster.shards.get(queue_id.shard()).has_lost_leadership(term)
         {
-            return Err(LOST);
+            return Err(LEADERSHIP_LOST);
         }
         if allowance.used_at(used) > allowance.on_own_thread(threshold) {
             Err(TOO_LONG)
@@ -173,7 +174,7 @@ mod tests {
 
     #[test]
     fn a_script_in_a_transaction_always_has_a_time_limit() {
-        let allowance = Allowance::SCRIPT_IN_TRANSACTION;
+        let allowance = TimeAllowance::SCRIPT_IN_TRANSACTION;
         let threshold = Duration::from_millis(20);
         assert_eq!(allowance.on_own_thread(Some(threshold)), threshold);
         assert_eq!(allowance.on_own_thread(None), Duration::from_secs(5));

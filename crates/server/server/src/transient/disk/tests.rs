@@ -17,7 +17,8 @@ fn filled() -> (SimDisk, Arc<TransientDisk>, KvStore) {
     let real = SimDisk::new();
     let directory = Path::new("/data");
     real.create_directory(directory).unwrap();
-    let disk = Arc::new(TransientDisk::new(Arc::new(real.clone()), directory, Place::Memory));
+    let disk =
+        Arc::new(TransientDisk::new(Arc::new(real.clone()), directory, TransientLocation::Memory));
     let store = KvStore::open_with(directory, options(Arc::clone(&disk) as _)).unwrap();
     write(&store, 0);
     (real, disk, store)
@@ -77,7 +78,7 @@ fn files_continue_in_memory_while_the_volume_is_full() {
     let real = SimDisk::new();
     let directory = Path::new("/data");
     real.create_directory(directory).unwrap();
-    let place = Place::Volume(directory.to_owned());
+    let place = TransientLocation::Volume(directory.to_owned());
     let disk = Arc::new(TransientDisk::new(Arc::new(real.clone()), directory, place));
     let store = KvStore::open_with(directory, options(Arc::clone(&disk) as _)).unwrap();
     let on_heap = || disk.memory.usage().unwrap().on_heap;
@@ -105,7 +106,7 @@ fn a_write_and_a_read_can_span_the_volume_and_the_memory() {
     let real = SimDisk::new();
     let directory = Path::new("/data");
     real.create_directory(directory).unwrap();
-    let place = Place::Volume(directory.to_owned());
+    let place = TransientLocation::Volume(directory.to_owned());
     let disk = TransientDisk::new(Arc::new(real.clone()), directory, place);
     let file = disk.open(&disk.folder.join("file"), Access::CreateNew { capacity: 100 }).unwrap();
     let on_heap = || disk.memory.usage().unwrap().on_heap;
@@ -137,7 +138,7 @@ fn the_copies_have_the_writes_before_during_and_after_the_copy() {
 }
 
 #[test]
-fn a_failure_of_any_call_of_the_copy_fails_no_write_and_leaves_nothing() {
+fn an_io_error_during_the_copy_fails_no_write_and_leaves_no_files() {
     for call in 1.. {
         let (real, disk, store) = filled();
         disk.claim_folder().unwrap();

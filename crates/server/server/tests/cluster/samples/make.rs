@@ -14,7 +14,7 @@ use aryavarth_testkit::cluster::{Client, Outcome};
 use aryavarth_testkit::{TestCluster, eventually};
 
 use super::{NODES, Shape, answer, beside, check_contents, on_store, samples, succeed};
-use crate::all_types::{self, ask};
+use crate::all_types::{self, run_command};
 
 const USER: &str = "reader on >secret ~* +@read";
 
@@ -78,26 +78,26 @@ fn fill(site: &TestCluster, shape: Shape, prefix: &str) {
     // large part of a segment.
     for number in 0..600 {
         let document = format!("name=user-{number}{}", ",city=Mumbai".repeat(20));
-        ask(&mut client, &format!("SET {prefix}:document:{number} {document}"));
+        run_command(&mut client, &format!("SET {prefix}:document:{number} {document}"));
     }
-    all_types::fill(&mut client, prefix);
+    all_types::write_all_types(&mut client, prefix);
     let many: Vec<String> = (0..2000).map(|number| format!("word-{number}")).collect();
     for write in WRITES.iter().filter(|write| shape.accepts(write)) {
         let write = write.replace("KEY", prefix).replace("MANY", &many.join(" "));
-        ask(&mut client, &write.replace("ARRAY", &serde_json::json!(many).to_string()));
+        run_command(&mut client, &write.replace("ARRAY", &serde_json::json!(many).to_string()));
     }
     let library = format!(
         "#!lua name={prefix}\nredis.register_function{{function_name='{prefix}_function', \
          callback=function() return 'called' end, flags={{'no-writes'}}}}"
     );
-    assert!(matches!(client.ask(&["FUNCTION", "LOAD", &library]), Outcome::Answered(_)));
+    assert!(matches!(client.send_request(&["FUNCTION", "LOAD", &library]), Outcome::Answered(_)));
 }
 
 fn contents(site: &TestCluster) -> String {
     let mut client = Client::new(site.addresses());
     let reads = ["old", "new"].into_iter().flat_map(|prefix| {
         let others = READS.iter().map(move |read| read.replace("KEY", prefix));
-        all_types::reads(prefix).into_iter().chain(others)
+        all_types::read_commands(prefix).into_iter().chain(others)
     });
     reads.map(|read| answer(&mut client, &read) + "\n").collect()
 }
@@ -126,19 +126,19 @@ fn make_server_and_backups(release: &Path) {
     let bucket = beside(&site, "continuous");
     fs::write(&users, "user default on nopass ~* &* +@all\n").unwrap();
     let settings = ["--aclfile", &users, "--segment-size", "64kb", "--compression", "always"];
-    let mut server = site.start_single(0, &settings);
+    let mut server = site.start_standalone(0, &settings);
     fill(&site, Shape::Single, "old");
     let mut client = Client::new(site.addresses());
-    ask(&mut client, &format!("ACL SETUSER {USER}"));
-    ask(&mut client, "ACL SAVE");
+    run_command(&mut client, &format!("ACL SETUSER {USER}"));
+    run_command(&mut client, "ACL SAVE");
     eventually("nothing is compressed", || {
-        !ask(&mut client, "INFO everything").contains("aryavarth_compressed_bytes:0\r")
+        !run_command(&mut client, "INFO everything").contains("aryavarth_compressed_bytes:0\r")
     });
     assert!(server.terminate().unwrap().success());
 
     fs::create_dir(&bucket).unwrap();
     let url = format!("file://{bucket}");
-    let server = site.start_single(0, &["--backup-to", &url, "--backup-lag", "10s"]);
+    let server = site.start_standalone(0, &["--backup-to", &url, "--backup-lag", "10s"]);
     await_backup(&url);
     fill(&site, Shape::Single, "new");
     await_backup(&url);
@@ -151,17 +151,17 @@ fn make_server_and_backups(release: &Path) {
 }
 
 fn make_nodes(release: &Path, shape: Shape) {
-    let mut site = shape.plan().begun();
+    let mut site = shape.plan().start_all();
     fill(&site, shape, "old");
     let mut client = Client::new(site.addresses());
-    ask(&mut client, &format!("ACL CLUSTER-SETUSER {USER}"));
-    ask(&mut client, "CONFIG CLUSTER-SET slowlog-max-len 77");
+    run_command(&mut client, &format!("ACL CLUSTER-SETUSER {USER}"));
+    run_command(&mut client, "CONFIG CLUSTER-SET slowlog-max-len 77");
     for node in 0..NODES {
         assert_eq!(site.stop(node), Some(0));
-        site.run(node);
+        site.start_node(node);
         site.await_healthy();
     }
-    site.await_spread();
+    site.await_balanced_leaders();
     fill(&site, shape, "new");
     check_contents(release, &site, shape);
     (0..NODES).for_each(|node| site.kill(node));

@@ -3,7 +3,7 @@
 use std::io::{Read, Write};
 use std::path::Path;
 
-use aryavarth_settings::Sources;
+use aryavarth_settings::ConfigSources;
 
 use super::{Replica, client, eventually, info, run};
 use crate::operation::service::Service;
@@ -13,7 +13,7 @@ fn start(directory: &Path, keep: &str) -> Service {
     // replicas send no heartbeats.
     let settings =
         [("changes-keep", keep), ("repl-ping-replica-period", "3000"), ("repl-timeout", "6000")];
-    Service::open_in(directory, Sources::default(), &settings).unwrap()
+    Service::open_in(directory, ConfigSources::default(), &settings).unwrap()
 }
 
 fn send(service: &Service, lines: &str) {
@@ -34,7 +34,7 @@ fn followed_until_the_end(directory: &Path) -> Replica {
     let mut replica = Replica::begin(&service);
     send(&service, "SET a 1");
     replica.expect("SELECT 0, SET a 1");
-    service.end().unwrap();
+    service.stop().unwrap();
     replica
 }
 
@@ -59,7 +59,7 @@ fn a_replica_resumes_after_a_restart_from_any_command() {
         }
     }
     old.acknowledge();
-    service.end().unwrap();
+    service.stop().unwrap();
     let service = start(directory.path(), "1h");
     send(&service, "SET b 2");
     stream.push((old.offset, "SELECT 0, SET b 2"));
@@ -129,7 +129,7 @@ fn a_replica_does_not_resume_across_a_write_that_it_cannot_get() {
         let replica = followed_until_the_end(directory.path());
         let service = start(directory.path(), keep);
         send(&service, lines);
-        service.end().unwrap();
+        service.stop().unwrap();
         assert!(resume(&start(directory.path(), "1h"), &replica.id, replica.offset).is_none());
     }
 }
@@ -159,7 +159,7 @@ fn a_connected_replica_gets_what_is_too_long_to_be_stored() {
     send(&service, "PUBLISH news hello");
     replica.expect("PUBLISH news hello");
     send(&service, "DEL a");
-    service.end().unwrap();
+    service.stop().unwrap();
     let service = start(directory.path(), "1h");
     for offset in [before, replica.offset] {
         assert!(resume(&service, &replica.id, offset).is_none());

@@ -1,18 +1,18 @@
 //! `backups`: lists the backup histories at a location and verifies their objects.
 
-use aryavarth_backup::{Catalog, Error, History, Plan, Timestamp, Until};
+use aryavarth_backup::{Catalog, Error, History, RestorePlan, RestorePoint, Timestamp};
 use serde::Serialize;
 
-use super::place::Place;
+use super::location::BackupLocation;
 use crate::arguments::Backups;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
-use crate::output::{Output, counted};
+use crate::output::{Output, pluralize};
 
 #[derive(Serialize)]
 struct Listing {
     history: String,
-    full_backups: Vec<FullBackup>,
+    full_backups: Vec<FullBackupRow>,
     restorable: Vec<Window>,
     /// The reason why the latest writes cannot be restored, or `None` if they can.
     end_unreachable: Option<String>,
@@ -20,7 +20,7 @@ struct Listing {
 }
 
 #[derive(Serialize)]
-struct FullBackup {
+struct FullBackupRow {
     shard: u16,
     time: String,
     state: &'static str,
@@ -35,9 +35,9 @@ struct Window {
 /// Runs `backups`. After printing the list, fails if any object is corrupt or the latest writes
 /// cannot be restored.
 pub fn list(arguments: &Backups, output: &mut Output) -> Result<()> {
-    let histories = Place::of(&arguments.source).open()?.histories()?;
+    let histories = BackupLocation::parse(&arguments.source).open()?.histories()?;
     let newest = histories.last().ok_or(Error::Empty)?;
-    let end = Plan::new(&newest.catalog, Until::End);
+    let end = RestorePlan::new(&newest.catalog, RestorePoint::End);
     let mut listings = Vec::new();
     for History { id, archive, catalog } in &histories {
         let corrupt = if arguments.list_only { Vec::new() } else { archive.verify(catalog)? };
@@ -47,7 +47,7 @@ pub fn list(arguments: &Backups, output: &mut Output) -> Result<()> {
         let mut lines = vec![format!("history      {}", listing.history)];
         // Standalone and replicated servers back up all their keys as shard 1.
         let is_sharded = listing.full_backups.iter().any(|full| full.shard > 1);
-        for FullBackup { shard, time, state } in &listing.full_backups {
+        for FullBackupRow { shard, time, state } in &listing.full_backups {
             let shard = if is_sharded { format!("shard {shard}  ") } else { String::new() };
             lines.push(format!("full backup  {time}  {shard}{state}"));
         }
@@ -58,14 +58,14 @@ pub fn list(arguments: &Backups, output: &mut Output) -> Result<()> {
         if !arguments.list_only && listing.corrupt.is_empty() {
             lines.push("all checksums match".to_owned());
         }
-        output.result(listing, &lines.join("\n"))?;
+        output.print_result(listing, &lines.join("\n"))?;
     }
     output.flush()?;
     let corrupt: u64 = listings.iter().map(|it| it.corrupt.len() as u64).sum();
     if corrupt > 0 {
         return Err(Failure::new(
             Exit::Corrupt,
-            format!("corrupt: {}", counted(corrupt, "object")),
+            format!("corrupt: {}", pluralize(corrupt, "object")),
         ));
     }
     match end {
@@ -86,18 +86,20 @@ fn listing(id: &str, catalog: &Catalog, corrupt: &[Error]) -> Listing {
     {
         fulls.extend(all.iter().map(|it| (it.time, it.attempt.shard, state)));
     }
-    let unfinished = catalog.unfinished();
+    let unfinished = catalog.unfinished_attempts();
     fulls.extend(unfinished.map(|it| (it.began, it.shard, "incomplete: running or interrupted")));
     fulls.sort_unstable();
-    let full = |(time, shard, state)| FullBackup { shard, time: text(time), state };
-    let windows = Plan::windows(catalog).into_iter();
+    let full = |(time, shard, state)| FullBackupRow { shard, time: text(time), state };
+    let windows = RestorePlan::restorable_windows(catalog).into_iter();
     Listing {
         history: id.to_owned(),
         full_backups: fulls.into_iter().map(full).collect(),
         restorable: windows
             .map(|it| Window { from: text(*it.start()), to: text(*it.end()) })
             .collect(),
-        end_unreachable: Plan::new(catalog, Until::End).err().map(|error| error.to_string()),
+        end_unreachable: RestorePlan::new(catalog, RestorePoint::End)
+            .err()
+            .map(|error| error.to_string()),
         corrupt: corrupt.iter().map(Error::to_string).collect(),
     }
 }

@@ -11,22 +11,22 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use aryavarth::{KvStore, SEGMENTS, StoreAccess};
-use aryavarth_backup::{History, Plan, Timestamp, Until};
+use aryavarth_backup::{History, RestorePlan, RestorePoint, Timestamp};
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
-use super::place::Place;
-use super::send::{OldData, Replacement};
+use super::location::BackupLocation;
+use super::send::{ExistingDataPolicy, Replacement};
 use super::show_files;
 use super::store::StoreCommands;
 use crate::arguments::Restore;
-use crate::commands::unreadable::{ADVICE, UnreadableKeys};
+use crate::commands::unreadable::{SKIP_UNREADABLE_HINT, UnreadableKeys};
 use crate::commands::{Context, Location, serve};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
-use crate::files::{Scratch, copy_to, take_empty_directory};
+use crate::files::{ScratchDir, copy_to, ensure_empty_directory};
 use crate::logical_backup;
-use crate::output::{Output, counted};
+use crate::output::{Output, pluralize};
 use crate::progress::{Progress, Unit};
 use crate::remote::Endpoint;
 
@@ -35,10 +35,12 @@ const FAILURES: [Exit; 5] =
     [Exit::Usage, Exit::Corrupt, Exit::NoStore, Exit::Input, Exit::ChangesLost];
 
 pub fn restore(arguments: &Restore, context: &Context, output: &mut Output) -> Result<()> {
-    let place = Place::of(&arguments.backup);
+    let place = BackupLocation::parse(&arguments.backup);
     let is_path = place.argument() == arguments.backup.as_os_str();
     let files = match &place {
-        Place::Local(path) if is_path && !logical_backup::is_in(path) => Some(path),
+        BackupLocation::Local(path) if is_path && !logical_backup::is_backup_directory(path) => {
+            Some(path)
+        }
         _ => None,
     };
     let Restore { until, prefix, history, .. } = arguments;
@@ -47,7 +49,8 @@ pub fn restore(arguments: &Restore, context: &Context, output: &mut Output) -> R
                     not the files of a store";
         return Err(Failure::new(Exit::Usage, text));
     }
-    let old = if arguments.replace { OldData::Replace } else { OldData::Refuse };
+    let old =
+        if arguments.replace { ExistingDataPolicy::Replace } else { ExistingDataPolicy::Refuse };
     let unreadable = &mut UnreadableKeys::new(arguments.skip_unreadable, output.style());
     let restored = match (context.location(), files) {
         (Location::Directory(_), _) if arguments.replace => {
@@ -68,13 +71,13 @@ pub fn restore(arguments: &Restore, context: &Context, output: &mut Output) -> R
         }
     };
     let advice = "`aryavarth backups URL` lists the times that --until can restore";
-    restored.map_err(|failure| failure.hinted(Exit::ChangesLost, advice))
+    restored.map_err(|failure| failure.with_hint_for(Exit::ChangesLost, advice))
 }
 
 fn copy_files(from: &Path, to: &Path, context: &Context, output: &mut Output) -> Result<()> {
     let mut progress = Progress::new("restoring", Unit::Bytes);
     let report = copy_to(to, || {
-        aryavarth::restore(from, to, &context.reading(), |step| {
+        aryavarth::restore(from, to, &context.read_options(), |step| {
             progress.update(step.done, Some(step.total));
         })
     })??;
@@ -85,37 +88,38 @@ fn copy_files(from: &Path, to: &Path, context: &Context, output: &mut Output) ->
 /// Restores a backup to the directory `to`. The store is built in a scratch directory and moved
 /// into place only once it is complete.
 fn to_directory(
-    place: &Place,
+    place: &BackupLocation,
     arguments: &Restore,
     to: &Path,
     unreadable: &mut UnreadableKeys,
     output: &mut Output,
 ) -> Result<()> {
-    let is_new = take_empty_directory(to)?;
-    let scratch = Scratch::create(to, "restore", is_new)?;
+    let is_new = ensure_empty_directory(to)?;
+    let scratch = ScratchDir::create(to, "restore", is_new)?;
     let (keys, time, history) = create_store(place, arguments, &scratch.join("store"), unreadable)?;
-    scratch.release(&Path::new("store").join(SEGMENTS))?;
-    let mut text = format!("restored {} as of {time}", counted(keys, "key"));
+    scratch.move_to_parent(&Path::new("store").join(SEGMENTS))?;
+    let mut text = format!("restored {} as of {time}", pluralize(keys, "key"));
     let mut json = json!({ "keys": keys, "time": time, "history": history });
     unreadable.add_to_result(&mut json, &mut text);
-    output.result(&json, &text)
+    output.print_result(&json, &text)
 }
 
 /// Restores a backup to a running server. Returns the number of bytes sent and the backup's
 /// timestamp.
 fn send_backup(
-    place: &Place,
+    place: &BackupLocation,
     arguments: &Restore,
     context: &Context,
     endpoint: &Endpoint,
-    old: OldData,
+    old: ExistingDataPolicy,
     unreadable: &mut UnreadableKeys,
 ) -> Result<(u64, String)> {
     // Check for existing data early, before doing any slow work or blocking the server's clients.
     old.check(endpoint)?;
-    let History { archive, catalog, .. } = place.open()?.select(arguments.history.as_deref())?;
-    let until = arguments.until.as_deref().map_or(Ok(Until::End), Until::parse)?;
-    let plan = Plan::new(&catalog, until)?;
+    let History { archive, catalog, .. } =
+        place.open()?.select_history(arguments.history.as_deref())?;
+    let until = arguments.until.as_deref().map_or(Ok(RestorePoint::End), RestorePoint::parse)?;
+    let plan = RestorePlan::new(&catalog, until)?;
     if catalog.is_one_off() && arguments.prefix.is_none() {
         let mut replacement = Replacement::begin(endpoint, old, unreadable)?;
         plan.replay(&archive, &mut |entry| replacement.add(entry.database, &entry.command))?;
@@ -123,7 +127,7 @@ fn send_backup(
     }
     // Replay into a temporary store first, because a log may contain commands that no single shard
     // can run, such as `SWAPDB`.
-    let scratch = Scratch::create(&std::env::temp_dir(), "restore", false)?;
+    let scratch = ScratchDir::create(&std::env::temp_dir(), "restore", false)?;
     let store = scratch.join("store");
     let (_, time, _) = create_store(place, arguments, &store, unreadable)?;
     Ok((send_store(&store, context, endpoint, old, unreadable)?, time))
@@ -135,20 +139,20 @@ fn send_store(
     from: &Path,
     context: &Context,
     endpoint: &Endpoint,
-    old: OldData,
+    old: ExistingDataPolicy,
     unreadable: &mut UnreadableKeys,
 ) -> Result<u64> {
-    let store = KvStore::open_with(from, context.reading().access(StoreAccess::ReadOnly))?;
+    let store = KvStore::open_with(from, context.read_options().access(StoreAccess::ReadOnly))?;
     let advice = "`export` and `import` copy what a server can hold";
     let send = || {
-        let store = StoreCommands::of(store)?;
+        let store = StoreCommands::new(store)?;
         let mut replacement = Replacement::begin(endpoint, old, unreadable)?;
-        store.visit(Some(&mut *unreadable), &mut |database, command| {
+        store.for_each_command(Some(&mut *unreadable), &mut |database, command| {
             replacement.add(database, &command)
         })?;
         replacement.commit(unreadable)
     };
-    send().map_err(|failure| failure.hinted_if_bare(Exit::Input, advice))
+    send().map_err(|failure| failure.with_default_hint_for(Exit::Input, advice))
 }
 
 fn show_sent(
@@ -161,24 +165,25 @@ fn show_sent(
     let mut text = format!("restored {}{moment}", HumanBytes(bytes));
     let mut json = json!({ "bytes": bytes, "time": time });
     unreadable.add_to_result(&mut json, &mut text);
-    output.result(&json, &text)
+    output.print_result(&json, &text)
 }
 
 /// Runs the server binary to build a store from a backup. Returns the key count, the backup's
 /// timestamp and its history id.
 fn create_store(
-    place: &Place,
+    place: &BackupLocation,
     arguments: &Restore,
     store: &Path,
     unreadable: &mut UnreadableKeys,
 ) -> Result<(u64, String, String)> {
-    let mut program = Command::new(serve::program());
+    let mut program = Command::new(serve::server_binary());
     program.args(["--archive", "restore"]).arg(place.argument());
     program.arg(arguments.history.as_deref().unwrap_or_default()).arg(store);
     program.arg(arguments.until.as_deref().unwrap_or("end"));
     program.arg(arguments.prefix.as_deref().unwrap_or_default());
     program.args(unreadable.may_skip().then_some("skip"));
-    let ended = program.stderr(Stdio::inherit()).output().map_err(|it| serve::cannot_start(&it))?;
+    let ended =
+        program.stderr(Stdio::inherit()).output().map_err(|it| serve::server_launch_error(&it))?;
     let answer: Value = serde_json::from_slice(&ended.stdout).unwrap_or_default();
     let text = |name: &str| answer[name].as_str().map(str::to_owned);
     if let (Some(keys), Some(time), Some(history)) =
@@ -191,5 +196,5 @@ fn create_store(
     let exit = FAILURES.into_iter().find(|exit| ended.status.code() == Some(exit.code().into()));
     let killed = "aryavarth-server ended without a result: it was killed, or has another version";
     Err(Failure::new(exit.unwrap_or(Exit::Io), text("error").unwrap_or(killed.to_owned()))
-        .hinted(Exit::Input, ADVICE))
+        .with_hint_for(Exit::Input, SKIP_UNREADABLE_HINT))
 }

@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use aryavarth_resp::{Value, cmd};
 
-use crate::commands::unreadable::{ADVICE, UnreadableKeys};
+use crate::commands::unreadable::{SKIP_UNREADABLE_HINT, UnreadableKeys};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
+use crate::json_encoding::format_key_for_message;
 use crate::progress::{Progress, Unit};
-use crate::remote::{Effect, Endpoint, Link, databases, search_indexes, unexpected};
-use crate::spelling::named;
+use crate::remote::{
+    CommandEffect, Endpoint, ServerConnection, databases, search_indexes, unexpected_reply_error,
+};
 
 /// Maximum payload of one request, in bytes. Every server accepts this size, because its limits
 /// cannot be set below 1 MiB.
@@ -21,19 +23,19 @@ const TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// What a restore does if the destination server already contains data.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum OldData {
+pub enum ExistingDataPolicy {
     Refuse,
     Replace,
 }
 
-impl OldData {
+impl ExistingDataPolicy {
     /// Fails with [`Exit::NotEmpty`] if the server has keys, functions or indexes that must not be replaced.
     pub fn check(self, endpoint: &Endpoint) -> Result<()> {
         let mut link = endpoint.connect()?;
-        if self == OldData::Replace {
+        if self == ExistingDataPolicy::Replace {
             return Ok(());
         }
-        let libraries = link.ask(&cmd("FUNCTION").arg("LIST"), Effect::Reads)?;
+        let libraries = link.query(&cmd("FUNCTION").arg("LIST"), CommandEffect::Reads)?;
         let found = match () {
             () if !databases(&mut link)?.is_empty() => "keys",
             () if libraries != Value::Array(Vec::new()) => "functions",
@@ -42,14 +44,14 @@ impl OldData {
         };
         let text = format!("{} has {found}; nothing was restored", endpoint.address);
         let advice = "--replace replaces all its keys, functions and indexes; to add some keys, restore to a --dir, then `export` and `import`";
-        Err(Failure::new(Exit::NotEmpty, text).hinted(Exit::NotEmpty, advice))
+        Err(Failure::new(Exit::NotEmpty, text).with_hint_for(Exit::NotEmpty, advice))
     }
 }
 
 /// An in-progress replacement of all data on a server. If it is dropped before
 /// [`commit`](Replacement::commit), the server keeps its old data.
 pub struct Replacement {
-    link: Link,
+    link: ServerConnection,
     batch: Vec<u8>,
     /// The database most recently selected in the pending batch, or `None` if the batch is empty.
     database: Option<u16>,
@@ -64,12 +66,12 @@ pub struct Replacement {
 impl Replacement {
     pub fn begin(
         endpoint: &Endpoint,
-        old: OldData,
+        old: ExistingDataPolicy,
         unreadable: &UnreadableKeys,
     ) -> Result<Replacement> {
         let mut link = endpoint.connect()?;
         link.set_timeout(Some(endpoint.timeout.max(TIMEOUT)));
-        link.ask(&cmd("REPLACEDATA").arg("BEGIN"), Effect::Reads)?;
+        link.query(&cmd("REPLACEDATA").arg("BEGIN"), CommandEffect::Reads)?;
         // Check for existing data now that client writes are blocked, so that the check cannot race
         // with them.
         old.check(endpoint)?;
@@ -91,7 +93,7 @@ impl Replacement {
             self.flush()?;
         }
         if self.database.replace(database) != Some(database) {
-            cmd("SELECT").number(database.into()).pack_into(&mut self.batch);
+            cmd("SELECT").number_arg(database.into()).pack_into(&mut self.batch);
         }
         self.batch.extend_from_slice(command);
         Ok(())
@@ -108,9 +110,9 @@ impl Replacement {
             self.add(database, &cmd("DEL").arg(key).packed())?;
         }
         self.flush()?;
-        let committed = self.link.ask(&cmd("REPLACEDATA").arg("COMMIT"), Effect::Writes);
+        let committed = self.link.query(&cmd("REPLACEDATA").arg("COMMIT"), CommandEffect::Writes);
         let advice = "the server has all old data or all new data: run this again with --replace";
-        committed.map(|_| self.sent).map_err(|it| it.hinted(Exit::OutcomeUnknown, advice))
+        committed.map(|_| self.sent).map_err(|it| it.with_hint_for(Exit::OutcomeUnknown, advice))
     }
 
     fn flush(&mut self) -> Result<()> {
@@ -119,9 +121,11 @@ impl Replacement {
             let mut reply = Value::Null;
             while let Some(part) = parts.next() {
                 let step = if parts.peek().is_some() { "PART" } else { "TRY" };
-                reply = self.link.ask(&cmd("REPLACEDATA").arg(step).arg(part), Effect::Reads)?;
+                reply = self
+                    .link
+                    .query(&cmd("REPLACEDATA").arg(step).arg(part), CommandEffect::Reads)?;
             }
-            self.note_refused(reply)?;
+            self.record_rejected_keys(reply)?;
             self.sent += self.batch.len() as u64;
             self.progress.update(self.sent, None);
             self.batch.clear();
@@ -131,8 +135,9 @@ impl Replacement {
 
     /// Records the rejected keys listed in a `REPLACEDATA TRY` reply. Fails at the first one unless
     /// skipping is allowed.
-    fn note_refused(&mut self, reply: Value) -> Result<()> {
-        let malformed = |value: &Value| unexpected("REPLACEDATA", value, self.link.name());
+    fn record_rejected_keys(&mut self, reply: Value) -> Result<()> {
+        let malformed =
+            |value: &Value| unexpected_reply_error("REPLACEDATA", value, self.link.name());
         let Value::Array(all) = &reply else { return Err(malformed(&reply)) };
         for refusal in all {
             let Value::Array(parts) = refusal else { return Err(malformed(refusal)) };
@@ -142,10 +147,13 @@ impl Replacement {
             };
             let database = u16::try_from(*database).map_err(|_| malformed(refusal))?;
             let error = String::from_utf8_lossy(error);
-            let message =
-                format!("{} of database {database} cannot be restored: {error}", named(key));
+            let message = format!(
+                "{} of database {database} cannot be restored: {error}",
+                format_key_for_message(key)
+            );
             if !self.may_skip {
-                return Err(Failure::new(Exit::Input, message).hinted(Exit::Input, ADVICE));
+                return Err(Failure::new(Exit::Input, message)
+                    .with_hint_for(Exit::Input, SKIP_UNREADABLE_HINT));
             }
             self.refused.entry((database, key.clone())).or_insert(message);
         }

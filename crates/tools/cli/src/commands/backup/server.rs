@@ -1,4 +1,4 @@
-//! Backs up a running server or cluster from a [consistent snapshot](super::moment). Each shard is
+//! Backs up a running server or cluster from a [consistent snapshot](super::snapshot). Each shard is
 //! read from the node that was its leader when the snapshot was taken. A standalone server is
 //! treated as a single shard.
 //!
@@ -8,21 +8,24 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use aryavarth_backup::{OneOff, Pieces};
+use aryavarth_backup::{OneOffBackup, PieceWriter};
 use aryavarth_client::NodeAddress;
 use aryavarth_resp::{ErrorKind, Value, cmd};
 use aryavarth_topology::status::ClusterStatus;
 use parking_lot::Mutex;
 
 use super::Size;
-use super::moment::{self, Basis, Source, number, send};
+use super::snapshot::{self, DumpBasis, SnapshotSource, number, send};
 use crate::command_line::CommandLine;
-use crate::commands::cluster::look;
+use crate::commands::cluster::fetch_status;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
-use crate::output::Style;
+use crate::output::OutputStyle;
 use crate::progress::{Progress, Unit};
-use crate::remote::{Effect, Endpoint, Link, ServerKind, refusal, unexpected};
+use crate::remote::{
+    CommandEffect, Endpoint, ServerConnection, ServerKind, failure_from_reply,
+    unexpected_reply_error,
+};
 
 /// Maximum number of times the backup is attempted before giving up.
 const ATTEMPTS: usize = 20;
@@ -30,39 +33,40 @@ const ATTEMPTS: usize = 20;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Number of pipelined `DUMPDATA NEXT` requests, so that the node can read ahead while this process
 /// writes.
-const AHEAD: usize = 3;
+const PIPELINE_DEPTH: usize = 3;
 
 /// Silent error that aborts a thread after another shard's copy has failed and will report the
 /// cause.
-const ELSEWHERE: Failure = Failure::Shown { exit: Exit::Unreachable };
+const REPORTED_ELSEWHERE: Failure = Failure::Shown { exit: Exit::Unreachable };
 
 /// Copies every shard of the server into `backup`, restarting after node failures. Fails with
 /// [`Exit::Unreachable`] if a shard remains unreadable.
-pub(super) fn copy(endpoint: &Endpoint, backup: &OneOff, style: Style) -> Result<Size> {
+pub(super) fn copy(endpoint: &Endpoint, backup: &OneOffBackup, style: OutputStyle) -> Result<Size> {
     let mut link = endpoint.connect()?;
-    let status = match ServerKind::ask(&mut link) {
-        Some(ServerKind::Cluster) => Some(look(&mut link)?),
-        Some(ServerKind::Redis) => return Err(of_redis(endpoint)),
+    let status = match ServerKind::detect(&mut link) {
+        Some(ServerKind::Cluster) => Some(fetch_status(&mut link)?),
+        Some(ServerKind::Redis) => return Err(redis_source_error(endpoint)),
         Some(ServerKind::Standalone) | None => None,
     };
     let others = status.iter().flat_map(other_nodes).collect();
     let endpoint = Endpoint { others, ..link.endpoint().clone() };
-    let basis = Mutex::new(Basis::Snapshot);
+    let basis = Mutex::new(DumpBasis::Snapshot);
     let attempt = || {
         // Open a new connection for each attempt, because the previous one may still have unread
         // replies.
         let link = endpoint.connect()?;
         // Query the status on a separate connection, because on a replicated server the query would
         // pin `link` to a follower.
-        let status = status.as_ref().map(|_| look(&mut link.again()?)).transpose()?;
-        let sources = moment::fix(link, status.as_ref(), *basis.lock())?;
+        let status =
+            status.as_ref().map(|_| fetch_status(&mut link.open_another()?)).transpose()?;
+        let sources = snapshot::take_consistent_snapshot(link, status.as_ref(), *basis.lock())?;
         let shown = Mutex::new((Progress::new("backing up", Unit::Bytes), 0));
         Reader { backup, next_basis: &basis, has_failed: AtomicBool::new(false), shown }
             .copy_all(sources)
     };
     for _ in 1..ATTEMPTS {
         match attempt() {
-            Err(failure) if failure.is(Exit::Unreachable) => {
+            Err(failure) if failure.has_exit_code(Exit::Unreachable) => {
                 if let Failure::Reported { message, .. } = &failure {
                     warn(
                         style,
@@ -79,10 +83,11 @@ pub(super) fn copy(endpoint: &Endpoint, backup: &OneOff, style: Style) -> Result
     attempt()
 }
 
-fn of_redis(endpoint: &Endpoint) -> Failure {
-    let import = CommandLine::in_directory("DIR").words("import --from").argument(endpoint.url());
+fn redis_source_error(endpoint: &Endpoint) -> Failure {
+    let import =
+        CommandLine::in_directory("DIR").append_unquoted("import --from").argument(endpoint.url());
     Failure::new(Exit::Refused, format!("{} is a Redis, not Aryavarth", endpoint.address))
-        .hinted(Exit::Refused, format!("{import} copies its keys to a store"))
+        .with_hint_for(Exit::Refused, format!("{import} copies its keys to a store"))
 }
 
 /// Returns the addresses of the cluster's other nodes, as fallbacks in case the connected node
@@ -97,8 +102,8 @@ fn other_nodes(status: &ClusterStatus) -> impl Iterator<Item = NodeAddress> {
 
 /// State shared by the threads of one backup attempt.
 struct Reader<'b> {
-    backup: &'b OneOff,
-    next_basis: &'b Mutex<Basis>,
+    backup: &'b OneOffBackup,
+    next_basis: &'b Mutex<DumpBasis>,
     /// Set when copying from any node fails, which tells the other threads to stop.
     has_failed: AtomicBool,
     /// The progress bar, and the number of bytes read.
@@ -108,8 +113,8 @@ struct Reader<'b> {
 impl Reader<'_> {
     /// Copies from all nodes concurrently, so that their snapshots are held for as short a time as
     /// possible.
-    fn copy_all(&self, sources: Vec<Source>) -> Result<Size> {
-        let copy = |source: Source| {
+    fn copy_all(&self, sources: Vec<SnapshotSource>) -> Result<Size> {
+        let copy = |source: SnapshotSource| {
             self.copy(source).inspect_err(|_| self.has_failed.store(true, Ordering::Relaxed))
         };
         let copied: Vec<_> = std::thread::scope(|scope| {
@@ -123,23 +128,23 @@ impl Reader<'_> {
         Ok(Size { keys: sum(|it| it.keys), bytes: sum(|it| it.bytes) })
     }
 
-    fn copy(&self, Source { mut link, shards }: Source) -> Result<Size> {
+    fn copy(&self, SnapshotSource { mut link, shards }: SnapshotSource) -> Result<Size> {
         let mut size = Size::default();
         let next = cmd("DUMPDATA").arg("NEXT").packed();
-        send(&mut link, &next.repeat(AHEAD - 1))?;
+        send(&mut link, &next.repeat(PIPELINE_DEPTH - 1))?;
         for (shard, copied) in shards {
-            let mut pieces = self.backup.shard(shard, copied.time);
+            let mut pieces = self.backup.begin_shard(shard, copied.time);
             let keys = loop {
                 send(&mut link, &next)?;
-                match link.reply(Effect::Reads)? {
+                match link.read_reply(CommandEffect::Reads)? {
                     Value::Integer(keys) => break keys.unsigned_abs(),
                     Value::Array(part) => size.bytes += self.add(part, &mut pieces, &link)?,
                     Value::Error(error) if error.kind() == ErrorKind::SnapshotEnded => {
-                        *self.next_basis.lock() = Basis::Copy;
+                        *self.next_basis.lock() = DumpBasis::Copy;
                         return Err(Failure::new(Exit::Unreachable, error.to_string()));
                     }
-                    Value::Error(error) => return Err(refusal(&error, link.endpoint())),
-                    other => return Err(unexpected("DUMPDATA", &other, link.name())),
+                    Value::Error(error) => return Err(failure_from_reply(&error, link.endpoint())),
+                    other => return Err(unexpected_reply_error("DUMPDATA", &other, link.name())),
                 }
             };
             size.keys += keys;
@@ -150,16 +155,21 @@ impl Reader<'_> {
 
     /// Appends the commands from one reply to `pieces` and returns their size in bytes. Fails if
     /// another shard's copy has failed.
-    fn add(&self, part: Vec<Value>, pieces: &mut Pieces<'_>, link: &Link) -> Result<u64> {
+    fn add(
+        &self,
+        part: Vec<Value>,
+        pieces: &mut PieceWriter<'_>,
+        link: &ServerConnection,
+    ) -> Result<u64> {
         if self.has_failed.load(Ordering::Relaxed) {
-            return Err(ELSEWHERE);
+            return Err(REPORTED_ELSEWHERE);
         }
         let mut values = part.into_iter();
         let mut bytes = 0;
         while let Some(first) = values.next() {
             let (Some(database), Some(Value::Bulk(command))) = (number(&first), values.next())
             else {
-                return Err(unexpected("DUMPDATA", &first, link.name()));
+                return Err(unexpected_reply_error("DUMPDATA", &first, link.name()));
             };
             bytes += command.len() as u64;
             pieces.add(database, command)?;

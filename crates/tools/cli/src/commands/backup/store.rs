@@ -5,19 +5,20 @@ use std::io;
 use aryavarth::{Keyspace, KvStore};
 use aryavarth_resp::cmd;
 use aryavarth_topology::reserved::FUNCTIONS;
-use aryavarth_types::dump::Reader;
+use aryavarth_types::dump::DumpReader;
 use aryavarth_types::types::ValueType;
 use aryavarth_types::validity::InvalidKey;
 
-use crate::commands::export::losses::Losses;
+use crate::commands::export::losses::ExportLosses;
 use crate::commands::export::source::databases;
 use crate::commands::unreadable::UnreadableKeys;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
-use crate::output::counted;
-use crate::spelling::named;
+use crate::json_encoding::format_key_for_message;
+use crate::output::pluralize;
 use crate::store::{
-    Directory, catalog_entries, check_index, dump_failure, is_of_cluster, refuse_half_replaced,
+    Directory, belongs_to_cluster, catalog_entries, check_index, dump_failure,
+    reject_partial_replacement,
 };
 
 /// Default value of the server's `databases` setting.
@@ -31,29 +32,32 @@ pub struct StoreCommands {
 impl StoreCommands {
     /// Prepares to dump `store`. Fails with [`Exit::Input`] if its contents cannot be fully
     /// expressed as commands.
-    pub fn of(store: KvStore) -> Result<StoreCommands> {
+    pub fn new(store: KvStore) -> Result<StoreCommands> {
         let path = store.directory().display().to_string();
-        if is_of_cluster(&store) {
+        if belongs_to_cluster(&store) {
             let text = format!(
                 "{path} belongs to a node of a cluster, and may lack shards or writes: back up the \
                  running cluster with --addr"
             );
             return Err(Failure::new(Exit::Input, text));
         }
-        refuse_half_replaced(&store)?;
+        reject_partial_replacement(&store)?;
         let advice = "replace it with `import --replace-definitions`, or back up the running server, which ignores it";
         let entries = catalog_entries(store.get(FUNCTIONS)?)?;
-        entries.iter().try_for_each(check_index).map_err(|it| it.hinted(Exit::Input, advice))?;
+        entries
+            .iter()
+            .try_for_each(check_index)
+            .map_err(|it| it.with_hint_for(Exit::Input, advice))?;
         let directory = Directory::new(store, None)?;
-        let mut lost = Losses::default();
+        let mut lost = ExportLosses::default();
         let databases = databases(&directory, &mut lost)?;
         if lost.keyspaces > 0 {
-            let others = counted(lost.keyspaces, "keyspace");
+            let others = pluralize(lost.keyspaces, "keyspace");
             let text = format!("{path} has {others} that no database of a server can hold");
             return Err(Failure::new(Exit::Input, text));
         }
         if lost.typed_keyspaces > 0 {
-            let typed = counted(lost.typed_keyspaces, "keyspace");
+            let typed = pluralize(lost.typed_keyspaces, "keyspace");
             let text =
                 format!("{path} has the recorded types of {typed}, which no server can hold");
             return Err(Failure::new(Exit::Input, text));
@@ -69,7 +73,7 @@ impl StoreCommands {
 
     /// Calls `add` with the database number and RESP encoding of each command, and returns the
     /// number of keys. If `unreadable` is `None`, a key with an invalid value is always an error.
-    pub fn visit(
+    pub fn for_each_command(
         &self,
         mut unreadable: Option<&mut UnreadableKeys>,
         add: &mut dyn FnMut(u16, Vec<u8>) -> Result<()>,
@@ -77,20 +81,23 @@ impl StoreCommands {
         for entry in catalog_entries(self.store.get(FUNCTIONS)?)? {
             add(0, entry.command().packed())?;
         }
-        let reader = Reader::new(&self.store)?;
+        let reader = DumpReader::new(&self.store)?;
         let mut keys = 0;
         for (database, keyspace) in &self.databases {
             for entry in keyspace.export()? {
                 let entry = entry?;
-                if ValueType::of(entry.tag, &entry.value).is_none() {
-                    let text = format!("{} has a type that no server knows", named(&entry.key));
+                if ValueType::from_record(entry.tag, &entry.value).is_none() {
+                    let text = format!(
+                        "{} has a type that no server knows",
+                        format_key_for_message(&entry.key)
+                    );
                     return Err(Failure::new(Exit::Input, text));
                 }
                 let name = entry.key.clone();
                 let mut added = Ok(());
-                let read = reader.key(entry).and_then(|key| {
+                let read = reader.decode_key(entry).and_then(|key| {
                     let Some(key) = key else { return Ok(0) };
-                    key.commands(&mut |command| {
+                    key.emit_restore_commands(&mut |command| {
                         added = add(*database as u16, command.packed());
                         if added.is_ok() { Ok(()) } else { Err(io::ErrorKind::Other.into()) }
                     })?;
@@ -108,7 +115,9 @@ impl StoreCommands {
                     (Err(Ok(invalid)), None) => {
                         return Err(Failure::new(Exit::Input, invalid.to_string()));
                     }
-                    (Err(Err(error)), _) => return Err(dump_failure(error).prefixed(&named(&name))),
+                    (Err(Err(error)), _) => {
+                        return Err(dump_failure(error).prefixed(&format_key_for_message(&name)));
+                    }
                 }
             }
         }

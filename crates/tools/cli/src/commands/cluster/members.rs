@@ -9,14 +9,16 @@ use aryavarth_topology::status::{ClusterStatus, NodeStatus};
 use serde_json::json;
 
 use super::connect;
-use super::report::look;
-use crate::arguments::{Add, Chosen, Drain, Factor, Init, Recover, Remove, SetAddress, Transfer};
+use super::report::fetch_status;
+use crate::arguments::{
+    Add, Drain, Init, NodeSelection, Recover, Remove, ReplicationFactorArgs, SetAddress, Transfer,
+};
 use crate::command_line::CommandLine;
 use crate::commands::Context;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, print_to_stderr};
-use crate::output::{Output, counted};
-use crate::remote::{Effect, Endpoint, Link};
+use crate::output::{Output, pluralize};
+use crate::remote::{CommandEffect, Endpoint, ServerConnection};
 
 /// Polling interval while waiting for a cluster operation to finish.
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -31,19 +33,19 @@ pub(super) fn init(arguments: &Init, context: &Context, output: &mut Output) -> 
     if let Some(factor) = &arguments.replication_factor {
         command = command.arg("REPLICATION-FACTOR").arg(factor.as_str());
     }
-    let Value::Integer(listed) = link.ask(&command, Effect::Writes)? else {
+    let Value::Integer(listed) = link.query(&command, CommandEffect::Writes)? else {
         return Err(Failure::new(Exit::Io, "unexpected reply to CLUSTER INIT"));
     };
     for _ in 0..=arguments.within.as_millis().div_ceil(INTERVAL.as_millis()) {
-        let nodes = look(&mut link).map_or(Vec::new(), |status| status.nodes);
+        let nodes = fetch_status(&mut link).map_or(Vec::new(), |status| status.nodes);
         let active = nodes.iter().filter(|node| node.state == "active").count() as u64;
         if active >= listed.unsigned_abs() {
             let text = format!(
                 "cluster founded with {}; {} shows when all replicas are copied",
-                counted(active, "node"),
+                pluralize(active, "node"),
                 show_status(context)
             );
-            return output.result(&json!({"nodes": active}), &text);
+            return output.print_result(&json!({"nodes": active}), &text);
         }
         std::thread::sleep(INTERVAL);
     }
@@ -59,29 +61,29 @@ pub(super) fn init(arguments: &Init, context: &Context, output: &mut Output) -> 
 /// Runs `cluster add`, which tells a waiting node to join and waits until it is active.
 pub(super) fn add(arguments: &Add, context: &Context, output: &mut Output) -> Result<()> {
     let mut member = connect(context)?;
-    let status = look(&mut member)?;
+    let status = fetch_status(&mut member)?;
     let known = status.nodes.iter().find(|node| node.myself).or(status.nodes.first());
     let peer =
         known.map(|node| node.peer.clone()).ok_or_else(|| usage("the cluster has no nodes"))?;
     let (host, port) =
         peer.rsplit_once(':').ok_or_else(|| usage("the node has no address for other nodes"))?;
     let address = crate::commands::address("HOST:PORT", &arguments.node, output.style())?;
-    let endpoint = Endpoint::of(context.server(), address, output.style())?;
-    let mut waiting = Link::open(&endpoint)?;
+    let endpoint = Endpoint::from_args(context.server(), address, output.style())?;
+    let mut waiting = ServerConnection::open(&endpoint)?;
     let host = host.trim_matches(['[', ']']);
-    waiting.ask(&cmd("CLUSTER").arg("MEET").arg(host).arg(port), Effect::Writes)?;
+    waiting.query(&cmd("CLUSTER").arg("MEET").arg(host).arg(port), CommandEffect::Writes)?;
     for _ in 0..arguments.within.as_millis().div_ceil(INTERVAL.as_millis()) {
         std::thread::sleep(INTERVAL);
-        if waiting.ask(&cmd("PING"), Effect::Reads).is_err() {
+        if waiting.query(&cmd("PING"), CommandEffect::Reads).is_err() {
             let text = format!("{} has exited or was refused: see its log", arguments.node);
             return Err(Failure::new(Exit::Refused, text));
         }
         // Poll the new node itself, because other nodes may be joining concurrently. It reports
         // `myself` only once it is a member.
-        let nodes = look(&mut waiting).map_or(Vec::new(), |status| status.nodes);
+        let nodes = fetch_status(&mut waiting).map_or(Vec::new(), |status| status.nodes);
         if let Some(node) = nodes.iter().find(|node| node.myself && node.state == "active") {
             let text = format!("node {} has joined; replicas are being copied to it", node.id);
-            return output.result(&json!({"node": node.id}), &text);
+            return output.print_result(&json!({"node": node.id}), &text);
         }
     }
     let text = format!(
@@ -98,18 +100,23 @@ pub(super) fn drain(arguments: &Drain, context: &Context, output: &mut Output) -
     let chosen = &arguments.chosen;
     let mut link = connect(context)?;
     let how = arguments.force.then_some("FORCE");
-    let id = order(&mut link, "DRAIN", &chosen.node, how)?;
+    let id = send_node_command(&mut link, "DRAIN", &chosen.node, how)?;
     if chosen.until_done {
-        wait(&mut link, |status| node_left(status, id)).map_err(ordered)?;
+        wait(&mut link, |status| describe_remaining_replicas(status, id))
+            .map_err(mention_committed)?;
     }
-    output.result(&json!({"node": id}), &progress(id, "drained", chosen, context))
+    output.print_result(&json!({"node": id}), &progress(id, "drained", chosen, context))
 }
 
 /// Runs `cluster undrain`, which lets a node accept replicas again.
-pub(super) fn undrain(chosen: &Chosen, context: &Context, output: &mut Output) -> Result<()> {
+pub(super) fn undrain(
+    chosen: &NodeSelection,
+    context: &Context,
+    output: &mut Output,
+) -> Result<()> {
     let mut link = connect(context)?;
-    let id = order(&mut link, "UNDRAIN", &chosen.node, None)?;
-    output.result(&json!({"node": id}), &format!("node {id} takes replicas again"))
+    let id = send_node_command(&mut link, "UNDRAIN", &chosen.node, None)?;
+    output.print_result(&json!({"node": id}), &format!("node {id} takes replicas again"))
 }
 
 /// Runs `cluster remove`, which drains a node and removes it from the cluster.
@@ -120,30 +127,31 @@ pub(super) fn remove(arguments: &Remove, context: &Context, output: &mut Output)
         (_, true) => Some("LOST"),
         _ => None,
     };
-    let before = look(&mut link)?;
-    let id = order(&mut link, "REMOVE", &arguments.chosen.node, how)?;
+    let before = fetch_status(&mut link)?;
+    let id = send_node_command(&mut link, "REMOVE", &arguments.chosen.node, how)?;
     if arguments.chosen.until_done {
-        stay_beside(&mut link, &before, id);
+        connect_to_remaining_node(&mut link, &before, id);
         wait(&mut link, |status| {
-            let left = node_left(status, id);
+            let left = describe_remaining_replicas(status, id);
             status.nodes.iter().any(|node| node.id == id).then(|| {
                 left.unwrap_or_else(|| {
                     format!("node {id} has no replicas any more, and is removed next")
                 })
             })
         })
-        .map_err(ordered)?;
+        .map_err(mention_committed)?;
     }
     let text = progress(id, "removed", &arguments.chosen, context);
-    output.result(&json!({"node": id}), &text)
+    output.print_result(&json!({"node": id}), &text)
 }
 
 /// Reconnects `link` to a node other than `leaving`, because a node exits as soon as it has been
 /// removed.
-fn stay_beside(link: &mut Link, status: &ClusterStatus, leaving: u64) {
+fn connect_to_remaining_node(link: &mut ServerConnection, status: &ClusterStatus, leaving: u64) {
     let stays = |node: &&NodeStatus| node.id != leaving && node.state == "active";
     for node in status.nodes.iter().filter(stays) {
-        if NodeAddress::parse(&node.client).is_some_and(|place| link.go_to(&place).is_ok()) {
+        if NodeAddress::parse(&node.client).is_some_and(|place| link.switch_to_node(&place).is_ok())
+        {
             return;
         }
     }
@@ -159,8 +167,8 @@ pub(super) fn recover(arguments: &Recover, context: &Context, output: &mut Outpu
     link.set_timeout(None);
     let command = cmd("CLUSTER").arg("RECOVER");
     let reply = match &arguments.confirm {
-        Some(code) => link.ask(&command.arg("CONFIRM").arg(code), Effect::Writes)?,
-        None => link.ask(&command, Effect::Reads)?,
+        Some(code) => link.query(&command.arg("CONFIRM").arg(code), CommandEffect::Writes)?,
+        None => link.query(&command, CommandEffect::Reads)?,
     };
     let unexpected = || Failure::new(Exit::Io, "unexpected reply to CLUSTER RECOVER");
     let Value::Array(lines) = reply else { return Err(unexpected()) };
@@ -175,7 +183,7 @@ pub(super) fn recover(arguments: &Recover, context: &Context, output: &mut Outpu
         Some(code) => format!(
             "Nothing was changed. If these nodes can be started again, do that instead: it loses nothing.\n\
              Otherwise make sure that they are stopped, and run {}",
-            context.command_line().words(&format!("cluster recover --confirm {code}"))
+            context.command_line().append_unquoted(&format!("cluster recover --confirm {code}"))
         ),
         None => format!(
             "Recovered. {} one copy until enough nodes have joined: see {}",
@@ -184,7 +192,7 @@ pub(super) fn recover(arguments: &Recover, context: &Context, output: &mut Outpu
         ),
     };
     let result = json!({"plan": plan, "code": code, "done": code.is_none()});
-    output.result(&result, &format!("{}\n\n{advice}", plan.join("\n")))
+    output.print_result(&result, &format!("{}\n\n{advice}", plan.join("\n")))
 }
 
 /// Runs `cluster set-address`, which confirms a node's new peer address.
@@ -194,38 +202,40 @@ pub(super) fn set_address(
     output: &mut Output,
 ) -> Result<()> {
     let SetAddress { node, peer } = *arguments;
-    let command = cmd("CLUSTER").arg("SET-ADDRESS").number(node).arg(peer.to_string());
-    connect(context)?.ask(&command, Effect::Writes)?;
+    let command = cmd("CLUSTER").arg("SET-ADDRESS").number_arg(node).arg(peer.to_string());
+    connect(context)?.query(&command, CommandEffect::Writes)?;
     let text = format!(
         "node {node} is accepted at {peer} as soon as it runs there; {} shows when it is back",
         show_status(context)
     );
-    output.result(&json!({"node": node, "peer": peer.to_string()}), &text)
+    output.print_result(&json!({"node": node, "peer": peer.to_string()}), &text)
 }
 
 /// Runs `cluster rebalance`, which unpins leaders and redistributes them across the nodes.
 pub(super) fn rebalance(context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;
-    link.ask(&cmd("CLUSTER").arg("REBALANCE"), Effect::Writes)?;
+    link.query(&cmd("CLUSTER").arg("REBALANCE"), CommandEffect::Writes)?;
     let text = mode_of(&mut link)
         .choose("leaders are spread over the nodes again", "the leader is no longer pinned");
-    output.result(&json!({"done": true}), text)
+    output.print_result(&json!({"done": true}), text)
 }
 
 /// Runs `cluster enable-sharding`, which converts a replicated server into a sharded cluster.
 pub(super) fn enable_sharding(context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;
-    link.ask(&cmd("CLUSTER").arg("ENABLE-SHARDING"), Effect::Writes)?;
-    output
-        .result(&json!({"done": true}), "the cluster is sharded: it has a shard for each host soon")
+    link.query(&cmd("CLUSTER").arg("ENABLE-SHARDING"), CommandEffect::Writes)?;
+    output.print_result(
+        &json!({"done": true}),
+        "the cluster is sharded: it has a shard for each host soon",
+    )
 }
 
 /// Runs `cluster finalize`, which raises the cluster version after an upgrade.
 pub(super) fn finalize(context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;
-    let before = look(&mut link)?.cluster_version;
-    link.ask(&cmd("CLUSTER").arg("FINALIZE"), Effect::Writes)?;
-    let version = look(&mut link)?.cluster_version;
+    let before = fetch_status(&mut link)?.cluster_version;
+    link.query(&cmd("CLUSTER").arg("FINALIZE"), CommandEffect::Writes)?;
+    let version = fetch_status(&mut link)?.cluster_version;
     let text = match version > before {
         true => format!("upgrade finalized: the cluster has version {version}"),
         false => {
@@ -234,13 +244,13 @@ pub(super) fn finalize(context: &Context, output: &mut Output) -> Result<()> {
             )
         }
     };
-    output.result(&json!({"cluster_version": version, "changed": version > before}), &text)
+    output.print_result(&json!({"cluster_version": version, "changed": version > before}), &text)
 }
 
 /// Runs `cluster transfer`, which moves leadership to the given node.
 pub(super) fn transfer(arguments: &Transfer, context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;
-    let status = look(&mut link)?;
+    let status = fetch_status(&mut link)?;
     let id = find(&status, &arguments.node)?.id;
     let shard = arguments.shard.to_ascii_uppercase();
     if shard != "ALL" && shard.parse::<u16>().is_err() {
@@ -249,23 +259,27 @@ pub(super) fn transfer(arguments: &Transfer, context: &Context, output: &mut Out
             "a replicated server has one leader: name only the node",
         )));
     }
-    link.ask(&cmd("CLUSTER").arg("TRANSFER").arg(&shard).number(id), Effect::Writes)?;
-    output.result(&json!({"node": id}), &format!("node {id} leads"))
+    link.query(&cmd("CLUSTER").arg("TRANSFER").arg(&shard).number_arg(id), CommandEffect::Writes)?;
+    output.print_result(&json!({"node": id}), &format!("node {id} leads"))
 }
 
 /// Runs `cluster replication-factor`, which sets the desired number of replicas.
-pub(super) fn factor(arguments: &Factor, context: &Context, output: &mut Output) -> Result<()> {
+pub(super) fn set_replication_factor(
+    arguments: &ReplicationFactorArgs,
+    context: &Context,
+    output: &mut Output,
+) -> Result<()> {
     let mut link = connect(context)?;
     let factor = &arguments.factor;
-    link.ask(&cmd("CLUSTER").arg("REPLICATION-FACTOR").arg(factor), Effect::Writes)?;
+    link.query(&cmd("CLUSTER").arg("REPLICATION-FACTOR").arg(factor), CommandEffect::Writes)?;
     let subject = mode_of(&mut link).choose("each shard", "the server");
     let text = format!("{subject} will have {factor} replicas if there are enough nodes");
-    output.result(&json!({"replication_factor": factor}), &text)
+    output.print_result(&json!({"replication_factor": factor}), &text)
 }
 
 /// Returns whether the node is replicated or sharded, to choose the wording of a message. Unlike
 /// `CLUSTER STATUS`, this query does not depend on other nodes.
-fn mode_of(link: &mut Link) -> Mode {
+fn mode_of(link: &mut ServerConnection) -> Mode {
     match link.info("cluster") {
         Ok(info) if info.get("cluster_enabled") == Some("0") => Mode::Replicated,
         _ => Mode::Sharded,
@@ -274,21 +288,26 @@ fn mode_of(link: &mut Link) -> Mode {
 
 /// Sends the `CLUSTER` subcommand `what` for a node, and returns the node's id. `how` is an
 /// optional trailing argument such as `FORCE`.
-fn order(link: &mut Link, what: &str, node: &str, how: Option<&str>) -> Result<u64> {
-    let id = find(&look(link)?, node)?.id;
-    let order = cmd("CLUSTER").arg(what).number(id);
+fn send_node_command(
+    link: &mut ServerConnection,
+    what: &str,
+    node: &str,
+    how: Option<&str>,
+) -> Result<u64> {
+    let id = find(&fetch_status(link)?, node)?.id;
+    let order = cmd("CLUSTER").arg(what).number_arg(id);
     let order = how.into_iter().fold(order, Command::arg);
-    link.ask(&order, Effect::Writes)?;
+    link.query(&order, CommandEffect::Writes)?;
     Ok(id)
 }
 
 /// Adds a note to `failure` that the operation was already committed, so the cluster will complete
 /// it even though this process exits.
-fn ordered(failure: Failure) -> Failure {
-    failure.after_part("the order was committed, so the cluster carries it out")
+fn mention_committed(failure: Failure) -> Failure {
+    failure.after_partial_progress("the order was committed, so the cluster carries it out")
 }
 
-fn progress(id: u64, goal: &str, chosen: &Chosen, context: &Context) -> String {
+fn progress(id: u64, goal: &str, chosen: &NodeSelection, context: &Context) -> String {
     if chosen.until_done {
         return format!("node {id} is {goal}");
     }
@@ -297,23 +316,26 @@ fn progress(id: u64, goal: &str, chosen: &Chosen, context: &Context) -> String {
 
 /// Returns the `cluster status` command line to suggest to the user.
 fn show_status(context: &Context) -> CommandLine {
-    context.command_line().words("cluster status")
+    context.command_line().append_unquoted("cluster status")
 }
 
 /// Returns a message saying how many replicas remain on a node, or `None` if there are none.
-fn node_left(status: &ClusterStatus, id: u64) -> Option<String> {
+fn describe_remaining_replicas(status: &ClusterStatus, id: u64) -> Option<String> {
     let node = status.nodes.iter().find(|node| node.id == id)?;
     (node.shards > 0).then(|| {
-        let replicas = counted(status.mode.choose(node.shards as u64, 1), "replica");
+        let replicas = pluralize(status.mode.choose(node.shards as u64, 1), "replica");
         format!("node {id} still has {replicas}")
     })
 }
 
 /// Polls the cluster status until `left` returns `None`, printing each new progress message that it
 /// returns.
-fn wait(link: &mut Link, left: impl Fn(&ClusterStatus) -> Option<String>) -> Result<()> {
+fn wait(
+    link: &mut ServerConnection,
+    left: impl Fn(&ClusterStatus) -> Option<String>,
+) -> Result<()> {
     let mut said = String::new();
-    while let Some(text) = left(&look(link)?) {
+    while let Some(text) = left(&fetch_status(link)?) {
         if text != said {
             print_to_stderr(&text);
             said = text;

@@ -12,20 +12,20 @@ mod tables;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-pub(super) use self::report::look;
+pub(super) use self::report::fetch_status;
 use super::{Context, Location, serve};
 use crate::arguments::{Cluster, ClusterCommand, Fork};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::logical_backup;
-use crate::output::{Output, Style};
-use crate::remote::Link;
+use crate::output::{Output, OutputStyle};
+use crate::remote::ServerConnection;
 
 pub fn run(arguments: &Cluster, context: &Context, output: &mut Output) -> Result<()> {
     match &arguments.command {
         ClusterCommand::Start(start) => {
             let directory = context.directory()?;
-            logical_backup::refuse(directory)?;
+            logical_backup::reject_backup_directory(directory)?;
             start::run(start, directory)
         }
         ClusterCommand::Init(init) => members::init(init, context, output),
@@ -39,7 +39,9 @@ pub fn run(arguments: &Cluster, context: &Context, output: &mut Output) -> Resul
         ClusterCommand::Fork(fork) => Err(run_fork(fork, output.style())),
         ClusterCommand::Rebalance => members::rebalance(context, output),
         ClusterCommand::Transfer(transfer) => members::transfer(transfer, context, output),
-        ClusterCommand::ReplicationFactor(factor) => members::factor(factor, context, output),
+        ClusterCommand::ReplicationFactor(factor) => {
+            members::set_replication_factor(factor, context, output)
+        }
         ClusterCommand::EnableSharding => members::enable_sharding(context, output),
         ClusterCommand::Finalize => members::finalize(context, output),
     }
@@ -47,14 +49,14 @@ pub fn run(arguments: &Cluster, context: &Context, output: &mut Output) -> Resul
 
 /// Replaces this process with the server binary, which rewrites the directories. Returns only if
 /// the binary cannot be executed.
-fn run_fork(arguments: &Fork, style: Style) -> Failure {
-    let style = if style == Style::Json { "json" } else { "text" };
-    let mut server = Command::new(serve::program());
-    serve::cannot_start(&server.args(["--fork", style]).args(&arguments.directories).exec())
+fn run_fork(arguments: &Fork, style: OutputStyle) -> Failure {
+    let style = if style == OutputStyle::Json { "json" } else { "text" };
+    let mut server = Command::new(serve::server_binary());
+    serve::server_launch_error(&server.args(["--fork", style]).args(&arguments.directories).exec())
 }
 
 /// Connects to the node at `--addr`.
-fn connect(context: &Context) -> Result<Link> {
+fn connect(context: &Context) -> Result<ServerConnection> {
     match context.location() {
         Location::Server(endpoint) => endpoint.connect(),
         Location::Directory(_) => Err(no_address()),

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aryavarth_resp::{Command, Value, cmd};
-use aryavarth_topology::status::{ClusterStatus, Condition};
+use aryavarth_topology::status::{ClusterCondition, ClusterStatus};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -12,8 +12,8 @@ use crate::arguments::Status as Arguments;
 use crate::commands::Context;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
-use crate::output::{Output, Style};
-use crate::remote::{Effect, Link};
+use crate::output::{Output, OutputStyle};
+use crate::remote::{CommandEffect, ServerConnection};
 
 /// Refresh interval for `--watch`.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -23,17 +23,17 @@ const CLEAR: &str = "\x1b[2J\x1b[H";
 pub(super) fn run(arguments: &Arguments, context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;
     loop {
-        let (state, text) = if output.style() == Style::Json {
+        let (state, text) = if output.style() == OutputStyle::Json {
             let json = ask(&mut link, &[])?;
             (parse::<Heading>(&json)?.state, json)
         } else {
-            let status = look(&mut link)?;
-            (status.summary.state, tables::show(&status))
+            let status = fetch_status(&mut link)?;
+            (status.summary.state, tables::format_status(&status))
         };
-        if arguments.watch && output.style() == Style::Text {
-            output.line(&format!("{CLEAR}{text}"))?;
+        if arguments.watch && output.style() == OutputStyle::Text {
+            output.write_line(&format!("{CLEAR}{text}"))?;
         } else {
-            output.line(text.trim_end())?;
+            output.write_line(text.trim_end())?;
         }
         output.flush()?;
         if !arguments.watch {
@@ -45,17 +45,17 @@ pub(super) fn run(arguments: &Arguments, context: &Context, output: &mut Output)
 
 /// Maps the cluster's health to an exit code for scripts. No message is added, because the status
 /// output already gives the reasons.
-fn verdict(state: Condition) -> Result<()> {
+fn verdict(state: ClusterCondition) -> Result<()> {
     match state {
-        Condition::Ok => Ok(()),
-        Condition::AtRisk => Err(Failure::Shown { exit: Exit::AtRisk }),
-        Condition::Down => Err(Failure::Shown { exit: Exit::Down }),
+        ClusterCondition::Ok => Ok(()),
+        ClusterCondition::AtRisk => Err(Failure::Shown { exit: Exit::AtRisk }),
+        ClusterCondition::Down => Err(Failure::Shown { exit: Exit::Down }),
     }
 }
 
-fn ask(link: &mut Link, options: &[&str]) -> Result<String> {
+fn ask(link: &mut ServerConnection, options: &[&str]) -> Result<String> {
     let command = options.iter().copied().fold(cmd("CLUSTER").arg("STATUS"), Command::arg);
-    match link.ask(&command, Effect::Reads)? {
+    match link.query(&command, CommandEffect::Reads)? {
         Value::Bulk(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
         Value::Simple(text) | Value::Verbatim { text, .. } => Ok(text),
         other => Err(Failure::new(
@@ -67,11 +67,11 @@ fn ask(link: &mut Link, options: &[&str]) -> Result<String> {
 
 /// Fetches the cluster status including all Raft groups, which a replicated server omits unless
 /// they are requested.
-pub fn look(link: &mut Link) -> Result<ClusterStatus> {
+pub fn fetch_status(link: &mut ServerConnection) -> Result<ClusterStatus> {
     let json = match ask(link, &["GROUPS"]) {
         // Older releases reject the `GROUPS` option but always list their groups, so retry without
         // it.
-        Err(failure) if failure.is(Exit::Refused) => ask(link, &[])?,
+        Err(failure) if failure.has_exit_code(Exit::Refused) => ask(link, &[])?,
         answer => answer?,
     };
     parse(&json)
@@ -81,7 +81,7 @@ pub fn look(link: &mut Link) -> Result<ClusterStatus> {
 #[derive(Deserialize)]
 struct Heading {
     #[serde(default)]
-    state: Condition,
+    state: ClusterCondition,
 }
 
 fn parse<T: DeserializeOwned>(json: &str) -> Result<T> {

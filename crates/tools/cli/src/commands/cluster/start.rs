@@ -31,21 +31,21 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-use super::report::look;
+use super::report::fetch_status;
 use crate::arguments::Start;
 use crate::command_line::{CommandLine, quoted};
 use crate::commands::serve;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, print_to_stderr};
-use crate::remote::{Endpoint, Link};
+use crate::remote::{Endpoint, ServerConnection};
 
 /// Offset from a node's client port to its peer port.
-const PEERS_ABOVE: u16 = 10_000;
+const PEER_PORT_OFFSET: u16 = 10_000;
 /// Offset from a node's client port to its admin port.
-const PAGES_ABOVE: u16 = 20_000;
+const ADMIN_PORT_OFFSET: u16 = 20_000;
 /// Name of the identity file whose presence shows that a node's directory already belongs to a
 /// cluster.
-const CARD: &str = "cluster.toml";
+const IDENTITY_FILE: &str = "cluster.toml";
 /// How often the state of the nodes is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for a local node to respond.
@@ -77,7 +77,8 @@ pub(super) fn run(arguments: &Start, directory: &Path) -> Result<()> {
     check_ports(arguments, &numbers)?;
     let secret = secret(directory)?;
     let mut nodes = Vec::new();
-    let is_new = |number: &u16| !arguments.directory(directory, *number).join(CARD).exists();
+    let is_new =
+        |number: &u16| !arguments.directory(directory, *number).join(IDENTITY_FILE).exists();
     // Existing members start first, so that new nodes can join them.
     let (new, old): (Vec<u16>, Vec<u16>) = numbers.into_iter().partition(is_new);
     for number in old.iter().chain(&new).copied() {
@@ -102,9 +103,9 @@ pub(super) fn run(arguments: &Start, directory: &Path) -> Result<()> {
         }
     }
     if await_healthy(arguments, directory, &mut nodes, &asked) {
-        greet(arguments, directory, &nodes);
+        print_banner(arguments, directory, &nodes);
     }
-    while asked.load(Ordering::SeqCst) == 0 && report_ends(&mut nodes, directory) > 0 {
+    while asked.load(Ordering::SeqCst) == 0 && report_exits(&mut nodes, directory) > 0 {
         std::thread::sleep(POLL_INTERVAL);
     }
     let all_died = asked.load(Ordering::SeqCst) == 0;
@@ -123,7 +124,8 @@ fn member(arguments: &Start, nodes: &[Process], asked: &AtomicUsize) -> Option<u
     {
         let answers = |node: &&Process| {
             let endpoint = endpoint(port(arguments, node.number));
-            let status = Link::open(&endpoint).and_then(|mut link| look(&mut link));
+            let status =
+                ServerConnection::open(&endpoint).and_then(|mut link| fetch_status(&mut link));
             status.is_ok_and(|status| !status.nodes.is_empty())
         };
         if let Some(node) = nodes.iter().find(answers) {
@@ -168,9 +170,10 @@ fn refuse_running(arguments: &Start, directory: &Path, numbers: &[u16]) -> Resul
     let Some((number, pid)) = numbers.iter().find_map(running) else { return Ok(()) };
     let text = format!("this cluster runs already: node {number} is process {pid}");
     let Some(address) = client_address(&pid) else { return Err(Failure::new(Exit::Locked, text)) };
-    let status = CommandLine::at_server(&address).words("cluster status");
+    let status = CommandLine::at_server(&address).append_unquoted("cluster status");
     let text = format!("{text}, at {address}");
-    Err(Failure::new(Exit::Locked, text).hinted(Exit::Locked, format!("{status} shows its state")))
+    Err(Failure::new(Exit::Locked, text)
+        .with_hint_for(Exit::Locked, format!("{status} shows its state")))
 }
 
 /// Returns the PID of the process that holds a store's lock file, or `None` if it is not locked.
@@ -197,7 +200,7 @@ fn client_address(pid: &str) -> Option<String> {
 fn check_ports(arguments: &Start, numbers: &[u16]) -> Result<()> {
     for number in numbers {
         let client = port(arguments, *number);
-        for port in [client, client + PEERS_ABOVE, client + PAGES_ABOVE] {
+        for port in [client, client + PEER_PORT_OFFSET, client + ADMIN_PORT_OFFSET] {
             if let Err(error) = TcpListener::bind(("127.0.0.1", port)) {
                 let text = format!(
                     "port {port} of 127.0.0.1 cannot be used ({error}): choose others with --port"
@@ -245,16 +248,16 @@ fn start(
     let log_path = log_path(directory, number);
     let log = OpenOptions::new().create(true).append(true).mode(0o640).open(&log_path);
     let log = log.map_err(|error| io(&log_path, &error))?;
-    let mut command = Command::new(serve::program());
+    let mut command = Command::new(serve::server_binary());
     command
         .args([mode_option(arguments), "--admin-address"])
-        .arg(format!("127.0.0.1:{}", client + PAGES_ABOVE))
+        .arg(format!("127.0.0.1:{}", client + ADMIN_PORT_OFFSET))
         .arg("--dir")
         .arg(&own)
         .arg("--addr")
         .arg(format!("127.0.0.1:{client}"))
         .arg("--peer-addr")
-        .arg(format!("127.0.0.1:{}", client + PEERS_ABOVE))
+        .arg(format!("127.0.0.1:{}", client + PEER_PORT_OFFSET))
         .arg("--cluster-secret-file")
         .arg(secret)
         // Use a separate process group so that Ctrl-C reaches only this process, which then stops
@@ -275,11 +278,11 @@ fn start(
             command.arg("--init").args(shards.iter().flat_map(|shards| ["--shards", shards]))
         }
         Some(member) => {
-            let peer = port(arguments, member) + PEERS_ABOVE;
+            let peer = port(arguments, member) + PEER_PORT_OFFSET;
             command.arg("--join").arg(format!("127.0.0.1:{peer}"))
         }
     };
-    let mut child = command.spawn().map_err(|error| serve::cannot_start(&error))?;
+    let mut child = command.spawn().map_err(|error| serve::server_launch_error(&error))?;
     if let Some(stderr) = child.stderr.take() {
         std::thread::spawn(move || relay(number, stderr, log));
     }
@@ -307,8 +310,8 @@ fn log_path(directory: &Path, number: u16) -> PathBuf {
 fn await_member(arguments: &Start, member: u16, count: usize, asked: &AtomicUsize) {
     let since = Instant::now();
     while asked.load(Ordering::SeqCst) == 0 && since.elapsed() < ANSWER_TIMEOUT {
-        let status =
-            Link::open(&endpoint(port(arguments, member))).and_then(|mut link| look(&mut link));
+        let status = ServerConnection::open(&endpoint(port(arguments, member)))
+            .and_then(|mut link| fetch_status(&mut link));
         if status.is_ok_and(|status| status.nodes.len() >= count) {
             return;
         }
@@ -326,23 +329,27 @@ fn await_healthy(
 ) -> bool {
     let mut said = String::new();
     while asked.load(Ordering::SeqCst) == 0 {
-        let running = report_ends(nodes, directory);
+        let running = report_exits(nodes, directory);
         let Some(first) = nodes.iter().find(|node| !node.has_ended) else { return false };
         let endpoint = endpoint(port(arguments, first.number));
-        let text = match Link::open(&endpoint).and_then(|mut link| look(&mut link)) {
-            Ok(status) => {
-                let active = status.nodes.iter().filter(|node| node.state == "active").count();
-                // There can be more active nodes than child processes if the user has added nodes
-                // manually.
-                if active >= running && status.is_stable() {
-                    return true;
+        let text =
+            match ServerConnection::open(&endpoint).and_then(|mut link| fetch_status(&mut link)) {
+                Ok(status) => {
+                    let active = status.nodes.iter().filter(|node| node.state == "active").count();
+                    // There can be more active nodes than child processes if the user has added nodes
+                    // manually.
+                    if active >= running && status.is_stable() {
+                        return true;
+                    }
+                    let shown = status
+                        .shards
+                        .iter()
+                        .filter(|it| status.mode.is_group_visible(ShardId(it.shard)));
+                    let voters = shown.map(|shard| shard.voters.len()).sum::<usize>();
+                    format!("{active} of {running} nodes have joined; {voters} voting replicas")
                 }
-                let shown = status.shards.iter().filter(|it| status.mode.shows(ShardId(it.shard)));
-                let voters = shown.map(|shard| shard.voters.len()).sum::<usize>();
-                format!("{active} of {running} nodes have joined; {voters} voting replicas")
-            }
-            Err(_) => format!("starting node {}", first.number),
-        };
+                Err(_) => format!("starting node {}", first.number),
+            };
         if text != said {
             print_to_stderr(&text);
             said = text;
@@ -363,7 +370,7 @@ fn endpoint(port: u16) -> Endpoint {
     Endpoint::plain(address, ANSWER_TIMEOUT)
 }
 
-fn greet(arguments: &Start, directory: &Path, nodes: &[Process]) {
+fn print_banner(arguments: &Start, directory: &Path, nodes: &[Process]) {
     let running: Vec<u16> =
         nodes.iter().filter(|node| !node.has_ended).map(|node| node.number).collect();
     let Some(first) = running.first().map(|number| port(arguments, *number)) else { return };
@@ -374,7 +381,7 @@ fn greet(arguments: &Start, directory: &Path, nodes: &[Process]) {
         let client = port(arguments, number);
         text.push_str(&format!(
             "  node {number}   127.0.0.1:{client}   http://127.0.0.1:{}/status   {}\n",
-            client + PAGES_ABOVE,
+            client + ADMIN_PORT_OFFSET,
             log_path(directory, number).display()
         ));
     }
@@ -393,14 +400,14 @@ fn greet(arguments: &Start, directory: &Path, nodes: &[Process]) {
         "To add a node:\n  aryavarth serve {mode} --dir {own} --addr 127.0.0.1:{client} --peer-addr \
          127.0.0.1:{} --join 127.0.0.1:{} --cluster-secret-file {secret}\n\
          Ctrl-C stops the cluster; the same command starts it again with its data in {all}.",
-        client + PEERS_ABOVE,
-        first + PEERS_ABOVE,
+        client + PEER_PORT_OFFSET,
+        first + PEER_PORT_OFFSET,
     ));
     print_to_stderr(&text);
 }
 
 /// Reports any nodes that have exited since the last call, and returns the number still running.
-fn report_ends(nodes: &mut [Process], directory: &Path) -> usize {
+fn report_exits(nodes: &mut [Process], directory: &Path) -> usize {
     let mut running = 0;
     for node in nodes {
         match node.child.try_wait() {
@@ -436,7 +443,7 @@ fn stop(nodes: &mut [Process], asked: &AtomicUsize) {
     for node in &mut *nodes {
         if matches!(node.child.try_wait(), Ok(None)) {
             // Ignore errors, because the node may have just exited.
-            let _ = ask_to_end(&node.child);
+            let _ = send_sigterm(&node.child);
         }
     }
     while nodes.iter_mut().any(|node| matches!(node.child.try_wait(), Ok(None))) {
@@ -449,7 +456,7 @@ fn stop(nodes: &mut [Process], asked: &AtomicUsize) {
 }
 
 /// Sends `SIGTERM` to a node.
-fn ask_to_end(child: &Child) -> std::io::Result<()> {
+fn send_sigterm(child: &Child) -> std::io::Result<()> {
     let pid = rustix::process::Pid::from_child(child);
     Ok(rustix::process::kill_process(pid, rustix::process::Signal::TERM)?)
 }

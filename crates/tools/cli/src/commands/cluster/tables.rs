@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use aryavarth_topology::shared::SharedStatus;
 use aryavarth_topology::status::{
-    ClusterStatus, Missing, NodeRole, NodeStatus, ShardStatus, Upgrade,
+    ClusterStatus, MissingReason, NodeRole, NodeStatus, ShardStatus, UpgradeStatus,
 };
 use aryavarth_topology::{Mode, ShardId};
 use indicatif::{HumanBytes, HumanCount, HumanDuration};
 
-use crate::output::counted;
+use crate::output::pluralize;
 
 /// Formats rows as a table with headings and aligned columns.
 struct Table {
@@ -48,7 +48,7 @@ impl Table {
     }
 }
 
-pub(super) fn show(status: &ClusterStatus) -> String {
+pub(super) fn format_status(status: &ClusterStatus) -> String {
     let mut text = summary(status);
     text.push('\n');
     match status.mode {
@@ -121,8 +121,8 @@ fn summary(status: &ClusterStatus) -> String {
     let _ = writeln!(
         text,
         "\n{}, {}, {} wanted, cluster version {}, epoch {}, meta group led by {meta}",
-        counted(status.nodes.len() as u64, "node"),
-        counted(status.shards.len().saturating_sub(1) as u64, "shard"),
+        pluralize(status.nodes.len() as u64, "node"),
+        pluralize(status.shards.len().saturating_sub(1) as u64, "shard"),
         copies(status.replication_factor),
         status.cluster_version,
         status.epoch,
@@ -131,9 +131,9 @@ fn summary(status: &ClusterStatus) -> String {
 }
 
 /// Describes the operator's next step in an ongoing upgrade.
-fn next_step(upgrade: &Upgrade) -> String {
+fn next_step(upgrade: &UpgradeStatus) -> String {
     let finalize = "run `aryavarth cluster finalize`";
-    match (upgrade.obstacle(), upgrade.due_in_seconds.map(Duration::from_secs)) {
+    match (upgrade.finalization_blocker(), upgrade.due_in_seconds.map(Duration::from_secs)) {
         (Some(obstacle), _) => format!("{obstacle}, then {finalize}"),
         (None, Some(due_in)) => {
             format!("{finalize}, or the cluster does it in {}", HumanDuration(due_in))
@@ -200,7 +200,7 @@ fn roles(status: &ClusterStatus, text: &mut String) {
             node.client.clone(),
             node.peer.clone(),
             node.zone.clone().unwrap_or_else(unknown),
-            behind(data, node.id).unwrap_or_else(unknown),
+            format_lag(data, node.id).unwrap_or_else(unknown),
             node.keys.map_or_else(unknown, |keys| HumanCount(keys).to_string()),
             node.disk_bytes.map_or_else(unknown, |bytes| HumanBytes(bytes).to_string()),
             release(status, node),
@@ -211,8 +211,8 @@ fn roles(status: &ClusterStatus, text: &mut String) {
 
 /// Formats a replica's lag: in seconds if it has fallen too far behind, and otherwise as a number
 /// of log entries.
-fn behind(shard: &ShardStatus, node: u64) -> Option<String> {
-    let mut late = shard.copies.missing.iter().filter(|copy| copy.reason == Missing::Behind);
+fn format_lag(shard: &ShardStatus, node: u64) -> Option<String> {
+    let mut late = shard.copies.missing.iter().filter(|copy| copy.reason == MissingReason::Behind);
     let delay = late.find(|copy| copy.node == node).and_then(|copy| copy.seconds);
     delay.map(|seconds| format!("{seconds} s")).or_else(|| shard.lag.get(&node).map(u64::to_string))
 }
@@ -283,13 +283,16 @@ fn moves(status: &ClusterStatus, text: &mut String) {
             || !shard.learners.is_empty()
     };
     let mut first = true;
-    for shard in
-        status.shards.iter().filter(moving).filter(|it| status.mode.shows(ShardId(it.shard)))
+    for shard in status
+        .shards
+        .iter()
+        .filter(moving)
+        .filter(|it| status.mode.is_group_visible(ShardId(it.shard)))
     {
         if std::mem::take(&mut first) {
             text.push_str("\nUnder way:\n");
         }
-        let _ = write!(text, "  {}:", status.mode.name(ShardId(shard.shard)));
+        let _ = write!(text, "  {}:", status.mode.group_display_name(ShardId(shard.shard)));
         if !shard.moving.add.is_empty() {
             let _ = write!(text, " to {}", list(&shard.moving.add));
         }
@@ -316,8 +319,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tables_read_well() {
+    fn the_tables_match_the_expected_text() {
         let status: ClusterStatus = serde_json::from_str(include_str!("status.json")).unwrap();
-        assert_eq!(show(&status), include_str!("status.txt"));
+        assert_eq!(format_status(&status), include_str!("status.txt"));
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
-use crate::output::{Style, counted};
+use crate::output::{OutputStyle, pluralize};
 
 /// What to do if an export would lose data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -13,7 +13,7 @@ pub enum OnLoss {
 }
 
 #[derive(Debug, Default)]
-pub struct Losses {
+pub struct ExportLosses {
     /// Number of omitted keyspaces that do not correspond to a server database.
     pub keyspaces: u64,
     /// Number of keyspaces whose key and value types, as recorded by the embedded library, are
@@ -36,10 +36,10 @@ pub struct Losses {
     pub deadlines: u64,
 }
 
-impl Losses {
+impl ExportLosses {
     /// Reports any lost data, either as a warning or by failing with [`Exit::Input`], depending on
     /// `on_loss`.
-    pub fn judge(&self, on_loss: OnLoss, style: Style) -> Result<()> {
+    pub fn warn_or_fail(&self, on_loss: OnLoss, style: OutputStyle) -> Result<()> {
         const JSONL: &str = " (--format jsonl keeps that)";
         let all = [
             (self.keyspaces, "", "other keyspace", " (--keyspace exports one)"),
@@ -71,7 +71,7 @@ impl Losses {
         ];
         let lost = all.into_iter().filter(|(count, ..)| *count > 0);
         let lost =
-            lost.map(|(count, of, thing, rest)| format!("{of}{}{rest}", counted(count, thing)));
+            lost.map(|(count, of, thing, rest)| format!("{of}{}{rest}", pluralize(count, thing)));
         let unread =
             self.unread_catalog.iter().map(|why| format!("any functions or indexes ({why})"));
         let lost = lost.chain(unread).collect::<Vec<_>>().join(", ");
@@ -80,7 +80,7 @@ impl Losses {
             OnLoss::Warn => warn(style, Exit::Input, &format!("the export lacks {lost}")),
             OnLoss::Fail => {
                 let failure = Failure::new(Exit::Input, format!("the export cannot keep {lost}"));
-                return Err(failure.hinted(Exit::Input, "--allow-loss exports the rest"));
+                return Err(failure.with_hint_for(Exit::Input, "--allow-loss exports the rest"));
             }
         }
         Ok(())

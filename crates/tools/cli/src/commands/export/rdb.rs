@@ -3,53 +3,53 @@
 use std::io::{self, Write};
 
 use aryavarth::UnixMillis;
-use aryavarth_diagnostics::rdb_header::Header;
-use aryavarth_types::catalog::Entry;
-use aryavarth_types::dump::{Key, Reader, Value};
+use aryavarth_diagnostics::rdb_header::RdbOriginHeader;
+use aryavarth_types::catalog::CatalogEntry;
+use aryavarth_types::dump::{DumpReader, DumpedKey, DumpedValue};
 use aryavarth_types::rdb::{Format, RdbWriter};
 use aryavarth_types::types::{self, ValueType};
 
-use super::losses::Losses;
-use super::source::{Counter, Source, databases};
-use super::{Corruption, OnCorruption};
+use super::losses::ExportLosses;
+use super::source::{ExportProgress, ExportSource, databases};
+use super::{CorruptionHandler, OnCorruption};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
-use crate::files::Target;
+use crate::files::OutputFile;
+use crate::json_encoding::format_key_for_message;
 use crate::remote::now;
-use crate::spelling::named;
-use crate::store::{Directory, Flow, dump_failure};
+use crate::store::{Directory, IterationControl, dump_failure};
 
 type Writer<'t, 'a> = RdbWriter<Sink<'t, 'a>>;
 
 /// Writes an RDB file to `target` and returns the number of keys. Uses the oldest RDB version that
 /// can represent all the data, but none later than `newest`.
 pub fn write(
-    source: &mut Source,
-    entries: &[Entry],
-    target: &mut Target<'_>,
+    source: &mut ExportSource,
+    entries: &[CatalogEntry],
+    target: &mut OutputFile<'_>,
     newest: Format,
-    corruption: &mut Corruption,
-    lost: &mut Losses,
+    corruption: &mut CorruptionHandler,
+    lost: &mut ExportLosses,
 ) -> Result<u64> {
     let format = oldest_format(source, newest)?;
     let seconds = (now().0 / 1000).to_string();
     let mut settings = vec![("redis-bits", "64"), ("ctime", &seconds)];
     let mark = match source {
-        Source::Directory(directory, _) => {
-            Some(Header::new(directory.store.id(), directory.store.last_version()).setting())
-        }
+        ExportSource::Directory(directory, _) => Some(
+            RdbOriginHeader::new(directory.store.id(), directory.store.last_version()).aux_field(),
+        ),
         // No log position is recorded for a server, because its keys are not read from a single
         // snapshot.
-        Source::Server(_) => None,
+        ExportSource::Server(_) => None,
     };
     settings.extend(mark.as_ref().map(|(name, value)| (*name, value.as_str())));
     let mut writer = RdbWriter::begin(Sink(target), format, &settings).map_err(failure)?;
-    writer.catalog(entries).map_err(failure)?;
+    writer.write_catalog(entries).map_err(failure)?;
     let written = match source {
-        Source::Directory(directory, _) => {
+        ExportSource::Directory(directory, _) => {
             write_directory(directory, &mut writer, corruption, lost)?
         }
-        Source::Server(_) => write_records(source, &mut writer, corruption, lost)?,
+        ExportSource::Server(_) => write_records(source, &mut writer, corruption, lost)?,
     };
     lost.field_deadlines = writer.lost_field_deadlines();
     lost.producers = writer.lost_producers();
@@ -67,8 +67,8 @@ struct Features {
 
 /// Determines the oldest RDB version that can hold the data. This takes a separate pass over the
 /// keys, because the version is written in the file header.
-fn oldest_format(source: &mut Source, newest: Format) -> Result<Format> {
-    let lost = &mut Losses::default();
+fn oldest_format(source: &mut ExportSource, newest: Format) -> Result<Format> {
+    let lost = &mut ExportLosses::default();
     let mut format = Format::Redis7;
     if newest == format {
         return Ok(format);
@@ -84,12 +84,13 @@ fn oldest_format(source: &mut Source, newest: Format) -> Result<Format> {
         };
         format != newest
     };
-    if let Source::Directory(directory, _) = source {
-        let reader = Reader::new(&directory.store)?.salvaging();
+    if let ExportSource::Directory(directory, _) = source {
+        let reader = DumpReader::new(&directory.store)?.skipping_unreadable();
         for (_, keyspace) in databases(directory, lost)? {
             // Ignore unreadable records here, because the main export pass reports them.
             for entry in keyspace.export()?.flatten() {
-                let has_deadlines = reader.field_deadlines(&entry).is_ok_and(|count| count > 0);
+                let has_deadlines =
+                    reader.count_field_deadlines(&entry).is_ok_and(|count| count > 0);
                 let has_producers = reader.has_producers(&entry).unwrap_or(false);
                 if !note(Features { has_deadlines, has_producers }) {
                     return Ok(newest);
@@ -98,12 +99,12 @@ fn oldest_format(source: &mut Source, newest: Format) -> Result<Format> {
         }
         return Ok(format);
     }
-    source.records(&mut Corruption::stopping(), lost, &mut |_, record| {
+    source.for_each_record(&mut CorruptionHandler::stopping(), lost, &mut |_, record| {
         let deadlines = types::field_deadlines(record.tag, &record.value, UnixMillis(0));
         let has_producers = record.tag == ValueType::Stream.tag()
             && types::unpack(record.tag, &record.value).is_some_and(|it| it.has_producers());
         let features = Features { has_deadlines: !deadlines.is_empty(), has_producers };
-        Ok(if note(features) { Flow::Continue } else { Flow::Stop })
+        Ok(if note(features) { IterationControl::Continue } else { IterationControl::Stop })
     })?;
     Ok(format)
 }
@@ -111,37 +112,37 @@ fn oldest_format(source: &mut Source, newest: Format) -> Result<Format> {
 fn write_directory(
     directory: &Directory,
     writer: &mut Writer<'_, '_>,
-    corruption: &mut Corruption,
-    lost: &mut Losses,
+    corruption: &mut CorruptionHandler,
+    lost: &mut ExportLosses,
 ) -> Result<u64> {
     let reader = match corruption.on_corruption {
-        OnCorruption::Stop => Reader::new(&directory.store)?,
-        OnCorruption::LeaveOut => Reader::new(&directory.store)?.salvaging(),
+        OnCorruption::Stop => DumpReader::new(&directory.store)?,
+        OnCorruption::LeaveOut => DumpReader::new(&directory.store)?.skipping_unreadable(),
     };
-    let mut counter = Counter::new();
+    let mut counter = ExportProgress::new();
     let mut written = 0;
     for (database, keyspace) in databases(directory, lost)? {
         // Omit empty databases, because the server that loads the file may be configured with
         // fewer.
         if !keyspace.is_empty() {
-            writer.database(database, keyspace.len()).map_err(failure)?;
+            writer.begin_database(database, keyspace.len()).map_err(failure)?;
         }
         counter.total += keyspace.len();
         for entry in keyspace.export()? {
             match entry {
-                Ok(entry) if ValueType::of(entry.tag, &entry.value).is_none() => {
+                Ok(entry) if ValueType::from_record(entry.tag, &entry.value).is_none() => {
                     lost.unknown_types += 1
                 }
                 Ok(entry) => {
-                    let name = named(&entry.key);
-                    let key = reader.key(entry);
+                    let name = format_key_for_message(&entry.key);
+                    let key = reader.decode_key(entry);
                     match key.and_then(|key| key.map_or(Ok(0), |key| writer.key(&key).map(|()| 1)))
                     {
                         Ok(count) => written += count,
                         Err(error) => corruption.unreadable.skip_invalid(error, |other| {
                             other.downcast().map_or_else(
                                 |it| dump_failure(it).prefixed(&name),
-                                |Unwritten(failure)| failure,
+                                |TargetWriteError(failure)| failure,
                             )
                         })?,
                     }
@@ -149,54 +150,57 @@ fn write_directory(
                 Err(error) => corruption.leave_out_one(error)?,
             }
             reader.take_unreadable().iter().for_each(|error| corruption.leave_out(error));
-            counter.count();
+            counter.record_key();
         }
     }
     Ok(written)
 }
 
 fn write_records(
-    source: &mut Source,
+    source: &mut ExportSource,
     writer: &mut Writer<'_, '_>,
-    corruption: &mut Corruption,
-    lost: &mut Losses,
+    corruption: &mut CorruptionHandler,
+    lost: &mut ExportLosses,
 ) -> Result<u64> {
     let mut selected = None;
     let mut written = 0;
-    source.records(corruption, lost, &mut |database, record| {
+    source.for_each_record(corruption, lost, &mut |database, record| {
         if selected.replace(database) != Some(database) {
-            writer.database(database, 0).map_err(failure)?;
+            writer.begin_database(database, 0).map_err(failure)?;
         }
         let object = types::unpack(record.tag, &record.value).ok_or_else(|| {
-            Failure::new(Exit::Corrupt, format!("the value of {} is malformed", named(&record.key)))
+            Failure::new(
+                Exit::Corrupt,
+                format!("the value of {} is malformed", format_key_for_message(&record.key)),
+            )
         })?;
         let expires_at = record.expires_at.map(|at| at.0);
-        let key = Key { name: record.key, expires_at, value: Value::Whole(object) };
+        let key = DumpedKey { name: record.key, expires_at, value: DumpedValue::Whole(object) };
         written += 1;
-        writer.key(&key).map(|()| Flow::Continue).map_err(failure)
+        writer.key(&key).map(|()| IterationControl::Continue).map_err(failure)
     })?;
     Ok(written)
 }
 
 /// Adapts the export target to `io::Write` for the RDB writer.
-struct Sink<'t, 'a>(&'t mut Target<'a>);
+struct Sink<'t, 'a>(&'t mut OutputFile<'a>);
 
 /// Wraps a failure of the export target so that it can pass through the RDB writer as an
 /// `io::Error`.
 #[derive(Debug)]
-struct Unwritten(Failure);
+struct TargetWriteError(Failure);
 
-impl std::fmt::Display for Unwritten {
+impl std::fmt::Display for TargetWriteError {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("cannot write the export")
     }
 }
 
-impl std::error::Error for Unwritten {}
+impl std::error::Error for TargetWriteError {}
 
 impl Write for Sink<'_, '_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.write(bytes).map_err(|failure| io::Error::other(Unwritten(failure)))?;
+        self.0.write(bytes).map_err(|failure| io::Error::other(TargetWriteError(failure)))?;
         Ok(bytes.len())
     }
 
@@ -206,5 +210,5 @@ impl Write for Sink<'_, '_> {
 }
 
 fn failure(error: io::Error) -> Failure {
-    error.downcast().map_or_else(dump_failure, |Unwritten(failure)| failure)
+    error.downcast().map_or_else(dump_failure, |TargetWriteError(failure)| failure)
 }

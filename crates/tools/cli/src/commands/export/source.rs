@@ -3,45 +3,46 @@
 use aryavarth::{Error, Keyspace, KvStore, ValueTag};
 use aryavarth_topology::Database;
 use aryavarth_topology::reserved::{FUNCTIONS, FUNCTIONS_SETTING, is_reserved};
-use aryavarth_types::catalog::Entry;
+use aryavarth_types::catalog::CatalogEntry;
 use aryavarth_types::types::{self, ValueType};
-use aryavarth_types::validity::{self, Defect, InvalidKey};
+use aryavarth_types::validity::{self, InvalidKey, ValueDefect};
 
-use super::losses::Losses;
-use super::{Corruption, OnCorruption};
+use super::losses::ExportLosses;
+use super::{CorruptionHandler, OnCorruption};
 use crate::commands::unreadable::UnreadableKeys;
 use crate::commands::{Context, Location};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
+use crate::json_encoding::{format_key_for_message, from_base64};
 use crate::progress::{Progress, Unit};
-use crate::remote::{Item, RemoteStore};
-use crate::spelling::{from_base64, named};
+use crate::remote::{FetchedKey, RemoteStore};
 use crate::store::{
-    Detail, Directory, Flow, Query, Record, Span, catalog_entries, is_of_cluster, saved_topology,
+    Directory, IterationControl, KeyRange, Query, Record, RecordDetail, belongs_to_cluster,
+    catalog_entries, saved_topology,
 };
 
 /// Number of records between two updates of the progress bar.
 const PROGRESS_STEP: u64 = 1024;
 
-pub enum Source {
+pub enum ExportSource {
     /// A local store, together with the corruption errors that were skipped in order to open it.
     Directory(Box<Directory>, Vec<Error>),
     Server(Box<RemoteStore>),
 }
 
 /// Counts exported records and shows progress against an estimated `total`.
-pub struct Counter {
+pub struct ExportProgress {
     progress: Progress,
     read: u64,
     pub total: u64,
 }
 
-impl Counter {
-    pub fn new() -> Counter {
-        Counter { progress: Progress::new("exporting", Unit::Entries), read: 0, total: 0 }
+impl ExportProgress {
+    pub fn new() -> ExportProgress {
+        ExportProgress { progress: Progress::new("exporting", Unit::Entries), read: 0, total: 0 }
     }
 
-    pub fn count(&mut self) {
+    pub fn record_key(&mut self) {
         self.read += 1;
         if self.read.is_multiple_of(PROGRESS_STEP) {
             self.progress.update(self.read, Some(self.total));
@@ -49,24 +50,24 @@ impl Counter {
     }
 }
 
-impl Source {
-    pub fn open(context: &Context, on_corruption: OnCorruption) -> Result<Source> {
+impl ExportSource {
+    pub fn open(context: &Context, on_corruption: OnCorruption) -> Result<ExportSource> {
         match (context.location(), on_corruption) {
             (Location::Server(endpoint), OnCorruption::Stop) => {
-                Ok(Source::Server(Box::new(RemoteStore::new(endpoint.connect()?))))
+                Ok(ExportSource::Server(Box::new(RemoteStore::new(endpoint.connect()?))))
             }
             _ => {
                 let (store, corruption) = open(context, on_corruption)?;
-                Ok(Source::Directory(Box::new(context.select(store)?), corruption))
+                Ok(ExportSource::Directory(Box::new(context.select_keyspace(store)?), corruption))
             }
         }
     }
 
     /// Returns a warning to append if the store could only be opened with `salvage`, because a key
     /// whose newest record is corrupt then falls back to an older one.
-    pub fn caveat(&self) -> &'static str {
+    pub fn salvage_warning(&self) -> &'static str {
         match self {
-            Source::Directory(_, corruption) if !corruption.is_empty() => {
+            ExportSource::Directory(_, corruption) if !corruption.is_empty() => {
                 "; keys whose newest record is corrupt may have an older value, and removed keys may reappear"
             }
             _ => "",
@@ -74,10 +75,10 @@ impl Source {
     }
 
     /// Returns whether the export is restricted to a single keyspace or database.
-    pub fn is_part(&self) -> bool {
+    pub fn is_single_database(&self) -> bool {
         match self {
-            Source::Directory(directory, _) => directory.is_named,
-            Source::Server(server) => server.has_chosen_database(),
+            ExportSource::Directory(directory, _) => directory.is_named,
+            ExportSource::Server(server) => server.has_chosen_database(),
         }
     }
 
@@ -86,40 +87,40 @@ impl Source {
     pub fn catalog(
         &mut self,
         context: &Context,
-        corruption: &mut Corruption,
-        lost: &mut Losses,
-    ) -> Result<Vec<Entry>> {
+        corruption: &mut CorruptionHandler,
+        lost: &mut ExportLosses,
+    ) -> Result<Vec<CatalogEntry>> {
         let stored = match self {
-            _ if !context.has_first_database() => None,
-            Source::Server(server) => return catalog_of_server(server, lost),
-            Source::Directory(directory, _) if is_of_cluster(&directory.store) => {
+            _ if !context.includes_database_zero() => None,
+            ExportSource::Server(server) => return catalog_of_server(server, lost),
+            ExportSource::Directory(directory, _) if belongs_to_cluster(&directory.store) => {
                 let stored = catalog_of_node(&directory.store);
                 if stored.is_none() {
                     lost.unread_catalog = Some("the node has no copy of the topology".into());
                 }
                 stored.flatten()
             }
-            Source::Directory(directory, _) => directory
+            ExportSource::Directory(directory, _) => directory
                 .store
                 .get(FUNCTIONS)
                 .or_else(|it| corruption.leave_out_one(it).map(|()| None))?,
         };
         let mut entries = catalog_entries(stored)?;
-        entries.retain(|entry| entry.is_index() || !self.is_part());
+        entries.retain(|entry| entry.is_index() || !self.is_single_database());
         Ok(entries)
     }
 
     /// Calls `each` with the database number and record of every key, one database at a time.
-    pub fn records(
+    pub fn for_each_record(
         &mut self,
-        corruption: &mut Corruption,
-        lost: &mut Losses,
-        each: &mut dyn FnMut(u64, Record) -> Result<Flow>,
+        corruption: &mut CorruptionHandler,
+        lost: &mut ExportLosses,
+        each: &mut dyn FnMut(u64, Record) -> Result<IterationControl>,
     ) -> Result<()> {
-        let mut counter = Counter::new();
+        let mut counter = ExportProgress::new();
         let directory = match self {
-            Source::Directory(directory, _) => directory,
-            Source::Server(server) => {
+            ExportSource::Directory(directory, _) => directory,
+            ExportSource::Server(server) => {
                 return records_of_server(server, &mut corruption.unreadable, lost, each);
             }
         };
@@ -131,17 +132,17 @@ impl Source {
                     Ok(entry) if is_reserved(&entry.key) => None,
                     Ok(entry) => {
                         let large = &directory.large_collections;
-                        large.resolve(entry.into(), Detail::Everything, &mut leave_out)?
+                        large.resolve(entry.into(), RecordDetail::Everything, &mut leave_out)?
                     }
                     Err(error) => leave_out(error).map(|()| None)?,
                 };
-                counter.count();
+                counter.record_key();
                 let Some(record) = record else { continue };
                 if let Err(defect) = check(&record) {
                     corruption
                         .unreadable
                         .skip(&InvalidKey { key: record.key, defect }.to_string())?;
-                } else if each(database, record)? == Flow::Stop {
+                } else if each(database, record)? == IterationControl::Stop {
                     return Ok(());
                 }
             }
@@ -152,14 +153,18 @@ impl Source {
 
 /// Checks that `import` would accept the record's value. Values of unknown types pass, because
 /// `import` copies them verbatim.
-fn check(record: &Record) -> std::result::Result<(), Defect> {
-    if record.tag == ValueTag::PLAIN || ValueType::of(record.tag, &record.value).is_none() {
+fn check(record: &Record) -> std::result::Result<(), ValueDefect> {
+    if record.tag == ValueTag::PLAIN || ValueType::from_record(record.tag, &record.value).is_none()
+    {
         return Ok(());
     }
-    validity::check(&types::unpack(record.tag, &record.value).ok_or(Defect::Malformed)?)
+    validity::check(&types::unpack(record.tag, &record.value).ok_or(ValueDefect::Malformed)?)
 }
 
-fn catalog_of_server(server: &mut RemoteStore, lost: &mut Losses) -> Result<Vec<Entry>> {
+fn catalog_of_server(
+    server: &mut RemoteStore,
+    lost: &mut ExportLosses,
+) -> Result<Vec<CatalogEntry>> {
     let mut entries = Vec::new();
     for read in [RemoteStore::libraries, RemoteStore::indexes] {
         match read(server) {
@@ -184,29 +189,34 @@ fn catalog_of_node(store: &KvStore) -> Option<Option<Vec<u8>>> {
 fn records_of_server(
     server: &mut RemoteStore,
     unreadable: &mut UnreadableKeys,
-    lost: &mut Losses,
-    each: &mut dyn FnMut(u64, Record) -> Result<Flow>,
+    lost: &mut ExportLosses,
+    each: &mut dyn FnMut(u64, Record) -> Result<IterationControl>,
 ) -> Result<()> {
-    let query = Query { prefix: b"", span: Span::default(), detail: Detail::Everything };
-    let mut counter = Counter::new();
-    let mut flow = Flow::Continue;
+    let query = Query { prefix: b"", span: KeyRange::default(), detail: RecordDetail::Everything };
+    let mut counter = ExportProgress::new();
+    let mut flow = IterationControl::Continue;
     for database in server.databases()? {
         server.select(database)?;
         counter.total += server.count(None)?;
         server.list_items(&query, &mut |item| {
-            counter.count();
+            counter.record_key();
             match item {
-                Item::Record(record) => flow = each(database, record)?,
-                Item::Unreadable { key, kind } if ValueType::named(kind.as_bytes()).is_some() => {
+                FetchedKey::Record(record) => flow = each(database, record)?,
+                FetchedKey::Unreadable { key, kind }
+                    if ValueType::from_name(kind.as_bytes()).is_some() =>
+                {
                     let reason = "its value is invalid, or the server refuses DUMP for it";
-                    unreadable.skip(&format!("{} cannot be read: {reason}", named(&key)))?;
+                    unreadable.skip(&format!(
+                        "{} cannot be read: {reason}",
+                        format_key_for_message(&key)
+                    ))?;
                 }
-                Item::Unreadable { .. } => lost.unknown_types += 1,
-                Item::Vanished(_) => {}
+                FetchedKey::Unreadable { .. } => lost.unknown_types += 1,
+                FetchedKey::Vanished(_) => {}
             }
-            Ok::<Flow, Failure>(flow)
+            Ok::<IterationControl, Failure>(flow)
         })?;
-        if flow == Flow::Stop {
+        if flow == IterationControl::Stop {
             // Reconnect, because replies for the rest of the page are still in flight.
             return server.reconnect();
         }
@@ -216,7 +226,7 @@ fn records_of_server(
 
 /// Returns the keyspaces that a server would expose as databases, with their numbers, or just the
 /// keyspace that the user named.
-pub fn databases(directory: &Directory, lost: &mut Losses) -> Result<Vec<(u64, Keyspace)>> {
+pub fn databases(directory: &Directory, lost: &mut ExportLosses) -> Result<Vec<(u64, Keyspace)>> {
     let found = match directory.is_named {
         true => vec![(0, directory.keyspace.clone())],
         false => all_databases(directory, lost)?,
@@ -225,7 +235,7 @@ pub fn databases(directory: &Directory, lost: &mut Losses) -> Result<Vec<(u64, K
     Ok(found)
 }
 
-fn all_databases(directory: &Directory, lost: &mut Losses) -> Result<Vec<(u64, Keyspace)>> {
+fn all_databases(directory: &Directory, lost: &mut ExportLosses) -> Result<Vec<(u64, Keyspace)>> {
     let mut found = Vec::new();
     for known in directory.keyspaces() {
         match database(&known.name) {
@@ -248,7 +258,7 @@ fn open(context: &Context, on_corruption: OnCorruption) -> Result<(KvStore, Vec<
             if on_corruption == OnCorruption::LeaveOut
                 && (matches!(error, Error::Corrupt { .. }) || error.is_unreadable()) =>
         {
-            let store = KvStore::salvage(context.directory()?, context.reading())?;
+            let store = KvStore::salvage(context.directory()?, context.read_options())?;
             let mut corruption = store.skipped_corruption().to_vec();
             if corruption.is_empty() {
                 corruption.push(error);

@@ -11,25 +11,27 @@ use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_query::Definition;
 use aryavarth_types::catalog::{self, IndexEntry};
 use aryavarth_types::glob::Pattern;
-use aryavarth_types::rdb::{Entry, Item, RdbError, RdbReader, Value, entry_of_library};
+use aryavarth_types::rdb::{
+    RdbEntry, RdbError, RdbItem, RdbReader, RdbValue, catalog_entry_from_library,
+};
 use aryavarth_types::types;
-use aryavarth_types::validity::Defect;
+use aryavarth_types::validity::ValueDefect;
 use serde_json::json;
 
 use crate::arguments::Import;
-use crate::commands::definitions::{Definitions, title};
-use crate::commands::fill::{Acknowledge, Filler, OnRefusal};
-use crate::commands::skipped::Skipped;
+use crate::commands::batch_writer::{AcknowledgeMode, BatchWriter, OnRejectedRecord};
+use crate::commands::definitions::{DefinitionImporter, display_name};
+use crate::commands::skipped::SkipReport;
 use crate::commands::unreadable::UnreadableKeys;
 use crate::commands::{Context, Location, import};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
-use crate::files::{Place, Source, note_rdb_file};
+use crate::files::{FileArg, InputFile, record_rdb_file};
 use crate::formats::Operation;
-use crate::output::{Output, Style, counted};
+use crate::json_encoding::format_key_for_message;
+use crate::output::{Output, OutputStyle, pluralize};
 use crate::progress::{Progress, Unit};
 use crate::remote::now;
-use crate::spelling::named;
 
 /// Number of items between two updates of the progress bar.
 const PROGRESS_STEP: u64 = 1024;
@@ -38,7 +40,7 @@ const PROGRESS_STEP: u64 = 1024;
 /// truncated, in which case the keys before that offset are stored. Without `--skip-unreadable`, it
 /// also fails if a value is invalid or a key cannot be stored.
 pub fn run(
-    source: Source,
+    source: InputFile,
     name: &str,
     arguments: &Import,
     context: &Context,
@@ -51,45 +53,46 @@ pub fn run(
     // Read the first item before opening the store, so that an invalid file does not create an
     // empty store.
     let first = rdb.read().map_err(fail)?;
-    let acknowledge = Acknowledge::of(arguments);
-    let mut filler = Filler::new(context.fill()?, arguments.batch, acknowledge, output);
-    filler.on_refusal = OnRefusal::Skip;
+    let acknowledge = AcknowledgeMode::from_arguments(arguments);
+    let mut filler =
+        BatchWriter::new(context.open_for_ingest()?, arguments.batch, acknowledge, output);
+    filler.on_refusal = OnRejectedRecord::Skip;
     let pattern = arguments.pattern.as_ref().map(|text| Pattern::new(text.as_encoded_bytes()));
     let mut loader = Loader {
         filler: &mut filler,
-        skipped: Skipped::default(),
+        skipped: SkipReport::default(),
         unreadable: UnreadableKeys::new(arguments.skip_unreadable, style),
         pattern,
-        databases: Databases::new(arguments, context),
-        definitions: Definitions::new(arguments, arguments.db, context, style),
+        databases: DatabaseMapping::new(arguments, context),
+        definitions: DefinitionImporter::new(arguments, arguments.db, context, style),
     };
     let read = loader.load(first, rdb, length, &fail);
     let Loader { mut skipped, unreadable, .. } = loader;
     let (stored, outcome) = skipped.finish(filler, read, style);
-    let part = counted(stored, "record");
+    let part = pluralize(stored, "record");
     outcome.map_err(|failure| match stored {
         0 => failure.prefixed("after 0 records"),
-        _ => failure.after_part(&part),
+        _ => failure.after_partial_progress(&part),
     })?;
     if let Location::Directory(directory) = context.location()
-        && let Some(Place::File(file)) = &arguments.file
+        && let Some(FileArg::File(file)) = &arguments.file
     {
-        note_rdb_file(directory, file)?;
+        record_rdb_file(directory, file)?;
     }
-    if style == Style::Json || acknowledge == Acknowledge::Nothing {
+    if style == OutputStyle::Json || acknowledge == AcknowledgeMode::Nothing {
         let mut json = json!({ "records": stored, "skipped": skipped });
-        let mut text = format!("imported {part}{}", skipped.suffix());
+        let mut text = format!("imported {part}{}", skipped.summary_suffix());
         unreadable.add_to_result(&mut json, &mut text);
-        output.result(&json, &text)?;
+        output.print_result(&json, &text)?;
     }
-    skipped.judge(arguments, style)
+    skipped.warn_or_fail(arguments, style)
 }
 
 fn failure(name: &str, error: RdbError, context: &Context) -> Failure {
     match error {
-        RdbError::Io(error) => Failure::file("read", Path::new(name), &error),
+        RdbError::Io(error) => Failure::from_file_error("read", Path::new(name), &error),
         RdbError::AppendOnly => Failure::new(Exit::Input, format!("{name}: {error}"))
-            .hinted(Exit::Input, import::advice_to_copy(context)),
+            .with_hint_for(Exit::Input, import::aof_import_hint(context)),
         error => Failure::new(Exit::Input, format!("{name}: {error}")),
     }
 }
@@ -105,7 +108,7 @@ fn has_target(context: &Context) -> bool {
 }
 
 /// Maps the databases of a file to those of the target.
-pub struct Databases {
+pub struct DatabaseMapping {
     /// The single source database selected with `--db`. It is loaded into whichever target database
     /// the user chose.
     only: Option<u64>,
@@ -114,13 +117,13 @@ pub struct Databases {
     current: u64,
 }
 
-impl Databases {
-    pub fn new(arguments: &Import, context: &Context) -> Databases {
-        Databases { only: arguments.db, has_target: has_target(context), current: 0 }
+impl DatabaseMapping {
+    pub fn new(arguments: &Import, context: &Context) -> DatabaseMapping {
+        DatabaseMapping { only: arguments.db, has_target: has_target(context), current: 0 }
     }
 
     /// Switches to the file's database `number`, and returns whether its keys should be imported.
-    pub fn select(&mut self, number: u64, filler: &mut Filler<'_>) -> Result<bool> {
+    pub fn select(&mut self, number: u64, filler: &mut BatchWriter<'_>) -> Result<bool> {
         if let Some(only) = self.only {
             return Ok(number == only);
         }
@@ -138,19 +141,19 @@ impl Databases {
 }
 
 struct Loader<'f, 'o> {
-    filler: &'f mut Filler<'o>,
-    skipped: Skipped,
+    filler: &'f mut BatchWriter<'o>,
+    skipped: SkipReport,
     unreadable: UnreadableKeys,
     pattern: Option<Pattern>,
-    databases: Databases,
-    definitions: Definitions,
+    databases: DatabaseMapping,
+    definitions: DefinitionImporter,
 }
 
 impl Loader<'_, '_> {
     /// Loads the item `next`, and all that follow it.
     fn load(
         &mut self,
-        mut next: Option<Item>,
+        mut next: Option<RdbItem>,
         mut rdb: RdbReader<impl BufRead>,
         length: Option<u64>,
         fail: &dyn Fn(RdbError) -> Failure,
@@ -160,17 +163,19 @@ impl Loader<'_, '_> {
         let mut is_wanted = true;
         while let Some(item) = next {
             match item {
-                Item::Database(number) => is_wanted = self.databases.select(number, self.filler)?,
-                Item::Library(code) => {
-                    let entry = entry_of_library(code);
+                RdbItem::Database(number) => {
+                    is_wanted = self.databases.select(number, self.filler)?
+                }
+                RdbItem::Library(code) => {
+                    let entry = catalog_entry_from_library(code);
                     self.skipped.store_entry(&entry, &mut self.definitions, self.filler)?;
                 }
-                Item::Index(index) => self.store_index(index)?,
-                Item::Entry(entry) if is_wanted && self.matches(&entry.key) => {
+                RdbItem::Index(index) => self.store_index(index)?,
+                RdbItem::Entry(entry) if is_wanted && self.matches(&entry.key) => {
                     self.store(*entry)?
                 }
-                Item::Entry(_) | Item::More(_) => {}
-                Item::Unsupported(data) => self.skipped.other_data.push(data.to_string()),
+                RdbItem::Entry(_) | RdbItem::More(_) => {}
+                RdbItem::Unsupported(data) => self.skipped.other_data.push(data.to_string()),
             }
             seen += 1;
             if seen.is_multiple_of(PROGRESS_STEP) {
@@ -184,11 +189,11 @@ impl Loader<'_, '_> {
     /// Imports a search index definition. If it uses Redis options that are unsupported here, the
     /// index is skipped with a warning and its keys are still imported.
     fn store_index(&mut self, index: IndexEntry) -> Result<()> {
-        let checked = Definition::of_entry(&index);
-        let index = &catalog::Entry::Index(index);
+        let checked = Definition::from_entry(&index);
+        let index = &catalog::CatalogEntry::Index(index);
         if let Err(error) = checked {
             self.definitions.warn(index, &error.to_string().escape_debug().to_string());
-            self.skipped.other_data.push(title(index));
+            self.skipped.other_data.push(display_name(index));
             return Ok(());
         }
         self.skipped.store_entry(index, &mut self.definitions, self.filler)
@@ -198,7 +203,7 @@ impl Loader<'_, '_> {
         self.pattern.as_ref().is_none_or(|pattern| pattern.matches(key))
     }
 
-    fn store(&mut self, Entry { key, value, expires_at }: Entry) -> Result<()> {
+    fn store(&mut self, RdbEntry { key, value, expires_at }: RdbEntry) -> Result<()> {
         let skipped = &mut self.skipped;
         let expires_at = expires_at.map(UnixMillis);
         if expires_at.is_some_and(|at| at <= now()) {
@@ -206,18 +211,18 @@ impl Loader<'_, '_> {
             return Ok(());
         }
         let packed = match value {
-            Value::Object(object) => types::pack(object),
-            Value::Malformed | Value::Substring { .. } | Value::Commands(_) => {
-                Err(Defect::Malformed)
+            RdbValue::Object(object) => types::pack(object),
+            RdbValue::Malformed | RdbValue::Substring { .. } | RdbValue::Commands(_) => {
+                Err(ValueDefect::Malformed)
             }
             // Old Redis releases sometimes saved empty collections. Skip them, as Redis does.
-            Value::Invalid(Defect::Empty) => return Ok(()),
-            Value::Invalid(defect) => Err(defect),
-            Value::TooLong => {
-                skipped.note_long_value(&key);
+            RdbValue::Invalid(ValueDefect::Empty) => return Ok(()),
+            RdbValue::Invalid(defect) => Err(defect),
+            RdbValue::TooLong => {
+                skipped.record_oversized_value(&key);
                 return Ok(());
             }
-            Value::Unsupported(name) => {
+            RdbValue::Unsupported(name) => {
                 *skipped.types.entry(name).or_default() += 1;
                 return Ok(());
             }
@@ -225,7 +230,7 @@ impl Loader<'_, '_> {
         let Ok((tag, value)) = packed else {
             return self
                 .unreadable
-                .skip(&format!("{} has a corrupt or invalid value", named(&key)));
+                .skip(&format!("{} has a corrupt or invalid value", format_key_for_message(&key)));
         };
         skipped.store(Operation::Set { key, value, tag, expires_at }, self.filler)
     }

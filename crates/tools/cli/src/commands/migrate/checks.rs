@@ -7,25 +7,27 @@ use indicatif::HumanBytes;
 
 use super::indexes;
 use super::losses::{self, EXAMPLES};
-use super::servers::{Master, Source, Target, setting};
+use super::servers::{Master, MigrationSource, MigrationTarget, get_numeric_setting};
 use crate::arguments::Migrate;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
-use crate::output::{Style, counted};
+use crate::output::{OutputStyle, pluralize};
 use crate::progress::{Progress, Unit};
-use crate::remote::{Effect, Link, Pages, Selection, search_indexes, unexpected};
+use crate::remote::{
+    CommandEffect, KeyFilter, KeyScanner, ServerConnection, search_indexes, unexpected_reply_error,
+};
 
 /// Keys in error messages are truncated to this many bytes.
-const SHOWN: usize = 60;
+const MAX_KEY_BYTES_SHOWN: usize = 60;
 /// The reply to `TYPE` for a missing key.
 const NO_TYPE: &str = "none";
 
 /// Runs the preflight checks, and returns the number of keys that can be migrated.
 pub(super) fn run(
-    source: &mut Source,
-    target: &mut Target,
+    source: &mut MigrationSource,
+    target: &mut MigrationTarget,
     arguments: &Migrate,
-    style: Style,
+    style: OutputStyle,
 ) -> Result<u64> {
     check_target(source, target, arguments)?;
     warn_of_size(source, target, style);
@@ -33,16 +35,16 @@ pub(super) fn run(
         let text = "the new server has shards: it cannot follow commands with keys in several, such as RENAME";
         warn(style, Exit::Refused, text);
     }
-    let databases = setting(&mut target.link, "databases")?.unwrap_or(u64::MAX);
+    let databases = get_numeric_setting(&mut target.link, "databases")?.unwrap_or(u64::MAX);
     let used = || source.masters.iter().flat_map(|master| master.info.databases());
     if let Some((number, _)) = used().find(|(number, _)| *number >= databases) {
         let text =
             format!("the old server uses database {number}, and the new one has {databases}");
-        return Err(Failure::new(Exit::Input, text).hinted(Exit::Input, "raise `databases`"));
+        return Err(Failure::new(Exit::Input, text).with_hint_for(Exit::Input, "raise `databases`"));
     }
     let total = used().map(|(_, keys)| keys).sum();
     let mut search = KeySearch {
-        longest_key: setting(&mut target.link, "max-key-length")?.unwrap_or(u64::MAX),
+        longest_key: get_numeric_setting(&mut target.link, "max-key-length")?.unwrap_or(u64::MAX),
         progress: Progress::new("checking", Unit::Entries),
         seen: 0,
         total,
@@ -58,16 +60,20 @@ pub(super) fn run(
     let refused = search.refused;
     let examples = search.examples.join("; ");
     drop(search);
-    losses::warn_of_settings(source, target, style)?;
-    let keys = (refused > 0).then(|| format!("{} ({examples})", counted(refused, "key")));
-    let lost = [keys, indexes::refused(source, target)?, losses::users(source, target, style)?];
+    losses::warn_if_settings_differ(source, target, style)?;
+    let keys = (refused > 0).then(|| format!("{} ({examples})", pluralize(refused, "key")));
+    let lost = [
+        keys,
+        indexes::describe_unsupported(source, target)?,
+        losses::describe_missing_users(source, target, style)?,
+    ];
     let lost = lost.into_iter().flatten().collect::<Vec<_>>().join(", ");
     if !lost.is_empty() {
         let text = format!("cannot be taken over: {lost}");
         if !arguments.allow_loss {
             let advice = "create such users on the new server, and remove such keys and indexes; or \
                           accept the loss with --allow-loss";
-            return Err(Failure::new(Exit::Input, text).hinted(Exit::Input, advice));
+            return Err(Failure::new(Exit::Input, text).with_hint_for(Exit::Input, advice));
         }
         warn(style, Exit::Input, &text);
     }
@@ -76,12 +82,16 @@ pub(super) fn run(
 
 /// Fails if the target is the source itself, or if it holds data that would be erased without the
 /// user's consent.
-fn check_target(source: &Source, target: &mut Target, arguments: &Migrate) -> Result<()> {
-    let nodes = target.at_each_node(|link| link.info("default"))?;
+fn check_target(
+    source: &MigrationSource,
+    target: &mut MigrationTarget,
+    arguments: &Migrate,
+) -> Result<()> {
+    let nodes = target.for_each_node(|link| link.info("default"))?;
     let name = target.link.name().to_owned();
     if nodes.iter().any(|node| node.get("run_id") == source.masters[0].info.get("run_id")) {
         let failure = Failure::new(Exit::Usage, format!("{name} cannot follow itself"));
-        return Err(failure.hinted(Exit::Usage, "name the server that takes over with --to"));
+        return Err(failure.with_hint_for(Exit::Usage, "name the server that takes over with --to"));
     }
     let keys = nodes.iter().map(|node| node.databases().map(|(_, keys)| keys).sum::<u64>());
     let keys =
@@ -90,24 +100,26 @@ fn check_target(source: &Source, target: &mut Target, arguments: &Migrate) -> Re
         0 => (search_indexes(&mut target.link)?.len() as u64, "search index"),
         _ => (keys, "key"),
     };
-    if count > 0 && !arguments.replace && !target.follows(source) {
-        let failure = Failure::new(Exit::NotEmpty, format!("{name} has {}", counted(count, what)));
-        return Err(failure.hinted(Exit::NotEmpty, "--replace erases all its data"));
+    if count > 0 && !arguments.replace && !target.replicates_from(source) {
+        let failure =
+            Failure::new(Exit::NotEmpty, format!("{name} has {}", pluralize(count, what)));
+        return Err(failure.with_hint_for(Exit::NotEmpty, "--replace erases all its data"));
     }
     Ok(())
 }
 
 /// Warns if the source's data exceeds the target's free disk space or `maxmemory`. This is not an
 /// error, because most data is smaller here than in Redis's memory.
-fn warn_of_size(source: &Source, target: &Target, style: Style) {
+fn warn_of_size(source: &MigrationSource, target: &MigrationTarget, style: OutputStyle) {
     let size: u64 =
-        source.masters.iter().filter_map(|it| it.info.number("used_memory_dataset")).sum();
+        source.masters.iter().filter_map(|it| it.info.numeric_field("used_memory_dataset")).sum();
     if target.mode == Some(Mode::Sharded) {
         // Skip the check, because one node's capacity says little about a sharded cluster's total.
         return;
     }
     for (field, what) in [("aryavarth_disk_free_bytes", "free disk"), ("maxmemory", "maxmemory")] {
-        if let Some(room) = target.info.number(field).filter(|room| (1..size).contains(room)) {
+        if let Some(room) = target.info.numeric_field(field).filter(|room| (1..size).contains(room))
+        {
             let size = HumanBytes(size);
             let room = HumanBytes(room);
             let text =
@@ -129,10 +141,10 @@ struct KeySearch {
 }
 
 impl KeySearch {
-    fn check_database(&mut self, link: &mut Link, database: u64) -> Result<()> {
-        let modules = link.try_ask(&cmd("MODULE").arg("LIST"), Effect::Reads)?;
+    fn check_database(&mut self, link: &mut ServerConnection, database: u64) -> Result<()> {
+        let modules = link.try_query(&cmd("MODULE").arg("LIST"), CommandEffect::Reads)?;
         // Redis 8.8 has a built-in array type, so unsupported types can exist even without modules.
-        let arrays = link.try_ask(&cmd("ACL").arg("CAT").arg("array"), Effect::Reads)?;
+        let arrays = link.try_query(&cmd("ACL").arg("CAT").arg("array"), CommandEffect::Reads)?;
         let lacks_arrays = match arrays {
             Value::Error(error) => {
                 matches!(error.reason(), ErrorReason::UnknownCommand | ErrorReason::UnknownWord)
@@ -141,12 +153,12 @@ impl KeySearch {
         };
         let may_have_other_types =
             !matches!(modules, Value::Array(list) if list.is_empty()) || !lacks_arrays;
-        let mut pages = Pages::of(Selection::default());
+        let mut pages = KeyScanner::start(KeyFilter::default());
         while let Some(keys) = pages.next(link)? {
             let mut types = if may_have_other_types { types(link, &keys)? } else { Vec::new() };
             types.resize(keys.len(), NO_TYPE.to_owned());
             for (key, type_name) in keys.iter().zip(types) {
-                if type_name != NO_TYPE && ValueType::named(type_name.as_bytes()).is_none() {
+                if type_name != NO_TYPE && ValueType::from_name(type_name.as_bytes()).is_none() {
                     self.refuse(
                         database,
                         key,
@@ -165,19 +177,20 @@ impl KeySearch {
     fn refuse(&mut self, database: u64, key: &[u8], why: &str) {
         self.refused += 1;
         if self.examples.len() < EXAMPLES {
-            let key = key[..key.len().min(SHOWN)].escape_ascii();
+            let key = key[..key.len().min(MAX_KEY_BYTES_SHOWN)].escape_ascii();
             self.examples.push(format!("\"{key}\" in database {database} {why}"));
         }
     }
 }
 
-fn types(link: &mut Link, keys: &[Vec<u8>]) -> Result<Vec<String>> {
+fn types(link: &mut ServerConnection, keys: &[Vec<u8>]) -> Result<Vec<String>> {
     let mut requests = Vec::new();
     keys.iter().for_each(|key| cmd("TYPE").arg(key).pack_into(&mut requests));
-    link.send(&requests).map_err(|broken| link.lost(&broken, Effect::Reads))?;
-    let type_name = |_| match link.answer(Effect::Reads)? {
+    link.send(&requests)
+        .map_err(|broken| link.connection_lost_error(&broken, CommandEffect::Reads))?;
+    let type_name = |_| match link.read_ok_reply(CommandEffect::Reads)? {
         Value::Simple(name) => Ok(name),
-        other => Err(unexpected("TYPE", &other, link.name())),
+        other => Err(unexpected_reply_error("TYPE", &other, link.name())),
     };
     keys.iter().map(type_name).collect()
 }

@@ -5,23 +5,24 @@
 use indicatif::HumanBytes;
 
 use super::POLL_INTERVAL;
-use super::servers::Target;
+use super::servers::MigrationTarget;
 use crate::arguments::Migrate;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 
 /// Fails if any node's data exceeds its `maxmemory`, unless `--allow-over-maxmemory` was given.
-pub(super) fn check(target: &mut Target, arguments: &Migrate) -> Result<()> {
+pub(super) fn check(target: &mut MigrationTarget, arguments: &Migrate) -> Result<()> {
     if arguments.allow_over_maxmemory {
         return Ok(());
     }
     for mut link in target.reachable_nodes()? {
         let mut info = link.info("memory")?;
-        while info.number("aryavarth_counting_data") == Some(1) {
+        while info.numeric_field("aryavarth_counting_data") == Some(1) {
             std::thread::sleep(POLL_INTERVAL);
             info = link.info("memory")?;
         }
-        let [used, limit] = ["used_memory", "maxmemory"].map(|it| info.number(it).unwrap_or(0));
+        let [used, limit] =
+            ["used_memory", "maxmemory"].map(|it| info.numeric_field(it).unwrap_or(0));
         if limit == 0 || used <= limit {
             continue;
         }
@@ -40,7 +41,7 @@ pub(super) fn check(target: &mut Target, arguments: &Migrate) -> Result<()> {
             "it still follows the old server; raise its maxmemory above {used} and repeat this \
              command, or accept that with --allow-over-maxmemory"
         );
-        return Err(Failure::new(Exit::Refused, text).hinted(Exit::Refused, advice));
+        return Err(Failure::new(Exit::Refused, text).with_hint_for(Exit::Refused, advice));
     }
     Ok(())
 }

@@ -20,13 +20,13 @@ use serde_json::json;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::data_limit;
-use super::servers::{Master, Source, Target, setting};
+use super::servers::{Master, MigrationSource, MigrationTarget, get_numeric_setting};
 use crate::arguments::{Finish, Migrate};
 use crate::commands::Context;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
 use crate::output::Output;
-use crate::remote::{Effect, Link, ServerKind};
+use crate::remote::{CommandEffect, ServerConnection, ServerKind};
 
 /// Limit on the wait for the final writes, during which neither server is writable.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
@@ -42,29 +42,30 @@ const MAX_LAG: &str = "min-replicas-max-lag";
 /// The values of `min-replicas-to-write` and `min-replicas-max-lag`, which together can make a
 /// server reject writes.
 #[derive(Clone, Copy)]
-struct Requirement {
+struct ReplicaRequirement {
     replicas: u64,
     /// Maximum lag, in seconds, at which a replica still counts toward the requirement.
     max_lag: u64,
 }
 
-impl Requirement {
+impl ReplicaRequirement {
     /// Requires more replicas than any real Redis has, which blocks all writes.
-    const IMPOSSIBLE: Requirement = Requirement { replicas: 9999, max_lag: 10 };
+    const IMPOSSIBLE: ReplicaRequirement = ReplicaRequirement { replicas: 9999, max_lag: 10 };
 
     /// Reads the server's current requirement. Returns `None` if the server does not expose its
     /// settings.
-    fn of(link: &mut Link) -> Result<Option<Requirement>> {
-        let settings = setting(link, REQUIRED_REPLICAS)?.zip(setting(link, MAX_LAG)?);
-        Ok(settings.map(|(replicas, max_lag)| Requirement { replicas, max_lag }))
+    fn of(link: &mut ServerConnection) -> Result<Option<ReplicaRequirement>> {
+        let settings =
+            get_numeric_setting(link, REQUIRED_REPLICAS)?.zip(get_numeric_setting(link, MAX_LAG)?);
+        Ok(settings.map(|(replicas, max_lag)| ReplicaRequirement { replicas, max_lag }))
     }
 
-    fn apply(self, link: &mut Link) -> Result<()> {
+    fn apply(self, link: &mut ServerConnection) -> Result<()> {
         // Send one `CONFIG SET` per setting, because Redis before version 7 does not accept several
         // at once.
         for (name, value) in [(REQUIRED_REPLICAS, self.replicas), (MAX_LAG, self.max_lag)] {
-            let set = cmd("CONFIG").arg("SET").arg(name).number(value);
-            if let Value::Error(_) = link.try_ask(&set, Effect::Writes)? {
+            let set = cmd("CONFIG").arg("SET").arg(name).number_arg(value);
+            if let Value::Error(_) = link.try_query(&set, CommandEffect::Writes)? {
                 return Err(cannot_stop_writes(link));
             }
         }
@@ -75,18 +76,21 @@ impl Requirement {
 pub(super) fn run(
     migrate: &Migrate,
     arguments: &Finish,
-    mut target: Target,
+    mut target: MigrationTarget,
     context: &Context,
     output: &mut Output,
 ) -> Result<()> {
     let mut source = connect_source(arguments, &mut target, context, output)?;
     check_writable(&mut target)?;
     // Compare the ACL users again, because some may have been created since the preflight checks.
-    if let Some(users) = super::losses::users(&mut source, &mut target, output.style())? {
+    if let Some(users) =
+        super::losses::describe_missing_users(&mut source, &mut target, output.style())?
+    {
         warn(output.style(), Exit::Input, &format!("the new server lacks {users}"));
     }
     super::await_catching_up(&mut source, &mut target)?;
-    let has_indexes = super::indexes::await_same(&source, &mut target, output.style())? > 0;
+    let has_indexes =
+        super::indexes::await_matching_indexes(&source, &mut target, output.style())? > 0;
     data_limit::check(&mut target, migrate)?;
     if arguments.writers_stopped {
         check_quiet(&mut source)?;
@@ -98,9 +102,9 @@ pub(super) fn run(
         data_limit::check(&mut target, migrate)?;
         end_following(&mut target)?;
     } else {
-        switch(&mut source, &mut target, migrate, output)?;
+        cut_over(&mut source, &mut target, migrate, output)?;
     }
-    target.await_independence()?;
+    target.await_promotion()?;
     let pause = clock.monotonic().saturating_sub(begun).as_millis() as u64;
     // Reset `skip-unreadable`, because `--allow-loss` applies to one migration only. A failure is
     // just a warning, since the migration is already complete.
@@ -111,12 +115,12 @@ pub(super) fn run(
         // Remove the old server's credentials, which the nodes would otherwise keep even across
         // restarts.
         let forget = cmd("CONFIG").arg("CLUSTER-UNSET").arg("masteruser").arg("masterauth");
-        if target.link.ask(&forget, Effect::Writes).is_err() {
+        if target.link.query(&forget, CommandEffect::Writes).is_err() {
             warn(output.style(), Exit::OutcomeUnknown, "masterauth may still be set");
         }
     }
-    if matches!(setting(&mut target.link, "replica-priority"), Ok(Some(0))) {
-        let promotable = cmd("CONFIG").arg("SET").arg("replica-priority").number(100);
+    if matches!(get_numeric_setting(&mut target.link, "replica-priority"), Ok(Some(0))) {
+        let promotable = cmd("CONFIG").arg("SET").arg("replica-priority").number_arg(100);
         if target.configure(&promotable).is_err() {
             warn(output.style(), Exit::OutcomeUnknown, "replica-priority may still be 0");
         }
@@ -136,42 +140,44 @@ pub(super) fn run(
     if has_indexes && ServerKind::from_info(&source.masters[0].info) == ServerKind::Redis {
         text += " That drops its search indexes: create them again before clients return to it.";
     }
-    output.result(&json!({"step": "finished", "pause_ms": pause}), &text)
+    output.print_result(&json!({"step": "finished", "pause_ms": pause}), &text)
 }
 
 fn connect_source(
     arguments: &Finish,
-    target: &mut Target,
+    target: &mut MigrationTarget,
     context: &Context,
     output: &Output,
-) -> Result<Source> {
+) -> Result<MigrationSource> {
     let followed = target.first_master()?;
     let url = arguments.source.clone().unwrap_or_else(|| match followed.host.contains(':') {
         true => format!("[{}]:{}", followed.host, followed.port),
         false => format!("{}:{}", followed.host, followed.port),
     });
     let name = target.followed.as_ref().and_then(|named| named.host.rsplit_once('@'));
-    Source::connect(&url, name.map(|(name, _)| name), context, output)
+    MigrationSource::connect(&url, name.map(|(name, _)| name), context, output)
 }
 
 /// Fails if `min-replicas-to-write` would make the target reject writes after the cutover, as can
 /// happen after an earlier migration in the opposite direction.
-fn check_writable(target: &mut Target) -> Result<()> {
-    let replicas = target.replication()?.and_then(|it| it.number("connected_slaves")).unwrap_or(0);
-    match Requirement::of(&mut target.link)? {
+fn check_writable(target: &mut MigrationTarget) -> Result<()> {
+    let replicas =
+        target.replication_info()?.and_then(|it| it.numeric_field("connected_slaves")).unwrap_or(0);
+    match ReplicaRequirement::of(&mut target.link)? {
         Some(required) if required.max_lag > 0 && required.replicas > replicas => {
             let text =
                 format!("{} has fewer replicas than {REQUIRED_REPLICAS}", target.link.name());
-            Err(Failure::new(Exit::Refused, text).hinted(Exit::Refused, "lower that setting"))
+            Err(Failure::new(Exit::Refused, text)
+                .with_hint_for(Exit::Refused, "lower that setting"))
         }
         _ => Ok(()),
     }
 }
 
 /// Fails if clients are still writing to the source. Key expirations do not count as writes.
-fn check_quiet(source: &mut Source) -> Result<()> {
+fn check_quiet(source: &mut MigrationSource) -> Result<()> {
     let of_master = |master: &mut Master| {
-        Ok(master.link.info("persistence")?.number("rdb_changes_since_last_save"))
+        Ok(master.link.info("persistence")?.numeric_field("rdb_changes_since_last_save"))
     };
     let mut changes = || source.masters.iter_mut().map(of_master).collect::<Result<Vec<_>>>();
     let before = changes()?;
@@ -180,38 +186,41 @@ fn check_quiet(source: &mut Source) -> Result<()> {
         return Ok(());
     }
     let text = format!("{} still gets writes", source.name());
-    Err(Failure::new(Exit::Refused, text).hinted(Exit::Refused, "CLIENT LIST shows its clients"))
+    Err(Failure::new(Exit::Refused, text)
+        .with_hint_for(Exit::Refused, "CLIENT LIST shows its clients"))
 }
 
 /// Stops replication with `REPLICAOF KEEP DATA`. Unlike `NO ONE`, this is rejected if the target
 /// has just started loading a new snapshot or would load one at its next startup.
-fn end_following(target: &mut Target) -> Result<()> {
-    target.link.ask(&cmd("REPLICAOF").arg("KEEP").arg("DATA"), Effect::Writes).map(drop)
+fn end_following(target: &mut MigrationTarget) -> Result<()> {
+    target.link.query(&cmd("REPLICAOF").arg("KEEP").arg("DATA"), CommandEffect::Writes).map(drop)
 }
 
 /// Blocks writes on the source, waits for the last ones to replicate, and promotes the target. On
 /// failure, the source is unblocked only if the target is known not to accept writes.
-fn switch(
-    source: &mut Source,
-    target: &mut Target,
+fn cut_over(
+    source: &mut MigrationSource,
+    target: &mut MigrationTarget,
     migrate: &Migrate,
     output: &Output,
 ) -> Result<()> {
     let mut before = Vec::new();
     for Master { link, .. } in &mut source.masters {
-        let required = Requirement::of(link)?.ok_or_else(|| cannot_stop_writes(link))?;
+        let required = ReplicaRequirement::of(link)?.ok_or_else(|| cannot_stop_writes(link))?;
         // If the impossible value is already set, it was left by an earlier run that was killed and
         // must not be restored.
-        let is_own = required.replicas != Requirement::IMPOSSIBLE.replicas;
-        before.push(if is_own { required } else { Requirement { replicas: 0, ..required } });
+        let is_own = required.replicas != ReplicaRequirement::IMPOSSIBLE.replicas;
+        before.push(if is_own { required } else { ReplicaRequirement { replicas: 0, ..required } });
     }
     let interrupted = Arc::new(AtomicBool::new(false));
     for signal in [SIGHUP, SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, Arc::clone(&interrupted))
             .map_err(|error| Failure::new(Exit::Io, format!("cannot handle signals: {error}")))?;
     }
-    let stopped =
-        source.masters.iter_mut().try_for_each(|it| Requirement::IMPOSSIBLE.apply(&mut it.link));
+    let stopped = source
+        .masters
+        .iter_mut()
+        .try_for_each(|it| ReplicaRequirement::IMPOSSIBLE.apply(&mut it.link));
     let outcome = stopped.and_then(|()| await_last_writes(source, target, &interrupted));
     // Check `maxmemory` again, because the final writes may have pushed the data over the limit.
     let mut outcome = outcome.and_then(|()| data_limit::check(target, migrate));
@@ -219,17 +228,17 @@ fn switch(
         let Err(failure) = end_following(target) else { return Ok(()) };
         // A cluster may have committed the promotion despite reporting an error, so only a
         // standalone server's rejection is conclusive.
-        let is_refused = target.mode.is_none() && !failure.is(Exit::OutcomeUnknown);
-        if !is_refused || !matches!(target.replication(), Ok(Some(_))) {
-            return Err(
-                failure.after_part("the old server may refuse writes now: repeat this command")
-            );
+        let is_refused = target.mode.is_none() && !failure.has_exit_code(Exit::OutcomeUnknown);
+        if !is_refused || !matches!(target.replication_info(), Ok(Some(_))) {
+            return Err(failure.after_partial_progress(
+                "the old server may refuse writes now: repeat this command",
+            ));
         }
         outcome = Err(failure);
     }
     for (Master { link, .. }, before) in source.masters.iter().zip(before) {
         // Use a new connection, because the original may be broken or have a reply in flight.
-        if link.again().and_then(|mut it| before.apply(&mut it)).is_err() {
+        if link.open_another().and_then(|mut it| before.apply(&mut it)).is_err() {
             let text = format!("{} may refuse writes: check its {REQUIRED_REPLICAS}", link.name());
             warn(output.style(), Exit::OutcomeUnknown, &text);
         }
@@ -237,28 +246,28 @@ fn switch(
     outcome
 }
 
-fn cannot_stop_writes(link: &Link) -> Failure {
+fn cannot_stop_writes(link: &ServerConnection) -> Failure {
     let advice = "it must allow CONFIG; otherwise stop its writers, and add --writers-stopped";
     Failure::new(Exit::Refused, format!("cannot stop writes to {}", link.name()))
-        .hinted(Exit::Refused, advice)
+        .with_hint_for(Exit::Refused, advice)
 }
 
 fn await_last_writes(
-    source: &mut Source,
-    target: &mut Target,
+    source: &mut MigrationSource,
+    target: &mut MigrationTarget,
     interrupted: &AtomicBool,
 ) -> Result<()> {
     let clock = OsDisk::new();
     let deadline = clock.monotonic() + LONGEST_PAUSE;
     // Send `WAIT` first, because an Aryavarth source adds writes to its replication stream only
     // after they commit.
-    let wait = cmd("WAIT").number(1).number(LONGEST_PAUSE.as_millis() as u64);
+    let wait = cmd("WAIT").number_arg(1).number_arg(LONGEST_PAUSE.as_millis() as u64);
     for master in &mut source.masters {
-        master.link.try_ask(&wait, Effect::Reads)?;
+        master.link.try_query(&wait, CommandEffect::Reads)?;
     }
     let ends = source.positions()?;
     while clock.monotonic() < deadline && !interrupted.load(Ordering::Relaxed) {
-        let info = target.replication()?.ok_or_else(|| target.follows_nothing())?;
+        let info = target.replication_info()?.ok_or_else(|| target.not_replicating_error())?;
         if info.get("master_link_status") == Some("up") && target.lag(&info, &ends)? == 0 {
             return Ok(());
         }
@@ -266,5 +275,5 @@ fn await_last_writes(
     }
     let text = format!("{} has not caught up", target.link.name());
     Err(Failure::new(Exit::Unreachable, text)
-        .hinted(Exit::Unreachable, "clients still use the old server: try again"))
+        .with_hint_for(Exit::Unreachable, "clients still use the old server: try again"))
 }

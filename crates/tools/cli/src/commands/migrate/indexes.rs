@@ -6,14 +6,17 @@ use aryavarth_resp::{Command, ErrorReason, Value, cmd};
 
 use super::POLL_INTERVAL;
 use super::losses::EXAMPLES;
-use super::servers::{Source, Target, setting_text};
+use super::servers::{MigrationSource, MigrationTarget, get_setting};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
-use crate::output::{Style, counted};
-use crate::remote::{Effect, Link, ServerKind, search_indexes};
+use crate::output::{OutputStyle, pluralize};
+use crate::remote::{CommandEffect, ServerConnection, ServerKind, search_indexes};
 
 /// Describes the indexes that the target cannot create, or returns `None` if it supports them all.
-pub(super) fn refused(source: &mut Source, target: &mut Target) -> Result<Option<String>> {
+pub(super) fn describe_unsupported(
+    source: &mut MigrationSource,
+    target: &mut MigrationTarget,
+) -> Result<Option<String>> {
     // All masters of a cluster have the same indexes.
     let master = &mut source.masters[0];
     if ServerKind::from_info(&master.info) != ServerKind::Redis {
@@ -22,14 +25,15 @@ pub(super) fn refused(source: &mut Source, target: &mut Target) -> Result<Option
     master.link.select(0)?;
     let mut problems = Vec::new();
     for name in search_indexes(&mut master.link)? {
-        let ask = |command: &Command| master.link.try_ask(command, Effect::Reads);
-        let why = match SearchIndex::ask(&name, ask)? {
+        let ask = |command: &Command| master.link.try_query(command, CommandEffect::Reads);
+        let why = match SearchIndex::fetch(&name, ask)? {
             _ if master.info.get("valkey_version").is_some() => {
                 "the indexes of Valkey are not supported".to_owned()
             }
             Ok(index) => {
                 let check = index.words.iter().fold(cmd("FT._CHECK").arg(&name), Command::arg);
-                let Value::Error(error) = target.link.try_ask(&check, Effect::Reads)? else {
+                let Value::Error(error) = target.link.try_query(&check, CommandEffect::Reads)?
+                else {
                     continue;
                 };
                 error.to_string()
@@ -43,9 +47,13 @@ pub(super) fn refused(source: &mut Source, target: &mut Target) -> Result<Option
 
 /// Waits until the target has built all of the source's indexes, and returns their number. Fails if
 /// one is missing or differs, unless the migration allows data loss.
-pub(super) fn await_same(source: &Source, target: &mut Target, style: Style) -> Result<usize> {
-    let mut old_server = source.masters[0].link.again()?;
-    let mut new_server = target.link.again()?;
+pub(super) fn await_matching_indexes(
+    source: &MigrationSource,
+    target: &mut MigrationTarget,
+    style: OutputStyle,
+) -> Result<usize> {
+    let mut old_server = source.masters[0].link.open_another()?;
+    let mut new_server = target.link.open_another()?;
     for link in [&mut old_server, &mut new_server] {
         link.select(0)?;
     }
@@ -63,24 +71,27 @@ pub(super) fn await_same(source: &Source, target: &mut Target, style: Style) -> 
     }
     let Some(problems) = describe(&problems) else { return Ok(count) };
     let text = format!("the new server lacks {problems}");
-    if setting_text(&mut target.link, "skip-unreadable")?.is_some_and(|it| it == "yes") {
+    if get_setting(&mut target.link, "skip-unreadable")?.is_some_and(|it| it == "yes") {
         warn(style, Exit::Input, &text);
         return Ok(count);
     }
     let advice = "repeat this command if an index has just changed; `migrate URL --allow-loss` accepts the loss";
-    Err(Failure::new(Exit::Input, text).hinted(Exit::Input, advice))
+    Err(Failure::new(Exit::Input, text).with_hint_for(Exit::Input, advice))
 }
 
 /// Waits until an index is fully built, and returns its description or the server's error.
-fn built(link: &mut Link, name: &[u8]) -> Result<std::result::Result<SearchIndex, String>> {
+fn built(
+    link: &mut ServerConnection,
+    name: &[u8],
+) -> Result<std::result::Result<SearchIndex, String>> {
     // Disable the timeout, because the server waits for the index before replying.
     link.set_timeout(None);
     loop {
-        match link.try_ask(&cmd("FT.INFO").arg(name), Effect::Reads)? {
+        match link.try_query(&cmd("FT.INFO").arg(name), CommandEffect::Reads)? {
             Value::Error(error) if error.reason() == ErrorReason::IndexBuilding => {
                 std::thread::sleep(POLL_INTERVAL)
             }
-            info => return Ok(SearchIndex::of_info(&info)),
+            info => return Ok(SearchIndex::from_info(&info)),
         }
     }
 }
@@ -92,6 +103,6 @@ fn describe(problems: &[(Vec<u8>, String)]) -> Option<String> {
         format!("\"{}\": {}", name.escape_ascii(), why.trim_start_matches("ERR "))
     });
     let examples = examples.collect::<Vec<_>>().join("; ");
-    let count = counted(problems.len() as u64, "search index");
+    let count = pluralize(problems.len() as u64, "search index");
     (!problems.is_empty()).then(|| format!("{count} ({examples})"))
 }

@@ -2,11 +2,11 @@
 
 use aryavarth_resp::{Command, Value, cmd};
 
-use super::servers::{Source, Target, setting_text};
+use super::servers::{MigrationSource, MigrationTarget, get_setting};
 use crate::exit::Exit;
 use crate::failure::{Result, warn};
-use crate::output::{Style, counted};
-use crate::remote::{Effect, Link};
+use crate::output::{OutputStyle, pluralize};
+use crate::remote::{CommandEffect, ServerConnection};
 
 /// Maximum number of example names listed in one message.
 pub(super) const EXAMPLES: usize = 5;
@@ -16,13 +16,13 @@ const SETTINGS: [&str; 4] =
 
 /// Describes the source's ACL users that are missing on the target, or returns `None` if there are
 /// none.
-pub(super) fn users(
-    source: &mut Source,
-    target: &mut Target,
-    style: Style,
+pub(super) fn describe_missing_users(
+    source: &mut MigrationSource,
+    target: &mut MigrationTarget,
+    style: OutputStyle,
 ) -> Result<Option<String>> {
     let list = cmd("ACL").arg("USERS");
-    let known = target.at_each_node(|link| names(link, &list))?;
+    let known = target.for_each_node(|link| names(link, &list))?;
     let mut missing = Vec::new();
     for master in &mut source.masters {
         let users = names(&mut master.link, &list)?;
@@ -34,19 +34,19 @@ pub(super) fn users(
         let is_missing = |user: &String| known.iter().flatten().any(|node| !node.contains(user));
         missing.extend(users.into_iter().flatten().filter(is_missing));
     }
-    Ok(describe(missing, |count| counted(count, "ACL user")))
+    Ok(describe(missing, |count| pluralize(count, "ACL user")))
 }
 
 /// Warns if important settings differ, or if the source requires a password and the target does
 /// not.
-pub(super) fn warn_of_settings(
-    source: &mut Source,
-    target: &mut Target,
-    style: Style,
+pub(super) fn warn_if_settings_differ(
+    source: &mut MigrationSource,
+    target: &mut MigrationTarget,
+    style: OutputStyle,
 ) -> Result<()> {
     let old_server = &mut source.masters[0].link;
     for name in SETTINGS {
-        let values = setting_text(old_server, name)?.zip(setting_text(&mut target.link, name)?);
+        let values = get_setting(old_server, name)?.zip(get_setting(&mut target.link, name)?);
         if let Some((old, new)) = values.filter(|(old, new)| old != new) {
             let text = format!(
                 "{name} is not copied: \"{old}\" on the old server, \"{new}\" on the new one"
@@ -63,7 +63,7 @@ pub(super) fn warn_of_settings(
 
 /// Returns whether the server accepts unauthenticated clients, or `None` if it does not expose its
 /// users.
-fn is_open(link: &mut Link) -> Result<Option<bool>> {
+fn is_open(link: &mut ServerConnection) -> Result<Option<bool>> {
     let users = names(link, &cmd("ACL").arg("LIST"))?.unwrap_or_default();
     let rules = users.iter().find_map(|line| line.strip_prefix("user default "));
     Ok(rules
@@ -71,8 +71,10 @@ fn is_open(link: &mut Link) -> Result<Option<bool>> {
 }
 
 /// Runs a command that returns a list of strings. Returns `None` if the server rejects it.
-fn names(link: &mut Link, command: &Command) -> Result<Option<Vec<String>>> {
-    let Value::Array(names) = link.try_ask(command, Effect::Reads)? else { return Ok(None) };
+fn names(link: &mut ServerConnection, command: &Command) -> Result<Option<Vec<String>>> {
+    let Value::Array(names) = link.try_query(command, CommandEffect::Reads)? else {
+        return Ok(None);
+    };
     let text = |name: Value| match name {
         Value::Bulk(name) => Some(String::from_utf8_lossy(&name).into_owned()),
         Value::Simple(name) => Some(name),

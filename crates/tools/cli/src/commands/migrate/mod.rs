@@ -26,14 +26,14 @@ use aryavarth_client::Info;
 use aryavarth_resp::{Command, ErrorKind, cmd};
 use serde_json::json;
 
-use self::servers::{Source, Target};
+use self::servers::{MigrationSource, MigrationTarget};
 use super::{Context, Location};
 use crate::arguments::{Migrate, MigrateCommand};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
-use crate::output::{Output, counted};
+use crate::output::{Output, pluralize};
 use crate::progress::{Progress, Unit};
-use crate::remote::Effect;
+use crate::remote::CommandEffect;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the target must keep reporting an error before the migration fails. The target retries
@@ -41,24 +41,26 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const FAILED_AFTER: Duration = Duration::from_secs(3);
 /// How long to tolerate errors caused by a leader election on the target, which reloads the
 /// snapshot automatically afterwards.
-const ELECTED_WITHIN: Duration = Duration::from_secs(60);
+const ELECTION_GRACE_PERIOD: Duration = Duration::from_secs(60);
 
 pub fn run(arguments: &Migrate, context: &Context, output: &mut Output) -> Result<()> {
     let Location::Server(endpoint) = context.location() else {
         return Err(Failure::new(Exit::Usage, "name the server that takes over with --to"));
     };
-    let mut target = Target::connect(endpoint)?;
+    let mut target = MigrationTarget::connect(endpoint)?;
     if let Some(MigrateCommand::Finish(finish)) = &arguments.command {
         return finish::run(arguments, finish, target, context, output);
     }
     let url = arguments.source.as_deref().unwrap_or_default();
-    let mut source = Source::connect(url, arguments.master_name.as_deref(), context, output)?;
+    let mut source =
+        MigrationSource::connect(url, arguments.master_name.as_deref(), context, output)?;
     let is_up = |info: Info| info.get("master_link_status") == Some("up");
-    let is_following = target.follows(&source) && target.replication()?.is_some_and(is_up);
+    let is_following =
+        target.replicates_from(&source) && target.replication_info()?.is_some_and(is_up);
     if arguments.check || !is_following {
         let keys = checks::run(&mut source, &mut target, arguments, output.style())?;
-        let text = format!("{}: {} can be taken over", source.name(), counted(keys, "key"));
-        output.result(&json!({"step": "checked", "keys": keys}), &text)?;
+        let text = format!("{}: {} can be taken over", source.name(), pluralize(keys, "key"));
+        output.print_result(&json!({"step": "checked", "keys": keys}), &text)?;
         output.flush()?;
     }
     if arguments.check {
@@ -71,15 +73,15 @@ pub fn run(arguments: &Migrate, context: &Context, output: &mut Output) -> Resul
     await_snapshot(&mut target)?;
     let lag = await_catching_up(&mut source, &mut target)?;
     data_limit::check(&mut target, arguments)?;
-    indexes::await_same(&source, &mut target, output.style())?;
-    let finish = endpoint.command_line().words("migrate finish");
+    indexes::await_matching_indexes(&source, &mut target, output.style())?;
+    let finish = endpoint.command_line().append_unquoted("migrate finish");
     let text = format!(
         "{} has caught up with {}, and follows it. Clients can read from both.\n\
          Next, when the application is ready to change its address: {finish}",
         target.link.name(),
         source.name()
     );
-    output.result(&json!({"step": "following", "lag_bytes": lag}), &text)
+    output.print_result(&json!({"step": "following", "lag_bytes": lag}), &text)
 }
 
 /// Builds the `CONFIG SET` command that controls whether the target skips data it cannot store.
@@ -88,7 +90,7 @@ fn skip_unreadable(value: &str) -> Command {
 }
 
 /// Makes the target a replica of the source.
-fn follow(source: &Source, target: &mut Target) -> Result<()> {
+fn follow(source: &MigrationSource, target: &mut MigrationTarget) -> Result<()> {
     let endpoint = &source.endpoint;
     let login = endpoint.login.as_ref();
     let settings = cmd("CONFIG")
@@ -105,22 +107,22 @@ fn follow(source: &Source, target: &mut Target) -> Result<()> {
     // Configure every node, because any of them may end up replicating from the source.
     target.configure(&settings)?;
     let address = &source.named;
-    let replica_of = cmd("REPLICAOF").arg(&address.host).number(address.port.into());
-    target.link.ask(&replica_of, Effect::Writes).map(drop)
+    let replica_of = cmd("REPLICAOF").arg(&address.host).number_arg(address.port.into());
+    target.link.query(&replica_of, CommandEffect::Writes).map(drop)
 }
 
 /// Waits until the target has loaded the source's snapshot, and returns its `INFO replication`.
-fn await_snapshot(target: &mut Target) -> Result<Info> {
+fn await_snapshot(target: &mut MigrationTarget) -> Result<Info> {
     let mut progress = Progress::new("loading", Unit::Bytes);
     let clock = OsDisk::new();
     let mut failing_since = None;
     loop {
         let now = clock.monotonic();
         let mut failing_for = || now.saturating_sub(*failing_since.get_or_insert(now));
-        let Some(info) = target.replication()? else {
+        let Some(info) = target.replication_info()? else {
             // Allow a grace period in a cluster, where `REPLICAOF` takes time to reach every node.
             if target.mode.is_none() || failing_for() >= FAILED_AFTER {
-                return Err(target.follows_nothing());
+                return Err(target.not_replicating_error());
             }
             std::thread::sleep(POLL_INTERVAL);
             continue;
@@ -128,11 +130,12 @@ fn await_snapshot(target: &mut Target) -> Result<Info> {
         if info.get("master_link_status") == Some("up") {
             return Ok(info);
         }
-        if let Some(read) = info.number("master_sync_read_bytes") {
-            progress.update(read, info.number("master_sync_total_bytes").filter(|it| *it > 0));
+        if let Some(read) = info.numeric_field("master_sync_read_bytes") {
+            progress
+                .update(read, info.numeric_field("master_sync_total_bytes").filter(|it| *it > 0));
             failing_since = None;
-        } else if is_final(info.get("aryavarth_source_error"), failing_for()) {
-            return Err(target.has_no_link(&info));
+        } else if should_give_up(info.get("aryavarth_source_error"), failing_for()) {
+            return Err(target.link_down_error(&info));
         }
         std::thread::sleep(POLL_INTERVAL);
     }
@@ -140,9 +143,9 @@ fn await_snapshot(target: &mut Target) -> Result<Info> {
 
 /// Returns whether to give up on a target that reports `error` and has made no progress for
 /// `failing_for`.
-fn is_final(error: Option<&str>, failing_for: Duration) -> bool {
+fn should_give_up(error: Option<&str>, failing_for: Duration) -> bool {
     let timeout = |error: &str| match ErrorKind::of(error) {
-        ErrorKind::TryAgain => ELECTED_WITHIN,
+        ErrorKind::TryAgain => ELECTION_GRACE_PERIOD,
         _ => FAILED_AFTER,
     };
     error.is_some_and(|error| failing_for >= timeout(error))
@@ -150,7 +153,7 @@ fn is_final(error: Option<&str>, failing_for: Duration) -> bool {
 
 /// Waits until the target has applied everything that the source had at the previous poll. Returns
 /// the remaining replication lag in bytes.
-fn await_catching_up(source: &mut Source, target: &mut Target) -> Result<u64> {
+fn await_catching_up(source: &mut MigrationSource, target: &mut MigrationTarget) -> Result<u64> {
     let mut progress = Progress::new("catching up", Unit::Bytes);
     let mut wanted = source.positions()?;
     let mut most = 0;
@@ -176,11 +179,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_move_outlasts_an_election_at_its_target_but_not_a_refusal() {
+    fn a_migration_tolerates_an_election_but_not_a_rejection() {
         let election = Some("TRYAGAIN Leadership changed; some keys may remain");
-        assert!(!is_final(election, FAILED_AFTER));
-        assert!(is_final(election, ELECTED_WITHIN));
-        assert!(is_final(Some("WRONGPASS invalid username-password pair"), FAILED_AFTER));
-        assert!(!is_final(None, ELECTED_WITHIN));
+        assert!(!should_give_up(election, FAILED_AFTER));
+        assert!(should_give_up(election, ELECTION_GRACE_PERIOD));
+        assert!(should_give_up(Some("WRONGPASS invalid username-password pair"), FAILED_AFTER));
+        assert!(!should_give_up(None, ELECTION_GRACE_PERIOD));
     }
 }

@@ -10,14 +10,14 @@ use crate::commands::{Context, address, cluster};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::output::Output;
-use crate::remote::{Effect, Endpoint, Leaders, Link, OnClose, ServerKind};
+use crate::remote::{CommandEffect, Endpoint, Leaders, OnClose, ServerConnection, ServerKind};
 
 /// Maximum number of polls while waiting for a target node to start or stop replicating.
 const ATTEMPTS: usize = 100;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The Redis deployment whose data is being migrated.
-pub(super) struct Source {
+pub(super) struct MigrationSource {
     /// The server that the user specified on the command line.
     pub endpoint: Endpoint,
     /// The address to pass to `REPLICAOF`. For a Sentinel, the host is prefixed with the master's
@@ -28,16 +28,16 @@ pub(super) struct Source {
 }
 
 pub(super) struct Master {
-    pub link: Link,
+    pub link: ServerConnection,
     /// The master's `INFO` reply at the time of connecting.
     pub info: Info,
 }
 
 /// The Aryavarth server that the data is being migrated to.
-pub(super) struct Target {
+pub(super) struct MigrationTarget {
     /// Connection to the target. In a cluster, it moves to the node that replicates from the source
     /// once there is one.
-    pub link: Link,
+    pub link: ServerConnection,
     /// The target's `INFO` reply at the time of connecting.
     pub info: Info,
     /// The Redis that the target was already replicating from when this command started, if any.
@@ -49,7 +49,7 @@ pub(super) struct Target {
 }
 
 /// A position in a master's replication stream.
-pub(super) struct Position {
+pub(super) struct ReplicationPosition {
     history: String,
     /// Replication offset, in bytes.
     offset: u64,
@@ -57,7 +57,7 @@ pub(super) struct Position {
     slots: Option<String>,
 }
 
-impl Source {
+impl MigrationSource {
     /// Connects to a standalone Redis, the master reported by a Sentinel, or all masters of a
     /// cluster.
     pub fn connect(
@@ -65,10 +65,10 @@ impl Source {
         master_name: Option<&str>,
         context: &Context,
         output: &Output,
-    ) -> Result<Source> {
+    ) -> Result<MigrationSource> {
         let address = address("the old server", url, output.style())?;
         let mut named = NodeAddress { host: address.host.clone(), port: address.port };
-        let endpoint = Endpoint::of_url(context.server(), address)?;
+        let endpoint = Endpoint::from_url(context.server(), address)?;
         let mut link = endpoint.connect()?;
         let info = link.info("default")?;
         let places = match info.mode() {
@@ -78,7 +78,8 @@ impl Source {
                 vec![place]
             }
             Some("cluster") if ServerKind::from_info(&info) == ServerKind::Redis => {
-                Leaders::of(&mut link)?.map_or(Vec::new(), |leaders| leaders.places().to_vec())
+                Leaders::fetch(&mut link)?
+                    .map_or(Vec::new(), |leaders| leaders.addresses().to_vec())
             }
             Some("cluster") => {
                 let text = format!(
@@ -86,16 +87,16 @@ impl Source {
                     link.name()
                 );
                 let advice = "stop its writers, and copy it with `aryavarth import --from`";
-                return Err(Failure::new(Exit::Refused, text).hinted(Exit::Refused, advice));
+                return Err(Failure::new(Exit::Refused, text).with_hint_for(Exit::Refused, advice));
             }
             _ => vec![named.clone()],
         };
-        let masters = places.iter().map(|place| Master::connect(link.beside(place)?));
+        let masters = places.iter().map(|place| Master::connect(link.connect_to_node(place)?));
         let masters: Vec<Master> = masters.collect::<Result<_>>()?;
         if masters.is_empty() {
             return Err(Failure::new(Exit::Refused, format!("{} names no masters", link.name())));
         }
-        Ok(Source { endpoint, named, masters })
+        Ok(MigrationSource { endpoint, named, masters })
     }
 
     /// Returns the name of the source for use in messages.
@@ -111,39 +112,39 @@ impl Source {
     }
 
     /// Returns the current replication position of every master.
-    pub fn positions(&mut self) -> Result<Vec<Position>> {
+    pub fn positions(&mut self) -> Result<Vec<ReplicationPosition>> {
         self.masters.iter_mut().map(Master::position).collect()
     }
 }
 
 impl Master {
-    fn connect(mut link: Link) -> Result<Master> {
+    fn connect(mut link: ServerConnection) -> Result<Master> {
         let info = link.info("default")?;
         if info.get("role") != Some("master") {
             // A replica cannot be the source, because it may be stale and writes to its master
             // could not be blocked.
             let failure = Failure::new(Exit::Refused, format!("{} is a replica", link.name()));
-            return Err(failure.hinted(Exit::Refused, "name its master in the URL"));
+            return Err(failure.with_hint_for(Exit::Refused, "name its master in the URL"));
         }
         Ok(Master { link, info })
     }
 
-    fn position(&mut self) -> Result<Position> {
+    fn position(&mut self) -> Result<ReplicationPosition> {
         let info = self.link.info("replication")?;
-        let position = info.get("master_replid").zip(info.number("master_repl_offset"));
+        let position = info.get("master_replid").zip(info.numeric_field("master_repl_offset"));
         let position = position.filter(|_| info.get("role") == Some("master"));
         let (history, offset) = position.ok_or_else(|| {
             let text = format!("{} is no master any more", self.link.name());
-            Failure::new(Exit::Refused, text).hinted(Exit::Refused, "repeat this command")
+            Failure::new(Exit::Refused, text).with_hint_for(Exit::Refused, "repeat this command")
         })?;
         let slots = (self.info.mode() == Some("cluster")).then(|| self.slots()).transpose()?;
-        Ok(Position { history: history.to_owned(), offset, slots })
+        Ok(ReplicationPosition { history: history.to_owned(), offset, slots })
     }
 
     fn slots(&mut self) -> Result<String> {
         /// Number of fields that precede the slots in a line of `CLUSTER NODES`.
         const FIELDS: usize = 8;
-        let reply = self.link.ask(&cmd("CLUSTER").arg("NODES"), Effect::Reads)?;
+        let reply = self.link.query(&cmd("CLUSTER").arg("NODES"), CommandEffect::Reads)?;
         let nodes = if let Value::Bulk(nodes) = &reply { &nodes[..] } else { &[] };
         let nodes = String::from_utf8_lossy(nodes);
         let own = nodes.lines().find(|line| line.contains(" myself,")).unwrap_or_default();
@@ -165,45 +166,44 @@ fn master_of_sentinel<'i>(info: &'i Info, wanted: Option<&str>) -> Result<(&'i s
     }
 }
 
-impl Target {
-    pub fn connect(endpoint: &Endpoint) -> Result<Target> {
+impl MigrationTarget {
+    pub fn connect(endpoint: &Endpoint) -> Result<MigrationTarget> {
         // Retry on disconnect, because a replicated server closes client connections when it elects
         // a leader.
         let mut link = Endpoint { on_close: OnClose::Repeat, ..endpoint.clone() }.connect()?;
         let info = link.info("default")?;
         let status = match ServerKind::from_info(&info) {
             ServerKind::Standalone => None,
-            ServerKind::Cluster => Some(cluster::look(&mut link.again()?)?),
+            ServerKind::Cluster => Some(cluster::fetch_status(&mut link.open_another()?)?),
             ServerKind::Redis => {
                 let failure =
                     Failure::new(Exit::Refused, format!("{} is no Aryavarth", link.name()));
-                return Err(
-                    failure.hinted(Exit::Refused, "name the server that takes over with --to")
-                );
+                return Err(failure
+                    .with_hint_for(Exit::Refused, "name the server that takes over with --to"));
             }
         };
         let nodes = status.iter().flat_map(|status| &status.nodes);
         let nodes = nodes.filter_map(|node| Address::parse(&node.client).ok());
         let nodes = nodes.map(|Address { host, port, .. }| NodeAddress { host, port }).collect();
         let mode = status.map(|status| status.mode);
-        let mut target = Target { link, info, followed: None, mode, nodes };
+        let mut target = MigrationTarget { link, info, followed: None, mode, nodes };
         target.followed =
-            target.replication()?.and_then(|it| address_in(it.get("aryavarth_source")?));
+            target.replication_info()?.and_then(|it| address_in(it.get("aryavarth_source")?));
         Ok(target)
     }
 
     /// Returns `INFO replication` from the node that replicates from Redis, or `None` if the target
     /// is not replicating.
-    pub fn replication(&mut self) -> Result<Option<Info>> {
+    pub fn replication_info(&mut self) -> Result<Option<Info>> {
         for attempt in 0..ATTEMPTS {
             let info = self.link.info("replication")?;
             let Some(node) = info.get("aryavarth_following_node") else {
                 // Check for a read-only replica, because followers in a replicated server also
                 // report as replicas but forward writes.
-                return Ok((info.number("slave_read_only") == Some(1)).then_some(info));
+                return Ok((info.numeric_field("slave_read_only") == Some(1)).then_some(info));
             };
             if let Some(node) = address_in(node).filter(|node| node.port > 0) {
-                self.link.go_to(&node)?;
+                self.link.switch_to_node(&node)?;
             }
             if attempt > 0 {
                 std::thread::sleep(RETRY_DELAY);
@@ -214,17 +214,17 @@ impl Target {
 
     /// Calls `visit` for each target node, with a connection whose commands apply to that node
     /// only.
-    pub fn at_each_node<T>(
+    pub fn for_each_node<T>(
         &mut self,
-        mut visit: impl FnMut(&mut Link) -> Result<T>,
+        mut visit: impl FnMut(&mut ServerConnection) -> Result<T>,
     ) -> Result<Vec<T>> {
         if self.mode.is_none() {
             return Ok(vec![visit(&mut self.link)?]);
         }
         let at_node = |node| {
-            let mut link = self.link.beside(node)?;
+            let mut link = self.link.connect_to_node(node)?;
             if self.mode == Some(Mode::Replicated) {
-                link.pin()?;
+                link.pin_to_node()?;
             }
             visit(&mut link)
         };
@@ -233,14 +233,14 @@ impl Target {
 
     /// Opens a new connection to every reachable node. In a replicated server, each connection is
     /// pinned to its node.
-    pub fn reachable_nodes(&self) -> Result<Vec<Link>> {
+    pub fn reachable_nodes(&self) -> Result<Vec<ServerConnection>> {
         if self.mode.is_none() {
-            return Ok(vec![self.link.again()?]);
+            return Ok(vec![self.link.open_another()?]);
         }
-        let links = self.nodes.iter().filter_map(|node| self.link.beside(node).ok());
-        let pin = |mut link: Link| {
+        let links = self.nodes.iter().filter_map(|node| self.link.connect_to_node(node).ok());
+        let pin = |mut link: ServerConnection| {
             if self.mode == Some(Mode::Replicated) {
-                link.pin()?;
+                link.pin_to_node()?;
             }
             Ok(link)
         };
@@ -249,12 +249,12 @@ impl Target {
 
     /// Sends a command to each node.
     pub fn configure(&mut self, command: &Command) -> Result<()> {
-        self.at_each_node(|link| link.ask(command, Effect::Writes)).map(drop)
+        self.for_each_node(|link| link.query(command, CommandEffect::Writes)).map(drop)
     }
 
     /// Waits until every reachable node has stopped replicating from the source and accepts writes.
-    pub fn await_independence(&mut self) -> Result<()> {
-        for mut link in self.nodes.iter().filter_map(|node| self.link.beside(node).ok()) {
+    pub fn await_promotion(&mut self) -> Result<()> {
+        for mut link in self.nodes.iter().filter_map(|node| self.link.connect_to_node(node).ok()) {
             for _ in 0..ATTEMPTS {
                 if link.info("replication")?.get("aryavarth_following_node").is_none() {
                     break;
@@ -265,24 +265,26 @@ impl Target {
         Ok(())
     }
 
-    pub fn follows(&self, source: &Source) -> bool {
+    pub fn replicates_from(&self, source: &MigrationSource) -> bool {
         self.followed.as_ref() == Some(&source.named)
     }
 
     /// Returns the address of the first master that the target replicates from.
     pub fn first_master(&mut self) -> Result<NodeAddress> {
-        let info = self.replication()?.ok_or_else(|| self.follows_nothing())?;
-        info.get("aryavarth_master0").and_then(address_in).ok_or_else(|| self.has_no_link(&info))
+        let info = self.replication_info()?.ok_or_else(|| self.not_replicating_error())?;
+        info.get("aryavarth_master0")
+            .and_then(address_in)
+            .ok_or_else(|| self.link_down_error(&info))
     }
 
     /// Returns how many bytes the target must still apply to reach `positions`. `info` must be the
     /// target's `INFO replication`, taken while its link to the source was up.
-    pub fn lag(&self, info: &Info, positions: &[Position]) -> Result<u64> {
-        let lag = |position: &Position| {
+    pub fn lag(&self, info: &Info, positions: &[ReplicationPosition]) -> Result<u64> {
+        let lag = |position: &ReplicationPosition| {
             let masters = info.fields().filter(|(name, _)| name.starts_with("aryavarth_master"));
             let mut masters = masters.map(|(_, master)| master);
             let Some(master) =
-                masters.find(|it| Info::part(it, "replid") == Some(&position.history))
+                masters.find(|it| Info::subfield(it, "replid") == Some(&position.history))
             else {
                 let text =
                     format!("{} follows another server than the one named", self.link.name());
@@ -291,49 +293,51 @@ impl Target {
             if position
                 .slots
                 .as_deref()
-                .is_some_and(|slots| Info::part(master, "slots") != Some(slots))
+                .is_some_and(|slots| Info::subfield(master, "slots") != Some(slots))
             {
                 let failure = Failure::new(Exit::Refused, "slots of the old cluster are moving");
-                return Err(failure.hinted(Exit::Refused, "try again when they have moved"));
+                return Err(failure.with_hint_for(Exit::Refused, "try again when they have moved"));
             }
-            let applied = Info::part(master, "offset").and_then(|offset| offset.parse().ok());
+            let applied = Info::subfield(master, "offset").and_then(|offset| offset.parse().ok());
             Ok(position.offset.saturating_sub(applied.unwrap_or(0)))
         };
         positions.iter().map(lag).sum()
     }
 
-    pub fn follows_nothing(&self) -> Failure {
-        Failure::new(Exit::Refused, format!("{} follows no Redis", self.link.name()))
-            .hinted(Exit::Refused, "if `migrate finish` has run before, the move is complete")
+    pub fn not_replicating_error(&self) -> Failure {
+        Failure::new(Exit::Refused, format!("{} follows no Redis", self.link.name())).with_hint_for(
+            Exit::Refused,
+            "if `migrate finish` has run before, the move is complete",
+        )
     }
 
-    pub fn has_no_link(&self, info: &Info) -> Failure {
+    pub fn link_down_error(&self, info: &Info) -> Failure {
         let why = info.get("aryavarth_source_error").unwrap_or("it has no whole snapshot yet");
         let text = format!("{} cannot follow the old server: {why}", self.link.name());
-        let end = self.link.endpoint().command_line().words("cli REPLICAOF NO ONE");
+        let end = self.link.endpoint().command_line().append_unquoted("cli REPLICAOF NO ONE");
         let mut advice = format!("it tries again, so remove the cause; or give up with {end}");
         // Suggest an alternative, because managed Redis services often hide or forbid `PSYNC`.
         if why.to_ascii_lowercase().contains("psync") {
             advice += ", and copy the keys with `aryavarth import --from`, which needs no PSYNC";
         }
-        Failure::new(Exit::Unreachable, text).hinted(Exit::Unreachable, advice)
+        Failure::new(Exit::Unreachable, text).with_hint_for(Exit::Unreachable, advice)
     }
 }
 
 /// Parses the address from an `INFO` value of the form `host=…,port=…`.
 fn address_in(value: &str) -> Option<NodeAddress> {
-    let port = Info::part(value, "port")?.parse().ok()?;
-    Some(NodeAddress { host: Info::part(value, "host")?.to_owned(), port })
+    let port = Info::subfield(value, "port")?.parse().ok()?;
+    Some(NodeAddress { host: Info::subfield(value, "host")?.to_owned(), port })
 }
 
 /// Reads a numeric setting with `CONFIG GET`. Returns `None` if the server does not expose it.
-pub(super) fn setting(link: &mut Link, name: &str) -> Result<Option<u64>> {
-    Ok(setting_text(link, name)?.and_then(|value| value.parse().ok()))
+pub(super) fn get_numeric_setting(link: &mut ServerConnection, name: &str) -> Result<Option<u64>> {
+    Ok(get_setting(link, name)?.and_then(|value| value.parse().ok()))
 }
 
 /// Reads a setting with `CONFIG GET`. Returns `None` if the server does not expose it.
-pub(super) fn setting_text(link: &mut Link, name: &str) -> Result<Option<String>> {
-    let reply = link.try_ask(&cmd("CONFIG").arg("GET").arg(name), Effect::Reads)?;
+pub(super) fn get_setting(link: &mut ServerConnection, name: &str) -> Result<Option<String>> {
+    let reply = link.try_query(&cmd("CONFIG").arg("GET").arg(name), CommandEffect::Reads)?;
     let Value::Array(pair) = reply else { return Ok(None) };
     let Some(Value::Bulk(value)) = pair.get(1) else { return Ok(None) };
     Ok(Some(String::from_utf8_lossy(value).into_owned()))

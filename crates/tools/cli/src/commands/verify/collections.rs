@@ -4,32 +4,35 @@ use std::path::Path;
 
 use aryavarth::{Keyspace, KvStore, StoreAccess};
 use aryavarth_topology::ELEMENTS;
-use aryavarth_types::elements::{Contradiction, contradiction};
+use aryavarth_types::elements::{CollectionInconsistency, find_inconsistency};
 use aryavarth_types::types::{ValueType, is_root};
 use serde_json::{Value, json};
 
 use crate::commands::Context;
 use crate::failure::Result;
-use crate::spelling::named;
+use crate::json_encoding::format_key_for_message;
 
 pub(super) const ADVICE: &str =
     "write these keys again, or delete them; a backup that was made later has the same fault";
 
 /// A key whose large collection is internally inconsistent.
-pub(super) struct Inconsistent {
+pub(super) struct InconsistentCollection {
     keyspace: String,
     key: Vec<u8>,
     value_type: &'static str,
-    contradiction: Contradiction,
+    contradiction: CollectionInconsistency,
 }
 
-impl Inconsistent {
-    pub fn line(&self) -> String {
-        let Inconsistent { keyspace, key, value_type, contradiction } = self;
-        format!("{value_type} {} in keyspace {keyspace}: {contradiction}", named(key))
+impl InconsistentCollection {
+    pub fn to_text_line(&self) -> String {
+        let InconsistentCollection { keyspace, key, value_type, contradiction } = self;
+        format!(
+            "{value_type} {} in keyspace {keyspace}: {contradiction}",
+            format_key_for_message(key)
+        )
     }
 
-    pub fn json(&self) -> Value {
+    pub fn to_json(&self) -> Value {
         let key = String::from_utf8_lossy(&self.key);
         json!({ "keyspace": self.keyspace, "key": key, "detail": self.contradiction })
     }
@@ -37,13 +40,13 @@ impl Inconsistent {
 
 /// Checks the consistency of all large collections, without modifying the store. Its files must
 /// already be known to be intact.
-pub(super) fn check(context: &Context, directory: &Path) -> Result<Vec<Inconsistent>> {
-    let store = match KvStore::open_with(directory, context.reading().access(StoreAccess::ReadOnly))
-    {
-        // A store in the legacy KVS1 format has no collections to check.
-        Err(aryavarth::Error::NotConverted { .. }) => return Ok(Vec::new()),
-        opened => opened?,
-    };
+pub(super) fn check(context: &Context, directory: &Path) -> Result<Vec<InconsistentCollection>> {
+    let store =
+        match KvStore::open_with(directory, context.read_options().access(StoreAccess::ReadOnly)) {
+            // A store in the legacy KVS1 format has no collections to check.
+            Err(aryavarth::Error::NotConverted { .. }) => return Ok(Vec::new()),
+            opened => opened?,
+        };
     let open = |it: &aryavarth::KeyspaceInfo| store.keyspace(&it.name, it.kind);
     let keyspaces = store.keyspaces().iter().map(open).collect::<aryavarth::Result<Vec<_>>>()?;
     let (elements, others): (Vec<Keyspace>, _) = keyspaces.into_iter().partition(|it| {
@@ -57,13 +60,18 @@ pub(super) fn check(context: &Context, directory: &Path) -> Result<Vec<Inconsist
         for record in keyspace.iter() {
             let record = record?;
             if is_root(record.tag)
-                && let Some(value_type) = ValueType::of(record.tag, &record.value)
+                && let Some(value_type) = ValueType::from_record(record.tag, &record.value)
                 && let Some(contradiction) =
-                    contradiction(elements, keyspace.number(), &record, store.reader().now())?
+                    find_inconsistency(elements, keyspace.number(), &record, store.reader().now())?
             {
                 let keyspace = keyspace.name().unwrap_or_default();
                 let value_type = value_type.name();
-                found.push(Inconsistent { keyspace, key: record.key, value_type, contradiction });
+                found.push(InconsistentCollection {
+                    keyspace,
+                    key: record.key,
+                    value_type,
+                    contradiction,
+                });
             }
         }
     }

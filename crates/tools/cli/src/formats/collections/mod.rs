@@ -18,12 +18,12 @@ mod module;
 mod parts;
 mod stream;
 
-use aryavarth_types::rdb::{Field, Object};
+use aryavarth_types::rdb::{HashField, Object};
 use aryavarth_types::types::ValueType;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
-use self::parts::{Score, Text};
+use self::parts::{JsonBytes, Score};
 use self::stream::JsonStream;
 
 /// Converts a value to JSON. Object keys are sorted, so that equal values produce identical text.
@@ -35,14 +35,15 @@ pub fn to_json(object: Object) -> Value {
 
 fn unsorted(object: Object) -> Value {
     let written = match object {
-        Object::String(bytes) => return Text(bytes).into(),
+        Object::String(bytes) => return JsonBytes(bytes).into(),
         Object::Hash(fields) => return hash(fields),
         Object::Module(value) => return module::to_json(&value),
         Object::List(items) | Object::Set(items) => {
-            serde_json::to_value(items.into_iter().map(Text).collect::<Vec<_>>())
+            serde_json::to_value(items.into_iter().map(JsonBytes).collect::<Vec<_>>())
         }
         Object::SortedSet(members) => {
-            let pairs = members.into_iter().map(|(member, score)| (Text(member), Score(score)));
+            let pairs =
+                members.into_iter().map(|(member, score)| (JsonBytes(member), Score(score)));
             serde_json::to_value(pairs.collect::<Vec<_>>())
         }
         Object::Stream(stream) => serde_json::to_value(JsonStream::from(stream)),
@@ -54,11 +55,11 @@ fn unsorted(object: Object) -> Value {
 /// message if the JSON has the wrong shape.
 pub fn from_json(value_type: ValueType, json: Value) -> Result<Object, String> {
     Ok(match value_type {
-        ValueType::String => Object::String(read::<Text>(json)?.0),
+        ValueType::String => Object::String(read::<JsonBytes>(json)?.0),
         ValueType::List => Object::List(texts(json)?),
         ValueType::Set => Object::Set(texts(json)?),
         ValueType::SortedSet => {
-            let members = read::<Vec<(Text, Score)>>(json)?.into_iter();
+            let members = read::<Vec<(JsonBytes, Score)>>(json)?.into_iter();
             Object::SortedSet(members.map(|(member, score)| (member.0, score.0)).collect())
         }
         ValueType::Hash => Object::Hash(fields(json)?),
@@ -72,28 +73,28 @@ fn read<T: DeserializeOwned>(json: Value) -> Result<T, String> {
 }
 
 fn texts(json: Value) -> Result<Vec<Vec<u8>>, String> {
-    Ok(read::<Vec<Text>>(json)?.into_iter().map(|text| text.0).collect())
+    Ok(read::<Vec<JsonBytes>>(json)?.into_iter().map(|text| text.0).collect())
 }
 
-fn hash(fields: Vec<Field>) -> Value {
+fn hash(fields: Vec<HashField>) -> Value {
     let is_plain =
-        |field: &Field| field.expires_at.is_none() && str::from_utf8(&field.name).is_ok();
+        |field: &HashField| field.expires_at.is_none() && str::from_utf8(&field.name).is_ok();
     if !fields.iter().all(is_plain) {
         return fields.into_iter().map(field).collect();
     }
-    let fields = fields.into_iter().map(|Field { name, value, .. }| {
-        (String::from_utf8_lossy(&name).into_owned(), Value::from(Text(value)))
+    let fields = fields.into_iter().map(|HashField { name, value, .. }| {
+        (String::from_utf8_lossy(&name).into_owned(), Value::from(JsonBytes(value)))
     });
     Value::Object(fields.collect::<Map<_, _>>())
 }
 
 /// Converts a hash field to an array of its name, its value and, if set, its expiry time.
-fn field(Field { name, value, expires_at }: Field) -> Value {
-    let pair = [Text(name), Text(value)].map(Value::from);
+fn field(HashField { name, value, expires_at }: HashField) -> Value {
+    let pair = [JsonBytes(name), JsonBytes(value)].map(Value::from);
     Value::Array(pair.into_iter().chain(expires_at.map(Value::from)).collect())
 }
 
-fn fields(json: Value) -> Result<Vec<Field>, String> {
+fn fields(json: Value) -> Result<Vec<HashField>, String> {
     match json {
         Value::Object(fields) => fields.into_iter().map(named_field).collect(),
         json => read::<Vec<Vec<Value>>>(json)?.into_iter().map(listed_field).collect(),
@@ -101,17 +102,17 @@ fn fields(json: Value) -> Result<Vec<Field>, String> {
 }
 
 /// Parses a hash field from a member of a JSON object.
-fn named_field((name, value): (String, Value)) -> Result<Field, String> {
-    let Text(value) = Text::try_from(value)?;
-    Ok(Field { name: name.into_bytes(), value, expires_at: None })
+fn named_field((name, value): (String, Value)) -> Result<HashField, String> {
+    let JsonBytes(value) = JsonBytes::try_from(value)?;
+    Ok(HashField { name: name.into_bytes(), value, expires_at: None })
 }
 
 /// Parses a hash field from an array of its name, its value and an optional expiry time.
-fn listed_field(mut parts: Vec<Value>) -> Result<Field, String> {
+fn listed_field(mut parts: Vec<Value>) -> Result<HashField, String> {
     let expires_at = if parts.len() == 3 { parts.pop() } else { None };
     let expires_at = expires_at.map(read::<u64>).transpose()?;
-    let (Text(name), Text(value)) = read(Value::Array(parts))?;
-    Ok(Field { name, value, expires_at })
+    let (JsonBytes(name), JsonBytes(value)) = read(Value::Array(parts))?;
+    Ok(HashField { name, value, expires_at })
 }
 
 #[cfg(test)]

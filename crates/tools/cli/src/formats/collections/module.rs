@@ -5,18 +5,18 @@ use aryavarth_types::types::ModuleType;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::parts::Text;
-use crate::spelling::to_base64;
+use super::parts::JsonBytes;
+use crate::json_encoding::to_base64;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Parts {
-    state: Text,
-    body: Option<Text>,
+    state: JsonBytes,
+    body: Option<JsonBytes>,
 }
 
 pub fn to_json(value: &ModuleValue) -> Value {
-    let mut json = json!({ "state": Text(value.header().state.to_vec()) });
+    let mut json = json!({ "state": JsonBytes(value.header().state.to_vec()) });
     if !value.body().is_empty() {
         // Always use base64 for the body. Zero bytes are valid UTF-8, but each would take six
         // characters in JSON.

@@ -7,7 +7,7 @@ use aryavarth_types::stream::StreamId;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::spelling::{from_base64, to_base64};
+use crate::json_encoding::{from_base64, to_base64};
 
 /// Whole-number scores below this magnitude are written as JSON integers, and larger ones as
 /// floats.
@@ -17,10 +17,10 @@ const MAX_WHOLE: f64 = (1_u64 << 53) as f64;
 /// UTF-8.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "Value", try_from = "Value")]
-pub struct Text(pub Vec<u8>);
+pub struct JsonBytes(pub Vec<u8>);
 
-impl From<Text> for Value {
-    fn from(text: Text) -> Value {
+impl From<JsonBytes> for Value {
+    fn from(text: JsonBytes) -> Value {
         match String::from_utf8(text.0) {
             Ok(text) => Value::String(text),
             Err(error) => json!({ "base64": to_base64(error.as_bytes()) }),
@@ -28,14 +28,14 @@ impl From<Text> for Value {
     }
 }
 
-impl TryFrom<Value> for Text {
+impl TryFrom<Value> for JsonBytes {
     type Error = String;
 
-    fn try_from(json: Value) -> Result<Text, String> {
+    fn try_from(json: Value) -> Result<JsonBytes, String> {
         match json {
-            Value::String(text) => Ok(Text(text.into_bytes())),
+            Value::String(text) => Ok(JsonBytes(text.into_bytes())),
             json => match json.get("base64").and_then(Value::as_str) {
-                Some(text) => from_base64(text).map(Text),
+                Some(text) => from_base64(text).map(JsonBytes),
                 None => Err(format!("{json} is not a string: quote it")),
             },
         }
@@ -76,20 +76,20 @@ impl TryFrom<Value> for Score {
 /// A stream entry id, serialized as a string such as `1800000000000-0`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
-pub struct Id(pub EntryId);
+pub struct JsonEntryId(pub EntryId);
 
-impl From<Id> for String {
-    fn from(Id(id): Id) -> String {
+impl From<JsonEntryId> for String {
+    fn from(JsonEntryId(id): JsonEntryId) -> String {
         format!("{}-{}", id.millis, id.number)
     }
 }
 
-impl TryFrom<String> for Id {
+impl TryFrom<String> for JsonEntryId {
     type Error = String;
 
-    fn try_from(text: String) -> Result<Id, String> {
+    fn try_from(text: String) -> Result<JsonEntryId, String> {
         let id = StreamId::parse(text.as_bytes(), 0);
         let id = id.map_err(|_| format!("{text:?} is not an id such as 1800000000000-0"))?;
-        Ok(Id(EntryId::new(id.millis, id.sequence)))
+        Ok(JsonEntryId(EntryId::new(id.millis, id.sequence)))
     }
 }

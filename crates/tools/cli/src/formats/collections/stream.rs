@@ -16,18 +16,18 @@
 //! "producers":{"duration":100,"max_size":100,"added":1,"duplicates":0,"messages":[["p","m","1-2"]]}
 //! ```
 
-use aryavarth_types::rdb::{Consumer, EntryId, Group, Pending, Stream, StreamEntry};
-use aryavarth_types::stream::{Message, Producers, Retention, StreamId};
+use aryavarth_types::rdb::{Consumer, ConsumerGroup, EntryId, PendingEntry, Stream, StreamEntry};
+use aryavarth_types::stream::{IdempotentMessage, IdempotentProducers, Retention, StreamId};
 use serde::{Deserialize, Serialize};
 
-use super::parts::{Id, Text};
+use super::parts::{JsonBytes, JsonEntryId};
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct JsonStream {
-    entries: Vec<(Id, Pairs)>,
-    last_id: Id,
-    max_deleted_id: Id,
+    entries: Vec<(JsonEntryId, Pairs)>,
+    last_id: JsonEntryId,
+    max_deleted_id: JsonEntryId,
     entries_added: u64,
     groups: Vec<JsonGroup>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -42,40 +42,53 @@ struct JsonProducers {
     added: u64,
     duplicates: u64,
     /// The remembered messages, each as its producer, its name and the id of its stream entry.
-    messages: Vec<(Text, Text, Id)>,
+    messages: Vec<(JsonBytes, JsonBytes, JsonEntryId)>,
 }
 
-impl From<Producers> for JsonProducers {
-    fn from(Producers { retention, added, duplicates, ids, .. }: Producers) -> JsonProducers {
-        let messages = ids.into_iter().map(|(Message { producer, name }, id)| {
-            (Text(producer), Text(name), Id(EntryId::new(id.millis, id.sequence)))
+impl From<IdempotentProducers> for JsonProducers {
+    fn from(
+        IdempotentProducers { retention, added, duplicates, ids, .. }: IdempotentProducers,
+    ) -> JsonProducers {
+        let messages = ids.into_iter().map(|(IdempotentMessage { producer, name }, id)| {
+            (
+                JsonBytes(producer),
+                JsonBytes(name),
+                JsonEntryId(EntryId::new(id.millis, id.sequence)),
+            )
         });
         let Retention { seconds: duration, max_size } = retention;
         JsonProducers { duration, max_size, added, duplicates, messages: messages.collect() }
     }
 }
 
-impl From<JsonProducers> for Producers {
-    fn from(json: JsonProducers) -> Producers {
+impl From<JsonProducers> for IdempotentProducers {
+    fn from(json: JsonProducers) -> IdempotentProducers {
         let JsonProducers { duration: seconds, max_size, added, duplicates, messages } = json;
-        let ids = messages.into_iter().map(|(Text(producer), Text(name), Id(id))| {
-            (Message { producer, name }, StreamId::new(id.millis, id.number))
-        });
+        let ids =
+            messages.into_iter().map(|(JsonBytes(producer), JsonBytes(name), JsonEntryId(id))| {
+                (IdempotentMessage { producer, name }, StreamId::new(id.millis, id.number))
+            });
         let retention = Retention { seconds, max_size };
-        Producers { retention, added, duplicates, ids: ids.collect(), ..Producers::default() }
+        IdempotentProducers {
+            retention,
+            added,
+            duplicates,
+            ids: ids.collect(),
+            ..IdempotentProducers::default()
+        }
     }
 }
 
 /// The fields of a stream entry, serialized as a flat array of alternating names and values.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[serde(into = "Vec<Text>", try_from = "Vec<Text>")]
+#[serde(into = "Vec<JsonBytes>", try_from = "Vec<JsonBytes>")]
 struct Pairs(Vec<(Vec<u8>, Vec<u8>)>);
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct JsonGroup {
-    name: Text,
-    last_id: Id,
+    name: JsonBytes,
+    last_id: JsonEntryId,
     entries_read: Option<u64>,
     consumers: Vec<JsonConsumer>,
 }
@@ -83,22 +96,22 @@ struct JsonGroup {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct JsonConsumer {
-    name: Text,
+    name: JsonBytes,
     seen_at: u64,
     active_at: Option<u64>,
-    pending: Vec<(Id, u64, u64)>,
+    pending: Vec<(JsonEntryId, u64, u64)>,
 }
 
-impl From<Pairs> for Vec<Text> {
-    fn from(pairs: Pairs) -> Vec<Text> {
-        pairs.0.into_iter().flat_map(|(name, value)| [Text(name), Text(value)]).collect()
+impl From<Pairs> for Vec<JsonBytes> {
+    fn from(pairs: Pairs) -> Vec<JsonBytes> {
+        pairs.0.into_iter().flat_map(|(name, value)| [JsonBytes(name), JsonBytes(value)]).collect()
     }
 }
 
-impl TryFrom<Vec<Text>> for Pairs {
+impl TryFrom<Vec<JsonBytes>> for Pairs {
     type Error = &'static str;
 
-    fn try_from(texts: Vec<Text>) -> Result<Pairs, &'static str> {
+    fn try_from(texts: Vec<JsonBytes>) -> Result<Pairs, &'static str> {
         if texts.is_empty() || !texts.len().is_multiple_of(2) {
             return Err("an entry has names and values in turn");
         }
@@ -113,11 +126,12 @@ impl TryFrom<Vec<Text>> for Pairs {
 
 impl From<Stream> for JsonStream {
     fn from(stream: Stream) -> JsonStream {
-        let entries = stream.entries.iter().map(|entry| (Id(entry.id), Pairs(entry.fields)));
+        let entries =
+            stream.entries.iter().map(|entry| (JsonEntryId(entry.id), Pairs(entry.fields)));
         JsonStream {
             entries: entries.collect(),
-            last_id: Id(stream.last_id),
-            max_deleted_id: Id(stream.max_deleted_id),
+            last_id: JsonEntryId(stream.last_id),
+            max_deleted_id: JsonEntryId(stream.max_deleted_id),
             entries_added: stream.entries_added,
             groups: stream.groups.into_iter().map(JsonGroup::from).collect(),
             producers: stream.producers.map(|producers| JsonProducers::from(*producers)),
@@ -125,21 +139,21 @@ impl From<Stream> for JsonStream {
     }
 }
 
-impl From<Group> for JsonGroup {
-    fn from(group: Group) -> JsonGroup {
+impl From<ConsumerGroup> for JsonGroup {
+    fn from(group: ConsumerGroup) -> JsonGroup {
         let consumers = group.consumers.into_iter().map(|consumer| JsonConsumer {
-            name: Text(consumer.name),
+            name: JsonBytes(consumer.name),
             seen_at: consumer.seen_at,
             active_at: consumer.active_at,
             pending: Vec::new(),
         });
         let mut consumers: Vec<JsonConsumer> = consumers.collect();
-        for Pending { id, consumer, delivered_at, deliveries } in group.pending {
-            consumers[consumer].pending.push((Id(id), delivered_at, deliveries));
+        for PendingEntry { id, consumer, delivered_at, deliveries } in group.pending {
+            consumers[consumer].pending.push((JsonEntryId(id), delivered_at, deliveries));
         }
         JsonGroup {
-            name: Text(group.name),
-            last_id: Id(group.last_id),
+            name: JsonBytes(group.name),
+            last_id: JsonEntryId(group.last_id),
             entries_read: group.entries_read,
             consumers,
         }
@@ -162,13 +176,13 @@ impl JsonStream {
 }
 
 impl JsonGroup {
-    fn into_group(self) -> Group {
+    fn into_group(self) -> ConsumerGroup {
         let mut consumers = Vec::new();
         let mut pending = Vec::new();
         for (number, consumer) in self.consumers.into_iter().enumerate() {
             let JsonConsumer { name, seen_at, active_at, pending: own } = consumer;
             consumers.push(Consumer { name: name.0, seen_at, active_at });
-            pending.extend(own.into_iter().map(|(id, delivered_at, deliveries)| Pending {
+            pending.extend(own.into_iter().map(|(id, delivered_at, deliveries)| PendingEntry {
                 id: id.0,
                 consumer: number,
                 delivered_at,
@@ -176,7 +190,7 @@ impl JsonGroup {
             }));
         }
         pending.sort_by_key(|entry| entry.id);
-        Group {
+        ConsumerGroup {
             name: self.name.0,
             last_id: self.last_id.0,
             entries_read: self.entries_read,

@@ -1,6 +1,6 @@
 //! Tests that values of every type round-trip through JSON.
 
-use aryavarth_types::rdb::{Consumer, EntryId, Group, Pending, Stream, StreamEntry};
+use aryavarth_types::rdb::{Consumer, ConsumerGroup, EntryId, PendingEntry, Stream, StreamEntry};
 use aryavarth_types::types;
 use serde_json::json;
 
@@ -12,12 +12,12 @@ fn bytes(texts: &[&[u8]]) -> Vec<Vec<u8>> {
     texts.iter().map(|text| text.to_vec()).collect()
 }
 
-fn field(name: &[u8], value: &[u8], expires_at: Option<u64>) -> Field {
-    Field { name: name.to_vec(), value: value.to_vec(), expires_at }
+fn field(name: &[u8], value: &[u8], expires_at: Option<u64>) -> HashField {
+    HashField { name: name.to_vec(), value: value.to_vec(), expires_at }
 }
 
 fn stream() -> Stream {
-    let pending = |id, consumer| Pending { id, consumer, delivered_at: FAR, deliveries: 2 };
+    let pending = |id, consumer| PendingEntry { id, consumer, delivered_at: FAR, deliveries: 2 };
     let first = EntryId::new(1, 1);
     let second = EntryId::new(5, 0);
     let entry = |id, name: &[u8]| StreamEntry {
@@ -31,7 +31,7 @@ fn stream() -> Stream {
         max_deleted_id: EntryId::new(6, 0),
         entries_added: 3,
         producers: None,
-        groups: vec![Group {
+        groups: vec![ConsumerGroup {
             name: b"g".to_vec(),
             last_id: second,
             entries_read: None,
@@ -104,7 +104,7 @@ fn each_type_has_its_form() {
 }
 
 #[test]
-fn what_is_wrong_is_said() {
+fn errors_describe_the_problem() {
     for (value_type, json, complaint) in [
         (ValueType::List, json!(["a", 1]), "1 is not a string"),
         (ValueType::Set, json!({ "a": "b" }), "expected a sequence"),

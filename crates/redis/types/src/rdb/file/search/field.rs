@@ -65,7 +65,7 @@ impl Field {
 }
 
 /// Builds the `SCHEMA` clause of `FT.CREATE` from the given fields.
-pub(super) fn schema(fields: Vec<Field>) -> Words {
+pub(super) fn schema_arguments(fields: Vec<Field>) -> Words {
     let mut words = vec![Vec::from("SCHEMA")];
     let mut fields = fields.into_iter().peekable();
     while let Some(field) = fields.next() {
@@ -82,17 +82,17 @@ pub(super) fn schema(fields: Vec<Field>) -> Words {
 
 pub(super) fn read(from: &mut ModuleReader<'_, '_>) -> Option<Field> {
     let name = text(from)?;
-    let mut words = match from.unsigned()? {
+    let mut words = match from.read_unsigned()? {
         0 => vec![name],
         _ => vec![text(from)?, "AS".into(), name],
     };
-    let kind = from.unsigned()?;
-    let flags = from.unsigned()?;
-    let _place = from.unsigned()?;
+    let kind = from.read_unsigned()?;
+    let flags = from.read_unsigned()?;
+    let _place = from.read_unsigned()?;
     words.extend(match kind {
         TEXT => {
-            let _number = from.unsigned()?;
-            let weight = from.double()?;
+            let _number = from.read_unsigned()?;
+            let weight = from.read_double()?;
             vec!["TEXT".into(), "WEIGHT".into(), weight.to_string().into()]
         }
         NUMERIC => vec!["NUMERIC".into()],
@@ -111,8 +111,8 @@ pub(super) fn read(from: &mut ModuleReader<'_, '_>) -> Option<Field> {
 }
 
 fn tag(from: &mut ModuleReader<'_, '_>) -> Option<Words> {
-    let flags = from.unsigned()?;
-    let separator = from.string()?;
+    let flags = from.read_unsigned()?;
+    let separator = from.read_string()?;
     let mut words = vec!["TAG".into(), "SEPARATOR".into(), separator.into_owned()];
     words.extend((flags & IS_CASE_SENSITIVE != 0).then(|| "CASESENSITIVE".into()));
     Some(words)
@@ -122,24 +122,24 @@ fn tag(from: &mut ModuleReader<'_, '_>) -> Option<Words> {
 /// does in Redis.
 fn vector(from: &mut ModuleReader<'_, '_>) -> Option<Words> {
     let number = |name: &str, value: u64| [Vec::from(name), value.to_string().into()];
-    let _bytes = from.unsigned()?;
-    let algorithm = from.unsigned()?;
+    let _bytes = from.read_unsigned()?;
+    let algorithm = from.read_unsigned()?;
     let name = match algorithm {
         FLAT => "FLAT",
-        TIERED if from.unsigned()? == HNSW => from.unsigned().map(|_threshold| "HNSW")?,
+        TIERED if from.read_unsigned()? == HNSW => from.read_unsigned().map(|_threshold| "HNSW")?,
         _ => return None,
     };
     let mut options = vec!["TYPE".into(), one_of("FLOAT32 FLOAT64 BFLOAT16 FLOAT16", from)?];
-    options.extend(number("DIM", from.unsigned()?));
+    options.extend(number("DIM", from.read_unsigned()?));
     options.extend(["DISTANCE_METRIC".into(), one_of("L2 IP COSINE", from)?]);
-    let _has_several = from.unsigned()?;
-    let _capacity = from.unsigned()?;
+    let _has_several = from.read_unsigned()?;
+    let _capacity = from.read_unsigned()?;
     if algorithm == FLAT {
-        let _block_size = from.unsigned()?;
+        let _block_size = from.read_unsigned()?;
     } else {
-        options.extend(number("M", from.unsigned()?));
-        options.extend(number("EF_CONSTRUCTION", from.unsigned()?));
-        match from.unsigned()? {
+        options.extend(number("M", from.read_unsigned()?));
+        options.extend(number("EF_CONSTRUCTION", from.read_unsigned()?));
+        match from.read_unsigned()? {
             DEFAULT_EFFORT => {}
             effort => options.extend(number("EF_RUNTIME", effort)),
         }

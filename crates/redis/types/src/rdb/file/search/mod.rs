@@ -9,7 +9,7 @@
 
 mod field;
 
-use super::{Item, Unsupported};
+use super::{RdbItem, UnsupportedRdbData};
 use crate::catalog::IndexEntry;
 use crate::rdb::module::ModuleReader;
 use crate::rdb::string::Reader;
@@ -43,22 +43,22 @@ type Words = Vec<Vec<u8>>;
 
 /// Decodes the indexes in the data of module type `id`, along with any unsupported features they
 /// use. Returns `None` if the encoding is unknown.
-pub(super) fn read(id: u64, bytes: &[u8]) -> Option<Vec<Item>> {
+pub(super) fn read(id: u64, bytes: &[u8]) -> Option<Vec<RdbItem>> {
     let mut room = MAX_MEMORY;
     let mut take = |bytes| room.checked_sub(bytes).map(|left| room = left).is_some();
-    let mut reader = Reader::charged(bytes, MAX_MEMORY, &mut take);
+    let mut reader = Reader::with_memory_accounting(bytes, MAX_MEMORY, &mut take);
     let mut from = ModuleReader::new(id, &mut reader);
     if from.version() != VERSION {
         return None;
     }
     let items = list(&mut from, index)?;
-    from.end()?;
+    from.read_end_marker()?;
     Some(items.into_iter().flatten().collect())
 }
 
-fn index(from: &mut ModuleReader<'_, '_>) -> Option<Vec<Item>> {
+fn index(from: &mut ModuleReader<'_, '_>) -> Option<Vec<RdbItem>> {
     let name = text(from)?;
-    let flags = from.unsigned().filter(|flags| flags & !KNOWN_FLAGS == 0)?;
+    let flags = from.read_unsigned().filter(|flags| flags & !KNOWN_FLAGS == 0)?;
     let has = |flag| flags & flag != 0;
     let fields = list(from, field::read)?;
     let mut words = rule(from)?;
@@ -71,22 +71,22 @@ fn index(from: &mut ModuleReader<'_, '_>) -> Option<Vec<Item>> {
     ];
     words.extend(those_set(hints).map(Vec::from));
     if has(HAS_STOP_WORDS) {
-        words.extend(counted("STOPWORDS", list(from, |from| from.string().map(Vec::from))?));
+        words.extend(counted("STOPWORDS", list(from, |from| from.read_string().map(Vec::from))?));
     }
     if has(HAS_SYNONYMS) {
         list(from, |from| text(from).and_then(|_word| list(from, text)))?;
     }
-    let _lifetime = from.unsigned()?;
+    let _lifetime = from.read_unsigned()?;
     let aliases = list(from, text)?.into_iter().collect();
     let lost = those_set([
         ("the synonyms", has(HAS_SYNONYMS)),
         ("the option TEMPORARY", has(IS_TEMPORARY)),
         ("the option PHONETIC", fields.iter().any(field::Field::is_phonetic)),
     ]);
-    let lost = lost.map(|part| Unsupported::PartOfIndex { index: name.clone(), part });
-    let mut items: Vec<Item> = lost.map(Item::Unsupported).collect();
-    words.extend(field::schema(fields));
-    items.push(Item::Index(IndexEntry { name, aliases, words }));
+    let lost = lost.map(|part| UnsupportedRdbData::PartOfIndex { index: name.clone(), part });
+    let mut items: Vec<RdbItem> = lost.map(RdbItem::Unsupported).collect();
+    words.extend(field::schema_arguments(fields));
+    items.push(RdbItem::Index(IndexEntry { name, aliases, words }));
     Some(items)
 }
 
@@ -95,11 +95,11 @@ fn rule(from: &mut ModuleReader<'_, '_>) -> Option<Words> {
     let mut words = vec!["ON".into(), text(from)?];
     words.extend(counted("PREFIX", list(from, text)?));
     for option in ["FILTER", "LANGUAGE_FIELD", "SCORE_FIELD", "PAYLOAD_FIELD"] {
-        if from.unsigned()? != 0 {
+        if from.read_unsigned()? != 0 {
             words.extend([option.into(), text(from)?]);
         }
     }
-    words.extend(["SCORE".into(), from.double()?.to_string().into()]);
+    words.extend(["SCORE".into(), from.read_double()?.to_string().into()]);
     words.extend(["LANGUAGE".into(), one_of(LANGUAGES, from)?]);
     Some(words)
 }
@@ -109,17 +109,19 @@ fn list<T>(
     from: &mut ModuleReader<'_, '_>,
     element: impl Fn(&mut ModuleReader<'_, '_>) -> Option<T>,
 ) -> Option<Vec<T>> {
-    (0..from.unsigned()?).map(|_| from.charge(ELEMENT_BYTES).and_then(|()| element(from))).collect()
+    (0..from.read_unsigned()?)
+        .map(|_| from.reserve_memory(ELEMENT_BYTES).and_then(|()| element(from)))
+        .collect()
 }
 
 /// Reads a NUL-terminated string and strips the terminator.
 fn text(from: &mut ModuleReader<'_, '_>) -> Option<Vec<u8>> {
-    from.string()?.strip_suffix(b"\0").map(Vec::from)
+    from.read_string()?.strip_suffix(b"\0").map(Vec::from)
 }
 
 /// Reads an enum index and returns the corresponding entry of the space-separated `names`.
 fn one_of(names: &str, from: &mut ModuleReader<'_, '_>) -> Option<Vec<u8>> {
-    names.split(' ').nth(usize::try_from(from.unsigned()?).ok()?).map(Vec::from)
+    names.split(' ').nth(usize::try_from(from.read_unsigned()?).ok()?).map(Vec::from)
 }
 
 fn counted(option: &str, list: Words) -> impl Iterator<Item = Vec<u8>> {

@@ -8,7 +8,7 @@ use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::integer;
 
-use super::{Kind, present};
+use super::{Kind, live_clients};
 use crate::run::ServerContext;
 
 /// Whether the calling client is also killed if it matches the filter (`SKIPME`).
@@ -36,8 +36,14 @@ impl Filter {
         self.id.is_none_or(|id| client.id() == id)
             && self.kind.is_none_or(|kind| kind == Kind::of(client))
             && self.user.as_ref().is_none_or(|user| client.names().user == *user)
-            && self.peer.as_ref().is_none_or(|peer| client.origin().peer().as_bytes() == peer)
-            && self.local.as_ref().is_none_or(|local| client.origin().local().as_bytes() == local)
+            && self
+                .peer
+                .as_ref()
+                .is_none_or(|peer| client.origin().peer_address().as_bytes() == peer)
+            && self
+                .local
+                .as_ref()
+                .is_none_or(|local| client.origin().local_address().as_bytes() == local)
             && self.oldest.is_none_or(|oldest| client.age() >= oldest)
     }
 }
@@ -70,24 +76,24 @@ fn parse(cx: &ServerContext<'_, '_>, args: Args<'_>) -> Result<Filter, CommandEr
     let mut filter = Filter::default();
     for at in (2..args.len()).step_by(2) {
         let value = args.get(at + 1).ok_or(CommandError::Syntax)?;
-        if args.is(at, "ID") {
+        if args.matches_keyword(at, "ID") {
             let id = parse_positive(value, "ERR client-id should be greater than 0")?;
             filter.id = Some(ClientId(id as u64));
-        } else if args.is(at, "TYPE") {
+        } else if args.matches_keyword(at, "TYPE") {
             filter.kind = Some(Kind::parse(value)?);
-        } else if args.is(at, "ADDR") {
+        } else if args.matches_keyword(at, "ADDR") {
             filter.peer = Some(value.to_vec());
-        } else if args.is(at, "LADDR") {
+        } else if args.matches_keyword(at, "LADDR") {
             filter.local = Some(value.to_vec());
-        } else if args.is(at, "USER") {
+        } else if args.matches_keyword(at, "USER") {
             let name = String::from_utf8_lossy(value).into_owned();
             if cx.server().acl.get(value).is_none() {
                 return Err(CommandError::new(format!("ERR No such user '{name}'")));
             }
             filter.user = Some(name);
-        } else if args.is(at, "MAXAGE") {
+        } else if args.matches_keyword(at, "MAXAGE") {
             filter.oldest = Some(parse_age(value)?);
-        } else if args.is(at, "SKIPME") {
+        } else if args.matches_keyword(at, "SKIPME") {
             filter.oneself = match value.to_ascii_lowercase().as_slice() {
                 b"yes" => Oneself::Spared,
                 b"no" => Oneself::Included,
@@ -116,10 +122,11 @@ fn kill_all(cx: &mut ServerContext<'_, '_>, filter: &Filter) -> usize {
     if *filter
         == (Filter { kind: Some(Kind::Master), oneself: filter.oneself, ..Filter::default() })
     {
-        return cx.server().replica.following().map_or(0, |it| it.disconnect_masters());
+        return cx.server().replica.source_state().map_or(0, |it| it.disconnect_masters());
     }
     let mut killed = 0;
-    for client in present(cx).iter().filter(|it| filter.matches(it) && Kind::of(it) != Kind::Master)
+    for client in
+        live_clients(cx).iter().filter(|it| filter.matches(it) && Kind::of(it) != Kind::Master)
     {
         if client.id() != cx.session.client().id() {
             cx.server().workers.kill(client);

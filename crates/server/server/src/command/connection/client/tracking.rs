@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use aryavarth_connections::clients::{Caching, Client, ClientId, TrackingMode};
+use aryavarth_connections::clients::{CachingPolicy, Client, ClientId, TrackingMode};
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
 
@@ -29,7 +29,7 @@ fn parse<'a>(cx: &ServerContext<'_, '_>, args: Args<'a>) -> Result<Options<'a>, 
     while at < args.len() {
         let value = args.get(at + 1);
         match value {
-            Some(id) if args.is(at, "REDIRECT") => {
+            Some(id) if args.matches_keyword(at, "REDIRECT") => {
                 if options.target.is_some() {
                     return Err(CommandError::text(
                         "ERR A client can only redirect to a single other client",
@@ -42,14 +42,14 @@ fn parse<'a>(cx: &ServerContext<'_, '_>, args: Args<'a>) -> Result<Options<'a>, 
                 ))?);
                 at += 1;
             }
-            Some(prefix) if args.is(at, "PREFIX") => {
+            Some(prefix) if args.matches_keyword(at, "PREFIX") => {
                 options.prefixes.push(prefix);
                 at += 1;
             }
-            _ if args.is(at, "BCAST") => options.is_broadcast = true,
-            _ if args.is(at, "OPTIN") => options.opts_in = true,
-            _ if args.is(at, "OPTOUT") => options.opts_out = true,
-            _ if args.is(at, "NOLOOP") => options.skips_own = true,
+            _ if args.matches_keyword(at, "BCAST") => options.is_broadcast = true,
+            _ if args.matches_keyword(at, "OPTIN") => options.opts_in = true,
+            _ if args.matches_keyword(at, "OPTOUT") => options.opts_out = true,
+            _ if args.matches_keyword(at, "NOLOOP") => options.skips_own = true,
             _ => return Err(CommandError::Syntax),
         }
         at += 1;
@@ -58,7 +58,10 @@ fn parse<'a>(cx: &ServerContext<'_, '_>, args: Args<'a>) -> Result<Options<'a>, 
 }
 
 /// Checks options against each other and against the current mode.
-fn check(options: &Options<'_>, current: Option<TrackingMode>) -> Result<Caching, CommandError> {
+fn check(
+    options: &Options<'_>,
+    current: Option<TrackingMode>,
+) -> Result<CachingPolicy, CommandError> {
     if !options.is_broadcast && !options.prefixes.is_empty() {
         return Err(CommandError::text("ERR PREFIX option requires BCAST mode to be enabled"));
     }
@@ -77,17 +80,16 @@ fn check(options: &Options<'_>, current: Option<TrackingMode>) -> Result<Caching
                 "ERR You can't specify both OPTIN mode and OPTOUT mode",
             ));
         }
-        (true, false) => Caching::OptIn,
-        (false, true) => Caching::OptOut,
-        (false, false) => Caching::All,
+        (true, false) => CachingPolicy::OptIn,
+        (false, true) => CachingPolicy::OptOut,
+        (false, false) => CachingPolicy::All,
     };
     match (current.map(|mode| mode.caching), caching) {
-        (Some(Caching::OptIn), Caching::OptOut) | (Some(Caching::OptOut), Caching::OptIn) => {
-            Err(CommandError::text(
-                "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, \
+        (Some(CachingPolicy::OptIn), CachingPolicy::OptOut)
+        | (Some(CachingPolicy::OptOut), CachingPolicy::OptIn) => Err(CommandError::text(
+            "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, \
                  and then re-enabling it with a different mode.",
-            ))
-        }
+        )),
         _ => Ok(caching),
     }
 }
@@ -173,13 +175,13 @@ pub(super) fn caching(
              or OPTOUT mode enabled",
         ));
     };
-    match (args.is(2, "YES"), args.is(2, "NO")) {
-        (true, _) if mode.caching != Caching::OptIn => {
+    match (args.matches_keyword(2, "YES"), args.matches_keyword(2, "NO")) {
+        (true, _) if mode.caching != CachingPolicy::OptIn => {
             return Err(CommandError::text(
                 "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.",
             ));
         }
-        (_, true) if mode.caching != Caching::OptOut => {
+        (_, true) if mode.caching != CachingPolicy::OptOut => {
             return Err(CommandError::text(
                 "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.",
             ));
@@ -197,7 +199,7 @@ pub(super) fn get_redirection(
     _: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    reply.integer(cx.session.client().redirection());
+    reply.integer(cx.session.client().tracking_redirect_id());
     Ok(())
 }
 
@@ -214,8 +216,8 @@ pub(super) fn tracking_info(
     reply.map(3);
     reply.field("flags").set(flags.len());
     flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
-    reply.field("redirect").integer(client.redirection());
-    reply.field("prefixes").bulks(&prefixes);
+    reply.field("redirect").integer(client.tracking_redirect_id());
+    reply.field("prefixes").bulk_array(&prefixes);
     Ok(())
 }
 
@@ -223,10 +225,10 @@ fn flags(mode: TrackingMode, is_broken: bool) -> Vec<&'static str> {
     let flags = [
         (true, "on"),
         (mode.is_broadcast, "bcast"),
-        (mode.caching == Caching::OptIn, "optin"),
-        (mode.caching == Caching::OptIn && mode.is_exception, "caching-yes"),
-        (mode.caching == Caching::OptOut, "optout"),
-        (mode.caching == Caching::OptOut && mode.is_exception, "caching-no"),
+        (mode.caching == CachingPolicy::OptIn, "optin"),
+        (mode.caching == CachingPolicy::OptIn && mode.is_exception, "caching-yes"),
+        (mode.caching == CachingPolicy::OptOut, "optout"),
+        (mode.caching == CachingPolicy::OptOut && mode.is_exception, "caching-no"),
         (mode.skips_own, "noloop"),
         (is_broken, "broken_redirect"),
     ];

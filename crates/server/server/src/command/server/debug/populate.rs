@@ -8,14 +8,14 @@ use std::sync::atomic::Ordering;
 use aryavarth_keyspace::error::{
     CommandError, CommandResult, DISCONNECTED, IN_TRANSACTION, LOADING, NO_REPLICAS, OUT_OF_MEMORY,
 };
-use aryavarth_keyspace::eviction::limit::Storing;
-use aryavarth_keyspace::handles::context::Mode;
-use aryavarth_keyspace::{ClientFlags, Sender};
+use aryavarth_keyspace::eviction::limit::WriteAdmission;
+use aryavarth_keyspace::handles::context::CommandMode;
+use aryavarth_keyspace::{ClientFlags, RequestOrigin};
 use aryavarth_resp::{Args, Reply, cmd};
 use aryavarth_topology::Database;
 use aryavarth_types::integer;
 
-use crate::proxy::replay::{self, Duty};
+use crate::proxy::replay::{self, WriteAuthority};
 use crate::run::ServerContext;
 use crate::server::Server;
 
@@ -37,19 +37,19 @@ pub(super) fn run(
         prefix: args.get(3).unwrap_or(b"key").to_vec(),
         size: args.get(4).map_or(Ok(0), parse_amount)?,
     };
-    if cx.mode == Mode::Transaction {
+    if cx.mode == CommandMode::Transaction {
         return Err(IN_TRANSACTION);
     }
     let server = cx.server();
-    let longest = server.config.hot().max_value_length();
+    let longest = server.config.hot_settings().max_value_length();
     if strings.size > longest.min(server.data.memory_for_writes()) {
         return Err(TOO_LONG);
     }
     let client = Arc::clone(cx.session.client().flags());
-    let sender = cx.session.sender();
+    let sender = cx.session.request_origin();
     let database = cx.session.database();
     cx.offload_ok(reply, move |server| {
-        strings.write(Asker { server, client: &client, sender }, database)
+        strings.write(Requester { server, client: &client, sender }, database)
     })
 }
 
@@ -66,7 +66,7 @@ struct Strings {
 }
 
 impl Strings {
-    fn write(&self, asker: Asker<'_>, database: Database) -> CommandResult {
+    fn write(&self, asker: Requester<'_>, database: Database) -> CommandResult {
         let failed = |error: io::Error| {
             CommandError::new(format!(
                 "ERR DEBUG POPULATE stopped, and some keys may exist: {error}"
@@ -93,20 +93,20 @@ impl Strings {
 
 /// The client that issued `DEBUG POPULATE`.
 #[derive(Clone, Copy)]
-struct Asker<'a> {
+struct Requester<'a> {
     server: &'a Arc<Server>,
     client: &'a ClientFlags,
-    sender: Sender,
+    sender: RequestOrigin,
 }
 
-impl Asker<'_> {
+impl Requester<'_> {
     /// Enforces the restrictions on client writes, which the job's internal commands would
     /// otherwise bypass.
     fn check_may_write(&self) -> CommandResult {
         self.server.check_writable(self.sender)?;
         if self.has_ended() {
             Err(DISCONNECTED)
-        } else if self.server.clients.pause().until(|| true).is_some() {
+        } else if self.server.clients.pause().paused_until(|| true).is_some() {
             // Waiting here would deadlock, because the command that paused writes is waiting for
             // this job.
             Err(PAUSED)
@@ -114,7 +114,7 @@ impl Asker<'_> {
             Err(NO_REPLICAS)
         } else if self.server.loading.is_active() {
             Err(LOADING)
-        } else if self.server.data.storing() == Storing::Refused {
+        } else if self.server.data.write_admission() == WriteAdmission::Refused {
             Err(OUT_OF_MEMORY)
         } else {
             Ok(())
@@ -122,7 +122,7 @@ impl Asker<'_> {
     }
 }
 
-impl Duty for Asker<'_> {
+impl WriteAuthority for Requester<'_> {
     fn check(&self) -> Result<(), String> {
         self.check_may_write().map_err(|error| error.to_string())
     }

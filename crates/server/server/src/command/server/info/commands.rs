@@ -2,8 +2,8 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use aryavarth_acl::Reason;
-use aryavarth_connections::clients::{ConnectionEvent, Kind};
+use aryavarth_acl::DenialReason;
+use aryavarth_connections::clients::{ConnectionEvent, SubscriptionKind};
 use aryavarth_connections::stats::{CommandTotals, Stats, hit_ratio};
 use aryavarth_settings::Switch;
 
@@ -13,15 +13,15 @@ use crate::command::registry;
 use crate::server::Server;
 
 /// Writes the `Stats` section of `INFO`.
-pub(super) fn stats(page: &mut Page, server: &Server) {
+pub(super) fn write_stats_section(page: &mut Page, server: &Server) {
     let stats = &server.stats;
     let store = server.data.store_stats();
     let rates = stats.rates();
-    let counts = stats.counts();
+    let counts = stats.server_totals();
     let load = |number: &AtomicU64| number.load(Ordering::Relaxed);
     let errors: u64 = stats.errors().values().sum();
     page.heading("Stats");
-    page.line("total_connections_received", server.clients.total(ConnectionEvent::Accepted));
+    page.line("total_connections_received", server.clients.event_count(ConnectionEvent::Accepted));
     page.line("total_commands_processed", counts.commands);
     page.line("instantaneous_ops_per_sec", rates.commands.round());
     page.line("total_net_input_bytes", counts.received);
@@ -36,22 +36,22 @@ pub(super) fn stats(page: &mut Page, server: &Server) {
     ] {
         page.line(name, format_args!("{:.2}", bytes_per_second / 1024.0));
     }
-    page.line("rejected_connections", server.clients.total(ConnectionEvent::Refused));
+    page.line("rejected_connections", server.clients.event_count(ConnectionEvent::Refused));
     page.line("sync_full", load(&server.primary.syncs.full));
     page.line("sync_partial_ok", load(&server.primary.syncs.resumed));
     page.line("sync_partial_err", load(&server.primary.syncs.not_resumed));
-    page.line("expired_keys", stats.expired(store.expired_keys));
+    page.line("expired_keys", stats.expired_since_reset(store.expired_keys));
     page.line("evicted_keys", server.data.evicted_keys());
-    page.line("evicted_clients", server.clients.total(ConnectionEvent::Evicted));
-    let (current, total) = server.data.limit_exceeded_for();
+    page.line("evicted_clients", server.clients.event_count(ConnectionEvent::Evicted));
+    let (current, total) = server.data.time_over_limit();
     page.line("total_eviction_exceeded_time", total.as_millis());
     page.line("current_eviction_exceeded_time", current.as_millis());
     page.line("keyspace_hits", counts.hits);
     page.line("keyspace_misses", counts.misses);
     let registry = server.notifier.registry();
-    page.line("pubsub_channels", registry.len(Kind::Channel));
-    page.line("pubsub_patterns", registry.len(Kind::Pattern));
-    page.line("pubsubshard_channels", registry.len(Kind::Shard));
+    page.line("pubsub_channels", registry.len(SubscriptionKind::Channel));
+    page.line("pubsub_patterns", registry.len(SubscriptionKind::Pattern));
+    page.line("pubsubshard_channels", registry.len(SubscriptionKind::Shard));
     let tracking = server.notifier.tracking().size();
     page.line("tracking_total_keys", tracking.keys);
     page.line("tracking_total_items", tracking.items);
@@ -60,27 +60,27 @@ pub(super) fn stats(page: &mut Page, server: &Server) {
     page.line("total_error_replies", errors);
     page.line(
         "client_query_buffer_limit_disconnections",
-        server.clients.total(ConnectionEvent::OverQueryLimit),
+        server.clients.event_count(ConnectionEvent::OverQueryLimit),
     );
     page.line(
         "client_output_buffer_limit_disconnections",
-        server.clients.total(ConnectionEvent::OverOutputLimit),
+        server.clients.event_count(ConnectionEvent::OverOutputLimit),
     );
     for (name, reason) in [
-        ("acl_access_denied_auth", Reason::Auth),
-        ("acl_access_denied_cmd", Reason::Command),
-        ("acl_access_denied_key", Reason::Key),
-        ("acl_access_denied_channel", Reason::Channel),
-        ("acl_access_denied_db", Reason::Database),
+        ("acl_access_denied_auth", DenialReason::Auth),
+        ("acl_access_denied_cmd", DenialReason::Command),
+        ("acl_access_denied_key", DenialReason::Key),
+        ("acl_access_denied_channel", DenialReason::Channel),
+        ("acl_access_denied_db", DenialReason::Database),
     ] {
-        page.line(name, server.acl.log().total(reason));
+        page.line(name, server.acl.log().denial_count(reason));
     }
-    page.line("aryavarth_contained_panics", aryavarth_base::containment::count());
+    page.line("aryavarth_contained_panics", aryavarth_base::containment::contained_panic_count());
     page.line("aryavarth_log_dropped_lines", aryavarth_os::logging::dropped_lines());
     let stall = server.watchdog.stall();
     page.line("aryavarth_stalled", stall.map_or("no", |stall| stall.activity.label()));
     page.line("aryavarth_stalls", server.watchdog.stall_count());
-    page.line("aryavarth_unknown_commands", stats.unknown());
+    page.line("aryavarth_unknown_commands", stats.unknown_command_count());
     let requests = stats.data_requests();
     let ratio = hit_ratio(requests, counts.disk_waits).unwrap_or(1.0);
     page.line("aryavarth_data_requests", requests);
@@ -90,15 +90,15 @@ pub(super) fn stats(page: &mut Page, server: &Server) {
 }
 
 /// Returns the name and statistics of each command that clients have sent at least once.
-fn asked_for(stats: &Stats) -> impl Iterator<Item = (&'static str, CommandTotals)> {
+fn used_commands(stats: &Stats) -> impl Iterator<Item = (&'static str, CommandTotals)> {
     let all = registry::all().map(|spec| (spec.full_name, stats.totals(spec.id)));
     all.filter(|(_, totals)| totals.calls > 0 || totals.rejected > 0)
 }
 
 /// Writes the `Commandstats` section of `INFO`.
-pub(super) fn command_stats(page: &mut Page, server: &Server) {
+pub(super) fn write_command_stats(page: &mut Page, server: &Server) {
     page.heading("Commandstats");
-    for (name, totals) in asked_for(&server.stats) {
+    for (name, totals) in used_commands(&server.stats) {
         let micros = totals.nanos / 1000;
         let each = totals.nanos as f64 / 1000.0 / totals.calls.max(1) as f64;
         page.line(
@@ -112,7 +112,7 @@ pub(super) fn command_stats(page: &mut Page, server: &Server) {
 }
 
 /// Writes the `Errorstats` section of `INFO`.
-pub(super) fn error_stats(page: &mut Page, server: &Server) {
+pub(super) fn write_error_stats(page: &mut Page, server: &Server) {
     page.heading("Errorstats");
     for (code, count) in server.stats.errors() {
         page.line(&format!("errorstat_{code}"), format_args!("count={count}"));
@@ -120,13 +120,13 @@ pub(super) fn error_stats(page: &mut Page, server: &Server) {
 }
 
 /// Writes the `Latencystats` section of `INFO`.
-pub(super) fn latency_stats(page: &mut Page, server: &Server) {
+pub(super) fn write_latency_stats(page: &mut Page, server: &Server) {
     page.heading("Latencystats");
-    let config = server.config.current();
+    let config = server.config.snapshot();
     if config.latency_tracking == Switch::No {
         return;
     }
-    for (name, totals) in asked_for(&server.stats).filter(|(_, totals)| totals.calls > 0) {
+    for (name, totals) in used_commands(&server.stats).filter(|(_, totals)| totals.calls > 0) {
         let part = |number: &f64| {
             format!("p{number}={:.3}", percentile(&totals.buckets, number / 100.0) / 1000.0)
         };

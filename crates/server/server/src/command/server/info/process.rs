@@ -16,8 +16,8 @@ const TICKS: u32 = 10;
 const SECONDS_A_DAY: u64 = 24 * 60 * 60;
 
 /// Writes the `Server` section of `INFO`.
-pub(super) fn server(page: &mut Page, server: &Server) {
-    let config = server.config.current();
+pub(super) fn write_server_section(page: &mut Page, server: &Server) {
+    let config = server.config.snapshot();
     let up = clock::monotonic().saturating_sub(server.instance.started).as_secs();
     page.heading("Server");
     page.line("redis_version", REDIS_VERSION);
@@ -27,7 +27,7 @@ pub(super) fn server(page: &mut Page, server: &Server) {
     if server.replicated.is_some() {
         page.line("aryavarth_mode", "replicated");
     }
-    page.line("os", system::name());
+    page.line("os", system::os_description());
     page.line("arch_bits", usize::BITS);
     page.line("monotonic_clock", "POSIX clock_gettime");
     page.line("multiplexing_api", if cfg!(target_os = "linux") { "epoll" } else { "kqueue" });
@@ -50,7 +50,7 @@ pub(super) fn server(page: &mut Page, server: &Server) {
     page.line("executable", system::executable().display());
     page.line("config_file", server.config.file().unwrap_or("".as_ref()).display());
     page.line("io_threads_active", u8::from(server.workers.all().len() > 1));
-    if let Some(remaining) = server.primary.farewell.remaining() {
+    if let Some(remaining) = server.primary.farewell.remaining_wait() {
         page.line("shutdown_in_milliseconds", remaining.as_millis());
     }
     page.line("aryavarth_workers", server.workers.all().len());
@@ -70,17 +70,17 @@ fn listener(address: &str) -> String {
 }
 
 /// Writes the `Clients` section of `INFO`.
-pub(super) fn clients(page: &mut Page, server: &Server) {
+pub(super) fn write_clients_section(page: &mut Page, server: &Server) {
     let all = server.clients.all();
     let buffers = server.clients.largest_recent_buffers();
     page.heading("Clients");
     page.line("connected_clients", all.iter().filter(|client| !client.is_replica()).count());
     page.line("cluster_connections", server.cluster.as_deref().map_or(0, link_count));
-    page.line("maxclients", server.config.hot().max_clients());
+    page.line("maxclients", server.config.hot_settings().max_clients());
     page.line("client_recent_max_input_buffer", buffers.input);
     page.line("client_recent_max_output_buffer", buffers.output);
     page.line("blocked_clients", all.iter().filter(|client| client.is_waiting()).count());
-    page.line("tracking_clients", server.notifier.tracking().clients());
+    page.line("tracking_clients", server.notifier.tracking().client_count());
     page.line("pubsub_clients", all.iter().filter(|client| client.is_subscriber()).count());
     page.line("watching_clients", all.iter().filter(|client| client.is_watching()).count());
     let with_timeout = all.iter().filter(|client| client.is_waiting_with_timeout());
@@ -90,9 +90,9 @@ pub(super) fn clients(page: &mut Page, server: &Server) {
 }
 
 /// Writes the `Memory` section of `INFO`.
-pub(super) fn memory(page: &mut Page, server: &Server) {
+pub(super) fn write_memory_section(page: &mut Page, server: &Server) {
     let store = server.data.store_stats();
-    let catalog = server.known_catalog();
+    let catalog = server.last_known_catalog();
     let report = MemoryReport::measure(server, &store);
     let MemoryReport { parts, mapped, .. } = &report;
     page.heading("Memory");
@@ -104,8 +104,8 @@ pub(super) fn memory(page: &mut Page, server: &Server) {
     page.line("used_memory_dataset", report.dataset);
     page.line("used_memory_dataset_perc", format_args!("{:.2}%", report.dataset_percentage()));
     page.line("allocator_allocated", report.allocated);
-    page.line("allocator_active", report.needed());
-    page.line("allocator_resident", report.needed());
+    page.line("allocator_active", report.unreclaimable_bytes());
+    page.line("allocator_resident", report.unreclaimable_bytes());
     page.bytes("total_system_memory", system::total_memory());
     page.bytes("used_memory_lua", report.interpreters);
     page.line("used_memory_vm_eval", report.interpreters);
@@ -113,12 +113,12 @@ pub(super) fn memory(page: &mut Page, server: &Server) {
     page.line("used_memory_scripts_eval", parts.scripts);
     page.line("used_memory_functions", parts.functions);
     page.bytes("used_memory_scripts", parts.scripts + parts.functions);
-    page.line("number_of_cached_scripts", server.scripting.size().0);
+    page.line("number_of_cached_scripts", server.scripting.cache_count_and_bytes().0);
     let functions = catalog.libraries.iter().map(|library| library.functions.len());
     page.line("number_of_functions", functions.sum::<usize>());
     page.line("number_of_libraries", catalog.libraries.iter().len());
-    page.bytes("maxmemory", server.config.current().maxmemory.0);
-    page.line("maxmemory_policy", server.config.current().maxmemory_policy.word());
+    page.bytes("maxmemory", server.config.snapshot().maxmemory.0);
+    page.line("maxmemory_policy", server.config.snapshot().maxmemory_policy.word());
     page.line("mem_fragmentation_ratio", format_args!("{:.2}", report.fragmentation_ratio()));
     page.line("mem_fragmentation_bytes", report.fragmentation_bytes());
     page.line("mem_replication_backlog", parts.backlog);
@@ -127,7 +127,7 @@ pub(super) fn memory(page: &mut Page, server: &Server) {
     page.line("mem_clients_normal", parts.clients);
     page.line("mem_aof_buffer", parts.append_only_buffer);
     page.line("mem_allocator", "libc");
-    page.line("aryavarth_counting_data", u8::from(server.data.is_counting()));
+    page.line("aryavarth_counting_data", u8::from(server.data.is_initial_count_running()));
     page.line("aryavarth_mapped_log_bytes", mapped);
     page.line("aryavarth_mapped_log_human", human(*mapped));
     page.line("aryavarth_index_bytes", store.index_bytes);
@@ -135,7 +135,7 @@ pub(super) fn memory(page: &mut Page, server: &Server) {
     let (counted, limit) = server.data.index_memory();
     page.line("aryavarth_index_limit_bytes", limit);
     page.line("aryavarth_index_limit_perc", percent(counted, limit));
-    page.line("aryavarth_memory_budget_bytes", memory_budget::shown(&store));
+    page.line("aryavarth_memory_budget_bytes", memory_budget::reported_cache_budget(&store));
     page.line("aryavarth_cache_bytes", store.cache_bytes);
     page.line("aryavarth_cache_records", store.cached_records);
 }
@@ -146,7 +146,7 @@ fn percent(part: u64, whole: u64) -> String {
 }
 
 /// Writes the `CPU` section of `INFO`.
-pub(super) fn cpu(page: &mut Page, _: &Server) {
+pub(super) fn write_cpu_section(page: &mut Page, _: &Server) {
     let time = process::cpu_time();
     page.heading("CPU");
     page.line("used_cpu_sys", format_args!("{:.6}", time.system.as_secs_f64()));

@@ -2,26 +2,26 @@
 
 use std::sync::atomic::Ordering;
 
-use aryavarth::Fullness;
+use aryavarth::DiskFullness;
 use aryavarth_keyspace::handles::all_keys::{self, KeyCounts};
-use aryavarth_node::Standings;
+use aryavarth_node::LeadershipCounts;
 use aryavarth_settings::Switch;
 use aryavarth_topology::Mode;
 
 use super::Page;
 use super::process::percentile;
-use crate::command::server::followers::{Follower, Following};
-use crate::proxy::replicated::{Followed, SHARD};
-use crate::psync::replica::{self, LinkState, Source};
+use crate::command::server::followers::{Follower, FollowerReport};
+use crate::proxy::replicated::{FollowerStatus, SHARD};
+use crate::psync::replica::{self, LinkState, ReplicaOfAddress};
 use crate::server::Server;
 
 /// Writes the `Persistence` section of `INFO`.
-pub(super) fn persistence(page: &mut Page, server: &Server) {
+pub(super) fn write_persistence_section(page: &mut Page, server: &Server) {
     let checkpoints = &server.checkpoints;
     let store = server.data.store_stats();
     let log = &server.log.metrics;
     let status = |ok| if ok { "ok" } else { "err" };
-    let last_seconds = checkpoints.last_seconds().map_or(-1, |seconds| seconds as i64);
+    let last_seconds = checkpoints.last_save_seconds().map_or(-1, |seconds| seconds as i64);
     let refused = page.refused.clone();
     page.heading("Persistence");
     let loading = &server.loading;
@@ -29,8 +29,8 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
     if loading.refuses_clients() {
         let total = &loading.total_bytes;
         let loaded = &loading.loaded_bytes;
-        let part = loading.part();
-        let seconds = loading.seconds();
+        let part = loading.loaded_fraction();
+        let seconds = loading.elapsed_seconds();
         let left = if part > 0.0 { seconds as f64 * (1.0 / part - 1.0) } else { 0.0 };
         page.line("loading_start_time", loading.began.load(Ordering::Relaxed));
         page.line("loading_total_bytes", total.load(Ordering::Relaxed));
@@ -43,43 +43,43 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
         "rdb_changes_since_last_save",
         crate::rdb_files::schedule::unsaved_changes(&server.data, &server.checkpoints),
     );
-    page.line("rdb_bgsave_in_progress", u8::from(checkpoints.is_under_way()));
+    page.line("rdb_bgsave_in_progress", u8::from(checkpoints.is_in_progress()));
     page.line("rdb_last_save_time", server.checkpoints.last_save.load(Ordering::Relaxed));
     page.line("rdb_last_bgsave_status", status(checkpoints.last_succeeded()));
     page.line("rdb_last_bgsave_time_sec", last_seconds);
-    let current_seconds = checkpoints.current_seconds().map_or(-1, u64::cast_signed);
+    let current_seconds = checkpoints.current_save_seconds().map_or(-1, u64::cast_signed);
     page.line("rdb_current_bgsave_time_sec", current_seconds);
-    page.line("rdb_saves", checkpoints.count());
+    page.line("rdb_saves", checkpoints.save_count());
     // Backup scripts use `aof_enabled` to decide which files to copy.
-    let appends = server.cluster.is_some() || server.config.current().appendonly == Switch::Yes;
+    let appends = server.cluster.is_some() || server.config.snapshot().appendonly == Switch::Yes;
     page.line("aof_enabled", u8::from(appends));
     let rewrites = server.primary.rewrites.status();
     page.line("aof_rewrite_in_progress", u8::from(rewrites.is_under_way));
     page.line("aof_last_rewrite_time_sec", rewrites.seconds.map_or(-1, u64::cast_signed));
     page.line(
         "aof_current_rewrite_time_sec",
-        rewrites.current_seconds().map_or(-1, u64::cast_signed),
+        rewrites.elapsed_seconds().map_or(-1, u64::cast_signed),
     );
     page.line("aof_last_bgrewrite_status", status(!rewrites.has_failed));
     page.line("aof_rewrites", rewrites.count);
     page.line("aof_last_write_status", status(refused.is_none()));
     page.line("aof_current_size", store.log_bytes);
     page.line("aof_base_size", store.live_bytes);
-    page.line("aof_buffer_length", server.primary.feed.tap_length());
+    page.line("aof_buffer_length", server.primary.feed.captured_bytes());
     page.line("aof_pending_bio_fsync", u8::from(!server.log.sync_queue.is_idle()));
     page.line("aryavarth_durability", server.durability_text());
     page.line("aryavarth_directory", server.data.directory().display());
-    if let Some(why) = checkpoints.failure() {
+    if let Some(why) = checkpoints.last_save_error() {
         page.line("aryavarth_save_problem", why);
     }
-    let config = server.config.current();
+    let config = server.config.snapshot();
     if config.backup_to.reveal().is_some() {
         let backups = &server.backups;
         let problem = server.backups.problem(&config);
         page.line("aryavarth_backup_status", status(problem.is_none()));
         page.line("aryavarth_backup_problem", problem.unwrap_or_default());
-        page.line("aryavarth_backup_history", backups.history().unwrap_or_default());
-        page.line("aryavarth_backup_age_seconds", backups.age().as_secs());
+        page.line("aryavarth_backup_history", backups.history_id().unwrap_or_default());
+        page.line("aryavarth_backup_age_seconds", backups.backup_lag().as_secs());
         page.line("aryavarth_backup_failures", backups.failures.load(Ordering::Relaxed));
     }
     page.line("aryavarth_log_bytes", store.log_bytes);
@@ -95,7 +95,7 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
     if let Ok(space) = server.data.disk_space() {
         page.line("aryavarth_disk_free_bytes", space.free);
         page.line("aryavarth_disk_reserved_bytes", space.reserved);
-        page.line("aryavarth_disk_full", u8::from(space.fullness >= Fullness::Full));
+        page.line("aryavarth_disk_full", u8::from(space.fullness >= DiskFullness::Full));
     }
     let amplification = store.write_amplification().unwrap_or(0.0);
     page.line("aryavarth_write_amplification", format_args!("{amplification:.2}"));
@@ -115,26 +115,26 @@ pub(super) fn persistence(page: &mut Page, server: &Server) {
 
 /// Writes the `Replication` section of `INFO`. In a cluster, it lists the followers of the shards
 /// that this node leads.
-pub(super) fn replication(page: &mut Page, server: &Server) {
-    let mut following = Following::of(server.cluster.as_deref(), &server.primary.feed);
+pub(super) fn write_replication_section(page: &mut Page, server: &Server) {
+    let mut following = FollowerReport::collect(server.cluster.as_deref(), &server.primary.feed);
     page.heading("Replication");
-    let source_here = server.replica.following();
+    let source_here = server.replica.source_state();
     let is_followed_elsewhere = server.replica.refuses_writes() && source_here.is_none();
     match (source_here, page.followed.take()) {
         (None, None) => page.line("role", "master"),
         (Some(followed), _) => source(page, server, &followed),
         (None, Some(followed)) => {
             leader(page, &followed);
-            following = Following { offset: followed.offset, ..Following::default() };
+            following = FollowerReport { offset: followed.offset, ..FollowerReport::default() };
         }
     }
     if let Some(cluster) = server.cluster.as_deref().filter(|_| is_followed_elsewhere) {
-        let view = cluster.views.newest();
+        let view = cluster.views.latest_view();
         let node = view.leaders.get(&SHARD).and_then(|node| view.client_address(*node));
         let (host, port) = node.map_or(("?", 0), |node| (node.host(), node.port()));
         page.line("aryavarth_following_node", format_args!("host={host},port={port}"));
     }
-    let Following { offset, followers, feed } = following;
+    let FollowerReport { offset, followers, feed } = following;
     page.line("connected_slaves", followers.len());
     for (number, follower) in followers.iter().enumerate() {
         let Follower { host, port, state, offset, silent_for, .. } = follower;
@@ -160,7 +160,7 @@ pub(super) fn replication(page: &mut Page, server: &Server) {
 }
 
 /// Writes the replication fields for a node that follows the leader of a replicated server.
-fn leader(page: &mut Page, followed: &Followed) {
+fn leader(page: &mut Page, followed: &FollowerStatus) {
     let (host, port) = followed.host_and_port();
     let is_up = followed.leader.is_some();
     page.line("role", "slave");
@@ -178,8 +178,8 @@ fn leader(page: &mut Page, followed: &Followed) {
 }
 
 /// Writes the replication fields for a server that follows a Redis primary.
-fn source(page: &mut Page, server: &Server, followed: &replica::Following) {
-    let link = followed.link();
+fn source(page: &mut Page, server: &Server, followed: &replica::SourceState) {
+    let link = followed.worst_link_state();
     let offset = server.replica.offset(followed).unwrap_or(0);
     let is_up = link == LinkState::Connected;
     page.line("role", "slave");
@@ -187,7 +187,7 @@ fn source(page: &mut Page, server: &Server, followed: &replica::Following) {
     page.line("master_host", &master.host);
     page.line("master_port", master.port);
     page.line("master_link_status", if is_up { "up" } else { "down" });
-    let silence = followed.silence().as_secs();
+    let silence = followed.longest_idle_time().as_secs();
     page.line("master_last_io_seconds_ago", if is_up { silence as i64 } else { -1 });
     page.line("master_sync_in_progress", u8::from(link == LinkState::Loading));
     page.line("slave_read_repl_offset", offset);
@@ -204,7 +204,7 @@ fn source(page: &mut Page, server: &Server, followed: &replica::Following) {
     page.line(
         "slave_priority",
         // A replica that has removed its data must not be promoted.
-        match server.loading.is_withheld() {
+        match server.loading.is_dataset_withheld() {
             true => 0,
             false => {
                 replica::sentinels::priority(server.cluster.as_deref(), &server.config, followed)
@@ -212,13 +212,13 @@ fn source(page: &mut Page, server: &Server, followed: &replica::Following) {
         },
     );
     page.line("slave_read_only", 1);
-    let is_announced = server.config.current().replica_announced == Switch::Yes;
+    let is_announced = server.config.snapshot().replica_announced == Switch::Yes;
     page.line("replica_announced", u8::from(is_announced));
-    let Source { host, port } = &followed.source;
+    let ReplicaOfAddress { host, port } = &followed.source;
     page.line("aryavarth_source", format_args!("host={host},port={port}"));
     for (number, master) in followed.masters.lock().iter().enumerate() {
         let status = master.status.lock();
-        let Source { host, port } = &status.address;
+        let ReplicaOfAddress { host, port } = &status.address;
         let slots = &master.slots;
         let state = if status.link == LinkState::Connected { "up" } else { "down" };
         let offset = status.offset.unwrap_or(0);
@@ -236,12 +236,12 @@ fn source(page: &mut Page, server: &Server, followed: &replica::Following) {
 }
 
 /// Writes the `Cluster` section of `INFO`.
-pub(super) fn cluster(page: &mut Page, server: &Server) {
+pub(super) fn write_cluster_section(page: &mut Page, server: &Server) {
     page.heading("Cluster");
     page.line("cluster_enabled", u8::from(server.data.is_sharded()));
     let Some(cluster) = &server.cluster else { return };
-    let view = cluster.views.newest();
-    let Standings { led, followed, leaderless } = cluster.standings();
+    let view = cluster.views.latest_view();
+    let LeadershipCounts { led, followed, leaderless } = cluster.leadership_counts();
     let terms = cluster.shards.groups().map(|(_, group)| group.leadership().borrow().term.0);
     if let (Some(node), Some(topology)) = (view.myself, &view.topology) {
         page.line("aryavarth_topology", topology.cluster());
@@ -261,12 +261,12 @@ pub(super) fn cluster(page: &mut Page, server: &Server) {
 }
 
 /// Writes the `Keyspace` section of `INFO`.
-pub(super) fn keyspace(page: &mut Page, server: &Server) {
+pub(super) fn write_keyspace_section(page: &mut Page, server: &Server) {
     let counts = all_keys::key_counts(&server.data, page.accuracy);
-    key_counts(page, counts);
+    write_key_counts(page, counts);
 }
 
-pub(super) fn key_counts(page: &mut Page, counts: Vec<KeyCounts>) {
+pub(super) fn write_key_counts(page: &mut Page, counts: Vec<KeyCounts>) {
     page.heading("Keyspace");
     for KeyCounts { database, keys, expiring, average_ttl } in counts {
         page.line(

@@ -4,23 +4,23 @@
 //!  name  arity  {flags}  first  last  step  {categories}  {tips}  {key specifications}  [subcommands]
 //! ```
 
-use aryavarth_acl::spec::keys::{Begin, FindKeys, KeySpec};
+use aryavarth_acl::spec::keys::{BeginSearch, FindKeys, KeySpec};
 use aryavarth_resp::Reply;
 
-use crate::command::Registered;
+use crate::command::RegisteredCommand;
 
 /// Writes a command's `COMMAND INFO` entry, including the entries of its subcommands.
-pub(super) fn write(reply: &mut Reply<'_>, spec: &Registered) {
+pub(super) fn write(reply: &mut Reply<'_>, spec: &RegisteredCommand) {
     let range = spec.key_range();
     reply.array(10);
     reply.bulk(spec.full_name.as_bytes());
     reply.integer(i64::from(spec.arity));
-    write_words(reply, spec.flags.names());
+    write_string_set(reply, spec.flags.names());
     reply.integer(range.first);
     reply.integer(range.last);
     reply.integer(range.step);
     let categories: Vec<String> = spec.categories.names().map(|name| format!("@{name}")).collect();
-    write_words(reply, categories.iter().map(String::as_str));
+    write_string_set(reply, categories.iter().map(String::as_str));
     reply.set(spec.tips.len());
     spec.tips.iter().for_each(|tip| reply.bulk(tip.as_bytes()));
     let keys = spec.key_specs.as_slice();
@@ -34,7 +34,7 @@ pub(super) fn write(reply: &mut Reply<'_>, spec: &Registered) {
 }
 
 /// Writes a set of simple strings.
-pub(super) fn write_words<'w>(reply: &mut Reply<'_>, words: impl Iterator<Item = &'w str>) {
+pub(super) fn write_string_set<'w>(reply: &mut Reply<'_>, words: impl Iterator<Item = &'w str>) {
     let words: Vec<&str> = words.collect();
     reply.set(words.len());
     words.iter().for_each(|word| reply.simple(word));
@@ -42,16 +42,16 @@ pub(super) fn write_words<'w>(reply: &mut Reply<'_>, words: impl Iterator<Item =
 
 fn write_keys(reply: &mut Reply<'_>, keys: &KeySpec) {
     reply.map(3);
-    write_words(reply.field("flags"), keys.flags.names());
+    write_string_set(reply.field("flags"), keys.flags.names());
     reply.bulk(b"begin_search");
     match keys.begin {
-        Begin::Index(index) => write_search(reply, "index", &[("index", i64::from(index))]),
-        Begin::After { word, from, .. } => {
+        BeginSearch::Index(index) => write_search(reply, "index", &[("index", i64::from(index))]),
+        BeginSearch::After { word, from, .. } => {
             search(reply, "keyword", 2);
             reply.field("keyword").bulk(word.as_bytes());
             reply.field("startfrom").integer(i64::from(from));
         }
-        Begin::Unknown(_) => {
+        BeginSearch::Unknown(_) => {
             search(reply, "unknown", 0);
             reply.bulk(b"find_keys");
             search(reply, "unknown", 0);

@@ -3,10 +3,10 @@
 use aryavarth_acl::spec::arg::{Argument, ArgumentKind};
 use aryavarth_resp::Reply;
 
-use crate::command::Registered;
+use crate::command::RegisteredCommand;
 
 /// Writes a command's name followed by its documentation map.
-pub(super) fn write(reply: &mut Reply<'_>, spec: &Registered) {
+pub(super) fn write_command_docs(reply: &mut Reply<'_>, spec: &RegisteredCommand) {
     let docs = &spec.docs;
     let texts = [
         ("summary", docs.summary),
@@ -31,7 +31,7 @@ pub(super) fn write(reply: &mut Reply<'_>, spec: &Registered) {
     }
     if has_subcommands > 0 {
         reply.field("subcommands").map(spec.subcommands().len());
-        spec.subcommands().iter().for_each(|sub| write(reply, sub));
+        spec.subcommands().iter().for_each(|sub| write_command_docs(reply, sub));
     }
 }
 

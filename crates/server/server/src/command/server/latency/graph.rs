@@ -10,7 +10,7 @@
 //!    ssm
 //! ```
 
-use aryavarth_connections::stats::latency::Series;
+use aryavarth_connections::stats::latency::LatencyHistory;
 
 /// Height of the chart, in lines.
 const HEIGHT: u64 = 4;
@@ -18,7 +18,7 @@ const HEIGHT: u64 = 4;
 const PARTS: [char; 3] = ['_', 'o', '#'];
 
 /// Draws the chart of an event's samples. `now` is in seconds since the Unix epoch.
-pub(super) fn draw(event: &str, series: &Series, now: u64) -> String {
+pub(super) fn draw(event: &str, series: &LatencyHistory, now: u64) -> String {
     let samples = &series.samples;
     let low = samples.iter().map(|sample| sample.millis).min().unwrap_or(0);
     let high = samples.iter().map(|sample| sample.millis).max().unwrap_or(0);
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn columns_are_as_high_as_delays_are_long() {
         let samples = [(40, 10), (95, 21), (99, 12)].map(|(at, millis)| Sample { at, millis });
-        let series = Series { samples: samples.into(), longest: 30 };
+        let series = LatencyHistory { samples: samples.into(), longest: 30 };
         let drawn = draw("command", &series, 100);
         let lines: Vec<&str> = drawn.lines().collect();
         assert_eq!(lines[0], "command - high 21 ms, low 10 ms (all time high 30 ms)");

@@ -37,30 +37,30 @@ use std::time::Duration;
 use aryavarth::{KeyspaceNumber, KvStore, Term, WriteBatch};
 use aryavarth_connections::clients::ClientId;
 use aryavarth_keyspace::changes::backlog::Backlog;
-use aryavarth_keyspace::changes::spans::Span;
+use aryavarth_keyspace::changes::spans::ReplicationSpan;
 use aryavarth_keyspace::changes::{records, translate};
 use aryavarth_keyspace::databases::Databases;
 use aryavarth_resp::{Command, cmd};
 use aryavarth_settings::{Config, ReplicaFormat};
-use aryavarth_write_path::{Note, Observed, Observer, Signal};
+use aryavarth_write_path::{BatchNote, Observer, ReplicaSignal, WriteObservers};
 use parking_lot::{Condvar, Mutex};
 
-pub(crate) use self::progress::{Phase, Progress, Wait};
-use self::relay::Previous;
+pub(crate) use self::progress::{PendingWait, ReplicaPhase, ReplicaProgress};
+use self::relay::PreviousHistory;
 pub(crate) use self::relay::Resumption;
-use self::stored::Stored;
-use self::tap::Tap;
-use crate::psync::position::Position;
+use self::stored::StoredFeedState;
+use self::tap::FeedCapture;
+use crate::psync::position::ReplicationPosition;
 
 /// Maximum number of replicas, each of which needs its own thread.
 const MAX_REPLICAS: usize = 32;
 /// Maximum number of bytes by which a replica may lag beyond `repl-backlog-size`.
 const MAX_LAG: u64 = 256 << 20;
 
-pub(crate) struct Feed {
+pub(crate) struct ReplicationFeed {
     store: KvStore,
     databases: Arc<Databases>,
-    observed: Arc<Observed>,
+    observed: Arc<WriteObservers>,
     history: Mutex<History>,
     /// Notified when the backlog grows, and when a replica changes its phase.
     grown: Condvar,
@@ -74,7 +74,7 @@ pub(crate) struct Feed {
 
 /// The Redis replication settings that apply to the feed.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Settings {
+pub(crate) struct FeedSettings {
     pub backlog_size: u64,
     /// How long the feed stays enabled without any replica. Zero means forever.
     pub backlog_time: Duration,
@@ -91,7 +91,7 @@ struct History {
     /// stream's ID instead.
     own_id: String,
     /// The earlier replication history that this one continues, if any.
-    previous: Option<Previous>,
+    previous: Option<PreviousHistory>,
     /// Whether any replica has been told the current replication ID.
     is_id_known: bool,
     /// The offset up to which the source's stream has been applied, or `None` if the feed is not
@@ -99,7 +99,7 @@ struct History {
     relayed: Option<u64>,
     /// The state used while the feed is persisted in the change stream, or `None` if it is only in
     /// memory.
-    stored: Option<Stored>,
+    stored: Option<StoredFeedState>,
     /// The offset at which the feed joined the change stream. A replica must reach this offset
     /// before any earlier write counts as acknowledged.
     joined_at: u64,
@@ -113,46 +113,46 @@ struct History {
     /// The keyspace of the database chosen by the last `SELECT` in the feed.
     selected: Option<KeyspaceNumber>,
     /// Set while committed batches are ignored because a single command represents them. See
-    /// [`Feed::described_as`].
+    /// [`ReplicationFeed::replicate_as`].
     skips_batches: bool,
-    /// Whether the feed has been closed for shutdown. See [`Feed::close`].
+    /// Whether the feed has been closed for shutdown. See [`ReplicationFeed::close`].
     is_closed: bool,
-    replicas: Vec<Progress>,
-    tap: Option<Tap>,
-    /// The `WAIT` commands that have arrived since the last call to [`Feed::await_news`].
-    waits: Vec<Wait>,
+    replicas: Vec<ReplicaProgress>,
+    tap: Option<FeedCapture>,
+    /// The `WAIT` commands that have arrived since the last call to [`ReplicationFeed::wait_for_activity`].
+    waits: Vec<PendingWait>,
     /// Whether something has happened that may complete a `WAIT` command.
     has_news: bool,
     /// When a replica was last connected, on the monotonic clock.
     last_followed: Duration,
-    settings: Settings,
+    settings: FeedSettings,
     format: ReplicaFormat,
     /// How many bytes a replica may lag beyond the backlog size before it is dropped.
     max_lag: u64,
 }
 
 /// The state of the feed, for `INFO` and `ROLE`.
-pub(crate) struct Status {
+pub(crate) struct FeedStatus {
     pub id: String,
     /// The final position of the previous replication history, if the current one continues it.
-    pub previous: Option<Position>,
+    pub previous: Option<ReplicationPosition>,
     pub offset: u64,
     /// Number of bytes before `offset` that are still in the backlog.
     pub kept: u64,
     pub backlog_size: u64,
     /// Memory used by the backlog, in bytes. This exceeds the configured size while a replica lags.
     pub memory: u64,
-    pub replicas: Vec<Progress>,
+    pub replicas: Vec<ReplicaProgress>,
 }
 
-impl Feed {
+impl ReplicationFeed {
     /// Creates a feed with the given replication ID, which must be random.
     pub fn new(
         store: KvStore,
         databases: Arc<Databases>,
-        observed: &Arc<Observed>,
+        observed: &Arc<WriteObservers>,
         id: String,
-    ) -> Arc<Feed> {
+    ) -> Arc<ReplicationFeed> {
         let history = History {
             own_id: id.clone(),
             id,
@@ -173,11 +173,11 @@ impl Feed {
             waits: Vec::new(),
             has_news: false,
             last_followed: Duration::ZERO,
-            settings: Settings::default(),
+            settings: FeedSettings::default(),
             format: ReplicaFormat::Auto,
             max_lag: MAX_LAG,
         };
-        let feed = Arc::new(Feed {
+        let feed = Arc::new(ReplicationFeed {
             store,
             databases,
             observed: Arc::clone(observed),
@@ -187,7 +187,7 @@ impl Feed {
             required: AtomicUsize::new(0),
             timely: AtomicUsize::new(0),
         });
-        observed.set_feed(Arc::downgrade(&(Arc::clone(&feed) as Arc<dyn Observer>)));
+        observed.set_replication_feed(Arc::downgrade(&(Arc::clone(&feed) as Arc<dyn Observer>)));
         feed
     }
 
@@ -198,7 +198,7 @@ impl Feed {
         if before != history.format && self.has(&history) {
             history.restart("`replica-format` has changed");
         }
-        history.settings = Settings {
+        history.settings = FeedSettings {
             backlog_size: config.repl_backlog_size.0,
             backlog_time: config.repl_backlog_ttl.duration(),
             ping_period: config.repl_ping_replica_period.duration(),
@@ -210,14 +210,14 @@ impl Feed {
         self.required.store(required as usize, Ordering::Relaxed);
     }
 
-    pub fn settings(&self) -> Settings {
+    pub fn settings(&self) -> FeedSettings {
         self.history.lock().settings
     }
 
     /// Returns whether the feed is recording changes, because a replica is connected or may
     /// reconnect.
     #[inline]
-    pub fn is_on(&self) -> bool {
+    pub fn is_enabled(&self) -> bool {
         self.observed.is_feed_on()
     }
 
@@ -227,7 +227,7 @@ impl Feed {
     }
 
     fn has(&self, history: &History) -> bool {
-        self.is_on() || history.relayed.is_some()
+        self.is_enabled() || history.relayed.is_some()
     }
 
     /// Returns how many more replicas are needed to satisfy `min-replicas-to-write`.
@@ -236,22 +236,22 @@ impl Feed {
         self.required.load(Ordering::Relaxed).saturating_sub(self.timely.load(Ordering::Relaxed))
     }
 
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> FeedStatus {
         let history = self.history.lock();
         let connected = history.replicas.iter().filter(|it| it.phase.is_connected());
-        Status {
+        FeedStatus {
             id: history.id.clone(),
             previous: history.previous.as_ref().map(|it| it.end.clone()),
-            offset: history.backlog.end(),
+            offset: history.backlog.end_offset(),
             kept: history.backlog.len(),
             backlog_size: history.settings.backlog_size,
-            memory: history.backlog.memory(),
+            memory: history.backlog.memory_usage(),
             replicas: connected.cloned().collect(),
         }
     }
 
     /// Adds an encoded command that changes nothing, such as `PING` or `PUBLISH`.
-    pub fn signal(&self, command: &[u8]) {
+    pub fn append_message(&self, command: &[u8]) {
         let mut history = self.history.lock();
         if !history.is_closed {
             self.add_signal(&mut history, command);
@@ -268,14 +268,14 @@ impl Feed {
         if history.stored.is_some() {
             history.queue_message(command);
             self.acknowledged.notify_all();
-        } else if self.is_on() {
-            history.append_signal(Signal::Message, command);
+        } else if self.is_enabled() {
+            history.append_signal(ReplicaSignal::Message, command);
             self.grown.notify_all();
         }
     }
 
     /// Asks all replicas to acknowledge their current offset.
-    pub fn ask_replicas(&self) {
+    pub fn request_acks(&self) {
         let request = cmd("REPLCONF").arg("GETACK").arg("*").packed();
         self.add_signal(&mut self.history.lock(), &request);
     }
@@ -284,8 +284,8 @@ impl Feed {
     /// leader. Any change disables the feed and drops all replicas.
     pub fn set_term(&self, term: Option<Term>) {
         let mut history = self.history.lock();
-        if std::mem::replace(&mut history.term, term) != term && self.is_on() {
-            self.observed.switch_feed(false);
+        if std::mem::replace(&mut history.term, term) != term && self.is_enabled() {
+            self.observed.set_feed_enabled(false);
             history.restart("the leader has changed");
             self.grown.notify_all();
         }
@@ -297,7 +297,7 @@ impl Feed {
     /// # Errors
     /// Returns the error from `work`. Because the work may have been partly done, replicas then
     /// need a snapshot.
-    pub fn described_as<E>(
+    pub fn replicate_as<E>(
         &self,
         commands: &[Command],
         work: impl FnOnce() -> Result<(), E>,
@@ -307,9 +307,11 @@ impl Feed {
         let outcome = work();
         let mut history = self.history.lock();
         history.skips_batches = false;
-        if self.is_on() {
+        if self.is_enabled() {
             match outcome {
-                Ok(()) if skips_batches => history.append_signal(Signal::Change, &packed(commands)),
+                Ok(()) if skips_batches => {
+                    history.append_signal(ReplicaSignal::Change, &packed(commands))
+                }
                 Ok(()) => {}
                 Err(_) => history.restart("a command on whole databases has failed"),
             }
@@ -329,24 +331,26 @@ impl Feed {
     }
 }
 
-impl Observer for Feed {
-    fn committed(&self, batch: &WriteBatch, notes: &[Note]) {
+impl Observer for ReplicationFeed {
+    fn committed(&self, batch: &WriteBatch, notes: &[BatchNote]) {
         let mut history = self.history.lock();
-        if history.skips_batches || !self.is_on() {
+        if history.skips_batches || !self.is_enabled() {
             return;
         }
         // A batch whose outcome is unknown contains a change stream span but is marked as
         // undescribed, so its span is not used.
-        let may_have_span = history.stored.is_some() && notes != [Note::Undescribed];
-        let before = history.backlog.end();
-        if let Some(span) = may_have_span.then(|| Span::of(batch)).flatten() {
+        let may_have_span = history.stored.is_some() && notes != [BatchNote::Undescribed];
+        let before = history.backlog.end_offset();
+        if let Some(span) = may_have_span.then(|| ReplicationSpan::from_batch(batch)).flatten() {
             history.append_span(&span, batch);
         } else {
             match notes.last() {
-                Some(Note::Signal { kind, commands }) => history.append_signal(*kind, commands),
+                Some(BatchNote::Signal { kind, commands }) => {
+                    history.append_signal(*kind, commands)
+                }
                 _ => history.append_changes(&self.store, &self.databases, batch, notes),
             }
-            if history.backlog.end() != before {
+            if history.backlog.end_offset() != before {
                 history.leave_stream();
             }
         }
@@ -356,7 +360,7 @@ impl Observer for Feed {
 }
 
 impl History {
-    fn replica(&mut self, client: ClientId) -> Option<&mut Progress> {
+    fn replica(&mut self, client: ClientId) -> Option<&mut ReplicaProgress> {
         self.replicas.iter_mut().find(|replica| replica.client.id() == client)
     }
 
@@ -366,12 +370,12 @@ impl History {
         store: &KvStore,
         databases: &Databases,
         batch: &WriteBatch,
-        notes: &[Note],
+        notes: &[BatchNote],
     ) {
         let History { backlog, selected, changed_until, format, .. } = self;
-        let before = backlog.end();
+        let before = backlog.end_offset();
         let mut needs_announcement = false;
-        let added = translate::changes(store, batch, notes).and_then(|mut changes| {
+        let added = translate::batch_to_commands(store, batch, notes).and_then(|mut changes| {
             for (_, commands) in &mut changes {
                 match format {
                     ReplicaFormat::Auto => {
@@ -385,15 +389,15 @@ impl History {
                     ReplicaFormat::Redis6 => {
                         records::remove_field_deadlines(commands);
                         redis_7::remove_producers(commands);
-                        *commands = Cow::Owned(redis_6::commands(&commands.packed));
+                        *commands = Cow::Owned(redis_6::downgrade_commands(&commands.packed));
                     }
                 }
             }
-            translate::append(&changes, databases, selected, backlog)
+            translate::append_to_backlog(&changes, databases, selected, backlog)
         });
         match added {
-            Some(()) if backlog.end() == before => return,
-            Some(()) => *changed_until = backlog.end(),
+            Some(()) if backlog.end_offset() == before => return,
+            Some(()) => *changed_until = backlog.end_offset(),
             None => self.restart("a change is too long for the stream, or has no description"),
         }
         if needs_announcement {
@@ -401,13 +405,15 @@ impl History {
         }
     }
 
-    fn append_signal(&mut self, kind: Signal, commands: &[u8]) {
+    fn append_signal(&mut self, kind: ReplicaSignal, commands: &[u8]) {
         match self.format {
-            ReplicaFormat::Redis6 => self.backlog.append(&redis_6::commands(commands).packed),
+            ReplicaFormat::Redis6 => {
+                self.backlog.append(&redis_6::downgrade_commands(commands).packed)
+            }
             _ => self.backlog.append(commands),
         }
-        if kind == Signal::Change {
-            (self.changed_until, self.selected) = (self.backlog.end(), None);
+        if kind == ReplicaSignal::Change {
+            (self.changed_until, self.selected) = (self.backlog.end_offset(), None);
         }
         self.trim();
     }
@@ -415,13 +421,13 @@ impl History {
     /// Drops the replicas that lag too far behind, and frees the part of the backlog that is no
     /// longer needed.
     fn trim(&mut self) {
-        self.fill_tap();
-        let end = self.backlog.end();
+        self.capture_new_bytes();
+        let end = self.backlog.end_offset();
         let mut needed = end.saturating_sub(self.settings.backlog_size);
         let oldest = needed.saturating_sub(self.max_lag);
         for replica in self.replicas.iter_mut().filter(|it| it.phase.needs_backlog()) {
             match replica.sent < oldest {
-                true => replica.phase = Phase::Dropped("it lags too much"),
+                true => replica.phase = ReplicaPhase::Dropped("it lags too much"),
                 false => needed = needed.min(replica.sent),
             }
         }
@@ -433,11 +439,12 @@ impl History {
     /// Drops the replicas that might ignore hash field expirations. They are told the reason when
     /// they ask for a snapshot.
     fn drop_replicas_without_field_deadlines(&mut self) {
-        self.field_deadlines_until = self.backlog.end();
-        let lacks_them = |it: &&mut Progress| it.format.is_none() && it.phase.needs_backlog();
+        self.field_deadlines_until = self.backlog.end_offset();
+        let lacks_them =
+            |it: &&mut ReplicaProgress| it.format.is_none() && it.phase.needs_backlog();
         for replica in self.replicas.iter_mut().filter(lacks_them) {
             replica.phase =
-                Phase::Dropped("it may lose deadlines of hash fields: see `replica-format`");
+                ReplicaPhase::Dropped("it may lose deadlines of hash fields: see `replica-format`");
         }
     }
 
@@ -463,7 +470,7 @@ impl History {
 
     fn drop_replicas(&mut self, why: &'static str) {
         for replica in self.replicas.iter_mut().filter(|it| it.phase.needs_backlog()) {
-            replica.phase = Phase::Dropped(why);
+            replica.phase = ReplicaPhase::Dropped(why);
         }
     }
 

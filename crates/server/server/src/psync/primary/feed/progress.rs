@@ -9,10 +9,10 @@ use aryavarth_connections::clients::Client;
 use aryavarth_types::rdb::Format;
 use aryavarth_write_path::BatchId;
 
-use super::{Feed, History, MAX_LAG};
+use super::{History, MAX_LAG, ReplicationFeed};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Phase {
+pub(crate) enum ReplicaPhase {
     /// The replica is registered but has no offset in the feed yet.
     Admitted,
     /// The replica is receiving a snapshot, or changes replayed from the change stream.
@@ -26,28 +26,28 @@ pub(crate) enum Phase {
     Dropped(&'static str),
 }
 
-impl Phase {
+impl ReplicaPhase {
     pub(super) fn is_connected(self) -> bool {
-        !matches!(self, Phase::Dropped(_))
+        !matches!(self, ReplicaPhase::Dropped(_))
     }
 
     pub(super) fn needs_backlog(self) -> bool {
-        matches!(self, Phase::Snapshot | Phase::Loading | Phase::Online)
+        matches!(self, ReplicaPhase::Snapshot | ReplicaPhase::Loading | ReplicaPhase::Online)
     }
 }
 
 /// The replication state of one connected replica.
 #[derive(Clone)]
-pub(crate) struct Progress {
+pub(crate) struct ReplicaProgress {
     pub client: Arc<Client>,
     /// The host that the replica announced, to be reported instead of its connection's address.
     pub host: Option<Box<str>>,
     /// The port on which the replica listens, or 0 if it has not announced one.
     pub port: u16,
     /// The RDB format that the replica announced. See
-    /// [`Announced::format`](aryavarth_connections::session::Announced::format).
+    /// [`ReplconfOptions::format`](aryavarth_connections::session::ReplconfOptions::format).
     pub(super) format: Option<Format>,
-    pub phase: Phase,
+    pub phase: ReplicaPhase,
     /// Whether the replica must send `REPLCONF ACK` within `repl-timeout`.
     pub acknowledges: bool,
     /// The offset up to which the replica's sender thread has read the stream.
@@ -56,14 +56,14 @@ pub(crate) struct Progress {
     pub(super) acknowledged: Option<(u64, Duration)>,
 }
 
-impl Progress {
-    pub fn new(client: Arc<Client>, port: u16, format: Option<Format>) -> Progress {
-        Progress {
+impl ReplicaProgress {
+    pub fn new(client: Arc<Client>, port: u16, format: Option<Format>) -> ReplicaProgress {
+        ReplicaProgress {
             client,
             host: None,
             port,
             format,
-            phase: Phase::Admitted,
+            phase: ReplicaPhase::Admitted,
             acknowledges: true,
             sent: 0,
             acknowledged: None,
@@ -77,17 +77,18 @@ impl Progress {
     }
 
     /// Returns the time since the replica's last acknowledgement, if it has sent one.
-    pub fn silence(&self) -> Option<Duration> {
+    pub fn time_since_ack(&self) -> Option<Duration> {
         self.acknowledged.map(|(_, at)| clock::monotonic().saturating_sub(at))
     }
 
     fn has(&self, offset: u64) -> bool {
-        self.phase == Phase::Online && self.acknowledged.is_some_and(|(has, _)| has >= offset)
+        self.phase == ReplicaPhase::Online
+            && self.acknowledged.is_some_and(|(has, _)| has >= offset)
     }
 }
 
 /// A client that is blocked in `WAIT`.
-pub(crate) struct Wait {
+pub(crate) struct PendingWait {
     pub client: Arc<Client>,
     /// The batches that must complete before all of the client's earlier writes are in the feed.
     pub written: Vec<BatchId>,
@@ -99,8 +100,8 @@ pub(crate) struct Wait {
     pub until: Option<Duration>,
 }
 
-/// The result of a periodic [`Feed::check`].
-pub(crate) struct Checked {
+/// The result of a periodic [`ReplicationFeed::check_replica_timeouts`].
+pub(crate) struct FeedCheckResult {
     /// The clients of replicas that were dropped, with the reasons.
     pub dropped: Vec<(Arc<Client>, &'static str)>,
     /// Number of bytes that are kept for slow replicas, beyond the size of the backlog.
@@ -109,34 +110,36 @@ pub(crate) struct Checked {
 }
 
 impl History {
-    pub(super) fn count_timely(&self) -> usize {
+    pub(super) fn count_within_max_lag(&self) -> usize {
         // As in Redis, the lag is counted in whole seconds.
         let most = self.settings.max_lag.as_secs();
-        let is_timely = |it: &&Progress| it.silence().is_some_and(|lag| lag.as_secs() <= most);
-        self.replicas.iter().filter(|it| it.phase == Phase::Online).filter(is_timely).count()
+        let is_timely =
+            |it: &&ReplicaProgress| it.time_since_ack().is_some_and(|lag| lag.as_secs() <= most);
+        self.replicas.iter().filter(|it| it.phase == ReplicaPhase::Online).filter(is_timely).count()
     }
 }
 
-impl Feed {
+impl ReplicationFeed {
     /// Returns the offset after the last committed change.
-    pub fn changed_until(&self) -> u64 {
+    pub fn last_change_offset(&self) -> u64 {
         self.history.lock().changed_until
     }
 
     /// Returns the number of replicas that have acknowledged `offset`.
-    pub fn count_having(&self, offset: u64) -> usize {
+    pub fn count_acknowledged(&self, offset: u64) -> usize {
         let history = self.history.lock();
         history.replicas.iter().filter(|replica| replica.has(offset.max(history.joined_at))).count()
     }
 
     /// Returns the replicas that send acknowledgements but have not yet acknowledged `offset`.
-    pub fn lacking(&self, offset: u64) -> Vec<Progress> {
+    pub fn replicas_behind(&self, offset: u64) -> Vec<ReplicaProgress> {
         let history = self.history.lock();
-        let lacks = |it: &&Progress| it.phase.is_connected() && it.acknowledges && !it.has(offset);
+        let lacks =
+            |it: &&ReplicaProgress| it.phase.is_connected() && it.acknowledges && !it.has(offset);
         history.replicas.iter().filter(lacks).cloned().collect()
     }
 
-    pub fn add_wait(&self, wait: Wait) {
+    pub fn add_wait(&self, wait: PendingWait) {
         let mut history = self.history.lock();
         history.waits.push(wait);
         history.has_news = true;
@@ -145,7 +148,7 @@ impl Feed {
 
     /// Blocks for up to `timeout` until a `WAIT` command may be able to complete. Returns the
     /// `WAIT` commands added since the last call.
-    pub fn await_news(&self, timeout: Duration) -> Vec<Wait> {
+    pub fn wait_for_activity(&self, timeout: Duration) -> Vec<PendingWait> {
         let mut history = self.history.lock();
         self.acknowledged.wait_while_for(&mut history, |history| !history.has_news, timeout);
         history.has_news = false;
@@ -154,7 +157,7 @@ impl Feed {
 
     /// Drops unresponsive replicas, and disables the feed if it has had no replica for a long time.
     /// Also limits replica lag to half of `clients_memory`. Called several times a second.
-    pub fn check(&self, clients_memory: usize) -> Checked {
+    pub fn check_replica_timeouts(&self, clients_memory: usize) -> FeedCheckResult {
         let mut history = self.history.lock();
         history.max_lag = MAX_LAG.min(clients_memory as u64 / 2);
         history.trim();
@@ -164,27 +167,27 @@ impl Feed {
             let silence = match replica.phase {
                 // A replica sends empty lines instead of acknowledgements while it loads a
                 // snapshot.
-                Phase::Loading => Some(replica.client.idle()),
-                Phase::Online if replica.acknowledges => replica.silence(),
+                ReplicaPhase::Loading => Some(replica.client.idle_time()),
+                ReplicaPhase::Online if replica.acknowledges => replica.time_since_ack(),
                 _ => None,
             };
             if silence.is_some_and(|silence| silence > settings.timeout) {
-                replica.phase = Phase::Dropped("it is silent for longer than repl-timeout");
+                replica.phase = ReplicaPhase::Dropped("it is silent for longer than repl-timeout");
             }
-            if let Phase::Dropped(why) = replica.phase {
+            if let ReplicaPhase::Dropped(why) = replica.phase {
                 dropped.push((Arc::clone(&replica.client), why));
             }
         }
-        self.timely.store(history.count_timely(), Ordering::Relaxed);
+        self.timely.store(history.count_within_max_lag(), Ordering::Relaxed);
         let has_replicas = !history.replicas.is_empty();
         let alone_for = clock::monotonic().saturating_sub(history.last_followed);
         let is_unused = !settings.backlog_time.is_zero() && alone_for > settings.backlog_time;
-        if is_unused && !has_replicas && history.tap.is_none() && self.is_on() {
-            self.observed.switch_feed(false);
+        if is_unused && !has_replicas && history.tap.is_none() && self.is_enabled() {
+            self.observed.set_feed_enabled(false);
             history.restart("the feed is off");
         }
         let excess = history.backlog.len().saturating_sub(settings.backlog_size) as usize;
         let excess = excess + history.stored.as_ref().map_or(0, |it| it.messages.len());
-        Checked { dropped, excess, has_replicas }
+        FeedCheckResult { dropped, excess, has_replicas }
     }
 }

@@ -7,12 +7,12 @@ use aryavarth_base::clock;
 use aryavarth_connections::clients::ClientId;
 use aryavarth_resp::cmd;
 
-use super::{Feed, History, MAX_REPLICAS, Phase, Progress};
-use crate::psync::position::Position;
+use super::{History, MAX_REPLICAS, ReplicaPhase, ReplicaProgress, ReplicationFeed};
+use crate::psync::position::ReplicationPosition;
 
-impl Feed {
+impl ReplicationFeed {
     /// Admits a replica. Returns `false` if there are too many.
-    pub fn admit(&self, replica: Progress) -> bool {
+    pub fn admit(&self, replica: ReplicaProgress) -> bool {
         let mut history = self.history.lock();
         let has_room = history.replicas.len() < MAX_REPLICAS;
         if has_room {
@@ -27,12 +27,12 @@ impl Feed {
         let mut history = self.history.lock();
         let is_readable = offset >= history.field_deadlines_until
             || history.replica(client).is_some_and(|replica| replica.format.is_some());
-        let is_kept = self.has(&history) && history.backlog.has(offset);
+        let is_kept = self.has(&history) && history.backlog.contains_offset(offset);
         if !(is_kept && is_readable && history.includes(id, offset)) {
             return None;
         }
         let replica = history.replica(client)?;
-        (replica.phase, replica.sent) = (Phase::Online, offset);
+        (replica.phase, replica.sent) = (ReplicaPhase::Online, offset);
         history.is_id_known = true;
         Some(history.id.clone())
     }
@@ -43,22 +43,26 @@ impl Feed {
     ///
     /// Returns the position of the snapshot, or `None` while a command from the source is only
     /// partly applied.
-    pub fn begin(&self, client: ClientId, applied: Option<Position>) -> Option<Position> {
+    pub fn begin_full_sync(
+        &self,
+        client: ClientId,
+        applied: Option<ReplicationPosition>,
+    ) -> Option<ReplicationPosition> {
         let mut history = self.history.lock();
         let position = if history.relayed.is_some() {
             applied.filter(|it| history.relays_from(it))?
         } else {
-            self.observed.switch_feed(true);
+            self.observed.set_feed_enabled(true);
             history.selected = None;
-            if history.backlog.end() == 0 {
+            if history.backlog.end_offset() == 0 {
                 // Advance past offset 0, which RedisShake does not acknowledge. It would otherwise
                 // never receive the stream.
                 history.backlog.append(&cmd("PING").packed());
             }
-            Position::new(&history.id, history.backlog.end())
+            ReplicationPosition::new(&history.id, history.backlog.end_offset())
         };
         if let Some(replica) = history.replica(client) {
-            (replica.phase, replica.sent) = (Phase::Snapshot, position.offset);
+            (replica.phase, replica.sent) = (ReplicaPhase::Snapshot, position.offset);
         }
         history.is_id_known = true;
         Some(position)
@@ -66,9 +70,9 @@ impl Feed {
 
     /// Moves a replica from the snapshot phase to `phase`. Call this before sending the last bytes
     /// of the snapshot.
-    pub fn end_snapshot(&self, client: ClientId, phase: Phase) {
+    pub fn end_snapshot(&self, client: ClientId, phase: ReplicaPhase) {
         if let Some(replica) = self.history.lock().replica(client)
-            && replica.phase == Phase::Snapshot
+            && replica.phase == ReplicaPhase::Snapshot
         {
             replica.phase = phase;
         }
@@ -82,9 +86,9 @@ impl Feed {
     pub fn read(&self, client: ClientId, timeout: Duration) -> Result<Vec<u8>, &'static str> {
         let mut history = self.history.lock();
         let must_wait = |history: &mut History| {
-            let end = history.backlog.end();
+            let end = history.backlog.end_offset();
             history.replica(client).is_some_and(|replica| match replica.phase {
-                Phase::Online => replica.sent == end,
+                ReplicaPhase::Online => replica.sent == end,
                 phase => phase.is_connected(),
             })
         };
@@ -93,8 +97,8 @@ impl Feed {
         let replica =
             replicas.iter_mut().find(|it| it.client.id() == client).ok_or("it has left")?;
         let bytes = match replica.phase {
-            Phase::Dropped(why) => return Err(why),
-            Phase::Online => backlog.piece_at(replica.sent).to_vec(),
+            ReplicaPhase::Dropped(why) => return Err(why),
+            ReplicaPhase::Online => backlog.chunk_at(replica.sent).to_vec(),
             _ => Vec::new(),
         };
         replica.sent += bytes.len() as u64;
@@ -106,14 +110,14 @@ impl Feed {
     pub fn acknowledge(&self, client: ClientId, offset: u64) {
         let mut history = self.history.lock();
         let Some(replica) = history.replica(client) else { return };
-        if replica.phase == Phase::Loading {
-            replica.phase = Phase::Online;
+        if replica.phase == ReplicaPhase::Loading {
+            replica.phase = ReplicaPhase::Online;
             self.grown.notify_all();
         }
-        if replica.phase == Phase::Online {
+        if replica.phase == ReplicaPhase::Online {
             replica.acknowledged = Some((offset.min(replica.sent), clock::monotonic()));
         }
-        self.timely.store(history.count_timely(), Ordering::Relaxed);
+        self.timely.store(history.count_within_max_lag(), Ordering::Relaxed);
         history.has_news = true;
         self.acknowledged.notify_all();
     }
@@ -123,6 +127,6 @@ impl Feed {
         history.replicas.retain(|replica| replica.client.id() != client);
         history.last_followed = clock::monotonic();
         history.trim();
-        self.timely.store(history.count_timely(), Ordering::Relaxed);
+        self.timely.store(history.count_within_max_lag(), Ordering::Relaxed);
     }
 }

@@ -5,15 +5,15 @@ use std::borrow::Cow;
 
 use aryavarth_resp::Command;
 use aryavarth_types::rdb;
-use aryavarth_write_path::Commands;
+use aryavarth_write_path::EncodedCommands;
 
 /// Removes the commands and arguments that Redis 6.2 would reject.
-pub(super) fn commands(packed: &[u8]) -> Commands {
-    let mut older = Commands::default();
-    Commands::each(packed, |words, _| {
+pub(super) fn downgrade_commands(packed: &[u8]) -> EncodedCommands {
+    let mut older = EncodedCommands::default();
+    EncodedCommands::for_each_command(packed, |words, _| {
         let kept = match &words[0] {
             b"FUNCTION" => return,
-            _ if words.is(0, "SPUBLISH") => return,
+            _ if words.matches_keyword(0, "SPUBLISH") => return,
             // Strip `ENTRIESREAD n` from `XGROUP CREATE key group id` and from `XGROUP SETID`.
             b"XGROUP" => 5,
             // Strip `ENTRIESADDED n MAXDELETEDID id` from `XSETID key id`.

@@ -17,14 +17,14 @@ use std::ops::Range;
 use aryavarth_base::clock;
 use aryavarth_keyspace::changes::backlog::Backlog;
 use aryavarth_settings::ReplicaFormat;
-use aryavarth_write_path::Commands;
+use aryavarth_write_path::EncodedCommands;
 
-use super::{Feed, History};
-use crate::psync::position::{Fit, Position};
+use super::{History, ReplicationFeed};
+use crate::psync::position::{OffsetAccuracy, ReplicationPosition};
 
 /// An earlier replication history that the feed continues under a new ID.
-pub(super) struct Previous {
-    pub end: Position,
+pub(super) struct PreviousHistory {
+    pub end: ReplicationPosition,
     resumption: Resumption,
 }
 
@@ -37,16 +37,16 @@ pub(crate) enum Resumption {
     FromChangeStream,
 }
 
-impl Feed {
+impl ReplicationFeed {
     /// Switches the feed from translating local batches to relaying a source's bytes. The dataset
     /// must be at `position`.
-    pub fn relay(&self, position: &Position) {
+    pub fn begin_relay(&self, position: &ReplicationPosition) {
         let mut history = self.history.lock();
         if history.has_older_format() {
             return;
         }
-        self.observed.switch_feed(false);
-        if *position.id != history.id || position.offset != history.backlog.end() {
+        self.observed.set_feed_enabled(false);
+        if *position.id != history.id || position.offset != history.backlog.end_offset() {
             history.restart("the source has another history");
             history.id = position.id.to_string();
             history.skip_to(position.offset);
@@ -56,7 +56,7 @@ impl Feed {
     }
 
     /// Continues relaying under the source's new replication ID. The relay must be at `end`.
-    pub fn rename(&self, end: &Position, id: &str) {
+    pub fn adopt_source_id(&self, end: &ReplicationPosition, id: &str) {
         let mut history = self.history.lock();
         if history.relayed.is_some() {
             history.continue_as(id.to_owned(), end, Resumption::FromBacklog);
@@ -65,7 +65,7 @@ impl Feed {
     }
 
     /// Appends a command or transaction that occupies `offsets` in the source's stream.
-    pub fn pass_on(&self, offsets: Range<u64>, packed: &[u8]) {
+    pub fn relay_command(&self, offsets: Range<u64>, packed: &[u8]) {
         let mut history = self.history.lock();
         if history.relayed.is_none() {
             return;
@@ -90,7 +90,7 @@ impl Feed {
     }
 
     /// Records that the source's stream has been applied up to `offset`.
-    pub fn note_relayed(&self, offset: u64) {
+    pub fn record_applied_offset(&self, offset: u64) {
         let mut history = self.history.lock();
         history.relayed = history.relayed.map(|_| offset);
         history.trim();
@@ -98,14 +98,14 @@ impl Feed {
 
     /// Continues the history that ends at `end` under a new ID of this server, and resumes
     /// translating local batches. The dataset must be at `end`, with no write in flight.
-    pub fn succeed(&self, end: &Position, resumption: Resumption) {
-        self.relay(end);
+    pub fn continue_as_primary(&self, end: &ReplicationPosition, resumption: Resumption) {
+        self.begin_relay(end);
         let mut history = self.history.lock();
         if history.relayed.take().is_some() {
             let id = history.next_own_id();
             history.continue_as(id, end, resumption);
             (history.selected, history.last_followed) = (None, clock::monotonic());
-            self.observed.switch_feed(true);
+            self.observed.set_feed_enabled(true);
             self.grown.notify_all();
         }
     }
@@ -114,7 +114,7 @@ impl Feed {
     /// because Sentinels compare them with those of replicas that missed the failover.
     pub fn abandon_relay(&self, offset: u64) {
         let mut history = self.history.lock();
-        if !self.is_on() {
+        if !self.is_enabled() {
             history.restart("the source is no longer followed");
             history.skip_to(offset);
             self.grown.notify_all();
@@ -123,20 +123,20 @@ impl Feed {
 
     /// Returns this primary's position under whichever replication ID other servers are most likely
     /// to know. No write may be in flight.
-    pub fn position(&self) -> Option<Position> {
+    pub fn position(&self) -> Option<ReplicationPosition> {
         let history = self.history.lock();
         let previous = history.previous.as_ref().map(|previous| &previous.end);
         let previous =
             previous.filter(|end| !history.is_id_known && history.changed_until <= end.offset);
-        let own = || Position::new(&history.id, history.backlog.end());
-        self.is_on().then(|| previous.cloned().unwrap_or_else(own))
+        let own = || ReplicationPosition::new(&history.id, history.backlog.end_offset());
+        self.is_enabled().then(|| previous.cloned().unwrap_or_else(own))
     }
 }
 
 impl History {
     /// Returns whether this history is identical to the one named by `id` up to `offset`.
     pub(super) fn includes(&self, id: &[u8], offset: u64) -> bool {
-        let is_of_previous = |Previous { end, resumption }: &Previous| {
+        let is_of_previous = |PreviousHistory { end, resumption }: &PreviousHistory| {
             *resumption == Resumption::FromBacklog
                 && end.id.as_bytes() == id
                 && offset <= end.offset
@@ -146,13 +146,15 @@ impl History {
 
     /// Returns whether the backlog contains exactly the changes that follow a snapshot taken at
     /// `position`.
-    pub(super) fn relays_from(&self, position: &Position) -> bool {
-        position.fit == Fit::Exact && *position.id == self.id && self.backlog.has(position.offset)
+    pub(super) fn relays_from(&self, position: &ReplicationPosition) -> bool {
+        position.fit == OffsetAccuracy::Exact
+            && *position.id == self.id
+            && self.backlog.contains_offset(position.offset)
     }
 
-    fn continue_as(&mut self, id: String, end: &Position, resumption: Resumption) {
+    fn continue_as(&mut self, id: String, end: &ReplicationPosition, resumption: Resumption) {
         (self.id, self.is_id_known) = (id, false);
-        self.previous = Some(Previous { end: end.clone(), resumption });
+        self.previous = Some(PreviousHistory { end: end.clone(), resumption });
         // Disconnect the replicas so that they learn the new ID when they resume.
         self.drop_replicas("the replication id has changed");
     }
@@ -161,7 +163,7 @@ impl History {
         if let Some(tap) = &mut self.tap {
             tap.commands = Err("a command of the source cannot be passed on");
         }
-        self.backlog = Backlog::after(offset);
+        self.backlog = Backlog::starting_after(offset);
         (self.changed_until, self.joined_at, self.field_deadlines_until) = (offset, 0, 0);
     }
 }
@@ -169,8 +171,8 @@ impl History {
 /// Returns whether any of these Redis or Valkey commands sets a hash field expiration.
 fn sets_field_deadlines(packed: &[u8]) -> bool {
     let mut has_any = false;
-    Commands::each(packed, |words, _| {
-        has_any |= words.is(0, "HPEXPIREAT") || words.is(0, "HSETEX");
+    EncodedCommands::for_each_command(packed, |words, _| {
+        has_any |= words.matches_keyword(0, "HPEXPIREAT") || words.matches_keyword(0, "HSETEX");
     });
     has_any
 }

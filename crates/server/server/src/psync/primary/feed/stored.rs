@@ -9,65 +9,65 @@ use aryavarth::WriteBatch;
 use aryavarth_connections::clients::ClientId;
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::changes::backlog::Backlog;
-use aryavarth_keyspace::changes::spans::{Cursor, Span};
-use aryavarth_keyspace::error::{CommandResult, LOST};
+use aryavarth_keyspace::changes::spans::{ReplicationCursor, ReplicationSpan};
+use aryavarth_keyspace::error::{CommandResult, LEADERSHIP_LOST};
 use aryavarth_resp::Command;
 use aryavarth_settings::ReplicaFormat;
-use aryavarth_write_path::{Note, QueueId, Signal, State};
+use aryavarth_write_path::{BatchNote, QueueId, QueueState, ReplicaSignal};
 use parking_lot::MutexGuard;
 
-use super::{Feed, History, Phase, packed};
+use super::{History, ReplicaPhase, ReplicationFeed, packed};
 
 #[derive(Default)]
-pub(super) struct Stored {
+pub(super) struct StoredFeedState {
     /// Encoded commands that change no data, such as `PING`, waiting to be committed in a batch.
     pub messages: Vec<u8>,
     /// Whether any messages have been dropped since the last batch.
     has_lost: bool,
 }
 
-impl Feed {
+impl ReplicationFeed {
     pub fn is_stored(&self) -> bool {
         self.history.lock().stored.is_some()
     }
 
-    /// Returns whether the feed can [join](Feed::join) the change stream without forcing any
+    /// Returns whether the feed can [join](ReplicationFeed::join_change_stream) the change stream without forcing any
     /// replica to resynchronize.
-    pub fn may_join(&self) -> bool {
+    pub fn may_join_change_stream(&self) -> bool {
         self.history.lock().may_join()
     }
 
     /// Switches the feed on at the end of the change stream. The caller must have locked all keys.
-    pub fn join(&self, cursor: Cursor) {
+    pub fn join_change_stream(&self, cursor: ReplicationCursor) {
         let mut history = self.history.lock();
         if history.may_join() {
             history.id = String::from_utf8_lossy(&cursor.id).into_owned();
-            history.fill_tap();
-            history.backlog = Backlog::after(cursor.offset);
+            history.capture_new_bytes();
+            history.backlog = Backlog::starting_after(cursor.offset);
             history.tap.iter_mut().for_each(|tap| tap.offset = cursor.offset);
             (history.changed_until, history.joined_at) = (cursor.offset, cursor.offset);
             (history.field_deadlines_until, history.selected) = (0, None);
-            (history.stored, history.previous) = (Some(Stored::default()), None);
-            self.observed.switch_feed(true);
+            (history.stored, history.previous) = (Some(StoredFeedState::default()), None);
+            self.observed.set_feed_enabled(true);
         }
     }
 
     /// Retains all new changes for a replica while it catches up from the change stream. Returns
     /// the replication ID and the offset up to which it must read, or `None` if the feed is not
     /// stored.
-    pub fn hold(&self, client: ClientId) -> Option<(String, u64)> {
+    pub fn retain_for_replica(&self, client: ClientId) -> Option<(String, u64)> {
         let mut history = self.history.lock();
-        let offset = history.stored.is_some().then(|| history.backlog.end())?;
+        let offset = history.stored.is_some().then(|| history.backlog.end_offset())?;
         let replica = history.replica(client)?;
-        (replica.phase, replica.sent) = (Phase::Snapshot, offset);
+        (replica.phase, replica.sent) = (ReplicaPhase::Snapshot, offset);
         Some((history.id.clone(), offset))
     }
 
     /// Locks the write queue, or returns `None` if this node can no longer write in the feed's
     /// term.
-    pub fn lock_queue<'d>(&self, data: &'d Data) -> Option<MutexGuard<'d, State>> {
+    pub fn lock_queue<'d>(&self, data: &'d Data) -> Option<MutexGuard<'d, QueueState>> {
         let mut state = data.lock_queue(QueueId::FIRST);
-        let leads = !data.shutdown().is_closing() && data.leads(&mut state);
+        let leads = !data.shutdown().is_closing() && data.prepare_write_if_leader(&mut state);
         let term = data.cluster().map(|_| state.term());
         (leads && self.history.lock().term == term).then_some(state)
     }
@@ -78,19 +78,21 @@ impl Feed {
     /// # Errors
     /// Fails if the change cannot be stored.
     pub fn add_change(&self, data: &Data, commands: &[Command]) -> CommandResult {
-        let kind = Signal::Change;
+        let kind = ReplicaSignal::Change;
         let commands = packed(commands);
         let mut history = self.history.lock();
         if history.stored.is_none() {
-            if self.is_on() {
+            if self.is_enabled() {
                 history.append_signal(kind, &commands);
                 self.grown.notify_all();
             }
             return Ok(());
         }
         drop(history);
-        let batch =
-            self.lock_queue(data).ok_or(LOST)?.propose_head(vec![Note::Signal { kind, commands }]);
+        let batch = self
+            .lock_queue(data)
+            .ok_or(LEADERSHIP_LOST)?
+            .propose_change_stream_head(vec![BatchNote::Signal { kind, commands }]);
         Ok(data.await_commit(batch)?)
     }
 
@@ -99,9 +101,10 @@ impl Feed {
     }
 
     /// Takes the queued messages, if any, as a note to be committed with a batch.
-    pub fn take_messages(&self) -> Option<Note> {
+    pub fn take_messages(&self) -> Option<BatchNote> {
         let commands = std::mem::take(self.history.lock().stored.as_mut()?).messages;
-        (!commands.is_empty()).then_some(Note::Signal { kind: Signal::Message, commands })
+        (!commands.is_empty())
+            .then_some(BatchNote::Signal { kind: ReplicaSignal::Message, commands })
     }
 }
 
@@ -123,13 +126,13 @@ impl History {
         self.has_news = true;
     }
 
-    pub(super) fn append_span(&mut self, span: &Span<'_>, batch: &WriteBatch) {
-        if span.id != self.id.as_bytes() || span.offsets.start != self.backlog.end() {
+    pub(super) fn append_span(&mut self, span: &ReplicationSpan<'_>, batch: &WriteBatch) {
+        if span.id != self.id.as_bytes() || span.offsets.start != self.backlog.end_offset() {
             return self.restart("the change stream has changes that the feed lacks");
         }
         span.append(batch, &mut self.backlog);
         if span.has_changes {
-            self.changed_until = self.backlog.end();
+            self.changed_until = self.backlog.end_offset();
         }
         if span.has_field_deadlines && self.format == ReplicaFormat::Auto {
             self.drop_replicas_without_field_deadlines();
@@ -143,7 +146,7 @@ impl History {
             tracing::warn!(
                 "change not stored for replicas: they need a snapshot after the next restart or failover"
             );
-            self.append_signal(Signal::Message, &stored.messages);
+            self.append_signal(ReplicaSignal::Message, &stored.messages);
         }
     }
 }

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use aryavarth_resp::cmd;
 
-use super::{Feed, History};
-use crate::psync::position::Position;
+use super::{History, ReplicationFeed};
+use crate::psync::position::ReplicationPosition;
 
-pub(super) struct Tap {
+pub(super) struct FeedCapture {
     /// The backlog offset up to which bytes have been copied into the tap.
     pub offset: u64,
     /// The buffered complete commands, or the reason why some were lost.
@@ -20,34 +20,38 @@ pub(super) struct Tap {
     taken: usize,
 }
 
-impl Feed {
+impl ReplicationFeed {
     /// Starts collecting all later changes, and enables the feed unless it is relaying. `applied`
     /// is the dataset's position in the source's stream, if there is a source. The caller must have
     /// locked all keys.
-    pub fn open_tap(&self, applied: Option<Position>) {
+    pub fn start_capture(&self, applied: Option<ReplicationPosition>) {
         let mut history = self.history.lock();
         if history.relayed.is_some() {
             let start = applied.filter(|it| history.relays_from(it));
-            let select = start.as_ref().map(|it| cmd("SELECT").number(it.database).packed());
+            let select = start.as_ref().map(|it| cmd("SELECT").number_arg(it.database).packed());
             let commands = select.ok_or("a command of the source is applied in part");
-            history.tap = Some(Tap { offset: start.map_or(0, |it| it.offset), commands, taken: 0 });
+            history.tap =
+                Some(FeedCapture { offset: start.map_or(0, |it| it.offset), commands, taken: 0 });
             return;
         }
-        self.observed.switch_feed(true);
+        self.observed.set_feed_enabled(true);
         history.selected = None;
-        history.tap =
-            Some(Tap { offset: history.backlog.end(), commands: Ok(Vec::new()), taken: 0 });
+        history.tap = Some(FeedCapture {
+            offset: history.backlog.end_offset(),
+            commands: Ok(Vec::new()),
+            taken: 0,
+        });
     }
 
     /// Returns the next commands from the tap, or an empty buffer if none arrive within `timeout`.
     ///
     /// # Errors
     /// Returns the reason if the tap has missed changes.
-    pub fn read_tap(&self, timeout: Duration) -> Result<Vec<u8>, &'static str> {
+    pub fn read_captured_commands(&self, timeout: Duration) -> Result<Vec<u8>, &'static str> {
         let mut history = self.history.lock();
         history.tap.iter_mut().for_each(|tap| tap.taken = 0);
         let must_wait = |history: &mut History| {
-            history.fill_tap();
+            history.capture_new_bytes();
             history.tap.as_ref().is_some_and(|it| it.commands.as_ref().is_ok_and(Vec::is_empty))
         };
         self.grown.wait_while_for(&mut history, must_wait, timeout);
@@ -57,12 +61,12 @@ impl Feed {
     }
 
     /// Returns the number of collected bytes that may not have been written to the file yet.
-    pub fn tap_length(&self) -> usize {
+    pub fn captured_bytes(&self) -> usize {
         let history = self.history.lock();
         history.tap.as_ref().map_or(0, |tap| tap.taken + tap.commands.as_ref().map_or(0, Vec::len))
     }
 
-    pub fn close_tap(&self) {
+    pub fn stop_capture(&self) {
         self.history.lock().tap = None;
     }
 }
@@ -70,15 +74,15 @@ impl Feed {
 impl History {
     /// Copies new backlog bytes into the tap. This must be called before the backlog frees any
     /// bytes.
-    pub(super) fn fill_tap(&mut self) {
-        let Some(Tap { offset, commands: outcome, .. }) = &mut self.tap else { return };
+    pub(super) fn capture_new_bytes(&mut self) {
+        let Some(FeedCapture { offset, commands: outcome, .. }) = &mut self.tap else { return };
         let Ok(commands) = outcome else { return };
-        if commands.len() as u64 + (self.backlog.end() - *offset) > self.max_lag {
+        if commands.len() as u64 + (self.backlog.end_offset() - *offset) > self.max_lag {
             *outcome = Err("the disk does not take the changes in time");
             return;
         }
-        while *offset < self.backlog.end() {
-            let piece = self.backlog.piece_at(*offset);
+        while *offset < self.backlog.end_offset() {
+            let piece = self.backlog.chunk_at(*offset);
             commands.extend_from_slice(piece);
             *offset += piece.len() as u64;
         }

@@ -1,0 +1,155 @@
+//! Decides what happens to a record when its segment is rewritten.
+//!
+//! ```text
+//!  ┌───────┬───────┬──────────┐ ┌───────┐ ┌───────┬──────────┐
+//!  │ Entry │ Set a │ Remove b │ │ Set c │ │ Set d │ Remove e │     c, d and e do not belong to an entry. They stay
+//!  └───────┴───────┴──────────┘ └───────┘ └───────┴──────────┘     valid if entries of their shard are truncated
+//! ```
+
+use std::ops::Range;
+
+use crate::error::Result;
+use crate::ids::{Location, Sequence};
+use crate::log::Segment;
+use crate::reclaim::pin;
+use crate::record::{BatchPosition, Record, RecordKind};
+use crate::replicated::tables::Replicas;
+use crate::store::contents::StoreContents;
+use crate::store::deadline::DeadlineRecordInfo;
+use crate::store::meter::MeterReporter;
+
+/// What compaction does with a record of the segment being rewritten.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Disposition {
+    /// Copy the record unchanged.
+    Keep,
+    /// Copy the record with a newer deadline. The copy replaces the `Deadline` record that set it.
+    KeepUntil(DeadlineRecordInfo),
+    /// Replace the record with a tombstone.
+    KeepAsTombstone,
+    Drop,
+}
+
+/// The kind of batch in which a record was written.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum RecordOrigin {
+    /// The record is part of an entry in a replicated log.
+    Entry,
+    /// The record is part of a batch that took effect as soon as it was written, such as a piece of
+    /// a snapshot.
+    #[default]
+    Write,
+}
+
+/// Tracks the origin of sequentially read records, based on the first record of each batch.
+#[derive(Debug, Default)]
+pub(super) struct OriginTracker {
+    current: RecordOrigin,
+}
+
+impl OriginTracker {
+    /// Advances to `record` and returns its origin.
+    pub(super) fn origin_of_next(&mut self, record: &Record<'_>) -> RecordOrigin {
+        let origin =
+            if record.kind == RecordKind::Entry { RecordOrigin::Entry } else { self.current };
+        self.current =
+            if record.batch == BatchPosition::Ends { RecordOrigin::Write } else { origin };
+        origin
+    }
+
+    /// Records that corrupt data was skipped, which may have included the first record of a batch.
+    /// The rest of the batch is treated as part of a replicated log entry, because its tombstones
+    /// must not be kept if that entry was truncated. Any other tombstones in such a segment shadow
+    /// nothing (see [`can_discard`]).
+    pub(super) fn skip_corruption(&mut self) {
+        self.current = RecordOrigin::Entry;
+    }
+}
+
+/// Returns whether a corrupt range of a segment can be discarded without data loss, regardless of
+/// what it contained.
+///
+/// | possible content | why it can be ruled out or is not needed |
+/// |---|---|
+/// | a live `Set` | no index entry points into the range |
+/// | an overwritten `Set` | a newer record of its key shadows older ones |
+/// | a tombstone | no tombstone counted in this segment still shadows anything |
+/// | an expired `Set` that was removed from the index | no expiring record was ever counted in this segment |
+/// | entries and states of replicated logs | a segment is not rewritten while these are needed |
+/// | a value that a later record refers to | no reference to this segment was ever found |
+pub(super) fn can_discard(
+    contents: &StoreContents,
+    victim: &Segment,
+    part: Range<u64>,
+    floor: Sequence,
+) -> bool {
+    let usage = victim.usage();
+    let hides_nothing = usage.tombstones == 0 || usage.newest_tombstone < floor;
+    hides_nothing
+        && usage.expiring == 0
+        && !usage.is_referenced
+        && contents.live_records_in(victim, part).next().is_none()
+}
+
+/// Decides whether to keep the record at `location`. Tombstones with a sequence number below
+/// `floor` can be dropped.
+///
+/// # Errors
+/// Fails if another record that may refer to this record's value cannot be read.
+pub(super) fn decide_disposition(
+    contents: &StoreContents,
+    replicas: &Replicas,
+    record: &Record<'_>,
+    origin: RecordOrigin,
+    location: Location,
+    floor: Sequence,
+) -> Result<Disposition> {
+    // These records are never copied: a segment is only rewritten once its log entries are no
+    // longer needed and newer states exist elsewhere, and the output has its own dictionary.
+    if matches!(record.kind, RecordKind::Entry | RecordKind::State | RecordKind::Dictionary) {
+        return Ok(Disposition::Drop);
+    }
+    let hash = contents.hash(record.key);
+    let guard = pin();
+    let Some(keyspace) = contents.keyspaces.get(record.keyspace, &guard) else {
+        return Ok(Disposition::Drop);
+    };
+    let live =
+        record.kind.has_value() && keyspace.index.contains(&guard, hash, record.key, location);
+    if record.kind == RecordKind::Set
+        && !live
+        && let Some(newer) = contents.find_deadline_record(record, location)?
+    {
+        return Ok(Disposition::KeepUntil(newer));
+    }
+    if keyspace.is_removed(record.key, record.sequence) {
+        return Ok(Disposition::Drop);
+    }
+    // An entry that was truncated from its replicated log must never take effect.
+    if !live
+        && origin == RecordOrigin::Entry
+        && replicas.is_truncated(record.shard, record.sequence)
+    {
+        return Ok(Disposition::Drop);
+    }
+    let hides_nothing = record.sequence < floor;
+    if record.kind == RecordKind::Remove {
+        return Ok(if hides_nothing { Disposition::Drop } else { Disposition::Keep });
+    }
+    Ok(match (live, contents.is_expired(record.expires_at)) {
+        (true, true) if hides_nothing => {
+            if MeterReporter(contents).remove_expired(
+                keyspace,
+                (hash, record.key),
+                location,
+                &guard,
+            ) {
+                contents.count_value_stale(&guard, location);
+            }
+            Disposition::Drop
+        }
+        (true, _) => Disposition::Keep,
+        (false, true) if !hides_nothing => Disposition::KeepAsTombstone,
+        (false, _) => Disposition::Drop,
+    })
+}

@@ -1,0 +1,57 @@
+//! Commits a batch atomically with batches of other indexes.
+//!
+//! All participating indexes share a *gate*. Each publishes its new root, but keeps directing
+//! readers to the old one while the gate is closed. Opening the gate switches all of them in one
+//! step.
+//!
+//! ```text
+//!  writer   hold the old root ─▶ publish the new one ─▶ open the gate ─▶ release the old root
+//!                    │                                       │
+//!  reader            ├──────────── the old root ─────────────┤── the new root ──▶
+//! ```
+//!
+//! # Invariants
+//! * The old root's nodes are freed only after that root has been released, because readers may
+//!   reach them until then.
+
+use super::Batch;
+use super::view::Root;
+use crate::index::VisibilityGate;
+use crate::reclaim::pin;
+
+/// The previous root, which readers keep using until the commit's gate opens.
+pub struct HeldRoot {
+    gate: VisibilityGate,
+    root: Root,
+}
+
+impl HeldRoot {
+    /// Returns the previous root while the gate is closed, or `None` once it has opened.
+    pub fn root(&self) -> Option<Root> {
+        (!self.gate.is_open()).then_some(self.root)
+    }
+}
+
+/// A published batch that stays invisible until its gate opens. Drop it only after opening the
+/// gate.
+pub struct GatedBatch<'t>(Batch<'t>);
+
+impl<'t> Batch<'t> {
+    /// Publishes the changes, but hides them from readers until `gate` opens.
+    pub fn commit_gated(mut self, gate: &VisibilityGate) -> GatedBatch<'t> {
+        let held = HeldRoot { gate: gate.clone(), root: self.writer.published.0 };
+        self.tree.held.replace(Some(held), &pin());
+        self.publish();
+        GatedBatch(self)
+    }
+}
+
+impl Drop for GatedBatch<'_> {
+    fn drop(&mut self) {
+        self.0.tree.held.withdraw(&pin());
+        // Skip reclamation if the batch was empty, because its version was never published.
+        if self.0.writer.root == self.0.writer.published.0 {
+            self.0.free_replaced();
+        }
+    }
+}

@@ -1,0 +1,195 @@
+//! A buffer of elements in scan order. Block contents are copied in bulk, and an element's full key
+//! is assembled only when a caller needs it.
+
+use std::ops::Range;
+
+use aryavarth_types::blocks::{Block, InsertionOrder};
+use aryavarth_types::elements::{CollectionPart, Element, ElementRef, KEY_OVERHEAD};
+
+/// Size in bytes at which an element buffer is considered full.
+const MAX_BUFFER_BYTES: usize = 1 << 20;
+/// Expected size of an element in bytes, used to reserve buffer capacity.
+const USUAL_LENGTH: usize = 72;
+
+#[derive(Debug, Default)]
+pub struct ElementBuffer {
+    bytes: Vec<u8>,
+    spans: Vec<Span>,
+}
+
+/// The offsets of one element within the buffer. Its key consists of the prefix at `start`, the
+/// bytes from `middle` to `value`, and `zeros` zero bytes.
+#[derive(Clone, Copy, Debug)]
+struct Span {
+    start: (u32, u32),
+    middle: u32,
+    value: u32,
+    end: u32,
+    zeros: u8,
+    arrival: InsertionOrder,
+}
+
+/// A reference to one element in a `ElementBuffer`.
+#[derive(Clone, Copy)]
+pub struct BufferedElement<'s> {
+    bytes: &'s [u8],
+    span: &'s Span,
+}
+
+impl<'s> BufferedElement<'s> {
+    #[inline]
+    fn part(self, (from, to): (u32, u32)) -> &'s [u8] {
+        &self.bytes[from as usize..to as usize]
+    }
+
+    #[inline]
+    pub fn value(self) -> &'s [u8] {
+        self.part((self.span.value, self.span.end))
+    }
+
+    #[inline]
+    pub fn insertion_order(self) -> InsertionOrder {
+        self.span.arrival
+    }
+
+    /// Returns the element's name, which is the part of its key after the hash, score or deadline.
+    #[inline]
+    pub fn name(self) -> &'s [u8] {
+        let Span { start: (from, to), middle, value, .. } = *self.span;
+        let skipped = KEY_OVERHEAD.saturating_sub((to - from) as usize);
+        self.part((middle, value)).get(skipped..).unwrap_or_default()
+    }
+
+    /// Assembles the element's full key in `buffer`, and returns it together with the value.
+    #[inline]
+    pub fn with_key(self, buffer: &'s mut Vec<u8>) -> ElementRef<'s> {
+        let start = self.part(self.span.start);
+        let middle = self.part((self.span.middle, self.span.value));
+        let length = start.len() + middle.len() + usize::from(self.span.zeros);
+        buffer.clear();
+        buffer.reserve(length + 1);
+        buffer.extend_from_slice(start);
+        buffer.extend_from_slice(middle);
+        buffer.resize(length, 0);
+        ElementRef { key: buffer, value: self.value() }
+    }
+
+    pub fn key(self) -> Vec<u8> {
+        let mut key = Vec::new();
+        self.with_key(&mut key);
+        key
+    }
+
+    pub fn to_element(self) -> Element {
+        Element { key: self.key(), value: self.value().to_vec() }
+    }
+}
+
+/// A saved length of an element buffer, to which the buffer can later be truncated.
+#[derive(Clone, Copy, Default)]
+pub(super) struct BufferMark {
+    spans: usize,
+    bytes: usize,
+}
+
+impl ElementBuffer {
+    #[inline]
+    pub fn len(&self) -> usize {
+        self.spans.len()
+    }
+
+    #[inline]
+    pub fn get(&self, number: usize) -> Option<BufferedElement<'_>> {
+        Some(BufferedElement { bytes: &self.bytes, span: self.spans.get(number)? })
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = BufferedElement<'_>> {
+        self.spans.iter().map(|span| BufferedElement { bytes: &self.bytes, span })
+    }
+
+    /// Returns a copy of the element at index `number`. A very long value is moved out instead,
+    /// leaving only its key in the buffer.
+    pub fn take(&mut self, number: usize) -> Option<Element> {
+        let element = self.get(number)?;
+        if element.value().len() < MAX_BUFFER_BYTES {
+            return Some(element.to_element());
+        }
+        // A value this long has filled the buffer, so no bytes follow it.
+        let key = element.key();
+        let span = &mut self.spans[number];
+        span.end = span.value;
+        let before = self.bytes.drain(..span.value as usize).collect();
+        Some(Element { key, value: std::mem::replace(&mut self.bytes, before) })
+    }
+
+    pub(super) fn reset(&mut self, elements: usize) {
+        self.truncate_to(BufferMark::default());
+        self.spans.reserve(elements);
+        self.bytes.reserve((elements + 1) * USUAL_LENGTH);
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes.len() >= MAX_BUFFER_BYTES
+    }
+
+    pub(super) fn mark(&self) -> BufferMark {
+        BufferMark { spans: self.len(), bytes: self.bytes.len() }
+    }
+
+    pub(super) fn truncate_to(&mut self, mark: BufferMark) {
+        self.spans.truncate(mark.spans);
+        self.bytes.truncate(mark.bytes);
+    }
+
+    pub(super) fn reverse_from(&mut self, mark: BufferMark) {
+        self.spans[mark.spans..].reverse();
+    }
+
+    /// Appends `bytes` and returns their offset, which fits in a `u32` because the buffer stays
+    /// below 1 GiB.
+    #[inline]
+    fn append(&mut self, bytes: &[u8]) -> u32 {
+        self.bytes.extend_from_slice(bytes);
+        (self.bytes.len() - bytes.len()) as u32
+    }
+
+    pub(super) fn push_single(&mut self, key: &[u8], value: &[u8]) {
+        let middle = self.append(key);
+        self.end_element(middle, value, InsertionOrder::NONE);
+    }
+
+    /// Completes an element by appending its value. Its full key must already have been appended at
+    /// offset `middle`.
+    fn end_element(&mut self, middle: u32, value: &[u8], arrival: InsertionOrder) {
+        let value = self.append(value);
+        let end = self.bytes.len() as u32;
+        self.spans.push(Span { start: (0, 0), middle, value, end, zeros: 0, arrival });
+    }
+
+    /// Appends the block's elements at the indexes in `numbers`. `part` is the common prefix of
+    /// their keys.
+    pub(super) fn push_block(&mut self, part: &[u8], block: &Block<'_>, numbers: Range<usize>) {
+        let (prefix, zeros, width) = block.shared_encoding();
+        let has_whole_names = zeros == 0 && part.len() + prefix.len() <= KEY_OVERHEAD;
+        if !has_whole_names && !(ElementRef { key: part, value: &[] }).is_in(CollectionPart::Items)
+        {
+            for element in block.slice(numbers) {
+                let middle = self.append(part);
+                block.write_suffix(&element, &mut self.bytes);
+                self.end_element(middle, element.value, element.arrival);
+            }
+            return;
+        }
+        let first = self.append(part);
+        self.append(prefix);
+        let mut end = self.append(block.encoded_range(numbers.clone()));
+        let start = (first, end);
+        let zeros = zeros as u8;
+        self.spans.extend(block.slice(numbers).map(|element| {
+            let middle = end + width as u32;
+            let value = middle + element.middle.len() as u32;
+            end = value + element.value.len() as u32;
+            Span { start, middle, value, end, zeros, arrival: element.arrival }
+        }));
+    }
+}

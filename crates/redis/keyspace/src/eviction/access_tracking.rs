@@ -1,0 +1,308 @@
+//! Tracks how recently or how frequently keys are accessed, using a 5-bit mark that the store keeps
+//! for each key. The meaning of a mark depends on the eviction policy:
+//!
+//! ```text
+//!  lru, ttl, random   the number of a moment; 31 is now
+//!  lfu                a logarithmic counter
+//! ```
+//!
+//! Five bits cannot hold a timestamp, so a mark identifies the period in which the key was last
+//! accessed. Old periods are merged and renumbered as time passes, which lets 31 values cover days.
+//! Frequency counters decay by one per minute, as in Redis. Both kinds of aging require a pass over
+//! all marks, and these passes take less than 1% of the time.
+
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
+use std::time::Duration;
+
+use aryavarth::{Keyspace, KvStore, MARKS, Sequence};
+use aryavarth_base::clock;
+use aryavarth_settings::EvictionPolicy;
+use parking_lot::Mutex;
+
+use super::timeline::{Timeline, TimelinePoint};
+
+/// The mark of keys accessed in the current period. Mark 0 means that a key has not been accessed
+/// since it was written.
+const NOW: u8 = MARKS as u8 - 1;
+/// Minimum duration of one access period.
+const MIN_PERIOD: Duration = Duration::from_millis(50);
+/// Limits the aging of access marks to `1 / PASS_SHARE` of the elapsed time.
+const PASS_SHARE: u32 = 100;
+/// The interval at which LFU counters decay.
+const DECAY_INTERVAL: Duration = Duration::from_secs(60);
+/// Number of samples kept for mapping sequence numbers to write times.
+const KNOWN_WRITES: usize = 64;
+
+/// The kind of access statistics that the per-key marks record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[repr(u8)]
+pub enum AccessTrackingMode {
+    #[default]
+    Nothing,
+    /// Marks record when each key was last accessed.
+    Times,
+    /// Marks record how frequently each key is accessed.
+    Counts,
+}
+
+impl AccessTrackingMode {
+    pub fn for_policy(policy: EvictionPolicy) -> AccessTrackingMode {
+        match policy {
+            EvictionPolicy::NoEviction => AccessTrackingMode::Nothing,
+            EvictionPolicy::AllKeysLfu | EvictionPolicy::VolatileLfu => AccessTrackingMode::Counts,
+            _ => AccessTrackingMode::Times,
+        }
+    }
+
+    /// Returns the minimum interval between two passes that age the access marks.
+    fn interval(self) -> Duration {
+        if self == AccessTrackingMode::Counts { DECAY_INTERVAL } else { MIN_PERIOD }
+    }
+}
+
+/// A period of time whose key accesses share one mark. The default value precedes all other
+/// periods.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct AccessPeriod {
+    /// The start of the period on the monotonic clock, in microseconds plus 1.
+    pub began: u64,
+    /// The sequence number of the last write before the period ended.
+    pub last_version: Sequence,
+}
+
+/// The Redis LFU counter value that each 5-bit mark represents. A new key starts at the first
+/// value.
+const COUNTERS: [u8; MARKS] = [
+    5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 17, 19, 21, 24, 27, 30, 34, 38, 43, 48, 54, 61, 69, 78,
+    88, 100, 120, 145, 175, 210, 255,
+];
+
+/// Returns the average number of accesses that Redis needs to reach `counter` with its default
+/// `lfu-log-factor`.
+const fn uses_of(counter: u8) -> u32 {
+    let above = counter as u32 - 5;
+    5 * above * above - 4 * above
+}
+
+#[derive(Default)]
+pub struct AccessTracker {
+    kept: AtomicU8,
+    /// Whether any key has been accessed in the current period.
+    has_present: AtomicBool,
+    history: Mutex<History>,
+}
+
+struct History {
+    /// The end time and last sequence number of each completed access period, for up to 30 periods.
+    moments: Timeline<Sequence>,
+    writes: Timeline<Sequence>,
+    next_pass: Duration,
+    /// Number of times the LFU counters have decayed.
+    fadings: u64,
+}
+
+impl Default for History {
+    fn default() -> History {
+        let moments = Timeline::new(usize::from(NOW) - 1);
+        let writes = Timeline::new(KNOWN_WRITES);
+        History { moments, writes, next_pass: Duration::ZERO, fadings: 0 }
+    }
+}
+
+impl AccessTracker {
+    #[inline]
+    pub fn tracking_mode(&self) -> AccessTrackingMode {
+        match self.kept.load(Ordering::Relaxed) {
+            0 => AccessTrackingMode::Nothing,
+            1 => AccessTrackingMode::Times,
+            _ => AccessTrackingMode::Counts,
+        }
+    }
+
+    /// Records that a client has accessed `key`.
+    #[inline]
+    pub fn record_access(&self, keyspace: &Keyspace, key: &[u8]) {
+        match self.tracking_mode() {
+            AccessTrackingMode::Nothing => {}
+            AccessTrackingMode::Times => {
+                if !self.has_present.load(Ordering::Relaxed) {
+                    self.has_present.store(true, Ordering::Relaxed);
+                }
+                keyspace.change_mark(key, |_| NOW);
+            }
+            AccessTrackingMode::Counts => keyspace.change_mark(key, incremented_mark),
+        }
+    }
+
+    /// Switches the tracking mode, discarding all existing access marks if it changes.
+    pub fn set_tracking_mode(&self, kept: AccessTrackingMode, store: &KvStore) {
+        if self.tracking_mode() == kept {
+            return;
+        }
+        self.kept.store(AccessTrackingMode::Nothing as u8, Ordering::Relaxed);
+        store.reset_marks();
+        let mut history = self.history.lock();
+        *history = History::default();
+        let now = clock::monotonic();
+        history.writes.add(now, store.last_version());
+        history.next_pass = now + kept.interval();
+        self.kept.store(kept as u8, Ordering::Relaxed);
+    }
+
+    /// Ages the access marks if a pass is due. Called several times per second.
+    pub fn age_marks(&self, store: &KvStore) {
+        let mut history = self.history.lock();
+        let now = clock::monotonic();
+        if now < history.next_pass {
+            return;
+        }
+        let new = match self.tracking_mode() {
+            AccessTrackingMode::Nothing => return,
+            AccessTrackingMode::Times => {
+                let version = store.last_version();
+                if history.writes.points().last().is_none_or(|last| last.value != version) {
+                    history.writes.add(now, version);
+                }
+                if !self.has_present.swap(false, Ordering::Relaxed) {
+                    history.next_pass = now + MIN_PERIOD;
+                    return;
+                }
+                history.begin_period(now, version)
+            }
+            AccessTrackingMode::Counts => {
+                history.fadings += 1;
+                decayed_marks(history.fadings)
+            }
+        };
+        store.remap_marks(&new);
+        let took = clock::monotonic().saturating_sub(now);
+        history.next_pass = now + self.tracking_mode().interval().max(took * PASS_SHARE);
+    }
+
+    /// Estimates the time since a key with this mark and version was last read or written.
+    /// Precision decreases with age: the estimate may be up to 75% too short, but is never too
+    /// long.
+    pub fn idle_time(&self, mark: u8, version: Sequence) -> Duration {
+        if version == Sequence(0) {
+            // Version 0 means that the key's last write has not been committed yet.
+            return Duration::ZERO;
+        }
+        let history = self.history.lock();
+        let now = clock::monotonic();
+        let since = |at: Duration| now.saturating_sub(at);
+        let write = history.writes.points().iter().find(|point| point.value >= version);
+        let since_write = write.map_or(Duration::ZERO, |point| since(point.at));
+        since_write.min(match mark {
+            0 => Duration::MAX,
+            NOW => Duration::ZERO,
+            moment => history.end_of(moment).map_or(Duration::MAX, |end| since(end.at)),
+        })
+    }
+
+    /// Returns the access period that each mark represents.
+    pub fn access_periods(&self, store: &KvStore) -> [AccessPeriod; MARKS] {
+        let history = self.history.lock();
+        let mut moments = [AccessPeriod::default(); MARKS];
+        for mark in 1..=NOW {
+            let last_version = match mark {
+                NOW => Some(store.last_version()),
+                _ => history.end_of(mark).map(|end| end.value),
+            };
+            let began = history.end_of(mark - 1).map_or(0, |end| end.at.as_micros() as u64) + 1;
+            moments[usize::from(mark)] =
+                AccessPeriod { began, last_version: last_version.unwrap_or_default() };
+        }
+        moments
+    }
+}
+
+impl History {
+    /// Closes the current access period and starts a new one. Returns the mapping from old marks to
+    /// new marks.
+    fn begin_period(&mut self, now: Duration, last_version: Sequence) -> [u8; MARKS] {
+        // The most recently completed period is number 30, the one before it 29, and so on. When a
+        // period is dropped, its keys join the next one, and earlier periods keep their numbers.
+        let last_kept = self.moments.add(now, last_version).map_or(0, |dropped| dropped as u8 + 1);
+        std::array::from_fn(|mark| {
+            let moment = mark as u8;
+            if moment <= last_kept { moment } else { moment - 1 }
+        })
+    }
+
+    /// Returns the end time and last sequence number of a completed access period.
+    fn end_of(&self, moment: u8) -> Option<TimelinePoint<Sequence>> {
+        let points = self.moments.points();
+        let from_end = usize::from(NOW - moment);
+        Some(points[points.len().checked_sub(from_end)?])
+    }
+}
+
+/// Returns a key's LFU mark after one more access. The higher the counter, the less likely it is to
+/// increase.
+fn incremented_mark(mark: u8) -> u8 {
+    let mark = usize::from(mark).min(MARKS - 1);
+    let Some(next) = COUNTERS.get(mark + 1) else { return mark as u8 };
+    let uses = uses_of(*next) - uses_of(COUNTERS[mark]);
+    mark as u8 + u8::from(fastrand::u32(..uses) == 0)
+}
+
+/// Returns the mapping from old to new marks for decay step number `time`. A mark that is `n`
+/// counter values above the next lower one decays only on every `n`th step.
+fn decayed_marks(time: u64) -> [u8; MARKS] {
+    std::array::from_fn(|mark| {
+        let Some(lower) = mark.checked_sub(1) else { return 0 };
+        let distance = u64::from(COUNTERS[mark] - COUNTERS[lower]);
+        if time.is_multiple_of(distance) { lower as u8 } else { mark as u8 }
+    })
+}
+
+/// Returns the LFU counter that Redis would report for a key with this mark.
+pub fn lfu_counter(mark: u8) -> u8 {
+    COUNTERS[usize::from(mark).min(MARKS - 1)]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counters_grow_like_those_of_redis_and_fade() {
+        fastrand::seed(7);
+        // The expected ranges come from the redis-benchmark averages in the Redis documentation,
+        // for the default `lfu-log-factor`.
+        for (uses, least, most) in [(1, 6, 6), (100, 7, 13), (1000, 14, 25), (100_000, 100, 200)] {
+            let mark = (0..uses).fold(0, |mark, _| incremented_mark(mark));
+            assert!((least..=most).contains(&lfu_counter(mark)), "{uses}: {}", lfu_counter(mark));
+        }
+        let mut mark = MARKS as u8 - 1;
+        for time in 1..=250 {
+            mark = decayed_marks(time)[usize::from(mark)];
+        }
+        assert!(lfu_counter(mark) < 60, "{}", lfu_counter(mark));
+        assert_eq!((incremented_mark(31), decayed_marks(1)[0]), (31, 0));
+    }
+
+    #[test]
+    fn access_periods_are_renumbered_as_they_age() {
+        let mut history = History::default();
+        // Simulate one key per second, each accessed in that second and never again.
+        let mut marks: Vec<u8> = Vec::new();
+        const SECONDS: u64 = 5000;
+        for second in 1..=SECONDS {
+            marks.push(NOW);
+            let new = history.begin_period(Duration::from_secs(second), Sequence(second));
+            marks.iter_mut().for_each(|mark| *mark = new[usize::from(*mark)]);
+        }
+        for (second, mark) in (1..).zip(&marks) {
+            let idle = SECONDS - second;
+            let known = history.end_of(*mark).unwrap().at;
+            let shown = SECONDS - known.as_secs();
+            assert!(shown <= idle && idle <= shown * 4 + 4, "{idle} seconds are shown as {shown}");
+        }
+        assert_eq!(
+            history.begin_period(Duration::from_secs(SECONDS + 1), Sequence(0))[0],
+            0,
+            "not used"
+        );
+    }
+}

@@ -1,0 +1,157 @@
+//! Carries the replication position across role changes and restarts of a standalone server, so
+//! that replicas can resume without a snapshot.
+//!
+//! | event | the position comes from | and goes to |
+//! |---|---|---|
+//! | `REPLICAOF NO ONE` | the replica's offset tracker | the feed |
+//! | startup without `replicaof` | the store | the feed |
+//! | `REPLICAOF host port` | the feed | the offset tracker |
+//! | graceful shutdown | the feed | the store |
+//!
+//! # Invariant
+//! - Every key that has expired here appears as a `DEL` in the feed before the feed hands over its
+//!   position. Otherwise a Redis replica would keep the key forever, and this server would be
+//!   missing the key if the next primary extended its TTL.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use aryavarth::Snapshot;
+use aryavarth_connections::notify::expired_keys;
+
+use super::feed::Resumption;
+use super::upkeep;
+use crate::psync::position::{OffsetAccuracy, ReplicationPosition};
+use crate::server::Server;
+
+#[derive(Default)]
+pub(crate) struct RoleChangeState {
+    /// Number of scans for expired keys that have not finished.
+    searches: AtomicUsize,
+}
+
+impl RoleChangeState {
+    /// Returns whether there may be expired keys that have not been reported to the feed yet.
+    pub fn is_scanning_for_expired_keys(&self) -> bool {
+        self.searches.load(Ordering::Acquire) > 0
+    }
+}
+
+/// The remaining work of becoming a primary, to be completed once the expiry clock and the server's
+/// threads are running.
+#[must_use]
+pub(crate) struct PendingPromotion {
+    /// A snapshot taken before the expiry clock started, or `None` if no key can expire.
+    keys: Option<Snapshot>,
+}
+
+/// Resumes the replication history persisted in the store, and starts the expiry clock. Must be
+/// called before clients are served.
+pub(crate) fn resume_stored_history(server: &Server) -> Option<PendingPromotion> {
+    let inheritance = ReplicationPosition::read_stored(&server.data).map(|position| {
+        let cursor = server.data.change_stream().and_then(|stream| stream.cursor().ok()?);
+        match cursor.is_some_and(|cursor| cursor.id[..] == *position.id.as_bytes()) {
+            true => inherit_by(server, &position, Resumption::FromChangeStream),
+            false => continue_source_history(server, &position),
+        }
+    });
+    server.data.expiry_clock().set(0);
+    inheritance
+}
+
+/// Takes over the source's replication history on promotion. The expiry clock must still be held
+/// back for that source.
+pub(crate) fn continue_source_history(
+    server: &Server,
+    position: &ReplicationPosition,
+) -> PendingPromotion {
+    inherit_by(server, position, Resumption::FromBacklog)
+}
+
+fn inherit_by(
+    server: &Server,
+    position: &ReplicationPosition,
+    resumption: Resumption,
+) -> PendingPromotion {
+    if position.fit != OffsetAccuracy::Exact {
+        return abandon_source_history(server, position);
+    }
+    server.primary.feed.continue_as_primary(position, resumption);
+    server.notifier.update_write_observation();
+    let keys = server.data.may_expire().then(|| server.data.snapshot().ok()).flatten();
+    server.primary.succession.searches.fetch_add(usize::from(keys.is_some()), Ordering::AcqRel);
+    PendingPromotion { keys }
+}
+
+/// Continues the source's offsets but not its history, so its other replicas will need a snapshot.
+pub(crate) fn abandon_source_history(
+    server: &Server,
+    position: &ReplicationPosition,
+) -> PendingPromotion {
+    server.primary.feed.abandon_relay(position.offset);
+    PendingPromotion { keys: None }
+}
+
+impl PendingPromotion {
+    /// Removes the persisted position, and replicates the deletion of the keys that expired when
+    /// the clock started running.
+    ///
+    /// # Errors
+    /// Fails if a thread cannot be spawned.
+    pub fn complete(self, server: &Arc<Server>) -> io::Result<()> {
+        if let Err(error) = ReplicationPosition::remove(&server.data) {
+            tracing::warn!(%error, "failed to remove an outdated replication offset");
+        }
+        if let Some(keys) = self.keys {
+            server.jobs.run_in_background(Box::new(move |server| find_expired(server, &keys)));
+        }
+        if server.primary.feed.is_enabled() { upkeep::start(server) } else { Ok(()) }
+    }
+}
+
+fn find_expired(server: &Server, before: &Snapshot) {
+    let databases = server.data.databases();
+    for keyspace in databases.all().map(|database| databases.keyspace(database)) {
+        // If the scan stops on an error, a Redis replica still hides the remaining expired keys but
+        // does not free their memory.
+        for key in before.iter(keyspace).keys().map_while(Result::ok) {
+            if server.data.shutdown().is_closing() {
+                return;
+            }
+            if keyspace.contains(&key).is_ok_and(|exists| !exists) {
+                server.notifier.record_expired(keyspace.number(), &key);
+            }
+        }
+    }
+    server.primary.succession.searches.fetch_sub(1, Ordering::AcqRel);
+}
+
+/// Stops the expiry clock and returns the final position of a primary whose clients can no longer
+/// write.
+pub(crate) fn last_position(server: &Server) -> Option<ReplicationPosition> {
+    let Server { data, notifier, primary, .. } = server;
+    if server.cluster.is_some()
+        || !primary.feed.is_enabled()
+        || primary.succession.is_scanning_for_expired_keys()
+    {
+        return None;
+    }
+    data.expiry_clock().set_hold(Some(data.now()));
+    while notifier.publish_expired() {}
+    while expired_keys::propagate_expirations(data, notifier) {}
+    data.await_earlier_writes(data.queue_ids()).ok()?;
+    primary.feed.position()
+}
+
+/// Persists a primary's replication position. Must be called after the last client write.
+pub(crate) fn store_final_position(server: &Server) {
+    if server.replica.refuses_writes() {
+        return;
+    }
+    let Some(position) = last_position(server) else { return };
+    let stored = server.data.open_bookkeeping().map_err(Into::into);
+    if let Err(error) = stored.and_then(|()| server.data.commit_bookkeeping(position.to_batch())) {
+        tracing::warn!(%error, "failed to store the replication offset: replicas will need a snapshot after the restart");
+    }
+}
